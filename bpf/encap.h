@@ -63,16 +63,16 @@ INLINE __u32 halves(__be32 word)
 	return (word & 0xffff) + (word >> 16);
 }
 
-INLINE void write_outer_ip(struct iphdr *ip, __be32 from, __be32 to, __u16 length)
+INLINE void write_outer_ip(struct iphdr *ip, __be32 from, __be32 to, __u8 protocol, __u16 length)
 {
-	const __be32 first = be32(0x45000000), second = be32(0x00004000);	/* never fragmented */
-	const __be32 third = be32(OUTER_TTL << 24 | IPPROTO_UDP << 16);
-	__u32 sum = halves(first) + halves(second) + halves(third) + be16(length) +
-		    halves(from) + halves(to);
+	const __be32 first = be32(0x45000000) | (__u32)be16(length) << 16;
+	const __be32 second = be32(0x00004000);	/* never fragmented */
+	const __be32 third = be32(OUTER_TTL << 24) | (__u32)protocol << 8;
+	__u64 sum = (__u64)first + second + third + from + to;
 	__be32 *word = (void *)ip;
 
-	sum = halves(sum);
-	word[0] = first | (__u32)be16(length) << 16;
+	sum = halves((sum & 0xffff) + (sum >> 16));
+	word[0] = first;
 	word[1] = second;
 	word[2] = third | (__u32)(__u16)~halves(sum) << 16;
 	word[3] = from;

@@ -50,7 +50,7 @@ INLINE int reply_heartbeat(struct xdp_md *ctx, const struct node *node, const st
 		ip = take(&c, sizeof(*ip));
 		if (!ip)
 			return pass_or_drop(REASON_BAD_TUNNEL);
-		write_outer_ip(ip, node->address.word[3], p->src.word[3], length);
+		write_outer_ip(ip, node->address.word[3], p->src.word[3], IPPROTO_UDP, length);
 	} else {
 		ip6 = take(&c, sizeof(*ip6));
 		if (!ip6)

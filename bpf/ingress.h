@@ -17,11 +17,10 @@ INLINE struct owners failover_owners(__u64 row, int begins);
 
 /*
  * Passes the packet to the owner of its row, or to a previous owner if the packet may
- * belong to a connection there.
+ * belong to a connection there. served: the result of served_at for its port.
  */
-INLINE int from_client(struct xdp_md *ctx, struct node *node, struct packet *p)
+INLINE int from_client(struct xdp_md *ctx, struct node *node, struct packet *p, __u64 served)
 {
-	__u64 served = served_by(p);
 	__u32 service = direct_service(served), flags = served >> 32, reason = REASON_SENT;
 	__be16 sport = p->sport, dport = p->dport;
 	struct owners to;
@@ -34,7 +33,7 @@ INLINE int from_client(struct xdp_md *ctx, struct node *node, struct packet *p)
 		return to_quic_owner(ctx, p, flags);
 	if (unlikely(p->vip->flags & VIP_FRAGMENTS) && !service)
 		sport = dport = 0;
-	hash = flow_hash(node, &p->src, &p->dst, sport, dport, p->protocol);
+	hash = flow_hash_of(ip_version(p), node, &p->src, &p->dst, sport, dport, p->protocol);
 	if (service)
 		return to_service(ctx, p, hash, service);
 	to = owners_of(p, hash, flags);

@@ -274,6 +274,12 @@ INLINE void count(__u32 reason)
 #define VERDICT(result) ((result) & 0xff)
 #define REASON(result) ((__u32)(result) >> 8)
 
+/* Shows clang and the verifier that the result of a separately checked function is not STEER. */
+INLINE int result_only(int result)
+{
+	return result & 0xffff;
+}
+
 /* Counts the packet and returns its result. */
 INLINE int result_of(int verdict, __u32 reason)
 {

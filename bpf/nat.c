@@ -198,14 +198,14 @@ __attribute__((noinline)) __u32 select_backend(struct nat_tuple *t, __u32 servic
 {
 	const struct service *s = bpf_map_lookup_elem(&services, &service);
 	struct node *node = this_node();
-	struct flow f = { .service = service };
+	struct flow f = {};
 	const __u64 *place;
 
 	if (!t || !s || !node)
 		return 0;
 	f.src = t->src;
 	f.hash = flow_hash(node, &t->src, &t->dst, t->sport, t->dport, t->protocol);
-	place = place_of(&f, connection_hash(node, s, &f));
+	place = place_of(service, connection_hash(node, s, &f));
 	return place ? *place & 0xffff : 0;
 }
 

@@ -126,7 +126,7 @@ INLINE __be16 take_ethernet(struct cursor *c, struct packet *p)
 
 	if (!eth)
 		return 0;
-	type = eth->h_proto;
+	type = *(__be16 *)((void *)eth + sizeof(struct macs));	/* h_proto is packed: clang would read two bytes */
 	p->macs = (void *)eth;
 	p->l3 = sizeof(*eth);
 #pragma unroll

@@ -33,9 +33,9 @@ INLINE int from_peer(struct xdp_md *ctx, struct node *node, struct packet *p)
 		return pass_or_drop(REASON_BAD_TUNNEL);
 	peer = bpf_map_lookup_elem(&peer_index, &p->src);
 	why = check_outer(node, tunnel, peer);
-	if (why != STEER)
+	if (unlikely(why != STEER))
 		return pass_or_drop(why);
-	if (tunnel->gue.words & GUE_CONTROL)
+	if (unlikely(tunnel->gue.words & GUE_CONTROL))
 		return reply_heartbeat(ctx, node, p, peer);
 	hops = tunnel->path.hops >> 4;
 	index = tunnel->path.hops & 0xf;
@@ -48,9 +48,9 @@ INLINE int from_peer(struct xdp_md *ctx, struct node *node, struct packet *p)
 	c = frame_of(ctx);
 	skip(&c, p->l3 + offset, 0xff);
 	why = read_inner(&c, tunnel->gue.protocol, p);
-	if (why != STEER)
+	if (unlikely(why != STEER))
 		return pass_or_drop(DROPS >> why & 1 ? why : REASON_BAD_INNER);
-	if (length != p->length + offset)
+	if (unlikely(length != p->length + offset))
 		return pass_or_drop(REASON_BAD_TUNNEL);
 
 	if (p->kind == KIND_SYN ? !half_open_only || last : p->kind == KIND_DATAGRAM && last)
@@ -120,12 +120,13 @@ INLINE int to_stack(struct xdp_md *ctx, const struct packet *p, __u64 offset, __
 	if (!from || !to || !type)
 		return pass_or_drop(REASON_SHORT);	/* unreachable: the inner packet was parsed */
 	to->macs = from->macs;
-	if (p->l3 > sizeof(struct ethhdr))
+	if (unlikely(p->l3 > sizeof(struct ethhdr))) {
 		to->tag[0] = from->tag[0];
-	if (p->l3 > sizeof(struct ethhdr) + sizeof(struct vlan))
-		to->tag[1] = from->tag[1];
+		if (p->l3 > sizeof(struct ethhdr) + sizeof(struct vlan))
+			to->tag[1] = from->tag[1];
+	}
 	*type = ip_version(p) == 4 ? be16(ETH_P_IP) : be16(ETH_P_IPV6);
-	if (bpf_xdp_adjust_head(ctx, offset))
+	if (unlikely(bpf_xdp_adjust_head(ctx, offset)))
 		return pass_or_drop(REASON_HEADROOM);
 	return pass_or_drop(reason);
 }
@@ -170,7 +171,7 @@ INLINE int to_next_hop(struct xdp_md *ctx, struct node *node, struct packet *p, 
 		ip = take(&c, sizeof(*ip));
 		if (!ip)
 			return pass_or_drop(REASON_SHORT);
-		write_outer_ip(ip, node->address.word[3], next->word[3], length);
+		write_outer_ip(ip, node->address.word[3], next->word[3], IPPROTO_UDP, length);
 	} else {
 		ip6 = take(&c, sizeof(*ip6));
 		if (!ip6)

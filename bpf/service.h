@@ -105,9 +105,9 @@ INLINE __u64 connection_hash(struct node *node, const struct service *s, const s
 	return f->hash;
 }
 
-INLINE __u64 *place_of(const struct flow *f, __u64 hash)
+INLINE __u64 *place_of(__u32 service, __u64 hash)
 {
-	__u32 place = row_of(hash), service = f->service;
+	__u32 place = row_of(hash);
 	void *ring = bpf_map_lookup_elem(&rings, &service);
 
 	return ring ? bpf_map_lookup_elem(ring, &place) : NULL;
@@ -118,16 +118,16 @@ INLINE struct backend *backend_of(__u32 number)
 	return bpf_map_lookup_elem(&backends, &number);
 }
 
-/* Returns the flag that a segment adds to the record of its connection. */
-INLINE __u32 progress_of(struct xdp_md *ctx, const struct flow *f)
+#define OPENS 1	/* the progress of a SYN */
+
+/* Returns OPENS, or the flag that a packet adds to the record of its connection. at: the offset of its TCP header. */
+INLINE __u32 progress_of(struct xdp_md *ctx, __u32 kind, __u64 at)
 {
-	struct cursor c = frame_of(ctx);
 	struct tcphdr *tcp;
 
-	if (f->kind != KIND_SEGMENT)
-		return 0;
-	skip(&c, f->tcp, 0xfff);
-	tcp = take(&c, sizeof(*tcp));
+	if (kind != KIND_SEGMENT)
+		return kind == KIND_SYN ? OPENS : 0;
+	tcp = header_at(ctx, at, sizeof(*tcp));
 	return tcp && ((__u8 *)tcp)[13] & (FIN | RST) ? RECORD_CLOSED : RECORD_ESTABLISHED;
 }
 
@@ -160,21 +160,21 @@ INLINE __u32 record_of(__u64 *hash, __u32 progress)
 	return value;
 }
 
-/* The backend of a connection whose place has two. */
-INLINE __u32 backend_of_flow(struct xdp_md *ctx, const struct flow *f, __u64 hash, __u32 current, __u32 previous)
+/* The backend of a connection whose place has two. A second call for the same packet changes nothing. */
+__attribute__((noinline)) __u32 backend_of_flow(__u64 hash, __u32 place, __u32 service, __u32 progress)
 {
+	__u32 current = place & 0xffff, previous = place >> 16, record;
 	struct backend *b;
-	__u32 record;
 
-	if (f->kind == KIND_SYN) {
+	if (progress == OPENS) {
 		b = backend_of(current);
 		write_record(&hash, current | (b ? b->life << 16 : 0));
 		return current;
 	}
-	record = record_of(&hash, progress_of(ctx, f));
+	record = record_of(&hash, progress);
 	if (record) {
 		b = backend_of(record & RECORD_BACKEND);
-		if (b && b->life == record >> 16 && b->service == f->service && b->flags & BACKEND_KEEPS)
+		if (b && b->life == record >> 16 && b->service == service && b->flags & BACKEND_KEEPS)
 			return record & RECORD_BACKEND;
 	}
 	b = backend_of(previous);
@@ -182,73 +182,82 @@ INLINE __u32 backend_of_flow(struct xdp_md *ctx, const struct flow *f, __u64 has
 }
 
 /* Fragments follow the first one, which has the ports. */
-INLINE __u32 backend_of_segment(struct xdp_md *ctx, const struct flow *f, __u64 hash, __u32 current, __u32 previous)
+INLINE __u32 backend_of_segment(struct xdp_md *ctx, const struct flow *f, __u64 hash, __u32 place)
 {
 	__u32 number;
 
 	if (f->later)
 		return owner_of_part(f->part);
-	number = backend_of_flow(ctx, f, hash, current, previous);
+	number = backend_of_flow(hash, place, f->service, progress_of(ctx, f->kind, f->tcp));
 	if (f->part)
 		remember_part(f->part, number);
 	return number;
 }
 
-INLINE void count_traffic(__u32 number, const struct flow *f)
+INLINE void count_traffic(__u32 number, __u32 length, __u32 kind)
 {
 	struct traffic *t = bpf_map_lookup_elem(&traffic, &number);
 
 	if (!t)
 		return;
 	t->packets++;
-	t->bytes += f->length;
-	t->connections += f->kind == KIND_SYN;
+	t->bytes += length;
+	if (kind == KIND_SYN)
+		t->connections++;
 }
 
-/* Writes the outer IP header; returns the position behind it. */
-INLINE void *write_outer(struct cursor *c, const struct backend *b, __u8 protocol, __u16 length,
-			 __u32 label)
+/* Bytes that a tunnel adds. outer4: the backend has an IPv4 address. */
+INLINE __u32 tunnel_size(int outer4, __u32 forward)
 {
-	struct ipv6hdr *ip6;
-	__be32 *word;
-	__u32 sum;
-
-	if (is_ipv4(&b->address)) {
-		word = take(c, sizeof(struct iphdr));
-		if (!word)
-			return NULL;
-		word[0] = be32(0x45000000) | (__u32)be16(length) << 16;
-		word[1] = be32(0x00004000);	/* never fragmented */
-		word[3] = b->source.word[3];
-		word[4] = b->address.word[3];
-		sum = halves(word[0]) + halves(word[1]) + halves(word[3]) + halves(word[4]) +
-		      halves(be32(OUTER_TTL << 24)) + (protocol << 8);
-		sum = halves(sum);
-		word[2] = be32(OUTER_TTL << 24) | (__u32)protocol << 8 |
-			  (__u32)(__u16)~halves(sum) << 16;
-		return c->at;
-	}
-	ip6 = take(c, sizeof(*ip6));
-	if (!ip6)
-		return NULL;
-	word = (void *)ip6;
-	word[0] = be32(0x60000000) | (be32(label) & be32(0xfffff));
-	ip6->payload_len = be16(length - sizeof(*ip6));
-	ip6->nexthdr = protocol;
-	ip6->hop_limit = OUTER_TTL;
-	*(struct address *)&ip6->saddr = b->source;
-	*(struct address *)&ip6->daddr = b->address;
-	return c->at;
-}
-
-/* Bytes that the tunnel to a backend adds. */
-INLINE __u32 overhead(const struct backend *b, __u32 forward)
-{
-	__u32 size = is_ipv4(&b->address) ? sizeof(struct iphdr) : sizeof(struct ipv6hdr);
+	__u32 size = outer4 ? sizeof(struct iphdr) : sizeof(struct ipv6hdr);
 
 	if (forward == FORWARD_L2)
 		return 0;
 	return forward == FORWARD_GUE ? size + sizeof(struct udphdr) + sizeof(struct gue) : size;
+}
+
+INLINE __u32 overhead(const struct backend *b, __u32 forward)
+{
+	return tunnel_size(is_ipv4(&b->address), forward);
+}
+
+INLINE void write_outer6(struct ipv6hdr *ip6, const struct backend *b, __u8 protocol, __u16 payload, __u32 label)
+{
+	const __u64 *source = (const void *)&b->source, *address = (const void *)&b->address;
+	__u64 *to = (void *)&ip6->saddr;
+
+	*(__be32 *)ip6 = be32(0x60000000) | (be32(label) & be32(0xfffff));
+	ip6->payload_len = be16(payload);
+	ip6->nexthdr = protocol;
+	ip6->hop_limit = OUTER_TTL;
+	to[0] = source[0];
+	to[1] = source[1];
+	to[2] = address[0];
+	to[3] = address[1];
+}
+
+/* Writes the tunnel_size bytes before an IP packet of that version and length. */
+INLINE void write_tunnel(void *at, const struct backend *b, int outer4, __u32 forward, int version,
+			 __u32 length, __u32 hash)
+{
+	__u8 protocol = version == 4 ? IPPROTO_IPIP : IPPROTO_IPV6;
+
+	if (forward == FORWARD_GUE) {
+		struct udphdr *udp = at + tunnel_size(outer4, FORWARD_IPIP);
+
+		length += sizeof(*udp) + sizeof(struct gue);
+		*udp = (struct udphdr){
+			.source = be16(SOURCE_PORTS | (hash & ~SOURCE_PORTS & 0xffff)),
+			.dest = TUNNEL_PORT,
+			.len = be16(length),
+		};
+		*(struct gue *)(udp + 1) = (struct gue){ .protocol = protocol };
+		protocol = IPPROTO_UDP;
+	}
+	if (outer4)
+		write_outer_ip(at, b->source.word[3], b->address.word[3], protocol, length + sizeof(struct iphdr));
+	else
+		write_outer6(at, b, protocol, length, hash);
 }
 
 /* Looks up the path in the kernel, or lets the kernel resolve the neighbour. */
@@ -286,6 +295,17 @@ INLINE int to_backend_by_kernel(struct xdp_md *ctx, struct ethhdr *eth, const st
 	return leave_to_kernel(eth, number);
 }
 
+/* Sends the frame over the path that user space resolved. */
+INLINE int send_on_path(struct xdp_md *ctx, struct ethhdr *eth, const struct backend *b)
+{
+	*(struct macs *)eth = b->macs;
+	if (unlikely(b->flags & BACKEND_TAGGED))
+		return send_tagged(ctx, b->ifindex, REASON_SERVED);
+	if (b->flags & BACKEND_BOUNCE && b->ifindex == ctx->ingress_ifindex)
+		return result_of(XDP_TX, REASON_SERVED);
+	return result_of(bpf_redirect(b->ifindex, 0), REASON_SERVED);
+}
+
 INLINE int to_backend(struct xdp_md *ctx, const struct macs *arrived, const struct backend *b,
 		      __be16 type, __u32 length, __u32 number)
 {
@@ -300,12 +320,7 @@ INLINE int to_backend(struct xdp_md *ctx, const struct macs *arrived, const stru
 		*(struct macs *)eth = *arrived;
 		return to_backend_by_kernel(ctx, eth, b, length, number);
 	}
-	*(struct macs *)eth = b->macs;
-	if (unlikely(b->flags & BACKEND_TAGGED))
-		return send_tagged(ctx, b->ifindex, REASON_SERVED);
-	if (b->flags & BACKEND_BOUNCE && b->ifindex == ctx->ingress_ifindex)
-		return result_of(XDP_TX, REASON_SERVED);
-	return result_of(bpf_redirect(b->ifindex, 0), REASON_SERVED);
+	return send_on_path(ctx, eth, b);
 }
 
 /* Sends the packet to the backend, in a tunnel or unchanged. */
@@ -314,13 +329,10 @@ INLINE int forward_to(struct xdp_md *ctx, const struct flow *f, const struct bac
 {
 	const int v4 = is_ipv4(&b->address);
 	__be16 type = f->version == 4 ? be16(ETH_P_IP) : be16(ETH_P_IPV6);
-	__u8 protocol = f->version == 4 ? IPPROTO_IPIP : IPPROTO_IPV6;
 	__u32 size = overhead(b, forward), length = f->length + size;
 	__u64 l3 = f->l3 & 0x1f;
 	struct cursor c = frame_of(ctx);
-	struct udphdr *udp;
 	struct macs arrived, *macs;
-	struct gue *gue;
 	void *ip;
 
 	macs = take(&c, sizeof(*macs));
@@ -338,23 +350,11 @@ INLINE int forward_to(struct xdp_md *ctx, const struct flow *f, const struct bac
 	if (forward == FORWARD_L2)
 		return to_backend(ctx, &arrived, b, type, length, number);
 
-	c = frame_of(ctx);
-	take(&c, sizeof(struct ethhdr));
-	udp = write_outer(&c, b, forward == FORWARD_GUE ? IPPROTO_UDP : protocol, length, f->hash);
-	if (!udp)
+	/* The longer tunnel: behind the shorter one, the bytes belong to the IP header of the packet. */
+	ip = header_at(ctx, sizeof(struct ethhdr), v4 ? tunnel_size(1, FORWARD_GUE) : tunnel_size(0, FORWARD_GUE));
+	if (!ip)
 		return pass_or_drop(REASON_HEADROOM);
-	if (forward == FORWARD_GUE) {
-		udp = take(&c, sizeof(*udp));
-		gue = take(&c, sizeof(*gue));
-		if (!udp || !gue)
-			return pass_or_drop(REASON_HEADROOM);
-		*udp = (struct udphdr){
-			.source = be16(SOURCE_PORTS | (f->hash & ~SOURCE_PORTS & 0xffff)),
-			.dest = TUNNEL_PORT,
-			.len = be16(f->length + sizeof(*udp) + sizeof(*gue)),
-		};
-		*gue = (struct gue){ .protocol = protocol };
-	}
+	write_tunnel(ip, b, v4, forward, f->version, f->length, f->hash);
 	return to_backend(ctx, &arrived, b, v4 ? be16(ETH_P_IP) : be16(ETH_P_IPV6), length, number);
 }
 
@@ -374,18 +374,18 @@ __attribute__((noinline)) int serve(struct xdp_md *ctx, struct flow *f)
 	if (!s)
 		return pass_or_drop(REASON_NO_BACKEND);
 	hash = connection_hash(node, s, f);
-	place = place_of(f, hash);
+	place = place_of(service, hash);
 	if (!place || !*place)
 		return pass_or_drop(REASON_NO_BACKEND);
 	number = *place & 0xffff;
 	if (unlikely(*place >> 16) && f->protocol == IPPROTO_TCP)
-		number = backend_of_segment(ctx, f, hash, number, *place >> 16 & 0xffff);
+		number = backend_of_segment(ctx, f, hash, *place);
 	b = backend_of(number);
 	if (!b || !number)
 		return pass_or_drop(REASON_NO_BACKEND);
 	if (unlikely(f->length + overhead(b, s->forward) > b->mtu))
 		return send_too_big(ctx, f, b->mtu - overhead(b, s->forward));
-	count_traffic(number, f);
+	count_traffic(number, f->length, f->kind);
 	if (unlikely(b->flags & BACKEND_HERE))
 		return pass_or_drop(REASON_SERVED_HERE);
 	return forward_to(ctx, f, b, number, s->forward);

@@ -52,7 +52,7 @@ INLINE int to_owner(struct xdp_md *ctx, struct node *node, struct packet *p, __u
 		ip = take(&c, sizeof(*ip));
 		if (!ip)
 			return pass_or_drop(REASON_HEADROOM);
-		write_outer_ip(ip, node->address.word[3], first->address.word[3], length);
+		write_outer_ip(ip, node->address.word[3], first->address.word[3], IPPROTO_UDP, length);
 	} else {
 		ip6 = take(&c, sizeof(*ip6));
 		if (!ip6)

@@ -44,7 +44,7 @@ INLINE int read_vip6(struct cursor *c, struct ipv6hdr *ip, struct packet *p)
 
 INLINE int is_at(const struct served *s, __u32 port, __u32 protocol)
 {
-	return s->protocol == protocol && (s->port == port || !s->port);
+	return (s->port == port || !s->port) && s->protocol == protocol;
 }
 
 INLINE __u64 service_of(const struct served *s)
@@ -52,15 +52,21 @@ INLINE __u64 service_of(const struct served *s)
 	return s->service | (__u64)s->flags << 32;
 }
 
-/* The verifier checks this loop separately, instead of once per kind of packet. */
-__attribute__((noinline)) __u64 served_after_first(struct vip *vip, __u32 port, __u32 protocol)
+/* As served_at, from an entry on, and without a call. */
+INLINE __u64 search_ports(const struct vip *vip, __u32 first, __u32 port, __u32 protocol)
 {
-	if (!vip)
-		return NOT_SERVED;
-	for (__u32 i = 1; i < VIP_PORTS && i < vip->ports; i++)
+	const __u32 ports = vip->ports;
+
+	for (__u32 i = first; i < VIP_PORTS && i < ports; i++)
 		if (is_at(&vip->port[i], port, protocol))
 			return service_of(&vip->port[i]);
 	return NOT_SERVED;
+}
+
+/* The verifier checks this loop separately, instead of once per kind of packet. */
+__attribute__((noinline)) __u64 served_after_first(struct vip *vip, __u32 port, __u32 protocol)
+{
+	return vip ? search_ports(vip, 1, port, protocol) : NOT_SERVED;
 }
 
 /* Returns the service at a port (0: the workers), and SERVED_* << 32. */

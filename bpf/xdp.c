@@ -13,15 +13,17 @@
  *	relay.h		4. packets from other nodes
  *	flow_owner.h	5. whether this node has the connection, and which packets wait
  *	tunnel_tx.h	6. sending to another node
+ *	shortcut.h	steps 1 and 2 for plain packets, and their way to the backends of L4 services
  *	holder.h	step 3 for connections that have outlasted the owners of their row
  *	nat_owner.h	steps 3 and 5 for NAT services
  *	links.h		step 6 through VLANs, bonds and bridges
  */
 #include "capture.h"
-#include "ingress.h"
 #include "relay.h"
+#include "shortcut.h"
 
 INLINE int steer(struct xdp_md *ctx, struct node *node);
+INLINE int read_any(struct xdp_md *ctx, struct node *node, struct cursor c, struct packet *p, __u64 *served);
 
 SEC("xdp.frags")
 int steer_packet(struct xdp_md *ctx)
@@ -43,40 +45,58 @@ INLINE int steer(struct xdp_md *ctx, struct node *node)
 {
 	struct cursor c = frame_of(ctx);
 	struct packet p;
-	struct ipv6hdr *ip6;
-	struct iphdr *ip;
-	int why = REASON_NOT_IP, dropped;
-	__be16 type;
+	__u64 served;
+	int result;
 
 	p.tcp = 0;
 	p.part = 0;
 	keep_in_memory(&p);
-	type = take_ethernet(&c, &p);
+	if (likely(is_plain(c, node, 4)))
+		result = shortcut(ctx, node, c, &p, &served, 4);
+	else if (is_plain(c, node, 6))
+		result = shortcut(ctx, node, c, &p, &served, 6);
+	else
+		result = read_any(ctx, node, c, &p, &served);
+	if (result != STEER)
+		return result;
+	if (unlikely(node->flags & NODE_GUARDED)) {
+		result = guard(&p.src, p.kind);
+		if (result)
+			return result;
+	}
+	return from_client(ctx, node, &p, served);
+}
+
+/* Steps 1 and 2. Returns the result for a frame, or STEER if it has set p and served for step 3. */
+INLINE int read_any(struct xdp_md *ctx, struct node *node, struct cursor c, struct packet *p, __u64 *served)
+{
+	__be16 type = take_ethernet(&c, p);
+	int why = REASON_NOT_IP;
+	struct ipv6hdr *ip6;
+	struct iphdr *ip;
+
 	if (likely(type == be16(ETH_P_IP))) {
 		ip = take(&c, sizeof(*ip));
 		if (ip)
-			why = parse_tunnel4(&c, node, ip, &p);
-		if (likely(why == NOT_TUNNEL))
-			why = read_vip4(&c, ip, &p);
+			why = parse_tunnel4(&c, node, ip, p);
+		if (why == NOT_TUNNEL)
+			why = read_vip4(&c, ip, p);
 	} else if (type == be16(ETH_P_IPV6)) {
 		ip6 = take(&c, sizeof(*ip6));
 		if (ip6)
-			why = parse_tunnel6(&c, node, ip6, &p);
-		if (likely(why == NOT_TUNNEL))
-			why = read_vip6(&c, ip6, &p);
+			why = parse_tunnel6(&c, node, ip6, p);
+		if (why == NOT_TUNNEL)
+			why = read_vip6(&c, ip6, p);
 	}
-	if (why == TUNNEL)
-		return from_peer(ctx, node, &p);
+	if (likely(why == TUNNEL))
+		return result_only(from_peer(ctx, node, p));
 	if (unlikely(why == ICMP_TO_NODE))
-		return learn_path_mtu(ctx, p.l3);
+		return result_only(learn_path_mtu(ctx, p->l3));
 	if (why != STEER)
 		return pass_or_drop(why);
-	if (unlikely(node->flags & NODE_GUARDED)) {
-		dropped = guard(&p.src, p.kind);
-		if (dropped)
-			return dropped;
-	}
-	return from_client(ctx, node, &p);
+	hide_from_verifier(node, &p->l3);	/* one path for the verifier, with and without VLAN tags */
+	*served = served_by(p);
+	return STEER;
 }
 
 char LICENSE[] SEC("license") = "Dual BSD/GPL";
