@@ -229,6 +229,35 @@ type Objects = datapathObjects
 // Spec returns the compiled programs and maps, not yet loaded.
 func Spec() (*ebpf.CollectionSpec, error) { return loadDatapath() }
 
+// Programs that only some hosts need.
+const (
+	SteerPacket   = datapathProgSteerPacket
+	UnwrapPacket  = datapathProgUnwrapPacket
+	SteerSocket   = datapathProgSteerSocket
+	FindNeighbour = datapathProgFindNeighbour
+)
+
+// Load loads the maps and programs of spec. A program that was deleted from spec is nil.
+func Load(spec *ebpf.CollectionSpec, options ebpf.CollectionOptions) (o Objects, err error) {
+	c, err := ebpf.NewCollectionWithOptions(spec, options)
+	if err != nil {
+		return o, err
+	}
+	defer c.Close()
+	if err := c.Assign(&o.datapathMaps); err != nil {
+		return o, err
+	}
+	o.datapathPrograms = datapathPrograms{
+		SteerPacket:   c.DetachProgram(SteerPacket),
+		UnwrapPacket:  c.DetachProgram(UnwrapPacket),
+		SteerSocket:   c.DetachProgram(SteerSocket),
+		ProtectSocket: c.DetachProgram(datapathProgProtectSocket),
+		FindNeighbour: c.DetachProgram(FindNeighbour),
+		StartClock:    c.DetachProgram(datapathProgStartClock),
+	}
+	return o, nil
+}
+
 // AddressOf converts an address to the form in the maps.
 func AddressOf(a netip.Addr) Address { return a.As16() }
 

@@ -1,6 +1,12 @@
 package l4
 
-import "github.com/cirque-lb/lb/bpf"
+import (
+	"slices"
+
+	"github.com/cilium/ebpf"
+
+	"github.com/cirque-lb/lb/bpf"
+)
 
 // Writes returns the number of writes of the last Apply.
 func Writes(d *Datapath) int {
@@ -83,4 +89,18 @@ func LoopsRunForAnHour(d *Datapath) {
 	if err := d.kernel.LoopHeartbeat.Put(uint32(0), monotonic()+3600e9); err != nil {
 		panic(err)
 	}
+}
+
+// Programs returns the names of the loaded programs that only some hosts need.
+func Programs(d *Datapath) (names []string) {
+	k := d.kernel
+	for name, p := range map[string]*ebpf.Program{
+		bpf.SteerPacket: k.SteerPacket, bpf.UnwrapPacket: k.UnwrapPacket, bpf.SteerSocket: k.SteerSocket, bpf.FindNeighbour: k.FindNeighbour,
+	} {
+		if p != nil {
+			names = append(names, name)
+		}
+	}
+	slices.Sort(names)
+	return names
 }

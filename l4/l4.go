@@ -197,7 +197,7 @@ func (d *Datapath) load() (why string) {
 	if err := p.open(); err != nil {
 		return err.Error()
 	}
-	k, adopted, err := p.load()
+	k, adopted, err := p.load(d.options)
 	if err != nil {
 		return err.Error()
 	}

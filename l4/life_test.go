@@ -55,6 +55,36 @@ func TestTheNextDaemonAdoptsPinnedState(t *testing.T) {
 	}
 }
 
+func TestADaemonLoadsOnlyTheProgramsThatItCanAttach(t *testing.T) {
+	t.Parallel()
+	s := newSite(t, 1)
+	n := s.nodes[0]
+	s.arriveAt(n)
+	s.steer(s.only(n))
+	c, eth0 := s.dial(vip4), n.options.Interfaces
+	for _, step := range []struct {
+		interfaces, announce []string
+		want                 string
+	}{
+		{nil, nil, "steer_socket"},
+		{nil, eth0, "find_neighbour steer_socket"},
+		{eth0, nil, "find_neighbour steer_packet steer_socket"},
+	} {
+		s.check(n.datapath.Close())
+		n.options.Interfaces, n.options.Announce = step.interfaces, step.announce
+		n.open()
+		n.apply()
+		if got := strings.Join(l4.Programs(n.datapath), " "); got != step.want {
+			t.Errorf("%+v: loaded %s", step, got)
+		}
+		if r := n.datapath.Report(); !r.Adopted || !r.Sockets.Steered || (attached(n) != 0) != (step.interfaces != nil) {
+			t.Errorf("%+v: XDP program %d, %+v", step, attached(n), r)
+		}
+		c.echo()
+		s.dial(vip4)
+	}
+}
+
 // attached returns the id of the XDP program on a node's eth0.
 func attached(n *node) (id uint32) {
 	n.site.check(n.ns.Do(func() error {

@@ -4,6 +4,7 @@ import (
 	"errors"
 	"fmt"
 	"io/fs"
+	"maps"
 	"os"
 	"path/filepath"
 	"strings"
@@ -11,6 +12,8 @@ import (
 
 	"github.com/cilium/ebpf"
 	"golang.org/x/sys/unix"
+
+	"github.com/cirque-lb/lb/bpf"
 )
 
 // pins is the directory of the pinned maps and links of a datapath: map_rows, link_xdp_eth0
@@ -84,13 +87,14 @@ func onBPFFS(path string) bool {
 	return unix.Statfs(path, &s) == nil && s.Type == unix.BPF_FS_MAGIC
 }
 
-// load loads the programs with the pinned maps, and pins the maps that are new. It reports
-// whether pinned maps existed.
-func (p pins) load() (*kernel, bool, error) {
+// load loads the programs that o needs with the pinned maps, and pins the maps that are new. It
+// reports whether pinned maps existed.
+func (p pins) load(o Options) (*kernel, bool, error) {
 	spec, err := ownSpec()
 	if err != nil {
 		return nil, false, err
 	}
+	maps.DeleteFunc(spec.Programs, func(name string, _ *ebpf.ProgramSpec) bool { return !o.needs(name) })
 	pinned, err := p.maps(spec)
 	defer func() {
 		for _, m := range pinned {
@@ -101,7 +105,7 @@ func (p pins) load() (*kernel, bool, error) {
 		return nil, false, err
 	}
 	k := new(kernel)
-	if err := spec.LoadAndAssign(&k.Objects, &ebpf.CollectionOptions{MapReplacements: pinned}); err != nil {
+	if k.Objects, err = bpf.Load(spec, ebpf.CollectionOptions{MapReplacements: pinned}); err != nil {
 		return nil, false, fmt.Errorf("load the programs: %w", err)
 	}
 	if err := p.pinMaps(k, pinned); err != nil {
@@ -113,6 +117,22 @@ func (p pins) load() (*kernel, bool, error) {
 		return nil, false, err
 	}
 	return k, len(pinned) > 0, nil
+}
+
+// needs reports whether a Datapath can ever attach a program. The verifier needs about 0.3 s
+// for steer_packet. All maps are loaded in any case, so the layout does not depend on the options.
+func (o Options) needs(program string) bool {
+	switch program {
+	case bpf.SteerPacket:
+		return !o.Backend && len(o.Interfaces) > 0
+	case bpf.UnwrapPacket:
+		return o.Backend
+	case bpf.FindNeighbour:
+		return !o.Backend && len(o.Interfaces)+len(o.Announce) > 0
+	case bpf.SteerSocket:
+		return !o.Backend
+	}
+	return true
 }
 
 // maps opens the pinned maps. They must match spec.
@@ -163,12 +183,12 @@ func (k *kernel) maps() map[string]*ebpf.Map {
 // last program.
 func (p pins) remove() error {
 	links, _ := filepath.Glob(filepath.Join(p.dir, "link_*"))
-	maps, _ := filepath.Glob(filepath.Join(p.dir, "map_*"))
+	pinned, _ := filepath.Glob(filepath.Join(p.dir, "map_*"))
 	var errs []error
 	for _, path := range links {
 		errs = append(errs, detachPinned(path))
 	}
-	for _, path := range maps {
+	for _, path := range pinned {
 		errs = append(errs, os.Remove(path))
 	}
 	if err := errors.Join(errs...); err != nil {
