@@ -103,9 +103,7 @@ func stateOf(l *lab) string {
 		}
 		shelved := 0
 		for i := range e.IdleByThread {
-			e.IdleByThread[i].Mu.Lock()
-			shelved += len(e.IdleByThread[i].Conns)
-			e.IdleByThread[i].Mu.Unlock()
+			shelved += e.IdleByThread[i].Len()
 		}
 		if open, idle := e.Open.Load(), e.Idle.Load(); open != idle || int(idle) != shelved {
 			return fmt.Sprintf("%s: %d open, %d idle, %d in shards", e.Key.Address, open, idle, shelved)

@@ -114,6 +114,7 @@ var permittedImports = map[string]struct {
 	"l7/internal/sticky":       {project: withParts("httpmsg", "config", "l7")},
 	"health/internal/database": {project: []string{"config"}},
 
+	"l7/internal/idle":       {project: []string{}},
 	"l7/internal/proxyproto": {project: []string{}},
 	"l7/internal/record":     {project: []string{}},
 	"l7/internal/tlsconn":    {project: withParts("loop record", "l7/share")},
@@ -137,7 +138,7 @@ var permittedImports = map[string]struct {
 	// Features are above the engine: it must import none of the packages after it.
 	"l7/internal/handover": {project: withParts("loop quota tlsconn", ".", "l7", "l7/h1", "l7/h2")},
 	"l7/internal/engine": {project: withParts("accesslog balance certs ejection failures freelist grpc handover heldbody httpfield httpmsg "+
-		"loop memory places poolview proxyproto quota redact route slowstart spans sticky tally tlsconn tracing trust waitqueue",
+		"idle loop memory places poolview proxyproto quota redact route slowstart spans sticky tally tlsconn tracing trust waitqueue",
 		".", "config", "config/matchtext", "internal/poison", "l7", "l7/h1", "l7/h2", "l7/share")},
 	"l7/internal/snapshot": {project: withParts("certs engine failures httpfield httpmsg redact route trust",
 		"config", "internal/netlist", "l7")},

@@ -11,10 +11,9 @@ import (
 // Watched implements loop.Watcher: an idle connection was closed, or received unexpected
 // bytes. Another thread may have taken it in the meantime.
 func (c *ClientH1) Watched() {
-	if !c.Endpoint.IdleByThread[c.Thread.Index].remove(c) {
+	if c.Endpoint.IdleByThread[c.Thread.Index].Remove(&c.Endpoint.Idle, func(other *ClientH1) bool { return other == c }) == nil {
 		return
 	}
-	c.Endpoint.Idle.Add(-1)
 	if c.Endpoint.secure != nil {
 		c.unwatch() // read it first: it may only be a session ticket
 		c.returnToPool()

@@ -6,7 +6,6 @@ import (
 
 	"github.com/cirque-lb/lb/config"
 	"github.com/cirque-lb/lb/l7/h1"
-	"github.com/cirque-lb/lb/l7/internal/failures"
 )
 
 func TestAnnouncedIdleTimeoutsAreRespected(t *testing.T) {
@@ -21,8 +20,7 @@ func TestAnnouncedIdleTimeoutsAreRespected(t *testing.T) {
 		if got := conn.expiry(); got != c.most {
 			t.Errorf("timeout=%d: expires after %v, want %v", c.announced, got, c.most)
 		}
-		s := idleConnections{Conns: []*ClientH1{conn}}
-		if taken := s.takeNewest(proxiedClient{}, c.most+time.Millisecond, new(failures.IdleTimeoutEstimate)) != nil; taken != (c.most == time.Minute) {
+		if taken := conn.isUsable(proxiedClient{}, c.most+time.Millisecond); taken != (c.most == time.Minute) {
 			t.Errorf("timeout=%d: taken after %v: %v", c.announced, c.most, taken)
 		}
 	}

@@ -8,6 +8,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/cirque-lb/lb/config"
+	"github.com/cirque-lb/lb/l7"
 )
 
 func TestManyEndpointsAreSweptInSeveralSteps(t *testing.T) {
@@ -112,7 +113,7 @@ func TestTheNewestIdleConnectionIsUsedFirst(t *testing.T) {
 		e.AddIdle(c, limits)
 	}
 	for i := 2; i >= 0; i-- {
-		if got := e.takeIdle(th, proxiedClient{}); got != all[i] {
+		if got := e.takeIdle(th, backendWith(limits), proxiedClient{}); got != all[i] {
 			t.Fatalf("%d was not the next", i)
 		}
 	}
@@ -125,7 +126,7 @@ func TestTheNewestIdleConnectionIsUsedFirst(t *testing.T) {
 	if !all[0].Conn.Closed() || !all[1].Conn.Closed() || all[2].Conn.Closed() || e.Idle.Load() != 1 || e.Open.Load() != 1 {
 		t.Errorf("closed: %v %v %v, %d idle", all[0].Conn.Closed(), all[1].Conn.Closed(), all[2].Conn.Closed(), e.Idle.Load())
 	}
-	if e.takeIdle(th, proxiedClient{source: netip.MustParseAddrPort("192.0.2.1:1")}) != nil {
+	if e.takeIdle(th, backendWith(limits), proxiedClient{source: netip.MustParseAddrPort("192.0.2.1:1")}) != nil {
 		t.Error("a connection that is another client's was given away")
 	}
 	limits.Idle = 1
@@ -133,4 +134,8 @@ func TestTheNewestIdleConnectionIsUsedFirst(t *testing.T) {
 	if e.Idle.Load() != 1 {
 		t.Errorf("%d are kept idle", e.Idle.Load())
 	}
+}
+
+func backendWith(limits *config.PoolLimits) *Backend {
+	return &Backend{Pool: &Pool{Pool: l7.Pool{Config: &config.Pool{Connections: *limits}}}, Load: new(load)}
 }

@@ -78,6 +78,7 @@ func (t *Thread) Expired(*loop.Timer) {
 	}
 	if t.sweepNext == len(all) {
 		t.sweepNext = 0
+		t.Loop.ForgetStolen()
 		t.sweepBound()
 		t.prewarm()
 		for _, f := range t.sweepers {
@@ -123,7 +124,7 @@ func (t *Thread) connect(x *Exchange, b *Backend, newConnection bool) (Upstream,
 	}
 	newConnection = newConnection || httpmsg.HasConnectionCredentials(x.Session.Request.Header) // the backend may close a used one during the sign-in
 	for !newConnection {
-		c := e.takeIdle(t, e.proxiedClient(x.Session.Request))
+		c := e.takeIdle(t, b, e.proxiedClient(x.Session.Request))
 		if c == nil {
 			break
 		}

@@ -6,9 +6,7 @@ import (
 	"io"
 	"math"
 	"net/netip"
-	"slices"
 	"strings"
-	"sync"
 	"sync/atomic"
 	"time"
 
@@ -17,6 +15,7 @@ import (
 	"github.com/cirque-lb/lb/config"
 	"github.com/cirque-lb/lb/l7"
 	"github.com/cirque-lb/lb/l7/internal/failures"
+	"github.com/cirque-lb/lb/l7/internal/idle"
 	"github.com/cirque-lb/lb/l7/internal/loop"
 	"github.com/cirque-lb/lb/l7/internal/places"
 	"github.com/cirque-lb/lb/l7/internal/tlsconn"
@@ -44,7 +43,6 @@ type endpointKey struct {
 // endpoint is a cache miss.
 type Endpoint struct {
 	IdleByThread []idleConnections
-	Idle         atomic.Int64
 	Open         atomic.Int64 // connections, including the idle ones
 	// staleBefore is a loop time. Connections that were opened before it serve no further
 	// request. 0: there are none.
@@ -54,36 +52,31 @@ type Endpoint struct {
 	Reachability failures.Reachability
 	idleTimeout  failures.IdleTimeoutEstimate
 	Queue        waitqueue.Queue
+	LongLived    atomic.Int64 // open connections that atLimit ignores by default
 	Key          endpointKey
 
 	Remote             loop.Remote
 	places             atomic.Pointer[places.Count] // mirrors Open, once a pool sets per_backend
-	LongLived          atomic.Int64                 // open connections that atLimit ignores by default
 	Prewarming         atomic.Int64                 // prewarmed connections that are being opened
 	lastGoawayRequests atomic.Int32                 // requests on the last HTTP/2 connection that the backend ended by GOAWAY
 	longestAccepted    failures.HeadLimit           // see h2_client_solo.go
 	requestLimit       atomic.Int32                 // requests after which the backend ends an HTTP/2 connection; 0: unknown or no limit
 	listing            uint32                       // Engine.listings when a configuration last contained it; Engine.Mu guards it
+
+	Idle idle.Count // places in the stacks; the number of idle connections unless the endpoint isRoomy
 }
 
-// idleConnections is the stack of the idle connections of a thread. The newest one is
-// used next, so that the others reach their idle time-out.
+// idleConnections is the stack of the idle connections of a thread. It fills a cache line.
 type idleConnections struct {
-	Mu    sync.Mutex // guards conns and the connections in it
-	Conns []*ClientH1
+	idle.Stack[*ClientH1]
 	// No connection expires before nextExpiry, and none was opened before sweptStale (see
 	// Endpoint.staleBefore). Only the thread uses these two.
 	nextExpiry time.Duration
 	sweptStale int64
-	first      [2]*ClientH1 // memory of conns while there are few; fills a cache line
 }
 
 func newEndpoint(key endpointKey, threads int) (*Endpoint, error) {
 	e := &Endpoint{Key: key, IdleByThread: make([]idleConnections, threads)}
-	for i := range e.IdleByThread {
-		s := &e.IdleByThread[i]
-		s.Conns = s.first[:0]
-	}
 	if path, ok := strings.CutPrefix(key.Address, "unix:"); ok {
 		e.Remote.Path = path
 		return e, nil
@@ -113,20 +106,27 @@ func (e *Endpoint) AddIdle(c *ClientH1, limits *config.PoolLimits) {
 	if e.Key.sendsProxyHeader && e.Idle.Load() >= int64(limits.Idle) {
 		e.evict(c.Thread) // the client of the oldest one may be gone
 	}
-	if e.Retired.Load() || e.isStale(c.OpenedAt) || e.Idle.Load() >= int64(limits.Idle) || c.Transport.Buffered() > 0 ||
+	if e.Retired.Load() || e.isStale(c.OpenedAt) || c.Transport.Buffered() > 0 ||
 		!limits.DefaultPerBackend && e.leavesPlace(c.Thread, limits) {
 		c.Close()
 		return
 	}
 	c.idleSince = c.Thread.Loop.Now()
 	c.watchIdle()
-	e.Idle.Add(1)
 	s := &e.IdleByThread[c.Thread.Index]
 	s.nextExpiry = min(s.nextExpiry, c.expiry())
-	s.Mu.Lock()
-	s.Conns = append(s.Conns, c)
-	s.Mu.Unlock()
+	if !s.Push(&e.Idle, c.Thread.Index, c, limits.Idle, e.isRoomy(limits)) {
+		c.unwatch()
+		c.Close()
+		return
+	}
 	e.wakeQueue(c.Thread)
+}
+
+// isRoomy reports whether e is so far from its limits that no decision needs the exact number of idle connections.
+func (e *Endpoint) isRoomy(limits *config.PoolLimits) bool {
+	return limits.DefaultPerBackend && !e.Key.sendsProxyHeader &&
+		e.Open.Load()-e.LongLived.Load() <= int64(min(limits.Idle, limits.PerBackend)/2)
 }
 
 // leavesPlace reports whether a connection must close for other processes, which cannot use it or close it.
@@ -142,118 +142,72 @@ func (e *Endpoint) leavesPlace(t *Thread, limits *config.PoolLimits) bool {
 // evict closes the oldest idle connection of t, or one of another thread. It reports
 // whether there was one.
 func (e *Endpoint) evict(t *Thread) bool {
-	if c := e.IdleByThread[t.Index].takeOldest(); c != nil {
-		e.Idle.Add(-1)
+	if c := e.IdleByThread[t.Index].Evict(&e.Idle, nil); c != nil {
 		c.Close()
 		return true
 	}
-	for i := range e.IdleByThread {
-		if i != t.Index && e.evictFrom(&e.IdleByThread[i], t) {
+	for from := range e.Idle.Holders(t.Index, len(e.IdleByThread)) {
+		fd := -1
+		if c := e.IdleByThread[from].Evict(&e.Idle, func(c *ClientH1) { fd = c.Conn.Steal() }); c != nil {
+			c.Conn.ForgetLater()
+			unix.Close(fd)
+			e.connectionClosed(t)
 			return true
 		}
 	}
 	return false
 }
 
-// takeOldest removes and returns the oldest connection, or returns nil.
-func (s *idleConnections) takeOldest() (c *ClientH1) {
-	s.Mu.Lock()
-	defer s.Mu.Unlock()
-	if len(s.Conns) > 0 {
-		c = s.Conns[0]
-		s.Conns = slices.Delete(s.Conns, 0, 1)
-	}
-	return c
+// wantsSpare reports whether a thread that often takes connections from others should open its own. A backend with
+// few requests at a time keeps its few connections.
+func (b *Backend) wantsSpare() bool {
+	const fewRequests, perThread, perRequest = 2, 4, 2
+	e, active := b.Endpoint, b.Load.Active.Load()
+	return active > fewRequests && e.Open.Load()-e.LongLived.Load() < perThread*int64(len(e.IdleByThread))+perRequest*active
 }
 
-// evictFrom closes the oldest connection of another thread. As after steal, the loop of
-// that thread removes it later.
-func (e *Endpoint) evictFrom(s *idleConnections, t *Thread) bool {
-	s.Mu.Lock()
-	if len(s.Conns) == 0 {
-		s.Mu.Unlock()
-		return false
-	}
-	c := s.Conns[0]
-	s.Conns = slices.Delete(s.Conns, 0, 1)
-	fd := c.Conn.Steal()
-	s.Mu.Unlock()
-	e.Idle.Add(-1)
-	c.Thread.Loop.Post(c.Conn.Forget)
-	unix.Close(fd)
-	e.connectionClosed(t)
-	return true
-}
-
-// takeIdle returns an idle connection, which is then on the loop of t. It prefers the
-// thread's own ones. It returns nil if no connection is suitable.
-func (e *Endpoint) takeIdle(t *Thread, client proxiedClient) *ClientH1 {
-	if e.Idle.Load() == 0 {
-		return nil
-	}
-	s := &e.IdleByThread[t.Index]
-	s.Mu.Lock()
-	c := s.takeNewest(client, t.Loop.Now(), &e.idleTimeout)
-	s.Mu.Unlock()
-	if c != nil {
-		e.Idle.Add(-1)
+// takeIdle returns an idle connection to b, which is then on the loop of t. It prefers the thread's own ones. It
+// returns nil if no connection is suitable, or if the thread should open one.
+func (e *Endpoint) takeIdle(t *Thread, b *Backend, client proxiedClient) *ClientH1 {
+	own, limits, now := &e.IdleByThread[t.Index], &b.Pool.Config.Connections, t.Loop.Now()
+	usable := func(c *ClientH1) bool { return c.isUsable(client, now) }
+	roomy := e.isRoomy(limits) // otherwise a kept place would wake a waiter for which there is no connection
+	if c := own.Take(&e.Idle, roomy && limits.MinIdle == 0, usable); c != nil {
 		c.unwatch()
 		return c
 	}
-	for i := range e.IdleByThread {
-		if i == t.Index {
-			continue
-		}
-		if c := e.steal(&e.IdleByThread[i], t, client); c != nil {
+	if roomy && own.StealsOften(now) && b.wantsSpare() {
+		return nil
+	}
+	for from := range e.Idle.Holders(t.Index, len(e.IdleByThread)) {
+		if c := e.steal(from, t, roomy, usable); c != nil {
+			own.CountSteal(now)
 			return c
 		}
 	}
 	return nil
 }
 
-// takeNewest removes the newest connection that can serve a request of this client now.
-func (s *idleConnections) takeNewest(client proxiedClient, now time.Duration, r *failures.IdleTimeoutEstimate) *ClientH1 {
-	for i := len(s.Conns) - 1; i >= 0; i-- {
-		c := s.Conns[i]
-		if (client == proxiedClient{} || c.proxiedClient == client) && !(c.afterHEAD && now-c.idleSince < unexpectedBodyWait) &&
-			c.surelyOpen(now) && !r.ExpiresSoon(now-c.idleSince) && !c.Endpoint.isStale(c.OpenedAt) {
-			s.Conns = slices.Delete(s.Conns, i, i+1)
-			return c
-		}
-	}
-	return nil
+// isUsable reports whether an idle connection can serve a request of this client now.
+func (c *ClientH1) isUsable(client proxiedClient, now time.Duration) bool {
+	return (client == proxiedClient{} || c.proxiedClient == client) && !(c.afterHEAD && now-c.idleSince < unexpectedBodyWait) &&
+		c.surelyOpen(now) && !c.Endpoint.idleTimeout.ExpiresSoon(now-c.idleSince) && !c.Endpoint.isStale(c.OpenedAt)
 }
 
 // unexpectedBodyWait is how long a connection is unused after a response to HEAD. Some
 // backends send a body then, which would be taken for the next response.
 const unexpectedBodyWait = 50 * time.Millisecond
 
-// remove removes c and reports whether it was still there.
-func (s *idleConnections) remove(c *ClientH1) bool {
-	s.Mu.Lock()
-	defer s.Mu.Unlock()
-	i := slices.Index(s.Conns, c)
-	if i < 0 {
-		return false
-	}
-	s.Conns = slices.Delete(s.Conns, i, i+1)
-	return true
-}
-
 // steal moves an idle connection of another thread to the loop of t. The other loop gets
 // no more events of the file descriptor, and removes its connection object later.
-func (e *Endpoint) steal(s *idleConnections, t *Thread, client proxiedClient) *ClientH1 {
+func (e *Endpoint) steal(from int, t *Thread, roomy bool, usable func(*ClientH1) bool) *ClientH1 {
 	for {
-		s.Mu.Lock()
-		c := s.takeNewest(client, t.Loop.Now(), &e.idleTimeout)
+		fd := -1
+		c := e.IdleByThread[from].Steal(&e.Idle, from, roomy, usable, func(c *ClientH1) { fd = c.Conn.Steal() })
 		if c == nil {
-			s.Mu.Unlock()
 			return nil
 		}
-		fd := c.Conn.Steal()
-		s.Mu.Unlock()
-		e.Idle.Add(-1)
-		c.Thread.Loop.Post(c.Conn.Forget)
+		c.Conn.ForgetLater()
 		if !IsSilent(fd) { // the backend closed it or sent something meanwhile
 			unix.Close(fd)
 			e.connectionClosed(t)
@@ -308,24 +262,22 @@ func IsSilent(fd int) bool {
 func (e *Endpoint) sweep(t *Thread) {
 	e.drainStale(t)
 	s, now, staleBefore, retired := &e.IdleByThread[t.Index], t.Loop.Now(), e.staleBefore.Load(), e.Retired.Load()
+	if e.Idle.Load() > e.Open.Load()-e.LongLived.Load() { // a thread keeps the place of a closed connection
+		s.ReturnPlaces(&e.Idle)
+	}
 	retired = retired || e.Idle.Load() > 0 && e.places.Load().IsWanted()
 	if now <= s.nextExpiry && staleBefore == s.sweptStale && !retired {
 		return
 	}
 	s.nextExpiry, s.sweptStale = math.MaxInt64, staleBefore
-	s.Mu.Lock()
-	var old []*ClientH1
-	s.Conns = slices.DeleteFunc(s.Conns, func(c *ClientH1) bool {
+	old := s.Remove(&e.Idle, func(c *ClientH1) bool {
 		if expiry := c.expiry(); !retired && int64(c.OpenedAt) >= staleBefore && now <= expiry {
 			s.nextExpiry = min(s.nextExpiry, expiry)
 			return false
 		}
-		old = append(old, c)
 		return true
 	})
-	s.Mu.Unlock()
 	for _, c := range old {
-		e.Idle.Add(-1)
 		c.Close()
 	}
 }

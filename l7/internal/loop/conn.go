@@ -342,11 +342,29 @@ func (c *Conn) Adopt(l *Loop, fd int, u User, wasDialed bool, written uint64, un
 }
 
 // Steal is the first half of Release, for another thread: epoll stops watching the
-// descriptor. The thread of the loop has to call Forget, and must not use the connection
-// otherwise.
+// descriptor. The thread of the loop must not use the connection any more. The caller
+// calls ForgetLater.
 func (c *Conn) Steal() int {
 	_ = c.loop.control(unix.EPOLL_CTL_DEL, int(c.fd), 0, 0, 0)
 	return int(c.fd)
+}
+
+// ForgetLater makes the next ForgetStolen call Forget. Any thread may call it. It does not wake the loop.
+func (c *Conn) ForgetLater() {
+	c.loop.mu.Lock()
+	defer c.loop.mu.Unlock()
+	c.loop.stolen = append(c.loop.stolen, c)
+}
+
+// ForgetStolen removes the connections of ForgetLater. A user of Steal calls it periodically.
+func (l *Loop) ForgetStolen() {
+	l.mu.Lock()
+	stolen := l.stolen
+	l.stolen = nil
+	l.mu.Unlock()
+	for _, c := range stolen {
+		c.Forget()
+	}
 }
 
 // Forget is the second half of Release: it removes the connection from the loop.

@@ -83,6 +83,7 @@ type Loop struct {
 	mu      sync.Mutex
 	pacers  []chan<- struct{} // see Pacer; guarded by mu
 	posted  []func()          // by other threads; guarded by mu
+	stolen  []*Conn           // see ForgetLater; guarded by mu
 	running []func()          // swapped with posted, so that neither allocates
 
 	lastTurn     atomic.Int64 // copy of now for other threads; in a sleep, its planned end
@@ -145,6 +146,7 @@ func New() (*Loop, error) {
 // Close closes a loop that does not run, with all its connections and listeners. Their
 // users are not called.
 func (l *Loop) Close() {
+	l.ForgetStolen()
 	for _, page := range l.table {
 		for i := range page {
 			if c, ok := page[i].target.(interface{ abandon() }); ok {
