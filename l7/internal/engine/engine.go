@@ -67,6 +67,7 @@ type Engine struct {
 	lingering      map[string]bool // pools with a load of a removed backend that still had requests
 	listings       uint32          // calls of retireEndpoints
 	Loads          map[lb.BackendID]*load
+	lastLoad       int                        // number of the newest load
 	fenced         map[lb.BackendID]lb.Reason // see upstream_fence.go; replaced, never changed
 	budgets        map[string]*failures.RetryBudget
 	FilterTimes    map[string]*tally.PhaseTimes

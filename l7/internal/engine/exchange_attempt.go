@@ -137,7 +137,7 @@ func (x *Exchange) connect(b *Backend) {
 		x.pickByBalancer()
 		return
 	}
-	b.Load.Requests.Add(1)
+	x.Thread.Backends.Request(&b.Load.Backend, b.Load.number)
 	if x.trace != nil {
 		x.beginAttemptSpan(b)
 	}

@@ -8,6 +8,9 @@ import (
 // In a pool with thousands of backends, each cache line of a backend is a cache miss.
 func TestARequestReadsFewCacheLinesOfABackend(t *testing.T) {
 	const line = 64
+	if size, at := unsafe.Sizeof(load{}), unsafe.Offsetof(load{}.Active); size%line != 0 || at != line {
+		t.Errorf("load has %d bytes, and Active is at offset %d: it shares a line with fields that requests only read", size, at)
+	}
 	var (
 		e Endpoint
 		l load

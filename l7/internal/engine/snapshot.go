@@ -125,7 +125,8 @@ func (en *Engine) load(id lb.BackendID) *load {
 	en.Mu.Lock()
 	defer en.Mu.Unlock()
 	if en.Loads[id] == nil {
-		en.Loads[id] = new(load)
+		en.lastLoad++
+		en.Loads[id] = &load{number: en.lastLoad}
 	}
 	return en.Loads[id]
 }

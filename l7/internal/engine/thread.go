@@ -46,6 +46,7 @@ type Thread struct {
 	requests      atomic.Int64 // in progress
 	Counts        tally.Connections
 	Tally         tally.Tally
+	Backends      tally.Batch
 	scratchRecord accesslog.Record // memory for Exchange.outcome
 	recorder      accesslog.Recorder
 	traces        freelist.List[requestTrace, *requestTrace]
@@ -79,6 +80,7 @@ func (t *Thread) Expired(*loop.Timer) {
 	if t.sweepNext == len(all) {
 		t.sweepNext = 0
 		t.Loop.ForgetStolen()
+		t.Backends.Reset()
 		t.sweepBound()
 		t.prewarm()
 		for _, f := range t.sweepers {

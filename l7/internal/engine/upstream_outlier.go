@@ -6,35 +6,30 @@ import (
 	"github.com/cirque-lb/lb"
 	"github.com/cirque-lb/lb/config"
 	"github.com/cirque-lb/lb/l7"
-	"github.com/cirque-lb/lb/l7/internal/balance"
 	"github.com/cirque-lb/lb/l7/internal/failures"
-	"github.com/cirque-lb/lb/l7/internal/tally"
 )
-
-// responseStats has the latency and the failures of a backend, for the balancer and the
-// outlier detector of its pool. It survives reloads, as load does.
-type responseStats struct {
-	FailureStreak  failures.FailureStreak // if the pool has an outlier policy
-	Latency        balance.Latency        // if the balancer needs it
-	FirstByteTimes tally.Histogram        // time to the response's head
-}
 
 // failureLatency is the minimum latency of a failed attempt. A backend that refuses
 // connections at once must not appear to be fast.
 const failureLatency = time.Second
 
+// checkStatusStep is the resolution of LastCheckStatus, whose cache line each request reads.
+const checkStatusStep = 20 * time.Millisecond
+
 // observeResponse records the response's head in the statistics of the backend.
 func (x *Exchange) observeResponse(res *l7.Response) {
 	b := x.Backend
 	b.Endpoint.Reachability.Responded()
-	b.Load.FirstByteTimes.Observe(x.respondedAt - x.attemptedAt)
+	x.Thread.Backends.Response(&b.Load.Backend, b.Load.number, x.respondedAt-x.attemptedAt)
 	b.observeLatency(x.respondedAt, x.respondedAt-x.attemptedAt)
 	failed := res.Status >= 500 || b.Pool.Config.Protocol == config.GRPC && res.Header.Get("grpc-status") == "14"
 	if failed {
 		b.Load.failed()
 	}
 	if len(b.Pool.checkStatuses) > 0 && b.Pool.checkStatuses.Contains(res.Status) {
-		b.Load.LastCheckStatus.Store(int64(x.respondedAt))
+		if last := time.Duration(b.Load.LastCheckStatus.Load()); last == 0 || x.respondedAt-last > checkStatusStep {
+			b.Load.LastCheckStatus.Store(int64(x.respondedAt))
+		}
 	}
 	b.observeOutcome(x.Thread, failed)
 }

@@ -13,6 +13,7 @@ import (
 	"github.com/cirque-lb/lb/l7/internal/balance"
 	"github.com/cirque-lb/lb/l7/internal/failures"
 	"github.com/cirque-lb/lb/l7/internal/places"
+	"github.com/cirque-lb/lb/l7/internal/tally"
 )
 
 // Pool is a pool of a configuration, with its backends.
@@ -39,18 +40,22 @@ type Backend struct {
 	requests, connections *places.Count // of the node; nil unless the pool sets that limit
 }
 
-// load counts the requests of a worker process to a backend. It survives reloads. As in
-// endpoint, the fields that each request uses come first.
+// load counts the requests of a worker process to a backend. It survives reloads. Requests
+// read its first cache line, and write the second one.
 type load struct {
-	Active   atomic.Int64
-	Pending  atomic.Int64 // requests in the queue of the endpoint
-	Requests atomic.Uint64
-	drained  atomic.Bool // an operator or a fence keeps new requests away
-	responseStats
-
+	Pending         atomic.Int64           // requests in the queue of the endpoint
+	drained         atomic.Bool            // an operator or a fence keeps new requests away
+	FailureStreak   failures.FailureStreak // if the pool has an outlier policy
 	Failures        atomic.Uint64
 	LastCheckStatus atomic.Int64  // loop time of the last status in Pool.checkStatuses; 0: none
 	places          *places.Count // mirrors Active; Engine.Mu guards it
+	number          int           // for tally.Batch
+	_               [16]byte
+
+	Active  atomic.Int64
+	Latency balance.Latency // if the balancer needs it
+	tally.Backend
+	_ [16]byte // a size that the allocator aligns to cache lines
 }
 
 func (l *load) Begin()  { l.Active.Add(1); l.Requests.Add(1) }

@@ -19,6 +19,7 @@ func Collect(en *engine.Engine) stats.Stats {
 	for _, t := range en.Threads {
 		s.Requests += t.Requests()
 		t.Tally.AddCanaries(&s)
+		t.Backends.Flush()
 	}
 	en.Mu.Lock()
 	defer en.Mu.Unlock()
