@@ -58,6 +58,7 @@ type Engine struct {
 	Blocking     share.Counter  // phases of filters that run off the loops
 	Access       *accesslog.Log // nil if none is written
 	Breakdowns   tally.Breakdowns
+	attempts     failures.Batches // for the budgets of retries
 
 	Mu             sync.Mutex // guards the fields below
 	Snapshot       *Snapshot
@@ -86,7 +87,7 @@ func New(o Options) (*Engine, error) {
 	p := &Engine{
 		options: o, Log: o.Log,
 		endpoints: map[endpointKey]*Endpoint{}, Loads: map[lb.BackendID]*load{}, budgets: map[string]*failures.RetryBudget{}, FilterTimes: map[string]*tally.PhaseTimes{},
-		SlowStarts: slowstart.Starts{}, Handshakes: tlsconn.NewHandshakeGate(),
+		SlowStarts: slowstart.Starts{}, Handshakes: tlsconn.NewHandshakeGate(), attempts: make(failures.Batches, o.Threads),
 	}
 	if err := p.openLimits(o.Limits); err != nil {
 		return nil, err

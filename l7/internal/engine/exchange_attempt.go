@@ -52,7 +52,7 @@ func (x *Exchange) dispatch() {
 func (x *Exchange) dispatchTo(pool *Pool) {
 	x.SetPool(pool)
 	x.dispatchedAt = x.Thread.Loop.Now()
-	pool.budget.Request(x.dispatchedAt)
+	x.Thread.Engine.attempts.Request(x.Thread.Index, pool.budget, pool.Index, x.dispatchedAt)
 	x.attempt()
 }
 
@@ -80,7 +80,7 @@ func (x *Exchange) attempt() {
 	if p := x.Pool(); p != nil && p.Config.Fallback != "" {
 		if to := x.View.FallBack(x.Thread, p, &x.triedCandidates); to != p {
 			x.SetPool(to)
-			to.budget.Request(x.Thread.Loop.Now())
+			x.Thread.Engine.attempts.Request(x.Thread.Index, to.budget, to.Index, x.Thread.Loop.Now())
 		}
 	}
 	x.pickPhases(0)

@@ -91,7 +91,8 @@ func (x *Exchange) mayRetry(e *l7.Error) bool {
 		x.unprocessedAttempts++ // counts neither in retry.attempts nor in the budget
 		return true
 	}
-	return x.attemptsLeft() && x.Pool().budget.Retry(x.Thread.Loop.Now(), x.Session.ShareOwner().Network, float64(x.Route.Config.Retry.Budget))
+	t, share := x.Thread, float64(x.Route.Config.Retry.Budget)
+	return x.attemptsLeft() && t.Engine.attempts.Retry(t.Index, x.Pool().budget, t.Loop.Now(), x.Session.ShareOwner().Network, share)
 }
 
 // maxUnprocessed limits the free retries of a request, see retryIsFree.

@@ -16,8 +16,9 @@ const (
 // window of ten seconds and the one before. The retries of the client network with the most do not
 // count against others, so that one client whose requests fail cannot use up their retries.
 type RetryBudget struct {
-	window   atomic.Int64 // number of the current window
-	requests [2]atomic.Int64
+	window    atomic.Int64 // number of the current window
+	requests  [2]atomic.Int64
+	collected atomic.Int64 // loop time before which Batches.Retry does not read the batches of other threads again
 
 	mu      sync.Mutex
 	retries [2]windowRetries
@@ -51,11 +52,8 @@ func (b *RetryBudget) currentWindow(now time.Duration) int64 {
 	return w
 }
 
-// Request counts a first attempt.
-func (b *RetryBudget) Request(now time.Duration) { b.requests[b.currentWindow(now)&1].Add(1) }
-
-// Retry counts a retry for a client network and returns true, unless the budget is exhausted.
-func (b *RetryBudget) Retry(now time.Duration, network netip.Addr, share float64) bool {
+// retry counts a retry for a client network and returns true, unless the budget is exhausted.
+func (b *RetryBudget) retry(now time.Duration, network netip.Addr, share float64) bool {
 	w := b.currentWindow(now)
 	requests := b.requests[0].Load() + b.requests[1].Load()
 	b.mu.Lock()
