@@ -8,7 +8,7 @@
 //
 // All methods of balancers may be called concurrently. Besides the candidates' own load
 // counters, threads share at most one atomic counter: round_robin, least_request and ewma use
-// it for each pick, maglev and ring_hash only under load.
+// it for each run of Turns, maglev and ring_hash only under load.
 //
 // Outliers decides which failing backends are ejected. SlowStartShare returns the share of
 // the weight that a new backend gets.
@@ -43,6 +43,7 @@ type PickOptions struct {
 	Key      uint64        // for maglev and ring_hash: picks with the same key get the same candidate
 	Now      time.Duration // for ewma: time on the clock of Latency.Observe
 	Excluded []int         // indices of candidates that Pick must not return
+	Turns    *Turns        // of the calling thread; nil: each pick writes the shared counter
 }
 
 func (o *PickOptions) excludes(i int) bool {

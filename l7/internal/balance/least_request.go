@@ -44,7 +44,7 @@ func (c *twoChoices) pickBetter(o *PickOptions, worse func(i, j int) bool) int {
 	if len(c.index) == 0 {
 		return -1
 	}
-	i, ok := c.turn(o.Random)
+	i, ok := c.turn(o)
 	if !ok {
 		i = c.draw.pick(o.Random)
 	}

@@ -11,9 +11,14 @@ import "sync/atomic"
 // weights no candidate is skipped.
 type roundRobin struct {
 	set
-	max     uint64
-	turns   []uint16 // all picks of max rounds, if most candidates are skipped; nil if few are
-	counter atomic.Uint64
+	max   uint64
+	turns []uint16 // all picks of max rounds, if most candidates are skipped; nil if few are
+	id    uint64
+	first atomic.Uint64 // the first turn
+
+	_       [56]byte      // each pick reads the fields above
+	counter atomic.Uint64 // turns taken
+	_       [56]byte
 }
 
 func newRoundRobin(candidates []Candidate) Balancer {
@@ -23,7 +28,7 @@ func newRoundRobin(candidates []Candidate) Balancer {
 }
 
 func (r *roundRobin) init(candidates []Candidate) {
-	r.set = newSet(candidates)
+	r.set, r.id = newSet(candidates), lastID.Add(1)
 	divisor := uint64(0)
 	for _, w := range r.weight {
 		divisor = gcd(divisor, w)
@@ -85,7 +90,7 @@ func gcd(a, b uint64) uint64 {
 	return a
 }
 
-// maxTurns limits how often a Pick increments the counter.
+// maxTurns limits the turns that a Pick takes.
 const maxTurns = 4096
 
 func (r *roundRobin) Pick(o PickOptions) int {
@@ -93,7 +98,7 @@ func (r *roundRobin) Pick(o PickOptions) int {
 		return -1
 	}
 	for range maxTurns {
-		i, ok := r.turn(o.Random)
+		i, ok := r.turn(&o)
 		if !ok {
 			continue
 		}
@@ -106,16 +111,22 @@ func (r *roundRobin) Pick(o PickOptions) int {
 	return r.firstAllowed(below(o.Random, len(r.index)), &o)
 }
 
-// turn increments the counter and returns the candidate that has this turn, as an index in
-// set. It returns false if the candidate is skipped in this round.
+// take takes n consecutive turns, and returns the number of those before them.
 //
 // The first turn is random. A balancer is built again whenever a candidate goes up or down. If
 // all began with the same turn, the first candidates would get more requests than the last.
-func (r *roundRobin) turn(random uint64) (i int, ok bool) {
-	if r.counter.Load() == 0 {
-		r.counter.CompareAndSwap(0, random>>32)
+func (r *roundRobin) take(n, random uint64) uint64 {
+	if r.first.Load() == 0 && r.counter.Load() == 0 {
+		r.first.CompareAndSwap(0, random>>32)
 	}
-	turn, n := r.counter.Add(1)-1, uint64(len(r.index))
+	return r.counter.Add(n) - n
+}
+
+// turn returns the candidate that has the next turn, as an index in set. It returns false if the candidate is
+// skipped in this round.
+func (r *roundRobin) turn(o *PickOptions) (i int, ok bool) {
+	turn, n := o.Turns.next(r, o), uint64(len(r.index))
+	turn += r.first.Load()
 	if r.turns != nil {
 		return int(r.turns[turn%uint64(len(r.turns))]), true
 	}

@@ -10,6 +10,7 @@ import (
 	"github.com/cirque-lb/lb/l7"
 	"github.com/cirque-lb/lb/l7/h1"
 	"github.com/cirque-lb/lb/l7/internal/accesslog"
+	"github.com/cirque-lb/lb/l7/internal/balance"
 	"github.com/cirque-lb/lb/l7/internal/freelist"
 	"github.com/cirque-lb/lb/l7/internal/httpmsg"
 	"github.com/cirque-lb/lb/l7/internal/loop"
@@ -47,6 +48,7 @@ type Thread struct {
 	Counts        tally.Connections
 	Tally         tally.Tally
 	Backends      tally.Batch
+	turns         balance.Turns
 	scratchRecord accesslog.Record // memory for Exchange.outcome
 	recorder      accesslog.Recorder
 	traces        freelist.List[requestTrace, *requestTrace]

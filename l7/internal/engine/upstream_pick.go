@@ -15,7 +15,7 @@ import (
 // It returns nil if the pool has no backend.
 func (v *View) Pick(t *Thread, p *Pool, client keySource, tried *[]int) *Backend {
 	c := &v.PoolViews[p.Index]
-	options := balance.PickOptions{Random: rand.Uint64(), Now: t.Loop.Now(), Excluded: *tried}
+	options := balance.PickOptions{Random: rand.Uint64(), Now: t.Loop.Now(), Excluded: *tried, Turns: &t.turns}
 	if c.UsesHash {
 		var ok bool
 		if options.Key, ok = client.HashKey(p.Config.Hash); !ok {
