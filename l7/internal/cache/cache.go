@@ -27,6 +27,7 @@ type Cache struct {
 // If shared is nil, the cache creates its own memory when a route needs it.
 func New(en *engine.Engine, channel *peers.Channel, shared *os.File, disks []Disk) *Cache {
 	c := &Cache{OwnerWait: DefaultOwnerWait, engine: en, peers: channel, Memory: sharedMemory{shared: shared, disks: disks, log: en.Log}}
+	c.Memory.threads = len(en.Threads)
 	for _, t := range en.Threads {
 		c.Threads = append(c.Threads, &thread{Thread: t, cache: c, fromOwners: map[*fetch]struct{}{}})
 	}

@@ -275,7 +275,7 @@ func (r *Reader) look(now time.Time) (cachestore.Object, cachestore.State) {
 	if r.explains {
 		return r.cache.Store.Peek(r.key, now)
 	}
-	return r.cache.Store.Find(r.key, now)
+	return r.cache.Store.FindFor(r.thread.Index, r.key, now)
 }
 
 func isStored(s cachestore.State) bool { return s == cachestore.Filling || s == cachestore.Whole }

@@ -38,9 +38,10 @@ func OwnCacheSize(c *config.Config) int64 {
 
 // sharedMemory is the store of a proxy.
 type sharedMemory struct {
-	shared *os.File // from Options
-	disks  []Disk   // from Options
-	log    *slog.Logger
+	shared  *os.File // from Options
+	disks   []Disk   // from Options
+	threads int
+	log     *slog.Logger
 
 	mu    sync.Mutex
 	Store *cachestore.Store // nil if no route has had a cache
@@ -71,7 +72,7 @@ func (m *sharedMemory) open(size int64) (*cachestore.Store, error) {
 	if err != nil {
 		return nil, err
 	}
-	m.Store, err = cachestore.Open(f, disks...)
+	m.Store, err = cachestore.OpenFor(m.threads, f, disks...)
 	return m.Store, err
 }
 

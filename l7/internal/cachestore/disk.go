@@ -248,7 +248,7 @@ func (s *Store) hasOther(hash uint64, fetched int64) bool {
 		if e.kind() != kindStored {
 			return true
 		}
-		o, valid, changed := s.pin(&b[i], e)
+		o, valid, changed := s.pin(0, &b[i], e)
 		if changed {
 			return true
 		}

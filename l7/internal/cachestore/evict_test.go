@@ -27,7 +27,7 @@ func TestAReaderNoticesThatTheSegmentWasReused(t *testing.T) {
 	if !s.free(segment) {
 		t.Fatal("a segment without readers is not free")
 	}
-	if _, _, changed := s.pin(place, seen); !changed { // R2, R3
+	if _, _, changed := s.pin(0, place, seen); !changed { // R2, R3
 		t.Error("the reader reads a segment that is used again")
 	}
 

@@ -217,7 +217,7 @@ func (f *Fill) replaceOld(e entry) bool {
 		if now.kind() != kindStored || !now.matches(f.hash) {
 			continue
 		}
-		state, o := s.resolve(&b[i], now, f.hash, f.key, f.started)
+		state, o := s.resolve(0, &b[i], now, f.hash, f.key, f.started)
 		if state != Filling && state != Whole {
 			continue
 		}
@@ -263,7 +263,7 @@ func (f *Fill) Object() Object {
 	o := f.head.Object
 	if o.s != nil {
 		o.uncounted = true
-		o.s.pins[o.segment].Add(1)
+		o.s.pinCount(o.lane, o.segment).Add(1)
 	}
 	return o
 }

@@ -11,9 +11,14 @@ import (
 //
 // A key begins with the URL: scheme, host, path and query. Further bytes that select the
 // response follow a zero byte. Purge orders look at the URL.
-func (s *Store) Find(key []byte, now time.Time) (Object, State) { return s.find(key, now, true) }
+func (s *Store) Find(key []byte, now time.Time) (Object, State) { return s.find(0, key, now, true) }
 
-func (s *Store) find(key []byte, now time.Time, count bool) (Object, State) {
+// FindFor is Find with the pins of a thread. Any thread may release the object.
+func (s *Store) FindFor(thread int, key []byte, now time.Time) (Object, State) {
+	return s.find(uint8(thread%len(s.lanes)), key, now, true)
+}
+
+func (s *Store) find(lane uint8, key []byte, now time.Time, count bool) (Object, State) {
 	hash := s.header.seed.Sum(key)
 	b := s.bucket(hash)
 	other := Missing
@@ -22,7 +27,7 @@ func (s *Store) find(key []byte, now time.Time, count bool) (Object, State) {
 		if !e.matches(hash) {
 			continue
 		}
-		state, o := s.resolve(&b[i], e, hash, key, now)
+		state, o := s.resolve(lane, &b[i], e, hash, key, now)
 		if o.s != nil {
 			if count {
 				remember(&b[i], o.entry())
@@ -38,7 +43,7 @@ func (s *Store) find(key []byte, now time.Time, count bool) (Object, State) {
 
 // resolve returns the state of the key by an entry with its tag: Missing if the entry belongs
 // to another key or is void. A returned object is pinned.
-func (s *Store) resolve(at *atomic.Uint64, e entry, hash uint64, key []byte, now time.Time) (State, Object) {
+func (s *Store) resolve(lane uint8, at *atomic.Uint64, e entry, hash uint64, key []byte, now time.Time) (State, Object) {
 	for range 8 { // the maintenance or a writer may replace the record meanwhile
 		switch e.kind() {
 		case kindClaimed:
@@ -52,7 +57,7 @@ func (s *Store) resolve(at *atomic.Uint64, e entry, hash uint64, key []byte, now
 			}
 			return Missing, Object{}
 		case kindStored:
-			o, valid, changed := s.pin(at, e)
+			o, valid, changed := s.pin(lane, at, e)
 			if changed {
 				if e = entry(at.Load()); !e.matches(hash) {
 					return Missing, Object{}
@@ -81,18 +86,20 @@ func (s *Store) resolve(at *atomic.Uint64, e entry, hash uint64, key []byte, now
 
 // pin returns the record that an entry refers to and keeps its segment: steps R2 and R3 of
 // index.go. changed: the entry is another one now.
-func (s *Store) pin(at *atomic.Uint64, e entry) (o Object, valid, changed bool) {
+func (s *Store) pin(lane uint8, at *atomic.Uint64, e entry) (o Object, valid, changed bool) {
 	segment := e.segment()
 	if int(segment) >= len(s.segments) {
 		return Object{}, false, false
 	}
-	s.pins[segment].Add(1)
+	pins := s.pinCount(lane, segment)
+	pins.Add(1)
 	if !entry(at.Load()).same(e) {
-		s.pins[segment].Add(^uint32(0))
+		pins.Add(^uint32(0))
 		return Object{}, false, true
 	}
 	if o, valid = s.object(segment, e.offset()); !valid {
-		s.pins[segment].Add(^uint32(0))
+		pins.Add(^uint32(0))
 	}
+	o.lane = lane
 	return o, valid, false
 }

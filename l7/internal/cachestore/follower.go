@@ -56,7 +56,7 @@ func (p Progress) State() State { return p.state }
 
 // Progress looks at the fetch of a key by another process, whose progress Follow does not report.
 func (s *Store) Progress(key []byte, now time.Time) Progress {
-	o, state := s.find(key, now, false)
+	o, state := s.find(0, key, now, false)
 	if o.s == nil {
 		return Progress{state: state, invalid: s.InvalidatedAt(key)}
 	}

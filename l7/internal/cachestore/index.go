@@ -195,7 +195,7 @@ func (s *Store) occupied(b *bucket, own *atomic.Uint64, hash uint64, key []byte,
 		if !e.matches(hash) {
 			continue
 		}
-		if state, o := s.resolve(at, e, hash, key, now); state != Missing {
+		if state, o := s.resolve(0, at, e, hash, key, now); state != Missing {
 			o.Release()
 			return state
 		}

@@ -6,7 +6,7 @@ import "time"
 
 // Peek is Find without counting a hit.
 func (s *Store) Peek(key []byte, now time.Time) (Object, State) {
-	o, state := s.find(key, now, false)
+	o, state := s.find(0, key, now, false)
 	o.uncounted = true
 	return o, state
 }

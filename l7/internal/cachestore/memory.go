@@ -155,9 +155,9 @@ type Store struct {
 	outbox     []atomic.Uint64 // see outbox.go
 	peers      []peer
 
-	process int             // this process's entry in processes
-	owner   uint64          // marks what belongs to this process, see process.go
-	pins    []atomic.Uint32 // of this process, by segment
+	process int    // this process's entry in processes
+	owner   uint64 // marks what belongs to this process, see process.go
+	lanes   []lane // the first one is the entry of this process
 
 	claims  atomic.Uint64 // see claimNumber
 	copier  *Writer       // of the maintenance
@@ -220,11 +220,15 @@ var ErrLayout = errors.New("the cache memory has another layout")
 // Open maps the memory behind f for this process and starts its maintenance. The caller keeps
 // f, and may close it. ErrLayout means that the caller has to create a new memory. All processes
 // pass the same disks.
-func Open(f *os.File, disks ...Disk) (*Store, error) {
+func Open(f *os.File, disks ...Disk) (*Store, error) { return OpenFor(1, f, disks...) }
+
+// OpenFor is Open for a process with several threads that call FindFor.
+func OpenFor(threads int, f *os.File, disks ...Disk) (*Store, error) {
 	s, err := attach(f, disks...)
 	if err != nil {
 		return nil, err
 	}
+	s.addLanes(threads)
 	s.openDisks(disks)
 	s.maintain()
 	s.stopped.Go(s.runMaintenance)

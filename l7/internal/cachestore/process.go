@@ -4,6 +4,7 @@ import (
 	"errors"
 	"fmt"
 	"os"
+	"slices"
 	"sync/atomic"
 	"unsafe"
 
@@ -47,21 +48,51 @@ func (s *Store) join() error {
 		if !s.lock(i) {
 			continue
 		}
-		s.bury(i)
-		p := &s.processes[i]
-		p.pid.Store(uint64(os.Getpid()))
-		p.used.Store(1)
+		s.occupyEntry(i)
 		s.process = i
-		s.owner = ownerOf(i, p.life.Load())
-		s.pins = s.pinsOf(i)
+		s.owner = ownerOf(i, s.processes[i].life.Load())
 		return nil
 	}
 	return fmt.Errorf("open the cache memory: %w: all %d entries for processes are used", errors.ErrUnsupported, maxProcesses)
 }
 
+// A lane is an entry in which a process counts pins. With one lane per thread, a hit writes no cache line that other
+// threads write. For other processes a lane is a process that only reads.
+type lane struct {
+	entry int
+	pins  []atomic.Uint32 // by segment
+}
+
+// maxLanes bounds the lanes of a process, because each maintenance tests the lock of each one.
+const maxLanes = 64
+
+// addLanes takes entries until the process has n lanes. It leaves half of the entries to processes; if the others are
+// used, threads share lanes.
+func (s *Store) addLanes(n int) {
+	for i := maxProcesses - 1; i >= maxProcesses/2 && len(s.lanes) < min(n, maxLanes); i-- {
+		if i != s.process && s.lock(i) {
+			s.occupyEntry(i)
+		}
+	}
+}
+
+// occupyEntry makes an entry a lane of this process, which holds its lock.
+func (s *Store) occupyEntry(i int) {
+	s.bury(i)
+	s.processes[i].pid.Store(uint64(os.Getpid()))
+	s.processes[i].used.Store(1)
+	s.lanes = append(s.lanes, lane{i, s.pinsOf(i)})
+}
+
+func (s *Store) pinCount(lane uint8, segment uint32) *atomic.Uint32 {
+	return &s.lanes[lane].pins[segment]
+}
+
 func (s *Store) leave() {
-	s.bury(s.process)
-	s.unlock(s.process)
+	for _, l := range s.lanes {
+		s.bury(l.entry)
+		s.unlock(l.entry)
+	}
 }
 
 // bury ends all that an abandoned entry owned. The caller holds its lock. A process that is
@@ -81,7 +112,8 @@ func (s *Store) bury(i int) {
 // buryDead looks for entries whose process ended without leaving.
 func (s *Store) buryDead() {
 	for i := range s.processes {
-		if i != s.process && s.processes[i].used.Load() != 0 && s.lock(i) {
+		isOwn := func(l lane) bool { return l.entry == i } // the process would get its own lock again
+		if s.processes[i].used.Load() != 0 && !slices.ContainsFunc(s.lanes, isOwn) && s.lock(i) {
 			s.bury(i)
 			s.unlock(i)
 		}

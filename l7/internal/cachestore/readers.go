@@ -126,6 +126,6 @@ func (o Object) InOnePiece() bool { return o.Size() <= int64(o.inline) }
 
 // Old returns the object that a refresh replaces. The caller releases it.
 func (f *Fill) Old() Object {
-	f.old.s.pins[f.old.segment].Add(1)
+	f.old.s.pinCount(f.old.lane, f.old.segment).Add(1)
 	return f.old
 }

@@ -83,7 +83,8 @@ type Object struct {
 	inline  uint32 // bytes of the body that fit into the record
 	segment uint32
 
-	uncounted bool // reading its slices does not count as a hit
+	lane      uint8 // has the pin
+	uncounted bool  // reading its slices does not count as a hit
 }
 
 // entry is the index entry of the object.
@@ -118,7 +119,7 @@ func (s *Store) objectAt(segment uint32, at int64, shape shape, inline uint32) O
 // Release allows the store to reuse the memory of the object.
 func (o Object) Release() {
 	if o.s != nil {
-		o.s.pins[o.segment].Add(^uint32(0))
+		o.s.pinCount(o.lane, o.segment).Add(^uint32(0))
 	}
 }
 

@@ -11,6 +11,7 @@ type Slice struct {
 	at      int64
 	size    uint32
 	segment uint32
+	lane    uint8 // has the pin
 }
 
 // Bytes returns the part. It is valid until Release.
@@ -23,7 +24,7 @@ func (p Slice) Bytes() []byte {
 
 // From returns the part without its first n bytes. It has a pin of its own.
 func (p Slice) From(n int64) Slice {
-	p.s.pins[p.segment].Add(1)
+	p.s.pinCount(p.lane, p.segment).Add(1)
 	p.at, p.size = p.at+n, p.size-uint32(n)
 	return p
 }
@@ -41,7 +42,7 @@ func (p Slice) File() (fd int, offset int64) {
 // Release allows the store to reuse the memory of the part.
 func (p Slice) Release() {
 	if p.s != nil {
-		p.s.pins[p.segment].Add(^uint32(0))
+		p.s.pinCount(p.lane, p.segment).Add(^uint32(0))
 	}
 }
 
@@ -55,11 +56,11 @@ func (o Object) Body(offset int64) (Slice, bool) {
 	}
 	number, start, _ := o.slice(offset)
 	if number < 0 {
-		o.s.pins[o.segment].Add(1) // the object's own pin proves that the segment is there
-		return Slice{o.s, o.at + int64(o.shape.body) + offset, uint32(min(size, int64(o.inline)) - offset), o.segment}, true
+		o.s.pinCount(o.lane, o.segment).Add(1) // the object's own pin proves that the segment is there
+		return Slice{o.s, o.at + int64(o.shape.body) + offset, uint32(min(size, int64(o.inline)) - offset), o.segment, o.lane}, true
 	}
 	key := sliceKey(o.r.version, number)
-	p, _ := o.s.find(key[:], time.Time{}, !o.uncounted)
+	p, _ := o.s.find(o.lane, key[:], time.Time{}, !o.uncounted)
 	if p.s == nil {
 		return Slice{}, false
 	}
@@ -69,7 +70,7 @@ func (o Object) Body(offset int64) (Slice, bool) {
 		p.Release()
 		return Slice{}, false
 	}
-	return Slice{o.s, p.at + int64(p.shape.body) + within, uint32(n), p.segment}, true
+	return Slice{o.s, p.at + int64(p.shape.body) + within, uint32(n), p.segment, p.lane}, true
 }
 
 // slice returns the number, the start and the longest end of the slice that has the byte at

@@ -61,7 +61,7 @@ func (s *Store) Objects() iter.Seq[Object] {
 				if e.kind() != kindStored {
 					continue
 				}
-				o, valid, _ := s.pin(&s.index[i][j], e)
+				o, valid, _ := s.pin(0, &s.index[i][j], e)
 				if !valid {
 					continue
 				}
