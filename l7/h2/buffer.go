@@ -91,7 +91,11 @@ func (b *buffer) release() {
 	if cap(b.b) > 4*bufferSize {
 		return // a burst has enlarged it: leave it to the garbage collector
 	}
+	b.empty()
+	buffers.Put(b)
+}
+
+func (b *buffer) empty() {
 	b.b = b.b[:0]
 	poison.Bytes(b.b)
-	buffers.Put(b)
 }

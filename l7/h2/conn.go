@@ -10,6 +10,7 @@ import (
 // Conn is one HTTP/2 connection. It is not safe for concurrent use.
 type Conn struct {
 	config  *Config
+	spares  *Spares // nil: none
 	handler Handler
 	now     Now
 	err     *ConnError
@@ -291,14 +292,14 @@ func (c *Conn) dropAll(err error) {
 // outputBuffer returns the output for appending.
 func (c *Conn) outputBuffer() []byte {
 	if c.output == nil {
-		c.output = takeBuffer()
+		c.output = c.spares.takeBuffer()
 	}
 	return c.output.b
 }
 
 func (c *Conn) releaseOut() {
 	if c.output != nil {
-		c.output.release()
+		c.spares.putBuffer(c.output)
 		c.output, c.outputWritten = nil, 0
 	}
 }

@@ -88,7 +88,7 @@ func (s *Stream) Tunnel() { s.flags |= tunnel }
 
 // add creates a stream.
 func (c *Conn) add(id uint32) *Stream {
-	s := streamPool.Get().(*Stream)
+	s := c.spares.takeStream()
 	s.id, s.openedAt = id, c.now
 	s.length = -1
 	s.sendWindow = int64(c.peerWindow)
@@ -118,7 +118,7 @@ func (c *Conn) reap() {
 	for i, s := range c.retired {
 		clear(s.trailers)
 		*s = Stream{trailers: s.trailers[:0]}
-		streamPool.Put(s)
+		c.spares.putStream(s)
 		c.retired[i] = nil
 	}
 	c.retired = c.retired[:0]

@@ -162,6 +162,7 @@ func (t *Thread) ImportBackend(s *handover.Backend, all []*Exchange, states []*h
 		pings: failures.PingBudget{Spent: h.Pings, LastAt: now - h.PingAge, Opened: h.PingOpened}}
 	c.transport = s.Socket.AttachBackend(t.Loop, &c.socket, c, s.Written)
 	c.conn = h2.Import(h.Conn, c, now)
+	c.conn.UseSpares(&c.thread.SparesH2)
 	c.conn.Drain()
 	for i, x := range all {
 		r, a := c.newRequest(x), &states[i].Attempt

@@ -9,6 +9,7 @@ import (
 	"github.com/cirque-lb/lb/config"
 	"github.com/cirque-lb/lb/l7"
 	"github.com/cirque-lb/lb/l7/h1"
+	"github.com/cirque-lb/lb/l7/h2"
 	"github.com/cirque-lb/lb/l7/internal/accesslog"
 	"github.com/cirque-lb/lb/l7/internal/balance"
 	"github.com/cirque-lb/lb/l7/internal/freelist"
@@ -30,6 +31,7 @@ type Thread struct {
 	exchanges      freelist.List[Exchange, *Exchange]
 	responseStates freelist.List[responseState, *responseState]
 	H2             threadH2
+	SparesH2       h2.Spares
 	queuePlaces    freelist.List[waitqueue.Entry, *waitqueue.Entry]
 	Active         []*Exchange                            // exchanges in progress
 	Copies         share.Counter                          // mirrored requests among them
@@ -83,6 +85,7 @@ func (t *Thread) Expired(*loop.Timer) {
 		t.sweepNext = 0
 		t.Loop.ForgetStolen()
 		t.Backends.Reset()
+		t.SparesH2.Trim()
 		t.sweepBound()
 		t.prewarm()
 		for _, f := range t.sweepers {

@@ -60,6 +60,7 @@ func (t *Thread) serveH2(tr loop.Transport, cl *Client, seen []byte) {
 	c := &ServerH2{transport: tr, thread: t, client: cl, idleSince: t.Loop.Now(), partialSince: -1}
 	limits := &t.Engine.View.Load().Config.Limits
 	c.conn = h2.New(&h2.Config{Streams: uint32(cl.maxStreams()), HeaderList: uint32(limits.Head), Fields: limits.Fields, Connect: true}, c)
+	c.conn.UseSpares(&c.thread.SparesH2)
 	tr.SetUser(c)
 	t.Clients.add(c)
 	c.setTimer()

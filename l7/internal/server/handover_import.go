@@ -201,6 +201,7 @@ func (t *Thread) adoptH2(from *handover.Client, cl *Client) *ServerH2 {
 	c := &ServerH2{thread: t, client: cl, idleSince: now - h.IdleFor, partialSince: -1, goawayFirst: h.GoawayFirst, responseRead: h.ResponseRead}
 	c.transport = from.Socket.AttachClient(t.Loop, new(loop.Conn), c)
 	c.conn = h2.Import(h.Conn, c, now)
+	c.conn.UseSpares(&c.thread.SparesH2)
 	c.conn.Each(func(s *h2.Stream) {
 		st := c.newStream()
 		st.link(s)
