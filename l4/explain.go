@@ -95,6 +95,10 @@ func (e *Explanation) explainChain(d *Datapath) {
 
 // explainSlot repeats the decisions of bpf/socket.c.
 func (e *Explanation) explainSlot(d *Datapath, hash uint64) {
+	if leavesSlotsToQueues(d.steering) {
+		e.because("if a listener is bound to %s, the receive queue of a new connection selects its slot", e.Tuple.Dst)
+		return
+	}
 	bind, value, ok := d.bindOf(e.Tuple.Dst)
 	if !ok {
 		e.because("no listener of lbd is bound to %s on this node: the kernel handles the packet", e.Tuple.Dst)

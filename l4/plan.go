@@ -80,7 +80,16 @@ func (p *planner) plan(s steering.Steering, have tables) (tables, error) {
 		return tables{}, err
 	}
 	want.node = p.planNode(s, have, want)
+	if leavesSlotsToQueues(s) {
+		clear(want.binds)
+	}
 	return want, nil
+}
+
+// leavesSlotsToQueues reports whether sk_lookup passes all connections to the programs of the sockets. It does not on a
+// node with tunnels: many network cards put all tunnel packets of a peer into one queue.
+func leavesSlotsToQueues(s steering.Steering) bool {
+	return len(s.Tags) == 0 && len(s.Binds) > 0 && !slices.ContainsFunc(s.Binds, func(b steering.SteeredBind) bool { return !b.ByQueue })
 }
 
 func (p *planner) planNode(s steering.Steering, have, want tables) bpf.Node {

@@ -142,6 +142,23 @@ func TestNewConnectionsSpreadOverLiveSlots(t *testing.T) {
 	}
 }
 
+func TestANodeWithoutTunnelsLeavesTheSlotsToTheReceiveQueues(t *testing.T) {
+	t.Parallel()
+	bind, _ := listeners(t, "127.0.0.1:0", 2)
+	r := newRig(t, edge1)
+	for _, c := range []struct{ byQueue, tunnels, selects bool }{{true, true, true}, {true, false, false}, {false, false, true}} {
+		s := steeringOf(edge1)
+		if bind.ByQueue, s.Tags = c.byQueue, nil; c.tunnels {
+			s.Tags = []uint32{1}
+		}
+		s.Binds = []steering.SteeredBind{bind}
+		cookie, on := r.apply(s).choose(tuple(lb.TCP, "1.2.3.4", 5, bind.Bind.Addr().String(), bind.Bind.Port()))
+		if (cookie != 0) != c.selects || !on {
+			t.Errorf("%+v: selected socket %d, continues %t", c, cookie, on)
+		}
+	}
+}
+
 func TestTheMostSpecificBindWins(t *testing.T) {
 	t.Parallel()
 	exact, _ := listeners(t, "127.0.0.1:0", 1)

@@ -217,4 +217,5 @@ type SteeredBind struct {
 	Live    []bool         // by slot: whether it takes new connections
 	// Unattended: no thread of any worker runs. The slots stay live, so connections wait in their queues.
 	Unattended bool
+	ByQueue    bool // the sockets have a program of their own that selects the slot by the receive queue
 }
