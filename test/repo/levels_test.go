@@ -165,10 +165,10 @@ var permittedImports = map[string]struct {
 
 	// A worker has no privileges: it must import neither supervisor nor listen.
 	"cmd/lbd/internal/control":    {project: []string{".", "config"}, outside: []string{"golang.org/x/sys"}},
-	"cmd/lbd/internal/listen":     {project: []string{}, outside: []string{"golang.org/x/sys"}},
 	"cmd/lbd/internal/locality":   {project: []string{}, outside: []string{"golang.org/x/sys"}},
+	"cmd/lbd/internal/listen":     {project: []string{"cmd/lbd/internal/locality"}, outside: []string{"golang.org/x/sys"}},
 	"cmd/lbd/internal/worker":     {project: []string{".", "config", "internal/pace", "l7/proxy", "cmd/lbd/internal/control", "cmd/lbd/internal/journal"}},
-	"cmd/lbd/internal/supervisor": {project: []string{".", "config", "internal/pace", "internal/quicid", "l4/reuseport", "l7/proxy", "l7/share", "cmd/lbd/internal/control", "cmd/lbd/internal/listen"}},
+	"cmd/lbd/internal/supervisor": {project: []string{".", "config", "internal/pace", "internal/quicid", "l4/reuseport", "l7/proxy", "l7/share", "cmd/lbd/internal/control", "cmd/lbd/internal/listen", "cmd/lbd/internal/locality"}},
 
 	"cmd/internal/words":      {project: []string{}, outside: []string{}},
 	"cmd/lbd/internal/store":  {project: []string{".", "config"}, outside: []string{}},

@@ -31,10 +31,13 @@ type Endpoint struct {
 // the sockets of a group in the order of slots, which the program of steering.go
 // depends on, so sockets are added and removed at the end.
 type Group struct {
-	Name   netip.AddrPort // as configured
-	Actual netip.AddrPort // with the assigned port if the configured one is 0
-	FDs    []int          // by slot
-	Live   []bool         // the last state of the kernel's program; nil: its own hash
+	Name    netip.AddrPort // as configured
+	Actual  netip.AddrPort // with the assigned port if the configured one is 0
+	FDs     []int          // by slot
+	Live    []bool         // the last state of the kernel's program; nil: its own hash
+	ByQueue bool           // the program selects the slots by receive queues
+
+	byQueue []unix.SockFilter // the last such program that Steer has tried
 }
 
 // Open binds one socket per slot, without listening. The first one is bound without

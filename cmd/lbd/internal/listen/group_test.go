@@ -63,7 +63,7 @@ func TestConnectionsAreSteeredToLiveSlots(t *testing.T) {
 		{"none: the kernel's hash decides", []bool{false, false, false, false}, nil},
 		{"all again", []bool{true, true, true, true}, nil},
 	} {
-		if err := g.Steer(c.live); err != nil {
+		if err := g.Steer(c.live, nil); err != nil {
 			t.Fatalf("%s: %v", c.name, err)
 		}
 		for slot, n := range land(t, g, 120) {
@@ -177,7 +177,7 @@ func TestARepairedGroupKeepsItsPortAndTheOrderOfItsSlots(t *testing.T) {
 		for _, slot := range []int{3, 0, 1, 2, 3} { // the first is the last of the previous round
 			live := make([]bool, 4)
 			live[slot] = true
-			if err := g.Steer(live); err != nil {
+			if err := g.Steer(live, nil); err != nil {
 				t.Fatal(err)
 			}
 			if got := land(t, g, 5); got[slot] != 5 {

@@ -6,26 +6,55 @@ import (
 	"unsafe"
 
 	"golang.org/x/sys/unix"
+
+	"github.com/cirque-lb/lb/cmd/lbd/internal/locality"
 )
 
-// Steer limits the new connections of a group to its live slots. If all or none are live,
-// the kernel's hash decides, because clients would hang with an empty group. It needs no
-// privileges. With the sk_lookup program of the datapath, this program is not used.
-func (g *Group) Steer(live []bool) error {
-	if len(g.FDs) == 0 || slices.Equal(live, g.Live) {
+// Steer limits the new connections of a group to its live slots. If all are live, the receive queues of the interfaces
+// decide, and otherwise the kernel's hash. So does the hash if none is live, because clients would hang with an empty
+// group. It needs no privileges. While the sk_lookup program of the datapath selects the slots, this program is not used.
+func (g *Group) Steer(live []bool, interfaces []locality.Interface) error {
+	var byQueue []unix.SockFilter
+	if !slices.Contains(live, false) {
+		byQueue = queueProgram(interfaces, len(live))
+	}
+	if len(g.FDs) == 0 || slices.Equal(live, g.Live) && slices.Equal(byQueue, g.byQueue) {
 		return nil
 	}
-	if !slices.Contains(live, false) || !slices.Contains(live, true) {
+	g.ByQueue = byQueue != nil && attach(g.FDs[0], byQueue) == nil // the program may exceed net.core.optmem_max
+	switch {
+	case g.ByQueue:
+	case !slices.Contains(live, false) || !slices.Contains(live, true):
 		err := unix.SetsockoptInt(g.FDs[0], unix.SOL_SOCKET, unix.SO_DETACH_REUSEPORT_BPF, 0)
 		if err != nil && err != unix.ENOENT {
 			return fmt.Errorf("steer %s by the kernel's hash: %w", g.Actual, err)
 		}
-	} else if err := attach(g.FDs[0], selectionProgram(live)); err != nil {
-		return fmt.Errorf("steer %s to its ready slots: %w", g.Actual, err)
+	default:
+		if err := attach(g.FDs[0], selectionProgram(live)); err != nil {
+			return fmt.Errorf("steer %s to its ready slots: %w", g.Actual, err)
+		}
 	}
-	g.Live = slices.Clone(live)
+	g.Live, g.byQueue = slices.Clone(live), byQueue
 	return nil
 }
+
+// Instructions of classic BPF, and the offsets from SKF_AD_OFF on that load facts about the packet.
+const (
+	load         = unix.BPF_LD | unix.BPF_W | unix.BPF_ABS
+	loadConstant = unix.BPF_LD | unix.BPF_IMM
+	copyToX      = unix.BPF_MISC | unix.BPF_TAX
+	addX         = unix.BPF_ALU | unix.BPF_ADD | unix.BPF_X
+	divide       = unix.BPF_ALU | unix.BPF_DIV | unix.BPF_K
+	modulo       = unix.BPF_ALU | unix.BPF_MOD | unix.BPF_K
+	equal        = unix.BPF_JMP | unix.BPF_JEQ | unix.BPF_K
+	skip         = unix.BPF_JMP | unix.BPF_JA
+	ret          = unix.BPF_RET | unix.BPF_K
+	retA         = unix.BPF_RET | unix.BPF_A
+
+	ifindex = 0xfffff000 + 8
+	queue   = 0xfffff000 + 24
+	random  = 0xfffff000 + 56
+)
 
 // maxSteered bounds the program to the kernel's limit of 4096 instructions.
 const maxSteered = 2000
@@ -34,20 +63,13 @@ const maxSteered = 2000
 // it for SYNs, and for the ACKs of SYN cookies, which every slot of the group accepts, so a
 // flow need not reach the same slot twice.
 func selectionProgram(live []bool) []unix.SockFilter {
-	const (
-		loadRandom = unix.BPF_LD | unix.BPF_W | unix.BPF_ABS
-		random     = 0xfffff000 + 56 // SKF_AD_OFF + SKF_AD_RANDOM
-		modulo     = unix.BPF_ALU | unix.BPF_MOD | unix.BPF_K
-		equal      = unix.BPF_JMP | unix.BPF_JEQ | unix.BPF_K
-		ret        = unix.BPF_RET | unix.BPF_K
-	)
 	var slots []uint32
 	for i, ok := range live {
 		if ok && len(slots) < maxSteered {
 			slots = append(slots, uint32(i))
 		}
 	}
-	program := []unix.SockFilter{{Code: loadRandom, K: random}, {Code: modulo, K: uint32(len(slots))}}
+	program := []unix.SockFilter{{Code: load, K: random}, {Code: modulo, K: uint32(len(slots))}}
 	for i, slot := range slots[:len(slots)-1] {
 		program = append(program,
 			unix.SockFilter{Code: equal, Jf: 1, K: uint32(i)},

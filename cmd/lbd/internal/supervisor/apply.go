@@ -68,13 +68,13 @@ func (sv *Supervisor) adjust(c *config.Config) (undo func(), err error) {
 	}
 	sv.mu.Lock()
 	defer sv.mu.Unlock()
-	user := sv.user
-	sv.user = c.Workers.User
+	user, locality := sv.user, sv.locality
+	sv.user, sv.locality = c.Workers.User, c.Workers.Locality
 	return func() {
 		restore()
 		sv.mu.Lock()
 		defer sv.mu.Unlock()
-		sv.user = user
+		sv.user, sv.locality = user, locality
 	}, nil
 }
 

@@ -393,9 +393,13 @@ func testLog() io.Writer {
 }
 
 // openSupervisor opens a supervisor that ends with the test.
-func openSupervisor(t *testing.T, dir string) *Supervisor {
+func openSupervisor(t *testing.T, dir string, changes ...func(*Options)) *Supervisor {
 	t.Helper()
-	sv, err := Open(t.Context(), testOptions(dir, testLog()))
+	o := testOptions(dir, testLog())
+	for _, change := range changes {
+		change(&o)
+	}
+	sv, err := Open(t.Context(), o)
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -89,7 +89,7 @@ func (sv *Supervisor) requestConfig(ctx context.Context, w *worker, size int) (*
 		return u, nil
 	}
 	u.Config = c
-	sv.user = c.Workers.User
+	sv.user, sv.locality = c.Workers.User, c.Workers.Locality
 	return u, nil
 }
 

@@ -4,14 +4,22 @@ import (
 	"context"
 	"errors"
 	"slices"
+	"time"
 
 	"github.com/cirque-lb/lb/cmd/lbd/internal/control"
+	"github.com/cirque-lb/lb/internal/pace"
 )
 
 // runAssign assigns the slots whenever the workers may have changed.
 func (sv *Supervisor) runAssign() {
 	for {
+		var recheck <-chan time.Time
+		if len(sv.host.Interfaces) > 0 {
+			recheck = pace.After(hostLifetime)
+		}
 		select {
+		case <-recheck:
+			sv.assignSlots()
 		case <-sv.reassign:
 			sv.assignSlots()
 		case done := <-sv.assignRequests:
@@ -132,6 +140,7 @@ func (sv *Supervisor) steer(live []bool) {
 	if live == nil {
 		return
 	}
+	interfaces := sv.interfaces()
 	sv.mu.Lock()
 	moved := false
 	for _, g := range sv.groups {
@@ -139,11 +148,13 @@ func (sv *Supervisor) steer(live []bool) {
 		// kernel's hash would select them.
 		now := make([]bool, len(g.FDs))
 		copy(now, live)
-		if slices.Equal(g.Live, now) {
-			continue
+		isNew, byQueue := !slices.Equal(g.Live, now), g.ByQueue
+		moved = moved || isNew && (g.Live != nil || slices.Contains(now, false))
+		err := g.Steer(now, interfaces)
+		if g.ByQueue != byQueue {
+			wake(sv.changed)
 		}
-		moved = moved || g.Live != nil || slices.Contains(now, false)
-		if err := g.Steer(now); err != nil {
+		if err != nil && isNew {
 			g.Live = now // the datapath may still steer the connections
 			sv.notes["steer"] = "cannot steer new connections away from failed slots: " + err.Error()
 			sv.options.Log.Warn("steer", "err", err)

@@ -62,13 +62,14 @@ func credential(name string) (*syscall.Credential, string, error) {
 // containers, the process stays root, unless the configuration names a user.
 func (sv *Supervisor) startProcess(set *workerSet, index int, early, socket, access *os.File, as *syscall.Credential) (*exec.Cmd, error) {
 	cmd := command(set, index, early, socket, access, as)
-	err := startRestricted(cmd)
+	cpus := sv.cpusOf(set, index)
+	err := startRestricted(cmd, cpus)
 	refused := as != nil && (errors.Is(err, unix.EPERM) || errors.Is(err, unix.EINVAL))
 	if name := sv.userName(); !refused || name != "" && name != defaultUser {
 		return cmd, err
 	}
 	cmd = command(set, index, early, socket, access, nil)
-	if startRestricted(cmd) != nil {
+	if startRestricted(cmd, cpus) != nil {
 		return nil, err
 	}
 	sv.note("user", "workers run as root, because lbd lacks the permission to change the user")
@@ -170,10 +171,11 @@ func environment() []string {
 
 // startRestricted starts the process from a thread without ambient capabilities and without
 // a way to gain new ones. The thread is never unlocked, so it ends with its goroutine.
-func startRestricted(cmd *exec.Cmd) error {
+func startRestricted(cmd *exec.Cmd, cpus []int) error {
 	started := make(chan error)
 	go func() {
 		runtime.LockOSThread()
+		bindThread(cpus)
 		err := unix.Prctl(unix.PR_SET_NO_NEW_PRIVS, 1, 0, 0, 0)
 		if err == nil {
 			// Old kernels have no ambient capabilities.

@@ -25,6 +25,7 @@ import (
 	"github.com/cirque-lb/lb"
 	"github.com/cirque-lb/lb/cmd/lbd/internal/control"
 	"github.com/cirque-lb/lb/cmd/lbd/internal/listen"
+	"github.com/cirque-lb/lb/cmd/lbd/internal/locality"
 	"github.com/cirque-lb/lb/config"
 	"github.com/cirque-lb/lb/internal/api"
 	"github.com/cirque-lb/lb/internal/state"
@@ -60,6 +61,8 @@ type Options struct {
 
 	// ReadyTimeout bounds how long a new worker set may take to become ready, besides config.BuildTime; 0: 15 s.
 	ReadyTimeout time.Duration
+
+	Host func() locality.Host // nil: locality.Read
 }
 
 // Update is a configuration for all workers.
@@ -106,7 +109,9 @@ type Supervisor struct {
 	requested      chan struct{} // see CertificateRequested
 	events         chan lb.Event
 
-	datagrams []*datagramBind // used by runAssign; before that, by the adoption
+	datagrams  []*datagramBind // used by runAssign; before that, by the adoption
+	host       locality.Host   // used by runAssign
+	hostReadAt time.Time
 
 	saving sync.Mutex // locked while the file of counters or the record of a drain is written
 
@@ -134,6 +139,7 @@ type Supervisor struct {
 	lastSet       int
 	dropped       uint64 // events that found a full queue
 	user          string
+	locality      bool                // workers.locality
 	certificates  share.Queue[string] // see CertificateRequests
 }
 
@@ -165,6 +171,9 @@ func newSupervisor(o Options) (*Supervisor, error) {
 	}
 	if o.ReadyTimeout == 0 {
 		o.ReadyTimeout = defaultReady
+	}
+	if o.Host == nil {
+		o.Host = locality.Read
 	}
 	lock, err := Lock(o.RunDir)
 	if err != nil {
@@ -291,7 +300,8 @@ func (sv *Supervisor) Sockets() []steering.SteeredBind {
 		if live == nil {
 			live = slices.Repeat([]bool{true}, len(g.FDs))
 		}
-		out = append(out, steering.SteeredBind{Bind: g.Actual, Sockets: slices.Clone(g.FDs), Live: slices.Clone(live), Unattended: unattended})
+		out = append(out, steering.SteeredBind{Bind: g.Actual, Sockets: slices.Clone(g.FDs), Live: slices.Clone(live), Unattended: unattended,
+			ByQueue: g.ByQueue})
 	}
 	return out
 }

@@ -1,0 +1,45 @@
+package listen
+
+import (
+	"math"
+
+	"golang.org/x/sys/unix"
+
+	"github.com/cirque-lb/lb/cmd/lbd/internal/locality"
+)
+
+// queueProgram returns a classic BPF program that selects the slot by the receive queue of the SYN, or nil if there is
+// no interface for it. A thread then gets the packets of its clients from few CPUs.
+//
+// Of q queues, the one at position p selects slot (p*slots + random%slots) / q. So each queue has a range of slots, and
+// all slots get the same share, whatever the two numbers are. The kernel's hash decides for other interfaces and queues.
+func queueProgram(interfaces []locality.Interface, slots int) (program []unix.SockFilter) {
+	useHash := unix.SockFilter{Code: ret, K: math.MaxUint32}
+	for _, in := range interfaces {
+		block := []unix.SockFilter{{Code: load, K: random}, {Code: modulo, K: uint32(slots)}, {Code: copyToX}, {Code: load, K: queue}}
+		for p, q := range in.Queues {
+			block = append(block,
+				unix.SockFilter{Code: equal, Jf: 4, K: uint32(q.Number + 1)}, // 0: the driver has recorded none
+				unix.SockFilter{Code: loadConstant, K: uint32(p * slots)},
+				unix.SockFilter{Code: addX},
+				unix.SockFilter{Code: divide, K: uint32(len(in.Queues))},
+				unix.SockFilter{Code: retA})
+		}
+		block = append(block, useHash)
+		if len(program)+len(block)+4 > maxQueueProgram {
+			continue
+		}
+		program = append(program,
+			unix.SockFilter{Code: load, K: ifindex},
+			unix.SockFilter{Code: equal, Jt: 1, K: uint32(in.Index)},
+			unix.SockFilter{Code: skip, K: uint32(len(block))})
+		program = append(program, block...)
+	}
+	if program == nil || slots < 2 {
+		return nil
+	}
+	return append(program, useHash)
+}
+
+// maxQueueProgram is the kernel's limit of instructions.
+const maxQueueProgram = unix.BPF_MAXINSNS

@@ -1,0 +1,48 @@
+package supervisor
+
+import (
+	"time"
+
+	"golang.org/x/sys/unix"
+
+	"github.com/cirque-lb/lb/cmd/lbd/internal/locality"
+)
+
+// hostLifetime is the interval at which the steering follows changes of the receive queues, such as by ethtool -L.
+const hostLifetime = 10 * time.Second
+
+// interfaces returns those whose receive queues select the slots. Only runAssign calls it.
+func (sv *Supervisor) interfaces() []locality.Interface {
+	if !sv.followsHost() {
+		sv.host, sv.hostReadAt = locality.Host{}, time.Time{}
+	} else if time.Since(sv.hostReadAt) > hostLifetime/8 { // the shortest wait of pace.After
+		sv.host, sv.hostReadAt = sv.options.Host(), time.Now()
+	}
+	return sv.host.Interfaces
+}
+
+func (sv *Supervisor) followsHost() bool {
+	sv.mu.Lock()
+	defer sv.mu.Unlock()
+	return sv.locality
+}
+
+// cpusOf returns the CPUs of a new worker; nil: those of the supervisor.
+func (sv *Supervisor) cpusOf(set *workerSet, index int) []int {
+	if !sv.followsHost() {
+		return nil
+	}
+	return sv.options.Host().CPUs(index, set.processes)
+}
+
+// bindThread restricts the calling thread, and the processes that it starts, to the CPUs. The kernel then allocates
+// their memory on the nodes of those. If it rejects the CPUs, the process runs on all.
+func bindThread(cpus []int) {
+	var set unix.CPUSet
+	for _, cpu := range cpus {
+		set.Set(cpu)
+	}
+	if len(cpus) > 0 {
+		_ = unix.SchedSetaffinity(0, &set)
+	}
+}
