@@ -332,7 +332,7 @@ func (c *ServerH2) newlyAcked() int64 {
 	return int64(max(0, before-c.unacked))
 }
 
-// stillReads begins to linger anew if the client reads the last output at limits.body_rate. Its WINDOW_UPDATE frames would
+// stillReads restarts the lingering if the client reads the last output at limits.body_rate. Its WINDOW_UPDATE frames would
 // reset a closed socket.
 func (c *ServerH2) stillReads() bool {
 	c.lingerRounds = 0
