@@ -258,13 +258,11 @@ func TestANodeOfANewerVersionInteroperates(t *testing.T) {
 		t.Fatal(err)
 	}
 	n.eventually("new is alive", func(c *Cluster) bool { return peerState(c, "new") == api.PeerAlive }, "a", "b")
-	for _, m := range list.Members() {
-		if m.Name == "a" {
-			for _, message := range [][]byte{append([]byte{kindRecords}, word...), []byte("Zwhatever"), []byte(`n{"m":"new","p":"x","n":9,"h":"new","extra":1}`)} {
-				if err := list.SendReliable(m, message); err != nil {
-					t.Fatal(err)
-				}
-			}
+	// Not from list.Members, whose nodes change with each alive message.
+	to := &memberlist.Node{Name: "a", Addr: a.Address().Addr().AsSlice(), Port: a.Address().Port()}
+	for _, message := range [][]byte{append([]byte{kindRecords}, word...), []byte("Zwhatever"), []byte(`n{"m":"new","p":"x","n":9,"h":"new","extra":1}`)} {
+		if err := list.SendReliable(to, message); err != nil {
+			t.Fatal(err)
 		}
 	}
 	n.eventually("what it says", func(c *Cluster) bool { return said(c, "mood", "new") == "good" }, "a", "b")
