@@ -339,22 +339,18 @@ func (c *ServerH2) stillReads() bool {
 	return c.newlyAcked() >= c.thread.Loop.MinBytes(lingerLongest) && c.unacked > 0
 }
 
-// ackedShare returns newlyAcked per waiting stream, or 0 if a stream has sent something since the last check.
+// ackedShare returns newlyAcked per stream that waits to send.
 func (c *ServerH2) ackedShare() int64 {
-	waiting, sent := int64(0), false
+	var waiting int64
 	c.conn.Each(func(s *h2.Stream) {
 		if s.Buffered() > 0 {
 			waiting++
 		}
-		sent = sent || s.Sent() != s.Owner.(*StreamH2).lastSent
 	})
 	if waiting == 0 {
 		return 0
 	}
-	if acked := c.newlyAcked(); !sent {
-		return acked / waiting
-	}
-	return 0
+	return c.newlyAcked() / waiting
 }
 
 // dropStalled ends the streams whose clients read less than limits.body_rate.
