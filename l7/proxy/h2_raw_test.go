@@ -40,17 +40,20 @@ func (l *lab) raw() *raw {
 
 // rawSlow is raw with a receive buffer that is small from the start. If the buffer became
 // smaller later, the kernel would drop data.
-func (l *lab) rawSlow() *raw {
-	l.t.Helper()
+func (l *lab) rawSlow() *raw { return newRaw(l.t, dialWithBuffer(l.t, l.addr, 32<<10)) }
+
+func dialWithBuffer(t testing.TB, addr string, size int) net.Conn {
+	t.Helper()
 	d := net.Dialer{Control: func(_, _ string, c syscall.RawConn) error {
-		return c.Control(func(fd uintptr) { unix.SetsockoptInt(int(fd), unix.SOL_SOCKET, unix.SO_RCVBUF, 32<<10) })
+		return c.Control(func(fd uintptr) { unix.SetsockoptInt(int(fd), unix.SOL_SOCKET, unix.SO_RCVBUF, size) })
 	}}
-	c, err := d.Dial("tcp", l.addr)
+	c, err := d.Dial("tcp", addr)
 	if err != nil {
-		l.t.Fatal(err)
+		t.Fatal(err)
 	}
-	l.t.Cleanup(func() { c.Close() })
-	return newRaw(l.t, c)
+	t.Cleanup(func() { c.Close() })
+	c.SetDeadline(time.Now().Add(patience))
+	return c
 }
 
 func newRaw(t testing.TB, c net.Conn) *raw {

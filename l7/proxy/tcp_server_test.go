@@ -50,16 +50,38 @@ func TestTCPForwardsBytesAndFINsInBothDirections(t *testing.T) {
 	}
 }
 
-func TestTCPIsNotIdleWhileOutputWaitsForTheClient(t *testing.T) {
-	const size = 32 << 20
-	body := make([]byte, size)
-	o := startOrigin(t, func(c *peer) { c.Write(body) })
-	l := startLab(t, labOptions{}, strings.Replace(tcpTo(o.addr), "tcp,", "tcp, idle_timeout: 1s,", 1))
-	start, c := time.Now(), l.dial()
-	time.Sleep(1200 * time.Millisecond)
-	n, err := io.Copy(io.Discard, c)
-	if n != size && time.Since(start) < 1900*time.Millisecond { // on a stalled machine the connection is idle
-		t.Errorf("got %d of %d bytes and %v", n, size, err)
+// The backend has sent everything, or waits for the proxy. The client reads from the socket's buffer for longer than the time-out.
+func TestAConnectionIsNotIdleWhileItsClientReads(t *testing.T) {
+	const upgrade = "Connection: upgrade\r\nUpgrade: x\r\n\r\n"
+	for _, tunnel := range []bool{false, true} {
+		for _, size := range []int{100 << 10, 1 << 20} {
+			t.Run(fmt.Sprint(tunnel, size), func(t *testing.T) {
+				t.Parallel()
+				o := startOrigin(t, func(c *peer) {
+					c.request()
+					c.send("HTTP/1.1 101 Switching Protocols\r\n" + upgrade + strings.Repeat("x", size))
+					io.Copy(c, c.Conn)
+				})
+				document := strings.Replace(tcpTo(o.addr), "tcp,", "tcp, idle_timeout: 1s,", 1)
+				if tunnel {
+					document = strings.Replace(pool(o.addr), "pool: app", "pool: app, timeout: { tunnel: 1s }", 1)
+				}
+				c := dialWithBuffer(t, startLab(t, labOptions{}, document).addr, 2<<10)
+				io.WriteString(c, "GET / HTTP/1.1\r\nHost: a\r\n"+upgrade)
+				for range 15 {
+					before := time.Now()
+					io.CopyN(io.Discard, c, 4<<10)
+					if time.Sleep(100 * time.Millisecond); time.Since(before) > 400*time.Millisecond {
+						return // on a stalled machine the connection is idle
+					}
+				}
+				start := time.Now()
+				io.WriteString(c, "ping")
+				if rest, err := io.ReadAll(c); !strings.HasSuffix(string(rest), "xping") && time.Since(start) < 500*time.Millisecond {
+					t.Errorf("got %d more bytes without the echo, and %v", len(rest), err)
+				}
+			})
+		}
 	}
 }
 

@@ -148,7 +148,7 @@ func (x *Exchange) Expired(*loop.Timer) {
 	case waitResponseBody:
 		x.responseBodyTimedOut()
 	case waitTunnel:
-		x.Finish(nil)
+		x.tunnelTimedOut()
 	case waitResponder:
 		x.Responder.TimedOut()
 	}

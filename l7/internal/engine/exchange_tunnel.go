@@ -1,8 +1,11 @@
 package engine
 
 import (
+	"time"
+
 	"github.com/cirque-lb/lb"
 	"github.com/cirque-lb/lb/l7"
+	"github.com/cirque-lb/lb/l7/internal/loop"
 )
 
 // upstreamSwitched runs the Response phases for a 101. startTunnel follows, unless a filter
@@ -71,4 +74,21 @@ func (x *Exchange) tunnelToClient(p []byte, end bool) {
 		return
 	}
 	x.applyBackpressure()
+}
+
+// tunnelTimedOut ends a tunnel, unless its client still reads earlier bytes. Other time-outs end a client that reads too slowly.
+func (x *Exchange) tunnelTimedOut() {
+	var left time.Duration
+	if x.responsePaused {
+		left = x.Timeout.Tunnel
+	} else if d, ok := x.Downstream.(SpliceDownstream); ok {
+		if transport, _ := d.ResponseTarget(); transport != nil {
+			left = loop.IdleLeft(transport, x.Timeout.Tunnel)
+		}
+	}
+	if left == 0 {
+		x.Finish(nil)
+		return
+	}
+	x.setTimer(waitTunnel, left)
 }

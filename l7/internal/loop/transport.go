@@ -1,5 +1,7 @@
 package loop
 
+import "time"
+
 // Transport is the byte stream below a codec: a *Conn, or TLS over one. It belongs to
 // one loop and passes its input to a User. Each side may call the other from within a
 // call.
@@ -20,6 +22,8 @@ type Transport interface {
 	Blocked() bool
 	// Unacked returns how many written bytes the peer's kernel has not acknowledged.
 	Unacked() int
+	// SinceSent returns how long ago the kernel last sent data. For a slow peer that is long after the last write.
+	SinceSent() time.Duration
 	// HasInput reports whether the kernel holds bytes or a FIN that were not read yet.
 	HasInput() bool
 	// Room returns how many more bytes the kernel is likely to accept.
@@ -45,3 +49,12 @@ type Transport interface {
 }
 
 var _ Transport = (*Conn)(nil)
+
+// IdleLeft returns what is left of an idle time-out that has expired since the last write to t, because the peer still reads from the
+// socket's buffer. A blocked transport is not idle: it has a time-out of its own.
+func IdleLeft(t Transport, timeout time.Duration) time.Duration {
+	if t.Blocked() {
+		return timeout
+	}
+	return max(0, timeout-t.SinceSent())
+}

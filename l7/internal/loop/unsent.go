@@ -92,6 +92,18 @@ func (c *Conn) Room() int {
 	return max(0, room-c.Buffered())
 }
 
+// SinceSent implements Transport. It returns the longest duration for a closed connection and for a unix socket.
+func (c *Conn) SinceSent() time.Duration {
+	if c.closed {
+		return math.MaxInt64
+	}
+	info, err := unix.GetsockoptTCPInfo(int(c.fd), unix.IPPROTO_TCP, unix.TCP_INFO)
+	if err != nil {
+		return math.MaxInt64
+	}
+	return time.Duration(info.Last_data_sent) * time.Millisecond
+}
+
 // kernelRoom returns the room within the send buffer and the limit. Connections to backends have no limit.
 func (c *Conn) kernelRoom() int {
 	room := math.MaxInt

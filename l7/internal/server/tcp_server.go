@@ -192,10 +192,10 @@ func (e *tcpEnd) Ended(err error) {
 	}
 }
 
-// Expired implements loop.Expirer: the connection has been idle for too long.
+// Expired implements loop.Expirer: it ends a connection that has been idle for too long.
 func (p *tcpProxy) Expired(*loop.Timer) {
-	if p.clientEnd.transport.Blocked() { // the client may still read from the socket's buffer: the loop checks its progress
-		p.restartIdleTimer()
+	if left := loop.IdleLeft(p.clientEnd.transport, p.idleTimeout); left > 0 {
+		p.thread.Loop.Set(&p.timer, left, p)
 		return
 	}
 	p.Finish(nil)

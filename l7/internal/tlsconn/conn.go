@@ -7,6 +7,7 @@ import (
 	"errors"
 	"io"
 	"net"
+	"time"
 
 	"github.com/cirque-lb/lb/l7/internal/loop"
 	"github.com/cirque-lb/lb/l7/internal/record"
@@ -391,6 +392,8 @@ func (c *Conn) Probe() { c.raw.Probe() }
 func (c *Conn) HasInput() bool { return c.raw.HasInput() }
 
 func (c *Conn) Unacked() int { return c.raw.Unacked() + len(c.plaintext) }
+
+func (c *Conn) SinceSent() time.Duration { return c.raw.SinceSent() }
 
 func (c *Conn) Blocked() bool { return c.raw.Blocked() }
 
