@@ -9,7 +9,6 @@ import (
 	"pgregory.net/rapid"
 
 	"github.com/cirque-lb/lb/config"
-	"github.com/cirque-lb/lb/l7/internal/idle"
 )
 
 // idleModel uses the connections of an endpoint as requests do, from the test's goroutine.
@@ -45,7 +44,7 @@ func (m *idleModel) close() {
 func (m *idleModel) begin(thread int) (opened bool) {
 	th, e := m.engine.Threads[thread], m.backend.Endpoint
 	m.backend.Load.Active.Add(1)
-	c := e.takeIdle(th, m.backend, proxiedClient{})
+	c := e.takeIdle(th, &m.backend.Pool.Config.Connections, proxiedClient{})
 	if opened = c == nil; opened {
 		fds, err := unix.Socketpair(unix.AF_UNIX, unix.SOCK_STREAM|unix.SOCK_NONBLOCK|unix.SOCK_CLOEXEC, 0)
 		if err != nil {
@@ -91,9 +90,7 @@ func TestKeptPlacesNeitherExceedTheLimitNorHideAConnection(t *testing.T) {
 			"begin": func(t *rapid.T) {
 				i := thread.Draw(t, "thread")
 				unused, _ := m.count()
-				often := e.IdleByThread[i].StealsOften(m.engine.Threads[i].Loop.Now())
-				mayOpen := unused == 0 || often && e.isRoomy(&m.backend.Pool.Config.Connections)
-				if m.begin(i) && !mayOpen {
+				if m.begin(i) && unused > 0 {
 					t.Fatalf("a connection was opened beside %d idle ones", unused)
 				}
 				if _, kept := m.count(); unused == 0 && kept > 0 && e.Open.Load() > int64(limit/2+1) {
@@ -125,22 +122,4 @@ func TestKeptPlacesNeitherExceedTheLimitNorHideAConnection(t *testing.T) {
 			},
 		})
 	})
-}
-
-func TestThreadsGetTheirOwnConnectionsOnlyToABusyBackend(t *testing.T) {
-	for _, c := range []struct{ otherRequests, connections int64 }{{0, 1}, {2, 4}} {
-		m := newIdleModel(t, 4, 1024)
-		defer m.close()
-		m.backend.Load.Active.Add(c.otherRequests)
-		for i := range 1000 {
-			m.begin(i % 4)
-			m.end(0, true)
-			if open := m.backend.Endpoint.Open.Load(); i < 4*idle.StealBurst && open != 1 {
-				t.Fatalf("%d requests have opened %d connections", i+1, open)
-			}
-		}
-		if open := m.backend.Endpoint.Open.Load(); open != c.connections {
-			t.Errorf("%d connections beside %d other requests, want %d", open, c.otherRequests, c.connections)
-		}
-	}
 }

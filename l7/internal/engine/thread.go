@@ -131,7 +131,7 @@ func (t *Thread) connect(x *Exchange, b *Backend, newConnection bool) (Upstream,
 	}
 	newConnection = newConnection || httpmsg.HasConnectionCredentials(x.Session.Request.Header) // the backend may close a used one during the sign-in
 	for !newConnection {
-		c := e.takeIdle(t, b, e.proxiedClient(x.Session.Request))
+		c := e.takeIdle(t, &b.Pool.Config.Connections, e.proxiedClient(x.Session.Request))
 		if c == nil {
 			break
 		}

@@ -158,30 +158,18 @@ func (e *Endpoint) evict(t *Thread) bool {
 	return false
 }
 
-// wantsSpare reports whether a thread that often takes connections from others should open its own. A backend with
-// few requests at a time keeps its few connections.
-func (b *Backend) wantsSpare() bool {
-	const fewRequests, perThread, perRequest = 2, 4, 2
-	e, active := b.Endpoint, b.Load.Active.Load()
-	return active > fewRequests && e.Open.Load()-e.LongLived.Load() < perThread*int64(len(e.IdleByThread))+perRequest*active
-}
-
-// takeIdle returns an idle connection to b, which is then on the loop of t. It prefers the thread's own ones. It
-// returns nil if no connection is suitable, or if the thread should open one.
-func (e *Endpoint) takeIdle(t *Thread, b *Backend, client proxiedClient) *ClientH1 {
-	own, limits, now := &e.IdleByThread[t.Index], &b.Pool.Config.Connections, t.Loop.Now()
+// takeIdle returns an idle connection, which is then on the loop of t. It prefers the thread's own ones. It returns nil
+// only if no thread has a suitable one: a further connection might wait in the accept queue of a backend with few slots.
+func (e *Endpoint) takeIdle(t *Thread, limits *config.PoolLimits, client proxiedClient) *ClientH1 {
+	own, now := &e.IdleByThread[t.Index], t.Loop.Now()
 	usable := func(c *ClientH1) bool { return c.isUsable(client, now) }
 	roomy := e.isRoomy(limits) // otherwise a kept place would wake a waiter for which there is no connection
 	if c := own.Take(&e.Idle, roomy && limits.MinIdle == 0, usable); c != nil {
 		c.unwatch()
 		return c
 	}
-	if roomy && own.StealsOften(now) && b.wantsSpare() {
-		return nil
-	}
 	for from := range e.Idle.Holders(t.Index, len(e.IdleByThread)) {
 		if c := e.steal(from, t, roomy, usable); c != nil {
-			own.CountSteal(now)
 			return c
 		}
 	}

@@ -12,7 +12,6 @@ import (
 	"slices"
 	"sync"
 	"sync/atomic"
-	"time"
 )
 
 // Count is the number of idle connections and kept places. It fills a cache line.
@@ -24,11 +23,10 @@ type Count struct {
 
 // Stack has the idle connections of one thread. The newest one is used next, so that the others reach their time-out.
 type Stack[C comparable] struct {
-	mu         sync.Mutex // guards conns, the connections in it, and kept
-	conns      []C
-	kept       int32 // places without a connection
-	stealsPaid int32 // loop time in seconds, see StealsOften
-	first      [1]C  // memory of conns at first, in the same cache line
+	mu    sync.Mutex // guards conns, the connections in it, and kept
+	conns []C
+	kept  int32 // places without a connection
+	first [1]C  // memory of conns at first, in the same cache line
 }
 
 // Push adds c to the stack of a thread, and reports whether it got a place within limit.
@@ -78,10 +76,10 @@ func (s *Stack[C]) Steal(n *Count, thread int, keep bool, usable func(C) bool, d
 		detach(c)
 		n.places.Add(-1)
 	}
-	if !keep {
+	if !keep || len(s.conns) == 0 {
 		s.returnPlaces(n)
 	}
-	if len(s.conns) == 0 && s.kept == 0 {
+	if len(s.conns) == 0 { // so that further searches skip the stack
 		n.removeHolder(thread)
 	}
 	return c
@@ -146,20 +144,6 @@ func (s *Stack[C]) returnPlaces(n *Count) {
 		n.places.Add(-int64(s.kept))
 		s.kept = 0
 	}
-}
-
-// StealBurst is the number of connections that a thread may steal at once. It earns one more per second.
-const StealBurst = 8
-
-// StealsOften reports whether the thread of s has used up its steals. Only that thread may call it, and CountSteal.
-func (s *Stack[C]) StealsOften(now time.Duration) bool {
-	return s.stealsPaid-int32(now/time.Second) >= StealBurst
-}
-
-// CountSteal records that the thread of s has taken a connection from another one.
-func (s *Stack[C]) CountSteal(now time.Duration) {
-	second := int32(now / time.Second)
-	s.stealsPaid = min(max(s.stealsPaid, second)+1, second+StealBurst)
 }
 
 // Load returns the number of places.
