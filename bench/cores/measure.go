@@ -33,8 +33,8 @@ routes: [{ filters: [{filters}], pool: app }]
 pools: { app: { backends: [{origin}], {pool} } }
 `
 
-// connections is the number of clients. Each has one request in progress.
-const connections = 256
+// perThread is the number of clients for each thread. Each has one request in progress.
+const perThread = 32
 
 // measure returns the operations per request, by site. start is the text that starts the recording.
 func (b *bench) measure(r row, l layout, start string) (map[site]float64, error) {
@@ -47,9 +47,9 @@ func (b *bench) measure(r row, l layout, start string) (map[site]float64, error)
 		return nil, err
 	}
 	defer p.Kill()
-	load := newLoad(r, p)
+	load := newLoad(r, p, cmp.Or(r.clients, perThread*l.threads))
 	defer load.close()
-	if err := errors.Join(p.Admin().AwaitReady(l.processes), load.send(*requests)); err != nil { // opens all connections
+	if err := errors.Join(p.Admin().AwaitReady(l.processes), load.connect(), load.send(*requests)); err != nil {
 		return nil, err
 	}
 	if _, err := signal(records, "start", start, "*.started", l.processes); err != nil {
@@ -103,7 +103,7 @@ type load struct {
 	clients []*http.Client
 }
 
-func newLoad(r row, p *rig.Running) *load {
+func newLoad(r row, p *rig.Running, connections int) *load {
 	l := &load{url: "http://" + p.Addr}
 	if r.http2 {
 		l.url = "https://" + p.H2
@@ -116,19 +116,31 @@ func newLoad(r row, p *rig.Running) *load {
 	return l
 }
 
-func (l *load) send(n int) error {
-	var sent atomic.Int64
-	return rig.Repeat(connections, func() bool { return sent.Add(1) <= int64(n) }, func(i int) error {
-		res, err := l.clients[i].Get(l.url)
-		if err != nil {
+// connect opens one connection after the other, because lbd limits concurrent handshakes.
+func (l *load) connect() error {
+	for i := range l.clients {
+		if err := l.request(i); err != nil {
 			return err
 		}
-		defer res.Body.Close()
-		if _, err = io.Copy(io.Discard, res.Body); err == nil && res.StatusCode != http.StatusOK {
-			err = errors.New(res.Status)
-		}
+	}
+	return nil
+}
+
+func (l *load) send(n int) error {
+	var sent atomic.Int64
+	return rig.Repeat(len(l.clients), func() bool { return sent.Add(1) <= int64(n) }, l.request)
+}
+
+func (l *load) request(i int) error {
+	res, err := l.clients[i].Get(l.url)
+	if err != nil {
 		return err
-	})
+	}
+	defer res.Body.Close()
+	if _, err = io.Copy(io.Discard, res.Body); err == nil && res.StatusCode != http.StatusOK {
+		err = errors.New(res.Status)
+	}
+	return err
 }
 
 func (l *load) close() {
