@@ -100,8 +100,8 @@ type WorkerSettings struct {
 	// Encrypt TLS records with lbd's own record layer after the handshake. With `false`, new connections stay
 	// with Go's crypto/tls: they need more memory, and cannot move to a new worker at an upgrade.
 	RecordLayer bool `yaml:"record_layer" default:"true"`
-	// Bind new worker processes to NUMA nodes, and select the thread of a connection by its receive queue, if the
-	// host permits that with equal shares.
+	// Bind new worker processes to NUMA nodes, and select the thread of a connection by its receive queue. Both apply
+	// only if the host permits equal shares.
 	Locality bool `yaml:"locality" default:"true"`
 }
 

@@ -13,7 +13,7 @@ workers: # Worker processes, which serve the listeners
   threads: auto # Threads of each worker process
   user: lbd # User that worker processes run as
   record_layer: true # Encrypt TLS records with lbd's own record layer after the handshake
-  locality: true # Bind new worker processes to NUMA nodes, and select the thread of a connection by its receive queue, if the host permits that with equal shares
+  locality: true # Bind new worker processes to NUMA nodes, and select the thread of a connection by its receive queue
 
 fastpath: # Packet steering by eBPF programs in the kernel
   mode: auto # Mode of the XDP programs: auto, native, generic or off
