@@ -101,7 +101,7 @@ func (c *Conn) SinceSent() time.Duration {
 	if err != nil {
 		return math.MaxInt64
 	}
-	return time.Duration(info.Last_data_sent) * time.Millisecond
+	return time.Duration(max(info.Last_data_sent, info.Last_ack_recv)) * time.Millisecond // not retransmissions to a dead peer
 }
 
 // kernelRoom returns the room within the send buffer and the limit. Connections to backends have no limit.
