@@ -339,10 +339,12 @@ func (c *ServerH2) stillReads() bool {
 	return c.newlyAcked() >= c.thread.Loop.MinBytes(lingerLongest) && c.unacked > 0
 }
 
-// ackedShare returns newlyAcked per stream that waits to send.
+// ackedShare returns newlyAcked per stream that waits to send. It deducts what the streams have sent since the last check:
+// beside a download, the buffer shrinks and grows by chance.
 func (c *ServerH2) ackedShare() int64 {
-	var waiting int64
+	var waiting, sent int64
 	c.conn.Each(func(s *h2.Stream) {
+		sent += s.Sent() - s.Owner.(*StreamH2).lastSent
 		if s.Buffered() > 0 {
 			waiting++
 		}
@@ -350,7 +352,7 @@ func (c *ServerH2) ackedShare() int64 {
 	if waiting == 0 {
 		return 0
 	}
-	return c.newlyAcked() / waiting
+	return max(0, c.newlyAcked()-sent) / waiting
 }
 
 // dropStalled ends the streams whose clients read less than limits.body_rate.
