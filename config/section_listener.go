@@ -76,7 +76,8 @@ type Listener struct {
 	// Send backends the normalized path: without `//`, `/../` and unneeded escapes such as `%61`.
 	// Routes match the normalized path in any case. For `http` and `https`.
 	Normalize bool `yaml:"normalize"`
-	// Time without data in both directions after which a connection without HTTP is closed.
+	// Time without data in both directions after which a connection without HTTP is closed. While output waits for
+	// the client, `limits.body_rate` applies instead.
 	IdleTimeout time.Duration `yaml:"idle_timeout" default:"1h" range:"1s..720h"`
 	// Time without a request after which an HTTP connection is closed. Default: 75s for HTTP/1, and 5m for HTTP/2
 	// and HTTP/3. A connection of HTTP/3 ends up to 11s later, or after 1m without a packet.

@@ -5,9 +5,9 @@ import (
 	"time"
 )
 
-// Turns has the turns that one thread has taken from the counters of balancers in advance. A thread that rarely picks
-// takes one at a time, so the order of a quiet pool is exact. A busy thread takes a run of consecutive turns, and
-// uses all of them. The zero value is ready for use.
+// Turns has the turns that one thread has taken from the counters of balancers in advance. A thread that picks less
+// than once a second takes one at a time. Otherwise it takes a run of consecutive turns, and uses all of them: the shares
+// stay exact, but the order is that of each thread. The zero value is ready for use.
 type Turns [16]run
 
 type run struct {
