@@ -42,7 +42,7 @@ var rows = []row{
 	{name: "access log", log: true, writes: 2, reads: 1},
 	{name: "round_robin", pool: "balance: round_robin", writes: 2},
 	{name: "256 clients in all", clients: 256, writes: 6, reads: 3, locks: 3},
-	{name: "500 quiet backends", backends: 500, writes: 9, reads: 4, locks: 5},
+	{name: "500 quiet backends", backends: 500, clients: 256, writes: 9, reads: 4, locks: 5},
 	{name: "cache hit", filters: "cache: {}"},
 	{name: "rate_limit", filters: "rate_limit: { per_second: 1000000, burst: 1000000 }", writes: 3, reads: 3},
 	{name: "rate_limit.in_flight", filters: "rate_limit: { in_flight: 10000 }", writes: 6, reads: 5},
@@ -65,7 +65,7 @@ func (l layout) String() string { return fmt.Sprintf("%d in %d", l.threads, l.pr
 var (
 	source   = flag.String("source", ".", "the source of lbd, such as an older checkout")
 	only     = flag.String("only", "", "measure only the rows whose name contains this")
-	requests = flag.Int("requests", 24000, "of one measurement")
+	requests = flag.Int("requests", 12000, "of one measurement")
 	sites    = flag.Bool("sites", false, "list the call sites also of counts within their limits")
 )
 

@@ -34,7 +34,7 @@ pools: { app: { backends: [{origin}], {pool} } }
 `
 
 // perThread is the number of clients for each thread. Each has one request in progress.
-const perThread = 32
+const perThread = 16
 
 // measure returns the operations per request, by site. start is the text that starts the recording.
 func (b *bench) measure(r row, l layout, start string) (map[site]float64, error) {
@@ -64,6 +64,9 @@ func (b *bench) measure(r row, l layout, start string) (map[site]float64, error)
 		var some []access
 		text, readErr := os.ReadFile(file)
 		err = errors.Join(err, readErr, json.Unmarshal(text, &some))
+		if string(text) == "null" {
+			return nil, errors.New("a worker had too many events; lower -requests")
+		}
 		all = append(all, some...)
 	}
 	counts := shared(slices.DeleteFunc(all, func(a access) bool { return a.Periodic }))

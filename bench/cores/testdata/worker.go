@@ -31,7 +31,8 @@ func record(prefix string) {
 	await("stop")
 	events, complete := runtime.CoresStop()
 	if !complete {
-		log.Fatal("too many events; send fewer requests")
+		publish(prefix+".json", nil)
+		return
 	}
 	publish(prefix+".json", accesses(events))
 }
