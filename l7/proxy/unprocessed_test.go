@@ -139,7 +139,9 @@ func TestOnlyUnprocessedRequestsAreRefusedToTheClient(t *testing.T) {
 	} {
 		t.Run(c.name, func(t *testing.T) {
 			o := startRawOrigin(t, func(r *raw, _ int) {
-				for id := r.awaitData(60_000); id != 0; id = r.awaitData(60_000) {
+				r.fr.WriteSettings(http2.Setting{ID: http2.SettingInitialWindowSize, Val: 1 << 20})
+				r.fr.WriteWindowUpdate(0, 1<<20)
+				for id := r.awaitData(100_000); id != 0; id = r.awaitData(100_000) { // more than the retry buffer holds
 					c.fail(r, id)
 				}
 			})
