@@ -6,12 +6,13 @@ import (
 	"errors"
 	"fmt"
 	"io"
-	"os"
 	"strings"
 
 	"github.com/spf13/cobra"
 	"golang.org/x/crypto/bcrypt"
 	"golang.org/x/sys/unix"
+
+	"github.com/cirque-lb/lb/cmd/lbctl/internal/terminal"
 
 	"github.com/cirque-lb/lb/config"
 )
@@ -67,9 +68,9 @@ func (c *ctl) readPassword(ctx context.Context) (string, error) {
 // typeSecret prompts for a secret on the terminal, and for its repetition if it is new.
 func (c *ctl) typeSecret(ctx context.Context, name string, fresh bool, check func(string) (string, error)) (string, error) {
 	in := fileOf(c.in)
-	showTyping, err := hideTyping(in)
+	showTyping, err := terminal.Change(in, func(mode *unix.Termios) { mode.Lflag &^= unix.ECHO })
 	if err != nil {
-		return "", err
+		return "", fmt.Errorf("hide the password: %w", err)
 	}
 	defer showTyping()
 	lines := bufio.NewReader(in)
@@ -97,20 +98,6 @@ func checkPassword(password string) (string, error) {
 		return "", errors.New("the password contains a control character or a second line, which clients cannot send")
 	}
 	return password, nil
-}
-
-// hideTyping disables the echo of the terminal until show.
-func hideTyping(terminal *os.File) (show func(), err error) {
-	before, err := unix.IoctlGetTermios(int(terminal.Fd()), unix.TCGETS)
-	if err != nil {
-		return nil, fmt.Errorf("hide the password: %w", err)
-	}
-	hidden := *before
-	hidden.Lflag &^= unix.ECHO
-	if err := unix.IoctlSetTermios(int(terminal.Fd()), unix.TCSETS, &hidden); err != nil {
-		return nil, fmt.Errorf("hide the password: %w", err)
-	}
-	return func() { _ = unix.IoctlSetTermios(int(terminal.Fd()), unix.TCSETS, before) }, nil // fails only if the terminal is gone
 }
 
 // prompt reads a line. Ctrl-C cancels it.

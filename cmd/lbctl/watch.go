@@ -7,7 +7,8 @@ import (
 	"time"
 
 	"github.com/spf13/cobra"
-	"golang.org/x/sys/unix"
+
+	"github.com/cirque-lb/lb/cmd/lbctl/internal/terminal"
 )
 
 // Intervals between requests.
@@ -150,9 +151,5 @@ func fileOf(w any) *os.File {
 
 func (c *ctl) terminal(w any) bool {
 	f := fileOf(w)
-	if f == nil {
-		return false
-	}
-	_, err := unix.IoctlGetTermios(int(f.Fd()), unix.TCGETS)
-	return err == nil
+	return f != nil && terminal.Is(f)
 }

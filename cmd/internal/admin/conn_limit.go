@@ -125,11 +125,11 @@ func userOf(c *net.UnixConn) string {
 	if err != nil {
 		return ""
 	}
-	u, err := credentials(raw)
+	uid, _, err := credentials(raw)
 	if err != nil {
 		return ""
 	}
-	return fmt.Sprint("uid ", u.Uid)
+	return fmt.Sprint("uid ", uid)
 }
 
 type connKey struct{}

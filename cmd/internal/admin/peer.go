@@ -33,11 +33,11 @@ func withPeer(ctx context.Context, c net.Conn) context.Context {
 	if err != nil {
 		return ctx
 	}
-	cred, err := credentials(raw)
+	uid, pid, err := credentials(raw)
 	if err != nil {
 		return ctx
 	}
-	return context.WithValue(ctx, peerKey{}, client{fmt.Sprintf("uid %d (pid %d)", cred.Uid, cred.Pid), raw, cred.Uid})
+	return context.WithValue(ctx, peerKey{}, client{fmt.Sprintf("uid %d (pid %d)", uid, pid), raw, uid})
 }
 
 // sudoHeader has the user who ran the client with sudo, which the credentials of the socket do not show.
@@ -76,10 +76,8 @@ func (a client) gone() bool {
 }
 
 // credentials returns the user and the PID of the client.
-func credentials(raw syscall.RawConn) (u *unix.Ucred, err error) {
+func credentials(raw syscall.RawConn) (uid uint32, pid int, err error) {
 	var inner error
-	err = raw.Control(func(fd uintptr) {
-		u, inner = unix.GetsockoptUcred(int(fd), unix.SOL_SOCKET, unix.SO_PEERCRED)
-	})
-	return u, errors.Join(err, inner)
+	err = raw.Control(func(fd uintptr) { uid, pid, inner = peerCredentials(int(fd)) })
+	return uid, pid, errors.Join(err, inner)
 }

@@ -4,29 +4,14 @@ package doctor
 
 import (
 	"context"
-	"errors"
-	"fmt"
-	"net"
-	"os"
-	"os/user"
+	"net/netip"
+	"slices"
 	"strings"
-	"syscall"
-	"time"
-
-	"golang.org/x/sys/unix"
 
 	"github.com/cirque-lb/lb/cmd/internal/admin"
-	"github.com/cirque-lb/lb/cmd/internal/words"
-	"github.com/cirque-lb/lb/config"
+	"github.com/cirque-lb/lb/internal/api"
+	"github.com/cirque-lb/lb/internal/steering"
 )
-
-// checkedHost is this host, with its configuration and the running lbd.
-type checkedHost struct {
-	root       string         // prefix of /proc and /sys, for tests
-	config     *config.Config // nil: there is none, or it is invalid
-	interfaces []string
-	daemon     *admin.Status // nil: lbd does not respond
-}
 
 // Options select what Examine checks.
 type Options struct {
@@ -38,25 +23,13 @@ type Options struct {
 	Status func(context.Context) (admin.Status, error) // queries lbd
 }
 
-// Examine runs all checks, and returns their results in a fixed order. It changes nothing.
-func Examine(ctx context.Context, o Options) []Finding {
-	p := &checkedHost{interfaces: o.Interfaces}
-	found := []Finding{p.readConfig(o.File, o.FileRequired)}
-	if p.config != nil && p.interfaces == nil {
-		p.interfaces = p.config.Fastpath.Interfaces
-	}
-	found = append(found, p.callDaemon(ctx, o))
-	found = append(found, p.kernel(), p.btf(), p.bpffs(), p.capabilities())
-	for _, name := range p.interfaces {
-		found = append(found, p.link(name)...)
-		found = append(found, p.offloads(name)...)
-	}
-	found = append(found, p.reversePath()...)
-	found = append(found, p.vips()...)
-	found = append(found, p.nat()...)
-	found = append(found, p.routers()...)
-	found = append(found, p.backlog(), p.files(), p.clock(), p.user())
-	return append(found, p.ports()...)
+// Finding is the result of one check.
+type Finding struct {
+	Check  string `json:"check"`
+	Result string `json:"result"` // ok | warn | fail
+	Found  string `json:"found"`
+	Fix    string `json:"fix,omitempty"` // the command that fixes the problem
+	Lacks  bool   `json:"-"`             // it is about a privilege or a kernel feature
 }
 
 func ok(check, found string) Finding { return Finding{Check: check, Result: "ok", Found: found} }
@@ -69,154 +42,33 @@ func bad(check, found, fix string) Finding {
 	return Finding{Check: check, Result: "fail", Found: found, Fix: fix}
 }
 
-// lacking reports a missing privilege or kernel feature: as a failure if the configuration
-// requires the fast path, else as a warning.
-func (p *checkedHost) lacking(check, found, fix string) Finding {
-	if p.config != nil && p.config.Fastpath.Required {
-		return Finding{Check: check, Result: "fail", Found: found, Fix: fix, Lacks: true}
-	}
-	return warn(check, found+"; lbd works without it, but slower", fix)
-}
-
-func (p *checkedHost) readConfig(file string, asked bool) Finding {
-	text, err := os.ReadFile(file)
+// Announcement describes how packets find a VIP, or why lbd does not announce it.
+func Announcement(r steering.Reach, routers []api.BGPPeer) (how string, announced bool) {
 	switch {
-	case errors.Is(err, os.ErrNotExist) && !asked:
-		return warn("config", file+" does not exist", "lbctl doctor -c FILE")
-	case err != nil:
-		return bad("config", err.Error(), "lbctl doctor -c FILE")
+	case len(r.Nodes) > 0 && r.VIP.Is6():
+		return "neighbour discovery by " + strings.Join(r.Nodes, ", "), true
+	case len(r.Nodes) > 0:
+		return "ARP by " + strings.Join(r.Nodes, ", "), true
+	case r.Foreign != "":
+		return "no, because the host " + r.Foreign + " has the address", false
+	case r.Routed:
+		return routedBy(r.VIP, routers)
+	case len(routers) > 0:
+		return "no, this node has withdrawn its route", false
 	}
-	if text, err = config.Include(file, text, os.LookupEnv); err == nil {
-		text, err = config.Expand(file, text, os.LookupEnv)
-	}
-	if err == nil {
-		p.config, err = config.Parse(text, config.Options{File: file})
-	}
-	if err != nil {
-		first, _, _ := strings.Cut(err.Error(), "\n")
-		return bad("config", first, "lbd validate -c "+file)
-	}
-	return ok("config", file+" is valid")
+	return "no, clients need a route", false
 }
 
-func (p *checkedHost) callDaemon(ctx context.Context, o Options) Finding {
-	ctx, cancel := context.WithTimeout(ctx, 2*time.Second)
-	defer cancel()
-	s, err := o.Status(ctx)
-	switch {
-	case errors.Is(err, os.ErrPermission):
-		return warn("daemon", err.Error(), "run it as root, or: usermod -aG "+admin.Group+" $USER")
-	case err != nil:
-		return warn("daemon", "no response from "+o.Socket, "systemctl start lbd")
-	}
-	p.daemon = &s
-	found := fmt.Sprintf("%s %s, generation %s, fast path %s", s.Node, s.Condition(), s.Generation, s.Fastpath.Mode)
-	if s.Degraded() {
-		return warn("daemon", found+", "+words.Plural(len(s.Problems), "problem"), "lbctl status")
-	}
-	return ok("daemon", found)
-}
-
-// files checks the limit of file descriptors, which client and backend connections share.
-func (p *checkedHost) files() Finding {
-	var l unix.Rlimit
-	if err := unix.Getrlimit(unix.RLIMIT_NOFILE, &l); err != nil {
-		return warn("open files", err.Error(), "")
-	}
-	need := uint64(1024)
-	if p.config != nil {
-		need = uint64(2*p.config.Limits.Connections + 1024)
-	}
-	if l.Max < need {
-		return warn("open files", fmt.Sprintf("the limit is %d, but limits.connections may need %d", l.Max, need),
-			fmt.Sprintf("systemctl edit lbd: LimitNOFILE=%d (or ulimit -Hn %d)", need, need))
-	}
-	return ok("open files", fmt.Sprintf("the limit is %d", l.Max))
-}
-
-// clock checks whether the kernel considers its clock synchronized. Certificates and logs
-// need the time, and the cluster does not.
-func (p *checkedHost) clock() Finding {
-	var t unix.Timex
-	state, err := unix.Adjtimex(&t)
-	if err != nil {
-		return warn("clock", err.Error(), "")
-	}
-	if state == unix.TIME_ERROR || t.Status&unix.STA_UNSYNC != 0 {
-		return warn("clock", "not synchronised", "timedatectl set-ntp true")
-	}
-	return ok("clock", "synchronised")
-}
-
-func (p *checkedHost) user() Finding {
-	name := "lbd"
-	if p.config != nil && p.config.Workers.User != "" {
-		name = p.config.Workers.User
-	}
-	if os.Geteuid() != 0 {
-		return ok("worker user", "without root, workers run as the current user")
-	}
-	if _, err := user.Lookup(name); err != nil {
-		return warn("worker user", "the user "+name+" does not exist; workers run as uid 65534", "useradd --system --shell /usr/sbin/nologin "+name)
-	}
-	return ok("worker user", name)
-}
-
-// ports tries to bind every address of the configuration, unless lbd runs and has bound it.
-func (p *checkedHost) ports() []Finding {
-	if p.config == nil {
-		return nil
-	}
-	var found []Finding
-	for _, l := range p.config.Listeners {
-		check := "port " + l.Bind.String()
-		if p.served(l) {
-			found = append(found, ok(check, "served by lbd"))
-			continue
-		}
-		found = append(found, tryBind(check, l))
-	}
-	return found
-}
-
-func (p *checkedHost) served(l *config.Listener) bool {
-	if p.daemon == nil {
-		return false
-	}
-	for _, s := range p.daemon.Listeners {
-		if s.Bind == l.Bind.String() {
-			return true
+// routedBy returns the routers that have a route to a VIP.
+func routedBy(vip netip.Addr, routers []api.BGPPeer) (how string, announced bool) {
+	var by []string
+	for _, r := range routers {
+		if slices.Contains(r.VIPs, vip) {
+			by = append(by, r.Name())
 		}
 	}
-	return false
-}
-
-func tryBind(check string, l *config.Listener) Finding {
-	lc := net.ListenConfig{Control: func(_, _ string, c syscall.RawConn) error {
-		return c.Control(func(fd uintptr) { // no interface owns a VIP
-			_ = unix.SetsockoptInt(int(fd), unix.IPPROTO_IP, unix.IP_FREEBIND, 1)
-			_ = unix.SetsockoptInt(int(fd), unix.IPPROTO_IPV6, unix.IPV6_FREEBIND, 1) // fails on a socket of IPv4
-		})
-	}}
-	s, err := lc.Listen(context.Background(), "tcp", l.Bind.String())
-	switch {
-	case err == nil:
-		s.Close()
-		return ok(check, "free")
-	case errors.Is(err, syscall.EADDRINUSE):
-		return bad(check, "in use by another process", fmt.Sprintf("find the process: ss -ltnp 'sport = :%d'", l.Bind.Port()))
-	case errors.Is(err, syscall.EACCES):
-		return Finding{Check: check, Result: "fail", Found: "ports below 1024 require a privilege", Lacks: true,
-			Fix: "run lbd as root, or: sysctl -w net.ipv4.ip_unprivileged_port_start=" + fmt.Sprint(l.Bind.Port())}
+	if len(by) == 0 {
+		return "no, because no router has its route", false
 	}
-	return bad(check, err.Error(), "")
-}
-
-// Finding is the result of one check.
-type Finding struct {
-	Check  string `json:"check"`
-	Result string `json:"result"` // ok | warn | fail
-	Found  string `json:"found"`
-	Fix    string `json:"fix,omitempty"` // the command that fixes the problem
-	Lacks  bool   `json:"-"`             // it is about a privilege or a kernel feature
+	return "BGP to " + strings.Join(by, ", "), true
 }

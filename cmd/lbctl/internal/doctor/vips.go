@@ -1,3 +1,5 @@
+//go:build linux
+
 package doctor
 
 import (
@@ -6,9 +8,6 @@ import (
 	"net/netip"
 	"slices"
 	"strings"
-
-	"github.com/cirque-lb/lb/internal/api"
-	"github.com/cirque-lb/lb/internal/steering"
 )
 
 // vips shows how the network reaches each VIP. Without a running lbd, it finds the VIPs that hosts
@@ -86,35 +85,4 @@ func networkOf(a netip.Addr, of map[string][]netip.Prefix) (name string, network
 		}
 	}
 	return name, network
-}
-
-// Announcement describes how packets find a VIP, or why lbd does not announce it.
-func Announcement(r steering.Reach, routers []api.BGPPeer) (how string, announced bool) {
-	switch {
-	case len(r.Nodes) > 0 && r.VIP.Is6():
-		return "neighbour discovery by " + strings.Join(r.Nodes, ", "), true
-	case len(r.Nodes) > 0:
-		return "ARP by " + strings.Join(r.Nodes, ", "), true
-	case r.Foreign != "":
-		return "no, because the host " + r.Foreign + " has the address", false
-	case r.Routed:
-		return routedBy(r.VIP, routers)
-	case len(routers) > 0:
-		return "no, this node has withdrawn its route", false
-	}
-	return "no, clients need a route", false
-}
-
-// routedBy returns the routers that have a route to a VIP.
-func routedBy(vip netip.Addr, routers []api.BGPPeer) (how string, announced bool) {
-	var by []string
-	for _, r := range routers {
-		if slices.Contains(r.VIPs, vip) {
-			by = append(by, r.Name())
-		}
-	}
-	if len(by) == 0 {
-		return "no, because no router has its route", false
-	}
-	return "BGP to " + strings.Join(by, ", "), true
 }

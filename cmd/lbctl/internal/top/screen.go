@@ -7,12 +7,14 @@ import (
 	"strings"
 
 	"golang.org/x/sys/unix"
+
+	"github.com/cirque-lb/lb/cmd/lbctl/internal/terminal"
 )
 
 // screen is a terminal that shows lines and reads keys.
 type screen struct {
 	in, out *os.File
-	before  unix.Termios
+	restore func() // the mode of the terminal
 	colour  bool
 	blocks  bool // the terminal shows Unicode block characters
 	keys    chan string
@@ -28,18 +30,15 @@ const (
 
 // openScreen puts the terminal into raw mode; close restores it.
 func openScreen(in, out *os.File) (*screen, error) {
-	before, err := unix.IoctlGetTermios(int(in.Fd()), unix.TCGETS)
+	restore, err := terminal.Change(in, func(mode *unix.Termios) {
+		mode.Lflag &^= unix.ICANON | unix.ECHO
+		mode.Cc[unix.VSUSP] = terminal.NoKey           // a suspended program would leave the terminal in raw mode
+		mode.Cc[unix.VMIN], mode.Cc[unix.VTIME] = 0, 1 // a read returns after 100 ms
+	})
 	if err != nil {
 		return nil, fmt.Errorf("take over the terminal: %w", err)
 	}
-	raw := *before
-	raw.Lflag &^= unix.ICANON | unix.ECHO
-	raw.Cc[unix.VSUSP] = 0                       // a suspended program would leave the terminal in raw mode
-	raw.Cc[unix.VMIN], raw.Cc[unix.VTIME] = 0, 1 // a read returns after 100 ms
-	if err := unix.IoctlSetTermios(int(in.Fd()), unix.TCSETS, &raw); err != nil {
-		return nil, fmt.Errorf("take over the terminal: %w", err)
-	}
-	s := &screen{in: in, out: out, before: *before, colour: os.Getenv("NO_COLOR") == "", blocks: utf8Locale(), keys: make(chan string), done: make(chan struct{}), read: make(chan struct{})}
+	s := &screen{in: in, out: out, restore: restore, colour: os.Getenv("NO_COLOR") == "", blocks: utf8Locale(), keys: make(chan string), done: make(chan struct{}), read: make(chan struct{})}
 	fmt.Fprint(out, otherScreen)
 	go s.runKeys()
 	return s, nil
@@ -49,7 +48,7 @@ func (s *screen) close() {
 	close(s.done)
 	<-s.read
 	fmt.Fprint(s.out, firstScreen)
-	_ = unix.IoctlSetTermios(int(s.in.Fd()), unix.TCSETS, &s.before) // the program exits, and cannot report an error
+	s.restore()
 }
 
 // runKeys reads keys until the screen closes. One read returns the whole sequence of an
