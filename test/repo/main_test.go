@@ -1,4 +1,4 @@
-// Package repo tests the rules of the repository: levels and sizes of packages, prose, and the Makefile.
+// Package repo tests the rules of the repository: forbidden imports, and the modules of the examples.
 package repo
 
 import (

@@ -1,0 +1,82 @@
+package repo
+
+import (
+	"go/parser"
+	"go/token"
+	"io/fs"
+	"path/filepath"
+	"slices"
+	"strconv"
+	"strings"
+	"testing"
+)
+
+const module = "github.com/cirque-lb/lb/"
+
+// forbiddenImports are the borders that the compiler does not enforce. Each path stands for the packages below it too.
+var forbiddenImports = []struct {
+	importers, imported []string
+	reason              string
+}{
+	{
+		[]string{"l7/internal/engine"},
+		[]string{"l7/internal/cache", "l7/internal/cachestore", "l7/internal/limit", "l7/internal/peers", "l7/internal/server"},
+		"features call the engine as a Stage, so that the life of a request can be read without them",
+	}, {
+		[]string{"cmd/lbd/internal/worker"}, []string{"cmd/lbd/internal/supervisor", "cmd/lbd/internal/listen"},
+		"a worker has no privileges, and gets its sockets and files by the messages of package control",
+	}, {
+		[]string{"l7/h1", "l7/h2", "l7/h3"}, []string{"l7/internal/loop"},
+		"codecs do no I/O, so that fuzzers and health checks can drive them",
+	}, {
+		[]string{"l7"}, []string{"net/http"},
+		"it would bring a goroutine per connection, and its own rules for framing and timeouts",
+	}, {
+		[]string{"l7"}, []string{"l4"}, "the proxy must work without root and without eBPF",
+	}, {
+		[]string{"l4"}, []string{"l7"}, "the fast path also runs on hosts without a proxy",
+	},
+}
+
+func TestNoPackageHasAForbiddenImport(t *testing.T) {
+	for _, rule := range forbiddenImports {
+		for _, dir := range rule.importers {
+			for file, imports := range importsBelow(t, dir) {
+				for _, path := range imports {
+					if slices.ContainsFunc(rule.imported, func(p string) bool { return strings.HasPrefix(path+"/", p+"/") }) {
+						t.Errorf("%s must not import %s: %s", file, path, rule.reason)
+					}
+				}
+			}
+		}
+		for _, dir := range rule.imported {
+			if dir != "net/http" && len(importsBelow(t, dir)) == 0 {
+				t.Errorf("%s has no code, so its rule forbids nothing", dir)
+			}
+		}
+	}
+}
+
+// importsBelow maps the Go files below dir, without tests, to their imports. Those of this module lack its path.
+func importsBelow(t *testing.T, dir string) map[string][]string {
+	t.Helper()
+	found := map[string][]string{}
+	err := filepath.WalkDir(dir, func(path string, _ fs.DirEntry, err error) error {
+		if err != nil || !strings.HasSuffix(path, ".go") || strings.HasSuffix(path, "_test.go") {
+			return err
+		}
+		file, err := parser.ParseFile(token.NewFileSet(), path, nil, parser.ImportsOnly)
+		if err != nil {
+			return err
+		}
+		for _, s := range file.Imports {
+			name, _ := strconv.Unquote(s.Path.Value)
+			found[path] = append(found[path], strings.TrimPrefix(name, module))
+		}
+		return nil
+	})
+	if err != nil {
+		t.Fatal(err)
+	}
+	return found
+}
