@@ -31,9 +31,9 @@ type Session struct {
 	// them.
 	Trailer Header
 
-	locals  []localEntry
-	text    []byte // memory of the results of Expand
-	encoded []byte // memory of certificates for Expand
+	locals  []localEntry `recycle:"keep"` // Reset zeroes the values
+	text    []byte       // memory of the results of Expand
+	encoded []byte       // memory of certificates for Expand
 	match   pathMatch
 	trusted *trust.Proxies
 	proxy   sessionProxy // nil if the request is not proxied, as in a test of one phase
@@ -292,5 +292,5 @@ func (s *Session) Reset() {
 		locals[i].value.Reset()
 	}
 	*s = Session{}
-	s.locals, s.text, s.encoded = locals, text[:0], encoded
+	s.locals, s.text, s.encoded = locals, text[:0], encoded[:0]
 }

@@ -73,10 +73,9 @@ func (c *coding) open(flushes bool) *stream {
 	s, ok := c.streams.Get().(*stream)
 	if !ok {
 		s = &stream{coding: c, enc: c.newEncoder()}
+		s.enc.Reset(&s.out)
 	}
 	s.flushes = flushes
-	s.out.Reset()
-	s.enc.Reset(&s.out)
 	return s
 }
 
@@ -102,6 +101,8 @@ func (s *stream) compress(p []byte, end bool) ([]byte, error) {
 func (s *stream) release() {
 	const keep = 256 << 10
 	if s.out.Cap() <= keep {
+		s.out.Reset()
+		s.enc.Reset(&s.out)
 		s.coding.streams.Put(s)
 	}
 }

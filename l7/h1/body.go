@@ -49,12 +49,15 @@ func (b *Body) ResetResponse(f Framing, length int64, l *Limits) {
 	b.response = true
 }
 
-// Trim releases the memory of long trailers after they were read.
-func (b *Body) Trim() {
-	if cap(b.trailerBuffer) > maxKeptTrailers {
-		clear(b.trailers) // the strings point into trailerBuffer
-		b.trailerBuffer, b.trailers = nil, b.trailers[:0]
+// Clear forgets the body and its trailers. It keeps the memory of short trailers for the next body.
+func (b *Body) Clear() {
+	clear(b.trailers) // the strings point into trailerBuffer
+	buffer, trailers := b.trailerBuffer[:0], b.trailers[:0]
+	if cap(buffer) > maxKeptTrailers {
+		buffer = nil
 	}
+	*b = Body{}
+	b.trailerBuffer, b.trailers = buffer, trailers
 }
 
 // Next processes n bytes at the front of p and returns the content among them, data, which

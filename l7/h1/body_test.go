@@ -164,7 +164,7 @@ func TestTrimReleasesLongTrailers(t *testing.T) {
 			if _, got, err := readBody(&b, c.body+rest, len(c.body)+len(rest)); err != nil || got != rest {
 				t.Fatalf("%d bytes are behind it, want %d; %v", len(got), len(rest), err)
 			}
-			b.Trim()
+			b.Clear()
 			b.Reset(Chunked, -1, &Limits{})
 			if cap(b.trailerBuffer) > c.most {
 				t.Errorf("it keeps %d bytes", cap(b.trailerBuffer))

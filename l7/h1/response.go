@@ -39,7 +39,7 @@ func (r *Response) Parse(buf []byte, method string, l *Limits) (n int, err error
 
 // Reset clears the response. It keeps the capacity of Fields.
 func (r *Response) Reset() {
-	*r = Response{Fields: r.Fields[:0], Length: -1, state: r.state.reset()}
+	*r = Response{Fields: r.Fields[:0], state: r.state.reset()}
 }
 
 // Interim reports whether another head follows, which is the case after any 1xx but 101.
@@ -194,6 +194,7 @@ func (r *Response) finish(method string) *Error {
 	if s.nominatesUpgrade || r.Status == 426 { // a 426 contains Upgrade (RFC 9110 section 15.5.22)
 		r.Upgrade = s.upgradeValue
 	}
+	r.Length = -1
 	if s.hasLength && s.badLength == nil {
 		r.Length = s.contentLength
 	}

@@ -35,7 +35,6 @@ func (q *queue) write(p []byte) {
 
 func (q *queue) grow() {
 	c := chunks.Get().(*chunk)
-	c.next, c.start, c.end = nil, 0, 0
 	if q.tail == nil {
 		q.head = c
 	} else {
@@ -66,6 +65,7 @@ func (q *queue) pop() {
 	if q.head == nil {
 		q.tail = nil
 	}
+	c.next, c.start, c.end = nil, 0, 0
 	poison.Bytes(c.data[:])
 	chunks.Put(c)
 }

@@ -39,6 +39,9 @@ func (s *Section) End(end bool) (*Head, error) {
 	return &s.block.head, nil
 }
 
+// Clear forgets the last section, whose Head becomes invalid.
+func (s *Section) Clear() { s.block.reset() }
+
 // Cost returns how many resets the decoding of the section counts for: an oversized one is
 // wasted work.
 func (s *Section) Cost() int { return s.block.cost() }

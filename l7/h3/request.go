@@ -62,6 +62,9 @@ func withoutBase(section []byte) []byte {
 	return append([]byte{0, 0}, fields...)
 }
 
+// Clear forgets the last section. Call it before the decoder serves another stream.
+func (d *Decoder) Clear() { d.section.Clear() }
+
 // Cost returns how many resets the last section counts for, because it was too large.
 func (d *Decoder) Cost() int { return d.section.Cost() }
 

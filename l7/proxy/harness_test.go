@@ -83,7 +83,7 @@ func startLab(t testing.TB, o labOptions, document string) *lab {
 		}
 	})
 	t.Cleanup(func() { cancel(); running.Wait() })
-	l.listen()
+	l.addr = l.listenAs("web")
 	return l
 }
 
@@ -100,15 +100,14 @@ func (l *lab) configure(document string) {
 	l.proxy.Commit(s)
 }
 
-// listen makes every thread accept connections on a duplicate of one socket.
-func (l *lab) listen() {
+// listenAs makes every thread accept the connections of a listener on a duplicate of one socket, and returns its address.
+func (l *lab) listenAs(listener string) string {
 	l.t.Helper()
 	ln, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {
 		l.t.Fatal(err)
 	}
 	defer ln.Close()
-	l.addr = ln.Addr().String()
 	for i := range l.proxy.server.Threads {
 		f, err := ln.(*net.TCPListener).File()
 		if err != nil {
@@ -119,10 +118,11 @@ func (l *lab) listen() {
 		if err != nil {
 			l.t.Fatal(err)
 		}
-		if err := l.proxy.Accept(i, "web", fd); err != nil {
+		if err := l.proxy.Accept(i, listener, fd); err != nil {
 			l.t.Fatal(err)
 		}
 	}
+	return ln.Addr().String()
 }
 
 // pool returns a configuration that sends all requests to these backends.

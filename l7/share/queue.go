@@ -146,6 +146,7 @@ func (q *Queue[T]) newNode(parent *node[T], c Client, now time.Duration) (n *nod
 
 func (q *Queue[T]) recycle(n *node[T]) {
 	if n.unlink(); len(q.free) < maxFree {
+		n.client = Client{}
 		q.free = append(q.free, n)
 	}
 }

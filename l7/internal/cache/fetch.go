@@ -21,7 +21,7 @@ import (
 type fetch struct {
 	engine.Discard
 
-	serial uint64 // number of the fetches that used this memory before
+	serial uint64 `recycle:"keep"` // number of the fetches that used this memory before
 	thread *thread
 	x      *engine.Exchange // nil before it begins and after it ended
 	cache  *RouteCache
@@ -78,7 +78,7 @@ type fetch struct {
 	bodyEnded bool          // the body is complete
 	begins    bool          // RunLater begins the exchange
 	cancelled bool          // RunLater ends the exchange
-	scheduled bool          // in the loop's list; outlives the fetch
+	scheduled bool          `recycle:"keep"` // in the loop's list; outlives the fetch
 }
 
 // Reset clears the fetch in place, as Reader.Reset does.

@@ -28,7 +28,7 @@ import (
 // Reader handles one request in the cache. It is the upstream of the request's
 // exchange while the cache responds.
 type Reader struct {
-	serial   uint64 // number of the requests that used this reader before
+	serial   uint64 `recycle:"keep"` // number of the requests that used this reader before
 	x        *engine.Exchange
 	cache    *RouteCache
 	thread   *thread
@@ -78,7 +78,7 @@ type Reader struct {
 	fields    []l7.Field
 	unshared  l7.Header // of the fetch that the request caused, not stored for others
 	response  l7.Response
-	scheduled bool // in the loop's list; outlives the request
+	scheduled bool `recycle:"keep"` // in the loop's list; outlives the request
 	explains  bool // for an operator: its lookups count as no hits
 }
 
@@ -86,6 +86,9 @@ type Reader struct {
 func (r *Reader) Reset() {
 	clear(r.fields)
 	b := &r.Body
+	if b.sent.hash != nil {
+		b.sent.hash.Reset()
+	}
 	serial, scheduled, key, text, fields, header := r.serial, r.scheduled, r.key[:0], r.text[:0], r.fields[:0], r.response.Header[:0]
 	copied, separator, pieces, hash := b.copied[:0], b.text[:0], b.held.pieces[:0], b.sent.hash
 	query := r.queryText[:0]

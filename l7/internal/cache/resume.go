@@ -18,7 +18,7 @@ import (
 
 // sentBytes is the hash of the beginning of a body.
 type sentBytes struct {
-	hash     *maphash.Hash // outlives the request
+	hash     *maphash.Hash `recycle:"keep"` // outlives the request
 	size     int64         // of the hashed bytes
 	on       bool          // bytes are hashed
 	compares bool          // the hash is that of a copy, and has to become want

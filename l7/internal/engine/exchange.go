@@ -122,7 +122,7 @@ type Exchange struct {
 	Backend     *Backend // of Session.Backend
 	lastPool    *Pool    // of Session.Pool, unless a filter has changed that; see pool
 	Thread      *Thread
-	Serial      uint64        // number of the requests that used this exchange before
+	Serial      uint64        `recycle:"keep"` // number of the requests that used this exchange before
 	recordID    uint64        // number of its record in the flight recorder; 0: none
 	activeIndex int           // in Thread.Active
 	View        *View         // configuration, the same for the whole request, and health state, which useState updates
@@ -137,10 +137,10 @@ type Exchange struct {
 	queueTime   time.Duration    // spent in queues by earlier attempts
 
 	Timeout   config.RouteTimeout // of the route and the listener
-	Timer     loop.Timer
-	wait      waitKind      // event that the timer limits
-	extraWait time.Duration // by which the attempt may exceed timeout.attempt if no retry is possible then
-	Deadline  time.Duration // loop time at which timeout.total or the client's own deadline ends; 0: none
+	Timer     loop.Timer          `recycle:"keep"`
+	wait      waitKind            // event that the timer limits
+	extraWait time.Duration       // by which the attempt may exceed timeout.attempt if no retry is possible then
+	Deadline  time.Duration       // loop time at which timeout.total or the client's own deadline ends; 0: none
 
 	// The request.
 	Authority       h1.Authority   // its parsed host; the downstream may set it before Begin

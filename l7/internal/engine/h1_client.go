@@ -57,16 +57,20 @@ const (
 // responseState is what a ClientH1 needs while it serves a request. The exchange owns it,
 // because the response points into its buffers.
 type responseState struct {
-	head             []byte // the strings of parser point into it
-	parser           h1.Response
-	body             h1.Body
-	response         l7.Response
+	head     []byte // the strings of parser point into it
+	parser   h1.Response
+	body     h1.Body
+	response l7.Response
+	responseProgress
+}
+
+// responseProgress is the part of a responseState that has no memory to reuse.
+type responseProgress struct {
 	method           string
 	chunkedRequest   bool   // the request body is chunked
 	requestSent      bool   // the whole request was written
 	upgradeRequested bool   // the request asks for an upgrade
 	started          bool   // bytes arrived, other than whole interim responses
-	headComplete     bool   // parser holds a whole head
 	requestOffset    uint64 // bytes that the kernel had accepted before the request
 	interimBytes     int    // size of the interim heads so far
 	delayed          []byte // bytes behind a delayed head; nil if the head was not delayed
@@ -321,7 +325,7 @@ func (c *ClientH1) readHead(p []byte) []byte {
 			return nil
 		}
 		if n > 0 {
-			res.head, res.headComplete = res.head[:n], true
+			res.head = res.head[:n]
 			return c.finishHead(p[n-before:])
 		}
 		p = p[size:]
@@ -340,7 +344,7 @@ func (c *ClientH1) finishHead(rest []byte) []byte {
 			return nil
 		}
 		c.x.UpstreamInterim(r.Status, r.Fields)
-		res.head, res.headComplete, res.started = res.head[:0], false, len(rest) > 0
+		res.head, res.started = res.head[:0], len(rest) > 0
 		return rest
 	}
 	if c.delayChallenge(rest) {

@@ -18,7 +18,7 @@ import (
 // RequestH2 is a request on a clientH2. It implements Upstream.
 type RequestH2 struct {
 	C            *clientH2
-	serial       uint64     // number of the attempts that used this object before
+	serial       uint64     `recycle:"keep"` // number of the attempts that used this object before
 	x            *Exchange  // nil after the exchange has ended
 	stream       *h2.Stream // nil before SendHead and after the stream has ended
 	awaitsConn   bool       // waits for the connection's SETTINGS

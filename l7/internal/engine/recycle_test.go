@@ -22,6 +22,32 @@ func TestAFreeListRejectsAnObjectThatItHas(t *testing.T) {
 	list.Put(o)
 }
 
+// forgetful has a Reset that clears nothing.
+type forgetful struct {
+	serial int `recycle:"keep"`
+	buffer []byte
+	parser struct{ target string }
+}
+
+func (*forgetful) Reset() {}
+
+func TestAFreeListRejectsAnObjectWithDataOfItsLastUser(t *testing.T) {
+	for want, o := range map[any]*forgetful{
+		nil: {serial: 1, buffer: make([]byte, 0, 8)},
+		"Reset of *engine.forgetful leaves a value in .buffer":        {buffer: []byte("secret")},
+		"Reset of *engine.forgetful leaves a value in .parser.target": {parser: struct{ target string }{"/secret"}},
+	} {
+		func() {
+			defer func() {
+				if got := recover(); got != want {
+					t.Errorf("got the panic %v, want %v", got, want)
+				}
+			}()
+			new(freelist.List[forgetful, *forgetful]).Put(o)
+		}()
+	}
+}
+
 func TestAnEntryOfAWaitingHTTP2RequestEndsWithTheRequest(t *testing.T) {
 	var th Thread
 	c := &clientH2{thread: &th}

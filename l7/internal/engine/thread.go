@@ -184,17 +184,15 @@ const (
 	maxKeptFields = 256
 )
 
+// Reset clears the response, and keeps its buffers unless they are large.
 func (res *responseState) Reset() {
-	if res.head = res.head[:0]; cap(res.head) > MaxKeptHead || cap(res.parser.Fields) > maxKeptFields {
-		*res = responseState{} // the parser may point into the buffer
+	if cap(res.head) > MaxKeptHead || cap(res.parser.Fields) > maxKeptFields {
+		*res = responseState{} // the spare fields of parser point into the buffer
 		return
 	}
-	res.body.Trim()
-	if !res.headComplete {
-		res.parser.Reset()
-	}
-	res.delayed = nil
-	res.method, res.chunkedRequest, res.requestSent, res.upgradeRequested, res.started, res.headComplete, res.interimBytes = "", false, false, false, false, false, 0
+	res.parser.Reset()
+	res.body.Clear()
+	res.head, res.response, res.responseProgress = res.head[:0], l7.Response{}, responseProgress{}
 }
 
 // addActive and removeActive maintain the list of exchanges in progress.

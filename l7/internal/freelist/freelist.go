@@ -2,6 +2,7 @@ package freelist
 
 import (
 	"fmt"
+	"reflect"
 	"slices"
 )
 
@@ -18,6 +19,10 @@ const (
 )
 
 // List keeps objects of one type for reuse.
+//
+// The next user of an object serves another client, so Reset must leave nothing that it could read:
+// each field is zero or an empty slice, which may keep its capacity. A field without data of a request,
+// such as a serial number, is exempt by the tag `recycle:"keep"`. If Poison is set, Put panics on any other.
 type List[T any, P interface {
 	*T
 	Reset()
@@ -53,9 +58,37 @@ func (f *List[T, P]) Put(o *T) {
 		panic(fmt.Sprintf("%T was recycled twice", o))
 	}
 	P(o).Reset()
+	if Poison {
+		if path, found := leftover(reflect.ValueOf(o).Elem()); found {
+			panic(fmt.Sprintf("Reset of %T leaves a value in %s", o, path))
+		}
+	}
 	if len(f.free) < maxFree {
 		f.free = append(f.free, o)
 	}
+}
+
+// leftover finds a field that Reset should have cleared, and returns its path, such as ".parser.Target".
+func leftover(v reflect.Value) (path string, found bool) {
+	switch {
+	case v.IsZero():
+		return "", false
+	case v.Kind() == reflect.Slice:
+		return "", v.Len() > 0
+	case v.Kind() != reflect.Struct:
+		return "", true
+	}
+	for i := range v.NumField() {
+		if v.Field(i).IsZero() {
+			continue
+		}
+		if field := v.Type().Field(i); field.Tag.Get("recycle") != "keep" {
+			if path, found := leftover(v.Field(i)); found {
+				return "." + field.Name + path, true
+			}
+		}
+	}
+	return "", false
 }
 
 // IsFull reports whether Put drops the next object.

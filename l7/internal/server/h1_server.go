@@ -70,24 +70,22 @@ type requestState struct {
 	request l7.Request
 	x       *engine.Exchange // from startExchange to done
 
-	framing      h1.Framing // of the response
-	bodyLeft     int64      // bytes of a response with Content-Length that are still to be sent
-	noBody       bool       // the response has no body, whatever its head says
-	headTimed    bool       // the timer limits the time for the head
-	headComplete bool       // parser holds a whole head
+	framing   h1.Framing // of the response
+	bodyLeft  int64      // bytes of a response with Content-Length that are still to be sent
+	noBody    bool       // the response has no body, whatever its head says
+	headTimed bool       // the timer limits the time for the head
 }
 
+// Reset clears the request, and keeps its buffers unless they are large.
 func (req *requestState) Reset() {
-	if req.head = req.head[:0]; cap(req.head) > engine.MaxKeptHead {
-		*req = requestState{} // parser may point into the buffer
+	if cap(req.head) > engine.MaxKeptHead {
+		*req = requestState{} // the spare fields of parser point into the buffer
 		return
 	}
-	req.body.Trim()
-	if !req.headComplete {
-		req.parser.Reset() // a complete parser is reset by the next Parse
-	}
-	req.x, req.noBody, req.headTimed, req.headComplete = nil, false, false, false
-	req.framing, req.bodyLeft = h1.None, 0
+	req.parser.Reset()
+	req.body.Clear()
+	req.head, req.request, req.x = req.head[:0], l7.Request{}, nil
+	req.framing, req.bodyLeft, req.noBody, req.headTimed = h1.None, 0, false, false
 }
 
 // ServeH1 serves HTTP/1 on a plain socket. HTTP/2 with prior knowledge is detected.
@@ -215,7 +213,7 @@ func (s *ServerH1) readHead(p []byte) []byte {
 			return nil
 		}
 		if n > 0 {
-			req.head, req.headComplete = req.head[:n], true
+			req.head = req.head[:n]
 			s.startExchange()
 			return p[n-before:]
 		}

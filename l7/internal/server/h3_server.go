@@ -104,7 +104,9 @@ func (c *ServerH3) Opened(s *quic.Stream) {
 // Replayable implements quic.ConnUser: safe methods are (RFC 8470, section 3).
 func (c *ServerH3) Replayable(p []byte) bool {
 	var parser h3.Request
-	e, _, err := parser.Next(c.thread.headDecoder(), p, false)
+	decoder := c.thread.headDecoder()
+	defer decoder.Clear()
+	e, _, err := parser.Next(decoder, p, false)
 	return err == nil && e.Kind == h3.Head && (e.Head.Method == "GET" || e.Head.Method == "HEAD" || e.Head.Method == "OPTIONS")
 }
 

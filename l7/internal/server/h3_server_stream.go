@@ -49,8 +49,10 @@ func (st *streamH3) Received(p []byte, end bool) {
 		st.dropInput(len(p))
 		return
 	}
+	decoder := st.c.thread.headDecoder()
+	defer decoder.Clear()
 	for !st.gone {
-		e, rest, err := st.parser.Next(st.c.thread.headDecoder(), p, end)
+		e, rest, err := st.parser.Next(decoder, p, end)
 		st.c.countEmpty(st.parser.Empty())
 		switch {
 		case st.gone:
@@ -61,7 +63,7 @@ func (st *streamH3) Received(p []byte, end bool) {
 			return
 		case e.Kind == h3.Head:
 			st.begin(e.Head, e.End)
-			st.c.countResets(st.c.thread.H3.decoder.Cost()) // decoding an oversized section is wasted work
+			st.c.countResets(decoder.Cost()) // decoding an oversized section is wasted work
 		case st.Delayed:
 			st.startDelayed(e)
 		case st.x == nil: // the response is complete, and the client stops sending soon
