@@ -1,6 +1,6 @@
 // Command testreport runs `go test -json`, and prints the results as go test does without that flag:
-// a line per package, and the output of failed tests. It ends with the number of skipped tests and
-// what they lack.
+// a line per package, and the output of failed tests. It adds a line of progress every 15 s, and ends with
+// what the skipped tests lack and the numbers of passed, failed and skipped tests.
 //
 //	testreport [-skips FILE] go test -json PACKAGES
 //
@@ -15,6 +15,8 @@ import (
 	"io"
 	"os"
 	"os/exec"
+	"sync"
+	"time"
 )
 
 func main() {
@@ -45,7 +47,12 @@ func run(out io.Writer, list string, command []string) error {
 		return err
 	}
 	r := newReport(out)
+	var progress sync.WaitGroup
+	done := make(chan struct{})
+	progress.Go(func() { r.printProgress(15*time.Second, done) })
 	err = r.read(events)
+	close(done)
+	progress.Wait()
 	if failed := c.Wait(); failed != nil {
 		fmt.Fprintln(out, "FAIL")
 		err = errors.Join(err, fmt.Errorf("go test: %w", failed))
@@ -53,5 +60,6 @@ func run(out io.Writer, list string, command []string) error {
 	if n := r.skips.print(out, accepted); n > 0 {
 		err = errors.Join(err, fmt.Errorf("%s does not list %d of the skips: install what these tests lack, or add their messages with a reason", list, n))
 	}
+	fmt.Fprintln(out, r.counts())
 	return err
 }

@@ -23,12 +23,13 @@ func goTest(t *testing.T, pkg, list string) (string, error) {
 	return out.String(), err
 }
 
-func TestTheOutputEndsWithTheSkippedTests(t *testing.T) {
+func TestTheOutputEndsWithTheSkippedTestsAndTheCounts(t *testing.T) {
 	out, err := goTest(t, "skips", "")
 	want := regexp.MustCompile(`^ok  \t\S+/skips\t.*
-skipped tests: 3
+skipped:
     1  needs pebble: not found \(skips.TestLacksAProgram\)
     2  needs root \(skips.TestLacksRoot/a, ...\)
+2 passed, 0 failed, 3 skipped
 $`)
 	if err != nil || !want.MatchString(out) {
 		t.Errorf("%v\n%s", err, out)
@@ -47,8 +48,8 @@ func TestASkipThatIsNotListedFails(t *testing.T) {
 
 func TestFailuresKeepTheirOutput(t *testing.T) {
 	for pkg, want := range map[string]string{
-		"fails":  `(?s)^--- FAIL: TestFails .*got 1, want 2\n--- UNFINISHED: TestCrashes\npanic: in a goroutine.*\nFAIL\t\S+/fails\t`,
-		"broken": `(?s)undefined: missing.*\nFAIL\t\S+/broken \[build failed\]`,
+		"fails":  `(?s)^--- FAIL: TestFails .*got 1, want 2\n--- UNFINISHED: TestCrashes\npanic: in a goroutine.*\nFAIL\t\S+/fails\t.*\n1 passed, 2 failed, 0 skipped\n$`,
+		"broken": `(?s)undefined: missing.*\nFAIL\t\S+/broken \[build failed\].*\n0 passed, 1 failed, 0 skipped\n$`,
 	} {
 		out, err := goTest(t, pkg, "")
 		if err == nil || !regexp.MustCompile(want).MatchString(out) || strings.Contains(out, "noise") {

@@ -5,8 +5,12 @@ import (
 	"encoding/json"
 	"fmt"
 	"io"
+	"maps"
+	"path"
 	"slices"
 	"strings"
+	"sync"
+	"time"
 )
 
 // event is a line of `go test -json`; see `go doc test2json`.
@@ -16,9 +20,12 @@ type event struct {
 
 // report collects the events of each package until its result is known.
 type report struct {
+	mu      sync.Mutex // guards the fields below while progress is printed
 	out     io.Writer
 	running map[string]*results // by package
 	skips   skips
+
+	passed, failed, skipped int // tests and subtests
 }
 
 // results has the output of a package, without that of passed and skipped tests.
@@ -36,11 +43,10 @@ func (r *report) read(events io.Reader) error {
 	for lines := bufio.NewReader(events); ; {
 		line, err := lines.ReadBytes('\n')
 		var e event
-		if json.Unmarshal(line, &e) == nil {
-			r.handle(e)
-		} else {
-			fmt.Fprintf(r.out, "%s", line)
+		if json.Unmarshal(line, &e) != nil {
+			e = event{Output: string(line)}
 		}
+		r.handle(e)
 		if err == io.EOF {
 			return nil
 		}
@@ -50,7 +56,35 @@ func (r *report) read(events io.Reader) error {
 	}
 }
 
+// printProgress writes a line per interval until done is closed, because a cold build and the large packages
+// are silent for a minute or more.
+func (r *report) printProgress(interval time.Duration, done <-chan struct{}) {
+	for elapsed := interval; ; elapsed += interval {
+		select {
+		case <-done:
+			return
+		case <-time.After(interval):
+		}
+		r.mu.Lock()
+		activity := "compiling"
+		if len(r.running) > 0 {
+			activity = "running"
+			for _, pkg := range slices.Sorted(maps.Keys(r.running)) {
+				activity += " " + path.Base(pkg)
+			}
+		}
+		fmt.Fprintf(r.out, "... %v: %s; %s\n", elapsed, r.counts(), activity)
+		r.mu.Unlock()
+	}
+}
+
+func (r *report) counts() string {
+	return fmt.Sprintf("%d passed, %d failed, %d skipped", r.passed, r.failed, r.skipped)
+}
+
 func (r *report) handle(e event) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
 	if e.Package == "" { // from the compiler
 		fmt.Fprint(r.out, e.Output)
 		return
@@ -81,17 +115,34 @@ func isProgress(line string) bool {
 func (r *report) finish(p *results, e event) {
 	switch {
 	case e.Test == "":
+		if e.Action == "fail" {
+			r.failed += p.failures()
+		}
 		p.print(r.out, e.Action == "fail")
 		delete(r.running, e.Package)
 	case e.Action != "fail":
 		before, _, after := cutResult(p.output[e.Test])
 		if e.Action == "skip" {
 			r.skips.add(e.Package, e.Test, before)
+			r.skipped++
+		} else {
+			r.passed++
 		}
 		// Later output belongs to no test. It may be the panic of a goroutine.
 		p.output[""] = append(p.output[""], after...)
 		delete(p.output, e.Test)
 	}
+}
+
+// failures counts the tests of a failed package that failed or ended with their output unfinished. A package
+// without such a test, such as one that does not build, counts once.
+func (p *results) failures() (n int) {
+	for test := range p.output {
+		if test != "" {
+			n++
+		}
+	}
+	return max(1, n)
 }
 
 // cutResult splits the output of a test at the line with its result; "": the test did not end.

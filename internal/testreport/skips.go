@@ -28,14 +28,12 @@ func (s skips) add(pkg, test string, output []string) {
 	s[message] = append(s[message], path.Base(pkg)+"."+test)
 }
 
-// print writes the number of skipped tests and a line per message. It returns the number of skips
+// print writes a line per message, with its number of tests. It returns the number of skips
 // that are not accepted.
 func (s skips) print(out io.Writer, accepted func(message string) bool) (rejected int) {
-	total := 0
-	for _, tests := range s {
-		total += len(tests)
+	if len(s) > 0 {
+		fmt.Fprintln(out, "skipped:")
 	}
-	fmt.Fprintf(out, "skipped tests: %d\n", total)
 	for _, message := range slices.Sorted(maps.Keys(s)) {
 		tests, mark := s[message], ""
 		names := slices.Min(tests)
