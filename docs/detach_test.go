@@ -51,7 +51,7 @@ func TestWhatWasKilledAndDetachedLeavesNothing(t *testing.T) {
 			script += "run service " + host + " wait <<'BLOCK'\n" + b.commands() + "BLOCK\n"
 		}
 	}
-	ok, failures := inWorld(t, programs(t), script)
+	ok, failures := inWorld(t, script)
 	if want := 1 + strings.Count(script, "\nrun service"); ok != want || len(failures) > 0 {
 		t.Errorf("%d of %d: %s", ok, want, strings.Join(failures, "\n"))
 	}

@@ -16,6 +16,8 @@ import (
 	"sync"
 	"testing"
 	"time"
+
+	"github.com/cirque-lb/lb/internal/testing/testenv"
 )
 
 // A block of a page. What a comment before it says is how it is run:
@@ -142,7 +144,7 @@ func TestMain(m *testing.M) {
 	os.Exit(run(m))
 }
 
-// built is the directory of the programs that the docs call.
+// built is the directory of lab, which is the backend of the examples.
 var built string
 
 func run(m *testing.M) int {
@@ -156,9 +158,9 @@ func run(m *testing.M) int {
 	return m.Run()
 }
 
-// build compiles the programs once for all tests.
+// build compiles lab once for all tests.
 var build = sync.OnceValue(func() error {
-	c := exec.Command("go", "build", "-ldflags=-s", "-o", built+"/", "../cmd/lbd", "../cmd/lbctl", "../test/lab")
+	c := exec.Command("go", "build", "-ldflags=-s", "-o", built+"/", "../test/lab")
 	c.Env = append(os.Environ(), "CGO_ENABLED=0")
 	if out, err := c.CombinedOutput(); err != nil {
 		return fmt.Errorf("%w\n%s", err, out)
@@ -166,17 +168,12 @@ var build = sync.OnceValue(func() error {
 	return nil
 })
 
-func programs(t *testing.T) (dir string) {
+// inWorld runs a script where testdata/world says; it returns what was not well.
+func inWorld(t *testing.T, script string) (ok int, failures []string) {
 	t.Helper()
 	if err := build(); err != nil {
 		t.Fatal(err)
 	}
-	return built
-}
-
-// inWorld runs a script where testdata/world says; it returns what was not well.
-func inWorld(t *testing.T, bin, script string) (ok int, failures []string) {
-	t.Helper()
 	work, err := os.MkdirTemp("", "lbd-docs-")
 	if err != nil {
 		t.Fatal(err)
@@ -186,7 +183,8 @@ func inWorld(t *testing.T, bin, script string) (ok int, failures []string) {
 	ctx, cancel := context.WithTimeout(t.Context(), 6*time.Minute)
 	defer cancel()
 	c := exec.CommandContext(ctx, "unshare", "--mount", "--net", "--pid", "--fork", "--kill-child", "--mount-proc", "--propagation", "private", "bash", "testdata/world")
-	c.Env = append(os.Environ(), "BIN="+bin, "REPO="+repo, "WORK="+work)
+	c.Env = append(os.Environ(), "LBD="+testenv.Binary(t, "lbd"), "LBCTL="+testenv.Binary(t, "lbctl"), "LAB="+built+"/lab",
+		"REPO="+repo, "WORK="+work)
 	c.Stdin = strings.NewReader(script)
 	out, err := c.CombinedOutput()
 	if _, why, ok := bytes.Cut(out, []byte("FAIL world: ")); ok {
@@ -227,7 +225,6 @@ func skipBlock(t *testing.T, b block, program string) {
 func TestEveryCommandOfTheDocsRuns(t *testing.T) {
 	t.Parallel()
 	needs(t, "curl", "openssl", "make")
-	bin := programs(t)
 	for _, page := range pages(t) {
 		var s strings.Builder
 		want := 0
@@ -261,7 +258,7 @@ func TestEveryCommandOfTheDocsRuns(t *testing.T) {
 		}
 		t.Run(strings.NewReplacer("../", "", "/", "-").Replace(page), func(t *testing.T) {
 			t.Parallel()
-			ok, failures := inWorld(t, bin, s.String())
+			ok, failures := inWorld(t, s.String())
 			if ok != want || len(failures) > 0 {
 				t.Errorf("%d of %d blocks ran:\n%s", ok, want, strings.Join(failures, "\n"))
 			}

@@ -88,7 +88,6 @@ func TestTheStatusExplainsFaults(t *testing.T) {
 	if len(rows) != len(faults) {
 		t.Errorf("the table has %d rows, and the test %d faults", len(rows), len(faults))
 	}
-	bin := programs(t)
 	for part := range slices.Chunk(rows, 3) { // each world has a time limit
 		script := faultSteps
 		for _, row := range part {
@@ -98,7 +97,7 @@ func TestTheStatusExplainsFaults(t *testing.T) {
 			}
 			script += fmt.Sprintf("%s\nreports '%s'\n", faults[cells[0]], strings.Join(cells, "' '"))
 		}
-		ok, failures := inWorld(t, bin, script)
+		ok, failures := inWorld(t, script)
 		if ok != len(part) || len(failures) > 0 {
 			t.Errorf("%d of %d faults are explained:\n%s", ok, len(part), strings.Join(failures, "\n"))
 		}

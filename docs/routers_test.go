@@ -93,7 +93,7 @@ func TestAVIPIsAnnouncedWhileTheNodeIsReady(t *testing.T) {
 			if settings == "" || config == "" {
 				t.Fatal("the page has no settings for lbd or no configuration for the router")
 			}
-			ok, lines := inWorld(t, programs(t), fmt.Sprintf(routerSteps, settings, config, r.start, r.protocol, upgrades))
+			ok, lines := inWorld(t, fmt.Sprintf(routerSteps, settings, config, r.start, r.protocol, upgrades))
 			failed := 0
 			for _, line := range lines {
 				if strings.HasPrefix(line, "note ") {

@@ -25,7 +25,7 @@ import (
 	"github.com/cirque-lb/lb/cmd/internal/admin"
 	"github.com/cirque-lb/lb/internal/testing/poll"
 	"github.com/cirque-lb/lb/internal/testing/porttest"
-	"github.com/cirque-lb/lb/internal/testing/storetest"
+	"github.com/cirque-lb/lb/internal/testing/testenv"
 	"github.com/prometheus/client_golang/prometheus/testutil/promlint"
 	"github.com/rogpeppe/go-internal/testscript"
 	"golang.org/x/sys/unix"
@@ -41,21 +41,8 @@ func TestRealDaemon(t *testing.T) {
 	if testing.Short() {
 		t.Skip("needs a build of lbd and starts processes")
 	}
-	// Workers of root run as another user, who must be able to execute the binary.
-	dir, err := os.MkdirTemp("", "lbctl-real-")
-	if err != nil {
-		t.Fatal(err)
-	}
-	t.Cleanup(func() { os.RemoveAll(dir) })
-	if err := os.Chmod(dir, 0o755); err != nil {
-		t.Fatal(err)
-	}
-	lbd := filepath.Join(dir, "lbd")
-	storetest.Install(t)
-	if out, err := exec.Command("go", "build", "-ldflags=-s", "-o", lbd, "github.com/cirque-lb/lb/cmd/lbd").CombinedOutput(); err != nil {
-		t.Fatalf("build lbd: %v\n%s", err, out)
-	}
-	r := &rigs{lbd: lbd, all: map[string]*rig{}}
+	dir := testenv.Install(t, "lbd", "lbd-store")
+	r := &rigs{lbd: filepath.Join(dir, "lbd"), all: map[string]*rig{}}
 	testscript.Run(t, testscript.Params{
 		Dir:           "testdata/real",
 		WorkdirRoot:   dir,

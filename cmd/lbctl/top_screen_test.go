@@ -18,23 +18,14 @@ import (
 
 	"github.com/cirque-lb/lb/cmd/internal/admin"
 	"github.com/cirque-lb/lb/internal/testing/porttest"
+	"github.com/cirque-lb/lb/internal/testing/testenv"
 )
 
 // topWorld is an lbd with a load in front of it and backends behind it that are well,
 // slow, faulty and down.
 func topWorld(t *testing.T) (lbctl, socket string) {
 	t.Helper()
-	dir, err := os.MkdirTemp("", "lbctl-top-")
-	if err != nil {
-		t.Fatal(err)
-	}
-	t.Cleanup(func() { os.RemoveAll(dir) })
-	if err := os.Chmod(dir, 0o755); err != nil { // the workers run as another user
-		t.Fatal(err)
-	}
-	if out, err := exec.Command("go", "build", "-ldflags=-s", "-o", dir+"/", "github.com/cirque-lb/lb/cmd/lbd", "github.com/cirque-lb/lb/cmd/lbctl").CombinedOutput(); err != nil {
-		t.Fatalf("%v\n%s", err, out)
-	}
+	dir := testenv.Install(t, "lbd", "lbctl")
 	server := func(delay time.Duration, faults float64) string {
 		s := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 			time.Sleep(time.Duration(float64(delay) * (0.5 + rand.Float64())))

@@ -1,20 +1,17 @@
 package main
 
 import (
-	"os/exec"
 	"strings"
 	"testing"
+
+	"github.com/cirque-lb/lb/internal/testing/testenv"
 )
 
 // Each script has a run with new processes, so that the crash of one does not hide the result of another.
 func TestTheCacheFollowsTheModel(t *testing.T) {
 	dir := *programs
 	if dir == "" {
-		dir = t.TempDir()
-		build := exec.Command("go", "build", "-ldflags=-s", "-o", dir+"/", "github.com/cirque-lb/lb/cmd/lbd", "github.com/cirque-lb/lb/cmd/lbctl")
-		if out, err := build.CombinedOutput(); err != nil {
-			t.Fatalf("%v: %s", err, out)
-		}
+		dir = testenv.Install(t, "lbd", "lbctl")
 	}
 	for i, s := range scripts {
 		t.Run(s.name, func(t *testing.T) {

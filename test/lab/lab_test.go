@@ -19,7 +19,17 @@ import (
 	"time"
 
 	"github.com/cirque-lb/lb/config"
+	"github.com/cirque-lb/lb/internal/testing/testenv"
 )
+
+// The test binary is also the lab's backend and its load generator.
+func TestMain(m *testing.M) {
+	if len(os.Args) > 1 && !strings.HasPrefix(os.Args[1], "-") {
+		main()
+		return
+	}
+	m.Run()
+}
 
 func lookUp(t testing.TB) *topology {
 	t.Helper()
@@ -382,9 +392,10 @@ func TestTheWorldLosesConnectionsWithoutUs(t *testing.T) {
 	if os.Geteuid() != 0 || testing.Short() {
 		t.Skip("namespaces need root, and time")
 	}
-	self := filepath.Join(t.TempDir(), "lab")
-	if out, err := exec.Command("go", "build", "-ldflags=-s", "-o", self, ".").CombinedOutput(); err != nil {
-		t.Fatalf("build: %v: %s", err, out)
+	testenv.NeedPrograms(t, "ip", "nsenter")
+	self, err := os.Executable()
+	if err != nil {
+		t.Fatal(err)
 	}
 	w, err := newWorld(lookUp(t), fmt.Sprintf("lab%d", os.Getpid()))
 	if err != nil {

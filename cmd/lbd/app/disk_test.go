@@ -17,6 +17,8 @@ import (
 	"unsafe"
 
 	"golang.org/x/sys/unix"
+
+	"github.com/cirque-lb/lb/internal/testing/testenv"
 )
 
 // failWhen names a file: once it is there, no fsync of this process succeeds
@@ -224,9 +226,9 @@ func (s *site) belongsTo(uid int) {
 	if err != nil {
 		s.t.Fatal(err)
 	}
-	program, err := os.ReadFile(own)
 	s.uid, s.binary = uint32(uid), filepath.Join(s.dir, "lbd")
-	if err := errors.Join(err, os.WriteFile(s.binary, program, 0o755), os.Chmod(s.dir, 0o755), os.Chown(s.dir, uid, uid)); err != nil {
+	testenv.CopyProgram(s.t, own, s.binary)
+	if err := errors.Join(os.Chmod(s.dir, 0o755), os.Chown(s.dir, uid, uid)); err != nil {
 		s.t.Fatal(err)
 	}
 }

@@ -27,7 +27,7 @@ import (
 	"github.com/cirque-lb/lb/cmd/internal/admin"
 	"github.com/cirque-lb/lb/internal/api"
 	"github.com/cirque-lb/lb/internal/state"
-	"github.com/cirque-lb/lb/internal/testing/storetest"
+	"github.com/cirque-lb/lb/internal/testing/testenv"
 )
 
 // namespace is a network of its own, which ends with the test.
@@ -129,7 +129,6 @@ func newRack(t *testing.T, hosts int, random *rand.Rand) (*rack, cluster.Key) {
 	if os.Getuid() != 0 {
 		t.Skip("needs root, to make network namespaces")
 	}
-	storetest.Install(t)
 	r := &rack{t: t, random: random, hub: newNamespace(t), cuts: map[[2]int]bool{}, answered: make([]atomic.Bool, 4)}
 	r.hub.do("ip link set lo up && ip link add br0 type bridge && ip addr add 10.77.0.254/24 dev br0 && ip link set br0 up")
 	for i := range r.answered {
@@ -174,6 +173,7 @@ func (r *rack) newHost(i int, key cluster.Key) *host {
 	h := &host{site: &site{t: r.t, dir: dir, out: &safeBuffer{}}, space: newNamespace(r.t), name: fmt.Sprintf("edge-%d", i+1)}
 	h.skew = time.Duration(r.random.IntN(601)-300) * time.Second
 	h.environment = []string{fmt.Sprintf("%s=%d", skewSeconds, int(h.skew.Seconds()))}
+	h.prependPath(filepath.Dir(testenv.Binary(r.t, "lbd-store")))
 	r.hub.do("ip link add p%d type veth peer name eth0 netns %d && ip link set p%d master br0 up", i, h.space.pid, i)
 	h.space.do("ip link set lo up && ip addr add 10.77.0.%d/24 dev eth0 && ip link set eth0 up", i+1)
 	h.enter = []string{"nsenter", "-n", "-t", fmt.Sprint(h.space.pid), "--"}

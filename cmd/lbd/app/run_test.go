@@ -160,6 +160,11 @@ func (s *site) command(args ...string) *exec.Cmd {
 	return c
 }
 
+// prependPath lets lbd find the programs of a directory.
+func (s *site) prependPath(dir string) {
+	s.environment = append(s.environment, "PATH="+dir+":"+os.Getenv("PATH"))
+}
+
 // start runs lbd and returns when it is ready.
 func (s *site) start() *exec.Cmd {
 	s.t.Helper()

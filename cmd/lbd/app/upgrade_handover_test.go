@@ -15,6 +15,8 @@ import (
 	"syscall"
 	"testing"
 	"time"
+
+	"github.com/cirque-lb/lb/internal/testing/testenv"
 )
 
 // status returns the start time of lbd.
@@ -46,9 +48,7 @@ func (s *site) upgradeTo(binary string) (int, string) {
 // program that is open for writing (ETXTBSY).
 func (s *site) script(body string) string {
 	s.t.Helper()
-	syscall.ForkLock.RLock()
-	defer syscall.ForkLock.RUnlock()
-	lbd, err := os.Executable()
+	own, err := os.Executable()
 	if err != nil {
 		s.t.Fatal(err)
 	}
@@ -56,11 +56,10 @@ func (s *site) script(body string) string {
 	if err := os.Chmod(s.dir, 0o755); err != nil {
 		s.t.Fatal(err)
 	}
-	program, err := os.ReadFile(lbd)
 	lbd, path := filepath.Join(s.dir, "lbd"), filepath.Join(s.dir, "next")
-	if err := errors.Join(err, os.WriteFile(lbd, program, 0o755)); err != nil {
-		s.t.Fatal(err)
-	}
+	testenv.CopyProgram(s.t, own, lbd)
+	syscall.ForkLock.RLock()
+	defer syscall.ForkLock.RUnlock()
 	text := "#!/bin/sh\n" + body + "\nexec " + lbd + " \"$@\"\n"
 	if err := os.WriteFile(path, []byte(text), 0o755); err != nil {
 		s.t.Fatal(err)

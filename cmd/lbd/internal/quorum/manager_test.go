@@ -22,6 +22,7 @@ import (
 	"github.com/cirque-lb/lb/internal/steering"
 	"github.com/cirque-lb/lb/internal/testing/poll"
 	"github.com/cirque-lb/lb/internal/testing/porttest"
+	"github.com/cirque-lb/lb/internal/testing/testenv"
 )
 
 func TestTheFourthNodeReplacesAVoterThatStopsOrStaysDown(t *testing.T) {
@@ -140,9 +141,7 @@ func TestTheMemberIsUnprivilegedAdoptedAndRestarted(t *testing.T) {
 	s.await("another process runs after a crash", replaced)
 
 	a.exit()
-	path, err := findProgram(nil)
-	must(t, err)
-	program, err := os.ReadFile(path)
+	program, err := os.ReadFile(testenv.Binary(t, programName))
 	must(t, err)
 	syscall.ForkLock.RLock() // a child of another test would keep the file open for writing
 	err = os.WriteFile(filepath.Join(a.root, programName), append(program, 0), 0o755)

@@ -25,7 +25,7 @@ import (
 	"github.com/cirque-lb/lb/internal/steering"
 	"github.com/cirque-lb/lb/internal/testing/poll"
 	"github.com/cirque-lb/lb/internal/testing/porttest"
-	"github.com/cirque-lb/lb/internal/testing/storetest"
+	"github.com/cirque-lb/lb/internal/testing/testenv"
 )
 
 const patience = 2 * time.Minute
@@ -64,7 +64,6 @@ type host struct {
 // newSite starts the nodes a, b, c…, without a store.
 func newSite(t *testing.T, size int) *site {
 	t.Parallel()
-	storetest.Install(t)
 	s := &site{t: t, keys: []cluster.Key{cluster.NewKey()}}
 	for range size {
 		s.add()
@@ -130,7 +129,7 @@ func (h *host) start() {
 	must(t, err)
 	log := slog.New(slog.NewTextHandler(t.Output(), nil)).With("node", h.name)
 	m := Open(Options{
-		Node: h.name, DataDir: h.dataDir(), RunDir: h.runDir(), ProgramDirs: []string{h.root},
+		Node: h.name, DataDir: h.dataDir(), RunDir: h.runDir(), ProgramDirs: []string{h.root, filepath.Dir(testenv.Binary(t, programName))},
 		Cluster: gossip, Draining: h.draining.Load, Log: log,
 		Note: func(e lb.Event) { log.Info(e.Kind, "detail", e.Detail) },
 	})
