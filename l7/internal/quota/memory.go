@@ -217,7 +217,7 @@ func (t *Table) bury(process int) {
 		return
 	}
 	own := t.ownOf(process)
-	for i := range own {
+	for i := t.untouched(own); i < len(own); i++ {
 		for ; own[i].Load() > 0; own[i].Add(^uint32(0)) {
 			t.decrement(i)
 		}
@@ -234,6 +234,20 @@ func (t *Table) ownOf(process int) []atomic.Uint32 {
 // Seed returns the key for the hashes of keys. It is the same in all processes, and unpredictable, so
 // that clients cannot select keys that share an entry.
 func (t *Table) Seed() [16]byte { return t.header.seed }
+
+// untouched returns how many of the first counts lie in pages that were never written. Most processes use none,
+// and reading them all would allocate them, which takes 5 ms.
+func (t *Table) untouched(counts []atomic.Uint32) int {
+	start := int64(uintptr(unsafe.Pointer(&counts[0])) - uintptr(unsafe.Pointer(t.header)))
+	data, err := t.file.Seek(start, unix.SEEK_DATA)
+	switch {
+	case errors.Is(err, unix.ENXIO):
+		return len(counts)
+	case err != nil:
+		return 0
+	}
+	return min(len(counts), int(data-start)/4)
+}
 
 // Close ends the uses of this process. The memory stays mapped until the process ends, because
 // a filter that runs off the event loops may still use it.
