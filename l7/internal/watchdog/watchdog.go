@@ -64,7 +64,7 @@ func (w *watchdog) check() (worked, inTurn bool) {
 // report logs the stack of a blocked loop, at most once in stackInterval.
 func (w *watchdog) report(thread int, progress loop.Progress) {
 	l := w.loops[thread]
-	if time.Since(w.lastReport) < stackInterval {
+	if time.Since(w.lastReport) < stackInterval || !w.log.Enabled(context.Background(), slog.LevelWarn) {
 		w.suppressed++
 		return
 	}
