@@ -29,6 +29,7 @@ func acmeFiles(a authority) map[string][]byte {
 }
 
 func TestOnlyACAGetsTheCertificateOfAChallenge(t *testing.T) {
+	t.Parallel()
 	files := acmeFiles(newAuthority("ca"))
 	files[config.ACMEFile], _ = json.Marshal(config.ACMEAnswers{TLS: map[string]string{"shop.example": "token.thumb"}})
 	document := strings.NewReplacer("  web: { bind: \"127.0.0.1:1\" }\n", "", "  tls: { bind: \"127.0.0.1:2\"", "  web: { bind: \"127.0.0.1:1\"").Replace(acmeDocument)
@@ -50,6 +51,7 @@ func TestOnlyACAGetsTheCertificateOfAChallenge(t *testing.T) {
 }
 
 func TestChallengesAreAnsweredBeforeRoutes(t *testing.T) {
+	t.Parallel()
 	l := startLab(t, labOptions{files: acmeFiles(newAuthority("ca"))}, acmeDocument)
 	const path = "/.well-known/acme-challenge/"
 	for _, c := range []struct{ name, method, host, target, status, body string }{
@@ -78,6 +80,7 @@ func TestChallengesAreAnsweredBeforeRoutes(t *testing.T) {
 }
 
 func TestATemporaryCertificateServesOnlyNamesWithoutAnother(t *testing.T) {
+	t.Parallel()
 	a, files := newAuthority("ca"), map[string][]byte{}
 	add := func(name, subject string, domains ...string) {
 		cert, key := a.issue(subject, domains...)
@@ -116,6 +119,7 @@ routes: [{ respond: { status: 200 } }]
 }
 
 func TestAClientWithoutAServerNameGetsTheCertificateOfTheAddress(t *testing.T) {
+	t.Parallel()
 	a, files := newAuthority("ca"), map[string][]byte{}
 	for _, host := range []string{"shop.example", "192.0.2.1", "127.0.0.1"} {
 		name, _ := config.CertificateFiles{ACME: []string{host}}.Files()
@@ -138,6 +142,7 @@ routes: [{ respond: { status: 200 } }]
 }
 
 func TestChallengesForAddressesAreAnswered(t *testing.T) {
+	t.Parallel()
 	files, addresses := map[string][]byte{}, []string{"192.0.2.1", "2001:db8::1"}
 	name, _ := config.CertificateFiles{ACME: addresses}.Files()
 	cert, key := newAuthority("ca").issue("shop", addresses...)

@@ -17,6 +17,7 @@ func knock(t *testing.T, l *lab, source string) {
 }
 
 func TestWorkersRejectBlockedAndLimitedSources(t *testing.T) {
+	t.Parallel()
 	const protect = "protect: { block: [127.0.0.0/24], allow: [127.0.0.1/32], syns_per_second: 1 }\n"
 	l := startLab(t, labOptions{}, protect+bounded("connections: 10000", "", startOrigin(t, respondWith(ok)).addr))
 	for range 5 {
@@ -34,6 +35,7 @@ func TestWorkersRejectBlockedAndLimitedSources(t *testing.T) {
 }
 
 func TestANewBlockClosesOpenConnections(t *testing.T) {
+	t.Parallel()
 	doc := bounded("connections: 100", "", startOrigin(t, respondWith(ok)).addr)
 	l := startLab(t, labOptions{}, doc)
 	l.dial().get("/").want(t, "200", "ok")
@@ -44,6 +46,7 @@ func TestANewBlockClosesOpenConnections(t *testing.T) {
 }
 
 func TestWorkersDropTheQUICPacketsOfBlockedAndLimitedSources(t *testing.T) {
+	t.Parallel()
 	for protect, reason := range map[string]string{"block: [127.0.0.0/8]": "source_blocked", "packets_per_second: 1": "source_limited"} {
 		l := startLabH3(t, labOptions{}, "protect: { "+protect+" }\n"+listenerTLS("", startOrigin(t, respondWith(ok)).addr))
 		c, err := net.Dial("udp", l.udp)

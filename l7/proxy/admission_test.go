@@ -35,6 +35,7 @@ func wantRejection(t *testing.T, l *lab, keep *peer, reason lb.Reason) {
 }
 
 func TestConnectionsOverALimitAreRejected(t *testing.T) {
+	t.Parallel()
 	for name, c := range map[string]struct {
 		limits, listener string
 		reason           lb.Reason
@@ -58,6 +59,7 @@ func TestConnectionsOverALimitAreRejected(t *testing.T) {
 }
 
 func TestLastDescriptorsAreReservedForBackends(t *testing.T) {
+	t.Parallel()
 	o := startOrigin(t, respondWith(ok))
 	l := startLab(t, labOptions{}, bounded("connections: 100", "", o.addr))
 	here := l.dial()
@@ -85,6 +87,7 @@ func (p *Proxy) count(name string, labels ...string) float64 {
 }
 
 func TestTrustedNetworksHaveNoClientLimit(t *testing.T) {
+	t.Parallel()
 	o := startOrigin(t, respondWith(ok))
 	l := startLab(t, labOptions{}, "trusted: [127.0.0.0/8]\n"+bounded("per_client: 1", "", o.addr))
 	for range 3 {
@@ -93,6 +96,7 @@ func TestTrustedNetworksHaveNoClientLimit(t *testing.T) {
 }
 
 func TestClientLimitCountsTheAddressOfThePROXYHeader(t *testing.T) {
+	t.Parallel()
 	o := startOrigin(t, respondWith(ok))
 	doc := strings.Replace(bounded("per_client: 1", "", o.addr), `web: { `, `web: { proxy_protocol: { from: [127.0.0.0/8] }, `, 1)
 	l := startLab(t, labOptions{}, doc)
@@ -108,6 +112,7 @@ func TestClientLimitCountsTheAddressOfThePROXYHeader(t *testing.T) {
 }
 
 func TestTrustedProxiesInPROXYHeadersHaveNoLimit(t *testing.T) {
+	t.Parallel()
 	o := startOrigin(t, respondWith(ok))
 	doc := strings.Replace(bounded("per_client: 1", "", o.addr), `web: { `, `web: { proxy_protocol: { from: [127.0.0.0/8] }, `, 1)
 	l := startLab(t, labOptions{}, "trusted: [192.0.2.0/24]\n"+doc)
@@ -128,6 +133,7 @@ func workersOfANode(t *testing.T, document string) [2]*lab {
 }
 
 func TestLimitsOfConnectionsAreThoseOfTheNode(t *testing.T) {
+	t.Parallel()
 	o := startOrigin(t, respondWith(ok))
 	for name, document := range map[string]string{
 		"connections": bounded("connections: 10", "", o.addr),
@@ -162,6 +168,7 @@ func TestLimitsOfConnectionsAreThoseOfTheNode(t *testing.T) {
 
 // A connection counts once in the limits of the node while it moves to another worker.
 func TestAHandoverKeepsTheCountOfConnections(t *testing.T) {
+	t.Parallel()
 	o := startOrigin(t, respondWith(ok))
 	workers := workersOfANode(t, bounded("connections: 100, per_client: 3", "", o.addr))
 	from, to := workers[0], workers[1]
@@ -314,6 +321,7 @@ type writer int
 func (w writer) Write(p []byte) (int, error) { return unix.Write(int(w), p) }
 
 func TestADrainingListenerRejectsNewClientsAndClosesIdleOnes(t *testing.T) {
+	t.Parallel()
 	o := startOrigin(t, respondWith(ok))
 	l := startLab(t, labOptions{}, pool(o.addr))
 	k, slow := l.dial(), l.dial()

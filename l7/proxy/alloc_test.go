@@ -3,6 +3,7 @@ package proxy
 import (
 	"bytes"
 	"net"
+	"runtime"
 	"strings"
 	"testing"
 	"time"
@@ -71,9 +72,22 @@ func warmClient(t testing.TB, o labOptions, document func(addr string) string, r
 	return func() { sendAndReceive(t, c.Conn, out, in, size) }
 }
 
+// allocationsPerRun is testing.AllocsPerRun with all processors. On a single one, the client and the backend would
+// wait for the loop's poll at each step, 4 ms per request. The count is that of the process, so the test must not be parallel.
+func allocationsPerRun(runs uint64, f func()) uint64 {
+	f()
+	var before, after runtime.MemStats
+	runtime.ReadMemStats(&before)
+	for range runs {
+		f()
+	}
+	runtime.ReadMemStats(&after)
+	return (after.Mallocs - before.Mallocs) / runs
+}
+
 func TestAPlainRequestAllocatesNothing(t *testing.T) {
 	once := warmClient(t, labOptions{}, func(a string) string { return pool(a) }, browserRequest, kilobyte)
-	if n := testing.AllocsPerRun(2000, once); n != 0 {
+	if n := allocationsPerRun(2000, once); n != 0 {
 		t.Errorf("%v allocations per request, want 0", n)
 	}
 }

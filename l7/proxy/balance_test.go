@@ -38,6 +38,7 @@ func poolWith(pool string, origins ...*origin) string {
 }
 
 func TestEveryBalancerServes(t *testing.T) {
+	t.Parallel()
 	origins, served := startCountingOrigins(t, 3)
 	for _, name := range []string{"round_robin", "least_request", "random", "ewma", "maglev", "ring_hash"} {
 		keys := "balance: " + name
@@ -60,6 +61,7 @@ func TestEveryBalancerServes(t *testing.T) {
 }
 
 func TestRequestsWithTheSameKeyGoToTheSameBackend(t *testing.T) {
+	t.Parallel()
 	origins, _ := startCountingOrigins(t, 5)
 	for _, c := range []struct{ hash, field string }{
 		{"header: x-user", "X-User: %d"},
@@ -89,6 +91,7 @@ func TestRequestsWithTheSameKeyGoToTheSameBackend(t *testing.T) {
 }
 
 func TestRequestsWithoutAKeyGoToAllBackends(t *testing.T) {
+	t.Parallel()
 	origins, served := startCountingOrigins(t, 3)
 	c := startLab(t, labOptions{}, poolWith("balance: maglev, hash: { cookie: sid }", origins...)).dial()
 	for range 60 {
@@ -103,6 +106,7 @@ func TestRequestsWithoutAKeyGoToAllBackends(t *testing.T) {
 
 // The table of maglev must not be built again for each health change in other pools.
 func TestChangesOfOtherPoolsKeepABalancer(t *testing.T) {
+	t.Parallel()
 	origins, _ := startCountingOrigins(t, 2)
 	document := poolWith("balance: maglev", origins...) + "  other: { backends: [\"127.0.0.1:1\"] }\n"
 	l := startLab(t, labOptions{}, document)
@@ -123,6 +127,7 @@ func TestChangesOfOtherPoolsKeepABalancer(t *testing.T) {
 }
 
 func TestAPoolInPanicIgnoresHealth(t *testing.T) {
+	t.Parallel()
 	origins, served := startCountingOrigins(t, 4)
 	l := startLab(t, labOptions{}, poolWith("panic: 50%", origins...))
 	down := func(n int) {
@@ -152,6 +157,7 @@ func TestAPoolInPanicIgnoresHealth(t *testing.T) {
 }
 
 func TestBackupsServeBeforeAPoolIgnoresHealth(t *testing.T) {
+	t.Parallel()
 	origins, served := startCountingOrigins(t, 3)
 	l := startLab(t, labOptions{}, fmt.Sprintf(`
 listeners: { web: { bind: "127.0.0.1:1" } }
@@ -178,6 +184,7 @@ func (l *lab) weights(pool string) (out []int) {
 }
 
 func TestASlowStartBeginsWithATenthOfTheWeight(t *testing.T) {
+	t.Parallel()
 	origins, _ := startCountingOrigins(t, 2)
 	document := poolWith("slow_start: 1h", origins...)
 	l := startLab(t, labOptions{}, document)
@@ -204,6 +211,7 @@ func TestASlowStartBeginsWithATenthOfTheWeight(t *testing.T) {
 }
 
 func TestASlowStartEnds(t *testing.T) {
+	t.Parallel()
 	origins, _ := startCountingOrigins(t, 2)
 	l := startLab(t, labOptions{}, poolWith("slow_start: 50ms", origins...))
 	id := lb.BackendID{Pool: "app", Address: origins[0].addr}
@@ -244,6 +252,7 @@ func (l *lab) awaitEjected(want int) []string {
 }
 
 func TestAFailingBackendIsEjectedForATime(t *testing.T) {
+	t.Parallel()
 	var ill atomic.Bool
 	ill.Store(true)
 	bad := startOrigin(t, func(c *peer) {
@@ -282,6 +291,7 @@ func TestAFailingBackendIsEjectedForATime(t *testing.T) {
 }
 
 func TestABackendThatRefusesConnectionsIsEjected(t *testing.T) {
+	t.Parallel()
 	good := startOrigin(t, respondWith(ok))
 	l := startLab(t, labOptions{}, poolWith("outlier: { consecutive_5xx: 2, eject: 1h }", &origin{addr: "127.0.0.1:1"}, good))
 	c := l.dial()
@@ -299,6 +309,7 @@ func TestABackendThatRefusesConnectionsIsEjected(t *testing.T) {
 }
 
 func TestEjectionsEndWhenThePolicyIsRemoved(t *testing.T) {
+	t.Parallel()
 	good := startOrigin(t, respondWith(ok))
 	refusing := &origin{addr: "127.0.0.1:1"}
 	l := startLab(t, labOptions{}, poolWith("outlier: { consecutive_5xx: 1, eject: 1h }", refusing, good))
@@ -316,6 +327,7 @@ func TestEjectionsEndWhenThePolicyIsRemoved(t *testing.T) {
 }
 
 func TestErrorsOfTheProxyEjectNoBackend(t *testing.T) {
+	t.Parallel()
 	reached, release := make(chan bool), make(chan bool)
 	slow := startOrigin(t, func(c *peer) {
 		for c.request() != "" {
@@ -342,6 +354,7 @@ func TestErrorsOfTheProxyEjectNoBackend(t *testing.T) {
 }
 
 func TestATCPBackendThatRefusesConnectionsIsEjected(t *testing.T) {
+	t.Parallel()
 	echo := startOrigin(t, func(c *peer) { c.send(c.line() + "\n") })
 	l := startLab(t, labOptions{}, fmt.Sprintf(`
 listeners: { web: { bind: "127.0.0.1:1", protocol: tcp, pool: app } }
@@ -360,6 +373,7 @@ pools: { app: { balance: maglev, outlier: { consecutive_5xx: 2, eject: 1h }, bac
 // If an operator drains the last healthy backend, the ejected one must serve. Otherwise a
 // few errors that a client causes could empty the pool.
 func TestAnEjectedBackendServesIfItIsTheLastOne(t *testing.T) {
+	t.Parallel()
 	bad := startOrigin(t, respondWith("HTTP/1.1 500 Oh\r\nContent-Length: 0\r\n\r\n"))
 	good := startOrigin(t, respondWith(ok))
 	l := startLab(t, labOptions{}, poolWith("outlier: { consecutive_5xx: 2, eject: 1h }", bad, good))
@@ -374,6 +388,7 @@ func TestAnEjectedBackendServesIfItIsTheLastOne(t *testing.T) {
 }
 
 func TestALowerLimitEjectsBackendsAboveIt(t *testing.T) {
+	t.Parallel()
 	bad := startOrigin(t, respondWith("HTTP/1.1 500 Oh\r\nContent-Length: 0\r\n\r\n"))
 	good := startOrigin(t, respondWith(ok))
 	l := startLab(t, labOptions{}, poolWith("outlier: { consecutive_5xx: 1000, eject: 1h }", bad, good))
@@ -387,6 +402,7 @@ func TestALowerLimitEjectsBackendsAboveIt(t *testing.T) {
 
 // A request must not wait for a full backend while another one is idle.
 func TestRequestsSkipFullBackends(t *testing.T) {
+	t.Parallel()
 	for name, document := range map[string]func(string, ...*origin) string{
 		"http": poolWith,
 		"tcp": func(keys string, o ...*origin) string {
@@ -432,6 +448,7 @@ func TestRequestsSkipFullBackends(t *testing.T) {
 
 // A backend that hangs must not appear to be fast because clients abort their requests.
 func TestAbortedRequestsCountInTheLatency(t *testing.T) {
+	t.Parallel()
 	o, asked, _ := startGatedOrigin(t)
 	l := startLab(t, labOptions{}, listening("half_close: abort", poolWith("balance: ewma", o)))
 	c := l.dial().send("GET / HTTP/1.1\r\nHost: a\r\n\r\n")
@@ -449,6 +466,7 @@ func TestAbortedRequestsCountInTheLatency(t *testing.T) {
 
 // With consistent hashing a request waits for the backend of its key.
 func TestRequestsWithAKeyWaitForTheirBackend(t *testing.T) {
+	t.Parallel()
 	asked, gate := make(chan int, 9), make(chan bool)
 	var addrs []string
 	for i := range 2 {

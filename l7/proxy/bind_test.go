@@ -8,6 +8,7 @@ import (
 
 // Pools that differ only in bind do not share connections.
 func TestConnectionsUseTheBindAddressOfThePool(t *testing.T) {
+	t.Parallel()
 	o := startOrigin(t, func(c *peer) {
 		from := c.RemoteAddr().(*net.TCPAddr).IP.String()
 		for head := c.request(); head != ""; head = c.request() {

@@ -29,13 +29,13 @@ func cacheClient(t testing.TB, cacheControl string) (once func()) {
 }
 
 func TestAHitAllocatesNothing(t *testing.T) {
-	if n := testing.AllocsPerRun(2000, cacheClient(t, "max-age=600000")); n != 0 {
+	if n := allocationsPerRun(2000, cacheClient(t, "max-age=600000")); n != 0 {
 		t.Errorf("%v allocations per request, want 0", n)
 	}
 }
 
 func TestARequestThatPassesTheCacheAllocatesNothing(t *testing.T) {
-	if n := testing.AllocsPerRun(2000, cacheClient(t, "no-store")); n != 0 {
+	if n := allocationsPerRun(2000, cacheClient(t, "no-store")); n != 0 {
 		t.Errorf("%v allocations per request, want 0", n)
 	}
 }

@@ -61,6 +61,7 @@ func (l *lab) waitDisk(is func(cachestore.DiskStats) bool) {
 }
 
 func TestResponsesOnADiskAreServedAfterARestart(t *testing.T) {
+	t.Parallel()
 	disk := newCacheDisk(t)
 	small, asked := numbered(t, "Cache-Control: max-age=60\r\nVary: Accept-Language\r\n", "hello")
 	t.Run("before", func(t *testing.T) {
@@ -83,6 +84,7 @@ func TestResponsesOnADiskAreServedAfterARestart(t *testing.T) {
 }
 
 func TestALargeFileIsReadFromTheDisk(t *testing.T) {
+	t.Parallel()
 	disk := newCacheDisk(t)
 	body := pattern(3_000_000)
 	o := startFileServer(t, body, `"1"`)
@@ -107,6 +109,7 @@ func TestALargeFileIsReadFromTheDisk(t *testing.T) {
 
 // These responses are served only if all their slices are in the memory, see cache/hold.go.
 func TestAllSlicesOfAResponseAreReadFromTheDiskBeforeItBegins(t *testing.T) {
+	t.Parallel()
 	for size, lines := range map[int]string{900_000: "ETag: \"1\"\r\nAccept-Ranges: bytes\r\n", 3_000_000: ""} {
 		disk, body := newCacheDisk(t), pattern(size)
 		o, asked := numbered(t, "Cache-Control: max-age=600\r\n"+lines, body)
@@ -131,6 +134,7 @@ func TestAllSlicesOfAResponseAreReadFromTheDiskBeforeItBegins(t *testing.T) {
 }
 
 func TestAPurgeRemovesResponsesOnADisk(t *testing.T) {
+	t.Parallel()
 	disk := newCacheDisk(t)
 	o, asked := numbered(t, "Cache-Control: max-age=60\r\n", "hello")
 	t.Run("before", func(t *testing.T) {
@@ -166,6 +170,7 @@ func (f *faultyDisk) ReadAt(p []byte, at int64) (int, error) {
 }
 
 func TestASlowOrBrokenDiskFailsNoRequest(t *testing.T) {
+	t.Parallel()
 	release := make(chan struct{})
 	t.Cleanup(func() { close(release) })
 	for name, fault := range map[string]func() error{
@@ -210,6 +215,7 @@ func TestASlowOrBrokenDiskFailsNoRequest(t *testing.T) {
 
 // A worker exits after Flush and does not close its store, so the next memory finds what the file has then.
 func TestFlushWritesTheLastInvalidationsToTheDisk(t *testing.T) {
+	t.Parallel()
 	disk, copied := newCacheDisk(t), newCacheDisk(t)
 	o, _ := numbered(t, "Cache-Control: max-age=60\r\n", "hello")
 	l := cached(t, labOptions{disks: []cache.Disk{disk}}, []string{"cache"}, o.addr)

@@ -23,6 +23,7 @@ func (l *lab) explain(path string, fields map[string]string) api.CacheExplanatio
 
 // The next request confirms each explanation by its Cache-Status.
 func TestTheExplanationOfTheCacheIsWhatARequestGets(t *testing.T) {
+	t.Parallel()
 	responses := map[string]string{
 		"/fresh":  "Cache-Control: max-age=60\r\n",
 		"/late":   "Cache-Control: max-age=50, stale-while-revalidate=600\r\nAge: 100\r\n",
@@ -65,6 +66,7 @@ func TestTheExplanationOfTheCacheIsWhatARequestGets(t *testing.T) {
 }
 
 func TestTheStoredVariantsOfAURLAreListed(t *testing.T) {
+	t.Parallel()
 	o, asked := numbered(t, "Cache-Control: max-age=60\r\nVary: Accept-Encoding, Cookie\r\nETag: \"1\"\r\nSurrogate-Key: red blue\r\nCache-Groups: \"g\"\r\n", "hello")
 	l := cached(t, labOptions{}, []string{"cache"}, o.addr)
 	c := l.dial()
@@ -91,6 +93,7 @@ func TestTheStoredVariantsOfAURLAreListed(t *testing.T) {
 }
 
 func TestTheStoredSlicesOfALargeFileAreCounted(t *testing.T) {
+	t.Parallel()
 	const size = 3 << 20
 	o := startFileServer(t, pattern(size), `"1"`)
 	l := cached(t, labOptions{}, []string{"cache"}, o.addr)
@@ -107,6 +110,7 @@ func TestTheStoredSlicesOfALargeFileAreCounted(t *testing.T) {
 }
 
 func TestEachReasonHasAnExplanation(t *testing.T) {
+	t.Parallel()
 	for _, reason := range httpcache.Reasons() {
 		if reason.Explain() == "" {
 			t.Errorf("%s has no explanation", reason)

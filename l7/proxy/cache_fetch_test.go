@@ -54,6 +54,7 @@ const asking = "GET / HTTP/1.1\r\nHost: a.example\r\n\r\n"
 
 // All clients that request an object while it is fetched get its bytes as they arrive.
 func TestOneFetchServesAllClientsWhileItRuns(t *testing.T) {
+	t.Parallel()
 	for _, threads := range []int{1, 3} {
 		t.Run(fmt.Sprint(threads, " threads"), func(t *testing.T) {
 			o := startStepped(t)
@@ -96,6 +97,7 @@ func TestOneFetchServesAllClientsWhileItRuns(t *testing.T) {
 // Requests that wait for a response that may not be stored go to the backend at once, all
 // at the same time.
 func TestAnUncacheableResponseReleasesTheRequestsThatWait(t *testing.T) {
+	t.Parallel()
 	const clients = 10
 	first, all := make(chan bool), make(chan bool)
 	var mu sync.Mutex
@@ -139,6 +141,7 @@ func TestAnUncacheableResponseReleasesTheRequestsThatWait(t *testing.T) {
 // The backend responds with errors for longer than the stale response may replace them.
 // Then no request waits for the error of another one.
 func TestAnErrorOfARefreshReleasesTheRequestsThatWait(t *testing.T) {
+	t.Parallel()
 	const clients = 8
 	first, all := make(chan bool), make(chan bool)
 	var n atomic.Int64
@@ -178,6 +181,7 @@ func TestAnErrorOfARefreshReleasesTheRequestsThatWait(t *testing.T) {
 // The client that caused the fetch goes away, before the head or in the body. The others
 // get everything.
 func TestTheFirstClientMayGoAway(t *testing.T) {
+	t.Parallel()
 	for _, when := range []string{"before the head", "in the body"} {
 		t.Run(when, func(t *testing.T) {
 			o := startStepped(t)
@@ -212,6 +216,7 @@ func TestTheFirstClientMayGoAway(t *testing.T) {
 
 // A fetch without a client goes on only if its response is stored.
 func TestAResponseThatIsNotStoredEndsWithItsClient(t *testing.T) {
+	t.Parallel()
 	ended := make(chan string, 1)
 	o := startOrigin(t, func(c *peer) {
 		c.request()
@@ -229,6 +234,7 @@ func TestAResponseThatIsNotStoredEndsWithItsClient(t *testing.T) {
 
 // A client that reads slowly holds up neither the fetch nor the others.
 func TestASlowFirstClientDelaysNoOtherClient(t *testing.T) {
+	t.Parallel()
 	body := pattern(6 << 20)
 	o, asked := numbered(t, "Cache-Control: max-age=60\r\n", body)
 	l := cached(t, labOptions{}, []string{"cache"}, o.addr)
@@ -245,6 +251,7 @@ func TestASlowFirstClientDelaysNoOtherClient(t *testing.T) {
 
 // A response that ends early must not look complete to any client, nor be stored.
 func TestABrokenFetchBreaksTheResponsesOfAll(t *testing.T) {
+	t.Parallel()
 	o := startStepped(t)
 	l := cached(t, labOptions{}, []string{"cache"}, o.addr)
 	clients := []*peer{l.dial().send(asking), l.dial().send(asking)}
@@ -271,6 +278,7 @@ func TestABrokenFetchBreaksTheResponsesOfAll(t *testing.T) {
 // After a failed fetch one of the requests that waited tries again. If that fails as well,
 // all get the error.
 func TestAFailedFetchIsTriedOnceMore(t *testing.T) {
+	t.Parallel()
 	o := startStepped(t)
 	l := cached(t, labOptions{}, []string{"cache"}, o.addr)
 	var clients []*peer
@@ -296,6 +304,7 @@ func TestAFailedFetchIsTriedOnceMore(t *testing.T) {
 }
 
 func TestARequestWaitsNoLongerThanForABackend(t *testing.T) {
+	t.Parallel()
 	o := startOrigin(t, func(c *peer) { io.Copy(io.Discard, c.Conn) })
 	l := startLab(t, labOptions{filters: map[string]l7.Filter{"cache": cacheFilter(nil)}},
 		"cache: { memory: 64MiB }\n"+routed("filters: [cache], timeout: { request: 100ms }", o.addr))
@@ -308,6 +317,7 @@ func TestARequestWaitsNoLongerThanForABackend(t *testing.T) {
 
 // A fetch goes on without its client, but not for a body without an end.
 func TestAnEndlessResponseEndsWithItsClients(t *testing.T) {
+	t.Parallel()
 	ended := make(chan bool, 1)
 	o := startOrigin(t, func(c *peer) {
 		c.request()
@@ -329,6 +339,7 @@ func TestAnEndlessResponseEndsWithItsClients(t *testing.T) {
 }
 
 func TestTheNumberOfRequestsThatWaitForAResponseIsCounted(t *testing.T) {
+	t.Parallel()
 	o := startStepped(t)
 	l := cached(t, labOptions{threads: 2}, []string{"cache"}, o.addr)
 	waiting := func() (n float64) {
@@ -365,6 +376,7 @@ func TestTheNumberOfRequestsThatWaitForAResponseIsCounted(t *testing.T) {
 // The fetch of a body above the limit waits for its readers. It must find the first one also if the
 // response gets another key because of Vary.
 func TestTheFirstClientFollowsAFetchToTheKeyOfItsVariant(t *testing.T) {
+	t.Parallel()
 	o := startStepped(t)
 	l := cached(t, labOptions{}, []string{"cache"}, o.addr)
 	c := l.dial().send(asking)

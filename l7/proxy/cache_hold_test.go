@@ -3,17 +3,20 @@ package proxy
 import (
 	"fmt"
 	"testing"
+
+	"github.com/cirque-lb/lb/internal/testing/testenv"
 )
 
 // Without a validator, a slice that was evicted can't be fetched again. The clients must get whole
 // responses although these bodies take more than the memory.
 func TestResponsesWithoutAValidatorAreServedWhole(t *testing.T) {
+	t.Parallel()
 	body := pattern(4 << 20)
 	o, asked := numbered(t, "Cache-Control: max-age=600\r\n", body)
 	l := cached(t, labOptions{}, []string{"cache"}, o.addr)
 	c := l.dial()
-	const rounds, pages = 3, 20
-	for range rounds {
+	const pages = 20
+	for range testenv.Amount(3, 2) {
 		for page := range pages {
 			c.get(fmt.Sprint("/", page)).want(t, "200", body)
 		}

@@ -23,6 +23,7 @@ func postTo(path string) string {
 }
 
 func TestABurstOfPOSTsInvalidatesOnAllNodesWithoutErrors(t *testing.T) {
+	t.Parallel()
 	const posts = engine.MaxBlocking + 44
 	var arrived sync.WaitGroup
 	arrived.Add(posts)
@@ -62,6 +63,7 @@ func TestABurstOfPOSTsInvalidatesOnAllNodesWithoutErrors(t *testing.T) {
 }
 
 func TestAPOSTInvalidatesAlthoughAFilterRejectsItsResponse(t *testing.T) {
+	t.Parallel()
 	o, _ := numbered(t, "Cache-Control: max-age=60\r\nLocation: /b\r\n", "hello")
 	rejects := l7.Filter{Name: "rejects", Response: func(s *l7.Session, _ *l7.Response) error {
 		if s.Request.Method == "POST" {
@@ -79,6 +81,7 @@ func TestAPOSTInvalidatesAlthoughAFilterRejectsItsResponse(t *testing.T) {
 }
 
 func TestADrainedNodeGetsTheInvalidationsOfURLsAndGroups(t *testing.T) {
+	t.Parallel()
 	o, _ := numbered(t, "Cache-Control: max-age=60\r\nCache-Groups: \"g\"\r\nCache-Group-Invalidation: \"g\"\r\n", "hello")
 	s := shareCaches(t, 2, labOptions{}, []string{"cache"}, o.addr)
 	c, path := s.labs[1].dial(), s.ownedBy(1)
@@ -93,6 +96,7 @@ func TestADrainedNodeGetsTheInvalidationsOfURLsAndGroups(t *testing.T) {
 
 // The supervisor of the first node has restarted, and has not found the second one yet.
 func TestANodeThatHasJustLeftTheMembersGetsInvalidations(t *testing.T) {
+	t.Parallel()
 	o, _ := numbered(t, "Cache-Control: max-age=60\r\n", "hello")
 	s := shareCaches(t, 2, labOptions{}, []string{"cache"}, o.addr)
 	c, path := s.labs[1].dial(), s.ownedBy(1)
@@ -105,6 +109,7 @@ func TestANodeThatHasJustLeftTheMembersGetsInvalidations(t *testing.T) {
 }
 
 func TestAnUnreachableNodeFailsNoPOSTAndCatchesUp(t *testing.T) {
+	t.Parallel()
 	for name, further := range map[string]int{"by names": 3 * cache.MaxNames, "by a purge of all": 1 << 18} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
@@ -132,6 +137,7 @@ func TestAnUnreachableNodeFailsNoPOSTAndCatchesUp(t *testing.T) {
 
 // Two fetches in a row are invalidated. All requests that are left then reach the backend at once.
 func TestRequestsDoNotTakeTurnsBehindInvalidatedFetches(t *testing.T) {
+	t.Parallel()
 	const clients = 6
 	fetches := make(chan *peer, clients)
 	o := startOrigin(t, func(c *peer) {

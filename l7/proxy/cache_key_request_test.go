@@ -11,6 +11,7 @@ import (
 // Two routes can send different requests for one URL, for example to clients of an internal
 // network.
 func TestRoutesThatEditRequestsDifferentlyShareNoResponse(t *testing.T) {
+	t.Parallel()
 	o := startOrigin(t, func(c *peer) {
 		for head := c.request(); head != ""; head = c.request() {
 			c.send(message("200 OK", "Cache-Control: max-age=60\r\n", "for "+field(head, "x-zone")))
@@ -45,6 +46,7 @@ func echoing(t testing.TB, names ...string) *origin {
 }
 
 func TestTheBackendGetsTheHostAsTheKeySpellsIt(t *testing.T) {
+	t.Parallel()
 	c := cached(t, labOptions{}, []string{"cache"}, echoing(t, "host", "x-forwarded-host").addr).dial()
 	for i, host := range []string{"A.example", "a.example.", "a.example:80", "a.example:0080", "a.example:"} {
 		c.send(fmt.Sprintf("GET /%d HTTP/1.1\r\nHost: %s\r\n\r\n", i, host)).response()
@@ -56,6 +58,7 @@ func TestTheBackendGetsTheHostAsTheKeySpellsIt(t *testing.T) {
 
 // The backend of a filter that replaces the host finds that of the client in X-Forwarded-Host.
 func TestHostsThatAFilterReplacesShareNoResponse(t *testing.T) {
+	t.Parallel()
 	origin := l7.Filter{Upstream: func(_ *l7.Session, r *l7.Request) error { r.Host = "origin.example"; return nil }}
 	c := cached(t, labOptions{filters: map[string]l7.Filter{"origin": origin}}, []string{"origin", "cache"}, echoing(t, "x-forwarded-host").addr).dial()
 	for _, status := range []string{"edge; fwd=uri-miss; ttl=60; stored", "edge; hit; ttl=60"} {
@@ -70,6 +73,7 @@ func TestHostsThatAFilterReplacesShareNoResponse(t *testing.T) {
 }
 
 func TestTheKeyHasTheFieldsThatTheProxySets(t *testing.T) {
+	t.Parallel()
 	byAddress := cacheFilter(func(s *l7.CacheSettings) { s.Headers = []string{"x-forwarded-for"} })
 	c := cached(t, labOptions{filters: map[string]l7.Filter{"cache": byAddress}}, []string{"cache"}, echoing(t, "x-forwarded-for").addr).dial()
 	c.get("/").want(t, "200", "127.0.0.1")
@@ -78,6 +82,7 @@ func TestTheKeyHasTheFieldsThatTheProxySets(t *testing.T) {
 
 // An operator adds a cookie to the key, because the responses depend on it.
 func TestResponsesOfOtherKeySettingsAreNotServed(t *testing.T) {
+	t.Parallel()
 	o := echoing(t, "cookie")
 	byUser := cacheFilter(func(s *l7.CacheSettings) { s.Cookies = []string{"user"} })
 	l := cached(t, labOptions{filters: map[string]l7.Filter{"by_user": byUser}}, []string{"cache"}, o.addr)

@@ -23,6 +23,7 @@ func cacheWith(edit func(*l7.CacheSettings)) labOptions {
 const smallCache = "cache: { memory: 64MiB }\nworkers: { processes: 1 }\n"
 
 func TestTheTTLSharesNothingWithRequestsThatHaveCookies(t *testing.T) {
+	t.Parallel()
 	o := startOrigin(t, func(c *peer) {
 		for head := c.request(); head != ""; head = c.request() {
 			c.send(message("200 OK", "", "for "+field(head, "cookie")))
@@ -39,6 +40,7 @@ func TestTheTTLSharesNothingWithRequestsThatHaveCookies(t *testing.T) {
 }
 
 func TestACertificateWithoutASubjectIdentifiesItsClient(t *testing.T) {
+	t.Parallel()
 	a, clients := newAuthority("ca"), newAuthority("clients")
 	o, _ := numbered(t, "Cache-Control: max-age=60\r\n", "hello")
 	options := cacheWith(nil)
@@ -50,6 +52,7 @@ func TestACertificateWithoutASubjectIdentifiesItsClient(t *testing.T) {
 }
 
 func TestAFetchHasTheTargetOfTheKey(t *testing.T) {
+	t.Parallel()
 	o, heads := scripted(t, message("200 OK", "Cache-Control: max-age=60\r\n", ""), message("200 OK", "", ""))
 	c := cached(t, cacheWith(func(s *l7.CacheSettings) { s.WithoutQuery = []string{"utm_*"} }), []string{"cache"}, o.addr).dial()
 	for _, test := range [][2]string{{"/a?utm_a=1&b=2", "/a?b=2"}, {"/a?utm_a=1&Signature=2", "/a?utm_a=1&Signature=2"}} {
@@ -61,6 +64,7 @@ func TestAFetchHasTheTargetOfTheKey(t *testing.T) {
 }
 
 func TestFieldsThatChangeTheResponseAreInTheKey(t *testing.T) {
+	t.Parallel()
 	o, _ := numbered(t, "Cache-Control: max-age=60\r\n", "hello")
 	l := startLab(t, cacheWith(func(s *l7.CacheSettings) { s.Headers = []string{"x-tenant"} }),
 		smallCache+"trusted: [\"127.0.0.0/8\"]\nproxy_headers: { forwarded: true, underscores: true }\n"+routeWithFilters([]string{"cache"}, o.addr))
@@ -97,12 +101,13 @@ func TestAHitWithForwardingFieldsAndIgnoredParametersAllocatesNothing(t *testing
 	head := c.send(request).head()
 	size := len(head) + strings.Count(head, "\n") + 4 + len(c.body(len("hello")))
 	in, out := make([]byte, 16<<10), []byte(request)
-	if n := testing.AllocsPerRun(500, func() { sendAndReceive(t, c.Conn, out, in, size) }); n != 0 {
+	if n := allocationsPerRun(500, func() { sendAndReceive(t, c.Conn, out, in, size) }); n != 0 {
 		t.Errorf("%v allocations per request, want 0", n)
 	}
 }
 
 func TestAPurgeFindsTheKeyOfTheURLThatAClientRequested(t *testing.T) {
+	t.Parallel()
 	o, asked := numbered(t, "Cache-Control: max-age=60\r\n", "hello")
 	options := cacheWith(func(s *l7.CacheSettings) { s.WithoutQuery = []string{"utm_*"} })
 	options.filters["rewrite"] = l7.Filter{Upstream: func(_ *l7.Session, r *l7.Request) error {

@@ -50,6 +50,7 @@ func startOversized(t *testing.T, kib int, etag string, dynamic bool) *oversized
 }
 
 func TestAClientThatReadsNothingDelaysNoOtherReaderOfAFetch(t *testing.T) {
+	t.Parallel()
 	for _, test := range []struct {
 		name, etag     string
 		kib            int
@@ -63,6 +64,7 @@ func TestAClientThatReadsNothingDelaysNoOtherReaderOfAFetch(t *testing.T) {
 		{name: "it gets a unique body from its pins", kib: 20 << 10, dynamic: true, fetches: 1, segments: 18},
 	} {
 		t.Run(test.name, func(t *testing.T) {
+			t.Parallel()
 			o := startOversized(t, test.kib, test.etag, test.dynamic)
 			fast, stalled, worker := o.a.beginDownload(test.kib, "chunked"), o.b.beginDownload(test.kib, "chunked"), o.b
 			if test.stalledFetches {
@@ -82,6 +84,7 @@ func TestAClientThatReadsNothingDelaysNoOtherReaderOfAFetch(t *testing.T) {
 }
 
 func TestAReaderThatCannotResumeGetsNoBytesOfAnotherBody(t *testing.T) {
+	t.Parallel()
 	const kib = 96 << 10
 	o := startOversized(t, kib, "", true)
 	fast, stalled := o.a.beginDownload(kib, "chunked"), o.b.beginDownload(kib, "chunked")
@@ -97,6 +100,7 @@ func TestAReaderThatCannotResumeGetsNoBytesOfAnotherBody(t *testing.T) {
 
 // The reader is in another worker than the fetch, whose request has left.
 func TestAFetchWaitsForItsOnlyReader(t *testing.T) {
+	t.Parallel()
 	const kib = 72 << 10
 	o := startOversized(t, kib, "", true)
 	gone, slow := o.a.beginDownload(kib, "chunked"), o.b.beginDownload(kib, "chunked")

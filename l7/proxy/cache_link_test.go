@@ -10,6 +10,7 @@ import (
 
 // A POST removes the response that Alice's request revalidates, and another request stores a new one.
 func TestAnotherFetchDoesNotSeparateARequestFromItsOwn(t *testing.T) {
+	t.Parallel()
 	began, release := make(chan bool), make(chan bool)
 	o := startOrigin(t, func(c *peer) {
 		for head := c.request(); head != ""; head = c.request() {
@@ -41,6 +42,7 @@ func TestAnotherFetchDoesNotSeparateARequestFromItsOwn(t *testing.T) {
 
 // The thread of a waiting request has a slow fetch of the same key, whose response is not stored.
 func TestARequestDoesNotWaitForAFetchThatHasLostItsKey(t *testing.T) {
+	t.Parallel()
 	memory, err := cachestore.Create(64 << 20)
 	if err != nil {
 		t.Fatal(err)

@@ -14,6 +14,7 @@ var movesToInner = l7.Filter{Name: "moves", Upstream: func(_ *l7.Session, r *l7.
 }}
 
 func TestALocationInvalidatesTheKeyOfItsURL(t *testing.T) {
+	t.Parallel()
 	for _, test := range []struct{ filters, target, location string }{
 		{"cache", "/~a", "/%7Ea"},
 		{"moves cache", "/old/a", "/new/a"},

@@ -12,6 +12,7 @@ import (
 )
 
 func TestAPurgeOfTheOperatorRemovesStoredResponses(t *testing.T) {
+	t.Parallel()
 	o, asked := numbered(t, "Cache-Control: max-age=60\r\nSurrogate-Key: red blue\r\n", "hello")
 	l := cached(t, labOptions{}, []string{"cache"}, o.addr)
 	c := l.dial()
@@ -48,6 +49,7 @@ func TestAPurgeOfTheOperatorRemovesStoredResponses(t *testing.T) {
 // The first response with Vary, and a public one to an identified user, are stored under another key
 // than their fetch has claimed.
 func TestAPurgeRemovesTheResponseOfAFetchInProgress(t *testing.T) {
+	t.Parallel()
 	for _, test := range []struct{ name, request, response string }{
 		{"plain", "", ""},
 		{"Vary", "", "Vary: Accept-Encoding\r\n"},
@@ -94,6 +96,7 @@ func (l *lab) onLoop(f func(*server.Thread)) {
 
 // The list of the variants of a URL can be evicted before a variant.
 func TestAVariantWithoutItsListIsReplaced(t *testing.T) {
+	t.Parallel()
 	o, _ := numbered(t, "Cache-Control: max-age=60\r\nVary: Accept-Encoding\r\n", "hello")
 	l := cached(t, labOptions{}, []string{"cache"}, o.addr)
 	c := l.dial()
@@ -109,6 +112,7 @@ func TestAVariantWithoutItsListIsReplaced(t *testing.T) {
 }
 
 func TestAPurgeOfAHostOrAPrefixIncludesTheKeysThatFiltersMove(t *testing.T) {
+	t.Parallel()
 	o, asked := numbered(t, "Cache-Control: max-age=60\r\n", "hello")
 	options := labOptions{filters: map[string]l7.Filter{"cache": cacheFilter(nil), "moves": movesToInner}}
 	c := startLab(t, options, smallCache+routed("match: { path: /old/ }, filters: [{moves: {}}, {cache: {}}]", o.addr))

@@ -16,6 +16,7 @@ import (
 // A strong validator or a comparison proves that the second response begins with the same bytes, so its
 // fetch continues the responses that the first one left incomplete.
 func TestAnotherFetchContinuesTheResponsesOfABrokenOne(t *testing.T) {
+	t.Parallel()
 	const head = "HTTP/1.1 200 OK\r\nCache-Control: max-age=60\r\nContent-Length: 8\r\n"
 	for _, test := range []struct{ name, first, second, want string }{
 		{"the same version", head + "ETag: \"1\"\r\n\r\nabc", head + "ETag: \"1\"\r\n\r\nabcdeend", "abcdeend"},
@@ -62,6 +63,7 @@ func TestAnotherFetchContinuesTheResponsesOfABrokenOne(t *testing.T) {
 
 // Without a length, the end of the copy must not end a response that is longer already.
 func TestACopyOfUnknownLengthIsCompared(t *testing.T) {
+	t.Parallel()
 	const head = "HTTP/1.1 200 OK\r\nCache-Control: max-age=60\r\nTransfer-Encoding: chunked\r\n\r\n"
 	for second, want := range map[string]string{"5\r\nabcde": "2\r\nde\r\n0\r\n\r\n", "3\r\nabc": "0\r\n\r\n", "2\r\nab": ""} {
 		o := startStepped(t)
@@ -82,6 +84,7 @@ func TestACopyOfUnknownLengthIsCompared(t *testing.T) {
 // However many clients of a thread read a body that breaks each time, the backend gets one more
 // request. Another thread may look later, when the second fetch has ended, and cause a third one.
 func TestABodyIsFetchedOnceMoreOnly(t *testing.T) {
+	t.Parallel()
 	o := startStepped(t)
 	l := cached(t, labOptions{}, []string{"cache"}, o.addr)
 	var clients []*peer
@@ -150,6 +153,7 @@ func startWorker(t *testing.T, memory *os.File, backend string) (*exec.Cmd, stri
 // A worker is killed while it fetches a body of several slices, which the clients of three others
 // read along. They get the whole body.
 func TestClientsGetTheWholeBodyIfTheWorkerThatFetchesItIsKilled(t *testing.T) {
+	t.Parallel()
 	document, err := config.Parse([]byte("cache: { memory: 64MiB }\n"+pool("127.0.0.1:1")), config.Options{})
 	if err != nil {
 		t.Fatal(err)

@@ -56,6 +56,7 @@ func (p *peer) soon(t testing.TB, path, body string) response {
 }
 
 func TestAStaleResponseIsServedWhileItIsRefreshed(t *testing.T) {
+	t.Parallel()
 	o := startStepped(t)
 	l := cached(t, labOptions{}, []string{"cache"}, o.addr)
 	c := l.dial().send(asking)
@@ -76,6 +77,7 @@ func TestAStaleResponseIsServedWhileItIsRefreshed(t *testing.T) {
 }
 
 func TestAFailedRefreshServesTheStaleResponse(t *testing.T) {
+	t.Parallel()
 	old := message("200 OK", "ETag: \"1\"\r\nAge: 100\r\nCache-Control: max-age=50, stale-if-error=600\r\n", "old")
 	for name, failure := range map[string]string{"503": message("503 Service Unavailable", "", "sorry"), "reset": ""} {
 		t.Run(name, func(t *testing.T) {
@@ -96,6 +98,7 @@ func TestAFailedRefreshServesTheStaleResponse(t *testing.T) {
 }
 
 func TestTheStaleResponseIsServedIfTheBackendIsSilent(t *testing.T) {
+	t.Parallel()
 	for _, timeout := range []string{"request: 50ms", "total: 2s"} {
 		t.Run(timeout, func(t *testing.T) {
 			o := startStepped(t)
@@ -114,6 +117,7 @@ func TestTheStaleResponseIsServedIfTheBackendIsSilent(t *testing.T) {
 }
 
 func TestACookieThatIsNotStoredReachesItsClient(t *testing.T) {
+	t.Parallel()
 	o, _ := scripted(t,
 		message("200 OK", "ETag: \"1\"\r\nSet-Cookie: a=1\r\nCache-Control: max-age=50, no-cache=\"set-cookie\"\r\nAge: 48\r\n", "body"),
 		"HTTP/1.1 304 Not Modified\r\nETag: \"1\"\r\nSet-Cookie: a=2\r\n\r\n")
@@ -134,6 +138,7 @@ func TestACookieThatIsNotStoredReachesItsClient(t *testing.T) {
 }
 
 func TestA304ConfirmsTheStoredResponse(t *testing.T) {
+	t.Parallel()
 	o, heads := scripted(t,
 		message("200 OK", "ETag: \"1\"\r\nX-A: 1\r\nAge: 100\r\nCache-Control: max-age=50\r\n", "body"),
 		"HTTP/1.1 304 Not Modified\r\nETag: \"1\"\r\nX-A: 2\r\nCache-Control: max-age=70\r\n\r\n")
@@ -155,6 +160,7 @@ func TestA304ConfirmsTheStoredResponse(t *testing.T) {
 
 // The backend has learned that its response depends on a cookie.
 func TestA304WithANewVaryEndsTheSharedResponse(t *testing.T) {
+	t.Parallel()
 	const lines = "ETag: \"1\"\r\nCache-Control: max-age=50\r\n"
 	varying := func(body string) string { return message("200 OK", lines+"Vary: Cookie\r\n", body) }
 	o, _ := scripted(t, message("200 OK", lines+"Age: 100\r\n", "for alice"),
@@ -168,6 +174,7 @@ func TestA304WithANewVaryEndsTheSharedResponse(t *testing.T) {
 // A server that compresses may weaken the tag of its 200, but not that of its 304. The strong tag
 // belongs to the plain bytes, so a client that has some of them must not get a compressed range.
 func TestA304DoesNotMakeAWeakTagStrong(t *testing.T) {
+	t.Parallel()
 	o, _ := scripted(t, message("200 OK", "ETag: W/\"1\"\r\nContent-Encoding: gzip\r\nAge: 100\r\nCache-Control: max-age=50\r\n", "short"),
 		"HTTP/1.1 304 Not Modified\r\nETag: \"1\"\r\n\r\n")
 	c := cached(t, labOptions{}, []string{"cache"}, o.addr).dial()
@@ -180,6 +187,7 @@ func TestA304DoesNotMakeAWeakTagStrong(t *testing.T) {
 // Another worker replaces the response after a request has read its head, and before this request
 // starts the refresh. The refresh fails, so it would store its head with the body that it found.
 func TestARefreshInTheBackgroundAppliesToOneVersion(t *testing.T) {
+	t.Parallel()
 	version := func(v string) string { return message("200 OK", "Cache-Control: max-age=50\r\nETag: \""+v+"\"\r\n", v) }
 	o, _ := scripted(t, version("old"), version("new"), message("503 Service Unavailable", "", ""))
 	memory, err := cachestore.Create(cachestore.MinSize)
@@ -218,6 +226,7 @@ func TestARefreshInTheBackgroundAppliesToOneVersion(t *testing.T) {
 
 // A response without a lifetime is validated by each request, and none waits for another.
 func TestResponsesWithoutALifetimeAreValidatedEachTime(t *testing.T) {
+	t.Parallel()
 	confirm := "HTTP/1.1 304 Not Modified\r\nETag: \"1\"\r\nCache-Control: no-cache\r\n\r\n"
 	o, heads := scripted(t, message("200 OK", "ETag: \"1\"\r\nCache-Control: no-cache\r\n", "body"), confirm, confirm)
 	l := cached(t, labOptions{}, []string{"cache"}, o.addr)
@@ -231,6 +240,7 @@ func TestResponsesWithoutALifetimeAreValidatedEachTime(t *testing.T) {
 }
 
 func TestVariantsAreStoredSideBySide(t *testing.T) {
+	t.Parallel()
 	o := startOrigin(t, func(c *peer) {
 		for head := c.request(); head != ""; head = c.request() {
 			c.send(message("200 OK", "Vary: Accept-Language\r\nCache-Control: max-age=60\r\n", field(head, "accept-language")))
@@ -268,6 +278,7 @@ func TestVariantsAreStoredSideBySide(t *testing.T) {
 
 // Variants that are stale must not keep others out of the cache.
 func TestStaleVariantsMakeRoomForOthers(t *testing.T) {
+	t.Parallel()
 	o := startOrigin(t, func(c *peer) {
 		for head := c.request(); head != ""; head = c.request() {
 			age := "0"
@@ -290,6 +301,7 @@ func TestStaleVariantsMakeRoomForOthers(t *testing.T) {
 
 // A response to an identified user reaches others only if it is marked as shared.
 func TestResponsesToIdentifiedUsersAreNotShared(t *testing.T) {
+	t.Parallel()
 	lines := map[string]string{"/own": "Cache-Control: max-age=60\r\n", "/shared": "Cache-Control: public, max-age=60\r\n"}
 	o := startOrigin(t, func(c *peer) {
 		for head := c.request(); head != ""; head = c.request() {
@@ -314,6 +326,7 @@ func TestResponsesToIdentifiedUsersAreNotShared(t *testing.T) {
 // The backend confirms Alice's response to her. Before she reads it, another worker replaces it by
 // that of Bob.
 func TestAConfirmationAppliesToOneVersion(t *testing.T) {
+	t.Parallel()
 	o := startOrigin(t, func(c *peer) {
 		for head := c.request(); head != ""; head = c.request() {
 			user := field(head, "authorization")
@@ -351,6 +364,7 @@ func TestAConfirmationAppliesToOneVersion(t *testing.T) {
 
 // A 304 to an identified user does not make the response of all fresh.
 func TestAnIdentifiedUserValidatesAResponseOnce(t *testing.T) {
+	t.Parallel()
 	o, heads := scripted(t, message("200 OK", "ETag: \"1\"\r\nAge: 100\r\nCache-Control: max-age=50\r\n", "body"),
 		"HTTP/1.1 304 Not Modified\r\nETag: \"1\"\r\n\r\n", message("200 OK", "", "own"))
 	c := cached(t, labOptions{}, []string{"cache"}, o.addr).dial()
@@ -365,6 +379,7 @@ func TestAnIdentifiedUserValidatesAResponseOnce(t *testing.T) {
 
 // A filter before the cache that identifies the user counts like Authorization.
 func TestAFilterThatIdentifiesTheUserMakesResponsesPersonal(t *testing.T) {
+	t.Parallel()
 	o := startOrigin(t, func(c *peer) {
 		for head := c.request(); head != ""; head = c.request() {
 			c.send(message("200 OK", "Cache-Control: max-age=60\r\n", "for "+field(head, "x-user")))
@@ -382,6 +397,7 @@ func TestAFilterThatIdentifiesTheUserMakesResponsesPersonal(t *testing.T) {
 }
 
 func TestASuccessfulChangeRemovesTheStoredResponse(t *testing.T) {
+	t.Parallel()
 	n := 0
 	o := startOrigin(t, func(c *peer) {
 		for head := c.request(); head != ""; head = c.request() {
@@ -405,6 +421,7 @@ func TestASuccessfulChangeRemovesTheStoredResponse(t *testing.T) {
 }
 
 func TestClientsCannotBypassTheCacheUnlessAllowed(t *testing.T) {
+	t.Parallel()
 	for reload, want := range map[l7.CacheReload]string{l7.ReloadOff: "1", l7.ReloadTrusted: "1", l7.ReloadAll: "2"} {
 		o, _ := numbered(t, "Cache-Control: max-age=60\r\n", "hello")
 		l := cached(t, labOptions{filters: map[string]l7.Filter{"cache": cacheFilter(func(s *l7.CacheSettings) { s.Reload = reload })}}, []string{"cache"}, o.addr)
@@ -417,6 +434,7 @@ func TestClientsCannotBypassTheCacheUnlessAllowed(t *testing.T) {
 }
 
 func TestTheKeyOfAResponse(t *testing.T) {
+	t.Parallel()
 	o, _ := numbered(t, "Cache-Control: max-age=60\r\n", "hello")
 	l := cached(t, labOptions{filters: map[string]l7.Filter{"cache": cacheFilter(func(s *l7.CacheSettings) {
 		s.WithoutQuery, s.Headers, s.Cookies = []string{"utm_*", "id"}, []string{"x-country"}, []string{"currency"}
@@ -440,6 +458,7 @@ func TestTheKeyOfAResponse(t *testing.T) {
 }
 
 func TestAResponseThatCanBeStoredAgainEndsTheRefusal(t *testing.T) {
+	t.Parallel()
 	secret, public := message("200 OK", "Cache-Control: private\r\n", "secret"), message("200 OK", "Cache-Control: max-age=60\r\n", "public")
 	o, _ := scripted(t, secret, secret, public, public)
 	l := cached(t, labOptions{}, []string{"cache"}, o.addr)
@@ -455,6 +474,7 @@ func TestAResponseThatCanBeStoredAgainEndsTheRefusal(t *testing.T) {
 // A route without a response that can be stored costs hardly more than one without a cache:
 // most of its requests cause no fetch of their own. The first that can be stored is noticed.
 func TestARouteThatStoresNothingPassesItsRequests(t *testing.T) {
+	t.Parallel()
 	o := startOrigin(t, func(c *peer) {
 		for head := c.request(); head != ""; head = c.request() {
 			lines := "Cache-Control: no-store\r\n"
@@ -481,6 +501,7 @@ func TestARouteThatStoresNothingPassesItsRequests(t *testing.T) {
 }
 
 func TestACompressedResponseIsForClientsThatAcceptIt(t *testing.T) {
+	t.Parallel()
 	o := startOrigin(t, func(c *peer) {
 		for head := c.request(); head != ""; head = c.request() {
 			lines, body := "", "plain"

@@ -12,6 +12,7 @@ import (
 )
 
 func TestStoredResponsesAreServedByHTTP2(t *testing.T) {
+	t.Parallel()
 	body := pattern(1 << 20)
 	o, asked := numbered(t, "Cache-Control: max-age=60\r\nETag: \"1\"\r\n", body)
 	l := cached(t, labOptions{}, []string{"cache"}, o.addr)
@@ -34,6 +35,7 @@ func TestStoredResponsesAreServedByHTTP2(t *testing.T) {
 
 // A refresh that no client waits for has a line of its own.
 func TestARefreshIsLoggedWithoutAClient(t *testing.T) {
+	t.Parallel()
 	o, _ := numbered(t, "Age: 100\r\nCache-Control: max-age=50, stale-while-revalidate=600\r\n", "hello")
 	r, w, err := os.Pipe()
 	if err != nil {
@@ -61,6 +63,7 @@ func TestARefreshIsLoggedWithoutAClient(t *testing.T) {
 // Two proxies stand for two worker processes. The second one learns of the progress of a fetch
 // by looking at the shared memory.
 func TestOneFetchServesTheClientsOfAllWorkers(t *testing.T) {
+	t.Parallel()
 	document, err := config.Parse([]byte("cache: { memory: 64MiB }\n"+pool("127.0.0.1:1")), config.Options{})
 	if err != nil {
 		t.Fatal(err)

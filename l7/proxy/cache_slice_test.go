@@ -14,6 +14,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/cirque-lb/lb/internal/testing/testenv"
 	"github.com/cirque-lb/lb/l7/internal/cachestore"
 )
 
@@ -73,6 +74,7 @@ func slice(n int) string {
 }
 
 func TestARangeOfALargeFileFetchesItsSlicesOnly(t *testing.T) {
+	t.Parallel()
 	const size = 3 << 20
 	body := pattern(size)
 	o := startFileServer(t, body, `"1"`)
@@ -108,6 +110,7 @@ func TestARangeOfALargeFileFetchesItsSlicesOnly(t *testing.T) {
 
 // Caddy 2.6 and Express compress a range, and keep the Content-Range of the plain file.
 func TestRangesThatTheBackendCompressesSeparatelyAreNotJoined(t *testing.T) {
+	t.Parallel()
 	body := pattern(1 << 20)
 	o := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		plain := httptest.NewRecorder()
@@ -139,6 +142,7 @@ func TestRangesThatTheBackendCompressesSeparatelyAreNotJoined(t *testing.T) {
 }
 
 func TestTheEndOfAnUnknownFileFetchesTwoSlices(t *testing.T) {
+	t.Parallel()
 	const size = 1 << 20
 	body := pattern(size)
 	o := startFileServer(t, body, `"1"`)
@@ -151,6 +155,7 @@ func TestTheEndOfAnUnknownFileFetchesTwoSlices(t *testing.T) {
 }
 
 func TestOneFetchServesAllClientsOfASlice(t *testing.T) {
+	t.Parallel()
 	body := pattern(1 << 20)
 	o := startFileServer(t, body, `"1"`)
 	for _, threads := range []int{1, 3} {
@@ -170,6 +175,7 @@ func TestOneFetchServesAllClientsOfASlice(t *testing.T) {
 
 // A request loads a missing slice before its head, and so notices the new version in time.
 func TestSlicesOfTwoVersionsNeverMix(t *testing.T) {
+	t.Parallel()
 	old, now := pattern(1<<20), strings.Repeat("n", 1<<20)
 	o := startFileServer(t, old, `"1"`)
 	l := cached(t, labOptions{}, []string{"cache"}, o.addr)
@@ -180,6 +186,7 @@ func TestSlicesOfTwoVersionsNeverMix(t *testing.T) {
 
 // A long range loads its slices after the head. Its client must notice a new version.
 func TestALongRangeEndsEarlyIfTheVersionChanges(t *testing.T) {
+	t.Parallel()
 	old := pattern(4 << 20)
 	l := cached(t, labOptions{}, []string{"cache"}, startBackend(t, func(w http.ResponseWriter, r *http.Request) {
 		body, etag := strings.Repeat("n", len(old)), `"2"`
@@ -199,6 +206,7 @@ func TestALongRangeEndsEarlyIfTheVersionChanges(t *testing.T) {
 
 // A client that requests the whole gets the new version instead of a part of the old one.
 func TestMissingSlicesOfAnOldVersionCutNoResponse(t *testing.T) {
+	t.Parallel()
 	old, now := pattern(1<<20), strings.Repeat("n", 1<<20)
 	o := startFileServer(t, old, `"1"`)
 	l := cached(t, labOptions{}, []string{"cache"}, o.addr)
@@ -208,6 +216,7 @@ func TestMissingSlicesOfAnOldVersionCutNoResponse(t *testing.T) {
 }
 
 func TestRangesPassIfTheirResponseCannotBeStoredInParts(t *testing.T) {
+	t.Parallel()
 	body := pattern(1 << 20)
 	o := startFileServer(t, body, `W/"1"`)
 	l := cached(t, labOptions{}, []string{"cache"}, o.addr)
@@ -230,6 +239,7 @@ func TestRangesPassIfTheirResponseCannotBeStoredInParts(t *testing.T) {
 }
 
 func TestARangeBehindTheEndIsNotStored(t *testing.T) {
+	t.Parallel()
 	o := startFileServer(t, "0123456789", `"1"`)
 	l := cached(t, labOptions{}, []string{"cache"}, o.addr)
 	c := l.dial()
@@ -242,6 +252,7 @@ func TestARangeBehindTheEndIsNotStored(t *testing.T) {
 // The files need twice the memory of the cache, and the backend sends no ranges: a response
 // whose slices were evicted is fetched again before a client gets its head.
 func TestEvictedSlicesCutNoResponse(t *testing.T) {
+	t.Parallel()
 	body := pattern(3 << 20)
 	o := startOrigin(t, func(c *peer) {
 		for head := c.request(); head != ""; head = c.request() {
@@ -250,7 +261,7 @@ func TestEvictedSlicesCutNoResponse(t *testing.T) {
 	})
 	c := cached(t, labOptions{}, []string{"cache"}, o.addr).dial()
 	next := rand.New(rand.NewPCG(1, 2))
-	for range 200 {
+	for range testenv.Amount(200, 60) {
 		if r := c.get(fmt.Sprint("/", next.IntN(40))); r.body != body {
 			t.Fatalf("got %d bytes, want %d\n%s", len(r.body), len(body), r.head)
 		}
@@ -260,6 +271,7 @@ func TestEvictedSlicesCutNoResponse(t *testing.T) {
 // The backend ignores the Range of the first request. This client gets its range of the whole
 // response as soon as the fetch arrives there.
 func TestARangeWaitsForAFetchOfTheWhole(t *testing.T) {
+	t.Parallel()
 	body := pattern(1 << 20)
 	o := startStepped(t)
 	c := cached(t, labOptions{}, []string{"cache"}, o.addr).dial()

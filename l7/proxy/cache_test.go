@@ -1,6 +1,8 @@
 package proxy
 
 import (
+	"encoding/binary"
+	"encoding/hex"
 	"fmt"
 	"regexp"
 	"strings"
@@ -60,6 +62,7 @@ func (r response) has(t testing.TB, name, want string) {
 var lifetime = regexp.MustCompile(`(ttl=-?)[0-9]+`)
 
 func TestAFreshResponseIsServedFromTheCache(t *testing.T) {
+	t.Parallel()
 	o, asked := numbered(t, "Cache-Control: max-age=60\r\nETag: \"1\"\r\n", "hello")
 	l := cached(t, labOptions{}, []string{"cache"}, o.addr)
 	c := l.dial()
@@ -79,6 +82,7 @@ func TestAFreshResponseIsServedFromTheCache(t *testing.T) {
 }
 
 func TestStoredResponsesAnswerHeadConditionsAndRanges(t *testing.T) {
+	t.Parallel()
 	o, asked := numbered(t, "Cache-Control: max-age=60\r\nETag: \"1\"\r\nContent-Type: text/plain\r\n", "0123456789")
 	l := cached(t, labOptions{}, []string{"cache"}, o.addr)
 	c := l.dial()
@@ -114,14 +118,17 @@ func TestStoredResponsesAnswerHeadConditionsAndRanges(t *testing.T) {
 
 // pattern is a body of n bytes in which no piece can take the place of another.
 func pattern(n int) string {
-	var b strings.Builder
-	for i := 0; b.Len() < n; i++ {
-		fmt.Fprintf(&b, "%08x", i)
+	b := make([]byte, 0, n+8)
+	var number [4]byte
+	for i := uint32(0); len(b) < n; i++ {
+		binary.BigEndian.PutUint32(number[:], i)
+		b = hex.AppendEncode(b, number[:])
 	}
-	return b.String()[:n]
+	return string(b[:n])
 }
 
 func TestBodiesOfAnySizeAreStoredAndServed(t *testing.T) {
+	t.Parallel()
 	for _, size := range []int{0, 1, 16 << 10, 256 << 10, 3<<20 + 17} {
 		for _, framing := range []string{"length", "chunked"} {
 			t.Run(fmt.Sprint(size, " ", framing), func(t *testing.T) {
@@ -153,6 +160,7 @@ func TestBodiesOfAnySizeAreStoredAndServed(t *testing.T) {
 
 // Filters before the cache shape what is served, filters after it what is stored.
 func TestThePlaceOfTheCacheAmongTheFilters(t *testing.T) {
+	t.Parallel()
 	var outer, inner atomic.Int64
 	count := func(n *atomic.Int64, name string) l7.Filter {
 		return l7.Filter{
@@ -187,6 +195,7 @@ func TestThePlaceOfTheCacheAmongTheFilters(t *testing.T) {
 }
 
 func TestTheAccessLogAndMetricsShowTheCache(t *testing.T) {
+	t.Parallel()
 	o, _ := numbered(t, "Cache-Control: max-age=60\r\n", "hello")
 	l := cached(t, labOptions{}, []string{"cache"}, o.addr)
 	c := l.dial()
@@ -212,6 +221,7 @@ func TestTheAccessLogAndMetricsShowTheCache(t *testing.T) {
 
 // Two proxies stand for two worker processes.
 func TestWorkersShareTheCache(t *testing.T) {
+	t.Parallel()
 	document, err := config.Parse([]byte("cache: { memory: 64MiB }\n"+pool("127.0.0.1:1")), config.Options{})
 	if err != nil {
 		t.Fatal(err)

@@ -9,6 +9,7 @@ import (
 )
 
 func TestAPOSTWithoutAResponseInvalidatesItsURL(t *testing.T) {
+	t.Parallel()
 	for _, ends := range []string{"client", "backend"} {
 		t.Run("the "+ends+" closes", func(t *testing.T) {
 			executed, body := make(chan *peer, 1), make(chan string, 2)

@@ -16,13 +16,14 @@ import (
 	"time"
 
 	"github.com/cirque-lb/lb/config"
+	"github.com/cirque-lb/lb/internal/testing/testenv"
 	"github.com/cirque-lb/lb/l7/internal/engine"
 )
 
-const manyCertificates = 10_000
+var manyCertificates = testenv.Amount(10_000, 1000)
 
-// many returns a configuration with 10 000 certificates, each for a name and a wildcard,
-// and its files. It signs them only once, which takes a second.
+// many returns a configuration with many certificates, each for a name and a wildcard,
+// and its files. It signs them only once.
 var many = sync.OnceValues(func() (*config.Config, map[string][]byte) {
 	a := newAuthority("ca")
 	secret, err := x509.MarshalECPrivateKey(a.Key)
@@ -66,6 +67,7 @@ func prepared(t testing.TB, p *Proxy, c *config.Config, files map[string][]byte)
 }
 
 func TestEachNameHasItsCertificate(t *testing.T) {
+	t.Parallel()
 	c, files := many()
 	p, _ := New(Options{})
 	defer p.engine.CloseLoops()
@@ -87,6 +89,7 @@ func TestEachNameHasItsCertificate(t *testing.T) {
 
 // A name may have an ECDSA and an RSA certificate. Each client gets one that it supports.
 func TestNamesMayHaveCertificatesWithTwoKeyTypes(t *testing.T) {
+	t.Parallel()
 	a := newAuthority("ca")
 	files := map[string][]byte{}
 	files["a.pem"], files["a.key"] = a.issue("ecdsa", "a.example")
@@ -122,6 +125,7 @@ func number(t *testing.T, c *tls.Certificate) int64 {
 }
 
 func TestReloadsParseOnlyChangedCertificates(t *testing.T) {
+	t.Parallel()
 	a := newAuthority("ca")
 	files := map[string][]byte{"ca.pem": a.PEM()}
 	for _, name := range []string{"a", "b"} {
@@ -181,7 +185,7 @@ func BenchmarkPrepareManyCertificates(b *testing.B) {
 			runtime.ReadMemStats(&after)
 			p.engine.CloseLoops()
 		}
-		b.ReportMetric(float64(after.HeapAlloc-before.HeapAlloc)/manyCertificates, "B/certificate")
+		b.ReportMetric(float64(after.HeapAlloc-before.HeapAlloc)/float64(manyCertificates), "B/certificate")
 		runtime.KeepAlive(kept)
 	})
 	b.Run("reload", func(b *testing.B) {

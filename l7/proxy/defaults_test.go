@@ -8,6 +8,7 @@ import (
 
 // The SETTINGS for HTTP/2 clients have these limits.
 func TestH2Defaults(t *testing.T) {
+	t.Parallel()
 	o := startOrigin(t, respondWith(ok))
 	r := startLab(t, labOptions{}, pool(o.addr)).raw()
 	for {

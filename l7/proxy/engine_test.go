@@ -33,6 +33,7 @@ func BenchmarkEngine(b *testing.B) {
 }
 
 func TestTheEngineBenchmarkSendsRequests(t *testing.T) {
+	t.Parallel()
 	for _, filters := range []int{0, 10} {
 		e := startEngine(t, filters)
 		e.run(3 * engineConnections)

@@ -73,6 +73,7 @@ func wantForBody(filters []bodyFilter, body string) (seen []string, forwarded st
 }
 
 func TestFiltersAndBackendGetTheBodyInAnyPiecesAndProtocol(t *testing.T) {
+	t.Parallel()
 	s := httptest.NewUnstartedServer(http.HandlerFunc(echoWholeBody))
 	s.Config.Protocols = clearH2()
 	s.Config.Protocols.SetHTTP1(true)
@@ -140,6 +141,7 @@ func TestFiltersAndBackendGetTheBodyInAnyPiecesAndProtocol(t *testing.T) {
 }
 
 func TestTheProxyRespondsToExpectOnlyIfItReadsTheBody(t *testing.T) {
+	t.Parallel()
 	heads := make(chan string, 1)
 	o := startOrigin(t, func(c *peer) {
 		heads <- c.request() + "\n" + c.body(4)
@@ -163,6 +165,7 @@ func TestTheProxyRespondsToExpectOnlyIfItReadsTheBody(t *testing.T) {
 }
 
 func TestABackendNeverGetsTheEndOfABodyThatIsTooLarge(t *testing.T) {
+	t.Parallel()
 	began, rest := make(chan bool, 1), make(chan string, 1)
 	o := startOrigin(t, func(c *peer) {
 		began <- c.request() != ""
@@ -177,6 +180,7 @@ func TestABackendNeverGetsTheEndOfABodyThatIsTooLarge(t *testing.T) {
 }
 
 func TestABodyThatStopsBeforeTheBackendGetsA408(t *testing.T) {
+	t.Parallel()
 	l := startLab(t, labOptions{filters: map[string]l7.Filter{"f": {ReadBody: 10}}},
 		routed("timeout: { idle: 100ms }, filters: [f: {}]", closedPort(t)))
 	c := l.dial().send("POST / HTTP/1.1\r\nHost: a\r\nContent-Length: 5\r\n\r\n")
@@ -184,6 +188,7 @@ func TestABodyThatStopsBeforeTheBackendGetsA408(t *testing.T) {
 }
 
 func TestRetriesAndMirrorsSendABodyThatAFilterHasRead(t *testing.T) {
+	t.Parallel()
 	var attempts atomic.Int64
 	failsOnce := func(w http.ResponseWriter, r *http.Request) {
 		body, _ := io.ReadAll(r.Body)
@@ -207,6 +212,7 @@ func TestRetriesAndMirrorsSendABodyThatAFilterHasRead(t *testing.T) {
 }
 
 func TestTunnelsAndGRPCStreamsPassTheLimitAndTheBuffer(t *testing.T) {
+	t.Parallel()
 	f := l7.Filter{MaxBody: 4, ReadBody: 4}
 	tunnel := startOrigin(t, func(c *peer) {
 		c.request()
@@ -276,6 +282,7 @@ func TestHeldBodiesCountInTheMemoryShareOfTheirClient(t *testing.T) {
 }
 
 func TestABufferDoesNotStallAGRPCStreamToAnHTTP2Pool(t *testing.T) {
+	t.Parallel()
 	s := httptest.NewUnstartedServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		w.(http.Flusher).Flush()
 		echoWholeBody(w, r)
@@ -313,6 +320,7 @@ func TestABufferDoesNotStallAGRPCStreamToAnHTTP2Pool(t *testing.T) {
 }
 
 func TestAHeldBodyCountsWhileABlockingPhaseReadsIt(t *testing.T) {
+	t.Parallel()
 	const size = 1 << 20
 	entered, leave := make(chan bool), make(chan bool)
 	f := l7.Filter{ReadBody: size, Blocking: true, Request: func(*l7.Session) (*l7.Response, error) {

@@ -6,6 +6,7 @@ import (
 )
 
 func TestEarlyHintsSelectsTheClientsOfInterimResponses(t *testing.T) {
+	t.Parallel()
 	const plain, expecting = "GET / HTTP/1.1\r\nHost: a\r\n\r\n", "GET / HTTP/1.1\r\nHost: a\r\nExpect: 100-continue\r\n\r\n"
 	for _, c := range []struct {
 		name, listener, interim, request string

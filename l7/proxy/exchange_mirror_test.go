@@ -54,6 +54,7 @@ func (l *lab) awaitCopies(n int) {
 }
 
 func TestACopyEqualsTheRequestToTheBackend(t *testing.T) {
+	t.Parallel()
 	app, got := startRecordingOrigin(t, ok)
 	shadow, copies := startRecordingOrigin(t, "HTTP/1.1 500 Oh\r\nContent-Length: 3\r\n\r\nbad")
 	l := startLab(t, labOptions{filters: mirrorFilters}, mirrorConfig(app.addr, shadow.addr))
@@ -74,6 +75,7 @@ func TestACopyEqualsTheRequestToTheBackend(t *testing.T) {
 
 // The client gets its response whatever happens to the copy.
 func TestAFailingCopyDoesNotAffectTheClient(t *testing.T) {
+	t.Parallel()
 	app := startOrigin(t, func(c *peer) {
 		for c.request() != "" {
 			c.chunks()
@@ -115,6 +117,7 @@ func TestAFailingCopyDoesNotAffectTheClient(t *testing.T) {
 }
 
 func TestRequestsWithLargeBodiesAreNotCopied(t *testing.T) {
+	t.Parallel()
 	app, _ := startRecordingOrigin(t, ok)
 	shadow, copies := startRecordingOrigin(t, ok)
 	l := startLab(t, labOptions{filters: mirrorFilters}, mirrorConfig(app.addr, shadow.addr))
@@ -136,6 +139,7 @@ func TestRequestsWithLargeBodiesAreNotCopied(t *testing.T) {
 
 // If the client closes the connection during its request, there is no copy.
 func TestIncompleteRequestsAreNotCopied(t *testing.T) {
+	t.Parallel()
 	app, _ := startRecordingOrigin(t, ok)
 	shadow, _ := startRecordingOrigin(t, ok)
 	l := startLab(t, labOptions{filters: mirrorFilters}, mirrorConfig(app.addr, shadow.addr))

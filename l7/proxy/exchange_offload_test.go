@@ -22,6 +22,7 @@ func routeWithFiltersH2(names []string, backends ...string) string {
 // The stream of an HTTP/2 backend may have ended, and its memory may serve another
 // request, while a phase still reads the response.
 func TestABlockingPhaseCanReadTheResponseOfAReusedHTTP2Stream(t *testing.T) {
+	t.Parallel()
 	for name, body := range map[string]string{"with a body": "ok", "without": ""} {
 		t.Run(name, func(t *testing.T) {
 			blocked, release := make(chan bool), make(chan bool)
@@ -58,6 +59,7 @@ func TestABlockingPhaseCanReadTheResponseOfAReusedHTTP2Stream(t *testing.T) {
 // A response that arrives during a Blocking phase waits until the phase has returned.
 // Pausing the stream does not hold back the head of an HTTP/2 response.
 func TestEventsAreDeferredDuringABlockingPhase(t *testing.T) {
+	t.Parallel()
 	asked, blocked, release, answered := make(chan bool), make(chan bool), make(chan bool), make(chan bool)
 	o := startRawOrigin(t, func(r *raw, conn int) {
 		for {
@@ -105,6 +107,7 @@ func TestEventsAreDeferredDuringABlockingPhase(t *testing.T) {
 // The total time-out may pass while a phase blocks and the connection to the backend is
 // being opened.
 func TestATotalTimeoutWaitsForABlockingPhase(t *testing.T) {
+	t.Parallel()
 	blocked, release := make(chan bool), make(chan bool)
 	o := startOrigin(t, func(c *peer) { c.readAll() }) // shakes no hands
 	f := l7.Filter{Blocking: true, RequestBody: func(_ *l7.Session, p []byte, _ bool) ([]byte, error) {
@@ -128,6 +131,7 @@ func TestATotalTimeoutWaitsForABlockingPhase(t *testing.T) {
 
 // The client may read the buffered part of a body while a phase blocks on the next piece.
 func TestABodyContinuesAfterABlockingPhase(t *testing.T) {
+	t.Parallel()
 	blocked, release := make(chan bool), make(chan bool)
 	o := startOrigin(t, func(c *peer) {
 		c.request()
@@ -161,6 +165,7 @@ func TestABodyContinuesAfterABlockingPhase(t *testing.T) {
 
 // A Log phase must run, because it may release what the Request phase acquired.
 func TestLogPhasesRunAboveTheLimitOfBlockingPhases(t *testing.T) {
+	t.Parallel()
 	o := startOrigin(t, respondWith(ok))
 	logged := make(chan bool, 1)
 	l := startLab(t, labOptions{filters: map[string]l7.Filter{"f": {Blocking: true, Log: func(*l7.Session, error) { logged <- true }}}},

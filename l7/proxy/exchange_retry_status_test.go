@@ -12,6 +12,7 @@ import (
 
 // The backends count their requests together, and fail as many as the path has letters.
 func TestAStatusIsRetriedAtAnotherBackend(t *testing.T) {
+	t.Parallel()
 	for _, protocol := range []string{"http1", "http2"} {
 		for _, page := range []string{"", "busy", strings.Repeat("busy", 100_000)} {
 			var attempts atomic.Int64

@@ -39,6 +39,7 @@ func respondAfter(after time.Duration, requests *atomic.Int64) func(*peer) {
 const noResponse = -1
 
 func TestALateResponseIsRetriedAtAnotherBackend(t *testing.T) {
+	t.Parallel()
 	small, big := strings.Repeat("x", 60<<10), strings.Repeat("x", 65<<10)
 	with := func(method, body string) string {
 		return fmt.Sprintf("%s / HTTP/1.1\r\nHost: a\r\nContent-Length: %d\r\n\r\n%s", method, len(body), body)
@@ -94,6 +95,7 @@ func TestALateResponseIsRetriedAtAnotherBackend(t *testing.T) {
 
 // S3 clients send Expect with each upload.
 func TestAnUploadIsRetriedIfItsConnectionEndsAfterA100(t *testing.T) {
+	t.Parallel()
 	for _, c := range []struct{ method, last, want string }{{"PUT", "", "200"}, {"POST", "", "502"}, {"PUT", "HTTP/1.1 2", "502"}} {
 		var uploads atomic.Int64
 		o := startOrigin(t, func(p *peer) {
@@ -121,6 +123,7 @@ func TestAnUploadIsRetriedIfItsConnectionEndsAfterA100(t *testing.T) {
 }
 
 func TestALateResponseIsAwaitedWithoutAnotherBackend(t *testing.T) {
+	t.Parallel()
 	for name, c := range map[string]struct {
 		route    string
 		backends int
@@ -149,6 +152,7 @@ func TestALateResponseIsAwaitedWithoutAnotherBackend(t *testing.T) {
 // Without a retry budget the attempt must not end earlier. Otherwise slow backends would
 // become failing ones.
 func TestALateResponseIsAwaitedWithoutARetryBudget(t *testing.T) {
+	t.Parallel()
 	var requests atomic.Int64
 	a, b := startOrigin(t, respondAfter(150*time.Millisecond, &requests)), startOrigin(t, respondAfter(150*time.Millisecond, &requests))
 	l := startLab(t, labOptions{}, routed("timeout: { attempt: 10ms, request: 10s }, retry: { budget: 0% }", a.addr, b.addr))
@@ -166,6 +170,7 @@ func TestALateResponseIsAwaitedWithoutARetryBudget(t *testing.T) {
 }
 
 func TestGRPCCallsAreRetriedIfTheirMethodIsListed(t *testing.T) {
+	t.Parallel()
 	silent := startRawOrigin(t, func(r *raw, _ int) {
 		for r.awaitRequest() != 0 {
 		}

@@ -14,6 +14,7 @@ import (
 
 // The client of these requests has its response before the fetch ends.
 func TestAFetchEndsIndependentlyOfTheClientsRequest(t *testing.T) {
+	t.Parallel()
 	answered := make(chan struct{})
 	source := startOrigin(t, func(c *peer) {
 		for head := c.request(); head != ""; head = c.request() {
@@ -62,6 +63,7 @@ func TestAFetchEndsIndependentlyOfTheClientsRequest(t *testing.T) {
 }
 
 func TestASubrequestToARemovedPoolFails(t *testing.T) {
+	t.Parallel()
 	removed := &l7.Pool{Config: &config.Pool{Name: "removed"}}
 	ask := l7.Filter{
 		Subrequest: func(*l7.Session) (*l7.Subrequest, error) {

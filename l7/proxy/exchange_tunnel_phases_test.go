@@ -17,6 +17,7 @@ func startLabWithResponsePhase(t *testing.T, blocking bool, addr string, phase f
 
 // The backend sends its first bytes with the 101, so they arrive during a blocking phase.
 func TestA101PassesTheResponsePhases(t *testing.T) {
+	t.Parallel()
 	for _, blocking := range []bool{false, true} {
 		t.Run(fmt.Sprint("blocking=", blocking), func(t *testing.T) {
 			l := startLabWithResponsePhase(t, blocking, startOrigin(t, acceptWebSocket).addr, func(r *l7.Response) error {
@@ -40,6 +41,7 @@ func TestA101PassesTheResponsePhases(t *testing.T) {
 }
 
 func TestAFilterThatRejectsA101OpensNoTunnel(t *testing.T) {
+	t.Parallel()
 	for status, phase := range map[string]func(*l7.Response) error{
 		"HTTP/1.1 500 Internal Server Error": func(*l7.Response) error { return errors.New("no") },
 		"HTTP/1.1 403 Forbidden":             func(r *l7.Response) error { r.Status = 403; return nil },

@@ -11,6 +11,7 @@ import (
 )
 
 func TestAPoolWithoutAHealthyBackendUsesItsFallbacks(t *testing.T) {
+	t.Parallel()
 	for _, c := range []struct {
 		protocol string
 		start    func(name string) string
@@ -39,6 +40,7 @@ func TestAPoolWithoutAHealthyBackendUsesItsFallbacks(t *testing.T) {
 }
 
 func TestAWaitingRequestMovesToTheFallback(t *testing.T) {
+	t.Parallel()
 	a, b := startNamedHTTP(t, "a", nil), startNamedHTTP(t, "b", nil)
 	l := startLab(t, labOptions{}, withPoolKeys("fallback: b, connections: { requests: 1, wait: 5m }", pool(a))+
 		fmt.Sprintf("  b: { backends: [%q] }\n", b))

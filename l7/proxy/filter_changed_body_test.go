@@ -16,6 +16,7 @@ func upperCaseFilter() map[string]l7.Filter {
 }
 
 func TestChangedBodiesHaveNoDigestInTheirTrailers(t *testing.T) {
+	t.Parallel()
 	o := startOrigin(t, respondWith("HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\nTrailer: Content-Digest, X-T\r\n\r\n2\r\nok\r\n0\r\nContent-Digest: x\r\nX-T: 1\r\n\r\n"))
 	l := startLab(t, labOptions{filters: upperCaseFilter()}, routed("filters: [louder]", o.addr))
 	r := l.dial().get("/")
@@ -26,6 +27,7 @@ func TestChangedBodiesHaveNoDigestInTheirTrailers(t *testing.T) {
 
 // A filter describes the body in the head, so it must know whether there is one.
 func TestFiltersKnowThatABodyIsEmpty(t *testing.T) {
+	t.Parallel()
 	const head = "HTTP/1.1 200 OK\r\nETag: \"v1\"\r\n"
 	writes := func(parts ...string) func(*peer) {
 		return func(c *peer) {
@@ -55,6 +57,7 @@ func TestFiltersKnowThatABodyIsEmpty(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			l := startLab(t, labOptions{filters: upperCaseFilter()}, strings.Replace(document, "pool: app", "pool: app, filters: [louder]", 1))
+			runOnLoop(l, func() { l.proxy.server.Threads[0].EmptyWait = patience })
 			c := l.dial()
 			for range 2 { // the second request reuses the connection
 				if r := c.get("/"); field(r.head, "Content-Length") != "0" || field(r.head, "ETag") != `"v1"` {
@@ -67,6 +70,7 @@ func TestFiltersKnowThatABodyIsEmpty(t *testing.T) {
 
 // An event stream may send nothing for a long time after its head.
 func TestAHeadIsDelayedOnlyBriefly(t *testing.T) {
+	t.Parallel()
 	opened := make(chan bool)
 	o := startOrigin(t, func(c *peer) {
 		c.request()
@@ -83,6 +87,7 @@ func TestAHeadIsDelayedOnlyBriefly(t *testing.T) {
 
 // A RequestBody phase may block while the body of the response arrives.
 func TestADelayedHeadWaitsForABlockingPhase(t *testing.T) {
+	t.Parallel()
 	headSent, blocked, bodySent := make(chan bool), make(chan bool), make(chan bool)
 	f := l7.Filter{Blocking: true,
 		RequestBody: func(_ *l7.Session, p []byte, end bool) ([]byte, error) {

@@ -12,6 +12,7 @@ import (
 )
 
 func TestConnectDecidesByTheAddressOfThePROXYHeader(t *testing.T) {
+	t.Parallel()
 	f := l7.Filter{Connect: func(c *l7.Conn) error {
 		switch {
 		case c.HasRequests || c.Listener != "web" || c.Local.String() != "192.0.2.9:80":
@@ -47,6 +48,7 @@ func TestConnectDecidesByTheAddressOfThePROXYHeader(t *testing.T) {
 }
 
 func TestConnectRunsOnceForHTTPSPassthroughAndQUIC(t *testing.T) {
+	t.Parallel()
 	var rejects atomic.Bool
 	calls := make(chan bool, 100)
 	f := l7.Filter{Connect: func(c *l7.Conn) error {

@@ -18,6 +18,7 @@ import (
 )
 
 func TestFiltersAddBoundedLogFields(t *testing.T) {
+	t.Parallel()
 	f := l7.Filter{Blocking: true, Request: func(s *l7.Session) (*l7.Response, error) {
 		s.LogField("path", "replaced")
 		s.LogField("path", s.Request.Target+"\"\n")
@@ -44,6 +45,7 @@ func TestFiltersAddBoundedLogFields(t *testing.T) {
 }
 
 func TestFiltersObserveValuesUnderBoundedNames(t *testing.T) {
+	t.Parallel()
 	l := bodyLab(t, l7.Filter{Request: func(s *l7.Session) (*l7.Response, error) {
 		for _, v := range []float64{1, 2, 2e9, math.NaN(), math.Inf(1)} {
 			s.Observe(s.Request.Target[1:], v)
@@ -68,6 +70,7 @@ func TestFiltersObserveValuesUnderBoundedNames(t *testing.T) {
 }
 
 func TestFiltersSeeTheTLSStateOfEachProtocol(t *testing.T) {
+	t.Parallel()
 	options := labOptions{filters: map[string]l7.Filter{"f": {Blocking: true, Request: func(s *l7.Session) (*l7.Response, error) {
 		text := "plain"
 		if c := s.TLS(); c != nil {
@@ -99,6 +102,7 @@ func TestFiltersSeeTheTLSStateOfEachProtocol(t *testing.T) {
 }
 
 func TestTheLogPhaseGetsTheResult(t *testing.T) {
+	t.Parallel()
 	results := make(chan l7.Result, 1)
 	o := startOrigin(t, respondWith("HTTP/1.1 200 OK\r\nCache-Control: max-age=600\r\nContent-Length: 2\r\n\r\nok"))
 	c := startLab(t, labOptions{filters: map[string]l7.Filter{

@@ -15,6 +15,7 @@ import (
 )
 
 func TestRunLastsFromTheCommitToTheLastRequestOfItsFilter(t *testing.T) {
+	t.Parallel()
 	type runs struct{ started, ended atomic.Int64 }
 	var busy, idle, kept runs
 	filterOf := func(r *runs) l7.Filter {
@@ -71,6 +72,7 @@ func TestRunLastsFromTheCommitToTheLastRequestOfItsFilter(t *testing.T) {
 }
 
 func TestRunStartsAgainAfterAPanicOrAnError(t *testing.T) {
+	t.Parallel()
 	var panics, fails atomic.Int64
 	l := startLab(t, labOptions{filters: map[string]l7.Filter{
 		"panics": {Run: func(context.Context) error {
@@ -89,6 +91,7 @@ func TestRunStartsAgainAfterAPanicOrAnError(t *testing.T) {
 }
 
 func TestGaugesAreThoseOfTheRunningFilters(t *testing.T) {
+	t.Parallel()
 	var length atomic.Int64
 	backend := closedPort(t)
 	l := startLab(t, labOptions{filters: map[string]l7.Filter{

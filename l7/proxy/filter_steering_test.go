@@ -15,6 +15,7 @@ import (
 )
 
 func TestAFilterSetsTheTimeoutOfOneRequest(t *testing.T) {
+	t.Parallel()
 	o := startOrigin(t, func(c *peer) {
 		if strings.Contains(c.request(), "/1h") {
 			time.Sleep(100 * time.Millisecond) // longer than the route permits
@@ -36,6 +37,7 @@ func TestAFilterSetsTheTimeoutOfOneRequest(t *testing.T) {
 }
 
 func TestAFilterSetsTheHashKeyOfOneRequest(t *testing.T) {
+	t.Parallel()
 	f := l7.Filter{Request: func(s *l7.Session) (*l7.Response, error) { s.SetHashKey(s.Request.Query()); return nil, nil }}
 	document := routeWithFilters([]string{"f"}, startNamedHTTP(t, "a", nil), startNamedHTTP(t, "b", nil))
 	c := startLab(t, labOptions{filters: map[string]l7.Filter{"f": f}},
@@ -54,6 +56,7 @@ func TestAFilterSetsTheHashKeyOfOneRequest(t *testing.T) {
 }
 
 func TestPickSeesTheUsableBackendsWithTheirLoad(t *testing.T) {
+	t.Parallel()
 	slow, seen := make(chan bool), make(chan string, 10)
 	dead, a, b, down := closedPort(t), startNamedHTTP(t, "a", slow), startNamedHTTP(t, "b", nil), closedPort(t)
 	leastLoaded := l7.Filter{Pick: func(s *l7.Session) (best *l7.Backend, _ error) {
@@ -83,6 +86,7 @@ func TestPickSeesTheUsableBackendsWithTheirLoad(t *testing.T) {
 }
 
 func TestAFilterRepeatsAPostAfterAStatus(t *testing.T) {
+	t.Parallel()
 	var attempts atomic.Int64
 	backend := startBackend(t, func(w http.ResponseWriter, r *http.Request) {
 		body, _ := io.ReadAll(r.Body)

@@ -79,6 +79,7 @@ func (tr *trace) awaitLog(l *lab) string {
 const post = "POST / HTTP/1.1\r\nHost: a\r\nContent-Length: 2\r\n\r\nhi"
 
 func TestPhasesRunInOrder(t *testing.T) {
+	t.Parallel()
 	o := startOrigin(t, func(c *peer) {
 		for c.request() != "" {
 			c.chunks()
@@ -170,6 +171,7 @@ func runOnLoop(l *lab, f func()) {
 }
 
 func TestAPanicBecomesA500ThatNamesTheFilter(t *testing.T) {
+	t.Parallel()
 	o := startOrigin(t, respondWith(ok))
 	for _, blocking := range []bool{false, true} {
 		var failure error
@@ -193,6 +195,7 @@ func TestAPanicBecomesA500ThatNamesTheFilter(t *testing.T) {
 }
 
 func TestFiltersEditHeadsAndBodies(t *testing.T) {
+	t.Parallel()
 	heads := make(chan string, 1)
 	o := startOrigin(t, func(c *peer) {
 		for head := c.request(); head != ""; head = c.request() {
@@ -225,6 +228,7 @@ func TestFiltersEditHeadsAndBodies(t *testing.T) {
 }
 
 func TestEachRequestHasItsOwnLocals(t *testing.T) {
+	t.Parallel()
 	o := startOrigin(t, respondWith(ok))
 	var count l7.Local[int]
 	f := l7.Filter{
@@ -243,6 +247,7 @@ func TestEachRequestHasItsOwnLocals(t *testing.T) {
 }
 
 func TestAFilterCanPickTheBackend(t *testing.T) {
+	t.Parallel()
 	a, b := startOrigin(t, respondWith(ok)), startOrigin(t, respondWith(ok))
 	f := l7.Filter{Pick: func(s *l7.Session) (*l7.Backend, error) {
 		i := slices.IndexFunc(s.Pool.Backends, func(x *l7.Backend) bool { return x.Address() == b.addr })
@@ -258,6 +263,7 @@ func TestAFilterCanPickTheBackend(t *testing.T) {
 }
 
 func TestABlockingFilterDoesNotDelayOtherRequests(t *testing.T) {
+	t.Parallel()
 	o := startOrigin(t, respondWith(ok))
 	blocked, release := make(chan bool), make(chan bool)
 	f := l7.Filter{Blocking: true, Request: func(s *l7.Session) (*l7.Response, error) {
@@ -277,6 +283,7 @@ func TestABlockingFilterDoesNotDelayOtherRequests(t *testing.T) {
 }
 
 func TestTheContextOfABlockingFilterEndsWithTheClient(t *testing.T) {
+	t.Parallel()
 	o := startOrigin(t, respondWith(ok))
 	blocked, gone := make(chan bool), make(chan error, 1)
 	f := l7.Filter{Blocking: true, Request: func(s *l7.Session) (*l7.Response, error) {
@@ -297,6 +304,7 @@ func TestTheContextOfABlockingFilterEndsWithTheClient(t *testing.T) {
 }
 
 func TestOnlyTheClientWithAllBlockingPhasesGetsA503(t *testing.T) {
+	t.Parallel()
 	o := startOrigin(t, respondWith(ok))
 	var entered sync.WaitGroup
 	entered.Add(engine.MaxBlocking)
@@ -323,6 +331,7 @@ func TestOnlyTheClientWithAllBlockingPhasesGetsA503(t *testing.T) {
 }
 
 func TestRoutesRedirectAndRespond(t *testing.T) {
+	t.Parallel()
 	c := startLab(t, labOptions{}, `
 listeners: { web: { bind: "127.0.0.1:1" } }
 routes:
@@ -346,6 +355,7 @@ routes:
 }
 
 func TestAnInvalidTargetOfAFilterIsA500(t *testing.T) {
+	t.Parallel()
 	o := startOrigin(t, respondWith(ok))
 	f := l7.Filter{Upstream: func(_ *l7.Session, r *l7.Request) error { r.Target = "/ HTTP/1.1\r\nX: y\r\n\r\nGET /b"; return nil }}
 	l := startLab(t, labOptions{filters: map[string]l7.Filter{"f": f}}, routeWithFilters([]string{"f"}, o.addr))
@@ -353,6 +363,7 @@ func TestAnInvalidTargetOfAFilterIsA500(t *testing.T) {
 }
 
 func TestPhasesAreTimed(t *testing.T) {
+	t.Parallel()
 	o := startOrigin(t, respondWith(ok))
 	slow := l7.Filter{Response: func(*l7.Session, *l7.Response) error { time.Sleep(2 * time.Millisecond); return nil },
 		Log: func(*l7.Session, error) {}}
@@ -391,6 +402,7 @@ func TestPhasesAreTimed(t *testing.T) {
 // HTTP/1.0 requests need no Host. Their redirect has the address to which the client
 // connected.
 func TestARedirectForHTTP10HasAHost(t *testing.T) {
+	t.Parallel()
 	document := "listeners: { web: { bind: \"127.0.0.1:1\" } }\nroutes:\n" +
 		"  - { match: { path: /secure }, redirect: { scheme: https } }\n  - { redirect: { path: /new } }\n"
 	l := startLab(t, labOptions{}, document)
@@ -409,6 +421,7 @@ func TestARedirectForHTTP10HasAHost(t *testing.T) {
 // Behind a proxy that terminates TLS, a redirect to https must not match the requests
 // that came by https.
 func TestARouteDoesNotRedirectARequestToItself(t *testing.T) {
+	t.Parallel()
 	o := startOrigin(t, respondWith(ok))
 	c := startLab(t, labOptions{}, "trusted: [127.0.0.0/8]\n"+strings.Replace(pool(o.addr), "routes:\n", "routes:\n  - { redirect: { scheme: https } }\n", 1)).dial()
 	request := func(proto string) response {

@@ -33,6 +33,7 @@ func usedSlots(l *lab) int {
 }
 
 func TestTheHandshakesOfOneClientDoNotLockOthersOut(t *testing.T) {
+	t.Parallel()
 	a := newAuthority("ca")
 	l := startLabTLS(t, a, labOptions{}, listenerTLS("", startOrigin(t, respondWith(ok)).addr))
 	waiting := fillLimiter(l, share.Client{})
@@ -52,6 +53,7 @@ func TestTheHandshakesOfOneClientDoNotLockOthersOut(t *testing.T) {
 // one, it must not release a slot again: that one would belong to another handshake, which
 // would block forever.
 func TestRejectedHandshakesUseNoSlot(t *testing.T) {
+	t.Parallel()
 	l := startLabTLS(t, newAuthority("ca"), labOptions{}, listenerTLS("", closedPort(t)))
 	c := l.dial().send("\x16")
 	for waits := false; !waits; { // until the handshake has read the first bytes
@@ -83,6 +85,7 @@ func TestRejectedHandshakesUseNoSlot(t *testing.T) {
 }
 
 func TestClosedClientsReleaseTheirHandshakeSlot(t *testing.T) {
+	t.Parallel()
 	a := newAuthority("ca")
 	l := startLabTLS(t, a, labOptions{}, listenerTLS("", "127.0.0.1:9"))
 	for range 50 {
@@ -95,6 +98,7 @@ func TestClosedClientsReleaseTheirHandshakeSlot(t *testing.T) {
 }
 
 func TestSilentHandshakesUseNoSlot(t *testing.T) {
+	t.Parallel()
 	a := newAuthority("ca")
 	o := startOrigin(t, respondWith(ok))
 	l := startLabTLS(t, a, labOptions{}, listenerTLS("", o.addr))

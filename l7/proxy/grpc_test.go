@@ -20,6 +20,7 @@ func (r *raw) call(id uint32, more ...string) {
 }
 
 func TestGRPCCallsAreForwarded(t *testing.T) {
+	t.Parallel()
 	seen := make(chan string, 1)
 	o := startRawOrigin(t, func(r *raw, _ int) {
 		for {
@@ -54,6 +55,7 @@ func TestGRPCCallsAreForwarded(t *testing.T) {
 }
 
 func TestGRPCErrorsOfTheProxyAreTrailersOnly(t *testing.T) {
+	t.Parallel()
 	dead := startOrigin(t, func(*peer) {})
 	for name, x := range map[string]struct {
 		document string
@@ -72,6 +74,7 @@ func TestGRPCErrorsOfTheProxyAreTrailersOnly(t *testing.T) {
 }
 
 func TestGRPCTimeoutEndsTheCall(t *testing.T) {
+	t.Parallel()
 	reset := make(chan bool, 1)
 	o := startRawOrigin(t, func(r *raw, _ int) {
 		for r.awaitRequest() != 0 {
@@ -89,6 +92,7 @@ func TestGRPCTimeoutEndsTheCall(t *testing.T) {
 }
 
 func TestGRPCStreamsMayBeIdleLongerThanBodies(t *testing.T) {
+	t.Parallel()
 	release := make(chan bool)
 	o := startRawOrigin(t, func(r *raw, _ int) {
 		id := r.awaitRequest()
@@ -114,6 +118,7 @@ func TestGRPCStreamsMayBeIdleLongerThanBodies(t *testing.T) {
 
 // Servers know the deadline of a call as well, and may end the call first.
 func TestACallThatTheServerEndsAtItsDeadlineIsATimeout(t *testing.T) {
+	t.Parallel()
 	o := startRawOrigin(t, func(r *raw, _ int) {
 		for id := r.awaitRequest(); id != 0; id = r.awaitRequest() {
 			time.Sleep(2 * time.Millisecond)
@@ -132,6 +137,7 @@ func TestACallThatTheServerEndsAtItsDeadlineIsATimeout(t *testing.T) {
 }
 
 func TestGRPCClientsGetAStatusForTheResponsesOfFiltersAndRoutes(t *testing.T) {
+	t.Parallel()
 	gate := l7.Filter{Authorizes: true, Request: func(s *l7.Session) (*l7.Response, error) {
 		switch s.Request.Header.Get("x-case") {
 		case "redirect":
@@ -165,6 +171,7 @@ func TestGRPCClientsGetAStatusForTheResponsesOfFiltersAndRoutes(t *testing.T) {
 }
 
 func TestAGRPCStreamThatBreaksEndsWithAStatus(t *testing.T) {
+	t.Parallel()
 	die := make(chan struct{})
 	o := startRawOrigin(t, func(r *raw, _ int) {
 		r.head(r.awaitRequest(), false, ":status", "200", "content-type", "application/grpc")

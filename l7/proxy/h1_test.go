@@ -15,6 +15,7 @@ import (
 func dup(f *os.File) (int, error) { return unix.FcntlInt(f.Fd(), unix.F_DUPFD_CLOEXEC, 0) }
 
 func TestARequestReachesABackendAndItsResponseReturns(t *testing.T) {
+	t.Parallel()
 	heads := make(chan string, 2)
 	o := startOrigin(t, func(c *peer) {
 		for head := c.request(); head != ""; head = c.request() {
@@ -60,6 +61,7 @@ func echo(c *peer) {
 }
 
 func TestPipelinedRequestsAreAnsweredInOrder(t *testing.T) {
+	t.Parallel()
 	o := startOrigin(t, echo)
 	c := startLab(t, labOptions{}, pool(o.addr)).dial()
 	const n = 500
@@ -84,6 +86,7 @@ func TestPipelinedRequestsAreAnsweredInOrder(t *testing.T) {
 }
 
 func TestBodiesAndTrailersPassBothWays(t *testing.T) {
+	t.Parallel()
 	big := strings.Repeat("0123456789abcdef", 100_000)
 	for _, c := range []struct{ name, request, origin, body, trailer string }{
 		{"a chunked request", "POST / HTTP/1.1\r\nHost: a\r\nTransfer-Encoding: chunked\r\n\r\n3\r\nabc\r\n2;x=y\r\nde\r\n0\r\n\r\n", "", "POST / HTTP/1.1|abcde", ""},
@@ -120,6 +123,7 @@ func TestBodiesAndTrailersPassBothWays(t *testing.T) {
 }
 
 func TestBodiesUntilCloseAreForwardedInChunks(t *testing.T) {
+	t.Parallel()
 	o := startOrigin(t, func(c *peer) {
 		c.request()
 		c.send("HTTP/1.1 200 OK\r\n\r\nall there is")
@@ -135,6 +139,7 @@ func TestBodiesUntilCloseAreForwardedInChunks(t *testing.T) {
 }
 
 func TestHTTP10(t *testing.T) {
+	t.Parallel()
 	o := startOrigin(t, respondWith("HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n3\r\nabc\r\n0\r\n\r\n"))
 	l := startLab(t, labOptions{}, pool(o.addr))
 	c := l.dial().send("GET / HTTP/1.0\r\nHost: a\r\n\r\n")
@@ -157,6 +162,7 @@ func TestHTTP10(t *testing.T) {
 }
 
 func TestHEAD(t *testing.T) {
+	t.Parallel()
 	o := startOrigin(t, respondWith("HTTP/1.1 200 OK\r\nContent-Length: 1234\r\n\r\n"))
 	c := startLab(t, labOptions{}, pool(o.addr)).dial()
 	for range 2 {
@@ -169,6 +175,7 @@ func TestHEAD(t *testing.T) {
 }
 
 func TestExpectContinueIsForwarded(t *testing.T) {
+	t.Parallel()
 	o := startOrigin(t, func(c *peer) {
 		for c.request() != "" {
 			c.send("HTTP/1.1 100 Continue\r\n\r\n")
@@ -187,6 +194,7 @@ func TestExpectContinueIsForwarded(t *testing.T) {
 }
 
 func TestEarlyResponsesCloseBothConnections(t *testing.T) {
+	t.Parallel()
 	gone := make(chan string, 1)
 	o := startOrigin(t, func(c *peer) {
 		c.request()
@@ -208,6 +216,7 @@ func TestEarlyResponsesCloseBothConnections(t *testing.T) {
 }
 
 func TestTunnel(t *testing.T) {
+	t.Parallel()
 	o := startOrigin(t, func(c *peer) {
 		head := c.request()
 		if field(head, "upgrade") != "websocket" || field(head, "connection") != "upgrade" {
@@ -237,6 +246,7 @@ func TestTunnel(t *testing.T) {
 }
 
 func TestConnectionsContinueAfterARejectedUpgrade(t *testing.T) {
+	t.Parallel()
 	o := startOrigin(t, echo)
 	c := startLab(t, labOptions{}, pool(o.addr)).dial()
 	c.send("GET /1 HTTP/1.1\r\nHost: a\r\nConnection: Upgrade\r\nUpgrade: websocket\r\n\r\nGET /2 HTTP/1.1\r\nHost: a\r\n\r\n")
@@ -245,6 +255,7 @@ func TestConnectionsContinueAfterARejectedUpgrade(t *testing.T) {
 }
 
 func TestMalformedRequestsGetAResponseAndCloseTheConnection(t *testing.T) {
+	t.Parallel()
 	o := startOrigin(t, echo)
 	l := startLab(t, labOptions{}, pool(o.addr))
 	for request, want := range map[string]string{
@@ -266,6 +277,7 @@ func TestMalformedRequestsGetAResponseAndCloseTheConnection(t *testing.T) {
 }
 
 func TestTruncatedResponsesNeverLookComplete(t *testing.T) {
+	t.Parallel()
 	for name, response := range map[string]string{
 		"length":  "HTTP/1.1 200 OK\r\nContent-Length: 10\r\n\r\nabc",
 		"chunked": "HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n3\r\nabc\r\n",
@@ -282,6 +294,7 @@ func TestTruncatedResponsesNeverLookComplete(t *testing.T) {
 }
 
 func TestMalformedResponsesBecomeA502(t *testing.T) {
+	t.Parallel()
 	for name, response := range map[string]string{
 		"garbage":               "hello\r\n\r\n",
 		"nothing":               "",
@@ -309,6 +322,7 @@ func TestMalformedResponsesBecomeA502(t *testing.T) {
 }
 
 func TestBytesBehindAResponseAreDropped(t *testing.T) {
+	t.Parallel()
 	o := startOrigin(t, func(c *peer) {
 		c.request()
 		c.send(ok + "HTTP/1.1 200 OK\r\nContent-Length: 6\r\n\r\nPOISON")
@@ -324,6 +338,7 @@ func TestBytesBehindAResponseAreDropped(t *testing.T) {
 }
 
 func TestHopByHopFieldsAreNotForwarded(t *testing.T) {
+	t.Parallel()
 	heads := make(chan string, 1)
 	o := startOrigin(t, func(c *peer) {
 		heads <- c.request()
@@ -350,6 +365,7 @@ func TestHopByHopFieldsAreNotForwarded(t *testing.T) {
 }
 
 func TestForwardedFieldsOfTrustedProxiesAreKept(t *testing.T) {
+	t.Parallel()
 	heads := make(chan string, 1)
 	o := startOrigin(t, func(c *peer) { heads <- c.request(); c.send(ok) })
 	c := startLab(t, labOptions{}, "trusted: [127.0.0.0/8]\n"+pool(o.addr)).dial()
@@ -361,6 +377,7 @@ func TestForwardedFieldsOfTrustedProxiesAreKept(t *testing.T) {
 }
 
 func TestForwardedAndViaListTheProxies(t *testing.T) {
+	t.Parallel()
 	heads := make(chan string, 1)
 	o := startOrigin(t, func(c *peer) {
 		for head := c.request(); head != ""; head = c.request() {
@@ -398,6 +415,7 @@ func TestForwardedAndViaListTheProxies(t *testing.T) {
 // A client of another protocol would misread an HTTP response: h2spec parses it as frames.
 // After the first valid request the client gets one.
 func TestOtherProtocolsGetNoResponse(t *testing.T) {
+	t.Parallel()
 	o := startOrigin(t, respondWith(ok))
 	l := startLab(t, labOptions{}, pool(o.addr))
 	for _, s := range []string{"INVALID CONNECTION PREFACE\r\n\r\n", "PRI * HTTP/2.0\r\n\r\nXX\r\n\r\n"} {
@@ -419,6 +437,7 @@ func TestOtherProtocolsGetNoResponse(t *testing.T) {
 // The proxy cannot delay interim responses while the client does not read, so their size is
 // limited.
 func TestInterimResponsesAreBounded(t *testing.T) {
+	t.Parallel()
 	o := startOrigin(t, func(c *peer) {
 		c.request()
 		for {
@@ -443,6 +462,7 @@ func TestInterimResponsesAreBounded(t *testing.T) {
 // A backend may crash while the proxy writes to it. The reset must not look like the end of
 // a body that ends with the connection.
 func TestAResetTruncatesABodyUntilClose(t *testing.T) {
+	t.Parallel()
 	o := startOrigin(t, func(c *peer) {
 		c.request()
 		c.send("HTTP/1.1 200 OK\r\n\r\npart of it")
@@ -470,6 +490,7 @@ func TestAResetTruncatesABodyUntilClose(t *testing.T) {
 
 // Backends trust fields that only a proxy should set.
 func TestForwardedFieldsOfUntrustedClientsAreRemoved(t *testing.T) {
+	t.Parallel()
 	heads := make(chan string, 1)
 	o := startOrigin(t, func(c *peer) {
 		for head := c.request(); head != ""; head = c.request() {

@@ -7,6 +7,7 @@ import (
 
 // Backends may treat a trailer as a header field, so only harmless trailers may pass.
 func TestH2DropsTheTrailersThatHTTP1Drops(t *testing.T) {
+	t.Parallel()
 	o := startOrigin(t, echoRequest)
 	r := startLab(t, labOptions{}, pool(o.addr)).raw()
 	r.head(1, false, request("POST", "/")...)
@@ -18,6 +19,7 @@ func TestH2DropsTheTrailersThatHTTP1Drops(t *testing.T) {
 }
 
 func TestH2RequestsWithoutABodyHaveALengthWhereNeeded(t *testing.T) {
+	t.Parallel()
 	o := startOrigin(t, echoRequest)
 	r := startLab(t, labOptions{}, pool(o.addr)).raw()
 	for i, method := range []string{"POST", "GET"} {

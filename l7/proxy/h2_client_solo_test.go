@@ -41,6 +41,7 @@ func startStrictOrigin(t *testing.T, end func(r *raw, id uint32), killed *atomic
 }
 
 func TestLongHeadsDoNotFailOtherRequests(t *testing.T) {
+	t.Parallel()
 	for name, end := range map[string]func(r *raw, id uint32){
 		"GOAWAY that names the stream": func(r *raw, id uint32) { r.fr.WriteGoAway(id, http2.ErrCodeEnhanceYourCalm, nil) },
 		"GOAWAY that names none":       func(r *raw, _ uint32) { r.fr.WriteGoAway(0, http2.ErrCodeProtocol, nil) },
@@ -83,6 +84,7 @@ func TestLongHeadsDoNotFailOtherRequests(t *testing.T) {
 }
 
 func TestHeaderListSizesOfBackendsAreRespected(t *testing.T) {
+	t.Parallel()
 	var seen atomic.Int64
 	o := startRawOrigin(t, func(r *raw, _ int) {
 		for id := r.awaitRequest(); id != 0; id = r.awaitRequest() {
@@ -99,6 +101,7 @@ func TestHeaderListSizesOfBackendsAreRespected(t *testing.T) {
 }
 
 func TestLongHeadsShareConnectionsAfterOneWasAccepted(t *testing.T) {
+	t.Parallel()
 	o := startH2Origin(t, 0, echoH2)
 	c := startLab(t, labOptions{}, poolH2("http2", o.addr)).dial()
 	for range 20 {

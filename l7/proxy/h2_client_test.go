@@ -73,6 +73,7 @@ func echoH2(w http.ResponseWriter, r *http.Request) {
 }
 
 func TestHTTP2BackendsServeBothProtocols(t *testing.T) {
+	t.Parallel()
 	o := startH2Origin(t, 0, echoH2)
 	l := startLab(t, labOptions{}, poolH2("http2", o.addr))
 	h1 := &http.Client{Timeout: patience}
@@ -106,6 +107,7 @@ func TestHTTP2BackendsServeBothProtocols(t *testing.T) {
 }
 
 func TestStreamLimitsOfHTTP2BackendsAreRespected(t *testing.T) {
+	t.Parallel()
 	var running, most atomic.Int64
 	o := startH2Origin(t, 4, func(w http.ResponseWriter, r *http.Request) {
 		n := running.Add(1)
@@ -138,6 +140,7 @@ func TestStreamLimitsOfHTTP2BackendsAreRespected(t *testing.T) {
 }
 
 func TestRefusedStreamsAreRetried(t *testing.T) {
+	t.Parallel()
 	for _, x := range []struct {
 		name   string
 		method string
@@ -180,6 +183,7 @@ func TestRefusedStreamsAreRetried(t *testing.T) {
 }
 
 func TestFailuresOfHTTP2Backends(t *testing.T) {
+	t.Parallel()
 	for _, x := range []struct {
 		name   string
 		answer func(r *raw, id uint32)
@@ -238,6 +242,7 @@ func TestFailuresOfHTTP2Backends(t *testing.T) {
 }
 
 func TestCancelledRequestsAreResetAtTheBackend(t *testing.T) {
+	t.Parallel()
 	arrived, reset := make(chan bool, 1), make(chan bool, 1)
 	o := startRawOrigin(t, func(r *raw, _ int) {
 		r.awaitRequest()
@@ -262,6 +267,7 @@ func TestCancelledRequestsAreResetAtTheBackend(t *testing.T) {
 }
 
 func TestHTTP2StreamsInBothDirectionsAtOnce(t *testing.T) {
+	t.Parallel()
 	o := startH2Origin(t, 0, func(w http.ResponseWriter, r *http.Request) {
 		http.NewResponseController(w).EnableFullDuplex()
 		w.WriteHeader(200)
@@ -301,6 +307,7 @@ func TestHTTP2StreamsInBothDirectionsAtOnce(t *testing.T) {
 }
 
 func TestBackendsWithoutStreamsGetNoMoreConnections(t *testing.T) {
+	t.Parallel()
 	o := startRawOrigin(t, func(r *raw, _ int) { r.awaitRequest() }, http2.Setting{ID: http2.SettingMaxConcurrentStreams, Val: 0})
 	l := startLab(t, labOptions{}, poolH2("http2", o.addr))
 	res, body := l.do(l.h2c(), "GET", "/", nil)

@@ -84,6 +84,7 @@ func (l *lab) withholdsEnds() bool {
 // httpx loses the responses in progress when GOAWAY arrives, and its connection is never
 // without one when many tasks share it.
 func TestH2DrainWaitsForResponsesOfBusyClients(t *testing.T) {
+	t.Parallel()
 	for name, response := range map[string]string{
 		"bodies":   "HTTP/1.1 200 OK\r\nContent-Length: 2\r\n\r\nok",
 		"heads":    "HTTP/1.1 204 No Content\r\n\r\n",
@@ -122,6 +123,7 @@ func TestH2DrainWaitsForResponsesOfBusyClients(t *testing.T) {
 
 // The fetch of Node.js fails its next request if GOAWAY directly follows a response.
 func TestH2DrainSendsGoawayToNodeBeforeTheEndsOfResponses(t *testing.T) {
+	t.Parallel()
 	for _, test := range []struct {
 		name, field, value string
 		idle, silent       bool
@@ -193,6 +195,7 @@ func (r *raw) goawayAndEnd(acknowledge bool) (order string) {
 }
 
 func TestAListenerCanSetTheOrderOfGoaway(t *testing.T) {
+	t.Parallel()
 	for order, c := range map[string]struct{ agent, want string }{"first": {"curl", "GOAWAY end"}, "last": {"node", "end"}} {
 		t.Run(order, func(t *testing.T) {
 			t.Parallel()

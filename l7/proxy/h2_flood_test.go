@@ -10,11 +10,13 @@ import (
 
 	"golang.org/x/net/http2"
 
+	"github.com/cirque-lb/lb/internal/testing/testenv"
 	"github.com/cirque-lb/lb/l7/internal/engine"
 	"github.com/cirque-lb/lb/l7/internal/server"
 )
 
 func TestH2FloodsDoNotAffectOtherClients(t *testing.T) {
+	t.Parallel()
 	o := startOrigin(t, respondWith(ok))
 	l := startLab(t, labOptions{}, pool(o.addr))
 	for name, frame := range map[string]func(r *raw, i int) error{
@@ -63,7 +65,7 @@ func TestH2FloodsDoNotAffectOtherClients(t *testing.T) {
 				}
 			})
 			c := l.h2c()
-			for i := range 300 {
+			for i := range testenv.Amount(300, 30) {
 				if res, body := l.do(c, "GET", "/", nil); res.StatusCode != 200 || body != "ok" {
 					t.Errorf("request %d: %d %q", i, res.StatusCode, body)
 				}
@@ -106,6 +108,7 @@ func (l *lab) attack(frame func(r *raw, i int) error) (calmed bool) {
 // Clients that request much and read nothing get a limited number of streams, and no more
 // than the backend can serve.
 func TestH2ClientsWithoutAWindowGetNoMoreStreams(t *testing.T) {
+	t.Parallel()
 	big := strings.Repeat("x", 10_000)
 	o := startOrigin(t, func(c *peer) {
 		for head := c.request(); head != ""; head = c.request() {
@@ -168,6 +171,7 @@ func TestH2ClientsWithoutAWindowGetNoMoreStreams(t *testing.T) {
 
 // The same applies to clients that stop reading later.
 func TestH2ClientsThatStopReadingGetNoMoreStreams(t *testing.T) {
+	t.Parallel()
 	o := startOrigin(t, func(c *peer) {
 		for c.request() != "" {
 			c.send("HTTP/1.1 200 OK\r\nContent-Length: 2000\r\n\r\n" + strings.Repeat("x", 1000))

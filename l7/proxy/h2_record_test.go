@@ -8,6 +8,7 @@ import (
 )
 
 func TestH2RequestsAreLoggedHoweverTheyEnd(t *testing.T) {
+	t.Parallel()
 	o := startOrigin(t, func(c *peer) {
 		head := c.request()
 		if strings.HasPrefix(head, "GET /ok ") {

@@ -66,6 +66,7 @@ func echoRequest(c *peer) {
 }
 
 func TestH2RequestsReachAnHTTP1Backend(t *testing.T) {
+	t.Parallel()
 	o := startOrigin(t, echoRequest)
 	l := startLab(t, labOptions{}, pool(o.addr))
 	c := l.h2c()
@@ -101,6 +102,7 @@ func TestH2RequestsReachAnHTTP1Backend(t *testing.T) {
 }
 
 func TestH2StreamsAreConcurrent(t *testing.T) {
+	t.Parallel()
 	o := startOrigin(t, echoRequest)
 	l := startLab(t, labOptions{}, pool(o.addr))
 	c := l.h2c()
@@ -120,6 +122,7 @@ func TestH2StreamsAreConcurrent(t *testing.T) {
 }
 
 func TestH2ForwardsLargeBodies(t *testing.T) {
+	t.Parallel()
 	big := strings.Repeat("0123456789abcdef", 1<<18) // 4 MiB
 	o := startOrigin(t, respondWith(fmt.Sprintf("HTTP/1.1 200 OK\r\nContent-Length: %d\r\n\r\n%s", len(big), big)))
 	l := startLab(t, labOptions{}, pool(o.addr))
@@ -136,6 +139,7 @@ func TestH2ForwardsLargeBodies(t *testing.T) {
 }
 
 func TestH2RejectsMalformedRequests(t *testing.T) {
+	t.Parallel()
 	o := startOrigin(t, respondWith(ok))
 	l := startLab(t, labOptions{}, pool(o.addr))
 	for _, x := range []struct {
@@ -171,6 +175,7 @@ func TestH2RejectsMalformedRequests(t *testing.T) {
 }
 
 func TestH2ResponsesKeepFramingAndFields(t *testing.T) {
+	t.Parallel()
 	for _, x := range []struct {
 		name   string
 		origin string
@@ -197,6 +202,7 @@ func TestH2ResponsesKeepFramingAndFields(t *testing.T) {
 }
 
 func TestH2TruncatedResponsesAreReset(t *testing.T) {
+	t.Parallel()
 	for name, response := range map[string]string{
 		"content-length": "HTTP/1.1 200 OK\r\nContent-Length: 10\r\n\r\nabc",
 		"chunked":        "HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n3\r\nabc\r\n",
@@ -226,6 +232,7 @@ func TestH2TruncatedResponsesAreReset(t *testing.T) {
 }
 
 func TestH2EarlyResponsesEndTheUpload(t *testing.T) {
+	t.Parallel()
 	o := startOrigin(t, func(c *peer) {
 		c.request()
 		c.send("HTTP/1.1 413 Too Large\r\nContent-Length: 0\r\nConnection: close\r\n\r\n")
@@ -241,6 +248,7 @@ func TestH2EarlyResponsesEndTheUpload(t *testing.T) {
 }
 
 func TestH2CancelledRequestsCloseTheBackendConnection(t *testing.T) {
+	t.Parallel()
 	gone := make(chan bool, 1)
 	begun := make(chan bool, 1)
 	o := startOrigin(t, func(c *peer) {
@@ -261,6 +269,7 @@ func TestH2CancelledRequestsCloseTheBackendConnection(t *testing.T) {
 }
 
 func TestH2TrailersOfARequestAreForwarded(t *testing.T) {
+	t.Parallel()
 	o := startOrigin(t, echoRequest)
 	l := startLab(t, labOptions{}, pool(o.addr))
 	r := l.raw()
@@ -276,6 +285,7 @@ func TestH2TrailersOfARequestAreForwarded(t *testing.T) {
 }
 
 func TestH2RapidResetEndsTheConnection(t *testing.T) {
+	t.Parallel()
 	o := startOrigin(t, respondWith(ok))
 	l := startLab(t, labOptions{}, pool(o.addr))
 	r := l.raw()
@@ -299,6 +309,7 @@ func TestH2RapidResetEndsTheConnection(t *testing.T) {
 
 // httpx loses the responses that are in progress when GOAWAY arrives.
 func TestH2DrainSendsGOAWAYBehindTheLastResponse(t *testing.T) {
+	t.Parallel()
 	o, asked, release := startGatedOrigin(t)
 	l := startLab(t, labOptions{}, pool(o.addr))
 	r := l.raw()
@@ -351,6 +362,7 @@ func TestH2StreamsFinishAfterGOAWAY(t *testing.T) {
 // A client that does not read must pause the backend, so that the proxy does not buffer the
 // response.
 func TestH2SlowReadersPauseTheBackend(t *testing.T) {
+	t.Parallel()
 	var sent int
 	stopped := make(chan bool)
 	o := startOrigin(t, func(c *peer) {
@@ -378,6 +390,7 @@ func TestH2SlowReadersPauseTheBackend(t *testing.T) {
 
 // Responses from before a drain also reach slow clients.
 func TestH2SlowClientsGetEverythingBeforeTheClose(t *testing.T) {
+	t.Parallel()
 	const size = 4 << 20
 	o := startOrigin(t, func(c *peer) {
 		c.request()

@@ -36,6 +36,7 @@ func acceptWebSocket(c *peer) {
 }
 
 func TestWebSocketsOverHTTP2ReachAnHTTP1Backend(t *testing.T) {
+	t.Parallel()
 	o := startOrigin(t, acceptWebSocket)
 	l := startLab(t, labOptions{}, pool(o.addr))
 	r := l.raw()
@@ -56,6 +57,7 @@ func TestWebSocketsOverHTTP2ReachAnHTTP1Backend(t *testing.T) {
 // undici sends a key with its extended CONNECT, and closes the connection if the response
 // has no matching accept field.
 func TestWebSocketKeysOverHTTP2GetAnAcceptField(t *testing.T) {
+	t.Parallel()
 	const key, accept = "dGhlIHNhbXBsZSBub25jZQ==", "s3pPLMBiTxaQ9kYGzzhZRbK+xOo=" // RFC 6455, section 1.3
 	first := startOrigin(t, acceptWebSocket)
 	second := startRawOrigin(t, acceptTunnel, http2.Setting{ID: http2.SettingEnableConnectProtocol, Val: 1})
@@ -79,6 +81,7 @@ func TestWebSocketKeysOverHTTP2GetAnAcceptField(t *testing.T) {
 }
 
 func TestRejectedWebSockets(t *testing.T) {
+	t.Parallel()
 	for name, x := range map[string]struct{ origin, want string }{
 		"403":              {"HTTP/1.1 403 Forbidden\r\nContent-Length: 0\r\n\r\n", "HEADERS 1 :status=403 end"},
 		"200 is no tunnel": {"HTTP/1.1 200 OK\r\nContent-Length: 0\r\n\r\n", "HEADERS 1 :status=502 end"},
@@ -137,6 +140,7 @@ func acceptTunnel(r *raw, _ int) {
 }
 
 func TestWebSocketsReachAnHTTP2Backend(t *testing.T) {
+	t.Parallel()
 	o := startRawOrigin(t, acceptTunnel, http2.Setting{ID: http2.SettingEnableConnectProtocol, Val: 1})
 	l := startLab(t, labOptions{}, poolH2("http2", o.addr))
 	t.Run("from HTTP/1", func(t *testing.T) {

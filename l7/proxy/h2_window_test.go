@@ -17,6 +17,7 @@ import (
 // All requests to a backend share the window of a connection. One client that does not read
 // must not exhaust it.
 func TestSlowReadersDoNotBlockASharedBackendConnection(t *testing.T) {
+	t.Parallel()
 	large := strings.Repeat("x", 400<<10)
 	o := startH2Origin(t, 0, func(w http.ResponseWriter, r *http.Request) { w.Write([]byte(large)) })
 	l := startLab(t, labOptions{}, poolH2("http2", o.addr))
@@ -43,6 +44,7 @@ func TestSlowReadersDoNotBlockASharedBackendConnection(t *testing.T) {
 // An unread upload only blocks the requests behind it on the same connection, so new
 // requests use another connection.
 func TestUnreadUploadsDoNotDelayOtherRequests(t *testing.T) {
+	t.Parallel()
 	stuck, release := make(chan bool), make(chan bool)
 	o := startRawOrigin(t, func(r *raw, _ int) {
 		for got := 0; ; {
@@ -77,6 +79,7 @@ func TestUnreadUploadsDoNotDelayOtherRequests(t *testing.T) {
 
 // After the backend has closed its direction of a WebSocket, the client can still send.
 func TestWebSocketsOverHTTP2CanBeHalfClosed(t *testing.T) {
+	t.Parallel()
 	heard := make(chan string, 1)
 	o := startOrigin(t, func(c *peer) {
 		head := c.request()
@@ -102,6 +105,7 @@ func TestWebSocketsOverHTTP2CanBeHalfClosed(t *testing.T) {
 
 // Deadlines that no backend can meet cause work without a result, like resets.
 func TestShortDeadlinesCountAsResets(t *testing.T) {
+	t.Parallel()
 	o := startOrigin(t, func(c *peer) { c.readAll() })
 	l := startLab(t, labOptions{}, pool(o.addr))
 	r := l.raw()
@@ -119,6 +123,7 @@ func TestShortDeadlinesCountAsResets(t *testing.T) {
 
 // Clients of gRPC streams may wait for the response head before they send more.
 func TestGRPCClientsMayWaitForTheResponseHead(t *testing.T) {
+	t.Parallel()
 	o := startRawOrigin(t, func(r *raw, _ int) {
 		for !strings.HasPrefix(r.next(), "DATA") {
 		}
@@ -134,6 +139,7 @@ func TestGRPCClientsMayWaitForTheResponseHead(t *testing.T) {
 }
 
 func TestInterimResponsesOfAnHTTP2BackendAreBounded(t *testing.T) {
+	t.Parallel()
 	o := startRawOrigin(t, func(r *raw, _ int) {
 		id := r.awaitRequest()
 		for range 10 {
@@ -155,6 +161,7 @@ func TestInterimResponsesOfAnHTTP2BackendAreBounded(t *testing.T) {
 
 // END_STREAM may arrive together with the head that opens a tunnel.
 func TestTunnelsMayBeHalfClosedFromTheStart(t *testing.T) {
+	t.Parallel()
 	o := startRawOrigin(t, func(r *raw, _ int) {
 		for {
 			f, err := r.fr.ReadFrame()
@@ -177,6 +184,7 @@ func TestTunnelsMayBeHalfClosedFromTheStart(t *testing.T) {
 // A short timeout.total is configured by the operator, so it does not count against the
 // client.
 func TestTotalTimeoutsOfARouteDoNotCountAsResets(t *testing.T) {
+	t.Parallel()
 	o := startOrigin(t, func(c *peer) { c.readAll() }) // never responds
 	l := startLab(t, labOptions{}, routed("timeout: { total: 100ms }", o.addr))
 	r := l.raw()
@@ -199,6 +207,7 @@ func TestTotalTimeoutsOfARouteDoNotCountAsResets(t *testing.T) {
 
 // Clients may send new requests after a response, while its Log phases still run.
 func TestSlowLogPhasesAreBounded(t *testing.T) {
+	t.Parallel()
 	release := make(chan bool)
 	defer close(release)
 	var blocked atomic.Int64
@@ -222,6 +231,7 @@ func TestSlowLogPhasesAreBounded(t *testing.T) {
 // some clients lose the response if a reset follows. If the rest never arrives, the stream
 // still ends.
 func TestH2EarlyResponsesWaitForTheRestOfShortRequests(t *testing.T) {
+	t.Parallel()
 	l := startLab(t, labOptions{}, "listeners: { web: { bind: \"127.0.0.1:1\" } }\nroutes: [ { respond: { status: 404 } } ]\n")
 	l.setTimeoutsH2(func(*engine.TimeoutsH2) {})
 	r := l.raw()

@@ -22,6 +22,7 @@ func respondLate(c *peer) {
 }
 
 func TestHalfClosedClientsGetTheirResponses(t *testing.T) {
+	t.Parallel()
 	o := startOrigin(t, respondLate)
 	const get, post = "GET /a HTTP/1.1\r\nHost: a.example\r\n\r\n", "POST /b HTTP/1.1\r\nHost: a.example\r\nContent-Length: 2\r\n\r\n"
 	for _, c := range []struct {
@@ -66,6 +67,7 @@ func TestHalfClosedClientsGetTheirResponses(t *testing.T) {
 // A client that closes its socket sends the same FIN as one that only stops sending. It
 // responds to the next write with a RST.
 func TestRequestsEndWhenTheClientIsGone(t *testing.T) {
+	t.Parallel()
 	for name, end := range map[string]func(*peer){
 		"a reset":                  (*peer).Reset,
 		"a FIN, then a reset":      func(p *peer) { p.closeWrite(); time.Sleep(20 * time.Millisecond); p.Reset() },

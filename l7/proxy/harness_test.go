@@ -27,8 +27,8 @@ import (
 	"github.com/cirque-lb/lb/l7/internal/server"
 )
 
-// As in a worker with two threads, a loop need not wait for a processor.
-func init() { runtime.GOMAXPROCS(max(4, runtime.GOMAXPROCS(0))) }
+// A loop keeps its processor while it polls, so the loops of parallel tests need one each, and their clients others.
+func init() { runtime.GOMAXPROCS(max(16, runtime.GOMAXPROCS(0))) }
 
 // patience is the time-out of everything that a test waits for.
 const patience = 30 * time.Second

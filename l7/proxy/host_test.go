@@ -9,6 +9,7 @@ import (
 // The health checks of other load balancers may have no Host, and some servers respond to
 // them with 400.
 func TestBackendsGetAHostForRequestsWithoutOne(t *testing.T) {
+	t.Parallel()
 	o := startOrigin(t, func(c *peer) {
 		_, host, _ := strings.Cut(c.request(), "Host: ")
 		host, _, _ = strings.Cut(host, "\n")
@@ -29,6 +30,7 @@ func TestBackendsGetAHostForRequestsWithoutOne(t *testing.T) {
 
 // A method in lower case does not avoid a route either.
 func TestRoutesMatchMethodsWithoutCase(t *testing.T) {
+	t.Parallel()
 	o := startOrigin(t, func(c *peer) { c.request(); c.send(ok) })
 	document := strings.Replace(routed("", o.addr), "routes:\n", "routes:\n  - { match: { method: [POST] }, respond: { status: 401 } }\n", 1)
 	if got := startLab(t, labOptions{}, document).dial().send("post / HTTP/1.1\r\nHost: a\r\nContent-Length: 0\r\n\r\n").response(); !strings.Contains(got.status, "401") {

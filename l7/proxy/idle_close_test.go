@@ -48,6 +48,7 @@ func closeOnPOST() (f l7.Filter, leave, left chan bool) {
 // A backend closes an idle connection while a POST is on the way. It has read no byte of
 // the request, so the proxy may repeat it on another connection.
 func TestPOSTsSurviveTheCloseOfAnIdleConnection(t *testing.T) {
+	t.Parallel()
 	cert, key := newAuthority("ca").issue("a.example", "a.example")
 	pair, err := tls.X509KeyPair(cert, key)
 	if err != nil {
@@ -79,6 +80,7 @@ func TestPOSTsSurviveTheCloseOfAnIdleConnection(t *testing.T) {
 }
 
 func TestPOSTsSurviveTheCloseOfAnIdleHTTP2Connection(t *testing.T) {
+	t.Parallel()
 	f, leave, left := closeOnPOST()
 	o := startRawOrigin(t, func(r *raw, conn int) {
 		for id := r.awaitRequest(); id != 0; id = r.awaitRequest() {

@@ -6,6 +6,7 @@ import (
 )
 
 func TestAnnouncedRequestLimitsAreRespected(t *testing.T) {
+	t.Parallel()
 	for announced, want := range map[string]int64{"": 1, "timeout=5, max=100": 1, "timeout=5, max=2": 2, "max=1": 4, "max=0": 4, "timeout=0": 4, "Timeout=0": 4, "5": 1} {
 		o := startOrigin(t, respondWith("HTTP/1.1 200 OK\r\nKeep-Alive: "+announced+"\r\nContent-Length: 2\r\n\r\nok"))
 		c := startLab(t, labOptions{}, pool(o.addr)).dial()
@@ -20,6 +21,7 @@ func TestAnnouncedRequestLimitsAreRespected(t *testing.T) {
 
 // Some servers only announce their time-out to clients that send Connection: keep-alive.
 func TestFirstRequestsOfAConnectionSendKeepAlive(t *testing.T) {
+	t.Parallel()
 	heads := make(chan string, 2)
 	o := startOrigin(t, func(c *peer) {
 		for head := c.request(); head != ""; head = c.request() {
@@ -37,6 +39,7 @@ func TestFirstRequestsOfAConnectionSendKeepAlive(t *testing.T) {
 }
 
 func TestUpgradeFieldsOfA426AreForwarded(t *testing.T) {
+	t.Parallel()
 	for _, connection := range []string{"Connection: upgrade\r\n", "Connection: close\r\n", ""} {
 		o := startOrigin(t, respondWith("HTTP/1.1 426 Upgrade Required\r\n"+connection+"Upgrade: websocket\r\nContent-Length: 2\r\n\r\nno"))
 		l := startLab(t, labOptions{}, pool(o.addr))

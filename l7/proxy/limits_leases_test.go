@@ -63,6 +63,7 @@ func (s *sharedCaches) keepLeases(node int) {
 }
 
 func TestNodesCountConcurrentRequestsTogether(t *testing.T) {
+	t.Parallel()
 	s := startHolding(t, l7.Rate{InFlight: 10})
 	for i := range s.labs {
 		s.tell(i, s.nodes...)
@@ -85,6 +86,7 @@ func TestNodesCountConcurrentRequestsTogether(t *testing.T) {
 }
 
 func TestARequestAboveTheRateOfTheClusterIsNotInFlight(t *testing.T) {
+	t.Parallel()
 	s := startHolding(t, l7.Rate{InFlight: 80, Interval: time.Hour, Tolerance: 4 * time.Hour})
 	for i := range s.labs {
 		s.tell(i, s.nodes...)
@@ -117,6 +119,7 @@ func TestANewOwnerCountsTheRequestsInFlight(t *testing.T) {
 }
 
 func TestNodesUseTheirShareOfConcurrentRequestsWithoutTheOwner(t *testing.T) {
+	t.Parallel()
 	s := startHolding(t, l7.Rate{InFlight: 10})
 	nodes := slices.Clone(s.nodes)
 	nodes[2].Address = netip.MustParseAddrPort(startOrigin(t, func(c *peer) { c.readAll() }).addr)

@@ -10,6 +10,7 @@ import (
 
 // All workers of a node share the counts of a filter. The same filter on another route has others.
 func TestWorkersShareTheCountsOfAFilter(t *testing.T) {
+	t.Parallel()
 	memory, err := LimitsMemory(nil)
 	if err != nil {
 		t.Fatal(err)

@@ -19,6 +19,7 @@ func poolWithoutUploads(backend string) string {
 
 // Most clients send their whole request before they read.
 func TestClientsOfRejectedUploadsGetTheResponse(t *testing.T) {
+	t.Parallel()
 	const size = 8 << 20
 	o := startOrigin(t, func(c *peer) {
 		c.request()
@@ -55,6 +56,7 @@ func TestClientsOfRejectedUploadsGetTheResponse(t *testing.T) {
 }
 
 func TestLingeringIsBounded(t *testing.T) {
+	t.Parallel()
 	const refused = "POST /deny HTTP/1.1\r\nHost: a.example\r\nContent-Length: 1000000000\r\n\r\n"
 	for _, c := range []struct {
 		name, document string
@@ -90,6 +92,7 @@ func TestLingeringIsBounded(t *testing.T) {
 // httpx sends its whole request over HTTP/2 before it reads the response. It fails if a
 // reset arrives before.
 func TestH2RejectedUploadsAreReadToTheEnd(t *testing.T) {
+	t.Parallel()
 	l := startLab(t, labOptions{}, poolWithoutUploads("127.0.0.1:1"))
 	r := l.raw()
 	r.head(1, false, request("POST", "/deny")...)
@@ -110,6 +113,7 @@ func TestH2RejectedUploadsAreReadToTheEnd(t *testing.T) {
 
 // curl before version 8 loses a response if a reset arrives in the same read.
 func TestH2ResetFollowsAnEarlyResponseAfterASilence(t *testing.T) {
+	t.Parallel()
 	l := startLab(t, labOptions{}, poolWithoutUploads("127.0.0.1:1"))
 	r := l.raw()
 	r.head(1, false, request("POST", "/deny")...)
@@ -122,6 +126,7 @@ func TestH2ResetFollowsAnEarlyResponseAfterASilence(t *testing.T) {
 }
 
 func TestH2LingeringStreamsAreBounded(t *testing.T) {
+	t.Parallel()
 	l := startLab(t, labOptions{}, poolWithoutUploads("127.0.0.1:1"))
 	r := l.raw()
 	for i := range server.MaxLingeringStreams + 1 {

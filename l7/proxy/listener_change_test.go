@@ -22,6 +22,7 @@ func (l *lab) reload(document string) {
 }
 
 func TestAKeptConnectionSurvivesAListenerThatLosesItsRoutes(t *testing.T) {
+	t.Parallel()
 	l := startLab(t, labOptions{}, `{ listeners: { web: { bind: "127.0.0.1:1" } }, routes: [respond: {}] }`)
 	client := l.dial()
 	client.send(keptRequest).response()
@@ -32,6 +33,7 @@ func TestAKeptConnectionSurvivesAListenerThatLosesItsRoutes(t *testing.T) {
 }
 
 func TestAKeptConnectionFollowsItsAddress(t *testing.T) {
+	t.Parallel()
 	const (
 		one, two = `bind: "127.0.0.1:1"`, `bind: "127.0.0.1:2"`
 		both     = `bind: ["127.0.0.1:1", "127.0.0.1:2"]`
@@ -71,6 +73,7 @@ func TestAKeptConnectionFollowsItsAddress(t *testing.T) {
 
 // These are the reloads of docs/switch-over.md, and a later upgrade.
 func TestATunnelOfARemovedAddressIsHandedOver(t *testing.T) {
+	t.Parallel()
 	backend := startEchoServer(t)
 	document := func(bind string) string {
 		return `{ listeners: { web: { bind: [` + bind + `] } }, routes: [pool: app], pools: { app: { backends: ["` + backend + `"] } } }`
@@ -87,6 +90,7 @@ func TestATunnelOfARemovedAddressIsHandedOver(t *testing.T) {
 }
 
 func TestAHandoverDoesNotEndTheDrainOfARemovedAddress(t *testing.T) {
+	t.Parallel()
 	const after = `{ listeners: { web: { bind: "127.0.0.1:2" } }, routes: [respond: {}] }`
 	from, to := startLab(t, labOptions{}, strings.Replace(after, ":2", ":1", 1)), startLab(t, labOptions{}, after)
 	client := from.dial()

@@ -16,6 +16,7 @@ var markAndDeny = map[string]l7.Filter{
 }
 
 func TestChallengesPassTheFiltersOfAListener(t *testing.T) {
+	t.Parallel()
 	document := strings.Replace(acmeDocument, `"127.0.0.1:1"`, `"127.0.0.1:1", filters: [deny]`, 1)
 	l := startLab(t, labOptions{filters: markAndDeny, files: acmeFiles(newAuthority("ca"))}, document)
 	for host, want := range map[string]string{"shop.example": "200", "other.example": "403"} {
@@ -33,13 +34,14 @@ func TestFiltersAndTimeoutsOfAListenerAllocateNothing(t *testing.T) {
 routes: [{ ` + route + `pool: app }]
 pools: { app: { backends: ["` + a + `"] } }`
 		}, browserRequest, kilobyte)
-		if n := testing.AllocsPerRun(200, once); n != 0 {
+		if n := allocationsPerRun(200, once); n != 0 {
 			t.Errorf("route {%s}: %v allocations per request, want 0", route, n)
 		}
 	}
 }
 
 func TestAMisdirectedRequestPassesOnlyTheFiltersOfResponses(t *testing.T) {
+	t.Parallel()
 	a, backend := newAuthority("ca"), startOrigin(t, respondWith(ok))
 	document := passingThrough(listenerTLS("", backend.addr), "vpn.example: vpn", backend.addr)
 	document = strings.Replace(document, "passthrough:", "filters: [mark, deny], passthrough:", 1)
@@ -52,6 +54,7 @@ func TestAMisdirectedRequestPassesOnlyTheFiltersOfResponses(t *testing.T) {
 }
 
 func TestALimitOfAListenerOverTheClusterServesOtherNodes(t *testing.T) {
+	t.Parallel()
 	filters := map[string]l7.Filter{"limit": {Rate: func(*l7.Session) l7.Rate { return l7.Rate{} }}}
 	l := startLab(t, labOptions{filters: filters}, `cluster: { bind: "127.0.0.1:7946" }
 listeners: { web: { bind: "127.0.0.1:1", filters: [limit] } }`)

@@ -9,6 +9,7 @@ import (
 )
 
 func TestListenersLimitTheStreamsOfHTTP2(t *testing.T) {
+	t.Parallel()
 	const limit = 300
 	o := startOrigin(t, func(c *peer) { c.readAll() })
 	l := startLab(t, labOptions{}, listening("streams: 300", pool(o.addr)))
@@ -21,6 +22,7 @@ func TestListenersLimitTheStreamsOfHTTP2(t *testing.T) {
 }
 
 func TestListenersLimitTheStreamsOfHTTP3(t *testing.T) {
+	t.Parallel()
 	l := startLabH3(t, labOptions{}, listening("streams: 3", listenerTLS("", "127.0.0.1:1")))
 	c, err := quicgo.DialAddr(t.Context(), l.udp, l.tlsConfig(), &quicgo.Config{HandshakeIdleTimeout: patience})
 	if err != nil {
@@ -35,6 +37,7 @@ func TestListenersLimitTheStreamsOfHTTP3(t *testing.T) {
 }
 
 func TestListenersCanTurnHTTP2Off(t *testing.T) {
+	t.Parallel()
 	a, o := newAuthority("ca"), startOrigin(t, respondWith(ok))
 	l := startLabTLS(t, a, labOptions{}, listening("http2: false", listenerTLS("", o.addr)))
 	p, _ := l.dialTLS(&tls.Config{RootCAs: a.Pool(), ServerName: "a.example", NextProtos: []string{"h2", "http/1.1"}})

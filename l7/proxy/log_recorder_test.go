@@ -10,6 +10,7 @@ import (
 )
 
 func TestTheFlightRecorderHasTheLastRequests(t *testing.T) {
+	t.Parallel()
 	never := make(chan bool)
 	o := startOrigin(t, func(c *peer) {
 		for {

@@ -11,6 +11,7 @@ import (
 )
 
 func TestLogsHaveNoSecretsOfQueries(t *testing.T) {
+	t.Parallel()
 	const masked = "/a?q=1&private_token=REDACTED"
 	for settings, want := range map[string][]string{
 		"format: combined": {`"GET ` + masked + ` HTTP/1.1"`, `"https://a/?code=REDACTED"`},

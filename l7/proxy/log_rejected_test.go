@@ -8,6 +8,7 @@ import (
 )
 
 func TestTheLastMalformedRequestsAreListed(t *testing.T) {
+	t.Parallel()
 	o := startOrigin(t, respondWith(ok))
 	l := startLab(t, labOptions{}, pool(o.addr))
 	say := func(s string) { l.dial().send(s).response() }

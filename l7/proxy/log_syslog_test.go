@@ -12,6 +12,7 @@ import (
 )
 
 func TestTheAccessLogFollowsTheSyslogServerOfTheConfiguration(t *testing.T) {
+	t.Parallel()
 	dir := t.TempDir()
 	file, err := os.Create(filepath.Join(dir, "access.log"))
 	if err != nil {

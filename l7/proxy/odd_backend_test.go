@@ -8,6 +8,7 @@ import (
 )
 
 func TestIrregularResponsesAreNormalised(t *testing.T) {
+	t.Parallel()
 	const head = "HTTP/1.1 200 OK\r\n"
 	for name, response := range map[string]string{
 		"LF for CRLF":               "HTTP/1.1 200 OK\nX-A: a b\nContent-Length: 2\n\nok",
@@ -34,6 +35,7 @@ func TestIrregularResponsesAreNormalised(t *testing.T) {
 }
 
 func TestTunnelsIgnoreContentLength(t *testing.T) {
+	t.Parallel()
 	for _, framing := range []string{"Transfer-Encoding: chunked", "Content-Length: 0", "Content-Length: 5"} {
 		o := startOrigin(t, func(c *peer) {
 			c.request()
@@ -51,6 +53,7 @@ func TestTunnelsIgnoreContentLength(t *testing.T) {
 // Many backends end TLS without close_notify. That only matters if the end of the
 // connection is the end of the response.
 func TestTLSResponsesWithALengthNeedNoCloseNotify(t *testing.T) {
+	t.Parallel()
 	a := newAuthority("ca")
 	for name, response := range map[string]string{
 		"a length":                      "HTTP/1.1 200 OK\r\nConnection: close\r\nContent-Length: 2\r\n\r\nok",

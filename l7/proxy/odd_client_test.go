@@ -6,6 +6,7 @@ import (
 )
 
 func TestTLSClientsMayOfferOldProtocols(t *testing.T) {
+	t.Parallel()
 	a := newAuthority("ca")
 	l := startLabTLS(t, a, labOptions{}, listenerTLS("", startOrigin(t, respondWith(ok)).addr))
 	for _, c := range []struct {

@@ -13,6 +13,7 @@ import (
 )
 
 func TestAHandshakeWaitsForACertificateOnDemand(t *testing.T) {
+	t.Parallel()
 	const document = `
 acme: { on_demand: { domains: ["*.apps.example"] } }
 listeners: { web: { bind: "127.0.0.1:1", protocol: https, tls: { certificates: [{ cert: a.pem, key: a.key }] } } }
@@ -57,6 +58,7 @@ func requestedDomains(p *certs.Store) (all []string) {
 }
 
 func TestServerNamesThatCannotGetACertificateAreNotRequested(t *testing.T) {
+	t.Parallel()
 	l := startLabTLS(t, newAuthority("ca"), labOptions{}, "acme: { on_demand: { domains: [b.example] } }\n"+listenerTLS("", closedPort(t)))
 	l.dialTLS(&tls.Config{InsecureSkipVerify: true, ServerName: "stranger.example"})
 	if got := requestedDomains(&l.proxy.engine.Certificates); len(got) > 0 {

@@ -7,6 +7,7 @@ import (
 )
 
 func TestOpenConnectionsAreCountedByListener(t *testing.T) {
+	t.Parallel()
 	l := startLab(t, labOptions{}, "listeners: { web: { bind: \"127.0.0.1:1\" } }\nroutes: [{ respond: { status: 204 } }]\n")
 	open := func() string {
 		for _, s := range l.proxy.server.OpenSamples() {

@@ -64,6 +64,7 @@ func tracedChain(tr *trace, blocking string, change func(map[string]l7.Filter)) 
 // Every piece of a body passes all filters before the next piece reaches the first one:
 // first to last for requests, last to first for responses.
 func TestEachPieceOfABodyPassesTheFiltersInOrder(t *testing.T) {
+	t.Parallel()
 	for name, blocking := range blockingFilters {
 		t.Run(name, func(t *testing.T) {
 			tr, next := new(trace), make(chan string)
@@ -112,6 +113,7 @@ func TestEachPieceOfABodyPassesTheFiltersInOrder(t *testing.T) {
 // Pick and Upstream run for each attempt, and all other phases once. The retry sends the
 // body that the filters returned.
 func TestARetryRunsOnlyThePhasesOfAnAttempt(t *testing.T) {
+	t.Parallel()
 	for name, blocking := range blockingFilters {
 		t.Run(name, func(t *testing.T) {
 			tr, bodies := new(trace), make(chan string, 3)
@@ -162,6 +164,7 @@ func TestARetryRunsOnlyThePhasesOfAnAttempt(t *testing.T) {
 
 // Interim responses and the bytes after a 101 reach no filter.
 func TestInterimResponsesAndTheBytesOfTunnelsPassNoPhase(t *testing.T) {
+	t.Parallel()
 	for name, blocking := range blockingFilters {
 		t.Run(name, func(t *testing.T) {
 			tr := new(trace)
@@ -208,6 +211,7 @@ func TestInterimResponsesAndTheBytesOfTunnelsPassNoPhase(t *testing.T) {
 // Whatever client and backend do during a Blocking phase, each request is logged once and
 // no state remains.
 func TestBlockingPhasesLeaveNoStateAfterAbortedRequests(t *testing.T) {
+	t.Parallel()
 	tr, entered, release := new(trace), make(chan bool), make(chan bool)
 	o := startOrigin(t, func(c *peer) {
 		for c.request() != "" {

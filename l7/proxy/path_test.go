@@ -8,6 +8,7 @@ import (
 
 // No spelling of a path avoids the route with the filters for its resource.
 func TestNoSpellingOfAPathAvoidsItsRoute(t *testing.T) {
+	t.Parallel()
 	o := startOrigin(t, func(c *peer) {
 		for line, _, _ := strings.Cut(c.request(), "\n"); line != ""; line, _, _ = strings.Cut(c.request(), "\n") {
 			c.send(fmt.Sprintf("HTTP/1.1 200 OK\r\nContent-Length: %d\r\n\r\n%s", len(line), line))
@@ -30,6 +31,7 @@ func TestNoSpellingOfAPathAvoidsItsRoute(t *testing.T) {
 }
 
 func TestBackendsGetTheExactPathWithoutNormalize(t *testing.T) {
+	t.Parallel()
 	o := startOrigin(t, func(c *peer) {
 		line, _, _ := strings.Cut(c.request(), "\n")
 		c.send(fmt.Sprintf("HTTP/1.1 200 OK\r\nContent-Length: %d\r\nConnection: close\r\n\r\n%s", len(line), line))

@@ -14,6 +14,7 @@ import (
 // through the proxy. The client and the backend split their bytes at random. Each response
 // must echo its request.
 func TestResultsDoNotDependOnHowBytesAreSplit(t *testing.T) {
+	t.Parallel()
 	o := startOrigin(t, echoInPieces)
 	l := startLab(t, labOptions{threads: 2}, pool(o.addr))
 	rounds := 60

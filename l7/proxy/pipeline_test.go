@@ -15,6 +15,7 @@ import (
 // Requests are much smaller than their responses. A client that pipelines thousands of
 // requests gets the responses as fast as it reads them.
 func TestPipelinedRequestsWaitForTheClientToRead(t *testing.T) {
+	t.Parallel()
 	const requests = 3000
 	page := strings.Repeat("x", 8<<10)
 	l := startLab(t, labOptions{}, "listeners: { web: { bind: \"127.0.0.1:1\" } }\nroutes:\n  - { respond: { status: 200, body: "+page+" } }\n")
@@ -46,6 +47,7 @@ func TestPipelinedRequestsWaitForTheClientToRead(t *testing.T) {
 // The bytes behind the first request of a connection must not be in the memory in which the
 // next request is parsed.
 func TestFirstRequestsOfAConnectionKeepTheirMemory(t *testing.T) {
+	t.Parallel()
 	l := startLab(t, labOptions{}, "listeners: { web: { bind: \"127.0.0.1:1\" } }\nroutes:\n  - { redirect: { scheme: https, host: b } }\n")
 	l.dial().get("/"+strings.Repeat("x", 300)).want(t, "308", "") // leaves a buffer with room for all requests
 	c := l.dial()
@@ -63,6 +65,7 @@ func TestFirstRequestsOfAConnectionKeepTheirMemory(t *testing.T) {
 
 // The keep-alive time-out begins after the client has read the last response.
 func TestSlowClientsGetTheWholeLastResponse(t *testing.T) {
+	t.Parallel()
 	large := strings.Repeat("x", 9<<20)
 	f := l7.Filter{Request: func(*l7.Session) (*l7.Response, error) { return &l7.Response{Status: 200, Body: []byte(large)}, nil }}
 	l := startLab(t, labOptions{filters: map[string]l7.Filter{"f": f}}, routeWithFilters([]string{"f"}, "127.0.0.1:1"))
@@ -81,6 +84,7 @@ func TestSlowClientsGetTheWholeLastResponse(t *testing.T) {
 }
 
 func TestEmptyChunkedBodiesAreForwardedWithALength(t *testing.T) {
+	t.Parallel()
 	heads := make(chan string, 1)
 	o := startOrigin(t, func(c *peer) { heads <- c.request(); c.send(ok) })
 	l := startLab(t, labOptions{}, pool(o.addr))
@@ -91,6 +95,7 @@ func TestEmptyChunkedBodiesAreForwardedWithALength(t *testing.T) {
 }
 
 func TestFiltersMayRejectResponsesWithTrailers(t *testing.T) {
+	t.Parallel()
 	l := startLab(t, labOptions{filters: map[string]l7.Filter{
 		"outer": {ResponseBody: func(*l7.Session, []byte, bool) ([]byte, error) { return nil, io.ErrUnexpectedEOF }},
 		"inner": {Request: func(*l7.Session) (*l7.Response, error) {
@@ -105,6 +110,7 @@ func TestFiltersMayRejectResponsesWithTrailers(t *testing.T) {
 // A client that expects a 100 sends no body before it, so the time-out of the response
 // applies.
 func TestWaitingForA100UsesTheResponseTimeout(t *testing.T) {
+	t.Parallel()
 	o := startOrigin(t, func(c *peer) {
 		c.request()
 		time.Sleep(300 * time.Millisecond)
@@ -120,6 +126,7 @@ func TestWaitingForA100UsesTheResponseTimeout(t *testing.T) {
 
 // Old clients send an empty line behind a body.
 func TestEmptyLinesAreNotRequests(t *testing.T) {
+	t.Parallel()
 	o := startOrigin(t, respondWith(ok))
 	l := startLabWithTimeouts(t, 50*time.Millisecond, 300*time.Millisecond, pool(o.addr))
 	c := l.dial().send("GET / HTTP/1.1\r\nHost: a\r\n\r\n\r\n")
@@ -128,6 +135,7 @@ func TestEmptyLinesAreNotRequests(t *testing.T) {
 }
 
 func TestPipelinedRequestsBeforeAFINGetResponses(t *testing.T) {
+	t.Parallel()
 	page := strings.Repeat("x", 8<<10)
 	l := startLab(t, labOptions{}, "listeners: { web: { bind: \"127.0.0.1:1\" } }\nroutes:\n  - { respond: { status: 200, body: "+page+" } }\n")
 	c, busy := dialSmall(l), make(chan bool)

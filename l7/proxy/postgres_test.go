@@ -49,6 +49,7 @@ func pgDial(t *testing.T, address string, requests ...string) net.Conn {
 }
 
 func TestTLSListenersServeEachNegotiationOfPostgreSQL(t *testing.T) {
+	t.Parallel()
 	a := newAuthority("ca")
 	o := startOrigin(t, func(c *peer) { c.send(string(c.body(len(pgStartup)))) })
 	l := startLabTLS(t, a, labOptions{}, streamTLS(", alpn: postgresql", "server_names: { a.example: db }", namedPool("db", o.addr)))
@@ -71,6 +72,7 @@ func TestTLSListenersServeEachNegotiationOfPostgreSQL(t *testing.T) {
 }
 
 func TestCancelRequestsReachEachBackendThatMayHaveTheSession(t *testing.T) {
+	t.Parallel()
 	a := newAuthority("ca")
 	var addresses [4]string
 	got := make(chan int, 10)

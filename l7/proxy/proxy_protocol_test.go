@@ -36,6 +36,7 @@ func forwardedFor(c *peer) {
 const v1line = "PROXY TCP4 192.0.2.1 198.51.100.2 12345 443\r\n"
 
 func TestPROXYHeadersSetTheClientAddress(t *testing.T) {
+	t.Parallel()
 	o := startOrigin(t, forwardedFor)
 	l := startLab(t, labOptions{}, expectProxyHeaders(pool(o.addr)))
 	log := l.startLog()
@@ -60,6 +61,7 @@ func TestPROXYHeadersSetTheClientAddress(t *testing.T) {
 }
 
 func TestPROXYHeadersMayArriveInPieces(t *testing.T) {
+	t.Parallel()
 	o := startOrigin(t, forwardedFor)
 	l := startLab(t, labOptions{}, expectProxyHeaders(pool(o.addr)))
 	text := v2(0x21, 0x11, 12+3000, tcp4+strings.Repeat("x", 3000)) + "GET / HTTP/1.1\r\nHost: a\r\n\r\n"
@@ -80,6 +82,7 @@ func (l *lab) waitForLoop() {
 }
 
 func TestPROXYHeadersPrecedeTLS(t *testing.T) {
+	t.Parallel()
 	a := newAuthority("ca")
 	o := startOrigin(t, forwardedFor)
 	l := startLabTLS(t, a, labOptions{}, expectProxyHeaders(listenerTLS("", o.addr)))
@@ -90,6 +93,7 @@ func TestPROXYHeadersPrecedeTLS(t *testing.T) {
 }
 
 func TestPROXYHeadersOfOtherNetworksAreNotParsed(t *testing.T) {
+	t.Parallel()
 	o := startOrigin(t, forwardedFor)
 	l := startLab(t, labOptions{}, strings.Replace(expectProxyHeaders(pool(o.addr)), "127.0.0.0/8", "192.0.2.0/24", 1))
 	l.dial().get("/").want(t, "200", "127.0.0.1")
@@ -97,6 +101,7 @@ func TestPROXYHeadersOfOtherNetworksAreNotParsed(t *testing.T) {
 }
 
 func TestConnectionsWithoutAPROXYHeaderAreClosed(t *testing.T) {
+	t.Parallel()
 	o := startOrigin(t, forwardedFor)
 	l := startLab(t, labOptions{}, expectProxyHeaders(pool(o.addr)))
 	for _, bytes := range []string{"GET / HTTP/1.1\r\nHost: a\r\n\r\n", "PROXY TCP4 1\r\n", v2(0x21, 0x11, 4, tcp4)} {
@@ -154,6 +159,7 @@ func echoProxyHeader(p *peer) {
 }
 
 func TestHTTPBackendsGetPROXYHeaders(t *testing.T) {
+	t.Parallel()
 	o := startOrigin(t, echoProxyHeader)
 	l := startLab(t, labOptions{threads: 2}, sendProxyHeaders(expectProxyHeaders(pool(o.addr))))
 	one, two := l.dial().send(v1line), l.dial().send(v2(0x21, 0x21, 36, tcp6))
@@ -171,6 +177,7 @@ func TestHTTPBackendsGetPROXYHeaders(t *testing.T) {
 }
 
 func TestBackendsGetPROXYHeadersOfVersion1(t *testing.T) {
+	t.Parallel()
 	o := startOrigin(t, func(p *peer) {
 		line := p.line()
 		p.request()
@@ -184,6 +191,7 @@ func TestBackendsGetPROXYHeadersOfVersion1(t *testing.T) {
 }
 
 func TestIdlePROXYConnectionsMakeRoom(t *testing.T) {
+	t.Parallel()
 	o := startOrigin(t, echoProxyHeader)
 	l := startLab(t, labOptions{}, strings.Replace(sendProxyHeaders(pool(o.addr)), "app: {", "app: { connections: { idle: 2 },", 1))
 	for range 5 {
@@ -206,6 +214,7 @@ type buffered struct {
 func (b buffered) Read(p []byte) (int, error) { return b.r.Read(p) }
 
 func TestPROXYHeadersToBackendsPrecedeTLS(t *testing.T) {
+	t.Parallel()
 	a := newAuthority("ca")
 	config := &tls.Config{Certificates: []tls.Certificate{a.pair("o", "127.0.0.1")}}
 	o := startOrigin(t, func(p *peer) {
@@ -223,6 +232,7 @@ func TestPROXYHeadersToBackendsPrecedeTLS(t *testing.T) {
 }
 
 func TestTCPBackendsGetPROXYHeaders(t *testing.T) {
+	t.Parallel()
 	o := startOrigin(t, func(p *peer) {
 		source, destination := p.header()
 		p.send(fmt.Sprintf("%v %v\n", source, destination))

@@ -54,6 +54,7 @@ func sumSamples(s stats.Stats, name, value string) (n float64) {
 }
 
 func TestEveryRequestIsLoggedAndCounted(t *testing.T) {
+	t.Parallel()
 	o := startOrigin(t, func(c *peer) {
 		for {
 			head := c.request()
@@ -74,7 +75,7 @@ func TestEveryRequestIsLoggedAndCounted(t *testing.T) {
 			c.send(ok)
 		}
 	})
-	dead := closedAddress(t)
+	dead := closedPort(t)
 	document := fmt.Sprintf(`listeners: { web: { bind: "127.0.0.1:1" } }
 routes:
   - { match: { host: [a], path: /dead }, pool: dead }
@@ -162,18 +163,9 @@ func summarizeLine(m map[string]any, origin, dead string) string {
 	return strings.Join(words, " ") + fmt.Sprintf(" attempts=%v in=%v out=%v id=%s", m["attempts"], m["bytes_in"], m["bytes_out"], text("request_id"))
 }
 
-// closedAddress returns an address on which no process listens.
-func closedAddress(t testing.TB) string {
-	ln, err := net.Listen("tcp", "127.0.0.1:0")
-	if err != nil {
-		t.Fatal(err)
-	}
-	defer ln.Close()
-	return ln.Addr().String()
-}
-
 // Behind a trusted proxy the log has the addresses of both the client and the proxy.
 func TestTheLogHasTheClientThatATrustedProxyNames(t *testing.T) {
+	t.Parallel()
 	o := startOrigin(t, respondWith(ok))
 	l := startLab(t, labOptions{}, "trusted: [127.0.0.0/8]\n"+pool(o.addr))
 	log := l.startLog()
@@ -190,6 +182,7 @@ func TestTheLogHasTheClientThatATrustedProxyNames(t *testing.T) {
 
 // The HTTP status of a gRPC call is always 200, so logs and metrics need the grpc-status.
 func TestFailedGRPCCallsCountAs5xx(t *testing.T) {
+	t.Parallel()
 	o := startRawOrigin(t, func(r *raw, _ int) {
 		for id := r.awaitRequest(); id != 0; id = r.awaitRequest() {
 			r.head(id, false, ":status", "200", "content-type", "application/grpc")
@@ -213,6 +206,7 @@ func TestFailedGRPCCallsCountAs5xx(t *testing.T) {
 }
 
 func TestTheAccessLogHasTheFieldsOfTheConfiguration(t *testing.T) {
+	t.Parallel()
 	l := startLab(t, labOptions{}, `listeners: { web: { bind: "127.0.0.1:1" } }
 log: { fields: { a: "{query.a}", b: "{header.b|scheme}", c: "{cookie.c}" } }`)
 	log := l.startLog()

@@ -20,6 +20,7 @@ func init() {
 }
 
 func TestTheMemoryOfAFinishedRequestIsPoisoned(t *testing.T) {
+	t.Parallel()
 	var target string
 	var buffer []byte
 	keep := l7.Filter{Request: func(s *l7.Session) (*l7.Response, error) {
@@ -40,6 +41,7 @@ func TestTheMemoryOfAFinishedRequestIsPoisoned(t *testing.T) {
 
 // The resets end the connection in the codec, which reports that to the owners of its streams.
 func TestAClosedHTTP2ConnectionKeepsNoRecycledStream(t *testing.T) {
+	t.Parallel()
 	arrived := make(chan string)
 	o := startOrigin(t, func(c *peer) { arrived <- c.request(); c.readAll() })
 	l := startLab(t, labOptions{}, pool(o.addr))
@@ -56,6 +58,7 @@ func TestAClosedHTTP2ConnectionKeepsNoRecycledStream(t *testing.T) {
 }
 
 func TestAnExchangeOutlivesAPhaseOffTheLoop(t *testing.T) {
+	t.Parallel()
 	for name, disturb := range map[string]func(*engine.Exchange){
 		"its backend leaves the pool": func(x *engine.Exchange) { x.Reselect(x.View) },
 		"the proxy ends it":           func(x *engine.Exchange) { x.Finish(engine.ErrorFull()) },

@@ -7,6 +7,7 @@ import (
 
 // Backends trust these fields, because normally a proxy sets them.
 func TestOnlyTrustedProxiesCanSetProxyFields(t *testing.T) {
+	t.Parallel()
 	o := startOrigin(t, echoRequest)
 	const forged = "X-Real-IP True-Client-IP Client-IP X-Client-IP CF-Connecting-IP Client-Cert X-Original-URL X-Rewrite-URL Proxy X-Forwarded-Prefix X.Real.IP X!Forwarded-For"
 	for trusted, want := range map[string]int{"": 0, "trusted: [127.0.0.0/8]\n": 10} {
@@ -23,6 +24,7 @@ func TestOnlyTrustedProxiesCanSetProxyFields(t *testing.T) {
 }
 
 func TestProxyFieldsAreRemovedFromTrailers(t *testing.T) {
+	t.Parallel()
 	heads := make(chan string, 1)
 	o := startOrigin(t, func(c *peer) {
 		c.request()
@@ -38,6 +40,7 @@ func TestProxyFieldsAreRemovedFromTrailers(t *testing.T) {
 }
 
 func TestRequestsWithTwoAuthorizationFieldsAreRejected(t *testing.T) {
+	t.Parallel()
 	o := startOrigin(t, respondWith(ok))
 	l := startLab(t, labOptions{}, pool(o.addr))
 	l.dial().send("GET / HTTP/1.1\r\nHost: a\r\nAuthorization: Basic YTpi\r\nauthorization: Basic YzpK\r\n\r\n").response().want(t, "400", "400 Bad Request: bad_request\n")

@@ -11,18 +11,11 @@ import (
 
 	"github.com/cirque-lb/lb"
 	"github.com/cirque-lb/lb/internal/state"
+	"github.com/cirque-lb/lb/internal/testing/porttest"
 )
 
-// closedPort returns an address on which no process listens.
-func closedPort(t testing.TB) string {
-	t.Helper()
-	ln, err := net.Listen("tcp", "127.0.0.1:0")
-	if err != nil {
-		t.Fatal(err)
-	}
-	defer ln.Close()
-	return ln.Addr().String()
-}
+// closedPort returns an address that refuses connections. No parallel test can take it.
+func closedPort(t testing.TB) string { return porttest.Address(t) }
 
 // closeReused responds to the first request on each connection, and closes the connection
 // after it has read the second one. It counts the requests.
@@ -46,6 +39,7 @@ func closeReused(requests *atomic.Int64) func(*peer) {
 }
 
 func TestOnlySafeRequestsAreRetried(t *testing.T) {
+	t.Parallel()
 	big := strings.Repeat("x", 65<<10)
 	small := big[:60<<10]
 	for _, c := range []struct {
@@ -83,6 +77,7 @@ func TestOnlySafeRequestsAreRetried(t *testing.T) {
 }
 
 func TestARefusedConnectionIsRetriedAtAnotherBackend(t *testing.T) {
+	t.Parallel()
 	o := startOrigin(t, echo)
 	l := startLab(t, labOptions{}, pool(closedPort(t), o.addr))
 	for range 8 {
@@ -91,6 +86,7 @@ func TestARefusedConnectionIsRetriedAtAnotherBackend(t *testing.T) {
 }
 
 func TestErrorResponsesHaveAReason(t *testing.T) {
+	t.Parallel()
 	silent := startOrigin(t, func(c *peer) { c.request(); c.readAll() })
 	for _, c := range []struct{ name, document, status, body string }{
 		{"a refused connection", pool(closedPort(t)), "502", "502 Bad Gateway: connect_failed\n"},
@@ -108,6 +104,7 @@ func TestErrorResponsesHaveAReason(t *testing.T) {
 }
 
 func TestBackendsThatAreDownGetNoRequests(t *testing.T) {
+	t.Parallel()
 	a, b := startOrigin(t, respondWith(ok)), startOrigin(t, respondWith(ok))
 	l := startLab(t, labOptions{}, pool(a.addr, b.addr))
 	down := func(addrs ...string) {
@@ -137,6 +134,7 @@ func TestBackendsThatAreDownGetNoRequests(t *testing.T) {
 }
 
 func TestRetriesHaveABudget(t *testing.T) {
+	t.Parallel()
 	silent := func(c *peer) { c.request(); c.readAll() }
 	l := startLab(t, labOptions{}, routed("timeout: { request: 10ms }", startOrigin(t, silent).addr, startOrigin(t, silent).addr))
 	c := l.dial()
@@ -162,6 +160,7 @@ func (l *lab) count(name string) int {
 }
 
 func TestASlowRequestHeadGetsA408(t *testing.T) {
+	t.Parallel()
 	l := startLabWithTimeouts(t, 100*time.Millisecond, time.Minute, pool(closedPort(t)))
 	c := l.dial().send("GET / HTTP/1.1\r\nHo")
 	c.response().want(t, "408", "408 Request Timeout: client_timeout\n")
@@ -169,6 +168,7 @@ func TestASlowRequestHeadGetsA408(t *testing.T) {
 }
 
 func TestIdleConnectionsAreClosedWithoutAResponse(t *testing.T) {
+	t.Parallel()
 	o := startOrigin(t, respondWith(ok))
 	l := startLabWithTimeouts(t, 50*time.Millisecond, 100*time.Millisecond, pool(o.addr))
 	c := l.dial()
@@ -183,6 +183,7 @@ func TestIdleConnectionsAreClosedWithoutAResponse(t *testing.T) {
 }
 
 func TestAnIncompleteRequestBodyGetsA408(t *testing.T) {
+	t.Parallel()
 	o := startOrigin(t, func(c *peer) { c.request(); c.readAll() })
 	l := startLab(t, labOptions{}, routed("timeout: { idle: 50ms }", o.addr))
 	c := l.dial().send("POST / HTTP/1.1\r\nHost: a\r\nContent-Length: 10\r\n\r\nabc")
@@ -190,6 +191,7 @@ func TestAnIncompleteRequestBodyGetsA408(t *testing.T) {
 }
 
 func TestAnIncompleteResponseBodyIsAborted(t *testing.T) {
+	t.Parallel()
 	o := startOrigin(t, func(c *peer) {
 		c.request()
 		c.send("HTTP/1.1 200 OK\r\nContent-Length: 10\r\n\r\nabc")
@@ -202,6 +204,7 @@ func TestAnIncompleteResponseBodyIsAborted(t *testing.T) {
 }
 
 func TestAClosedClientConnectionClosesThatToTheBackend(t *testing.T) {
+	t.Parallel()
 	for name, response := range map[string]string{"while it thinks": "", "in a body": "HTTP/1.1 200 OK\r\nContent-Length: 10\r\n\r\nabc"} {
 		t.Run(name, func(t *testing.T) {
 			reached, gone := make(chan bool, 1), make(chan string, 1)
@@ -222,6 +225,7 @@ func TestAClosedClientConnectionClosesThatToTheBackend(t *testing.T) {
 }
 
 func TestATruncatedRequestClosesBothConnections(t *testing.T) {
+	t.Parallel()
 	reached, gone := make(chan string, 1), make(chan string, 1)
 	o := startOrigin(t, func(c *peer) { c.request(); reached <- c.body(3); gone <- c.readAll() })
 	c := startLab(t, labOptions{}, pool(o.addr)).dial().send("POST / HTTP/1.1\r\nHost: a\r\nContent-Length: 10\r\n\r\nabc")
@@ -235,6 +239,7 @@ func TestATruncatedRequestClosesBothConnections(t *testing.T) {
 
 // If a receiver does not read, the proxy pauses the sender and buffers a limited amount.
 func TestASlowReceiverPausesTheSender(t *testing.T) {
+	t.Parallel()
 	const chunk, enough = 64 << 10, 64 << 20
 	t.Run("response", func(t *testing.T) {
 		var sent atomic.Int64
@@ -298,6 +303,7 @@ func awaitPause(t *testing.T, sent *atomic.Int64, enough int64) {
 }
 
 func TestThreadsShareIdleConnections(t *testing.T) {
+	t.Parallel()
 	o := startOrigin(t, respondWith(ok))
 	l := startLab(t, labOptions{threads: 4}, pool(o.addr))
 	for range 40 { // new connections, which any thread may accept
@@ -314,6 +320,7 @@ func TestThreadsShareIdleConnections(t *testing.T) {
 }
 
 func TestClosedIdleConnectionsAreNotUsed(t *testing.T) {
+	t.Parallel()
 	closeIt := make(chan bool)
 	o := startOrigin(t, func(c *peer) {
 		c.request()
@@ -336,6 +343,7 @@ func TestClosedIdleConnectionsAreNotUsed(t *testing.T) {
 }
 
 func TestRequestsAboveTheLimitOfABackendGetA503(t *testing.T) {
+	t.Parallel()
 	reached, release := make(chan bool), make(chan bool)
 	o := startOrigin(t, func(c *peer) { c.request(); reached <- true; <-release; c.send(ok) })
 	l := startLab(t, labOptions{}, strings.Replace(pool(o.addr), "app: {", "app: { connections: { per_backend: 1, wait: 200ms },", 1))
@@ -347,6 +355,7 @@ func TestRequestsAboveTheLimitOfABackendGetA503(t *testing.T) {
 }
 
 func TestDrain(t *testing.T) {
+	t.Parallel()
 	reached, release := make(chan bool), make(chan bool)
 	o := startOrigin(t, func(c *peer) {
 		for head := c.request(); head != ""; head = c.request() {
@@ -392,6 +401,7 @@ func TestDrain(t *testing.T) {
 }
 
 func TestDrainEndsAtItsDeadline(t *testing.T) {
+	t.Parallel()
 	o := startOrigin(t, func(c *peer) { c.request(); c.readAll() })
 	l := startLab(t, labOptions{}, pool(o.addr))
 	l.dial().send("GET / HTTP/1.1\r\nHost: a\r\n\r\n")
@@ -404,6 +414,7 @@ func TestDrainEndsAtItsDeadline(t *testing.T) {
 }
 
 func TestADrainingNodeAsksClientsToClose(t *testing.T) {
+	t.Parallel()
 	o := startOrigin(t, respondWith(ok))
 	l := startLab(t, labOptions{}, pool(o.addr))
 	c := l.dial()
@@ -425,6 +436,7 @@ func TestADrainingNodeAsksClientsToClose(t *testing.T) {
 }
 
 func TestAMovedConnectionClosesAfterAResponse(t *testing.T) {
+	t.Parallel()
 	l := startLab(t, labOptions{}, pool(startOrigin(t, respondWith(ok)).addr))
 	moved, other := l.dial(), l.dial()
 	moved.get("/").want(t, "200", "ok")
@@ -437,6 +449,7 @@ func TestAMovedConnectionClosesAfterAResponse(t *testing.T) {
 }
 
 func TestBackendsCanListenOnUnixSockets(t *testing.T) {
+	t.Parallel()
 	path := t.TempDir() + "/s"
 	ln, err := net.Listen("unix", path)
 	if err != nil {
@@ -459,6 +472,7 @@ func TestBackendsCanListenOnUnixSockets(t *testing.T) {
 // Some clients repeat a POST after a 503, so only requests that no backend got may have this
 // status.
 func TestRequestsAtADisabledBackendGetNo503(t *testing.T) {
+	t.Parallel()
 	o, asked, _ := startGatedOrigin(t)
 	l := startLab(t, labOptions{}, strings.Replace(pool(o.addr), "backends:", "connections: { requests: 1, wait: 5m }, backends:", 1))
 	sent := l.dial().send("POST / HTTP/1.1\r\nHost: a\r\nContent-Length: 5\r\n\r\norder")
@@ -475,6 +489,7 @@ func TestRequestsAtADisabledBackendGetNo503(t *testing.T) {
 }
 
 func TestConnectionsToADisabledBackendAreClosed(t *testing.T) {
+	t.Parallel()
 	reached := make(chan bool, 1)
 	o := startOrigin(t, func(c *peer) {
 		c.request()

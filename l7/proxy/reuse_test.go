@@ -14,6 +14,7 @@ import (
 
 // All settings of a connection are in the key of its endpoint.
 func TestIdleConnectionsAreSharedByEqualPools(t *testing.T) {
+	t.Parallel()
 	p, err := New(Options{Threads: 1})
 	if err != nil {
 		t.Fatal(err)
@@ -68,6 +69,7 @@ func TestIdleConnectionsAreSharedByEqualPools(t *testing.T) {
 }
 
 func TestASplitFollowsItsWeights(t *testing.T) {
+	t.Parallel()
 	a, b, c := startOrigin(t, respondWith("HTTP/1.1 200 OK\r\nContent-Length: 1\r\n\r\na")), startOrigin(t, respondWith("HTTP/1.1 200 OK\r\nContent-Length: 1\r\n\r\nb")),
 		startOrigin(t, respondWith("HTTP/1.1 200 OK\r\nContent-Length: 1\r\n\r\nc"))
 	l := startLab(t, labOptions{}, fmt.Sprintf(`
@@ -86,6 +88,7 @@ pools: { a: { backends: [%q] }, b: { backends: [%q] }, c: { backends: [%q] } }
 }
 
 func TestAMissingDateIsAdded(t *testing.T) {
+	t.Parallel()
 	o := startOrigin(t, func(c *peer) {
 		for head := c.request(); head != ""; head = c.request() {
 			more := ""
@@ -109,6 +112,7 @@ func TestAMissingDateIsAdded(t *testing.T) {
 // An idle connection that belongs to another client is closed to make room, even if
 // another thread has it.
 func TestIdleConnectionsOfOtherThreadsMakeRoom(t *testing.T) {
+	t.Parallel()
 	o := startOrigin(t, func(c *peer) {
 		c.body(28) // the PROXY header
 		respondWith(ok)(c)
@@ -127,6 +131,7 @@ func TestIdleConnectionsOfOtherThreadsMakeRoom(t *testing.T) {
 
 // If the backends of a canary pool fail, the other pools of the split get its share.
 func TestASplitSkipsUnhealthyPools(t *testing.T) {
+	t.Parallel()
 	good, bad := startOrigin(t, respondWith(ok)), startOrigin(t, respondWith("HTTP/1.1 500 Oh\r\nContent-Length: 0\r\n\r\n"))
 	l := startLab(t, labOptions{}, fmt.Sprintf(`
 listeners: { web: { bind: ":80" } }

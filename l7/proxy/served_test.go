@@ -10,6 +10,7 @@ import (
 )
 
 func TestAResponseWithAnExpectedStatusReplacesACheck(t *testing.T) {
+	t.Parallel()
 	for _, c := range []struct {
 		name, protocol, check string
 		status                int

@@ -11,6 +11,7 @@ import (
 )
 
 func TestTheClientIsTheOneThatTrustedProxiesName(t *testing.T) {
+	t.Parallel()
 	got := make(chan string, 1)
 	f := l7.Filter{Request: func(s *l7.Session) (*l7.Response, error) {
 		got <- fmt.Sprint(s.Client(), " ", s.Trusted())
@@ -44,6 +45,7 @@ func TestTheClientIsTheOneThatTrustedProxiesName(t *testing.T) {
 }
 
 func TestAFilterCanSelectThePool(t *testing.T) {
+	t.Parallel()
 	a, b := startOrigin(t, respondWith(ok)), startOrigin(t, respondWith(ok))
 	f := l7.Filter{Request: func(s *l7.Session) (*l7.Response, error) {
 		if s.PoolNamed("none") != nil {
@@ -61,6 +63,7 @@ func TestAFilterCanSelectThePool(t *testing.T) {
 }
 
 func TestASkippedBodyKeepsItsLength(t *testing.T) {
+	t.Parallel()
 	heads := make(chan string, 1)
 	o := startOrigin(t, func(c *peer) {
 		for head := c.request(); head != ""; head = c.request() {
@@ -104,6 +107,7 @@ func TestASkippedBodyKeepsItsLength(t *testing.T) {
 }
 
 func TestABlockingFilterCanRunInline(t *testing.T) {
+	t.Parallel()
 	tr := new(trace)
 	f := l7.Filter{Blocking: true,
 		Inline: func(s *l7.Session) bool {
@@ -126,6 +130,7 @@ func TestABlockingFilterCanRunInline(t *testing.T) {
 }
 
 func TestAnErrorCanHaveHeaderFields(t *testing.T) {
+	t.Parallel()
 	f := l7.Filter{Request: func(*l7.Session) (*l7.Response, error) {
 		return nil, &l7.Error{Status: 401, Source: l7.FromClient, Reason: lb.FilterError, Err: errors.New("who are you"),
 			Header: l7.Header{{Name: "WWW-Authenticate", Value: `Basic realm="x"`}}}

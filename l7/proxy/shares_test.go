@@ -15,6 +15,7 @@ func requestFor(client, path string) string {
 }
 
 func TestClientsTakeTurnsInTheQueueOfABackend(t *testing.T) {
+	t.Parallel()
 	const greedy = 20
 	asked, gate := make(chan string, greedy+1), make(chan bool)
 	o := startOrigin(t, func(c *peer) {
@@ -43,6 +44,7 @@ func TestClientsTakeTurnsInTheQueueOfABackend(t *testing.T) {
 }
 
 func TestOneClientCannotTakeAllCopiesOfAMirror(t *testing.T) {
+	t.Parallel()
 	app, shadow := startOrigin(t, respondWith(ok)), startOrigin(t, func(c *peer) { c.readAll() })
 	l := startLab(t, labOptions{filters: mirrorFilters}, "trusted: [127.0.0.1/32]\n"+mirrorConfig(app.addr, shadow.addr))
 	c := l.dial()

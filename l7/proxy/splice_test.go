@@ -152,6 +152,7 @@ pools:
 `
 
 func TestSplicesKeepEveryByteAndItsCount(t *testing.T) {
+	t.Parallel()
 	for _, moves := range []bool{false, true} {
 		t.Run(fmt.Sprint("handovers: ", moves), func(t *testing.T) { playSplices(t, moves) })
 	}
@@ -239,6 +240,7 @@ func wantSpliceCounts(t *testing.T, cases []*spliceCase, logs [2]*logLines) {
 }
 
 func TestFiltersReadEveryByteOfLongBodies(t *testing.T) {
+	t.Parallel()
 	const size = 4 << 20
 	upper := func(_ *l7.Session, p []byte, _ bool) ([]byte, error) { return bytes.ToUpper(p), nil }
 	message, want := fmt.Sprintf("Content-Length: %d\r\n\r\n%s", size, strings.Repeat("x", size)), strings.Repeat("X", size)
@@ -256,6 +258,7 @@ func TestFiltersReadEveryByteOfLongBodies(t *testing.T) {
 }
 
 func TestARequestBehindASplicedBodyIsARequest(t *testing.T) {
+	t.Parallel()
 	const size = 1<<20 + 777
 	o := startOrigin(t, func(c *peer) {
 		for head := c.request(); head != ""; head = c.request() {
@@ -276,6 +279,7 @@ func TestARequestBehindASplicedBodyIsARequest(t *testing.T) {
 
 // A splice stops at the end of a body, and so does not see that the backend has sent more.
 func TestBytesBehindASplicedBodyAreNoResponse(t *testing.T) {
+	t.Parallel()
 	const size = 1<<20 + 777
 	o := startOrigin(t, func(c *peer) {
 		for c.request() != "" {

@@ -11,6 +11,7 @@ import (
 )
 
 func TestMetricNamesPassPromlint(t *testing.T) {
+	t.Parallel()
 	p, err := New(Options{Threads: 1})
 	if err != nil {
 		t.Fatal(err)

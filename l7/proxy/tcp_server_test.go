@@ -20,6 +20,7 @@ func tcpTo(backends ...string) string {
 }
 
 func TestTCPForwardsBytesAndFINsInBothDirections(t *testing.T) {
+	t.Parallel()
 	big := strings.Repeat("0123456789abcdef", 100_000)
 	o := startOrigin(t, func(c *peer) {
 		c.send("welcome\n")
@@ -52,6 +53,7 @@ func TestTCPForwardsBytesAndFINsInBothDirections(t *testing.T) {
 
 // The backend has sent everything, or waits for the proxy. The client reads from the socket's buffer for longer than the time-out.
 func TestAConnectionIsNotIdleWhileItsClientReads(t *testing.T) {
+	t.Parallel()
 	const upgrade = "Connection: upgrade\r\nUpgrade: x\r\n\r\n"
 	for _, tunnel := range []bool{false, true} {
 		for _, size := range []int{100 << 10, 1 << 20} {
@@ -86,6 +88,7 @@ func TestAConnectionIsNotIdleWhileItsClientReads(t *testing.T) {
 }
 
 func TestTCPClosesWithoutABackend(t *testing.T) {
+	t.Parallel()
 	l := startLab(t, labOptions{}, tcpTo(closedPort(t)))
 	l.dial().wantClosed(t)
 	l.proxy.SetState(state.State{Health: map[lb.BackendID]lb.Health{l.proxy.Stats().Backends[0].ID: lb.Down}})
@@ -94,6 +97,7 @@ func TestTCPClosesWithoutABackend(t *testing.T) {
 
 // A paused connection may have received FINs in both directions and still hold unread data.
 func TestTCPSlowClientsGetEverythingAfterBothFINs(t *testing.T) {
+	t.Parallel()
 	const size = 8 << 20
 	o := startOrigin(t, func(c *peer) {
 		c.readAll()
@@ -124,6 +128,7 @@ func (p *peer) readSlowly() (n int64, err error) {
 }
 
 func TestUnixSocketBackendsAreReadToTheEnd(t *testing.T) {
+	t.Parallel()
 	const size = 8 << 20
 	path := t.TempDir() + "/s"
 	ln, err := net.Listen("unix", path)
@@ -155,6 +160,7 @@ func TestUnixSocketBackendsAreReadToTheEnd(t *testing.T) {
 
 // The configuration applies that is current when the PROXY header is complete.
 func TestReloadsBeforeThePROXYHeader(t *testing.T) {
+	t.Parallel()
 	o := startOrigin(t, func(c *peer) { c.send("db\n") })
 	stranger := startOrigin(t, func(c *peer) { c.send("stranger\n") })
 	document := func(pools string) string {
@@ -177,6 +183,7 @@ func TestReloadsBeforeThePROXYHeader(t *testing.T) {
 
 // Partial data must not look complete.
 func TestTCPForwardsResets(t *testing.T) {
+	t.Parallel()
 	ends := make(chan string, 1)
 	o := startOrigin(t, func(c *peer) {
 		c.line()
@@ -209,6 +216,7 @@ func dialSmall(l *lab) *peer {
 // A backend may respond and then close the connection with unread input. The resulting RST
 // must not discard the response.
 func TestTCPForwardsDataBeforeAReset(t *testing.T) {
+	t.Parallel()
 	answer := strings.Repeat("x", 100<<10)
 	o := startOrigin(t, func(c *peer) {
 		c.line()

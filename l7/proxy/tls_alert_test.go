@@ -7,6 +7,7 @@ import (
 )
 
 func TestClientsGetTheAlertForADamagedRecord(t *testing.T) {
+	t.Parallel()
 	a, o := newAuthority("ca"), startOrigin(t, respondWith(ok))
 	for _, document := range []string{listenerTLS("", o.addr), streamTLS("", "pool: app", namedPool("app", o.addr))} {
 		l := startLabTLS(t, a, labOptions{}, document)
@@ -21,6 +22,7 @@ func TestClientsGetTheAlertForADamagedRecord(t *testing.T) {
 }
 
 func TestBackendsGetTheAlertForTheirCertificate(t *testing.T) {
+	t.Parallel()
 	stranger, result := newAuthority("other").pair("b", "b.example"), make(chan error, 16)
 	o := startOrigin(t, func(c *peer) {
 		result <- tls.Server(c.Conn, &tls.Config{Certificates: []tls.Certificate{stranger}}).Handshake()

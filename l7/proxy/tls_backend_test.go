@@ -33,6 +33,7 @@ func poolTLS(tlsKeys, protocol string, backends ...string) string {
 }
 
 func TestTLSToBackends(t *testing.T) {
+	t.Parallel()
 	a, clients, strangers := newAuthority("ca"), newAuthority("clients"), newAuthority("strangers")
 	var mu sync.Mutex
 	var names []string
@@ -76,6 +77,7 @@ func TestTLSToBackends(t *testing.T) {
 }
 
 func TestTLSBackendsMustNegotiateTheProtocol(t *testing.T) {
+	t.Parallel()
 	a := newAuthority("ca")
 	o := startOriginTLS(t, &tls.Config{Certificates: []tls.Certificate{a.pair("o", "127.0.0.1")}}, func(p *peer, _ *tls.Conn) { respondWith(ok)(p) })
 	l := startLab(t, labOptions{files: map[string][]byte{"ca.pem": a.PEM()}}, poolTLS(" ca: ca.pem ", "http2", o.addr))
@@ -85,6 +87,7 @@ func TestTLSBackendsMustNegotiateTheProtocol(t *testing.T) {
 }
 
 func TestTLSToHTTP2Backends(t *testing.T) {
+	t.Parallel()
 	a := newAuthority("ca")
 	ln, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {
@@ -109,6 +112,7 @@ func TestTLSToHTTP2Backends(t *testing.T) {
 }
 
 func TestTLSTruncatedResponsesNeverLookComplete(t *testing.T) {
+	t.Parallel()
 	a := newAuthority("ca")
 	for _, c := range []struct {
 		name   string
@@ -137,6 +141,7 @@ func TestTLSTruncatedResponsesNeverLookComplete(t *testing.T) {
 // An idle TLS connection receives session tickets. It must stay usable, also on another
 // thread.
 func TestTLSBackendConnectionsAreReused(t *testing.T) {
+	t.Parallel()
 	a := newAuthority("ca")
 	o := startOriginTLS(t, &tls.Config{Certificates: []tls.Certificate{a.pair("o", "127.0.0.1")}}, func(p *peer, _ *tls.Conn) { respondWith(ok)(p) })
 	l := startLabTLS(t, a, labOptions{threads: 2, files: map[string][]byte{"ca.pem": a.PEM()}},
@@ -159,6 +164,7 @@ func TestTLSBackendConnectionsAreReused(t *testing.T) {
 }
 
 func TestTheCertificateOfANamedBackendMustHaveThatName(t *testing.T) {
+	t.Parallel()
 	a := newAuthority("ca")
 	o := startOriginTLS(t, &tls.Config{Certificates: []tls.Certificate{a.pair("o", "a.example", "127.0.0.1")}},
 		func(p *peer, _ *tls.Conn) { respondWith(ok)(p) })

@@ -29,6 +29,7 @@ func (l *lab) tryTLS(config *tls.Config) (response string, resumed bool) {
 }
 
 func TestOptionalClientCertificatesArePassedOn(t *testing.T) {
+	t.Parallel()
 	a, clients := newAuthority("ca"), newAuthority("clients")
 	o := startOrigin(t, func(p *peer) {
 		p.send("HTTP/1.1 200 OK\r\nConnection: close\r\n\r\n" + p.request()).Close()
@@ -57,6 +58,7 @@ func TestOptionalClientCertificatesArePassedOn(t *testing.T) {
 }
 
 func TestRevocationEndsConnectionsAndSessions(t *testing.T) {
+	t.Parallel()
 	for name, version := range versions {
 		t.Run(name, func(t *testing.T) {
 			a, clients := newAuthority("ca"), newAuthority("clients")
@@ -88,6 +90,7 @@ func TestRevocationEndsConnectionsAndSessions(t *testing.T) {
 }
 
 func TestStrictSNIRejectsUnknownNames(t *testing.T) {
+	t.Parallel()
 	a := newAuthority("ca")
 	l := startLabTLS(t, a, labOptions{}, listenerTLS(", strict_sni: true", startOrigin(t, respondWith(ok)).addr))
 	for name, want := range map[string]string{"A.example": "200 OK", "b.example": "unrecognized name", "": "unrecognized name"} {
@@ -101,6 +104,7 @@ func TestStrictSNIRejectsUnknownNames(t *testing.T) {
 }
 
 func TestAnExpiredCertificateYieldsToItsSuccessor(t *testing.T) {
+	t.Parallel()
 	a := newAuthority("ca")
 	old := a.Issue(-time.Minute, "a.example", "a.example")
 	document := strings.Replace(listenerTLS("", startOrigin(t, respondWith(ok)).addr),

@@ -28,6 +28,7 @@ func serveTLSName(t *testing.T, a authority, name string) *origin {
 }
 
 func TestPassthroughForwardsConnectionsByServerName(t *testing.T) {
+	t.Parallel()
 	a := newAuthority("ca")
 	vpn, web := serveTLSName(t, a, "vpn.example"), startOrigin(t, respondWith(ok))
 	l := startLabTLS(t, a, labOptions{}, passingThrough(listenerTLS("", web.addr), `vpn.example: vpn, "*.corp.example": vpn`, vpn.addr))
@@ -47,6 +48,7 @@ func TestPassthroughForwardsConnectionsByServerName(t *testing.T) {
 // A ClientHello with post-quantum keys arrives in several segments, and a client may divide it
 // into several records.
 func TestPassthroughReadsClientHellosInPieces(t *testing.T) {
+	t.Parallel()
 	a := newAuthority("ca")
 	vpn, web := serveTLSName(t, a, "vpn.example"), startOrigin(t, respondWith(ok))
 	l := startLabTLS(t, a, labOptions{}, passingThrough(listenerTLS("", web.addr), `vpn.example: vpn`, vpn.addr))
@@ -102,6 +104,7 @@ func inRecords(b []byte, size int) (all [][]byte) {
 }
 
 func TestListenersWithoutCertificatesDecryptNothing(t *testing.T) {
+	t.Parallel()
 	a := newAuthority("ca")
 	vpn, rest := serveTLSName(t, a, "vpn.example"), serveTLSName(t, a, "rest.example")
 	document := func(more string) string {
@@ -142,6 +145,7 @@ func TestListenersWithoutCertificatesDecryptNothing(t *testing.T) {
 
 // An upgrade moves the connections that the proxy decrypts, and those that it passes through.
 func TestUpgradesMoveConnectionsWithPassthrough(t *testing.T) {
+	t.Parallel()
 	a := newAuthority("ca")
 	echo := func(c *peer) {
 		for line := c.line(); line != ""; line = c.line() {

@@ -15,6 +15,7 @@ import (
 
 // openssl s_server renegotiates when it reads a line "R".
 func TestBackendsMayRenegotiateForACertificate(t *testing.T) {
+	t.Parallel()
 	program, err := exec.LookPath("openssl")
 	if err != nil {
 		t.Skip("needs openssl")

@@ -29,6 +29,7 @@ func namedPool(name, address string) string {
 }
 
 func TestTLSListenersForwardDecryptedStreams(t *testing.T) {
+	t.Parallel()
 	a := newAuthority("ca")
 	big := strings.Repeat("0123456789abcdef", 100_000)
 	o := startOrigin(t, func(c *peer) {
@@ -56,6 +57,7 @@ func TestTLSListenersForwardDecryptedStreams(t *testing.T) {
 }
 
 func TestTLSListenersSelectPoolsByServerName(t *testing.T) {
+	t.Parallel()
 	a := newAuthority("ca")
 	var pools []string
 	for _, name := range []string{"imap", "db", "other"} {
@@ -85,6 +87,7 @@ func TestTLSListenersSelectPoolsByServerName(t *testing.T) {
 }
 
 func TestTLSListenersNegotiateTheirApplicationProtocols(t *testing.T) {
+	t.Parallel()
 	a := newAuthority("ca")
 	o := startOrigin(t, func(c *peer) { c.send("hello\n") })
 	l := startLabTLS(t, a, labOptions{}, streamTLS(", alpn: imap", "pool: app", namedPool("app", o.addr)))
@@ -118,6 +121,7 @@ func (p *peer) proxyFields() map[byte]string {
 }
 
 func TestBackendsGetTheTLSSessionInPROXYHeaders(t *testing.T) {
+	t.Parallel()
 	a, clients := newAuthority("ca"), newAuthority("clients")
 	got := make(chan map[byte]string, 1)
 	o := startOrigin(t, func(c *peer) {
@@ -146,6 +150,7 @@ func TestBackendsGetTheTLSSessionInPROXYHeaders(t *testing.T) {
 // Partial data must not look complete, and a client that closes without close_notify after the
 // server has ended its stream is no error.
 func TestTLSListenersReportTruncation(t *testing.T) {
+	t.Parallel()
 	a := newAuthority("ca")
 	ends := make(chan string, 1)
 	o := startOrigin(t, func(c *peer) {

@@ -83,6 +83,7 @@ func (l *lab) dialTLS(config *tls.Config) (*peer, *tls.Conn) {
 var versions = map[string]uint16{"1.2": tls.VersionTLS12, "1.3": tls.VersionTLS13}
 
 func TestTLSServesHTTP1AndHTTP2(t *testing.T) {
+	t.Parallel()
 	a := newAuthority("ca")
 	o := startOrigin(t, respondWith(ok))
 	l := startLabTLS(t, a, labOptions{threads: 2}, listenerTLS("", o.addr))
@@ -204,6 +205,7 @@ func fileConn(t *testing.T, fd int) net.Conn {
 }
 
 func TestTLSReadsRecordsInPieces(t *testing.T) {
+	t.Parallel()
 	a := newAuthority("ca")
 	l := startLabTLS(t, a, labOptions{}, listenerTLS("", "127.0.0.1:9"))
 	for name, version := range versions {
@@ -231,6 +233,7 @@ func TestTLSReadsRecordsInPieces(t *testing.T) {
 }
 
 func TestTLSReportsTruncation(t *testing.T) {
+	t.Parallel()
 	a := newAuthority("ca")
 	l := startLabTLS(t, a, labOptions{}, listenerTLS("", "127.0.0.1:9"))
 	for _, c := range []struct {
@@ -254,6 +257,7 @@ func TestTLSReportsTruncation(t *testing.T) {
 }
 
 func TestTLSSelectsCertificatesByName(t *testing.T) {
+	t.Parallel()
 	a := newAuthority("ca")
 	files := map[string][]byte{}
 	for name, names := range map[string][]string{"a": {"a.example"}, "b": {"b.example", "*.b.example"}, "c": {"www.b.example"}} {
@@ -274,6 +278,7 @@ func TestTLSSelectsCertificatesByName(t *testing.T) {
 // RFC 6066, section 3, forbids the final dot of https://b.example./ in SNI. Go's client removes
 // it, so the test uses openssl.
 func TestTLSRejectsServerNamesWithAFinalDot(t *testing.T) {
+	t.Parallel()
 	program, err := exec.LookPath("openssl")
 	if err != nil {
 		t.Skip("needs openssl")
@@ -295,6 +300,7 @@ func TestTLSRejectsServerNamesWithAFinalDot(t *testing.T) {
 }
 
 func TestTLSRequiresClientCertificates(t *testing.T) {
+	t.Parallel()
 	a, clients, strangers := newAuthority("ca"), newAuthority("clients"), newAuthority("strangers")
 	seen := make(chan string, 8)
 	look := l7.Filter{Request: func(s *l7.Session) (*l7.Response, error) { seen <- s.Request.Certificate; return nil, nil }}
@@ -334,6 +340,7 @@ func TestTLSRequiresClientCertificates(t *testing.T) {
 }
 
 func TestTLSRejectsOldVersionsAndPlainText(t *testing.T) {
+	t.Parallel()
 	a := newAuthority("ca")
 	l := startLabTLS(t, a, labOptions{}, listenerTLS(`, min_version: "1.3"`, "127.0.0.1:9"))
 	raw, err := net.Dial("tcp", l.addr)
@@ -361,6 +368,7 @@ func (p *peer) wantHandshakeFailure(t testing.TB) {
 }
 
 func TestTLSHandshakesTimeOut(t *testing.T) {
+	t.Parallel()
 	a := newAuthority("ca")
 	l := startLabTLS(t, a, labOptions{}, listenerTLS("", "127.0.0.1:9"))
 	quick := server.DefaultClientTimeouts
@@ -382,6 +390,7 @@ func (l *lab) waitForNoClients() {
 }
 
 func TestTLSSessionsSurviveReloadsAndRestarts(t *testing.T) {
+	t.Parallel()
 	a := newAuthority("ca")
 	o := startOrigin(t, respondWith(ok))
 	files := map[string][]byte{"ca.pem": a.PEM()}
@@ -417,6 +426,7 @@ func TestTLSSessionsSurviveReloadsAndRestarts(t *testing.T) {
 }
 
 func TestTLSLargeBodiesBothWays(t *testing.T) {
+	t.Parallel()
 	a := newAuthority("ca")
 	body := make([]byte, 8<<20)
 	rand.Read(body)
@@ -442,6 +452,7 @@ func TestTLSLargeBodiesBothWays(t *testing.T) {
 }
 
 func TestTLSCertificatesAreReloaded(t *testing.T) {
+	t.Parallel()
 	a := newAuthority("ca")
 	l := startLabTLS(t, a, labOptions{}, listenerTLS("", "127.0.0.1:9"))
 	config := &tls.Config{RootCAs: a.Pool(), ServerName: "a.example"}
@@ -458,6 +469,7 @@ func TestTLSCertificatesAreReloaded(t *testing.T) {
 }
 
 func TestTLSRejectsConfigurationsWithInvalidFiles(t *testing.T) {
+	t.Parallel()
 	a, b := newAuthority("ca"), newAuthority("other")
 	cert, key := a.issue("a", "a.example")
 	_, otherKey := b.issue("b", "b.example")
@@ -488,6 +500,7 @@ func TestTLSRejectsConfigurationsWithInvalidFiles(t *testing.T) {
 }
 
 func TestTLSHandshakeFailuresAreCounted(t *testing.T) {
+	t.Parallel()
 	a := newAuthority("ca")
 	l := startLabTLS(t, a, labOptions{}, listenerTLS("", "127.0.0.1:9"))
 	raw, err := net.Dial("tcp", l.addr)
@@ -508,6 +521,7 @@ func TestTLSHandshakeFailuresAreCounted(t *testing.T) {
 }
 
 func TestTLSCountsConnectionsWithoutTheRecordLayer(t *testing.T) {
+	t.Parallel()
 	a := newAuthority("ca")
 	for reason, settings := range map[string]string{"suite": "", "off": "workers: { record_layer: false }\n"} {
 		l := startLabTLS(t, a, labOptions{}, settings+listenerTLS("", closedPort(t)))

@@ -17,6 +17,7 @@ func (r recordReader) Read(p []byte) (int, error) { return r.Conn.Read(p[:1]) }
 
 // Unread bytes would turn the close of a client into an RST, which discards its unsent data.
 func TestAClientThatOnlyWritesHasNothingToRead(t *testing.T) {
+	t.Parallel()
 	for _, more := range []string{"", ", client_ca: ca.pem"} {
 		a, arrived := newAuthority("ca"), make(chan string)
 		o := startOrigin(t, func(c *peer) { arrived <- c.line(); c.line(); c.send("bye\n") })

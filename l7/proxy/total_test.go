@@ -9,6 +9,7 @@ import (
 
 // timeout.total limits a request with all its attempts, even if it makes progress.
 func TestTheTotalTimeoutEndsARequest(t *testing.T) {
+	t.Parallel()
 	const total = 200 * time.Millisecond
 	for name, c := range map[string]struct {
 		origin func(*peer)
@@ -55,6 +56,7 @@ func TestTheTotalTimeoutEndsARequest(t *testing.T) {
 }
 
 func TestTunnelsHaveNoTotalTimeout(t *testing.T) {
+	t.Parallel()
 	o := startOrigin(t, func(c *peer) {
 		c.request()
 		c.send("HTTP/1.1 101 Switching Protocols\r\nConnection: upgrade\r\nUpgrade: x\r\n\r\n")

@@ -189,7 +189,7 @@ func TestTracingSamplesItsShareAndAllocatesNothing(t *testing.T) {
 	spans := make(chan struct{}, 5000)
 	once := warmClient(t, labOptions{span: func([]byte) { spans <- struct{}{} }},
 		func(a string) string { return "trace: { to: \"http://collector\", share: 75% }\n" + pool(a) }, browserRequest, kilobyte)
-	if n := testing.AllocsPerRun(1, func() {
+	if n := allocationsPerRun(1, func() {
 		for range 950 {
 			once()
 		}

@@ -6,6 +6,7 @@ import (
 )
 
 func TestFieldsWithAnUnderscoreAreKeptIfConfigured(t *testing.T) {
+	t.Parallel()
 	o := startOrigin(t, echoRequest)
 	h1 := &http.Client{Timeout: patience}
 	t.Cleanup(h1.CloseIdleConnections)

@@ -20,6 +20,7 @@ import (
 const once = "retry: { attempts: 1, budget: 0% }"
 
 func TestCrashedBackendsFailNoRequests(t *testing.T) {
+	t.Parallel()
 	for _, c := range []struct {
 		name, route, more string
 		dead              int
@@ -58,6 +59,7 @@ func TestCrashedBackendsFailNoRequests(t *testing.T) {
 
 // A forwarder whose own backend is down accepts every connection and closes it.
 func TestBackendsThatCloseEveryConnectionAreAvoided(t *testing.T) {
+	t.Parallel()
 	var serves atomic.Bool
 	bad := startOrigin(t, func(c *peer) {
 		if c.request(); serves.Load() {
@@ -80,6 +82,7 @@ func TestBackendsThatCloseEveryConnectionAreAvoided(t *testing.T) {
 }
 
 func TestRestartedBackendsGetRequestsAgain(t *testing.T) {
+	t.Parallel()
 	for _, protocol := range []config.PoolProtocol{config.HTTP1, config.HTTP2} {
 		serve := func(addr string) (*http.Server, string) {
 			server := &http.Server{Addr: addr, Handler: http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) { io.WriteString(w, addr) })}
@@ -109,6 +112,7 @@ func TestRestartedBackendsGetRequestsAgain(t *testing.T) {
 // A body that exceeds the retry buffer is not lost as long as no backend has received any
 // of it.
 func TestLargeBodiesWaitForTheConnection(t *testing.T) {
+	t.Parallel()
 	o := startOrigin(t, func(c *peer) {
 		for head := c.request(); head != ""; head = c.request() {
 			n := 0
@@ -127,6 +131,7 @@ func TestLargeBodiesWaitForTheConnection(t *testing.T) {
 // The responses to requests that cannot be repeated, because their body is no longer
 // buffered when the backend refuses the stream or fails.
 func TestOnlyUnprocessedRequestsAreRefusedToTheClient(t *testing.T) {
+	t.Parallel()
 	for _, c := range []struct {
 		name string
 		fail func(r *raw, id uint32)
@@ -200,6 +205,7 @@ func refuseStreamsAfter(n int, refused *atomic.Int64) func(*raw, int) {
 }
 
 func TestBackendsMayCloseConnectionsAfterAnyNumberOfRequests(t *testing.T) {
+	t.Parallel()
 	var refused atomic.Int64
 	o := startRawOrigin(t, refuseStreamsAfter(100, &refused), http2.Setting{ID: http2.SettingMaxConcurrentStreams, Val: 128})
 	l := startLab(t, labOptions{threads: 2}, strings.Replace(routed(once, o.addr), "backends:", "protocol: http2, backends:", 1))
@@ -226,6 +232,7 @@ func TestBackendsMayCloseConnectionsAfterAnyNumberOfRequests(t *testing.T) {
 }
 
 func TestRequestLimitsEndWithTheirBackend(t *testing.T) {
+	t.Parallel()
 	var refused, limit atomic.Int64
 	limit.Store(2)
 	o := startRawOrigin(t, func(r *raw, conn int) { refuseStreamsAfter(int(limit.Load()), &refused)(r, conn) })

@@ -19,6 +19,7 @@ import (
 // A tunnel that opens while its worker hands connections over must be handed over as well.
 // Otherwise it would close at the end of the drain.
 func TestTunnelsThatOpenDuringAHandoverAreHandedOver(t *testing.T) {
+	t.Parallel()
 	asked, release := make(chan bool, 1), make(chan bool)
 	o := startOrigin(t, func(c *peer) {
 		c.request()
@@ -57,6 +58,7 @@ func TestTunnelsThatOpenDuringAHandoverAreHandedOver(t *testing.T) {
 
 // A new client gets GOAWAY after its first request, not before.
 func TestH2DrainWaitsForTheFirstRequest(t *testing.T) {
+	t.Parallel()
 	o := startOrigin(t, respondWith(ok))
 	l := startLab(t, labOptions{}, pool(o.addr))
 	r := l.raw()
@@ -73,6 +75,7 @@ func TestH2DrainWaitsForTheFirstRequest(t *testing.T) {
 
 // A client without any request gets GOAWAY after the idle grace.
 func TestH2DrainWaitsForALimitedTime(t *testing.T) {
+	t.Parallel()
 	l := startLab(t, labOptions{}, pool(startOrigin(t, respondWith(ok)).addr))
 	r := l.raw()
 	r.fr.WritePing(false, [8]byte{})
@@ -89,6 +92,7 @@ func TestH2DrainWaitsForALimitedTime(t *testing.T) {
 // A request that arrived before the time-out of its connection gets a response, even if the
 // loop handles the time-out first.
 func TestRequestsThatArriveInTimeAreServed(t *testing.T) {
+	t.Parallel()
 	const keepAlive = 50 * time.Millisecond
 	o := startOrigin(t, respondWith(ok))
 	l := startLabWithTimeouts(t, time.Second, keepAlive, pool(o.addr))
@@ -112,6 +116,7 @@ func TestRequestsThatArriveInTimeAreServed(t *testing.T) {
 // A TLS client is about to send its first request after the handshake. The response to it
 // closes the connection, no matter when the drain began.
 func TestDrainsKeepConnectionsBeforeTheirFirstRequest(t *testing.T) {
+	t.Parallel()
 	a := newAuthority("ca")
 	o := startOrigin(t, respondWith(ok))
 	l := startLabTLS(t, a, labOptions{}, listenerTLS("", o.addr))
@@ -162,6 +167,7 @@ func (l *lab) getLargeResponse() *http.Response {
 
 // A draining worker must not exit before slow clients have the end of their responses.
 func TestDrainsWaitForSlowClients(t *testing.T) {
+	t.Parallel()
 	l := startLab(t, labOptions{filters: map[string]l7.Filter{"much": much}}, routeWithFilters([]string{"much"}, "127.0.0.1:9"))
 	res := l.getLargeResponse()
 	l.drainUntil(time.Now().Add(2 * patience))
@@ -216,6 +222,7 @@ func TestH2DrainWaitsForTheClientToClose(t *testing.T) {
 // over to it. The request on that connection still gets its response. After the drain, the
 // next connection stays in its process.
 func TestDrainsWaitForHandovers(t *testing.T) {
+	t.Parallel()
 	asked, release := make(chan bool, 2), make(chan bool)
 	o := startOrigin(t, func(c *peer) {
 		c.request()
@@ -266,6 +273,7 @@ func TestDrainsWaitForHandovers(t *testing.T) {
 
 // drain.timeout may be 0.
 func TestDrainsWithoutTimeEndAtOnce(t *testing.T) {
+	t.Parallel()
 	l := startLab(t, labOptions{}, pool(startOrigin(t, respondWith(ok)).addr))
 	idle := l.dial()
 	idle.get("/").want(t, "200", "ok")

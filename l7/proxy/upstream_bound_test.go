@@ -52,6 +52,7 @@ func (p *peer) signIn(t *testing.T) *peer {
 }
 
 func TestASignedInConnectionServesOnlyItsClientAndEndsWithIt(t *testing.T) {
+	t.Parallel()
 	var open atomic.Int64
 	a, b := startWindows(t, &open), startWindows(t, &open)
 	split := strings.Replace(pool(a), "pool: app", "split: { app: 1, other: 1 }", 1) + namedPool("other", b)
@@ -70,6 +71,7 @@ func TestASignedInConnectionServesOnlyItsClientAndEndsWithIt(t *testing.T) {
 }
 
 func TestSignedInConnectionsBypassTheCache(t *testing.T) {
+	t.Parallel()
 	l := cached(t, labOptions{}, []string{"cache"}, startWindows(t, new(atomic.Int64)))
 	l.dial().signIn(t).get("/inbox").want(t, "200", "mail")
 	l.dial().get("/inbox").want(t, "401", "")
@@ -77,6 +79,7 @@ func TestSignedInConnectionsBypassTheCache(t *testing.T) {
 }
 
 func TestASignInSurvivesAChallengeBeforeTheEndOfTheUpload(t *testing.T) {
+	t.Parallel()
 	l := startLab(t, labOptions{}, pool(startWindows(t, new(atomic.Int64))))
 	body := strings.Repeat("x", 4<<20)
 	p := l.dial().send(fmt.Sprintf("POST / HTTP/1.1\r\nHost: a\r\nAuthorization: NTLM one\r\nContent-Length: %d\r\n\r\n%s", len(body), body))
@@ -85,6 +88,7 @@ func TestASignInSurvivesAChallengeBeforeTheEndOfTheUpload(t *testing.T) {
 }
 
 func TestASignInCompletesDuringAnUpgrade(t *testing.T) {
+	t.Parallel()
 	document := pool(startWindows(t, new(atomic.Int64)))
 	from, to := startLab(t, labOptions{}, document), startLab(t, labOptions{}, document)
 	p := from.dial()
@@ -98,6 +102,7 @@ func TestASignInCompletesDuringAnUpgrade(t *testing.T) {
 }
 
 func TestSignedInClientsLeaveADrainedBackend(t *testing.T) {
+	t.Parallel()
 	var first, second atomic.Int64
 	a, b := startWindows(t, &first), startWindows(t, &second)
 	l := startLab(t, labOptions{}, pool(a))
@@ -110,6 +115,7 @@ func TestSignedInClientsLeaveADrainedBackend(t *testing.T) {
 }
 
 func TestIdleBoundConnectionsDoNotFillABackend(t *testing.T) {
+	t.Parallel()
 	backend := startWindows(t, new(atomic.Int64))
 	byDefault, _ := startLabWithOneConnection(t, pool(backend))
 	for _, l := range []*lab{byDefault, startLab(t, labOptions{}, poolWithLimits("per_backend: 1", backend))} {
@@ -119,6 +125,7 @@ func TestIdleBoundConnectionsDoNotFillABackend(t *testing.T) {
 }
 
 func TestHTTP2ClientsSignInPerRequestOrUseHTTP1(t *testing.T) {
+	t.Parallel()
 	r := startLab(t, labOptions{}, pool(startWindows(t, new(atomic.Int64)))).raw()
 	r.head(1, true, request("GET", "/", "authorization", "negotiate ticket")...)
 	if body := r.body(1); body != "mail" {
@@ -131,6 +138,7 @@ func TestHTTP2ClientsSignInPerRequestOrUseHTTP1(t *testing.T) {
 }
 
 func TestHTTP3ClientsUseHTTP1ForNTLM(t *testing.T) {
+	t.Parallel()
 	l := startLabH3(t, labOptions{}, listenerTLS("", startWindows(t, new(atomic.Int64))))
 	r := newRequest(t, "GET", "/", nil)
 	r.Header.Set("Authorization", "NTLM one")
@@ -141,6 +149,7 @@ func TestHTTP3ClientsUseHTTP1ForNTLM(t *testing.T) {
 }
 
 func TestTheSignedInConnectionOfAMirrorCloses(t *testing.T) {
+	t.Parallel()
 	ended := make(chan string, 1)
 	copies := startOrigin(t, func(c *peer) { c.request(); ended <- c.send(ok).readAll() })
 	mirror := l7.Filter{Name: "f", Request: func(s *l7.Session) (*l7.Response, error) { s.Mirror(s.PoolNamed("copy")); return nil, nil }}
@@ -152,6 +161,7 @@ func TestTheSignedInConnectionOfAMirrorCloses(t *testing.T) {
 }
 
 func TestCredentialsNeverShareAnHTTP2Connection(t *testing.T) {
+	t.Parallel()
 	o := startH2Origin(t, 100, echoH2)
 	p := startLab(t, labOptions{}, poolH2("http2", o.addr)).dial()
 	p.get("/")

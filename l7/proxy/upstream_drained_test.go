@@ -9,6 +9,7 @@ import (
 )
 
 func TestARequestThatBeganBeforeADrainAvoidsTheBackend(t *testing.T) {
+	t.Parallel()
 	first := func(s *l7.Session) (*l7.Backend, error) { return s.Pool.Backends[0], nil }
 	for name, c := range map[string]struct {
 		pick   func(*l7.Session) (*l7.Backend, error)

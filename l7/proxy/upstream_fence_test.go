@@ -63,6 +63,7 @@ func healthOf(h lb.Health, addresses ...string) state.State {
 }
 
 func TestOnlyTheFirstUsableBackendHasConnections(t *testing.T) {
+	t.Parallel()
 	names := []string{"backup 1", "main 1", "backup 2", "main 2"}
 	var addresses []string
 	document := "listeners: { web: { bind: \"127.0.0.1:1\", protocol: tcp, pool: app } }\n" +
@@ -110,6 +111,7 @@ func TestOnlyTheFirstUsableBackendHasConnections(t *testing.T) {
 }
 
 func TestNeitherARetryNorAFullBackendSelectsAStandby(t *testing.T) {
+	t.Parallel()
 	standby := startOrigin(t, respondWith(ok))
 	first := func(keys, document string) *lab {
 		return startLab(t, labOptions{}, withPoolKeys("balance: first"+keys, document))
@@ -129,6 +131,7 @@ func TestNeitherARetryNorAFullBackendSelectsAStandby(t *testing.T) {
 }
 
 func TestAStandbyCompletesOnlyTheRequestsThatItHasReceived(t *testing.T) {
+	t.Parallel()
 	slow, filtering := make(chan bool), make(chan bool)
 	wait := l7.Filter{Blocking: true, Request: func(s *l7.Session) (*l7.Response, error) {
 		if s.Request.Target == "/filtered" {
@@ -157,6 +160,7 @@ func TestAStandbyCompletesOnlyTheRequestsThatItHasReceived(t *testing.T) {
 }
 
 func TestAWorkerWithAnEarlierConfigurationFollowsTheWriter(t *testing.T) {
+	t.Parallel()
 	a, b := startNamedEcho(t, "a"), startNamedEcho(t, "b")
 	l := startLab(t, labOptions{}, withPoolKeys("balance: first, check: { tcp: true }", tcpTo(a, b)))
 	l.proxy.SetState(healthOf(lb.Up, a, b))
@@ -174,6 +178,7 @@ func TestAWorkerWithAnEarlierConfigurationFollowsTheWriter(t *testing.T) {
 }
 
 func TestAStandbyDoesNotServeWhenTheNameOfTheWriterMoves(t *testing.T) {
+	t.Parallel()
 	standby := startNamedEcho(t, "standby")
 	l := startLab(t, labOptions{}, tcpTo(closedPort(t)))
 	for _, want := range []string{"before", "after"} {
@@ -198,6 +203,7 @@ func TestAStandbyDoesNotServeWhenTheNameOfTheWriterMoves(t *testing.T) {
 }
 
 func TestANewBackendTakesOverAfterItsCheck(t *testing.T) {
+	t.Parallel()
 	a, b := startNamedEcho(t, "a"), startNamedEcho(t, "b")
 	document := func(backends ...string) string {
 		return withPoolKeys("balance: first, check: { tcp: true }", tcpTo(backends...))
@@ -230,6 +236,7 @@ func TestANewBackendTakesOverAfterItsCheck(t *testing.T) {
 }
 
 func TestANewBackendGetsNothingUntilItsRoleIsKnown(t *testing.T) {
+	t.Parallel()
 	a, b := startNamedEcho(t, "a"), startNamedEcho(t, "b")
 	for _, check := range []string{"redis: primary", "mysql: { user: u, role: primary }", "postgres: { user: u, role: replica }"} {
 		keys := "balance: round_robin, check: { " + check + " }"
@@ -256,6 +263,7 @@ func TestANewBackendGetsNothingUntilItsRoleIsKnown(t *testing.T) {
 }
 
 func TestABackendThatIsDownLosesItsConnectionsOnlyWithClose(t *testing.T) {
+	t.Parallel()
 	for keys, closes := range map[string]bool{
 		"check: { tcp: true }":                          false,
 		"check: { tcp: true, down: close }":             true,
@@ -279,6 +287,7 @@ func TestABackendThatIsDownLosesItsConnectionsOnlyWithClose(t *testing.T) {
 }
 
 func TestCloseEndsTunnelsAndRequests(t *testing.T) {
+	t.Parallel()
 	slow := make(chan bool)
 	defer close(slow)
 	a := startNamedHTTP(t, "a", slow)

@@ -24,6 +24,7 @@ func startLabWithOneConnection(t *testing.T, document string) (*lab, *engine.End
 const streamHead = "HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n1\r\nx\r\n"
 
 func TestTheDefaultLimitOfABackendIgnoresLongLivedConnections(t *testing.T) {
+	t.Parallel()
 	const switched = "HTTP/1.1 101 Switching Protocols\r\nConnection: upgrade\r\nUpgrade: echo\r\n\r\n"
 	for name, c := range map[string]struct {
 		document func(...string) string
@@ -43,12 +44,14 @@ func TestTheDefaultLimitOfABackendIgnoresLongLivedConnections(t *testing.T) {
 }
 
 func TestAWrittenLimitOfABackendCountsStreams(t *testing.T) {
+	t.Parallel()
 	l := startLab(t, labOptions{}, poolWithLimits("per_backend: 1, wait: 0s", startOrigin(t, respondWith(streamHead)).addr))
 	l.dial().send(upgradeToEcho).head()
 	l.dial().get("/").want(t, "503", "503 Service Unavailable: overload\n")
 }
 
 func TestEachClientHasAShareOfTheLongLivedConnections(t *testing.T) {
+	t.Parallel()
 	l, e := startLabWithOneConnection(t, "limits: { per_client: 2 }\n"+pool(startOrigin(t, respondWith(streamHead)).addr))
 	r := l.raw()
 	for i := range uint32(4) {

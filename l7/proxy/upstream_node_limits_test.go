@@ -22,6 +22,7 @@ func startWorkers(t *testing.T, document string) (a, b *lab) {
 }
 
 func TestAConnectionWaitsForThePlaceOfAnotherProcess(t *testing.T) {
+	t.Parallel()
 	for _, limit := range []string{"requests: 2", "per_backend: 2"} {
 		a, b := startWorkers(t, withPoolKeys("connections: { wait: 5m, "+limit+" }", tcpTo(startNamedEcho(t, "x"))))
 		first, second := a.dial(), a.dial()
@@ -40,6 +41,7 @@ func TestAConnectionWaitsForThePlaceOfAnotherProcess(t *testing.T) {
 
 // The clients of one process never pause, and those of the other must still get their turns.
 func TestProcessesShareTheLimitOfABackend(t *testing.T) {
+	t.Parallel()
 	for limit, most := range map[string]int64{"requests: 1": 1, "requests: 3": 3, "per_backend: 1": 1, "per_backend: 4": 4} {
 		var active atomic.Int64
 		s := httptest.NewServer(http.HandlerFunc(func(http.ResponseWriter, *http.Request) {

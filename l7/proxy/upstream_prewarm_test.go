@@ -11,6 +11,7 @@ import (
 func poolWithMinIdle(more, backend string) string { return poolWithLimits("min_idle: 3"+more, backend) }
 
 func TestAPoolOpensItsIdleConnectionsAtOnce(t *testing.T) {
+	t.Parallel()
 	var accepted atomic.Int64
 	o := startOrigin(t, func(c *peer) {
 		if accepted.Add(1) <= 4 { // a request fails on a later connection
@@ -36,6 +37,7 @@ func TestAPoolOpensItsIdleConnectionsAtOnce(t *testing.T) {
 }
 
 func TestFailedPrewarmingIsRetriedWithinTheLimit(t *testing.T) {
+	t.Parallel()
 	silent := startOrigin(t, func(c *peer) { io.Copy(io.Discard, c) })
 	document := strings.Replace(poolWithMinIdle(", connect_timeout: 100ms", silent.addr), "connections:", "tls: { insecure: true, server_name: a }, connections:", 1)
 	l := startLab(t, labOptions{}, document)
@@ -50,6 +52,7 @@ func TestFailedPrewarmingIsRetriedWithinTheLimit(t *testing.T) {
 }
 
 func TestAnHTTP2PoolOpensItsConnectionsAtOnce(t *testing.T) {
+	t.Parallel()
 	o := startRawOrigin(t, func(r *raw, _ int) {
 		for id := r.awaitRequest(); id != 0; id = r.awaitRequest() {
 			r.head(id, true, ":status", "200")

@@ -50,6 +50,7 @@ func (l *lab) queueOutcomes() map[string]float64 {
 }
 
 func TestRequestsWaitForAFullBackend(t *testing.T) {
+	t.Parallel()
 	for _, limits := range []string{"per_backend: 1", "requests: 1"} {
 		o, asked, gate := startGatedOrigin(t)
 		l := startLab(t, labOptions{}, poolWithLimits(limits, o.addr))
@@ -70,6 +71,7 @@ func TestRequestsWaitForAFullBackend(t *testing.T) {
 }
 
 func TestTheTimeInAQueueIsLimited(t *testing.T) {
+	t.Parallel()
 	for wait, outcome := range map[string]string{"300ms": "timeout", "0s": "full"} {
 		o, asked, _ := startGatedOrigin(t)
 		l := startLab(t, labOptions{}, poolWithLimits("per_backend: 1, wait: "+wait, o.addr))
@@ -87,6 +89,7 @@ func TestTheTimeInAQueueIsLimited(t *testing.T) {
 }
 
 func TestAClosedClientLeavesTheQueue(t *testing.T) {
+	t.Parallel()
 	o, asked, gate := startGatedOrigin(t)
 	l := startLab(t, labOptions{}, poolWithLimits("per_backend: 1", o.addr))
 	first, second := l.dial(), l.dial()
@@ -105,6 +108,7 @@ func TestAClosedClientLeavesTheQueue(t *testing.T) {
 
 // A thread can use the connection that another thread has released.
 func TestThreadsShareTheLimitOfABackend(t *testing.T) {
+	t.Parallel()
 	o := startOrigin(t, respondWith(ok))
 	l := startLab(t, labOptions{threads: 3}, poolWithLimits("per_backend: 2, wait: 20s", o.addr))
 	var clients sync.WaitGroup
@@ -131,6 +135,7 @@ func TestThreadsShareTheLimitOfABackend(t *testing.T) {
 // Some backends send a body after their response to HEAD, even some time later. It must
 // not become the response to another request.
 func TestALateBodyAfterHEADIsDropped(t *testing.T) {
+	t.Parallel()
 	late := make(chan *peer, 1)
 	o := startOrigin(t, func(c *peer) {
 		for {
@@ -172,6 +177,7 @@ func (l *lab) await(f func() bool) {
 
 // TCP connections above the limit of a backend wait, or go to another backend.
 func TestTCPConnectionsWaitForAFullBackend(t *testing.T) {
+	t.Parallel()
 	for _, limits := range []string{"per_backend: 1", "requests: 1"} {
 		o := startOrigin(t, func(c *peer) { c.send("hello\n"); c.readAll() })
 		l := startLab(t, labOptions{}, strings.Replace(tcpTo(o.addr), "backends:", "connections: { "+limits+" }, backends:", 1))
@@ -202,6 +208,7 @@ func TestTCPConnectionsWaitForAFullBackend(t *testing.T) {
 }
 
 func TestTheTimeOfTCPConnectionsInAQueueIsLimited(t *testing.T) {
+	t.Parallel()
 	o := startOrigin(t, func(c *peer) { c.send("hello\n"); c.readAll() })
 	l := startLab(t, labOptions{}, strings.Replace(tcpTo(o.addr), "backends:", "connections: { per_backend: 1, wait: 100ms }, backends:", 1))
 	l.dial().line()
@@ -213,6 +220,7 @@ func TestTheTimeOfTCPConnectionsInAQueueIsLimited(t *testing.T) {
 
 // The latency of a TCP backend is the time to connect.
 func TestEWMAUsesTheConnectTimeOfTCPBackends(t *testing.T) {
+	t.Parallel()
 	o := startOrigin(t, func(c *peer) { c.send("hello\n"); c.readAll() })
 	l := startLab(t, labOptions{}, strings.Replace(tcpTo(o.addr, closedPort(t)), "backends:", "balance: ewma, backends:", 1))
 	for range 20 {
@@ -235,6 +243,7 @@ func TestEWMAUsesTheConnectTimeOfTCPBackends(t *testing.T) {
 
 // Connections that were opened at the same time must not all end at the same time.
 func TestMaxAgeHasJitter(t *testing.T) {
+	t.Parallel()
 	o := startOrigin(t, func(c *peer) { c.readAll() })
 	l := startLab(t, labOptions{}, poolWithLimits("max_age: 100s", o.addr))
 	b := l.proxy.engine.View.Load().ByName["app"].Members[0]
@@ -262,6 +271,7 @@ func TestMaxAgeHasJitter(t *testing.T) {
 
 // Pools with the same backend have separate limits.
 func TestTheLimitOfAPoolDoesNotDelayOtherPools(t *testing.T) {
+	t.Parallel()
 	asked, gate := make(chan struct{}, 10), make(chan struct{})
 	o := startOrigin(t, func(c *peer) {
 		for head := c.request(); head != ""; head = c.request() {
@@ -312,6 +322,7 @@ pools:
 
 // A queue for the limit of another pool does not make the backend full.
 func TestTheQueueOfAPoolDoesNotAffectOtherPools(t *testing.T) {
+	t.Parallel()
 	var hits [2]atomic.Int64
 	gate, asked := make(chan bool), make(chan bool, 9)
 	var addrs []string
@@ -353,6 +364,7 @@ pools:
 
 // Requests are served in the order of their arrival, over all connections and threads.
 func TestQueuedRequestsAreServedInOrder(t *testing.T) {
+	t.Parallel()
 	for _, threads := range []int{1, 3} {
 		const n = 20
 		served, gate := make(chan string, n+1), make(chan bool)
@@ -407,6 +419,7 @@ func BenchmarkQueue(b *testing.B) {
 // If the backend of a queue goes down, its requests go to another backend, or get a 503
 // at once.
 func TestQueuedRequestsLeaveABackendThatGoesDown(t *testing.T) {
+	t.Parallel()
 	busy, asked, _ := startGatedOrigin(t)
 	good := startOrigin(t, respondWith(ok))
 	l := startLab(t, labOptions{}, strings.Replace(pool(busy.addr, good.addr), "backends:", "connections: { requests: 1, wait: 5m }, backends:", 1))
@@ -436,6 +449,7 @@ func TestQueuedRequestsLeaveABackendThatGoesDown(t *testing.T) {
 
 // Waiting requests must not occupy memory while it is short.
 func TestQueuedRequestsWithABodyAreRejectedWhileMemoryIsShort(t *testing.T) {
+	t.Parallel()
 	o, asked, gate := startGatedOrigin(t)
 	l := startLab(t, labOptions{}, poolWithLimits("requests: 1, wait: 5m", o.addr))
 	first := l.dial().send("GET / HTTP/1.1\r\nHost: a\r\n\r\n")

@@ -9,6 +9,7 @@ import (
 )
 
 func TestOneClientCannotKeepAllPlacesOfABackend(t *testing.T) {
+	t.Parallel()
 	upload := "POST /slow HTTP/1.1\r\nHost: a\r\nX-Forwarded-For: 192.0.2.1\r\nContent-Length: 9\r\n\r\nx"
 	for name, c := range map[string]struct{ limits, request string }{
 		"stalled uploads": {"per_backend: 4, wait: 5s", upload},

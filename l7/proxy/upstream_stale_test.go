@@ -22,7 +22,7 @@ func (l *lab) awaitConnections(t *testing.T, n int) {
 // startBlockingServer starts an HTTP/1 and HTTP/2 server that reports each request for a
 // path, and responds to it after the release.
 func startBlockingServer(t *testing.T, path string, reached chan<- bool, release <-chan bool) (net.Listener, string) {
-	ln, err := net.Listen("tcp", "127.0.0.1:0")
+	ln, err := net.Listen("tcp", closedPort(t))
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -68,6 +68,7 @@ func TestConnectionsToABackendOutOfServiceCloseWhenTheyAreIdle(t *testing.T) {
 }
 
 func TestABackendThatStoppedListeningGetsNoMoreRequests(t *testing.T) {
+	t.Parallel()
 	reached, release := make(chan bool), make(chan bool)
 	ln, addr := startBlockingServer(t, "/", reached, release)
 	l := startLab(t, labOptions{}, routed("retry: { attempts: 1 }", addr))

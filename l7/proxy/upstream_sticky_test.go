@@ -46,6 +46,7 @@ func setCookies(r response) []string {
 }
 
 func TestClientsStayOnTheirBackend(t *testing.T) {
+	t.Parallel()
 	origins, served := startCountingOrigins(t, 4)
 	l := startLab(t, labOptions{threads: 2}, poolWith("sticky: edge", origins...))
 	for range 20 {
@@ -65,6 +66,7 @@ func TestClientsStayOnTheirBackend(t *testing.T) {
 }
 
 func TestSessionsSurviveWeightZeroAndMoveAfterADrain(t *testing.T) {
+	t.Parallel()
 	origins, _ := startCountingOrigins(t, 2)
 	l := startLab(t, labOptions{}, poolWith("sticky: edge", origins...))
 	b := l.browser()
@@ -101,6 +103,7 @@ func TestSessionsSurviveWeightZeroAndMoveAfterADrain(t *testing.T) {
 
 // Two pools with the same cookie must not take turns in replacing it.
 func TestPoolsShareASessionCookie(t *testing.T) {
+	t.Parallel()
 	origins, _ := startCountingOrigins(t, 6)
 	list := func(some []*origin) string {
 		var addrs []string
@@ -126,6 +129,7 @@ pools:
 }
 
 func TestClientsOfASplitStayInTheirPool(t *testing.T) {
+	t.Parallel()
 	origins, _ := startCountingOrigins(t, 2)
 	l := startLab(t, labOptions{}, fmt.Sprintf(`
 listeners: { web: { bind: "127.0.0.1:0" } }
@@ -146,6 +150,7 @@ pools:
 }
 
 func TestSessionsStayOnARouteWithACache(t *testing.T) {
+	t.Parallel()
 	origins, _ := startCountingOrigins(t, 4)
 	l := startLab(t, labOptions{filters: map[string]l7.Filter{"cache": cacheFilter(nil)}}, fmt.Sprintf(`
 cache: { memory: 64MiB }
@@ -165,6 +170,7 @@ pools:
 }
 
 func TestSessionCookie(t *testing.T) {
+	t.Parallel()
 	var control atomic.Value
 	control.Store("")
 	o := startOrigin(t, func(c *peer) {
@@ -206,6 +212,7 @@ func TestSessionCookie(t *testing.T) {
 
 // All nodes have the same key, so a session continues on another node.
 func TestSessionsContinueOnOtherNodes(t *testing.T) {
+	t.Parallel()
 	origins, _ := startCountingOrigins(t, 5)
 	document := poolWith("sticky: edge", origins...)
 	nodes := []*lab{startLab(t, labOptions{}, document), startLab(t, labOptions{}, document)}

@@ -34,6 +34,7 @@ func blockLoop(until func() bool) {
 }
 
 func TestTheStackOfABlockedLoopIsLogged(t *testing.T) {
+	t.Parallel()
 	log := new(lines)
 	l := startLab(t, labOptions{log: slog.New(slog.NewTextHandler(log, nil))}, pool("127.0.0.1:9"))
 	logged := func() bool { return strings.Contains(log.String(), "blockLoop") }

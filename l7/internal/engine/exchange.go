@@ -434,7 +434,7 @@ func (x *Exchange) UpstreamHead(res *l7.Response, end bool) {
 	}
 	if !end && x.mayBeEmpty(res) {
 		x.headDelayed = true
-		x.setTimer(waitFirstByte, emptyWait)
+		x.setTimer(waitFirstByte, x.Thread.EmptyWait)
 		return
 	}
 	x.responsePhases(0)

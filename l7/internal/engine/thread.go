@@ -42,7 +42,8 @@ type Thread struct {
 	sweepNext      int      // index of the next endpoint to sweep
 	sweepers       []func() // see OnSweep
 	date           httpmsg.DateCache
-	Draining       bool // the proxy drains
+	Draining       bool          // the proxy drains
+	EmptyWait      time.Duration // see emptyWait; a test on a busy host needs longer
 
 	listenerCache listenerCache
 	sample        uint         // counts requests with filters
@@ -63,7 +64,7 @@ func newThread(p *Engine, index int) (*Thread, error) {
 		return nil, err
 	}
 	t := &Thread{Engine: p, Index: index, Loop: l, H2: newThreadH2(), Scratch: make([]byte, 0, 4<<10), Dials: map[Dial]struct{}{},
-		bound: map[*ConnectionOwner][]boundConnection{}}
+		EmptyWait: emptyWait, bound: map[*ConnectionOwner][]boundConnection{}}
 	l.Set(&t.sweeper, SweepEvery, t)
 	return t, nil
 }
