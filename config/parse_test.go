@@ -4,6 +4,8 @@ import (
 	"os"
 	"strings"
 	"testing"
+
+	"github.com/cirque-lb/lb/internal/testing/testenv"
 )
 
 func TestQuickstartParses(t *testing.T) {
@@ -39,9 +41,14 @@ func TestLargeDocumentsEndSoon(t *testing.T) {
 		{"indents", indents(2000), CodeTooDeep},
 		{"one long line", "x: " + strings.Repeat("a", 8<<20), CodeUnknownKey},
 	} {
-		if _, err := Parse([]byte(c.text), Options{}); !hasCode(err, c.code) {
-			t.Errorf("%s: got %.200v, want %s", c.name, err, c.code)
-		}
+		t.Run(c.name, func(t *testing.T) {
+			if c.name == "a million keys" || c.name == "as many mappings as fit" { // 4 s each
+				testenv.NeedThorough(t, "the other large documents")
+			}
+			if _, err := Parse([]byte(c.text), Options{}); !hasCode(err, c.code) {
+				t.Errorf("got %.200v, want %s", err, c.code)
+			}
+		})
 	}
 }
 

@@ -21,6 +21,7 @@ import (
 
 	"github.com/cirque-lb/lb"
 	"github.com/cirque-lb/lb/config"
+	"github.com/cirque-lb/lb/internal/testing/testenv"
 )
 
 func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
@@ -209,7 +210,7 @@ func TestStateSurvivesAReload(t *testing.T) {
 func TestConcurrentProbesOfManyBackendsAreLimited(t *testing.T) {
 	run(t, 64, func(f *fakeBackends, m *Monitor, changes func() []Change) {
 		var targets []Target
-		for i := range 10000 {
+		for i := range testenv.Amount(10000, 1000) {
 			address := fmt.Sprintf("10.0.%d.%d:80", i/256, i%256)
 			f.set(address, 200)
 			targets = append(targets, testTarget(address))

@@ -17,6 +17,7 @@ import (
 	"github.com/cirque-lb/lb"
 	"github.com/cirque-lb/lb/internal/api"
 	"github.com/cirque-lb/lb/internal/steering"
+	"github.com/cirque-lb/lb/internal/testing/testenv"
 )
 
 // testCluster has nodes that share their results, in synthetic time. Each node has fake
@@ -342,7 +343,7 @@ func TestASuspectBackendIsProbedAtOnceAndOften(t *testing.T) {
 	})
 }
 
-var manyBackends = flag.Int("backends", 1000, "number of backends in TestManyBackends; 10000 for the numbers in docs/decisions")
+var manyBackends = flag.Int("backends", testenv.Amount(1000, 300), "number of backends in TestManyBackends; 10000 for the numbers in docs/decisions")
 
 // TestManyBackends measures the probes and records of clusters with 5 and 9 nodes, and
 // limits them.
