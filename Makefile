@@ -7,25 +7,33 @@ export CGO_ENABLED ?= 0
 # Builds and tests have the same flags, so that each package is compiled once.
 export GOFLAGS := $(GOFLAGS) -trimpath
 
+# lbd uses epoll, eBPF and namespaces. lbctl also builds for macOS: go build ./cmd/lbctl
+SYSTEM      := $(shell uname -s)
+NEEDS_LINUX  = $(if $(filter-out Linux,$(SYSTEM)),$(error lbd needs Linux, and this is $(SYSTEM); vagrant/ has virtual machines))
+
 .DEFAULT_GOAL := build
 .PHONY: run test build lab deb dist check race fuzz generate clean help e2e bench
 
 ## Use
 
 run: ## the quickstart: lbd with three demo backends; no root
+	$(NEEDS_LINUX)
 	$(GO) build -ldflags "-X main.version=$(VERSION)" -o bin/ ./cmd/lbd ./cmd/lbctl
 	$(GO) build -o bin/ ./examples/demo
 	@bin/demo
 
-# The vet of check includes the one of go test. Tests wait half of their time, so two packages run
-# per CPU, and the slowest ones begin first. On a busy machine these exceed the default time-out.
-# RAPID_CHECKS is the number of cases per property test.
+# Most tests wait for timers and other processes, so several run per CPU, and the slowest packages begin first.
+# RAPID_CHECKS is the number of cases per property test. make check runs vet, and compiles the packages without tests.
 SLOWEST = ./cmd/lbd/app ./l7/proxy ./cmd/lbd/internal/supervisor ./cmd/lbd/internal/acme ./cmd/lbctl ./l4 ./docs
+TESTED  = $$($(GO) list -f '{{if or .TestGoFiles .XTestGoFiles}}{{.ImportPath}}{{end}}' ./...)
 test: export RAPID_CHECKS ?= $(if $(LBD_TEST_THOROUGH),100,25)
-test: check ## all tests; as root also those of packets; LBD_TEST_THOROUGH=1 runs longer; SKIPS=file fails on other skips
-	$(GO) run ./internal/testreport $(if $(SKIPS),-skips $(SKIPS)) $(GO) test -json -vet=off -timeout 30m -p $$((2 * $$(nproc))) $(SLOWEST) ./...
+test: export LBD_TEST_BIN = $(CURDIR)/bin
+test: build ## all tests; as root also those of packets; LBD_TEST_THOROUGH=1 runs longer; ARGS=-count=1 ignores earlier results
+	packages=$(TESTED) && $(GO) run ./internal/testreport $(if $(SKIPS),-skips $(SKIPS)) \
+	  $(GO) test -json -vet=off -timeout 30m -p $$((4 + $$(nproc))) -parallel 8 $(ARGS) $(SLOWEST) $$packages
 
 build: ## bin/lbd, bin/lbctl, and bin/lbd-store for clusters
+	$(NEEDS_LINUX)
 	$(GO) build -ldflags "-X main.version=$(VERSION)" -o bin/ ./cmd/lbd ./cmd/lbctl ./cmd/lbd-store
 
 lab: build ## as root: a scripted tour of a cluster in network namespaces; KEEP=1 keeps it, SMOKE=1 is short
@@ -42,13 +50,13 @@ dist: ## all packages, archives and images in dist/, with checksums; KEY=file si
 ## Develop
 
 # errcheck omits tests and suites: their clients and backends find a failed write by the missing response.
-check: ## go.mod, vet, staticcheck, errcheck, gofmt, and the rules of test/repo, such as 140 columns
+check: ## go.mod, vet, staticcheck, errcheck, gofmt, and the build of lbctl for macOS
 	$(GO) mod tidy -diff
 	$(GO) vet ./...
 	$(GO) tool staticcheck ./...
 	$(GO) tool errcheck -ignoretests -ignoregenerated -exclude test/repo/errcheck.txt $$($(GO) list ./... | grep -Ev '/(bench|test|testing)/')
 	@out=$$(gofmt -l $$(git ls-files '*.go')); [ -z "$$out" ] || { echo "gofmt wants to change:"; echo "$$out"; exit 1; }
-	$(GO) test -vet=off ./test/repo
+	GOOS=darwin GOARCH=arm64 $(GO) build -o /dev/null ./cmd/lbctl
 
 PACKAGES ?= ./...
 race: ## the tests of PACKAGES (all) with the race detector; needs gcc
