@@ -85,12 +85,13 @@ type FilterSpec struct {
 	Name string
 	Node Node // the value under the name
 
-	place   Node       // of the name
-	checked bool       // by Options.Filters
-	files   []fileName // that the settings name; known after the check
-	pools   []string   // that the settings name; known after the check
-	role    Role       // known after the check
-	texts              // known after the check
+	place    Node           // of the name
+	checked  bool           // by Options.Filters
+	files    []fileName     // that the settings name; known after the check
+	pools    []string       // that the settings name; known after the check
+	role     Role           // known after the check
+	reserved ReservedFields // known after the check
+	texts                   // known after the check
 }
 
 // RouteTimeout bounds the phases of a request.

@@ -35,18 +35,15 @@ func (f *FilterSpec) Files() (names []string, known bool) {
 	return names, f.checked
 }
 
-// Pools returns the names of the pools in the filter's settings, if Options.Filters checked
-// them.
-func (f *FilterSpec) Pools() []string { return f.pools }
-
 // uses collects the references of one filter's settings. The settings are read through a
 // copy of the document that points here.
 type uses struct {
-	path   string // filters.NAME, where suggestions for its settings are
-	files  []fileName
-	pools  []Node
-	fields []fieldUse
-	role   Role
+	path     string // filters.NAME, where suggestions for its settings are
+	files    []fileName
+	pools    []Node
+	fields   []fieldUse
+	role     Role
+	reserved ReservedFields
 	texts
 	contents map[string][]byte // nil: not read yet
 	settings *reflect.Type     // not nil: Decode only notes the type here
@@ -94,6 +91,28 @@ func (n Node) Declare(r Role) {
 
 // Role returns the roles that the filter has declared. It has none if Options.Filters was nil.
 func (f *FilterSpec) Role() Role { return f.role }
+
+// ReservedFields names the request headers that filters set, and that the proxy therefore removes before routing.
+type ReservedFields struct {
+	Identity  []string // no peer may send them
+	FromProxy []string // only trusted proxies may
+}
+
+// Reserve declares the reserved headers of the filter to which the node belongs.
+func (n Node) Reserve(r ReservedFields) {
+	if n.doc != nil && n.doc.uses != nil {
+		n.doc.uses.reserved = r
+	}
+}
+
+// Reserved returns the headers that any filter has declared, some more than once. There are none if Options.Filters was nil.
+func (c *Config) Reserved() (all ReservedFields) {
+	for f := range c.allFilters {
+		all.Identity = append(all.Identity, f.reserved.Identity...)
+		all.FromProxy = append(all.FromProxy, f.reserved.FromProxy...)
+	}
+	return all
+}
 
 func isCache(f FilterSpec) bool { return f.role.Has(Caches) }
 

@@ -31,8 +31,13 @@ type Filter struct {
 
 	// Identity names request fields that backends trust because this filter sets them, such
 	// as the user's name. The proxy removes them from the requests and trailers of clients
-	// before the Request phases, on every route to a backend of this filter's route.
+	// before routing, on all listeners and routes. Authorization has the client's credentials, so conditions and the
+	// filters of other routes still read it; their backends get it only behind a filter with ChecksAuthorization.
 	Identity []string
+
+	// ProxyFields names request fields in which this filter describes the client's connection. The proxy treats them
+	// as X-Real-IP: it removes them as those of Identity, except from the heads that trusted proxies send.
+	ProxyFields []string
 
 	// ChecksAuthorization declares that the filter passes a request only after it has verified or
 	// replaced its Authorization field. So the field reaches the filter even if Identity names it.
@@ -213,6 +218,7 @@ func Check(filters map[string]Builder) map[string]func(config.Node) error {
 		checks[name] = func(n config.Node) error {
 			f, err := build(n)
 			n.Declare(f.Role())
+			n.Reserve(config.ReservedFields{Identity: f.Identity, FromProxy: f.ProxyFields})
 			return err
 		}
 	}

@@ -204,7 +204,7 @@ func (s *Session) named(v placeholder.Value, isKey bool) (first string, err erro
 				add(value)
 			}
 		}
-	case !s.isForged(v.Name):
+	default:
 		for i := range r.Header {
 			if httpfield.EqualFold(r.Header[i].Name, v.Name) {
 				add(r.Header[i].Value)
@@ -224,12 +224,6 @@ func hidesParameter(pair, name string) bool {
 		}
 	}
 	return false
-}
-
-// isForged reports whether a field is one that only proxies may send, and the client is none. A copy under another
-// name would pass it to the backend.
-func (s *Session) isForged(name string) bool {
-	return (httpfield.IsForwarded(name) || httpfield.IsFromProxy(name)) && !s.Trusted() && (s.Route == nil || !s.Route.SetsIdentity(name))
 }
 
 // pathMatch is the last match of a pattern of the route. Package regexp allocates its indices, so all groups share it.

@@ -2,11 +2,9 @@ package l7
 
 import (
 	"regexp"
-	"slices"
 
 	"github.com/cirque-lb/lb"
 	"github.com/cirque-lb/lb/config"
-	"github.com/cirque-lb/lb/l7/internal/httpfield"
 )
 
 // Route is a route of a configuration. For a request that matches none, the filters of its listener get one without a name.
@@ -15,13 +13,6 @@ type Route struct {
 	Name   string // "route:LINE" or "route:FILE:LINE" in logs and metrics
 
 	Patterns []*regexp.Regexp // those among its paths
-	Identity []string         // fields that the proxy removes from the requests of clients, see Filter.Identity
-}
-
-// SetsIdentity reports whether a filter has set this field of a request. The proxy has removed
-// the one of the client before.
-func (r *Route) SetsIdentity(name string) bool {
-	return slices.ContainsFunc(r.Identity, func(field string) bool { return httpfield.MatchesCGI(name, field) })
 }
 
 // Pool is a pool of a configuration, with its backends. Filters must not change it.

@@ -6,9 +6,6 @@ type Subrequest struct {
 	Pool *Pool
 	// Request has no body. It may share memory with the client's request.
 	Request *Request
-	// Trusted has fields that the proxy removes from the requests of clients, such as
-	// X-Forwarded-Uri. It adds these after the removal.
-	Trusted Header
 	// More repeats the Subrequest phase if the Answer phase lets the request continue. The filter
 	// bounds the number of repetitions.
 	More bool

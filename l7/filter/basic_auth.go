@@ -25,7 +25,7 @@ type basicAuthSettings struct {
 	// File with more users, one `name:hash` per line, as `htpasswd` writes it.
 	File config.File `yaml:"file"`
 	// Request header that carries the user name to the backend. Clients cannot set it on
-	// any route to the same backends. Default: none.
+	// any route. Default: none.
 	Header string `yaml:"header"`
 }
 

@@ -47,7 +47,7 @@ pools: { app: { backends: [%q] }, again: { backends: [%q] }, other: { backends: 
 			"/same-pool":    "X-Mine=1",
 			"/same-address": "X-Mine=1",
 			"/mirrored":     "X-Mine=1",
-			"/other":        "X-Mine=1 X-User=root",
+			"/other":        "X-Mine=1",
 		} {
 			for _, forged := range []string{"X-User", "x_user", "X.User", "x!uSER", "trailer"} {
 				req, _ := http.NewRequest("POST", p.URL+path, strings.NewReader("body"))
@@ -62,7 +62,7 @@ pools: { app: { backends: [%q] }, again: { backends: [%q] }, other: { backends: 
 					t.Fatal(err)
 				}
 				res.Body.Close()
-				if fields := <-got; fields != want && !(path == "/other" && forged != "X-User") {
+				if fields := <-got; fields != want {
 					t.Errorf("http2 %v, %s with %s: the backend got %s, want %s", version, path, forged, fields, want)
 				}
 			}

@@ -22,7 +22,7 @@ type forwardAuthSettings struct {
 	// other response is sent to the client. It can have a query and placeholders: `/auth?scope={header.x-scope}`.
 	Path string `yaml:"path" need:"true"`
 	// Response headers of the gateway that the request gets, such as the name of the user. Clients
-	// cannot set them on any route to the same backends. With `authorization`, the gateway gets the
+	// cannot set them on any route. With `authorization`, the gateway gets the
 	// client's value and the backend the gateway's.
 	Copy []string `yaml:"copy" range:"0..64"`
 	// Time for which a 2xx also applies to equal requests. They have the same method, URL, client
@@ -158,10 +158,8 @@ func (g *gateway) nextReading(s *l7.Session, q *question) (*l7.Subrequest, error
 	}
 	r.Method, r.Host, r.Target, r.Upgrade, r.Length = "GET", s.Host(), asked, "", 0
 	r.Header = slices.DeleteFunc(slices.Clone(r.Header), func(f l7.Field) bool { return isListed(notForwarded, f) })
-	replaceFields(&r.Header, otherURLs, nil)
-	return &l7.Subrequest{Pool: s.PoolNamed(string(g.settings.Pool)), Request: &r, More: q.allowed+1 < len(q.paths), Trusted: l7.Header{
-		{Name: "X-Forwarded-Method", Value: s.Request.Method}, {Name: "X-Forwarded-Uri", Value: uri},
-	}}, nil
+	replaceFields(&r.Header, otherURLs, l7.Header{{Name: "X-Forwarded-Method", Value: s.Request.Method}, {Name: "X-Forwarded-Uri", Value: uri}})
+	return &l7.Subrequest{Pool: s.PoolNamed(string(g.settings.Pool)), Request: &r, More: q.allowed+1 < len(q.paths)}, nil
 }
 
 func (g *gateway) answer(s *l7.Session, res *l7.Response) (*l7.Response, error) {

@@ -28,7 +28,7 @@ type jwtSettings struct {
 	// Pool that serves the URL in `keys`. It needs `tls` if the URL begins with https.
 	Pool config.PoolRef `yaml:"pool"`
 	// Request headers that the backend gets, each with a claim of the token. Clients cannot set them
-	// on any route to the same backends. `realm_access.roles` names a nested claim. A list has commas
+	// on any route. `realm_access.roles` names a nested claim. A list has commas
 	// between its elements, and an object is JSON. Commas in an element, control characters and outer
 	// spaces are percent-encoded.
 	Claims map[string]string `yaml:"claims" range:"0..64"`

@@ -50,7 +50,9 @@ func Explain(c *config.Config, files map[string][]byte, r *l7.Request) (Explanat
 	}
 	s := &l7.Session{Request: r}
 	s.Attach(nil, trusted)
-	r.Header = trusted.WithoutForged(r.Client.Addr(), r.Header)
+	cleaner, reserved := trust.Cleaner{Proxies: trusted}, c.Reserved()
+	cleaner.Reserve(reserved.Identity, reserved.FromProxy)
+	r.Header = cleaner.Head(r.Client.Addr(), r.Header)
 	networks := &netlist.Files{Contents: files}
 	var rules []*route.Rule
 	for i, spec := range c.Routes {

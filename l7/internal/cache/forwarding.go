@@ -44,7 +44,7 @@ func (r *Reader) appendForwarding(key []byte) []byte {
 func (r *Reader) appendSelecting(dst []byte, f l7.Field) []byte {
 	switch s := &r.x.Session; {
 	case !httpfield.IsForwarded(f.Name) && !httpfield.IsFromProxy(f.Name) && !isURLField(f.Name):
-	case r.x.Route.SetsIdentity(f.Name): // the rules for identified users apply
+	case r.x.View.Cleaner.IsIdentity(f.Name): // the rules for identified users apply
 	case httpfield.EqualFold(f.Name, "x-forwarded-host"): // see forwardedHost
 	case httpfield.EqualFold(f.Name, "x-forwarded-proto") && f.Value == s.Scheme():
 	case isAddressField(f.Name):

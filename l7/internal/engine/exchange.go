@@ -170,12 +170,11 @@ type Exchange struct {
 	PendingMirror       *MirrorCopy   // copy for a second pool, or nil
 
 	// Internal requests and stages.
-	internal      InternalClient // the downstream, unless the kind is KindClient or KindPeer
-	causedBy      netip.Addr     // client of the parent
-	affinity      uint64
-	trustedFields l7.Header
-	Responder     Responder // nil until a stage sets it
-	attachments   []Attachment
+	internal    InternalClient // the downstream, unless the kind is KindClient or KindPeer
+	causedBy    netip.Addr     // client of the parent
+	affinity    uint64
+	Responder   Responder // nil until a stage sets it
+	attachments []Attachment
 
 	// The response.
 	timesPhases      bool   // this request's phases are measured, as a sample
@@ -227,7 +226,7 @@ type Exchange struct {
 // Begin starts the exchange for a complete, well-formed head. req and its strings must
 // stay valid until Done; end: the request has no body.
 func (x *Exchange) Begin(req *l7.Request, end bool) {
-	x.register(req, x.Thread.Engine.View.Load())
+	x.receive(req)
 	if x.View.Config.Trace != nil {
 		x.beginTrace()
 	}
@@ -302,7 +301,7 @@ func (x *Exchange) useChain(c *Chain) {
 // logged as others are.
 func (x *Exchange) Reject(req *l7.Request, e *l7.Error) {
 	if x.Session.Request == nil {
-		x.register(req, x.Thread.Engine.View.Load())
+		x.receive(req)
 		x.failUnrouted(e)
 		return
 	}
@@ -315,7 +314,7 @@ func (x *Exchange) Reject(req *l7.Request, e *l7.Error) {
 
 // RejectSilently counts and logs a malformed request and sends no response.
 func (x *Exchange) RejectSilently(req *l7.Request, e *l7.Error) {
-	x.register(req, x.Thread.Engine.View.Load())
+	x.receive(req)
 	x.Finish(e)
 }
 
@@ -338,7 +337,7 @@ func (x *Exchange) RequestTrailers(h l7.Header) {
 	if x.Finished || x.deferEvent(deferredEvent{kind: eventRequestTrailers, header: h}) {
 		return
 	}
-	x.filterRequestBody(nil, true, x.withoutForgedTrailers(h))
+	x.filterRequestBody(nil, true, x.cleanTrailers(h))
 }
 
 // ClientGone ends the exchange because its client connection ended with err.

@@ -40,7 +40,6 @@ type Internal struct {
 	Deadline time.Duration // loop time
 
 	timeout  *config.RouteTimeout // replaces that of the route; may be nil
-	trusted  l7.Header            // see Subrequest.Trusted
 	body     []byte
 	trailers l7.Header
 }
@@ -77,7 +76,7 @@ func (t *Thread) Start(d InternalClient, r *Internal) {
 	}
 	x.SetPool(r.Pool)
 	x.kind, x.internal, x.Deadline, x.causedBy = r.Kind, d, r.Deadline, r.Parent.client
-	x.Parsed, x.affinity, x.PendingMirror, x.trustedFields = r.Parsed, r.Affinity, r.Mirror, r.trusted
+	x.Parsed, x.affinity, x.PendingMirror = r.Parsed, r.Affinity, r.Mirror
 	x.RequestComplete, x.bufferFromStart, x.trailers = true, true, r.trailers
 	if len(r.body) > 0 {
 		x.requestBuffer, x.BytesIn = t.Loop.Append(nil, r.body), int64(len(r.body))

@@ -60,7 +60,7 @@ func (t *Thread) callFetched(f *Filter, then func(*l7.Response, error) error, re
 func (x *Exchange) startSubrequest(s *l7.Subrequest, deadline time.Duration, a *answer) {
 	x.Thread.Start(a, &Internal{
 		Kind: KindSubrequest, Request: s.Request, Route: x.Route, Pool: x.View.poolOf(s.Pool), Parent: x.AsParent(),
-		Deadline: deadline, trusted: s.Trusted, timeout: &x.Timeout,
+		Deadline: deadline, timeout: &x.Timeout,
 	})
 }
 

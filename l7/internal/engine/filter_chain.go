@@ -2,6 +2,7 @@ package engine
 
 import (
 	"github.com/cirque-lb/lb/l7"
+	"github.com/cirque-lb/lb/l7/internal/httpfield"
 	"github.com/cirque-lb/lb/l7/internal/tally"
 )
 
@@ -27,6 +28,7 @@ type Chain struct {
 	blockingIn, blockingOut bool // a RequestBody or ResponseBody phase blocks
 	changesIn, changesOut   bool // a phase may change the head of the request or response
 	checksAuthorization     bool // see l7.Filter
+	setsAuthorization       bool // the Identity of a filter names it
 }
 
 // Filters returns the filters of the request.
@@ -43,6 +45,9 @@ func NewChain(filters []Filter) Chain {
 			c.changesOut = c.changesOut || f.Response != nil || f.ResponseBody != nil || f.RetryStatus != nil
 		}
 		c.checksAuthorization = c.checksAuthorization || f.ChecksAuthorization
+		for _, name := range f.Identity {
+			c.setsAuthorization = c.setsAuthorization || httpfield.EqualFold(name, "authorization")
+		}
 		c.blockingIn = c.blockingIn || f.Blocking && f.RequestBody != nil
 		c.blockingOut = c.blockingOut || f.Blocking && f.ResponseBody != nil
 		c.request = addIf(c.request, i, f.Request != nil || f.Subrequest != nil || f.Stage != nil || f.MaxBody > 0 || f.ReadBody > 0)

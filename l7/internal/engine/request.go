@@ -4,12 +4,36 @@ import (
 	"net/netip"
 
 	"github.com/cirque-lb/lb/l7"
-	"github.com/cirque-lb/lb/l7/internal/httpfield"
 	"github.com/cirque-lb/lb/l7/internal/httpmsg"
 )
 
+// receive registers and cleans a request from a connection. Conditions, filters, placeholders, the cache, the log and
+// backends all read the result. The parsers have removed the hop-by-hop fields.
+func (x *Exchange) receive(req *l7.Request) {
+	x.register(req, x.Thread.Engine.View.Load())
+	if x.kind != KindPeer { // the other node has cleaned it, and its filters have set their fields
+		req.Header = x.View.Cleaner.Head(req.Client.Addr(), req.Header)
+	}
+}
+
+// cleanTrailers removes the fields that the client cannot set in the head, in place. Some backends merge both.
+func (x *Exchange) cleanTrailers(h l7.Header) l7.Header {
+	return x.View.Cleaner.Trailers(h)
+}
+
+// configuredChain returns all filters of the listener and the route. After a handover, x.chain lacks some of them.
+func (x *Exchange) configuredChain() *Chain {
+	if x.Route == nil || x.kind != KindClient {
+		return &noChain
+	}
+	if l := x.View.Listeners[x.Session.Request.Listener]; l != nil && l.Common != nil && len(x.Route.Chain.Filters) == 0 {
+		return l.Common.Unrouted.Chain
+	}
+	return x.Route.Chain
+}
+
 // BuildUpstreamRequest sets the head that the backend gets. It rebuilds the fields that
-// describe the client and its connection, because a client can send any value in them.
+// describe the client and its connection.
 func (x *Exchange) BuildUpstreamRequest() {
 	in, out := x.Session.Request, &x.UpstreamRequest
 	header := out.Header[:0]
@@ -26,36 +50,18 @@ func (x *Exchange) BuildUpstreamRequest() {
 		out.Length = -1
 	}
 	var f httpmsg.ForwardedFields
-	header = f.Separate(header, &x.Session, &x.Route.Route, x.View.Trusted)
+	header = f.Separate(header, &x.Session, &x.View.Cleaner)
+	if x.View.Cleaner.ReservesAuthorization && x.kind == KindClient {
+		if c := x.configuredChain(); !c.checksAuthorization && !c.setsAuthorization {
+			header.Del("authorization")
+		}
+	}
 	header, x.forwardedText = f.AppendTo(header, x.forwardedText, in, x.View.Config.ProxyHeaders.Forwarded)
 	if x.View.Via != nil {
 		header = append(header, l7.Field{Name: "Via", Value: x.View.Via.Of(in.Version)})
 	}
-	out.Header = append(header, x.trustedFields...)
+	out.Header = header
 }
 
 // Trusts reports whether addr is a trusted proxy.
 func (v *View) Trusts(addr netip.Addr) bool { return v.Trusted.Contains(addr) }
-
-// Backends trust some request fields because only a proxy should set them, such as the
-// name of the user or the address of the client. So the proxy removes them from the
-// requests of clients.
-
-// withoutIdentity removes the identity fields that a client sent, in place.
-func (x *Exchange) withoutIdentity(h l7.Header) l7.Header {
-	for _, name := range x.Route.Identity {
-		if !x.chain.checksAuthorization || !httpfield.EqualFold(name, "authorization") {
-			h = httpfield.Without(h, name)
-		}
-	}
-	return h
-}
-
-// withoutForgedTrailers removes the fields from a request's trailers that are removed
-// from its head. Some backends merge both.
-func (x *Exchange) withoutForgedTrailers(h l7.Header) l7.Header {
-	if x.Route != nil {
-		h = x.withoutIdentity(h)
-	}
-	return httpmsg.WithoutForgedTrailers(h, x.Session.Request, x.View.Trusted)
-}

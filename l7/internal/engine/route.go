@@ -67,9 +67,6 @@ func (x *Exchange) selectRoute(l *Listener) (*Route, error) {
 	if l == nil || l.Index == nil { // a reload has removed the listener of an open connection, or given it another protocol
 		return nil, nil
 	}
-	if req := x.Session.Request; x.View.Trusted.HasHeader() {
-		req.Header = x.View.Trusted.WithoutForged(req.Client.Addr(), req.Header)
-	}
 	if x.Authority.Name == "" {
 		x.Authority, _ = h1.ParseAuthority(x.Session.Request.HostOrLocal())
 	}
@@ -94,7 +91,9 @@ func (x *Exchange) enterRoute(r *Route, c *Common) {
 	if x.setRoute(r); c != nil {
 		x.Timeout.Inherit(&c.Unrouted.Config.Timeout)
 	}
-	x.Session.Request.Header = x.withoutIdentity(x.Session.Request.Header)
+	if x.chain.setsAuthorization && !x.chain.checksAuthorization {
+		x.Session.Request.Header.Del("authorization")
+	}
 }
 
 // join returns a route and its chain behind the filters of the listener. One of c and r may be nil.

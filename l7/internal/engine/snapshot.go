@@ -23,6 +23,7 @@ type Snapshot struct {
 	Limits     h1.Limits
 	Via        httpmsg.ViaTexts
 	Trusted    *trust.Proxies
+	Cleaner    trust.Cleaner
 	Redact     redact.Names
 	Listeners  map[string]*Listener
 	Routes     []*Route // those of Config, and then those of Common.Joined that have a cache

@@ -41,6 +41,19 @@ func MatchesCGI(field, name string) bool {
 	return true
 }
 
+// SameName reports whether two names have the same CGI variable. Unlike MatchesCGI, it is symmetric.
+func SameName(a, b string) bool {
+	if len(a) != len(b) {
+		return false
+	}
+	for i := len(a) - 1; i >= 0; i-- {
+		if cgiByte[a[i]] != cgiByte[b[i]] {
+			return false
+		}
+	}
+	return true
+}
+
 // cgiByte maps a byte of a field name to its byte in a CGI variable.
 var cgiByte = func() (t [256]byte) {
 	for i := range t {

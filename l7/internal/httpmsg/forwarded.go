@@ -7,21 +7,33 @@ import (
 
 	"github.com/cirque-lb/lb/l7"
 	"github.com/cirque-lb/lb/l7/internal/httpfield"
+	"github.com/cirque-lb/lb/l7/internal/trust"
 )
 
 // ForwardedFields has the values of X-Forwarded-For, X-Forwarded-Proto, X-Forwarded-Host
 // and Forwarded that a trusted proxy sent.
 type ForwardedFields struct {
 	client, proto, host, list string
-	reported                  netip.Addr // see SetClient
+	reported                  netip.Addr // the client, if the proxy reports it in trusted.header
 }
 
-// SetClient replaces the received addresses by the one that the proxy reports in another field. Such a proxy may pass
-// on any X-Forwarded-For of its client.
-func (f *ForwardedFields) SetClient(client netip.Addr, in *l7.Request) {
-	if f.client, f.list = "", ""; client != in.Client.Addr().Unmap() {
-		f.reported = client
+// Separate appends the fields of a cleaned request to header, except those that AppendTo rebuilds. It stores these in f.
+func (f *ForwardedFields) Separate(header l7.Header, s *l7.Session, c *trust.Cleaner) l7.Header {
+	in, trusted := s.Request, s.Trusted()
+	for i := range in.Header {
+		switch name := in.Header[i].Name; {
+		case !IsRebuiltField(name), c.IsIdentity(name):
+			header = append(header, in.Header[i])
+		case trusted:
+			f.Add(&in.Header[i])
+		}
 	}
+	if trusted && c.Proxies.HasHeader() {
+		if client := s.Client(); client != in.Client.Addr().Unmap() {
+			f.reported = client
+		}
+	}
+	return header
 }
 
 // IsRebuiltField reports whether AppendTo sets this field.

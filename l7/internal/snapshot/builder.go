@@ -70,7 +70,7 @@ func (sb *Builder) Prepare(gen uint64, cfg *config.Config, files map[string][]by
 	}
 	s.Routes = routes
 	s.Background = filters.background()
-	protectIdentities(s)
+	s.Cleaner = newCleaner(s)
 	if err := filters.joinRoutes(s); err != nil {
 		return nil, err
 	}

@@ -46,7 +46,7 @@ var noFilters engine.Chain
 func (b *filterBuilder) route(c *config.Route, index int) (*engine.Route, error) {
 	if index < len(b.oldRoutes) && b.isUnchanged(b.oldRoutes[index], c) {
 		r := *b.oldRoutes[index]
-		r.Splits, r.Identity = nil, nil
+		r.Splits = nil
 		for _, key := range r.FilterKeys {
 			b.new[key] = b.old[key]
 		}

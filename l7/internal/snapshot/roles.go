@@ -5,6 +5,7 @@ import (
 
 	"github.com/cirque-lb/lb/config"
 	"github.com/cirque-lb/lb/l7/internal/engine"
+	"github.com/cirque-lb/lb/l7/internal/trust"
 )
 
 // HasFilter reports whether a filter of any listener or route has this role.
@@ -15,4 +16,21 @@ func HasFilter(s *engine.Snapshot, role config.Role) bool {
 		}
 	}
 	return slices.ContainsFunc(s.Routes, func(r *engine.Route) bool { return r.Rule.Role.Has(role) })
+}
+
+// newCleaner reserves the fields that the filters of any listener or route set.
+func newCleaner(s *engine.Snapshot) trust.Cleaner {
+	c := trust.Cleaner{Proxies: s.Trusted}
+	reserve := func(filters []engine.Filter) {
+		for i := range filters {
+			c.Reserve(filters[i].Identity, filters[i].ProxyFields)
+		}
+	}
+	for _, l := range withCommon(s) {
+		reserve(l.Common.Unrouted.Chain.Filters)
+	}
+	for _, r := range s.Routes {
+		reserve(r.Chain.Filters)
+	}
+	return c
 }

@@ -1,11 +1,11 @@
-// Package trust decides which peers are proxies, and reads the address of the client that they report.
+// Package trust decides which peers are proxies, reads the address of the client that they report, and removes the
+// fields that a peer must not send.
 //
-// A Proxies never changes, and may be used concurrently. Start at Proxies.Client.
+// A Proxies and a complete Cleaner never change, and may be used concurrently. Start at Cleaner.Head.
 package trust
 
 import (
 	"net/netip"
-	"slices"
 	"strings"
 
 	"github.com/cirque-lb/lb/config"
@@ -67,15 +67,4 @@ func (p *Proxies) Client(peer netip.Addr, h []h1.Field) netip.Addr {
 		}
 	}
 	return addr
-}
-
-// WithoutForged removes the field Header in place, unless the peer is a proxy. It always removes the other spellings that
-// some backends read as this field, because a proxy passes them on from its clients.
-func (p *Proxies) WithoutForged(peer netip.Addr, h []h1.Field) []h1.Field {
-	if !p.HasHeader() {
-		return h
-	}
-	return slices.DeleteFunc(h, func(f h1.Field) bool {
-		return httpfield.MatchesCGI(f.Name, p.Header) && !(httpfield.EqualFold(f.Name, p.Header) && p.Contains(peer))
-	})
 }
