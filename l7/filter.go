@@ -131,6 +131,14 @@ type Filter struct {
 	// removed already, and the proxy's own fields are set.
 	Upstream func(*Session, *Request) error
 
+	// EditHeader makes the changes of the Upstream phase to a copy of the request's fields, for Session.EditedHeader.
+	// No backend is selected then. It must not block.
+	EditHeader func(*Session, *Header) error
+
+	// Overwrites reports whether the filter sets, edits or removes a request field with this name. The proxy removes
+	// such fields from the trailers, which some backends merge with the head. It runs on the loop.
+	Overwrites func(name string) bool
+
 	// Retry runs after a failed attempt if a retry is possible, and can prevent it.
 	Retry func(*Session, error) bool
 

@@ -5,6 +5,7 @@ import (
 	"crypto/tls"
 	"iter"
 	"net/netip"
+	"slices"
 	"strconv"
 	"strings"
 	"time"
@@ -57,6 +58,7 @@ type sessionProxy interface {
 	Backends(*Pool, func(*Backend, int) bool)
 	Body() ([]byte, bool)
 	SkipBody()
+	EditedHeader() (Header, error)
 	KeepPrivate()
 	Mirror(*Pool)
 	Fetch(*Subrequest, time.Duration, func(*Response, error) error)
@@ -210,6 +212,17 @@ func (s *Session) Body() (body []byte, complete bool) {
 		return nil, s.Request.Length == 0
 	}
 	return s.proxy.Body()
+}
+
+// EditedHeader returns a copy of the request's fields with the changes that the filters before this one make for the
+// backend, see Filter.EditHeader. Use it in a Request or Subrequest phase that lets another server judge the request.
+// Authorization, Cookie and the fields that report the client's address, scheme and host are unchanged, because that
+// server must judge the client and not the proxy. The error is that of a filter.
+func (s *Session) EditedHeader() (Header, error) {
+	if s.proxy == nil {
+		return slices.Clone(s.Request.Header), nil
+	}
+	return s.proxy.EditedHeader()
 }
 
 // SkipBody excludes the filter from the body of this message. After a call in the Request

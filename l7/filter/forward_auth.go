@@ -91,6 +91,7 @@ type gateway struct {
 // question is the state of a request.
 type question struct {
 	key     [32]byte  // for the cache
+	header  l7.Header // that the gateway gets
 	cookies []string  // Set-Cookie fields of a gateway that allowed the request
 	paths   []string  // readings of the path, the canonical one first
 	allowed int       // how many of them the gateway has allowed
@@ -133,12 +134,16 @@ func (g *gateway) subrequest(s *l7.Session) (*l7.Subrequest, error) {
 			return nil, err
 		}
 	}
+	if q.header, err = s.EditedHeader(); err != nil {
+		return nil, err
+	}
+	q.header = slices.DeleteFunc(q.header, func(f l7.Field) bool { return isListed(notForwarded, f) })
 	if g.settings.Cache > 0 {
 		asked, err := s.Expand(g.path)
 		if err != nil {
 			return nil, err
 		}
-		q.key = keyOf(s, asked)
+		q.key = keyOf(s, asked, q.header)
 		if known, ok := g.allowed.find(q.key, s.Start); ok {
 			replaceFields(&s.Request.Header, g.copied, known.fields)
 			return nil, nil
@@ -157,7 +162,7 @@ func (g *gateway) nextReading(s *l7.Session, q *question) (*l7.Subrequest, error
 		return nil, err
 	}
 	r.Method, r.Host, r.Target, r.Upgrade, r.Length = "GET", s.Host(), asked, "", 0
-	r.Header = slices.DeleteFunc(slices.Clone(r.Header), func(f l7.Field) bool { return isListed(notForwarded, f) })
+	r.Header = slices.Clone(q.header) // the end of the subrequest invalidates it
 	replaceFields(&r.Header, otherURLs, l7.Header{{Name: "X-Forwarded-Method", Value: s.Request.Method}, {Name: "X-Forwarded-Uri", Value: uri}})
 	return &l7.Subrequest{Pool: s.PoolNamed(string(g.settings.Pool)), Request: &r, More: q.allowed+1 < len(q.paths)}, nil
 }
@@ -206,7 +211,7 @@ func isListed(names []string, f l7.Field) bool {
 
 // keyOf returns the key of a request in the cache: a digest of the data that the gateway gets. Any
 // field can be a credential, such as X-Api-Key.
-func keyOf(s *l7.Session, asked string) [32]byte {
+func keyOf(s *l7.Session, asked string, header l7.Header) [32]byte {
 	h := sha256.New()
 	add := func(text string) {
 		h.Write([]byte(text))
@@ -215,8 +220,8 @@ func keyOf(s *l7.Session, asked string) [32]byte {
 	for _, text := range []string{asked, s.Request.Method, s.Scheme(), s.Request.Host, s.Request.Target, s.Client().String()} {
 		add(text)
 	}
-	for _, f := range s.Request.Header {
-		if !isListed(notForwarded, f) && !isListed(traceFields, f) {
+	for _, f := range header {
+		if !isListed(traceFields, f) {
 			add(strings.ToLower(f.Name) + ":" + f.Value)
 		}
 	}

@@ -10,6 +10,7 @@ import (
 	"github.com/cirque-lb/lb/config/placeholder"
 	"github.com/cirque-lb/lb/l7"
 	"github.com/cirque-lb/lb/l7/internal/glob"
+	"github.com/cirque-lb/lb/l7/internal/httpfield"
 )
 
 // Remove, edit, set and add headers of requests and responses.
@@ -28,6 +29,7 @@ type headersSettings struct {
 //
 // It removes, replaces, sets and adds, in this order. Requests are edited last, just
 // before an attempt sends them, so routes and other filters see the client's fields.
+// The exceptions are a later forward_auth, and the fields of proxyFields.
 // Setting host changes the Host field.
 func headers(n config.Node) (l7.Filter, error) {
 	var c headersSettings
@@ -44,6 +46,7 @@ func headers(n config.Node) (l7.Filter, error) {
 		return f, n.Key("response").Errorf("a response has no host")
 	}
 	if request.host != nil || !request.empty() {
+		f.EditHeader, f.Overwrites, f.ProxyFields = request.apply, overwritten(&c.Request).Matches, request.proxyFields()
 		f.Upstream = func(s *l7.Session, r *l7.Request) (err error) {
 			if request.host != nil {
 				if r.Host, err = s.Expand(request.host); err != nil {
@@ -115,6 +118,32 @@ func (c *editList) apply(s *l7.Session, h *l7.Header) error {
 		}
 	}
 	return nil
+}
+
+// overwritten returns the names of which a backend does not get the client's value.
+func overwritten(e *edits) glob.List {
+	return glob.New(slices.Concat(e.Remove, slices.Collect(maps.Keys(e.Replace)), slices.Collect(maps.Keys(e.Set))))
+}
+
+// proxyFields returns the fields that are set to the client's address or to facts of its TLS connection. One that also
+// has the value of a header is not among them: "{header.x-id|client}" accepts the client's value on purpose.
+func (c *editList) proxyFields() (names []string) {
+	for _, t := range c.set {
+		describes, copies := false, false
+		for _, v := range t.Values() {
+			switch v.Kind {
+			case placeholder.Client, placeholder.ClientPort, placeholder.TLSVersion, placeholder.TLSServerName,
+				placeholder.TLSSubject, placeholder.TLSCert, placeholder.TLSChain:
+				describes = true
+			case placeholder.Header:
+				copies = true
+			}
+		}
+		if describes && !copies && !httpfield.IsCredential(t.Use.Field) {
+			names = append(names, t.Use.Field)
+		}
+	}
+	return names
 }
 
 func compile(n config.Node, e *edits, into placeholder.Destination) (*editList, error) {

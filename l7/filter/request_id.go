@@ -8,6 +8,7 @@ import (
 
 	"github.com/cirque-lb/lb/config"
 	"github.com/cirque-lb/lb/l7"
+	"github.com/cirque-lb/lb/l7/internal/httpfield"
 )
 
 // Give each request an ID, which backends, clients and the access log see.
@@ -37,6 +38,7 @@ func requestID(n config.Node) (l7.Filter, error) {
 	return l7.Filter{
 		Name:         "request_id",
 		AddsNoRights: true,
+		Overwrites:   func(name string) bool { return httpfield.SameName(name, c.Header) },
 		Request: func(s *l7.Session) (*l7.Response, error) {
 			id := ids.Of(s)
 			id.text = s.Request.Header.Get(c.Header)

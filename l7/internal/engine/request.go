@@ -2,8 +2,10 @@ package engine
 
 import (
 	"net/netip"
+	"slices"
 
 	"github.com/cirque-lb/lb/l7"
+	"github.com/cirque-lb/lb/l7/internal/httpfield"
 	"github.com/cirque-lb/lb/l7/internal/httpmsg"
 )
 
@@ -18,7 +20,19 @@ func (x *Exchange) receive(req *l7.Request) {
 
 // cleanTrailers removes the fields that the client cannot set in the head, in place. Some backends merge both.
 func (x *Exchange) cleanTrailers(h l7.Header) l7.Header {
+	filters := x.configuredChain().Filters
+	for i := range filters {
+		if f := &filters[i]; f.Overwrites != nil {
+			h = x.withoutOverwritten(f, h)
+		}
+	}
 	return x.View.Cleaner.Trailers(h)
+}
+
+func (x *Exchange) withoutOverwritten(f *Filter, h l7.Header) l7.Header {
+	var err error
+	defer x.recoverPanic(f, "Overwrites", &err) // a panic removes all trailers
+	return slices.DeleteFunc(h, func(field l7.Field) bool { return f.Overwrites(field.Name) })
 }
 
 // configuredChain returns all filters of the listener and the route. After a handover, x.chain lacks some of them.
@@ -65,3 +79,28 @@ func (x *Exchange) BuildUpstreamRequest() {
 
 // Trusts reports whether addr is a trusted proxy.
 func (v *View) Trusts(addr netip.Addr) bool { return v.Trusted.Contains(addr) }
+
+// EditedHeader implements Session.EditedHeader.
+func (v *filterView) EditedHeader() (l7.Header, error) {
+	h := slices.Clone(v.Session.Request.Header)
+	for i := range v.currentFilter {
+		if edit := v.chain.Filters[i].EditHeader; edit != nil {
+			if err := edit(&v.Session, &h); err != nil {
+				return nil, err
+			}
+		}
+	}
+	h = slices.DeleteFunc(h, v.View.identifiesClient)
+	for _, f := range v.Session.Request.Header {
+		if v.View.identifiesClient(f) {
+			h = append(h, f)
+		}
+	}
+	return h, nil
+}
+
+// identifiesClient reports whether a field has the client's credentials, or is a source of the forwarding fields.
+func (v *View) identifiesClient(f l7.Field) bool {
+	return httpfield.IsCredential(f.Name) || httpmsg.IsRebuiltField(f.Name) ||
+		v.Trusted.HasHeader() && httpfield.EqualFold(f.Name, v.Trusted.Header)
+}

@@ -84,6 +84,11 @@ func IsForwarded(name string) bool {
 		len(name) > len(family) && LowerByte(name[0]) == 'x' && MatchesCGI(name[:len(family)], family)
 }
 
+// IsCredential reports whether a field is Authorization or Cookie.
+func IsCredential(name string) bool {
+	return EqualFold(name, "authorization") || EqualFold(name, "cookie")
+}
+
 // IsPlainName reports whether hyphens are the only punctuation in a name. A trusted proxy
 // sets only such fields, and may forward a client's X_Forwarded_For.
 func IsPlainName(name string) bool {
