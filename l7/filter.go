@@ -15,7 +15,8 @@ import (
 // Phases run on the event loop and must not block unless Blocking is set. One Filter serves
 // many requests at once, on several threads. Keep the state of a single request in a Local.
 //
-// An error that a phase returns ends the request, see Error. A panic ends it with a 500.
+// An error that a phase returns ends the request, see Error. A panic ends it with a 500. A phase that changes
+// the path to one for which IsResolved is false ends it with a 400.
 type Filter struct {
 	// Name appears in logs and metrics. The default is the name in the configuration.
 	Name string

@@ -51,6 +51,13 @@ func Resolve(target string) (resolved string, ok bool) {
 	return target, true
 }
 
+// IsResolved reports whether a path begins with a slash, and no backend finds a dot segment, a host or a fragment in it.
+// If a filter changes the path of a request to any other, the client gets a 400.
+func IsResolved(path string) bool {
+	resolved, ok := Resolve(path)
+	return ok && resolved == path && strings.HasPrefix(path, "/") && !strings.Contains(path, "#")
+}
+
 // Readings returns the canonical path of a target, and then the other canonical paths that some
 // backends read in it, such as /a/b for /a;x/b and /a%2Fb. It fails if they exceed 16 KiB.
 func Readings(target string) ([]string, error) {

@@ -2,11 +2,9 @@ package filter
 
 import (
 	"cmp"
-	"errors"
 	"regexp"
 	"strings"
 
-	"github.com/cirque-lb/lb"
 	"github.com/cirque-lb/lb/config"
 	"github.com/cirque-lb/lb/config/placeholder"
 	"github.com/cirque-lb/lb/l7"
@@ -117,22 +115,10 @@ func (w *rewriter) upstream(s *l7.Session, r *l7.Request) (err error) {
 		return err
 	}
 	if u.newHost, u.newPath = r.Host, w.forward(u, u.path); u.newPath != u.path {
-		if w.to.Varies() && hasDotSegments(u.newPath) {
-			return errDotSegments
-		}
 		r.Target = u.newPath + r.Target[len(u.path):]
 	}
 	return w.rewriteFields(u, r)
 }
-
-// hasDotSegments reports whether a backend may find "." or ".." in a path that begins with one slash.
-func hasDotSegments(path string) bool {
-	resolved, ok := l7.Resolve(path)
-	return !ok || resolved != path
-}
-
-var errDotSegments = &l7.Error{Status: 400, Source: l7.FromClient, Reason: lb.BadRequest,
-	Err: errors.New("the rewritten path would have a dot segment")}
 
 // forward returns the backend's path for that of a client.
 func (w *rewriter) forward(u *rewritten, path string) string {

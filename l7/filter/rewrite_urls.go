@@ -136,7 +136,7 @@ func (w *rewriter) forBackend(u *rewritten, text string) (_ string, ok bool) {
 	}
 	if u.newPath != u.path {
 		resolved, clear := l7.Resolve(url.path)
-		if url.path = w.forward(u, resolved); !ok || !clear || url.path == resolved {
+		if url.path = w.forward(u, resolved); !ok || !clear || url.path == resolved || !l7.IsResolved(url.path) {
 			return text, false
 		}
 	}

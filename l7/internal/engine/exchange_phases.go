@@ -299,6 +299,7 @@ func (x *Exchange) logPhases(k int) {
 
 func (x *Exchange) callRequest(f *Filter) (res *l7.Response, err error) {
 	defer x.recoverPanic(f, "Request", &err)
+	defer x.checkRequestPath(x.Session.Request.Target, &err)
 	if x.timesPhases {
 		defer f.Times.Record(tally.PhaseRequest, time.Now())
 	}
@@ -318,6 +319,7 @@ func (x *Exchange) callInline(f *Filter) (inline bool) {
 
 func (x *Exchange) callPick(f *Filter) (b *l7.Backend, err error) {
 	defer x.recoverPanic(f, "Pick", &err)
+	defer x.checkRequestPath(x.Session.Request.Target, &err)
 	if x.timesPhases {
 		defer f.Times.Record(tally.PhasePick, time.Now())
 	}
@@ -326,6 +328,8 @@ func (x *Exchange) callPick(f *Filter) (b *l7.Backend, err error) {
 
 func (x *Exchange) callUpstream(f *Filter) (err error) {
 	defer x.recoverPanic(f, "Upstream", &err)
+	defer checkPath(&x.UpstreamRequest, x.UpstreamRequest.Target, &err)
+	defer x.checkRequestPath(x.Session.Request.Target, &err)
 	if x.timesPhases {
 		defer f.Times.Record(tally.PhaseUpstream, time.Now())
 	}
@@ -338,13 +342,19 @@ func (x *Exchange) callRetry(f *Filter, e *l7.Error) (allowed bool) {
 	if x.timesPhases {
 		defer f.Times.Record(tally.PhaseRetry, time.Now())
 	}
-	return f.Retry(&x.Session, e)
+	target := x.Session.Request.Target
+	allowed = f.Retry(&x.Session, e)
+	x.checkRequestPath(target, &err)
+	return allowed && err == nil
 }
 
 func (x *Exchange) callRetryStatus(f *Filter, res *l7.Response) (again bool) {
 	var err error
 	defer x.recoverPanic(f, "RetryStatus", &err) // the client then gets the response
-	return f.RetryStatus(&x.Session, res)
+	target := x.Session.Request.Target
+	again = f.RetryStatus(&x.Session, res)
+	x.checkRequestPath(target, &err)
+	return again && err == nil
 }
 
 func (x *Exchange) callResponse(f *Filter) (err error) {
@@ -361,6 +371,7 @@ func (x *Exchange) callBody(i int, which tally.Phase, body func(*l7.Session, []b
 		name = "ResponseBody"
 	}
 	defer x.recoverPanic(f, name, &err)
+	defer x.checkRequestPath(x.Session.Request.Target, &err)
 	if x.timesPhases {
 		defer f.Times.Record(which, time.Now())
 	}

@@ -124,11 +124,16 @@ func (a *answer) Done() {
 
 func (x *Exchange) callSubrequest(f *Filter) (s *l7.Subrequest, err error) {
 	defer x.recoverPanic(f, "Subrequest", &err)
-	return f.Subrequest(&x.Session)
+	defer x.checkRequestPath(x.Session.Request.Target, &err)
+	if s, err = f.Subrequest(&x.Session); s != nil {
+		checkPath(s.Request, x.Session.Request.Target, &err)
+	}
+	return s, err
 }
 
 func (x *Exchange) callAnswer(f *Filter, res *l7.Response) (own *l7.Response, err error) {
 	defer x.recoverPanic(f, "Answer", &err)
+	defer x.checkRequestPath(x.Session.Request.Target, &err)
 	return f.Answer(&x.Session, res)
 }
 

@@ -80,6 +80,7 @@ func (x *Exchange) Await(d time.Duration) {
 func (x *Exchange) Call(phase string, f func() error) *l7.Error {
 	err := func() (err error) {
 		defer x.recoverPanic(&x.chain.Filters[x.currentFilter], phase, &err)
+		defer x.checkRequestPath(x.Session.Request.Target, &err)
 		return f()
 	}()
 	if err != nil {
