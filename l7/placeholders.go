@@ -177,53 +177,38 @@ func (s *Session) pathFor(into placeholder.Destination) string {
 	return path
 }
 
-// named returns the first value of a header, parameter or cookie. For a key, all values must be equal: some backends
-// read the last one, so a client could get a new limit with each first one.
+// named returns the first value of a header, parameter or cookie. For a key, all backends must read that value: some read
+// the last one, or other spellings of the name, so a client could get a new limit with each first one.
 func (s *Session) named(v placeholder.Value, isKey bool) (first string, err error) {
-	found := false
-	add := func(value string) {
-		if !found {
+	r, part, found := s.Request, httpfield.InHeader, false
+	switch v.Kind {
+	case placeholder.Parameter:
+		part = httpfield.InQuery
+	case placeholder.Cookie:
+		part = httpfield.InCookie
+	}
+	count := 0
+	part.Values(r.Header, r.Target, v.Name, func(value string, exact bool) {
+		if count++; exact && !found {
 			first, found = value, true
-		} else if isKey && value != first {
-			err = fmt.Errorf("the request has different values of %s: the key and the backend could read different ones", v)
 		}
+	})
+	if !isKey {
+		return first, nil
 	}
-	switch r := s.Request; {
-	case v.Kind == placeholder.Parameter:
-		for pair := range strings.SplitSeq(r.Query(), "&") {
-			if name, value, _ := strings.Cut(pair, "="); placeholder.IsParameter(name, v.Name) {
-				add(value)
-			}
-			if isKey && hidesParameter(pair, v.Name) {
-				err = fmt.Errorf("the request has %s after a semicolon, where only some backends read it", v)
-			}
-		}
-	case v.Kind == placeholder.Cookie:
-		for name, value := range httpfield.Cookies(r.Header) {
-			if name == v.Name {
-				add(value)
-			}
-		}
-	default:
-		for i := range r.Header {
-			if httpfield.EqualFold(r.Header[i].Name, v.Name) {
-				add(r.Header[i].Value)
-			}
-		}
+	want, differs := first, count > 0 && !found
+	compare := func(value string, _ bool) { differs = differs || value != want }
+	if count > 1 {
+		part.Values(r.Header, r.Target, v.Name, compare)
 	}
-	return first, err
-}
-
-// hidesParameter reports whether a pair of a query has a further one with this name, for backends that split at ";".
-func hidesParameter(pair, name string) bool {
-	_, rest, _ := strings.Cut(pair, ";")
-	for rest != "" {
-		pair, rest, _ = strings.Cut(rest, ";")
-		if encoded, _, _ := strings.Cut(pair, "="); placeholder.IsParameter(encoded, name) {
-			return true
-		}
+	if part == httpfield.InQuery && strings.Contains(r.Query(), ";") {
+		want, _, _ = strings.Cut(first, ";")
+		httpfield.InQueryWithSemicolons.Values(r.Header, r.Target, v.Name, compare)
 	}
-	return false
+	if differs {
+		return "", fmt.Errorf("the request has different values of %s for different backends, so the key could have the wrong one", v)
+	}
+	return first, nil
 }
 
 // pathMatch is the last match of a pattern of the route. Package regexp allocates its indices, so all groups share it.

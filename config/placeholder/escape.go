@@ -3,6 +3,8 @@ package placeholder
 import (
 	"slices"
 	"strings"
+
+	"github.com/cirque-lb/lb/internal/urlquery"
 )
 
 // byteSet has the bytes that a destination takes unchanged.
@@ -46,11 +48,12 @@ func (t *Template) Append(dst []byte, p *Part, kind Kind, text string) []byte {
 		}
 	}
 	dst = append(dst, text[:plain]...)
-	for i := plain; i < len(text); i++ {
-		c := text[i]
-		if kind == Parameter {
-			c, i = decode(text, i)
+	for text = text[plain:]; text != ""; {
+		c, size := text[0], 1
+		if kind == Parameter || kind == Cookie && t.Use.Into == Key && c == '%' { // PHP and Express decode cookies
+			c, size = urlquery.FirstByte(text)
 		}
+		text = text[size:]
 		switch {
 		case kept != nil && !kept[c]:
 			dst = append(dst, '%', hex[c>>4], hex[c&15])
@@ -97,36 +100,4 @@ func (p *Part) copiesCookies() bool {
 
 func isCookieField(name string) bool {
 	return (len(name) == 6 || len(name) == 10) && (strings.EqualFold(name, "cookie") || strings.EqualFold(name, "set-cookie"))
-}
-
-// decode returns the byte that begins at an index of a query, and the index at which it ends.
-func decode(query string, i int) (c byte, end int) {
-	switch c = query[i]; {
-	case c == '+':
-		return ' ', i
-	case c == '%' && i+2 < len(query):
-		if high, low := hexDigit(query[i+1]), hexDigit(query[i+2]); high >= 0 && low >= 0 {
-			return byte(high<<4 | low), i + 2
-		}
-	}
-	return c, i
-}
-
-func hexDigit(c byte) int {
-	if 'A' <= c && c <= 'F' {
-		c |= 0x20
-	}
-	return strings.IndexByte("0123456789abcdef", c)
-}
-
-// IsParameter reports whether the name of a parameter, as a query has it, decodes to name.
-func IsParameter(encoded, name string) bool {
-	for i := 0; i < len(encoded); i++ {
-		var c byte
-		if c, i = decode(encoded, i); name == "" || c != name[0] {
-			return false
-		}
-		name = name[1:]
-	}
-	return name == ""
 }

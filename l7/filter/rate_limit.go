@@ -233,6 +233,9 @@ func newValueKey(count *l7.Counts, v placeholder.Value) valueKey {
 		case v.Kind == placeholder.Header:
 			key, err := field.of(s)
 			return key, true, err
+		case v.Kind == placeholder.Parameter:
+			text, _, _ = strings.Cut(text, ";") // for some backends the value ends there
+			return field.ofToken(text), true, nil
 		default:
 			return field.ofToken(text), true, nil
 		}

@@ -10,7 +10,7 @@ import (
 	"github.com/cirque-lb/lb/l7"
 	"github.com/cirque-lb/lb/l7/internal/cache"
 	"github.com/cirque-lb/lb/l7/internal/cachestore"
-	"github.com/cirque-lb/lb/l7/internal/httpmsg"
+	"github.com/cirque-lb/lb/l7/internal/httpfield"
 )
 
 // scripted is a backend that responds with the texts in turn, and reports the heads of the
@@ -386,7 +386,7 @@ func TestAFilterThatIdentifiesTheUserMakesResponsesPersonal(t *testing.T) {
 		}
 	})
 	login := l7.Filter{Identity: []string{"x-user"}, Request: func(s *l7.Session) (*l7.Response, error) {
-		s.Request.Header.Set("X-User", httpmsg.Cookie(s.Request.Header, "user"))
+		s.Request.Header.Set("X-User", httpfield.FirstCookie(s.Request.Header, "user"))
 		return nil, nil
 	}}
 	l := cached(t, labOptions{filters: map[string]l7.Filter{"login": login}}, []string{"login", "cache"}, o.addr)

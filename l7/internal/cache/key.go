@@ -4,7 +4,6 @@ import (
 	"crypto/sha256"
 	"encoding/hex"
 	"fmt"
-	"net/url"
 	"slices"
 	"strconv"
 	"strings"
@@ -12,11 +11,11 @@ import (
 	"unsafe"
 
 	"github.com/cirque-lb/lb/config"
+	"github.com/cirque-lb/lb/internal/urlquery"
 	"github.com/cirque-lb/lb/l7"
 	"github.com/cirque-lb/lb/l7/h1"
 	"github.com/cirque-lb/lb/l7/internal/cachestore"
 	"github.com/cirque-lb/lb/l7/internal/certs"
-	"github.com/cirque-lb/lb/l7/internal/httpcache"
 	"github.com/cirque-lb/lb/l7/internal/httpfield"
 	"github.com/cirque-lb/lb/l7/internal/urlpath"
 )
@@ -48,7 +47,7 @@ func (r *Reader) makeKey() {
 	fields := r.request.Header
 	for _, name := range r.cache.settings.Headers {
 		for i := range fields {
-			if httpcache.SameName(fields[i].Name, name) {
+			if httpfield.SameName(fields[i].Name, name) {
 				r.key = append(appendKeyName(r.key, fields[i].Name), fields[i].Value...)
 			}
 		}
@@ -93,18 +92,12 @@ func isComposedField(name string) bool {
 // which one they use. If they may even differ in the values that they find, it appends the whole field.
 func appendCookie(dst []byte, fields []l7.Field, name string) []byte {
 	from := len(dst)
-	for i := range fields {
-		if !httpfield.EqualFold(fields[i].Name, "cookie") {
-			continue
+	for c := range httpfield.Cookies(fields) {
+		if isAmbiguousCookie(c.Text, name) {
+			return appendCookieFields(dst[:from], fields)
 		}
-		for pair := range strings.SplitSeq(fields[i].Value, ";") {
-			pair = strings.TrimLeft(pair, " \t")
-			if isAmbiguousCookie(pair, name) {
-				return appendCookieFields(dst[:from], fields)
-			}
-			if k, _, _ := strings.Cut(pair, "="); k == name {
-				dst = append(append(dst, 0), pair...)
-			}
+		if c.Name == name {
+			dst = append(append(dst, 0), c.Text...)
 		}
 	}
 	return dst
@@ -132,18 +125,15 @@ func isAmbiguousCookie(pair, name string) bool {
 			return false
 		}
 		rest = rest[at+1:]
-		if len(rest) > len(name) && httpcache.SameName(rest[:len(name)], name) && strings.IndexByte("= \t", rest[len(name)]) >= 0 {
+		if len(rest) > len(name) && httpfield.SameName(rest[:len(name)], name) && strings.IndexByte("= \t", rest[len(name)]) >= 0 {
 			return true
 		}
 	}
 }
 
 func resemblesCookieName(text, name string) bool {
-	if decoded, err := url.QueryUnescape(text); err == nil {
-		text = decoded
-	}
-	text, _, _ = strings.Cut(text, "[") // an array, for PHP
-	return httpcache.SameName(strings.Trim(text, " \t"), name)
+	text, _, _ = strings.Cut(urlquery.Decode(text), "[") // an array, for PHP
+	return httpfield.SameName(strings.Trim(text, " \t"), name)
 }
 
 // appendURL appends the URL of a target on the request's host.
@@ -206,12 +196,11 @@ func appendWithout(dst []byte, target string, without []string) []byte {
 	}
 	dst = append(dst, path...)
 	separator := byte('?')
-	for more := true; more; {
-		var parameter string
-		parameter, query, more = strings.Cut(query, "&")
-		name, _, _ := strings.Cut(parameter, "=")
-		if strings.Contains(parameter, ";") || !slices.ContainsFunc(without, func(pattern string) bool { return fitsName(name, pattern) }) {
-			dst = append(append(dst, separator), parameter...)
+	var memory [64]byte
+	for p := range urlquery.Parameters(query, false) {
+		name := urlquery.DecodeIn(memory[:], p.Name)
+		if strings.Contains(p.Text, ";") || !slices.ContainsFunc(without, func(pattern string) bool { return fitsName(name, pattern) }) {
+			dst = append(append(dst, separator), p.Text...)
 			separator = '&'
 		}
 	}

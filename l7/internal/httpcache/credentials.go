@@ -3,6 +3,10 @@ package httpcache
 import (
 	"slices"
 	"strings"
+
+	"github.com/cirque-lb/lb/internal/urlquery"
+	"github.com/cirque-lb/lb/l7/h1"
+	"github.com/cirque-lb/lb/l7/internal/httpfield"
 )
 
 // IsPersonal reports whether the backend may recognise a user by a part of the request that is not
@@ -14,18 +18,18 @@ func (p *Policy) IsPersonal(q *Request) bool {
 	}
 	for i := range q.Fields {
 		name := q.Fields[i].Name
-		personal := namesCredential(name) || equalFold(name, "cookie") && p.hasOtherCookie(q.Fields[i].Value)
-		if personal && !slices.ContainsFunc(p.KeyFields, func(keyed string) bool { return SameName(name, keyed) }) {
+		personal := namesCredential(name) || equalFold(name, "cookie") && p.hasOtherCookie(q.Fields[i:i+1])
+		if personal && !slices.ContainsFunc(p.KeyFields, func(keyed string) bool { return httpfield.SameName(name, keyed) }) {
 			return true
 		}
 	}
 	return false
 }
 
-// hasOtherCookie reports whether the value of a Cookie field has a cookie that is not in the key.
-func (p *Policy) hasOtherCookie(list string) bool {
-	for pair := range strings.SplitSeq(list, ";") {
-		if name, _, _ := strings.Cut(pair, "="); trimSpace(pair) != "" && !slices.Contains(p.KeyCookies, trimSpace(name)) {
+// hasOtherCookie reports whether the fields have a cookie that is not in the key.
+func (p *Policy) hasOtherCookie(fields []h1.Field) bool {
+	for c := range httpfield.Cookies(fields) {
+		if c.Text != "" && !slices.Contains(p.KeyCookies, c.Name) {
 			return true
 		}
 	}
@@ -76,10 +80,9 @@ func isSigningScheme(value string) bool {
 // (Signed).
 func IsSignedTarget(target string) bool {
 	_, query, _ := strings.Cut(target, "?")
-	for query != "" {
-		var parameter string
-		parameter, query, _ = strings.Cut(query, "&")
-		if name, _, _ := strings.Cut(parameter, "="); hasSuffixFold(name, "signature") {
+	var memory [64]byte
+	for p := range urlquery.Parameters(query, false) {
+		if hasSuffixFold(urlquery.DecodeIn(memory[:], p.Name), "signature") {
 			return true
 		}
 	}

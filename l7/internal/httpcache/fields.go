@@ -5,6 +5,7 @@ import (
 	"time"
 
 	"github.com/cirque-lb/lb/l7/h1"
+	"github.com/cirque-lb/lb/l7/internal/httpfield"
 )
 
 // AppendStored appends the fields of a response that a cache stores (RFC 9111 section
@@ -163,7 +164,7 @@ func staysHere(name string, reload bool) bool {
 		return false
 	}
 	for i := range len(name) {
-		lower[i] = nameByte(name[i])
+		lower[i] = httpfield.NameByte(name[i])
 	}
 	switch string(lower[:len(name)]) {
 	case "if-none-match", "if-modified-since", "if-range", "range",

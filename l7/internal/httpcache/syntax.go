@@ -108,29 +108,6 @@ func hasSuffixFold(s, suffix string) bool {
 	return len(s) >= len(suffix) && equalFold(s[len(s)-len(suffix):], suffix)
 }
 
-// SameName reports whether some backends cannot distinguish two field names. CGI variables have an
-// underscore instead of a hyphen (RFC 3875 section 4.1.18), and with some servers instead of all
-// punctuation.
-func SameName(a, b string) bool {
-	if len(a) != len(b) {
-		return false
-	}
-	for i := range len(a) {
-		if a[i] != b[i] && nameByte(a[i]) != nameByte(b[i]) {
-			return false
-		}
-	}
-	return true
-}
-
-// nameByte returns a letter in lower case, a digit unchanged, and a hyphen for all other bytes.
-func nameByte(c byte) byte {
-	if c = lowerByte(c); 'a' <= c && c <= 'z' || '0' <= c && c <= '9' {
-		return c
-	}
-	return '-'
-}
-
 func lowerByte(c byte) byte {
 	if 'A' <= c && c <= 'Z' {
 		return c | 0x20

@@ -5,6 +5,7 @@ import (
 	"strings"
 
 	"github.com/cirque-lb/lb/l7/h1"
+	"github.com/cirque-lb/lb/l7/internal/httpfield"
 )
 
 // MaxVary is the largest number of field names on which a stored response may depend.
@@ -78,7 +79,7 @@ func AppendVariant(dst []byte, names string, fields []h1.Field) []byte {
 func appendValues(dst []byte, name string, fields []h1.Field, fold bool) []byte {
 	separator := byte('=')
 	for i := range fields {
-		if !SameName(fields[i].Name, name) {
+		if !httpfield.SameName(fields[i].Name, name) {
 			continue
 		}
 		if !equalFold(fields[i].Name, name) { // no field value contains a carriage return
@@ -119,7 +120,7 @@ func appendCodings(dst []byte, fields []h1.Field) []byte {
 	var set [maxCodings]string
 	n, present := 0, false
 	for i := range fields {
-		if !SameName(fields[i].Name, "accept-encoding") {
+		if !httpfield.SameName(fields[i].Name, "accept-encoding") {
 			continue
 		}
 		if fields[i].Name[len("accept")] != '-' {

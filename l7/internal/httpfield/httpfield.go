@@ -1,9 +1,7 @@
 package httpfield
 
 import (
-	"iter"
 	"net/netip"
-	"net/textproto"
 	"slices"
 	"strings"
 
@@ -68,6 +66,14 @@ var cgiByte = func() (t [256]byte) {
 	}
 	return t
 }()
+
+// NameByte returns the one spelling of a byte of a name: a letter in lower case, a digit, or a hyphen for all others.
+func NameByte(c byte) byte {
+	if cgiByte[c] == '_' {
+		return '-'
+	}
+	return LowerByte(c)
+}
 
 // LowerByte returns the lower case of an ASCII letter, and other bytes unchanged.
 func LowerByte(c byte) byte {
@@ -222,26 +228,4 @@ func Union(names, more []string) []string {
 		}
 	}
 	return names
-}
-
-// Cookies returns the names and values in the Cookie fields of a request, without the quotes around a value.
-func Cookies(h []h1.Field) iter.Seq2[string, string] {
-	return func(yield func(name, value string) bool) {
-		for i := range h {
-			if !EqualFold(h[i].Name, "cookie") {
-				continue
-			}
-			for list := h[i].Value; list != ""; {
-				var pair string
-				pair, list, _ = strings.Cut(list, ";")
-				name, value, _ := strings.Cut(pair, "=")
-				if value = textproto.TrimString(value); len(value) > 1 && value[0] == '"' && value[len(value)-1] == '"' {
-					value = value[1 : len(value)-1]
-				}
-				if !yield(textproto.TrimString(name), value) {
-					return
-				}
-			}
-		}
-	}
 }

@@ -62,23 +62,6 @@ func HasConnectionCredentials(h l7.Header) bool {
 	return false
 }
 
-// Cookie returns the first value of a cookie, or "".
-func Cookie(h l7.Header, name string) string {
-	for i := range h {
-		if !httpfield.EqualFold(h[i].Name, "cookie") {
-			continue
-		}
-		for list := h[i].Value; list != ""; {
-			var pair string
-			pair, list, _ = strings.Cut(list, ";")
-			if k, v, _ := strings.Cut(strings.TrimLeft(pair, " "), "="); k == name && v != "" {
-				return v
-			}
-		}
-	}
-	return ""
-}
-
 // SpoilFields overwrites h, so that tests find code that keeps it without a copy.
 func SpoilFields(h l7.Header) {
 	for i := range h {
@@ -108,7 +91,7 @@ func hashedValue(s *l7.Session, c *config.HashKey) string {
 	case c.Header != "":
 		return s.Request.Header.Get(c.Header)
 	case c.Cookie != "":
-		return Cookie(s.Request.Header, c.Cookie)
+		return httpfield.FirstCookie(s.Request.Header, c.Cookie)
 	case c.Template == nil:
 		return ""
 	}

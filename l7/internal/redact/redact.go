@@ -5,10 +5,10 @@ package redact
 
 import (
 	"slices"
-	"strconv"
 	"strings"
 	"unsafe"
 
+	"github.com/cirque-lb/lb/internal/urlquery"
 	"github.com/cirque-lb/lb/l7/internal/glob"
 )
 
@@ -45,7 +45,7 @@ func (n Names) Text(memory *[]byte, text string) string {
 	}
 	out, copied := *memory, 0
 	for name := at; at < len(text); { // name is the start of the current name; -1: within a value
-		c, size := unescape(text[at:])
+		c, size := urlquery.FirstByte(text[at:])
 		switch at += size; {
 		case c == '?' || c == '&' || c == ';' || c == '#':
 			name = at
@@ -83,21 +83,10 @@ func (n Names) isSecret(name string) bool {
 	var memory [128]byte
 	plain := memory[:0]
 	for name != "" && len(plain) < len(memory) {
-		c, size := unescape(name)
+		c, size := urlquery.FirstByte(name)
 		plain, name = append(plain, c), name[size:]
 	}
 	name = strings.TrimRight(unsafe.String(&memory[0], len(plain)), "[]")
 	open := strings.LastIndexByte(name, '[')
 	return n.list.Matches(name) || open >= 0 && n.list.Matches(name[open+1:])
 }
-
-// unescape returns the first byte of a text with percent escapes, and the length of its spelling.
-func unescape(text string) (c byte, size int) {
-	if text[0] == '%' && len(text) >= 3 && isHex(text[1]) && isHex(text[2]) {
-		n, _ := strconv.ParseUint(text[1:3], 16, 8) // both digits are valid
-		return byte(n), 3
-	}
-	return text[0], 1
-}
-
-func isHex(c byte) bool { return '0' <= c && c <= '9' || 'a' <= c|0x20 && c|0x20 <= 'f' }

@@ -3,7 +3,9 @@ package route
 import (
 	"math"
 	"slices"
+	"strings"
 
+	"github.com/cirque-lb/lb/internal/urlquery"
 	"github.com/cirque-lb/lb/l7/internal/httpfield"
 )
 
@@ -43,7 +45,7 @@ const (
 func conditionOf(kind uint64, name, value string) condition {
 	hash := kind
 	for i := range len(name) {
-		hash = (hash ^ uint64(httpfield.LowerByte(name[i]))) * 1099511628211 // as FNV-1a
+		hash = (hash ^ uint64(httpfield.NameByte(name[i]))) * 1099511628211 // as FNV-1a
 	}
 	return condition{name: hash, value: value}
 }
@@ -142,14 +144,17 @@ func (s *search) group(g *routeGroup) {
 			left -= s.named(g, conditionOf(byField, f.Name, f.Value))
 		}
 	}
-	for query := r.Query(); g.hasQueries && query != "" && left >= 0; {
-		var name, value string
-		name, value, query = s.values.parameter(query)
-		left -= s.named(g, conditionOf(byQuery, name, value))
+	if g.hasQueries {
+		for p := range urlquery.Parameters(r.Query(), s.values.semicolons) {
+			name := strings.TrimLeft(urlquery.Decode(p.Name), " ") // see Parameter.HasName
+			if left -= s.named(g, conditionOf(byQuery, name, urlquery.Decode(p.Value))); left < 0 {
+				break
+			}
+		}
 	}
 	if g.hasCookies {
-		for name, value := range httpfield.Cookies(r.Header) {
-			if left -= s.named(g, conditionOf(byCookie, name, value)); left < 0 {
+		for c := range httpfield.Cookies(r.Header) {
+			if left -= s.named(g, conditionOf(byCookie, c.Name, c.Value)); left < 0 {
 				break
 			}
 		}

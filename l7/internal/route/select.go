@@ -20,6 +20,7 @@ type lookup struct {
 	path      string // canonical, or as some backend reads it
 	values    valueReading
 	repeats   bool // a condition has found its name several times
+	spellings bool // a condition has found its name in a spelling that only some backends accept
 	namedHost Host // set by firstMatch
 }
 
@@ -106,11 +107,14 @@ func (x *Table) strictest(first *Rule, k lookup, unambiguous, normalize bool) (r
 // withValueReadings returns the strictest of a route and those for the other readings of repeated values, or nil if there
 // is none. The path of k must have been looked up, which finds the repetitions.
 func (x *Table) withValueReadings(route *Rule, k *lookup) *Rule {
-	query := k.session.Request.Query()
-	if !x.matchesValues || !k.repeats && !strings.Contains(query, ";") { // all readings agree
+	semicolons := strings.Contains(k.session.Request.Query(), ";")
+	if !x.matchesValues || !k.repeats && !k.spellings && !semicolons { // all readings agree
 		return route
 	}
-	for _, k.values = range valueReadings(query) {
+	for _, k.values = range otherReadings {
+		if k.values.semicolons && !semicolons || k.values.spellings && !k.spellings {
+			continue
+		}
 		if route = route.stricterOf(x.firstRule(k)); route == nil {
 			break
 		}

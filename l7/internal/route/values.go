@@ -3,11 +3,11 @@ package route
 import (
 	"fmt"
 	"maps"
-	"net/url"
 	"slices"
 	"strings"
 
 	"github.com/cirque-lb/lb/config"
+	"github.com/cirque-lb/lb/internal/urlquery"
 	"github.com/cirque-lb/lb/l7/internal/httpfield"
 	"github.com/cirque-lb/lb/l7/internal/patterns"
 )
@@ -17,6 +17,7 @@ import (
 type valueReading struct {
 	uses       occurrence
 	semicolons bool // ";" separates parameters, as "&" does (HTML 4.01, appendix B.2.2)
+	spellings  bool // X.Role is the header X-Role, and " a" is not the parameter a; false: the opposite
 }
 
 // occurrence is the value that a backend uses if there are several with the same name.
@@ -28,19 +29,16 @@ const (
 	lastValue                    // PHP, Rails and Django
 )
 
-var (
-	withAmpersands = []valueReading{{firstValue, false}, {lastValue, false}}
-	withSemicolons = []valueReading{{firstValue, false}, {lastValue, false}, {anyValue, true}, {firstValue, true}, {lastValue, true}}
-)
-
-// valueReadings returns the readings to compare with the zero value, which selects the
-// route.
-func valueReadings(query string) []valueReading {
-	if strings.Contains(query, ";") {
-		return withSemicolons
+// otherReadings has all readings but the zero value, which selects the route. Those with other spellings come last,
+// because any of the others can be the first to find such a spelling.
+var otherReadings = func() (all []valueReading) {
+	for _, spellings := range [...]bool{false, true} {
+		for _, uses := range [...]occurrence{anyValue, firstValue, lastValue} {
+			all = append(all, valueReading{uses, false, spellings}, valueReading{uses, true, spellings})
+		}
 	}
-	return withAmpersands
-}
+	return all[1:]
+}()
 
 // source is the part of a request that has named values.
 type source uint8
@@ -106,35 +104,30 @@ func (m *matcher) unmetValue(k *lookup) *valueMatch {
 // isMet reports whether a request meets the condition, and notes in k if that may depend on the reading.
 func (c *valueMatch) isMet(k *lookup) bool {
 	count, found := 0, false
-	see := func(value string) {
+	lenient := k.values.spellings != (c.source == fromQuery)
+	see := func(value string, exact bool) {
+		if k.spellings = k.spellings || !exact; !exact && !lenient {
+			return
+		}
 		if count++; count == 1 || k.values.uses == lastValue || k.values.uses == anyValue && !found {
 			found = c.accepts(value)
 		}
 	}
 	switch r := k.session.Request; c.source {
 	case fromHeader:
-		for i := range r.Header {
-			if f := &r.Header[i]; len(f.Name) == len(c.name) && httpfield.EqualFold(f.Name, c.name) {
-				see(f.Value)
-			}
-		}
+		httpfield.InHeader.Values(r.Header, r.Target, c.name, see)
 	case fromQuery:
-		for query := r.Query(); query != ""; {
-			var name, value string
-			if name, value, query = k.values.parameter(query); name == c.name {
-				see(value)
-			}
+		part := httpfield.InQuery
+		if k.values.semicolons {
+			part = httpfield.InQueryWithSemicolons
 		}
+		part.Values(r.Header, r.Target, c.name, func(value string, exact bool) { see(urlquery.Decode(value), exact) })
 	case fromCookie:
-		for name, value := range httpfield.Cookies(r.Header) {
-			if name == c.name {
-				see(value)
-			}
-		}
+		httpfield.InCookie.Values(r.Header, r.Target, c.name, see)
 	case fromUpgrade:
 		if r.Upgrade != "" {
 			for protocol := range strings.SplitSeq(r.Upgrade, ",") { // the backend may choose any of them
-				see(strings.Trim(protocol, " \t"))
+				see(strings.Trim(protocol, " \t"), true)
 			}
 		}
 	}
@@ -154,27 +147,4 @@ func (c *valueMatch) accepts(value string) bool {
 // comparesValues reports whether there are conditions on fields, parameters or cookies.
 func (m *matcher) comparesValues() bool {
 	return len(m.values) > 0 || m.not != nil && m.not.comparesValues()
-}
-
-// parameter returns the first parameter of a raw query, decoded, and the rest of the
-// query. It removes spaces before the name, as PHP does.
-func (v valueReading) parameter(query string) (name, value, rest string) {
-	pair, rest, _ := strings.Cut(query, "&")
-	if v.semicolons {
-		if i := strings.IndexByte(pair, ';'); i >= 0 {
-			pair, rest = pair[:i], query[i+1:]
-		}
-	}
-	name, value, _ = strings.Cut(pair, "=")
-	return strings.TrimLeft(decodeQuery(name), " "), decodeQuery(value), rest
-}
-
-func decodeQuery(s string) string {
-	if !strings.ContainsAny(s, "%+") {
-		return s
-	}
-	if u, err := url.QueryUnescape(s); err == nil {
-		return u
-	}
-	return s
 }

@@ -15,6 +15,7 @@ import (
 
 	"github.com/cirque-lb/lb/config"
 	"github.com/cirque-lb/lb/l7"
+	"github.com/cirque-lb/lb/l7/internal/httpfield"
 	"github.com/cirque-lb/lb/l7/internal/httpmsg"
 )
 
@@ -67,7 +68,7 @@ func (s *Sessions[B]) Has(cookie, token string) bool {
 
 // Cookie returns the client's cookie, or "". No proxy of this cluster sends longer ones.
 func (s *Sessions[B]) Cookie(r *l7.Request) string {
-	value := httpmsg.Cookie(r.Header, s.config.Cookie)
+	value := httpfield.FirstCookie(r.Header, s.config.Cookie)
 	if len(value) > maxCookie {
 		return ""
 	}

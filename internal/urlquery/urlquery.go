@@ -1,0 +1,95 @@
+// Package urlquery splits and decodes the query of a request. Conditions, placeholders, limits, the cache and the log
+// all use it, so that a client cannot show them different values.
+//
+// It follows the WHATWG URL standard, section 5.1: "+" is a space, and a "%" that begins no escape stands for itself.
+// Package net/url rejects such a text, but most backends decode the rest of it.
+package urlquery
+
+import (
+	"iter"
+	"slices"
+	"strings"
+	"unsafe"
+)
+
+// Parameter is a part of a query. Its texts are not decoded.
+type Parameter struct {
+	Text        string // between two separators
+	Name, Value string // before and after the first "="
+}
+
+// Parameters returns the parts of a query between "&", also the empty ones. With semicolons, ";" separates them too, as
+// for some backends (HTML 4.01, appendix B.2.2).
+func Parameters(query string, semicolons bool) iter.Seq[Parameter] {
+	return func(yield func(Parameter) bool) {
+		separators := "&"
+		if semicolons {
+			separators = "&;"
+		}
+		for at := 0; at <= len(query); {
+			text := query[at:]
+			if end := strings.IndexAny(text, separators); end >= 0 {
+				text = text[:end]
+			}
+			name, value, _ := strings.Cut(text, "=")
+			if !yield(Parameter{text, name, value}) {
+				return
+			}
+			at += len(text) + 1
+		}
+	}
+}
+
+// HasName reports whether some backends read the parameter under a decoded name, and whether all do. PHP ignores spaces
+// before a name. It does not allocate.
+func (p Parameter) HasName(name string) (some, all bool) {
+	matched, padded := 0, false
+	for text := p.Name; text != ""; {
+		c, size := FirstByte(text)
+		switch text = text[size:]; {
+		case matched < len(name) && c == name[matched]:
+			matched++
+		case matched == 0 && c == ' ':
+			padded = true
+		default:
+			return false, false
+		}
+	}
+	return matched == len(name), matched == len(name) && !padded
+}
+
+// Decode decodes a name or a value. It allocates only if the text has a "%" or a "+".
+func Decode(text string) string { return DecodeIn(nil, text) }
+
+// DecodeIn is Decode without an allocation if the text fits into memory. The result is valid until that is overwritten.
+func DecodeIn(memory []byte, text string) string {
+	if !strings.Contains(text, "%") && !strings.Contains(text, "+") {
+		return text
+	}
+	b := slices.Grow(memory[:0], len(text))
+	for text != "" {
+		c, size := FirstByte(text)
+		b, text = append(b, c), text[size:]
+	}
+	return unsafe.String(&b[0], len(b))
+}
+
+// FirstByte returns the first decoded byte of a text, which must not be empty, and the length of its spelling.
+func FirstByte(text string) (c byte, size int) {
+	switch c = text[0]; {
+	case c == '+':
+		return ' ', 1
+	case c == '%' && len(text) >= 3:
+		if high, low := hexDigit(text[1]), hexDigit(text[2]); high >= 0 && low >= 0 {
+			return byte(high<<4 | low), 3
+		}
+	}
+	return c, 1
+}
+
+func hexDigit(c byte) int {
+	if 'A' <= c && c <= 'F' {
+		c |= 0x20
+	}
+	return strings.IndexByte("0123456789abcdef", c)
+}
