@@ -28,7 +28,7 @@ func (r *Reader) Observe(res *l7.Response) {
 	if r.result != accesslog.CachePass || !httpcache.Invalidates(x.Session.Request.Method, res.Status) {
 		return
 	}
-	r.invalidateOwnURL()
+	r.invalidateOwnURLs()
 	if res.Header.Has("location") || res.Header.Has("content-location") {
 		r.invalidateLocations(res.Header)
 	}
@@ -44,11 +44,12 @@ func (r *Reader) Observe(res *l7.Response) {
 func (r *Reader) Unanswered() {
 
 	if r.result == accesslog.CachePass && httpcache.Invalidates(r.x.Session.Request.Method, 200) {
-		r.invalidateOwnURL()
+		r.invalidateOwnURLs()
 	}
 }
 
-func (r *Reader) invalidateOwnURL() {
+// invalidateOwnURLs invalidates the URLs that the request names: its target and its Destination.
+func (r *Reader) invalidateOwnURLs() {
 	if r.invalidation.done {
 		return
 	}
@@ -57,6 +58,23 @@ func (r *Reader) invalidateOwnURL() {
 		_ = r.edit() // the same phases have succeeded for the backend
 	}
 	r.invalidateTarget(r.target())
+	req := r.x.Session.Request
+	if target, ok := httpcache.Destination(req.Target, req.Header); ok {
+		r.invalidateRouted(target)
+	}
+	// The route of the destination may depend on headers, which invalidateRouted lacks.
+	if target, ok := httpcache.Destination(r.target(), r.request.Header); ok {
+		r.invalidateTarget(target)
+	}
+}
+
+// invalidateRouted invalidates the URL that a backend gets if the client requests a target, by whichever route.
+func (r *Reader) invalidateRouted(target string) {
+	req := r.x.Session.Request
+	q := api.CacheQuery{Listener: req.Listener, Client: req.Client, Method: "GET", Scheme: r.x.Session.Scheme(), Host: req.HostOrLocal(), Target: target}
+	if url := r.thread.inquire(&q).out.URL; url != "" {
+		r.invalidate(cachestore.URLName([]byte(url)))
+	}
 }
 
 // invalidateLocations invalidates the URLs in Location and Content-Location. If filters edit requests, a
@@ -67,10 +85,7 @@ func (r *Reader) invalidateLocations(h l7.Header) {
 	targets := httpcache.AppendInvalidated(nil, scheme, req.HostOrLocal(), r.target(), h)
 	if r.cache.edits {
 		for _, target := range targets {
-			q := api.CacheQuery{Listener: req.Listener, Client: req.Client, Method: "GET", Scheme: scheme, Host: req.HostOrLocal(), Target: target}
-			if url := r.thread.inquire(&q).out.URL; url != "" {
-				r.invalidate(cachestore.URLName([]byte(url)))
-			}
+			r.invalidateRouted(target)
 		}
 		targets = httpfield.Union(targets, httpcache.AppendInvalidated(nil, scheme, r.request.HostOrLocal(), r.target(), h))
 	}

@@ -41,6 +41,24 @@ func AppendInvalidated(dst []string, scheme, host, target string, fields []h1.Fi
 	return dst
 }
 
+// Destination returns the target in the Destination field of a request, which MOVE and COPY overwrite (RFC 4918
+// section 10.3). It counts as a target on the request's own host, because some backends ignore the one in the field.
+func Destination(target string, fields []h1.Field) (_ string, ok bool) {
+	text, ok := lookup(fields, "destination")
+	if !ok {
+		return "", false
+	}
+	base, err := url.ParseRequestURI(target)
+	if err != nil {
+		return "", false
+	}
+	u, err := base.Parse(text)
+	if err != nil || u.Opaque != "" {
+		return "", false
+	}
+	return u.RequestURI(), true
+}
+
 func sameOrigin(a, b *url.URL) bool {
 	return equalFold(a.Scheme, b.Scheme) && equalFold(hostname(a), hostname(b)) && port(a) == port(b)
 }
