@@ -453,6 +453,7 @@ func TestRejectedHTTP3UploadsAreReadWithinLimits(t *testing.T) {
 		t.Run(test.name, func(t *testing.T) {
 			t.Parallel()
 			l := startLabH3(t, labOptions{}, test.limits+listenerTLS("", closedPort(t)))
+			l.setTimeouts(func(to *server.TimeoutsH3) { to.LateEnd = time.Millisecond }) // the body follows the response
 			l.setTimeouts(func(to *server.TimeoutsH3) {
 				to.Check, l.proxy.server.Timeouts.Linger = 10*time.Millisecond, test.silence
 			})

@@ -202,7 +202,9 @@ func TestHTTP3StreamsBothWays(t *testing.T) {
 			}
 		}
 	})
-	c := startLabH3(t, labOptions{}, listenerTLS("", backend)).client()
+	l := startLabH3(t, labOptions{}, listenerTLS("", backend))
+	l.setTimeouts(func(to *server.TimeoutsH3) { to.LateEnd = time.Millisecond }) // the body follows the response
+	c := l.client()
 	reader, writer := io.Pipe()
 	r := newRequest(t, "POST", "/", reader)
 	res, err := c.Do(r)

@@ -11,6 +11,7 @@ import (
 	"github.com/cirque-lb/lb/l7/h2"
 	"github.com/cirque-lb/lb/l7/h3"
 	"github.com/cirque-lb/lb/l7/internal/engine"
+	"github.com/cirque-lb/lb/l7/internal/grpc"
 	"github.com/cirque-lb/lb/l7/internal/httpmsg"
 	"github.com/cirque-lb/lb/l7/internal/loop"
 	"github.com/cirque-lb/lb/l7/internal/quic"
@@ -115,12 +116,13 @@ func (st *streamH3) begin(h *h2.Head, end bool) {
 	}
 }
 
-// mayEndSoon reports whether the request probably has no body, although its stream has not ended.
+// mayEndSoon reports whether the request may have no body, although its stream has not ended.
 // Some clients send the end of the stream in another packet. Without the wait, the backend would get
-// a GET with a body of unknown length, which many reject.
+// a body of unknown length, which many reject. The first byte of a body ends the wait, so only clients that
+// may await a response before they send it are exempt.
 func (st *streamH3) mayEndSoon() bool {
 	r := &st.request
-	return r.Length < 0 && st.tunnel == httpmsg.NoTunnel && (r.Method == "GET" || r.Method == "HEAD")
+	return r.Length < 0 && st.tunnel == httpmsg.NoTunnel && !r.Header.Has("expect") && !grpc.IsNative(r)
 }
 
 // startDelayed starts a delayed exchange, because e shows whether the request has a body.

@@ -45,7 +45,7 @@ type TimeoutsH3 struct {
 	Unused      time.Duration // connection without requests, which its client keeps alive
 	Check       time.Duration // interval of the checks of a connection
 	Stall       time.Duration // time in which a client has to read some of the output that waits for it
-	LateEnd     time.Duration // from the head of a GET to the end of its stream
+	LateEnd     time.Duration // from the head of a request without a length to its body or its end
 	GoawayDelay time.Duration // from the first GOAWAY, which allows new requests, to the final one
 	Leave       time.Duration // from the last output to the end of a connection that drains
 	flush       time.Duration // for that output, from the end of the last stream
