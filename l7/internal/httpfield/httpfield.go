@@ -212,7 +212,7 @@ func ContinuesSignIn(status int, h []h1.Field) bool {
 // any continuation, because backends differ in the separators that they accept.
 func HasConnectionScheme(s string) bool {
 	s = strings.TrimLeft(s, " \t")
-	for _, scheme := range [...]string{"ntlm", "nego", "kerberos"} { // Negotiate and Nego2
+	for _, scheme := range [...]string{"ntlm", "nego", "kerberos", "credssp", "pku2u", "gss"} { // also Negotiate, Nego2 and GSS-Negotiate
 		if len(s) >= len(scheme) && EqualFold(s[:len(scheme)], scheme) {
 			return true
 		}
