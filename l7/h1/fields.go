@@ -91,6 +91,10 @@ func protected(name string) bool {
 	return false
 }
 
+// WithoutNominated removes the trailers that the Connection field of the request nominates (RFC 9110 section 7.6.1), in
+// place. The memory of the head must be unchanged.
+func (r *Request) WithoutNominated(trailers []Field) []Field { return r.state.dropNominated(trailers) }
+
 // dropNominated removes the fields that Connection nominates, in place.
 func (s *headState) dropNominated(fields []Field) []Field {
 	if len(s.nominated) == 0 {

@@ -333,7 +333,7 @@ func (s *ServerH1) readBody(p []byte) []byte {
 			x.RequestBody(data, false)
 		}
 		if s.Req == req && req.x == x {
-			x.RequestTrailers(req.body.Trailers())
+			x.RequestTrailers(req.parser.WithoutNominated(req.body.Trailers()))
 		}
 	case done || len(data) > 0:
 		x.RequestBody(data, done)
