@@ -368,7 +368,7 @@ func (l *labH3) setTimeouts(change func(*server.TimeoutsH3)) {
 	<-done
 }
 
-func TestGETsWhoseStreamEndsLateHaveNoBody(t *testing.T) {
+func TestRequestsWhoseStreamEndsLateHaveNoBody(t *testing.T) {
 	t.Parallel()
 	heads := make(chan string, 1)
 	o := startOrigin(t, func(c *peer) {
@@ -380,16 +380,19 @@ func TestGETsWhoseStreamEndsLateHaveNoBody(t *testing.T) {
 	l := startLabH3(t, labOptions{}, listenerTLS("", o.addr))
 	for _, test := range []struct {
 		name     string
+		method   string
 		wait     time.Duration
 		encoding string
 	}{
-		{"the end arrives in time", 2 * patience, ""},
-		{"the end does not arrive", time.Millisecond, "chunked"},
+		{"the end arrives in time", "GET", 2 * patience, ""},
+		{"that of a DELETE", "DELETE", 2 * patience, ""},
+		{"that of a POST", "POST", 2 * patience, ""},
+		{"the end does not arrive", "GET", time.Millisecond, "chunked"},
 	} {
 		t.Run(test.name, func(t *testing.T) {
 			l.setTimeouts(func(to *server.TimeoutsH3) { to.LateEnd = test.wait })
 			r := l.raw()
-			s := r.open(requestH3("GET", "/"))
+			s := r.open(requestH3(test.method, "/"))
 			if test.encoding == "" {
 				l.await(func() bool { // the head has arrived
 					seen := make(chan bool)

@@ -1,0 +1,33 @@
+package filter
+
+import (
+	"fmt"
+	"net/http"
+	"sync/atomic"
+	"testing"
+
+	"github.com/cirque-lb/lb/l7/l7test"
+)
+
+func TestMoveAndCopyInvalidateTheirDestination(t *testing.T) {
+	t.Parallel()
+	var version atomic.Int32
+	backend := origin(t, func(w http.ResponseWriter, _ *http.Request) { fmt.Fprint(w, version.Add(1)) })
+	const cache, rewrite = "cache: { ttl: 1h }", "rewrite: { prefix: /dav, to: /files }"
+	for _, filters := range []string{cache, rewrite + ", " + cache, cache + ", " + rewrite} {
+		p := l7test.Start(t, All, through(filters, backend))
+		for _, c := range []struct {
+			method, destination string
+			removes             bool
+		}{
+			{"MOVE", "http://a/dav/a%20b", true}, {"COPY", "/dav/a%20b", true}, {"MOVE", "https://A.:443/dav/a%20b", true},
+			{"MOVE", "/dav/other", false}, {"PROPFIND", "/dav/a%20b", false},
+		} {
+			before := text(t, getRaw(t, p, "/dav/a%20b"))
+			sendHead(t, p.Addr, c.method+" /dav/new HTTP/1.1\r\nHost: a\r\nDestination: "+c.destination)
+			if after := text(t, getRaw(t, p, "/dav/a%20b")); (after != before) != c.removes {
+				t.Errorf("%s, %v: got version %s after %s", filters, c, after, before)
+			}
+		}
+	}
+}
