@@ -124,6 +124,14 @@ var proxyFields = ByLength(
 	"proxy",
 )
 
+// proxyInitials has a bit for the first letter of each of proxyFields, in either case. It excludes most names at once.
+var proxyInitials = func() (byLength [len(proxyFields)]uint32) {
+	for _, name := range slices.Concat(proxyFields[:]...) {
+		byLength[len(name)] |= 1 << (name[0] % 32)
+	}
+	return byLength
+}()
+
 // longestProxyField is the length of the longest name in proxyFields.
 const longestProxyField = 24
 
@@ -137,7 +145,7 @@ func ByLength(names ...string) (lists [longestProxyField + 1][]string) {
 
 // IsFromProxy reports whether backends cannot distinguish name from one of proxyFields.
 func IsFromProxy(name string) bool {
-	if len(name) > longestProxyField {
+	if name == "" || len(name) > longestProxyField || proxyInitials[len(name)]>>(name[0]%32)&1 == 0 {
 		return false
 	}
 	for _, field := range proxyFields[len(name)] {
