@@ -12,7 +12,7 @@ import (
 	"golang.org/x/crypto/bcrypt"
 	"golang.org/x/sys/unix"
 
-	"github.com/cirque-lb/lb/cmd/lbctl/internal/terminal"
+	"github.com/cirque-lb/lb/cmd/lbctl/internal/tty"
 
 	"github.com/cirque-lb/lb/config"
 )
@@ -68,7 +68,7 @@ func (c *ctl) readPassword(ctx context.Context) (string, error) {
 // typeSecret prompts for a secret on the terminal, and for its repetition if it is new.
 func (c *ctl) typeSecret(ctx context.Context, name string, fresh bool, check func(string) (string, error)) (string, error) {
 	in := fileOf(c.in)
-	showTyping, err := terminal.Change(in, func(mode *unix.Termios) { mode.Lflag &^= unix.ECHO })
+	showTyping, err := tty.Change(in, func(mode *unix.Termios) { mode.Lflag &^= unix.ECHO })
 	if err != nil {
 		return "", fmt.Errorf("hide the password: %w", err)
 	}

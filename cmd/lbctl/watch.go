@@ -8,7 +8,7 @@ import (
 
 	"github.com/spf13/cobra"
 
-	"github.com/cirque-lb/lb/cmd/lbctl/internal/terminal"
+	"github.com/cirque-lb/lb/cmd/lbctl/internal/tty"
 )
 
 // Intervals between requests.
@@ -151,5 +151,5 @@ func fileOf(w any) *os.File {
 
 func (c *ctl) terminal(w any) bool {
 	f := fileOf(w)
-	return f != nil && terminal.Is(f)
+	return f != nil && tty.Is(f)
 }

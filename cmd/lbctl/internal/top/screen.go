@@ -8,7 +8,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
-	"github.com/cirque-lb/lb/cmd/lbctl/internal/terminal"
+	"github.com/cirque-lb/lb/cmd/lbctl/internal/tty"
 )
 
 // screen is a terminal that shows lines and reads keys.
@@ -30,9 +30,9 @@ const (
 
 // openScreen puts the terminal into raw mode; close restores it.
 func openScreen(in, out *os.File) (*screen, error) {
-	restore, err := terminal.Change(in, func(mode *unix.Termios) {
+	restore, err := tty.Change(in, func(mode *unix.Termios) {
 		mode.Lflag &^= unix.ICANON | unix.ECHO
-		mode.Cc[unix.VSUSP] = terminal.NoKey           // a suspended program would leave the terminal in raw mode
+		mode.Cc[unix.VSUSP] = tty.NoKey           // a suspended program would leave the terminal in raw mode
 		mode.Cc[unix.VMIN], mode.Cc[unix.VTIME] = 0, 1 // a read returns after 100 ms
 	})
 	if err != nil {

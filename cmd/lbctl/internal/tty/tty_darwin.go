@@ -1,8 +1,8 @@
-package terminal
+package tty
 
 import "golang.org/x/sys/unix"
 
-const getMode, setMode = unix.TCGETS, unix.TCSETS
+const getMode, setMode = unix.TIOCGETA, unix.TIOCSETA
 
 // NoKey disables a control character in Termios.Cc (_POSIX_VDISABLE).
-const NoKey = 0
+const NoKey = 0xff

@@ -1,8 +1,8 @@
-// Package terminal changes the mode of a terminal, for password prompts and the live view.
+// Package tty changes the mode of a terminal, for password prompts and the live view.
 //
 // Both need Ctrl-C to keep working and reads that can be abandoned, which golang.org/x/term does not
 // offer. Linux and macOS name the calls differently.
-package terminal
+package tty
 
 import (
 	"os"
