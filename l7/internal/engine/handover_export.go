@@ -30,8 +30,9 @@ type BackendConn interface {
 	Exported()
 }
 
-// Obstacle returns what prevents the exchange of a client from moving now, or its connection to the backend.
-func (x *Exchange) Obstacle() (handover.Obstacle, BackendConn) {
+// Obstacle returns what prevents the exchange of a client from moving now, or its connection to the backend. listener is
+// that of the client's connection, which a reload may have changed since the request began.
+func (x *Exchange) Obstacle(listener string) (handover.Obstacle, BackendConn) {
 	switch {
 	case x.suspended:
 		return handover.Filter, nil
@@ -45,7 +46,7 @@ func (x *Exchange) Obstacle() (handover.Obstacle, BackendConn) {
 		return handover.Filter, nil
 	case !x.Thread.Engine.View.Load().Has(x.Backend):
 		return handover.Removed, nil
-	case !x.fitsConfiguration():
+	case !x.fitsConfiguration(listener):
 		if x.responseHeadSent {
 			return handover.Removed, nil
 		}
@@ -64,16 +65,18 @@ func (x *Exchange) Obstacle() (handover.Obstacle, BackendConn) {
 
 // fitsConfiguration reports whether a receiver with the current configuration has the route and the filters that the
 // exchange needs. Otherwise it would reject the whole group, which would then stay even after the end of this request.
-func (x *Exchange) fitsConfiguration() bool {
+func (x *Exchange) fitsConfiguration(listener string) bool {
 	v := x.Thread.Engine.View.Load()
-	if v.Snapshot == x.View.Snapshot {
+	if v.Snapshot == x.View.Snapshot && listener == x.Session.Request.Listener {
 		return true
 	}
 	s := x.exportRoute()
 	if x.responseHeadSent {
 		s.Response = new(handover.Response)
 	}
-	_, err := v.Place(&s, x.Session.Request)
+	req := *x.Session.Request
+	req.Listener = listener
+	_, err := v.Place(&s, &req)
 	return err == nil
 }
 

@@ -40,12 +40,12 @@ func (v *View) Place(s *handover.Exchange, req *l7.Request) (Place, error) {
 	probe.Session.Request = httpmsg.CloneRequest(req)
 	probe.Session.Attach((*filterView)(probe), v.Trusted)
 	l, answered := v.Listeners[req.Listener], s.Response != nil
-	if l == nil {
-		return p, fmt.Errorf("no listener %q", req.Listener)
+	if l == nil || l.Index == nil {
+		return p, fmt.Errorf("no listener %q with routes", req.Listener)
 	}
 	r, _ := probe.selectRoute(l) // filters may have changed the request since it was routed, and a reload the routes
 	isSame := func(r *Route) bool {
-		return r != nil && r.Rule != nil && matchtext.Full(r.Config.Match) == s.Route.Match
+		return r != nil && r.Rule != nil && r.Rule.IsOn(req.Listener) && matchtext.Full(r.Config.Match) == s.Route.Match
 	}
 	if at := s.Route.Position; 0 <= at && at < len(v.Config.Routes) && isSame(v.Routes[at]) {
 		r = v.Routes[at]

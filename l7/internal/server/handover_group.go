@@ -102,7 +102,7 @@ func (g *group) addClient(t *Thread, conn ClientConn) handover.Obstacle {
 
 // addExchange adds an exchange of a client, its connection to the backend, and the other clients of that.
 func (g *group) addExchange(t *Thread, x *engine.Exchange, client int, blocked map[engine.BackendConn]bool) handover.Obstacle {
-	o, b := x.Obstacle()
+	o, b := x.Obstacle(g.clients[client].clientInfo().Listener)
 	if o != handover.None {
 		g.blame(x)
 		return o
