@@ -112,7 +112,7 @@ var handoverReasons = map[string]string{
 	"backend_connection": "the backend connection is shared with a request that cannot move, or bound by NTLM",
 	"backend_removed":    "the backend or the route was removed from the configuration",
 	"listener_changed":   "the listener was changed or removed, or no longer accepts the certificate",
-	"rejected":           "the new worker rejected the connection",
+	"rejected":           "the new worker rejected the connection, or its transfer failed",
 	"version":            "the new worker cannot read the state of this version",
 	"no_worker":          "no new worker receives connections",
 	"busy":               "a request is in a state that cannot move yet",

@@ -89,7 +89,15 @@ const (
 var ErrFormat = errors.New("the new worker cannot read this kind of connection")
 
 // Encode returns the JSON of g for a receiver that reads these formats, or ErrFormat.
-func (g *Group) Encode(reads Formats) (json.RawMessage, error) {
+func (g *Group) Encode(reads Formats) (text json.RawMessage, err error) {
+	err = Contain(func() (err error) {
+		text, err = g.encode(reads)
+		return err
+	})
+	return text, err
+}
+
+func (g *Group) encode(reads Formats) (json.RawMessage, error) {
 	if reads.Has(g.needs()) {
 		return json.Marshal(envelope[*Group]{envelopeVersion, kindGroup, len(g.Sockets()), g})
 	}
@@ -110,15 +118,18 @@ func Decode(text []byte, fds []int) (g *Group, sockets int, err error) {
 	if e.Sockets < 0 || e.Sockets > len(fds) {
 		return nil, len(fds), fmt.Errorf("a connection has %d sockets, but %d are left in its batch", e.Sockets, len(fds))
 	}
-	switch {
-	case e.Version != envelopeVersion:
-		err = fmt.Errorf("handover version %d is not supported, only %d", e.Version, envelopeVersion)
-	case e.Kind == kindGroup:
-		g = new(Group)
-		err = decodeStrictly(e.Group, g)
-	default:
-		g, err = decodeConnection1(text)
-	}
+	err = Contain(func() (err error) {
+		switch {
+		case e.Version != envelopeVersion:
+			err = fmt.Errorf("handover version %d is not supported, only %d", e.Version, envelopeVersion)
+		case e.Kind == kindGroup:
+			g = new(Group)
+			err = decodeStrictly(e.Group, g)
+		default:
+			g, err = decodeConnection1(text)
+		}
+		return err
+	})
 	if err != nil {
 		return nil, e.Sockets, err
 	}

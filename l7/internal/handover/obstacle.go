@@ -17,7 +17,7 @@ const (
 	TLS             // crypto/tls protects the records
 	Node            // the client is another node, which reconnects
 	ListenerChanged // its listener is gone, has another protocol, or no longer accepts its certificate
-	Rejected        // by the receiver
+	Rejected        // by the receiver, or a step of its handover has failed
 	NoWorker        // there is no receiver
 )
 

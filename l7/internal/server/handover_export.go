@@ -1,6 +1,8 @@
 package server
 
 import (
+	"errors"
+	"fmt"
 	"slices"
 	"time"
 
@@ -25,8 +27,38 @@ type boundClient struct {
 	released bool
 }
 
-// export detaches a group that has no obstacle.
-func (t *Thread) export(g *group, reads handover.Formats) *handover.Group {
+// move passes the group of a client to the receiver, unless the result has an obstacle. All steps that depend on a
+// configuration or a filter precede the first change, so the group is still intact if one of them panics.
+func (s *scan) move(conn ClientConn, findsAll bool) (g *group) {
+	t := s.thread
+	var out *handover.Group
+	err := t.Server.contain("export", func() error {
+		if g = t.explore(conn, s.reads, s.blocked, findsAll); g.obstacle == handover.None {
+			out = t.copyExchanges(g)
+		}
+		return nil
+	})
+	if err != nil {
+		return &group{obstacle: handover.Rejected}
+	}
+	if out != nil {
+		t.detach(g, out, s.reads)
+		s.give(out)
+	}
+	return g
+}
+
+// contain is handover.Contain, and logs the stack of a panic.
+func (srv *Server) contain(name string, step func() error) error {
+	err := handover.Contain(step)
+	if p, ok := errors.AsType[*handover.PanicError](err); ok {
+		srv.Log.Error("the handover of a group of connections panicked", "step", name, "panic", fmt.Sprint(p.Value), "stack", string(p.Stack))
+	}
+	return err
+}
+
+// copyExchanges begins the state of a group that has no obstacle. It changes nothing.
+func (t *Thread) copyExchanges(g *group) *handover.Group {
 	bound := &binding{view: t.Engine.View.Load(), clients: make([]boundClient, len(g.clients))}
 	out := &handover.Group{Clients: make([]handover.Client, len(g.clients)), Binding: bound}
 	for _, l := range g.links {
@@ -37,6 +69,12 @@ func (t *Thread) export(g *group, reads handover.Formats) *handover.Group {
 		}
 		out.Exchanges, bound.places, bound.backends = append(out.Exchanges, x), append(bound.places, place), append(bound.backends, place.Backend)
 	}
+	return out
+}
+
+// detach moves the connections of a group from the thread into out.
+func (t *Thread) detach(g *group, out *handover.Group, reads handover.Formats) {
+	bound := out.Binding.(*binding)
 	for _, b := range g.backends {
 		out.Backends = append(out.Backends, b.Export())
 	}
@@ -58,7 +96,6 @@ func (t *Thread) export(g *group, reads handover.Formats) *handover.Group {
 		b.Exported()
 	}
 	t.Server.inTransit.Add(int64(len(out.Sockets())))
-	return out
 }
 
 // Transferred implements proxy.Proxy.Transferred.

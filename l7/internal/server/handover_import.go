@@ -21,10 +21,13 @@ func (srv *Server) Reserve(g *handover.Group) error {
 	if v == nil {
 		return errors.New("the worker has no configuration yet")
 	}
-	if err := g.Check(); err != nil {
+	var bound *binding
+	err := srv.contain("reserve", func() (err error) {
+		if err = g.Check(); err == nil {
+			bound, err = bind(v, g)
+		}
 		return err
-	}
-	bound, err := bind(v, g)
+	})
 	if err != nil {
 		return err
 	}
@@ -137,12 +140,20 @@ func (t *Thread) adopt(g *handover.Group, o handover.Obstacle) {
 		}
 		t.Clients.add(clients[i])
 	}
-	t.adoptExchanges(g, clients, bound.places)
+	exchanges := t.adoptExchanges(g, clients, bound.places)
+	err := t.Server.contain("resume", func() error {
+		for i, x := range exchanges {
+			x.Resume(&g.Exchanges[i])
+		}
+		return nil
+	})
 	for _, conn := range clients {
 		if h, ok := conn.(*ServerH2); ok {
 			h.resume()
 		}
 		switch c := conn.clientInfo(); {
+		case err != nil: // the sender no longer has the group
+			conn.ForceClose()
 		case t.isRevoked(c): // since Reserve
 			conn.ForceClose()
 		case t.Draining && !c.isReleased() && (o.IsLasting() || t.scan.give == nil):
@@ -240,7 +251,7 @@ func (t *Thread) adoptRelay(from *handover.Client, c *Client, v *engine.View, b 
 }
 
 // adoptExchanges joins the clients of a group and its backend connections.
-func (t *Thread) adoptExchanges(g *handover.Group, clients []movable, places []engine.Place) {
+func (t *Thread) adoptExchanges(g *handover.Group, clients []movable, places []engine.Place) []*engine.Exchange {
 	all := make([]*engine.Exchange, len(g.Exchanges))
 	carried, states := make([][]*engine.Exchange, len(g.Backends)), make([][]*handover.Exchange, len(g.Backends))
 	for i := range g.Exchanges {
@@ -256,9 +267,7 @@ func (t *Thread) adoptExchanges(g *handover.Group, clients []movable, places []e
 	for i := range g.Backends {
 		t.ImportBackend(&g.Backends[i], carried[i], states[i])
 	}
-	for i, x := range all {
-		x.Resume(&g.Exchanges[i])
-	}
+	return all
 }
 
 func (s *ServerH1) adoptExchange(from *handover.Exchange, p *engine.Place) *engine.Exchange {

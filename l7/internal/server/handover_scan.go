@@ -144,9 +144,8 @@ func (s *scan) visit(conn ClientConn) {
 		return
 	}
 	isLast := t.Server.isLastCall()
-	g := t.explore(conn, s.reads, s.blocked, isLast)
+	g := s.move(conn, isLast)
 	if g.obstacle == handover.None {
-		s.give(t.export(g, s.reads))
 		return
 	}
 	for _, b := range g.backends {
@@ -188,11 +187,7 @@ func (t *Thread) offer(h *ServerH1) bool {
 	if s.give == nil || s.reads == 0 || h.Req != nil && h.Req.x != nil || h.client.obstacle().IsLasting() || !t.Server.hasRoomInTransit() {
 		return false
 	}
-	g := t.explore(h, s.reads, nil, false)
-	if g.obstacle == handover.None {
-		s.give(t.export(g, s.reads))
-	}
-	return g.obstacle == handover.None
+	return s.move(h, false).obstacle == handover.None
 }
 
 func (srv *Server) hasRoomInTransit() bool { return srv.inTransit.Load() < maxInTransit }
