@@ -45,6 +45,9 @@ func (b *Body) Export() BodyState {
 	return s
 }
 
+// StateBytes returns an upper bound of the length of the trailers in the result of Export.
+func (b *Body) StateBytes() int { return len(b.trailerBuffer) }
+
 // Import continues a body whose state has passed Check. The limits apply to trailers that are not
 // complete yet.
 func (b *Body) Import(s *BodyState, limits *Limits) {

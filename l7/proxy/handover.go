@@ -23,7 +23,7 @@ func DecodeHandover(text []byte, fds []int) (h *Handover, sockets int, err error
 
 // Export passes the open connections to give, as soon as they can move to a receiver that reads these formats. While reads
 // is 0 it passes none, but a drain spares them. give runs on the loops, must not block, and owns the sockets. Each group
-// needs a call of Transferred or Reclaim. Until then it counts as open, and once 64 sockets wait for that, the others are
+// needs a call of Transferred or Reclaim. Until then it counts as open, and once 64 sockets or 4 MiB wait for that, the others are
 // still served here. Another call replaces the receiver.
 func (p *Proxy) Export(reads Formats, give func(*Handover)) { p.server.Export(reads, give) }
 

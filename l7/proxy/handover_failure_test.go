@@ -4,11 +4,14 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
+	"net/http"
 	"strings"
 	"sync/atomic"
 	"testing"
+	"time"
 
 	"github.com/cirque-lb/lb/l7"
+	"github.com/cirque-lb/lb/l7/internal/server"
 )
 
 // handOverOrReclaim is handOver for a receiver that may reject groups.
@@ -102,4 +105,70 @@ func damage[T any](l *lab, at *T, value T) (repair func()) {
 	}
 	swap()
 	return swap
+}
+
+// openLargeHeads opens an HTTP/2 connection with n requests in progress, whose heads have 60 KB each.
+func (l *lab) openLargeHeads(n int) {
+	l.t.Helper()
+	transport := &http.Transport{Protocols: protocols(false, false, true), DisableCompression: true}
+	for range n {
+		req, _ := http.NewRequestWithContext(l.t.Context(), "GET", "http://"+l.addr, nil)
+		for range 20 {
+			req.Header.Add("X-A", strings.Repeat("~", 3000)) // no encoder spends time on its Huffman code
+		}
+		if res, err := transport.RoundTrip(req); err != nil || res.StatusCode != 200 {
+			l.t.Fatalf("got %v, %v", res, err)
+		}
+	}
+}
+
+// dialIdle opens a connection that stays without a request.
+func (l *lab) dialIdle() {
+	n := l.proxy.server.Connections.Load()
+	l.dial()
+	l.awaitClients(n + 1)
+}
+
+// startPatientStreams is startStreams without time-outs for the clients of the first proxy.
+func startPatientStreams(t *testing.T) (from, to *lab, release chan bool) {
+	from, to, release = startStreams(t)
+	from.setTimeouts(server.ClientTimeouts{Head: time.Hour, KeepAlive: time.Hour, Linger: patience, Handshake: patience})
+	return from, to, release
+}
+
+func TestLargeHeadsHoldOnlyTheirGroupUntilTheLastCall(t *testing.T) {
+	t.Parallel()
+	from, to, release := startPatientStreams(t)
+	held := from.openStream("identity")
+	from.openLargeHeads(75)
+	from.dialIdle()
+	from.proxy.engine.Memory.Limit.Store(0) // the smallest bound; a real limit would apply to the memory of all tests
+	handOver(t, from, to)
+	if from.finishTurn(); to.proxy.Stats().Connections != 1 {
+		t.Fatalf("%d connections have moved, want only the idle one", to.proxy.Stats().Connections)
+	}
+	from.proxy.Drain(time.Now(), time.Now().Add(1990*time.Millisecond))
+	<-from.proxy.Done()
+	close(release)
+	if body, _ := held.chunks(); body != "first\nlast\n" {
+		t.Errorf("the stream that they held has %q", body)
+	}
+}
+
+func TestTheBytesInTransitAreBounded(t *testing.T) {
+	t.Parallel()
+	from, _, _ := startPatientStreams(t)
+	from.dialIdle()
+	from.openLargeHeads(75) // the scan begins with the newest client
+	exported := make(chan *Handover, 2)
+	from.proxy.Export(SupportedFormats, func(h *Handover) { exported <- h })
+	for range 2 {
+		from.await(func() bool { return len(exported) > 0 })
+		h := <-exported
+		if from.finishTurn(); len(exported) > 0 {
+			t.Error("another group is detached while 4 MiB are in transit")
+		}
+		h.Close()
+		from.proxy.Transferred(h, true)
+	}
 }

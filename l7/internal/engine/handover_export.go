@@ -18,7 +18,7 @@ import (
 
 // BackendConn is a connection to a backend that carries exchanges.
 type BackendConn interface {
-	// Obstacle returns what prevents Export now, the formats that the result needs, and its buffered bytes.
+	// Obstacle returns what prevents Export now, the formats that the result needs, and its size without the exchanges.
 	Obstacle() (handover.Obstacle, handover.Formats, int)
 	// Exchanges calls f for each exchange on the connection.
 	Exchanges(f func(*Exchange))
@@ -141,6 +141,17 @@ func (x *Exchange) Export() (handover.Exchange, Place) {
 	return out, Place{view: x.View, route: x.Route, chain: chain, pool: x.Pool(), Backend: x.Backend}
 }
 
+// StateBytes estimates the size of the result of Export.
+func (x *Exchange) StateBytes() int {
+	req := x.Session.Request
+	n := handover.ExchangeBytes + len(req.Method) + len(req.Host) + len(req.Target) + len(req.Upgrade) + len(x.requestBuffer) +
+		handover.FieldBytes(req.Header) + handover.FieldBytes(x.trailers) + handover.FieldBytes(x.ownFields)
+	if res := x.Session.Response; res != nil {
+		n += handover.FieldBytes(res.Header)
+	}
+	return n
+}
+
 // exportRoute returns the fields by which View.Place finds the objects of a configuration.
 func (x *Exchange) exportRoute() handover.Exchange {
 	s := handover.Exchange{Route: handover.Route{Match: matchtext.Full(x.Route.Config.Match)}, Pool: x.Session.Pool.Name(),
@@ -224,7 +235,7 @@ func (c *ClientH1) Obstacle() (handover.Obstacle, handover.Formats, int) {
 		return handover.Busy, 0, 0
 	}
 	o, needs := handover.CheckTransport(c.Transport)
-	return o, needs, c.Transport.Buffered() + len(c.x.requestBuffer)
+	return o, needs, handover.SocketBytes(c.Transport) + c.res.body.StateBytes()
 }
 
 func (c *ClientH1) Exchanges(f func(*Exchange)) { f(c.x) }
@@ -249,18 +260,13 @@ func (c *ClientH1) Exported() {
 
 // Obstacle implements BackendConn, as do the four methods below.
 func (c *clientH2) Obstacle() (handover.Obstacle, handover.Formats, int) {
-	busy, size := c.closed || c.reserved > 0 || len(c.failures) > 0 || !c.conn.CanExport(), c.conn.Size()+c.transport.Buffered()
-	c.conn.Each(func(s *h2.Stream) {
-		x := s.Owner.(*RequestH2).x
-		if busy = busy || x == nil; !busy {
-			size += len(x.requestBuffer)
-		}
-	})
+	busy := c.closed || c.reserved > 0 || len(c.failures) > 0 || !c.conn.CanExport()
+	c.conn.Each(func(s *h2.Stream) { busy = busy || s.Owner.(*RequestH2).x == nil })
 	if busy {
 		return handover.Busy, 0, 0
 	}
 	o, needs := handover.CheckTransport(c.transport)
-	return o, needs | handover.H21, size
+	return o, needs | handover.H21, c.conn.Size() + handover.SocketBytes(c.transport)
 }
 
 func (c *clientH2) Exchanges(f func(*Exchange)) {

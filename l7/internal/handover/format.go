@@ -69,9 +69,6 @@ func (g *Group) needs() Formats {
 	return f
 }
 
-// MaxGroupBytes bounds the buffered bytes of a group. Its encoding is a third longer, and must fit a message of 64 MiB.
-const MaxGroupBytes = 32 << 20
-
 // envelope is an entry of a batch. All formats have its first three fields.
 type envelope[T any] struct {
 	Version int    `json:"version"`
@@ -88,12 +85,16 @@ const (
 // ErrFormat reports a group that the receiver cannot read.
 var ErrFormat = errors.New("the new worker cannot read this kind of connection")
 
-// Encode returns the JSON of g for a receiver that reads these formats, or ErrFormat.
+// Encode returns the JSON of g for a receiver that reads these formats. It fails with ErrFormat, or if the result
+// exceeds MaxEncodedBytes.
 func (g *Group) Encode(reads Formats) (text json.RawMessage, err error) {
 	err = Contain(func() (err error) {
 		text, err = g.encode(reads)
 		return err
 	})
+	if len(text) > MaxEncodedBytes {
+		return nil, fmt.Errorf("the state of a group has %d bytes; the limit is %d", len(text), MaxEncodedBytes)
+	}
 	return text, err
 }
 

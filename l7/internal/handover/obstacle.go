@@ -6,7 +6,7 @@ type Obstacle uint8
 // The obstacles before HTTP3 can pass, and the worker tries again.
 const (
 	None    Obstacle = iota
-	Busy             // it is in a handshake, a queue or another short step, or its buffers exceed MaxGroupBytes
+	Busy             // it is in a handshake, a queue or another short step, or its group exceeds MaxGroupBytes
 	Filter           // a filter transforms a body, runs off the loop, or has state for a later phase
 	Cache            // the cache sends the response
 	Shared           // its backend connection carries a request that cannot move, or is bound by NTLM or Negotiate

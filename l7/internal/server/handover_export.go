@@ -20,6 +20,7 @@ type binding struct {
 	clients  []boundClient
 	places   []engine.Place    // by exchange
 	backends []*engine.Backend // of all exchanges and relays
+	bytes    int64             // in Server.bytesInTransit of the sender
 }
 
 type boundClient struct {
@@ -59,7 +60,7 @@ func (srv *Server) contain(name string, step func() error) error {
 
 // copyExchanges begins the state of a group that has no obstacle. It changes nothing.
 func (t *Thread) copyExchanges(g *group) *handover.Group {
-	bound := &binding{view: t.Engine.View.Load(), clients: make([]boundClient, len(g.clients))}
+	bound := &binding{view: t.Engine.View.Load(), clients: make([]boundClient, len(g.clients)), bytes: int64(g.bytes)}
 	out := &handover.Group{Clients: make([]handover.Client, len(g.clients)), Binding: bound}
 	for _, l := range g.links {
 		x, place := l.x.Export()
@@ -75,6 +76,7 @@ func (t *Thread) copyExchanges(g *group) *handover.Group {
 // detach moves the connections of a group from the thread into out.
 func (t *Thread) detach(g *group, out *handover.Group, reads handover.Formats) {
 	bound := out.Binding.(*binding)
+	t.Server.bytesInTransit.Add(bound.bytes)
 	for _, b := range g.backends {
 		out.Backends = append(out.Backends, b.Export())
 	}

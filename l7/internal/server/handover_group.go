@@ -16,7 +16,7 @@ import (
 type movable interface {
 	ClientConn
 	// obstacle returns what prevents export now, apart from the exchanges; the formats that the result needs; and its
-	// buffered bytes.
+	// estimated size in bytes.
 	obstacle() (handover.Obstacle, handover.Formats, int)
 	// exchanges returns its requests in progress.
 	exchanges() []*engine.Exchange
@@ -30,7 +30,8 @@ type group struct {
 	backends []engine.BackendConn
 	links    []link
 	needs    handover.Formats
-	bytes    int
+	bytes    int   // estimated size of the state
+	shares   []int // of these bytes, by client, with its exchanges
 
 	obstacle handover.Obstacle // from the view of the first client
 	culprits []culprit
@@ -68,8 +69,12 @@ func (t *Thread) explore(first ClientConn, reads handover.Formats, blocked map[e
 	}
 	switch {
 	case g.obstacle != handover.None:
-	case g.bytes > handover.MaxGroupBytes:
+	case g.bytes > handover.MaxGroupBytes(t.Engine.Memory.Limit.Load()):
 		g.obstacle = handover.Busy
+		largest := g.clients[slices.Index(g.shares, slices.Max(g.shares))]
+		for _, x := range largest.exchanges() {
+			g.blame(x)
+		}
 	case !reads.Has(g.needs|handover.Group1) && !g.fitsConnection1():
 		g.obstacle = handover.Version
 	}
@@ -96,6 +101,7 @@ func (g *group) addClient(t *Thread, conn ClientConn) handover.Obstacle {
 	o, needs, bytes := m.obstacle()
 	if o == handover.None {
 		g.clients, g.needs, g.bytes = append(g.clients, m), g.needs|needs, g.bytes+bytes
+		g.shares = append(g.shares, bytes)
 	}
 	return o
 }
@@ -116,6 +122,9 @@ func (g *group) addExchange(t *Thread, x *engine.Exchange, client int, blocked m
 		o = g.addBackend(t, b)
 	}
 	g.links, g.needs = append(g.links, link{x, client, at}), g.needs|handover.Exchange1
+	bytes := x.StateBytes()
+	g.bytes += bytes
+	g.shares[client] += bytes
 	return o
 }
 
@@ -204,7 +213,16 @@ func (s *ServerH1) obstacle() (handover.Obstacle, handover.Formats, int) {
 		return handover.Shared, 0, 0
 	}
 	o, needs := handover.CheckTransport(s.Transport)
-	return o, needs, s.Transport.Buffered()
+	bytes := handover.SocketBytes(s.Transport)
+	if busy {
+		bytes += s.Req.body.StateBytes()
+	} else if s.Req != nil {
+		bytes += len(s.Req.head)
+	}
+	if s.pipeline != nil {
+		bytes += len(*s.pipeline)
+	}
+	return o, needs, bytes
 }
 
 func (s *ServerH1) exchanges() []*engine.Exchange {
@@ -219,7 +237,7 @@ func (c *ServerH2) obstacle() (handover.Obstacle, handover.Formats, int) {
 	if o == handover.None && (c.state != serverOpen || !c.conn.CanExport() || c.EndsHeldUntil > 0 && !c.conn.GoingAway()) {
 		o = handover.Busy
 	}
-	return o, needs | handover.H21, c.transport.Buffered() + c.conn.Size()
+	return o, needs | handover.H21, handover.SocketBytes(c.transport) + c.conn.Size()
 }
 
 func (c *ServerH2) exchanges() (all []*engine.Exchange) {
@@ -241,7 +259,7 @@ func (p *tcpProxy) obstacle() (handover.Obstacle, handover.Formats, int) {
 	case !p.thread.Engine.View.Load().Has(b):
 		o = handover.Removed
 	}
-	return o, needs, 0
+	return o, needs, handover.SocketBytes(p.clientEnd.transport) + handover.SocketBytes(p.backendEnd.transport)
 }
 
 func (p *tcpProxy) exchanges() []*engine.Exchange { return nil }

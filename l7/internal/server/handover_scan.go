@@ -17,9 +17,10 @@ import (
 // one, or when half of the drain's time is over. It can still move afterwards.
 
 const (
-	maxInTransit    = 64   // sockets; the last group may exceed it
-	scanAtOnce      = 1024 // clients per turn of the loop
-	maxScanInterval = time.Second
+	maxInTransit      = 64      // sockets; the last group may exceed it
+	maxBytesInTransit = 4 << 20 // likewise
+	scanAtOnce        = 1024    // clients per turn of the loop
+	maxScanInterval   = time.Second
 	// After retireAfter, the shared backend connections of a group that cannot move get no new requests. Those that cannot
 	// move are mostly short, so the group then falls apart.
 	retireAfter = time.Second
@@ -190,11 +191,15 @@ func (t *Thread) offer(h *ServerH1) bool {
 	return s.move(h, false).obstacle == handover.None
 }
 
-func (srv *Server) hasRoomInTransit() bool { return srv.inTransit.Load() < maxInTransit }
+func (srv *Server) hasRoomInTransit() bool {
+	return srv.inTransit.Load() < maxInTransit && srv.bytesInTransit.Load() < maxBytesInTransit
+}
 
 // landed counts the end of a group's transit, and continues the scans that wait for that.
 func (srv *Server) landed(g *handover.Group) {
-	if srv.inTransit.Add(-int64(len(g.Sockets()))) >= maxInTransit {
+	srv.inTransit.Add(-int64(len(g.Sockets())))
+	srv.bytesInTransit.Add(-g.Binding.(*binding).bytes)
+	if !srv.hasRoomInTransit() {
 		return
 	}
 	for _, t := range srv.Threads {

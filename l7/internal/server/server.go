@@ -37,6 +37,7 @@ type Server struct {
 	socketsH3         atomic.Int32
 	imported          atomic.Uint64
 	inTransit         atomic.Int64 // exported sockets whose transfer has no result yet
+	bytesInTransit    atomic.Int64 // the estimated size of their state
 	drainStarted      atomic.Bool
 	acceptStopped     atomic.Bool // the server drains, and no loop accepts connections
 	done              chan struct{}

@@ -67,6 +67,17 @@ func (c *Conn) Detach() (fd int, unsent []byte, s *State) {
 	return fd, unsent, s
 }
 
+// StateBytes returns the size of the parts of a State whose length the peer controls.
+func (c *Conn) StateBytes() int {
+	n := len(c.input[c.inputAt:]) + len(c.ticket) + len(c.session.serverName)
+	if p := c.session.peer; p != nil {
+		for _, certificate := range append(slices.Concat(p.chains...), p.sent...) {
+			n += len(certificate.Raw)
+		}
+	}
+	return n
+}
+
 func encodeChain(chain []*x509.Certificate) [][]byte {
 	der := make([][]byte, len(chain))
 	for i, c := range chain {

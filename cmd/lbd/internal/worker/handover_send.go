@@ -13,7 +13,7 @@ import (
 )
 
 const (
-	maxBatchBytes = 4 << 20 // unless it has one group
+	maxBatchBytes = 4 << 20 // before its last group, which proxy.Handover.Encode bounds
 	replyTimeout  = 10 * time.Second
 	// peerTimeout bounds the wait for another receiver. A running supervisor detects the death of one at once.
 	peerTimeout = 3 * time.Second
@@ -154,7 +154,8 @@ func (g *connSender) nextBatch(reads proxy.Formats) (all []*proxy.Handover, b ba
 	for size := 0; len(waiting) > 0 && size < maxBatchBytes; waiting = waiting[1:] {
 		h := waiting[0]
 		text, err := h.Encode(reads)
-		if err != nil { // it was detached for the previous receiver
+		if err != nil { // it is too large, or was detached for the previous receiver
+			g.process.log.Warn("cannot encode a group of connections, which stays in the old worker", "clients", len(h.Clients), "err", err)
 			g.server.Reclaim(h, true)
 			continue
 		}

@@ -185,6 +185,16 @@ func TestRejectedConnectionsOfABatchStay(t *testing.T) {
 	}
 }
 
+func TestAGroupThatExceedsAMessageStaysAlone(t *testing.T) {
+	a, b := connPair(t)
+	from, to := &fakeHandoverServer{waiting: []*proxy.Handover{newGroup(t, 0, 1), newGroup(t, 1, 1), newGroup(t, 2, 1)}}, new(fakeHandoverServer)
+	from.waiting[1].Clients[0].H1.Unread = make([]byte, 48<<20) // 64 MiB in base64
+	(&process{log: slog.New(slog.DiscardHandler)}).sendTo(from, a)
+	startReceiver(b, to)
+	until(t, "the others have moved", to.is(func() bool { return slices.Equal(to.imported, []uint32{0, 2}) }))
+	until(t, "the large group is back", from.is(func() bool { return slices.Equal(from.rejected, []uint32{1}) }))
+}
+
 // A receiver that never replies may have accepted the batch.
 func TestASenderGivesUpABatchWithoutAReply(t *testing.T) {
 	a, b := connPair(t)
