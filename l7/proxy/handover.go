@@ -39,7 +39,11 @@ func (p *Proxy) Reclaim(h *Handover, rejected bool) { p.server.Reclaim(h, reject
 
 // Reserve validates a group of another process, and reports why this proxy cannot serve it, or nil. It neither reads nor
 // writes the sockets. After nil the group counts as open, so that a drain cannot end, until Import or Cancel.
-func (p *Proxy) Reserve(h *Handover) error { return p.server.Reserve(h) }
+func (p *Proxy) Reserve(h *Handover) error {
+	p.mu.Lock() // the loops must get a configuration before the groups that are bound to it
+	defer p.mu.Unlock()
+	return p.server.Reserve(h)
+}
 
 // Import serves a reserved group, and owns its sockets.
 func (p *Proxy) Import(h *Handover) { p.server.Import(h) }

@@ -43,16 +43,17 @@ func TestAKeptConnectionFollowsItsAddress(t *testing.T) {
 	)
 	document := func(listeners string) string { return `{ listeners: { ` + listeners + ` }, routes: [respond: {}] }` }
 	for name, c := range map[string]struct {
-		after, status string
+		after, status string // "": no further response
 		closes        bool
 	}{
-		"other filters":       {`web: { ` + both + https + deny + ` }`, "403", false},
-		"renamed":             {`new: { ` + both + https + ` }`, "200", true},
-		"moved":               {`web: { ` + one + https + ` }, new: { ` + two + https + deny + ` }`, "403", true},
-		"removed":             {`web: { ` + one + https + deny + ` }`, "403", true},
-		"removed, no filter":  {`web: { ` + one + https + ` }`, "200", true},
-		"certificates needed": {`web: { ` + both + mutual + ` }`, "200", true},
-		"moved to mutual TLS": {`web: { ` + one + https + deny + ` }, new: { ` + two + mutual + ` }`, "403", true},
+		"other filters":         {`web: { ` + both + https + deny + ` }`, "403", false},
+		"renamed":               {`new: { ` + both + https + ` }`, "200", true},
+		"moved":                 {`web: { ` + one + https + ` }, new: { ` + two + https + deny + ` }`, "403", true},
+		"removed":               {`web: { ` + one + https + deny + ` }`, "403", true},
+		"removed, no filter":    {`web: { ` + one + https + ` }`, "200", true},
+		"certificates needed":   {`web: { ` + both + mutual + ` }`, "", true},
+		"moved to mutual TLS":   {`web: { ` + one + https + deny + ` }, new: { ` + two + mutual + ` }`, "", true},
+		"certificates optional": {`web: { ` + both + strings.Replace(mutual, "client_ca", "client_auth: optional, client_ca", 1) + ` }`, "200", true},
 	} {
 		t.Run(name, func(t *testing.T) {
 			a := newAuthority("ca")
@@ -63,6 +64,10 @@ func TestAKeptConnectionFollowsItsAddress(t *testing.T) {
 				t.Fatalf("before the reload: got %q", got.status)
 			}
 			l.reload(document(c.after))
+			if c.status == "" {
+				client.wantClosed(t)
+				return
+			}
 			got := client.send(keptRequest).response()
 			if !strings.Contains(got.status, c.status) || (field(got.head, "connection") == "close") != c.closes {
 				t.Errorf("got %s\n%s\nwant %s, closes: %v", got.status, got.head, c.status, c.closes)

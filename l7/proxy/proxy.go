@@ -64,7 +64,7 @@ type Proxy struct {
 	cache   *cache.Cache
 	filters *background.Runner
 
-	mu      sync.Mutex          // orders Commit and SetState, and guards sharing
+	mu      sync.Mutex          // orders Commit, SetState and Reserve, and guards sharing
 	sharing *state.CacheSharing // of the last state
 }
 
@@ -120,15 +120,11 @@ func (p *Proxy) Prepare(gen uint64, cfg *config.Config, files map[string][]byte)
 func (p *Proxy) Commit(s *Snapshot) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	before := p.engine.View.Load()
 	p.engine.Commit(s)
-	if before != nil {
-		p.server.FollowListeners(before.Snapshot)
-	}
+	p.server.FollowListeners(s)
 	p.filters.Commit(s)
 	p.server.SetMemoryLimit(s.Config)
 	p.server.SetProtection(s.Config.Protect)
-	p.server.CloseRevoked()
 	p.followPeers()
 }
 

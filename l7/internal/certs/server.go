@@ -101,7 +101,8 @@ type Server struct {
 	ticketConfig *tls.Config // holds the session ticket keys, and returns config for each client
 	domain       [32]byte    // identifies the client CA, for which session tickets are valid
 	Names        certificateNames
-	Revoked      crl.Set     // certificates of clients
+	clientFiles  [32]byte    // digest of client_ca and client_crl
+	revoked      crl.Set     // certificates of clients
 	challenges   *Challenges // of the CA; nil if no certificate comes from ACME
 	listener     string      // its name
 	onDemand     bool        // certificates are obtained for unknown domains
@@ -153,28 +154,6 @@ func (st *Store) buildServerTLS(c *config.ServerTLS, protocols []string, onDeman
 	s.domain = sha256.Sum256(r.Files[c.ClientCA])
 	s.ticketConfig = st.tickets.configFor(s.domain)
 	return s, nil
-}
-
-// ErrRevoked is the error of a handshake with a client certificate that client_crl lists.
-var ErrRevoked = errors.New("tls: the client certificate is revoked")
-
-func (s *Server) verifyClients(c *config.ServerTLS, r *Files) (err error) {
-	if s.config.ClientAuth = tls.RequireAndVerifyClientCert; c.ClientAuth == "optional" {
-		s.config.ClientAuth = tls.VerifyClientCertIfGiven
-	}
-	if s.config.ClientCAs, err = r.pool(c.ClientCA); err != nil || c.ClientCRL == "" {
-		return err
-	}
-	if s.Revoked, err = r.revoked(c.ClientCRL, c.ClientCA); err != nil {
-		return err
-	}
-	s.config.VerifyConnection = func(state tls.ConnectionState) error { // unlike VerifyPeerCertificate, also for resumed sessions
-		if s.Revoked.Revokes(state.VerifiedChains) {
-			return ErrRevoked
-		}
-		return nil
-	}
-	return nil
 }
 
 func newCertificateNames() certificateNames {

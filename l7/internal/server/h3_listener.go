@@ -22,11 +22,12 @@ import (
 // thread has its own socket, so all packets of a connection reach the thread that serves it.
 type listenerH3 struct {
 	acceptor
-	fd      int
-	socket  *quic.Socket
-	open    int  // connections
-	leaves  bool // it closes after the last connection
-	closing loop.Timer
+	openedFor string // the first value of listener; unlike that, the goroutines of handshakes may read it
+	fd        int
+	socket    *quic.Socket
+	open      int  // connections
+	leaves    bool // it closes after the last connection
+	closing   loop.Timer
 }
 
 // ConnectionIDs describes the connection IDs of a UDP socket. Packets with such an ID reach the socket
@@ -41,7 +42,8 @@ type ConnectionIDs struct {
 
 // listenH3 starts to accept connections on fd, and owns fd from then on.
 func (t *Thread) listenH3(listener string, fd int, ids ConnectionIDs) error {
-	a := &listenerH3{acceptor: acceptor{thread: t, listener: listener, openCount: t.Server.OpenCounter(listener), key: t.Server.counts.names.Key(listener)}, fd: fd}
+	a := &listenerH3{acceptor: acceptor{thread: t}, openedFor: listener, fd: fd}
+	a.setListener(listener)
 	if len(ids.Secret) == 0 {
 		ids.Secret = []byte(rand.Text())
 	}
@@ -77,8 +79,8 @@ func (a *listenerH3) Leave() {
 	}
 	a.leaves = true
 	p := a.thread.Server
-	l := p.View.Load().Listeners[a.listener]
-	p.alternatives.remove(a.listener, l != nil && !l.Config.HTTP3)
+	l := p.View.Load().Listeners[a.openedFor]
+	p.alternatives.remove(a.openedFor, l != nil && !l.Config.HTTP3)
 	p.Connections.Add(1) // keeps the process alive until the socket closes
 	a.socket.Leave()
 	if !a.thread.Draining {
@@ -111,7 +113,7 @@ var errListenerGone = errors.New("the listener no longer exists")
 // configFor returns the TLS configuration for a handshake.
 func (a *listenerH3) configFor(*tls.ClientHelloInfo) (*tls.Config, error) {
 	p := a.thread.Server
-	l := p.View.Load().Listeners[a.listener]
+	l := p.View.Load().Listeners[a.openedFor]
 	if l == nil || l.Secure == nil {
 		return nil, errListenerGone
 	}
@@ -124,8 +126,8 @@ func (a *listenerH3) configFor(*tls.ClientHelloInfo) (*tls.Config, error) {
 func (a *listenerH3) policyFor(peer netip.AddrPort) quic.Policy {
 	p := a.thread.Server
 	v := p.View.Load()
-	l := v.Listeners[a.listener]
-	if l == nil || !l.Config.HTTP3 || v.ListenerDrains(a.listener) ||
+	l := v.Listeners[a.openedFor]
+	if l == nil || !l.Config.HTTP3 || v.ListenerDrains(a.openedFor) ||
 		p.Memory.Rejects(soleClient(v, l, peer.Addr())) || p.Connections.Load() >= int64(v.Config.Limits.Connections) {
 		return quic.Policy{Refuse: true}
 	}
@@ -146,7 +148,7 @@ func (a *listenerH3) handshakeFailed(peer netip.AddrPort, remote bool, err error
 	if remote {
 		why = "alert"
 	}
-	c := newClient(&ListenerInfo{Listener: a.listener}, peer, connectionUses{})
+	c := newClient(&ListenerInfo{Listener: a.openedFor}, peer, connectionUses{})
 	a.thread.Loop.Post(func() { a.thread.handshakeFailed(c, why, err) })
 }
 
@@ -185,6 +187,12 @@ func (a *listenerH3) accepted(conn *quic.Conn) {
 		return
 	}
 	c.security = tlsconn.SecurityOf(conn.TLS())
+	if err := t.admitsAfterHandshake(c); err != nil {
+		conn.Refuse()
+		t.handshakeFailed(c, failureReason(err), err)
+		c.closed()
+		return
+	}
 	a.open++
 	t.H3.open.Add(1)
 	t.serveH3(conn, a, c)

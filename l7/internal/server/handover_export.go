@@ -17,6 +17,8 @@ import (
 // backends: so a drained backend does not look empty while its last connection moves.
 type binding struct {
 	view     *engine.View
+	followed *engine.Snapshot // whose names of listeners the clients have
+	thread   *Thread          // that has exported the group; nil in the receiver
 	clients  []boundClient
 	places   []engine.Place    // by exchange
 	backends []*engine.Backend // of all exchanges and relays
@@ -32,6 +34,9 @@ type boundClient struct {
 // configuration or a filter precede the first change, so the group is still intact if one of them panics.
 func (s *scan) move(conn ClientConn, findsAll bool) (g *group) {
 	t := s.thread
+	if t.followed != t.Engine.View.Load().Snapshot { // the clients may get other listeners in the next turn
+		return &group{obstacle: handover.Busy}
+	}
 	var out *handover.Group
 	err := t.Server.contain("export", func() error {
 		if g = t.explore(conn, s.reads, s.blocked, findsAll); g.obstacle == handover.None {
@@ -60,7 +65,7 @@ func (srv *Server) contain(name string, step func() error) error {
 
 // copyExchanges begins the state of a group that has no obstacle. It changes nothing.
 func (t *Thread) copyExchanges(g *group) *handover.Group {
-	bound := &binding{view: t.Engine.View.Load(), clients: make([]boundClient, len(g.clients)), bytes: int64(g.bytes)}
+	bound := &binding{view: t.Engine.View.Load(), followed: t.followed, thread: t, clients: make([]boundClient, len(g.clients)), bytes: int64(g.bytes)}
 	out := &handover.Group{Clients: make([]handover.Client, len(g.clients)), Binding: bound}
 	for _, l := range g.links {
 		x, place := l.x.Export()

@@ -189,7 +189,7 @@ func (g *group) fitsConnection1() bool {
 }
 
 // checkListener reports why a listener of v cannot continue a connection, or nil. An upgrade ends no session, so this is
-// where a client certificate that has expired, or whose CA was removed, stops.
+// where a client certificate that has expired stops.
 func checkListener(v *engine.View, name string, security *tlsconn.Security, isHTTP bool) error {
 	l := v.Listeners[name]
 	switch {
@@ -198,10 +198,8 @@ func checkListener(v *engine.View, name string, security *tlsconn.Security, isHT
 	case isHTTP && (!l.Config.Protocol.HasRoutes() || (security != nil) != (l.Config.Protocol == config.ListenHTTPS)),
 		security != nil && l.Secure == nil:
 		return fmt.Errorf("listener %s has another protocol", name)
-	case security != nil:
-		return l.Secure.Admits(security)
 	}
-	return nil
+	return admits(l, security, !isHTTP)
 }
 
 func (s *ServerH1) obstacle() (handover.Obstacle, handover.Formats, int) {

@@ -52,10 +52,13 @@ func (srv *Server) Reserve(g *handover.Group) error {
 
 // bind finds the listeners, routes and backends of a valid group in v.
 func bind(v *engine.View, g *handover.Group) (*binding, error) {
-	bound := &binding{view: v, clients: make([]boundClient, len(g.Clients))}
+	bound := &binding{view: v, followed: v.Snapshot, clients: make([]boundClient, len(g.Clients))}
 	for i := range g.Clients {
 		c := &g.Clients[i]
 		if err := checkListener(v, c.Listener, securityOf(c), c.Relay == nil); err != nil {
+			return nil, err
+		}
+		if err := checkAddress(v, c); err != nil {
 			return nil, err
 		}
 		if r := c.Relay; r != nil {
@@ -105,7 +108,10 @@ func (c *Client) requestOf(x *handover.Exchange) l7.Request {
 func (srv *Server) Cancel(g *handover.Group) { srv.unbind(g) }
 
 // Import implements proxy.Proxy.Import.
-func (srv *Server) Import(g *handover.Group) { srv.adopt(g, handover.None) }
+func (srv *Server) Import(g *handover.Group) {
+	t := srv.Threads[int(srv.imported.Add(1))%len(srv.Threads)]
+	t.Loop.Post(func() { t.adopt(g, handover.None) })
+}
 
 // Reclaim implements proxy.Proxy.Reclaim.
 func (srv *Server) Reclaim(g *handover.Group, rejected bool) {
@@ -114,11 +120,7 @@ func (srv *Server) Reclaim(g *handover.Group, rejected bool) {
 		o = handover.Rejected
 	}
 	srv.landed(g)
-	srv.adopt(g, o)
-}
-
-func (srv *Server) adopt(g *handover.Group, o handover.Obstacle) {
-	t := srv.Threads[int(srv.imported.Add(1))%len(srv.Threads)]
+	t := g.Binding.(*binding).thread // another one may still have an earlier configuration
 	t.Loop.Post(func() { t.adopt(g, o) })
 }
 
@@ -154,13 +156,18 @@ func (t *Thread) adopt(g *handover.Group, o handover.Obstacle) {
 		switch c := conn.clientInfo(); {
 		case err != nil: // the sender no longer has the group
 			conn.ForceClose()
-		case t.isRevoked(c): // since Reserve
-			conn.ForceClose()
 		case t.Draining && !c.isReleased() && (o.IsLasting() || t.scan.give == nil):
 			t.release(conn)
 		case t.mustClose(c):
 			conn.Drain()
 		}
+	}
+	if changes := listenerChanges(bound.followed, t.followed); err == nil && len(changes) > 0 { // during the transit
+		var affected []candidate
+		for _, conn := range clients {
+			affected = followListener(conn, changes, affected)
+		}
+		t.readmit(affected, false)
 	}
 	t.CloseForbidden(bound.backends)
 }

@@ -29,7 +29,8 @@ type acceptor struct {
 
 // listen starts to accept connections on fd, and owns fd from then on.
 func (t *Thread) listen(listener string, fd int) error {
-	a := &acceptor{thread: t, listener: listener, openCount: t.Server.OpenCounter(listener), key: t.Server.counts.names.Key(listener)}
+	a := &acceptor{thread: t}
+	a.setListener(listener)
 	ln, err := t.Loop.Listen(fd, a)
 	if err != nil {
 		return fmt.Errorf("accept for listener %s: %w", listener, err)
@@ -39,6 +40,11 @@ func (t *Thread) listen(listener string, fd int) error {
 	a.ln = ln
 	t.listeners[fd] = a
 	return nil
+}
+
+func (a *acceptor) setListener(name string) {
+	srv := a.thread.Server
+	a.listener, a.openCount, a.key = name, srv.OpenCounter(name), srv.counts.names.Key(name)
 }
 
 // unlisten stops accepting on fd and closes it.

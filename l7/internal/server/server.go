@@ -2,7 +2,6 @@ package server
 
 import (
 	"fmt"
-	"maps"
 	"net/netip"
 	"slices"
 	"strings"
@@ -14,7 +13,6 @@ import (
 
 	"github.com/cirque-lb/lb/internal/state"
 	"github.com/cirque-lb/lb/internal/stats"
-	"github.com/cirque-lb/lb/l7/internal/certs"
 	"github.com/cirque-lb/lb/l7/internal/engine"
 	"github.com/cirque-lb/lb/l7/internal/freelist"
 	"github.com/cirque-lb/lb/l7/internal/quic"
@@ -61,6 +59,7 @@ type Thread struct {
 	Server *Server
 
 	Clients        clientList
+	followed       *engine.Snapshot  // whose names of listeners they have; it follows the view by up to one turn
 	listeners      map[int]*acceptor // by file descriptor
 	requestStates  freelist.List[requestState, *requestState]
 	streams        freelist.List[StreamH2, *StreamH2]
@@ -104,29 +103,6 @@ func (srv *Server) ApplyState(s *state.State) {
 		srv.OnEachThread(func(t *Thread) { t.Clients.Each(ClientConn.ForceClose) })
 	}
 	srv.onClients(s.Moved, drainMoved)
-}
-
-// CloseRevoked closes the connections whose client certificates the running configuration revokes.
-func (srv *Server) CloseRevoked() {
-	listeners := srv.View.Load().ServerTLS
-	if !slices.ContainsFunc(slices.Collect(maps.Values(listeners)), func(s *certs.Server) bool { return len(s.Revoked) > 0 }) {
-		return
-	}
-	srv.OnEachThread(func(t *Thread) {
-		t.Clients.Each(func(c ClientConn) {
-			if t.isRevoked(c.clientInfo()) {
-				c.ForceClose()
-			}
-		})
-	})
-}
-
-func (t *Thread) isRevoked(c *Client) bool {
-	if c.security == nil || c.security.Peer == nil {
-		return false
-	}
-	l := t.ListenerOf(t.Engine.View.Load().Snapshot, c.Listener)
-	return l != nil && l.Secure != nil && l.Secure.Revoked.Revokes(c.security.Peer.Chains)
 }
 
 // OnEachThread runs f on the loop of every thread, without waiting for it.

@@ -51,8 +51,8 @@ func (t *Thread) serveTLS(fd int, client *Client, l *engine.Listener, received [
 // handshakeDone handles the end of the handshake.
 func (s *HandshakeConn) handshakeDone(err error) {
 	if err == nil {
-		if s.client.security = s.Transport.Security(); s.thread.isRevoked(s.client) { // since the handshake began
-			err = certs.ErrRevoked
+		if s.client.security = s.Transport.Security(); s.client.security.ALPN != certs.ACMETLS {
+			err = s.thread.admitsAfterHandshake(s.client)
 		}
 	}
 	if err != nil {
@@ -109,7 +109,7 @@ func failureReason(err error) string {
 		return string(lb.Overload)
 	case errors.As(err, &certificate), strings.Contains(err.Error(), "didn't provide a certificate"): // the error has no type
 		return "certificate"
-	case errors.Is(err, certs.ErrRevoked):
+	case errors.Is(err, certs.ErrRevoked), errors.Is(err, certs.ErrNoCertificate), errors.Is(err, certs.ErrNoCA):
 		return "certificate"
 	case strings.Contains(err.Error(), "no certificates configured"): // strict_sni; the error is not exported
 		return "server_name"
