@@ -57,6 +57,7 @@ func (c retryCase) run(t *testing.T, moves bool) (status string, attempts int64)
 }
 
 func TestAMoveDoesNotChangeWhetherARequestIsRetried(t *testing.T) {
+	t.Parallel()
 	const unavailable, onStatus = "HTTP/1.1 503 No\r\nContent-Length: 0\r\n\r\n", "retry: { status: 503 }"
 	for _, c := range []retryCase{
 		{"GET on a reused connection", "", "GET", 0, true, "", 2},
@@ -70,6 +71,7 @@ func TestAMoveDoesNotChangeWhetherARequestIsRetried(t *testing.T) {
 		{"POST with a listed status", onStatus, "POST", 5000, false, unavailable, 1},
 	} {
 		t.Run(c.name, func(t *testing.T) {
+			t.Parallel()
 			want, unmoved := c.run(t, false)
 			if got, moved := c.run(t, true); got != want || moved != c.attempts || unmoved != c.attempts {
 				t.Errorf("got %q after %d attempts, and without a move %q after %d; want %d attempts", got, moved, want, unmoved, c.attempts)
@@ -89,6 +91,7 @@ func (l *lab) finishTurn() {
 
 // A backend that closes with an unread request sends a reset behind its response.
 func TestAMovedBackendMayResetAfterItsResponse(t *testing.T) {
+	t.Parallel()
 	addr, accepted := startPassiveOrigin(t)
 	paused, resume := make(chan bool), make(chan bool)
 	pause := l7.Filter{Name: "pause", Blocking: true, Movable: l7.Always, Response: func(*l7.Session, *l7.Response) error {
@@ -110,6 +113,7 @@ func TestAMovedBackendMayResetAfterItsResponse(t *testing.T) {
 }
 
 func TestAHeldBodyIsRetriedAfterAMove(t *testing.T) {
+	t.Parallel()
 	c := retryCase{route: "filters: [ hold: {} ]", method: "PUT", size: 100 << 10, reused: true}
 	for _, moves := range []bool{false, true} {
 		if status, attempts := c.run(t, moves); attempts != 2 {
@@ -120,6 +124,7 @@ func TestAHeldBodyIsRetriedAfterAMove(t *testing.T) {
 
 // The receiver would reject the group, and its clients would then stay until their worker exits.
 func TestARequestWhoseFiltersHaveChangedMovesAfterItsResponseHead(t *testing.T) {
+	t.Parallel()
 	addr, accepted := startPassiveOrigin(t)
 	changed := routed("filters: [ headers: { response: { set: { a: b } } }, request_id: {} ]", addr)
 	from := startLab(t, labOptions{stock: true}, routed("filters: [ request_id: {} ]", addr))

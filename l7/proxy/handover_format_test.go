@@ -106,6 +106,7 @@ func (l *lab) importText(text, input []byte) error {
 }
 
 func TestGroupsOfReleasedBuildsAreReadAndWritten(t *testing.T) {
+	t.Parallel()
 	l, began := startGoldenLab(t), regexp.MustCompile(`"began":"[^"]*"`)
 	for name, text := range readGoldenGroups(t) {
 		if err := l.importText(text, nil); err != nil {

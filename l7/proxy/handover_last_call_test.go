@@ -43,6 +43,7 @@ func (l *lab) openStream(encoding string) *peer {
 }
 
 func TestACompressedStreamHoldsItsGroupUntilTheLastCall(t *testing.T) {
+	t.Parallel()
 	from, to, release := startStreams(t)
 	compressed, others := from.openStream("gzip"), []*peer{from.openStream("identity"), from.openStream("identity")}
 	handOver(t, from, to)
@@ -68,6 +69,7 @@ func TestACompressedStreamHoldsItsGroupUntilTheLastCall(t *testing.T) {
 }
 
 func TestTheLastCallSparesARequestThatHoldsNoOther(t *testing.T) {
+	t.Parallel()
 	from, to, release := startStreams(t)
 	compressed := from.openStream("gzip")
 	handOver(t, from, to)
@@ -80,6 +82,7 @@ func TestTheLastCallSparesARequestThatHoldsNoOther(t *testing.T) {
 }
 
 func TestTheLastCallFreesAGroupThatAnHTTP3StreamHolds(t *testing.T) {
+	t.Parallel()
 	addr, release := startStreamOrigin(t)
 	document := listening("protocol: https, tls: { certificates: [{ cert: a.pem, key: a.key }] }", poolH2("http2", addr))
 	from := startLabH3(t, labOptions{}, document)

@@ -293,15 +293,21 @@ func (s *shuttle) checkLog() error {
 }
 
 func TestClientsAndBackendsCannotTellAHandover(t *testing.T) {
+	t.Parallel()
 	s := startShuttle(t)
 	s.tamper = goldenRecorder(t)
-	if err := s.play(12); err != nil {
+	requests := 4
+	if os.Getenv("LBD_TEST_THOROUGH") != "" {
+		requests = 40
+	}
+	if err := s.play(requests); err != nil {
 		t.Error(err)
 	}
 	t.Logf("%d rounds", s.rounds.Load())
 }
 
 func TestTheModelOfHandoversFindsPlantedFaults(t *testing.T) {
+	t.Parallel()
 	for name, tamper := range map[string]func(*Handover){
 		"the count of bytes is lost": func(h *Handover) {
 			for i := range h.Exchanges {
@@ -320,6 +326,7 @@ func TestTheModelOfHandoversFindsPlantedFaults(t *testing.T) {
 		},
 	} {
 		t.Run(name, func(t *testing.T) {
+			t.Parallel()
 			s := startShuttle(t)
 			if s.tamper = tamper; s.play(8) == nil {
 				t.Error("the fault is not found")

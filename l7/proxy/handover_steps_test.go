@@ -55,6 +55,7 @@ func (p *peer) readThrough(text string) (got string, found bool) {
 // In a step, the client (c) or the backend (b) sends (>), receives (<), sends FIN (.), receives it ($), or accepts (+).
 // All connections move after each step in which something was received.
 func TestHTTP1ExchangesMoveAtEachStep(t *testing.T) {
+	t.Parallel()
 	const (
 		get, post = "c>GET /1 HTTP/1.1\r\nHost: a\r\n\r\n", "c>POST / HTTP/1.1\r\nHost: a\r\n"
 		head      = "b<\r\n\r\n"
@@ -78,6 +79,7 @@ func TestHTTP1ExchangesMoveAtEachStep(t *testing.T) {
 		"tunnel, backend ends": {"c>" + upgradeToEcho, "b+", head, switched + "X", "c<\r\n\r\nX", "b.", "c$", "c>Y", "b<Y", "c.", "b$"},
 	} {
 		t.Run(name, func(t *testing.T) {
+			t.Parallel()
 			addr, accepted := startPassiveOrigin(t)
 			p := startTwoProxies(t, labOptions{}, listening("half_close: serve", pool(addr)))
 			sides := map[byte]*peer{'c': p.holder.dial()}
@@ -121,6 +123,7 @@ func startRawPair(t *testing.T, end bool, head ...string) (p *twoProxies, client
 }
 
 func TestAWebSocketOverHTTP2MovesAtEachStep(t *testing.T) {
+	t.Parallel()
 	p, client, backend := startRawPair(t, false, append([]string{":protocol", "websocket"}, request("CONNECT", "/")...)...)
 	p.move()
 	backend.head(1, false, ":status", "200")
@@ -136,6 +139,7 @@ func TestAWebSocketOverHTTP2MovesAtEachStep(t *testing.T) {
 }
 
 func TestStreamsAreCancelledAfterAMove(t *testing.T) {
+	t.Parallel()
 	p, client, backend := startRawPair(t, false, request("POST", "/")...)
 	for _, id := range []uint32{3, 5} {
 		client.head(id, false, request("POST", "/")...)

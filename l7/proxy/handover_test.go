@@ -161,6 +161,7 @@ func (l *lab) active() (n int) {
 }
 
 func TestOpenConnectionsMoveToAnotherProxyAndBack(t *testing.T) {
+	t.Parallel()
 	backend := startEchoServer(t)
 	document := "listeners: { web: { bind: \"127.0.0.1:1\" }, raw: { bind: \"127.0.0.1:2\", protocol: tcp, pool: app } }\nroutes: [ pool: app ]\npools:\n  app: { backends: [\"" + backend + "\"] }\n"
 	a, b := startLab(t, labOptions{threads: 2}, document), startLab(t, labOptions{threads: 3}, document)
@@ -232,6 +233,7 @@ func TestOpenConnectionsMoveToAnotherProxyAndBack(t *testing.T) {
 
 // A drained backend must not look empty while its last connection moves.
 func TestAConnectionThatMovesAlwaysCountsForItsBackend(t *testing.T) {
+	t.Parallel()
 	document := "listeners: { web: { bind: \"127.0.0.1:1\", protocol: tcp, pool: app } }\npools:\n  app: { backends: [\"" + startEchoServer(t) + "\"] }\n"
 	from, to := startLab(t, labOptions{}, document), startLab(t, labOptions{}, document)
 	client := dialHandoverClient(t, from.addr, "")
@@ -281,6 +283,7 @@ func moveRelay(t *testing.T, o labOptions) (from, to *lab, client *handoverClien
 }
 
 func TestAMovedTCPConnectionCountsAsOneRequest(t *testing.T) {
+	t.Parallel()
 	from, to, _ := moveRelay(t, labOptions{})
 	if n := from.proxy.Stats().Backends[0].Requests + to.proxy.Stats().Backends[0].Requests; n != 1 {
 		t.Errorf("the proxies count %d requests together, want 1", n)
@@ -288,6 +291,7 @@ func TestAMovedTCPConnectionCountsAsOneRequest(t *testing.T) {
 }
 
 func TestTheLogLineOfAMovedTCPConnectionHasAnAttempt(t *testing.T) {
+	t.Parallel()
 	access, err := os.Create(t.TempDir() + "/access")
 	if err != nil {
 		t.Fatal(err)
@@ -303,6 +307,7 @@ func TestTheLogLineOfAMovedTCPConnectionHasAnAttempt(t *testing.T) {
 }
 
 func TestReserveRejectsUnknownConnections(t *testing.T) {
+	t.Parallel()
 	l := startLab(t, labOptions{}, pool(startEchoServer(t)))
 	for _, text := range []string{
 		`{"version":2,"kind":"http1","listener":"web","sockets":1}`,
