@@ -33,6 +33,9 @@ type shuttle struct {
 	plain     string // address of the listener without TLS
 	authority authority
 	log       *os.File
+	document  string
+	reloads   *reloads // nil: the configuration stays
+	panics    panicCounter
 	rounds    atomic.Int64    // how often a proxy has become empty
 	tamper    func(*Handover) // plants a fault
 	ctx       context.Context // ends at the first violation
@@ -76,9 +79,10 @@ func startShuttle(t *testing.T) *shuttle {
 		t.Cleanup(backend.Close)
 		t.Cleanup(backend.CloseClientConnections) // after a violation, a group may still be in transit
 	}
+	s.document = fmt.Sprintf(shuttleDocument, plain.Listener.Addr(), secure.Listener.Addr())
 	for i := range s.labs {
-		o := labOptions{threads: 2, stock: true, access: s.log, files: map[string][]byte{"ca.pem": s.authority.PEM()}}
-		s.labs[i] = startLabTLS(t, s.authority, o, fmt.Sprintf(shuttleDocument, plain.Listener.Addr(), secure.Listener.Addr()))
+		o := labOptions{threads: 2, stock: true, access: s.log, log: s.panics.logger(), files: map[string][]byte{"ca.pem": s.authority.PEM()}}
+		s.labs[i] = startLabTLS(t, s.authority, o, s.document)
 	}
 	s.plain = s.labs[0].addListener("plain")
 	return s
@@ -96,6 +100,9 @@ func protocols(h1, h2, h2c bool) *http.Protocols {
 func (s *shuttle) run() {
 	for i := 0; s.ctx.Err() == nil; i++ {
 		from, to := s.labs[i%2].proxy, s.labs[1-i%2].proxy
+		if s.reloads != nil {
+			s.reloads.beforeMove(s.labs[i%2])
+		}
 		from.Export(SupportedFormats, func(h *Handover) {
 			got := overTheWire(s.t, h, SupportedFormats)
 			if s.tamper != nil {
@@ -114,7 +121,15 @@ func (s *shuttle) run() {
 				to.Import(got)
 			}
 		})
-		isEmpty := func() bool { return from.server.Connections.Load() == 0 || s.ctx.Err() != nil }
+		if s.reloads != nil {
+			s.reloads.duringMove(s.labs[i%2])
+		}
+		isEmpty := func() bool {
+			if s.panics.Load() > 0 {
+				s.fail(errors.New("the handover of a group has panicked"))
+			}
+			return from.server.Connections.Load() == 0 || s.ctx.Err() != nil
+		}
 		if !poll.Until(2*patience, time.Millisecond, isEmpty) {
 			s.fail(fmt.Errorf("connections stay: %+v", from.HandoverProgress()))
 		}
@@ -254,9 +269,15 @@ func (s *shuttle) play(requests int) error {
 		clients.Go(func() { s.runClient(protocols(p.HTTP1(), false, p.HTTP2()), nil, requests) })
 	}
 	clients.Wait()
+	for s.reloads != nil && s.rounds.Load() < minReloads && s.ctx.Err() == nil {
+		s.awaitMove()
+	}
 	err := context.Cause(s.ctx)
 	s.fail(nil)
 	mover.Wait()
+	if s.reloads != nil {
+		s.reloads.keep(0)
+	}
 	if err != nil {
 		return err
 	}
@@ -271,6 +292,7 @@ func (s *shuttle) checkLog() error {
 	var text []byte
 	poll.Until(patience, 10*time.Millisecond, func() bool {
 		text, _ = os.ReadFile(s.log.Name())
+		text = roamerLine.ReplaceAll(text, nil)
 		return bytes.Count(text, []byte("\n")) >= len(s.wanted)
 	})
 	for line := range bytes.Lines(text) {
@@ -295,7 +317,9 @@ func (s *shuttle) checkLog() error {
 func TestClientsAndBackendsCannotTellAHandover(t *testing.T) {
 	t.Parallel()
 	s := startShuttle(t)
-	s.tamper = goldenRecorder(t)
+	if s.tamper = goldenRecorder(t); s.tamper == nil { // golden groups must fit shuttleDocument
+		s.reloads = startReloads(s)
+	}
 	requests := 4
 	if os.Getenv("LBD_TEST_THOROUGH") != "" {
 		requests = 40
