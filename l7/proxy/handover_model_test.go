@@ -21,6 +21,7 @@ import (
 	"time"
 
 	"github.com/cirque-lb/lb/internal/testing/poll"
+	"github.com/cirque-lb/lb/internal/testing/testenv"
 )
 
 // The model of a handover: clients and backends cannot tell it from none. Clients of each protocol send random requests to
@@ -320,11 +321,7 @@ func TestClientsAndBackendsCannotTellAHandover(t *testing.T) {
 	if s.tamper = goldenRecorder(t); s.tamper == nil { // golden groups must fit shuttleDocument
 		s.reloads = startReloads(s)
 	}
-	requests := 4
-	if os.Getenv("LBD_TEST_THOROUGH") != "" {
-		requests = 40
-	}
-	if err := s.play(requests); err != nil {
+	if err := s.play(testenv.Amount(40, 4)); err != nil {
 		t.Error(err)
 	}
 	t.Logf("%d rounds", s.rounds.Load())

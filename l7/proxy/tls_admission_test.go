@@ -10,7 +10,6 @@ import (
 	"io"
 	"maps"
 	"net/http"
-	"os"
 	"slices"
 	"strings"
 	"testing"
@@ -19,6 +18,8 @@ import (
 	quicgo "github.com/quic-go/quic-go"
 	"github.com/quic-go/quic-go/http3"
 	"golang.org/x/net/http2"
+
+	"github.com/cirque-lb/lb/internal/testing/testenv"
 )
 
 // admissionChange is a reload of the listener "web", which trusts the CA of the client.
@@ -57,7 +58,7 @@ func TestOneRuleAdmitsAClientCertificate(t *testing.T) {
 				if moment == "lingering" && !isRelay || strings.HasPrefix(moment, "re") && protocol == "h3" {
 					continue // idle HTTP connections do not linger, and HTTP/3 does not move
 				}
-				if moment != "handshake" && moment != "open" && protocol != "tunnel" && os.Getenv("LBD_TEST_THOROUGH") == "" {
+				if moment != "handshake" && moment != "open" && protocol != "tunnel" && !testenv.Thorough() {
 					continue
 				}
 				t.Run(change.name+"/"+protocol+"/"+moment, func(t *testing.T) {
