@@ -420,14 +420,11 @@ func TestRequestsSkipFullBackends(t *testing.T) {
 						stuck.Close() // a TCP connection to the other backend
 					}
 					stuck = l.dial().send("GET / HTTP/1.1\r\nHost: a\r\nConnection: close\r\n\r\n")
-					select {
-					case <-asked:
-						asked <- struct{}{}
-					default:
-						if stuck.SetReadDeadline(time.Now().Add(50 * time.Millisecond)); true {
-							stuck.r.Peek(1)
-						}
-					}
+					l.await(func() bool { // until one of the backends has the request
+						stuck.SetReadDeadline(time.Now().Add(time.Millisecond))
+						_, err := stuck.r.Peek(1)
+						return err == nil || len(asked) > 0
+					})
 				}
 				l.await(func() bool { return l.proxy.Stats().Connections == 1 })
 				for range 5 {

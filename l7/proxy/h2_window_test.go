@@ -9,6 +9,7 @@ import (
 
 	"golang.org/x/net/http2"
 
+	"github.com/cirque-lb/lb/internal/testing/testenv"
 	"github.com/cirque-lb/lb/l7"
 	"github.com/cirque-lb/lb/l7/internal/engine"
 	"github.com/cirque-lb/lb/l7/internal/httpmsg"
@@ -214,7 +215,8 @@ func TestSlowLogPhasesAreBounded(t *testing.T) {
 	f := l7.Filter{Blocking: true, Log: func(*l7.Session, error) { blocked.Add(1); <-release }}
 	l := startLab(t, labOptions{filters: map[string]l7.Filter{"f": f}}, "listeners: { web: { bind: \"127.0.0.1:1\" } }\nroutes:\n  - { respond: { status: 200, body: x }, filters: [{f: {}}] }\n")
 	r := l.raw()
-	for i := range 1500 {
+	for i := range testenv.Amount(1500, 2*engine.MaxBlocking) {
+		r.c.SetDeadline(time.Now().Add(patience))
 		r.head(uint32(2*i+1), true, request("GET", "/")...)
 		for got := ""; !strings.HasSuffix(got, " end"); {
 			if got = r.next(); got == "EOF" {

@@ -331,6 +331,7 @@ func TestPrioritiesOfManyRequestsAreNoFlood(t *testing.T) {
 	t.Parallel()
 	r := startLabH3(t, labOptions{}, listenerTLS("", startOrigin(t, respondWith(ok)).addr)).raw()
 	const priorityUpdate = "\x80\x0f\x07\x00\x04\x00u=1" // RFC 9218, section 7.2
+	r.ctx = t.Context()                                  // each request has its own time limit
 	for i := range server.MaxControlH3 / 2 {
 		r.control.Write([]byte(strings.Repeat(priorityUpdate, 3)))
 		if err := r.get("/"); err != nil {

@@ -98,8 +98,8 @@ func TestARequestAboveTheRateOfTheClusterIsNotInFlight(t *testing.T) {
 	s.labs[2].await(func() bool { return s.inFlightAt(2, user) == 5 })
 }
 
+// It is not parallel, because all its steps must fit the 3 s in which nodes expect different views.
 func TestANewOwnerCountsTheRequestsInFlight(t *testing.T) {
-	t.Parallel()
 	s := startHolding(t, l7.Rate{InFlight: 10})
 	s.tell(0, s.nodes...)
 	user := s.userOf(2)

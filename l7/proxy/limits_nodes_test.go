@@ -164,8 +164,8 @@ func (s *sharedCaches) burstWhileLate(user string, nodes ...int) int {
 	return <-passed
 }
 
+// It is not parallel, because the late owner must still reply within peers.CallWait.
 func TestALateOwnerChangesARateByOneRequestForEachNode(t *testing.T) {
-	t.Parallel()
 	s := startCounting(t, 3)
 	for i, l := range s.labs {
 		l.proxy.limiter.RateWait, l.proxy.limiter.OwnerSilence = limit.DefaultRateWait, patience

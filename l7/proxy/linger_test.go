@@ -94,6 +94,7 @@ func TestLingeringIsBounded(t *testing.T) {
 func TestH2RejectedUploadsAreReadToTheEnd(t *testing.T) {
 	t.Parallel()
 	l := startLab(t, labOptions{}, poolWithoutUploads("127.0.0.1:1"))
+	l.setTimeoutsH2(func(to *engine.TimeoutsH2) { to.LingerSilence = patience }) // a busy host can silence the client
 	r := l.raw()
 	r.head(1, false, request("POST", "/deny")...)
 	r.want("HEADERS 1 :status=403 content-type=text/plain; charset=utf-8 content-length=2", `DATA 1 "no" end`)

@@ -52,6 +52,9 @@ func TestPassthroughReadsClientHellosInPieces(t *testing.T) {
 	a := newAuthority("ca")
 	vpn, web := serveTLSName(t, a, "vpn.example"), startOrigin(t, respondWith(ok))
 	l := startLabTLS(t, a, labOptions{}, passingThrough(listenerTLS("", web.addr), `vpn.example: vpn`, vpn.addr))
+	slow := server.DefaultClientTimeouts
+	slow.Handshake = 2 * patience // each of 1 500 pieces waits for a turn of the loop
+	l.setTimeouts(slow)
 	for _, name := range []string{"vpn.example", "a.example"} {
 		for _, size := range []int{1, 7, 700} {
 			raw, err := net.Dial("tcp", l.addr)
