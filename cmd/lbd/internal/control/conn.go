@@ -101,14 +101,17 @@ func NewConn(u *net.UnixConn) *Conn {
 	return &Conn{Unix: u, pending: map[uint64]chan Message{}, Ended: make(chan struct{})}
 }
 
-// Call sends a request and waits for its reply. The caller owns the returned descriptors.
+// Call sends a request and waits for its reply. The caller owns the returned descriptors. If the
+// worker has exited, Call returns after the delivery of its last messages.
 func (c *Conn) Call(ctx context.Context, op string, body any, fds []int, reply any) ([]int, error) {
 	id, answer, err := c.expect()
 	if err != nil {
+		c.awaitEndIfFailed(ctx)
 		return nil, err
 	}
 	defer c.forget(id)
 	if err := c.Send(Message{ID: id, Op: op}, body, fds); err != nil {
+		c.awaitEndIfFailed(ctx)
 		return nil, fmt.Errorf("send %s: %w", op, err)
 	}
 	select {
@@ -127,6 +130,16 @@ func (c *Conn) Call(ctx context.Context, op string, body any, fds []int, reply a
 		return m.Fds, nil
 	case <-ctx.Done():
 		return nil, fmt.Errorf("%s: no response: %w", op, ctx.Err())
+	}
+}
+
+func (c *Conn) awaitEndIfFailed(ctx context.Context) {
+	if c.Failure() == nil {
+		return
+	}
+	select {
+	case <-c.Ended:
+	case <-ctx.Done():
 	}
 }
 
@@ -221,7 +234,11 @@ func (c *Conn) deliver(m Message) {
 	answer <- m // the channel has room for one reply
 }
 
-func (c *Conn) fail(err error) {
+// Shutdown lets neither side send further messages. Unlike Close, it keeps those that have arrived,
+// such as the final counters of a worker: the reader gets them, and then the end of the connection.
+func (c *Conn) Shutdown() { c.shutdown(net.ErrClosed) }
+
+func (c *Conn) shutdown(err error) {
 	if errors.Is(err, io.EOF) || errors.Is(err, net.ErrClosed) {
 		err = errors.New("the connection to the worker ended")
 	}
@@ -230,6 +247,13 @@ func (c *Conn) fail(err error) {
 	if c.err == nil {
 		c.err = err
 	}
+	_, _ = c.Unix.CloseRead(), c.Unix.CloseWrite() // they fail only after Close
+}
+
+func (c *Conn) fail(err error) {
+	c.shutdown(err)
+	c.mu.Lock()
+	defer c.mu.Unlock()
 	for id, answer := range c.pending {
 		delete(c.pending, id)
 		close(answer)
@@ -260,7 +284,7 @@ func (c *Conn) Send(m Message, body any, fds []int) error {
 		_, err = c.Unix.Write(frame[n:])
 	}
 	if err != nil {
-		c.fail(err) // after a partial message the stream is unusable
+		c.shutdown(err) // after a partial message the stream is unusable
 	}
 	runtime.KeepAlive(body) // keeps the memory of a PackedConfig open until here
 	return err

@@ -179,3 +179,20 @@ func FuzzReceive(f *testing.F) {
 		}
 	})
 }
+
+func TestAFailedRequestDoesNotDiscardTheLastMessageOfAWorker(t *testing.T) {
+	t.Parallel()
+	supervisor, worker := pair(t)
+	if err := worker.Send(Message{Op: OpBye}, nil, nil); err != nil {
+		t.Fatal(err)
+	}
+	worker.Close()
+	if supervisor.Send(Message{ID: 1, Op: OpStats}, nil, nil) == nil {
+		t.Fatal("a request to a closed socket succeeds")
+	}
+	last := make(chan Message, 1)
+	go supervisor.RunReplies(func(m Message) { last <- m })
+	if _, err := supervisor.Call(t.Context(), OpDetach, nil, nil, nil); err == nil || len(last) != 1 {
+		t.Errorf("the next call returns %v after %d messages, want an error after the last message", err, len(last))
+	}
+}

@@ -70,6 +70,7 @@ type worker struct {
 	state        uint64                                     // version of the last state that it received
 	tickets      int64                                      // hour of its ticket keys
 	stats        stats.Stats
+	finalStats   bool // stats is from its last message
 	detail       string
 }
 

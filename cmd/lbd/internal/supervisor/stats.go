@@ -84,7 +84,7 @@ func (sv *Supervisor) LastStats() stats.Stats {
 func (sv *Supervisor) setStats(w *worker, s stats.Stats) {
 	s.Routes, s.Hosts = addNew(&sv.routes, w.stats.Routes, s.Routes), addNew(&sv.hosts, w.stats.Hosts, s.Hosts)
 	if h := w.stats.Handover; h != nil && (s.Handover == nil || hasLeft(*s.Handover) < hasLeft(*h)) {
-		s.Handover = h // concurrent replies can overtake each other and the final counters
+		s.Handover = h // concurrent replies can overtake each other
 	} else if h == nil && s.Handover != nil {
 		wake(w.updated) // runFollow may have skipped a configuration
 	}
@@ -319,7 +319,11 @@ func (sv *Supervisor) restoreStats(all []foundWorker) {
 	defer sv.mu.Unlock()
 	sv.retired, sv.routes, sv.hosts = t.Retired, t.Routes, t.Hosts
 	for _, w := range all {
+		received := w.worker.stats
 		w.worker.stats = t.Living[w.worker.pid]
+		if w.worker.finalStats { // its drain has ended during the adoption
+			sv.setStats(w.worker, received)
+		}
 		delete(t.Living, w.worker.pid)
 	}
 	for _, gone := range t.Living {

@@ -1,10 +1,12 @@
 package supervisor
 
 import (
+	"encoding/json"
 	"testing"
 	"time"
 
 	"github.com/cirque-lb/lb"
+	"github.com/cirque-lb/lb/cmd/lbd/internal/control"
 	"github.com/cirque-lb/lb/internal/stats"
 )
 
@@ -82,5 +84,22 @@ func TestASharedValueIsNotAddedUp(t *testing.T) {
 		if want := map[string]float64{"size": 64, "evicted": 64, "requests": 3}[x.Name]; x.Value != want {
 			t.Errorf("%s is %v, want %v", x.Name, x.Value, want)
 		}
+	}
+}
+
+func TestFinalCountersThatArriveDuringAnAdoptionReplaceTheSavedOnes(t *testing.T) {
+	t.Parallel()
+	sv := &Supervisor{options: Options{RunDir: t.TempDir()}}
+	lingering := stats.Handover{Lingering: map[string]int{"busy": 1}}
+	sv.saveRecord(sv.totalsPath(), totals{Living: map[int]stats.Stats{7: {Handover: &lingering}}})
+	final, err := json.Marshal(stats.Stats{Handover: &stats.Handover{Moved: 1}})
+	if err != nil {
+		t.Fatal(err)
+	}
+	w := &worker{pid: 7}
+	sv.receiveFinalStats(w, control.Message{Op: control.OpBye, Body: final})
+	sv.restoreStats([]foundWorker{{worker: w}})
+	if h := w.stats.Handover; h.Moved != 1 || len(h.Lingering) > 0 {
+		t.Errorf("connections %+v, want one that has moved", h)
 	}
 }

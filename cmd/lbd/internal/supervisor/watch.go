@@ -30,10 +30,10 @@ const (
 // Delays of restarts. The first restart of a position has none, and each further one waits
 // longer, until a worker has run for stableUptime.
 const (
-	firstDelay        = 100 * time.Millisecond
-	maxDelay          = 10 * time.Second
-	stableUptime      = 10 * time.Second // uptime that resets the delay
-	finalStatsTimeout = time.Second      // time to read the last messages of an ended worker
+	firstDelay   = 100 * time.Millisecond
+	maxDelay     = 10 * time.Second
+	stableUptime = 10 * time.Second // uptime that resets the delay
+	exitTimeout  = time.Second      // from the end of a control connection to that of its process
 )
 
 // runWatch waits for the end of one process.
@@ -116,10 +116,10 @@ func (sv *Supervisor) awaitFinalStats(w *worker) {
 	if c == nil {
 		return
 	}
+	c.Shutdown() // bounds the wait even if the worker has passed its socket to another process
 	select {
 	case <-c.Ended:
-	case <-time.After(finalStatsTimeout):
-		c.Close()
+	case <-sv.ctx.Done():
 	}
 }
 
@@ -132,6 +132,7 @@ func (sv *Supervisor) receiveFinalStats(w *worker, msg control.Message) {
 	sv.mu.Lock()
 	defer sv.mu.Unlock()
 	sv.setStats(w, s)
+	w.finalStats = true
 }
 
 // ensureRestart starts a restart of a position, unless one is running. It may be called
@@ -341,7 +342,7 @@ func (w *worker) exitsSoon() bool {
 	select {
 	case <-w.exited:
 		return true
-	case <-time.After(finalStatsTimeout):
+	case <-time.After(exitTimeout):
 		return false
 	}
 }
@@ -455,5 +456,7 @@ func (sv *Supervisor) pull(w *worker) {
 	}
 	sv.mu.Lock()
 	defer sv.mu.Unlock()
-	sv.setStats(w, s)
+	if !w.finalStats { // they can overtake an earlier reply
+		sv.setStats(w, s)
+	}
 }

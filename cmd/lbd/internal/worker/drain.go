@@ -72,10 +72,16 @@ func (p *process) sendBye() <-chan struct{} {
 	p.mu.Lock()
 	c, adopted := p.supervisor, p.unattended
 	p.mu.Unlock()
-	if adopted == nil && c != nil {
-		_ = c.Send(control.Message{Op: control.OpBye}, p.server.Stats(), nil) // the process exits in any case
+	if adopted != nil || c == nil {
+		return adopted
 	}
-	return adopted
+	if err := c.Send(control.Message{Op: control.OpBye}, p.server.Stats(), nil); err == nil || c.Failure() == nil {
+		return nil
+	}
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	p.markUnattended() // the supervisor has gone, and serve has not read the end of its connection yet
+	return p.unattended
 }
 
 // markUnattended records that the supervisor of a serving worker leaves. The caller holds mu.

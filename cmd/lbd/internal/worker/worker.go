@@ -330,6 +330,7 @@ func (p *process) serve(c *control.Conn, greeted func()) {
 		var m control.Message
 		if m, err = c.Receive(); err == nil {
 			p.handle(c, m)
+			err = c.Failure()
 		}
 	}
 	p.supervisorLost(c)
