@@ -21,6 +21,8 @@ import (
 	"go.etcd.io/etcd/server/v3/embed"
 	"go.etcd.io/etcd/server/v3/storage/wal"
 	"golang.org/x/sys/unix"
+
+	"github.com/cirque-lb/lb/cmd/internal/privilege"
 )
 
 // Descriptors from lbd; 3 is this program. The user of the process can reach none of them by a path.
@@ -45,22 +47,23 @@ var (
 )
 
 func main() {
+	var as privilege.User
+	privilege.UserFlag(flag.CommandLine, &as)
 	flag.Parse()
 	if *store == "" {
 		fmt.Fprintln(os.Stderr, "lbd starts this program by itself, after `lbctl config adopt` in a cluster")
 		os.Exit(2)
 	}
-	if err := run(); err != nil {
+	if err := run(as); err != nil {
 		fmt.Fprintln(os.Stderr, "lbd-store:", err)
 		os.Exit(1)
 	}
 }
 
-func run() error {
+func run(as privilege.User) error {
 	_ = os.WriteFile("/proc/self/comm", []byte("lbd-store"), 0) // else ps shows the number of the descriptor
-	// Other processes of the user must not open the descriptors.
-	if err := unix.Prctl(unix.PR_SET_DUMPABLE, 0, 0, 0, 0); err != nil {
-		return fmt.Errorf("prctl(PR_SET_DUMPABLE): %w", err)
+	if err := privilege.Drop(as); err != nil {
+		return err
 	}
 	runtime.GOMAXPROCS(1) // a request passes through many goroutines, and waking other threads costs more than its work
 	if err := lock(); err != nil {

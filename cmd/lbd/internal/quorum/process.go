@@ -10,20 +10,18 @@ import (
 	"io"
 	"os"
 	"os/exec"
-	"os/user"
 	"path/filepath"
-	"runtime"
-	"strconv"
 	"strings"
 	"syscall"
 	"time"
 
 	"golang.org/x/sys/unix"
+
+	"github.com/cirque-lb/lb/cmd/internal/privilege"
 )
 
 const (
-	programName = "lbd-store" // also the name of its user
-	nobody      = 65534       // its uid and gid if that user does not exist
+	programName = "lbd-store"
 	stopTimeout = 5 * time.Second
 	maxLog      = 1 << 20 // bytes
 )
@@ -86,35 +84,20 @@ func (l launch) start() (*process, error) {
 		return nil, err
 	}
 	as := account()
-	if as != nil && chownAll(l.dataDir, int(as.Uid), int(as.Gid)) != nil {
-		as = nil // as in some containers, root cannot change users
+	if as != nil && chownAll(l.dataDir, int(as.UID), int(as.GID)) != nil {
+		as = nil // as in some containers, root cannot change owners
 	}
 	pidfd := -1
 	cmd := &exec.Cmd{
 		Path: "/proc/self/fd/3", Args: append([]string{programName, "-tag", l.tag, "-store", l.credentials.name}, l.args...),
 		Env: []string{}, Dir: "/", Stderr: files[0], ExtraFiles: files[1:],
-		SysProcAttr: &syscall.SysProcAttr{Setsid: true, Credential: as, PidFD: &pidfd},
+		SysProcAttr: &syscall.SysProcAttr{Setsid: true, PidFD: &pidfd},
 	}
-	if err := startRestricted(cmd); err != nil {
+	if err := privilege.Start(cmd, files[1], as, nil); err != nil {
 		return nil, fmt.Errorf("start %s: %w", l.program, err)
 	}
 	_ = cmd.Process.Release() // watch waits for it
 	return watch(pidfd, l.tag), nil
-}
-
-// startRestricted starts a process from a thread without ambient capabilities and without a way to
-// gain new ones. The thread is never unlocked, so it ends with its goroutine.
-func startRestricted(cmd *exec.Cmd) error {
-	started := make(chan error)
-	go func() {
-		runtime.LockOSThread()
-		err := errors.Join(unix.Prctl(unix.PR_SET_NO_NEW_PRIVS, 1, 0, 0, 0), unix.Prctl(unix.PR_CAP_AMBIENT, unix.PR_CAP_AMBIENT_CLEAR_ALL, 0, 0, 0))
-		if err == nil {
-			err = cmd.Start()
-		}
-		started <- err
-	}()
-	return <-started
 }
 
 // open returns the standard error of the process, and then its descriptors from 3 on.
@@ -146,20 +129,12 @@ func memoryFile(content []byte) (*os.File, error) {
 	return f, err
 }
 
-// account returns the user of the process; nil: that of lbd. It is not the user of the workers,
-// which parse the traffic.
-func account() *syscall.Credential {
-	if os.Geteuid() != 0 {
-		return nil
+// account returns the user of the process; nil: that of lbd.
+func account() *privilege.User {
+	if u := privilege.StoreUser(); os.Geteuid() == 0 && privilege.CanBecome(u) {
+		return &u
 	}
-	if u, err := user.Lookup(programName); err == nil {
-		uid, errU := strconv.ParseUint(u.Uid, 10, 32)
-		gid, errG := strconv.ParseUint(u.Gid, 10, 32)
-		if errU == nil && errG == nil {
-			return &syscall.Credential{Uid: uint32(uid), Gid: uint32(gid)}
-		}
-	}
-	return &syscall.Credential{Uid: nobody, Gid: nobody}
+	return nil
 }
 
 // adopt returns the process that holds the lock in a run directory; nil: none does.

@@ -3,9 +3,12 @@ package supervisor
 import (
 	"fmt"
 	"os"
+	"path/filepath"
+	"regexp"
 	"strings"
 	"testing"
 
+	"github.com/cirque-lb/lb/cmd/internal/privilege"
 	"github.com/cirque-lb/lb/cmd/lbd/internal/control"
 	"github.com/cirque-lb/lb/internal/testing/porttest"
 )
@@ -17,11 +20,35 @@ func TestWorkersAreConfined(t *testing.T) {
 	if status, _ := os.ReadFile(dir + "status"); !strings.Contains(string(status), "Seccomp:\t2") {
 		t.Errorf("no seccomp filter:\n%s", status)
 	}
+	threads, _ := filepath.Glob(dir + "task/*/status")
+	for _, path := range threads {
+		status, _ := os.ReadFile(path)
+		for _, want := range []string{`Uid:(\t[1-9]\d*){4}\n`, `CapPrm:\t0+\n`, `NoNewPrivs:\t1`} {
+			if !regexp.MustCompile(want).Match(status) {
+				t.Errorf("%s lacks %s:\n%s", path, want, status)
+			}
+		}
+	}
 	if text, _ := os.ReadFile(dir + "environ"); strings.Contains(string(text), "SOME_TOKEN") {
 		t.Error("the worker has the environment of the supervisor")
 	}
 	if owner := idOfPath(dir + "mem").Owner; owner != 0 {
 		t.Errorf("the memory belongs to uid %d, so the worker is dumpable", owner)
+	}
+}
+
+func TestWorkersNeverHaveTheUserOfTheStore(t *testing.T) {
+	t.Parallel()
+	if os.Geteuid() != 0 {
+		t.Skip("needs root")
+	}
+	store := privilege.StoreUser()
+	workers, _, err := workerUser("", store)
+	if err != nil || workers.UID == store.UID || workers.GID == store.GID {
+		t.Fatalf("by default, workers run as %v and the store as %v: %v", workers, store, err)
+	}
+	if _, _, err := workerUser("", *workers); err == nil {
+		t.Error("workers accept the user of the store")
 	}
 }
 

@@ -11,6 +11,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"github.com/cirque-lb/lb/cmd/internal/privilege"
 	"github.com/cirque-lb/lb/cmd/lbd/internal/control"
 	"github.com/cirque-lb/lb/cmd/lbd/internal/listen"
 	"github.com/cirque-lb/lb/config"
@@ -141,7 +142,7 @@ func isConfigError(err error) bool {
 
 // launch starts one worker and connects to it.
 func (sv *Supervisor) launch(ctx context.Context, set *workerSet, index int) (*worker, error) {
-	as, note, err := credential(sv.userName())
+	as, note, err := workerUser(sv.userName(), privilege.StoreUser())
 	if err != nil {
 		return nil, err
 	}

@@ -2,14 +2,13 @@ package supervisor
 
 import (
 	"bytes"
+	"cmp"
 	"errors"
 	"fmt"
 	"net"
 	"os"
 	"os/exec"
-	"os/user"
 	"path/filepath"
-	"runtime"
 	"slices"
 	"strconv"
 	"strings"
@@ -18,6 +17,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"github.com/cirque-lb/lb/cmd/internal/privilege"
 	"github.com/cirque-lb/lb/cmd/lbd/internal/control"
 )
 
@@ -27,57 +27,33 @@ const fallbackUID = 65534
 // defaultUser runs the workers if the configuration names no user.
 const defaultUser = "lbd"
 
-// credential returns the user of the workers, and a line for the status if it is an
-// unexpected one. nil: the user of the supervisor.
-func credential(name string) (*syscall.Credential, string, error) {
+// workerUser returns the user of the workers, and a line for the status if it is an unexpected one.
+// nil: the user of the supervisor. If root cannot change users, as in some containers, workers stay
+// root, unless the configuration names a user.
+func workerUser(name string, store privilege.User) (as *privilege.User, note string, err error) {
 	if uid := os.Geteuid(); uid != 0 {
 		return nil, fmt.Sprintf("workers run as uid %d, like lbd: without root, lbd cannot isolate them", uid), nil
 	}
-	if name == "" {
-		name = defaultUser
-	}
-	u, err := user.Lookup(name)
-	if err != nil {
-		u, err = user.LookupId(name)
+	name = cmp.Or(name, defaultUser)
+	u, found := privilege.Lookup(name)
+	if !found {
+		if name != defaultUser {
+			return nil, "", fmt.Errorf("workers.user: the user %s does not exist", name)
+		}
+		u = privilege.User{UID: fallbackUID, GID: fallbackUID}
+		note = fmt.Sprintf("workers run as uid %d, because the user %s does not exist", fallbackUID, defaultUser)
 	}
 	switch {
-	case err != nil && name == defaultUser:
-		note := fmt.Sprintf("workers run as uid %d, because the user %s does not exist", fallbackUID, defaultUser)
-		return &syscall.Credential{Uid: fallbackUID, Gid: fallbackUID}, note, nil
-	case err != nil:
-		return nil, "", fmt.Errorf("workers.user: the user %s does not exist", name)
+	case u.UID == store.UID:
+		return nil, "", fmt.Errorf("workers.user: %s has uid %d, like lbd-store, whose data workers must not reach; name another user", name, u.UID)
+	case name == defaultUser && !privilege.CanBecome(u):
+		return nil, "workers run as root, because lbd lacks the permission to change the user", nil
 	}
-	uid, err := strconv.ParseUint(u.Uid, 10, 32)
-	if err != nil {
-		return nil, "", fmt.Errorf("workers.user %s: %w", name, err)
-	}
-	gid, err := strconv.ParseUint(u.Gid, 10, 32)
-	if err != nil {
-		return nil, "", fmt.Errorf("workers.user %s: %w", name, err)
-	}
-	return &syscall.Credential{Uid: uint32(uid), Gid: uint32(gid)}, "", nil
-}
-
-// startProcess starts a worker process as a user. If root cannot change users, as in some
-// containers, the process stays root, unless the configuration names a user.
-func (sv *Supervisor) startProcess(set *workerSet, index int, early, socket, access *os.File, as *syscall.Credential) (*exec.Cmd, error) {
-	cmd := command(set, index, early, socket, access, as)
-	cpus := sv.cpusOf(set, index)
-	err := startRestricted(cmd, cpus)
-	refused := as != nil && (errors.Is(err, unix.EPERM) || errors.Is(err, unix.EINVAL))
-	if name := sv.userName(); !refused || name != "" && name != defaultUser {
-		return cmd, err
-	}
-	cmd = command(set, index, early, socket, access, nil)
-	if startRestricted(cmd, cpus) != nil {
-		return nil, err
-	}
-	sv.note("user", "workers run as root, because lbd lacks the permission to change the user")
-	return cmd, nil
+	return &u, note, nil
 }
 
 // spawn starts the process of one position, without connecting to it.
-func (sv *Supervisor) spawn(set *workerSet, index int, as *syscall.Credential) (*worker, error) {
+func (sv *Supervisor) spawn(set *workerSet, index int, as *privilege.User) (*worker, error) {
 	path := socketPath(sv.options.RunDir, set.number, index)
 	socket, err := listenControl(path)
 	if err != nil {
@@ -92,8 +68,8 @@ func (sv *Supervisor) spawn(set *workerSet, index int, as *syscall.Credential) (
 	access := sv.access
 	sv.mu.Unlock()
 
-	cmd, err := sv.startProcess(set, index, early, socket, access, as)
-	if err != nil {
+	cmd, cpus := command(set, index, early, socket, access), sv.cpusOf(set, index)
+	if err := privilege.Start(cmd, set.binary, as, func() { bindThread(cpus) }); err != nil {
 		early.Close()
 		os.Remove(path)
 		return nil, fmt.Errorf("start a worker: %w", err)
@@ -112,7 +88,7 @@ func (sv *Supervisor) spawn(set *workerSet, index int, as *syscall.Credential) (
 // command returns the command that runs a worker. It executes the program by descriptor, so
 // that a set runs the same program after the file was replaced, and the user of the workers
 // needs no access to its directory.
-func command(set *workerSet, index int, early, socket, access *os.File, as *syscall.Credential) *exec.Cmd {
+func command(set *workerSet, index int, early, socket, access *os.File) *exec.Cmd {
 	args := []string{
 		set.name, "worker",
 		"--set", strconv.Itoa(set.number), "--index", strconv.Itoa(index),
@@ -142,7 +118,7 @@ func command(set *workerSet, index int, early, socket, access *os.File, as *sysc
 		Stdout: early, Stderr: early, ExtraFiles: files,
 		// A session of its own keeps Ctrl-C in a terminal from reaching workers. There is
 		// no parent-death signal, because workers outlive their supervisor.
-		SysProcAttr: &syscall.SysProcAttr{Setsid: true, Credential: as},
+		SysProcAttr: &syscall.SysProcAttr{Setsid: true},
 	}
 }
 
@@ -167,24 +143,6 @@ func environment() []string {
 		}
 	}
 	return out
-}
-
-// startRestricted starts the process from a thread without ambient capabilities and without
-// a way to gain new ones. The thread is never unlocked, so it ends with its goroutine.
-func startRestricted(cmd *exec.Cmd, cpus []int) error {
-	started := make(chan error)
-	go func() {
-		runtime.LockOSThread()
-		bindThread(cpus)
-		err := unix.Prctl(unix.PR_SET_NO_NEW_PRIVS, 1, 0, 0, 0)
-		if err == nil {
-			// Old kernels have no ambient capabilities.
-			_ = unix.Prctl(unix.PR_CAP_AMBIENT, unix.PR_CAP_AMBIENT_CLEAR_ALL, 0, 0, 0)
-			err = cmd.Start()
-		}
-		started <- err
-	}()
-	return <-started
 }
 
 // controlSockets matches the control sockets of all workers in a run directory.

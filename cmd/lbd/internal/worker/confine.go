@@ -10,13 +10,9 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// confine restricts this process before it reads any traffic. Other processes of its user cannot
-// read its memory and descriptors, and it leaves no core file with keys. A seccomp filter lets it
+// confine restricts this process before it reads any traffic. A seccomp filter lets it
 // use files, sockets, memory and threads, but neither start programs nor control other processes.
 func confine() error {
-	if err := unix.Prctl(unix.PR_SET_DUMPABLE, 0, 0, 0, 0); err != nil {
-		return fmt.Errorf("prctl(PR_SET_DUMPABLE): %w", err)
-	}
 	if auditArch == 0 {
 		return fmt.Errorf("lbd has no seccomp filter for %s", runtime.GOARCH)
 	}

@@ -9,7 +9,6 @@ import (
 	"encoding/json"
 	"flag"
 	"fmt"
-	"io"
 	"log/slog"
 	"net"
 	"net/netip"
@@ -26,6 +25,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/cirque-lb/lb"
+	"github.com/cirque-lb/lb/cmd/internal/privilege"
 	"github.com/cirque-lb/lb/cmd/lbd/internal/control"
 	"github.com/cirque-lb/lb/cmd/lbd/internal/journal"
 	"github.com/cirque-lb/lb/config"
@@ -90,6 +90,7 @@ const (
 // itself.
 type arguments struct {
 	set, index, processes, threads, owner int
+	user                                  privilege.User
 	access                                bool
 	crash                                 int    // descriptor of the start log, which receives crashes
 	flight                                int    // descriptor of the flight recorder
@@ -163,6 +164,10 @@ func (pr Program) Main(args []string) int {
 	// The process was executed by descriptor, so the kernel calls it "4". Give ps and top a
 	// better name.
 	_ = os.WriteFile("/proc/self/comm", []byte("lbd-worker"), 0)
+	if err := privilege.Drop(id.user); err != nil {
+		fmt.Fprintln(os.Stderr, "lbd worker:", err)
+		return 1
+	}
 	if err := confine(); err != nil { // an old unit or an emulator may lack seccomp; the status shows it
 		id.unconfined = err.Error()
 	}
@@ -188,7 +193,7 @@ func (pr Program) Main(args []string) int {
 func parseArguments(args []string) (arguments, error) {
 	var id arguments
 	set := flag.NewFlagSet("worker", flag.ContinueOnError)
-	set.SetOutput(io.Discard)
+	privilege.UserFlag(set, &id.user)
 	set.IntVar(&id.set, "set", 0, "")
 	set.IntVar(&id.set, "crew", 0, "") // from a supervisor of protocol 1
 	set.IntVar(&id.index, "index", 0, "")

@@ -1,0 +1,135 @@
+// Package privilege runs workers and lbd-store as their users. The supervisor calls Start, and the
+// new process calls Drop.
+//
+// The process changes its user itself, because execve(2) makes a process dumpable: if it had its
+// user by then, other processes of that user could open its memory and descriptors during its
+// start, and keep them. A change of the user clears the flag in the same step.
+package privilege
+
+import (
+	"bytes"
+	"context"
+	"errors"
+	"fmt"
+	"os"
+	"os/exec"
+	"runtime"
+	"slices"
+	"syscall"
+	"time"
+
+	"golang.org/x/sys/unix"
+)
+
+// helpTimeout bounds the time in which a program lists its flags.
+const helpTimeout = 10 * time.Second
+
+// Start starts a command without ambient capabilities and without a way to gain privileges. It adds
+// the flag of UserFlag, unless as is nil. program is the file that the command executes, and
+// cmd.SysProcAttr must be set. prepare, if set, runs on the thread from which the process inherits.
+func Start(cmd *exec.Cmd, program *os.File, as *User, prepare func()) error {
+	if as != nil {
+		switch has, err := hasUserFlag(cmd, program); {
+		case err != nil:
+			return err
+		case has:
+			cmd.Args = append(cmd.Args, "--user", as.String())
+		default: // an earlier version, as in a downgrade
+			cmd.SysProcAttr.Credential = &syscall.Credential{Uid: as.UID, Gid: as.GID}
+		}
+	}
+	return onDisposableThread(func() error {
+		if prepare != nil {
+			prepare()
+		}
+		if err := unix.Prctl(unix.PR_SET_NO_NEW_PRIVS, 1, 0, 0, 0); err != nil {
+			return fmt.Errorf("prctl(PR_SET_NO_NEW_PRIVS): %w", err)
+		}
+		_ = unix.Prctl(unix.PR_CAP_AMBIENT, unix.PR_CAP_AMBIENT_CLEAR_ALL, 0, 0, 0) // fails only if the kernel has none
+		return cmd.Start()
+	})
+}
+
+// hasUserFlag reports whether the help of a command lists the flag of UserFlag.
+func hasUserFlag(cmd *exec.Cmd, program *os.File) (bool, error) {
+	own, errOwn := os.Stat("/proc/self/exe")
+	if other, err := program.Stat(); err == nil && errOwn == nil && os.SameFile(own, other) {
+		return true, nil
+	}
+	ctx, cancel := context.WithTimeout(context.Background(), helpTimeout)
+	defer cancel()
+	help := exec.CommandContext(ctx, "/proc/self/fd/3")
+	help.Args, help.ExtraFiles = append(slices.Clone(cmd.Args), "-h"), []*os.File{program}
+	help.Env, help.Dir, help.WaitDelay = []string{}, "/", helpTimeout
+	text, err := help.CombinedOutput()
+	switch {
+	case ctx.Err() != nil:
+		return false, fmt.Errorf("%s does not list its flags within %v", cmd.Args[0], helpTimeout)
+	case help.ProcessState == nil:
+		return false, err
+	}
+	return bytes.Contains(text, []byte("-user UID:GID")), nil
+}
+
+// Drop makes all threads of this process run as a user, unless that is the zero User. In any case,
+// only root can open the memory and descriptors of the process afterwards, and it leaves no core
+// file. After an error the process must exit.
+func Drop(to User) error {
+	if to != (User{}) {
+		if err := become(to); err != nil {
+			return fmt.Errorf("change to the user %v: %w", to, err)
+		}
+	}
+	if err := unix.Prctl(unix.PR_SET_DUMPABLE, 0, 0, 0, 0); err != nil {
+		return fmt.Errorf("prctl(PR_SET_DUMPABLE): %w", err)
+	}
+	return nil
+}
+
+// become uses package syscall, which changes all threads, with and without cgo.
+func become(u User) error {
+	if err := errors.Join(syscall.Setgroups(nil), syscall.Setgid(int(u.GID)), syscall.Setuid(int(u.UID))); err != nil {
+		return err
+	}
+	var sets [2]unix.CapUserData
+	if err := unix.Capget(&unix.CapUserHeader{Version: unix.LINUX_CAPABILITY_VERSION_3}, &sets[0]); err != nil {
+		return fmt.Errorf("capget: %w", err)
+	}
+	if u.UID != 0 && sets[0].Permitted|sets[1].Permitted != 0 {
+		return errors.New("the process keeps its capabilities: start lbd without the secure bit no-setuid-fixup")
+	}
+	return nil
+}
+
+// CanBecome reports whether a child process could change to a user. In some containers, root lacks
+// the capabilities or the mapping of the IDs.
+func CanBecome(u User) bool {
+	// The IDs for file access need the same permissions, and do not let the user signal this process.
+	return onDisposableThread(func() error {
+		_, _ = unix.Setfsgid(int(u.GID)), unix.Setfsuid(int(u.UID)) // only the next call shows the result
+		gid, _ := unix.SetfsgidRetGid(-1)
+		uid, _ := unix.SetfsuidRetUid(-1)
+		if u != (User{uint32(uid), uint32(gid)}) {
+			return unix.EPERM
+		}
+		if _, _, errno := unix.RawSyscall(unix.SYS_SETGROUPS, 0, 0, 0); errno != 0 {
+			return errno
+		}
+		return nil
+	}) == nil
+}
+
+// onDisposableThread runs f on a thread that ends afterwards, so f may change its attributes.
+func onDisposableThread(f func() error) error {
+	done := make(chan error)
+	go func() {
+		runtime.LockOSThread()
+		if unix.Gettid() != os.Getpid() {
+			done <- f()
+			return
+		}
+		defer runtime.UnlockOSThread() // the main thread cannot end; while it is locked, f gets another one
+		done <- onDisposableThread(f)
+	}()
+	return <-done
+}
