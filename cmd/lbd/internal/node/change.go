@@ -122,6 +122,9 @@ func (n *Node) apply(ctx context.Context, r running, drained []string, persist f
 	// A change is completed or undone even if the client disconnects.
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), applyTime+2*config.BuildTime(r.workerText, r.contents))
 	defer cancel()
+	if r.unmasked != nil {
+		n.o.Log.Warn("the workers receive credentials of health checks", "fix", r.unmasked)
+	}
 	files := r.contents
 	if r.found != nil {
 		files = maps.Clone(files)

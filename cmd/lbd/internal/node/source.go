@@ -36,7 +36,8 @@ type source struct {
 // summary has the properties of a source that need a parse of its text. They are computed once,
 // because the node uses them after every event.
 type summary struct {
-	workerText     []byte // result of document
+	workerText     []byte // result of document, without the credentials of checks
+	unmasked       error  // why workerText has some of them
 	objectsDigest  string
 	fileHasObjects bool
 }
@@ -48,7 +49,8 @@ func (s source) summarize() summary {
 		objects = bytes.TrimSpace(s.objects)
 	}
 	sum := sha256.Sum256(objects)
-	return summary{s.document(), hex.EncodeToString(sum[:8]), len(inFile) > 0}
+	text, unmasked := config.MaskCheckSecrets(s.file, s.document())
+	return summary{text, unmasked, hex.EncodeToString(sum[:8]), len(inFile) > 0}
 }
 
 // holder returns the text that has the objects, which an operator edits.

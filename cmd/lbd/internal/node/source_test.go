@@ -43,6 +43,16 @@ func TestSettingsAndObjectsAreOneDocument(t *testing.T) {
 	}
 }
 
+func TestWorkersGetNoCredentialsOfHealthChecks(t *testing.T) {
+	t.Parallel()
+	text := []byte("pools:\n  db: { backends: ['192.0.2.1:3306'], check: { mysql: { user: probe, password: hunter2 } } }\n")
+	for _, s := range []source{{owner: store.OwnedFile, settings: text}, {owner: store.OwnedDocument, settings: text, objects: text}} {
+		if got := string(s.summarize().workerText); strings.Contains(got, "hunter2") || !strings.Contains(got, "probe") {
+			t.Errorf("the workers get\n%s", got)
+		}
+	}
+}
+
 // Workers have other environments, so they must get the values.
 func TestVariablesAreReplacedWhenTheFileIsRead(t *testing.T) {
 	dir := t.TempDir()

@@ -1,0 +1,166 @@
+package config
+
+import (
+	"fmt"
+	"regexp"
+	"slices"
+	"strings"
+	"unicode/utf8"
+
+	"github.com/goccy/go-yaml/ast"
+)
+
+// checkSecret matches the paths of the settings with which a health check may sign in.
+var checkSecret = regexp.MustCompile(`^/pools/[^/]+/check/((mysql|postgres|redis)/password|headers/.+|(steps/)?send(_hex)?)$`)
+
+// maskedSecret is a valid value for each of them.
+const maskedSecret = "00"
+
+// MaskCheckSecrets returns a valid document without the credentials of its health checks: their
+// passwords, the values of their headers, and the texts that they send. Lines keep their numbers.
+// A value stays if another setting shares it by an alias.
+//
+// The error names a file whose values cannot be replaced safely. The result is valid even then, and
+// has that file unchanged.
+func MaskCheckSecrets(file string, text []byte) (masked []byte, err error) {
+	files := parts(file, text)
+	for i, f := range files {
+		if lacksCheckSecrets(string(f.text)) {
+			continue
+		}
+		if masked, ok := maskPart(f); ok {
+			files[i].text = masked
+		} else {
+			err = fmt.Errorf("%s: write each password, header and sent text of a check on a line of its own, in quotes", f.file)
+		}
+	}
+	return joinParts(files), err
+}
+
+// lacksCheckSecrets saves the parser most files and pools.
+func lacksCheckSecrets(text string) bool {
+	has := func(key string) bool { return strings.Contains(text, key) }
+	return !has("check") || !has("password") && !has("headers") && !has("send")
+}
+
+// maskPart parses its result again, so that a wrong position from the parser changes no other setting.
+func maskPart(f part) ([]byte, bool) {
+	doc, problem := outline(f.file, f.text, lacksCheckSecrets)
+	if problem != nil {
+		return nil, false
+	}
+	values := doc.leaves(nil, "", doc.root)
+	secret := map[ast.Node]bool{}
+	for _, v := range values {
+		soFar, seen := secret[v.node]
+		secret[v.node] = (soFar || !seen) && strings.TrimSpace(v.text) != "" && checkSecret.MatchString(v.path)
+	}
+	changed := false
+	for _, v := range slices.Backward(values) { // so that the columns of earlier values stay valid
+		if secret[v.node] && !v.aliased {
+			changed = true
+			maskScalar(doc.lines, v)
+		}
+	}
+	if !changed {
+		return f.text, true
+	}
+	text := []byte(strings.Join(doc.lines, "\n"))
+	masked, problem := outline(f.file, text, lacksCheckSecrets)
+	return text, problem == nil && slices.EqualFunc(values, masked.leaves(nil, "", masked.root), func(want, got leaf) bool {
+		if secret[want.node] {
+			want.text = maskedSecret
+		}
+		return got.path == want.path && got.text == want.text
+	})
+}
+
+// leaf is one use of a scalar.
+type leaf struct {
+	node    ast.Node
+	path    string // its keys, each after a slash
+	text    string
+	aliased bool // its source is at an earlier leaf
+}
+
+// leaves appends the scalars below a node, in the order of the document.
+func (d *document) leaves(all []leaf, path string, n ast.Node) []leaf {
+	switch n := n.(type) {
+	case *ast.AnchorNode:
+		return d.leaves(all, path, n.Value)
+	case *ast.AliasNode:
+		for _, v := range d.leaves(nil, path, d.anchors[n]) {
+			v.aliased = true
+			all = append(all, v)
+		}
+	case ast.MapNode:
+		for it := n.MapRange(); it.Next(); {
+			key, _ := scalarText(it.Key())
+			all = d.leaves(all, path+"/"+key, it.Value())
+		}
+	case *ast.SequenceNode:
+		for _, item := range n.Values {
+			all = d.leaves(all, path, item)
+		}
+	default:
+		text, _ := scalarText(n)
+		all = append(all, leaf{node: n, path: path, text: text})
+	}
+	return all
+}
+
+// maskScalar writes maskedSecret in the place of a scalar, and blanks in that of its further lines.
+func maskScalar(lines []string, v leaf) {
+	at := v.node.GetToken().Position
+	if at.Line < 1 || at.Line > len(lines) {
+		return
+	}
+	lines = lines[at.Line-1:]
+	start := 0
+	for range at.Column - 1 {
+		_, size := utf8.DecodeRuneInString(lines[0][start:])
+		start += size
+	}
+	last, end, found := scalarEnd(lines, start, v)
+	for !found && start > 0 { // the parser adds the blanks after a value to its column
+		start--
+		last, end, found = scalarEnd(lines, start, v)
+	}
+	if !found {
+		return
+	}
+	rest := lines[last][end:]
+	clear(lines[1 : last+1])
+	lines[0] = lines[0][:start] + `"` + maskedSecret + `"`
+	if last > 0 && rest != "" {
+		rest = strings.Repeat(" ", end) + rest
+	}
+	lines[last] += rest
+}
+
+// scalarEnd returns the line and the byte at which a scalar ends that starts in the first line.
+func scalarEnd(lines []string, start int, v leaf) (line, end int, found bool) {
+	end = start
+	if _, isBlock := v.node.(*ast.LiteralNode); isBlock {
+		line, end = 1, 0
+	} else if quoted(v.node) {
+		source := ""
+		for ; line < len(lines); line, start = line+1, 0 {
+			source += lines[line][start:] + " "
+			if n := len(quotedText.FindString(source)); n > 0 && source[n] != '\'' {
+				return line, len(lines[line]) + 1 - (len(source) - n), true
+			}
+		}
+		return 0, 0, false
+	}
+	for word := range strings.FieldsSeq(v.text) { // without quotes, only white space differs from the source
+		for line < len(lines) && strings.TrimSpace(lines[line][end:]) == "" {
+			line, end = line+1, 0
+		}
+		if line == len(lines) || !strings.HasPrefix(strings.TrimSpace(lines[line][end:]), word) {
+			return 0, 0, false
+		}
+		end += strings.Index(lines[line][end:], word) + len(word)
+	}
+	return line, end, true
+}
