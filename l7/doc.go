@@ -61,8 +61,8 @@
 //   - The memory of a [Session] and of all its strings is reused after the request. Copy what you keep longer.
 //   - Declare what the filter does, by fields such as Authorizes, Identity and RewritesPath. The proxy derives its
 //     guards from these, and never from the name of a filter.
-//   - A filter runs in a worker, which has no privileges and cannot start programs. The supervisor reads the files
-//     of settings with the type config.File for it.
+//   - A filter runs in a worker, which has no privileges and cannot start programs or open files, except for DNS,
+//     time zones and the CAs of the system. The supervisor reads the files of settings with the type config.File for it.
 //   - filter.With returns a map. Add further filters to it by their names.
 //
 // Package l7test runs a filter in a real proxy for its tests, and package filter has the stock filters.

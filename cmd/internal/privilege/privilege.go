@@ -25,8 +25,8 @@ import (
 const helpTimeout = 10 * time.Second
 
 // Start starts a command without ambient capabilities and without a way to gain privileges. It adds
-// the flag of UserFlag, unless as is nil. program is the file that the command executes, and
-// cmd.SysProcAttr must be set. prepare, if set, runs on the thread from which the process inherits.
+// the flag of UserFlag, unless as is nil; for that it needs cmd.SysProcAttr, and the file that the
+// command executes. prepare, if set, runs on the thread from which the process inherits.
 func Start(cmd *exec.Cmd, program *os.File, as *User, prepare func()) error {
 	if as != nil {
 		switch has, err := hasUserFlag(cmd, program); {

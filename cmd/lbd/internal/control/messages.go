@@ -75,7 +75,7 @@ type HelloReply struct {
 	Cache      int               `json:"cache,omitempty"`      // descriptor of the cache's memory
 	Disks      string            `json:"disks,omitempty"`      // its disks, as in DisksVariable
 	Limits     int               `json:"limits,omitempty"`     // descriptor of the memory for limits
-	Unconfined string            `json:"unconfined,omitempty"` // why it has no seccomp filter
+	Unconfined string            `json:"unconfined,omitempty"` // why it lacks Landlock or its seccomp filter
 }
 
 // SocketName identifies a listening socket by the configured address and the slot.

@@ -105,7 +105,8 @@ func (sv *Supervisor) connect(ctx context.Context, w *worker) (*control.Conn, co
 	}
 	sv.sendHeartbeatArray(ctx, w, c)
 	if h.Unconfined != "" {
-		sv.note("seccomp", fmt.Sprintf("workers run without a filter for system calls (%.100q): permit the call seccomp, in a unit by SystemCallFilter=", h.Unconfined))
+		sv.note("confinement", fmt.Sprintf("workers are not fully confined (%.200q): enable Landlock in the kernel (lsm=), "+
+			"and permit the calls seccomp and landlock_*, in a unit by SystemCallFilter=", h.Unconfined))
 	}
 	return c, h, nil
 }

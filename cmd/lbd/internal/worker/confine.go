@@ -1,7 +1,9 @@
 package worker
 
 import (
+	"errors"
 	"fmt"
+	"net"
 	"os"
 	"runtime"
 	"slices"
@@ -10,9 +12,25 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// confine restricts this process before it reads any traffic. A seccomp filter lets it
-// use files, sockets, memory and threads, but neither start programs nor control other processes.
+// confine restricts the files and system calls of this process, before it reads any traffic. If the
+// host lacks one of the two mechanisms, the other one still applies.
 func confine() error {
+	resolver := saveResolver(hostsFile, resolverFile)
+	abi, err := landlockABI()
+	if err == nil {
+		err = restrictFiles(abi)
+	}
+	if err != nil {
+		err = fmt.Errorf("landlock: %w", err)
+	} else if r := net.DefaultResolver; r.Dial == nil {
+		r.PreferGo, r.Dial = true, resolver.dial // the resolver of the C library could not load its modules
+	}
+	return errors.Join(err, restrictCalls())
+}
+
+// restrictCalls installs a seccomp filter. It lets the process use descriptors, sockets, memory and
+// threads, but neither start programs nor control other processes.
+func restrictCalls() error {
 	if auditArch == 0 {
 		return fmt.Errorf("lbd has no seccomp filter for %s", runtime.GOARCH)
 	}

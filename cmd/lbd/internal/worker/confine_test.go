@@ -4,29 +4,48 @@ import (
 	"os"
 	"os/exec"
 	"runtime"
+	"strings"
 	"testing"
 
 	"golang.org/x/sys/unix"
+
+	"github.com/cirque-lb/lb/cmd/internal/privilege"
 )
+
+// inOwnProcess runs the test again in a new process, because a confinement is permanent. There it
+// returns a temporary directory, and in the first process "".
+func inOwnProcess(t *testing.T) (dir string) {
+	if dir := os.Getenv("LBD_TEST_CONFINED"); dir != "" {
+		// Package testing would fail to write its coverage files.
+		t.Cleanup(func() {
+			if !t.Failed() {
+				os.Exit(0)
+			}
+		})
+		return dir
+	}
+	t.Parallel()
+	var out strings.Builder
+	cmd := exec.Command(os.Args[0], "-test.run=^"+t.Name()+"$")
+	cmd.Env, cmd.Stdout, cmd.Stderr = append(os.Environ(), "LBD_TEST_CONFINED="+t.TempDir()), &out, &out
+	if err := privilege.Start(cmd, nil, nil, nil); err != nil {
+		t.Fatal(err)
+	}
+	if err := cmd.Wait(); err != nil {
+		t.Fatalf("%v\n%s", err, &out)
+	}
+	return ""
+}
 
 // The calls have an invalid descriptor, so the kernel returns EBADF for those that the filter permits.
 func TestAWorkerCannotSignalByDescriptorsOrFilterSharedSockets(t *testing.T) {
 	if auditArch == 0 {
 		t.Skip("no seccomp filter for", runtime.GOARCH)
 	}
-	if os.Getenv("LBD_TEST_CONFINED") == "" { // a process cannot remove its filter
-		cmd := exec.Command(os.Args[0], "-test.run=^"+t.Name()+"$")
-		cmd.Env = append(os.Environ(), "LBD_TEST_CONFINED=1")
-		if out, err := cmd.CombinedOutput(); err != nil {
-			t.Fatalf("%v\n%s", err, out)
-		}
+	if inOwnProcess(t) == "" {
 		return
 	}
-	runtime.LockOSThread()
-	if err := unix.Prctl(unix.PR_SET_NO_NEW_PRIVS, 1, 0, 0, 0); err != nil {
-		t.Fatal(err)
-	}
-	if err := confine(); err != nil {
+	if err := restrictCalls(); err != nil {
 		t.Fatal(err)
 	}
 	const fioSetOwn = 0x8901

@@ -15,14 +15,13 @@ var permittedCalls = []uint32{
 	unix.SYS_GETPEERNAME, unix.SYS_GETSOCKOPT, unix.SYS_SPLICE, unix.SYS_PIPE2, unix.SYS_EPOLL_CREATE1,
 	unix.SYS_EPOLL_PWAIT2, unix.SYS_EVENTFD2, unix.SYS_PPOLL, unix.SYS_PSELECT6, unix.SYS_INOTIFY_INIT1,
 	unix.SYS_INOTIFY_ADD_WATCH, unix.SYS_INOTIFY_RM_WATCH,
-	// Files, which filters of other programs may use within the rights of the user.
+	// Files, within the rules of restrictFiles. Those do not cover changes of modes and times.
 	unix.SYS_OPENAT, unix.SYS_OPENAT2, unix.SYS_READV, unix.SYS_PREAD64, unix.SYS_PWRITE64, unix.SYS_PREADV,
 	unix.SYS_PWRITEV, unix.SYS_PREADV2, unix.SYS_PWRITEV2, unix.SYS_LSEEK, unix.SYS_FLOCK, unix.SYS_DUP,
 	unix.SYS_DUP3, unix.SYS_FSTAT, unix.SYS_NEWFSTATAT, unix.SYS_STATX, unix.SYS_STATFS, unix.SYS_FSTATFS,
 	unix.SYS_FACCESSAT, unix.SYS_FACCESSAT2, unix.SYS_READLINKAT, unix.SYS_GETDENTS64, unix.SYS_GETCWD, unix.SYS_FSYNC,
 	unix.SYS_FDATASYNC, unix.SYS_SYNC_FILE_RANGE, unix.SYS_FTRUNCATE, unix.SYS_FALLOCATE, unix.SYS_FADVISE64,
-	unix.SYS_COPY_FILE_RANGE, unix.SYS_MKDIRAT, unix.SYS_UNLINKAT, unix.SYS_RENAMEAT, unix.SYS_RENAMEAT2, unix.SYS_FCHMOD,
-	unix.SYS_FCHMODAT, unix.SYS_UTIMENSAT,
+	unix.SYS_COPY_FILE_RANGE, unix.SYS_MKDIRAT, unix.SYS_UNLINKAT, unix.SYS_RENAMEAT, unix.SYS_RENAMEAT2,
 	// Memory.
 	unix.SYS_MMAP, unix.SYS_MUNMAP, unix.SYS_MREMAP, unix.SYS_MPROTECT, unix.SYS_MADVISE, unix.SYS_MINCORE, unix.SYS_MSYNC,
 	unix.SYS_MLOCK, unix.SYS_MUNLOCK, unix.SYS_BRK, unix.SYS_MEMFD_CREATE, unix.SYS_MEMBARRIER,

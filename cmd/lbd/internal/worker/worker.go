@@ -1,7 +1,7 @@
 // Package worker is the worker process: it runs the proxy, and executes the requests of a
 // supervisor (requests.go). It parses all traffic, so it has no privileges, binds no listening
-// socket, and restricts its system calls before it reads a byte (confine.go). It shares only
-// package control with the supervisor. Start at Program.Main.
+// socket, and restricts its files and system calls before it reads a byte (confine.go). It shares only
+// packages control and privilege with the supervisor. Start at Program.Main.
 package worker
 
 import (
@@ -168,7 +168,7 @@ func (pr Program) Main(args []string) int {
 		fmt.Fprintln(os.Stderr, "lbd worker:", err)
 		return 1
 	}
-	if err := confine(); err != nil { // an old unit or an emulator may lack seccomp; the status shows it
+	if err := confine(); err != nil { // an old unit or a kernel may lack a mechanism; the status shows it
 		id.unconfined = err.Error()
 	}
 	id.crash = openCrashLog()

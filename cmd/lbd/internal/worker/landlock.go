@@ -1,0 +1,101 @@
+package worker
+
+import (
+	"errors"
+	"fmt"
+	"os"
+	"path/filepath"
+	"slices"
+	"strings"
+	"syscall"
+	"time"
+	"unsafe"
+
+	"golang.org/x/sys/unix"
+)
+
+// systemPaths are the files and directories that a worker may read. They have no secrets, and the
+// proxy or the standard library opens them on demand. The supervisor reads all other files.
+var systemPaths = []string{
+	// Limits and usage of memory and sockets.
+	"/proc/self", "/proc/sys/net", "/sys/fs/cgroup",
+	// Names of log servers, of collectors, and in custom filters. resolv.conf may be a link into /run.
+	hostsFile, resolverFile, "/etc/nsswitch.conf", "/etc/services", "/etc/protocols", "/run/systemd/resolve", "/run/resolvconf",
+	// The CAs of crypto/x509, with the targets of their links. Private keys are beside these directories.
+	"/etc/ssl/certs", "/etc/ssl/cert.pem", "/etc/pki/tls/certs", "/etc/pki/ca-trust", "/etc/ca-certificates",
+	"/var/lib/ca-certificates", "/usr/share/ca-certificates", "/usr/local/share/ca-certificates",
+	// Packages time and mime.
+	"/usr/share/zoneinfo", "/usr/share/mime", "/etc/mime.types",
+}
+
+// Rights and flags of landlock(7), with the version of the ABI that introduced them.
+const (
+	readRights  = unix.LANDLOCK_ACCESS_FS_READ_FILE | unix.LANDLOCK_ACCESS_FS_READ_DIR
+	firstRights = unix.LANDLOCK_ACCESS_FS_MAKE_SYM<<1 - 1 // all of version 1
+	truncateABI = 3
+	threadsABI  = 8
+)
+
+// landlockABI returns the version of Landlock that the kernel offers.
+func landlockABI() (int, error) {
+	abi, _, errno := unix.Syscall(unix.SYS_LANDLOCK_CREATE_RULESET, 0, 0, unix.LANDLOCK_CREATE_RULESET_VERSION)
+	if errno != 0 {
+		return 0, errno
+	}
+	return int(abi), nil
+}
+
+// restrictFiles lets this process open only systemPaths, for reading. Its descriptors and memory
+// files are not affected. Landlock also denies it the memory and descriptors of all other processes.
+func restrictFiles(abi int) error {
+	_, _ = time.Now().Zone() // loads the local zone, which TZ may name by any path
+	rights := unix.LandlockRulesetAttr{Handled_access_fs: firstRights}
+	if abi >= truncateABI {
+		rights.Handled_access_fs |= unix.LANDLOCK_ACCESS_FS_TRUNCATE
+	}
+	rules, _, errno := unix.Syscall(unix.SYS_LANDLOCK_CREATE_RULESET, uintptr(unsafe.Pointer(&rights)), unsafe.Sizeof(rights), 0)
+	if errno != 0 {
+		return errno
+	}
+	defer unix.Close(int(rules))
+	err := permit(rules, os.Getenv("GOCOVERDIR"), rights.Handled_access_fs) // a build with -cover writes there at its exit
+	for _, path := range slices.Concat(systemPaths, filepath.SplitList(os.Getenv("SSL_CERT_DIR")), []string{os.Getenv("SSL_CERT_FILE")}) {
+		err = errors.Join(err, permit(rules, path, readRights))
+	}
+	if err != nil {
+		return err
+	}
+	if abi >= threadsABI {
+		_, _, errno = unix.Syscall(unix.SYS_LANDLOCK_RESTRICT_SELF, rules, unix.LANDLOCK_RESTRICT_SELF_TSYNC, 0)
+	} else if _, _, errno = syscall.AllThreadsSyscall(unix.SYS_LANDLOCK_RESTRICT_SELF, rules, 0, 0); errno == unix.ENOTSUP {
+		return errCgo
+	}
+	if errno != 0 {
+		return errno
+	}
+	return nil
+}
+
+// errCgo: neither the kernel nor the runtime can restrict all threads.
+var errCgo = errors.New("before Linux 7.0, it needs a build with CGO_ENABLED=0")
+
+// permit adds a rule for a file, or for all below a directory. It skips a path that it cannot reach.
+func permit(rules uintptr, path string, rights uint64) error {
+	fd, err := unix.Open(path, unix.O_PATH|unix.O_CLOEXEC, 0)
+	if err != nil {
+		return nil
+	}
+	if !strings.HasPrefix(path, "/proc/") { // a rule belongs to an inode, and procfs replaces those that are not open
+		defer unix.Close(fd)
+	}
+	var st unix.Stat_t
+	if unix.Fstat(fd, &st) != nil || st.Mode&unix.S_IFMT != unix.S_IFDIR {
+		rights = unix.LANDLOCK_ACCESS_FS_READ_FILE
+	}
+	rule := unix.LandlockPathBeneathAttr{Allowed_access: rights, Parent_fd: int32(fd)}
+	_, _, errno := unix.Syscall6(unix.SYS_LANDLOCK_ADD_RULE, rules, unix.LANDLOCK_RULE_PATH_BENEATH, uintptr(unsafe.Pointer(&rule)), 0, 0, 0)
+	if errno != 0 {
+		return fmt.Errorf("permit %s: %w", path, errno)
+	}
+	return nil
+}
