@@ -50,6 +50,8 @@ type Options struct {
 	Note       func(lb.Event)  // receives events about repairs, and one per minute and reason of dropped packets; it may be nil
 	Backend    bool            // run as a backend of L4 services, which decapsulates packets (lbd agent)
 	NATFlows   int             // limits the flows of NAT services; the default is 262144
+
+	load loader // nil: bpf.Load
 }
 
 // Datapath is the fast path of one node.
@@ -204,7 +206,7 @@ func (d *Datapath) load() (why string) {
 	if d.migration, err = p.migrationTo(k); err == nil {
 		err = d.migration.begin(k)
 	}
-	if err == nil {
+	if err == nil && (adopted || d.migration != nil) { // new maps are empty, and the read takes a system call per slot
 		d.applied, err = k.read()
 	}
 	if err == nil {

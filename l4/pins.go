@@ -87,6 +87,9 @@ func onBPFFS(path string) bool {
 	return unix.Statfs(path, &s) == nil && s.Type == unix.BPF_FS_MAGIC
 }
 
+// loader is bpf.Load. Tests replace it to reuse programs, because the verifier would take most of their time.
+type loader func(*ebpf.CollectionSpec, ebpf.CollectionOptions) (bpf.Objects, error)
+
 // load loads the programs that o needs with the pinned maps, and pins the maps that are new. It
 // reports whether pinned maps existed.
 func (p pins) load(o Options) (*kernel, bool, error) {
@@ -105,7 +108,10 @@ func (p pins) load(o Options) (*kernel, bool, error) {
 		return nil, false, err
 	}
 	k := new(kernel)
-	if k.Objects, err = bpf.Load(spec, ebpf.CollectionOptions{MapReplacements: pinned}); err != nil {
+	if o.load == nil {
+		o.load = bpf.Load
+	}
+	if k.Objects, err = o.load(spec, ebpf.CollectionOptions{MapReplacements: pinned}); err != nil {
 		return nil, false, fmt.Errorf("load the programs: %w", err)
 	}
 	if err := p.pinMaps(k, pinned); err != nil {
