@@ -35,6 +35,7 @@ func TestTheNextDaemonAdoptsPinnedState(t *testing.T) {
 		t.Errorf("without a daemon a new connection went to %s", n.node)
 	}
 
+	l4.LoadOwnPrograms(&a.options)
 	a.open()
 	if r := a.datapath.Report(); !r.Adopted || r.Mode() != lb.FastpathNative || !r.Sockets.Steered {
 		t.Errorf("after the restart: %+v", r)
@@ -61,6 +62,7 @@ func TestADaemonLoadsOnlyTheProgramsThatItCanAttach(t *testing.T) {
 	n := s.nodes[0]
 	s.arriveAt(n)
 	s.steer(s.only(n))
+	l4.LoadOwnPrograms(&n.options)
 	c, eth0 := s.dial(vip4), n.options.Interfaces
 	for _, step := range []struct {
 		interfaces, announce []string

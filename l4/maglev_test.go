@@ -6,6 +6,7 @@ import (
 	"testing"
 
 	"github.com/cirque-lb/lb/internal/steering"
+	"github.com/cirque-lb/lb/internal/testing/testenv"
 )
 
 func sharesOf(n int) (s []share) {
@@ -31,7 +32,7 @@ func TestARingMovesLittleWhenABackendGoes(t *testing.T) {
 	for _, n := range []int{2, 10, 100, 1000} {
 		all := sharesOf(n)
 		worst, absent := 0.0, 0.0
-		for i := range 10 {
+		for i := 0; i < 10; i += testenv.Amount(1, 5) {
 			gone := i * n / 10
 			rest := append(append([]share{}, all[:gone]...), all[gone+1:]...)
 			worst = max(worst, ringMoved(all, rest))

@@ -14,10 +14,11 @@ import (
 
 	"github.com/cirque-lb/lb/bpf"
 	"github.com/cirque-lb/lb/internal/steering"
+	"github.com/cirque-lb/lb/internal/testing/testenv"
 )
 
 var (
-	malformed     = flag.Int("malformed", 20_000, "how many malformed packets are sent through the program")
+	malformed     = flag.Int("malformed", testenv.Amount(20_000, 5_000), "how many malformed packets are sent through the program")
 	malformedSeed = flag.Uint64("malformed-seed", 1, "of the malformed packets")
 )
 

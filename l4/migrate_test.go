@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/cirque-lb/lb"
+	"github.com/cirque-lb/lb/internal/testing/testenv"
 	"github.com/cirque-lb/lb/l4"
 )
 
@@ -32,7 +33,7 @@ func TestAnotherLayoutTakesOverUnderTraffic(t *testing.T) {
 				select {
 				case <-stop:
 					return
-				case <-time.After(time.Millisecond):
+				case <-time.After(testenv.Amount(time.Millisecond, 10*time.Millisecond)):
 					c.echo()
 				}
 			}
@@ -99,5 +100,4 @@ func TestDetachFindsEveryLayout(t *testing.T) {
 	if left, _ := filepath.Glob(filepath.Join(n.options.Pins, "*")); attached(n) != 0 || len(left) != 0 {
 		t.Errorf("detached: program %d, pins %v", attached(n), left)
 	}
-	n.open() // for the cleanup
 }

@@ -17,6 +17,7 @@ import (
 // VIPs are local on the node, as the datapath makes them, and only some have another
 // host in the network that answers for them.
 func TestUnansweredVIPsAreFound(t *testing.T) {
+	t.Parallel()
 	if _, err := exec.LookPath("ip"); err != nil || os.Geteuid() != 0 {
 		t.Skip("making network namespaces needs root, and ip of iproute2")
 	}

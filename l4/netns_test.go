@@ -3,6 +3,7 @@ package l4_test
 import (
 	"bufio"
 	"context"
+	"errors"
 	"fmt"
 	"io"
 	"log/slog"
@@ -17,6 +18,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/vishvananda/netlink"
 	"golang.org/x/sys/unix"
 
 	"github.com/cirque-lb/lb"
@@ -115,6 +117,7 @@ func (s *site) addNode(i int, pins string) {
 		Mode: lb.FastpathNative, Required: true, Interfaces: []string{"eth0"}, Address: n.member.Address,
 		Pins: filepath.Join(pins, name), RunDir: s.t.TempDir(), Log: slog.New(slog.DiscardHandler),
 	}
+	l4.BorrowPrograms(s.t, &n.options)
 	s.check(n.ns.Do(n.listen))
 	n.open()
 	s.t.Cleanup(func() {
@@ -122,8 +125,19 @@ func (s *site) addNode(i int, pins string) {
 			l.Close()
 		}
 		n.datapath.Close()
+		s.check(n.ns.Do(setLinksDown))
 	})
 	s.nodes = append(s.nodes, n)
+}
+
+// setLinksDown stops the packets of a namespace, which the kernel removes only later. A filter of traffic
+// control would count them in the maps of the next test.
+func setLinksDown() error {
+	links, err := netlink.LinkList()
+	for _, l := range links {
+		err = errors.Join(err, netlink.LinkSetDown(l))
+	}
+	return err
 }
 
 func (n *node) open() {

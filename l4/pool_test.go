@@ -5,21 +5,25 @@ import (
 	"errors"
 	"fmt"
 	"maps"
-	"reflect"
 	"sync"
 	"testing"
+	"unsafe"
 
 	"github.com/cilium/ebpf"
+	"github.com/cilium/ebpf/btf"
 	"github.com/cilium/ebpf/ringbuf"
+	"golang.org/x/sys/unix"
 
 	"github.com/cirque-lb/lb/bpf"
+	"github.com/cirque-lb/lb/internal/testing/testenv"
 )
 
 // loaded is a kernel whose maps can be emptied. Loading the programs takes the verifier about a
 // second of CPU time, so tests use them again.
 type loaded struct {
 	*kernel
-	maps map[string]*ebpf.Map
+	maps     map[string]*ebpf.Map
+	programs map[string]*ebpf.Program
 }
 
 // idleKernels are those that no test uses at the moment; their maps are empty.
@@ -43,6 +47,11 @@ func borrowLoaded(t testing.TB) loaded {
 	if l.kernel == nil {
 		l = loadKernel(t)
 	}
+	returnAtEnd(t, l)
+	return l
+}
+
+func returnAtEnd(t testing.TB, l loaded) {
 	t.Cleanup(func() {
 		if err := l.empty(); err != nil {
 			t.Error(err)
@@ -53,8 +62,64 @@ func borrowLoaded(t testing.TB) loaded {
 		defer idleKernels.Unlock()
 		idleKernels.list = append(idleKernels.list, l)
 	})
-	return l
 }
+
+// BorrowPrograms lets Open with these options use borrowed programs, unless it needs other maps.
+// No packet may reach them after the test. A thorough run loads its own each time.
+func BorrowPrograms(t testing.TB, o *Options) {
+	if testenv.Thorough() {
+		return
+	}
+	l, used, dir := borrowLoaded(t), false, o.Pins
+	t.Cleanup(func() {
+		if err := pinsIn(dir).remove(); err != nil {
+			t.Error(err)
+		}
+	})
+	o.load = func(spec *ebpf.CollectionSpec, options ebpf.CollectionOptions) (bpf.Objects, error) {
+		switch adopted := options.MapReplacements[tableNode]; {
+		case spare != "" || adopted != nil && mapID(adopted) != mapID(l.Node):
+			options.Cache = kernelTypes
+			return bpf.Load(spec, options)
+		case adopted == nil && used:
+			if err := l.empty(); err != nil {
+				return bpf.Objects{}, err
+			}
+		}
+		used = true
+		return l.duplicate()
+	}
+}
+
+// LoadOwnPrograms undoes BorrowPrograms for the next calls of Open.
+func LoadOwnPrograms(o *Options) { o.load = nil }
+
+func mapID(m *ebpf.Map) (id ebpf.MapID) {
+	if info, err := m.Info(); err == nil {
+		id, _ = info.ID()
+	}
+	return id
+}
+
+// duplicate returns new descriptors of all programs and maps.
+func (l loaded) duplicate() (o bpf.Objects, err error) {
+	c := ebpf.Collection{Maps: map[string]*ebpf.Map{}, Programs: map[string]*ebpf.Program{}}
+	defer c.Close()
+	for name, m := range l.maps {
+		if c.Maps[name], err = m.Clone(); err != nil {
+			return o, err
+		}
+	}
+	for name, p := range l.programs {
+		if c.Programs[name], err = p.Clone(); err != nil {
+			return o, err
+		}
+	}
+	err = c.Assign(&o)
+	return o, err
+}
+
+var kernelTypes = btf.NewCache()
 
 func loadKernel(t testing.TB) loaded {
 	t.Helper()
@@ -62,7 +127,7 @@ func loadKernel(t testing.TB) loaded {
 	if err != nil {
 		t.Fatal(err)
 	}
-	c, err := ebpf.NewCollection(spec)
+	c, err := ebpf.NewCollectionWithOptions(spec, ebpf.CollectionOptions{Cache: kernelTypes})
 	if err != nil {
 		var v *ebpf.VerifierError
 		if errors.As(err, &v) {
@@ -70,7 +135,7 @@ func loadKernel(t testing.TB) loaded {
 		}
 		t.Fatal(err)
 	}
-	l := loaded{new(kernel), maps.Clone(c.Maps)}
+	l := loaded{new(kernel), maps.Clone(c.Maps), maps.Clone(c.Programs)}
 	if err := errors.Join(c.Assign(&l.Objects), l.mapMemory(), l.startClock()); err != nil {
 		t.Fatal(err)
 	}
@@ -102,7 +167,8 @@ func emptyMap(m *ebpf.Map) error {
 	case ebpf.RingBuf:
 		return drain(m)
 	case ebpf.SockMap, ebpf.ArrayOfMaps:
-		for i := range m.MaxEntries() {
+		// That covers the rings and the slots that tests use. A closed socket also leaves its slot.
+		for i := range min(m.MaxEntries(), bpf.Services) {
 			if value, err := m.LookupBytes(i); err != nil {
 				return err
 			} else if value == nil {
@@ -127,6 +193,11 @@ func emptyMap(m *ebpf.Map) error {
 
 // zero writes all entries of an array at once.
 func zero(m *ebpf.Map) error {
+	if m.Flags()&unix.BPF_F_MMAPABLE != 0 {
+		w, err := mapWords(m)
+		clear(w.word)
+		return errors.Join(err, w.unmap())
+	}
 	keys := make([]uint32, m.MaxEntries())
 	for i := range keys {
 		keys[i] = uint32(i)
@@ -135,9 +206,17 @@ func zero(m *ebpf.Map) error {
 	if m.Type() == ebpf.PerCPUArray {
 		values *= ebpf.MustPossibleCPU()
 	}
-	value := reflect.ArrayOf(int(m.ValueSize()), reflect.TypeFor[byte]())
-	_, err := m.BatchUpdate(keys, reflect.MakeSlice(reflect.SliceOf(value), values, values).Interface(), nil)
-	return err
+	// Map.BatchUpdate would marshal each value, which takes longer than most tests.
+	zeros := make([]uint64, values*int((m.ValueSize()+7)/8))
+	batch := struct { // of union bpf_attr
+		_, _         uint64
+		keys, values unsafe.Pointer
+		count, fd    uint32
+	}{keys: unsafe.Pointer(&keys[0]), values: unsafe.Pointer(&zeros[0]), count: m.MaxEntries(), fd: uint32(m.FD())}
+	if _, _, errno := unix.Syscall(unix.SYS_BPF, unix.BPF_MAP_UPDATE_BATCH, uintptr(unsafe.Pointer(&batch)), unsafe.Sizeof(batch)); errno != 0 {
+		return errno
+	}
+	return nil
 }
 
 func drain(m *ebpf.Map) error {
@@ -157,7 +236,7 @@ func drain(m *ebpf.Map) error {
 func TestUsedProgramsStartWithEmptyMaps(t *testing.T) {
 	needRoot(t)
 	l := loadKernel(t)
-	defer l.close()
+	returnAtEnd(t, l)
 	fresh := contents(t, l)
 	r := rigOf(t, l.kernel, edge1)
 	r.serve(service(web4, "ipip", b1, b2))
@@ -175,12 +254,23 @@ func TestUsedProgramsStartWithEmptyMaps(t *testing.T) {
 	}
 }
 
-// contents counts the entries that are not zero, by map.
+// contents counts the entries or bytes that are not zero, by map.
 func contents(t *testing.T, l loaded) map[string]int {
 	t.Helper()
 	found := map[string]int{}
 	for name, m := range l.maps {
 		if name == "clock" || m.Type() == ebpf.RingBuf {
+			continue
+		}
+		if m.Flags()&unix.BPF_F_MMAPABLE != 0 { // much faster than two system calls for each entry
+			w, err := mapWords(m)
+			if err != nil {
+				t.Fatal(err)
+			}
+			if n := len(w.memory) - bytes.Count(w.memory, []byte{0}); n > 0 {
+				found[name] = n
+			}
+			w.unmap()
 			continue
 		}
 		key, err := m.NextKeyBytes(nil)

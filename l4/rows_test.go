@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"github.com/cirque-lb/lb/internal/steering"
+	"github.com/cirque-lb/lb/internal/testing/testenv"
 )
 
 func equalMembers(n, weight int) (members []steering.Member) {
@@ -251,7 +252,7 @@ func TestRowsOfThreeThirtyAndThreeHundredNodes(t *testing.T) {
 		gone, needlessGone := moved(members, members[1:], "edge-0")
 		came, needlessCame := moved(members, append(equalMembers(c.nodes, 4), steering.Member{Name: "new", Weight: 4}), "new")
 		built := time.Hour
-		for range 5 {
+		for range testenv.Amount(5, 1) {
 			began := time.Now()
 			Owners(members)
 			built = min(built, time.Since(began))

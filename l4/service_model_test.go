@@ -13,10 +13,11 @@ import (
 	"github.com/cirque-lb/lb"
 	"github.com/cirque-lb/lb/internal/api"
 	"github.com/cirque-lb/lb/internal/steering"
+	"github.com/cirque-lb/lb/internal/testing/testenv"
 	"github.com/cirque-lb/lb/l4/flowsync"
 )
 
-var serviceRuns = flag.Uint64("l4.service-runs", 12, "runs of the model of services; each takes half a second of CPU time")
+var serviceRuns = flag.Uint64("l4.service-runs", testenv.Amount[uint64](12, 4), "runs of the model of services; each takes half a second of CPU time")
 
 const serviceFlowTimeout = time.Hour
 
@@ -316,6 +317,9 @@ func TestAConnectionOfAServiceKeepsItsBackendOnEveryNode(t *testing.T) {
 		"rings":       func(d *Datapath) flowsync.Datapath { return withoutPeerRings{d} },
 		"transitions": func(d *Datapath) flowsync.Datapath { return withoutPeerTransitions{d} },
 	} {
+		if fault != "records" && !testenv.Thorough() { // the others take many runs
+			continue
+		}
 		seed := uint64(0)
 		for seed < 20 && runServiceModel(t, kernels, seed, plant) == nil {
 			seed++

@@ -13,6 +13,7 @@ import (
 	"github.com/cirque-lb/lb"
 	"github.com/cirque-lb/lb/bpf"
 	"github.com/cirque-lb/lb/internal/steering"
+	"github.com/cirque-lb/lb/internal/testing/testenv"
 )
 
 // A frame with a VLAN tag never takes the shortcut of bpf/shortcut.h. So a second node with the same
@@ -23,7 +24,7 @@ func TestTheShortcutHasTheResultsOfTheGeneralCode(t *testing.T) {
 	random := rand.New(rand.NewPCG(*malformedSeed, 0))
 	targets := []steering.VIP{web4, web6, log4, log6, vip4, vip6, dns}
 	seen, records := map[lb.Reason]int{}, 0
-	for range 60 {
+	for range testenv.Amount(60, 25) {
 		s, paths := randomServices(random, targets[:4]), random.Uint64()
 		for _, r := range []*rig{short, general} {
 			r.apply(s).reachAll(func(b *bpf.Backend) { randomPath(paths, b) })
