@@ -13,6 +13,9 @@ import (
 // A worker on a busy machine may reply late. The supervisor tries again instead of killing
 // it.
 func TestAWorkerWithLateRepliesIsAdopted(t *testing.T) {
+	if !inOwnProcess(t) {
+		return
+	}
 	sv := openSupervisor(t, shortDir(t))
 	path := filepath.Join(sv.options.RunDir, "worker-7-0.sock")
 	l, err := net.ListenUnix("unix", &net.UnixAddr{Name: path, Net: "unix"})

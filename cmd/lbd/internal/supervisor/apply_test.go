@@ -9,18 +9,23 @@ import (
 	"testing"
 
 	"github.com/cirque-lb/lb/internal/testing/porttest"
+	"github.com/cirque-lb/lb/internal/testing/testenv"
 )
 
 // 10 000 certificates with their keys exceed the limit of one message.
 func TestManyFilesReachEveryWorkerAndTheNextSupervisor(t *testing.T) {
+	if !inOwnProcess(t) {
+		return
+	}
 	dir, port := shortDir(t), porttest.Free(t)
 	sv := openSupervisor(t, dir)
 	u := update(1, documentOn(port))
 	u.Files = map[string][]byte{}
-	for i := range 20_000 {
+	files := testenv.Amount(20_000, 2000)
+	for i := range files {
 		u.Files[fmt.Sprint("file ", i)] = bytes.Repeat([]byte{byte(i)}, 3000)
 	}
-	const size = 20_000 * 3000
+	size := int64(files) * 3000
 	apply(t, sv, u)
 	everybody := func(when string) {
 		t.Helper()
@@ -50,6 +55,9 @@ func TestManyFilesReachEveryWorkerAndTheNextSupervisor(t *testing.T) {
 // A worker whose connections use all its descriptors rejects further ones, reports that,
 // and continues to serve. A reload or a log rotation must not end it.
 func TestAWorkerWithoutFreeDescriptorsRejectsThemAndContinues(t *testing.T) {
+	if !inOwnProcess(t) {
+		return
+	}
 	sv, addr := started(t)
 	workers := pids(sv.Workers())
 	c := dial(t, addr)
@@ -76,6 +84,9 @@ func TestAWorkerWithoutFreeDescriptorsRejectsThemAndContinues(t *testing.T) {
 }
 
 func TestARequestForACertificateWakesItsReader(t *testing.T) {
+	if !inOwnProcess(t) {
+		return
+	}
 	sv, _ := started(t)
 	until(t, "the token arrives", func() bool { return len(sv.CertificateRequested()) > 0 })
 	if len(sv.CertificateRequests()) == 0 {

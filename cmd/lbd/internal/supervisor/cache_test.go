@@ -39,6 +39,9 @@ func fileOf(t *testing.T, pid, fd int) uint64 {
 
 // The memory outlives each worker and supervisor, because some process always has it open.
 func TestWorkersShareTheirMemoryAfterRestartsAndUpgrades(t *testing.T) {
+	if !inOwnProcess(t) {
+		return
+	}
 	dir, document := shortDir(t), "cache: { memory: 64MiB }\n"+documentOn(porttest.Free(t))
 	s := startSupervisor(t, dir, document)
 	before := pids(s.report(t, bothReady).Workers)
@@ -94,6 +97,9 @@ func diskOf(pid int) string {
 }
 
 func TestWorkersGetTheDisksOfTheCacheAfterRestartsAndUpgrades(t *testing.T) {
+	if !inOwnProcess(t) {
+		return
+	}
 	needRoot(t)
 	dir := shortDir(t)
 	file := filepath.Join(dir, "disk")
@@ -171,6 +177,9 @@ func TestADiskThatCannotBeEmptiedLeavesTheOthersInUse(t *testing.T) {
 }
 
 func TestADiskThatWasOutOfUseDuringTheLastPurgeBeginsEmpty(t *testing.T) {
+	if !inOwnProcess(t) {
+		return
+	}
 	dir := shortDir(t)
 	sv := openSupervisor(t, dir)
 	sv.options.DataDir = dir
@@ -203,6 +212,9 @@ func TestADiskThatWasOutOfUseDuringTheLastPurgeBeginsEmpty(t *testing.T) {
 }
 
 func TestTheFirstWorkersPurgeBeforeTheyGetSlots(t *testing.T) {
+	if !inOwnProcess(t) {
+		return
+	}
 	sv, calls := openSupervisor(t, shortDir(t)), 0
 	port := porttest.Free(t)
 	for generation := range uint64(2) {

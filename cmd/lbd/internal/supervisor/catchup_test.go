@@ -11,6 +11,9 @@ import (
 
 // A worker that misses a change receives it again, and keeps its connections.
 func TestAWorkerCatchesUpWithAMissedChange(t *testing.T) {
+	if !inOwnProcess(t) {
+		return
+	}
 	ports := []int{porttest.Free(t), porttest.Free(t)}
 	sv := openSupervisor(t, shortDir(t))
 	apply(t, sv, update(1, documentOn(ports...)))

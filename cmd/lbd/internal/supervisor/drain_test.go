@@ -13,6 +13,9 @@ import (
 // others accept on its slots. Its position stays empty, even after a restart of the
 // supervisor, until the operator ends the drain.
 func TestThePositionOfADrainedWorkerStaysEmpty(t *testing.T) {
+	if !inOwnProcess(t) {
+		return
+	}
 	port := porttest.Free(t)
 	dir := shortDir(t)
 	sv := openSupervisor(t, dir)
@@ -92,6 +95,9 @@ func TestThePositionOfADrainedWorkerStaysEmpty(t *testing.T) {
 
 // At the drain timeout the remaining connections are closed, and an event reports that.
 func TestAnOverdueDrainIsReportedAndEnds(t *testing.T) {
+	if !inOwnProcess(t) {
+		return
+	}
 	sv := openSupervisor(t, shortDir(t))
 	port := porttest.Free(t)
 	apply(t, sv, update(1, strings.Replace(documentOn(port), "listeners:", "drain: { timeout: 1s, linger: 0s }\nlisteners:", 1)))

@@ -23,7 +23,6 @@ type lingerSite struct {
 }
 
 func startLingerSite(t *testing.T) *lingerSite {
-	t.Parallel()
 	port := porttest.Free(t)
 	s := &lingerSite{t: t, dir: shortDir(t), addr: fmt.Sprintf("127.0.0.1:%d", port)}
 	s.document = "drain: {timeout: 0s}\n" + strings.Replace(documentOn(port), "processes: 2", "processes: 1", 1)
@@ -94,6 +93,9 @@ func (s *lingerSite) wantEviction(why string) {
 }
 
 func TestTheOldestOfFourLingeringSetsEnds(t *testing.T) {
+	if !inOwnProcess(t) {
+		return
+	}
 	s := startLingerSite(t)
 	_, oldest := s.leaveBehind("hold")
 	var others []*client
@@ -112,6 +114,9 @@ func TestTheOldestOfFourLingeringSetsEnds(t *testing.T) {
 }
 
 func TestALackOfMemoryEndsTheOldestSetOnly(t *testing.T) {
+	if !inOwnProcess(t) {
+		return
+	}
 	s := startLingerSite(t)
 	large, oldest := s.leaveBehind("hold")
 	small, _ := s.leaveBehind("hold")
@@ -122,6 +127,9 @@ func TestALackOfMemoryEndsTheOldestSetOnly(t *testing.T) {
 }
 
 func TestALingeringWorkerFollowsTheConfigurationOrEnds(t *testing.T) {
+	if !inOwnProcess(t) {
+		return
+	}
 	s := startLingerSite(t)
 	_, dissenter := s.leaveBehind("dissent")
 	c, pid := s.leaveBehind("hold")
@@ -136,6 +144,9 @@ func TestALingeringWorkerFollowsTheConfigurationOrEnds(t *testing.T) {
 }
 
 func TestAnOldWorkerFollowsTheConfigurationDuringALongDrainTimeout(t *testing.T) {
+	if !inOwnProcess(t) {
+		return
+	}
 	s := startLingerSite(t)
 	document := strings.Replace(s.document, "timeout: 0s", "timeout: 2h", 1)
 	apply(t, s.Supervisor, update(2, document))
@@ -145,6 +156,9 @@ func TestAnOldWorkerFollowsTheConfigurationDuringALongDrainTimeout(t *testing.T)
 }
 
 func TestTheCountsOfAWorkerThatEndsBetweenTwoSupervisorsRemain(t *testing.T) {
+	if !inOwnProcess(t) {
+		return
+	}
 	s := startLingerSite(t)
 	stays, staying := s.leaveBehind("hold")
 	leaves, leaving := s.leaveBehind("hold")

@@ -13,6 +13,9 @@ import (
 // A drained listener has no sockets: new connections are rejected, and open ones stay.
 // Reloads, restarts, upgrades and other supervisors keep it closed.
 func TestAClosedListenerStaysClosedUntilItIsOpened(t *testing.T) {
+	if !inOwnProcess(t) {
+		return
+	}
 	ports := []int{porttest.Free(t), porttest.Free(t)}
 	dir := shortDir(t)
 	sv := openSupervisor(t, dir)
@@ -106,6 +109,9 @@ func TestAClosedListenerStaysClosedUntilItIsOpened(t *testing.T) {
 
 // A first configuration with drained listeners never opens these.
 func TestADrainedListenerStaysClosedAtTheStart(t *testing.T) {
+	if !inOwnProcess(t) {
+		return
+	}
 	ports := []int{porttest.Free(t), porttest.Free(t)}
 	sv := openSupervisor(t, shortDir(t))
 	u := update(1, documentOn(ports...))

@@ -11,6 +11,9 @@ import (
 )
 
 func TestWorkersAndSlotsFollowTheHostUnlessLocalityIsOff(t *testing.T) {
+	if !inOwnProcess(t) {
+		return
+	}
 	var own unix.CPUSet
 	if err := unix.SchedGetaffinity(0, &own); err != nil {
 		t.Fatal(err)

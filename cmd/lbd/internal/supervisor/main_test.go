@@ -6,14 +6,17 @@ import (
 	"context"
 	"encoding/json"
 	"errors"
+	"flag"
 	"fmt"
 	"io"
 	"log/slog"
 	"maps"
 	"net"
 	"os"
+	"os/exec"
 	"path/filepath"
 	"slices"
+	"strings"
 	"sync"
 	"sync/atomic"
 	"syscall"
@@ -46,6 +49,33 @@ func TestMain(m *testing.M) {
 		}
 	}
 	os.Exit(m.Run())
+}
+
+// inOwnProcess reports whether this process runs only this test. Otherwise it runs the test in a new
+// process, in parallel with others. Two supervisors cannot share a process: each one reaps all
+// children, and its forks hold the sockets and the lock of the other one for a moment.
+func inOwnProcess(t *testing.T) bool {
+	t.Helper()
+	if os.Getenv("LBD_TEST_ONLY") == t.Name() {
+		return true
+	}
+	t.Parallel()
+	run := "^" + t.Name() + "$"
+	if _, subtests, found := strings.Cut(flag.Lookup("test.run").Value.String(), "/"); found {
+		run += "/" + subtests
+	}
+	cmd := exec.Command(os.Args[0], "-test.v", "-test.run="+run)
+	for _, name := range []string{"test.timeout", "test.short", "test.gocoverdir", "generations"} {
+		cmd.Args = append(cmd.Args, "-"+name+"="+flag.Lookup(name).Value.String())
+	}
+	cmd.Env, cmd.WaitDelay = append(os.Environ(), "LBD_TEST_ONLY="+t.Name()), 10*time.Second // a stray worker keeps the pipe open
+	switch out, err := cmd.CombinedOutput(); {
+	case err != nil:
+		t.Errorf("%v\n%s", err, out)
+	case !strings.Contains(string(out), "--- PASS: "+t.Name()+" "):
+		t.Skipf("%s", out)
+	}
+	return false
 }
 
 // testChild is a worker with an echo server as its proxy. Environment variables make it
@@ -180,7 +210,11 @@ func (e *echo) Accept(_ int, listener string, fd int) error {
 	if flags, err := unix.FcntlInt(uintptr(fd), unix.F_GETFL, 0); err != nil || flags&unix.O_NONBLOCK == 0 {
 		return errors.Join(errors.New("a blocking socket"), err)
 	}
-	stop := acceptor{make(chan struct{}), make(chan struct{})}
+	var pipe [2]int
+	if err := unix.Pipe2(pipe[:], unix.O_CLOEXEC); err != nil {
+		return err
+	}
+	stop := acceptor{pipe[0], pipe[1], make(chan struct{})}
 	e.mu.Lock()
 	e.stop[fd] = stop
 	e.mu.Unlock()
@@ -188,20 +222,22 @@ func (e *echo) Accept(_ int, listener string, fd int) error {
 	return nil
 }
 
-type acceptor struct{ stop, stopped chan struct{} }
+type acceptor struct {
+	wake, stop int // a pipe, which StopAccept closes
+	stopped    chan struct{}
+}
 
 func (e *echo) accept(listener string, fd int, a acceptor) {
 	defer close(a.stopped)
 	defer unix.Close(fd)
+	defer unix.Close(a.wake)
 	for {
-		select {
-		case <-a.stop:
+		ready := []unix.PollFd{{Fd: int32(fd), Events: unix.POLLIN}, {Fd: int32(a.wake), Events: unix.POLLIN}}
+		if unix.Poll(ready, -1); ready[1].Revents != 0 {
 			return
-		default:
 		}
-		ready := []unix.PollFd{{Fd: int32(fd), Events: unix.POLLIN}}
-		if n, _ := unix.Poll(ready, 20); n == 0 {
-			continue
+		if ready[0].Revents&unix.POLLHUP != 0 { // a stopped socket is always ready
+			time.Sleep(10 * time.Millisecond)
 		}
 		if c, _, err := unix.Accept4(fd, unix.SOCK_CLOEXEC|unix.SOCK_NONBLOCK); err == nil {
 			f := os.NewFile(uintptr(c), "client")
@@ -268,7 +304,7 @@ func mayOpen(files uint64) {
 func (e *echo) StopAccept(_ string, fd int) {
 	e.mu.Lock()
 	defer e.mu.Unlock()
-	close(e.stop[fd].stop)
+	unix.Close(e.stop[fd].stop)
 	<-e.stop[fd].stopped
 	delete(e.stop, fd)
 }
@@ -482,7 +518,7 @@ func request(t *testing.T, addr string) answer {
 // until waits for a state of real processes, which a fake clock cannot control.
 func until(t *testing.T, what string, ok func() bool) {
 	t.Helper()
-	if !poll.Until(30*time.Second, 10*time.Millisecond, ok) {
+	if !poll.Until(30*time.Second, 25*time.Millisecond, ok) {
 		t.Fatalf("not within 30 s: %s", what)
 	}
 }

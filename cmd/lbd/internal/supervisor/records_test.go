@@ -14,6 +14,9 @@ import (
 )
 
 func TestWorkersAreConfined(t *testing.T) {
+	if !inOwnProcess(t) {
+		return
+	}
 	t.Setenv("SOME_TOKEN", "secret")
 	sv, _ := started(t)
 	dir := fmt.Sprintf("/proc/%d/", sv.Workers()[0].PID)
@@ -53,6 +56,9 @@ func TestWorkersNeverHaveTheUserOfTheStore(t *testing.T) {
 }
 
 func TestOnlyRecordedFilesAndConfigurationsAreAccepted(t *testing.T) {
+	if !inOwnProcess(t) {
+		return
+	}
 	sv := openSupervisor(t, shortDir(t))
 	apply(t, sv, update(1, documentOn(porttest.Free(t))))
 	w := sv.connected()[0]

@@ -16,6 +16,9 @@ import (
 // registered, during a check for vacant positions, or while it tests a new configuration
 // because all others are down. Its position gets a new worker each time.
 func TestAWorkerThatDiesAtAnyPointOfItsStartIsReplaced(t *testing.T) {
+	if !inOwnProcess(t) {
+		return
+	}
 	sv, addr := started(t)
 	replaced := func(when string, pid int) {
 		t.Helper()
@@ -49,6 +52,9 @@ func TestAWorkerThatDiesAtAnyPointOfItsStartIsReplaced(t *testing.T) {
 // If all workers are down, one is started to test a new configuration. It ends if it
 // rejects the configuration.
 func TestAWorkerThatOnlyTestedAConfigurationEndsIfItIsRejected(t *testing.T) {
+	if !inOwnProcess(t) {
+		return
+	}
 	sv, addr := started(t)
 	t.Setenv("LBD_WORKER_TEST", "exit")
 	for _, w := range sv.Workers() {
@@ -73,6 +79,9 @@ func TestAWorkerThatOnlyTestedAConfigurationEndsIfItIsRejected(t *testing.T) {
 // The panic and the stacks of a worker are kept, although the worker writes no file and no
 // core.
 func TestThePanicOfAWorkerIsKeptWithItsStacks(t *testing.T) {
+	if !inOwnProcess(t) {
+		return
+	}
 	sv, addr := started(t)
 	victim := dial(t, addr)
 	victim.send("hello")
@@ -92,6 +101,9 @@ func TestThePanicOfAWorkerIsKeptWithItsStacks(t *testing.T) {
 // Workers may exit between their hello and the request for their configuration. The
 // remaining ones reply instead. Without any, the next configuration starts new workers.
 func TestWorkersThatEndWhileTheyAreAdoptedAreReplaced(t *testing.T) {
+	if !inOwnProcess(t) {
+		return
+	}
 	for _, victims := range []int{1, 2} {
 		t.Run(fmt.Sprint(victims, " of 2"), func(t *testing.T) {
 			dir, port := shortDir(t), porttest.Free(t)
@@ -131,6 +143,9 @@ func TestWorkersThatEndWhileTheyAreAdoptedAreReplaced(t *testing.T) {
 
 // A worker that exits during a change does not make the change fail.
 func TestAWorkerThatExitsDoesNotRejectAConfiguration(t *testing.T) {
+	if !inOwnProcess(t) {
+		return
+	}
 	sv, addr := started(t)
 	port := sv.Sockets()[0].Bind.Port()
 	for n := range uint64(4) {
@@ -149,6 +164,9 @@ func TestAWorkerThatExitsDoesNotRejectAConfiguration(t *testing.T) {
 // An upgrade also replaces the supervisor. The new one must not shorten the drain that the
 // previous one started, whether or not any worker has the configuration.
 func TestTheNextSupervisorKeepsTheDeadlineOfDrainingWorkers(t *testing.T) {
+	if !inOwnProcess(t) {
+		return
+	}
 	for _, c := range []struct {
 		name   string
 		killed int // workers of the new set
@@ -188,6 +206,9 @@ func TestTheNextSupervisorKeepsTheDeadlineOfDrainingWorkers(t *testing.T) {
 // The extra sockets of a larger set are closed some time after the upgrade. If another
 // supervisor starts before that, no new connection may wait in their queues forever.
 func TestExtraSlotsOfAnUpgradeAreServedUntilTheyAreClosed(t *testing.T) {
+	if !inOwnProcess(t) {
+		return
+	}
 	dir, port := shortDir(t), porttest.Free(t)
 	addr := fmt.Sprintf("127.0.0.1:%d", port)
 	sv := openSupervisor(t, dir)

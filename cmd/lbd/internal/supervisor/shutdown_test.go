@@ -11,6 +11,9 @@ import (
 // A supervisor may be replaced during a change. Its workers complete the change, and the
 // next supervisor finds it complete.
 func TestCloseWaitsForAChangeInProgress(t *testing.T) {
+	if !inOwnProcess(t) {
+		return
+	}
 	dir, port := shortDir(t), porttest.Free(t)
 	sv := openSupervisor(t, dir)
 	apply(t, sv, update(1, documentOn(port)))

@@ -14,6 +14,9 @@ import (
 )
 
 func TestAStoppedWorkerIsNamedUntilItHasTheState(t *testing.T) {
+	if !inOwnProcess(t) {
+		return
+	}
 	sv, _ := started(t)
 	set := func(limit time.Duration) []string {
 		sv.SetState(state.State{Draining: true})
@@ -39,6 +42,9 @@ func TestAStoppedWorkerIsNamedUntilItHasTheState(t *testing.T) {
 
 // A worker without the operator overrides would send requests to drained backends.
 func TestAReplacementHasTheStateBeforeItAccepts(t *testing.T) {
+	if !inOwnProcess(t) {
+		return
+	}
 	sv, addr := started(t)
 	sv.SetState(state.State{Draining: true})
 	if lacking := sv.AwaitState(t.Context()); lacking != nil {
@@ -65,6 +71,9 @@ func TestAReplacementHasTheStateBeforeItAccepts(t *testing.T) {
 }
 
 func TestAnUpgradedWorkerHasTheStateBeforeItAccepts(t *testing.T) {
+	if !inOwnProcess(t) {
+		return
+	}
 	sv, addr := started(t)
 	sv.SetState(state.State{Draining: true})
 	if err := sv.Upgrade(t.Context(), ""); err != nil {
@@ -78,6 +87,9 @@ func TestAnUpgradedWorkerHasTheStateBeforeItAccepts(t *testing.T) {
 }
 
 func TestTheFirstWorkersHaveTheStateBeforeTheyAccept(t *testing.T) {
+	if !inOwnProcess(t) {
+		return
+	}
 	port := porttest.Free(t)
 	sv := openSupervisor(t, shortDir(t))
 	u := update(1, documentOn(port))

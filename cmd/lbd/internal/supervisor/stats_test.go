@@ -60,6 +60,9 @@ func TestCountersOfManyBackendsAreReadLessOften(t *testing.T) {
 }
 
 func TestTheResponseOfOneWorkerIsEnough(t *testing.T) {
+	if !inOwnProcess(t) {
+		return
+	}
 	sv, _ := started(t)
 	last := sv.Workers()[1].Name
 	for address, want := range map[string]bool{last: true, "10.0.0.1:80": false} {

@@ -21,9 +21,13 @@ import (
 	"github.com/cirque-lb/lb/config"
 	"github.com/cirque-lb/lb/internal/testing/poll"
 	"github.com/cirque-lb/lb/internal/testing/porttest"
+	"github.com/cirque-lb/lb/internal/testing/testenv"
 )
 
 func TestEveryWorkerServesTheSocketsOfTheSupervisor(t *testing.T) {
+	if !inOwnProcess(t) {
+		return
+	}
 	sv, addr := started(t)
 	workers := sv.Workers()
 	if len(workers) != 2 || !isReady(workers[0]) || !isReady(workers[1]) {
@@ -46,6 +50,9 @@ func TestEveryWorkerServesTheSocketsOfTheSupervisor(t *testing.T) {
 }
 
 func TestASecondSupervisorGetsThePIDOfTheFirst(t *testing.T) {
+	if !inOwnProcess(t) {
+		return
+	}
 	dir := shortDir(t)
 	openSupervisor(t, dir)
 	_, err := Open(t.Context(), testOptions(dir, testLog()))
@@ -56,6 +63,9 @@ func TestASecondSupervisorGetsThePIDOfTheFirst(t *testing.T) {
 }
 
 func TestTheErrorOfABusyPortNamesItsOwner(t *testing.T) {
+	if !inOwnProcess(t) {
+		return
+	}
 	l, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {
 		t.Fatal(err)
@@ -73,6 +83,9 @@ func TestTheErrorOfABusyPortNamesItsOwner(t *testing.T) {
 }
 
 func TestAPortOfAnotherSupervisorIsBusyDespiteREUSEPORT(t *testing.T) {
+	if !inOwnProcess(t) {
+		return
+	}
 	_, addr := started(t)
 	_, port, _ := net.SplitHostPort(addr)
 	var n int
@@ -84,6 +97,9 @@ func TestAPortOfAnotherSupervisorIsBusyDespiteREUSEPORT(t *testing.T) {
 }
 
 func TestAnUpdateOpensAndClosesListeners(t *testing.T) {
+	if !inOwnProcess(t) {
+		return
+	}
 	a, b := porttest.Free(t), porttest.Free(t)
 	sv := openSupervisor(t, shortDir(t))
 	apply(t, sv, update(1, documentOn(a)))
@@ -104,6 +120,9 @@ func TestAnUpdateOpensAndClosesListeners(t *testing.T) {
 }
 
 func TestAnUpdateThatCannotBePersistedChangesNothing(t *testing.T) {
+	if !inOwnProcess(t) {
+		return
+	}
 	a, b := porttest.Free(t), porttest.Free(t)
 	sv := openSupervisor(t, shortDir(t))
 	apply(t, sv, update(1, documentOn(a)))
@@ -123,6 +142,9 @@ func TestAnUpdateThatCannotBePersistedChangesNothing(t *testing.T) {
 }
 
 func TestOurOwnWildcardDoesNotHideAnAddress(t *testing.T) {
+	if !inOwnProcess(t) {
+		return
+	}
 	port := porttest.Free(t)
 	sv := openSupervisor(t, shortDir(t))
 	one := documentOn(port)
@@ -137,6 +159,9 @@ func TestOurOwnWildcardDoesNotHideAnAddress(t *testing.T) {
 // The connections of a stopped worker wait in its accept queues. If the worker owned these,
 // its death would reset them.
 func TestAKilledWorkersAcceptQueueIsServed(t *testing.T) {
+	if !inOwnProcess(t) {
+		return
+	}
 	sv, addr := started(t)
 	victim := sv.Workers()[0].PID
 	stop(t, victim)
@@ -174,6 +199,9 @@ func stop(t *testing.T, pid int) {
 }
 
 func TestAStuckWorkersSlotsAreServedByOthersAndReturned(t *testing.T) {
+	if !inOwnProcess(t) {
+		return
+	}
 	sv, addr := started(t)
 	victim := sv.Workers()[1].PID
 	stop(t, victim)
@@ -194,6 +222,9 @@ func TestAStuckWorkersSlotsAreServedByOthersAndReturned(t *testing.T) {
 }
 
 func TestCountersSurviveTheirWorkers(t *testing.T) {
+	if !inOwnProcess(t) {
+		return
+	}
 	sv, addr := started(t)
 	for range 30 {
 		request(t, addr)
@@ -273,6 +304,9 @@ func bothReady(r report) bool {
 }
 
 func TestWorkersOutliveTheirSupervisorAndTheNextOneAdoptsThem(t *testing.T) {
+	if !inOwnProcess(t) {
+		return
+	}
 	dir, port := shortDir(t), porttest.Free(t)
 	addr := fmt.Sprintf("127.0.0.1:%d", port)
 	s := startSupervisor(t, dir, documentOn(port))
@@ -317,6 +351,9 @@ func TestWorkersOutliveTheirSupervisorAndTheNextOneAdoptsThem(t *testing.T) {
 
 // If a worker dies while no supervisor runs, its sibling serves its queues.
 func TestWithoutASupervisorASiblingServesADeadWorkersSlots(t *testing.T) {
+	if !inOwnProcess(t) {
+		return
+	}
 	dir, port := shortDir(t), porttest.Free(t)
 	s := startSupervisor(t, dir, documentOn(port))
 	first := s.report(t, bothReady)
@@ -338,6 +375,9 @@ func TestWithoutASupervisorASiblingServesADeadWorkersSlots(t *testing.T) {
 // A request that fails because the supervisor ends says nothing about the worker. The
 // supervisor must not replace it, because the next one would find no worker to adopt.
 func TestASupervisorThatEndsReplacesNoWorker(t *testing.T) {
+	if !inOwnProcess(t) {
+		return
+	}
 	dir, port := shortDir(t), porttest.Free(t)
 	sv := openSupervisor(t, dir)
 	apply(t, sv, update(1, documentOn(port)))
@@ -361,6 +401,9 @@ func TestASupervisorThatEndsReplacesNoWorker(t *testing.T) {
 }
 
 func TestAnUpgradeSwitchesToNewWorkersAndDrainsTheOld(t *testing.T) {
+	if !inOwnProcess(t) {
+		return
+	}
 	sv, addr := started(t)
 	old := pids(sv.Workers())
 	held := dial(t, addr)
@@ -392,6 +435,9 @@ func TestAnUpgradeSwitchesToNewWorkersAndDrainsTheOld(t *testing.T) {
 }
 
 func TestAFailedUpgradeKeepsTheOldWorkers(t *testing.T) {
+	if !inOwnProcess(t) {
+		return
+	}
 	for _, c := range []struct{ kind, says string }{
 		{"exit", "this program is broken"},
 		{"hang", "no response"},
@@ -400,7 +446,9 @@ func TestAFailedUpgradeKeepsTheOldWorkers(t *testing.T) {
 	} {
 		t.Run(c.kind, func(t *testing.T) {
 			sv, addr := started(t)
-			sv.options.ReadyTimeout = 2e9
+			if c.kind == "hang" {
+				sv.options.ReadyTimeout = time.Second
+			}
 			old := pids(sv.Workers())
 			t.Setenv("LBD_WORKER_TEST", c.kind)
 			err := sv.Upgrade(t.Context(), "")
@@ -417,9 +465,12 @@ func TestAFailedUpgradeKeepsTheOldWorkers(t *testing.T) {
 	}
 }
 
-var generations = flag.Int("generations", 10, "how many worker sets follow each other")
+var generations = flag.Int("generations", testenv.Amount(10, 3), "how many worker sets follow each other")
 
 func TestUpgradesLeaveNothingBehind(t *testing.T) {
+	if !inOwnProcess(t) {
+		return
+	}
 	sv, addr := started(t)
 	upgrade := func() {
 		if err := sv.Upgrade(t.Context(), ""); err != nil {
@@ -457,6 +508,9 @@ func descendants(t *testing.T) (all []string) {
 // A program that no longer starts (here because of its environment) is tried again with
 // increasing delays, while its sibling serves.
 func TestAFailedStartIsRepeated(t *testing.T) {
+	if !inOwnProcess(t) {
+		return
+	}
 	sv, addr := started(t)
 	t.Setenv("LBD_WORKER_TEST", "exit")
 	unix.Kill(sv.Workers()[0].PID, unix.SIGKILL)
@@ -472,6 +526,9 @@ func TestAFailedStartIsRepeated(t *testing.T) {
 }
 
 func TestAnUpgradeNeedsAProgram(t *testing.T) {
+	if !inOwnProcess(t) {
+		return
+	}
 	sv, _ := started(t)
 	text := filepath.Join(t.TempDir(), "notes.txt")
 	if err := os.WriteFile(text, []byte("#!/nonexistent\n"), 0o644); err != nil {
@@ -487,6 +544,9 @@ func TestAnUpgradeNeedsAProgram(t *testing.T) {
 }
 
 func TestAnUpgradeMayChangeTheNumberOfSlots(t *testing.T) {
+	if !inOwnProcess(t) {
+		return
+	}
 	port := porttest.Free(t)
 	addr := fmt.Sprintf("127.0.0.1:%d", port)
 	sv := openSupervisor(t, shortDir(t))
@@ -514,6 +574,9 @@ func TestAnUpgradeMayChangeTheNumberOfSlots(t *testing.T) {
 }
 
 func TestWorkersRejectABadConfigurationWithTheLineOfTheError(t *testing.T) {
+	if !inOwnProcess(t) {
+		return
+	}
 	sv, addr := started(t)
 	u := update(2, documentOn(porttest.Free(t)))
 	u.Document = []byte("listeners: 7\n") // workers parse other bytes than the supervisor did
@@ -526,6 +589,9 @@ func TestWorkersRejectABadConfigurationWithTheLineOfTheError(t *testing.T) {
 }
 
 func TestShutdownEndsAllWorkersAndRejectsNewConnections(t *testing.T) {
+	if !inOwnProcess(t) {
+		return
+	}
 	sv, addr := started(t)
 	workers := pids(sv.Workers())
 	if err := sv.Shutdown(t.Context()); err != nil {
@@ -573,6 +639,9 @@ func TestNoWorkerTakesAnothersControlSocket(t *testing.T) {
 // A worker that crashes repeatedly restarts with increasing delays. Meanwhile the other one
 // accepts on its slots.
 func TestAWorkerThatCrashesRepeatedlyRestartsLater(t *testing.T) {
+	if !inOwnProcess(t) {
+		return
+	}
 	sv, addr := started(t)
 	var down time.Duration
 	for i := range 5 {
@@ -612,6 +681,9 @@ func countFiles(t *testing.T) int {
 }
 
 func TestALargeConfigurationExtendsTheTimeOfWorkers(t *testing.T) {
+	if !inOwnProcess(t) {
+		return
+	}
 	sv := openSupervisor(t, shortDir(t))
 	sv.options.ReadyTimeout = 1 // ns
 	u := update(1, documentOn(porttest.Free(t)))

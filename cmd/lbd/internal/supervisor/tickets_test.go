@@ -68,6 +68,9 @@ func held(t *testing.T, addr string) map[string]bool {
 }
 
 func TestWorkersShareTicketKeysAfterRestartsAndUpgrades(t *testing.T) {
+	if !inOwnProcess(t) {
+		return
+	}
 	dir := shortDir(t)
 	port := porttest.Free(t)
 	addr := fmt.Sprintf("127.0.0.1:%d", port)
@@ -111,6 +114,9 @@ func TestWorkersShareTicketKeysAfterRestartsAndUpgrades(t *testing.T) {
 }
 
 func TestTheKeysOfAnHourAreSentOnce(t *testing.T) {
+	if !inOwnProcess(t) {
+		return
+	}
 	sv, _ := started(t)
 	for _, w := range sv.connected() {
 		sv.mu.Lock()

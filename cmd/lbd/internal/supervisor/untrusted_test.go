@@ -76,6 +76,9 @@ func abandoned(t *testing.T, kind string) (dir string, w *worker) {
 }
 
 func TestAWorkerThatResistsItsAdoptionIsReplaced(t *testing.T) {
+	if !inOwnProcess(t) {
+		return
+	}
 	for _, kind := range []string{"deaf", "protocol", "pid", "fault", "stateless"} {
 		t.Run(kind, func(t *testing.T) {
 			dir, w := abandoned(t, kind)
@@ -88,6 +91,9 @@ func TestAWorkerThatResistsItsAdoptionIsReplaced(t *testing.T) {
 }
 
 func TestKillAllFindsAWorkerWithoutItsSocket(t *testing.T) {
+	if !inOwnProcess(t) {
+		return
+	}
 	dir, w := abandoned(t, "deaf")
 	if killed, err := KillAll(dir); killed != 1 || err != nil {
 		t.Fatalf("%d killed, %v", killed, err)
@@ -96,6 +102,9 @@ func TestKillAllFindsAWorkerWithoutItsSocket(t *testing.T) {
 }
 
 func TestAWorkerThatStartedWithAnUnsupportedProtocolContinues(t *testing.T) {
+	if !inOwnProcess(t) {
+		return
+	}
 	dir, w := abandoned(t, "protocol")
 	r := w.record
 	r.Protocol = 99
@@ -106,6 +115,9 @@ func TestAWorkerThatStartedWithAnUnsupportedProtocolContinues(t *testing.T) {
 }
 
 func TestALaterProcessWithTheRecordedPIDIsNotKilled(t *testing.T) {
+	if !inOwnProcess(t) {
+		return
+	}
 	dir, w := abandoned(t, "deaf")
 	time.Sleep(20 * time.Millisecond) // start times have a resolution of 10 ms
 	other := exec.Command("sleep", "60")
@@ -122,6 +134,9 @@ func TestALaterProcessWithTheRecordedPIDIsNotKilled(t *testing.T) {
 }
 
 func TestAnAdoptionCompletesTheRecordOfAnEarlierVersion(t *testing.T) {
+	if !inOwnProcess(t) {
+		return
+	}
 	sv, _ := started(t)
 	w := sv.connected()[0]
 	r := w.record
@@ -135,6 +150,9 @@ func TestAnAdoptionCompletesTheRecordOfAnEarlierVersion(t *testing.T) {
 }
 
 func TestStoppedListeningSocketsAreRepaired(t *testing.T) {
+	if !inOwnProcess(t) {
+		return
+	}
 	for _, when := range []string{"with a supervisor", "before an adoption"} {
 		t.Run(when, func(t *testing.T) {
 			sv, addr := started(t)
@@ -181,6 +199,9 @@ func TestStoppedListeningSocketsAreRepaired(t *testing.T) {
 }
 
 func TestAnAdoptedWorkerCannotRejectAConfigurationThatAnotherOneBuilds(t *testing.T) {
+	if !inOwnProcess(t) {
+		return
+	}
 	dir, document := shortDir(t), documentOn(porttest.Free(t))
 	sv := openSupervisor(t, dir)
 	apply(t, sv, update(1, document))

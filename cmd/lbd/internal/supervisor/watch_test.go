@@ -13,6 +13,9 @@ import (
 // drains, so that the connections of its other threads end normally, and a new worker
 // starts.
 func TestAWorkerWithAHangingThreadIsReplaced(t *testing.T) {
+	if !inOwnProcess(t) {
+		return
+	}
 	sv, addr := started(t)
 	c := dial(t, addr)
 	c.send("hang")
@@ -55,9 +58,13 @@ func TestAThreadHangsIfItIsStuckTwice(t *testing.T) {
 // The connection of a killed worker ends before the process does. The supervisor must
 // report a crash, not a lost worker.
 func TestACrashIsReportedAlthoughTheConnectionEndsFirst(t *testing.T) {
+	if !inOwnProcess(t) {
+		return
+	}
 	sv := openSupervisor(t, shortDir(t))
 	w := &worker{set: assemble(1, 1, 1, "lbd", nil), exited: make(chan struct{}), phase: ready, conn: control.NewConn(new(net.UnixConn))}
 	w.conn.Close()
+	close(w.conn.Ended)
 	time.AfterFunc(20*time.Millisecond, func() { close(w.exited) })
 	sv.ping(w)
 	if w.phase != ready || w.unresponsive {
