@@ -1,6 +1,7 @@
 package docs_test
 
 import (
+	"fmt"
 	"os"
 	"os/exec"
 	"path/filepath"
@@ -9,7 +10,7 @@ import (
 	"testing"
 )
 
-var goVersion = regexp.MustCompile(`(?m)^go (\S+)$`)
+var goVersion = regexp.MustCompile(`(?m)^go \S+$`)
 
 // The programs of the guide on filters are a module that builds and whose test
 // passes, as they are written there.
@@ -41,7 +42,6 @@ func TestTheFilterOfTheGuideWorks(t *testing.T) {
 	if len(files) > 0 {
 		t.Fatalf("the guide lacks %v", files)
 	}
-	repo, _ := filepath.Abs("..")
 	mod, err := os.ReadFile("../go.mod")
 	if err != nil {
 		t.Fatal(err)
@@ -50,14 +50,14 @@ func TestTheFilterOfTheGuideWorks(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	// A module of its own, with the dependencies of this tree. In a workspace, go uses the
-	// packages that it has already compiled for the other tests.
-	write("go.mod", strings.Replace(string(mod), "module github.com/cirque-lb/lb\n", "module example.com/edge\n", 1))
-	write("go.sum", string(sum))
-	write("go.work", "go "+goVersion.FindStringSubmatch(string(mod))[1]+"\nuse (\n\t.\n\t"+repo+"\n)\n")
+	// The filter is a module of its own, so it cannot import internal packages. This tree stays the main module, with
+	// another go.mod: go then reuses the packages of the other tests, and needs no module that they do not need.
+	write("go.mod", "module example.com/edge\n\n"+goVersion.FindString(string(mod))+"\n")
+	write("tree.mod", fmt.Sprintf("%s\nrequire example.com/edge v0.0.0\nreplace example.com/edge => %q\n", mod, dir))
+	write("tree.sum", string(sum))
 	// The flags come from the environment of this test. vet would analyze all dependencies again.
-	c := exec.Command("go", "test", "-vet=off", "-ldflags=-s", "./...")
-	c.Dir, c.Env = dir, append(os.Environ(), "GOPROXY=off", "GOWORK="+filepath.Join(dir, "go.work"))
+	c := exec.Command("go", "test", "-vet=off", "-modfile", filepath.Join(dir, "tree.mod"), "example.com/edge", "example.com/edge/greet")
+	c.Env = append(os.Environ(), "GOWORK=off")
 	if out, err := c.CombinedOutput(); err != nil {
 		t.Fatalf("%s: %v\n%s", c, err, out)
 	}
