@@ -1,4 +1,6 @@
-// Package etcdtest runs the etcd of the host for a test.
+// Package etcdtest runs an etcd for a test.
+//
+// That is lbd-store, which every machine can build. The long run prefers the etcd of the host, as an external store of another version.
 package etcdtest
 
 import (
@@ -14,10 +16,20 @@ import (
 	"time"
 
 	"github.com/cirque-lb/lb/internal/testing/certtest"
+	"github.com/cirque-lb/lb/internal/testing/testenv"
 )
 
-// Start runs one member until the test ends, and returns its URL. It skips the test if etcd is not installed.
+// Start runs one member until the test ends, and returns the URL of its gRPC API, without TLS.
 func Start(t *testing.T) string {
+	t.Helper()
+	if useHost() {
+		return StartWithGateway(t)
+	}
+	return "http://" + startStore(t, certtest.New("etcd")).withoutTLS(t)
+}
+
+// StartWithGateway is Start with the JSON API, which lbd-store lacks. It skips the test if etcd is not installed.
+func StartWithGateway(t *testing.T) string {
 	t.Helper()
 	return start(t, "http://"+address())
 }
@@ -25,6 +37,9 @@ func Start(t *testing.T) string {
 // StartTLS is Start with certificates of a CA for the member and its clients.
 func StartTLS(t *testing.T, ca *certtest.Authority) string {
 	t.Helper()
+	if !useHost() {
+		return "https://" + startStore(t, ca).address
+	}
 	dir, at := t.TempDir(), address()
 	host, _, _ := strings.Cut(at, ":")
 	if err := errors.Join(ca.Issue(time.Hour, "etcd", host).Write(dir, "etcd"), os.WriteFile(dir+"/ca.pem", ca.PEM(), 0o600)); err != nil {
@@ -32,6 +47,11 @@ func StartTLS(t *testing.T, ca *certtest.Authority) string {
 	}
 	return start(t, "https://"+at, "--cert-file", dir+"/etcd.pem", "--key-file", dir+"/etcd.key", "--trusted-ca-file", dir+"/ca.pem",
 		"--client-cert-auth")
+}
+
+func useHost() bool {
+	_, err := exec.LookPath("etcd")
+	return err == nil && testenv.Thorough()
 }
 
 // address returns a random loopback address, at which no other program listens. The gateway of etcd connects to
@@ -42,11 +62,8 @@ func address() string {
 
 func start(t *testing.T, at string, flags ...string) string {
 	t.Helper()
-	program, err := exec.LookPath("etcd")
-	if err != nil {
-		t.Skip("etcd is not installed")
-	}
-	c := exec.Command(program, append(flags, "--data-dir", t.TempDir(), "--listen-client-urls", at, "--advertise-client-urls", at,
+	testenv.NeedPrograms(t, "etcd")
+	c := exec.Command("etcd", append(flags, "--data-dir", t.TempDir(), "--listen-client-urls", at, "--advertise-client-urls", at,
 		"--listen-peer-urls", "http://127.0.0.1:0")...)
 	log, err := c.StderrPipe()
 	if err == nil {

@@ -19,7 +19,7 @@ type realEtcd struct {
 
 func startEtcd(t *testing.T) *realEtcd {
 	t.Helper()
-	e := &realEtcd{newRegistry(config.Discovery{}, etcdtest.Start(t)), t}
+	e := &realEtcd{newRegistry(config.Discovery{}, etcdtest.StartWithGateway(t)), t}
 	if err := e.load(); err != nil {
 		t.Fatal(err)
 	}
