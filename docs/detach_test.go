@@ -37,7 +37,7 @@ diff "$root/before" "$root/after" >"$root/differ" && echo "ok nothing is left" |
 
 func TestWhatWasKilledAndDetachedLeavesNothing(t *testing.T) {
 	t.Parallel()
-	needs(t, "curl", "ethtool")
+	needs(t, "curl")
 	script := detached
 	for _, b := range blocks(t, "services.md") {
 		if b.with != "" {

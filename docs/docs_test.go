@@ -210,16 +210,13 @@ func needs(t *testing.T, programs ...string) {
 	if os.Geteuid() != 0 || testing.Short() {
 		t.Skip("namespaces and a copy of the root need root")
 	}
-	for _, program := range append(programs, "unshare", "nsenter", "ip", "bash") {
-		if _, err := exec.LookPath(program); err != nil {
-			t.Skipf("%s is not here", program)
-		}
-	}
+	testenv.NeedPrograms(t, programs...)
+	testenv.NeedPrograms(t, "bash", "chroot", "ethtool", "ip", "mount", "nsenter", "pgrep", "setsid", "sysctl", "unshare")
 }
 
 // skipBlock reports a block that needs a missing program as a skipped test.
 func skipBlock(t *testing.T, b block, program string) {
-	t.Run(fmt.Sprintf("%s:%d", filepath.Base(b.page), b.line), func(t *testing.T) { t.Skipf("%s is not here", program) })
+	t.Run(fmt.Sprintf("%s:%d", filepath.Base(b.page), b.line), func(t *testing.T) { testenv.NeedPrograms(t, program) })
 }
 
 func TestEveryCommandOfTheDocsRuns(t *testing.T) {

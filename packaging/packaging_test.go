@@ -12,6 +12,7 @@ import (
 	"testing"
 
 	"github.com/cirque-lb/lb/config"
+	"github.com/cirque-lb/lb/internal/testing/testenv"
 	"github.com/cirque-lb/lb/l7/filter"
 )
 
@@ -170,6 +171,7 @@ func TestTheScriptsAreShell(t *testing.T) {
 			t.Errorf("%s: %s", file, out)
 		}
 	}
+	testenv.NeedPrograms(t, "bash")
 	for _, file := range []string{"install-test", "dist-test", "systemd-test"} {
 		if out, err := exec.Command("bash", "-n", file).CombinedOutput(); err != nil {
 			t.Errorf("%s: %s", file, out)

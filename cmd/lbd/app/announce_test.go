@@ -18,6 +18,7 @@ import (
 	"github.com/cirque-lb/lb/cluster"
 	"github.com/cirque-lb/lb/cmd/internal/admin"
 	"github.com/cirque-lb/lb/internal/api"
+	"github.com/cirque-lb/lb/internal/testing/testenv"
 )
 
 // lan has three nodes and a client on one bridge, without a router. The nodes reply for two
@@ -37,6 +38,7 @@ func newLAN(t *testing.T) *lan {
 	if os.Getuid() != 0 {
 		t.Skip("needs root, to make network namespaces")
 	}
+	testenv.NeedPrograms(t, "ethtool")
 	l := &lan{&vipRack{t: t, hub: newNamespace(t)}, map[string]string{}}
 	// Without an address of its own, the bridge has that of a port, and changes it when the port leaves.
 	l.hub.do("ip link set lo up && ip link add br0 address 02:00:00:00:00:fe type bridge && ip addr add 10.77.0.254/24 dev br0 && ip addr add fd00:77::254/64 dev br0 nodad && ip link set br0 up && ethtool -K br0 tx off >/dev/null")

@@ -76,6 +76,7 @@ func newDisk(t *testing.T, s *site) *disk {
 	if os.Getuid() != 0 {
 		t.Skip("needs root, to mount a file system")
 	}
+	testenv.NeedPrograms(t, "nsenter", "mount", "umount")
 	data := filepath.Join(s.dir, "data")
 	if err := os.Mkdir(data, 0o700); err != nil {
 		t.Fatal(err)

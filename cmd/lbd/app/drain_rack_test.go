@@ -19,6 +19,7 @@ import (
 	"github.com/cirque-lb/lb/cmd/internal/admin"
 	"github.com/cirque-lb/lb/internal/api"
 	"github.com/cirque-lb/lb/internal/testing/poll"
+	"github.com/cirque-lb/lb/internal/testing/testenv"
 )
 
 // vipRack has several hosts with an lbd each that share a VIP. A router spreads flows over
@@ -37,6 +38,7 @@ func newVIPRack(t *testing.T, hosts int) *vipRack {
 	if os.Getuid() != 0 {
 		t.Skip("needs root, to make network namespaces")
 	}
+	testenv.NeedPrograms(t, "ethtool")
 	r := &vipRack{t: t, hub: newNamespace(t)}
 	r.hub.do("ip link set lo up && ip link add br0 type bridge && ip addr add 10.77.0.254/24 dev br0 && ip link set br0 up && ethtool -K br0 tx off >/dev/null && echo 1 >/proc/sys/net/ipv4/fib_multipath_hash_policy")
 	backend := r.hub.listen("10.77.0.254:7001")

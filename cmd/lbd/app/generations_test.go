@@ -2,6 +2,7 @@ package app
 
 import (
 	"bytes"
+	"errors"
 	"flag"
 	"fmt"
 	"io"
@@ -10,7 +11,6 @@ import (
 	"net"
 	"net/http"
 	"os"
-	"os/exec"
 	"path/filepath"
 	"slices"
 	"strings"
@@ -20,6 +20,7 @@ import (
 	"time"
 
 	"github.com/cirque-lb/lb/internal/testing/poll"
+	"github.com/cirque-lb/lb/internal/testing/testenv"
 )
 
 var lives = flag.Int("lives", thorough(12, 5), "how many generations of workers follow each other beside the fast path")
@@ -100,6 +101,7 @@ func (r remains) String() string {
 // pins, no process, no descriptor, no route. -lives 1000 takes ten minutes.
 func TestGenerationsLeaveNothingInTheKernel(t *testing.T) {
 	t.Parallel()
+	testenv.NeedPrograms(t, "ip")
 	f := newField(t)
 	f.configureServices(fieldServices()[:4], 7)
 	text, err := os.ReadFile(f.file())
@@ -158,8 +160,7 @@ func TestGenerationsLeaveNothingInTheKernel(t *testing.T) {
 		if n%100 == 3 {
 			supervisor, _ := f.kin()
 			kills++
-			kill := exec.Command("kill", "-9", fmt.Sprint(f.pids()[0]), fmt.Sprint(supervisor))
-			f.check(kill.Run())
+			f.check(errors.Join(syscall.Kill(f.pids()[0], syscall.SIGKILL), syscall.Kill(supervisor, syscall.SIGKILL)))
 			syscall.Wait4(supervisor, nil, 0, nil) // otherwise the next supervisor finds a zombie with this PID
 			f.until("it is gone", func() bool { now, _ := f.kin(); return now != supervisor })
 			f.startEdge()

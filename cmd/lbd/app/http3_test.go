@@ -23,6 +23,7 @@ import (
 
 	"github.com/cirque-lb/lb/cmd/internal/admin"
 	"github.com/cirque-lb/lb/internal/testing/quictest"
+	"github.com/cirque-lb/lb/internal/testing/testenv"
 )
 
 // secureHTTP3 makes the site's listener one of HTTPS with HTTP/3.
@@ -190,6 +191,7 @@ func withAndWithoutBPF(t *testing.T, test func(*testing.T, *site)) {
 			}
 			s := newSite(t)
 			if forwards && os.Geteuid() == 0 {
+				testenv.NeedPrograms(t, "setpriv")
 				s.enter = []string{"setpriv", "--bounding-set=-bpf,-sys_admin", "--inh-caps=-bpf,-sys_admin"}
 			}
 			s.secureHTTP3()

@@ -40,6 +40,7 @@ type namespace struct {
 
 func newNamespace(t *testing.T) *namespace {
 	t.Helper()
+	testenv.NeedPrograms(t, "ip", "nsenter")
 	shell := exec.Command("sh")
 	shell.SysProcAttr = &syscall.SysProcAttr{Unshareflags: syscall.CLONE_NEWNET}
 	shell.Stderr = os.Stderr

@@ -19,6 +19,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/cirque-lb/lb/cmd/internal/admin"
+	"github.com/cirque-lb/lb/internal/testing/testenv"
 	"github.com/cirque-lb/lb/l4/l4test"
 )
 
@@ -68,6 +69,7 @@ func newFieldWithoutBackends(t *testing.T) *field {
 	if os.Geteuid() != 0 {
 		t.Skip("making network namespaces needs root")
 	}
+	testenv.NeedPrograms(t, "nsenter")
 	f := &field{site: newSite(t), net: l4test.New(fmt.Sprintf("svc%d-%d", os.Getpid(), fields.Add(1)))}
 	t.Cleanup(func() { f.check(f.net.Close()) })
 	f.check(f.net.BPFFS(f.dir + "/bpf"))
