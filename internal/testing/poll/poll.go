@@ -26,6 +26,19 @@ func Until(limit, interval time.Duration, met func() bool) bool {
 	}
 }
 
+// Sparingly is Until for a condition that is expensive to check. The interval is a quarter of the time that has passed,
+// between 20 and 200 ms, so that a long wait leaves the processor to the program under test.
+func Sparingly(limit time.Duration, met func() bool) bool {
+	began := time.Now()
+	return Until(limit, 0, func() bool {
+		if met() {
+			return true
+		}
+		time.Sleep(min(max(time.Since(began)/4, 20*time.Millisecond), 200*time.Millisecond))
+		return false
+	})
+}
+
 // Stop sends SIGSTOP to a process, and waits until all its threads have stopped. They continue for as long as the thread that
 // the kernel has chosen for the signal waits for a disk or a processor.
 func Stop(pid int) error {
