@@ -22,6 +22,7 @@ import (
 	"github.com/cirque-lb/lb/internal/testing/certtest"
 	"github.com/cirque-lb/lb/internal/testing/poll"
 	"github.com/cirque-lb/lb/internal/testing/porttest"
+	"github.com/cirque-lb/lb/internal/testing/testenv"
 )
 
 var (
@@ -113,6 +114,7 @@ func loopbackBytes() (n float64) {
 
 func TestNewNodesGetAllCertificatesOnDemandAndKeepThemAlone(t *testing.T) {
 	t.Parallel()
+	testenv.NeedThorough(t, "TestACustomersDomainGetsACertificateOnDemand")
 	p := &provider{t: t, network: fmt.Sprintf("127.%d.%d", 1+rand.IntN(250), rand.IntN(250)), key: cluster.NewKey(), plain: porttest.Free(t)}
 	p.ca = acmetest.Start(t, acmetest.Ports{HTTP: p.plain})
 	nodes, issuer := []*site{p.newNode(1), p.newNode(2), p.newNode(3)}, certtest.New("earlier")

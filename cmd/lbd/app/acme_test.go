@@ -135,11 +135,7 @@ func TestACertificateIsRenewedRightAfterAnUpgrade(t *testing.T) {
 	s.start()
 	s.until("the certificate is issued", func() bool { return strings.Contains(s.issuer(), "Pebble") })
 	issued := s.serial()
-	lbd, err := os.Executable()
-	if err != nil {
-		t.Fatal(err)
-	}
-	if status, text := s.upgradeTo(lbd); status != http.StatusOK {
+	if status, text := s.upgradeTo(lbdPath); status != http.StatusOK {
 		t.Fatal(status, text)
 	}
 	if err := admin.Dial(s.socket()).RenewCertificate(t.Context(), admin.CertificateRequest{Name: "a.example"}, api.ChangeOptions{}); err != nil {

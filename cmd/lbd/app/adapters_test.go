@@ -17,6 +17,7 @@ import (
 )
 
 func TestAProbeComesFromThePoolsBind(t *testing.T) {
+	t.Parallel()
 	ln, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {
 		t.Fatal(err)
@@ -38,6 +39,7 @@ func TestAProbeComesFromThePoolsBind(t *testing.T) {
 }
 
 func TestABackendThatSpeaksOnlyHTTP2IsUp(t *testing.T) {
+	t.Parallel()
 	b := httptest.NewUnstartedServer(http.HandlerFunc(func(http.ResponseWriter, *http.Request) {}))
 	b.Config.Protocols = new(http.Protocols)
 	b.Config.Protocols.SetUnencryptedHTTP2(true)

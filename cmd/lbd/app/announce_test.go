@@ -170,6 +170,7 @@ func (l *lan) expect(what string, owners []string) {
 
 func TestOneNodeRepliesForAVIPAndAllServeIt(t *testing.T) {
 	t.Parallel()
+	testenv.NeedThorough(t, "TestTheAddressOfAForeignHostStaysThere")
 	l := newLAN(t)
 	l.startNodes()
 	l.await("the VIPs are found", anyNode)
@@ -263,6 +264,7 @@ func differentFrom(want, got string) string {
 
 func TestRepliesForAVIPContinueWithoutASupervisor(t *testing.T) {
 	t.Parallel()
+	testenv.NeedThorough(t, "TestTheAddressOfAForeignHostStaysThere")
 	l := newLAN(t)
 	l.startNodes()
 	l.await("the VIPs are found", anyNode)

@@ -20,6 +20,7 @@ import (
 	"github.com/cirque-lb/lb/internal/api"
 	"github.com/cirque-lb/lb/internal/testing/poll"
 	"github.com/cirque-lb/lb/internal/testing/porttest"
+	"github.com/cirque-lb/lb/internal/testing/testenv"
 )
 
 // backend returns the status of a backend of the site.
@@ -127,7 +128,7 @@ func TestNoRequestReachesABackendAfterItsDrain(t *testing.T) {
 	s.start()
 	load := s.load(8)
 	pids := s.pids()
-	for i := range 20 {
+	for i := range testenv.Amount(20, 4) {
 		resumed := pause(t, pids[i%2], 100*time.Millisecond)
 		if err := s.drainBackend(0, true); err != nil {
 			t.Fatal(err)
@@ -174,6 +175,7 @@ func pause(t *testing.T, pid int, d time.Duration) (resumed <-chan struct{}) {
 
 // An upgrade replaces the workers and then the supervisor, while both sets serve.
 func TestADrainDuringAnUpgradeReachesOldAndNewWorkers(t *testing.T) {
+	t.Parallel()
 	s := newSite(t)
 	s.start()
 	load := s.load(8)
@@ -196,7 +198,7 @@ func TestADrainDuringAnUpgradeReachesOldAndNewWorkers(t *testing.T) {
 	go func() {
 		upgrade <- admin.Dial(s.socket()).Upgrade(t.Context(), admin.UpgradeRequest{}, api.ChangeOptions{})
 	}()
-	left := 10 // drains after the upgrade
+	left := testenv.Amount(10, 3) // drains after the upgrade
 	for upgraded := false; left > 0; {
 		select {
 		case err := <-upgrade:
@@ -216,6 +218,7 @@ func TestADrainDuringAnUpgradeReachesOldAndNewWorkers(t *testing.T) {
 			}
 		}
 		drain(false)
+		time.Sleep(*loadPause)
 	}
 	load.endUnfailed(t)
 }

@@ -11,6 +11,7 @@ import (
 	"github.com/cirque-lb/lb/cmd/internal/admin"
 	"github.com/cirque-lb/lb/internal/api"
 	"github.com/cirque-lb/lb/internal/testing/poll"
+	"github.com/cirque-lb/lb/internal/testing/testenv"
 )
 
 var purgedObjects = flag.Int("purge.objects", 200, "objects on each node for TestAPurgeReachesFiveNodes")
@@ -19,6 +20,7 @@ var purgedObjects = flag.Int("purge.objects", 200, "objects on each node for Tes
 // is away: its clients get the old objects until it is back. -purge.objects=100000 measures more.
 func TestAPurgeReachesFiveNodes(t *testing.T) {
 	t.Parallel()
+	testenv.NeedThorough(t, "TestAPurgeReachesTheDiskOfANodeThatWasDown")
 	if testing.Short() {
 		t.Skip("takes five daemons")
 	}

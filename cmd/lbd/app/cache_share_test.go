@@ -20,6 +20,7 @@ import (
 	"github.com/cirque-lb/lb/cluster"
 	"github.com/cirque-lb/lb/cmd/internal/admin"
 	"github.com/cirque-lb/lb/internal/api"
+	"github.com/cirque-lb/lb/internal/testing/testenv"
 )
 
 // cacheCluster is some lbd on loopback addresses of their own, and the backend that they cache.
@@ -212,8 +213,8 @@ func TestNodesShareACacheWhileOthersComeAndGo(t *testing.T) {
 	if testing.Short() {
 		t.Skip("takes three daemons")
 	}
-	const objects = 1000
-	c := newCacheCluster(t, 3, 80<<10, true) // more than a node can store
+	objects := testenv.Amount(1000, 200)
+	c := newCacheCluster(t, 3, testenv.Amount(80<<10, 8<<10), true) // in the long run, more than a node can store
 	client := &http.Client{}
 	for i := range objects {
 		for node := range c.nodes {
@@ -222,7 +223,7 @@ func TestNodesShareACacheWhileOthersComeAndGo(t *testing.T) {
 			}
 		}
 	}
-	if n := c.fetches.Load(); n > objects+objects/50 {
+	if n := c.fetches.Load(); n > int64(objects+objects/50) {
 		t.Errorf("3 nodes requested %d objects %d times from the backend", objects, n)
 	}
 	left := c.nodes[2]
@@ -248,7 +249,10 @@ func TestNodesShareACacheWhileOthersComeAndGo(t *testing.T) {
 		var over atomic.Bool
 		var traffic sync.WaitGroup
 		traffic.Go(func() {
-			sent, failed := c.request(1<<30, objects, []int{0, 1}, over.Load)
+			sent, failed := c.request(1<<30, objects, []int{0, 1}, func() bool {
+				time.Sleep(*loadPause)
+				return over.Load()
+			})
 			t.Logf("edge-3 is %s: %d requests to the others, %d failed, %d to the backend", step.name, sent, failed, c.fetches.Load()-before)
 		})
 		time.Sleep(200 * time.Millisecond) // traffic before the step
@@ -265,10 +269,11 @@ func TestNodesShareACacheWhileOthersComeAndGo(t *testing.T) {
 // objects of 80 KiB, and 3 nodes with 32 MiB each.
 func TestSharingMultipliesTheMemory(t *testing.T) {
 	t.Parallel()
+	testenv.NeedThorough(t, "TestNodesShareACacheWhileOthersComeAndGo")
 	if testing.Short() {
 		t.Skip("takes three daemons, twice")
 	}
-	objects, requests := 1000, thorough(4500, 2000)
+	objects, requests := 1000, 4500
 	var ratios [2]float64
 	for i, share := range []bool{false, true} {
 		c := newCacheCluster(t, 3, 80<<10, share)

@@ -11,6 +11,7 @@ import (
 
 	"github.com/cirque-lb/lb/cmd/internal/admin"
 	"github.com/cirque-lb/lb/internal/api"
+	"github.com/cirque-lb/lb/internal/testing/testenv"
 )
 
 // canary returns the only canary of a node, or the zero value while the node does not respond.
@@ -32,6 +33,7 @@ func (c *cacheCluster) canaryResponses(node, requests int) (n int) {
 
 func TestACanaryContinuesThroughAnUpgradeAndTheDeathOfTheDecidingNode(t *testing.T) {
 	t.Parallel()
+	testenv.NeedThorough(t, "TestRealDaemon/canary")
 	var status atomic.Int32
 	status.Store(200)
 	next := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) { http.Error(w, "canary", int(status.Load())) }))

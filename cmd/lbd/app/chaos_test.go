@@ -16,6 +16,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/cirque-lb/lb/internal/testing/porttest"
+	"github.com/cirque-lb/lb/internal/testing/testenv"
 )
 
 // A supervisor that dies at any moment of an upgrade or a reload leaves one
@@ -31,7 +32,7 @@ func TestASupervisorMayDieAtAnyMoment(t *testing.T) {
 	s := newSite(t)
 	c := s.start()
 	l := s.load(4)
-	for range 12 {
+	for range testenv.Amount(12, 3) {
 		signal := []syscall.Signal{syscall.SIGUSR2, syscall.SIGHUP}[random.IntN(2)]
 		if signal == syscall.SIGHUP {
 			s.configure("  - match: { path: /" + string(rune('a'+random.IntN(26))) + " }\n    respond: { status: 410 }")
@@ -94,7 +95,8 @@ func TestAStartOutlastsTheChildOfAKilledSupervisor(t *testing.T) {
 
 func TestAKilledWorkerFailsOnlyWhatItHadAccepted(t *testing.T) {
 	t.Parallel()
-	const clients, kills = 8, 4
+	const clients = 8
+	kills := testenv.Amount(4, 2)
 	s := newSite(t)
 	s.start()
 	l := s.load(clients)
@@ -110,7 +112,7 @@ func TestAKilledWorkerFailsOnlyWhatItHadAccepted(t *testing.T) {
 	}
 	l.end()
 	// Every client has one request under way when a worker dies.
-	if l.refused.Load() > 0 || l.failed.Load() > clients*kills {
+	if l.refused.Load() > 0 || l.failed.Load() > int64(clients*kills) {
 		t.Errorf("%d of %d requests failed, %d of them to connect; the first: %v", l.failed.Load(), l.sent.Load(), l.refused.Load(), l.first)
 	}
 	t.Logf("%d kills: %d requests, %d failed, none to connect", kills, l.sent.Load(), l.failed.Load())

@@ -21,6 +21,7 @@ import (
 	"github.com/cirque-lb/lb/internal/testing/browsertest"
 	"github.com/cirque-lb/lb/internal/testing/poll"
 	"github.com/cirque-lb/lb/internal/testing/porttest"
+	"github.com/cirque-lb/lb/internal/testing/testenv"
 )
 
 // request sends a request for a host, and returns the status, or 0 after an error.
@@ -191,6 +192,7 @@ func openDashboard(t *testing.T, b *browsertest.Browser, page string) (v firstVi
 
 func TestTheFirstViewOfTheDashboardHasRatesAndHistory(t *testing.T) {
 	t.Parallel()
+	testenv.NeedThorough(t, "the tests of the dashboard in package admin")
 	b, s := browsertest.Start(t), newSite(t)
 	b.DevTools("Page.addScriptToEvaluateOnNewDocument", map[string]any{"source": recordFirstView}, nil)
 	page := fmt.Sprintf("127.0.0.1:%d", porttest.Free(t))

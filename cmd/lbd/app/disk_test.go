@@ -155,6 +155,9 @@ func TestADiskThatTakesNothingLeavesWhatRuns(t *testing.T) {
 		}, true},
 	} {
 		t.Run(c.name, func(t *testing.T) {
+			if c.name != "not ours" {
+				testenv.NeedThorough(t, "a data_dir without permissions")
+			}
 			s := newSite(t)
 			spoil, mend := c.prepare(t, s)
 			l := &ledger{site: s}
@@ -219,16 +222,10 @@ func TestADiskThatTakesNothingLeavesWhatRuns(t *testing.T) {
 	}
 }
 
-// belongsTo runs lbd as another user. That user owns the directory, and needs access to the
-// program.
+// belongsTo runs lbd as another user. That user owns the directory.
 func (s *site) belongsTo(uid int) {
 	s.t.Helper()
-	own, err := os.Executable()
-	if err != nil {
-		s.t.Fatal(err)
-	}
-	s.uid, s.binary = uint32(uid), filepath.Join(s.dir, "lbd")
-	testenv.CopyProgram(s.t, own, s.binary)
+	s.uid = uint32(uid)
 	if err := errors.Join(os.Chmod(s.dir, 0o755), os.Chown(s.dir, uid, uid)); err != nil {
 		s.t.Fatal(err)
 	}

@@ -130,7 +130,7 @@ func (r *vipRack) start() {
 func (r *vipRack) until(what string, missing func() string) {
 	r.t.Helper()
 	last := ""
-	if !poll.Until(60*time.Second, 50*time.Millisecond, func() bool { last = missing(); return last == "" }) {
+	if !poll.Sparingly(time.Minute, func() bool { last = missing(); return last == "" }) {
 		r.t.Fatalf("not within a minute: %s: %s", what, last)
 	}
 }
@@ -319,6 +319,7 @@ func (h *host) connections() int { return int(h.listener("echo").Connections) }
 // listener drains on all nodes, new clients are refused at once.
 func TestAListenerOfAClusterDrainsAndNothingFails(t *testing.T) {
 	t.Parallel()
+	testenv.NeedThorough(t, "TestAListenerThatHasDrainedIsClosedUntilItIsUndrained")
 	if testing.Short() {
 		t.Skip("takes three daemons")
 	}
@@ -433,6 +434,7 @@ func TestAListenerOfAClusterDrainsAndNothingFails(t *testing.T) {
 // and the node reports that it is empty.
 func TestANodeOfAClusterDrainsAndNothingFails(t *testing.T) {
 	t.Parallel()
+	testenv.NeedThorough(t, "TestRealDaemon/life")
 	if testing.Short() {
 		t.Skip("takes three daemons")
 	}
@@ -485,6 +487,7 @@ func TestANodeOfAClusterDrainsAndNothingFails(t *testing.T) {
 // Connections that begin while a listener drains on one node are not on the owners of their rows.
 func TestConnectionsOfAWithdrawnVIPSurviveANewSupervisor(t *testing.T) {
 	t.Parallel()
+	testenv.NeedThorough(t, "the tests of epochs in the packages l4 and node")
 	r := newVIPRack(t, 2)
 	drained := r.hosts[1]
 	if err := drained.orderListener("echo", true); err != nil {

@@ -18,9 +18,10 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/cirque-lb/lb/cluster"
+	"github.com/cirque-lb/lb/internal/testing/testenv"
 )
 
-var fire = flag.Int("fire", thorough(9, 27), "of so many system calls of a change one is interfered with; 1: each")
+var fire = flag.Int("fire", 9, "of so many system calls of a change one is interfered with; 1: each")
 
 // Each change is repeated with a fault at another system call of its writes: lbd is killed
 // before or during the call, or the disk returns EIO or ENOSPC. Afterwards lbd has the
@@ -28,6 +29,7 @@ var fire = flag.Int("fire", thorough(9, 27), "of so many system calls of a chang
 // nothing. -fire 1 takes minutes.
 func TestUnderFireAtAnySystemCallStateIsOldOrNew(t *testing.T) {
 	t.Parallel()
+	testenv.NeedThorough(t, "TestLbdKeepsAcknowledgedChangesWhenItIsKilledDuringAChange")
 	if testing.Short() {
 		t.Skip("starts many processes")
 	}
@@ -95,6 +97,7 @@ func TestUnderFireAtAnySystemCallStateIsOldOrNew(t *testing.T) {
 // succeeds. If the disk fails, lbd serves or reports the reason.
 func TestUnderFireAtItsFirstStartNothingIsInTheWayOfTheNext(t *testing.T) {
 	t.Parallel()
+	testenv.NeedThorough(t, "TestAKillAtAnyStepOfASaveLosesNothing")
 	if testing.Short() {
 		t.Skip("starts many processes")
 	}

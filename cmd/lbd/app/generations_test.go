@@ -23,7 +23,7 @@ import (
 	"github.com/cirque-lb/lb/internal/testing/testenv"
 )
 
-var lives = flag.Int("lives", thorough(12, 5), "how many generations of workers follow each other beside the fast path")
+var lives = flag.Int("lives", 12, "how many generations of workers follow each other beside the fast path")
 
 // remains is all that a generation could leave behind.
 type remains struct {
@@ -101,6 +101,7 @@ func (r remains) String() string {
 // pins, no process, no descriptor, no route. -lives 1000 takes ten minutes.
 func TestGenerationsLeaveNothingInTheKernel(t *testing.T) {
 	t.Parallel()
+	testenv.NeedThorough(t, "TestAnUpgradeReplacesTheSupervisorToo")
 	testenv.NeedPrograms(t, "ip")
 	f := newField(t)
 	f.configureServices(fieldServices()[:4], 7)

@@ -13,6 +13,7 @@ import (
 	"time"
 
 	"github.com/cirque-lb/lb/cmd/internal/admin"
+	"github.com/cirque-lb/lb/internal/testing/testenv"
 )
 
 // Health results survive reloads, an upgrade of workers and supervisor, and the death of
@@ -100,14 +101,14 @@ pools:
 			met = n
 		}
 	}
-	for n := range 10 {
+	for n := range testenv.Amount(10, 3) {
 		write(fmt.Sprintf("  - match: { path: /%d }\n    respond: { status: 410 }\n", n))
 		if err := s.order("POST", "/v1/config/reload", ""); err != nil {
 			t.Fatal(err)
 		}
 		still("a reload")
 	}
-	for n := range 2 {
+	for n := range testenv.Amount(2, 1) {
 		var old []int
 		s.until("a worker set serves alone", func() bool { old = s.pids(); return len(old) == 2 })
 		c.Process.Signal(syscall.SIGUSR2)

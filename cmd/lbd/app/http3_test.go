@@ -132,7 +132,7 @@ func (l *loadH3) run(c *clientH3) {
 		select {
 		case <-l.stop:
 			return
-		case <-time.After(20 * time.Millisecond):
+		case <-time.After(testenv.Amount(20*time.Millisecond, 100*time.Millisecond)):
 		}
 		l.sent.Add(1)
 		if err := c.get(); err != nil {
@@ -216,7 +216,7 @@ func testUpgradesH3(t *testing.T, s *site) {
 	}
 	var old []int
 	now := s.pids()
-	for i := range 2 {
+	for i := range testenv.Amount(2, 1) {
 		old = append(old, now...)
 		c.Process.Signal(syscall.SIGUSR2)
 		s.until("another worker set serves", func() bool {

@@ -19,9 +19,10 @@ import (
 
 	"github.com/cirque-lb/lb/cluster"
 	"github.com/cirque-lb/lb/internal/testing/porttest"
+	"github.com/cirque-lb/lb/internal/testing/testenv"
 )
 
-var kills = flag.Int("kills", thorough(8, 4), "how often lbd is killed while its state changes")
+var kills = flag.Int("kills", testenv.Amount(8, 3), "how often lbd is killed while its state changes")
 
 // ledger records the changes of a node, and whether the node acknowledged them.
 type ledger struct {

@@ -9,11 +9,13 @@ import (
 
 	"github.com/cirque-lb/lb/cmd/internal/admin"
 	"github.com/cirque-lb/lb/internal/api"
+	"github.com/cirque-lb/lb/internal/testing/testenv"
 )
 
 // Half of the connections of the first node are in rows that the second one takes over.
 func TestConnectionsOutlastTheirEpochAndTheDrainTimeout(t *testing.T) {
 	t.Parallel()
+	testenv.NeedThorough(t, "the tests of epochs in the packages l4 and node")
 	r := newVIPRack(t, 2)
 	holder, other := r.hosts[0], r.hosts[1]
 	drain := func(on bool) {

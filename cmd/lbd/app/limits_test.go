@@ -15,11 +15,13 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/cirque-lb/lb/internal/testing/porttest"
+	"github.com/cirque-lb/lb/internal/testing/testenv"
 )
 
 // A supervisor that may open no more files, or only a few more, makes a change
 // whole or refuses it with the reason; workers and their clients do not notice.
 func TestWithoutDescriptorsAChangeIsRefusedWhole(t *testing.T) {
+	t.Parallel()
 	if testing.Short() {
 		t.Skip("takes seconds")
 	}
@@ -152,6 +154,7 @@ func text(c *http.Client, url string) string {
 
 // A file that is truncated at any byte is rejected or applied as a whole document.
 func TestAFileThatEndsAnywhereIsRefusedOrTakenWhole(t *testing.T) {
+	t.Parallel()
 	if testing.Short() {
 		t.Skip("takes seconds")
 	}
@@ -164,7 +167,7 @@ func TestAFileThatEndsAnywhereIsRefusedOrTakenWhole(t *testing.T) {
 	s.start()
 	pids := s.pids()
 	runs, taken, refused := whole, 0, 0
-	for n := range len(whole) {
+	for n := 0; n < len(whole); n += testenv.Amount(1, 7) {
 		torn := whole[:n]
 		if err := os.WriteFile(s.file(), []byte(torn), 0o644); err != nil {
 			t.Fatal(err)

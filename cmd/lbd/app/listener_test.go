@@ -155,7 +155,7 @@ func (s *site) refusesWhile(t *testing.T, what string, do func()) {
 			case <-stop:
 				done <- in
 				return
-			default:
+			case <-time.After(*loadPause / 10):
 				if !s.refuses() {
 					in++
 				}

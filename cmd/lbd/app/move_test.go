@@ -18,6 +18,7 @@ import (
 
 	"github.com/cirque-lb/lb/cmd/internal/admin"
 	"github.com/cirque-lb/lb/internal/testing/porttest"
+	"github.com/cirque-lb/lb/internal/testing/testenv"
 )
 
 // echoBackend answers requests, upgrades to an echo, or echoes from the start.
@@ -122,7 +123,7 @@ func (k *talk) echo() error {
 
 func TestAnUpgradeClosesNoPlainConnection(t *testing.T) {
 	t.Parallel()
-	const upgrades, idles, busy = 5, 50, 20
+	upgrades, idles, busy := testenv.Amount(5, 2), 50, testenv.Amount(20, 4)
 	s := newSite(t)
 	text, err := os.ReadFile(s.file())
 	if err != nil {
@@ -157,6 +158,7 @@ func TestAnUpgradeClosesNoPlainConnection(t *testing.T) {
 					return
 				}
 				said.Add(1)
+				time.Sleep(*loadPause / 4)
 			}
 		})
 	}

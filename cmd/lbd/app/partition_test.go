@@ -31,11 +31,12 @@ import (
 	"github.com/cirque-lb/lb/internal/steering"
 	"github.com/cirque-lb/lb/internal/testing/etcdtest"
 	"github.com/cirque-lb/lb/internal/testing/poll"
+	"github.com/cirque-lb/lb/internal/testing/testenv"
 )
 
 var (
-	partitionTime  = flag.Duration("partitions", 10*time.Second, "how long TestPartitionsHeal cuts and heals")
-	partitionNodes = flag.Int("partition-nodes", 5, "how many nodes it has")
+	partitionTime  = flag.Duration("partitions", testenv.Amount(10*time.Second, 3*time.Second), "how long TestPartitionsHeal cuts and heals")
+	partitionNodes = flag.Int("partition-nodes", testenv.Amount(5, 3), "how many nodes it has")
 	// The default is for a busy host. TestAPartitionOfAnyLengthHealsSoon in package cluster
 	// bounds the time on a clock of its own.
 	healBound = flag.Duration("heal", 2*time.Minute, "the time in which all nodes must agree after the last partition")

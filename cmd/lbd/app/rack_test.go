@@ -345,6 +345,7 @@ func (h *host) kinds(kind string) map[string]string {
 // reported as down. A node that was unreachable and one that was killed catch up.
 func TestDaemonsOfARackHeal(t *testing.T) {
 	t.Parallel()
+	testenv.NeedThorough(t, "TestPartitionsHeal")
 	if testing.Short() {
 		t.Skip("it takes a while")
 	}

@@ -1,9 +1,9 @@
 package app
 
 import (
+	"bufio"
 	"context"
 	"fmt"
-	"io"
 	"net"
 	"net/http"
 	"os"
@@ -29,10 +29,11 @@ func (s *site) show(http, more string) {
 	}
 }
 
-// read returns the first output of an address, because streams do not end.
+// read returns the response of an address. The stream of the dashboard does not end, so read stops
+// after its second view: the first one may come from a cache.
 func (s *site) read(network, address, path string) string {
 	s.t.Helper()
-	ctx, cancel := context.WithTimeout(s.t.Context(), time.Second)
+	ctx, cancel := context.WithTimeout(s.t.Context(), time.Minute)
 	defer cancel()
 	c := &http.Client{Transport: &http.Transport{DisableKeepAlives: true, DialContext: func(ctx context.Context, _, _ string) (net.Conn, error) {
 		return new(net.Dialer).DialContext(ctx, network, address)
@@ -47,8 +48,14 @@ func (s *site) read(network, address, path string) string {
 		return ""
 	}
 	defer res.Body.Close()
-	text, _ := io.ReadAll(res.Body)
-	return string(text)
+	var text string
+	for in := bufio.NewReader(res.Body); ; {
+		last := strings.Count(text, "event: look\n") == 2
+		line, err := in.ReadString('\n')
+		if text += line; last || err != nil {
+			return text
+		}
+	}
 }
 
 // A secret stands wherever an operator may write one, in a file that is accepted and in

@@ -79,6 +79,7 @@ func (s *site) clusterWithoutKeyFile() {
 }
 
 func TestACommandThatPrecedesAStartReportsAMissingKeyFile(t *testing.T) {
+	t.Parallel()
 	s := newSite(t)
 	s.clusterWithoutKeyFile()
 	for _, command := range []string{"validate", "preflight", "trial", "run"} {

@@ -10,6 +10,8 @@ import (
 	"testing"
 
 	"github.com/cilium/ebpf"
+
+	"github.com/cirque-lb/lb/internal/testing/testenv"
 )
 
 // entries counts the entries of each pinned map with a varying size, and the used buckets
@@ -62,6 +64,7 @@ func (f *field) entries() map[string]int {
 // Services and backends that reloads bring and take are in no map any more.
 func TestReloadsLeaveNothingInMaps(t *testing.T) {
 	t.Parallel()
+	testenv.NeedThorough(t, "TestReloadsUnderLoadLeaveNothingBehind")
 	f := newField(t)
 	f.startEdge()
 	before := f.entries()

@@ -11,9 +11,11 @@ import (
 	"syscall"
 	"testing"
 	"time"
+
+	"github.com/cirque-lb/lb/internal/testing/testenv"
 )
 
-var reloads = flag.Int("reloads", 30, "how often the file is reloaded under load")
+var reloads = flag.Int("reloads", testenv.Amount(30, 12), "how often the file is reloaded under load")
 
 // footprint has the resources of a process.
 type footprint struct{ files, threads, pages int }
@@ -109,9 +111,10 @@ func (s *site) goroutines() (all int) {
 	return all
 }
 
-// A document with 10 000 backends and 1 000 routes is applied while a client sends
-// requests. The test bounds the longest response time.
+// A document with up to 10 000 backends and 1 000 routes is applied while a client
+// sends requests. The test bounds the longest response time.
 func TestALargeDocumentIsAppliedBesideRequests(t *testing.T) {
+	t.Parallel()
 	if testing.Short() {
 		t.Skip("takes seconds")
 	}
@@ -144,6 +147,7 @@ func TestALargeDocumentIsAppliedBesideRequests(t *testing.T) {
 				calm = max(calm, took)
 			} else {
 				longest = max(longest, took)
+				time.Sleep(*loadPause)
 			}
 			if n == 500 {
 				close(warm)
@@ -151,13 +155,14 @@ func TestALargeDocumentIsAppliedBesideRequests(t *testing.T) {
 		}
 	}()
 	<-warm
+	routes := testenv.Amount(1000, 100)
 	began := time.Now()
-	if err := s.order("PUT", "/v1/config", s.large(1000, 10000)); err != nil {
+	if err := s.order("PUT", "/v1/config", s.large(routes, 10*routes)); err != nil {
 		t.Fatal(err)
 	}
 	took := time.Since(began)
 	began = time.Now()
-	if err := s.order("PUT", "/v1/config", s.large(999, 10000)); err != nil {
+	if err := s.order("PUT", "/v1/config", s.large(routes-1, 10*routes)); err != nil {
 		t.Fatal(err)
 	}
 	again := time.Since(began)

@@ -6,7 +6,6 @@ import (
 	"net"
 	"net/netip"
 	"os"
-	"path/filepath"
 	"testing"
 	"time"
 
@@ -52,6 +51,7 @@ func newFakeRouter(t *testing.T) *fakeRouter {
 // A router must not notice `systemctl restart`: systemd keeps the connection, and the next
 // supervisor continues the session.
 func TestARestartBySystemdKeepsTheSessionsWithRouters(t *testing.T) {
+	t.Parallel()
 	r := newFakeRouter(t)
 	s := newSite(t)
 	text, err := os.ReadFile(s.file())
@@ -60,12 +60,10 @@ func TestARestartBySystemdKeepsTheSessionsWithRouters(t *testing.T) {
 	}
 	text = append(text, "\nannounce: { bgp: { as: 65011, peers: [{ address: "+r.address+", as: 65000 }] } }\n"...)
 	sd := newSystemd(t, s.dir)
-	jobs := filepath.Join(s.dir, "bin")
-	list := "#!/bin/sh\nfor unit; do :; done\necho 42 $unit restart running\n"
-	if err := errors.Join(os.WriteFile(s.file(), text, 0o644), os.MkdirAll(jobs, 0o755), os.WriteFile(filepath.Join(jobs, "systemctl"), []byte(list), 0o755)); err != nil {
+	if err := os.WriteFile(s.file(), text, 0o644); err != nil {
 		t.Fatal(err)
 	}
-	t.Setenv("PATH", jobs+":"+os.Getenv("PATH"))
+	s.systemdJob("restart")
 	c := sd.run(s)
 	sd.hear("READY=1")
 	sd.hear("FDSTORE=1") // the admin listener

@@ -30,6 +30,7 @@ import (
 	"github.com/cirque-lb/lb/config"
 	"github.com/cirque-lb/lb/internal/testing/poll"
 	"github.com/cirque-lb/lb/internal/testing/porttest"
+	"github.com/cirque-lb/lb/internal/testing/testenv"
 	"github.com/cirque-lb/lb/l7"
 	"github.com/cirque-lb/lb/l7/filter"
 )
@@ -45,17 +46,35 @@ func TestMain(m *testing.M) {
 		Main("", offered())
 		return
 	}
+	if os.Getenv(tracerEnv) != "" {
+		os.Exit(m.Run())
+	}
 	flag.Set("test.parallel", "6") // the default; the tests mostly wait for processes
-	os.Exit(m.Run())
+	if err := runTests(m); err != nil {
+		fmt.Fprintln(os.Stderr, err)
+		os.Exit(1)
+	}
 }
 
-// thorough returns the default of a flag for long tests: the first value with
-// LBD_TEST_THOROUGH, which CI sets, and the second one otherwise.
-func thorough(with, without int) int {
-	if os.Getenv("LBD_TEST_THOROUGH") != "" {
-		return with
+// lbdPath is a copy of the test binary. The original is out of the reach of other users, and with a
+// umask of 002 it is writable by its group, so that lbd rejects it for an upgrade.
+var lbdPath string
+
+// tracerEnv makes the test binary a tracer of lbd.
+const tracerEnv = "LBD_TEST_TRACE"
+
+func runTests(m *testing.M) error {
+	dir, err := os.MkdirTemp("", "lbd")
+	if err != nil {
+		return err
 	}
-	return without
+	defer os.RemoveAll(dir)
+	lbdPath = filepath.Join(dir, "app.test")
+	if err := errors.Join(os.Chmod(dir, 0o755), testenv.CopyProgram("/proc/self/exe", lbdPath)); err != nil {
+		return err
+	}
+	m.Run()
+	return nil
 }
 
 // panicEnv makes lbd offer a filter that has a goroutine panic.
@@ -89,7 +108,6 @@ type site struct {
 	enter       []string // a prefix of the command line, such as ip netns exec
 	environment []string // besides our own
 	uid         uint32   // user of lbd; 0: the current one
-	binary      string   // path of lbd; "": this binary
 }
 
 func newSite(t *testing.T) *site {
@@ -143,14 +161,7 @@ pools:
 
 // command returns a command of lbd whose output is recorded.
 func (s *site) command(args ...string) *exec.Cmd {
-	binary, err := os.Executable()
-	if err != nil {
-		s.t.Fatal(err)
-	}
-	if s.binary != "" {
-		binary = s.binary
-	}
-	all := slices.Concat(s.enter, []string{binary}, args)
+	all := slices.Concat(s.enter, []string{lbdPath}, args)
 	c := exec.Command(all[0], all[1:]...)
 	c.Stdout, c.Stderr = s.out, s.out
 	c.Env = append(os.Environ(), s.environment...)
@@ -302,7 +313,7 @@ func (s *site) killWorkers() {
 
 func (s *site) until(what string, ok func() bool) {
 	s.t.Helper()
-	if !poll.Until(time.Minute, 20*time.Millisecond, ok) {
+	if !poll.Sparingly(time.Minute, ok) {
 		s.t.Fatalf("not within a minute: %s\n%s", what, s.out.String())
 	}
 }
@@ -320,7 +331,7 @@ func (s *site) awaitStatus(path string, status int) {
 	})
 }
 
-var loadPause = flag.Duration("load.pause", time.Duration(thorough(0, 5))*time.Millisecond, "between the requests of a client in tests under load")
+var loadPause = flag.Duration("load.pause", testenv.Amount(0, 40*time.Millisecond), "between the requests of a client in tests under load")
 
 // load sends requests continuously, on kept and new connections, and counts them.
 type load struct {
@@ -410,7 +421,8 @@ func TestNothingIsLostByReloadsUpgradesAndARestartOfTheSupervisor(t *testing.T) 
 	c := s.start()
 	l := s.load(4)
 
-	for range 3 {
+	upgrades := testenv.Amount(3, 2)
+	for range upgrades {
 		var old []int
 		s.until("a worker set serves", func() bool { old = s.pids(); return len(old) >= 2 })
 		c.Process.Signal(syscall.SIGUSR2)
@@ -424,7 +436,7 @@ func TestNothingIsLostByReloadsUpgradesAndARestartOfTheSupervisor(t *testing.T) 
 	s.awaitStatus("gone", http.StatusGone)
 	s.until("old worker sets are gone", func() bool { return len(s.pids()) == 2 })
 	s.until("the guard of the last upgrade has exited", func() bool {
-		return strings.Count(s.out.String(), "msg=node.supervisor ") == 3 && len(s.supervisors()) == 1
+		return strings.Count(s.out.String(), "msg=node.supervisor ") == upgrades && len(s.supervisors()) == 1
 	})
 
 	warned := func() bool { return strings.Contains(s.out.String(), "lost the supervisor") }

@@ -128,14 +128,12 @@ func (f *field) addBackend(i int) {
 
 // agent runs lbd agent on a backend, and returns its output.
 func (f *field) agent(i int, more ...string) []byte {
-	binary, err := os.Executable()
-	f.check(err)
 	args := []string{"agent", "--interface", "eth0", "--mode", "native", "--from", "10.0.1.2", "--from", "fd00:1::/64",
 		"--pins", fmt.Sprintf("%s/bpf/agent-%d", f.dir, i), "--run-dir", fmt.Sprintf("%s/agent-%d", f.dir, i)}
 	for n := range 5 {
 		args = append(args, "--vip", fmt.Sprintf("192.0.2.%d,2001:db8::%d", n+1, n+1))
 	}
-	out, err := f.backends[i].Command(binary, append(args, more...)...).CombinedOutput()
+	out, err := f.backends[i].Command(lbdPath, append(args, more...)...).CombinedOutput()
 	if err != nil {
 		f.t.Fatalf("lbd agent: %v\n%s", err, out)
 	}
@@ -220,9 +218,7 @@ func (f *field) startEdge() {
 }
 
 func (f *field) launchEdge() {
-	binary, err := os.Executable()
-	f.check(err)
-	c := f.edge.Command(binary, "run", "-c", f.file())
+	c := f.edge.Command(lbdPath, "run", "-c", f.file())
 	c.Stdout, c.Stderr = f.out, f.out
 	f.check(c.Start())
 	f.t.Cleanup(func() {

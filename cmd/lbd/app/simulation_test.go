@@ -29,13 +29,15 @@ import (
 	"github.com/cirque-lb/lb/internal/stats"
 	"github.com/cirque-lb/lb/internal/steering"
 	"github.com/cirque-lb/lb/internal/testing/fabric"
+	"github.com/cirque-lb/lb/internal/testing/testenv"
 )
 
-var simulatedSizes = flag.String("nodes", "20", "sizes of the simulated clusters, separated by commas")
+var simulatedSizes = flag.String("nodes", testenv.Amount("20", "10"), "sizes of the simulated clusters, separated by commas")
 
 // TestASimulatedClusterMakesOneEpochPerChange runs the packages cluster, node and health in simulated time, over a network
 // with 1 to 2 ms of delay and 1 % loss. Only the workers and the backends are models. All nodes start at once.
 func TestASimulatedClusterMakesOneEpochPerChange(t *testing.T) {
+	t.Parallel()
 	for size := range strings.SplitSeq(*simulatedSizes, ",") {
 		n, err := strconv.Atoi(size)
 		if err != nil {

@@ -11,6 +11,7 @@ import (
 	"slices"
 	"strconv"
 	"strings"
+	"syscall"
 	"testing"
 	"time"
 
@@ -88,7 +89,7 @@ func (s *systemd) run(at *site) *exec.Cmd {
 	c := at.command("run", "-c", at.file())
 	c.Args = []string{"sh", "-c", `export LISTEN_PID=$$; exec "$@"`, "sh", c.Path, "run", "-c", at.file()}
 	c.Path = "/bin/sh"
-	c.Env = append(os.Environ(), "NOTIFY_SOCKET="+s.path, "WATCHDOG_USEC=300000",
+	c.Env = append(c.Env, "NOTIFY_SOCKET="+s.path, "WATCHDOG_USEC=300000",
 		fmt.Sprintf("LISTEN_FDS=%d", len(s.files)), "LISTEN_FDNAMES="+strings.Join(s.names, ":"))
 	c.ExtraFiles = s.files
 	if err := c.Start(); err != nil {
@@ -169,18 +170,10 @@ func TestSystemdIsNotifiedWhenAGuardBecomesTheSupervisor(t *testing.T) {
 // Before a restart by systemd, lbd replaces its workers and leaves them and the admin
 // listeners to the next supervisor. Before a stop, it ends them.
 func TestARestartBySystemdDropsNothingAndAStopEndsAll(t *testing.T) {
+	t.Parallel()
 	s := newSite(t)
 	sd := newSystemd(t, s.dir)
-	jobs := filepath.Join(s.dir, "bin")
-	job := func(kind string) {
-		t.Helper()
-		text := "#!/bin/sh\nfor unit; do :; done\necho 41 other.service start waiting\necho 42 $unit " + kind + " running\n"
-		if err := errors.Join(os.MkdirAll(jobs, 0o755), os.WriteFile(filepath.Join(jobs, "systemctl"), []byte(text), 0o755)); err != nil {
-			t.Fatal(err)
-		}
-	}
-	t.Setenv("PATH", jobs+":"+os.Getenv("PATH"))
-	job("restart")
+	s.systemdJob("restart")
 	c := sd.run(s)
 	sd.hear("READY=1")
 	sd.hear("FDSTORE=1")
@@ -204,13 +197,26 @@ func TestARestartBySystemdDropsNothingAndAStopEndsAll(t *testing.T) {
 		t.Errorf("the workers have the cache memory %d after the restarts, and had %d", got, cache)
 	}
 	l.endUnfailed(t)
-	job("stop")
+	s.systemdJob("stop")
 	c.Process.Signal(unix.SIGTERM)
 	sd.hear("STOPPING=1")
 	c.Process.Wait()
 	if left, _ := filepath.Glob(filepath.Join(s.dir, "run", "*.sock")); len(left) != 0 {
 		t.Errorf("after a stop there is %v", left)
 	}
+}
+
+// systemdJob gives lbd a systemctl that lists a running job of this kind for its unit.
+func (s *site) systemdJob(kind string) {
+	s.t.Helper()
+	syscall.ForkLock.RLock() // see script
+	defer syscall.ForkLock.RUnlock()
+	dir := filepath.Join(s.dir, "bin")
+	text := "#!/bin/sh\nfor unit; do :; done\necho 41 other.service start waiting\necho 42 $unit " + kind + " running\n"
+	if err := errors.Join(os.MkdirAll(dir, 0o755), os.WriteFile(filepath.Join(dir, "systemctl"), []byte(text), 0o755)); err != nil {
+		s.t.Fatal(err)
+	}
+	s.prependPath(dir)
 }
 
 // cacheMemory identifies the memory of the HTTP cache that a worker uses.

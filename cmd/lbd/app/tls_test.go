@@ -281,6 +281,7 @@ func TestErrorsOfFilesPointIntoTheDocument(t *testing.T) {
 // Workers cannot read the certificate authorities of the system. They use the contents that
 // the supervisor sends.
 func TestBackendsAreVerifiedByTheSystemsCAs(t *testing.T) {
+	t.Parallel()
 	s := newSite(t)
 	backend := httptest.NewTLSServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) { fmt.Fprintln(w, "backend over TLS") }))
 	defer backend.Close()
@@ -291,7 +292,7 @@ func TestBackendsAreVerifiedByTheSystemsCAs(t *testing.T) {
 	os.WriteFile(s.file(), text, 0o644)
 	cas := filepath.Join(s.dir, "cas.pem")
 	os.WriteFile(cas, pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: backend.Certificate().Raw}), 0o600)
-	t.Setenv("SSL_CERT_FILE", cas)
+	s.environment = []string{"SSL_CERT_FILE=" + cas}
 	s.start()
 	c := &http.Client{Transport: &http.Transport{TLSClientConfig: &tls.Config{InsecureSkipVerify: true, ServerName: "a.example"}}}
 	r, err := c.Get(fmt.Sprintf("https://127.0.0.1:%d/", s.port))

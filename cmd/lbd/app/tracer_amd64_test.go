@@ -35,8 +35,6 @@ const (
 	// Or an error's number: it is not made and fails.
 )
 
-const tracerEnv = "LBD_TEST_TRACE"
-
 // trace acts on the n-th call that the process makes at files below dir, those in
 // run/ and the audit log not among them.
 func trace(t *testing.T, pid int, dir, action string, n int) *tracer {

@@ -48,19 +48,14 @@ func (s *site) upgradeTo(binary string) (int, string) {
 // program that is open for writing (ETXTBSY).
 func (s *site) script(body string) string {
 	s.t.Helper()
-	own, err := os.Executable()
-	if err != nil {
-		s.t.Fatal(err)
-	}
 	// Workers run without privileges, so the path of their program must be accessible.
 	if err := os.Chmod(s.dir, 0o755); err != nil {
 		s.t.Fatal(err)
 	}
-	lbd, path := filepath.Join(s.dir, "lbd"), filepath.Join(s.dir, "next")
-	testenv.CopyProgram(s.t, own, lbd)
+	path := filepath.Join(s.dir, "next")
 	syscall.ForkLock.RLock()
 	defer syscall.ForkLock.RUnlock()
-	text := "#!/bin/sh\n" + body + "\nexec " + lbd + " \"$@\"\n"
+	text := "#!/bin/sh\n" + body + "\nexec " + lbdPath + " \"$@\"\n"
 	if err := os.WriteFile(path, []byte(text), 0o755); err != nil {
 		s.t.Fatal(err)
 	}
@@ -78,7 +73,7 @@ func (s *site) poll() func() (asked, failed int) {
 			select {
 			case <-stop:
 				return
-			default:
+			case <-time.After(*loadPause / 4):
 			}
 			asked++
 			if _, err := s.status(); err != nil {
@@ -92,7 +87,7 @@ func (s *site) poll() func() (asked, failed int) {
 
 func TestAnUpgradeReplacesTheSupervisorToo(t *testing.T) {
 	t.Parallel()
-	const upgrades = 4
+	upgrades := testenv.Amount(4, 2)
 	s := newSite(t)
 	c := s.start()
 	l := s.load(4)
@@ -270,11 +265,7 @@ func goBack() {
 }
 
 func TestTheOldProgramGetsTheSignalsOfASuccessorThatFails(t *testing.T) {
-	lbd, err := os.Executable()
-	if err != nil {
-		t.Fatal(err)
-	}
-	c := exec.Command(lbd, "goback")
+	c := exec.Command(lbdPath, "goback")
 	c.Env = []string{}
 	out, err := c.CombinedOutput()
 	if err != nil || !strings.Contains(string(out), `"signals":[15,1]`) {

@@ -41,30 +41,29 @@ func Install(t testing.TB, names ...string) (dir string) {
 		t.Fatal(err)
 	}
 	for _, name := range names {
-		CopyProgram(t, Binary(t, name), filepath.Join(dir, name))
+		if err := CopyProgram(Binary(t, name), filepath.Join(dir, name)); err != nil {
+			t.Fatal(err)
+		}
 	}
 	return dir
 }
 
 // CopyProgram copies a file, and lets every user execute the copy.
-func CopyProgram(t testing.TB, from, to string) {
-	t.Helper()
+func CopyProgram(from, to string) error {
 	// A child of another test would inherit the open file, and the kernel starts no program that is open for writing (ETXTBSY).
 	syscall.ForkLock.RLock()
 	defer syscall.ForkLock.RUnlock()
 	in, err := os.Open(from)
 	if err != nil {
-		t.Fatal(err)
+		return err
 	}
 	defer in.Close()
 	out, err := os.Create(to)
 	if err != nil {
-		t.Fatal(err)
+		return err
 	}
 	_, err = io.Copy(out, in)
-	if err := errors.Join(err, out.Chmod(0o755), out.Close()); err != nil {
-		t.Fatal(err)
-	}
+	return errors.Join(err, out.Chmod(0o755), out.Close())
 }
 
 var binaries = sync.OnceValues(func() (string, error) {
