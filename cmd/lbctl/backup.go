@@ -18,6 +18,9 @@ import (
 	"github.com/cirque-lb/lb/internal/api"
 )
 
+// backupWorkFactor is log2 of scrypt's cost. This is the default of age, which takes about a second and 256 MiB. Tests lower it.
+var backupWorkFactor = 18
+
 // maxBackup is the largest backup that lbctl reads, in bytes.
 const maxBackup = 64 << 20
 
@@ -133,6 +136,7 @@ func sealBackup(b admin.Backup, passphrase string) ([]byte, error) {
 	if err != nil {
 		return nil, err
 	}
+	to.SetWorkFactor(backupWorkFactor)
 	var sealed bytes.Buffer
 	w, err := agefile.Encrypt(&sealed, to)
 	if err != nil {

@@ -14,6 +14,7 @@ import (
 // TestEveryCommandIsInATranscript wants each command run against a real lbd, and
 // each flag used in some transcript.
 func TestEveryCommandIsInATranscript(t *testing.T) {
+	t.Parallel()
 	real, all := said(t, "testdata/real/*.txtar"), said(t, "testdata/*/*.txtar")
 	var walk func(cmd *cobra.Command)
 	walk = func(cmd *cobra.Command) {

@@ -14,10 +14,12 @@ import (
 
 	"github.com/cirque-lb/lb/cmd/internal/admin"
 	"github.com/cirque-lb/lb/internal/api"
+	"github.com/cirque-lb/lb/internal/testing/testenv"
 )
 
 func TestMain(m *testing.M) {
 	time.Local = time.UTC // in golden files
+	backupWorkFactor = testenv.Amount(backupWorkFactor, 10)
 	testscript.Main(m, map[string]func(){"lbctl": main})
 }
 

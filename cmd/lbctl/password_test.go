@@ -10,6 +10,7 @@ import (
 )
 
 func TestPasswordHashesALineOfStdin(t *testing.T) {
+	t.Parallel()
 	for _, c := range []struct {
 		name, in string
 		args     []string
@@ -48,6 +49,7 @@ func TestPasswordHashesALineOfStdin(t *testing.T) {
 }
 
 func TestPasswordIsNotShownOnATerminal(t *testing.T) {
+	t.Parallel()
 	for _, c := range []struct{ name, again, want string }{
 		{"the same twice", "geheim", "$2a$10$"},
 		{"two passwords", "gehein", "the passwords differ"},

@@ -75,6 +75,7 @@ func (n slowNode) DrainListener(ctx context.Context, o admin.DrainRequest, a api
 // On a terminal, a waiting command shows its progress and the elapsed time. The line is
 // gone when the result appears.
 func TestWaitsShowTheirProgressOnATerminal(t *testing.T) {
+	t.Parallel()
 	document, err := filepath.Abs(filepath.Join("testdata", "document.yaml"))
 	if err != nil {
 		t.Fatal(err)

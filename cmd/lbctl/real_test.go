@@ -50,10 +50,13 @@ func TestRealDaemon(t *testing.T) {
 		UpdateScripts: os.Getenv("UPDATE") != "",
 		Setup:         r.setup,
 		Condition: func(name string) (bool, error) {
-			if name != "root" {
-				return false, fmt.Errorf("no condition %s", name)
+			switch name {
+			case "root":
+				return os.Getuid() == 0, nil
+			case "thorough":
+				return testenv.Thorough(), nil
 			}
-			return os.Getuid() == 0, nil
+			return false, fmt.Errorf("no condition %s", name)
 		},
 		Cmds: map[string]func(*testscript.TestScript, bool, []string){
 			"status":      exits,
@@ -263,7 +266,7 @@ func (r *rig) client() *admin.Client { return admin.Dial(filepath.Join(r.work, "
 
 // until polls, because the event happens in another process.
 func (r *rig) until(what string, done func() bool) {
-	if !poll.Until(patience, 20*time.Millisecond, done) {
+	if !poll.Sparingly(patience, done) {
 		log, _ := os.ReadFile(filepath.Join(r.work, "lbd.log"))
 		r.ts.Fatalf("waiting until %s\n%s", what, log)
 	}

@@ -88,7 +88,7 @@ pools:
 					io.Copy(io.Discard, res.Body)
 					res.Body.Close()
 				}
-				time.Sleep(5 * time.Millisecond)
+				time.Sleep(testenv.Amount(5*time.Millisecond, 25*time.Millisecond))
 			}
 		})
 	}
