@@ -3,6 +3,8 @@ package docs_test
 import (
 	"strings"
 	"testing"
+
+	"github.com/cirque-lb/lb/internal/testing/testenv"
 )
 
 // detached is a script: the supervisors of a cluster's three nodes are killed, and
@@ -37,6 +39,7 @@ diff "$root/before" "$root/after" >"$root/differ" && echo "ok nothing is left" |
 
 func TestWhatWasKilledAndDetachedLeavesNothing(t *testing.T) {
 	t.Parallel()
+	testenv.NeedThorough(t, "TestRealDaemon/service")
 	needs(t, "curl")
 	script := detached
 	for _, b := range blocks(t, "services.md") {

@@ -219,6 +219,9 @@ func skipBlock(t *testing.T, b block, program string) {
 	t.Run(fmt.Sprintf("%s:%d", filepath.Base(b.page), b.line), func(t *testing.T) { testenv.NeedPrograms(t, program) })
 }
 
+// shortPages are the pages of the short run. Their commands neither link a program nor start a cluster.
+var shortPages = []string{"releases.md", "tls.md"}
+
 func TestEveryCommandOfTheDocsRuns(t *testing.T) {
 	t.Parallel()
 	needs(t, "curl", "openssl", "make")
@@ -255,6 +258,9 @@ func TestEveryCommandOfTheDocsRuns(t *testing.T) {
 		}
 		t.Run(strings.NewReplacer("../", "", "/", "-").Replace(page), func(t *testing.T) {
 			t.Parallel()
+			if !slices.Contains(shortPages, page) {
+				testenv.NeedThorough(t, "the pages "+strings.Join(shortPages, ", "))
+			}
 			ok, failures := inWorld(t, s.String())
 			if ok != want || len(failures) > 0 {
 				t.Errorf("%d of %d blocks ran:\n%s", ok, want, strings.Join(failures, "\n"))

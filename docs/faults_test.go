@@ -6,6 +6,8 @@ import (
 	"slices"
 	"strings"
 	"testing"
+
+	"github.com/cirque-lb/lb/internal/testing/testenv"
 )
 
 // faults cause the problems in the table of operate.md. Each of them
@@ -77,6 +79,8 @@ reports() { # FAULT TEXT FIX
 `
 
 func TestTheStatusExplainsFaults(t *testing.T) {
+	t.Parallel()
+	testenv.NeedThorough(t, "the tests of BGP, ACME and gossip")
 	needs(t, "bird", "pebble", "pebble-challtestsrv", "openssl")
 	page, err := os.ReadFile("operate.md")
 	if err != nil {

@@ -2,9 +2,10 @@ package docs_test
 
 import (
 	"fmt"
-	"os"
 	"strings"
 	"testing"
+
+	"github.com/cirque-lb/lb/internal/testing/testenv"
 )
 
 // routerSteps runs the configurations of cluster.md: lbd on edge-1 announces the VIPs to BIRD or
@@ -73,10 +74,8 @@ sleep 1; on tor vtysh -b >/dev/null 2>&1`, "bgp"},
 
 func TestAVIPIsAnnouncedWhileTheNodeIsReady(t *testing.T) {
 	t.Parallel()
-	upgrades := 2
-	if os.Getenv("LBD_TEST_THOROUGH") != "" {
-		upgrades = 5
-	}
+	testenv.NeedThorough(t, "the tests of package bgp")
+	upgrades := testenv.Amount(5, 2)
 	for router, r := range routerStarts {
 		t.Run(router, func(t *testing.T) {
 			t.Parallel()
