@@ -15,7 +15,8 @@ func TestTheCacheFollowsTheModel(t *testing.T) {
 	}
 	for i, s := range scripts {
 		t.Run(s.name, func(t *testing.T) {
-			p := plan{programs: dir, seed: uint64(i + 1), operations: 8000, nodes: 1, clients: 24, scripts: []script{s}, scriptEvery: 500}
+			p := plan{programs: dir, seed: uint64(i + 1), operations: testenv.Amount[int64](8000, 700), nodes: 1, clients: 24,
+				scripts: []script{s}, scriptEvery: testenv.Amount[int64](500, 125)}
 			var out strings.Builder
 			violations, err := p.execute(&out)
 			t.Log("\n" + out.String())

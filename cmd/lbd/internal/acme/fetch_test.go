@@ -11,6 +11,7 @@ import (
 	"pgregory.net/rapid"
 
 	"github.com/cirque-lb/lb/internal/api"
+	"github.com/cirque-lb/lb/internal/testing/testenv"
 )
 
 func newGossip() *gossip {
@@ -29,6 +30,7 @@ func recordOf(domain int, rank uint64, pem string) Record {
 }
 
 func TestAllNodesGetTheNewestRecordsAfterAnyOrderOfEvents(t *testing.T) {
+	t.Parallel()
 	rapid.Check(t, func(rt *rapid.T) {
 		g, newest := newGossip(), map[string]Record{}
 		var nodes []*Manager
@@ -66,7 +68,8 @@ func TestAllNodesGetTheNewestRecordsAfterAnyOrderOfEvents(t *testing.T) {
 }
 
 func TestNodesSendOnlyTheRecordsThatDiffer(t *testing.T) {
-	const certificates = 5000
+	t.Parallel()
+	certificates := testenv.Amount(5000, 500)
 	g := newGossip()
 	old, fresh := replicaIn(g, "old"), replicaIn(g, "new")
 	for i := range certificates {

@@ -12,6 +12,7 @@ import (
 	"github.com/cirque-lb/lb/config"
 	"github.com/cirque-lb/lb/internal/api"
 	"github.com/cirque-lb/lb/internal/stats"
+	"github.com/cirque-lb/lb/internal/testing/testenv"
 )
 
 // pool is the behaviour of simulated backends. Latencies are log-normal.
@@ -152,7 +153,7 @@ func TestTheVerdictDependsOnTheStablePoolAndNotOnChance(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
-			for seed := range uint64(20) {
+			for seed := range testenv.Amount[uint64](20, 3) {
 				s := simulate(seed, "a")
 				s.stable, s.canary = c.stable, c.canary
 				if c.reason == "" {

@@ -5,7 +5,6 @@ import (
 	"errors"
 	"flag"
 	"fmt"
-	"os"
 	"slices"
 	"strings"
 	"testing"
@@ -13,6 +12,7 @@ import (
 	"pgregory.net/rapid"
 
 	"github.com/cirque-lb/lb/internal/testing/etcdtest"
+	"github.com/cirque-lb/lb/internal/testing/testenv"
 )
 
 // TestEveryAcknowledgedEditTakesEffectOnce compares the store with a list of words. Commits are lost, lose their
@@ -31,10 +31,10 @@ func TestEveryAcknowledgedEditTakesEffectOnce(t *testing.T) {
 
 // Each step waits for a disk, so the usual run is short.
 func init() {
-	if os.Getenv("LBD_TEST_THOROUGH") != "" {
+	if testenv.Thorough() {
 		return
 	}
-	if err := errors.Join(flag.Set("rapid.checks", "6"), flag.Set("rapid.steps", "20")); err != nil {
+	if err := errors.Join(flag.Set("rapid.checks", "3"), flag.Set("rapid.steps", "20")); err != nil {
 		panic(err)
 	}
 }

@@ -13,6 +13,7 @@ import (
 	clientv3 "go.etcd.io/etcd/client/v3"
 
 	"github.com/cirque-lb/lb/cluster"
+	"github.com/cirque-lb/lb/internal/testing/testenv"
 )
 
 func TestRecoverFailsWhileTheOtherVotersReportAQuorum(t *testing.T) {
@@ -70,6 +71,7 @@ func TestTheStoreSurvivesANewKeyOnAllStoppedNodes(t *testing.T) {
 }
 
 func TestAReturningNodeJoinsTheStoreOfItsReinstalledPeer(t *testing.T) {
+	testenv.NeedThorough(t, "TestANodeFromAnotherClusterGivesUpItsOlderStore")
 	s := newStore(t, 2)
 	a, b := s.nodes[0], s.nodes[1]
 	b.powerOff()

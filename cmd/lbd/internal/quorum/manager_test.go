@@ -174,6 +174,7 @@ func TestTwoNodesKeepTheirQuorumThroughMaintenance(t *testing.T) {
 
 func TestTheStoreReturnsAfterAllNodesHaveStopped(t *testing.T) {
 	t.Parallel()
+	testenv.NeedThorough(t, "TestTheStoreSurvivesANewKeyOnAllStoppedNodes")
 	for name, stop := range map[string]func(s *site){
 		"one after the other": func(s *site) {
 			for _, h := range s.nodes {
@@ -243,6 +244,7 @@ func TestOneOfTwoVotersGivesUpItsVoteWhileItsDiskIsFull(t *testing.T) {
 
 func TestADiskThatFillsSuddenlyLosesNothing(t *testing.T) {
 	t.Parallel()
+	testenv.NeedThorough(t, "TestOneOfTwoVotersGivesUpItsVoteWhileItsDiskIsFull")
 	for _, voters := range []string{"a", "ab", "abc"} {
 		t.Run(voters, func(t *testing.T) {
 			s := newSite(t, len(voters))
@@ -286,6 +288,7 @@ func TestADiskThatFillsSuddenlyLosesNothing(t *testing.T) {
 }
 
 func TestAnImageFromTheTimeOfASingleVoterDoesNotForkTheStore(t *testing.T) {
+	testenv.NeedThorough(t, "TestAVoterWithABadDiskJoinsAsANewMember")
 	s := newSite(t, 3)
 	a, b, c := s.nodes[0], s.nodes[1], s.nodes[2]
 	b.exit()
@@ -308,6 +311,7 @@ func TestAnImageFromTheTimeOfASingleVoterDoesNotForkTheStore(t *testing.T) {
 }
 
 func TestRecoverStartsAStoreThatTheOldOneNeverOverrides(t *testing.T) {
+	testenv.NeedThorough(t, "TestRecoverUsesTheNewestIntactBackupIfTheDataIsLost")
 	s := newStore(t, 2)
 	a, b := s.nodes[0], s.nodes[1]
 	s.verify()

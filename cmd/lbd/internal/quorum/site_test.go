@@ -33,7 +33,7 @@ const patience = 2 * time.Minute
 // The tests mostly wait for gossip and elections, so more of them run at once than there are
 // CPUs. The race detector makes gossip too expensive for that.
 func TestMain(m *testing.M) {
-	parallel := "6"
+	parallel := "8"
 	if info, ok := debug.ReadBuildInfo(); ok && slices.Contains(info.Settings, debug.BuildSetting{Key: "-race", Value: "true"}) {
 		parallel = "2"
 	}

@@ -8,6 +8,8 @@ import (
 	"slices"
 	"testing"
 	"time"
+
+	"github.com/cirque-lb/lb/internal/testing/testenv"
 )
 
 // The model runs the trackers of a cluster in simulated time. Reports arrive late, and each node detects the state of the pool
@@ -22,7 +24,7 @@ const (
 	modelPool = poolCheck + "app"
 )
 
-var modelSeeds = flag.Uint64("seeds", 40, "random histories of the model")
+var modelSeeds = flag.Uint64("seeds", testenv.Amount[uint64](40, 4), "random histories of the model")
 
 // planted is a wrong measurement that the model must detect.
 type planted struct{ staleSuccess, staleFailure, ignoresLocalOnly bool }

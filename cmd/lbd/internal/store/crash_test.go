@@ -19,6 +19,7 @@ import (
 	"github.com/cirque-lb/lb/internal/api"
 	"github.com/cirque-lb/lb/internal/discovered"
 	"github.com/cirque-lb/lb/internal/state"
+	"github.com/cirque-lb/lb/internal/testing/testenv"
 )
 
 // dieAt names the variable with the number of the step at which a child of this test is
@@ -249,7 +250,7 @@ func TestDamagedStateFilesAreDetected(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		for at := range text {
+		for at := 0; at < len(text); at += testenv.Amount(1, 7) {
 			for name, damaged := range map[string][]byte{"cut": text[:at], "changed": flipped(text, at)} {
 				write(t, path, damaged)
 				got, warnings := savedState(t, s)

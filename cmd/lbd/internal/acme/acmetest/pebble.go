@@ -24,6 +24,7 @@ import (
 	"github.com/cirque-lb/lb/internal/testing/certtest"
 	"github.com/cirque-lb/lb/internal/testing/poll"
 	"github.com/cirque-lb/lb/internal/testing/porttest"
+	"github.com/cirque-lb/lb/internal/testing/testenv"
 )
 
 // CA is a running pebble, and pebble-challtestsrv as its DNS server.
@@ -67,6 +68,7 @@ func Start(t testing.TB, ports Ports, env ...string) *CA {
 	settings := map[string]any{
 		"listenAddress": c.address, "managementListenAddress": c.manage[len("https://"):], "certificate": c.File, "privateKey": filepath.Join(dir, "ca.key"),
 		"httpPort": ports.HTTP, "tlsPort": ports.TLS,
+		"keyAlgorithm": testenv.Amount("rsa", "ecdsa"), // each start generates two keys
 	}
 	maps.Copy(settings, ports.More)
 	text, err := json.Marshal(map[string]any{"pebble": settings})
