@@ -231,7 +231,7 @@ func testUpgradesH3(t *testing.T, s *site) {
 	})
 	l.awaitRequests(s)
 	before := l.dials()
-	c.Process.Kill()
+	s.killSupervisors()
 	l.move(s)
 	s.start()
 	l.move(s)

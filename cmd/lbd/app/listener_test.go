@@ -126,7 +126,7 @@ func TestAListenerThatHasDrainedIsClosedUntilItIsUndrained(t *testing.T) {
 		return len(now) == 2 && !slices.ContainsFunc(now, func(pid int) bool { return slices.Contains(old, pid) })
 	})
 	stays("an upgrade")
-	s.refusesWhile(t, "another supervisor adopts", func() { c.Process.Kill(); s.startUnready() })
+	s.refusesWhile(t, "another supervisor adopts", func() { s.killSupervisors(); s.startUnready() })
 	stays("a supervisor's death")
 	s.refusesWhile(t, "everything restarts", func() { s.killSupervisors(); s.killWorkers(); s.startUnready() })
 	stays("a restart")

@@ -259,7 +259,14 @@ func (s *site) pids() []int {
 
 // killSupervisors kills all supervisors of this site, and waits until they have released their lock.
 func (s *site) killSupervisors() {
-	for _, pid := range s.supervisors() {
+	// During an upgrade, a supervisor may start a guard before it gets the signal.
+	for range 2 {
+		killAndWait(s.supervisors())
+	}
+}
+
+func killAndWait(pids []int) {
+	for _, pid := range pids {
 		process, err := unix.PidfdOpen(pid, 0)
 		if err != nil {
 			continue // it has exited

@@ -107,9 +107,7 @@ func TestSessionsAreResumedAtAnyWorkerOfAnyLife(t *testing.T) {
 			return len(now) >= 2 && !slices.Contains(old, now[0]) && !slices.Contains(old, now[1])
 		})
 		resumed("after an upgrade")
-		c.Process.Kill()
-		s.until("it is gone", func() bool { return syscall.Kill(c.Process.Pid, 0) != nil })
-		c = s.start()
+		c = s.restart(c)
 		resumed("after a restart of the supervisor")
 		s.killWorkers()
 		s.until("other workers", func() bool {
