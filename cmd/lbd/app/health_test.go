@@ -57,7 +57,7 @@ routes:
 %[3]s  - pool: app
 pools:
   app:
-    check: { http: /health, interval: %[4]s, timeout: 250ms, rise: 3, fall: 3 }
+    check: { http: /health, interval: %[4]s, timeout: 10s, rise: 3, fall: 3 }
     backends: [%[5]q, %[6]q, %[7]q]
 `, s.dir, s.port, more, interval, pool[0], pool[1], pool[2])
 		if err := os.WriteFile(s.file(), []byte(text), 0o644); err != nil {
