@@ -35,6 +35,15 @@ func (f *FilterSpec) Files() (names []string, known bool) {
 	return names, f.checked
 }
 
+// Destinations returns the names of the pools to which the filter may send the client's request: those in its settings,
+// unless it authorizes requests with their help. There are none if Options.Filters was nil.
+func (f *FilterSpec) Destinations() []string {
+	if f.role.Has(Authorizes) {
+		return nil
+	}
+	return f.pools
+}
+
 // uses collects the references of one filter's settings. The settings are read through a
 // copy of the document that points here.
 type uses struct {

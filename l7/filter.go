@@ -32,8 +32,8 @@ type Filter struct {
 
 	// Identity names request fields that backends trust because this filter sets them, such
 	// as the user's name. The proxy removes them from the requests and trailers of clients
-	// before routing, on all listeners and routes. Authorization has the client's credentials, so conditions and the
-	// filters of other routes still read it; their backends get it only behind a filter with ChecksAuthorization.
+	// before routing, on all listeners and routes. Fields that clients send on their own behalf, such as Authorization and
+	// Cookie, are removed only on this filter's route, and from other requests to its backends. docs/headers.md lists them.
 	Identity []string
 
 	// ProxyFields names request fields in which this filter describes the client's connection. The proxy treats them

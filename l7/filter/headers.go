@@ -139,7 +139,7 @@ func (c *editList) proxyFields() (names []string) {
 				copies = true
 			}
 		}
-		if describes && !copies && !httpfield.IsCredential(t.Use.Field) {
+		if describes && !copies && !httpfield.BelongsToClient(t.Use.Field) {
 			names = append(names, t.Use.Field)
 		}
 	}

@@ -9,6 +9,7 @@ import (
 	"strings"
 	"sync/atomic"
 	"testing"
+	"time"
 
 	"github.com/cirque-lb/lb/config"
 	"github.com/cirque-lb/lb/l7"
@@ -199,5 +200,51 @@ pools: { app: { backends: [%q] } }
 				t.Errorf("%d other routes, %s %q: got %d, want %d", others, c.target, c.lines, got, c.want)
 			}
 		}
+	}
+}
+
+func TestOnlyTheBackendsBehindAGatewayLoseTheClientsOwnFields(t *testing.T) {
+	t.Parallel()
+	mirrored := make(chan string, 1)
+	shadow := origin(t, func(_ http.ResponseWriter, r *http.Request) { mirrored <- fmt.Sprint(r.Header) })
+	p := l7test.Start(t, All, fmt.Sprintf(`routes:
+  - match: { path: /private }
+    filters:
+      - forward_auth: { pool: sso, path: /, copy: [authorization, cookie, x-request-id] }
+      - headers: { request: { set: { user-agent: "for {client}", origin: "https://{tls.server_name}" } } }
+      - mirror: { pool: shadow }
+    pool: private
+  - { match: { path: /alias }, pool: alias }
+  - { match: { path: /spare }, pool: spare }
+  - { match: { path: /down }, pool: down }
+  - { match: { path: /sso }, pool: sso }
+  - { match: { path: /cached/down }, filters: [cache], pool: down }
+  - { match: { path: /cached/sso }, filters: [cache], pool: sso }
+  - { match: { path: /mirror }, filters: [mirror: { pool: shadow }], pool: api }
+  - pool: api
+pools:
+  private: { backends: [%[1]q], fallback: spare }
+  alias: { backends: [%[1]q] }
+  spare: { backends: [%q] }
+  api: { backends: [%q], fallback: spare }
+  sso: { backends: [%q] }
+  shadow: { backends: [%q] }
+  down: { backends: [{ address: "127.0.0.1:2", weight: 0 }], fallback: private }
+`, reflecting(t, 200), reflecting(t, 200), reflecting(t, 200), reflecting(t, 200), shadow))
+	for path, want := range map[string]int{
+		"/api": 3, "/sso": 3, "/cached/sso": 3, "/mirror": 3, "/alias": 0, "/spare": 0, "/down": 0, "/cached/down": 0,
+	} {
+		got := text(t, getRaw(t, p, path, "Authorization: mine", "Cookie: a=mine", "X-Request-Id: mine", "User-Agent: kept", "Origin: kept"))
+		if strings.Count(got, "mine") != want || strings.Count(got, "kept") != 2 {
+			t.Errorf("%s: got %s, want %d of the copied fields and both others", path, got, want)
+		}
+	}
+	select {
+	case got := <-mirrored:
+		if strings.Contains(got, "mine") {
+			t.Errorf("the mirror got %s", got)
+		}
+	case <-time.After(time.Minute):
+		t.Error("the mirror got no request")
 	}
 }

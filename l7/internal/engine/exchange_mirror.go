@@ -29,6 +29,9 @@ func (x *Exchange) mirrorHead() {
 	}
 	c.request = httpmsg.CloneRequest(&x.UpstreamRequest)
 	c.request.Header.Del("expect") // the copy is sent with its body, without a 100 in between
+	if x.View.Guards != nil && x.kind == KindClient {
+		c.request.Header = x.withoutUnverified(c.request.Header, x.View.Guards.ByPool[c.pool.Name()])
+	}
 	x.mirrorBody(nil)
 }
 

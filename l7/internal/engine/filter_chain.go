@@ -1,6 +1,8 @@
 package engine
 
 import (
+	"strings"
+
 	"github.com/cirque-lb/lb/l7"
 	"github.com/cirque-lb/lb/l7/internal/httpfield"
 	"github.com/cirque-lb/lb/l7/internal/tally"
@@ -28,7 +30,8 @@ type Chain struct {
 	blockingIn, blockingOut bool // a RequestBody or ResponseBody phase blocks
 	changesIn, changesOut   bool // a phase may change the head of the request or response
 	checksAuthorization     bool // see l7.Filter
-	setsAuthorization       bool // the Identity of a filter names it
+
+	Guarded []string // the names in Identity that belong to the client, in lower case; see Guards
 }
 
 // Filters returns the filters of the request.
@@ -46,7 +49,9 @@ func NewChain(filters []Filter) Chain {
 		}
 		c.checksAuthorization = c.checksAuthorization || f.ChecksAuthorization
 		for _, name := range f.Identity {
-			c.setsAuthorization = c.setsAuthorization || httpfield.EqualFold(name, "authorization")
+			if httpfield.BelongsToClient(name) {
+				c.Guarded = append(c.Guarded, strings.ToLower(name))
+			}
 		}
 		c.blockingIn = c.blockingIn || f.Blocking && f.RequestBody != nil
 		c.blockingOut = c.blockingOut || f.Blocking && f.ResponseBody != nil

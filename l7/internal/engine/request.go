@@ -65,10 +65,8 @@ func (x *Exchange) BuildUpstreamRequest() {
 	}
 	var f httpmsg.ForwardedFields
 	header = f.Separate(header, &x.Session, &x.View.Cleaner)
-	if x.View.Cleaner.ReservesAuthorization && x.kind == KindClient {
-		if c := x.configuredChain(); !c.checksAuthorization && !c.setsAuthorization {
-			header.Del("authorization")
-		}
+	if x.View.Guards != nil && x.kind == KindClient {
+		header = x.withoutGuarded(header)
 	}
 	header, x.forwardedText = f.AppendTo(header, x.forwardedText, in, x.View.Config.ProxyHeaders.Forwarded)
 	if x.View.Via != nil {

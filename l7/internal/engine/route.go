@@ -91,8 +91,10 @@ func (x *Exchange) enterRoute(r *Route, c *Common) {
 	if x.setRoute(r); c != nil {
 		x.Timeout.Inherit(&c.Unrouted.Config.Timeout)
 	}
-	if x.chain.setsAuthorization && !x.chain.checksAuthorization {
-		x.Session.Request.Header.Del("authorization")
+	for _, name := range x.chain.Guarded {
+		if !x.chain.verifies(name) {
+			x.Session.Request.Header.Del(name)
+		}
 	}
 }
 

@@ -24,6 +24,7 @@ type Snapshot struct {
 	Via        httpmsg.ViaTexts
 	Trusted    *trust.Proxies
 	Cleaner    trust.Cleaner
+	Guards     *Guards // nil if no filter sets a field that belongs to the client
 	Redact     redact.Names
 	Listeners  map[string]*Listener
 	Routes     []*Route // those of Config, and then those of Common.Joined that have a cache

@@ -95,6 +95,31 @@ func IsCredential(name string) bool {
 	return EqualFold(name, "authorization") || EqualFold(name, "cookie")
 }
 
+// BelongsToClient reports whether clients commonly send a field on their own behalf. Other backends and the proxy itself
+// need it, so it is never removed before routing only because a filter overwrites it.
+func BelongsToClient(name string) bool {
+	for _, one := range clientFields {
+		if EqualFold(name, one) {
+			return true
+		}
+	}
+	for _, family := range clientFamilies {
+		if len(name) > len(family) && EqualFold(name[:len(family)], family) {
+			return true
+		}
+	}
+	return false
+}
+
+var (
+	clientFields = []string{
+		"authorization", "proxy-authorization", "cookie", "x-api-key", "user-agent", "origin", "referer", "via",
+		"accept", "range", "cache-control", "pragma", "expect", "early-data", "destination", "te", "trailer",
+		"x-request-id", "x-correlation-id", "traceparent", "tracestate", "baggage",
+	}
+	clientFamilies = []string{"accept-", "content-", "if-", "access-control-request-", "sec-fetch-", "sec-websocket-"}
+)
+
 // IsPlainName reports whether hyphens are the only punctuation in a name. A trusted proxy
 // sets only such fields, and may forward a client's X_Forwarded_For.
 func IsPlainName(name string) bool {

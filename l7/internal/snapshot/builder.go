@@ -70,7 +70,7 @@ func (sb *Builder) Prepare(gen uint64, cfg *config.Config, files map[string][]by
 	}
 	s.Routes = routes
 	s.Background = filters.background()
-	s.Cleaner = newCleaner(s)
+	s.Cleaner, s.Guards = newCleaner(s), newGuards(s)
 	if err := filters.joinRoutes(s); err != nil {
 		return nil, err
 	}

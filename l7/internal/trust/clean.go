@@ -13,17 +13,17 @@ import (
 // routes: fallbacks, mirrors and filters can lead from any route to any backend.
 type Cleaner struct {
 	Proxies *Proxies
-	// ReservesAuthorization reports that a filter sets Authorization. Head keeps the field, because filters verify it.
-	ReservesAuthorization bool
 
 	identity, fromProxy nameSet
+	guarded             nameSet // identity fields that belong to the client; the engine withholds them from some backends
 }
 
 // Reserve adds the fields that a filter sets. No peer may send those in identity, and only proxies those in fromProxy.
+// Head keeps the identity fields that belong to the client, such as Authorization.
 func (c *Cleaner) Reserve(identity, fromProxy []string) {
 	for _, name := range identity {
-		if httpfield.EqualFold(name, "authorization") {
-			c.ReservesAuthorization = true
+		if httpfield.BelongsToClient(name) {
+			c.guarded.add(name)
 		} else {
 			c.identity.add(name)
 		}
@@ -50,7 +50,7 @@ func (c *Cleaner) Head(peer netip.Addr, h []h1.Field) []h1.Field {
 // Trailers removes all reserved fields from the trailers of a request, in place. Some backends merge them with the head,
 // and proxies pass on those of their clients.
 func (c *Cleaner) Trailers(h []h1.Field) []h1.Field {
-	return slices.DeleteFunc(h, func(f h1.Field) bool { return c.isReserved(f.Name) })
+	return slices.DeleteFunc(h, func(f h1.Field) bool { return c.isReserved(f.Name) || c.guarded.has(f.Name) })
 }
 
 // IsIdentity reports whether only a filter can have set this field of a cleaned request.
