@@ -105,6 +105,8 @@ func (f *FilterSpec) Role() Role { return f.role }
 type ReservedFields struct {
 	Identity  []string // no peer may send them
 	FromProxy []string // only trusted proxies may
+	Discards  []string // patterns; they apply only if the filter is on a listener, and only there
+	Copies    []string // exceptions to Discards
 }
 
 // Reserve declares the reserved headers of the filter to which the node belongs.
@@ -114,7 +116,10 @@ func (n Node) Reserve(r ReservedFields) {
 	}
 }
 
-// Reserved returns the headers that any filter has declared, some more than once. There are none if Options.Filters was nil.
+// Reserved returns the headers that the filter has declared. There are none if Options.Filters was nil.
+func (f *FilterSpec) Reserved() ReservedFields { return f.reserved }
+
+// Reserved returns Identity and FromProxy of all filters, some names more than once. There are none if Options.Filters was nil.
 func (c *Config) Reserved() (all ReservedFields) {
 	for f := range c.allFilters {
 		all.Identity = append(all.Identity, f.reserved.Identity...)

@@ -40,6 +40,15 @@ type Filter struct {
 	// as X-Real-IP: it removes them as those of Identity, except from the heads that trusted proxies send.
 	ProxyFields []string
 
+	// Discards has patterns, such as x-debug-*, of the request fields that this filter removes or sets for the backend.
+	// If the filter is on a listener, the proxy removes the client's values before routing, so that no condition or
+	// limit depends on them. It keeps the fields that a filter of the listener names in Copies, those that it accepts from
+	// a trusted proxy, and those that clients send on their own behalf (see Identity).
+	Discards []string
+
+	// Copies names the request fields whose values this filter puts into other fields.
+	Copies []string
+
 	// ChecksAuthorization declares that the filter passes a request only after it has verified or
 	// replaced its Authorization field. So the field reaches the filter even if Identity names it.
 	ChecksAuthorization bool
@@ -227,7 +236,7 @@ func Check(filters map[string]Builder) map[string]func(config.Node) error {
 		checks[name] = func(n config.Node) error {
 			f, err := build(n)
 			n.Declare(f.Role())
-			n.Reserve(config.ReservedFields{Identity: f.Identity, FromProxy: f.ProxyFields})
+			n.Reserve(config.ReservedFields{Identity: f.Identity, FromProxy: f.ProxyFields, Discards: f.Discards, Copies: f.Copies})
 			return err
 		}
 	}

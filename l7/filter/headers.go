@@ -29,7 +29,7 @@ type headersSettings struct {
 //
 // It removes, replaces, sets and adds, in this order. Requests are edited last, just
 // before an attempt sends them, so routes and other filters see the client's fields.
-// The exceptions are a later forward_auth, and the fields of proxyFields.
+// The exceptions are a later forward_auth, the fields of proxyFields, and l7.Filter.Discards.
 // Setting host changes the Host field.
 func headers(n config.Node) (l7.Filter, error) {
 	var c headersSettings
@@ -47,6 +47,7 @@ func headers(n config.Node) (l7.Filter, error) {
 	}
 	if request.host != nil || !request.empty() {
 		f.EditHeader, f.Overwrites, f.ProxyFields = request.apply, overwritten(&c.Request).Matches, request.proxyFields()
+		f.Discards, f.Copies = slices.AppendSeq(slices.Clone(c.Request.Remove), maps.Keys(c.Request.Set)), request.copied()
 		f.Upstream = func(s *l7.Session, r *l7.Request) (err error) {
 			if request.host != nil {
 				if r.Host, err = s.Expand(request.host); err != nil {
@@ -141,6 +142,22 @@ func (c *editList) proxyFields() (names []string) {
 		}
 		if describes && !copies && !httpfield.BelongsToClient(t.Use.Field) {
 			names = append(names, t.Use.Field)
+		}
+	}
+	return names
+}
+
+// copied returns the headers in the placeholders of the values.
+func (c *editList) copied() (names []string) {
+	templates := slices.Concat(c.set, c.add)
+	if c.host != nil {
+		templates = append(templates, c.host)
+	}
+	for _, t := range templates {
+		for _, v := range t.Values() {
+			if v.Kind == placeholder.Header {
+				names = append(names, v.Name)
+			}
 		}
 	}
 	return names

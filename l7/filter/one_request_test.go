@@ -43,10 +43,17 @@ func TestNoReaderOfARequestSeesAForgedField(t *testing.T) {
 		{"[]", "x-real-ip", false}, {"[]", "client-cert", false}, {"[]", "x-forwarded-proto", false},
 		{"[]", "x-user", false}, {"[]", "x-dn", false}, {"[]", "x.dn", false}, {"[]", "x-own", true},
 		{near, "x-real-ip", true}, {near, "x-dn", true}, {near, "x.real.ip", false}, {near, "x-user", false},
+		{"[]", "x-tier", false}, {"[]", "x.tier", false}, {"[]", "x-debug-a", false}, {"[]", "x-old", true}, {near, "x-tier", false},
 		{cdn, "x-cdn", true}, {cdn, "x-forwarded-for", false}, {cdn, "forwarded", false},
 	} {
 		document := fmt.Sprintf(`trusted: %s
-listeners: { web: { bind: "127.0.0.1:1", filters: [headers: { response: { set: { x-seen: "{header.%[2]s}" } } }] } }
+listeners:
+  web:
+    bind: "127.0.0.1:1"
+    filters:
+      - headers:
+          request: { remove: ["x-debug-*", x-old], set: { x-tier: free, x-new: "{header.x-old}" } }
+          response: { set: { x-seen: "{header.%[2]s}" } }
 routes:
   - { match: { path: /condition, header: { %[2]s: true } }, respond: { body: forged } }
   - match: { path: /private }
@@ -246,5 +253,16 @@ pools:
 		}
 	case <-time.After(time.Minute):
 		t.Error("the mirror got no request")
+	}
+}
+
+func TestTheProxyReadsStandardFieldsThatAListenerHidesFromBackends(t *testing.T) {
+	t.Parallel()
+	p := l7test.Start(t, All, `trusted: [127.0.0.0/8]
+listeners: { web: { bind: "127.0.0.1:1", filters: [headers: { request: { remove: [accept-encoding, "x-*"] } }] } }
+routes: [{ filters: [headers: { response: { set: { x-seen: "{client} {header.accept-encoding}" } } }], respond: {} }]
+`)
+	if got := getRaw(t, p, "/", "Accept-Encoding: br", "X-Forwarded-For: 192.0.2.1").Header.Get("X-Seen"); got != "192.0.2.1 br" {
+		t.Errorf("got %q", got)
 	}
 }

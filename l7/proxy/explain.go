@@ -52,7 +52,11 @@ func Explain(c *config.Config, files map[string][]byte, r *l7.Request) (Explanat
 	s.Attach(nil, trusted)
 	cleaner, reserved := trust.Cleaner{Proxies: trusted}, c.Reserved()
 	cleaner.Reserve(reserved.Identity, reserved.FromProxy)
-	r.Header = cleaner.Head(r.Client.Addr(), r.Header)
+	for i := range l.Filters {
+		own := l.Filters[i].Reserved()
+		cleaner.Discard(r.Listener, own.Discards, own.Copies)
+	}
+	r.Header = cleaner.Head(r.Listener, r.Client.Addr(), r.Header)
 	networks := &netlist.Files{Contents: files}
 	var rules []*route.Rule
 	for i, spec := range c.Routes {

@@ -136,7 +136,7 @@ func (t *Thread) Inspect(req *l7.Request, f func(*Exchange, error)) {
 	x.View, x.chain, x.RequestComplete = t.Engine.View.Load(), &noChain, true
 	x.Session.Request, x.Session.Start = req, t.Loop.Time()
 	x.Session.Attach((*filterView)(x), x.View.Trusted)
-	req.Header = x.View.Cleaner.Head(req.Client.Addr(), req.Header)
+	req.Header = x.View.Cleaner.Head(req.Listener, req.Client.Addr(), req.Header)
 	r, err := x.selectRoute(x.View.Listeners[req.Listener])
 	if r != nil {
 		x.enterRoute(r, x.View.Listeners[req.Listener].Common)

@@ -27,7 +27,11 @@ func newCleaner(s *engine.Snapshot) trust.Cleaner {
 		}
 	}
 	for _, l := range withCommon(s) {
-		reserve(l.Common.Unrouted.Chain.Filters)
+		filters := l.Common.Unrouted.Chain.Filters
+		reserve(filters)
+		for i := range filters {
+			c.Discard(l.Config.Name, filters[i].Discards, filters[i].Copies)
+		}
 	}
 	for _, r := range s.Routes {
 		reserve(r.Chain.Filters)

@@ -3,8 +3,10 @@ package trust
 import (
 	"net/netip"
 	"slices"
+	"strings"
 
 	"github.com/cirque-lb/lb/l7/h1"
+	"github.com/cirque-lb/lb/l7/internal/glob"
 	"github.com/cirque-lb/lb/l7/internal/httpfield"
 )
 
@@ -16,6 +18,39 @@ type Cleaner struct {
 
 	identity, fromProxy nameSet
 	guarded             nameSet // identity fields that belong to the client; the engine withholds them from some backends
+	listeners           map[string]discarded
+}
+
+// discarded has the fields that the filters of a listener overwrite.
+type discarded struct {
+	names, except nameSet
+	patterns      glob.List
+}
+
+func (d *discarded) has(name string) bool {
+	return (d.names.has(name) || d.patterns != nil && d.patterns.Matches(name)) && !d.except.has(name)
+}
+
+// Discard adds patterns of the fields that a filter of a listener overwrites, and the names of those that it needs.
+func (c *Cleaner) Discard(listener string, patterns, except []string) {
+	if len(patterns)+len(except) == 0 {
+		return
+	}
+	d := c.listeners[listener]
+	for _, p := range patterns {
+		if strings.Contains(p, "*") {
+			d.patterns = append(d.patterns, glob.New([]string{p})...)
+		} else {
+			d.names.add(p)
+		}
+	}
+	for _, name := range except {
+		d.except.add(name)
+	}
+	if c.listeners == nil {
+		c.listeners = map[string]discarded{}
+	}
+	c.listeners[listener] = d
 }
 
 // Reserve adds the fields that a filter sets. No peer may send those in identity, and only proxies those in fromProxy.
@@ -33,8 +68,13 @@ func (c *Cleaner) Reserve(identity, fromProxy []string) {
 	}
 }
 
-// Head removes the fields that a peer must not send from the head of a request, in place.
-func (c *Cleaner) Head(peer netip.Addr, h []h1.Field) []h1.Field {
+// Head removes the fields that a peer must not send to a listener from the head of a request, in place.
+func (c *Cleaner) Head(listener string, peer netip.Addr, h []h1.Field) []h1.Field {
+	if d, ok := c.listeners[listener]; ok {
+		h = slices.DeleteFunc(h, func(f h1.Field) bool {
+			return d.has(f.Name) && !c.isReserved(f.Name) && !httpfield.BelongsToClient(f.Name)
+		})
+	}
 	for i := range h {
 		if !c.isReserved(h[i].Name) {
 			continue
