@@ -31,3 +31,21 @@ func TestMoveAndCopyInvalidateTheirDestination(t *testing.T) {
 		}
 	}
 }
+
+func TestDestinationAndLocationInvalidateAPathAsItIsWritten(t *testing.T) {
+	t.Parallel()
+	var version atomic.Int32
+	p := l7test.Start(t, All, through("cache: { ttl: 1h }", origin(t, func(w http.ResponseWriter, r *http.Request) {
+		w.Header()["Location"] = r.Header["X-Location"]
+		fmt.Fprint(w, version.Add(1))
+	})))
+	for _, field := range []string{"Destination", "X-Location"} {
+		for _, target := range []string{"/a|b?c", "/a%7Cb?c"} {
+			before := text(t, getRaw(t, p, target))
+			sendHead(t, p.Addr, "MOVE /new HTTP/1.1\r\nHost: a\r\n"+field+": http://a/a|b?c")
+			if text(t, getRaw(t, p, target)) == before {
+				t.Errorf("%s did not invalidate %s", field, target)
+			}
+		}
+	}
+}

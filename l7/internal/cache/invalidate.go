@@ -59,11 +59,11 @@ func (r *Reader) invalidateOwnURLs() {
 	}
 	r.invalidateTarget(r.target())
 	req := r.x.Session.Request
-	if target, ok := httpcache.Destination(req.Target, req.Header); ok {
+	for _, target := range httpcache.Destination(req.Target, req.Header) {
 		r.invalidateRouted(target)
 	}
 	// The route of the destination may depend on headers, which invalidateRouted lacks.
-	if target, ok := httpcache.Destination(r.target(), r.request.Header); ok {
+	for _, target := range httpcache.Destination(r.target(), r.request.Header) {
 		r.invalidateTarget(target)
 	}
 }

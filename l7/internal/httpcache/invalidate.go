@@ -34,29 +34,41 @@ func AppendInvalidated(dst []string, scheme, host, target string, fields []h1.Fi
 		if err != nil || !sameOrigin(u, base) {
 			continue
 		}
-		if t := u.RequestURI(); t != target {
-			dst = append(dst, t)
+		for _, t := range spellings(u, text) {
+			if t != target {
+				dst = append(dst, t)
+			}
 		}
 	}
 	return dst
 }
 
-// Destination returns the target in the Destination field of a request, which MOVE and COPY overwrite (RFC 4918
+// Destination returns the spellings of the target in the Destination field of a request, which MOVE and COPY overwrite (RFC 4918
 // section 10.3). It counts as a target on the request's own host, because some backends ignore the one in the field.
-func Destination(target string, fields []h1.Field) (_ string, ok bool) {
+func Destination(target string, fields []h1.Field) []string {
 	text, ok := lookup(fields, "destination")
 	if !ok {
-		return "", false
+		return nil
 	}
 	base, err := url.ParseRequestURI(target)
 	if err != nil {
-		return "", false
+		return nil
 	}
 	u, err := base.Parse(text)
 	if err != nil || u.Opaque != "" {
-		return "", false
+		return nil
 	}
-	return u.RequestURI(), true
+	return spellings(u, text)
+}
+
+// spellings returns the target of a resolved reference, and also the one in its text if net/url has escaped that.
+// Keys have a path as the client wrote it, and clients send characters such as "|" in both ways.
+func spellings(resolved *url.URL, text string) []string {
+	targets := []string{resolved.RequestURI()}
+	if u, err := url.Parse(text); err == nil && strings.HasPrefix(u.RawPath, "/") && u.RawPath != u.EscapedPath() {
+		targets = append(targets, u.RawPath+strings.TrimPrefix(u.RequestURI(), u.EscapedPath()))
+	}
+	return targets
 }
 
 func sameOrigin(a, b *url.URL) bool {
