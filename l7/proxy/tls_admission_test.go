@@ -253,3 +253,23 @@ func TestAPlainTunnelEndsWhenItsAddressRequiresCertificates(t *testing.T) {
 		}
 	}
 }
+
+func TestAnOpenConnectionHasTheIntermediatesThatItsClientSent(t *testing.T) {
+	t.Parallel()
+	root := newAuthority("root")
+	policy := root.Intermediate("policy")
+	issuer := policy.Intermediate("issuer")
+	for _, sendsChain := range []bool{true, false} {
+		l := startAdmissionLab(t, "tunnel", map[string][]byte{"ca.pem": issuer.PEM(), "ca.crl": issuer.Revoke()})
+		l.certificate = issuer.Issue(time.Hour, "me").TLS()
+		trusted := policy.PEM()
+		if sendsChain {
+			l.certificate.Certificate = append(l.certificate.Certificate, issuer.Certificate.Raw, policy.Certificate.Raw)
+			trusted = root.PEM()
+		}
+		open := l.useAfter(admissionChange{files: map[string][]byte{"ca.pem": trusted}, web: "client_ca: ca.pem"}, "open")
+		if next := l.connect(func() {})(); (open == nil) != sendsChain || (next == nil) != sendsChain {
+			t.Errorf("the open connection has the error %v, and the next one %v; want admitted: %v", open, next, sendsChain)
+		}
+	}
+}

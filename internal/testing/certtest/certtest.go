@@ -32,11 +32,19 @@ type Pair struct{ Cert, Key []byte }
 var serial atomic.Int64
 
 // New creates an authority that is valid for a day.
-func New(name string) *Authority {
+func New(name string) *Authority { return newAuthority(name, nil) }
+
+// Intermediate creates an authority below a that is valid for a day.
+func (a *Authority) Intermediate(name string) *Authority { return newAuthority(name, a) }
+
+func newAuthority(name string, parent *Authority) *Authority {
 	template := leaf(24*time.Hour, name)
 	template.IsCA, template.BasicConstraintsValid, template.KeyUsage = true, true, x509.KeyUsageCertSign|x509.KeyUsageCRLSign
 	key := newKey()
-	c, err := x509.ParseCertificate(sign(template, template, key, key))
+	if parent == nil {
+		parent = &Authority{template, key}
+	}
+	c, err := x509.ParseCertificate(sign(template, parent.Certificate, key, parent.Key))
 	return &Authority{must(c, err), key}
 }
 

@@ -35,7 +35,7 @@ func (s *Server) Admits(client *tlsconn.Security) error {
 	case s == nil || s.config.ClientCAs == nil:
 		return ErrNoCA
 	}
-	chains, err := s.validChains(client.Peer.Chains)
+	chains, err := s.validChains(client.Peer)
 	if err != nil {
 		return &tls.CertificateVerificationError{Err: err}
 	}
@@ -47,7 +47,8 @@ func (s *Server) Admits(client *tlsconn.Security) error {
 
 // validChains returns the chains from a certificate to the CAs of s, given those that a handshake has verified. It checks
 // signatures again only if one of these is no longer valid: its CA may have been renewed with the same key.
-func (s *Server) validChains(verified [][]*x509.Certificate) ([][]*x509.Certificate, error) {
+func (s *Server) validChains(peer *tlsconn.Peer) ([][]*x509.Certificate, error) {
+	verified := peer.Chains
 	if len(verified) == 0 {
 		return nil, errors.New("no CA has issued the client certificate")
 	}
@@ -61,12 +62,10 @@ func (s *Server) validChains(verified [][]*x509.Certificate) ([][]*x509.Certific
 		return verified, nil
 	}
 	options.Intermediates = x509.NewCertPool()
-	for _, chain := range verified {
-		for _, c := range chain[1:] {
-			options.Intermediates.AddCert(c)
-		}
+	for _, c := range peer.Sent[1:] { // as in a handshake; the chains may lack some, and have others from the earlier client_ca
+		options.Intermediates.AddCert(c)
 	}
-	return verified[0][0].Verify(options)
+	return peer.Sent[0].Verify(options)
 }
 
 // AdmitsSame reports whether Admits has the same settings and file contents in both listeners. Either may be nil.

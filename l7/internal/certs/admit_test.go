@@ -15,7 +15,9 @@ func TestListenerAdmitsOnlyClientsThatItWouldAcceptNow(t *testing.T) {
 	ca, removed := certtest.New("ca"), certtest.New("removed")
 	revoked := ca.Issue(time.Hour, "revoked")
 	client := func(by *certtest.Authority, p certtest.Pair) *tlsconn.Security {
-		return &tlsconn.Security{Version: tls.VersionTLS12, Peer: &tlsconn.Peer{Chains: [][]*x509.Certificate{{p.TLS().Leaf, by.Certificate}}}}
+		return &tlsconn.Security{Version: tls.VersionTLS12, Peer: &tlsconn.Peer{
+			Sent: []*x509.Certificate{p.TLS().Leaf}, Chains: [][]*x509.Certificate{{p.TLS().Leaf, by.Certificate}},
+		}}
 	}
 	listener := func(auth string) *Server {
 		s := &Server{config: &tls.Config{}}

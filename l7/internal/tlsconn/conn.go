@@ -487,7 +487,7 @@ func SecurityOf(s tls.ConnectionState) *Security {
 	d := &Security{ALPN: s.NegotiatedProtocol, ServerName: s.ServerName, Version: s.Version}
 	if len(s.PeerCertificates) > 0 {
 		subject := &s.PeerCertificates[0].Subject
-		d.Subject, d.CommonName, d.Peer = subject.String(), subject.CommonName, &Peer{s.VerifiedChains}
+		d.Subject, d.CommonName, d.Peer = subject.String(), subject.CommonName, &Peer{Sent: s.PeerCertificates, Chains: s.VerifiedChains}
 	}
 	return d
 }
@@ -503,8 +503,11 @@ type Security struct {
 	Version uint16
 }
 
-// Peer has the chains from the certificate of a client to the CAs of the listener.
-type Peer struct{ Chains [][]*x509.Certificate }
+// Peer has the certificates of a client.
+type Peer struct {
+	Sent   []*x509.Certificate   // in the handshake; the first is its own
+	Chains [][]*x509.Certificate // from that one to the CAs that the handshake trusted
+}
 
 // ErrTruncated reports that a TLS stream ended without close_notify, so data may be
 // missing.
