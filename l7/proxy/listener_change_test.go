@@ -2,6 +2,7 @@ package proxy
 
 import (
 	"crypto/tls"
+	"net"
 	"strings"
 	"sync"
 	"testing"
@@ -105,5 +106,38 @@ func TestAHandoverDoesNotEndTheDrainOfARemovedAddress(t *testing.T) {
 	from.reload(after) // the loops have now begun the handover
 	if got := client.send(keptRequest).response(); field(got.head, "connection") != "close" {
 		t.Errorf("the connection stays open:\n%s", got.head)
+	}
+}
+
+func TestAKeptConnectionGetsTheListenerThatItWouldReachNow(t *testing.T) {
+	t.Parallel()
+	for name, c := range map[string]struct {
+		before, after string // the bind of web; all listeners, of which the wrong ones deny
+		closes        bool
+	}{
+		"widened":              {"127.0.0.1:PORT", `new: { bind: ":PORT" }`, true},
+		"made dual-stack":      {"0.0.0.0:PORT", `new: { bind: ":PORT" }`, true},
+		"narrowed":             {":PORT", `web: { bind: "127.0.0.1:PORT" }, new: { bind: ":PORT", filters: [deny] }`, true},
+		"its address taken":    {":PORT", `web: { bind: ":PORT", filters: [deny] }, new: { bind: "127.0.0.1:PORT" }`, true},
+		"other address taken":  {":PORT", `web: { bind: ":PORT" }, new: { bind: "127.0.0.2:PORT", filters: [deny] }`, false},
+		"wildcard added":       {"127.0.0.1:PORT", `web: { bind: "127.0.0.1:PORT" }, new: { bind: ":PORT", filters: [deny] }`, false},
+		"any free port, twice": {"127.0.0.1:0", `web: { bind: "127.0.0.1:0" }, www: { bind: "127.0.0.1:0", filters: [deny] }`, false},
+	} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			l := startLab(t, labOptions{filters: markAndDeny}, `{ listeners: { web: { bind: "127.0.0.1:1" } }, routes: [respond: {}] }`)
+			_, port, _ := net.SplitHostPort(l.addr)
+			reload := func(listeners string) {
+				l.reload(`{ listeners: { ` + strings.ReplaceAll(listeners, "PORT", port) + ` }, routes: [respond: {}] }`)
+			}
+			reload(`web: { bind: "` + c.before + `" }`)
+			client := l.dial()
+			client.send(keptRequest).response()
+			reload(c.after)
+			got := client.send(keptRequest).response()
+			if !strings.Contains(got.status, "200") || (field(got.head, "connection") == "close") != c.closes {
+				t.Errorf("got %s\n%s\nwant 200, closes: %v", got.status, got.head, c.closes)
+			}
+		})
 	}
 }

@@ -162,7 +162,7 @@ func (t *Thread) adopt(g *handover.Group, o handover.Obstacle) {
 			conn.Drain()
 		}
 	}
-	if changes := listenerChanges(bound.followed, t.followed); err == nil && len(changes) > 0 { // during the transit
+	if changes := compareListeners(bound.followed, t.followed); err == nil && changes != nil { // during the transit
 		var affected []candidate
 		for _, conn := range clients {
 			affected = followListener(conn, changes, affected)
