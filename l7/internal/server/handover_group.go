@@ -69,7 +69,7 @@ func (t *Thread) explore(first ClientConn, reads handover.Formats, blocked map[e
 	}
 	switch {
 	case g.obstacle != handover.None:
-	case g.bytes > handover.MaxGroupBytes(t.Engine.Memory.Limit.Load()):
+	case g.bytes > handover.MaxGroupBytes(t.Engine.Memory.Limit.Load(), t.Engine.Memory.Used.Load()):
 		g.obstacle = handover.Busy
 		largest := g.clients[slices.Index(g.shares, slices.Max(g.shares))]
 		for _, x := range largest.exchanges() {
