@@ -40,8 +40,9 @@ func TestChangesOfOtherSoftwareAreRepairedAndReported(t *testing.T) {
 		change func()
 		event  string
 	}{
-		{func() { s.ip(a.ns, "route flush table local proto 76") }, "that of 192.0.2.10"},
 		{func() { s.ip(a.ns, "route delete local 2001:db8::10 table local") }, "that of 2001:db8::10"},
+		// ip flushes until it finds no route, so it can cause a second repair, whose event would hide another missing route.
+		{func() { s.ip(a.ns, "route flush table local proto 76") }, "that of 192.0.2.10"},
 		{func() { s.check(a.ns.Sysctl("net.ipv4.conf.all.arp_ignore", "0")) }, "set the sysctl to 1"},
 		{func() { s.ip(a.ns, "address delete ff02::1:ff00:10/128 dev eth0") }, "multicast groups"},
 		{detach("link_xdp_eth0"), "XDP program"},

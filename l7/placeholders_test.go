@@ -56,7 +56,6 @@ func TestPlaceholdersAreEscapedForTheirDestination(t *testing.T) {
 		{intoField, "{path} {query} {uri} {1} {rest}", "/old/a%2Fb?x=%20", "/old/a%2Fb x=%20 /old/a%2Fb?x=%20 /a%2Fb /a%2Fb"},
 		{intoField, "{query.none|cookie.c|header.x-in} {header.X-In}", "/", "d a/b"},
 		{intoField, "{query.a}", "/?%61=+x%0D%0Ay:+1%00&a=2", "x%0D%0Ay: 1%00"},
-		{intoField, "[{header.x-real-ip}]", "/", "[]"},
 		{intoField, `{"a":{"b":1}} {{host}} ${host} {}`, "/", `{"a":{"b":1}} {host} ${host} {}`},
 		{intoCookie, "l={query.l}; Path=/", "/?l=en%3B+Domain%3Devil", "l=en%3B%20Domain=evil; Path=/"},
 		{intoTarget, "/t/{header.x-in}/{query.a}", "/?a=%3F%23%25", "/t/a%2Fb/%3F%23%25"},

@@ -33,7 +33,7 @@ import (
 )
 
 // patience bounds the waiting times of a script. No step needs that long.
-const patience = 30 * time.Second
+const patience = 2 * time.Minute // on a busy host, the verifier alone can take 30 s
 
 // TestRealDaemon runs transcripts against an lbd with workers and backends, all
 // on loopback.

@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/cirque-lb/lb/config"
+	"github.com/cirque-lb/lb/internal/testing/testenv"
 	"github.com/cirque-lb/lb/l7"
 	"github.com/cirque-lb/lb/l7/filter"
 )
@@ -57,7 +58,6 @@ func sendAndReceive(t testing.TB, c net.Conn, request, in []byte, size int) {
 func warmClient(t testing.TB, o labOptions, document func(addr string) string, request, response string) (once func()) {
 	l := startLab(t, o, document(plainOrigin(t, response)))
 	c := l.dial()
-	c.SetDeadline(time.Now().Add(10 * patience)) // for all requests
 	c.send(request)
 	head := c.head()
 	if field(head, "content-length") != "1024" {
@@ -65,6 +65,7 @@ func warmClient(t testing.TB, o labOptions, document func(addr string) string, r
 	}
 	size := len(head) + strings.Count(head, "\n") + 4 + 1024 // all responses have the same length
 	c.body(1024)
+	c.SetDeadline(time.Now().Add(10 * patience)) // for all requests
 	in, out := make([]byte, 16<<10), []byte(request)
 	for range 100 {
 		sendAndReceive(t, c.Conn, out, in, size)
@@ -87,7 +88,7 @@ func allocationsPerRun(runs uint64, f func()) uint64 {
 
 func TestAPlainRequestAllocatesNothing(t *testing.T) {
 	once := warmClient(t, labOptions{}, func(a string) string { return pool(a) }, browserRequest, kilobyte)
-	if n := allocationsPerRun(2000, once); n != 0 {
+	if n := allocationsPerRun(testenv.Amount[uint64](2000, 300), once); n != 0 {
 		t.Errorf("%v allocations per request, want 0", n)
 	}
 }

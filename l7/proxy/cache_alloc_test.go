@@ -5,6 +5,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/cirque-lb/lb/internal/testing/testenv"
 	"github.com/cirque-lb/lb/l7"
 )
 
@@ -29,13 +30,13 @@ func cacheClient(t testing.TB, cacheControl string) (once func()) {
 }
 
 func TestAHitAllocatesNothing(t *testing.T) {
-	if n := allocationsPerRun(2000, cacheClient(t, "max-age=600000")); n != 0 {
+	if n := allocationsPerRun(testenv.Amount[uint64](2000, 300), cacheClient(t, "max-age=600000")); n != 0 {
 		t.Errorf("%v allocations per request, want 0", n)
 	}
 }
 
 func TestARequestThatPassesTheCacheAllocatesNothing(t *testing.T) {
-	if n := allocationsPerRun(2000, cacheClient(t, "no-store")); n != 0 {
+	if n := allocationsPerRun(testenv.Amount[uint64](2000, 300), cacheClient(t, "no-store")); n != 0 {
 		t.Errorf("%v allocations per request, want 0", n)
 	}
 }
