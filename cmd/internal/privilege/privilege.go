@@ -24,9 +24,12 @@ import (
 // helpTimeout bounds the time in which a program lists its flags.
 const helpTimeout = 10 * time.Second
 
-// Start starts a command without ambient capabilities and without a way to gain privileges. It adds
-// the flag of UserFlag, unless as is nil; for that it needs cmd.SysProcAttr, and the file that the
-// command executes. prepare, if set, runs on the thread from which the process inherits.
+// Start starts a command without ambient capabilities and without a way to gain privileges. prepare,
+// if set, runs on the thread from which the process inherits.
+//
+// Unless as is nil, the process gets that user, and cmd.SysProcAttr must be set. program is the file
+// that the command executes, if it may run as root until it calls Drop; see OpenProgram. With nil,
+// the user changes before execve(2).
 func Start(cmd *exec.Cmd, program *os.File, as *User, prepare func()) error {
 	if as != nil {
 		switch has, err := hasUserFlag(cmd, program); {
@@ -34,7 +37,7 @@ func Start(cmd *exec.Cmd, program *os.File, as *User, prepare func()) error {
 			return err
 		case has:
 			cmd.Args = append(cmd.Args, "--user", as.String())
-		default: // an earlier version, as in a downgrade
+		default: // an untrusted program, or an earlier version as in a downgrade
 			cmd.SysProcAttr.Credential = &syscall.Credential{Uid: as.UID, Gid: as.GID}
 		}
 	}
@@ -52,6 +55,9 @@ func Start(cmd *exec.Cmd, program *os.File, as *User, prepare func()) error {
 
 // hasUserFlag reports whether the help of a command lists the flag of UserFlag.
 func hasUserFlag(cmd *exec.Cmd, program *os.File) (bool, error) {
+	if program == nil {
+		return false, nil
+	}
 	own, errOwn := os.Stat("/proc/self/exe")
 	if other, err := program.Stat(); err == nil && errOwn == nil && os.SameFile(own, other) {
 		return true, nil

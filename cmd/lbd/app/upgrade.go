@@ -16,6 +16,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/cirque-lb/lb"
+	"github.com/cirque-lb/lb/cmd/internal/privilege"
 	"github.com/cirque-lb/lb/cmd/lbd/internal/control"
 	"github.com/cirque-lb/lb/cmd/lbd/internal/node"
 	"github.com/cirque-lb/lb/internal/api"
@@ -121,7 +122,7 @@ func firstLines(text string) string {
 // upgrade checks the program, replaces the workers, and lets serve replace the supervisor.
 func (d *daemon) upgrade(ctx context.Context, binary string, a api.ChangeOptions) error {
 	path := cmp.Or(binary, d.binary)
-	program, err := openProgram(path)
+	program, err := privilege.OpenProgram(path)
 	if err == nil {
 		err = d.preflight(ctx, program)
 	}

@@ -74,7 +74,9 @@ func digestOf(path string) string {
 // start starts lbd-store, without privileges if lbd can drop them. Like a worker, it has a session
 // of its own and outlives lbd. It gets descriptors, because its user cannot enter data_dir.
 func (l launch) start() (*process, error) {
-	files, err := l.open()
+	// The store starts as root only if no other user can replace it: it may be anywhere in PATH.
+	trusted, _ := privilege.OpenProgram(l.program)
+	files, err := l.open(trusted)
 	defer func() {
 		for _, f := range files {
 			f.Close()
@@ -93,21 +95,26 @@ func (l launch) start() (*process, error) {
 		Env: []string{}, Dir: "/", Stderr: files[0], ExtraFiles: files[1:],
 		SysProcAttr: &syscall.SysProcAttr{Setsid: true, PidFD: &pidfd},
 	}
-	if err := privilege.Start(cmd, files[1], as, nil); err != nil {
+	if err := privilege.Start(cmd, trusted, as, nil); err != nil {
 		return nil, fmt.Errorf("start %s: %w", l.program, err)
 	}
 	_ = cmd.Process.Release() // watch waits for it
 	return watch(pidfd, l.tag), nil
 }
 
-// open returns the standard error of the process, and then its descriptors from 3 on.
-func (l launch) open() (files []*os.File, err error) {
+// open returns the standard error of the process, and then its descriptors from 3 on. It opens
+// the program if that is nil.
+func (l launch) open(program *os.File) (files []*os.File, err error) {
 	keep := func(f *os.File, failed error) {
 		files, err = append(files, f), errors.Join(err, failed)
 	}
 	_ = os.Rename(logPath(l.runDir), logPath(l.runDir)+".1") // the first process has no predecessor
 	keep(os.OpenFile(logPath(l.runDir), os.O_WRONLY|os.O_CREATE|os.O_APPEND, 0o600))
-	keep(os.Open(l.program))
+	if program != nil {
+		keep(program, nil)
+	} else {
+		keep(os.Open(l.program))
+	}
 	keep(os.Open(l.dataDir))
 	keep(memoryFile(l.credentials.own))
 	keep(memoryFile(l.credentials.trusted))

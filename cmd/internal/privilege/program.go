@@ -1,4 +1,4 @@
-package app
+package privilege
 
 import (
 	"errors"
@@ -15,15 +15,15 @@ import (
 // lbd-admin can start an upgrade. Therefore only root and the user of lbd may be able to
 // change the program: the file, and each directory and symbolic link of its path, because
 // the owner of a directory can replace its files. The preflight, the workers and the next
-// supervisor execute the descriptor that was checked.
+// supervisor execute the descriptor that was checked. So does an lbd-store that starts as root.
 
 // maxLinks bounds the symbolic links in a path, as the kernel does.
 const maxLinks = 40
 
-// openProgram opens the program at an absolute path if other users cannot change it.
+// OpenProgram opens the program at an absolute path if other users cannot change it.
 // Otherwise, the error names the first unsafe file or directory, and the command that
 // corrects it.
-func openProgram(path string) (*os.File, error) {
+func OpenProgram(path string) (*os.File, error) {
 	if !filepath.IsAbs(path) {
 		return nil, fmt.Errorf("%s is not an absolute path", path)
 	}

@@ -1,4 +1,4 @@
-package app
+package privilege
 
 import (
 	"io"
@@ -75,7 +75,7 @@ func TestOnlyProgramsThatOthersCannotChangeAreExecuted(t *testing.T) {
 			if err := c.change(at); err != nil {
 				t.Fatal(err)
 			}
-			f, err := openProgram(dir + "/" + c.path)
+			f, err := OpenProgram(dir + "/" + c.path)
 			if c.says == "" {
 				if err != nil {
 					t.Fatalf("refused: %v", err)
