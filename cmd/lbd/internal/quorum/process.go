@@ -85,9 +85,9 @@ func (l launch) start() (*process, error) {
 	if err != nil {
 		return nil, err
 	}
-	as := account()
-	if as != nil && chownAll(l.dataDir, int(as.UID), int(as.GID)) != nil {
-		as = nil // as in some containers, root cannot change owners
+	as, err := l.assignData()
+	if err != nil {
+		return nil, err
 	}
 	pidfd := -1
 	cmd := &exec.Cmd{
@@ -100,6 +100,19 @@ func (l launch) start() (*process, error) {
 	}
 	_ = cmd.Process.Release() // watch waits for it
 	return watch(pidfd, l.tag), nil
+}
+
+// assignData gives the data to the user of the process, and returns that user; nil: that of lbd.
+// Only the directory itself decides between the two, because an earlier store controlled its content.
+func (l launch) assignData() (*privilege.User, error) {
+	as := account()
+	if as == nil || errors.Is(os.Chown(l.dataDir, int(as.UID), int(as.GID)), unix.EPERM) { // as in some containers
+		return nil, nil
+	}
+	if err := chownAll(l.dataDir, int(as.UID), int(as.GID)); err != nil {
+		return nil, fmt.Errorf("change the owner of the files in %s to %v: %w", l.dataDir, as, err)
+	}
+	return as, nil
 }
 
 // open returns the standard error of the process, and then its descriptors from 3 on. It opens

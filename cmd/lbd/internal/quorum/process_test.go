@@ -49,3 +49,13 @@ func TestAStoreThatAnotherUserCanReplaceNeverRunsAsRoot(t *testing.T) {
 		})
 	}
 }
+
+func TestAStoreCannotBecomeRootByItsFiles(t *testing.T) {
+	l, run := scriptLaunch(t)
+	if err := os.Mkdir(filepath.Join(l.dataDir, "\xff"), 0o700); err != nil { // package fs accepts only UTF-8
+		t.Fatal(err)
+	}
+	if uids, err := run(); err == nil || uids != "" {
+		t.Errorf("it ran as %q: %v", uids, err)
+	}
+}
