@@ -1,5 +1,5 @@
 // Command waf is an lbd with a web application firewall: Coraza checks each request against the OWASP Core Rule Set.
-// Build it with -tags no_fs_access, so that Coraza writes no uploads to temporary files.
+// Build it with -tags no_fs_access: Coraza otherwise needs a temporary directory, which workers lack.
 package main // filters: [ waf: { max_body: 1MiB, rules: "SecRuleRemoveById 920350" } ]
 
 import (
