@@ -49,8 +49,32 @@ func Start(cmd *exec.Cmd, program *os.File, as *User, prepare func()) error {
 			return fmt.Errorf("prctl(PR_SET_NO_NEW_PRIVS): %w", err)
 		}
 		_ = unix.Prctl(unix.PR_CAP_AMBIENT, unix.PR_CAP_AMBIENT_CLEAR_ALL, 0, 0, 0) // fails only if the kernel has none
+		if os.Geteuid() != 0 {
+			if err := clearCapabilities(); err != nil {
+				return err
+			}
+		}
 		return cmd.Start()
 	})
+}
+
+// hasCapabilities reports whether the permitted set of this thread has any.
+func hasCapabilities() (bool, error) {
+	var sets [2]unix.CapUserData
+	if err := unix.Capget(&unix.CapUserHeader{Version: unix.LINUX_CAPABILITY_VERSION_3}, &sets[0]); err != nil {
+		return false, fmt.Errorf("capget: %w", err)
+	}
+	return sets[0].Permitted|sets[1].Permitted != 0, nil
+}
+
+// clearCapabilities empties the sets of this thread. Even with no_new_privs, a child gets those
+// capabilities of its file (setcap) that its parent has.
+func clearCapabilities() error {
+	if has, err := hasCapabilities(); !has { // a unit without capabilities may deny capset
+		return err
+	}
+	var none [2]unix.CapUserData
+	return os.NewSyscallError("capset", unix.Capset(&unix.CapUserHeader{Version: unix.LINUX_CAPABILITY_VERSION_3}, &none[0]))
 }
 
 // hasUserFlag reports whether the help of a command lists the flag of UserFlag.
@@ -97,14 +121,11 @@ func become(u User) error {
 	if err := errors.Join(syscall.Setgroups(nil), syscall.Setgid(int(u.GID)), syscall.Setuid(int(u.UID))); err != nil {
 		return err
 	}
-	var sets [2]unix.CapUserData
-	if err := unix.Capget(&unix.CapUserHeader{Version: unix.LINUX_CAPABILITY_VERSION_3}, &sets[0]); err != nil {
-		return fmt.Errorf("capget: %w", err)
-	}
-	if u.UID != 0 && sets[0].Permitted|sets[1].Permitted != 0 {
+	has, err := hasCapabilities()
+	if u.UID != 0 && has {
 		return errors.New("the process keeps its capabilities: start lbd without the secure bit no-setuid-fixup")
 	}
-	return nil
+	return err
 }
 
 // CanBecome reports whether a child process could change to a user. In some containers, root lacks

@@ -1,6 +1,7 @@
 package privilege
 
 import (
+	"encoding/binary"
 	"flag"
 	"fmt"
 	"os"
@@ -11,10 +12,18 @@ import (
 	"testing"
 
 	"golang.org/x/sys/unix"
+
+	"github.com/cirque-lb/lb/internal/testing/testenv"
 )
 
 // As a child, the test binary prints its state before and after Drop.
 func TestMain(m *testing.M) {
+	if len(os.Args) > 1 && os.Args[1] == "capabilities" {
+		if err := printCapabilities(os.Args[2:]); err != nil {
+			fmt.Print(err)
+		}
+		return
+	}
 	if len(os.Args) < 2 || os.Args[1] != "child" {
 		os.Exit(m.Run())
 	}
@@ -70,5 +79,44 @@ func TestAProcessNeverHasItsUserWhileItIsDumpable(t *testing.T) {
 func TestOnlyRootCanBecomeAnotherUser(t *testing.T) {
 	if got := CanBecome(User{65001, 65002}); got != (os.Geteuid() == 0) {
 		t.Errorf("as uid %d: %v", os.Geteuid(), got)
+	}
+}
+
+// printCapabilities prints the permitted set of this process, and that of the child which args describe.
+func printCapabilities(args []string) error {
+	var sets [2]unix.CapUserData
+	err := unix.Capget(&unix.CapUserHeader{Version: unix.LINUX_CAPABILITY_VERSION_3}, &sets[0])
+	fmt.Printf("%#x ", sets[0].Permitted)
+	if err != nil || len(args) == 0 {
+		return err
+	}
+	cmd := exec.Command(os.Args[0], args...)
+	cmd.Stdout = os.Stdout
+	if err := Start(cmd, nil, nil, nil); err != nil {
+		return err
+	}
+	return cmd.Wait()
+}
+
+func TestAProcessLacksTheCapabilitiesOfItsFile(t *testing.T) {
+	if os.Geteuid() != 0 {
+		t.Skip("needs root")
+	}
+	t.Parallel()
+	program := filepath.Join(testenv.Install(t), "program")
+	testenv.CopyProgram(t, "/proc/self/exe", program)
+	const revision2, effective = 0x02000000, 1 // struct vfs_cap_data, as from setcap cap_net_bind_service=+ep
+	data, _ := binary.Append(nil, binary.LittleEndian, [5]uint32{revision2 | effective, 1 << unix.CAP_NET_BIND_SERVICE})
+	if err := unix.Setxattr(program, "security.capability", data, 0); err != nil {
+		t.Skip("needs file capabilities:", err)
+	}
+	cmd := exec.Command(program, "capabilities", "capabilities")
+	cmd.SysProcAttr = &syscall.SysProcAttr{Credential: &syscall.Credential{Uid: 65001, Gid: 65001}}
+	switch out, err := cmd.Output(); string(out) {
+	case "0x400 0x0 ":
+	case "0x0 0x0 ":
+		t.Skip("needs file capabilities, which nosuid and no_new_privs disable")
+	default:
+		t.Errorf("the parent and the child have %q: %v", out, err)
 	}
 }
