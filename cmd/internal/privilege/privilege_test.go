@@ -104,7 +104,9 @@ func TestAProcessLacksTheCapabilitiesOfItsFile(t *testing.T) {
 	}
 	t.Parallel()
 	program := filepath.Join(testenv.Install(t), "program")
-	testenv.CopyProgram(t, "/proc/self/exe", program)
+	if err := testenv.CopyProgram("/proc/self/exe", program); err != nil {
+		t.Fatal(err)
+	}
 	const revision2, effective = 0x02000000, 1 // struct vfs_cap_data, as from setcap cap_net_bind_service=+ep
 	data, _ := binary.Append(nil, binary.LittleEndian, [5]uint32{revision2 | effective, 1 << unix.CAP_NET_BIND_SERVICE})
 	if err := unix.Setxattr(program, "security.capability", data, 0); err != nil {

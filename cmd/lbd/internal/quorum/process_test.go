@@ -25,7 +25,9 @@ func scriptLaunch(t *testing.T) (launch, func() (uids string, err error)) {
 	if err := errors.Join(os.WriteFile(script, []byte(text), 0o600), os.WriteFile(uids, nil, 0), os.Chmod(uids, 0o666)); err != nil {
 		t.Fatal(err)
 	}
-	testenv.CopyProgram(t, script, l.program)
+	if err := testenv.CopyProgram(script, l.program); err != nil {
+		t.Fatal(err)
+	}
 	return l, func() (string, error) {
 		p, err := l.start()
 		if err == nil {
