@@ -51,7 +51,7 @@ func ExampleAddBackend_changes() {
 		fmt.Println(err)
 		return
 	}
-	for _, change := range diff.Between(old, new) {
+	for _, change := range diff.Changes(old, new) {
 		fmt.Println(change)
 	}
 	// Output:
@@ -60,7 +60,7 @@ func ExampleAddBackend_changes() {
 
 func init() {
 	config.Diff = func(old, new *config.Config) (all []fmt.Stringer) {
-		for _, c := range diff.Between(old, new) {
+		for _, c := range diff.Changes(old, new) {
 			all = append(all, c)
 		}
 		return all

@@ -199,7 +199,7 @@ func checkCRL(contents [][]byte) (at int, code, message string) {
 	if err := wholePEM(contents[0]); err != nil && bytes.Contains(contents[0], []byte("-----BEGIN ")) {
 		return 0, CodeFileContent, fmt.Sprintf("holds no whole revocation list: %v", err)
 	}
-	if _, err := crl.Parse(contents[0], contents[1]); err != nil {
+	if _, err := crl.ParseCRLs(contents[0], contents[1]); err != nil {
 		return 0, CodeFileContent, err.Error()
 	}
 	return 0, "", ""

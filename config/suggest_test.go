@@ -140,7 +140,7 @@ func TestEverySuggestionHasItsPlace(t *testing.T) {
 		t.Fatal(err)
 	}
 	check := checker{root: schema}
-	for _, s := range hint.Values {
+	for _, s := range hint.ValueHints {
 		if _, err := regexp.Compile(s.Text); err != nil {
 			t.Errorf("%s: %v", s.At, err)
 		}
@@ -148,7 +148,7 @@ func TestEverySuggestionHasItsPlace(t *testing.T) {
 			t.Errorf("there is no place %s", s.At)
 		}
 	}
-	for key := range hint.Keys {
+	for key := range hint.KeyHints {
 		place, last := "", key
 		if at := strings.LastIndexByte(key, '.'); at >= 0 {
 			place, last = key[:at], key[at+1:]

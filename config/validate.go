@@ -368,7 +368,7 @@ func (v *validator) backend(p *Pool, b *Backend) {
 		return
 	}
 	a, err := netip.ParseAddrPort(b.Address)
-	switch named := err != nil && dnsname.HasPort(b.Address); {
+	switch named := err != nil && dnsname.NameHasPort(b.Address); {
 	case named && p.Name == "":
 		v.errorf(&b.Address, CodeAddress, "write its address, or list the name under backends of the pool",
 			"backend %q has a host name, which a source cannot list", b.Address)
@@ -376,7 +376,7 @@ func (v *validator) backend(p *Pool, b *Backend) {
 		b.Address = canonicalAddress(b.Address)
 		p.Names = append(p.Names, b.Address)
 	case err != nil:
-		v.errorf(&b.Address, CodeAddress, suggest("pools.*.backends.*", b.Address, dnsname.Hint(b.Address)),
+		v.errorf(&b.Address, CodeAddress, suggest("pools.*.backends.*", b.Address, dnsname.DNSNameHint(b.Address)),
 			"backend %q is not an address or host name with a port", b.Address)
 	case a.Port() == 0 || a.Addr().IsUnspecified() || a.Addr().IsMulticast():
 		v.errorf(&b.Address, CodeAddress, "", "backend %q is no address to connect to", b.Address)
@@ -392,7 +392,7 @@ func (v *validator) backend(p *Pool, b *Backend) {
 func canonicalAddress(s string) string {
 	a, err := netip.ParseAddrPort(s)
 	switch {
-	case err != nil && dnsname.HasPort(s):
+	case err != nil && dnsname.NameHasPort(s):
 		return strings.ToLower(s)
 	case err != nil:
 		return s

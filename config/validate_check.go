@@ -18,8 +18,8 @@ func (c Check) For(b *Backend) Check {
 
 // Bytes returns the data that a valid step sends and expects.
 func (s CheckStep) Bytes() (send, receive []byte) {
-	send, _ = scalar.Hex(s.SendHex)
-	receive, _ = scalar.Hex(s.ReceiveHex)
+	send, _ = scalar.ParseHex(s.SendHex)
+	receive, _ = scalar.ParseHex(s.ReceiveHex)
 	return append(send, s.Send...), append(receive, s.Receive...)
 }
 
@@ -126,7 +126,7 @@ func (v *validator) checkSteps(c *Check) {
 			v.errorf(s, CodeCheckKind, "", "a step needs one of send and send_hex, one of receive and receive_hex, or both")
 		}
 		for _, digits := range []*string{&s.SendHex, &s.ReceiveHex} {
-			if _, ok := scalar.Hex(*digits); !ok && v.has(digits) {
+			if _, ok := scalar.ParseHex(*digits); !ok && v.has(digits) {
 				v.errorf(digits, CodeText, `such as "0a 00 ff"`, "these are not pairs of hexadecimal digits")
 			}
 		}

@@ -88,7 +88,7 @@ func (v *validator) values(m *map[string]Values, what string, check func(at Node
 			v.errorNode(at, CodeMatch, "write the whole name", "%s %q: a * is no wildcard in a name", what, name)
 		}
 		for _, value := range (*m)[name] {
-			if problem, hint := oneof.Problem(value); problem != "" {
+			if problem, hint := oneof.ValueProblem(value); problem != "" {
 				v.errorNode(v.places[m].Key(name), CodeMatch, hint, "%s %q: %s %s", what, name, quote(value), problem)
 			} else if !strings.HasPrefix(value, "~") && placeholder.IsIn(value) {
 				v.errorNode(v.places[m].Key(name), CodeMatch, "write the values in a list", "%s %q: a placeholder is plain text here", what, name)
@@ -104,12 +104,12 @@ func (l *Values) decodeNode(d *decoder, n ast.Node) {
 			d.errorf(n, CodeEmpty, "write false for a name that must be absent", "this list has no value")
 		}
 	} else if b.Value {
-		*l = Values{oneof.Any}
+		*l = Values{oneof.AnyValue}
 	}
 }
 
 // MarshalText writes the values as a document does.
-func (l Values) MarshalText() ([]byte, error) { return []byte(oneof.Text(l)), nil }
+func (l Values) MarshalText() ([]byte, error) { return []byte(oneof.ValuesText(l)), nil }
 
 // MarshalText writes the network or the name of the file.
 func (n Network) MarshalText() ([]byte, error) {
@@ -165,7 +165,7 @@ func (v *validator) matchQuery(at Node, name string, exact []string) {
 	if strings.HasPrefix(name, "?") {
 		v.errorNode(at, CodeMatch, "write "+name[1:], "query parameter %q: the ? is no part of the name", name)
 	}
-	if escaped := paths.Escape.FindString(name + " " + strings.Join(exact, " ")); escaped != "" {
+	if escaped := paths.EscapedPath.FindString(name + " " + strings.Join(exact, " ")); escaped != "" {
 		v.errorNode(at, CodeMatch, "write the character itself", "query parameter %q: queries are compared without escapes such as %s", name, escaped)
 	}
 }
@@ -216,8 +216,8 @@ func (v *validator) host(host *string) {
 			return
 		}
 	}
-	if !hosts.IsName(name) {
-		v.errorf(host, CodeMatch, suggest("routes.*.match.host.*", *host, hosts.Hint(name)), "%q is not a host to match", *host)
+	if !hosts.IsHostPattern(name) {
+		v.errorf(host, CodeMatch, suggest("routes.*.match.host.*", *host, hosts.HostPatternHint(name)), "%q is not a host to match", *host)
 		return
 	}
 	if wildcard {
@@ -265,4 +265,4 @@ func PathPatternProblem(pattern string) (problem, hint string) { return paths.Pa
 
 // PathProblem says why a prefix or exact path of a configuration matches no request,
 // and what to write instead; "" when it may match some.
-func PathProblem(path string) (problem, hint string) { return paths.Problem(path) }
+func PathProblem(path string) (problem, hint string) { return paths.ProblemOfPath(path) }

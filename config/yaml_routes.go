@@ -21,7 +21,7 @@ type routeList struct {
 	file    string
 	key     *ast.MappingValueNode // in the document without the list
 	text    string
-	entries []yamltext.Entry
+	entries []yamltext.ListEntry
 	last    bool // the document ends with it
 }
 

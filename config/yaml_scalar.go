@@ -26,20 +26,20 @@ var (
 	unmarshaler  = reflect.TypeFor[encoding.TextUnmarshaler]()
 
 	readers = map[reflect.Type]reader{
-		durationType:                      readerOf(CodeDuration, scalar.Duration),
-		reflect.TypeFor[Bytes]():          readerOf(CodeSize, scalar.Size),
-		reflect.TypeFor[Share]():          readerOf(CodeShare, scalar.Share),
-		reflect.TypeFor[netip.Addr]():     readerOf(CodeAddress, scalar.Addr),
-		reflect.TypeFor[netip.AddrPort](): readerOf(CodeAddress, scalar.AddrPort),
-		reflect.TypeFor[netip.Prefix]():   readerOf(CodeNetwork, scalar.Prefix),
+		durationType:                      readerOf(CodeDuration, scalar.ParseDuration),
+		reflect.TypeFor[Bytes]():          readerOf(CodeSize, scalar.ParseSize),
+		reflect.TypeFor[Share]():          readerOf(CodeShare, scalar.ParseShare),
+		reflect.TypeFor[netip.Addr]():     readerOf(CodeAddress, scalar.ParseAddr),
+		reflect.TypeFor[netip.AddrPort](): readerOf(CodeAddress, scalar.ParseAddrPort),
+		reflect.TypeFor[netip.Prefix]():   readerOf(CodeNetwork, scalar.ParsePrefix),
 	}
-	readBool, readFloat = readerOf(CodeType, scalar.Bool), readerOf(CodeType, scalar.Float)
+	readBool, readFloat = readerOf(CodeType, scalar.ParseBool), readerOf(CodeType, scalar.ParseFloat)
 
 	addressHint, plainPrefix = scalar.AddressHint, scalar.PlainPrefix
 )
 
 // readerOf returns a reader whose errors have the code, unless the value is out of range.
-func readerOf[T any](code string, parse func(string) (T, *scalar.Problem)) reader {
+func readerOf[T any](code string, parse func(string) (T, *scalar.ScalarProblem)) reader {
 	return func(text string, v reflect.Value) *valueError {
 		value, problem := parse(text)
 		switch {
@@ -164,7 +164,7 @@ func compareValues(a, b reflect.Value) int {
 
 // UnmarshalText reads "200-299" or "200".
 func (r *StatusRange) UnmarshalText(text []byte) (err error) {
-	r.From, r.To, err = scalar.StatusRange(string(text))
+	r.From, r.To, err = scalar.ParseStatusRange(string(text))
 	return err
 }
 

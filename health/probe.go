@@ -141,7 +141,7 @@ func (t Target) dialer(network string) *net.Dialer {
 		d.LocalAddr = net.TCPAddrFromAddrPort(netip.AddrPortFrom(t.Bind, 0))
 	}
 	if t.Check.TCP && len(t.steps()) == 0 && !t.usesTLS() && !t.Proxy {
-		d.Control = halfopen.Control
+		d.Control = halfopen.HalfOpen
 	}
 	return d
 }

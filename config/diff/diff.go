@@ -19,22 +19,22 @@ import (
 	"github.com/cirque-lb/lb/config"
 )
 
-// Kind is the kind of a change.
-type Kind string
+// ChangeKind is the kind of a change.
+type ChangeKind string
 
 // The kinds of changes.
 const (
-	Added   Kind = "added"
-	Removed Kind = "removed"
-	Changed Kind = "changed"
+	Added   ChangeKind = "added"
+	Removed ChangeKind = "removed"
+	Changed ChangeKind = "changed"
 )
 
 // Change is one difference between two configurations.
 type Change struct {
-	Kind Kind   `json:"kind"`
-	Path string `json:"path"` // pools.app.backends.127.0.0.1:9001.weight; routes.2.pool counts from 1
-	Old  string `json:"old,omitempty"`
-	New  string `json:"new,omitempty"`
+	Kind ChangeKind `json:"kind"`
+	Path string     `json:"path"` // pools.app.backends.127.0.0.1:9001.weight; routes.2.pool counts from 1
+	Old  string     `json:"old,omitempty"`
+	New  string     `json:"new,omitempty"`
 	// Backend is set when the change adds, removes or changes a backend.
 	Backend *lb.BackendID `json:"backend,omitempty"`
 }
@@ -49,10 +49,10 @@ func (c Change) String() string {
 	return fmt.Sprintf("%s %s", c.Kind, c.Path)
 }
 
-// Between lists the changes from old to new, with defaults, in the order of the fields. It
+// Changes lists the changes from old to new, with defaults, in the order of the fields. It
 // identifies objects by name, backends by address, and routes by content. A nil Config is an
 // empty one.
-func Between(old, new *config.Config) []Change {
+func Changes(old, new *config.Config) []Change {
 	d := differ{}
 	if old == nil {
 		old = &config.Config{}
@@ -74,7 +74,7 @@ type differ struct {
 // secretPath matches the places of API keys and passwords, which must not reach the logs of deployments.
 var secretPath = regexp.MustCompile(`^trace\.headers\.|^pools\..*\.check\.(headers\.|(send|steps|\w+\.password)$)`)
 
-func (d *differ) add(kind Kind, path, old, new string) {
+func (d *differ) add(kind ChangeKind, path, old, new string) {
 	if secretPath.MatchString(path) {
 		old, new = hidden(old), hidden(new)
 	}
@@ -177,7 +177,7 @@ func (d *differ) pointers(path string, old, new reflect.Value) {
 }
 
 // whole reports an object that is added or removed, and each of its backends.
-func (d *differ) whole(kind Kind, path string, v reflect.Value) {
+func (d *differ) whole(kind ChangeKind, path string, v reflect.Value) {
 	text, _ := scalarString(v)
 	if kind == Added {
 		d.add(kind, path, "", text)

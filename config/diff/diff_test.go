@@ -56,7 +56,7 @@ pools:
 				t.Fatal(err)
 			}
 			var got []string
-			for _, change := range Between(old, new) {
+			for _, change := range Changes(old, new) {
 				line := change.String()
 				if change.Backend != nil {
 					line += " (" + change.Backend.String() + ")"
@@ -74,7 +74,7 @@ func TestDiffHidesTheKeysOfACollector(t *testing.T) {
 	old := &config.Config{Trace: &config.TraceSettings{Headers: map[string]string{"a": "secret1", "b": "secret2"}}}
 	new := &config.Config{Trace: &config.TraceSettings{Headers: map[string]string{"a": "secret3", "c": "secret4"}}}
 	want := "[changed trace.headers.a: (hidden) -> (hidden) removed trace.headers.b: (hidden) added trace.headers.c: (hidden)]"
-	if got := fmt.Sprint(Between(old, new)); got != want {
+	if got := fmt.Sprint(Changes(old, new)); got != want {
 		t.Errorf("got %s", got)
 	}
 }

@@ -11,24 +11,24 @@ import (
 	"github.com/cirque-lb/lb/config"
 )
 
-// Full returns the conditions with all their values.
-func Full(m config.Match) string {
-	return render(m, func(name, value string) string { return name + "=" + value })
+// MatchText returns the conditions with all their values.
+func MatchText(m config.Match) string {
+	return renderMatch(m, func(name, value string) string { return name + "=" + value })
 }
 
-// Public omits the values of headers, query parameters and cookies, which can be secrets.
-func Public(m config.Match) string {
-	return render(m, func(name, _ string) string { return name })
+// PublicMatchText omits the values of headers, query parameters and cookies, which can be secrets.
+func PublicMatchText(m config.Match) string {
+	return renderMatch(m, func(name, _ string) string { return name })
 }
 
 // maxLabel bounds a label, in bytes.
 const maxLabel = 120
 
-// Label names a route in metrics. It does not depend on the place of the route in the configuration. If Public omits
+// MatchLabel names a route in metrics. It does not depend on the place of the route in the configuration. If Public omits
 // values, the pool tells routes apart. A long label ends in a checksum of the whole text.
-func Label(r *config.Route) string {
+func MatchLabel(r *config.Route) string {
 	omits := false
-	text := render(r.Match, func(name, _ string) string { omits = true; return name })
+	text := renderMatch(r.Match, func(name, _ string) string { omits = true; return name })
 	if omits && r.Pool != "" {
 		text += ", to " + r.Pool
 	}
@@ -39,8 +39,8 @@ func Label(r *config.Route) string {
 	return strings.ToValidUTF8(text[:maxLabel-len(end)], "") + end
 }
 
-// render renders a route condition, with pair for headers, query parameters and cookies.
-func render(m config.Match, pair func(name, value string) string) string {
+// renderMatch renders a route condition, with pair for headers, query parameters and cookies.
+func renderMatch(m config.Match, pair func(name, value string) string) string {
 	parts := conditionTexts(&m.Conditions, pair)
 	if len(m.Listener) > 0 {
 		parts = slices.Insert(parts, 0, "listener "+strings.Join(m.Listener, "|"))

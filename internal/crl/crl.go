@@ -9,14 +9,14 @@ import (
 	"slices"
 )
 
-// Set has revoked certificates. It never changes, and nil is an empty one.
-type Set map[certificateID]bool
+// CRLs has revoked certificates. It never changes, and nil is an empty one.
+type CRLs map[certificateID]bool
 
 type certificateID struct{ issuer, serial string }
 
-// Parse reads lists in PEM, or one in DER. Each must be signed by one of the CAs in the PEM text cas. A list applies
+// ParseCRLs reads lists in PEM, or one in DER. Each must be signed by one of the CAs in the PEM text cas. A list applies
 // beyond its nextUpdate, so that a forgotten renewal neither locks out all clients nor admits a revoked one.
-func Parse(text, cas []byte) (Set, error) {
+func ParseCRLs(text, cas []byte) (CRLs, error) {
 	var issuers []*x509.Certificate
 	for _, der := range blocks(cas, "CERTIFICATE") {
 		if ca, err := x509.ParseCertificate(der); err == nil {
@@ -27,7 +27,7 @@ func Parse(text, cas []byte) (Set, error) {
 	if lists == nil {
 		lists = [][]byte{text}
 	}
-	revoked := Set{}
+	revoked := CRLs{}
 	for _, der := range lists {
 		if err := revoked.add(der, issuers); err != nil {
 			return nil, err
@@ -38,7 +38,7 @@ func Parse(text, cas []byte) (Set, error) {
 
 // add uses the older parser, because x509.ParseRevocationList rejects version 1, which `openssl ca -gencrl` writes
 // unless the CA numbers its lists.
-func (s Set) add(der []byte, issuers []*x509.Certificate) error {
+func (s CRLs) add(der []byte, issuers []*x509.Certificate) error {
 	//lint:ignore SA1019 version 1
 	list, err := x509.ParseDERCRL(der)
 	if err != nil {
@@ -65,7 +65,7 @@ func blocks(text []byte, kind string) (all [][]byte) {
 }
 
 // Revokes reports whether s has any certificate of the verified chains of a peer.
-func (s Set) Revokes(chains [][]*x509.Certificate) bool {
+func (s CRLs) Revokes(chains [][]*x509.Certificate) bool {
 	return len(s) > 0 && slices.ContainsFunc(slices.Concat(chains...), func(c *x509.Certificate) bool {
 		return s[certificateID{string(c.RawIssuer), c.SerialNumber.Text(16)}]
 	})

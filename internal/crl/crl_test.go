@@ -18,7 +18,7 @@ func TestAnExpiredListOfVersion1RevokesItsCertificatesOnly(t *testing.T) {
 		t.Fatal(err)
 	}
 	for _, text := range [][]byte{list, blocks(list, "X509 CRL")[0]} {
-		s, err := Parse(text, ca)
+		s, err := ParseCRLs(text, ca)
 		revokes := func(issuer []byte, serial int64) bool {
 			return s.Revokes([][]*x509.Certificate{{{RawIssuer: issuer, SerialNumber: big.NewInt(serial)}}})
 		}
@@ -26,7 +26,7 @@ func TestAnExpiredListOfVersion1RevokesItsCertificatesOnly(t *testing.T) {
 			t.Errorf("got %v, %v", s, err)
 		}
 	}
-	if _, err := Parse(list, certtest.New("clients").PEM()); err == nil {
+	if _, err := ParseCRLs(list, certtest.New("clients").PEM()); err == nil {
 		t.Error("the list is accepted for another CA of the same name")
 	}
 }

@@ -80,7 +80,7 @@ type edits struct {
 // editList holds edits in the order in which they are applied.
 type editList struct {
 	remove   []string
-	patterns glob.List // of further names to remove
+	patterns glob.Globs // of further names to remove
 	replace  []replacer
 	set, add []*placeholder.Template // Use.Field is the name
 	host     *placeholder.Template   // may be nil
@@ -122,8 +122,8 @@ func (c *editList) apply(s *l7.Session, h *l7.Header) error {
 }
 
 // overwritten returns the names of which a backend does not get the client's value.
-func overwritten(e *edits) glob.List {
-	return glob.New(slices.Concat(e.Remove, slices.Collect(maps.Keys(e.Replace)), slices.Collect(maps.Keys(e.Set))))
+func overwritten(e *edits) glob.Globs {
+	return glob.NewGlobs(slices.Concat(e.Remove, slices.Collect(maps.Keys(e.Replace)), slices.Collect(maps.Keys(e.Set))))
 }
 
 // proxyFields returns the fields that are set to the client's address or to facts of its TLS connection. One that also
@@ -169,7 +169,7 @@ func compile(n config.Node, e *edits, into placeholder.Destination) (*editList, 
 	for _, name := range e.Remove {
 		errs = append(errs, checkPattern(n.Key("remove"), name))
 		if strings.Contains(name, "*") {
-			c.patterns = append(c.patterns, glob.New([]string{name})...)
+			c.patterns = append(c.patterns, glob.NewGlobs([]string{name})...)
 		} else {
 			c.remove = append(c.remove, strings.ToLower(name))
 		}

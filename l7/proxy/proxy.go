@@ -57,12 +57,12 @@ type Options struct {
 // and Commit, add listening sockets with Accept, and call Run. Its methods may be called concurrently.
 type Proxy struct {
 	engine  *engine.Engine
-	builder snapshot.Builder
+	builder snapshot.SnapshotBuilder
 	server  *server.Server
 	peers   *peers.Channel
 	limiter *limit.Limiter
 	cache   *cache.Cache
-	filters *background.Runner
+	filters *background.BackgroundRunner
 
 	mu      sync.Mutex          // orders Commit, SetState and Reserve, and guards sharing
 	sharing *state.CacheSharing // of the last state
@@ -78,10 +78,10 @@ func New(o Options) (*Proxy, error) {
 	}
 	channel := peers.New(en)
 	p := &Proxy{
-		engine: en, server: server.New(en), peers: channel, filters: background.New(en),
+		engine: en, server: server.New(en), peers: channel, filters: background.NewBackgroundRunner(en),
 		limiter: limit.New(en, channel), cache: cache.New(en, channel, o.Cache, o.Disks),
 	}
-	p.builder = snapshot.Builder{
+	p.builder = snapshot.SnapshotBuilder{
 		Engine: en, Filters: o.Filters, Stages: []snapshot.StageBuilder{p.limiter.BuildStage, p.cache.BuildStage}, ClusterSecret: channel.KeySecret,
 	}
 	return p, nil
@@ -91,7 +91,7 @@ func New(o Options) (*Proxy, error) {
 // be Options.Threads + 2, so that a loop need not wait for the garbage collector or a TLS handshake.
 func (p *Proxy) Run(ctx context.Context) error {
 	defer p.cache.Close()
-	return p.engine.Run(ctx, p.server.WatchMemory, p.limiter.Run, func(ctx context.Context) { displace.Run(ctx, p.engine) }, p.watchLoops,
+	return p.engine.Run(ctx, p.server.WatchMemory, p.limiter.Run, func(ctx context.Context) { displace.RunPreemption(ctx, p.engine) }, p.watchLoops,
 		p.filters.Run)
 }
 
@@ -100,7 +100,7 @@ func (p *Proxy) watchLoops(ctx context.Context) {
 	for _, t := range p.engine.Threads {
 		loops = append(loops, t.Loop)
 	}
-	watchdog.Run(ctx, loops, p.engine.Log)
+	watchdog.RunWatchdog(ctx, loops, p.engine.Log)
 }
 
 // Prepare builds a configuration for Commit. files has the contents of all files that cfg names, and gen is the number
@@ -174,7 +174,7 @@ func (p *Proxy) HandoverProgress() stats.Handover {
 
 // Stats returns the metrics of the proxy since its start, and the load of each backend.
 func (p *Proxy) Stats() stats.Stats {
-	s := metrics.Collect(p.engine)
+	s := metrics.CollectMetrics(p.engine)
 	p.server.AddStats(&s)
 	s.Samples = append(s.Samples, p.cache.Samples()...)
 	s.Samples = append(s.Samples, p.filters.Samples()...)

@@ -33,7 +33,7 @@ func (l *logLines) Write(p []byte) (int, error) {
 // startLog adds an access log to a running proxy, which closes it.
 func (l *lab) startLog() *logLines {
 	out := &logLines{make(chan map[string]any, 1000)}
-	log := accesslog.New(out, len(l.proxy.server.Threads), noLog)
+	log := accesslog.NewAccessLog(out, len(l.proxy.server.Threads), noLog)
 	var set sync.WaitGroup
 	set.Add(len(l.proxy.server.Threads))
 	l.proxy.engine.Access = log

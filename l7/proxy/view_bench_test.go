@@ -42,7 +42,7 @@ func BenchmarkHealthChange(b *testing.B) {
 		first := s.Pools[0].Members[0].ID()
 		b.Run(balancer, func(b *testing.B) {
 			b.ReportAllocs()
-			old, err := engine.NewView(s, engine.RuntimeState{Inputs: poolview.Inputs{Now: time.Now()}})
+			old, err := engine.NewView(s, engine.RuntimeState{ViewInputs: poolview.ViewInputs{Now: time.Now()}})
 			if err != nil {
 				b.Fatal(err)
 			}
@@ -50,8 +50,8 @@ func BenchmarkHealthChange(b *testing.B) {
 				if health[first] = lb.Down; i%2 == 0 {
 					health[first] = lb.Up
 				}
-				inputs := poolview.Inputs{State: state.State{Health: health}, Now: time.Now()}
-				if old, err = engine.NewView(s, engine.RuntimeState{Inputs: inputs, Old: old}); err != nil {
+				inputs := poolview.ViewInputs{State: state.State{Health: health}, Now: time.Now()}
+				if old, err = engine.NewView(s, engine.RuntimeState{ViewInputs: inputs, Old: old}); err != nil {
 					b.Fatal(err)
 				}
 			}

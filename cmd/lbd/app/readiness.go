@@ -18,7 +18,7 @@ import (
 
 // openReadiness prepares the measurements by which a node of a cluster withdraws.
 func (d *daemon) openReadiness(note func(lb.Event)) (err error) {
-	if d.uplink, err = uplink.Open(); err != nil {
+	if d.uplink, err = uplink.OpenProber(); err != nil {
 		return err
 	}
 	d.readiness = readiness.New(readiness.Options{

@@ -9,15 +9,15 @@ import (
 )
 
 // runTimeline records the rates for the dashboard from the time at which the node serves.
-func (d *daemon) runTimeline(ctx context.Context) *timeline.Recorder {
-	o := timeline.Options{
+func (d *daemon) runTimeline(ctx context.Context) *timeline.Timeline {
+	o := timeline.TimelineOptions{
 		Workers: d.supervisor, Packets: func() []stats.Sample { return nil },
 		File: filepath.Join(d.config.Node.RunDir, "timeline.json"), Now: wallClock, Log: d.log,
 	}
 	if d.datapath != nil {
 		o.Packets = d.datapath.PacketSamples
 	}
-	r := timeline.New(o)
+	r := timeline.NewTimeline(o)
 	d.work.Go(func() {
 		select {
 		case <-d.node.Serving():

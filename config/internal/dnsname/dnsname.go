@@ -8,27 +8,27 @@ import (
 	"strings"
 )
 
-// HasPort reports whether an address is a host name with a port. A last label of digits is a mistyped IP address.
-func HasPort(address string) bool {
+// NameHasPort reports whether an address is a host name with a port. A last label of digits is a mistyped IP address.
+func NameHasPort(address string) bool {
 	host, port, _ := strings.Cut(address, ":")
 	n, err := strconv.ParseUint(port, 10, 16)
-	return err == nil && n > 0 && Valid(host) && !strings.HasSuffix("."+strings.TrimRight(strings.TrimSuffix(host, "."), "0123456789"), ".")
+	return err == nil && n > 0 && IsDNSName(host) && !strings.HasSuffix("."+strings.TrimRight(strings.TrimSuffix(host, "."), "0123456789"), ".")
 }
 
-// Hint returns the advice for a backend that is neither an address nor a host name with a port.
-func Hint(address string) string {
+// DNSNameHint returns the advice for a backend that is neither an address nor a host name with a port.
+func DNSNameHint(address string) string {
 	if a, err := netip.ParseAddr(address); err == nil {
 		return fmt.Sprintf("the port is missing: %q", netip.AddrPortFrom(a, 80))
 	}
-	if HasPort(address + ":80") {
+	if NameHasPort(address + ":80") {
 		return fmt.Sprintf("the port is missing: %q", address+":80")
 	}
 	return `such as "192.0.2.10:80", "[2001:db8::1]:80" or "app.internal:80"`
 }
 
-// Valid reports whether s is a host name that DNS may know: labels of
+// IsDNSName reports whether s is a host name that DNS may know: labels of
 // letters, digits, hyphens and underscores.
-func Valid(s string) bool {
+func IsDNSName(s string) bool {
 	s = strings.TrimSuffix(s, ".")
 	if s == "" || len(s) > 253 {
 		return false

@@ -8,9 +8,9 @@ import (
 	"sync"
 )
 
-// Keys maps keys of other proxies' files, and former keys, to hints. "place.key"
+// KeyHints maps keys of other proxies' files, and former keys, to hints. "place.key"
 // takes precedence over "key", which applies everywhere.
-var Keys = map[string]string{
+var KeyHints = map[string]string{
 	"server":                             "write the addresses under listeners, and the rules for requests under routes",
 	"servers":                            "write the addresses under listeners, the rules under routes, and the backends under pools",
 	"pools.*.server":                     "write backends: [ADDRESS]",
@@ -201,9 +201,9 @@ var Keys = map[string]string{
 	"routes.*.respond.code":              "write status",
 }
 
-// Values has the replacements for invalid values, by their
+// ValueHints has the replacements for invalid values, by their
 // place and text. $1 is what the first parentheses hold.
-var Values = []struct{ At, Text, write string }{
+var ValueHints = []struct{ At, Text, write string }{
 	{"listeners.*.protocol", `udp`, "UDP needs no proxy: write services: { NAME: { bind: ADDRESS, protocol: udp, pool: NAME } }"},
 	{"listeners.*.protocol", `(?i)(ssl|tls.+)`, "write https or tls to end TLS here, tcp to pass it on"},
 	{"listeners.*.protocol", `(?i)(http/?[12](\.[01])?|h2c?|grpc|wss?|websocket)`, "write http or https, which support HTTP/1.1, HTTP/2, gRPC and WebSocket"},
@@ -416,22 +416,22 @@ var verbatim = []string{"routes.*.redirect.host", "routes.*.redirect.path", "fil
 	"filters.headers.response.set.*", "filters.headers.response.add.*", "filters.rewrite.host", "filters.forward_auth.path",
 	"filters.rate_limit.by", "pools.*.hash.key", "log.fields.*", "routes.*.respond.headers.*"}
 
-// variables are those of nginx and HAProxy, in this order.
-var variables = regexp.MustCompile(`\$\{?(?:arg_\w+|args|client_\w+|cookie_\w+|host|http_\w+|is_args|proxy_\w+|query_string|remote_\w+|request\w*|scheme|server_\w+|ssl_\w+|upstream_\w+|uri)\b\}?` +
+// variableHints are those of nginx and HAProxy, in this order.
+var variableHints = regexp.MustCompile(`\$\{?(?:arg_\w+|args|client_\w+|cookie_\w+|host|http_\w+|is_args|proxy_\w+|query_string|remote_\w+|request\w*|scheme|server_\w+|ssl_\w+|upstream_\w+|uri)\b\}?` +
 	`|%\[[^\]]+\]`)
 
-// Variable returns the first variable of another proxy in a text that goes out as it
+// HintForVariable returns the first variable of another proxy in a text that goes out as it
 // stands, or "".
-func Variable(place, text string) string {
+func HintForVariable(place, text string) string {
 	if !strings.ContainsAny(text, "${%") || !slices.Contains(verbatim, place) {
 		return ""
 	}
-	return variables.FindString(text)
+	return variableHints.FindString(text)
 }
 
-// Value returns the table's hint for an invalid value, or otherwise if there is none.
-func Value(place, text, otherwise string) string {
-	for _, s := range Values {
+// HintForValue returns the table's hint for an invalid value, or otherwise if there is none.
+func HintForValue(place, text, otherwise string) string {
+	for _, s := range ValueHints {
 		if s.At != place {
 			continue
 		}
@@ -443,22 +443,22 @@ func Value(place, text, otherwise string) string {
 	return otherwise
 }
 
-var compiled sync.Map // text of a suggestion -> *regexp.Regexp
+var compiledHints sync.Map // text of a suggestion -> *regexp.Regexp
 
 // wholeText compiles the expression of a suggestion when it is first used.
 func wholeText(expression string) *regexp.Regexp {
-	re, ok := compiled.Load(expression)
+	re, ok := compiledHints.Load(expression)
 	if !ok {
-		re, _ = compiled.LoadOrStore(expression, regexp.MustCompile(`^(?:`+expression+`)$`))
+		re, _ = compiledHints.LoadOrStore(expression, regexp.MustCompile(`^(?:`+expression+`)$`))
 	}
 	return re.(*regexp.Regexp)
 }
 
-// Key returns the hint for an unknown key at a path, and reports whether there is one.
-func Key(path, key string) (string, bool) {
-	if hint, ok := Keys[strings.TrimPrefix(path+"."+key, ".")]; ok {
+// HintForKey returns the hint for an unknown key at a path, and reports whether there is one.
+func HintForKey(path, key string) (string, bool) {
+	if hint, ok := KeyHints[strings.TrimPrefix(path+"."+key, ".")]; ok {
 		return hint, true
 	}
-	hint, ok := Keys[key]
+	hint, ok := KeyHints[key]
 	return hint, ok
 }

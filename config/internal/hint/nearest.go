@@ -10,7 +10,7 @@ import (
 func Nearest(word string, candidates []string) string {
 	best, bestDistance := "", max(2, len(word)/3)+1
 	for _, c := range candidates[:min(len(candidates), 1000)] {
-		if d := distance(strings.ToLower(word), strings.ToLower(c), bestDistance); d < bestDistance && d < max(len(word), len(c)) {
+		if d := editDistance(strings.ToLower(word), strings.ToLower(c), bestDistance); d < bestDistance && d < max(len(word), len(c)) {
 			best, bestDistance = c, d
 		}
 	}
@@ -26,8 +26,8 @@ func Nearest(word string, candidates []string) string {
 // maxCompared bounds the length of the words that distance compares, in bytes.
 const maxCompared = 64
 
-// distance returns the Levenshtein distance, but at most limit.
-func distance(a, b string, limit int) int {
+// editDistance returns the Levenshtein distance, but at most limit.
+func editDistance(a, b string, limit int) int {
 	if len(a) > maxCompared || len(b) > maxCompared || max(len(a)-len(b), len(b)-len(a)) >= limit {
 		return limit
 	}

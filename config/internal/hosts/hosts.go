@@ -7,16 +7,16 @@ import (
 	"strings"
 )
 
-// IsName reports whether a Host field may name s, which is no IPv6 address.
-func IsName(s string) bool {
+// IsHostPattern reports whether a Host field may name s, which is no IPv6 address.
+func IsHostPattern(s string) bool {
 	return s != "" && s != "_" && len(s) <= 253 && !strings.HasPrefix(s, ".") && !strings.Contains(s, "..") &&
 		!strings.ContainsFunc(s, func(r rune) bool {
 			return !('a' <= r && r <= 'z' || '0' <= r && r <= '9' || strings.ContainsRune("-._~!$&'()+;=", r))
 		})
 }
 
-// Hint guesses what was meant by a host that can't be matched.
-func Hint(name string) string {
+// HostPatternHint guesses what was meant by a host that can't be matched.
+func HostPatternHint(name string) string {
 	_, err := netip.ParseAddr(name)
 	switch {
 	case err == nil:
@@ -31,8 +31,8 @@ func Hint(name string) string {
 	return ""
 }
 
-// Wider are the hosts of routes that match all that a host matches.
-func Wider(host string) []string {
+// WiderHosts are the hosts of routes that match all that a host matches.
+func WiderHosts(host string) []string {
 	if host == "" {
 		return []string{""}
 	}

@@ -10,11 +10,11 @@ import (
 	"strings"
 )
 
-// Any is the pattern that matches every value.
-const Any = "~"
+// AnyValue is the pattern that matches every value.
+const AnyValue = "~"
 
-// Problem says why a value does not mean what it seems to, and what to write instead; "" when it does.
-func Problem(value string) (problem, hint string) {
+// ValueProblem says why a value does not mean what it seems to, and what to write instead; "" when it does.
+func ValueProblem(value string) (problem, hint string) {
 	pattern, isPattern := strings.CutPrefix(value, "~")
 	literal := "; the text itself is '~^" + regexp.QuoteMeta(value) + "$'"
 	switch {
@@ -36,12 +36,12 @@ func Problem(value string) (problem, hint string) {
 	return "", ""
 }
 
-// Covers reports whether each request that meets the conditions of narrow also meets those of wide. It does not
+// CoversValues reports whether each request that meets the conditions of narrow also meets those of wide. It does not
 // compare different patterns.
-func Covers[L ~[]string](wide, narrow map[string]L) bool {
+func CoversValues[L ~[]string](wide, narrow map[string]L) bool {
 	for name, accepted := range wide {
 		values, ok := narrow[name]
-		isOther := func(v string) bool { return !accepts(accepted, v) }
+		isOther := func(v string) bool { return !acceptsValue(accepted, v) }
 		if !ok || (len(values) == 0) != (len(accepted) == 0) || slices.ContainsFunc(values, isOther) {
 			return false
 		}
@@ -49,9 +49,9 @@ func Covers[L ~[]string](wide, narrow map[string]L) bool {
 	return true
 }
 
-func accepts(list []string, value string) bool {
+func acceptsValue(list []string, value string) bool {
 	return slices.ContainsFunc(list, func(one string) bool {
-		if one == value || one == Any {
+		if one == value || one == AnyValue {
 			return true
 		}
 		if !strings.HasPrefix(one, "~") || strings.HasPrefix(value, "~") {
@@ -62,14 +62,14 @@ func accepts(list []string, value string) bool {
 	})
 }
 
-// Text writes a list as a document does. Different lists have different texts.
-func Text(list []string) string {
+// ValuesText writes a list as a document does. Different lists have different texts.
+func ValuesText(list []string) string {
 	switch {
 	case len(list) == 0:
 		return "false"
 	case len(list) > 1:
 		return fmt.Sprintf("%q", list)
-	case list[0] == Any:
+	case list[0] == AnyValue:
 		return "true"
 	case list[0] == "true", list[0] == "false", strings.HasPrefix(list[0], "["), strings.HasPrefix(list[0], `"`):
 		return strconv.Quote(list[0])

@@ -9,20 +9,20 @@ import (
 	"strings"
 )
 
-// Escape finds a percent-encoded byte.
-var Escape = regexp.MustCompile(`%[0-9A-Fa-f]{2}`)
+// EscapedPath finds a percent-encoded byte.
+var EscapedPath = regexp.MustCompile(`%[0-9A-Fa-f]{2}`)
 
-// Problem says why a prefix or exact path of a configuration matches no request,
+// ProblemOfPath says why a prefix or exact path of a configuration matches no request,
 // and what to write instead; "" when it may match some.
-func Problem(path string) (problem, hint string) {
+func ProblemOfPath(path string) (problem, hint string) {
 	odd := strings.IndexFunc(path, func(r rune) bool { return r <= ' ' || r >= 0x7f })
 	switch {
 	case !strings.HasPrefix(path, "/"):
 		return "does not begin with /", "/prefix, =/exact or ~regex"
 	case expression.MatchString(path):
 		return "looks like a regular expression, but a prefix is compared as it stands", "write ~^" + path
-	case placeholder.MatchString(path):
-		return "has a placeholder, which stands for nothing else here", "write ~^" + placeholder.ReplaceAllString(path, "/[^/]+") + "$"
+	case pathPlaceholder.MatchString(path):
+		return "has a placeholder, which stands for nothing else here", "write ~^" + pathPlaceholder.ReplaceAllString(path, "/[^/]+") + "$"
 	case strings.Contains(path, "*"):
 		return "has a *, which is no wildcard here", fmt.Sprintf("write %s; a literal * is ~^%s$", wildcardPath(path), regexp.QuoteMeta(path))
 	case strings.Contains(path, "?"):
@@ -40,8 +40,8 @@ func Problem(path string) (problem, hint string) {
 var (
 	// expression finds what regular expressions have and paths lack: .* [a-z] (a|b) \d $
 	expression = regexp.MustCompile(`\.[*+]|\\|\[[^\]]*-[^\]]*\]|\([^)]*\|[^)]*\)|[^/]\$$`)
-	// placeholder finds the segments {id} and :id of other routers.
-	placeholder = regexp.MustCompile(`/(?:\{[\w.*:]+\}|:[A-Za-z]\w*)`)
+	// pathPlaceholder finds the segments {id} and :id of other routers.
+	pathPlaceholder = regexp.MustCompile(`/(?:\{[\w.*:]+\}|:[A-Za-z]\w*)`)
 )
 
 // wildcardPath is the path that matches what a path with * was meant to match: each
@@ -71,11 +71,11 @@ func escapePath(path string) string {
 }
 
 func badEscape(path string) bool {
-	return strings.Count(path, "%") != len(Escape.FindAllString(path, -1))
+	return strings.Count(path, "%") != len(EscapedPath.FindAllString(path, -1))
 }
 
-// Wider are the paths of routes that match all that a path matches.
-func Wider(path string) []string {
+// WiderPaths are the paths of routes that match all that a path matches.
+func WiderPaths(path string) []string {
 	wider := []string{"/", path}
 	full := strings.TrimPrefix(path, "=")
 	if pattern, ok := strings.CutPrefix(path, "~"); ok {
@@ -112,8 +112,8 @@ func prefixOf(pattern string) (prefix string, all bool) {
 	return prefix, all && (!strings.HasSuffix(anchored, "$") || strings.HasSuffix(anchored, ".*$"))
 }
 
-// Simplest returns the prefix that matches the same paths as a pattern, and other paths unchanged.
-func Simplest(path string) string {
+// SimplestPath returns the prefix that matches the same paths as a pattern, and other paths unchanged.
+func SimplestPath(path string) string {
 	if pattern, ok := strings.CutPrefix(path, "~"); ok {
 		if prefix, all := prefixOf(pattern); all {
 			return cmp.Or(prefix, "/")

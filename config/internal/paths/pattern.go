@@ -48,7 +48,7 @@ func impossible(re *syntax.Regexp) string {
 	case syntax.OpCapture, syntax.OpPlus:
 		return impossible(re.Sub[0])
 	case syntax.OpRepeat:
-		if re.Min > 1 && hasSlash(re, first) && hasSlash(re, last) {
+		if re.Min > 1 && hasSlash(re, firstOfPattern) && hasSlash(re, lastOfPattern) {
 			return resolved
 		}
 		if re.Min > 0 {
@@ -70,7 +70,7 @@ func impossibleSequence(parts []*syntax.Regexp) string {
 		if starts && i > 0 && parts[i-1].Op == syntax.OpLiteral {
 			return "nothing comes before ^"
 		}
-		if i > 0 && hasSlash(parts[i-1], last) && hasSlash(part, first) {
+		if i > 0 && hasSlash(parts[i-1], lastOfPattern) && hasSlash(part, firstOfPattern) {
 			return resolved
 		}
 	}
@@ -79,9 +79,9 @@ func impossibleSequence(parts []*syntax.Regexp) string {
 
 const resolved = "double slashes and dot segments are resolved before"
 
-// first and last return an index of a list of n elements.
-func first(int) int  { return 0 }
-func last(n int) int { return n - 1 }
+// firstOfPattern and last return an index of a list of n elements.
+func firstOfPattern(int) int  { return 0 }
+func lastOfPattern(n int) int { return n - 1 }
 
 // hasSlash reports whether each match of an expression has a "/" at one end: first or last.
 func hasSlash(re *syntax.Regexp, end func(n int) int) bool {
@@ -129,7 +129,7 @@ func strangeToPaths(literal string, anyCase bool) string {
 	case strings.Contains(literal, "//"), strings.Contains(literal, "/./"), strings.Contains(literal, "/../"):
 		return resolved
 	}
-	for _, e := range Escape.FindAllString(literal, -1) {
+	for _, e := range EscapedPath.FindAllString(literal, -1) {
 		if !anyCase && e != strings.ToUpper(e) {
 			return "escapes are in capitals, " + strings.ToUpper(e)
 		}

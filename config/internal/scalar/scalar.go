@@ -13,18 +13,18 @@ import (
 	"time"
 )
 
-// Problem is the reason why a text is no value. The first %s in Message stands for the key.
-type Problem struct {
+// ScalarProblem is the reason why a text is no value. The first %s in Message stands for the key.
+type ScalarProblem struct {
 	Message, Hint string
 	OutOfRange    bool // the syntax is correct
 }
 
-func isNot(text, what, hint string) *Problem {
-	return &Problem{Message: fmt.Sprintf("%%s: %q is not %s", text, what), Hint: hint}
+func isNot(text, what, hint string) *ScalarProblem {
+	return &ScalarProblem{Message: fmt.Sprintf("%%s: %q is not %s", text, what), Hint: hint}
 }
 
-// Bool reads true or false.
-func Bool(text string) (bool, *Problem) {
+// ParseBool reads true or false.
+func ParseBool(text string) (bool, *ScalarProblem) {
 	if text == "true" || text == "false" {
 		return text == "true", nil
 	}
@@ -35,14 +35,14 @@ func Bool(text string) (bool, *Problem) {
 	case "no", "off", "n":
 		hint = "write false"
 	}
-	return false, &Problem{Message: fmt.Sprintf("%%s is %q; it must be true or false", text), Hint: hint}
+	return false, &ScalarProblem{Message: fmt.Sprintf("%%s is %q; it must be true or false", text), Hint: hint}
 }
 
-// Float reads a finite number.
-func Float(text string) (float64, *Problem) {
+// ParseFloat reads a finite number.
+func ParseFloat(text string) (float64, *ScalarProblem) {
 	n, err := strconv.ParseFloat(text, 64)
 	if err != nil || math.IsInf(n, 0) || math.IsNaN(n) {
-		return 0, &Problem{Message: fmt.Sprintf("%%s is %q; it must be a number", text)}
+		return 0, &ScalarProblem{Message: fmt.Sprintf("%%s is %q; it must be a number", text)}
 	}
 	return n, nil
 }
@@ -53,8 +53,8 @@ const maxDuration = 30 * 24 * time.Hour
 // withDays matches a duration that begins with days, which package time does not read.
 var withDays = regexp.MustCompile(`^(\d+(?:\.\d+)?)d(\d.*[a-z])?$`)
 
-// Duration reads "500ms", "1h30m" or "7d". A day has 24 hours.
-func Duration(text string) (time.Duration, *Problem) {
+// ParseDuration reads "500ms", "1h30m" or "7d". A day has 24 hours.
+func ParseDuration(text string) (time.Duration, *ScalarProblem) {
 	days, rest := 0.0, text
 	if m := withDays.FindStringSubmatch(text); m != nil {
 		days, _ = strconv.ParseFloat(m[1], 64) // infinite if it is too large
@@ -70,7 +70,7 @@ func Duration(text string) (time.Duration, *Problem) {
 		}
 		return 0, isNot(text, "a duration", hint)
 	case t < 0 || ofDays+float64(t) > float64(maxDuration):
-		return 0, &Problem{Message: "%s must be between 0s and 720h", OutOfRange: true}
+		return 0, &ScalarProblem{Message: "%s must be between 0s and 720h", OutOfRange: true}
 	}
 	return time.Duration(ofDays) + t, nil
 }
@@ -84,8 +84,8 @@ var sizeUnits = []struct {
 	{"kB", 1e3}, {"KB", 1e3}, {"MB", 1e6}, {"GB", 1e9}, {"TB", 1e12}, {"B", 1}, {"", 1},
 }
 
-// Size reads "64KiB" as a number of bytes.
-func Size(text string) (int64, *Problem) {
+// ParseSize reads "64KiB" as a number of bytes.
+func ParseSize(text string) (int64, *ScalarProblem) {
 	for _, u := range sizeUnits {
 		digits, ok := strings.CutSuffix(text, u.suffix)
 		if !ok {
@@ -96,7 +96,7 @@ func Size(text string) (int64, *Problem) {
 			break
 		}
 		if n*u.factor < 0 || n*u.factor > 1<<50 {
-			return 0, &Problem{Message: fmt.Sprintf("%%s: %s is out of range", text), OutOfRange: true}
+			return 0, &ScalarProblem{Message: fmt.Sprintf("%%s: %s is out of range", text), OutOfRange: true}
 		}
 		return int64(n * u.factor), nil
 	}
@@ -107,8 +107,8 @@ func Size(text string) (int64, *Problem) {
 	return 0, isNot(text, "a size", hint)
 }
 
-// Share reads "20%" as 0.2.
-func Share(text string) (float64, *Problem) {
+// ParseShare reads "20%" as 0.2.
+func ParseShare(text string) (float64, *ScalarProblem) {
 	digits, ok := strings.CutSuffix(text, "%")
 	n, err := strconv.ParseFloat(strings.TrimSpace(digits), 64)
 	switch {
@@ -119,13 +119,13 @@ func Share(text string) (float64, *Problem) {
 		}
 		return 0, isNot(text, "a percentage", hint)
 	case n < 0 || n > 100:
-		return 0, &Problem{Message: "%s must be between 0% and 100%", OutOfRange: true}
+		return 0, &ScalarProblem{Message: "%s must be between 0% and 100%", OutOfRange: true}
 	}
 	return n / 100, nil
 }
 
-// Addr reads an IP address.
-func Addr(text string) (netip.Addr, *Problem) {
+// ParseAddr reads an IP address.
+func ParseAddr(text string) (netip.Addr, *ScalarProblem) {
 	a, err := netip.ParseAddr(text)
 	if err != nil {
 		return a, isNot(text, "an IP address", "")
@@ -133,8 +133,8 @@ func Addr(text string) (netip.Addr, *Problem) {
 	return a.Unmap(), nil
 }
 
-// AddrPort reads an IP address with a port, or ":80" for all addresses.
-func AddrPort(text string) (netip.AddrPort, *Problem) {
+// ParseAddrPort reads an IP address with a port, or ":80" for all addresses.
+func ParseAddrPort(text string) (netip.AddrPort, *ScalarProblem) {
 	full := text
 	if strings.HasPrefix(text, ":") {
 		full = "[::]" + text // takes IPv4 too
@@ -160,8 +160,8 @@ func AddressHint(text string) string {
 	return `such as "192.0.2.10:80", "[2001:db8::1]:80" or ":80"; names are not looked up`
 }
 
-// Prefix reads a network.
-func Prefix(text string) (netip.Prefix, *Problem) {
+// ParsePrefix reads a network.
+func ParsePrefix(text string) (netip.Prefix, *ScalarProblem) {
 	p, err := netip.ParsePrefix(text)
 	if err != nil {
 		hint := ""
@@ -178,7 +178,7 @@ func Prefix(text string) (netip.Prefix, *Problem) {
 	if p == p.Masked() {
 		fault = "is IPv4 written as IPv6; addresses of clients are compared as IPv4"
 	}
-	return p, &Problem{Message: fmt.Sprintf("%%s: %q %s", text, fault), Hint: fmt.Sprintf("write %q", plain)}
+	return p, &ScalarProblem{Message: fmt.Sprintf("%%s: %q %s", text, fault), Hint: fmt.Sprintf("write %q", plain)}
 }
 
 // PlainPrefix is the IPv4 network of one that is mapped into IPv6 (RFC 4291 section
@@ -190,8 +190,8 @@ func PlainPrefix(p netip.Prefix) netip.Prefix {
 	return p
 }
 
-// StatusRange reads "200-299" or "200".
-func StatusRange(text string) (from, to int, err error) {
+// ParseStatusRange reads "200-299" or "200".
+func ParseStatusRange(text string) (from, to int, err error) {
 	first, last, both := strings.Cut(text, "-")
 	if !both {
 		last = first
@@ -204,8 +204,8 @@ func StatusRange(text string) (from, to int, err error) {
 	return from, to, nil
 }
 
-// Hex reads one or more pairs of hexadecimal digits, and ignores white space.
-func Hex(text string) (data []byte, ok bool) {
+// ParseHex reads one or more pairs of hexadecimal digits, and ignores white space.
+func ParseHex(text string) (data []byte, ok bool) {
 	data, err := hex.DecodeString(strings.Join(strings.Fields(text), ""))
 	return data, err == nil && len(data) > 0
 }

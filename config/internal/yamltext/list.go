@@ -4,15 +4,15 @@ package yamltext
 
 import "strings"
 
-// Entry is an element of a list, with the comments and empty lines after it.
-type Entry struct {
+// ListEntry is an element of a list, with the comments and empty lines after it.
+type ListEntry struct {
 	Line       int // of its dash
 	Start, End int // in the text of the list
 }
 
 // FindEntries returns the entries of the list with which a text begins, up to the next top-level key. first is the
 // number of the first line. It returns nil for any other form.
-func FindEntries(text string, first int) (entries []Entry) {
+func FindEntries(text string, first int) (entries []ListEntry) {
 	at, number, dashes := 0, first, -1
 	for line := range strings.Lines(text) {
 		content := strings.TrimLeft(line, " ")
@@ -20,7 +20,7 @@ func FindEntries(text string, first int) (entries []Entry) {
 		switch {
 		case dashes >= 0 && indent > dashes, IsBlank(content):
 		case (dashes < 0 || indent == dashes) && (strings.HasPrefix(content, "- ") || content == "-\n"):
-			dashes, entries = indent, append(entries, Entry{Line: number, Start: at})
+			dashes, entries = indent, append(entries, ListEntry{Line: number, Start: at})
 		case indent == 0:
 			return entries
 		default:
@@ -56,7 +56,7 @@ func HasMark(text string, mark byte) bool {
 
 // FindBlock returns the entries of the indented list or mapping with which a text begins. first is the number of
 // the first line.
-func FindBlock(text string, first int) (entries []Entry) {
+func FindBlock(text string, first int) (entries []ListEntry) {
 	at, number, column, isList := 0, first, 0, false
 	for line := range strings.Lines(text) {
 		content := strings.TrimLeft(line, " ")
@@ -64,7 +64,7 @@ func FindBlock(text string, first int) (entries []Entry) {
 		switch {
 		case column > 0 && indent > column, IsBlank(content):
 		case indent > 0 && (column == 0 || indent == column && dash == isList):
-			column, isList, entries = indent, dash, append(entries, Entry{Line: number, Start: at})
+			column, isList, entries = indent, dash, append(entries, ListEntry{Line: number, Start: at})
 		default:
 			return entries
 		}

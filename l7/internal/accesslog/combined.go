@@ -45,7 +45,7 @@ func appendOptional(dst []byte, s string) []byte {
 // backslashes and all bytes that are not printable ASCII.
 func appendQuoted(dst []byte, s string) []byte {
 	const hex = "0123456789ABCDEF"
-	for i := range len(jsontext.Cut(s, jsontext.MaxText)) {
+	for i := range len(jsontext.CutText(s, jsontext.MaxText)) {
 		if c := s[i]; jsontext.IsPlainByte[c] {
 			dst = append(dst, c)
 		} else {

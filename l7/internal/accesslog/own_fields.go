@@ -27,7 +27,7 @@ func (all *OwnFields) Set(name, text string) bool {
 		}
 		*all = append(*all, l7.Field{Name: strings.Clone(name)})
 	}
-	(*all)[i].Value = strings.Clone(jsontext.Cut(text, maxOwnText))
+	(*all)[i].Value = strings.Clone(jsontext.CutText(text, maxOwnText))
 	return true
 }
 

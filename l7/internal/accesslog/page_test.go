@@ -23,7 +23,7 @@ func TestTheLogsPageNamesEveryField(t *testing.T) {
 	full.Reason, full.Connect, full.Err = lb.UpstreamReset, time.Millisecond, errors.New("reset")
 	full.Proxy, full.GRPCStatus = full.Client, "14"
 	full.Cache, full.Uncached = CachePass, httpcache.Reasons()[0]
-	full.Trace, full.Session = new(tracing.Context), &l7.Session{Request: new(l7.Request)}
+	full.Trace, full.Session = new(tracing.TraceContext), &l7.Session{Request: new(l7.Request)}
 	full.Fields = []*placeholder.Template{{Use: placeholder.Use{Field: "site"}, End: "shop"}}
 	var fields map[string]any
 	if err := json.Unmarshal(new(buffer).appendLine(nil, full), &fields); err != nil {

@@ -52,14 +52,14 @@ type Record struct {
 	Uncached   httpcache.Reason // why the response is not stored
 	GRPCStatus string           // "" if the request is no gRPC call
 	RequestID  string
-	Trace      *tracing.Context // nil without tracing
-	Referer    string           // only set for the combined format
-	UserAgent  string           // only set for the combined format
+	Trace      *tracing.TraceContext // nil without tracing
+	Referer    string                // only set for the combined format
+	UserAgent  string                // only set for the combined format
 	Err        error
 
 	Fields  []*placeholder.Template // of log.fields
 	Session *l7.Session             // has their values
-	Redact  redact.Names            // parameters to mask in Target, Referer, Err, Fields and Own
+	Redact  redact.Redactor         // parameters to mask in Target, Referer, Err, Fields and Own
 	Own     OwnFields
 }
 
@@ -69,12 +69,12 @@ func (o *Record) Result() l7.Result {
 		Duration: o.Total, Connect: o.Connect, FirstByte: o.FirstByte, Cache: CacheResultNames[o.Cache]}
 }
 
-// Log writes one line per request, in JSON or in the combined format.
+// AccessLog writes one line per request, in JSON or in the combined format.
 //
 // An event loop only appends to the buffer of its thread. A goroutine swaps the buffers
 // and writes them. If it is too slow and a buffer is full, lines are dropped and counted,
 // so that a slow disk does not delay requests.
-type Log struct {
+type AccessLog struct {
 	buffers  []buffer      // one per thread
 	hasLines chan struct{} // a buffer is no longer empty
 	halfFull chan struct{} // a buffer is half full
@@ -109,9 +109,9 @@ const (
 	gatherTime   = 20 * time.Millisecond // delay in which further lines join the same write
 )
 
-// New starts the goroutine that writes to out. Close ends it.
-func New(out io.Writer, threads int, log *slog.Logger) *Log {
-	l := &Log{
+// NewAccessLog starts the goroutine that writes to out. Close ends it.
+func NewAccessLog(out io.Writer, threads int, log *slog.Logger) *AccessLog {
+	l := &AccessLog{
 		buffers:  make([]buffer, threads),
 		hasLines: make(chan struct{}, 1),
 		halfFull: make(chan struct{}, 1),
@@ -126,13 +126,13 @@ func New(out io.Writer, threads int, log *slog.Logger) *Log {
 }
 
 // Configure sets the format and the syslog server. It does not wait for the writer.
-func (l *Log) Configure(c *config.Config) {
+func (l *AccessLog) Configure(c *config.Config) {
 	l.Combined.Store(c.Log.Format == "combined")
 	l.syslog.Store(&syslog.Options{Server: c.Log.Syslog, Facility: c.Log.Facility, Host: c.Node.Name})
 }
 
 // Write appends the line for o to the buffer of the thread.
-func (l *Log) Write(thread int, o *Record) {
+func (l *AccessLog) Write(thread int, o *Record) {
 	b := &l.buffers[thread]
 	b.mu.Lock()
 	if len(b.lines) >= maxLogBuffer {
@@ -166,7 +166,7 @@ func signal(c chan struct{}) {
 }
 
 // Dropped returns the number of dropped lines.
-func (l *Log) Dropped() (n uint64) {
+func (l *AccessLog) Dropped() (n uint64) {
 	for i := range l.buffers {
 		n += l.buffers[i].dropped.Load()
 	}
@@ -174,7 +174,7 @@ func (l *Log) Dropped() (n uint64) {
 }
 
 // Close writes the remaining lines and ends the writer.
-func (l *Log) Close() {
+func (l *AccessLog) Close() {
 	close(l.quit)
 	<-l.done
 	l.writing.Lock()
@@ -182,7 +182,7 @@ func (l *Log) Close() {
 	l.sender.Close()
 }
 
-func (l *Log) runWriter() {
+func (l *AccessLog) runWriter() {
 	defer close(l.done)
 	gather := time.NewTimer(time.Hour)
 	defer gather.Stop()
@@ -204,7 +204,7 @@ func (l *Log) runWriter() {
 }
 
 // Flush writes the lines of all threads.
-func (l *Log) Flush() {
+func (l *AccessLog) Flush() {
 	l.writing.Lock()
 	defer l.writing.Unlock()
 	if o := l.syslog.Load(); o != nil && *o != l.sender.Options {
@@ -225,7 +225,7 @@ func (l *Log) Flush() {
 }
 
 // write writes lines, and returns how many are lost.
-func (l *Log) write(lines []byte) (lost int) {
+func (l *AccessLog) write(lines []byte) (lost int) {
 	var err error
 	if l.sender.Network != "" {
 		lost, err = l.sender.Send(lines)
@@ -240,7 +240,7 @@ func (l *Log) write(lines []byte) (lost int) {
 }
 
 // writeFile writes to a pipe in pieces that the kernel does not mix with those of other processes.
-func (l *Log) writeFile(lines []byte) (lost int, err error) {
+func (l *AccessLog) writeFile(lines []byte) (lost int, err error) {
 	for len(lines) > 0 && err == nil {
 		n := len(lines)
 		if l.isPipe {
@@ -328,14 +328,14 @@ func (b *buffer) appendLine(dst []byte, o *Record) []byte {
 	dst = jsontext.AppendMember(dst, `,"request_id":`, o.RequestID)
 	dst = b.appendFields(appendTrace(dst, o.Trace), o)
 	if o.Err != nil {
-		dst = jsontext.AppendMember(dst, `,"error":`, jsontext.Cut(b.mask(o, o.Err.Error()), jsontext.MaxMessage))
+		dst = jsontext.AppendMember(dst, `,"error":`, jsontext.CutText(b.mask(o, o.Err.Error()), jsontext.MaxMessage))
 	}
 	return append(dst, "}\n"...)
 }
 
 // mask returns the part of a text that a line has room for, without the secrets in its queries.
 func (b *buffer) mask(o *Record, text string) string {
-	return o.Redact.Text(&b.masked, jsontext.Cut(text, jsontext.MaxText))
+	return o.Redact.Text(&b.masked, jsontext.CutText(text, jsontext.MaxText))
 }
 
 // appendFields appends the object with the fields of the configuration and of filters, or nothing if all are empty.
@@ -365,7 +365,7 @@ func (b *buffer) appendFields(dst []byte, o *Record) []byte {
 }
 
 // appendTrace appends the fields of a trace, or nothing if t is nil.
-func appendTrace(dst []byte, t *tracing.Context) []byte {
+func appendTrace(dst []byte, t *tracing.TraceContext) []byte {
 	if t == nil {
 		return dst
 	}

@@ -117,7 +117,7 @@ func (w *slowWriter) Write(p []byte) (int, error) {
 func TestLinesAreDroppedIfTheDiskIsSlow(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		w := &slowWriter{let: make(chan struct{})}
-		l := New(w, 2, noLog)
+		l := NewAccessLog(w, 2, noLog)
 		const each = 5000
 		for range each {
 			l.Write(0, typicalOutcome())
@@ -147,7 +147,7 @@ func TestLinesAreDroppedIfTheDiskIsSlow(t *testing.T) {
 func TestLinesAreWrittenWithoutDelay(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var out bytes.Buffer
-		l := New(&out, 1, noLog)
+		l := NewAccessLog(&out, 1, noLog)
 		for want := 1; want < 4; want++ {
 			l.Write(0, typicalOutcome())
 			time.Sleep(2 * gatherTime)
@@ -173,7 +173,7 @@ func BenchmarkAccessLogLine(b *testing.B) {
 
 // BenchmarkAccessLog waits for the writer, so that no lines are lost.
 func BenchmarkAccessLog(b *testing.B) {
-	l := New(io.Discard, 1, noLog)
+	l := NewAccessLog(io.Discard, 1, noLog)
 	defer l.Close()
 	o := typicalOutcome()
 	b.ReportAllocs()
@@ -205,7 +205,7 @@ func TestLinesOfSeveralProcessesDoNotMixInAPipe(t *testing.T) {
 	if _, err := unix.FcntlInt(w.Fd(), unix.F_SETPIPE_SZ, pipeBuf); err != nil { // a larger pipe would hide the problem
 		t.Fatal(err)
 	}
-	var logs []*Log
+	var logs []*AccessLog
 	for range 3 {
 		fd, err := dup(w) // the methods of os.File serialize writes
 		if err != nil {
@@ -213,7 +213,7 @@ func TestLinesOfSeveralProcessesDoNotMixInAPipe(t *testing.T) {
 		}
 		own := os.NewFile(uintptr(fd), "pipe")
 		defer own.Close()
-		logs = append(logs, New(own, 1, noLog))
+		logs = append(logs, NewAccessLog(own, 1, noLog))
 	}
 	const each = 500
 	var writing sync.WaitGroup

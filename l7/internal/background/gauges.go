@@ -7,7 +7,7 @@ import (
 )
 
 // Samples returns the gauges of the filters of the last commit. Replaced filters would count a list twice.
-func (r *Runner) Samples() []stats.Sample {
+func (r *BackgroundRunner) Samples() []stats.Sample {
 	var current []*l7.Filter
 	r.mu.Lock()
 	for f, t := range r.running {
@@ -23,7 +23,7 @@ func (r *Runner) Samples() []stats.Sample {
 	return sums.Samples()
 }
 
-func (r *Runner) addGauges(sums tally.Gauges, f *l7.Filter) {
+func (r *BackgroundRunner) addGauges(sums tally.Gauges, f *l7.Filter) {
 	defer func() {
 		if p := recover(); p != nil {
 			_ = r.engine.Threads[0].ReportPanic(f.Name, "Gauges", p)

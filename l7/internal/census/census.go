@@ -81,19 +81,19 @@ func (w StarvedWaiter) Promote() bool {
 	return p.Queue == q && p.Place.Since == w.Since && q.Promote(p.Place)
 }
 
-// PlaceHolder is a use of a limit.
-type PlaceHolder struct {
+// ScannedHolder is a use of a limit.
+type ScannedHolder struct {
 	engine.PlaceHolder
 	Thread *engine.Thread
 	Limit  BackendLimit
 }
 
 // PlaceHolders lists the uses of the limits that are reached. A request without progress for stalledAfter is stalled.
-func PlaceHolders(t *engine.Thread, full map[*engine.Endpoint][]BackendLimit, stalledAfter time.Duration) (all []PlaceHolder) {
+func PlaceHolders(t *engine.Thread, full map[*engine.Endpoint][]BackendLimit, stalledAfter time.Duration) (all []ScannedHolder) {
 	add := func(b *engine.Backend, longLived bool, h engine.PlaceHolder) {
 		for _, l := range full[b.Endpoint] {
 			if (l.load == nil || l.load == &b.Load.Active) && (l.thread == nil || l.thread == t) && (l.longLived || !longLived) {
-				all = append(all, PlaceHolder{h, t, l})
+				all = append(all, ScannedHolder{h, t, l})
 			}
 		}
 	}

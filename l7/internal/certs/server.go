@@ -102,7 +102,7 @@ type Server struct {
 	domain       [32]byte    // identifies the client CA, for which session tickets are valid
 	Names        certificateNames
 	clientFiles  [32]byte    // digest of client_ca and client_crl
-	revoked      crl.Set     // certificates of clients
+	revoked      crl.CRLs    // certificates of clients
 	challenges   *Challenges // of the CA; nil if no certificate comes from ACME
 	listener     string      // its name
 	onDemand     bool        // certificates are obtained for unknown domains

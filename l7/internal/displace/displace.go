@@ -13,28 +13,28 @@ import (
 
 // Clients take turns in the queue of a backend, but that helps only if requests end. So a network with
 // more than half of the places of a full backend loses one for each waiter of a smaller network. A request
-// whose own client has made no progress for displaceAfter is displaced then. Any other one may be useful
+// whose own client has made no progress for preemptAfter is displaced then. Any other one may be useful
 // work, and is displaced only if the waiter would fail otherwise.
 const (
-	displaceInterval = 250 * time.Millisecond
-	displaceAfter    = time.Second // in the queue; at most half of connections.wait
-	lastChance       = time.Second // before the end of connections.wait
+	preemptInterval = 250 * time.Millisecond
+	preemptAfter    = time.Second // in the queue; at most half of connections.wait
+	lastChance      = time.Second // before the end of connections.wait
 )
 
-// Run displaces requests for waiters until ctx ends.
-func Run(ctx context.Context, en *engine.Engine) {
-	for pause := en.NewPacer(); pause.Wait(ctx, displaceInterval, census.HasWaiters(en)); {
+// RunPreemption displaces requests for waiters until ctx ends.
+func RunPreemption(ctx context.Context, en *engine.Engine) {
+	for pause := en.NewPacer(); pause.Wait(ctx, preemptInterval, census.HasWaiters(en)); {
 		if census.HasWaiters(en) {
-			displaceForWaiters(ctx, en.Threads)
+			preemptForWaiters(ctx, en.Threads)
 		}
 	}
 }
 
-func displaceForWaiters(ctx context.Context, threads []*engine.Thread) {
+func preemptForWaiters(ctx context.Context, threads []*engine.Thread) {
 	waiters := map[census.BackendLimit][]census.StarvedWaiter{}
 	full := map[*engine.Endpoint][]census.BackendLimit{}
 	for _, w := range census.Gather(ctx, threads, func(t *engine.Thread) []census.StarvedWaiter {
-		return census.StarvedWaiters(t, displaceAfter)
+		return census.StarvedWaiters(t, preemptAfter)
 	}) {
 		if waiters[w.Limit] == nil {
 			full[w.Limit.Endpoint] = append(full[w.Limit.Endpoint], w.Limit)
@@ -44,14 +44,14 @@ func displaceForWaiters(ctx context.Context, threads []*engine.Thread) {
 	if len(waiters) == 0 {
 		return
 	}
-	holders := map[census.BackendLimit][]census.PlaceHolder{}
-	for _, h := range census.Gather(ctx, threads, func(t *engine.Thread) []census.PlaceHolder {
-		return census.PlaceHolders(t, full, displaceAfter)
+	holders := map[census.BackendLimit][]census.ScannedHolder{}
+	for _, h := range census.Gather(ctx, threads, func(t *engine.Thread) []census.ScannedHolder {
+		return census.PlaceHolders(t, full, preemptAfter)
 	}) {
 		holders[h.Limit] = append(holders[h.Limit], h)
 	}
 	for limit, all := range waiters {
-		matchWaiters(all, holders[limit], func(w census.StarvedWaiter, h census.PlaceHolder) {
+		matchWaiters(all, holders[limit], func(w census.StarvedWaiter, h census.ScannedHolder) {
 			w.Thread.Loop.Post(func() {
 				if w.Promote() {
 					h.Thread.Loop.Post(h.Displace)
@@ -62,7 +62,7 @@ func displaceForWaiters(ctx context.Context, threads []*engine.Thread) {
 }
 
 // matchWaiters calls displace for the waiters that get a place of the largest network.
-func matchWaiters(waiters []census.StarvedWaiter, holders []census.PlaceHolder, displace func(census.StarvedWaiter, census.PlaceHolder)) {
+func matchWaiters(waiters []census.StarvedWaiter, holders []census.ScannedHolder, displace func(census.StarvedWaiter, census.ScannedHolder)) {
 	places, total := map[netip.Addr]int{}, len(holders)
 	var largest netip.Addr
 	for _, h := range holders {
@@ -70,8 +70,8 @@ func matchWaiters(waiters []census.StarvedWaiter, holders []census.PlaceHolder, 
 			largest = h.Network
 		}
 	}
-	holders = slices.DeleteFunc(holders, func(h census.PlaceHolder) bool { return h.Network != largest || h.Loss == engine.LossOfOthers })
-	slices.SortFunc(holders, func(a, b census.PlaceHolder) int {
+	holders = slices.DeleteFunc(holders, func(h census.ScannedHolder) bool { return h.Network != largest || h.Loss == engine.LossOfOthers })
+	slices.SortFunc(holders, func(a, b census.ScannedHolder) int {
 		return cmp.Or(cmp.Compare(a.Loss, b.Loss), cmp.Compare(b.Since, a.Since))
 	})
 	slices.SortFunc(waiters, func(a, b census.StarvedWaiter) int { return cmp.Compare(a.Since, b.Since) })

@@ -26,10 +26,10 @@ func TestOnlyANetworkWithMostPlacesLosesOne(t *testing.T) {
 		{"aab", "b", engine.LossOfStalled, true, 0},
 		{"a", "b", engine.LossOfStalled, true, 0},
 	} {
-		var holders []census.PlaceHolder
+		var holders []census.ScannedHolder
 		var waiters []census.StarvedWaiter
 		for _, name := range c.holders {
-			holders = append(holders, census.PlaceHolder{PlaceHolder: engine.PlaceHolder{Network: network(name), Loss: c.loss}})
+			holders = append(holders, census.ScannedHolder{PlaceHolder: engine.PlaceHolder{Network: network(name), Loss: c.loss}})
 		}
 		for _, name := range c.waiters {
 			w := census.StarvedWaiter{Network: network(name), Left: time.Hour}
@@ -39,7 +39,7 @@ func TestOnlyANetworkWithMostPlacesLosesOne(t *testing.T) {
 			waiters = append(waiters, w)
 		}
 		got := 0
-		if matchWaiters(waiters, holders, func(census.StarvedWaiter, census.PlaceHolder) { got++ }); got != c.want {
+		if matchWaiters(waiters, holders, func(census.StarvedWaiter, census.ScannedHolder) { got++ }); got != c.want {
 			t.Errorf("%+v: %d requests are displaced", c, got)
 		}
 	}

@@ -12,13 +12,13 @@ import (
 	"github.com/cirque-lb/lb/l7/internal/failures"
 )
 
-// Detectors has the detectors of all pools. The zero value has none. Its user needs a lock.
-type Detectors struct {
+// OutlierDetectors has the detectors of all pools. The zero value has none. Its user needs a lock.
+type OutlierDetectors struct {
 	Ejected map[lb.BackendID]*stats.Ejection // replaced, never changed
-	byPool  map[string]*detector
+	byPool  map[string]*outlierDetector
 }
 
-type detector struct {
+type outlierDetector struct {
 	balance.Outliers
 	maxFailures int32
 	timer       *time.Timer
@@ -26,16 +26,16 @@ type detector struct {
 
 // Configure updates the detectors for a new configuration. Backends that remain keep their ejections. A timer calls
 // due when a pool needs an Update.
-func (d *Detectors) Configure(pools []*config.Pool, unchanged map[string]bool, due func(pool string)) {
+func (d *OutlierDetectors) Configure(pools []*config.Pool, unchanged map[string]bool, due func(pool string)) {
 	old := d.byPool
-	d.byPool = map[string]*detector{}
+	d.byPool = map[string]*outlierDetector{}
 	for _, pool := range pools {
 		if pool.Outlier == nil {
 			continue
 		}
 		name, one := pool.Name, old[pool.Name]
 		if one == nil {
-			one = &detector{timer: time.AfterFunc(time.Hour, func() { due(name) })}
+			one = &outlierDetector{timer: time.AfterFunc(time.Hour, func() { due(name) })}
 			one.timer.Stop()
 		}
 		delete(old, name)
@@ -49,7 +49,7 @@ func (d *Detectors) Configure(pools []*config.Pool, unchanged map[string]bool, d
 	d.listEjected()
 }
 
-func (d *detector) configure(pool *config.Pool) {
+func (d *outlierDetector) configure(pool *config.Pool) {
 	policy := pool.Outlier
 	if int32(policy.Consecutive5xx) < d.maxFailures {
 		d.timer.Reset(0) // a backend may have reached the lower limit already
@@ -65,7 +65,7 @@ func (d *detector) configure(pool *config.Pool) {
 }
 
 // Update ejects the failing backends of a pool, and ends ejections whose time is over. It resets their streaks.
-func (d *Detectors) Update(pool string, now time.Time, streak func(lb.BackendID) *failures.FailureStreak) (ejected, restored []lb.BackendID) {
+func (d *OutlierDetectors) Update(pool string, now time.Time, streak func(lb.BackendID) *failures.FailureStreak) (ejected, restored []lb.BackendID) {
 	one := d.byPool[pool]
 	if one == nil {
 		return nil, nil
@@ -91,7 +91,7 @@ func (d *Detectors) Update(pool string, now time.Time, streak func(lb.BackendID)
 	return reset(out), reset(back)
 }
 
-func (d *Detectors) listEjected() {
+func (d *OutlierDetectors) listEjected() {
 	d.Ejected = map[lb.BackendID]*stats.Ejection{}
 	for pool, one := range d.byPool {
 		for _, e := range one.Ejected() {

@@ -55,10 +55,10 @@ type Engine struct {
 	Memory       memory.Watcher
 	Handshakes   *share.Gate
 	Certificates certs.Store
-	Blocking     share.Counter  // phases of filters that run off the loops
-	Access       *accesslog.Log // nil if none is written
+	Blocking     share.Counter        // phases of filters that run off the loops
+	Access       *accesslog.AccessLog // nil if none is written
 	Breakdowns   tally.Breakdowns
-	attempts     failures.Batches // for the budgets of retries
+	attempts     failures.AttemptBatches // for the budgets of retries
 
 	Mu             sync.Mutex // guards the fields below
 	Snapshot       *Snapshot
@@ -72,8 +72,8 @@ type Engine struct {
 	fenced         map[lb.BackendID]lb.Reason // see upstream_fence.go; replaced, never changed
 	budgets        map[string]*failures.RetryBudget
 	FilterTimes    map[string]*tally.PhaseTimes
-	Outliers       ejection.Detectors
-	SlowStarts     slowstart.Starts
+	Outliers       ejection.OutlierDetectors
+	SlowStarts     slowstart.SlowStarts
 	slowStartTimer *time.Timer // next step of a slow start; nil before the first
 }
 
@@ -87,7 +87,7 @@ func New(o Options) (*Engine, error) {
 	p := &Engine{
 		options: o, Log: o.Log,
 		endpoints: map[endpointKey]*Endpoint{}, Loads: map[lb.BackendID]*load{}, budgets: map[string]*failures.RetryBudget{}, FilterTimes: map[string]*tally.PhaseTimes{},
-		SlowStarts: slowstart.Starts{}, Handshakes: tlsconn.NewHandshakeGate(), attempts: make(failures.Batches, o.Threads),
+		SlowStarts: slowstart.SlowStarts{}, Handshakes: tlsconn.NewHandshakeGate(), attempts: make(failures.AttemptBatches, o.Threads),
 	}
 	if err := p.openLimits(o.Limits); err != nil {
 		return nil, err
@@ -107,7 +107,7 @@ func New(o Options) (*Engine, error) {
 		p.Threads = append(p.Threads, t)
 	}
 	if o.Access != nil {
-		p.Access = accesslog.New(o.Access, o.Threads, p.Log)
+		p.Access = accesslog.NewAccessLog(o.Access, o.Threads, p.Log)
 	}
 	return p, nil
 }
@@ -244,8 +244,8 @@ func (en *Engine) replaceView(sameState bool) {
 	if en.Snapshot == nil {
 		return
 	}
-	inputs := poolview.Inputs{State: en.state, Ejected: en.Outliers.Ejected, SlowStarts: en.SlowStarts, Now: time.Now()}
-	v, err := NewView(en.Snapshot, RuntimeState{Inputs: inputs, Old: en.View.Load(), unchanged: sameState})
+	inputs := poolview.ViewInputs{State: en.state, Ejected: en.Outliers.Ejected, SlowStarts: en.SlowStarts, Now: time.Now()}
+	v, err := NewView(en.Snapshot, RuntimeState{ViewInputs: inputs, Old: en.View.Load(), unchanged: sameState})
 	if err != nil { // Prepare has built it once
 		en.Log.Error("cannot build the view", "err", err)
 		return

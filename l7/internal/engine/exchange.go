@@ -143,14 +143,14 @@ type Exchange struct {
 	Deadline  time.Duration       // loop time at which timeout.total or the client's own deadline ends; 0: none
 
 	// The request.
-	Authority       h1.Authority   // its parsed host; the downstream may set it before Begin
-	Parsed          []byte         // the head, if the HTTP/1 parser has checked it and the strings of the request point into it
-	RequestComplete bool           // its last byte was received
-	requestHeadSent bool           // the current attempt has sent the head: body pieces go to the backend at once
-	requestBuffer   []byte         // body bytes that are not sent yet, or that a retry sends again
-	bufferFromStart bool           // requestBuffer begins with the first byte of the body
-	body            *heldbody.Body // nil unless a filter has waited for the body
-	maxBody         int64          // least Filter.MaxBody so far; 0: none
+	Authority       h1.Authority       // its parsed host; the downstream may set it before Begin
+	Parsed          []byte             // the head, if the HTTP/1 parser has checked it and the strings of the request point into it
+	RequestComplete bool               // its last byte was received
+	requestHeadSent bool               // the current attempt has sent the head: body pieces go to the backend at once
+	requestBuffer   []byte             // body bytes that are not sent yet, or that a retry sends again
+	bufferFromStart bool               // requestBuffer begins with the first byte of the body
+	body            *heldbody.HeldBody // nil unless a filter has waited for the body
+	maxBody         int64              // least Filter.MaxBody so far; 0: none
 	trailers        l7.Header
 	UpstreamRequest l7.Request // head that the backend gets
 	forwardedText   []byte     // memory of the Forwarded and X-Forwarded-For values in UpstreamRequest

@@ -276,7 +276,7 @@ func (x *Exchange) filterRequestBody(p []byte, end bool, trailers l7.Header) {
 	var e *l7.Error
 	switch {
 	case x.maxBody > 0 && x.BytesIn > x.maxBody && !x.responseComplete:
-		e = heldbody.TooLarge()
+		e = heldbody.ErrorBodyTooLarge()
 	case x.body.Holds():
 		x.holdBody(p, end, trailers)
 		return

@@ -22,14 +22,14 @@ func (x *Exchange) awaitBody(f *Filter, k int) bool {
 		x.maxBody = min(f.MaxBody, cmp.Or(x.maxBody, f.MaxBody))
 	}
 	if x.maxBody > 0 && max(req.Length, x.BytesIn) > x.maxBody {
-		return !x.afterRequestPhase(x.currentFilter, nil, heldbody.TooLarge())
+		return !x.afterRequestPhase(x.currentFilter, nil, heldbody.ErrorBodyTooLarge())
 	}
 	if onlyBuffers := f.Request == nil && f.Subrequest == nil && f.Stage == nil; x.body.Has(f.ReadBody, req.Length) ||
 		onlyBuffers && x.isCallTo(config.HTTP2, config.GRPC) { // a client that lies evades no check
 		return false
 	}
 	if x.body == nil {
-		x.body = &heldbody.Body{Owner: x.censusClient()}
+		x.body = &heldbody.HeldBody{Owner: x.censusClient()}
 		if x.acceptsInterim(100) {
 			x.Downstream.SendInterim(100, nil)
 		}

@@ -47,7 +47,7 @@ type Internal struct {
 // Parent is what an internal request keeps of the request that caused it. It outlives that request.
 type Parent struct {
 	view   *View
-	trace  tracing.Context
+	trace  tracing.TraceContext
 	client netip.Addr
 }
 

@@ -25,7 +25,7 @@ type Snapshot struct {
 	Trusted    *trust.Proxies
 	Cleaner    trust.Cleaner
 	Guards     *Guards // nil if no filter sets a field that belongs to the client
-	Redact     redact.Names
+	Redact     redact.Redactor
 	Listeners  map[string]*Listener
 	Routes     []*Route // those of Config, and then those of Common.Joined that have a cache
 	Pools      []*Pool

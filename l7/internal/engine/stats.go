@@ -115,7 +115,7 @@ func (x *Exchange) fillLogFields(o *accesslog.Record) {
 	o.RequestID = req.Header.Get("x-request-id")
 	o.Fields, o.Session, o.Redact, o.Own = x.View.Config.Log.Templates, s, x.View.Redact, x.ownFields
 	if x.trace != nil {
-		o.Trace = &x.trace.Context
+		o.Trace = &x.trace.TraceContext
 	}
 	if x.Thread.Engine.Access.Combined.Load() {
 		o.Referer, o.UserAgent = req.Header.Get("referer"), req.Header.Get("user-agent")

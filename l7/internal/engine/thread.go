@@ -32,7 +32,7 @@ type Thread struct {
 	responseStates freelist.List[responseState, *responseState]
 	H2             threadH2
 	SparesH2       h2.Spares
-	queuePlaces    freelist.List[waitqueue.Entry, *waitqueue.Entry]
+	queuePlaces    freelist.List[waitqueue.QueueEntry, *waitqueue.QueueEntry]
 	Active         []*Exchange                            // exchanges in progress
 	Copies         share.Counter                          // mirrored requests among them
 	Dials          map[Dial]struct{}                      // TCP connections

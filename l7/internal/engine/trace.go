@@ -14,11 +14,11 @@ import (
 // is a server span, and each attempt is a client span below it. Mirrored requests, subrequests and
 // fetches of the cache add their attempts to the span of the request that caused them.
 type requestTrace struct {
-	tracing.Context                // of the server span
-	parent          tracing.SpanID // of the server span; zero: the trace begins here
-	serves          bool           // this exchange reports the server span
-	attempt         attemptSpan
-	field           [tracing.TraceparentLength]byte // memory of the value that the backend gets
+	tracing.TraceContext                // of the server span
+	parent               tracing.SpanID // of the server span; zero: the trace begins here
+	serves               bool           // this exchange reports the server span
+	attempt              attemptSpan
+	field                [tracing.TraceparentLength]byte // memory of the value that the backend gets
 }
 
 // attemptSpan is the span of an attempt in progress.
@@ -42,7 +42,7 @@ func (x *Exchange) beginTrace() {
 			return
 		}
 	case !continued, settings.Keep == "never", settings.Keep == "trusted" && !x.Session.Trusted():
-		c = tracing.Context{Trace: tracing.NewTraceID(), Sampled: rand.Float64() < float64(settings.Share)}
+		c = tracing.TraceContext{Trace: tracing.NewTraceID(), Sampled: rand.Float64() < float64(settings.Share)}
 		req.Header.Del("tracestate") // it belongs to another trace
 	}
 	parent := c.Span
@@ -52,18 +52,18 @@ func (x *Exchange) beginTrace() {
 }
 
 // traceContext returns the server span of the request. It is zero without tracing.
-func (x *Exchange) traceContext() tracing.Context {
+func (x *Exchange) traceContext() tracing.TraceContext {
 	if x.trace == nil {
-		return tracing.Context{}
+		return tracing.TraceContext{}
 	}
-	return x.trace.Context
+	return x.trace.TraceContext
 }
 
 // joinTrace makes the attempts of x children of a span, unless that is zero.
-func (x *Exchange) joinTrace(c tracing.Context) {
+func (x *Exchange) joinTrace(c tracing.TraceContext) {
 	if c.Span != (tracing.SpanID{}) {
 		x.trace = x.Thread.traces.Get()
-		x.trace.Context = c
+		x.trace.TraceContext = c
 	}
 }
 
@@ -76,7 +76,7 @@ func (x *Exchange) beginAttemptSpan(b *Backend) {
 // propagateTrace makes the attempt the parent of the backend's spans.
 func (x *Exchange) propagateTrace() {
 	t := x.trace
-	value := tracing.Context{Trace: t.Trace, Span: t.attempt.id, Sampled: t.Sampled}.AppendTo(t.field[:0])
+	value := tracing.TraceContext{Trace: t.Trace, Span: t.attempt.id, Sampled: t.Sampled}.AppendTo(t.field[:0])
 	x.UpstreamRequest.Header.Set("traceparent", unsafe.String(unsafe.SliceData(value), len(value)))
 }
 
@@ -107,13 +107,13 @@ func (t *Thread) reportSpan(text []byte) {
 
 // appendServerSpan appends the span of a finished request.
 func (x *Exchange) appendServerSpan(dst []byte) []byte {
-	return spans.AppendServer(dst, x.span(x.trace.Span, x.trace.parent, x.StartedAt), x.Authority.Name, x.outcome(), x.Failure)
+	return spans.AppendServerSpan(dst, x.span(x.trace.Span, x.trace.parent, x.StartedAt), x.Authority.Name, x.outcome(), x.Failure)
 }
 
 // appendAttemptSpan appends the span of the attempt that has ended, with the failure e or nil.
 func (x *Exchange) appendAttemptSpan(dst []byte, e *l7.Error) []byte {
 	a := &x.trace.attempt
-	return spans.AppendAttempt(dst, x.span(a.id, x.trace.Span, a.start), &a.backend.Backend, a.number, a.status, e)
+	return spans.AppendAttemptSpan(dst, x.span(a.id, x.trace.Span, a.start), &a.backend.Backend, a.number, a.status, e)
 }
 
 // span returns a span that ends now.

@@ -56,19 +56,19 @@ type Endpoint struct {
 	Key          endpointKey
 
 	Remote             loop.Remote
-	places             atomic.Pointer[places.Count] // mirrors Open, once a pool sets per_backend
-	Prewarming         atomic.Int64                 // prewarmed connections that are being opened
-	lastGoawayRequests atomic.Int32                 // requests on the last HTTP/2 connection that the backend ended by GOAWAY
-	longestAccepted    failures.HeadLimit           // see h2_client_solo.go
-	requestLimit       atomic.Int32                 // requests after which the backend ends an HTTP/2 connection; 0: unknown or no limit
-	listing            uint32                       // Engine.listings when a configuration last contained it; Engine.Mu guards it
+	places             atomic.Pointer[places.Permits] // mirrors Open, once a pool sets per_backend
+	Prewarming         atomic.Int64                   // prewarmed connections that are being opened
+	lastGoawayRequests atomic.Int32                   // requests on the last HTTP/2 connection that the backend ended by GOAWAY
+	longestAccepted    failures.HeadLimit             // see h2_client_solo.go
+	requestLimit       atomic.Int32                   // requests after which the backend ends an HTTP/2 connection; 0: unknown or no limit
+	listing            uint32                         // Engine.listings when a configuration last contained it; Engine.Mu guards it
 
-	Idle idle.Count // places in the stacks; the number of idle connections unless the endpoint isRoomy
+	Idle idle.IdleCount // places in the stacks; the number of idle connections unless the endpoint isRoomy
 }
 
 // idleConnections is the stack of the idle connections of a thread. It fills a cache line.
 type idleConnections struct {
-	idle.Stack[*ClientH1]
+	idle.IdleStack[*ClientH1]
 	// No connection expires before nextExpiry, and none was opened before sweptStale (see
 	// Endpoint.staleBefore). Only the thread uses these two.
 	nextExpiry time.Duration

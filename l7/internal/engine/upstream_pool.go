@@ -37,7 +37,7 @@ type Backend struct {
 	Endpoint *Endpoint
 	Load     *load
 
-	requests, connections *places.Count // of the node; nil unless the pool sets that limit
+	requests, connections *places.Permits // of the node; nil unless the pool sets that limit
 }
 
 // load counts the requests of a worker process to a backend. It survives reloads. Requests
@@ -47,9 +47,9 @@ type load struct {
 	drained         atomic.Bool            // an operator or a fence keeps new requests away
 	FailureStreak   failures.FailureStreak // if the pool has an outlier policy
 	Failures        atomic.Uint64
-	LastCheckStatus atomic.Int64  // loop time of the last status in Pool.checkStatuses; 0: none
-	places          *places.Count // mirrors Active; Engine.Mu guards it
-	number          int           // for tally.Batch
+	LastCheckStatus atomic.Int64    // loop time of the last status in Pool.checkStatuses; 0: none
+	places          *places.Permits // mirrors Active; Engine.Mu guards it
+	number          int             // for tally.Batch
 	_               [16]byte
 
 	Active  atomic.Int64

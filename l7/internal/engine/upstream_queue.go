@@ -26,7 +26,7 @@ type QueueEntry struct {
 	waiter  waiter
 	Backend *Backend
 	thread  *Thread
-	Place   *waitqueue.Entry // few waiters need one at a time
+	Place   *waitqueue.QueueEntry // few waiters need one at a time
 }
 
 // ErrorFull is the error of a connection attempt to a backend that is at its limit.

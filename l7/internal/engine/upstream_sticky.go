@@ -34,7 +34,7 @@ func (x *Exchange) sessionPool(r *Route) *Pool {
 		return nil
 	}
 	var newest *Pool
-	first := sticky.MaxPools
+	first := sticky.MaxStickyPools
 	for _, s := range x.View.splitsOf(r) {
 		c := &x.View.PoolViews[s.Pool.Index]
 		isStable := r.Config.Promote != nil && r.Config.Promote.Stable == s.Pool.Name()

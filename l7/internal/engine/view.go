@@ -12,7 +12,7 @@ import (
 // RuntimeState is the state of backends that a view combines with a configuration. It
 // changes without a reload.
 type RuntimeState struct {
-	poolview.Inputs
+	poolview.ViewInputs
 	Old       *View // its balancers are reused if their candidates are the same; nil if there is none
 	unchanged bool  // state and ejections are those of old
 }
@@ -31,14 +31,14 @@ type View struct {
 	reweighAfter      time.Duration              // time until a slow start changes weights; 0: there is none
 }
 
-type poolView = poolview.View[*Backend]
+type poolView = poolview.PoolViewOf[*Backend]
 
 // NewView combines a configuration with the state of its backends. It fails if the balancer of a pool cannot be built.
 func NewView(s *Snapshot, o RuntimeState) (*View, error) {
 	v := &View{Snapshot: s, Draining: o.State.Draining, drainingListeners: o.State.Listeners, createdAt: o.Now}
 	v.canarySplits, v.disabled = s.splitsFor(o.State.Canaries), o.State.Disabled()
 	for _, pool := range s.Pools {
-		p := poolview.Pool[*Backend]{Config: pool.Config, Members: pool.Members}
+		p := poolview.ViewSource[*Backend]{Config: pool.Config, Members: pool.Members}
 		if o.Old != nil && o.Old.ByName[pool.Name()] != nil {
 			p.Old, p.Kept = &o.Old.PoolViews[o.Old.ByName[pool.Name()].Index], o.Old.has(pool)
 		}
@@ -46,7 +46,7 @@ func NewView(s *Snapshot, o RuntimeState) (*View, error) {
 			v.PoolViews = append(v.PoolViews, *p.Old)
 			continue
 		}
-		c, reweighAfter, err := p.View(&o.Inputs)
+		c, reweighAfter, err := p.View(&o.ViewInputs)
 		if err != nil {
 			return nil, fmt.Errorf("pool %s: %w", pool.Name(), err)
 		}

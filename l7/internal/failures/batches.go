@@ -6,9 +6,9 @@ import (
 	"time"
 )
 
-// Batches has the first attempts that each thread has not yet added to their RetryBudget, so that a request writes
+// AttemptBatches has the first attempts that each thread has not yet added to their RetryBudget, so that a request writes
 // no counter of other threads. A budget collects them before it rejects a retry. Create it with make, by thread.
-type Batches []struct {
+type AttemptBatches []struct {
 	mu    sync.Mutex // guards pools
 	pools [batchPools]uncounted
 	_     [56]byte // to a multiple of a cache line
@@ -16,8 +16,8 @@ type Batches []struct {
 
 const (
 	batchPools = 16
-	// collectEvery bounds the cost of rejected retries, each of which would otherwise lock the batches of all threads.
-	collectEvery = time.Millisecond
+	// collectAttemptsEvery bounds the cost of rejected retries, each of which would otherwise lock the batches of all threads.
+	collectAttemptsEvery = time.Millisecond
 )
 
 type uncounted struct {
@@ -26,7 +26,7 @@ type uncounted struct {
 }
 
 // Request counts a first attempt. pool is the number of the budget's pool.
-func (t Batches) Request(thread int, b *RetryBudget, pool int, now time.Duration) {
+func (t AttemptBatches) Request(thread int, b *RetryBudget, pool int, now time.Duration) {
 	own, w := &t[thread], int64(now/budgetWindow)
 	own.mu.Lock()
 	u := &own.pools[uint(pool)%batchPools]
@@ -39,11 +39,11 @@ func (t Batches) Request(thread int, b *RetryBudget, pool int, now time.Duration
 }
 
 // Retry counts a retry for a client network and returns true, unless the budget is exhausted.
-func (t Batches) Retry(thread int, b *RetryBudget, now time.Duration, network netip.Addr, share float64) bool {
+func (t AttemptBatches) Retry(thread int, b *RetryBudget, now time.Duration, network netip.Addr, share float64) bool {
 	if t[thread:thread+1].collect(b, now); b.retry(now, network, share) {
 		return true
 	}
-	if next := b.collected.Load(); int64(now) < next || !b.collected.CompareAndSwap(next, int64(now+collectEvery)) {
+	if next := b.collected.Load(); int64(now) < next || !b.collected.CompareAndSwap(next, int64(now+collectAttemptsEvery)) {
 		return false
 	}
 	t.collect(b, now)
@@ -51,7 +51,7 @@ func (t Batches) Retry(thread int, b *RetryBudget, now time.Duration, network ne
 }
 
 // collect searches all slots, because a reload can change the number of a pool.
-func (t Batches) collect(b *RetryBudget, now time.Duration) {
+func (t AttemptBatches) collect(b *RetryBudget, now time.Duration) {
 	for i := range t {
 		t[i].mu.Lock()
 		for k := range t[i].pools {

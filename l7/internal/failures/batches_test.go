@@ -15,7 +15,7 @@ func TestABudgetGrantsRetriesForTheRequestsOfAllThreads(t *testing.T) {
 			requests, retries [3][64]int // by pool and window
 			now               = budgetWindow
 		)
-		batches, pools, threads := make(Batches, 4), rapid.IntRange(0, 2), rapid.IntRange(0, 3)
+		batches, pools, threads := make(AttemptBatches, 4), rapid.IntRange(0, 2), rapid.IntRange(0, 3)
 		for range rapid.IntRange(1, 50).Draw(t, "steps") {
 			now += time.Duration(rapid.IntRange(1, 12000).Draw(t, "pause")) * time.Millisecond
 			p, thread, w := pools.Draw(t, "pool"), threads.Draw(t, "thread"), now/budgetWindow

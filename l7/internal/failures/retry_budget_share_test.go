@@ -7,7 +7,7 @@ import (
 
 func TestOneClientCannotUseUpTheRetriesOfOthers(t *testing.T) {
 	var b RetryBudget
-	batches := make(Batches, 1)
+	batches := make(AttemptBatches, 1)
 	for range 1000 {
 		batches.Request(0, &b, 0, 0)
 	}

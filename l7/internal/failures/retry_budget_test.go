@@ -9,7 +9,7 @@ import (
 // The budget compares the retries and requests of the same period.
 func TestTheRetryBudgetIsAShareOfTheRequests(t *testing.T) {
 	var b RetryBudget
-	batches := make(Batches, 1)
+	batches := make(AttemptBatches, 1)
 	now, retries := time.Hour, 0
 	for window := range 10 {
 		for range 1000 {

@@ -9,16 +9,16 @@ import (
 	"strings"
 )
 
-// List has patterns.
-type List []pattern
+// Globs has patterns.
+type Globs []pattern
 
 type pattern struct {
 	pieces  [][]byte // between its stars
 	letters uint64   // that a name needs; most names fail at this one comparison
 }
 
-// New compiles patterns, in which * stands for any text.
-func New(patterns []string) (l List) {
+// NewGlobs compiles patterns, in which * stands for any text.
+func NewGlobs(patterns []string) (l Globs) {
 	for _, p := range patterns {
 		var compiled pattern
 		for text := range strings.SplitSeq(p, "*") {
@@ -31,7 +31,7 @@ func New(patterns []string) (l List) {
 }
 
 // Matches reports whether a pattern matches the whole name. It allocates only for a name of more than 128 bytes.
-func (l List) Matches(name string) bool {
+func (l Globs) Matches(name string) bool {
 	var memory [128]byte
 	folded, letters := fold(memory[:0], name)
 	for i := range l {

@@ -13,7 +13,7 @@ func TestAPatternMatchesAsItsRegularExpressionDoes(t *testing.T) {
 		pattern := rapid.StringMatching(`[aAb_*-]{0,5}`).Draw(t, "pattern")
 		model := regexp.MustCompile("(?i)^" + strings.NewReplacer("*", ".*", "-", "[-_.]", "_", "[-_.]").Replace(pattern) + "$")
 		for _, name := range rapid.SliceOfN(rapid.StringMatching(`[aAb._-]{0,5}`), 50, 50).Draw(t, "names") {
-			if got := New([]string{"other", pattern}).Matches(name); got != model.MatchString(name) {
+			if got := NewGlobs([]string{"other", pattern}).Matches(name); got != model.MatchString(name) {
 				t.Fatalf("%q matches %q: %v", pattern, name, got)
 			}
 		}

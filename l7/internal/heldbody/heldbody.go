@@ -9,9 +9,9 @@ import (
 	"github.com/cirque-lb/lb/l7/share"
 )
 
-// Body has the bytes as the client sent them. They stay unfiltered until all Request phases have run, because each of
+// HeldBody has the bytes as the client sent them. They stay unfiltered until all Request phases have run, because each of
 // these may call SkipBody. A nil Body is that of a request for which no filter has waited.
-type Body struct {
+type HeldBody struct {
 	// Owner is the client in whose share of the memory the bytes count. A census cannot ask the session while a phase
 	// runs off the loop.
 	Owner share.Client
@@ -24,16 +24,16 @@ type Body struct {
 }
 
 // Holds reports whether the next piece belongs to b.
-func (b *Body) Holds() bool { return b != nil && !b.released }
+func (b *HeldBody) Holds() bool { return b != nil && !b.released }
 
 // Add stores a piece. end and trailers are those of the client.
-func (b *Body) Add(l *loop.Loop, p []byte, end bool, trailers l7.Header) {
+func (b *HeldBody) Add(l *loop.Loop, p []byte, end bool, trailers l7.Header) {
 	b.data, b.end, b.trailers = l.Append(b.data, p), end, trailers
 }
 
 // Has reports whether a filter that reads n bytes need not wait. length is that of the request, or -1. A body of unknown
 // length may end after exactly n bytes and is then complete, so it needs one more.
-func (b *Body) Has(n, length int64) bool {
+func (b *HeldBody) Has(n, length int64) bool {
 	if b == nil {
 		return n <= 0
 	}
@@ -42,13 +42,13 @@ func (b *Body) Has(n, length int64) bool {
 }
 
 // Prefix returns at most n bytes, and whether they are the whole body.
-func (b *Body) Prefix(n int64) (p []byte, complete bool) {
+func (b *HeldBody) Prefix(n int64) (p []byte, complete bool) {
 	size := int(min(int64(len(b.data)), max(0, n)))
 	return b.data[:size:size], b.end && size == len(b.data)
 }
 
 // Release passes the bytes to next, which must not keep them. Later pieces do not belong to b.
-func (b *Body) Release(l *loop.Loop, next func(p []byte, end bool, trailers l7.Header)) {
+func (b *HeldBody) Release(l *loop.Loop, next func(p []byte, end bool, trailers l7.Header)) {
 	data := b.data
 	b.data, b.released, b.size = nil, true, len(data)
 	next(data, b.end, b.trailers)
@@ -56,7 +56,7 @@ func (b *Body) Release(l *loop.Loop, next func(p []byte, end bool, trailers l7.H
 }
 
 // Released returns how many bytes Release has passed on.
-func (b *Body) Released() int {
+func (b *HeldBody) Released() int {
 	if b == nil {
 		return 0
 	}
@@ -64,9 +64,9 @@ func (b *Body) Released() int {
 }
 
 // Memory returns the bytes that b occupies.
-func (b *Body) Memory() int { return cap(b.data) }
+func (b *HeldBody) Memory() int { return cap(b.data) }
 
-// TooLarge returns the error for a body above l7.Filter.MaxBody.
-func TooLarge() *l7.Error {
+// ErrorBodyTooLarge returns the error for a body above l7.Filter.MaxBody.
+func ErrorBodyTooLarge() *l7.Error {
 	return &l7.Error{Status: 413, Source: l7.FromClient, Reason: lb.BodyTooLarge}
 }

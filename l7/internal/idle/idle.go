@@ -14,15 +14,15 @@ import (
 	"sync/atomic"
 )
 
-// Count is the number of idle connections and kept places. It fills a cache line.
-type Count struct {
+// IdleCount is the number of idle connections and kept places. It fills a cache line.
+type IdleCount struct {
 	places  atomic.Int64
 	holders [4]atomic.Uint64 // a bit for each of the first 256 threads: its stack may have a place
 	_       [24]byte
 }
 
-// Stack has the idle connections of one thread. The newest one is used next, so that the others reach their time-out.
-type Stack[C comparable] struct {
+// IdleStack has the idle connections of one thread. The newest one is used next, so that the others reach their time-out.
+type IdleStack[C comparable] struct {
 	mu    sync.Mutex // guards conns, the connections in it, and kept
 	conns []C
 	kept  int32 // places without a connection
@@ -30,7 +30,7 @@ type Stack[C comparable] struct {
 }
 
 // Push adds c to the stack of a thread, and reports whether it got a place within limit.
-func (s *Stack[C]) Push(n *Count, thread int, c C, limit int, keep bool) bool {
+func (s *IdleStack[C]) Push(n *IdleCount, thread int, c C, limit int, keep bool) bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if !keep {
@@ -53,7 +53,7 @@ func (s *Stack[C]) Push(n *Count, thread int, c C, limit int, keep bool) bool {
 }
 
 // Take removes the newest connection that is usable. It returns the zero value if there is none.
-func (s *Stack[C]) Take(n *Count, keep bool, usable func(C) bool) C {
+func (s *IdleStack[C]) Take(n *IdleCount, keep bool, usable func(C) bool) C {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	c, found := s.takeNewest(usable)
@@ -68,7 +68,7 @@ func (s *Stack[C]) Take(n *Count, keep bool, usable func(C) bool) C {
 
 // Steal is Take for the stack of another thread. The place of the connection is never kept. detach is called before
 // the thread can find that the connection is gone.
-func (s *Stack[C]) Steal(n *Count, thread int, keep bool, usable func(C) bool, detach func(C)) C {
+func (s *IdleStack[C]) Steal(n *IdleCount, thread int, keep bool, usable func(C) bool, detach func(C)) C {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	c, found := s.takeNewest(usable)
@@ -85,7 +85,7 @@ func (s *Stack[C]) Steal(n *Count, thread int, keep bool, usable func(C) bool, d
 	return c
 }
 
-func (s *Stack[C]) takeNewest(usable func(C) bool) (none C, found bool) {
+func (s *IdleStack[C]) takeNewest(usable func(C) bool) (none C, found bool) {
 	for i, c := range slices.Backward(s.conns) {
 		if usable(c) {
 			s.conns = slices.Delete(s.conns, i, i+1)
@@ -96,7 +96,7 @@ func (s *Stack[C]) takeNewest(usable func(C) bool) (none C, found bool) {
 }
 
 // Evict removes the oldest connection, if there is one, and returns the kept places. detach is as in Steal, or nil.
-func (s *Stack[C]) Evict(n *Count, detach func(C)) (c C) {
+func (s *IdleStack[C]) Evict(n *IdleCount, detach func(C)) (c C) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if s.returnPlaces(n); len(s.conns) == 0 {
@@ -111,7 +111,7 @@ func (s *Stack[C]) Evict(n *Count, detach func(C)) (c C) {
 }
 
 // Remove removes and returns the connections that match.
-func (s *Stack[C]) Remove(n *Count, matches func(C) bool) (removed []C) {
+func (s *IdleStack[C]) Remove(n *IdleCount, matches func(C) bool) (removed []C) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	s.conns = slices.DeleteFunc(s.conns, func(c C) bool {
@@ -126,20 +126,20 @@ func (s *Stack[C]) Remove(n *Count, matches func(C) bool) (removed []C) {
 }
 
 // Len returns the number of connections.
-func (s *Stack[C]) Len() int {
+func (s *IdleStack[C]) Len() int {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	return len(s.conns)
 }
 
 // ReturnPlaces gives up the places without a connection.
-func (s *Stack[C]) ReturnPlaces(n *Count) {
+func (s *IdleStack[C]) ReturnPlaces(n *IdleCount) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	s.returnPlaces(n)
 }
 
-func (s *Stack[C]) returnPlaces(n *Count) {
+func (s *IdleStack[C]) returnPlaces(n *IdleCount) {
 	if s.kept > 0 {
 		n.places.Add(-int64(s.kept))
 		s.kept = 0
@@ -147,11 +147,11 @@ func (s *Stack[C]) returnPlaces(n *Count) {
 }
 
 // Load returns the number of places.
-func (n *Count) Load() int64 { return n.places.Load() }
+func (n *IdleCount) Load() int64 { return n.places.Load() }
 
 // Holders returns the other threads whose stacks may have a place. It begins behind thread, so that threads search in
 // different orders.
-func (n *Count) Holders(thread, threads int) iter.Seq[int] {
+func (n *IdleCount) Holders(thread, threads int) iter.Seq[int] {
 	return func(yield func(int) bool) {
 		var words [len(n.holders)]uint64
 		for i := range min(len(words), (threads+63)/64) {
@@ -169,13 +169,13 @@ func (n *Count) Holders(thread, threads int) iter.Seq[int] {
 	}
 }
 
-func (n *Count) addHolder(thread int) {
+func (n *IdleCount) addHolder(thread int) {
 	if word, bit := thread/64, uint64(1)<<(thread%64); word < len(n.holders) && n.holders[word].Load()&bit == 0 {
 		n.holders[word].Or(bit)
 	}
 }
 
-func (n *Count) removeHolder(thread int) {
+func (n *IdleCount) removeHolder(thread int) {
 	if word := thread / 64; word < len(n.holders) {
 		n.holders[word].And(^(uint64(1) << (thread % 64)))
 	}

@@ -9,8 +9,8 @@ import (
 func anyOne(*int) bool { return true }
 
 func TestASearchVisitsOnlyTheStacksWithPlaces(t *testing.T) {
-	var n Count
-	stacks := make([]Stack[*int], 258)
+	var n IdleCount
+	stacks := make([]IdleStack[*int], 258)
 	for _, thread := range []int{3, 64, 70, 200} {
 		stacks[thread].Push(&n, thread, new(int), 9, true)
 	}
@@ -23,8 +23,8 @@ func TestASearchVisitsOnlyTheStacksWithPlaces(t *testing.T) {
 func TestThreadsNeitherLoseNorShareAConnection(t *testing.T) {
 	const threads, connections = 4, 3
 	var (
-		n      Count
-		stacks [threads]Stack[*int]
+		n      IdleCount
+		stacks [threads]IdleStack[*int]
 		uses   [connections]int
 		taken  [threads]int
 		all    sync.WaitGroup

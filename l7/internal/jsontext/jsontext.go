@@ -12,12 +12,12 @@ func AppendMember(dst []byte, key, s string) []byte {
 		return dst
 	}
 	dst = append(append(dst, key...), '"')
-	dst = AppendEscaped(dst, Cut(s, MaxText))
+	dst = AppendEscaped(dst, CutText(s, MaxText))
 	return append(dst, '"')
 }
 
-// Cut returns the first n bytes of s at most. It may split a character.
-func Cut(s string, n int) string { return s[:min(n, len(s))] }
+// CutText returns the first n bytes of s at most. It may split a character.
+func CutText(s string, n int) string { return s[:min(n, len(s))] }
 
 // AppendEscaped appends the contents of a JSON string. It escapes quotes, backslashes,
 // control characters and invalid UTF-8.

@@ -13,8 +13,8 @@ import (
 	"github.com/cirque-lb/lb/l7/internal/tally"
 )
 
-// Collect returns the metrics of the proxy since its start, and the load of each backend.
-func Collect(en *engine.Engine) stats.Stats {
+// CollectMetrics returns the metrics of the proxy since its start, and the load of each backend.
+func CollectMetrics(en *engine.Engine) stats.Stats {
 	s := requestStats(en)
 	for _, t := range en.Threads {
 		s.Requests += t.Requests()

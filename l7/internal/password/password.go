@@ -14,8 +14,8 @@ import (
 	"github.com/cirque-lb/lb/config"
 )
 
-// Hash is the hash of a password. It may be used concurrently.
-type Hash struct {
+// PasswordHash is the hash of a password. It may be used concurrently.
+type PasswordHash struct {
 	htpasswd.EncodedPasswd
 	// Cost is about the CPU time of MatchesPassword in microseconds. Only the order of costs matters.
 	Cost int
@@ -30,10 +30,10 @@ var (
 // maxRounds of SHA-crypt take about as long as bcrypt with config.MaxPasswordCost.
 const maxRounds = 1_000_000
 
-// Parse reads a hash of bcrypt, SHA-crypt ($5$, $6$), MD5-crypt ($apr1$, $1$) or SHA-1 ({SHA}, {SSHA}). It rejects
+// ParsePasswordHash reads a hash of bcrypt, SHA-crypt ($5$, $6$), MD5-crypt ($apr1$, $1$) or SHA-1 ({SHA}, {SSHA}). It rejects
 // one that takes more than about a second to verify. Errors do not quote the text.
-func Parse(text string) (Hash, error) {
-	var h Hash
+func ParsePasswordHash(text string) (PasswordHash, error) {
+	var h PasswordHash
 	var accept htpasswd.PasswdParser
 	if cost, err := bcrypt.Cost([]byte(text)); err == nil {
 		if cost > config.MaxPasswordCost {
@@ -54,7 +54,7 @@ func Parse(text string) (Hash, error) {
 	}
 	var err error
 	if h.EncodedPasswd, err = accept(text); err != nil || h.EncodedPasswd == nil {
-		return Hash{}, errors.New("the hash is none of bcrypt, $5$, $6$, $apr1$, $1$, {SHA} and {SSHA}: create one with lbctl password")
+		return PasswordHash{}, errors.New("the hash is none of bcrypt, $5$, $6$, $apr1$, $1$, {SHA} and {SSHA}: create one with lbctl password")
 	}
 	return h, nil
 }

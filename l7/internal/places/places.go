@@ -31,16 +31,16 @@ type Node struct {
 	wake chan struct{}
 
 	mu   sync.Mutex // guards busy; locked after Count.mu
-	busy map[*Count]bool
+	busy map[*Permits]bool
 }
 
 // NewNode returns the counts in a table that other processes use as well.
 func NewNode(t *quota.Table) *Node {
-	return &Node{keys: t.Counts("backends", nil), wake: make(chan struct{}, 1), busy: map[*Count]bool{}}
+	return &Node{keys: t.Counts("backends", nil), wake: make(chan struct{}, 1), busy: map[*Permits]bool{}}
 }
 
-// Count is the part of this process in a count of the node.
-type Count struct {
+// Permits is the part of this process in a count of the node.
+type Permits struct {
 	node  *Node
 	table *quota.Table
 	key   uint64
@@ -58,19 +58,19 @@ type Count struct {
 }
 
 // Count returns the count that mirrors local. Counts with the same name add up. It returns nil if n is nil.
-func (n *Node) Count(name string, local *atomic.Int64) *Count {
+func (n *Node) Count(name string, local *atomic.Int64) *Permits {
 	if n == nil {
 		return nil
 	}
-	return &Count{node: n, table: n.keys.Table(), key: n.keys.Key(name), local: local,
+	return &Permits{node: n, table: n.keys.Table(), key: n.keys.Key(name), local: local,
 		waiting: flag{key: n.keys.Key("waiting " + name)}, hungry: flag{key: n.keys.Key("hungry " + name)}}
 }
 
 // Reserve takes a place unless the node has limit of them. If it succeeds, the caller may increment its counter, and
 // must then call Done.
-func (c *Count) Reserve(limit int) bool { return c == nil || c.reserve(limit) }
+func (c *Permits) Reserve(limit int) bool { return c == nil || c.reserve(limit) }
 
-func (c *Count) reserve(limit int) bool {
+func (c *Permits) reserve(limit int) bool {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if c.yields() || !c.acquire(int(c.local.Load())+c.reserved+1, limit) {
@@ -81,20 +81,20 @@ func (c *Count) reserve(limit int) bool {
 }
 
 // Done ends a reservation.
-func (c *Count) Done() {
+func (c *Permits) Done() {
 	if c != nil {
 		c.settle(1)
 	}
 }
 
 // Settle follows a change of the counter.
-func (c *Count) Settle() {
+func (c *Permits) Settle() {
 	if c != nil {
 		c.settle(0)
 	}
 }
 
-func (c *Count) settle(done int) {
+func (c *Permits) settle(done int) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	c.reserved -= done
@@ -110,7 +110,7 @@ func (c *Count) settle(done int) {
 }
 
 // acquire takes places until this process has n, and reports whether it does.
-func (c *Count) acquire(n, limit int) bool {
+func (c *Permits) acquire(n, limit int) bool {
 	for len(c.held) < n {
 		use, ok := c.table.Acquire(c.key, limit)
 		if !ok {
@@ -122,21 +122,21 @@ func (c *Count) acquire(n, limit int) bool {
 	return true
 }
 
-func (c *Count) yields() bool {
+func (c *Permits) yields() bool {
 	return c.hungry.others(c.table) > 0 && time.Now().Before(c.yieldUntil)
 }
 
 // HasRoom reports whether Reserve would probably succeed.
-func (c *Count) HasRoom(limit int) bool { return c == nil || c.hasRoom(limit) }
+func (c *Permits) HasRoom(limit int) bool { return c == nil || c.hasRoom(limit) }
 
-func (c *Count) hasRoom(limit int) bool {
+func (c *Permits) hasRoom(limit int) bool {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	return c.table.Uses(c.key) < limit && !c.yields()
 }
 
 // IsWanted reports whether another process is hungry, so that this one should free the places that it does not use.
-func (c *Count) IsWanted() bool {
+func (c *Permits) IsWanted() bool {
 	if c == nil {
 		return false
 	}
@@ -153,7 +153,7 @@ type Waiters struct {
 }
 
 // Await polls for a place until no client waits. It replaces the waiters of an earlier call.
-func (c *Count) Await(w Waiters) {
+func (c *Permits) Await(w Waiters) {
 	if c == nil {
 		return
 	}
@@ -166,7 +166,7 @@ func (c *Count) Await(w Waiters) {
 }
 
 // poll updates the marks of this process, wakes its waiters if there is room, and reports whether there are any.
-func (c *Count) poll() bool {
+func (c *Permits) poll() bool {
 	c.Settle()
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -189,7 +189,7 @@ func (c *Count) poll() bool {
 }
 
 // setBusy adds c to the counts that Run polls, or removes it.
-func (c *Count) setBusy(busy bool) {
+func (c *Permits) setBusy(busy bool) {
 	if c.isBusy == busy {
 		return
 	}
@@ -215,7 +215,7 @@ func (n *Node) Run(ctx context.Context) {
 	if n == nil {
 		return
 	}
-	var waiting []*Count
+	var waiting []*Permits
 	var poll, settle <-chan time.Time
 	for {
 		all := true
@@ -236,7 +236,7 @@ func (n *Node) Run(ctx context.Context) {
 				settle = time.After(settleEvery)
 			}
 		}
-		if waiting = slices.DeleteFunc(waiting, func(c *Count) bool { return !c.poll() }); len(waiting) > 0 {
+		if waiting = slices.DeleteFunc(waiting, func(c *Permits) bool { return !c.poll() }); len(waiting) > 0 {
 			poll = time.After(pollEvery)
 		}
 	}

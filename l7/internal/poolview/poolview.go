@@ -15,8 +15,8 @@ import (
 	"github.com/cirque-lb/lb/l7/internal/sticky"
 )
 
-// Backend is a member of a pool.
-type Backend interface {
+// ViewBackend is a member of a pool.
+type ViewBackend interface {
 	comparable
 	ID() lb.BackendID
 	Address() string
@@ -29,34 +29,34 @@ type Backend interface {
 	AcceptsAtOnce() bool
 }
 
-// Pool is a pool of a configuration.
-type Pool[B Backend] struct {
+// ViewSource is a pool of a configuration.
+type ViewSource[B ViewBackend] struct {
 	Config  *config.Pool
 	Members []B
-	Old     *View[B] // the previous view of a pool with this name, or nil
-	Kept    bool     // Old has the same Config and Members
+	Old     *PoolViewOf[B] // the previous view of a pool with this name, or nil
+	Kept    bool           // Old has the same Config and Members
 }
 
-// Inputs are the state of all backends. They change without a reload.
-type Inputs struct {
+// ViewInputs are the state of all backends. They change without a reload.
+type ViewInputs struct {
 	State      state.State
 	Ejected    map[lb.BackendID]*stats.Ejection
-	SlowStarts slowstart.Starts
+	SlowStarts slowstart.SlowStarts
 	Now        time.Time
 }
 
-// View has the backends of a pool that requests may go to now.
-type View[B Backend] struct {
+// PoolViewOf has the backends of a pool that requests may go to now.
+type PoolViewOf[B ViewBackend] struct {
 	Backends      []B
 	Candidates    []balance.Candidate
 	Balancer      balance.Balancer
 	algorithm     string
 	UsesHash      bool // the balancer picks by a hash of the request
 	Availability  Availability
-	IgnoresHealth bool                // too few backends are up: panic mode
-	Starting      bool                // a slow start changes the weights
-	Sticky        *sticky.Sessions[B] // nil if the pool has no sticky sessions
-	Sessions      map[B]int           // see sessionBackends
+	IgnoresHealth bool                      // too few backends are up: panic mode
+	Starting      bool                      // a slow start changes the weights
+	Sticky        *sticky.StickySessions[B] // nil if the pool has no sticky sessions
+	Sessions      map[B]int                 // see sessionBackends
 }
 
 // Availability decides which pools of a split get requests.
@@ -72,9 +72,9 @@ const (
 // backups, and without these the ejected ones, which may still respond. If fewer are up
 // than the panic threshold of the pool, it adds the backups. A pool without backups then
 // ignores health. reweighAfter is the time until a slow start changes weights; 0: there is none.
-func (p *Pool[B]) View(o *Inputs) (c View[B], reweighAfter time.Duration, err error) {
+func (p *ViewSource[B]) View(o *ViewInputs) (c PoolViewOf[B], reweighAfter time.Duration, err error) {
 	up, backups, ejected, all := p.eligible(o)
-	c = View[B]{Backends: up, algorithm: p.Config.Balance, UsesHash: balance.Hashes(p.Config.Balance)}
+	c = PoolViewOf[B]{Backends: up, algorithm: p.Config.Balance, UsesHash: balance.Hashes(p.Config.Balance)}
 	tooFew := float64(len(up)) < float64(p.Config.Panic)*float64(len(all))
 	switch {
 	case p.Config.OneAtATime():
@@ -111,7 +111,7 @@ func (p *Pool[B]) View(o *Inputs) (c View[B], reweighAfter time.Duration, err er
 
 // balancer returns the balancer of the old view if the candidates are the same, or nil if they
 // differ. So a change elsewhere rebuilds no tables, and round_robin continues its turns.
-func (p *Pool[B]) balancer(c *View[B]) balance.Balancer {
+func (p *ViewSource[B]) balancer(c *PoolViewOf[B]) balance.Balancer {
 	if was := p.Old; was != nil && was.algorithm == c.algorithm && slices.Equal(was.Candidates, c.Candidates) {
 		return was.Balancer
 	}
@@ -120,7 +120,7 @@ func (p *Pool[B]) balancer(c *View[B]) balance.Balancer {
 
 // eligible divides the backends by their state, without those that an operator has drained or disabled,
 // and new ones whose role is unknown. all has the eligible ones in any state, except the backups.
-func (p *Pool[B]) eligible(o *Inputs) (up, backups, ejected, all []B) {
+func (p *ViewSource[B]) eligible(o *ViewInputs) (up, backups, ejected, all []B) {
 	state, awaits := &o.State, p.Config.AwaitsCheck() && !p.Config.OneAtATime() // first has its own rule
 	for _, b := range p.Members {
 		admin := state.Admin[b.ID()]
@@ -146,10 +146,10 @@ func (p *Pool[B]) eligible(o *Inputs) (up, backups, ejected, all []B) {
 }
 
 // Contains reports whether b gets requests.
-func (c *View[B]) Contains(b B) bool { return slices.Contains(c.Backends, b) }
+func (c *PoolViewOf[B]) Contains(b B) bool { return slices.Contains(c.Backends, b) }
 
 // weightOf returns the weight that an operator has set, or that of the configuration.
-func weightOf[B Backend](b B, state *state.State) int {
+func weightOf[B ViewBackend](b B, state *state.State) int {
 	if w := state.Admin[b.ID()].Weight; w != nil {
 		return *w
 	}
@@ -159,7 +159,7 @@ func weightOf[B Backend](b B, state *state.State) int {
 // first returns the backend of a pool with balance: first, as a list. A backend without the result of a check does not begin
 // to serve, as it may be a standby. If it serves, or none does, no later one replaces it, as it may be the writer.
 // The new address of a host name continues for the previous one, or a standby would serve until the first result.
-func (p *Pool[B]) first(o *Inputs, usable []B) []B {
+func (p *ViewSource[B]) first(o *ViewInputs, usable []B) []B {
 	usable = slices.DeleteFunc(usable, func(b B) bool { return !o.State.MayWrite(b.ID()) })
 	current := p.selected()
 	isCurrent := func(b B) bool { return len(current) == 1 && same(current[0], b) }
@@ -176,7 +176,7 @@ func (p *Pool[B]) first(o *Inputs, usable []B) []B {
 // sessionBackends returns the backends of a pool with sticky sessions that may continue them,
 // with their indices in candidates. The index is -1 for a backend that gets no new sessions:
 // a backup, or one that an operator drains.
-func (p *Pool[B]) sessionBackends(c *View[B], o *Inputs) map[B]int {
+func (p *ViewSource[B]) sessionBackends(c *PoolViewOf[B], o *ViewInputs) map[B]int {
 	if p.Config.Sticky == nil {
 		return nil
 	}
@@ -193,7 +193,7 @@ func (p *Pool[B]) sessionBackends(c *View[B], o *Inputs) map[B]int {
 }
 
 // selected returns the backends that get requests in the old view.
-func (p *Pool[B]) selected() []B {
+func (p *ViewSource[B]) selected() []B {
 	if p.Old == nil {
 		return nil
 	}
@@ -201,16 +201,16 @@ func (p *Pool[B]) selected() []B {
 }
 
 // same reports whether a and b are one backend, possibly in two configurations.
-func same[B Backend](a, b B) bool { return a.Candidate().Active == b.Candidate().Active }
+func same[B ViewBackend](a, b B) bool { return a.Candidate().Active == b.Candidate().Active }
 
 // stickySessions returns nil if the pool has no sticky sessions. It reuses the result in the
 // old view if the pool and the key are the same.
-func (p *Pool[B]) stickySessions(o *Inputs) *sticky.Sessions[B] {
+func (p *ViewSource[B]) stickySessions(o *ViewInputs) *sticky.StickySessions[B] {
 	if p.Config.Sticky == nil {
 		return nil
 	}
 	if p.Kept && p.Old.Sticky.HasKey(o.State.SessionKey) {
 		return p.Old.Sticky
 	}
-	return sticky.New(p.Config.Sticky, o.State.SessionKey, p.Members)
+	return sticky.NewStickySessions(p.Config.Sticky, o.State.SessionKey, p.Members)
 }

@@ -15,22 +15,22 @@ import (
 // mask replaces a secret, as in the conventions of OpenTelemetry.
 const mask = "REDACTED"
 
-// defaults are the names for which the word default stands: those of OAuth, SAML, CAS, signed URLs and common APIs.
+// defaultSecrets are the names for which the word default stands: those of OAuth, SAML, CAS, signed URLs and common APIs.
 // docs/reference/log.md lists them.
-var defaults = []string{
+var defaultSecrets = []string{
 	"*token*", "*passw*", "*secret*", "*signature*", "*credential*", "*key", "*assertion", "*jwt", "*sessionid",
 	"auth", "authorization", "code", "code_verifier", "otp", "pass", "pwd", "samlresponse", "session", "session_id", "sig", "ticket",
 }
 
-// Names selects the parameters whose values are secret. The zero value selects none.
-type Names struct{ list glob.List }
+// Redactor selects the parameters whose values are secret. The zero value selects none.
+type Redactor struct{ list glob.Globs }
 
-// New compiles the setting log.redact.
-func New(patterns []string) Names {
+// NewRedactor compiles the setting log.redact.
+func NewRedactor(patterns []string) Redactor {
 	if i := slices.Index(patterns, "default"); i >= 0 {
-		patterns = slices.Concat(patterns[:i], defaults, patterns[i+1:])
+		patterns = slices.Concat(patterns[:i], defaultSecrets, patterns[i+1:])
 	}
-	return Names{glob.New(patterns)}
+	return Redactor{glob.NewGlobs(patterns)}
 }
 
 // Text returns a text without its secrets. If it has any, the result is appended to *memory, and is valid until that is
@@ -38,7 +38,7 @@ func New(patterns []string) Names {
 //
 // A query lasts from a "?" to the end of its line. A name also begins after the separators that only some backends accept,
 // and after those of a URL within a value, as in next=%2Fa%3Ftoken%3D1. A secret ends only at "&" or at white space.
-func (n Names) Text(memory *[]byte, text string) string {
+func (n Redactor) Text(memory *[]byte, text string) string {
 	at := strings.IndexByte(text, '?')
 	if at < 0 || n.list == nil {
 		return text
@@ -79,7 +79,7 @@ func lengthOfValue(text string) int {
 }
 
 // isSecret compares a name without its escapes. PHP and Rails write user[password] and token[].
-func (n Names) isSecret(name string) bool {
+func (n Redactor) isSecret(name string) bool {
 	var memory [128]byte
 	plain := memory[:0]
 	for name != "" && len(plain) < len(memory) {

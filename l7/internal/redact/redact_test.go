@@ -24,20 +24,20 @@ func TestTextMasksTheValuesOfSecretParameters(t *testing.T) {
 	} {
 		memory := []byte("earlier")
 		want = strings.NewReplacer("=X", "="+mask, "%3DX", "%3D"+mask).Replace(want)
-		if got := New([]string{"default", "pin"}).Text(&memory, text); got != want {
+		if got := NewRedactor([]string{"default", "pin"}).Text(&memory, text); got != want {
 			t.Errorf("%q: got %q, want %q", text, got, want)
 		}
 	}
 }
 
 func TestAListWithoutTheWordDefaultHasOnlyItsOwnNames(t *testing.T) {
-	if got := New([]string{"pin"}).Text(new([]byte), "/?token=1&pin=2"); got != "/?token=1&pin="+mask {
+	if got := NewRedactor([]string{"pin"}).Text(new([]byte), "/?token=1&pin=2"); got != "/?token=1&pin="+mask {
 		t.Errorf("got %s", got)
 	}
 }
 
 func TestTextAllocatesNothing(t *testing.T) {
-	names, memory := New([]string{"default"}), make([]byte, 0, 1024)
+	names, memory := NewRedactor([]string{"default"}), make([]byte, 0, 1024)
 	text := "/a?q=1&%74oken=2&" + strings.Repeat("x", 300) + "=3"
 	if n := testing.AllocsPerRun(100, func() { memory = memory[:0]; names.Text(&memory, text) }); n != 0 {
 		t.Errorf("%v allocations", n)
@@ -46,14 +46,14 @@ func TestTextAllocatesNothing(t *testing.T) {
 
 func TestTheReferenceListsTheDefaults(t *testing.T) {
 	page, err := os.ReadFile("../../../docs/reference/log.md")
-	want := "`" + strings.Join(defaults, "`, `") + "`"
+	want := "`" + strings.Join(defaultSecrets, "`, `") + "`"
 	if err != nil || !strings.Contains(strings.ReplaceAll(string(page), "\n", " "), want) {
 		t.Errorf("the page lacks %s: %v", want, err)
 	}
 }
 
 func BenchmarkText(b *testing.B) {
-	names, memory := New([]string{"default"}), []byte(nil)
+	names, memory := NewRedactor([]string{"default"}), []byte(nil)
 	for name, text := range map[string]string{"plain": "/some/path", "query": "/search?q=shoes&page=2&access_token=abcdef"} {
 		b.Run(name, func(b *testing.B) {
 			for b.Loop() {

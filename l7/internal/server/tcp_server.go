@@ -23,7 +23,7 @@ import (
 type tcpProxy struct {
 	thread      *Thread
 	client      *Client
-	upstream    tcpdial.Dial
+	upstream    tcpdial.TCPDial
 	clientEnd   tcpEnd
 	backendEnd  tcpEnd
 	timer       loop.Timer

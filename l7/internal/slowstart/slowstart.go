@@ -11,11 +11,11 @@ import (
 	"github.com/cirque-lb/lb/l7/internal/balance"
 )
 
-// Starts has the time at which each starting backend came up.
-type Starts map[lb.BackendID]time.Time
+// SlowStarts has the time at which each starting backend came up.
+type SlowStarts map[lb.BackendID]time.Time
 
 // AddRestored adds the backends that came up between two states, by their health check or by an operator.
-func (s Starts) AddRestored(old, new *state.State, now time.Time) {
+func (s SlowStarts) AddRestored(old, new *state.State, now time.Time) {
 	for id, was := range old.Health {
 		if was == lb.Down && new.Health[id] != lb.Down {
 			s[id] = now
@@ -29,7 +29,7 @@ func (s Starts) AddRestored(old, new *state.State, now time.Time) {
 }
 
 // AddNew adds the backends that a configuration adds to a pool.
-func (s Starts) AddNew(old, new *config.Pool, now time.Time) {
+func (s SlowStarts) AddNew(old, new *config.Pool, now time.Time) {
 	if old == new {
 		return
 	}
@@ -44,14 +44,14 @@ func (s Starts) AddNew(old, new *config.Pool, now time.Time) {
 	}
 }
 
-// steps is the number of steps in which a weight grows.
-const steps = 20
+// slowStartSteps is the number of steps in which a weight grows.
+const slowStartSteps = 20
 
-// Shares has the share of its weight that each starting backend of a pool gets, by address. It is nil if none starts.
-type Shares map[string]float64
+// SlowStartShares has the share of its weight that each starting backend of a pool gets, by address. It is nil if none starts.
+type SlowStartShares map[string]float64
 
 // Shares returns the shares of a pool, and the time until they change.
-func (s Starts) Shares(p *config.Pool, now time.Time) (shares Shares, next time.Duration) {
+func (s SlowStarts) Shares(p *config.Pool, now time.Time) (shares SlowStartShares, next time.Duration) {
 	if p.SlowStart == 0 || len(s) == 0 {
 		return nil, 0
 	}
@@ -62,25 +62,25 @@ func (s Starts) Shares(p *config.Pool, now time.Time) (shares Shares, next time.
 		}
 		if share := balance.SlowStartShare(now.Sub(since), p.SlowStart); share < 1 {
 			if shares == nil {
-				shares = Shares{}
+				shares = SlowStartShares{}
 			}
-			shares[b.Address], next = share, p.SlowStart/steps
+			shares[b.Address], next = share, p.SlowStart/slowStartSteps
 		}
 	}
 	return shares, next
 }
 
-// scale multiplies all weights of a pool during a slow start. Weights are integers, and without it a weight of 1 could
+// slowStartScale multiplies all weights of a pool during a slow start. Weights are integers, and without it a weight of 1 could
 // not grow in steps.
-const scale = 100
+const slowStartScale = 100
 
 // Scale returns the current weight of a backend of the pool.
-func (s Shares) Scale(address string, weight int) int {
+func (s SlowStartShares) Scale(address string, weight int) int {
 	if s == nil {
 		return weight
 	}
 	if share, starting := s[address]; starting {
-		return int(math.Ceil(float64(weight) * scale * share))
+		return int(math.Ceil(float64(weight) * slowStartScale * share))
 	}
-	return weight * scale
+	return weight * slowStartScale
 }

@@ -14,8 +14,8 @@ import (
 	"github.com/cirque-lb/lb/l7/internal/trust"
 )
 
-// Builder builds the configurations of an engine.
-type Builder struct {
+// SnapshotBuilder builds the configurations of an engine.
+type SnapshotBuilder struct {
 	Engine  *engine.Engine
 	Filters map[string]l7.Builder // by their name in the configuration
 	Stages  []StageBuilder
@@ -30,13 +30,13 @@ type StageBuilder func(c *config.Config, r *config.Route, filters []engine.Filte
 // Prepare builds a configuration for Commit. files has the contents of all files that cfg
 // names, and gen is the number of the generation. Prepare fails if a filter or file is
 // invalid, and never changes the running configuration.
-func (sb *Builder) Prepare(gen uint64, cfg *config.Config, files map[string][]byte) (*engine.Snapshot, error) {
+func (sb *SnapshotBuilder) Prepare(gen uint64, cfg *config.Config, files map[string][]byte) (*engine.Snapshot, error) {
 	s := &engine.Snapshot{
 		Generation: gen,
 		Config:     cfg,
 		Limits:     engine.LimitsOf(cfg),
 		Via:        httpmsg.NewViaTexts(cfg.ProxyHeaders.Via),
-		Redact:     redact.New(cfg.Log.Redact),
+		Redact:     redact.NewRedactor(cfg.Log.Redact),
 		Listeners:  map[string]*engine.Listener{},
 		ByName:     map[string]*engine.Pool{},
 	}
@@ -81,7 +81,7 @@ func (sb *Builder) Prepare(gen uint64, cfg *config.Config, files map[string][]by
 	return s, nil
 }
 
-func (sb *Builder) buildListeners(s *engine.Snapshot, secrets *certs.Files) (err error) {
+func (sb *SnapshotBuilder) buildListeners(s *engine.Snapshot, secrets *certs.Files) (err error) {
 	if s.Trusted, err = trust.New(&s.Config.Trusted, secrets.Files); err != nil {
 		return fmt.Errorf("trusted: %w", err)
 	}

@@ -17,7 +17,7 @@ import (
 // filterBuilder builds the filters of one configuration, or takes them from the running
 // one.
 type filterBuilder struct {
-	*Builder
+	*SnapshotBuilder
 	files        *certs.Files
 	networks     netlist.Files
 	old, new     map[engine.FilterKey]engine.Filter
@@ -29,8 +29,8 @@ type filterBuilder struct {
 	config *config.Config
 }
 
-func (sb *Builder) newFilterBuilder(c *config.Config, files *certs.Files) *filterBuilder {
-	b := &filterBuilder{Builder: sb, files: files, config: c, new: map[engine.FilterKey]engine.Filter{}}
+func (sb *SnapshotBuilder) newFilterBuilder(c *config.Config, files *certs.Files) *filterBuilder {
+	b := &filterBuilder{SnapshotBuilder: sb, files: files, config: c, new: map[engine.FilterKey]engine.Filter{}}
 	b.onePool, b.networks.Contents = map[string][]engine.Split{}, files.Files
 	if v := sb.Engine.View.Load(); v != nil {
 		b.old, b.oldRoutes, b.new = v.Filters, v.Routes[:len(v.Config.Routes)], make(map[engine.FilterKey]engine.Filter, len(v.Filters))

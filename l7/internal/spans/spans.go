@@ -32,8 +32,8 @@ const (
 	spanClient = '3'
 )
 
-// AppendServer appends the span of a finished request for a host, with the failure e or nil.
-func AppendServer(dst []byte, span Span, host string, o *accesslog.Record, e *l7.Error) []byte {
+// AppendServerSpan appends the span of a finished request for a host, with the failure e or nil.
+func AppendServerSpan(dst []byte, span Span, host string, o *accesslog.Record, e *l7.Error) []byte {
 	s, req, pattern := span.Session, span.Session.Request, ""
 	if s.Route != nil {
 		pattern = strings.Join(s.Route.Config.Match.Path, "|")
@@ -60,9 +60,9 @@ func AppendServer(dst []byte, span Span, host string, o *accesslog.Record, e *l7
 	return tracing.AppendSpanEnd(dst, o.Status, e, failed)
 }
 
-// AppendAttempt appends the span of an attempt at b, with the failure e or nil. number counts from 1, and
+// AppendAttemptSpan appends the span of an attempt at b, with the failure e or nil. number counts from 1, and
 // status is 0 without a response.
-func AppendAttempt(dst []byte, span Span, b *l7.Backend, number, status int, e *l7.Error) []byte {
+func AppendAttemptSpan(dst []byte, span Span, b *l7.Backend, number, status int, e *l7.Error) []byte {
 	dst = span.appendStart(dst, spanClient)
 	dst = tracing.AppendSpanName(dst, span.Session.Request.Method, "")
 	if path, unix := strings.CutPrefix(b.Address(), "unix:"); unix {

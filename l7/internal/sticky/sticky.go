@@ -19,31 +19,31 @@ import (
 	"github.com/cirque-lb/lb/l7/internal/httpmsg"
 )
 
-// MaxPools is the maximum number of tokens in a cookie.
-const MaxPools = 8
+// MaxStickyPools is the maximum number of tokens in a cookie.
+const MaxStickyPools = 8
 
 const (
 	tokenLength = 16 // characters
-	maxCookie   = MaxPools*(tokenLength+1) + 12
+	maxCookie   = MaxStickyPools*(tokenLength+1) + 12
 )
 
-// Backend is a server that has sessions.
-type Backend interface {
+// StickyBackend is a server that has sessions.
+type StickyBackend interface {
 	comparable
 	Address() string
 }
 
-// Sessions finds the backends of a pool by the tokens in cookies. It never changes.
-type Sessions[B Backend] struct {
+// StickySessions finds the backends of a pool by the tokens in cookies. It never changes.
+type StickySessions[B StickyBackend] struct {
 	config   *config.Sticky
 	key      []byte
 	backends map[string]B // by token
 	tokens   map[B]string
 }
 
-// New computes the tokens of a pool. Without a key, there are none: the caller only tests a configuration.
-func New[B Backend](c *config.Sticky, key []byte, backends []B) *Sessions[B] {
-	s := &Sessions[B]{c, key, make(map[string]B, len(backends)), make(map[B]string, len(backends))}
+// NewStickySessions computes the tokens of a pool. Without a key, there are none: the caller only tests a configuration.
+func NewStickySessions[B StickyBackend](c *config.Sticky, key []byte, backends []B) *StickySessions[B] {
+	s := &StickySessions[B]{c, key, make(map[string]B, len(backends)), make(map[B]string, len(backends))}
 	if key == nil {
 		return s
 	}
@@ -58,16 +58,16 @@ func New[B Backend](c *config.Sticky, key []byte, backends []B) *Sessions[B] {
 }
 
 // HasKey reports whether the tokens are those of this key.
-func (s *Sessions[B]) HasKey(key []byte) bool { return bytes.Equal(s.key, key) }
+func (s *StickySessions[B]) HasKey(key []byte) bool { return bytes.Equal(s.key, key) }
 
 // Has reports whether a token in a cookie with this name belongs to the pool.
-func (s *Sessions[B]) Has(cookie, token string) bool {
+func (s *StickySessions[B]) Has(cookie, token string) bool {
 	_, found := s.backends[token]
 	return found && s.config.Cookie == cookie
 }
 
 // Cookie returns the client's cookie, or "". No proxy of this cluster sends longer ones.
-func (s *Sessions[B]) Cookie(r *l7.Request) string {
+func (s *StickySessions[B]) Cookie(r *l7.Request) string {
 	value := httpfield.FirstCookie(r.Header, s.config.Cookie)
 	if len(value) > maxCookie {
 		return ""
@@ -76,7 +76,7 @@ func (s *Sessions[B]) Cookie(r *l7.Request) string {
 }
 
 // Find returns the backend of the first token that belongs to the pool, or the zero value.
-func (s *Sessions[B]) Find(cookie string) (none B) {
+func (s *StickySessions[B]) Find(cookie string) (none B) {
 	for token := range strings.SplitSeq(cookie, ".") {
 		if b, found := s.backends[token]; found {
 			return b
@@ -87,14 +87,14 @@ func (s *Sessions[B]) Find(cookie string) (none B) {
 
 // SetCookie returns the Set-Cookie field for a session on b, or "" if the client needs none. It keeps the tokens
 // that inUse reports for other pools with the same cookie.
-func (s *Sessions[B]) SetCookie(session *l7.Session, b B, inUse func(cookie, token string) bool) string {
+func (s *StickySessions[B]) SetCookie(session *l7.Session, b B, inUse func(cookie, token string) bool) string {
 	had, now := s.Cookie(session.Request), time.Now()
 	if s.Find(had) == b && !httpmsg.SessionCookieIsDue(s.config, had, now) {
 		return ""
 	}
 	value, kept := s.tokens[b], 1
 	for token := range strings.SplitSeq(had, ".") {
-		if _, own := s.backends[token]; kept < MaxPools && !own && inUse(s.config.Cookie, token) {
+		if _, own := s.backends[token]; kept < MaxStickyPools && !own && inUse(s.config.Cookie, token) {
 			value += "." + token
 			kept++
 		}

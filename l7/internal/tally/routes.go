@@ -168,7 +168,7 @@ func routeName(r *config.Route, _ []byte) string {
 	if r == nil {
 		return noRoute
 	}
-	return matchtext.Label(r)
+	return matchtext.MatchLabel(r)
 }
 
 func hostName(id *route.HostID, name []byte) string {

@@ -22,7 +22,7 @@ func manyRoutes(n int) []l7.Route {
 }
 
 func TestABusyRouteAmongManyGetsASeriesAndAllRequestsCount(t *testing.T) {
-	routes, o := manyRoutes(100_000), typicalOutcome()
+	routes, o := manyRoutes(100_000), countedOutcome()
 	tally, b := new(Tally), new(Breakdowns)
 	for i := range routes {
 		tally.Routed(&routes[i], route.Host{}, o)
@@ -44,7 +44,7 @@ func TestABusyRouteAmongManyGetsASeriesAndAllRequestsCount(t *testing.T) {
 }
 
 func TestCollectingLosesNoRequestOfARunningThread(t *testing.T) {
-	routes, o := manyRoutes(1), typicalOutcome()
+	routes, o := manyRoutes(1), countedOutcome()
 	tallies, b, host := []*Tally{new(Tally)}, new(Breakdowns), route.Host{ID: new(route.HostID), Name: ".shop.example"}
 	var done atomic.Bool
 	var reader sync.WaitGroup
@@ -68,7 +68,7 @@ func TestCollectingLosesNoRequestOfARunningThread(t *testing.T) {
 func BenchmarkRouted(b *testing.B) {
 	for _, n := range []int{1, 128, 1 << 17} {
 		b.Run(fmt.Sprint("routes=", n), func(b *testing.B) {
-			routes, hosts, o, t := manyRoutes(n), make([]route.HostID, n), typicalOutcome(), new(Tally)
+			routes, hosts, o, t := manyRoutes(n), make([]route.HostID, n), countedOutcome(), new(Tally)
 			b.ReportAllocs()
 			for i := 0; b.Loop(); i = (i + 1) & (n - 1) {
 				t.Routed(&routes[i], route.Host{ID: &hosts[i], Name: "shop.example"}, o)

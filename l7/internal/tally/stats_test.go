@@ -19,7 +19,7 @@ import (
 func TestStatsAreTheSumOfAllThreads(t *testing.T) {
 	a, b := new(Tally), new(Tally)
 	for _, t := range []*Tally{a, b} {
-		o := typicalOutcome()
+		o := countedOutcome()
 		t.Request(o)
 		o.Status, o.Total, o.BytesOut = 503, 20*time.Millisecond, 10
 		o.Reason, o.Source, o.Generated = lb.NoHealthyBackend, l7.FromProxy, true
@@ -68,7 +68,7 @@ func TestStatsCanBeReadWhileTheLoopCounts(t *testing.T) {
 	a := new(Tally)
 	var writer sync.WaitGroup
 	writer.Go(func() {
-		o := typicalOutcome()
+		o := countedOutcome()
 		for i := range 2000 {
 			o.Pool = fmt.Sprint("pool-", i%50)
 			a.Request(o)
@@ -91,7 +91,7 @@ func TestStatsCanBeReadWhileTheLoopCounts(t *testing.T) {
 
 func TestTheSeriesOfPoolsAreLimited(t *testing.T) {
 	a := new(Tally)
-	o := typicalOutcome()
+	o := countedOutcome()
 	for i := range 2 * maxSeries {
 		o.Pool = fmt.Sprint("pool-", i)
 		a.Request(o)
@@ -116,14 +116,14 @@ func TestHistogramBoundsAreInclusive(t *testing.T) {
 
 func BenchmarkTally(b *testing.B) {
 	var t Tally
-	o := typicalOutcome()
+	o := countedOutcome()
 	b.ReportAllocs()
 	for b.Loop() {
 		t.Request(o)
 	}
 }
 
-func typicalOutcome() *accesslog.Record {
+func countedOutcome() *accesslog.Record {
 	return &accesslog.Record{
 		Start:    time.Date(2026, 3, 1, 12, 0, 0, 7_000_000, time.UTC),
 		Client:   netip.MustParseAddrPort("192.0.2.1:5000"),

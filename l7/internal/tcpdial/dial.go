@@ -17,18 +17,18 @@ import (
 	"github.com/cirque-lb/lb/l7/share"
 )
 
-// maxAttempts bounds how many backends are tried for a client.
-const maxAttempts = 8
+// maxDialAttempts bounds how many backends are tried for a client.
+const maxDialAttempts = 8
 
-// Dial selects the backend of a TCP client, waits in its queue if it is busy, and counts the connection in its load
+// TCPDial selects the backend of a TCP client, waits in its queue if it is busy, and counts the connection in its load
 // and limits. The user owns the socket.
-type Dial struct {
+type TCPDial struct {
 	thread  *engine.Thread
 	view    *engine.View
 	Pool    *engine.Pool
 	Backend *engine.Backend // nil unless it is dialed, connected or waited for
 	client  netip.AddrPort
-	user    User
+	user    DialUser
 	tried   []int
 
 	queueEntry engine.QueueEntry // position in the queue of a busy backend
@@ -38,8 +38,8 @@ type Dial struct {
 	connected  bool
 }
 
-// User is the owner of a Dial.
-type User interface {
+// DialUser is the owner of a Dial.
+type DialUser interface {
 	// Dial starts to connect. The user passes the result to Dial.Connected.
 	Dial(loop.Remote) error
 	// CancelDial closes a socket that is still connecting.
@@ -49,24 +49,24 @@ type User interface {
 }
 
 // Init prepares d for a client of a pool of v. Start or Adopt follows.
-func (d *Dial) Init(t *engine.Thread, v *engine.View, pool *engine.Pool, client netip.AddrPort, user User) {
-	*d = Dial{thread: t, view: v, Pool: pool, client: client, user: user, startedAt: t.Loop.Now()}
+func (d *TCPDial) Init(t *engine.Thread, v *engine.View, pool *engine.Pool, client netip.AddrPort, user DialUser) {
+	*d = TCPDial{thread: t, view: v, Pool: pool, client: client, user: user, startedAt: t.Loop.Now()}
 }
 
 // Start connects to a backend.
-func (d *Dial) Start() {
+func (d *TCPDial) Start() {
 	d.thread.Dials[d] = struct{}{}
 	d.connect()
 }
 
 // Adopt takes a connection to b that another process has handed over. It is in the load of b already.
-func (d *Dial) Adopt(b *engine.Backend) {
+func (d *TCPDial) Adopt(b *engine.Backend) {
 	d.thread.Dials[d], d.Backend, d.connected = struct{}{}, b, true
 	b.AdoptDial()
 }
 
 // Attempts returns how many backends were tried. Of an adopted connection, only the successful attempt is known.
-func (d *Dial) Attempts() int {
+func (d *TCPDial) Attempts() int {
 	if d.connected {
 		return max(1, len(d.tried))
 	}
@@ -74,10 +74,10 @@ func (d *Dial) Attempts() int {
 }
 
 // IsQueued reports whether the client waits for a busy backend.
-func (d *Dial) IsQueued() bool { return d.queueEntry.Queue != nil }
+func (d *TCPDial) IsQueued() bool { return d.queueEntry.Queue != nil }
 
 // Connected records the result of a dial, and reports whether it succeeded. Otherwise it tries the next backend.
-func (d *Dial) Connected(err error) bool {
+func (d *TCPDial) Connected(err error) bool {
 	d.thread.Loop.Stop(&d.timer)
 	if err != nil {
 		d.Backend.ObserveDial(d.thread, d.dialedAt, true)
@@ -91,7 +91,7 @@ func (d *Dial) Connected(err error) bool {
 }
 
 // Expired implements loop.Expirer for the time-outs of the queue and the connect.
-func (d *Dial) Expired(*loop.Timer) {
+func (d *TCPDial) Expired(*loop.Timer) {
 	if d.IsQueued() {
 		d.leaveQueue("timeout")
 		d.Backend = nil
@@ -103,7 +103,7 @@ func (d *Dial) Expired(*loop.Timer) {
 }
 
 // Close leaves the queue, or counts the end of the connection.
-func (d *Dial) Close() {
+func (d *TCPDial) Close() {
 	delete(d.thread.Dials, d)
 	d.thread.Loop.Stop(&d.timer)
 	switch {
@@ -116,9 +116,9 @@ func (d *Dial) Close() {
 }
 
 // connect dials the next backend or waits in the queue of a busy one.
-func (d *Dial) connect() {
+func (d *TCPDial) connect() {
 	e := &l7.Error{Source: l7.FromUpstream, Reason: lb.ConnectFailed}
-	for len(d.tried) < min(maxAttempts, max(1, len(d.view.PoolViews[d.Pool.Index].Backends))) {
+	for len(d.tried) < min(maxDialAttempts, max(1, len(d.view.PoolViews[d.Pool.Index].Backends))) {
 		d.Pool = d.view.FallBack(d.thread, d.Pool, &d.tried)
 		b := d.view.Pick(d.thread, d.Pool, d, &d.tried)
 		if b == nil {
@@ -151,7 +151,7 @@ func (d *Dial) connect() {
 }
 
 // dial starts to connect to the selected backend.
-func (d *Dial) dial() *l7.Error {
+func (d *TCPDial) dial() *l7.Error {
 	b := d.Backend
 	defer b.EndReservation()
 	if b.Load.Begin(); b.IsDrained() { // since it was selected
@@ -177,7 +177,7 @@ func (d *Dial) dial() *l7.Error {
 }
 
 // TryConnect implements the waiter of Thread.Enqueue, as does Reselect.
-func (d *Dial) TryConnect() bool {
+func (d *TCPDial) TryConnect() bool {
 	if !d.Backend.ReserveDial(d.thread) {
 		return false
 	}
@@ -192,12 +192,12 @@ func (d *Dial) TryConnect() bool {
 	return true
 }
 
-func (d *Dial) leaveQueue(outcome string) {
+func (d *TCPDial) leaveQueue(outcome string) {
 	d.queueEntry.Leave(outcome)
 	d.thread.Loop.Stop(&d.timer)
 }
 
-func (d *Dial) Reselect(current *engine.View) {
+func (d *TCPDial) Reselect(current *engine.View) {
 	d.leaveQueue("gone")
 	d.Backend = nil
 	d.useState(current)
@@ -205,7 +205,7 @@ func (d *Dial) Reselect(current *engine.View) {
 }
 
 // HashKey implements the key source of View.Pick. A TCP connection can only be hashed by its client address.
-func (d *Dial) HashKey(c *config.HashKey) (uint64, bool) {
+func (d *TCPDial) HashKey(c *config.HashKey) (uint64, bool) {
 	if c != nil && !c.Client {
 		return 0, false
 	}
@@ -213,26 +213,26 @@ func (d *Dial) HashKey(c *config.HashKey) (uint64, bool) {
 }
 
 // releaseBackend updates the counters after the backend connection has closed.
-func (d *Dial) releaseBackend() {
+func (d *TCPDial) releaseBackend() {
 	d.Backend.EndDial(d.thread)
 	d.Backend = nil
 }
 
 // useState takes the current state of the backends, unless the configuration has changed.
-func (d *Dial) useState(current *engine.View) {
+func (d *TCPDial) useState(current *engine.View) {
 	if current != d.view && current.Snapshot == d.view.Snapshot {
 		d.view, d.tried = current, d.tried[:0]
 	}
 }
 
 // Target implements engine.Dial, as do the methods below.
-func (d *Dial) Target() *engine.Backend { return d.Backend }
+func (d *TCPDial) Target() *engine.Backend { return d.Backend }
 
-func (d *Dial) Entry() *engine.QueueEntry { return &d.queueEntry }
+func (d *TCPDial) Entry() *engine.QueueEntry { return &d.queueEntry }
 
-func (d *Dial) Abort(reason lb.Reason) { d.user.Finish(&l7.Error{Reason: reason}) }
+func (d *TCPDial) Abort(reason lb.Reason) { d.user.Finish(&l7.Error{Reason: reason}) }
 
-func (d *Dial) Fence(current *engine.View, reason lb.Reason) {
+func (d *TCPDial) Fence(current *engine.View, reason lb.Reason) {
 	switch {
 	case d.IsQueued():
 		d.Reselect(current)
@@ -247,7 +247,7 @@ func (d *Dial) Fence(current *engine.View, reason lb.Reason) {
 	}
 }
 
-func (d *Dial) PlaceHolder() engine.PlaceHolder {
+func (d *TCPDial) PlaceHolder() engine.PlaceHolder {
 	h := engine.PlaceHolder{Since: d.startedAt, Loss: engine.LossOfWork, Displace: func() { d.Abort(lb.Overload) }}
 	if !d.view.Trusts(d.client.Addr().Unmap()) { // a trusted proxy carries the connections of many clients
 		h.Network = share.Network(d.client.Addr())

@@ -37,7 +37,7 @@ func AppendSpanEnd(dst []byte, status int, e *l7.Error, failed bool) []byte {
 	case !failed:
 		return append(dst, "]}"...)
 	case e != nil:
-		kind, message = string(e.Reason), jsontext.Cut(e.Error(), jsontext.MaxMessage)
+		kind, message = string(e.Reason), jsontext.CutText(e.Error(), jsontext.MaxMessage)
 	case status >= 400:
 		kind = strconv.Itoa(status)
 	}

@@ -10,8 +10,8 @@ import (
 	"github.com/cirque-lb/lb/l7/internal/httpfield"
 )
 
-// Context is the value of the field traceparent (W3C Trace Context, level 1, section 3.2).
-type Context struct {
+// TraceContext is the value of the field traceparent (W3C Trace Context, level 1, section 3.2).
+type TraceContext struct {
 	Trace   traceID
 	Span    SpanID
 	Sampled bool
@@ -26,7 +26,7 @@ type (
 const TraceparentLength = len("00-0af7651916cd43dd8448eb211c80319c-b7ad6b7169203331-01")
 
 // FindTraceparent returns the context of a request that has exactly one valid traceparent.
-func FindTraceparent(h l7.Header) (c Context, valid bool) {
+func FindTraceparent(h l7.Header) (c TraceContext, valid bool) {
 	for i := range h {
 		if httpfield.EqualFold(h[i].Name, "traceparent") {
 			c, valid = parseTraceparent(h[i].Value)
@@ -37,7 +37,7 @@ func FindTraceparent(h l7.Header) (c Context, valid bool) {
 }
 
 // parseTraceparent reads version 00, and the same parts of later versions (section 3.2.4).
-func parseTraceparent(s string) (c Context, valid bool) {
+func parseTraceparent(s string) (c TraceContext, valid bool) {
 	if len(s) < TraceparentLength || s[2] != '-' || s[35] != '-' || s[52] != '-' {
 		return c, false
 	}
@@ -65,7 +65,7 @@ func decodeLowerHex(dst []byte, s string) bool {
 
 // AppendTo appends the value of traceparent. It has no flag but "sampled" (section 3.2.2.5.2),
 // because some receivers discard a field with others: findings/traces-of-python-end-at-java-and-go.sh.
-func (c Context) AppendTo(dst []byte) []byte {
+func (c TraceContext) AppendTo(dst []byte) []byte {
 	dst = hex.AppendEncode(append(dst, "00-"...), c.Trace[:])
 	dst = hex.AppendEncode(append(dst, '-'), c.Span[:])
 	if c.Sampled {

@@ -24,7 +24,7 @@ type Cleaner struct {
 // discarded has the fields that the filters of a listener overwrite.
 type discarded struct {
 	names, except nameSet
-	patterns      glob.List
+	patterns      glob.Globs
 }
 
 func (d *discarded) has(name string) bool {
@@ -39,7 +39,7 @@ func (c *Cleaner) Discard(listener string, patterns, except []string) {
 	d := c.listeners[listener]
 	for _, p := range patterns {
 		if strings.Contains(p, "*") {
-			d.patterns = append(d.patterns, glob.New([]string{p})...)
+			d.patterns = append(d.patterns, glob.NewGlobs([]string{p})...)
 		} else {
 			d.names.add(p)
 		}

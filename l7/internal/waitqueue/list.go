@@ -1,15 +1,15 @@
 package waitqueue
 
 // entryList is a doubly linked list of entries.
-type entryList struct{ first, last *Entry }
+type entryList struct{ first, last *QueueEntry }
 
 // add appends p.
-func (l *entryList) add(p *Entry) { l.insert(p, l.last) }
+func (l *entryList) add(p *QueueEntry) { l.insert(p, l.last) }
 
 // restore returns a woken entry to its position. The list has only restored entries, so the
 // search is short.
-func (l *entryList) restore(p *Entry) {
-	var after *Entry
+func (l *entryList) restore(p *QueueEntry) {
+	var after *QueueEntry
 	for next := l.first; next != nil && next.Since < p.Since; next = next.next {
 		after = next
 	}
@@ -17,7 +17,7 @@ func (l *entryList) restore(p *Entry) {
 }
 
 // insert inserts p after another entry, or at the beginning if that is nil.
-func (l *entryList) insert(p, after *Entry) {
+func (l *entryList) insert(p, after *QueueEntry) {
 	p.list, p.prev = l, after
 	if after != nil {
 		p.next, after.next = after.next, p
@@ -32,7 +32,7 @@ func (l *entryList) insert(p, after *Entry) {
 }
 
 // unlink removes p from its list, if it is in one.
-func (p *Entry) unlink() {
+func (p *QueueEntry) unlink() {
 	l := p.list
 	if l == nil {
 		return

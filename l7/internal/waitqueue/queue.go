@@ -48,24 +48,24 @@ type Ticket struct {
 	Loop    *loop.Loop // of the waiter
 }
 
-// Entry is the place of a waiter. Its memory is the caller's, so that waiting allocates nothing.
-type Entry struct {
+// QueueEntry is the place of a waiter. Its memory is the caller's, so that waiting allocates nothing.
+type QueueEntry struct {
 	Ticket
 	Since time.Duration // loop time at which it was added
 
-	place      share.Entry[*Entry] // among those of its client
-	subqueue   *subqueue           // that has place
-	list       *entryList          // that contains it, or nil
-	next, prev *Entry
+	place      share.Entry[*QueueEntry] // among those of its client
+	subqueue   *subqueue                // that has place
+	list       *entryList               // that contains it, or nil
+	next, prev *QueueEntry
 	woken      bool // in the wake list, or trying to connect
 	promoted   bool // a request of another client was displaced for it
 }
 
 // Reset prepares an entry that was removed for reuse.
-func (p *Entry) Reset() { *p = Entry{} }
+func (p *QueueEntry) Reset() { *p = QueueEntry{} }
 
 // Add adds a waiter, in its loop. p must be zero. The caller then checks for room, and calls WakeNext if there is some.
-func (q *Queue) Add(p *Entry, t Ticket) {
+func (q *Queue) Add(p *QueueEntry, t Ticket) {
 	p.Ticket, p.Since = t, t.Loop.Now()
 	q.Count.Add(1)
 	q.mu.Lock()
@@ -75,7 +75,7 @@ func (q *Queue) Add(p *Entry, t Ticket) {
 }
 
 // Remove removes an entry, in its loop. A caller whose entry was woken and does not use the room must call WakeNext.
-func (q *Queue) Remove(p *Entry) (woken bool) {
+func (q *Queue) Remove(p *QueueEntry) (woken bool) {
 	defer q.Count.Add(-1)
 	q.mu.Lock()
 	defer q.mu.Unlock()
@@ -85,7 +85,7 @@ func (q *Queue) Remove(p *Entry) (woken bool) {
 }
 
 // Promote gives an entry the next free place. It returns false if the entry is woken already.
-func (q *Queue) Promote(p *Entry) bool {
+func (q *Queue) Promote(p *QueueEntry) bool {
 	q.mu.Lock()
 	defer q.mu.Unlock()
 	if p.woken {
@@ -100,7 +100,7 @@ func (q *Queue) Promote(p *Entry) bool {
 
 // subqueue has the entries of one pool on one thread.
 type subqueue struct {
-	waiting  share.Queue[*Entry]
+	waiting  share.Queue[*QueueEntry]
 	restored entryList // were woken and found no room; they are first
 	pool     any
 	thread   *loop.Loop
@@ -108,7 +108,7 @@ type subqueue struct {
 }
 
 // first returns the next entry, or nil.
-func (l *subqueue) first() *Entry {
+func (l *subqueue) first() *QueueEntry {
 	if l.restored.first != nil || l.waiting.Len() == 0 {
 		return l.restored.first
 	}
@@ -116,7 +116,7 @@ func (l *subqueue) first() *Entry {
 }
 
 // take removes the first entry.
-func (l *subqueue) take(now time.Duration) *Entry {
+func (l *subqueue) take(now time.Duration) *QueueEntry {
 	if p := l.restored.first; p != nil {
 		p.unlink()
 		return p
@@ -152,7 +152,7 @@ type wakeList struct {
 }
 
 // subqueue returns the subqueue for p. It reuses an empty one. The caller holds mu.
-func (q *Queue) subqueue(p *Entry) *subqueue {
+func (q *Queue) subqueue(p *QueueEntry) *subqueue {
 	var empty *subqueue
 	for _, l := range q.subqueues {
 		if l.pool == p.Pool && l.thread == p.Loop {
@@ -250,7 +250,7 @@ func (q *Queue) wakeList(t *loop.Loop) *wakeList {
 }
 
 // take removes the first entry. It returns nil if the list is empty.
-func (d *wakeList) take() *Entry {
+func (d *wakeList) take() *QueueEntry {
 	d.queue.mu.Lock()
 	defer d.queue.mu.Unlock()
 	p := d.entries.first
@@ -278,7 +278,7 @@ func (d *wakeList) RunLater() {
 // may have a connection with room for a stream, so the next subqueue is tried. With
 // HTTP/1 all threads share the room. If there is some now, it is new, and another attempt
 // follows in the next loop iteration.
-func (d *wakeList) putBack(p *Entry) {
+func (d *wakeList) putBack(p *QueueEntry) {
 	q, b := d.queue, p.Backend
 	q.mu.Lock()
 	p.woken = false

@@ -35,8 +35,8 @@ type watchdog struct {
 	dump         []byte // buffer for the stacks of all goroutines
 }
 
-// Run checks the event loops until ctx ends.
-func Run(ctx context.Context, loops []*loop.Loop, log *slog.Logger) {
+// RunWatchdog checks the event loops until ctx ends.
+func RunWatchdog(ctx context.Context, loops []*loop.Loop, log *slog.Logger) {
 	w := &watchdog{loops: loops, log: log, lastProgress: make([]loop.Progress, len(loops)), reported: make([]loop.Progress, len(loops))}
 	for pause, next, inTurn := loop.NewPacer(loops), busyInterval, false; pause.Wait(ctx, next, inTurn); {
 		var worked bool

@@ -303,7 +303,7 @@ func (e *explanation) request(u *url.URL, q admin.ExplainRequest, l *config.List
 // routes reports for every route whether it matches, and the reason.
 func (e *explanation) routes(found *proxy.Explanation, r *l7.Request) {
 	for i, route := range e.s.Config.Routes {
-		v := admin.RouteVerdict{Index: i + 1, Line: route.Line, File: route.File, Match: matchtext.Full(route.Match)}
+		v := admin.RouteVerdict{Index: i + 1, Line: route.Line, File: route.File, Match: matchtext.MatchText(route.Match)}
 		switch {
 		case route == found.Route:
 			v.Matches, v.Why = true, "first match"

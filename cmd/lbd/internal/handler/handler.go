@@ -26,7 +26,7 @@ type Parts struct {
 	Node         *node.Node
 	Workers      Workers
 	Certificates *acme.Manager
-	Timeline     *timeline.Recorder
+	Timeline     *timeline.Timeline
 	Keys         *Keyring               // nil: standalone node
 	Packets      Capturer               // nil: no fast path
 	Lookups      *l4.NeighbourCheck     // nil: netlink is not available

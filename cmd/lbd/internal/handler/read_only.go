@@ -30,7 +30,7 @@ func (p public) Explain(_ context.Context, q admin.ExplainRequest) (admin.Explan
 // of headers, query parameters and cookies.
 func hideValues(c *config.Config, n int, replace func(route int, match string)) {
 	for i, r := range c.Routes[:n] {
-		replace(i, matchtext.Public(r.Match))
+		replace(i, matchtext.PublicMatchText(r.Match))
 	}
 }
 

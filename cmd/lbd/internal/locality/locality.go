@@ -36,8 +36,8 @@ type Queue struct {
 	Node   int // index in Host.Nodes; -1 like CPU
 }
 
-// Read returns the topology of this host. It omits what it cannot read.
-func Read() Host {
+// ReadHost returns the topology of this host. It omits what it cannot read.
+func ReadHost() Host {
 	var set unix.CPUSet
 	if unix.SchedGetaffinity(0, &set) != nil { // not of the main thread, which may have started a worker and kept its CPUs
 		return Host{}

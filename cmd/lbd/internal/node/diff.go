@@ -15,7 +15,7 @@ import (
 
 // differences returns the changes, and checks which of the affected objects are in use.
 func (n *Node) differences(old, then running) []api.Difference {
-	changes := append(diff.Between(old.withNames(), then.withNames()), reorderings(old.listed, then.listed)...)
+	changes := append(diff.Changes(old.withNames(), then.withNames()), reorderings(old.listed, then.listed)...)
 	if len(changes) == 0 {
 		return nil
 	}

@@ -34,19 +34,19 @@ type host struct {
 	name string
 }
 
-func (h host) Peers() []api.Peer                                 { return nil }
-func (h host) Routable(_, _ netip.Addr) bool                     { return true }
-func (host) Ignore(map[lb.BackendID]bool)                        {}
-func (h host) Up(string) []lb.BackendID                          { return nil }
-func (h host) LostPools() map[string]time.Time                   { return nil }
-func (h host) LastSuccess(string) time.Time                      { return time.Now() }
-func (h host) Recheck(string)                                    {}
-func (h host) Probe(uplink.Targets, time.Time) (s uplink.Status) { return s }
+func (h host) Peers() []api.Peer                                            { return nil }
+func (h host) Routable(_, _ netip.Addr) bool                                { return true }
+func (host) Ignore(map[lb.BackendID]bool)                                   {}
+func (h host) Up(string) []lb.BackendID                                     { return nil }
+func (h host) LostPools() map[string]time.Time                              { return nil }
+func (h host) LastSuccess(string) time.Time                                 { return time.Now() }
+func (h host) Recheck(string)                                               {}
+func (h host) Probe(uplink.ProbeTargets, time.Time) (s uplink.UplinkStatus) { return s }
 
-func (h host) Respond([]netip.Addr, netip.Addr) uplink.Response {
+func (h host) Respond([]netip.Addr, netip.Addr) uplink.ProbeResponse {
 	h.mu.Lock()
 	defer h.mu.Unlock()
-	return uplink.Response{Passed: time.Now(), Silent: h.silent[h.name], Adjacent: h.name != h.routed}
+	return uplink.ProbeResponse{Passed: time.Now(), Silent: h.silent[h.name], Adjacent: h.name != h.routed}
 }
 
 func (h host) Publish(_ string, body []byte, _ bool) error {

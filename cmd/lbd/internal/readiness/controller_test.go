@@ -21,10 +21,12 @@ type silentHost struct {
 	Health
 }
 
-func (silentHost) Probe(uplink.Targets, time.Time) uplink.Status { return uplink.Status{} }
-func (silentHost) Routable(_, _ netip.Addr) bool                 { return true }
-func (silentHost) Respond([]netip.Addr, netip.Addr) uplink.Response {
-	return uplink.Response{Silent: true}
+func (silentHost) Probe(uplink.ProbeTargets, time.Time) uplink.UplinkStatus {
+	return uplink.UplinkStatus{}
+}
+func (silentHost) Routable(_, _ netip.Addr) bool { return true }
+func (silentHost) Respond([]netip.Addr, netip.Addr) uplink.ProbeResponse {
+	return uplink.ProbeResponse{Silent: true}
 }
 func (silentHost) LostPools() map[string]time.Time   { return nil }
 func (silentHost) Peers() []api.Peer                 { return nil }

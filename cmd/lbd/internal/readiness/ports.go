@@ -258,7 +258,7 @@ func connect(ctx context.Context, from netip.Addr, address string) error {
 	if from.IsValid() {
 		d.LocalAddr = net.TCPAddrFromAddrPort(netip.AddrPortFrom(from, 0))
 	}
-	d.Control = halfopen.Control
+	d.Control = halfopen.HalfOpen
 	return closed(d.DialContext(ctx, "tcp", address))
 }
 

@@ -173,7 +173,7 @@ func newSupervisor(o Options) (*Supervisor, error) {
 		o.ReadyTimeout = defaultReady
 	}
 	if o.Host == nil {
-		o.Host = locality.Read
+		o.Host = locality.ReadHost
 	}
 	lock, err := Lock(o.RunDir)
 	if err != nil {

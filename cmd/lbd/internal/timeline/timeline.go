@@ -31,17 +31,17 @@ const (
 	minWindow = 2 * time.Second // of the first rates of a page
 )
 
-// Options has the sources of a Recorder.
-type Options struct {
-	Workers Workers
+// TimelineOptions has the sources of a Recorder.
+type TimelineOptions struct {
+	Workers TimelineWorkers
 	Packets func() []stats.Sample // lbd_xdp_packets_total
 	File    string
 	Now     func() time.Time // the displayed time
 	Log     *slog.Logger
 }
 
-// Workers has the counters of all workers, like supervisor.Supervisor.
-type Workers interface {
+// TimelineWorkers has the counters of all workers, like supervisor.Supervisor.
+type TimelineWorkers interface {
 	Stats() stats.Stats     // requests them from the workers
 	LastStats() stats.Stats // wakes no worker
 }
@@ -53,9 +53,9 @@ type Reading struct {
 	Packets []stats.Sample
 }
 
-// Recorder computes a point from each two readings.
-type Recorder struct {
-	options Options
+// Timeline computes a point from each two readings.
+type Timeline struct {
+	options TimelineOptions
 
 	mu           sync.Mutex    // guards the fields below
 	points       []admin.Point // oldest first
@@ -63,9 +63,9 @@ type Recorder struct {
 	last, before Reading       // zero until Run begins
 }
 
-// New returns a recorder with the points of the previous supervisor.
-func New(o Options) *Recorder {
-	r := &Recorder{options: o}
+// NewTimeline returns a recorder with the points of the previous supervisor.
+func NewTimeline(o TimelineOptions) *Timeline {
+	r := &Timeline{options: o}
 	var saved []admin.Point
 	text, err := os.ReadFile(o.File)
 	if err == nil {
@@ -84,7 +84,7 @@ func New(o Options) *Recorder {
 }
 
 // Run adds points until the context ends. The workers must be running.
-func (r *Recorder) Run(ctx context.Context) {
+func (r *Timeline) Run(ctx context.Context) {
 	defer r.save()
 	first := r.reading(r.options.Workers.Stats())
 	r.mu.Lock()
@@ -114,18 +114,18 @@ func (r *Recorder) Run(ctx context.Context) {
 	}
 }
 
-func (r *Recorder) reading(s stats.Stats) Reading {
+func (r *Timeline) reading(s stats.Stats) Reading {
 	return Reading{Time: r.options.Now(), Stats: s, Packets: r.options.Packets()}
 }
 
 // add appends a point. It removes those that are too old, and those that are later because the clock was set back.
-func (r *Recorder) add(p admin.Point) {
+func (r *Timeline) add(p admin.Point) {
 	r.points = slices.DeleteFunc(r.points, func(o admin.Point) bool { return o.Time >= p.Time || o.Time <= p.Time-span.Milliseconds() })
 	r.points = append(slices.Delete(r.points, 0, max(0, len(r.points)+1-maxPoints)), p)
 	r.added++
 }
 
-func (r *Recorder) save() {
+func (r *Timeline) save() {
 	points, _ := r.Points(0)
 	text, err := json.Marshal(points)
 	if err == nil {
@@ -137,14 +137,14 @@ func (r *Recorder) save() {
 }
 
 // Points returns the points after a position, oldest first, and the position of the last one. Position 0 precedes all.
-func (r *Recorder) Points(after int) (points []admin.Point, last int) {
+func (r *Timeline) Points(after int) (points []admin.Point, last int) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	return slices.Clone(r.points[max(0, len(r.points)-(r.added-after)):]), r.added
 }
 
 // Earlier returns counters of some seconds ago, from which current rates follow. It returns false until Run has begun.
-func (r *Recorder) Earlier() (Reading, bool) {
+func (r *Timeline) Earlier() (Reading, bool) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	if r.options.Now().Sub(r.last.Time) < minWindow {

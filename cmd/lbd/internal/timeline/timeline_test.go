@@ -54,12 +54,12 @@ func (w *workers) at(age time.Duration) stats.Stats {
 }
 
 // record runs a recorder for a time, in a bubble of synctest.
-func record(t *testing.T, file string, rate float64, d time.Duration) (*Recorder, *workers) {
+func record(t *testing.T, file string, rate float64, d time.Duration) (*Timeline, *workers) {
 	w := &workers{began: time.Now(), rate: rate}
 	packets := func() []stats.Sample {
 		return []stats.Sample{{Labels: []string{"reason", "own", "verdict", "pass"}, Value: 10 * rate * time.Since(w.began).Seconds()}}
 	}
-	r := New(Options{Workers: w, Packets: packets, File: file, Now: time.Now, Log: slog.New(slog.DiscardHandler)})
+	r := NewTimeline(TimelineOptions{Workers: w, Packets: packets, File: file, Now: time.Now, Log: slog.New(slog.DiscardHandler)})
 	ctx, stop := context.WithCancel(t.Context())
 	var running sync.WaitGroup
 	running.Go(func() { r.Run(ctx) })
@@ -121,7 +121,7 @@ func TestTheNextRecorderContinuesTheFileUnlessItIsDamaged(t *testing.T) {
 }
 
 func TestPointsStayInOrderIfTheClockIsSetBack(t *testing.T) {
-	var r Recorder
+	var r Timeline
 	for _, at := range []int64{1000, 6000, 11000, 5000} {
 		r.add(admin.Point{Time: at})
 	}

@@ -8,8 +8,8 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// Response is the state of the next hops to some backends.
-type Response struct {
+// ProbeResponse is the state of the next hops to some backends.
+type ProbeResponse struct {
 	Passed   time.Time // as in Result
 	Silent   bool      // none replies
 	Adjacent bool      // the result is that of the backends themselves, not of a gateway
@@ -17,10 +17,10 @@ type Response struct {
 
 // Respond probes the next hops to some backends like a gateway. from is the source address; invalid: any. Backends that cannot
 // be probed pass, as do those on several interfaces. Call it after each Probe.
-func (p *Prober) Respond(backends []netip.Addr, from netip.Addr) Response {
+func (p *Prober) Respond(backends []netip.Addr, from netip.Addr) ProbeResponse {
 	first, err := p.route(backends[0], from)
 	if err != nil || first.local {
-		return Response{Passed: p.probes.now, Adjacent: first.local}
+		return ProbeResponse{Passed: p.probes.now, Adjacent: first.local}
 	}
 	g := p.probes.probe(first.link, first.address, func() (hops []netip.Addr, own []netip.Prefix) {
 		for _, b := range backends {
@@ -37,5 +37,5 @@ func (p *Prober) Respond(backends []netip.Addr, from netip.Addr) Response {
 		return hops, p.prefixes(first.link)
 	})
 	gateway := slices.ContainsFunc(g.hosts, func(a netip.Addr) bool { return !slices.Contains(backends, a) })
-	return Response{Passed: g.passed, Silent: g.silent, Adjacent: len(g.hosts) > 0 && !gateway}
+	return ProbeResponse{Passed: g.passed, Silent: g.silent, Adjacent: len(g.hosts) > 0 && !gateway}
 }

@@ -45,17 +45,17 @@ type probes struct {
 	groups    map[groupKey]*group
 
 	now     time.Time
-	replies map[host][6]byte // since the last measurement, with the MAC addresses from ARP
+	replies map[probedHost][6]byte // since the last measurement, with the MAC addresses from ARP
 }
 
-// host is a neighbour.
-type host struct {
+// probedHost is a neighbour.
+type probedHost struct {
 	link    int
 	address netip.Addr
 }
 
 // groupKey is a gateway, or with an invalid address any host on a link.
-type groupKey host
+type groupKey probedHost
 
 // group is a set of hosts of which one must reply.
 type group struct {
@@ -119,7 +119,7 @@ func (p *probes) close() (err error) {
 // begin starts a measurement: it removes the groups that the last one did not use, and reads the replies.
 func (p *probes) begin(now time.Time) {
 	maps.DeleteFunc(p.groups, func(_ groupKey, g *group) bool { return !g.used.Equal(p.now) })
-	p.now, p.replies = now, map[host][6]byte{}
+	p.now, p.replies = now, map[probedHost][6]byte{}
 	b := make([]byte, 64)
 	for _, fd := range []int{p.arp, p.icmp} {
 		for range maxReplies {
@@ -142,11 +142,11 @@ func (p *probes) begin(now time.Time) {
 }
 
 // hostOn returns the key of a reply. Only link-local addresses need their link; that of other replies may be a lower device.
-func hostOn(link int, address netip.Addr) host {
+func hostOn(link int, address netip.Addr) probedHost {
 	if address.Is4() || !address.IsLinkLocalUnicast() {
 		link = 0
 	}
-	return host{link, address}
+	return probedHost{link, address}
 }
 
 // probe evaluates the last probes of a group, and sends the next ones. find returns its hosts, the preferred one first, and the
@@ -185,7 +185,7 @@ func (p *probes) probe(link netlink.Link, gateway netip.Addr, find func() ([]net
 }
 
 // evaluate reports whether a host has replied.
-func (g *group) evaluate(link int, replies map[host][6]byte, now time.Time) bool {
+func (g *group) evaluate(link int, replies map[probedHost][6]byte, now time.Time) bool {
 	for _, h := range g.hosts {
 		if mac, replied := replies[hostOn(link, h)]; replied {
 			if g.unanswered >= silentProbes {

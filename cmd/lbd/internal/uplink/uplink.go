@@ -32,8 +32,8 @@ var (
 	internet6 = netip.MustParseAddr("2001:503:ba3e::2:30")
 )
 
-// Targets describes how packets of clients reach the host.
-type Targets struct {
+// ProbeTargets describes how packets of clients reach the host.
+type ProbeTargets struct {
 	VIPs      []netip.Addr // sources of replies
 	Announce  []string     // interfaces on which it replies to ARP for VIPs
 	Routers   []netip.Addr // that get routes to the VIPs; one is enough
@@ -42,18 +42,18 @@ type Targets struct {
 	Witnesses []netip.Addr // Status.Witnesses of other nodes
 }
 
-// Result is the state of some links and gateways.
-type Result struct {
+// ProbeResult is the state of some links and gateways.
+type ProbeResult struct {
 	Fault  string    // a clause, such as "eth0 has no link"; "": none
 	Passed time.Time // all worked at this time or later; zero: unknown
 }
 
-// Status is the result of a measurement.
-type Status struct {
-	Result
+// UplinkStatus is the result of a measurement.
+type UplinkStatus struct {
+	ProbeResult
 	// Paths has parts of Result, by names that are equal on all nodes: lan0, lan1 and so on for Targets.Announce, gateway4,
 	// gateway6, routers and static. The path neighbours is no part of Result: it is a fault only if another node passes it.
-	Paths map[string]Result
+	Paths map[string]ProbeResult
 	// Routed has one VIP per IP version: the first without a default route (false), or else any (true).
 	Routed map[netip.Addr]bool
 	// Witnesses are addresses in the networks of Targets.Announce for other nodes to probe: those of this host, and of neighbours.
@@ -69,11 +69,11 @@ type Prober struct {
 	adjacent map[netip.Addr]string // by router: the interface in whose network it was last
 
 	links  map[int]netlink.Link // read since the last Probe
-	status Status               // of the Probe in progress
+	status UplinkStatus         // of the Probe in progress
 }
 
-// Open opens the sockets. Without CAP_NET_RAW, a Prober sends no probes and relies on the carrier.
-func Open() (*Prober, error) {
+// OpenProber opens the sockets. Without CAP_NET_RAW, a Prober sends no probes and relies on the carrier.
+func OpenProber() (*Prober, error) {
 	kernel, err := netlink.NewHandle(unix.NETLINK_ROUTE)
 	if err != nil {
 		return nil, fmt.Errorf("open netlink: %w", err)
@@ -91,10 +91,10 @@ func (p *Prober) Close() error {
 
 // Probe reads the replies to the last probes, sends the next ones, and returns the result. It does not wait. Call it about
 // twice a second: a neighbour is silent after three probes and 1.4 s without a reply.
-func (p *Prober) Probe(t Targets, now time.Time) Status {
+func (p *Prober) Probe(t ProbeTargets, now time.Time) UplinkStatus {
 	clear(p.links)
 	maps.DeleteFunc(p.adjacent, func(a netip.Addr, _ string) bool { return !slices.Contains(t.Routers, a) })
-	p.status = Status{Result: Result{Passed: now}, Paths: map[string]Result{}, Routed: map[netip.Addr]bool{}}
+	p.status = UplinkStatus{ProbeResult: ProbeResult{Passed: now}, Paths: map[string]ProbeResult{}, Routed: map[netip.Addr]bool{}}
 	p.probes.begin(now)
 	gateways := p.defaultRoutes(p.replyVRF(t), t.VIPs)
 	for i, name := range t.Announce {
@@ -109,14 +109,14 @@ func (p *Prober) Probe(t Targets, now time.Time) Status {
 		p.path("static")(p.checkStatic(t.Fastpath, gateways))
 	}
 	if len(t.Announce) > 0 {
-		p.status.Paths["neighbours"] = Result{Passed: now}.with(now, p.checkNeighbours(t))
+		p.status.Paths["neighbours"] = ProbeResult{Passed: now}.with(now, p.checkNeighbours(t))
 	}
 	return p.status
 }
 
 // checkNeighbours finds that replies to the LAN have no route, as after the removal of its address from a host without a
 // default route. Nodes in different LANs all fail this check.
-func (p *Prober) checkNeighbours(t Targets) error {
+func (p *Prober) checkNeighbours(t ProbeTargets) error {
 	for _, is4 := range []bool{true, false} {
 		other := func(a netip.Addr) bool { return a.Is4() != is4 }
 		vips, hosts := slices.DeleteFunc(slices.Clone(t.VIPs), other), slices.DeleteFunc(slices.Clone(t.Witnesses), other)
@@ -165,11 +165,11 @@ func (p *Prober) path(name string) func(passed time.Time, fault error) {
 		if !has {
 			r.Passed = p.probes.now
 		}
-		p.status.Paths[name], p.status.Result = r.with(passed, fault), p.status.with(passed, fault)
+		p.status.Paths[name], p.status.ProbeResult = r.with(passed, fault), p.status.with(passed, fault)
 	}
 }
 
-func (r Result) with(passed time.Time, fault error) Result {
+func (r ProbeResult) with(passed time.Time, fault error) ProbeResult {
 	if fault != nil {
 		r.Fault, passed = cmp.Or(r.Fault, fault.Error()), time.Time{}
 	}
@@ -199,7 +199,7 @@ type hop struct {
 func (p *Prober) route(to, from netip.Addr) (hop, error) { return p.routeIn(p.vrf, to, from) }
 
 // replyVRF returns the index of the VRF that routes the replies to clients: the one in which their packets arrive.
-func (p *Prober) replyVRF(t Targets) int {
+func (p *Prober) replyVRF(t ProbeTargets) int {
 	for _, name := range slices.Concat(t.Announce, t.Fastpath) {
 		link, err := p.kernel.LinkByName(name)
 		for err == nil && link.Attrs().MasterIndex != 0 {

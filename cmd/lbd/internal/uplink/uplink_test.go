@@ -47,7 +47,7 @@ func newSite(t *testing.T) *site {
 		s.must(network.Connect(end(s.node, 11), end(s.router, 1), 1500))
 	}
 	s.ip(s.node, "route add local 192.0.2.10 dev lo; route add local 2001:db8::10 dev lo")
-	s.must(s.node.Do(func() (err error) { s.prober, err = Open(); return err }))
+	s.must(s.node.Do(func() (err error) { s.prober, err = OpenProber(); return err }))
 	t.Cleanup(func() { s.prober.Close() })
 	return s
 }
@@ -70,7 +70,7 @@ func (s *site) ip(in *l4test.Namespace, commands string) {
 
 // await measures until the fault is the wanted one; without a fault, until a new probe has passed. The clock of the prober runs
 // fast.
-func (s *site) await(t Targets, fault string) (last Status) {
+func (s *site) await(t ProbeTargets, fault string) (last UplinkStatus) {
 	s.t.Helper()
 	began := s.now
 	for deadline := time.Now().Add(time.Minute); time.Now().Before(deadline); time.Sleep(10 * time.Millisecond) {
@@ -90,7 +90,7 @@ func TestAGatewayThatFallsSilentIsAFault(t *testing.T) {
 		gateway, network string
 	}{{vip4, "10.0.0.1", "/24"}, {vip6, "fd00::1", "/64 nodad"}, {vip4, "fe80::1", "/64 nodad"}} {
 		t.Run(c.gateway, func(t *testing.T) {
-			s, targets := newSite(t), Targets{VIPs: []netip.Addr{c.vip}}
+			s, targets := newSite(t), ProbeTargets{VIPs: []netip.Addr{c.vip}}
 			if routed, known := s.await(targets, "").Routed[c.vip]; routed || !known {
 				t.Errorf("without a default route: routed %t, known %t", routed, known)
 			}
@@ -115,7 +115,7 @@ func TestAGatewayThatFallsSilentIsAFault(t *testing.T) {
 func TestEachHopThatAMultipathRouteUsesNeedsALink(t *testing.T) {
 	for _, name := range []string{"eth0", "eth1"} {
 		t.Run(name, func(t *testing.T) {
-			s, targets := newSite(t), Targets{VIPs: []netip.Addr{vip4}}
+			s, targets := newSite(t), ProbeTargets{VIPs: []netip.Addr{vip4}}
 			s.ip(s.node, "route add default nexthop via 10.0.0.1 nexthop via 10.1.0.1")
 			s.await(targets, "")
 			s.ip(s.router, "link set "+name+" down")
@@ -133,13 +133,13 @@ func TestAGatewayWithAStaticEntryGetsNoProbes(t *testing.T) {
 	s := newSite(t)
 	s.ip(s.node, "neigh add 10.0.0.2 lladdr 02:00:00:00:00:02 dev eth0 nud permanent; route add default via 10.0.0.2")
 	for range 2 * silentProbes {
-		s.await(Targets{VIPs: []netip.Addr{vip4}}, "")
+		s.await(ProbeTargets{VIPs: []netip.Addr{vip4}}, "")
 	}
 }
 
 func TestOneOfTwoRoutersIsEnough(t *testing.T) {
 	s := newSite(t)
-	targets := Targets{Routers: []netip.Addr{netip.MustParseAddr("10.0.0.1"), netip.MustParseAddr("fd01::1")}}
+	targets := ProbeTargets{Routers: []netip.Addr{netip.MustParseAddr("10.0.0.1"), netip.MustParseAddr("fd01::1")}}
 	s.ip(s.router, "link set eth0 down")
 	s.await(targets, "")
 	s.ip(s.router, "link set eth1 down")
@@ -149,14 +149,14 @@ func TestOneOfTwoRoutersIsEnough(t *testing.T) {
 func TestOneOfTwoUnnumberedRoutersIsEnough(t *testing.T) {
 	s, both := newSite(t), []string{"eth0", "eth1"}
 	s.ip(s.router, "link set eth0 down")
-	s.await(Targets{Routers: []netip.Addr{netip.MustParseAddr("10.0.0.1")}, Uplinks: both[1:]}, "")
-	s.await(Targets{Uplinks: both, Fastpath: both}, "")
+	s.await(ProbeTargets{Routers: []netip.Addr{netip.MustParseAddr("10.0.0.1")}, Uplinks: both[1:]}, "")
+	s.await(ProbeTargets{Uplinks: both, Fastpath: both}, "")
 	s.ip(s.router, "link set eth1 down")
-	s.await(Targets{Uplinks: both}, "eth0 has no link")
+	s.await(ProbeTargets{Uplinks: both}, "eth0 has no link")
 }
 
 func TestADefaultRouteDoesNotHideThatTheInterfaceOfARouterIsDown(t *testing.T) {
-	s, targets := newSite(t), Targets{Routers: []netip.Addr{netip.MustParseAddr("10.0.0.1")}}
+	s, targets := newSite(t), ProbeTargets{Routers: []netip.Addr{netip.MustParseAddr("10.0.0.1")}}
 	s.ip(s.node, "route add default via 10.1.0.1")
 	s.await(targets, "")
 	s.ip(s.node, "link set eth0 down")
@@ -167,7 +167,7 @@ func TestADefaultRouteDoesNotHideThatTheInterfaceOfARouterIsDown(t *testing.T) {
 
 func TestALANWithoutAGatewayNeedsAWitness(t *testing.T) {
 	s, witness := newSite(t), netip.MustParseAddr("10.0.0.1")
-	targets := Targets{Announce: []string{"eth0"}, Witnesses: []netip.Addr{netip.MustParseAddr("10.0.0.2"), witness}}
+	targets := ProbeTargets{Announce: []string{"eth0"}, Witnesses: []netip.Addr{netip.MustParseAddr("10.0.0.2"), witness}}
 	if got := fmt.Sprint(s.await(targets, "").Witnesses); got != "[10.0.0.11 fd00::11 10.0.0.1]" {
 		t.Errorf("witnesses %s", got)
 	}
@@ -176,7 +176,7 @@ func TestALANWithoutAGatewayNeedsAWitness(t *testing.T) {
 	if got := s.await(targets, "no host responds on eth0").Witnesses; !slices.Contains(got, netip.MustParseAddr("10.0.0.7")) {
 		t.Errorf("the witnesses %s lack the known neighbour", got)
 	}
-	s.await(Targets{Announce: []string{"eth9"}}, "eth9 does not exist")
+	s.await(ProbeTargets{Announce: []string{"eth9"}}, "eth9 does not exist")
 }
 
 func TestBackendsAreSilentIfNoneResponds(t *testing.T) {
@@ -187,8 +187,8 @@ func TestBackendsAreSilentIfNoneResponds(t *testing.T) {
 				t.Helper()
 				began := s.now
 				for deadline := time.Now().Add(time.Minute); time.Now().Before(deadline); {
-					s.await(Targets{}, "")
-					var r Response
+					s.await(ProbeTargets{}, "")
+					var r ProbeResponse
 					s.must(s.node.Do(func() error { r = s.prober.Respond(backends, netip.Addr{}); return nil }))
 					if r.Silent == want && (want || r.Passed.After(began)) {
 						if own := len(backends) > 2; !own && !r.Adjacent {
@@ -213,7 +213,7 @@ func TestBackendsAreSilentIfNoneResponds(t *testing.T) {
 func TestABackendBehindAGatewayIsNotAdjacent(t *testing.T) {
 	s := newSite(t)
 	s.ip(s.node, "route add default via 10.0.0.1")
-	s.await(Targets{}, "")
+	s.await(ProbeTargets{}, "")
 	s.must(s.node.Do(func() error {
 		if r := s.prober.Respond([]netip.Addr{netip.MustParseAddr("10.2.0.21")}, netip.Addr{}); r.Adjacent {
 			t.Errorf("%+v", r)
@@ -224,7 +224,7 @@ func TestABackendBehindAGatewayIsNotAdjacent(t *testing.T) {
 
 func TestRepliesToTheLANNeedARoute(t *testing.T) {
 	s := newSite(t)
-	targets := Targets{VIPs: []netip.Addr{vip4}, Announce: []string{"eth0"}, Witnesses: []netip.Addr{
+	targets := ProbeTargets{VIPs: []netip.Addr{vip4}, Announce: []string{"eth0"}, Witnesses: []netip.Addr{
 		netip.MustParseAddr("10.0.0.1"), netip.MustParseAddr("10.0.0.11"),
 	}}
 	for _, c := range []struct{ command, fault string }{
@@ -241,7 +241,7 @@ func TestRepliesToTheLANNeedARoute(t *testing.T) {
 }
 
 func TestEachPathHasAResultOfItsOwn(t *testing.T) {
-	s, targets := newSite(t), Targets{VIPs: []netip.Addr{vip4}, Announce: []string{"eth0"}}
+	s, targets := newSite(t), ProbeTargets{VIPs: []netip.Addr{vip4}, Announce: []string{"eth0"}}
 	s.ip(s.node, "route add default via 10.1.0.2")
 	const dead = "the gateway 10.1.0.2 does not respond on eth1"
 	if got := s.await(targets, dead).Paths; got["gateway4"].Fault != dead || got["lan0"].Fault != "" || got["lan0"].Passed.IsZero() {
@@ -250,7 +250,7 @@ func TestEachPathHasAResultOfItsOwn(t *testing.T) {
 }
 
 func TestAnInterfaceForStaticRoutesNeedsALinkUnlessAnotherHasTheDefaultRoute(t *testing.T) {
-	s, targets := newSite(t), Targets{VIPs: []netip.Addr{vip4}, Fastpath: []string{"eth0", "eth1"}}
+	s, targets := newSite(t), ProbeTargets{VIPs: []netip.Addr{vip4}, Fastpath: []string{"eth0", "eth1"}}
 	s.ip(s.router, "link set eth0 down")
 	s.await(targets, "eth0 has no link")
 	s.must(s.node.Do(func() error {
@@ -272,7 +272,7 @@ func TestRoutesAreLookedUpInTheirVRF(t *testing.T) {
 	}
 	s.ip(s.node, "link set blue up; link set eth0 master blue; addr add fd00::11/64 dev eth0 nodad; "+
 		"route add default via 10.0.0.1 vrf blue; route add ::/0 via fd00::1 vrf blue")
-	targets := Targets{VIPs: []netip.Addr{vip4, vip6}, Fastpath: []string{"eth0"}}
+	targets := ProbeTargets{VIPs: []netip.Addr{vip4, vip6}, Fastpath: []string{"eth0"}}
 	if routed := s.await(targets, "").Routed; !routed[vip4] || !routed[vip6] {
 		t.Errorf("the default routes of the VRF: %v", routed)
 	}
@@ -291,7 +291,7 @@ func TestRepliesAfterAPauseDoNotPassAtOnce(t *testing.T) {
 	var got []byte
 	for _, reply := range "+-+--+++" {
 		g.sent([]netip.Addr{gateway}, now)
-		replies := map[host][6]byte{}
+		replies := map[probedHost][6]byte{}
 		if reply == '+' {
 			replies[hostOn(1, gateway)] = [6]byte{}
 		}
