@@ -4,7 +4,6 @@ import (
 	"fmt"
 
 	"github.com/cirque-lb/lb/config"
-	"github.com/cirque-lb/lb/config/diff"
 )
 
 const document = `listeners: { web: { bind: ":80" } }
@@ -51,18 +50,9 @@ func ExampleAddBackend_changes() {
 		fmt.Println(err)
 		return
 	}
-	for _, change := range diff.Changes(old, new) {
+	for _, change := range config.Diff(old, new) {
 		fmt.Println(change)
 	}
 	// Output:
 	// added pools.app.backends.10.0.0.2:80
-}
-
-func init() {
-	config.Diff = func(old, new *config.Config) (all []fmt.Stringer) {
-		for _, c := range diff.Changes(old, new) {
-			all = append(all, c)
-		}
-		return all
-	}
 }

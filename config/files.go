@@ -12,8 +12,7 @@ import (
 	"strings"
 	"time"
 
-	"github.com/cirque-lb/lb/internal/certdir"
-	"github.com/cirque-lb/lb/internal/crl"
+	"github.com/cirque-lb/lb/internal/certfile"
 )
 
 // SystemCAs is the name of the host's certificate authorities among the files of a
@@ -188,7 +187,7 @@ func checkCAs(contents [][]byte) (at int, code, message string) {
 }
 
 func checkListing(contents [][]byte) (at int, code, message string) {
-	if certdir.IsEmpty(contents[0]) {
+	if certfile.IsEmpty(contents[0]) {
 		return 0, CodeFileContent, "holds no certificate"
 	}
 	return 0, "", ""
@@ -199,7 +198,7 @@ func checkCRL(contents [][]byte) (at int, code, message string) {
 	if err := wholePEM(contents[0]); err != nil && bytes.Contains(contents[0], []byte("-----BEGIN ")) {
 		return 0, CodeFileContent, fmt.Sprintf("holds no whole revocation list: %v", err)
 	}
-	if _, err := crl.ParseCRLs(contents[0], contents[1]); err != nil {
+	if _, err := certfile.ParseCRLs(contents[0], contents[1]); err != nil {
 		return 0, CodeFileContent, err.Error()
 	}
 	return 0, "", ""
@@ -336,7 +335,7 @@ func (r *fileReader) read(name string) {
 
 // readDirectory reads the certificates in a directory whose listing was read. It returns nil for a file.
 func (r *fileReader) readDirectory(f fileName) (groups []*fileGroup) {
-	if !certdir.IsName(f.name) {
+	if !certfile.IsName(f.name) {
 		return nil
 	}
 	pair := func(cert, key string) *fileGroup {
@@ -345,11 +344,11 @@ func (r *fileReader) readDirectory(f fileName) (groups []*fileGroup) {
 		return &fileGroup{files: []fileName{{cert, f.at}, {key, f.at}}, check: checkPair}
 	}
 	listing := r.o.Known[f.name]
-	if now := r.contents[f.name]; !certdir.IsEmpty(now) { // else it will be undone
-		listing = certdir.KeepKeys(f.name, now, listing, func(cert, key string) bool { return r.right(pair(cert, key), false) })
+	if now := r.contents[f.name]; !certfile.IsEmpty(now) { // else it will be undone
+		listing = certfile.KeepKeys(f.name, now, listing, func(cert, key string) bool { return r.right(pair(cert, key), false) })
 		r.contents[f.name] = listing
 	}
-	for cert, key := range certdir.Pairs(f.name, listing) {
+	for cert, key := range certfile.Pairs(f.name, listing) {
 		groups = append(groups, pair(cert, key))
 	}
 	return groups

@@ -23,9 +23,6 @@ var update = flag.Bool("update", false, "write the golden files")
 // testHost keeps defaults the same everywhere.
 var testHost = &Host{Name: "edge-1", UID: 0, Getenv: func(string) string { return "" }}
 
-// Diff is diff.Between with the changes as text. That package imports this one, so an external test sets it.
-var Diff func(old, new *Config) []fmt.Stringer
-
 // testFilters stand for what a binary offers.
 var testFilters = map[string]func(Node) error{
 	"headers": func(Node) error { return nil },

@@ -8,7 +8,7 @@ import (
 	"strings"
 	"time"
 
-	"github.com/cirque-lb/lb/internal/certdir"
+	"github.com/cirque-lb/lb/internal/certfile"
 )
 
 // ACMESettings selects the CA from which lbd obtains certificates by ACME (RFC 8555).
@@ -247,8 +247,8 @@ func (v *validator) certificate(f *CertificateFiles) {
 	case v.has(&f.Directory) && (files || v.has(&f.ACME) || f.Directory == ""):
 		v.errorf(&f.Directory, CodeOtherSetting, "write { directory: PATH } as an entry of its own", "directory needs a path, and no cert, key or acme")
 	case v.has(&f.Directory):
-		f.Directory = certdir.Name(f.Directory)
-	case certdir.IsName(f.Cert) || certdir.IsName(f.Key):
+		f.Directory = certfile.Name(f.Directory)
+	case certfile.IsName(f.Cert) || certfile.IsName(f.Key):
 		v.errorf(f, CodePath, "write { directory: PATH }", "cert and key name files")
 	case v.has(&f.ACME) && files:
 		v.errorf(&f.ACME, CodeACME, "remove acme, or cert and key", "a certificate comes either from files or by acme")

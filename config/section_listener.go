@@ -6,7 +6,7 @@ import (
 	"strings"
 	"time"
 
-	"github.com/cirque-lb/lb/internal/certdir"
+	"github.com/cirque-lb/lb/internal/certfile"
 )
 
 // ListenerProtocol is the protocol that clients of a listener use.
@@ -169,7 +169,7 @@ func (t *ServerTLS) Expanded(files map[string][]byte) []CertificateFiles {
 			all = append(all, f)
 			continue
 		}
-		for cert, key := range certdir.Pairs(f.Directory, files[f.Directory]) {
+		for cert, key := range certfile.Pairs(f.Directory, files[f.Directory]) {
 			if files[cert] != nil && files[key] != nil { // or else ReadFiles has reported it
 				all = append(all, CertificateFiles{Cert: cert, Key: key})
 			}

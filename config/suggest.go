@@ -6,12 +6,10 @@ import (
 	"reflect"
 	"slices"
 	"strings"
-
-	"github.com/cirque-lb/lb/config/internal/hint"
 )
 
 // Many functions of this package have a variable with the name of the package hint.
-var suggest, variable, nearest = hint.HintForValue, hint.HintForVariable, hint.Nearest
+var suggest, variable, nearest = HintForValue, HintForVariable, Nearest
 
 func keys[V any](m map[string]V) []string { return slices.Sorted(maps.Keys(m)) }
 
@@ -26,7 +24,7 @@ func (f field) keysHint() string {
 // keyHint returns a hint for an unknown key: the table's entry, the section that has such a
 // key, or the most similar key.
 func (s *shape) keyHint(path, key string) string {
-	if text, ok := hint.HintForKey(path, key); ok {
+	if text, ok := HintForKey(path, key); ok {
 		return text
 	}
 	for _, outer := range s.keys {

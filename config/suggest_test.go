@@ -6,8 +6,6 @@ import (
 	"regexp"
 	"strings"
 	"testing"
-
-	"github.com/cirque-lb/lb/config/internal/hint"
 )
 
 // TestNewcomersReadWhatToWrite has lines as users of nginx, HAProxy, Traefik and
@@ -140,7 +138,7 @@ func TestEverySuggestionHasItsPlace(t *testing.T) {
 		t.Fatal(err)
 	}
 	check := checker{root: schema}
-	for _, s := range hint.ValueHints {
+	for _, s := range ValueHints {
 		if _, err := regexp.Compile(s.Text); err != nil {
 			t.Errorf("%s: %v", s.At, err)
 		}
@@ -148,7 +146,7 @@ func TestEverySuggestionHasItsPlace(t *testing.T) {
 			t.Errorf("there is no place %s", s.At)
 		}
 	}
-	for key := range hint.KeyHints {
+	for key := range KeyHints {
 		place, last := "", key
 		if at := strings.LastIndexByte(key, '.'); at >= 0 {
 			place, last = key[:at], key[at+1:]

@@ -10,7 +10,6 @@ import (
 	"strings"
 
 	"github.com/cirque-lb/lb"
-	"github.com/cirque-lb/lb/config/internal/dnsname"
 	"github.com/cirque-lb/lb/internal/syslog"
 )
 
@@ -368,7 +367,7 @@ func (v *validator) backend(p *Pool, b *Backend) {
 		return
 	}
 	a, err := netip.ParseAddrPort(b.Address)
-	switch named := err != nil && dnsname.NameHasPort(b.Address); {
+	switch named := err != nil && NameHasPort(b.Address); {
 	case named && p.Name == "":
 		v.errorf(&b.Address, CodeAddress, "write its address, or list the name under backends of the pool",
 			"backend %q has a host name, which a source cannot list", b.Address)
@@ -376,7 +375,7 @@ func (v *validator) backend(p *Pool, b *Backend) {
 		b.Address = canonicalAddress(b.Address)
 		p.Names = append(p.Names, b.Address)
 	case err != nil:
-		v.errorf(&b.Address, CodeAddress, suggest("pools.*.backends.*", b.Address, dnsname.DNSNameHint(b.Address)),
+		v.errorf(&b.Address, CodeAddress, suggest("pools.*.backends.*", b.Address, DNSNameHint(b.Address)),
 			"backend %q is not an address or host name with a port", b.Address)
 	case a.Port() == 0 || a.Addr().IsUnspecified() || a.Addr().IsMulticast():
 		v.errorf(&b.Address, CodeAddress, "", "backend %q is no address to connect to", b.Address)
@@ -392,7 +391,7 @@ func (v *validator) backend(p *Pool, b *Backend) {
 func canonicalAddress(s string) string {
 	a, err := netip.ParseAddrPort(s)
 	switch {
-	case err != nil && dnsname.NameHasPort(s):
+	case err != nil && NameHasPort(s):
 		return strings.ToLower(s)
 	case err != nil:
 		return s

@@ -5,8 +5,6 @@ import (
 	"slices"
 	"strings"
 
-	"github.com/cirque-lb/lb/config/internal/hint"
-	"github.com/cirque-lb/lb/config/internal/scalar"
 	"github.com/cirque-lb/lb/config/placeholder"
 )
 
@@ -18,8 +16,8 @@ func (c Check) For(b *Backend) Check {
 
 // Bytes returns the data that a valid step sends and expects.
 func (s CheckStep) Bytes() (send, receive []byte) {
-	send, _ = scalar.ParseHex(s.SendHex)
-	receive, _ = scalar.ParseHex(s.ReceiveHex)
+	send, _ = ParseHex(s.SendHex)
+	receive, _ = ParseHex(s.ReceiveHex)
 	return append(send, s.Send...), append(receive, s.Receive...)
 }
 
@@ -126,7 +124,7 @@ func (v *validator) checkSteps(c *Check) {
 			v.errorf(s, CodeCheckKind, "", "a step needs one of send and send_hex, one of receive and receive_hex, or both")
 		}
 		for _, digits := range []*string{&s.SendHex, &s.ReceiveHex} {
-			if _, ok := scalar.ParseHex(*digits); !ok && v.has(digits) {
+			if _, ok := ParseHex(*digits); !ok && v.has(digits) {
 				v.errorf(digits, CodeText, `such as "0a 00 ff"`, "these are not pairs of hexadecimal digits")
 			}
 		}
@@ -162,7 +160,7 @@ func (v *validator) noteCheck(p *Pool) {
 	if c == nil || !c.TCP || len(c.Steps) > 0 {
 		return
 	}
-	if slices.ContainsFunc(p.Backends, func(b *Backend) bool { return hint.IsMySQL(p.Name, b.Address, c.For(b).Port) }) {
+	if slices.ContainsFunc(p.Backends, func(b *Backend) bool { return IsMySQL(p.Name, b.Address, c.For(b).Port) }) {
 		v.note(&c.TCP, "write check: { mysql: USER }", "MySQL and MariaDB block a node after 100 incomplete handshakes, which tcp checks can cause")
 	}
 }

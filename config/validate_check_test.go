@@ -50,7 +50,7 @@ func TestDiffHidesTheSecretsOfChecks(t *testing.T) {
 		pool := "backends: [], check: { " + check + " }"
 		old, new := parsePool(t, fmt.Sprintf(pool, "abcdef01")), parsePool(t, fmt.Sprintf(pool, "abcdef02"))
 		plain := parsePool(t, "backends: [], check: { tcp: true }")
-		for _, changes := range [][]fmt.Stringer{Diff(old, new), Diff(plain, new), Diff(old, plain), Diff(nil, new)} {
+		for _, changes := range [][]Change{Diff(old, new), Diff(plain, new), Diff(old, plain), Diff(nil, new)} {
 			if len(changes) == 0 || strings.Contains(fmt.Sprint(changes), "abcdef") {
 				t.Errorf("%s: the changes are %v, want some without the secret", check, changes)
 			}

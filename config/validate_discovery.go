@@ -8,7 +8,6 @@ import (
 	"strings"
 
 	"github.com/cirque-lb/lb"
-	"github.com/cirque-lb/lb/config/internal/dnsname"
 )
 
 // discover checks the discovery settings of a pool.
@@ -27,7 +26,7 @@ func (v *validator) discover(p *Pool) {
 	if v.has(&d.DNS) {
 		v.lookupAddress(&d.DNS)
 	}
-	if v.has(&d.SRV) && !dnsname.IsDNSName(d.SRV) {
+	if v.has(&d.SRV) && !IsDNSName(d.SRV) {
 		v.errorf(&d.SRV, CodeDiscover, "such as _http._tcp.app.internal", "%q is not a valid DNS name", d.SRV)
 	}
 	if v.has(&d.File) {
@@ -117,7 +116,7 @@ func (v *validator) discoveryURLs(d *Discovery) {
 func (v *validator) lookupAddress(at *string) {
 	host, port, err := net.SplitHostPort(*at)
 	n, bad := strconv.ParseUint(port, 10, 16)
-	if err != nil || bad != nil || n == 0 || !dnsname.IsDNSName(host) {
+	if err != nil || bad != nil || n == 0 || !IsDNSName(host) {
 		v.errorf(at, CodeDiscover, "such as app.internal:8080", "%q is not a name with a port", *at)
 		return
 	}

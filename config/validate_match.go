@@ -9,9 +9,6 @@ import (
 
 	"github.com/goccy/go-yaml/ast"
 
-	"github.com/cirque-lb/lb/config/internal/hosts"
-	"github.com/cirque-lb/lb/config/internal/oneof"
-	"github.com/cirque-lb/lb/config/internal/paths"
 	"github.com/cirque-lb/lb/config/placeholder"
 	"github.com/cirque-lb/lb/internal/netlist"
 )
@@ -88,7 +85,7 @@ func (v *validator) values(m *map[string]Values, what string, check func(at Node
 			v.errorNode(at, CodeMatch, "write the whole name", "%s %q: a * is no wildcard in a name", what, name)
 		}
 		for _, value := range (*m)[name] {
-			if problem, hint := oneof.ValueProblem(value); problem != "" {
+			if problem, hint := ValueProblem(value); problem != "" {
 				v.errorNode(v.places[m].Key(name), CodeMatch, hint, "%s %q: %s %s", what, name, quote(value), problem)
 			} else if !strings.HasPrefix(value, "~") && placeholder.IsIn(value) {
 				v.errorNode(v.places[m].Key(name), CodeMatch, "write the values in a list", "%s %q: a placeholder is plain text here", what, name)
@@ -104,12 +101,12 @@ func (l *Values) decodeNode(d *decoder, n ast.Node) {
 			d.errorf(n, CodeEmpty, "write false for a name that must be absent", "this list has no value")
 		}
 	} else if b.Value {
-		*l = Values{oneof.AnyValue}
+		*l = Values{AnyValue}
 	}
 }
 
 // MarshalText writes the values as a document does.
-func (l Values) MarshalText() ([]byte, error) { return []byte(oneof.ValuesText(l)), nil }
+func (l Values) MarshalText() ([]byte, error) { return []byte(ValuesText(l)), nil }
 
 // MarshalText writes the network or the name of the file.
 func (n Network) MarshalText() ([]byte, error) {
@@ -165,7 +162,7 @@ func (v *validator) matchQuery(at Node, name string, exact []string) {
 	if strings.HasPrefix(name, "?") {
 		v.errorNode(at, CodeMatch, "write "+name[1:], "query parameter %q: the ? is no part of the name", name)
 	}
-	if escaped := paths.EscapedPath.FindString(name + " " + strings.Join(exact, " ")); escaped != "" {
+	if escaped := EscapedPath.FindString(name + " " + strings.Join(exact, " ")); escaped != "" {
 		v.errorNode(at, CodeMatch, "write the character itself", "query parameter %q: queries are compared without escapes such as %s", name, escaped)
 	}
 }
@@ -216,8 +213,8 @@ func (v *validator) host(host *string) {
 			return
 		}
 	}
-	if !hosts.IsHostPattern(name) {
-		v.errorf(host, CodeMatch, suggest("routes.*.match.host.*", *host, hosts.HostPatternHint(name)), "%q is not a host to match", *host)
+	if !IsHostPattern(name) {
+		v.errorf(host, CodeMatch, suggest("routes.*.match.host.*", *host, HostPatternHint(name)), "%q is not a host to match", *host)
 		return
 	}
 	if wildcard {
@@ -243,7 +240,7 @@ func (v *validator) matchPath(p *string) {
 	}
 	problem, hint := "", ""
 	if pattern, ok := strings.CutPrefix(*p, "~"); ok {
-		problem, hint = paths.PatternProblem(pattern)
+		problem, hint = PatternProblem(pattern)
 	} else {
 		problem, hint = PathProblem(strings.TrimPrefix(*p, "="))
 	}
@@ -261,8 +258,8 @@ func quote(s string) string {
 }
 
 // PathPatternProblem is PathProblem for a regular expression.
-func PathPatternProblem(pattern string) (problem, hint string) { return paths.PatternProblem(pattern) }
+func PathPatternProblem(pattern string) (problem, hint string) { return PatternProblem(pattern) }
 
 // PathProblem says why a prefix or exact path of a configuration matches no request,
 // and what to write instead; "" when it may match some.
-func PathProblem(path string) (problem, hint string) { return paths.ProblemOfPath(path) }
+func PathProblem(path string) (problem, hint string) { return ProblemOfPath(path) }

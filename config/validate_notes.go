@@ -5,8 +5,6 @@ import (
 	"fmt"
 	"slices"
 	"strings"
-
-	"github.com/cirque-lb/lb/config/internal/paths"
 )
 
 // noteCode replaces the error code in notes.
@@ -95,7 +93,7 @@ func (v *validator) noteSlash(r *Route, path string) {
 	if !ok || !strings.HasPrefix(open, "/") || !r.restricts() || r.Pool == "" {
 		return
 	}
-	wider := paths.WiderPaths("=" + open)
+	wider := WiderPaths("=" + open)
 	leaves := false
 	for _, o := range v.config.Routes {
 		if slices.Contains(o.Match.Path, open) || slices.Contains(o.Match.Path, "="+open) {

@@ -3,10 +3,6 @@ package config
 import (
 	"reflect"
 	"slices"
-
-	"github.com/cirque-lb/lb/config/internal/hosts"
-	"github.com/cirque-lb/lb/config/internal/oneof"
-	"github.com/cirque-lb/lb/config/internal/paths"
 )
 
 // routeKey is a host and a path of a route: "" for all hosts, and "/" for all paths.
@@ -33,7 +29,7 @@ func (v *validator) noteShadowed() {
 		}
 		for _, path := range r.Match.Paths() {
 			for _, host := range hostsOf(r) {
-				key := routeKey{host, paths.SimplestPath(path)}
+				key := routeKey{host, SimplestPath(path)}
 				earlier[key] = append(earlier[key], r)
 			}
 		}
@@ -49,7 +45,7 @@ func hostsOf(r *Route) []string {
 
 // shadow returns an earlier route that hides a path of r, or nil when r may get requests for it.
 func (v *validator) shadow(earlier map[routeKey][]*Route, r *Route, path string) (by *Route) {
-	wider := paths.WiderPaths(path)
+	wider := WiderPaths(path)
 	for _, l := range v.config.Listeners {
 		if !r.Match.takes(l) {
 			continue
@@ -57,7 +53,7 @@ func (v *validator) shadow(earlier map[routeKey][]*Route, r *Route, path string)
 		for _, host := range hostsOf(r) {
 			covering := func(one *Route) bool { return v.covers(one, r, l) }
 			found := -1
-			for key := range routeKeys(hosts.WiderHosts(host), wider) {
+			for key := range routeKeys(WiderHosts(host), wider) {
 				same := earlier[key][:min(maxSameKey, len(earlier[key]))]
 				if found = slices.IndexFunc(same, covering); found >= 0 {
 					by = same[found]
@@ -91,7 +87,7 @@ func (v *validator) covers(one, other *Route, l *Listener) bool {
 	methods := len(a.Method) == 0 || len(b.Method) > 0 && !slices.ContainsFunc(b.Method, func(m string) bool { return !slices.Contains(a.Method, m) })
 	clients := len(a.Client) == 0 || len(b.Client) > 0 && !slices.ContainsFunc(b.Client, func(n Network) bool { return !n.isWithin(a.Client) })
 	excludes := a.Not != nil && !reflect.DeepEqual(a.Not, b.Not)
-	values := oneof.CoversValues(a.Header, b.Header) && oneof.CoversValues(a.Query, b.Query) && oneof.CoversValues(a.Cookie, b.Cookie)
+	values := CoversValues(a.Header, b.Header) && CoversValues(a.Query, b.Query) && CoversValues(a.Cookie, b.Cookie)
 	return a.takes(l) && methods && clients && !excludes && values && !v.mayLeadBack(one.Redirect, l)
 }
 

@@ -10,8 +10,6 @@ import (
 	"github.com/goccy/go-yaml/parser"
 	"github.com/goccy/go-yaml/scanner"
 	"github.com/goccy/go-yaml/token"
-
-	"github.com/cirque-lb/lb/config/internal/yamltext"
 )
 
 // The limits of a document.
@@ -80,7 +78,7 @@ func (d *document) parse(source string, gaps []gap) *Error {
 	if err := d.checkFlat(tokens); err != nil {
 		return err
 	}
-	tokens, lifted := yamltext.LiftPairs(tokens)
+	tokens, lifted := LiftPairs(tokens)
 	if err := d.checkKeys(tokens); err != nil {
 		return err
 	}
@@ -151,7 +149,7 @@ func (d *document) scan(source string, gaps []gap) (token.Tokens, *Error) {
 	for {
 		some, err := s.Scan()
 		if err == io.EOF {
-			return yamltext.JoinColons(tokens), nil
+			return JoinColons(tokens), nil
 		}
 		for _, t := range some {
 			t.Position.Line = lineWith(gaps, t.Position.Line)

@@ -5,8 +5,6 @@ import (
 	"strings"
 
 	"github.com/goccy/go-yaml/ast"
-
-	"github.com/cirque-lb/lb/config/internal/yamltext"
 )
 
 // piece is the text of a pool, or of a certificate of a listener. A document can have thousands, so the parser gets
@@ -26,20 +24,20 @@ func omitAll(string) bool { return true }
 
 // findPieces returns the lists of pools and certificates that have a line or more for each entry.
 func findPieces(source string, omit omitter) (lists [][]piece) {
-	if yamltext.HasMark(source, '&') && yamltext.HasMark(source, '*') {
+	if HasMark(source, '&') && HasMark(source, '*') {
 		return nil // an alias needs the text before it
 	}
 	at, number, section := 0, 1, ""
 	for line := range strings.Lines(source) {
 		at, number = at+len(line), number+1
-		if line[0] != ' ' && !yamltext.IsBlank(line) {
+		if line[0] != ' ' && !IsBlank(line) {
 			section = line
 		}
-		isPools := yamltext.HasNoValue(line, "pools:")
-		if !isPools && !(strings.HasPrefix(section, "listeners:") && yamltext.HasNoValue(strings.TrimLeft(line, " "), "certificates:")) {
+		isPools := HasNoValue(line, "pools:")
+		if !isPools && !(strings.HasPrefix(section, "listeners:") && HasNoValue(strings.TrimLeft(line, " "), "certificates:")) {
 			continue
 		}
-		entries := yamltext.FindBlock(source[at:], number)
+		entries := FindBlock(source[at:], number)
 		if len(entries) < 3 || isPools && len(entries) > maxKeys {
 			continue
 		}

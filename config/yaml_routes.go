@@ -7,8 +7,6 @@ import (
 
 	"github.com/goccy/go-yaml/ast"
 	"github.com/goccy/go-yaml/token"
-
-	"github.com/cirque-lb/lb/config/internal/yamltext"
 )
 
 // routeList is the text of a document's routes, cut at the dashes of the list. Most of a large document is
@@ -21,7 +19,7 @@ type routeList struct {
 	file    string
 	key     *ast.MappingValueNode // in the document without the list
 	text    string
-	entries []yamltext.ListEntry
+	entries []ListEntry
 	last    bool // the document ends with it
 }
 
@@ -111,17 +109,17 @@ func (d *document) emptyKeyAt(line int) *ast.MappingValueNode {
 func cutRoutes(file, source string) (list *routeList, at span, keyLine int) {
 	for line := range strings.Lines(source) {
 		at.start, keyLine = at.start+len(line), keyLine+1
-		if yamltext.HasNoValue(line, "routes:") {
+		if HasNoValue(line, "routes:") {
 			break
 		}
 	}
-	entries := yamltext.FindEntries(source[at.start:], keyLine+1)
+	entries := FindEntries(source[at.start:], keyLine+1)
 	if len(entries) == 0 {
 		return nil, span{}, 0
 	}
 	at.end = at.start + entries[len(entries)-1].End
 	text := source[at.start:at.end]
-	if has := yamltext.HasMark; has(source, '&') && (has(text, '*') || has(text, '&') && has(source, '*')) {
+	if has := HasMark; has(source, '&') && (has(text, '*') || has(text, '&') && has(source, '*')) {
 		return nil, span{}, 0 // an alias needs the text before it
 	}
 	return &routeList{file: file, text: text, entries: entries, last: at.end == len(source)}, at, keyLine

@@ -11,8 +11,6 @@ import (
 	"time"
 
 	"github.com/goccy/go-yaml/ast"
-
-	"github.com/cirque-lb/lb/config/internal/scalar"
 )
 
 // valueError is the problem of one value. The first %s in the message stands for the key.
@@ -26,20 +24,20 @@ var (
 	unmarshaler  = reflect.TypeFor[encoding.TextUnmarshaler]()
 
 	readers = map[reflect.Type]reader{
-		durationType:                      readerOf(CodeDuration, scalar.ParseDuration),
-		reflect.TypeFor[Bytes]():          readerOf(CodeSize, scalar.ParseSize),
-		reflect.TypeFor[Share]():          readerOf(CodeShare, scalar.ParseShare),
-		reflect.TypeFor[netip.Addr]():     readerOf(CodeAddress, scalar.ParseAddr),
-		reflect.TypeFor[netip.AddrPort](): readerOf(CodeAddress, scalar.ParseAddrPort),
-		reflect.TypeFor[netip.Prefix]():   readerOf(CodeNetwork, scalar.ParsePrefix),
+		durationType:                      readerOf(CodeDuration, ParseDuration),
+		reflect.TypeFor[Bytes]():          readerOf(CodeSize, ParseSize),
+		reflect.TypeFor[Share]():          readerOf(CodeShare, ParseShare),
+		reflect.TypeFor[netip.Addr]():     readerOf(CodeAddress, ParseAddr),
+		reflect.TypeFor[netip.AddrPort](): readerOf(CodeAddress, ParseAddrPort),
+		reflect.TypeFor[netip.Prefix]():   readerOf(CodeNetwork, ParsePrefix),
 	}
-	readBool, readFloat = readerOf(CodeType, scalar.ParseBool), readerOf(CodeType, scalar.ParseFloat)
+	readBool, readFloat = readerOf(CodeType, ParseBool), readerOf(CodeType, ParseFloat)
 
-	addressHint, plainPrefix = scalar.AddressHint, scalar.PlainPrefix
+	addressHint, plainPrefix = AddressHint, PlainPrefix
 )
 
 // readerOf returns a reader whose errors have the code, unless the value is out of range.
-func readerOf[T any](code string, parse func(string) (T, *scalar.ScalarProblem)) reader {
+func readerOf[T any](code string, parse func(string) (T, *ScalarProblem)) reader {
 	return func(text string, v reflect.Value) *valueError {
 		value, problem := parse(text)
 		switch {
@@ -164,7 +162,7 @@ func compareValues(a, b reflect.Value) int {
 
 // UnmarshalText reads "200-299" or "200".
 func (r *StatusRange) UnmarshalText(text []byte) (err error) {
-	r.From, r.To, err = scalar.ParseStatusRange(string(text))
+	r.From, r.To, err = ParseStatusRange(string(text))
 	return err
 }
 

@@ -19,7 +19,6 @@ import (
 	"time"
 
 	"github.com/cirque-lb/lb/config"
-	"github.com/cirque-lb/lb/internal/halfopen"
 	"github.com/cirque-lb/lb/internal/steering"
 	"github.com/cirque-lb/lb/l7/h2"
 )
@@ -141,7 +140,7 @@ func (t Target) dialer(network string) *net.Dialer {
 		d.LocalAddr = net.TCPAddrFromAddrPort(netip.AddrPortFrom(t.Bind, 0))
 	}
 	if t.Check.TCP && len(t.steps()) == 0 && !t.usesTLS() && !t.Proxy {
-		d.Control = halfopen.HalfOpen
+		d.Control = HalfOpen
 	}
 	return d
 }

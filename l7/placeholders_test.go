@@ -13,7 +13,7 @@ import (
 
 	"github.com/cirque-lb/lb/config"
 	"github.com/cirque-lb/lb/config/placeholder"
-	"github.com/cirque-lb/lb/l7/internal/trust"
+	"github.com/cirque-lb/lb/l7/internal/clientip"
 )
 
 func sessionFor(target string, h ...Field) *Session {
@@ -84,7 +84,7 @@ func TestPlaceholdersAreEscapedForTheirDestination(t *testing.T) {
 
 func TestPlaceholdersFollowTrustedProxies(t *testing.T) {
 	s := sessionFor("/", Field{Name: "X-Forwarded-For", Value: "2001:db8::1"}, Field{Name: "X-Forwarded-Proto", Value: "http"})
-	s.Attach(nil, &trust.Proxies{Networks: []netip.Prefix{netip.MustParsePrefix("192.0.2.0/24")}})
+	s.Attach(nil, &clientip.Proxies{Networks: []netip.Prefix{netip.MustParsePrefix("192.0.2.0/24")}})
 	s.Request.Client = netip.MustParseAddrPort("192.0.2.7:40000")
 	const want = "2001:db8::1 [] http http"
 	if got := expanded(t, s, "{client} [{client.port}] {scheme} {header.x-forwarded-proto}", intoField); got != want {

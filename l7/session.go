@@ -11,11 +11,11 @@ import (
 	"time"
 
 	"github.com/cirque-lb/lb/internal/poison"
+	"github.com/cirque-lb/lb/l7/fairshare"
 	"github.com/cirque-lb/lb/l7/h1"
+	"github.com/cirque-lb/lb/l7/internal/clientip"
 	"github.com/cirque-lb/lb/l7/internal/httpfield"
-	"github.com/cirque-lb/lb/l7/internal/trust"
 	"github.com/cirque-lb/lb/l7/internal/urlpath"
-	"github.com/cirque-lb/lb/l7/share"
 )
 
 // Session is the state of one request for its filters. Only the current phase may use it.
@@ -36,7 +36,7 @@ type Session struct {
 	text    []byte       // memory of the results of Expand
 	encoded []byte       // memory of certificates for Expand
 	match   pathMatch
-	trusted *trust.Proxies
+	trusted *clientip.Proxies
 	proxy   sessionProxy // nil if the request is not proxied, as in a test of one phase
 }
 
@@ -65,7 +65,7 @@ type sessionProxy interface {
 }
 
 // Attach connects a session to the proxy that serves its request. The proxy calls it; filters must not.
-func (s *Session) Attach(p sessionProxy, trusted *trust.Proxies) { s.proxy, s.trusted = p, trusted }
+func (s *Session) Attach(p sessionProxy, trusted *clientip.Proxies) { s.proxy, s.trusted = p, trusted }
 
 // Context returns the context of a phase of a Blocking filter. It ends when the client
 // closes the connection, and after timeout.request. In other phases it never ends.
@@ -85,8 +85,8 @@ func (s *Session) Client() netip.Addr {
 
 // ShareOwner returns the client whose share of a common bound the request uses: the network of
 // Client, and the connection. A filter with a queue or a limit passes it to package share.
-func (s *Session) ShareOwner() share.Client {
-	return share.Client{Network: share.Network(s.Client()), Connection: s.Request.Client}
+func (s *Session) ShareOwner() fairshare.Client {
+	return fairshare.Client{Network: fairshare.Network(s.Client()), Connection: s.Request.Client}
 }
 
 // Scheme returns the scheme that the client used, http or https. Behind a trusted proxy

@@ -1,6 +1,6 @@
 // Lbd-store is one member of the etcd cluster that orders the edits of a shared configuration.
 //
-// Only lbd starts it (package cmd/lbd/internal/quorum). It is a process of its own, because etcd
+// Only lbd starts it (package cmd/lbd/internal/etcdmember). It is a process of its own, because etcd
 // ends its process on a fatal error, and because it must keep its vote while lbd is replaced.
 // The flags and descriptors are an interface between versions of the two programs.
 package main

@@ -6,7 +6,6 @@ import (
 	"github.com/google/go-cmp/cmp"
 
 	"github.com/cirque-lb/lb/config"
-	"github.com/cirque-lb/lb/config/diff"
 )
 
 func TestFoundBackendsStandBesideTheListedOnes(t *testing.T) {
@@ -40,7 +39,7 @@ pools:
 	if n := len(c.Pool("app").Backends); n != 1 {
 		t.Errorf("the configuration itself has %d backends now, want 1 as before", n)
 	}
-	if changes := diff.Changes(c, with); len(changes) != 1 || changes[0].Backend == nil {
+	if changes := config.Diff(c, with); len(changes) != 1 || changes[0].Backend == nil {
 		t.Errorf("the difference is %v, want one backend added", changes)
 	}
 	if cache.Merge(c, nil) != c {

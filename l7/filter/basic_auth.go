@@ -12,7 +12,6 @@ import (
 	"github.com/cirque-lb/lb"
 	"github.com/cirque-lb/lb/config"
 	"github.com/cirque-lb/lb/l7"
-	"github.com/cirque-lb/lb/l7/internal/password"
 )
 
 // Require a user name and password (HTTP Basic authentication).
@@ -82,9 +81,9 @@ func basicAuth(n config.Node) (l7.Filter, error) {
 
 // authenticator verifies the credentials of requests.
 type authenticator struct {
-	challenge   *l7.Error                        // the 401
-	hashes      map[string]password.PasswordHash // by user name
-	dummy       password.PasswordHash            // the slowest hash
+	challenge   *l7.Error               // the 401
+	hashes      map[string]PasswordHash // by user name
+	dummy       PasswordHash            // the slowest hash
 	credentials l7.Local[credentials]
 	key         [32]byte // secret of the digests
 	accepted    digestSet
@@ -99,7 +98,7 @@ type credentials struct {
 }
 
 func newAuthenticator(realm string) *authenticator {
-	a := &authenticator{hashes: map[string]password.PasswordHash{}, challenge: &l7.Error{Status: 401, Source: l7.FromClient, Reason: lb.Unauthorized,
+	a := &authenticator{hashes: map[string]PasswordHash{}, challenge: &l7.Error{Status: 401, Source: l7.FromClient, Reason: lb.Unauthorized,
 		Header: l7.Header{{Name: "WWW-Authenticate", Value: `Basic realm="` + realm + `", charset="UTF-8"`}}}}
 	rand.Read(a.key[:]) // never fails (crypto/rand)
 	return a
@@ -109,7 +108,7 @@ func (a *authenticator) add(name, hash string) error {
 	if name == "" || strings.ContainsFunc(name, func(r rune) bool { return r < ' ' || r == 0x7f || r == ':' }) {
 		return fmt.Errorf("the name is empty, or has a colon or a control character")
 	}
-	h, err := password.ParsePasswordHash(hash)
+	h, err := ParsePasswordHash(hash)
 	if err != nil {
 		return err
 	}

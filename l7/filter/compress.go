@@ -6,7 +6,7 @@ import (
 
 	"github.com/cirque-lb/lb/config"
 	"github.com/cirque-lb/lb/l7"
-	"github.com/cirque-lb/lb/l7/share"
+	"github.com/cirque-lb/lb/l7/fairshare"
 )
 
 // Compress responses for clients that accept it.
@@ -76,8 +76,8 @@ type compressor struct {
 	types   []string
 	codings []*coding
 	streams l7.Local[*stream]
-	owners  l7.Local[share.Client]
-	active  share.Counter
+	owners  l7.Local[fairshare.Client]
+	active  fairshare.Counter
 	tags    backendTags
 }
 

@@ -9,7 +9,6 @@ import (
 	"github.com/cirque-lb/lb/config"
 	"github.com/cirque-lb/lb/config/placeholder"
 	"github.com/cirque-lb/lb/l7"
-	"github.com/cirque-lb/lb/l7/internal/glob"
 	"github.com/cirque-lb/lb/l7/internal/httpfield"
 )
 
@@ -80,7 +79,7 @@ type edits struct {
 // editList holds edits in the order in which they are applied.
 type editList struct {
 	remove   []string
-	patterns glob.Globs // of further names to remove
+	patterns httpfield.Globs // of further names to remove
 	replace  []replacer
 	set, add []*placeholder.Template // Use.Field is the name
 	host     *placeholder.Template   // may be nil
@@ -122,8 +121,8 @@ func (c *editList) apply(s *l7.Session, h *l7.Header) error {
 }
 
 // overwritten returns the names of which a backend does not get the client's value.
-func overwritten(e *edits) glob.Globs {
-	return glob.NewGlobs(slices.Concat(e.Remove, slices.Collect(maps.Keys(e.Replace)), slices.Collect(maps.Keys(e.Set))))
+func overwritten(e *edits) httpfield.Globs {
+	return httpfield.NewGlobs(slices.Concat(e.Remove, slices.Collect(maps.Keys(e.Replace)), slices.Collect(maps.Keys(e.Set))))
 }
 
 // proxyFields returns the fields that are set to the client's address or to facts of its TLS connection. One that also
@@ -169,7 +168,7 @@ func compile(n config.Node, e *edits, into placeholder.Destination) (*editList, 
 	for _, name := range e.Remove {
 		errs = append(errs, checkPattern(n.Key("remove"), name))
 		if strings.Contains(name, "*") {
-			c.patterns = append(c.patterns, glob.NewGlobs([]string{name})...)
+			c.patterns = append(c.patterns, httpfield.NewGlobs([]string{name})...)
 		} else {
 			c.remove = append(c.remove, strings.ToLower(name))
 		}

@@ -24,7 +24,7 @@ import (
 	"github.com/cirque-lb/lb"
 	"github.com/cirque-lb/lb/config"
 	"github.com/cirque-lb/lb/l7"
-	"github.com/cirque-lb/lb/l7/share"
+	"github.com/cirque-lb/lb/l7/fairshare"
 )
 
 // Times of the requests for keys.
@@ -51,7 +51,7 @@ type issuerKeys struct {
 
 	set       atomic.Pointer[keySet] // never nil
 	refreshAt atomic.Int64           // Unix time in ns
-	waiting   share.Counter          // requests in await
+	waiting   fairshare.Counter      // requests in await
 
 	mu      sync.Mutex
 	arrival chan struct{} // closed at the end of the current fetch; nil if none runs

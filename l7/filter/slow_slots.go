@@ -5,13 +5,13 @@ import (
 
 	"github.com/cirque-lb/lb"
 	"github.com/cirque-lb/lb/l7"
-	"github.com/cirque-lb/lb/l7/share"
+	"github.com/cirque-lb/lb/l7/fairshare"
 )
 
 // slowSlots limits the calculations of a process off the loop: bcrypt, and signatures with
 // large keys. The other half of the cores remains for requests. Clients take turns, so wrong
 // credentials delay a valid request by one calculation for each client that sends them.
-var slowSlots = share.NewGate(max(1, runtime.NumCPU()/2), maxWaiting)
+var slowSlots = fairshare.NewGate(max(1, runtime.NumCPU()/2), maxWaiting)
 
 // maxWaiting limits the requests that wait for slowSlots. Then the client with the most gets a 503.
 const maxWaiting = 128

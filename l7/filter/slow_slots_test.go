@@ -13,7 +13,7 @@ import (
 
 	"github.com/cirque-lb/lb/internal/testing/poll"
 	"github.com/cirque-lb/lb/l7"
-	"github.com/cirque-lb/lb/l7/share"
+	"github.com/cirque-lb/lb/l7/fairshare"
 )
 
 // authorize runs the Request phase for a request with an Authorization field, and returns its status.
@@ -45,7 +45,7 @@ func TestWrongCredentialsOfOneConnectionDoNotFailValidOnes(t *testing.T) {
 	} {
 		slots := max(1, runtime.NumCPU()/2)
 		for range slots {
-			slowSlots.Acquire(t.Context(), share.Client{})
+			slowSlots.Acquire(t.Context(), fairshare.Client{})
 		}
 		wrong, valid := make(chan int, maxWaiting), make(chan int, 2)
 		for range maxWaiting {

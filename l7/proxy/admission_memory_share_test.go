@@ -6,11 +6,11 @@ import (
 	"testing"
 
 	"github.com/cirque-lb/lb/l7/internal/engine"
-	"github.com/cirque-lb/lb/l7/internal/memory"
+	"github.com/cirque-lb/lb/l7/internal/memlimit"
 )
 
 func TestShortMemoryRejectsAndClosesOnlyTheLargestClient(t *testing.T) {
-	const greedy = 2 * memory.MinLargeClient / engine.ConnectionBytes
+	const greedy = 2 * memlimit.MinLargeClient / engine.ConnectionBytes
 	o := startOrigin(t, respondWith(ok))
 	l := startLab(t, labOptions{}, bounded("memory: 1TiB", "", o.addr))
 	dialOther := func() *peer {
@@ -33,11 +33,11 @@ func TestShortMemoryRejectsAndClosesOnlyTheLargestClient(t *testing.T) {
 	}
 	l.await(func() bool { // a garbage collection can end the pressure
 		m.Limit.Store(m.Used.Load() / 100 * 99)
-		return m.Level.Load() == memory.Exceeded && rejected() && dialOther().get("/").body == "ok" && rejected()
+		return m.Level.Load() == memlimit.Exceeded && rejected() && dialOther().get("/").body == "ok" && rejected()
 	})
 	m.Limit.Store(1)
 	l.await(func() bool { return l.proxy.server.Connections.Load() <= greedy/2+1 })
 	m.Limit.Store(1 << 40)
-	l.await(func() bool { return m.Level.Load() == memory.Normal })
+	l.await(func() bool { return m.Level.Load() == memlimit.Normal })
 	other.send("\r\n").response().want(t, "200", "ok")
 }

@@ -15,7 +15,7 @@ import (
 	"github.com/cirque-lb/lb"
 	"github.com/cirque-lb/lb/internal/state"
 	"github.com/cirque-lb/lb/internal/testing/poll"
-	"github.com/cirque-lb/lb/l7/internal/memory"
+	"github.com/cirque-lb/lb/l7/internal/memlimit"
 	"github.com/cirque-lb/lb/l7/internal/server"
 )
 
@@ -217,14 +217,14 @@ func TestShortMemoryEndsKeepAliveThenRejectsClients(t *testing.T) {
 	k.get("/").want(t, "200", "ok")
 	idle.get("/").want(t, "200", "ok")
 	l.proxy.engine.Memory.Limit.Store(l.proxy.engine.Memory.Used.Load()) // also for the watcher, which recomputes the level
-	l.proxy.server.SetMemoryLevel(memory.High)
+	l.proxy.server.SetMemoryLevel(memlimit.High)
 	r := k.get("/")
 	r.want(t, "200", "ok")
-	if got := field(r.head, "Connection"); got != "close" && l.proxy.engine.Memory.Level.Load() >= memory.High {
+	if got := field(r.head, "Connection"); got != "close" && l.proxy.engine.Memory.Level.Load() >= memlimit.High {
 		t.Errorf("Connection: %q", got)
 	}
 	l.proxy.engine.Memory.Limit.Store(1) // exceeded by any use
-	if !poll.Until(patience, time.Millisecond, func() bool { return l.proxy.engine.Memory.Level.Load() >= memory.Exceeded }) {
+	if !poll.Until(patience, time.Millisecond, func() bool { return l.proxy.engine.Memory.Level.Load() >= memlimit.Exceeded }) {
 		t.Fatal("the level is never reached")
 	}
 	if got := l.dial().readAll(); !strings.HasSuffix(got, ": memory_limit\n") {
@@ -232,7 +232,7 @@ func TestShortMemoryEndsKeepAliveThenRejectsClients(t *testing.T) {
 	}
 	idle.wantClosed(t)
 	l.proxy.engine.Memory.Limit.Store(1 << 40)
-	if !poll.Until(patience, time.Millisecond, func() bool { return l.proxy.engine.Memory.Level.Load() <= memory.Normal }) {
+	if !poll.Until(patience, time.Millisecond, func() bool { return l.proxy.engine.Memory.Level.Load() <= memlimit.Normal }) {
 		t.Fatal("the level is never left")
 	}
 	l.dial().get("/").want(t, "200", "ok")
@@ -244,7 +244,7 @@ func TestRequestsAboveTheMemoryLimitGetA503(t *testing.T) {
 	k := l.dial()
 	k.get("/").want(t, "200", "ok")
 	l.proxy.engine.Memory.Limit.Store(1)
-	l.proxy.engine.Memory.Level.Store(memory.Exceeded) // without closing the connections that are open
+	l.proxy.engine.Memory.Level.Store(memlimit.Exceeded) // without closing the connections that are open
 	k.get("/").want(t, "503", "503 Service Unavailable: memory_limit\n")
 	k.wantClosed(t)
 }

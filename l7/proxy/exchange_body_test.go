@@ -16,9 +16,9 @@ import (
 	"pgregory.net/rapid"
 
 	"github.com/cirque-lb/lb/l7"
+	"github.com/cirque-lb/lb/l7/fairshare"
 	"github.com/cirque-lb/lb/l7/internal/engine"
-	"github.com/cirque-lb/lb/l7/internal/memory"
-	"github.com/cirque-lb/lb/l7/share"
+	"github.com/cirque-lb/lb/l7/internal/memlimit"
 )
 
 // bodyLab runs a proxy with one filter and these backends.
@@ -256,7 +256,7 @@ func TestTunnelsAndGRPCStreamsPassTheLimitAndTheBuffer(t *testing.T) {
 }
 
 func TestHeldBodiesCountInTheMemoryShareOfTheirClient(t *testing.T) {
-	const size = 4 * memory.MinLargeClient
+	const size = 4 * memlimit.MinLargeClient
 	l := startLab(t, labOptions{filters: map[string]l7.Filter{"f": {ReadBody: 2 * size}}},
 		bounded("memory: 1TiB", "filters: [f: {}]", startBackend(t, echoWholeBody)))
 	conn, err := (&net.Dialer{LocalAddr: &net.TCPAddr{IP: net.IPv4(127, 0, 0, 2)}}).Dial("tcp", l.addr)
@@ -277,7 +277,7 @@ func TestHeldBodiesCountInTheMemoryShareOfTheirClient(t *testing.T) {
 	m.Limit.Store(1)
 	l.await(func() bool { return l.proxy.server.Connections.Load() == 1 })
 	m.Limit.Store(1 << 40)
-	l.await(func() bool { return m.Level.Load() == memory.Normal })
+	l.await(func() bool { return m.Level.Load() == memlimit.Normal })
 	small.send("k").response().want(t, "200", "ok")
 }
 
@@ -331,10 +331,10 @@ func TestAHeldBodyCountsWhileABlockingPhaseReadsIt(t *testing.T) {
 	l := bodyLab(t, f, closedPort(t))
 	c := l.dial().send(fmt.Sprintf("POST / HTTP/1.1\r\nHost: a\r\nContent-Length: %d\r\n\r\n%s", size, strings.Repeat("x", size)))
 	<-entered
-	held := map[share.Client]int64{}
+	held := map[fairshare.Client]int64{}
 	runOnLoop(l, func() { l.proxy.engine.Threads[0].AddRequestMemory(held) })
 	close(leave)
-	if n := held[share.Of(c.LocalAddr().(*net.TCPAddr).AddrPort())]; n < size {
+	if n := held[fairshare.Of(c.LocalAddr().(*net.TCPAddr).AddrPort())]; n < size {
 		t.Errorf("the census counts %d bytes for the client: %v", n, held)
 	}
 	c.response().want(t, "200", "ok")

@@ -10,8 +10,8 @@ import (
 	"golang.org/x/net/http2"
 
 	"github.com/cirque-lb/lb/l7"
+	"github.com/cirque-lb/lb/l7/fairshare"
 	"github.com/cirque-lb/lb/l7/internal/engine"
-	"github.com/cirque-lb/lb/l7/share"
 )
 
 // routeWithFiltersH2 is routeWithFilters with HTTP/2 backends.
@@ -171,7 +171,7 @@ func TestLogPhasesRunAboveTheLimitOfBlockingPhases(t *testing.T) {
 	l := startLab(t, labOptions{filters: map[string]l7.Filter{"f": {Blocking: true, Log: func(*l7.Session, error) { logged <- true }}}},
 		routeWithFilters([]string{"f"}, o.addr))
 	for range 2 * engine.MaxBlocking {
-		l.proxy.engine.Blocking.Add(share.Client{})
+		l.proxy.engine.Blocking.Add(fairshare.Client{})
 	}
 	l.dial().get("/").want(t, "200", "ok")
 	select {

@@ -10,7 +10,7 @@ import (
 	"golang.org/x/net/http2"
 
 	"github.com/cirque-lb/lb/l7/h3"
-	"github.com/cirque-lb/lb/l7/internal/failures"
+	"github.com/cirque-lb/lb/l7/internal/engine"
 )
 
 // startTileOrigin starts a backend that never responds to /tile, and counts these requests.
@@ -87,7 +87,7 @@ func TestCancelledRequestsReachTheBackendAtALimitedRate(t *testing.T) {
 	r.fr.WritePing(false, [8]byte{})
 	r.want("PONG")
 	attempts := l.proxy.engine.View.Load().ByName["app"].Members[0].Load.Requests.Load()
-	if most := int((failures.CancelBurst+time.Since(began))/failures.CancelCost) + 2; int(attempts) > most {
+	if most := int((engine.CancelBurst+time.Since(began))/engine.CancelCost) + 2; int(attempts) > most {
 		t.Errorf("%d attempts, at most %d are permitted", attempts, most)
 	}
 }

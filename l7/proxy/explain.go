@@ -8,10 +8,10 @@ import (
 	"github.com/cirque-lb/lb/internal/netlist"
 	"github.com/cirque-lb/lb/l7"
 	"github.com/cirque-lb/lb/l7/h1"
+	"github.com/cirque-lb/lb/l7/internal/clientip"
 	"github.com/cirque-lb/lb/l7/internal/engine"
 	"github.com/cirque-lb/lb/l7/internal/httpmsg"
 	"github.com/cirque-lb/lb/l7/internal/route"
-	"github.com/cirque-lb/lb/l7/internal/trust"
 )
 
 // Explanation is the result of Explain.
@@ -44,13 +44,13 @@ func Explain(c *config.Config, files map[string][]byte, r *l7.Request) (Explanat
 		out.Refused = httpmsg.RequestError(err)
 		return out, nil
 	}
-	trusted, err := trust.New(&c.Trusted, files)
+	trusted, err := clientip.New(&c.Trusted, files)
 	if err != nil {
 		return out, fmt.Errorf("trusted: %w", err)
 	}
 	s := &l7.Session{Request: r}
 	s.Attach(nil, trusted)
-	cleaner, reserved := trust.Cleaner{Proxies: trusted}, c.Reserved()
+	cleaner, reserved := clientip.Cleaner{Proxies: trusted}, c.Reserved()
 	cleaner.Reserve(reserved.Identity, reserved.FromProxy)
 	for i := range l.Filters {
 		own := l.Filters[i].Reserved()

@@ -13,8 +13,7 @@ import (
 
 	"github.com/cirque-lb/lb/internal/stats"
 	"github.com/cirque-lb/lb/l7"
-	"github.com/cirque-lb/lb/l7/internal/accesslog"
-	"github.com/cirque-lb/lb/l7/internal/tally"
+	"github.com/cirque-lb/lb/l7/internal/telemetry"
 )
 
 func TestFiltersAddBoundedLogFields(t *testing.T) {
@@ -35,11 +34,11 @@ func TestFiltersAddBoundedLogFields(t *testing.T) {
 	log := l.startLog()
 	l.dial().get("/a").want(t, "200", "ok")
 	fields, _ := (<-log.lines)["fields"].(map[string]any)
-	if long := fmt.Sprint(fields["long"]); len(fields) != accesslog.MaxOwnFields || fields["path"] != "/a\"\n" || fields["method"] != "GET" ||
+	if long := fmt.Sprint(fields["long"]); len(fields) != telemetry.MaxOwnFields || fields["path"] != "/a\"\n" || fields["method"] != "GET" ||
 		len(long) < 1000 || len(long) > 1100 {
 		t.Errorf("got %v", fields)
 	}
-	if n := l.proxy.count("lbd_filter_events_total", "filter", "lbd", "event", "log_field_dropped"); n != 104-accesslog.MaxOwnFields {
+	if n := l.proxy.count("lbd_filter_events_total", "filter", "lbd", "event", "log_field_dropped"); n != 104-telemetry.MaxOwnFields {
 		t.Errorf("%v dropped fields are counted", n)
 	}
 }
@@ -60,7 +59,7 @@ func TestFiltersObserveValuesUnderBoundedNames(t *testing.T) {
 	c.get("/score").want(t, "200", "ok")
 	c.get("/other").want(t, "200", "ok") // overwrites the memory of the name
 	all := slices.DeleteFunc(l.proxy.Stats().Samples, func(s stats.Sample) bool { return s.Name != "lbd_filter_values" })
-	if len(all) != tally.MaxValueNames {
+	if len(all) != telemetry.MaxValueNames {
 		t.Fatalf("%d histograms", len(all))
 	}
 	if s := all[0]; s.Labels[1] != "score" || s.Count != 3 || s.Value != 2e9+3 ||

@@ -15,7 +15,7 @@ import (
 	"github.com/cirque-lb/lb/l7"
 	"github.com/cirque-lb/lb/l7/internal/engine"
 	"github.com/cirque-lb/lb/l7/internal/httpmsg"
-	"github.com/cirque-lb/lb/l7/internal/tally"
+	"github.com/cirque-lb/lb/l7/internal/telemetry"
 )
 
 // trace notes what is called in which order.
@@ -370,7 +370,7 @@ func TestPhasesAreTimed(t *testing.T) {
 	l := startLab(t, labOptions{filters: map[string]l7.Filter{"slow": slow}}, routeWithFilters([]string{"slow"}, o.addr))
 	c := l.dial()
 	timed := func() map[string]float64 {
-		for range 2 * tally.TimeEvery {
+		for range 2 * telemetry.TimeEvery {
 			c.get("/")
 		}
 		got := map[string]float64{}
@@ -382,11 +382,11 @@ func TestPhasesAreTimed(t *testing.T) {
 		return got
 	}
 	got := timed()
-	if n := got["lbd_filter_calls_total filter slow phase response"]; n != 2*tally.TimeEvery {
-		t.Errorf("%v calls, want %d: %v", n, 2*tally.TimeEvery, got)
+	if n := got["lbd_filter_calls_total filter slow phase response"]; n != 2*telemetry.TimeEvery {
+		t.Errorf("%v calls, want %d: %v", n, 2*telemetry.TimeEvery, got)
 	}
-	if s := got["lbd_filter_seconds_total filter slow phase response"]; s < 2*tally.TimeEvery*.002 {
-		t.Errorf("%v seconds, want %v at least", s, 2*tally.TimeEvery*.002)
+	if s := got["lbd_filter_seconds_total filter slow phase response"]; s < 2*telemetry.TimeEvery*.002 {
+		t.Errorf("%v seconds, want %v at least", s, 2*telemetry.TimeEvery*.002)
 	}
 	// One interruption of the thread during a measured phase counts 64 times.
 	const empty, tries = "lbd_filter_seconds_total filter slow phase log", 10

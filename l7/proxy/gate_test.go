@@ -8,13 +8,13 @@ import (
 	"time"
 
 	"github.com/cirque-lb/lb/internal/testing/poll"
+	"github.com/cirque-lb/lb/l7/fairshare"
 	"github.com/cirque-lb/lb/l7/internal/server"
 	"github.com/cirque-lb/lb/l7/internal/tlsconn"
-	"github.com/cirque-lb/lb/l7/share"
 )
 
 // fillLimiter occupies every slot of the limiter and fills its queue, as one client.
-func fillLimiter(l *lab, c share.Client) (waiting chan error) {
+func fillLimiter(l *lab, c fairshare.Client) (waiting chan error) {
 	g := l.proxy.engine.Handshakes
 	for range 2 * runtime.NumCPU() {
 		g.Acquire(l.t.Context(), c)
@@ -36,7 +36,7 @@ func TestTheHandshakesOfOneClientDoNotLockOthersOut(t *testing.T) {
 	t.Parallel()
 	a := newAuthority("ca")
 	l := startLabTLS(t, a, labOptions{}, listenerTLS("", startOrigin(t, respondWith(ok)).addr))
-	waiting := fillLimiter(l, share.Client{})
+	waiting := fillLimiter(l, fairshare.Client{})
 	go func() {
 		<-waiting // displaced
 		for range tlsconn.MaxWaitingHandshakes - 1 {
@@ -68,7 +68,7 @@ func TestRejectedHandshakesUseNoSlot(t *testing.T) {
 		})
 	}
 	l.await(func() bool { return usedSlots(l) == 0 })
-	waiting := fillLimiter(l, share.Of(c.LocalAddr().(*net.TCPAddr).AddrPort()))
+	waiting := fillLimiter(l, fairshare.Of(c.LocalAddr().(*net.TCPAddr).AddrPort()))
 	c.send("\x03\x01\x00\x05")
 	for deadline := time.Now().Add(patience); handshakeFailures(l)["overload"] == 0; {
 		if time.Now().After(deadline) {

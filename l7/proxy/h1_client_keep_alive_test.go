@@ -4,7 +4,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/cirque-lb/lb/l7/internal/failures"
+	"github.com/cirque-lb/lb/l7/internal/engine"
 )
 
 func TestConnectionsThatTheBackendIsAboutToCloseAreNotUsed(t *testing.T) {
@@ -26,7 +26,7 @@ func TestConnectionsThatTheBackendIsAboutToCloseAreNotUsed(t *testing.T) {
 		}
 		c.get("/").want(t, "200", "ok")
 		before := o.conns.Load()
-		time.Sleep(keeps - failures.IdleMargin(keeps)/2)
+		time.Sleep(keeps - engine.IdleMargin(keeps)/2)
 		c.get("/").want(t, "200", "ok")
 		if o.conns.Load() != before {
 			return

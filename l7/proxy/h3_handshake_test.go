@@ -13,7 +13,7 @@ import (
 	quicgo "github.com/quic-go/quic-go"
 
 	"github.com/cirque-lb/lb/internal/testing/quictest"
-	"github.com/cirque-lb/lb/l7/share"
+	"github.com/cirque-lb/lb/l7/fairshare"
 )
 
 func listenerQUIC(settings, backend string) string {
@@ -176,7 +176,7 @@ func TestHTTP3HandshakesWaitForTheirTurnToSign(t *testing.T) {
 	t.Parallel()
 	l := startLabH3(t, labOptions{}, listenerTLS("", closedPort(t)))
 	slots := l.proxy.server.Threads[0].H3.Signing
-	slots.Acquire(t.Context(), share.Client{})
+	slots.Acquire(t.Context(), fairshare.Client{})
 	go quicgo.DialAddr(t.Context(), l.udp, l.tlsConfig(), &quicgo.Config{HandshakeIdleTimeout: patience})
 	l.await(func() bool { _, waiting := slots.Load(); return waiting == 1 })
 	slots.Release()

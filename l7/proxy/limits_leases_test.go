@@ -9,7 +9,7 @@ import (
 	"time"
 
 	"github.com/cirque-lb/lb/l7"
-	"github.com/cirque-lb/lb/l7/internal/limit"
+	"github.com/cirque-lb/lb/l7/internal/clusterlimit"
 )
 
 // startHolding starts three nodes whose backend sends the head of each response, and the body only
@@ -58,7 +58,7 @@ func (s *sharedCaches) keepLeases(node int) {
 	g.Mu.Lock()
 	defer g.Mu.Unlock()
 	for id, l := range g.All {
-		g.All[id] = limit.GrantedLease{Use: l.Use, Until: l.Until + time.Hour}
+		g.All[id] = clusterlimit.GrantedLease{Use: l.Use, Until: l.Until + time.Hour}
 	}
 }
 
@@ -123,7 +123,7 @@ func TestNodesUseTheirShareOfConcurrentRequestsWithoutTheOwner(t *testing.T) {
 	s := startHolding(t, l7.Rate{InFlight: 10})
 	nodes := slices.Clone(s.nodes)
 	nodes[2].Address = netip.MustParseAddrPort(startOrigin(t, func(c *peer) { c.readAll() }).addr)
-	s.labs[0].proxy.limiter.RateWait = limit.DefaultRateWait
+	s.labs[0].proxy.limiter.RateWait = clusterlimit.DefaultRateWait
 	s.tell(0, nodes...)
 	if held := s.hold(s.userOf(2), 0); len(held) != 4 {
 		t.Errorf("%d requests pass, want 4", len(held))

@@ -12,8 +12,8 @@ import (
 
 	"github.com/cirque-lb/lb/internal/state"
 	"github.com/cirque-lb/lb/l7"
+	"github.com/cirque-lb/lb/l7/internal/clusterlimit"
 	"github.com/cirque-lb/lb/l7/internal/engine"
-	"github.com/cirque-lb/lb/l7/internal/limit"
 	"github.com/cirque-lb/lb/l7/internal/server"
 )
 
@@ -168,7 +168,7 @@ func (s *sharedCaches) burstWhileLate(user string, nodes ...int) int {
 func TestALateOwnerChangesARateByOneRequestForEachNode(t *testing.T) {
 	s := startCounting(t, 3)
 	for i, l := range s.labs {
-		l.proxy.limiter.RateWait, l.proxy.limiter.OwnerSilence = limit.DefaultRateWait, patience
+		l.proxy.limiter.RateWait, l.proxy.limiter.OwnerSilence = clusterlimit.DefaultRateWait, patience
 		s.tell(i, s.nodes...)
 	}
 	if got := s.burstWhileLate(s.userOf(2), 0); got != 10 && got != 11 {
@@ -190,7 +190,7 @@ func TestLongMessagesToANodeShareItsConnection(t *testing.T) {
 	th, solo := s.labs[0].proxy.server.Threads[0], make(chan bool)
 	th.Loop.Post(func() {
 		n := s.labs[0].proxy.peers.Nodes().Nodes[1]
-		n.Call(th.Thread, limit.MethodCount, strings.Repeat("A", limit.MaxRateBatch*limit.RateSize*4/3), func(string, bool) {})
+		n.Call(th.Thread, clusterlimit.MethodCount, strings.Repeat("A", clusterlimit.MaxRateBatch*clusterlimit.RateSize*4/3), func(string, bool) {})
 		solo <- th.Active[len(th.Active)-1].Upstream.(*engine.RequestH2).C.Solo
 	})
 	if <-solo {
@@ -217,7 +217,7 @@ func TestNodesUseTheirShareOfARateWithoutTheOwner(t *testing.T) {
 	nodes := slices.Clone(s.nodes)
 	nodes[2].Address = netip.MustParseAddrPort(silent.addr)
 	for i := range 2 {
-		s.labs[i].proxy.limiter.RateWait = limit.DefaultRateWait
+		s.labs[i].proxy.limiter.RateWait = clusterlimit.DefaultRateWait
 		s.tell(i, nodes...)
 	}
 	for i := range 2 {

@@ -6,13 +6,13 @@ import (
 	"time"
 
 	"github.com/cirque-lb/lb/l7"
-	"github.com/cirque-lb/lb/l7/internal/accesslog"
+	"github.com/cirque-lb/lb/l7/internal/telemetry"
 )
 
 var noLog = slog.New(slog.DiscardHandler)
 
-func typicalOutcome() *accesslog.Record {
-	return &accesslog.Record{
+func typicalOutcome() *telemetry.Record {
+	return &telemetry.Record{
 		Start:    time.Date(2026, 3, 1, 12, 0, 0, 7_000_000, time.UTC),
 		Client:   netip.MustParseAddrPort("192.0.2.1:5000"),
 		Listener: "web", Method: "GET", Host: "shop.example", Target: "/a?b=c", Version: l7.HTTP11,

@@ -6,7 +6,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/cirque-lb/lb/l7/internal/accesslog"
+	"github.com/cirque-lb/lb/l7/internal/telemetry"
 )
 
 func TestTheFlightRecorderHasTheLastRequests(t *testing.T) {
@@ -25,10 +25,10 @@ func TestTheFlightRecorderHasTheLastRequests(t *testing.T) {
 			c.send(ok)
 		}
 	})
-	memory := make([]byte, accesslog.RecorderSize(1))
+	memory := make([]byte, telemetry.RecorderSize(1))
 	l := startLab(t, labOptions{flight: memory}, pool(o.addr))
 	c := l.dial()
-	for range accesslog.RecordsPerThread + 10 {
+	for range telemetry.RecordsPerThread + 10 {
 		c.get("/done?secret").want(t, "200", "ok")
 	}
 	l.dial().send("GET /never/" + strings.Repeat("x", 300) + " HTTP/1.1\r\nHost: a\r\n\r\n")
@@ -39,8 +39,8 @@ func TestTheFlightRecorderHasTheLastRequests(t *testing.T) {
 	}
 	copied := make(chan []byte)
 	l.proxy.server.Threads[0].Loop.Post(func() { copied <- slices.Clone(memory) })
-	got := accesslog.ReadRecorder(<-copied)
-	if len(got.Requests) != accesslog.RecordsPerThread || got.Begun != accesslog.RecordsPerThread+11 || got.Ended != got.Begun-1 || got.Failed != 0 {
+	got := telemetry.ReadRecorder(<-copied)
+	if len(got.Requests) != telemetry.RecordsPerThread || got.Begun != telemetry.RecordsPerThread+11 || got.Ended != got.Begun-1 || got.Failed != 0 {
 		t.Fatalf("%d requests are kept of %d, %d ended, %d failed", len(got.Requests), got.Begun, got.Ended, got.Failed)
 	}
 	last, before := got.Requests[0], got.Requests[1]

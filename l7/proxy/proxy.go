@@ -14,17 +14,12 @@ import (
 	"github.com/cirque-lb/lb/internal/state"
 	"github.com/cirque-lb/lb/internal/stats"
 	"github.com/cirque-lb/lb/l7"
-	"github.com/cirque-lb/lb/l7/internal/background"
 	"github.com/cirque-lb/lb/l7/internal/cache"
-	"github.com/cirque-lb/lb/l7/internal/displace"
+	"github.com/cirque-lb/lb/l7/internal/clusterlimit"
 	"github.com/cirque-lb/lb/l7/internal/engine"
-	"github.com/cirque-lb/lb/l7/internal/limit"
 	"github.com/cirque-lb/lb/l7/internal/loop"
-	"github.com/cirque-lb/lb/l7/internal/metrics"
 	"github.com/cirque-lb/lb/l7/internal/peers"
 	"github.com/cirque-lb/lb/l7/internal/server"
-	"github.com/cirque-lb/lb/l7/internal/snapshot"
-	"github.com/cirque-lb/lb/l7/internal/watchdog"
 )
 
 // Snapshot is a configuration that Prepare has built. It never changes.
@@ -57,12 +52,12 @@ type Options struct {
 // and Commit, add listening sockets with Accept, and call Run. Its methods may be called concurrently.
 type Proxy struct {
 	engine  *engine.Engine
-	builder snapshot.SnapshotBuilder
+	builder engine.SnapshotBuilder
 	server  *server.Server
 	peers   *peers.Channel
-	limiter *limit.Limiter
+	limiter *clusterlimit.Limiter
 	cache   *cache.Cache
-	filters *background.BackgroundRunner
+	filters *BackgroundRunner
 
 	mu      sync.Mutex          // orders Commit, SetState and Reserve, and guards sharing
 	sharing *state.CacheSharing // of the last state
@@ -78,11 +73,11 @@ func New(o Options) (*Proxy, error) {
 	}
 	channel := peers.New(en)
 	p := &Proxy{
-		engine: en, server: server.New(en), peers: channel, filters: background.NewBackgroundRunner(en),
-		limiter: limit.New(en, channel), cache: cache.New(en, channel, o.Cache, o.Disks),
+		engine: en, server: server.New(en), peers: channel, filters: NewBackgroundRunner(en),
+		limiter: clusterlimit.New(en, channel), cache: cache.New(en, channel, o.Cache, o.Disks),
 	}
-	p.builder = snapshot.SnapshotBuilder{
-		Engine: en, Filters: o.Filters, Stages: []snapshot.StageBuilder{p.limiter.BuildStage, p.cache.BuildStage}, ClusterSecret: channel.KeySecret,
+	p.builder = engine.SnapshotBuilder{
+		Engine: en, Filters: o.Filters, Stages: []engine.StageBuilder{p.limiter.BuildStage, p.cache.BuildStage}, ClusterSecret: channel.KeySecret,
 	}
 	return p, nil
 }
@@ -91,7 +86,7 @@ func New(o Options) (*Proxy, error) {
 // be Options.Threads + 2, so that a loop need not wait for the garbage collector or a TLS handshake.
 func (p *Proxy) Run(ctx context.Context) error {
 	defer p.cache.Close()
-	return p.engine.Run(ctx, p.server.WatchMemory, p.limiter.Run, func(ctx context.Context) { displace.RunPreemption(ctx, p.engine) }, p.watchLoops,
+	return p.engine.Run(ctx, p.server.WatchMemory, p.limiter.Run, func(ctx context.Context) { engine.RunPreemption(ctx, p.engine) }, p.watchLoops,
 		p.filters.Run)
 }
 
@@ -100,7 +95,7 @@ func (p *Proxy) watchLoops(ctx context.Context) {
 	for _, t := range p.engine.Threads {
 		loops = append(loops, t.Loop)
 	}
-	watchdog.RunWatchdog(ctx, loops, p.engine.Log)
+	loop.RunWatchdog(ctx, loops, p.engine.Log)
 }
 
 // Prepare builds a configuration for Commit. files has the contents of all files that cfg names, and gen is the number
@@ -110,7 +105,7 @@ func (p *Proxy) Prepare(gen uint64, cfg *config.Config, files map[string][]byte)
 	if err != nil {
 		return nil, err
 	}
-	if cfg.Cluster != nil && (cfg.Cache.Share || snapshot.HasFilter(s, config.CountsInCluster)) {
+	if cfg.Cluster != nil && (cfg.Cache.Share || engine.HasFilter(s, config.CountsInCluster)) {
 		s.Listeners[engine.PeerListener] = p.peers.NewListener(cfg.Cluster.CacheBind())
 	}
 	return s, nil
@@ -174,7 +169,7 @@ func (p *Proxy) HandoverProgress() stats.Handover {
 
 // Stats returns the metrics of the proxy since its start, and the load of each backend.
 func (p *Proxy) Stats() stats.Stats {
-	s := metrics.CollectMetrics(p.engine)
+	s := engine.CollectMetrics(p.engine)
 	p.server.AddStats(&s)
 	s.Samples = append(s.Samples, p.cache.Samples()...)
 	s.Samples = append(s.Samples, p.filters.Samples()...)
@@ -217,7 +212,7 @@ func (p *Proxy) Idle() time.Duration {
 // Served reports whether a backend of an http2 pool has recently responded with a status
 // that the health check of the pool expects.
 func (p *Proxy) Served(id lb.BackendID, within time.Duration) bool {
-	return metrics.Served(p.engine, id, within)
+	return engine.Served(p.engine, id, within)
 }
 
 // MemoryLimit returns the bytes of this process at which the proxy rejects requests, or 0 without a configuration.

@@ -1,7 +1,7 @@
 package proxy
 
 import (
-	"github.com/cirque-lb/lb/l7/internal/proxyproto"
+	"github.com/cirque-lb/lb/internal/proxyproto"
 )
 
 // v2 returns a version 2 header.

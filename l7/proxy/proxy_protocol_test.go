@@ -11,7 +11,7 @@ import (
 	"time"
 
 	"github.com/cirque-lb/lb"
-	"github.com/cirque-lb/lb/l7/internal/proxyproto"
+	"github.com/cirque-lb/lb/internal/proxyproto"
 	"github.com/cirque-lb/lb/l7/internal/server"
 )
 

@@ -12,8 +12,8 @@ import (
 	"github.com/google/go-cmp/cmp"
 
 	"github.com/cirque-lb/lb/internal/stats"
-	"github.com/cirque-lb/lb/l7/internal/accesslog"
 	"github.com/cirque-lb/lb/l7/internal/server"
+	"github.com/cirque-lb/lb/l7/internal/telemetry"
 )
 
 // logLines is an access log that sends its lines to a channel.
@@ -33,7 +33,7 @@ func (l *logLines) Write(p []byte) (int, error) {
 // startLog adds an access log to a running proxy, which closes it.
 func (l *lab) startLog() *logLines {
 	out := &logLines{make(chan map[string]any, 1000)}
-	log := accesslog.NewAccessLog(out, len(l.proxy.server.Threads), noLog)
+	log := telemetry.NewAccessLog(out, len(l.proxy.server.Threads), noLog)
 	var set sync.WaitGroup
 	set.Add(len(l.proxy.server.Threads))
 	l.proxy.engine.Access = log

@@ -5,8 +5,8 @@ import (
 	"testing"
 	"time"
 
+	"github.com/cirque-lb/lb/l7/internal/connpool"
 	"github.com/cirque-lb/lb/l7/internal/engine"
-	"github.com/cirque-lb/lb/l7/internal/waitqueue"
 )
 
 // requestFor returns the request of a client behind a trusted proxy.
@@ -38,7 +38,7 @@ func TestClientsTakeTurnsInTheQueueOfABackend(t *testing.T) {
 		if before > 5 {
 			t.Fatal("the request waits for more than a few requests of the other client")
 		}
-		time.Sleep(waitqueue.OtherThreadDelay) // the advantage of the thread with the room
+		time.Sleep(connpool.OtherThreadDelay) // the advantage of the thread with the room
 		gate <- true
 	}
 }

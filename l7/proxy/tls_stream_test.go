@@ -12,7 +12,7 @@ import (
 	"github.com/google/go-cmp/cmp"
 
 	"github.com/cirque-lb/lb"
-	"github.com/cirque-lb/lb/l7/internal/proxyproto"
+	"github.com/cirque-lb/lb/internal/proxyproto"
 )
 
 // streamTLS returns the configuration of a listener that terminates TLS for any protocol. more is

@@ -25,10 +25,10 @@ import (
 	"github.com/cirque-lb/lb/internal/testing/certtest"
 	"github.com/cirque-lb/lb/internal/testing/poll"
 	"github.com/cirque-lb/lb/l7"
+	"github.com/cirque-lb/lb/l7/fairshare"
 	"github.com/cirque-lb/lb/l7/internal/loop"
 	"github.com/cirque-lb/lb/l7/internal/server"
 	"github.com/cirque-lb/lb/l7/internal/tlsconn"
-	"github.com/cirque-lb/lb/l7/share"
 )
 
 // authority signs certificates that are valid for an hour.
@@ -179,7 +179,7 @@ func startEcho(t *testing.T, l *lab, piece int, config *tls.Config) (*tls.Conn, 
 			panic(err)
 		}
 		secure := l.proxy.engine.View.Load().Listeners["web"].Secure
-		e.c = secure.Accept(th.Loop, th.Engine.Handshakes, raw, true, share.Client{}, func(err error) {
+		e.c = secure.Accept(th.Loop, th.Engine.Handshakes, raw, true, fairshare.Client{}, func(err error) {
 			if err != nil {
 				e.ended <- err
 			}

@@ -12,7 +12,7 @@ import (
 	"golang.org/x/net/http2"
 
 	"github.com/cirque-lb/lb/config"
-	"github.com/cirque-lb/lb/l7/internal/failures"
+	"github.com/cirque-lb/lb/l7/internal/engine"
 )
 
 // once are route settings that prevent the repetition of requests that a backend may have
@@ -74,7 +74,7 @@ func TestBackendsThatCloseEveryConnectionAreAvoided(t *testing.T) {
 			failed++
 		}
 	}
-	if failed < failures.MaxSilentEnds || failed > 20 {
+	if failed < engine.MaxSilentEnds || failed > 20 {
 		t.Errorf("%d of 200 requests failed", failed)
 	}
 	serves.Store(true)

@@ -13,10 +13,10 @@ import (
 	"github.com/cirque-lb/lb/internal/state"
 	"github.com/cirque-lb/lb/internal/testing/poll"
 	"github.com/cirque-lb/lb/l7"
+	"github.com/cirque-lb/lb/l7/fairshare"
+	"github.com/cirque-lb/lb/l7/internal/connpool"
 	"github.com/cirque-lb/lb/l7/internal/engine"
-	"github.com/cirque-lb/lb/l7/internal/memory"
-	"github.com/cirque-lb/lb/l7/internal/waitqueue"
-	"github.com/cirque-lb/lb/l7/share"
+	"github.com/cirque-lb/lb/l7/internal/memlimit"
 )
 
 // poolWithLimits returns a configuration with one backend and these limits.
@@ -381,7 +381,7 @@ func TestQueuedRequestsAreServedInOrder(t *testing.T) {
 			c := l.dial().send(fmt.Sprintf("GET /%02d HTTP/1.1\r\nHost: a\r\n\r\n", i))
 			clients.Go(func() { c.response().want(t, "200", "ok") })
 			l.await(func() bool { return l.queued() == int64(i) && len(served) == 1 })
-			time.Sleep(waitqueue.OtherThreadDelay) // the advantage of requests on the same thread
+			time.Sleep(connpool.OtherThreadDelay) // the advantage of requests on the same thread
 		}
 		close(gate)
 		clients.Wait()
@@ -404,12 +404,12 @@ func BenchmarkQueue(b *testing.B) {
 				t := l.proxy.server.Threads[0]
 				entries := make([]engine.QueueEntry, waiting)
 				for i := range entries {
-					t.Enqueue(nil, share.Client{}, &entries[i], backend)
+					t.Enqueue(nil, fairshare.Client{}, &entries[i], backend)
 				}
 				for i := 0; b.Loop(); i++ {
 					p := &entries[i*7919%waiting]
 					p.Leave("gone")
-					t.Enqueue(nil, share.Client{}, p, backend)
+					t.Enqueue(nil, fairshare.Client{}, p, backend)
 				}
 			})
 		})
@@ -457,7 +457,7 @@ func TestQueuedRequestsWithABodyAreRejectedWhileMemoryIsShort(t *testing.T) {
 	bare := l.dial().send("GET / HTTP/1.1\r\nHost: a\r\n\r\n")
 	loaded := l.dial().send("POST / HTTP/1.1\r\nHost: a\r\nContent-Length: 100\r\n\r\n" + strings.Repeat("x", 50))
 	l.await(func() bool { return l.queued() == 2 })
-	l.proxy.server.SetMemoryLevel(memory.Exceeded)
+	l.proxy.server.SetMemoryLevel(memlimit.Exceeded)
 	loaded.response().want(t, "503", "503 Service Unavailable: memory_limit\n")
 	gate <- struct{}{}
 	first.response().want(t, "200", "ok")

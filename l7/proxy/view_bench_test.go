@@ -10,7 +10,6 @@ import (
 	"github.com/cirque-lb/lb/config"
 	"github.com/cirque-lb/lb/internal/state"
 	"github.com/cirque-lb/lb/l7/internal/engine"
-	"github.com/cirque-lb/lb/l7/internal/poolview"
 )
 
 // BenchmarkHealthChange measures the CPU time after one of 10 000 backends goes down, by
@@ -42,7 +41,7 @@ func BenchmarkHealthChange(b *testing.B) {
 		first := s.Pools[0].Members[0].ID()
 		b.Run(balancer, func(b *testing.B) {
 			b.ReportAllocs()
-			old, err := engine.NewView(s, engine.RuntimeState{ViewInputs: poolview.ViewInputs{Now: time.Now()}})
+			old, err := engine.NewView(s, engine.RuntimeState{ViewInputs: engine.ViewInputs{Now: time.Now()}})
 			if err != nil {
 				b.Fatal(err)
 			}
@@ -50,7 +49,7 @@ func BenchmarkHealthChange(b *testing.B) {
 				if health[first] = lb.Down; i%2 == 0 {
 					health[first] = lb.Up
 				}
-				inputs := poolview.ViewInputs{State: state.State{Health: health}, Now: time.Now()}
+				inputs := engine.ViewInputs{State: state.State{Health: health}, Now: time.Now()}
 				if old, err = engine.NewView(s, engine.RuntimeState{ViewInputs: inputs, Old: old}); err != nil {
 					b.Fatal(err)
 				}

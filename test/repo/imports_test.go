@@ -20,7 +20,7 @@ var forbiddenImports = []struct {
 }{
 	{
 		[]string{"l7/internal/engine"},
-		[]string{"l7/internal/cache", "l7/internal/cachestore", "l7/internal/limit", "l7/internal/peers", "l7/internal/server"},
+		[]string{"l7/internal/cache", "l7/internal/cachestore", "l7/internal/clusterlimit", "l7/internal/peers", "l7/internal/server"},
 		"features call the engine as a Stage, so that the life of a request can be read without them",
 	}, {
 		[]string{"cmd/lbd/internal/worker"}, []string{"cmd/lbd/internal/supervisor", "cmd/lbd/internal/listen"},

@@ -12,7 +12,7 @@ import (
 	"testing"
 
 	"github.com/cirque-lb/lb/config"
-	"github.com/cirque-lb/lb/internal/certdir"
+	"github.com/cirque-lb/lb/internal/certfile"
 	"github.com/cirque-lb/lb/internal/testing/certtest"
 	"github.com/cirque-lb/lb/l7"
 	"github.com/cirque-lb/lb/l7/filter"
@@ -47,8 +47,8 @@ func TestEachSiteIsValidWithoutNotes(t *testing.T) {
 	}
 	files := config.FileOptions{Filters: l7.Check(filter.All), Read: func(name string) ([]byte, error) {
 		switch {
-		case certdir.IsName(name):
-			return certdir.List(name)
+		case certfile.IsName(name):
+			return certfile.List(name)
 		case name == config.SystemCAs:
 			name = dir + "/ca.pem"
 		}

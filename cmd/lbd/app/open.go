@@ -21,11 +21,11 @@ import (
 	"github.com/cirque-lb/lb/cmd/internal/admin"
 	"github.com/cirque-lb/lb/cmd/lbd/internal/acme"
 	"github.com/cirque-lb/lb/cmd/lbd/internal/discover"
-	"github.com/cirque-lb/lb/cmd/lbd/internal/document"
 	"github.com/cirque-lb/lb/cmd/lbd/internal/handler"
 	"github.com/cirque-lb/lb/cmd/lbd/internal/journal"
 	"github.com/cirque-lb/lb/cmd/lbd/internal/listen"
 	"github.com/cirque-lb/lb/cmd/lbd/internal/node"
+	"github.com/cirque-lb/lb/cmd/lbd/internal/sharedconfig"
 	"github.com/cirque-lb/lb/cmd/lbd/internal/supervisor"
 	"github.com/cirque-lb/lb/config"
 	"github.com/cirque-lb/lb/health"
@@ -141,7 +141,7 @@ func (d *daemon) open() error {
 		}
 		if c.Cluster.Store == nil {
 			d.quorum = d.openQuorum(note)
-		} else if d.external, err = document.OpenExternal(c.Cluster.Store); err != nil {
+		} else if d.external, err = sharedconfig.OpenExternal(c.Cluster.Store); err != nil {
 			return err
 		}
 	}

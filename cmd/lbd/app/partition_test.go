@@ -21,8 +21,8 @@ import (
 
 	"github.com/cirque-lb/lb"
 	"github.com/cirque-lb/lb/cluster"
-	"github.com/cirque-lb/lb/cmd/lbd/internal/document"
 	"github.com/cirque-lb/lb/cmd/lbd/internal/node"
+	"github.com/cirque-lb/lb/cmd/lbd/internal/sharedconfig"
 	"github.com/cirque-lb/lb/config"
 	"github.com/cirque-lb/lb/health"
 	"github.com/cirque-lb/lb/internal/api"
@@ -177,7 +177,7 @@ func (w *world) play(dir string, i int, key cluster.Key) *player {
 	}
 	at := p.cluster.Address()
 	own.Store(&at)
-	store, err := document.OpenExternal(&config.StoreSettings{URL: []string{w.store}})
+	store, err := sharedconfig.OpenExternal(&config.StoreSettings{URL: []string{w.store}})
 	if err != nil {
 		w.t.Fatal(err)
 	}

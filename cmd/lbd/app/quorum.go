@@ -7,18 +7,18 @@ import (
 	"slices"
 
 	"github.com/cirque-lb/lb"
+	"github.com/cirque-lb/lb/cmd/lbd/internal/etcdmember"
 	"github.com/cirque-lb/lb/cmd/lbd/internal/handler"
-	"github.com/cirque-lb/lb/cmd/lbd/internal/quorum"
 )
 
 // openQuorum prepares the embedded store. It starts no process until the cluster has a store.
-func (d *daemon) openQuorum(note func(lb.Event)) *quorum.Manager {
+func (d *daemon) openQuorum(note func(lb.Event)) *etcdmember.Manager {
 	dirs := []string{filepath.Dir(d.binary)}
 	if running, err := os.Executable(); err == nil {
 		dirs = slices.Compact([]string{filepath.Dir(running), dirs[0]})
 	}
 	n := d.config.Node
-	return quorum.Open(quorum.Options{
+	return etcdmember.Open(etcdmember.Options{
 		ClusterName: d.config.Cluster.Name, Node: n.Name, DataDir: n.DataDir, RunDir: n.RunDir, ProgramDirs: dirs,
 		Cluster: d.cluster, Note: note, Log: d.log,
 		Draining: func() bool { return d.node.Snapshot().Drain.Draining },

@@ -11,14 +11,13 @@ import (
 	"github.com/cirque-lb/lb/cmd/lbd/internal/node"
 	"github.com/cirque-lb/lb/cmd/lbd/internal/plan"
 	"github.com/cirque-lb/lb/cmd/lbd/internal/readiness"
-	"github.com/cirque-lb/lb/cmd/lbd/internal/uplink"
 	"github.com/cirque-lb/lb/config"
 	"github.com/cirque-lb/lb/internal/stats"
 )
 
 // openReadiness prepares the measurements by which a node of a cluster withdraws.
 func (d *daemon) openReadiness(note func(lb.Event)) (err error) {
-	if d.uplink, err = uplink.OpenProber(); err != nil {
+	if d.uplink, err = readiness.OpenProber(); err != nil {
 		return err
 	}
 	d.readiness = readiness.New(readiness.Options{

@@ -21,12 +21,11 @@ import (
 	"github.com/cirque-lb/lb/cmd/internal/admin"
 	"github.com/cirque-lb/lb/cmd/lbd/internal/acme"
 	"github.com/cirque-lb/lb/cmd/lbd/internal/discover"
-	"github.com/cirque-lb/lb/cmd/lbd/internal/document"
+	"github.com/cirque-lb/lb/cmd/lbd/internal/etcdmember"
 	"github.com/cirque-lb/lb/cmd/lbd/internal/handler"
 	"github.com/cirque-lb/lb/cmd/lbd/internal/node"
-	"github.com/cirque-lb/lb/cmd/lbd/internal/quorum"
 	"github.com/cirque-lb/lb/cmd/lbd/internal/readiness"
-	"github.com/cirque-lb/lb/cmd/lbd/internal/uplink"
+	"github.com/cirque-lb/lb/cmd/lbd/internal/sharedconfig"
 	"github.com/cirque-lb/lb/config"
 	"github.com/cirque-lb/lb/health"
 	"github.com/cirque-lb/lb/internal/api"
@@ -69,11 +68,11 @@ type daemon struct {
 	discovery  *discover.Set
 	interfaces *netdev.Monitor // nil: the node polls the addresses
 	acme       *acme.Manager
-	cluster    *cluster.Cluster      // nil: standalone node
-	external   *document.External    // of cluster.store; nil: none
-	readiness  *readiness.Controller // nil: standalone node
-	quorum     *quorum.Manager       // nil: standalone node
-	uplink     *uplink.Prober        // of readiness
+	cluster    *cluster.Cluster       // nil: standalone node
+	external   *sharedconfig.External // of cluster.store; nil: none
+	readiness  *readiness.Controller  // nil: standalone node
+	quorum     *etcdmember.Manager    // nil: standalone node
+	uplink     *readiness.Prober      // of readiness
 	speaker    *bgp.Speaker
 	node       *node.Node
 	audit      *admin.AuditLog

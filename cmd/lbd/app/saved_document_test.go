@@ -6,8 +6,8 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/cirque-lb/lb/cmd/lbd/internal/datadir"
 	"github.com/cirque-lb/lb/cmd/lbd/internal/node"
-	"github.com/cirque-lb/lb/cmd/lbd/internal/store"
 	"github.com/cirque-lb/lb/config"
 )
 
@@ -17,9 +17,9 @@ func TestAnInvalidSavedDocumentIsNotBlamedOnTheFile(t *testing.T) {
 	if err := os.WriteFile(file, []byte(text), 0o600); err != nil {
 		t.Fatal(err)
 	}
-	saved := store.Record{Generation: node.Generation{Counter: 1, Node: "a"}, Owner: store.OwnedDocument, File: file, Settings: text,
+	saved := datadir.Record{Generation: node.Generation{Counter: 1, Node: "a"}, Owner: datadir.OwnedDocument, File: file, Settings: text,
 		Objects: "listeners: { web: { bind: \":80\" } }\nroutes: [{ respond: { status: 7, body: secret } }]\n"}
-	if err := (store.Store{Dir: dir}).Commit(saved, nil); err != nil {
+	if err := (datadir.Store{Dir: dir}).Commit(saved, nil); err != nil {
 		t.Fatal(err)
 	}
 	_, err := node.Load(file, nil)

@@ -4,20 +4,20 @@ import (
 	"context"
 	"path/filepath"
 
-	"github.com/cirque-lb/lb/cmd/lbd/internal/timeline"
+	"github.com/cirque-lb/lb/cmd/lbd/internal/handler"
 	"github.com/cirque-lb/lb/internal/stats"
 )
 
 // runTimeline records the rates for the dashboard from the time at which the node serves.
-func (d *daemon) runTimeline(ctx context.Context) *timeline.Timeline {
-	o := timeline.TimelineOptions{
+func (d *daemon) runTimeline(ctx context.Context) *handler.Timeline {
+	o := handler.TimelineOptions{
 		Workers: d.supervisor, Packets: func() []stats.Sample { return nil },
 		File: filepath.Join(d.config.Node.RunDir, "timeline.json"), Now: wallClock, Log: d.log,
 	}
 	if d.datapath != nil {
 		o.Packets = d.datapath.PacketSamples
 	}
-	r := timeline.NewTimeline(o)
+	r := handler.NewTimeline(o)
 	d.work.Go(func() {
 		select {
 		case <-d.node.Serving():

@@ -13,10 +13,10 @@ import (
 
 	"github.com/cirque-lb/lb/internal/api"
 	"github.com/cirque-lb/lb/l7"
-	"github.com/cirque-lb/lb/l7/internal/accesslog"
 	"github.com/cirque-lb/lb/l7/internal/cachestore"
 	"github.com/cirque-lb/lb/l7/internal/engine"
 	"github.com/cirque-lb/lb/l7/internal/httpcache"
+	"github.com/cirque-lb/lb/l7/internal/telemetry"
 )
 
 // Explain implements proxy.Proxy.Explain.
@@ -105,7 +105,7 @@ func (r *Reader) explain(i *inquiry) {
 		r.explainStored(i, o, state)
 		o.Release()
 	case cachestore.Fetching:
-		i.answer(accesslog.CacheJoined, "another request fetches the response at this moment, and this one waits for it")
+		i.answer(telemetry.CacheJoined, "another request fetches the response at this moment, and this one waits for it")
 	case cachestore.Refused:
 		reason, until, _ := r.cache.Store.Refusal(r.key)
 		i.pass(httpcache.Reason(reason), fmt.Sprintf("%s. Requests for the URL pass until %s, or until the backend sends a response that can be stored",
@@ -126,17 +126,17 @@ func (r *Reader) explainStored(i *inquiry, o cachestore.Object, state cachestore
 	case r.isForOthers():
 		i.pass(httpcache.Credentials, httpcache.Credentials.Explain())
 	case use == httpcache.Fresh:
-		i.answer(accesslog.CacheHit, fmt.Sprintf("the stored response is fresh for another %d s", ttl))
+		i.answer(telemetry.CacheHit, fmt.Sprintf("the stored response is fresh for another %d s", ttl))
 	case use == httpcache.Stale:
-		i.answer(accesslog.CacheStale, fmt.Sprintf("the stored response is stale for %d s, within its %d s of stale-while-revalidate: it is served while the cache gets a new one", -ttl, r.stored.StaleRevalidate))
+		i.answer(telemetry.CacheStale, fmt.Sprintf("the stored response is stale for %d s, within its %d s of stale-while-revalidate: it is served while the cache gets a new one", -ttl, r.stored.StaleRevalidate))
 	case r.mayUseOnError(i.now):
-		i.answer(accesslog.CacheStale, fmt.Sprintf("the stored response is stale for %d s, and the backend failed a moment ago", -ttl))
+		i.answer(telemetry.CacheStale, fmt.Sprintf("the stored response is stale for %d s, and the backend failed a moment ago", -ttl))
 	case state == cachestore.Filling:
 		i.pass(httpcache.NoLifetime, "the response that is being fetched is stale already")
 	case ttl > 0:
-		i.answer(accesslog.CacheRefreshed, "the client demands a new response (Cache-Control), so the backend has to confirm or replace the stored one")
+		i.answer(telemetry.CacheRefreshed, "the client demands a new response (Cache-Control), so the backend has to confirm or replace the stored one")
 	default:
-		i.answer(accesslog.CacheRefreshed, fmt.Sprintf("the stored response is stale for %d s, so the backend has to confirm or replace it", -ttl))
+		i.answer(telemetry.CacheRefreshed, fmt.Sprintf("the stored response is stale for %d s, so the backend has to confirm or replace it", -ttl))
 	}
 }
 
@@ -156,15 +156,15 @@ func (r *Reader) explainMiss(i *inquiry) {
 			LongStreak, last, sampledMisses)
 		i.out.Reason = last.String()
 	}
-	i.answer(accesslog.CacheMiss, text)
+	i.answer(telemetry.CacheMiss, text)
 }
 
-func (i *inquiry) answer(result accesslog.CacheResult, text string) {
-	i.out.Result, i.out.Verdict = accesslog.CacheResultNames[result], text
+func (i *inquiry) answer(result telemetry.CacheResult, text string) {
+	i.out.Result, i.out.Verdict = telemetry.CacheResultNames[result], text
 }
 
 func (i *inquiry) pass(reason httpcache.Reason, text string) {
-	i.answer(accesslog.CachePass, text)
+	i.answer(telemetry.CachePass, text)
 	i.out.Reason = reason.String()
 }
 

@@ -5,10 +5,10 @@ import (
 	"time"
 
 	"github.com/cirque-lb/lb/l7"
-	"github.com/cirque-lb/lb/l7/internal/accesslog"
 	"github.com/cirque-lb/lb/l7/internal/cachestore"
 	"github.com/cirque-lb/lb/l7/internal/httpcache"
 	"github.com/cirque-lb/lb/l7/internal/httpfield"
+	"github.com/cirque-lb/lb/l7/internal/telemetry"
 )
 
 // A response that has begun must not depend on eviction, because the backend may not send the same
@@ -230,7 +230,7 @@ func (r *Reader) refetch(now time.Time) bool {
 	}
 	version := r.Body.Object.Version()
 	r.letGo()
-	r.incomplete, r.result, r.confirmed, r.updated = true, accesslog.CacheNone, false, nil
+	r.incomplete, r.result, r.confirmed, r.updated = true, telemetry.CacheNone, false, nil
 	r.cache.Forget(r.thread, r.key, version, now, httpcache.None)
 	return r.lookUp()
 }

@@ -3,10 +3,10 @@ package cache
 import (
 	"github.com/cirque-lb/lb/internal/api"
 	"github.com/cirque-lb/lb/l7"
-	"github.com/cirque-lb/lb/l7/internal/accesslog"
 	"github.com/cirque-lb/lb/l7/internal/cachestore"
 	"github.com/cirque-lb/lb/l7/internal/httpcache"
 	"github.com/cirque-lb/lb/l7/internal/httpfield"
+	"github.com/cirque-lb/lb/l7/internal/telemetry"
 )
 
 // A successful request with an unsafe method invalidates stored responses (RFC 9111 section 4.4). The
@@ -25,7 +25,7 @@ type invalidationState struct {
 // Observe removes the stored responses that the response to the request makes unusable.
 func (r *Reader) Observe(res *l7.Response) {
 	x := r.x
-	if r.result != accesslog.CachePass || !httpcache.Invalidates(x.Session.Request.Method, res.Status) {
+	if r.result != telemetry.CachePass || !httpcache.Invalidates(x.Session.Request.Method, res.Status) {
 		return
 	}
 	r.invalidateOwnURLs()
@@ -43,7 +43,7 @@ func (r *Reader) Observe(res *l7.Response) {
 // has responded. The backend may have executed it, although the client has left or got a 504.
 func (r *Reader) Unanswered() {
 
-	if r.result == accesslog.CachePass && httpcache.Invalidates(r.x.Session.Request.Method, 200) {
+	if r.result == telemetry.CachePass && httpcache.Invalidates(r.x.Session.Request.Method, 200) {
 		r.invalidateOwnURLs()
 	}
 }

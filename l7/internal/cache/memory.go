@@ -8,7 +8,7 @@ import (
 
 	"github.com/cirque-lb/lb/config"
 	"github.com/cirque-lb/lb/l7/internal/cachestore"
-	"github.com/cirque-lb/lb/l7/internal/memory"
+	"github.com/cirque-lb/lb/l7/internal/memlimit"
 )
 
 // OpenMemory returns the memory that the caches of all workers of a node share. It returns
@@ -25,7 +25,7 @@ func OpenMemory(c *config.Config, kept *os.File) (*os.File, error) {
 func cacheSize(c *config.Config) int64 {
 	size := int64(c.Cache.Memory)
 	if size == 0 {
-		size = memory.OfHost() / 10
+		size = memlimit.OfHost() / 10
 	}
 	return max(size, cachestore.MinSize)
 }

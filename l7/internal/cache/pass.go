@@ -5,16 +5,16 @@ import (
 	"slices"
 
 	"github.com/cirque-lb/lb/l7"
-	"github.com/cirque-lb/lb/l7/internal/accesslog"
 	"github.com/cirque-lb/lb/l7/internal/engine"
 	"github.com/cirque-lb/lb/l7/internal/httpcache"
+	"github.com/cirque-lb/lb/l7/internal/telemetry"
 )
 
 // Response is the Response phase of the filter cache for requests that pass: the cache has no stored response for
 // them, and does not store the new one. It takes a response that waits until other nodes have its invalidations.
 func (c *RouteCache) Response(x *engine.Exchange) (taken bool) {
 	r, _ := x.Responder.(*Reader)
-	if r == nil || r.result != accesslog.CachePass {
+	if r == nil || r.result != telemetry.CachePass {
 		return false
 	}
 	res := x.Session.Response

@@ -6,12 +6,12 @@ import (
 	"github.com/cirque-lb/lb"
 	"github.com/cirque-lb/lb/internal/poison"
 	"github.com/cirque-lb/lb/l7"
-	"github.com/cirque-lb/lb/l7/internal/accesslog"
 	"github.com/cirque-lb/lb/l7/internal/cachestore"
 	"github.com/cirque-lb/lb/l7/internal/engine"
 	"github.com/cirque-lb/lb/l7/internal/grpc"
 	"github.com/cirque-lb/lb/l7/internal/httpcache"
 	"github.com/cirque-lb/lb/l7/internal/httpmsg"
+	"github.com/cirque-lb/lb/l7/internal/telemetry"
 )
 
 // The filter `cache` divides the filters of its route. Those before it belong to the
@@ -47,7 +47,7 @@ type Reader struct {
 
 	restores int // reads of a disk that it caused
 
-	result  accesslog.CacheResult
+	result  telemetry.CacheResult
 	reason  httpcache.Reason
 	forward httpcache.Forward
 	fetched engine.AttemptSummary
@@ -312,13 +312,13 @@ func (r *Reader) use(o cachestore.Object, state cachestore.State, now time.Time)
 	case use == httpcache.Fresh || r.accepts == o.Version() || r.waitedForIt():
 		return r.serve(o, state, now)
 	case use == httpcache.Stale:
-		r.result = accesslog.CacheStale
+		r.result = telemetry.CacheStale
 		if now.After(r.retry) {
 			r.Refresh(o.Version(), now)
 		}
 		return r.serve(o, state, now)
 	case r.mayUseOnError(now):
-		r.result = accesslog.CacheStale
+		r.result = telemetry.CacheStale
 		return r.serve(o, state, now)
 	case r.query.OnlyIfCached():
 		o.Release()
@@ -407,7 +407,7 @@ func (r *Reader) Refresh(version uint64, now time.Time) {
 // request of another node ends instead.
 func (r *Reader) pass(reason httpcache.Reason) bool {
 	r.letGo()
-	r.result, r.reason = accesslog.CachePass, reason
+	r.result, r.reason = telemetry.CachePass, reason
 	if r.fromNode != nil {
 		r.failWith(errNotStored)
 		return true

@@ -10,10 +10,10 @@ import (
 
 	"github.com/cirque-lb/lb"
 	"github.com/cirque-lb/lb/l7"
-	"github.com/cirque-lb/lb/l7/internal/accesslog"
 	"github.com/cirque-lb/lb/l7/internal/cachestore"
 	"github.com/cirque-lb/lb/l7/internal/httpcache"
 	"github.com/cirque-lb/lb/l7/internal/httpfield"
+	"github.com/cirque-lb/lb/l7/internal/telemetry"
 )
 
 // cacheBody is the part of a stored body that is still to be sent to a request.
@@ -138,18 +138,18 @@ func (r *Reader) readAlong() {
 }
 
 // finalResult returns how the cache handled the request.
-func (r *Reader) finalResult() accesslog.CacheResult {
+func (r *Reader) finalResult() telemetry.CacheResult {
 	switch {
-	case r.result != accesslog.CacheNone:
+	case r.result != telemetry.CacheNone:
 		return r.result
 	case r.confirmed:
-		return accesslog.CacheRefreshed
+		return telemetry.CacheRefreshed
 	case r.forward != httpcache.NotForwarded:
-		return accesslog.CacheMiss
+		return telemetry.CacheMiss
 	case r.waited:
-		return accesslog.CacheJoined
+		return telemetry.CacheJoined
 	}
-	return accesslog.CacheHit
+	return telemetry.CacheHit
 }
 
 // buildHead builds the response's head from the stored fields.
@@ -185,13 +185,13 @@ func (r *Reader) buildHead(a *httpcache.Answer, length int64, now time.Time) {
 		r.response.Length = r.startMultipart(ranges, h.Get("content-type"), length)
 		h.Set("Content-Type", "multipart/byteranges; boundary="+r.Body.boundary)
 	}
-	if age := r.stored.Age(now); age > 0 || r.result == accesslog.CacheHit || r.result == accesslog.CacheStale {
+	if age := r.stored.Age(now); age > 0 || r.result == telemetry.CacheHit || r.result == telemetry.CacheStale {
 		from := len(r.text)
 		r.text = strconv.AppendInt(r.text, age, 10)
 		h.Add("Age", r.textFrom(from))
 	}
 	if r.cache.settings.Status {
-		h.Add("Cache-Status", r.status(&httpcache.CacheStatus{HasTTL: true, TTL: r.stored.TTL(now), Stored: r.result == accesslog.CacheMiss}))
+		h.Add("Cache-Status", r.status(&httpcache.CacheStatus{HasTTL: true, TTL: r.stored.TTL(now), Stored: r.result == telemetry.CacheMiss}))
 	}
 	r.response.Header = h
 }
@@ -226,11 +226,11 @@ func (r *Reader) status(s *httpcache.CacheStatus) string {
 		s.Name = ownerName
 	}
 	switch r.result {
-	case accesslog.CacheHit, accesslog.CacheStale:
+	case telemetry.CacheHit, telemetry.CacheStale:
 		s.Forward = httpcache.NotForwarded
-	case accesslog.CacheRefreshed:
+	case telemetry.CacheRefreshed:
 		s.Forward, s.ForwardStatus = httpcache.ForwardStale, 304
-	case accesslog.CacheJoined:
+	case telemetry.CacheJoined:
 		s.Forward, s.Collapsed = httpcache.ForwardURIMiss, true
 	}
 	from := len(r.text)
@@ -428,7 +428,7 @@ func (r *Reader) relay(res *l7.Response, answer *httpcache.Answer, reason httpca
 	if r.flight != nil {
 		r.flight.leave(r)
 	}
-	r.result, r.reason = accesslog.CacheMiss, reason
+	r.result, r.reason = telemetry.CacheMiss, reason
 	r.text = slices.Grow(r.text[:0], httpfield.Size(res.Header)+roomForStatus)
 	h := r.response.Header[:0]
 	for i := range res.Header {

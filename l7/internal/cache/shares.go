@@ -5,9 +5,9 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/cirque-lb/lb/l7/fairshare"
 	"github.com/cirque-lb/lb/l7/internal/cachestore"
 	"github.com/cirque-lb/lb/l7/internal/engine"
-	"github.com/cirque-lb/lb/l7/share"
 )
 
 // A client can use two things of the cache beyond its own requests: memory, which its slow responses
@@ -45,7 +45,7 @@ var networkSeed = maphash.MakeSeed()
 type networkIndex uint16
 
 func (r *Reader) network() networkIndex {
-	address := share.Network(r.x.Session.Client()).As16()
+	address := fairshare.Network(r.x.Session.Client()).As16()
 	return networkIndex(maphash.Comparable(networkSeed, address) % networkShares)
 }
 

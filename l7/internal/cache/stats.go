@@ -5,14 +5,14 @@ import (
 	"sync/atomic"
 
 	"github.com/cirque-lb/lb/internal/stats"
-	"github.com/cirque-lb/lb/l7/internal/accesslog"
 	"github.com/cirque-lb/lb/l7/internal/cachestore"
 	"github.com/cirque-lb/lb/l7/internal/engine"
 	"github.com/cirque-lb/lb/l7/internal/httpcache"
+	"github.com/cirque-lb/lb/l7/internal/telemetry"
 )
 
 // Describe adds the result and the reason of the cache to the outcome of a request.
-func (r *Reader) Describe(o *accesslog.Record) {
+func (r *Reader) Describe(o *telemetry.Record) {
 	o.Cache, o.Uncached = r.result, r.reason
 	f := &r.fetched
 	if f.FirstByte > 0 {
@@ -35,8 +35,8 @@ func (r *Reader) Source() *engine.Backend {
 // caused them.
 func (f *fetch) Ended(x *engine.Exchange) {
 	if f.background && !f.owner.failed {
-		x.WriteLog(func(o *accesslog.Record) {
-			o.Client, o.Proxy, o.Cache = netip.AddrPort{}, netip.AddrPort{}, accesslog.CacheRefreshed
+		x.WriteLog(func(o *telemetry.Record) {
+			o.Client, o.Proxy, o.Cache = netip.AddrPort{}, netip.AddrPort{}, telemetry.CacheRefreshed
 		})
 	}
 }

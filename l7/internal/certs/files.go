@@ -9,7 +9,7 @@ import (
 	"strings"
 
 	"github.com/cirque-lb/lb/config"
-	"github.com/cirque-lb/lb/internal/crl"
+	"github.com/cirque-lb/lb/internal/certfile"
 )
 
 // secrets are parsed certificates, keys and CA files, by the digest of their contents. A
@@ -18,7 +18,7 @@ import (
 type secrets struct {
 	pairs map[pairID]*namedPair
 	pools map[[32]byte]*x509.CertPool
-	lists map[[32]byte]crl.CRLs
+	lists map[[32]byte]certfile.CRLs
 }
 
 // pairID identifies the contents of a certificate and its key within this process. Each change of the
@@ -74,7 +74,7 @@ type Files struct {
 func (st *Store) NewFiles(files map[string][]byte) *Files {
 	st.mu.Lock()
 	defer st.mu.Unlock()
-	current := secrets{make(map[pairID]*namedPair, len(st.secrets.pairs)), map[[32]byte]*x509.CertPool{}, map[[32]byte]crl.CRLs{}}
+	current := secrets{make(map[pairID]*namedPair, len(st.secrets.pairs)), map[[32]byte]*x509.CertPool{}, map[[32]byte]certfile.CRLs{}}
 	return &Files{files, map[string][32]byte{}, st.secrets, current}
 }
 
@@ -130,13 +130,13 @@ func (r *Files) pool(name string) (*x509.CertPool, error) {
 }
 
 // revoked returns the certificates in a file of revocation lists, which the CAs of another file have signed.
-func (r *Files) revoked(name, cas string) (found crl.CRLs, err error) {
+func (r *Files) revoked(name, cas string) (found certfile.CRLs, err error) {
 	id := r.Digest(name, cas)
 	if found = r.current.lists[id]; found == nil {
 		found = r.old.lists[id]
 	}
 	if found == nil {
-		if found, err = crl.ParseCRLs(r.Files[name], r.Files[cas]); err != nil {
+		if found, err = certfile.ParseCRLs(r.Files[name], r.Files[cas]); err != nil {
 			return nil, fmt.Errorf("%s %w", name, err)
 		}
 	}

@@ -7,8 +7,8 @@ import (
 
 	"github.com/cirque-lb/lb/config"
 	"github.com/cirque-lb/lb/internal/stats"
+	"github.com/cirque-lb/lb/l7/fairshare"
 	"github.com/cirque-lb/lb/l7/internal/tlsconn"
-	"github.com/cirque-lb/lb/l7/share"
 )
 
 // Bounds of handshakes that wait for a certificate on demand. At the first two, the client with the
@@ -25,16 +25,16 @@ const (
 type requestedNames struct {
 	mu      sync.Mutex // guards the fields below
 	names   map[string]*requestedName
-	places  share.Queue[string]        // the keys of names
-	new     share.Queue[string]        // not collected yet
-	waiting share.Queue[chan struct{}] // closed if the handshake loses its place
-	changed chan struct{}              // closed with the next configuration
+	places  fairshare.Queue[string]        // the keys of names
+	new     fairshare.Queue[string]        // not collected yet
+	waiting fairshare.Queue[chan struct{}] // closed if the handshake loses its place
+	changed chan struct{}                  // closed with the next configuration
 }
 
 // requestedName is a domain that a client has requested within requestAgain.
 type requestedName struct {
 	since    time.Time
-	place    *share.Entry[string]
+	place    *fairshare.Entry[string]
 	repeated bool // a second network has requested it
 }
 
@@ -51,7 +51,7 @@ func (st *Store) CertificateRequests() (all []stats.CertificateRequest) {
 
 // begin records a request, and returns the place of its handshake, or nil if it may not wait. After wait, a
 // domain without a certificate probably gets none.
-func (r *requestedNames) begin(name string, c share.Client, now time.Time, wait time.Duration) *share.Entry[chan struct{}] {
+func (r *requestedNames) begin(name string, c fairshare.Client, now time.Time, wait time.Duration) *fairshare.Entry[chan struct{}] {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	known := r.names[name]
@@ -76,7 +76,7 @@ func (r *requestedNames) begin(name string, c share.Client, now time.Time, wait 
 }
 
 // remember adds a name. It returns nil if the client has used its share. The caller holds mu.
-func (r *requestedNames) remember(name string, c share.Client, now time.Time) *requestedName {
+func (r *requestedNames) remember(name string, c fairshare.Client, now time.Time) *requestedName {
 	if r.names == nil {
 		r.names = map[string]*requestedName{}
 	}
@@ -94,7 +94,7 @@ func (r *requestedNames) remember(name string, c share.Client, now time.Time) *r
 	return r.names[name]
 }
 
-func (r *requestedNames) end(place *share.Entry[chan struct{}]) {
+func (r *requestedNames) end(place *fairshare.Entry[chan struct{}]) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	r.waiting.Remove(place)

@@ -7,7 +7,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/cirque-lb/lb/l7/share"
+	"github.com/cirque-lb/lb/l7/fairshare"
 )
 
 func TestOnlyTheFirstHandshakesWaitForACertificate(t *testing.T) {
@@ -18,7 +18,7 @@ func TestOnlyTheFirstHandshakesWaitForACertificate(t *testing.T) {
 		after time.Duration
 		waits bool
 	}{{0, true}, {wait - 1, true}, {wait, false}, {requestAgain - 1, false}, {requestAgain, true}} {
-		if got := p.requested.begin("a.example", share.Client{}, now.Add(c.after), wait) != nil; got != c.waits {
+		if got := p.requested.begin("a.example", fairshare.Client{}, now.Add(c.after), wait) != nil; got != c.waits {
 			t.Errorf("after %s: waits %v, want %v", c.after, got, c.waits)
 		}
 	}
@@ -30,7 +30,7 @@ func TestOnlyTheFirstHandshakesWaitForACertificate(t *testing.T) {
 func TestTheServerNamesOfOneClientLeaveRoomForThoseOfOthers(t *testing.T) {
 	var p Store
 	r, now := &p.requested, time.Now()
-	stranger, customer := share.Of(netip.MustParseAddrPort("192.0.2.1:1")), share.Of(netip.MustParseAddrPort("192.0.2.2:1"))
+	stranger, customer := fairshare.Of(netip.MustParseAddrPort("192.0.2.1:1")), fairshare.Of(netip.MustParseAddrPort("192.0.2.2:1"))
 	for i := range maxRequested + 100 {
 		r.begin(fmt.Sprint(i, ".example"), stranger, now, time.Second)
 	}

@@ -14,10 +14,10 @@ import (
 	"time"
 
 	"github.com/cirque-lb/lb/config"
-	"github.com/cirque-lb/lb/internal/crl"
+	"github.com/cirque-lb/lb/internal/certfile"
+	"github.com/cirque-lb/lb/l7/fairshare"
 	"github.com/cirque-lb/lb/l7/internal/loop"
 	"github.com/cirque-lb/lb/l7/internal/tlsconn"
-	"github.com/cirque-lb/lb/l7/share"
 )
 
 // Store has the state of certificates that survives a new configuration. The zero value is ready to use
@@ -75,7 +75,7 @@ func (st *Store) Commit(cfg *config.Config, listeners map[string]*Server) {
 func Fixed(c *tls.Config) *Server { return &Server{config: c, ticketConfig: c} }
 
 // Accept starts a handshake, as tlsconn.Accept describes.
-func (s *Server) Accept(l *loop.Loop, gate *share.Gate, raw *loop.Conn, takeOver bool, owner share.Client, done func(error)) *tlsconn.Conn {
+func (s *Server) Accept(l *loop.Loop, gate *fairshare.Gate, raw *loop.Conn, takeOver bool, owner fairshare.Client, done func(error)) *tlsconn.Conn {
 	var value any = s
 	if s.Names.hasAddresses {
 		local, _ := loop.LocalAddr(raw.FD()) // without it, the client gets the default certificate
@@ -101,11 +101,11 @@ type Server struct {
 	ticketConfig *tls.Config // holds the session ticket keys, and returns config for each client
 	domain       [32]byte    // identifies the client CA, for which session tickets are valid
 	Names        certificateNames
-	clientFiles  [32]byte    // digest of client_ca and client_crl
-	revoked      crl.CRLs    // certificates of clients
-	challenges   *Challenges // of the CA; nil if no certificate comes from ACME
-	listener     string      // its name
-	onDemand     bool        // certificates are obtained for unknown domains
+	clientFiles  [32]byte      // digest of client_ca and client_crl
+	revoked      certfile.CRLs // certificates of clients
+	challenges   *Challenges   // of the CA; nil if no certificate comes from ACME
+	listener     string        // its name
+	onDemand     bool          // certificates are obtained for unknown domains
 }
 
 // certificateNames finds the certificate for the server name (SNI) of a client. A name may

@@ -7,7 +7,7 @@ import (
 
 	"github.com/cirque-lb/lb"
 	"github.com/cirque-lb/lb/l7"
-	"github.com/cirque-lb/lb/l7/share"
+	"github.com/cirque-lb/lb/l7/fairshare"
 )
 
 // This file describes the requests of a thread to package census, and ends them for the shares of other clients.
@@ -18,7 +18,7 @@ func (x *Exchange) censusNetwork() netip.Addr {
 	if x.Finished || x.suspended || x.kind == KindPeer {
 		return netip.Addr{}
 	}
-	return share.Network(x.Session.Client())
+	return fairshare.Network(x.Session.Client())
 }
 
 // displace ends a request that waits for a backend or has one, because its client has more than its
@@ -54,7 +54,7 @@ const (
 )
 
 // AddRequestMemory adds the estimated bytes of the requests in progress to those of their clients.
-func (t *Thread) AddRequestMemory(bytes map[share.Client]int64) {
+func (t *Thread) AddRequestMemory(bytes map[fairshare.Client]int64) {
 	for _, x := range t.Active {
 		if client := x.censusClient(); client.Network.IsValid() && x.internal == nil {
 			bytes[client] += x.estimateMemory()
@@ -63,23 +63,23 @@ func (t *Thread) AddRequestMemory(bytes map[share.Client]int64) {
 }
 
 // censusClient returns the client whose memory a request uses. Its network is invalid if a census omits the request.
-func (x *Exchange) censusClient() share.Client {
+func (x *Exchange) censusClient() fairshare.Client {
 	if x.body != nil {
 		return x.body.Owner
 	}
 	if network := x.censusNetwork(); network.IsValid() {
-		return share.Client{Network: network, Connection: x.Session.Request.Client}
+		return fairshare.Client{Network: network, Connection: x.Session.Request.Client}
 	}
-	return share.Client{}
+	return fairshare.Client{}
 }
 
 // DisplaceRequests ends the requests of victims that wait for their body or a backend, or have one.
-func (t *Thread) DisplaceRequests(victims map[share.Client]bool) {
+func (t *Thread) DisplaceRequests(victims map[fairshare.Client]bool) {
 	for _, x := range slices.Clone(t.Active) {
 		if x.Upstream == nil && x.QueueEntry.Queue == nil && x.wait != waitRequestBody || x.internal != nil {
 			continue // also if it has ended meanwhile
 		}
-		if network := x.censusNetwork(); network.IsValid() && victims[share.Client{Network: network, Connection: x.Session.Request.Client}] {
+		if network := x.censusNetwork(); network.IsValid() && victims[fairshare.Client{Network: network, Connection: x.Session.Request.Client}] {
 			x.displace(lb.MemoryLimit)
 		}
 	}
@@ -141,7 +141,7 @@ func (t *Thread) EachPlaceHolder(full func(*Endpoint) bool, stalledAfter time.Du
 func (x *Exchange) placeHolder(stalledAfter time.Duration) PlaceHolder {
 	h, serial := PlaceHolder{Network: x.censusNetwork(), Since: x.attemptedAt, Loss: LossOfWork}, x.Serial
 	if x.kind == KindFetch {
-		h.Network = share.Network(x.causedBy)
+		h.Network = fairshare.Network(x.causedBy)
 	}
 	waitsForClient := x.responsePaused || x.wait == waitRequestBody && !x.requestPaused && !x.allowsSilence()
 	switch {

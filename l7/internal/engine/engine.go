@@ -14,19 +14,14 @@ import (
 
 	"github.com/cirque-lb/lb"
 	"github.com/cirque-lb/lb/internal/state"
-	"github.com/cirque-lb/lb/l7/internal/accesslog"
+	"github.com/cirque-lb/lb/l7/fairshare"
 	"github.com/cirque-lb/lb/l7/internal/certs"
-	"github.com/cirque-lb/lb/l7/internal/ejection"
-	"github.com/cirque-lb/lb/l7/internal/failures"
+	"github.com/cirque-lb/lb/l7/internal/connpool"
 	"github.com/cirque-lb/lb/l7/internal/loop"
-	"github.com/cirque-lb/lb/l7/internal/memory"
-	"github.com/cirque-lb/lb/l7/internal/places"
-	"github.com/cirque-lb/lb/l7/internal/poolview"
+	"github.com/cirque-lb/lb/l7/internal/memlimit"
 	"github.com/cirque-lb/lb/l7/internal/quota"
-	"github.com/cirque-lb/lb/l7/internal/slowstart"
-	"github.com/cirque-lb/lb/l7/internal/tally"
+	"github.com/cirque-lb/lb/l7/internal/telemetry"
 	"github.com/cirque-lb/lb/l7/internal/tlsconn"
-	"github.com/cirque-lb/lb/l7/share"
 )
 
 // Options configures New. proxy.Options describes the fields.
@@ -50,15 +45,15 @@ type Engine struct {
 	View         atomic.Pointer[View]
 	EndpointList atomic.Pointer[[]*Endpoint] // the values of endpoints, for threads
 	Limits       *quota.Table
-	places       *places.Node  // of backends; nil: no other process shares Limits
-	ClientCounts *quota.Counts // keys of client networks
-	Memory       memory.Watcher
-	Handshakes   *share.Gate
+	places       *connpool.Node // of backends; nil: no other process shares Limits
+	ClientCounts *quota.Counts  // keys of client networks
+	Memory       memlimit.Watcher
+	Handshakes   *fairshare.Gate
 	Certificates certs.Store
-	Blocking     share.Counter        // phases of filters that run off the loops
-	Access       *accesslog.AccessLog // nil if none is written
-	Breakdowns   tally.Breakdowns
-	attempts     failures.AttemptBatches // for the budgets of retries
+	Blocking     fairshare.Counter    // phases of filters that run off the loops
+	Access       *telemetry.AccessLog // nil if none is written
+	Breakdowns   telemetry.Breakdowns
+	attempts     AttemptBatches // for the budgets of retries
 
 	Mu             sync.Mutex // guards the fields below
 	Snapshot       *Snapshot
@@ -70,10 +65,10 @@ type Engine struct {
 	Loads          map[lb.BackendID]*load
 	lastLoad       int                        // number of the newest load
 	fenced         map[lb.BackendID]lb.Reason // see upstream_fence.go; replaced, never changed
-	budgets        map[string]*failures.RetryBudget
-	FilterTimes    map[string]*tally.PhaseTimes
-	Outliers       ejection.OutlierDetectors
-	SlowStarts     slowstart.SlowStarts
+	budgets        map[string]*RetryBudget
+	FilterTimes    map[string]*telemetry.PhaseTimes
+	Outliers       OutlierDetectors
+	SlowStarts     SlowStarts
 	slowStartTimer *time.Timer // next step of a slow start; nil before the first
 }
 
@@ -86,8 +81,8 @@ func New(o Options) (*Engine, error) {
 	}
 	p := &Engine{
 		options: o, Log: o.Log,
-		endpoints: map[endpointKey]*Endpoint{}, Loads: map[lb.BackendID]*load{}, budgets: map[string]*failures.RetryBudget{}, FilterTimes: map[string]*tally.PhaseTimes{},
-		SlowStarts: slowstart.SlowStarts{}, Handshakes: tlsconn.NewHandshakeGate(), attempts: make(failures.AttemptBatches, o.Threads),
+		endpoints: map[endpointKey]*Endpoint{}, Loads: map[lb.BackendID]*load{}, budgets: map[string]*RetryBudget{}, FilterTimes: map[string]*telemetry.PhaseTimes{},
+		SlowStarts: SlowStarts{}, Handshakes: tlsconn.NewHandshakeGate(), attempts: make(AttemptBatches, o.Threads),
 	}
 	if err := p.openLimits(o.Limits); err != nil {
 		return nil, err
@@ -97,7 +92,7 @@ func New(o Options) (*Engine, error) {
 	rand.Read(p.state.SessionKey) // it never returns an error
 	p.EndpointList.Store(new([]*Endpoint))
 
-	recorders := accesslog.NewRecorders(o.Flight, o.Threads)
+	recorders := telemetry.NewRecorders(o.Flight, o.Threads)
 	for i := range o.Threads {
 		t, err := newThread(p, i)
 		if err != nil {
@@ -107,7 +102,7 @@ func New(o Options) (*Engine, error) {
 		p.Threads = append(p.Threads, t)
 	}
 	if o.Access != nil {
-		p.Access = accesslog.NewAccessLog(o.Access, o.Threads, p.Log)
+		p.Access = telemetry.NewAccessLog(o.Access, o.Threads, p.Log)
 	}
 	return p, nil
 }
@@ -207,7 +202,7 @@ func (en *Engine) retireLoads(unchanged map[string]bool) {
 		}
 	}
 	en.lingering = lingering
-	maps.DeleteFunc(en.budgets, func(name string, _ *failures.RetryBudget) bool { return en.Snapshot.ByName[name] == nil })
+	maps.DeleteFunc(en.budgets, func(name string, _ *RetryBudget) bool { return en.Snapshot.ByName[name] == nil })
 }
 
 // SetState sets the health of the backends and the operator overrides. It closes
@@ -244,7 +239,7 @@ func (en *Engine) replaceView(sameState bool) {
 	if en.Snapshot == nil {
 		return
 	}
-	inputs := poolview.ViewInputs{State: en.state, Ejected: en.Outliers.Ejected, SlowStarts: en.SlowStarts, Now: time.Now()}
+	inputs := ViewInputs{State: en.state, Ejected: en.Outliers.Ejected, SlowStarts: en.SlowStarts, Now: time.Now()}
 	v, err := NewView(en.Snapshot, RuntimeState{ViewInputs: inputs, Old: en.View.Load(), unchanged: sameState})
 	if err != nil { // Prepare has built it once
 		en.Log.Error("cannot build the view", "err", err)
@@ -296,7 +291,7 @@ func (en *Engine) Run(ctx context.Context, tasks ...func(context.Context)) error
 func (en *Engine) openLimits(shared *os.File) (err error) {
 	if shared != nil {
 		if en.Limits, err = quota.Open(shared); err == nil {
-			en.places = places.NewNode(en.Limits)
+			en.places = connpool.NewNode(en.Limits)
 			return nil
 		}
 		en.Log.Warn("limits apply to each worker separately until the next upgrade", "err", err)

@@ -10,14 +10,12 @@ import (
 	"github.com/cirque-lb/lb/config"
 	"github.com/cirque-lb/lb/l7"
 	"github.com/cirque-lb/lb/l7/h1"
-	"github.com/cirque-lb/lb/l7/internal/accesslog"
-	"github.com/cirque-lb/lb/l7/internal/failures"
 	"github.com/cirque-lb/lb/l7/internal/grpc"
-	"github.com/cirque-lb/lb/l7/internal/heldbody"
 	"github.com/cirque-lb/lb/l7/internal/httpmsg"
 	"github.com/cirque-lb/lb/l7/internal/loop"
-	"github.com/cirque-lb/lb/l7/internal/memory"
+	"github.com/cirque-lb/lb/l7/internal/memlimit"
 	"github.com/cirque-lb/lb/l7/internal/route"
+	"github.com/cirque-lb/lb/l7/internal/telemetry"
 )
 
 // Downstream is the client's side of one exchange: the current request of an
@@ -131,7 +129,7 @@ type Exchange struct {
 	kind        Kind
 	Downstream  Downstream
 	Upstream    Upstream         // of the current attempt; nil between attempts
-	Pacer       *failures.Pacer  // of the client's connection; nil if that has no streams
+	Pacer       *Pacer           // of the client's connection; nil if that has no streams
 	Owner       *ConnectionOwner // the client's connection, if backend connections can be bound to it
 	QueueEntry  QueueEntry       // while the attempt waits for a full backend
 	queueTime   time.Duration    // spent in queues by earlier attempts
@@ -143,14 +141,14 @@ type Exchange struct {
 	Deadline  time.Duration       // loop time at which timeout.total or the client's own deadline ends; 0: none
 
 	// The request.
-	Authority       h1.Authority       // its parsed host; the downstream may set it before Begin
-	Parsed          []byte             // the head, if the HTTP/1 parser has checked it and the strings of the request point into it
-	RequestComplete bool               // its last byte was received
-	requestHeadSent bool               // the current attempt has sent the head: body pieces go to the backend at once
-	requestBuffer   []byte             // body bytes that are not sent yet, or that a retry sends again
-	bufferFromStart bool               // requestBuffer begins with the first byte of the body
-	body            *heldbody.HeldBody // nil unless a filter has waited for the body
-	maxBody         int64              // least Filter.MaxBody so far; 0: none
+	Authority       h1.Authority // its parsed host; the downstream may set it before Begin
+	Parsed          []byte       // the head, if the HTTP/1 parser has checked it and the strings of the request point into it
+	RequestComplete bool         // its last byte was received
+	requestHeadSent bool         // the current attempt has sent the head: body pieces go to the backend at once
+	requestBuffer   []byte       // body bytes that are not sent yet, or that a retry sends again
+	bufferFromStart bool         // requestBuffer begins with the first byte of the body
+	body            *HeldBody    // nil unless a filter has waited for the body
+	maxBody         int64        // least Filter.MaxBody so far; 0: none
 	trailers        l7.Header
 	UpstreamRequest l7.Request // head that the backend gets
 	forwardedText   []byte     // memory of the Forwarded and X-Forwarded-For values in UpstreamRequest
@@ -207,7 +205,7 @@ type Exchange struct {
 	// For the log line.
 	Failure          *l7.Error
 	namedHost        route.Host
-	ownFields        accesslog.OwnFields
+	ownFields        telemetry.OwnFields
 	status           int   // of the response; 0: none was sent
 	BytesIn          int64 // of the request's body
 	BytesOut         int64 // of the response's body
@@ -233,7 +231,7 @@ func (x *Exchange) Begin(req *l7.Request, end bool) {
 	x.RequestComplete = end
 	x.bufferFromStart = true
 	x.Deadline = grpc.Deadline(req, x.StartedAt)
-	if m := &x.Thread.Engine.Memory; m.Level.Load() >= memory.Exceeded && m.Rejects(x.Session.Client()) {
+	if m := &x.Thread.Engine.Memory; m.Level.Load() >= memlimit.Exceeded && m.Rejects(x.Session.Client()) {
 		x.Fail(&l7.Error{Status: 503, Reason: lb.MemoryLimit})
 		return
 	}

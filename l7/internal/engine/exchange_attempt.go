@@ -6,7 +6,6 @@ import (
 	"github.com/cirque-lb/lb"
 	"github.com/cirque-lb/lb/config"
 	"github.com/cirque-lb/lb/l7"
-	"github.com/cirque-lb/lb/l7/internal/heldbody"
 	"github.com/cirque-lb/lb/l7/internal/httpmsg"
 )
 
@@ -276,7 +275,7 @@ func (x *Exchange) filterRequestBody(p []byte, end bool, trailers l7.Header) {
 	var e *l7.Error
 	switch {
 	case x.maxBody > 0 && x.BytesIn > x.maxBody && !x.responseComplete:
-		e = heldbody.ErrorBodyTooLarge()
+		e = ErrorBodyTooLarge()
 	case x.body.Holds():
 		x.holdBody(p, end, trailers)
 		return

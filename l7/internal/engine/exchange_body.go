@@ -8,7 +8,6 @@ import (
 	"github.com/cirque-lb/lb/config"
 	"github.com/cirque-lb/lb/l7"
 	"github.com/cirque-lb/lb/l7/internal/grpc"
-	"github.com/cirque-lb/lb/l7/internal/heldbody"
 )
 
 // awaitBody applies MaxBody and ReadBody of the filter at place k of the Request phases. It reports whether the
@@ -22,14 +21,14 @@ func (x *Exchange) awaitBody(f *Filter, k int) bool {
 		x.maxBody = min(f.MaxBody, cmp.Or(x.maxBody, f.MaxBody))
 	}
 	if x.maxBody > 0 && max(req.Length, x.BytesIn) > x.maxBody {
-		return !x.afterRequestPhase(x.currentFilter, nil, heldbody.ErrorBodyTooLarge())
+		return !x.afterRequestPhase(x.currentFilter, nil, ErrorBodyTooLarge())
 	}
 	if onlyBuffers := f.Request == nil && f.Subrequest == nil && f.Stage == nil; x.body.Has(f.ReadBody, req.Length) ||
 		onlyBuffers && x.isCallTo(config.HTTP2, config.GRPC) { // a client that lies evades no check
 		return false
 	}
 	if x.body == nil {
-		x.body = &heldbody.HeldBody{Owner: x.censusClient()}
+		x.body = &HeldBody{Owner: x.censusClient()}
 		if x.acceptsInterim(100) {
 			x.Downstream.SendInterim(100, nil)
 		}

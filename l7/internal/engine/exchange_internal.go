@@ -9,7 +9,7 @@ import (
 	"github.com/cirque-lb/lb/config"
 	"github.com/cirque-lb/lb/l7"
 	"github.com/cirque-lb/lb/l7/internal/balance"
-	"github.com/cirque-lb/lb/l7/internal/tracing"
+	"github.com/cirque-lb/lb/l7/internal/telemetry"
 )
 
 // Kind is the origin of a request. It decides about the log line, canaries, session cookies and forwarding fields.
@@ -47,7 +47,7 @@ type Internal struct {
 // Parent is what an internal request keeps of the request that caused it. It outlives that request.
 type Parent struct {
 	view   *View
-	trace  tracing.TraceContext
+	trace  telemetry.TraceContext
 	client netip.Addr
 }
 

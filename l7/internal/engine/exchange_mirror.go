@@ -2,8 +2,8 @@ package engine
 
 import (
 	"github.com/cirque-lb/lb/l7"
+	"github.com/cirque-lb/lb/l7/fairshare"
 	"github.com/cirque-lb/lb/l7/internal/httpmsg"
-	"github.com/cirque-lb/lb/l7/share"
 )
 
 // MirrorCopy is a copy of a request for a second pool. It is collected while the backend
@@ -71,7 +71,7 @@ func (t *Thread) countCopy(pool *Pool, result string) {
 type mirrorSink struct {
 	Discard
 	thread *Thread
-	owner  share.Client
+	owner  fairshare.Client
 }
 
 func (m mirrorSink) Ended(x *Exchange) {

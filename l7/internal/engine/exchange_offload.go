@@ -6,7 +6,7 @@ import (
 
 	"github.com/cirque-lb/lb"
 	"github.com/cirque-lb/lb/l7"
-	"github.com/cirque-lb/lb/l7/share"
+	"github.com/cirque-lb/lb/l7/fairshare"
 )
 
 // MaxBlocking is how many phases of Blocking filters run at once in a proxy before only the clients
@@ -54,7 +54,7 @@ func (x *Exchange) Offload(phase func() (*l7.Response, error), then func(*l7.Res
 
 // startPhase is Offload without the limit. The caller has counted the phase in
 // Engine.Blocking.
-func (x *Exchange) startPhase(owner share.Client, phase func() (*l7.Response, error), then func(*l7.Response, error)) {
+func (x *Exchange) startPhase(owner fairshare.Client, phase func() (*l7.Response, error), then func(*l7.Response, error)) {
 	x.phaseContext, x.cancelPhase = context.WithTimeout(context.Background(), x.Timeout.Request)
 	x.suspended = true
 	if !x.Finished {
@@ -166,7 +166,7 @@ func (x *Exchange) offloadResponseBody(p []byte, end bool) {
 }
 
 // runPhase runs on the goroutine.
-func (x *Exchange) runPhase(owner share.Client, phase func() (*l7.Response, error), then func(*l7.Response, error)) {
+func (x *Exchange) runPhase(owner fairshare.Client, phase func() (*l7.Response, error), then func(*l7.Response, error)) {
 	res, err := phase()
 	x.Thread.Engine.Blocking.Release(owner)
 	x.Thread.Loop.Post(func() { x.resume(res, err, then) })

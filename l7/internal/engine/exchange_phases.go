@@ -8,7 +8,7 @@ import (
 
 	"github.com/cirque-lb/lb"
 	"github.com/cirque-lb/lb/l7"
-	"github.com/cirque-lb/lb/l7/internal/tally"
+	"github.com/cirque-lb/lb/l7/internal/telemetry"
 )
 
 // The functions of this file run one phase of all filters. k is the position in the
@@ -203,7 +203,7 @@ func (x *Exchange) requestBodyPhases(p []byte, end bool) ([]byte, *l7.Error) {
 			continue
 		}
 		var err error
-		if p, err = x.callBody(i, tally.PhaseRequestBody, x.chain.Filters[i].RequestBody, p, end); err != nil {
+		if p, err = x.callBody(i, telemetry.PhaseRequestBody, x.chain.Filters[i].RequestBody, p, end); err != nil {
 			return nil, x.filterError(i, err)
 		}
 	}
@@ -218,7 +218,7 @@ func (x *Exchange) responseBodyPhases(p []byte, end bool) ([]byte, *l7.Error) {
 			continue
 		}
 		var err error
-		if p, err = x.callBody(i, tally.PhaseResponseBody, x.chain.Filters[i].ResponseBody, p, end); err != nil {
+		if p, err = x.callBody(i, telemetry.PhaseResponseBody, x.chain.Filters[i].ResponseBody, p, end); err != nil {
 			return nil, x.filterError(i, err)
 		}
 	}
@@ -301,7 +301,7 @@ func (x *Exchange) callRequest(f *Filter) (res *l7.Response, err error) {
 	defer x.recoverPanic(f, "Request", &err)
 	defer x.checkRequestPath(x.Session.Request.Target, &err)
 	if x.timesPhases {
-		defer f.Times.Record(tally.PhaseRequest, time.Now())
+		defer f.Times.Record(telemetry.PhaseRequest, time.Now())
 	}
 	return f.Request(&x.Session)
 }
@@ -321,7 +321,7 @@ func (x *Exchange) callPick(f *Filter) (b *l7.Backend, err error) {
 	defer x.recoverPanic(f, "Pick", &err)
 	defer x.checkRequestPath(x.Session.Request.Target, &err)
 	if x.timesPhases {
-		defer f.Times.Record(tally.PhasePick, time.Now())
+		defer f.Times.Record(telemetry.PhasePick, time.Now())
 	}
 	return f.Pick(&x.Session)
 }
@@ -331,7 +331,7 @@ func (x *Exchange) callUpstream(f *Filter) (err error) {
 	defer checkPath(&x.UpstreamRequest, x.UpstreamRequest.Target, &err)
 	defer x.checkRequestPath(x.Session.Request.Target, &err)
 	if x.timesPhases {
-		defer f.Times.Record(tally.PhaseUpstream, time.Now())
+		defer f.Times.Record(telemetry.PhaseUpstream, time.Now())
 	}
 	return f.Upstream(&x.Session, &x.UpstreamRequest)
 }
@@ -340,7 +340,7 @@ func (x *Exchange) callRetry(f *Filter, e *l7.Error) (allowed bool) {
 	var err error
 	defer x.recoverPanic(f, "Retry", &err) // a panic prevents the retry
 	if x.timesPhases {
-		defer f.Times.Record(tally.PhaseRetry, time.Now())
+		defer f.Times.Record(telemetry.PhaseRetry, time.Now())
 	}
 	target := x.Session.Request.Target
 	allowed = f.Retry(&x.Session, e)
@@ -360,14 +360,14 @@ func (x *Exchange) callRetryStatus(f *Filter, res *l7.Response) (again bool) {
 func (x *Exchange) callResponse(f *Filter) (err error) {
 	defer x.recoverPanic(f, "Response", &err)
 	if x.timesPhases {
-		defer f.Times.Record(tally.PhaseResponse, time.Now())
+		defer f.Times.Record(telemetry.PhaseResponse, time.Now())
 	}
 	return f.Response(&x.Session, x.Session.Response)
 }
 
-func (x *Exchange) callBody(i int, which tally.Phase, body func(*l7.Session, []byte, bool) ([]byte, error), p []byte, end bool) (out []byte, err error) {
+func (x *Exchange) callBody(i int, which telemetry.Phase, body func(*l7.Session, []byte, bool) ([]byte, error), p []byte, end bool) (out []byte, err error) {
 	f, name := &x.chain.Filters[i], "RequestBody"
-	if which == tally.PhaseResponseBody {
+	if which == telemetry.PhaseResponseBody {
 		name = "ResponseBody"
 	}
 	defer x.recoverPanic(f, name, &err)
@@ -382,7 +382,7 @@ func (x *Exchange) callFail(f *Filter, e *l7.Error) (res *l7.Response) {
 	var err error
 	defer x.recoverPanic(f, "Fail", &err)
 	if x.timesPhases {
-		defer f.Times.Record(tally.PhaseFail, time.Now())
+		defer f.Times.Record(telemetry.PhaseFail, time.Now())
 	}
 	return f.Fail(&x.Session, e)
 }
@@ -391,7 +391,7 @@ func (x *Exchange) callLog(f *Filter) {
 	var err error
 	defer x.recoverPanic(f, "Log", &err)
 	if x.timesPhases {
-		defer f.Times.Record(tally.PhaseLog, time.Now())
+		defer f.Times.Record(telemetry.PhaseLog, time.Now())
 	}
 	f.Log(&x.Session, x.logError())
 }

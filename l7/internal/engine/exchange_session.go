@@ -7,8 +7,8 @@ import (
 	"time"
 
 	"github.com/cirque-lb/lb/l7"
-	"github.com/cirque-lb/lb/l7/internal/accesslog"
 	"github.com/cirque-lb/lb/l7/internal/balance"
+	"github.com/cirque-lb/lb/l7/internal/telemetry"
 )
 
 // filterView is an exchange as its Session uses it. The methods are those that l7.Session documents.
@@ -98,7 +98,7 @@ func (x *filterView) Result() l7.Result {
 	if !x.Finished {
 		return l7.Result{}
 	}
-	o := (*Exchange)(x).describe(new(accesslog.Record), x.Thread.Loop.Clock())
+	o := (*Exchange)(x).describe(new(telemetry.Record), x.Thread.Loop.Clock())
 	(*Exchange)(x).describeAttempts(o)
 	return o.Result()
 }

@@ -5,13 +5,13 @@ import (
 
 	"github.com/cirque-lb/lb/l7"
 	"github.com/cirque-lb/lb/l7/internal/httpfield"
-	"github.com/cirque-lb/lb/l7/internal/tally"
+	"github.com/cirque-lb/lb/l7/internal/telemetry"
 )
 
 // Filter is a filter with the state that the engine has for it.
 type Filter struct {
 	l7.Filter
-	Times      *tally.PhaseTimes
+	Times      *telemetry.PhaseTimes
 	Stage      Stage      // nil for most filters
 	Background *l7.Filter // identifies a filter with Run or Gauges in all copies of this struct; nil for others
 }
@@ -90,14 +90,14 @@ type FilterKey struct {
 }
 
 // PhaseTimes returns the counters for a filter's name.
-func (en *Engine) PhaseTimes(filter string) *tally.PhaseTimes {
+func (en *Engine) PhaseTimes(filter string) *telemetry.PhaseTimes {
 	en.Mu.Lock()
 	defer en.Mu.Unlock()
-	return tally.Entry(en.FilterTimes, filter)
+	return telemetry.Entry(en.FilterTimes, filter)
 }
 
 // sampled reports whether the phases of the next request are timed.
 func (t *Thread) sampled() bool {
 	t.sample++
-	return t.sample%tally.TimeEvery == 0
+	return t.sample%telemetry.TimeEvery == 0
 }

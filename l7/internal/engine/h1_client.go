@@ -7,11 +7,11 @@ import (
 	"time"
 
 	"github.com/cirque-lb/lb/config"
+	"github.com/cirque-lb/lb/internal/proxyproto"
 	"github.com/cirque-lb/lb/l7"
 	"github.com/cirque-lb/lb/l7/h1"
 	"github.com/cirque-lb/lb/l7/internal/httpmsg"
 	"github.com/cirque-lb/lb/l7/internal/loop"
-	"github.com/cirque-lb/lb/l7/internal/proxyproto"
 	"github.com/cirque-lb/lb/l7/internal/quota"
 )
 

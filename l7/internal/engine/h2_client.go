@@ -10,7 +10,6 @@ import (
 	"github.com/cirque-lb/lb/l7"
 	"github.com/cirque-lb/lb/l7/h1"
 	"github.com/cirque-lb/lb/l7/h2"
-	"github.com/cirque-lb/lb/l7/internal/failures"
 	"github.com/cirque-lb/lb/l7/internal/httpmsg"
 	"github.com/cirque-lb/lb/l7/internal/loop"
 )
@@ -38,7 +37,7 @@ type clientH2 struct {
 	idleSince      time.Duration // start of the time without streams
 	lastReceived   time.Duration // time of the last input
 	pingSentAt     time.Duration // time of the unanswered PING; 0: none
-	pings          failures.PingBudget
+	pings          PingBudget
 	Solo           bool // carries only one request
 	flushScheduled bool
 	closed         bool

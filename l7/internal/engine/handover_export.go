@@ -5,7 +5,7 @@ import (
 	"time"
 
 	"github.com/cirque-lb/lb"
-	"github.com/cirque-lb/lb/config/matchtext"
+	"github.com/cirque-lb/lb/config"
 	"github.com/cirque-lb/lb/l7/h1"
 	"github.com/cirque-lb/lb/l7/h2"
 	"github.com/cirque-lb/lb/l7/internal/handover"
@@ -154,7 +154,7 @@ func (x *Exchange) StateBytes() int {
 
 // exportRoute returns the fields by which View.Place finds the objects of a configuration.
 func (x *Exchange) exportRoute() handover.Exchange {
-	s := handover.Exchange{Route: handover.Route{Match: matchtext.MatchText(x.Route.Config.Match)}, Pool: x.Session.Pool.Name(),
+	s := handover.Exchange{Route: handover.Route{Match: config.MatchText(x.Route.Config.Match)}, Pool: x.Session.Pool.Name(),
 		Backend: handover.BackendID(x.Backend.ID()), Filters: x.continuingFilters()}
 	if x.Route.Rule != nil {
 		s.Route.Position = x.Route.Rule.Position

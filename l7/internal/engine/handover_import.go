@@ -7,15 +7,13 @@ import (
 	"slices"
 
 	"github.com/cirque-lb/lb/config"
-	"github.com/cirque-lb/lb/config/matchtext"
 	"github.com/cirque-lb/lb/l7"
 	"github.com/cirque-lb/lb/l7/h1"
 	"github.com/cirque-lb/lb/l7/h2"
-	"github.com/cirque-lb/lb/l7/internal/accesslog"
-	"github.com/cirque-lb/lb/l7/internal/failures"
 	"github.com/cirque-lb/lb/l7/internal/handover"
 	"github.com/cirque-lb/lb/l7/internal/httpmsg"
 	"github.com/cirque-lb/lb/l7/internal/route"
+	"github.com/cirque-lb/lb/l7/internal/telemetry"
 )
 
 // Place has the objects of a configuration with which an exchange continues.
@@ -45,7 +43,7 @@ func (v *View) Place(s *handover.Exchange, req *l7.Request) (Place, error) {
 	}
 	r, _ := probe.selectRoute(l) // filters may have changed the request since it was routed, and a reload the routes
 	isSame := func(r *Route) bool {
-		return r != nil && r.Rule != nil && r.Rule.IsOn(req.Listener) && matchtext.MatchText(r.Config.Match) == s.Route.Match
+		return r != nil && r.Rule != nil && r.Rule.IsOn(req.Listener) && config.MatchText(r.Config.Match) == s.Route.Match
 	}
 	if at := s.Route.Position; 0 <= at && at < len(v.Config.Routes) && isSame(v.Routes[at]) {
 		r = v.Routes[at]
@@ -107,7 +105,7 @@ func (t *Thread) ImportExchange(d Downstream, req *l7.Request, s *handover.Excha
 	if x.bufferFromStart, x.trailers = a.CanReplay, a.Trailers.Header(); len(a.Body) > 0 {
 		x.requestBuffer = t.Loop.Append(nil, a.Body)
 	}
-	for _, f := range s.LogFields[:min(len(s.LogFields), accesslog.MaxOwnFields)].Header() {
+	for _, f := range s.LogFields[:min(len(s.LogFields), telemetry.MaxOwnFields)].Header() {
 		x.ownFields.Set(f.Name, f.Value)
 	}
 	if res := s.Response; res != nil {
@@ -159,7 +157,7 @@ func (t *Thread) ImportBackend(s *handover.Backend, all []*Exchange, states []*h
 	now, h := t.Loop.Now(), s.H2
 	c := &clientH2{thread: t, endpoint: b.Endpoint, group: new(groupH2), limits: &b.Pool.Config.Connections, settingsReceived: true,
 		goawayNoted: true, openedAt: now, idleSince: now, lastReceived: now - h.SilentFor,
-		pings: failures.PingBudget{Spent: h.Pings, LastAt: now - h.PingAge, Opened: h.PingOpened}}
+		pings: PingBudget{Spent: h.Pings, LastAt: now - h.PingAge, Opened: h.PingOpened}}
 	c.transport = s.Socket.AttachBackend(t.Loop, &c.socket, c, s.Written)
 	c.conn = h2.Import(h.Conn, c, now)
 	c.conn.UseSpares(&c.thread.SparesH2)

@@ -7,9 +7,7 @@ import (
 	"github.com/cirque-lb/lb/config"
 	"github.com/cirque-lb/lb/l7"
 	"github.com/cirque-lb/lb/l7/h1"
-	"github.com/cirque-lb/lb/l7/internal/failures"
 	"github.com/cirque-lb/lb/l7/internal/grpc"
-	"github.com/cirque-lb/lb/l7/internal/poolview"
 	"github.com/cirque-lb/lb/l7/internal/route"
 )
 
@@ -21,7 +19,7 @@ type Route struct {
 	Chain      *Chain
 	FilterKeys []FilterKey // of the filters in Chain that another configuration can reuse
 	Splits     []Split     // pools that get the requests; empty: the route responds itself
-	Retry      failures.RetryOn
+	Retry      RetryOn
 }
 
 // Split is a pool of a route and its weight.
@@ -36,7 +34,7 @@ func (v *View) selectPool(r *Route, random uint64) *Pool {
 	if len(r.Splits) == 1 {
 		return r.Splits[0].Pool
 	}
-	splits, best, total := v.splitsOf(r), poolview.Unavailable, 0
+	splits, best, total := v.splitsOf(r), Unavailable, 0
 	for _, s := range splits {
 		switch f := v.PoolViews[v.serving(s.Pool).Index].Availability; {
 		case s.Weight == 0 || f < best:

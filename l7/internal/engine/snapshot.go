@@ -9,11 +9,10 @@ import (
 	"github.com/cirque-lb/lb/l7"
 	"github.com/cirque-lb/lb/l7/h1"
 	"github.com/cirque-lb/lb/l7/internal/certs"
-	"github.com/cirque-lb/lb/l7/internal/failures"
+	"github.com/cirque-lb/lb/l7/internal/clientip"
 	"github.com/cirque-lb/lb/l7/internal/httpmsg"
-	"github.com/cirque-lb/lb/l7/internal/redact"
 	"github.com/cirque-lb/lb/l7/internal/route"
-	"github.com/cirque-lb/lb/l7/internal/trust"
+	"github.com/cirque-lb/lb/l7/internal/telemetry"
 )
 
 // Snapshot is a complete configuration in the form that requests use. It never changes.
@@ -22,10 +21,10 @@ type Snapshot struct {
 	Config     *config.Config
 	Limits     h1.Limits
 	Via        httpmsg.ViaTexts
-	Trusted    *trust.Proxies
-	Cleaner    trust.Cleaner
+	Trusted    *clientip.Proxies
+	Cleaner    clientip.Cleaner
 	Guards     *Guards // nil if no filter sets a field that belongs to the client
-	Redact     redact.Redactor
+	Redact     telemetry.Redactor
 	Listeners  map[string]*Listener
 	Routes     []*Route // those of Config, and then those of Common.Joined that have a cache
 	Pools      []*Pool
@@ -133,11 +132,11 @@ func (en *Engine) load(id lb.BackendID) *load {
 	return en.Loads[id]
 }
 
-func (en *Engine) budget(pool string) *failures.RetryBudget {
+func (en *Engine) budget(pool string) *RetryBudget {
 	en.Mu.Lock()
 	defer en.Mu.Unlock()
 	if en.budgets[pool] == nil {
-		en.budgets[pool] = new(failures.RetryBudget)
+		en.budgets[pool] = new(RetryBudget)
 	}
 	return en.budgets[pool]
 }

@@ -4,7 +4,7 @@ import (
 	"time"
 
 	"github.com/cirque-lb/lb/l7"
-	"github.com/cirque-lb/lb/l7/internal/accesslog"
+	"github.com/cirque-lb/lb/l7/internal/telemetry"
 )
 
 // A feature that must act on an exchange outside the phases of a filter is a stage in a package of its own. It calls
@@ -37,7 +37,7 @@ type Responder interface {
 	// Source returns the backend that sent the response for this request alone, or nil.
 	Source() *Backend
 	// Describe adds to the record for the metrics and the access log.
-	Describe(*accesslog.Record)
+	Describe(*telemetry.Record)
 }
 
 // isUnanswered reports whether a backend may have executed the request, and has not responded.

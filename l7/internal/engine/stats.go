@@ -5,8 +5,8 @@ import (
 	"time"
 
 	"github.com/cirque-lb/lb"
-	"github.com/cirque-lb/lb/l7/internal/accesslog"
 	"github.com/cirque-lb/lb/l7/internal/grpc"
+	"github.com/cirque-lb/lb/l7/internal/telemetry"
 )
 
 // record counts a request and writes its log line. It is called once per request, at its
@@ -38,7 +38,7 @@ func (t *Thread) record(x *Exchange) {
 }
 
 // WriteRecord counts an outcome and writes its log line.
-func (t *Thread) WriteRecord(o *accesslog.Record) {
+func (t *Thread) WriteRecord(o *telemetry.Record) {
 	t.Tally.Request(o)
 	if log := t.Engine.Access; log != nil {
 		log.Write(t.Index, o)
@@ -46,7 +46,7 @@ func (t *Thread) WriteRecord(o *accesslog.Record) {
 }
 
 // WriteLog writes a log line for an internal request, after edit has changed it.
-func (x *Exchange) WriteLog(edit func(*accesslog.Record)) {
+func (x *Exchange) WriteLog(edit func(*telemetry.Record)) {
 	if log := x.Thread.Engine.Access; log != nil {
 		o := x.outcome()
 		x.fillLogFields(o)
@@ -73,13 +73,13 @@ func (x *Exchange) Summary() AttemptSummary {
 }
 
 // outcome returns the record of the thread with the fields that the metrics need. It is valid until the next call.
-func (x *Exchange) outcome() *accesslog.Record {
+func (x *Exchange) outcome() *telemetry.Record {
 	return x.describe(&x.Thread.scratchRecord, x.Thread.Loop.Now())
 }
 
-func (x *Exchange) describe(o *accesslog.Record, now time.Duration) *accesslog.Record {
+func (x *Exchange) describe(o *telemetry.Record, now time.Duration) *telemetry.Record {
 	s := &x.Session
-	*o = accesslog.Record{}
+	*o = telemetry.Record{}
 	o.Listener, o.Status, o.Generated = s.Request.Listener, x.status, x.generated
 	o.BytesIn, o.BytesOut, o.Total = x.BytesIn, x.BytesOut, now-x.StartedAt
 	if s.Pool != nil {
@@ -104,7 +104,7 @@ func (x *Exchange) describe(o *accesslog.Record, now time.Duration) *accesslog.R
 }
 
 // fillLogFields sets the other fields, which only the access log needs.
-func (x *Exchange) fillLogFields(o *accesslog.Record) {
+func (x *Exchange) fillLogFields(o *telemetry.Record) {
 	s, req := &x.Session, x.Session.Request
 	if o.Client = req.Client; s.Trusted() {
 		if client := s.Client(); client != req.Client.Addr().Unmap() {
@@ -126,7 +126,7 @@ func (x *Exchange) fillLogFields(o *accesslog.Record) {
 	x.describeAttempts(o)
 }
 
-func (x *Exchange) describeAttempts(o *accesslog.Record) {
+func (x *Exchange) describeAttempts(o *telemetry.Record) {
 	if o.Attempts = max(o.Attempts, x.Session.Attempt); x.Session.Backend != nil {
 		n := x.Summary()
 		o.Backend, o.Attempts, o.Connect = x.Session.Backend.Address(), n.Attempts, n.Connect

@@ -8,16 +8,15 @@ import (
 
 	"github.com/cirque-lb/lb/config"
 	"github.com/cirque-lb/lb/l7"
+	"github.com/cirque-lb/lb/l7/fairshare"
 	"github.com/cirque-lb/lb/l7/h1"
 	"github.com/cirque-lb/lb/l7/h2"
-	"github.com/cirque-lb/lb/l7/internal/accesslog"
 	"github.com/cirque-lb/lb/l7/internal/balance"
+	"github.com/cirque-lb/lb/l7/internal/connpool"
 	"github.com/cirque-lb/lb/l7/internal/freelist"
 	"github.com/cirque-lb/lb/l7/internal/httpmsg"
 	"github.com/cirque-lb/lb/l7/internal/loop"
-	"github.com/cirque-lb/lb/l7/internal/tally"
-	"github.com/cirque-lb/lb/l7/internal/waitqueue"
-	"github.com/cirque-lb/lb/l7/share"
+	"github.com/cirque-lb/lb/l7/internal/telemetry"
 )
 
 // Thread is one event loop with everything that belongs to it. Only the loop may use the
@@ -32,9 +31,9 @@ type Thread struct {
 	responseStates freelist.List[responseState, *responseState]
 	H2             threadH2
 	SparesH2       h2.Spares
-	queuePlaces    freelist.List[waitqueue.QueueEntry, *waitqueue.QueueEntry]
+	queuePlaces    freelist.List[connpool.QueueEntry, *connpool.QueueEntry]
 	Active         []*Exchange                            // exchanges in progress
-	Copies         share.Counter                          // mirrored requests among them
+	Copies         fairshare.Counter                      // mirrored requests among them
 	Dials          map[Dial]struct{}                      // TCP connections
 	prewarming     []*ClientH1                            // prewarmed connections that are being opened
 	bound          map[*ConnectionOwner][]boundConnection // by owner
@@ -48,12 +47,12 @@ type Thread struct {
 	listenerCache listenerCache
 	sample        uint         // counts requests with filters
 	requests      atomic.Int64 // in progress
-	Counts        tally.Connections
-	Tally         tally.Tally
-	Backends      tally.Batch
+	Counts        telemetry.Connections
+	Tally         telemetry.Tally
+	Backends      telemetry.Batch
 	turns         balance.Turns
-	scratchRecord accesslog.Record // memory for Exchange.outcome
-	recorder      accesslog.Recorder
+	scratchRecord telemetry.Record // memory for Exchange.outcome
+	recorder      telemetry.Recorder
 	traces        freelist.List[requestTrace, *requestTrace]
 	spanText      []byte // buffer in which spans are encoded
 }

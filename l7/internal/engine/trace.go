@@ -6,24 +6,23 @@ import (
 	"unsafe"
 
 	"github.com/cirque-lb/lb/l7"
-	"github.com/cirque-lb/lb/l7/internal/spans"
-	"github.com/cirque-lb/lb/l7/internal/tracing"
+	"github.com/cirque-lb/lb/l7/internal/telemetry"
 )
 
 // requestTrace is the part that an exchange has in a distributed trace. The request of a client
 // is a server span, and each attempt is a client span below it. Mirrored requests, subrequests and
 // fetches of the cache add their attempts to the span of the request that caused them.
 type requestTrace struct {
-	tracing.TraceContext                // of the server span
-	parent               tracing.SpanID // of the server span; zero: the trace begins here
-	serves               bool           // this exchange reports the server span
-	attempt              attemptSpan
-	field                [tracing.TraceparentLength]byte // memory of the value that the backend gets
+	telemetry.TraceContext                  // of the server span
+	parent                 telemetry.SpanID // of the server span; zero: the trace begins here
+	serves                 bool             // this exchange reports the server span
+	attempt                attemptSpan
+	field                  [telemetry.TraceparentLength]byte // memory of the value that the backend gets
 }
 
 // attemptSpan is the span of an attempt in progress.
 type attemptSpan struct {
-	id      tracing.SpanID
+	id      telemetry.SpanID
 	backend *Backend      // nil if no attempt is in progress
 	number  int           // from 1
 	start   time.Duration // loop time
@@ -35,33 +34,33 @@ func (t *requestTrace) Reset() { *t = requestTrace{} }
 // beginTrace continues the trace of a request, or begins one.
 func (x *Exchange) beginTrace() {
 	settings, req := x.View.Config.Trace, x.Session.Request
-	c, continued := tracing.FindTraceparent(req.Header)
+	c, continued := telemetry.FindTraceparent(req.Header)
 	switch {
 	case x.kind == KindPeer: // the other node has applied the settings
 		if !continued {
 			return
 		}
 	case !continued, settings.Keep == "never", settings.Keep == "trusted" && !x.Session.Trusted():
-		c = tracing.TraceContext{Trace: tracing.NewTraceID(), Sampled: rand.Float64() < float64(settings.Share)}
+		c = telemetry.TraceContext{Trace: telemetry.NewTraceID(), Sampled: rand.Float64() < float64(settings.Share)}
 		req.Header.Del("tracestate") // it belongs to another trace
 	}
 	parent := c.Span
-	c.Span = tracing.NewSpanID()
+	c.Span = telemetry.NewSpanID()
 	x.joinTrace(c)
 	x.trace.parent, x.trace.serves = parent, true
 }
 
 // traceContext returns the server span of the request. It is zero without tracing.
-func (x *Exchange) traceContext() tracing.TraceContext {
+func (x *Exchange) traceContext() telemetry.TraceContext {
 	if x.trace == nil {
-		return tracing.TraceContext{}
+		return telemetry.TraceContext{}
 	}
 	return x.trace.TraceContext
 }
 
 // joinTrace makes the attempts of x children of a span, unless that is zero.
-func (x *Exchange) joinTrace(c tracing.TraceContext) {
-	if c.Span != (tracing.SpanID{}) {
+func (x *Exchange) joinTrace(c telemetry.TraceContext) {
+	if c.Span != (telemetry.SpanID{}) {
 		x.trace = x.Thread.traces.Get()
 		x.trace.TraceContext = c
 	}
@@ -70,13 +69,13 @@ func (x *Exchange) joinTrace(c tracing.TraceContext) {
 // beginAttemptSpan begins the span of an attempt, which includes its time in a queue.
 func (x *Exchange) beginAttemptSpan(b *Backend) {
 	x.endAttemptSpan(nil) // of an attempt that left the queue of another backend
-	x.trace.attempt = attemptSpan{id: tracing.NewSpanID(), backend: b, number: x.Session.Attempt, start: x.attemptedAt}
+	x.trace.attempt = attemptSpan{id: telemetry.NewSpanID(), backend: b, number: x.Session.Attempt, start: x.attemptedAt}
 }
 
 // propagateTrace makes the attempt the parent of the backend's spans.
 func (x *Exchange) propagateTrace() {
 	t := x.trace
-	value := tracing.TraceContext{Trace: t.Trace, Span: t.attempt.id, Sampled: t.Sampled}.AppendTo(t.field[:0])
+	value := telemetry.TraceContext{Trace: t.Trace, Span: t.attempt.id, Sampled: t.Sampled}.AppendTo(t.field[:0])
 	x.UpstreamRequest.Header.Set("traceparent", unsafe.String(unsafe.SliceData(value), len(value)))
 }
 
@@ -107,17 +106,17 @@ func (t *Thread) reportSpan(text []byte) {
 
 // appendServerSpan appends the span of a finished request.
 func (x *Exchange) appendServerSpan(dst []byte) []byte {
-	return spans.AppendServerSpan(dst, x.span(x.trace.Span, x.trace.parent, x.StartedAt), x.Authority.Name, x.outcome(), x.Failure)
+	return telemetry.AppendServerSpan(dst, x.span(x.trace.Span, x.trace.parent, x.StartedAt), x.Authority.Name, x.outcome(), x.Failure)
 }
 
 // appendAttemptSpan appends the span of the attempt that has ended, with the failure e or nil.
 func (x *Exchange) appendAttemptSpan(dst []byte, e *l7.Error) []byte {
 	a := &x.trace.attempt
-	return spans.AppendAttemptSpan(dst, x.span(a.id, x.trace.Span, a.start), &a.backend.Backend, a.number, a.status, e)
+	return telemetry.AppendAttemptSpan(dst, x.span(a.id, x.trace.Span, a.start), &a.backend.Backend, a.number, a.status, e)
 }
 
 // span returns a span that ends now.
-func (x *Exchange) span(id, parent tracing.SpanID, start time.Duration) spans.Span {
+func (x *Exchange) span(id, parent telemetry.SpanID, start time.Duration) telemetry.Span {
 	l := x.Thread.Loop
-	return spans.Span{Session: &x.Session, Trace: x.trace.Trace, ID: id, Parent: parent, Start: l.At(start), End: l.Time()}
+	return telemetry.Span{Session: &x.Session, Trace: x.trace.Trace, ID: id, Parent: parent, Start: l.At(start), End: l.Time()}
 }

@@ -9,7 +9,6 @@ import (
 	"github.com/cirque-lb/lb"
 	"github.com/cirque-lb/lb/internal/state"
 	"github.com/cirque-lb/lb/l7"
-	"github.com/cirque-lb/lb/l7/internal/poolview"
 )
 
 // A request keeps the health state and the operator overrides that it began with, and may
@@ -49,7 +48,7 @@ func (en *Engine) isDrained(id lb.BackendID) bool {
 
 // pickUndrained selects a backend with the pool's balancer, or returns nil.
 func (x *Exchange) pickUndrained() *Backend {
-	for range poolview.MaxScanned {
+	for range MaxScanned {
 		b := x.View.Pick(x.Thread, x.Pool(), x, &x.triedCandidates)
 		if b == nil || !b.Load.drained.Load() {
 			return b

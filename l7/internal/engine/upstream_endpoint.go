@@ -14,12 +14,9 @@ import (
 
 	"github.com/cirque-lb/lb/config"
 	"github.com/cirque-lb/lb/l7"
-	"github.com/cirque-lb/lb/l7/internal/failures"
-	"github.com/cirque-lb/lb/l7/internal/idle"
+	"github.com/cirque-lb/lb/l7/internal/connpool"
 	"github.com/cirque-lb/lb/l7/internal/loop"
-	"github.com/cirque-lb/lb/l7/internal/places"
 	"github.com/cirque-lb/lb/l7/internal/tlsconn"
-	"github.com/cirque-lb/lb/l7/internal/waitqueue"
 )
 
 // endpointKey has all settings of a connection. Backends of several pools with the same
@@ -49,26 +46,26 @@ type Endpoint struct {
 	staleBefore  atomic.Int64
 	secure       *clientTLS  // nil without TLS
 	Retired      atomic.Bool // the configuration no longer contains it
-	Reachability failures.Reachability
-	idleTimeout  failures.IdleTimeoutEstimate
-	Queue        waitqueue.Queue
+	Reachability Reachability
+	idleTimeout  IdleTimeoutEstimate
+	Queue        connpool.Queue
 	LongLived    atomic.Int64 // open connections that atLimit ignores by default
 	Key          endpointKey
 
 	Remote             loop.Remote
-	places             atomic.Pointer[places.Permits] // mirrors Open, once a pool sets per_backend
-	Prewarming         atomic.Int64                   // prewarmed connections that are being opened
-	lastGoawayRequests atomic.Int32                   // requests on the last HTTP/2 connection that the backend ended by GOAWAY
-	longestAccepted    failures.HeadLimit             // see h2_client_solo.go
-	requestLimit       atomic.Int32                   // requests after which the backend ends an HTTP/2 connection; 0: unknown or no limit
-	listing            uint32                         // Engine.listings when a configuration last contained it; Engine.Mu guards it
+	places             atomic.Pointer[connpool.Permits] // mirrors Open, once a pool sets per_backend
+	Prewarming         atomic.Int64                     // prewarmed connections that are being opened
+	lastGoawayRequests atomic.Int32                     // requests on the last HTTP/2 connection that the backend ended by GOAWAY
+	longestAccepted    HeadLimit                        // see h2_client_solo.go
+	requestLimit       atomic.Int32                     // requests after which the backend ends an HTTP/2 connection; 0: unknown or no limit
+	listing            uint32                           // Engine.listings when a configuration last contained it; Engine.Mu guards it
 
-	Idle idle.IdleCount // places in the stacks; the number of idle connections unless the endpoint isRoomy
+	Idle connpool.IdleCount // places in the stacks; the number of idle connections unless the endpoint isRoomy
 }
 
 // idleConnections is the stack of the idle connections of a thread. It fills a cache line.
 type idleConnections struct {
-	idle.IdleStack[*ClientH1]
+	connpool.IdleStack[*ClientH1]
 	// No connection expires before nextExpiry, and none was opened before sweptStale (see
 	// Endpoint.staleBefore). Only the thread uses these two.
 	nextExpiry time.Duration

@@ -6,7 +6,6 @@ import (
 	"github.com/cirque-lb/lb"
 	"github.com/cirque-lb/lb/config"
 	"github.com/cirque-lb/lb/l7"
-	"github.com/cirque-lb/lb/l7/internal/failures"
 )
 
 // failureLatency is the minimum latency of a failed attempt. A backend that refuses
@@ -80,7 +79,7 @@ func (en *Engine) detectOutliers(pool string) {
 	en.Mu.Lock()
 	defer en.Mu.Unlock()
 	now := time.Now()
-	ejected, restored := en.Outliers.Update(pool, now, func(id lb.BackendID) *failures.FailureStreak { return &en.Loads[id].FailureStreak })
+	ejected, restored := en.Outliers.Update(pool, now, func(id lb.BackendID) *FailureStreak { return &en.Loads[id].FailureStreak })
 	for _, id := range ejected {
 		en.Threads[0].Tally.Event("lbd_ejections_total", "pool", pool, "reason", string(lb.Outlier))
 		en.Log.Warn("backend ejected", "backend", id.String(), "reason", lb.Outlier)

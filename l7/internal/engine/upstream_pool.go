@@ -11,9 +11,8 @@ import (
 	"github.com/cirque-lb/lb/internal/state"
 	"github.com/cirque-lb/lb/l7"
 	"github.com/cirque-lb/lb/l7/internal/balance"
-	"github.com/cirque-lb/lb/l7/internal/failures"
-	"github.com/cirque-lb/lb/l7/internal/places"
-	"github.com/cirque-lb/lb/l7/internal/tally"
+	"github.com/cirque-lb/lb/l7/internal/connpool"
+	"github.com/cirque-lb/lb/l7/internal/telemetry"
 )
 
 // Pool is a pool of a configuration, with its backends.
@@ -22,7 +21,7 @@ type Pool struct {
 
 	Members       []*Backend // in the order of Pool.Backends
 	Index         int        // in Snapshot.Pools
-	budget        *failures.RetryBudget
+	budget        *RetryBudget
 	needsLatency  bool            // the balancer uses latencies
 	maxFailures   int32           // failures in a row that start an outlier detection; 0: no outlier policy
 	checkStatuses config.Statuses // responses with these statuses replace a health check; empty: none do
@@ -37,24 +36,24 @@ type Backend struct {
 	Endpoint *Endpoint
 	Load     *load
 
-	requests, connections *places.Permits // of the node; nil unless the pool sets that limit
+	requests, connections *connpool.Permits // of the node; nil unless the pool sets that limit
 }
 
 // load counts the requests of a worker process to a backend. It survives reloads. Requests
 // read its first cache line, and write the second one.
 type load struct {
-	Pending         atomic.Int64           // requests in the queue of the endpoint
-	drained         atomic.Bool            // an operator or a fence keeps new requests away
-	FailureStreak   failures.FailureStreak // if the pool has an outlier policy
+	Pending         atomic.Int64  // requests in the queue of the endpoint
+	drained         atomic.Bool   // an operator or a fence keeps new requests away
+	FailureStreak   FailureStreak // if the pool has an outlier policy
 	Failures        atomic.Uint64
-	LastCheckStatus atomic.Int64    // loop time of the last status in Pool.checkStatuses; 0: none
-	places          *places.Permits // mirrors Active; Engine.Mu guards it
-	number          int             // for tally.Batch
+	LastCheckStatus atomic.Int64      // loop time of the last status in Pool.checkStatuses; 0: none
+	places          *connpool.Permits // mirrors Active; Engine.Mu guards it
+	number          int               // for tally.Batch
 	_               [16]byte
 
 	Active  atomic.Int64
 	Latency balance.Latency // if the balancer needs it
-	tally.Backend
+	telemetry.Backend
 	_ [16]byte // a size that the allocator aligns to cache lines
 }
 
@@ -118,7 +117,7 @@ func (s *Snapshot) Backend(id lb.BackendID) *Backend {
 
 // NewPeerPool returns an empty pool for other nodes, which belongs to no configuration.
 func NewPeerPool(c *config.Pool) *Pool {
-	return &Pool{Pool: l7.Pool{Config: c}, budget: new(failures.RetryBudget)}
+	return &Pool{Pool: l7.Pool{Config: c}, budget: new(RetryBudget)}
 }
 
 // AddPeerBackend adds another node to such a pool. Its connections stay while the node, its address and the digest of

@@ -7,14 +7,13 @@ import (
 	"github.com/cirque-lb/lb"
 	"github.com/cirque-lb/lb/config"
 	"github.com/cirque-lb/lb/l7"
-	"github.com/cirque-lb/lb/l7/internal/places"
-	"github.com/cirque-lb/lb/l7/internal/waitqueue"
-	"github.com/cirque-lb/lb/l7/share"
+	"github.com/cirque-lb/lb/l7/fairshare"
+	"github.com/cirque-lb/lb/l7/internal/connpool"
 )
 
 // waiter waits for room at a backend: the exchange of a request, or a TCP proxy.
 type waiter interface {
-	waitqueue.Waiter
+	connpool.Waiter
 	// Reselect selects another backend from the current view, because this one gets no
 	// more requests.
 	Reselect(current *View)
@@ -22,11 +21,11 @@ type waiter interface {
 
 // QueueEntry is the entry of a waiter in the queue of a backend. Only the waiter's thread uses it.
 type QueueEntry struct {
-	Queue   *waitqueue.Queue // nil if the waiter does not wait
+	Queue   *connpool.Queue // nil if the waiter does not wait
 	waiter  waiter
 	Backend *Backend
 	thread  *Thread
-	Place   *waitqueue.QueueEntry // few waiters need one at a time
+	Place   *connpool.QueueEntry // few waiters need one at a time
 }
 
 // ErrorFull is the error of a connection attempt to a backend that is at its limit.
@@ -76,15 +75,15 @@ func (b *Backend) AcceptsAtOnce() bool {
 }
 
 // Enqueue adds w to the queue of b, with p as its entry.
-func (t *Thread) Enqueue(w waiter, owner share.Client, p *QueueEntry, b *Backend) {
+func (t *Thread) Enqueue(w waiter, owner fairshare.Client, p *QueueEntry, b *Backend) {
 	q := &b.Endpoint.Queue
 	*p = QueueEntry{Queue: q, waiter: w, Backend: b, thread: t, Place: t.queuePlaces.Get()}
 	b.Load.Pending.Add(1)
-	q.Add(p.Place, waitqueue.Ticket{Waiter: w, Backend: b, Pool: b.Load, Client: owner, Loop: t.Loop})
+	q.Add(p.Place, connpool.Ticket{Waiter: w, Backend: b, Pool: b.Load, Client: owner, Loop: t.Loop})
 	if limits := &b.Pool.Config.Connections; b.requests != nil || b.connections != nil {
 		wake := func() { t.Loop.Post(func() { b.Endpoint.wakeQueue(t) }) }
-		b.requests.Await(places.Waiters{Number: &b.Load.Pending, Limit: limits.Requests, Wake: wake})
-		b.connections.Await(places.Waiters{Number: &q.Count, Limit: limits.PerBackend, Wake: wake})
+		b.requests.Await(connpool.Waiters{Number: &b.Load.Pending, Limit: limits.Requests, Wake: wake})
+		b.connections.Await(connpool.Waiters{Number: &q.Count, Limit: limits.PerBackend, Wake: wake})
 	}
 	if b.Load.drained.Load() { // since w tried to connect
 		go t.Engine.reselectQueued(t.Engine.View.Load())

@@ -5,7 +5,6 @@ import (
 
 	"github.com/cirque-lb/lb/l7"
 	"github.com/cirque-lb/lb/l7/internal/httpmsg"
-	"github.com/cirque-lb/lb/l7/internal/sticky"
 )
 
 // sessionBackend returns the backend of the client's session, or nil if it has none, or the
@@ -34,7 +33,7 @@ func (x *Exchange) sessionPool(r *Route) *Pool {
 		return nil
 	}
 	var newest *Pool
-	first := sticky.MaxStickyPools
+	first := MaxStickyPools
 	for _, s := range x.View.splitsOf(r) {
 		c := &x.View.PoolViews[s.Pool.Index]
 		isStable := r.Config.Promote != nil && r.Config.Promote.Stable == s.Pool.Name()

@@ -6,13 +6,12 @@ import (
 	"time"
 
 	"github.com/cirque-lb/lb"
-	"github.com/cirque-lb/lb/l7/internal/poolview"
 )
 
 // RuntimeState is the state of backends that a view combines with a configuration. It
 // changes without a reload.
 type RuntimeState struct {
-	poolview.ViewInputs
+	ViewInputs
 	Old       *View // its balancers are reused if their candidates are the same; nil if there is none
 	unchanged bool  // state and ejections are those of old
 }
@@ -31,14 +30,14 @@ type View struct {
 	reweighAfter      time.Duration              // time until a slow start changes weights; 0: there is none
 }
 
-type poolView = poolview.PoolViewOf[*Backend]
+type poolView = PoolViewOf[*Backend]
 
 // NewView combines a configuration with the state of its backends. It fails if the balancer of a pool cannot be built.
 func NewView(s *Snapshot, o RuntimeState) (*View, error) {
 	v := &View{Snapshot: s, Draining: o.State.Draining, drainingListeners: o.State.Listeners, createdAt: o.Now}
 	v.canarySplits, v.disabled = s.splitsFor(o.State.Canaries), o.State.Disabled()
 	for _, pool := range s.Pools {
-		p := poolview.ViewSource[*Backend]{Config: pool.Config, Members: pool.Members}
+		p := ViewSource[*Backend]{Config: pool.Config, Members: pool.Members}
 		if o.Old != nil && o.Old.ByName[pool.Name()] != nil {
 			p.Old, p.Kept = &o.Old.PoolViews[o.Old.ByName[pool.Name()].Index], o.Old.has(pool)
 		}
@@ -62,7 +61,7 @@ func NewView(s *Snapshot, o RuntimeState) (*View, error) {
 // the first that has any backend to try, or else p.
 func (v *View) serving(p *Pool) *Pool {
 	best := p
-	for p.Config.Fallback != "" && v.PoolViews[best.Index].Availability != poolview.Available {
+	for p.Config.Fallback != "" && v.PoolViews[best.Index].Availability != Available {
 		if p = v.ByName[p.Config.Fallback]; v.PoolViews[p.Index].Availability > v.PoolViews[best.Index].Availability {
 			best = p
 		}

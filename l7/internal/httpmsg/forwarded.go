@@ -6,8 +6,8 @@ import (
 	"unsafe"
 
 	"github.com/cirque-lb/lb/l7"
+	"github.com/cirque-lb/lb/l7/internal/clientip"
 	"github.com/cirque-lb/lb/l7/internal/httpfield"
-	"github.com/cirque-lb/lb/l7/internal/trust"
 )
 
 // ForwardedFields has the values of X-Forwarded-For, X-Forwarded-Proto, X-Forwarded-Host
@@ -18,7 +18,7 @@ type ForwardedFields struct {
 }
 
 // Separate appends the fields of a cleaned request to header, except those that AppendTo rebuilds. It stores these in f.
-func (f *ForwardedFields) Separate(header l7.Header, s *l7.Session, c *trust.Cleaner) l7.Header {
+func (f *ForwardedFields) Separate(header l7.Header, s *l7.Session, c *clientip.Cleaner) l7.Header {
 	in, trusted := s.Request, s.Trusted()
 	for i := range in.Header {
 		switch name := in.Header[i].Name; {

@@ -9,7 +9,6 @@ import (
 	"github.com/cirque-lb/lb/internal/state"
 	"github.com/cirque-lb/lb/l7/internal/balance"
 	"github.com/cirque-lb/lb/l7/internal/engine"
-	"github.com/cirque-lb/lb/l7/internal/failures"
 )
 
 // Set has the nodes at one time. It never changes.
@@ -92,7 +91,7 @@ func (c *Set) backends() (all []*engine.Backend) {
 }
 
 // Reachability returns the record of the connections to another node.
-func (n *Node) Reachability() *failures.Reachability { return &n.Backend.Endpoint.Reachability }
+func (n *Node) Reachability() *engine.Reachability { return &n.Backend.Endpoint.Reachability }
 
 // keepFormerPeers adds the peers of old that are no members any more, for formerPeerTime.
 func (c *Set) keepFormerPeers(old *Set, now time.Duration) {

@@ -12,9 +12,9 @@ import (
 	"github.com/cirque-lb/lb"
 	"github.com/cirque-lb/lb/config"
 	"github.com/cirque-lb/lb/l7/h1"
-	"github.com/cirque-lb/lb/l7/internal/accesslog"
 	"github.com/cirque-lb/lb/l7/internal/engine"
-	"github.com/cirque-lb/lb/l7/internal/memory"
+	"github.com/cirque-lb/lb/l7/internal/memlimit"
+	"github.com/cirque-lb/lb/l7/internal/telemetry"
 )
 
 // This file enforces the limits on connections and memory. New clients are rejected above
@@ -35,7 +35,7 @@ func (a *acceptor) admit(v *engine.View, l *engine.Listener, fd int, peer netip.
 	switch {
 	case v.ListenerDrains(a.listener):
 		return connectionUses{}, lb.Draining
-	case p.Memory.Level.Load() >= memory.Exceeded && p.Memory.Rejects(soleClient(v, l, peer.Addr())):
+	case p.Memory.Level.Load() >= memlimit.Exceeded && p.Memory.Rejects(soleClient(v, l, peer.Addr())):
 		return connectionUses{}, lb.MemoryLimit
 	case int64(fd) >= p.BackendDescriptor.Load():
 		return connectionUses{}, lb.NoDescriptors
@@ -80,7 +80,7 @@ func (t *Thread) rejectConnection(fd int, l *engine.Listener, name string, peer 
 		t.resetConnection(fd, name, reason)
 		return
 	}
-	entry := accesslog.Record{Start: t.Loop.Time(), Client: peer, Listener: name, Reason: reason}
+	entry := telemetry.Record{Start: t.Loop.Time(), Client: peer, Listener: name, Reason: reason}
 	if l.Config.Protocol == config.ListenHTTP {
 		entry.Status, entry.Generated = 503, true
 		_, _ = unix.Read(fd, t.Loop.Input()[:16<<10]) // a close with unread bytes would send a RST, and the client could lose the response
@@ -107,7 +107,7 @@ func rejection(reason lb.Reason) []byte {
 func (srv *Server) WatchMemory(ctx context.Context) {
 	m := &srv.Memory
 	m.Init()
-	for pause := srv.NewPacer(); pause.Wait(ctx, memory.Interval, m.Level.Load() > memory.Normal); {
+	for pause := srv.NewPacer(); pause.Wait(ctx, memlimit.Interval, m.Level.Load() > memlimit.Normal); {
 		srv.shareMemory(ctx)
 		srv.logMemoryPressure()
 
@@ -122,14 +122,14 @@ func (srv *Server) SetMemoryLevel(level int32) {
 	if previous == level {
 		return
 	}
-	if level > memory.Normal && time.Since(m.LastWarning) > time.Minute {
+	if level > memlimit.Normal && time.Since(m.LastWarning) > time.Minute {
 		m.LastWarning = time.Now()
-		srv.Log.Warn("memory pressure", "used", m.Used.Load(), "limit", m.Limit.Load(), "rejecting", level == memory.Exceeded)
+		srv.Log.Warn("memory pressure", "used", m.Used.Load(), "limit", m.Limit.Load(), "rejecting", level == memlimit.Exceeded)
 	}
-	if level == memory.Exceeded {
+	if level == memlimit.Exceeded {
 		srv.OnEachThread(func(t *Thread) { t.RejectQueued() })
 	}
-	if previous == memory.Normal {
+	if previous == memlimit.Normal {
 		srv.OnEachThread(func(t *Thread) { t.Clients.Each(ClientConn.Drain) })
 	}
 }
@@ -152,7 +152,7 @@ func (srv *Server) logMemoryPressure() {
 func (srv *Server) SetMemoryLimit(c *config.Config) {
 	limit := int64(c.Limits.Memory)
 	if limit == 0 {
-		limit = memory.OfHost() / 100 * 70 / int64(max(1, c.Workers.Processes))
+		limit = memlimit.OfHost() / 100 * 70 / int64(max(1, c.Workers.Processes))
 	}
 	srv.Unread.SetLimit(limit / 4)
 	srv.Memory.Limit.Store(limit)

@@ -4,9 +4,9 @@ import (
 	"net/netip"
 
 	"github.com/cirque-lb/lb"
+	"github.com/cirque-lb/lb/l7/fairshare"
 	"github.com/cirque-lb/lb/l7/internal/handover"
 	"github.com/cirque-lb/lb/l7/internal/quota"
-	"github.com/cirque-lb/lb/l7/share"
 )
 
 // connectionCounts has the numbers of open client connections on this node. All workers share them,
@@ -63,7 +63,7 @@ func (c *connectionCounts) acquireClient(client netip.Addr, limit int) (quota.Us
 }
 
 func (c *connectionCounts) clientKey(a netip.Addr) uint64 {
-	return c.clients.KeyOfAddress(share.Network(a))
+	return c.clients.KeyOfAddress(fairshare.Network(a))
 }
 
 func (c *connectionCounts) release(u connectionUses) {

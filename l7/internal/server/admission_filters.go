@@ -6,8 +6,8 @@ import (
 
 	"github.com/cirque-lb/lb"
 	"github.com/cirque-lb/lb/l7"
-	"github.com/cirque-lb/lb/l7/internal/accesslog"
 	"github.com/cirque-lb/lb/l7/internal/engine"
+	"github.com/cirque-lb/lb/l7/internal/telemetry"
 )
 
 // filtersReject runs the Connect phases of the client's listener. If one rejects the connection, it counts and logs that
@@ -26,7 +26,7 @@ func (t *Thread) filtersReject(c *Client, hasRequests bool) bool {
 		if err == nil {
 			continue
 		}
-		o := accesslog.Record{Start: t.Loop.Time(), Client: c.peer(), Listener: c.Listener, Reason: lb.FilterError}
+		o := telemetry.Record{Start: t.Loop.Time(), Client: c.peer(), Listener: c.Listener, Reason: lb.FilterError}
 		if e, ok := errors.AsType[*l7.Error](err); ok && e.Reason != "" {
 			o.Reason, o.Source, o.Err = e.Reason, e.Source, e.Err
 		} else {

@@ -3,10 +3,9 @@ package server
 import (
 	"context"
 
-	"github.com/cirque-lb/lb/l7/internal/census"
+	"github.com/cirque-lb/lb/l7/fairshare"
 	"github.com/cirque-lb/lb/l7/internal/engine"
-	"github.com/cirque-lb/lb/l7/internal/memory"
-	"github.com/cirque-lb/lb/l7/share"
+	"github.com/cirque-lb/lb/l7/internal/memlimit"
 )
 
 // shareMemory finds the large networks while limits.memory is reached, and closes their connections if
@@ -14,39 +13,39 @@ import (
 func (srv *Server) shareMemory(ctx context.Context) {
 	m := &srv.Memory
 	used, limit := m.Read(), m.Limit.Load()
-	if level := memory.NextLevel(m.Level.Load(), used, limit); level < memory.Exceeded {
+	if level := memlimit.NextLevel(m.Level.Load(), used, limit); level < memlimit.Exceeded {
 		srv.SetMemoryLevel(level)
 		m.Shares.Store(nil)
 		return
 	}
-	holders := census.Gather(ctx, srv.Engine.Threads, func(t *engine.Thread) []memory.Holder { return srv.Threads[t.Index].memoryHolders() })
-	held := memory.HeldByNetwork(holders)
+	holders := engine.Gather(ctx, srv.Engine.Threads, func(t *engine.Thread) []memlimit.Holder { return srv.Threads[t.Index].memoryHolders() })
+	held := memlimit.HeldByNetwork(holders)
 	large, before := held.Large(), m.Shares.Load()
-	m.Shares.Store(&memory.Shares{Large: large, Ceiling: before != nil && before.Ceiling})
-	srv.SetMemoryLevel(memory.Exceeded)
-	if used > limit/100*memory.ClosePercent {
+	m.Shares.Store(&memlimit.Shares{Large: large, Ceiling: before != nil && before.Ceiling})
+	srv.SetMemoryLevel(memlimit.Exceeded)
+	if used > limit/100*memlimit.ClosePercent {
 		if victims := held.Victims(holders, float64(used-limit)/float64(used)); len(victims) > 0 {
-			census.Gather(ctx, srv.Engine.Threads, func(t *engine.Thread) []struct{} { srv.Threads[t.Index].closeHolders(victims); return nil })
+			engine.Gather(ctx, srv.Engine.Threads, func(t *engine.Thread) []struct{} { srv.Threads[t.Index].closeHolders(victims); return nil })
 			m.Free()
 			used = m.Used.Load()
 		}
 	}
-	m.Shares.Store(&memory.Shares{Large: large, Ceiling: used > limit/100*memory.CeilingPercent})
+	m.Shares.Store(&memlimit.Shares{Large: large, Ceiling: used > limit/100*memlimit.CeilingPercent})
 }
 
 // memoryHolders estimates the memory of the clients of a thread.
-func (t *Thread) memoryHolders() []memory.Holder {
+func (t *Thread) memoryHolders() []memlimit.Holder {
 	v := t.Engine.View.Load()
-	bytes := map[share.Client]int64{}
+	bytes := map[fairshare.Client]int64{}
 	t.Clients.Each(func(c ClientConn) {
 		if isOneClient(v, c) {
-			bytes[share.Of(c.clientAddr())] += estimateConnection(c)
+			bytes[fairshare.Of(c.clientAddr())] += estimateConnection(c)
 		}
 	})
 	t.AddRequestMemory(bytes)
-	all := make([]memory.Holder, 0, len(bytes))
+	all := make([]memlimit.Holder, 0, len(bytes))
 	for client, n := range bytes {
-		all = append(all, memory.Holder{Client: client, Bytes: n})
+		all = append(all, memlimit.Holder{Client: client, Bytes: n})
 	}
 	return all
 }
@@ -72,10 +71,10 @@ func estimateConnection(c ClientConn) int64 {
 }
 
 // closeHolders closes the connections of victims. A trusted proxy loses only their requests.
-func (t *Thread) closeHolders(victims map[share.Client]bool) {
+func (t *Thread) closeHolders(victims map[fairshare.Client]bool) {
 	v := t.Engine.View.Load()
 	t.Clients.Each(func(c ClientConn) {
-		if victims[share.Of(c.clientAddr())] && isOneClient(v, c) {
+		if victims[fairshare.Of(c.clientAddr())] && isOneClient(v, c) {
 			c.ForceClose()
 		}
 	})

@@ -9,8 +9,8 @@ import (
 
 	"github.com/cirque-lb/lb"
 	"github.com/cirque-lb/lb/config"
+	"github.com/cirque-lb/lb/l7/fairshare"
 	"github.com/cirque-lb/lb/l7/internal/quota"
-	"github.com/cirque-lb/lb/l7/share"
 )
 
 // protection applies the section protect to connections and QUIC packets. The fast path drops most of
@@ -92,7 +92,7 @@ func (p *protection) rejects(source netip.Addr, r sourceRate) lb.Reason {
 		return ""
 	}
 	interval := time.Second / time.Duration(r.perSecond)
-	if r.counts.Table().Take(r.counts.KeyOfAddress(share.Network(source)), time.Now(), interval, time.Second-interval) > 0 {
+	if r.counts.Table().Take(r.counts.KeyOfAddress(fairshare.Network(source)), time.Now(), interval, time.Second-interval) > 0 {
 		return lb.SourceLimited
 	}
 	return ""

@@ -8,7 +8,6 @@ import (
 
 	"github.com/cirque-lb/lb/config"
 	"github.com/cirque-lb/lb/l7/internal/engine"
-	"github.com/cirque-lb/lb/l7/internal/failures"
 	"github.com/cirque-lb/lb/l7/internal/loop"
 )
 
@@ -50,7 +49,7 @@ func TestDefaults(t *testing.T) {
 		"URI":                  {int64(limits.URI), 16 << 10},
 		"attempts":             {int64(route.Retry.Attempts), 2},
 		"retry budget, %":      {int64(100 * float64(route.Retry.Budget)), 20},
-		"retry budget, least":  {failures.MinRetries, 10},
+		"retry budget, least":  {engine.MinRetries, 10},
 		"replayed body":        {engine.ReplayLimit, 64 << 10},
 		"connections, backend": {int64(connections.PerBackend), 1024},
 		"idle":                 {int64(connections.Idle), 1024},

@@ -9,7 +9,7 @@ import (
 	"time"
 
 	"github.com/cirque-lb/lb/internal/stats"
-	"github.com/cirque-lb/lb/l7/internal/memory"
+	"github.com/cirque-lb/lb/l7/internal/memlimit"
 )
 
 // idleGrace is how long a draining proxy keeps an idle connection at most. Closing it at
@@ -20,7 +20,7 @@ const idleGrace = 10 * time.Second
 // because of a drain, or because memory is short.
 func (t *Thread) mustClose(c *Client) bool {
 	v := t.Engine.View.Load()
-	return c.moved || t.Draining && !t.awaitsHandover(c) || v.Draining || v.ListenerDrains(c.Listener) || t.Engine.Memory.Level.Load() > memory.Normal
+	return c.moved || t.Draining && !t.awaitsHandover(c) || v.Draining || v.ListenerDrains(c.Listener) || t.Engine.Memory.Level.Load() > memlimit.Normal
 }
 
 // drainListeners drains the clients of listeners that are new in now, and closes the

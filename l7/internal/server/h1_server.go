@@ -10,7 +10,7 @@ import (
 	"github.com/cirque-lb/lb/l7/internal/engine"
 	"github.com/cirque-lb/lb/l7/internal/httpmsg"
 	"github.com/cirque-lb/lb/l7/internal/loop"
-	"github.com/cirque-lb/lb/l7/internal/memory"
+	"github.com/cirque-lb/lb/l7/internal/memlimit"
 	"github.com/cirque-lb/lb/l7/internal/tlsconn"
 )
 
@@ -381,7 +381,7 @@ func (s *ServerH1) idleTimeout() time.Duration {
 	switch {
 	case s.thread.Draining && !s.thread.awaitsHandover(s.client):
 		return s.thread.randomIdleGrace()
-	case s.thread.Engine.Memory.Level.Load() > memory.Normal:
+	case s.thread.Engine.Memory.Level.Load() > memlimit.Normal:
 		return time.Second
 	case s.client.moved, s.thread.Engine.View.Load().ListenerDrains(s.client.Listener):
 		return s.thread.randomIdleGrace()

@@ -10,7 +10,6 @@ import (
 	"github.com/cirque-lb/lb/l7/h1"
 	"github.com/cirque-lb/lb/l7/h2"
 	"github.com/cirque-lb/lb/l7/internal/engine"
-	"github.com/cirque-lb/lb/l7/internal/failures"
 	"github.com/cirque-lb/lb/l7/internal/httpmsg"
 	"github.com/cirque-lb/lb/l7/internal/loop"
 )
@@ -23,7 +22,7 @@ type ServerH2 struct {
 	client    *Client
 	conn      *h2.Conn
 	timer     loop.Timer
-	pacer     failures.Pacer
+	pacer     engine.Pacer
 	listIndex int // in Thread.Clients
 
 	state            serverState // serverOpen, serverLinger or serverClosed

@@ -11,11 +11,11 @@ import (
 	"github.com/cirque-lb/lb"
 	"github.com/cirque-lb/lb/config"
 	"github.com/cirque-lb/lb/internal/quicid"
-	"github.com/cirque-lb/lb/l7/internal/accesslog"
+	"github.com/cirque-lb/lb/l7/fairshare"
 	"github.com/cirque-lb/lb/l7/internal/loop"
 	"github.com/cirque-lb/lb/l7/internal/quic"
+	"github.com/cirque-lb/lb/l7/internal/telemetry"
 	"github.com/cirque-lb/lb/l7/internal/tlsconn"
-	"github.com/cirque-lb/lb/l7/share"
 )
 
 // listenerH3 accepts the HTTP/3 connections of a listener on a UDP socket of one thread. Each
@@ -131,7 +131,7 @@ func (a *listenerH3) policyFor(peer netip.AddrPort) quic.Policy {
 		p.Memory.Rejects(soleClient(v, l, peer.Addr())) || p.Connections.Load() >= int64(v.Config.Limits.Connections) {
 		return quic.Policy{Refuse: true}
 	}
-	policy := quic.Policy{Client: share.Network(peer.Addr()), Requests: l.Config.Streams}
+	policy := quic.Policy{Client: fairshare.Network(peer.Addr()), Requests: l.Config.Streams}
 	if q := l.Config.QUIC; q != nil {
 		policy.Retry, policy.EarlyData = q.Retry == config.QUICRetryAlways, q.EarlyData
 	}
@@ -172,7 +172,7 @@ func (a *listenerH3) accepted(conn *quic.Conn) {
 	if reason != "" {
 		conn.Refuse()
 		t.countRejected(a.listener, reason)
-		t.WriteRecord(&accesslog.Record{Start: t.Loop.Time(), Client: peer, Listener: a.listener, Reason: reason})
+		t.WriteRecord(&telemetry.Record{Start: t.Loop.Time(), Client: peer, Listener: a.listener, Reason: reason})
 		return
 	}
 	t.accepts.Add(1)

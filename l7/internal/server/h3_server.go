@@ -9,7 +9,7 @@ import (
 	"github.com/cirque-lb/lb/l7"
 	"github.com/cirque-lb/lb/l7/h2"
 	"github.com/cirque-lb/lb/l7/h3"
-	"github.com/cirque-lb/lb/l7/internal/failures"
+	"github.com/cirque-lb/lb/l7/internal/engine"
 	"github.com/cirque-lb/lb/l7/internal/loop"
 	"github.com/cirque-lb/lb/l7/internal/quic"
 )
@@ -28,7 +28,7 @@ type ServerH3 struct {
 	Streams          []*streamH3
 	nextID           uint64 // no request has this stream ID or a higher one
 	budget           h2.Budget
-	pacer            failures.Pacer
+	pacer            engine.Pacer
 	controls         uint8 // bit i: the client has opened its control stream of type i
 	State            stateH3
 	unreportedResets int           // cancelled requests that budget does not count yet

@@ -7,14 +7,14 @@ import (
 	"io"
 	"net"
 
-	"github.com/cirque-lb/lb/l7/share"
+	"github.com/cirque-lb/lb/l7/fairshare"
 )
 
 // limitSignatures makes the handshakes of a configuration compute their signatures while they hold a
 // place in slots. Hundreds of runnable handshakes would delay the loops. Engine.Handshakes is not used,
 // because forged packets could fill its queue, and lock out the clients of TCP. Package quic bounds
 // the handshakes that wait.
-func limitSignatures(c *tls.Config, slots *share.Gate) {
+func limitSignatures(c *tls.Config, slots *fairshare.Gate) {
 	find := c.GetCertificate
 	c.GetCertificate = func(hello *tls.ClientHelloInfo) (*tls.Certificate, error) {
 		found, err := find(hello)
@@ -23,7 +23,7 @@ func limitSignatures(c *tls.Config, slots *share.Gate) {
 		}
 		limited := *found
 		if signer, ok := found.PrivateKey.(crypto.Signer); ok {
-			limited.PrivateKey = limitedSigner{signer, slots, share.Of(hello.Conn.RemoteAddr().(*net.UDPAddr).AddrPort())}
+			limited.PrivateKey = limitedSigner{signer, slots, fairshare.Of(hello.Conn.RemoteAddr().(*net.UDPAddr).AddrPort())}
 		}
 		return &limited, nil
 	}
@@ -31,8 +31,8 @@ func limitSignatures(c *tls.Config, slots *share.Gate) {
 
 type limitedSigner struct {
 	crypto.Signer
-	slots *share.Gate
-	owner share.Client
+	slots *fairshare.Gate
+	owner fairshare.Client
 }
 
 func (s limitedSigner) Sign(random io.Reader, digest []byte, o crypto.SignerOpts) ([]byte, error) {

@@ -5,11 +5,11 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/cirque-lb/lb/l7/fairshare"
 	"github.com/cirque-lb/lb/l7/h1"
 	"github.com/cirque-lb/lb/l7/h2"
 	"github.com/cirque-lb/lb/l7/h3"
 	"github.com/cirque-lb/lb/l7/internal/engine"
-	"github.com/cirque-lb/lb/l7/share"
 )
 
 // threadH3 is the state of a thread for HTTP/3.
@@ -17,7 +17,7 @@ type threadH3 struct {
 	Timeouts  TimeoutsH3
 	Listeners map[int]*listenerH3 // by file descriptor
 	keys      idKeys
-	Signing   *share.Gate // for the signatures of handshakes
+	Signing   *fairshare.Gate // for the signatures of handshakes
 	encoder   *h3.Encoder
 	decoder   *h3.Decoder
 	limits    h1.Limits     // of decoder
@@ -26,7 +26,7 @@ type threadH3 struct {
 }
 
 func newThreadH3() threadH3 {
-	return threadH3{Timeouts: defaultTimeoutsH3, Listeners: map[int]*listenerH3{}, Signing: share.NewGate(1, math.MaxInt), encoder: h3.NewEncoder()}
+	return threadH3{Timeouts: defaultTimeoutsH3, Listeners: map[int]*listenerH3{}, Signing: fairshare.NewGate(1, math.MaxInt), encoder: h3.NewEncoder()}
 }
 
 // headDecoder returns the decoder with the current limits.

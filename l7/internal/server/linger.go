@@ -4,7 +4,7 @@ import (
 	"time"
 
 	"github.com/cirque-lb/lb/l7/internal/loop"
-	"github.com/cirque-lb/lb/l7/internal/memory"
+	"github.com/cirque-lb/lb/l7/internal/memlimit"
 )
 
 // lingerBudget limits how long the proxy reads the rest of a request after its response.
@@ -55,7 +55,7 @@ func (c *Client) nearLimit() bool {
 	p := c.Server
 	v := p.View.Load()
 	descriptors, all := p.BackendDescriptor.Load(), v.Config.Limits.Connections
-	if p.Memory.Level.Load() > memory.Normal || p.Connections.Load() >= descriptors-descriptors/8 || p.Limits.Count(c.total) >= all-all/8 {
+	if p.Memory.Level.Load() > memlimit.Normal || p.Connections.Load() >= descriptors-descriptors/8 || p.Limits.Count(c.total) >= all-all/8 {
 		return true
 	}
 	l := v.Listeners[c.Listener]

@@ -16,7 +16,7 @@ import (
 	"github.com/cirque-lb/lb/l7/internal/engine"
 	"github.com/cirque-lb/lb/l7/internal/freelist"
 	"github.com/cirque-lb/lb/l7/internal/quic"
-	"github.com/cirque-lb/lb/l7/internal/tally"
+	"github.com/cirque-lb/lb/l7/internal/telemetry"
 )
 
 // Server has the client connections of a worker. Its methods may be called concurrently.
@@ -128,10 +128,10 @@ func (srv *Server) AddStats(s *stats.Stats) {
 	s.Connections, s.Handover = int(srv.Connections.Load()), srv.DrainProgress()
 	s.Memory, s.MemoryLimit = srv.Memory.Used.Load(), srv.Memory.Limit.Load()
 	s.Samples = append(append(s.Samples, srv.OpenSamples()...),
-		tally.Counter("lbd_accepted_connections_total", accepts),
-		tally.Counter("lbd_accept_pauses_total", pauses),
+		telemetry.Counter("lbd_accepted_connections_total", accepts),
+		telemetry.Counter("lbd_accept_pauses_total", pauses),
 		stats.Sample{Name: "lbd_quic_connections", Gauge: true, Value: float64(open)},
-		tally.Counter("lbd_quic_packets_lost_total", lost))
+		telemetry.Counter("lbd_quic_packets_lost_total", lost))
 }
 
 // Time-outs of client connections. A listener can replace the first two.

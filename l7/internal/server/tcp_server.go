@@ -9,12 +9,11 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/cirque-lb/lb"
+	"github.com/cirque-lb/lb/internal/proxyproto"
 	"github.com/cirque-lb/lb/l7"
-	"github.com/cirque-lb/lb/l7/internal/accesslog"
 	"github.com/cirque-lb/lb/l7/internal/engine"
 	"github.com/cirque-lb/lb/l7/internal/loop"
-	"github.com/cirque-lb/lb/l7/internal/proxyproto"
-	"github.com/cirque-lb/lb/l7/internal/tcpdial"
+	"github.com/cirque-lb/lb/l7/internal/telemetry"
 	"github.com/cirque-lb/lb/l7/internal/tlsconn"
 )
 
@@ -23,7 +22,7 @@ import (
 type tcpProxy struct {
 	thread      *Thread
 	client      *Client
-	upstream    tcpdial.TCPDial
+	upstream    TCPDial
 	clientEnd   tcpEnd
 	backendEnd  tcpEnd
 	timer       loop.Timer
@@ -265,7 +264,7 @@ func (p *tcpProxy) record(e *l7.Error) {
 		return
 	}
 	l := p.thread.Loop
-	o := accesslog.Record{Start: l.At(p.startedAt), Client: p.client.peer(), Listener: p.client.Listener, Pool: p.upstream.Pool.Name(),
+	o := telemetry.Record{Start: l.At(p.startedAt), Client: p.client.peer(), Listener: p.client.Listener, Pool: p.upstream.Pool.Name(),
 		Attempts: p.upstream.Attempts(), BytesIn: p.clientEnd.received, BytesOut: p.backendEnd.received, Total: l.Now() - p.startedAt}
 	if p.upstream.Backend != nil {
 		o.Backend = p.upstream.Backend.Address()

@@ -11,11 +11,11 @@ import (
 
 	"github.com/cirque-lb/lb"
 	"github.com/cirque-lb/lb/internal/stats"
+	"github.com/cirque-lb/lb/l7/fairshare"
 	"github.com/cirque-lb/lb/l7/internal/certs"
 	"github.com/cirque-lb/lb/l7/internal/engine"
 	"github.com/cirque-lb/lb/l7/internal/loop"
 	"github.com/cirque-lb/lb/l7/internal/tlsconn"
-	"github.com/cirque-lb/lb/l7/share"
 )
 
 // HandshakeConn is a client connection during its TLS handshake.
@@ -40,7 +40,7 @@ func (t *Thread) serveTLS(fd int, client *Client, l *engine.Listener, received [
 		return
 	}
 	takeOver := t.Engine.View.Load().Config.Workers.RecordLayer
-	s.Transport = l.Secure.Accept(t.Loop, t.Engine.Handshakes, &s.Raw, takeOver, share.Of(client.peer()), s.handshakeDone)
+	s.Transport = l.Secure.Accept(t.Loop, t.Engine.Handshakes, &s.Raw, takeOver, fairshare.Of(client.peer()), s.handshakeDone)
 	t.Clients.add(s)
 	t.Loop.Set(&s.timer, t.Server.Timeouts.Handshake, s)
 	if len(received) > 0 {

@@ -7,10 +7,10 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/cirque-lb/lb"
-	"github.com/cirque-lb/lb/l7/internal/accesslog"
 	"github.com/cirque-lb/lb/l7/internal/certs"
 	"github.com/cirque-lb/lb/l7/internal/engine"
 	"github.com/cirque-lb/lb/l7/internal/loop"
+	"github.com/cirque-lb/lb/l7/internal/telemetry"
 )
 
 // helloConn is a connection to a listener with passthrough, until its server name (SNI) is
@@ -98,7 +98,7 @@ var unrecognizedName = []byte{21, 3, 1, 0, 2, 2, 112}
 
 // logNoPool logs a connection that was closed because no pool has its server name.
 func (t *Thread) logNoPool(c *Client) {
-	o := accesslog.Record{Start: t.Loop.Time(), Client: c.peer(), Listener: c.Listener, Reason: lb.NoRoute}
+	o := telemetry.Record{Start: t.Loop.Time(), Client: c.peer(), Listener: c.Listener, Reason: lb.NoRoute}
 	t.WriteRecord(&o)
 }
 

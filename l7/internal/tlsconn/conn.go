@@ -9,9 +9,9 @@ import (
 	"net"
 	"time"
 
+	"github.com/cirque-lb/lb/l7/fairshare"
 	"github.com/cirque-lb/lb/l7/internal/loop"
-	"github.com/cirque-lb/lb/l7/internal/record"
-	"github.com/cirque-lb/lb/l7/share"
+	"github.com/cirque-lb/lb/l7/internal/tlsrecord"
 )
 
 // Conn is a transport that runs TLS on top of a loop.Conn.
@@ -33,7 +33,7 @@ type Conn struct {
 	state     tlsState
 
 	// Of the record layer.
-	layer         *record.Layer // nil: crypto/tls has the connection
+	layer         *tlsrecord.Layer // nil: crypto/tls has the connection
 	session       session
 	input         []byte     // records from inputAt on are not delivered yet; nil or a buffer of the loop
 	ticket        []byte     // see withholdTicket
@@ -67,7 +67,7 @@ const (
 )
 
 // recordSize is the maximum plaintext of a TLS record. Smaller writes are collected.
-const recordSize = record.MaxPlaintext
+const recordSize = tlsrecord.MaxPlaintext
 
 var _ loop.Transport = (*Conn)(nil)
 
@@ -77,12 +77,12 @@ var _ loop.Transport = (*Conn)(nil)
 //
 // takeOver permits the record layer. Session tickets then use the keys in config, even if its
 // GetConfigForClient returns other keys.
-func Accept(l *loop.Loop, gate *share.Gate, raw *loop.Conn, config *tls.Config, takeOver bool, owner share.Client, value any,
+func Accept(l *loop.Loop, gate *fairshare.Gate, raw *loop.Conn, config *tls.Config, takeOver bool, owner fairshare.Client, value any,
 	done func(error)) *Conn {
 	c := newConn(l, gate, raw, done)
 	c.Wire.Owner, c.Wire.Value, c.Wire.isServer = owner, value, true
 	if takeOver {
-		c.Wire.capture, c.Wire.config, config = new(record.Capture), config, capturing
+		c.Wire.capture, c.Wire.config, config = new(tlsrecord.Capture), config, capturing
 	}
 	c.conn = tls.Server(c.Wire, config)
 	go c.handshake()
@@ -103,10 +103,10 @@ var capturing = &tls.Config{GetConfigForClient: func(hello *tls.ClientHelloInfo)
 }}
 
 // Dial is Accept for a client.
-func Dial(l *loop.Loop, gate *share.Gate, raw *loop.Conn, config *tls.Config, takeOver bool, done func(error)) *Conn {
+func Dial(l *loop.Loop, gate *fairshare.Gate, raw *loop.Conn, config *tls.Config, takeOver bool, done func(error)) *Conn {
 	c := newConn(l, gate, raw, done)
 	if takeOver {
-		c.Wire.capture = new(record.Capture)
+		c.Wire.capture = new(tlsrecord.Capture)
 		config = c.Wire.capture.Client(config)
 	}
 	c.conn = tls.Client(c.Wire, config)
@@ -117,7 +117,7 @@ func Dial(l *loop.Loop, gate *share.Gate, raw *loop.Conn, config *tls.Config, ta
 	return c
 }
 
-func newConn(l *loop.Loop, gate *share.Gate, raw *loop.Conn, done func(error)) *Conn {
+func newConn(l *loop.Loop, gate *fairshare.Gate, raw *loop.Conn, done func(error)) *Conn {
 	c := &Conn{raw: raw, loop: l, Wire: new(Wire), onHandshake: done}
 	c.Wire.init(c)
 	c.Wire.limiter = gate

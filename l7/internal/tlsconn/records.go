@@ -6,7 +6,7 @@ import (
 	"time"
 
 	"github.com/cirque-lb/lb/l7/internal/loop"
-	"github.com/cirque-lb/lb/l7/internal/record"
+	"github.com/cirque-lb/lb/l7/internal/tlsrecord"
 )
 
 // takeOver replaces crypto/tls by the record layer after the handshake, or notes why it cannot.
@@ -16,9 +16,9 @@ func (c *Conn) takeOver(s tls.ConnectionState) {
 	w.capture = nil
 	switch {
 	case capture == nil:
-		w.fallback = record.Off
+		w.fallback = tlsrecord.Off
 	case c.records != nil:
-		w.fallback = record.Renegotiation
+		w.fallback = tlsrecord.Renegotiation
 		capture.Discard()
 	default:
 		c.layer, w.fallback = capture.Take(s.Version, s.CipherSuite)
@@ -77,12 +77,12 @@ func (c *Conn) openRecords(p []byte) {
 
 // completeInput moves bytes from p to the stored input until that ends with a whole record, and returns the others.
 func (c *Conn) completeInput(p []byte) []byte {
-	if record.Missing(c.input[c.inputAt:]) == 0 { // records wait since a pause
+	if tlsrecord.Missing(c.input[c.inputAt:]) == 0 { // records wait since a pause
 		c.storeInput(p)
 		return nil
 	}
 	for {
-		n := min(len(p), record.Missing(c.input[c.inputAt:]))
+		n := min(len(p), tlsrecord.Missing(c.input[c.inputAt:]))
 		if n == 0 {
 			return p
 		}

@@ -10,7 +10,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/cirque-lb/lb/l7/internal/loop"
-	"github.com/cirque-lb/lb/l7/internal/record"
+	"github.com/cirque-lb/lb/l7/internal/tlsrecord"
 )
 
 func TestRecordsBeginSmallAndThenAreFull(t *testing.T) {
@@ -21,7 +21,7 @@ func TestRecordsBeginSmallAndThenAreFull(t *testing.T) {
 		e.run(func() { e.c.Write(make([]byte, 200_000)); e.c.CloseWrite() })
 		var sizes []int
 		for wire := must(io.ReadAll(e.file)); len(wire) > 0; wire = wire[sizes[len(sizes)-1]:] {
-			sizes = append(sizes, record.HeaderSize+record.Missing(wire[:record.HeaderSize]))
+			sizes = append(sizes, tlsrecord.HeaderSize+tlsrecord.Missing(wire[:tlsrecord.HeaderSize]))
 		}
 		whole := sizes[:len(sizes)-2] // without the rest and close_notify
 		if whole[0] > 2*1208 || !slices.IsSorted(whole) || len(whole) > 20 || whole[len(whole)-1] < recordSize {

@@ -10,14 +10,14 @@ import (
 	"slices"
 
 	"github.com/cirque-lb/lb/l7/internal/loop"
-	"github.com/cirque-lb/lb/l7/internal/record"
+	"github.com/cirque-lb/lb/l7/internal/tlsrecord"
 )
 
 // State is a connection on its way to another process. It is secret, and fmt and slog print none of it.
 //
 // At most one process may ever attach a State: two would encrypt different records with the same nonce.
 type State struct {
-	Records record.State `json:"records"` // version, suite, keys, sequence numbers and a pending KeyUpdate
+	Records tlsrecord.State `json:"records"` // version, suite, keys, sequence numbers and a pending KeyUpdate
 
 	Input         []byte `json:"input,omitempty"`  // records that the user has not received, the last one possibly incomplete
 	Ticket        []byte `json:"ticket,omitempty"` // a sealed record that precedes the next output
@@ -91,7 +91,7 @@ func encodeChain(chain []*x509.Certificate) [][]byte {
 //
 // The carried input and a close_notify that was received before are delivered by Loop.Later. The socket repeats a FIN.
 func Attach(l *loop.Loop, raw *loop.Conn, s *State) *Conn {
-	layer, err := record.Attach(&s.Records)
+	layer, err := tlsrecord.Attach(&s.Records)
 	if err == nil {
 		err = s.parseCertificates()
 	}
@@ -122,7 +122,7 @@ func (s *State) Check() error {
 		return errors.New("TLS state: the protocol or the server name is too long")
 	case s.CloseReceived && len(s.Input) > 0:
 		return errors.New("TLS state: input follows close_notify")
-	case len(s.Ticket) > 0 && (!mayWithhold || record.Missing(s.Ticket) > 0 || s.Ticket[0] != encryptedRecord):
+	case len(s.Ticket) > 0 && (!mayWithhold || tlsrecord.Missing(s.Ticket) > 0 || s.Ticket[0] != encryptedRecord):
 		return errors.New("TLS state: invalid session ticket")
 	}
 	if err := s.parseCertificates(); err != nil {

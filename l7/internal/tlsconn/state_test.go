@@ -21,9 +21,9 @@ import (
 
 	"github.com/cirque-lb/lb/internal/poison"
 	"github.com/cirque-lb/lb/internal/testing/certtest"
+	"github.com/cirque-lb/lb/l7/fairshare"
 	"github.com/cirque-lb/lb/l7/internal/loop"
-	"github.com/cirque-lb/lb/l7/internal/record"
-	"github.com/cirque-lb/lb/l7/share"
+	"github.com/cirque-lb/lb/l7/internal/tlsrecord"
 )
 
 const patience = 2 * time.Minute
@@ -115,7 +115,7 @@ func connect(l *loop.Loop, dials, takeOver bool, client, server *tls.Config) *en
 		if raw, report := e.socket(), func(err error) { done <- err }; dials {
 			e.c, e.peer = Dial(l, NewHandshakeGate(), raw, client, takeOver, report), tls.Server(e.file, server)
 		} else {
-			e.c, e.peer = Accept(l, NewHandshakeGate(), raw, server, takeOver, share.Client{}, nil, report), tls.Client(e.file, client)
+			e.c, e.peer = Accept(l, NewHandshakeGate(), raw, server, takeOver, fairshare.Client{}, nil, report), tls.Client(e.file, client)
 		}
 		e.c.SetUser(e)
 	})
@@ -265,7 +265,7 @@ func TestForgedRecordGetsAnAlertBehindTheTicket(t *testing.T) {
 
 func TestStatePrintsNoSecret(t *testing.T) {
 	secret := bytes.Repeat([]byte{0x77}, 33)
-	s := &State{Records: record.State{In: record.Keys{Secret: secret}}}
+	s := &State{Records: tlsrecord.State{In: tlsrecord.Keys{Secret: secret}}}
 	var out bytes.Buffer
 	for _, v := range []any{s, *s, s.Records, &s.Records.In} {
 		fmt.Fprintf(&out, "%v %+v %#v %s %x %d", v, v, v, v, v, v)
@@ -329,7 +329,7 @@ func TestARequestedKeyUpdateIsSentWithoutData(t *testing.T) {
 		e.c = Attach(e.loop, raw, s)
 		e.c.SetUser(e)
 	})
-	const size = record.HeaderSize + 5 + 1 + 16 // the message, its type and the tag
+	const size = tlsrecord.HeaderSize + 5 + 1 + 16 // the message, its type and the tag
 	if _, err := io.ReadFull(e.file, make([]byte, size)); err != nil {
 		t.Error(err)
 	}

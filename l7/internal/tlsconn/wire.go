@@ -9,8 +9,8 @@ import (
 	"sync"
 	"time"
 
-	"github.com/cirque-lb/lb/l7/internal/record"
-	"github.com/cirque-lb/lb/l7/share"
+	"github.com/cirque-lb/lb/l7/fairshare"
+	"github.com/cirque-lb/lb/l7/internal/tlsrecord"
 )
 
 // Wire is the net.Conn below a tls.Conn. It works on buffers in memory. During the
@@ -19,15 +19,15 @@ import (
 // recover from an error of a write.
 type Wire struct {
 	conn     *Conn
-	limiter  *share.Gate // used by the handshake's goroutine only, like hasSlot
+	limiter  *fairshare.Gate // used by the handshake's goroutine only, like hasSlot
 	hasSlot  bool
 	isServer bool
-	Value    any          // of Accept
-	Owner    share.Client // zero for a backend
+	Value    any              // of Accept
+	Owner    fairshare.Client // zero for a backend
 
-	capture  *record.Capture // nil after the handshake, and if the record layer is off
-	config   *tls.Config     // of Accept, see capturing
-	fallback record.Fallback
+	capture  *tlsrecord.Capture // nil after the handshake, and if the record layer is off
+	config   *tls.Config        // of Accept, see capturing
+	fallback tlsrecord.Fallback
 	muted    bool // the record layer has taken over: a write would repeat one of its nonces, and is dropped
 
 	open     bool   // the handshake is over: only the loop uses wire
@@ -254,7 +254,9 @@ func (memoryAddr) String() string  { return "memory" }
 
 // NewHandshakeGate returns the gate that bounds how many handshakes compute at the same time, and
 // how many wait for that. Handshakes that wait for their peer do not count.
-func NewHandshakeGate() *share.Gate { return share.NewGate(2*runtime.NumCPU(), MaxWaitingHandshakes) }
+func NewHandshakeGate() *fairshare.Gate {
+	return fairshare.NewGate(2*runtime.NumCPU(), MaxWaitingHandshakes)
+}
 
 // MaxWaitingHandshakes is how many handshakes may wait for a slot. Then one of the client with the
 // most is rejected.

@@ -26,7 +26,7 @@ import (
 	"github.com/cirque-lb/lb/config"
 	"github.com/cirque-lb/lb/internal/pace"
 	"github.com/cirque-lb/lb/internal/stats"
-	"github.com/cirque-lb/lb/l7/share"
+	"github.com/cirque-lb/lb/l7/fairshare"
 )
 
 // Options are the parts of a Manager.
@@ -70,11 +70,11 @@ type Manager struct {
 	ca       ca
 
 	// Run only uses these fields.
-	considered considered           // by the last look at all certificates
-	lookedAt   time.Time            // time of that look
-	soon       map[string]time.Time // when certificates are due before the next one, by ID
-	requests   share.Queue[string]  // domains whose admission did not begin yet
-	dueSince   map[string]time.Time // of work that another node owns, by record
+	considered considered              // by the last look at all certificates
+	lookedAt   time.Time               // time of that look
+	soon       map[string]time.Time    // when certificates are due before the next one, by ID
+	requests   fairshare.Queue[string] // domains whose admission did not begin yet
+	dueSince   map[string]time.Time    // of work that another node owns, by record
 
 	mu        sync.Mutex // guards the fields below
 	config    *config.Config

@@ -12,7 +12,7 @@ import (
 
 	"github.com/cirque-lb/lb"
 	"github.com/cirque-lb/lb/config"
-	"github.com/cirque-lb/lb/l7/share"
+	"github.com/cirque-lb/lb/l7/fairshare"
 )
 
 // Bounds of certificates on demand.
@@ -96,10 +96,10 @@ func (m *Manager) admitRequests(ctx context.Context, c *config.Config) {
 		return
 	}
 	for _, r := range m.o.Requests() {
-		m.requests.Add(r.Domain, share.Client{Network: r.Network}, maxAdmissions)
+		m.requests.Add(r.Domain, fairshare.Client{Network: r.Network}, maxAdmissions)
 	}
 	if c.ACME.OnDemand == nil {
-		m.requests = share.Queue[string]{}
+		m.requests = fairshare.Queue[string]{}
 	}
 	m.mu.Lock()
 	defer m.mu.Unlock()

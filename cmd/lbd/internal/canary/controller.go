@@ -10,7 +10,7 @@ import (
 	"time"
 
 	"github.com/cirque-lb/lb"
-	"github.com/cirque-lb/lb/cmd/lbd/internal/store"
+	"github.com/cirque-lb/lb/cmd/lbd/internal/datadir"
 	"github.com/cirque-lb/lb/config"
 	"github.com/cirque-lb/lb/internal/api"
 	"github.com/cirque-lb/lb/internal/pace"
@@ -31,7 +31,7 @@ const (
 type Options struct {
 	Node    string // name of this node
 	Cluster Gossip // nil: a standalone node
-	Store   store.Store
+	Store   datadir.Store
 	Log     *slog.Logger
 	Now     func() time.Time
 
@@ -252,7 +252,7 @@ func (s *State) Problems() []api.Problem {
 		}
 	}
 	if s.Unsaved != nil {
-		all = append(all, api.Problem{Subject: "data_dir", Text: "the state of the canaries cannot be saved: " + s.Unsaved.Error(), Do: store.WriteHint})
+		all = append(all, api.Problem{Subject: "data_dir", Text: "the state of the canaries cannot be saved: " + s.Unsaved.Error(), Do: datadir.WriteHint})
 	}
 	return all
 }

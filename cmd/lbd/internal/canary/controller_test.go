@@ -6,7 +6,7 @@ import (
 	"time"
 
 	"github.com/cirque-lb/lb"
-	"github.com/cirque-lb/lb/cmd/lbd/internal/store"
+	"github.com/cirque-lb/lb/cmd/lbd/internal/datadir"
 	"github.com/cirque-lb/lb/config"
 	"github.com/cirque-lb/lb/internal/api"
 	"github.com/cirque-lb/lb/internal/stats"
@@ -45,7 +45,7 @@ pools: { app: { backends: [] }, next: { backends: [] } }`), config.Options{})
 			peer := &onePeer{map[string]Decision{with.Canaries()[0].ID: decided}}
 			view := View{Shared: c.shared}
 			o := Options{
-				Node: "self", Cluster: peer, Store: store.Store{Dir: t.TempDir()}, Now: time.Now, View: func() View { return view },
+				Node: "self", Cluster: peer, Store: datadir.Store{Dir: t.TempDir()}, Now: time.Now, View: func() View { return view },
 				Outcomes: func() map[string]stats.CanaryOutcomes { return nil }, Event: func(lb.Event) {}, Changed: func() {},
 			}
 			var controller *Controller

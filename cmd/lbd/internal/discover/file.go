@@ -5,7 +5,7 @@ import (
 	"context"
 	"time"
 
-	"github.com/cirque-lb/lb/cmd/lbd/internal/store"
+	"github.com/cirque-lb/lb/cmd/lbd/internal/datadir"
 )
 
 // Limits of files.
@@ -29,7 +29,7 @@ type file struct {
 
 // Find reads the file.
 func (f *file) Find(context.Context) (Answer, error) {
-	text, err := store.ReadBounded(f.path, maxFile)
+	text, err := datadir.ReadBounded(f.path, maxFile)
 	switch {
 	case err != nil:
 		return Answer{}, err

@@ -14,7 +14,7 @@ import (
 	"strconv"
 	"strings"
 
-	"github.com/cirque-lb/lb/cmd/lbd/internal/store"
+	"github.com/cirque-lb/lb/cmd/lbd/internal/datadir"
 	"github.com/cirque-lb/lb/config"
 )
 
@@ -37,7 +37,7 @@ func newKubernetes(d config.Discovery) *kubernetes {
 	if host := os.Getenv("KUBERNETES_SERVICE_HOST"); host != "" && len(d.URL) == 0 { // lbd runs in a pod
 		presets = []string{"https://" + net.JoinHostPort(host, cmp.Or(os.Getenv("KUBERNETES_SERVICE_PORT"), "443"))}
 		d.TokenFile, d.CA = cmp.Or(d.TokenFile, podFiles+"token"), cmp.Or(d.CA, podFiles+"ca.crt")
-		if own, err := store.ReadBounded(podFiles+"namespace", maxFile); err == nil && d.Kubernetes.Namespace == "" {
+		if own, err := datadir.ReadBounded(podFiles+"namespace", maxFile); err == nil && d.Kubernetes.Namespace == "" {
 			namespace = strings.TrimSpace(string(own))
 		}
 	}

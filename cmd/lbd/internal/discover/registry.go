@@ -19,7 +19,7 @@ import (
 	"strings"
 	"time"
 
-	"github.com/cirque-lb/lb/cmd/lbd/internal/store"
+	"github.com/cirque-lb/lb/cmd/lbd/internal/datadir"
 	"github.com/cirque-lb/lb/config"
 )
 
@@ -65,7 +65,7 @@ func (a *registry) load() error {
 		var text []byte
 		var err error
 		if name != "" {
-			text, err = store.ReadBounded(name, maxFile)
+			text, err = datadir.ReadBounded(name, maxFile)
 		}
 		switch {
 		case err != nil:

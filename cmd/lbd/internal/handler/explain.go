@@ -17,7 +17,6 @@ import (
 	"github.com/cirque-lb/lb/cmd/internal/words"
 	"github.com/cirque-lb/lb/cmd/lbd/internal/node"
 	"github.com/cirque-lb/lb/config"
-	"github.com/cirque-lb/lb/config/matchtext"
 	"github.com/cirque-lb/lb/internal/api"
 	"github.com/cirque-lb/lb/internal/stats"
 	"github.com/cirque-lb/lb/internal/steering"
@@ -303,7 +302,7 @@ func (e *explanation) request(u *url.URL, q admin.ExplainRequest, l *config.List
 // routes reports for every route whether it matches, and the reason.
 func (e *explanation) routes(found *proxy.Explanation, r *l7.Request) {
 	for i, route := range e.s.Config.Routes {
-		v := admin.RouteVerdict{Index: i + 1, Line: route.Line, File: route.File, Match: matchtext.MatchText(route.Match)}
+		v := admin.RouteVerdict{Index: i + 1, Line: route.Line, File: route.File, Match: config.MatchText(route.Match)}
 		switch {
 		case route == found.Route:
 			v.Matches, v.Why = true, "first match"

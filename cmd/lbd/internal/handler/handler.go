@@ -13,7 +13,6 @@ import (
 	"github.com/cirque-lb/lb/cmd/internal/admin"
 	"github.com/cirque-lb/lb/cmd/lbd/internal/acme"
 	"github.com/cirque-lb/lb/cmd/lbd/internal/node"
-	"github.com/cirque-lb/lb/cmd/lbd/internal/timeline"
 	"github.com/cirque-lb/lb/config"
 	"github.com/cirque-lb/lb/internal/api"
 	"github.com/cirque-lb/lb/internal/stats"
@@ -26,7 +25,7 @@ type Parts struct {
 	Node         *node.Node
 	Workers      Workers
 	Certificates *acme.Manager
-	Timeline     *timeline.Timeline
+	Timeline     *Timeline
 	Keys         *Keyring               // nil: standalone node
 	Packets      Capturer               // nil: no fast path
 	Lookups      *l4.NeighbourCheck     // nil: netlink is not available

@@ -14,8 +14,8 @@ import (
 
 	"github.com/cirque-lb/lb"
 	"github.com/cirque-lb/lb/cmd/internal/admin"
+	"github.com/cirque-lb/lb/cmd/lbd/internal/datadir"
 	"github.com/cirque-lb/lb/cmd/lbd/internal/node"
-	"github.com/cirque-lb/lb/cmd/lbd/internal/store"
 	"github.com/cirque-lb/lb/config"
 	"github.com/cirque-lb/lb/internal/api"
 	"github.com/cirque-lb/lb/internal/quicid"
@@ -63,9 +63,9 @@ func snapshot(t *testing.T) *node.Snapshot {
 	web := netip.MustParseAddrPort("192.0.2.10:80")
 	return &node.Snapshot{
 		Name: "edge-1", Version: "1", Serving: true, Ready: true, Weight: 2, Generation: node.Generation{Counter: 42, Node: "edge-1"},
-		Owner: store.OwnedFile, File: "/f.yaml", Config: c, Fastpath: node.Fastpath{Mode: "native"},
+		Owner: datadir.OwnedFile, File: "/f.yaml", Config: c, Fastpath: node.Fastpath{Mode: "native"},
 		State:     state.State{Health: map[lb.BackendID]lb.Health{first: lb.Down, second: lb.Up}},
-		Overrides: store.Overrides{Backends: map[lb.BackendID]state.Admin{}},
+		Overrides: datadir.Overrides{Backends: map[lb.BackendID]state.Admin{}},
 		VIPs:      []steering.VIP{{Addr: web.Addr(), Port: 80, Protocol: lb.TCP}},
 		Sockets:   []steering.SteeredBind{{Bind: web, Live: []bool{true, false}}},
 	}

@@ -6,7 +6,6 @@ import (
 
 	"github.com/cirque-lb/lb/cmd/internal/admin"
 	"github.com/cirque-lb/lb/config"
-	"github.com/cirque-lb/lb/config/matchtext"
 )
 
 // public implements the admin API for read-only addresses. It hides the values of headers
@@ -30,7 +29,7 @@ func (p public) Explain(_ context.Context, q admin.ExplainRequest) (admin.Explan
 // of headers, query parameters and cookies.
 func hideValues(c *config.Config, n int, replace func(route int, match string)) {
 	for i, r := range c.Routes[:n] {
-		replace(i, matchtext.PublicMatchText(r.Match))
+		replace(i, config.PublicMatchText(r.Match))
 	}
 }
 

@@ -9,7 +9,6 @@ import (
 	"github.com/cirque-lb/lb/cmd/internal/admin"
 	"github.com/cirque-lb/lb/cmd/lbd/internal/node"
 	"github.com/cirque-lb/lb/config"
-	"github.com/cirque-lb/lb/config/matchtext"
 	"github.com/cirque-lb/lb/internal/api"
 	"github.com/cirque-lb/lb/internal/stats"
 	"github.com/cirque-lb/lb/internal/steering"
@@ -118,7 +117,7 @@ func sumBy(samples []stats.Sample, name, label string) map[string]float64 {
 func routesOf(c *config.Config, canaries map[string]float64) []admin.Route {
 	all := make([]admin.Route, 0, len(c.Routes))
 	for i, r := range c.Routes {
-		all = append(all, admin.Route{Index: i + 1, Line: r.Line, File: r.File, Match: matchtext.MatchText(r.Match),
+		all = append(all, admin.Route{Index: i + 1, Line: r.Line, File: r.File, Match: config.MatchText(r.Match),
 			Filters: filterNames(r.Filters), Target: targetText(r, canaries)})
 	}
 	return all

@@ -4,8 +4,6 @@ import (
 	"math"
 
 	"golang.org/x/sys/unix"
-
-	"github.com/cirque-lb/lb/cmd/lbd/internal/locality"
 )
 
 // queueProgram returns a classic BPF program that selects the slot by the receive queue of the SYN, or nil if there is
@@ -13,7 +11,7 @@ import (
 //
 // Of q queues, the one at position p selects slot (p*slots + random%slots) / q. So each queue has a range of slots, and
 // all slots get the same share, whatever the two numbers are. The kernel's hash decides for other interfaces and queues.
-func queueProgram(interfaces []locality.Interface, slots int) (program []unix.SockFilter) {
+func queueProgram(interfaces []Interface, slots int) (program []unix.SockFilter) {
 	useHash := unix.SockFilter{Code: ret, K: math.MaxUint32}
 	for _, in := range interfaces {
 		block := []unix.SockFilter{{Code: load, K: random}, {Code: modulo, K: uint32(slots)}, {Code: copyToX}, {Code: load, K: queue}}

@@ -14,7 +14,6 @@ import (
 	"github.com/vishvananda/netlink"
 	"golang.org/x/sys/unix"
 
-	"github.com/cirque-lb/lb/cmd/lbd/internal/locality"
 	"github.com/cirque-lb/lb/internal/testing/poll"
 	"github.com/cirque-lb/lb/l4/l4test"
 )
@@ -126,11 +125,11 @@ func TestTheReceiveQueueSelectsTheSlot(t *testing.T) {
 	} {
 		t.Run(c.name, func(t *testing.T) {
 			w := newWire(t, len(c.live))
-			in := locality.Interface{Index: w.ifindex + c.ifindex}
+			in := Interface{Index: w.ifindex + c.ifindex}
 			for _, n := range c.order {
-				in.Queues = append(in.Queues, locality.Queue{Number: n})
+				in.Queues = append(in.Queues, Queue{Number: n})
 			}
-			if err := w.group.Steer(c.live, []locality.Interface{{Index: 99, Queues: in.Queues}, in}); err != nil {
+			if err := w.group.Steer(c.live, []Interface{{Index: 99, Queues: in.Queues}, in}); err != nil {
 				t.Fatal(err)
 			}
 			var got [4]string

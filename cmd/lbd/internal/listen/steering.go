@@ -6,14 +6,12 @@ import (
 	"unsafe"
 
 	"golang.org/x/sys/unix"
-
-	"github.com/cirque-lb/lb/cmd/lbd/internal/locality"
 )
 
 // Steer limits the new connections of a group to its live slots. If all are live, the receive queues of the interfaces
 // decide, and otherwise the kernel's hash. So does the hash if none is live, because clients would hang with an empty
 // group. It needs no privileges. While the sk_lookup program of the datapath selects the slots, this program is not used.
-func (g *Group) Steer(live []bool, interfaces []locality.Interface) error {
+func (g *Group) Steer(live []bool, interfaces []Interface) error {
 	var byQueue []unix.SockFilter
 	if !slices.Contains(live, false) {
 		byQueue = queueProgram(interfaces, len(live))

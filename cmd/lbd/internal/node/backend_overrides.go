@@ -8,8 +8,8 @@ import (
 
 	"github.com/cirque-lb/lb"
 	"github.com/cirque-lb/lb/cmd/internal/words"
+	"github.com/cirque-lb/lb/cmd/lbd/internal/datadir"
 	"github.com/cirque-lb/lb/cmd/lbd/internal/override"
-	"github.com/cirque-lb/lb/cmd/lbd/internal/store"
 	"github.com/cirque-lb/lb/internal/api"
 )
 
@@ -52,7 +52,7 @@ func (n *Node) unsavedOverride(err error) error {
 		return fail(Busy, "cancel some of them", "%v", err)
 	}
 	n.unwritten(err)
-	return because(err, Unwritable, store.WriteHint, "the override cannot be saved, so it was not applied")
+	return because(err, Unwritable, datadir.WriteHint, "the override cannot be saved, so it was not applied")
 }
 
 func overrideEvent(o api.BackendOverride, by string) lb.Event {
@@ -115,7 +115,7 @@ func (n *Node) BackendDrain(ctx context.Context, id lb.BackendID) ([]api.DrainPr
 // followBackendOverrides passes the configuration to the overrides, and takes their state. Called by run.
 func (n *Node) followBackendOverrides() {
 	if n.running.trial == nil { // a removal that lbd reverts does not end an override
-		n.backends.Configure(n.running.config, n.running.owner == store.OwnedDocument)
+		n.backends.Configure(n.running.config, n.running.owner == datadir.OwnedDocument)
 	}
 	n.overrides.Backends = n.overridesInForce()
 	n.updateBackendDrains()

@@ -7,7 +7,7 @@ import (
 
 	"github.com/cirque-lb/lb"
 	"github.com/cirque-lb/lb/cmd/lbd/internal/canary"
-	"github.com/cirque-lb/lb/cmd/lbd/internal/store"
+	"github.com/cirque-lb/lb/cmd/lbd/internal/datadir"
 	"github.com/cirque-lb/lb/config"
 	"github.com/cirque-lb/lb/internal/api"
 	"github.com/cirque-lb/lb/internal/state"
@@ -32,7 +32,7 @@ func (n *Node) CheckBackup() error {
 // BackupObjects returns the text of the running objects, whether the file or a document owns them.
 func (n *Node) BackupObjects() string {
 	now := n.snapshot.Load().running
-	if now.owner == store.OwnedDocument {
+	if now.owner == datadir.OwnedDocument {
 		return string(now.objects)
 	}
 	return string(config.Objects(now.settings))
@@ -43,7 +43,7 @@ func (n *Node) RestoreObjects(ctx context.Context, text string, a api.ChangeOpti
 	return n.change(ctx, edit{action: "restore", command: "restore " + text, ChangeOptions: a, adopts: true,
 		next: func(now running) (source, error) {
 			next := now.source
-			next.owner, next.objects, next.edited = store.OwnedDocument, []byte(text), "the backup"
+			next.owner, next.objects, next.edited = datadir.OwnedDocument, []byte(text), "the backup"
 			return next, nil
 		}})
 }
@@ -62,8 +62,8 @@ func (n *Node) RestoreOverrides(ctx context.Context, from BackupOverrides, a api
 			return fail(Invalid, "", "the backup has the weight %d for %s, at most %d is possible", *o.Weight, id, api.MaxWeight)
 		}
 	}
-	err := n.saveOverrides(ctx, a, func(now *Snapshot) (store.Overrides, error) {
-		return store.Overrides{Listeners: from.Listeners, DrainSince: now.Overrides.DrainSince}, nil
+	err := n.saveOverrides(ctx, a, func(now *Snapshot) (datadir.Overrides, error) {
+		return datadir.Overrides{Listeners: from.Listeners, DrainSince: now.Overrides.DrainSince}, nil
 	}, lb.Event{Kind: "node.restore", Subject: n.booted.Node.Name, Detail: "overrides of a backup, by " + a.By})
 	if err != nil || a.DryRun {
 		return err

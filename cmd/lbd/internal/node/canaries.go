@@ -6,7 +6,7 @@ import (
 
 	"github.com/cirque-lb/lb/cmd/internal/words"
 	"github.com/cirque-lb/lb/cmd/lbd/internal/canary"
-	"github.com/cirque-lb/lb/cmd/lbd/internal/store"
+	"github.com/cirque-lb/lb/cmd/lbd/internal/datadir"
 	"github.com/cirque-lb/lb/internal/api"
 	"github.com/cirque-lb/lb/internal/stats"
 )
@@ -41,7 +41,7 @@ func (n *Node) CommandCanary(ctx context.Context, o api.CanaryCommand, a api.Cha
 		return err
 	}
 	if err := n.canaries.State().Unsaved; err != nil {
-		return because(err, Unwritable, store.WriteHint, "the command is in force, but it cannot be saved")
+		return because(err, Unwritable, datadir.WriteHint, "the command is in force, but it cannot be saved")
 	}
 	var lacking []string
 	n.await(ctx, func() ([]api.NodeResult, bool) {

@@ -14,7 +14,7 @@ import (
 
 	"github.com/cirque-lb/lb"
 	"github.com/cirque-lb/lb/cmd/internal/words"
-	"github.com/cirque-lb/lb/cmd/lbd/internal/store"
+	"github.com/cirque-lb/lb/cmd/lbd/internal/datadir"
 	"github.com/cirque-lb/lb/config"
 	"github.com/cirque-lb/lb/internal/api"
 	"github.com/cirque-lb/lb/internal/state"
@@ -97,9 +97,9 @@ func (n *Node) next(g Generation) Generation {
 	return Generation{Counter: g.Counter + 1, Node: n.booted.Node.Name}
 }
 
-func sourceOf(r store.Record) source {
+func sourceOf(r datadir.Record) source {
 	s := source{owner: r.Owner, file: r.File, settings: []byte(r.Settings), released: r.Released}
-	if r.Owner == store.OwnedDocument {
+	if r.Owner == datadir.OwnedDocument {
 		s.objects, s.revision = []byte(r.Objects), r.Revision
 		if s.revision.IsZero() { // the record of an older lbd
 			s.revision.Inherited = cmp.Or(r.Edition.Generation, r.Generation)
@@ -108,8 +108,8 @@ func sourceOf(r store.Record) source {
 	return s
 }
 
-func (n *Node) record(r running, e edit) store.Record {
-	return store.Record{
+func (n *Node) record(r running, e edit) datadir.Record {
+	return datadir.Record{
 		Generation: r.generation, Time: n.o.Now().UTC(), By: e.By, Action: e.action,
 		Owner: r.owner, File: r.file, Settings: string(r.settings), Objects: string(r.objects), Files: r.files,
 		Revision: r.revision, Released: r.released,
@@ -325,7 +325,7 @@ func (n *Node) switchTo(ctx context.Context, then running, e edit) ([]api.BuildR
 	switch {
 	case unsaved != nil:
 		n.unwritten(unsaved)
-		return built, &Error{Kind: Unwritable, Text: fmt.Sprintf("the change cannot be saved: %v. %s", unsaved, unchanged(now.name())), Hint: store.WriteHint, Err: unsaved}
+		return built, &Error{Kind: Unwritable, Text: fmt.Sprintf("the change cannot be saved: %v. %s", unsaved, unchanged(now.name())), Hint: datadir.WriteHint, Err: unsaved}
 	case err != nil:
 		return built, &Error{Kind: Unbuilt, Text: fmt.Sprintf("the configuration cannot be applied: %v. %s", strings.TrimRight(err.Error(), "."), unchanged(now.name())), Err: err, Workers: built}
 	}
@@ -370,7 +370,7 @@ func (n *Node) commit(e edit) error {
 // unused returns a line about the changes in the file that have no effect, because the
 // document owns the objects; "": all of them have an effect.
 func (e edit) unused(then running) string {
-	if then.owner == store.OwnedDocument && (e.action == reloadAction || e.action == adoptAction) {
+	if then.owner == datadir.OwnedDocument && (e.action == reloadAction || e.action == adoptAction) {
 		return fileUnused(then.file)
 	}
 	return ""

@@ -6,8 +6,8 @@ import (
 	"time"
 
 	"github.com/cirque-lb/lb"
-	"github.com/cirque-lb/lb/cmd/lbd/internal/document"
-	"github.com/cirque-lb/lb/cmd/lbd/internal/store"
+	"github.com/cirque-lb/lb/cmd/lbd/internal/datadir"
+	"github.com/cirque-lb/lb/cmd/lbd/internal/sharedconfig"
 	"github.com/cirque-lb/lb/config"
 	"github.com/cirque-lb/lb/internal/api"
 )
@@ -62,7 +62,7 @@ func (n *Node) Confirm(ctx context.Context, a api.ChangeOptions) (api.ChangeResu
 		return api.ChangeResult{Generation: now.generation, DryRun: true}, nil
 	}
 	if err := n.store.Point(now.generation, nil); err != nil {
-		return api.ChangeResult{}, because(err, Unwritable, store.WriteHint, "the confirmation cannot be saved, so generation %s is still unconfirmed", now.generation)
+		return api.ChangeResult{}, because(err, Unwritable, datadir.WriteHint, "the confirmation cannot be saved, so generation %s is still unconfirmed", now.generation)
 	}
 	n.doUnlessStopped(func() {
 		n.running.trial, n.unreverted = nil, nil
@@ -82,11 +82,11 @@ func checkConfirmation(a api.ChangeOptions, now running) error {
 // node, which ends the trial.
 func (n *Node) confirmShared(ctx context.Context, a api.ChangeOptions) (api.ChangeResult, error) {
 	now := n.snapshot.Load().running
-	q := document.Request{ID: a.Request, By: a.By, Action: "confirm", Command: "confirm", DryRun: a.DryRun}
+	q := sharedconfig.Request{ID: a.Request, By: a.By, Action: "confirm", Command: "confirm", DryRun: a.DryRun}
 	if r, err := n.store.Read(now.generation); err == nil && now.trial != nil {
 		q.Action = r.Action + " (confirmed)"
 	}
-	result, err := n.replica.Edit(ctx, q, func(try *document.Attempt) error {
+	result, err := n.replica.Edit(ctx, q, func(try *sharedconfig.Attempt) error {
 		now = n.snapshot.Load().running
 		if err := checkConfirmation(a, now); err != nil || a.DryRun {
 			return err
@@ -159,9 +159,9 @@ func (n *Node) objectsOf(now running, g Generation) (source, error) {
 }
 
 // with returns the source with the objects of a record.
-func (s source) with(r store.Record) source {
-	s.owner, s.objects = store.OwnedDocument, []byte(r.Objects)
-	if r.Owner == store.OwnedFile {
+func (s source) with(r datadir.Record) source {
+	s.owner, s.objects = datadir.OwnedDocument, []byte(r.Objects)
+	if r.Owner == datadir.OwnedFile {
 		s.objects = config.Objects([]byte(r.Settings))
 	}
 	s.edited = "generation " + r.Generation.String()

@@ -11,7 +11,7 @@ import (
 
 	"github.com/cirque-lb/lb/config"
 	"github.com/cirque-lb/lb/internal/api"
-	"github.com/cirque-lb/lb/internal/certdir"
+	"github.com/cirque-lb/lb/internal/certfile"
 )
 
 // knownFile has what the next configuration need not compute again while a file is unchanged.
@@ -34,7 +34,7 @@ func (n *Node) withFiles(r, last running) (running, error) {
 	contents, err := r.listed.ReadFiles(config.FileOptions{Known: last.contents, Filters: n.o.State.filters, Read: func(name string) ([]byte, error) {
 		s := stampOf(pathOf(r.file, name))
 		// The files of /proc have no size, and a listing also depends on subdirectories.
-		if s.size > 0 && s.changed.Sec < stable && !certdir.IsName(name) {
+		if s.size > 0 && s.changed.Sec < stable && !certfile.IsName(name) {
 			if r.stamps[name] = s; s == last.stamps[name] {
 				return last.contents[name], nil
 			}

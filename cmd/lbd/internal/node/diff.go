@@ -8,14 +8,13 @@ import (
 	"github.com/cirque-lb/lb"
 	"github.com/cirque-lb/lb/cmd/internal/words"
 	"github.com/cirque-lb/lb/config"
-	"github.com/cirque-lb/lb/config/diff"
 	"github.com/cirque-lb/lb/internal/api"
 	"github.com/cirque-lb/lb/internal/stats"
 )
 
 // differences returns the changes, and checks which of the affected objects are in use.
 func (n *Node) differences(old, then running) []api.Difference {
-	changes := append(diff.Changes(old.withNames(), then.withNames()), reorderings(old.listed, then.listed)...)
+	changes := append(config.Diff(old.withNames(), then.withNames()), reorderings(old.listed, then.listed)...)
 	if len(changes) == 0 {
 		return nil
 	}
@@ -36,7 +35,7 @@ func (n *Node) differences(old, then running) []api.Difference {
 }
 
 // reorderings returns the pools with balance: first whose backends have another order, which diff.Between ignores.
-func reorderings(old, then *config.Config) (all []diff.Change) {
+func reorderings(old, then *config.Config) (all []config.Change) {
 	common := func(p, other *config.Pool) string {
 		var addresses []string
 		for _, b := range p.Backends {
@@ -51,16 +50,16 @@ func reorderings(old, then *config.Config) (all []diff.Change) {
 			continue
 		}
 		if was := old.Pool(p.Name); was != nil && was != p && common(was, p) != common(p, was) {
-			all = append(all, diff.Change{Kind: diff.Changed, Path: "pools." + p.Name + ".backends", Old: common(was, p), New: common(p, was)})
+			all = append(all, config.Change{Kind: config.Changed, Path: "pools." + p.Name + ".backends", Old: common(was, p), New: common(p, was)})
 		}
 	}
 	return all
 }
 
-func removesBackend(c diff.Change) bool { return c.Kind == diff.Removed && c.Backend != nil }
+func removesBackend(c config.Change) bool { return c.Kind == config.Removed && c.Backend != nil }
 
 // breaks returns the effect of a change on clients.
-func breaks(c diff.Change, loads map[lb.BackendID]stats.BackendLoad) string {
+func breaks(c config.Change, loads map[lb.BackendID]stats.BackendLoad) string {
 	if !removesBackend(c) {
 		return ""
 	}

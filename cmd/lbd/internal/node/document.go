@@ -12,8 +12,8 @@ import (
 	"strings"
 
 	"github.com/cirque-lb/lb"
-	"github.com/cirque-lb/lb/cmd/lbd/internal/document"
-	"github.com/cirque-lb/lb/cmd/lbd/internal/store"
+	"github.com/cirque-lb/lb/cmd/lbd/internal/datadir"
+	"github.com/cirque-lb/lb/cmd/lbd/internal/sharedconfig"
 	"github.com/cirque-lb/lb/config"
 	"github.com/cirque-lb/lb/internal/api"
 )
@@ -40,7 +40,7 @@ func (n *Node) Reload(ctx context.Context, a api.ChangeOptions) (api.ChangeResul
 }
 
 // readSettings reads the file for a configuration whose objects will have this owner.
-func readSettings(now running, owner store.Owner) ([]byte, error) {
+func readSettings(now running, owner datadir.Owner) ([]byte, error) {
 	text, err := readFileFor(now.file, owner)
 	if err != nil {
 		return nil, &Error{Kind: Rejected, Text: fmt.Sprintf("%v. %s", strings.TrimRight(err.Error(), "\n"), unchanged(now.name())), Err: err}
@@ -55,7 +55,7 @@ func readSettings(now running, owner store.Owner) ([]byte, error) {
 // environment. All other code, also that of the workers, gets the result, because their environments
 // can differ. An error of a variable or of an included file is a config.Errors, and the text still has
 // the other settings.
-func ReadSettings(file string) ([]byte, error) { return readFileFor(file, store.OwnedFile) }
+func ReadSettings(file string) ([]byte, error) { return readFileFor(file, datadir.OwnedFile) }
 
 // WithOtherErrors adds to an error of ReadSettings those of its text, except on the lines whose variable is not set.
 func WithOtherErrors(unread error, text []byte, o config.Options) error {
@@ -73,14 +73,14 @@ func WithOtherErrors(unread error, text []byte, o config.Options) error {
 }
 
 // readFileFor ignores included files that cannot be read if a document owns the objects.
-func readFileFor(file string, owner store.Owner) ([]byte, error) {
-	text, err := store.ReadBounded(file, maxDocument)
+func readFileFor(file string, owner datadir.Owner) ([]byte, error) {
+	text, err := datadir.ReadBounded(file, maxDocument)
 	if err != nil {
 		return nil, err
 	}
 	text, missing := config.Include(file, text, os.LookupEnv)
 	text, err = config.Expand(file, text, os.LookupEnv)
-	if missing != nil && owner == store.OwnedFile {
+	if missing != nil && owner == datadir.OwnedFile {
 		return text, missing
 	}
 	return text, err
@@ -101,7 +101,7 @@ func Silent(c *config.Config) bool { return c.Listeners == nil && c.Services == 
 // checkComplete rejects a file that would silently close all listeners.
 func (r running) checkComplete(now running) error {
 	serving := len(now.listed.Listeners) + len(now.listed.Services)
-	if r.owner != store.OwnedFile || !Silent(r.listed) || serving == 0 {
+	if r.owner != datadir.OwnedFile || !Silent(r.listed) || serving == 0 {
 		return nil
 	}
 	return fail(Rejected, "check that the file is complete, or write `listeners: {}` if that is intended",
@@ -116,7 +116,7 @@ func (n *Node) Apply(ctx context.Context, text []byte, name string, a api.Change
 
 // withObjects returns the source with another text of the document; name is that of the text in errors.
 func (s source) withObjects(text []byte, name string) (source, error) {
-	if s.owner == store.OwnedFile {
+	if s.owner == datadir.OwnedFile {
 		return source{}, ownedByFile(s.file)
 	}
 	s.objects, s.edited = text, name
@@ -127,7 +127,7 @@ func (s source) withObjects(text []byte, name string) (source, error) {
 func (n *Node) Diff(ctx context.Context, text []byte, name string) ([]api.Difference, error) {
 	done, err := n.changeHere(ctx, edit{action: "diff", endsTrial: true, ChangeOptions: api.ChangeOptions{DryRun: true}, next: func(now running) (source, error) {
 		next := now.source
-		if now.owner == store.OwnedFile {
+		if now.owner == datadir.OwnedFile {
 			var err error
 			next.file = name
 			next.settings, err = config.Expand(name, text, os.LookupEnv)
@@ -146,11 +146,11 @@ func (n *Node) Adopt(ctx context.Context, a api.ChangeOptions) (api.ChangeResult
 		return api.ChangeResult{}, err
 	}
 	return n.change(ctx, edit{action: adoptAction, ChangeOptions: a, adopts: true, next: func(now running) (source, error) {
-		if now.owner == store.OwnedDocument {
+		if now.owner == datadir.OwnedDocument {
 			return now.source, nil
 		}
 		next := now.source
-		next.owner, next.objects = store.OwnedDocument, config.Objects(now.settings)
+		next.owner, next.objects = datadir.OwnedDocument, config.Objects(now.settings)
 		return next, n.checkAdoption()
 	}})
 }
@@ -159,7 +159,7 @@ func (n *Node) Adopt(ctx context.Context, a api.ChangeOptions) (api.ChangeResult
 // listeners of all other nodes.
 func (n *Node) checkAdoption() error {
 	s := n.snapshot.Load()
-	if s.running.owner != store.OwnedFile || s.running.listens() || n.peerHoldsDocument() {
+	if s.running.owner != datadir.OwnedFile || s.running.listens() || n.peerHoldsDocument() {
 		return nil
 	}
 	for _, p := range s.Peers {
@@ -174,7 +174,7 @@ func (n *Node) checkAdoption() error {
 func (r running) listens() bool { return len(r.listed.Listeners)+len(r.listed.Services) > 0 }
 
 func (n *Node) peerHoldsDocument() bool {
-	return slices.ContainsFunc(n.documentPeers(), func(p document.Peer) bool { return p.Holds })
+	return slices.ContainsFunc(n.documentPeers(), func(p sharedconfig.Peer) bool { return p.Holds })
 }
 
 // Release returns the objects to the file, with its current text. Unless discard is set,
@@ -182,12 +182,12 @@ func (n *Node) peerHoldsDocument() bool {
 // would be lost.
 func (n *Node) Release(ctx context.Context, discard bool, a api.ChangeOptions) (api.ChangeResult, error) {
 	return n.changeHere(ctx, edit{action: "release", ChangeOptions: a, mustMatch: !discard, next: func(now running) (source, error) {
-		if now.owner == store.OwnedFile {
+		if now.owner == datadir.OwnedFile {
 			return now.source, nil
 		}
-		next := source{owner: store.OwnedFile, file: now.file, released: now.revision.Generation.Counter}
+		next := source{owner: datadir.OwnedFile, file: now.file, released: now.revision.Generation.Counter}
 		var err error
-		next.settings, err = readSettings(now, store.OwnedFile)
+		next.settings, err = readSettings(now, datadir.OwnedFile)
 		return next, err
 	}})
 }
@@ -199,7 +199,7 @@ func (n *Node) EditBackend(ctx context.Context, b api.BackendEdit, a api.ChangeO
 	command, _ := json.Marshal(b) // it has no field that can fail
 	return n.change(ctx, edit{action: action, command: string(command), ChangeOptions: a, confirmable: true,
 		next: func(now running) (source, error) {
-			if now.owner == store.OwnedFile {
+			if now.owner == datadir.OwnedFile {
 				return source{}, ownedByFile(now.file)
 			}
 			if !n.isAlone() && inEffect(now, b) { // a command without a result can be repeated

@@ -6,8 +6,8 @@ import (
 	"time"
 
 	"github.com/cirque-lb/lb"
+	"github.com/cirque-lb/lb/cmd/lbd/internal/datadir"
 	"github.com/cirque-lb/lb/cmd/lbd/internal/plan"
-	"github.com/cirque-lb/lb/cmd/lbd/internal/store"
 	"github.com/cirque-lb/lb/internal/api"
 	"github.com/cirque-lb/lb/internal/stats"
 )
@@ -43,10 +43,10 @@ func (n *Node) DrainListener(ctx context.Context, name string, drain bool, a api
 		}
 		defer n.changes.release()
 	}
-	return n.changeOverrides(ctx, a, func(now *Snapshot) (store.Overrides, error) {
+	return n.changeOverrides(ctx, a, func(now *Snapshot) (datadir.Overrides, error) {
 		since, drains := now.Overrides.Listeners[name]
 		if !drains && now.Config.Listener(name) == nil {
-			return store.Overrides{}, fail(NotFound, "`lbctl listener list` lists the listeners", "there is no listener %q", name)
+			return datadir.Overrides{}, fail(NotFound, "`lbctl listener list` lists the listeners", "there is no listener %q", name)
 		}
 		o := now.Overrides
 		o.Listeners = maps.Clone(o.Listeners)

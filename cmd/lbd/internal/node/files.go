@@ -18,10 +18,10 @@ import (
 
 	"github.com/cirque-lb/lb"
 	"github.com/cirque-lb/lb/cmd/internal/words"
-	"github.com/cirque-lb/lb/cmd/lbd/internal/store"
+	"github.com/cirque-lb/lb/cmd/lbd/internal/datadir"
 	"github.com/cirque-lb/lb/config"
 	"github.com/cirque-lb/lb/internal/api"
-	"github.com/cirque-lb/lb/internal/certdir"
+	"github.com/cirque-lb/lb/internal/certfile"
 	"github.com/cirque-lb/lb/internal/pace"
 )
 
@@ -29,10 +29,10 @@ import (
 // relative to the directory of the configuration file.
 func Reader(config string) func(name string) ([]byte, error) {
 	return func(name string) ([]byte, error) {
-		if certdir.IsName(name) {
-			return certdir.List(pathOf(config, name))
+		if certfile.IsName(name) {
+			return certfile.List(pathOf(config, name))
 		}
-		return store.ReadBounded(pathOf(config, name), maxFile)
+		return datadir.ReadBounded(pathOf(config, name), maxFile)
 	}
 }
 
@@ -262,13 +262,13 @@ func (n *Node) namedPaths() []string {
 		if !config.IsObtained(name) {
 			paths = append(paths, pathOf(now.file, name))
 		}
-		if !certdir.IsName(name) {
+		if !certfile.IsName(name) {
 			continue
 		}
-		for _, sub := range certdir.Vacant(name, content) {
+		for _, sub := range certfile.Vacant(name, content) {
 			paths = append(paths, pathOf(now.file, sub))
 		}
-		for cert, key := range certdir.Pairs(name, content) {
+		for cert, key := range certfile.Pairs(name, content) {
 			if now.contents[cert] == nil || now.contents[key] == nil { // it is invalid, and may be corrected
 				paths = append(paths, pathOf(now.file, cert), pathOf(now.file, key))
 			}

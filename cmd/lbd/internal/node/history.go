@@ -7,8 +7,8 @@ import (
 	"slices"
 	"strings"
 
-	"github.com/cirque-lb/lb/cmd/lbd/internal/document"
-	"github.com/cirque-lb/lb/cmd/lbd/internal/store"
+	"github.com/cirque-lb/lb/cmd/lbd/internal/datadir"
+	"github.com/cirque-lb/lb/cmd/lbd/internal/sharedconfig"
 	"github.com/cirque-lb/lb/internal/api"
 )
 
@@ -38,13 +38,13 @@ func (n *Node) Document(ctx context.Context, generation string) (Text, error) {
 	if err == nil && now.local().ContinuesIn(head) {
 		return Text{Generation: head.Generation, Text: string(head.Text)}, nil
 	}
-	own.Stale = now.owner == store.OwnedDocument && !head.Unrelated(now.revision) || err != nil && !errors.Is(err, api.ErrNoStore)
+	own.Stale = now.owner == datadir.OwnedDocument && !head.Unrelated(now.revision) || err != nil && !errors.Is(err, api.ErrNoStore)
 	return own, nil
 }
 
 func (n *Node) earlierText(ctx context.Context, generation string) (Text, error) {
 	all := n.sharedHistory(ctx)
-	if i := slices.IndexFunc(all, func(e document.Entry) bool { return names(generation, e.Generation) }); i >= 0 {
+	if i := slices.IndexFunc(all, func(e sharedconfig.Entry) bool { return names(generation, e.Generation) }); i >= 0 {
 		text, err := n.replica.Text(ctx, all[i])
 		return Text{Generation: all[i].Generation, Text: string(text)}, n.storeError(err)
 	}
@@ -91,9 +91,9 @@ func (n *Node) History(ctx context.Context) []api.HistoryEntry {
 	var all []api.HistoryEntry
 	for _, e := range n.sharedHistory(ctx) {
 		all = append(all, api.HistoryEntry{Generation: e.Generation, Time: e.Time, By: e.By, Action: e.Action,
-			Owner: string(store.OwnedDocument), Bytes: e.Bytes, Current: e.Generation == now.name()})
+			Owner: string(datadir.OwnedDocument), Bytes: e.Bytes, Current: e.Generation == now.name()})
 	}
-	entry := func(r store.Record) api.HistoryEntry {
+	entry := func(r datadir.Record) api.HistoryEntry {
 		g := r.Generation
 		if n.isShared() {
 			g = cmp.Or(r.Revision.Generation, g)
@@ -120,8 +120,8 @@ func (n *Node) History(ctx context.Context) []api.HistoryEntry {
 }
 
 // BackendEdits returns the edits of a backend on all nodes of a cluster, newest first.
-func (n *Node) BackendEdits(ctx context.Context, id string) []document.Entry {
-	return slices.DeleteFunc(n.sharedHistory(ctx), func(e document.Entry) bool {
+func (n *Node) BackendEdits(ctx context.Context, id string) []sharedconfig.Entry {
+	return slices.DeleteFunc(n.sharedHistory(ctx), func(e sharedconfig.Entry) bool {
 		words := strings.Fields(e.Action)
 		return len(words) < 3 || words[0] != "backend" || words[2] != id
 	})
@@ -133,7 +133,7 @@ func (n *Node) isShared() bool {
 }
 
 // sharedHistory returns the history in the store; nil: it cannot be read, or this node does not use it.
-func (n *Node) sharedHistory(ctx context.Context) []document.Entry {
+func (n *Node) sharedHistory(ctx context.Context) []sharedconfig.Entry {
 	if !n.isShared() {
 		return nil
 	}
@@ -143,8 +143,8 @@ func (n *Node) sharedHistory(ctx context.Context) []document.Entry {
 
 // savedRevisions returns the first record of each revision in data_dir, newest first. Later records of a revision
 // are reloads and trials.
-func (n *Node) savedRevisions() []store.Record {
-	var all []store.Record
+func (n *Node) savedRevisions() []datadir.Record {
+	var all []datadir.Record
 	for _, g := range n.store.List() {
 		r, err := n.store.Read(g)
 		if err == nil && !r.Revision.Generation.IsZero() && (all == nil || all[len(all)-1].Revision != r.Revision) {

@@ -12,7 +12,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/cirque-lb/lb/cmd/internal/words"
-	"github.com/cirque-lb/lb/cmd/lbd/internal/store"
+	"github.com/cirque-lb/lb/cmd/lbd/internal/datadir"
 	"github.com/cirque-lb/lb/config"
 	"github.com/cirque-lb/lb/internal/api"
 )
@@ -21,14 +21,14 @@ import (
 // from the file and data_dir.
 type State struct {
 	filters map[string]func(config.Node) error
-	store   store.Store
+	store   datadir.Store
 	lock    *os.File // locked while this process lives
 
 	source    source
 	config    *config.Config
-	current   store.Record // the newest generation; its Counter is 0 at the first start
-	trial     *api.Trial   // of the current generation
-	overrides store.Overrides
+	current   datadir.Record // the newest generation; its Counter is 0 at the first start
+	trial     *api.Trial     // of the current generation
+	overrides datadir.Overrides
 	found     map[string][]config.Backend // last results of discovery, by source
 	seed      [16]byte
 	// reverted is the generation that was restored, because a change was not confirmed in
@@ -56,7 +56,7 @@ func Load(file string, filters map[string]func(config.Node) error) (*State, erro
 	if errs := (config.Errors)(nil); err != nil && !errors.As(err, &errs) {
 		return nil, err
 	}
-	s := &State{filters: filters, source: source{owner: store.OwnedFile, file: file, settings: text}, rejected: err}
+	s := &State{filters: filters, source: source{owner: datadir.OwnedFile, file: file, settings: text}, rejected: err}
 	if err == nil {
 		s.config, s.rejected = s.source.parse(filters, nil)
 	} else {
@@ -76,7 +76,7 @@ func Load(file string, filters map[string]func(config.Node) error) (*State, erro
 // revert restores the previous generation if the time to confirm a change passed while no
 // supervisor ran. If that fails, the change stays unconfirmed, and the node tries again.
 func (s *State) revert(now time.Time) {
-	if !trialOver(s.trial, now) || s.source.owner != store.OwnedDocument {
+	if !trialOver(s.trial, now) || s.source.owner != datadir.OwnedDocument {
 		return
 	}
 	back, err := s.store.Read(s.trial.Back)
@@ -112,7 +112,7 @@ func (s *State) openStore(dir string) error {
 	if dir == "" {
 		return nil
 	}
-	s.store = store.Store{Dir: dir}
+	s.store = datadir.Store{Dir: dir}
 	if err := s.lockDir(); err != nil {
 		return err
 	}
@@ -158,10 +158,10 @@ func (s *State) lockDir() error {
 func (s *State) choose() error {
 	last := s.current
 	s.source.released = last.Released
-	if last.Owner == store.OwnedDocument {
-		s.source.owner, s.source.objects, s.source.revision = store.OwnedDocument, []byte(last.Objects), sourceOf(last).revision
+	if last.Owner == datadir.OwnedDocument {
+		s.source.owner, s.source.objects, s.source.revision = datadir.OwnedDocument, []byte(last.Objects), sourceOf(last).revision
 		// Included files no longer matter, but the variables of the settings do.
-		if s.source.settings, s.rejected = readFileFor(s.source.file, store.OwnedDocument); s.rejected == nil {
+		if s.source.settings, s.rejected = readFileFor(s.source.file, datadir.OwnedDocument); s.rejected == nil {
 			s.config, s.rejected = s.source.parse(s.filters, nil)
 		}
 	}

@@ -24,12 +24,12 @@ import (
 
 	"github.com/cirque-lb/lb"
 	"github.com/cirque-lb/lb/cmd/lbd/internal/canary"
-	"github.com/cirque-lb/lb/cmd/lbd/internal/document"
+	"github.com/cirque-lb/lb/cmd/lbd/internal/datadir"
 	"github.com/cirque-lb/lb/cmd/lbd/internal/override"
 	"github.com/cirque-lb/lb/cmd/lbd/internal/plan"
 	"github.com/cirque-lb/lb/cmd/lbd/internal/purge"
 	"github.com/cirque-lb/lb/cmd/lbd/internal/readiness"
-	"github.com/cirque-lb/lb/cmd/lbd/internal/store"
+	"github.com/cirque-lb/lb/cmd/lbd/internal/sharedconfig"
 	"github.com/cirque-lb/lb/config"
 	"github.com/cirque-lb/lb/internal/discovered"
 	"github.com/cirque-lb/lb/internal/pace"
@@ -40,15 +40,15 @@ import (
 
 // Options are the parts of a node.
 type Options struct {
-	State      *State         // from Load
-	Supervisor Supervisor     // required
-	Monitor    Monitor        // nil: every backend is unknown, which counts as up
-	Cluster    Cluster        // nil: a standalone node
-	Store      document.Store // orders the edits of the cluster; nil: a standalone node
-	Datapath   Datapath       // nil: no fast path, for the reason in DatapathError
-	Announcer  Announcer      // nil: VIPs are routed
-	Speaker    Speaker        // nil: this node announces no routes
-	Readiness  Readiness      // nil: the node never withdraws
+	State      *State             // from Load
+	Supervisor Supervisor         // required
+	Monitor    Monitor            // nil: every backend is unknown, which counts as up
+	Cluster    Cluster            // nil: a standalone node
+	Store      sharedconfig.Store // orders the edits of the cluster; nil: a standalone node
+	Datapath   Datapath           // nil: no fast path, for the reason in DatapathError
+	Announcer  Announcer          // nil: VIPs are routed
+	Speaker    Speaker            // nil: this node announces no routes
+	Readiness  Readiness          // nil: the node never withdraws
 	// CatchUp returns when the records of the other nodes have arrived; nil: the start does not wait.
 	CatchUp func(context.Context)
 	// Discovery is nil if pools have only the listed backends.
@@ -85,7 +85,7 @@ const (
 type Node struct {
 	o      Options
 	log    *slog.Logger
-	store  store.Store
+	store  datadir.Store
 	seed   [16]byte
 	booted *config.Config // the configuration at the start, which opened all parts
 
@@ -110,11 +110,11 @@ type Node struct {
 	purges      *purge.Purger // of the HTTP cache
 	canaries    *canary.Controller
 	backends    *override.Controller
-	replica     *document.Replica // nil: a standalone node
+	replica     *sharedconfig.Replica // nil: a standalone node
 
 	// Owned by run.
 	running               running
-	overrides             store.Overrides
+	overrides             datadir.Overrides
 	reload                Reload
 	nodeDrain             nodeDrain
 	listenerDrains        map[string]*listenerDrain
@@ -248,7 +248,7 @@ func (n *Node) openParts() {
 		Outcomes: func() map[string]stats.CanaryOutcomes { return o.Supervisor.Stats().Canaries },
 		View: func() canary.View {
 			s := n.Snapshot()
-			return canary.View{Config: s.Config, State: s.State, Nodes: len(s.Peers), Shared: s.Owner == store.OwnedDocument}
+			return canary.View{Config: s.Config, State: s.State, Nodes: len(s.Peers), Shared: s.Owner == datadir.OwnedDocument}
 		},
 	})
 	n.backends, warnings[2] = override.New(o.State.overrides.Backends, override.Options{

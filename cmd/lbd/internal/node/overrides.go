@@ -10,21 +10,21 @@ import (
 
 	"github.com/cirque-lb/lb"
 	"github.com/cirque-lb/lb/cmd/internal/words"
+	"github.com/cirque-lb/lb/cmd/lbd/internal/datadir"
 	"github.com/cirque-lb/lb/cmd/lbd/internal/plan"
-	"github.com/cirque-lb/lb/cmd/lbd/internal/store"
 	"github.com/cirque-lb/lb/internal/api"
 )
 
 // changeOverrides computes new drains of the node and its listeners, saves them, and returns
 // when the workers and the fast path have applied them.
-func (n *Node) changeOverrides(ctx context.Context, a api.ChangeOptions, next func(*Snapshot) (store.Overrides, error), e lb.Event) error {
+func (n *Node) changeOverrides(ctx context.Context, a api.ChangeOptions, next func(*Snapshot) (datadir.Overrides, error), e lb.Event) error {
 	if err := n.saveOverrides(ctx, a, next, e); err != nil || a.DryRun {
 		return err
 	}
 	return n.awaitOverrides(ctx)
 }
 
-func (n *Node) saveOverrides(ctx context.Context, a api.ChangeOptions, next func(*Snapshot) (store.Overrides, error), e lb.Event) error {
+func (n *Node) saveOverrides(ctx context.Context, a api.ChangeOptions, next func(*Snapshot) (datadir.Overrides, error), e lb.Event) error {
 	if err := n.AwaitServing(ctx); err != nil {
 		return err
 	}
@@ -108,7 +108,7 @@ func (n *Node) DrainNode(ctx context.Context, name string, drain bool, a api.Cha
 	if name != "" && name != self {
 		return n.otherNode(name, verb(drain))
 	}
-	return n.changeOverrides(ctx, a, func(now *Snapshot) (store.Overrides, error) {
+	return n.changeOverrides(ctx, a, func(now *Snapshot) (datadir.Overrides, error) {
 		o := now.Overrides
 		switch {
 		case drain && o.DrainSince.IsZero():
@@ -183,7 +183,7 @@ func (n *Node) DrainWorker(ctx context.Context, name string, drain bool, a api.C
 		case errors.Is(err, ErrLastWorker):
 			return fail(Conflict, "use `lbctl node drain` to drain the node, or `lbctl upgrade` to replace its workers", "%s is the last serving worker", name)
 		case err != nil:
-			return because(err, Unwritable, store.WriteHint, "the worker was not changed")
+			return because(err, Unwritable, datadir.WriteHint, "the worker was not changed")
 		}
 		n.event(lb.Event{Kind: "worker." + verb(drain), Subject: "worker " + name, Detail: "by " + a.By})
 		return nil

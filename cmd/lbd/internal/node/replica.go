@@ -14,8 +14,8 @@ import (
 
 	"github.com/cirque-lb/lb"
 	"github.com/cirque-lb/lb/cmd/internal/words"
-	"github.com/cirque-lb/lb/cmd/lbd/internal/document"
-	"github.com/cirque-lb/lb/cmd/lbd/internal/store"
+	"github.com/cirque-lb/lb/cmd/lbd/internal/datadir"
+	"github.com/cirque-lb/lb/cmd/lbd/internal/sharedconfig"
 	"github.com/cirque-lb/lb/internal/api"
 	"github.com/cirque-lb/lb/internal/state"
 )
@@ -30,7 +30,7 @@ const (
 // its revision in the store, Runs, Document, Revision and Objects are zero, so that an edit causes no gossip.
 type ConfigStatus struct {
 	Runs     Generation     `json:"runs,omitzero"`
-	Owner    store.Owner    `json:"owner"`
+	Owner    datadir.Owner  `json:"owner"`
 	Document Generation     `json:"document,omitzero"` // zero if the file owns the objects
 	Revision state.Revision `json:"revision,omitzero"`
 	Objects  string         `json:"objects,omitempty"` // digest of their text
@@ -46,7 +46,7 @@ type ConfigStatus struct {
 
 // sharing is the state of the cluster's document on this node. Owned by run.
 type sharing struct {
-	document.State
+	sharedconfig.State
 	holdUntil time.Time // zero: the node does not wait for a newer document
 	published []byte
 }
@@ -57,9 +57,9 @@ func (n *Node) openReplica() {
 		return
 	}
 	c := n.booted.Cluster
-	n.replica = document.New(document.Options{
+	n.replica = sharedconfig.New(sharedconfig.Options{
 		Cluster: c.Name, Node: n.booted.Node.Name, Store: n.o.Store, Seeds: len(otherSeeds(c)), Log: n.log,
-		Local: func() document.Local { return n.snapshot.Load().running.local() },
+		Local: func() sharedconfig.Local { return n.snapshot.Load().running.local() },
 		Peers: n.documentPeers, Apply: n.applyRevision, Changed: n.Wake,
 	})
 }
@@ -67,9 +67,9 @@ func (n *Node) openReplica() {
 // StoreStatus returns the state of Options.Store, which must be set.
 func (n *Node) StoreStatus() api.StoreStatus { return n.replica.Status() }
 
-func (r running) local() document.Local {
-	l := document.Local{Revision: r.revision, Text: r.objects, Trial: r.trial != nil, Released: r.released}
-	l.Independent = r.owner == store.OwnedFile && r.fileHasObjects
+func (r running) local() sharedconfig.Local {
+	l := sharedconfig.Local{Revision: r.revision, Text: r.objects, Trial: r.trial != nil, Released: r.released}
+	l.Independent = r.owner == datadir.OwnedFile && r.fileHasObjects
 	if r.isWitness() {
 		l.Released = math.MaxUint64 // no adoption on another node switches it
 	}
@@ -79,16 +79,16 @@ func (r running) local() document.Local {
 // isWitness reports whether the file has `listeners: {}` and no other objects.
 func (r running) isWitness() bool {
 	c := r.listed
-	return r.owner == store.OwnedFile && r.fileHasObjects && len(c.Listeners)+len(c.Routes)+len(c.Pools)+len(c.Services) == 0
+	return r.owner == datadir.OwnedFile && r.fileHasObjects && len(c.Listeners)+len(c.Routes)+len(c.Pools)+len(c.Services) == 0
 }
 
-func (n *Node) documentPeers() []document.Peer {
+func (n *Node) documentPeers() []sharedconfig.Peer {
 	s := n.snapshot.Load()
-	var all []document.Peer
+	var all []sharedconfig.Peer
 	for _, p := range s.Peers {
 		if status, published := s.ConfigStatuses[p.Name]; !p.Self && p.State != api.PeerLeft {
-			all = append(all, document.Peer{Name: p.Name, Alive: p.State == api.PeerAlive, Starting: !published,
-				Outdated: status.ByGossip, Holds: status.Owner == store.OwnedDocument, Runs: status.Revision,
+			all = append(all, sharedconfig.Peer{Name: p.Name, Alive: p.State == api.PeerAlive, Starting: !published,
+				Outdated: status.ByGossip, Holds: status.Owner == datadir.OwnedDocument, Runs: status.Revision,
 				Apart: status.Store != "" && status.Store != n.storeKind()})
 		}
 	}
@@ -133,8 +133,8 @@ func (n *Node) share() {
 		s.holdUntil = time.Time{}
 	}
 	status := ConfigStatus{Owner: n.running.owner, Drift: s.Drift, Witness: n.running.isWitness(),
-		Listens: n.running.owner == store.OwnedFile && n.running.listens()}
-	if n.replica != nil && n.running.owner == store.OwnedDocument {
+		Listens: n.running.owner == datadir.OwnedFile && n.running.listens()}
+	if n.replica != nil && n.running.owner == datadir.OwnedDocument {
 		status.Store = n.storeKind()
 	}
 	if !connected || n.running.revision.Generation.IsZero() {
@@ -198,7 +198,7 @@ func (n *Node) ConfigStatuses(ctx context.Context, s *Snapshot) map[string]Confi
 // documentProblems returns the nodes that may lack the newest revision.
 func (n *Node) documentProblems(s *Snapshot) []api.Problem {
 	var all []api.Problem
-	lags := s.Owner == store.OwnedDocument && n.sharing.holdUntil.IsZero()
+	lags := s.Owner == datadir.OwnedDocument && n.sharing.holdUntil.IsZero()
 	if err := n.sharing.Err; lags && err != nil && !errors.Is(err, api.ErrNoStore) {
 		all = append(all, api.Problem{Subject: "document", Text: fmt.Sprintf("%s stays in use, and may be outdated: %v", s.Generation, err),
 			Do: n.quorumHint()})

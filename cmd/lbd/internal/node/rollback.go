@@ -8,8 +8,8 @@ import (
 	"slices"
 	"strings"
 
-	"github.com/cirque-lb/lb/cmd/lbd/internal/document"
-	"github.com/cirque-lb/lb/cmd/lbd/internal/store"
+	"github.com/cirque-lb/lb/cmd/lbd/internal/datadir"
+	"github.com/cirque-lb/lb/cmd/lbd/internal/sharedconfig"
 	"github.com/cirque-lb/lb/config"
 	"github.com/cirque-lb/lb/internal/api"
 )
@@ -23,7 +23,7 @@ func (n *Node) Rollback(ctx context.Context, to string, a api.ChangeOptions) (ap
 	}
 	now := n.snapshot.Load().running
 	switch {
-	case now.owner == store.OwnedFile:
+	case now.owner == datadir.OwnedFile:
 		return api.ChangeResult{}, ownedByFile(now.file)
 	case n.isAlone():
 	case now.trial != nil && a.Confirm == 0 && (to == "" || to == now.shownTrial().Back.String()):
@@ -39,7 +39,7 @@ func (n *Node) Rollback(ctx context.Context, to string, a api.ChangeOptions) (ap
 		return api.ChangeResult{}, err
 	}
 	return n.change(ctx, edit{action: "rollback to " + g.String(), ChangeOptions: a, confirmable: true, endsTrial: a.Confirm == 0, next: func(now running) (source, error) {
-		if now.owner == store.OwnedFile {
+		if now.owner == datadir.OwnedFile {
 			return source{}, ownedByFile(now.file)
 		}
 		return n.objectsOf(now, g)
@@ -63,7 +63,7 @@ func (n *Node) rollbackShared(ctx context.Context, to string, a api.ChangeOption
 	if err != nil {
 		return api.ChangeResult{}, n.storeError(err)
 	}
-	i := slices.IndexFunc(all, func(e document.Entry) bool {
+	i := slices.IndexFunc(all, func(e sharedconfig.Entry) bool {
 		return e.Generation.String() == to || to == "" && e.Sum != all[0].Sum
 	})
 	switch {
@@ -129,7 +129,7 @@ func fileUnused(file string) string {
 // because `lbctl config adopt` moved them to the document in data_dir. It returns "" if they
 // have an effect, or if data_dir cannot be read. It writes nothing.
 func UnusedObjects(file string, c *config.Config) string {
-	if (store.Store{Dir: c.Node.DataDir}).CurrentOwner() != store.OwnedDocument {
+	if (datadir.Store{Dir: c.Node.DataDir}).CurrentOwner() != datadir.OwnedDocument {
 		return ""
 	}
 	return fileUnused(file) + "; use `lbctl config apply`, or `lbctl config release` to configure them in the file again"

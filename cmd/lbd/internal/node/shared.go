@@ -8,8 +8,8 @@ import (
 	"strings"
 	"time"
 
-	"github.com/cirque-lb/lb/cmd/lbd/internal/document"
-	"github.com/cirque-lb/lb/cmd/lbd/internal/store"
+	"github.com/cirque-lb/lb/cmd/lbd/internal/datadir"
+	"github.com/cirque-lb/lb/cmd/lbd/internal/sharedconfig"
 	"github.com/cirque-lb/lb/internal/api"
 	"github.com/cirque-lb/lb/internal/state"
 )
@@ -23,15 +23,15 @@ func (n *Node) changeShared(ctx context.Context, e edit) (done api.ChangeResult,
 		return done, n.storeError(err)
 	}
 	var took time.Duration
-	q := document.Request{ID: e.Request, By: e.By, Action: e.action, Command: cmp.Or(e.command, e.action),
+	q := sharedconfig.Request{ID: e.Request, By: e.By, Action: e.action, Command: cmp.Or(e.command, e.action),
 		Adopts: e.adopts, DryRun: e.DryRun}
 	if e.Match != "" {
-		q.Outdated = func(head document.Entry) bool { return e.Match != head.Generation.String() }
+		q.Outdated = func(head sharedconfig.Entry) bool { return e.Match != head.Generation.String() }
 	}
-	result, err := n.replica.Edit(ctx, q, func(a *document.Attempt) (err error) {
+	result, err := n.replica.Edit(ctx, q, func(a *sharedconfig.Attempt) (err error) {
 		began := time.Now()
 		// Usually the workers build only the result, which contains the head. A trial needs the head to revert to.
-		if now := n.snapshot.Load().running; e.Confirm > 0 || now.trial != nil || now.owner == store.OwnedFile {
+		if now := n.snapshot.Load().running; e.Confirm > 0 || now.trial != nil || now.owner == datadir.OwnedFile {
 			_ = n.applyRevision(ctx, a.Head) // the edit may be the fix for an error
 		}
 		done, err = n.attempt(ctx, e, a)
@@ -59,7 +59,7 @@ func onWitness(k Kind) error {
 
 // attempt applies an edit to the newest revision, lets the workers build the result, and commits it. A change that
 // needs a confirmation takes the lock instead, and stays on this node.
-func (n *Node) attempt(ctx context.Context, e edit, a *document.Attempt) (api.ChangeResult, error) {
+func (n *Node) attempt(ctx context.Context, e edit, a *sharedconfig.Attempt) (api.ChangeResult, error) {
 	if err := n.changes.acquire(ctx); err != nil {
 		return api.ChangeResult{}, err
 	}
@@ -101,10 +101,10 @@ func (n *Node) attempt(ctx context.Context, e edit, a *document.Attempt) (api.Ch
 
 // baseOf returns the configuration that an edit changes. It differs from the running one if the node has not applied
 // the head, or adopts it.
-func (n *Node) baseOf(ctx context.Context, e edit, now running, head document.Document) (running, error) {
+func (n *Node) baseOf(ctx context.Context, e edit, now running, head sharedconfig.Document) (running, error) {
 	base := now
 	if !now.local().Needs(head) {
-		if e.adopts && now.owner == store.OwnedFile && head.Exists() && !n.abandoned(ctx, now, head) {
+		if e.adopts && now.owner == datadir.OwnedFile && head.Exists() && !n.abandoned(ctx, now, head) {
 			base.source = now.at(head)
 		}
 		return base, checkMatch(e.ChangeOptions, now.name())
@@ -125,7 +125,7 @@ func (n *Node) baseOf(ctx context.Context, e edit, now running, head document.Do
 }
 
 // abandoned reports whether all nodes have returned from the document to their files, which are therefore newer.
-func (n *Node) abandoned(ctx context.Context, now running, head document.Document) bool {
+func (n *Node) abandoned(ctx context.Context, now running, head sharedconfig.Document) bool {
 	if now.released == 0 || n.peerHoldsDocument() {
 		return false
 	}
@@ -148,13 +148,13 @@ func (n *Node) NoteRemoval(ctx context.Context, name string) {
 }
 
 // at returns the source with the objects of a revision.
-func (s source) at(d document.Document) source {
-	s.owner, s.objects, s.revision, s.edited = store.OwnedDocument, d.Text, d.Revision, "document "+d.Generation.String()
+func (s source) at(d sharedconfig.Document) source {
+	s.owner, s.objects, s.revision, s.edited = datadir.OwnedDocument, d.Text, d.Revision, "document "+d.Generation.String()
 	return s
 }
 
 // applyRevision switches to a revision of the cluster, unless the node runs it or a newer one.
-func (n *Node) applyRevision(ctx context.Context, d document.Document) error {
+func (n *Node) applyRevision(ctx context.Context, d sharedconfig.Document) error {
 	if !n.snapshot.Load().running.local().Needs(d) {
 		return nil
 	}
@@ -175,10 +175,10 @@ func (n *Node) applyRevision(ctx context.Context, d document.Document) error {
 
 // joinDocument switches a node whose file owns the objects to the document of its cluster, if it follows one.
 func (n *Node) joinDocument(ctx context.Context) error {
-	if n.isAlone() || n.snapshot.Load().running.owner != store.OwnedFile {
+	if n.isAlone() || n.snapshot.Load().running.owner != datadir.OwnedFile {
 		return nil
 	}
-	_, err := n.replica.Edit(ctx, document.Request{DryRun: true}, func(a *document.Attempt) error { return n.applyRevision(ctx, a.Head) })
+	_, err := n.replica.Edit(ctx, sharedconfig.Request{DryRun: true}, func(a *sharedconfig.Attempt) error { return n.applyRevision(ctx, a.Head) })
 	return n.storeError(err)
 }
 
@@ -191,35 +191,35 @@ func (n *Node) awaitRevision(ctx context.Context, r state.Revision, took time.Du
 
 // storeError adds the kind and the fix to an error of package document.
 func (n *Node) storeError(err error) error {
-	var unknown *document.UnknownError
+	var unknown *sharedconfig.UnknownError
 	now := n.snapshot.Load().running
 	wrap := func(k Kind, hint string) error { return &Error{Kind: k, Text: err.Error(), Hint: hint, Err: err} }
-	switch locked, isLocked := errors.AsType[*document.LockedError](err); {
+	switch locked, isLocked := errors.AsType[*sharedconfig.LockedError](err); {
 	case errors.As(err, &unknown):
 		return wrap(Unknown, "repeat the command with --request-id "+unknown.Request+", on any node; it takes effect at most once")
 	case errors.Is(err, context.Canceled):
 		return &Error{Kind: Restart, Text: "lbd stopped or was upgraded during the command; nothing was changed", Hint: "repeat the command", Err: err}
 	case isLocked:
 		return wrap(Conflict, "wait, or run `lbctl config confirm` or `lbctl config rollback` on "+locked.Node)
-	case errors.Is(err, api.ErrNoStore) && now.owner == store.OwnedFile:
+	case errors.Is(err, api.ErrNoStore) && now.owner == datadir.OwnedFile:
 		return ownedByFile(now.file)
 	case errors.Is(err, api.ErrNoStore):
 		return wrap(NoQuorum, "lbd creates it by itself when most nodes are up; nothing was changed")
-	case errors.Is(err, document.ErrJoining):
+	case errors.Is(err, sharedconfig.ErrJoining):
 		return wrap(NoQuorum, "use another node, or repeat the command when `lbctl status` lists the store; nothing was changed")
-	case errors.Is(err, document.ErrMinority):
+	case errors.Is(err, sharedconfig.ErrMinority):
 		return wrap(NoQuorum, "start the nodes of cluster.join, or remove those that are gone from it; nothing was changed")
-	case errors.Is(err, document.ErrNoQuorum):
+	case errors.Is(err, sharedconfig.ErrNoQuorum):
 		return &Error{Kind: NoQuorum, Text: err.Error() + "; nothing was changed", Hint: n.quorumHint(), Err: err}
-	case errors.Is(err, document.ErrRejected):
+	case errors.Is(err, sharedconfig.ErrRejected):
 		return wrap(Unwritable, "check the disks of the store's members, and the permissions of lbd in an external store")
-	case errors.Is(err, document.ErrBusy):
+	case errors.Is(err, sharedconfig.ErrBusy):
 		return wrap(Busy, "nothing was changed")
-	case errors.Is(err, document.ErrUnrelated):
+	case errors.Is(err, sharedconfig.ErrUnrelated):
 		return wrap(Conflict, "nothing was changed")
-	case errors.Is(err, document.ErrReused):
+	case errors.Is(err, sharedconfig.ErrReused):
 		return wrap(Conflict, "use a new --request-id for each change")
-	case errors.Is(err, document.ErrNotKept):
+	case errors.Is(err, sharedconfig.ErrNotKept):
 		return wrap(NotFound, "the store keeps the texts of the last 50 generations")
 	}
 	return err

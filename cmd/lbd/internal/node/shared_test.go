@@ -14,8 +14,8 @@ import (
 	"testing"
 	"time"
 
-	"github.com/cirque-lb/lb/cmd/lbd/internal/document"
-	"github.com/cirque-lb/lb/cmd/lbd/internal/store"
+	"github.com/cirque-lb/lb/cmd/lbd/internal/datadir"
+	"github.com/cirque-lb/lb/cmd/lbd/internal/sharedconfig"
 	"github.com/cirque-lb/lb/config"
 	"github.com/cirque-lb/lb/internal/api"
 	"github.com/cirque-lb/lb/internal/state"
@@ -28,7 +28,7 @@ import (
 func startWithoutQuorum(t *testing.T, passed *atomic.Int64) *Node {
 	dir, began, d := t.TempDir(), time.Now(), &diary{}
 	settings := fmt.Sprintf("node: { name: edge-1, address: 10.0.0.11, data_dir: %s }\ncluster: { bind: \"127.0.0.1:7946\" }\n", dir)
-	saved := store.Record{Generation: Generation{Counter: 3, Node: "edge-1"}, Owner: store.OwnedDocument, Settings: settings,
+	saved := datadir.Record{Generation: Generation{Counter: 3, Node: "edge-1"}, Owner: datadir.OwnedDocument, Settings: settings,
 		Revision: state.Revision{Generation: Generation{Counter: 7, Node: "edge-2"}, Incarnation: 1},
 		Objects:  "listeners: { web: { bind: \":8080\" } }\nroutes: [{ pool: app }]\npools: { app: { backends: [\"127.0.0.1:9001\"] } }\n"}
 	check := func(err error) {
@@ -37,10 +37,10 @@ func startWithoutQuorum(t *testing.T, passed *atomic.Int64) *Node {
 		}
 	}
 	check(os.WriteFile(dir+"/lbd.yaml", []byte(settings), 0o600))
-	check(store.Store{Dir: dir}.Commit(saved, nil))
+	check(datadir.Store{Dir: dir}.Commit(saved, nil))
 	loaded, err := Load(dir+"/lbd.yaml", nil)
 	check(err)
-	silent, err := document.OpenExternal(&config.StoreSettings{URL: []string{"http://127.0.0.1:1"}})
+	silent, err := sharedconfig.OpenExternal(&config.StoreSettings{URL: []string{"http://127.0.0.1:1"}})
 	check(err)
 	n, err := New(Options{State: loaded, Supervisor: newFakeSupervisor(d), Store: silent, Log: slog.New(slog.DiscardHandler),
 		Cluster: &fakeCluster{diary: d, ownRecords: map[string][]byte{}},
@@ -97,7 +97,7 @@ func TestACommitLeavesTheSocketsToTheFastPath(t *testing.T) {
 }
 
 func TestTheEditionOfAnOlderBuildOrdersItsDocument(t *testing.T) {
-	var r store.Record
+	var r datadir.Record
 	text := `{"generation":"20@edge-1","owner":"document","edition":{"generation":"17@edge-2","past":["16@edge-1"],"seal":"x"}}`
 	if err := json.Unmarshal([]byte(text), &r); err != nil {
 		t.Fatal(err)
@@ -108,8 +108,8 @@ func TestTheEditionOfAnOlderBuildOrdersItsDocument(t *testing.T) {
 }
 
 // secureRevision returns a revision whose listener has the certificate a.pem.
-func secureRevision(counter uint64, port int) document.Document {
-	var d document.Document
+func secureRevision(counter uint64, port int) sharedconfig.Document {
+	var d sharedconfig.Document
 	d.Revision = state.Revision{Generation: Generation{Counter: counter, Node: "edge-2"}, Incarnation: 1}
 	d.Text = fmt.Appendf(nil, `listeners: { web: { bind: ":%d", protocol: https, tls: { certificates: { cert: a.pem, key: a.key } } } }`, port)
 	return d

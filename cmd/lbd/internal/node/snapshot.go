@@ -9,9 +9,9 @@ import (
 	"strings"
 	"time"
 
+	"github.com/cirque-lb/lb/cmd/lbd/internal/datadir"
 	"github.com/cirque-lb/lb/cmd/lbd/internal/plan"
 	"github.com/cirque-lb/lb/cmd/lbd/internal/readiness"
-	"github.com/cirque-lb/lb/cmd/lbd/internal/store"
 	"github.com/cirque-lb/lb/config"
 	"github.com/cirque-lb/lb/internal/api"
 	"github.com/cirque-lb/lb/internal/state"
@@ -28,10 +28,10 @@ type Snapshot struct {
 	Name       string
 	Generation Generation
 	Since      time.Time // of the generation
-	Owner      store.Owner
+	Owner      datadir.Owner
 	File       string
 	Config     *config.Config
-	Overrides  store.Overrides
+	Overrides  datadir.Overrides
 	State      state.State // the input of the workers
 	Ready      bool
 	Weight     int
@@ -122,10 +122,10 @@ func (n *Node) ownProblems() []api.Problem {
 		add("files", line, "fix the file; lbd reads it again when it changes")
 	}
 	if n.saving != nil {
-		add("data_dir", "the running configuration cannot be saved: "+n.saving.Error(), store.WriteHint)
+		add("data_dir", "the running configuration cannot be saved: "+n.saving.Error(), datadir.WriteHint)
 	}
 	if n.disk.err != nil {
-		add("data_dir", "changes and operator overrides are rejected: "+n.disk.err.Error(), store.WriteHint)
+		add("data_dir", "changes and operator overrides are rejected: "+n.disk.err.Error(), datadir.WriteHint)
 	}
 	if n.unreverted != nil {
 		add("config", fmt.Sprintf("generation %s was not confirmed, but lbd cannot revert it: %s", n.running.name(), firstLine(api.Public(n.unreverted))),
@@ -213,10 +213,10 @@ func (n *Node) notes(d plan.Desired, s *Snapshot) []string {
 		notes = append(notes, fmt.Sprintf("fast path %s: %s", s.Fastpath.Mode, s.Fastpath.Reason))
 	}
 	notes = append(notes, replyNotes(n.booted, s.Fastpath)...)
-	if s.Owner == store.OwnedDocument && n.running.fileHasObjects {
+	if s.Owner == datadir.OwnedDocument && n.running.fileHasObjects {
 		notes = append(notes, fmt.Sprintf("listeners, routes, pools and services in %s are ignored, because they are configured with lbctl", s.File))
 	}
-	if s.Owner == store.OwnedDocument && errors.Is(n.sharing.Err, api.ErrNoStore) && len(s.Peers) > 1 {
+	if s.Owner == datadir.OwnedDocument && errors.Is(n.sharing.Err, api.ErrNoStore) && len(s.Peers) > 1 {
 		notes = append(notes, "the document cannot be edited yet: lbd creates its store when most nodes are up, and none runs an older lbd")
 	}
 	if t := s.Trial; t != nil {

@@ -7,7 +7,7 @@ import (
 	"encoding/hex"
 	"slices"
 
-	"github.com/cirque-lb/lb/cmd/lbd/internal/store"
+	"github.com/cirque-lb/lb/cmd/lbd/internal/datadir"
 	"github.com/cirque-lb/lb/config"
 	"github.com/cirque-lb/lb/internal/state"
 )
@@ -24,7 +24,7 @@ const documentName = "the document"
 // source is the text of a configuration. The settings are in the file. The objects are in
 // the file as well, or in a document of their own.
 type source struct {
-	owner    store.Owner
+	owner    datadir.Owner
 	file     string         // path of the configuration file
 	settings []byte         // its complete text
 	objects  []byte         // the document; nil if the file owns the objects
@@ -45,7 +45,7 @@ type summary struct {
 func (s source) summarize() summary {
 	inFile := bytes.TrimSpace(config.Objects(s.settings))
 	objects := inFile
-	if s.owner == store.OwnedDocument {
+	if s.owner == datadir.OwnedDocument {
 		objects = bytes.TrimSpace(s.objects)
 	}
 	sum := sha256.Sum256(objects)
@@ -55,7 +55,7 @@ func (s source) summarize() summary {
 
 // holder returns the text that has the objects, which an operator edits.
 func (s source) holder() []byte {
-	if s.owner == store.OwnedDocument {
+	if s.owner == datadir.OwnedDocument {
 		return s.objects
 	}
 	return s.settings
@@ -63,7 +63,7 @@ func (s source) holder() []byte {
 
 // document returns the complete text for the workers.
 func (s source) document() []byte {
-	if s.owner == store.OwnedFile {
+	if s.owner == datadir.OwnedFile {
 		return s.settings
 	}
 	settings := bytes.TrimRight(config.Settings(s.settings), "\n")
@@ -72,7 +72,7 @@ func (s source) document() []byte {
 
 func (s source) parse(filters map[string]func(config.Node) error, previous *config.Config) (*config.Config, error) {
 	o := config.Options{File: s.file, Objects: cmp.Or(s.edited, documentName), Filters: filters, Previous: previous}
-	if s.owner == store.OwnedDocument {
+	if s.owner == datadir.OwnedDocument {
 		return config.ParseWith(s.settings, s.objects, o)
 	}
 	return config.Parse(s.settings, o)

@@ -10,7 +10,7 @@ import (
 
 	"github.com/google/renameio/v2"
 
-	"github.com/cirque-lb/lb/cmd/lbd/internal/store"
+	"github.com/cirque-lb/lb/cmd/lbd/internal/datadir"
 	"github.com/cirque-lb/lb/internal/steering"
 )
 
@@ -72,7 +72,7 @@ func (n *Node) loadVIPHistory() {
 		return
 	}
 	var saved savedVIPHistory
-	text, err := store.ReadBounded(n.o.VIPHistory, maxFile)
+	text, err := datadir.ReadBounded(n.o.VIPHistory, maxFile)
 	if err == nil {
 		err = json.Unmarshal(text, &saved)
 	}

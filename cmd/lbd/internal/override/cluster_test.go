@@ -13,7 +13,7 @@ import (
 	"time"
 
 	"github.com/cirque-lb/lb"
-	"github.com/cirque-lb/lb/cmd/lbd/internal/store"
+	"github.com/cirque-lb/lb/cmd/lbd/internal/datadir"
 	"github.com/cirque-lb/lb/config"
 	"github.com/cirque-lb/lb/internal/api"
 	"github.com/cirque-lb/lb/internal/state"
@@ -37,7 +37,7 @@ type node struct {
 	*Controller
 	cluster *cluster
 	name    string
-	store   store.Store
+	store   datadir.Store
 	config  *config.Config
 	side    int                          // nodes with the same number reach each other
 	records map[string]map[string][]byte // by node and part
@@ -48,7 +48,7 @@ type node struct {
 func newCluster(t failer, dir string, names ...string) *cluster {
 	c := &cluster{t: t}
 	for _, name := range names {
-		n := &node{cluster: c, name: name, store: store.Store{Dir: filepath.Join(dir, name)}, config: listing(first, second), now: time.Unix(1e9, 0)}
+		n := &node{cluster: c, name: name, store: datadir.Store{Dir: filepath.Join(dir, name)}, config: listing(first, second), now: time.Unix(1e9, 0)}
 		c.nodes = append(c.nodes, n)
 		n.start(nil)
 	}

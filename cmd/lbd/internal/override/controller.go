@@ -19,7 +19,7 @@ import (
 	"time"
 
 	"github.com/cirque-lb/lb"
-	"github.com/cirque-lb/lb/cmd/lbd/internal/store"
+	"github.com/cirque-lb/lb/cmd/lbd/internal/datadir"
 	"github.com/cirque-lb/lb/config"
 	"github.com/cirque-lb/lb/internal/api"
 	"github.com/cirque-lb/lb/internal/state"
@@ -39,7 +39,7 @@ var ErrFull = fmt.Errorf("the cluster has %d overrides of backends", maxMarks)
 type Options struct {
 	Node    string // name of this node
 	Cluster Gossip // nil: a standalone node
-	Store   store.Store
+	Store   datadir.Store
 	Log     *slog.Logger
 	Now     func() time.Time
 
@@ -314,7 +314,7 @@ func (s *State) Problems() []api.Problem {
 	if s.Unsaved == nil {
 		return nil
 	}
-	return []api.Problem{{Subject: "data_dir", Text: "the overrides of backends cannot be saved: " + s.Unsaved.Error(), Do: store.WriteHint}}
+	return []api.Problem{{Subject: "data_dir", Text: "the overrides of backends cannot be saved: " + s.Unsaved.Error(), Do: datadir.WriteHint}}
 }
 
 func notify(c chan<- struct{}) {

@@ -15,7 +15,7 @@ import (
 
 	"github.com/cirque-lb/lb"
 	"github.com/cirque-lb/lb/cmd/internal/words"
-	"github.com/cirque-lb/lb/cmd/lbd/internal/store"
+	"github.com/cirque-lb/lb/cmd/lbd/internal/datadir"
 	"github.com/cirque-lb/lb/config"
 	"github.com/cirque-lb/lb/internal/api"
 	"github.com/cirque-lb/lb/internal/state"
@@ -25,7 +25,7 @@ import (
 // Observed is the complete input of Derive.
 type Observed struct {
 	Config    *config.Config
-	Overrides store.Overrides
+	Overrides datadir.Overrides
 	Canaries  map[string]float64 // see state.State
 	Leaving   bool               // SIGTERM: drain, but not after the next start
 	Overdue   bool               // the drain has exceeded drain.timeout
@@ -293,7 +293,7 @@ func configNotes(c *config.Config) []string {
 
 // overrideNotes returns notes about the operator overrides. Those of backends that are not
 // configured stay while another node has the backend.
-func overrideNotes(c *config.Config, o store.Overrides) []string {
+func overrideNotes(c *config.Config, o datadir.Overrides) []string {
 	var notes []string
 	if !o.DrainSince.IsZero() {
 		notes = append(notes, "an operator has been draining this node since "+o.DrainSince.Format(time.RFC3339)+"; `lbctl node undrain` cancels the drain")

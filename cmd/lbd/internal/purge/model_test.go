@@ -13,7 +13,7 @@ import (
 
 	"pgregory.net/rapid"
 
-	"github.com/cirque-lb/lb/cmd/lbd/internal/store"
+	"github.com/cirque-lb/lb/cmd/lbd/internal/datadir"
 	"github.com/cirque-lb/lb/internal/api"
 )
 
@@ -30,7 +30,7 @@ type node struct {
 
 func (n *node) start() {
 	n.records = map[string]map[string][]byte{n.name: {}}
-	n.Purger, _ = New(Options{Node: n.name, Cluster: n, Workers: n, Store: store.Store{Dir: n.dir}, Log: slog.New(slog.DiscardHandler),
+	n.Purger, _ = New(Options{Node: n.name, Cluster: n, Workers: n, Store: datadir.Store{Dir: n.dir}, Log: slog.New(slog.DiscardHandler),
 		Await: func(context.Context, func() ([]api.NodeResult, bool)) []api.NodeResult { return nil }})
 }
 

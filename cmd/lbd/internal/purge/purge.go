@@ -19,7 +19,7 @@ import (
 	"sync"
 	"time"
 
-	"github.com/cirque-lb/lb/cmd/lbd/internal/store"
+	"github.com/cirque-lb/lb/cmd/lbd/internal/datadir"
 	"github.com/cirque-lb/lb/internal/api"
 	"github.com/cirque-lb/lb/internal/stats"
 )
@@ -62,7 +62,7 @@ type Options struct {
 	Node    string // name of this node
 	Cluster Gossip // nil: a standalone node
 	Workers Workers
-	Store   store.Store
+	Store   datadir.Store
 	Log     *slog.Logger
 
 	// Await calls results until it waits no more, or a time limit passes, and returns the last results.

@@ -13,7 +13,6 @@ import (
 	"time"
 
 	"github.com/cirque-lb/lb"
-	"github.com/cirque-lb/lb/cmd/lbd/internal/uplink"
 	"github.com/cirque-lb/lb/config"
 	"github.com/cirque-lb/lb/internal/api"
 	"github.com/cirque-lb/lb/internal/steering"
@@ -34,19 +33,19 @@ type host struct {
 	name string
 }
 
-func (h host) Peers() []api.Peer                                            { return nil }
-func (h host) Routable(_, _ netip.Addr) bool                                { return true }
-func (host) Ignore(map[lb.BackendID]bool)                                   {}
-func (h host) Up(string) []lb.BackendID                                     { return nil }
-func (h host) LostPools() map[string]time.Time                              { return nil }
-func (h host) LastSuccess(string) time.Time                                 { return time.Now() }
-func (h host) Recheck(string)                                               {}
-func (h host) Probe(uplink.ProbeTargets, time.Time) (s uplink.UplinkStatus) { return s }
+func (h host) Peers() []api.Peer                              { return nil }
+func (h host) Routable(_, _ netip.Addr) bool                  { return true }
+func (host) Ignore(map[lb.BackendID]bool)                     {}
+func (h host) Up(string) []lb.BackendID                       { return nil }
+func (h host) LostPools() map[string]time.Time                { return nil }
+func (h host) LastSuccess(string) time.Time                   { return time.Now() }
+func (h host) Recheck(string)                                 {}
+func (h host) Probe(ProbeTargets, time.Time) (s UplinkStatus) { return s }
 
-func (h host) Respond([]netip.Addr, netip.Addr) uplink.ProbeResponse {
+func (h host) Respond([]netip.Addr, netip.Addr) ProbeResponse {
 	h.mu.Lock()
 	defer h.mu.Unlock()
-	return uplink.ProbeResponse{Passed: time.Now(), Silent: h.silent[h.name], Adjacent: h.name != h.routed}
+	return ProbeResponse{Passed: time.Now(), Silent: h.silent[h.name], Adjacent: h.name != h.routed}
 }
 
 func (h host) Publish(_ string, body []byte, _ bool) error {

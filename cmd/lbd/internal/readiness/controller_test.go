@@ -8,7 +8,6 @@ import (
 	"time"
 
 	"github.com/cirque-lb/lb"
-	"github.com/cirque-lb/lb/cmd/lbd/internal/uplink"
 	"github.com/cirque-lb/lb/config"
 	"github.com/cirque-lb/lb/internal/api"
 	"github.com/cirque-lb/lb/internal/state"
@@ -21,12 +20,12 @@ type silentHost struct {
 	Health
 }
 
-func (silentHost) Probe(uplink.ProbeTargets, time.Time) uplink.UplinkStatus {
-	return uplink.UplinkStatus{}
+func (silentHost) Probe(ProbeTargets, time.Time) UplinkStatus {
+	return UplinkStatus{}
 }
 func (silentHost) Routable(_, _ netip.Addr) bool { return true }
-func (silentHost) Respond([]netip.Addr, netip.Addr) uplink.ProbeResponse {
-	return uplink.ProbeResponse{Silent: true}
+func (silentHost) Respond([]netip.Addr, netip.Addr) ProbeResponse {
+	return ProbeResponse{Silent: true}
 }
 func (silentHost) LostPools() map[string]time.Time   { return nil }
 func (silentHost) Peers() []api.Peer                 { return nil }

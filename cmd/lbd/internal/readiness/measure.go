@@ -7,7 +7,6 @@ import (
 	"time"
 
 	"github.com/cirque-lb/lb"
-	"github.com/cirque-lb/lb/cmd/lbd/internal/uplink"
 	"github.com/cirque-lb/lb/config"
 )
 
@@ -26,9 +25,9 @@ const silentBackends = "silent backends"
 
 // Network measures the links and routes of the host. *uplink.Prober implements it.
 type Network interface {
-	Probe(uplink.ProbeTargets, time.Time) uplink.UplinkStatus
+	Probe(ProbeTargets, time.Time) UplinkStatus
 	Routable(to, from netip.Addr) bool
-	Respond(backends []netip.Addr, from netip.Addr) uplink.ProbeResponse
+	Respond(backends []netip.Addr, from netip.Addr) ProbeResponse
 }
 
 // Health has the results of the checks of backends. *health.Monitor implements it.
@@ -107,8 +106,8 @@ func (m *measurer) measureNames(v View, now time.Time) {
 	}
 }
 
-func targetsOf(v View) uplink.ProbeTargets {
-	t := uplink.ProbeTargets{VIPs: v.Replying, Fastpath: v.Config.Fastpath.Interfaces}
+func targetsOf(v View) ProbeTargets {
+	t := ProbeTargets{VIPs: v.Replying, Fastpath: v.Config.Fastpath.Interfaces}
 	if l2 := v.Config.Announce.L2; l2 != nil {
 		t.Announce = l2.Interfaces
 	}

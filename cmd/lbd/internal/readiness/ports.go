@@ -12,7 +12,7 @@ import (
 	"time"
 
 	"github.com/cirque-lb/lb/config"
-	"github.com/cirque-lb/lb/internal/halfopen"
+	"github.com/cirque-lb/lb/health"
 	"github.com/cirque-lb/lb/internal/stats"
 )
 
@@ -258,7 +258,7 @@ func connect(ctx context.Context, from netip.Addr, address string) error {
 	if from.IsValid() {
 		d.LocalAddr = net.TCPAddrFromAddrPort(netip.AddrPortFrom(from, 0))
 	}
-	d.Control = halfopen.HalfOpen
+	d.Control = health.HalfOpen
 	return closed(d.DialContext(ctx, "tcp", address))
 }
 

@@ -5,16 +5,16 @@ import (
 
 	"golang.org/x/sys/unix"
 
-	"github.com/cirque-lb/lb/cmd/lbd/internal/locality"
+	"github.com/cirque-lb/lb/cmd/lbd/internal/listen"
 )
 
 // hostLifetime is the interval at which the steering follows changes of the receive queues, such as by ethtool -L.
 const hostLifetime = 10 * time.Second
 
 // interfaces returns those whose receive queues select the slots. Only runAssign calls it.
-func (sv *Supervisor) interfaces() []locality.Interface {
+func (sv *Supervisor) interfaces() []listen.Interface {
 	if !sv.followsHost() {
-		sv.host, sv.hostReadAt = locality.Host{}, time.Time{}
+		sv.host, sv.hostReadAt = listen.Host{}, time.Time{}
 	} else if time.Since(sv.hostReadAt) > hostLifetime/8 { // the shortest wait of pace.After
 		sv.host, sv.hostReadAt = sv.options.Host(), time.Now()
 	}

@@ -6,7 +6,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
-	"github.com/cirque-lb/lb/cmd/lbd/internal/locality"
+	"github.com/cirque-lb/lb/cmd/lbd/internal/listen"
 	"github.com/cirque-lb/lb/internal/testing/porttest"
 )
 
@@ -24,10 +24,10 @@ func TestWorkersAndSlotsFollowTheHostUnlessLocalityIsOff(t *testing.T) {
 			cpus = append(cpus, cpu)
 		}
 	}
-	host := locality.Host{Nodes: [][]int{cpus[:1], cpus[len(cpus)-1:]},
-		Interfaces: []locality.Interface{{Index: 99, Queues: []locality.Queue{{Number: 0, Node: 0}, {Number: 1, Node: 1}}}}}
+	host := listen.Host{Nodes: [][]int{cpus[:1], cpus[len(cpus)-1:]},
+		Interfaces: []listen.Interface{{Index: 99, Queues: []listen.Queue{{Number: 0, Node: 0}, {Number: 1, Node: 1}}}}}
 	for setting, follows := range map[string]bool{"": true, ", locality: false": false} {
-		sv := openSupervisor(t, shortDir(t), func(o *Options) { o.Host = func() locality.Host { return host } })
+		sv := openSupervisor(t, shortDir(t), func(o *Options) { o.Host = func() listen.Host { return host } })
 		apply(t, sv, update(1, strings.Replace(documentOn(porttest.Free(t)), "threads: 2", "threads: 2"+setting, 1)))
 		until(t, "the steering follows the setting", func() bool { return sv.Sockets()[0].ByQueue == follows })
 		for i, w := range sv.Workers() {

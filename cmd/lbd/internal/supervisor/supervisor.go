@@ -25,13 +25,12 @@ import (
 	"github.com/cirque-lb/lb"
 	"github.com/cirque-lb/lb/cmd/lbd/internal/control"
 	"github.com/cirque-lb/lb/cmd/lbd/internal/listen"
-	"github.com/cirque-lb/lb/cmd/lbd/internal/locality"
 	"github.com/cirque-lb/lb/config"
 	"github.com/cirque-lb/lb/internal/api"
 	"github.com/cirque-lb/lb/internal/state"
 	"github.com/cirque-lb/lb/internal/stats"
 	"github.com/cirque-lb/lb/internal/steering"
-	"github.com/cirque-lb/lb/l7/share"
+	"github.com/cirque-lb/lb/l7/fairshare"
 )
 
 // Options configures a Supervisor.
@@ -62,7 +61,7 @@ type Options struct {
 	// ReadyTimeout bounds how long a new worker set may take to become ready, besides config.BuildTime; 0: 15 s.
 	ReadyTimeout time.Duration
 
-	Host func() locality.Host // nil: locality.Read
+	Host func() listen.Host // nil: locality.Read
 }
 
 // Update is a configuration for all workers.
@@ -110,7 +109,7 @@ type Supervisor struct {
 	events         chan lb.Event
 
 	datagrams  []*datagramBind // used by runAssign; before that, by the adoption
-	host       locality.Host   // used by runAssign
+	host       listen.Host     // used by runAssign
 	hostReadAt time.Time
 
 	saving sync.Mutex // locked while the file of counters or the record of a drain is written
@@ -139,8 +138,8 @@ type Supervisor struct {
 	lastSet       int
 	dropped       uint64 // events that found a full queue
 	user          string
-	locality      bool                // workers.locality
-	certificates  share.Queue[string] // see CertificateRequests
+	locality      bool                    // workers.locality
+	certificates  fairshare.Queue[string] // see CertificateRequests
 }
 
 // Open locks the run directory, and adopts the workers that an earlier supervisor
@@ -173,7 +172,7 @@ func newSupervisor(o Options) (*Supervisor, error) {
 		o.ReadyTimeout = defaultReady
 	}
 	if o.Host == nil {
-		o.Host = locality.ReadHost
+		o.Host = listen.ReadHost
 	}
 	lock, err := Lock(o.RunDir)
 	if err != nil {

@@ -11,7 +11,7 @@ import (
 	"github.com/cirque-lb/lb/internal/api"
 	"github.com/cirque-lb/lb/internal/pace"
 	"github.com/cirque-lb/lb/internal/stats"
-	"github.com/cirque-lb/lb/l7/share"
+	"github.com/cirque-lb/lb/l7/fairshare"
 )
 
 // Limits for unresponsive workers. If a worker does not respond for a second, others accept
@@ -300,7 +300,7 @@ func (sv *Supervisor) ping(w *worker) (idle time.Duration) {
 	sv.mu.Lock()
 	stuck, hangs := stuckThreads(p.LoopAges, w.stuck)
 	for _, r := range p.Certificates {
-		sv.certificates.Add(r.Domain, share.Client{Network: r.Network}, maxCertificateRequests)
+		sv.certificates.Add(r.Domain, fairshare.Client{Network: r.Network}, maxCertificateRequests)
 		wake(sv.requested)
 	}
 	onDemand := sv.update == nil || sv.update.Config == nil || sv.update.Config.ACME.OnDemand != nil

@@ -1,0 +1,318 @@
+// Package datadir keeps the state of a node in data_dir: the history of configurations, the operator
+// overrides, and the files of other parts. After a crash at any step of a write, a file has its old
+// or its new content, and a checksum detects other damage (sealed.go). Start at Store.Commit.
+package datadir
+
+import (
+	"bytes"
+	"crypto/rand"
+	"encoding/hex"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"io/fs"
+	"os"
+	"path/filepath"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/cirque-lb/lb"
+	"github.com/cirque-lb/lb/config"
+	"github.com/cirque-lb/lb/internal/api"
+	"github.com/cirque-lb/lb/internal/state"
+)
+
+const overridesFile = "overlay.json"
+
+// KeptGenerations bounds the generations in the history.
+const KeptGenerations = 50
+
+// WriteHint is the fix for an unwritable data_dir.
+const WriteHint = "free disk space, or give lbd write permission"
+
+// Owner is the place of the configuration's objects.
+type Owner string
+
+// The owners.
+const (
+	OwnedFile     Owner = "file"     // the configuration file, which also has the settings
+	OwnedDocument Owner = "document" // data_dir, edited through the admin API
+)
+
+// Record is a generation in the history.
+type Record struct {
+	Generation state.Generation `json:"generation"`
+	Time       time.Time        `json:"time"`
+	By         string           `json:"by"`     // the requesting user
+	Action     string           `json:"action"` // reload, apply, adopt, rollback of 41@edge-1…
+	Owner      Owner            `json:"owner"`
+	File       string           `json:"file"`               // path of the configuration file
+	Settings   string           `json:"text"`               // complete text of the configuration file
+	Objects    string           `json:"objects"`            // text of the document, if it owns the objects
+	Files      string           `json:"files"`              // digest of the files that it names
+	Revision   state.Revision   `json:"revision,omitzero"`  // of the document
+	Released   uint64           `json:"released,omitempty"` // number of the revision at which the file took the objects back
+	// Edition is written only by builds that replicate the document by gossip.
+	Edition struct{ Generation state.Generation } `json:"edition,omitzero"`
+}
+
+// Overrides are the operator overrides of this node.
+type Overrides struct {
+	// Backends are in the file only if an earlier version wrote it. Package override saves them now.
+	Backends map[lb.BackendID]state.Admin `json:"backends,omitempty"`
+	// DrainSince is the start of this node's drain; zero: it does not drain.
+	DrainSince time.Time `json:"drain_since,omitzero"`
+	// Listeners has the start of each listener's drain.
+	Listeners map[string]time.Time `json:"listeners,omitempty"`
+}
+
+// Store saves the state of a node in data_dir. The caller serializes the
+// writes of each file.
+type Store struct{ Dir string }
+
+func (s Store) generations() string   { return filepath.Join(s.Dir, "generations") }
+func (s Store) overridesPath() string { return filepath.Join(s.Dir, overridesFile) }
+func (s Store) current() string       { return filepath.Join(s.Dir, "current.json") }
+func (s Store) seed() string          { return filepath.Join(s.Dir, "seed.json") }
+func (s Store) found() string         { return filepath.Join(s.Dir, "found.json") }
+
+func (s Store) record(g state.Generation) string {
+	return filepath.Join(s.generations(), fmt.Sprintf("%012d@%s.json", g.Counter, g.Node))
+}
+
+// pointer is the content of current.json.
+type pointer struct {
+	Generation state.Generation `json:"generation"`
+	Trial      *api.Trial       `json:"trial,omitempty"`
+}
+
+// Commit makes r the current generation. It writes the record before the pointer, so that
+// the pointer always names an existing record.
+func (s Store) Commit(r Record, t *api.Trial) error {
+	if err := s.keep(r); err != nil {
+		return err
+	}
+	if err := s.Point(r.Generation, t); err != nil {
+		os.Remove(s.record(r.Generation)) // the change failed, so the record must not stay
+		return err
+	}
+	s.prune(r.Generation, t)
+	return nil
+}
+
+// keep saves r in the history, without making it current.
+func (s Store) keep(r Record) error {
+	if err := os.MkdirAll(s.generations(), 0o700); err != nil {
+		return fmt.Errorf("create %s: %w", s.generations(), err)
+	}
+	body, err := json.Marshal(r) // indenting would read the texts twice more
+	if err != nil {
+		return fmt.Errorf("encode generation %s: %w", r.Generation, err)
+	}
+	return writeSealedJSON(s.record(r.Generation), body)
+}
+
+// Point makes g the current generation, or changes its trial.
+func (s Store) Point(g state.Generation, t *api.Trial) error {
+	return writeSealed(s.current(), pointer{g, t})
+}
+
+// prune removes the oldest generations beyond kept. The next commit repeats a failed
+// removal.
+func (s Store) prune(current state.Generation, t *api.Trial) {
+	all := s.List()
+	for _, g := range all[:max(0, len(all)-KeptGenerations)] {
+		if g != current && (t == nil || g != t.Back) {
+			os.Remove(s.record(g))
+		}
+	}
+}
+
+// List returns the generations of the history, oldest first.
+func (s Store) List() []state.Generation {
+	entries, err := os.ReadDir(s.generations())
+	if err != nil {
+		return nil // none yet
+	}
+	var all []state.Generation
+	for _, e := range entries {
+		var g state.Generation
+		name, ok := strings.CutSuffix(e.Name(), ".json")
+		if ok && g.UnmarshalText([]byte(name)) == nil {
+			all = append(all, g)
+		}
+	}
+	slices.SortFunc(all, state.Generation.Compare)
+	return all
+}
+
+// Read returns one generation of the history.
+func (s Store) Read(g state.Generation) (Record, error) {
+	var r Record
+	err := readSealed(s.record(g), &r)
+	return r, err
+}
+
+// Last returns the current generation. If its files are corrupt, it sets them aside, and
+// returns the newest valid generation, with warnings.
+func (s Store) Last() (r Record, t *api.Trial, warnings []string, err error) {
+	var p pointer
+	err = readSealed(s.current(), &p)
+	if err == nil {
+		if r, err = s.Read(p.Generation); err == nil {
+			s.forget(p.Generation)
+			return r, p.Trial, nil, nil
+		}
+	}
+	if errors.Is(err, fs.ErrNotExist) && s.fresh() {
+		return Record{}, nil, nil, nil // the first start
+	}
+	if errors.Is(err, errCorrupt) || errors.Is(err, fs.ErrNotExist) {
+		warnings = append(warnings, s.aside(s.current(), err))
+		r, more := s.newestGood()
+		return r, nil, append(warnings, more...), nil
+	}
+	return Record{}, nil, nil, err
+}
+
+// fresh reports whether no generation was ever committed: there is no record, or only that
+// of an interrupted first commit.
+func (s Store) fresh() bool {
+	all := s.List()
+	return len(all) == 0 || len(all) == 1 && all[0].Counter == 1
+}
+
+// forget removes records that this node wrote after its current generation: it crashed
+// before it committed them.
+func (s Store) forget(current state.Generation) {
+	for _, g := range s.List() {
+		if g.Node == current.Node && g.Counter > current.Counter {
+			os.Remove(s.record(g))
+		}
+	}
+}
+
+// newestGood returns the newest generation with a valid file.
+func (s Store) newestGood() (Record, []string) {
+	var warnings []string
+	for _, g := range slices.Backward(s.List()) {
+		r, err := s.Read(g)
+		if err == nil {
+			return r, append(warnings, fmt.Sprintf("generation %s, the newest valid one, is used", g))
+		}
+		warnings = append(warnings, s.aside(s.record(g), err))
+	}
+	return Record{}, append(warnings, "no generation is valid, so the history starts again")
+}
+
+func (s Store) aside(path string, err error) string {
+	if !errors.Is(err, errCorrupt) {
+		return err.Error()
+	}
+	return fmt.Sprintf("%v; the file was renamed to %s", err, setAside(path))
+}
+
+// ReadOverrides returns the operator overrides. A corrupt file is set aside, and counts as
+// empty, with a warning.
+func (s Store) ReadOverrides() (o Overrides, warnings []string, err error) {
+	err = readSealed(s.overridesPath(), &o)
+	switch {
+	case errors.Is(err, fs.ErrNotExist):
+		return Overrides{}, nil, nil
+	case errors.Is(err, errCorrupt):
+		return Overrides{}, []string{s.aside(s.overridesPath(), err) + "; the drains of this node and of its listeners are lost"}, nil
+	}
+	return o, nil, err
+}
+
+// WriteOverrides replaces the saved operator overrides.
+func (s Store) WriteOverrides(o Overrides) error { return s.Save(overridesFile, o) }
+
+// ReadFound returns the saved results of discovery. A corrupt file is set aside, because
+// the sources are queried again.
+func (s Store) ReadFound() (found map[string][]config.Backend, warnings []string) {
+	if warning := s.Load(filepath.Base(s.found()), &found); warning != "" {
+		return nil, []string{warning + "; discovered backends are missing until their sources respond"}
+	}
+	return found, nil
+}
+
+// WriteFound saves the output of discovered.Cache.Encode.
+func (s Store) WriteFound(found []byte) error {
+	if err := os.MkdirAll(s.Dir, 0o700); err != nil {
+		return fmt.Errorf("create %s: %w", s.Dir, err)
+	}
+	return writeSealedJSON(s.found(), found)
+}
+
+// OwnSeed returns the secret seed of the row hash for a standalone node. It is created once
+// and saved, so that a restart moves no flow. If it cannot be saved, there is a warning.
+func (s Store) OwnSeed() (seed [16]byte, warnings []string) {
+	var text string
+	err := readSealed(s.seed(), &text)
+	if raw, bad := hex.DecodeString(text); err == nil && bad == nil && len(raw) == len(seed) {
+		return [16]byte(raw), nil
+	}
+	if errors.Is(err, errCorrupt) {
+		warnings = append(warnings, s.aside(s.seed(), err)+"; flows of VIPs move to other rows")
+	}
+	rand.Read(seed[:]) // it never returns an error
+	if err := s.Save(filepath.Base(s.seed()), hex.EncodeToString(seed[:])); err != nil {
+		warnings = append(warnings, fmt.Sprintf("save the seed of the row hash: %v; the next start creates another one", err))
+	}
+	return seed, warnings
+}
+
+// Drained returns the listeners whose sockets stay closed during a change.
+func (o Overrides) Drained() (names []string) {
+	for name := range o.Listeners {
+		names = append(names, name)
+	}
+	return names
+}
+
+// Try writes a test file of 64 KiB into the directory of the state, and removes it.
+func (s Store) Try() error {
+	if err := os.MkdirAll(s.generations(), 0o700); err != nil {
+		return err
+	}
+	for _, dir := range []string{s.Dir, s.generations()} {
+		path := filepath.Join(dir, "trial.new")
+		err := writeSynced(path, bytes.Repeat([]byte{'.'}, 64<<10))
+		os.Remove(path) // ignore a missing file
+		if err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// CurrentOwner returns the owner of the current generation, or "" if that cannot be read. It writes
+// nothing, so other processes may call it.
+func (s Store) CurrentOwner() Owner {
+	var p pointer
+	if readSealed(s.current(), &p) != nil {
+		return ""
+	}
+	r, _ := s.Read(p.Generation)
+	return r.Owner
+}
+
+// Load decodes a file of Save into v. A missing file leaves v unchanged. After any other error, it
+// returns a warning and the caller must discard v; a corrupt file is set aside.
+func (s Store) Load(name string, v any) (warning string) {
+	path := filepath.Join(s.Dir, name)
+	if err := readSealed(path, v); err != nil && !errors.Is(err, fs.ErrNotExist) {
+		return s.aside(path, err)
+	}
+	return ""
+}
+
+// Save replaces a file in data_dir by v as JSON. After an error, the file has its previous content.
+func (s Store) Save(name string, v any) error {
+	if err := os.MkdirAll(s.Dir, 0o700); err != nil {
+		return fmt.Errorf("create %s: %w", s.Dir, err)
+	}
+	return writeSealed(filepath.Join(s.Dir, name), v)
+}

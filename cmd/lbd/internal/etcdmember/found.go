@@ -1,0 +1,199 @@
+package etcdmember
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"time"
+
+	clientv3 "go.etcd.io/etcd/client/v3"
+
+	"github.com/cirque-lb/lb/internal/api"
+)
+
+const (
+	claimFor     = time.Second // gossip reaches the other nodes several times within it
+	foundTimeout = 90 * time.Second
+)
+
+var errExists = errors.New("the cluster already has a store")
+
+// Create starts the store with this node as its first voter. It fails if a peer knows of a store,
+// or creates one at the same time. In these cases, and after a success, Client works.
+func (m *Manager) Create(ctx context.Context) error {
+	ctx, cancel := context.WithTimeout(ctx, foundTimeout)
+	defer cancel()
+	return m.do(ctx, func(ctx context.Context) error {
+		defer m.round(ctx)
+		if m.learn(); m.saved.Store.exists() {
+			return errExists
+		}
+		return m.claimed(ctx, identity{Incarnation: 1}, errExists, func(id identity) error {
+			return m.found(ctx, id, "", nil)
+		})
+	})
+}
+
+// Recover replaces a store without a quorum by one whose only voter is this node. It has the data
+// of the local voter, else that of the newest backup, else none. The result describes which.
+func (m *Manager) Recover(ctx context.Context) (source string, err error) {
+	ctx, cancel := context.WithTimeout(ctx, foundTimeout)
+	defer cancel()
+	err = m.do(ctx, func(ctx context.Context) error {
+		defer m.round(ctx)
+		m.probed = time.Time{}
+		m.round(ctx)
+		if err := m.mayRecover(); err != nil {
+			return err
+		}
+		successor := m.saved.Store
+		successor.Recoveries++
+		successor.Incarnation++
+		return m.claimed(ctx, successor, errors.New("another node has recovered the store"), func(id identity) (err error) {
+			source, err = m.foundSuccessor(ctx, id)
+			return err
+		})
+	})
+	return source, err
+}
+
+func (m *Manager) mayRecover() error {
+	running := filter(m.saved.Roster.voters(), func(v member) bool { r := m.nodeOf(v); return r.Running && r.Lost == 0 })
+	switch {
+	case !m.saved.Store.exists():
+		return api.ErrNoStore
+	case m.noQuorum == nil:
+		return errors.New("the store has a quorum, so it needs no recovery")
+	case m.votersWork():
+		return errors.New("most voters report a quorum, so only this node is cut off from the store: " +
+			"open the TCP ports of cluster.bind plus 2 and plus 3; if they have just failed, repeat the command")
+	case len(running) > 0 && !m.saved.Roster.votes(m.saved.Member):
+		return fmt.Errorf("this node has no copy of the store: run the command on %s, which has one", running[0].Node)
+	}
+	return nil
+}
+
+func (m *Manager) foundSuccessor(ctx context.Context, id identity) (source string, err error) {
+	if m.saved.Roster.votes(m.saved.Member) {
+		err := m.found(ctx, id, m.dir(m.saved.Store.name()), nil)
+		if err == nil || ctx.Err() != nil {
+			return "the data of this node's voter", err
+		}
+		m.o.Log.Warn("the data of the local voter is unusable", "err", err)
+	}
+	for _, path := range slices.Backward(m.backups()) {
+		entries, err := readBackup(path)
+		if err == nil {
+			return "the backup " + path, m.found(ctx, id, "", entries)
+		}
+		m.o.Log.Warn("a backup of the store is unusable", "err", err)
+	}
+	return "the configuration that the nodes run", m.found(ctx, id, "", nil)
+}
+
+// claimed announces a new store, and calls found unless another node is first; then it returns
+// lost. Nodes that cannot reach each other both succeed, and choose selects one store later.
+func (m *Manager) claimed(ctx context.Context, id identity, lost error, found func(identity) error) error {
+	if m.notBefore = (time.Time{}); m.unfit() != nil {
+		return m.unfit()
+	}
+	if id.ID = time.Now().UnixNano(); id.Recoveries == 0 {
+		id.Origin, id.Since = id.ID, id.ID
+	}
+	m.claim = id
+	defer func() { m.claim = identity{} }()
+	m.publish()
+	for old, since := m.saved.Store.ID, time.Now(); ; {
+		if m.learn(); m.saved.Store.ID != old {
+			return lost
+		}
+		rival := false
+		for _, p := range m.peers {
+			rival = rival || p.alive && p.Claim.exists() && precedence(p.Claim, id) > 0
+		}
+		if !m.o.Cluster.Synced() {
+			since = time.Now()
+		} else if !rival && time.Since(since) >= claimFor {
+			return found(id)
+		}
+		if err := sleep(ctx, hurryEvery); err != nil {
+			return fmt.Errorf("wait for the other nodes: %w", err)
+		}
+	}
+}
+
+// found starts a store from a copy of a member's directory, or from entries. The node stays in the
+// old store until the new one is complete, so that a failure or a crash changes nothing.
+func (m *Manager) found(ctx context.Context, id identity, from string, entries []entry) (err error) {
+	m.stopProcess()
+	dir, mode := m.dir(id.name()), "create"
+	defer func() {
+		if err != nil {
+			m.stopProcess()
+			err = errors.Join(fmt.Errorf("start the store: %w", err), removeAll(dir))
+		}
+	}()
+	if err = emptyDir(dir); err == nil && from != "" {
+		mode, err = "recover", copyAll(dir, from)
+	}
+	if err != nil {
+		return err
+	}
+	r, err := m.bootstrap(ctx, id, mode, entries)
+	if err != nil {
+		return err
+	}
+	old := m.saved
+	m.saved = saved{Store: id, Roster: r, Member: r.Members[0].ID}
+	if err := m.save(); err != nil {
+		m.saved = old
+		return err
+	}
+	m.local = local{process: m.process, digest: m.digest, worked: time.Now()}
+	m.retire(old.Store)
+	m.note("store.created", "incarnation %d", id.Incarnation)
+	return nil
+}
+
+// bootstrap starts the first member of a store, and fills it.
+func (m *Manager) bootstrap(ctx context.Context, id identity, mode string, entries []entry) (roster, error) {
+	credentials, err := newCredentials(id, m.o.Cluster.StoreSecrets())
+	if err != nil {
+		return roster{}, err
+	}
+	if err := m.startProcess(credentials, "-mode", mode); err != nil {
+		return roster{}, err
+	}
+	c, err := credentials.dial(clientURL(m.address))
+	if err != nil {
+		return roster{}, err
+	}
+	defer func() { _ = c.Close() }()
+	for {
+		r, err := m.fill(ctx, c, entries)
+		switch {
+		case err == nil && len(r.Members) == 1:
+			return r, nil
+		case m.process.gone():
+			return r, fmt.Errorf("%s exited: %s", programName, lastWords(m.o.RunDir))
+		case sleep(ctx, hurryEvery) != nil:
+			return r, errors.Join(err, ctx.Err())
+		}
+	}
+}
+
+// fill writes the entries and the first roster. It can be repeated.
+func (m *Manager) fill(ctx context.Context, c *clientv3.Client, entries []entry) (roster, error) {
+	first, cancel := context.WithTimeout(ctx, probeTimeout)
+	defer cancel()
+	if _, err := c.Delete(first, rosterKey); err != nil {
+		return roster{}, err
+	}
+	for _, e := range entries {
+		if _, err := c.Put(ctx, string(e.Key), string(e.Value)); err != nil {
+			return roster{}, err
+		}
+	}
+	return m.writeRoster(ctx, c, roster{})
+}

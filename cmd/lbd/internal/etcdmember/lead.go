@@ -1,0 +1,260 @@
+package etcdmember
+
+import (
+	"cmp"
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"maps"
+	"net/netip"
+	"slices"
+	"strings"
+	"sync"
+	"time"
+
+	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
+	clientv3 "go.etcd.io/etcd/client/v3"
+)
+
+const (
+	rosterKey   = "/lbd-store/roster"
+	stepTimeout = 5 * time.Second
+	orphanAfter = 30 * time.Second // longer than an upgrade of lbd
+	barFor      = time.Minute      // other nodes get their turn after a learner that did not catch up
+)
+
+// lead executes the next change of the members if the local member leads, and reports whether the
+// members are changing.
+func (m *Manager) lead(ctx context.Context) (changing bool) {
+	if m.saved.Member == 0 || m.noQuorum != nil {
+		m.lastWorked = nil // without a quorum no voter works, which says nothing about it
+		return false
+	}
+	ctx, cancel := context.WithTimeout(ctx, stepTimeout)
+	defer cancel()
+	if !m.leader {
+		seats := m.seats()
+		m.report("take over the leadership of the store", m.takeOver(ctx, seats))
+		return next(seats, m.spares()).verb != rest
+	}
+	defer context.AfterFunc(m.process.life, cancel)()
+	err := m.updateRoster(ctx)
+	if err == nil {
+		s := next(m.seats(), m.spares())
+		if s.verb == rest || s.verb == wait {
+			return s.verb == wait
+		}
+		if err = m.execute(ctx, s); err == nil && s.verb != lead {
+			err = m.updateRoster(ctx)
+		}
+	}
+	if !errors.Is(err, rpctypes.ErrMemberLearnerNotReady) {
+		m.report("change the members of the store", err)
+	}
+	return true
+}
+
+// takeOver moves the leadership to the local voter if the leader runs without its lbd, because no
+// node would change the members. The first working voter does so.
+func (m *Manager) takeOver(ctx context.Context, seats []seat) error {
+	orphan := slices.IndexFunc(seats, func(s seat) bool { return s.leader && s.down >= orphanAfter })
+	heir := slices.IndexFunc(seats, func(s seat) bool { return s.working && !s.Learner })
+	if orphan < 0 || !m.serving || heir < 0 || seats[heir].ID != m.saved.Member {
+		return nil
+	}
+	c, err := m.credentials.dial(clientURL(seats[orphan].Address))
+	if err != nil {
+		return err
+	}
+	defer func() { _ = c.Close() }()
+	_, err = c.MoveLeader(ctx, m.saved.Member)
+	return err
+}
+
+func (m *Manager) execute(ctx context.Context, s step) (err error) {
+	b := s.member
+	if err := m.confirm(ctx, s); err != nil {
+		return fmt.Errorf("%s %s: %w", s.verb, b.Node, err)
+	}
+	switch s.verb {
+	case add:
+		_, err = m.own.MemberAddAsLearner(ctx, []string{peerURL(b.Address)})
+	case promote:
+		_, err = m.own.MemberPromote(ctx, b.ID)
+	case move:
+		_, err = m.own.MemberUpdate(ctx, b.ID, []string{peerURL(b.Address)})
+	case lead:
+		_, err = m.own.MoveLeader(ctx, b.ID)
+	case remove:
+		if b.Learner && time.Since(m.lastWorked[b]) >= replaceAfter {
+			maps.DeleteFunc(m.barred, func(_ string, until time.Time) bool { return time.Now().After(until) })
+			m.barred[b.Node] = time.Now().Add(barFor)
+			m.o.Log.Warn("a learner of the store did not catch up: open its TCP ports", "node", b.Node,
+				"ports", fmt.Sprint(b.Address.Port()+clientOffset, b.Address.Port()+peerOffset))
+		}
+		_, err = m.own.MemberRemove(ctx, b.ID)
+	}
+	if err != nil {
+		return fmt.Errorf("%s %s: %w", s.verb, b.Node, err)
+	}
+	m.note("store.members", "%s %s", s.verb, b.Node)
+	return nil
+}
+
+// confirm checks that a majority of the voters after a step responds. Gossip reports a death late,
+// and a store cannot undo a change that has cost its quorum.
+func (m *Manager) confirm(ctx context.Context, s step) error {
+	// A learner that gets a snapshot can need 7 s more until it serves clients.
+	if s.verb == promote && !m.responds(ctx, s.member) {
+		return rpctypes.ErrMemberLearnerNotReady
+	}
+	if s.verb != remove || s.member.Learner {
+		return nil
+	}
+	voters := filter(m.saved.Roster.voters(), func(v member) bool { return v.ID != s.member.ID })
+	ctx, cancel := context.WithCancel(ctx)
+	responses := make(chan bool, len(voters))
+	var probes sync.WaitGroup
+	defer probes.Wait()
+	defer cancel()
+	for _, v := range voters {
+		probes.Go(func() { responses <- m.responds(ctx, v) })
+	}
+	responded := 0
+	for range voters {
+		if <-responses {
+			responded++
+		}
+		if responded > len(voters)/2 {
+			return nil
+		}
+	}
+	return fmt.Errorf("only %d of the %d voters after this change respond", responded, len(voters))
+}
+
+func (m *Manager) responds(ctx context.Context, b member) bool {
+	ctx, cancel := context.WithTimeout(ctx, probeTimeout)
+	defer cancel()
+	status, err := m.own.Status(ctx, clientURL(b.Address))
+	return err == nil && status.Header.MemberId == b.ID
+}
+
+// updateRoster writes the members of etcd to the roster if they differ, and publishes it.
+func (m *Manager) updateRoster(ctx context.Context) error {
+	r, err := m.writeRoster(ctx, m.own, m.saved.Roster)
+	if err != nil {
+		return err
+	}
+	m.accept(r)
+	m.publish()
+	if !m.leader {
+		return errors.New("the local member has stopped")
+	}
+	return nil
+}
+
+// writeRoster returns the roster that follows old. It fails if another node has written one.
+func (m *Manager) writeRoster(ctx context.Context, c *clientv3.Client, old roster) (roster, error) {
+	list, err := c.MemberList(ctx)
+	if err != nil {
+		return old, fmt.Errorf("list the members: %w", err)
+	}
+	r := roster{Version: old.Version + 1}
+	for _, e := range list.Members {
+		address, err := netip.ParseAddrPort(strings.TrimPrefix(e.PeerURLs[0], "https://"))
+		if err != nil {
+			return old, fmt.Errorf("read the address of member %x: %w", e.ID, err)
+		}
+		b := member{ID: e.ID, Address: offset(address, -peerOffset), Learner: e.IsLearner, Started: e.Name != ""}
+		known, _ := old.find(e.ID)
+		b.Node = cmp.Or(e.Name, known.Node, m.nodeAt(b.Address))
+		r.Members = append(r.Members, b)
+	}
+	slices.SortFunc(r.Members, func(a, b member) int { return cmp.Or(cmp.Compare(a.Node, b.Node), cmp.Compare(a.ID, b.ID)) })
+	if slices.Equal(r.Members, old.Members) {
+		return old, nil
+	}
+	text, _ := json.Marshal(r) // these types always encode
+	unchanged := clientv3.Compare(clientv3.Version(rosterKey), "=", old.Version)
+	done, err := c.Txn(ctx).If(unchanged).Then(clientv3.OpPut(rosterKey, string(text))).Commit()
+	if err == nil && !done.Succeeded {
+		err = errors.New("another node has changed it")
+	}
+	if err != nil {
+		return old, fmt.Errorf("write the roster: %w", err)
+	}
+	return r, nil
+}
+
+// nodeAt returns the name of the living node with an address, or else the address.
+func (m *Manager) nodeAt(address netip.AddrPort) string {
+	for name, p := range m.peers {
+		if p.alive && p.Address == address {
+			return name
+		}
+	}
+	return address.String()
+}
+
+func readRoster(ctx context.Context, c *clientv3.Client) (r roster, err error) {
+	ctx, cancel := context.WithTimeout(ctx, probeTimeout)
+	defer cancel()
+	got, err := c.Get(ctx, rosterKey)
+	switch {
+	case errors.Is(err, context.DeadlineExceeded):
+		return r, fmt.Errorf("no leader responded within %v", probeTimeout)
+	case err != nil:
+		return r, err
+	case len(got.Kvs) == 0:
+		return r, errors.New("the store has no list of its members")
+	}
+	return r, json.Unmarshal(got.Kvs[0].Value, &r)
+}
+
+// statusOf uses the connection of a client with one endpoint. Client.Status would open another one.
+func statusOf(ctx context.Context, c *clientv3.Client) (*clientv3.StatusResponse, error) {
+	ctx, cancel := context.WithTimeout(ctx, probeTimeout)
+	defer cancel()
+	return clientv3.NewMaintenanceFromMaintenanceClient(clientv3.RetryMaintenanceClient(c, c.ActiveConnection()), c).Status(ctx, "")
+}
+
+// seats combines the roster with the records of the nodes.
+func (m *Manager) seats() (all []seat) {
+	now, worked := time.Now(), map[member]time.Time{}
+	for _, b := range m.saved.Roster.Members {
+		r := m.nodeOf(b)
+		s := seat{member: b, leader: r.Leader, working: r.Serving || b.Learner && r.Running}
+		if p := m.peers[b.Node]; p.Store.ID == m.saved.Store.ID {
+			s.leaving = p.Leaving
+		}
+		if m.serving {
+			s.leader = b.ID == m.leaderID // gossip may still name the previous one
+		}
+		for _, p := range m.peers {
+			s.lost = s.lost || p.alive && p.Lost == b.ID
+		}
+		if r.Address.IsValid() && r.Address != b.Address {
+			s.moved = r.Address
+		}
+		if worked[b] = m.lastWorked[b]; r.Serving || worked[b].IsZero() {
+			worked[b] = now
+		}
+		s.down = now.Sub(worked[b])
+		all = append(all, s)
+	}
+	m.lastWorked = worked
+	return all
+}
+
+// spares returns the nodes that can become members, by name.
+func (m *Manager) spares() (all []spare) {
+	for _, name := range slices.Sorted(maps.Keys(m.peers)) {
+		p := m.peers[name]
+		seated := slices.ContainsFunc(m.saved.Roster.Members, func(b member) bool { return b.Node == name || b.Address == p.Address })
+		if p.alive && p.Spare && p.Store.ID == m.saved.Store.ID && !seated && time.Now().After(m.barred[name]) {
+			all = append(all, spare{name, p.Address})
+		}
+	}
+	return all
+}

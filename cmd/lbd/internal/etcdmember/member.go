@@ -1,0 +1,281 @@
+package etcdmember
+
+import (
+	"cmp"
+	"crypto/sha256"
+	"errors"
+	"fmt"
+	"math"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/cirque-lb/lb/internal/api"
+)
+
+// Bounds of the life of the local member.
+const (
+	maxCrashes   = 3 // in a row, after which the member is replaced
+	stableAfter  = 30 * time.Second
+	firstRestart = 100 * time.Millisecond // doubles with each exit
+	lastRestart  = 10 * time.Second
+	firstRejoin  = time.Second // after a replacement; quadruples with each further one
+	lastRejoin   = 10 * time.Minute
+	listenFor    = 2 * time.Second  // for the records of peers, before a member resumes
+	deferFor     = 10 * time.Second // for the election or restart of other voters
+)
+
+// local is the state of this node's member.
+type local struct {
+	process  *process // nil: none runs
+	digest   string   // of the program on disk
+	worked   time.Time
+	outdated time.Time // since when the process has other settings than a new one would
+
+	exits, crashes, replacements int
+	failure                      error // of the last process
+	notBefore                    time.Time
+}
+
+// accept follows a roster if it is newer than the saved one.
+//
+// Invariant: a node deletes the data of its member only if the store has committed the removal of
+// that member, or if the data is an old copy.
+func (m *Manager) accept(r roster) {
+	old := m.saved.Roster
+	if r.Version <= old.Version {
+		return
+	}
+	m.saved.Roster = r
+	if id := m.saved.Member; id != 0 {
+		_, listed := r.find(id)
+		// A single voter writes and saves each roster itself. From an old image of its disk, it
+		// would elect itself and fork the store.
+		if restored := len(old.voters()) == 1 && old.votes(id) && r.Version > old.Version+1; restored {
+			m.discard("its data is older than the store, as after the restore of a disk image")
+		} else if !listed {
+			m.discard("the store has removed it")
+		}
+	}
+	_ = m.save() // learn repeats it
+}
+
+func (m *Manager) discard(why string) {
+	m.stopProcess()
+	m.note("store.left", "this node is no longer a member: %s", why)
+	m.saved.Member = 0
+	full := checkSpace(m.o.DataDir, leaveSpace)
+	m.report("remove the data of the member", removeAll(m.dir(m.saved.Store.name())))
+	if m.crashes >= maxCrashes || full != nil {
+		m.failure = cmp.Or(full, m.failure)
+		m.notBefore = time.Now().Add(min(firstRejoin<<(2*min(m.replacements, 10)), lastRejoin))
+		m.replacements++
+	} else {
+		m.failure, m.notBefore = nil, time.Time{}
+	}
+	m.exits, m.crashes = 0, 0
+}
+
+// tend adopts, starts, restarts or stops the process.
+func (m *Manager) tend() {
+	if m.process != nil && m.process.gone() {
+		crashed := m.process.crashed
+		m.stopProcess()
+		m.failed(fmt.Errorf("%s exited: %s", programName, lastWords(m.o.RunDir)), crashed)
+	}
+	if m.process == nil {
+		m.process = adopt(m.o.RunDir)
+		m.worked = time.Now()
+	}
+	if m.saved.Member == 0 || m.stopped {
+		m.stopProcess()
+		return
+	}
+	if m.process != nil {
+		m.inspect()
+	}
+	if m.process == nil && !time.Now().Before(m.notBefore) && m.mayResume() {
+		m.resume()
+	}
+}
+
+// inspect stops a process that hangs or is outdated.
+func (m *Manager) inspect() {
+	trimLog(m.o.RunDir)
+	if m.serving || m.noQuorum != nil || !m.saved.Roster.votes(m.saved.Member) {
+		m.worked = time.Now()
+	}
+	if m.serving && time.Since(m.process.since) > stableAfter {
+		m.exits, m.crashes, m.replacements, m.failure = 0, 0, 0, nil
+	}
+	switch {
+	case time.Since(m.worked) > stableAfter:
+		m.stopProcess()
+		m.failed(fmt.Errorf("%s did not respond for %v, although the store has a quorum", programName, stableAfter), true)
+	case m.process.tag == m.tag(m.credentials):
+		m.outdated = time.Time{}
+	case m.outdated.IsZero():
+		m.outdated = time.Now()
+	case m.mayRestart():
+		m.note("store.restart", "%s gets new keys, a new address or a new program", programName)
+		m.stopProcess()
+	}
+}
+
+// mayRestart lets outdated voters restart one after the other. etcd cannot change the certificates
+// that it trusts at run time.
+func (m *Manager) mayRestart() bool {
+	waited := time.Since(m.outdated)
+	if waited > deferFor || m.noQuorum != nil && m.noQuorum != errNotProbed {
+		return true
+	}
+	for _, v := range m.saved.Roster.voters() {
+		if r := m.nodeOf(v); v.Node != m.o.Node && (r.Running && !r.Serving || r.Outdated && v.Node < m.o.Node) {
+			return false
+		}
+	}
+	return true
+}
+
+func (m *Manager) failed(err error, crashed bool) {
+	m.note("store.exit", "%v", err)
+	m.failure, m.notBefore = err, time.Now().Add(min(firstRestart<<min(m.exits, 10), lastRestart))
+	m.exits++
+	if crashed {
+		m.crashes++
+	}
+}
+
+// mayResume delays the first start of a member. If its disk is an old image, it has forgotten
+// entries that it acknowledged, and its vote could elect a leader that lacks them. So it waits
+// for the rosters of its peers, and lets the other voters elect a leader if they are a majority.
+func (m *Manager) mayResume() bool {
+	waited := time.Since(m.opened)
+	if m.noQuorum == nil || m.exits > 0 || waited > deferFor {
+		return true
+	}
+	voters := m.saved.Roster.voters()
+	running := filter(voters, func(v member) bool { return v.Node != m.o.Node && m.nodeOf(v).Running })
+	silent := slices.ContainsFunc(m.o.Cluster.Peers(), func(p api.Peer) bool {
+		return !p.Self && p.State == api.PeerAlive && m.peers[p.Name].body == nil
+	})
+	return !m.outdated.IsZero() || m.o.Cluster.Synced() && waited > listenFor && !silent && len(running) <= len(voters)/2
+}
+
+func (m *Manager) resume() {
+	args := []string{"-mode", "resume"}
+	if self, _ := m.saved.Roster.find(m.saved.Member); self.Learner && !self.Started {
+		if m.noQuorum != nil {
+			return // the roster may be old, and the member may have a vote by now
+		}
+		var all []string
+		for _, b := range m.saved.Roster.Members {
+			all = append(all, b.Node+"="+peerURL(b.Address))
+		}
+		args = []string{"-mode", "join", "-members", strings.Join(all, ",")}
+	}
+	if err := m.startProcess(m.credentials, args...); err != nil {
+		m.failed(err, true)
+	}
+}
+
+// invitation returns the member that the roster has for this node, if the node lacks its data.
+func (m *Manager) invitation() (member, bool) {
+	for _, b := range m.saved.Roster.Members {
+		if b.ID != m.saved.Member && (b.Node == m.o.Node || b.Address == m.address) {
+			return b, true
+		}
+	}
+	return member{}, false
+}
+
+// join starts the learner that the store has added for this node. It follows a probe, because
+// only a member that has never run may begin without data.
+func (m *Manager) join() {
+	b, invited := m.invitation()
+	if !invited || b.Started || !b.Learner || m.noQuorum != nil || m.saved.Member != 0 || m.leaving() || m.unfit() != nil {
+		return
+	}
+	m.saved.Member = b.ID
+	if err := errors.Join(emptyDir(m.dir(m.saved.Store.name())), m.save()); err != nil {
+		m.saved.Member = 0
+		m.failure, m.notBefore = err, time.Now().Add(stableAfter)
+		return
+	}
+	m.note("store.join", "this node joins as a learner")
+	m.resume()
+}
+
+// lost returns the member that the store must remove before this node can join again; 0: none.
+func (m *Manager) lost() uint64 {
+	if b, invited := m.invitation(); invited && (b.Started || m.unfit() != nil) {
+		return b.ID
+	}
+	if m.crashes >= maxCrashes {
+		return m.saved.Member
+	}
+	return 0
+}
+
+func (m *Manager) leaving() bool {
+	return m.stopping.Load() || m.o.Draining() || m.saved.Member != 0 && checkSpace(m.o.DataDir, leaveSpace) != nil
+}
+
+// unfit returns why this node cannot start a new member.
+func (m *Manager) unfit() error {
+	if m.address.Port() > math.MaxUint16-peerOffset {
+		return fmt.Errorf("the store needs the ports up to %d after that of cluster.bind: choose a lower one", peerOffset)
+	}
+	if err := checkSpace(m.o.DataDir, joinSpace); err != nil {
+		return err
+	}
+	if time.Now().Before(m.notBefore) {
+		return m.failure
+	}
+	_, err := findProgram(m.o.ProgramDirs)
+	return cmp.Or(err, m.unsaved)
+}
+
+// trouble returns what the operator should repair on this node.
+func (m *Manager) trouble() error {
+	switch {
+	case m.saved.Member == 0 && m.lost() != 0 && m.noQuorum != nil:
+		return errors.New("this node has lost the data of its member, and can join again only while the store has a quorum")
+	case m.saved.Member == 0, checkSpace(m.o.DataDir, leaveSpace) != nil:
+		return m.unfit()
+	case !m.serving:
+		return m.failure
+	}
+	return nil
+}
+
+func (m *Manager) startProcess(c credentials, args ...string) error {
+	program, err := findProgram(m.o.ProgramDirs)
+	if err != nil {
+		return err
+	}
+	m.digest = digestOf(program)
+	args = append(args, "-name", m.o.Node, "-client", offset(m.address, clientOffset).String(), "-peer", offset(m.address, peerOffset).String())
+	m.process, err = launch{program: program, runDir: m.o.RunDir, dataDir: m.dir(c.name), tag: m.tag(c), credentials: c, args: args}.start()
+	m.worked, m.outdated = time.Now(), time.Time{}
+	return err
+}
+
+func (m *Manager) stopProcess() {
+	if m.process != nil {
+		m.process.stop()
+	}
+	m.process, m.own, m.serving, m.leader = nil, nil, false, false
+}
+
+// tag identifies the settings and the program of a process. The program on disk counts from the
+// next start of lbd on, which is its upgrade.
+func (m *Manager) tag(c credentials) string {
+	if m.digest == "" && m.process != nil {
+		_, m.digest, _ = strings.Cut(m.process.tag, " ") // it stays if no program can replace it
+		if program, err := findProgram(m.o.ProgramDirs); err == nil {
+			m.digest = digestOf(program)
+		}
+	}
+	return fmt.Sprintf("%x %s", sha256.Sum256(fmt.Appendf(nil, "%s %s", c.trusted, m.address)), m.digest)
+}

@@ -1,0 +1,223 @@
+package etcdmember
+
+import (
+	"bytes"
+	"cmp"
+	"encoding/json"
+	"fmt"
+	"net/netip"
+	"slices"
+)
+
+// part is the name of the gossip record.
+const part = "store"
+
+// A record is what a node publishes about the store. Only that of a member changes at run time.
+type record struct {
+	Store    identity       `json:"store,omitzero"`
+	Claim    identity       `json:"claim,omitzero"` // the store that the node is about to start
+	Address  netip.AddrPort `json:"address"`        // of its gossip
+	Spare    bool           `json:"spare,omitempty"`
+	Leaving  bool           `json:"leaving,omitempty"`
+	Member   uint64         `json:"member,omitempty"` // whose data it has
+	Lost     uint64         `json:"lost,omitempty"`   // the member that it should be, and cannot
+	Running  bool           `json:"running,omitempty"`
+	Serving  bool           `json:"serving,omitempty"` // its member votes and reaches a quorum
+	Leader   bool           `json:"leader,omitempty"`
+	Outdated bool           `json:"outdated,omitempty"` // its member waits for its turn to restart
+	Roster   roster         `json:"roster,omitzero"`
+}
+
+// An identity names a store.
+type identity struct {
+	ID          int64  `json:"id"`                   // the time of its start, in nanoseconds
+	Recoveries  uint64 `json:"recoveries,omitempty"` // that led to it
+	Incarnation uint64 `json:"incarnation"`
+	Origin      int64  `json:"origin,omitempty"` // the ID of the first store in its line of recoveries
+	Since       int64  `json:"since,omitempty"`  // when that line began, or a node brought it to this cluster
+}
+
+func (i identity) exists() bool { return i.ID != 0 }
+func (i identity) name() string { return fmt.Sprintf("store-%x", i.ID) }
+
+// precedence is positive if a replaces b. A recovered store replaces its predecessors. Of two unrelated
+// stores, the one stays that has been in this cluster for longer.
+func precedence(a, b identity) int {
+	if a.Origin != b.Origin {
+		return cmp.Or(cmp.Compare(b.Since, a.Since), cmp.Compare(b.Origin, a.Origin))
+	}
+	return cmp.Or(cmp.Compare(a.Recoveries, b.Recoveries), cmp.Compare(b.ID, a.ID))
+}
+
+// merge returns the store that stays by precedence.
+func merge(a, b identity) identity {
+	if !a.exists() || b.exists() && precedence(b, a) > 0 {
+		a, b = b, a
+	}
+	return supersede(a, b)
+}
+
+// supersede returns a with an incarnation above that of b, so that no node sees two stores with the same number.
+func supersede(a, b identity) identity {
+	if b.exists() && a.ID != b.ID {
+		b.Incarnation++
+	}
+	if b.exists() && a.Origin == b.Origin {
+		a.Since = min(a.Since, b.Since)
+	}
+	a.Incarnation = max(a.Incarnation, b.Incarnation)
+	return a
+}
+
+// rivals reports whether the store that loses by precedence began in this cluster, without knowledge of the other.
+// Then age proves nothing: most nodes may have been reinstalled while the last node of the older store was down.
+func rivals(a, b identity) bool {
+	if precedence(a, b) > 0 {
+		a, b = b, a
+	}
+	return a.exists() && b.exists() && a.ID != b.ID && a.Origin != b.Origin && a.Since == a.Origin
+}
+
+// choose returns the store that this node follows. Of two rivals, the older one stays if it is in use. Otherwise the
+// node leaves its store only if the other has most of its voters, and at least as many living nodes.
+func (m *Manager) choose(own, other identity) identity {
+	if !rivals(own, other) {
+		return merge(own, other)
+	}
+	ours, theirs, older := m.support(own), m.support(other), precedence(other, own) > 0
+	switch {
+	case ours.inUse && !older:
+		return own
+	case theirs.inUse && older,
+		theirs.viable && (theirs.nodes > ours.nodes || theirs.nodes == ours.nodes && (!ours.viable || older)):
+		return supersede(other, own)
+	}
+	return own
+}
+
+// support describes the living nodes that follow a store.
+type support struct {
+	nodes  int  // including those of its successors
+	viable bool // they have the data of most of its voters
+	// inUse is set if several voters have formed a quorum. A single one does so at once, even after years offline.
+	inUse bool
+}
+
+func (m *Manager) support(store identity) support {
+	// The own record may be unpublished. An election does not change the choice of this node.
+	all := []record{{Store: m.saved.Store, Member: m.saved.Member, Roster: m.saved.Roster, Serving: !m.hadQuorum.IsZero()}}
+	for name, p := range m.peers {
+		if p.alive && name != m.o.Node {
+			all = append(all, p.record)
+		}
+	}
+	all = filter(all, func(r record) bool { return r.Store.exists() && r.Store.Origin == store.Origin })
+	var newest roster
+	serving := false
+	same := filter(all, func(r record) bool { return r.Store.ID == store.ID })
+	for _, r := range same {
+		if serving = serving || r.Serving; r.Roster.Version > newest.Version {
+			newest = r.Roster
+		}
+	}
+	present := len(filter(same, func(r record) bool { return newest.votes(r.Member) }))
+	viable := present > len(newest.voters())/2
+	return support{nodes: len(all), viable: viable, inUse: viable && serving && present > 1}
+}
+
+// A roster lists the members. The node of the leader writes it to the store after each change, so
+// every roster was committed, and versions order them even where no quorum is reachable.
+type roster struct {
+	Version int64    `json:"version"`
+	Members []member `json:"members"`
+}
+
+type member struct {
+	ID      uint64         `json:"id"`
+	Node    string         `json:"node"`
+	Address netip.AddrPort `json:"address"` // of the node's gossip
+	Learner bool           `json:"learner,omitempty"`
+	Started bool           `json:"started,omitempty"` // it has joined, so it needs its data from now on
+}
+
+func (r roster) find(id uint64) (member, bool) {
+	if i := slices.IndexFunc(r.Members, func(m member) bool { return m.ID == id }); i >= 0 {
+		return r.Members[i], true
+	}
+	return member{}, false
+}
+
+func (r roster) voters() []member {
+	return filter(r.Members, func(m member) bool { return !m.Learner })
+}
+
+func (r roster) votes(id uint64) bool {
+	m, listed := r.find(id)
+	return listed && !m.Learner
+}
+
+// The ports of a member follow that of its gossip and that of the shared cache.
+const (
+	clientOffset = 2
+	peerOffset   = 3
+)
+
+func offset(a netip.AddrPort, by int) netip.AddrPort {
+	return netip.AddrPortFrom(a.Addr(), uint16(int(a.Port())+by))
+}
+
+func clientURL(gossip netip.AddrPort) string {
+	return "https://" + offset(gossip, clientOffset).String()
+}
+func peerURL(gossip netip.AddrPort) string { return "https://" + offset(gossip, peerOffset).String() }
+
+// A peer is the last record of a node, this one included.
+type peer struct {
+	record
+	alive bool
+	body  []byte
+}
+
+// receive reads the records of all nodes. It parses only those that have changed.
+func (m *Manager) receive() {
+	peers := make(map[string]peer, len(m.peers))
+	for _, r := range m.o.Cluster.Records(part) {
+		p := m.peers[r.Member]
+		if !bytes.Equal(p.body, r.Body) {
+			p = peer{body: r.Body}
+			if json.Unmarshal(r.Body, &p.record) != nil {
+				continue
+			}
+		}
+		p.alive = r.Alive
+		peers[r.Member] = p
+	}
+	m.peers = peers
+}
+
+// nodeOf returns the record of the node that runs a member, or a zero one if no living node does.
+func (m *Manager) nodeOf(b member) record {
+	if p := m.peers[b.Node]; p.alive && p.Store.ID == m.saved.Store.ID && p.Member == b.ID {
+		return p.record
+	}
+	return record{}
+}
+
+// publish sends the record of this node, if it has changed. A cluster without a store has none.
+func (m *Manager) publish() {
+	if !m.saved.Store.exists() && !m.claim.exists() {
+		_ = m.o.Cluster.Publish(part, nil, false) // only a large record can fail
+		return
+	}
+	r := record{
+		Store: m.saved.Store, Claim: m.claim, Address: m.address, Leaving: m.leaving(), Lost: m.lost(),
+		Member: m.saved.Member, Running: m.process != nil, Serving: m.serving, Leader: m.leader, Outdated: !m.outdated.IsZero(),
+	}
+	r.Spare = r.Member == 0 && r.Lost == 0 && !r.Leaving && m.unfit() == nil
+	if r.Member != 0 {
+		r.Roster = m.saved.Roster
+	}
+	body, _ := json.Marshal(r) // these types always encode
+	m.report("publish the record of the store", m.o.Cluster.Publish(part, body, false))
+	m.peers[m.o.Node] = peer{r, true, body}
+}

@@ -1,0 +1,137 @@
+package etcdmember
+
+import (
+	"cmp"
+	"net/netip"
+	"slices"
+	"time"
+)
+
+// Bounds of the choice of voters.
+const (
+	largeSite    = 7                // nodes from which five vote instead of three
+	suspectAfter = 5 * time.Second  // a voter that is down for less may only wait for an election
+	replaceAfter = time.Minute      // a spare node replaces a voter that is down; a learner must catch up
+	forgetAfter  = 30 * time.Minute // a voter that is down is removed without a replacement
+)
+
+// A seat is a member of the store with what gossip reports about its node.
+type seat struct {
+	member
+	leader  bool
+	working bool           // a voter reaches a quorum; a learner runs
+	leaving bool           // the node drains or stops, or its disk is almost full
+	lost    bool           // the node lacks the data of the member, or cannot run it
+	down    time.Duration  // since a voter last worked; since a learner was added
+	moved   netip.AddrPort // the new address of the node; invalid: it has not changed
+}
+
+// A spare is a living node that is no member and can become one.
+type spare struct {
+	name    string
+	address netip.AddrPort
+}
+
+// A step is one change of the members.
+type step struct {
+	verb   verb
+	member member
+}
+
+type verb string
+
+const (
+	rest    verb = ""
+	wait    verb = "wait" // a change is in progress
+	add     verb = "add"  // as a learner
+	promote verb = "promote"
+	remove  verb = "remove"
+	move    verb = "move" // to another address
+	lead    verb = "lead" // the member becomes the leader, so that it can remove the present one
+)
+
+// next returns the next change of the members. The node of the leader executes it.
+//
+// Invariant: if a majority of the voters works, it does so after the step. The leader is never
+// removed, so two nodes that leave at the same time cannot remove each other.
+func next(seats []seat, spares []spare) step {
+	voters := filter(seats, func(s seat) bool { return !s.Learner })
+	slices.SortStableFunc(voters, byDispensability)
+	want := wanted(voters, len(seats)+len(spares))
+	lasting := len(filter(voters, func(s seat) bool { return !s.replaceable() }))
+	for _, s := range seats {
+		switch {
+		case s.Learner && (s.lost || s.leaving || s.down >= replaceAfter || lasting >= want):
+			return step{remove, s.member}
+		case s.lost && len(voters) > 1:
+			return dismiss(s, voters)
+		case s.moved.IsValid():
+			s.Address = s.moved
+			return step{move, s.member}
+		}
+	}
+	first := voters[0]
+	learner := slices.IndexFunc(seats, func(s seat) bool { return s.Learner })
+	switch {
+	case learner >= 0 && seats[learner].Started && seats[learner].working:
+		if len(voters) >= want && first.replaceable() && !first.working {
+			return dismiss(first, voters) // first, because a larger store needs a larger majority
+		}
+		return step{promote, seats[learner].member}
+	case learner < 0 && lasting < want && len(spares) > 0:
+		return step{add, member{Node: spares[0].name, Address: spares[0].address, Learner: true}}
+	case learner >= 0 && seats[learner].down < suspectAfter:
+		return step{verb: wait}
+	case len(voters) > want, len(voters) > 2 && first.down >= forgetAfter, blocksMaintenance(voters):
+		return dismiss(first, voters)
+	case learner >= 0, slices.ContainsFunc(voters, seat.leaves) && slices.ContainsFunc(voters, seat.uncertain):
+		return step{verb: wait}
+	}
+	return step{}
+}
+
+// wanted returns the number of voters for a number of nodes. Five stay until nodes are missing.
+func wanted(voters []seat, nodes int) int {
+	nodes -= len(filter(voters, seat.replaceable))
+	if nodes >= largeSite || nodes >= 5 && len(voters) >= 5 {
+		return 5
+	}
+	return 3
+}
+
+// blocksMaintenance reports whether the voters that stay are no majority. Otherwise a voter that
+// leaves keeps its vote, so that it counts again as soon as it returns.
+func blocksMaintenance(voters []seat) bool {
+	staying := len(filter(voters, seat.stays))
+	return slices.ContainsFunc(voters, seat.leaves) && staying > 0 && staying <= len(voters)/2
+}
+
+// dismiss returns the next step towards the removal of a voter.
+func dismiss(s seat, voters []seat) step {
+	others := filter(voters, func(o seat) bool { return o.ID != s.ID })
+	working := filter(others, func(o seat) bool { return o.working })
+	switch {
+	case len(working) <= len(others)/2, s.uncertain():
+		return step{verb: wait}
+	case s.leader:
+		return step{lead, working[len(working)-1].member}
+	}
+	return step{remove, s.member}
+}
+
+func (s seat) stays() bool       { return s.working && !s.leaving }
+func (s seat) leaves() bool      { return s.working && s.leaving }
+func (s seat) uncertain() bool   { return !s.working && !s.lost && !s.leaving && s.down < suspectAfter }
+func (s seat) replaceable() bool { return s.leaving || s.down >= replaceAfter }
+
+// byDispensability sorts the voter first whose removal costs least.
+func byDispensability(a, b seat) int {
+	rank := func(s seat) int {
+		return slices.Index([]bool{!s.working && s.replaceable(), !s.working, s.leaving && !s.leader, s.leaving, !s.leader, true}, true)
+	}
+	return cmp.Or(cmp.Compare(rank(a), rank(b)), cmp.Compare(b.down, a.down))
+}
+
+func filter[T any](all []T, keep func(T) bool) []T {
+	return slices.DeleteFunc(slices.Clone(all), func(v T) bool { return !keep(v) })
+}

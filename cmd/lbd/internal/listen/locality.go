@@ -1,0 +1,173 @@
+package listen
+
+import (
+	"cmp"
+	"fmt"
+	"io/fs"
+	"os"
+	"path"
+	"slices"
+	"strconv"
+	"strings"
+
+	"golang.org/x/sys/unix"
+)
+
+// This file reads the receive queues and NUMA nodes of the host, and assigns slots and worker processes to them.
+//
+// Every slot gets the same share of the connections, and every process the same number of CPUs. Where the host
+// does not permit that, the result is empty, and the kernel decides. Start at Read.
+
+// Host is the topology as far as this process may use it.
+type Host struct {
+	Nodes      [][]int // the permitted CPUs of each NUMA node that has some
+	Interfaces []Interface
+}
+
+// Interface is a network device that spreads new TCP connections evenly over several receive queues.
+type Interface struct {
+	Index  int
+	Queues []Queue // in the order of their nodes and CPUs, which is the order of the slots
+}
+
+// Queue is a receive queue.
+type Queue struct {
+	Number int
+	CPU    int // -1: unknown, or not permitted
+	Node   int // index in Host.Nodes; -1 like CPU
+}
+
+// ReadHost returns the topology of this host. It omits what it cannot read.
+func ReadHost() Host {
+	var set unix.CPUSet
+	if unix.SchedGetaffinity(0, &set) != nil { // not of the main thread, which may have started a worker and kept its CPUs
+		return Host{}
+	}
+	return read(os.DirFS("/sys"), set.IsSet, hashTable)
+}
+
+// read is Read for a sysfs. table returns the queue for each hash of an interface, or nil.
+func read(sys fs.FS, permitted func(cpu int) bool, table func(name string) []uint32) (h Host) {
+	for _, node := range parseList(text(sys, "devices/system/node/online")) {
+		cpus := parseList(text(sys, fmt.Sprintf("devices/system/node/node%d/cpulist", node)))
+		if cpus = slices.DeleteFunc(cpus, func(cpu int) bool { return !permitted(cpu) }); len(cpus) > 0 {
+			h.Nodes = append(h.Nodes, cpus)
+		}
+	}
+	devices, _ := fs.Glob(sys, "class/net/*/device") // fails only for a bad pattern
+	for _, device := range devices {
+		dir := path.Dir(device)
+		index, err := strconv.Atoi(text(sys, dir+"/ifindex"))
+		if err != nil || text(sys, dir+"/operstate") != "up" {
+			continue
+		}
+		if queues := h.queues(sys, dir, evenQueues(table(path.Base(dir)))); len(queues) > 1 {
+			h.Interfaces = append(h.Interfaces, Interface{index, queues})
+		}
+	}
+	return h
+}
+
+// evenQueues returns the queues in a hash table, or nil if one has over an eighth more entries than another.
+func evenQueues(table []uint32) []uint32 {
+	entries := map[uint32]int{}
+	for _, queue := range table {
+		entries[queue]++
+	}
+	least, most := len(table), 0
+	for _, n := range entries {
+		least, most = min(least, n), max(most, n)
+	}
+	if most-least > least/8 {
+		return nil
+	}
+	return slices.Compact(slices.Sorted(slices.Values(table)))
+}
+
+// queues describes the queues of an interface. It returns nil if RPS moves their packets to other CPUs.
+//
+// Sysfs does not name the interrupt of a queue. Drivers set the CPUs of the transmit queue with the same number to
+// those of that interrupt.
+func (h Host) queues(sys fs.FS, dir string, numbers []uint32) (all []Queue) {
+	for _, n := range numbers {
+		if len(parseMask(text(sys, fmt.Sprintf("%s/queues/rx-%d/rps_cpus", dir, n)))) > 0 {
+			return nil
+		}
+		q := Queue{Number: int(n), CPU: -1, Node: -1}
+		cpus := parseMask(text(sys, fmt.Sprintf("%s/queues/tx-%d/xps_cpus", dir, n)))
+		for i, node := range h.Nodes {
+			if len(cpus) > 0 && !slices.ContainsFunc(cpus, func(cpu int) bool { return !slices.Contains(node, cpu) }) {
+				q.CPU, q.Node = cpus[0], i
+			}
+		}
+		all = append(all, q)
+	}
+	slices.SortStableFunc(all, func(a, b Queue) int { return cmp.Or(a.Node-b.Node, a.CPU-b.CPU) })
+	return all
+}
+
+// CPUs returns the CPUs of a worker process: whole nodes, in the order of the processes. It returns nil unless each
+// process gets an equal part. The receive queues must also be spread evenly over the nodes, because a bound process
+// cannot leave CPUs that are busy with interrupts.
+func (h Host) CPUs(index, processes int) []int {
+	nodes := len(h.Nodes)
+	if nodes < 2 || processes < 2 || processes%nodes != 0 && nodes%processes != 0 || len(h.Interfaces) == 0 {
+		return nil
+	}
+	queues := make([]int, nodes)
+	for _, i := range h.Interfaces {
+		for _, q := range i.Queues {
+			if q.Node < 0 {
+				return nil
+			}
+			queues[q.Node]++
+		}
+	}
+	if slices.Min(queues) != slices.Max(queues) || slices.ContainsFunc(h.Nodes, func(n []int) bool { return len(n) != len(h.Nodes[0]) }) {
+		return nil
+	}
+	first := index * nodes / processes
+	return slices.Concat(h.Nodes[first : first+max(1, nodes/processes)]...)
+}
+
+func text(sys fs.FS, name string) string {
+	b, _ := fs.ReadFile(sys, name)
+	return strings.TrimSpace(string(b))
+}
+
+// maxCPUs is the size of unix.CPUSet.
+const maxCPUs = 1024
+
+// parseList parses a list such as "0-3,8". It returns nil for an invalid one.
+func parseList(list string) (all []int) {
+	for part := range strings.SplitSeq(list, ",") {
+		from, to, _ := strings.Cut(part, "-")
+		first, err1 := strconv.Atoi(from)
+		last, err2 := strconv.Atoi(cmp.Or(to, from))
+		if err1 != nil || err2 != nil || last >= maxCPUs {
+			return nil
+		}
+		for n := first; n <= last; n++ {
+			all = append(all, n)
+		}
+	}
+	return all
+}
+
+// parseMask parses a mask such as "00ff,00000001". It returns nil for an invalid one.
+func parseMask(mask string) (all []int) {
+	words := strings.Split(mask, ",")
+	slices.Reverse(words)
+	for i, word := range words {
+		bits, err := strconv.ParseUint(word, 16, 32)
+		if err != nil {
+			return nil
+		}
+		for bit := range 32 {
+			if bits&(1<<bit) != 0 {
+				all = append(all, 32*i+bit)
+			}
+		}
+	}
+	return all
+}

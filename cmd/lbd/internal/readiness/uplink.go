@@ -1,0 +1,441 @@
+package readiness
+
+import (
+	"cmp"
+	"errors"
+	"fmt"
+	"maps"
+	"net"
+	"net/netip"
+	"slices"
+	"time"
+
+	"github.com/vishvananda/netlink"
+	"golang.org/x/sys/unix"
+
+	"github.com/cirque-lb/lb/internal/netdev"
+)
+
+// This file measures whether a host can send replies to clients: it reads links and routes from the kernel, and probes
+// gateways by ARP and neighbour discovery, because a switch port can fail without losing its carrier.
+//
+// Start at Prober.Probe. neighbours.go has the probes.
+
+const maxVIPs = 8 // per IP version, whose routes are looked up
+
+// resolved has the states of a neighbour that has replied to the kernel.
+const resolved = unix.NUD_REACHABLE | unix.NUD_STALE | unix.NUD_DELAY | unix.NUD_PROBE
+
+// Route lookups for these addresses find the way to the Internet. No packet is sent to them. They belong to a root name server,
+// so hosts with a full table instead of a default route have a route as well.
+var (
+	internet4 = netip.MustParseAddr("198.41.0.4")
+	internet6 = netip.MustParseAddr("2001:503:ba3e::2:30")
+)
+
+// ProbeTargets describes how packets of clients reach the host.
+type ProbeTargets struct {
+	VIPs      []netip.Addr // sources of replies
+	Announce  []string     // interfaces on which it replies to ARP for VIPs
+	Routers   []netip.Addr // that get routes to the VIPs; one is enough
+	Uplinks   []string     // interfaces of unnumbered routers, which count as Routers
+	Fastpath  []string     // interfaces that receive packets to VIPs
+	Witnesses []netip.Addr // Status.Witnesses of other nodes
+}
+
+// ProbeResult is the state of some links and gateways.
+type ProbeResult struct {
+	Fault  string    // a clause, such as "eth0 has no link"; "": none
+	Passed time.Time // all worked at this time or later; zero: unknown
+}
+
+// UplinkStatus is the result of a measurement.
+type UplinkStatus struct {
+	ProbeResult
+	// Paths has parts of Result, by names that are equal on all nodes: lan0, lan1 and so on for Targets.Announce, gateway4,
+	// gateway6, routers and static. The path neighbours is no part of Result: it is a fault only if another node passes it.
+	Paths map[string]ProbeResult
+	// Routed has one VIP per IP version: the first without a default route (false), or else any (true).
+	Routed map[netip.Addr]bool
+	// Witnesses are addresses in the networks of Targets.Announce for other nodes to probe: those of this host, and of neighbours.
+	Witnesses []netip.Addr
+}
+
+// Prober measures the network namespace in which it was opened. Its methods must not be called concurrently.
+type Prober struct {
+	kernel *netlink.Handle
+	probes *probes
+	vrf    int // index of the VRF of this process; 0: none
+
+	adjacent map[netip.Addr]string // by router: the interface in whose network it was last
+
+	links  map[int]netlink.Link // read since the last Probe
+	status UplinkStatus         // of the Probe in progress
+}
+
+// OpenProber opens the sockets. Without CAP_NET_RAW, a Prober sends no probes and relies on the carrier.
+func OpenProber() (*Prober, error) {
+	kernel, err := netlink.NewHandle(unix.NETLINK_ROUTE)
+	if err != nil {
+		return nil, fmt.Errorf("open netlink: %w", err)
+	}
+	return &Prober{
+		kernel: kernel, probes: openProbes(), vrf: netdev.OwnVRF(), adjacent: map[netip.Addr]string{}, links: map[int]netlink.Link{},
+	}, nil
+}
+
+// Close closes the sockets.
+func (p *Prober) Close() error {
+	p.kernel.Close()
+	return p.probes.close()
+}
+
+// Probe reads the replies to the last probes, sends the next ones, and returns the result. It does not wait. Call it about
+// twice a second: a neighbour is silent after three probes and 1.4 s without a reply.
+func (p *Prober) Probe(t ProbeTargets, now time.Time) UplinkStatus {
+	clear(p.links)
+	maps.DeleteFunc(p.adjacent, func(a netip.Addr, _ string) bool { return !slices.Contains(t.Routers, a) })
+	p.status = UplinkStatus{ProbeResult: ProbeResult{Passed: now}, Paths: map[string]ProbeResult{}, Routed: map[netip.Addr]bool{}}
+	p.probes.begin(now)
+	gateways := p.defaultRoutes(p.replyVRF(t), t.VIPs)
+	for i, name := range t.Announce {
+		p.path(fmt.Sprint("lan", i))(p.checkLAN(name, gateways, t.Witnesses))
+	}
+	for _, h := range gateways {
+		p.path(h.path)(p.checkHop(h))
+	}
+	if len(t.Routers)+len(t.Uplinks) > 0 {
+		p.path("routers")(p.checkRouters(t.Routers, t.Uplinks))
+	} else if len(t.Announce) == 0 {
+		p.path("static")(p.checkStatic(t.Fastpath, gateways))
+	}
+	if len(t.Announce) > 0 {
+		p.status.Paths["neighbours"] = ProbeResult{Passed: now}.with(now, p.checkNeighbours(t))
+	}
+	return p.status
+}
+
+// checkNeighbours finds that replies to the LAN have no route, as after the removal of its address from a host without a
+// default route. Nodes in different LANs all fail this check.
+func (p *Prober) checkNeighbours(t ProbeTargets) error {
+	for _, is4 := range []bool{true, false} {
+		other := func(a netip.Addr) bool { return a.Is4() != is4 }
+		vips, hosts := slices.DeleteFunc(slices.Clone(t.VIPs), other), slices.DeleteFunc(slices.Clone(t.Witnesses), other)
+		if len(vips) == 0 || len(hosts) == 0 {
+			continue
+		}
+		if lost := p.unrouted(hosts, vips[0], t.Announce); lost.IsValid() {
+			return fmt.Errorf("it has no route to %s, in the network of the VIPs", lost)
+		}
+	}
+	return nil
+}
+
+// unrouted returns one of some hosts if none has a route from a VIP. If another node has found this one among its neighbours,
+// only hosts in the networks of the interfaces count: the others may be in a second network of that node.
+func (p *Prober) unrouted(hosts []netip.Addr, vip netip.Addr, interfaces []string) netip.Addr {
+	var lost []netip.Addr
+	for _, a := range hosts {
+		if h, err := p.route(a, vip); err != nil {
+			lost = append(lost, a)
+		} else if !h.local {
+			return netip.Addr{}
+		}
+	}
+	var own []netip.Prefix
+	for _, name := range interfaces {
+		link, _ := p.linkNamed(name)
+		if link == nil || link.Attrs().MasterIndex != 0 { // checkLAN reports the former, and a VRF has routes of its own
+			return netip.Addr{}
+		}
+		own = append(own, p.prefixes(link)...)
+	}
+	slices.SortFunc(lost, netip.Addr.Compare)
+	for _, a := range lost {
+		if len(lost) == len(hosts) || sourceFor(a, own).Contains(a) {
+			return a
+		}
+	}
+	return netip.Addr{}
+}
+
+// path returns a function that merges the result of a check into a path and into the status.
+func (p *Prober) path(name string) func(passed time.Time, fault error) {
+	return func(passed time.Time, fault error) {
+		r, has := p.status.Paths[name]
+		if !has {
+			r.Passed = p.probes.now
+		}
+		p.status.Paths[name], p.status.ProbeResult = r.with(passed, fault), p.status.with(passed, fault)
+	}
+}
+
+func (r ProbeResult) with(passed time.Time, fault error) ProbeResult {
+	if fault != nil {
+		r.Fault, passed = cmp.Or(r.Fault, fault.Error()), time.Time{}
+	}
+	if passed.Before(r.Passed) {
+		r.Passed = passed
+	}
+	return r
+}
+
+// Routable reports whether the kernel has a route to an address over an interface with a link, as of the last Probe. from is
+// the source address; invalid: any.
+func (p *Prober) Routable(to, from netip.Addr) bool {
+	h, err := p.route(to, from)
+	return err == nil && (h.local || hasLink(h.link))
+}
+
+// hop is the interface and the neighbour to which the kernel sends a packet.
+type hop struct {
+	link    netlink.Link
+	address netip.Addr
+	direct  bool // the route has no gateway
+	local   bool
+	path    string // of a default route, in Status.Paths
+}
+
+// route returns the hop of a connection that this process opens.
+func (p *Prober) route(to, from netip.Addr) (hop, error) { return p.routeIn(p.vrf, to, from) }
+
+// replyVRF returns the index of the VRF that routes the replies to clients: the one in which their packets arrive.
+func (p *Prober) replyVRF(t ProbeTargets) int {
+	for _, name := range slices.Concat(t.Announce, t.Fastpath) {
+		link, err := p.kernel.LinkByName(name)
+		for err == nil && link.Attrs().MasterIndex != 0 {
+			link, err = p.kernel.LinkByIndex(link.Attrs().MasterIndex)
+		}
+		if err == nil && link.Type() == "vrf" {
+			return link.Attrs().Index
+		}
+	}
+	return p.vrf
+}
+
+func (p *Prober) routeIn(vrf int, to, from netip.Addr) (h hop, err error) {
+	o := &netlink.RouteGetOptions{Oif: to.Zone()}
+	if o.Oif == "" {
+		o.OifIndex = vrf
+	}
+	if from.IsValid() && from.Unmap().Is4() == to.Unmap().Is4() {
+		o.SrcAddr = from.Unmap().AsSlice()
+	}
+	routes, err := p.kernel.RouteGetWithOptions(to.Unmap().AsSlice(), o)
+	if err != nil || len(routes) == 0 {
+		return h, fmt.Errorf("there is no route to %s", to)
+	}
+	r := routes[0]
+	if p.links[r.LinkIndex] == nil {
+		if p.links[r.LinkIndex], err = p.kernel.LinkByIndex(r.LinkIndex); err != nil {
+			return h, fmt.Errorf("the route to %s has no interface", to)
+		}
+	}
+	gateway := r.Gw
+	if via, is := r.Via.(*netlink.Via); is {
+		gateway = via.Addr
+	}
+	h = hop{link: p.links[r.LinkIndex], address: addressOf(gateway), direct: gateway == nil, local: r.Type == unix.RTN_LOCAL}
+	if h.direct {
+		h.address = to.Unmap().WithZone("")
+	}
+	return h, nil
+}
+
+// defaultRoutes returns the distinct hops of replies to the Internet, and fills Status.Routed.
+func (p *Prober) defaultRoutes(vrf int, vips []netip.Addr) (hops []hop) {
+	for i, to := range []netip.Addr{internet4, internet6} {
+		sources := slices.DeleteFunc(slices.Clone(vips), func(a netip.Addr) bool { return a.Is4() != to.Is4() })
+		var unrouted netip.Addr
+		for _, vip := range sources[:min(len(sources), maxVIPs)] {
+			h, err := p.routeIn(vrf, to, vip)
+			if err != nil {
+				unrouted = cmp.Or(unrouted, vip)
+				continue
+			}
+			for _, h := range append(p.unlinkedHops(vrf, to, vip), h) {
+				if h.path = [...]string{"gateway4", "gateway6"}[i]; !slices.Contains(hops, h) {
+					hops = append(hops, h)
+				}
+			}
+		}
+		if len(sources) > 0 {
+			p.status.Routed[cmp.Or(unrouted, sources[0])] = !unrouted.IsValid()
+		}
+	}
+	return hops
+}
+
+// unlinkedHops returns the hops of a multipath route that have no link, and to which the kernel still sends a share of the
+// flows. It does so unless ignore_routes_with_linkdown is set.
+func (p *Prober) unlinkedHops(vrf int, to, from netip.Addr) (hops []hop) {
+	routes, _ := p.kernel.RouteGetWithOptions(to.AsSlice(), &netlink.RouteGetOptions{SrcAddr: from.AsSlice(), OifIndex: vrf, FIBMatch: true})
+	for _, r := range routes { // none after an error
+		for _, next := range r.MultiPath {
+			if next.Flags&(unix.RTNH_F_LINKDOWN|unix.RTNH_F_DEAD) != unix.RTNH_F_LINKDOWN {
+				continue
+			}
+			if link, err := p.kernel.LinkByIndex(next.LinkIndex); err == nil && !hasLink(link) {
+				hops = append(hops, hop{link: link, address: to})
+			}
+		}
+	}
+	return hops
+}
+
+// checkHop probes a gateway or an adjacent router.
+func (p *Prober) checkHop(h hop) (passed time.Time, fault error) {
+	name := h.link.Attrs().Name
+	switch {
+	case h.local:
+		return p.probes.now, nil
+	case !hasLink(h.link):
+		return passed, fmt.Errorf("%s has no link", name)
+	case h.address == internet4 || h.address == internet6: // a default route without a gateway
+		return p.probes.now, nil
+	}
+	g := p.probes.probe(h.link, h.address, func() ([]netip.Addr, []netip.Prefix) {
+		if slices.Contains(p.neighbours(h.link, unix.NUD_PERMANENT|unix.NUD_NOARP), h.address) {
+			return nil, nil // it may not reply to ARP at all
+		}
+		return []netip.Addr{h.address}, p.prefixes(h.link)
+	})
+	if g.silent {
+		return passed, fmt.Errorf("the gateway %s does not respond on %s", h.address, name)
+	}
+	return g.passed, nil
+}
+
+// checkRouters passes if any router passes.
+func (p *Prober) checkRouters(routers []netip.Addr, uplinks []string) (passed time.Time, fault error) {
+	works := false
+	add := func(at time.Time, err error) {
+		works, fault = works || err == nil, cmp.Or(fault, err)
+		if at.After(passed) {
+			passed = at
+		}
+	}
+	for _, a := range routers {
+		add(p.checkRouter(a))
+	}
+	for _, name := range uplinks {
+		add(p.checkLink(name))
+	}
+	if works {
+		return passed, nil
+	}
+	return passed, fault
+}
+
+// checkRouter checks the way to a router. An interface that is set down loses its routes, and the default route then hides that
+// the router was adjacent there.
+func (p *Prober) checkRouter(a netip.Addr) (passed time.Time, fault error) {
+	h, err := p.route(a, netip.Addr{})
+	switch {
+	case err != nil:
+		return passed, err
+	case h.direct:
+		p.adjacent[a] = h.link.Attrs().Name
+	case p.adjacent[a] != "":
+		if link, err := p.kernel.LinkByName(p.adjacent[a]); err == nil && !hasLink(link) {
+			return passed, fmt.Errorf("%s has no link", p.adjacent[a])
+		}
+	}
+	return p.checkHop(h)
+}
+
+// checkLink checks the carrier of an interface.
+func (p *Prober) checkLink(name string) (passed time.Time, fault error) {
+	link, fault := p.linkNamed(name)
+	if link == nil {
+		return passed, fault
+	}
+	return p.probes.now, nil
+}
+
+// linkNamed returns an interface that has a link, or else the fault. Both are nil if the kernel does not respond.
+func (p *Prober) linkNamed(name string) (link netlink.Link, fault error) {
+	link, err := p.kernel.LinkByName(name)
+	switch {
+	case errors.As(err, new(netlink.LinkNotFoundError)):
+		return nil, fmt.Errorf("%s does not exist", name)
+	case err != nil:
+		return nil, nil
+	case !hasLink(link):
+		return nil, fmt.Errorf("%s has no link", name)
+	}
+	return link, nil
+}
+
+// checkLAN checks an interface on which VIPs are announced. Without a gateway there, a reply of any host shows that it works.
+func (p *Prober) checkLAN(name string, gateways []hop, witnesses []netip.Addr) (passed time.Time, fault error) {
+	link, fault := p.linkNamed(name)
+	if link == nil {
+		return passed, fault
+	}
+	if slices.ContainsFunc(gateways, func(h hop) bool { return h.link.Attrs().Index == link.Attrs().Index && !h.direct }) {
+		return p.probes.now, nil
+	}
+	g := p.probes.probe(link, netip.Addr{}, func() ([]netip.Addr, []netip.Prefix) {
+		own := p.prefixes(link)
+		known := p.neighbours(link, resolved)
+		return slices.DeleteFunc(slices.Concat(witnesses, known), func(a netip.Addr) bool {
+			source := sourceFor(a, own)
+			return a.IsLinkLocalUnicast() || !source.Contains(a) || slices.ContainsFunc(own, func(n netip.Prefix) bool { return n.Addr() == a })
+		}), own
+	})
+	p.status.Witnesses = append(p.status.Witnesses, g.witnesses()...)
+	if g.silent {
+		// The only neighbour that another node knows may be this one, and then it could not confirm the fault.
+		known := slices.DeleteFunc(p.neighbours(link, resolved), netip.Addr.IsLinkLocalUnicast)
+		p.status.Witnesses = append(p.status.Witnesses, known[:min(len(known), maxHosts/2)]...)
+		return passed, fmt.Errorf("no host responds on %s", name)
+	}
+	return g.passed, nil
+}
+
+// checkStatic checks the interfaces of a node to which routers have static routes. One without a link is harmless if it is a
+// port of a bond or bridge, or if another one has the default route.
+func (p *Prober) checkStatic(interfaces []string, gateways []hop) (passed time.Time, fault error) {
+	if slices.ContainsFunc(gateways, func(h hop) bool { return slices.Contains(interfaces, h.link.Attrs().Name) }) {
+		return p.probes.now, nil
+	}
+	for _, name := range interfaces {
+		if link, err := p.kernel.LinkByName(name); err == nil && !hasLink(link) && link.Attrs().MasterIndex == 0 {
+			return passed, fmt.Errorf("%s has no link", name)
+		}
+	}
+	return p.probes.now, nil
+}
+
+// hasLink reads the carrier, because the kernel delays the operational state by up to a second.
+func hasLink(l netlink.Link) bool {
+	const up = unix.IFF_UP | unix.IFF_LOWER_UP
+	return l.Attrs().RawFlags&up == up
+}
+
+// prefixes returns the addresses of an interface with the lengths of their networks; none after an error.
+func (p *Prober) prefixes(link netlink.Link) (all []netip.Prefix) {
+	addresses, _ := p.kernel.AddrList(link, netlink.FAMILY_ALL)
+	for _, a := range addresses {
+		bits, _ := a.Mask.Size()
+		all = append(all, netip.PrefixFrom(addressOf(a.IP), bits))
+	}
+	return all
+}
+
+// neighbours returns the neighbours on an interface that are in one of some states; none after an error.
+func (p *Prober) neighbours(link netlink.Link, states int) (all []netip.Addr) {
+	list, _ := p.kernel.NeighList(link.Attrs().Index, netlink.FAMILY_ALL)
+	for _, n := range list {
+		if n.State&states != 0 {
+			all = append(all, addressOf(n.IP))
+		}
+	}
+	return all
+}
+
+func addressOf(ip net.IP) netip.Addr {
+	a, _ := netip.AddrFromSlice(ip) // it is invalid for nil
+	return a.Unmap()
+}

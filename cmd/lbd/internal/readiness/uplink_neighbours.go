@@ -1,0 +1,256 @@
+package readiness
+
+import (
+	"errors"
+	"maps"
+	"net/netip"
+	"slices"
+	"time"
+
+	"github.com/vishvananda/netlink"
+	"golang.org/x/sys/unix"
+
+	"github.com/cirque-lb/lb/internal/netdev"
+)
+
+// Times and bounds of probes.
+const (
+	silentAfter  = 1400 * time.Millisecond
+	silentProbes = 3 // in a row without a reply, within silentAfter or more
+
+	// doubtFor is the time for which replies do not count as passed after two lost probes. Another node may have lost three in the
+	// same pause, and must not get a confirmation before its next measurement.
+	doubtFor = time.Second
+
+	slowAfter = 10 * time.Second // of silence, after which probes are sent every slowEvery, because they are broadcasts
+	slowEvery = 2 * time.Second
+
+	maxHosts   = 8   // that a group probes at once
+	maxReplies = 256 // that are read per socket and measurement
+)
+
+// Types of ICMPv6 messages (RFC 4861 section 4), and the size of an ARP message for IPv4 over Ethernet (RFC 826).
+const (
+	solicitation, advertisement = 135, 136
+	arpSize                     = 28
+)
+
+var broadcast = [6]byte{0xff, 0xff, 0xff, 0xff, 0xff, 0xff}
+
+// probes sends ARP requests and neighbour solicitations. The replies wait in the sockets until the next measurement, so a
+// process that was not scheduled for a while misses none. It leaves the kernel's neighbour table alone, because a failed entry
+// there would stop the traffic.
+type probes struct {
+	arp, icmp int // sockets; -1: not available
+	groups    map[groupKey]*group
+
+	now     time.Time
+	replies map[probedHost][6]byte // since the last measurement, with the MAC addresses from ARP
+}
+
+// probedHost is a neighbour.
+type probedHost struct {
+	link    int
+	address netip.Addr
+}
+
+// groupKey is a gateway, or with an invalid address any host on a link.
+type groupKey probedHost
+
+// group is a set of hosts of which one must reply.
+type group struct {
+	passed time.Time // when the last probe was sent that got a reply
+	silent bool
+
+	witness netip.Addr // replied last; it alone gets the next probe
+	mac     [6]byte
+	hosts   []netip.Addr // got the last probes
+	own     []netip.Prefix
+
+	unanswered  int       // probes in a row
+	first, last time.Time // of these
+	resumed     time.Time // when a reply last ended a pause, see doubtFor
+	used        time.Time // time of the last measurement with this group
+}
+
+func openProbes() *probes {
+	p := &probes{groups: map[groupKey]*group{}}
+	p.arp = openSocket(unix.AF_PACKET, unix.SOCK_DGRAM, int(netdev.NetworkOrder(unix.ETH_P_ARP)), func(fd int) error {
+		onlyReplies := []unix.SockFilter{ // the requests of a large LAN would fill the socket
+			{Code: unix.BPF_LD | unix.BPF_H | unix.BPF_ABS, K: 6},
+			{Code: unix.BPF_JMP | unix.BPF_JEQ | unix.BPF_K, K: 2, Jf: 1},
+			{Code: unix.BPF_RET | unix.BPF_K, K: arpSize},
+			{Code: unix.BPF_RET | unix.BPF_K},
+		}
+		return unix.SetsockoptSockFprog(fd, unix.SOL_SOCKET, unix.SO_ATTACH_FILTER,
+			&unix.SockFprog{Len: uint16(len(onlyReplies)), Filter: &onlyReplies[0]})
+	})
+	p.icmp = openSocket(unix.AF_INET6, unix.SOCK_RAW, unix.IPPROTO_ICMPV6, func(fd int) error {
+		// ip-vrf(8) binds the socket to a VRF, but neighbour discovery arrives only at its interfaces.
+		_ = unix.SetsockoptString(fd, unix.SOL_SOCKET, unix.SO_BINDTODEVICE, "") // it needs the same capability as the socket
+		return errors.Join(netdev.PassICMPv6(fd, advertisement),
+			unix.SetsockoptInt(fd, unix.IPPROTO_IPV6, unix.IPV6_UNICAST_HOPS, 255)) // RFC 4861 section 7.1.1
+	})
+	return p
+}
+
+// openSocket returns a non-blocking socket, or -1.
+func openSocket(family, kind, protocol int, configure func(fd int) error) int {
+	fd, err := unix.Socket(family, kind|unix.SOCK_CLOEXEC|unix.SOCK_NONBLOCK, protocol)
+	if err != nil {
+		return -1
+	}
+	if configure(fd) != nil {
+		unix.Close(fd)
+		return -1
+	}
+	return fd
+}
+
+func (p *probes) close() (err error) {
+	for _, fd := range []int{p.arp, p.icmp} {
+		if fd >= 0 {
+			err = errors.Join(err, unix.Close(fd))
+		}
+	}
+	return err
+}
+
+// begin starts a measurement: it removes the groups that the last one did not use, and reads the replies.
+func (p *probes) begin(now time.Time) {
+	maps.DeleteFunc(p.groups, func(_ groupKey, g *group) bool { return !g.used.Equal(p.now) })
+	p.now, p.replies = now, map[probedHost][6]byte{}
+	b := make([]byte, 64)
+	for _, fd := range []int{p.arp, p.icmp} {
+		for range maxReplies {
+			n, sender, err := unix.Recvfrom(fd, b, 0)
+			if err != nil {
+				break
+			}
+			switch from := sender.(type) {
+			case *unix.SockaddrLinklayer:
+				if n >= arpSize && from.Pkttype == unix.PACKET_HOST {
+					p.replies[hostOn(from.Ifindex, netip.AddrFrom4([4]byte(b[14:])))] = [6]byte(b[8:])
+				}
+			case *unix.SockaddrInet6:
+				if n >= 24 {
+					p.replies[hostOn(int(from.ZoneId), netip.AddrFrom16([16]byte(b[8:])))] = [6]byte{}
+				}
+			}
+		}
+	}
+}
+
+// hostOn returns the key of a reply. Only link-local addresses need their link; that of other replies may be a lower device.
+func hostOn(link int, address netip.Addr) probedHost {
+	if address.Is4() || !address.IsLinkLocalUnicast() {
+		link = 0
+	}
+	return probedHost{link, address}
+}
+
+// probe evaluates the last probes of a group, and sends the next ones. find returns its hosts, the preferred one first, and the
+// addresses of the link; it is called only if no host has replied. A group that cannot be probed passes.
+func (p *probes) probe(link netlink.Link, gateway netip.Addr, find func() ([]netip.Addr, []netip.Prefix)) *group {
+	key := groupKey{link.Attrs().Index, gateway}
+	if p.groups[key] == nil {
+		p.groups[key] = &group{}
+	}
+	g := p.groups[key]
+	if g.used.Equal(p.now) {
+		return g // a router is also the default gateway
+	}
+	g.used = p.now
+	if g.evaluate(key.link, p.replies, p.now) {
+		p.send(link, g.witness, g.mac, g.own)
+		g.sent([]netip.Addr{g.witness}, p.now)
+		return g
+	}
+	if g.silent && p.now.Sub(g.first) > slowAfter && p.now.Sub(g.last) < slowEvery {
+		return g
+	}
+	var hosts, probed []netip.Addr
+	hosts, g.own = find()
+	for _, h := range hosts {
+		if len(probed) < maxHosts && !slices.Contains(probed, h) && p.send(link, h, broadcast, g.own) {
+			probed = append(probed, h)
+		}
+	}
+	if probed == nil {
+		*g = group{passed: p.now, own: g.own, used: p.now}
+		return g
+	}
+	g.sent(probed, p.now)
+	return g
+}
+
+// evaluate reports whether a host has replied.
+func (g *group) evaluate(link int, replies map[probedHost][6]byte, now time.Time) bool {
+	for _, h := range g.hosts {
+		if mac, replied := replies[hostOn(link, h)]; replied {
+			if g.unanswered >= silentProbes {
+				g.resumed = now
+			}
+			if now.Sub(g.resumed) >= doubtFor {
+				g.passed = g.last
+			}
+			g.silent, g.witness, g.mac, g.unanswered = false, h, mac, 0
+			return true
+		}
+	}
+	g.silent = g.unanswered >= silentProbes && now.Sub(g.first) >= silentAfter
+	return false
+}
+
+func (g *group) sent(hosts []netip.Addr, now time.Time) {
+	if g.unanswered++; g.unanswered == 1 {
+		g.first = now
+	}
+	g.hosts, g.last = hosts, now
+}
+
+// witnesses returns addresses that other nodes can probe: one of this host per IP version, and the neighbour that replies.
+func (g *group) witnesses() (all []netip.Addr) {
+	for _, is4 := range []bool{true, false} {
+		if i := slices.IndexFunc(g.own, func(n netip.Prefix) bool { return n.Addr().Is4() == is4 && n.Addr().IsGlobalUnicast() }); i >= 0 {
+			all = append(all, g.own[i].Addr())
+		}
+	}
+	if g.witness.IsValid() {
+		all = append(all, g.witness)
+	}
+	return all
+}
+
+// sourceFor returns the address of a link in the network of a neighbour, or else any of its IP version, or the zero value.
+func sourceFor(neighbour netip.Addr, own []netip.Prefix) (source netip.Prefix) {
+	for _, n := range own {
+		if n.Contains(neighbour) {
+			return n
+		}
+		if n.Addr().Is4() == neighbour.Is4() {
+			source = n
+		}
+	}
+	return source
+}
+
+// send sends a probe, and reports whether the host can be probed. A failed write counts as a lost probe.
+func (p *probes) send(link netlink.Link, to netip.Addr, mac [6]byte, own []netip.Prefix) bool {
+	l, source := link.Attrs(), sourceFor(to, own)
+	if len(l.HardwareAddr) != len(mac) || l.RawFlags&(unix.IFF_NOARP|unix.IFF_LOOPBACK) != 0 || !source.IsValid() {
+		return false
+	}
+	if to.Is6() {
+		const sourceLinkAddress = 1 // option of 8 bytes
+		message := slices.Concat([]byte{solicitation, 7: 0}, to.AsSlice(), []byte{sourceLinkAddress, 1}, l.HardwareAddr)
+		_, _ = unix.SendmsgN(p.icmp, message, unix.PktInfo6(&unix.Inet6Pktinfo{Ifindex: uint32(l.Index)}),
+			&unix.SockaddrInet6{Addr: to.As16(), ZoneId: uint32(l.Index)}, 0)
+		return p.icmp >= 0
+	}
+	request := []byte{0, 1, 8, 0, 6, 4, 0, 1} // Ethernet, IPv4, their sizes, operation
+	receiver := &unix.SockaddrLinklayer{Ifindex: l.Index, Protocol: netdev.NetworkOrder(unix.ETH_P_ARP), Halen: uint8(len(mac))}
+	copy(receiver.Addr[:], mac[:])
+	_ = unix.Sendto(p.arp, slices.Concat(request, l.HardwareAddr, source.Addr().AsSlice(), make([]byte, len(mac)), to.AsSlice()), 0, receiver)
+	return p.arp >= 0
+}

@@ -1,0 +1,307 @@
+package readiness
+
+import (
+	"fmt"
+	"net/netip"
+	"os"
+	"slices"
+	"strings"
+	"sync/atomic"
+	"testing"
+	"time"
+
+	"github.com/cirque-lb/lb/l4/l4test"
+)
+
+var (
+	vip4, vip6 = netip.MustParseAddr("192.0.2.10"), netip.MustParseAddr("2001:db8::10")
+	sites      atomic.Int32
+)
+
+// site is a node with the uplinks eth0 and eth1 to a router.
+type site struct {
+	t            *testing.T
+	node, router *l4test.Namespace
+	prober       *Prober
+	now          time.Time
+}
+
+func newSite(t *testing.T) *site {
+	if os.Geteuid() != 0 {
+		t.Skip("needs root")
+	}
+	t.Parallel()
+	s, network := &site{t: t, now: time.Now()}, l4test.New(fmt.Sprint("uplink", os.Getpid(), "-", sites.Add(1)))
+	t.Cleanup(func() { network.Close() })
+	var err error
+	s.node, err = network.Namespace("node")
+	s.must(err)
+	s.router, err = network.Namespace("router")
+	s.must(err)
+	for i := range 2 {
+		end := func(in *l4test.Namespace, host int) l4test.End {
+			return l4test.End{In: in, Name: fmt.Sprint("eth", i), Address: []netip.Prefix{
+				netip.MustParsePrefix(fmt.Sprintf("10.%d.0.%d/24", i, host)), netip.MustParsePrefix(fmt.Sprintf("fd0%d::%d/64", i, host)),
+			}}
+		}
+		s.must(network.Connect(end(s.node, 11), end(s.router, 1), 1500))
+	}
+	s.ip(s.node, "route add local 192.0.2.10 dev lo; route add local 2001:db8::10 dev lo")
+	s.must(s.node.Do(func() (err error) { s.prober, err = OpenProber(); return err }))
+	t.Cleanup(func() { s.prober.Close() })
+	return s
+}
+
+func (s *site) must(err error) {
+	s.t.Helper()
+	if err != nil {
+		s.t.Fatal(err)
+	}
+}
+
+func (s *site) ip(in *l4test.Namespace, commands string) {
+	s.t.Helper()
+	for line := range strings.SplitSeq(commands, ";") {
+		if out, err := in.Command("ip", strings.Fields(line)...).CombinedOutput(); err != nil {
+			s.t.Fatalf("ip %s: %v: %s", line, err, out)
+		}
+	}
+}
+
+// await measures until the fault is the wanted one; without a fault, until a new probe has passed. The clock of the prober runs
+// fast.
+func (s *site) await(t ProbeTargets, fault string) (last UplinkStatus) {
+	s.t.Helper()
+	began := s.now
+	for deadline := time.Now().Add(time.Minute); time.Now().Before(deadline); time.Sleep(10 * time.Millisecond) {
+		s.now = s.now.Add(500 * time.Millisecond)
+		s.must(s.node.Do(func() error { last = s.prober.Probe(t, s.now); return nil }))
+		if last.Fault == fault && (fault != "" || last.Passed.After(began)) {
+			return last
+		}
+	}
+	s.t.Fatalf("the status is %+v, want the fault %q", last, fault)
+	return last
+}
+
+func TestAGatewayThatFallsSilentIsAFault(t *testing.T) {
+	for _, c := range []struct {
+		vip              netip.Addr
+		gateway, network string
+	}{{vip4, "10.0.0.1", "/24"}, {vip6, "fd00::1", "/64 nodad"}, {vip4, "fe80::1", "/64 nodad"}} {
+		t.Run(c.gateway, func(t *testing.T) {
+			s, targets := newSite(t), ProbeTargets{VIPs: []netip.Addr{c.vip}}
+			if routed, known := s.await(targets, "").Routed[c.vip]; routed || !known {
+				t.Errorf("without a default route: routed %t, known %t", routed, known)
+			}
+			route := "route add default via " + c.gateway + " dev eth0"
+			if c.vip.Is4() && strings.Contains(c.gateway, ":") {
+				route = "-4 route add default via inet6 " + c.gateway + " dev eth0" // RFC 8950
+			}
+			s.ip(s.router, "addr replace "+c.gateway+c.network+" dev eth0")
+			if s.ip(s.node, route); !s.await(targets, "").Routed[c.vip] {
+				t.Error("the default route is not found")
+			}
+			s.ip(s.router, "addr flush dev eth0")
+			s.await(targets, "the gateway "+c.gateway+" does not respond on eth0")
+			s.ip(s.router, "addr add "+c.gateway+c.network+" dev eth0")
+			s.await(targets, "")
+			s.ip(s.router, "link set eth0 down")
+			s.await(targets, "eth0 has no link")
+		})
+	}
+}
+
+func TestEachHopThatAMultipathRouteUsesNeedsALink(t *testing.T) {
+	for _, name := range []string{"eth0", "eth1"} {
+		t.Run(name, func(t *testing.T) {
+			s, targets := newSite(t), ProbeTargets{VIPs: []netip.Addr{vip4}}
+			s.ip(s.node, "route add default nexthop via 10.0.0.1 nexthop via 10.1.0.1")
+			s.await(targets, "")
+			s.ip(s.router, "link set "+name+" down")
+			s.await(targets, name+" has no link")
+			s.must(s.node.Do(func() error {
+				return os.WriteFile("/proc/sys/net/ipv4/conf/all/ignore_routes_with_linkdown", []byte("1"), 0o600)
+			}))
+			s.ip(s.node, "route del default; route add default nexthop via 10.0.0.1 nexthop via 10.1.0.1")
+			s.await(targets, "")
+		})
+	}
+}
+
+func TestAGatewayWithAStaticEntryGetsNoProbes(t *testing.T) {
+	s := newSite(t)
+	s.ip(s.node, "neigh add 10.0.0.2 lladdr 02:00:00:00:00:02 dev eth0 nud permanent; route add default via 10.0.0.2")
+	for range 2 * silentProbes {
+		s.await(ProbeTargets{VIPs: []netip.Addr{vip4}}, "")
+	}
+}
+
+func TestOneOfTwoRoutersIsEnough(t *testing.T) {
+	s := newSite(t)
+	targets := ProbeTargets{Routers: []netip.Addr{netip.MustParseAddr("10.0.0.1"), netip.MustParseAddr("fd01::1")}}
+	s.ip(s.router, "link set eth0 down")
+	s.await(targets, "")
+	s.ip(s.router, "link set eth1 down")
+	s.await(targets, "eth0 has no link")
+}
+
+func TestOneOfTwoUnnumberedRoutersIsEnough(t *testing.T) {
+	s, both := newSite(t), []string{"eth0", "eth1"}
+	s.ip(s.router, "link set eth0 down")
+	s.await(ProbeTargets{Routers: []netip.Addr{netip.MustParseAddr("10.0.0.1")}, Uplinks: both[1:]}, "")
+	s.await(ProbeTargets{Uplinks: both, Fastpath: both}, "")
+	s.ip(s.router, "link set eth1 down")
+	s.await(ProbeTargets{Uplinks: both}, "eth0 has no link")
+}
+
+func TestADefaultRouteDoesNotHideThatTheInterfaceOfARouterIsDown(t *testing.T) {
+	s, targets := newSite(t), ProbeTargets{Routers: []netip.Addr{netip.MustParseAddr("10.0.0.1")}}
+	s.ip(s.node, "route add default via 10.1.0.1")
+	s.await(targets, "")
+	s.ip(s.node, "link set eth0 down")
+	s.await(targets, "eth0 has no link")
+	s.ip(s.node, "link set eth0 up")
+	s.await(targets, "")
+}
+
+func TestALANWithoutAGatewayNeedsAWitness(t *testing.T) {
+	s, witness := newSite(t), netip.MustParseAddr("10.0.0.1")
+	targets := ProbeTargets{Announce: []string{"eth0"}, Witnesses: []netip.Addr{netip.MustParseAddr("10.0.0.2"), witness}}
+	if got := fmt.Sprint(s.await(targets, "").Witnesses); got != "[10.0.0.11 fd00::11 10.0.0.1]" {
+		t.Errorf("witnesses %s", got)
+	}
+	s.ip(s.router, "addr flush dev eth0")
+	s.ip(s.node, "neigh add 10.0.0.7 lladdr 02:00:00:00:00:07 dev eth0 nud stale")
+	if got := s.await(targets, "no host responds on eth0").Witnesses; !slices.Contains(got, netip.MustParseAddr("10.0.0.7")) {
+		t.Errorf("the witnesses %s lack the known neighbour", got)
+	}
+	s.await(ProbeTargets{Announce: []string{"eth9"}}, "eth9 does not exist")
+}
+
+func TestBackendsAreSilentIfNoneResponds(t *testing.T) {
+	for _, network := range []string{"10.1.0.", "fd01::"} {
+		t.Run(network, func(t *testing.T) {
+			s, backends := newSite(t), []netip.Addr{netip.MustParseAddr(network + "2"), netip.MustParseAddr(network + "1")}
+			await := func(want bool) {
+				t.Helper()
+				began := s.now
+				for deadline := time.Now().Add(time.Minute); time.Now().Before(deadline); {
+					s.await(ProbeTargets{}, "")
+					var r ProbeResponse
+					s.must(s.node.Do(func() error { r = s.prober.Respond(backends, netip.Addr{}); return nil }))
+					if r.Silent == want && (want || r.Passed.After(began)) {
+						if own := len(backends) > 2; !own && !r.Adjacent {
+							t.Errorf("%s are not adjacent", backends)
+						}
+						return
+					}
+					time.Sleep(10 * time.Millisecond)
+				}
+				t.Fatalf("%s: silent is not %t", backends, want)
+			}
+			await(false)
+			s.ip(s.router, "addr flush dev eth1")
+			await(true)
+			backends = append(backends, netip.MustParseAddr(network+"11")) // this host
+			s.now = s.now.Add(slowEvery)
+			await(false)
+		})
+	}
+}
+
+func TestABackendBehindAGatewayIsNotAdjacent(t *testing.T) {
+	s := newSite(t)
+	s.ip(s.node, "route add default via 10.0.0.1")
+	s.await(ProbeTargets{}, "")
+	s.must(s.node.Do(func() error {
+		if r := s.prober.Respond([]netip.Addr{netip.MustParseAddr("10.2.0.21")}, netip.Addr{}); r.Adjacent {
+			t.Errorf("%+v", r)
+		}
+		return nil
+	}))
+}
+
+func TestRepliesToTheLANNeedARoute(t *testing.T) {
+	s := newSite(t)
+	targets := ProbeTargets{VIPs: []netip.Addr{vip4}, Announce: []string{"eth0"}, Witnesses: []netip.Addr{
+		netip.MustParseAddr("10.0.0.1"), netip.MustParseAddr("10.0.0.11"),
+	}}
+	for _, c := range []struct{ command, fault string }{
+		{"link set eth0 up", ""},
+		{"route del 10.0.0.0/24", "it has no route to 10.0.0.1, in the network of the VIPs"},
+		{"addr del 10.0.0.11/24 dev eth0", "it has no route to 10.0.0.1, in the network of the VIPs"},
+		{"route add default via 10.1.0.1", ""},
+	} {
+		s.ip(s.node, c.command)
+		if got := s.await(targets, "").Paths["neighbours"]; got.Fault != c.fault || got.Passed.IsZero() != (c.fault != "") {
+			t.Errorf("after %s: %+v", c.command, got)
+		}
+	}
+}
+
+func TestEachPathHasAResultOfItsOwn(t *testing.T) {
+	s, targets := newSite(t), ProbeTargets{VIPs: []netip.Addr{vip4}, Announce: []string{"eth0"}}
+	s.ip(s.node, "route add default via 10.1.0.2")
+	const dead = "the gateway 10.1.0.2 does not respond on eth1"
+	if got := s.await(targets, dead).Paths; got["gateway4"].Fault != dead || got["lan0"].Fault != "" || got["lan0"].Passed.IsZero() {
+		t.Errorf("%+v", got)
+	}
+}
+
+func TestAnInterfaceForStaticRoutesNeedsALinkUnlessAnotherHasTheDefaultRoute(t *testing.T) {
+	s, targets := newSite(t), ProbeTargets{VIPs: []netip.Addr{vip4}, Fastpath: []string{"eth0", "eth1"}}
+	s.ip(s.router, "link set eth0 down")
+	s.await(targets, "eth0 has no link")
+	s.must(s.node.Do(func() error {
+		for address, want := range map[string]bool{"10.0.0.21": false, "10.1.0.21": true, "10.2.0.21": false, "127.0.0.1": true} {
+			if got := s.prober.Routable(netip.MustParseAddr(address), netip.Addr{}); got != want {
+				t.Errorf("%s is routable: %t", address, got)
+			}
+		}
+		return nil
+	}))
+	s.ip(s.node, "route add default via 10.1.0.1")
+	s.await(targets, "")
+}
+
+func TestRoutesAreLookedUpInTheirVRF(t *testing.T) {
+	s, backend := newSite(t), netip.MustParseAddr("10.0.0.21")
+	if s.node.Command("ip", "link", "add", "blue", "type", "vrf", "table", "10").Run() != nil {
+		t.Skip("the kernel has no VRFs")
+	}
+	s.ip(s.node, "link set blue up; link set eth0 master blue; addr add fd00::11/64 dev eth0 nodad; "+
+		"route add default via 10.0.0.1 vrf blue; route add ::/0 via fd00::1 vrf blue")
+	targets := ProbeTargets{VIPs: []netip.Addr{vip4, vip6}, Fastpath: []string{"eth0"}}
+	if routed := s.await(targets, "").Routed; !routed[vip4] || !routed[vip6] {
+		t.Errorf("the default routes of the VRF: %v", routed)
+	}
+	if s.prober.Routable(backend, netip.Addr{}) {
+		t.Error("a process outside the VRF has a route to a backend in it")
+	}
+	if s.prober.vrf = s.prober.replyVRF(targets); !s.prober.Routable(backend, netip.Addr{}) {
+		t.Error("a process in the VRF has no route to a backend in it")
+	}
+	s.ip(s.router, "addr flush dev eth0")
+	s.await(targets, "the gateway 10.0.0.1 does not respond on eth0")
+}
+
+func TestRepliesAfterAPauseDoNotPassAtOnce(t *testing.T) {
+	g, now, gateway := group{}, time.Now(), netip.MustParseAddr("10.0.0.1")
+	var got []byte
+	for _, reply := range "+-+--+++" {
+		g.sent([]netip.Addr{gateway}, now)
+		replies := map[probedHost][6]byte{}
+		if reply == '+' {
+			replies[hostOn(1, gateway)] = [6]byte{}
+		}
+		now = now.Add(500 * time.Millisecond)
+		g.evaluate(1, replies, now)
+		if got = append(got, '-'); g.passed.Equal(g.last) {
+			got[len(got)-1] = '+'
+		}
+	}
+	if want := "+-+----+"; string(got) != want {
+		t.Errorf("the probes pass as %s, want %s", got, want)
+	}
+}

@@ -1,0 +1,79 @@
+package sharedconfig
+
+import (
+	"context"
+	"crypto/tls"
+	"crypto/x509"
+	"fmt"
+	"os"
+	"time"
+
+	clientv3 "go.etcd.io/etcd/client/v3"
+	"go.uber.org/zap"
+	"google.golang.org/grpc"
+	"google.golang.org/grpc/backoff"
+
+	"github.com/cirque-lb/lb/config"
+	"github.com/cirque-lb/lb/internal/api"
+)
+
+// External is the Store of cluster.store: an etcd that the operator runs.
+type External struct{ client *clientv3.Client }
+
+// OpenExternal reads the TLS files, and connects in the background.
+func OpenExternal(s *config.StoreSettings) (*External, error) {
+	secure, err := clientTLS(s)
+	if err != nil {
+		return nil, fmt.Errorf("cluster.store: %w", err)
+	}
+	// By default, gRPC waits for up to two minutes between connection attempts.
+	redial := grpc.ConnectParams{Backoff: backoff.DefaultConfig, MinConnectTimeout: requestTime}
+	redial.Backoff.BaseDelay, redial.Backoff.MaxDelay = retryEvery/2, 2*retryEvery
+	c, err := clientv3.New(clientv3.Config{
+		Endpoints: s.URL, TLS: secure, Logger: zap.NewNop(), DialOptions: []grpc.DialOption{grpc.WithConnectParams(redial)},
+		DialKeepAliveTime: 10 * time.Second, DialKeepAliveTimeout: requestTime,
+	})
+	if err != nil {
+		return nil, fmt.Errorf("cluster.store: %w", err)
+	}
+	return &External{c}, nil
+}
+
+// clientTLS returns the settings for https URLs. Each handshake reads the client certificate, so that a renewal
+// needs no restart.
+func clientTLS(s *config.StoreSettings) (*tls.Config, error) {
+	c := &tls.Config{}
+	if s.CA != "" {
+		text, err := os.ReadFile(s.CA)
+		if err != nil {
+			return nil, err
+		}
+		if c.RootCAs = x509.NewCertPool(); !c.RootCAs.AppendCertsFromPEM(text) {
+			return nil, fmt.Errorf("%s has no certificate in PEM format", s.CA)
+		}
+	}
+	if s.Cert == "" {
+		return c, nil
+	}
+	c.GetClientCertificate = func(*tls.CertificateRequestInfo) (*tls.Certificate, error) {
+		pair, err := tls.LoadX509KeyPair(s.Cert, s.Key)
+		return &pair, err
+	}
+	_, err := c.GetClientCertificate(nil)
+	return c, err
+}
+
+// Client implements Store. lbd does not recover an external store, so it has one incarnation.
+func (e *External) Client() (*clientv3.Client, uint64, error) { return e.client, 1, nil }
+
+// Create implements Store; the store exists already.
+func (e *External) Create(context.Context) error { return nil }
+
+// Changed implements Store; the client never changes.
+func (e *External) Changed() <-chan struct{} { return nil }
+
+// Status implements Store. Replica.Status adds the quorum.
+func (e *External) Status() api.StoreStatus { return api.StoreStatus{External: true, Incarnation: 1} }
+
+// Close ends all requests.
+func (e *External) Close() { _ = e.client.Close() }

@@ -1,0 +1,269 @@
+package sharedconfig
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"reflect"
+	"slices"
+	"strings"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	clientv3 "go.etcd.io/etcd/client/v3"
+
+	"github.com/cirque-lb/lb/internal/api"
+	"github.com/cirque-lb/lb/internal/state"
+)
+
+// Intervals of the comparisons with the store.
+const (
+	compareEvery = 10 * time.Second       // a watch on a dead connection reports nothing; also renews the lock
+	retryEvery   = 500 * time.Millisecond // after an error of the store
+	gatherFor    = 200 * time.Millisecond // the longest delay of a revision that others follow
+	rebuildFirst = time.Second            // after a revision that cannot be applied; it doubles each time
+	rebuildMost  = 5 * time.Second        // unless four times the duration of the last attempt is longer
+	createAfter  = 5 * time.Second        // for which gossip must show no store before this node creates one
+
+	maxDriftBytes = 600
+)
+
+// follower is the state of Run.
+type follower struct {
+	*Replica
+	drift     *api.Drift
+	rejected  Entry // of drift
+	again     time.Time
+	delay     time.Duration // before again
+	creatable time.Time     // since when this node should create the store; zero: it should not
+}
+
+// Run applies the newest revision to the node, until ctx ends.
+func (r *Replica) Run(ctx context.Context) {
+	var watches sync.WaitGroup
+	defer watches.Wait()
+	var watched *clientv3.Client
+	stop := func() {}
+	f := follower{Replica: r}
+	for ctx.Err() == nil {
+		if c, _, _ := r.o.Store.Client(); c != watched {
+			stop()
+			watch, cancel := context.WithCancel(ctx)
+			if watched, stop = c, cancel; c != nil {
+				watches.Go(func() { r.runWatch(watch, c) })
+			}
+		}
+		err := f.compare(ctx)
+		if ctx.Err() == nil {
+			r.setState(State{Compared: true, Err: err, Drift: f.drift})
+		}
+		select {
+		case <-time.After(f.pause(err)):
+		case <-r.wake:
+		case <-r.o.Store.Changed():
+		case <-ctx.Done():
+		}
+	}
+	stop()
+}
+
+// Wake lets Run compare the node with the store, after a change of Local, or of Peers while there is no store. It never blocks.
+func (r *Replica) Wake() {
+	select {
+	case r.wake <- struct{}{}:
+	default:
+	}
+}
+
+// runWatch wakes Run when the head changes, and when the watch begins or ends. While further edits wait, it delays
+// that for up to gatherFor, so that the node applies and reports several revisions at once.
+func (r *Replica) runWatch(ctx context.Context, c *clientv3.Client) {
+	var gathering atomic.Bool
+	wake := func() {
+		gathering.Store(false)
+		r.Wake()
+	}
+	later := time.AfterFunc(gatherFor, wake)
+	later.Stop()
+	defer later.Stop()
+	watch(ctx, c, func(events []*clientv3.Event) {
+		var head headValue
+		if len(events) == 0 || decode(events[len(events)-1].Kv, &head) != nil || !head.More {
+			later.Stop()
+			wake()
+		} else if !gathering.Swap(true) {
+			later.Reset(gatherFor)
+		}
+	}, r.keys.head(), clientv3.WithCreatedNotify())
+}
+
+// watch passes on the responses of a watch, and repeats it until ctx ends. Events between two watches are lost.
+func watch(ctx context.Context, c *clientv3.Client, receive func([]*clientv3.Event), key string, o ...clientv3.OpOption) {
+	for {
+		for res := range c.Watch(clientv3.WithRequireLeader(ctx), key, o...) {
+			receive(res.Events)
+		}
+		if sleep(ctx, retryEvery) != nil {
+			return
+		}
+	}
+}
+
+func (r *Replica) setState(s State) {
+	r.mu.Lock()
+	same := reflect.DeepEqual(s, r.state)
+	r.state = s
+	r.mu.Unlock()
+	if !same {
+		r.o.Changed()
+	}
+}
+
+func (f *follower) pause(err error) time.Duration {
+	switch {
+	case errors.Is(err, api.ErrNoStore) && f.o.Local().Revision.IsZero():
+		return time.Hour // the cluster has its objects in files
+	case errors.Is(err, api.ErrNoStore) && f.creatable.IsZero():
+		return compareEvery
+	case err != nil:
+		return retryEvery
+	case f.drift != nil:
+		return min(time.Until(f.again), compareEvery)
+	}
+	return compareEvery
+}
+
+// compare brings the node or the store up to date, and reports the result.
+func (f *follower) compare(ctx context.Context) error {
+	own := f.o.Local() // before the read, so that the head is older only if the store lost it
+	v, err := f.read(ctx)
+	if errors.Is(err, api.ErrNoStore) {
+		return errors.Join(err, f.create(ctx, own))
+	}
+	if err != nil {
+		return err
+	}
+	if own.Revision.Unrelated(v.head.Revision) { // either one may be the only copy of a configuration, so the operator decides
+		f.drift = &api.Drift{Document: v.head.Generation, Text: ErrUnrelated.Error()}
+		f.rejected, f.again = Entry{}, time.Now().Add(compareEvery)
+		return f.report(ctx, v)
+	}
+	if own.Revision.Compare(v.head.Revision) > 0 {
+		return f.offer(ctx, v, own)
+	}
+	f.apply(ctx, v.head)
+	f.tendLock(ctx, v)
+	if !v.head.Exists() {
+		return nil
+	}
+	return f.report(ctx, v)
+}
+
+// apply switches the node to the head. After a failure it tries again, soon at first, because the cause may be
+// temporary.
+func (f *follower) apply(ctx context.Context, head Document) {
+	if !f.o.Local().Needs(head) {
+		f.drift = nil
+		return
+	}
+	if f.drift == nil || f.rejected != head.Entry {
+		f.again, f.delay = time.Time{}, rebuildFirst/2
+	}
+	began := time.Now()
+	if began.Before(f.again) {
+		return
+	}
+	f.drift = nil
+	if err := f.o.Apply(ctx, head); err != nil {
+		text := api.Public(err)
+		text = strings.TrimSpace(text[:min(len(text), maxDriftBytes)])
+		f.drift, f.rejected = &api.Drift{Document: head.Generation, Text: text}, head.Entry
+		f.delay = min(2*f.delay, rebuildMost)
+		f.again = time.Now().Add(max(f.delay, 4*time.Since(began)))
+	}
+}
+
+// tendLock renews the lock of this node during its trial, and releases it afterwards.
+func (f *follower) tendLock(ctx context.Context, v view) {
+	if v.lock == nil || v.lock.Node != f.o.Node {
+		return
+	}
+	ctx, cancel := context.WithTimeout(ctx, requestTime)
+	defer cancel()
+	if !f.o.Local().Trial {
+		select {
+		case f.editing <- struct{}{}: // the edit that took the lock has ended
+			defer func() { <-f.editing }()
+		case <-ctx.Done():
+			return
+		}
+	}
+	if f.o.Local().Trial {
+		_, _ = v.client.KeepAliveOnce(ctx, v.lease) // if the lock expires, the confirmation still compares the head
+	} else {
+		revoke(v.client, v.lease)
+	}
+}
+
+// offer writes the document of this node to a store that lacks it: a new store, or one from a backup. The revision
+// keeps its name, so that numbers never go back.
+func (f *follower) offer(ctx context.Context, v view, own Local) error {
+	if own.Trial {
+		return errors.New("the store lacks the document of this node, which has an unconfirmed change")
+	}
+	d := Document{Entry{Revision: own.Revision, By: "lbd", Action: "take over the document of " + f.o.Node, Offered: true}, own.Text}
+	if d.Incarnation == 0 {
+		d.Generation = state.Generation{Counter: max(d.Generation.Counter, v.head.Generation.Counter+1), Node: d.Inherited.Node}
+		d.Origin = cmp.Or(d.Origin, v.nextOrigin()) // it has one from an earlier store
+	}
+	switch err := f.write(ctx, v, d); {
+	case err == nil:
+		f.o.Log.Info("the store has taken over the document of this node", "revision", d.Generation)
+	case !errors.Is(err, errConflict):
+		return fmt.Errorf("write revision %s to the store: %w", d.Generation, err)
+	}
+	f.Wake()
+	return nil
+}
+
+// create starts a store for a document that has none, such as one of an older lbd.
+func (f *follower) create(ctx context.Context, own Local) error {
+	switch {
+	case f.Alone() || !creates(f.o.Node, own, f.o.Peers(), f.o.Seeds):
+		f.creatable = time.Time{}
+	case f.creatable.IsZero():
+		f.creatable = time.Now()
+	case time.Since(f.creatable) >= createAfter:
+		f.creatable = time.Time{}
+		ctx, cancel := context.WithTimeout(ctx, waitTime)
+		defer cancel()
+		if err := f.o.Store.Create(ctx); err != nil {
+			f.o.Log.Error("create the store", "err", err)
+			return err
+		}
+		f.Wake()
+	}
+	return nil
+}
+
+// creates reports whether this node creates the store: it has the newest document, and the lowest name among those
+// with that document.
+func creates(self string, own Local, peers []Peer, seeds int) bool {
+	return !own.Revision.IsZero() && seesMajority(peers, seeds) && !slices.ContainsFunc(peers, func(p Peer) bool {
+		order := p.Runs.Compare(own.Revision)
+		return p.Alive && (p.Starting || p.Outdated || order > 0 || order == 0 && p.Name < self)
+	})
+}
+
+// seesMajority is a condition for a new store, so that two sides of a partition do not both create one.
+func seesMajority(peers []Peer, seeds int) bool {
+	alive := 1
+	for _, p := range peers {
+		if p.Alive {
+			alive++
+		}
+	}
+	return 2*alive > 1+max(len(peers), seeds)
+}

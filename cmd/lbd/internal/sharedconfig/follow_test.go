@@ -1,0 +1,110 @@
+package sharedconfig
+
+import (
+	"errors"
+	"slices"
+	"testing"
+
+	"github.com/cirque-lb/lb/internal/api"
+	"github.com/cirque-lb/lb/internal/testing/etcdtest"
+)
+
+func TestANodeFromAnotherClusterNeitherReplacesNorEditsTheDocument(t *testing.T) {
+	t.Parallel()
+	url := etcdtest.Start(t)
+	staging := newSite(t, url, 1).start()
+	for _, word := range []string{"x", "y", "z"} {
+		staging.nodes[0].mustAdd(word)
+	}
+	staging.agree("x", "y", "z")
+
+	s := newSite(t, url, 2)
+	old, moved := s.nodes[0], s.nodes[1]
+	old.start()
+	old.mustAdd("a")
+	moved.set(func(l *Local) { *l = staging.nodes[0].runs() })
+	moved.start()
+	s.until("the node has compared its document", func() bool { return moved.State().Compared })
+	if _, err := moved.add("b"); !errors.Is(err, ErrUnrelated) {
+		t.Fatalf("an edit on the node returns %v", err)
+	}
+	want := []api.NodeResult{{Node: "n2", State: api.EditRejected, Detail: ErrUnrelated.Error()}}
+	if got := old.Await(t.Context(), old.mustAdd("c").Revision); !slices.Equal(got, want) {
+		t.Errorf("got %v, want %v", got, want)
+	}
+	old.mustAdd("d") // the head now has the higher number
+	old.mustAdd("e")
+	if head, err := moved.Head(t.Context()); err != nil || moved.runs().ContinuesIn(head) {
+		t.Errorf("%+v counts as a later revision of %+v, error %v", head.Revision, moved.runs().Revision, err)
+	}
+	moved.set(func(l *Local) { *l = Local{} })
+	s.agree("a", "c", "d", "e")
+}
+
+func TestANodeFromAnotherClusterDoesNotReplaceADocumentThatHasHadNoEditInTheStore(t *testing.T) {
+	t.Parallel()
+	url := etcdtest.Start(t)
+	staging := newSite(t, url, 1).start()
+	staging.nodes[0].mustAdd("x")
+	staging.agree("x")
+
+	s := newSite(t, url, 2)
+	grown, moved := s.nodes[0], s.nodes[1]
+	grown.local, moved.local = Local{Revision: inherited(3), Text: []byte("a")}, staging.nodes[0].runs()
+	grown.start()
+	s.until("the store has the document", func() bool { return !grown.runs().Revision.Generation.IsZero() })
+	moved.start()
+	s.until("the node has compared its document", func() bool { return moved.State().Compared })
+	if head, err := grown.Head(t.Context()); err != nil || string(head.Text) != "a" {
+		t.Errorf("the head is %q, error %v", head.Text, err)
+	}
+}
+
+func TestADocumentThatHasHadNoEditInItsStoreMovesToAnotherOne(t *testing.T) {
+	t.Parallel()
+	s := newSite(t, etcdtest.Start(t), 1)
+	m := s.nodes[0]
+	m.local = Local{Revision: inherited(3), Text: []byte("a")}
+	m.start()
+	s.until("the store has the document", func() bool { return !m.runs().Revision.Generation.IsZero() })
+	m.stop()
+	s.wipe()
+	m.start()
+	m.mustAdd("b")
+	s.agree("a", "b")
+}
+
+func TestAnOlderBuildThatDropsTheOriginDisownsNoNode(t *testing.T) {
+	t.Parallel()
+	s := newSite(t, etcdtest.Start(t), 2).start()
+	up, down := s.nodes[0], s.nodes[1]
+	up.mustAdd("a")
+	s.agree("a")
+	down.stop()
+	_, err := up.Edit(t.Context(), Request{}, func(a *Attempt) error {
+		a.Next.Origin = ""
+		return a.Commit(t.Context(), []byte("a b"))
+	})
+	if err != nil {
+		t.Fatal(err)
+	}
+	s.agree("a", "b")
+	if last := up.mustAdd("c").Revision; last.Unrelated(down.runs().Revision) {
+		t.Fatalf("%+v does not continue %+v", last, down.runs().Revision)
+	}
+
+	// Its report lacks the origin too, and must count in a recovered store.
+	v, err := up.read(t.Context())
+	if err != nil {
+		t.Fatal(err)
+	}
+	report := Report{Incarnation: 2, Seen: v.head.Revision}
+	v.incarnation, report.Seen.Origin = 2, ""
+	if _, err := s.admin.Put(t.Context(), up.keys.node("n2"), encode(report)); err != nil {
+		t.Fatal(err)
+	}
+	down.dead.Store(false)
+	if name, err := up.unheard(t.Context(), v); name != "" || err != nil {
+		t.Errorf("an edit waits for %q, error %v", name, err)
+	}
+}

@@ -1,0 +1,45 @@
+package sharedconfig
+
+import (
+	"context"
+	"slices"
+
+	clientv3 "go.etcd.io/etcd/client/v3"
+)
+
+// Head returns the newest revision. It has every edit that was acknowledged before the call.
+func (r *Replica) Head(ctx context.Context) (Document, error) {
+	if err := r.checkQuorum(ctx); err != nil {
+		return Document{}, err
+	}
+	v, err := r.read(ctx)
+	return v.head, err
+}
+
+// History returns the last revisions, newest first.
+func (r *Replica) History(ctx context.Context) ([]Entry, error) {
+	if err := r.checkQuorum(ctx); err != nil {
+		return nil, err
+	}
+	_, found, err := r.get(ctx, clientv3.OpGet(string(r.keys)+"log/", clientv3.WithPrefix()))
+	if err != nil {
+		return nil, err
+	}
+	all := make([]Entry, len(found[0]))
+	for i, kv := range found[0] {
+		if err := decode(kv, &all[i]); err != nil {
+			return nil, err
+		}
+	}
+	slices.Reverse(all)
+	return all, nil
+}
+
+// Text returns the text of an entry of the history, or ErrNotKept.
+func (r *Replica) Text(ctx context.Context, e Entry) ([]byte, error) {
+	c, _, err := r.o.Store.Client()
+	if err != nil {
+		return nil, noQuorum(err)
+	}
+	return r.text(ctx, c, e)
+}

@@ -1,0 +1,212 @@
+package sharedconfig
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"maps"
+	"slices"
+	"strings"
+
+	clientv3 "go.etcd.io/etcd/client/v3"
+
+	"github.com/cirque-lb/lb/internal/api"
+	"github.com/cirque-lb/lb/internal/state"
+)
+
+// Report is the result of a node's last comparison with the store. It is in the store, because gossip would send
+// each report to every node.
+type Report struct {
+	Incarnation uint64         `json:"incarnation"` // of the store
+	Seen        state.Revision `json:"seen"`        // the head
+	Runs        state.Revision `json:"runs,omitzero"`
+	Independent bool           `json:"independent,omitempty"`
+	Error       string         `json:"error,omitempty"`   // why it cannot apply Seen
+	Removed     bool           `json:"removed,omitempty"` // an operator has taken it out of the cluster
+
+	written int64 // etcd's revision
+}
+
+// report writes the Report of this node, if it has changed.
+func (f *follower) report(ctx context.Context, v view) error {
+	own := f.o.Local()
+	r := Report{Incarnation: v.incarnation, Seen: v.head.Revision, Runs: own.Revision, Independent: !own.Follows(v.head.Revision)}
+	if r.Runs.Unrelated(r.Seen) {
+		r.Runs = state.Revision{}
+	}
+	r.Removed = f.removed.Load()
+	if f.drift != nil {
+		r.Error = f.drift.Text
+	}
+	if encode(r) == string(v.report) {
+		return nil
+	}
+	ctx, cancel := context.WithTimeout(clientv3.WithRequireLeader(ctx), requestTime)
+	defer cancel()
+	if _, err := v.client.Put(ctx, f.keys.node(f.o.Node), encode(r)); err != nil {
+		return noQuorum(err)
+	}
+	return nil
+}
+
+// Remove marks the report of a node that an operator takes out of the cluster, until its next start. It only logs a
+// failure, because a node can leave without a quorum.
+func (r *Replica) Remove(ctx context.Context, name string) {
+	if name == r.o.Node {
+		r.removed.Store(true)
+		r.Wake() // Run may be writing a report without the mark
+	}
+	ctx, cancel := context.WithTimeout(clientv3.WithRequireLeader(ctx), 2*requestTime)
+	defer cancel()
+	err := r.checkQuorum(ctx)
+	if err == nil {
+		err = r.markRemoved(ctx, r.keys.node(name))
+	}
+	if err != nil && !errors.Is(err, api.ErrNoStore) {
+		r.o.Log.Warn("note the removal of a node in the store", "node", name, "err", err)
+	}
+}
+
+func (r *Replica) markRemoved(ctx context.Context, key string) error {
+	to, found, err := r.get(ctx, clientv3.OpGet(key))
+	if err != nil || len(found[0]) == 0 {
+		return err
+	}
+	var report Report
+	if err := decode(found[0][0], &report); err != nil {
+		return err
+	}
+	report.Removed = true
+	unchanged := clientv3.Compare(clientv3.ModRevision(key), "=", found[0][0].ModRevision)
+	_, err = to.client.Txn(ctx).If(unchanged).Then(clientv3.OpPut(key, encode(report))).Commit()
+	return err
+}
+
+// Reports returns the reports of all nodes, by name. They come from one member, so they may be slightly old.
+func (r *Replica) Reports(ctx context.Context) (map[string]Report, error) {
+	c, _, err := r.o.Store.Client()
+	if err != nil {
+		return nil, noQuorum(err)
+	}
+	ctx, cancel := context.WithTimeout(ctx, firstTry)
+	defer cancel()
+	res, err := c.Get(ctx, r.keys.node(""), clientv3.WithPrefix(), clientv3.WithSerializable())
+	if err != nil {
+		return nil, noQuorum(err)
+	}
+	all := make(map[string]Report, len(res.Kvs))
+	for _, kv := range res.Kvs {
+		var one Report
+		if err := decode(kv, &one); err != nil {
+			return nil, err
+		}
+		one.written = kv.ModRevision
+		all[strings.TrimPrefix(string(kv.Key), r.keys.node(""))] = one
+	}
+	return all, nil
+}
+
+// unheard returns a living node that may have a newer document than the head; "": there is none. That is possible
+// only before the first edit in a new store.
+func (r *Replica) unheard(ctx context.Context, v view) (string, error) {
+	if v.head.Exists() && !v.head.Offered && v.head.Incarnation >= v.incarnation {
+		return "", nil
+	}
+	reports, err := r.Reports(ctx)
+	if err != nil {
+		return "", err
+	}
+	for _, p := range r.o.Peers() {
+		seen := reports[p.Name].Seen
+		seen.Origin = cmp.Or(seen.Origin, v.head.Origin) // an older lbd reports none
+		heard := reports[p.Name].Incarnation == v.incarnation && seen == v.head.Revision
+		if p.Alive && !heard && (p.Holds || p.Starting && v.head.Exists()) {
+			return p.Name, nil
+		}
+	}
+	return "", nil
+}
+
+// Await returns the result of a revision on each node, once every living node has one or ctx ends. It omits this
+// node if that has applied the revision.
+func (r *Replica) Await(ctx context.Context, revision state.Revision) []api.NodeResult {
+	var all []api.NodeResult
+	reports := map[string]Report{}
+	complete := func() bool {
+		all = r.verdicts(reports, revision)
+		return !slices.ContainsFunc(all, func(v api.NodeResult) bool { return v.State == api.EditPending })
+	}
+	for {
+		if newer, err := r.Reports(ctx); err == nil {
+			reports = newer
+		}
+		if complete() || ctx.Err() != nil || r.watchReports(ctx, reports, complete) {
+			break
+		}
+	}
+	r.forgetDeparted(ctx, reports)
+	return slices.DeleteFunc(all, func(v api.NodeResult) bool { return v.Node == r.o.Node && v.State == api.EditApplied })
+}
+
+// watchReports adds the reports that arrive within pollEvery, and returns early if they are complete.
+func (r *Replica) watchReports(ctx context.Context, reports map[string]Report, complete func() bool) bool {
+	c, _, err := r.o.Store.Client()
+	if err != nil {
+		_ = sleep(ctx, pollEvery) // the caller checks ctx
+		return false
+	}
+	s := r.join(c)
+	defer s.leave()
+	return s.awaitReports(ctx, reports, complete)
+}
+
+func (r *Replica) verdicts(reports map[string]Report, revision state.Revision) (all []api.NodeResult) {
+	for _, p := range r.o.Peers() {
+		all = append(all, verdict(p, reports[p.Name], revision))
+	}
+	if r.o.Local().Revision.Compare(revision) < 0 {
+		all = append(all, verdict(Peer{Name: r.o.Node, Alive: true}, reports[r.o.Node], revision))
+	}
+	return all
+}
+
+// forgetDeparted removes the reports of nodes that gossip no longer lists, once there are many. A node that returns
+// writes its report again.
+func (r *Replica) forgetDeparted(ctx context.Context, reports map[string]Report) {
+	departed := maps.Clone(reports)
+	delete(departed, r.o.Node)
+	for _, p := range r.o.Peers() {
+		delete(departed, p.Name)
+	}
+	c, _, err := r.o.Store.Client()
+	if err != nil || len(departed) < maxDeparted {
+		return
+	}
+	var ops []clientv3.Op
+	for _, name := range slices.Collect(maps.Keys(departed))[:maxDeparted] {
+		ops = append(ops, clientv3.OpDelete(r.keys.node(name)))
+	}
+	ctx, cancel := context.WithTimeout(ctx, requestTime)
+	defer cancel()
+	_, _ = c.Txn(ctx).Then(ops...).Commit() // the next edit tries again
+}
+
+func verdict(p Peer, r Report, revision state.Revision) api.NodeResult {
+	result := func(state, detail string) api.NodeResult {
+		return api.NodeResult{Node: p.Name, State: state, Detail: detail}
+	}
+	seen := r.Seen.Compare(revision) >= 0
+	switch {
+	case r.Runs.Compare(revision) >= 0:
+		return result(api.EditApplied, "")
+	case !p.Alive:
+		return result(api.EditUnreachable, "the node applies the document when it is reachable again")
+	case seen && r.Independent:
+		return result(api.EditIndependent, "the node uses its own configuration file")
+	case seen && r.Error != "":
+		return result(api.EditRejected, r.Error)
+	case !p.Runs.IsZero():
+		return result(api.EditPending, "the node cannot reach the store")
+	}
+	return result(api.EditPending, "no response yet")
+}

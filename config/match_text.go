@@ -1,0 +1,81 @@
+package config
+
+import (
+	"fmt"
+	"hash/crc32"
+	"maps"
+	"slices"
+	"strings"
+)
+
+// This file renders the conditions of a route in one line, for operators and as the label of its metrics.
+
+// MatchText returns the conditions with all their values.
+func MatchText(m Match) string {
+	return renderMatch(m, func(name, value string) string { return name + "=" + value })
+}
+
+// PublicMatchText omits the values of headers, query parameters and cookies, which can be secrets.
+func PublicMatchText(m Match) string {
+	return renderMatch(m, func(name, _ string) string { return name })
+}
+
+// maxLabel bounds a label, in bytes.
+const maxLabel = 120
+
+// MatchLabel names a route in metrics. It does not depend on the place of the route in the configuration. If Public omits
+// values, the pool tells routes apart. A long label ends in a checksum of the whole text.
+func MatchLabel(r *Route) string {
+	omits := false
+	text := renderMatch(r.Match, func(name, _ string) string { omits = true; return name })
+	if omits && r.Pool != "" {
+		text += ", to " + r.Pool
+	}
+	if len(text) <= maxLabel {
+		return text
+	}
+	end := fmt.Sprintf("... %08x", crc32.ChecksumIEEE([]byte(text)))
+	return strings.ToValidUTF8(text[:maxLabel-len(end)], "") + end
+}
+
+// renderMatch renders a route condition, with pair for headers, query parameters and cookies.
+func renderMatch(m Match, pair func(name, value string) string) string {
+	parts := conditionTexts(&m.Conditions, pair)
+	if len(m.Listener) > 0 {
+		parts = slices.Insert(parts, 0, "listener "+strings.Join(m.Listener, "|"))
+	}
+	if m.Not != nil {
+		parts = append(parts, "not ("+strings.Join(conditionTexts(m.Not, pair), ", ")+")")
+	}
+	if parts == nil {
+		return "everything"
+	}
+	return strings.Join(parts, ", ")
+}
+
+func conditionTexts(m *Conditions, pair func(name, value string) string) (parts []string) {
+	list := func(what string, values []string) {
+		if len(values) > 0 {
+			parts = append(parts, what+" "+strings.Join(values, "|"))
+		}
+	}
+	var clients []string
+	for _, n := range m.Client {
+		text, _ := n.MarshalText() // never fails
+		clients = append(clients, string(text))
+	}
+	list("client", clients)
+	list("host", m.Host)
+	list("path", m.Path)
+	list("method", m.Method)
+	for _, p := range []struct {
+		what string
+		of   map[string]Values
+	}{{"header", m.Header}, {"query", m.Query}, {"cookie", m.Cookie}} {
+		for _, name := range slices.Sorted(maps.Keys(p.of)) {
+			text, _ := p.of[name].MarshalText()
+			parts = append(parts, p.what+" "+pair(name, string(text)))
+		}
+	}
+	return parts
+}

@@ -1,0 +1,124 @@
+package config
+
+import (
+	"cmp"
+	"fmt"
+	"regexp"
+	"slices"
+	"strings"
+)
+
+// This file analyses the path conditions of routes: whether one can match a request, and which others include it.
+
+// EscapedPath finds a percent-encoded byte.
+var EscapedPath = regexp.MustCompile(`%[0-9A-Fa-f]{2}`)
+
+// ProblemOfPath says why a prefix or exact path of a configuration matches no request,
+// and what to write instead; "" when it may match some.
+func ProblemOfPath(path string) (problem, hint string) {
+	odd := strings.IndexFunc(path, func(r rune) bool { return r <= ' ' || r >= 0x7f })
+	switch {
+	case !strings.HasPrefix(path, "/"):
+		return "does not begin with /", "/prefix, =/exact or ~regex"
+	case expression.MatchString(path):
+		return "looks like a regular expression, but a prefix is compared as it stands", "write ~^" + path
+	case pathPlaceholder.MatchString(path):
+		return "has a placeholder, which stands for nothing else here", "write ~^" + pathPlaceholder.ReplaceAllString(path, "/[^/]+") + "$"
+	case strings.Contains(path, "*"):
+		return "has a *, which is no wildcard here", fmt.Sprintf("write %s; a literal * is ~^%s$", wildcardPath(path), regexp.QuoteMeta(path))
+	case strings.Contains(path, "?"):
+		return "has a query, which is no part of a path", "write match: { query: { NAME: VALUE } }"
+	case strings.Contains(path, "#"):
+		return "has a fragment, which clients don't send", "write " + path[:strings.Index(path, "#")]
+	case odd >= 0:
+		return "has characters that are always escaped in requests", "write " + escapePath(path)
+	case badEscape(path):
+		return "has a % that begins no escape", "write %25 for the character itself"
+	}
+	return "", ""
+}
+
+var (
+	// expression finds what regular expressions have and paths lack: .* [a-z] (a|b) \d $
+	expression = regexp.MustCompile(`\.[*+]|\\|\[[^\]]*-[^\]]*\]|\([^)]*\|[^)]*\)|[^/]\$$`)
+	// pathPlaceholder finds the segments {id} and :id of other routers.
+	pathPlaceholder = regexp.MustCompile(`/(?:\{[\w.*:]+\}|:[A-Za-z]\w*)`)
+)
+
+// wildcardPath is the path that matches what a path with * was meant to match: each
+// * any part of a name, and one at the end all that follows.
+func wildcardPath(path string) string {
+	begin := strings.TrimRight(path, "*")
+	if strings.HasSuffix(begin, "/") && !strings.Contains(begin, "*") {
+		return begin
+	}
+	end := "$"
+	if begin != path {
+		end = ""
+	}
+	return "~^" + strings.ReplaceAll(regexp.QuoteMeta(begin), `\*`, "[^/]*") + end
+}
+
+func escapePath(path string) string {
+	var b strings.Builder
+	for _, c := range []byte(path) {
+		if c <= ' ' || c >= 0x7f {
+			fmt.Fprintf(&b, "%%%02X", c)
+		} else {
+			b.WriteByte(c)
+		}
+	}
+	return b.String()
+}
+
+func badEscape(path string) bool {
+	return strings.Count(path, "%") != len(EscapedPath.FindAllString(path, -1))
+}
+
+// WiderPaths are the paths of routes that match all that a path matches.
+func WiderPaths(path string) []string {
+	wider := []string{"/", path}
+	full := strings.TrimPrefix(path, "=")
+	if pattern, ok := strings.CutPrefix(path, "~"); ok {
+		full, _ = prefixOf(pattern)
+	} else {
+		wider = append(wider, full)
+	}
+	for i := 1; i < len(full); i++ {
+		if full[i] == '/' {
+			wider = append(wider, full[:i], full[:i+1])
+		}
+	}
+	return wider
+}
+
+// everything are the expressions that match each path.
+var everything = []string{"", "/", "^/", ".*", "^.*", "^.*$", ".*$", "/.*", "^/.*", "^/.*$", "/.*$"}
+
+// prefixOf is the path that all matches of an expression begin with, and whether
+// each path that begins so matches.
+func prefixOf(pattern string) (prefix string, all bool) {
+	if slices.Contains(everything, pattern) {
+		return "/", true
+	}
+	anchored, ok := strings.CutPrefix(pattern, "^")
+	if !ok {
+		return "", false
+	}
+	re, err := regexp.Compile(strings.TrimSuffix(strings.TrimSuffix(anchored, "$"), ".*"))
+	if err != nil {
+		return "", false
+	}
+	prefix, all = re.LiteralPrefix()
+	return prefix, all && (!strings.HasSuffix(anchored, "$") || strings.HasSuffix(anchored, ".*$"))
+}
+
+// SimplestPath returns the prefix that matches the same paths as a pattern, and other paths unchanged.
+func SimplestPath(path string) string {
+	if pattern, ok := strings.CutPrefix(path, "~"); ok {
+		if prefix, all := prefixOf(pattern); all {
+			return cmp.Or(prefix, "/")
+		}
+	}
+	return path
+}

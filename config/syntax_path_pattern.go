@@ -1,0 +1,138 @@
+package config
+
+import (
+	"regexp/syntax"
+	"slices"
+	"strings"
+)
+
+// PatternProblem says why a regular expression matches no path of a request, and
+// what to write instead; "" when it may match some.
+func PatternProblem(pattern string) (problem, hint string) {
+	parsed, err := syntax.Parse(pattern, syntax.Perl)
+	if err != nil {
+		if strings.Contains(pattern, "(?!") || strings.Contains(pattern, "(?=") || strings.Contains(pattern, "(?<") {
+			hint = "there is no lookaround: write a route for the exception before this one"
+		}
+		return "does not compile: " + regexpProblem(err), hint
+	}
+	if why := impossible(parsed); why == resolved {
+		return "matches no request: " + why, "normalize: true on the listener resolves them for backends as well"
+	} else if why != "" {
+		return "matches no request: " + why, ""
+	}
+	return "", ""
+}
+
+// regexpProblem is the error without the package's own prefix.
+func regexpProblem(err error) string {
+	return strings.TrimPrefix(err.Error(), "error parsing regexp: ")
+}
+
+// impossible says why an expression matches no canonical path; "" when it may match
+// some. It judges by the literals that each match holds.
+func impossible(re *syntax.Regexp) string {
+	switch re.Op {
+	case syntax.OpLiteral:
+		return strangeToPaths(string(re.Rune), re.Flags&syntax.FoldCase != 0)
+	case syntax.OpAlternate:
+		why := ""
+		for _, sub := range re.Sub {
+			if why = impossible(sub); why == "" {
+				return ""
+			}
+		}
+		return why
+	case syntax.OpConcat:
+		return impossibleSequence(re.Sub)
+	case syntax.OpCapture, syntax.OpPlus:
+		return impossible(re.Sub[0])
+	case syntax.OpRepeat:
+		if re.Min > 1 && hasSlash(re, firstOfPattern) && hasSlash(re, lastOfPattern) {
+			return resolved
+		}
+		if re.Min > 0 {
+			return impossible(re.Sub[0])
+		}
+	}
+	return ""
+}
+
+func impossibleSequence(parts []*syntax.Regexp) string {
+	for i, part := range parts {
+		if why := impossible(part); why != "" {
+			return why
+		}
+		starts := part.Op == syntax.OpBeginText || part.Op == syntax.OpBeginLine
+		if starts && i+1 < len(parts) && !mayBeginWithSlash(parts[i+1]) {
+			return "paths begin with /"
+		}
+		if starts && i > 0 && parts[i-1].Op == syntax.OpLiteral {
+			return "nothing comes before ^"
+		}
+		if i > 0 && hasSlash(parts[i-1], lastOfPattern) && hasSlash(part, firstOfPattern) {
+			return resolved
+		}
+	}
+	return ""
+}
+
+const resolved = "double slashes and dot segments are resolved before"
+
+// firstOfPattern and last return an index of a list of n elements.
+func firstOfPattern(int) int  { return 0 }
+func lastOfPattern(n int) int { return n - 1 }
+
+// hasSlash reports whether each match of an expression has a "/" at one end: first or last.
+func hasSlash(re *syntax.Regexp, end func(n int) int) bool {
+	switch re.Op {
+	case syntax.OpLiteral:
+		return re.Rune[end(len(re.Rune))] == '/'
+	case syntax.OpCapture, syntax.OpPlus, syntax.OpConcat:
+		return hasSlash(re.Sub[end(len(re.Sub))], end)
+	case syntax.OpRepeat:
+		return re.Min > 0 && hasSlash(re.Sub[0], end)
+	}
+	return false
+}
+
+// mayBeginWithSlash reports whether a match of an expression can begin with "/", or
+// be empty.
+func mayBeginWithSlash(re *syntax.Regexp) bool {
+	switch re.Op {
+	case syntax.OpLiteral:
+		return re.Rune[0] == '/'
+	case syntax.OpCharClass:
+		for i := 0; i < len(re.Rune); i += 2 {
+			if re.Rune[i] <= '/' && '/' <= re.Rune[i+1] {
+				return true
+			}
+		}
+		return false
+	case syntax.OpAlternate:
+		return slices.ContainsFunc(re.Sub, mayBeginWithSlash)
+	case syntax.OpCapture, syntax.OpPlus, syntax.OpConcat:
+		return mayBeginWithSlash(re.Sub[0])
+	case syntax.OpRepeat:
+		return re.Min == 0 || mayBeginWithSlash(re.Sub[0])
+	}
+	return true
+}
+
+// strangeToPaths says which part of a literal no canonical path has.
+func strangeToPaths(literal string, anyCase bool) string {
+	switch {
+	case strings.Contains(literal, "?"):
+		return "the query is no part of the path"
+	case strings.ContainsFunc(literal, func(r rune) bool { return r <= ' ' || r >= 0x7f || r == '#' }):
+		return "spaces, # and characters beyond ASCII are always escaped"
+	case strings.Contains(literal, "//"), strings.Contains(literal, "/./"), strings.Contains(literal, "/../"):
+		return resolved
+	}
+	for _, e := range EscapedPath.FindAllString(literal, -1) {
+		if !anyCase && e != strings.ToUpper(e) {
+			return "escapes are in capitals, " + strings.ToUpper(e)
+		}
+	}
+	return ""
+}

@@ -1,0 +1,79 @@
+package config
+
+import (
+	"fmt"
+	"regexp"
+	"slices"
+	"strconv"
+	"strings"
+)
+
+// This file analyses the lists of values that a route accepts for a header, a parameter or a cookie. A value that
+// begins with "~" is a pattern, and an empty list requires that the name is absent.
+
+// AnyValue is the pattern that matches every value.
+const AnyValue = "~"
+
+// ValueProblem says why a value does not mean what it seems to, and what to write instead; "" when it does.
+func ValueProblem(value string) (problem, hint string) {
+	pattern, isPattern := strings.CutPrefix(value, "~")
+	literal := "; the text itself is '~^" + regexp.QuoteMeta(value) + "$'"
+	switch {
+	case isPattern && strings.HasPrefix(pattern, "*"):
+		return "does not compile", "write ~(?i)" + strings.TrimSpace(pattern[1:])
+	case isPattern:
+		if _, err := regexp.Compile(pattern); err != nil {
+			return "does not compile: " + strings.TrimPrefix(err.Error(), "error parsing regexp: "), ""
+		}
+	case strings.HasPrefix(value, "!~"):
+		return "is no negation", "write not: with '" + value[1:] + "'" + literal
+	case value == "*":
+		return "is no wildcard", "write true for any value" + literal
+	case strings.HasPrefix(value, "^"), strings.Contains(value, ".*"):
+		return "looks like a regular expression, but is compared as it stands", "write '~" + value + "'" + literal
+	case value != "*/*" && (strings.HasPrefix(value, "*") || strings.HasSuffix(value, "*")):
+		return "has a *, which is no wildcard here", "write '~^" + strings.ReplaceAll(regexp.QuoteMeta(value), `\*`, ".*") + "$'" + literal
+	}
+	return "", ""
+}
+
+// CoversValues reports whether each request that meets the conditions of narrow also meets those of wide. It does not
+// compare different patterns.
+func CoversValues[L ~[]string](wide, narrow map[string]L) bool {
+	for name, accepted := range wide {
+		values, ok := narrow[name]
+		isOther := func(v string) bool { return !acceptsValue(accepted, v) }
+		if !ok || (len(values) == 0) != (len(accepted) == 0) || slices.ContainsFunc(values, isOther) {
+			return false
+		}
+	}
+	return true
+}
+
+func acceptsValue(list []string, value string) bool {
+	return slices.ContainsFunc(list, func(one string) bool {
+		if one == value || one == AnyValue {
+			return true
+		}
+		if !strings.HasPrefix(one, "~") || strings.HasPrefix(value, "~") {
+			return false
+		}
+		matches, _ := regexp.MatchString(one[1:], value) // Problem has compiled it
+		return matches
+	})
+}
+
+// ValuesText writes a list as a document does. Different lists have different texts.
+func ValuesText(list []string) string {
+	switch {
+	case len(list) == 0:
+		return "false"
+	case len(list) > 1:
+		return fmt.Sprintf("%q", list)
+	case list[0] == AnyValue:
+		return "true"
+	case list[0] == "true", list[0] == "false", strings.HasPrefix(list[0], "["), strings.HasPrefix(list[0], `"`):
+		return strconv.Quote(list[0])
+	}
+	return list[0]
+}

@@ -1,0 +1,82 @@
+package config
+
+import (
+	"slices"
+
+	"github.com/goccy/go-yaml/ast"
+	"github.com/goccy/go-yaml/parser"
+	"github.com/goccy/go-yaml/token"
+)
+
+// The time of the parser grows with the square of a mapping's keys. So it gets long runs of lines such as
+// "name: pool" in pieces. The first and the last line of a run stay in their place, and the others join their
+// mapping afterwards.
+const pairsAtOnce = 250
+
+// LiftedPairs has the tokens that were taken out of runs, by the key before them.
+type LiftedPairs map[*token.Token]token.Tokens
+
+// LiftPairs returns the tokens without the inner lines of long runs, and those lines.
+func LiftPairs(tokens token.Tokens) (rest token.Tokens, lifted LiftedPairs) {
+	if len(tokens) < 3*pairsAtOnce {
+		return tokens, nil
+	}
+	lifted = LiftedPairs{}
+	for len(tokens) > 0 {
+		run, length := leadingPairs(tokens)
+		if len(run) < 3*pairsAtOnce {
+			length = max(length, 1)
+			rest = append(rest, tokens[:length]...)
+		} else {
+			rest, lifted[run[0]] = append(append(rest, run[:3]...), run[len(run)-3:]...), run[3:len(run)-3]
+		}
+		tokens = tokens[length:]
+	}
+	return rest, lifted
+}
+
+// leadingPairs returns the run with which the tokens begin, without its comments, and its length with them.
+func leadingPairs(tokens token.Tokens) (run token.Tokens, length int) {
+	isScalar := func(t *token.Token) bool {
+		return t.Type == token.StringType || t.Type == token.SingleQuoteType || t.Type == token.DoubleQuoteType
+	}
+	for at := 0; at+3 <= len(tokens); {
+		key, colon, value := tokens[at], tokens[at+1], tokens[at+2]
+		switch {
+		case key.Type == token.CommentType && at > 0:
+			at++
+		case isScalar(key) && colon.Type == token.MappingValueType && isScalar(value) &&
+			key.Position.Line == value.Position.Line && key.Position.Column == tokens[0].Position.Column:
+			run, at = append(run, key, colon, value), at+3
+			length = at
+		default:
+			return run, length
+		}
+	}
+	return run, length
+}
+
+// Restore parses the lifted lines, and inserts them into their mappings.
+func (lifted LiftedPairs) Restore(root ast.Node) error {
+	if len(lifted) == 0 || root == nil {
+		return nil
+	}
+	for _, n := range ast.Filter(ast.MappingType, root) {
+		m := n.(*ast.MappingNode)
+		var values []*ast.MappingValueNode
+		for _, value := range m.Values {
+			values = append(values, value)
+			for piece := range slices.Chunk(lifted[value.Key.GetToken()], 3*pairsAtOnce) {
+				tree, err := parser.Parse(piece, 0, parser.AllowDuplicateMapKey())
+				if err != nil {
+					return err
+				}
+				for _, pair := range ast.FilterFile(ast.MappingValueType, tree) {
+					values = append(values, pair.(*ast.MappingValueNode))
+				}
+			}
+		}
+		m.Values = values
+	}
+	return nil
+}

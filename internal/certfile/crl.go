@@ -1,0 +1,73 @@
+package certfile
+
+import (
+	"crypto/x509"
+	"encoding/pem"
+	"errors"
+	"fmt"
+	"slices"
+)
+
+// This file reads certificate revocation lists (RFC 5280, section 5).
+
+// CRLs has revoked certificates. It never changes, and nil is an empty one.
+type CRLs map[certificateID]bool
+
+type certificateID struct{ issuer, serial string }
+
+// ParseCRLs reads lists in PEM, or one in DER. Each must be signed by one of the CAs in the PEM text cas. A list applies
+// beyond its nextUpdate, so that a forgotten renewal neither locks out all clients nor admits a revoked one.
+func ParseCRLs(text, cas []byte) (CRLs, error) {
+	var issuers []*x509.Certificate
+	for _, der := range blocks(cas, "CERTIFICATE") {
+		if ca, err := x509.ParseCertificate(der); err == nil {
+			issuers = append(issuers, ca)
+		}
+	}
+	lists := blocks(text, "X509 CRL")
+	if lists == nil {
+		lists = [][]byte{text}
+	}
+	revoked := CRLs{}
+	for _, der := range lists {
+		if err := revoked.add(der, issuers); err != nil {
+			return nil, err
+		}
+	}
+	return revoked, nil
+}
+
+// add uses the older parser, because x509.ParseRevocationList rejects version 1, which `openssl ca -gencrl` writes
+// unless the CA numbers its lists.
+func (s CRLs) add(der []byte, issuers []*x509.Certificate) error {
+	//lint:ignore SA1019 version 1
+	list, err := x509.ParseDERCRL(der)
+	if err != nil {
+		return errors.New("holds no whole revocation list in PEM or DER")
+	}
+	//lint:ignore SA1019 version 1
+	at := slices.IndexFunc(issuers, func(ca *x509.Certificate) bool { return ca.CheckCRLSignature(list) == nil })
+	if at < 0 {
+		return fmt.Errorf("has a list of %q that no CA of client_ca has signed; add that CA to client_ca", list.TBSCertList.Issuer)
+	}
+	for _, entry := range list.TBSCertList.RevokedCertificates {
+		s[certificateID{string(issuers[at].RawSubject), entry.SerialNumber.Text(16)}] = true
+	}
+	return nil
+}
+
+func blocks(text []byte, kind string) (all [][]byte) {
+	for block, rest := pem.Decode(text); block != nil; block, rest = pem.Decode(rest) {
+		if block.Type == kind {
+			all = append(all, block.Bytes)
+		}
+	}
+	return all
+}
+
+// Revokes reports whether s has any certificate of the verified chains of a peer.
+func (s CRLs) Revokes(chains [][]*x509.Certificate) bool {
+	return len(s) > 0 && slices.ContainsFunc(slices.Concat(chains...), func(c *x509.Certificate) bool {
+		return s[certificateID{string(c.RawIssuer), c.SerialNumber.Text(16)}]
+	})
+}

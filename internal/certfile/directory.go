@@ -1,0 +1,147 @@
+package certfile
+
+import (
+	"bytes"
+	"fmt"
+	"iter"
+	"maps"
+	"os"
+	"path/filepath"
+	"slices"
+	"strings"
+)
+
+// This file finds the certificates in a directory, and their keys.
+//
+// The result is a text, the listing. It stands for the directory among the files of a configuration, so a new
+// certificate is a changed file, and workers need no access to the directory. It has the names of each certificate and
+// its key, each ended by a zero byte, and then those of the subdirectories without a certificate, each ended by a slash.
+
+// maxPairs is the bound of a listener's list of certificates.
+const maxPairs = 100_000
+
+var (
+	keySuffixes = []string{".key", "-key.pem", ".key.pem"}
+	// otherSuffixes are those of files that tools and editors leave beside certificates.
+	otherSuffixes = []string{".ocsp", ".issuer", ".issuer.crt", ".sctl", ".csr", ".json", ".tmp", ".bak", ".old", "~", "README"}
+	// otherNames are those of files that are no certificates unless they have a key file. Secrets of Kubernetes have ca.crt.
+	otherNames = []string{"ca.crt", "dhparam.pem", "dhparams.pem"}
+	// layouts are the certificate and the key in a subdirectory, as certbot and Kubernetes name them.
+	layouts = [][2]string{{"fullchain.pem", "privkey.pem"}, {"tls.crt", "tls.key"}}
+)
+
+// Name returns the name of a directory among files. It ends with a slash, as that of no file does.
+func Name(directory string) string { return strings.TrimRight(directory, "/") + "/" }
+
+// IsName reports whether name is a result of Name.
+func IsName(name string) bool { return strings.HasSuffix(name, "/") }
+
+// List returns the listing of a directory, in the order of names. It follows symbolic links, and omits hidden entries.
+//
+// Each file is a certificate, unless it has the suffix of a key or of a known other file. The key of a.pem is a.pem.key,
+// a.key, a-key.pem or a.key.pem, or else in a.pem itself. A subdirectory counts if it has a fullchain.pem or a tls.crt.
+// It fails if the directory cannot be read, or has more than 100 000 certificates.
+func List(directory string) ([]byte, error) {
+	entries, err := os.ReadDir(directory)
+	if err != nil {
+		return nil, err
+	}
+	names := make(map[string]bool, len(entries))
+	for _, e := range entries {
+		names[e.Name()] = true
+	}
+	listing, vacant, count := []byte{}, []byte{}, 0
+	for _, e := range entries {
+		cert := e.Name()
+		hasSuffix := func(suffix string) bool { return strings.HasSuffix(cert, suffix) }
+		if cert[0] == '.' || slices.ContainsFunc(keySuffixes, hasSuffix) || slices.ContainsFunc(otherSuffixes, hasSuffix) {
+			continue
+		}
+		key := keyOf(cert, names)
+		if key == cert && slices.Contains(otherNames, cert) {
+			continue
+		}
+		if !e.Type().IsRegular() && isDirectory(filepath.Join(directory, cert)) {
+			if cert, key = pairIn(directory, e.Name()); cert == "" {
+				vacant = append(vacant, Name(e.Name())...)
+				continue
+			}
+		}
+		if count++; count > maxPairs {
+			return nil, fmt.Errorf("it has more than %d certificates", maxPairs)
+		}
+		listing = appendPair(listing, cert, key)
+	}
+	return append(listing, vacant...), nil
+}
+
+func appendPair(listing []byte, cert, key string) []byte {
+	return fmt.Appendf(listing, "%s\x00%s\x00", cert, key)
+}
+
+// pairIn returns the certificate and the key in a subdirectory, or empty names.
+func pairIn(directory, sub string) (cert, key string) {
+	for _, l := range layouts {
+		if _, err := os.Lstat(filepath.Join(directory, sub, l[0])); !os.IsNotExist(err) {
+			return sub + "/" + l[0], sub + "/" + l[1]
+		}
+	}
+	return "", ""
+}
+
+func isDirectory(path string) bool {
+	info, err := os.Stat(path)
+	return err == nil && info.IsDir()
+}
+
+func keyOf(cert string, names map[string]bool) string {
+	for _, stem := range []string{cert, strings.TrimSuffix(cert, filepath.Ext(cert))} {
+		for _, suffix := range keySuffixes {
+			if names[stem+suffix] {
+				return stem + suffix
+			}
+		}
+	}
+	return cert
+}
+
+// Pairs returns the file names of each certificate and its key in a listing. name is a result of Name.
+func Pairs(name string, listing []byte) iter.Seq2[string, string] {
+	return func(yield func(cert, key string) bool) {
+		for files := strings.Split(string(listing), "\x00"); len(files) > 2; files = files[2:] {
+			if !yield(name+files[0], name+files[1]) {
+				return
+			}
+		}
+	}
+}
+
+// IsEmpty reports whether a listing has no certificate.
+func IsEmpty(listing []byte) bool { return bytes.IndexByte(listing, 0) < 0 }
+
+// Vacant returns the names of the subdirectories without a certificate. Watch them too: a new file in one of them does
+// not change the directory. name is a result of Name.
+func Vacant(name string, listing []byte) (all []string) {
+	for sub := range strings.FieldsFuncSeq(string(vacantPart(listing)), func(r rune) bool { return r == '/' }) {
+		all = append(all, name+sub)
+	}
+	return all
+}
+
+func vacantPart(listing []byte) []byte { return listing[bytes.LastIndexByte(listing, 0)+1:] }
+
+// KeepKeys returns a listing in which each certificate of the previous listing keeps its key file, unless it fits the
+// new one. fits gets names as Pairs returns them.
+func KeepKeys(name string, listing, previous []byte, fits func(cert, key string) bool) []byte {
+	if len(previous) == 0 || bytes.Equal(listing, previous) {
+		return listing
+	}
+	keys, kept := maps.Collect(Pairs("", previous)), []byte{}
+	for cert, key := range Pairs("", listing) {
+		if old, had := keys[cert]; had && old != key && !fits(name+cert, name+key) {
+			key = old
+		}
+		kept = appendPair(kept, cert, key)
+	}
+	return append(kept, vacantPart(listing)...)
+}

@@ -1,0 +1,183 @@
+package connpool
+
+import (
+	"iter"
+	"slices"
+	"sync"
+	"sync/atomic"
+)
+
+// This file keeps the idle connections to one server, in a stack per thread.
+//
+// A Count has the places of all stacks, for a common limit. A thread may keep the place of a connection that it uses, so
+// that a request writes only the stack of its own thread. The count then exceeds the idle connections; a caller that
+// needs their exact number passes keep as false.
+//
+// All methods may be called concurrently, unless they name a thread. Start at Stack.Push.
+
+// IdleCount is the number of idle connections and kept places. It fills a cache line.
+type IdleCount struct {
+	places  atomic.Int64
+	holders [4]atomic.Uint64 // a bit for each of the first 256 threads: its stack may have a place
+	_       [24]byte
+}
+
+// IdleStack has the idle connections of one thread. The newest one is used next, so that the others reach their time-out.
+type IdleStack[C comparable] struct {
+	mu    sync.Mutex // guards conns, the connections in it, and kept
+	conns []C
+	kept  int32 // places without a connection
+	first [1]C  // memory of conns at first, in the same cache line
+}
+
+// Push adds c to the stack of a thread, and reports whether it got a place within limit.
+func (s *IdleStack[C]) Push(n *IdleCount, thread int, c C, limit int, keep bool) bool {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if !keep {
+		s.returnPlaces(n)
+	}
+	switch {
+	case s.kept > 0:
+		s.kept--
+	case n.Load() >= int64(limit):
+		return false
+	default:
+		n.addHolder(thread) // first, so that a thread that reads the place finds the stack
+		n.places.Add(1)
+	}
+	if s.conns == nil {
+		s.conns = s.first[:0]
+	}
+	s.conns = append(s.conns, c)
+	return true
+}
+
+// Take removes the newest connection that is usable. It returns the zero value if there is none.
+func (s *IdleStack[C]) Take(n *IdleCount, keep bool, usable func(C) bool) C {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	c, found := s.takeNewest(usable)
+	if found {
+		s.kept++
+	}
+	if !keep {
+		s.returnPlaces(n)
+	}
+	return c
+}
+
+// Steal is Take for the stack of another thread. The place of the connection is never kept. detach is called before
+// the thread can find that the connection is gone.
+func (s *IdleStack[C]) Steal(n *IdleCount, thread int, keep bool, usable func(C) bool, detach func(C)) C {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	c, found := s.takeNewest(usable)
+	if found {
+		detach(c)
+		n.places.Add(-1)
+	}
+	if !keep || len(s.conns) == 0 {
+		s.returnPlaces(n)
+	}
+	if len(s.conns) == 0 { // so that further searches skip the stack
+		n.removeHolder(thread)
+	}
+	return c
+}
+
+func (s *IdleStack[C]) takeNewest(usable func(C) bool) (none C, found bool) {
+	for i, c := range slices.Backward(s.conns) {
+		if usable(c) {
+			s.conns = slices.Delete(s.conns, i, i+1)
+			return c, true
+		}
+	}
+	return none, false
+}
+
+// Evict removes the oldest connection, if there is one, and returns the kept places. detach is as in Steal, or nil.
+func (s *IdleStack[C]) Evict(n *IdleCount, detach func(C)) (c C) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if s.returnPlaces(n); len(s.conns) == 0 {
+		return c
+	}
+	c = s.conns[0]
+	s.conns = slices.Delete(s.conns, 0, 1)
+	if n.places.Add(-1); detach != nil {
+		detach(c)
+	}
+	return c
+}
+
+// Remove removes and returns the connections that match.
+func (s *IdleStack[C]) Remove(n *IdleCount, matches func(C) bool) (removed []C) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	s.conns = slices.DeleteFunc(s.conns, func(c C) bool {
+		if !matches(c) {
+			return false
+		}
+		removed = append(removed, c)
+		n.places.Add(-1)
+		return true
+	})
+	return removed
+}
+
+// Len returns the number of connections.
+func (s *IdleStack[C]) Len() int {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	return len(s.conns)
+}
+
+// ReturnPlaces gives up the places without a connection.
+func (s *IdleStack[C]) ReturnPlaces(n *IdleCount) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	s.returnPlaces(n)
+}
+
+func (s *IdleStack[C]) returnPlaces(n *IdleCount) {
+	if s.kept > 0 {
+		n.places.Add(-int64(s.kept))
+		s.kept = 0
+	}
+}
+
+// Load returns the number of places.
+func (n *IdleCount) Load() int64 { return n.places.Load() }
+
+// Holders returns the other threads whose stacks may have a place. It begins behind thread, so that threads search in
+// different orders.
+func (n *IdleCount) Holders(thread, threads int) iter.Seq[int] {
+	return func(yield func(int) bool) {
+		var words [len(n.holders)]uint64
+		for i := range min(len(words), (threads+63)/64) {
+			words[i] = n.holders[i].Load()
+		}
+		for i := 1; i < threads; i++ {
+			other := thread + i
+			if other >= threads {
+				other -= threads
+			}
+			if (other/64 >= len(words) || words[other/64]>>(other%64)&1 != 0) && !yield(other) {
+				return
+			}
+		}
+	}
+}
+
+func (n *IdleCount) addHolder(thread int) {
+	if word, bit := thread/64, uint64(1)<<(thread%64); word < len(n.holders) && n.holders[word].Load()&bit == 0 {
+		n.holders[word].Or(bit)
+	}
+}
+
+func (n *IdleCount) removeHolder(thread int) {
+	if word := thread / 64; word < len(n.holders) {
+		n.holders[word].And(^(uint64(1) << (thread % 64)))
+	}
+}

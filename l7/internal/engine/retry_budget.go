@@ -1,0 +1,75 @@
+package engine
+
+import (
+	"net/netip"
+	"sync"
+	"sync/atomic"
+	"time"
+)
+
+const (
+	budgetWindow = 10 * time.Second
+	MinRetries   = 10 // retries per window that the budget always allows
+)
+
+// RetryBudget limits the retries of a pool to a share of its requests in the current
+// window of ten seconds and the one before. The retries of the client network with the most do not
+// count against others, so that one client whose requests fail cannot use up their retries.
+type RetryBudget struct {
+	window    atomic.Int64 // number of the current window
+	requests  [2]atomic.Int64
+	collected atomic.Int64 // loop time before which Batches.Retry does not read the batches of other threads again
+
+	mu      sync.Mutex
+	retries [2]windowRetries
+}
+
+// windowRetries are the retries of one window.
+type windowRetries struct {
+	window    int64
+	total     int64
+	byNetwork map[netip.Addr]int64
+	largest   netip.Addr // key with the highest count
+}
+
+// against returns the retries that count against a network.
+func (r *windowRetries) against(network netip.Addr) int64 {
+	if network == r.largest {
+		return r.total
+	}
+	return r.total - r.byNetwork[r.largest]
+}
+
+// currentWindow returns the number of the window at now, and resets the counters when it
+// begins. A thread whose clock is slightly behind still counts in the last window.
+func (b *RetryBudget) currentWindow(now time.Duration) int64 {
+	w := int64(now / budgetWindow) // the clocks of all loops start at the same time
+	if old := b.window.Load(); old < w && b.window.CompareAndSwap(old, w) {
+		for i := max(old+1, w-1); i <= w; i++ {
+			b.requests[i&1].Store(0)
+		}
+	}
+	return w
+}
+
+// retry counts a retry for a client network and returns true, unless the budget is exhausted.
+func (b *RetryBudget) retry(now time.Duration, network netip.Addr, share float64) bool {
+	w := b.currentWindow(now)
+	requests := b.requests[0].Load() + b.requests[1].Load()
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	for i := w - 1; i <= w; i++ {
+		if r := &b.retries[i&1]; r.window < i || r.byNetwork == nil {
+			*r = windowRetries{window: i, byNetwork: map[netip.Addr]int64{}}
+		}
+	}
+	current, previous := &b.retries[w&1], &b.retries[(w+1)&1]
+	if n := current.against(network); n >= MinRetries && n+previous.against(network) >= int64(share*float64(requests)) {
+		return false
+	}
+	current.total++
+	if current.byNetwork[network]++; current.byNetwork[network] > current.byNetwork[current.largest] {
+		current.largest = network
+	}
+	return true
+}

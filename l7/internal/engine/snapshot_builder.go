@@ -1,0 +1,150 @@
+package engine
+
+import (
+	"fmt"
+	"slices"
+
+	"github.com/cirque-lb/lb/config"
+	"github.com/cirque-lb/lb/l7"
+	"github.com/cirque-lb/lb/l7/internal/certs"
+	"github.com/cirque-lb/lb/l7/internal/clientip"
+	"github.com/cirque-lb/lb/l7/internal/httpmsg"
+	"github.com/cirque-lb/lb/l7/internal/route"
+	"github.com/cirque-lb/lb/l7/internal/telemetry"
+)
+
+// SnapshotBuilder builds the configurations of an engine.
+type SnapshotBuilder struct {
+	Engine  *Engine
+	Filters map[string]l7.Builder // by their name in the configuration
+	Stages  []StageBuilder
+	// ClusterSecret makes the keys of filters with Rate the same on all nodes, see quota.Table.Counts.
+	ClusterSecret func() *[32]byte
+}
+
+// StageBuilder returns the stage for filters[at] of a route, or nil if that filter needs none of this kind. The filters
+// after it have their stages already.
+type StageBuilder func(c *config.Config, r *config.Route, filters []Filter, at int, files *certs.Files) (Stage, error)
+
+// Prepare builds a configuration for Commit. files has the contents of all files that cfg
+// names, and gen is the number of the generation. Prepare fails if a filter or file is
+// invalid, and never changes the running configuration.
+func (sb *SnapshotBuilder) Prepare(gen uint64, cfg *config.Config, files map[string][]byte) (*Snapshot, error) {
+	s := &Snapshot{
+		Generation: gen,
+		Config:     cfg,
+		Limits:     LimitsOf(cfg),
+		Via:        httpmsg.NewViaTexts(cfg.ProxyHeaders.Via),
+		Redact:     telemetry.NewRedactor(cfg.Log.Redact),
+		Listeners:  map[string]*Listener{},
+		ByName:     map[string]*Pool{},
+	}
+	secrets := sb.Engine.Certificates.NewFiles(files)
+	pools := s.ByName
+	for _, c := range cfg.Pools {
+		pool, err := sb.Engine.BuildPool(c, len(s.Pools), secrets)
+		if err != nil {
+			return nil, fmt.Errorf("pool %s: %w", c.Name, err)
+		}
+		s.Pools = append(s.Pools, pool)
+		pools[c.Name] = pool
+	}
+	if err := sb.buildListeners(s, secrets); err != nil {
+		return nil, err
+	}
+	filters := sb.newFilterBuilder(cfg, secrets)
+	s.Filters = filters.new
+	if err := filters.listeners(s); err != nil {
+		return nil, err
+	}
+	routes := make([]*Route, len(cfg.Routes))
+	for i, c := range cfg.Routes {
+		var err error
+		if routes[i], err = buildRoute(c, i, pools, filters); err != nil {
+			return nil, fmt.Errorf("routes[%d]: %w", i, err)
+		}
+	}
+	if err := indexRoutes(s, routes); err != nil {
+		return nil, err
+	}
+	s.Routes = routes
+	s.Background = filters.background()
+	s.Cleaner, s.Guards = newCleaner(s), newGuards(s)
+	if err := filters.joinRoutes(s); err != nil {
+		return nil, err
+	}
+	if err := sb.Engine.Check(s); err != nil {
+		return nil, err
+	}
+	sb.Engine.Certificates.Keep(secrets)
+	return s, nil
+}
+
+func (sb *SnapshotBuilder) buildListeners(s *Snapshot, secrets *certs.Files) (err error) {
+	if s.Trusted, err = clientip.New(&s.Config.Trusted, secrets.Files); err != nil {
+		return fmt.Errorf("trusted: %w", err)
+	}
+	if s.ServerTLS, s.Challenges, err = sb.Engine.Certificates.BuildListeners(s.Config, secrets); err != nil {
+		return err
+	}
+	for _, c := range s.Config.Listeners {
+		s.Listeners[c.Name] = &Listener{Config: c, Pool: s.ByName[c.Pool], Secure: s.ServerTLS[c.Name]}
+	}
+	return nil
+}
+
+// indexRoutes builds the route index of each listener. Listeners with the same routes
+// share one, which in most configurations is the only one.
+func indexRoutes(s *Snapshot, all []*Route) error {
+	var built []*route.Table
+	for _, c := range s.Config.Listeners {
+		if !c.Protocol.HasRoutes() {
+			continue
+		}
+		var routes []*route.Rule
+		for _, r := range all {
+			if r.Rule.IsOn(c.Name) {
+				routes = append(routes, r.Rule)
+			}
+		}
+		common := s.Listeners[c.Name].Common
+		rewrites := common != nil && common.Role.Has(config.RewritesPath)
+		same := slices.IndexFunc(built, func(x *route.Table) bool { return x.RewritesPath == rewrites && slices.Equal(x.Routes, routes) })
+		if same < 0 {
+			x, err := route.NewTable(routes)
+			if err != nil {
+				return fmt.Errorf("listener %s: %w", c.Name, err)
+			}
+			x.RewritesPath = rewrites
+			same, built = len(built), append(built, x)
+		}
+		s.Listeners[c.Name].Index = built[same]
+	}
+	return nil
+}
+
+func buildRoute(c *config.Route, index int, pools map[string]*Pool, m *filterBuilder) (*Route, error) {
+	r, err := m.route(c, index)
+	if err != nil {
+		return nil, err
+	}
+	r.Patterns = r.Rule.Patterns()
+	if r.Splits = m.onePool[c.Pool]; r.Splits != nil {
+		return r, nil
+	}
+	refs := c.Split
+	if c.Pool != "" {
+		refs = []config.WeightedRef{{Pool: c.Pool, Weight: 1}}
+	}
+	for _, ref := range refs {
+		pool := pools[ref.Pool]
+		if pool == nil {
+			return nil, fmt.Errorf("no pool %q", ref.Pool)
+		}
+		r.Splits = append(r.Splits, Split{Pool: pool, Weight: ref.Weight})
+	}
+	if c.Pool != "" {
+		m.onePool[c.Pool] = r.Splits
+	}
+	return r, nil
+}

@@ -1,0 +1,179 @@
+package engine
+
+import (
+	"encoding/json"
+	"fmt"
+	"slices"
+
+	"github.com/cirque-lb/lb/config"
+	"github.com/cirque-lb/lb/internal/netlist"
+	"github.com/cirque-lb/lb/l7"
+	"github.com/cirque-lb/lb/l7/internal/certs"
+	"github.com/cirque-lb/lb/l7/internal/route"
+)
+
+// filterBuilder builds the filters of one configuration, or takes them from the running
+// one.
+type filterBuilder struct {
+	*SnapshotBuilder
+	files        *certs.Files
+	networks     netlist.Files
+	old, new     map[FilterKey]Filter
+	built        []*l7.Filter // new ones with Run or Gauges, also those without a key
+	oldRoutes    []*Route
+	oldListeners map[string]*Listener
+	onePool      map[string][]Split // that the routes of a pool share
+
+	config *config.Config
+}
+
+func (sb *SnapshotBuilder) newFilterBuilder(c *config.Config, files *certs.Files) *filterBuilder {
+	b := &filterBuilder{SnapshotBuilder: sb, files: files, config: c, new: map[FilterKey]Filter{}}
+	b.onePool, b.networks.Contents = map[string][]Split{}, files.Files
+	if v := sb.Engine.View.Load(); v != nil {
+		b.old, b.oldRoutes, b.new = v.Filters, v.Routes[:len(v.Config.Routes)], make(map[FilterKey]Filter, len(v.Filters))
+		b.oldListeners = v.Listeners
+	}
+	return b
+}
+
+// noFilters is the chain that all routes without filters share.
+var noFilters Chain
+
+// route returns a route with its conditions and filters, but without pools.
+func (b *filterBuilder) route(c *config.Route, index int) (*Route, error) {
+	if index < len(b.oldRoutes) && b.isUnchanged(b.oldRoutes[index], c) {
+		r := *b.oldRoutes[index]
+		r.Splits = nil
+		for _, key := range r.FilterKeys {
+			b.new[key] = b.old[key]
+		}
+		return &r, nil
+	}
+	r := &Route{Route: l7.Route{Config: c, Name: "route:" + config.LineIn(c.File, c.Line)}, Retry: NewRetryOn(c.Retry)}
+	if len(c.Filters) == 0 {
+		var err error
+		r.Rule, err = route.NewRule(c, index, nil, &b.networks)
+		r.Chain = &noFilters
+		return r, err
+	}
+	match, err := json.Marshal(c.Match)
+	if err != nil {
+		return nil, err
+	}
+	if err = b.chain(r, string(match)); err != nil {
+		return nil, err
+	}
+	roles := make([]config.Role, len(c.Filters))
+	for i := range roles {
+		roles[i] = r.Chain.Filters[i].Role()
+	}
+	r.Rule, err = route.NewRule(c, index, roles, &b.networks)
+	return r, err
+}
+
+// chain sets the filters of a route. match is that of their keys.
+func (b *filterBuilder) chain(r *Route, match string) (err error) {
+	filters := make([]Filter, len(r.Config.Filters))
+	for i := range filters {
+		if filters[i], err = b.filter(r, match, &r.Config.Filters[i]); err != nil {
+			return fmt.Errorf("filters[%d]: %w", i, err)
+		}
+	}
+	if err = b.addStages(r.Config, filters); err != nil {
+		return err
+	}
+	r.Chain = new(NewChain(filters))
+	return nil
+}
+
+// addStages sets the stage of each filter that needs one.
+func (b *filterBuilder) addStages(c *config.Route, filters []Filter) error {
+	for at := range slices.Backward(filters) {
+		for _, build := range b.Stages {
+			s, err := build(b.config, c, filters, at, b.files)
+			if err != nil {
+				return err
+			}
+			if s != nil {
+				filters[at].Stage = s
+			}
+		}
+	}
+	return nil
+}
+
+// isUnchanged reports whether r was built from c itself and from the same files. This is usual after
+// a change of discovered backends or of certificates.
+func (b *filterBuilder) isUnchanged(r *Route, c *config.Route) bool {
+	if r.Config != c || c.MatchesByFile() || len(r.FilterKeys) != len(c.Filters) {
+		return false
+	}
+	for i, key := range r.FilterKeys {
+		if files, _ := c.Filters[i].Files(); len(files) > 0 && b.files.Digest(files...) != key.Files {
+			return false
+		}
+	}
+	return true
+}
+
+// filter returns the filter of the running configuration if it has the same key, and builds
+// one otherwise.
+func (b *filterBuilder) filter(r *Route, match string, spec *config.FilterSpec) (Filter, error) {
+	files, known := spec.Files()
+	if !known { // the digest could miss a changed file
+		return b.build(spec, FilterKey{Match: match, Text: spec.String()})
+	}
+	key := FilterKey{Match: match, Text: spec.String(), Files: b.files.Digest(files...)}
+	for _, taken := b.new[key]; taken; _, taken = b.new[key] {
+		key.Nth++
+	}
+	f, same := b.old[key]
+	if !same {
+		var err error
+		if f, err = b.build(spec, key); err != nil {
+			return f, err
+		}
+	}
+	b.new[key], r.FilterKeys = f, append(r.FilterKeys, key)
+	return f, nil
+}
+
+func (b *filterBuilder) build(spec *config.FilterSpec, key FilterKey) (Filter, error) {
+	build := b.Filters[spec.Name]
+	if build == nil {
+		return Filter{}, fmt.Errorf("no filter %q", spec.Name)
+	}
+	made, err := build(spec.Node.WithFiles(b.files.Files))
+	if err != nil {
+		return Filter{}, fmt.Errorf("%s: %w", spec.Name, err)
+	}
+	f := Filter{Filter: made}
+	if f.Name == "" {
+		f.Name = spec.Name
+	}
+	if f.Share != nil {
+		var secret func() *[32]byte
+		if f.Rate != nil {
+			secret = b.ClusterSecret
+		}
+		f.Share((*l7.Counts)(b.Engine.Limits.Counts(fmt.Sprint(key.Match, "\x00", key.Text, "\x00", key.Nth), secret)))
+	}
+	if f.Run != nil || f.Gauges != nil {
+		f.Background = new(f.Filter)
+		b.built = append(b.built, f.Background)
+	}
+	f.Times = b.Engine.PhaseTimes(f.Name)
+	return f, nil
+}
+
+// background returns the filters with Run or Gauges, after all filters are built.
+func (b *filterBuilder) background() []*l7.Filter {
+	all := b.built
+	for _, f := range b.new {
+		if f.Background != nil {
+			all = append(all, f.Background)
+		}
+	}
+	return all
+}

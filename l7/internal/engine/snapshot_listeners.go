@@ -1,0 +1,119 @@
+package engine
+
+import (
+	"errors"
+	"fmt"
+	"slices"
+
+	"github.com/cirque-lb/lb/config"
+	"github.com/cirque-lb/lb/l7"
+)
+
+// The filters of a listener are built once, and act as if each of its routes began with them. A route without filters
+// uses the chain of the listener, so it needs no memory for them. A route with filters gets a chain that has both.
+
+// listeners builds the filters of all listeners.
+func (b *filterBuilder) listeners(s *Snapshot) error {
+	for _, c := range s.Config.Listeners {
+		l := s.Listeners[c.Name]
+		switch {
+		case len(c.Filters) == 0 && c.Timeout.IsDefault():
+		case c.WrittenName() != c.Name:
+			l.Common = s.Listeners[c.WrittenName()].Common
+		default:
+			var err error
+			if l.Common, err = b.common(c); err != nil {
+				return fmt.Errorf("listener %s: %w", c.Name, err)
+			}
+		}
+	}
+	return nil
+}
+
+func (b *filterBuilder) common(l *config.Listener) (*Common, error) {
+	c := &config.Route{Filters: l.Filters, Timeout: l.Timeout, Retry: config.DefaultRetry()} // subrequests are retried
+	r := &Route{Route: l7.Route{Config: c}, Retry: NewRetryOn(c.Retry)}
+	if err := b.chain(r, l.Name); err != nil {
+		return nil, err
+	}
+	rejecting := slices.DeleteFunc(slices.Clone(r.Chain.Filters), needsValidRequest)
+	common := &Common{Unrouted: r, Rejecting: new(NewChain(rejecting)), Joined: map[*Chain]*Route{}}
+	for i := range r.Chain.Filters {
+		common.Role |= r.Chain.Filters[i].Role()
+	}
+	if common.Role.Has(config.Caches) {
+		return nil, errors.New("only a route can have a cache")
+	}
+	return common, nil
+}
+
+// needsValidRequest reports whether a filter is left out for rejected requests. Its other phases may rely on those of
+// the request, which do not run. And a rejection must take neither a goroutine nor the memory of a compressor.
+func needsValidRequest(f Filter) bool {
+	return f.Request != nil || f.Subrequest != nil || f.Stage != nil || f.RequestBody != nil || f.ResponseBody != nil || f.Blocking
+}
+
+// withCommon returns the listeners with routes that have filters or time-outs, each by its first address.
+func withCommon(s *Snapshot) (all []*Listener) {
+	for _, c := range s.Config.Listeners {
+		if l := s.Listeners[c.Name]; l.Common != nil && c.Protocol.HasRoutes() && c.WrittenName() == c.Name {
+			all = append(all, l)
+		}
+	}
+	return all
+}
+
+// joinRoutes puts the filters of each listener before those of its routes, which must be complete.
+func (b *filterBuilder) joinRoutes(s *Snapshot) error {
+	for _, l := range withCommon(s) {
+		known := b.joinedBefore(l)
+		for _, rule := range l.Index.Routes {
+			r := s.Routes[rule.Position]
+			if len(r.Chain.Filters) == 0 {
+				continue
+			}
+			joined := *r
+			if old := known[r.Chain]; old != nil {
+				joined.Config, joined.Chain = old.Config, old.Chain
+			} else if err := b.join(l.Common.Unrouted, &joined); err != nil {
+				return fmt.Errorf("routes[%d] behind the filters of listener %s: %w", rule.Position, l.Config.Name, err)
+			}
+			l.Common.Joined[r.Chain] = &joined
+			if rule.Role.Has(config.Caches) {
+				s.Routes = append(s.Routes, &joined)
+			}
+		}
+	}
+	return nil
+}
+
+// joinedBefore returns Common.Joined of the running configuration if the listener has the same filters and time-outs.
+func (b *filterBuilder) joinedBefore(l *Listener) map[*Chain]*Route {
+	old := b.oldListeners[l.Config.Name]
+	if old == nil || old.Common == nil || old.Config.Timeout != l.Config.Timeout {
+		return nil
+	}
+	was, is := old.Common.Unrouted, l.Common.Unrouted
+	allHaveKeys := len(was.FilterKeys) == len(was.Chain.Filters) && len(is.FilterKeys) == len(is.Chain.Filters)
+	if !allHaveKeys || !slices.Equal(was.FilterKeys, is.FilterKeys) {
+		return nil
+	}
+	return old.Common.Joined
+}
+
+// join puts the filters of a listener before those of r. A cache is built again, because the filters before it shape its
+// keys, and its fetches take their time-outs from the route.
+func (b *filterBuilder) join(listener, r *Route) error {
+	filters := slices.Concat(listener.Chain.Filters, r.Chain.Filters)
+	if r.Rule.Role.Has(config.Caches) {
+		c := *r.Config
+		c.Filters = slices.Concat(listener.Config.Filters, c.Filters)
+		c.Timeout.Inherit(&listener.Config.Timeout)
+		if err := b.addStages(&c, filters); err != nil {
+			return err
+		}
+		r.Config = &c
+	}
+	r.Chain = new(NewChain(filters))
+	return nil
+}

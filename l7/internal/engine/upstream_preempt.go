@@ -1,0 +1,86 @@
+package engine
+
+import (
+	"cmp"
+	"context"
+	"net/netip"
+	"slices"
+	"time"
+)
+
+// Clients take turns in the queue of a backend, but that helps only if requests end. So a network with
+// more than half of the places of a full backend loses one for each waiter of a smaller network. A request
+// whose own client has made no progress for preemptAfter is displaced then. Any other one may be useful
+// work, and is displaced only if the waiter would fail otherwise.
+const (
+	preemptInterval = 250 * time.Millisecond
+	preemptAfter    = time.Second // in the queue; at most half of connections.wait
+	lastChance      = time.Second // before the end of connections.wait
+)
+
+// RunPreemption displaces requests for waiters until ctx ends.
+func RunPreemption(ctx context.Context, en *Engine) {
+	for pause := en.NewPacer(); pause.Wait(ctx, preemptInterval, HasWaiters(en)); {
+		if HasWaiters(en) {
+			preemptForWaiters(ctx, en.Threads)
+		}
+	}
+}
+
+func preemptForWaiters(ctx context.Context, threads []*Thread) {
+	waiters := map[BackendLimit][]StarvedWaiter{}
+	full := map[*Endpoint][]BackendLimit{}
+	for _, w := range Gather(ctx, threads, func(t *Thread) []StarvedWaiter {
+		return StarvedWaiters(t, preemptAfter)
+	}) {
+		if waiters[w.Limit] == nil {
+			full[w.Limit.Endpoint] = append(full[w.Limit.Endpoint], w.Limit)
+		}
+		waiters[w.Limit] = append(waiters[w.Limit], w)
+	}
+	if len(waiters) == 0 {
+		return
+	}
+	holders := map[BackendLimit][]ScannedHolder{}
+	for _, h := range Gather(ctx, threads, func(t *Thread) []ScannedHolder {
+		return PlaceHolders(t, full, preemptAfter)
+	}) {
+		holders[h.Limit] = append(holders[h.Limit], h)
+	}
+	for limit, all := range waiters {
+		matchWaiters(all, holders[limit], func(w StarvedWaiter, h ScannedHolder) {
+			w.Thread.Loop.Post(func() {
+				if w.Promote() {
+					h.Thread.Loop.Post(h.Displace)
+				}
+			})
+		})
+	}
+}
+
+// matchWaiters calls displace for the waiters that get a place of the largest network.
+func matchWaiters(waiters []StarvedWaiter, holders []ScannedHolder, displace func(StarvedWaiter, ScannedHolder)) {
+	places, total := map[netip.Addr]int{}, len(holders)
+	var largest netip.Addr
+	for _, h := range holders {
+		if places[h.Network]++; places[h.Network] > places[largest] {
+			largest = h.Network
+		}
+	}
+	holders = slices.DeleteFunc(holders, func(h ScannedHolder) bool { return h.Network != largest || h.Loss == LossOfOthers })
+	slices.SortFunc(holders, func(a, b ScannedHolder) int {
+		return cmp.Or(cmp.Compare(a.Loss, b.Loss), cmp.Compare(b.Since, a.Since))
+	})
+	slices.SortFunc(waiters, func(a, b StarvedWaiter) int { return cmp.Compare(a.Since, b.Since) })
+	for _, w := range waiters {
+		if len(holders) == 0 || !largest.IsValid() || 2*places[largest] <= total {
+			return
+		}
+		if places[w.Network]+1 < places[largest] && (w.Left <= lastChance || holders[0].Loss == LossOfStalled) {
+			displace(w, holders[0])
+			holders = holders[1:]
+			places[largest]--
+			places[w.Network]++
+		}
+	}
+}

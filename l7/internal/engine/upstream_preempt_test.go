@@ -1,0 +1,43 @@
+package engine
+
+import (
+	"net/netip"
+	"testing"
+	"time"
+)
+
+func TestOnlyANetworkWithMostPlacesLosesOne(t *testing.T) {
+	network := func(name rune) netip.Addr { return netip.AddrFrom4([4]byte{10, 0, 0, byte(name)}) }
+	for _, c := range []struct {
+		holders, waiters string // a letter is a network
+		loss             Loss
+		late             bool
+		want             int
+	}{
+		{"aaaa", "bbbb", LossOfStalled, false, 2},
+		{"aaaa", "b", LossOfWork, false, 0},
+		{"aaaa", "b", LossOfWork, true, 1},
+		{"aaaa", "b", LossOfOthers, true, 0},
+		{"aaaa", "a", LossOfStalled, true, 0},
+		{"aabc", "d", LossOfStalled, true, 0},
+		{"aab", "b", LossOfStalled, true, 0},
+		{"a", "b", LossOfStalled, true, 0},
+	} {
+		var holders []ScannedHolder
+		var waiters []StarvedWaiter
+		for _, name := range c.holders {
+			holders = append(holders, ScannedHolder{PlaceHolder: PlaceHolder{Network: network(name), Loss: c.loss}})
+		}
+		for _, name := range c.waiters {
+			w := StarvedWaiter{Network: network(name), Left: time.Hour}
+			if c.late {
+				w.Left = lastChance
+			}
+			waiters = append(waiters, w)
+		}
+		got := 0
+		if matchWaiters(waiters, holders, func(StarvedWaiter, ScannedHolder) { got++ }); got != c.want {
+			t.Errorf("%+v: %d requests are displaced", c, got)
+		}
+	}
+}

@@ -1,0 +1,102 @@
+package engine
+
+import (
+	"sync/atomic"
+	"time"
+)
+
+// After a failed connection a backend is avoided for minAvoidance. Each further failure
+// doubles that time, up to maxAvoidance.
+const (
+	minAvoidance = 100 * time.Millisecond
+	maxAvoidance = 3200 * time.Millisecond
+)
+
+// Reachability records whether connections to an endpoint succeed. While they fail,
+// requests prefer other backends. That needs neither a health check nor an outlier
+// policy. All threads share it, and the zero value is a reachable endpoint.
+type Reachability struct {
+	AvoidedUntil atomic.Int64 // loop time of the next connection attempt; 0: the last one succeeded
+	Avoidance    atomic.Int64 // length of the time that ends at AvoidedUntil
+	// PrewarmFailures counts failed connections for which no request waited.
+	PrewarmFailures atomic.Int32
+	// silentEnds counts new connections in a row that the backend closed without a
+	// response.
+	silentEnds atomic.Int32
+}
+
+// MaxSilentEnds connections in a row that end without a response make the endpoint
+// unresponsive. A forwarder such as docker-proxy accepts every connection and closes it
+// if its own backend is down. A backend that closes only some connections is not avoided.
+const MaxSilentEnds = 3
+
+// ConnectionEnded records a new connection that ended without a response to its request.
+func (r *Reachability) ConnectionEnded(now time.Duration) {
+	if r.silentEnds.Add(1) >= MaxSilentEnds {
+		r.ConnectFailed(now)
+	}
+}
+
+// IsUnresponsive reports whether the backend accepts connections but does not respond. Then
+// only a response ends the avoidance; a successful connection does not.
+func (r *Reachability) IsUnresponsive() bool { return r.silentEnds.Load() >= MaxSilentEnds }
+
+// Responded records a response.
+func (r *Reachability) Responded() {
+	if r.silentEnds.Load() != 0 {
+		r.silentEnds.Store(0)
+		r.Connected()
+	}
+}
+
+// ConnectFailed records a connection that was refused or timed out. Failures during an
+// avoidance do not extend it.
+func (r *Reachability) ConnectFailed(now time.Duration) {
+	if until := r.AvoidedUntil.Load(); until <= int64(now) {
+		r.avoid(until, now)
+	}
+}
+
+// avoid starts the next, longer avoidance. It returns false if another thread did that.
+func (r *Reachability) avoid(until int64, now time.Duration) bool {
+	pause := min(max(2*r.Avoidance.Load(), int64(minAvoidance)), int64(maxAvoidance))
+	if !r.AvoidedUntil.CompareAndSwap(until, int64(now)+pause) {
+		return false
+	}
+	r.Avoidance.Store(pause)
+	return true
+}
+
+// Connected records a successful connection.
+func (r *Reachability) Connected() {
+	if r.AvoidedUntil.Load() != 0 && !r.IsUnresponsive() {
+		r.AvoidedUntil.Store(0)
+		r.Avoidance.Store(0)
+	}
+}
+
+// IsAvoided reports whether requests should prefer other backends.
+func (r *Reachability) IsAvoided() bool { return r.AvoidedUntil.Load() != 0 }
+
+// RetryDue returns true to one caller at the end of each avoidance, which then tries to
+// connect. It starts the next avoidance.
+func (r *Reachability) RetryDue(now time.Duration) bool {
+	until := r.AvoidedUntil.Load()
+	return until != 0 && until <= int64(now) && r.avoid(until, now)
+}
+
+// FailureStreak counts failures in a row.
+type FailureStreak struct{ n atomic.Int32 }
+
+// Add counts a failure, and returns the length of the streak.
+func (s *FailureStreak) Add() int32 { return s.n.Add(1) }
+
+// Count returns the length of the streak.
+func (s *FailureStreak) Count() int32 { return s.n.Load() }
+
+// Reset ends the streak.
+func (s *FailureStreak) Reset() {
+	if s.n.Load() != 0 { // avoids a write to a cache line that threads share
+		s.n.Store(0)
+	}
+}

@@ -1,2 +1,0 @@
-// Package jsontext appends JSON strings without allocating, for logs and spans.
-package jsontext

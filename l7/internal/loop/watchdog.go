@@ -1,0 +1,91 @@
+package loop
+
+import (
+	"bytes"
+	"context"
+	"log/slog"
+	"runtime"
+	"strconv"
+	"time"
+)
+
+const (
+	// busyInterval is the time between checks while a loop works. A loop that is in the
+	// same iteration at two checks has delayed all its connections for at least that
+	// time.
+	busyInterval = 10 * time.Millisecond
+	// idleInterval is the time between checks while all loops sleep; loop.Pacer extends it for idle ones.
+	idleInterval = 100 * time.Millisecond
+	// stackInterval is the minimum time between two stack traces, which stop all
+	// goroutines. The loops count all slow iterations.
+	stackInterval = time.Minute
+	maxStack      = 4 << 10 // logged bytes of a stack trace
+)
+
+// watchdog detects event loops that are blocked, and logs their stack.
+type watchdog struct {
+	loops        []*Loop
+	log          *slog.Logger
+	lastProgress []Progress // at the last check, by thread
+	reported     []Progress // last blocked iteration that was reported, by thread
+	lastReport   time.Time
+	suppressed   int    // blocked iterations since, which were not logged
+	dump         []byte // buffer for the stacks of all goroutines
+}
+
+// RunWatchdog checks the event loops until ctx ends.
+func RunWatchdog(ctx context.Context, loops []*Loop, log *slog.Logger) {
+	w := &watchdog{loops: loops, log: log, lastProgress: make([]Progress, len(loops)), reported: make([]Progress, len(loops))}
+	for pause, next, inTurn := NewPacer(loops), busyInterval, false; pause.Wait(ctx, next, inTurn); {
+		var worked bool
+		next = idleInterval
+		if worked, inTurn = w.check(); worked {
+			next = busyInterval
+		}
+	}
+}
+
+// check reports blocked loops, and returns whether a loop has worked since the last check, and whether one still does.
+func (w *watchdog) check() (worked, inTurn bool) {
+	for i, l := range w.loops {
+		progress, busy := l.Progress()
+		if busy && progress == w.lastProgress[i] && progress != w.reported[i] {
+			w.reported[i] = progress
+			w.report(i, progress)
+		}
+		worked, inTurn = worked || busy || progress != w.lastProgress[i], inTurn || busy
+		w.lastProgress[i] = progress
+	}
+	return worked, inTurn
+}
+
+// report logs the stack of a blocked loop, at most once in stackInterval.
+func (w *watchdog) report(thread int, progress Progress) {
+	l := w.loops[thread]
+	if time.Since(w.lastReport) < stackInterval || !w.log.Enabled(context.Background(), slog.LevelWarn) {
+		w.suppressed++
+		return
+	}
+	stack := w.stack(l.Goroutine())
+	if now, _ := l.Progress(); now != progress {
+		stack = "the loop continued before its stack was read"
+	}
+	w.log.Warn("an event loop is blocked", "thread", thread,
+		"for_at_least", busyInterval, "not_logged_before", w.suppressed, "stack", stack)
+	w.lastReport, w.suppressed = time.Now(), 0
+}
+
+// stack returns the stack trace of a goroutine.
+func (w *watchdog) stack(goroutine int64) string {
+	if w.dump == nil {
+		w.dump = make([]byte, 1<<20)
+	}
+	all := w.dump[:runtime.Stack(w.dump, true)]
+	header := []byte("goroutine " + strconv.FormatInt(goroutine, 10) + " ")
+	for block := range bytes.SplitSeq(all, []byte("\n\n")) {
+		if bytes.HasPrefix(block, header) {
+			return string(block[:min(len(block), maxStack)])
+		}
+	}
+	return "the stack is not among the first MiB of stacks"
+}

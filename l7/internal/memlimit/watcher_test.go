@@ -1,0 +1,50 @@
+package memlimit
+
+import (
+	"testing"
+	"time"
+)
+
+func TestMemoryLevels(t *testing.T) {
+	for _, c := range []struct {
+		now        int32
+		used, want int64
+	}{
+		{Normal, 84, int64(Normal)}, {Normal, 85, int64(High)}, {Normal, 100, int64(Exceeded)},
+		{High, 79, int64(High)}, {High, 77, int64(Normal)}, {High, 100, int64(Exceeded)},
+		{Exceeded, 93, int64(Exceeded)}, {Exceeded, 91, int64(High)}, {Exceeded, 10, int64(Normal)},
+	} {
+		if got := NextLevel(c.now, c.used<<20, 100<<20); int64(got) != c.want {
+			t.Errorf("from level %d with %d %% in use: got %d, want %d", c.now, c.used, got, c.want)
+		}
+	}
+	if got := NextLevel(Normal, 1<<40, 0); got != Normal {
+		t.Errorf("without a limit: got %d", got)
+	}
+}
+
+func TestUnusedMemoryIsFreedAfterWork(t *testing.T) {
+	at := time.Now()
+	for _, c := range []struct {
+		name   string
+		change func(*Watcher)
+		used   int64
+		after  time.Duration
+		want   bool
+	}{
+		{"no work", func(*Watcher) {}, 12 << 20, time.Hour, false},
+		{"work, then a silence", func(m *Watcher) { m.gcCycles++; m.lastGC = at.Add(20 * time.Second) }, 13 << 20, 25 * time.Second, true},
+		{"a recent garbage collection", func(m *Watcher) { m.gcCycles++; m.lastGC = at.Add(20 * time.Second) }, 13 << 20, 24 * time.Second, false},
+		{"freed recently", func(m *Watcher) { m.gcCycles++ }, 13 << 20, 9 * time.Second, false},
+		{"a small heap", func(m *Watcher) { m.gcCycles++ }, 7 << 20, time.Hour, false},
+		{"a large heap of which little was freed", func(m *Watcher) { m.gcCycles++; m.freeInterval, m.usedAfterFree = maxFreeInterval, 100<<20 }, 110 << 20, time.Minute, false},
+		{"the same after it has grown", func(m *Watcher) { m.gcCycles++; m.freeInterval, m.usedAfterFree = maxFreeInterval, 100<<20 }, 130 << 20, time.Minute, true},
+		{"short of memory", func(m *Watcher) { m.Level.Store(High) }, 13 << 20, 11 * time.Second, true},
+	} {
+		m := Watcher{freeInterval: minFreeInterval, lastFree: at, lastFreeCycle: 7, gcCycles: 7, lastGC: at, usedAfterFree: 12 << 20}
+		c.change(&m)
+		if got := m.freeDue(c.used, at.Add(c.after)); got != c.want {
+			t.Errorf("%s: due is %v", c.name, got)
+		}
+	}
+}

@@ -1,0 +1,257 @@
+package server
+
+import (
+	"net/netip"
+	"os"
+	"time"
+
+	"github.com/cirque-lb/lb"
+	"github.com/cirque-lb/lb/config"
+	"github.com/cirque-lb/lb/l7"
+	"github.com/cirque-lb/lb/l7/fairshare"
+	"github.com/cirque-lb/lb/l7/internal/balance"
+	"github.com/cirque-lb/lb/l7/internal/engine"
+	"github.com/cirque-lb/lb/l7/internal/httpmsg"
+	"github.com/cirque-lb/lb/l7/internal/loop"
+)
+
+// This file connects TCP clients to backends: it selects one, waits in its queue, and tries the next
+// one after a failure. A Dial belongs to the loop of its thread. Start at Dial.Start.
+
+// maxDialAttempts bounds how many backends are tried for a client.
+const maxDialAttempts = 8
+
+// TCPDial selects the backend of a TCP client, waits in its queue if it is busy, and counts the connection in its load
+// and limits. The user owns the socket.
+type TCPDial struct {
+	thread  *engine.Thread
+	view    *engine.View
+	Pool    *engine.Pool
+	Backend *engine.Backend // nil unless it is dialed, connected or waited for
+	client  netip.AddrPort
+	user    DialUser
+	tried   []int
+
+	queueEntry engine.QueueEntry // position in the queue of a busy backend
+	timer      loop.Timer        // for the queue and the connect
+	startedAt  time.Duration
+	dialedAt   time.Duration
+	connected  bool
+}
+
+// DialUser is the owner of a Dial.
+type DialUser interface {
+	// Dial starts to connect. The user passes the result to Dial.Connected.
+	Dial(loop.Remote) error
+	// CancelDial closes a socket that is still connecting.
+	CancelDial()
+	// Finish ends the client's connection, and calls Dial.Close.
+	Finish(*l7.Error)
+}
+
+// Init prepares d for a client of a pool of v. Start or Adopt follows.
+func (d *TCPDial) Init(t *engine.Thread, v *engine.View, pool *engine.Pool, client netip.AddrPort, user DialUser) {
+	*d = TCPDial{thread: t, view: v, Pool: pool, client: client, user: user, startedAt: t.Loop.Now()}
+}
+
+// Start connects to a backend.
+func (d *TCPDial) Start() {
+	d.thread.Dials[d] = struct{}{}
+	d.connect()
+}
+
+// Adopt takes a connection to b that another process has handed over. It is in the load of b already.
+func (d *TCPDial) Adopt(b *engine.Backend) {
+	d.thread.Dials[d], d.Backend, d.connected = struct{}{}, b, true
+	b.AdoptDial()
+}
+
+// Attempts returns how many backends were tried. Of an adopted connection, only the successful attempt is known.
+func (d *TCPDial) Attempts() int {
+	if d.connected {
+		return max(1, len(d.tried))
+	}
+	return len(d.tried)
+}
+
+// IsQueued reports whether the client waits for a busy backend.
+func (d *TCPDial) IsQueued() bool { return d.queueEntry.Queue != nil }
+
+// Connected records the result of a dial, and reports whether it succeeded. Otherwise it tries the next backend.
+func (d *TCPDial) Connected(err error) bool {
+	d.thread.Loop.Stop(&d.timer)
+	if err != nil {
+		d.Backend.ObserveDial(d.thread, d.dialedAt, true)
+		d.releaseBackend()
+		d.connect()
+		return false
+	}
+	d.connected = true
+	d.Backend.ObserveDial(d.thread, d.dialedAt, false)
+	return true
+}
+
+// Expired implements loop.Expirer for the time-outs of the queue and the connect.
+func (d *TCPDial) Expired(*loop.Timer) {
+	if d.IsQueued() {
+		d.leaveQueue("timeout")
+		d.Backend = nil
+		d.user.Finish(&l7.Error{Reason: lb.Overload})
+		return
+	}
+	d.user.CancelDial()
+	d.Connected(os.ErrDeadlineExceeded)
+}
+
+// Close leaves the queue, or counts the end of the connection.
+func (d *TCPDial) Close() {
+	delete(d.thread.Dials, d)
+	d.thread.Loop.Stop(&d.timer)
+	switch {
+	case d.IsQueued():
+		d.leaveQueue("gone")
+		d.Backend = nil
+	case d.Backend != nil:
+		d.releaseBackend()
+	}
+}
+
+// connect dials the next backend or waits in the queue of a busy one.
+func (d *TCPDial) connect() {
+	e := &l7.Error{Source: l7.FromUpstream, Reason: lb.ConnectFailed}
+	for len(d.tried) < min(maxDialAttempts, max(1, len(d.view.PoolViews[d.Pool.Index].Backends))) {
+		d.Pool = d.view.FallBack(d.thread, d.Pool, &d.tried)
+		b := d.view.Pick(d.thread, d.Pool, d, &d.tried)
+		if b == nil {
+			d.user.Finish(&l7.Error{Reason: lb.NoHealthyBackend})
+			return
+		}
+		if b.IsDrained() {
+			d.useState(d.thread.Engine.View.Load())
+			continue
+		}
+		d.Backend = b
+		if b.Load.Pending.Load() == 0 && d.Backend.ReserveDial(d.thread) {
+			if e = d.dial(); e == nil {
+				return
+			}
+			if e.Reason != lb.ConnectFailed { // the proxy lacks resources: another backend would not help
+				d.user.Finish(e)
+				return
+			}
+			continue
+		}
+		if wait := d.Pool.Config.Connections.Wait; wait > 0 {
+			d.thread.Loop.Set(&d.timer, wait, d)
+			d.thread.Enqueue(d, fairshare.Of(d.client), &d.queueEntry, b)
+			return
+		}
+		d.Backend, e = nil, &l7.Error{Reason: lb.Overload}
+	}
+	d.user.Finish(e)
+}
+
+// dial starts to connect to the selected backend.
+func (d *TCPDial) dial() *l7.Error {
+	b := d.Backend
+	defer b.EndReservation()
+	if b.Load.Begin(); b.IsDrained() { // since it was selected
+		b.End()
+		d.Backend = nil
+		d.useState(d.thread.Engine.View.Load())
+		return &l7.Error{Source: l7.FromUpstream, Reason: lb.ConnectFailed}
+	}
+	d.dialedAt = d.thread.Loop.Now()
+	if err := d.user.Dial(b.Endpoint.Remote); err != nil {
+		e := httpmsg.DialError(err)
+		if e.Reason == lb.ConnectFailed {
+			d.Backend.ObserveDial(d.thread, d.dialedAt, true)
+		}
+		b.End()
+		d.Backend = nil
+		return e
+	}
+	b.Endpoint.LongLived.Add(1)
+	b.Endpoint.Open.Add(1)
+	d.thread.Loop.Set(&d.timer, d.Pool.Config.Connections.ConnectTimeout, d)
+	return nil
+}
+
+// TryConnect implements the waiter of Thread.Enqueue, as does Reselect.
+func (d *TCPDial) TryConnect() bool {
+	if !d.Backend.ReserveDial(d.thread) {
+		return false
+	}
+	d.leaveQueue(engine.OutcomeServed)
+	switch e := d.dial(); {
+	case e == nil:
+	case e.Reason == lb.ConnectFailed:
+		d.connect()
+	default:
+		d.user.Finish(e)
+	}
+	return true
+}
+
+func (d *TCPDial) leaveQueue(outcome string) {
+	d.queueEntry.Leave(outcome)
+	d.thread.Loop.Stop(&d.timer)
+}
+
+func (d *TCPDial) Reselect(current *engine.View) {
+	d.leaveQueue("gone")
+	d.Backend = nil
+	d.useState(current)
+	d.connect()
+}
+
+// HashKey implements the key source of View.Pick. A TCP connection can only be hashed by its client address.
+func (d *TCPDial) HashKey(c *config.HashKey) (uint64, bool) {
+	if c != nil && !c.Client {
+		return 0, false
+	}
+	return balance.HashAddress(d.client.Addr()), true
+}
+
+// releaseBackend updates the counters after the backend connection has closed.
+func (d *TCPDial) releaseBackend() {
+	d.Backend.EndDial(d.thread)
+	d.Backend = nil
+}
+
+// useState takes the current state of the backends, unless the configuration has changed.
+func (d *TCPDial) useState(current *engine.View) {
+	if current != d.view && current.Snapshot == d.view.Snapshot {
+		d.view, d.tried = current, d.tried[:0]
+	}
+}
+
+// Target implements engine.Dial, as do the methods below.
+func (d *TCPDial) Target() *engine.Backend { return d.Backend }
+
+func (d *TCPDial) Entry() *engine.QueueEntry { return &d.queueEntry }
+
+func (d *TCPDial) Abort(reason lb.Reason) { d.user.Finish(&l7.Error{Reason: reason}) }
+
+func (d *TCPDial) Fence(current *engine.View, reason lb.Reason) {
+	switch {
+	case d.IsQueued():
+		d.Reselect(current)
+	case !d.connected:
+		d.thread.Loop.Stop(&d.timer)
+		d.user.CancelDial()
+		d.releaseBackend()
+		d.useState(current)
+		d.connect()
+	default:
+		d.Abort(reason)
+	}
+}
+
+func (d *TCPDial) PlaceHolder() engine.PlaceHolder {
+	h := engine.PlaceHolder{Since: d.startedAt, Loss: engine.LossOfWork, Displace: func() { d.Abort(lb.Overload) }}
+	if !d.view.Trusts(d.client.Addr().Unmap()) { // a trusted proxy carries the connections of many clients
+		h.Network = fairshare.Network(d.client.Addr())
+	}
+	return h
+}

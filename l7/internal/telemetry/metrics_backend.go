@@ -1,0 +1,97 @@
+package telemetry
+
+import (
+	"sync"
+	"sync/atomic"
+	"time"
+)
+
+// Backend has the counters of a backend that each request changes. Threads count in their Batch, so a reader flushes
+// all batches first.
+type Backend struct {
+	Requests       atomic.Uint64
+	FirstByteTimes Histogram // time to the response's head
+}
+
+// Batch has the counts of one thread for a few backends, so that its requests write no cache line of other threads.
+// Its size does not depend on the number of backends: the first backend that needs a slot keeps it until Reset, and the
+// others are counted directly. Only the thread may call the methods, except Flush.
+type Batch struct {
+	owners [batchSlots]*Backend // the thread changes them under mu
+
+	mu     sync.Mutex // guards counts
+	counts [batchSlots]batchCounts
+}
+
+const batchSlots = 64
+
+type batchCounts struct {
+	requests uint64
+	times    histogramSum
+}
+
+// Request counts a request to b. number selects the slot; the backends of a pool should have consecutive ones.
+func (t *Batch) Request(b *Backend, number int) {
+	c := t.lock(b, number)
+	if c == nil {
+		b.Requests.Add(1)
+		return
+	}
+	c.requests++
+	t.mu.Unlock()
+}
+
+// Response counts the time to the head of a response.
+func (t *Batch) Response(b *Backend, number int, d time.Duration) {
+	c := t.lock(b, number)
+	if c == nil {
+		b.FirstByteTimes.Observe(d)
+		return
+	}
+	c.times.buckets[bucketOf(d)]++
+	c.times.sum += uint64(max(d, 0))
+	t.mu.Unlock()
+}
+
+// lock returns the counts of b with mu locked, or nil if another backend has the slot.
+func (t *Batch) lock(b *Backend, number int) *batchCounts {
+	i := uint(number) % batchSlots
+	if owner := t.owners[i]; owner != b && owner != nil {
+		return nil
+	}
+	t.mu.Lock()
+	t.owners[i] = b
+	return &t.counts[i]
+}
+
+// Flush moves the counts to their backends.
+func (t *Batch) Flush() {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	for i, b := range &t.owners {
+		if b == nil {
+			continue
+		}
+		c := &t.counts[i]
+		addUnlessZero(&b.Requests, c.requests)
+		addUnlessZero(&b.FirstByteTimes.sum, c.times.sum)
+		for k, n := range c.times.buckets {
+			addUnlessZero(&b.FirstByteTimes.Buckets[k], n)
+		}
+		*c = batchCounts{}
+	}
+}
+
+// Reset is Flush, and frees the slots for the backends that are busy now.
+func (t *Batch) Reset() {
+	t.Flush()
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	clear(t.owners[:])
+}
+
+func addUnlessZero(to *atomic.Uint64, n uint64) {
+	if n != 0 {
+		to.Add(n)
+	}
+}

@@ -1,0 +1,84 @@
+package telemetry
+
+import (
+	"net/netip"
+	"strconv"
+	"strings"
+
+	"github.com/cirque-lb/lb/l7"
+)
+
+// AppendSpanName appends the name, and opens the attributes with the method. Unknown methods are
+// replaced, because stores of traces index both and clients can invent any number of them.
+func AppendSpanName(dst []byte, method, pattern string) []byte {
+	name, original := method, ""
+	switch method {
+	case "GET", "HEAD", "POST", "PUT", "PATCH", "DELETE", "OPTIONS", "CONNECT", "TRACE", "QUERY":
+	default:
+		name, method, original = "HTTP", "_OTHER", method
+	}
+	dst = append(append(dst, `,"name":"`...), name...)
+	if pattern != "" {
+		dst = AppendEscaped(append(dst, ' '), pattern)
+	}
+	dst = AppendMember(dst, `","attributes":[{"key":"http.request.method","value":{"stringValue":`, method)
+	return AppendAttribute(append(dst, "}}"...), "http.request.method_original", original)
+}
+
+// AppendSpanEnd appends the result, and closes attributes and span.
+func AppendSpanEnd(dst []byte, status int, e *l7.Error, failed bool) []byte {
+	dst = AppendNumberAttribute(dst, "http.response.status_code", int64(status))
+	if e != nil {
+		dst = AppendAttribute(dst, "lbd.reason", string(e.Reason))
+	}
+	kind, message := "_OTHER", ""
+	switch {
+	case !failed:
+		return append(dst, "]}"...)
+	case e != nil:
+		kind, message = string(e.Reason), CutText(e.Error(), MaxMessage)
+	case status >= 400:
+		kind = strconv.Itoa(status)
+	}
+	dst = append(AppendAttribute(dst, "error.type", kind), `],"status":{"code":2`...)
+	return append(AppendMember(dst, `,"message":`, message), "}}"...)
+}
+
+// SpanVersion returns a version as in the attribute network.protocol.version: "1.1" or "2".
+func SpanVersion(v l7.Version) string {
+	text := strings.TrimPrefix(v.String(), "HTTP/")
+	if v >= l7.HTTP20 {
+		return text[:1]
+	}
+	return text
+}
+
+// AppendAttribute appends an attribute with a string, unless that is empty.
+func AppendAttribute(dst []byte, key, value string) []byte {
+	if value == "" {
+		return dst
+	}
+	return append(AppendMember(appendAttributeKey(dst, key), `{"stringValue":`, value), "}}"...)
+}
+
+// AppendNumberAttribute appends an attribute with an integer, unless that is 0.
+func AppendNumberAttribute(dst []byte, key string, value int64) []byte {
+	if value == 0 {
+		return dst
+	}
+	dst = append(appendAttributeKey(dst, key), `{"intValue":"`...)
+	return append(strconv.AppendInt(dst, value, 10), `"}}`...)
+}
+
+// AppendAddressAttribute appends an attribute with an IP address, unless that is invalid.
+func AppendAddressAttribute(dst []byte, key string, value netip.Addr) []byte {
+	if !value.IsValid() {
+		return dst
+	}
+	dst = append(appendAttributeKey(dst, key), `{"stringValue":"`...)
+	return append(value.WithZone("").AppendTo(dst), `"}}`...)
+}
+
+func appendAttributeKey(dst []byte, key string) []byte {
+	return append(append(append(dst, `,{"key":"`...), key...), `","value":`...)
+}

@@ -1,0 +1,243 @@
+package tlsrecord
+
+import (
+	"bytes"
+	"crypto/fips140"
+	"crypto/tls"
+	"encoding/hex"
+	"slices"
+)
+
+// Fallback is the reason why a connection stays with crypto/tls. It is a label of a metric.
+type Fallback string
+
+const (
+	Off           Fallback = "off"           // by the configuration
+	FIPS          Fallback = "fips"          // only crypto/tls may construct nonces in that mode
+	OtherSuite    Fallback = "suite"         // CBC
+	Renegotiation Fallback = "renegotiation" // a backend with TLS 1.2 may start another handshake
+	UnprovenKeys  Fallback = "keys"          // a secret is missing, or does not fit the records of the handshake
+)
+
+// Capture observes one handshake of crypto/tls, to continue its connection. The zero value is ready to use.
+//
+// The connection uses the result of Server or Client as its configuration. Its net.Conn calls Received and Sent.
+// After the handshake, call Take.
+type Capture struct {
+	client bool
+
+	// From the key log. Each connection has a log of its own, because the client chooses the random that labels a line.
+	clientSecret, serverSecret []byte // TLS 1.3
+	master                     []byte // TLS 1.2; in a resumption it comes from the session
+
+	sent      []byte // all records
+	last      []byte // the last record received, or its beginning
+	peerHello []byte // the beginning of the peer's first message
+}
+
+// Server returns a copy of config for this connection. The keys of tickets protect its session tickets.
+func (c *Capture) Server(config, tickets *tls.Config) *tls.Config {
+	config = config.Clone()
+	config.KeyLogWriter = (*keyLog)(c)
+	config.WrapSession = func(state tls.ConnectionState, s *tls.SessionState) ([]byte, error) {
+		c.storeMaster(s)
+		return tickets.EncryptTicket(state, s)
+	}
+	config.UnwrapSession = func(ticket []byte, state tls.ConnectionState) (*tls.SessionState, error) {
+		s, err := tickets.DecryptTicket(ticket, state)
+		if s != nil && state.Version == tls.VersionTLS12 && !c.loadMaster(s) {
+			return nil, nil // after one full handshake, the client has a ticket with the secret
+		}
+		return s, err
+	}
+	return config
+}
+
+// Client returns a copy of config for this connection.
+func (c *Capture) Client(config *tls.Config) *tls.Config {
+	c.client = true
+	config = config.Clone()
+	config.KeyLogWriter = (*keyLog)(c)
+	if config.ClientSessionCache != nil {
+		config.ClientSessionCache = sessionCache{config.ClientSessionCache, c}
+	}
+	return config
+}
+
+// keyLog receives lines in the format of SSLKEYLOGFILE, one per call.
+type keyLog Capture
+
+func (k *keyLog) Write(line []byte) (int, error) {
+	label, rest, _ := bytes.Cut(bytes.TrimSpace(line), []byte(" "))
+	_, digits, _ := bytes.Cut(rest, []byte(" "))
+	var secret *[]byte
+	switch string(label) {
+	case "CLIENT_TRAFFIC_SECRET_0":
+		secret, k.master = &k.clientSecret, nil // a client may have offered a session of TLS 1.2
+	case "SERVER_TRAFFIC_SECRET_0":
+		secret = &k.serverSecret
+	case "CLIENT_RANDOM":
+		secret = &k.master
+	default:
+		return len(line), nil
+	}
+	*secret, _ = hex.AppendDecode(nil, digits) // Take checks the length
+	return len(line), nil
+}
+
+// crypto/tls logs no secret when it resumes TLS 1.2, so sessions carry a copy of the master secret behind this prefix.
+// They contain the secret anyway.
+const masterPrefix = "cirque master 1:"
+
+func (c *Capture) storeMaster(s *tls.SessionState) {
+	if c.master != nil && c.clientSecret == nil {
+		s.Extra = append(s.Extra, append([]byte(masterPrefix), c.master...))
+	}
+}
+
+func (c *Capture) loadMaster(s *tls.SessionState) bool {
+	for _, extra := range s.Extra {
+		if master, ok := bytes.CutPrefix(extra, []byte(masterPrefix)); ok {
+			c.master = slices.Clone(master)
+			return true
+		}
+	}
+	return false
+}
+
+// sessionCache is the view of one connection on the cache of a client.
+type sessionCache struct {
+	shared  tls.ClientSessionCache
+	capture *Capture
+}
+
+func (s sessionCache) Get(key string) (*tls.ClientSessionState, bool) {
+	session, ok := s.shared.Get(key)
+	if _, state, err := session.ResumptionState(); err == nil && state != nil {
+		s.capture.loadMaster(state)
+	}
+	return session, ok
+}
+
+func (s sessionCache) Put(key string, session *tls.ClientSessionState) {
+	if _, state, err := session.ResumptionState(); err == nil && state != nil {
+		s.capture.storeMaster(state)
+	}
+	s.shared.Put(key, session)
+}
+
+// Received returns how many bytes of p crypto/tls may read now, and notes them. They end with the current record at the
+// latest: crypto/tls would keep the records that follow the handshake in its own buffer.
+func (c *Capture) Received(p []byte) int {
+	if Missing(c.last) == 0 {
+		c.last = c.last[:0]
+	}
+	n := 0
+	for n < len(p) && Missing(c.last) > 0 {
+		more := min(len(p)-n, Missing(c.last))
+		c.last = append(c.last, p[n:n+more]...)
+		n += more
+	}
+	if Missing(c.last) == 0 {
+		c.peerHello = appendHello(c.peerHello, c.last)
+	}
+	return n
+}
+
+// Sent notes what crypto/tls has written, whether or not it has left yet.
+func (c *Capture) Sent(p []byte) { c.sent = append(c.sent, p...) }
+
+// The random of a ClientHello or ServerHello follows the header and the version.
+const randomStart, randomEnd = messageHeaderSize + 2, messageHeaderSize + 2 + 32
+
+// appendHello collects the first message of a side up to the end of its random.
+func appendHello(hello, record []byte) []byte {
+	if record[0] != typeHandshake {
+		return hello
+	}
+	content := record[HeaderSize:]
+	return append(hello, content[:min(len(content), randomEnd-len(hello))]...)
+}
+
+// Take returns the Layer that continues a completed handshake, or else the reason why crypto/tls has to. With a Layer,
+// nothing that the tls.Conn writes from now on may reach the peer, not even an alert.
+func (c *Capture) Take(version, cipherSuite uint16) (*Layer, Fallback) {
+	defer c.Discard()
+	s := findSuite(version, cipherSuite)
+	switch {
+	case fips140.Enabled():
+		return nil, FIPS
+	case s == nil:
+		return nil, OtherSuite
+	}
+	out, in := c.secrets(s)
+	if !c.client {
+		in, out = out, in
+	}
+	if len(in) != s.secretSize() || len(out) != s.secretSize() {
+		return nil, UnprovenKeys
+	}
+	l := &Layer{suite: s, client: c.client}
+	// The sequence numbers are counted, not assumed: a server of TLS 1.3 has sent any number of tickets.
+	copy(l.in.secret[:], out)
+	sentFinished := l.replay(c.sent)
+	l.out, l.in = l.in, direction{}
+	copy(l.in.secret[:], in)
+	receivedFinished := l.replay(c.last)
+	proven := sentFinished && receivedFinished && l.out.sequence == 1 && l.in.sequence == 1
+	if s.tls13 {
+		proven = l.in.sequence == 0 // the peer's Finished has a handshake key
+	}
+	if !proven {
+		return nil, UnprovenKeys
+	}
+	return l, ""
+}
+
+// Discard forgets the secrets and the records.
+func (c *Capture) Discard() {
+	clear(c.clientSecret)
+	clear(c.serverSecret)
+	clear(c.master)
+	*c = Capture{}
+}
+
+// secrets returns the first secret of each side, or nil.
+func (c *Capture) secrets(s *suite) (client, server []byte) {
+	if s.tls13 {
+		return c.clientSecret, c.serverSecret
+	}
+	var hello []byte
+	for record := range records(c.sent) {
+		hello = appendHello(hello, record)
+	}
+	if len(c.master) == 0 || len(hello) < randomEnd || len(c.peerHello) < randomEnd {
+		return nil, nil
+	}
+	if c.client {
+		return s.expandMaster(c.master, hello[randomStart:], c.peerHello[randomStart:])
+	}
+	return s.expandMaster(c.master, c.peerHello[randomStart:], hello[randomStart:])
+}
+
+// replay advances the input past those records of p that its key has sealed. It reports whether the last of them is a
+// Finished of TLS 1.2.
+func (l *Layer) replay(p []byte) (finished bool) {
+	const finishedSize = messageHeaderSize + 12
+	buffer := make([]byte, 0, len(p))
+	for record := range records(p) {
+		if kind, content, err := l.decrypt(buffer, record); err == nil {
+			finished = kind == typeHandshake && len(content) == finishedSize && content[0] == messageFinished
+		}
+	}
+	return finished
+}
+
+// records iterates over the complete records of p.
+func records(p []byte) func(yield func([]byte) bool) {
+	return func(yield func([]byte) bool) {
+		for rest := p; Missing(rest) == 0 && yield(rest[:declaredSize(rest)]); {
+			rest = rest[declaredSize(rest):]
+		}
+	}
+}

@@ -1,2 +1,0 @@
-// Package watchdog logs the stack of an event loop that is blocked.
-package watchdog
