@@ -89,7 +89,7 @@ func TestOnlySafeRequestsOfProvenAddressesAreServedEarly(t *testing.T) {
 			l.dialEarly(sessions, token)
 			l.await(func() bool { _, ok := sessions.Get("a.example"); return ok && token.Load() != nil })
 			if !test.proven {
-				token.Store(nil)
+				token = new(lastToken) // the first connection stores its token again if the proxy retransmits it
 			}
 			// The handshake stalls until the backend has the request, or long enough for one that is served too early.
 			l.relay(func(d *quictest.Datagram) {

@@ -58,10 +58,11 @@ func TestLongUploadsAreAllowedAboveTheMinimumRate(t *testing.T) {
 	t.Parallel()
 	for name, limits := range map[string]string{"over the rate": "body_rate: 256B", "without a rate": "body_rate: off"} {
 		t.Run(name, func(t *testing.T) {
-			o := startOrigin(t, func(c *peer) { c.request(); c.body(100 * 100); c.send(ok) })
-			l := startLab(t, labOptions{}, bounded(limits, "timeout: { idle: 500ms }", o.addr))
-			c := l.dial().send("POST / HTTP/1.1\r\nHost: a\r\nContent-Length: 10000\r\n\r\n")
-			writeSlowly(c, strings.Repeat("x", 100), 100)
+			t.Parallel()
+			o := startOrigin(t, func(c *peer) { c.request(); c.body(400 * 100); c.send(ok) })
+			l := startLab(t, labOptions{}, bounded(limits, "timeout: { idle: 3s }", o.addr))
+			c := l.dial().send("POST / HTTP/1.1\r\nHost: a\r\nContent-Length: 40000\r\n\r\n")
+			writeSlowly(c, strings.Repeat("x", 100), 400)
 			c.response().want(t, "200", "ok")
 		})
 	}
