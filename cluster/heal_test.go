@@ -14,6 +14,7 @@ import (
 	"github.com/cirque-lb/lb/internal/api"
 	"github.com/cirque-lb/lb/internal/testing/fabric"
 	"github.com/cirque-lb/lb/internal/testing/poll"
+	"github.com/cirque-lb/lb/internal/testing/testenv"
 )
 
 // TestAPartitionOfAnyLengthHealsSoon cuts five nodes apart at random, for seconds and for
@@ -30,7 +31,7 @@ func TestAPartitionOfAnyLengthHealsSoon(t *testing.T) {
 		all := plugged(t, f, 5)
 		healed(t, all, time.Minute)
 		var worst time.Duration
-		for round := range 6 {
+		for round := range testenv.Amount(6, 2) {
 			sides := map[string]int{}
 			for _, c := range all {
 				sides[c.Address().String()] = random.IntN(3)

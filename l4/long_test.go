@@ -12,6 +12,7 @@ import (
 
 	"github.com/cirque-lb/lb/bpf"
 	"github.com/cirque-lb/lb/internal/steering"
+	"github.com/cirque-lb/lb/internal/testing/testenv"
 )
 
 var longEpochs = flag.Int("epochs", 60, "how many epochs TestALongLife goes through; 10000 for the numbers in docs/decisions")
@@ -90,6 +91,7 @@ func (r *rig) holders(e steering.Epoch) []int {
 
 // TestALongLife passes through many epochs, and looks for growing state.
 func TestALongLife(t *testing.T) {
+	testenv.NeedThorough(t, "TestTheNextDaemonAdoptsPinnedState")
 	f := &changingCluster{Rand: rand.New(rand.NewPCG(1, 2)), members: only(edge1)}
 	r := newRig(t, edge1)
 	epochs := []steering.Epoch{{Counter: 1, Origin: "edge-1", Members: f.members}}

@@ -15,6 +15,7 @@ import (
 	"github.com/cirque-lb/lb"
 	"github.com/cirque-lb/lb/internal/steering"
 	"github.com/cirque-lb/lb/internal/testing/poll"
+	"github.com/cirque-lb/lb/internal/testing/testenv"
 	"github.com/cirque-lb/lb/l4"
 	"github.com/cirque-lb/lb/l4/l4test"
 )
@@ -191,6 +192,7 @@ func TestNATFlowsKeepTheirBackendUntilItIsDown(t *testing.T) {
 
 // Widen changes the layout for the whole process, so this test does not run in parallel.
 func TestNATFlowsOutliveRestartsAndOtherLayouts(t *testing.T) {
+	testenv.NeedThorough(t, "TestAnotherLayoutTakesOverUnderTraffic")
 	s := newNATSite(t, 1, 1500)
 	n := s.nodes[0]
 	flows := s.flows()

@@ -21,6 +21,7 @@ import (
 	"github.com/cirque-lb/lb/internal/stats"
 	"github.com/cirque-lb/lb/internal/steering"
 	"github.com/cirque-lb/lb/internal/testing/browsertest"
+	"github.com/cirque-lb/lb/internal/testing/testenv"
 )
 
 // hostile is the text of an attack on the page, in a host name, a response of a backend or
@@ -325,6 +326,7 @@ func (b *browser) headings() (text string) {
 }
 
 func TestThePictureInTheDocsHasTheHeadingsOfTheDashboard(t *testing.T) {
+	testenv.NeedThorough(t, "TestTheDashboardAnswersTheFiveQuestionsAndRunsNoName")
 	recorded, err := os.ReadFile(moduleRoot + "/docs/images/dashboard.txt")
 	if err != nil {
 		t.Fatal(err)

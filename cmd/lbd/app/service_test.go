@@ -305,6 +305,7 @@ func (c *exchange) ask() error {
 }
 
 func TestServicesReachBackendsThatAnswerThemselves(t *testing.T) {
+	testenv.NeedThorough(t, "TestABackendWithoutItsAgentIsDownForItsServices")
 	t.Parallel()
 	f := newField(t)
 	f.startEdge()

@@ -32,7 +32,7 @@ import (
 	"github.com/cirque-lb/lb/internal/testing/testenv"
 )
 
-var simulatedSizes = flag.String("nodes", testenv.Amount("20", "10"), "sizes of the simulated clusters, separated by commas")
+var simulatedSizes = flag.String("nodes", testenv.Amount("20", "6"), "sizes of the simulated clusters, separated by commas")
 
 // TestASimulatedClusterMakesOneEpochPerChange runs the packages cluster, node and health in simulated time, over a network
 // with 1 to 2 ms of delay and 1 % loss. Only the workers and the backends are models. All nodes start at once.

@@ -24,6 +24,7 @@ import (
 	"github.com/cirque-lb/lb/cmd/internal/admin"
 	"github.com/cirque-lb/lb/internal/testing/certtest"
 	"github.com/cirque-lb/lb/internal/testing/porttest"
+	"github.com/cirque-lb/lb/internal/testing/testenv"
 )
 
 // secure makes the site's listener one of HTTPS, with certificate a.
@@ -156,6 +157,7 @@ func (s *site) serial() string {
 }
 
 func TestCertificatesAreRenewedUnderLoad(t *testing.T) {
+	testenv.NeedThorough(t, "TestACertificateIsRenewedRightAfterAnUpgrade")
 	t.Parallel()
 	s := newSite(t)
 	s.secure()

@@ -24,7 +24,8 @@ func Amount[T any](thorough, short T) T {
 func NeedThorough(t testing.TB, instead string) {
 	t.Helper()
 	if !Thorough() {
-		t.Skipf("needs LBD_TEST_THOROUGH=1; the short run has %s", instead)
+		t.Logf("the short run has %s", instead)
+		t.Skip("needs LBD_TEST_THOROUGH=1")
 	}
 }
 

@@ -19,10 +19,11 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/cirque-lb/lb/internal/testing/poll"
+	"github.com/cirque-lb/lb/internal/testing/testenv"
 	"github.com/cirque-lb/lb/l7/internal/cachedisk"
 )
 
-var crashKills = flag.Int("kills", 30, "least number of processes that TestKilledProcessesLeaveNoWrongByte kills")
+var crashKills = flag.Int("kills", testenv.Amount(30, 10), "least number of processes that TestKilledProcessesLeaveNoWrongByte kills")
 
 const childVariable = "CACHESTORE_TEST_CHILD"
 
