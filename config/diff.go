@@ -316,7 +316,7 @@ func (d *differ) inside(v reflect.Value, step func()) {
 // are compared in pairs, and surplus elements count as added or removed.
 func (d *differ) inOrder(path string, old, new []reflect.Value) {
 	written := func(a, b reflect.Value) bool {
-		return a.Addr().Interface().(*Route).IsWrittenLike(b.Addr().Interface().(*Route))
+		return a.Addr().Interface().(*Route).isWrittenLike(b.Addr().Interface().(*Route))
 	}
 	same := func(a, b reflect.Value) bool {
 		if written(a, b) {

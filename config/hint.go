@@ -9,9 +9,9 @@ import (
 
 // This file has the advice for keys and values that come from the configurations of other proxies.
 
-// KeyHints maps keys of other proxies' files, and former keys, to hints. "place.key"
+// keyHints maps keys of other proxies' files, and former keys, to hints. "place.key"
 // takes precedence over "key", which applies everywhere.
-var KeyHints = map[string]string{
+var keyHints = map[string]string{
 	"server":                             "write the addresses under listeners, and the rules for requests under routes",
 	"servers":                            "write the addresses under listeners, the rules under routes, and the backends under pools",
 	"pools.*.server":                     "write backends: [ADDRESS]",
@@ -202,9 +202,9 @@ var KeyHints = map[string]string{
 	"routes.*.respond.code":              "write status",
 }
 
-// ValueHints has the replacements for invalid values, by their
+// valueHints has the replacements for invalid values, by their
 // place and text. $1 is what the first parentheses hold.
-var ValueHints = []struct{ At, Text, write string }{
+var valueHints = []struct{ At, Text, write string }{
 	{"listeners.*.protocol", `udp`, "UDP needs no proxy: write services: { NAME: { bind: ADDRESS, protocol: udp, pool: NAME } }"},
 	{"listeners.*.protocol", `(?i)(ssl|tls.+)`, "write https or tls to end TLS here, tcp to pass it on"},
 	{"listeners.*.protocol", `(?i)(http/?[12](\.[01])?|h2c?|grpc|wss?|websocket)`, "write http or https, which support HTTP/1.1, HTTP/2, gRPC and WebSocket"},
@@ -421,18 +421,18 @@ var verbatim = []string{"routes.*.redirect.host", "routes.*.redirect.path", "fil
 var variableHints = regexp.MustCompile(`\$\{?(?:arg_\w+|args|client_\w+|cookie_\w+|host|http_\w+|is_args|proxy_\w+|query_string|remote_\w+|request\w*|scheme|server_\w+|ssl_\w+|upstream_\w+|uri)\b\}?` +
 	`|%\[[^\]]+\]`)
 
-// HintForVariable returns the first variable of another proxy in a text that goes out as it
+// hintForVariable returns the first variable of another proxy in a text that goes out as it
 // stands, or "".
-func HintForVariable(place, text string) string {
+func hintForVariable(place, text string) string {
 	if !strings.ContainsAny(text, "${%") || !slices.Contains(verbatim, place) {
 		return ""
 	}
 	return variableHints.FindString(text)
 }
 
-// HintForValue returns the table's hint for an invalid value, or otherwise if there is none.
-func HintForValue(place, text, otherwise string) string {
-	for _, s := range ValueHints {
+// hintForValue returns the table's hint for an invalid value, or otherwise if there is none.
+func hintForValue(place, text, otherwise string) string {
+	for _, s := range valueHints {
 		if s.At != place {
 			continue
 		}
@@ -455,11 +455,11 @@ func wholeText(expression string) *regexp.Regexp {
 	return re.(*regexp.Regexp)
 }
 
-// HintForKey returns the hint for an unknown key at a path, and reports whether there is one.
-func HintForKey(path, key string) (string, bool) {
-	if hint, ok := KeyHints[strings.TrimPrefix(path+"."+key, ".")]; ok {
+// hintForKey returns the hint for an unknown key at a path, and reports whether there is one.
+func hintForKey(path, key string) (string, bool) {
+	if hint, ok := keyHints[strings.TrimPrefix(path+"."+key, ".")]; ok {
 		return hint, true
 	}
-	hint, ok := KeyHints[key]
+	hint, ok := keyHints[key]
 	return hint, ok
 }

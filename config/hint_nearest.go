@@ -5,9 +5,9 @@ import (
 	"strings"
 )
 
-// Nearest returns a hint with the most similar candidate. Without a similar one, it lists
+// nearest returns a hint with the most similar candidate. Without a similar one, it lists
 // the candidates if they are few.
-func Nearest(word string, candidates []string) string {
+func nearest(word string, candidates []string) string {
 	best, bestDistance := "", max(2, len(word)/3)+1
 	for _, c := range candidates[:min(len(candidates), 1000)] {
 		if d := editDistance(strings.ToLower(word), strings.ToLower(c), bestDistance); d < bestDistance && d < max(len(word), len(c)) {

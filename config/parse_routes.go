@@ -65,7 +65,7 @@ func (v *validator) readList(f routeFile, known map[textDigest]*Route) []*Route 
 	routes := make([]*Route, len(f.list.entries))
 	for i, e := range f.list.entries {
 		if r := known[digestOf(f.list.textOf(i, i+1))]; r != nil && v.isStillValid(r) {
-			routes[i] = r.movedTo(f.name, e.Line)
+			routes[i] = r.movedTo(f.name, e.line)
 		}
 	}
 	for from := 0; from < len(routes) && v.unreadable == nil && len(v.errs) < maxErrors; from++ {
@@ -97,7 +97,7 @@ func (v *validator) readBatch(f routeFile, from int, routes []*Route) {
 	maps.Copy(v.places, d.places)
 	for i, r := range routes {
 		v.route(r)
-		if r.Line == f.list.entries[from+i].Line && r.isSelfContained() {
+		if r.Line == f.list.entries[from+i].line && r.isSelfContained() {
 			r.text = digestOf(f.list.textOf(from+i, from+i+1))
 		}
 	}
@@ -190,7 +190,7 @@ func (r *Route) movedTo(file string, line int) *Route {
 	return &moved
 }
 
-// IsWrittenLike reports whether two routes are known to have the same settings, without comparing them.
-func (r *Route) IsWrittenLike(other *Route) bool {
+// isWrittenLike reports whether two routes are known to have the same settings, without comparing them.
+func (r *Route) isWrittenLike(other *Route) bool {
 	return r == other || r.text == other.text && r.text != textDigest{} && slices.Equal(r.Match.Listener, other.Match.Listener)
 }

@@ -9,7 +9,6 @@ import (
 )
 
 // Many functions of this package have a variable with the name of the package hint.
-var suggest, variable, nearest = HintForValue, HintForVariable, Nearest
 
 func keys[V any](m map[string]V) []string { return slices.Sorted(maps.Keys(m)) }
 
@@ -24,7 +23,7 @@ func (f field) keysHint() string {
 // keyHint returns a hint for an unknown key: the table's entry, the section that has such a
 // key, or the most similar key.
 func (s *shape) keyHint(path, key string) string {
-	if text, ok := HintForKey(path, key); ok {
+	if text, ok := hintForKey(path, key); ok {
 		return text
 	}
 	for _, outer := range s.keys {

@@ -138,7 +138,7 @@ func TestEverySuggestionHasItsPlace(t *testing.T) {
 		t.Fatal(err)
 	}
 	check := checker{root: schema}
-	for _, s := range ValueHints {
+	for _, s := range valueHints {
 		if _, err := regexp.Compile(s.Text); err != nil {
 			t.Errorf("%s: %v", s.At, err)
 		}
@@ -146,7 +146,7 @@ func TestEverySuggestionHasItsPlace(t *testing.T) {
 			t.Errorf("there is no place %s", s.At)
 		}
 	}
-	for key := range KeyHints {
+	for key := range keyHints {
 		place, last := "", key
 		if at := strings.LastIndexByte(key, '.'); at >= 0 {
 			place, last = key[:at], key[at+1:]

@@ -9,27 +9,27 @@ import (
 
 // This file checks the host names of backends and of their sources.
 
-// NameHasPort reports whether an address is a host name with a port. A last label of digits is a mistyped IP address.
-func NameHasPort(address string) bool {
+// nameHasPort reports whether an address is a host name with a port. A last label of digits is a mistyped IP address.
+func nameHasPort(address string) bool {
 	host, port, _ := strings.Cut(address, ":")
 	n, err := strconv.ParseUint(port, 10, 16)
-	return err == nil && n > 0 && IsDNSName(host) && !strings.HasSuffix("."+strings.TrimRight(strings.TrimSuffix(host, "."), "0123456789"), ".")
+	return err == nil && n > 0 && isDNSName(host) && !strings.HasSuffix("."+strings.TrimRight(strings.TrimSuffix(host, "."), "0123456789"), ".")
 }
 
-// DNSNameHint returns the advice for a backend that is neither an address nor a host name with a port.
-func DNSNameHint(address string) string {
+// dnsNameHint returns the advice for a backend that is neither an address nor a host name with a port.
+func dnsNameHint(address string) string {
 	if a, err := netip.ParseAddr(address); err == nil {
 		return fmt.Sprintf("the port is missing: %q", netip.AddrPortFrom(a, 80))
 	}
-	if NameHasPort(address + ":80") {
+	if nameHasPort(address + ":80") {
 		return fmt.Sprintf("the port is missing: %q", address+":80")
 	}
 	return `such as "192.0.2.10:80", "[2001:db8::1]:80" or "app.internal:80"`
 }
 
-// IsDNSName reports whether s is a host name that DNS may know: labels of
+// isDNSName reports whether s is a host name that DNS may know: labels of
 // letters, digits, hyphens and underscores.
-func IsDNSName(s string) bool {
+func isDNSName(s string) bool {
 	s = strings.TrimSuffix(s, ".")
 	if s == "" || len(s) > 253 {
 		return false

@@ -8,16 +8,16 @@ import (
 
 // This file analyses the host conditions of routes: what a wrong one may mean, and which others include one.
 
-// IsHostPattern reports whether a Host field may name s, which is no IPv6 address.
-func IsHostPattern(s string) bool {
+// isHostPattern reports whether a Host field may name s, which is no IPv6 address.
+func isHostPattern(s string) bool {
 	return s != "" && s != "_" && len(s) <= 253 && !strings.HasPrefix(s, ".") && !strings.Contains(s, "..") &&
 		!strings.ContainsFunc(s, func(r rune) bool {
 			return !('a' <= r && r <= 'z' || '0' <= r && r <= '9' || strings.ContainsRune("-._~!$&'()+;=", r))
 		})
 }
 
-// HostPatternHint guesses what was meant by a host that can't be matched.
-func HostPatternHint(name string) string {
+// hostPatternHint guesses what was meant by a host that can't be matched.
+func hostPatternHint(name string) string {
 	_, err := netip.ParseAddr(name)
 	switch {
 	case err == nil:
@@ -32,8 +32,8 @@ func HostPatternHint(name string) string {
 	return ""
 }
 
-// WiderHosts are the hosts of routes that match all that a host matches.
-func WiderHosts(host string) []string {
+// widerHosts are the hosts of routes that match all that a host matches.
+func widerHosts(host string) []string {
 	if host == "" {
 		return []string{""}
 	}

@@ -10,12 +10,12 @@ import (
 
 // This file analyses the path conditions of routes: whether one can match a request, and which others include it.
 
-// EscapedPath finds a percent-encoded byte.
-var EscapedPath = regexp.MustCompile(`%[0-9A-Fa-f]{2}`)
+// percentEscape finds a percent-encoded byte.
+var percentEscape = regexp.MustCompile(`%[0-9A-Fa-f]{2}`)
 
-// ProblemOfPath says why a prefix or exact path of a configuration matches no request,
+// problemOfPath says why a prefix or exact path of a configuration matches no request,
 // and what to write instead; "" when it may match some.
-func ProblemOfPath(path string) (problem, hint string) {
+func problemOfPath(path string) (problem, hint string) {
 	odd := strings.IndexFunc(path, func(r rune) bool { return r <= ' ' || r >= 0x7f })
 	switch {
 	case !strings.HasPrefix(path, "/"):
@@ -72,11 +72,11 @@ func escapePath(path string) string {
 }
 
 func badEscape(path string) bool {
-	return strings.Count(path, "%") != len(EscapedPath.FindAllString(path, -1))
+	return strings.Count(path, "%") != len(percentEscape.FindAllString(path, -1))
 }
 
-// WiderPaths are the paths of routes that match all that a path matches.
-func WiderPaths(path string) []string {
+// widerPaths are the paths of routes that match all that a path matches.
+func widerPaths(path string) []string {
 	wider := []string{"/", path}
 	full := strings.TrimPrefix(path, "=")
 	if pattern, ok := strings.CutPrefix(path, "~"); ok {
@@ -113,8 +113,8 @@ func prefixOf(pattern string) (prefix string, all bool) {
 	return prefix, all && (!strings.HasSuffix(anchored, "$") || strings.HasSuffix(anchored, ".*$"))
 }
 
-// SimplestPath returns the prefix that matches the same paths as a pattern, and other paths unchanged.
-func SimplestPath(path string) string {
+// simplestPath returns the prefix that matches the same paths as a pattern, and other paths unchanged.
+func simplestPath(path string) string {
 	if pattern, ok := strings.CutPrefix(path, "~"); ok {
 		if prefix, all := prefixOf(pattern); all {
 			return cmp.Or(prefix, "/")

@@ -6,9 +6,9 @@ import (
 	"strings"
 )
 
-// PatternProblem says why a regular expression matches no path of a request, and
+// patternProblem says why a regular expression matches no path of a request, and
 // what to write instead; "" when it may match some.
-func PatternProblem(pattern string) (problem, hint string) {
+func patternProblem(pattern string) (problem, hint string) {
 	parsed, err := syntax.Parse(pattern, syntax.Perl)
 	if err != nil {
 		if strings.Contains(pattern, "(?!") || strings.Contains(pattern, "(?=") || strings.Contains(pattern, "(?<") {
@@ -129,7 +129,7 @@ func strangeToPaths(literal string, anyCase bool) string {
 	case strings.Contains(literal, "//"), strings.Contains(literal, "/./"), strings.Contains(literal, "/../"):
 		return resolved
 	}
-	for _, e := range EscapedPath.FindAllString(literal, -1) {
+	for _, e := range percentEscape.FindAllString(literal, -1) {
 		if !anyCase && e != strings.ToUpper(e) {
 			return "escapes are in capitals, " + strings.ToUpper(e)
 		}

@@ -14,18 +14,18 @@ import (
 
 // This file reads the values of the configuration language that have a syntax of their own.
 
-// ScalarProblem is the reason why a text is no value. The first %s in Message stands for the key.
-type ScalarProblem struct {
-	Message, Hint string
-	OutOfRange    bool // the syntax is correct
+// scalarProblem is the reason why a text is no value. The first %s in Message stands for the key.
+type scalarProblem struct {
+	message, hint string
+	outOfRange    bool // the syntax is correct
 }
 
-func isNot(text, what, hint string) *ScalarProblem {
-	return &ScalarProblem{Message: fmt.Sprintf("%%s: %q is not %s", text, what), Hint: hint}
+func isNot(text, what, hint string) *scalarProblem {
+	return &scalarProblem{message: fmt.Sprintf("%%s: %q is not %s", text, what), hint: hint}
 }
 
-// ParseBool reads true or false.
-func ParseBool(text string) (bool, *ScalarProblem) {
+// parseBool reads true or false.
+func parseBool(text string) (bool, *scalarProblem) {
 	if text == "true" || text == "false" {
 		return text == "true", nil
 	}
@@ -36,14 +36,14 @@ func ParseBool(text string) (bool, *ScalarProblem) {
 	case "no", "off", "n":
 		hint = "write false"
 	}
-	return false, &ScalarProblem{Message: fmt.Sprintf("%%s is %q; it must be true or false", text), Hint: hint}
+	return false, &scalarProblem{message: fmt.Sprintf("%%s is %q; it must be true or false", text), hint: hint}
 }
 
-// ParseFloat reads a finite number.
-func ParseFloat(text string) (float64, *ScalarProblem) {
+// parseFloat reads a finite number.
+func parseFloat(text string) (float64, *scalarProblem) {
 	n, err := strconv.ParseFloat(text, 64)
 	if err != nil || math.IsInf(n, 0) || math.IsNaN(n) {
-		return 0, &ScalarProblem{Message: fmt.Sprintf("%%s is %q; it must be a number", text)}
+		return 0, &scalarProblem{message: fmt.Sprintf("%%s is %q; it must be a number", text)}
 	}
 	return n, nil
 }
@@ -54,8 +54,8 @@ const maxDuration = 30 * 24 * time.Hour
 // withDays matches a duration that begins with days, which package time does not read.
 var withDays = regexp.MustCompile(`^(\d+(?:\.\d+)?)d(\d.*[a-z])?$`)
 
-// ParseDuration reads "500ms", "1h30m" or "7d". A day has 24 hours.
-func ParseDuration(text string) (time.Duration, *ScalarProblem) {
+// parseDuration reads "500ms", "1h30m" or "7d". A day has 24 hours.
+func parseDuration(text string) (time.Duration, *scalarProblem) {
 	days, rest := 0.0, text
 	if m := withDays.FindStringSubmatch(text); m != nil {
 		days, _ = strconv.ParseFloat(m[1], 64) // infinite if it is too large
@@ -71,7 +71,7 @@ func ParseDuration(text string) (time.Duration, *ScalarProblem) {
 		}
 		return 0, isNot(text, "a duration", hint)
 	case t < 0 || ofDays+float64(t) > float64(maxDuration):
-		return 0, &ScalarProblem{Message: "%s must be between 0s and 720h", OutOfRange: true}
+		return 0, &scalarProblem{message: "%s must be between 0s and 720h", outOfRange: true}
 	}
 	return time.Duration(ofDays) + t, nil
 }
@@ -85,8 +85,8 @@ var sizeUnits = []struct {
 	{"kB", 1e3}, {"KB", 1e3}, {"MB", 1e6}, {"GB", 1e9}, {"TB", 1e12}, {"B", 1}, {"", 1},
 }
 
-// ParseSize reads "64KiB" as a number of bytes.
-func ParseSize(text string) (int64, *ScalarProblem) {
+// parseSize reads "64KiB" as a number of bytes.
+func parseSize(text string) (int64, *scalarProblem) {
 	for _, u := range sizeUnits {
 		digits, ok := strings.CutSuffix(text, u.suffix)
 		if !ok {
@@ -97,7 +97,7 @@ func ParseSize(text string) (int64, *ScalarProblem) {
 			break
 		}
 		if n*u.factor < 0 || n*u.factor > 1<<50 {
-			return 0, &ScalarProblem{Message: fmt.Sprintf("%%s: %s is out of range", text), OutOfRange: true}
+			return 0, &scalarProblem{message: fmt.Sprintf("%%s: %s is out of range", text), outOfRange: true}
 		}
 		return int64(n * u.factor), nil
 	}
@@ -108,8 +108,8 @@ func ParseSize(text string) (int64, *ScalarProblem) {
 	return 0, isNot(text, "a size", hint)
 }
 
-// ParseShare reads "20%" as 0.2.
-func ParseShare(text string) (float64, *ScalarProblem) {
+// parseShare reads "20%" as 0.2.
+func parseShare(text string) (float64, *scalarProblem) {
 	digits, ok := strings.CutSuffix(text, "%")
 	n, err := strconv.ParseFloat(strings.TrimSpace(digits), 64)
 	switch {
@@ -120,13 +120,13 @@ func ParseShare(text string) (float64, *ScalarProblem) {
 		}
 		return 0, isNot(text, "a percentage", hint)
 	case n < 0 || n > 100:
-		return 0, &ScalarProblem{Message: "%s must be between 0% and 100%", OutOfRange: true}
+		return 0, &scalarProblem{message: "%s must be between 0% and 100%", outOfRange: true}
 	}
 	return n / 100, nil
 }
 
-// ParseAddr reads an IP address.
-func ParseAddr(text string) (netip.Addr, *ScalarProblem) {
+// parseAddr reads an IP address.
+func parseAddr(text string) (netip.Addr, *scalarProblem) {
 	a, err := netip.ParseAddr(text)
 	if err != nil {
 		return a, isNot(text, "an IP address", "")
@@ -134,21 +134,21 @@ func ParseAddr(text string) (netip.Addr, *ScalarProblem) {
 	return a.Unmap(), nil
 }
 
-// ParseAddrPort reads an IP address with a port, or ":80" for all addresses.
-func ParseAddrPort(text string) (netip.AddrPort, *ScalarProblem) {
+// parseAddrPort reads an IP address with a port, or ":80" for all addresses.
+func parseAddrPort(text string) (netip.AddrPort, *scalarProblem) {
 	full := text
 	if strings.HasPrefix(text, ":") {
 		full = "[::]" + text // takes IPv4 too
 	}
 	a, err := netip.ParseAddrPort(full)
 	if err != nil {
-		return a, isNot(text, "an address with a port", AddressHint(text))
+		return a, isNot(text, "an address with a port", addressHint(text))
 	}
 	return netip.AddrPortFrom(a.Addr().Unmap(), a.Port()), nil
 }
 
-// AddressHint suggests a correction for an invalid address with a port.
-func AddressHint(text string) string {
+// addressHint suggests a correction for an invalid address with a port.
+func addressHint(text string) string {
 	if n, err := strconv.ParseUint(text, 10, 16); err == nil {
 		return fmt.Sprintf("write %q", ":"+strconv.FormatUint(n, 10))
 	}
@@ -161,8 +161,8 @@ func AddressHint(text string) string {
 	return `such as "192.0.2.10:80", "[2001:db8::1]:80" or ":80"; names are not looked up`
 }
 
-// ParsePrefix reads a network.
-func ParsePrefix(text string) (netip.Prefix, *ScalarProblem) {
+// parsePrefix reads a network.
+func parsePrefix(text string) (netip.Prefix, *scalarProblem) {
 	p, err := netip.ParsePrefix(text)
 	if err != nil {
 		hint := ""
@@ -171,7 +171,7 @@ func ParsePrefix(text string) (netip.Prefix, *ScalarProblem) {
 		}
 		return p, isNot(text, "a network", hint)
 	}
-	plain := PlainPrefix(p.Masked())
+	plain := plainPrefix(p.Masked())
 	if p == plain {
 		return p, nil
 	}
@@ -179,20 +179,20 @@ func ParsePrefix(text string) (netip.Prefix, *ScalarProblem) {
 	if p == p.Masked() {
 		fault = "is IPv4 written as IPv6; addresses of clients are compared as IPv4"
 	}
-	return p, &ScalarProblem{Message: fmt.Sprintf("%%s: %q %s", text, fault), Hint: fmt.Sprintf("write %q", plain)}
+	return p, &scalarProblem{message: fmt.Sprintf("%%s: %q %s", text, fault), hint: fmt.Sprintf("write %q", plain)}
 }
 
-// PlainPrefix is the IPv4 network of one that is mapped into IPv6 (RFC 4291 section
+// plainPrefix is the IPv4 network of one that is mapped into IPv6 (RFC 4291 section
 // 2.5.5.2), or the network itself.
-func PlainPrefix(p netip.Prefix) netip.Prefix {
+func plainPrefix(p netip.Prefix) netip.Prefix {
 	if p.Addr().Is4In6() && p.Bits() >= 96 {
 		return netip.PrefixFrom(p.Addr().Unmap(), p.Bits()-96)
 	}
 	return p
 }
 
-// ParseStatusRange reads "200-299" or "200".
-func ParseStatusRange(text string) (from, to int, err error) {
+// parseStatusRange reads "200-299" or "200".
+func parseStatusRange(text string) (from, to int, err error) {
 	first, last, both := strings.Cut(text, "-")
 	if !both {
 		last = first
@@ -205,8 +205,8 @@ func ParseStatusRange(text string) (from, to int, err error) {
 	return from, to, nil
 }
 
-// ParseHex reads one or more pairs of hexadecimal digits, and ignores white space.
-func ParseHex(text string) (data []byte, ok bool) {
+// parseHex reads one or more pairs of hexadecimal digits, and ignores white space.
+func parseHex(text string) (data []byte, ok bool) {
 	data, err := hex.DecodeString(strings.Join(strings.Fields(text), ""))
 	return data, err == nil && len(data) > 0
 }

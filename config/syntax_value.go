@@ -11,11 +11,11 @@ import (
 // This file analyses the lists of values that a route accepts for a header, a parameter or a cookie. A value that
 // begins with "~" is a pattern, and an empty list requires that the name is absent.
 
-// AnyValue is the pattern that matches every value.
-const AnyValue = "~"
+// anyValue is the pattern that matches every value.
+const anyValue = "~"
 
-// ValueProblem says why a value does not mean what it seems to, and what to write instead; "" when it does.
-func ValueProblem(value string) (problem, hint string) {
+// valueProblem says why a value does not mean what it seems to, and what to write instead; "" when it does.
+func valueProblem(value string) (problem, hint string) {
 	pattern, isPattern := strings.CutPrefix(value, "~")
 	literal := "; the text itself is '~^" + regexp.QuoteMeta(value) + "$'"
 	switch {
@@ -37,9 +37,9 @@ func ValueProblem(value string) (problem, hint string) {
 	return "", ""
 }
 
-// CoversValues reports whether each request that meets the conditions of narrow also meets those of wide. It does not
+// coversValues reports whether each request that meets the conditions of narrow also meets those of wide. It does not
 // compare different patterns.
-func CoversValues[L ~[]string](wide, narrow map[string]L) bool {
+func coversValues[L ~[]string](wide, narrow map[string]L) bool {
 	for name, accepted := range wide {
 		values, ok := narrow[name]
 		isOther := func(v string) bool { return !acceptsValue(accepted, v) }
@@ -52,7 +52,7 @@ func CoversValues[L ~[]string](wide, narrow map[string]L) bool {
 
 func acceptsValue(list []string, value string) bool {
 	return slices.ContainsFunc(list, func(one string) bool {
-		if one == value || one == AnyValue {
+		if one == value || one == anyValue {
 			return true
 		}
 		if !strings.HasPrefix(one, "~") || strings.HasPrefix(value, "~") {
@@ -63,14 +63,14 @@ func acceptsValue(list []string, value string) bool {
 	})
 }
 
-// ValuesText writes a list as a document does. Different lists have different texts.
-func ValuesText(list []string) string {
+// valuesText writes a list as a document does. Different lists have different texts.
+func valuesText(list []string) string {
 	switch {
 	case len(list) == 0:
 		return "false"
 	case len(list) > 1:
 		return fmt.Sprintf("%q", list)
-	case list[0] == AnyValue:
+	case list[0] == anyValue:
 		return "true"
 	case list[0] == "true", list[0] == "false", strings.HasPrefix(list[0], "["), strings.HasPrefix(list[0], `"`):
 		return strconv.Quote(list[0])

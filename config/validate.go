@@ -296,7 +296,7 @@ func (v *validator) binds() {
 // poolExists reports a reference to a pool that does not exist.
 func (v *validator) poolExists(at any, name, who string) {
 	if v.has(at) && v.poolOf[name] == nil && !v.failed[v.places[&v.config.Pools].node] {
-		v.errorf(at, CodeRoutePool, suggest("routes.*.pool", name, nearest(name, keys(v.poolOf))), "%s uses pool %q, which does not exist", who, name)
+		v.errorf(at, CodeRoutePool, hintForValue("routes.*.pool", name, nearest(name, keys(v.poolOf))), "%s uses pool %q, which does not exist", who, name)
 	}
 }
 
@@ -367,7 +367,7 @@ func (v *validator) backend(p *Pool, b *Backend) {
 		return
 	}
 	a, err := netip.ParseAddrPort(b.Address)
-	switch named := err != nil && NameHasPort(b.Address); {
+	switch named := err != nil && nameHasPort(b.Address); {
 	case named && p.Name == "":
 		v.errorf(&b.Address, CodeAddress, "write its address, or list the name under backends of the pool",
 			"backend %q has a host name, which a source cannot list", b.Address)
@@ -375,7 +375,7 @@ func (v *validator) backend(p *Pool, b *Backend) {
 		b.Address = canonicalAddress(b.Address)
 		p.Names = append(p.Names, b.Address)
 	case err != nil:
-		v.errorf(&b.Address, CodeAddress, suggest("pools.*.backends.*", b.Address, DNSNameHint(b.Address)),
+		v.errorf(&b.Address, CodeAddress, hintForValue("pools.*.backends.*", b.Address, dnsNameHint(b.Address)),
 			"backend %q is not an address or host name with a port", b.Address)
 	case a.Port() == 0 || a.Addr().IsUnspecified() || a.Addr().IsMulticast():
 		v.errorf(&b.Address, CodeAddress, "", "backend %q is no address to connect to", b.Address)
@@ -391,7 +391,7 @@ func (v *validator) backend(p *Pool, b *Backend) {
 func canonicalAddress(s string) string {
 	a, err := netip.ParseAddrPort(s)
 	switch {
-	case err != nil && NameHasPort(s):
+	case err != nil && nameHasPort(s):
 		return strings.ToLower(s)
 	case err != nil:
 		return s

@@ -16,8 +16,8 @@ func (c Check) For(b *Backend) Check {
 
 // Bytes returns the data that a valid step sends and expects.
 func (s CheckStep) Bytes() (send, receive []byte) {
-	send, _ = ParseHex(s.SendHex)
-	receive, _ = ParseHex(s.ReceiveHex)
+	send, _ = parseHex(s.SendHex)
+	receive, _ = parseHex(s.ReceiveHex)
 	return append(send, s.Send...), append(receive, s.Receive...)
 }
 
@@ -41,7 +41,7 @@ func (v *validator) check(p *Pool) {
 		v.errorf(&c.TCP, CodeCheckKind, "remove the check to have none", "tcp: false is no check")
 	}
 	if v.has(&c.HTTP) && !validTarget(c.HTTP) {
-		v.errorf(&c.HTTP, CodeCheckKind, suggest("pools.*.check.http", c.HTTP, "begin it with /"), "%q is not a valid request path", c.HTTP)
+		v.errorf(&c.HTTP, CodeCheckKind, hintForValue("pools.*.check.http", c.HTTP, "begin it with /"), "%q is not a valid request path", c.HTTP)
 	}
 	if v.has(&c.Host) && !validField(c.Host) {
 		v.errorf(&c.Host, CodeText, "", "%q cannot be a Host", c.Host)
@@ -124,7 +124,7 @@ func (v *validator) checkSteps(c *Check) {
 			v.errorf(s, CodeCheckKind, "", "a step needs one of send and send_hex, one of receive and receive_hex, or both")
 		}
 		for _, digits := range []*string{&s.SendHex, &s.ReceiveHex} {
-			if _, ok := ParseHex(*digits); !ok && v.has(digits) {
+			if _, ok := parseHex(*digits); !ok && v.has(digits) {
 				v.errorf(digits, CodeText, `such as "0a 00 ff"`, "these are not pairs of hexadecimal digits")
 			}
 		}
@@ -160,7 +160,7 @@ func (v *validator) noteCheck(p *Pool) {
 	if c == nil || !c.TCP || len(c.Steps) > 0 {
 		return
 	}
-	if slices.ContainsFunc(p.Backends, func(b *Backend) bool { return IsMySQL(p.Name, b.Address, c.For(b).Port) }) {
+	if slices.ContainsFunc(p.Backends, func(b *Backend) bool { return isMySQL(p.Name, b.Address, c.For(b).Port) }) {
 		v.note(&c.TCP, "write check: { mysql: USER }", "MySQL and MariaDB block a node after 100 incomplete handshakes, which tcp checks can cause")
 	}
 }

@@ -26,7 +26,7 @@ func (v *validator) discover(p *Pool) {
 	if v.has(&d.DNS) {
 		v.lookupAddress(&d.DNS)
 	}
-	if v.has(&d.SRV) && !IsDNSName(d.SRV) {
+	if v.has(&d.SRV) && !isDNSName(d.SRV) {
 		v.errorf(&d.SRV, CodeDiscover, "such as _http._tcp.app.internal", "%q is not a valid DNS name", d.SRV)
 	}
 	if v.has(&d.File) {
@@ -116,7 +116,7 @@ func (v *validator) discoveryURLs(d *Discovery) {
 func (v *validator) lookupAddress(at *string) {
 	host, port, err := net.SplitHostPort(*at)
 	n, bad := strconv.ParseUint(port, 10, 16)
-	if err != nil || bad != nil || n == 0 || !IsDNSName(host) {
+	if err != nil || bad != nil || n == 0 || !isDNSName(host) {
 		v.errorf(at, CodeDiscover, "such as app.internal:8080", "%q is not a name with a port", *at)
 		return
 	}

@@ -44,7 +44,7 @@ const maxFallbacks = 8
 func (v *validator) fallbacks() {
 	for _, p := range v.config.Pools {
 		if p.Fallback != "" && v.poolOf[p.Fallback] == nil {
-			v.errorf(&p.Fallback, CodeFailover, suggest("routes.*.pool", p.Fallback, nearest(p.Fallback, keys(v.poolOf))),
+			v.errorf(&p.Fallback, CodeFailover, hintForValue("routes.*.pool", p.Fallback, nearest(p.Fallback, keys(v.poolOf))),
 				"the fallback of pool %q is %q, which does not exist", p.Name, p.Fallback)
 		}
 		chain := []*Pool{p}

@@ -85,7 +85,7 @@ func (v *validator) values(m *map[string]Values, what string, check func(at Node
 			v.errorNode(at, CodeMatch, "write the whole name", "%s %q: a * is no wildcard in a name", what, name)
 		}
 		for _, value := range (*m)[name] {
-			if problem, hint := ValueProblem(value); problem != "" {
+			if problem, hint := valueProblem(value); problem != "" {
 				v.errorNode(v.places[m].Key(name), CodeMatch, hint, "%s %q: %s %s", what, name, quote(value), problem)
 			} else if !strings.HasPrefix(value, "~") && placeholder.IsIn(value) {
 				v.errorNode(v.places[m].Key(name), CodeMatch, "write the values in a list", "%s %q: a placeholder is plain text here", what, name)
@@ -101,12 +101,12 @@ func (l *Values) decodeNode(d *decoder, n ast.Node) {
 			d.errorf(n, CodeEmpty, "write false for a name that must be absent", "this list has no value")
 		}
 	} else if b.Value {
-		*l = Values{AnyValue}
+		*l = Values{anyValue}
 	}
 }
 
 // MarshalText writes the values as a document does.
-func (l Values) MarshalText() ([]byte, error) { return []byte(ValuesText(l)), nil }
+func (l Values) MarshalText() ([]byte, error) { return []byte(valuesText(l)), nil }
 
 // MarshalText writes the network or the name of the file.
 func (n Network) MarshalText() ([]byte, error) {
@@ -142,7 +142,7 @@ func (v *validator) keyAt(at any, key string) Node { return v.places[at].key(key
 func (v *validator) matchHeader(at Node, name string, exact []string) {
 	switch {
 	case !validToken(name):
-		v.errorNode(at, CodeMatch, suggest("routes.*.match.header", name, ""), "%q is not the name of a header", name)
+		v.errorNode(at, CodeMatch, hintForValue("routes.*.match.header", name, ""), "%q is not the name of a header", name)
 	case slices.ContainsFunc(exact, func(value string) bool { return !validField(value) }):
 		v.errorNode(at, CodeMatch, "write the value without them", "header %q: no value has a control character or outer space", name)
 	case !strings.EqualFold(name, "upgrade"): // which the proxy keeps apart from the other headers
@@ -162,7 +162,7 @@ func (v *validator) matchQuery(at Node, name string, exact []string) {
 	if strings.HasPrefix(name, "?") {
 		v.errorNode(at, CodeMatch, "write "+name[1:], "query parameter %q: the ? is no part of the name", name)
 	}
-	if escaped := EscapedPath.FindString(name + " " + strings.Join(exact, " ")); escaped != "" {
+	if escaped := percentEscape.FindString(name + " " + strings.Join(exact, " ")); escaped != "" {
 		v.errorNode(at, CodeMatch, "write the character itself", "query parameter %q: queries are compared without escapes such as %s", name, escaped)
 	}
 }
@@ -213,8 +213,8 @@ func (v *validator) host(host *string) {
 			return
 		}
 	}
-	if !IsHostPattern(name) {
-		v.errorf(host, CodeMatch, suggest("routes.*.match.host.*", *host, HostPatternHint(name)), "%q is not a host to match", *host)
+	if !isHostPattern(name) {
+		v.errorf(host, CodeMatch, hintForValue("routes.*.match.host.*", *host, hostPatternHint(name)), "%q is not a host to match", *host)
 		return
 	}
 	if wildcard {
@@ -225,7 +225,7 @@ func (v *validator) host(host *string) {
 
 func (v *validator) method(method *string) {
 	upper := strings.ToUpper(*method)
-	hint := suggest("routes.*.match.method.*", *method, "")
+	hint := hintForValue("routes.*.match.method.*", *method, "")
 	switch {
 	case !validToken(*method) || len(*method) > 64 || hint != "":
 		v.errorf(method, CodeMatch, hint, "%q is not a method", *method)
@@ -240,12 +240,12 @@ func (v *validator) matchPath(p *string) {
 	}
 	problem, hint := "", ""
 	if pattern, ok := strings.CutPrefix(*p, "~"); ok {
-		problem, hint = PatternProblem(pattern)
+		problem, hint = patternProblem(pattern)
 	} else {
 		problem, hint = PathProblem(strings.TrimPrefix(*p, "="))
 	}
 	if problem != "" {
-		v.errorf(p, CodeMatch, suggest("routes.*.match.path", *p, hint), "path %s %s", quote(*p), problem)
+		v.errorf(p, CodeMatch, hintForValue("routes.*.match.path", *p, hint), "path %s %s", quote(*p), problem)
 	}
 }
 
@@ -258,8 +258,8 @@ func quote(s string) string {
 }
 
 // PathPatternProblem is PathProblem for a regular expression.
-func PathPatternProblem(pattern string) (problem, hint string) { return PatternProblem(pattern) }
+func PathPatternProblem(pattern string) (problem, hint string) { return patternProblem(pattern) }
 
 // PathProblem says why a prefix or exact path of a configuration matches no request,
 // and what to write instead; "" when it may match some.
-func PathProblem(path string) (problem, hint string) { return ProblemOfPath(path) }
+func PathProblem(path string) (problem, hint string) { return problemOfPath(path) }

@@ -93,7 +93,7 @@ func (v *validator) noteSlash(r *Route, path string) {
 	if !ok || !strings.HasPrefix(open, "/") || !r.restricts() || r.Pool == "" {
 		return
 	}
-	wider := WiderPaths("=" + open)
+	wider := widerPaths("=" + open)
 	leaves := false
 	for _, o := range v.config.Routes {
 		if slices.Contains(o.Match.Path, open) || slices.Contains(o.Match.Path, "="+open) {

@@ -115,7 +115,7 @@ func (v *validator) filter(f *FilterSpec) {
 	}
 	check, known := v.options.Filters[f.Name]
 	if !known {
-		v.errorNode(f.place, CodeFilterUnknown, suggest("filter", f.Name, nearest(f.Name, keys(v.options.Filters))), "no filter %q", f.Name)
+		v.errorNode(f.place, CodeFilterUnknown, hintForValue("filter", f.Name, nearest(f.Name, keys(v.options.Filters))), "no filter %q", f.Name)
 		return
 	}
 	used := &uses{path: "filters." + f.Name}
@@ -192,10 +192,10 @@ func (v *validator) redirect(r *Redirect, paths []string) {
 	r.HostTemplate = v.template(&r.Host, placeholder.RedirectHost, CodeRouteAnswer, nil)
 	r.PathTemplate = v.template(&r.Path, placeholder.Target, CodeRouteAnswer, placeholder.Groups(paths))
 	if r.PathTemplate != nil && !validTarget(r.PathTemplate.Sample()) {
-		v.errorf(&r.Path, CodeRouteAnswer, suggest("routes.*.redirect.path", r.Path, "begin it with /"), "%q is not a path to redirect to", r.Path)
+		v.errorf(&r.Path, CodeRouteAnswer, hintForValue("routes.*.redirect.path", r.Path, "begin it with /"), "%q is not a path to redirect to", r.Path)
 	}
 	if r.HostTemplate != nil && (r.Host == "" || strings.ContainsAny(r.Host, "/ \t@?#") || !validField(r.Host)) {
-		v.errorf(&r.Host, CodeRouteAnswer, suggest("routes.*.redirect.host", r.Host, ""), "%q is not a host to redirect to", r.Host)
+		v.errorf(&r.Host, CodeRouteAnswer, hintForValue("routes.*.redirect.host", r.Host, ""), "%q is not a host to redirect to", r.Host)
 	}
 }
 

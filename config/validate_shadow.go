@@ -29,7 +29,7 @@ func (v *validator) noteShadowed() {
 		}
 		for _, path := range r.Match.Paths() {
 			for _, host := range hostsOf(r) {
-				key := routeKey{host, SimplestPath(path)}
+				key := routeKey{host, simplestPath(path)}
 				earlier[key] = append(earlier[key], r)
 			}
 		}
@@ -45,7 +45,7 @@ func hostsOf(r *Route) []string {
 
 // shadow returns an earlier route that hides a path of r, or nil when r may get requests for it.
 func (v *validator) shadow(earlier map[routeKey][]*Route, r *Route, path string) (by *Route) {
-	wider := WiderPaths(path)
+	wider := widerPaths(path)
 	for _, l := range v.config.Listeners {
 		if !r.Match.takes(l) {
 			continue
@@ -53,7 +53,7 @@ func (v *validator) shadow(earlier map[routeKey][]*Route, r *Route, path string)
 		for _, host := range hostsOf(r) {
 			covering := func(one *Route) bool { return v.covers(one, r, l) }
 			found := -1
-			for key := range routeKeys(WiderHosts(host), wider) {
+			for key := range routeKeys(widerHosts(host), wider) {
 				same := earlier[key][:min(maxSameKey, len(earlier[key]))]
 				if found = slices.IndexFunc(same, covering); found >= 0 {
 					by = same[found]
@@ -87,7 +87,7 @@ func (v *validator) covers(one, other *Route, l *Listener) bool {
 	methods := len(a.Method) == 0 || len(b.Method) > 0 && !slices.ContainsFunc(b.Method, func(m string) bool { return !slices.Contains(a.Method, m) })
 	clients := len(a.Client) == 0 || len(b.Client) > 0 && !slices.ContainsFunc(b.Client, func(n Network) bool { return !n.isWithin(a.Client) })
 	excludes := a.Not != nil && !reflect.DeepEqual(a.Not, b.Not)
-	values := CoversValues(a.Header, b.Header) && CoversValues(a.Query, b.Query) && CoversValues(a.Cookie, b.Cookie)
+	values := coversValues(a.Header, b.Header) && coversValues(a.Query, b.Query) && coversValues(a.Cookie, b.Cookie)
 	return a.takes(l) && methods && clients && !excludes && values && !v.mayLeadBack(one.Redirect, l)
 }
 

@@ -59,7 +59,7 @@ func (d *decoder) report(n ast.Node, code, hint, format string, args ...any) {
 // suggestions, if that has one.
 func (d *decoder) refuse(n ast.Node, code, hint, format string, args ...any) {
 	text, _ := scalarText(n)
-	d.errorf(n, code, suggest(d.path, text, hint), format, args...)
+	d.errorf(n, code, hintForValue(d.path, text, hint), format, args...)
 }
 
 // value reads n into v, which must be addressable.
@@ -155,8 +155,8 @@ func (d *decoder) scalar(n ast.Node, v reflect.Value, f field, read reader) {
 		d.refuse(n, err.code, err.hint, "%s", strings.Replace(err.message, "%s", f.title(), 1))
 		return
 	}
-	if name := variable(d.path, text); name != "" {
-		d.errorf(n, CodeText, suggest("variable", name, ""), "%s: %s is a variable of another proxy and plain text here", f.title(), name)
+	if name := hintForVariable(d.path, text); name != "" {
+		d.errorf(n, CodeText, hintForValue("variable", name, ""), "%s: %s is a variable of another proxy and plain text here", f.title(), name)
 	}
 }
 

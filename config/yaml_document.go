@@ -78,7 +78,7 @@ func (d *document) parse(source string, gaps []gap) *Error {
 	if err := d.checkFlat(tokens); err != nil {
 		return err
 	}
-	tokens, lifted := LiftPairs(tokens)
+	tokens, lifted := liftPairs(tokens)
 	if err := d.checkKeys(tokens); err != nil {
 		return err
 	}
@@ -149,7 +149,7 @@ func (d *document) scan(source string, gaps []gap) (token.Tokens, *Error) {
 	for {
 		some, err := s.Scan()
 		if err == io.EOF {
-			return JoinColons(tokens), nil
+			return joinColons(tokens), nil
 		}
 		for _, t := range some {
 			t.Position.Line = lineWith(gaps, t.Position.Line)

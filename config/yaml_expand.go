@@ -154,7 +154,7 @@ func (e *expander) variable(n ast.Node, text string) string {
 	if !ok {
 		hint := "set it in the environment of lbd, or write $" + text + " for this text"
 		if name[1] == strings.ToLower(name[1]) { // as in other proxies
-			hint = suggest("variable", text, hint)
+			hint = hintForValue("variable", text, hint)
 		}
 		e.report(n, hint, "variable %s is not set", name[1])
 		return text

@@ -24,20 +24,20 @@ func omitAll(string) bool { return true }
 
 // findPieces returns the lists of pools and certificates that have a line or more for each entry.
 func findPieces(source string, omit omitter) (lists [][]piece) {
-	if HasMark(source, '&') && HasMark(source, '*') {
+	if hasMark(source, '&') && hasMark(source, '*') {
 		return nil // an alias needs the text before it
 	}
 	at, number, section := 0, 1, ""
 	for line := range strings.Lines(source) {
 		at, number = at+len(line), number+1
-		if line[0] != ' ' && !IsBlank(line) {
+		if line[0] != ' ' && !isBlank(line) {
 			section = line
 		}
-		isPools := HasNoValue(line, "pools:")
-		if !isPools && !(strings.HasPrefix(section, "listeners:") && HasNoValue(strings.TrimLeft(line, " "), "certificates:")) {
+		isPools := hasNoValue(line, "pools:")
+		if !isPools && !(strings.HasPrefix(section, "listeners:") && hasNoValue(strings.TrimLeft(line, " "), "certificates:")) {
 			continue
 		}
-		entries := FindBlock(source[at:], number)
+		entries := findBlock(source[at:], number)
 		if len(entries) < 3 || isPools && len(entries) > maxKeys {
 			continue
 		}
@@ -46,8 +46,8 @@ func findPieces(source string, omit omitter) (lists [][]piece) {
 		}
 		list := make([]piece, len(entries))
 		for i, e := range entries {
-			text := source[at+e.Start : at+e.End]
-			list[i] = piece{text, e.Line, at + e.Start, omit != nil && i > 0 && i < len(entries)-1 && omit(text)}
+			text := source[at+e.start : at+e.end]
+			list[i] = piece{text, e.line, at + e.start, omit != nil && i > 0 && i < len(entries)-1 && omit(text)}
 		}
 		lists = append(lists, list)
 	}

@@ -19,7 +19,7 @@ type routeList struct {
 	file    string
 	key     *ast.MappingValueNode // in the document without the list
 	text    string
-	entries []ListEntry
+	entries []listEntry
 	last    bool // the document ends with it
 }
 
@@ -109,17 +109,17 @@ func (d *document) emptyKeyAt(line int) *ast.MappingValueNode {
 func cutRoutes(file, source string) (list *routeList, at span, keyLine int) {
 	for line := range strings.Lines(source) {
 		at.start, keyLine = at.start+len(line), keyLine+1
-		if HasNoValue(line, "routes:") {
+		if hasNoValue(line, "routes:") {
 			break
 		}
 	}
-	entries := FindEntries(source[at.start:], keyLine+1)
+	entries := findEntries(source[at.start:], keyLine+1)
 	if len(entries) == 0 {
 		return nil, span{}, 0
 	}
-	at.end = at.start + entries[len(entries)-1].End
+	at.end = at.start + entries[len(entries)-1].end
 	text := source[at.start:at.end]
-	if has := HasMark; has(source, '&') && (has(text, '*') || has(text, '&') && has(source, '*')) {
+	if has := hasMark; has(source, '&') && (has(text, '*') || has(text, '&') && has(source, '*')) {
 		return nil, span{}, 0 // an alias needs the text before it
 	}
 	return &routeList{file: file, text: text, entries: entries, last: at.end == len(source)}, at, keyLine
@@ -127,14 +127,14 @@ func cutRoutes(file, source string) (list *routeList, at span, keyLine int) {
 
 // textOf returns the text of the entries from one index to before another.
 func (l *routeList) textOf(from, to int) string {
-	return l.text[l.entries[from].Start:l.entries[to-1].End]
+	return l.text[l.entries[from].start:l.entries[to-1].end]
 }
 
 // parse returns the nodes of the entries from one index to before another, in a document of their own. That
 // has no root, and its tokens are not linked, so the settings of a filter keep no other node in memory.
 func (l *routeList) parse(from, to int) (*document, []ast.Node, *Error) {
 	keys := 1
-	source, line := "routes:\n"+l.textOf(from, to), l.entries[from].Line
+	source, line := "routes:\n"+l.textOf(from, to), l.entries[from].line
 	if to < len(l.entries) || !l.last {
 		source, keys = source+"end: here", 2 // the parser gives a missing value another column at the end of a text
 	}

@@ -24,30 +24,28 @@ var (
 	unmarshaler  = reflect.TypeFor[encoding.TextUnmarshaler]()
 
 	readers = map[reflect.Type]reader{
-		durationType:                      readerOf(CodeDuration, ParseDuration),
-		reflect.TypeFor[Bytes]():          readerOf(CodeSize, ParseSize),
-		reflect.TypeFor[Share]():          readerOf(CodeShare, ParseShare),
-		reflect.TypeFor[netip.Addr]():     readerOf(CodeAddress, ParseAddr),
-		reflect.TypeFor[netip.AddrPort](): readerOf(CodeAddress, ParseAddrPort),
-		reflect.TypeFor[netip.Prefix]():   readerOf(CodeNetwork, ParsePrefix),
+		durationType:                      readerOf(CodeDuration, parseDuration),
+		reflect.TypeFor[Bytes]():          readerOf(CodeSize, parseSize),
+		reflect.TypeFor[Share]():          readerOf(CodeShare, parseShare),
+		reflect.TypeFor[netip.Addr]():     readerOf(CodeAddress, parseAddr),
+		reflect.TypeFor[netip.AddrPort](): readerOf(CodeAddress, parseAddrPort),
+		reflect.TypeFor[netip.Prefix]():   readerOf(CodeNetwork, parsePrefix),
 	}
-	readBool, readFloat = readerOf(CodeType, ParseBool), readerOf(CodeType, ParseFloat)
-
-	addressHint, plainPrefix = AddressHint, PlainPrefix
+	readBool, readFloat = readerOf(CodeType, parseBool), readerOf(CodeType, parseFloat)
 )
 
 // readerOf returns a reader whose errors have the code, unless the value is out of range.
-func readerOf[T any](code string, parse func(string) (T, *ScalarProblem)) reader {
+func readerOf[T any](code string, parse func(string) (T, *scalarProblem)) reader {
 	return func(text string, v reflect.Value) *valueError {
 		value, problem := parse(text)
 		switch {
 		case problem == nil:
 			v.Set(reflect.ValueOf(value).Convert(v.Type()))
 			return nil
-		case problem.OutOfRange:
-			return &valueError{CodeRange, problem.Message, problem.Hint}
+		case problem.outOfRange:
+			return &valueError{CodeRange, problem.message, problem.hint}
 		}
-		return &valueError{code, problem.Message, problem.Hint}
+		return &valueError{code, problem.message, problem.hint}
 	}
 }
 
@@ -162,7 +160,7 @@ func compareValues(a, b reflect.Value) int {
 
 // UnmarshalText reads "200-299" or "200".
 func (r *StatusRange) UnmarshalText(text []byte) (err error) {
-	r.From, r.To, err = ParseStatusRange(string(text))
+	r.From, r.To, err = parseStatusRange(string(text))
 	return err
 }
 

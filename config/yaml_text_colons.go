@@ -6,10 +6,10 @@ import (
 	"github.com/goccy/go-yaml/token"
 )
 
-// JoinColons repairs elements such as [127.0.0.1:80] that stand in braces. The
+// joinColons repairs elements such as [127.0.0.1:80] that stand in braces. The
 // scanner cuts them at their colon, but a colon ends a key only before white
 // space (YAML 1.2 section 7.3.3).
-func JoinColons(tokens token.Tokens) token.Tokens {
+func joinColons(tokens token.Tokens) token.Tokens {
 	out := make(token.Tokens, 0, len(tokens))
 	var open []token.Type // brackets and braces, outermost first
 	for i := 0; i < len(tokens); i++ {

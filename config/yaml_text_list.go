@@ -5,23 +5,23 @@ import "strings"
 // This file prepares text and tokens for the YAML parser. It cuts long lists and mappings into pieces, and
 // repairs tokens that the scanner gets wrong. Its functions keep no state.
 
-// ListEntry is an element of a list, with the comments and empty lines after it.
-type ListEntry struct {
-	Line       int // of its dash
-	Start, End int // in the text of the list
+// listEntry is an element of a list, with the comments and empty lines after it.
+type listEntry struct {
+	line       int // of its dash
+	start, end int // in the text of the list
 }
 
-// FindEntries returns the entries of the list with which a text begins, up to the next top-level key. first is the
+// findEntries returns the entries of the list with which a text begins, up to the next top-level key. first is the
 // number of the first line. It returns nil for any other form.
-func FindEntries(text string, first int) (entries []ListEntry) {
+func findEntries(text string, first int) (entries []listEntry) {
 	at, number, dashes := 0, first, -1
 	for line := range strings.Lines(text) {
 		content := strings.TrimLeft(line, " ")
 		indent := len(line) - len(content)
 		switch {
-		case dashes >= 0 && indent > dashes, IsBlank(content):
+		case dashes >= 0 && indent > dashes, isBlank(content):
 		case (dashes < 0 || indent == dashes) && (strings.HasPrefix(content, "- ") || content == "-\n"):
-			dashes, entries = indent, append(entries, ListEntry{Line: number, Start: at})
+			dashes, entries = indent, append(entries, listEntry{line: number, start: at})
 		case indent == 0:
 			return entries
 		default:
@@ -29,20 +29,20 @@ func FindEntries(text string, first int) (entries []ListEntry) {
 		}
 		at, number = at+len(line), number+1
 		if len(entries) > 0 {
-			entries[len(entries)-1].End = at
+			entries[len(entries)-1].end = at
 		}
 	}
 	return entries
 }
 
-// IsBlank reports whether the rest of a line is empty or a comment.
-func IsBlank(rest string) bool {
+// isBlank reports whether the rest of a line is empty or a comment.
+func isBlank(rest string) bool {
 	rest = strings.TrimLeft(rest, " ")
 	return rest == "" || rest[0] == '\n' || rest[0] == '#'
 }
 
-// HasMark reports whether a word may be an anchor (&) or an alias (*).
-func HasMark(text string, mark byte) bool {
+// hasMark reports whether a word may be an anchor (&) or an alias (*).
+func hasMark(text string, mark byte) bool {
 	for {
 		at := strings.IndexByte(text, mark)
 		if at < 0 || at+1 == len(text) {
@@ -55,30 +55,30 @@ func HasMark(text string, mark byte) bool {
 	}
 }
 
-// FindBlock returns the entries of the indented list or mapping with which a text begins. first is the number of
+// findBlock returns the entries of the indented list or mapping with which a text begins. first is the number of
 // the first line.
-func FindBlock(text string, first int) (entries []ListEntry) {
+func findBlock(text string, first int) (entries []listEntry) {
 	at, number, column, isList := 0, first, 0, false
 	for line := range strings.Lines(text) {
 		content := strings.TrimLeft(line, " ")
 		indent, dash := len(line)-len(content), strings.HasPrefix(content, "- ") || content == "-\n"
 		switch {
-		case column > 0 && indent > column, IsBlank(content):
+		case column > 0 && indent > column, isBlank(content):
 		case indent > 0 && (column == 0 || indent == column && dash == isList):
-			column, isList, entries = indent, dash, append(entries, ListEntry{Line: number, Start: at})
+			column, isList, entries = indent, dash, append(entries, listEntry{line: number, start: at})
 		default:
 			return entries
 		}
 		at, number = at+len(line), number+1
 		if len(entries) > 0 {
-			entries[len(entries)-1].End = at
+			entries[len(entries)-1].end = at
 		}
 	}
 	return entries
 }
 
-// HasNoValue reports whether a line, without its indentation, has a key with its colon and nothing else.
-func HasNoValue(line, key string) bool {
+// hasNoValue reports whether a line, without its indentation, has a key with its colon and nothing else.
+func hasNoValue(line, key string) bool {
 	value, ok := strings.CutPrefix(line, key)
-	return ok && IsBlank(value) && !strings.HasPrefix(value, "#")
+	return ok && isBlank(value) && !strings.HasPrefix(value, "#")
 }

@@ -13,15 +13,15 @@ import (
 // mapping afterwards.
 const pairsAtOnce = 250
 
-// LiftedPairs has the tokens that were taken out of runs, by the key before them.
-type LiftedPairs map[*token.Token]token.Tokens
+// liftedPairs has the tokens that were taken out of runs, by the key before them.
+type liftedPairs map[*token.Token]token.Tokens
 
-// LiftPairs returns the tokens without the inner lines of long runs, and those lines.
-func LiftPairs(tokens token.Tokens) (rest token.Tokens, lifted LiftedPairs) {
+// liftPairs returns the tokens without the inner lines of long runs, and those lines.
+func liftPairs(tokens token.Tokens) (rest token.Tokens, lifted liftedPairs) {
 	if len(tokens) < 3*pairsAtOnce {
 		return tokens, nil
 	}
-	lifted = LiftedPairs{}
+	lifted = liftedPairs{}
 	for len(tokens) > 0 {
 		run, length := leadingPairs(tokens)
 		if len(run) < 3*pairsAtOnce {
@@ -57,7 +57,7 @@ func leadingPairs(tokens token.Tokens) (run token.Tokens, length int) {
 }
 
 // Restore parses the lifted lines, and inserts them into their mappings.
-func (lifted LiftedPairs) Restore(root ast.Node) error {
+func (lifted liftedPairs) Restore(root ast.Node) error {
 	if len(lifted) == 0 || root == nil {
 		return nil
 	}
