@@ -70,8 +70,11 @@ fuzz: ## every fuzz target for 30 s (FUZZTIME)
 	  done; \
 	done
 
-generate: ## BPF objects from their sources; needs clang-19 and llvm-19
-	$(GO) generate ./bpf
+# The tests that compare a derived file with its source also write it.
+generate: ## all derived files; after a change in bpf/ it needs clang-19 and llvm-19
+	$(GO) test -vet=off ./bpf -run BuiltFromTheseSources >/dev/null || $(GO) generate ./bpf
+	$(GO) test -vet=off ./config -run Descriptions -update
+	UPDATE=1 $(GO) test -vet=off -count=1 ./cmd/lbd/app ./cmd/lbctl ./cmd/internal/admin -run 'TheManualIs|TheReferenceIs|TheFullExample|ThePageOfMetrics'
 
 clean: ## remove bin/ and dist/
 	rm -rf bin dist

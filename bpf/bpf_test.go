@@ -24,7 +24,7 @@ func TestTheObjectsAreBuiltFromTheseSources(t *testing.T) {
 			files, _ := filepath.Glob(filepath.Join(dir, pattern))
 			for _, f := range files {
 				if !slices.Contains(listed, f) {
-					t.Errorf("%s is not in %s/sources.sum; run: go generate ./bpf", f, dir)
+					t.Errorf("%s is not in %s/sources.sum; run: make generate", f, dir)
 				}
 			}
 		}
@@ -46,7 +46,7 @@ func checkSums(t *testing.T, dir string) (listed []string) {
 		if err != nil {
 			t.Error(err)
 		} else if got := fmt.Sprintf("%x", sha256.Sum256(text)); got != want {
-			t.Errorf("%s changed after the object in %s was built; run: go generate ./bpf", file, dir)
+			t.Errorf("%s changed after the object in %s was built; run: make generate", file, dir)
 		}
 	}
 	return listed

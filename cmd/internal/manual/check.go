@@ -17,6 +17,6 @@ func Check(t *testing.T, file string, want []byte) {
 	}
 	got, err := os.ReadFile(file)
 	if err != nil || !bytes.Equal(got, want) {
-		t.Errorf("%s is not what the code says (%v); UPDATE=1 go test writes it", file, err)
+		t.Errorf("%s is not what the code says (%v); make generate writes it", file, err)
 	}
 }
