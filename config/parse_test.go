@@ -42,7 +42,7 @@ func TestLargeDocumentsEndSoon(t *testing.T) {
 		{"one long line", "x: " + strings.Repeat("a", 8<<20), CodeUnknownKey},
 	} {
 		t.Run(c.name, func(t *testing.T) {
-			if c.name == "a million keys" || c.name == "a long flow" || c.name == "as many mappings as fit" { // 4 s each
+			if c.name == "a million keys" || c.name == "as many mappings as fit" { // 4 s each
 				testenv.NeedThorough(t, "the other large documents")
 			}
 			if _, err := Parse([]byte(c.text), Options{}); !hasCode(err, c.code) {

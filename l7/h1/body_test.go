@@ -9,13 +9,14 @@ import (
 
 // readBody passes in to b in pieces. It returns the content and the bytes behind the body.
 func readBody(b *Body, in string, piece int) (data, rest string, err error) {
+	var all []byte
 	for len(in) > 0 && !b.Done() {
 		p := []byte(in[:min(piece, len(in))])
 		for len(p) > 0 && !b.Done() {
 			content, n, err := b.Next(p)
-			data += string(content)
+			all = append(all, content...)
 			if err != nil {
-				return data, in, err
+				return string(all), in, err
 			}
 			if n == 0 {
 				panic("nothing taken")
@@ -23,7 +24,7 @@ func readBody(b *Body, in string, piece int) (data, rest string, err error) {
 			p, in = p[n:], in[n:]
 		}
 	}
-	return data, in, nil
+	return string(all), in, nil
 }
 
 func TestChunkedRead(t *testing.T) {
