@@ -1,10 +1,10 @@
-// Package bpf has the programs that run in the kernel, compiled and ready to load:
-// an XDP program that steers packets between nodes, an sk_lookup program that
-// selects the listening socket of a new connection, and their maps.
+// Package bpf has the programs that run in the kernel. Forwarding there costs far less than in a process, and
+// continues while lbd restarts. An XDP program steers packets between nodes, and an sk_lookup program selects the
+// listening socket of a new connection. Package l4 loads them from Spec, and writes their maps.
 //
 // The C sources are in this directory and begin with xdp.c. The compiled objects
 // and the bindings of datapath.c are committed, so a build needs no clang. A change
-// of a source needs go generate with clang 19; a test reports stale objects. Only
+// of a source needs make generate with clang 19; a test reports stale objects. Only
 // little-endian objects are built.
 //
 // The types below mirror maps.h; a test compares sizes and offsets.

@@ -1,7 +1,18 @@
-// Package config is the configuration language. Parse reads a document into a Config with
-// all defaults, or returns every error with its place. Diff compares two configurations,
-// SetBackend and its siblings edit a document in place, and Schema describes the language to
-// editors.
+// Package config turns the YAML that an operator writes into values that the rest of lbd can trust. A mistake in
+// that file can take a site down, so all checks happen here, before anything is applied, and each error has its
+// line, its column and, if possible, the fix.
+//
+//	c, err := config.Parse(text, config.Options{File: "lbd.yaml"}) // c has all defaults; err has all errors
+//	for _, change := range config.Diff(running, c) {
+//		fmt.Println(change)
+//	}
+//
+// A key is declared once, as a field whose tags give its name, default and range, and whose comment is its
+// reference. SetBackend and its siblings edit the text in place, so comments survive. Schema describes the
+// language to editors.
+//
+// The first word of a file is its subject: section_ declares keys, yaml_ reads the text, syntax_ reads single
+// values, validate_ checks keys against each other, and hint_ has the advice.
 package config
 
 import (

@@ -1,5 +1,9 @@
-// Package l4 runs the fast path: it loads the XDP and sk_lookup programs of package bpf,
-// attaches and pins them, and turns an lb.Steering into the contents of their maps.
+// Package l4 keeps a connection on one node although a router may send its packets to any node. Programs in the
+// kernel (package bpf) forward each packet to the node or backend that owns it. This package loads and attaches
+// them, and writes the tables by which they decide. Together they are the fast path.
+//
+//	d, err := l4.Open(options) // adopts the programs of the previous process
+//	err = d.Apply(wanted)      // the whole desired state, after each change of members, listeners or health
 //
 // Applying the same Steering twice writes nothing the second time. A map entry is written
 // before others refer to it, so a packet never meets a dangling reference. Links and maps are

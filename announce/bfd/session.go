@@ -1,5 +1,9 @@
-// Package bfd lets a router detect within a second that this node has failed, and the other
-// way round (RFC 5880, asynchronous mode without echo and authentication).
+// Package bfd lets a router detect within a second that this node has failed, and the other way round. With BGP
+// alone, it would send packets to a dead node until the hold time ends (RFC 5880, asynchronous mode without echo
+// and authentication).
+//
+//	link := monitor.Start(options) // one for each router
+//	state, err := link.State()
 //
 // Session is the state machine, without sockets and clocks. Monitor runs sessions over UDP.
 package bfd

@@ -1,4 +1,9 @@
-// Package bgp announces the VIPs of this node to routers. It accepts no routes.
+// Package bgp makes routers send the packets of a virtual IP address (VIP) to this node. If several nodes announce
+// one VIP, a router spreads its traffic over them (ECMP); a node that drains withdraws its route. The package
+// accepts no routes. Unlike those of a routing library, its sessions survive an upgrade of the process.
+//
+//	speaker := bgp.NewSpeaker(logEvent)
+//	speaker.Announce(settings, vips) // the whole list, after each change
 //
 // Session is the state machine of one BGP session (RFC 4271), without sockets and clocks.
 // A Speaker connects to the configured routers, runs a session with each, and can hand the

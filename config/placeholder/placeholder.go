@@ -1,5 +1,6 @@
-// Package placeholder compiles texts with parts of a request, such as "{scheme}://{host}", and escapes these parts for
-// the place to which the text goes.
+// Package placeholder lets a setting contain parts of a request, such as "{scheme}://{host}". A client chooses
+// these parts, so plain substitution would let it add a header or leave a directory. A template is therefore
+// compiled for the place to which its text goes, and escapes each part for that place.
 //
 // A Template never changes, and may be used concurrently. A filter compiles one with config.Node.Template, which also
 // checks it against its route, and expands it with l7.Session.Expand. Start at Parse.

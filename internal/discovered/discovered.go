@@ -1,5 +1,9 @@
-// Package discovered adds the backends that a node has found to its configuration, and encodes them for the workers and
-// the disk. Start at Cache.Merge.
+// Package discovered makes backends from DNS or a registry look like those in the file, so that the proxy and the
+// health checks need no second kind. They change far more often than the configuration, so they travel to the
+// workers and the disk separately, and each receiver merges them:
+//
+//	found, err := cache.Decode(message)
+//	effective := cache.Merge(configured, found)
 package discovered
 
 import (

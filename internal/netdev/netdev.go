@@ -1,7 +1,11 @@
-// Package netdev describes the network interfaces of a host: their names and addresses, and how
-// bonds, VLANs, bridges, macvlans and VRFs are stacked on its cards.
+// Package netdev finds the network cards behind an address. On a real host the address is often on a VLAN of a
+// bond or on a bridge, while XDP programs and offloads belong to the cards below. The package describes the
+// interfaces, their addresses, and how bonds, VLANs, bridges, macvlans and VRFs are stacked.
 //
-// A Host is a snapshot and does not change. Start at Read.
+//	host, err := netdev.Read(handle)
+//	link := host.Holder(address)
+//
+// A Host is a snapshot and does not change. Watch reports when to read a new one.
 package netdev
 
 import (

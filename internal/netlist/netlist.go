@@ -1,6 +1,10 @@
-// Package netlist reads files of IP networks, and looks addresses up in them in logarithmic time.
+// Package netlist tests whether a client is in a long list of networks, such as a block list or the ranges of a
+// CDN. That happens for each request, so a lookup takes logarithmic time.
 //
-// A List never changes, and may be used concurrently. Start at Parse.
+//	list, err := netlist.Parse(text)
+//	if list.Contains(client) { ... }
+//
+// A List never changes, and may be used concurrently.
 package netlist
 
 import (

@@ -1,5 +1,5 @@
-// Package l4test builds networks of namespaces joined by veth pairs, for tests
-// and for the lab.
+// Package l4test gives tests several hosts on one machine, because steering shows only when real packets cross
+// real interfaces. It builds network namespaces and joins them by veth pairs.
 //
 // Every veth is set up so that XDP may redirect frames over it: GRO is on,
 // which makes a veth take redirected frames, and transmit checksums are off,

@@ -1,4 +1,8 @@
-// Package reuseport steers the packets of QUIC connections to the sockets of the workers.
+// Package reuseport keeps a QUIC connection with its worker. The kernel spreads UDP packets over sockets by a hash
+// of their addresses, so a connection would break whenever a worker starts or a client changes its network.
+//
+//	number, err := group.Add(fd) // the worker puts this number into its connection IDs
+//	err = group.SetLive(numbers) // these sockets get new connections
 //
 // The sockets of one UDP address form a group, as SO_REUSEPORT defines it. A program in the
 // kernel (bpf/reuseport.c) reads the connection ID of each packet, and selects the socket that
