@@ -8,8 +8,6 @@ import (
 	"strings"
 )
 
-// Many functions of this package have a variable with the name of the package hint.
-
 func keys[V any](m map[string]V) []string { return slices.Sorted(maps.Keys(m)) }
 
 // keysHint lists the keys of a section whose value has none of them.
