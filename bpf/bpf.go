@@ -83,7 +83,7 @@ type Node struct {
 	Flags           uint8
 	OuterIP         uint8  // bytes of an outer IP header
 	ForwardLimit    uint32 // packets of unknown flows forwarded per CPU and tick; 0: no limit
-	HandoverUntil   uint64
+	TransitionUntil uint64
 	ConvergingUntil uint64
 }
 

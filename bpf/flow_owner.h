@@ -1,7 +1,7 @@
 /* SPDX-License-Identifier: (GPL-2.0-only OR BSD-2-Clause) */
 /*
  * Step 5: decides whether a packet belongs to a previous owner: whether the kernel has a
- * socket for it, whether its row is in handover, whether the rows of the nodes are converging,
+ * socket for it, whether its row is in transition, whether the rows of the nodes are converging,
  * and whether the limit of forwarded packets is reached.
  */
 #pragma once
@@ -114,16 +114,16 @@ INLINE int has_flow(struct xdp_md *ctx, struct packet *p)
  * Whether the previous owner gets a SYN first, since it may hold the connection half-open.
  * A second SYN-ACK from the new owner would make the client reset that connection.
  */
-INLINE int in_handover(const struct node *node, __u32 before)
+INLINE int in_transition(const struct node *node, __u32 before)
 {
 	const struct clock *clock;
 	const struct peer *peer;
 
-	if (likely(!node->handover_until) || !before)
+	if (likely(!node->transition_until) || !before)
 		return 0;
 	clock = this_clock();
 	peer = bpf_map_lookup_elem(&peers, &before);
-	return clock && clock->now < node->handover_until && peer && !(peer->flags & PEER_DOWN);
+	return clock && clock->now < node->transition_until && peer && !(peer->flags & PEER_DOWN);
 }
 
 /*

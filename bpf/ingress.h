@@ -79,7 +79,7 @@ INLINE int to_service(struct xdp_md *ctx, const struct packet *p, __u64 hash, __
 
 /*
  * Returns the nodes that may have the connection of the packet, in the order to try them. A SYN
- * goes to the current owner only; during a handover of the row, first to the previous one.
+ * goes to the current owner only; during a transition of the row, first to the previous one.
  */
 INLINE struct owners owners_of(struct packet *p, __u64 hash, __u32 flags)
 {
@@ -125,7 +125,7 @@ INLINE struct owners changed_owners(const struct node *node, __u64 row, __u32 fl
 		return (struct owners){ SELF, 0, 0, 0 };
 	to.second = row >> 16 & 0xffff;
 	if (begins) {
-		if (kind == KIND_SYN && in_handover(node, to.second))
+		if (kind == KIND_SYN && in_transition(node, to.second))
 			return (struct owners){ to.second, to.first, 0, PATH_HALF_OPEN };
 		to.second = 0;
 		return to;

@@ -55,7 +55,7 @@ struct node {
 	__u8 flags;		/* NODE_* */
 	__u8 outer_ip;		/* bytes of an outer IP header: 20 or 40 */
 	__u32 forward_limit;	/* packets of unknown flows forwarded per CPU and CLOCK_TICK; 0: no limit */
-	__u64 handover_until;	/* end of the last handover of rows (monotonic ns); 0: none */
+	__u64 transition_until;	/* end of the last transition of rows (monotonic ns); 0: none */
 	__u64 converging_until;	/* rows are converging until then (monotonic ns); 0: converged */
 };
 _Static_assert(sizeof(struct node) == 64, "struct node");

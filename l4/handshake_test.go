@@ -80,7 +80,7 @@ func TestASYNIsRepeatedAcrossAChangeOfOwner(t *testing.T) {
 		t.Errorf("without a change: %d and %d half-open", a.halfOpen(), b.halfOpen())
 	}
 
-	s.steer(s.only(b), s.only(a)) // the row is in handover
+	s.steer(s.only(b), s.only(a)) // the row is in transition
 	s.sendRaw(4001, syn)
 	s.await("edge-1 knows it", func() bool { return a.count(lb.XDPFound) == 1 })
 	s.sendRaw(4002, syn) // another connection, which edge-1 does not have

@@ -341,7 +341,7 @@ func (d *Datapath) Apply(s steering.Steering) error {
 	d.writes, d.problems = 0, append(d.planner.addressProblems(s), quicProblems(s)...)
 	d.noteProblem(d.readHost())
 	if want.node.View != d.applied.node.View {
-		d.converging.beginHandover(&want.node, monotonic())
+		d.converging.beginTransition(&want.node, monotonic())
 	}
 	if len(want.routes) > 0 {
 		_ = d.reconcileSysctls(true) // before the kernel has a VIP to reply for; reconcileHost reports errors

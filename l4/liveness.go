@@ -23,14 +23,14 @@ import (
 const (
 	heartbeatEvery = 500 * time.Millisecond
 	suspectAfter   = 2  // missed heartbeats: the membership may be about to change
-	downAfter      = 3  // a SYN no longer goes to this peer first while its former rows are in handover
+	downAfter      = 3  // a SYN no longer goes to this peer first while its former rows are in transition
 	silentAfter    = 6  // if gossip also reports the peer as failed, it counts as dead
 	deadAfter      = 28 // 14 s: the peer is dead. A partition of 10 s ends earlier, and so does the agreement on the members after it.
 )
 
 // Periods after a change of the members, see docs/internals/steering.md.
 const (
-	handoverFor   = 8 * time.Second  // a SYN goes to the previous owner of its row first; TCP retransmits it after 1, 3 and 7 s
+	transitionFor = 8 * time.Second  // a SYN goes to the previous owner of its row first; TCP retransmits it after 1, 3 and 7 s
 	convergingFor = 2 * time.Second  // a segment without a socket is dropped, not reset
 	maxConverging = 15 * time.Second // in a row, whatever the reasons
 )
@@ -219,7 +219,7 @@ func (p *prober) close() error {
 	return p.conn.Close()
 }
 
-// runHeartbeats sends heartbeats, and updates the node's times (handover_until,
+// runHeartbeats sends heartbeats, and updates the node's times (transition_until,
 // converging_until) and the peers that are down.
 func (d *Datapath) runHeartbeats() {
 	ticker := time.NewTicker(heartbeatEvery)
@@ -266,8 +266,8 @@ func (c *convergence) extend(n *bpf.Node, reason bool, now uint64) {
 			c.since = 0
 		}
 	}
-	if n.HandoverUntil <= now {
-		n.HandoverUntil = 0
+	if n.TransitionUntil <= now {
+		n.TransitionUntil = 0
 	}
 	if !reason {
 		return
@@ -280,9 +280,9 @@ func (c *convergence) extend(n *bpf.Node, reason bool, now uint64) {
 	}
 }
 
-// beginHandover records a change of the epochs in the node's times.
-func (c *convergence) beginHandover(n *bpf.Node, now uint64) {
-	n.HandoverUntil = now + uint64(handoverFor)
+// beginTransition records a change of the epochs in the node's times.
+func (c *convergence) beginTransition(n *bpf.Node, now uint64) {
+	n.TransitionUntil = now + uint64(transitionFor)
 	c.extend(n, true, now)
 }
 

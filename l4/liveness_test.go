@@ -38,7 +38,7 @@ func TestRowsConvergeWhileAPeerMayBeCutOff(t *testing.T) {
 				l.missed = 0 // the reply arrives before the next request
 			}
 			if since == 3*time.Second && c.cut > since {
-				u.beginHandover(&n, now) // its peers agree on epochs without it
+				u.beginTransition(&n, now) // its peers agree on epochs without it
 			}
 			reason, _, _ := p.state()
 			u.extend(&n, reason, now)

@@ -67,7 +67,7 @@ func TestAnotherLayoutTakesOverUnderTraffic(t *testing.T) {
 			t.Errorf("%s has the pins %v", n.member.Name, dirs)
 		}
 	}
-	// In handover, the list of hops ends with the node itself: the previous owner gets the
+	// In transition, the list of hops ends with the node itself: the previous owner gets the
 	// SYN first, and returns it.
 	s.steer(s.only(a), s.only(b), s.only(a))
 	if c := s.dial(vip4); c.node != "edge-1" {

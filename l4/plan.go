@@ -95,7 +95,7 @@ func leavesSlotsToQueues(s steering.Steering) bool {
 func (p *planner) planNode(s steering.Steering, have, want tables) bpf.Node {
 	n := bpf.Node{
 		Seed:            [2]uint64{binary.LittleEndian.Uint64(s.Seed[:8]), binary.LittleEndian.Uint64(s.Seed[8:])},
-		HandoverUntil:   have.node.HandoverUntil,
+		TransitionUntil: have.node.TransitionUntil,
 		ConvergingUntil: have.node.ConvergingUntil,
 		Flags:           have.node.Flags & bpf.NodeCapturing,
 	}

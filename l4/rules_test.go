@@ -31,16 +31,16 @@ func (r *rig) convergingNow() *rig {
 }
 
 func (r *rig) settled() *rig {
-	return r.words(func(n *bpf.Node, _ uint64) { n.ConvergingUntil, n.HandoverUntil = 0, 0 })
+	return r.words(func(n *bpf.Node, _ uint64) { n.ConvergingUntil, n.TransitionUntil = 0, 0 })
 }
 
-func TestARowInHandoverSendsSYNsToThePreviousOwner(t *testing.T) {
+func TestARowInTransitionSendsSYNsToThePreviousOwner(t *testing.T) {
 	t.Parallel()
 	set := func(m steering.Member) []steering.Member { return only(idleBut(m)...) }
 	one, two, three := set(edge1), set(edge2), set(edge3)
 	r := newRig(t, edge1)
-	inHandover := func(n *bpf.Node, now uint64) { n.HandoverUntil = now + uint64(time.Minute) }
-	over := func(n *bpf.Node, now uint64) { n.HandoverUntil = now - uint64(time.Second) }
+	inTransition := func(n *bpf.Node, now uint64) { n.TransitionUntil = now + uint64(time.Minute) }
+	over := func(n *bpf.Node, now uint64) { n.TransitionUntil = now - uint64(time.Second) }
 	for _, c := range []struct {
 		sentence string
 		epochs   [][]steering.Member
@@ -52,12 +52,12 @@ func TestARowInHandoverSendsSYNsToThePreviousOwner(t *testing.T) {
 		flags    byte
 		extra    []netip.Addr
 	}{
-		{"current owner: the previous one gets the SYN first, then this node", [][]steering.Member{one, two}, inHandover, false, redirect, lb.XDPSent, edge2, 1, []netip.Addr{edge1.Address}},
-		{"previous owner without the half-open connection: on to the current owner", [][]steering.Member{two, one}, inHandover, false, redirect, lb.XDPForwarded, edge2, 0, nil},
-		{"neither owner is this node", [][]steering.Member{three, two}, inHandover, false, redirect, lb.XDPSent, edge2, 1, []netip.Addr{edge3.Address}},
-		{"a previous owner that is down gets no SYN", [][]steering.Member{one, two}, inHandover, true, pass, lb.XDPLocal, steering.Member{}, 0, nil},
-		{"the handover is over", [][]steering.Member{one, two}, over, false, pass, lb.XDPLocal, steering.Member{}, 0, nil},
-		{"there is no previous owner", [][]steering.Member{one}, inHandover, false, pass, lb.XDPLocal, steering.Member{}, 0, nil},
+		{"current owner: the previous one gets the SYN first, then this node", [][]steering.Member{one, two}, inTransition, false, redirect, lb.XDPSent, edge2, 1, []netip.Addr{edge1.Address}},
+		{"previous owner without the half-open connection: on to the current owner", [][]steering.Member{two, one}, inTransition, false, redirect, lb.XDPForwarded, edge2, 0, nil},
+		{"neither owner is this node", [][]steering.Member{three, two}, inTransition, false, redirect, lb.XDPSent, edge2, 1, []netip.Addr{edge3.Address}},
+		{"a previous owner that is down gets no SYN", [][]steering.Member{one, two}, inTransition, true, pass, lb.XDPLocal, steering.Member{}, 0, nil},
+		{"the transition is over", [][]steering.Member{one, two}, over, false, pass, lb.XDPLocal, steering.Member{}, 0, nil},
+		{"there is no previous owner", [][]steering.Member{one}, inTransition, false, pass, lb.XDPLocal, steering.Member{}, 0, nil},
 	} {
 		r.apply(steeringOf(edge1, c.epochs...)).words(c.age)
 		if c.down {
