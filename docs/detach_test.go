@@ -41,21 +41,9 @@ func TestWhatWasKilledAndDetachedLeavesNothing(t *testing.T) {
 	t.Parallel()
 	testenv.NeedThorough(t, "TestRealDaemon/service")
 	needs(t, "curl")
-	script := detached
-	for _, b := range blocks(t, "services.md") {
-		if b.with != "" {
-			script += "\nclustered=\nwith " + b.with + "\n"
-		}
-		if b.commands() != "" && b.notRun == "" && b.runBy == "" {
-			host := "edge-1"
-			if b.on != "" {
-				host = b.on
-			}
-			script += "run service " + host + " wait <<'BLOCK'\n" + b.commands() + "BLOCK\n"
-		}
-	}
-	ok, failures := inWorld(t, script)
-	if want := 1 + strings.Count(script, "\nrun service"); ok != want || len(failures) > 0 {
+	service, running := script(t, "guides/services.md")
+	ok, failures := inWorld(t, detached+"clustered=\n"+service)
+	if want := 1 + len(running); ok != want || len(failures) > 0 {
 		t.Errorf("%d of %d: %s", ok, want, strings.Join(failures, "\n"))
 	}
 }

@@ -1,9 +1,13 @@
-// Package docs_test runs what the docs tell people to run.
+// Package docs_test keeps the documentation true. It runs the commands of each page on the hosts of testdata/world,
+// and compares their output with the page. To record the output after a change, run as root:
+//
+//	UPDATE=1 LBD_TEST_THOROUGH=1 go test ./docs -run TestEveryCommandOfTheDocsRuns/guides-cache
 package docs_test
 
 import (
 	"bufio"
 	"bytes"
+	"cmp"
 	"context"
 	"flag"
 	"fmt"
@@ -20,8 +24,17 @@ import (
 	"github.com/cirque-lb/lb/internal/testing/testenv"
 )
 
-// A block of a page. What a comment before it says is how it is run:
+// A block is a fenced part of a page. The commands of an sh block must succeed, and those of a console
+// block must also print what the page shows. Comments before a block control how it runs:
 //
+//	<!-- config -->           the node runs this block as its configuration from here on
+//	<!-- file: PATH -->       the block is the content of this file
+//	<!-- before: COMMAND -->  prepares what the page describes in prose
+//	<!-- until: COMMAND -->   the block runs, once, as soon as this command succeeds
+//	<!-- exit: STATUS -->     the exit status of its last command, if not 0
+//	<!-- varies: REGEXP -->   output that differs between runs, beside times and IDs
+//	<!-- omit: REGEXP -->     lines of output that the page does not show
+//	<!-- all on: HOST -->     the host of this block and the later ones
 //	<!-- with: FILE -->       the node runs this configuration from here on
 //	<!-- cluster -->          two more nodes join it
 //	<!-- on: HOST -->         not on the node edge-1 but on this host
@@ -40,9 +53,16 @@ type block struct {
 	runBy    string
 	notRun   string
 	cluster  bool
+	config   bool
+	file     string
+	before   string
+	until    string
+	exit     string
+	varies   string
+	omit     string
 }
 
-var directive = regexp.MustCompile(`^<!-- (with|on|needs|stays|cluster|run by|not run)(?:: (.*))? -->$`)
+var directive = regexp.MustCompile(`^<!-- ([a-z]+(?: [a-z]+)?)(?:: (.*))? -->$`)
 
 // blocks reads a page.
 func blocks(t *testing.T, page string) (all []block) {
@@ -53,6 +73,7 @@ func blocks(t *testing.T, page string) (all []block) {
 	}
 	var next block
 	var inside bool
+	host := "edge-1"
 	for i, line := range strings.Split(string(text), "\n") {
 		switch {
 		case inside && line == "```":
@@ -61,6 +82,7 @@ func blocks(t *testing.T, page string) (all []block) {
 			next.text += line + "\n"
 		case strings.HasPrefix(line, "```"):
 			next.page, next.line, next.language, inside = page, i+1, line[3:], true
+			next.on = cmp.Or(next.on, host)
 		default:
 			m := directive.FindStringSubmatch(line)
 			if m == nil {
@@ -81,6 +103,25 @@ func blocks(t *testing.T, page string) (all []block) {
 				next.runBy = m[2]
 			case "not run":
 				next.notRun = m[2]
+			case "config":
+				next.config = true
+			case "all on":
+				host = m[2]
+			case "file":
+				next.file = m[2]
+			case "before":
+				next.before = m[2]
+			case "until":
+				next.until = m[2]
+			case "exit":
+				next.exit = m[2]
+			case "varies":
+				next.varies = m[2]
+			case "omit":
+				next.omit = m[2]
+			case "checked by": // marks a table
+			default:
+				t.Fatalf("%s:%d: unknown directive %q", page, i+1, m[1])
 			}
 		}
 	}
@@ -88,7 +129,7 @@ func blocks(t *testing.T, page string) (all []block) {
 }
 
 // commands are what a block has to run: all of a script, what follows the
-// prompts of a dialogue.
+// prompts of a dialogue. The latter also print their prompt, so that the output has the form of the block.
 func (b block) commands() string {
 	switch b.language {
 	case "sh":
@@ -97,7 +138,7 @@ func (b block) commands() string {
 		var s strings.Builder
 		for line := range strings.Lines(b.text) {
 			if command, ok := strings.CutPrefix(line, "$ "); ok {
-				s.WriteString(command)
+				fmt.Fprintf(&s, "printf %%s %s\n%s", quote(line), command)
 			}
 		}
 		return s.String()
@@ -105,10 +146,54 @@ func (b block) commands() string {
 	return ""
 }
 
+// quote makes text one word for the shell.
+func quote(text string) string { return "'" + strings.ReplaceAll(text, "'", `'\''`) + "'" }
+
+func (b block) place() string { return fmt.Sprintf("%s:%d", b.page, b.line) }
+
+// script translates a page for testdata/world, and returns the blocks that the script runs.
+func script(t *testing.T, page string) (text string, running []block) {
+	var s strings.Builder
+	for _, b := range blocks(t, page) {
+		if _, err := exec.LookPath(b.needs); b.needs != "" && err != nil {
+			skipBlock(t, b, b.needs)
+			continue
+		}
+		if b.before != "" {
+			fmt.Fprintf(&s, "before %s %s %s\n", b.place(), b.on, quote(b.before))
+		}
+		switch {
+		case b.file != "":
+			fmt.Fprintf(&s, "printf %%s %s | shell %s %s\n", quote(b.text), b.on, quote("cat >"+b.file))
+		case b.config:
+			fmt.Fprintf(&s, "printf %%s %s >$root/page.yaml; with /page.yaml\n", quote(b.text))
+		case b.with != "":
+			fmt.Fprintf(&s, "with %s\n", b.with)
+		}
+		if b.cluster {
+			s.WriteString("cluster\n")
+		}
+		if b.commands() == "" || b.notRun != "" || b.runBy != "" {
+			continue
+		}
+		if b.until != "" {
+			fmt.Fprintf(&s, "await %s %s %s\n", b.place(), b.on, quote(b.until))
+		}
+		fmt.Fprintf(&s, "run %s %s %s %s <<'BLOCK'\n%sBLOCK\n", b.place(), b.on, quote(cmp.Or(b.stays, "wait")), cmp.Or(b.exit, "0"), b.commands())
+		running = append(running, b)
+	}
+	return s.String(), running
+}
+
 func pages(t *testing.T) []string {
 	t.Helper()
-	guides, _ := filepath.Glob("*.md")
-	all := append(guides, "../README.md", "../examples/README.md")
+	all := []string{"../README.md", "../examples/README.md"}
+	for _, dir := range []string{".", "tutorials", "concepts", "guides", "reference"} {
+		found, _ := filepath.Glob(filepath.Join(dir, "*.md"))
+		all = append(all, found...)
+	}
+	// The examples of the generated manuals are synopses; the tests of the programs check them.
+	all = slices.DeleteFunc(all, func(page string) bool { return page == "reference/lbd.md" || page == "reference/lbctl.md" })
 	if len(all) < 7 {
 		t.Fatalf("found %v", all)
 	}
@@ -168,8 +253,15 @@ var build = sync.OnceValue(func() error {
 	return nil
 })
 
-// inWorld runs a script where testdata/world says; it returns what was not well.
+// inWorld runs a script in testdata/world. It returns the number of steps that passed, and all other lines.
 func inWorld(t *testing.T, script string) (ok int, failures []string) {
+	t.Helper()
+	passed, failures := runWorld(t, script)
+	return len(passed), failures
+}
+
+// runWorld is inWorld with the rest of each line that begins with "ok".
+func runWorld(t *testing.T, script string) (passed, failures []string) {
 	t.Helper()
 	if err := build(); err != nil {
 		t.Fatal(err)
@@ -182,10 +274,13 @@ func inWorld(t *testing.T, script string) (ok int, failures []string) {
 	repo, _ := filepath.Abs("..")
 	ctx, cancel := context.WithTimeout(t.Context(), 6*time.Minute)
 	defer cancel()
-	c := exec.CommandContext(ctx, "unshare", "--mount", "--net", "--pid", "--fork", "--kill-child", "--mount-proc", "--propagation", "private", "bash", "testdata/world")
+	c := exec.CommandContext(ctx, "unshare", "--mount", "--net", "--uts", "--pid", "--fork", "--kill-child", "--mount-proc", "--propagation", "private", "bash", "testdata/world")
 	c.Env = append(os.Environ(), "LBD="+testenv.Binary(t, "lbd"), "LBCTL="+testenv.Binary(t, "lbctl"), "LAB="+built+"/lab",
 		"REPO="+repo, "WORK="+work)
-	c.Stdin = strings.NewReader(script)
+	if strings.Contains(script, "\ncluster\n") && strings.Contains(script, "config adopt") {
+		c.Env = append(c.Env, "STORE="+testenv.Binary(t, "lbd-store"))
+	}
+	c.Stdin = strings.NewReader("echo edge-1 >/proc/sys/kernel/hostname\n" + script)
 	out, err := c.CombinedOutput()
 	if _, why, ok := bytes.Cut(out, []byte("FAIL world: ")); ok {
 		t.Skipf("no world here: %s", why)
@@ -195,13 +290,13 @@ func inWorld(t *testing.T, script string) (ok int, failures []string) {
 	}
 	for lines := bufio.NewScanner(bytes.NewReader(out)); lines.Scan(); {
 		line := lines.Text()
-		if strings.HasPrefix(line, "ok ") {
-			ok++
+		if rest, ok := strings.CutPrefix(line, "ok "); ok {
+			passed = append(passed, rest)
 		} else if line != "END" {
 			failures = append(failures, line)
 		}
 	}
-	return ok, failures
+	return passed, failures
 }
 
 // needs skips a test on a machine that has no world for it.
@@ -220,40 +315,14 @@ func skipBlock(t *testing.T, b block, program string) {
 }
 
 // shortPages are the pages of the short run. Their commands neither link a program nor start a cluster.
-var shortPages = []string{"releases.md", "tls.md"}
+var shortPages = []string{"guides/releases.md", "guides/tls.md"}
 
 func TestEveryCommandOfTheDocsRuns(t *testing.T) {
 	t.Parallel()
 	needs(t, "curl", "openssl", "make")
 	for _, page := range pages(t) {
-		var s strings.Builder
-		want := 0
-		for _, b := range blocks(t, page) {
-			if b.with != "" {
-				fmt.Fprintf(&s, "with %s\n", b.with)
-			}
-			if b.cluster {
-				s.WriteString("cluster\n")
-			}
-			commands := b.commands()
-			if commands == "" || b.notRun != "" || b.runBy != "" {
-				continue
-			}
-			if _, err := exec.LookPath(b.needs); b.needs != "" && err != nil {
-				skipBlock(t, b, b.needs)
-				continue
-			}
-			want++
-			host, mode := "edge-1", "wait"
-			if b.on != "" {
-				host = b.on
-			}
-			if b.stays != "" {
-				mode = b.stays
-			}
-			fmt.Fprintf(&s, "run %s:%d %s %q <<'BLOCK'\n%sBLOCK\n", filepath.Base(page), b.line, host, mode, commands)
-		}
-		if want == 0 {
+		text, running := script(t, page)
+		if len(running) == 0 {
 			continue
 		}
 		t.Run(strings.NewReplacer("../", "", "/", "-").Replace(page), func(t *testing.T) {
@@ -261,10 +330,14 @@ func TestEveryCommandOfTheDocsRuns(t *testing.T) {
 			if !slices.Contains(shortPages, page) {
 				testenv.NeedThorough(t, "the pages "+strings.Join(shortPages, ", "))
 			}
-			ok, failures := inWorld(t, s.String())
-			if ok != want || len(failures) > 0 {
-				t.Errorf("%d of %d blocks ran:\n%s", ok, want, strings.Join(failures, "\n"))
+			if strings.Contains(text, "python3") {
+				testenv.NeedPrograms(t, "python3")
 			}
+			passed, failures := runWorld(t, text)
+			if len(passed) != len(running) || len(failures) > 0 {
+				t.Fatalf("%d of %d blocks ran:\n%s", len(passed), len(running), strings.Join(failures, "\n"))
+			}
+			checkOutput(t, running, passed)
 		})
 	}
 }

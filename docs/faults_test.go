@@ -10,7 +10,7 @@ import (
 	"github.com/cirque-lb/lb/internal/testing/testenv"
 )
 
-// faults cause the problems in the table of operate.md. Each of them
+// faults cause the problems in the table of guides/troubleshooting.md. Each of them
 // configures edge-1 by `lbd FILE`, whose standard input follows the common part of the file.
 var faults = map[string]string{
 	"the passwords of a router and of lbd differ": `
@@ -82,7 +82,7 @@ func TestTheStatusExplainsFaults(t *testing.T) {
 	t.Parallel()
 	testenv.NeedThorough(t, "the tests of BGP, ACME and gossip")
 	needs(t, "bird", "pebble", "pebble-challtestsrv", "openssl")
-	page, err := os.ReadFile("operate.md")
+	page, err := os.ReadFile("guides/troubleshooting.md")
 	if err != nil {
 		t.Fatal(err)
 	}

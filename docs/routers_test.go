@@ -8,7 +8,7 @@ import (
 	"github.com/cirque-lb/lb/internal/testing/testenv"
 )
 
-// routerSteps runs the configurations of cluster.md: lbd on edge-1 announces the VIPs to BIRD or
+// routerSteps runs the configurations of guides/bgp.md: lbd on edge-1 announces the VIPs to BIRD or
 // FRR on the router. Both get a password and IPv6 as well. Each step prints ok or FAIL.
 const routerSteps = `
 for n in tor:1 edge-1:11; do ip -n ${n%%:*} addr add 2001:db8::${n#*:}/64 dev eth0 nodad; done
@@ -81,7 +81,7 @@ func TestAVIPIsAnnouncedWhileTheNodeIsReady(t *testing.T) {
 			t.Parallel()
 			needs(t, routers[router][0])
 			var settings, config string
-			for _, b := range blocks(t, "cluster.md") {
+			for _, b := range blocks(t, "guides/bgp.md") {
 				switch {
 				case b.runBy != "":
 					settings = b.text

@@ -60,7 +60,7 @@ var link = regexp.MustCompile(`\]\(([^)#:]+)([)#])`) // without URLs and anchors
 // guides stages the documents for operators in the folder structure of docs/.
 func (r release) guides() error {
 	var files []string
-	for _, pattern := range []string{"docs/*.md", "docs/reference/*.md", "docs/images/*.png"} {
+	for _, pattern := range []string{"docs/*.md", "docs/tutorials/*.md", "docs/concepts/*.md", "docs/guides/*.md", "docs/reference/*.md", "docs/images/*.png"} {
 		found, _ := filepath.Glob(pattern)
 		files = append(files, found...)
 	}
@@ -87,7 +87,7 @@ func (r release) guides() error {
 		}
 	}
 	// nfpm copies the times of the folders in a tree.
-	for _, folder := range []string{"docs/reference", "docs/images", "docs"} {
+	for _, folder := range []string{"docs/tutorials", "docs/concepts", "docs/guides", "docs/reference", "docs/images", "docs"} {
 		if err := os.Chtimes(filepath.Join(stage, folder), r.time, r.time); err != nil {
 			return err
 		}

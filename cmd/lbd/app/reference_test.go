@@ -202,6 +202,9 @@ func referencePage(r *reference) string {
 			page.WriteString("\n## Top level\n")
 		} else {
 			fmt.Fprintf(&page, "\n## `%s`\n\n%s\n", strings.TrimSuffix(s.prefix, "."), s.head.text)
+			if guide := guides[strings.TrimSuffix(s.prefix, ".")]; guide != "" {
+				fmt.Fprintf(&page, "\nThe [guide](../guides/%s) shows its use.\n", guide)
+			}
 		}
 		page.WriteString("\n| key | value | default | meaning |\n|---|---|---|---|\n")
 		for _, w := range s.rows {
@@ -252,4 +255,26 @@ func roffProse(s string) string { return quoted.ReplaceAllString(roff(s), `\fB$1
 
 func roff(s string) string {
 	return strings.ReplaceAll(strings.ReplaceAll(strings.ReplaceAll(s, `\`, `\e`), "-", `\-`), "\n.", "\n\\&.")
+}
+
+// guides has the page of docs/guides that teaches a section of the reference.
+var guides = map[string]string{
+	"acme":               "tls.md",
+	"admin":              "monitoring.md",
+	"announce":           "bgp.md",
+	"cache":              "cache.md",
+	"cluster":            "cluster.md",
+	"drain":              "drain.md",
+	"fastpath":           "cluster.md",
+	"listeners.NAME":     "sites.md",
+	"log":                "monitoring.md",
+	"node":               "cluster.md",
+	"pools.NAME":         "backends.md",
+	"protect":            "protect.md",
+	"proxy_headers":      "headers.md",
+	"routes[]":           "routing.md",
+	"routes[].filters[]": "routing.md",
+	"services.NAME":      "services.md",
+	"trace":              "monitoring.md",
+	"trusted":            "headers.md",
 }
