@@ -1,4 +1,4 @@
-# A site whose pages and images are cached. See docs/cache.md.
+# A site whose pages and images are cached. See docs/guides/cache.md.
 admin: { http: "127.0.0.1:9900" }
 log: { access: "off" }
 cache: { memory: 256MiB }

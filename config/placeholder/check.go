@@ -54,7 +54,7 @@ func (t *Template) Problem(groups []string, nearest func(word string, candidates
 				hint = nearest(v.Name, candidates(v.Name, groups))
 			}
 			if hint == "" {
-				hint = "docs/placeholders.md lists them; write {" + v.String() + "} for this text itself"
+				hint = "docs/reference/placeholders.md lists them; write {" + v.String() + "} for this text itself"
 			}
 			return "no placeholder " + v.String(), hint
 		}

@@ -36,7 +36,7 @@ type Value struct {
 // Kind is a source of values.
 type Kind uint8
 
-// The kinds. docs/placeholders.md defines their values.
+// The kinds. docs/reference/placeholders.md defines their values.
 const (
 	Client Kind = iota
 	ClientPort

@@ -77,7 +77,7 @@ func TestAKeptConnectionFollowsItsAddress(t *testing.T) {
 	}
 }
 
-// These are the reloads of docs/switch-over.md, and a later upgrade.
+// These are the reloads of docs/guides/switch-over.md, and a later upgrade.
 func TestATunnelOfARemovedAddressIsHandedOver(t *testing.T) {
 	t.Parallel()
 	backend := startEchoServer(t)

@@ -27,12 +27,12 @@ func TestChangesOfTheBuildHaveItsVersionAndDate(t *testing.T) {
 
 func TestLinksOfInstalledGuidesLeadToExistingFiles(t *testing.T) {
 	r := release{commit: "abc"}
-	installed := map[string]bool{"docs/cluster.md": true, "docs/reference/config.md": true, "docs/STYLE.md": false}
+	installed := map[string]bool{"docs/guides/cluster.md": true, "docs/reference/config.md": true, "docs/STYLE.md": false}
 	for _, c := range []struct{ file, link, want string }{
-		{"docs/operate.md", "cluster.md", "cluster.md"},
-		{"docs/reference/lbd.md", "../cluster.md", "../cluster.md"},
-		{"docs/operate.md", "../examples/http.yaml", "/usr/share/lbd/examples/http.yaml"},
-		{"docs/operate.md", "../reason.go", repository + "/blob/abc/reason.go"},
+		{"docs/guides/install.md", "cluster.md", "cluster.md"},
+		{"docs/reference/lbd.md", "../guides/cluster.md", "../guides/cluster.md"},
+		{"docs/guides/install.md", "../../examples/http.yaml", "/usr/share/lbd/examples/http.yaml"},
+		{"docs/guides/install.md", "../../reason.go", repository + "/blob/abc/reason.go"},
 		{"docs/README.md", "STYLE.md", repository + "/blob/abc/docs/STYLE.md"},
 	} {
 		if got := r.target(c.file, c.link, installed); got != c.want {

@@ -1,5 +1,5 @@
 // Command databases runs MariaDB, PostgreSQL, Patroni, Redis and MinIO behind lbd, with their own clients: the
-// configurations of docs/recipes.md, the checks of the database protocols, and PostgreSQL at a tls listener.
+// configurations of docs/guides/recipes.md, the checks of the database protocols, and PostgreSQL at a tls listener.
 //
 // It needs root on a Debian host, and runs in namespaces of its own. The last line has the result.
 package main

@@ -17,7 +17,7 @@ import (
 
 const (
 	patience   = 2 * time.Minute
-	guide      = "docs/recipes.md"
+	guide      = "docs/guides/recipes.md"
 	python     = "/usr/bin/python3" // has the modules of Debian's packages
 	asPostgres = "setpriv --reuid postgres --regid postgres --clear-groups "
 )

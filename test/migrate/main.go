@@ -1,5 +1,5 @@
 // Command migrate replaces HAProxy, nginx and a pair with keepalived by lbd, and takes the way back, under load. It runs
-// the configurations and the commands of docs/from-*.md and docs/switch-over.md.
+// the configurations and the commands of docs/guides/from-*.md and docs/guides/switch-over.md.
 //
 // It needs root, and runs in namespaces of its own. The last line has the result.
 package main

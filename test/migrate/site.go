@@ -66,7 +66,7 @@ func (s *site) close() error {
 
 // block returns the block with an index among those of a language under a heading.
 func (s *site) block(page, heading, language string, index int) string {
-	text, err := os.ReadFile(filepath.Join("docs", page))
+	text, err := os.ReadFile(filepath.Join("docs", "guides", page))
 	_, section, _ := strings.Cut(string(text), "# "+heading+"\n")
 	section, _, _ = strings.Cut(section, "\n##")
 	found := regexp.MustCompile("(?s)```"+language+"\n(.*?)```").FindAllStringSubmatch(section, -1)

@@ -17,7 +17,7 @@ func TestTheGuidesFromOtherProgramsNameKeysOfTheSchema(t *testing.T) {
 	}
 	noKey := regexp.MustCompile(`^(lbd |lbctl |\{)`)
 	for _, page := range []string{"from-haproxy.md", "from-nginx.md", "from-keepalived.md"} {
-		text, err := os.ReadFile("../../../docs/" + page)
+		text, err := os.ReadFile("../../../docs/guides/" + page)
 		if err != nil {
 			t.Fatal(err)
 		}
