@@ -132,7 +132,8 @@ func (g *gossip) config(o Options, t timing) *memberlist.Config {
 	}
 	m.EnableCompression = false // the messages are small, and uncompressed ones cannot be decompression bombs
 	m.Delegate, m.Events, m.Conflict, m.Alive = g, g, g, g
-	m.DelegateProtocolVersion, m.DelegateProtocolMin, m.DelegateProtocolMax = 1, 1, 1
+	// memberlist rejects a join before it merges any state, unless the range of each node has the version of all others.
+	m.DelegateProtocolVersion, m.DelegateProtocolMin, m.DelegateProtocolMax = oldestVersion, oldestVersion, protocolVersion
 	if len(o.Keys) > 0 {
 		var keys [][]byte
 		for _, k := range o.Keys {

@@ -158,8 +158,7 @@ func (c *Cluster) publishKeys() error {
 	return c.publishLocked(keysPart, plainJSON(names), false)
 }
 
-// KeyRings returns the keys of all members, sorted by member. Members with an older version
-// publish none.
+// KeyRings returns the keys of all members, sorted by member.
 func (c *Cluster) KeyRings() []KeyRing {
 	var all []KeyRing
 	for _, s := range c.Records(keysPart) {

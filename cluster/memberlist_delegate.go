@@ -29,7 +29,7 @@ func (g *gossip) NodeMeta(limit int) []byte {
 
 // metadataContext is the signature context of the metadata of a node: its name and address.
 func (c *Cluster) metadataContext(name string, at netip.AddrPort) string {
-	return c.context("about " + name + " at " + at.String())
+	return c.context("metadata of " + name + " at " + at.String())
 }
 
 // NotifyAlive rejects metadata that its node has not signed. memberlist lets every node
@@ -66,16 +66,10 @@ func (c *Cluster) verifyMetadata(name string, at netip.AddrPort, meta []byte) er
 			signal(c.gossip.dirty)
 		}
 		return nil
-	case !signed && len(a.Key) > 0:
-		return errForged
-	case !signed && !pinned:
-		return nil // version 1 has no signatures
+	case a.Version > 0 && a.Version < oldestVersion:
+		return fmt.Errorf("version %d, but this node needs %d: %w", a.Version, oldestVersion, errVersion)
 	case !signed:
-		if c.freeFor(name) < c.reclaim {
-			return errForged
-		}
-		delete(id.pins, name)
-		return nil
+		return errForged
 	case pinned && bytes.Equal(known.Key, a.Key) && a.Seq < known.Seq:
 		return errReplayed
 	}

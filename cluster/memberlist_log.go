@@ -2,6 +2,7 @@ package cluster
 
 import (
 	"bytes"
+	"fmt"
 	"strings"
 	"sync/atomic"
 )
@@ -21,6 +22,8 @@ func (r *refusals) Write(line []byte) (int, error) {
 		r.refuse(&count.wrongName, "another cluster's", line)
 	case has("could decrypt"), has("Decrypt packet"), has("is not encrypted"), has("is encrypted and encryption is not configured"):
 		r.refuse(&count.wrongKey, "wrong key", line)
+	case has("delegate protocol version"):
+		r.refuse(&count.malformed, "incompatible version", fmt.Appendf(nil, "%s: %v", bytes.TrimSpace(line), errVersion))
 	case has("larger than limit"), has("message too large"), has("UserStateLen"):
 		r.refuse(&count.oversized, "oversized", line)
 	default:

@@ -57,6 +57,8 @@ func (g *gossip) countError(err error) {
 		n.replayed.Add(1) // gossip repeats messages
 	case errors.Is(err, errForged):
 		g.cluster.eventSometimes(n.forged.Add(1), "gossip.rejected", "forged", err.Error())
+	case errors.Is(err, errVersion):
+		g.cluster.eventSometimes(n.malformed.Add(1), "gossip.rejected", "incompatible version", err.Error())
 	case errors.Is(err, errOversized):
 		g.cluster.eventSometimes(n.oversized.Add(1), "gossip.rejected", "oversized", err.Error())
 	default:

@@ -139,11 +139,11 @@ func (c *Cluster) Publish(part string, body []byte, lazy bool) error {
 
 func (c *Cluster) publishLocked(part string, body []byte, lazy bool) error {
 	self := c.view.self.Name
-	old, said := c.records[self][part]
-	if bytes.Equal(old.Body, body) && (said || body == nil) {
+	old, exists := c.records[self][part]
+	if bytes.Equal(old.Body, body) && (exists || body == nil) {
 		return nil
 	}
-	if !said && len(c.records[self]) >= maxParts {
+	if !exists && len(c.records[self]) >= maxParts {
 		return fmt.Errorf("publish %q: more than %d parts", part, maxParts)
 	}
 	c.sign(record{Member: self, Part: part, Body: bytes.Clone(body), Lazy: lazy})
@@ -153,7 +153,7 @@ func (c *Cluster) publishLocked(part string, body []byte, lazy bool) error {
 // sign publishes a record of this node with the next sequence number.
 func (c *Cluster) sign(s record) {
 	s.Seq = c.identity.next()
-	s.raw = c.identity.seal(c.context("saying"), plainJSON(s))
+	s.raw = c.identity.seal(c.context("record"), plainJSON(s))
 	c.keep(s)
 	c.gossip.publishRecord(s)
 }
@@ -234,18 +234,18 @@ func (c *Cluster) receiveRecord(s record, relay bool) error {
 	if own {
 		key, pinned = c.identity.public(), true
 	}
-	old, said := c.records[s.Member][s.Part]
+	old, exists := c.records[s.Member][s.Part]
 	switch {
 	case !pinned:
 		return nil // the key is unknown; the peer offers the record again after this node has met the member
 	case s.Seq <= old.Seq:
 		return errReplayed
-	case !sealedBy(key, c.context("saying"), s.raw):
+	case !sealedBy(key, c.context("record"), s.raw):
 		return fmt.Errorf("%s of %s: %w", s.Part, s.Member, errForged)
 	case own:
 		c.republishAll(s)
 		return nil
-	case !said && len(c.records[s.Member]) >= maxParts:
+	case !exists && len(c.records[s.Member]) >= maxParts:
 		return fmt.Errorf("%s of %s: %w", s.Part, s.Member, errOversized)
 	}
 	c.keep(s)

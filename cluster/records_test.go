@@ -3,6 +3,7 @@ package cluster
 import (
 	"bytes"
 	"encoding/json"
+	"errors"
 	"fmt"
 	"log"
 	"slices"
@@ -13,7 +14,6 @@ import (
 	"github.com/hashicorp/memberlist"
 
 	"github.com/cirque-lb/lb/internal/api"
-	"github.com/cirque-lb/lb/internal/steering"
 )
 
 // spread publishes a record, and waits until the nodes have it.
@@ -38,7 +38,7 @@ func TestMembersCannotForgeRecordsOfOthers(t *testing.T) {
 	c := n.start("c")
 	n.agree("a=4 b=4 c=4", "a", "b", "c")
 	forge := func(s record) []byte {
-		return append([]byte{kindRecords}, c.identity.seal(c.context("saying"), plainJSON(s))...)
+		return append([]byte{kindRecords}, c.identity.seal(c.context("record"), plainJSON(s))...)
 	}
 	forged := a.Counters().Forged
 	a.gossip.NotifyMsg(forge(record{Member: "b", Part: "health", Seq: 1 << 50, Body: []byte("b is down")}))
@@ -102,7 +102,7 @@ func TestMessagesThatAreTooLargeAreRefusedAndCounted(t *testing.T) {
 		t.Error("a part of any size was said")
 	}
 	large := record{Member: "b", Part: "much", Seq: 1 << 50, Body: make([]byte, maxPart+1)}
-	a.gossip.NotifyMsg(append([]byte{kindRecords}, b.identity.seal(b.context("saying"), plainJSON(large))...))
+	a.gossip.NotifyMsg(append([]byte{kindRecords}, b.identity.seal(b.context("record"), plainJSON(large))...))
 	a.gossip.NotifyMsg(append([]byte{kindRecords}, bytes.Repeat([]byte("x"), 3*maxPart)...))
 	for part := range maxParts + 5 {
 		b.Publish(fmt.Sprint("part ", part), []byte("x"), false)
@@ -161,10 +161,11 @@ func said(c *Cluster, part, member string) string {
 
 // foreign is a node of another version: memberlist with its own messages.
 type foreign struct {
-	meta  func() []byte
-	state []byte
-	mu    sync.Mutex // guards heard
-	heard []byte
+	meta   func() []byte
+	state  []byte
+	oldest uint8      // version
+	mu     sync.Mutex // guards heard
+	heard  []byte
 }
 
 func (f *foreign) NodeMeta(int) []byte                        { return f.meta() }
@@ -191,7 +192,7 @@ func (n *network) foreign(name string, f *foreign) *memberlist.Memberlist {
 	m.Name, m.Label = name, n.name
 	m.BindAddr, m.BindPort, m.AdvertiseAddr = "127.0.0.1", 0, "127.0.0.1"
 	m.Delegate, m.Logger = f, log.New(bytes.NewBuffer(nil), "", 0)
-	m.DelegateProtocolVersion, m.DelegateProtocolMin, m.DelegateProtocolMax = 1, 1, 1
+	m.DelegateProtocolVersion, m.DelegateProtocolMin, m.DelegateProtocolMax = f.oldest, f.oldest, f.oldest+1
 	m.PushPullInterval, m.GossipInterval, m.EnableCompression = 200*time.Millisecond, 10*time.Millisecond, false
 	m.Keyring, _ = memberlist.NewKeyring(nil, n.keys[0][:])
 	list, err := memberlist.Create(m)
@@ -202,29 +203,24 @@ func (n *network) foreign(name string, f *foreign) *memberlist.Memberlist {
 	return list
 }
 
-// TestANodeOfAnOlderVersionInteroperates adds a node of version 1, which has epochs, but
-// neither a signing key nor records.
-func TestANodeOfAnOlderVersionInteroperates(t *testing.T) {
+func TestANodeOfAnUnsupportedVersionCannotJoin(t *testing.T) {
 	n := newNetwork(t)
 	a := n.start("a")
-	n.start("b")
-	n.agree("a=4 b=4", "a", "b")
-	seed := a.Seed()
-	epoch := steering.Epoch{Counter: 50, Origin: "old", Members: []steering.Member{self("a"), self("b"), self("old")}}
-	f := &foreign{
-		meta:  func() []byte { return []byte(`{"b":[111,0,0,0,0,0,0,0],"a":"10.0.0.111","w":4,"r":true}`) },
-		state: encode(kindList, map[string]any{"seed": seed[:], "firm": true, "epochs": []steering.Epoch{epoch}}),
+	n.agree("a=4", "a")
+	meta := messagesOf(t, "2")[0].text
+	f := &foreign{oldest: 1, meta: func() []byte { return meta }}
+	if _, err := n.foreign("b", f).Join([]string{a.Address().String()}); err == nil {
+		t.Error("the node has joined")
 	}
-	old := n.foreign("old", f)
-	if _, err := old.Join([]string{a.Address().String()}); err != nil {
-		t.Fatal(err)
+	n.eventually("the rejection", func(c *Cluster) bool { return c.Counters().Malformed > 0 }, "a")
+	if _, err := f.last(); err == nil || len(a.Peers()) != 1 {
+		t.Errorf("the nodes have exchanged their state; peers: %v", a.Peers())
 	}
-	n.agree("a=4 b=4 old=4", "a", "b")
-	n.eventually("old is alive", func(c *Cluster) bool { return peerState(c, "old") == api.PeerAlive }, "a", "b")
-	n.spread("a", "text", "a", "b")
-	n.eventually("the older one hears epochs", func(c *Cluster) bool { l, err := f.last(); return err == nil && len(l.Epochs) > 0 }, "a")
-	if c := a.Counters(); c.Forged+c.Malformed != 0 {
-		t.Errorf("counters: %+v", c)
+	if err := a.verifyMetadata("b", recordedAt, meta); !errors.Is(err, errVersion) {
+		t.Errorf("its metadata by UDP: %v", err)
+	}
+	if err := a.verifyMetadata("c", recordedAt, []byte(`{"a":"10.0.0.111","w":4,"r":true}`)); !errors.Is(err, errForged) {
+		t.Errorf("unsigned metadata of an unknown node: %v", err)
 	}
 }
 
@@ -239,17 +235,17 @@ func TestANodeOfANewerVersionInteroperates(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	word := id.seal(a.context("saying"), []byte(`{"m":"new","p":"mood","n":5,"b":"Z29vZA==","zeal":{"more":[1,2]}}`))
+	word := id.seal(a.context("record"), []byte(`{"m":"new","p":"mood","n":5,"b":"Z29vZA==","zeal":{"more":[1,2]}}`))
 	seed := a.Seed()
-	f := &foreign{state: encode(kindList, map[string]any{
-		"seed": seed[:], "firm": true, "epochs": []any{}, "from": "new", "said": []recordID{{Member: "new", Part: "mood", Seq: 5}}, "more": map[string]int{"x": 1},
+	f := &foreign{oldest: oldestVersion, state: encode(kindList, map[string]any{
+		"seed": seed[:], "seed_agreed": true, "epochs": []any{}, "from": "new", "records": []recordID{{Member: "new", Part: "mood", Seq: 5}}, "more": map[string]int{"x": 1},
 	})}
 	f.meta = func() []byte { return []byte(`{}`) } // until its address is known
 	list := n.foreign("new", f)
 	at := list.LocalNode().FullAddress().Addr
 	f.meta = func() []byte {
-		about := fmt.Sprintf(`{"b":[110,0,0,0,0,0,0,0],"a":"10.0.0.110","w":4,"r":true,"p":3,"n":7,"k":%s,"future":[true]}`, plainJSON(id.public()))
-		return id.seal(a.context("about new at "+at), []byte(about))
+		about := fmt.Sprintf(`{"b":[110,0,0,0,0,0,0,0],"a":"10.0.0.110","w":4,"r":true,"p":4,"n":7,"k":%s,"future":[true]}`, plainJSON(id.public()))
+		return id.seal(a.context("metadata of new at "+at), []byte(about))
 	}
 	if err := list.UpdateNode(time.Second); err != nil {
 		t.Fatal(err)

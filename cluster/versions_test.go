@@ -4,11 +4,9 @@ import (
 	"bufio"
 	"bytes"
 	"crypto/ed25519"
-	"encoding/json"
 	"net/netip"
 	"os"
 	"path/filepath"
-	"reflect"
 	"strconv"
 	"strings"
 	"testing"
@@ -19,8 +17,8 @@ import (
 )
 
 // testdata/messages has the messages of each version, one per line as a name and a quoted
-// text. File 1 was recorded from a node of version 1, file 2 has the messages of this
-// version, and file 3 those of a possible later one, with unknown members of objects and
+// text. File 2 has those of a version that is rejected, file 3 those of this
+// version, and file 4 those of a possible later one, with unknown members of objects and
 // unknown kinds.
 
 // recorded is one message.
@@ -54,9 +52,9 @@ func messagesOf(t *testing.T, version string) (all []recorded) {
 	return all
 }
 
-// messages2 returns the messages of this version, or, with more in each object, of a later
+// currentMessages returns the messages of this version, or, with more in each object, of a later
 // one.
-func messages2(version int, more string) (all []recorded) {
+func currentMessages(version int, more string) (all []recorded) {
 	id, _ := newIdentity("") // it has no file, so there is no error
 	id.key, id.seq = fixedKey(), 1<<lifeBits
 	c := &Cluster{options: Options{Name: "test"}, identity: id}
@@ -65,17 +63,17 @@ func messages2(version int, more string) (all []recorded) {
 		all = append(all, recorded{name, append([]byte{kind}, body...)})
 	}
 	me := metadata{Boot: steering.BootID{'b'}, Address: self("b").Address, Weight: 4, Ready: true, View: 7}
-	all = append(all, recorded{"about", id.seal(c.metadataContext("b", recordedAt), extend(plainJSON(signedMetadata{me, version, id.next(), id.public()})))})
-	mood := id.seal(c.context("saying"), extend(plainJSON(record{Member: "b", Part: "mood", Seq: id.next(), Body: []byte("well")})))
+	all = append(all, recorded{"metadata", id.seal(c.metadataContext("b", recordedAt), extend(plainJSON(signedMetadata{me, version, id.next(), id.public()})))})
+	mood := id.seal(c.context("record"), extend(plainJSON(record{Member: "b", Part: "mood", Seq: id.next(), Body: []byte("well")})))
 	say("list", kindList, extend(plainJSON(list{Seed: bytes.Repeat([]byte{5}, 16), SeedAgreed: true, Epochs: []steering.Epoch{recordedEpoch}, From: "b", Records: []recordID{{Member: "b", Part: "mood", Seq: id.seq}}})))
 	say("announce", kindAnnounce, extend(plainJSON(announce(recordedEpoch, "b"))))
-	say("ask", kindEpochRequest, extend(plainJSON(epochRequest{"b", []announcement{announce(recordedEpoch, "")}})))
+	say("epochRequest", kindEpochRequest, extend(plainJSON(epochRequest{"b", []announcement{announce(recordedEpoch, "")}})))
 	say("epochs", kindEpochs, extend(plainJSON([]steering.Epoch{recordedEpoch})))
-	say("say", kindRecords, mood)
-	say("news", kindRecordID, extend(plainJSON(recordID{"b", "mood", id.seq, "b"})))
-	say("want", kindRecordRequest, extend(plainJSON(recordRequest{From: "b", Want: []recordID{{Member: "a", Part: "mood", Seq: 3}}})))
-	say("sum", kindDigest, extend(plainJSON(digest{From: "b", Digest: 77})))
-	say("numbers", kindRecordIDs, extend(plainJSON(recordIDs{"b", []recordID{{Member: "b", Part: "mood", Seq: id.seq}}})))
+	say("records", kindRecords, mood)
+	say("recordID", kindRecordID, extend(plainJSON(recordID{"b", "mood", id.seq, "b"})))
+	say("recordRequest", kindRecordRequest, extend(plainJSON(recordRequest{From: "b", Want: []recordID{{Member: "a", Part: "mood", Seq: 3}}})))
+	say("digest", kindDigest, extend(plainJSON(digest{From: "b", Digest: 77})))
+	say("recordIDs", kindRecordIDs, extend(plainJSON(recordIDs{"b", []recordID{{Member: "b", Part: "mood", Seq: id.seq}}})))
 	me.Leaving = true
 	last := id.seal(c.metadataContext("b", recordedAt), plainJSON(signedMetadata{me, version, id.next(), id.public()}))
 	say("goodBye", kindGoodBye, extend(plainJSON(goodBye{"b", last})))
@@ -89,7 +87,7 @@ func messages2(version int, more string) (all []recorded) {
 // needs a new protocolVersion and a new recording beside the old one. UPDATE=1 writes the
 // recording.
 func TestTheMessagesOfAVersionNeverChange(t *testing.T) {
-	for version, now := range map[string][]recorded{"2": messages2(2, ""), "3": messages2(3, `"zz":{"more":[1,"two"]},`)} {
+	for version, now := range map[string][]recorded{"3": currentMessages(protocolVersion, ""), "4": currentMessages(protocolVersion+1, `"zz":{"more":[1,"two"]},`)} {
 		var text strings.Builder
 		for _, m := range now {
 			text.WriteString(m.name + " " + strconv.Quote(string(m.text)) + "\n")
@@ -106,10 +104,10 @@ func TestTheMessagesOfAVersionNeverChange(t *testing.T) {
 	}
 }
 
-// TestMessagesOfOtherVersionsAreAccepted sends the recorded messages of an older, this and
+// TestMessagesOfOtherVersionsAreAccepted sends the recorded messages of this and
 // a later version to a node, which must apply the common part.
 func TestMessagesOfOtherVersionsAreAccepted(t *testing.T) {
-	for version, unknown := range map[string]uint64{"1": 0, "2": 0, "3": 1} {
+	for version, unknown := range map[string]uint64{"3": 0, "4": 1} {
 		t.Run(version, func(t *testing.T) {
 			n := newNetwork(t)
 			a := n.start("a")
@@ -117,7 +115,7 @@ func TestMessagesOfOtherVersionsAreAccepted(t *testing.T) {
 			kinds := map[string]bool{}
 			for _, m := range messagesOf(t, version) {
 				kinds[m.name] = true
-				if m.name == "about" {
+				if m.name == "metadata" {
 					if err := a.verifyMetadata("b", recordedAt, m.text); err != nil {
 						t.Errorf("%s: %v", m.text, err)
 					}
@@ -140,61 +138,9 @@ func TestMessagesOfOtherVersionsAreAccepted(t *testing.T) {
 				}
 				return false
 			}, "a")
-			if kinds["say"] && said(a.Cluster, "mood", "b") != "well" {
+			if kinds["records"] && said(a.Cluster, "mood", "b") != "well" {
 				t.Errorf("b's word is %q", said(a.Cluster, "mood", "b"))
 			}
 		})
-	}
-}
-
-// TestVersion1ReadsCurrentMessages decodes the current messages with the types of version
-// 1.
-func TestVersion1ReadsCurrentMessages(t *testing.T) {
-	type about1 struct {
-		Boot    steering.BootID `json:"b"`
-		Address netip.Addr      `json:"a"`
-		Weight  int             `json:"w"`
-		Ready   bool            `json:"r,omitempty"`
-		Leaving bool            `json:"l,omitempty"`
-		View    uint16          `json:"v,omitempty"`
-	}
-	type announcement1 struct {
-		Counter uint64 `json:"c"`
-		Origin  string `json:"o"`
-		Digest  uint64 `json:"d"`
-		Holder  string `json:"h"`
-	}
-	type question1 struct {
-		From string          `json:"f"`
-		Have []announcement1 `json:"h"`
-	}
-	type list1 struct {
-		Seed   []byte           `json:"seed"`
-		Firm   bool             `json:"firm"`
-		Epochs []steering.Epoch `json:"epochs"`
-	}
-	has := announcement1{9, "b", recordedEpoch.Digest(), ""}
-	announced := has
-	announced.Holder = "b"
-	for name, want := range map[string]any{
-		"about":    &about1{steering.BootID{'b'}, self("b").Address, 4, true, false, 7},
-		"announce": &announced,
-		"ask":      &question1{"b", []announcement1{has}},
-		"epochs":   &[]steering.Epoch{recordedEpoch},
-		"list":     &list1{bytes.Repeat([]byte{5}, 16), true, []steering.Epoch{recordedEpoch}},
-	} {
-		for _, m := range messagesOf(t, "2") {
-			if m.name != name {
-				continue
-			}
-			body := m.text
-			if name != "about" {
-				body = body[1:]
-			}
-			got := reflect.New(reflect.TypeOf(want).Elem()).Interface()
-			if err := json.Unmarshal(body, got); err != nil || !reflect.DeepEqual(got, want) {
-				t.Errorf("%s: version 1 reads %+v, %v; want %+v", name, got, err, want)
-			}
-		}
 	}
 }

@@ -307,7 +307,7 @@ func TestTwoNodesThatMeetShareOneSeed(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		draw := func(name string) *view {
 			v := newView(self(name))
-			v.seed[0], v.seedAgreed = rapid.Byte().Draw(t, "seed"), rapid.Bool().Draw(t, "firm")
+			v.seed[0], v.seedAgreed = rapid.Byte().Draw(t, "seed"), rapid.Bool().Draw(t, "seed_agreed")
 			if v.seedAgreed {
 				v.merge([]steering.Epoch{{Counter: rapid.Uint64Range(1, 3).Draw(t, "counter"), Origin: name, Members: []steering.Member{self(name)}}})
 			}

@@ -30,20 +30,24 @@ const (
 	kindReply byte = 'R' // callMessage
 )
 
-// protocolVersion is the version of the messages of this node. Readers ignore unknown
-// members of objects and unknown kinds, so a new version may add both, but never change the
-// meaning of a name. Version 1 has epochs; version 2 adds signed metadata and records. Older
-// builds use the kinds 'd' and 'D', so no new message may.
-const protocolVersion = 2
+// Versions of the messages. Readers ignore unknown members of objects and unknown kinds, so a new
+// version may add both. One that changes the meaning of a name must raise oldestVersion, and its
+// nodes then form no cluster with older ones.
+const (
+	protocolVersion = 3
+	oldestVersion   = 3 // that this node accepts
+)
+
+var errVersion = errors.New("the nodes use incompatible versions of the gossip protocol; run the same version of lbd on all nodes")
 
 // list is the state that a node needs after a start or a long partition.
 type list struct {
 	Seed       []byte           `json:"seed"`
-	SeedAgreed bool             `json:"firm"`
+	SeedAgreed bool             `json:"seed_agreed"`
 	Epochs     []steering.Epoch `json:"epochs"`
 
 	From    string      `json:"from,omitempty"`
-	Records []recordID  `json:"said,omitempty"`
+	Records []recordID  `json:"records,omitempty"`
 	Left    []departure `json:"left,omitempty"` // only in a join
 }
 
@@ -82,8 +86,7 @@ type metadata struct {
 	View    uint16          `json:"v,omitempty"`
 }
 
-// signedMetadata is metadata with its key and signature. Version 1 has no key; its metadata is
-// accepted for names without a pinned key.
+// signedMetadata is metadata with its key and signature.
 type signedMetadata struct {
 	metadata
 	Version int    `json:"p,omitempty"`

@@ -16,7 +16,7 @@ import (
 
 // handover sums up the drains of old workers, for an upgrade or the drain of a worker.
 type handover struct {
-	Connections *stats.Handover `json:"connections,omitempty"`     // nil: no worker has reported them, as those of earlier versions
+	Connections *stats.Handover `json:"connections,omitempty"`     // nil: no worker has reported them
 	Until       time.Time       `json:"linger_until,omitzero"`     // zero: no connection lingers
 	Earlier     int             `json:"earlier_workers,omitempty"` // of earlier upgrades and drains, which still run
 

@@ -39,7 +39,7 @@ type record struct {
 
 // A manifest identifies the keys of a record, which gossip delivers separately and in any order.
 type manifest struct {
-	Digest uint64 `json:"digest"`           // 0: a version that publishes no flows and follows none
+	Digest uint64 `json:"digest"`
 	Excess int    `json:"excess,omitempty"` // connections beyond the limit
 }
 
@@ -71,9 +71,6 @@ func (l *Ledger) Publish(g Gossip, epochs []steering.Epoch, stragglers []steerin
 		keys = before // an ended flow does no harm, and each change costs every member a transfer
 	}
 	r := record{Knows: mark{epochs[0].Counter, epochs[0].Origin}, Flows: manifest{digestOf(keys), len(excess)}, keys: keys}
-	if slices.ContainsFunc(epochs[0].Members, l.followsNoFlows) {
-		excess = stragglers
-	}
 	for _, e := range earlier(epochs) {
 		digest := e.Digest()
 		if l.isFresh(digest, began) || slices.ContainsFunc(excess, func(s steering.Straggler) bool { return s.Epoch == digest }) {
@@ -88,11 +85,6 @@ func (l *Ledger) Publish(g Gossip, epochs []steering.Epoch, stragglers []steerin
 	}
 	l.records[l.self] = r
 	return nil
-}
-
-func (l *Ledger) followsNoFlows(m steering.Member) bool {
-	r, known := l.records[m.Name]
-	return known && r.Flows.Digest == 0
 }
 
 // choose returns the sorted keys to publish, and the connections beyond the limit. Published flows
@@ -164,7 +156,7 @@ func (l *Ledger) Receive(g Gossip) {
 		}
 		if before := l.records[text.Member]; r.Flows.Digest == before.Flows.Digest {
 			r.keys = before.keys
-		} else if r.Flows.Digest != 0 {
+		} else {
 			if received == nil {
 				received = receivedKeys(g)
 			}

@@ -112,7 +112,7 @@ func lastListings(epochs []steering.Epoch, gone func(steering.Member) bool) map[
 }
 
 // Awaits reports whether a member may have connections that the current epoch has moved, and whose
-// flows have not arrived. It is false after FreshFor, because members of older versions may publish nothing.
+// flows have not arrived. It is false after FreshFor, because a member without a supervisor publishes nothing.
 func (l *Ledger) Awaits(now time.Time) bool {
 	if len(l.epochs) == 0 || len(l.epochs[0].Members) < 2 || now.Sub(l.changed) >= FreshFor {
 		return false

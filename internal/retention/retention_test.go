@@ -79,9 +79,6 @@ func stragglers(first, n int, epoch uint64) (all []steering.Straggler) {
 }
 
 func TestAnEpochIsKeptWhileAMemberNeedsIt(t *testing.T) {
-	oldVersion := func(n node, name string) {
-		seat{n.board, name}.Publish(needsPart, []byte(`{"knows":{"counter":6,"origin":"b"},"epochs":[]}`), false)
-	}
 	some := stragglers(1, 3, before.Digest())
 	for sentence, x := range map[string]struct {
 		holder func(node)
@@ -96,8 +93,6 @@ func TestAnEpochIsKeptWhileAMemberNeedsIt(t *testing.T) {
 		"it lacks the current epoch":   {holder: func(n node) { n.Note(both[1:], start); n.publish(nil, later) }, kept: true},
 		"its flows have not arrived":   {holder: func(n node) { n.publish(some, later); clear(n.board["flows/0"]) }, kept: true},
 		"it has too many flows":        {holder: func(n node) { n.publish(stragglers(1, NodeFlows+1, before.Digest()), later) }, kept: true},
-		"it has an older version":      {holder: func(n node) { oldVersion(n, "b") }},
-		"a peer cannot follow flows":   {holder: func(n node) { oldVersion(n, "c"); n.publish(some, later) }, kept: true},
 		"it has the most flows it may": {holder: func(n node) { n.publish(stragglers(1, NodeFlows, before.Digest()), later) }},
 	} {
 		g := board{}

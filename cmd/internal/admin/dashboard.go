@@ -113,7 +113,7 @@ func streamDashboard(w http.ResponseWriter, r *http.Request, looks *dashboardCac
 		if l, err := looks.latest(r.Context()); err == nil {
 			send(w, "look", l)
 		} else {
-			send(w, "trouble", api.Public(err))
+			send(w, "failure", api.Public(err))
 		}
 		if rc.Flush() != nil {
 			return // the page is closed

@@ -7,39 +7,29 @@
 package privilege
 
 import (
-	"bytes"
-	"context"
 	"errors"
 	"fmt"
 	"os"
 	"os/exec"
 	"runtime"
-	"slices"
 	"syscall"
-	"time"
 
 	"golang.org/x/sys/unix"
 )
 
-// helpTimeout bounds the time in which a program lists its flags.
-const helpTimeout = 10 * time.Second
-
 // Start starts a command without ambient capabilities and without a way to gain privileges. prepare,
 // if set, runs on the thread from which the process inherits.
 //
-// Unless as is nil, the process gets that user, and cmd.SysProcAttr must be set. program is the file
-// that the command executes, if it may run as root until it calls Drop; see OpenProgram. With nil,
+// Unless as is nil, the process gets that user, and cmd.SysProcAttr must be set. A trusted binary
+// (see OpenProgram) gets the flag of UserFlag, and runs as root until it calls Drop. For any other,
 // the user changes before execve(2).
-func Start(cmd *exec.Cmd, program *os.File, as *User, prepare func()) error {
-	if as != nil {
-		switch has, err := hasUserFlag(cmd, program); {
-		case err != nil:
-			return err
-		case has:
-			cmd.Args = append(cmd.Args, "--user", as.String())
-		default: // an untrusted program, or an earlier version as in a downgrade
-			cmd.SysProcAttr.Credential = &syscall.Credential{Uid: as.UID, Gid: as.GID}
-		}
+func Start(cmd *exec.Cmd, trusted bool, as *User, prepare func()) error {
+	switch {
+	case as == nil:
+	case trusted:
+		cmd.Args = append(cmd.Args, "--user", as.String())
+	default:
+		cmd.SysProcAttr.Credential = &syscall.Credential{Uid: as.UID, Gid: as.GID}
 	}
 	return onDisposableThread(func() error {
 		if prepare != nil {
@@ -75,30 +65,6 @@ func clearCapabilities() error {
 	}
 	var none [2]unix.CapUserData
 	return os.NewSyscallError("capset", unix.Capset(&unix.CapUserHeader{Version: unix.LINUX_CAPABILITY_VERSION_3}, &none[0]))
-}
-
-// hasUserFlag reports whether the help of a command lists the flag of UserFlag.
-func hasUserFlag(cmd *exec.Cmd, program *os.File) (bool, error) {
-	if program == nil {
-		return false, nil
-	}
-	own, errOwn := os.Stat("/proc/self/exe")
-	if other, err := program.Stat(); err == nil && errOwn == nil && os.SameFile(own, other) {
-		return true, nil
-	}
-	ctx, cancel := context.WithTimeout(context.Background(), helpTimeout)
-	defer cancel()
-	help := exec.CommandContext(ctx, "/proc/self/fd/3")
-	help.Args, help.ExtraFiles = append(slices.Clone(cmd.Args), "-h"), []*os.File{program}
-	help.Env, help.Dir, help.WaitDelay = []string{}, "/", helpTimeout
-	text, err := help.CombinedOutput()
-	switch {
-	case ctx.Err() != nil:
-		return false, fmt.Errorf("%s does not list its flags within %v", cmd.Args[0], helpTimeout)
-	case help.ProcessState == nil:
-		return false, err
-	}
-	return bytes.Contains(text, []byte("-user UID:GID")), nil
 }
 
 // Drop makes all threads of this process run as a user, unless that is the zero User. In any case,

@@ -55,9 +55,9 @@ func TestAProcessNeverHasItsUserWhileItIsDumpable(t *testing.T) {
 	}
 	const drops = "uid 0, then 65001:65002 [], dumpable 0, error <nil>\n"
 	for name, c := range map[string]struct{ path, want string }{
-		"this program":                     {own, drops},
-		"another one":                      {script(`exec '` + own + `' "$@"`), drops},
-		"one without the flag is not root": {script("id -u"), "65001\n"},
+		"this program":                 {own, drops},
+		"another one":                  {script(`exec '` + own + `' "$@"`), drops},
+		"an untrusted one is not root": {script("id -u"), "65001\n"},
 	} {
 		program, err := os.Open(c.path)
 		if err != nil {
@@ -67,7 +67,7 @@ func TestAProcessNeverHasItsUserWhileItIsDumpable(t *testing.T) {
 		var out strings.Builder
 		cmd := exec.Command("/proc/self/fd/3", "child")
 		cmd.ExtraFiles, cmd.Stdout, cmd.SysProcAttr = []*os.File{program}, &out, &syscall.SysProcAttr{}
-		if err := Start(cmd, program, &User{65001, 65002}, nil); err != nil {
+		if err := Start(cmd, c.want == drops, &User{65001, 65002}, nil); err != nil {
 			t.Fatal(err)
 		}
 		if err := cmd.Wait(); err != nil || out.String() != c.want {
@@ -92,7 +92,7 @@ func printCapabilities(args []string) error {
 	}
 	cmd := exec.Command(os.Args[0], args...)
 	cmd.Stdout = os.Stdout
-	if err := Start(cmd, nil, nil, nil); err != nil {
+	if err := Start(cmd, false, nil, nil); err != nil {
 		return err
 	}
 	return cmd.Wait()

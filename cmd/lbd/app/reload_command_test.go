@@ -82,7 +82,7 @@ func TestACommandThatPrecedesAStartReportsAMissingKeyFile(t *testing.T) {
 	t.Parallel()
 	s := newSite(t)
 	s.clusterWithoutKeyFile()
-	for _, command := range []string{"validate", "preflight", "trial", "run"} {
+	for _, command := range []string{"validate", "preflight", "run"} {
 		cmd := s.command(command, "-c", s.file())
 		var out bytes.Buffer
 		cmd.Stdout, cmd.Stderr = &out, &out

@@ -40,7 +40,7 @@ func TestMain(m *testing.M) {
 	if len(os.Args) > 1 && os.Args[1] == "goback" {
 		goBack()
 	}
-	if len(os.Args) > 1 && slices.Contains([]string{"run", "worker", "preflight", "trial", "guard", "validate", "reload", "version", "detach", "agent", "bogus"}, os.Args[1]) {
+	if len(os.Args) > 1 && slices.Contains([]string{"run", "worker", "preflight", "guard", "validate", "reload", "version", "detach", "agent", "bogus"}, os.Args[1]) {
 		failSyncs()
 		skewClock()
 		Main("", offered())

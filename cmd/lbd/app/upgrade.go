@@ -37,9 +37,9 @@ type preflightReply struct {
 }
 
 // newPreflight returns the command that the running supervisor executes with the next
-// program. Older supervisors call it trial.
+// program.
 func newPreflight() *cobra.Command {
-	c := &cobra.Command{Use: "preflight", Aliases: []string{"trial"}, Hidden: true, Args: usage(cobra.NoArgs)}
+	c := &cobra.Command{Use: "preflight", Hidden: true, Args: usage(cobra.NoArgs)}
 	file := configFlag(c)
 	c.RunE = func(c *cobra.Command, _ []string) error {
 		text, err := os.ReadFile(*file)

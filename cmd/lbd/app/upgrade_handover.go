@@ -40,7 +40,7 @@ import (
 // guard, a process of the old program, becomes the supervisor if the successor dies.
 
 // handoverVersion is the version of the JSON form of a handover.
-const handoverVersion = 1
+const handoverVersion = 2
 
 // handoverEnv names the environment variable with the handover.
 const handoverEnv = "LBD_HANDOVER"
@@ -72,7 +72,7 @@ type handover struct {
 	Program int             `json:"program,omitempty"` // the executed file, which the interpreter of a script reads
 	Signals []int           `json:"signals,omitempty"` // received and not handled yet
 	Extra   time.Duration   `json:"extra,omitempty"`   // ns that the successor gets for the size of the configuration
-	Failure string          `json:"trouble,omitempty"` // error of the successor, for the previous program
+	Failure string          `json:"failure,omitempty"` // error of the successor, for the previous program
 
 	Sessions []bgp.Handover `json:"sessions,omitempty"` // with routers, until a process resumes them
 
@@ -399,20 +399,20 @@ func guard(args []string) int {
 	unix.CloseOnExec(guardParent)
 	unix.CloseOnExec(guardPair)
 	pair := os.NewFile(guardPair, "pair")
-	trouble := "it exited before it was ready"
+	failure := "it exited before it was ready"
 	switch awaitConfirmation(pair, guardTimeout+h.Extra) {
 	case nil:
 		return 0
 	case os.ErrDeadlineExceeded:
-		trouble = fmt.Sprintf("it was not ready within %v", guardTimeout+h.Extra)
+		failure = fmt.Sprintf("it was not ready within %v", guardTimeout+h.Extra)
 		_ = unix.PidfdSendSignal(guardParent, unix.SIGKILL, nil, 0)
 		_, _ = unix.Poll([]unix.PollFd{{Fd: guardParent, Events: unix.POLLIN}}, 5000)
 	}
 	if otherSupervisorStarted(h.RunDir, h.PID) {
 		return 0
 	}
-	log.Error("the old supervisor replaces the new one", "program", h.Tried, "why", trouble)
-	h.Failure = trouble
+	log.Error("the old supervisor replaces the new one", "program", h.Tried, "why", failure)
+	h.Failure = failure
 	if terminated(guardParent) {
 		h.Signals = []int{int(unix.SIGTERM)}
 	}

@@ -400,7 +400,7 @@ function listen() {
     events.length = Math.min(events.length, 50);
     showEvents();
   });
-  stream.addEventListener("trouble", (m) => { $("state").textContent = JSON.parse(m.data); $("state").className = "badge bad"; });
+  stream.addEventListener("failure", (m) => { $("state").textContent = JSON.parse(m.data); $("state").className = "badge bad"; });
   stream.onerror = () => {
     $("state").textContent = "no response from the node";
     $("state").className = "badge bad";

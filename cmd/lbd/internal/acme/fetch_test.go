@@ -126,32 +126,3 @@ func TestAPeerThatLostItsRecordsDoesNotStandForOthersWithItsDigest(t *testing.T)
 		t.Errorf("the new node has no record; it may order: %t", fresh.replicas.membersKnown())
 	}
 }
-
-func TestNodesOfAnOlderVersionGiveAndGetRecordsByGossip(t *testing.T) {
-	g := newGossip()
-	old, fresh := &gossipOf{g, "old"}, replicaIn(g, "new")
-	issued, renewed := []Record{recordOf(1, 1, "issued")}, []Record{recordOf(1, 2, "renewed")}
-	part, secrets := fmt.Sprintf(groupsPart, groupOf(issued[0].Name)), old.CertificateSecrets()
-	offered := func() (all []Record) {
-		fresh.exchange(t.Context(), nil)
-		if body := g.records[part]["new"].Body; body != nil {
-			if err := unpack(body, secrets, &all); err != nil {
-				t.Fatal(err)
-			}
-		}
-		return all
-	}
-	old.Publish(statePart, []byte(`{"answers":"a","records":"b"}`), false)
-	old.Publish(part, pack(issued, secrets[0]), false)
-	if got := offered(); got != nil || !reflect.DeepEqual(fresh.store.List(), issued) {
-		t.Fatalf("the new node has %v, and publishes %v", fresh.store.List(), got)
-	}
-	fresh.store.accept(renewed)
-	if got := offered(); !reflect.DeepEqual(got, renewed) {
-		t.Errorf("after a renewal it publishes %v", got)
-	}
-	g.kill("old")
-	if got := offered(); got != nil {
-		t.Errorf("after the upgrade it publishes %v", got)
-	}
-}

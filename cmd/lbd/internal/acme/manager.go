@@ -4,7 +4,7 @@
 // node orders a certificate, and all nodes use it. The node package passes Manager.Files to the
 // workers, like the other files of a configuration, and reports with Manager.Applied what they
 // serve. order.go has the steps of an order, challenge.go the choice of challenges, store.go the
-// records on disk, index.go those in memory, replicas.go, fetch.go and older.go their exchange between nodes,
+// records on disk, index.go those in memory, replicas.go and fetch.go their exchange between nodes,
 // and schedule.go the times of renewals and of attempts after errors.
 package acme
 

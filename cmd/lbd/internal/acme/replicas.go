@@ -5,7 +5,6 @@ import (
 	"context"
 	"crypto/sha256"
 	"encoding/json"
-	"errors"
 	"fmt"
 	"maps"
 	"math/rand/v2"
@@ -41,13 +40,12 @@ type nodeState struct {
 	Answers string `json:"answers"`
 	digests
 	// Passive: the node has no listeners, like a witness. It keeps the records, but orders nothing and gets no challenges.
-	Passive bool   `json:"passive,omitempty"`
-	Older   string `json:"records,omitempty"` // only versions that gossip their records set it
+	Passive bool `json:"passive,omitempty"`
 }
 
 // digests are equal on nodes with the same records.
 type digests struct {
-	All    uint64 `json:"all,omitempty"`    // 0: there are none, or an older version cannot send them
+	All    uint64 `json:"all,omitempty"`    // 0: there are none
 	Active uint64 `json:"active,omitempty"` // of the orders in progress
 }
 
@@ -64,8 +62,6 @@ type replicas struct {
 	behind  bool                   // the last exchange left a digest that is not merged
 	passive time.Time              // when this node last had no listeners
 
-	published [groups]string // digests of the groups for older versions
-	grouped   groupedState   // in which exchangeGroups has nothing to do
 }
 
 // failedFetch delays the next fetch from a peer, because each attempt may block the orders of this node.
@@ -89,7 +85,6 @@ func newReplicas(self string, c Cluster, s *Store) *replicas {
 func (r *replicas) exchange(ctx context.Context) error {
 	r.members = []string{r.self}
 	offers := map[string]uint64{} // digests by peer
-	var older []string
 	merged := map[uint64]bool{0: true, r.store.digests().All: true}
 	for _, m := range r.cluster.Records(statePart) {
 		var s nodeState
@@ -98,9 +93,6 @@ func (r *replicas) exchange(ctx context.Context) error {
 				r.members = append(r.members, m.Member)
 			}
 			merged[s.All] = merged[s.All] || r.merged[s.All]
-			if s.Older != "" {
-				older = append(older, m.Member)
-			}
 		}
 	}
 	r.merged, r.offers = merged, offers
@@ -122,12 +114,12 @@ func (r *replicas) exchange(ctx context.Context) error {
 	r.behind = slices.ContainsFunc(peers, func(peer string) bool { return !merged[offers[peer]] })
 	maps.DeleteFunc(r.failed, func(peer string, _ failedFetch) bool { return merged[offers[peer]] }) // also dead ones
 	if failed := sortedKeys(r.failed); len(failed) > 0 && ctx.Err() == nil {
-		return errors.Join(fmt.Errorf("fetch certificates: %w", r.failed[failed[0]].err), r.exchangeGroups(older))
+		return fmt.Errorf("fetch certificates: %w", r.failed[failed[0]].err)
 	}
-	return r.exchangeGroups(older)
+	return nil
 }
 
-// membersTimeout bounds the wait of membersKnown, because an older version publishes no state.
+// membersTimeout bounds the wait of membersKnown, because a peer that hangs in its start publishes no state.
 const membersTimeout = 30 * time.Second
 
 // activationTime is how long a node that gets its first listeners waits for passive peers, which may have got them too.

@@ -213,7 +213,7 @@ func (s *Set) Retain(peers map[string]map[string]Decision) {
 		r, retained := &s.Removed[i], false
 		for _, theirs := range peers {
 			_, has := theirs[r.ID]
-			retained = retained || has && r.State != "" // earlier versions saved no state
+			retained = retained || has
 		}
 		s.changed = s.changed || retained != r.Retained
 		r.Retained = retained

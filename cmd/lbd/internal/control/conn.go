@@ -23,8 +23,8 @@ import (
 // change, so that any two programs can reject each other. During an upgrade the old supervisor
 // starts the new workers, and the new supervisor adopts the old ones.
 const (
-	Protocol       = 2
-	OldestProtocol = 1 // differs only in the name of a worker's set, which the records of the supervisor have
+	Protocol       = 3
+	OldestProtocol = 3
 )
 
 // Supports reports whether this program can use a version of the protocol, on either side.

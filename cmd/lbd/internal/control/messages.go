@@ -108,7 +108,7 @@ type ServedRequest struct {
 
 // Pong is the reply to OpPing.
 type Pong struct {
-	LoopAges     []int64                    `json:"beats"`                          // ms since each event loop last ran
+	LoopAges     []int64                    `json:"loop_ages"`                      // ms since each event loop last ran
 	Idle         int64                      `json:"idle,omitempty"`                 // ms since the last event of any loop; 0: one is not idle
 	Certificates []stats.CertificateRequest `json:"certificate_requests,omitempty"` // see worker.Server.CertificateRequests
 }

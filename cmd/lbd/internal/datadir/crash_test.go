@@ -241,7 +241,7 @@ func TestDamagedStateFilesAreDetected(t *testing.T) {
 	}{
 		{"current.json", "generation 3 drain a found 10.0.0.1:80", "generation 3@edge-1, the newest"},
 		{"generations/000000000003@edge-1.json", "generation 2 drain a found 10.0.0.1:80", "generation 2@edge-1, the newest"},
-		{"overlay.json", "generation 3 found 10.0.0.1:80", "the drains of this node and of its listeners are lost"},
+		{"drains.json", "generation 3 found 10.0.0.1:80", "the drains of this node and of its listeners are lost"},
 		{"found.json", "generation 3 drain a", "discovered backends are missing"},
 		{"seed.json", "generation 3 drain a found 10.0.0.1:80", "flows of VIPs move"},
 	} {

@@ -17,7 +17,29 @@ import (
 // so that it has either the old or the new content, and the checksum detects any other (a
 // damaged disk, an editor). Each file has one temporary name, so a crash leaves at most one
 // temporary file, which the next write replaces.
-const sealPrefix = "cirque-state 1 sha256:"
+const sealPrefix = "cirque-state " + format + " sha256:"
+
+// format is the version of all files in the data directory. A change that another build would misread raises it.
+const format = "2"
+
+// CheckFormat returns an error if a build with another format has written the directory. Call it
+// before any read, which would set the files of that build aside as damaged.
+func (s Store) CheckFormat() error {
+	var other error
+	for _, path := range []string{s.seed(), s.current()} {
+		text, _ := ReadBounded(path, maxSealed) // the read that follows reports errors
+		var found string
+		if _, err := fmt.Sscanf(string(text), "cirque-state %s sha256:", &found); err != nil {
+			continue
+		}
+		if found == format {
+			return nil // a different number in the other file is damage
+		}
+		other = fmt.Errorf("the data directory %s has format %s, but this lbd reads format %s; "+
+			"start the lbd that wrote it, or move the directory away to begin without its state", s.Dir, found, format)
+	}
+	return other
+}
 
 // maxSealed bounds the bytes of a read: a document has at most 16 MiB, and twice that as
 // JSON.

@@ -23,7 +23,7 @@ import (
 	"github.com/cirque-lb/lb/internal/state"
 )
 
-const overridesFile = "overlay.json"
+const overridesFile = "drains.json"
 
 // KeptGenerations bounds the generations in the history.
 const KeptGenerations = 50
@@ -53,13 +53,11 @@ type Record struct {
 	Files      string           `json:"files"`              // digest of the files that it names
 	Revision   state.Revision   `json:"revision,omitzero"`  // of the document
 	Released   uint64           `json:"released,omitempty"` // number of the revision at which the file took the objects back
-	// Edition is written only by builds that replicate the document by gossip.
-	Edition struct{ Generation state.Generation } `json:"edition,omitzero"`
 }
 
 // Overrides are the operator overrides of this node.
 type Overrides struct {
-	// Backends are in the file only if an earlier version wrote it. Package override saves them now.
+	// Backends are not in this file: package override saves them.
 	Backends map[lb.BackendID]state.Admin `json:"backends,omitempty"`
 	// DrainSince is the start of this node's drain; zero: it does not drain.
 	DrainSince time.Time `json:"drain_since,omitzero"`

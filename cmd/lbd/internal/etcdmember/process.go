@@ -95,7 +95,7 @@ func (l launch) start() (*process, error) {
 		Env: []string{}, Dir: "/", Stderr: files[0], ExtraFiles: files[1:],
 		SysProcAttr: &syscall.SysProcAttr{Setsid: true, PidFD: &pidfd},
 	}
-	if err := privilege.Start(cmd, trusted, as, nil); err != nil {
+	if err := privilege.Start(cmd, trusted != nil, as, nil); err != nil {
 		return nil, fmt.Errorf("start %s: %w", l.program, err)
 	}
 	_ = cmd.Process.Release() // watch waits for it

@@ -91,7 +91,7 @@ func (n *Node) awaitNodes(ctx context.Context, r override.Receipt, only string) 
 		return nil, len(pending) > 0
 	})
 	if len(pending) > 0 {
-		return fail(Late, "repeat the command to wait again, or check `lbctl status` there; earlier versions of lbd never confirm",
+		return fail(Late, "repeat the command to wait again, or check `lbctl status` there",
 			"the override is saved, but not confirmed by node %s", words.SomeOf(pending))
 	}
 	return nil

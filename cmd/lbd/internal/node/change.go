@@ -2,7 +2,6 @@ package node
 
 import (
 	"bytes"
-	"cmp"
 	"context"
 	"fmt"
 	"maps"
@@ -101,9 +100,6 @@ func sourceOf(r datadir.Record) source {
 	s := source{owner: r.Owner, file: r.File, settings: []byte(r.Settings), released: r.Released}
 	if r.Owner == datadir.OwnedDocument {
 		s.objects, s.revision = []byte(r.Objects), r.Revision
-		if s.revision.IsZero() { // the record of an older lbd
-			s.revision.Inherited = cmp.Or(r.Edition.Generation, r.Generation)
-		}
 	}
 	return s
 }

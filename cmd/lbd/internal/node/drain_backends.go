@@ -30,7 +30,7 @@ func (n *Node) tickBackendDrains() bool {
 func (n *Node) updateBackendDrains() bool {
 	starts := map[lb.BackendID]time.Time{}
 	for id, a := range n.overrides.Backends {
-		if a.Drain && !a.Since.IsZero() && (n.backendDrains[id] != nil || configures(n.running.config, id)) { // a drain without a start time is from an earlier version, and never becomes overdue
+		if a.Drain && (n.backendDrains[id] != nil || configures(n.running.config, id)) {
 			starts[id] = a.Since
 		}
 	}

@@ -86,22 +86,12 @@ func (r *ring) keepIn(path string) error {
 	for line := range bytes.Lines(text) {
 		var e lb.Event
 		if json.Unmarshal(line, &e) == nil && e.Seq > r.next {
-			e.Detail = withoutExcerpt(e)
 			r.next = e.Seq
 			r.events[e.Seq%ringSize] = e
 		}
 	}
 	r.path = path
 	return r.rewrite()
-}
-
-// withoutExcerpt returns the detail of an event without quoted configuration. Earlier
-// versions of lbd quoted lines, which may contain passwords.
-func withoutExcerpt(e lb.Event) string {
-	if strings.HasPrefix(e.Kind, "config.") && strings.Contains(e.Detail, "\n") {
-		return "removed, because an earlier version of lbd quoted the configuration here"
-	}
-	return e.Detail
 }
 
 // rewrite replaces the file by the events of the ring. While that fails, no events are

@@ -4,7 +4,6 @@ import (
 	"fmt"
 	"os"
 	"path/filepath"
-	"strings"
 	"testing"
 
 	"github.com/cirque-lb/lb"
@@ -44,25 +43,6 @@ func TestEventsOutliveTheSupervisor(t *testing.T) {
 			t.Fatalf("the file has %d bytes (%v)", len(text), err)
 		}
 		// The process ends without closing the file.
-	}
-}
-
-func TestEventsOfEarlierVersionsLoseTheirExcerpts(t *testing.T) {
-	path := filepath.Join(t.TempDir(), "events")
-	text := `{"seq":1,"kind":"config.refused","detail":"f.yaml:1:1: LB1006 unknown key\n   1 | password: s3cret"}` + "\n" +
-		`{"seq":2,"kind":"config.applied","detail":"reload by SIGHUP"}` + "\n"
-	if err := os.WriteFile(path, []byte(text), 0o600); err != nil {
-		t.Fatal(err)
-	}
-	var r ring
-	if err := r.keepIn(path); err != nil {
-		t.Fatal(err)
-	}
-	defer r.close()
-	all, _ := r.after(0)
-	kept, _ := os.ReadFile(path)
-	if len(all) != 2 || strings.Contains(all[0].Detail, "s3cret") || strings.Contains(string(kept), "s3cret") || all[1].Detail != "reload by SIGHUP" {
-		t.Errorf("got %+v, and the file has %s", all, kept)
 	}
 }
 

@@ -168,8 +168,8 @@ func (n *Node) reloadFiles(ctx context.Context) error {
 		return n.do(func() { n.noteFiles(wrong) })
 	}
 	if _, err := n.switchTo(ctx, then, edit{action: "renew", ChangeOptions: api.ChangeOptions{By: "lbd"}}); err != nil {
-		trouble := fmt.Errorf("the new content of %s is invalid: %s", someFiles(renewed), api.Public(err))
-		n.doUnlessStopped(func() { n.noteFiles(trouble) })
+		failure := fmt.Errorf("the new content of %s is invalid: %s", someFiles(renewed), api.Public(err))
+		n.doUnlessStopped(func() { n.noteFiles(failure) })
 		return err
 	}
 	n.fileReloads.applied.Add(1)

@@ -113,6 +113,9 @@ func (s *State) openStore(dir string) error {
 		return nil
 	}
 	s.store = datadir.Store{Dir: dir}
+	if err := s.store.CheckFormat(); err != nil {
+		return err
+	}
 	if err := s.lockDir(); err != nil {
 		return err
 	}

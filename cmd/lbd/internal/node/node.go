@@ -251,7 +251,7 @@ func (n *Node) openParts() {
 			return canary.View{Config: s.Config, State: s.State, Nodes: len(s.Peers), Shared: s.Owner == datadir.OwnedDocument}
 		},
 	})
-	n.backends, warnings[2] = override.New(o.State.overrides.Backends, override.Options{
+	n.backends, warnings[2] = override.New(override.Options{
 		Node: name, Cluster: o.Cluster, Store: n.store, Log: n.log, Now: o.Now, Count: n.countDrained, Event: n.event, Changed: n.Wake,
 	})
 	n.overrides.Backends = n.backends.State().Backends

@@ -39,7 +39,6 @@ type ConfigStatus struct {
 	Listens  bool           `json:"listens,omitempty"` // its file owns listeners or services
 	Witness  bool           `json:"witness,omitempty"`
 	Store    string         `json:"store,omitempty"` // result of storeKind, if a document owns the objects
-	ByGossip bool           `json:"follows"`         // set only by older builds, which replicate the document by gossip
 
 	Alive bool `json:"-"`
 }
@@ -88,7 +87,7 @@ func (n *Node) documentPeers() []sharedconfig.Peer {
 	for _, p := range s.Peers {
 		if status, published := s.ConfigStatuses[p.Name]; !p.Self && p.State != api.PeerLeft {
 			all = append(all, sharedconfig.Peer{Name: p.Name, Alive: p.State == api.PeerAlive, Starting: !published,
-				Outdated: status.ByGossip, Holds: status.Owner == datadir.OwnedDocument, Runs: status.Revision,
+				Holds: status.Owner == datadir.OwnedDocument, Runs: status.Revision,
 				Apart: status.Store != "" && status.Store != n.storeKind()})
 		}
 	}

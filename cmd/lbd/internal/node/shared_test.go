@@ -2,7 +2,6 @@ package node
 
 import (
 	"context"
-	"encoding/json"
 	"fmt"
 	"log/slog"
 	"os"
@@ -93,17 +92,6 @@ func TestACommitLeavesTheSocketsToTheFastPath(t *testing.T) {
 	}})
 	if err != nil {
 		t.Error(err)
-	}
-}
-
-func TestTheEditionOfAnOlderBuildOrdersItsDocument(t *testing.T) {
-	var r datadir.Record
-	text := `{"generation":"20@edge-1","owner":"document","edition":{"generation":"17@edge-2","past":["16@edge-1"],"seal":"x"}}`
-	if err := json.Unmarshal([]byte(text), &r); err != nil {
-		t.Fatal(err)
-	}
-	if got := sourceOf(r).revision; got.Inherited.String() != "17@edge-2" || !got.Generation.IsZero() {
-		t.Errorf("got %+v, want the inherited 17@edge-2", got)
 	}
 }
 

@@ -50,7 +50,7 @@ func newCluster(t failer, dir string, names ...string) *cluster {
 	for _, name := range names {
 		n := &node{cluster: c, name: name, store: datadir.Store{Dir: filepath.Join(dir, name)}, config: listing(first, second), now: time.Unix(1e9, 0)}
 		c.nodes = append(c.nodes, n)
-		n.start(nil)
+		n.start()
 	}
 	return c
 }
@@ -68,10 +68,10 @@ func listing(ids ...lb.BackendID) *config.Config {
 }
 
 // start replaces the process of the node.
-func (n *node) start(earlier map[lb.BackendID]state.Admin) {
+func (n *node) start() {
 	n.records = map[string]map[string][]byte{n.name: {}}
 	var warning string
-	n.Controller, warning = New(earlier, Options{
+	n.Controller, warning = New(Options{
 		Node: n.name, Cluster: n, Store: n.store, Log: slog.New(slog.DiscardHandler), Now: func() time.Time { return n.now },
 		Count: func(context.Context) (map[lb.BackendID]int, error) { return n.busy, nil }, Event: func(lb.Event) {}, Changed: func() {},
 	})
@@ -85,7 +85,7 @@ func (n *node) reinstall() {
 	if err := os.RemoveAll(n.store.Dir); err != nil {
 		n.cluster.t.Fatalf("%v", err)
 	}
-	n.start(nil)
+	n.start()
 }
 
 func (n *node) configure(c *config.Config) {
@@ -200,9 +200,9 @@ func TestANodeThatMissedARemovalUndrainsTheNewBackend(t *testing.T) {
 	c.drainedOn("abz")
 	z.side = 1
 	a.config = listing(second) // in the file, while lbd was stopped
-	a.start(nil)
+	a.start()
 	c.settle()
-	a.start(nil)
+	a.start()
 	a.configure(listing(first, second))
 	c.drainedOn("z")
 	z.side = 0
@@ -222,7 +222,7 @@ func TestTheFileOfOneNodeEndsNoDrain(t *testing.T) {
 	z.configure(listing(second))
 	c.settle()
 	z.config = listing(first, second) // while lbd is stopped
-	z.start(nil)
+	z.start()
 	c.drainedOn("abz")
 
 	z.side = 1
@@ -297,18 +297,6 @@ func TestTheClockOfAnotherNodeDoesNotShortenADrain(t *testing.T) {
 	if got := z.State().Backends[first].Since; !got.Equal(a.now) {
 		t.Errorf("the drain of a starting node starts at %s, want %s", got, a.now)
 	}
-}
-
-func TestTheOverridesOfAnEarlierVersionStayOnTheirNode(t *testing.T) {
-	c, a, b, _ := three(t)
-	earlier := map[lb.BackendID]state.Admin{first: {Drain: true}}
-	b.start(earlier)
-	c.drainedOn("b")
-	a.drain(first, false)
-	c.drainedOn("")
-	b.side = 1
-	b.start(earlier)
-	c.drainedOn("")
 }
 
 func TestTheLargestTableFitsIntoGossip(t *testing.T) {

@@ -79,25 +79,13 @@ type State struct {
 	replica replica
 }
 
-// New reads the saved overrides, and returns a warning if they are damaged. earlier are the overrides of a
-// version that did not share them. They stay limited to this node.
-func New(earlier map[lb.BackendID]state.Admin, o Options) (c *Controller, warning string) {
+// New reads the saved overrides, and returns a warning if they are damaged.
+func New(o Options) (c *Controller, warning string) {
 	c = &Controller{o: o, writer: rand.Text()[:10], received: make(chan struct{}, 1), changed: make(chan struct{}, 1)}
 	var r replica
-	switch warning = o.Store.Load(savedFile, &r); {
-	case warning != "":
+	if warning = o.Store.Load(savedFile, &r); warning != "" {
 		r, warning = replica{}, warning+"; the drains, disables and weights of backends are lost, unless another node has them"
-	case len(r.Table.Writers) == 0 && len(earlier) > 0:
-		origin := mark{Time: o.Now().Unix()}
-		if o.Cluster != nil {
-			origin.Node = o.Node
-		}
-		r.Table, _ = r.Table.with(c.writer, marksOf(earlier, origin))
-		r.Since = map[lb.BackendID]time.Time{}
-		for id, a := range earlier {
-			r.Since[id] = a.Since
-		}
-	default:
+	} else {
 		c.saved = new(r)
 	}
 	backends := r.inForce(o.Node, o.Now(), true)

@@ -182,7 +182,7 @@ func (m *model) restart(t *rapid.T) {
 			m.disk[n] = old.past
 		}
 	}
-	n.start(nil)
+	n.start()
 	m.memory[n] = m.disk[n]
 }
 

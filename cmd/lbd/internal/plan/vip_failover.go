@@ -48,8 +48,8 @@ func planFailover(f Observed, withdrawn []steering.VIP, s *steering.Steering) (n
 	return notes
 }
 
-// failoverNodes returns the other members that serve a VIP. A member without a record has
-// an older version, and counts as serving all VIPs. So does a member that gossip has not reported
+// failoverNodes returns the other members that serve a VIP. A member without a record is
+// starting, and counts as serving all VIPs. So does a member that gossip has not reported
 // yet, so that a new supervisor keeps forwarding the connections of its predecessor.
 func failoverNodes(f Observed, v steering.VIP) (names []string) {
 	for _, p := range f.Peers {

@@ -35,7 +35,7 @@ func MarkVIPs(f Observed, withdrawn []steering.VIP, s *steering.Steering) (notes
 }
 
 // missingAt returns the living members that lack each VIP. A member without a record is
-// joining or has an older version, and counts as having all.
+// joining, and counts as having all.
 func missingAt(f Observed, vips []steering.VIP) map[steering.VIP][]string {
 	found := map[steering.VIP][]string{}
 	for _, p := range f.Peers {

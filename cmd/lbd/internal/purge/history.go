@@ -64,7 +64,7 @@ func (h history) relay(self string, living map[string]purgeReport, offered map[s
 		lacks, first := false, true
 		for name, r := range living {
 			has := r.Logs[l.ID] >= l.last()
-			lacks = lacks || !has && r.Logs != nil // earlier versions read no relayed logs
+			lacks = lacks || !has
 			first = first && !(has && name < self)
 		}
 		if !lacks || !first || offered[l.ID] {

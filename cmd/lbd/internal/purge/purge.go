@@ -109,10 +109,7 @@ func New(o Options) (p *Purger, warning string) {
 		o: o, wake: make(chan struct{}, 1), counts: map[purgeLabels]purgeCount{}, failed: map[string]string{},
 		log: purgeLog{ID: rand.Text()[:12]}, history: history{},
 	}
-	for _, m := range saved.Done {
-		p.history[m.Log] = purgeLog{ID: m.Log, Dropped: m.Number}
-	}
-	for _, l := range append(saved.Logs, saved.Log) {
+	for _, l := range saved.Logs {
 		if l.last() > 0 {
 			p.history[l.ID] = l
 		}
@@ -249,7 +246,7 @@ func (p *Purger) purgeResults(mark purgeMark) (all []api.NodeResult, waits bool)
 		if peer.Self || peer.State == api.PeerLeft {
 			continue
 		}
-		report, published := reports[peer.Name]
+		report := reports[peer.Name]
 		result := api.NodeResult{Node: peer.Name, State: api.PurgeLate, Detail: "no response yet; the node removes the responses as soon as it receives the purge"}
 		switch done := report.Done[p.o.Node]; {
 		case done.Log == mark.Log && done.Number >= mark.Number:
@@ -258,8 +255,6 @@ func (p *Purger) purgeResults(mark purgeMark) (all []api.NodeResult, waits bool)
 			result.State, result.Detail = api.PurgeUnreachable, "the node removes the responses when it is reachable again"
 		case report.Failed[p.o.Node] != "":
 			result.State, result.Detail = api.PurgeFailed, report.Failed[p.o.Node]+"; the node tries again"
-		case !published:
-			result.Detail = "no response yet; versions of lbd without purges in the cluster never respond"
 		}
 		waits = waits || result.State == api.PurgeLate || result.State == api.PurgeFailed
 		all = append(all, result)
@@ -430,10 +425,6 @@ func (d *decoded[T]) update(o Options, part string) (all []record[T]) {
 // savedPurges is the content of purgesFile.
 type savedPurges struct {
 	Logs []purgeLog `json:"logs"`
-
-	// Earlier versions saved only their own log, and their progress in the others.
-	Log  purgeLog             `json:"log,omitzero"`
-	Done map[string]purgeMark `json:"done,omitempty"`
 }
 
 // savePurges writes purgesFile. After an error, the next process executes the purges again. The caller holds mu.

@@ -88,7 +88,6 @@ type Peer struct {
 	Name     string
 	Alive    bool
 	Starting bool           // it has not published the fields below yet
-	Outdated bool           // its lbd replicates the document by gossip
 	Holds    bool           // its objects are in a document
 	Apart    bool           // it uses an external store and this node the embedded one, or the reverse
 	Runs     state.Revision // zero while it is connected to the store

@@ -262,7 +262,7 @@ func inherited(counter uint64) state.Revision {
 	return state.Revision{Inherited: state.Generation{Counter: counter, Node: "n9"}}
 }
 
-func TestTheDocumentOfAnOlderBuildBecomesRevision1(t *testing.T) {
+func TestTheDocumentOfASingleNodeBecomesRevision1(t *testing.T) {
 	t.Parallel()
 	s := newSite(t, etcdtest.Start(t), 3)
 	s.nodes[0].local = Local{Revision: inherited(17), Text: []byte("older")}
@@ -332,7 +332,6 @@ func TestExactlyOneNodeCreatesTheStore(t *testing.T) {
 		"the lowest name":                 {peers: []Peer{peer("c", 5), {Name: "a"}}, want: true},
 		"a peer has a newer document":     {peers: []Peer{peer("c", 6)}},
 		"a peer has a lower name":         {peers: []Peer{peer("a", 5)}},
-		"a peer runs an older build":      {peers: []Peer{{Name: "c", Alive: true, Outdated: true}}},
 		"a peer has not published yet":    {peers: []Peer{{Name: "c", Alive: true, Starting: true}}},
 		"half of the nodes are dead":      {peers: []Peer{{Name: "c"}}},
 		"the node has not met most seeds": {peers: []Peer{peer("c", 5)}, seeds: 4},

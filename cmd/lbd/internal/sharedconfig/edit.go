@@ -110,9 +110,6 @@ func (r *Replica) awaitOwnEdits(ctx context.Context) error {
 // adoption.
 func (r *Replica) prepare(ctx context.Context, q Request) error {
 	for _, p := range r.o.Peers() {
-		if p.Alive && p.Outdated {
-			return fmt.Errorf("%w: node %s runs an older lbd, which would lose the change; upgrade it first", ErrBusy, p.Name)
-		}
 		if p.Alive && p.Apart {
 			return fmt.Errorf("%w: node %s uses another store, which could lose the change; set cluster.store alike on all nodes, "+
 				"or stop that node", ErrBusy, p.Name)

@@ -228,7 +228,7 @@ func (f *follower) offer(ctx context.Context, v view, own Local) error {
 	return nil
 }
 
-// create starts a store for a document that has none, such as one of an older lbd.
+// create starts a store for a document that has none, such as that of a node that was alone.
 func (f *follower) create(ctx context.Context, own Local) error {
 	switch {
 	case f.Alone() || !creates(f.o.Node, own, f.o.Peers(), f.o.Seeds):
@@ -253,7 +253,7 @@ func (f *follower) create(ctx context.Context, own Local) error {
 func creates(self string, own Local, peers []Peer, seeds int) bool {
 	return !own.Revision.IsZero() && seesMajority(peers, seeds) && !slices.ContainsFunc(peers, func(p Peer) bool {
 		order := p.Runs.Compare(own.Revision)
-		return p.Alive && (p.Starting || p.Outdated || order > 0 || order == 0 && p.Name < self)
+		return p.Alive && (p.Starting || order > 0 || order == 0 && p.Name < self)
 	})
 }
 

@@ -73,38 +73,3 @@ func TestADocumentThatHasHadNoEditInItsStoreMovesToAnotherOne(t *testing.T) {
 	m.mustAdd("b")
 	s.agree("a", "b")
 }
-
-func TestAnOlderBuildThatDropsTheOriginDisownsNoNode(t *testing.T) {
-	t.Parallel()
-	s := newSite(t, etcdtest.Start(t), 2).start()
-	up, down := s.nodes[0], s.nodes[1]
-	up.mustAdd("a")
-	s.agree("a")
-	down.stop()
-	_, err := up.Edit(t.Context(), Request{}, func(a *Attempt) error {
-		a.Next.Origin = ""
-		return a.Commit(t.Context(), []byte("a b"))
-	})
-	if err != nil {
-		t.Fatal(err)
-	}
-	s.agree("a", "b")
-	if last := up.mustAdd("c").Revision; last.Unrelated(down.runs().Revision) {
-		t.Fatalf("%+v does not continue %+v", last, down.runs().Revision)
-	}
-
-	// Its report lacks the origin too, and must count in a recovered store.
-	v, err := up.read(t.Context())
-	if err != nil {
-		t.Fatal(err)
-	}
-	report := Report{Incarnation: 2, Seen: v.head.Revision}
-	v.incarnation, report.Seen.Origin = 2, ""
-	if _, err := s.admin.Put(t.Context(), up.keys.node("n2"), encode(report)); err != nil {
-		t.Fatal(err)
-	}
-	down.dead.Store(false)
-	if name, err := up.unheard(t.Context(), v); name != "" || err != nil {
-		t.Errorf("an edit waits for %q, error %v", name, err)
-	}
-}

@@ -25,7 +25,6 @@ import (
 // keys is the prefix of a cluster in the store. Below it are:
 //
 //	head                   the headValue of the newest revision; every write of a revision compares and sets it
-//	origin                 that of the revisions; the edit of an older lbd drops it from the head
 //	text/NUMBER/SUM/PIECE  the compressed text of a revision
 //	log/NUMBER             the Entry of a revision
 //	request/GROUP/ID       the receipt of a request; GROUP is NUMBER / keptEntries
@@ -35,7 +34,6 @@ import (
 type keys string
 
 func (k keys) head() string            { return string(k) + "head" }
-func (k keys) origin() string          { return string(k) + "origin" }
 func (k keys) lock() string            { return string(k) + "lock" }
 func (k keys) queue() string           { return string(k) + "queue/" }
 func (k keys) node(name string) string { return string(k) + "node/" + name }
@@ -95,11 +93,10 @@ type view struct {
 	lease            clientv3.LeaseID // of the lock
 	queue            []string         // tickets, in the order of arrival
 	report           []byte           // of this node
-	origin           string
 }
 
 // nextOrigin returns the origin of a revision that continues the document, or begins it.
-func (v view) nextOrigin() string { return cmp.Or(v.head.Origin, v.origin, rand.Text()[:12]) }
+func (v view) nextOrigin() string { return cmp.Or(v.head.Origin, rand.Text()[:12]) }
 
 // read returns a view that has every write that was acknowledged before the call.
 func (r *Replica) read(ctx context.Context) (view, error) {
@@ -114,15 +111,12 @@ func (r *Replica) read(ctx context.Context) (view, error) {
 func (r *Replica) readKeys(ctx context.Context) (v view, err error) {
 	var found [][]*mvccpb.KeyValue
 	v.connection, found, err = r.get(ctx, clientv3.OpGet(r.keys.head()), clientv3.OpGet(r.keys.lock()),
-		clientv3.OpGet(r.keys.node(r.o.Node)), r.keys.getQueue(), clientv3.OpGet(r.keys.origin()))
+		clientv3.OpGet(r.keys.node(r.o.Node)), r.keys.getQueue())
 	if err != nil {
 		return v, err
 	}
 	head, lock, report := found[0], found[1], found[2]
 	v.queue = ticketsOf(found[3])
-	if origin := found[4]; len(origin) > 0 {
-		v.origin = string(origin[0].Value)
-	}
 	if len(report) > 0 {
 		v.report = report[0].Value
 	}
@@ -304,9 +298,6 @@ func (r *Replica) write(ctx context.Context, v view, d Document, more ...clientv
 	ops := append(r.keys.prune(d.Entry, len(packed)), pieces[len(pieces)-1],
 		clientv3.OpPut(r.keys.head(), encode(headValue{d.Entry, len(v.queue) > 1 || r.waiting.Load() > 0})),
 		clientv3.OpPut(r.keys.numbered("log", d.Generation.Counter), encode(d.Entry)))
-	if d.Origin != "" && d.Origin != v.origin {
-		ops = append(ops, clientv3.OpPut(r.keys.origin(), d.Origin))
-	}
 	r.newest.Store(&d) // before the watch reports the revision
 	return r.swap(ctx, v, append(ops, more...)...)
 }

@@ -1,7 +1,6 @@
 package sharedconfig
 
 import (
-	"cmp"
 	"context"
 	"errors"
 	"maps"
@@ -118,7 +117,6 @@ func (r *Replica) unheard(ctx context.Context, v view) (string, error) {
 	}
 	for _, p := range r.o.Peers() {
 		seen := reports[p.Name].Seen
-		seen.Origin = cmp.Or(seen.Origin, v.head.Origin) // an older lbd reports none
 		heard := reports[p.Name].Incarnation == v.incarnation && seen == v.head.Revision
 		if p.Alive && !heard && (p.Holds || p.Starting && v.head.Exists()) {
 			return p.Name, nil

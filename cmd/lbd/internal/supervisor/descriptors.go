@@ -2,7 +2,6 @@ package supervisor
 
 import (
 	"context"
-	"errors"
 	"os"
 	"strconv"
 
@@ -80,27 +79,17 @@ func (w *worker) openFile(ctx context.Context, fd, flag int, accept func(*os.Fil
 	return f
 }
 
-// requestDescriptor returns a duplicate of a worker's descriptor; nil: not available. Workers of
-// earlier versions lack the operation, and permit access by /proc. O_PATH does not open the file,
-// which may be a device or a FIFO.
+// requestDescriptor returns a duplicate of a worker's descriptor; nil: not available.
 func (w *worker) requestDescriptor(ctx context.Context, fd int) *os.File {
 	if fd <= 0 {
 		return nil
 	}
-	fds, err := w.conn.Quick(ctx, control.OpDescriptor, fd, nil, nil)
+	fds, _ := w.conn.Quick(ctx, control.OpDescriptor, fd, nil, nil)
 	if len(fds) == 1 {
 		return os.NewFile(uintptr(fds[0]), "descriptor of a worker")
 	}
 	control.CloseAll(fds)
-	if no := control.Refusal(""); !errors.As(err, &no) {
-		return nil
-	}
-	name := "fd/" + strconv.Itoa(fd)
-	if fd == control.FDBinary {
-		name = "exe"
-	}
-	f, _ := os.OpenFile("/proc/"+strconv.Itoa(w.pid)+"/"+name, unix.O_PATH, 0)
-	return f
+	return nil
 }
 
 func ownPath(f *os.File) string { return "/proc/self/fd/" + strconv.Itoa(int(f.Fd())) }

@@ -16,7 +16,7 @@ func (sv *Supervisor) SetHeartbeat(array int) {
 }
 
 // sendHeartbeatArray sends the descriptor of the array to a worker. It does not repeat a
-// failed request, because older workers do not support it.
+// failed request.
 func (sv *Supervisor) sendHeartbeatArray(ctx context.Context, w *worker, c *control.Conn) {
 	sv.mu.Lock()
 	array := sv.heartbeatFD

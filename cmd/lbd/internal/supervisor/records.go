@@ -21,10 +21,10 @@ import (
 
 // workerRecord describes a worker process. Its file is beside the control socket.
 type workerRecord struct {
-	Socket    fileID       `json:"socket"`   // an earlier version may have used the name again
+	Socket    fileID       `json:"socket"`   // a later socket may have the same name
 	PID       int          `json:"pid"`      // 0: the worker has no file
 	Start     string       `json:"start"`    // see startOf; "": unknown
-	Protocol  int          `json:"protocol"` // of the supervisor that started it; 0: version 1
+	Protocol  int          `json:"protocol"` // of the supervisor that started it
 	Set       int          `json:"set"`
 	Index     int          `json:"index"`
 	Processes int          `json:"processes"`
@@ -39,7 +39,7 @@ type workerRecord struct {
 // drainRecord describes the drain of a worker.
 type drainRecord struct {
 	End        time.Time `json:"drain_end,omitzero"`   // zero: no supervisor has begun its drain
-	LingerFrom time.Time `json:"linger_from,omitzero"` // drain.timeout is over then; zero: an earlier version began the drain
+	LingerFrom time.Time `json:"linger_from,omitzero"` // drain.timeout is over then
 	Evicted    bool      `json:"evicted,omitempty"`    // End is earlier than planned
 }
 
@@ -94,7 +94,7 @@ func recordOf(socket string) (workerRecord, error) {
 // protocol that this program supports.
 func recordsOurProtocol(socket string) bool {
 	r, _ := recordOf(socket)
-	return r.PID != 0 && control.Supports(max(r.Protocol, 1))
+	return r.PID != 0 && control.Supports(r.Protocol)
 }
 
 // loadRecord returns the record of the worker that sent h on a control socket. ErrInvalid: the
@@ -108,14 +108,11 @@ func (sv *Supervisor) loadRecord(socket string, h control.HelloReply) (workerRec
 		return sv.deriveRecord(socket, h)
 	case r.PID != h.PID:
 		return r, fmt.Errorf("%w: pid %d serves the socket of pid %d", control.ErrInvalid, h.PID, r.PID)
-	case r.Start == "": // an earlier version wrote it
-		r.Start = startOf(r.PID)
-		sv.saveRecord(recordPath(socket), r)
 	}
 	return r, nil
 }
 
-// deriveRecord describes a worker without a record, such as one that an earlier version started.
+// deriveRecord describes a worker whose record is lost.
 // The name of the socket has its position, and data_dir its disks. The record identifies no
 // program, so the supervisor restarts this set with its own.
 func (sv *Supervisor) deriveRecord(socket string, h control.HelloReply) (workerRecord, error) {

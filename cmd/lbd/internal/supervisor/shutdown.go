@@ -86,7 +86,7 @@ func (sv *Supervisor) Close() error {
 	sv.changing <- struct{}{}
 	defer sv.endChange()
 	sv.announceDetach() // from now on, a worker keeps its final counters for the next supervisor
-	sv.Stats()          // a draining worker of an earlier version does not
+	sv.Stats()          // but it may crash before that one starts
 	sv.saveStats()
 	sv.releaseAll()
 	sv.closeSockets()

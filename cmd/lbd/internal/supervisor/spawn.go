@@ -69,7 +69,7 @@ func (sv *Supervisor) spawn(set *workerSet, index int, as *privilege.User) (*wor
 	sv.mu.Unlock()
 
 	cmd, cpus := command(set, index, early, socket, access), sv.cpusOf(set, index)
-	if err := privilege.Start(cmd, set.binary, as, func() { bindThread(cpus) }); err != nil {
+	if err := privilege.Start(cmd, true, as, func() { bindThread(cpus) }); err != nil {
 		early.Close()
 		os.Remove(path)
 		return nil, fmt.Errorf("start a worker: %w", err)

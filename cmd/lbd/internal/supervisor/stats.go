@@ -102,7 +102,7 @@ func addNew(node *stats.Breakdown, last, report stats.Breakdown) stats.Breakdown
 }
 
 // Rejected returns the last malformed requests of all workers, newest first. Workers that do
-// not respond, or lack the operation, are skipped.
+// not respond are skipped.
 func (sv *Supervisor) Rejected() []stats.Rejection {
 	var mu sync.Mutex // guards all
 	all := []stats.Rejection{}
@@ -124,8 +124,7 @@ func (sv *Supervisor) Rejected() []stats.Rejection {
 }
 
 // Served reports whether any worker got, within the given time, a response from a backend
-// that replaces a health check (proxy.Proxy.Served). A worker that does not respond, or whose
-// version lacks the operation, has none.
+// that replaces a health check (proxy.Proxy.Served). A worker that does not respond has none.
 func (sv *Supervisor) Served(id lb.BackendID, within time.Duration) bool {
 	var any atomic.Bool
 	_ = each(sv.connected(), func(w *worker) error {

@@ -99,8 +99,7 @@ func (sv *Supervisor) SetTickets(secrets [][]byte) {
 	_ = each(all, func(w *worker) error { return sv.sendTickets(sv.ctx, w, w.conn) }) // the next tick repeats it
 }
 
-// sendTickets sends the keys to a worker, unless it has them. An older worker without
-// support keeps its own keys.
+// sendTickets sends the keys to a worker, unless it has them.
 func (sv *Supervisor) sendTickets(ctx context.Context, w *worker, c *control.Conn) error {
 	now := time.Now()
 	hour := now.Unix() / ticketHour
@@ -111,11 +110,6 @@ func (sv *Supervisor) sendTickets(ctx context.Context, w *worker, c *control.Con
 		return nil
 	}
 	_, err := c.Quick(ctx, control.OpTickets, ticketKeys(secrets, now), nil, nil)
-	var no control.Refusal
-	if errors.As(err, &no) {
-		sv.options.Log.Warn("a worker uses its own session ticket keys, so clients cannot resume its TLS sessions on other workers", "worker", w.socket, "err", no)
-		err = nil
-	}
 	if err == nil {
 		sv.mu.Lock()
 		w.tickets = hour

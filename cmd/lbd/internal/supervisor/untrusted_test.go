@@ -133,22 +133,6 @@ func TestALaterProcessWithTheRecordedPIDIsNotKilled(t *testing.T) {
 	}
 }
 
-func TestAnAdoptionCompletesTheRecordOfAnEarlierVersion(t *testing.T) {
-	if !inOwnProcess(t) {
-		return
-	}
-	sv, _ := started(t)
-	w := sv.connected()[0]
-	r := w.record
-	r.Start, r.Protocol = "", 0
-	sv.saveRecord(recordPath(w.socket), r)
-	sv.Close()
-	openSupervisor(t, sv.options.RunDir)
-	if got, err := recordOf(w.socket); err != nil || got.Start == "" || got.Start != w.record.Start {
-		t.Errorf("got the start %q (%v), want %q", got.Start, err, w.record.Start)
-	}
-}
-
 func TestStoppedListeningSocketsAreRepaired(t *testing.T) {
 	if !inOwnProcess(t) {
 		return

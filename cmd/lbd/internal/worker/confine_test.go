@@ -28,7 +28,7 @@ func inOwnProcess(t *testing.T) (dir string) {
 	var out strings.Builder
 	cmd := exec.Command(os.Args[0], "-test.run=^"+t.Name()+"$")
 	cmd.Env, cmd.Stdout, cmd.Stderr = append(os.Environ(), "LBD_TEST_CONFINED="+t.TempDir()), &out, &out
-	if err := privilege.Start(cmd, nil, nil, nil); err != nil {
+	if err := privilege.Start(cmd, false, nil, nil); err != nil {
 		t.Fatal(err)
 	}
 	if err := cmd.Wait(); err != nil {

@@ -195,7 +195,6 @@ func parseArguments(args []string) (arguments, error) {
 	set := flag.NewFlagSet("worker", flag.ContinueOnError)
 	privilege.UserFlag(set, &id.user)
 	set.IntVar(&id.set, "set", 0, "")
-	set.IntVar(&id.set, "crew", 0, "") // from a supervisor of protocol 1
 	set.IntVar(&id.index, "index", 0, "")
 	set.IntVar(&id.processes, "processes", 1, "")
 	set.IntVar(&id.threads, "threads", 1, "")

@@ -97,7 +97,7 @@ func TestAWorkerUsesTheConfiguredLogLevel(t *testing.T) {
 }
 
 func TestAWorkerRepliesInTheVersionOfItsSupervisor(t *testing.T) {
-	for theirs, want := range map[int]int{1: 1, control.Protocol: control.Protocol, 0: control.Protocol, 99: control.Protocol} {
+	for theirs, want := range map[int]int{control.OldestProtocol - 1: control.Protocol, control.Protocol: control.Protocol, 0: control.Protocol, 99: control.Protocol} {
 		supervisor, c := connPair(t)
 		go supervisor.RunReplies(func(control.Message) {})
 		go (&process{id: arguments{processes: 1, threads: 1}}).handshake(c)
@@ -105,14 +105,6 @@ func TestAWorkerRepliesInTheVersionOfItsSupervisor(t *testing.T) {
 		_, err := supervisor.Call(t.Context(), control.OpHello, control.HelloRequest{Protocol: theirs}, nil, &h)
 		if err != nil || h.Protocol != want {
 			t.Errorf("a supervisor of version %d gets version %d (%v), want %d", theirs, h.Protocol, err, want)
-		}
-	}
-}
-
-func TestAWorkerAcceptsTheArgumentsOfBothVersions(t *testing.T) {
-	for _, name := range []string{"--set", "--crew"} {
-		if id, err := parseArguments([]string{name, "7"}); err != nil || id.set != 7 {
-			t.Errorf("%s 7 gives the set %d (%v)", name, id.set, err)
 		}
 	}
 }
