@@ -12,7 +12,7 @@ func TestACallReturnsTheReplyOrTheErrorOfAPeer(t *testing.T) {
 	a, b := n.start("a"), n.start("b")
 	b.Handle("twice", func(request []byte) ([]byte, error) { return bytes.Repeat(request, 2), nil })
 	b.Handle("full", func([]byte) ([]byte, error) { return nil, errors.New("the disk is full") })
-	large := bytes.Repeat([]byte("a\n"), 2*maxPart)
+	large := bytes.Repeat([]byte("a\n"), 2*maxRecordSize)
 	for _, test := range []struct{ peer, topic, want string }{
 		{"b", "twice", string(large) + string(large)},
 		{"b", "full", "node b: the disk is full"},

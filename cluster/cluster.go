@@ -5,7 +5,7 @@
 // and merges epochs by the same rules, so nodes that have received the same epochs have
 // equal lists. All methods may be called concurrently.
 //
-// Start at Cluster.Run, then read view.go for the rules. gossip.go opens memberlist,
+// Start at Cluster.Run, then read view.go for the rules. memberlist.go opens memberlist,
 // send.go sends messages, receive.go dispatches received ones by kind, and
 // memberlist_delegate.go has the callbacks of memberlist. No other file uses memberlist,
 // except cut.go, which drops messages in tests, and Options.
@@ -76,7 +76,7 @@ type Counters struct {
 // Cluster is the membership of this node in a cluster. Open returns one.
 type Cluster struct {
 	options Options
-	gossip  *gossip
+	gossip  *gossiper
 	seeds   *seeds
 	changed chan struct{}
 	wake    chan struct{} // wakes runRules after a change

@@ -7,10 +7,11 @@ import (
 	"crypto/sha256"
 	"encoding/binary"
 	"encoding/hex"
-	"encoding/json"
 	"errors"
 	"fmt"
 	"slices"
+
+	"github.com/cirque-lb/lb/cluster/gossip"
 )
 
 // Key is the secret of a cluster. It encrypts gossip, and the seed of the flow hash, the
@@ -139,9 +140,15 @@ func (c *Cluster) SetKeys(keys []Key) error {
 	return c.publishKeys()
 }
 
-// keysPart is the record with the names of a member's keys, from which the keys cannot be
-// derived.
-const keysPart = "keys"
+// keysTopic has the names of a member's keys, from which the keys cannot be derived.
+var keysTopic = gossip.Topic[[]string]{Spec: gossip.Keys}
+
+// lockedCluster is the gossip.Publisher of a caller that holds mu.
+type lockedCluster struct{ c *Cluster }
+
+func (l lockedCluster) Publish(name string, body []byte, lazy bool) error {
+	return l.c.publishLocked(name, body, lazy)
+}
 
 // KeyRing lists the names of a member's keys; the first one encrypts.
 type KeyRing struct {
@@ -155,17 +162,14 @@ func (c *Cluster) publishKeys() error {
 	for _, k := range c.options.Keys {
 		names = append(names, k.Name())
 	}
-	return c.publishLocked(keysPart, plainJSON(names), false)
+	return keysTopic.Publish(lockedCluster{c}, names)
 }
 
 // KeyRings returns the keys of all members, sorted by member.
 func (c *Cluster) KeyRings() []KeyRing {
 	var all []KeyRing
-	for _, s := range c.Records(keysPart) {
-		r := KeyRing{Member: s.Member, Alive: s.Alive}
-		if json.Unmarshal(s.Body, &r.Names) == nil {
-			all = append(all, r)
-		}
+	for _, m := range keysTopic.Read(c) {
+		all = append(all, KeyRing{m.Member, m.Alive, m.Value})
 	}
 	return all
 }

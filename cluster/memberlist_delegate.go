@@ -16,7 +16,7 @@ import (
 )
 
 // NodeMeta returns the signed metadata of this node for gossip.
-func (g *gossip) NodeMeta(limit int) []byte {
+func (g *gossiper) NodeMeta(limit int) []byte {
 	c := g.cluster
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -34,7 +34,7 @@ func (c *Cluster) metadataContext(name string, at netip.AddrPort) string {
 
 // NotifyAlive rejects metadata that its node has not signed. memberlist lets every node
 // forward, and therefore forge, the metadata of others.
-func (g *gossip) NotifyAlive(n *memberlist.Node) error {
+func (g *gossiper) NotifyAlive(n *memberlist.Node) error {
 	err := g.cluster.verifyMetadata(n.Name, addrPort(n), n.Meta)
 	if err != nil && !errors.Is(err, errReplayed) { // memberlist also forwards old metadata
 		g.countError(fmt.Errorf("%s at %s: %w", n.Name, addrPort(n), err))
@@ -102,17 +102,17 @@ func (c *Cluster) hasVerified(name string, sum [sha256.Size]byte) bool {
 }
 
 // GetBroadcasts returns announcements for UDP gossip.
-func (g *gossip) GetBroadcasts(overhead, limit int) [][]byte {
+func (g *gossiper) GetBroadcasts(overhead, limit int) [][]byte {
 	return g.queue.GetBroadcasts(overhead, limit)
 }
 
 // LocalState returns the list of this node for a push/pull. In a large cluster only a join lists the records.
-func (g *gossip) LocalState(join bool) []byte {
+func (g *gossiper) LocalState(join bool) []byte {
 	c := g.cluster
 	l := c.list()
 	if join || !g.isLarge() {
 		c.mu.Lock()
-		l.From, l.Records = g.name, c.recordIDs(everyPart)
+		l.From, l.Records = g.name, c.recordIDs(everyBucket)
 		if join {
 			l.Left = c.departed()
 		}
@@ -122,32 +122,32 @@ func (g *gossip) LocalState(join bool) []byte {
 }
 
 // MergeRemoteState receives the list of a peer from a push/pull.
-func (g *gossip) MergeRemoteState(message []byte, _ bool) {
+func (g *gossiper) MergeRemoteState(message []byte, _ bool) {
 	g.NotifyMsg(message)
 }
 
 // NotifyJoin handles a node that appears, for the first time or again.
-func (g *gossip) NotifyJoin(n *memberlist.Node) {
+func (g *gossiper) NotifyJoin(n *memberlist.Node) {
 	g.nodes.Add(1)
 	g.hear(n, api.PeerAlive)
 }
 
 // NotifyUpdate handles a node with changed metadata.
-func (g *gossip) NotifyUpdate(n *memberlist.Node) { g.hear(n, api.PeerAlive) }
+func (g *gossiper) NotifyUpdate(n *memberlist.Node) { g.hear(n, api.PeerAlive) }
 
 // NotifyLeave handles a node that left or died.
-func (g *gossip) NotifyLeave(n *memberlist.Node) {
+func (g *gossiper) NotifyLeave(n *memberlist.Node) {
 	g.nodes.Add(-1)
 	g.hear(n, api.PeerDead)
 }
 
 // NotifyConflict handles a second node with the name of a living one.
-func (g *gossip) NotifyConflict(old, other *memberlist.Node) {
+func (g *gossiper) NotifyConflict(old, other *memberlist.Node) {
 	g.cluster.count.conflicts.Add(1)
 	g.cluster.event("member.conflict", old.Name, fmt.Sprintf("%s claims the name of %s", other.Address(), old.Address()))
 }
 
-func (g *gossip) hear(n *memberlist.Node, state api.PeerState) {
+func (g *gossiper) hear(n *memberlist.Node, state api.PeerState) {
 	if n.Name == g.name {
 		return
 	}

@@ -16,7 +16,7 @@ func TestUnusedNamesMakeRoomForNewOnes(t *testing.T) {
 	for i := range maxMember {
 		name := fmt.Sprintf("host-%d", i)
 		a.identity.pins[name] = pin{Key: make([]byte, 32)}
-		a.records[name] = map[string]record{"part": {Member: name, Part: "part", Seq: 1, Body: []byte("x")}}
+		a.records[name] = map[string]record{"part": {Member: name, Name: "part", Seq: 1, Body: []byte("x")}}
 	}
 	a.view.peers["host-7"] = peer{Member: steering.Member{Name: "host-7"}, state: api.PeerAlive, since: time.Now().Add(-time.Hour)}
 	a.mu.Unlock()

@@ -9,7 +9,7 @@ import (
 )
 
 // NotifyMsg receives a message from a peer. Its sender has the cluster key.
-func (g *gossip) NotifyMsg(message []byte) {
+func (g *gossiper) NotifyMsg(message []byte) {
 	if len(message) == 0 {
 		return
 	}
@@ -50,7 +50,7 @@ func (g *gossip) NotifyMsg(message []byte) {
 }
 
 // countError counts a rejected message by its error.
-func (g *gossip) countError(err error) {
+func (g *gossiper) countError(err error) {
 	n := &g.cluster.count
 	switch {
 	case errors.Is(err, errReplayed):
@@ -67,7 +67,7 @@ func (g *gossip) countError(err error) {
 }
 
 // receiveRecords receives records, one per line.
-func (g *gossip) receiveRecords(body []byte) error {
+func (g *gossiper) receiveRecords(body []byte) error {
 	var errs []error
 	relay := !g.isLarge() || bytes.Count(body, []byte{'\n'}) < maxRelayed
 	for line := range bytes.SplitSeq(body, []byte{'\n'}) {
@@ -94,7 +94,7 @@ func worst(errs []error) error {
 	return errs[i]
 }
 
-func (g *gossip) receiveRecordID(body []byte) error {
+func (g *gossiper) receiveRecordID(body []byte) error {
 	var n recordID
 	if err := json.Unmarshal(body, &n); err != nil {
 		return fmt.Errorf("read a record id: %w", err)
@@ -103,7 +103,7 @@ func (g *gossip) receiveRecordID(body []byte) error {
 	return nil
 }
 
-func (g *gossip) receiveDigest(body []byte) error {
+func (g *gossiper) receiveDigest(body []byte) error {
 	var s digest
 	if err := json.Unmarshal(body, &s); err != nil {
 		return fmt.Errorf("read a digest: %w", err)
@@ -114,7 +114,7 @@ func (g *gossip) receiveDigest(body []byte) error {
 	return nil
 }
 
-func (g *gossip) receiveRecordIDs(body []byte) error {
+func (g *gossiper) receiveRecordIDs(body []byte) error {
 	var n recordIDs
 	if err := json.Unmarshal(body, &n); err != nil {
 		return fmt.Errorf("read record ids: %w", err)
@@ -124,13 +124,13 @@ func (g *gossip) receiveRecordIDs(body []byte) error {
 }
 
 // requestRecords requests the records that this node lacks from their holder.
-func (g *gossip) requestRecords(offered []recordID, holder string) {
+func (g *gossiper) requestRecords(offered []recordID, holder string) {
 	if w, from, ok := g.cluster.missingRecords(offered, holder); ok {
 		g.post(letter{from.Name, from.gossip, encode(kindRecordRequest, w)})
 	}
 }
 
-func (g *gossip) receiveRecordRequest(body []byte) error {
+func (g *gossiper) receiveRecordRequest(body []byte) error {
 	var w recordRequest
 	if err := json.Unmarshal(body, &w); err != nil {
 		return fmt.Errorf("read a request: %w", err)
@@ -142,7 +142,7 @@ func (g *gossip) receiveRecordRequest(body []byte) error {
 }
 
 // receiveAnnouncement requests an announced epoch that this node lacks.
-func (g *gossip) receiveAnnouncement(body []byte) error {
+func (g *gossiper) receiveAnnouncement(body []byte) error {
 	var a announcement
 	if err := json.Unmarshal(body, &a); err != nil {
 		return fmt.Errorf("read announcement: %w", err)
@@ -154,7 +154,7 @@ func (g *gossip) receiveAnnouncement(body []byte) error {
 	return nil
 }
 
-func (g *gossip) receiveEpochRequest(body []byte) error {
+func (g *gossiper) receiveEpochRequest(body []byte) error {
 	q, err := decodeEpochRequest(body)
 	if err != nil {
 		return err
@@ -165,7 +165,7 @@ func (g *gossip) receiveEpochRequest(body []byte) error {
 	return nil
 }
 
-func (g *gossip) receiveEpochs(body []byte) error {
+func (g *gossiper) receiveEpochs(body []byte) error {
 	epochs, err := decodeEpochs(body)
 	if err != nil {
 		return err
@@ -175,7 +175,7 @@ func (g *gossip) receiveEpochs(body []byte) error {
 	return err
 }
 
-func (g *gossip) receiveList(body []byte) error {
+func (g *gossiper) receiveList(body []byte) error {
 	l, err := decodeList(body)
 	if err != nil {
 		return err
@@ -188,7 +188,7 @@ func (g *gossip) receiveList(body []byte) error {
 	return err
 }
 
-func (g *gossip) receiveDepartures(body []byte) error {
+func (g *gossiper) receiveDepartures(body []byte) error {
 	var all []departure
 	if err := json.Unmarshal(body, &all); err != nil {
 		return fmt.Errorf("read departures: %w", err)
@@ -199,7 +199,7 @@ func (g *gossip) receiveDepartures(body []byte) error {
 
 // receiveGoodBye records that a member leaves, so that memberlist's report does not count
 // as a death.
-func (g *gossip) receiveGoodBye(body []byte) error {
+func (g *gossiper) receiveGoodBye(body []byte) error {
 	var b goodBye
 	if err := json.Unmarshal(body, &b); err != nil {
 		return fmt.Errorf("read an announced departure: %w", err)

@@ -9,26 +9,27 @@ import (
 	"fmt"
 	"hash/crc32"
 	"hash/fnv"
-	"maps"
 	"net/netip"
 	"slices"
 	"strings"
 	"time"
 
+	"github.com/cirque-lb/lb/cluster/gossip"
 	"github.com/cirque-lb/lb/internal/api"
 )
 
 // The metadata of a memberlist node has at most 512 bytes. Members publish larger state in
-// records, one for each named part. A member signs its records and replaces each as a whole;
+// records, one for each topic or chunk (package gossip).
+// A member signs its records and replaces each as a whole;
 // the highest sequence number wins. UDP gossip carries small records, and announces larger
 // ones. Each second a node compares digests with a random peer, so one that was unreachable catches up.
 const (
-	maxPart      = 64 << 10 // bytes of a record
-	maxParts     = 96       // per member
-	smallPart    = 700      // bytes of a signed record that UDP gossip carries
-	maxRequested = 1024     // records in a request and in its reply
-	replySize    = 1 << 20  // bytes of a reply
-	buckets      = 64       // of a digest
+	maxRecordSize = gossip.MaxRecordSize // bytes of a record
+	maxRecords    = gossip.MaxRecords    // per member
+	smallRecord   = 700                  // bytes of a signed record that UDP gossip carries
+	maxRequested  = 1024                 // records in a request and in its reply
+	replySize     = 1 << 20              // bytes of a reply
+	buckets       = 64                   // of a digest
 )
 
 var (
@@ -36,10 +37,10 @@ var (
 	errReplayed  = errors.New("received before")
 )
 
-// record is one part of a member's published state.
+// record is the value of a member in a topic, or a chunk of it.
 type record struct {
 	Member string `json:"m"`
-	Part   string `json:"p"`
+	Name   string `json:"p"`
 	Seq    uint64 `json:"n"`
 	Body   []byte `json:"b,omitempty"`
 	Lazy   bool   `json:"z,omitempty"` // see Publish
@@ -53,7 +54,7 @@ type record struct {
 // recordID identifies a version of a record, and a member that has it.
 type recordID struct {
 	Member string `json:"m"`
-	Part   string `json:"p"`
+	Name   string `json:"p"`
 	Seq    uint64 `json:"n"`
 	Holder string `json:"h,omitempty"`
 }
@@ -71,7 +72,7 @@ type recordRequest struct {
 type digest struct {
 	From   string `json:"f"`
 	Digest uint64 `json:"s"`
-	// Buckets has 4 bytes of a hash for each group of parts, so that the reply omits equal groups. Small clusters send none.
+	// Buckets has 4 bytes of a hash for each group of names, so that the reply omits equal groups. Small clusters send none.
 	Buckets []byte `json:"b,omitempty"`
 }
 
@@ -129,7 +130,7 @@ func (c *Cluster) compare(s digest) (n recordIDs, to peer, differs bool) {
 // publish it after the same event: in a cluster of more than 16 nodes it spreads by the comparison of digests, within about
 // 10 s, and leaves UDP gossip to the urgent ones.
 func (c *Cluster) Publish(part string, body []byte, lazy bool) error {
-	if part == "" || len(part) > maxName || len(body) > maxPart {
+	if part == "" || len(part) > maxName || len(body) > maxRecordSize {
 		return fmt.Errorf("publish %d bytes of %q: %w", len(body), part, errOversized)
 	}
 	c.mu.Lock()
@@ -143,10 +144,10 @@ func (c *Cluster) publishLocked(part string, body []byte, lazy bool) error {
 	if bytes.Equal(old.Body, body) && (exists || body == nil) {
 		return nil
 	}
-	if !exists && len(c.records[self]) >= maxParts {
-		return fmt.Errorf("publish %q: more than %d parts", part, maxParts)
+	if !exists && len(c.records[self]) >= maxRecords {
+		return fmt.Errorf("publish %q: more than %d records", part, maxRecords)
 	}
-	c.sign(record{Member: self, Part: part, Body: bytes.Clone(body), Lazy: lazy})
+	c.sign(record{Member: self, Name: part, Body: bytes.Clone(body), Lazy: lazy})
 	return nil
 }
 
@@ -158,7 +159,7 @@ func (c *Cluster) sign(s record) {
 	c.gossip.publishRecord(s)
 }
 
-// Records returns a part of all members, sorted by member, this node included.
+// Records returns the records with a name of all members, sorted by member, this node included.
 func (c *Cluster) Records(part string) []api.GossipRecord {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -170,21 +171,6 @@ func (c *Cluster) Records(part string) []api.GossipRecord {
 	}
 	slices.SortFunc(all, func(a, b api.GossipRecord) int { return strings.Compare(a.Member, b.Member) })
 	return all
-}
-
-// Parts returns the names of all parts with a prefix.
-func (c *Cluster) Parts(prefix string) []string {
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	found := map[string]bool{}
-	for _, parts := range c.records {
-		for part := range parts {
-			if strings.HasPrefix(part, prefix) {
-				found[part] = true
-			}
-		}
-	}
-	return slices.Sorted(maps.Keys(found))
 }
 
 func (c *Cluster) aliveLocked(name string) bool {
@@ -199,25 +185,25 @@ func (c *Cluster) keep(s record) {
 		c.records[s.Member] = map[string]record{}
 	}
 	h := fnv.New64a()
-	fmt.Fprintf(h, "%s\x00%s\x00%d", s.Member, s.Part, s.Seq)
-	s.hash, s.bucket, s.received = h.Sum64(), int(crc32.ChecksumIEEE([]byte(s.Part))%buckets), time.Now()
-	c.records[s.Member][s.Part] = s
+	fmt.Fprintf(h, "%s\x00%s\x00%d", s.Member, s.Name, s.Seq)
+	s.hash, s.bucket, s.received = h.Sum64(), int(crc32.ChecksumIEEE([]byte(s.Name))%buckets), time.Now()
+	c.records[s.Member][s.Name] = s
 	c.recordsChanged()
 }
 
 // parseRecord reads a signed record without verifying it.
 func parseRecord(raw []byte) (s record, err error) {
-	if len(raw) > 2*maxPart {
+	if len(raw) > 2*maxRecordSize {
 		return s, fmt.Errorf("read a record of %d bytes: %w", len(raw), errOversized)
 	}
 	if err := json.Unmarshal(raw, &s); err != nil {
 		return s, fmt.Errorf("read a record: %w", err)
 	}
 	switch {
-	case s.Member == "" || len(s.Member) > maxName || s.Part == "" || len(s.Part) > maxName || s.Seq == 0 || s.Seq >= 1<<62:
-		return s, fmt.Errorf("read a record: %q of %q number %d", s.Part, s.Member, s.Seq)
-	case len(s.Body) > maxPart:
-		return s, fmt.Errorf("read %s of %s: %w", s.Part, s.Member, errOversized)
+	case s.Member == "" || len(s.Member) > maxName || s.Name == "" || len(s.Name) > maxName || s.Seq == 0 || s.Seq >= 1<<62:
+		return s, fmt.Errorf("read a record: %q of %q number %d", s.Name, s.Member, s.Seq)
+	case len(s.Body) > maxRecordSize:
+		return s, fmt.Errorf("read %s of %s: %w", s.Name, s.Member, errOversized)
 	}
 	s.raw = bytes.Clone(raw)
 	return s, nil
@@ -234,19 +220,19 @@ func (c *Cluster) receiveRecord(s record, relay bool) error {
 	if own {
 		key, pinned = c.identity.public(), true
 	}
-	old, exists := c.records[s.Member][s.Part]
+	old, exists := c.records[s.Member][s.Name]
 	switch {
 	case !pinned:
 		return nil // the key is unknown; the peer offers the record again after this node has met the member
 	case s.Seq <= old.Seq:
 		return errReplayed
 	case !sealedBy(key, c.context("record"), s.raw):
-		return fmt.Errorf("%s of %s: %w", s.Part, s.Member, errForged)
+		return fmt.Errorf("%s of %s: %w", s.Name, s.Member, errForged)
 	case own:
 		c.republishAll(s)
 		return nil
-	case !exists && len(c.records[s.Member]) >= maxParts:
-		return fmt.Errorf("%s of %s: %w", s.Part, s.Member, errOversized)
+	case !exists && len(c.records[s.Member]) >= maxRecords:
+		return fmt.Errorf("%s of %s: %w", s.Name, s.Member, errOversized)
 	}
 	c.keep(s)
 	if relay {
@@ -262,15 +248,15 @@ func (c *Cluster) republishAll(theirs record) {
 	c.pinsChanged = true
 	signal(c.wake)
 	self := c.view.self.Name
-	if _, ours := c.records[self][theirs.Part]; !ours {
-		c.keep(record{Member: self, Part: theirs.Part}) // an empty record replaces the peer's
+	if _, ours := c.records[self][theirs.Name]; !ours {
+		c.keep(record{Member: self, Name: theirs.Name}) // an empty record replaces the peer's
 	}
 	for _, s := range c.records[self] {
 		c.sign(s)
 	}
 }
 
-func everyPart(int) bool { return true }
+func everyBucket(int) bool { return true }
 
 // recordIDs lists the records of some buckets.
 func (c *Cluster) recordIDs(wanted func(bucket int) bool) []recordID {
@@ -278,12 +264,12 @@ func (c *Cluster) recordIDs(wanted func(bucket int) bool) []recordID {
 	for member, parts := range c.records {
 		for part, s := range parts {
 			if wanted(s.bucket) {
-				all = append(all, recordID{Member: member, Part: part, Seq: s.Seq})
+				all = append(all, recordID{Member: member, Name: part, Seq: s.Seq})
 			}
 		}
 	}
 	slices.SortFunc(all, func(a, b recordID) int {
-		return cmp.Or(strings.Compare(a.Member, b.Member), strings.Compare(a.Part, b.Part))
+		return cmp.Or(strings.Compare(a.Member, b.Member), strings.Compare(a.Name, b.Name))
 	})
 	return all
 }
@@ -295,11 +281,11 @@ func (c *Cluster) missingRecords(offered []recordID, holder string) (w recordReq
 	defer c.mu.Unlock()
 	now := time.Now()
 	for _, n := range offered {
-		key := [2]string{n.Member, n.Part}
+		key := [2]string{n.Member, n.Name}
 		last := c.requests[key]
 		_, pinned := c.identity.pins[n.Member]
 		switch {
-		case !pinned && n.Member != c.view.self.Name, n.Seq <= c.records[n.Member][n.Part].Seq:
+		case !pinned && n.Member != c.view.self.Name, n.Seq <= c.records[n.Member][n.Name].Seq:
 			continue
 		case n.Seq <= last.seq && now.Sub(last.at) < askAgain:
 			continue // the reply is on its way
@@ -307,7 +293,7 @@ func (c *Cluster) missingRecords(offered []recordID, holder string) (w recordReq
 			continue // the next push/pull lists them again
 		}
 		c.requests[key] = inquiry{n.Seq, now}
-		w.Want = append(w.Want, recordID{Member: n.Member, Part: n.Part, Seq: n.Seq})
+		w.Want = append(w.Want, recordID{Member: n.Member, Name: n.Name, Seq: n.Seq})
 	}
 	if len(c.requests) > maxMember*4 {
 		clear(c.requests)
@@ -331,7 +317,7 @@ func (c *Cluster) recordsFor(w recordRequest) (texts [][]byte, to peer, ok bool)
 	defer c.mu.Unlock()
 	size := 0
 	for _, n := range w.Want[:min(len(w.Want), maxRequested)] {
-		if s := c.records[n.Member][n.Part]; s.raw != nil && size < replySize {
+		if s := c.records[n.Member][n.Name]; s.raw != nil && size < replySize {
 			texts, size = append(texts, s.raw), size+len(s.raw)
 		}
 	}

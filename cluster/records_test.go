@@ -41,7 +41,7 @@ func TestMembersCannotForgeRecordsOfOthers(t *testing.T) {
 		return append([]byte{kindRecords}, c.identity.seal(c.context("record"), plainJSON(s))...)
 	}
 	forged := a.Counters().Forged
-	a.gossip.NotifyMsg(forge(record{Member: "b", Part: "health", Seq: 1 << 50, Body: []byte("b is down")}))
+	a.gossip.NotifyMsg(forge(record{Member: "b", Name: "health", Seq: 1 << 50, Body: []byte("b is down")}))
 	if got := a.Counters().Forged - forged; got != 1 {
 		t.Errorf("refused as forged: %d, want 1", got)
 	}
@@ -98,19 +98,21 @@ func TestMessagesThatAreTooLargeAreRefusedAndCounted(t *testing.T) {
 	a := n.start("a")
 	b := n.start("b")
 	n.agree("a=4 b=4", "a", "b")
-	if err := b.Publish("much", make([]byte, maxPart+1), false); err == nil {
+	if err := b.Publish("much", make([]byte, maxRecordSize+1), false); err == nil {
 		t.Error("a part of any size was said")
 	}
-	large := record{Member: "b", Part: "much", Seq: 1 << 50, Body: make([]byte, maxPart+1)}
+	large := record{Member: "b", Name: "much", Seq: 1 << 50, Body: make([]byte, maxRecordSize+1)}
 	a.gossip.NotifyMsg(append([]byte{kindRecords}, b.identity.seal(b.context("record"), plainJSON(large))...))
-	a.gossip.NotifyMsg(append([]byte{kindRecords}, bytes.Repeat([]byte("x"), 3*maxPart)...))
-	for part := range maxParts + 5 {
+	a.gossip.NotifyMsg(append([]byte{kindRecords}, bytes.Repeat([]byte("x"), 3*maxRecordSize)...))
+	for part := range maxRecords + 5 {
 		b.Publish(fmt.Sprint("part ", part), []byte("x"), false)
 	}
 	if got := a.Counters().Oversized; got != 2 {
 		t.Errorf("oversized: got %d, want 2", got)
 	}
-	if got := len(a.Parts("")); got > maxParts {
+	a.Cluster.mu.Lock()
+	defer a.Cluster.mu.Unlock()
+	if got := len(a.records["b"]); got > maxRecords {
 		t.Errorf("%d parts of a member are kept", got)
 	}
 }
@@ -238,7 +240,7 @@ func TestANodeOfANewerVersionInteroperates(t *testing.T) {
 	word := id.seal(a.context("record"), []byte(`{"m":"new","p":"mood","n":5,"b":"Z29vZA==","zeal":{"more":[1,2]}}`))
 	seed := a.Seed()
 	f := &foreign{oldest: oldestVersion, state: encode(kindList, map[string]any{
-		"seed": seed[:], "seed_agreed": true, "epochs": []any{}, "from": "new", "records": []recordID{{Member: "new", Part: "mood", Seq: 5}}, "more": map[string]int{"x": 1},
+		"seed": seed[:], "seed_agreed": true, "epochs": []any{}, "from": "new", "records": []recordID{{Member: "new", Name: "mood", Seq: 5}}, "more": map[string]int{"x": 1},
 	})}
 	f.meta = func() []byte { return []byte(`{}`) } // until its address is known
 	list := n.foreign("new", f)

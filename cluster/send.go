@@ -26,7 +26,7 @@ type letter struct {
 }
 
 // publishEpoch sends a new epoch to a few peers, and an announcement to all.
-func (g *gossip) publishEpoch(e steering.Epoch, peers map[string]peer) {
+func (g *gossiper) publishEpoch(e steering.Epoch, peers map[string]peer) {
 	body, n := encode(kindEpochs, []steering.Epoch{e}), 0
 	for _, p := range peers {
 		if p.alive() && n < pushPeers {
@@ -38,22 +38,22 @@ func (g *gossip) publishEpoch(e steering.Epoch, peers map[string]peer) {
 }
 
 // announce announces that this node has e.
-func (g *gossip) announce(e steering.Epoch) {
+func (g *gossiper) announce(e steering.Epoch) {
 	g.queue.QueueBroadcast(uniqueBroadcast(encode(kindAnnounce, announce(e, g.name))))
 	g.queue.Prune(broadcastQueue)
 }
 
 // publishRecord sends a small record, or the announcement of a larger one. It replaces an
 // older version that is still queued.
-func (g *gossip) publishRecord(s record) {
+func (g *gossiper) publishRecord(s record) {
 	if s.Lazy && g.isLarge() {
 		return
 	}
 	body := append([]byte{kindRecords}, s.raw...)
-	if len(s.raw) > smallPart {
-		body = encode(kindRecordID, recordID{s.Member, s.Part, s.Seq, g.name})
+	if len(s.raw) > smallRecord {
+		body = encode(kindRecordID, recordID{s.Member, s.Name, s.Seq, g.name})
 	}
-	g.queue.QueueBroadcast(namedBroadcast{s.Member + "\x00" + s.Part, body})
+	g.queue.QueueBroadcast(namedBroadcast{s.Member + "\x00" + s.Name, body})
 	g.queue.Prune(broadcastQueue)
 }
 
@@ -76,7 +76,7 @@ func (r uniqueBroadcast) Message() []byte                     { return r }
 func (uniqueBroadcast) Finished()                             {}
 func (uniqueBroadcast) UniqueBroadcast()                      {}
 
-func (g *gossip) post(l letter) {
+func (g *gossiper) post(l letter) {
 	select {
 	case g.send <- l:
 	default:
@@ -86,7 +86,7 @@ func (g *gossip) post(l letter) {
 
 // runSend sends letters. A failed one is not repeated: the peer requests the content after
 // the announcement, or receives it with a push/pull.
-func (g *gossip) runSend(ctx context.Context) {
+func (g *gossiper) runSend(ctx context.Context) {
 	var senders sync.WaitGroup
 	for range sendersAtOnce {
 		senders.Go(func() {
@@ -103,7 +103,7 @@ func (g *gossip) runSend(ctx context.Context) {
 	senders.Wait()
 }
 
-func (g *gossip) deliver(l letter) {
+func (g *gossiper) deliver(l letter) {
 	to := &memberlist.Node{Name: l.to, Addr: l.at.Addr().AsSlice(), Port: l.at.Port()}
 	if err := g.list.SendReliable(to, l.body); err != nil {
 		g.cluster.options.Log.Debug("message not delivered", "to", l.to, "at", l.at, "error", err)
@@ -111,7 +111,7 @@ func (g *gossip) deliver(l letter) {
 }
 
 // runMetadata sends the metadata of this node after every change.
-func (g *gossip) runMetadata(ctx context.Context) {
+func (g *gossiper) runMetadata(ctx context.Context) {
 	for {
 		select {
 		case <-ctx.Done():
@@ -127,14 +127,14 @@ func (g *gossip) runMetadata(ctx context.Context) {
 // sendMetadata sends the metadata of this node by gossip, and waits until it was sent. The
 // lock prevents concurrent calls: a second one would replace the queued message of the first,
 // which would return before anything was sent.
-func (g *gossip) sendMetadata() error {
+func (g *gossiper) sendMetadata() error {
 	g.telling.Lock()
 	defer g.telling.Unlock()
 	return g.list.UpdateNode(g.sendTimeout)
 }
 
 // runCompare regularly sends the digest of all records to a random peer, and the challenges.
-func (g *gossip) runCompare(ctx context.Context) {
+func (g *gossiper) runCompare(ctx context.Context) {
 	every := time.NewTicker(g.compareEvery)
 	defer every.Stop()
 	for {

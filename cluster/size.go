@@ -25,7 +25,7 @@ const (
 )
 
 // isLarge reports whether gossip has more than smallCluster living nodes.
-func (g *gossip) isLarge() bool { return g.nodes.Load() > smallCluster }
+func (g *gossiper) isLarge() bool { return g.nodes.Load() > smallCluster }
 
 // graceOf returns how long a dead member stays in the epoch, so that a slow one can refute its death. Meanwhile the new
 // connections of one member fail, so the grace grows as the share of a member shrinks.

@@ -64,16 +64,16 @@ func currentMessages(version int, more string) (all []recorded) {
 	}
 	me := metadata{Boot: steering.BootID{'b'}, Address: self("b").Address, Weight: 4, Ready: true, View: 7}
 	all = append(all, recorded{"metadata", id.seal(c.metadataContext("b", recordedAt), extend(plainJSON(signedMetadata{me, version, id.next(), id.public()})))})
-	mood := id.seal(c.context("record"), extend(plainJSON(record{Member: "b", Part: "mood", Seq: id.next(), Body: []byte("well")})))
-	say("list", kindList, extend(plainJSON(list{Seed: bytes.Repeat([]byte{5}, 16), SeedAgreed: true, Epochs: []steering.Epoch{recordedEpoch}, From: "b", Records: []recordID{{Member: "b", Part: "mood", Seq: id.seq}}})))
+	mood := id.seal(c.context("record"), extend(plainJSON(record{Member: "b", Name: "mood", Seq: id.next(), Body: []byte("well")})))
+	say("list", kindList, extend(plainJSON(list{Seed: bytes.Repeat([]byte{5}, 16), SeedAgreed: true, Epochs: []steering.Epoch{recordedEpoch}, From: "b", Records: []recordID{{Member: "b", Name: "mood", Seq: id.seq}}})))
 	say("announce", kindAnnounce, extend(plainJSON(announce(recordedEpoch, "b"))))
 	say("epochRequest", kindEpochRequest, extend(plainJSON(epochRequest{"b", []announcement{announce(recordedEpoch, "")}})))
 	say("epochs", kindEpochs, extend(plainJSON([]steering.Epoch{recordedEpoch})))
 	say("records", kindRecords, mood)
 	say("recordID", kindRecordID, extend(plainJSON(recordID{"b", "mood", id.seq, "b"})))
-	say("recordRequest", kindRecordRequest, extend(plainJSON(recordRequest{From: "b", Want: []recordID{{Member: "a", Part: "mood", Seq: 3}}})))
+	say("recordRequest", kindRecordRequest, extend(plainJSON(recordRequest{From: "b", Want: []recordID{{Member: "a", Name: "mood", Seq: 3}}})))
 	say("digest", kindDigest, extend(plainJSON(digest{From: "b", Digest: 77})))
-	say("recordIDs", kindRecordIDs, extend(plainJSON(recordIDs{"b", []recordID{{Member: "b", Part: "mood", Seq: id.seq}}})))
+	say("recordIDs", kindRecordIDs, extend(plainJSON(recordIDs{"b", []recordID{{Member: "b", Name: "mood", Seq: id.seq}}})))
 	me.Leaving = true
 	last := id.seal(c.metadataContext("b", recordedAt), plainJSON(signedMetadata{me, version, id.next(), id.public()}))
 	say("goodBye", kindGoodBye, extend(plainJSON(goodBye{"b", last})))

@@ -110,7 +110,7 @@ func decodeList(body []byte) (l list, err error) {
 	if len(l.Seed) != 16 {
 		return l, fmt.Errorf("read list: a seed of %d bytes", len(l.Seed))
 	}
-	if len(l.Records) > maxMember*maxParts || len(l.From) > maxName {
+	if len(l.Records) > maxMember*maxRecords || len(l.From) > maxName {
 		return l, fmt.Errorf("read list: %d records: %w", len(l.Records), errOversized)
 	}
 	return l, validAll(l.Epochs)

@@ -1,22 +1,19 @@
 package health
 
 import (
-	"bytes"
 	"cmp"
 	"encoding/binary"
-	"encoding/hex"
-	"encoding/json"
+	"errors"
 	"fmt"
 	"hash/fnv"
 	"iter"
 	"maps"
 	"slices"
-	"strconv"
 	"strings"
 	"time"
 
 	"github.com/cirque-lb/lb"
-	"github.com/cirque-lb/lb/internal/api"
+	"github.com/cirque-lb/lb/cluster/gossip"
 )
 
 // The nodes of a cluster share their results by gossip.
@@ -35,21 +32,21 @@ import (
 const (
 	allProbeLimit     = 5 // nodes
 	probersPerBackend = 3
-	downLists         = 16   // per node; if a backend changes, only its list is published again
-	maxHashes         = 5000 // per record
-	summaryName       = "health"
+	downLists         = gossip.HealthShards // per node; if a backend changes, only its list is published again
+	maxHashes         = 5000                // per record
 )
+
+var summaryTopic = gossip.Topic[summary]{Spec: gossip.Health}
+
+// downTopic has the sorted hashes of the targets that are down. The hash of a target selects its list.
+func downTopic(list int) gossip.Topic[gossip.Hashes] {
+	return gossip.Topic[gossip.Hashes]{Spec: gossip.HealthDown[list]}
+}
 
 // summary is the record with the pools whose results a node publishes.
 type summary struct {
-	Nodes uint64 `json:"ring"` // hash of the list of nodes
-	Pools []byte `json:"sets"` // digests, 8 bytes each, sorted
-}
-
-// downList is a record with backends that are down. The hash of a backend selects one of the
-// downLists records.
-type downList struct {
-	Down []byte `json:"down,omitempty"` // hashes of targets, 8 bytes each, sorted
+	Nodes uint64        `json:"nodes"` // hash of the list of nodes
+	Pools gossip.Hashes `json:"pools"` // digests, sorted
 }
 
 // sharing is the state of the exchange with other nodes. Monitor.mu guards it.
@@ -57,17 +54,18 @@ type sharing struct {
 	self       string
 	nodes      []string // all nodes that share results, sorted; empty without a cluster
 	nodesHash  uint64
-	peers      map[string]*peer
+	peers      map[string]*nodeResults
 	pools      map[string]uint64 // digest of the targets, by pool
 	formerHash uint64            // nodesHash before the last change of the nodes
+
+	summaries gossip.Cache[summary]
+	lists     [downLists]gossip.Cache[gossip.Hashes]
 }
 
-// peer has the last records of another node.
-type peer struct {
-	nodesHash uint64
-	pools     map[uint64]bool // by digest
-	down      [downLists]map[uint64]bool
-	received  map[string]time.Time // by record
+// nodeResults are the values that a node publishes.
+type nodeResults struct {
+	summary
+	down [downLists]gossip.Hashes
 }
 
 // peerResults counts the results of other probers of a target.
@@ -75,28 +73,41 @@ type peerResults struct {
 	up, down int
 }
 
-// Share processes the records of all nodes and returns the bodies of this node's own
-// records by name; nil: it has no such record. A node without a cluster never calls it.
-func (m *Monitor) Share(self string, records []api.GossipRecord) map[string][]byte {
+// Share applies the results of the other nodes, and publishes those of this one, whose name is self. A node
+// of a cluster calls it regularly. The error is that of the transport.
+func (m *Monitor) Share(self string, cluster gossip.Transport) (err error) {
+	own := m.mergeResults(self, cluster)
+	for i, hashes := range own.down {
+		if len(hashes) == 0 {
+			err = errors.Join(err, downTopic(i).Withdraw(cluster))
+		} else {
+			err = errors.Join(err, downTopic(i).Publish(cluster, hashes))
+		}
+	}
+	return errors.Join(err, summaryTopic.Publish(cluster, own.summary))
+}
+
+// mergeResults applies the results of the live peers, and returns those of this node.
+func (m *Monitor) mergeResults(self string, cluster gossip.Transport) nodeResults {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	s := &m.sharing
-	s.self = self
+	s.self, s.peers = self, map[string]*nodeResults{}
 	nodes := []string{self}
-	present := map[[2]string]bool{}
-	for _, r := range records {
-		if r.Member == self || !r.Alive {
-			continue
+	for _, r := range summaryTopic.ReadCached(cluster, &s.summaries) {
+		if r.Member != self && r.Alive {
+			nodes, s.peers[r.Member] = append(nodes, r.Member), &nodeResults{summary: r.Value}
 		}
-		present[[2]string{r.Member, r.Part}] = true
-		if r.Part == summaryName {
-			nodes = append(nodes, r.Member)
-		}
-		s.receive(r)
 	}
-	s.forgetExcept(present)
+	for i := range downLists {
+		for _, r := range downTopic(i).ReadCached(cluster, &s.lists[i]) {
+			if p := s.peers[r.Member]; p != nil {
+				p.down[i] = r.Value
+			}
+		}
+	}
 	slices.Sort(nodes)
-	if nodes = slices.Compact(nodes); !slices.Equal(nodes, s.nodes) {
+	if !slices.Equal(nodes, s.nodes) {
 		s.nodes, s.formerHash, s.nodesHash = nodes, s.nodesHash, hashOf(nodes...)
 		for _, t := range m.targets {
 			t.formerProbers = t.probers
@@ -104,79 +115,18 @@ func (m *Monitor) Share(self string, records []api.GossipRecord) map[string][]by
 		m.assignProbers(maps.Values(m.targets))
 	}
 	m.applyPeerResults(maps.Values(m.targets))
-	return m.ownRecords()
+	return m.ownResults()
 }
 
-// receive decodes a record if it is newer than the last one of its name.
-func (s *sharing) receive(r api.GossipRecord) {
-	if s.peers == nil {
-		s.peers = map[string]*peer{}
-	}
-	p := s.peers[r.Member]
-	if p == nil {
-		p = &peer{received: map[string]time.Time{}}
-		s.peers[r.Member] = p
-	}
-	if p.received[r.Part].Equal(r.Received) {
-		return
-	}
-	p.received[r.Part] = r.Received
-	if r.Part == summaryName {
-		var s summary
-		if json.Unmarshal(r.Body, &s) == nil {
-			p.nodesHash, p.pools = s.Nodes, unpackHashes(s.Pools)
-		}
-		return
-	}
-	var list downList
-	if i, is := downListOf(r.Part); is && json.Unmarshal(r.Body, &list) == nil {
-		p.down[i] = unpackHashes(list.Down)
-	}
-}
-
-// forgetExcept removes the records that are not present, by member and name.
-func (s *sharing) forgetExcept(present map[[2]string]bool) {
-	for name, p := range s.peers {
-		for part := range p.received {
-			if present[[2]string{name, part}] {
-				continue
-			}
-			delete(p.received, part)
-			if i, is := downListOf(part); is {
-				p.down[i] = nil
-			} else if part == summaryName {
-				p.pools = nil
-			}
-		}
-		if len(p.received) == 0 {
-			delete(s.peers, name)
-		}
-	}
-}
-
-// downListOf returns the number of the list in a record's name.
-func downListOf(part string) (int, bool) {
-	i, err := strconv.Atoi(strings.TrimPrefix(part, summaryName+"."))
-	return i, err == nil && i >= 0 && i < downLists
-}
-
-// unpackHashes is the inverse of packHashes.
-func unpackHashes(packed []byte) map[uint64]bool {
-	all := make(map[uint64]bool, len(packed)/8)
-	for ; len(packed) >= 8; packed = packed[8:] {
-		all[binary.BigEndian.Uint64(packed)] = true
-	}
-	return all
-}
-
-// packHashes returns the hashes for a record, sorted, and at most maxHashes of them.
-func packHashes(all []uint64) []byte {
+// sortedHashes sorts the hashes, and returns at most maxHashes of them.
+func sortedHashes(all []uint64) gossip.Hashes {
 	slices.Sort(all)
-	out := make([]byte, 0, 8*min(len(all), maxHashes))
-	for _, h := range all[:min(len(all), maxHashes)] {
-		out = binary.BigEndian.AppendUint64(out, h)
-	}
-	return out
+	return all[:min(len(all), maxHashes)]
+}
+
+func hasHash(sorted gossip.Hashes, hash uint64) bool {
+	_, found := slices.BinarySearch(sorted, hash)
+	return found
 }
 
 func hashOf(parts ...string) uint64 {
@@ -287,14 +237,14 @@ func (s *sharing) resultsOf(t *target) (r peerResults) {
 	}
 	for _, name := range probers {
 		p := s.peers[name]
-		if name == s.self || p == nil || !p.pools[s.pools[t.ID.Pool]] {
+		if name == s.self || p == nil || !hasHash(p.Pools, s.pools[t.ID.Pool]) {
 			continue
 		}
-		probedBefore := p.nodesHash == s.formerHash && slices.Contains(t.formerProbers, name)
-		if len(s.nodes) > allProbeLimit && p.nodesHash != s.nodesHash && !probedBefore {
+		probedBefore := p.Nodes == s.formerHash && slices.Contains(t.formerProbers, name)
+		if len(s.nodes) > allProbeLimit && p.Nodes != s.nodesHash && !probedBefore {
 			continue
 		}
-		if p.down[t.hash%downLists][t.hash] {
+		if hasHash(p.down[t.hash%downLists], t.hash) {
 			r.down++
 		} else {
 			r.up++
@@ -318,10 +268,10 @@ func (m *Monitor) startProbing(t *target) {
 	m.push(t)
 }
 
-// ownRecords returns the bodies of the records that this node publishes, by name. For a peer,
+// ownResults returns the values that this node publishes. For a peer,
 // a backend of a published pool is up unless it is in a list. So the summary omits a pool
 // while one of its backends has no result, and all pools while a list exceeds maxHashes.
-func (m *Monitor) ownRecords() map[string][]byte {
+func (m *Monitor) ownResults() nodeResults {
 	s := &m.sharing
 	unknown := map[string]bool{} // by pool
 	var down [downLists][]uint64
@@ -335,12 +285,9 @@ func (m *Monitor) ownRecords() map[string][]byte {
 			down[i] = append(down[i], t.hash)
 		}
 	}
-	out, complete := map[string][]byte{}, true
+	out, complete := nodeResults{}, true
 	for i, hashes := range down {
-		name := fmt.Sprintf("%s.%d", summaryName, i)
-		if out[name] = nil; len(hashes) > 0 {
-			out[name] = encode(downList{packHashes(hashes)})
-		}
+		out.down[i] = sortedHashes(hashes)
 		complete = complete && len(hashes) <= maxHashes
 	}
 	var pools []uint64
@@ -349,57 +296,8 @@ func (m *Monitor) ownRecords() map[string][]byte {
 			pools = append(pools, digest)
 		}
 	}
-	out[summaryName] = encode(summary{s.nodesHash, packHashes(pools)})
+	out.summary = summary{s.nodesHash, sortedHashes(pools)}
 	return out
-}
-
-func encode(record any) []byte {
-	text, err := json.Marshal(record)
-	if err != nil {
-		panic(err) // the types of this package can always be encoded
-	}
-	return text
-}
-
-// Save returns the health of every target as JSON, for Restore after a restart.
-func (m *Monitor) Save() []byte {
-	m.mu.Lock()
-	defer m.mu.Unlock()
-	values := map[lb.Health][]byte{lb.Up: encode(lb.Up), lb.Down: encode(lb.Down)}
-	text := append(make([]byte, 0, 2+26*len(m.targets)), '{') // by hand, because the daemon calls Save all the time
-	for _, pool := range slices.Sorted(maps.Keys(m.byPool)) {
-		for _, t := range m.byPool[pool] {
-			if t.state.health == lb.Unknown {
-				continue
-			}
-			var hash [8]byte
-			binary.BigEndian.PutUint64(hash[:], t.hash)
-			text = append(hex.AppendEncode(append(text, '"'), hash[:]), `":`...)
-			text = append(append(text, values[t.state.health]...), ',')
-		}
-	}
-	return append(bytes.TrimSuffix(text, []byte(",")), '}')
-}
-
-// Restore reads the result of Save. The targets of the first Update then begin with their
-// saved health. So after a restart no request is sent to a backend that was known to be
-// down. A target with ByRole begins as up only if the results are recent, because a failover
-// may have happened while no monitor ran. Restore fails if text is not valid.
-func (m *Monitor) Restore(text []byte, recent bool) error {
-	saved := map[string]lb.Health{}
-	if err := json.Unmarshal(text, &saved); err != nil {
-		return fmt.Errorf("read the saved health results: %w", err)
-	}
-	m.mu.Lock()
-	defer m.mu.Unlock()
-	m.saved, m.recent = map[uint64]lb.Health{}, recent
-	for text, h := range saved {
-		var hash uint64
-		if n, _ := fmt.Sscanf(text, "%x", &hash); n == 1 {
-			m.saved[hash] = h
-		}
-	}
-	return nil
 }
 
 // Suspect starts quick probes of a backend, because requests to it fail.
@@ -420,18 +318,4 @@ func (m *Monitor) hasten(t *target) {
 		t.nextProbe = now
 		m.reschedule()
 	}
-}
-
-// probeLoad returns the number of targets that this node probes, and the probes per
-// second. Tests use it.
-func (m *Monitor) probeLoad() (probing int, perSecond float64) {
-	m.mu.Lock()
-	defer m.mu.Unlock()
-	for t := range maps.Values(m.targets) {
-		if t.probing {
-			probing++
-			perSecond += float64(time.Second) / float64(t.interval())
-		}
-	}
-	return probing, perSecond
 }

@@ -1,12 +1,11 @@
 package health
 
 import (
-	"bytes"
 	"context"
-	"encoding/json"
 	"flag"
 	"fmt"
 	"maps"
+	"reflect"
 	"slices"
 	"sync"
 	"syscall"
@@ -15,6 +14,7 @@ import (
 	"time"
 
 	"github.com/cirque-lb/lb"
+	"github.com/cirque-lb/lb/cluster/gossip/gossiptest"
 	"github.com/cirque-lb/lb/internal/api"
 	"github.com/cirque-lb/lb/internal/steering"
 	"github.com/cirque-lb/lb/internal/testing/testenv"
@@ -24,8 +24,8 @@ import (
 // backends of its own, so a backend can fail for a single node.
 type testCluster struct {
 	nodes   map[string]*testNode
-	records map[string]map[string]api.GossipRecord // by member and part
-	bytes   int                                    // of changed records, since the start
+	network gossiptest.Network
+	t       *testing.T
 }
 
 type testNode struct {
@@ -38,7 +38,10 @@ type testNode struct {
 }
 
 func newTestCluster(t *testing.T, n int, targets []Target) *testCluster {
-	c := &testCluster{nodes: map[string]*testNode{}, records: map[string]map[string]api.GossipRecord{}}
+	c := &testCluster{nodes: map[string]*testNode{}, t: t}
+	c.network.Alive = func(observer, member string) bool {
+		return c.nodes[member] != nil && !c.nodes[member].isolated && !c.nodes[observer].isolated
+	}
 	for i := range n {
 		node := &testNode{backends: newFakeBackends()}
 		node.Monitor = New(Options{Dial: node.backends.dial, Changed: func(change Change) {
@@ -70,24 +73,8 @@ func (c *testCluster) run(d time.Duration) {
 
 func (c *testCluster) exchange() {
 	for _, name := range slices.Sorted(maps.Keys(c.nodes)) {
-		node := c.nodes[name]
-		var received []api.GossipRecord
-		for member, parts := range c.records {
-			if other := c.nodes[member]; other != nil && !other.isolated && !node.isolated || member == name {
-				received = slices.AppendSeq(received, maps.Values(parts))
-			}
-		}
-		for part, body := range node.Share(name, received) {
-			if c.records[name] == nil {
-				c.records[name] = map[string]api.GossipRecord{}
-			}
-			old := c.records[name][part]
-			if body == nil {
-				delete(c.records[name], part)
-			} else if string(old.Body) != string(body) {
-				c.bytes += len(body)
-				c.records[name][part] = api.GossipRecord{Member: name, Part: part, Alive: true, Body: body, Received: time.Now()}
-			}
+		if err := c.nodes[name].Share(name, c.network.Member(name)); err != nil {
+			c.t.Fatal(err)
 		}
 	}
 }
@@ -246,9 +233,9 @@ func TestTheSummaryOfTooManyPoolsStaysEqual(t *testing.T) {
 	for _, target := range m.targets {
 		target.state.health = lb.Up
 	}
-	first := m.ownRecords()
+	first := m.ownResults()
 	for range 3 {
-		if !maps.EqualFunc(m.ownRecords(), first, bytes.Equal) {
+		if !reflect.DeepEqual(m.ownResults(), first) {
 			t.Fatal("the records differ without a change")
 		}
 	}
@@ -263,13 +250,7 @@ func TestNoPoolIsPublishedWhileAListIsFull(t *testing.T) {
 		next += downLists // so that all are in the first list
 		target.hash, target.state.health = next, lb.Down
 	}
-	pools := func() int {
-		var s summary
-		if err := json.Unmarshal(m.ownRecords()[summaryName], &s); err != nil {
-			t.Fatal(err)
-		}
-		return len(s.Pools) / 8
-	}
+	pools := func() int { return len(m.ownResults().Pools) }
 	if got := pools(); got != 0 {
 		t.Errorf("%d pools are published with an incomplete list", got)
 	}
@@ -354,7 +335,7 @@ func TestManyBackends(t *testing.T) {
 			c := newTestCluster(t, nodes, testTargets(backends))
 			defer c.stop()
 			c.run(time.Second)
-			initial := c.bytes
+			initial := c.network.Published()
 			c.run(time.Second)
 			dialled := func() (n int) {
 				for _, node := range c.nodes {
@@ -366,9 +347,9 @@ func TestManyBackends(t *testing.T) {
 				}
 				return n
 			}
-			cpu, probes, published := cpuTime(), dialled(), c.bytes
+			cpu, probes, published := cpuTime(), dialled(), c.network.Published()
 			c.run(2 * time.Second)
-			probes, cpu, published = dialled()-probes, cpuTime()-cpu, c.bytes-published
+			probes, cpu, published = dialled()-probes, cpuTime()-cpu, c.network.Published()-published
 			rate := float64(probes) / 2 / float64(nodes)
 			t.Logf("%d nodes, %d backends every 2 s; per node: %.0f probes/s, %v of CPU per probe (both sides), %.2f cores, %d bytes of records; %d bytes in the next 2 s",
 				nodes, backends, rate, (cpu / time.Duration(probes)).Round(time.Microsecond), cpu.Seconds()/2/float64(nodes), initial/nodes, published)
@@ -389,9 +370,9 @@ func TestManyBackends(t *testing.T) {
 					}
 				}
 			}
-			published = c.bytes
+			published = c.network.Published()
 			c.run(4 * time.Second)
-			published = c.bytes - published
+			published = c.network.Published() - published
 			t.Logf("%d nodes: after %d backends fail at once, each publishes %d bytes", nodes, backends/10, published/nodes)
 			if bound := 4096 + backends*32; published/nodes > bound {
 				t.Errorf("that is more than %d", bound)
@@ -460,4 +441,18 @@ func TestABackendWithoutRequestsNeitherHidesNorConfirmsALostPool(t *testing.T) {
 			t.Errorf("ignored: %v; lost %v, last success at %v", ignored, lost, m.LastSuccess("app"))
 		}
 	}
+}
+
+// probeLoad returns the number of targets that this node probes, and the probes per
+// second.
+func (m *Monitor) probeLoad() (probing int, perSecond float64) {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	for t := range maps.Values(m.targets) {
+		if t.probing {
+			probing++
+			perSecond += float64(time.Second) / float64(t.interval())
+		}
+	}
+	return probing, perSecond
 }

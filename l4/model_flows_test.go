@@ -18,13 +18,13 @@ import (
 
 type recordID struct{ member, part string }
 
-// Publish implements retention.Gossip.
+// Publish implements gossip.Transport.
 func (n *modelNode) Publish(part string, body []byte, _ bool) error {
 	n.records[recordID{n.member.Name, part}] = body
 	return nil
 }
 
-// Records implements retention.Gossip.
+// Records implements gossip.Transport.
 func (n *modelNode) Records(part string) (all []api.GossipRecord) {
 	for id, body := range n.records {
 		if id.part == part && body != nil {

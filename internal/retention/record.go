@@ -1,29 +1,28 @@
 package retention
 
 import (
-	"bytes"
 	"cmp"
 	"encoding/binary"
-	"encoding/json"
-	"fmt"
 	"hash/fnv"
 	"maps"
 	"slices"
 	"time"
 
-	"github.com/cirque-lb/lb/internal/api"
+	"github.com/cirque-lb/lb/cluster/gossip"
 	"github.com/cirque-lb/lb/internal/steering"
 )
 
 const (
 	// NodeFlows bounds the flows that one node publishes; steering.MaxPublished bounds those of all nodes.
-	NodeFlows = flowParts * partFlows
-
-	needsPart = "needs" // gossip record with the JSON of a record
-	flowParts = 4       // gossip records with its keys: flows/0, flows/1 and so on
-	partFlows = 8192    // keys of 8 bytes fill a gossip record
+	NodeFlows = 32768
 
 	shrinkEvery = 30 * time.Second // between two records that only remove flows
+)
+
+// The flows have a topic of their own, because they are large and change less often than the record.
+var (
+	needsTopic = gossip.Topic[record]{Spec: gossip.NeededEpochs}
+	flowsTopic = gossip.Topic[gossip.Hashes]{Spec: gossip.PinnedFlows}
 )
 
 // A record lists what the connections of a node depend on. The node needs no other epoch that is
@@ -34,7 +33,6 @@ type record struct {
 	Flows  manifest `json:"flows"`
 
 	keys []uint64 // sorted
-	text []byte   // as it was received
 }
 
 // A manifest identifies the keys of a record, which gossip delivers separately and in any order.
@@ -53,15 +51,9 @@ func (m mark) compare(e steering.Epoch) int {
 	return steering.Epoch{Counter: m.Counter, Origin: m.Origin}.Compare(e)
 }
 
-// Gossip exchanges records between the members, as cluster.Cluster does.
-type Gossip interface {
-	Publish(part string, body []byte, lazy bool) error
-	Records(part string) []api.GossipRecord
-}
-
 // Publish replaces the record of this node. stragglers are its connections outside its rows in
 // epochs, found by an examination that began at that time. After an error the previous record applies.
-func (l *Ledger) Publish(g Gossip, epochs []steering.Epoch, stragglers []steering.Straggler, began time.Time) error {
+func (l *Ledger) Publish(g gossip.Transport, epochs []steering.Epoch, stragglers []steering.Straggler, began time.Time) error {
 	if len(epochs) == 0 {
 		return nil
 	}
@@ -129,59 +121,45 @@ func (l *Ledger) limit(members int) int {
 }
 
 // publish sends the keys before the record that refers to them.
-func (r record) publish(g Gossip) error {
-	for i := range flowParts {
-		body := appendKeys(nil, r.keys[min(i*partFlows, len(r.keys)):min((i+1)*partFlows, len(r.keys))])
-		if err := g.Publish(flowPart(i), body, false); err != nil {
-			return err
-		}
+func (r record) publish(g gossip.Transport) error {
+	var err error
+	if len(r.keys) == 0 {
+		err = flowsTopic.Withdraw(g)
+	} else {
+		err = flowsTopic.Publish(g, r.keys)
 	}
-	body, err := json.Marshal(r)
 	if err != nil {
 		return err
 	}
-	return g.Publish(needsPart, body, len(r.keys) == 0) // every member publishes one after each epoch
+	needs := needsTopic
+	needs.Lazy = len(r.keys) == 0 // every member publishes a record after each epoch
+	return needs.Publish(g, r)
 }
 
 // Receive reads the records of the other members that the epochs list. A record applies when all its
-// parts have arrived. Until then, and while a new supervisor has published none, the previous one does.
-func (l *Ledger) Receive(g Gossip) {
+// flows have arrived. Until then, and while a new supervisor has published none, the previous one does.
+func (l *Ledger) Receive(g gossip.Transport) {
 	listed := membersOf(l.epochs)
 	maps.DeleteFunc(l.records, func(name string, _ record) bool { return name != l.self && !listed[name] })
-	var received map[string][]uint64
-	for _, text := range g.Records(needsPart) {
-		r := record{text: text.Body}
-		if text.Member == l.self || !listed[text.Member] || bytes.Equal(r.text, l.records[text.Member].text) || json.Unmarshal(r.text, &r) != nil {
+	var received map[string]gossip.Hashes
+	for _, m := range needsTopic.ReadCached(g, &l.needs) {
+		r := m.Value
+		if m.Member == l.self || !listed[m.Member] {
 			continue
 		}
-		if before := l.records[text.Member]; r.Flows.Digest == before.Flows.Digest {
+		if before := l.records[m.Member]; r.Flows.Digest == before.Flows.Digest {
 			r.keys = before.keys
 		} else {
 			if received == nil {
-				received = receivedKeys(g)
+				received = gossip.ByMember(flowsTopic.ReadCached(g, &l.flows))
 			}
-			if r.keys = received[text.Member]; digestOf(r.keys) != r.Flows.Digest {
+			if r.keys = received[m.Member]; digestOf(r.keys) != r.Flows.Digest {
 				continue
 			}
 		}
-		l.records[text.Member] = r
+		l.records[m.Member] = r
 	}
 }
-
-// receivedKeys returns the keys in the parts that gossip has now, by member.
-func receivedKeys(g Gossip) map[string][]uint64 {
-	keys := map[string][]uint64{}
-	for i := range flowParts {
-		for _, part := range g.Records(flowPart(i)) {
-			for body := part.Body; len(body) >= 8; body = body[8:] {
-				keys[part.Member] = append(keys[part.Member], binary.BigEndian.Uint64(body))
-			}
-		}
-	}
-	return keys
-}
-
-func flowPart(i int) string { return fmt.Sprintf("flows/%d", i) }
 
 func appendKeys(b []byte, keys []uint64) []byte {
 	for _, key := range keys {

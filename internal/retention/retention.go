@@ -13,6 +13,7 @@ import (
 	"slices"
 	"time"
 
+	"github.com/cirque-lb/lb/cluster/gossip"
 	"github.com/cirque-lb/lb/internal/steering"
 )
 
@@ -34,6 +35,8 @@ type Ledger struct {
 
 	records   map[string]record // the last complete one of each member
 	published time.Time         // when the flows of this node last changed
+	needs     gossip.Cache[record]
+	flows     gossip.Cache[gossip.Hashes]
 }
 
 // New returns the empty ledger of a node.

@@ -6,7 +6,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/cirque-lb/lb/internal/api"
+	"github.com/cirque-lb/lb/cluster/gossip/gossiptest"
 	"github.com/cirque-lb/lb/internal/steering"
 )
 
@@ -19,40 +19,16 @@ var (
 	both    = []steering.Epoch{current, before}
 )
 
-// board has the records of all members, by part and member.
-type board map[string]map[string][]byte
-
-type seat struct {
-	board
-	name string
-}
-
-func (s seat) Publish(part string, body []byte, _ bool) error {
-	if len(body) > 64<<10 {
-		return fmt.Errorf("%s has %d bytes", part, len(body))
-	}
-	if s.board[part] == nil {
-		s.board[part] = map[string][]byte{}
-	}
-	s.board[part][s.name] = body
-	return nil
-}
-
-func (s seat) Records(part string) (all []api.GossipRecord) {
-	for name, body := range s.board[part] {
-		all = append(all, api.GossipRecord{Member: name, Body: body})
-	}
-	return all
-}
+type board struct{ gossiptest.Network }
 
 type node struct {
 	*Ledger
-	seat
-	t *testing.T
+	seat gossiptest.Member
+	t    *testing.T
 }
 
-func (g board) node(t *testing.T, name string, epochs ...steering.Epoch) node {
-	n := node{New(name), seat{g, name}, t}
+func (g *board) node(t *testing.T, name string, epochs ...steering.Epoch) node {
+	n := node{New(name), g.Member(name), t}
 	n.Note(epochs, start)
 	return n
 }
@@ -91,11 +67,11 @@ func TestAnEpochIsKeptWhileAMemberNeedsIt(t *testing.T) {
 		"it is gone":                   {holder: func(node) {}, gone: "b"},
 		"it examined them too early":   {holder: func(n node) { n.publish(nil, later.Add(-time.Second)) }, kept: true},
 		"it lacks the current epoch":   {holder: func(n node) { n.Note(both[1:], start); n.publish(nil, later) }, kept: true},
-		"its flows have not arrived":   {holder: func(n node) { n.publish(some, later); clear(n.board["flows/0"]) }, kept: true},
+		"its flows have not arrived":   {holder: func(n node) { n.publish(some, later); flowsTopic.Withdraw(n.seat) }, kept: true},
 		"it has too many flows":        {holder: func(n node) { n.publish(stragglers(1, NodeFlows+1, before.Digest()), later) }, kept: true},
 		"it has the most flows it may": {holder: func(n node) { n.publish(stragglers(1, NodeFlows, before.Digest()), later) }},
 	} {
-		g := board{}
+		g := new(board)
 		self := g.node(t, "a", both...)
 		self.publish(nil, later)
 		x.holder(g.node(t, "b", both...))
@@ -109,7 +85,7 @@ func TestAnEpochIsKeptWhileAMemberNeedsIt(t *testing.T) {
 }
 
 func TestAMemberStaysListedUntilItIsGone(t *testing.T) {
-	g, alone := board{}, steering.Epoch{Counter: 6, Members: []steering.Member{a}}
+	g, alone := new(board), steering.Epoch{Counter: 6, Members: []steering.Member{a}}
 	epochs := []steering.Epoch{alone, {Counter: 5, Members: []steering.Member{a, c}}, {Counter: 4, Members: []steering.Member{a, c}}}
 	n := g.node(t, "a", epochs...)
 	n.publish(nil, later)
@@ -127,7 +103,7 @@ func TestAMemberStaysListedUntilItIsGone(t *testing.T) {
 }
 
 func TestPublishedFlowsKeepTheirPlacesAtTheLimit(t *testing.T) {
-	g := board{}
+	g := new(board)
 	oldest := steering.Epoch{Counter: 4, Members: before.Members}
 	n := g.node(t, "a", current, before, oldest)
 	first := stragglers(1, NodeFlows-1, before.Digest())
@@ -142,7 +118,7 @@ func TestPublishedFlowsKeepTheirPlacesAtTheLimit(t *testing.T) {
 }
 
 func TestAllMembersTogetherStayWithinTheirLimit(t *testing.T) {
-	g, e := board{}, steering.Epoch{Counter: 1}
+	g, e := new(board), steering.Epoch{Counter: 1}
 	for i := range 6 {
 		e.Members = append(e.Members, steering.Member{Name: fmt.Sprint(i)})
 	}
@@ -156,7 +132,7 @@ func TestAllMembersTogetherStayWithinTheirLimit(t *testing.T) {
 		if err := n.Ledger.Publish(n.seat, n.epochs, stragglers(1, NodeFlows, 0), later); err != nil {
 			t.Fatal(err)
 		}
-		published, _ := n.Count(n.name)
+		published, _ := n.Count(n.self)
 		total += published
 	}
 	if total > steering.MaxPublished || total <= steering.MaxPublished-len(nodes) {
@@ -165,7 +141,7 @@ func TestAllMembersTogetherStayWithinTheirLimit(t *testing.T) {
 }
 
 func TestEndedFlowsAreRemovedTogether(t *testing.T) {
-	n := board{}.node(t, "a", both...)
+	n := new(board).node(t, "a", both...)
 	for _, step := range []struct {
 		after     time.Duration
 		has, want int
@@ -178,19 +154,19 @@ func TestEndedFlowsAreRemovedTogether(t *testing.T) {
 }
 
 func TestANodeAwaitsTheFlowsOfANewEpoch(t *testing.T) {
-	g := board{}
+	g := new(board)
 	n := g.node(t, "a", both...)
 	if n.Awaits(later) {
 		t.Error("it waits without a limit")
 	}
 	for _, holder := range []node{n, g.node(t, "b", both...), g.node(t, "c", both...)} {
 		if !n.Awaits(start) {
-			t.Errorf("it does not wait for %s", holder.name)
+			t.Errorf("it does not wait for %s", holder.self)
 		}
 		holder.publish(stragglers(1, 1, 0), start)
 		n.Receive(n.seat)
 	}
-	clear(g) // the supervisors of the peers restart
+	n.seat.Clear() // the supervisors of the peers restart
 	n.Receive(n.seat)
 	if n.Awaits(start) || len(n.Flows()["b"]) != 1 {
 		t.Errorf("it has the flows %v, and waits: %t", n.Flows(), n.Awaits(start))

@@ -13,52 +13,27 @@ import (
 	"github.com/google/renameio/v2"
 
 	"github.com/cirque-lb/lb"
-	"github.com/cirque-lb/lb/cluster"
 	"github.com/cirque-lb/lb/cmd/internal/words"
 	"github.com/cirque-lb/lb/config"
 	"github.com/cirque-lb/lb/health"
-	"github.com/cirque-lb/lb/internal/api"
 	"github.com/cirque-lb/lb/internal/pace"
 	"github.com/cirque-lb/lb/internal/stats"
 )
 
-// Intervals and names of the health records.
+// Intervals at which health results are published and saved.
 const (
 	shareEvery      = 500 * time.Millisecond
 	healthFileEvery = 2 * time.Second
-	healthPart      = "health"
 )
 
-// healthSharing publishes the results of the monitor to the cluster, and passes it the
-// results of the other nodes.
-type healthSharing struct {
-	monitor *health.Monitor
-	cluster *cluster.Cluster
-	self    string
-	failed  error
-}
-
-// exchange publishes and receives records once.
-func (s *healthSharing) exchange() error {
-	var records []api.GossipRecord
-	for _, part := range s.cluster.Parts(healthPart) {
-		records = append(records, s.cluster.Records(part)...)
-	}
-	var errs []error
-	for part, body := range s.monitor.Share(s.self, records) {
-		errs = append(errs, s.cluster.Publish(part, body, part == healthPart)) // the summary changes with the members
-	}
-	return errors.Join(errs...)
-}
-
 func (d *daemon) runHealthSharing(ctx context.Context) error {
-	s := healthSharing{monitor: d.monitor, cluster: d.cluster, self: d.config.Node.Name}
+	var failed error
 	every := time.NewTicker(shareEvery)
 	defer every.Stop()
 	for {
-		if err := s.exchange(); err != nil && (s.failed == nil || s.failed.Error() != err.Error()) {
+		if err := d.monitor.Share(d.config.Node.Name, d.cluster); err != nil && (failed == nil || failed.Error() != err.Error()) {
 			d.log.Warn("the node does not share its health results with the cluster", "err", err)
-			s.failed = err
+			failed = err
 		}
 		select {
 		case <-ctx.Done():

@@ -198,9 +198,8 @@ func (w *world) play(dir string, i int, key cluster.Key) *player {
 	running.Go(func() { p.monitor.Run(ctx) })
 	running.Go(func() { p.node.Run(ctx) })
 	running.Go(func() {
-		s := healthSharing{monitor: p.monitor, cluster: p.cluster, self: p.name}
 		for ctx.Err() == nil {
-			if err := s.exchange(); err != nil {
+			if err := p.monitor.Share(p.name, p.cluster); err != nil {
 				w.t.Error(err)
 			}
 			select {

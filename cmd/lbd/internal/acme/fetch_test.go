@@ -10,18 +10,23 @@ import (
 
 	"pgregory.net/rapid"
 
-	"github.com/cirque-lb/lb/internal/api"
 	"github.com/cirque-lb/lb/internal/testing/testenv"
 )
 
-func newGossip() *gossip {
-	return &gossip{records: map[string]map[string]api.GossipRecord{}, dead: map[string]bool{}}
+func newGossip() *fakeCluster {
+	g := &fakeCluster{dead: map[string]bool{}}
+	g.network.Alive = func(_, member string) bool {
+		g.mu.Lock()
+		defer g.mu.Unlock()
+		return !g.dead[member]
+	}
+	return g
 }
 
 // replicaIn returns a node that only exchanges records, in memory.
-func replicaIn(g *gossip, name string) *Manager {
+func replicaIn(g *fakeCluster, name string) *Manager {
 	g.revive(name)
-	return New(Options{Node: name, Dir: "/dev/null/none", Cluster: &gossipOf{g, name}, Log: slog.New(slog.DiscardHandler)})
+	return New(Options{Node: name, Dir: "/dev/null/none", Cluster: g.of(name), Log: slog.New(slog.DiscardHandler)})
 }
 
 func recordOf(domain int, rank uint64, pem string) Record {

@@ -5,7 +5,6 @@ import (
 	"encoding/json"
 	"fmt"
 	"log/slog"
-	"maps"
 	"net"
 	"net/http"
 	"net/http/httptest"
@@ -18,6 +17,7 @@ import (
 	"time"
 
 	"github.com/cirque-lb/lb"
+	"github.com/cirque-lb/lb/cluster/gossip/gossiptest"
 	"github.com/cirque-lb/lb/cmd/lbd/internal/acme/acmetest"
 	"github.com/cirque-lb/lb/config"
 	"github.com/cirque-lb/lb/internal/api"
@@ -34,7 +34,7 @@ type rack struct {
 	t       *testing.T
 	ca      *acmetest.CA
 	config  *config.Config
-	gossip  gossip
+	gossip  *fakeCluster
 	clock   clock
 	without atomic.Value // name of a node that lacks the files of the configuration
 	mu      sync.Mutex   // guards the fields below
@@ -104,7 +104,7 @@ func newRackWith(t *testing.T, settings map[string]any, certificates ...string) 
 
 func newRackAt(t *testing.T, ports acmetest.Ports, certificates ...string) *rack {
 	t.Helper()
-	r := &rack{t: t, gossip: gossip{records: map[string]map[string]api.GossipRecord{}, dead: map[string]bool{}}, records: t.TempDir()}
+	r := &rack{t: t, gossip: newGossip(), records: t.TempDir()}
 	l, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {
 		t.Fatal(err)
@@ -149,7 +149,7 @@ func (r *rack) start(names ...string) {
 			return os.ReadFile(file)
 		}
 		if name != "" {
-			o.Cluster = &gossipOf{&r.gossip, name}
+			o.Cluster = r.gossip.of(name)
 		}
 		ctx, cancel := context.WithCancel(r.t.Context())
 		n := &testNode{name: name}
@@ -252,21 +252,21 @@ func (r *rack) serving() bool {
 
 func (r *rack) orders() int { return r.ca.Log.Count("/order-plz") }
 
-// gossip is a cluster in memory.
-type gossip struct {
+// fakeCluster is a cluster in memory.
+type fakeCluster struct {
 	mu       sync.Mutex
-	records  map[string]map[string]api.GossipRecord // by part and member
+	network  gossiptest.Network
 	dead     map[string]bool
 	secrets  [][]byte
 	handlers sync.Map     // by member and topic
 	sent     atomic.Int64 // bytes of calls
 }
 
-func (g *gossip) kill(name string) { g.mu.Lock(); defer g.mu.Unlock(); g.dead[name] = true }
+func (g *fakeCluster) kill(name string) { g.mu.Lock(); defer g.mu.Unlock(); g.dead[name] = true }
 
-func (g *gossip) revive(name string) { g.mu.Lock(); defer g.mu.Unlock(); g.dead[name] = false }
+func (g *fakeCluster) revive(name string) { g.mu.Lock(); defer g.mu.Unlock(); g.dead[name] = false }
 
-func (g *gossip) use(secrets ...string) {
+func (g *fakeCluster) use(secrets ...string) {
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	g.secrets = nil
@@ -276,35 +276,12 @@ func (g *gossip) use(secrets ...string) {
 }
 
 type gossipOf struct {
-	*gossip
+	*fakeCluster
+	gossiptest.Member
 	self string
 }
 
-func (g *gossipOf) Publish(part string, body []byte, _ bool) error {
-	g.mu.Lock()
-	defer g.mu.Unlock()
-	if g.records[part] == nil {
-		g.records[part] = map[string]api.GossipRecord{}
-	}
-	if len(body) > 64<<10 {
-		return fmt.Errorf("%d bytes", len(body))
-	}
-	if string(g.records[part][g.self].Body) != string(body) {
-		g.records[part][g.self] = api.GossipRecord{Member: g.self, Part: part, Body: body, Received: time.Now()}
-	}
-	return nil
-}
-
-func (g *gossipOf) Records(part string) (all []api.GossipRecord) {
-	g.mu.Lock()
-	defer g.mu.Unlock()
-	for _, name := range slices.Sorted(maps.Keys(g.records[part])) {
-		r := g.records[part][name]
-		r.Alive = !g.dead[name]
-		all = append(all, r)
-	}
-	return all
-}
+func (g *fakeCluster) of(name string) *gossipOf { return &gossipOf{g, g.network.Member(name), name} }
 
 func (g *gossipOf) Peers() (all []api.Peer) {
 	g.mu.Lock()

@@ -315,9 +315,9 @@ func (m *Manager) publish() error {
 	}
 	records := m.store.digests()
 	m.mu.Lock()
-	state, _ := json.Marshal(nodeState{Answers: m.answers, digests: records, Passive: isPassive(m.config)}) // the type always encodes
+	state := nodeState{Answers: m.answers, digests: records, Passive: isPassive(m.config)}
 	m.mu.Unlock()
-	return m.o.Cluster.Publish(statePart, state, false)
+	return stateTopic.Publish(m.o.Cluster, state)
 }
 
 // isPassive returns nodeState.Passive for a configuration. A node that has none yet may serve in a moment.

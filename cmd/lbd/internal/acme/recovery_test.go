@@ -18,7 +18,6 @@ import (
 	"github.com/mholt/acmez/v3/acme"
 
 	"github.com/cirque-lb/lb/config"
-	"github.com/cirque-lb/lb/internal/api"
 )
 
 // intercept configures a proxy in front of the CA. It forwards the requests for which respond
@@ -238,7 +237,7 @@ func TestANodeWithAFullDiskServesTheCertificatesOfItsPeers(t *testing.T) {
 // A node that wrote all records at its start would fail with a full disk, before it knows the members.
 func TestAStartWritesOnlyRecordsWithAnotherKey(t *testing.T) {
 	t.Parallel()
-	dir, g := t.TempDir(), &gossipOf{&gossip{records: map[string]map[string]api.GossipRecord{}}, "a"}
+	dir, g := t.TempDir(), newGossip().of("a")
 	open := func() *Manager {
 		return New(Options{Node: "a", Dir: dir, Cluster: g, Log: slog.New(slog.DiscardHandler)})
 	}

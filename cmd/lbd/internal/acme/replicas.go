@@ -4,23 +4,22 @@ import (
 	"bytes"
 	"context"
 	"crypto/sha256"
-	"encoding/json"
 	"fmt"
 	"maps"
 	"math/rand/v2"
 	"slices"
 	"time"
 
+	"github.com/cirque-lb/lb/cluster/gossip"
 	"github.com/cirque-lb/lb/internal/api"
 )
 
 // Cluster is the part of a cluster that the records need.
 type Cluster interface {
-	Publish(part string, body []byte, lazy bool) error
-	Records(part string) []api.GossipRecord // of all members, this one included
-	Peers() []api.Peer                      // this node included
-	Synced() bool                           // this node has the state of the cluster, or no peer responds
-	CertificateSecrets() [][]byte           // encrypt the records; the first one encrypts, all decrypt
+	gossip.Transport
+	Peers() []api.Peer            // this node included
+	Synced() bool                 // this node has the state of the cluster, or no peer responds
+	CertificateSecrets() [][]byte // encrypt the records; the first one encrypts, all decrypt
 	Call(ctx context.Context, peer, topic string, request []byte) ([]byte, error)
 	Handle(topic string, reply func(request []byte) ([]byte, error))
 }
@@ -29,10 +28,11 @@ type Cluster interface {
 // fetches the newer records from that peer. Each certificate has one owner among the living nodes, by
 // rendezvous hashing, which orders it.
 const (
-	statePart     = "certificates" // a nodeState
-	fetchesAtOnce = 3              // peers in one exchange
-	maxFetchPause = time.Minute    // after errors
+	fetchesAtOnce = 3           // peers in one exchange
+	maxFetchPause = time.Minute // after errors
 )
+
+var stateTopic = gossip.Topic[nodeState]{Spec: gossip.Certificates}
 
 // nodeState is what each node publishes about itself.
 type nodeState struct {
@@ -86,9 +86,8 @@ func (r *replicas) exchange(ctx context.Context) error {
 	r.members = []string{r.self}
 	offers := map[string]uint64{} // digests by peer
 	merged := map[uint64]bool{0: true, r.store.digests().All: true}
-	for _, m := range r.cluster.Records(statePart) {
-		var s nodeState
-		if m.Alive && m.Member != r.self && json.Unmarshal(m.Body, &s) == nil {
+	for _, m := range stateTopic.Read(r.cluster) {
+		if s := m.Value; m.Alive && m.Member != r.self {
 			if offers[m.Member] = s.All; !s.Passive {
 				r.members = append(r.members, m.Member)
 			}
@@ -154,9 +153,8 @@ func (r *replicas) place(name string) (before int) {
 // living returns the living nodes that take part, this one included.
 func (r *replicas) living() []string {
 	members := []string{r.self}
-	for _, m := range r.cluster.Records(statePart) {
-		var s nodeState
-		if m.Alive && m.Member != r.self && json.Unmarshal(m.Body, &s) == nil && !s.Passive {
+	for _, m := range stateTopic.Read(r.cluster) {
+		if m.Alive && m.Member != r.self && !m.Value.Passive {
 			members = append(members, m.Member)
 		}
 	}
@@ -180,9 +178,8 @@ func (r *replicas) all(meets func(nodeState) bool) bool { return len(r.except(me
 // except returns the living nodes without a state that meets a condition. One that has just started has none.
 func (r *replicas) except(meets func(nodeState) bool) (names []string) {
 	met := map[string]bool{}
-	for _, m := range r.cluster.Records(statePart) {
-		var s nodeState
-		met[m.Member] = json.Unmarshal(m.Body, &s) == nil && meets(s)
+	for _, m := range stateTopic.Read(r.cluster) {
+		met[m.Member] = meets(m.Value)
 	}
 	for _, p := range r.cluster.Peers() {
 		if p.State == api.PeerAlive && !met[p.Name] {

@@ -2,7 +2,6 @@ package canary
 
 import (
 	"context"
-	"encoding/json"
 	"log/slog"
 	"maps"
 	"sync"
@@ -10,6 +9,7 @@ import (
 	"time"
 
 	"github.com/cirque-lb/lb"
+	"github.com/cirque-lb/lb/cluster/gossip"
 	"github.com/cirque-lb/lb/cmd/lbd/internal/datadir"
 	"github.com/cirque-lb/lb/config"
 	"github.com/cirque-lb/lb/internal/api"
@@ -19,18 +19,22 @@ import (
 )
 
 const (
-	decisionsPart = "canaries"      // gossip record with Snapshot.Decisions
-	countsPart    = "canary-counts" // gossip record with Snapshot.Counts
 	countsPerTick = 10              // records with counts that all nodes together publish
 	joinTime      = 3 * time.Second // after the start, in which the records of other nodes arrive
 	judgeEvery    = time.Second
 	canariesFile  = "canaries.json" // in data_dir
 )
 
+// The topics have Snapshot.Decisions and Snapshot.Counts.
+var (
+	decisionsTopic = gossip.Topic[map[string]Decision]{Spec: gossip.Canaries}
+	countsTopic    = gossip.Topic[map[string]Counts]{Spec: gossip.CanaryCounts}
+)
+
 // Options are the parts of a node that a Controller uses.
 type Options struct {
-	Node    string // name of this node
-	Cluster Gossip // nil: a standalone node
+	Node    string           // name of this node
+	Cluster gossip.Transport // nil: a standalone node
 	Store   datadir.Store
 	Log     *slog.Logger
 	Now     func() time.Time
@@ -39,12 +43,6 @@ type Options struct {
 	Outcomes func() map[string]stats.CanaryOutcomes // totals of all workers; it may wait for them
 	Event    func(lb.Event)
 	Changed  func() // after a change of State that workers or the status need; it must not block
-}
-
-// Gossip exchanges records with the other nodes, like cluster.Cluster.
-type Gossip interface {
-	Publish(part string, body []byte, lazy bool) error
-	Records(part string) []api.GossipRecord
 }
 
 // View is the current state of the node.
@@ -112,7 +110,7 @@ func (c *Controller) Wake() {
 func (c *Controller) Run(ctx context.Context) {
 	next := pace.After(judgeEvery)
 	c.Update(c.judge)
-	publish(c, decisionsPart, c.current.Load().Decisions)
+	publish(c, decisionsTopic, c.current.Load().Decisions)
 	for ticks := 0; ; {
 		select {
 		case <-ctx.Done():
@@ -124,7 +122,7 @@ func (c *Controller) Run(ctx context.Context) {
 			c.Update(c.judge)
 			if ticks++; ticks*countsPerTick >= c.o.View().Nodes {
 				ticks = 0
-				publish(c, countsPart, c.current.Load().Counts)
+				publish(c, countsTopic, c.current.Load().Counts)
 			}
 		}
 	}
@@ -151,7 +149,7 @@ func (c *Controller) Update(change func(*Set)) {
 	c.current.Store(&State{next, old.Unsaved})
 	if !maps.Equal(old.Shares, next.Shares) || !maps.EqualFunc(old.Decisions, next.Decisions, Decision.equal) {
 		c.o.Changed()
-		publish(c, decisionsPart, next.Decisions)
+		publish(c, decisionsTopic, next.Decisions)
 	}
 	if _, uncounted := c.set.Comparing(); uncounted {
 		c.set.Count(c.o.Outcomes())
@@ -178,10 +176,9 @@ func (c *Controller) judge(set *Set) {
 	o := Observed{Now: c.o.Now(), Self: c.o.Node, Backends: s.usableBackends}
 	if c.o.Cluster != nil {
 		o.Joining = o.Now.Sub(c.started) < joinTime
-		for _, r := range c.o.Cluster.Records(countsPart) {
-			p := Peer{Name: r.Member, Alive: r.Alive}
-			if r.Member != c.o.Node && json.Unmarshal(r.Body, &p.Counts) == nil {
-				o.Peers = append(o.Peers, p)
+		for _, r := range countsTopic.Read(c.o.Cluster) {
+			if r.Member != c.o.Node {
+				o.Peers = append(o.Peers, Peer{Name: r.Member, Alive: r.Alive, Counts: r.Value})
 			}
 		}
 	}
@@ -216,26 +213,24 @@ func (c *Controller) peerDecisions() map[string]map[string]Decision {
 		return nil
 	}
 	all := map[string]map[string]Decision{}
-	for _, r := range c.o.Cluster.Records(decisionsPart) {
-		var decisions map[string]Decision
-		if r.Alive && r.Member != c.o.Node && json.Unmarshal(r.Body, &decisions) == nil {
-			all[r.Member] = decisions
+	for _, r := range decisionsTopic.Read(c.o.Cluster) {
+		if r.Alive && r.Member != c.o.Node {
+			all[r.Member] = r.Value
 		}
 	}
 	return all
 }
 
 // publish replaces a gossip record. A node without canaries has none.
-func publish[T any](c *Controller, part string, byID map[string]T) {
+func publish[T any](c *Controller, topic gossip.Topic[map[string]T], byID map[string]T) {
 	if c.o.Cluster == nil {
 		return
 	}
-	body, err := json.Marshal(byID)
+	var err error
 	if len(byID) == 0 {
-		body = nil
-	}
-	if err == nil {
-		err = c.o.Cluster.Publish(part, body, false)
+		err = topic.Withdraw(c.o.Cluster)
+	} else {
+		err = topic.Publish(c.o.Cluster, byID)
 	}
 	if err != nil {
 		c.o.Log.Error("send the state of the canaries to the other nodes", "err", err)

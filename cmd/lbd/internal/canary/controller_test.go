@@ -1,26 +1,16 @@
 package canary
 
 import (
-	"encoding/json"
 	"testing"
 	"time"
 
 	"github.com/cirque-lb/lb"
+	"github.com/cirque-lb/lb/cluster/gossip/gossiptest"
 	"github.com/cirque-lb/lb/cmd/lbd/internal/datadir"
 	"github.com/cirque-lb/lb/config"
 	"github.com/cirque-lb/lb/internal/api"
 	"github.com/cirque-lb/lb/internal/stats"
 )
-
-// onePeer is a cluster in which another node publishes decisions.
-type onePeer struct{ decisions map[string]Decision }
-
-func (*onePeer) Publish(string, []byte, bool) error { return nil }
-
-func (p *onePeer) Records(string) []api.GossipRecord {
-	body, _ := json.Marshal(p.decisions)
-	return []api.GossipRecord{{Member: "peer", Alive: true, Body: body}}
-}
 
 func TestTheFileOfOneNodeDoesNotRestartACanary(t *testing.T) {
 	with, err := config.Parse([]byte(`
@@ -42,16 +32,18 @@ pools: { app: { backends: [] }, next: { backends: [] } }`), config.Options{})
 			"all files, restarts":     {peerRemoves: true, restarts: true, want: api.CanaryRunning},
 			"a document, a slow peer": {shared: true, want: api.CanaryRunning},
 		} {
-			peer := &onePeer{map[string]Decision{with.Canaries()[0].ID: decided}}
+			var network gossiptest.Network
+			peer := network.Member("peer")
+			decisionsTopic.Publish(peer, map[string]Decision{with.Canaries()[0].ID: decided})
 			view := View{Shared: c.shared}
 			o := Options{
-				Node: "self", Cluster: peer, Store: datadir.Store{Dir: t.TempDir()}, Now: time.Now, View: func() View { return view },
+				Node: "self", Cluster: network.Member("self"), Store: datadir.Store{Dir: t.TempDir()}, Now: time.Now, View: func() View { return view },
 				Outcomes: func() map[string]stats.CanaryOutcomes { return nil }, Event: func(lb.Event) {}, Changed: func() {},
 			}
 			var controller *Controller
 			for i, next := range []*config.Config{with, {}, with} {
 				if view.Config = next; i == 1 && c.peerRemoves {
-					peer.decisions = nil
+					decisionsTopic.Withdraw(peer)
 				}
 				if i == 0 || c.restarts {
 					controller, _ = NewController(next, o)

@@ -26,6 +26,7 @@ import (
 	clientv3 "go.etcd.io/etcd/client/v3"
 
 	"github.com/cirque-lb/lb"
+	"github.com/cirque-lb/lb/cluster/gossip"
 	"github.com/cirque-lb/lb/cmd/lbd/internal/datadir"
 	"github.com/cirque-lb/lb/internal/api"
 )
@@ -45,8 +46,7 @@ type Cluster interface {
 	Address() netip.AddrPort
 	Synced() bool
 	Peers() []api.Peer
-	Publish(part string, body []byte, lazy bool) error
-	Records(part string) []api.GossipRecord
+	gossip.Transport
 	StoreSecrets() [][]byte
 }
 
@@ -78,6 +78,7 @@ type Manager struct {
 	claim    identity
 	stopped  bool // by Stop: no member starts again
 	peers    map[string]peer
+	received gossip.Cache[record]
 	failures map[string]string // the last logged error of each operation
 	connection
 	local

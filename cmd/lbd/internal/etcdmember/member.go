@@ -157,7 +157,8 @@ func (m *Manager) mayResume() bool {
 	voters := m.saved.Roster.voters()
 	running := filter(voters, func(v member) bool { return v.Node != m.o.Node && m.nodeOf(v).Running })
 	silent := slices.ContainsFunc(m.o.Cluster.Peers(), func(p api.Peer) bool {
-		return !p.Self && p.State == api.PeerAlive && m.peers[p.Name].body == nil
+		_, published := m.peers[p.Name]
+		return !p.Self && p.State == api.PeerAlive && !published
 	})
 	return !m.outdated.IsZero() || m.o.Cluster.Synced() && waited > listenFor && !silent && len(running) <= len(voters)/2
 }

@@ -1,16 +1,15 @@
 package etcdmember
 
 import (
-	"bytes"
 	"cmp"
-	"encoding/json"
 	"fmt"
 	"net/netip"
 	"slices"
+
+	"github.com/cirque-lb/lb/cluster/gossip"
 )
 
-// part is the name of the gossip record.
-const part = "store"
+var topic = gossip.Topic[record]{Spec: gossip.Store}
 
 // A record is what a node publishes about the store. Only that of a member changes at run time.
 type record struct {
@@ -175,22 +174,13 @@ func peerURL(gossip netip.AddrPort) string { return "https://" + offset(gossip, 
 type peer struct {
 	record
 	alive bool
-	body  []byte
 }
 
 // receive reads the records of all nodes. It parses only those that have changed.
 func (m *Manager) receive() {
 	peers := make(map[string]peer, len(m.peers))
-	for _, r := range m.o.Cluster.Records(part) {
-		p := m.peers[r.Member]
-		if !bytes.Equal(p.body, r.Body) {
-			p = peer{body: r.Body}
-			if json.Unmarshal(r.Body, &p.record) != nil {
-				continue
-			}
-		}
-		p.alive = r.Alive
-		peers[r.Member] = p
+	for _, r := range topic.ReadCached(m.o.Cluster, &m.received) {
+		peers[r.Member] = peer{r.Value, r.Alive}
 	}
 	m.peers = peers
 }
@@ -206,7 +196,7 @@ func (m *Manager) nodeOf(b member) record {
 // publish sends the record of this node, if it has changed. A cluster without a store has none.
 func (m *Manager) publish() {
 	if !m.saved.Store.exists() && !m.claim.exists() {
-		_ = m.o.Cluster.Publish(part, nil, false) // only a large record can fail
+		_ = topic.Withdraw(m.o.Cluster) // only a large record can fail
 		return
 	}
 	r := record{
@@ -217,7 +207,6 @@ func (m *Manager) publish() {
 	if r.Member != 0 {
 		r.Roster = m.saved.Roster
 	}
-	body, _ := json.Marshal(r) // these types always encode
-	m.report("publish the record of the store", m.o.Cluster.Publish(part, body, false))
-	m.peers[m.o.Node] = peer{r, true, body}
+	m.report("publish the record of the store", topic.Publish(m.o.Cluster, r))
+	m.peers[m.o.Node] = peer{r, true}
 }

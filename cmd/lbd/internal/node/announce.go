@@ -1,12 +1,12 @@
 package node
 
 import (
-	"encoding/json"
 	"fmt"
 	"net/netip"
 	"reflect"
 	"slices"
 
+	"github.com/cirque-lb/lb/cluster/gossip"
 	"github.com/cirque-lb/lb/cmd/lbd/internal/plan"
 	"github.com/cirque-lb/lb/config"
 	"github.com/cirque-lb/lb/internal/api"
@@ -14,15 +14,15 @@ import (
 	"github.com/cirque-lb/lb/internal/steering"
 )
 
-// neighboursPart is the gossip record with the VIPs that a node replies for.
-const neighboursPart = "neighbours"
+// neighboursTopic has the VIPs that a node replies for.
+var neighboursTopic = gossip.Topic[plan.Neighbour]{Spec: gossip.Neighbours}
 
 // neighbours returns what the nodes published about their replies, with the current state of
 // this one.
 func (n *Node) neighbours(vips []netip.Addr) map[string]plan.Neighbour {
 	all := map[string]plan.Neighbour{}
 	if n.o.Cluster != nil {
-		all = n.observed.neighbours.of(n.o.Cluster, neighboursPart)
+		all = gossip.ByMember(neighboursTopic.ReadCached(n.o.Cluster, &n.observed.neighbours))
 	}
 	own := plan.Neighbour{MACs: []string{}, VIPs: []netip.Addr{}, Claims: []steering.Claim{}}
 	if n.o.Announcer != nil {
@@ -43,11 +43,7 @@ func (n *Node) neighbours(vips []netip.Addr) map[string]plan.Neighbour {
 // announce applies an assignment, and publishes the state of this node's replies.
 func (n *Node) announce(d plan.Desired) {
 	if n.o.Cluster != nil && !reflect.DeepEqual(d.Neighbour, n.applied.Neighbour) {
-		body, err := json.Marshal(d.Neighbour)
-		if err == nil {
-			err = n.o.Cluster.Publish(neighboursPart, body, false)
-		}
-		if err != nil {
+		if err := neighboursTopic.Publish(n.o.Cluster, d.Neighbour); err != nil {
 			n.log.Warn("publish the VIPs that this node replies for", "err", err)
 		}
 	}

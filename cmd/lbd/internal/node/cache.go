@@ -2,44 +2,44 @@ package node
 
 import (
 	"context"
+	"maps"
 	"net/netip"
 
+	"github.com/cirque-lb/lb/cluster/gossip"
 	"github.com/cirque-lb/lb/config"
 	"github.com/cirque-lb/lb/internal/api"
 )
 
-// cachePart is the gossip record with the address at which a node serves the shared HTTP
+// cacheTopic has the address at which a node serves the shared HTTP
 // cache, and counts for the limits of the cluster.
-const cachePart = "cache"
+var cacheTopic = gossip.Topic[netip.AddrPort]{Spec: gossip.PeerAddress}
 
 // publishCache publishes whether this node shares its cache or limits. A node that does not publishes
 // nothing.
 func (n *Node) publishCache(shares bool) {
-	var body []byte
+	var err error
 	if shares {
 		c := n.running.config
 		address := c.Cluster.CacheBind()
 		if address.Addr().IsUnspecified() {
 			address = netip.AddrPortFrom(c.Node.Address, address.Port())
 		}
-		body = []byte(address.String())
+		err = cacheTopic.Publish(n.o.Cluster, address)
+	} else {
+		err = cacheTopic.Withdraw(n.o.Cluster)
 	}
-	if err := n.o.Cluster.Publish(cachePart, body, false); err != nil {
+	if err != nil {
 		n.log.Warn("other nodes use neither the HTTP cache nor the limits of this node", "err", err)
 	}
 }
 
 // cacheAddresses returns the published addresses, by node.
-func cacheAddresses(cluster Cluster, c *config.Config) map[string]netip.AddrPort {
+func (n *Node) cacheAddresses(c *config.Config) map[string]netip.AddrPort {
 	if !c.ConnectsNodes() {
 		return nil
 	}
-	addresses := map[string]netip.AddrPort{}
-	for _, r := range cluster.Records(cachePart) {
-		if a, err := netip.ParseAddrPort(string(r.Body)); err == nil {
-			addresses[r.Member] = a
-		}
-	}
+	addresses := gossip.ByMember(cacheTopic.ReadCached(n.o.Cluster, &n.observed.addresses))
+	maps.DeleteFunc(addresses, func(_ string, a netip.AddrPort) bool { return !a.IsValid() })
 	return addresses
 }
 

@@ -76,7 +76,7 @@ func TestAMemberWithoutASupervisorIsNotGone(t *testing.T) {
 func TestConnectionsBeyondTheLimitAreReportedAndKeepTheirMarks(t *testing.T) {
 	now := time.Unix(100, 0)
 	n := &Node{
-		o:   Options{Cluster: &fakeCluster{diary: &diary{}, ownRecords: map[string][]byte{}}, Now: func() time.Time { return now }},
+		o:   Options{Cluster: newFakeCluster(&diary{}), Now: func() time.Time { return now }},
 		log: slog.New(slog.DiscardHandler), booted: &config.Config{},
 
 		stragglers: stragglers{ledger: retention.New("")}, applied: &plan.Desired{},

@@ -12,6 +12,7 @@ import (
 	"time"
 
 	"github.com/cirque-lb/lb"
+	"github.com/cirque-lb/lb/cluster/gossip/gossiptest"
 	"github.com/cirque-lb/lb/cmd/lbd/internal/plan"
 	"github.com/cirque-lb/lb/config"
 	"github.com/cirque-lb/lb/internal/api"
@@ -437,29 +438,23 @@ func (d *fakeDatapath) EndNATFlows() (int, error)                 { return 0, ni
 
 // fakeCluster is a cluster of two.
 type fakeCluster struct {
-	diary       *diary
-	changed     chan struct{}
-	mu          sync.Mutex // guards the fields below
-	epochs      []steering.Epoch
-	peerRecords map[string][]byte // records of the other member, by part
-	ownRecords  map[string][]byte // records of this node
+	gossiptest.Member
+	diary   *diary
+	changed chan struct{}
+	mu      sync.Mutex // guards the fields below
+	epochs  []steering.Epoch
 }
 
-func (c *fakeCluster) Publish(part string, body []byte, _ bool) error {
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	c.ownRecords[part] = body
+func newFakeCluster(d *diary) *fakeCluster {
+	return &fakeCluster{Member: new(gossiptest.Network).Member("edge-1"), diary: d, changed: make(chan struct{}, 1)}
+}
+
+func (c *fakeCluster) Publish(part string, body []byte, lazy bool) error {
 	covered := func(prefix string) bool { return strings.HasPrefix(part, prefix) } // by other tests
-	if !slices.ContainsFunc([]string{"flows/", vipsPart, "needs", "purge", "canar", "overrides"}, covered) {
+	if !slices.ContainsFunc([]string{"flows/", vipsTopic.Name, "needs", "purge", "canar", "overrides"}, covered) {
 		c.diary.add("cluster: %s %s", part, body)
 	}
-	return nil
-}
-
-func (c *fakeCluster) Records(part string) []api.GossipRecord {
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	return []api.GossipRecord{{Member: "edge-1", Alive: true, Body: c.ownRecords[part]}, {Member: "edge-2", Alive: true, Body: c.peerRecords[part]}}
+	return c.Member.Publish(part, body, lazy)
 }
 
 func (c *fakeCluster) SetReady(r bool)          { c.diary.add("cluster: ready %v", r) }

@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/cirque-lb/lb"
+	"github.com/cirque-lb/lb/cluster/gossip"
 	"github.com/cirque-lb/lb/cmd/lbd/internal/plan"
 	"github.com/cirque-lb/lb/cmd/lbd/internal/readiness"
 	"github.com/cirque-lb/lb/config"
@@ -179,6 +180,5 @@ type Cluster interface {
 	Samples() []stats.Sample  // metrics of gossip
 
 	// Records that members publish about themselves.
-	Publish(part string, body []byte, lazy bool) error
-	Records(part string) []api.GossipRecord // of all members, this one included
+	gossip.Transport
 }

@@ -23,6 +23,7 @@ import (
 	"time"
 
 	"github.com/cirque-lb/lb"
+	"github.com/cirque-lb/lb/cluster/gossip"
 	"github.com/cirque-lb/lb/cmd/lbd/internal/canary"
 	"github.com/cirque-lb/lb/cmd/lbd/internal/datadir"
 	"github.com/cirque-lb/lb/cmd/lbd/internal/override"
@@ -167,9 +168,10 @@ type observed struct {
 	readiness readiness.State
 	disputes  plan.Disputes
 
-	vips       decoded[[]steering.VIP]
-	neighbours decoded[plan.Neighbour]
-	statuses   decoded[ConfigStatus]
+	vips       gossip.Cache[[]steering.VIP]
+	neighbours gossip.Cache[plan.Neighbour]
+	addresses  gossip.Cache[netip.AddrPort]
+	statuses   gossip.Cache[ConfigStatus]
 }
 
 // liveness tracks the time without a live slot.

@@ -199,8 +199,8 @@ func (l *lab) command(name string, args []string, body string) string {
 	case "peer-record":
 		l.cluster.mu.Lock()
 		var log struct{ ID string }
-		_ = json.Unmarshal(l.cluster.ownRecords["purges"], &log) // there is none before the first purge
-		l.cluster.peerRecords[args[0]] = []byte(strings.ReplaceAll(strings.TrimSpace(body), "LOG", log.ID))
+		_ = json.Unmarshal(l.cluster.Body("edge-1", "purges"), &log) // there is none before the first purge
+		l.cluster.Inject("edge-2", args[0], []byte(strings.ReplaceAll(strings.TrimSpace(body), "LOG", log.ID)))
 		l.cluster.mu.Unlock()
 		l.cluster.changed <- struct{}{}
 	case "set-clock": // changes the wall clock by a duration; the monotonic one continues
@@ -271,7 +271,7 @@ func (l *lab) start(how string) string {
 	l.monitor = &fakeMonitor{diary: l.diary, health: map[lb.BackendID]lb.Health{}}
 	l.path = &fakeDatapath{diary: l.diary}
 	if l.cluster == nil { // the other node keeps its records
-		l.cluster = &fakeCluster{diary: l.diary, changed: make(chan struct{}, 1), peerRecords: map[string][]byte{}, ownRecords: map[string][]byte{}}
+		l.cluster = newFakeCluster(l.diary)
 	}
 	l.cluster.epochs = nil
 	state, err := Load(l.file, nil)

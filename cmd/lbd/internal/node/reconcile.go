@@ -7,6 +7,7 @@ import (
 	"slices"
 
 	"github.com/cirque-lb/lb"
+	"github.com/cirque-lb/lb/cluster/gossip"
 	"github.com/cirque-lb/lb/cmd/lbd/internal/plan"
 	"github.com/cirque-lb/lb/config"
 	"github.com/cirque-lb/lb/internal/api"
@@ -92,11 +93,11 @@ func (n *Node) observe() plan.Observed {
 	if c := n.o.Cluster; c != nil {
 		f.Clustered, f.Epochs = true, c.Epochs()
 		f.Tags = c.Tags()
-		f.Peers, f.Served, f.Silent = c.Peers(), n.observed.vips.of(c, vipsPart), n.silentPeers()
+		f.Peers, f.Served, f.Silent = c.Peers(), gossip.ByMember(vipsTopic.ReadCached(c, &n.observed.vips)), n.silentPeers()
 		f.Serving = n.servingPeers()
 		f.Moved = n.stragglers.moved
 		f.Published, f.AwaitsFlows = n.observeFlows(f.Epochs)
-		f.CacheAddresses, f.CacheSecrets = cacheAddresses(c, f.Config), c.CacheSecrets()
+		f.CacheAddresses, f.CacheSecrets = n.cacheAddresses(f.Config), c.CacheSecrets()
 		f.AddedVIPs = n.addedVIPs.list()
 		f.RecentlyLocalOnly, f.RecentlyWithdrawn = n.vipHistory.localOnly.list(), n.vipHistory.withdrawn.list()
 	}

@@ -1,18 +1,18 @@
 package node
 
 import (
-	"bytes"
 	"cmp"
 	"context"
-	"encoding/json"
 	"errors"
 	"fmt"
 	"maps"
 	"math"
+	"reflect"
 	"slices"
 	"time"
 
 	"github.com/cirque-lb/lb"
+	"github.com/cirque-lb/lb/cluster/gossip"
 	"github.com/cirque-lb/lb/cmd/internal/words"
 	"github.com/cirque-lb/lb/cmd/lbd/internal/datadir"
 	"github.com/cirque-lb/lb/cmd/lbd/internal/sharedconfig"
@@ -21,10 +21,11 @@ import (
 )
 
 const (
-	statusPart  = "config"        // gossip record with the ConfigStatus of a node
 	holdTime    = 3 * time.Second // how long a node that starts waits for a newer document before it attracts traffic
 	verdictTime = 5 * time.Second // how long a command that gossip carries waits for the results of other nodes
 )
+
+var statusTopic = gossip.Topic[ConfigStatus]{Spec: gossip.Config}
 
 // ConfigStatus is what a node publishes about its configuration, for the status of the others. While the node reports
 // its revision in the store, Runs, Document, Revision and Objects are zero, so that an edit causes no gossip.
@@ -47,7 +48,7 @@ type ConfigStatus struct {
 type sharing struct {
 	sharedconfig.State
 	holdUntil time.Time // zero: the node does not wait for a newer document
-	published []byte
+	published ConfigStatus
 }
 
 // openReplica connects the node to the store of its cluster.
@@ -142,15 +143,14 @@ func (n *Node) share() {
 	if epochs := n.o.Cluster.Epochs(); len(epochs) > 0 {
 		status.Epoch = epochs[0].Digest()
 	}
-	body, err := json.Marshal(status)
-	if err != nil || bytes.Equal(body, s.published) {
+	if reflect.DeepEqual(status, s.published) {
 		return
 	}
-	if err := n.o.Cluster.Publish(statusPart, body, true); err != nil {
+	if err := statusTopic.Publish(n.o.Cluster, status); err != nil {
 		n.log.Error("publish the state of this node", "err", err)
 		return
 	}
-	s.published = body
+	s.published = status
 }
 
 // status adds the fields that change with each edit.
@@ -162,11 +162,10 @@ func (r running) status(s ConfigStatus) ConfigStatus {
 
 // configStatuses returns the ConfigStatus of every node, by name.
 func (n *Node) configStatuses() map[string]ConfigStatus {
-	records := &n.observed.statuses
-	all := records.of(n.o.Cluster, statusPart)
-	for name, one := range all {
-		one.Alive = records.last[name].alive
-		all[name] = one
+	all := map[string]ConfigStatus{}
+	for _, m := range statusTopic.ReadCached(n.o.Cluster, &n.observed.statuses) {
+		m.Value.Alive = m.Alive
+		all[m.Member] = m.Value
 	}
 	return all
 }

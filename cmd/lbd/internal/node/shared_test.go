@@ -42,7 +42,7 @@ func startWithoutQuorum(t *testing.T, passed *atomic.Int64) *Node {
 	silent, err := sharedconfig.OpenExternal(&config.StoreSettings{URL: []string{"http://127.0.0.1:1"}})
 	check(err)
 	n, err := New(Options{State: loaded, Supervisor: newFakeSupervisor(d), Store: silent, Log: slog.New(slog.DiscardHandler),
-		Cluster: &fakeCluster{diary: d, ownRecords: map[string][]byte{}},
+		Cluster: newFakeCluster(d),
 		Now:     func() time.Time { return began.Add(time.Duration(passed.Load())) }})
 	check(err)
 	ctx, cancel := context.WithCancel(context.Background())

@@ -1,13 +1,13 @@
 package node
 
 import (
-	"encoding/json"
 	"maps"
 	"net/netip"
 	"slices"
 	"time"
 
 	"github.com/cirque-lb/lb"
+	"github.com/cirque-lb/lb/cluster/gossip"
 	"github.com/cirque-lb/lb/cmd/lbd/internal/plan"
 	"github.com/cirque-lb/lb/internal/steering"
 )
@@ -16,8 +16,8 @@ import (
 // peer has it, connections of its rows fail to open, as they did before the change.
 const spreadTime = 2 * time.Second
 
-// vipsPart is the gossip record with the VIPs that a node serves.
-const vipsPart = "vips"
+// vipsTopic has the VIPs that a node serves.
+var vipsTopic = gossip.Topic[[]steering.VIP]{Spec: gossip.VIPs}
 
 // publishVIPs publishes the VIPs that this node serves. A node that is neither ready nor a
 // member has no record, because the epoch in which it joins may reach peers before its next one.
@@ -32,12 +32,11 @@ func (n *Node) publishVIPs(d plan.Desired) {
 	} else {
 		vips = append(vips, plan.NATVIPs(d.Steering.Services)...) // they need no worker
 	}
-	body, err := json.Marshal(vips)
-	if !d.Ready && !isMember(d.Steering) {
-		body = nil
-	}
-	if err == nil {
-		err = n.o.Cluster.Publish(vipsPart, body, false)
+	var err error
+	if d.Ready || isMember(d.Steering) {
+		err = vipsTopic.Publish(n.o.Cluster, vips)
+	} else {
+		err = vipsTopic.Withdraw(n.o.Cluster)
 	}
 	if err != nil {
 		n.log.Warn("publish the VIPs of this node", "err", err)

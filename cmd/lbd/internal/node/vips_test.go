@@ -60,11 +60,11 @@ func TestAVIPThatAPeerServesIsNotNew(t *testing.T) {
 }
 
 func TestOnlyMembersPublishThatTheyServeNothing(t *testing.T) {
-	c := &fakeCluster{diary: &diary{}, ownRecords: map[string][]byte{}}
+	c := newFakeCluster(&diary{})
 	n := &Node{o: Options{Cluster: c}}
 	for member, want := range map[string]string{"a": "[]", "b": ""} {
 		n.publishVIPs(plan.Desired{Steering: steering.Steering{Self: "a", Epochs: []steering.Epoch{{Members: []steering.Member{{Name: member}}}}}})
-		if got := string(c.ownRecords[vipsPart]); got != want {
+		if got := string(c.Body("edge-1", vipsTopic.Name)); got != want {
 			t.Errorf("with the member %s, node a publishes %q, want %q", member, got, want)
 		}
 	}

@@ -4,15 +4,14 @@ import (
 	"context"
 	"fmt"
 	"log/slog"
-	"maps"
 	"os"
 	"path/filepath"
-	"slices"
 	"strings"
 	"testing"
 	"time"
 
 	"github.com/cirque-lb/lb"
+	"github.com/cirque-lb/lb/cluster/gossip/gossiptest"
 	"github.com/cirque-lb/lb/cmd/lbd/internal/datadir"
 	"github.com/cirque-lb/lb/config"
 	"github.com/cirque-lb/lb/internal/api"
@@ -34,21 +33,24 @@ type failer interface {
 }
 
 type node struct {
+	gossiptest.Member
 	*Controller
 	cluster *cluster
 	name    string
 	store   datadir.Store
 	config  *config.Config
-	side    int                          // nodes with the same number reach each other
-	records map[string]map[string][]byte // by node and part
+	side    int // nodes with the same number reach each other
 	busy    map[lb.BackendID]int
 	now     time.Time
 }
 
 func newCluster(t failer, dir string, names ...string) *cluster {
 	c := &cluster{t: t}
+	byName := map[string]*node{}
+	network := &gossiptest.Network{Manual: true, Alive: func(a, b string) bool { return byName[a].side == byName[b].side }}
 	for _, name := range names {
 		n := &node{cluster: c, name: name, store: datadir.Store{Dir: filepath.Join(dir, name)}, config: listing(first, second), now: time.Unix(1e9, 0)}
+		n.Member, byName[name] = network.Member(name), n
 		c.nodes = append(c.nodes, n)
 		n.start()
 	}
@@ -69,7 +71,7 @@ func listing(ids ...lb.BackendID) *config.Config {
 
 // start replaces the process of the node.
 func (n *node) start() {
-	n.records = map[string]map[string][]byte{n.name: {}}
+	n.Clear()
 	var warning string
 	n.Controller, warning = New(Options{
 		Node: n.name, Cluster: n, Store: n.store, Log: slog.New(slog.DiscardHandler), Now: func() time.Time { return n.now },
@@ -93,14 +95,6 @@ func (n *node) configure(c *config.Config) {
 	n.Configure(c, !n.cluster.files)
 }
 
-func (n *node) Publish(part string, body []byte, _ bool) error {
-	if len(body) > 64<<10 {
-		n.cluster.t.Fatalf("the record %s has %d bytes", part, len(body))
-	}
-	n.records[n.name][part] = body
-	return nil
-}
-
 func (n *node) Roster() (all []api.Peer) {
 	for _, o := range n.cluster.nodes {
 		p := api.Peer{State: api.PeerDead, Self: o == n}
@@ -112,18 +106,9 @@ func (n *node) Roster() (all []api.Peer) {
 	return all
 }
 
-func (n *node) Records(part string) (all []api.GossipRecord) {
-	for _, o := range n.cluster.nodes {
-		if body := n.records[o.name][part]; body != nil {
-			all = append(all, api.GossipRecord{Member: o.name, Alive: o.side == n.side, Body: body})
-		}
-	}
-	return all
-}
-
 func (n *node) receiveFrom(o *node) {
 	if o != n && o.side == n.side {
-		n.records[o.name] = maps.Clone(o.records[o.name])
+		n.Fetch(o.name)
 	}
 }
 
@@ -313,8 +298,8 @@ func TestTheLargestTableFitsIntoGossip(t *testing.T) {
 		t.Errorf("one more override: %v", err)
 	}
 	b.receiveFrom(a)
-	piece := fmt.Sprintf(tablePart, 1)
-	b.records["a"][piece] = slices.Repeat([]byte{0}, len(b.records["a"][piece]))
+	chunk := tableTopic.Record(1)
+	b.Inject("a", chunk, make([]byte, len(b.Body("a", chunk))))
 	if b.exchange(); len(b.State().Backends) != 0 {
 		t.Errorf("the node accepted a table with a piece of another one")
 	}

@@ -19,6 +19,7 @@ import (
 	"time"
 
 	"github.com/cirque-lb/lb"
+	"github.com/cirque-lb/lb/cluster/gossip"
 	"github.com/cirque-lb/lb/cmd/lbd/internal/datadir"
 	"github.com/cirque-lb/lb/config"
 	"github.com/cirque-lb/lb/internal/api"
@@ -37,8 +38,8 @@ var ErrFull = fmt.Errorf("the cluster has %d overrides of backends", maxMarks)
 
 // Options are the parts of a node that a Controller uses.
 type Options struct {
-	Node    string // name of this node
-	Cluster Gossip // nil: a standalone node
+	Node    string         // name of this node
+	Cluster gossip.Cluster // nil: a standalone node
 	Store   datadir.Store
 	Log     *slog.Logger
 	Now     func() time.Time
@@ -66,8 +67,9 @@ type Controller struct {
 	shared  bool // see Configure
 	serving bool
 
-	exchanging sync.Mutex       // guards the fields below; locked before mu
-	tables     map[string]offer // the last one of each living node
+	exchanging sync.Mutex // guards the fields below; locked before mu
+	decoded    gossip.Cache[table]
+	tables     map[string]table // the last one of each living node
 	published  *table           // nil: none
 }
 

@@ -101,13 +101,13 @@ func (m *model) pick(t *rapid.T) *node {
 }
 
 func (m *model) exchange(n *node) {
-	for _, r := range n.Records(fmt.Sprintf(tablePart, 0)) {
+	for _, r := range n.Records(tableTopic.Record(0)) {
 		if r.Alive && r.Member != n.name {
 			m.memory[n] = m.memory[n].union(m.offered[string(r.Body)])
 		}
 	}
 	n.exchange()
-	if body := string(n.records[n.name][fmt.Sprintf(tablePart, 0)]); m.offered[body] == nil {
+	if body := string(n.Body(n.name, tableTopic.Record(0))); m.offered[body] == nil {
 		m.offered[body] = m.memory[n]
 	}
 }

@@ -3,18 +3,17 @@ package override
 import (
 	"cmp"
 	"context"
-	"encoding/json"
 	"maps"
 	"slices"
 
 	"github.com/cirque-lb/lb"
+	"github.com/cirque-lb/lb/cluster/gossip"
 	"github.com/cirque-lb/lb/internal/api"
 )
 
-const (
-	reportPart = "overrides-applied"
-	listSize   = 16 << 10 // bytes of each list of backends in a report
-)
+const listSize = 16 << 10 // bytes of each list of backends in a report
+
+var reportTopic = gossip.Topic[report]{Spec: gossip.OverridesApplied}
 
 // report is the state that the workers and the fast path of a node have applied.
 type report struct {
@@ -37,11 +36,7 @@ func (c *Controller) publishReport(ctx context.Context, s *State) (final bool) {
 	if err != nil {
 		return false
 	}
-	body, err := json.Marshal(newReport(s.replica, busy))
-	if err == nil {
-		err = c.o.Cluster.Publish(reportPart, body, false)
-	}
-	if err != nil {
+	if err := reportTopic.Publish(c.o.Cluster, newReport(s.replica, busy)); err != nil {
 		c.o.Log.Error("confirm the overrides of backends", "err", err)
 	}
 	return len(busy) == 0
@@ -84,19 +79,12 @@ func (c *Controller) peers() (all []peer) {
 	if c.o.Cluster == nil {
 		return nil
 	}
-	bodies := map[string][]byte{}
-	for _, r := range c.o.Cluster.Records(reportPart) {
-		bodies[r.Member] = r.Body
-	}
+	reports := gossip.ByMember(reportTopic.Read(c.o.Cluster))
 	for _, p := range c.o.Cluster.Roster() {
 		if p.Self || p.State == api.PeerLeft {
 			continue
 		}
-		one := peer{name: p.Name, alive: p.State == api.PeerAlive}
-		if json.Unmarshal(bodies[p.Name], &one.report) != nil {
-			one.report = report{}
-		}
-		all = append(all, one)
+		all = append(all, peer{name: p.Name, alive: p.State == api.PeerAlive, report: reports[p.Name]})
 	}
 	return all
 }

@@ -13,23 +13,24 @@ import (
 
 	"pgregory.net/rapid"
 
+	"github.com/cirque-lb/lb/cluster/gossip/gossiptest"
 	"github.com/cirque-lb/lb/cmd/lbd/internal/datadir"
 	"github.com/cirque-lb/lb/internal/api"
 )
 
 // node is a real Purger whose gossip advances only when the test says so.
 type node struct {
+	gossiptest.Member
 	*Purger
-	name    string
-	dir     string
-	all     *[]*node
-	side    int                          // nodes with the same number reach each other
-	records map[string]map[string][]byte // by node and part
-	purged  map[string]bool              // tags; "": all responses
+	name   string
+	dir    string
+	all    *[]*node
+	side   int             // nodes with the same number reach each other
+	purged map[string]bool // tags; "": all responses
 }
 
 func (n *node) start() {
-	n.records = map[string]map[string][]byte{n.name: {}}
+	n.Clear()
 	n.Purger, _ = New(Options{Node: n.name, Cluster: n, Workers: n, Store: datadir.Store{Dir: n.dir}, Log: slog.New(slog.DiscardHandler),
 		Await: func(context.Context, func() ([]api.NodeResult, bool)) []api.NodeResult { return nil }})
 }
@@ -41,27 +42,10 @@ func (n *node) PurgeCache(_ context.Context, c api.CachePurge) error {
 
 func (n *node) Roster() []api.Peer { return nil }
 
-func (n *node) Publish(part string, body []byte, _ bool) error {
-	if len(body) > 64<<10 {
-		panic(fmt.Sprintf("the record %s has %d bytes", part, len(body)))
-	}
-	n.records[n.name][part] = body
-	return nil
-}
-
-func (n *node) Records(part string) (all []api.GossipRecord) {
-	for _, o := range *n.all {
-		if body := n.records[o.name][part]; body != nil {
-			all = append(all, api.GossipRecord{Member: o.name, Alive: o.side == n.side, Body: body})
-		}
-	}
-	return all
-}
-
 func (n *node) step() {
 	for _, o := range *n.all {
 		if o.side == n.side {
-			n.records[o.name] = maps.Clone(o.records[o.name])
+			n.Fetch(o.name)
 		}
 	}
 	n.executePurges(context.Background())
@@ -69,8 +53,11 @@ func (n *node) step() {
 
 func startNodes(dir string, names ...string) []*node {
 	var all []*node
+	byName := map[string]*node{}
+	network := &gossiptest.Network{Manual: true, Alive: func(a, b string) bool { return byName[a].side == byName[b].side }}
 	for _, name := range names {
 		n := &node{name: name, dir: filepath.Join(dir, name), all: &all, purged: map[string]bool{}}
+		n.Member, byName[name] = network.Member(name), n
 		all = append(all, n)
 		n.start()
 	}
@@ -140,8 +127,8 @@ func TestAPurgeThatOneDiskHasReachesAllNodes(t *testing.T) {
 		settle(all, 5)
 		for _, n := range all {
 			for tag := range want {
-				if !n.purged[tag] || n.purged[""] || n.records[n.name][relayPart] != nil {
-					t.Fatalf("%s has purged %v of %v, and relays %s", n.name, n.purged, want, n.records[n.name][relayPart])
+				if !n.purged[tag] || n.purged[""] || n.Body(n.name, relayTopic.Name) != nil {
+					t.Fatalf("%s has purged %v of %v, and relays %s", n.name, n.purged, want, n.Body(n.name, relayTopic.Name))
 				}
 			}
 		}
@@ -179,9 +166,9 @@ type gossiping struct{ *node }
 func (g gossiping) Publish(part string, body []byte, lazy bool) error {
 	err := g.node.Publish(part, body, lazy)
 	for _, o := range *g.all {
-		if o != g.node && part == reportPart {
+		if o != g.node && part == reportTopic.Name {
 			o.step()
-			g.records[o.name] = maps.Clone(o.records[o.name])
+			g.Fetch(o.name)
 		}
 	}
 	return err
@@ -197,7 +184,7 @@ func TestAStartingNodeWaitsForTheRelayOfAMissedPurge(t *testing.T) {
 	author.start() // it no longer publishes its log
 	author.step()
 	away.side, away.o.Cluster = 0, gossiping{away}
-	away.records[author.name] = maps.Clone(author.records[author.name])
+	away.Fetch(author.name)
 	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
 	defer cancel()
 	if away.CatchUp(ctx); !away.purged["missed"] || ctx.Err() != nil {

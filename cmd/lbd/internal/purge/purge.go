@@ -7,10 +7,8 @@
 package purge
 
 import (
-	"bytes"
 	"context"
 	"crypto/rand"
-	"encoding/json"
 	"errors"
 	"fmt"
 	"log/slog"
@@ -19,15 +17,19 @@ import (
 	"sync"
 	"time"
 
+	"github.com/cirque-lb/lb/cluster/gossip"
 	"github.com/cirque-lb/lb/cmd/lbd/internal/datadir"
 	"github.com/cirque-lb/lb/internal/api"
 	"github.com/cirque-lb/lb/internal/stats"
 )
 
+var (
+	logTopic    = gossip.Topic[purgeLog]{Spec: gossip.Purges}
+	relayTopic  = gossip.Topic[[]purgeLog]{Spec: gossip.PurgesRelayed}
+	reportTopic = gossip.Topic[purgeReport]{Spec: gossip.Purged}
+)
+
 const (
-	purgesPart    = "purges"
-	relayPart     = "purges-relayed"
-	reportPart    = "purged"
 	purgesFile    = "purges.json" // in data_dir
 	maxPurges     = 256
 	maxPurgeBytes = 32 << 10
@@ -59,21 +61,14 @@ type purgeReport struct {
 
 // Options are the parts of a node that a Purger uses.
 type Options struct {
-	Node    string // name of this node
-	Cluster Gossip // nil: a standalone node
+	Node    string         // name of this node
+	Cluster gossip.Cluster // nil: a standalone node
 	Workers Workers
 	Store   datadir.Store
 	Log     *slog.Logger
 
 	// Await calls results until it waits no more, or a time limit passes, and returns the last results.
 	Await func(ctx context.Context, results func() (all []api.NodeResult, waits bool)) []api.NodeResult
-}
-
-// Gossip exchanges records with the other nodes, like cluster.Cluster.
-type Gossip interface {
-	Roster() []api.Peer
-	Publish(part string, body []byte, lazy bool) error
-	Records(part string) []api.GossipRecord
 }
 
 // Workers removes stored responses on this node, within its own time limit.
@@ -87,9 +82,9 @@ type Purger struct {
 	wake chan struct{} // after a change of the cluster
 
 	// Owned by CatchUp, and then by Run.
-	logs    decoded[purgeLog]
-	relayed decoded[[]purgeLog]
-	reports decoded[purgeReport]
+	logs    gossip.Cache[purgeLog]
+	relayed gossip.Cache[[]purgeLog]
+	reports gossip.Cache[purgeReport]
 	failed  map[string]string // errors of the last attempt, by the ID of the log
 
 	mu      sync.Mutex // guards the fields below, also while they are saved
@@ -226,7 +221,7 @@ func (p *Purger) publishPurge(c api.CachePurge) (purgeMark, error) {
 	p.log.Time = time.Now().Unix()
 	p.history.record(p.log, mark.Number)
 	p.savePurges()
-	if err := p.publishPart(purgesPart, p.log); err != nil {
+	if err := logTopic.Publish(p.o.Cluster, p.log); err != nil {
 		return mark, fmt.Errorf("send the purge to the other nodes: %w", err)
 	}
 	return mark, nil
@@ -235,13 +230,7 @@ func (p *Purger) publishPurge(c api.CachePurge) (purgeMark, error) {
 // purgeResults returns the result of a purge on each other node. It reports whether one of them
 // may still respond.
 func (p *Purger) purgeResults(mark purgeMark) (all []api.NodeResult, waits bool) {
-	reports := map[string]purgeReport{}
-	for _, r := range p.o.Cluster.Records(reportPart) {
-		var one purgeReport
-		if json.Unmarshal(r.Body, &one) == nil {
-			reports[r.Member] = one
-		}
-	}
+	reports := gossip.ByMember(reportTopic.Read(p.o.Cluster))
 	for _, peer := range p.o.Cluster.Roster() {
 		if peer.Self || peer.State == api.PeerLeft {
 			continue
@@ -277,8 +266,8 @@ func (p *Purger) CatchUp(ctx context.Context) {
 func (p *Purger) isBehind() bool {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	for _, r := range p.reports {
-		for id, number := range r.value.Logs {
+	for _, r := range fromPeers(p.o, reportTopic, &p.reports) {
+		for id, number := range r.Value.Logs {
 			if r.Alive && p.history.done(id) < number {
 				return true
 			}
@@ -302,33 +291,25 @@ func (p *Purger) Run(ctx context.Context) {
 	}
 }
 
-func (p *Purger) publishPart(part string, v any) error {
-	body, err := json.Marshal(v)
-	if err != nil {
-		return err
-	}
-	return p.o.Cluster.Publish(part, body, false)
-}
-
 // executePurges executes the new purges in all logs, and publishes the progress and the logs that other nodes lack.
 func (p *Purger) executePurges(ctx context.Context) {
-	authors, relays := p.logs.update(p.o, purgesPart), p.relayed.update(p.o, relayPart)
+	authors, relays := fromPeers(p.o, logTopic, &p.logs), fromPeers(p.o, relayTopic, &p.relayed)
 	var logs []purgeLog
 	published, offered := map[string]bool{p.log.ID: true}, map[string]bool{p.log.ID: true}
 	for _, a := range authors {
-		logs, published[a.value.ID], offered[a.value.ID] = append(logs, a.value), true, a.Alive
+		logs, published[a.Value.ID], offered[a.Value.ID] = append(logs, a.Value), true, a.Alive
 	}
 	p.mu.Lock()
 	for _, r := range relays {
-		logs = append(logs, slices.DeleteFunc(slices.Clone(r.value), p.history.forgot)...)
+		logs = append(logs, slices.DeleteFunc(slices.Clone(r.Value), p.history.forgot)...)
 	}
 	p.mu.Unlock()
 	progressed := p.executeLogs(ctx, logs)
 
 	living := map[string]purgeReport{}
-	for _, r := range p.reports.update(p.o, reportPart) {
+	for _, r := range fromPeers(p.o, reportTopic, &p.reports) {
 		if r.Alive {
-			living[r.Member] = r.value
+			living[r.Member] = r.Value
 		}
 	}
 	p.mu.Lock()
@@ -337,11 +318,11 @@ func (p *Purger) executePurges(ctx context.Context) {
 	if progressed {
 		p.savePurges()
 	}
-	err := p.publishPart(reportPart, p.report(authors))
+	err := reportTopic.Publish(p.o.Cluster, p.report(authors))
 	if relay := p.history.relay(p.o.Node, living, offered); relay != nil {
-		err = errors.Join(err, p.publishPart(relayPart, relay))
+		err = errors.Join(err, relayTopic.Publish(p.o.Cluster, relay))
 	} else {
-		err = errors.Join(err, p.o.Cluster.Publish(relayPart, nil, false))
+		err = errors.Join(err, relayTopic.Withdraw(p.o.Cluster))
 	}
 	if err != nil {
 		p.o.Log.Error("publish the executed purges", "err", err)
@@ -383,43 +364,23 @@ func (p *Purger) executeLogs(ctx context.Context, logs []purgeLog) (progressed b
 }
 
 // report returns the progress of this node. The caller holds mu.
-func (p *Purger) report(authors []record[purgeLog]) purgeReport {
+func (p *Purger) report(authors []gossip.Message[purgeLog]) purgeReport {
 	r := purgeReport{Logs: map[string]uint64{}, Done: map[string]purgeMark{}, Failed: map[string]string{}}
 	for id := range p.history {
 		r.Logs[id] = p.history.done(id)
 	}
 	for _, a := range authors {
-		r.Done[a.Member] = purgeMark{a.value.ID, p.history.done(a.value.ID)}
-		if text := p.failed[a.value.ID]; text != "" {
+		r.Done[a.Member] = purgeMark{a.Value.ID, p.history.done(a.Value.ID)}
+		if text := p.failed[a.Value.ID]; text != "" {
 			r.Failed[a.Member] = text
 		}
 	}
 	return r
 }
 
-// decoded has the records of a part by node, so that only changed ones are decoded again.
-type decoded[T any] map[string]record[T]
-
-type record[T any] struct {
-	api.GossipRecord
-	value T
-}
-
-// update returns the valid records of the other nodes, sorted by name.
-func (d *decoded[T]) update(o Options, part string) (all []record[T]) {
-	next := decoded[T]{}
-	for _, r := range o.Cluster.Records(part) {
-		one, known := (*d)[r.Member]
-		if !known || !bytes.Equal(one.Body, r.Body) {
-			if one = (record[T]{}); r.Member == o.Node || json.Unmarshal(r.Body, &one.value) != nil {
-				continue
-			}
-		}
-		one.GossipRecord = r
-		next[r.Member], all = one, append(all, one)
-	}
-	*d = next
-	return all
+// fromPeers returns the values of the other nodes, sorted by name.
+func fromPeers[T any](o Options, topic gossip.Topic[T], cache *gossip.Cache[T]) []gossip.Message[T] {
+	return slices.DeleteFunc(topic.ReadCached(o.Cluster, cache), func(m gossip.Message[T]) bool { return m.Member == o.Node })
 }
 
 // savedPurges is the content of purgesFile.

@@ -6,6 +6,7 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/cirque-lb/lb/cluster/gossip/gossiptest"
 	"github.com/cirque-lb/lb/cmd/lbd/internal/datadir"
 	"github.com/cirque-lb/lb/internal/api"
 )
@@ -47,11 +48,10 @@ func TestThePurgeLogKeepsItsLastPurgeWhateverTheSize(t *testing.T) {
 }
 
 func TestANodeExecutesThePurgesOfOtherNodesOnce(t *testing.T) {
-	cluster := gossip{records: []api.GossipRecord{
-		{Member: "self", Body: []byte(`{"id": "a", "purges": [{"tag": "own"}]}`)},
-		{Member: "peer", Body: []byte(`{"id": "b", "purges": [{"tag": "first"}, {"tag": "second"}]}`)},
-		{Member: "malformed", Body: []byte(`{"id": 3, "purges": [{"tag": "malformed"}]}`)},
-	}}
+	cluster := &node{Member: new(gossiptest.Network).Member("self")}
+	cluster.Inject("self", logTopic.Name, []byte(`{"id": "a", "purges": [{"tag": "own"}]}`))
+	cluster.Inject("peer", logTopic.Name, []byte(`{"id": "b", "purges": [{"tag": "first"}, {"tag": "second"}]}`))
+	cluster.Inject("malformed", logTopic.Name, []byte(`{"id": 3, "purges": [{"tag": "malformed"}]}`))
 	var tags purgedTags
 	p, _ := New(Options{Node: "self", Cluster: cluster, Workers: &tags, Store: datadir.Store{Dir: t.TempDir()}})
 	p.executePurges(t.Context())
@@ -82,10 +82,3 @@ func (p *purgedTags) PurgeCache(_ context.Context, c api.CachePurge) error {
 	*p = append(*p, c.Tag)
 	return nil
 }
-
-// gossip is a cluster with fixed records.
-type gossip struct{ records []api.GossipRecord }
-
-func (gossip) Roster() []api.Peer                  { return nil }
-func (gossip) Publish(string, []byte, bool) error  { return nil }
-func (g gossip) Records(string) []api.GossipRecord { return g.records }

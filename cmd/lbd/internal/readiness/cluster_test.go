@@ -1,7 +1,6 @@
 package readiness
 
 import (
-	"bytes"
 	"context"
 	"log/slog"
 	"net/netip"
@@ -13,6 +12,7 @@ import (
 	"time"
 
 	"github.com/cirque-lb/lb"
+	"github.com/cirque-lb/lb/cluster/gossip/gossiptest"
 	"github.com/cirque-lb/lb/config"
 	"github.com/cirque-lb/lb/internal/api"
 	"github.com/cirque-lb/lb/internal/steering"
@@ -20,16 +20,18 @@ import (
 
 // pair is a cluster of the nodes a and b. Their checks of the pool always pass, so only next hops show a fault.
 type pair struct {
-	mu      sync.Mutex // guards the fields below
-	records map[string]api.GossipRecord
-	silent  map[string]bool // by node: the next hop to its backends
-	routed  string          // the node that has a gateway to the backends
-	events  []string
+	network gossiptest.Network
+
+	mu     sync.Mutex      // guards the fields below
+	silent map[string]bool // by node: the next hop to its backends
+	routed string          // the node that has a gateway to the backends
+	events []string
 }
 
 // host is the view of one node.
 type host struct {
 	*pair
+	gossiptest.Member
 	name string
 }
 
@@ -46,21 +48,6 @@ func (h host) Respond([]netip.Addr, netip.Addr) ProbeResponse {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	return ProbeResponse{Passed: time.Now(), Silent: h.silent[h.name], Adjacent: h.name != h.routed}
-}
-
-func (h host) Publish(_ string, body []byte, _ bool) error {
-	h.mu.Lock()
-	defer h.mu.Unlock()
-	if !bytes.Equal(body, h.records[h.name].Body) {
-		h.records[h.name] = api.GossipRecord{Member: h.name, Body: body, Received: h.records[h.name].Received.Add(1)}
-	}
-	return nil
-}
-
-func (h host) Records(string) []api.GossipRecord {
-	h.mu.Lock()
-	defer h.mu.Unlock()
-	return []api.GossipRecord{h.records["a"], h.records["b"]}
 }
 
 func (h host) note(e lb.Event) {
@@ -81,7 +68,7 @@ func (p *pair) run(d time.Duration, silent map[string]bool) []string {
 }
 
 func (p *pair) start(t *testing.T, name, dir string) (c *Controller, stop func()) {
-	h := host{p, name}
+	h := host{p, p.network.Member(name), name}
 	view := View{
 		VIPs: []netip.Addr{netip.MustParseAddr("192.0.2.10")}, Members: []steering.Member{{Name: "a", Weight: 1}, {Name: "b", Weight: 1}},
 		Config: &config.Config{Pools: []*config.Pool{{Name: "app", Check: &config.Check{}, Backends: []*config.Backend{{Address: "10.0.0.21:80", Weight: 1}}}}},
@@ -98,7 +85,7 @@ func (p *pair) start(t *testing.T, name, dir string) (c *Controller, stop func()
 
 func TestAGatewayDoesNotShowThatTheBackendsInAnotherNetworkLive(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		p, dir := &pair{records: map[string]api.GossipRecord{}, routed: "a"}, t.TempDir()
+		p, dir := &pair{routed: "a"}, t.TempDir()
 		for _, name := range []string{"a", "b"} {
 			_, stop := p.start(t, name, dir)
 			defer stop()
@@ -114,7 +101,7 @@ func TestAGatewayDoesNotShowThatTheBackendsInAnotherNetworkLive(t *testing.T) {
 
 func TestControllersWithdrawTheBrokenNodeAlsoAcrossItsRestart(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		p, dir, broken := &pair{records: map[string]api.GossipRecord{}}, t.TempDir(), map[string]bool{"b": true}
+		p, dir, broken := &pair{}, t.TempDir(), map[string]bool{"b": true}
 		want := func(sentence string, got []string, events ...string) {
 			t.Helper()
 			if !slices.Equal(got, events) {

@@ -3,7 +3,6 @@ package readiness
 import (
 	"cmp"
 	"context"
-	"encoding/json"
 	"errors"
 	"io/fs"
 	"log/slog"
@@ -15,6 +14,7 @@ import (
 	"time"
 
 	"github.com/cirque-lb/lb"
+	"github.com/cirque-lb/lb/cluster/gossip"
 	"github.com/cirque-lb/lb/config"
 	"github.com/cirque-lb/lb/internal/api"
 	"github.com/cirque-lb/lb/internal/state"
@@ -22,14 +22,14 @@ import (
 	"github.com/cirque-lb/lb/internal/steering"
 )
 
-// Intervals and names of the controller.
+// Intervals of the controller.
 const (
 	measureEvery = 500 * time.Millisecond
 	// A peer that has a new fault waits for the confirmation, so a few measurements follow sooner.
 	quickEvery, quickMeasurements = 60 * time.Millisecond, 4
-
-	reportPart = "readiness"
 )
+
+var reportTopic = gossip.Topic[Report]{Spec: gossip.Readiness}
 
 // Options are the parts that a Controller uses. All are required.
 type Options struct {
@@ -105,8 +105,7 @@ func (v View) hasVIPs() bool { return len(v.VIPs)+len(v.Replying)+len(v.Config.S
 // Cluster publishes and receives reports.
 type Cluster interface {
 	Peers() []api.Peer
-	Publish(part string, body []byte, lazy bool) error
-	Records(part string) []api.GossipRecord
+	gossip.Transport
 }
 
 // Controller measures the paths of a node's traffic, exchanges reports with its peers, and keeps the resulting State.
@@ -119,14 +118,8 @@ type Controller struct {
 	// Owned by Run.
 	tracker  *tracker
 	measurer measurer
-	reports  map[string]received // by member
-	failure  string              // of the last publication
-}
-
-// received is a decoded record.
-type received struct {
-	at time.Time
-	Report
+	reports  gossip.Cache[Report]
+	failure  string // of the last publication
 }
 
 // New returns a Controller with the state that the previous process had.
@@ -207,18 +200,7 @@ func (c *Controller) step(ctx context.Context, measure bool) bool {
 // peers returns the other members. One that gossip has not reported yet counts as living, so that a new process stays
 // withdrawn while it contacts the cluster.
 func (c *Controller) peers(view View) map[string]peer {
-	decoded := map[string]received{}
-	for _, r := range c.o.Cluster.Records(reportPart) {
-		one := c.reports[r.Member]
-		if !one.at.Equal(r.Received) {
-			one = received{at: r.Received}
-			if json.Unmarshal(r.Body, &one.Report) != nil {
-				continue // in the format of another version
-			}
-		}
-		decoded[r.Member] = one
-	}
-	c.reports = decoded
+	reports := gossip.ByMember(reportTopic.ReadCached(c.o.Cluster, &c.reports))
 	lost := map[string]bool{c.o.Node: true}
 	for _, p := range c.o.Cluster.Peers() {
 		lost[p.Name] = p.Self || p.State != api.PeerAlive
@@ -229,17 +211,14 @@ func (c *Controller) peers(view View) map[string]peer {
 	}
 	for _, m := range view.Members {
 		if !lost[m.Name] {
-			peers[m.Name] = peer{report: decoded[m.Name].Report, weighted: m.Weight > 0, down: slices.Contains(down, m.Address.Unmap())}
+			peers[m.Name] = peer{report: reports[m.Name], weighted: m.Weight > 0, down: slices.Contains(down, m.Address.Unmap())}
 		}
 	}
 	return peers
 }
 
 func (c *Controller) publish(own Report) {
-	body, err := json.Marshal(own)
-	if err == nil {
-		err = c.o.Cluster.Publish(reportPart, body, false)
-	}
+	err := reportTopic.Publish(c.o.Cluster, own)
 	if err != nil && err.Error() != c.failure {
 		c.failure = err.Error()
 		c.o.Log.Warn("publish the readiness of this node", "err", err)

@@ -37,9 +37,9 @@ var production = timing{
 // wrapTransport lets tests intercept the traffic of a node.
 type wrapTransport func(memberlist.NodeAwareTransport) memberlist.NodeAwareTransport
 
-// gossip passes messages between a Cluster and memberlist. It is also the delegate of
+// gossiper passes messages between a Cluster and memberlist. It is also the delegate of
 // memberlist, which calls it with locks held, so these methods never call memberlist.
-type gossip struct {
+type gossiper struct {
 	cluster *Cluster
 	name    string // of this node
 	list    *memberlist.Memberlist
@@ -61,7 +61,7 @@ type gossip struct {
 // so it initialises everything that they can reach first.
 func (c *Cluster) openGossip(t timing, wrap wrapTransport) error {
 	o := c.options
-	g := &gossip{
+	g := &gossiper{
 		cluster: c, name: o.Self.Name, opened: time.Now(),
 		dirty: make(chan struct{}, 1), send: make(chan letter, sendQueue), sendTimeout: max(10*t.gossip, time.Second), compareEvery: 10 * t.gossip,
 	}
@@ -118,7 +118,7 @@ func (o Options) advertised(port int) netip.AddrPort {
 	return netip.AddrPortFrom(address, at)
 }
 
-func (g *gossip) config(o Options, t timing) *memberlist.Config {
+func (g *gossiper) config(o Options, t timing) *memberlist.Config {
 	m := memberlist.DefaultLANConfig()
 	m.Name, m.Label = g.name, o.Name
 	m.BindAddr, m.BindPort = o.Bind.Addr().String(), int(o.Bind.Port())
@@ -146,7 +146,7 @@ func (g *gossip) config(o Options, t timing) *memberlist.Config {
 }
 
 // join exchanges the full state with the node at address.
-func (g *gossip) join(address string) error {
+func (g *gossiper) join(address string) error {
 	_, err := g.list.Join([]string{address})
 	if err == nil {
 		return nil
@@ -163,7 +163,7 @@ func (g *gossip) join(address string) error {
 }
 
 // leave sends the last epochs to the peers, then announces the departure.
-func (g *gossip) leave(ctx context.Context) error {
+func (g *gossiper) leave(ctx context.Context) error {
 	last := encode(kindGoodBye, goodBye{g.name, g.NodeMeta(memberlist.MetaMaxSize)})
 	g.cluster.mu.Lock()
 	body := encode(kindEpochs, g.cluster.view.epochs)
@@ -184,7 +184,7 @@ func (g *gossip) leave(ctx context.Context) error {
 	}
 }
 
-func (g *gossip) sayGoodBye(ctx context.Context, letters []letter) error {
+func (g *gossiper) sayGoodBye(ctx context.Context, letters []letter) error {
 	for _, l := range letters {
 		if ctx.Err() == nil {
 			g.deliver(l)
@@ -196,4 +196,4 @@ func (g *gossip) sayGoodBye(ctx context.Context, letters []letter) error {
 	return g.list.Leave(2 * time.Second)
 }
 
-func (g *gossip) close() error { return g.list.Shutdown() }
+func (g *gossiper) close() error { return g.list.Shutdown() }

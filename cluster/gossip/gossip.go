@@ -1,0 +1,158 @@
+// Package gossip lets a feature share state between nodes even while most of them are unreachable.
+// A drain of a backend, for example, must reach every node that still serves, so it cannot wait for
+// a quorum of etcd.
+//
+// Each node publishes at most one value in a topic, and reads the last value of every node. Values
+// arrive late, in any order between topics, and intermediate ones may never arrive. How the values of
+// several nodes combine is the rule of the feature.
+//
+// To add a topic, declare it in topics.go:
+//
+//	Load = declare(Spec{Name: "load"})
+//
+// Then give it a type in the package of the feature. Any type that encoding/json accepts will do:
+//
+//	var loadTopic = gossip.Topic[load]{Spec: gossip.Load}
+//
+//	err := loadTopic.Publish(cluster, load{Connections: 12})
+//	for _, m := range loadTopic.Read(cluster) { ... m.Member, m.Alive, m.Value ... }
+//
+// Values are not saved, so a process publishes its own again after its start. Package cluster signs and
+// carries the bytes, and package gossiptest replaces it in tests.
+package gossip
+
+import (
+	"bytes"
+	"errors"
+	"fmt"
+	"slices"
+	"time"
+
+	"github.com/cirque-lb/lb/internal/api"
+)
+
+// A Record is the unit of the transport: the bytes that a member has published under a name.
+type Record = api.GossipRecord
+
+// A Publisher replaces a record of this node. A nil body removes it, and an unchanged one is not sent again.
+type Publisher interface {
+	Publish(name string, body []byte, lazy bool) error
+}
+
+// A Transport carries records between the members, as cluster.Cluster does.
+type Transport interface {
+	Publisher
+	// Records returns the records with a name, sorted by member, this node included. Their bodies are immutable.
+	Records(name string) []Record
+}
+
+// A Cluster also lists its members, for a feature that waits until each of them has confirmed a command.
+type Cluster interface {
+	Transport
+	Roster() []api.Peer
+}
+
+// A Topic has values of type T. It has no state, so its methods may be called concurrently, except that
+// the caller must serialize the writes to a topic with chunks.
+type Topic[T any] struct{ Spec }
+
+// A Message is the last value of a member.
+type Message[T any] struct {
+	Member   string
+	Value    T
+	Alive    bool      // the value of a dead member stays; true for this node
+	Received time.Time // on the monotonic clock of this node
+	Changed  bool      // the previous read of the same Cache did not return this value
+}
+
+// Publish replaces the value of this node, without waiting for the network. If the value exceeds the
+// chunks of the topic, it returns an error and the previous value stays.
+func (t Topic[T]) Publish(to Publisher, value T) error {
+	body, err := t.encode(value)
+	if err != nil {
+		return fmt.Errorf("publish in the topic %s: %w", t.Name, err)
+	}
+	return t.send(to, body)
+}
+
+// Withdraw removes the value of this node.
+func (t Topic[T]) Withdraw(to Publisher) error { return t.send(to, nil) }
+
+func (s Spec) send(to Publisher, body []byte) (err error) {
+	chunks := slices.Collect(slices.Chunk(body, MaxRecordSize))
+	for i := range s.records() {
+		var chunk []byte
+		if i < len(chunks) {
+			chunk = chunks[i]
+		}
+		err = errors.Join(err, to.Publish(s.Record(i), chunk, s.Lazy))
+	}
+	return err
+}
+
+// Read returns the values of all members, sorted by member, this node included. It omits a value that is
+// no T, or of which a chunk is still on its way. The caller owns the result.
+func (t Topic[T]) Read(from Transport) []Message[T] { return t.ReadCached(from, new(Cache[T])) }
+
+// A Cache keeps the decoded values of one topic. The zero value is empty. It is not safe for concurrent use.
+type Cache[T any] struct {
+	last map[string]decoded[T] // by member
+}
+
+type decoded[T any] struct {
+	chunks [][]byte
+	value  T
+	valid  bool
+}
+
+// ReadCached is Read for frequent callers: it decodes only the values that have changed. The caller must
+// not modify the maps and slices in them.
+func (t Topic[T]) ReadCached(from Transport, c *Cache[T]) []Message[T] {
+	first := from.Records(t.Record(0))
+	further := t.furtherChunks(from, first)
+	all, kept := make([]Message[T], 0, len(first)), make(map[string]decoded[T], len(first))
+	for _, r := range first {
+		m, chunks := Message[T]{Member: r.Member, Alive: r.Alive, Received: r.Received}, [][]byte{r.Body}
+		for _, next := range further[r.Member] {
+			chunks = append(chunks, next.Body)
+			if next.Received.After(m.Received) {
+				m.Received = next.Received
+			}
+		}
+		d := c.last[r.Member]
+		if m.Changed = !slices.EqualFunc(d.chunks, chunks, bytes.Equal); m.Changed {
+			var value T
+			err := t.decode(slices.Concat(chunks...), &value)
+			d = decoded[T]{slices.Clone(chunks), value, err == nil}
+		}
+		kept[r.Member] = d
+		if d.valid {
+			m.Value = d.value
+			all = append(all, m)
+		}
+	}
+	c.last = kept
+	return all
+}
+
+// furtherChunks returns the records that follow the first ones, by member. Only a full chunk has a successor.
+func (s Spec) furtherChunks(from Transport, records []Record) map[string][]Record {
+	further := map[string][]Record{}
+	isFull := func(r Record) bool { return len(r.Body) == MaxRecordSize }
+	for i := 1; i < s.Chunks && slices.ContainsFunc(records, isFull); i++ {
+		records = from.Records(s.Record(i))
+		for _, r := range records {
+			further[r.Member] = append(further[r.Member], r)
+		}
+	}
+	return further
+}
+
+// ByMember returns the values of live and dead members by their names.
+func ByMember[T any](all []Message[T]) map[string]T {
+	values := make(map[string]T, len(all))
+	for _, m := range all {
+		values[m.Member] = m.Value
+	}
+	return values
+}

@@ -1,0 +1,83 @@
+package gossip
+
+import "fmt"
+
+// Limits of the transport.
+const (
+	MaxRecordSize = 64 << 10 // bytes
+	MaxRecords    = 96       // of one member, in all topics together
+)
+
+// All topics, each with the package that has its type and its merge rule. The names are part of the
+// protocol. A test checks that they differ, and that the chunks add up to at most MaxRecords.
+var (
+	Keys         = declare(Spec{Name: "keys"})               // cluster: names of the gossip keys
+	Config       = declare(Spec{Name: "config", Lazy: true}) // node: the configuration that it runs
+	VIPs         = declare(Spec{Name: "vips"})               // node: the VIPs that it serves
+	Neighbours   = declare(Spec{Name: "neighbours"})         // node: the VIPs for which it replies to ARP
+	PeerAddress  = declare(Spec{Name: "cache"})              // node: the address of its shared cache and limits
+	Readiness    = declare(Spec{Name: "readiness"})          // readiness: faults and their confirmations
+	Store        = declare(Spec{Name: "store"})              // etcdmember: the state of its member of etcd
+	Certificates = declare(Spec{Name: "certificates"})       // acme: digests of certificates and challenges
+
+	Health     = declare(Spec{Name: "health", Lazy: true})  // health: the pools that it checks
+	HealthDown = declareShards("health-down", HealthShards) // health: the backends that are down
+
+	Overrides        = declare(Spec{Name: "overrides", Chunks: 12, Compressed: true}) // override: drains and weights
+	OverridesApplied = declare(Spec{Name: "overrides-applied"})                       // override: progress
+
+	Canaries     = declare(Spec{Name: "canaries"})      // canary: decisions
+	CanaryCounts = declare(Spec{Name: "canary-counts"}) // canary: requests, errors and latencies
+
+	Purges        = declare(Spec{Name: "purges"})         // purge: its own log
+	PurgesRelayed = declare(Spec{Name: "purges-relayed"}) // purge: logs whose authors are gone
+	Purged        = declare(Spec{Name: "purged"})         // purge: progress
+
+	NeededEpochs = declare(Spec{Name: "needs"})            // retention: the epochs that its connections need
+	PinnedFlows  = declare(Spec{Name: "flows", Chunks: 6}) // retention: connections outside its rows
+
+	// Package l4/flowsync encodes these itself, in chunks that are valid alone.
+	_ = declare(Spec{Name: "transitions", Chunks: 2})
+	_ = declare(Spec{Name: "service-flows", Chunks: 4})
+	_ = declare(Spec{Name: "service-rings", Chunks: 8})
+)
+
+// HealthShards is the number of topics in HealthDown.
+const HealthShards = 16
+
+// A Spec describes how the values of a topic travel.
+type Spec struct {
+	Name string
+	// Chunks is the number of records that a value may fill; 0: it fits into one. Readers get a value whole or not at all.
+	Chunks int
+	// Compressed values travel as gzip. Their JSON may have 16 MiB.
+	Compressed bool
+	// Lazy is for a value that all nodes publish after the same event. In a cluster of more than 16 nodes it
+	// takes about 10 s, and leaves UDP gossip to the urgent ones.
+	Lazy bool
+}
+
+// Record returns the name of the record with a chunk, counted from 0.
+func (s Spec) Record(chunk int) string {
+	if s.Chunks == 0 {
+		return s.Name
+	}
+	return fmt.Sprint(s.Name, "/", chunk)
+}
+
+func (s Spec) records() int { return max(1, s.Chunks) }
+
+var declared []Spec
+
+func declare(s Spec) Spec {
+	declared = append(declared, s)
+	return s
+}
+
+// declareShards declares n independent topics for one large set, so that a change sends only one of them again.
+func declareShards(name string, n int) (all []Spec) {
+	for i := range n {
+		all = append(all, declare(Spec{Name: fmt.Sprint(name, ".", i)}))
+	}
+	return all
+}

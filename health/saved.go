@@ -1,0 +1,62 @@
+package health
+
+import (
+	"bytes"
+	"encoding/binary"
+	"encoding/hex"
+	"encoding/json"
+	"fmt"
+	"maps"
+	"slices"
+
+	"github.com/cirque-lb/lb"
+)
+
+// Save returns the health of every target as JSON, for Restore after a restart.
+func (m *Monitor) Save() []byte {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	values := map[lb.Health][]byte{lb.Up: encode(lb.Up), lb.Down: encode(lb.Down)}
+	text := append(make([]byte, 0, 2+26*len(m.targets)), '{') // by hand, because the daemon calls Save all the time
+	for _, pool := range slices.Sorted(maps.Keys(m.byPool)) {
+		for _, t := range m.byPool[pool] {
+			if t.state.health == lb.Unknown {
+				continue
+			}
+			var hash [8]byte
+			binary.BigEndian.PutUint64(hash[:], t.hash)
+			text = append(hex.AppendEncode(append(text, '"'), hash[:]), `":`...)
+			text = append(append(text, values[t.state.health]...), ',')
+		}
+	}
+	return append(bytes.TrimSuffix(text, []byte(",")), '}')
+}
+
+// Restore reads the result of Save. The targets of the first Update then begin with their
+// saved health. So after a restart no request is sent to a backend that was known to be
+// down. A target with ByRole begins as up only if the results are recent, because a failover
+// may have happened while no monitor ran. Restore fails if text is not valid.
+func (m *Monitor) Restore(text []byte, recent bool) error {
+	saved := map[string]lb.Health{}
+	if err := json.Unmarshal(text, &saved); err != nil {
+		return fmt.Errorf("read the saved health results: %w", err)
+	}
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	m.saved, m.recent = map[uint64]lb.Health{}, recent
+	for text, h := range saved {
+		var hash uint64
+		if n, _ := fmt.Sscanf(text, "%x", &hash); n == 1 {
+			m.saved[hash] = h
+		}
+	}
+	return nil
+}
+
+func encode(record any) []byte {
+	text, err := json.Marshal(record)
+	if err != nil {
+		panic(err) // the types of this package can always be encoded
+	}
+	return text
+}
