@@ -20,7 +20,7 @@ func TestAddressesAreReadAtFirstAndAfterEventsOrErrors(t *testing.T) {
 		if now, failure = now.Add(addressesEvery), step.failure; step.event {
 			changed <- struct{}{}
 		}
-		if n.refreshAddresses(); reads != step.reads {
+		if n.addresses.refresh(n.o); reads != step.reads {
 			t.Errorf("step %d: %d reads, want %d", i, reads, step.reads)
 		}
 	}

@@ -65,7 +65,7 @@ func (n *Node) Confirm(ctx context.Context, a api.ChangeOptions) (api.ChangeResu
 		return api.ChangeResult{}, because(err, Unwritable, datadir.WriteHint, "the confirmation cannot be saved, so generation %s is still unconfirmed", now.generation)
 	}
 	n.doUnlessStopped(func() {
-		n.running.trial, n.unreverted = nil, nil
+		n.running.trial, n.reversion.err = nil, nil
 		n.event(lb.Event{Kind: "config.confirmed", Subject: now.generation.String(), Detail: "by " + a.By})
 	})
 	return api.ChangeResult{Generation: now.generation}, nil
@@ -103,18 +103,35 @@ func (n *Node) confirmShared(ctx context.Context, a api.ChangeOptions) (api.Chan
 	return api.ChangeResult{Generation: result.Revision.Generation, Nodes: n.awaitRevision(ctx, result.Revision, 0)}, nil
 }
 
+// reversion paces the attempts to revert an unconfirmed change: one at a time, and revertTime apart.
+type reversion struct {
+	running bool
+	next    time.Time // earliest start of the next attempt
+	err     error     // of the last one
+}
+
+// begin reports whether an attempt may start. If so, the caller must call end.
+func (r *reversion) begin(now time.Time) bool {
+	if r.running || now.Before(r.next) {
+		return false
+	}
+	r.running = true
+	return true
+}
+
+func (r *reversion) end(now time.Time, err error) {
+	*r = reversion{next: now.Add(revertTime), err: err}
+}
+
 // tickTrial reverts an unconfirmed change, outside the loop, when its time is over.
 func (n *Node) tickTrial() {
 	now := n.o.Now()
-	if !trialOver(n.running.trial, now) || n.reverting || now.Before(n.revertAfter) {
+	if !trialOver(n.running.trial, now) || !n.reversion.begin(now) {
 		return
 	}
-	n.reverting = true
 	n.group.Go(func() {
 		err := n.revert(context.Background())
-		n.doUnlessStopped(func() {
-			n.reverting, n.revertAfter, n.unreverted = false, n.o.Now().Add(revertTime), err
-		})
+		n.doUnlessStopped(func() { n.reversion.end(n.o.Now(), err) })
 	})
 }
 

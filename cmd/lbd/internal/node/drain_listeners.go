@@ -88,7 +88,7 @@ func (n *Node) withdrawing(name string) bool {
 	if d := n.listenerDrains[name]; d != nil {
 		began = d.since
 	}
-	return n.o.Cluster != nil && l != nil && !plan.IsLocal(l.Bind.Addr(), n.address) && n.o.Now().Sub(began) < withdrawTime
+	return n.o.Cluster != nil && l != nil && !plan.IsLocal(l.Bind.Addr(), n.addresses.list) && n.o.Now().Sub(began) < withdrawTime
 }
 
 // withdrawingListeners returns the listeners in that state.

@@ -14,7 +14,6 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
-	"net"
 	"net/netip"
 	"reflect"
 	"slices"
@@ -128,11 +127,10 @@ type Node struct {
 	datapath              datapathState
 	live                  liveness
 	firstChecks           firstChecks
-	address               []netip.Addr
-	addressesReadAt       time.Time             // time of the last read of address
-	certificatesCheckedAt time.Time             // time of the last check of expiry dates
-	knownVIPs             map[steering.VIP]bool // of all nodes at the last reconcile
-	addedVIPs             expiringSet[steering.VIP]
+	addresses             addressWatch
+	certificatesCheckedAt time.Time // time of the last check of expiry dates
+	spread                vipSpread
+	reversion             reversion
 	vipHistory            vipHistory
 	lastSilent            []netip.Addr // peers without heartbeat replies at the last tick
 	lastServing           []netip.Addr // peers with running event loops at the last tick
@@ -174,23 +172,11 @@ type observed struct {
 	statuses   gossip.Cache[ConfigStatus]
 }
 
-// liveness tracks the time without a live slot.
-type liveness struct {
-	goneSince  time.Time // zero: there is a live slot
-	gone       bool      // for longer than slotsGoneAfter, or since the start
-	unattended bool      // goneSince is the time from which no thread ran
-}
-
 // openProblems are lines for the status that stay until their cause is fixed.
 type openProblems struct {
 	loading []string // problems of data_dir at the start
 	saving  error    // error of the last save
 	files   []string // errors of the files that the configuration names
-	scan    error    // error of the last read of interfaces
-
-	reverting   bool // an unconfirmed change is being reverted
-	revertAfter time.Time
-	unreverted  error // error of the last attempt
 }
 
 // New creates a node; Run starts it.
@@ -285,7 +271,7 @@ func (n *Node) Run(ctx context.Context) error {
 	defer n.events.close()
 	defer n.group.Wait()
 	defer close(n.stopped)
-	n.refreshAddresses()
+	n.addresses.refresh(n.o)
 	n.catchUp(ctx)
 	if err := n.boot(ctx); err != nil {
 		return err
@@ -385,7 +371,7 @@ func (n *Node) clusterChanged() <-chan struct{} {
 
 // tick checks everything that sends no notification, and reports whether anything changed.
 func (n *Node) tick() bool {
-	changed := n.refreshAddresses()
+	changed := n.addresses.refresh(n.o)
 	n.countDrains()
 	changed = n.tickNodeDrain() || changed
 	changed = n.tickListenerDrains() || changed
@@ -398,7 +384,7 @@ func (n *Node) tick() bool {
 	changed = n.tickRoutes() || changed
 	changed = !reflect.DeepEqual(disputes(n.o, n.running.config, n.applied.State.Health), n.observed.disputes) || changed
 	changed = !reflect.DeepEqual(n.fastpath(), n.observed.fastpath) || changed // a program was attached or lost
-	changed = n.addedVIPs.expire(n.o.Now()) || changed
+	changed = n.spread.added.expire(n.o.Now()) || changed
 	changed = n.updateVIPHistory(n.applied.Steering) || changed
 	changed = n.tickStragglers() || changed
 	if s := n.silentPeers(); !slices.Equal(s, n.lastSilent) {
@@ -408,59 +394,8 @@ func (n *Node) tick() bool {
 		n.lastServing, changed = s, true
 	}
 	changed = !n.sharing.holdUntil.IsZero() || !n.firstChecks.until.IsZero() || changed
-	if !n.live.goneSince.IsZero() && !n.live.gone && n.o.Now().Sub(n.live.goneSince) >= slotsGoneAfter {
-		n.live.gone, changed = true, true
-	}
+	changed = n.live.expire(n.o.Now()) || changed
 	return changed || n.datapath.err != nil && !n.o.Now().Before(n.datapath.retry)
-}
-
-// refreshAddresses reads the addresses of the host, and reports whether they changed.
-func (n *Node) refreshAddresses() bool {
-	now := n.o.Now()
-	if now.Sub(n.addressesReadAt) < addressesEvery {
-		return false
-	}
-	select {
-	case <-n.o.AddressesChanged:
-	default:
-		if n.o.AddressesChanged != nil && n.scan == nil && !n.addressesReadAt.IsZero() {
-			return false
-		}
-	}
-	n.addressesReadAt = now
-	found, err := n.o.Addresses()
-	n.scan = err
-	if err != nil || slices.Equal(found, n.address) {
-		return false
-	}
-	n.address = found
-	return true
-}
-
-// hostAddresses returns the addresses of the interfaces other than lo.
-func hostAddresses() ([]netip.Addr, error) {
-	interfaces, err := net.Interfaces()
-	if err != nil {
-		return nil, fmt.Errorf("list the interfaces: %w", err)
-	}
-	var all []netip.Addr
-	for _, i := range interfaces {
-		if i.Flags&net.FlagLoopback != 0 {
-			continue
-		}
-		addresses, err := i.Addrs()
-		if err != nil {
-			return nil, fmt.Errorf("list the addresses of %s: %w", i.Name, err)
-		}
-		for _, a := range addresses {
-			if p, ok := a.(*net.IPNet); ok {
-				if ip, ok := netip.AddrFromSlice(p.IP); ok {
-					all = append(all, ip.Unmap())
-				}
-			}
-		}
-	}
-	return all, nil
 }
 
 // do lets run execute f, which must not block. It returns when the snapshot has the effect,

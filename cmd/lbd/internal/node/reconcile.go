@@ -22,8 +22,8 @@ func (n *Node) reconcile() {
 	n.updateTargets()
 	f := n.observe()
 	d := plan.Derive(f)
-	if n.noteAddedVIPs(d.Steering.VIPs, f.Served) {
-		f.AddedVIPs = n.addedVIPs.list()
+	if n.spread.note(n.o.Now(), d.Steering.VIPs, f.Served) {
+		f.AddedVIPs = n.spread.added.list()
 		d = plan.Derive(f)
 	}
 	n.firstChecks.follow(d, n.o.Now())
@@ -53,7 +53,7 @@ func (n *Node) updateTargets() {
 		}
 	}
 	n.probing = c
-	n.o.Monitor.Update(append(plan.Targets(c, unchanged), plan.PathTargets(c, n.address)...), unchanged)
+	n.o.Monitor.Update(append(plan.Targets(c, unchanged), plan.PathTargets(c, n.addresses.list)...), unchanged)
 }
 
 // flowSeed returns the secret seed of the row hash, from which other secrets are derived.
@@ -71,7 +71,7 @@ func (n *Node) observe() plan.Observed {
 		OverdueListeners: drainsThat(n.listenerDrains, (*listenerDrain).isOverdue), OverdueBackends: drainsThat(n.backendDrains, (*drain).isOverdue),
 		SessionBackends: drainsThat(n.backendDrains, (*drain).hasSessions),
 		Sockets:         n.o.Supervisor.Sockets(), Seed: n.flowSeed(),
-		Addresses: n.address, Canaries: n.canaries.State().Shares,
+		Addresses: n.addresses.list, Canaries: n.canaries.State().Shares,
 	}
 	now := n.fastpath()
 	if now.Forwards() != n.observed.fastpath.Forwards() {
@@ -98,11 +98,11 @@ func (n *Node) observe() plan.Observed {
 		f.Moved = n.stragglers.moved
 		f.Published, f.AwaitsFlows = n.observeFlows(f.Epochs)
 		f.CacheAddresses, f.CacheSecrets = n.cacheAddresses(f.Config), c.CacheSecrets()
-		f.AddedVIPs = n.addedVIPs.list()
+		f.AddedVIPs = n.spread.added.list()
 		f.RecentlyLocalOnly, f.RecentlyWithdrawn = n.vipHistory.localOnly.list(), n.vipHistory.withdrawn.list()
 	}
 	f.Neighbours = n.neighbours(plan.AnswerableVIPs(f))
-	n.watchSlots(f.Sockets)
+	n.live.observe(f.Sockets, n.o.Now())
 	f.SlotsGone, f.AwaitsDocument = n.live.gone, !n.sharing.holdUntil.IsZero()
 	f.Starting = n.firstChecks.mayWait(n.o.Now())
 	return f
@@ -130,19 +130,6 @@ func disputes(o Options, c *config.Config, down map[lb.BackendID]lb.Health) plan
 		return plan.Disputes{}
 	}
 	return plan.DisputesOf(c, o.Monitor.Reports(), o.Now())
-}
-
-// watchSlots records since when there is no live slot, or no thread that accepts on one.
-func (n *Node) watchSlots(sockets []steering.SteeredBind) {
-	_, live := plan.CountSlots(sockets)
-	switch {
-	case live > 0 && !sockets[0].Unattended:
-		n.live = liveness{}
-	case live > 0 && !n.live.unattended: // also at the start, so that a restart moves no traffic
-		n.live = liveness{goneSince: n.o.Now(), unattended: true}
-	case n.live.goneSince.IsZero():
-		n.live.goneSince = n.o.Now()
-	}
 }
 
 // applyDesired sends each part of the node what changed. Workers receive health before the

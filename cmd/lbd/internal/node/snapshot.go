@@ -127,12 +127,12 @@ func (n *Node) ownProblems() []api.Problem {
 	if n.disk.err != nil {
 		add("data_dir", "changes and operator overrides are rejected: "+n.disk.err.Error(), datadir.WriteHint)
 	}
-	if n.unreverted != nil {
-		add("config", fmt.Sprintf("generation %s was not confirmed, but lbd cannot revert it: %s", n.running.name(), firstLine(api.Public(n.unreverted))),
+	if n.reversion.err != nil {
+		add("config", fmt.Sprintf("generation %s was not confirmed, but lbd cannot revert it: %s", n.running.name(), firstLine(api.Public(n.reversion.err))),
 			"fix the cause, and lbd retries automatically; or run `lbctl config confirm`")
 	}
-	if n.scan != nil {
-		add("host", n.scan.Error(), "")
+	if n.addresses.err != nil {
+		add("host", n.addresses.err.Error(), "")
 	}
 	if n.datapath.err != nil {
 		add("fastpath", "configure the fast path: "+n.datapath.err.Error(), "run `lbctl doctor`; lbd retries every few seconds")

@@ -47,17 +47,23 @@ func isMember(s steering.Steering) bool {
 	return slices.ContainsFunc(plan.CurrentMembers(s.Epochs), func(m steering.Member) bool { return m.Name == s.Self })
 }
 
-// noteAddedVIPs starts spreadTime for the VIPs that no node had at the last call, and reports
+// vipSpread tracks the VIPs that are new in the cluster, while their configuration reaches all nodes.
+type vipSpread struct {
+	known map[steering.VIP]bool // of all nodes at the last reconcile
+	added expiringSet[steering.VIP]
+}
+
+// note starts spreadTime for the VIPs that no node had at the last call, and reports
 // whether there are any. A VIP that a peer has served for longer has clients, whose connections
 // must not go to nodes that lack it.
-func (n *Node) noteAddedVIPs(own []steering.VIP, served map[string][]steering.VIP) (added bool) {
-	before := n.knownVIPs
-	n.knownVIPs = make(map[steering.VIP]bool, len(before))
+func (s *vipSpread) note(now time.Time, own []steering.VIP, served map[string][]steering.VIP) (added bool) {
+	before := s.known
+	s.known = make(map[steering.VIP]bool, len(before))
 	for _, vips := range append(slices.Collect(maps.Values(served)), own) {
 		for _, v := range vips {
-			n.knownVIPs[v] = true
+			s.known[v] = true
 			if before != nil && !before[v] {
-				added = n.addedVIPs.keep(n.o.Now().Add(spreadTime), v) || added
+				added = s.added.keep(now.Add(spreadTime), v) || added
 			}
 		}
 	}

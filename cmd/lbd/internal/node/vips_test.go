@@ -31,13 +31,13 @@ func TestServedVIPsArePublished(t *testing.T) {
 
 func TestPeersHaveTimeToAddAVIP(t *testing.T) {
 	now := time.Now()
-	n := &Node{o: Options{Now: func() time.Time { return now }}, knownVIPs: map[steering.VIP]bool{web: true}}
+	n := &Node{o: Options{Now: func() time.Time { return now }}, spread: vipSpread{known: map[steering.VIP]bool{web: true}}}
 	localOnly := func() []steering.VIP {
 		s := steering.Steering{VIPs: []steering.VIP{web, mail}}
-		n.addedVIPs.expire(now)
-		n.noteAddedVIPs(s.VIPs, nil)
+		n.spread.added.expire(now)
+		n.spread.note(n.o.Now(), s.VIPs, nil)
 		peer := api.Peer{Member: steering.Member{Name: "b"}, State: api.PeerAlive, Listed: true}
-		plan.MarkVIPs(plan.Observed{Peers: []api.Peer{peer}, Served: map[string][]steering.VIP{"b": {}}, AddedVIPs: n.addedVIPs.list()}, nil, &s)
+		plan.MarkVIPs(plan.Observed{Peers: []api.Peer{peer}, Served: map[string][]steering.VIP{"b": {}}, AddedVIPs: n.spread.added.list()}, nil, &s)
 		return s.LocalOnly
 	}
 	if got := localOnly(); !slices.Equal(got, []steering.VIP{web}) {
@@ -52,9 +52,9 @@ func TestPeersHaveTimeToAddAVIP(t *testing.T) {
 func TestAVIPThatAPeerServesIsNotNew(t *testing.T) {
 	n := &Node{o: Options{Now: time.Now}}
 	served := map[string][]steering.VIP{"b": {web}, "c": {}}
-	n.noteAddedVIPs(nil, served)
-	n.noteAddedVIPs([]steering.VIP{web, mail}, served)
-	if got := n.addedVIPs.list(); !slices.Equal(got, []steering.VIP{mail}) {
+	n.spread.note(n.o.Now(), nil, served)
+	n.spread.note(n.o.Now(), []steering.VIP{web, mail}, served)
+	if got := n.spread.added.list(); !slices.Equal(got, []steering.VIP{mail}) {
 		t.Errorf("the new VIPs are %v, want only %v", got, mail)
 	}
 }

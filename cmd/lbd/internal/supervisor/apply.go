@@ -82,8 +82,8 @@ func (sv *Supervisor) adjust(c *config.Config) (undo func(), err error) {
 func (sv *Supervisor) applyFirst(ctx context.Context, u Update) error {
 	_ = os.Remove(sv.drainsPath()) // from an earlier set with this number
 	sv.mu.Lock()
-	if sv.stateVersion == 0 {
-		sv.state, sv.stateVersion = u.State, 1
+	if sv.state.version == 0 {
+		sv.state.set(u.State)
 	}
 	sv.mu.Unlock()
 	set, err := sv.newSet(sv.options.Binary, u.Config.Workers, u.Config)

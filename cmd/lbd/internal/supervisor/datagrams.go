@@ -68,7 +68,7 @@ const datagramRetry = time.Second
 // that serve.
 func (sv *Supervisor) assignDatagrams() {
 	sv.mu.Lock()
-	u, secret := sv.update, sv.state.QUICSecret
+	u, secret := sv.update, sv.state.value.QUICSecret
 	if u == nil || u.Config == nil || sv.current == nil {
 		sv.mu.Unlock()
 		return

@@ -12,7 +12,7 @@ const maxDrained = 256
 
 // drainReports returns the drains of the last exited workers, then those of the running ones. The caller holds mu.
 func (sv *Supervisor) drainReports() []stats.WorkerDrain {
-	all := slices.Clone(sv.drained)
+	all := slices.Clone(sv.counters.drained)
 	for _, w := range sv.draining {
 		if report, drains := w.drainReport(); drains {
 			all = append(all, report)
@@ -38,13 +38,13 @@ func (w *worker) drainReport() (report stats.WorkerDrain, drains bool) {
 }
 
 // retireDrain keeps the report of a worker that has exited, and adds it to the metrics. The caller holds mu.
-func (sv *Supervisor) retireDrain(report stats.WorkerDrain) {
+func (c *nodeCounters) retireDrain(report stats.WorkerDrain) {
 	report.Exited = true
 	if h := report.Connections; h != nil {
 		report.Connections = new(h.EndRest(stats.EndedExit))
-		retireInto(&sv.retired, stats.Stats{Samples: report.Connections.Samples()})
+		retireInto(&c.retired, stats.Stats{Samples: report.Connections.Samples()})
 	}
-	sv.drained = append(sv.drained[max(0, len(sv.drained)+1-maxDrained):], report)
+	c.drained = append(c.drained[max(0, len(c.drained)+1-maxDrained):], report)
 }
 
 // isOverdue reports whether an exited worker had connections until the planned end of its drain. The caller holds

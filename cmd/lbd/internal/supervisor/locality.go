@@ -11,12 +11,24 @@ import (
 // hostLifetime is the interval at which the steering follows changes of the receive queues, such as by ethtool -L.
 const hostLifetime = 10 * time.Second
 
+// hostCache spares an assignment of slots the walk through sysfs.
+type hostCache struct {
+	listen.Host
+	readAt time.Time
+}
+
+func (c *hostCache) refresh(read func() listen.Host) {
+	if time.Since(c.readAt) > hostLifetime/8 { // the shortest wait of pace.After
+		c.Host, c.readAt = read(), time.Now()
+	}
+}
+
 // interfaces returns those whose receive queues select the slots. Only runAssign calls it.
 func (sv *Supervisor) interfaces() []listen.Interface {
-	if !sv.followsHost() {
-		sv.host, sv.hostReadAt = listen.Host{}, time.Time{}
-	} else if time.Since(sv.hostReadAt) > hostLifetime/8 { // the shortest wait of pace.After
-		sv.host, sv.hostReadAt = sv.options.Host(), time.Now()
+	if sv.followsHost() {
+		sv.host.refresh(sv.options.Host)
+	} else {
+		sv.host = hostCache{}
 	}
 	return sv.host.Interfaces
 }

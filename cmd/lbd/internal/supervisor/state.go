@@ -11,16 +11,34 @@ import (
 	"github.com/cirque-lb/lb/internal/state"
 )
 
+// versionedState is the state that all workers must get. Its version shows which of them lack it, so that
+// a drain is confirmed only when it is in force. Supervisor.mu guards it.
+type versionedState struct {
+	value    state.State
+	version  uint64        // 0: there is none yet
+	progress chan struct{} // closed and replaced when a worker has received a state or has ended
+}
+
+func (v *versionedState) set(s state.State) {
+	v.value = s
+	v.version++
+}
+
+// noteProgress lets AwaitState look again.
+func (v *versionedState) noteProgress() {
+	close(v.progress)
+	v.progress = make(chan struct{})
+}
+
 // SetState sends health and operator overrides to all current and future workers. It does
 // not wait for them; AwaitState does.
 func (sv *Supervisor) SetState(s state.State) {
 	sv.mu.Lock()
 	defer sv.mu.Unlock()
-	if !bytes.Equal(sv.state.QUICSecret, s.QUICSecret) {
+	if !bytes.Equal(sv.state.value.QUICSecret, s.QUICSecret) {
 		wake(sv.reassign)
 	}
-	sv.state = s
-	sv.stateVersion++
+	sv.state.set(s)
 	for _, w := range sv.allWorkers() {
 		wake(w.stateChanged)
 	}
@@ -32,11 +50,11 @@ func (sv *Supervisor) SetState(s state.State) {
 // has the state before it accepts connections.
 func (sv *Supervisor) AwaitState(ctx context.Context) (lacking []string) {
 	sv.mu.Lock()
-	version := sv.stateVersion
+	version := sv.state.version
 	sv.mu.Unlock()
 	for {
 		sv.mu.Lock()
-		progress := sv.stateProgress
+		progress := sv.state.progress
 		lacking = sv.lackingState(version)
 		sv.mu.Unlock()
 		if len(lacking) == 0 {
@@ -63,12 +81,6 @@ func (sv *Supervisor) lackingState(version uint64) (names []string) {
 	return names
 }
 
-// noteStateProgress lets AwaitState look again; the caller holds mu.
-func (sv *Supervisor) noteStateProgress() {
-	close(sv.stateProgress)
-	sv.stateProgress = make(chan struct{})
-}
-
 // runState sends every new state to one worker. One goroutine sends them all, so that an
 // earlier state never replaces a later one. After a failure, the next ping reply starts
 // another attempt.
@@ -90,7 +102,7 @@ func (sv *Supervisor) runState(w *worker) {
 // sendState sends the current state to a worker that lacks it.
 func (sv *Supervisor) sendState(ctx context.Context, w *worker) error {
 	sv.mu.Lock()
-	state, version, has := sv.state, sv.stateVersion, w.state
+	state, version, has := sv.state.value, sv.state.version, w.state
 	if w.phase != draining {
 		state.Writers = nil // it may be older or newer than the configuration of the worker
 	}
@@ -104,7 +116,7 @@ func (sv *Supervisor) sendState(ctx context.Context, w *worker) error {
 	sv.mu.Lock()
 	defer sv.mu.Unlock()
 	w.state = version
-	sv.noteStateProgress()
+	sv.state.noteProgress()
 	return nil
 }
 
@@ -114,7 +126,7 @@ const acceptTimeout = time.Second
 // acceptAgain waits until no worker rejects connections to a listener whose drain ends.
 func (sv *Supervisor) acceptAgain(ctx context.Context, name string) {
 	sv.mu.Lock()
-	s := sv.state
+	s := sv.state.value
 	_, drains := s.Listeners[name]
 	sv.mu.Unlock()
 	if !drains {

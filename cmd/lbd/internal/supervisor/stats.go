@@ -6,7 +6,6 @@ import (
 	"os"
 	"path/filepath"
 	"slices"
-	"strings"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -24,6 +23,14 @@ const maxRetired = 20000
 
 // saveInterval bounds the counts that are lost if supervisor and worker crash together.
 const saveInterval = 10 * time.Second
+
+// nodeCounters has the counts that outlive a worker, so that no counter of the node falls when one ends.
+// Supervisor.mu guards it.
+type nodeCounters struct {
+	retired       stats.Stats         // sum of the ended workers
+	drained       []stats.WorkerDrain // of the last workers that have exited, oldest first
+	routes, hosts stats.Breakdown     // of all workers, including ended ones
+}
 
 // totals is the content of the file that preserves counters: those of ended workers, and
 // the last ones of each running worker.
@@ -65,7 +72,7 @@ func (sv *Supervisor) LastStats() stats.Stats {
 	sv.mu.Lock()
 	defer sv.mu.Unlock()
 	sum := newSum()
-	sum.add(sv.retired)
+	sum.add(sv.counters.retired)
 	for _, w := range sv.allWorkers() {
 		sum.add(w.stats)
 		sum.countWorker(w.stats)
@@ -76,13 +83,13 @@ func (sv *Supervisor) LastStats() stats.Stats {
 			sum.add(stats.Stats{Samples: d.Connections.Samples()})
 		}
 	}
-	sum.stats.Routes, sum.stats.Hosts = sv.routes, sv.hosts
+	sum.stats.Routes, sum.stats.Hosts = sv.counters.routes, sv.counters.hosts
 	return sum.stats
 }
 
 // setStats stores the report of a worker; the caller holds mu.
 func (sv *Supervisor) setStats(w *worker, s stats.Stats) {
-	s.Routes, s.Hosts = addNew(&sv.routes, w.stats.Routes, s.Routes), addNew(&sv.hosts, w.stats.Hosts, s.Hosts)
+	s.Routes, s.Hosts = addNew(&sv.counters.routes, w.stats.Routes, s.Routes), addNew(&sv.counters.hosts, w.stats.Hosts, s.Hosts)
 	if h := w.stats.Handover; h != nil && (s.Handover == nil || hasLeft(*s.Handover) < hasLeft(*h)) {
 		s.Handover = h // concurrent replies can overtake each other
 	} else if h == nil && s.Handover != nil {
@@ -154,122 +161,6 @@ func (sv *Supervisor) allWorkers() []*worker {
 	return out
 }
 
-// statsSum adds the statistics of workers. Counters and histograms with the same name and
-// labels are added up.
-type statsSum struct {
-	stats    stats.Stats
-	samples  map[string]int
-	backends map[lb.BackendID]int
-}
-
-func newSum() *statsSum {
-	return &statsSum{samples: map[string]int{}, backends: map[lb.BackendID]int{}}
-}
-
-func (s *statsSum) add(o stats.Stats) {
-	for _, x := range o.Samples {
-		s.sample(x)
-	}
-	for _, b := range o.Backends {
-		s.backend(b)
-	}
-	for id, c := range o.Canaries {
-		s.stats.AddCanary(id, c)
-	}
-	s.stats.Connections += o.Connections
-	s.stats.Requests += o.Requests
-}
-
-func (s *statsSum) sample(x stats.Sample) {
-	key := x.Name + "\x00" + strings.Join(x.Labels, "\x00")
-	i, ok := s.samples[key]
-	if !ok {
-		s.samples[key] = len(s.stats.Samples)
-		x.Buckets = slices.Clone(x.Buckets)
-		s.stats.Samples = append(s.stats.Samples, x)
-		return
-	}
-	have := &s.stats.Samples[i]
-	if x.Shared {
-		have.Value = max(have.Value, x.Value) // one of them may be older
-		return
-	}
-	have.Value += x.Value
-	have.Count += x.Count
-	have.Buckets = addBuckets(have.Buckets, x.Buckets)
-}
-
-// addBuckets adds cumulative buckets with the same bounds. It drops those of a version with
-// other bounds; sum and count stay correct.
-func addBuckets(a, b []stats.Bucket) []stats.Bucket {
-	if len(a) != len(b) {
-		return a
-	}
-	for i := range a {
-		if a[i].Le != b[i].Le {
-			return a
-		}
-	}
-	for i := range a {
-		a[i].N += b[i].N
-	}
-	return a
-}
-
-func (s *statsSum) backend(b stats.BackendLoad) {
-	i, ok := s.backends[b.ID]
-	if !ok {
-		s.backends[b.ID] = len(s.stats.Backends)
-		s.stats.Backends = append(s.stats.Backends, b)
-		return
-	}
-	have := &s.stats.Backends[i]
-	have.Active += b.Active
-	have.Connections += b.Connections
-	have.Requests += b.Requests
-	have.Failures += b.Failures
-	have.Latency = have.Latency.Add(b.Latency)
-	if b.Ejected != nil && (have.Ejected == nil || b.Ejected.Until.After(have.Ejected.Until)) {
-		have.Ejected = b.Ejected
-	}
-}
-
-// countWorker adds a running worker to the number of workers that have its backends. Each
-// worker ejects backends for itself, so a backend gets no requests only if all of them
-// eject it.
-func (s *statsSum) countWorker(o stats.Stats) {
-	for _, b := range o.Backends {
-		have := &s.stats.Backends[s.backends[b.ID]]
-		have.Workers++
-		if b.Ejected != nil {
-			have.Ejecting++
-		}
-	}
-}
-
-// retireInto adds the counters of an ended worker to those of earlier ones, without its
-// gauges and without values that the other workers still report.
-func retireInto(retired *stats.Stats, last stats.Stats) {
-	s := newSum()
-	s.add(*retired)
-	for _, x := range last.Samples {
-		if !x.Gauge && !x.Shared {
-			s.sample(x)
-		}
-	}
-	for _, b := range last.Backends {
-		b.Active, b.Connections, b.Ejected = 0, 0, nil
-		s.backend(b)
-	}
-	if len(s.stats.Canaries) > stats.MaxCanaryOutcomes {
-		s.stats.Canaries = nil
-	}
-	s.add(stats.Stats{Canaries: last.Canaries})
-	s.stats.Samples = s.stats.Samples[:min(len(s.stats.Samples), maxRetired)]
-	s.stats.Backends = s.stats.Backends[:min(len(s.stats.Backends), maxRetired)]
-	*retired = s.stats
-}
-
 func (sv *Supervisor) totalsPath() string { return filepath.Join(sv.options.RunDir, "totals.json") }
 
 // runSave saves the counters regularly.
@@ -288,7 +179,7 @@ func (sv *Supervisor) saveStats() {
 	sv.saving.Lock()
 	defer sv.saving.Unlock()
 	sv.mu.Lock()
-	t := totals{Retired: sv.retired, Living: map[int]stats.Stats{}, Drains: sv.drainReports(), Routes: sv.routes, Hosts: sv.hosts}
+	t := totals{Retired: sv.counters.retired, Living: map[int]stats.Stats{}, Drains: sv.drainReports(), Routes: sv.counters.routes, Hosts: sv.counters.hosts}
 	for _, w := range sv.allWorkers() {
 		t.Living[w.pid] = w.stats
 	}
@@ -316,7 +207,7 @@ func (sv *Supervisor) restoreStats(all []foundWorker) {
 	}
 	sv.mu.Lock()
 	defer sv.mu.Unlock()
-	sv.retired, sv.routes, sv.hosts = t.Retired, t.Routes, t.Hosts
+	sv.counters.retired, sv.counters.routes, sv.counters.hosts = t.Retired, t.Routes, t.Hosts
 	for _, w := range all {
 		received := w.worker.stats
 		w.worker.stats = t.Living[w.worker.pid]
@@ -326,14 +217,14 @@ func (sv *Supervisor) restoreStats(all []foundWorker) {
 		delete(t.Living, w.worker.pid)
 	}
 	for _, gone := range t.Living {
-		retireInto(&sv.retired, gone)
+		retireInto(&sv.counters.retired, gone)
 	}
 	for _, d := range t.Drains {
 		switch {
 		case d.Exited:
-			sv.drained = append(sv.drained, d)
+			sv.counters.drained = append(sv.counters.drained, d)
 		case !slices.ContainsFunc(all, func(w foundWorker) bool { return w.worker.pid == d.PID }):
-			sv.retireDrain(d)
+			sv.counters.retireDrain(d)
 		}
 	}
 }

@@ -15,7 +15,7 @@ func TestTheSumCountsTheWorkersThatEjectedABackend(t *testing.T) {
 	here := stats.Stats{Backends: []stats.BackendLoad{{ID: a, Ejected: &stats.Ejection{}}, {ID: b}}}
 	there := stats.Stats{Backends: []stats.BackendLoad{{ID: a}, {ID: b}}}
 	sv := &Supervisor{draining: []*worker{{unresponsive: true, stats: here}, {unresponsive: true, stats: there}}}
-	retireInto(&sv.retired, here)
+	retireInto(&sv.counters.retired, here)
 	got := sv.Stats().Backends
 	if got[0].Ejecting != 1 || got[0].Workers != 2 || got[1].Ejecting != 0 || got[1].Workers != 2 {
 		t.Errorf("got %+v, want a ejected by 1 of 2 workers and b by none", got)

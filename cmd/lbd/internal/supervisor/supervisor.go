@@ -28,7 +28,6 @@ import (
 	"github.com/cirque-lb/lb/config"
 	"github.com/cirque-lb/lb/internal/api"
 	"github.com/cirque-lb/lb/internal/state"
-	"github.com/cirque-lb/lb/internal/stats"
 	"github.com/cirque-lb/lb/internal/steering"
 	"github.com/cirque-lb/lb/l7/fairshare"
 )
@@ -108,9 +107,8 @@ type Supervisor struct {
 	requested      chan struct{} // see CertificateRequested
 	events         chan lb.Event
 
-	datagrams  []*datagramBind // used by runAssign; before that, by the adoption
-	host       listen.Host     // used by runAssign
-	hostReadAt time.Time
+	datagrams []*datagramBind // used by runAssign; before that, by the adoption
+	host      hostCache       // used by runAssign
 
 	saving sync.Mutex // locked while the file of counters or the record of a drain is written
 
@@ -123,23 +121,18 @@ type Supervisor struct {
 	adopted      *Update
 	current      *workerSet
 	draining     []*worker // they drain, or are about to
-	state        state.State
-	stateVersion uint64
-	// stateProgress is closed when a worker has received a state or has ended, and replaced.
-	stateProgress chan struct{}
-	retired       stats.Stats
-	drained       []stats.WorkerDrain // of the last workers that have exited, oldest first
-	routes, hosts stats.Breakdown     // of all workers, including ended ones
-	notes         map[string]string
-	access        *os.File // nil: no access log
-	accessName    string
-	cache         *os.File // memory of the cache, for new workers; nil: none yet
-	limits        *os.File // memory of the limits, for new workers; nil: none yet
-	lastSet       int
-	dropped       uint64 // events that found a full queue
-	user          string
-	locality      bool                    // workers.locality
-	certificates  fairshare.Queue[string] // see CertificateRequests
+	state        versionedState
+	counters     nodeCounters
+	notes        map[string]string
+	access       *os.File // nil: no access log
+	accessName   string
+	cache        *os.File // memory of the cache, for new workers; nil: none yet
+	limits       *os.File // memory of the limits, for new workers; nil: none yet
+	lastSet      int
+	dropped      uint64 // events that found a full queue
+	user         string
+	locality     bool                    // workers.locality
+	certificates fairshare.Queue[string] // see CertificateRequests
 }
 
 // Open locks the run directory, and adopts the workers that an earlier supervisor
@@ -191,7 +184,7 @@ func newSupervisor(o Options) (*Supervisor, error) {
 		options: o, lock: lock, stderr: o.Stderr,
 		changing: make(chan struct{}, 1), reassign: make(chan struct{}, 1), assignRequests: make(chan chan struct{}),
 		changed: make(chan struct{}, 1), requested: make(chan struct{}, 1), events: make(chan lb.Event, 256),
-		notes: map[string]string{}, stateProgress: make(chan struct{}),
+		notes: map[string]string{}, state: versionedState{progress: make(chan struct{})},
 	}
 	sv.ctx, sv.end = context.WithCancel(context.Background())
 	return sv, nil

@@ -52,7 +52,11 @@ func (sv *Supervisor) upgrade(ctx context.Context, binary string) error {
 	if old == nil || u == nil {
 		return errors.New("the workers are not running yet")
 	}
-	set, err := sv.nextSet(old, binary, u)
+	size := sizeOf(old)
+	if u.Config != nil {
+		size = u.Config.Workers
+	}
+	set, err := sv.newSet(binary, size, u.Config)
 	if err != nil {
 		return err
 	}
@@ -68,14 +72,6 @@ func (sv *Supervisor) upgrade(ctx context.Context, binary string) error {
 		return err
 	}
 	return sv.handOver(ctx, old, set, u)
-}
-
-// nextSet returns a set with the size that the configuration has now.
-func (sv *Supervisor) nextSet(old *workerSet, binary string, u *Update) (*workerSet, error) {
-	if u.Config != nil {
-		return sv.newSet(binary, u.Config.Workers, u.Config)
-	}
-	return sv.newSet(binary, sizeOf(old), nil)
 }
 
 // nextSetNumber returns the number of the next set. The names of control sockets keep it

@@ -45,7 +45,7 @@ func (sv *Supervisor) runWatch(w *worker) {
 	defer close(w.handled)
 	close(w.exited)
 	sv.mu.Lock()
-	sv.noteStateProgress()
+	sv.state.noteProgress()
 	sv.mu.Unlock()
 	wake(sv.reassign)
 	if sv.ctx.Err() == nil {
@@ -58,10 +58,10 @@ func (sv *Supervisor) runWatch(w *worker) {
 func (sv *Supervisor) handleExit(w *worker) {
 	sv.awaitFinalStats(w)
 	sv.mu.Lock()
-	retireInto(&sv.retired, w.stats)
+	retireInto(&sv.counters.retired, w.stats)
 	overdue := w.isOverdue()
 	if report, drains := w.drainReport(); drains {
-		sv.retireDrain(report)
+		sv.counters.retireDrain(report)
 	}
 	sv.draining = slices.DeleteFunc(sv.draining, func(o *worker) bool { return o == w })
 	var vacant *position
@@ -367,7 +367,7 @@ func (sv *Supervisor) noteResponse(w *worker, stuck []bool) {
 	was := w.unresponsive || slices.Contains(w.stuck, true)
 	same := !w.unresponsive && equalStuck(w.stuck, stuck)
 	w.lastReply, w.unresponsive, w.stuck = time.Now(), false, stuck
-	if w.state != sv.stateVersion {
+	if w.state != sv.state.version {
 		wake(w.stateChanged)
 	}
 	sv.mu.Unlock()

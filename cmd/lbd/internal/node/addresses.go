@@ -1,0 +1,65 @@
+package node
+
+import (
+	"fmt"
+	"net"
+	"net/netip"
+	"slices"
+	"time"
+)
+
+// addressWatch has the addresses of the host, which distinguish its own listeners from VIPs.
+type addressWatch struct {
+	list   []netip.Addr // of the last successful read
+	readAt time.Time
+	err    error // of the last read
+}
+
+// refresh reads the addresses at most every addressesEvery, and reports whether they changed. With
+// Options.AddressesChanged, it reads them again only after a notification or an error.
+func (w *addressWatch) refresh(o Options) bool {
+	now := o.Now()
+	if now.Sub(w.readAt) < addressesEvery {
+		return false
+	}
+	select {
+	case <-o.AddressesChanged:
+	default:
+		if o.AddressesChanged != nil && w.err == nil && !w.readAt.IsZero() {
+			return false
+		}
+	}
+	found, err := o.Addresses()
+	w.readAt, w.err = now, err
+	if err != nil || slices.Equal(found, w.list) {
+		return false
+	}
+	w.list = found
+	return true
+}
+
+// hostAddresses returns the addresses of the interfaces other than lo.
+func hostAddresses() ([]netip.Addr, error) {
+	interfaces, err := net.Interfaces()
+	if err != nil {
+		return nil, fmt.Errorf("list the interfaces: %w", err)
+	}
+	var all []netip.Addr
+	for _, i := range interfaces {
+		if i.Flags&net.FlagLoopback != 0 {
+			continue
+		}
+		addresses, err := i.Addrs()
+		if err != nil {
+			return nil, fmt.Errorf("list the addresses of %s: %w", i.Name, err)
+		}
+		for _, a := range addresses {
+			if p, ok := a.(*net.IPNet); ok {
+				if ip, ok := netip.AddrFromSlice(p.IP); ok {
+					all = append(all, ip.Unmap())
+				}
+			}
+		}
+	}
+	return all, nil
+}

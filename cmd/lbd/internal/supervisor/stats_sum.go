@@ -1,0 +1,125 @@
+package supervisor
+
+import (
+	"slices"
+	"strings"
+
+	"github.com/cirque-lb/lb"
+	"github.com/cirque-lb/lb/internal/stats"
+)
+
+// statsSum adds the statistics of workers. Counters and histograms with the same name and
+// labels are added up.
+type statsSum struct {
+	stats    stats.Stats
+	samples  map[string]int
+	backends map[lb.BackendID]int
+}
+
+func newSum() *statsSum {
+	return &statsSum{samples: map[string]int{}, backends: map[lb.BackendID]int{}}
+}
+
+func (s *statsSum) add(o stats.Stats) {
+	for _, x := range o.Samples {
+		s.sample(x)
+	}
+	for _, b := range o.Backends {
+		s.backend(b)
+	}
+	for id, c := range o.Canaries {
+		s.stats.AddCanary(id, c)
+	}
+	s.stats.Connections += o.Connections
+	s.stats.Requests += o.Requests
+}
+
+func (s *statsSum) sample(x stats.Sample) {
+	key := x.Name + "\x00" + strings.Join(x.Labels, "\x00")
+	i, ok := s.samples[key]
+	if !ok {
+		s.samples[key] = len(s.stats.Samples)
+		x.Buckets = slices.Clone(x.Buckets)
+		s.stats.Samples = append(s.stats.Samples, x)
+		return
+	}
+	have := &s.stats.Samples[i]
+	if x.Shared {
+		have.Value = max(have.Value, x.Value) // one of them may be older
+		return
+	}
+	have.Value += x.Value
+	have.Count += x.Count
+	have.Buckets = addBuckets(have.Buckets, x.Buckets)
+}
+
+// addBuckets adds cumulative buckets with the same bounds. It drops those of a version with
+// other bounds; sum and count stay correct.
+func addBuckets(a, b []stats.Bucket) []stats.Bucket {
+	if len(a) != len(b) {
+		return a
+	}
+	for i := range a {
+		if a[i].Le != b[i].Le {
+			return a
+		}
+	}
+	for i := range a {
+		a[i].N += b[i].N
+	}
+	return a
+}
+
+func (s *statsSum) backend(b stats.BackendLoad) {
+	i, ok := s.backends[b.ID]
+	if !ok {
+		s.backends[b.ID] = len(s.stats.Backends)
+		s.stats.Backends = append(s.stats.Backends, b)
+		return
+	}
+	have := &s.stats.Backends[i]
+	have.Active += b.Active
+	have.Connections += b.Connections
+	have.Requests += b.Requests
+	have.Failures += b.Failures
+	have.Latency = have.Latency.Add(b.Latency)
+	if b.Ejected != nil && (have.Ejected == nil || b.Ejected.Until.After(have.Ejected.Until)) {
+		have.Ejected = b.Ejected
+	}
+}
+
+// countWorker adds a running worker to the number of workers that have its backends. Each
+// worker ejects backends for itself, so a backend gets no requests only if all of them
+// eject it.
+func (s *statsSum) countWorker(o stats.Stats) {
+	for _, b := range o.Backends {
+		have := &s.stats.Backends[s.backends[b.ID]]
+		have.Workers++
+		if b.Ejected != nil {
+			have.Ejecting++
+		}
+	}
+}
+
+// retireInto adds the counters of an ended worker to those of earlier ones, without its
+// gauges and without values that the other workers still report.
+func retireInto(retired *stats.Stats, last stats.Stats) {
+	s := newSum()
+	s.add(*retired)
+	for _, x := range last.Samples {
+		if !x.Gauge && !x.Shared {
+			s.sample(x)
+		}
+	}
+	for _, b := range last.Backends {
+		b.Active, b.Connections, b.Ejected = 0, 0, nil
+		s.backend(b)
+	}
+	if len(s.stats.Canaries) > stats.MaxCanaryOutcomes {
+		s.stats.Canaries = nil
+	}
+	s.add(stats.Stats{Canaries: last.Canaries})
+	s.stats.Samples = s.stats.Samples[:min(len(s.stats.Samples), maxRetired)]
+	s.stats.Backends = s.stats.Backends[:min(len(s.stats.Backends), maxRetired)]
+	*retired = s.stats
+}
