@@ -24,7 +24,7 @@ var loopback = netip.MustParseAddrPort("127.0.0.1:0")
 
 func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
 
-// calm has fast gossip and long time-outs, so that a busy machine makes no node look dead.
+// calm has fast gossip and long timeouts, so that a busy machine makes no node look dead.
 var calm = timing{
 	probe: time.Hour, probeTimeout: time.Minute,
 	gossip: 10 * time.Millisecond, pushPull: 200 * time.Millisecond,

@@ -54,7 +54,7 @@ func TestAPartitionOfAnyLengthHealsSoon(t *testing.T) {
 	})
 }
 
-// TestADeadNodeIsSoonNoMember measures the time until the living nodes have an epoch without a
+// TestADeadNodeIsSoonNoMember measures the time until the live nodes have an epoch without a
 // dead one. New connections fail until then if their rows lead to the dead node.
 func TestADeadNodeIsSoonNoMember(t *testing.T) {
 	const bound = 2200 * time.Millisecond // 1.75 s to detect it, and the gossip about it

@@ -244,7 +244,7 @@ func (c *Cluster) freeFor(name string) time.Duration {
 }
 
 // unforged removes the epochs with which one member could redirect the flows of another: new
-// epochs in which a living member has another address than in its signed metadata. Members may
+// epochs in which a live member has another address than in its signed metadata. Members may
 // change the weights and the presence of others, because each member corrects its own entry by
 // the next epoch. The check therefore skips the entry of this node: it accepts the epoch and
 // replaces it.

@@ -26,7 +26,7 @@ type timing struct {
 
 // production detects a dead node among three within 1 to 1.75 s: the next probe begins within
 // three intervals and fails after one, and the node has three to refute the suspicion. A wrong
-// result costs little, because a living node keeps its connections. A probe time-out below half
+// result costs little, because a live node keeps its connections. A probe timeout below half
 // the interval lets the peers that probe for this node respond in time.
 var production = timing{
 	suspicion: 3, probe: 250 * time.Millisecond, probeTimeout: 100 * time.Millisecond,
@@ -51,7 +51,7 @@ type gossiper struct {
 	dirty   chan struct{} // the metadata of this node has changed
 	telling sync.Mutex
 	send    chan letter
-	nodes   atomic.Int32 // living nodes, for the number of retransmissions
+	nodes   atomic.Int32 // live nodes, for the number of retransmissions
 
 	sendTimeout  time.Duration // bound for sending changed metadata
 	compareEvery time.Duration
@@ -180,7 +180,7 @@ func (g *gossiper) leave(ctx context.Context) error {
 	case err := <-left:
 		return err
 	case <-ctx.Done():
-		return ctx.Err() // the running call ends by its own time-out
+		return ctx.Err() // the running call ends by its own timeout
 	}
 }
 

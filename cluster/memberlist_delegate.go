@@ -141,7 +141,7 @@ func (g *gossiper) NotifyLeave(n *memberlist.Node) {
 	g.hear(n, api.PeerDead)
 }
 
-// NotifyConflict handles a second node with the name of a living one.
+// NotifyConflict handles a second node with the name of a live one.
 func (g *gossiper) NotifyConflict(old, other *memberlist.Node) {
 	g.cluster.count.conflicts.Add(1)
 	g.cluster.event("member.conflict", old.Name, fmt.Sprintf("%s claims the name of %s", other.Address(), old.Address()))

@@ -82,7 +82,7 @@ type recordIDs struct {
 	Records []recordID `json:"w"`
 }
 
-// digestNow returns the digest and a random living peer, or false if no peer is alive.
+// digestNow returns the digest and a random live peer, or false if no peer is alive.
 func (c *Cluster) digestNow() (s digest, to peer, ok bool) {
 	c.mu.Lock()
 	defer c.mu.Unlock()

@@ -148,7 +148,7 @@ func resolve(ctx context.Context, address string) []string {
 	return found[:min(len(found), 16)]
 }
 
-// reach returns the gossip addresses of living members, this node included, and of dead
+// reach returns the gossip addresses of live members, this node included, and of dead
 // ones.
 func (c *Cluster) reach() (alive map[string]bool, dead []string) {
 	c.mu.Lock()

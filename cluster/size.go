@@ -24,7 +24,7 @@ const (
 	maxJoinRank    = 10
 )
 
-// isLarge reports whether gossip has more than smallCluster living nodes.
+// isLarge reports whether gossip has more than smallCluster live nodes.
 func (g *gossiper) isLarge() bool { return g.nodes.Load() > smallCluster }
 
 // graceOf returns how long a dead member stays in the epoch, so that a slow one can refute its death. Meanwhile the new

@@ -18,7 +18,7 @@ import (
 // clock, so wall clocks have no effect.
 const (
 	retained    = 32                     // epochs kept
-	removalStep = 300 * time.Millisecond // the k-th living member waits k times as long before it removes a dead one
+	removalStep = 300 * time.Millisecond // the k-th live member waits k times as long before it removes a dead one
 	patience    = 10 * time.Second       // time for a member to appear that a new epoch lists
 	burst       = 8                      // epochs that a node may create in a row
 	refill      = time.Second            // time per further epoch
@@ -235,7 +235,7 @@ func (v *view) withoutDead(members []steering.Member, now time.Time) (rest []ste
 	return rest, again
 }
 
-// rank returns the number of living members that sort before this node.
+// rank returns the number of live members that sort before this node.
 func (v *view) rank(members []steering.Member) (rank int) {
 	for _, m := range members {
 		if m.Name < v.self.Name && v.peers[m.Name].alive() {

@@ -63,7 +63,7 @@ func (t Target) readPast(conn io.Reader, in, want []byte) (rest []byte, err erro
 	return nil, declinedError{fmt.Errorf("received %d bytes without the text that the check expects", len(in))}
 }
 
-// probeDatabase signs in to a database.
+// probeDatabase authenticates to a database.
 func probeDatabase(ctx context.Context, conn net.Conn, t Target) (detail string, err error) {
 	var secure net.Conn
 	var startTLS database.StartTLS

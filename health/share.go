@@ -21,7 +21,7 @@ import (
 // With up to 5 nodes, each node probes every backend and uses its own results. With more
 // nodes, each backend has 3 probers, which rendezvous hashing selects. They use their own
 // results. The other nodes use the result of the majority; in a tie the backend is up. If a
-// node has no result from any living prober, it probes the backend itself. So it does
+// node has no result from any live prober, it probes the backend itself. So it does
 // for a pool that it may be cut off from (pools.go).
 //
 // A node publishes a summary with a digest of each pool, and lists of the backends that are

@@ -149,7 +149,7 @@ func unanswered(err error) error {
 	return timeout{fmt.Errorf("%s, so the change may or may not take effect; see `lbctl config history`", cause)}
 }
 
-// lagging reports the living nodes that do not run a committed change.
+// lagging reports the live nodes that do not run a committed change.
 func (c *ctl) lagging(done api.ChangeResult) error {
 	nodes := done.Lagging()
 	if nodes == nil {

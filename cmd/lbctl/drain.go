@@ -23,7 +23,7 @@ type drainable struct {
 
 	drain, long, undrain string // help texts
 	empty, undrained     string // predicates of the results, such as "is empty"
-	abort                string // for the error of a time-out: the command that ends the rest at once
+	abort                string // for the error of a timeout: the command that ends the rest at once
 
 	qualify func(predicate string) string // adds the nodes for which a result is true; it may be nil
 

@@ -2,7 +2,7 @@
 //
 // Only lbd starts it (package cmd/lbd/internal/etcdmember). It is a process of its own, because etcd
 // ends its process on a fatal error, and because it must keep its vote while lbd is replaced.
-// The flags and descriptors are an interface between versions of the two programs.
+// The flags and descriptors are an interface between versions of the two binaries.
 package main
 
 import (
@@ -25,7 +25,7 @@ import (
 	"github.com/cirque-lb/lb/cmd/internal/privilege"
 )
 
-// Descriptors from lbd; 3 is this program. The user of the process can reach none of them by a path.
+// Descriptors from lbd; 3 is this binary. The user of the process can reach none of them by a path.
 const (
 	dataDir      = "/proc/self/fd/4"
 	identityFile = "/proc/self/fd/5" // certificate and key

@@ -51,13 +51,13 @@ func (m mark) compare(e steering.Epoch) int {
 	return steering.Epoch{Counter: m.Counter, Origin: m.Origin}.Compare(e)
 }
 
-// Publish replaces the record of this node. stragglers are its connections outside its rows in
+// Publish replaces the record of this node. pinned are its connections outside its rows in
 // epochs, found by an examination that began at that time. After an error the previous record applies.
-func (l *Ledger) Publish(g gossip.Transport, epochs []steering.Epoch, stragglers []steering.Straggler, began time.Time) error {
+func (l *Ledger) Publish(g gossip.Transport, epochs []steering.Epoch, pinned []steering.Straggler, began time.Time) error {
 	if len(epochs) == 0 {
 		return nil
 	}
-	keys, excess := l.choose(epochs, stragglers)
+	keys, excess := l.choose(epochs, pinned)
 	before := l.records[l.self].keys
 	if len(keys) > 0 && began.Sub(l.published) < shrinkEvery && !slices.ContainsFunc(keys, func(k uint64) bool { return !has(before, k) }) {
 		keys = before // an ended flow does no harm, and each change costs every member a transfer
@@ -79,11 +79,11 @@ func (l *Ledger) Publish(g gossip.Transport, epochs []steering.Epoch, stragglers
 	return nil
 }
 
-// choose returns the sorted keys to publish, and the connections beyond the limit. Published flows
+// choose returns the sorted keys to publish, and the connections beyond the limit. Pinned flows
 // stay, because their epochs may be forgotten. Then come those without an epoch, and those of the
 // oldest ones, which the next change is most likely to displace from their rows.
-func (l *Ledger) choose(epochs []steering.Epoch, stragglers []steering.Straggler) (keys []uint64, excess []steering.Straggler) {
-	if limit := l.limit(len(epochs[0].Members)); len(stragglers) > limit {
+func (l *Ledger) choose(epochs []steering.Epoch, pinned []steering.Straggler) (keys []uint64, excess []steering.Straggler) {
+	if limit := l.limit(len(epochs[0].Members)); len(pinned) > limit {
 		ranks := map[uint64]int{}
 		for i, e := range epochs {
 			ranks[e.Digest()] = len(epochs) - i
@@ -95,11 +95,11 @@ func (l *Ledger) choose(epochs []steering.Epoch, stragglers []steering.Straggler
 			}
 			return ranks[s.Epoch]
 		}
-		sorted := slices.Clone(stragglers)
+		sorted := slices.Clone(pinned)
 		slices.SortFunc(sorted, func(a, b steering.Straggler) int { return cmp.Compare(rank(a), rank(b)) })
-		stragglers, excess = sorted[:limit], sorted[limit:]
+		pinned, excess = sorted[:limit], sorted[limit:]
 	}
-	for _, s := range stragglers {
+	for _, s := range pinned {
 		keys = append(keys, s.Key)
 	}
 	slices.Sort(keys)

@@ -3,7 +3,7 @@
 // At first an earlier epoch leads the packets of such a connection to its node, the holder. But a
 // row has two previous owners, and a node keeps 32 epochs. So the holder publishes the connection
 // as a flow, which no later change affects, and the nodes forget the epoch. Connections beyond the
-// limits of published flows keep their epochs. Neither has a time limit.
+// limits of pinned flows keep their epochs. Neither has a time limit.
 //
 // The package has no clock and no I/O. Start at Ledger.
 package retention
@@ -98,7 +98,7 @@ func (l *Ledger) isNeeded(e steering.Epoch, gone func(steering.Member) bool) boo
 }
 
 // lastListings returns the digest of the newest epoch with each member that may have connections.
-// Published flows and QUIC connections need no row, but their packets reach only a node that an
+// Pinned flows and QUIC connections need no row, but their packets reach only a node that an
 // epoch lists.
 func lastListings(epochs []steering.Epoch, gone func(steering.Member) bool) map[uint64]bool {
 	digests, seen := map[uint64]bool{}, map[string]bool{}
@@ -125,7 +125,7 @@ func (l *Ledger) Awaits(now time.Time) bool {
 	})
 }
 
-// Flows returns the keys of the published flows, by each holder whose record has arrived. The
+// Flows returns the keys of the pinned flows, by each holder whose record has arrived. The
 // slices are immutable.
 func (l *Ledger) Flows() map[string][]uint64 {
 	flows := make(map[string][]uint64, len(l.records))

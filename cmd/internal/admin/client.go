@@ -273,7 +273,7 @@ func (c *Client) change(ctx context.Context, path string, how api.ChangeOptions,
 }
 
 // acrossUpgrade sends a change again if lbd has rejected it because it stops. After an upgrade, the
-// new program accepts it on the same socket.
+// new binary accepts it on the same socket.
 func acrossUpgrade(send func() error) error {
 	for n := 1; ; n++ {
 		err := send()
@@ -348,7 +348,7 @@ func (c *Client) send(ctx context.Context, method, path string, head http.Header
 	return nil, c.problem(res)
 }
 
-// An upgrade replaces lbd, and closes the connections that the old program has accepted. Requests
+// An upgrade replaces lbd, and closes the connections that the old binary has accepted. Requests
 // that change nothing are sent again.
 const (
 	maxAttempts = 5

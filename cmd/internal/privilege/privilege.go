@@ -21,7 +21,7 @@ import (
 // if set, runs on the thread from which the process inherits.
 //
 // Unless as is nil, the process gets that user, and cmd.SysProcAttr must be set. A trusted binary
-// (see OpenProgram) gets the flag of UserFlag, and runs as root until it calls Drop. For any other,
+// (see OpenBinary) gets the flag of UserFlag, and runs as root until it calls Drop. For any other,
 // the user changes before execve(2).
 func Start(cmd *exec.Cmd, trusted bool, as *User, prepare func()) error {
 	switch {

@@ -18,7 +18,7 @@ func (u *User) Set(text string) error {
 	return err
 }
 
-// UserFlag defines the flag by which Start passes the argument of Drop. The program must print its
+// UserFlag defines the flag by which Start passes the argument of Drop. The binary must print its
 // flags for -h.
 func UserFlag(flags *flag.FlagSet, u *User) { flags.Var(u, "user", "`UID:GID` to change to") }
 

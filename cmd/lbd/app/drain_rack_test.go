@@ -126,7 +126,7 @@ func (r *vipRack) start() {
 	}
 }
 
-// until waits until missing returns "". On a time-out it reports the last text.
+// until waits until missing returns "". On a timeout it reports the last text.
 func (r *vipRack) until(what string, missing func() string) {
 	r.t.Helper()
 	last := ""

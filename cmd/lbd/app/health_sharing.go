@@ -50,7 +50,7 @@ func healthFile(c *config.Config) string { return filepath.Join(c.Node.RunDir, "
 func (d *daemon) loadHealthFile() {
 	text, err := os.ReadFile(healthFile(d.config))
 	if err == nil {
-		err = d.monitor.Restore(text, d.handover != nil) // the previous program has probed until now
+		err = d.monitor.Restore(text, d.handover != nil) // the previous binary has probed until now
 	}
 	if err != nil && !errors.Is(err, fs.ErrNotExist) {
 		d.log.Warn("the saved health results are unusable, so all backends are checked again", "err", err)

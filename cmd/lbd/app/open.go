@@ -233,7 +233,7 @@ func (d *daemon) nodeOptions(pathless error) node.Options {
 	}
 	if d.cluster != nil {
 		o.Cluster, o.Readiness = d.cluster, d.readiness
-		if d.handover == nil { // the previous program was up to date
+		if d.handover == nil { // the previous binary was up to date
 			o.CatchUp = d.cluster.CatchUp
 		}
 	}

@@ -11,7 +11,7 @@ import (
 )
 
 // An upgrade or a restart of the supervisor must not end the sessions with routers, because these
-// would send the traffic to other nodes. The next program gets the connections with their state:
+// would send the traffic to other nodes. The next binary gets the connections with their state:
 // after an upgrade in the handover, and after `systemctl restart` from systemd and from a file.
 
 // connections returns the descriptors of the sessions.
@@ -24,7 +24,7 @@ func (h *handover) connections() (fds []int) {
 	return fds
 }
 
-// resumeSessions continues the sessions of the previous program.
+// resumeSessions continues the sessions of the previous binary.
 func (d *daemon) resumeSessions() {
 	if d.handover != nil {
 		d.speaker.Resume(d.config.Announce.BGP, d.handover.Sessions)
@@ -34,7 +34,7 @@ func (d *daemon) resumeSessions() {
 	d.storedSessions = nil
 }
 
-// endSessions ends the sessions with routers. If the previous program can return, it gets
+// endSessions ends the sessions with routers. If the previous binary can return, it gets
 // them back.
 func (d *daemon) endSessions() {
 	switch {

@@ -88,7 +88,7 @@ type daemon struct {
 	storedSessions []bgp.Handover // with routers, after a restart by systemd
 
 	identity      steering.BootID           // of this node in gossip
-	handover      *handover                 // from the previous program; nil: an ordinary start
+	handover      *handover                 // from the previous binary; nil: an ordinary start
 	successor     chan *os.File             // receives the program that replaces this one
 	adminClosed   chan struct{}             // closed when this program accepts no more commands
 	keptListeners struct{ admin, http int } // descriptors for a successor
@@ -120,7 +120,7 @@ func run(file string) error {
 }
 
 // start opens all parts and serves. If it fails before the node serves, the caller restores
-// the previous program.
+// the previous binary.
 func start(file string, previous *handover, signals chan os.Signal) error {
 	binary, err := ownBinary()
 	if err != nil {
@@ -177,7 +177,7 @@ func (d *daemon) serve() (next *os.File, err error) {
 	next, signalled, err := d.await(ctx, ended)
 	if signalled {
 		if d.handover != nil {
-			d.handover.terminating.Store(true) // if the drain hangs, a previous program that returns must exit as well
+			d.handover.terminating.Store(true) // if the drain hangs, a previous binary that returns must exit as well
 		}
 		d.workersStay = d.prepareRestart(ctx)
 	}
@@ -195,7 +195,7 @@ func (d *daemon) serve() (next *os.File, err error) {
 			if err := <-ended; err != nil { // the signal came during the start
 				d.log.Debug("stop the node", "err", err)
 			}
-			d.handover.confirm() // from here on, the previous program must not return
+			d.handover.confirm() // from here on, the previous binary must not return
 		})
 	}
 	cancel()

@@ -19,7 +19,7 @@ func TestAnInvalidSavedDocumentIsNotBlamedOnTheFile(t *testing.T) {
 	}
 	saved := datadir.Record{Generation: node.Generation{Counter: 1, Node: "a"}, Owner: datadir.OwnedDocument, File: file, Settings: text,
 		Objects: "listeners: { web: { bind: \":80\" } }\nroutes: [{ respond: { status: 7, body: secret } }]\n"}
-	if err := (datadir.Store{Dir: dir}).Commit(saved, nil); err != nil {
+	if err := (datadir.Dir{Path: dir}).Commit(saved, nil); err != nil {
 		t.Fatal(err)
 	}
 	_, err := node.Load(file, nil)

@@ -114,7 +114,7 @@ func (d *daemon) close() {
 	if d.readOnly != nil {
 		_ = os.Remove(d.config.Admin.ReadOnlySocket)
 	}
-	// A previous program that returns uses the same listener, which clients find by its
+	// A previous binary that returns uses the same listener, which clients find by its
 	// path.
 	if d.socket != nil && d.keptListeners.admin == 0 && !d.workersStay && !d.handover.revocable() {
 		_ = os.Remove(d.config.Admin.Socket)

@@ -15,7 +15,7 @@ import (
 
 // During `systemctl restart`, the old lbd gets the same signal as during `systemctl stop`.
 // The job list of systemd has the difference. If another lbd starts right away, no client
-// needs to notice: this lbd replaces the workers by those of the program on disk, and
+// needs to notice: this lbd replaces the workers by those of the binary on disk, and
 // leaves them serving for the next supervisor.
 
 // Time limits; after them, the restart continues as a stop and a start.

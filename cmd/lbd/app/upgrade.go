@@ -23,10 +23,10 @@ import (
 	"github.com/cirque-lb/lb/l7/proxy"
 )
 
-// preflightTimeout bounds how long a program may take to describe itself.
+// preflightTimeout bounds how long a binary may take to describe itself.
 const preflightTimeout = 10 * time.Second
 
-// preflightReply describes a program to the supervisor that it would replace. The command
+// preflightReply describes a binary to the supervisor that it would replace. The command
 // and the meaning of these fields are the same in every version.
 type preflightReply struct {
 	Version  string `json:"version"`
@@ -37,7 +37,7 @@ type preflightReply struct {
 }
 
 // newPreflight returns the command that the running supervisor executes with the next
-// program.
+// binary.
 func newPreflight() *cobra.Command {
 	c := &cobra.Command{Use: "preflight", Hidden: true, Args: usage(cobra.NoArgs)}
 	file := configFlag(c)
@@ -58,13 +58,13 @@ func newPreflight() *cobra.Command {
 	return c
 }
 
-// preflight returns the reason why a program cannot replace this supervisor, or nil.
+// preflight returns the reason why a binary cannot replace this supervisor, or nil.
 func (d *daemon) preflight(ctx context.Context, program *os.File) error {
 	ctx, cancel := context.WithTimeout(ctx, preflightTimeout)
 	defer cancel()
 	c := exec.CommandContext(ctx, "/proc/self/fd/3", "preflight", "-c", d.file)
 	c.ExtraFiles = []*os.File{program} // descriptor 3 of the child; the interpreter of a script also reads it
-	// After the time limit, the child processes of the program must end as well, because
+	// After the time limit, the child processes of the binary must end as well, because
 	// they can hold its output open.
 	c.SysProcAttr = &syscall.SysProcAttr{Setpgid: true}
 	c.Cancel = func() error { return syscall.Kill(-c.Process.Pid, syscall.SIGKILL) }
@@ -96,7 +96,7 @@ func (d *daemon) preflight(ctx context.Context, program *os.File) error {
 	return nil
 }
 
-// outputError is the error of a program with its output, which can quote the configuration.
+// outputError is the error of a binary with its output, which can quote the configuration.
 type outputError struct {
 	error
 	text string
@@ -109,7 +109,7 @@ func (w *outputError) Public() string { return w.error.Error() }
 
 func (w *outputError) Unwrap() error { return w.error }
 
-// errVersions reports a program with another handover or control protocol.
+// errVersions reports a binary with another handover or control protocol.
 var errVersions = errors.New("version")
 
 // firstLines returns the first 8 lines and at most 1000 bytes of a text.
@@ -119,10 +119,10 @@ func firstLines(text string) string {
 	return text[:min(len(text), 1000)]
 }
 
-// upgrade checks the program, replaces the workers, and lets serve replace the supervisor.
+// upgrade checks the binary, replaces the workers, and lets serve replace the supervisor.
 func (d *daemon) upgrade(ctx context.Context, binary string, a api.ChangeOptions) error {
 	path := cmp.Or(binary, d.binary)
-	program, err := privilege.OpenProgram(path)
+	program, err := privilege.OpenBinary(path)
 	if err == nil {
 		err = d.preflight(ctx, program)
 	}

@@ -28,16 +28,16 @@ import (
 	"github.com/cirque-lb/lb/internal/steering"
 )
 
-// An upgrade of the supervisor executes the next program in its place. The process keeps
+// An upgrade of the supervisor executes the next binary in its place. The process keeps
 // its PID, so systemd notices nothing. The new supervisor finds workers, sockets and
 // configuration as after a crash. A handover passes the remaining state, which exists only
 // in a running supervisor.
 //
-// Four safeguards cover a program that fails, from the cheapest to the most expensive. A
-// preflight checks that the program starts, reads the file and supports the same protocol
-// versions. The workers are replaced first, which shows that the program can serve. A
-// successor that fails, or does not serve in time, executes the old program again. And a
-// guard, a process of the old program, becomes the supervisor if the successor dies.
+// Four safeguards cover a binary that fails, from the cheapest to the most expensive. A
+// preflight checks that the binary starts, reads the file and supports the same protocol
+// versions. The workers are replaced first, which shows that the binary can serve. A
+// successor that fails, or does not serve in time, executes the old binary again. And a
+// guard, a process of the old binary, becomes the supervisor if the successor dies.
 
 // handoverVersion is the version of the JSON form of a handover.
 const handoverVersion = 2
@@ -52,13 +52,13 @@ const (
 	mainTimeout  = 5 * time.Second // for the message to systemd about the new PID
 )
 
-// handover is the state that a supervisor passes to the program that replaces it. Listeners,
-// programs and pipes are file descriptors.
+// handover is the state that a supervisor passes to the binary that replaces it. Listeners,
+// binaries and pipes are file descriptors.
 type handover struct {
 	Version int             `json:"version"`
 	From    string          `json:"from"`              // version of the previous lbd
 	Path    string          `json:"path"`              // path of the binary for the next upgrade
-	Tried   string          `json:"tried,omitempty"`   // path of the executed program
+	Tried   string          `json:"tried,omitempty"`   // path of the executed binary
 	PID     int             `json:"pid"`               // of the supervisor
 	RunDir  string          `json:"run_dir"`           // directory of the supervisor's lock
 	Boot    steering.BootID `json:"boot"`              // identifies the node in gossip
@@ -66,13 +66,13 @@ type handover struct {
 	Socket  string          `json:"socket"`            // path of the admin API
 	HTTP    int             `json:"http,omitempty"`    // listener of admin.http; 0: none
 	Address string          `json:"address,omitempty"` // address of admin.http
-	Old     int             `json:"old"`               // the previous program
+	Old     int             `json:"old"`               // the previous binary
 	Guard   int             `json:"guard,omitempty"`   // pipe to the guard; a byte confirms that the successor serves
 	Watch   int             `json:"watch,omitempty"`   // PID of the guard
 	Program int             `json:"program,omitempty"` // the executed file, which the interpreter of a script reads
 	Signals []int           `json:"signals,omitempty"` // received and not handled yet
 	Extra   time.Duration   `json:"extra,omitempty"`   // ns that the successor gets for the size of the configuration
-	Failure string          `json:"failure,omitempty"` // error of the successor, for the previous program
+	Failure string          `json:"failure,omitempty"` // error of the successor, for the previous binary
 
 	Sessions []bgp.Handover `json:"sessions,omitempty"` // with routers, until a process resumes them
 
@@ -133,8 +133,8 @@ func inheritListener(fd int, was, want string) net.Listener {
 	return l
 }
 
-// confirm ends the handover, because this program serves or exits as requested. The
-// previous program cannot return after it.
+// confirm ends the handover, because this binary serves or exits as requested. The
+// previous binary cannot return after it.
 func (h *handover) confirm() {
 	if h == nil {
 		return
@@ -153,7 +153,7 @@ func (h *handover) confirm() {
 	})
 }
 
-// reap waits for a child that the previous program started.
+// reap waits for a child that the previous binary started.
 func reap(pid int) {
 	for {
 		if _, err := unix.Wait4(pid, nil, 0, nil); err != unix.EINTR {
@@ -162,13 +162,13 @@ func reap(pid int) {
 	}
 }
 
-// revocable reports whether the previous program can still be restored.
+// revocable reports whether the previous binary can still be restored.
 func (h *handover) revocable() bool {
 	return h != nil && h.Old > 0 && h.Failure == "" && !h.confirmed.Load()
 }
 
-// revert executes the previous program again, and passes it the signals that were not
-// handled. It returns only if there is no previous program, or if the execution fails. The
+// revert executes the previous binary again, and passes it the signals that were not
+// handled. It returns only if there is no previous binary, or if the execution fails. The
 // error includes why.
 func (h *handover) revert(why error, missed chan os.Signal) error {
 	if why == nil || !h.revocable() {
@@ -290,7 +290,7 @@ func (d *daemon) reportHandover() {
 }
 
 // handOver executes the successor. It returns only if neither the successor nor the
-// previous program can be executed.
+// previous binary can be executed.
 func (d *daemon) handOver(next *os.File) error {
 	old, err := os.Open("/proc/self/exe")
 	if err != nil {
@@ -340,9 +340,9 @@ func duplicate(l net.Listener) (int, error) {
 
 // Descriptors of the guard.
 const (
-	guardPair    = 3
-	guardProgram = 4
-	guardParent  = 5 // pidfd of the supervisor, which may exit before the guard runs
+	guardPair   = 3
+	guardBinary = 4
+	guardParent = 5 // pidfd of the supervisor, which may exit before the guard runs
 )
 
 // startGuard starts the guard process.
@@ -354,7 +354,7 @@ func (h *handover) startGuard() error {
 	// The descriptors have the numbers of the guard, which follow standard error. The guard
 	// gets no listener: while no supervisor serves the admin API, connections must be
 	// refused.
-	g := &handover{Version: h.Version, From: h.From, Path: h.Path, Tried: h.Tried, Boot: h.Boot, RunDir: h.RunDir, PID: os.Getpid(), Old: guardProgram}
+	g := &handover{Version: h.Version, From: h.From, Path: h.Path, Tried: h.Tried, Boot: h.Boot, RunDir: h.RunDir, PID: os.Getpid(), Old: guardBinary}
 	g.Extra = h.Extra
 	program, err := unix.FcntlInt(uintptr(h.Old), unix.F_DUPFD_CLOEXEC, 10)
 	if err != nil {

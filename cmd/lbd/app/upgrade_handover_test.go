@@ -42,13 +42,13 @@ func (s *site) upgradeTo(binary string) (int, string) {
 	return r.StatusCode, string(text)
 }
 
-// script returns a program that runs body, and then lbd.
+// script returns a binary that runs body, and then lbd.
 //
 // No other test starts a process meanwhile: it would inherit the open file, and the kernel starts no
-// program that is open for writing (ETXTBSY).
+// binary that is open for writing (ETXTBSY).
 func (s *site) script(body string) string {
 	s.t.Helper()
-	// Workers run without privileges, so the path of their program must be accessible.
+	// Workers run without privileges, so the path of their binary must be accessible.
 	if err := os.Chmod(s.dir, 0o755); err != nil {
 		s.t.Fatal(err)
 	}
@@ -135,7 +135,7 @@ func children(pid int) []string {
 	return all
 }
 
-// Whatever fault the next program has, a supervisor remains and no request fails.
+// Whatever fault the next binary has, a supervisor remains and no request fails.
 func TestABrokenProgramIsNotUpgradedTo(t *testing.T) {
 	t.Parallel()
 	for _, c := range []struct {
@@ -203,7 +203,7 @@ func (s *site) meetOnce() string {
 	return "mv -f " + other + " " + path
 }
 
-// successor is a program that runs a command before it takes over from another; the
+// successor is a binary that runs a command before it takes over from another; the
 // old one, when it comes back, does not.
 func (s *site) successor(command string) string {
 	return s.script(`case "$LBD_HANDOVER" in *\"failure\"*) ;; ?*) ` + command + `;; esac`)
@@ -222,7 +222,7 @@ func TestTheAdminSocketOutlivesASuccessorThatFails(t *testing.T) {
 	s.until("it is found", s.ready)
 }
 
-// A signal to exit that arrives during an upgrade ends lbd, whichever program runs by then,
+// A signal to exit that arrives during an upgrade ends lbd, whichever binary runs by then,
 // and no other supervisor continues.
 func TestASignalToEndOutlivesAnUpgrade(t *testing.T) {
 	t.Parallel()
@@ -250,7 +250,7 @@ func TestASignalToEndOutlivesAnUpgrade(t *testing.T) {
 }
 
 // goBack is a successor that hangs after a signal to exit and gets a signal to reload. Its
-// previous program prints its environment.
+// previous binary prints its environment.
 func goBack() {
 	old, err := os.Open("/usr/bin/env")
 	if err != nil {

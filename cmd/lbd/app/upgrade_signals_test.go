@@ -40,7 +40,7 @@ func TestASuccessorGetsTheLastSignal(t *testing.T) {
 	}
 }
 
-// The Go runtime unblocks SIGHUP when it starts, before the program can install a handler.
+// The Go runtime unblocks SIGHUP when it starts, before the binary can install a handler.
 func TestReloadsDoNotEndAStartingSuccessor(t *testing.T) {
 	t.Parallel()
 	s := newSite(t)

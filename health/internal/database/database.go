@@ -1,6 +1,6 @@
 // Package database has the health checks of MySQL, PostgreSQL and Redis.
 //
-// Each check signs in on an open connection, queries the role of the server if necessary, and ends the session as
+// Each check authenticates on an open connection, queries the role of the server if necessary, and ends the session as
 // a client would. The caller sets the deadline. A check reads at most maxInput bytes. Its results contain error codes
 // but no text of the server, which may repeat a password.
 package database
@@ -63,7 +63,7 @@ func (s *session) read(n int) ([]byte, error) {
 	return p, err
 }
 
-// compareRole returns the result of a check that has signed in. It calls isPrimary only if the role matters.
+// compareRole returns the result of a check that has authenticated. It calls isPrimary only if the role matters.
 func compareRole(want config.DatabaseRole, isPrimary func() (bool, error)) (detail string, err error) {
 	if want != config.Primary && want != config.Replica {
 		return "accepts clients", nil

@@ -33,7 +33,7 @@ func accountID(a *config.ACMESettings) string {
 // same time, the oldest one gets the highest rank, and all nodes use it.
 func (m *Manager) ensureAccount(a *config.ACMESettings) {
 	id := accountKind + accountID(a)
-	if m.store.read(id, new(account)) > 0 || !m.owns(id) && !m.takesOver(id, m.replicas.place(id), true, m.now()) {
+	if m.storage.read(id, new(account)) > 0 || !m.owns(id) && !m.takesOver(id, m.replicas.rank(id), true, m.now()) {
 		return
 	}
 	key := newKey()
@@ -42,9 +42,9 @@ func (m *Manager) ensureAccount(a *config.ACMESettings) {
 	if err == nil {
 		now := m.now()
 		saved := account{string(encodeKey(key)), thumbprint, a.URL(), now.UTC()}
-		err = m.store.save(id, uint64(math.MaxInt64-now.UnixMilli()), now.Add(keepAccount), saved)
+		err = m.storage.save(id, uint64(math.MaxInt64-now.UnixMilli()), now.Add(keepAccount), saved)
 	}
-	if err != nil && m.store.unwritable() == nil { // exchange reports the disk
+	if err != nil && m.storage.unwritable() == nil { // exchange reports the disk
 		m.o.Log.Error("create the key of the ACME account", "err", err)
 	}
 }

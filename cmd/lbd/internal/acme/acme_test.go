@@ -89,7 +89,7 @@ func TestTheCASetsTheTimeOfARenewal(t *testing.T) {
 		t.Fatalf("got %+v", before)
 	}
 	var issued certificate
-	n.store.read(n.store.List()[1].Name, &issued)
+	n.storage.read(n.storage.List()[1].Name, &issued)
 	now := time.Now()
 	r.ca.Suggest(string(issued.PEM), now.Add(-2*time.Hour), now.Add(-time.Hour))
 	r.clock.advance(7 * time.Hour) // the node asks the CA, and corrects its clock
@@ -191,9 +191,9 @@ func TestACAMayRequireCredentialsAndOfferProfiles(t *testing.T) {
 		return found && err == nil
 	})
 	r.until("the certificate is issued", r.serving)
-	for _, one := range r.nodes[0].store.List() {
+	for _, one := range r.nodes[0].storage.List() {
 		var issued certificate
-		if strings.HasPrefix(one.Name, certificateKind) && (r.nodes[0].store.read(one.Name, &issued) == 0 || time.Until(issued.NotAfter) > 7*day) {
+		if strings.HasPrefix(one.Name, certificateKind) && (r.nodes[0].storage.read(one.Name, &issued) == 0 || time.Until(issued.NotAfter) > 7*day) {
 			t.Errorf("valid until %s, want 6 days", issued.NotAfter)
 		}
 	}

@@ -62,7 +62,7 @@ func (t *attempt) authorize(ctx context.Context, o acme.Order) error {
 	t.awaitRecords(ctx)
 	t.m.awaitAnswers(ctx)
 	var current account
-	if t.m.store.read(accountKind+accountID(t.a), &current); current.Thumbprint != t.state.Account {
+	if t.m.storage.read(accountKind+accountID(t.a), &current); current.Thumbprint != t.state.Account {
 		return errOtherAccount
 	}
 	for _, p := range proofs {

@@ -131,8 +131,8 @@ func TestASlowClockDoesNotDelayTheRequestForARenewalTime(t *testing.T) {
 func TestTheErrorsOfAWrongClockEndWithIt(t *testing.T) {
 	m, id, now := New(Options{Dir: t.TempDir()}), idOf("a"), time.Now()
 	renew, wrong := now.Add(time.Hour).UTC(), now.Add(200*24*time.Hour)
-	if err := errors.Join(m.store.save(certificateKind+id, 0, wrong, certificate{Directory: "ca", Renew: renew}),
-		m.store.save(orderKind+id, 0, wrong, order{Directory: "ca", Failures: 6, Error: "expired", Next: wrong})); err != nil {
+	if err := errors.Join(m.storage.save(certificateKind+id, 0, wrong, certificate{Directory: "ca", Renew: renew}),
+		m.storage.save(orderKind+id, 0, wrong, order{Directory: "ca", Failures: 6, Error: "expired", Next: wrong})); err != nil {
 		t.Fatal(err)
 	}
 	if r := m.renewal(id, "ca"); r.Failures != 0 || !r.Next.Equal(renew) {

@@ -47,7 +47,7 @@ func (r *replicas) fetch(ctx context.Context, peer string) (digest uint64, err e
 		return 0, fmt.Errorf("read the digests of node %s: %w", peer, err)
 	}
 	var differing []int
-	for i, sum := range r.store.bucketSums() {
+	for i, sum := range r.storage.bucketSums() {
 		digest += theirs[i]
 		if sum != theirs[i] && theirs[i] != 0 {
 			differing = append(differing, i)
@@ -66,7 +66,7 @@ func (r *replicas) fetch(ctx context.Context, peer string) (digest uint64, err e
 // fetchBuckets makes one call, and returns how many of the buckets the reply has.
 func (r *replicas) fetchBuckets(ctx context.Context, peer string, indexes []int) (int, error) {
 	secrets := r.cluster.CertificateSecrets()
-	text, err := r.cluster.Call(ctx, peer, recordsTopic, pack(r.store.held(indexes), firstOf(secrets)))
+	text, err := r.cluster.Call(ctx, peer, recordsTopic, pack(r.storage.held(indexes), firstOf(secrets)))
 	if err != nil {
 		return 0, err
 	}
@@ -75,17 +75,17 @@ func (r *replicas) fetchBuckets(ctx context.Context, peer string, indexes []int)
 		err = fmt.Errorf("it has %d of %d buckets", reply.Buckets, len(indexes))
 	}
 	if err == nil {
-		err = r.store.Restore(reply.Records, true)
+		err = r.storage.Restore(reply.Records, true)
 	}
 	if err != nil {
 		return 0, fmt.Errorf("read the reply of node %s: %w", peer, err)
 	}
-	r.store.accept(reply.Records)
+	r.storage.accept(reply.Records)
 	return reply.Buckets, nil
 }
 
 func (r *replicas) replySums([]byte) ([]byte, error) {
-	sums := r.store.bucketSums()
+	sums := r.storage.bucketSums()
 	return binary.Append(nil, binary.BigEndian, sums[:])
 }
 
@@ -101,20 +101,20 @@ func (r *replicas) replyRecords(request []byte) ([]byte, error) {
 		if b.Index < 0 || b.Index >= buckets {
 			return nil, errors.New("read the request: no such bucket")
 		}
-		for _, one := range r.store.beside(b) {
+		for _, one := range r.storage.beside(b) {
 			reply.Records, size = append(reply.Records, one), size+len(one.Body)
 		}
 	}
 	return pack(reply, firstOf(secrets)), nil
 }
 
-func (s *Store) bucketSums() [buckets]uint64 {
+func (s *Storage) bucketSums() [buckets]uint64 {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	return s.records.sums
 }
 
-func (s *Store) held(indexes []int) (all []heldBucket) {
+func (s *Storage) held(indexes []int) (all []heldBucket) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	for _, i := range indexes {
@@ -128,7 +128,7 @@ func (s *Store) held(indexes []int) (all []heldBucket) {
 }
 
 // beside returns the records of a bucket that a peer did not list.
-func (s *Store) beside(b heldBucket) (all []Record) {
+func (s *Storage) beside(b heldBucket) (all []Record) {
 	held := make(map[uint64]bool, len(b.Hashes))
 	for _, hash := range b.Hashes {
 		held[hash] = true

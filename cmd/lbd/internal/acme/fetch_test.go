@@ -46,7 +46,7 @@ func TestAllNodesGetTheNewestRecordsAfterAnyOrderOfEvents(t *testing.T) {
 		rt.Repeat(map[string]func(*rapid.T){
 			"write": func(rt *rapid.T) {
 				r := recordOf(rapid.IntRange(0, 5).Draw(rt, "domain"), rapid.Uint64Range(1, 3).Draw(rt, "rank"), rapid.StringMatching("[ab]").Draw(rt, "pem"))
-				if node(rt).store.accept([]Record{r}); r.compare(newest[r.Name]) > 0 {
+				if node(rt).storage.accept([]Record{r}); r.compare(newest[r.Name]) > 0 {
 					newest[r.Name] = r
 				}
 			},
@@ -65,7 +65,7 @@ func TestAllNodesGetTheNewestRecordsAfterAnyOrderOfEvents(t *testing.T) {
 			want = append(want, newest[name])
 		}
 		for _, n := range nodes {
-			if got := n.store.List(); !reflect.DeepEqual(got, want) {
+			if got := n.storage.List(); !reflect.DeepEqual(got, want) {
 				rt.Fatalf("node %s has %v, want %v", n.o.Node, got, want)
 			}
 		}
@@ -78,13 +78,13 @@ func TestNodesSendOnlyTheRecordsThatDiffer(t *testing.T) {
 	g := newGossip()
 	old, fresh := replicaIn(g, "old"), replicaIn(g, "new")
 	for i := range certificates {
-		old.store.accept([]Record{recordOf(i, 1, string(encodeKey(newKey())))})
+		old.storage.accept([]Record{recordOf(i, 1, string(encodeKey(newKey())))})
 	}
 	exchange := func() (sent int64) {
 		old.exchange(t.Context(), nil)
 		fresh.exchange(t.Context(), nil)
-		if old.store.digests() != fresh.store.digests() {
-			t.Fatalf("the new node has %d of %d records", len(fresh.store.List()), len(old.store.List()))
+		if old.storage.digests() != fresh.storage.digests() {
+			t.Fatalf("the new node has %d of %d records", len(fresh.storage.List()), len(old.storage.List()))
 		}
 		return g.sent.Swap(0)
 	}
@@ -92,7 +92,7 @@ func TestNodesSendOnlyTheRecordsThatDiffer(t *testing.T) {
 	if sent := exchange(); sent != 0 {
 		t.Errorf("%d bytes without a change", sent)
 	}
-	old.store.accept([]Record{recordOf(7, 2, "renewed")})
+	old.storage.accept([]Record{recordOf(7, 2, "renewed")})
 	if sent := exchange(); sent > 10_000 {
 		t.Errorf("%d bytes for one change", sent)
 	}
@@ -101,7 +101,7 @@ func TestNodesSendOnlyTheRecordsThatDiffer(t *testing.T) {
 func TestANewNodeOrdersNothingBeforeItHasTheRecords(t *testing.T) {
 	g := newGossip()
 	old, fresh := replicaIn(g, "old"), replicaIn(g, "new")
-	old.store.accept([]Record{recordOf(1, 1, "issued")})
+	old.storage.accept([]Record{recordOf(1, 1, "issued")})
 	old.exchange(t.Context(), nil)
 	g.handlers.Delete("old " + recordsTopic)
 	fresh.replicas.started = time.Now().Add(time.Hour) // membersTimeout does not end
@@ -119,7 +119,7 @@ func TestAPeerThatLostItsRecordsDoesNotStandForOthersWithItsDigest(t *testing.T)
 	g := newGossip()
 	for _, name := range []string{"kept", "lost"} {
 		n := replicaIn(g, name)
-		n.store.accept([]Record{recordOf(1, 1, "issued")})
+		n.storage.accept([]Record{recordOf(1, 1, "issued")})
 		n.exchange(t.Context(), nil)
 	}
 	replicaIn(g, "lost") // it has not published its empty state yet
@@ -127,7 +127,7 @@ func TestAPeerThatLostItsRecordsDoesNotStandForOthersWithItsDigest(t *testing.T)
 	g.kill("kept")
 	fresh.exchange(t.Context(), nil)
 	g.revive("kept")
-	if fresh.exchange(t.Context(), nil); len(fresh.store.List()) != 1 {
+	if fresh.exchange(t.Context(), nil); len(fresh.storage.List()) != 1 {
 		t.Errorf("the new node has no record; it may order: %t", fresh.replicas.membersKnown())
 	}
 }

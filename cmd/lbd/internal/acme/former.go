@@ -15,7 +15,7 @@ func (m *Manager) former(c *config.Config, domains []string) []certificate {
 		return nil
 	}
 	listed, now := m.list(c).byID, m.now()
-	unlisted := m.store.where(func(e *entry) bool { return e.certificate != nil && listed[idIn(e.Name)] == nil })
+	unlisted := m.storage.where(func(e *entry) bool { return e.certificate != nil && listed[idIn(e.Name)] == nil })
 	var ours, others []certificate // by their CA
 	for _, e := range unlisted {
 		switch f := *e.certificate; {

@@ -3,7 +3,7 @@
 // Manager.Run orders each certificate that the running configuration lists. In a cluster one
 // node orders a certificate, and all nodes use it. The node package passes Manager.Files to the
 // workers, like the other files of a configuration, and reports with Manager.Applied what they
-// serve. order.go has the steps of an order, challenge.go the choice of challenges, store.go the
+// serve. order.go has the steps of an order, challenge.go the choice of challenges, storage.go the
 // records on disk, index.go those in memory, replicas.go and fetch.go their exchange between nodes,
 // and schedule.go the times of renewals and of attempts after errors.
 package acme
@@ -62,7 +62,7 @@ const (
 // Manager obtains the certificates of a node, or its part of those of a cluster.
 type Manager struct {
 	o        Options
-	store    *Store
+	storage  *Storage
 	replicas *replicas // nil: standalone node
 	wake     chan struct{}
 	changed  chan struct{}
@@ -85,7 +85,7 @@ type Manager struct {
 	ordering  map[string]bool   // orders in progress, by ID
 	announced *filesOf          // that Changed reported last
 	announce  time.Time         // time after which the same files are reported again
-	trouble   string            // last error of the records
+	failure   string            // last error of the records
 	files     *filesOf
 	listed    wantedOf
 	asking    int                  // admissions in progress
@@ -108,7 +108,7 @@ func New(o Options) *Manager {
 		o.Log.Warn(line)
 	}
 	m := &Manager{
-		o: o, store: store, wake: make(chan struct{}, 1), changed: make(chan struct{}, 1),
+		o: o, storage: store, wake: make(chan struct{}, 1), changed: make(chan struct{}, 1),
 		temporary: map[string][]byte{}, ordering: map[string]bool{}, unsaved: map[string]time.Time{},
 		dueSince: map[string]time.Time{}, soon: map[string]time.Time{},
 	}
@@ -119,17 +119,17 @@ func New(o Options) *Manager {
 	return m
 }
 
-// Store returns the records of this node.
-func (m *Manager) Store() *Store { return m.store }
+// Storage returns the records of this node.
+func (m *Manager) Store() *Storage { return m.storage }
 
 // Restore adds the records of a backup, or with check only validates them. It waits until the other
 // nodes have them, because these would order the certificates of the restored document again.
 func (m *Manager) Restore(ctx context.Context, records []Record, check bool) error {
-	if err := m.store.Restore(records, check); err != nil || check || m.replicas == nil || len(records) == 0 {
+	if err := m.storage.Restore(records, check); err != nil || check || m.replicas == nil || len(records) == 0 {
 		return err
 	}
 	m.await(ctx, func() bool {
-		own := m.store.digests().All
+		own := m.storage.digests().All
 		return m.replicas.all(func(s nodeState) bool { return s.All == own })
 	})
 	return nil
@@ -145,7 +145,7 @@ func (m *Manager) Files(c *config.Config) map[string][]byte {
 // currentFiles returns the files of a configuration. It reads the records again only after they have changed,
 // because Run needs the result every second.
 func (m *Manager) currentFiles(c *config.Config) *filesOf {
-	version := m.store.versions().files
+	version := m.storage.versions().files
 	m.mu.Lock()
 	last := m.files
 	m.mu.Unlock()
@@ -157,7 +157,7 @@ func (m *Manager) currentFiles(c *config.Config) *filesOf {
 	for _, w := range m.wanted(c) {
 		var issued certificate
 		switch {
-		case m.store.read(certificateKind+w.id, &issued) > 0:
+		case m.storage.read(certificateKind+w.id, &issued) > 0:
 			all[w.name] = issued.PEM
 		case !w.onDemand:
 			all[w.name] = m.temporaryPair(w.name, w.domains)
@@ -187,11 +187,11 @@ type filesOf struct {
 func (m *Manager) answersFor(c *config.Config) []byte {
 	var answers config.ACMEAnswers
 	var a account
-	if m.store.read(accountKind+accountID(&c.ACME), &a) > 0 {
+	if m.storage.read(accountKind+accountID(&c.ACME), &a) > 0 {
 		answers.Thumbprint = a.Thumbprint
 	}
 	listed := m.list(c).byID
-	for _, e := range m.store.active() {
+	for _, e := range m.storage.active() {
 		w, o := listed[idIn(e.Name)], e.order
 		if w == nil {
 			continue
@@ -273,7 +273,7 @@ func (m *Manager) Run(ctx context.Context) error {
 		}
 		m.ensureAccount(&c.ACME)
 		m.announceFiles(c)
-		if m.store.read(accountKind+accountID(&c.ACME), new(account)) > 0 { // else another node creates its key
+		if m.storage.read(accountKind+accountID(&c.ACME), new(account)) > 0 { // else another node creates its key
 			m.considerAll(ctx, c)
 		}
 	}
@@ -291,7 +291,7 @@ func (m *Manager) exchange(ctx context.Context, c *config.Config) {
 	if c != nil {
 		listed = m.list(c).byID
 	}
-	more, unsaved := m.store.maintain(m.now(), func(record string) bool {
+	more, unsaved := m.storage.maintain(m.now(), func(record string) bool {
 		return c == nil || strings.HasPrefix(record, accountKind) || listed[idIn(record)] != nil
 	})
 	if more {
@@ -302,10 +302,10 @@ func (m *Manager) exchange(ctx context.Context, c *config.Config) {
 	if err != nil {
 		text = err.Error()
 	}
-	if text != m.trouble && err != nil {
+	if text != m.failure && err != nil {
 		m.o.Log.Error(errorText(err))
 	}
-	m.trouble = text
+	m.failure = text
 }
 
 // publish sends the state of this node to the others.
@@ -313,7 +313,7 @@ func (m *Manager) publish() error {
 	if m.replicas == nil {
 		return nil
 	}
-	records := m.store.digests()
+	records := m.storage.digests()
 	m.mu.Lock()
 	state := nodeState{Answers: m.answers, digests: records, Passive: isPassive(m.config)}
 	m.mu.Unlock()
@@ -341,7 +341,7 @@ func (m *Manager) announceFiles(c *config.Config) {
 // considerAll starts the work that is due. It looks at all certificates once a minute, and in between only at
 // those that have changed or are due.
 func (m *Manager) considerAll(ctx context.Context, c *config.Config) {
-	changed := m.store.takeChanged()
+	changed := m.storage.takeChanged()
 	listed, now := m.list(c), m.now() // after takeChanged, so that the next call sees a concurrent admission
 	state := considered{config: c}
 	if m.replicas != nil {
@@ -375,7 +375,7 @@ func (m *Manager) considerAll(ctx context.Context, c *config.Config) {
 // considered is the state of which the certificates that are due depend, beside the time and the records.
 type considered struct {
 	config  *config.Config
-	members string // living nodes
+	members string // live nodes
 }
 
 // plan considers a certificate, and notes when to do so again.
@@ -401,7 +401,7 @@ func (m *Manager) consider(ctx context.Context, c *config.Config, w wanted) time
 		return later
 	}
 	var issued certificate
-	have := m.store.read(certificateKind+w.id, &issued) > 0
+	have := m.storage.read(certificateKind+w.id, &issued) > 0
 	switch {
 	case m.waitsForDisk(w.id, now):
 		return later
@@ -413,7 +413,7 @@ func (m *Manager) consider(ctx context.Context, c *config.Config, w wanted) time
 		return now
 	}
 	var o order
-	m.store.read(orderKind+w.id, &o)
+	m.storage.read(orderKind+w.id, &o)
 	for _, at := range []time.Time{issued.Renew, issued.Check, o.Next} {
 		if at.After(now) && at.Before(later) {
 			later = at
@@ -459,14 +459,14 @@ func (m *Manager) waitsForDisk(id string, now time.Time) bool {
 // due reports whether a certificate should be ordered now.
 func (m *Manager) due(id, directory string, now time.Time) bool {
 	var o order
-	m.store.read(orderKind+id, &o)
+	m.storage.read(orderKind+id, &o)
 	return m.needs(id, &o, directory, now) && (!o.waits(now) || o.isAtOtherCA(directory) || m.inherits(&o))
 }
 
 // needs reports whether a certificate is missing or should be replaced.
 func (m *Manager) needs(id string, o *order, directory string, now time.Time) bool {
 	var issued certificate
-	return o.Requested || m.store.read(certificateKind+id, &issued) == 0 || issued.Directory != directory || !now.Before(issued.Renew)
+	return o.Requested || m.storage.read(certificateKind+id, &issued) == 0 || issued.Directory != directory || !now.Before(issued.Renew)
 }
 
 // inherited is how many nodes in a row may continue an order at once after the death of its node,

@@ -23,7 +23,7 @@ func TestAWitnessOwnsNoCertificateAndDelaysNoOrder(t *testing.T) {
 	}
 	n.Applied(c, n.Files(c))
 	witness.Applied(&config.Config{}, nil)
-	n.store.accept([]Record{recordOf(1, 1, "issued")})
+	n.storage.accept([]Record{recordOf(1, 1, "issued")})
 	for _, m := range []*Manager{n, witness, n} {
 		m.exchange(t.Context(), nil)
 	}
@@ -35,7 +35,7 @@ func TestAWitnessOwnsNoCertificateAndDelaysNoOrder(t *testing.T) {
 	if !n.replicas.membersKnown() || !n.answered() || len(n.replicas.living()) != 1 {
 		t.Errorf("members known: %t, answered: %t, living: %v", n.replicas.membersKnown(), n.answered(), n.replicas.living())
 	}
-	if len(witness.store.List()) != 1 {
+	if len(witness.storage.List()) != 1 {
 		t.Error("the witness has no copy of the record")
 	}
 }
@@ -116,7 +116,7 @@ func TestAnOrderChangesToTheOlderAccountOfAnotherNode(t *testing.T) {
 	key := newKey()
 	thumbprint, _ := (&acme.Account{PrivateKey: key}).Thumbprint()
 	older := account{Key: string(encodeKey(key)), Thumbprint: thumbprint}
-	err := r.nodes[0].store.save(accountKind+accountID(&r.config.ACME), math.MaxInt64, time.Now().Add(keepAccount), older)
+	err := r.nodes[0].storage.save(accountKind+accountID(&r.config.ACME), math.MaxInt64, time.Now().Add(keepAccount), older)
 	if close(replaced); err != nil {
 		t.Fatal(err)
 	}

@@ -49,7 +49,7 @@ type wantedOf struct {
 func (m *Manager) wanted(c *config.Config) []wanted { return m.list(c).all }
 
 func (m *Manager) list(c *config.Config) wantedOf {
-	version := m.store.versions().list
+	version := m.storage.versions().list
 	m.mu.Lock()
 	last := m.listed
 	m.mu.Unlock()
@@ -83,7 +83,7 @@ func (m *Manager) list(c *config.Config) wantedOf {
 
 // onDemand returns the orders of certificates on demand. Do not modify them.
 func (m *Manager) onDemand() (all []*order) {
-	for _, e := range m.store.where((*entry).isOnDemand) {
+	for _, e := range m.storage.where((*entry).isOnDemand) {
 		all = append(all, e.order)
 	}
 	return all
@@ -121,7 +121,7 @@ func (m *Manager) admitRequests(ctx context.Context, c *config.Config) {
 func (m *Manager) admit(ctx context.Context, c *config.Config, domain string, network netip.Addr) {
 	w := newWanted(config.CertificateFiles{ACME: []string{domain}})
 	var o order
-	if m.store.read(orderKind+w.id, &o); o.OnDemand || o.Failures > 0 && o.waits(m.now()) {
+	if m.storage.read(orderKind+w.id, &o); o.OnDemand || o.Failures > 0 && o.waits(m.now()) {
 		return
 	}
 	err := permits(ctx, c.ACME.OnDemand, domain)
@@ -135,7 +135,7 @@ func (m *Manager) admit(ctx context.Context, c *config.Config, domain string, ne
 	}
 	if err == nil {
 		o.Names, o.OnDemand, o.Admitted, o.Requester = w.domains, true, m.now().UTC(), network
-		err = m.store.save(orderKind+w.id, 0, m.now().Add(keepOrder), o)
+		err = m.storage.save(orderKind+w.id, 0, m.now().Add(keepOrder), o)
 	}
 	if err != nil && ctx.Err() == nil {
 		m.o.Note(lb.Event{Kind: "certificate.failed", Subject: domain, Detail: errorText(err)})

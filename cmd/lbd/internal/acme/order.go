@@ -102,7 +102,7 @@ type attempt struct {
 // order makes one attempt to get a certificate, and records the result.
 func (m *Manager) order(ctx context.Context, c *config.Config, id string, names []string) {
 	t := &attempt{m: m, config: c, a: &c.ACME, id: id}
-	m.store.read(orderKind+id, &t.state)
+	m.storage.read(orderKind+id, &t.state)
 	if t.state.isAtOtherCA(c.ACME.URL()) {
 		t.state.Failures, t.state.Unable = 0, nil
 	}
@@ -151,10 +151,10 @@ func (t *attempt) save() error {
 	// The record marks a certificate as one on demand, so it must not expire first.
 	expires := t.m.now().Add(keepOrder)
 	var issued certificate
-	if t.m.store.read(certificateKind+t.id, &issued); issued.NotAfter.After(expires) {
+	if t.m.storage.read(certificateKind+t.id, &issued); issued.NotAfter.After(expires) {
 		expires = issued.NotAfter
 	}
-	return t.m.store.save(orderKind+t.id, 0, expires, t.state)
+	return t.m.storage.save(orderKind+t.id, 0, expires, t.state)
 }
 
 // fail records an error, plans the next attempt, and returns the time until then.
@@ -217,7 +217,7 @@ func (t *attempt) run(ctx context.Context) error {
 		}
 	}
 	var saved account
-	if t.m.store.read(accountKind+accountID(t.a), &saved) == 0 {
+	if t.m.storage.read(accountKind+accountID(t.a), &saved) == 0 {
 		return errors.New("the key of the account is not there yet")
 	}
 	var err error
@@ -313,7 +313,7 @@ func (m *Manager) answered() bool {
 	m.mu.Lock()
 	c, answers := m.config, m.answers
 	m.mu.Unlock()
-	active := m.store.digests().Active
+	active := m.storage.digests().Active
 	return answers == hexDigest(m.answersFor(c)) && (m.replicas == nil ||
 		m.replicas.all(func(s nodeState) bool { return s.Passive || s.Answers == answers && s.Active == active }))
 }
@@ -350,7 +350,7 @@ func (t *attempt) finish(ctx context.Context, o acme.Order) error {
 		issued.follow(*suggestion, t.m.now())
 	}
 	issued.delayRenewal(t.m.now())
-	if err := t.m.store.save(certificateKind+t.id, uint64(leaf.NotBefore.Unix()), leaf.NotAfter.Add(keepExpired), issued); err != nil {
+	if err := t.m.storage.save(certificateKind+t.id, uint64(leaf.NotBefore.Unix()), leaf.NotAfter.Add(keepExpired), issued); err != nil {
 		return err
 	}
 	t.state = order{Names: t.state.Names, Directory: t.state.Directory, Node: t.m.o.Node, OnDemand: t.state.OnDemand, Admitted: t.state.Admitted,
@@ -362,13 +362,13 @@ func (t *attempt) finish(ctx context.Context, o acme.Order) error {
 }
 
 func (m *Manager) isIssued(id string) bool {
-	return m.store.read(certificateKind+id, new(certificate)) > 0
+	return m.storage.read(certificateKind+id, new(certificate)) > 0
 }
 
 // isValid reports whether there is a certificate that has not expired.
 func (m *Manager) isValid(id string) bool {
 	var issued certificate
-	return m.store.read(certificateKind+id, &issued) > 0 && m.now().Before(issued.NotAfter)
+	return m.storage.read(certificateKind+id, &issued) > 0 && m.now().Before(issued.NotAfter)
 }
 
 // check returns the certificate of a chain if it fits the key and the domains.

@@ -43,9 +43,9 @@ func (r *rack) intercept(respond func(http.ResponseWriter, *http.Request) bool) 
 }
 
 func (n *testNode) fillDisk() {
-	n.store.mu.Lock()
-	defer n.store.mu.Unlock()
-	n.store.dir = "/dev/null/full"
+	n.storage.mu.Lock()
+	defer n.storage.mu.Unlock()
+	n.storage.dir = "/dev/null/full"
 }
 
 func TestANewCertificateIsNotRenewedAtOnce(t *testing.T) {
@@ -161,9 +161,9 @@ func TestAFullDiskRepeatsNoRequestForARenewalTime(t *testing.T) {
 	n.stop()
 	w := n.wanted(r.config)[0]
 	var issued certificate
-	n.store.read(certificateKind+w.id, &issued)
+	n.storage.read(certificateKind+w.id, &issued)
 	issued.Check = time.Now()
-	if err := n.store.save(certificateKind+w.id, 0, issued.NotAfter, issued); err != nil {
+	if err := n.storage.save(certificateKind+w.id, 0, issued.NotAfter, issued); err != nil {
 		t.Fatal(err)
 	}
 	n.fillDisk()
@@ -186,7 +186,7 @@ func TestAnotherNodeOrdersIfTheOwnerCannot(t *testing.T) {
 	if ownerAmong([]string{"a", "b"}, certificateKind+id) == other.name {
 		owner, other = other, owner
 	}
-	state := func() (o order) { other.store.read(orderKind+id, &o); return o }
+	state := func() (o order) { other.storage.read(orderKind+id, &o); return o }
 	r.until("the certificate is issued", func() bool { return r.serving() && !state().Busy })
 	owner.fillDisk()
 	if _, err := other.Renew("a.example"); err != nil {
@@ -241,7 +241,7 @@ func TestAStartWritesOnlyRecordsWithAnotherKey(t *testing.T) {
 	open := func() *Manager {
 		return New(Options{Node: "a", Dir: dir, Cluster: g, Log: slog.New(slog.DiscardHandler)})
 	}
-	if err := open().store.save(orderKind+idOf("a"), 0, time.Now().Add(time.Hour), order{}); err != nil {
+	if err := open().storage.save(orderKind+idOf("a"), 0, time.Now().Add(time.Hour), order{}); err != nil {
 		t.Fatal(err)
 	}
 	for _, secrets := range [][]string{{"a"}, {"b", "a"}} {
@@ -249,7 +249,7 @@ func TestAStartWritesOnlyRecordsWithAnotherKey(t *testing.T) {
 		m := open()
 		(&testNode{Manager: m}).fillDisk()
 		m.exchange(t.Context(), nil)
-		if err := m.store.unwritable(); (err != nil) != (len(secrets) > 1) || !m.owns("any") {
+		if err := m.storage.unwritable(); (err != nil) != (len(secrets) > 1) || !m.owns("any") {
 			t.Errorf("with the keys %v: %v", secrets, err)
 		}
 	}
@@ -258,7 +258,7 @@ func TestAStartWritesOnlyRecordsWithAnotherKey(t *testing.T) {
 func TestErrorsOfOneCADoNotDelayAnother(t *testing.T) {
 	t.Parallel()
 	m, id, now := New(Options{Dir: t.TempDir()}), idOf("a"), time.Now()
-	if err := m.store.save(orderKind+id, 0, now, order{Directory: "old", Failures: 6, Next: now.Add(pause(6))}); err != nil {
+	if err := m.storage.save(orderKind+id, 0, now, order{Directory: "old", Failures: 6, Next: now.Add(pause(6))}); err != nil {
 		t.Fatal(err)
 	}
 	if same, other := m.due(id, "old", now), m.due(id, "new", now); same || !other {
@@ -289,7 +289,7 @@ func TestARestoreEndsWhenAllNodesHaveTheRecords(t *testing.T) {
 	r.start("")
 	old := r.nodes[0]
 	r.until("the certificate is issued", func() bool { return r.serving() && old.isIdle() })
-	backup := old.store.List()
+	backup := old.storage.List()
 	if certificate, order := backup[1], backup[2]; order.Expires.Before(certificate.Expires.Add(-keepExpired)) {
 		t.Errorf("the order is removed on %s, its certificate on %s", order.Expires, certificate.Expires)
 	}
@@ -300,7 +300,7 @@ func TestARestoreEndsWhenAllNodesHaveTheRecords(t *testing.T) {
 	if err := r.nodes[0].Restore(t.Context(), backup, false); err != nil {
 		t.Fatal(err)
 	}
-	if got := r.nodes[1].store.List(); len(got) != len(backup) {
+	if got := r.nodes[1].storage.List(); len(got) != len(backup) {
 		t.Errorf("the other node has %d of %d records", len(got), len(backup))
 	}
 }

@@ -25,7 +25,7 @@ type Cluster interface {
 }
 
 // Every node has all records, and publishes only their digest by gossip. A node that sees an unknown digest
-// fetches the newer records from that peer. Each certificate has one owner among the living nodes, by
+// fetches the newer records from that peer. Each certificate has one owner among the live nodes, by
 // rendezvous hashing, which orders it.
 const (
 	fetchesAtOnce = 3           // peers in one exchange
@@ -54,9 +54,9 @@ type replicas struct {
 	self    string
 	started time.Time
 	cluster Cluster
-	store   *Store
-	members []string               // this node, and then the living ones that are not passive
-	offers  map[string]uint64      // digests of all living peers that have published their state
+	storage *Storage
+	members []string               // this node, and then the live ones that are not passive
+	offers  map[string]uint64      // digests of all live peers that have published their state
 	merged  map[uint64]bool        // digests of peers whose records this node has, or newer ones
 	failed  map[string]failedFetch // by peer
 	behind  bool                   // the last exchange left a digest that is not merged
@@ -71,9 +71,9 @@ type failedFetch struct {
 	pause time.Duration
 }
 
-func newReplicas(self string, c Cluster, s *Store) *replicas {
+func newReplicas(self string, c Cluster, s *Storage) *replicas {
 	r := &replicas{
-		self: self, started: time.Now(), cluster: c, store: s, members: []string{self},
+		self: self, started: time.Now(), cluster: c, storage: s, members: []string{self},
 		merged: map[uint64]bool{}, failed: map[string]failedFetch{},
 	}
 	c.Handle(sumsTopic, r.replySums)
@@ -85,7 +85,7 @@ func newReplicas(self string, c Cluster, s *Store) *replicas {
 func (r *replicas) exchange(ctx context.Context) error {
 	r.members = []string{r.self}
 	offers := map[string]uint64{} // digests by peer
-	merged := map[uint64]bool{0: true, r.store.digests().All: true}
+	merged := map[uint64]bool{0: true, r.storage.digests().All: true}
 	for _, m := range stateTopic.Read(r.cluster) {
 		if s := m.Value; m.Alive && m.Member != r.self {
 			if offers[m.Member] = s.All; !s.Passive {
@@ -108,7 +108,7 @@ func (r *replicas) exchange(ctx context.Context) error {
 			r.failed[peer] = failedFetch{err, time.Now(), min(max(2*last.pause, tick), maxFetchPause)}
 			continue
 		}
-		merged[digest], merged[r.store.digests().All], offers[peer] = true, true, digest
+		merged[digest], merged[r.storage.digests().All], offers[peer] = true, true, digest
 	}
 	r.behind = slices.ContainsFunc(peers, func(peer string) bool { return !merged[offers[peer]] })
 	maps.DeleteFunc(r.failed, func(peer string, _ failedFetch) bool { return merged[offers[peer]] }) // also dead ones
@@ -124,7 +124,7 @@ const membersTimeout = 30 * time.Second
 // activationTime is how long a node that gets its first listeners waits for passive peers, which may have got them too.
 const activationTime = 5 * time.Second
 
-// membersKnown reports whether every living peer has published its state, and this node has its records. Nodes
+// membersKnown reports whether every live peer has published its state, and this node has its records. Nodes
 // that start together would otherwise all own every record, and a new one would order what the others have.
 func (r *replicas) membersKnown() bool {
 	if hasPassive := len(r.members) <= len(r.offers); !r.cluster.Synced() || hasPassive && time.Since(r.passive) < activationTime {
@@ -136,11 +136,11 @@ func (r *replicas) membersKnown() bool {
 	})
 }
 
-// owner returns the living node that owns a record, as of the last exchange.
+// owner returns the live node that owns a record, as of the last exchange.
 func (r *replicas) owner(name string) string { return ownerAmong(r.members, name) }
 
-// place returns the number of living nodes that would own a record before this one.
-func (r *replicas) place(name string) (before int) {
+// rank returns the number of live nodes that would own a record before this one.
+func (r *replicas) rank(name string) (before int) {
 	own := digestOf(r.self, name)
 	for _, member := range r.members[1:] {
 		if bytes.Compare(digestOf(member, name), own) > 0 {
@@ -150,7 +150,7 @@ func (r *replicas) place(name string) (before int) {
 	return before
 }
 
-// living returns the living nodes that take part, this one included.
+// living returns the live nodes that take part, this one included.
 func (r *replicas) living() []string {
 	members := []string{r.self}
 	for _, m := range stateTopic.Read(r.cluster) {
@@ -172,10 +172,10 @@ func digestOf(member, name string) []byte {
 	return sum[:]
 }
 
-// all reports whether each living node has published a state that meets a condition.
+// all reports whether each live node has published a state that meets a condition.
 func (r *replicas) all(meets func(nodeState) bool) bool { return len(r.except(meets)) == 0 }
 
-// except returns the living nodes without a state that meets a condition. One that has just started has none.
+// except returns the live nodes without a state that meets a condition. One that has just started has none.
 func (r *replicas) except(meets func(nodeState) bool) (names []string) {
 	met := map[string]bool{}
 	for _, m := range stateTopic.Read(r.cluster) {

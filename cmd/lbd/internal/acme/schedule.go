@@ -83,7 +83,7 @@ func (c *certificate) leaf() (*x509.Certificate, error) {
 // time stays.
 func (m *Manager) checkRenewal(ctx context.Context, a *config.ACMESettings, id string) {
 	var issued certificate
-	rank := m.store.read(certificateKind+id, &issued)
+	rank := m.storage.read(certificateKind+id, &issued)
 	if rank == 0 {
 		return
 	}
@@ -91,15 +91,15 @@ func (m *Manager) checkRenewal(ctx context.Context, a *config.ACMESettings, id s
 	if err != nil {
 		m.o.Log.Warn("the CA sent no renewal time for a certificate", "names", issued.Names, "renewal", issued.Renew, "err", errorText(err))
 	}
-	if m.store.read(certificateKind+id, new(certificate)) != rank {
+	if m.storage.read(certificateKind+id, new(certificate)) != rank {
 		return // another node has renewed it meanwhile
 	}
 	before := issued.Window
 	if issued.follow(suggestion, m.now()); issued.Window == before {
-		m.store.delayCheck(certificateKind+id, issued.Check) // 100 000 certificates would make five records per second
+		m.storage.delayCheck(certificateKind+id, issued.Check) // 100 000 certificates would make five records per second
 		return
 	}
-	if err := m.store.save(certificateKind+id, 0, issued.NotAfter.Add(keepExpired), issued); err != nil {
+	if err := m.storage.save(certificateKind+id, 0, issued.NotAfter.Add(keepExpired), issued); err != nil {
 		m.noteUnsaved(id)
 		m.o.Log.Error("save the time of a renewal", "err", err)
 	}
@@ -122,7 +122,7 @@ func (m *Manager) suggestedRenewal(ctx context.Context, a *config.ACMESettings, 
 // the order from its limits. It must be one of the same account.
 func (t *attempt) replaced(thumbprint string) string {
 	var issued certificate
-	if t.m.store.read(certificateKind+t.id, &issued) == 0 || issued.Account != thumbprint || issued.Check.IsZero() {
+	if t.m.storage.read(certificateKind+t.id, &issued) == 0 || issued.Account != thumbprint || issued.Check.IsZero() {
 		return ""
 	}
 	leaf, err := issued.leaf()

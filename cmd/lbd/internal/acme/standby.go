@@ -24,9 +24,9 @@ func (m *Manager) hasTurn(id, directory string, now time.Time) bool {
 		return true
 	}
 	record := certificateKind + id
-	place := m.replicas.place(record)
+	place := m.replicas.rank(record)
 	var o order
-	m.store.read(orderKind+id, &o)
+	m.storage.read(orderKind+id, &o)
 	if slices.Contains(o.Unable, m.o.Node) && !containsAll(o.Unable, m.replicas.members) && !o.isAtOtherCA(directory) && m.needs(id, &o, directory, now) {
 		place += len(m.replicas.members)
 	}
@@ -58,7 +58,7 @@ func (m *Manager) takesOver(record string, place int, due bool, now time.Time) b
 // changes the CA, because nodes with different CAs would replace each other's certificates.
 func (m *Manager) isUnattended(id, directory string, now time.Time) bool {
 	var o order
-	m.store.read(orderKind+id, &o)
+	m.storage.read(orderKind+id, &o)
 	if o.isAtOtherCA(directory) || o.Busy && now.Before(o.Next.Add(orderTimeout)) {
 		return false
 	}

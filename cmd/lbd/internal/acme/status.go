@@ -44,7 +44,7 @@ func (m *Manager) renewals(yield func(wanted, api.Renewal) bool) {
 func (m *Manager) renewal(id, directory string) api.Renewal {
 	r := api.Renewal{CA: directory, Reason: "the certificate is not issued yet"}
 	var issued certificate
-	if m.store.read(certificateKind+id, &issued) > 0 {
+	if m.storage.read(certificateKind+id, &issued) > 0 {
 		r.Issued, r.Next, r.Reason = true, issued.Renew, "two thirds of the lifetime"
 		switch {
 		case issued.Directory != directory:
@@ -57,7 +57,7 @@ func (m *Manager) renewal(id, directory string) api.Renewal {
 		}
 	}
 	var o order
-	if m.store.read(orderKind+id, &o); !m.needs(id, &o, directory, m.now()) {
+	if m.storage.read(orderKind+id, &o); !m.needs(id, &o, directory, m.now()) {
 		return r // errors are those of a wrong clock
 	}
 	if o.Requested {
@@ -88,9 +88,9 @@ func (m *Manager) Renew(domain string) (found bool, err error) {
 		}
 		found = true
 		var o order
-		m.store.read(orderKind+w.id, &o)
+		m.storage.read(orderKind+w.id, &o)
 		o.Names, o.Requested, o.Failures, o.Rejected, o.Next, o.Unable = w.domains, true, 0, nil, time.Time{}, nil
-		if err := m.store.save(orderKind+w.id, 0, m.now().Add(keepOrder), o); err != nil {
+		if err := m.storage.save(orderKind+w.id, 0, m.now().Add(keepOrder), o); err != nil {
 			return true, err
 		}
 	}
@@ -104,7 +104,7 @@ const failuresForProblem = 3
 
 // Problems returns the certificates without a valid replacement.
 func (m *Manager) Problems() (all []api.Problem) {
-	if err := m.store.unwritable(); err != nil {
+	if err := m.storage.unwritable(); err != nil {
 		all = append(all, api.Problem{Subject: "certificates", Text: "this node orders and renews none: " + err.Error(), Do: "free disk space, or give lbd write permission"})
 	}
 	if skew := m.ca.skew(); skew != 0 {
@@ -124,7 +124,7 @@ func (m *Manager) Problems() (all []api.Problem) {
 // Samples returns the metrics.
 func (m *Manager) Samples() []stats.Sample {
 	counts := map[string]int{"valid": 0, "failing": 0, "missing": 0}
-	total, full := 0, m.store.unwritable() != nil
+	total, full := 0, m.storage.unwritable() != nil
 	for _, r := range m.renewals {
 		total++
 		switch {

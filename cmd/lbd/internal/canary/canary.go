@@ -1,7 +1,7 @@
 // Package canary decides which share of the requests the canaries of routes with `promote` get.
 //
 // Every node publishes its Decision and its Counts for each canary, and merges the decisions
-// of all nodes. Of the living nodes that have a canary, the one with the lowest name adds up the
+// of all nodes. Of the live nodes that have a canary, the one with the lowest name adds up the
 // counts and decides. It has no state that the others lack, so the next one continues if it dies.
 //
 // A Set has no I/O and no clock; a Controller connects it with a node. Start at Set.Judge.
@@ -100,7 +100,7 @@ func (s *Set) Judge(o Observed) {
 }
 
 // collect adds up the counts of the period, also those of nodes that have died, and selects the
-// deciding node. It returns a living node whose counts are missing, or "".
+// deciding node. It returns a live node whose counts are missing, or "".
 func (c *progress) collect(o Observed) (lacking string) {
 	c.total, c.decider = c.own, o.Self
 	for _, p := range o.Peers {

@@ -110,7 +110,7 @@ func (s *simulation) command(t *testing.T, node int, action string) {
 	s.nodes[node].Merge(decisions, s.now)
 }
 
-// after runs for some seconds, and checks all living nodes.
+// after runs for some seconds, and checks all live nodes.
 func (s *simulation) after(t *testing.T, seconds int, state api.CanaryState, share float64) {
 	t.Helper()
 	s.run(seconds)

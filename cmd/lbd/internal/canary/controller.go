@@ -35,7 +35,7 @@ var (
 type Options struct {
 	Node    string           // name of this node
 	Cluster gossip.Transport // nil: a standalone node
-	Store   datadir.Store
+	DataDir datadir.Dir
 	Log     *slog.Logger
 	Now     func() time.Time
 
@@ -75,7 +75,7 @@ type State struct {
 // is damaged, it returns a warning.
 func NewController(first *config.Config, o Options) (c *Controller, warning string) {
 	c = &Controller{o: o, started: o.Now(), wake: make(chan struct{}, 1)}
-	if warning = o.Store.Load(canariesFile, &c.set); warning != "" {
+	if warning = o.DataDir.Load(canariesFile, &c.set); warning != "" {
 		warning += "; canaries begin with their first step, unless another node has their state"
 		c.set = Set{}
 	}
@@ -159,7 +159,7 @@ func (c *Controller) Update(change func(*Set)) {
 		c.o.Event(e)
 	}
 	if changed || old.Unsaved != nil {
-		err := c.o.Store.Save(canariesFile, &c.set)
+		err := c.o.DataDir.Save(canariesFile, &c.set)
 		c.current.Store(&State{next, err})
 		if (err == nil) != (old.Unsaved == nil) {
 			c.o.Changed()
@@ -207,7 +207,7 @@ func (s View) usableBackends(pool string) (usable, down int) {
 	return usable, down
 }
 
-// peerDecisions returns the decisions of the other living nodes, by their names.
+// peerDecisions returns the decisions of the other live nodes, by their names.
 func (c *Controller) peerDecisions() map[string]map[string]Decision {
 	if c.o.Cluster == nil {
 		return nil
@@ -252,7 +252,7 @@ func (s *State) Problems() []api.Problem {
 	return all
 }
 
-// Lacking returns the living nodes whose decisions do not follow these.
+// Lacking returns the live nodes whose decisions do not follow these.
 func (c *Controller) Lacking(decisions map[string]Decision) (names []string) {
 	for name, theirs := range c.peerDecisions() {
 		for id, d := range decisions {

@@ -20,17 +20,17 @@ import (
 )
 
 // Versions of the control protocol. The fields protocol and version of hello and its reply never
-// change, so that any two programs can reject each other. During an upgrade the old supervisor
+// change, so that any two binaries can reject each other. During an upgrade the old supervisor
 // starts the new workers, and the new supervisor adopts the old ones.
 const (
 	Protocol       = 3
 	OldestProtocol = 3
 )
 
-// Supports reports whether this program can use a version of the protocol, on either side.
+// Supports reports whether this binary can use a version of the protocol, on either side.
 func Supports(version int) bool { return version >= OldestProtocol && version <= Protocol }
 
-// Time-outs of requests.
+// Timeouts of requests.
 const (
 	HelloTimeout = 5 * time.Second // from the connect to the end of the handshake
 	QuickTimeout = 2 * time.Second // for operations that take a healthy worker microseconds

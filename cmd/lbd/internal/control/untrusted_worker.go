@@ -92,7 +92,7 @@ func BoundFor(name, actual netip.AddrPort) bool {
 }
 
 // isDomain reports whether a name has only the characters of host names. It becomes part of URLs,
-// file names and arguments of programs.
+// file names and arguments of binaries.
 func isDomain(name string) bool {
 	const letters = "abcdefghijklmnopqrstuvwxyzABCDEFGHIJKLMNOPQRSTUVWXYZ0123456789-_."
 	return name != "" && len(name) <= maxName && name[0] != '-' && name[0] != '.' && strings.Trim(name, letters) == ""

@@ -29,17 +29,17 @@ const dieAt = "STORE_TEST_DIE_AT"
 // saves are the writes of a node in their order. Each leaves the state with its number.
 var saves = []struct {
 	name string
-	do   func(Store) error
+	do   func(Dir) error
 }{
-	{"the first generation", func(s Store) error { return s.Commit(record(1), nil) }},
-	{"the second", func(s Store) error { return s.Commit(record(2), nil) }},
-	{"a drain", func(s Store) error { return s.WriteOverrides(drained("a")) }},
-	{"a third, on trial", func(s Store) error { return s.Commit(record(3), onTrial) }},
-	{"its confirmation", func(s Store) error { return s.Point(state.Generation{Counter: 3, Node: "edge-1"}, nil) }},
-	{"another drain", func(s Store) error { return s.WriteOverrides(drained("b")) }},
-	{"discovered backends", func(s Store) error { return s.WriteFound(new(discovered.Cache).Encode(answers("10.0.0.1:80"))) }},
-	{"and found then", func(s Store) error { return s.WriteFound(new(discovered.Cache).Encode(answers("10.0.0.2:80"))) }},
-	{"the last generation", func(s Store) error { return s.Commit(record(4), nil) }},
+	{"the first generation", func(s Dir) error { return s.Commit(record(1), nil) }},
+	{"the second", func(s Dir) error { return s.Commit(record(2), nil) }},
+	{"a drain", func(s Dir) error { return s.WriteOverrides(drained("a")) }},
+	{"a third, on trial", func(s Dir) error { return s.Commit(record(3), onTrial) }},
+	{"its confirmation", func(s Dir) error { return s.Point(state.Generation{Counter: 3, Node: "edge-1"}, nil) }},
+	{"another drain", func(s Dir) error { return s.WriteOverrides(drained("b")) }},
+	{"discovered backends", func(s Dir) error { return s.WriteFound(new(discovered.Cache).Encode(answers("10.0.0.1:80"))) }},
+	{"and found then", func(s Dir) error { return s.WriteFound(new(discovered.Cache).Encode(answers("10.0.0.2:80"))) }},
+	{"the last generation", func(s Dir) error { return s.Commit(record(4), nil) }},
 }
 
 var onTrial = &api.Trial{Back: state.Generation{Counter: 2, Node: "edge-1"}, Until: time.Date(2030, 1, 1, 0, 0, 0, 0, time.UTC), By: "test"}
@@ -53,7 +53,7 @@ func answers(address string) map[string][]config.Backend {
 }
 
 // savedState returns the contents of a store in one line.
-func savedState(t *testing.T, s Store) (text string, warnings []string) {
+func savedState(t *testing.T, s Dir) (text string, warnings []string) {
 	t.Helper()
 	r, trial, warnings, err := s.Last()
 	if err != nil {
@@ -83,7 +83,7 @@ func savedState(t *testing.T, s Store) (text string, warnings []string) {
 // states returns the state before the first save and after each one.
 func states(t *testing.T) []string {
 	t.Helper()
-	s := Store{t.TempDir()}
+	s := Dir{t.TempDir()}
 	first, _ := savedState(t, s)
 	all := []string{first}
 	for _, save := range saves {
@@ -113,7 +113,7 @@ func TestDieWhileSaving(t *testing.T) {
 		}
 		return nil
 	}
-	s := Store{os.Getenv("STORE_TEST_DIR")}
+	s := Dir{os.Getenv("STORE_TEST_DIR")}
 	for i, save := range saves {
 		if err := save.do(s); err != nil {
 			t.Fatalf("%s: %v", save.name, err)
@@ -137,7 +137,7 @@ func TestAKillAtAnyStepOfASaveLosesNothing(t *testing.T) {
 		if exit := (*exec.ExitError)(nil); err != nil && (!errors.As(err, &exit) || exit.Sys().(syscall.WaitStatus).Signal() != syscall.SIGKILL) {
 			t.Fatalf("step %d: %v\n%s", step, err, output.String())
 		}
-		got, warnings := savedState(t, Store{dir})
+		got, warnings := savedState(t, Dir{dir})
 		if warnings != nil {
 			t.Errorf("killed at step %d, after %d saves: %v", step, saved, warnings)
 		}
@@ -162,7 +162,7 @@ func TestAnErrorAtAnyStepOfASaveKeepsThePreviousState(t *testing.T) {
 	defer func() { passed = func(string) error { return nil } }()
 	for _, forever := range []bool{false, true} {
 		for failing := 1; ; failing++ {
-			s := Store{t.TempDir()}
+			s := Dir{t.TempDir()}
 			step, at, refused := 0, "", 0
 			passed = func(what string) error {
 				if step++; step == failing || forever && step > failing {
@@ -192,7 +192,7 @@ func TestAnErrorAtAnyStepOfASaveKeepsThePreviousState(t *testing.T) {
 					break
 				}
 			}
-			litter(t, s.Dir)
+			litter(t, s.Path)
 			if refused == 0 {
 				t.Logf("%d steps", failing-1)
 				break
@@ -225,7 +225,7 @@ func litter(t *testing.T, dir string) {
 // and reported. The node then runs an acknowledged generation.
 func TestDamagedStateFilesAreDetected(t *testing.T) {
 	dir := t.TempDir()
-	s := Store{dir}
+	s := Dir{dir}
 	for n := uint64(1); n <= 3; n++ {
 		if err := s.Commit(record(n), nil); err != nil {
 			t.Fatal(err)
@@ -284,7 +284,7 @@ func write(t *testing.T, path string, text []byte) {
 
 // A generation that was written but never committed was not acknowledged.
 func TestAnUncommittedRecordIsRemoved(t *testing.T) {
-	s := Store{t.TempDir()}
+	s := Dir{t.TempDir()}
 	commitAll(t, s, 1, 3)
 	if err := writeSealed(s.record(state.Generation{Counter: 4, Node: "edge-1"}), record(4)); err != nil {
 		t.Fatal(err)
@@ -303,7 +303,7 @@ func TestAnUncommittedRecordIsRemoved(t *testing.T) {
 // The generation to restore after a trial is kept, however many settings are reloaded
 // meanwhile.
 func TestTheGenerationThatATrialRestoresIsKept(t *testing.T) {
-	s := Store{t.TempDir()}
+	s := Dir{t.TempDir()}
 	commitAll(t, s, 1, 2)
 	for n := uint64(3); n <= 60; n++ {
 		if err := s.Commit(record(n), onTrial); err != nil {

@@ -24,7 +24,7 @@ const format = "2"
 
 // CheckFormat returns an error if a build with another format has written the directory. Call it
 // before any read, which would set the files of that build aside as damaged.
-func (s Store) CheckFormat() error {
+func (s Dir) CheckFormat() error {
 	var other error
 	for _, path := range []string{s.seed(), s.current()} {
 		text, _ := ReadBounded(path, maxSealed) // the read that follows reports errors
@@ -36,7 +36,7 @@ func (s Store) CheckFormat() error {
 			return nil // a different number in the other file is damage
 		}
 		other = fmt.Errorf("the data directory %s has format %s, but this lbd reads format %s; "+
-			"start the lbd that wrote it, or move the directory away to begin without its state", s.Dir, found, format)
+			"start the lbd that wrote it, or move the directory away to begin without its state", s.Path, found, format)
 	}
 	return other
 }

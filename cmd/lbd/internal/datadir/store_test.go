@@ -15,7 +15,7 @@ func record(n uint64) Record {
 	return Record{Generation: state.Generation{Counter: n, Node: "edge-1"}, Owner: OwnedFile, File: "/f", Settings: fmt.Sprintf("# %d", n)}
 }
 
-func commitAll(t *testing.T, s Store, from, to uint64) {
+func commitAll(t *testing.T, s Dir, from, to uint64) {
 	t.Helper()
 	for n := from; n <= to; n++ {
 		if err := s.Commit(record(n), nil); err != nil {
@@ -25,7 +25,7 @@ func commitAll(t *testing.T, s Store, from, to uint64) {
 }
 
 func TestHistoryKeepsTheLastFifty(t *testing.T) {
-	s := Store{t.TempDir()}
+	s := Dir{t.TempDir()}
 	commitAll(t, s, 1, 53)
 	all := s.List()
 	if len(all) != KeptGenerations || all[0].Counter != 4 || all[KeptGenerations-1].Counter != 53 {
@@ -46,9 +46,9 @@ func TestACorruptStateFileIsSetAsideAndReported(t *testing.T) {
 		{"a pointer that is gone", "current.json", os.Remove, 3, "generation 3@edge-1, the newest"},
 	} {
 		t.Run(c.name, func(t *testing.T) {
-			s := Store{t.TempDir()}
+			s := Dir{t.TempDir()}
 			commitAll(t, s, 1, 3)
-			if err := c.spoil(filepath.Join(s.Dir, c.file)); err != nil {
+			if err := c.spoil(filepath.Join(s.Path, c.file)); err != nil {
 				t.Fatal(err)
 			}
 			r, _, warnings, err := s.Last()
@@ -75,7 +75,7 @@ func flip(path string) error {
 }
 
 func TestCorruptOverridesAreReported(t *testing.T) {
-	s := Store{t.TempDir()}
+	s := Dir{t.TempDir()}
 	if err := s.WriteOverrides(Overrides{Backends: map[lb.BackendID]state.Admin{{Pool: "app", Address: "a:1"}: {Drain: true}}}); err != nil {
 		t.Fatal(err)
 	}
@@ -92,7 +92,7 @@ func TestCorruptOverridesAreReported(t *testing.T) {
 }
 
 func TestTheSeedIsCreatedOnce(t *testing.T) {
-	s := Store{t.TempDir()}
+	s := Dir{t.TempDir()}
 	first, warnings := s.OwnSeed()
 	second, _ := s.OwnSeed()
 	if warnings != nil || first == [16]byte{} || first != second {
@@ -102,7 +102,7 @@ func TestTheSeedIsCreatedOnce(t *testing.T) {
 
 func TestASavedSeedOfTheWrongFormIsReplaced(t *testing.T) {
 	for _, text := range []string{"", "00ff", strings.Repeat("0", 32) + "no hex"} {
-		s := Store{t.TempDir()}
+		s := Dir{t.TempDir()}
 		if err := s.Save("seed.json", text); err != nil {
 			t.Fatal(err)
 		}

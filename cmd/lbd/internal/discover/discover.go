@@ -81,7 +81,7 @@ func Open(d config.Discovery) Source {
 // Limits of lookups.
 const (
 	atOnce    = 16               // concurrent lookups
-	askTime   = 10 * time.Second // time-out of a lookup with all its attempts
+	askTime   = 10 * time.Second // timeout of a lookup with all its attempts
 	soonest   = 200 * time.Millisecond
 	latest    = time.Hour
 	backOff   = time.Second // after the first failure, doubled by each further one

@@ -51,7 +51,7 @@ func (m *Manager) noteMove() {
 // save writes the state. After an error, each round tries again.
 func (m *Manager) save() error {
 	m.saved.Keys = m.fingerprints()
-	err := datadir.Store{Dir: m.o.DataDir}.Save(savedFile, m.saved)
+	err := datadir.Dir{Path: m.o.DataDir}.Save(savedFile, m.saved)
 	m.unsaved = err
 	return err
 }

@@ -176,7 +176,7 @@ func (m *Manager) bootstrap(ctx context.Context, id identity, mode string, entri
 		case err == nil && len(r.Members) == 1:
 			return r, nil
 		case m.process.gone():
-			return r, fmt.Errorf("%s exited: %s", programName, lastWords(m.o.RunDir))
+			return r, fmt.Errorf("%s exited: %s", binaryName, lastWords(m.o.RunDir))
 		case sleep(ctx, hurryEvery) != nil:
 			return r, errors.Join(err, ctx.Err())
 		}

@@ -187,7 +187,7 @@ func (m *Manager) writeRoster(ctx context.Context, c *clientv3.Client, old roste
 	return r, nil
 }
 
-// nodeAt returns the name of the living node with an address, or else the address.
+// nodeAt returns the name of the live node with an address, or else the address.
 func (m *Manager) nodeAt(address netip.AddrPort) string {
 	for name, p := range m.peers {
 		if p.alive && p.Address == address {

@@ -54,7 +54,7 @@ type Cluster interface {
 type Options struct {
 	ClusterName, Node string
 	DataDir, RunDir   string
-	ProgramDirs       []string // are searched for lbd-store before PATH
+	BinaryDirs        []string // are searched for lbd-store before PATH
 	Cluster           Cluster
 	Draining          func() bool // reports whether the node is prepared for maintenance
 	Note              func(lb.Event)
@@ -83,7 +83,7 @@ type Manager struct {
 	connection
 	local
 
-	complete      time.Time // when the voters were last enough for the living nodes
+	complete      time.Time // when the voters were last enough for the live nodes
 	runningVoters int
 	started       time.Time // when that number last rose, or the clients were new
 
@@ -123,7 +123,7 @@ func Open(o Options) *Manager {
 		requests: make(chan func(context.Context)), ended: make(chan struct{}),
 		failures: map[string]string{}, barred: map[string]time.Time{},
 	}
-	if warning := (datadir.Store{Dir: o.DataDir}).Load(savedFile, &m.saved); warning != "" {
+	if warning := (datadir.Dir{Path: o.DataDir}).Load(savedFile, &m.saved); warning != "" {
 		o.Log.Warn(warning)
 		m.saved = saved{}
 	}
@@ -386,7 +386,7 @@ func (m *Manager) status() api.StoreStatus {
 		s.Error = m.noQuorum.Error()
 	}
 	s.Missing = m.missingVoters()
-	if err := m.trouble(); err != nil {
+	if err := m.localFault(); err != nil {
 		s.Local = err.Error()
 	}
 	for _, b := range m.saved.Roster.Members {

@@ -141,10 +141,10 @@ func TestTheMemberIsUnprivilegedAdoptedAndRestarted(t *testing.T) {
 	s.await("another process runs after a crash", replaced)
 
 	a.exit()
-	program, err := os.ReadFile(testenv.Binary(t, programName))
+	program, err := os.ReadFile(testenv.Binary(t, binaryName))
 	must(t, err)
 	syscall.ForkLock.RLock() // a child of another test would keep the file open for writing
-	err = os.WriteFile(filepath.Join(a.root, programName), append(program, 0), 0o755)
+	err = os.WriteFile(filepath.Join(a.root, binaryName), append(program, 0), 0o755)
 	syscall.ForkLock.RUnlock()
 	must(t, err)
 	a.start()
@@ -405,11 +405,11 @@ func TestUpkeepReturnsTheSpaceOfOldRevisions(t *testing.T) {
 func TestTheErrorOfAMissingProgramNamesTheFix(t *testing.T) {
 	t.Setenv("PATH", "")
 	dir := t.TempDir()
-	if _, err := findProgram([]string{dir}); err == nil || !strings.Contains(err.Error(), "make build") {
+	if _, err := findBinary([]string{dir}); err == nil || !strings.Contains(err.Error(), "make build") {
 		t.Errorf("got %v", err)
 	}
-	must(t, os.WriteFile(filepath.Join(dir, programName), nil, 0o755))
-	if path, err := findProgram([]string{dir}); filepath.Dir(path) != dir {
+	must(t, os.WriteFile(filepath.Join(dir, binaryName), nil, 0o755))
+	if path, err := findBinary([]string{dir}); filepath.Dir(path) != dir {
 		t.Errorf("got %q, %v", path, err)
 	}
 }

@@ -28,7 +28,7 @@ const (
 // local is the state of this node's member.
 type local struct {
 	process  *process // nil: none runs
-	digest   string   // of the program on disk
+	digest   string   // of the binary on disk
 	worked   time.Time
 	outdated time.Time // since when the process has other settings than a new one would
 
@@ -81,7 +81,7 @@ func (m *Manager) tend() {
 	if m.process != nil && m.process.gone() {
 		crashed := m.process.crashed
 		m.stopProcess()
-		m.failed(fmt.Errorf("%s exited: %s", programName, lastWords(m.o.RunDir)), crashed)
+		m.failed(fmt.Errorf("%s exited: %s", binaryName, lastWords(m.o.RunDir)), crashed)
 	}
 	if m.process == nil {
 		m.process = adopt(m.o.RunDir)
@@ -111,13 +111,13 @@ func (m *Manager) inspect() {
 	switch {
 	case time.Since(m.worked) > stableAfter:
 		m.stopProcess()
-		m.failed(fmt.Errorf("%s did not respond for %v, although the store has a quorum", programName, stableAfter), true)
+		m.failed(fmt.Errorf("%s did not respond for %v, although the store has a quorum", binaryName, stableAfter), true)
 	case m.process.tag == m.tag(m.credentials):
 		m.outdated = time.Time{}
 	case m.outdated.IsZero():
 		m.outdated = time.Now()
 	case m.mayRestart():
-		m.note("store.restart", "%s gets new keys, a new address or a new program", programName)
+		m.note("store.restart", "%s gets new keys, a new address or a new program", binaryName)
 		m.stopProcess()
 	}
 }
@@ -233,12 +233,12 @@ func (m *Manager) unfit() error {
 	if time.Now().Before(m.notBefore) {
 		return m.failure
 	}
-	_, err := findProgram(m.o.ProgramDirs)
+	_, err := findBinary(m.o.BinaryDirs)
 	return cmp.Or(err, m.unsaved)
 }
 
-// trouble returns what the operator should repair on this node.
-func (m *Manager) trouble() error {
+// localFault returns what the operator should repair on this node.
+func (m *Manager) localFault() error {
 	switch {
 	case m.saved.Member == 0 && m.lost() != 0 && m.noQuorum != nil:
 		return errors.New("this node has lost the data of its member, and can join again only while the store has a quorum")
@@ -251,7 +251,7 @@ func (m *Manager) trouble() error {
 }
 
 func (m *Manager) startProcess(c credentials, args ...string) error {
-	program, err := findProgram(m.o.ProgramDirs)
+	program, err := findBinary(m.o.BinaryDirs)
 	if err != nil {
 		return err
 	}
@@ -269,12 +269,12 @@ func (m *Manager) stopProcess() {
 	m.process, m.own, m.serving, m.leader = nil, nil, false, false
 }
 
-// tag identifies the settings and the program of a process. The program on disk counts from the
+// tag identifies the settings and the binary of a process. The binary on disk counts from the
 // next start of lbd on, which is its upgrade.
 func (m *Manager) tag(c credentials) string {
 	if m.digest == "" && m.process != nil {
-		_, m.digest, _ = strings.Cut(m.process.tag, " ") // it stays if no program can replace it
-		if program, err := findProgram(m.o.ProgramDirs); err == nil {
+		_, m.digest, _ = strings.Cut(m.process.tag, " ") // it stays if no binary can replace it
+		if program, err := findBinary(m.o.BinaryDirs); err == nil {
 			m.digest = digestOf(program)
 		}
 	}

@@ -21,7 +21,7 @@ import (
 )
 
 const (
-	programName = "lbd-store"
+	binaryName  = "lbd-store"
 	stopTimeout = 5 * time.Second
 	maxLog      = 1 << 20 // bytes
 )
@@ -42,22 +42,22 @@ type launch struct {
 	args                          []string
 }
 
-// findProgram returns the path of lbd-store: the first one in dirs, else that in PATH.
-func findProgram(dirs []string) (string, error) {
+// findBinary returns the path of lbd-store: the first one in dirs, else that in PATH.
+func findBinary(dirs []string) (string, error) {
 	for _, dir := range dirs {
-		if path, err := exec.LookPath(filepath.Join(dir, programName)); err == nil {
+		if path, err := exec.LookPath(filepath.Join(dir, binaryName)); err == nil {
 			return path, nil
 		}
 	}
-	path, err := exec.LookPath(programName)
+	path, err := exec.LookPath(binaryName)
 	if err != nil {
 		return "", fmt.Errorf("%s is neither in %s nor in PATH: install it beside lbd (the packages have it, and `make build` builds it)",
-			programName, strings.Join(dirs, ", "))
+			binaryName, strings.Join(dirs, ", "))
 	}
 	return path, nil
 }
 
-// digestOf identifies the content of a program; "": it is unreadable.
+// digestOf identifies the content of a binary; "": it is unreadable.
 func digestOf(path string) string {
 	f, err := os.Open(path)
 	if err != nil {
@@ -75,7 +75,7 @@ func digestOf(path string) string {
 // of its own and outlives lbd. It gets descriptors, because its user cannot enter data_dir.
 func (l launch) start() (*process, error) {
 	// The store starts as root only if no other user can replace it: it may be anywhere in PATH.
-	trusted, _ := privilege.OpenProgram(l.program)
+	trusted, _ := privilege.OpenBinary(l.program)
 	files, err := l.open(trusted)
 	defer func() {
 		for _, f := range files {
@@ -91,7 +91,7 @@ func (l launch) start() (*process, error) {
 	}
 	pidfd := -1
 	cmd := &exec.Cmd{
-		Path: "/proc/self/fd/3", Args: append([]string{programName, "-tag", l.tag, "-store", l.credentials.name}, l.args...),
+		Path: "/proc/self/fd/3", Args: append([]string{binaryName, "-tag", l.tag, "-store", l.credentials.name}, l.args...),
 		Env: []string{}, Dir: "/", Stderr: files[0], ExtraFiles: files[1:],
 		SysProcAttr: &syscall.SysProcAttr{Setsid: true, PidFD: &pidfd},
 	}
@@ -116,7 +116,7 @@ func (l launch) assignData() (*privilege.User, error) {
 }
 
 // open returns the standard error of the process, and then its descriptors from 3 on. It opens
-// the program if that is nil.
+// the binary if that is nil.
 func (l launch) open(program *os.File) (files []*os.File, err error) {
 	keep := func(f *os.File, failed error) {
 		files, err = append(files, f), errors.Join(err, failed)
@@ -140,11 +140,11 @@ func lockPath(runDir string) string { return filepath.Join(runDir, "store.lock")
 
 // memoryFile keeps a secret off the disk.
 func memoryFile(content []byte) (*os.File, error) {
-	fd, err := unix.MemfdCreate(programName, unix.MFD_CLOEXEC)
+	fd, err := unix.MemfdCreate(binaryName, unix.MFD_CLOEXEC)
 	if err != nil {
 		return nil, fmt.Errorf("memfd_create: %w", err)
 	}
-	f := os.NewFile(uintptr(fd), programName)
+	f := os.NewFile(uintptr(fd), binaryName)
 	_, err = f.Write(content)
 	return f, err
 }
@@ -190,7 +190,7 @@ func holder(f *os.File) int {
 func watch(pidfd int, tag string) *process {
 	_ = unix.SetNonblock(pidfd, true) // for the poller of the runtime
 	life, end := context.WithCancel(context.Background())
-	p := &process{pidfd: os.NewFile(uintptr(pidfd), programName), tag: tag, since: time.Now(), life: life}
+	p := &process{pidfd: os.NewFile(uintptr(pidfd), binaryName), tag: tag, since: time.Now(), life: life}
 	raw, _ := p.pidfd.SyscallConn() // it fails only for a nil file
 	go func() {
 		defer end()
@@ -239,7 +239,7 @@ func lastWords(runDir string) string {
 			last = strings.TrimSuffix(entry.Msg+": "+entry.Error, ": ")
 			break
 		}
-		for _, prefix := range []string{programName + ": ", "panic: ", "fatal error: "} {
+		for _, prefix := range []string{binaryName + ": ", "panic: ", "fatal error: "} {
 			if rest, found := bytes.CutPrefix(line, []byte(prefix)); found {
 				last = string(bytes.TrimSpace(rest))
 			}

@@ -19,7 +19,7 @@ func scriptLaunch(t *testing.T) (launch, func() (uids string, err error)) {
 	}
 	t.Parallel()
 	dir := testenv.Install(t)
-	l := launch{program: filepath.Join(dir, programName), runDir: dir, dataDir: t.TempDir()}
+	l := launch{program: filepath.Join(dir, binaryName), runDir: dir, dataDir: t.TempDir()}
 	script, uids := filepath.Join(dir, "script"), filepath.Join(dir, "uids")
 	text := "#!/bin/sh\necho ' -user UID:GID'\nid -u >>" + uids + "\n"
 	if err := errors.Join(os.WriteFile(script, []byte(text), 0o600), os.WriteFile(uids, nil, 0), os.Chmod(uids, 0o666)); err != nil {

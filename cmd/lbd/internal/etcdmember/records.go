@@ -78,7 +78,7 @@ func rivals(a, b identity) bool {
 }
 
 // choose returns the store that this node follows. Of two rivals, the older one stays if it is in use. Otherwise the
-// node leaves its store only if the other has most of its voters, and at least as many living nodes.
+// node leaves its store only if the other has most of its voters, and at least as many live nodes.
 func (m *Manager) choose(own, other identity) identity {
 	if !rivals(own, other) {
 		return merge(own, other)
@@ -94,7 +94,7 @@ func (m *Manager) choose(own, other identity) identity {
 	return own
 }
 
-// support describes the living nodes that follow a store.
+// support describes the live nodes that follow a store.
 type support struct {
 	nodes  int  // including those of its successors
 	viable bool // they have the data of most of its voters
@@ -185,7 +185,7 @@ func (m *Manager) receive() {
 	m.peers = peers
 }
 
-// nodeOf returns the record of the node that runs a member, or a zero one if no living node does.
+// nodeOf returns the record of the node that runs a member, or a zero one if no live node does.
 func (m *Manager) nodeOf(b member) record {
 	if p := m.peers[b.Node]; p.alive && p.Store.ID == m.saved.Store.ID && p.Member == b.ID {
 		return p.record

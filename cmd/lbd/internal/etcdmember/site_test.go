@@ -129,7 +129,7 @@ func (h *host) start() {
 	must(t, err)
 	log := slog.New(slog.NewTextHandler(t.Output(), nil)).With("node", h.name)
 	m := Open(Options{
-		Node: h.name, DataDir: h.dataDir(), RunDir: h.runDir(), ProgramDirs: []string{h.root, filepath.Dir(testenv.Binary(t, programName))},
+		Node: h.name, DataDir: h.dataDir(), RunDir: h.runDir(), BinaryDirs: []string{h.root, filepath.Dir(testenv.Binary(t, binaryName))},
 		Cluster: gossip, Draining: h.draining.Load, Log: log,
 		Note: func(e lb.Event) { log.Info(e.Kind, "detail", e.Detail) },
 	})

@@ -26,7 +26,7 @@ type seat struct {
 	moved   netip.AddrPort // the new address of the node; invalid: it has not changed
 }
 
-// A spare is a living node that is no member and can become one.
+// A spare is a live node that is no member and can become one.
 type spare struct {
 	name    string
 	address netip.AddrPort

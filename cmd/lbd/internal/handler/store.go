@@ -12,7 +12,7 @@ import (
 	"github.com/cirque-lb/lb/internal/stats"
 )
 
-// Voters manages the members of the embedded store, like quorum.Manager.
+// Voters manages the members of the embedded store, like etcdmember.Manager.
 type Voters interface {
 	Recover(context.Context) (source string, err error)
 	Release(context.Context) error

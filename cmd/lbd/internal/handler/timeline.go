@@ -25,7 +25,7 @@ import (
 // This file keeps the rates of the last hour, so that the dashboard has graphs when it opens.
 //
 // The counters come from the supervisor, so the end of a worker loses no point. A file passes the points to the next
-// supervisor. All methods may be called concurrently. Start at Recorder.Run.
+// supervisor. All methods may be called concurrently. Start at Timeline.Run.
 
 const (
 	step      = 5 * time.Second // between two points
@@ -35,7 +35,7 @@ const (
 	minWindow = 2 * time.Second // of the first rates of a page
 )
 
-// TimelineOptions has the sources of a Recorder.
+// TimelineOptions has the sources of a Timeline.
 type TimelineOptions struct {
 	Workers TimelineWorkers
 	Packets func() []stats.Sample // lbd_xdp_packets_total
@@ -52,9 +52,9 @@ type TimelineWorkers interface {
 
 // Reading has the counters of a node at one time. Do not modify them.
 type Reading struct {
-	Time    time.Time
-	Stats   stats.Stats
-	Packets []stats.Sample
+	time    time.Time
+	stats   stats.Stats
+	packets []stats.Sample
 }
 
 // Timeline computes a point from each two readings.
@@ -119,7 +119,7 @@ func (r *Timeline) Run(ctx context.Context) {
 }
 
 func (r *Timeline) reading(s stats.Stats) Reading {
-	return Reading{Time: r.options.Now(), Stats: s, Packets: r.options.Packets()}
+	return Reading{time: r.options.Now(), stats: s, packets: r.options.Packets()}
 }
 
 // add appends a point. It removes those that are too old, and those that are later because the clock was set back.
@@ -151,10 +151,10 @@ func (r *Timeline) Points(after int) (points []admin.Point, last int) {
 func (r *Timeline) Earlier() (Reading, bool) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	if r.options.Now().Sub(r.last.Time) < minWindow {
+	if r.options.Now().Sub(r.last.time) < minWindow {
 		return r.before, true
 	}
-	return r.last, !r.last.Time.IsZero()
+	return r.last, !r.last.time.IsZero()
 }
 
 // maxLines bounds the names in one graph of a point.
@@ -170,11 +170,11 @@ type totals struct {
 }
 
 func totalsOf(r Reading) totals {
-	t := totals{time: r.Time, requests: map[string]float64{}, errors: map[string]float64{}, packets: map[string]float64{}}
-	for _, x := range r.Packets {
+	t := totals{time: r.time, requests: map[string]float64{}, errors: map[string]float64{}, packets: map[string]float64{}}
+	for _, x := range r.packets {
 		t.packets[x.Label("verdict")] += x.Value
 	}
-	for _, x := range r.Stats.Samples {
+	for _, x := range r.stats.Samples {
 		listener := x.Label("listener")
 		if strings.HasPrefix(listener, "(") { // requests of other nodes
 			continue

@@ -14,7 +14,7 @@ import (
 )
 
 // SetBackendOverride changes the operator override of a backend on all nodes, or on o.Node. It saves the
-// override before it applies it, and returns when every living node has applied it.
+// override before it applies it, and returns when every live node has applied it.
 func (n *Node) SetBackendOverride(ctx context.Context, o api.BackendOverride, a api.ChangeOptions) error {
 	if o.Weight != nil && (*o.Weight < 0 || *o.Weight > api.MaxWeight) {
 		return fail(Invalid, "", "the weight must be between 0 and %d, not %d", api.MaxWeight, *o.Weight)
@@ -73,7 +73,7 @@ func overrideEvent(o api.BackendOverride, by string) lb.Event {
 	return e
 }
 
-// awaitNodes returns when a command is in force on this node and all other living ones. If it is limited
+// awaitNodes returns when a command is in force on this node and all other live ones. If it is limited
 // to a node, that one must confirm it in any case.
 func (n *Node) awaitNodes(ctx context.Context, r override.Receipt, only string) error {
 	if err := n.Turn(); err != nil {

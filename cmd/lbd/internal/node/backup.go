@@ -29,7 +29,7 @@ func (n *Node) CheckBackup() error {
 	return nil
 }
 
-// BackupObjects returns the text of the running objects, whether the file or a document owns them.
+// BackupObjects returns the text of the running objects, whether the file or a shared configuration owns them.
 func (n *Node) BackupObjects() string {
 	now := n.snapshot.Load().running
 	if now.owner == datadir.OwnedDocument {
@@ -38,7 +38,7 @@ func (n *Node) BackupObjects() string {
 	return string(config.Objects(now.settings))
 }
 
-// RestoreObjects makes a text from a backup the document, also if the file has objects.
+// RestoreObjects makes a text from a backup the shared configuration, also if the file has objects.
 func (n *Node) RestoreObjects(ctx context.Context, text string, a api.ChangeOptions) (api.ChangeResult, error) {
 	return n.change(ctx, edit{action: "restore", command: "restore " + text, ChangeOptions: a, adopts: true,
 		next: func(now running) (source, error) {

@@ -68,7 +68,7 @@ func (n *Node) boot(ctx context.Context) error {
 			return nil
 		}
 		// A read-only disk is reported, but does not prevent the start.
-		n.saving = n.store.Commit(r, n.running.trial)
+		n.saving = n.dataDir.Commit(r, n.running.trial)
 		return nil
 	})
 	if err != nil {
@@ -314,7 +314,7 @@ func (n *Node) switchTo(ctx context.Context, then running, e edit) ([]api.BuildR
 			return err
 		}
 		if then.generation != now.generation {
-			unsaved = n.store.Commit(n.record(then, e), then.trial)
+			unsaved = n.dataDir.Commit(n.record(then, e), then.trial)
 		}
 		return unsaved
 	})

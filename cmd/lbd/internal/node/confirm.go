@@ -61,7 +61,7 @@ func (n *Node) Confirm(ctx context.Context, a api.ChangeOptions) (api.ChangeResu
 	if a.DryRun {
 		return api.ChangeResult{Generation: now.generation, DryRun: true}, nil
 	}
-	if err := n.store.Point(now.generation, nil); err != nil {
+	if err := n.dataDir.Point(now.generation, nil); err != nil {
 		return api.ChangeResult{}, because(err, Unwritable, datadir.WriteHint, "the confirmation cannot be saved, so generation %s is still unconfirmed", now.generation)
 	}
 	n.doUnlessStopped(func() {
@@ -83,7 +83,7 @@ func checkConfirmation(a api.ChangeOptions, now running) error {
 func (n *Node) confirmShared(ctx context.Context, a api.ChangeOptions) (api.ChangeResult, error) {
 	now := n.snapshot.Load().running
 	q := sharedconfig.Request{ID: a.Request, By: a.By, Action: "confirm", Command: "confirm", DryRun: a.DryRun}
-	if r, err := n.store.Read(now.generation); err == nil && now.trial != nil {
+	if r, err := n.dataDir.Read(now.generation); err == nil && now.trial != nil {
 		q.Action = r.Action + " (confirmed)"
 	}
 	result, err := n.replica.Edit(ctx, q, func(try *sharedconfig.Attempt) error {
@@ -159,7 +159,7 @@ func revertAction(back Generation) string {
 func (n *Node) before(now running, g Generation) (source, error) {
 	s, err := n.objectsOf(now, g)
 	if err == nil {
-		if r, err := n.store.Read(g); err == nil {
+		if r, err := n.dataDir.Read(g); err == nil {
 			s.revision = sourceOf(r).revision
 		}
 	}
@@ -168,7 +168,7 @@ func (n *Node) before(now running, g Generation) (source, error) {
 
 // objectsOf returns the running source with the objects of an earlier generation.
 func (n *Node) objectsOf(now running, g Generation) (source, error) {
-	r, err := n.store.Read(g)
+	r, err := n.dataDir.Read(g)
 	if err != nil {
 		return source{}, because(err, NotFound, "`lbctl config history` lists them", "generation %s cannot be read", g)
 	}

@@ -187,7 +187,7 @@ func (n *Node) saveDiscovered(c *config.Config) {
 	if maps.EqualFunc(all, n.keptFound, slices.Equal[[]config.Backend]) {
 		return
 	}
-	if err := n.store.WriteFound(n.foundBySource.Encode(all)); err != nil {
+	if err := n.dataDir.WriteFound(n.foundBySource.Encode(all)); err != nil {
 		n.log.Warn("save the discovered backends", "err", err)
 		return
 	}

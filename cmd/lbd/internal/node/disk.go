@@ -34,7 +34,7 @@ func (n *Node) tickDisk() {
 		n.doUnlessStopped(func() {
 			d.trying, d.after = false, n.o.Now().Add(diskAgain)
 			if d.err != nil && err == nil {
-				n.event(lb.Event{Kind: "data_dir.recovered", Subject: n.store.Dir})
+				n.event(lb.Event{Kind: "data_dir.recovered", Subject: n.dataDir.Path})
 			}
 			d.err = err
 		})
@@ -51,5 +51,5 @@ func (s *State) writable() error {
 	if s.unlocked != nil {
 		return s.unlocked
 	}
-	return s.store.Try()
+	return s.dir.Try()
 }

@@ -80,7 +80,7 @@ func (n *Node) tickNodeDrain() bool {
 	if !n.expire(&d.drain) {
 		return false
 	}
-	n.stragglers.examineSoon() // for the flows of NAT services
+	n.pinned.examineSoon() // for the flows of NAT services
 	return true
 }
 

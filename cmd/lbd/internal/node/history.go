@@ -60,7 +60,7 @@ func (n *Node) earlierText(ctx context.Context, generation string) (Text, error)
 	if err != nil {
 		return Text{}, err
 	}
-	r, err := n.store.Read(g)
+	r, err := n.dataDir.Read(g)
 	if err != nil {
 		return Text{}, because(err, NotFound, historyHint, "generation %s cannot be read", g)
 	}
@@ -74,7 +74,7 @@ func names(text string, g Generation) bool {
 
 // named parses "42@edge-1", or "42" if only one node created a generation 42.
 func (n *Node) named(text string) (Generation, error) {
-	found := slices.DeleteFunc(n.store.List(), func(g Generation) bool { return !names(text, g) })
+	found := slices.DeleteFunc(n.dataDir.List(), func(g Generation) bool { return !names(text, g) })
 	switch len(found) {
 	case 1:
 		return found[0], nil
@@ -108,8 +108,8 @@ func (n *Node) History(ctx context.Context) []api.HistoryEntry {
 			all = append(all, entry(r))
 		}
 	default:
-		for _, g := range slices.Backward(n.store.List()) {
-			if r, err := n.store.Read(g); err != nil {
+		for _, g := range slices.Backward(n.dataDir.List()) {
+			if r, err := n.dataDir.Read(g); err != nil {
 				all = append(all, api.HistoryEntry{Generation: g, Current: g == now.generation, Error: err.Error()})
 			} else {
 				all = append(all, entry(r))
@@ -145,8 +145,8 @@ func (n *Node) sharedHistory(ctx context.Context) []sharedconfig.Entry {
 // are reloads and trials.
 func (n *Node) savedRevisions() []datadir.Record {
 	var all []datadir.Record
-	for _, g := range n.store.List() {
-		r, err := n.store.Read(g)
+	for _, g := range n.dataDir.List() {
+		r, err := n.dataDir.Read(g)
 		if err == nil && !r.Revision.Generation.IsZero() && (all == nil || all[len(all)-1].Revision != r.Revision) {
 			all = append(all, r)
 		}

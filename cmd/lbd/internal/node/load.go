@@ -17,11 +17,11 @@ import (
 	"github.com/cirque-lb/lb/internal/api"
 )
 
-// State is the input of a node before it starts: the document and the operator overrides
+// State is the input of a node before it starts: the shared configuration and the operator overrides
 // from the file and data_dir.
 type State struct {
 	filters map[string]func(config.Node) error
-	store   datadir.Store
+	dir     datadir.Dir
 	lock    *os.File // locked while this process lives
 
 	source    source
@@ -44,7 +44,7 @@ type State struct {
 func (s *State) Config() *config.Config { return s.config }
 
 // Load reads the file and data_dir, and selects the first configuration: that of the file,
-// with the objects of the document if an operator adopted them. If the file is invalid, it
+// with the objects of the shared configuration if an operator adopted them. If the file is invalid, it
 // is the last generation that ran. Without one, Load returns the error of the file, a
 // config.Errors.
 func Load(file string, filters map[string]func(config.Node) error) (*State, error) {
@@ -62,7 +62,7 @@ func Load(file string, filters map[string]func(config.Node) error) (*State, erro
 	} else {
 		s.rejected = WithOtherErrors(err, text, config.Options{File: file, Filters: filters})
 	}
-	if err := s.openStore(s.dataDir()); err != nil {
+	if err := s.openDataDir(s.dataDir()); err != nil {
 		return nil, err
 	}
 	if err := s.choose(); err != nil {
@@ -79,7 +79,7 @@ func (s *State) revert(now time.Time) {
 	if !trialOver(s.trial, now) || s.source.owner != datadir.OwnedDocument {
 		return
 	}
-	back, err := s.store.Read(s.trial.Back)
+	back, err := s.dir.Read(s.trial.Back)
 	if err != nil {
 		return
 	}
@@ -106,14 +106,14 @@ func (s *State) dataDir() string {
 	return ""
 }
 
-// openStore opens data_dir. Missing permissions are reported, but are no error, because a
+// openDataDir opens data_dir. Missing permissions are reported, but are no error, because a
 // load balancer must start on a read-only disk.
-func (s *State) openStore(dir string) error {
+func (s *State) openDataDir(dir string) error {
 	if dir == "" {
 		return nil
 	}
-	s.store = datadir.Store{Dir: dir}
-	if err := s.store.CheckFormat(); err != nil {
+	s.dir = datadir.Dir{Path: dir}
+	if err := s.dir.CheckFormat(); err != nil {
 		return err
 	}
 	if err := s.lockDir(); err != nil {
@@ -121,17 +121,17 @@ func (s *State) openStore(dir string) error {
 	}
 	var warnings []string
 	var err error
-	if s.current, s.trial, warnings, err = s.store.Last(); err != nil {
+	if s.current, s.trial, warnings, err = s.dir.Last(); err != nil {
 		return err
 	}
 	s.warnings = append(s.warnings, warnings...)
-	s.found, warnings = s.store.ReadFound()
+	s.found, warnings = s.dir.ReadFound()
 	s.warnings = append(s.warnings, warnings...)
-	if s.overrides, warnings, err = s.store.ReadOverrides(); err != nil {
+	if s.overrides, warnings, err = s.dir.ReadOverrides(); err != nil {
 		return err
 	}
 	s.warnings = append(s.warnings, warnings...)
-	s.seed, warnings = s.store.OwnSeed()
+	s.seed, warnings = s.dir.OwnSeed()
 	s.warnings = append(s.warnings, warnings...)
 	return nil
 }
@@ -140,10 +140,10 @@ func (s *State) openStore(dir string) error {
 var ErrLocked = errors.New("another lbd uses this data_dir; set a different node.data_dir for each")
 
 func (s *State) lockDir() error {
-	if s.unlocked = os.MkdirAll(s.store.Dir, 0o700); s.unlocked != nil {
+	if s.unlocked = os.MkdirAll(s.dir.Path, 0o700); s.unlocked != nil {
 		return nil
 	}
-	path := filepath.Join(s.store.Dir, "lock")
+	path := filepath.Join(s.dir.Path, "lock")
 	f, err := os.OpenFile(path, os.O_CREATE|os.O_RDWR, 0o600)
 	if err != nil {
 		s.unlocked = err
@@ -183,7 +183,7 @@ func (s *State) choose() error {
 	return nil
 }
 
-// InDocument reports whether one of the errors of Load is in the saved document, or in a file that it names.
+// InDocument reports whether one of the errors of Load is in the saved shared configuration, or in a file that it names.
 func InDocument(es config.Errors) bool {
 	return slices.ContainsFunc(es, func(e *config.Error) bool { return e.File == documentName })
 }
@@ -199,7 +199,7 @@ func (s *State) Close() error {
 	return s.lock.Close()
 }
 
-// refusal returns the error of a rejected document, with the generation that runs instead.
+// refusal returns the error of a rejected shared configuration, with the generation that runs instead.
 func refusal(err error, running Generation) string {
 	text := err.Error()
 	if errs := (config.Errors)(nil); errors.As(err, &errs) {

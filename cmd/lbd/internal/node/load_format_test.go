@@ -15,7 +15,7 @@ func TestADataDirectoryOfAnotherFormatIsRejectedAndUnchanged(t *testing.T) {
 	if err := os.WriteFile(file, []byte("cirque-state 1 sha256:00\n{}"), 0o600); err != nil {
 		t.Fatal(err)
 	}
-	if err := new(State).openStore(dir); err == nil || !strings.Contains(err.Error(), "has format 1") {
+	if err := new(State).openDataDir(dir); err == nil || !strings.Contains(err.Error(), "has format 1") {
 		t.Errorf("got %v, want an error with the format", err)
 	}
 	if all, _ := filepath.Glob(dir + "/*"); !slices.Equal(all, []string{file}) {

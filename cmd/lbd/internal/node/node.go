@@ -83,11 +83,11 @@ const (
 
 // Node owns the state of one lbd.
 type Node struct {
-	o      Options
-	log    *slog.Logger
-	store  datadir.Store
-	seed   [16]byte
-	booted *config.Config // the configuration at the start, which opened all parts
+	o       Options
+	log     *slog.Logger
+	dataDir datadir.Dir
+	seed    [16]byte
+	booted  *config.Config // the configuration at the start, which opened all parts
 
 	started time.Time
 
@@ -136,7 +136,7 @@ type Node struct {
 	lastServing           []netip.Addr // peers with running event loops at the last tick
 	routes                routes       // what the speaker has
 	observed              observed
-	stragglers            stragglers
+	pinned                pinnedFlows
 	openProblems
 	disk diskState
 
@@ -198,7 +198,7 @@ func New(o Options) (*Node, error) {
 		o.Addresses = hostAddresses
 	}
 	n := &Node{
-		o: o, log: o.Log, store: o.State.store, seed: o.State.seed, booted: c, started: o.Now(),
+		o: o, log: o.Log, dataDir: o.State.dir, seed: o.State.seed, booted: c, started: o.Now(),
 		requests: make(chan request), noted: make(chan struct{}, 1),
 		serving: make(chan struct{}), stopped: make(chan struct{}),
 		changes: newSemaphore(), overrideChanges: newSemaphore(),
@@ -211,7 +211,7 @@ func New(o Options) (*Node, error) {
 	}
 	n.running = running{source: o.State.source, summary: o.State.source.summarize(), generation: o.State.current.Generation, listed: c, config: c, trial: o.State.trial}
 	n.openParts()
-	n.stragglers.ledger = retention.New(c.Node.Name)
+	n.pinned.ledger = retention.New(c.Node.Name)
 	n.loadVIPHistory()
 	if o.Events != "" {
 		if err := n.events.keepIn(o.Events); err != nil {
@@ -230,9 +230,9 @@ func New(o Options) (*Node, error) {
 func (n *Node) openParts() {
 	o, name := n.o, n.booted.Node.Name
 	var warnings [3]string
-	n.purges, warnings[0] = purge.New(purge.Options{Node: name, Cluster: o.Cluster, Workers: o.Supervisor, Store: n.store, Log: n.log, Await: n.await})
+	n.purges, warnings[0] = purge.New(purge.Options{Node: name, Cluster: o.Cluster, Workers: o.Supervisor, DataDir: n.dataDir, Log: n.log, Await: n.await})
 	n.canaries, warnings[1] = canary.NewController(n.booted, canary.Options{
-		Node: name, Cluster: o.Cluster, Store: n.store, Log: n.log, Now: o.Now, Event: n.event, Changed: n.Wake,
+		Node: name, Cluster: o.Cluster, DataDir: n.dataDir, Log: n.log, Now: o.Now, Event: n.event, Changed: n.Wake,
 		Outcomes: func() map[string]stats.CanaryOutcomes { return o.Supervisor.Stats().Canaries },
 		View: func() canary.View {
 			s := n.Snapshot()
@@ -240,7 +240,7 @@ func (n *Node) openParts() {
 		},
 	})
 	n.backends, warnings[2] = override.New(override.Options{
-		Node: name, Cluster: o.Cluster, Store: n.store, Log: n.log, Now: o.Now, Count: n.countDrained, Event: n.event, Changed: n.Wake,
+		Node: name, Cluster: o.Cluster, DataDir: n.dataDir, Log: n.log, Now: o.Now, Count: n.countDrained, Event: n.event, Changed: n.Wake,
 	})
 	n.overrides.Backends = n.backends.State().Backends
 	n.openReplica()
@@ -386,7 +386,7 @@ func (n *Node) tick() bool {
 	changed = !reflect.DeepEqual(n.fastpath(), n.observed.fastpath) || changed // a program was attached or lost
 	changed = n.spread.added.expire(n.o.Now()) || changed
 	changed = n.updateVIPHistory(n.applied.Steering) || changed
-	changed = n.tickStragglers() || changed
+	changed = n.tickPinnedFlows() || changed
 	if s := n.silentPeers(); !slices.Equal(s, n.lastSilent) {
 		n.lastSilent, changed = s, true
 	}

@@ -153,7 +153,7 @@ func (l *lab) command(name string, args []string, body string) string {
 		l.workers.set(func() { l.workers.refuse = strings.Join(args, " ") })
 	case "reads": // how often the node has read the counters of the workers since the last time
 		l.workers.set(func() {
-			if len(args) == 0 { // "reads reset" omits the number: a time-out that ends with a tick makes it vary
+			if len(args) == 0 { // "reads reset" omits the number: a timeout that ends with a tick makes it vary
 				l.diary.add("workers: %d reads of the counters", l.workers.reads)
 			}
 			l.workers.reads = 0

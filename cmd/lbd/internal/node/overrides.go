@@ -41,7 +41,7 @@ func (n *Node) saveOverrides(ctx context.Context, a api.ChangeOptions, next func
 		return err
 	}
 	overrides.Backends = nil // package override saves them
-	if err := n.store.WriteOverrides(overrides); err != nil {
+	if err := n.dataDir.WriteOverrides(overrides); err != nil {
 		return n.unsavedOverride(err)
 	}
 	return n.do(func() {

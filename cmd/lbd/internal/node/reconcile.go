@@ -95,7 +95,7 @@ func (n *Node) observe() plan.Observed {
 		f.Tags = c.Tags()
 		f.Peers, f.Served, f.Silent = c.Peers(), gossip.ByMember(vipsTopic.ReadCached(c, &n.observed.vips)), n.silentPeers()
 		f.Serving = n.servingPeers()
-		f.Moved = n.stragglers.moved
+		f.Moved = n.pinned.moved
 		f.Published, f.AwaitsFlows = n.observeFlows(f.Epochs)
 		f.CacheAddresses, f.CacheSecrets = n.cacheAddresses(f.Config), c.CacheSecrets()
 		f.AddedVIPs = n.spread.added.list()

@@ -21,7 +21,7 @@ import (
 )
 
 const (
-	holdTime    = 3 * time.Second // how long a node that starts waits for a newer document before it attracts traffic
+	holdTime    = 3 * time.Second // how long a node that starts waits for a newer shared configuration before it attracts traffic
 	verdictTime = 5 * time.Second // how long a command that gossip carries waits for the results of other nodes
 )
 
@@ -39,15 +39,15 @@ type ConfigStatus struct {
 	Epoch    uint64         `json:"epoch,omitempty"`   // digest of the current epoch
 	Listens  bool           `json:"listens,omitempty"` // its file owns listeners or services
 	Witness  bool           `json:"witness,omitempty"`
-	Store    string         `json:"store,omitempty"` // result of storeKind, if a document owns the objects
+	Store    string         `json:"store,omitempty"` // result of storeKind, if a shared configuration owns the objects
 
 	Alive bool `json:"-"`
 }
 
-// sharing is the state of the cluster's document on this node. Owned by run.
+// sharing is the state of the cluster's shared configuration on this node. Owned by run.
 type sharing struct {
 	sharedconfig.State
-	holdUntil time.Time // zero: the node does not wait for a newer document
+	holdUntil time.Time // zero: the node does not wait for a newer shared configuration
 	published ConfigStatus
 }
 

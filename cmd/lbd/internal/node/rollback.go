@@ -88,11 +88,11 @@ func (n *Node) rollbackShared(ctx context.Context, to string, a api.ChangeOption
 // previous returns the newest generation before the running one that has other objects. It
 // skips generations that changed only settings, because a rollback restores objects.
 func (n *Node) previous(now running) (Generation, error) {
-	for _, g := range slices.Backward(n.store.List()) {
+	for _, g := range slices.Backward(n.dataDir.List()) {
 		if g.Compare(now.generation) >= 0 {
 			continue
 		}
-		r, err := n.store.Read(g)
+		r, err := n.dataDir.Read(g)
 		if err == nil && !bytes.Equal(now.source.with(r).objects, now.objects) {
 			return g, nil
 		}
@@ -108,7 +108,7 @@ func (n *Node) fullyNamed(text string) (Generation, error) {
 		return g, nil
 	}
 	var candidates []string
-	for _, g := range n.store.List() {
+	for _, g := range n.dataDir.List() {
 		if strings.HasPrefix(g.String(), text+"@") {
 			candidates = append(candidates, g.String())
 		}
@@ -129,7 +129,7 @@ func fileUnused(file string) string {
 // because `lbctl config adopt` moved them to the document in data_dir. It returns "" if they
 // have an effect, or if data_dir cannot be read. It writes nothing.
 func UnusedObjects(file string, c *config.Config) string {
-	if (datadir.Store{Dir: c.Node.DataDir}).CurrentOwner() != datadir.OwnedDocument {
+	if (datadir.Dir{Path: c.Node.DataDir}).CurrentOwner() != datadir.OwnedDocument {
 		return ""
 	}
 	return fileUnused(file) + "; use `lbctl config apply`, or `lbctl config release` to configure them in the file again"

@@ -17,7 +17,7 @@ import (
 // revisionTime is how long an edit waits for the other nodes, in addition to four times its own duration.
 const revisionTime = 20 * time.Second
 
-// changeShared executes an edit of the cluster's document, and waits for its result on all nodes.
+// changeShared executes an edit of the cluster's shared configuration, and waits for its result on all nodes.
 func (n *Node) changeShared(ctx context.Context, e edit) (done api.ChangeResult, err error) {
 	if err := n.AwaitServing(ctx); err != nil {
 		return done, n.storeError(err)
@@ -124,14 +124,14 @@ func (n *Node) baseOf(ctx context.Context, e edit, now running, head sharedconfi
 	return base, nil
 }
 
-// abandoned reports whether all nodes have returned from the document to their files, which are therefore newer.
+// abandoned reports whether all nodes have returned from the shared configuration to their files, which are therefore newer.
 func (n *Node) abandoned(ctx context.Context, now running, head sharedconfig.Document) bool {
 	if now.released == 0 || n.peerHoldsDocument() {
 		return false
 	}
 	reports, err := n.replica.Reports(ctx) // they include the nodes that are stopped
 	for name, r := range reports {
-		gone := r.Removed && now.released == head.Generation.Counter // else the document has edits that this node never ran
+		gone := r.Removed && now.released == head.Generation.Counter // else the shared configuration has edits that this node never ran
 		if name != n.booted.Node.Name && r.Runs == head.Revision && !gone {
 			return false
 		}
@@ -139,7 +139,7 @@ func (n *Node) abandoned(ctx context.Context, now running, head sharedconfig.Doc
 	return err == nil
 }
 
-// NoteRemoval records that an operator takes a node out of the cluster, so that its document no longer counts as in
+// NoteRemoval records that an operator takes a node out of the cluster, so that its shared configuration no longer counts as in
 // use; "": this node.
 func (n *Node) NoteRemoval(ctx context.Context, name string) {
 	if n.replica != nil {
@@ -173,7 +173,7 @@ func (n *Node) applyRevision(ctx context.Context, d sharedconfig.Document) error
 	return errors.New(text)
 }
 
-// joinDocument switches a node whose file owns the objects to the document of its cluster, if it follows one.
+// joinDocument switches a node whose file owns the objects to the shared configuration of its cluster, if it follows one.
 func (n *Node) joinDocument(ctx context.Context) error {
 	if n.isAlone() || n.snapshot.Load().running.owner != datadir.OwnedFile {
 		return nil
@@ -189,7 +189,7 @@ func (n *Node) awaitRevision(ctx context.Context, r state.Revision, took time.Du
 	return n.replica.Await(ctx, r)
 }
 
-// storeError adds the kind and the fix to an error of package document.
+// storeError adds the kind and the fix to an error of package sharedconfig.
 func (n *Node) storeError(err error) error {
 	var unknown *sharedconfig.UnknownError
 	now := n.snapshot.Load().running

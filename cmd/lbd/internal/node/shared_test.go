@@ -36,7 +36,7 @@ func startWithoutQuorum(t *testing.T, passed *atomic.Int64) *Node {
 		}
 	}
 	check(os.WriteFile(dir+"/lbd.yaml", []byte(settings), 0o600))
-	check(datadir.Store{Dir: dir}.Commit(saved, nil))
+	check(datadir.Dir{Path: dir}.Commit(saved, nil))
 	loaded, err := Load(dir+"/lbd.yaml", nil)
 	check(err)
 	silent, err := sharedconfig.OpenExternal(&config.StoreSettings{URL: []string{"http://127.0.0.1:1"}})

@@ -49,12 +49,12 @@ type Snapshot struct {
 	Sockets        []steering.SteeredBind
 	VIPs           []steering.VIP
 	Reach          []steering.Reach // by VIP address
-	Document       Generation       // the edit that created the document; zero: the file owns the objects
-	Drift          *api.Drift       // the cluster's document, if it cannot be built here
+	Document       Generation       // the edit that created the shared configuration; zero: the file owns the objects
+	Drift          *api.Drift       // the cluster's shared configuration, if it cannot be built here
 	ConfigStatuses map[string]ConfigStatus
 	Epochs         []steering.Epoch
 	Peers          []api.Peer
-	Moved          MovedConnections
+	Moved          PinnedFlows
 	Clustered      bool
 	Fastpath       Fastpath
 
@@ -94,7 +94,7 @@ func (n *Node) publish(d plan.Desired) {
 	if n.o.Cluster != nil {
 		s.Clustered, s.Epochs, s.Peers = true, n.o.Cluster.Epochs(), n.o.Cluster.Peers()
 		s.Drift, s.ConfigStatuses = n.sharing.Drift, n.configStatuses()
-		s.Moved = n.movedConnections()
+		s.Moved = n.countPinnedFlows()
 	}
 	if n.o.Discovery != nil {
 		s.Sources = n.o.Discovery.Sources()
@@ -116,7 +116,7 @@ func (n *Node) ownProblems() []api.Problem {
 			"correct the file (`lbd validate -c "+n.running.file+"` shows the lines), then run `lbctl config reload`")
 	}
 	for _, line := range n.loading {
-		add("data_dir", line, "check "+n.store.Dir)
+		add("data_dir", line, "check "+n.dataDir.Path)
 	}
 	for _, line := range n.openProblems.files {
 		add("files", line, "fix the file; lbd reads it again when it changes")

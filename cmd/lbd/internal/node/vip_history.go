@@ -38,12 +38,12 @@ type savedVIPHistory struct {
 func (n *Node) updateVIPHistory(s steering.Steering) (changed bool) {
 	h, now := &n.vipHistory, n.o.Now()
 	until := now.Add(markFor)
-	if n.stragglers.ledger.HasExcess() || n.stragglers.due {
+	if n.pinned.ledger.HasExcess() || n.pinned.due {
 		h.localOnly.keep(until, h.localOnly.list()...)
 		h.withdrawn.keep(until, h.withdrawn.list()...)
 	}
 	if n.applied != nil && !slices.Equal(s.LocalOnly, n.applied.Steering.LocalOnly) {
-		n.stragglers.examineSoon()
+		n.pinned.examineSoon()
 	}
 	changed = h.localOnly.keep(until, s.LocalOnly...)
 	changed = h.withdrawn.keep(until, s.Withdrawn...) || changed

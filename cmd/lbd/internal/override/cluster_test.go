@@ -37,7 +37,7 @@ type node struct {
 	*Controller
 	cluster *cluster
 	name    string
-	store   datadir.Store
+	store   datadir.Dir
 	config  *config.Config
 	side    int // nodes with the same number reach each other
 	busy    map[lb.BackendID]int
@@ -49,7 +49,7 @@ func newCluster(t failer, dir string, names ...string) *cluster {
 	byName := map[string]*node{}
 	network := &gossiptest.Network{Manual: true, Alive: func(a, b string) bool { return byName[a].side == byName[b].side }}
 	for _, name := range names {
-		n := &node{cluster: c, name: name, store: datadir.Store{Dir: filepath.Join(dir, name)}, config: listing(first, second), now: time.Unix(1e9, 0)}
+		n := &node{cluster: c, name: name, store: datadir.Dir{Path: filepath.Join(dir, name)}, config: listing(first, second), now: time.Unix(1e9, 0)}
 		n.Member, byName[name] = network.Member(name), n
 		c.nodes = append(c.nodes, n)
 		n.start()
@@ -74,7 +74,7 @@ func (n *node) start() {
 	n.Clear()
 	var warning string
 	n.Controller, warning = New(Options{
-		Node: n.name, Cluster: n, Store: n.store, Log: slog.New(slog.DiscardHandler), Now: func() time.Time { return n.now },
+		Node: n.name, Cluster: n, DataDir: n.store, Log: slog.New(slog.DiscardHandler), Now: func() time.Time { return n.now },
 		Count: func(context.Context) (map[lb.BackendID]int, error) { return n.busy, nil }, Event: func(lb.Event) {}, Changed: func() {},
 	})
 	if warning != "" {
@@ -84,7 +84,7 @@ func (n *node) start() {
 }
 
 func (n *node) reinstall() {
-	if err := os.RemoveAll(n.store.Dir); err != nil {
+	if err := os.RemoveAll(n.store.Path); err != nil {
 		n.cluster.t.Fatalf("%v", err)
 	}
 	n.start()

@@ -40,7 +40,7 @@ var ErrFull = fmt.Errorf("the cluster has %d overrides of backends", maxMarks)
 type Options struct {
 	Node    string         // name of this node
 	Cluster gossip.Cluster // nil: a standalone node
-	Store   datadir.Store
+	DataDir datadir.Dir
 	Log     *slog.Logger
 	Now     func() time.Time
 
@@ -69,7 +69,7 @@ type Controller struct {
 
 	exchanging sync.Mutex // guards the fields below; locked before mu
 	decoded    gossip.Cache[table]
-	tables     map[string]table // the last one of each living node
+	tables     map[string]table // the last one of each live node
 	published  *table           // nil: none
 }
 
@@ -85,7 +85,7 @@ type State struct {
 func New(o Options) (c *Controller, warning string) {
 	c = &Controller{o: o, writer: rand.Text()[:10], received: make(chan struct{}, 1), changed: make(chan struct{}, 1)}
 	var r replica
-	if warning = o.Store.Load(savedFile, &r); warning != "" {
+	if warning = o.DataDir.Load(savedFile, &r); warning != "" {
 		r, warning = replica{}, warning+"; the drains, disables and weights of backends are lost, unless another node has them"
 	} else {
 		c.saved = new(r)
@@ -144,7 +144,7 @@ func (c *Controller) execute(command func(table) (table, dot)) (Receipt, error) 
 	if find != nil {
 		next.observe(find)
 	}
-	if err := c.o.Store.Save(savedFile, next); err != nil {
+	if err := c.o.DataDir.Save(savedFile, next); err != nil {
 		return Receipt{}, err
 	}
 	c.saved = &next
@@ -285,7 +285,7 @@ func (c *Controller) save() (s *State, err error) {
 	c.saving.Lock()
 	defer c.saving.Unlock()
 	if s = c.State(); c.saved == nil || !c.saved.equal(s.replica) {
-		if err = c.o.Store.Save(savedFile, s.replica); err == nil {
+		if err = c.o.DataDir.Save(savedFile, s.replica); err == nil {
 			c.saved = &s.replica
 		}
 	}

@@ -11,7 +11,7 @@ import (
 var tableTopic = gossip.Topic[table]{Spec: gossip.Overrides}
 
 // publishers is the number of nodes that publish a table. A reinstalled node cannot read the record of its earlier
-// identity, which its peers may still count as living.
+// identity, which its peers may still count as alive.
 const publishers = 2
 
 // exchange merges the tables of the other nodes, ends the overrides of removed backends, and publishes the result.
@@ -68,7 +68,7 @@ func (c *Controller) receive() (fresh []table) {
 	return fresh
 }
 
-// publishTable publishes the table unless enough other living nodes publish an equal one. So a change costs a few
+// publishTable publishes the table unless enough other live nodes publish an equal one. So a change costs a few
 // large records, not one per node. Of too many publishers, those with the lowest names remain.
 func (c *Controller) publishTable(t table) error {
 	publishes, others := c.published != nil && c.published.equal(t), 0

@@ -168,7 +168,7 @@ func (m *model) command(t *rapid.T) {
 
 func (m *model) restart(t *rapid.T) {
 	n := m.pick(t)
-	path := filepath.Join(n.store.Dir, savedFile)
+	path := filepath.Join(n.store.Path, savedFile)
 	switch rapid.SampledFrom([]string{"restart", "reinstall", "take an image", "use the image"}).Draw(t, "how") {
 	case "reinstall":
 		n.reinstall()

@@ -31,7 +31,7 @@ type backend struct {
 	Presence presence `json:"presence,omitempty"` // the last one other than absent
 	Absent   bool     `json:"absent,omitempty"`
 	Ending   []dot    `json:"ending,omitempty"` // its marks when this node removed it
-	// Retained is set while a living node has the backend in a file of its own. Its marks then outlast its return here.
+	// Retained is set while a live node has the backend in a file of its own. Its marks then outlast its return here.
 	Retained bool `json:"retained,omitempty"`
 }
 

@@ -89,7 +89,7 @@ func (c *Controller) peers() (all []peer) {
 	return all
 }
 
-// Confirmations returns the other nodes that have not confirmed a command: living ones, and unreachable ones.
+// Confirmations returns the other nodes that have not confirmed a command: live ones, and unreachable ones.
 func (c *Controller) Confirmations(r Receipt) (pending, unreachable []string) {
 	for _, p := range c.peers() {
 		switch {

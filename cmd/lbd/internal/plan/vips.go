@@ -34,7 +34,7 @@ func MarkVIPs(f Observed, withdrawn []steering.VIP, s *steering.Steering) (notes
 	return notes
 }
 
-// missingAt returns the living members that lack each VIP. A member without a record is
+// missingAt returns the live members that lack each VIP. A member without a record is
 // joining, and counts as having all.
 func missingAt(f Observed, vips []steering.VIP) map[steering.VIP][]string {
 	found := map[steering.VIP][]string{}

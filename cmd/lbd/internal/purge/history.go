@@ -56,7 +56,7 @@ func (h history) forgot(l purgeLog) bool {
 	return byAge(l, h.newestFirst()[maxLogs-1]) > 0
 }
 
-// relay returns the logs that this node must publish: a living node lacks them, no living author publishes
+// relay returns the logs that this node must publish: a live node lacks them, no live author publishes
 // them, and no node with a lower name has them. The rest follows when the newest ones are executed.
 func (h history) relay(self string, living map[string]purgeReport, offered map[string]bool) (logs []purgeLog) {
 	size := 0

@@ -31,7 +31,7 @@ type node struct {
 
 func (n *node) start() {
 	n.Clear()
-	n.Purger, _ = New(Options{Node: n.name, Cluster: n, Workers: n, Store: datadir.Store{Dir: n.dir}, Log: slog.New(slog.DiscardHandler),
+	n.Purger, _ = New(Options{Node: n.name, Cluster: n, Workers: n, DataDir: datadir.Dir{Path: n.dir}, Log: slog.New(slog.DiscardHandler),
 		Await: func(context.Context, func() ([]api.NodeResult, bool)) []api.NodeResult { return nil }})
 }
 

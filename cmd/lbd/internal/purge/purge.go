@@ -64,7 +64,7 @@ type Options struct {
 	Node    string         // name of this node
 	Cluster gossip.Cluster // nil: a standalone node
 	Workers Workers
-	Store   datadir.Store
+	DataDir datadir.Dir
 	Log     *slog.Logger
 
 	// Await calls results until it waits no more, or a time limit passes, and returns the last results.
@@ -96,7 +96,7 @@ type Purger struct {
 // New reads the saved purges, and returns a warning if they are damaged.
 func New(o Options) (p *Purger, warning string) {
 	var saved savedPurges
-	if warning = o.Store.Load(purgesFile, &saved); warning != "" {
+	if warning = o.DataDir.Load(purgesFile, &saved); warning != "" {
 		warning += "; this node executes the last purges of the cache again"
 		saved = savedPurges{}
 	}
@@ -251,7 +251,7 @@ func (p *Purger) purgeResults(mark purgeMark) (all []api.NodeResult, waits bool)
 	return all, waits
 }
 
-// CatchUp executes purges until this node has all that a living node reports, or ctx ends. It waits for those
+// CatchUp executes purges until this node has all that a live node reports, or ctx ends. It waits for those
 // that a node must relay first. Call it before Run.
 func (p *Purger) CatchUp(ctx context.Context) {
 	for p.executePurges(ctx); p.isBehind(); p.executePurges(ctx) {
@@ -390,7 +390,7 @@ type savedPurges struct {
 
 // savePurges writes purgesFile. After an error, the next process executes the purges again. The caller holds mu.
 func (p *Purger) savePurges() {
-	if err := p.o.Store.Save(purgesFile, savedPurges{Logs: p.history.newestFirst()}); err != nil {
+	if err := p.o.DataDir.Save(purgesFile, savedPurges{Logs: p.history.newestFirst()}); err != nil {
 		p.o.Log.Warn("save the executed purges", "err", err)
 	}
 }

@@ -53,7 +53,7 @@ func TestANodeExecutesThePurgesOfOtherNodesOnce(t *testing.T) {
 	cluster.Inject("peer", logTopic.Name, []byte(`{"id": "b", "purges": [{"tag": "first"}, {"tag": "second"}]}`))
 	cluster.Inject("malformed", logTopic.Name, []byte(`{"id": 3, "purges": [{"tag": "malformed"}]}`))
 	var tags purgedTags
-	p, _ := New(Options{Node: "self", Cluster: cluster, Workers: &tags, Store: datadir.Store{Dir: t.TempDir()}})
+	p, _ := New(Options{Node: "self", Cluster: cluster, Workers: &tags, DataDir: datadir.Dir{Path: t.TempDir()}})
 	p.executePurges(t.Context())
 	p.executePurges(t.Context())
 	if got := strings.Join(tags, " "); got != "first second" {
@@ -64,7 +64,7 @@ func TestANodeExecutesThePurgesOfOtherNodesOnce(t *testing.T) {
 func TestAnUpgradeCancelsNoPurge(t *testing.T) {
 	ctx, cancel := context.WithCancel(t.Context())
 	cancel()
-	p, _ := New(Options{Workers: cancellable{}, Store: datadir.Store{Dir: t.TempDir()}})
+	p, _ := New(Options{Workers: cancellable{}, DataDir: datadir.Dir{Path: t.TempDir()}})
 	if _, err := p.Purge(ctx, api.CachePurge{All: true}); err != nil {
 		t.Errorf("the purge ended with %v", err)
 	}

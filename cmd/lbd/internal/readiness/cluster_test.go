@@ -35,19 +35,19 @@ type host struct {
 	name string
 }
 
-func (h host) Peers() []api.Peer                              { return nil }
-func (h host) Routable(_, _ netip.Addr) bool                  { return true }
-func (host) Ignore(map[lb.BackendID]bool)                     {}
-func (h host) Up(string) []lb.BackendID                       { return nil }
-func (h host) LostPools() map[string]time.Time                { return nil }
-func (h host) LastSuccess(string) time.Time                   { return time.Now() }
-func (h host) Recheck(string)                                 {}
-func (h host) Probe(ProbeTargets, time.Time) (s UplinkStatus) { return s }
+func (h host) Peers() []api.Peer                               { return nil }
+func (h host) Routable(_, _ netip.Addr) bool                   { return true }
+func (host) Ignore(map[lb.BackendID]bool)                      {}
+func (h host) Up(string) []lb.BackendID                        { return nil }
+func (h host) LostPools() map[string]time.Time                 { return nil }
+func (h host) LastSuccess(string) time.Time                    { return time.Now() }
+func (h host) Recheck(string)                                  {}
+func (h host) Probe(UplinkTargets, time.Time) (s UplinkStatus) { return s }
 
 func (h host) Respond([]netip.Addr, netip.Addr) ProbeResponse {
 	h.mu.Lock()
 	defer h.mu.Unlock()
-	return ProbeResponse{Passed: time.Now(), Silent: h.silent[h.name], Adjacent: h.name != h.routed}
+	return ProbeResponse{passed: time.Now(), silent: h.silent[h.name], adjacent: h.name != h.routed}
 }
 
 func (h host) note(e lb.Event) {

@@ -29,7 +29,7 @@ const (
 	quickEvery, quickMeasurements = 60 * time.Millisecond, 4
 )
 
-var reportTopic = gossip.Topic[Report]{Spec: gossip.Readiness}
+var reportTopic = gossip.Topic[report]{Spec: gossip.Readiness}
 
 // Options are the parts that a Controller uses. All are required.
 type Options struct {
@@ -118,7 +118,7 @@ type Controller struct {
 	// Owned by Run.
 	tracker  *tracker
 	measurer measurer
-	reports  gossip.Cache[Report]
+	reports  gossip.Cache[report]
 	failure  string // of the last publication
 }
 
@@ -189,7 +189,7 @@ func (c *Controller) step(ctx context.Context, measure bool) bool {
 	if view.hasVIPs() && c.measurer.results != nil {
 		c.measurer.ports.measure(ctx, portTargets(view.Config.Pools, c.o.Health), c.measurer.results)
 	}
-	in.results, in.witnesses = c.measurer.results, c.measurer.witnesses
+	in.results, in.probeTargets = c.measurer.results, c.measurer.probeTargets
 	own, result, fresh := c.tracker.step(in, time.Now())
 	c.measurer.repeat(fresh)
 	c.store(result)
@@ -197,7 +197,7 @@ func (c *Controller) step(ctx context.Context, measure bool) bool {
 	return len(fresh) > 0
 }
 
-// peers returns the other members. One that gossip has not reported yet counts as living, so that a new process stays
+// peers returns the other members. One that gossip has not reported yet counts as alive, so that a new process stays
 // withdrawn while it contacts the cluster.
 func (c *Controller) peers(view View) map[string]peer {
 	reports := gossip.ByMember(reportTopic.ReadCached(c.o.Cluster, &c.reports))
@@ -217,7 +217,7 @@ func (c *Controller) peers(view View) map[string]peer {
 	return peers
 }
 
-func (c *Controller) publish(own Report) {
+func (c *Controller) publish(own report) {
 	err := reportTopic.Publish(c.o.Cluster, own)
 	if err != nil && err.Error() != c.failure {
 		c.failure = err.Error()

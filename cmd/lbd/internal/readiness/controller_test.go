@@ -20,12 +20,12 @@ type silentHost struct {
 	Health
 }
 
-func (silentHost) Probe(ProbeTargets, time.Time) UplinkStatus {
+func (silentHost) Probe(UplinkTargets, time.Time) UplinkStatus {
 	return UplinkStatus{}
 }
 func (silentHost) Routable(_, _ netip.Addr) bool { return true }
 func (silentHost) Respond([]netip.Addr, netip.Addr) ProbeResponse {
-	return ProbeResponse{Silent: true}
+	return ProbeResponse{silent: true}
 }
 func (silentHost) LostPools() map[string]time.Time   { return nil }
 func (silentHost) Peers() []api.Peer                 { return nil }
@@ -74,7 +74,7 @@ func TestOnlyBackendsThatGetRequestsAreMeasured(t *testing.T) {
 func TestAReportThatArrivesBeforeItsPoolIsProbedOnceThePoolExists(t *testing.T) {
 	c, now := portCheck+"app", time.Unix(1, 0)
 	tr := newTracker("a", false, now)
-	in := input{peers: map[string]peer{"b": {report: Report{Faults: map[Check]string{c: ""}}}}}
+	in := input{peers: map[string]peer{"b": {report: report{Faults: map[Check]string{c: ""}}}}}
 	tr.step(in, now)
 	in.results = map[Check]result{c: {}}
 	if _, _, fresh := tr.step(in, now.Add(time.Second)); !slices.Contains(fresh, c) {
@@ -102,7 +102,7 @@ func TestANodeThatAloneLacksANameOfAFirstPoolWithdraws(t *testing.T) {
 	}{{true, primary, true}, {true, "", false}, {false, "", false}} {
 		now := time.Unix(1, 0)
 		a, b := newTracker("a", false, now), newTracker("b", false, now)
-		var ofA, ofB Report
+		var ofA, ofB report
 		var s State
 		for range 10 {
 			now = now.Add(time.Second)

@@ -22,7 +22,7 @@ type Check string
 // The checks. Those of a pool or a path end with its name.
 const (
 	linkCheck   Check = "link"   // the interfaces and gateways towards clients work
-	pathCheck   Check = "link "  // a part of linkCheck, see uplink.Status
+	pathCheck   Check = "link "  // a part of linkCheck, see UplinkStatus
 	route4Check Check = "route4" // replies from IPv4 VIPs have a default route
 	route6Check Check = "route6"
 	xdpCheck    Check = "xdp"    // every interface of the fast path has its program
@@ -65,19 +65,19 @@ func (c Check) severity() severity {
 	return healthy // of a newer version
 }
 
-// Report is the gossip record of a node. A node without one counts as healthy, and confirms nothing.
-type Report struct {
-	Standby     bool               `json:"standby,omitempty"` // it drains or has no workers, so it cannot take over
-	Withdrawn   bool               `json:"withdrawn,omitempty"`
-	Faults      map[Check]string   `json:"faults,omitempty"`      // the failing checks, with what each has found
-	Unreachable []string           `json:"unreachable,omitempty"` // members that reply to gossip, but not to its heartbeats
-	Confirms    map[string][]Check `json:"confirms,omitempty"`    // by member: its faults that this node does not have
-	VIPs        []netip.Addr       `json:"vips"`                  // that it can serve, sorted
-	Witnesses   []netip.Addr       `json:"witnesses,omitempty"`   // see uplink.Status
+// report is the gossip record of a node. A node without one counts as healthy, and confirms nothing.
+type report struct {
+	Standby      bool               `json:"standby,omitempty"` // it drains or has no workers, so it cannot take over
+	Withdrawn    bool               `json:"withdrawn,omitempty"`
+	Faults       map[Check]string   `json:"faults,omitempty"`        // the failing checks, with what each has found
+	Unreachable  []string           `json:"unreachable,omitempty"`   // members that reply to gossip, but not to its heartbeats
+	Confirms     map[string][]Check `json:"confirms,omitempty"`      // by member: its faults that this node does not have
+	VIPs         []netip.Addr       `json:"vips"`                    // that it can serve, sorted
+	ProbeTargets []netip.Addr       `json:"probe_targets,omitempty"` // see UplinkStatus
 }
 
-// reports has the reports of the living members that are not on standby, by name.
-type reports map[string]Report
+// reports has the reports of the live members that are not on standby, by name.
+type reports map[string]report
 
 // decision has the members that should take no traffic, with their reasons. At least one member is not in it.
 type decision map[string][]Check

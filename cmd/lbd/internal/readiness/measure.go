@@ -23,9 +23,9 @@ const (
 // so a node that has only a reply of its gateway cannot confirm this fault. Nodes compare the text.
 const silentBackends = "silent backends"
 
-// Network measures the links and routes of the host. *uplink.Prober implements it.
+// Network measures the links and routes of the host. *Prober implements it.
 type Network interface {
-	Probe(ProbeTargets, time.Time) UplinkStatus
+	Probe(UplinkTargets, time.Time) UplinkStatus
 	Routable(to, from netip.Addr) bool
 	Respond(backends []netip.Addr, from netip.Addr) ProbeResponse
 }
@@ -45,33 +45,33 @@ type measurer struct {
 	health  Health
 	ports   *portProber
 
-	results   map[Check]result
-	witnesses []netip.Addr
-	routes    map[string]result // by pool: whether a backend has a route
-	next      int               // index of the pool whose routes are looked up next
+	results      map[Check]result
+	probeTargets []netip.Addr
+	routes       map[string]result // by pool: whether a backend has a route
+	next         int               // index of the pool whose routes are looked up next
 }
 
 // measure replaces the results. A node without VIPs attracts no traffic that others could serve, so it has none.
 func (m *measurer) measure(v View, peers map[string]peer, now time.Time) {
-	m.results, m.witnesses = map[Check]result{}, nil
+	m.results, m.probeTargets = map[Check]result{}, nil
 	if !v.hasVIPs() {
 		return
 	}
 	wanted := map[Check]bool{}
 	targets := targetsOf(v)
 	for _, p := range peers {
-		targets.Witnesses = append(targets.Witnesses, p.report.Witnesses...)
+		targets.probeTargets = append(targets.probeTargets, p.report.ProbeTargets...)
 		for c := range p.report.Faults {
 			wanted[c] = true
 		}
 	}
 	s := m.network.Probe(targets, now)
-	m.witnesses = s.Witnesses
-	m.results[linkCheck] = result{failed: s.Fault != "", detail: s.Fault, passed: s.Passed, settle: linkSettle}
-	for name, r := range s.Paths { // a path that is broken for all nodes must not hide the fault of another one
-		m.results[pathCheck+Check(name)] = result{failed: r.Fault != "", detail: r.Fault, passed: r.Passed, settle: linkSettle}
+	m.probeTargets = s.probeTargets
+	m.results[linkCheck] = result{failed: s.fault != "", detail: s.fault, passed: s.passed, settle: linkSettle}
+	for name, r := range s.paths { // a path that is broken for all nodes must not hide the fault of another one
+		m.results[pathCheck+Check(name)] = result{failed: r.fault != "", detail: r.fault, passed: r.passed, settle: linkSettle}
 	}
-	for vip, routed := range s.Routed {
+	for vip, routed := range s.routed {
 		c := route4Check
 		if vip.Is6() {
 			c = route6Check
@@ -106,26 +106,32 @@ func (m *measurer) measureNames(v View, now time.Time) {
 	}
 }
 
-func targetsOf(v View) ProbeTargets {
-	t := ProbeTargets{VIPs: v.Replying, Fastpath: v.Config.Fastpath.Interfaces}
+func targetsOf(v View) UplinkTargets {
+	t := UplinkTargets{vips: v.Replying, fastpath: v.Config.Fastpath.Interfaces}
 	if l2 := v.Config.Announce.L2; l2 != nil {
-		t.Announce = l2.Interfaces
+		t.announce = l2.Interfaces
 	}
 	if bgp := v.Config.Announce.BGP; bgp != nil {
 		for _, p := range bgp.Peers {
 			if p.Address.IsValid() {
-				t.Routers = append(t.Routers, p.Address)
+				t.routers = append(t.routers, p.Address)
 			} else {
-				t.Uplinks = append(t.Uplinks, p.Interface)
+				t.uplinks = append(t.uplinks, p.Interface)
 			}
 		}
 	}
 	return t
 }
 
-// measurePools adds the results of the pools. A pool is lost if all its backends are down or lack a route, or if no next hop
-// replies. Routes show a failed link at once, and next hops a silent one within 2 s; a default check needs up to 5 s. wanted has
-// the faults of the peers.
+// measurePools finds the pools that this node cannot reach. If its link to the backends fails, the node still attracts
+// clients and answers them with errors, so it must notice that early. Any of three signals shows a lost pool:
+//
+//   - no backend has a route, which shows a failed link at once;
+//   - no next hop replies, which shows a silent link within 2 s;
+//   - all backends are down, for which a default check needs up to 5 s.
+//
+// To bound the work, one call looks up the routes of poolsAtOnce pools, in rotation. wanted has the faults of the peers:
+// only for those does it look up the last successful check, which confirms that the pool itself works.
 func (m *measurer) measurePools(v View, wanted map[Check]bool, now time.Time) {
 	pools, lost, routes := v.Config.Pools, m.health.LostPools(), map[string]result{}
 	probed := map[bool]int{} // by whether they have a check
@@ -201,8 +207,8 @@ func (m *measurer) probe(p *config.Pool, routes result) result {
 		backends = append(backends, at.Addr())
 	}
 	hops := m.network.Respond(backends, p.Bind)
-	r := result{failed: routes.failed || hops.Silent, passed: hops.Passed, settle: linkSettle, adjacent: hops.Adjacent}
-	if hops.Silent && hops.Adjacent && !routes.failed {
+	r := result{failed: routes.failed || hops.silent, passed: hops.passed, settle: linkSettle, adjacent: hops.adjacent}
+	if hops.silent && hops.adjacent && !routes.failed {
 		r.detail = silentBackends
 	}
 	return r

@@ -45,7 +45,7 @@ type modelNode struct {
 
 type letter struct {
 	due    time.Time
-	report Report
+	report report
 }
 
 type model struct {
@@ -104,7 +104,7 @@ func (m *model) input(n *modelNode) input {
 		for len(n.inbox[p.name]) > 1 && !n.inbox[p.name][1].due.After(m.now) {
 			n.inbox[p.name] = n.inbox[p.name][1:]
 		}
-		var r Report
+		var r report
 		if letters := n.inbox[p.name]; len(letters) > 0 {
 			r = letters[0].report
 		}

@@ -6,7 +6,7 @@ import (
 	"github.com/cirque-lb/lb/internal/steering"
 )
 
-// pathSettle covers the default interval and time-out of the probes of paths.
+// pathSettle covers the default interval and timeout of the probes of paths.
 const pathSettle = 4 * time.Second
 
 // measurePaths treats the paths from a service to its backends as a pool. A node alone loses them if

@@ -95,7 +95,7 @@ func trafficOf(loads []stats.BackendLoad) map[string]traffic {
 }
 
 // suffers reports whether attempts have failed since an earlier reading, or the pool has got requests and sent no response.
-// Requests whose packets are dropped fail only at their time-out.
+// Requests whose packets are dropped fail only at their timeout.
 func (t traffic) suffers(before traffic) bool {
 	return t.failures > before.failures || t.requests > before.requests && t.responses == before.responses
 }

@@ -36,16 +36,16 @@ type State struct {
 
 // input is what a node observes at one time.
 type input struct {
-	standby   bool
-	vips      []netip.Addr
-	witnesses []netip.Addr
-	peers     map[string]peer // the other members that gossip has not lost
-	results   map[Check]result
+	standby      bool
+	vips         []netip.Addr
+	probeTargets []netip.Addr
+	peers        map[string]peer // the other members that gossip has not lost
+	results      map[Check]result
 }
 
 // peer is another member.
 type peer struct {
-	report   Report
+	report   report
 	weighted bool // it has rows in the current epoch
 	down     bool // it does not reply to the heartbeats of this node
 }
@@ -78,7 +78,7 @@ type tracker struct {
 	failed    map[Check]time.Time     // when last, for the checks of the last input
 	received  map[peerFault]time.Time // when this node first read each
 	confirmed map[Check]time.Time     // since when each fault of this node is a reason to withdraw
-	listed    map[string]time.Time    // since when each peer is a living member
+	listed    map[string]time.Time    // since when each peer is a live member
 	down      map[string]time.Time    // since when each does not reply to heartbeats
 
 	withdrawn bool
@@ -94,8 +94,8 @@ func newTracker(self string, withdrawn bool, now time.Time) *tracker {
 }
 
 // step applies an input. fresh lists the checks that a peer has just reported or confirmed, which this node should repeat soon.
-func (t *tracker) step(in input, now time.Time) (own Report, s State, fresh []Check) {
-	own = Report{Standby: in.standby, Withdrawn: t.withdrawn, VIPs: in.vips, Witnesses: in.witnesses}
+func (t *tracker) step(in input, now time.Time) (own report, s State, fresh []Check) {
+	own = report{Standby: in.standby, Withdrawn: t.withdrawn, VIPs: in.vips, ProbeTargets: in.probeTargets}
 	own.Faults, own.Unreachable = t.faults(in, now), t.unreachable(in, now)
 	own.Confirms, fresh = t.confirmations(in, now)
 
@@ -247,7 +247,7 @@ func (t *tracker) confirmations(in input, now time.Time) (confirms map[string][]
 
 // keepsConnections reports whether a member in service cannot take connections from this node: the tunnel to it is broken, or
 // both have lost a link, perhaps in different networks.
-func keepsConnections(own Report, in input, serving, unreachable []string) bool {
+func keepsConnections(own report, in input, serving, unreachable []string) bool {
 	_, unlinked := own.Faults[linkCheck]
 	return slices.ContainsFunc(serving, func(name string) bool {
 		_, too := in.peers[name].report.Faults[linkCheck]

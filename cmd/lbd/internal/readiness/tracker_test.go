@@ -15,8 +15,8 @@ func confirmedBy(faults ...Check) reports {
 	all := reports{"a": {Confirms: map[string][]Check{}}}
 	for i, c := range faults {
 		name := string(rune('b' + i))
-		if all[name] = (Report{}); c != "" {
-			all[name], all["a"].Confirms[name] = Report{Faults: map[Check]string{c: ""}}, []Check{c}
+		if all[name] = (report{}); c != "" {
+			all[name], all["a"].Confirms[name] = report{Faults: map[Check]string{c: ""}}, []Check{c}
 		}
 	}
 	return all
@@ -26,7 +26,7 @@ func TestTheRulesSelectTheNodesThatWithdraw(t *testing.T) {
 	unreachable := func(tunnels string) reports {
 		all := reports{"a": {}, "b": {}, "c": {}}
 		for t := range strings.FieldsSeq(tunnels) {
-			all[t[:1]] = Report{Unreachable: append(all[t[:1]].Unreachable, t[1:])}
+			all[t[:1]] = report{Unreachable: append(all[t[:1]].Unreachable, t[1:])}
 		}
 		return all
 	}
@@ -95,7 +95,7 @@ func TestAWithdrawnNodeKeepsTheVIPsThatOnlyItHas(t *testing.T) {
 	now := time.Now()
 	_, s, _ := newTracker("a", false, now).step(input{
 		vips: []netip.Addr{shared, sole}, results: map[Check]result{modelPool: {failed: true}},
-		peers: map[string]peer{"b": {weighted: true, report: Report{VIPs: []netip.Addr{shared}, Confirms: map[string][]Check{"a": {modelPool}}}}},
+		peers: map[string]peer{"b": {weighted: true, report: report{VIPs: []netip.Addr{shared}, Confirms: map[string][]Check{"a": {modelPool}}}}},
 	}, now)
 	if !s.Withdrawn || !slices.Equal(s.Kept, []netip.Addr{sole}) || !strings.Contains(s.Problems[0].Text, "no backend of the pool app") {
 		t.Errorf("%+v", s)

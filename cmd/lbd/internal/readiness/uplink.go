@@ -33,32 +33,32 @@ var (
 	internet6 = netip.MustParseAddr("2001:503:ba3e::2:30")
 )
 
-// ProbeTargets describes how packets of clients reach the host.
-type ProbeTargets struct {
-	VIPs      []netip.Addr // sources of replies
-	Announce  []string     // interfaces on which it replies to ARP for VIPs
-	Routers   []netip.Addr // that get routes to the VIPs; one is enough
-	Uplinks   []string     // interfaces of unnumbered routers, which count as Routers
-	Fastpath  []string     // interfaces that receive packets to VIPs
-	Witnesses []netip.Addr // Status.Witnesses of other nodes
+// UplinkTargets describes how packets of clients reach the host.
+type UplinkTargets struct {
+	vips         []netip.Addr // sources of replies
+	announce     []string     // interfaces on which it replies to ARP for VIPs
+	routers      []netip.Addr // that get routes to the VIPs; one is enough
+	uplinks      []string     // interfaces of unnumbered routers, which count as Routers
+	fastpath     []string     // interfaces that receive packets to VIPs
+	probeTargets []netip.Addr // UplinkStatus.ProbeTargets of other nodes
 }
 
 // ProbeResult is the state of some links and gateways.
 type ProbeResult struct {
-	Fault  string    // a clause, such as "eth0 has no link"; "": none
-	Passed time.Time // all worked at this time or later; zero: unknown
+	fault  string    // a clause, such as "eth0 has no link"; "": none
+	passed time.Time // all worked at this time or later; zero: unknown
 }
 
 // UplinkStatus is the result of a measurement.
 type UplinkStatus struct {
 	ProbeResult
-	// Paths has parts of Result, by names that are equal on all nodes: lan0, lan1 and so on for Targets.Announce, gateway4,
+	// paths has parts of Result, by names that are equal on all nodes: lan0, lan1 and so on for UplinkTargets.Announce, gateway4,
 	// gateway6, routers and static. The path neighbours is no part of Result: it is a fault only if another node passes it.
-	Paths map[string]ProbeResult
-	// Routed has one VIP per IP version: the first without a default route (false), or else any (true).
-	Routed map[netip.Addr]bool
-	// Witnesses are addresses in the networks of Targets.Announce for other nodes to probe: those of this host, and of neighbours.
-	Witnesses []netip.Addr
+	paths map[string]ProbeResult
+	// routed has one VIP per IP version: the first without a default route (false), or else any (true).
+	routed map[netip.Addr]bool
+	// probeTargets are addresses in the networks of UplinkTargets.Announce for other nodes to probe: those of this host, and of neighbours.
+	probeTargets []netip.Addr
 }
 
 // Prober measures the network namespace in which it was opened. Its methods must not be called concurrently.
@@ -92,39 +92,39 @@ func (p *Prober) Close() error {
 
 // Probe reads the replies to the last probes, sends the next ones, and returns the result. It does not wait. Call it about
 // twice a second: a neighbour is silent after three probes and 1.4 s without a reply.
-func (p *Prober) Probe(t ProbeTargets, now time.Time) UplinkStatus {
+func (p *Prober) Probe(t UplinkTargets, now time.Time) UplinkStatus {
 	clear(p.links)
-	maps.DeleteFunc(p.adjacent, func(a netip.Addr, _ string) bool { return !slices.Contains(t.Routers, a) })
-	p.status = UplinkStatus{ProbeResult: ProbeResult{Passed: now}, Paths: map[string]ProbeResult{}, Routed: map[netip.Addr]bool{}}
+	maps.DeleteFunc(p.adjacent, func(a netip.Addr, _ string) bool { return !slices.Contains(t.routers, a) })
+	p.status = UplinkStatus{ProbeResult: ProbeResult{passed: now}, paths: map[string]ProbeResult{}, routed: map[netip.Addr]bool{}}
 	p.probes.begin(now)
-	gateways := p.defaultRoutes(p.replyVRF(t), t.VIPs)
-	for i, name := range t.Announce {
-		p.path(fmt.Sprint("lan", i))(p.checkLAN(name, gateways, t.Witnesses))
+	gateways := p.defaultRoutes(p.replyVRF(t), t.vips)
+	for i, name := range t.announce {
+		p.path(fmt.Sprint("lan", i))(p.checkLAN(name, gateways, t.probeTargets))
 	}
 	for _, h := range gateways {
 		p.path(h.path)(p.checkHop(h))
 	}
-	if len(t.Routers)+len(t.Uplinks) > 0 {
-		p.path("routers")(p.checkRouters(t.Routers, t.Uplinks))
-	} else if len(t.Announce) == 0 {
-		p.path("static")(p.checkStatic(t.Fastpath, gateways))
+	if len(t.routers)+len(t.uplinks) > 0 {
+		p.path("routers")(p.checkRouters(t.routers, t.uplinks))
+	} else if len(t.announce) == 0 {
+		p.path("static")(p.checkStatic(t.fastpath, gateways))
 	}
-	if len(t.Announce) > 0 {
-		p.status.Paths["neighbours"] = ProbeResult{Passed: now}.with(now, p.checkNeighbours(t))
+	if len(t.announce) > 0 {
+		p.status.paths["neighbours"] = ProbeResult{passed: now}.with(now, p.checkNeighbours(t))
 	}
 	return p.status
 }
 
 // checkNeighbours finds that replies to the LAN have no route, as after the removal of its address from a host without a
 // default route. Nodes in different LANs all fail this check.
-func (p *Prober) checkNeighbours(t ProbeTargets) error {
+func (p *Prober) checkNeighbours(t UplinkTargets) error {
 	for _, is4 := range []bool{true, false} {
 		other := func(a netip.Addr) bool { return a.Is4() != is4 }
-		vips, hosts := slices.DeleteFunc(slices.Clone(t.VIPs), other), slices.DeleteFunc(slices.Clone(t.Witnesses), other)
+		vips, hosts := slices.DeleteFunc(slices.Clone(t.vips), other), slices.DeleteFunc(slices.Clone(t.probeTargets), other)
 		if len(vips) == 0 || len(hosts) == 0 {
 			continue
 		}
-		if lost := p.unrouted(hosts, vips[0], t.Announce); lost.IsValid() {
+		if lost := p.unrouted(hosts, vips[0], t.announce); lost.IsValid() {
 			return fmt.Errorf("it has no route to %s, in the network of the VIPs", lost)
 		}
 	}
@@ -162,20 +162,20 @@ func (p *Prober) unrouted(hosts []netip.Addr, vip netip.Addr, interfaces []strin
 // path returns a function that merges the result of a check into a path and into the status.
 func (p *Prober) path(name string) func(passed time.Time, fault error) {
 	return func(passed time.Time, fault error) {
-		r, has := p.status.Paths[name]
+		r, has := p.status.paths[name]
 		if !has {
-			r.Passed = p.probes.now
+			r.passed = p.probes.now
 		}
-		p.status.Paths[name], p.status.ProbeResult = r.with(passed, fault), p.status.with(passed, fault)
+		p.status.paths[name], p.status.ProbeResult = r.with(passed, fault), p.status.with(passed, fault)
 	}
 }
 
 func (r ProbeResult) with(passed time.Time, fault error) ProbeResult {
 	if fault != nil {
-		r.Fault, passed = cmp.Or(r.Fault, fault.Error()), time.Time{}
+		r.fault, passed = cmp.Or(r.fault, fault.Error()), time.Time{}
 	}
-	if passed.Before(r.Passed) {
-		r.Passed = passed
+	if passed.Before(r.passed) {
+		r.passed = passed
 	}
 	return r
 }
@@ -193,15 +193,15 @@ type hop struct {
 	address netip.Addr
 	direct  bool // the route has no gateway
 	local   bool
-	path    string // of a default route, in Status.Paths
+	path    string // of a default route, in UplinkStatus.Paths
 }
 
 // route returns the hop of a connection that this process opens.
 func (p *Prober) route(to, from netip.Addr) (hop, error) { return p.routeIn(p.vrf, to, from) }
 
 // replyVRF returns the index of the VRF that routes the replies to clients: the one in which their packets arrive.
-func (p *Prober) replyVRF(t ProbeTargets) int {
-	for _, name := range slices.Concat(t.Announce, t.Fastpath) {
+func (p *Prober) replyVRF(t UplinkTargets) int {
+	for _, name := range slices.Concat(t.announce, t.fastpath) {
 		link, err := p.kernel.LinkByName(name)
 		for err == nil && link.Attrs().MasterIndex != 0 {
 			link, err = p.kernel.LinkByIndex(link.Attrs().MasterIndex)
@@ -242,7 +242,7 @@ func (p *Prober) routeIn(vrf int, to, from netip.Addr) (h hop, err error) {
 	return h, nil
 }
 
-// defaultRoutes returns the distinct hops of replies to the Internet, and fills Status.Routed.
+// defaultRoutes returns the distinct hops of replies to the Internet, and fills UplinkStatus.Routed.
 func (p *Prober) defaultRoutes(vrf int, vips []netip.Addr) (hops []hop) {
 	for i, to := range []netip.Addr{internet4, internet6} {
 		sources := slices.DeleteFunc(slices.Clone(vips), func(a netip.Addr) bool { return a.Is4() != to.Is4() })
@@ -260,7 +260,7 @@ func (p *Prober) defaultRoutes(vrf int, vips []netip.Addr) (hops []hop) {
 			}
 		}
 		if len(sources) > 0 {
-			p.status.Routed[cmp.Or(unrouted, sources[0])] = !unrouted.IsValid()
+			p.status.routed[cmp.Or(unrouted, sources[0])] = !unrouted.IsValid()
 		}
 	}
 	return hops
@@ -368,7 +368,7 @@ func (p *Prober) linkNamed(name string) (link netlink.Link, fault error) {
 }
 
 // checkLAN checks an interface on which VIPs are announced. Without a gateway there, a reply of any host shows that it works.
-func (p *Prober) checkLAN(name string, gateways []hop, witnesses []netip.Addr) (passed time.Time, fault error) {
+func (p *Prober) checkLAN(name string, gateways []hop, probeTargets []netip.Addr) (passed time.Time, fault error) {
 	link, fault := p.linkNamed(name)
 	if link == nil {
 		return passed, fault
@@ -379,16 +379,16 @@ func (p *Prober) checkLAN(name string, gateways []hop, witnesses []netip.Addr) (
 	g := p.probes.probe(link, netip.Addr{}, func() ([]netip.Addr, []netip.Prefix) {
 		own := p.prefixes(link)
 		known := p.neighbours(link, resolved)
-		return slices.DeleteFunc(slices.Concat(witnesses, known), func(a netip.Addr) bool {
+		return slices.DeleteFunc(slices.Concat(probeTargets, known), func(a netip.Addr) bool {
 			source := sourceFor(a, own)
 			return a.IsLinkLocalUnicast() || !source.Contains(a) || slices.ContainsFunc(own, func(n netip.Prefix) bool { return n.Addr() == a })
 		}), own
 	})
-	p.status.Witnesses = append(p.status.Witnesses, g.witnesses()...)
+	p.status.probeTargets = append(p.status.probeTargets, g.probeTargets()...)
 	if g.silent {
 		// The only neighbour that another node knows may be this one, and then it could not confirm the fault.
 		known := slices.DeleteFunc(p.neighbours(link, resolved), netip.Addr.IsLinkLocalUnicast)
-		p.status.Witnesses = append(p.status.Witnesses, known[:min(len(known), maxHosts/2)]...)
+		p.status.probeTargets = append(p.status.probeTargets, known[:min(len(known), maxHosts/2)]...)
 		return passed, fmt.Errorf("no host responds on %s", name)
 	}
 	return g.passed, nil
@@ -442,9 +442,9 @@ func addressOf(ip net.IP) netip.Addr {
 
 // ProbeResponse is the state of the next hops to some backends.
 type ProbeResponse struct {
-	Passed   time.Time // as in Result
-	Silent   bool      // none replies
-	Adjacent bool      // the result is that of the backends themselves, not of a gateway
+	passed   time.Time // as in Result
+	silent   bool      // none replies
+	adjacent bool      // the result is that of the backends themselves, not of a gateway
 }
 
 // Respond probes the next hops to some backends like a gateway. from is the source address; invalid: any. Backends that cannot
@@ -452,7 +452,7 @@ type ProbeResponse struct {
 func (p *Prober) Respond(backends []netip.Addr, from netip.Addr) ProbeResponse {
 	first, err := p.route(backends[0], from)
 	if err != nil || first.local {
-		return ProbeResponse{Passed: p.probes.now, Adjacent: first.local}
+		return ProbeResponse{passed: p.probes.now, adjacent: first.local}
 	}
 	g := p.probes.probe(first.link, first.address, func() (hops []netip.Addr, own []netip.Prefix) {
 		for _, b := range backends {
@@ -469,5 +469,5 @@ func (p *Prober) Respond(backends []netip.Addr, from netip.Addr) ProbeResponse {
 		return hops, p.prefixes(first.link)
 	})
 	gateway := slices.ContainsFunc(g.hosts, func(a netip.Addr) bool { return !slices.Contains(backends, a) })
-	return ProbeResponse{Passed: g.passed, Silent: g.silent, Adjacent: len(g.hosts) > 0 && !gateway}
+	return ProbeResponse{passed: g.passed, silent: g.silent, adjacent: len(g.hosts) > 0 && !gateway}
 }

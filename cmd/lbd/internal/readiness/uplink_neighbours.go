@@ -62,10 +62,10 @@ type group struct {
 	passed time.Time // when the last probe was sent that got a reply
 	silent bool
 
-	witness netip.Addr // replied last; it alone gets the next probe
-	mac     [6]byte
-	hosts   []netip.Addr // got the last probes
-	own     []netip.Prefix
+	probeTarget netip.Addr // replied last; it alone gets the next probe
+	mac         [6]byte
+	hosts       []netip.Addr // got the last probes
+	own         []netip.Prefix
 
 	unanswered  int       // probes in a row
 	first, last time.Time // of these
@@ -162,8 +162,8 @@ func (p *probes) probe(link netlink.Link, gateway netip.Addr, find func() ([]net
 	}
 	g.used = p.now
 	if g.evaluate(key.link, p.replies, p.now) {
-		p.send(link, g.witness, g.mac, g.own)
-		g.sent([]netip.Addr{g.witness}, p.now)
+		p.send(link, g.probeTarget, g.mac, g.own)
+		g.sent([]netip.Addr{g.probeTarget}, p.now)
 		return g
 	}
 	if g.silent && p.now.Sub(g.first) > slowAfter && p.now.Sub(g.last) < slowEvery {
@@ -194,7 +194,7 @@ func (g *group) evaluate(link int, replies map[probedHost][6]byte, now time.Time
 			if now.Sub(g.resumed) >= doubtFor {
 				g.passed = g.last
 			}
-			g.silent, g.witness, g.mac, g.unanswered = false, h, mac, 0
+			g.silent, g.probeTarget, g.mac, g.unanswered = false, h, mac, 0
 			return true
 		}
 	}
@@ -209,15 +209,15 @@ func (g *group) sent(hosts []netip.Addr, now time.Time) {
 	g.hosts, g.last = hosts, now
 }
 
-// witnesses returns addresses that other nodes can probe: one of this host per IP version, and the neighbour that replies.
-func (g *group) witnesses() (all []netip.Addr) {
+// probeTargets returns addresses that other nodes can probe: one of this host per IP version, and the neighbour that replies.
+func (g *group) probeTargets() (all []netip.Addr) {
 	for _, is4 := range []bool{true, false} {
 		if i := slices.IndexFunc(g.own, func(n netip.Prefix) bool { return n.Addr().Is4() == is4 && n.Addr().IsGlobalUnicast() }); i >= 0 {
 			all = append(all, g.own[i].Addr())
 		}
 	}
-	if g.witness.IsValid() {
-		all = append(all, g.witness)
+	if g.probeTarget.IsValid() {
+		all = append(all, g.probeTarget)
 	}
 	return all
 }

@@ -70,13 +70,13 @@ func (s *site) ip(in *l4test.Namespace, commands string) {
 
 // await measures until the fault is the wanted one; without a fault, until a new probe has passed. The clock of the prober runs
 // fast.
-func (s *site) await(t ProbeTargets, fault string) (last UplinkStatus) {
+func (s *site) await(t UplinkTargets, fault string) (last UplinkStatus) {
 	s.t.Helper()
 	began := s.now
 	for deadline := time.Now().Add(time.Minute); time.Now().Before(deadline); time.Sleep(10 * time.Millisecond) {
 		s.now = s.now.Add(500 * time.Millisecond)
 		s.must(s.node.Do(func() error { last = s.prober.Probe(t, s.now); return nil }))
-		if last.Fault == fault && (fault != "" || last.Passed.After(began)) {
+		if last.fault == fault && (fault != "" || last.passed.After(began)) {
 			return last
 		}
 	}
@@ -90,8 +90,8 @@ func TestAGatewayThatFallsSilentIsAFault(t *testing.T) {
 		gateway, network string
 	}{{vip4, "10.0.0.1", "/24"}, {vip6, "fd00::1", "/64 nodad"}, {vip4, "fe80::1", "/64 nodad"}} {
 		t.Run(c.gateway, func(t *testing.T) {
-			s, targets := newSite(t), ProbeTargets{VIPs: []netip.Addr{c.vip}}
-			if routed, known := s.await(targets, "").Routed[c.vip]; routed || !known {
+			s, targets := newSite(t), UplinkTargets{vips: []netip.Addr{c.vip}}
+			if routed, known := s.await(targets, "").routed[c.vip]; routed || !known {
 				t.Errorf("without a default route: routed %t, known %t", routed, known)
 			}
 			route := "route add default via " + c.gateway + " dev eth0"
@@ -99,7 +99,7 @@ func TestAGatewayThatFallsSilentIsAFault(t *testing.T) {
 				route = "-4 route add default via inet6 " + c.gateway + " dev eth0" // RFC 8950
 			}
 			s.ip(s.router, "addr replace "+c.gateway+c.network+" dev eth0")
-			if s.ip(s.node, route); !s.await(targets, "").Routed[c.vip] {
+			if s.ip(s.node, route); !s.await(targets, "").routed[c.vip] {
 				t.Error("the default route is not found")
 			}
 			s.ip(s.router, "addr flush dev eth0")
@@ -115,7 +115,7 @@ func TestAGatewayThatFallsSilentIsAFault(t *testing.T) {
 func TestEachHopThatAMultipathRouteUsesNeedsALink(t *testing.T) {
 	for _, name := range []string{"eth0", "eth1"} {
 		t.Run(name, func(t *testing.T) {
-			s, targets := newSite(t), ProbeTargets{VIPs: []netip.Addr{vip4}}
+			s, targets := newSite(t), UplinkTargets{vips: []netip.Addr{vip4}}
 			s.ip(s.node, "route add default nexthop via 10.0.0.1 nexthop via 10.1.0.1")
 			s.await(targets, "")
 			s.ip(s.router, "link set "+name+" down")
@@ -133,13 +133,13 @@ func TestAGatewayWithAStaticEntryGetsNoProbes(t *testing.T) {
 	s := newSite(t)
 	s.ip(s.node, "neigh add 10.0.0.2 lladdr 02:00:00:00:00:02 dev eth0 nud permanent; route add default via 10.0.0.2")
 	for range 2 * silentProbes {
-		s.await(ProbeTargets{VIPs: []netip.Addr{vip4}}, "")
+		s.await(UplinkTargets{vips: []netip.Addr{vip4}}, "")
 	}
 }
 
 func TestOneOfTwoRoutersIsEnough(t *testing.T) {
 	s := newSite(t)
-	targets := ProbeTargets{Routers: []netip.Addr{netip.MustParseAddr("10.0.0.1"), netip.MustParseAddr("fd01::1")}}
+	targets := UplinkTargets{routers: []netip.Addr{netip.MustParseAddr("10.0.0.1"), netip.MustParseAddr("fd01::1")}}
 	s.ip(s.router, "link set eth0 down")
 	s.await(targets, "")
 	s.ip(s.router, "link set eth1 down")
@@ -149,14 +149,14 @@ func TestOneOfTwoRoutersIsEnough(t *testing.T) {
 func TestOneOfTwoUnnumberedRoutersIsEnough(t *testing.T) {
 	s, both := newSite(t), []string{"eth0", "eth1"}
 	s.ip(s.router, "link set eth0 down")
-	s.await(ProbeTargets{Routers: []netip.Addr{netip.MustParseAddr("10.0.0.1")}, Uplinks: both[1:]}, "")
-	s.await(ProbeTargets{Uplinks: both, Fastpath: both}, "")
+	s.await(UplinkTargets{routers: []netip.Addr{netip.MustParseAddr("10.0.0.1")}, uplinks: both[1:]}, "")
+	s.await(UplinkTargets{uplinks: both, fastpath: both}, "")
 	s.ip(s.router, "link set eth1 down")
-	s.await(ProbeTargets{Uplinks: both}, "eth0 has no link")
+	s.await(UplinkTargets{uplinks: both}, "eth0 has no link")
 }
 
 func TestADefaultRouteDoesNotHideThatTheInterfaceOfARouterIsDown(t *testing.T) {
-	s, targets := newSite(t), ProbeTargets{Routers: []netip.Addr{netip.MustParseAddr("10.0.0.1")}}
+	s, targets := newSite(t), UplinkTargets{routers: []netip.Addr{netip.MustParseAddr("10.0.0.1")}}
 	s.ip(s.node, "route add default via 10.1.0.1")
 	s.await(targets, "")
 	s.ip(s.node, "link set eth0 down")
@@ -165,18 +165,18 @@ func TestADefaultRouteDoesNotHideThatTheInterfaceOfARouterIsDown(t *testing.T) {
 	s.await(targets, "")
 }
 
-func TestALANWithoutAGatewayNeedsAWitness(t *testing.T) {
+func TestALANWithoutAGatewayNeedsAProbeTarget(t *testing.T) {
 	s, witness := newSite(t), netip.MustParseAddr("10.0.0.1")
-	targets := ProbeTargets{Announce: []string{"eth0"}, Witnesses: []netip.Addr{netip.MustParseAddr("10.0.0.2"), witness}}
-	if got := fmt.Sprint(s.await(targets, "").Witnesses); got != "[10.0.0.11 fd00::11 10.0.0.1]" {
-		t.Errorf("witnesses %s", got)
+	targets := UplinkTargets{announce: []string{"eth0"}, probeTargets: []netip.Addr{netip.MustParseAddr("10.0.0.2"), witness}}
+	if got := fmt.Sprint(s.await(targets, "").probeTargets); got != "[10.0.0.11 fd00::11 10.0.0.1]" {
+		t.Errorf("probe_targets %s", got)
 	}
 	s.ip(s.router, "addr flush dev eth0")
 	s.ip(s.node, "neigh add 10.0.0.7 lladdr 02:00:00:00:00:07 dev eth0 nud stale")
-	if got := s.await(targets, "no host responds on eth0").Witnesses; !slices.Contains(got, netip.MustParseAddr("10.0.0.7")) {
-		t.Errorf("the witnesses %s lack the known neighbour", got)
+	if got := s.await(targets, "no host responds on eth0").probeTargets; !slices.Contains(got, netip.MustParseAddr("10.0.0.7")) {
+		t.Errorf("the probeTargets %s lack the known neighbour", got)
 	}
-	s.await(ProbeTargets{Announce: []string{"eth9"}}, "eth9 does not exist")
+	s.await(UplinkTargets{announce: []string{"eth9"}}, "eth9 does not exist")
 }
 
 func TestBackendsAreSilentIfNoneResponds(t *testing.T) {
@@ -187,11 +187,11 @@ func TestBackendsAreSilentIfNoneResponds(t *testing.T) {
 				t.Helper()
 				began := s.now
 				for deadline := time.Now().Add(time.Minute); time.Now().Before(deadline); {
-					s.await(ProbeTargets{}, "")
+					s.await(UplinkTargets{}, "")
 					var r ProbeResponse
 					s.must(s.node.Do(func() error { r = s.prober.Respond(backends, netip.Addr{}); return nil }))
-					if r.Silent == want && (want || r.Passed.After(began)) {
-						if own := len(backends) > 2; !own && !r.Adjacent {
+					if r.silent == want && (want || r.passed.After(began)) {
+						if own := len(backends) > 2; !own && !r.adjacent {
 							t.Errorf("%s are not adjacent", backends)
 						}
 						return
@@ -213,9 +213,9 @@ func TestBackendsAreSilentIfNoneResponds(t *testing.T) {
 func TestABackendBehindAGatewayIsNotAdjacent(t *testing.T) {
 	s := newSite(t)
 	s.ip(s.node, "route add default via 10.0.0.1")
-	s.await(ProbeTargets{}, "")
+	s.await(UplinkTargets{}, "")
 	s.must(s.node.Do(func() error {
-		if r := s.prober.Respond([]netip.Addr{netip.MustParseAddr("10.2.0.21")}, netip.Addr{}); r.Adjacent {
+		if r := s.prober.Respond([]netip.Addr{netip.MustParseAddr("10.2.0.21")}, netip.Addr{}); r.adjacent {
 			t.Errorf("%+v", r)
 		}
 		return nil
@@ -224,7 +224,7 @@ func TestABackendBehindAGatewayIsNotAdjacent(t *testing.T) {
 
 func TestRepliesToTheLANNeedARoute(t *testing.T) {
 	s := newSite(t)
-	targets := ProbeTargets{VIPs: []netip.Addr{vip4}, Announce: []string{"eth0"}, Witnesses: []netip.Addr{
+	targets := UplinkTargets{vips: []netip.Addr{vip4}, announce: []string{"eth0"}, probeTargets: []netip.Addr{
 		netip.MustParseAddr("10.0.0.1"), netip.MustParseAddr("10.0.0.11"),
 	}}
 	for _, c := range []struct{ command, fault string }{
@@ -234,23 +234,23 @@ func TestRepliesToTheLANNeedARoute(t *testing.T) {
 		{"route add default via 10.1.0.1", ""},
 	} {
 		s.ip(s.node, c.command)
-		if got := s.await(targets, "").Paths["neighbours"]; got.Fault != c.fault || got.Passed.IsZero() != (c.fault != "") {
+		if got := s.await(targets, "").paths["neighbours"]; got.fault != c.fault || got.passed.IsZero() != (c.fault != "") {
 			t.Errorf("after %s: %+v", c.command, got)
 		}
 	}
 }
 
 func TestEachPathHasAResultOfItsOwn(t *testing.T) {
-	s, targets := newSite(t), ProbeTargets{VIPs: []netip.Addr{vip4}, Announce: []string{"eth0"}}
+	s, targets := newSite(t), UplinkTargets{vips: []netip.Addr{vip4}, announce: []string{"eth0"}}
 	s.ip(s.node, "route add default via 10.1.0.2")
 	const dead = "the gateway 10.1.0.2 does not respond on eth1"
-	if got := s.await(targets, dead).Paths; got["gateway4"].Fault != dead || got["lan0"].Fault != "" || got["lan0"].Passed.IsZero() {
+	if got := s.await(targets, dead).paths; got["gateway4"].fault != dead || got["lan0"].fault != "" || got["lan0"].passed.IsZero() {
 		t.Errorf("%+v", got)
 	}
 }
 
 func TestAnInterfaceForStaticRoutesNeedsALinkUnlessAnotherHasTheDefaultRoute(t *testing.T) {
-	s, targets := newSite(t), ProbeTargets{VIPs: []netip.Addr{vip4}, Fastpath: []string{"eth0", "eth1"}}
+	s, targets := newSite(t), UplinkTargets{vips: []netip.Addr{vip4}, fastpath: []string{"eth0", "eth1"}}
 	s.ip(s.router, "link set eth0 down")
 	s.await(targets, "eth0 has no link")
 	s.must(s.node.Do(func() error {
@@ -272,8 +272,8 @@ func TestRoutesAreLookedUpInTheirVRF(t *testing.T) {
 	}
 	s.ip(s.node, "link set blue up; link set eth0 master blue; addr add fd00::11/64 dev eth0 nodad; "+
 		"route add default via 10.0.0.1 vrf blue; route add ::/0 via fd00::1 vrf blue")
-	targets := ProbeTargets{VIPs: []netip.Addr{vip4, vip6}, Fastpath: []string{"eth0"}}
-	if routed := s.await(targets, "").Routed; !routed[vip4] || !routed[vip6] {
+	targets := UplinkTargets{vips: []netip.Addr{vip4, vip6}, fastpath: []string{"eth0"}}
+	if routed := s.await(targets, "").routed; !routed[vip4] || !routed[vip6] {
 		t.Errorf("the default routes of the VRF: %v", routed)
 	}
 	if s.prober.Routable(backend, netip.Addr{}) {

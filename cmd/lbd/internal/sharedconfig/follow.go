@@ -207,7 +207,7 @@ func (f *follower) tendLock(ctx context.Context, v view) {
 	}
 }
 
-// offer writes the document of this node to a store that lacks it: a new store, or one from a backup. The revision
+// offer writes the shared configuration of this node to a store that lacks it: a new store, or one from a backup. The revision
 // keeps its name, so that numbers never go back.
 func (f *follower) offer(ctx context.Context, v view, own Local) error {
 	if own.Trial {
@@ -228,7 +228,7 @@ func (f *follower) offer(ctx context.Context, v view, own Local) error {
 	return nil
 }
 
-// create starts a store for a document that has none, such as that of a node that was alone.
+// create starts a store for a shared configuration that has none, such as that of a node that was alone.
 func (f *follower) create(ctx context.Context, own Local) error {
 	switch {
 	case f.Alone() || !creates(f.o.Node, own, f.o.Peers(), f.o.Seeds):
@@ -248,8 +248,8 @@ func (f *follower) create(ctx context.Context, own Local) error {
 	return nil
 }
 
-// creates reports whether this node creates the store: it has the newest document, and the lowest name among those
-// with that document.
+// creates reports whether this node creates the store: it has the newest shared configuration, and the lowest name among those
+// with that shared configuration.
 func creates(self string, own Local, peers []Peer, seeds int) bool {
 	return !own.Revision.IsZero() && seesMajority(peers, seeds) && !slices.ContainsFunc(peers, func(p Peer) bool {
 		order := p.Runs.Compare(own.Revision)

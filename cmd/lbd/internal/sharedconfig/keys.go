@@ -95,7 +95,7 @@ type view struct {
 	report           []byte           // of this node
 }
 
-// nextOrigin returns the origin of a revision that continues the document, or begins it.
+// nextOrigin returns the origin of a revision that continues the shared configuration, or begins it.
 func (v view) nextOrigin() string { return cmp.Or(v.head.Origin, rand.Text()[:12]) }
 
 // read returns a view that has every write that was acknowledged before the call.

@@ -111,7 +111,7 @@ func (m *model) restart(t *rapid.T) {
 	}
 }
 
-// recover starts an empty store, in which an edit must wait for the living node with the newest document.
+// recover starts an empty store, in which an edit must wait for the live node with the newest shared configuration.
 func (m *model) recover(t *rapid.T) {
 	m.agree(m.words...)
 	for _, n := range m.nodes {

@@ -105,7 +105,7 @@ func (r *Replica) Reports(ctx context.Context) (map[string]Report, error) {
 	return all, nil
 }
 
-// unheard returns a living node that may have a newer document than the head; "": there is none. That is possible
+// unheard returns a live node that may have a newer shared configuration than the head; "": there is none. That is possible
 // only before the first edit in a new store.
 func (r *Replica) unheard(ctx context.Context, v view) (string, error) {
 	if v.head.Exists() && !v.head.Offered && v.head.Incarnation >= v.incarnation {
@@ -125,7 +125,7 @@ func (r *Replica) unheard(ctx context.Context, v view) (string, error) {
 	return "", nil
 }
 
-// Await returns the result of a revision on each node, once every living node has one or ctx ends. It omits this
+// Await returns the result of a revision on each node, once every live node has one or ctx ends. It omits this
 // node if that has applied the revision.
 func (r *Replica) Await(ctx context.Context, revision state.Revision) []api.NodeResult {
 	var all []api.NodeResult

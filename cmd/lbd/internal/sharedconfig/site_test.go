@@ -152,7 +152,7 @@ func (s *site) start() *site {
 	return s
 }
 
-// add appends a word to the document, with the word as the ID of the request.
+// add appends a word to the shared configuration, with the word as the ID of the request.
 func (m *member) add(word string) (Result, error) {
 	ctx := context.Background()
 	return m.Edit(ctx, Request{ID: word, Command: word, Action: "add " + word, By: "ann"}, func(a *Attempt) error {
@@ -184,7 +184,7 @@ func (s *site) until(what string, met func() bool) {
 	}
 }
 
-// agree waits until all living nodes run these words.
+// agree waits until all live nodes run these words.
 func (s *site) agree(words ...string) {
 	s.t.Helper()
 	for _, m := range s.nodes {

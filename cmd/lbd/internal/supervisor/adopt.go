@@ -90,7 +90,7 @@ func (sv *Supervisor) forgetSet() {
 }
 
 // reapStrays waits for child processes that are no workers to adopt. They belong to the
-// program that ran in this process before. The caller must not have started any process
+// binary that ran in this process before. The caller must not have started any process
 // yet.
 func reapStrays(all []foundWorker) {
 	tasks, _ := filepath.Glob("/proc/self/task/*/children")
@@ -289,7 +289,7 @@ func processOf(path string) (pid int, isWorker func() bool, err error) {
 	}, nil
 }
 
-// exitsWithin reports whether the process of a pidfd has exited before the time-out.
+// exitsWithin reports whether the process of a pidfd has exited before the timeout.
 func exitsWithin(pidfd int, timeout time.Duration) bool {
 	for end := time.Now().Add(timeout); ; {
 		n, err := unix.Poll([]unix.PollFd{{Fd: int32(pidfd), Events: unix.POLLIN}}, int(max(0, time.Until(end).Milliseconds())))

@@ -11,10 +11,10 @@ import (
 	"github.com/cirque-lb/lb/l7/proxy"
 )
 
-// The program of a set and its shared memories may have no path, so only workers keep them across
+// The binary of a set and its shared memories may have no path, so only workers keep them across
 // supervisors. The supervisor identifies each descriptor of a worker before it opens the file.
 
-// recoverFiles gives an adopted set its program, memories and disks. Every worker has all of them.
+// recoverFiles gives an adopted set its binary, memories and disks. Every worker has all of them.
 func recoverFiles(ctx context.Context, set *workerSet, current []foundWorker) (err error) {
 	for _, found := range current {
 		w, h, r := found.worker, found.hello, found.worker.record

@@ -59,7 +59,7 @@ func sweep(dir string) {
 }
 
 // A supervisor that is killed while it starts a worker leaves a child process with the
-// lock, until the child executes the worker's program.
+// lock, until the child executes the worker's binary.
 const (
 	lockTries = 50
 	lockTick  = 20 * time.Millisecond

@@ -153,7 +153,7 @@ func (w *worker) wait() string {
 }
 
 // reap returns the exit status of an adopted worker. It may be a child of this process,
-// started by the program that ran in it before.
+// started by the binary that ran in it before.
 func reap(pid int) string {
 	var status unix.WaitStatus
 	if n, err := unix.Wait4(pid, &status, unix.WNOHANG, nil); err != nil || n != pid {

@@ -17,7 +17,7 @@ import (
 
 // Workers parse all traffic, so a supervisor treats them as untrusted. It records in run_dir,
 // to which they cannot write, what it gave them. The next supervisor accepts from a worker only
-// the program, the descriptors and the configuration that these records identify.
+// the binary, the descriptors and the configuration that these records identify.
 
 // workerRecord describes a worker process. Its file is beside the control socket.
 type workerRecord struct {
@@ -91,7 +91,7 @@ func recordOf(socket string) (workerRecord, error) {
 }
 
 // recordsOurProtocol reports whether the worker of a control socket started with a version of the
-// protocol that this program supports.
+// protocol that this binary supports.
 func recordsOurProtocol(socket string) bool {
 	r, _ := recordOf(socket)
 	return r.PID != 0 && control.Supports(r.Protocol)
@@ -114,7 +114,7 @@ func (sv *Supervisor) loadRecord(socket string, h control.HelloReply) (workerRec
 
 // deriveRecord describes a worker whose record is lost.
 // The name of the socket has its position, and data_dir its disks. The record identifies no
-// program, so the supervisor restarts this set with its own.
+// binary, so the supervisor restarts this set with its own.
 func (sv *Supervisor) deriveRecord(socket string, h control.HelloReply) (workerRecord, error) {
 	r := workerRecord{Processes: h.Processes, Threads: h.Threads}
 	if _, err := fmt.Sscanf(filepath.Base(socket), "worker-%d-%d", &r.Set, &r.Index); err != nil || r.Index < 0 || r.Index >= r.Processes {

@@ -25,7 +25,7 @@ type workerSet struct {
 	processes int
 	threads   int
 	name      string   // argv[0]
-	binary    *os.File // kept open, so that a restart runs the same program even if the file was replaced
+	binary    *os.File // kept open, so that a restart runs the same binary even if the file was replaced
 	cache     *os.File // memory of the cache; nil: each worker has its own
 	disks     []proxy.CacheDisk
 	limits    *os.File // memory of the limits; nil: each worker has its own
@@ -61,14 +61,14 @@ func (sv *Supervisor) newSet(binary string, w config.WorkerSettings, c *config.C
 	return set, nil
 }
 
-// newWorkerSet opens the program for a new set.
+// newWorkerSet opens the binary for a new set.
 func newWorkerSet(number int, binary string, w config.WorkerSettings) (*workerSet, error) {
 	f, err := openBinary(binary)
 	if err != nil {
 		return nil, err
 	}
 	processes := max(1, w.Processes)
-	return assemble(number, processes, threads(w.Threads, processes), filepath.Base(programName(binary)), f), nil
+	return assemble(number, processes, threads(w.Threads, processes), filepath.Base(binaryName(binary)), f), nil
 }
 
 func assemble(number, processes, threads int, name string, binary *os.File) *workerSet {

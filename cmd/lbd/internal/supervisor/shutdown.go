@@ -45,7 +45,7 @@ func (sv *Supervisor) Shutdown(ctx context.Context) error {
 	return nil
 }
 
-// await waits for all workers to end, and kills the remaining ones after the time-out.
+// await waits for all workers to end, and kills the remaining ones after the timeout.
 func (sv *Supervisor) await(ctx context.Context, workers []*worker, timeout time.Duration) {
 	over := time.After(timeout)
 	for _, w := range workers {

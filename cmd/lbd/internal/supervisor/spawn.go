@@ -85,8 +85,8 @@ func (sv *Supervisor) spawn(set *workerSet, index int, as *privilege.User) (*wor
 	return w, nil
 }
 
-// command returns the command that runs a worker. It executes the program by descriptor, so
-// that a set runs the same program after the file was replaced, and the user of the workers
+// command returns the command that runs a worker. It executes the binary by descriptor, so
+// that a set runs the same binary after the file was replaced, and the user of the workers
 // needs no access to its directory.
 func command(set *workerSet, index int, early, socket, access *os.File) *exec.Cmd {
 	args := []string{

@@ -40,10 +40,10 @@ type Options struct {
 	// missed purges.
 	DataDir string
 
-	// Binary is the program whose "worker" command runs a worker: the path of lbd, resolved
+	// Binary is the binary whose "worker" command runs a worker: the path of lbd, resolved
 	// at its start.
 	Binary  string
-	Version string // of this program, for the log of the workers
+	Version string // of this binary, for the log of the workers
 
 	// Parse parses a configuration as the caller does. It reads the configuration of
 	// adopted workers.
@@ -60,7 +60,7 @@ type Options struct {
 	// ReadyTimeout bounds how long a new worker set may take to become ready, besides config.BuildTime; 0: 15 s.
 	ReadyTimeout time.Duration
 
-	Host func() listen.Host // nil: locality.Read
+	Host func() listen.Host // nil: listen.ReadHost
 }
 
 // Update is a configuration for all workers.
@@ -239,7 +239,7 @@ func (sv *Supervisor) beginChange(ctx context.Context) error {
 func (sv *Supervisor) endChange() { <-sv.changing }
 
 // Adopted returns the configuration of the adopted workers; nil: there were none, or run_dir
-// has no record of it. Its Config is nil if this program cannot parse it.
+// has no record of it. Its Config is nil if this binary cannot parse it.
 func (sv *Supervisor) Adopted() *Update {
 	sv.mu.Lock()
 	defer sv.mu.Unlock()

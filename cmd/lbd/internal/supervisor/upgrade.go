@@ -25,7 +25,7 @@ func (sv *Supervisor) Upgrade(ctx context.Context, binary string) error {
 	if binary == "" {
 		binary = sv.options.Binary
 	}
-	title := programName(binary)
+	title := binaryName(binary)
 	if err := sv.upgrade(ctx, binary); err != nil {
 		sv.sendEvent(eventOf("workers.upgrade-failed", title, api.Public(err)))
 		return fmt.Errorf("upgrade to %s: %w", title, err)
@@ -34,9 +34,9 @@ func (sv *Supervisor) Upgrade(ctx context.Context, binary string) error {
 	return nil
 }
 
-// programName returns the path of a program, even if binary names a descriptor of this
+// binaryName returns the path of a binary, even if binary names a descriptor of this
 // process.
-func programName(binary string) string {
+func binaryName(binary string) string {
 	if strings.HasPrefix(binary, "/proc/self/fd/") {
 		if path, err := os.Readlink(binary); err == nil {
 			return path

@@ -78,7 +78,7 @@ type Program struct {
 	New     func(Start) (Server, error)
 }
 
-// Time-outs of a worker process.
+// Timeouts of a worker process.
 const (
 	orphanTimeout = 30 * time.Second // without a supervisor, before the worker serves anything
 	exitGrace     = 2 * time.Second  // after the end of a drain
@@ -95,7 +95,7 @@ type arguments struct {
 	crash                                 int    // descriptor of the start log, which receives crashes
 	flight                                int    // descriptor of the flight recorder
 	cache                                 int    // descriptor of the cache's memory
-	disks                                 string // time-outs of its disks
+	disks                                 string // timeouts of its disks
 	limits                                int    // descriptor of the memory for limits
 	unconfined                            string // error of confine
 }

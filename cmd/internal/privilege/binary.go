@@ -11,19 +11,19 @@ import (
 	"syscall"
 )
 
-// An upgrade executes a program as the user of lbd, usually root, and members of the group
+// An upgrade executes a binary as the user of lbd, usually root, and members of the group
 // lbd-admin can start an upgrade. Therefore only root and the user of lbd may be able to
-// change the program: the file, and each directory and symbolic link of its path, because
+// change the binary: the file, and each directory and symbolic link of its path, because
 // the owner of a directory can replace its files. The preflight, the workers and the next
 // supervisor execute the descriptor that was checked. So does an lbd-store that starts as root.
 
 // maxLinks bounds the symbolic links in a path, as the kernel does.
 const maxLinks = 40
 
-// OpenProgram opens the program at an absolute path if other users cannot change it.
+// OpenBinary opens the binary at an absolute path if other users cannot change it.
 // Otherwise, the error names the first unsafe file or directory, and the command that
 // corrects it.
-func OpenProgram(path string) (*os.File, error) {
+func OpenBinary(path string) (*os.File, error) {
 	if !filepath.IsAbs(path) {
 		return nil, fmt.Errorf("%s is not an absolute path", path)
 	}

@@ -18,7 +18,7 @@ var twoEpochs = []steering.Epoch{{Counter: 2, Members: []steering.Member{{Name: 
 
 func TestMovedConnectionsDrainInTimeAfterSlowExaminations(t *testing.T) {
 	began := time.Unix(100, 0)
-	s := &stragglers{ledger: retention.New("a")}
+	s := &pinnedFlows{ledger: retention.New("a")}
 	s.ledger.Note(twoEpochs, began)
 	epoch := twoEpochs[1].Digest()
 	found := []steering.Straggler{{Epoch: epoch, Client: netip.MustParseAddrPort("192.0.2.1:4000")}, {Epoch: epoch}}
@@ -34,7 +34,7 @@ func TestMovedConnectionsDrainInTimeAfterSlowExaminations(t *testing.T) {
 }
 
 func TestTunnelsKeepNoMovedConnectionFromDraining(t *testing.T) {
-	s := &stragglers{ledger: retention.New("a")}
+	s := &pinnedFlows{ledger: retention.New("a")}
 	var found []steering.Straggler
 	for port := range uint16(movedAtOnce + 100) {
 		found = append(found, steering.Straggler{Client: netip.AddrPortFrom(web.Addr, port)})
@@ -79,15 +79,15 @@ func TestConnectionsBeyondTheLimitAreReportedAndKeepTheirMarks(t *testing.T) {
 		o:   Options{Cluster: newFakeCluster(&diary{}), Now: func() time.Time { return now }},
 		log: slog.New(slog.DiscardHandler), booted: &config.Config{},
 
-		stragglers: stragglers{ledger: retention.New("")}, applied: &plan.Desired{},
+		pinned: pinnedFlows{ledger: retention.New("")}, applied: &plan.Desired{},
 	}
 	n.updateVIPHistory(steering.Steering{Withdrawn: []steering.VIP{web}})
 	for _, step := range []struct{ connections, problems int }{{retention.NodeFlows + 1, 1}, {retention.NodeFlows + 2, 1}, {1, 0}} {
 		found := make([]steering.Straggler, step.connections)
-		n.publishStragglers(twoEpochs, found, now)
+		n.publishPinnedFlows(twoEpochs, found, now)
 		now = now.Add(2 * markFor)
 		n.updateVIPHistory(steering.Steering{})
-		if problems := n.movedConnections().problems(); len(problems) != step.problems || len(n.vipHistory.withdrawn) != step.problems {
+		if problems := n.countPinnedFlows().problems(); len(problems) != step.problems || len(n.vipHistory.withdrawn) != step.problems {
 			t.Errorf("%d connections: problems %v, marks %v", step.connections, problems, n.vipHistory.withdrawn)
 		}
 	}

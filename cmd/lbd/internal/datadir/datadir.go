@@ -1,6 +1,6 @@
 // Package datadir keeps the state of a node in data_dir: the history of configurations, the operator
 // overrides, and the files of other parts. After a crash at any step of a write, a file has its old
-// or its new content, and a checksum detects other damage (sealed.go). Start at Store.Commit.
+// or its new content, and a checksum detects other damage (sealed.go). Start at Dir.Commit.
 package datadir
 
 import (
@@ -49,9 +49,9 @@ type Record struct {
 	Owner      Owner            `json:"owner"`
 	File       string           `json:"file"`               // path of the configuration file
 	Settings   string           `json:"text"`               // complete text of the configuration file
-	Objects    string           `json:"objects"`            // text of the document, if it owns the objects
+	Objects    string           `json:"objects"`            // text of the shared configuration, if it owns the objects
 	Files      string           `json:"files"`              // digest of the files that it names
-	Revision   state.Revision   `json:"revision,omitzero"`  // of the document
+	Revision   state.Revision   `json:"revision,omitzero"`  // of the shared configuration
 	Released   uint64           `json:"released,omitempty"` // number of the revision at which the file took the objects back
 }
 
@@ -65,17 +65,17 @@ type Overrides struct {
 	Listeners map[string]time.Time `json:"listeners,omitempty"`
 }
 
-// Store saves the state of a node in data_dir. The caller serializes the
+// Dir saves the state of a node in data_dir. The caller serializes the
 // writes of each file.
-type Store struct{ Dir string }
+type Dir struct{ Path string }
 
-func (s Store) generations() string   { return filepath.Join(s.Dir, "generations") }
-func (s Store) overridesPath() string { return filepath.Join(s.Dir, overridesFile) }
-func (s Store) current() string       { return filepath.Join(s.Dir, "current.json") }
-func (s Store) seed() string          { return filepath.Join(s.Dir, "seed.json") }
-func (s Store) found() string         { return filepath.Join(s.Dir, "found.json") }
+func (s Dir) generations() string   { return filepath.Join(s.Path, "generations") }
+func (s Dir) overridesPath() string { return filepath.Join(s.Path, overridesFile) }
+func (s Dir) current() string       { return filepath.Join(s.Path, "current.json") }
+func (s Dir) seed() string          { return filepath.Join(s.Path, "seed.json") }
+func (s Dir) found() string         { return filepath.Join(s.Path, "found.json") }
 
-func (s Store) record(g state.Generation) string {
+func (s Dir) record(g state.Generation) string {
 	return filepath.Join(s.generations(), fmt.Sprintf("%012d@%s.json", g.Counter, g.Node))
 }
 
@@ -87,7 +87,7 @@ type pointer struct {
 
 // Commit makes r the current generation. It writes the record before the pointer, so that
 // the pointer always names an existing record.
-func (s Store) Commit(r Record, t *api.Trial) error {
+func (s Dir) Commit(r Record, t *api.Trial) error {
 	if err := s.keep(r); err != nil {
 		return err
 	}
@@ -100,7 +100,7 @@ func (s Store) Commit(r Record, t *api.Trial) error {
 }
 
 // keep saves r in the history, without making it current.
-func (s Store) keep(r Record) error {
+func (s Dir) keep(r Record) error {
 	if err := os.MkdirAll(s.generations(), 0o700); err != nil {
 		return fmt.Errorf("create %s: %w", s.generations(), err)
 	}
@@ -112,13 +112,13 @@ func (s Store) keep(r Record) error {
 }
 
 // Point makes g the current generation, or changes its trial.
-func (s Store) Point(g state.Generation, t *api.Trial) error {
+func (s Dir) Point(g state.Generation, t *api.Trial) error {
 	return writeSealed(s.current(), pointer{g, t})
 }
 
 // prune removes the oldest generations beyond kept. The next commit repeats a failed
 // removal.
-func (s Store) prune(current state.Generation, t *api.Trial) {
+func (s Dir) prune(current state.Generation, t *api.Trial) {
 	all := s.List()
 	for _, g := range all[:max(0, len(all)-KeptGenerations)] {
 		if g != current && (t == nil || g != t.Back) {
@@ -128,7 +128,7 @@ func (s Store) prune(current state.Generation, t *api.Trial) {
 }
 
 // List returns the generations of the history, oldest first.
-func (s Store) List() []state.Generation {
+func (s Dir) List() []state.Generation {
 	entries, err := os.ReadDir(s.generations())
 	if err != nil {
 		return nil // none yet
@@ -146,7 +146,7 @@ func (s Store) List() []state.Generation {
 }
 
 // Read returns one generation of the history.
-func (s Store) Read(g state.Generation) (Record, error) {
+func (s Dir) Read(g state.Generation) (Record, error) {
 	var r Record
 	err := readSealed(s.record(g), &r)
 	return r, err
@@ -154,7 +154,7 @@ func (s Store) Read(g state.Generation) (Record, error) {
 
 // Last returns the current generation. If its files are corrupt, it sets them aside, and
 // returns the newest valid generation, with warnings.
-func (s Store) Last() (r Record, t *api.Trial, warnings []string, err error) {
+func (s Dir) Last() (r Record, t *api.Trial, warnings []string, err error) {
 	var p pointer
 	err = readSealed(s.current(), &p)
 	if err == nil {
@@ -176,14 +176,14 @@ func (s Store) Last() (r Record, t *api.Trial, warnings []string, err error) {
 
 // fresh reports whether no generation was ever committed: there is no record, or only that
 // of an interrupted first commit.
-func (s Store) fresh() bool {
+func (s Dir) fresh() bool {
 	all := s.List()
 	return len(all) == 0 || len(all) == 1 && all[0].Counter == 1
 }
 
 // forget removes records that this node wrote after its current generation: it crashed
 // before it committed them.
-func (s Store) forget(current state.Generation) {
+func (s Dir) forget(current state.Generation) {
 	for _, g := range s.List() {
 		if g.Node == current.Node && g.Counter > current.Counter {
 			os.Remove(s.record(g))
@@ -192,7 +192,7 @@ func (s Store) forget(current state.Generation) {
 }
 
 // newestGood returns the newest generation with a valid file.
-func (s Store) newestGood() (Record, []string) {
+func (s Dir) newestGood() (Record, []string) {
 	var warnings []string
 	for _, g := range slices.Backward(s.List()) {
 		r, err := s.Read(g)
@@ -204,7 +204,7 @@ func (s Store) newestGood() (Record, []string) {
 	return Record{}, append(warnings, "no generation is valid, so the history starts again")
 }
 
-func (s Store) aside(path string, err error) string {
+func (s Dir) aside(path string, err error) string {
 	if !errors.Is(err, errCorrupt) {
 		return err.Error()
 	}
@@ -213,7 +213,7 @@ func (s Store) aside(path string, err error) string {
 
 // ReadOverrides returns the operator overrides. A corrupt file is set aside, and counts as
 // empty, with a warning.
-func (s Store) ReadOverrides() (o Overrides, warnings []string, err error) {
+func (s Dir) ReadOverrides() (o Overrides, warnings []string, err error) {
 	err = readSealed(s.overridesPath(), &o)
 	switch {
 	case errors.Is(err, fs.ErrNotExist):
@@ -225,11 +225,11 @@ func (s Store) ReadOverrides() (o Overrides, warnings []string, err error) {
 }
 
 // WriteOverrides replaces the saved operator overrides.
-func (s Store) WriteOverrides(o Overrides) error { return s.Save(overridesFile, o) }
+func (s Dir) WriteOverrides(o Overrides) error { return s.Save(overridesFile, o) }
 
 // ReadFound returns the saved results of discovery. A corrupt file is set aside, because
 // the sources are queried again.
-func (s Store) ReadFound() (found map[string][]config.Backend, warnings []string) {
+func (s Dir) ReadFound() (found map[string][]config.Backend, warnings []string) {
 	if warning := s.Load(filepath.Base(s.found()), &found); warning != "" {
 		return nil, []string{warning + "; discovered backends are missing until their sources respond"}
 	}
@@ -237,16 +237,16 @@ func (s Store) ReadFound() (found map[string][]config.Backend, warnings []string
 }
 
 // WriteFound saves the output of discovered.Cache.Encode.
-func (s Store) WriteFound(found []byte) error {
-	if err := os.MkdirAll(s.Dir, 0o700); err != nil {
-		return fmt.Errorf("create %s: %w", s.Dir, err)
+func (s Dir) WriteFound(found []byte) error {
+	if err := os.MkdirAll(s.Path, 0o700); err != nil {
+		return fmt.Errorf("create %s: %w", s.Path, err)
 	}
 	return writeSealedJSON(s.found(), found)
 }
 
 // OwnSeed returns the secret seed of the row hash for a standalone node. It is created once
 // and saved, so that a restart moves no flow. If it cannot be saved, there is a warning.
-func (s Store) OwnSeed() (seed [16]byte, warnings []string) {
+func (s Dir) OwnSeed() (seed [16]byte, warnings []string) {
 	var text string
 	err := readSealed(s.seed(), &text)
 	if raw, bad := hex.DecodeString(text); err == nil && bad == nil && len(raw) == len(seed) {
@@ -271,11 +271,11 @@ func (o Overrides) Drained() (names []string) {
 }
 
 // Try writes a test file of 64 KiB into the directory of the state, and removes it.
-func (s Store) Try() error {
+func (s Dir) Try() error {
 	if err := os.MkdirAll(s.generations(), 0o700); err != nil {
 		return err
 	}
-	for _, dir := range []string{s.Dir, s.generations()} {
+	for _, dir := range []string{s.Path, s.generations()} {
 		path := filepath.Join(dir, "trial.new")
 		err := writeSynced(path, bytes.Repeat([]byte{'.'}, 64<<10))
 		os.Remove(path) // ignore a missing file
@@ -288,7 +288,7 @@ func (s Store) Try() error {
 
 // CurrentOwner returns the owner of the current generation, or "" if that cannot be read. It writes
 // nothing, so other processes may call it.
-func (s Store) CurrentOwner() Owner {
+func (s Dir) CurrentOwner() Owner {
 	var p pointer
 	if readSealed(s.current(), &p) != nil {
 		return ""
@@ -299,8 +299,8 @@ func (s Store) CurrentOwner() Owner {
 
 // Load decodes a file of Save into v. A missing file leaves v unchanged. After any other error, it
 // returns a warning and the caller must discard v; a corrupt file is set aside.
-func (s Store) Load(name string, v any) (warning string) {
-	path := filepath.Join(s.Dir, name)
+func (s Dir) Load(name string, v any) (warning string) {
+	path := filepath.Join(s.Path, name)
 	if err := readSealed(path, v); err != nil && !errors.Is(err, fs.ErrNotExist) {
 		return s.aside(path, err)
 	}
@@ -308,9 +308,9 @@ func (s Store) Load(name string, v any) (warning string) {
 }
 
 // Save replaces a file in data_dir by v as JSON. After an error, the file has its previous content.
-func (s Store) Save(name string, v any) error {
-	if err := os.MkdirAll(s.Dir, 0o700); err != nil {
-		return fmt.Errorf("create %s: %w", s.Dir, err)
+func (s Dir) Save(name string, v any) error {
+	if err := os.MkdirAll(s.Path, 0o700); err != nil {
+		return fmt.Errorf("create %s: %w", s.Path, err)
 	}
-	return writeSealed(filepath.Join(s.Dir, name), v)
+	return writeSealed(filepath.Join(s.Path, name), v)
 }

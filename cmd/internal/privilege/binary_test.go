@@ -75,7 +75,7 @@ func TestOnlyProgramsThatOthersCannotChangeAreExecuted(t *testing.T) {
 			if err := c.change(at); err != nil {
 				t.Fatal(err)
 			}
-			f, err := OpenProgram(dir + "/" + c.path)
+			f, err := OpenBinary(dir + "/" + c.path)
 			if c.says == "" {
 				if err != nil {
 					t.Fatalf("refused: %v", err)

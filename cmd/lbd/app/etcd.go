@@ -19,7 +19,7 @@ func (d *daemon) openQuorum(note func(lb.Event)) *etcdmember.Manager {
 	}
 	n := d.config.Node
 	return etcdmember.Open(etcdmember.Options{
-		ClusterName: d.config.Cluster.Name, Node: n.Name, DataDir: n.DataDir, RunDir: n.RunDir, ProgramDirs: dirs,
+		ClusterName: d.config.Cluster.Name, Node: n.Name, DataDir: n.DataDir, RunDir: n.RunDir, BinaryDirs: dirs,
 		Cluster: d.cluster, Note: note, Log: d.log,
 		Draining: func() bool { return d.node.Snapshot().Drain.Draining },
 	})

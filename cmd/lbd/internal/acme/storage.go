@@ -35,8 +35,8 @@ func (r Record) compare(o Record) int {
 	return cmp.Or(cmp.Compare(r.Rank, o.Rank), bytes.Compare(r.Body, o.Body))
 }
 
-// Store has the records of a node, in memory and on its disk. In a cluster the files are encrypted.
-type Store struct {
+// Storage has the records of a node, in memory and on its disk. In a cluster the files are encrypted.
+type Storage struct {
 	dir     string
 	secrets func() [][]byte // the first one encrypts, all decrypt; none: no encryption
 
@@ -51,8 +51,8 @@ type Store struct {
 
 // OpenStore reads the records in a directory. Files that cannot be read are set aside, with a
 // warning for each.
-func OpenStore(dir string, secrets func() [][]byte) (s *Store, warnings []string) {
-	s = &Store{dir: dir, secrets: secrets, stale: map[string]bool{}}
+func OpenStore(dir string, secrets func() [][]byte) (s *Storage, warnings []string) {
+	s = &Storage{dir: dir, secrets: secrets, stale: map[string]bool{}}
 	keys := secrets()
 	s.secret = firstOf(keys)
 	files, _ := filepath.Glob(filepath.Join(dir, "*.json"))
@@ -65,7 +65,7 @@ func OpenStore(dir string, secrets func() [][]byte) (s *Store, warnings []string
 	return s, warnings
 }
 
-func (s *Store) load(path string, keys [][]byte) error {
+func (s *Storage) load(path string, keys [][]byte) error {
 	text, err := os.ReadFile(path)
 	if err != nil {
 		return err
@@ -87,7 +87,7 @@ func (s *Store) load(path string, keys [][]byte) error {
 }
 
 // List returns all records, sorted by name.
-func (s *Store) List() []Record {
+func (s *Storage) List() []Record {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	all := []Record{}
@@ -98,14 +98,14 @@ func (s *Store) List() []Record {
 	return all
 }
 
-func (s *Store) versions() versions {
+func (s *Storage) versions() versions {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	return s.records.versions
 }
 
 // takeChanged returns the IDs whose records have changed since the last call.
-func (s *Store) takeChanged() map[string]bool {
+func (s *Storage) takeChanged() map[string]bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	ids := s.records.changed
@@ -113,7 +113,7 @@ func (s *Store) takeChanged() map[string]bool {
 	return ids
 }
 
-func (s *Store) digests() (d digests) {
+func (s *Storage) digests() (d digests) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	for _, sum := range &s.records.sums {
@@ -126,14 +126,14 @@ func (s *Store) digests() (d digests) {
 }
 
 // active returns the orders in progress. Do not modify them.
-func (s *Store) active() []*entry {
+func (s *Storage) active() []*entry {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	return slices.Collect(maps.Values(s.records.active))
 }
 
 // where returns the entries that meet a condition. Do not modify them.
-func (s *Store) where(meets func(*entry) bool) (all []*entry) {
+func (s *Storage) where(meets func(*entry) bool) (all []*entry) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	for e := range s.records.all() {
@@ -144,9 +144,9 @@ func (s *Store) where(meets func(*entry) bool) (all []*entry) {
 	return all
 }
 
-// Put saves a record, unless the store has one with a higher rank. It reports whether the store
-// changed. After an error the store is unchanged.
-func (s *Store) Put(r Record) (changed bool, err error) {
+// Put saves a record, unless the storage has one with a higher rank. It reports whether the storage
+// changed. After an error the storage is unchanged.
+func (s *Storage) Put(r Record) (changed bool, err error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if !s.lacks(r) {
@@ -161,7 +161,7 @@ func (s *Store) Put(r Record) (changed bool, err error) {
 
 // accept is Put for records of another node. They are in memory at once, and maintain saves them, so that the
 // workers get them although the disk is slow or full.
-func (s *Store) accept(records []Record) {
+func (s *Storage) accept(records []Record) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	for _, r := range records {
@@ -172,21 +172,21 @@ func (s *Store) accept(records []Record) {
 	}
 }
 
-func (s *Store) lacks(r Record) bool {
+func (s *Storage) lacks(r Record) bool {
 	old := s.records.get(r.Name)
 	return old == nil || r.compare(old.Record) > 0
 }
 
 // unwritable returns an error while the disk accepts no records.
-func (s *Store) unwritable() error {
+func (s *Storage) unwritable() error {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	return s.failure
 }
 
-// Restore adds the records of a backup, except those that the store has with a higher rank. With
+// Restore adds the records of a backup, except those that the storage has with a higher rank. With
 // check it only validates them.
-func (s *Store) Restore(records []Record, check bool) error {
+func (s *Storage) Restore(records []Record, check bool) error {
 	for _, r := range records {
 		if err := r.valid(); err != nil {
 			return err
@@ -204,7 +204,7 @@ func (s *Store) Restore(records []Record, check bool) error {
 }
 
 // read decodes the body of a record into v. It returns the rank; 0: there is no such record.
-func (s *Store) read(name string, v any) (rank uint64) {
+func (s *Storage) read(name string, v any) (rank uint64) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	e := s.records.get(name)
@@ -225,7 +225,7 @@ func (s *Store) read(name string, v any) (rank uint64) {
 }
 
 // delayCheck sets certificate.Check in the memory of this node only.
-func (s *Store) delayCheck(name string, until time.Time) {
+func (s *Storage) delayCheck(name string, until time.Time) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if e := s.records.get(name); e.pem() != nil {
@@ -236,7 +236,7 @@ func (s *Store) delayCheck(name string, until time.Time) {
 }
 
 // save replaces a record by one with the next rank, or with rank least if that is higher.
-func (s *Store) save(name string, least uint64, expires time.Time, v any) error {
+func (s *Storage) save(name string, least uint64, expires time.Time, v any) error {
 	body, err := json.Marshal(v)
 	if err != nil {
 		return err
@@ -261,7 +261,7 @@ const (
 // maintain removes expired records that are not in use, saves those of other nodes, repeats failed writes, and
 // encrypts the files again after the key of the cluster has changed. Records in use stay, because the clock
 // of the node may be wrong. It reports whether more files wait.
-func (s *Store) maintain(now time.Time, used func(name string) bool) (more bool, err error) {
+func (s *Storage) maintain(now time.Time, used func(name string) bool) (more bool, err error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if now.Sub(s.swept).Abs() >= sweepEvery {
@@ -297,12 +297,12 @@ func (s *Store) maintain(now time.Time, used func(name string) bool) (more bool,
 // probeSize is the size of a file that tests the disk: that of a large record, in bytes.
 const probeSize = 16 << 10
 
-func (s *Store) path(name string) string {
+func (s *Storage) path(name string) string {
 	return filepath.Join(s.dir, strings.ReplaceAll(name, "/", "-")+".json")
 }
 
 // writeStale saves some of the stale records.
-func (s *Store) writeStale() error {
+func (s *Storage) writeStale() error {
 	var some []Record
 	for name := range s.stale {
 		if some = append(some, s.records.get(name).Record); len(some) == writesAtOnce {
@@ -312,7 +312,7 @@ func (s *Store) writeStale() error {
 	return s.write(some...)
 }
 
-func (s *Store) write(records ...Record) error {
+func (s *Storage) write(records ...Record) error {
 	secret, errs := firstOf(s.secrets()), make([]error, len(records))
 	var writes sync.WaitGroup
 	for i, r := range records {
@@ -332,7 +332,7 @@ func (s *Store) write(records ...Record) error {
 	return s.note(cmp.Or(errs...))
 }
 
-func (s *Store) writeFile(path string, text []byte) error {
+func (s *Storage) writeFile(path string, text []byte) error {
 	err := os.MkdirAll(s.dir, 0o700)
 	if err == nil {
 		err = renameio.WriteFile(path, text, 0o600, renameio.WithTempDir(s.dir))
@@ -341,7 +341,7 @@ func (s *Store) writeFile(path string, text []byte) error {
 }
 
 // note records the result of a write, and returns its error.
-func (s *Store) note(err error) error {
+func (s *Storage) note(err error) error {
 	if cause := syscall.Errno(0); errors.As(err, &cause) {
 		err = cause // without the random name of a temporary file, so that equal errors are logged once
 	}

@@ -88,7 +88,7 @@ type Peer struct {
 	Name     string
 	Alive    bool
 	Starting bool           // it has not published the fields below yet
-	Holds    bool           // its objects are in a document
+	Holds    bool           // its objects are in a shared configuration
 	Apart    bool           // it uses an external store and this node the embedded one, or the reverse
 	Runs     state.Revision // zero while it is connected to the store
 }
@@ -112,7 +112,7 @@ type State struct {
 	Drift    *api.Drift // the newest revision, if this node cannot apply it
 }
 
-// Replica edits and follows the document for one node.
+// Replica edits and follows the shared configuration for one node.
 type Replica struct {
 	o       Options
 	keys    keys
@@ -162,7 +162,7 @@ func (r *Replica) Status() api.StoreStatus {
 	return status
 }
 
-// Errors that leave the document unchanged.
+// Errors that leave the shared configuration unchanged.
 var (
 	ErrNoQuorum = errors.New("this node reaches no quorum of the store")
 	ErrMinority = errors.New("this node does not see most nodes of the cluster, which may have a store already")

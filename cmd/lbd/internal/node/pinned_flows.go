@@ -25,24 +25,24 @@ const (
 	movedAtOnce    = 8192                    // connections that begin to drain after one examination
 )
 
-// stragglers is the state of the connections outside the rows of this node. Owned by run.
-type stragglers struct {
+// pinnedFlows is the state of the connections outside the rows of this node. Owned by run.
+type pinnedFlows struct {
 	ledger    *retention.Ledger
 	examining bool             // connections are being examined, outside the loop
-	due       bool             // one more examination is necessary, even without stragglers
+	due       bool             // one more examination is necessary, even without pinned flows
 	next      time.Time        // earliest time of the next examination
 	moved     []netip.AddrPort // clients of the connections that drain
 }
 
-// MovedConnections counts the connections of this node whose rows belong to other nodes.
-type MovedConnections struct {
+// PinnedFlows counts the connections of this node whose rows belong to other nodes.
+type PinnedFlows struct {
 	Published int // other nodes find them by their flows
-	Excess    int // beyond the limit of published flows: they depend on earlier epochs
+	Excess    int // beyond the limit of pinned flows: they depend on earlier epochs
 }
 
-// observeFlows returns the published flows of all nodes, and whether some may be missing.
+// observeFlows returns the pinned flows of all nodes, and whether some may be missing.
 func (n *Node) observeFlows(epochs []steering.Epoch) (published map[string][]uint64, awaits bool) {
-	s, now := &n.stragglers, n.o.Now()
+	s, now := &n.pinned, n.o.Now()
 	if s.ledger.Note(epochs, now) {
 		s.examineSoon()
 	}
@@ -50,16 +50,16 @@ func (n *Node) observeFlows(epochs []steering.Epoch) (published map[string][]uin
 	return s.ledger.Flows(), s.ledger.Awaits(now)
 }
 
-func (s *stragglers) examineSoon() { s.due, s.next = true, time.Time{} }
+func (s *pinnedFlows) examineSoon() { s.due, s.next = true, time.Time{} }
 
-// tickStragglers examines the connections while some may be outside the rows of this node, and
+// tickPinnedFlows examines the connections while some may be outside the rows of this node, and
 // removes epochs that none depends on. It reports whether the Steering changed.
-func (n *Node) tickStragglers() (changed bool) {
+func (n *Node) tickPinnedFlows() (changed bool) {
 	if n.o.Cluster == nil {
 		return false
 	}
-	s, applied, now := &n.stragglers, n.applied.Steering, n.o.Now()
-	possible := len(applied.Epochs) > 1 || n.movedConnections() != MovedConnections{} || len(n.vipHistory.localOnly) > 0
+	s, applied, now := &n.pinned, n.applied.Steering, n.o.Now()
+	possible := len(applied.Epochs) > 1 || n.countPinnedFlows() != PinnedFlows{} || len(n.vipHistory.localOnly) > 0
 	if (s.due || possible) && len(applied.Epochs) > 0 && !n.datapath.force && !s.examining && !now.Before(s.next) {
 		n.examine(applied.Epochs)
 	}
@@ -87,10 +87,10 @@ func goneMembers(peers []api.Peer, probed []steering.Epoch, silent []netip.Addr)
 	}
 }
 
-// examine lists the stragglers outside the loop, and publishes them. After drain.timeout it ends
+// examine lists the pinned flows outside the loop, and publishes them. After drain.timeout it ends
 // the NAT flows of a drained node, as its workers close their connections.
 func (n *Node) examine(epochs []steering.Epoch) {
-	s, began, steers, overdue := &n.stragglers, n.o.Now(), n.steers(), n.nodeDrain.overdue
+	s, began, steers, overdue := &n.pinned, n.o.Now(), n.steers(), n.nodeDrain.overdue
 	s.examining, s.due = true, false
 	n.group.Go(func() {
 		var found []steering.Straggler
@@ -113,7 +113,7 @@ func (n *Node) examine(epochs []steering.Epoch) {
 				n.log.Debug("list connections", "err", err)
 				return // without a record, other nodes keep the epochs
 			}
-			n.publishStragglers(epochs, found, began)
+			n.publishPinnedFlows(epochs, found, began)
 			s.rebalance(epochs, found, began)
 		})
 	})
@@ -130,13 +130,13 @@ func (n *Node) endNATFlows() {
 	}
 }
 
-func (n *Node) publishStragglers(epochs []steering.Epoch, found []steering.Straggler, began time.Time) {
-	before := n.movedConnections()
-	if err := n.stragglers.ledger.Publish(n.o.Cluster, epochs, found, began); err != nil {
-		n.stragglers.due = true
+func (n *Node) publishPinnedFlows(epochs []steering.Epoch, found []steering.Straggler, began time.Time) {
+	before := n.countPinnedFlows()
+	if err := n.pinned.ledger.Publish(n.o.Cluster, epochs, found, began); err != nil {
+		n.pinned.due = true
 		n.log.Warn("publish the connections whose rows have moved", "err", err)
 	}
-	switch now := n.movedConnections(); {
+	switch now := n.countPinnedFlows(); {
 	case now.Excess > 0 && before.Excess == 0:
 		n.event(lb.Event{Kind: "flows.exceeded", Subject: n.booted.Node.Name, Detail: now.excessText()})
 	case now.Excess == 0 && before.Excess > 0:
@@ -147,7 +147,7 @@ func (n *Node) publishStragglers(epochs []steering.Epoch, found []steering.Strag
 // rebalance selects the connections that drain: those whose epoch was replaced rebalanceAfter ago,
 // or is forgotten. Of more than movedAtOnce it takes a random choice, because tunnels stay in the list.
 // The next examination is in time for the others, and for the end of retention.FreshFor.
-func (s *stragglers) rebalance(epochs []steering.Epoch, found []steering.Straggler, now time.Time) {
+func (s *pinnedFlows) rebalance(epochs []steering.Epoch, found []steering.Straggler, now time.Time) {
 	s.moved = nil
 	for _, f := range found {
 		since := s.ledger.Replaced(f.Epoch)
@@ -169,24 +169,24 @@ func (s *stragglers) rebalance(epochs []steering.Epoch, found []steering.Straggl
 	}
 }
 
-func (n *Node) movedConnections() (m MovedConnections) {
-	m.Published, m.Excess = n.stragglers.ledger.Count(n.booted.Node.Name)
+func (n *Node) countPinnedFlows() (m PinnedFlows) {
+	m.Published, m.Excess = n.pinned.ledger.Count(n.booted.Node.Name)
 	return m
 }
 
-func (m MovedConnections) excessText() string {
+func (m PinnedFlows) excessText() string {
 	return fmt.Sprintf("%d connections whose rows have moved exceed the limit of published flows; "+
 		"each of them is lost if two more nodes take over its row", m.Excess)
 }
 
-func (m MovedConnections) problems() []api.Problem {
+func (m PinnedFlows) problems() []api.Problem {
 	if m.Excess == 0 {
 		return nil
 	}
 	return []api.Problem{{Subject: "cluster", Text: m.excessText(), Do: "let them end before you add or drain more than one node"}}
 }
 
-func (m MovedConnections) samples() []stats.Sample {
+func (m PinnedFlows) samples() []stats.Sample {
 	return []stats.Sample{
 		gauge("lbd_moved_connections", float64(m.Published), "state", "published"),
 		gauge("lbd_moved_connections", float64(m.Excess), "state", "excess"),
