@@ -1,14 +1,18 @@
-// Package cluster maintains the membership of a cluster and the records that its nodes
-// publish.
+// Package cluster lets several hosts act as one load balancer. A router may send a packet to any of them, so all
+// must agree on which hosts are alive and which one owns a connection, even while some fail. Each version of that
+// list of members is an epoch.
 //
-// The nodes agree on a list of epochs (see lb.Epoch) without a leader: each node creates
-// and merges epochs by the same rules, so nodes that have received the same epochs have
-// equal lists. All methods may be called concurrently.
+// The nodes agree on a list of epochs (see steering.Epoch) without a leader: each node creates and merges epochs by the
+// same rules, so nodes that have received the same epochs have equal lists. All methods may be called
+// concurrently.
 //
-// Start at Cluster.Run, then read view.go for the rules. memberlist.go opens memberlist,
-// send.go sends messages, receive.go dispatches received ones by kind, and
-// memberlist_delegate.go has the callbacks of memberlist. No other file uses memberlist,
-// except cut.go, which drops messages in tests, and Options.
+// Start at Cluster.Run, then read view.go for the rules. memberlist.go opens memberlist, send.go sends messages,
+// receive.go dispatches received ones by kind, and memberlist_delegate.go has the callbacks of memberlist. No
+// other file uses memberlist, except cut.go, which drops messages in tests, and Options.
+//
+// A daemon runs one Cluster, reports its own state with SetReady and SetWeight, and reads Epochs and Peers after
+// each token from Changed. Features share further state through package gossip, for which a Cluster is the
+// transport.
 package cluster
 
 import (

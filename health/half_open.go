@@ -2,8 +2,6 @@ package health
 
 import "syscall"
 
-// This file lets a probe test a TCP port without a connection that the server program sees.
-
 // HalfOpen is a net.Dialer.Control. It delays the last ACK of the TCP handshake, and lets Close send an RST before it.
 // The server program then never gets the connection, so it logs nothing and counts no failed handshake.
 // MySQL and MariaDB block a host after 100 of these.

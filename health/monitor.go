@@ -1,11 +1,16 @@
-// Package health decides whether backends are up.
+// Package health finds failed backends before clients do, by active health checks. One lost probe must not remove
+// a backend, and a large cluster must not flood it with probes.
 //
-// A Monitor probes each target at intervals. After rise successes or fall failures in a
-// row it reports a change. A reload resets the results of a target only if its pool,
-// address or check changes. Start at Monitor.Run. state.go has the rule for changes,
-// probe.go the probes, dialogue.go those without HTTP, and share.go the exchange of results in a cluster.
+// A Monitor probes each target at intervals. After rise successes or fall failures in a row it reports a change. A
+// reload resets the results of a target only if its pool, address or check changes. Start at Monitor.Run. state.go
+// has the rule for changes, probe.go the probes, dialogue.go those without HTTP, and share.go the exchange of
+// results in a cluster.
 //
 // All methods of a Monitor may be called concurrently.
+//
+//	m := health.New(health.Options{Changed: func(c health.Change) { ... }})
+//	m.Update(targets) // again after each reload
+//	go m.Run(ctx)
 package health
 
 import (

@@ -1,11 +1,18 @@
-// Package retention decides how the nodes of a cluster find connections whose rows have moved.
+// Package retention keeps long connections working while nodes join and leave. A hash of its addresses puts each
+// connection into a row of a table, and each list of members (an epoch) assigns the rows to nodes. When a row
+// moves, its open connections must still reach the node that has their sockets.
 //
-// At first an earlier epoch leads the packets of such a connection to its node, the holder. But a
-// row has two previous owners, and a node keeps 32 epochs. So the holder publishes the connection
-// as a flow, which no later change affects, and the nodes forget the epoch. Connections beyond the
-// limits of pinned flows keep their epochs. Neither has a time limit.
+// At first an earlier epoch leads the packets of such a connection to its node, the holder. But a row has two
+// previous owners, and a node keeps 32 epochs. So the holder publishes the connection as a flow, which no later
+// change affects, and the nodes forget the epoch. Connections beyond the limits of pinned flows keep their epochs.
+// Neither has a time limit.
 //
 // The package has no clock and no I/O. Start at Ledger.
+//
+//	l.Note(epochs, now)
+//	l.Receive(cluster)
+//	err := l.Publish(cluster, epochs, pinned, now)
+//	cluster.Forget(l.Forget(gone, now))
 package retention
 
 import (

@@ -1,10 +1,11 @@
-// Package admin has the admin API of a node: its types, server, client and OpenAPI
-// description.
+// Package admin is the API through which lbctl, scripts and the dashboard inspect and change a running node.
+// Types, server, client and OpenAPI description are in one package, so that they cannot drift apart.
 //
-// The API uses HTTP and JSON over a unix socket. Errors are problem+json with a code. A
-// second socket and a TCP address offer its read-only part. The table in endpoints.go
-// defines all endpoints, and the description is generated from it. Start at Control, then
-// read Handler and Client.
+// The API uses HTTP and JSON over a unix socket. Errors are problem+json with a code. A second socket and a TCP
+// address offer its read-only part. The table in endpoints.go defines all endpoints, and the description is
+// generated from it. Start at Control, then read Handler and Client.
+//
+// The daemon implements Control and serves it with Handler. lbctl calls the methods of a Client.
 package admin
 
 import (

@@ -1,5 +1,6 @@
-// Package manual generates the manual of a command line from its commands: a man page, a
-// Markdown page and shell completions. They therefore always match the program.
+// Package manual keeps manuals from going out of date: it generates the man page, the Markdown reference and the
+// shell completions from the cobra commands themselves. lbd and lbctl pass it their root commands, and `make
+// generate` writes the files.
 package manual
 
 import (

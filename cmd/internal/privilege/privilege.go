@@ -1,9 +1,11 @@
-// Package privilege runs workers and lbd-store as their users. The supervisor calls Start, and the
-// new process calls Drop.
+// Package privilege limits the damage of a compromised child process. lbd needs privileges for ports and eBPF, but
+// workers and lbd-store parse input from the network, so they run as other users.
 //
-// The process changes its user itself, because execve(2) makes a process dumpable: if it had its
-// user by then, other processes of that user could open its memory and descriptors during its
-// start, and keep them. A change of the user clears the flag in the same step.
+// The supervisor calls Start, and the new process calls Drop.
+//
+// The process changes its user itself, because execve(2) makes a process dumpable: if it had its user by then,
+// other processes of that user could open its memory and descriptors during its start, and keep them. A change of
+// the user clears the flag in the same step.
 package privilege
 
 import (

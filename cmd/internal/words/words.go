@@ -1,4 +1,7 @@
-// Package words formats counts and lists for the messages of lbd and lbctl.
+// Package words keeps messages such as "1 workers" from operators. It formats counts and lists alike for lbd and
+// lbctl:
+//
+//	words.Plural(2, "worker") // "2 workers"
 package words
 
 import (

@@ -1,8 +1,11 @@
-// Package app is lbd, the daemon of the load balancer. A supervisor owns the listening
-// sockets, the state of the node and the fast path, and starts workers that serve requests.
+// Package app is lbd, the daemon of the load balancer, as a library: filters are compiled in, so an operator with
+// own filters must be able to build the whole daemon from a short main function.
 //
-// Programs outside this repository call Main to add filters of their own. Start at newRun,
-// which connects the packages, and continue with package node.
+// A supervisor owns the listening sockets, the state of the node and the fast path, and starts workers that serve
+// requests.
+//
+// Programs outside this repository call Main to add filters of their own. Start at newRun, which connects the
+// packages, and continue with package node.
 package app
 
 import (

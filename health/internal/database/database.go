@@ -1,8 +1,11 @@
-// Package database has the health checks of MySQL, PostgreSQL and Redis.
+// Package database checks MySQL, PostgreSQL and Redis in their own protocols. An open port does not show that a
+// database accepts queries, or whether it is the primary, which alone may get writes.
 //
-// Each check authenticates on an open connection, queries the role of the server if necessary, and ends the session as
-// a client would. The caller sets the deadline. A check reads at most maxInput bytes. Its results contain error codes
-// but no text of the server, which may repeat a password.
+// Each check authenticates on an open connection, queries the role of the server if necessary, and ends the
+// session as a client would. The caller sets the deadline. A check reads at most maxInput bytes. Its results
+// contain error codes but no text of the server, which may repeat a password.
+//
+// Package health dials the backend and calls the check of its kind (probeDatabase).
 package database
 
 import (

@@ -1,4 +1,5 @@
-// Package admintest holds JSON against its schema, in tests.
+// Package admintest finds JSON that differs from its published schema, on which the scripts of operators rely. A
+// test passes it the output of an endpoint or a command, together with the schema.
 package admintest
 
 import (

@@ -1,5 +1,6 @@
-// Package doctor has the checks of `lbctl doctor`: whether a host meets the requirements of lbd and
-// its configuration, and the fix if not. They also work without a running lbd. Start at Examine.
+// Package doctor finds settings of a host that make lbd fail or lose packets without an error message, such as an
+// old kernel or a wrong sysctl. Each check of `lbctl doctor` names its fix, and works without a running lbd. The
+// command calls Examine and prints the results.
 package doctor
 
 import (

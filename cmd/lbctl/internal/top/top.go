@@ -1,5 +1,8 @@
-// Package top is the live view of `lbctl top`. model.go turns counters into rates and handles keys,
-// view.go lays out the lines, and screen.go drives the terminal. Start at Viewer.Run.
+// Package top shows an operator with only a terminal where traffic goes and fails right now. `lbctl top` runs a
+// Viewer, which reads the counters of the admin API at intervals.
+//
+// model.go turns counters into rates and handles keys, view.go lays out the lines, and screen.go drives the
+// terminal. Start at Viewer.Run.
 package top
 
 import (

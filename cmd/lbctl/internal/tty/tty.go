@@ -1,7 +1,8 @@
-// Package tty changes the mode of a terminal, for password prompts and the live view.
+// Package tty lets lbctl hide a typed password and react to single keys; by default, a terminal echoes its input
+// and delivers whole lines. The password prompt and the live view change its mode, and restore it when they end.
 //
-// Both need Ctrl-C to keep working and reads that can be abandoned, which golang.org/x/term does not
-// offer. Linux and macOS name the calls differently.
+// Both need Ctrl-C to keep working and reads that can be abandoned, which golang.org/x/term does not offer. Linux
+// and macOS name the calls differently.
 package tty
 
 import (

@@ -1,11 +1,12 @@
-// Package acme obtains and renews certificates from a CA by ACME (RFC 8555).
+// Package acme spares operators the renewal of TLS certificates, which expire within weeks. It obtains them from a
+// CA such as Let's Encrypt by ACME (RFC 8555). The CA limits orders, and may send its challenge to any node, so
+// the nodes must cooperate.
 //
-// Manager.Run orders each certificate that the running configuration lists. In a cluster one
-// node orders a certificate, and all nodes use it. The node package passes Manager.Files to the
-// workers, like the other files of a configuration, and reports with Manager.Applied what they
-// serve. order.go has the steps of an order, challenge.go the choice of challenges, storage.go the
-// records on disk, index.go those in memory, replicas.go and fetch.go their exchange between nodes,
-// and schedule.go the times of renewals and of attempts after errors.
+// Manager.Run orders each certificate that the running configuration lists. In a cluster one node orders a
+// certificate, and all nodes use it. The node package passes Manager.Files to the workers, like the other files of
+// a configuration, and reports with Manager.Applied what they serve. order.go has the steps of an order,
+// challenge.go the choice of challenges, storage.go the records on disk, index.go those in memory, replicas.go and
+// fetch.go their exchange between nodes, and schedule.go the times of renewals and of attempts after errors.
 package acme
 
 import (

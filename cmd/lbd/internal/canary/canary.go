@@ -1,10 +1,14 @@
-// Package canary decides which share of the requests the canaries of routes with `promote` get.
+// Package canary limits the harm of a bad release. A route with `promote` sends a small share of its requests to
+// the new pool, the canary. The share grows in steps while errors and latency match those of the old pool;
+// otherwise the canary is rolled back.
 //
-// Every node publishes its Decision and its Counts for each canary, and merges the decisions
-// of all nodes. Of the live nodes that have a canary, the one with the lowest name adds up the
-// counts and decides. It has no state that the others lack, so the next one continues if it dies.
+// Every node publishes its Decision and its Counts for each canary, and merges the decisions of all nodes. Of the
+// live nodes that have a canary, the one with the lowest name adds up the counts and decides. It has no state that
+// the others lack, so the next one continues if it dies.
 //
 // A Set has no I/O and no clock; a Controller connects it with a node. Start at Set.Judge.
+//
+// A node calls NewController and Controller.Run, and sends the shares in Controller.State to its workers.
 package canary
 
 import (

@@ -1,10 +1,12 @@
-// Package control is the protocol between a supervisor and its workers: JSON messages with
-// descriptors, over a unix socket in the run directory. The supervisor sends requests, and a worker
-// replies.
+// Package control connects two processes that may differ in version and privileges: the supervisor, which has the
+// sockets and the configuration, and a worker, which serves clients. They exchange JSON messages with file
+// descriptors over a unix socket in the run directory.
 //
-// A new request needs an operation and its types in messages.go, a case in worker/requests.go, and
-// a call of Conn.Call in package supervisor. A worker may be compromised, so untrusted_worker.go
-// must bound every value of the reply that the supervisor acts on.
+// The supervisor sends requests, and a worker replies.
+//
+// A new request needs an operation and its types in messages.go, a case in worker/requests.go, and a call of
+// Conn.Call in package supervisor. A worker may be compromised, so untrusted_worker.go must bound every value of
+// the reply that the supervisor acts on.
 package control
 
 import (

@@ -1,6 +1,13 @@
-// Package datadir keeps the state of a node in data_dir: the history of configurations, the operator
-// overrides, and the files of other parts. After a crash at any step of a write, a file has its old
-// or its new content, and a checksum detects other damage (sealed.go). Start at Dir.Commit.
+// Package datadir lets a node continue after a crash or a reboot with the configuration and the drains that it
+// had. It keeps them in the data directory (node.data_dir), with the history for rollbacks.
+//
+// After a crash at any step of a write, a file has its old or its new content, and a checksum detects other damage
+// (sealed.go). Start at Dir.Commit.
+//
+// A feature keeps a file of its own like this:
+//
+//	warning := dir.Load("purges.json", &saved)
+//	err := dir.Save("purges.json", saved)
 package datadir
 
 import (

@@ -1,10 +1,12 @@
-// Package discover finds the addresses of backends in DNS, in a file, on an HTTP server or in a
-// registry such as Consul, and follows their changes as long as the configuration names the source.
+// Package discover follows backends whose addresses change without an edit of the configuration, as with
+// containers or autoscaling. It finds them in DNS, in a file, on an HTTP server or in a registry such as Consul.
 //
-// A Set watches sources and keeps the last good answer of each: a source that fails, or finds
-// nothing, removes no backend, and an unusable entry affects no other one. It reports changes
-// only. The methods of Set may be called concurrently. A new kind of source is a file with a Source,
-// a field of config.Discovery and a line in Open. Start at Source and Set.
+// A Set watches sources and keeps the last good answer of each: a source that fails, or finds nothing, removes no
+// backend, and an unusable entry affects no other one. It reports changes only. The methods of Set may be called
+// concurrently. A new kind of source is a file with a Source, a field of config.Discovery and a line in Open.
+// Start at Source and Set.
+//
+// Package node gives its Set the sources of each configuration, and merges the answers into the pools.
 package discover
 
 import (

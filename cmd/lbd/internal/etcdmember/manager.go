@@ -1,13 +1,15 @@
-// Package etcdmember runs the embedded store of the shared configuration: an etcd cluster whose
-// members are lbd-store processes on some of the nodes.
+// Package etcdmember runs etcd, so that operators need not. Edits of the shared configuration need a store with a
+// quorum, whose members must be chosen, started, and replaced when hosts fail. Here they are lbd-store processes
+// on some of the nodes.
 //
-// Each node has a Manager. Gossip tells it which store exists (records.go). It runs the local
-// member, if the node has one (member.go), and the Manager beside the leader changes the members
-// (lead.go) as a pure function decides (voters.go). found.go starts a store, and upkeep.go keeps it
-// small and backs it up.
+// Each node has a Manager. Gossip tells it which store exists (records.go). It runs the local member, if the node
+// has one (member.go), and the Manager beside the leader changes the members (lead.go) as a pure function decides
+// (voters.go). found.go starts a store, and upkeep.go keeps it small and backs it up.
 //
-// All methods may be called concurrently, and only Create, Recover and Release wait for the
-// store. Start at Manager.round.
+// All methods may be called concurrently, and only Create, Recover and Release wait for the store. Start at
+// Manager.round.
+//
+// Package app runs the Manager, and passes it to package sharedconfig as its store.
 package etcdmember
 
 import (

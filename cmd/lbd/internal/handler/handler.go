@@ -1,6 +1,8 @@
-// Package handler answers the admin API of a running daemon: status, explanations, traffic, captures,
-// backups and keys. It passes changes to package node, and converts its errors. Package admin has
-// the HTTP side. Start at New.
+// Package handler answers the questions of operators, such as why a request goes to a backend, for which no single
+// part of the daemon has all facts. It combines those of node, workers and fast path into status, explanations,
+// traffic, captures, backups and keys.
+//
+// It passes changes to package node, and converts its errors. Package admin has the HTTP side. Start at New.
 package handler
 
 import (

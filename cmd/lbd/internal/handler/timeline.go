@@ -22,7 +22,7 @@ import (
 	"github.com/cirque-lb/lb/internal/stats"
 )
 
-// This file keeps the rates of the last hour, so that the dashboard has graphs when it opens.
+// The timeline has the rates of the last hour, so that the dashboard has graphs when it opens.
 //
 // The counters come from the supervisor, so the end of a worker loses no point. A file passes the points to the next
 // supervisor. All methods may be called concurrently. Start at Timeline.Run.

@@ -1,9 +1,9 @@
-// Package journal writes the log of lbd and its workers.
+// Package journal keeps secrets out of the log of lbd and its workers, and lets systemd filter that log by
+// priority. Each process sets up log/slog with it once.
 //
-// Two rules hold for every record. An error appears without values of the
-// configuration (lb.Public), because more people may read a log than the
-// configuration. And when standard error is systemd's journal, each line begins with
-// its priority (sd-daemon(3)), so that `journalctl -p warning` finds it. Start at New.
+// Two rules hold for every record. An error appears without values of the configuration (lb.Public), because more
+// people may read a log than the configuration. And when standard error is systemd's journal, each line begins
+// with its priority (sd-daemon(3)), so that `journalctl -p warning` finds it. Start at New.
 package journal
 
 import (

@@ -1,6 +1,11 @@
-// Package listen binds the listening sockets of a node: for each address a SO_REUSEPORT group
-// with a socket per slot. Binding may need privileges, so only the supervisor process uses this
-// package; workers receive duplicates of the sockets. Start at Open.
+// Package listen keeps ports open while the processes that serve them crash or are replaced. For each address it
+// binds a SO_REUSEPORT group, in which each socket, called a slot, queues connections for one thread of a worker.
+//
+// Binding may need privileges, so only the supervisor process uses this package; workers receive duplicates of the
+// sockets. Start at Open.
+//
+// The supervisor opens a Group, calls Listen when workers are ready, and Steer to direct new connections away from
+// slots without a thread. locality.go matches slots with the receive queues of the host.
 package listen
 
 import (

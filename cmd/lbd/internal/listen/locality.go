@@ -14,10 +14,11 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// This file reads the receive queues and NUMA nodes of the host, and assigns slots and worker processes to them.
+// A connection costs less if its packets and its thread stay on one CPU. So slots and worker processes follow the
+// receive queues and NUMA nodes of the host.
 //
 // Every slot gets the same share of the connections, and every process the same number of CPUs. Where the host
-// does not permit that, the result is empty, and the kernel decides. Start at Read.
+// does not permit that, the result is empty, and the kernel decides. Start at ReadHost.
 
 // Host is the topology as far as this process may use it.
 type Host struct {

@@ -1,12 +1,16 @@
-// Package node owns the state of a node: the running configuration, the operator overrides,
-// and the observed health of backends, workers and peers.
+// Package node keeps the parts of one lbd consistent while reloads, commands of operators and failures of
+// backends, workers and peers arrive in any order. It has the state that they all change: the running
+// configuration, the overrides and the observed health.
 //
-// One loop, Node.Run, owns this state. Requests of the admin API, signals, and changes of
-// health, cluster and workers reach the loop through channels. After each of them the loop
-// reconciles: the pure function plan.Derive computes the desired state from the observed one, and
-// the loop applies the differences to the workers, the datapath, the monitor and the
-// cluster. Readers get an immutable Snapshot. All methods of Node may be called
+// One loop, Node.Run, owns this state. Requests of the admin API, signals, and changes of health, cluster and
+// workers reach the loop through channels. After each of them the loop reconciles: the pure function plan.Derive
+// computes the desired state from the observed one, and the loop applies the differences to the workers, the
+// datapath, the monitor and the cluster. Readers get an immutable Snapshot. All methods of Node may be called
 // concurrently. Start at Load, New and Run.
+//
+//	state, err := node.Load(file, filters)
+//	n, err := node.New(node.Options{State: state, Supervisor: workers})
+//	err = n.Run(ctx)
 package node
 
 import (

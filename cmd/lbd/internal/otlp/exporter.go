@@ -1,5 +1,7 @@
-// Package otlp sends the spans of a worker to an OpenTelemetry collector, as JSON over HTTP
-// (OTLP/HTTP). Event loops only append to a bounded queue, so a slow collector delays no request.
+// Package otlp makes the proxy visible in distributed traces. A worker passes its finished spans to an Exporter,
+// which sends them to an OpenTelemetry collector as JSON over HTTP (OTLP/HTTP).
+//
+// Event loops only append to a bounded queue, so a slow collector delays no request.
 package otlp
 
 import (

@@ -1,10 +1,15 @@
-// Package override keeps the drains, disables and weights of backends equal on all nodes, without a quorum.
+// Package override lets an operator take a backend out of service on all nodes with one command. That is most
+// urgent during an outage, so drains, disables and weights need no quorum, and a node that was down learns them
+// when it returns.
 //
-// Every node saves a table of all overrides, and merges the tables that it receives by gossip. Two living
-// nodes publish each table, and others take over if they die. Every node also publishes a report: the
-// commands that its workers have applied, and the requests that are left on drained backends.
+// Every node saves a table of all overrides, and merges the tables that it receives by gossip. Two living nodes
+// publish each table, and others take over if they die. Every node also publishes a report: the commands that its
+// workers have applied, and the requests that are left on drained backends.
 //
 // The methods of Controller may be called concurrently. Start at Controller.Command, then read table.go.
+//
+//	receipt, err := c.Command(api.BackendOverride{ID: id, Drain: new(true)}, user)
+//	pending, unreachable := c.Confirmations(receipt)
 package override
 
 import (

@@ -1,6 +1,8 @@
-// Package plan derives the desired state of a node from the observed one: for the workers, the fast
-// path, the cluster and the routers. It has no I/O and no clock; package node observes, and applies
-// the result. Start at Derive.
+// Package plan decides what workers, fast path, cluster and routers should do, given all that a node has observed.
+// Drains, failures and reloads combine in too many ways for a handler per event, so one function computes the
+// whole desired state each time.
+//
+// It has no I/O and no clock; package node observes, and applies the result. Start at Derive.
 package plan
 
 import (

@@ -1,9 +1,12 @@
-// Package purge removes responses from the HTTP caches of all nodes. Start at New.
+// Package purge removes outdated responses from the HTTP caches of all nodes. A single node that misses the
+// command would serve the old content until it expires.
 //
-// Each node publishes the last purges of its operators (purgeLog), and its progress in all logs (purgeReport).
-// It saves the logs that it has executed, and relays them if their author is gone (history). So a node that was
-// unreachable finds the purges that it missed when it is back. If it missed more than a log holds, it removes
-// all responses.
+// Each node publishes the last purges of its operators (purgeLog), and its progress in all logs (purgeReport). It
+// saves the logs that it has executed, and relays them if their author is gone (history). So a node that was
+// unreachable finds the purges that it missed when it is back. If it missed more than a log holds, it removes all
+// responses.
+//
+// A node calls New, CatchUp before its workers accept connections, and then Run. The admin API calls Purger.Purge.
 package purge
 
 import (

@@ -1,11 +1,17 @@
-// Package readiness decides whether a node of a cluster takes traffic. A node withdraws if it has a fault on the path of
-// the traffic and another node does not: it then gets no rows, replies to no ARP request and announces no route.
+// Package readiness takes a node out of service that runs but cannot serve, for example because its switch port
+// drops packets. Gossip still reports such a node as alive, so it would keep its share of the clients.
 //
-// Each node publishes a Report. A fault counts only after a peer has read the report, repeated the measurement, and
-// confirmed that it passes there. So a fault that all nodes share, such as a dead pool, withdraws no node, in whatever order
-// the nodes detect it; and neither does a crash or a partition, because these prevent the confirmation.
+// A node withdraws if it has a fault on the path of the traffic and another node does not: it then gets no rows,
+// replies to no ARP request and announces no route.
+//
+// Each node publishes a Report. A fault counts only after a peer has read the report, repeated the measurement,
+// and confirmed that it passes there. So a fault that all nodes share, such as a dead pool, withdraws no node, in
+// whatever order the nodes detect it; and neither does a crash or a partition, because these prevent the
+// confirmation.
 //
 // Start at decide, which has the rules. tracker.go adds time, and Controller measures.
+//
+// The daemon calls New and Controller.Run, and the node reads Controller.State after each Options.Changed.
 package readiness
 
 import (

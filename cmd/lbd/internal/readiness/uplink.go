@@ -16,10 +16,10 @@ import (
 	"github.com/cirque-lb/lb/internal/netdev"
 )
 
-// This file measures whether a host can send replies to clients: it reads links and routes from the kernel, and probes
+// A Prober measures whether a host can send replies to clients: it reads links and routes from the kernel, and probes
 // gateways by ARP and neighbour discovery, because a switch port can fail without losing its carrier.
 //
-// Start at Prober.Probe. neighbours.go has the probes.
+// Start at Prober.Probe. uplink_neighbours.go has the probes.
 
 const maxVIPs = 8 // per IP version, whose routes are looked up
 

@@ -1,4 +1,5 @@
-// Package sharedconfig keeps the listeners, routes, pools and services that the nodes of a cluster share in etcd.
+// Package sharedconfig lets operators edit one configuration for the whole cluster, on any node, without losing a
+// concurrent edit. It keeps this shared configuration of listeners, routes, pools and services in etcd.
 //
 // An edit reads the newest revision linearizably, and commits the next one only if no other edit came first. So
 // the revisions form one sequence, and each contains all edits before it. Every node watches the newest revision,

@@ -1,13 +1,14 @@
-// Package supervisor starts, watches and upgrades the worker processes. It runs with the privileges
-// of lbd, and treats every worker as untrusted: records.go, descriptors.go and sockets.go check
-// what a worker offers at its adoption, and package control checks its messages.
+// Package supervisor keeps a node serving through crashes and upgrades. Requests run in worker processes, which it
+// starts, watches and replaces while the listening sockets stay open.
 //
-// A Supervisor owns every listening socket. It sends the workers duplicates of all sockets, and
-// one configuration at a time. Workers continue without their supervisor, and the next Open
-// adopts them.
+// It runs with the privileges of lbd, and treats every worker as untrusted: records.go, descriptors.go and
+// sockets.go check what a worker offers at its adoption, and package control checks its messages.
 //
-// All methods of a Supervisor may be called concurrently; Apply, Upgrade and Shutdown wait
-// for each other. Start at Open, then Supervisor.Apply.
+// A Supervisor owns every listening socket. It sends the workers duplicates of all sockets, and one configuration
+// at a time. Workers continue without their supervisor, and the next Open adopts them.
+//
+// All methods of a Supervisor may be called concurrently; Apply, Upgrade and Shutdown wait for each other. Start
+// at Open, then Supervisor.Apply.
 package supervisor
 
 import (

@@ -1,7 +1,9 @@
-// Package worker is the worker process: it runs the proxy, and executes the requests of a
-// supervisor (requests.go). It parses all traffic, so it has no privileges, binds no listening
-// socket, and restricts its files and system calls before it reads a byte (confine.go). It shares only
-// packages control and privilege with the supervisor. Start at Program.Main.
+// Package worker serves clients in a process of its own, so that a crash or an exploit in the proxy does not take
+// the node with it. It runs the proxy, and executes the requests of a supervisor (requests.go).
+//
+// It parses all traffic, so it has no privileges, binds no listening socket, and restricts its files and system
+// calls before it reads a byte (confine.go). It shares only packages control and privilege with the supervisor.
+// Start at Program.Main.
 package worker
 
 import (

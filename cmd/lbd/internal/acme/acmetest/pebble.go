@@ -1,4 +1,5 @@
-// Package acmetest runs pebble, the test CA of Let's Encrypt, for tests.
+// Package acmetest lets tests order certificates without a public CA. A test starts pebble, the test CA of Let's
+// Encrypt, and configures lbd with its directory URL.
 package acmetest
 
 import (
