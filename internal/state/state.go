@@ -21,6 +21,17 @@ type Admin struct {
 	Weight       *int `json:"weight,omitempty"`  // replaces the configured weight
 }
 
+// WeightOr returns the weight that the operator has set, or else the configured one.
+func (a Admin) WeightOr(configured int) int {
+	if a.Weight != nil {
+		return *a.Weight
+	}
+	return configured
+}
+
+// Excludes reports whether the override keeps new traffic away, whatever the configuration and the health are.
+func (a Admin) Excludes() bool { return Backend{Weight: 1, Admin: a}.Verdict().IsExcluded() }
+
 // EndsSessions reports whether an override also ends the sticky sessions of its backend. A
 // weight of 0 keeps only new sessions away.
 func (a Admin) EndsSessions() bool { return a.Disable || a.Drain && !a.KeepSessions }

@@ -55,6 +55,7 @@ type BackendLoad struct {
 	Failures    uint64       `json:"failures"`    // failed attempts and 5xx responses
 	Latency     *Timing      `json:"latency,omitempty"`
 	Ejected     *Ejection    `json:"ejected,omitempty"`
+	Serves      bool         `json:"serves,omitempty"` // see state.Backend; only in pools that await their check
 
 	// In a sum of several workers' loads.
 	Workers  int `json:"workers,omitempty"`  // workers that have the backend now

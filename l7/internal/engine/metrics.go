@@ -23,11 +23,11 @@ func CollectMetrics(en *Engine) stats.Stats {
 	}
 	en.Mu.Lock()
 	defer en.Mu.Unlock()
-	open := en.OpenConnections()
+	open, serving := en.OpenConnections(), en.View.Load().servingBackends()
 	for id, l := range en.Loads {
 		s.Backends = append(s.Backends, stats.BackendLoad{ID: id, Active: int(l.Active.Load()),
 			Connections: open[id.Address], Requests: l.Requests.Load(), Failures: l.Failures.Load(),
-			Latency: l.FirstByteTimes.Timing(), Ejected: en.Outliers.Ejected[id]})
+			Latency: l.FirstByteTimes.Timing(), Ejected: en.Outliers.Ejected[id], Serves: serving[id]})
 	}
 	slices.SortFunc(s.Backends, func(a, b stats.BackendLoad) int { return compareIDs(a.ID, b.ID) })
 	return s

@@ -5,6 +5,7 @@ import (
 	"math"
 
 	"github.com/cirque-lb/lb/config"
+	"github.com/cirque-lb/lb/internal/state"
 	"github.com/cirque-lb/lb/l7"
 	"github.com/cirque-lb/lb/l7/h1"
 	"github.com/cirque-lb/lb/l7/internal/grpc"
@@ -34,7 +35,7 @@ func (v *View) selectPool(r *Route, random uint64) *Pool {
 	if len(r.Splits) == 1 {
 		return r.Splits[0].Pool
 	}
-	splits, best, total := v.splitsOf(r), Unavailable, 0
+	splits, best, total := v.splitsOf(r), state.Unavailable, 0
 	for _, s := range splits {
 		switch f := v.PoolViews[v.serving(s.Pool).Index].Availability; {
 		case s.Weight == 0 || f < best:

@@ -12,7 +12,7 @@ const maxSkipped = 4
 // Alternative picks another backend than first, which is full or avoided. It prefers one
 // that has room and is reachable, then one that is reachable. If there is none, it
 // returns first, and the request waits there.
-func (c *PoolViewOf[B]) Alternative(options balance.PickOptions, first int) int {
+func (c *poolView) Alternative(options balance.PickOptions, first int) int {
 	best := first
 	options.Excluded = append(slices.Clone(options.Excluded), first)
 	for range maxSkipped {
@@ -35,7 +35,7 @@ func (c *PoolViewOf[B]) Alternative(options balance.PickOptions, first int) int 
 }
 
 // avoided reports whether backend i is avoided, because the last connection failed.
-func (c *PoolViewOf[B]) avoided(i int) bool { return c.Backends[i].IsAvoided() }
+func (c *poolView) avoided(i int) bool { return c.Backends[i].IsAvoided() }
 
 // MaxScanned limits the backends that anyReachable checks. With half of them down, 64 in
 // a row are down once in 10^19.
@@ -43,7 +43,7 @@ const MaxScanned = 64
 
 // anyReachable returns a reachable backend after several picks of avoided ones, or best
 // if it finds none.
-func (c *PoolViewOf[B]) anyReachable(options *balance.PickOptions, best int) int {
+func (c *poolView) anyReachable(options *balance.PickOptions, best int) int {
 	n := len(c.Backends)
 	start := int((options.Random ^ options.Key) % uint64(n))
 	for k := range min(n, MaxScanned) {

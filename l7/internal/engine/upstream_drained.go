@@ -42,7 +42,7 @@ func (en *Engine) isDrained(id lb.BackendID) bool {
 	case p != nil && p.Config.Sticky != nil:
 		return a.EndsSessions()
 	default:
-		return a.Drain || a.Disable || a.Weight != nil && *a.Weight <= 0
+		return a.Excludes()
 	}
 }
 

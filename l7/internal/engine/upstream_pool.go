@@ -60,10 +60,10 @@ type load struct {
 func (l *load) Begin()  { l.Active.Add(1); l.Requests.Add(1) }
 func (l *load) failed() { l.Failures.Add(1) }
 
-// Settings, Candidate and IsAvoided implement poolview.Backend.
-func (b *Backend) Settings() *config.Backend { return b.Config }
-func (b *Backend) IsAvoided() bool           { return b.Endpoint.Reachability.IsAvoided() }
+// IsAvoided reports whether the last connection failed.
+func (b *Backend) IsAvoided() bool { return b.Endpoint.Reachability.IsAvoided() }
 
+// Candidate returns the name and the counters, which survive reloads, without a weight.
 func (b *Backend) Candidate() balance.Candidate {
 	return balance.Candidate{Name: b.Address(), Active: &b.Load.Active, Latency: &b.Load.Latency}
 }

@@ -11,29 +11,15 @@ import (
 	"github.com/cirque-lb/lb/l7/internal/balance"
 )
 
-// This file selects the backends of a pool that get requests, by their health, ejections, slow
-// starts and the overrides of operators. A View never changes, so all threads may use it. Start at Pool.View.
-
-// ViewBackend is a member of a pool.
-type ViewBackend interface {
-	comparable
-	ID() lb.BackendID
-	Address() string
-	Settings() *config.Backend
-	// Candidate returns the name and the counters, which survive reloads, without a weight.
-	Candidate() balance.Candidate
-	// IsAvoided reports whether the last connection failed.
-	IsAvoided() bool
-	// AcceptsAtOnce reports whether a request would not have to wait.
-	AcceptsAtOnce() bool
-}
+// Deciding for each request which backends are usable would need a lock. So each change of the configuration, of health
+// or of an override builds a poolView, which never changes and which all threads read. state.Select has the rule.
 
 // ViewSource is a pool of a configuration.
-type ViewSource[B ViewBackend] struct {
+type ViewSource struct {
 	Config  *config.Pool
-	Members []B
-	Old     *PoolViewOf[B] // the previous view of a pool with this name, or nil
-	Kept    bool           // Old has the same Config and Members
+	Members []*Backend
+	Old     *poolView // the previous view of a pool with this name, or nil
+	Kept    bool      // Old has the same Config and Members
 }
 
 // ViewInputs are the state of all backends. They change without a reload.
@@ -44,54 +30,27 @@ type ViewInputs struct {
 	Now        time.Time
 }
 
-// PoolViewOf has the backends of a pool that requests may go to now.
-type PoolViewOf[B ViewBackend] struct {
-	Backends      []B
+// poolView has the backends of a pool that requests may go to now.
+type poolView struct {
+	Backends      []*Backend
 	Candidates    []balance.Candidate
 	Balancer      balance.Balancer
 	algorithm     string
 	UsesHash      bool // the balancer picks by a hash of the request
-	Availability  Availability
-	IgnoresHealth bool               // too few backends are up: panic mode
-	Starting      bool               // a slow start changes the weights
-	Sticky        *StickySessions[B] // nil if the pool has no sticky sessions
-	Sessions      map[B]int          // see sessionBackends
+	Availability  state.Availability
+	IgnoresHealth bool             // too few backends are up: panic mode
+	Starting      bool             // a slow start changes the weights
+	Sticky        *StickySessions  // nil if the pool has no sticky sessions
+	Sessions      map[*Backend]int // see sessionBackends
 }
 
-// Availability decides which pools of a split get requests.
-type Availability uint8
-
-const (
-	Unavailable Availability = iota // no backend
-	Degraded                        // only backends that are down or ejected
-	Available
-)
-
-// View selects the backends that are up. If there are none, it selects the
-// backups, and without these the ejected ones, which may still respond. If fewer are up
-// than the panic threshold of the pool, it adds the backups. A pool without backups then
-// ignores health. reweighAfter is the time until a slow start changes weights; 0: there is none.
-func (p *ViewSource[B]) View(o *ViewInputs) (c PoolViewOf[B], reweighAfter time.Duration, err error) {
-	up, backups, ejected, all := p.eligible(o)
-	c = PoolViewOf[B]{Backends: up, algorithm: p.Config.Balance, UsesHash: balance.Hashes(p.Config.Balance)}
-	tooFew := float64(len(up)) < float64(p.Config.Panic)*float64(len(all))
-	switch {
-	case p.Config.OneAtATime():
-		c.Backends = p.first(o, slices.Concat(up, backups))
-	case tooFew && len(backups) == 0:
-		c.Backends, c.IgnoresHealth = all, true
-	case tooFew:
-		c.Backends = slices.Concat(up, backups)
-	case len(up)+len(backups) == 0:
-		c.Backends = ejected
-	case len(up) == 0:
-		c.Backends = backups
-	}
-	switch {
-	case len(up)+len(backups) > 0:
-		c.Availability = Available
-	case len(c.Backends) > 0:
-		c.Availability = Degraded
+// View builds the view of the pool. reweighAfter is the time until a slow start changes weights; 0: there is none.
+func (p *ViewSource) View(o *ViewInputs) (c poolView, reweighAfter time.Duration, err error) {
+	s := p.selectBackends(o)
+	c = poolView{Backends: make([]*Backend, len(s.Selected)), Availability: s.Availability(), IgnoresHealth: s.IgnoresHealth,
+		algorithm: p.Config.Balance, UsesHash: balance.Hashes(p.Config.Balance)}
+	for i, member := range s.Selected {
+		c.Backends[i] = p.Members[member]
 	}
 	c.Sticky, c.Sessions = p.stickySessions(o), p.sessionBackends(&c, o)
 	shares, reweighAfter := o.SlowStarts.Shares(p.Config, o.Now)
@@ -99,7 +58,7 @@ func (p *ViewSource[B]) View(o *ViewInputs) (c PoolViewOf[B], reweighAfter time.
 	c.Candidates = make([]balance.Candidate, len(c.Backends))
 	for i, b := range c.Backends {
 		c.Candidates[i] = b.Candidate()
-		c.Candidates[i].Weight = shares.Scale(b.Address(), weightOf(b, &o.State))
+		c.Candidates[i].Weight = shares.Scale(b.Address(), o.State.Admin[b.ID()].WeightOr(b.Config.Weight))
 	}
 	if c.Balancer = p.balancer(&c); c.Balancer != nil {
 		return c, reweighAfter, nil
@@ -110,76 +69,63 @@ func (p *ViewSource[B]) View(o *ViewInputs) (c PoolViewOf[B], reweighAfter time.
 
 // balancer returns the balancer of the old view if the candidates are the same, or nil if they
 // differ. So a change elsewhere rebuilds no tables, and round_robin continues its turns.
-func (p *ViewSource[B]) balancer(c *PoolViewOf[B]) balance.Balancer {
+func (p *ViewSource) balancer(c *poolView) balance.Balancer {
 	if was := p.Old; was != nil && was.algorithm == c.algorithm && slices.Equal(was.Candidates, c.Candidates) {
 		return was.Balancer
 	}
 	return nil
 }
 
-// eligible divides the backends by their state, without those that an operator has drained or disabled,
-// and new ones whose role is unknown. all has the eligible ones in any state, except the backups.
-func (p *ViewSource[B]) eligible(o *ViewInputs) (up, backups, ejected, all []B) {
-	state, awaits := &o.State, p.Config.AwaitsCheck() && !p.Config.OneAtATime() // first has its own rule
-	for _, b := range p.Members {
-		admin := state.Admin[b.ID()]
-		isSame := func(s B) bool { return same(s, b) }
-		isNew := awaits && state.Health[b.ID()] == lb.Unknown && !slices.ContainsFunc(p.selected(), isSame)
-		if admin.Drain || admin.Disable || weightOf(b, state) <= 0 || isNew {
-			continue
-		}
-		if !b.Settings().Backup {
-			all = append(all, b)
-		}
-		switch {
-		case state.Health[b.ID()] == lb.Down:
-		case o.Ejected[b.ID()] != nil:
-			ejected = append(ejected, b)
-		case b.Settings().Backup:
-			backups = append(backups, b)
-		default:
-			up = append(up, b)
+// selectBackends calls state.Select, with the facts that only a worker has: its ejections and its previous selection.
+func (p *ViewSource) selectBackends(o *ViewInputs) state.Selection {
+	policy := state.Policy{Panic: float64(p.Config.Panic), OneAtATime: p.Config.OneAtATime(), AwaitsCheck: p.Config.AwaitsCheck()}
+	serving := p.selected()
+	if !policy.AwaitsCheck || policy.OneAtATime && len(serving) > 1 { // of several, none is known to be the writer
+		serving = nil
+	}
+	serves := func(b *Backend) bool { // Load identifies a backend across configurations
+		return slices.ContainsFunc(serving, func(old *Backend) bool { return old.Load == b.Load })
+	}
+	policy.RemovedServes = policy.OneAtATime && len(serving) == 1 && !slices.ContainsFunc(p.Members, serves)
+	facts := make([]state.Backend, len(p.Members))
+	for i, b := range p.Members {
+		// The new address of a host name continues for the previous one, or a standby would serve until the first check.
+		succeeds := policy.RemovedServes && b.Config.Name != "" && b.Config.Name == serving[0].Config.Name
+		f := o.State.Backend(b.ID(), b.Config.Weight, b.Config.Backup)
+		f.Ejected, f.Serves, f.Superseded = o.Ejected[b.ID()] != nil, serves(b) || succeeds, !o.State.MayWrite(b.ID())
+		facts[i] = f
+	}
+	return state.Select(policy, facts)
+}
+
+// servingBackends returns the selected backends of the pools whose selection depends on the previous one. The node needs
+// them to explain it. v may be nil.
+func (v *View) servingBackends() map[lb.BackendID]bool {
+	if v == nil {
+		return nil
+	}
+	serving := map[lb.BackendID]bool{}
+	for _, p := range v.Pools {
+		if p.Config.AwaitsCheck() {
+			for _, b := range v.PoolViews[p.Index].Backends {
+				serving[b.ID()] = true
+			}
 		}
 	}
-	return up, backups, ejected, all
+	return serving
 }
 
 // Contains reports whether b gets requests.
-func (c *PoolViewOf[B]) Contains(b B) bool { return slices.Contains(c.Backends, b) }
-
-// weightOf returns the weight that an operator has set, or that of the configuration.
-func weightOf[B ViewBackend](b B, state *state.State) int {
-	if w := state.Admin[b.ID()].Weight; w != nil {
-		return *w
-	}
-	return b.Settings().Weight
-}
-
-// first returns the backend of a pool with balance: first, as a list. A backend without the result of a check does not begin
-// to serve, as it may be a standby. If it serves, or none does, no later one replaces it, as it may be the writer.
-// The new address of a host name continues for the previous one, or a standby would serve until the first result.
-func (p *ViewSource[B]) first(o *ViewInputs, usable []B) []B {
-	usable = slices.DeleteFunc(usable, func(b B) bool { return !o.State.MayWrite(b.ID()) })
-	current := p.selected()
-	isCurrent := func(b B) bool { return len(current) == 1 && same(current[0], b) }
-	moved := len(current) == 1 && current[0].Settings().Name != "" && !slices.ContainsFunc(p.Members, isCurrent)
-	i := slices.IndexFunc(usable, func(b B) bool {
-		return p.Config.Check == nil || o.State.Health[b.ID()] == lb.Up || isCurrent(b) || moved && b.Settings().Name == current[0].Settings().Name
-	})
-	if i < 0 || i > 0 && len(current) != 1 {
-		return nil
-	}
-	return usable[i : i+1]
-}
+func (c *poolView) Contains(b *Backend) bool { return slices.Contains(c.Backends, b) }
 
 // sessionBackends returns the backends of a pool with sticky sessions that may continue them,
 // with their indices in candidates. The index is -1 for a backend that gets no new sessions:
 // a backup, or one that an operator drains.
-func (p *ViewSource[B]) sessionBackends(c *PoolViewOf[B], o *ViewInputs) map[B]int {
+func (p *ViewSource) sessionBackends(c *poolView, o *ViewInputs) map[*Backend]int {
 	if p.Config.Sticky == nil {
 		return nil
 	}
-	all := make(map[B]int, len(p.Members))
+	all := make(map[*Backend]int, len(p.Members))
 	for _, b := range p.Members {
 		if o.State.Health[b.ID()] != lb.Down && o.Ejected[b.ID()] == nil && !o.State.Admin[b.ID()].EndsSessions() {
 			all[b] = -1
@@ -192,19 +138,16 @@ func (p *ViewSource[B]) sessionBackends(c *PoolViewOf[B], o *ViewInputs) map[B]i
 }
 
 // selected returns the backends that get requests in the old view.
-func (p *ViewSource[B]) selected() []B {
+func (p *ViewSource) selected() []*Backend {
 	if p.Old == nil {
 		return nil
 	}
 	return p.Old.Backends
 }
 
-// same reports whether a and b are one backend, possibly in two configurations.
-func same[B ViewBackend](a, b B) bool { return a.Candidate().Active == b.Candidate().Active }
-
 // stickySessions returns nil if the pool has no sticky sessions. It reuses the result in the
 // old view if the pool and the key are the same.
-func (p *ViewSource[B]) stickySessions(o *ViewInputs) *StickySessions[B] {
+func (p *ViewSource) stickySessions(o *ViewInputs) *StickySessions {
 	if p.Config.Sticky == nil {
 		return nil
 	}

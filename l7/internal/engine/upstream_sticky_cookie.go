@@ -28,23 +28,17 @@ const (
 	maxCookie   = MaxStickyPools*(tokenLength+1) + 12
 )
 
-// StickyBackend is a server that has sessions.
-type StickyBackend interface {
-	comparable
-	Address() string
-}
-
 // StickySessions finds the backends of a pool by the tokens in cookies. It never changes.
-type StickySessions[B StickyBackend] struct {
+type StickySessions struct {
 	config   *config.Sticky
 	key      []byte
-	backends map[string]B // by token
-	tokens   map[B]string
+	backends map[string]*Backend // by token
+	tokens   map[*Backend]string
 }
 
 // NewStickySessions computes the tokens of a pool. Without a key, there are none: the caller only tests a configuration.
-func NewStickySessions[B StickyBackend](c *config.Sticky, key []byte, backends []B) *StickySessions[B] {
-	s := &StickySessions[B]{c, key, make(map[string]B, len(backends)), make(map[B]string, len(backends))}
+func NewStickySessions(c *config.Sticky, key []byte, backends []*Backend) *StickySessions {
+	s := &StickySessions{c, key, make(map[string]*Backend, len(backends)), make(map[*Backend]string, len(backends))}
 	if key == nil {
 		return s
 	}
@@ -59,16 +53,16 @@ func NewStickySessions[B StickyBackend](c *config.Sticky, key []byte, backends [
 }
 
 // HasKey reports whether the tokens are those of this key.
-func (s *StickySessions[B]) HasKey(key []byte) bool { return bytes.Equal(s.key, key) }
+func (s *StickySessions) HasKey(key []byte) bool { return bytes.Equal(s.key, key) }
 
 // Has reports whether a token in a cookie with this name belongs to the pool.
-func (s *StickySessions[B]) Has(cookie, token string) bool {
+func (s *StickySessions) Has(cookie, token string) bool {
 	_, found := s.backends[token]
 	return found && s.config.Cookie == cookie
 }
 
 // Cookie returns the client's cookie, or "". No proxy of this cluster sends longer ones.
-func (s *StickySessions[B]) Cookie(r *l7.Request) string {
+func (s *StickySessions) Cookie(r *l7.Request) string {
 	value := httpfield.FirstCookie(r.Header, s.config.Cookie)
 	if len(value) > maxCookie {
 		return ""
@@ -76,19 +70,19 @@ func (s *StickySessions[B]) Cookie(r *l7.Request) string {
 	return value
 }
 
-// Find returns the backend of the first token that belongs to the pool, or the zero value.
-func (s *StickySessions[B]) Find(cookie string) (none B) {
+// Find returns the backend of the first token that belongs to the pool, or nil.
+func (s *StickySessions) Find(cookie string) *Backend {
 	for token := range strings.SplitSeq(cookie, ".") {
 		if b, found := s.backends[token]; found {
 			return b
 		}
 	}
-	return none
+	return nil
 }
 
 // SetCookie returns the Set-Cookie field for a session on b, or "" if the client needs none. It keeps the tokens
 // that inUse reports for other pools with the same cookie.
-func (s *StickySessions[B]) SetCookie(session *l7.Session, b B, inUse func(cookie, token string) bool) string {
+func (s *StickySessions) SetCookie(session *l7.Session, b *Backend, inUse func(cookie, token string) bool) string {
 	had, now := s.Cookie(session.Request), time.Now()
 	if s.Find(had) == b && !httpmsg.SessionCookieIsDue(s.config, had, now) {
 		return ""

@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"github.com/cirque-lb/lb"
+	"github.com/cirque-lb/lb/internal/state"
 )
 
 // RuntimeState is the state of backends that a view combines with a configuration. It
@@ -30,14 +31,12 @@ type View struct {
 	reweighAfter      time.Duration              // time until a slow start changes weights; 0: there is none
 }
 
-type poolView = PoolViewOf[*Backend]
-
 // NewView combines a configuration with the state of its backends. It fails if the balancer of a pool cannot be built.
 func NewView(s *Snapshot, o RuntimeState) (*View, error) {
 	v := &View{Snapshot: s, Draining: o.State.Draining, drainingListeners: o.State.Listeners, createdAt: o.Now}
 	v.canarySplits, v.disabled = s.splitsFor(o.State.Canaries), o.State.Disabled()
 	for _, pool := range s.Pools {
-		p := ViewSource[*Backend]{Config: pool.Config, Members: pool.Members}
+		p := ViewSource{Config: pool.Config, Members: pool.Members}
 		if o.Old != nil && o.Old.ByName[pool.Name()] != nil {
 			p.Old, p.Kept = &o.Old.PoolViews[o.Old.ByName[pool.Name()].Index], o.Old.has(pool)
 		}
@@ -61,7 +60,7 @@ func NewView(s *Snapshot, o RuntimeState) (*View, error) {
 // the first that has any backend to try, or else p.
 func (v *View) serving(p *Pool) *Pool {
 	best := p
-	for p.Config.Fallback != "" && v.PoolViews[best.Index].Availability != Available {
+	for p.Config.Fallback != "" && v.PoolViews[best.Index].Availability != state.Available {
 		if p = v.ByName[p.Config.Fallback]; v.PoolViews[p.Index].Availability > v.PoolViews[best.Index].Availability {
 			best = p
 		}

@@ -192,15 +192,10 @@ func (s View) usableBackends(pool string) (usable, down int) {
 		return 0, 0
 	}
 	for _, b := range p.Backends {
-		a, weight := s.State.Admin[b.ID(pool)], b.Weight
-		if a.Weight != nil {
-			weight = *a.Weight
-		}
-		switch {
-		case a.Drain || a.Disable || weight == 0:
-		case s.State.Health[b.ID(pool)] == lb.Down:
+		switch s.State.Backend(b.ID(pool), b.Weight, b.Backup).Verdict() {
+		case state.Down:
 			down++
-		default:
+		case state.Usable:
 			usable++
 		}
 	}

@@ -51,7 +51,7 @@ func markLastResort(all []admin.Backend) {
 	}
 	for _, b := range all {
 		if b.Ejected != nil {
-			b.Ejected.Serves = !left[b.Pool] && selectable(b)
+			b.Ejected.Serves = !left[b.Pool] && factsOf(b).Verdict() == state.Ejected
 		}
 	}
 }
@@ -72,6 +72,7 @@ func loadsOf(all stats.Stats) map[lb.BackendID]stats.BackendLoad {
 		sum.Requests += l.Requests
 		sum.Failures += l.Failures
 		sum.Workers += l.Workers
+		sum.Serves = sum.Serves || l.Serves
 		sum.Ejecting += l.Ejecting
 		sum.Latency = sum.Latency.Add(l.Latency)
 		if l.Ejected != nil && (sum.Ejected == nil || l.Ejected.Until.After(sum.Ejected.Until)) {
@@ -85,7 +86,7 @@ func loadsOf(all stats.Stats) map[lb.BackendID]stats.BackendLoad {
 func backendOf(b *config.Backend, id lb.BackendID, h lb.Health, a state.Admin, l stats.BackendLoad, r api.HealthReport) admin.Backend {
 	out := admin.Backend{
 		ID: id.String(), Pool: id.Pool, Address: id.Address, Name: b.Name, Health: h.String(), State: backendState(h, a, l),
-		Weight: b.Weight, Configured: b.Weight, Backup: b.Backup, Discovered: b.Found, Drain: a.Drain, Disable: a.Disable,
+		Weight: a.WeightOr(b.Weight), Configured: b.Weight, Backup: b.Backup, Discovered: b.Found, Drain: a.Drain, Disable: a.Disable,
 		Active: l.Active, Connections: l.Connections, Requests: l.Requests, Failures: l.Failures,
 		Check: r.Detail(), Since: r.Since, Disputed: r.Disputed,
 	}
@@ -94,9 +95,6 @@ func backendOf(b *config.Backend, id lb.BackendID, h lb.Health, a state.Admin, l
 	}
 	if e := l.Ejected; e != nil {
 		out.Ejected = &admin.Ejection{Since: e.Since, Until: e.Until, Reason: string(e.Reason), Times: e.Times, Workers: l.Ejecting, Of: l.Workers}
-	}
-	if a.Weight != nil {
-		out.Weight = *a.Weight
 	}
 	return out
 }
@@ -117,12 +115,20 @@ func backendState(h lb.Health, a state.Admin, l stats.BackendLoad) string {
 
 // usable reports whether a backend may get new requests.
 func usable(b admin.Backend) bool {
-	return selectable(b) && (b.Ejected == nil || b.Ejected.Workers < b.Ejected.Of || b.Ejected.Serves)
+	return factsOf(b).Verdict() == state.Usable || b.Ejected != nil && b.Ejected.Serves
 }
 
-// selectable reports whether a backend may get new requests unless workers have ejected it.
-func selectable(b admin.Backend) bool {
-	return !b.Drain && !b.Disable && b.Health != lb.Down.String() && b.Weight > 0
+// factsOf returns a backend for state.Select. It counts as ejected if no worker uses it.
+func factsOf(b admin.Backend) state.Backend {
+	facts := state.Backend{Weight: b.Weight, Backup: b.Backup, Admin: state.Admin{Drain: b.Drain, Disable: b.Disable},
+		Ejected: b.Ejected != nil && b.Ejected.Workers >= b.Ejected.Of}
+	switch b.Health {
+	case lb.Up.String():
+		facts.Health = lb.Up
+	case lb.Down.String():
+		facts.Health = lb.Down
+	}
+	return facts
 }
 
 func poolsOf(s *node.Snapshot, backends []admin.Backend) []admin.Pool {

@@ -18,6 +18,7 @@ import (
 	"github.com/cirque-lb/lb/cmd/lbd/internal/node"
 	"github.com/cirque-lb/lb/config"
 	"github.com/cirque-lb/lb/internal/api"
+	"github.com/cirque-lb/lb/internal/state"
 	"github.com/cirque-lb/lb/internal/stats"
 	"github.com/cirque-lb/lb/internal/steering"
 	"github.com/cirque-lb/lb/l7"
@@ -360,105 +361,74 @@ func (e *explanation) target(r *config.Route) {
 	e.out.Verdict = at + ": " + e.backendVerdict()
 }
 
-// pool reports for each backend of a pool whether it may be selected, and the reason.
+// pool reports for each backend of a pool and of the fallbacks that it needs whether it may be selected, and the reason.
+// It returns the balancer of the pool that serves.
 func (e *explanation) pool(name string) (balance string) {
-	p := e.s.Config.Pool(name)
-	if p == nil {
-		return ""
-	}
-	all := backendsIn(name, e.s, e.node.Stats(), e.node.Reports())
-	around := poolStateOf(all, p)
-	for _, b := range all {
-		e.out.Backends = append(e.out.Backends, backendChoice(b, around))
-	}
-	if p.Fallback != "" && around.up+around.backups == 0 {
-		return e.pool(p.Fallback)
-	}
-	return p.Balance
-}
-
-// poolState has the properties of a pool that decide whether a backend may be selected.
-type poolState struct {
-	up      int    // usable backends, without backups and those that every worker ejected
-	backups int    // usable backups
-	panic   bool   // too few backends are up, so their health is ignored
-	only    string // ID of the backend that balance: first uses
-	awaits  bool   // new backends get no traffic before their check has passed
-}
-
-func poolStateOf(backends []admin.Backend, p *config.Pool) (s poolState) {
-	all := 0
-	for _, b := range backends {
-		switch {
-		case !usable(b) || b.Ejected != nil && b.Ejected.Serves:
-		case b.Backup:
-			s.backups++
-		default:
-			s.up++
+	loads, reports := e.node.Stats(), e.node.Reports()
+	first, best := len(e.out.Backends), state.Unavailable
+	for p := e.s.Config.Pool(name); p != nil && best != state.Available; p = e.s.Config.Pool(p.Fallback) {
+		choices, availability := backendChoices(p, backendsIn(p.Name, e.s, loads, reports), loadsOf(loads))
+		unused := choices
+		if p.Name == name || availability > best {
+			unused, best, balance = e.out.Backends[first:], availability, p.Balance
 		}
-		if !b.Backup && !b.Drain && !b.Disable && b.Weight > 0 {
-			all++
-		}
-	}
-	s.panic = float64(s.up) < float64(p.Panic)*float64(all)
-	s.awaits = p.AwaitsCheck()
-	if p.OneAtATime() {
-		s.only = firstOf(backends)
-	}
-	return s
-}
-
-// firstOf returns the ID of the first usable backend. Backups follow the others, and those without the result of a check
-// come last.
-func firstOf(backends []admin.Backend) string {
-	for _, health := range []lb.Health{lb.Up, lb.Unknown} {
-		for _, backup := range []bool{false, true} {
-			for _, b := range backends {
-				if usable(b) && b.Health == health.String() && b.Backup == backup {
-					return b.ID
-				}
+		for i, c := range unused {
+			if c.Eligible {
+				unused[i].Eligible, unused[i].Why = false, "its pool has no healthy backend, and another pool serves"
 			}
 		}
+		e.out.Backends = append(e.out.Backends, choices...)
 	}
-	return ""
+	return balance
 }
 
-func backendChoice(b admin.Backend, s poolState) admin.BackendChoice {
-	c := admin.BackendChoice{ID: b.ID, Weight: b.Weight}
-	ignored := s.panic && s.backups == 0 && !b.Backup && !b.Drain && !b.Disable && b.Weight > 0
-	switch {
-	case ignored && !usable(b):
-		c.Eligible, c.Why = true, b.State+", but used because too few backends are up"
-	case b.Disable:
-		c.Why = "disabled by an operator"
-	case b.Drain:
-		c.Why = fmt.Sprintf("drained by an operator, %d requests in progress", b.Active)
-	case b.Health == lb.Down.String():
-		c.Why = strings.TrimSuffix("down: "+b.Check, ": ")
-	case b.Weight == 0:
-		c.Why = "the weight is 0"
-	case !usable(b):
-		c.Why = ejection(b.Ejected)
-	case s.awaits && b.Health == lb.Unknown.String():
-		c.Why = "has not passed its check yet"
-	case s.only != "" && s.only != b.ID:
-		c.Why = "standby, because balance: first uses only " + s.only
-	case b.Backup && s.up > 0 && !s.panic && s.only == "":
-		c.Why = "backup, not needed while other backends are up"
-	case b.Ejected != nil:
-		c.Eligible, c.Why = true, b.Health+", "+ejection(b.Ejected)
-	default:
-		c.Eligible, c.Why = true, b.Health
+// backendChoices puts the verdicts of state.Select about the backends of a pool into words.
+func backendChoices(p *config.Pool, backends []admin.Backend, loads map[lb.BackendID]stats.BackendLoad) ([]admin.BackendChoice, state.Availability) {
+	facts := make([]state.Backend, len(backends))
+	for i, b := range backends {
+		facts[i] = factsOf(b)
+		facts[i].Serves = loads[lb.BackendID{Pool: b.Pool, Address: b.Address}].Serves
 	}
-	return c
+	s := state.Select(state.Policy{Panic: float64(p.Panic), OneAtATime: p.OneAtATime(), AwaitsCheck: p.AwaitsCheck()}, facts)
+	choices := make([]admin.BackendChoice, len(backends))
+	for i, b := range backends {
+		why := b.Health
+		switch s.Verdicts[i] {
+		case state.Usable, state.LastResort:
+			if b.Ejected != nil {
+				why += ", " + ejection(b.Ejected)
+			}
+		case state.UsedInPanic:
+			why = b.State + ", but used because too few backends are up"
+		case state.Disabled:
+			why = "disabled by an operator"
+		case state.Drained:
+			why = fmt.Sprintf("drained by an operator, %d requests in progress", b.Active)
+		case state.ZeroWeight:
+			why = "the weight is 0"
+		case state.Down:
+			why = strings.TrimSuffix("down: "+b.Check, ": ")
+		case state.Ejected:
+			why = ejection(b.Ejected)
+		case state.Unchecked:
+			why = "has not passed its check yet"
+		case state.BehindUnchecked:
+			why = "balance: first waits for the first check of " + backends[s.Healthy[0]].ID
+		case state.Standby:
+			why = "standby, because balance: first uses only " + backends[s.Selected[0]].ID
+		case state.IdleBackup:
+			why = "backup, not needed while other backends are up"
+		}
+		if s.Verdicts[i] == state.LastResort {
+			why += ", but used because no other backend is left"
+		}
+		choices[i] = admin.BackendChoice{ID: b.ID, Weight: b.Weight, Eligible: s.Verdicts[i].GetsTraffic(), Why: why}
+	}
+	return choices, s.Availability()
 }
 
 func ejection(e *admin.Ejection) string {
-	text := fmt.Sprintf("ejected%s until %s (%s)", byWorkers(e), e.Until.Format(time.RFC3339), e.Reason)
-	if e.Serves {
-		text += ", but used because no other backend is left"
-	}
-	return text
+	return fmt.Sprintf("ejected%s until %s (%s)", byWorkers(e), e.Until.Format(time.RFC3339), e.Reason)
 }
 
 // byWorkers returns the number of workers that ejected a backend; "": all of them.

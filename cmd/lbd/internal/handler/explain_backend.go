@@ -39,22 +39,23 @@ func explainBackend(s *node.Snapshot, stats stats.Stats, reports []api.HealthRep
 		return admin.BackendExplanation{}, err
 	}
 	out := admin.BackendExplanation{Why: []string{}, Checks: []api.CheckResult{}, Events: []lb.Event{}}
-	found := false
+	at := -1
 	all := backendsIn(id.Pool, s, stats, reports)
-	for _, b := range all {
+	for i, b := range all {
 		if b.ID == name || b.Name != "" && b.Name == id.Address { // a name stands for its first address
-			out.Backend, found, id.Address = b, true, b.Address
+			out.Backend, at, id.Address = b, i, b.Address
 			break
 		}
 	}
-	if !found {
+	if at < 0 {
 		return out, &admin.Error{Status: http.StatusNotFound, Code: admin.CodeNotFound, Detail: "there is no backend " + name,
 			Hint: "`lbctl backend list` lists the backends as POOL/ADDRESS"}
 	}
 	report := reportOf(reports, id)
 	out.Checks = append(out.Checks, report.Last...)
 	pool := s.Config.Pool(id.Pool)
-	out.Verdict = verdictOn(out.Backend, poolStateOf(all, pool))
+	choices, _ := backendChoices(pool, all, loadsOf(stats))
+	out.Verdict = verdictOn(out.Backend, choices[at])
 	out.Why = reasonsOf(out.Backend, pool, report)
 	for _, e := range events {
 		if concerns(e, id, pool) {
@@ -87,8 +88,7 @@ func concerns(e lb.Event, id lb.BackendID, p *config.Pool) bool {
 }
 
 // verdictOn returns a sentence about whether a backend gets requests.
-func verdictOn(b admin.Backend, s poolState) string {
-	c := backendChoice(b, s)
+func verdictOn(b admin.Backend, c admin.BackendChoice) string {
 	switch {
 	case !c.Eligible:
 		return "gets no requests: " + c.Why

@@ -336,8 +336,9 @@ func TestExplainGivesAReasonForEachSkippedBackend(t *testing.T) {
 
 func TestExplainKnowsOfEjections(t *testing.T) {
 	until := time.Date(2026, 1, 2, 3, 4, 5, 0, time.UTC)
-	c := backendChoice(admin.Backend{Health: "up", Weight: 1, Ejected: &admin.Ejection{Until: until, Reason: string(lb.Outlier)}}, poolState{})
-	if c.Eligible || c.Why != "ejected until 2026-01-02T03:04:05Z (outlier)" {
+	ejected := admin.Backend{Health: "up", Weight: 1, Ejected: &admin.Ejection{Until: until, Reason: string(lb.Outlier)}}
+	choices, _ := backendChoices(new(config.Pool), []admin.Backend{ejected, {Health: "up", Weight: 1}}, nil)
+	if c := choices[0]; c.Eligible || c.Why != "ejected until 2026-01-02T03:04:05Z (outlier)" {
 		t.Errorf("got %+v", c)
 	}
 }
@@ -365,9 +366,9 @@ func TestABackendIsSkippedIfAllWorkersEjectedItAndAnotherIsLeft(t *testing.T) {
 			if got.Pools[0].Usable != c.usable || len(got.Problems) > 0 {
 				t.Errorf("%d backends are usable, want %d; problems %v", got.Pools[0].Usable, c.usable, got.Problems)
 			}
-			all := backendsIn("app", s, stats, nil)
+			choices, _ := backendChoices(s.Config.Pools[0], backendsIn("app", s, stats, nil), nil)
 			for i, want := range c.whys {
-				one := backendChoice(all[i], poolStateOf(all, s.Config.Pools[0]))
+				one := choices[i]
 				if why := map[bool]string{false: "no: "}[one.Eligible] + one.Why; why != want {
 					t.Errorf("%s: %q, want %q", one.ID, why, want)
 				}
@@ -402,8 +403,9 @@ func TestExplainKnowsOfPanic(t *testing.T) {
 		{.5, []admin.Backend{{ID: "drained", Drain: true, Health: "up", Weight: 1}, down}, "down"},
 	} {
 		var got []string
-		for _, b := range c.pool {
-			if one := backendChoice(b, poolStateOf(c.pool, &config.Pool{Panic: c.share})); one.Eligible {
+		choices, _ := backendChoices(&config.Pool{Panic: c.share}, c.pool, nil)
+		for _, one := range choices {
+			if one.Eligible {
 				got = append(got, one.ID)
 			}
 		}

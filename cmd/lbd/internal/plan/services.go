@@ -8,6 +8,7 @@ import (
 
 	"github.com/cirque-lb/lb"
 	"github.com/cirque-lb/lb/config"
+	"github.com/cirque-lb/lb/internal/state"
 	"github.com/cirque-lb/lb/internal/steering"
 )
 
@@ -29,12 +30,13 @@ func services(f Observed) []steering.SteeredService {
 }
 
 // serviceBackends divides a service among the backends of its pool. Backups have no share
-// while another backend takes new flows.
+// while enough other backends take new flows.
 func serviceBackends(f Observed, s *config.Service, p *config.Pool, reachable func(*config.Backend) bool) []steering.SteeredBackend {
 	health, overrides := f.Health, f.backendOverrides()
-	panicking := tooFewUp(p, health)
+	policy, facts := state.Policy{Panic: float64(p.Panic)}, factsOf(p, &state.State{Health: health, Admin: overrides})
+	selection := state.Select(policy, facts)
 	var main, backup []steering.SteeredBackend
-	for _, b := range p.Backends {
+	for i, b := range p.Backends {
 		at, err := netip.ParseAddrPort(b.Address)
 		if err != nil {
 			continue // a Unix socket from discovery
@@ -44,27 +46,26 @@ func serviceBackends(f Observed, s *config.Service, p *config.Pool, reachable fu
 		}
 		id := b.ID(p.Name)
 		override := overrides[id]
-		up := panicking || health[id] != lb.Down || f.Disputes.Replying[steering.PathID(s.Name, b.Address)]
+		up := selection.IgnoresHealth && !b.Backup || health[id] != lb.Down || f.Disputes.Replying[steering.PathID(s.Name, b.Address)]
 		keeps := up && (reachable(b) || s.Transport() == lb.TCP)            // a server that refuses new connections still serves open ones
 		keeps = keeps || f.Disputes.Backends[id] && s.Transport() == lb.TCP // the fault is this node's, and peers keep these connections
 		keeps = keeps || f.Disputes.Spared[id] && s.Transport() == lb.TCP && !s.IsNAT()
 		one := steering.SteeredBackend{
-			ID: id, Address: at.Addr().Unmap(), Weight: b.Weight,
-			TakesNew: up && reachable(b) && !override.Drain && !override.Disable, KeepsFlows: keeps && !override.Disable && !override.Cut,
+			ID: id, Address: at.Addr().Unmap(), Weight: override.WeightOr(b.Weight),
+			TakesNew: up && reachable(b) && !selection.Verdicts[i].IsExcluded(), KeepsFlows: keeps && !override.Disable && !override.Cut,
 		}
 		one.Disputed = !override.Drain && (f.Disputes.Backends[id] || f.Disputes.Backends[steering.PathID(s.Name, b.Address)])
 		if s.IsNAT() {
 			one.Port = at.Port()
 		}
-		if override.Weight != nil {
-			one.Weight = *override.Weight
-		}
-		one.TakesNew = one.TakesNew && one.Weight > 0
 		if b.Backup {
 			backup = append(backup, one)
 		} else {
 			main = append(main, one)
 		}
+	}
+	if len(backup) > 0 && selection.TooFewUp && backupsJoin(f, p, policy, facts) {
+		return merge(append(main, backup...))
 	}
 	return merge(withBackups(main, backup))
 }
@@ -91,16 +92,17 @@ func withBackups(main, backup []steering.SteeredBackend) []steering.SteeredBacke
 	return append(main, backup...)
 }
 
-// tooFewUp reports whether the share of backends that are up is below the pool's panic
-// threshold. The service then ignores health.
-func tooFewUp(p *config.Pool, health map[lb.BackendID]lb.Health) bool {
-	up := 0
-	for _, b := range p.Backends {
-		if health[b.ID(p.Name)] != lb.Down {
-			up++
+// backupsJoin reports whether the backups serve beside other backends, because too few of these are up. All nodes need
+// the same ring, so a backend that is down only for this node counts as up.
+func backupsJoin(f Observed, p *config.Pool, policy state.Policy, facts []state.Backend) bool {
+	facts = slices.Clone(facts)
+	for i, b := range p.Backends {
+		if f.Disputes.Backends[b.ID(p.Name)] {
+			facts[i].Health = lb.Up
 		}
 	}
-	return float64(up) < float64(p.Panic)*float64(len(p.Backends))
+	selected := state.Select(policy, facts).Selected // backups come last
+	return len(selected) > 1 && !facts[selected[0]].Backup && facts[selected[len(selected)-1]].Backup
 }
 
 // merge combines backends that differ only in their ports, if packets keep the port of

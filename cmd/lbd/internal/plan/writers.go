@@ -25,21 +25,22 @@ func writers(c *config.Config, s *state.State) (all map[string][]string) {
 // writersOf returns the first backend that is up. It adds those before it that have no result of their check yet,
 // because the workers keep such a backend if it serves already.
 func writersOf(p *config.Pool, s *state.State) (addresses []string) {
-	for _, backup := range []bool{false, true} {
-		for _, b := range p.Backends {
-			id, weight := b.ID(p.Name), b.Weight
-			if w := s.Admin[id].Weight; w != nil {
-				weight = *w
-			}
-			if b.Backup != backup || weight <= 0 || s.OutOfService(id) {
-				continue
-			}
-			if addresses = append(addresses, id.Address); p.Check == nil || s.Health[id] == lb.Up {
-				return addresses
-			}
+	for _, i := range state.Select(state.Policy{}, factsOf(p, s)).Healthy {
+		id := p.Backends[i].ID(p.Name)
+		if addresses = append(addresses, id.Address); p.Check == nil || s.Health[id] == lb.Up {
+			break
 		}
 	}
 	return addresses
+}
+
+// factsOf returns the backends of a pool for state.Select.
+func factsOf(p *config.Pool, s *state.State) []state.Backend {
+	facts := make([]state.Backend, len(p.Backends))
+	for i, b := range p.Backends {
+		facts[i] = s.Backend(b.ID(p.Name), b.Weight, b.Backup)
+	}
+	return facts
 }
 
 // awaitsChecks reports whether a pool rejects clients only because backends have no result of their check yet.
@@ -48,11 +49,7 @@ func awaitsChecks(c *config.Config, s *state.State) bool {
 		if !p.AwaitsCheck() {
 			return false
 		}
-		candidates := writersOf(p, s)
-		isUp := func(address string) bool { return s.Health[lb.BackendID{Pool: p.Name, Address: address}] == lb.Up }
-		if p.OneAtATime() {
-			return len(candidates) > 0 && !isUp(candidates[0])
-		}
-		return len(candidates) > 0 && !slices.ContainsFunc(candidates, isUp)
+		selection := state.Select(state.Policy{OneAtATime: p.OneAtATime(), AwaitsCheck: true}, factsOf(p, s))
+		return len(selection.Selected) == 0 && slices.Contains(selection.Verdicts, state.Unchecked)
 	})
 }

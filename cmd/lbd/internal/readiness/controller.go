@@ -1,7 +1,6 @@
 package readiness
 
 import (
-	"cmp"
 	"context"
 	"errors"
 	"io/fs"
@@ -68,20 +67,22 @@ func (v View) inUse() (View, map[lb.BackendID]bool) {
 	c, unused := *v.Config, map[lb.BackendID]bool{}
 	c.Pools = slices.Clone(c.Pools)
 	for i, p := range c.Pools {
-		isOff := func(b *config.Backend) bool {
-			a := v.Overrides[b.ID(p.Name)]
-			return a.Drain || a.Disable || *cmp.Or(a.Weight, &b.Weight) == 0
+		facts := make([]state.Backend, len(p.Backends))
+		for k, b := range p.Backends {
+			facts[k] = state.Backend{Weight: b.Weight, Backup: b.Backup, Admin: v.Overrides[b.ID(p.Name)]}
 		}
-		// Without a check or ejections, no other backend fails, so a backup takes over only from those that are off.
-		idleBackups := p.Check == nil && p.Outlier == nil && slices.ContainsFunc(p.Backends, func(b *config.Backend) bool { return !b.Backup && !isOff(b) })
-		isUnused := func(b *config.Backend) bool { return isOff(b) || b.Backup && idleBackups }
-		if !slices.ContainsFunc(p.Backends, isUnused) {
+		verdicts := state.Select(state.Policy{}, facts).Verdicts
+		// Without a check or ejections, no other backend fails, so an idle backup stays idle.
+		isUnused := func(v state.Verdict) bool {
+			return v.IsExcluded() || v == state.IdleBackup && p.Check == nil && p.Outlier == nil
+		}
+		if !slices.ContainsFunc(verdicts, isUnused) {
 			continue
 		}
 		rest := *p
 		rest.Backends, c.Pools[i] = nil, &rest
-		for _, b := range p.Backends {
-			if isUnused(b) {
+		for k, b := range p.Backends {
+			if isUnused(verdicts[k]) {
 				unused[b.ID(p.Name)] = true
 			} else {
 				rest.Backends = append(rest.Backends, b)

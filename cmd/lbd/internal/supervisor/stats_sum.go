@@ -73,6 +73,7 @@ func addBuckets(a, b []stats.Bucket) []stats.Bucket {
 func (s *statsSum) backend(b stats.BackendLoad) {
 	i, ok := s.backends[b.ID]
 	if !ok {
+		b.Serves = false // countWorker sets it, so that ended workers do not count
 		s.backends[b.ID] = len(s.stats.Backends)
 		s.stats.Backends = append(s.stats.Backends, b)
 		return
@@ -95,6 +96,7 @@ func (s *statsSum) countWorker(o stats.Stats) {
 	for _, b := range o.Backends {
 		have := &s.stats.Backends[s.backends[b.ID]]
 		have.Workers++
+		have.Serves = have.Serves || b.Serves
 		if b.Ejected != nil {
 			have.Ejecting++
 		}

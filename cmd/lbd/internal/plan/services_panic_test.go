@@ -1,0 +1,34 @@
+package plan
+
+import (
+	"testing"
+
+	"github.com/cirque-lb/lb"
+	"github.com/cirque-lb/lb/config"
+	"github.com/cirque-lb/lb/internal/state"
+)
+
+func TestAServiceAppliesThePanicThresholdAsTheProxyDoes(t *testing.T) {
+	t.Parallel()
+	// A letter is a backend: up, down, down only for this node (x), drained and down (o), or a backup.
+	for pool, want := range map[string]string{"udd": "udd", "uoood": "u", "uddb": "ub", "uudb": "uu", "dddb": "b", "uxxb": "u"} {
+		p, f := &config.Pool{Name: "p", Panic: .5}, Observed{Health: map[lb.BackendID]lb.Health{}}
+		f.Overrides.Backends, f.Disputes.Backends = map[lb.BackendID]state.Admin{}, map[lb.BackendID]bool{}
+		for i, kind := range pool {
+			b := &config.Backend{Address: "10.0.0." + string(rune('1'+i)) + ":80", Weight: 1, Backup: kind == 'b'}
+			p.Backends = append(p.Backends, b)
+			if id := b.ID(p.Name); kind != 'u' && kind != 'b' {
+				f.Health[id], f.Overrides.Backends[id], f.Disputes.Backends[id] = lb.Down, state.Admin{Drain: kind == 'o'}, kind == 'x'
+			}
+		}
+		got := ""
+		for i, b := range serviceBackends(f, new(config.Service), p, func(*config.Backend) bool { return true }) {
+			if b.TakesNew {
+				got += pool[i : i+1]
+			}
+		}
+		if got != want {
+			t.Errorf("of %s, %s take new flows, want %s", pool, got, want)
+		}
+	}
+}

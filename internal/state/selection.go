@@ -1,0 +1,191 @@
+package state
+
+import (
+	"slices"
+
+	"github.com/cirque-lb/lb"
+)
+
+// Select decides which backends of a pool may get new traffic, and gives a reason for each one. The proxy, the L4
+// services and `lbctl explain` must agree about that, so none of them has a rule of its own.
+//
+// A backend that an operator has excluded gets no traffic. For the others, the first line that applies decides:
+//
+//	balance: first                      one backend, see selectFirst
+//	too few are up, and no backup is    all but the backups, whatever their health
+//	too few are up                      those that are up, and the backups
+//	some are up                         these
+//	a backup is up                      the backups
+//	otherwise                           the ejected ones, which may still respond
+//
+// Select is pure, and takes linear time.
+func Select(p Policy, backends []Backend) Selection {
+	s := Selection{Verdicts: make([]Verdict, len(backends))}
+	var up, backups, ejected, regular []int
+	for i, b := range backends {
+		v := b.Verdict()
+		if !v.IsExcluded() && p.awaits(b) && !p.OneAtATime {
+			v = Unchecked
+		}
+		s.Verdicts[i] = v
+		if !v.IsExcluded() && v != Unchecked && !b.Backup {
+			regular = append(regular, i)
+		}
+		switch {
+		case v == Ejected:
+			ejected = append(ejected, i)
+		case v == Usable && b.Backup:
+			backups = append(backups, i)
+		case v == Usable:
+			up = append(up, i)
+		}
+	}
+	s.Healthy = slices.Concat(up, backups)
+	s.TooFewUp = float64(len(up)) < p.Panic*float64(len(regular))
+	switch {
+	case p.OneAtATime:
+		s.selectFirst(p, backends)
+	case s.TooFewUp && len(backups) == 0:
+		s.Selected, s.IgnoresHealth = regular, true
+		s.mark(regular, UsedInPanic)
+		s.mark(up, Usable)
+	case len(s.Healthy) == 0:
+		s.Selected = ejected
+		s.mark(ejected, LastResort)
+	case s.TooFewUp || len(up) == 0:
+		s.Selected = s.Healthy
+	default:
+		s.Selected = up
+		s.mark(backups, IdleBackup)
+	}
+	return s
+}
+
+// selectFirst selects the backend of a pool with a single writer, such as the primary of a database.
+//
+// A backend without the result of a check does not begin to serve, because it may be a standby. It may also be the
+// writer. So after a start, when no backend serves yet, those behind it wait for its result: otherwise the one with
+// the fastest check would get the first writes.
+func (s *Selection) selectFirst(p Policy, backends []Backend) {
+	isServed := p.RemovedServes || slices.ContainsFunc(backends, func(b Backend) bool { return b.Serves })
+	waits := false
+	for _, i := range s.Healthy {
+		switch b := backends[i]; {
+		case b.Superseded:
+			s.Verdicts[i] = Standby
+		case p.awaits(b):
+			s.Verdicts[i], waits = Unchecked, !isServed
+		case s.Selected != nil:
+			s.Verdicts[i] = Standby
+		case waits:
+			s.Verdicts[i] = BehindUnchecked
+		default:
+			s.Selected = []int{i}
+		}
+	}
+}
+
+func (s *Selection) mark(backends []int, v Verdict) {
+	for _, i := range backends {
+		s.Verdicts[i] = v
+	}
+}
+
+// Policy has the facts of a pool that Select needs.
+type Policy struct {
+	Panic         float64 // share of the backends, from 0 to 1, below which too few are up
+	OneAtATime    bool    // balance: first
+	AwaitsCheck   bool    // a new backend may have the wrong role, so it has to pass its check first
+	RemovedServes bool    // the backend that got the traffic until now has left the pool
+}
+
+func (p Policy) awaits(b Backend) bool { return p.AwaitsCheck && b.Health == lb.Unknown && !b.Serves }
+
+// Backend has the facts of a backend that Select needs.
+type Backend struct {
+	Weight     int // of the configuration
+	Backup     bool
+	Health     lb.Health
+	Admin      Admin
+	Ejected    bool // because its requests fail
+	Serves     bool // the previous selection has it, so it continues while a changed check has no result
+	Superseded bool // a newer configuration has another writer, see State.Writers
+}
+
+// Backend returns the facts of a configured backend, with its health and its override.
+func (s *State) Backend(id lb.BackendID, weight int, backup bool) Backend {
+	return Backend{Weight: weight, Backup: backup, Health: s.Health[id], Admin: s.Admin[id]}
+}
+
+// Verdict is the first step of Select. It judges a backend without regard to the others of its pool.
+func (b Backend) Verdict() Verdict {
+	switch {
+	case b.Admin.Disable:
+		return Disabled
+	case b.Admin.Drain:
+		return Drained
+	case b.Admin.WeightOr(b.Weight) <= 0:
+		return ZeroWeight
+	case b.Health == lb.Down:
+		return Down
+	case b.Ejected:
+		return Ejected
+	}
+	return Usable
+}
+
+// Selection is the result of Select. Its indices refer to the list of backends.
+type Selection struct {
+	Selected      []int     // get new traffic
+	Healthy       []int     // could get it, and are neither down nor ejected; backups come last
+	Verdicts      []Verdict // of each backend
+	TooFewUp      bool      // by Policy.Panic
+	IgnoresHealth bool      // too few are up, and no backup can help
+}
+
+// Availability ranks the pools of a split, or of a chain of fallbacks. The first pool of the highest rank serves.
+type Availability uint8
+
+// The ranks, from the lowest.
+const (
+	Unavailable Availability = iota // no backend
+	Degraded                        // only backends that are down or ejected
+	Available
+)
+
+// Availability returns the rank of the pool.
+func (s Selection) Availability() Availability {
+	switch {
+	case len(s.Healthy) > 0:
+		return Available
+	case len(s.Selected) > 0:
+		return Degraded
+	}
+	return Unavailable
+}
+
+// Verdict is the reason why a backend gets new traffic, or why it gets none.
+type Verdict uint8
+
+// Backends with the first three verdicts get traffic.
+const (
+	Usable      Verdict = iota
+	UsedInPanic         // down or ejected, but too few backends are up
+	LastResort          // ejected, but no other backend is left
+
+	Disabled
+	Drained
+	ZeroWeight
+	Down
+	Ejected
+	Unchecked       // it has to pass its check first
+	BehindUnchecked // balance: first waits for the check of an earlier backend
+	Standby         // balance: first uses another backend
+	IdleBackup      // enough other backends are up
+)
+
+// GetsTraffic reports whether the backend may get new requests, connections and flows.
+func (v Verdict) GetsTraffic() bool { return v <= LastResort }
+
+// IsExcluded reports whether the backend gets no traffic on purpose, so that its health does not matter.
+func (v Verdict) IsExcluded() bool { return v == Disabled || v == Drained || v == ZeroWeight }
