@@ -412,7 +412,7 @@ func (v *validator) hash(p *Pool) {
 	if p.Hash == nil {
 		return
 	}
-	if p.Balance != "maglev" && p.Balance != "ring_hash" {
+	if !p.Hashes() {
 		v.errorf(&p.Hash, CodeHash, "write balance: maglev", "hash is for balance maglev and ring_hash; this pool balances by %s", p.Balance)
 	}
 	if count(v.has(&p.Hash.Header), v.has(&p.Hash.Cookie), v.has(&p.Hash.Client), v.has(&p.Hash.Key)) != 1 {

@@ -2,6 +2,9 @@ package config
 
 import "slices"
 
+// Hashes reports whether the balancer of the pool selects by the key in Hash.
+func (p *Pool) Hashes() bool { return p.Balance == "maglev" || p.Balance == "ring_hash" }
+
 // OneAtATime reports whether only one backend of the pool may have connections.
 func (p *Pool) OneAtATime() bool { return p.Balance == "first" }
 

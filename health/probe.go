@@ -19,6 +19,7 @@ import (
 	"time"
 
 	"github.com/cirque-lb/lb/config"
+	"github.com/cirque-lb/lb/internal/proxyproto"
 	"github.com/cirque-lb/lb/internal/steering"
 	"github.com/cirque-lb/lb/l7/h2"
 )
@@ -155,33 +156,22 @@ func (t Target) handshake(ctx context.Context, conn net.Conn) (net.Conn, error) 
 	return secure, nil
 }
 
-// localHeader is a PROXY header, version 2, for a connection without a client: LOCAL,
-// without addresses.
-const localHeader = "\r\n\r\n\x00\r\nQUIT\n\x20\x00\x00\x00"
-
-// proxyHeader returns the PROXY header of a probe. Version 1 has the addresses of the connection, because some servers
-// reject UNKNOWN.
-func (t Target) proxyHeader(conn net.Conn) string {
+// proxyHeader returns the PROXY header of a probe. Version 2 is LOCAL, because a probe has no client. Version 1 has the
+// addresses of the connection, because some servers reject UNKNOWN.
+func (t Target) proxyHeader(conn net.Conn) []byte {
 	if !t.ProxyV1 {
-		return localHeader
+		return proxyproto.Append(nil, netip.AddrPort{}, netip.AddrPort{}, nil)
 	}
-	from, _ := conn.LocalAddr().(*net.TCPAddr)
+	from, _ := conn.LocalAddr().(*net.TCPAddr) // nil for a Unix socket, which gives UNKNOWN
 	to, _ := conn.RemoteAddr().(*net.TCPAddr)
-	if from == nil || to == nil {
-		return "PROXY UNKNOWN\r\n"
-	}
-	kind := "TCP4"
-	if to.IP.To4() == nil {
-		kind = "TCP6"
-	}
-	return fmt.Sprintf("PROXY %s %s %s %d %d\r\n", kind, from.IP, to.IP, from.Port, to.Port)
+	return proxyproto.AppendV1(nil, from.AddrPort(), to.AddrPort())
 }
 
-func sendHeader(ctx context.Context, conn net.Conn, header string) error {
+func sendHeader(ctx context.Context, conn net.Conn, header []byte) error {
 	if end, ok := ctx.Deadline(); ok {
 		conn.SetWriteDeadline(end)
 	}
-	if _, err := io.WriteString(conn, header); err != nil {
+	if _, err := conn.Write(header); err != nil {
 		conn.Close()
 		return fmt.Errorf("send the PROXY header: %w", err)
 	}

@@ -114,7 +114,7 @@ var handoverReasons = map[string]string{
 	"listener_changed":   "the listener was changed or removed, or no longer accepts the certificate",
 	"rejected":           "the new worker rejected the connection, or its transfer failed",
 	"version":            "the new worker cannot read the state of this version",
-	"no_worker":          "no new worker receives connections",
+	stats.NoWorker:       "no new worker receives connections",
 	"busy":               "a request is in a state that cannot move yet",
 
 	"closed":            "closed by the client or the backend, or idle",

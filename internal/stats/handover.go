@@ -79,3 +79,6 @@ func (h Handover) Samples() []Sample {
 	}
 	return all
 }
+
+// NoWorker is the reason in Handover.Lingering while no other worker receives connections.
+const NoWorker = "no_worker"

@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/cirque-lb/lb"
+	"github.com/cirque-lb/lb/config"
 	"github.com/cirque-lb/lb/internal/state"
 	"github.com/cirque-lb/lb/l7/internal/balance"
 )
@@ -42,7 +43,7 @@ func TestEveryBalancerServes(t *testing.T) {
 	origins, served := startCountingOrigins(t, 3)
 	for _, name := range []string{"round_robin", "least_request", "random", "ewma", "maglev", "ring_hash"} {
 		keys := "balance: " + name
-		if balance.Hashes(name) {
+		if (&config.Pool{Balance: name}).Hashes() {
 			keys += ", hash: { header: x-user }"
 		}
 		c := startLab(t, labOptions{}, poolWith(keys, origins...)).dial()

@@ -77,9 +77,6 @@ func New(name string, candidates []Candidate) (Balancer, error) {
 // maxCandidates is the limit of the 16-bit indices in the tables.
 const maxCandidates = 1 << 16
 
-// Hashes reports whether the balancer of that name uses PickOptions.Key.
-func Hashes(name string) bool { return name == "maglev" || name == "ring_hash" }
-
 // set holds the candidates with a weight above 0.
 type set struct {
 	index  []int // of each in the caller's list

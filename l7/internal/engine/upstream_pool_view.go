@@ -48,7 +48,7 @@ type poolView struct {
 func (p *ViewSource) View(o *ViewInputs) (c poolView, reweighAfter time.Duration, err error) {
 	s := p.selectBackends(o)
 	c = poolView{Backends: make([]*Backend, len(s.Selected)), Availability: s.Availability(), IgnoresHealth: s.IgnoresHealth,
-		algorithm: p.Config.Balance, UsesHash: balance.Hashes(p.Config.Balance)}
+		algorithm: p.Config.Balance, UsesHash: p.Config.Hashes()}
 	for i, member := range s.Selected {
 		c.Backends[i] = p.Members[member]
 	}

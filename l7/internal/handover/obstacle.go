@@ -1,5 +1,7 @@
 package handover
 
+import "github.com/cirque-lb/lb/internal/stats"
+
 // Obstacle is the reason why a connection stays in its worker.
 type Obstacle uint8
 
@@ -22,7 +24,7 @@ const (
 )
 
 var obstacleNames = [...]string{"", "busy", "filter", "cache", "backend_connection", "backend_removed", "version",
-	"http3", "tls", "cache", "listener_changed", "rejected", "no_worker"}
+	"http3", "tls", "cache", "listener_changed", "rejected", stats.NoWorker}
 
 // String returns the reason code for operators.
 func (o Obstacle) String() string { return obstacleNames[o] }

@@ -7,6 +7,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/cirque-lb/lb/cmd/lbd/internal/control"
+	"github.com/cirque-lb/lb/internal/stats"
 )
 
 // startHandover connects each old worker to a new one, to which it then transfers its
@@ -44,7 +45,7 @@ func (sv *Supervisor) repeatHandover() {
 func (sv *Supervisor) pairIfAlone(w *worker) {
 	sv.mu.Lock()
 	h, current := w.stats.Handover, sv.current
-	isAlone := w.phase == draining && h != nil && h.Lingering["no_worker"] > 0
+	isAlone := w.phase == draining && h != nil && h.Lingering[stats.NoWorker] > 0
 	sv.mu.Unlock()
 	if !isAlone {
 		return
