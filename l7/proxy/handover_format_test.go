@@ -8,7 +8,6 @@ import (
 	"path/filepath"
 	"regexp"
 	"slices"
-	"strings"
 	"sync"
 	"testing"
 
@@ -107,21 +106,17 @@ func (l *lab) importText(text, input []byte) error {
 
 func TestGroupsOfReleasedBuildsAreReadAndWritten(t *testing.T) {
 	t.Parallel()
-	l, began := startGoldenLab(t), regexp.MustCompile(`"began":"[^"]*"`)
+	l := startGoldenLab(t)
 	for name, text := range readGoldenGroups(t) {
 		if err := l.importText(text, nil); err != nil {
 			t.Errorf("%s: %v", name, err)
 			continue
 		}
-		reads := SupportedFormats
-		if strings.HasPrefix(name, "connection1") {
-			reads = ParseFormats(nil)
-		}
 		h, _, _ := DecodeHandover(text, slices.Repeat([]int{-1}, 8))
-		again, err := h.Encode(reads)
+		again, err := h.Encode(SupportedFormats)
 		var got, want any
-		json.Unmarshal(began.ReplaceAll(again, []byte(`"began":0`)), &got)
-		json.Unmarshal(began.ReplaceAll(text, []byte(`"began":0`)), &want)
+		json.Unmarshal(again, &got)
+		json.Unmarshal(text, &want)
 		if err != nil || fmt.Sprint(got) != fmt.Sprint(want) {
 			t.Errorf("%s is written as\n%s\n%v", name, again, err)
 		}

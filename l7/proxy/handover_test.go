@@ -123,12 +123,10 @@ func (k *handoverClient) echo() error {
 const upgradeToEcho = "GET / HTTP/1.1\r\nHost: a\r\nConnection: upgrade\r\nUpgrade: echo\r\n\r\n"
 
 // handOver makes one proxy export its connections to another one.
-func handOver(t *testing.T, from, to *lab) { handOverAs(t, from, to, SupportedFormats) }
-
-func handOverAs(t *testing.T, from, to *lab, reads Formats) {
+func handOver(t *testing.T, from, to *lab) {
 	to.proxy.EndExport()
-	from.proxy.Export(reads, func(h *Handover) {
-		got := overTheWire(t, h, reads)
+	from.proxy.Export(SupportedFormats, func(h *Handover) {
+		got := overTheWire(t, h, SupportedFormats)
 		if err := to.proxy.Reserve(got); err != nil {
 			t.Error(err)
 			from.proxy.Reclaim(h, true)
@@ -203,7 +201,7 @@ func TestOpenConnectionsMoveToAnotherProxyAndBack(t *testing.T) {
 			from, to = b, a
 		}
 		before := said.Load()
-		handOverAs(t, from, to, []Formats{SupportedFormats, ParseFormats(nil)}[i/2%2]) // also as in a rollback
+		handOver(t, from, to)
 		for said.Load() < before+100 && !t.Failed() {
 			time.Sleep(time.Millisecond) // limits the rate of the handovers
 		}
@@ -310,11 +308,11 @@ func TestReserveRejectsUnknownConnections(t *testing.T) {
 	t.Parallel()
 	l := startLab(t, labOptions{}, pool(startEchoServer(t)))
 	for _, text := range []string{
-		`{"version":2,"kind":"http1","listener":"web","sockets":1}`,
-		`{"version":1,"kind":"http1","listener":"gone","sockets":1}`,
-		`{"version":1,"kind":"tunnel","listener":"web","pool":"app","backend":"1.2.3.4:5","sockets":2}`,
+		`{"version":2,"kind":"group","sockets":1,"group":{"clients":[{"listener":"web","h1":{}}]}}`,
+		`{"version":1,"kind":"group","sockets":1,"group":{"clients":[{"listener":"gone","h1":{}}]}}`,
+		`{"version":1,"kind":"group","sockets":2,"group":{"clients":[{"listener":"web","relay":{"backend":{"pool":"app","address":"1.2.3.4:5"},"idle_timeout":1000000000}}]}}`,
 		`{"version":1,"kind":"quic","listener":"web","sockets":1}`,
-		`{"version":1,"kind":"http1","listener":"web"}`,
+		`{"version":1,"kind":"group","sockets":0,"group":{"clients":[{"listener":"web","h1":{}}]}}`,
 		`{"version":1,"kind":"group","sockets":0,"group":{}}`,
 		`{"version":1,"kind":"group","sockets":1,"group":{"clients":[{"listener":"web","h1":{"of_a_later_build":1}}]}}`,
 		`{"version":1,"kind":"group","sockets":1,"group":{"clients":[{"listener":"web","h1":{"current":{}}}]}}`,

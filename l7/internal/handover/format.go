@@ -14,17 +14,16 @@ type Formats uint8
 
 // The formats.
 const (
-	Connection1 Formats = 1 << iota // one plain connection, see connection1.go; every receiver reads it
-	Group1                          // Group, with ClientH1 and Relay
-	TLS1                            // tlsconn.State
-	H21                             // ClientH2 and BackendH2
-	Exchange1                       // Exchange and Backend
+	Group1    Formats = 1 << iota // Group, with ClientH1 and Relay
+	TLS1                          // tlsconn.State
+	H21                           // ClientH2 and BackendH2
+	Exchange1                     // Exchange and Backend
 
 	// Supported are the formats of this build.
-	Supported = Connection1 | Group1 | TLS1 | H21 | Exchange1
+	Supported = Group1 | TLS1 | H21 | Exchange1
 )
 
-var formatNames = []string{"connection/1", "group/1", "tls/1", "h2/1", "exchange/1"}
+var formatNames = []string{"group/1", "tls/1", "h2/1", "exchange/1"}
 
 // Names returns the names of the formats, for the other process.
 func (f Formats) Names() (all []string) {
@@ -36,16 +35,16 @@ func (f Formats) Names() (all []string) {
 	return all
 }
 
-// ParseFormats returns the formats of a receiver. It ignores those that this build lacks.
+// ParseFormats returns the formats of a receiver. It ignores those that this build lacks. 0: no connection can move.
 func ParseFormats(names []string) Formats {
-	f := Connection1
+	var f Formats
 	for _, name := range names {
 		if i := slices.Index(formatNames, name); i >= 0 {
 			f |= 1 << i
 		}
 	}
 	if !f.Has(Group1) { // it contains the others
-		return Connection1
+		return 0
 	}
 	return f
 }
@@ -78,7 +77,7 @@ type envelope[T any] struct {
 }
 
 const (
-	envelopeVersion = 1 // receivers of Connection1 reject any other number, so new formats are new kinds
+	envelopeVersion = 1 // receivers reject any other number, so new formats are new kinds
 	kindGroup       = "group"
 )
 
@@ -102,9 +101,6 @@ func (g *Group) encode(reads Formats) (json.RawMessage, error) {
 	if reads.Has(g.needs()) {
 		return json.Marshal(envelope[*Group]{envelopeVersion, kindGroup, len(g.Sockets()), g})
 	}
-	if c := g.asConnection1(); c != nil {
-		return json.Marshal(c)
-	}
 	return nil, ErrFormat
 }
 
@@ -127,7 +123,7 @@ func Decode(text []byte, fds []int) (g *Group, sockets int, err error) {
 			g = new(Group)
 			err = decodeStrictly(e.Group, g)
 		default:
-			g, err = decodeConnection1(text)
+			err = fmt.Errorf("handover kind %q is not supported, only %q", e.Kind, kindGroup)
 		}
 		return err
 	})

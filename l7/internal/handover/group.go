@@ -99,7 +99,6 @@ type Relay struct {
 	Age         time.Duration `json:"age"`
 	BytesIn     int64         `json:"in,omitempty"` // from the client, so far
 	BytesOut    int64         `json:"out,omitempty"`
-	Logged      bool          `json:"logged,omitempty"` // a tunnel whose log line was written when it moved as Connection1
 }
 
 // BackendID is lb.BackendID.

@@ -162,7 +162,7 @@ func (c *ServerH2) export(to *handover.Client) {
 func (p *tcpProxy) export(c *handover.Client) {
 	l, b := p.thread.Loop, p.upstream.Backend
 	c.Relay = &handover.Relay{Backend: handover.BackendID(b.ID()), IdleTimeout: p.idleTimeout, IdleLeft: max(time.Nanosecond, l.Left(&p.timer)),
-		Age: l.Now() - p.startedAt, BytesIn: p.clientEnd.received, BytesOut: p.backendEnd.received, Logged: p.tunnel}
+		Age: l.Now() - p.startedAt, BytesIn: p.clientEnd.received, BytesOut: p.backendEnd.received}
 	c.Socket, c.Relay.Socket = handover.Detach(p.clientEnd.transport), handover.Detach(p.backendEnd.transport)
 	p.finished = true
 	l.Stop(&p.timer)

@@ -75,7 +75,7 @@ func (t *Thread) explore(first ClientConn, reads handover.Formats, blocked map[e
 		for _, x := range largest.exchanges() {
 			g.blame(x)
 		}
-	case !reads.Has(g.needs|handover.Group1) && !g.fitsConnection1():
+	case !reads.Has(g.needs | handover.Group1):
 		g.obstacle = handover.Version
 	}
 	return g
@@ -177,15 +177,6 @@ func (g *group) cutCulprits() {
 			c.x.Cut()
 		}
 	}
-}
-
-// fitsConnection1 reports whether the oldest format can express the group.
-func (g *group) fitsConnection1() bool {
-	if len(g.clients) > 1 || g.needs&(handover.TLS1|handover.H21) != 0 {
-		return false
-	}
-	h, ok := g.clients[0].(*ServerH1)
-	return !ok || h.state == serverTunnel || h.state == serverHead && !h.client.moved
 }
 
 // checkListener reports why a listener of v cannot continue a connection, or nil. An upgrade ends no session, so this is

@@ -243,7 +243,7 @@ func (c *ServerH2) resume() {
 func (t *Thread) adoptRelay(from *handover.Client, c *Client, v *engine.View, b *engine.Backend) *tcpProxy {
 	r := from.Relay
 	p := t.newTCPProxy(c, v, b.Pool, r.IdleTimeout)
-	p.tunnel, p.startedAt = r.Logged, p.startedAt-r.Age
+	p.startedAt -= r.Age
 	p.clientEnd.received, p.backendEnd.received = r.BytesIn, r.BytesOut
 	p.clientEnd.transport = from.Socket.AttachClient(t.Loop, &p.clientEnd.conn, &p.clientEnd)
 	p.backendEnd.transport = r.Socket.AttachBackend(t.Loop, &p.backendEnd.conn, &p.backendEnd, 0)

@@ -158,19 +158,13 @@ func (s *scan) visit(conn ClientConn) {
 		}
 	}
 	c.setObstacle(g.obstacle)
-	if g.obstacle.IsLasting() || g.obstacle == handover.Version && !s.movesWhenIdle(conn) || t.isPastGrace() {
+	if g.obstacle.IsLasting() || g.obstacle == handover.Version || t.isPastGrace() {
 		t.release(conn)
 	}
 	if isLast && g.isHeld() {
 		s.interval = loop.Tick
 		g.cutCulprits()
 	}
-}
-
-// movesWhenIdle reports whether even the oldest receiver accepts the connection between two requests.
-func (s *scan) movesWhenIdle(conn ClientConn) bool {
-	h, ok := conn.(*ServerH1)
-	return ok && h.client.security == nil && !h.client.moved
 }
 
 // isPastGrace reports whether half of the drain's time is over.

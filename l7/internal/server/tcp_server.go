@@ -30,7 +30,6 @@ type tcpProxy struct {
 	startedAt   time.Duration
 	received    []byte // bytes of the client that were read before the proxy was created
 	finished    bool
-	tunnel      bool          // it began as an HTTP request, which is already logged
 	idleTimeout time.Duration // time without traffic until it closes
 }
 
@@ -260,9 +259,6 @@ func (e *tcpEnd) Expired(*loop.Timer) {
 
 // record logs the connection like a request without a status.
 func (p *tcpProxy) record(e *l7.Error) {
-	if p.tunnel {
-		return
-	}
 	l := p.thread.Loop
 	o := telemetry.Record{Start: l.At(p.startedAt), Client: p.client.peer(), Listener: p.client.Listener, Pool: p.upstream.Pool.Name(),
 		Attempts: p.upstream.Attempts(), BytesIn: p.clientEnd.received, BytesOut: p.backendEnd.received, Total: l.Now() - p.startedAt}

@@ -53,7 +53,7 @@ type batch struct {
 type batchReply struct {
 	Rejected []int    `json:"refused,omitempty"`
 	Why      string   `json:"why,omitempty"`
-	Reads    []string `json:"reads,omitempty"` // for an empty batch; the oldest receivers omit it
+	Reads    []string `json:"reads,omitempty"` // for an empty batch
 }
 
 // peerConn returns a connection on the descriptor of a message.

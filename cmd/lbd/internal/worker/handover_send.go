@@ -100,6 +100,9 @@ func (g *connSender) serve(peer *control.Conn) (newer *control.Conn, err error) 
 		return nil, err
 	}
 	reads := proxy.ParseFormats(hello.Reads)
+	if reads == 0 {
+		return nil, fmt.Errorf("the new worker reads the formats %q, but this one writes %q", hello.Reads, proxy.SupportedFormats.Names())
+	}
 	g.setOpen(true)
 	g.server.Export(reads, g.enqueue)
 	for {

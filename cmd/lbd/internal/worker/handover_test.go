@@ -257,12 +257,16 @@ func TestANewerReceiverReplacesTheCurrentOne(t *testing.T) {
 	until(t, "the second has moved", second.is(func() bool { return slices.Equal(second.imported, []uint32{7}) }))
 }
 
-func TestAReceiverWithoutFormatsGetsTheOldestOne(t *testing.T) {
+func TestAReceiverWithoutACommonFormatGetsNoConnection(t *testing.T) {
 	a, b := connPair(t)
-	newSender(t, a, 1, 1)
-	if m := greet(t, b, nil); !strings.Contains(string(m.Body), `"version":1,"kind":"http1","sockets":1`) {
-		t.Errorf("got %s", m.Body)
+	_, server := newSender(t, a, 1, 1)
+	if _, err := b.Receive(); err != nil {
+		t.Fatal(err)
 	}
+	if err := b.Send(control.Message{ID: 1}, batchReply{Reads: []string{"group/99"}}, nil); err != nil {
+		t.Fatal(err)
+	}
+	until(t, "the export has ended", server.is(func() bool { return server.over && len(server.waiting) == 1 }))
 }
 
 // until waits for a state of real processes, which a fake clock cannot control.
