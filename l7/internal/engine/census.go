@@ -15,7 +15,7 @@ import (
 // censusNetwork returns the client network of a request; invalid: a census omits the request. That of
 // a suspended exchange may belong to another goroutine.
 func (x *Exchange) censusNetwork() netip.Addr {
-	if x.Finished || x.suspended || x.kind == KindPeer {
+	if x.Finished || x.suspension.active || x.kind == KindPeer {
 		return netip.Addr{}
 	}
 	return fairshare.Network(x.Session.Client())
@@ -33,7 +33,7 @@ func (x *Exchange) displace(reason lb.Reason) {
 }
 
 func (x *Exchange) estimateMemory() int64 {
-	n := RequestBytes + len(x.requestBuffer)
+	n := RequestBytes + len(x.buffer.data)
 	if x.body != nil {
 		n = RequestBytes + x.body.Memory() + x.unsentBytes()
 	}
@@ -95,11 +95,11 @@ func (x *Exchange) HeldRequestBytes() int {
 }
 
 func (x *Exchange) unsentBytes() (n int) {
-	n += cap(x.requestBuffer)
+	n += cap(x.buffer.data)
 	if x.Upstream != nil && x.requestHeadSent {
 		n += x.Upstream.Buffered()
 	}
-	for _, e := range x.deferredEvents {
+	for _, e := range x.suspension.events {
 		n += cap(e.data)
 	}
 	return n
@@ -126,7 +126,7 @@ type PlaceHolder struct {
 func (t *Thread) EachPlaceHolder(full func(*Endpoint) bool, stalledAfter time.Duration,
 	add func(_ *Backend, longLived bool, _ PlaceHolder)) {
 	for _, x := range t.Active {
-		if x.countedInLoad && !x.suspended && full(x.Backend.Endpoint) {
+		if x.countedInLoad && !x.suspension.active && full(x.Backend.Endpoint) {
 			c, isH1 := x.Upstream.(*ClientH1)
 			add(x.Backend, isH1 && c.longLived, x.placeHolder(stalledAfter))
 		}
@@ -151,7 +151,7 @@ func (x *Exchange) placeHolder(stalledAfter time.Duration) PlaceHolder {
 		h.Loss = LossOfOthers
 	}
 	h.Displace = func() {
-		if x.Serial == serial && x.countedInLoad && !x.suspended {
+		if x.Serial == serial && x.countedInLoad && !x.suspension.active {
 			x.displace(lb.Overload)
 		}
 	}

@@ -1,7 +1,6 @@
 package engine
 
 import (
-	"context"
 	"errors"
 	"net/netip"
 	"time"
@@ -145,10 +144,9 @@ type Exchange struct {
 	Parsed          []byte       // the head, if the HTTP/1 parser has checked it and the strings of the request point into it
 	RequestComplete bool         // its last byte was received
 	requestHeadSent bool         // the current attempt has sent the head: body pieces go to the backend at once
-	requestBuffer   []byte       // body bytes that are not sent yet, or that a retry sends again
-	bufferFromStart bool         // requestBuffer begins with the first byte of the body
-	body            *HeldBody    // nil unless a filter has waited for the body
-	maxBody         int64        // least Filter.MaxBody so far; 0: none
+	buffer          retryBuffer
+	body            *HeldBody // nil unless a filter has waited for the body
+	maxBody         int64     // least Filter.MaxBody so far; 0: none
 	trailers        l7.Header
 	UpstreamRequest l7.Request // head that the backend gets
 	forwardedText   []byte     // memory of the Forwarded and X-Forwarded-For values in UpstreamRequest
@@ -157,15 +155,11 @@ type Exchange struct {
 	bodyTooSlow     bool          // limits.body_rate, not timeout.idle, set bodyDeadline
 
 	// The attempts.
-	triedCandidates     []int         // indices of the balancer's candidates
-	ownHash             uint64        // of Session.SetHashKey; 0: none
-	needsNewConnection  bool          // the next attempt uses no idle connection
-	dispatchedAt        time.Duration // loop time at which the pool was selected
-	unprocessedAttempts int           // attempts that no backend processed; they do not count in retry.attempts
-	maybeProcessed      bool          // a backend may have processed one of the failed attempts
-	isolated            bool          // the backend closed an HTTP/2 connection during this request: the next attempt shares no connection
-	pickedByBalancer    bool          // not by a filter
-	PendingMirror       *MirrorCopy   // copy for a second pool, or nil
+	history          attemptHistory
+	ownHash          uint64        // of Session.SetHashKey; 0: none
+	dispatchedAt     time.Duration // loop time at which the pool was selected
+	pickedByBalancer bool          // not by a filter
+	PendingMirror    *MirrorCopy   // copy for a second pool, or nil
 
 	// Internal requests and stages.
 	internal    InternalClient // the downstream, unless the kind is KindClient or KindPeer
@@ -196,11 +190,7 @@ type Exchange struct {
 	GeneratedError   bool           // the proxy made it from an error
 	private          bool           // see Session.KeepPrivate
 
-	// A phase that runs off the loop.
-	suspended      bool
-	deferredEvents []deferredEvent
-	phaseContext   context.Context // of a Blocking phase; nil if none runs
-	cancelPhase    context.CancelFunc
+	suspension suspension // while a phase runs off the loop
 
 	// For the log line.
 	Failure          *l7.Error
@@ -229,7 +219,7 @@ func (x *Exchange) Begin(req *l7.Request, end bool) {
 		x.beginTrace()
 	}
 	x.RequestComplete = end
-	x.bufferFromStart = true
+	x.buffer.fromStart = true
 	x.Deadline = grpc.Deadline(req, x.StartedAt)
 	if m := &x.Thread.Engine.Memory; m.Level.Load() >= memlimit.Exceeded && m.Rejects(x.Session.Client()) {
 		x.Fail(&l7.Error{Status: 503, Reason: lb.MemoryLimit})
@@ -303,7 +293,7 @@ func (x *Exchange) Reject(req *l7.Request, e *l7.Error) {
 		x.failUnrouted(e)
 		return
 	}
-	if x.deferEvent(deferredEvent{kind: eventReject, err: e}) {
+	if x.suspension.deferEvent(deferredEvent{kind: eventReject, err: e}) {
 		return
 	}
 	x.abortAttempt()
@@ -319,7 +309,7 @@ func (x *Exchange) RejectSilently(req *l7.Request, e *l7.Error) {
 // RequestBody receives a piece of the body. The last one has end set, and may be empty.
 // If the connection is a tunnel, end reports the client's FIN.
 func (x *Exchange) RequestBody(p []byte, end bool) {
-	if x.Finished || x.suspended && x.deferEvent(deferredEvent{kind: eventRequestBody, data: p, end: end}) {
+	if x.Finished || x.suspension.active && x.suspension.deferEvent(deferredEvent{kind: eventRequestBody, data: p, end: end}) {
 		return
 	}
 	x.BytesIn += int64(len(p))
@@ -332,7 +322,7 @@ func (x *Exchange) RequestBody(p []byte, end bool) {
 
 // RequestTrailers receives the trailers, which end the body.
 func (x *Exchange) RequestTrailers(h l7.Header) {
-	if x.Finished || x.deferEvent(deferredEvent{kind: eventRequestTrailers, header: h}) {
+	if x.Finished || x.suspension.deferEvent(deferredEvent{kind: eventRequestTrailers, header: h}) {
 		return
 	}
 	x.filterRequestBody(nil, true, x.cleanTrailers(h))
@@ -363,7 +353,7 @@ func (x *Exchange) ClientFailed(e *l7.Error) {
 // ClientWritable resumes the response after Downstream.Buffered has fallen below the
 // mark at which the exchange paused it.
 func (x *Exchange) ClientWritable() {
-	if x.Finished || x.suspended || !x.responsePaused {
+	if x.Finished || x.suspension.active || !x.responsePaused {
 		return
 	}
 	x.responsePaused, x.progressAt = false, x.Thread.Loop.Now()
@@ -378,7 +368,7 @@ func (x *Exchange) ClientWritable() {
 // UpstreamInterim receives a 1xx response other than 101.
 func (x *Exchange) UpstreamInterim(status int, h l7.Header) {
 
-	if x.responseHeadSent || x.suspended || x.internal == nil && !x.acceptsInterim(status) {
+	if x.responseHeadSent || x.suspension.active || x.internal == nil && !x.acceptsInterim(status) {
 		return
 	}
 	x.interimSent = true
@@ -395,7 +385,7 @@ func (x *Exchange) UpstreamHead(res *l7.Response, end bool) {
 	if end {
 		x.upstreamDone()
 	}
-	if x.deferEvent(deferredEvent{kind: eventUpstreamHead, response: res, end: end}) {
+	if x.suspension.deferEvent(deferredEvent{kind: eventUpstreamHead, response: res, end: end}) {
 		x.headDeferred = true
 		return
 	}
@@ -444,7 +434,7 @@ func (x *Exchange) UpstreamBody(p []byte, end bool) {
 		return
 	}
 	if x.tunnel {
-		if !x.suspended || !x.deferEvent(deferredEvent{kind: eventUpstreamBody, data: p, end: end}) {
+		if !x.suspension.active || !x.suspension.deferEvent(deferredEvent{kind: eventUpstreamBody, data: p, end: end}) {
 			x.tunnelToClient(p, end)
 		}
 		return
@@ -452,11 +442,11 @@ func (x *Exchange) UpstreamBody(p []byte, end bool) {
 	if end {
 		x.upstreamDone()
 	}
-	if x.suspended && x.deferEvent(deferredEvent{kind: eventUpstreamBody, data: p, end: end}) {
+	if x.suspension.active && x.suspension.deferEvent(deferredEvent{kind: eventUpstreamBody, data: p, end: end}) {
 		return
 	}
 	if x.headDelayed {
-		if !x.sendDelayedHead(len(p) == 0 && end) || x.deferEvent(deferredEvent{kind: eventUpstreamBody, data: p, end: end}) {
+		if !x.sendDelayedHead(len(p) == 0 && end) || x.suspension.deferEvent(deferredEvent{kind: eventUpstreamBody, data: p, end: end}) {
 			return
 		}
 	}
@@ -472,10 +462,10 @@ func (x *Exchange) UpstreamTrailers(h l7.Header) {
 		return
 	}
 	x.upstreamDone()
-	if x.deferEvent(deferredEvent{kind: eventUpstreamTrailers, header: h}) {
+	if x.suspension.deferEvent(deferredEvent{kind: eventUpstreamTrailers, header: h}) {
 		return
 	}
-	if x.headDelayed && (!x.sendDelayedHead(false) || x.deferEvent(deferredEvent{kind: eventUpstreamTrailers, header: h})) {
+	if x.headDelayed && (!x.sendDelayedHead(false) || x.suspension.deferEvent(deferredEvent{kind: eventUpstreamTrailers, header: h})) {
 		return
 	}
 	x.sendResponseTrailers(h)
@@ -488,7 +478,7 @@ func (x *Exchange) UpstreamFailed(e *l7.Error) {
 		return
 	}
 	x.DetachUpstream()
-	if x.deferEvent(deferredEvent{kind: eventUpstreamFailed, err: e}) {
+	if x.suspension.deferEvent(deferredEvent{kind: eventUpstreamFailed, err: e}) {
 		return
 	}
 	x.attemptFailed(e)
@@ -497,7 +487,7 @@ func (x *Exchange) UpstreamFailed(e *l7.Error) {
 // upstreamWritable resumes the request's body after Upstream.Buffered has fallen below
 // the mark at which the exchange paused it.
 func (x *Exchange) upstreamWritable() {
-	if x.Finished || x.suspended || !x.requestPaused {
+	if x.Finished || x.suspension.active || !x.requestPaused {
 		return
 	}
 	x.resumeRequestBody()
@@ -507,7 +497,7 @@ func (x *Exchange) upstreamWritable() {
 // a filter. It aborts an attempt that still runs, and starts the Log phases. A suspended
 // exchange ends at resume, because a goroutine or a subrequest still points to it.
 func (x *Exchange) Finish(e *l7.Error) {
-	if x.deferEvent(deferredEvent{kind: eventClientGone, err: e}) {
+	if x.suspension.deferEvent(deferredEvent{kind: eventClientGone, err: e}) {
 		return
 	}
 	x.Finished = true

@@ -77,7 +77,7 @@ func (x *Exchange) attempt() {
 	x.setBackend(nil)
 	x.pickedByBalancer = false
 	if p := x.Pool(); p != nil && p.Config.Fallback != "" {
-		if to := x.View.FallBack(x.Thread, p, &x.triedCandidates); to != p {
+		if to := x.View.FallBack(x.Thread, p, &x.history.tried); to != p {
 			x.SetPool(to)
 			x.Thread.Engine.attempts.Request(x.Thread.Index, to.budget, to.Index, x.Thread.Loop.Now())
 		}
@@ -88,14 +88,14 @@ func (x *Exchange) attempt() {
 // keepsAffinity reports whether the attempt goes to the backend of a session or of an affinity: the
 // first one does, and its repetition on a new connection.
 func (x *Exchange) keepsAffinity() bool {
-	return x.Session.Attempt <= 1 || x.Session.Attempt == 2 && x.needsNewConnection
+	return x.Session.Attempt <= 1 || x.Session.Attempt == 2 && x.history.needsNewConnection
 }
 
 // pickMatching selects the first backend of the pool that matches and is not drained, or returns nil.
 func (x *Exchange) pickMatching(matches func(*Backend) bool) *Backend {
 	for i, b := range x.View.PoolViews[x.Pool().Index].Backends {
 		if matches(b) && !b.Load.drained.Load() {
-			x.triedCandidates = append(x.triedCandidates, i)
+			x.history.tried = append(x.history.tried, i)
 			return b
 		}
 	}
@@ -119,7 +119,7 @@ func (x *Exchange) pickByBalancer() {
 	case b != nil:
 		x.connect(b)
 	case x.View.serving(x.Pool()) != x.Pool(): // the last backend has gone since the attempt began
-		x.unprocessedAttempts++
+		x.history.unprocessed++
 		x.attempt()
 	default:
 		x.Fail(&l7.Error{Status: 503, Reason: lb.NoHealthyBackend})
@@ -154,7 +154,7 @@ func (x *Exchange) connect(b *Backend) {
 // it, connectReserved takes it out of the load and returns false.
 func (x *Exchange) connectReserved() bool {
 	b := x.Backend
-	up, reused, err := x.Thread.connect(x, b, x.needsNewConnection)
+	up, reused, err := x.Thread.connect(x, b, x.history.needsNewConnection)
 	if err != nil && isFull(err) {
 		b.end()
 		return false
@@ -199,8 +199,8 @@ func (x *Exchange) TryConnect() bool {
 func (x *Exchange) Reselect(current *View) {
 	x.DetachUpstream()
 	x.useState(current)
-	x.unprocessedAttempts++
-	if !x.deferEvent(deferredEvent{kind: eventReselect}) {
+	x.history.unprocessed++
+	if !x.suspension.deferEvent(deferredEvent{kind: eventReselect}) {
 		x.attempt()
 	}
 }
@@ -208,7 +208,7 @@ func (x *Exchange) Reselect(current *View) {
 // connected continues the attempt on its connection, which is ready for a request.
 func (x *Exchange) connected() {
 	x.wait = waitNothing // a Blocking phase may take longer than connect_timeout
-	if x.deferEvent(deferredEvent{kind: eventConnected}) {
+	if x.suspension.deferEvent(deferredEvent{kind: eventConnected}) {
 		return
 	}
 	x.BuildUpstreamRequest()
@@ -231,7 +231,7 @@ func (x *Exchange) sendRequest() {
 	}
 	x.requestSentAt = x.Thread.Loop.Now()
 	x.requestHeadSent = true
-	bodyless := x.RequestComplete && len(x.requestBuffer) == 0 && len(x.trailers) == 0
+	bodyless := x.RequestComplete && len(x.buffer.data) == 0 && len(x.trailers) == 0
 	x.Upstream.SendHead(&x.UpstreamRequest, bodyless)
 	x.waitForResponse()
 	if !bodyless {
@@ -251,9 +251,9 @@ func (x *Exchange) CheckedRequest() []byte {
 // sendBufferedBody sends the part of the body that arrived before the connection was
 // ready.
 func (x *Exchange) sendBufferedBody() {
-	x.sendUpstream(x.requestBuffer)
+	x.sendUpstream(x.buffer.data)
 	if !x.needsReplayBuffer() {
-		x.dropRequestBuffer()
+		x.buffer.drop(x.Thread.Loop)
 	}
 	if x.requestPaused && x.Upstream.Buffered() < HighWater {
 		x.resumeRequestBody()
@@ -303,13 +303,13 @@ func (x *Exchange) forwardRequestBody(p []byte, end bool, trailers l7.Header, e 
 	if x.responseComplete {
 		return // the backend needs no more of the request
 	}
-	if x.bufferFromStart && (!x.requestHeadSent || x.needsReplayBuffer() && len(x.requestBuffer)+len(p) <= x.replayLimit()) {
-		x.requestBuffer = x.Thread.Loop.Append(x.requestBuffer, p)
+	if x.buffer.fromStart && (!x.requestHeadSent || x.needsReplayBuffer() && x.buffer.fits(len(p), x.replayLimit())) {
+		x.buffer.add(x.Thread.Loop, p)
 	} else {
-		x.dropRequestBuffer()
+		x.buffer.drop(x.Thread.Loop)
 	}
 	if !x.requestHeadSent {
-		if len(x.requestBuffer) >= HighWater {
+		if len(x.buffer.data) >= HighWater {
 			x.pauseRequestBody()
 		}
 		return
@@ -334,15 +334,6 @@ func (x *Exchange) resumeRequestBody() {
 	x.requestPaused = false
 	x.bodyDeadline = 0
 	x.Downstream.ResumeBody()
-}
-
-// dropRequestBuffer frees the buffered body. Later attempts cannot send it.
-func (x *Exchange) dropRequestBuffer() {
-	if x.requestBuffer != nil {
-		x.Thread.Loop.Recycle(x.requestBuffer[:0])
-		x.requestBuffer = nil
-	}
-	x.bufferFromStart = false
 }
 
 // RoomForFields is the initial capacity of a list of header fields. It includes room for
@@ -386,7 +377,7 @@ func (x *Exchange) DetachUpstream() {
 func (x *Exchange) upstreamDone() {
 	x.DetachUpstream()
 	x.Thread.Loop.Disarm(&x.Timer)
-	x.dropRequestBuffer()
+	x.buffer.drop(x.Thread.Loop)
 	x.responseComplete = true
 }
 
@@ -397,5 +388,5 @@ func (x *Exchange) abortAttempt() {
 		x.Upstream.Abort()
 	}
 	x.DetachUpstream()
-	x.dropRequestBuffer()
+	x.buffer.drop(x.Thread.Loop)
 }

@@ -74,7 +74,7 @@ func (x *Exchange) releaseBody() {
 	serial := x.Serial
 	x.bodyDeadline = 0
 	x.body.Release(x.Thread.Loop, x.filterRequestBody)
-	if x.Serial == serial && x.Failure == nil && !x.deferEvent(deferredEvent{kind: eventDispatch}) {
+	if x.Serial == serial && x.Failure == nil && !x.suspension.deferEvent(deferredEvent{kind: eventDispatch}) {
 		x.dispatch()
 	}
 }

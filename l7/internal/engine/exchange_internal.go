@@ -77,9 +77,9 @@ func (t *Thread) Start(d InternalClient, r *Internal) {
 	x.SetPool(r.Pool)
 	x.kind, x.internal, x.Deadline, x.causedBy = r.Kind, d, r.Deadline, r.Parent.client
 	x.Parsed, x.affinity, x.PendingMirror = r.Parsed, r.Affinity, r.Mirror
-	x.RequestComplete, x.bufferFromStart, x.trailers = true, true, r.trailers
+	x.RequestComplete, x.buffer.fromStart, x.trailers = true, true, r.trailers
 	if len(r.body) > 0 {
-		x.requestBuffer, x.BytesIn = t.Loop.Append(nil, r.body), int64(len(r.body))
+		x.buffer.data, x.BytesIn = t.Loop.Append(nil, r.body), int64(len(r.body))
 	}
 	d.Started(x)
 	switch {

@@ -3,6 +3,7 @@ package engine
 import (
 	"context"
 	"slices"
+	"time"
 
 	"github.com/cirque-lb/lb"
 	"github.com/cirque-lb/lb/l7"
@@ -12,6 +13,52 @@ import (
 // MaxBlocking is how many phases of Blocking filters run at once in a proxy before only the clients
 // with few of them get more, see share.Counter.
 const MaxBlocking = 256
+
+// suspension is the state of an exchange that waits for a Blocking phase, a subrequest, a stage or its pacer. Another
+// goroutine may use the session meanwhile, so the events of client and backend wait here, in their order.
+type suspension struct {
+	active bool
+	events []deferredEvent
+	ctx    context.Context // of a Blocking phase; nil if none runs
+	cancel context.CancelFunc
+}
+
+// begin starts to defer events. cancel is called if the client leaves, and at the end.
+func (s *suspension) begin(cancel func()) { s.active, s.cancel = true, cancel }
+
+// beginWithTimeout is begin for a Blocking phase, which gets a context.
+func (s *suspension) beginWithTimeout(d time.Duration) {
+	s.ctx, s.cancel = context.WithTimeout(context.Background(), d)
+	s.active = true
+}
+
+// deferEvent stores an event, and returns true, while a phase runs off the loop. The number
+// of events is bounded: both sides are paused, so they come from bytes read before.
+func (s *suspension) deferEvent(e deferredEvent) bool {
+	if !s.active {
+		return false
+	}
+	if e.kind == eventClientGone {
+		s.cancel()
+	}
+	if n := len(s.events); n > 0 && e.kind == eventRequestBody && s.events[n-1].kind == e.kind {
+		last := &s.events[n-1] // an event for each small piece would take far more memory than the window
+		last.data, last.end = append(last.data, e.data...), e.end
+		return true
+	}
+	e.data = slices.Clone(e.data)
+	e.header = slices.Clone(e.header)
+	s.events = append(s.events, e)
+	return true
+}
+
+// end returns the deferred events.
+func (s *suspension) end() []deferredEvent {
+	cancel, events := s.cancel, s.events
+	*s = suspension{}
+	cancel()
+	return events
+}
 
 // deferredEvent is an event that reached an exchange while a phase ran off the loop.
 type deferredEvent struct {
@@ -55,8 +102,7 @@ func (x *Exchange) Offload(phase func() (*l7.Response, error), then func(*l7.Res
 // startPhase is Offload without the limit. The caller has counted the phase in
 // Engine.Blocking.
 func (x *Exchange) startPhase(owner fairshare.Client, phase func() (*l7.Response, error), then func(*l7.Response, error)) {
-	x.phaseContext, x.cancelPhase = context.WithTimeout(context.Background(), x.Timeout.Request)
-	x.suspended = true
+	x.suspension.beginWithTimeout(x.Timeout.Request)
 	if !x.Finished {
 		x.pauseBothSides()
 	}
@@ -175,11 +221,7 @@ func (x *Exchange) runPhase(owner fairshare.Client, phase func() (*l7.Response, 
 // resume continues on the loop after a phase, and then replays the deferred events. If the
 // client is gone, the exchange ends instead.
 func (x *Exchange) resume(res *l7.Response, err error, then func(*l7.Response, error)) {
-	x.suspended = false
-	x.cancelPhase()
-	x.phaseContext, x.cancelPhase = nil, nil
-	events := x.deferredEvents
-	x.deferredEvents = nil
+	events := x.suspension.end()
 	if i := slices.IndexFunc(events, func(e deferredEvent) bool { return e.kind == eventClientGone }); i >= 0 && !x.Finished {
 		x.Finish(events[i].err)
 		return
@@ -197,19 +239,19 @@ func (x *Exchange) replayEvents(serial uint64, events []deferredEvent) {
 		if x.Serial != serial || x.Finished {
 			return
 		}
-		if x.suspended {
-			x.deferredEvents = append(x.deferredEvents, events[i:]...)
+		if x.suspension.active {
+			x.suspension.events = append(x.suspension.events, events[i:]...)
 			return
 		}
 		x.replay(e)
 	}
-	if x.Serial != serial || x.Finished || x.suspended {
+	if x.Serial != serial || x.Finished || x.suspension.active {
 		return
 	}
 	if x.responsePaused && x.Downstream.Buffered() <= HighWater {
 		x.ClientWritable()
 	}
-	if x.requestPaused && (x.requestHeadSent && x.Upstream.Buffered() < HighWater || !x.requestHeadSent && len(x.requestBuffer) < HighWater) {
+	if x.requestPaused && (x.requestHeadSent && x.Upstream.Buffered() < HighWater || !x.requestHeadSent && len(x.buffer.data) < HighWater) {
 		x.resumeRequestBody()
 	}
 }
@@ -243,24 +285,4 @@ func (x *Exchange) replay(e deferredEvent) {
 			x.dispatch()
 		}
 	}
-}
-
-// deferEvent stores an event, and returns true, while a phase runs off the loop. The number
-// of events is bounded: both sides are paused, so they come from bytes read before.
-func (x *Exchange) deferEvent(e deferredEvent) bool {
-	if !x.suspended {
-		return false
-	}
-	if e.kind == eventClientGone {
-		x.cancelPhase()
-	}
-	if n := len(x.deferredEvents); n > 0 && e.kind == eventRequestBody && x.deferredEvents[n-1].kind == e.kind {
-		last := &x.deferredEvents[n-1] // an event for each small piece would take far more memory than the window
-		last.data, last.end = append(last.data, e.data...), e.end
-		return true
-	}
-	e.data = slices.Clone(e.data)
-	e.header = slices.Clone(e.header)
-	x.deferredEvents = append(x.deferredEvents, e)
-	return true
 }

@@ -8,7 +8,7 @@ func (x *Exchange) paced() bool {
 	if pause <= 0 {
 		return false
 	}
-	x.suspended, x.cancelPhase = true, func() {}
+	x.suspension.begin(func() {})
 	x.pauseRequestBody()
 	x.setTimer(waitPace, pause)
 	return true
@@ -32,7 +32,7 @@ func (x *Exchange) endPause() {
 func (x *Exchange) abandon() {
 	switch {
 	case x.wait == waitPace:
-		x.suspended = false
+		x.suspension.active = false
 	case x.Pacer != nil && x.Session.Response == nil:
 		x.Pacer.Charge(x.Thread.Loop.Now())
 	}

@@ -8,7 +8,48 @@ import (
 	"github.com/cirque-lb/lb/config"
 	"github.com/cirque-lb/lb/l7"
 	"github.com/cirque-lb/lb/l7/internal/httpmsg"
+	"github.com/cirque-lb/lb/l7/internal/loop"
 )
+
+// retryBuffer has the bytes of a request's body that are not sent yet, or that a retry sends again. A part of a body is
+// useless for a retry, so a buffer that was dropped once stays empty.
+type retryBuffer struct {
+	data      []byte // a buffer of the loop
+	fromStart bool   // data begins with the first byte of the body
+}
+
+// fits reports whether the body so far and n more bytes can be kept within limit bytes.
+func (b *retryBuffer) fits(n, limit int) bool { return b.fromStart && len(b.data)+n <= limit }
+
+func (b *retryBuffer) add(l *loop.Loop, p []byte) { b.data = l.Append(b.data, p) }
+
+// drop frees the bytes. Later attempts cannot send the body.
+func (b *retryBuffer) drop(l *loop.Loop) {
+	if b.data != nil {
+		l.Recycle(b.data[:0])
+		b.data = nil
+	}
+	b.fromStart = false
+}
+
+// attemptHistory has the results of the earlier attempts of a request, so that the next one does not fail in the same
+// way. A later attempt never clears a flag.
+type attemptHistory struct {
+	tried              []int // indices of the balancer's candidates
+	unprocessed        int   // attempts that no backend processed; they do not count in retry.attempts
+	maybeProcessed     bool  // a backend may have processed one of the failed attempts
+	needsNewConnection bool  // the next attempt uses no idle connection
+	isolated           bool  // the backend closed an HTTP/2 connection during this request: the next attempt shares no connection
+}
+
+func (h *attemptHistory) failed(e *l7.Error) {
+	h.maybeProcessed = h.maybeProcessed || !httpmsg.IsUnprocessed(e)
+}
+
+// retried records that another attempt follows e. If a reused connection broke, the other idle ones may be broken too.
+func (h *attemptHistory) retried(e *l7.Error, reused bool) {
+	h.needsNewConnection = h.needsNewConnection || reused && e.Failure != l7.FailedTimeout && e.Failure != l7.FailedStatus
+}
 
 // isIdempotent reports whether the request may be processed twice: its method is in
 // retry.methods.
@@ -22,7 +63,7 @@ func (x *Exchange) isIdempotent() bool {
 func (x *Exchange) needsReplayBuffer() bool {
 	on := &x.Route.Retry
 	switch {
-	case !x.bufferFromStart || len(x.requestBuffer) > x.replayLimit():
+	case !x.buffer.fits(0, x.replayLimit()):
 		return false
 	case x.Pool().Config.Protocol != config.HTTP1 && on.Refused, x.connectionReused && on.Reset:
 		return true
@@ -33,7 +74,7 @@ func (x *Exchange) needsReplayBuffer() bool {
 // attemptsLeft reports whether retry.attempts allows one more attempt. Attempts that
 // no backend processed do not count.
 func (x *Exchange) attemptsLeft() bool {
-	return x.Session.Attempt-x.unprocessedAttempts < x.Route.Config.Retry.Attempts
+	return x.Session.Attempt-x.history.unprocessed < x.Route.Config.Retry.Attempts
 }
 
 // attemptFailed starts another attempt if the route allows it, and responds with e if not.
@@ -45,13 +86,13 @@ func (x *Exchange) attemptFailed(e *l7.Error) {
 		return
 	}
 	x.countFailure(e)
-	x.maybeProcessed = x.maybeProcessed || !httpmsg.IsUnprocessed(e)
+	x.history.failed(e)
 	switch {
 	case x.responseHeadSent:
 		x.abort(e)
 	case x.mayRetry(e):
 		x.retryPhases(0, e)
-	case !x.maybeProcessed && !x.canReplayBody() && x.Downstream.RefuseStream():
+	case !x.history.maybeProcessed && !x.canReplayBody() && x.Downstream.RefuseStream():
 		x.Finish(e)
 	default:
 		x.Fail(e)
@@ -78,7 +119,7 @@ func (x *Exchange) countFailure(e *l7.Error) {
 
 // canReplayBody reports whether another attempt can send the body from its beginning.
 func (x *Exchange) canReplayBody() bool {
-	return x.bufferFromStart || x.RequestComplete && x.BytesIn == 0
+	return x.buffer.fromStart || x.RequestComplete && x.BytesIn == 0
 }
 
 // mayRetry reports whether another attempt may follow the failure e, and counts it in the
@@ -88,7 +129,7 @@ func (x *Exchange) mayRetry(e *l7.Error) bool {
 		return false
 	}
 	if httpmsg.IsUnprocessed(e) && x.retryIsFree(e) {
-		x.unprocessedAttempts++ // counts neither in retry.attempts nor in the budget
+		x.history.unprocessed++ // counts neither in retry.attempts nor in the budget
 		return true
 	}
 	t, share := x.Thread, float64(x.Route.Config.Retry.Budget)
@@ -102,7 +143,7 @@ const maxUnprocessed = 8
 // neither in retry.attempts nor in the retry budget. It counts if it would probably fail
 // again: the backend accepts no connection, or closes new ones, and no other one is left.
 func (x *Exchange) retryIsFree(e *l7.Error) bool {
-	if x.unprocessedAttempts >= maxUnprocessed || x.Thread.Loop.Now()-x.dispatchedAt >= x.Timeout.Request {
+	if x.history.unprocessed >= maxUnprocessed || x.Thread.Loop.Now()-x.dispatchedAt >= x.Timeout.Request {
 		return false
 	}
 	if e.Failure != l7.FailedConnect && (x.connectionReused || e.Failure != l7.FailedNoResponse) {
@@ -114,7 +155,7 @@ func (x *Exchange) retryIsFree(e *l7.Error) bool {
 // hasUntriedBackend reports whether the balancer has a backend that this request did not
 // try.
 func (x *Exchange) hasUntriedBackend() bool {
-	return len(x.View.PoolViews[x.Pool().Index].Candidates) > len(x.triedCandidates)
+	return len(x.View.PoolViews[x.Pool().Index].Candidates) > len(x.history.tried)
 }
 
 // retriesAfter reports whether the route's retry.on includes the failure e.
@@ -140,7 +181,7 @@ func (x *Exchange) retriesAfter(e *l7.Error) bool {
 // retryStatus discards a response whose status is in retry.status, or that a filter rejects, and starts another
 // attempt, if that is possible. It is not after a deferred head, because events of this attempt may follow that.
 func (x *Exchange) retryStatus(res *l7.Response, end bool) bool {
-	if x.Backend == nil || x.suspended || x.headDeferred {
+	if x.Backend == nil || x.suspension.active || x.headDeferred {
 		return false
 	}
 	listed := x.Route.Config.Retry.Status.Contains(res.Status) && x.hasUntriedBackend() && x.isIdempotent()
@@ -151,7 +192,7 @@ func (x *Exchange) retryStatus(res *l7.Response, end bool) bool {
 	if x.pastDeadline() || !x.mayRetry(e) {
 		return false
 	}
-	x.respondedAt, x.maybeProcessed = x.Thread.Loop.Now(), true
+	x.respondedAt, x.history.maybeProcessed = x.Thread.Loop.Now(), true
 	x.observeResponse(res)
 	if !end {
 		x.Upstream.Abort()
@@ -196,7 +237,7 @@ func (x *Exchange) responseTimedOut() {
 		x.Upstream.Abort()
 		x.DetachUpstream()
 		x.countFailure(e)
-		x.maybeProcessed = true
+		x.history.maybeProcessed = true
 		x.retryPhases(0, e)
 	}
 }
@@ -211,6 +252,6 @@ func (x *Exchange) retry(e *l7.Error) {
 		x.pickMatching(func(b *Backend) bool { return b == x.Backend }) // counts it as tried
 	}
 	x.requestHeadSent = false
-	x.needsNewConnection = x.needsNewConnection || x.connectionReused && e.Failure != l7.FailedTimeout && e.Failure != l7.FailedStatus
+	x.history.retried(e, x.connectionReused)
 	x.attempt()
 }

@@ -48,10 +48,10 @@ func (s *Snapshot) poolOf(p *l7.Pool) *Pool {
 }
 
 func (x *filterView) Context() context.Context {
-	if x.phaseContext == nil {
+	if x.suspension.ctx == nil {
 		return context.Background()
 	}
-	return x.phaseContext
+	return x.suspension.ctx
 }
 
 func (x *filterView) NodeName() string { return x.View.Config.Node.Name }
@@ -118,7 +118,7 @@ func (x *filterView) Backends(pool *l7.Pool, yield func(*l7.Backend, int) bool) 
 		return
 	}
 	for i, b := range x.View.PoolViews[p.Index].Backends {
-		failed := b.Endpoint.Reachability.AvoidedUntil.Load() > int64(now) || p == x.lastPool && slices.Contains(x.triedCandidates, i)
+		failed := b.Endpoint.Reachability.AvoidedUntil.Load() > int64(now) || p == x.lastPool && slices.Contains(x.history.tried, i)
 		if !failed && !b.Load.drained.Load() && !yield(&b.Backend, int(b.Load.Active.Load())) {
 			return
 		}

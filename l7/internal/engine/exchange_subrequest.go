@@ -44,7 +44,7 @@ func (x *Exchange) ask(i, k int) bool {
 // suspended as by Offload, but no goroutine waits.
 func (x *Exchange) sendSubrequest(s *l7.Subrequest, then func(*l7.Response, error)) {
 	a := &answer{loop: x.Thread.Loop, then: func(res *l7.Response, err error) { x.resume(res, err, then) }}
-	x.suspended, x.cancelPhase = true, a.cancel
+	x.suspension.begin(a.cancel)
 	x.pauseBothSides()
 	x.startSubrequest(s, x.Deadline, a)
 }

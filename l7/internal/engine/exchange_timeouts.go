@@ -124,7 +124,7 @@ func (x *Exchange) Expired(*loop.Timer) {
 		return
 	}
 	late := x.pastDeadline()
-	if x.suspended && (late || x.wait != waitConnection && x.wait != waitQueue) {
+	if x.suspension.active && (late || x.wait != waitConnection && x.wait != waitQueue) {
 		x.Thread.Loop.Set(&x.Timer, suspendedRecheck, x) // the context of the phase limits its time
 		return
 	}

@@ -17,7 +17,7 @@ func (x *Exchange) upstreamSwitched() {
 		return
 	}
 	x.tunnel = true
-	x.dropRequestBuffer()
+	x.buffer.drop(x.Thread.Loop)
 	x.responsePhases(0)
 }
 

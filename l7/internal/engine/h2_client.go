@@ -68,7 +68,7 @@ type groupH2 struct {
 func (t *Thread) connectH2(x *Exchange, b *Backend) (Upstream, bool, *l7.Error) {
 	find := t.connectionH2
 	// Other nodes accept the long heads of messages, and a handshake would delay each larger one.
-	if x.isolated || !b.Endpoint.mayShareH2(x.Session.Request.Header) ||
+	if x.history.isolated || !b.Endpoint.mayShareH2(x.Session.Request.Header) ||
 		httpmsg.HeadWeight(x.Session.Request) > b.Endpoint.longestAccepted.MaxShared() && x.kind != KindPeerCall {
 		find = t.dialSoloH2
 	}

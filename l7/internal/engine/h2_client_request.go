@@ -126,7 +126,7 @@ func (r *RequestH2) SendHead(req *l7.Request, end bool) {
 		return
 	}
 	if !c.Solo && !c.endpoint.mayShareH2(req.Header) { // a filter has added the credentials
-		r.x.isolated = true
+		r.x.history.isolated = true
 		r.failLater(&l7.Error{Status: 502, Reason: lb.UpstreamProtocol, Err: errSharedConnection, Failure: l7.FailedRefused})
 		return
 	}

@@ -54,5 +54,5 @@ func (c *clientH2) isolate(x *Exchange, e *l7.Error) {
 	if c.Solo {
 		e.Failure = l7.FailedOther
 	}
-	x.isolated, x.connectionReused = true, true // the other requests on the connection are repeated as if it had closed idle
+	x.history.isolated, x.connectionReused = true, true // the other requests on the connection are repeated as if it had closed idle
 }

@@ -34,7 +34,7 @@ type BackendConn interface {
 // that of the client's connection, which a reload may have changed since the request began.
 func (x *Exchange) Obstacle(listener string) (handover.Obstacle, BackendConn) {
 	switch {
-	case x.suspended:
+	case x.suspension.active:
 		return handover.Filter, nil
 	case x.Finished:
 		return handover.Busy, nil
@@ -110,7 +110,7 @@ func (x *Exchange) callMovable(f *Filter) bool {
 
 // Cut ends an exchange that holds other connections in a worker that is about to exit.
 func (x *Exchange) Cut() {
-	if !x.Finished && !x.suspended {
+	if !x.Finished && !x.suspension.active {
 		x.displace(lb.Draining)
 	}
 }
@@ -144,7 +144,7 @@ func (x *Exchange) Export() (handover.Exchange, Place) {
 // StateBytes estimates the size of the result of Export.
 func (x *Exchange) StateBytes() int {
 	req := x.Session.Request
-	n := handover.ExchangeBytes + len(req.Method) + len(req.Host) + len(req.Target) + len(req.Upgrade) + len(x.requestBuffer) +
+	n := handover.ExchangeBytes + len(req.Method) + len(req.Host) + len(req.Target) + len(req.Upgrade) + len(x.buffer.data) +
 		handover.FieldBytes(req.Header) + handover.FieldBytes(x.trailers) + handover.FieldBytes(x.ownFields)
 	if res := x.Session.Response; res != nil {
 		n += handover.FieldBytes(res.Header)
@@ -176,10 +176,10 @@ func (x *Exchange) continuingFilters() (names []string) {
 }
 
 func (x *Exchange) exportAttempt() handover.Attempt {
-	a := handover.Attempt{Number: x.Session.Attempt, Unprocessed: x.unprocessedAttempts, MaybeProcessed: x.maybeProcessed,
+	a := handover.Attempt{Number: x.Session.Attempt, Unprocessed: x.history.unprocessed, MaybeProcessed: x.history.maybeProcessed,
 		ByBalancer: x.pickedByBalancer, Reused: x.connectionReused, HashKey: x.ownHash}
-	if !x.responseHeadSent && x.bufferFromStart && !x.filtersRequestBody() {
-		a.CanReplay, a.Body, a.Trailers = true, slices.Clone(x.requestBuffer), handover.FieldsOf(x.trailers)
+	if !x.responseHeadSent && x.buffer.fromStart && !x.filtersRequestBody() {
+		a.CanReplay, a.Body, a.Trailers = true, slices.Clone(x.buffer.data), handover.FieldsOf(x.trailers)
 	}
 	switch up := x.Upstream.(type) {
 	case *ClientH1:

@@ -100,10 +100,10 @@ func (t *Thread) ImportExchange(d Downstream, req *l7.Request, s *handover.Excha
 		DefaultRequest: limit.DefaultRequest, DefaultIdle: limit.DefaultIdle}
 	x.namedHost, x.enteredFilters, x.private, x.BytesIn, x.BytesOut = p.host, x.turnaround, s.Private, s.BytesIn, s.BytesOut
 	x.RequestComplete, x.maxBody, x.interimSent = s.Request.Complete, s.Request.MaxBody, s.Request.HasInterim
-	x.Session.Attempt, x.unprocessedAttempts, x.maybeProcessed, x.ownHash = a.Number, a.Unprocessed, a.MaybeProcessed, a.HashKey
+	x.Session.Attempt, x.history.unprocessed, x.history.maybeProcessed, x.ownHash = a.Number, a.Unprocessed, a.MaybeProcessed, a.HashKey
 	x.requestHeadSent, x.countedInLoad, x.pickedByBalancer, x.connectionReused = true, true, a.ByBalancer, a.Reused
-	if x.bufferFromStart, x.trailers = a.CanReplay, a.Trailers.Header(); len(a.Body) > 0 {
-		x.requestBuffer = t.Loop.Append(nil, a.Body)
+	if x.buffer.fromStart, x.trailers = a.CanReplay, a.Trailers.Header(); len(a.Body) > 0 {
+		x.buffer.data = t.Loop.Append(nil, a.Body)
 	}
 	for _, f := range s.LogFields[:min(len(s.LogFields), telemetry.MaxOwnFields)].Header() {
 		x.ownFields.Set(f.Name, f.Value)

@@ -49,7 +49,7 @@ const maxKeptForwarded = 4 << 10
 // Reset keeps the memory that the exchange has allocated, but no references.
 func (x *Exchange) Reset() {
 	x.Session.Reset()
-	serial, session, header, text, tried, timer := x.Serial, x.Session, x.UpstreamRequest.Header[:0], x.forwardedText[:0], x.triedCandidates[:0], x.Timer
+	serial, session, header, text, tried, timer := x.Serial, x.Session, x.UpstreamRequest.Header[:0], x.forwardedText[:0], x.history.tried[:0], x.Timer
 	if cap(text) > maxKeptForwarded || cap(x.Parsed) > MaxKeptHead {
 		header, text = nil, nil
 	}
@@ -63,7 +63,7 @@ func (x *Exchange) Reset() {
 		x.Thread = t
 	}
 	x.Serial, x.Timer = serial+1, timer // the disarmed timer may still be linked in the timer wheel
-	x.Session, x.UpstreamRequest.Header, x.responseH2.Header, x.forwardedText, x.triedCandidates = session, header, fields, text, tried
+	x.Session, x.UpstreamRequest.Header, x.responseH2.Header, x.forwardedText, x.history.tried = session, header, fields, text, tried
 }
 
 // spoil overwrites the memory that x lent to filters and to the proxy, so that tests find code that

@@ -25,7 +25,7 @@ func (c *ClientH1) SpliceTarget() (loop.Transport, int64) {
 	}
 	x := c.x
 	client, ok := x.Downstream.(SpliceDownstream)
-	if !ok || x.Finished || x.suspended || x.headDelayed || !x.responseHeadSent || x.responseComplete {
+	if !ok || x.Finished || x.suspension.active || x.headDelayed || !x.responseHeadSent || x.responseComplete {
 		return nil, 0
 	}
 	to, limit := client.ResponseTarget()
@@ -57,11 +57,11 @@ func (c *ClientH1) Spliced(n int) {
 func (x *Exchange) RequestTarget() (to loop.Transport, limit int64) {
 	c, ok := x.Upstream.(*ClientH1)
 	switch {
-	case !ok || x.Finished || x.suspended || x.RequestComplete || !x.requestHeadSent:
+	case !ok || x.Finished || x.suspension.active || x.RequestComplete || !x.requestHeadSent:
 		return nil, 0
 	case x.tunnel:
 		return c.Transport, math.MaxInt64
-	case x.responseComplete || x.bufferFromStart || x.PendingMirror != nil || x.body.Holds() || x.filtersRequestBody() || c.res.chunkedRequest:
+	case x.responseComplete || x.buffer.fromStart || x.PendingMirror != nil || x.body.Holds() || x.filtersRequestBody() || c.res.chunkedRequest:
 		return nil, 0
 	case x.maxBody > 0:
 		return c.Transport, x.maxBody - x.BytesIn

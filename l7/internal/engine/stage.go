@@ -43,7 +43,7 @@ type Responder interface {
 // isUnanswered reports whether a backend may have executed the request, and has not responded.
 func (x *Exchange) isUnanswered() bool {
 	e := x.Failure
-	return x.RequestComplete && x.requestSentAt > x.respondedAt && (e == nil || e.Source == l7.FromClient || e.Sent || x.maybeProcessed)
+	return x.RequestComplete && x.requestSentAt > x.respondedAt && (e == nil || e.Source == l7.FromClient || e.Sent || x.history.maybeProcessed)
 }
 
 // Attach keeps a until the exchange ends.
@@ -64,7 +64,7 @@ func (x *Exchange) Continue() {
 // Suspend pauses client and backend, and defers their events. The exchange cannot end until the stage calls the
 // result, once. Its argument then runs, unless the client has left.
 func (x *Exchange) Suspend() (resume func(then func())) {
-	x.suspended, x.cancelPhase = true, func() {}
+	x.suspension.begin(func() {})
 	x.pauseBothSides()
 	return func(then func()) { x.resume(nil, nil, func(*l7.Response, error) { then() }) }
 }
@@ -111,7 +111,7 @@ func (x *Exchange) Assign(r *Route, p *Pool) {
 
 // CanSendFile reports whether the next n bytes of the response's body can go from a file to the client.
 func (x *Exchange) CanSendFile(n int) bool {
-	return !x.suspended && !x.headDelayed && !x.FiltersResponseBody() && x.Downstream.CanSendFile(n)
+	return !x.suspension.active && !x.headDelayed && !x.FiltersResponseBody() && x.Downstream.CanSendFile(n)
 }
 
 // SendFile sends such bytes without a copy, and returns how many the kernel has accepted. It pauses the upstream if the

@@ -49,7 +49,7 @@ func (en *Engine) isDrained(id lb.BackendID) bool {
 // pickUndrained selects a backend with the pool's balancer, or returns nil.
 func (x *Exchange) pickUndrained() *Backend {
 	for range MaxScanned {
-		b := x.View.Pick(x.Thread, x.Pool(), x, &x.triedCandidates)
+		b := x.View.Pick(x.Thread, x.Pool(), x, &x.history.tried)
 		if b == nil || !b.Load.drained.Load() {
 			return b
 		}
@@ -62,7 +62,7 @@ func (x *Exchange) pickUndrained() *Backend {
 // has changed.
 func (x *Exchange) useState(current *View) {
 	if current != x.View && current.Snapshot == x.View.Snapshot {
-		x.View, x.triedCandidates = current, x.triedCandidates[:0]
+		x.View, x.history.tried = current, x.history.tried[:0]
 	}
 }
 

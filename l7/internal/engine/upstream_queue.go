@@ -159,7 +159,7 @@ func (t *Thread) EachQueued(f func(*QueueEntry)) {
 // wait for a backend.
 func (t *Thread) RejectQueued() {
 	t.EachQueued(func(p *QueueEntry) {
-		if x, ok := p.waiter.(*Exchange); ok && len(x.requestBuffer) > 0 && t.Engine.Memory.Rejects(p.Place.Client.Network) {
+		if x, ok := p.waiter.(*Exchange); ok && len(x.buffer.data) > 0 && t.Engine.Memory.Rejects(p.Place.Client.Network) {
 			x.UpstreamFailed(&l7.Error{Status: 503, Reason: lb.MemoryLimit})
 		}
 	})

@@ -21,7 +21,7 @@ func (x *Exchange) sessionBackend() *Backend {
 		return nil
 	}
 	if at >= 0 && x.Session.Attempt == 1 {
-		x.triedCandidates = append(x.triedCandidates, at)
+		x.history.tried = append(x.history.tried, at)
 	}
 	return b
 }
