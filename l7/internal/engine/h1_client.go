@@ -3,9 +3,11 @@ package engine
 import (
 	"bytes"
 	"errors"
+	"io"
 	"math/rand/v2"
 	"time"
 
+	"github.com/cirque-lb/lb"
 	"github.com/cirque-lb/lb/config"
 	"github.com/cirque-lb/lb/internal/proxyproto"
 	"github.com/cirque-lb/lb/l7"
@@ -13,6 +15,7 @@ import (
 	"github.com/cirque-lb/lb/l7/internal/httpmsg"
 	"github.com/cirque-lb/lb/l7/internal/loop"
 	"github.com/cirque-lb/lb/l7/internal/quota"
+	"github.com/cirque-lb/lb/l7/internal/tlsconn"
 )
 
 // ClientH1 is an HTTP/1 connection to a backend. It is the upstream of an exchange while it
@@ -491,3 +494,139 @@ func (c *ClientH1) Writable() {
 }
 
 var LastChunk = []byte("0\r\n\r\n")
+
+// This file handles the end of a backend's connection: it is an error, or the end of the
+// response.
+
+// Ended implements loop.User.
+func (c *ClientH1) Ended(err error) {
+	switch c.State {
+	case clientConnecting:
+		c.Connected(err)
+	case clientHead:
+		c.fail(c.closeError(err))
+	case clientDelayed:
+		c.RunLater()
+		c.Ended(err)
+	case clientBody:
+		c.bodyEnded(err)
+	case clientTunnel:
+		c.tunnelEnded(err)
+	default:
+		c.Close()
+	}
+}
+
+// bodyEnded ends the response body with the connection, or reports a truncation. An attacker
+// can forge a FIN, so a TLS connection without close_notify ends no response that has
+// neither a length nor chunks.
+func (c *ClientH1) bodyEnded(err error) {
+	res := c.res
+	ended := err == io.EOF || err == tlsconn.ErrTruncated && res.parser.Framing != h1.UntilClose
+	if ended && res.body.EOF() == nil {
+		c.finishResponse(false, func(x *Exchange) { x.UpstreamBody(nil, true) })
+		return
+	}
+	c.fail(&l7.Error{Status: 502, Source: l7.FromUpstream, Reason: lb.UpstreamReset, Sent: true, Err: err})
+}
+
+func (c *ClientH1) tunnelEnded(err error) {
+	if err == io.EOF {
+		c.x.UpstreamBody(nil, true)
+		return
+	}
+	c.fail(&l7.Error{Status: 502, Source: l7.FromUpstream, Reason: lb.UpstreamReset, Sent: true, Err: err})
+}
+
+// closeError returns the error of an attempt whose connection closed before the response
+// began.
+func (c *ClientH1) closeError(err error) *l7.Error {
+	e := &l7.Error{Status: 502, Source: l7.FromUpstream, Reason: lb.UpstreamReset, Sent: true, Err: err}
+	if errors.Is(err, loop.ErrStalled) || errors.Is(err, loop.ErrSlow) {
+		e.Status, e.Reason, e.Failure = 504, lb.UpstreamTimeout, l7.FailedTimeout
+	} else if !c.res.started {
+		e.Failure = l7.FailedNoResponse
+		e.Sent = c.res.interimBytes > 0 || c.Endpoint.bytesReadByBackend(&c.Conn, err) > c.res.requestOffset
+	}
+	return e
+}
+
+// failUnsolicited handles bytes that arrived before the request was sent. They belong to an
+// earlier request, or announce that the backend closes the connection.
+func (c *ClientH1) failUnsolicited() {
+	c.Thread.Counts.Stale.Add(1)
+	e := httpmsg.ResponseError(errors.New("backend sent a response before the request"))
+	e.Failure, e.Sent = l7.FailedNoResponse, false
+	c.fail(e)
+}
+
+// This file handles a ClientH1 between two requests, when any thread may take it from the
+// pool.
+
+// Watched implements loop.Watcher: an idle connection was closed, or received unexpected
+// bytes. Another thread may have taken it in the meantime.
+func (c *ClientH1) Watched() {
+	if c.Endpoint.IdleByThread[c.Thread.Index].Remove(&c.Endpoint.Idle, func(other *ClientH1) bool { return other == c }) == nil {
+		return
+	}
+	if c.Endpoint.secure != nil {
+		c.unwatch() // read it first: it may only be a session ticket
+		c.returnToPool()
+		return
+	}
+	c.Thread.Counts.Stale.Add(1)
+	c.Endpoint.idleTimeout.Observe(c.Thread.Loop.Now() - c.idleSince)
+	c.Close()
+}
+
+// startTLS begins the TLS handshake with the backend.
+func (c *ClientH1) startTLS() {
+	c.Transport = c.Endpoint.secure.start(c.Thread, &c.Conn, c, func(err error) {
+		x := c.x
+		if err != nil {
+			c.detach()
+			c.Close()
+			if x == nil {
+				c.Endpoint.Reachability.PrewarmFailures.Add(1)
+				c.Endpoint.Prewarming.Add(-1)
+				return
+			}
+			x.UpstreamFailed(httpmsg.TLSError(err))
+			return
+		}
+		c.finishConnect(x)
+	})
+}
+
+// watchIdle stops reading from an idle connection. The loop only reports events, because
+// another thread may take the connection.
+func (c *ClientH1) watchIdle() {
+	c.Conn.SetUser(c)
+	c.Conn.Watch(true)
+}
+
+// unwatch resumes reading.
+func (c *ClientH1) unwatch() {
+	c.Conn.Watch(false)
+	if secure, ok := c.Transport.(*tlsconn.Conn); ok {
+		c.Conn.SetUser(secure)
+	}
+}
+
+// returnToPool makes the connection available to all threads. A TLS connection first has to
+// process the records that it has received.
+func (c *ClientH1) returnToPool() {
+	if c.Endpoint.secure != nil {
+		c.idleAfterTLS = true
+		return
+	}
+	c.Endpoint.AddIdle(c, c.Limits)
+}
+
+// TransportIdle implements the idleUser of package tlsconn.
+func (c *ClientH1) TransportIdle() {
+	if c.idleAfterTLS && c.State == ClientIdle {
+		c.idleAfterTLS = false
+		c.Endpoint.AddIdle(c, c.Limits)
+	}
+}

@@ -3,6 +3,7 @@ package engine
 import (
 	"errors"
 	"slices"
+	"sync/atomic"
 	"time"
 
 	"github.com/cirque-lb/lb"
@@ -464,4 +465,62 @@ func (c *clientH2) unregister() bool {
 		delete(c.thread.H2.groups, c.endpoint)
 	}
 	return true
+}
+
+// gRPC servers close a connection at the fourth PING without a response frame in between, unless
+// the PINGs are 5 minutes apart (gRFC A8).
+const (
+	maxQuickPings    = 3
+	slowPingInterval = 310 * time.Second
+)
+
+// PingBudget limits the PINGs to a backend whose streams are silent.
+type PingBudget struct {
+	Spent  int           // PINGs since the last HEADERS or DATA frame
+	LastAt time.Duration // loop time of the last PING
+	Opened int           // streams that the connection had opened by then
+}
+
+// Spend counts a PING, or reports false if it has to wait. After the first PING, only a new request
+// justifies an early one.
+func (b *PingBudget) Spend(now time.Duration, opened int) bool {
+	quick := b.Spent == 0 || b.Spent < maxQuickPings && opened > b.Opened
+	if !quick && now-b.LastAt < slowPingInterval {
+		return false
+	}
+	b.Spent, b.LastAt, b.Opened = b.Spent+1, now, opened
+	return true
+}
+
+// Refill follows a HEADERS or DATA frame of the backend.
+func (b *PingBudget) Refill() { b.Spent = 0 }
+
+// HeadLimit learns the weight (httpmsg.HeadWeight) of the heaviest request head that a backend accepts
+// without closing its HTTP/2 connection. All threads may use it.
+type HeadLimit struct {
+	longest atomic.Int64 // a negative value is a negated loop time: until then, accepted heads are not recorded
+}
+
+// MinSharedHead is the weight up to which heads always share connections.
+const MinSharedHead = 4 << 10
+
+// soloPeriod is how long heavier heads get connections of their own after a backend has
+// closed a connection.
+const soloPeriod = time.Minute
+
+// MaxShared returns the weight of the heaviest head that may share a connection.
+func (l *HeadLimit) MaxShared() int { return max(MinSharedHead, int(l.longest.Load())) }
+
+// Accepted records that the backend has responded to a head.
+func (l *HeadLimit) Accepted(weight int, now time.Duration) {
+	if longest := l.longest.Load(); int64(weight) > longest && -longest <= int64(now) {
+		l.longest.Store(int64(weight))
+	}
+}
+
+// Suspect records a head that may have made the backend close a connection.
+func (l *HeadLimit) Suspect(weight int, now time.Duration) {
+	if weight > MinSharedHead {
+		l.longest.Store(-int64(now + soloPeriod))
+	}
 }

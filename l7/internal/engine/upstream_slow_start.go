@@ -1,6 +1,90 @@
 package engine
 
-import "time"
+import (
+	"math"
+	"time"
+
+	"github.com/cirque-lb/lb"
+	"github.com/cirque-lb/lb/config"
+	"github.com/cirque-lb/lb/internal/state"
+	"github.com/cirque-lb/lb/l7/internal/balance"
+)
+
+// This file computes the weights of backends that are new or available again, for pools with slow_start.
+
+// SlowStarts has the time at which each starting backend came up.
+type SlowStarts map[lb.BackendID]time.Time
+
+// AddRestored adds the backends that came up between two states, by their health check or by an operator.
+func (s SlowStarts) AddRestored(old, new *state.State, now time.Time) {
+	for id, was := range old.Health {
+		if was == lb.Down && new.Health[id] != lb.Down {
+			s[id] = now
+		}
+	}
+	for id, was := range old.Admin {
+		if is := new.Admin[id]; (was.Drain || was.Disable) && !is.Drain && !is.Disable {
+			s[id] = now
+		}
+	}
+}
+
+// AddNew adds the backends that a configuration adds to a pool.
+func (s SlowStarts) AddNew(old, new *config.Pool, now time.Time) {
+	if old == new {
+		return
+	}
+	known := map[string]bool{}
+	for _, b := range old.Backends {
+		known[b.Address] = true
+	}
+	for _, b := range new.Backends {
+		if !known[b.Address] {
+			s[b.ID(new.Name)] = now
+		}
+	}
+}
+
+// slowStartSteps is the number of steps in which a weight grows.
+const slowStartSteps = 20
+
+// SlowStartShares has the share of its weight that each starting backend of a pool gets, by address. It is nil if none starts.
+type SlowStartShares map[string]float64
+
+// Shares returns the shares of a pool, and the time until they change.
+func (s SlowStarts) Shares(p *config.Pool, now time.Time) (shares SlowStartShares, next time.Duration) {
+	if p.SlowStart == 0 || len(s) == 0 {
+		return nil, 0
+	}
+	for _, b := range p.Backends {
+		since, starting := s[b.ID(p.Name)]
+		if !starting {
+			continue
+		}
+		if share := balance.SlowStartShare(now.Sub(since), p.SlowStart); share < 1 {
+			if shares == nil {
+				shares = SlowStartShares{}
+			}
+			shares[b.Address], next = share, p.SlowStart/slowStartSteps
+		}
+	}
+	return shares, next
+}
+
+// slowStartScale multiplies all weights of a pool during a slow start. Weights are integers, and without it a weight of 1 could
+// not grow in steps.
+const slowStartScale = 100
+
+// Scale returns the current weight of a backend of the pool.
+func (s SlowStartShares) Scale(address string, weight int) int {
+	if s == nil {
+		return weight
+	}
+	if share, starting := s[address]; starting {
+		return int(math.Ceil(float64(weight) * slowStartScale * share))
+	}
+	return weight * slowStartScale
+}
 
 // scheduleSlowStart sets the timer for the next step of the slow starts, and removes
 // completed ones. The caller holds mu.

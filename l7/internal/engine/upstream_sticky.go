@@ -1,11 +1,101 @@
 package engine
 
 import (
+	"bytes"
+	"crypto/hmac"
+	"crypto/sha256"
+	"encoding/base64"
 	"strings"
+	"time"
 
+	"github.com/cirque-lb/lb/config"
 	"github.com/cirque-lb/lb/l7"
+	"github.com/cirque-lb/lb/l7/internal/httpfield"
 	"github.com/cirque-lb/lb/l7/internal/httpmsg"
 )
+
+// This file reads and writes the cookie of sticky sessions.
+//
+// The cookie has a token for each pool that the client uses, the newest first, and the minute in which it was sent:
+// "TOKEN.TOKEN.MINUTE". A token is an HMAC of the backend's address with a key that all nodes have. So every node
+// finds the backend, and clients do not learn its address. Pools that share backends share the tokens.
+
+// MaxStickyPools is the maximum number of tokens in a cookie.
+const MaxStickyPools = 8
+
+const (
+	tokenLength = 16 // characters
+	maxCookie   = MaxStickyPools*(tokenLength+1) + 12
+)
+
+// StickySessions finds the backends of a pool by the tokens in cookies. It never changes.
+type StickySessions struct {
+	config   *config.Sticky
+	key      []byte
+	backends map[string]*Backend // by token
+	tokens   map[*Backend]string
+}
+
+// NewStickySessions computes the tokens of a pool. Without a key, there are none: the caller only tests a configuration.
+func NewStickySessions(c *config.Sticky, key []byte, backends []*Backend) *StickySessions {
+	s := &StickySessions{c, key, make(map[string]*Backend, len(backends)), make(map[*Backend]string, len(backends))}
+	if key == nil {
+		return s
+	}
+	h := hmac.New(sha256.New, key)
+	for _, b := range backends {
+		h.Reset()
+		h.Write([]byte(b.Address()))
+		token := base64.RawURLEncoding.EncodeToString(h.Sum(nil))[:tokenLength]
+		s.backends[token], s.tokens[b] = b, token
+	}
+	return s
+}
+
+// HasKey reports whether the tokens are those of this key.
+func (s *StickySessions) HasKey(key []byte) bool { return bytes.Equal(s.key, key) }
+
+// Has reports whether a token in a cookie with this name belongs to the pool.
+func (s *StickySessions) Has(cookie, token string) bool {
+	_, found := s.backends[token]
+	return found && s.config.Cookie == cookie
+}
+
+// Cookie returns the client's cookie, or "". No proxy of this cluster sends longer ones.
+func (s *StickySessions) Cookie(r *l7.Request) string {
+	value := httpfield.FirstCookie(r.Header, s.config.Cookie)
+	if len(value) > maxCookie {
+		return ""
+	}
+	return value
+}
+
+// Find returns the backend of the first token that belongs to the pool, or nil.
+func (s *StickySessions) Find(cookie string) *Backend {
+	for token := range strings.SplitSeq(cookie, ".") {
+		if b, found := s.backends[token]; found {
+			return b
+		}
+	}
+	return nil
+}
+
+// SetCookie returns the Set-Cookie field for a session on b, or "" if the client needs none. It keeps the tokens
+// that inUse reports for other pools with the same cookie.
+func (s *StickySessions) SetCookie(session *l7.Session, b *Backend, inUse func(cookie, token string) bool) string {
+	had, now := s.Cookie(session.Request), time.Now()
+	if s.Find(had) == b && !httpmsg.SessionCookieIsDue(s.config, had, now) {
+		return ""
+	}
+	value, kept := s.tokens[b], 1
+	for token := range strings.SplitSeq(had, ".") {
+		if _, own := s.backends[token]; kept < MaxStickyPools && !own && inUse(s.config.Cookie, token) {
+			value += "." + token
+			kept++
+		}
+	}
+	return httpmsg.SessionCookie(s.config, value, session.Scheme(), now)
+}
 
 // sessionBackend returns the backend of the client's session, or nil if it has none, or the
 // balancer must select another one. A second attempt uses the same backend only if the first

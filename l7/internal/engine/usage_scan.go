@@ -6,6 +6,10 @@ import (
 	"slices"
 	"sync/atomic"
 	"time"
+
+	"github.com/cirque-lb/lb"
+	"github.com/cirque-lb/lb/l7"
+	"github.com/cirque-lb/lb/l7/fairshare"
 )
 
 // This file lists the uses of clients. The shares of memory and of backends come from a census: while
@@ -98,4 +102,161 @@ func PlaceHolders(t *Thread, full map[*Endpoint][]BackendLimit, stalledAfter tim
 	}
 	t.EachPlaceHolder(func(e *Endpoint) bool { return full[e] != nil }, stalledAfter, add)
 	return all
+}
+
+// This file describes the requests of a thread to package census, and ends them for the shares of other clients.
+
+// censusNetwork returns the client network of a request; invalid: a census omits the request. That of
+// a suspended exchange may belong to another goroutine.
+func (x *Exchange) censusNetwork() netip.Addr {
+	if x.Finished || x.suspension.active || x.kind == KindPeer {
+		return netip.Addr{}
+	}
+	return fairshare.Network(x.Session.Client())
+}
+
+// displace ends a request that waits for a backend or has one, because its client has more than its
+// share. Some clients repeat even a POST after a 503, so one that the backend has received gets a 502.
+func (x *Exchange) displace(reason lb.Reason) {
+	e := &l7.Error{Status: 503, Reason: reason, Sent: x.requestHeadSent}
+	if e.Sent && !x.isIdempotent() {
+		e.Status = 502
+	}
+	x.abortAttempt()
+	x.Fail(e)
+}
+
+func (x *Exchange) estimateMemory() int64 {
+	n := RequestBytes + len(x.buffer.data)
+	if x.body != nil {
+		n = RequestBytes + x.body.Memory() + x.unsentBytes()
+	}
+	if x.requestPaused {
+		n += pausedBytes
+	}
+	if x.responsePaused {
+		n += pausedBytes
+	}
+	return int64(n)
+}
+
+// Estimates in bytes. Only their ratios matter.
+const (
+	ConnectionBytes = 16 << 10
+	RequestBytes    = 16 << 10
+	pausedBytes     = 2 * HighWater // of a body whose receiver does not read
+)
+
+// AddRequestMemory adds the estimated bytes of the requests in progress to those of their clients.
+func (t *Thread) AddRequestMemory(bytes map[fairshare.Client]int64) {
+	for _, x := range t.Active {
+		if client := x.censusClient(); client.Network.IsValid() && x.internal == nil {
+			bytes[client] += x.estimateMemory()
+		}
+	}
+}
+
+// censusClient returns the client whose memory a request uses. Its network is invalid if a census omits the request.
+func (x *Exchange) censusClient() fairshare.Client {
+	if x.body != nil {
+		return x.body.Owner
+	}
+	if network := x.censusNetwork(); network.IsValid() {
+		return fairshare.Client{Network: network, Connection: x.Session.Request.Client}
+	}
+	return fairshare.Client{}
+}
+
+// DisplaceRequests ends the requests of victims that wait for their body or a backend, or have one.
+func (t *Thread) DisplaceRequests(victims map[fairshare.Client]bool) {
+	for _, x := range slices.Clone(t.Active) {
+		if x.Upstream == nil && x.QueueEntry.Queue == nil && x.wait != waitRequestBody || x.internal != nil {
+			continue // also if it has ended meanwhile
+		}
+		if network := x.censusNetwork(); network.IsValid() && victims[fairshare.Client{Network: network, Connection: x.Session.Request.Client}] {
+			x.displace(lb.MemoryLimit)
+		}
+	}
+}
+
+// HeldRequestBytes returns the bytes of the request's body that the exchange and its upstream have not sent. It omits
+// those of Filter.ReadBody, which the census bounds.
+func (x *Exchange) HeldRequestBytes() int {
+	if x.body != nil {
+		return min(x.unsentBytes(), pausedBytes)
+	}
+	return x.unsentBytes()
+}
+
+func (x *Exchange) unsentBytes() (n int) {
+	n += cap(x.buffer.data)
+	if x.Upstream != nil && x.requestHeadSent {
+		n += x.Upstream.Buffered()
+	}
+	for _, e := range x.suspension.events {
+		n += cap(e.data)
+	}
+	return n
+}
+
+// Loss orders requests by the harm of their displacement.
+type Loss uint8
+
+const (
+	LossOfStalled Loss = iota // it waits for its client to send or read
+	LossOfWork                // the backend works on it, or it is a tunnel or TCP connection
+	LossOfOthers              // the cache or a filter sent it, and other clients may need the response
+)
+
+// PlaceHolder is a request or TCP connection that counts in a limit.
+type PlaceHolder struct {
+	Network  netip.Addr
+	Since    time.Duration
+	Loss     Loss
+	Displace func() // in the loop of its thread
+}
+
+// EachPlaceHolder calls add for the uses of the endpoints that are full. A request without progress for stalledAfter is stalled.
+func (t *Thread) EachPlaceHolder(full func(*Endpoint) bool, stalledAfter time.Duration,
+	add func(_ *Backend, longLived bool, _ PlaceHolder)) {
+	for _, x := range t.Active {
+		if x.countedInLoad && !x.suspension.active && full(x.Backend.Endpoint) {
+			c, isH1 := x.Upstream.(*ClientH1)
+			add(x.Backend, isH1 && c.longLived, x.placeHolder(stalledAfter))
+		}
+	}
+	for d := range t.Dials {
+		if b := d.Target(); b != nil && d.Entry().Queue == nil && full(b.Endpoint) {
+			add(b, true, d.PlaceHolder())
+		}
+	}
+}
+
+func (x *Exchange) placeHolder(stalledAfter time.Duration) PlaceHolder {
+	h, serial := PlaceHolder{Network: x.censusNetwork(), Since: x.attemptedAt, Loss: LossOfWork}, x.Serial
+	if x.kind == KindFetch {
+		h.Network = fairshare.Network(x.causedBy)
+	}
+	waitsForClient := x.responsePaused || x.wait == waitRequestBody && !x.requestPaused && !x.allowsSilence()
+	switch {
+	case waitsForClient && x.Thread.Loop.Now()-max(x.progressAt, x.attemptedAt) >= stalledAfter:
+		h.Loss = LossOfStalled // a fetch follows its fastest reader, so none of them reads
+	case !x.hasClient():
+		h.Loss = LossOfOthers
+	}
+	h.Displace = func() {
+		if x.Serial == serial && x.countedInLoad && !x.suspension.active {
+			x.displace(lb.Overload)
+		}
+	}
+	return h
+}
+
+// Waited returns the time in this queue, and in earlier ones of the same request.
+func (p *QueueEntry) Waited() time.Duration {
+	waited := p.thread.Loop.Now() - p.Place.Since
+	if x, ok := p.waiter.(*Exchange); ok {
+		waited += x.queueTime
+	}
+	return waited
 }
