@@ -177,6 +177,8 @@ type Response struct {
 	Upgrade string
 }
 
-// ContinuesSignIn reports whether the response is a 401 with a token of NTLM or Negotiate (RFC 4559,
+// ContinuesAuthentication reports whether the response is a 401 with a token of NTLM or Negotiate (RFC 4559,
 // section 4.1). The client answers it on the same backend connection, which DiscardBody would close.
-func (r *Response) ContinuesSignIn() bool { return httpfield.ContinuesSignIn(r.Status, r.Header) }
+func (r *Response) ContinuesAuthentication() bool {
+	return httpfield.ContinuesAuthentication(r.Status, r.Header)
+}

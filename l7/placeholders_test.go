@@ -93,7 +93,7 @@ func TestPlaceholdersFollowTrustedProxies(t *testing.T) {
 }
 
 // Package net/url is the model of a client or backend that reads the result.
-func TestNoInputLeavesItsPlaceInAURLOrAHeader(t *testing.T) {
+func TestNoInputLeavesItsPermitInAURLOrAHeader(t *testing.T) {
 	alphabet := []string{"/", ".", "..", `\`, "%2e", "%2F", "%", "?", "#", "&", "=", ";", "\r\n", " ", "a"}
 	pieces := rapid.SliceOfN(rapid.SampledFrom(alphabet), 0, 5)
 	rapid.Check(t, func(t *rapid.T) {

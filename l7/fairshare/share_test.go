@@ -93,7 +93,7 @@ func TestAGateServesAClientBesideOneThatFillsIt(t *testing.T) {
 	}
 	go func() { other <- g.Acquire(t.Context(), client(2, 1)) }()
 	if err := <-greedy; err != ErrFull {
-		t.Fatalf("the displaced waiter got %v", err)
+		t.Fatalf("the preempted waiter got %v", err)
 	}
 	for _, next := range []chan error{greedy, other} {
 		g.Release()

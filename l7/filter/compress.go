@@ -68,7 +68,7 @@ var defaultTypes = []string{"text/*", "application/json", "application/javascrip
 	"application/xhtml+xml", "image/svg+xml", "font/ttf", "font/otf"}
 
 // maxStreams is how many responses a route compresses at once before only the clients with few of
-// them get more, see share.Counter.
+// them get more, see fairshare.Counter.
 const maxStreams = 256
 
 type compressor struct {

@@ -57,7 +57,7 @@ func errorPage(n config.Node) (l7.Filter, error) {
 		return l7.Filter{}, n.Key("file").Errorf("%s has %d bytes; an error page has at most %d", c.File.Name, len(c.File.Content), maxErrorPage)
 	}
 	return l7.Filter{Name: "error_page", Movable: l7.Always, Response: func(s *l7.Session, r *l7.Response) error {
-		if !c.Status.Contains(r.Status) || r.ContinuesSignIn() {
+		if !c.Status.Contains(r.Status) || r.ContinuesAuthentication() {
 			return nil
 		}
 		ofBackend := c.Backends && s.FromBackend() && !strings.HasPrefix(s.Request.Header.Get("content-type"), "application/grpc")

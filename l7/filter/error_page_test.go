@@ -136,7 +136,7 @@ pools: { app: { backends: [%q] } }`, app))
 		return res.Header.Get("WWW-Authenticate"), text(t, res)
 	}
 	if _, body := get("NTLM wrong"); body != "sorry" {
-		t.Errorf("a failed sign-in got %q", body)
+		t.Errorf("a failed authentication got %q", body)
 	}
 	challenge, _ := get("NTLM one")
 	if _, body := get(challenge); body != "mail" {

@@ -197,7 +197,7 @@ func TestTheTimeoutOfAListenerAppliesUnlessTheRouteHasItsOwn(t *testing.T) {
 	})
 	p := l7test.Start(t, All, twoListeners("timeout: { request: 20ms }", `{ match: { path: /own }, timeout: { request: 10m }, pool: app },
   { match: { path: /cached }, filters: [cache], pool: app }, { timeout: { idle: 10m }, pool: app }`, backend))
-	go func() { // the request for /own outlasts two time-outs of the listener
+	go func() { // the request for /own outlasts two timeouts of the listener
 		defer close(release)
 		<-arrived
 		for _, path := range []string{"/", "/cached"} {

@@ -9,7 +9,7 @@ import (
 )
 
 // slowSlots limits the calculations of a process off the loop: bcrypt, and signatures with
-// large keys. The other half of the cores remains for requests. Clients take turns, so wrong
+// large keys. The other half of the cores remains for requests. The queue is fair, so wrong
 // credentials delay a valid request by one calculation for each client that sends them.
 var slowSlots = fairshare.NewGate(max(1, runtime.NumCPU()/2), maxWaiting)
 

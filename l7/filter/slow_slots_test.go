@@ -57,7 +57,7 @@ func TestWrongCredentialsOfOneConnectionDoNotFailValidOnes(t *testing.T) {
 			select {
 			case status := <-wrong:
 				if status != 503 {
-					t.Errorf("%s: the displaced request got %d", name, status)
+					t.Errorf("%s: the preempted request got %d", name, status)
 				}
 			case status := <-valid:
 				t.Fatalf("%s: the valid request of %s got %d", name, peer, status)
@@ -77,7 +77,7 @@ func TestWrongCredentialsOfOneConnectionDoNotFailValidOnes(t *testing.T) {
 	}
 }
 
-func TestOnlyTheClientWithAllPlacesCannotWaitForKeys(t *testing.T) {
+func TestOnlyTheClientWithAllPermitsCannotWaitForKeys(t *testing.T) {
 	var k issuerKeys
 	greedy := &l7.Session{Request: &l7.Request{Client: netip.MustParseAddrPort("192.0.2.1:1")}}
 	other := &l7.Session{Request: &l7.Request{Client: netip.MustParseAddrPort("192.0.2.2:1")}}

@@ -13,13 +13,13 @@ import (
 
 // This file runs the Run functions of filters: from the commit of their configuration until they are replaced
 // and their last request has ended. It also reads their gauges. All methods may be called concurrently.
-// Start at Runner.Commit.
+// Start at BackgroundRunner.Commit.
 
 const (
-	censusInterval = 500 * time.Millisecond // while a replaced filter runs
-	minPause       = time.Second            // after a failure; it doubles with each further one
-	maxPause       = time.Minute
-	stopTimeout    = time.Second
+	usageScanInterval = 500 * time.Millisecond // while a replaced filter runs
+	minPause          = time.Second            // after a failure; it doubles with each further one
+	maxPause          = time.Minute
+	stopTimeout       = time.Second
 )
 
 // BackgroundRunner has a goroutine for each filter with a Run function.
@@ -99,7 +99,7 @@ func (r *BackgroundRunner) call(ctx context.Context, f *l7.Filter) (err error) {
 	return f.Run(ctx)
 }
 
-// Run ends replaced filters after their last request, and all filters when ctx ends. It finds the requests by a census,
+// Run ends replaced filters after their last request, and all filters when ctx ends. It finds the requests by a usage scan,
 // so that these count nothing.
 func (r *BackgroundRunner) Run(ctx context.Context) {
 	defer r.Stop()
@@ -114,7 +114,7 @@ func (r *BackgroundRunner) Run(ctx context.Context) {
 		again = nil
 		if replaced := r.replaced(); len(replaced) > 0 {
 			r.end(replaced, engine.Gather(ctx, r.engine.Threads, inUse))
-			again = time.After(censusInterval)
+			again = time.After(usageScanInterval)
 		}
 	}
 }

@@ -223,10 +223,8 @@ func TestASlowStartEnds(t *testing.T) {
 			t.Fatalf("weights %v", l.weights("app"))
 		}
 	}
-	l.proxy.engine.Mu.Lock()
-	defer l.proxy.engine.Mu.Unlock()
-	if len(l.proxy.engine.SlowStarts) != 0 {
-		t.Errorf("%d slow starts remain", len(l.proxy.engine.SlowStarts))
+	if n := l.proxy.engine.StartingBackends(); n != 0 {
+		t.Errorf("%d slow starts remain", n)
 	}
 }
 

@@ -13,7 +13,7 @@ import (
 	"github.com/cirque-lb/lb/l7"
 )
 
-// The time-outs of the step before a Blocking phase must not end the request during the
+// The timeouts of the step before a Blocking phase must not end the request during the
 // phase.
 func TestABlockingPhaseMayExceedTheConnectTimeout(t *testing.T) {
 	t.Parallel()
@@ -78,7 +78,7 @@ func TestTheLoopRunsDuringEveryBlockingPhase(t *testing.T) {
 	}
 }
 
-// The time-out of a queue must not end the request either.
+// The timeout of a queue must not end the request either.
 func TestABlockingPhaseMayExceedTheQueueTimeout(t *testing.T) {
 	t.Parallel()
 	f := l7.Filter{Blocking: true, Upstream: func(*l7.Session, *l7.Request) error { time.Sleep(600 * time.Millisecond); return nil }}

@@ -75,7 +75,7 @@ func TestARequestDoesNotWaitForAFetchThatHasLostItsKey(t *testing.T) {
 		t.Error("the request does not wait")
 	}
 	close(release)
-	if !poll.Until(patience/3, time.Millisecond, func() bool { return count.Load() == 0 }) { // before a time-out wakes it
+	if !poll.Until(patience/3, time.Millisecond, func() bool { return count.Load() == 0 }) { // before a timeout wakes it
 		t.Fatal("the request still waits")
 	}
 	waiting.response().want(t, "200", "for all")

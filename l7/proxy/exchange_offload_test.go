@@ -104,7 +104,7 @@ func TestEventsAreDeferredDuringABlockingPhase(t *testing.T) {
 	}
 }
 
-// The total time-out may pass while a phase blocks and the connection to the backend is
+// The total timeout may pass while a phase blocks and the connection to the backend is
 // being opened.
 func TestATotalTimeoutWaitsForABlockingPhase(t *testing.T) {
 	t.Parallel()

@@ -57,7 +57,7 @@ func TestRunLastsFromTheCommitToTheLastRequestOfItsFilter(t *testing.T) {
 	<-received
 
 	commit(routeWithFilters([]string{"kept"}, o.addr), true)
-	l.await(func() bool { return idle.ended.Load() == 1 }) // so a census has run
+	l.await(func() bool { return idle.ended.Load() == 1 }) // so a usage scan has run
 	if busy.ended.Load() != 0 {
 		t.Error("Run ended during a request of its filter")
 	}

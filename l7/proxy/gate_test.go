@@ -38,7 +38,7 @@ func TestTheHandshakesOfOneClientDoNotLockOthersOut(t *testing.T) {
 	l := startLabTLS(t, a, labOptions{}, listenerTLS("", startOrigin(t, respondWith(ok)).addr))
 	waiting := fillLimiter(l, fairshare.Client{})
 	go func() {
-		<-waiting // displaced
+		<-waiting // preempted
 		for range tlsconn.MaxWaitingHandshakes - 1 {
 			l.proxy.engine.Handshakes.Release()
 			<-waiting

@@ -12,7 +12,7 @@ import (
 	"github.com/cirque-lb/lb/l7/internal/engine"
 )
 
-// setTimeoutsH2 changes the HTTP/2 time-outs of every thread.
+// setTimeoutsH2 changes the HTTP/2 timeouts of every thread.
 func (l *lab) setTimeoutsH2(change func(*engine.TimeoutsH2)) {
 	done := make(chan bool)
 	for _, t := range l.proxy.server.Threads {
@@ -89,7 +89,7 @@ func TestH2StreamsWithoutAWindowTimeOut(t *testing.T) {
 	}
 }
 
-// After a fast period the socket accepts nothing until 512 KiB are read, which takes this client longer than the time-out.
+// After a fast period the socket accepts nothing until 512 KiB are read, which takes this client longer than the timeout.
 func TestH2StreamsContinueWhileTheClientReadsTheSocketBuffer(t *testing.T) {
 	t.Parallel()
 	const fast, size, stall = 48 << 20, 56 << 20, time.Second
@@ -177,7 +177,7 @@ func TestSilentBackendsGetAPINGAndAreClosed(t *testing.T) {
 	}
 }
 
-// New requests must not prolong the time-out of a connection that is not established.
+// New requests must not prolong the timeout of a connection that is not established.
 func TestH2ConnectionsThatAreNotEstablishedTimeOut(t *testing.T) {
 	t.Parallel()
 	o := startOrigin(t, func(p *peer) {

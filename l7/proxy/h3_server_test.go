@@ -358,7 +358,7 @@ func TestDrainsEndHTTP3ConnectionsWithoutLosingRequests(t *testing.T) {
 	}
 }
 
-// setTimeouts changes the time-outs for HTTP/3.
+// setTimeouts changes the timeouts for HTTP/3.
 func (l *labH3) setTimeouts(change func(*server.TimeoutsH3)) {
 	done := make(chan bool)
 	l.proxy.server.Threads[0].Loop.Post(func() {

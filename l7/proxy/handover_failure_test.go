@@ -129,7 +129,7 @@ func (l *lab) dialIdle() {
 	l.awaitClients(n + 1)
 }
 
-// startPatientStreams is startStreams without time-outs for the clients of the first proxy.
+// startPatientStreams is startStreams without timeouts for the clients of the first proxy.
 func startPatientStreams(t *testing.T) (from, to *lab, release chan bool) {
 	from, to, release = startStreams(t)
 	from.setTimeouts(server.ClientTimeouts{Head: time.Hour, KeepAlive: time.Hour, Linger: patience, Handshake: patience})

@@ -30,7 +30,7 @@ import (
 // A loop keeps its processor while it polls, so the loops of parallel tests need one each, and their clients others.
 func init() { runtime.GOMAXPROCS(max(16, runtime.GOMAXPROCS(0))) }
 
-// patience is the time-out of everything that a test waits for.
+// patience is the timeout of everything that a test waits for.
 const patience = 30 * time.Second
 
 // lab is a proxy under test with one listener, "web".
@@ -368,14 +368,14 @@ const ok = "HTTP/1.1 200 OK\r\nContent-Length: 2\r\n\r\nok"
 
 func (p *peer) closeWrite() { p.Conn.(*net.TCPConn).CloseWrite() }
 
-// startLabWithTimeouts runs a proxy with short time-outs.
+// startLabWithTimeouts runs a proxy with short timeouts.
 func startLabWithTimeouts(t testing.TB, head, keepAlive time.Duration, document string) *lab {
 	l := startLab(t, labOptions{}, document)
 	l.setTimeouts(server.ClientTimeouts{Head: head, KeepAlive: keepAlive, Linger: 200 * time.Millisecond, Handshake: server.HandshakeTimeout})
 	return l
 }
 
-// setTimeouts changes the time-outs of a lab with one thread.
+// setTimeouts changes the timeouts of a lab with one thread.
 func (l *lab) setTimeouts(to server.ClientTimeouts) {
 	done := make(chan struct{})
 	l.proxy.server.Threads[0].Loop.Post(func() {

@@ -19,7 +19,7 @@ func TestAnnouncedRequestLimitsAreRespected(t *testing.T) {
 	}
 }
 
-// Some servers only announce their time-out to clients that send Connection: keep-alive.
+// Some servers only announce their timeout to clients that send Connection: keep-alive.
 func TestFirstRequestsOfAConnectionSendKeepAlive(t *testing.T) {
 	t.Parallel()
 	heads := make(chan string, 2)

@@ -63,7 +63,7 @@ func TestFirstRequestsOfAConnectionKeepTheirMemory(t *testing.T) {
 	}
 }
 
-// The keep-alive time-out begins after the client has read the last response.
+// The keep-alive timeout begins after the client has read the last response.
 func TestSlowClientsGetTheWholeLastResponse(t *testing.T) {
 	t.Parallel()
 	large := strings.Repeat("x", 9<<20)
@@ -107,7 +107,7 @@ func TestFiltersMayRejectResponsesWithTrailers(t *testing.T) {
 	}
 }
 
-// A client that expects a 100 sends no body before it, so the time-out of the response
+// A client that expects a 100 sends no body before it, so the timeout of the response
 // applies.
 func TestWaitingForA100UsesTheResponseTimeout(t *testing.T) {
 	t.Parallel()

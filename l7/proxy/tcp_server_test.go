@@ -51,7 +51,7 @@ func TestTCPForwardsBytesAndFINsInBothDirections(t *testing.T) {
 	}
 }
 
-// The backend has sent everything, or waits for the proxy. The client reads from the socket's buffer for longer than the time-out.
+// The backend has sent everything, or waits for the proxy. The client reads from the socket's buffer for longer than the timeout.
 func TestAConnectionIsNotIdleWhileItsClientReads(t *testing.T) {
 	t.Parallel()
 	const upgrade = "Connection: upgrade\r\nUpgrade: x\r\n\r\n"

@@ -89,8 +89,8 @@ func TestH2DrainWaitsForALimitedTime(t *testing.T) {
 	}
 }
 
-// A request that arrived before the time-out of its connection gets a response, even if the
-// loop handles the time-out first.
+// A request that arrived before the timeout of its connection gets a response, even if the
+// loop handles the timeout first.
 func TestRequestsThatArriveInTimeAreServed(t *testing.T) {
 	t.Parallel()
 	const keepAlive = 50 * time.Millisecond

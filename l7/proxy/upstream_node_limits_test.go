@@ -21,7 +21,7 @@ func startWorkers(t *testing.T, document string) (a, b *lab) {
 	return startLab(t, labOptions{threads: 2, limits: limits}, document), startLab(t, labOptions{threads: 2, limits: limits}, document)
 }
 
-func TestAConnectionWaitsForThePlaceOfAnotherProcess(t *testing.T) {
+func TestAConnectionWaitsForThePermitOfAnotherProcess(t *testing.T) {
 	t.Parallel()
 	for _, limit := range []string{"requests: 2", "per_backend: 2"} {
 		a, b := startWorkers(t, withPoolKeys("connections: { wait: 5m, "+limit+" }", tcpTo(startNamedEcho(t, "x"))))

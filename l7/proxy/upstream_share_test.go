@@ -8,7 +8,7 @@ import (
 	"github.com/cirque-lb/lb/l7"
 )
 
-func TestOneClientCannotKeepAllPlacesOfABackend(t *testing.T) {
+func TestOneClientCannotKeepAllPermitsOfABackend(t *testing.T) {
 	t.Parallel()
 	upload := "POST /slow HTTP/1.1\r\nHost: a\r\nX-Forwarded-For: 192.0.2.1\r\nContent-Length: 9\r\n\r\nx"
 	for name, c := range map[string]struct{ limits, request string }{
@@ -34,7 +34,7 @@ func TestOneClientCannotKeepAllPlacesOfABackend(t *testing.T) {
 	}
 }
 
-func TestUnreadDownloadsThroughACacheLoseTheirPlaces(t *testing.T) {
+func TestUnreadDownloadsThroughACacheLoseTheirPermits(t *testing.T) {
 	t.Parallel()
 	piece := strings.Repeat("x", 1<<20)
 	o := startOrigin(t, func(c *peer) {
@@ -54,7 +54,7 @@ func TestUnreadDownloadsThroughACacheLoseTheirPlaces(t *testing.T) {
 	l.dial().send(requestFor("192.0.2.2", "/")).response().want(t, "200", "ok")
 }
 
-func TestAnUploadThatMakesProgressKeepsItsPlace(t *testing.T) {
+func TestAnUploadThatMakesProgressKeepsItsPermit(t *testing.T) {
 	t.Parallel()
 	const length = 100
 	o := startOrigin(t, func(c *peer) {

@@ -41,7 +41,7 @@ func BenchmarkHealthChange(b *testing.B) {
 		first := s.Pools[0].Members[0].ID()
 		b.Run(balancer, func(b *testing.B) {
 			b.ReportAllocs()
-			old, err := engine.NewView(s, engine.RuntimeState{ViewInputs: engine.ViewInputs{Now: time.Now()}})
+			old, err := engine.NewView(s, engine.ViewInputs{Now: time.Now()})
 			if err != nil {
 				b.Fatal(err)
 			}
@@ -49,8 +49,8 @@ func BenchmarkHealthChange(b *testing.B) {
 				if health[first] = lb.Down; i%2 == 0 {
 					health[first] = lb.Up
 				}
-				inputs := engine.ViewInputs{State: state.State{Health: health}, Now: time.Now()}
-				if old, err = engine.NewView(s, engine.RuntimeState{ViewInputs: inputs, Old: old}); err != nil {
+				inputs := engine.ViewInputs{State: state.State{Health: health}, Old: old, Now: time.Now()}
+				if old, err = engine.NewView(s, inputs); err != nil {
 					b.Fatal(err)
 				}
 			}

@@ -294,7 +294,7 @@ func TestAFullDeviceIsOutAtTheFirstWrite(t *testing.T) {
 	}
 }
 
-// A device that hangs costs a reader the time-out, and at most maxReads threads.
+// A device that hangs costs a reader the timeout, and at most maxReads threads.
 func TestAHangingDeviceBlocksNoCaller(t *testing.T) {
 	f := newDevice(t)
 	synctest.Test(t, func(t *testing.T) {

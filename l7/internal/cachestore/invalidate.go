@@ -56,7 +56,7 @@ func ticks(t time.Time) uint64 { return uint64(max(t.UnixNano(), 0)) >> tickShif
 // sinceBucket is a cache line of a sinceTable. An entry has the upper 16 bits of a place, and a time.
 type sinceBucket struct {
 	entries [7]atomic.Uint64
-	floor   atomic.Uint64 // the latest time of a displaced entry; it applies to all names of the bucket
+	floor   atomic.Uint64 // the latest time of a preempted entry; it applies to all names of the bucket
 }
 
 // sinceTable has the time of the last invalidation of each name. It may return a later time than the
@@ -73,7 +73,7 @@ const (
 
 func (t sinceTable) bucket(place uint64) *sinceBucket { return &t[place%uint64(len(t))] }
 
-// raise records a time for a place. It displaces the oldest entry if the place has none.
+// raise records a time for a place. It preempts the oldest entry if the place has none.
 func (b *sinceBucket) raise(place, since uint64) {
 	entry := place&^timeMask | since
 	for {

@@ -25,7 +25,7 @@ const (
 type requestedNames struct {
 	mu      sync.Mutex // guards the fields below
 	names   map[string]*requestedName
-	places  fairshare.Queue[string]        // the keys of names
+	entries fairshare.Queue[string]        // the keys of names
 	new     fairshare.Queue[string]        // not collected yet
 	waiting fairshare.Queue[chan struct{}] // closed if the handshake loses its place
 	changed chan struct{}                  // closed with the next configuration
@@ -34,7 +34,7 @@ type requestedNames struct {
 // requestedName is a domain that a client has requested within requestAgain.
 type requestedName struct {
 	since    time.Time
-	place    *fairshare.Entry[string]
+	entry    *fairshare.Entry[string]
 	repeated bool // a second network has requested it
 }
 
@@ -49,7 +49,7 @@ func (st *Store) CertificateRequests() (all []stats.CertificateRequest) {
 	return all
 }
 
-// begin records a request, and returns the place of its handshake, or nil if it may not wait. After wait, a
+// begin records a request, and returns the entry of its handshake, or nil if it may not wait. After wait, a
 // domain without a certificate probably gets none.
 func (r *requestedNames) begin(name string, c fairshare.Client, now time.Time, wait time.Duration) *fairshare.Entry[chan struct{}] {
 	r.mu.Lock()
@@ -61,18 +61,18 @@ func (r *requestedNames) begin(name string, c fairshare.Client, now time.Time, w
 			return nil
 		}
 		r.new.Add(name, c, maxRequested)
-	case !known.repeated && known.place.Client().Network != c.Network:
+	case !known.repeated && known.entry.Client().Network != c.Network:
 		known.repeated = true // the request of the first network may wait behind its many others
 		r.new.Add(name, c, maxRequested)
 	}
 	if now.Sub(known.since) >= wait {
 		return nil
 	}
-	place, dropped := r.waiting.Add(make(chan struct{}), c, maxCertificateWaits)
+	entry, dropped := r.waiting.Add(make(chan struct{}), c, maxCertificateWaits)
 	if dropped != nil {
 		close(dropped.Value)
 	}
-	return place
+	return entry
 }
 
 // remember adds a name. It returns nil if the client has used its share. The caller holds mu.
@@ -82,22 +82,22 @@ func (r *requestedNames) remember(name string, c fairshare.Client, now time.Time
 	}
 	for old, n := range r.names {
 		if now.Sub(n.since) >= requestAgain {
-			r.places.Remove(n.place)
+			r.entries.Remove(n.entry)
 			delete(r.names, old)
 		}
 	}
-	place, dropped := r.places.Add(name, c, maxRequested)
-	r.names[name] = &requestedName{since: now, place: place}
+	entry, dropped := r.entries.Add(name, c, maxRequested)
+	r.names[name] = &requestedName{since: now, entry: entry}
 	if dropped != nil {
 		delete(r.names, dropped.Value)
 	}
 	return r.names[name]
 }
 
-func (r *requestedNames) end(place *fairshare.Entry[chan struct{}]) {
+func (r *requestedNames) end(entry *fairshare.Entry[chan struct{}]) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	r.waiting.Remove(place)
+	r.waiting.Remove(entry)
 }
 
 // next returns a channel that closes with the next configuration.
@@ -134,11 +134,11 @@ func (s *Server) serverFor(w *tlsconn.Wire, serverName string) (*Server, error) 
 		return s, nil
 	}
 
-	place := p.requested.begin(name, w.Owner, time.Now(), p.MaxWait)
-	if place == nil {
+	entry := p.requested.begin(name, w.Owner, time.Now(), p.MaxWait)
+	if entry == nil {
 		return s, nil
 	}
-	defer p.requested.end(place)
+	defer p.requested.end(entry)
 	w.ReleaseSlot()
 	late := time.NewTimer(p.MaxWait)
 	defer late.Stop()
@@ -150,7 +150,7 @@ func (s *Server) serverFor(w *tlsconn.Wire, serverName string) (*Server, error) 
 		}
 		select {
 		case <-changed:
-		case <-place.Value:
+		case <-entry.Value:
 			waits = false
 		case <-late.C:
 			waits = false

@@ -9,33 +9,33 @@ import (
 
 // This file keeps the idle connections to one server, in a stack per thread.
 //
-// A Count has the places of all stacks, for a common limit. A thread may keep the place of a connection that it uses, so
+// An IdleCount has the permits of all stacks, for a common limit. A thread may keep the permit of a connection that it uses, so
 // that a request writes only the stack of its own thread. The count then exceeds the idle connections; a caller that
 // needs their exact number passes keep as false.
 //
-// All methods may be called concurrently, unless they name a thread. Start at Stack.Push.
+// All methods may be called concurrently, unless they name a thread. Start at IdleStack.Push.
 
-// IdleCount is the number of idle connections and kept places. It fills a cache line.
+// IdleCount is the number of idle connections and kept permits. It fills a cache line.
 type IdleCount struct {
-	places  atomic.Int64
-	holders [4]atomic.Uint64 // a bit for each of the first 256 threads: its stack may have a place
+	permits atomic.Int64
+	holders [4]atomic.Uint64 // a bit for each of the first 256 threads: its stack may have a permit
 	_       [24]byte
 }
 
-// IdleStack has the idle connections of one thread. The newest one is used next, so that the others reach their time-out.
+// IdleStack has the idle connections of one thread. The newest one is used next, so that the others reach their timeout.
 type IdleStack[C comparable] struct {
 	mu    sync.Mutex // guards conns, the connections in it, and kept
 	conns []C
-	kept  int32 // places without a connection
+	kept  int32 // permits without a connection
 	first [1]C  // memory of conns at first, in the same cache line
 }
 
-// Push adds c to the stack of a thread, and reports whether it got a place within limit.
+// Push adds c to the stack of a thread, and reports whether it got a permit within limit.
 func (s *IdleStack[C]) Push(n *IdleCount, thread int, c C, limit int, keep bool) bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if !keep {
-		s.returnPlaces(n)
+		s.returnPermits(n)
 	}
 	switch {
 	case s.kept > 0:
@@ -43,8 +43,8 @@ func (s *IdleStack[C]) Push(n *IdleCount, thread int, c C, limit int, keep bool)
 	case n.Load() >= int64(limit):
 		return false
 	default:
-		n.addHolder(thread) // first, so that a thread that reads the place finds the stack
-		n.places.Add(1)
+		n.addHolder(thread) // first, so that a thread that reads the permit finds the stack
+		n.permits.Add(1)
 	}
 	if s.conns == nil {
 		s.conns = s.first[:0]
@@ -62,12 +62,12 @@ func (s *IdleStack[C]) Take(n *IdleCount, keep bool, usable func(C) bool) C {
 		s.kept++
 	}
 	if !keep {
-		s.returnPlaces(n)
+		s.returnPermits(n)
 	}
 	return c
 }
 
-// Steal is Take for the stack of another thread. The place of the connection is never kept. detach is called before
+// Steal is Take for the stack of another thread. The permit of the connection is never kept. detach is called before
 // the thread can find that the connection is gone.
 func (s *IdleStack[C]) Steal(n *IdleCount, thread int, keep bool, usable func(C) bool, detach func(C)) C {
 	s.mu.Lock()
@@ -75,10 +75,10 @@ func (s *IdleStack[C]) Steal(n *IdleCount, thread int, keep bool, usable func(C)
 	c, found := s.takeNewest(usable)
 	if found {
 		detach(c)
-		n.places.Add(-1)
+		n.permits.Add(-1)
 	}
 	if !keep || len(s.conns) == 0 {
-		s.returnPlaces(n)
+		s.returnPermits(n)
 	}
 	if len(s.conns) == 0 { // so that further searches skip the stack
 		n.removeHolder(thread)
@@ -96,16 +96,16 @@ func (s *IdleStack[C]) takeNewest(usable func(C) bool) (none C, found bool) {
 	return none, false
 }
 
-// Evict removes the oldest connection, if there is one, and returns the kept places. detach is as in Steal, or nil.
+// Evict removes the oldest connection, if there is one, and returns the kept permits. detach is as in Steal, or nil.
 func (s *IdleStack[C]) Evict(n *IdleCount, detach func(C)) (c C) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if s.returnPlaces(n); len(s.conns) == 0 {
+	if s.returnPermits(n); len(s.conns) == 0 {
 		return c
 	}
 	c = s.conns[0]
 	s.conns = slices.Delete(s.conns, 0, 1)
-	if n.places.Add(-1); detach != nil {
+	if n.permits.Add(-1); detach != nil {
 		detach(c)
 	}
 	return c
@@ -120,7 +120,7 @@ func (s *IdleStack[C]) Remove(n *IdleCount, matches func(C) bool) (removed []C) 
 			return false
 		}
 		removed = append(removed, c)
-		n.places.Add(-1)
+		n.permits.Add(-1)
 		return true
 	})
 	return removed
@@ -133,24 +133,24 @@ func (s *IdleStack[C]) Len() int {
 	return len(s.conns)
 }
 
-// ReturnPlaces gives up the places without a connection.
-func (s *IdleStack[C]) ReturnPlaces(n *IdleCount) {
+// ReturnPermits gives up the permits without a connection.
+func (s *IdleStack[C]) ReturnPermits(n *IdleCount) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	s.returnPlaces(n)
+	s.returnPermits(n)
 }
 
-func (s *IdleStack[C]) returnPlaces(n *IdleCount) {
+func (s *IdleStack[C]) returnPermits(n *IdleCount) {
 	if s.kept > 0 {
-		n.places.Add(-int64(s.kept))
+		n.permits.Add(-int64(s.kept))
 		s.kept = 0
 	}
 }
 
-// Load returns the number of places.
-func (n *IdleCount) Load() int64 { return n.places.Load() }
+// Load returns the number of permits.
+func (n *IdleCount) Load() int64 { return n.permits.Load() }
 
-// Holders returns the other threads whose stacks may have a place. It begins behind thread, so that threads search in
+// Holders returns the other threads whose stacks may have a permit. It begins behind thread, so that threads search in
 // different orders.
 func (n *IdleCount) Holders(thread, threads int) iter.Seq[int] {
 	return func(yield func(int) bool) {

@@ -8,7 +8,7 @@ import (
 
 func anyOne(*int) bool { return true }
 
-func TestASearchVisitsOnlyTheStacksWithPlaces(t *testing.T) {
+func TestASearchVisitsOnlyTheStacksWithPermits(t *testing.T) {
 	var n IdleCount
 	stacks := make([]IdleStack[*int], 258)
 	for _, thread := range []int{3, 64, 70, 200} {
@@ -58,6 +58,6 @@ func TestThreadsNeitherLoseNorShareAConnection(t *testing.T) {
 		surplus -= k
 	}
 	if found != connections || n.Load() != connections || surplus != 0 {
-		t.Errorf("%d connections are found, with %d places; the uses differ by %d", found, n.Load(), surplus)
+		t.Errorf("%d connections are found, with %d permits; the uses differ by %d", found, n.Load(), surplus)
 	}
 }

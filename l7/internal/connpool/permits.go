@@ -13,16 +13,16 @@ import (
 
 // This file applies a limit of a backend to all worker processes of a node together.
 //
-// A Count mirrors a counter of this process, such as its requests at a backend, in the memory that the workers share.
-// A process may use all places. No process can wake another, so one with waiting clients polls for a free place. It
-// also marks itself as hungry while it has less than an equal share, and the others then leave the places that they
-// free to it. The places of a killed process end with quota.Table.Collect.
+// Permits mirrors a counter of this process, such as its requests at a backend, in the memory that the workers share.
+// A process may use all permits. No process can wake another, so one with waiting clients polls for a free permit. It
+// also marks itself as starved while it has less than an equal share, and the others then leave the permits that they
+// free to it. The permits of a killed process end with quota.Table.Collect.
 //
-// All methods may be called concurrently. A nil Count has no limit. Start at Count.Reserve.
+// All methods may be called concurrently. A nil Permits has no limit. Start at Permits.Reserve.
 
 const (
 	pollEvery   = 2 * time.Millisecond // while clients wait
-	yieldTime   = 3 * pollEvery        // for which a free place is left to a hungry process
+	yieldTime   = 3 * pollEvery        // for which a free permit is left to a starved process
 	settleEvery = time.Second          // for changes of a counter that its owner does not report
 )
 
@@ -49,13 +49,13 @@ type Permits struct {
 
 	mu         sync.Mutex // guards the fields below
 	held       []quota.Use
-	reserved   int // places that local does not include yet
+	reserved   int // permits that local does not include yet
 	isBusy     bool
 	yieldUntil time.Time
 	wasFull    bool     // at the last poll
 	waiters    *Waiters // nil: none
 	waiting    flag
-	hungry     flag
+	starved    flag
 }
 
 // Count returns the count that mirrors local. Counts with the same name add up. It returns nil if n is nil.
@@ -64,10 +64,10 @@ func (n *Node) Count(name string, local *atomic.Int64) *Permits {
 		return nil
 	}
 	return &Permits{node: n, table: n.keys.Table(), key: n.keys.Key(name), local: local,
-		waiting: flag{key: n.keys.Key("waiting " + name)}, hungry: flag{key: n.keys.Key("hungry " + name)}}
+		waiting: flag{key: n.keys.Key("waiting " + name)}, starved: flag{key: n.keys.Key("starved " + name)}}
 }
 
-// Reserve takes a place unless the node has limit of them. If it succeeds, the caller may increment its counter, and
+// Reserve takes a permit unless the node has limit of them. If it succeeds, the caller may increment its counter, and
 // must then call Done.
 func (c *Permits) Reserve(limit int) bool { return c == nil || c.reserve(limit) }
 
@@ -101,7 +101,7 @@ func (c *Permits) settle(done int) {
 	c.reserved -= done
 	local := max(0, int(c.local.Load()))
 	c.acquire(local, 0)
-	if len(c.held) > local+c.reserved && c.hungry.others(c.table) > 0 {
+	if len(c.held) > local+c.reserved && c.starved.others(c.table) > 0 {
 		c.yieldUntil = time.Now().Add(yieldTime)
 	}
 	for n := len(c.held); n > local+c.reserved; n-- {
@@ -110,7 +110,7 @@ func (c *Permits) settle(done int) {
 	}
 }
 
-// acquire takes places until this process has n, and reports whether it does.
+// acquire takes permits until this process has n, and reports whether it does.
 func (c *Permits) acquire(n, limit int) bool {
 	for len(c.held) < n {
 		use, ok := c.table.Acquire(c.key, limit)
@@ -124,7 +124,7 @@ func (c *Permits) acquire(n, limit int) bool {
 }
 
 func (c *Permits) yields() bool {
-	return c.hungry.others(c.table) > 0 && time.Now().Before(c.yieldUntil)
+	return c.starved.others(c.table) > 0 && time.Now().Before(c.yieldUntil)
 }
 
 // HasRoom reports whether Reserve would probably succeed.
@@ -136,24 +136,24 @@ func (c *Permits) hasRoom(limit int) bool {
 	return c.table.Uses(c.key) < limit && !c.yields()
 }
 
-// IsWanted reports whether another process is hungry, so that this one should free the places that it does not use.
+// IsWanted reports whether another process is starved, so that this one should free the permits that it does not use.
 func (c *Permits) IsWanted() bool {
 	if c == nil {
 		return false
 	}
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	return c.hungry.others(c.table) > 0
+	return c.starved.others(c.table) > 0
 }
 
-// Waiters are the clients of a process that wait for a place.
+// Waiters are the clients of a process that wait for a permit.
 type Waiters struct {
 	Number *atomic.Int64
 	Limit  int
 	Wake   func() // is called while there is room; it must not block
 }
 
-// Await polls for a place until no client waits. It replaces the waiters of an earlier call.
+// Await polls for a permit until no client waits. It replaces the waiters of an earlier call.
 func (c *Permits) Await(w Waiters) {
 	if c == nil {
 		return
@@ -176,13 +176,13 @@ func (c *Permits) poll() bool {
 	}
 	w := c.waiters
 	if c.waiting.set(c.table, w != nil); w == nil {
-		c.hungry.set(c.table, false)
+		c.starved.set(c.table, false)
 		c.setBusy(len(c.held) > 0)
 		return false
 	}
 	full, share := c.table.Uses(c.key) >= w.Limit, max(1, w.Limit/(c.waiting.others(c.table)+1))
-	// The mark outlasts the poll that finds room, or the others would take the place before the waiter does.
-	c.hungry.set(c.table, len(c.held) < share && (full || c.hungry.isSet && c.wasFull))
+	// The mark outlasts the poll that finds room, or the others would take the permit before the waiter does.
+	c.starved.set(c.table, len(c.held) < share && (full || c.starved.isSet && c.wasFull))
 	if c.wasFull = full; !full {
 		w.Wake()
 	}
@@ -211,7 +211,7 @@ func (n *Node) signal() {
 	}
 }
 
-// Run polls until ctx ends. It sleeps while the process has no place and no waiter. n may be nil.
+// Run polls until ctx ends. It sleeps while the process has no permit and no waiter. n may be nil.
 func (n *Node) Run(ctx context.Context) {
 	if n == nil {
 		return

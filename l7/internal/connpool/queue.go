@@ -12,7 +12,7 @@ import (
 // This file orders the requests and TCP connections that wait because their backend has
 // reached its limit of connections or requests, and wakes them on their event loops.
 
-// Queue has the waiters of one address. Clients take turns, see share.Queue, over all threads and all
+// Queue has the waiters of one address. It uses fair queueing, see fairshare.Queue, over all threads and all
 // pools of the address, except for OtherThreadDelay. So the order is first come, first served
 // while each has one request. The time of each operation does not depend on the number of entries.
 //
@@ -49,17 +49,17 @@ type Ticket struct {
 	Loop    *loop.Loop // of the waiter
 }
 
-// QueueEntry is the place of a waiter. Its memory is the caller's, so that waiting allocates nothing.
+// QueueEntry is the position of a waiter. Its memory is the caller's, so that waiting allocates nothing.
 type QueueEntry struct {
 	Ticket
 	Since time.Duration // loop time at which it was added
 
-	place      fairshare.Entry[*QueueEntry] // among those of its client
-	subqueue   *subqueue                    // that has place
+	position   fairshare.Entry[*QueueEntry] // among those of its client
+	subqueue   *subqueue                    // that has position
 	list       *entryList                   // that contains it, or nil
 	next, prev *QueueEntry
 	woken      bool // in the wake list, or trying to connect
-	promoted   bool // a request of another client was displaced for it
+	promoted   bool // a request of another client was preempted for it
 }
 
 // Reset prepares an entry that was removed for reuse.
@@ -71,8 +71,8 @@ func (q *Queue) Add(p *QueueEntry, t Ticket) {
 	q.Count.Add(1)
 	q.mu.Lock()
 	defer q.mu.Unlock()
-	p.place.Value, p.subqueue = p, q.subqueue(p)
-	p.subqueue.waiting.Push(&p.place, t.Client, p.Since)
+	p.position.Value, p.subqueue = p, q.subqueue(p)
+	p.subqueue.waiting.Push(&p.position, t.Client, p.Since)
 }
 
 // Remove removes an entry, in its loop. A caller whose entry was woken and does not use the room must call WakeNext.
@@ -81,11 +81,11 @@ func (q *Queue) Remove(p *QueueEntry) (woken bool) {
 	q.mu.Lock()
 	defer q.mu.Unlock()
 	p.unlink()
-	p.subqueue.waiting.Remove(&p.place)
+	p.subqueue.waiting.Remove(&p.position)
 	return p.woken
 }
 
-// Promote gives an entry the next free place. It returns false if the entry is woken already.
+// Promote gives an entry the next free permit. It returns false if the entry is woken already.
 func (q *Queue) Promote(p *QueueEntry) bool {
 	q.mu.Lock()
 	defer q.mu.Unlock()
@@ -94,7 +94,7 @@ func (q *Queue) Promote(p *QueueEntry) bool {
 	}
 	p.promoted = true
 	p.unlink()
-	p.subqueue.waiting.Remove(&p.place)
+	p.subqueue.waiting.Remove(&p.position)
 	q.subqueue(p).restored.insert(p, nil)
 	return true
 }

@@ -45,7 +45,7 @@ type Engine struct {
 	View         atomic.Pointer[View]
 	EndpointList atomic.Pointer[[]*Endpoint] // the values of endpoints, for threads
 	Limits       *quota.Table
-	places       *connpool.Node // of backends; nil: no other process shares Limits
+	permits      *connpool.Node // of backends; nil: no other process shares Limits
 	ClientCounts *quota.Counts  // keys of client networks
 	Memory       memlimit.Watcher
 	Handshakes   *fairshare.Gate
@@ -239,8 +239,9 @@ func (en *Engine) replaceView(sameState bool) {
 	if en.Snapshot == nil {
 		return
 	}
-	inputs := ViewInputs{State: en.state, Ejected: en.Outliers.Ejected, SlowStarts: en.SlowStarts, Now: time.Now()}
-	v, err := NewView(en.Snapshot, RuntimeState{ViewInputs: inputs, Old: en.View.Load(), unchanged: sameState})
+	inputs := ViewInputs{State: en.state, Ejected: en.Outliers.Ejected, SlowStarts: en.SlowStarts, Now: time.Now(),
+		Old: en.View.Load(), unchanged: sameState}
+	v, err := NewView(en.Snapshot, inputs)
 	if err != nil { // Prepare has built it once
 		en.Log.Error("cannot build the view", "err", err)
 		return
@@ -276,7 +277,7 @@ func (en *Engine) Run(ctx context.Context, tasks ...func(context.Context)) error
 	}
 
 	running.Go(func() { en.collectLimits(ctx) })
-	running.Go(func() { en.places.Run(ctx) })
+	running.Go(func() { en.permits.Run(ctx) })
 	running.Wait()
 	if en.Access != nil {
 		en.Access.Close()
@@ -291,7 +292,7 @@ func (en *Engine) Run(ctx context.Context, tasks ...func(context.Context)) error
 func (en *Engine) openLimits(shared *os.File) (err error) {
 	if shared != nil {
 		if en.Limits, err = quota.Open(shared); err == nil {
-			en.places = connpool.NewNode(en.Limits)
+			en.permits = connpool.NewNode(en.Limits)
 			return nil
 		}
 		en.Log.Warn("limits apply to each worker separately until the next upgrade", "err", err)

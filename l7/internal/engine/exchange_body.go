@@ -12,13 +12,13 @@ import (
 	"github.com/cirque-lb/lb/l7/internal/loop"
 )
 
-// This file stores the beginning of a request's body while filters decide by it, see l7.Filter.ReadBody. A Body
-// belongs to the loop of its request.
+// A filter may decide by the body of a request, see l7.Filter.ReadBody. No backend may get a byte before that decision,
+// so the exchange holds the beginning of the body until the Request phases have run.
 
 // HeldBody has the bytes as the client sent them. They stay unfiltered until all Request phases have run, because each of
-// these may call SkipBody. A nil Body is that of a request for which no filter has waited.
+// these may call SkipBody. A nil HeldBody is that of a request for which no filter has waited.
 type HeldBody struct {
-	// Owner is the client in whose share of the memory the bytes count. A census cannot ask the session while a phase
+	// Owner is the client in whose share of the memory the bytes count. A usage scan cannot ask the session while a phase
 	// runs off the loop.
 	Owner fairshare.Client
 
@@ -95,7 +95,7 @@ func (x *Exchange) awaitBody(f *Filter, k int) bool {
 		return false
 	}
 	if x.body == nil {
-		x.body = &HeldBody{Owner: x.censusClient()}
+		x.body = &HeldBody{Owner: x.usageClient()}
 		if x.acceptsInterim(100) {
 			x.Downstream.SendInterim(100, nil)
 		}
@@ -127,7 +127,7 @@ func (x *Exchange) holdBody(p []byte, end bool, trailers l7.Header) {
 	switch {
 	case x.wait != waitRequestBody:
 	case x.Thread.Engine.Memory.Rejects(x.Session.Client()):
-		x.displace(lb.MemoryLimit)
+		x.preempt(lb.MemoryLimit)
 	default:
 		x.extendBodyDeadline(len(p))
 		x.Thread.Loop.Disarm(&x.Timer)

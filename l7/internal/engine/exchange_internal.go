@@ -30,7 +30,7 @@ type Internal struct {
 	Kind     Kind
 	Request  *l7.Request // must stay valid until the exchange is done
 	Parsed   []byte      // see Exchange.CheckedRequest
-	Route    *Route      // has the time-outs and retries
+	Route    *Route      // has the timeouts and retries
 	Pool     *Pool
 	Backend  *Backend      // of the only attempt, without filters; if nil, the balancer selects one
 	Affinity uint64        // balance.Hash of the address of a preferred backend, or 0

@@ -17,7 +17,7 @@ type MirrorCopy struct {
 
 // Requests beyond these limits are not mirrored, only counted.
 const (
-	MaxCopies   = 128         // copies in progress per thread, see share.Counter
+	MaxCopies   = 128         // copies in progress per thread, see fairshare.Counter
 	MaxCopyBody = ReplayLimit // bytes
 )
 

@@ -11,7 +11,7 @@ import (
 )
 
 // MaxBlocking is how many phases of Blocking filters run at once in a proxy before only the clients
-// with few of them get more, see share.Counter.
+// with few of them get more, see fairshare.Counter.
 const MaxBlocking = 256
 
 // suspension is the state of an exchange that waits for a Blocking phase, a subrequest, a stage or its pacer. Another

@@ -236,7 +236,7 @@ func (x *Exchange) asGRPC(res *l7.Response) *l7.Response {
 	}
 	status := grpc.Status(&l7.Error{Status: res.Status})
 	if res.Status/100 == 3 && x.turnaround < len(x.chain.Filters) && x.chain.Filters[x.turnaround].Authorizes {
-		status = grpc.Status(&l7.Error{Status: 401}) // the redirect leads to a sign-in page
+		status = grpc.Status(&l7.Error{Status: 401}) // the redirect leads to an authentication page
 	}
 	message, h := "HTTP status "+strconv.Itoa(res.Status), slices.Clone(res.Header)
 	if own, err := strconv.Atoi(h.Get("grpc-status")); err == nil && own > 0 {

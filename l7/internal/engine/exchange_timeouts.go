@@ -99,7 +99,7 @@ func (x *Exchange) responseIdleTimeout() time.Duration {
 	return t.Idle
 }
 
-// RestartTimer restarts an idle time-out after a byte of the response or tunnel.
+// RestartTimer restarts an idle timeout after a byte of the response or tunnel.
 func (x *Exchange) RestartTimer() {
 	t := &x.Timeout
 	switch x.wait {
@@ -117,7 +117,7 @@ const suspendedRecheck = 50 * time.Millisecond
 // pastDeadline reports whether timeout.total or the client's own deadline has passed.
 func (x *Exchange) pastDeadline() bool { return x.Deadline > 0 && x.Thread.Loop.Now() >= x.Deadline }
 
-// Expired handles the time-out of x.wait.
+// Expired handles the timeout of x.wait.
 func (x *Exchange) Expired(*loop.Timer) {
 	if x.wait == waitPace {
 		x.endPause()
@@ -190,7 +190,7 @@ func (x *Exchange) requestBodyTimedOut() {
 }
 
 // responseBodyTimedOut ends the attempt, unless the proxy itself has paused the backend.
-// The client's connection has its own time-out for a client that does not read.
+// The client's connection has its own timeout for a client that does not read.
 func (x *Exchange) responseBodyTimedOut() {
 	if x.responsePaused {
 		x.RestartTimer()
@@ -201,7 +201,7 @@ func (x *Exchange) responseBodyTimedOut() {
 }
 
 // streamSilence is how long a backend may be silent before and inside a stream, unless the route
-// sets timeout.request or timeout.idle. It equals the time-out of the usual clients of model servers.
+// sets timeout.request or timeout.idle. It equals the timeout of the usual clients of model servers.
 const streamSilence = 10 * time.Minute
 
 const eventStream = "text/event-stream"

@@ -76,7 +76,7 @@ func (x *Exchange) tunnelToClient(p []byte, end bool) {
 	x.applyBackpressure()
 }
 
-// tunnelTimedOut ends a tunnel, unless its client still reads earlier bytes. Other time-outs end a client that reads too slowly.
+// tunnelTimedOut ends a tunnel, unless its client still reads earlier bytes. Other timeouts end a client that reads too slowly.
 func (x *Exchange) tunnelTimedOut() {
 	var left time.Duration
 	if x.responsePaused {

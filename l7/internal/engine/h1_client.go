@@ -40,7 +40,7 @@ type ClientH1 struct {
 	OpenedAt, idleSince time.Duration // loop time
 	MaxAge              time.Duration
 	requestCount        int
-	keepAliveTimeout    time.Duration // idle time-out that the backend announced; 0: none
+	keepAliveTimeout    time.Duration // idle timeout that the backend announced; 0: none
 	maxRequests         int           // requests per connection that the backend announced; 0: no limit
 	proxiedClient       proxiedClient
 }
@@ -105,7 +105,7 @@ func (c *ClientH1) dial() error {
 	}
 	c.Transport = &c.Conn
 	e.Open.Add(1)
-	e.places.Load().Settle()
+	e.permits.Load().Settle()
 	c.Thread.Counts.Dials.Add(1)
 	return nil
 }
@@ -458,7 +458,7 @@ func (c *ClientH1) noteKeepAlive(r *h1.Response) {
 func (c *ClientH1) pastMaxAge(now time.Duration) bool { return now-c.OpenedAt > c.MaxAge }
 
 // expiry returns the loop time until which an idle connection may be kept: its maximum age or
-// an idle time-out ends then.
+// an idle timeout ends then.
 func (c *ClientH1) expiry() time.Duration {
 	idle := c.Limits.IdleTimeout
 	if c.keepAliveTimeout > 0 {
@@ -473,7 +473,7 @@ func (c *ClientH1) surelyOpen(now time.Duration) bool {
 }
 
 // surelyOpenFor returns how long an idle connection can be used if the backend announced a
-// time-out. The margin of a second covers the time that a request needs to arrive there.
+// timeout. The margin of a second covers the time that a request needs to arrive there.
 func (c *ClientH1) surelyOpenFor() time.Duration {
 	return max(c.keepAliveTimeout-time.Second, c.keepAliveTimeout/2)
 }
@@ -495,7 +495,7 @@ func (c *ClientH1) Writable() {
 
 var LastChunk = []byte("0\r\n\r\n")
 
-// This file handles the end of a backend's connection: it is an error, or the end of the
+// The functions below handle the end of a backend's connection: it is an error, or the end of the
 // response.
 
 // Ended implements loop.User.
@@ -560,7 +560,7 @@ func (c *ClientH1) failUnsolicited() {
 	c.fail(e)
 }
 
-// This file handles a ClientH1 between two requests, when any thread may take it from the
+// The functions below handle a ClientH1 between two requests, when any thread may take it from the
 // pool.
 
 // Watched implements loop.Watcher: an idle connection was closed, or received unexpected

@@ -136,7 +136,7 @@ func (t *Thread) dialH2(e *Endpoint, limits *config.PoolLimits, g *groupH2) (*cl
 	}
 	c.transport = &c.socket
 	e.Open.Add(1)
-	e.places.Load().Settle()
+	e.permits.Load().Settle()
 	t.Counts.Dials.Add(1)
 	g.conns = append(g.conns, c)
 	t.Loop.Set(&c.timer, limits.ConnectTimeout, c)
@@ -377,7 +377,7 @@ var errPingTimeout = errors.New("backend does not respond to PING")
 
 // Expired implements loop.Expirer. It closes a connection that was not established in time,
 // because all new requests would wait for it. On an established one it enforces the
-// time-outs.
+// timeouts.
 func (c *clientH2) Expired(*loop.Timer) {
 	if !c.settingsReceived {
 		c.failConnect(&l7.Error{Status: 504, Source: l7.FromUpstream, Reason: lb.ConnectTimeout, Failure: l7.FailedConnect})

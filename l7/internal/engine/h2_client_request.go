@@ -338,7 +338,7 @@ func (r *RequestH2) openTunnel() {
 	}
 }
 
-// This file implements h2.Handler for clientH2: it passes responses to their exchanges.
+// The functions below implement h2.Handler for clientH2: they pass responses to their exchanges.
 
 // Head implements h2.Handler.
 func (c *clientH2) Head(s *h2.Stream, h *h2.Head, end bool) {

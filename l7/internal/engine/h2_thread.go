@@ -19,7 +19,7 @@ func newThreadH2() threadH2 {
 	return threadH2{Timeouts: DefaultTimeoutsH2, groups: map[*Endpoint]*groupH2{}}
 }
 
-// TimeoutsH2 are the time-outs of HTTP/2 connections. Tests use others.
+// TimeoutsH2 are the timeouts of HTTP/2 connections. Tests use others.
 type TimeoutsH2 struct {
 	Idle          time.Duration // client connection without streams
 	Check         time.Duration // interval of the checks of a connection with streams

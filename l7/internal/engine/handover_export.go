@@ -111,7 +111,7 @@ func (x *Exchange) callMovable(f *Filter) bool {
 // Cut ends an exchange that holds other connections in a worker that is about to exit.
 func (x *Exchange) Cut() {
 	if !x.Finished && !x.suspension.active {
-		x.displace(lb.Draining)
+		x.preempt(lb.Draining)
 	}
 }
 

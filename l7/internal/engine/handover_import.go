@@ -149,7 +149,7 @@ func (x *Exchange) importTimes(t *handover.Times) {
 func (t *Thread) ImportBackend(s *handover.Backend, all []*Exchange, states []*handover.Exchange) {
 	b := all[0].Backend
 	b.Endpoint.Open.Add(1)
-	b.Endpoint.places.Load().Settle()
+	b.Endpoint.permits.Load().Settle()
 	if s.H1 != nil {
 		t.importH1(s, all[0], states[0])
 		return

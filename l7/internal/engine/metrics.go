@@ -11,8 +11,6 @@ import (
 	"github.com/cirque-lb/lb/l7/internal/telemetry"
 )
 
-// This file reads the counters of an engine. Its functions may be called concurrently.
-
 // CollectMetrics returns the metrics of the proxy since its start, and the load of each backend.
 func CollectMetrics(en *Engine) stats.Stats {
 	s := requestStats(en)

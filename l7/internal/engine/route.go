@@ -76,15 +76,15 @@ func (x *Exchange) selectRoute(l *Listener) (*Route, error) {
 	return x.View.Routes[rule.Position], err
 }
 
-// Common has the filters and time-outs of a listener. All its addresses share it.
+// Common has the filters and timeouts of a listener. All its addresses share it.
 type Common struct {
-	Unrouted  *Route            // of requests that match no route; it has the filters and time-outs
+	Unrouted  *Route            // of requests that match no route; it has the filters and timeouts
 	Rejecting *Chain            // those of the filters that see a request that is rejected before its route is known
 	Joined    map[*Chain]*Route // by the chain of a route with filters: that route behind the filters of the listener
 	Role      config.Role       // of all its filters
 }
 
-// enterRoute sets route, filters and time-outs of a request. One of the arguments may be nil.
+// enterRoute sets route, filters and timeouts of a request. One of the arguments may be nil.
 func (x *Exchange) enterRoute(r *Route, c *Common) {
 	r, x.chain = c.join(r)
 	if x.setRoute(r); c != nil {

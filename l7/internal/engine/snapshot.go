@@ -39,7 +39,7 @@ type Snapshot struct {
 type Listener struct {
 	Config *config.Listener
 	Index  *route.Table  // of its routes; nil if the protocol has none
-	Common *Common       // nil without filters and time-outs
+	Common *Common       // nil without filters and timeouts
 	Secure *certs.Server // nil without TLS
 	Pool   *Pool         // of protocols tcp and tls, without a server name
 

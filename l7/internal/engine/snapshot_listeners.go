@@ -53,7 +53,7 @@ func needsValidRequest(f Filter) bool {
 	return f.Request != nil || f.Subrequest != nil || f.Stage != nil || f.RequestBody != nil || f.ResponseBody != nil || f.Blocking
 }
 
-// withCommon returns the listeners with routes that have filters or time-outs, each by its first address.
+// withCommon returns the listeners with routes that have filters or timeouts, each by its first address.
 func withCommon(s *Snapshot) (all []*Listener) {
 	for _, c := range s.Config.Listeners {
 		if l := s.Listeners[c.Name]; l.Common != nil && c.Protocol.HasRoutes() && c.WrittenName() == c.Name {
@@ -87,7 +87,7 @@ func (b *filterBuilder) joinRoutes(s *Snapshot) error {
 	return nil
 }
 
-// joinedBefore returns Common.Joined of the running configuration if the listener has the same filters and time-outs.
+// joinedBefore returns Common.Joined of the running configuration if the listener has the same filters and timeouts.
 func (b *filterBuilder) joinedBefore(l *Listener) map[*Chain]*Route {
 	old := b.oldListeners[l.Config.Name]
 	if old == nil || old.Common == nil || old.Config.Timeout != l.Config.Timeout {
@@ -102,7 +102,7 @@ func (b *filterBuilder) joinedBefore(l *Listener) map[*Chain]*Route {
 }
 
 // join puts the filters of a listener before those of r. A cache is built again, because the filters before it shape its
-// keys, and its fetches take their time-outs from the route.
+// keys, and its fetches take their timeouts from the route.
 func (b *filterBuilder) join(listener, r *Route) error {
 	filters := slices.Concat(listener.Chain.Filters, r.Chain.Filters)
 	if r.Rule.Role.Has(config.Caches) {

@@ -7,7 +7,7 @@ import (
 )
 
 // Between two HTTP/1 connections, the loop can splice tunnels and bodies with Content-Length. The
-// exchange counts such bytes, and then handles an empty piece of the body. So time-outs,
+// exchange counts such bytes, and then handles an empty piece of the body. So timeouts,
 // back-pressure and the end of a body have one implementation.
 
 // SpliceDownstream is a Downstream that can send pieces of a response without seeing them.

@@ -81,7 +81,7 @@ func TestASweepFindsConnectionsThatExpireEarlierThanOthers(t *testing.T) {
 	}
 }
 
-// The newest idle connection is used next, so that the others reach their time-out.
+// The newest idle connection is used next, so that the others reach their timeout.
 func TestTheNewestIdleConnectionIsUsedFirst(t *testing.T) {
 	p, err := New(Options{Threads: 1})
 	if err != nil {

@@ -31,7 +31,7 @@ type Thread struct {
 	responseStates freelist.List[responseState, *responseState]
 	H2             threadH2
 	SparesH2       h2.Spares
-	queuePlaces    freelist.List[connpool.QueueEntry, *connpool.QueueEntry]
+	queuePositions freelist.List[connpool.QueueEntry, *connpool.QueueEntry]
 	Active         []*Exchange                            // exchanges in progress
 	Copies         fairshare.Counter                      // mirrored requests among them
 	Dials          map[Dial]struct{}                      // TCP connections
@@ -129,7 +129,7 @@ func (t *Thread) connect(x *Exchange, b *Backend, newConnection bool) (Upstream,
 	if c := x.takeBound(b); c != nil {
 		return c, true, nil
 	}
-	newConnection = newConnection || httpmsg.HasConnectionCredentials(x.Session.Request.Header) // the backend may close a used one during the sign-in
+	newConnection = newConnection || httpmsg.HasConnectionCredentials(x.Session.Request.Header) // the backend may close a used one during the authentication
 	for !newConnection {
 		c := e.takeIdle(t, &b.Pool.Config.Connections, e.proxiedClient(x.Session.Request))
 		if c == nil {

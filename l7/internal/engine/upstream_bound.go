@@ -131,7 +131,7 @@ func (c *ClientH1) bind() {
 		c.use = useOnce
 		return
 	}
-	c.use, c.MaxAge = useBound, math.MaxInt64/2 // max_age could interrupt a sign-in
+	c.use, c.MaxAge = useBound, math.MaxInt64/2 // max_age could interrupt an authentication
 	if old := c.x.boundTo(c.x.Pool()); old != nil {
 		old.Close()
 	}
@@ -150,7 +150,7 @@ func (c *ClientH1) awaitOwner() {
 	c.beginLongLived()
 }
 
-// boundGrace is how long an idle bound connection stays while requests wait for its place. A sign-in
+// boundGrace is how long an idle bound connection stays while requests wait for its permit. An authentication
 // needs less between its steps.
 const boundGrace = time.Second
 
@@ -172,18 +172,17 @@ func (t *Thread) sweepBound() {
 	}
 }
 
-// This file keeps the steps of a sign-in by NTLM or Negotiate on one connection. upstream_bound.go
-// manages that connection.
+// The functions below keep the steps of an authentication by NTLM or Negotiate on one connection.
 
 var (
-	errNeedsHTTP1       = errors.New("a sign-in with several steps needs HTTP/1.1")
+	errNeedsHTTP1       = errors.New("an authentication with several steps needs HTTP/1.1")
 	errSharedConnection = errors.New("NTLM and Negotiate credentials need a connection of their own")
 )
 
-// requireHTTP1 ends a request of HTTP/2 or HTTP/3 whose sign-in needs a second step, and reports
+// requireHTTP1 ends a request of HTTP/2 or HTTP/3 whose authentication needs a second step, and reports
 // whether it did. The client repeats it over HTTP/1.1 (RFC 9113, section 7; RFC 9114, section 8.1).
 func (x *Exchange) requireHTTP1(res *l7.Response) bool {
-	if !httpfield.ContinuesSignIn(res.Status, res.Header) || res.Version >= l7.HTTP20 ||
+	if !httpfield.ContinuesAuthentication(res.Status, res.Header) || res.Version >= l7.HTTP20 ||
 		!httpmsg.HasConnectionCredentials(x.Session.Request.Header) {
 		return false
 	}
@@ -203,11 +202,11 @@ func (e *Endpoint) mayShareH2(h l7.Header) bool {
 const maxDelayedBytes = 64 << 10
 
 // delayChallenge delays a challenge that precedes the end of the request, and reports whether it did.
-// An early response would close both connections, and the sign-in could never complete.
+// An early response would close both connections, and the authentication could never complete.
 func (c *ClientH1) delayChallenge(rest []byte) bool {
 	res := c.res
 	if c.use != useBound || res.requestSent || res.delayed != nil || res.parser.Close ||
-		!httpfield.ContinuesSignIn(res.parser.Status, res.parser.Fields) {
+		!httpfield.ContinuesAuthentication(res.parser.Status, res.parser.Fields) {
 		return false
 	}
 	c.State, res.delayed = clientDelayed, append([]byte{}, rest...)

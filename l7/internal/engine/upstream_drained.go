@@ -95,7 +95,7 @@ func (x *Exchange) errorDisabled() *l7.Error {
 }
 
 // A backend that stops usually serves its open connections until they are idle for long, or
-// until a time-out kills it with the requests in progress. So the connections to a backend
+// until a timeout kills it with the requests in progress. So the connections to a backend
 // that gets no new requests, or takes no new connections, serve no further request: idle
 // ones are closed within a second, the others after their response.
 

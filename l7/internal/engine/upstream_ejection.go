@@ -11,7 +11,8 @@ import (
 	"github.com/cirque-lb/lb/l7/internal/balance"
 )
 
-// This file runs the outlier detectors of a worker's pools, with their timers. Package balance has their rules.
+// A backend can pass its health check and still fail real requests. So each worker counts the failures in a row, and
+// ejects such a backend for a while (passive health checks). balance.Outliers decides for how long, and how many at most.
 
 // OutlierDetectors has the detectors of all pools. The zero value has none. Its user needs a lock.
 type OutlierDetectors struct {

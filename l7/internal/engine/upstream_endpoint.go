@@ -53,14 +53,14 @@ type Endpoint struct {
 	Key          endpointKey
 
 	Remote             loop.Remote
-	places             atomic.Pointer[connpool.Permits] // mirrors Open, once a pool sets per_backend
+	permits            atomic.Pointer[connpool.Permits] // mirrors Open, once a pool sets per_backend
 	Prewarming         atomic.Int64                     // prewarmed connections that are being opened
 	lastGoawayRequests atomic.Int32                     // requests on the last HTTP/2 connection that the backend ended by GOAWAY
 	longestAccepted    HeadLimit                        // see h2_client_solo.go
 	requestLimit       atomic.Int32                     // requests after which the backend ends an HTTP/2 connection; 0: unknown or no limit
 	listing            uint32                           // Engine.listings when a configuration last contained it; Engine.Mu guards it
 
-	Idle connpool.IdleCount // places in the stacks; the number of idle connections unless the endpoint isRoomy
+	Idle connpool.IdleCount // permits in the stacks; the number of idle connections unless the endpoint isRoomy
 }
 
 // idleConnections is the stack of the idle connections of a thread. It fills a cache line.
@@ -104,7 +104,7 @@ func (e *Endpoint) AddIdle(c *ClientH1, limits *config.PoolLimits) {
 		e.evict(c.Thread) // the client of the oldest one may be gone
 	}
 	if e.Retired.Load() || e.isStale(c.OpenedAt) || c.Transport.Buffered() > 0 ||
-		!limits.DefaultPerBackend && e.leavesPlace(c.Thread, limits) {
+		!limits.DefaultPerBackend && e.yieldsPermit(c.Thread, limits) {
 		c.Close()
 		return
 	}
@@ -126,9 +126,9 @@ func (e *Endpoint) isRoomy(limits *config.PoolLimits) bool {
 		e.Open.Load()-e.LongLived.Load() <= int64(min(limits.Idle, limits.PerBackend)/2)
 }
 
-// leavesPlace reports whether a connection must close for other processes, which cannot use it or close it.
-func (e *Endpoint) leavesPlace(t *Thread, limits *config.PoolLimits) bool {
-	count := e.places.Load()
+// yieldsPermit reports whether a connection must close for other processes, which cannot use it or close it.
+func (e *Endpoint) yieldsPermit(t *Thread, limits *config.PoolLimits) bool {
+	count := e.permits.Load()
 	if count == nil {
 		return false
 	}
@@ -160,7 +160,7 @@ func (e *Endpoint) evict(t *Thread) bool {
 func (e *Endpoint) takeIdle(t *Thread, limits *config.PoolLimits, client proxiedClient) *ClientH1 {
 	own, now := &e.IdleByThread[t.Index], t.Loop.Now()
 	usable := func(c *ClientH1) bool { return c.isUsable(client, now) }
-	roomy := e.isRoomy(limits) // otherwise a kept place would wake a waiter for which there is no connection
+	roomy := e.isRoomy(limits) // otherwise a kept permit would wake a waiter for which there is no connection
 	if c := own.Take(&e.Idle, roomy && limits.MinIdle == 0, usable); c != nil {
 		c.unwatch()
 		return c
@@ -217,7 +217,7 @@ func (e *Endpoint) steal(from int, t *Thread, roomy bool, usable func(*ClientH1)
 // connectionClosed updates the count of open connections, and serves the queue.
 func (e *Endpoint) connectionClosed(t *Thread) {
 	e.Open.Add(-1)
-	e.places.Load().Settle()
+	e.permits.Load().Settle()
 	e.wakeQueue(t)
 }
 
@@ -242,15 +242,15 @@ func IsSilent(fd int) bool {
 	return err == unix.EAGAIN
 }
 
-// sweep closes the idle connections of t that have reached a time-out. It reads the
+// sweep closes the idle connections of t that have reached a timeout. It reads the
 // connections only if there may be one, because those of 10 000 backends are in no cache.
 func (e *Endpoint) sweep(t *Thread) {
 	e.drainStale(t)
 	s, now, staleBefore, retired := &e.IdleByThread[t.Index], t.Loop.Now(), e.staleBefore.Load(), e.Retired.Load()
-	if e.Idle.Load() > e.Open.Load()-e.LongLived.Load() { // a thread keeps the place of a closed connection
-		s.ReturnPlaces(&e.Idle)
+	if e.Idle.Load() > e.Open.Load()-e.LongLived.Load() { // a thread keeps the permit of a closed connection
+		s.ReturnPermits(&e.Idle)
 	}
-	retired = retired || e.Idle.Load() > 0 && e.places.Load().IsWanted()
+	retired = retired || e.Idle.Load() > 0 && e.permits.Load().IsWanted()
 	if now <= s.nextExpiry && staleBefore == s.sweptStale && !retired {
 		return
 	}

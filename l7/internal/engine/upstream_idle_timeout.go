@@ -8,7 +8,7 @@ import (
 // IdleTimeoutEstimate estimates after what idle time a backend closes a connection. Many
 // backends, uvicorn and Go among them, do not announce it. A request that arrives while the
 // backend closes the connection may fail, so no request uses a connection around that time.
-// All threads share the estimate. The zero value is a backend without a known time-out.
+// All threads share the estimate. The zero value is a backend without a known timeout.
 type IdleTimeoutEstimate struct {
 	lastIdle atomic.Int64 // idle time of the last connection that the backend closed, in ns
 	timeout  atomic.Int64 // idle time after which the backend closes connections, in ns; 0: unknown

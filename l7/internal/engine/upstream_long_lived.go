@@ -16,7 +16,7 @@ func (e *Endpoint) atLimit(limits *config.PoolLimits) bool {
 	if limits.DefaultPerBackend {
 		return open >= limit && open-e.LongLived.Load() >= limit
 	}
-	return open >= limit || !e.places.Load().HasRoom(limits.PerBackend)
+	return open >= limit || !e.permits.Load().HasRoom(limits.PerBackend)
 }
 
 // noteLongLived marks the connection if it carries a tunnel or a stream. A connection of HTTP/2 or

@@ -47,8 +47,8 @@ type load struct {
 	FailureStreak   FailureStreak // if the pool has an outlier policy
 	Failures        atomic.Uint64
 	LastCheckStatus atomic.Int64      // loop time of the last status in Pool.checkStatuses; 0: none
-	places          *connpool.Permits // mirrors Active; Engine.Mu guards it
-	number          int               // for tally.Batch
+	permits         *connpool.Permits // mirrors Active; Engine.Mu guards it
+	number          int               // for telemetry.Batch
 	_               [16]byte
 
 	Active  atomic.Int64
@@ -76,12 +76,12 @@ func (en *Engine) shareLimits(b *Backend) {
 	en.Mu.Lock()
 	defer en.Mu.Unlock()
 	if b.Pool.Config.Connections.Requests > 0 {
-		b.requests = cmp.Or(b.Load.places, en.places.Count("requests "+b.ID().String(), &b.Load.Active))
-		b.Load.places = b.requests
+		b.requests = cmp.Or(b.Load.permits, en.permits.Count("requests "+b.ID().String(), &b.Load.Active))
+		b.Load.permits = b.requests
 	}
 	if e := b.Endpoint; !b.Pool.Config.Connections.DefaultPerBackend {
-		b.connections = cmp.Or(e.places.Load(), en.places.Count("connections "+b.Address(), &e.Open))
-		e.places.Store(b.connections)
+		b.connections = cmp.Or(e.permits.Load(), en.permits.Count("connections "+b.Address(), &e.Open))
+		e.permits.Store(b.connections)
 	}
 }
 

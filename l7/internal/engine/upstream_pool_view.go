@@ -28,6 +28,8 @@ type ViewInputs struct {
 	Ejected    map[lb.BackendID]*stats.Ejection
 	SlowStarts SlowStarts
 	Now        time.Time
+	Old        *View // its balancers are reused if their candidates are the same; nil if there is none
+	unchanged  bool  // State and Ejected are those of Old
 }
 
 // poolView has the backends of a pool that requests may go to now.

@@ -8,17 +8,17 @@ import (
 	"time"
 )
 
-// Clients take turns in the queue of a backend, but that helps only if requests end. So a network with
-// more than half of the places of a full backend loses one for each waiter of a smaller network. A request
-// whose own client has made no progress for preemptAfter is displaced then. Any other one may be useful
-// work, and is displaced only if the waiter would fail otherwise.
+// The queue of a backend uses fair queueing, but that helps only if requests end. So a network with
+// more than half of the permits of a full backend loses one for each waiter of a smaller network. A request
+// whose own client has made no progress for preemptAfter is preempted then. Any other one may be useful
+// work, and is preempted only if the waiter would fail otherwise.
 const (
 	preemptInterval = 250 * time.Millisecond
 	preemptAfter    = time.Second // in the queue; at most half of connections.wait
 	lastChance      = time.Second // before the end of connections.wait
 )
 
-// RunPreemption displaces requests for waiters until ctx ends.
+// RunPreemption preempts requests for waiters until ctx ends.
 func RunPreemption(ctx context.Context, en *Engine) {
 	for pause := en.NewPacer(); pause.Wait(ctx, preemptInterval, HasWaiters(en)); {
 		if HasWaiters(en) {
@@ -43,7 +43,7 @@ func preemptForWaiters(ctx context.Context, threads []*Thread) {
 	}
 	holders := map[BackendLimit][]ScannedHolder{}
 	for _, h := range Gather(ctx, threads, func(t *Thread) []ScannedHolder {
-		return PlaceHolders(t, full, preemptAfter)
+		return PermitHolders(t, full, preemptAfter)
 	}) {
 		holders[h.Limit] = append(holders[h.Limit], h)
 	}
@@ -51,19 +51,19 @@ func preemptForWaiters(ctx context.Context, threads []*Thread) {
 		matchWaiters(all, holders[limit], func(w StarvedWaiter, h ScannedHolder) {
 			w.Thread.Loop.Post(func() {
 				if w.Promote() {
-					h.Thread.Loop.Post(h.Displace)
+					h.Thread.Loop.Post(h.Preempt)
 				}
 			})
 		})
 	}
 }
 
-// matchWaiters calls displace for the waiters that get a place of the largest network.
-func matchWaiters(waiters []StarvedWaiter, holders []ScannedHolder, displace func(StarvedWaiter, ScannedHolder)) {
-	places, total := map[netip.Addr]int{}, len(holders)
+// matchWaiters calls preempt for the waiters that get a permit of the largest network.
+func matchWaiters(waiters []StarvedWaiter, holders []ScannedHolder, preempt func(StarvedWaiter, ScannedHolder)) {
+	permits, total := map[netip.Addr]int{}, len(holders)
 	var largest netip.Addr
 	for _, h := range holders {
-		if places[h.Network]++; places[h.Network] > places[largest] {
+		if permits[h.Network]++; permits[h.Network] > permits[largest] {
 			largest = h.Network
 		}
 	}
@@ -73,14 +73,14 @@ func matchWaiters(waiters []StarvedWaiter, holders []ScannedHolder, displace fun
 	})
 	slices.SortFunc(waiters, func(a, b StarvedWaiter) int { return cmp.Compare(a.Since, b.Since) })
 	for _, w := range waiters {
-		if len(holders) == 0 || !largest.IsValid() || 2*places[largest] <= total {
+		if len(holders) == 0 || !largest.IsValid() || 2*permits[largest] <= total {
 			return
 		}
-		if places[w.Network]+1 < places[largest] && (w.Left <= lastChance || holders[0].Loss == LossOfStalled) {
-			displace(w, holders[0])
+		if permits[w.Network]+1 < permits[largest] && (w.Left <= lastChance || holders[0].Loss == LossOfStalled) {
+			preempt(w, holders[0])
 			holders = holders[1:]
-			places[largest]--
-			places[w.Network]++
+			permits[largest]--
+			permits[w.Network]++
 		}
 	}
 }

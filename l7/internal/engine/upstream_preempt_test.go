@@ -6,7 +6,7 @@ import (
 	"time"
 )
 
-func TestOnlyANetworkWithMostPlacesLosesOne(t *testing.T) {
+func TestOnlyANetworkWithMostPermitsLosesOne(t *testing.T) {
 	network := func(name rune) netip.Addr { return netip.AddrFrom4([4]byte{10, 0, 0, byte(name)}) }
 	for _, c := range []struct {
 		holders, waiters string // a letter is a network
@@ -26,7 +26,7 @@ func TestOnlyANetworkWithMostPlacesLosesOne(t *testing.T) {
 		var holders []ScannedHolder
 		var waiters []StarvedWaiter
 		for _, name := range c.holders {
-			holders = append(holders, ScannedHolder{PlaceHolder: PlaceHolder{Network: network(name), Loss: c.loss}})
+			holders = append(holders, ScannedHolder{PermitHolder: PermitHolder{Network: network(name), Loss: c.loss}})
 		}
 		for _, name := range c.waiters {
 			w := StarvedWaiter{Network: network(name), Left: time.Hour}
@@ -37,7 +37,7 @@ func TestOnlyANetworkWithMostPlacesLosesOne(t *testing.T) {
 		}
 		got := 0
 		if matchWaiters(waiters, holders, func(StarvedWaiter, ScannedHolder) { got++ }); got != c.want {
-			t.Errorf("%+v: %d requests are displaced", c, got)
+			t.Errorf("%+v: %d requests are preempted", c, got)
 		}
 	}
 }

@@ -21,11 +21,11 @@ type waiter interface {
 
 // QueueEntry is the entry of a waiter in the queue of a backend. Only the waiter's thread uses it.
 type QueueEntry struct {
-	Queue   *connpool.Queue // nil if the waiter does not wait
-	waiter  waiter
-	Backend *Backend
-	thread  *Thread
-	Place   *connpool.QueueEntry // few waiters need one at a time
+	Queue    *connpool.Queue // nil if the waiter does not wait
+	waiter   waiter
+	Backend  *Backend
+	thread   *Thread
+	position *connpool.QueueEntry // few waiters need one at a time
 }
 
 // ErrorFull is the error of a connection attempt to a backend that is at its limit.
@@ -77,9 +77,9 @@ func (b *Backend) AcceptsAtOnce() bool {
 // Enqueue adds w to the queue of b, with p as its entry.
 func (t *Thread) Enqueue(w waiter, owner fairshare.Client, p *QueueEntry, b *Backend) {
 	q := &b.Endpoint.Queue
-	*p = QueueEntry{Queue: q, waiter: w, Backend: b, thread: t, Place: t.queuePlaces.Get()}
+	*p = QueueEntry{Queue: q, waiter: w, Backend: b, thread: t, position: t.queuePositions.Get()}
 	b.Load.Pending.Add(1)
-	q.Add(p.Place, connpool.Ticket{Waiter: w, Backend: b, Pool: b.Load, Client: owner, Loop: t.Loop})
+	q.Add(p.position, connpool.Ticket{Waiter: w, Backend: b, Pool: b.Load, Client: owner, Loop: t.Loop})
 	if limits := &b.Pool.Config.Connections; b.requests != nil || b.connections != nil {
 		wake := func() { t.Loop.Post(func() { b.Endpoint.wakeQueue(t) }) }
 		b.requests.Await(connpool.Waiters{Number: &b.Load.Pending, Limit: limits.Requests, Wake: wake})
@@ -97,9 +97,9 @@ func (t *Thread) Enqueue(w waiter, owner fairshare.Client, p *QueueEntry, b *Bac
 func (p *QueueEntry) Leave(outcome string) time.Duration {
 	q := p.Queue
 	p.Queue = nil
-	since, woken := p.Place.Since, q.Remove(p.Place)
-	p.thread.queuePlaces.Put(p.Place)
-	p.Place = nil
+	since, woken := p.position.Since, q.Remove(p.position)
+	p.thread.queuePositions.Put(p.position)
+	p.position = nil
 	p.Backend.Load.Pending.Add(-1)
 	p.thread.Tally.Event("lbd_upstream_queued_requests_total", "pool", p.Backend.Pool.Name(), "outcome", outcome)
 	if woken && outcome != OutcomeServed {
@@ -159,7 +159,7 @@ func (t *Thread) EachQueued(f func(*QueueEntry)) {
 // wait for a backend.
 func (t *Thread) RejectQueued() {
 	t.EachQueued(func(p *QueueEntry) {
-		if x, ok := p.waiter.(*Exchange); ok && len(x.buffer.data) > 0 && t.Engine.Memory.Rejects(p.Place.Client.Network) {
+		if x, ok := p.waiter.(*Exchange); ok && len(x.buffer.data) > 0 && t.Engine.Memory.Rejects(p.position.Client.Network) {
 			x.UpstreamFailed(&l7.Error{Status: 503, Reason: lb.MemoryLimit})
 		}
 	})

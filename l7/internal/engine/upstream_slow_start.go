@@ -10,7 +10,8 @@ import (
 	"github.com/cirque-lb/lb/l7/internal/balance"
 )
 
-// This file computes the weights of backends that are new or available again, for pools with slow_start.
+// A backend that has just started has cold caches, and its full share of the requests could overload it. With
+// slow_start its weight grows in steps. A timer builds a new view for each step, so requests pay nothing for it.
 
 // SlowStarts has the time at which each starting backend came up.
 type SlowStarts map[lb.BackendID]time.Time
@@ -106,4 +107,11 @@ func (en *Engine) scheduleSlowStart(v *View) {
 		return
 	}
 	en.slowStartTimer.Reset(v.reweighAfter)
+}
+
+// StartingBackends returns the number of backends in a slow start.
+func (en *Engine) StartingBackends() int {
+	en.Mu.Lock()
+	defer en.Mu.Unlock()
+	return len(en.SlowStarts)
 }

@@ -14,7 +14,8 @@ import (
 	"github.com/cirque-lb/lb/l7/internal/httpmsg"
 )
 
-// This file reads and writes the cookie of sticky sessions.
+// An application that keeps sessions in its memory needs all requests of a user at one backend. A cookie names that
+// backend, so the nodes need no table of sessions.
 //
 // The cookie has a token for each pool that the client uses, the newest first, and the minute in which it was sent:
 // "TOKEN.TOKEN.MINUTE". A token is an HMAC of the backend's address with a key that all nodes have. So every node

@@ -10,7 +10,7 @@ import (
 type Dial interface {
 	Target() *Backend // nil between attempts
 	Entry() *QueueEntry
-	PlaceHolder() PlaceHolder
+	PermitHolder() PermitHolder
 	Abort(lb.Reason)
 	// Fence selects another backend, or aborts the connection if it is established.
 	Fence(current *View, reason lb.Reason)

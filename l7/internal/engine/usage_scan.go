@@ -12,8 +12,10 @@ import (
 	"github.com/cirque-lb/lb/l7/fairshare"
 )
 
-// This file lists the uses of clients. The shares of memory and of backends come from a census: while
-// a bound is reached, a goroutine lets each thread list them. So requests count nothing.
+// When memory or a backend is full, the proxy has to find the client that holds most of it. Counting by client would
+// cost every request a map update, although a bound is seldom reached. So requests count nothing. While a bound is
+// reached, a goroutine runs a usage scan instead: each thread lists its requests, see Gather. If one network has 190 of
+// the 200 connections of a backend while others wait, upstream_preempt.go then ends some of its requests.
 
 // Gather calls f in the loops of all threads, and joins the results. It returns nil if ctx ends first.
 func Gather[T any](ctx context.Context, threads []*Thread, f func(*Thread) []T) (all []T) {
@@ -32,11 +34,11 @@ func Gather[T any](ctx context.Context, threads []*Thread, f func(*Thread) []T) 
 	return all
 }
 
-// BackendLimit identifies the places for which a waiter waits.
+// BackendLimit identifies the permits for which a waiter waits.
 type BackendLimit struct {
 	Endpoint  *Endpoint
 	load      *atomic.Int64 // connections.requests of a pool; nil for connections.per_backend
-	thread    *Thread       // whose HTTP/2 connections are full; nil if all threads share the places
+	thread    *Thread       // whose HTTP/2 connections are full; nil if all threads share the permits
 	longLived bool          // long-lived connections count
 }
 
@@ -71,53 +73,51 @@ func StarvedWaiters(t *Thread, after time.Duration) (all []StarvedWaiter) {
 	t.EachQueued(func(p *QueueEntry) {
 		waited, wait := p.Waited(), p.Backend.Pool.Config.Connections.Wait
 		if waited >= min(after, wait/2) {
-			all = append(all, StarvedWaiter{p, t, limitOf(p, t), p.Place.Client.Network, p.Place.Since, wait - waited})
+			all = append(all, StarvedWaiter{p, t, limitOf(p, t), p.position.Client.Network, p.position.Since, wait - waited})
 		}
 	})
 	return all
 }
 
-// Promote gives the waiter the next free place, which could otherwise return to the displaced network.
+// Promote gives the waiter the next free permit, which could otherwise return to the preempted network.
 // It returns false if the waiter needs none any more.
 func (w StarvedWaiter) Promote() bool {
 	p, q := w.entry, &w.Limit.Endpoint.Queue
-	return p.Queue == q && p.Place.Since == w.Since && q.Promote(p.Place)
+	return p.Queue == q && p.position.Since == w.Since && q.Promote(p.position)
 }
 
-// ScannedHolder is a use of a limit.
+// ScannedHolder is the holder of a permit.
 type ScannedHolder struct {
-	PlaceHolder
+	PermitHolder
 	Thread *Thread
 	Limit  BackendLimit
 }
 
-// PlaceHolders lists the uses of the limits that are reached. A request without progress for stalledAfter is stalled.
-func PlaceHolders(t *Thread, full map[*Endpoint][]BackendLimit, stalledAfter time.Duration) (all []ScannedHolder) {
-	add := func(b *Backend, longLived bool, h PlaceHolder) {
+// PermitHolders lists the holders of permits of the limits that are reached. A request without progress for stalledAfter is stalled.
+func PermitHolders(t *Thread, full map[*Endpoint][]BackendLimit, stalledAfter time.Duration) (all []ScannedHolder) {
+	add := func(b *Backend, longLived bool, h PermitHolder) {
 		for _, l := range full[b.Endpoint] {
 			if (l.load == nil || l.load == &b.Load.Active) && (l.thread == nil || l.thread == t) && (l.longLived || !longLived) {
 				all = append(all, ScannedHolder{h, t, l})
 			}
 		}
 	}
-	t.EachPlaceHolder(func(e *Endpoint) bool { return full[e] != nil }, stalledAfter, add)
+	t.EachPermitHolder(func(e *Endpoint) bool { return full[e] != nil }, stalledAfter, add)
 	return all
 }
 
-// This file describes the requests of a thread to package census, and ends them for the shares of other clients.
-
-// censusNetwork returns the client network of a request; invalid: a census omits the request. That of
+// usageNetwork returns the client network of a request; invalid: a usage scan omits the request. That of
 // a suspended exchange may belong to another goroutine.
-func (x *Exchange) censusNetwork() netip.Addr {
+func (x *Exchange) usageNetwork() netip.Addr {
 	if x.Finished || x.suspension.active || x.kind == KindPeer {
 		return netip.Addr{}
 	}
 	return fairshare.Network(x.Session.Client())
 }
 
-// displace ends a request that waits for a backend or has one, because its client has more than its
+// preempt ends a request that waits for a backend or has one, because its client has more than its
 // share. Some clients repeat even a POST after a 503, so one that the backend has received gets a 502.
-func (x *Exchange) displace(reason lb.Reason) {
+func (x *Exchange) preempt(reason lb.Reason) {
 	e := &l7.Error{Status: 503, Reason: reason, Sent: x.requestHeadSent}
 	if e.Sent && !x.isIdempotent() {
 		e.Status = 502
@@ -150,37 +150,37 @@ const (
 // AddRequestMemory adds the estimated bytes of the requests in progress to those of their clients.
 func (t *Thread) AddRequestMemory(bytes map[fairshare.Client]int64) {
 	for _, x := range t.Active {
-		if client := x.censusClient(); client.Network.IsValid() && x.internal == nil {
+		if client := x.usageClient(); client.Network.IsValid() && x.internal == nil {
 			bytes[client] += x.estimateMemory()
 		}
 	}
 }
 
-// censusClient returns the client whose memory a request uses. Its network is invalid if a census omits the request.
-func (x *Exchange) censusClient() fairshare.Client {
+// usageClient returns the client whose memory a request uses. Its network is invalid if a usage scan omits the request.
+func (x *Exchange) usageClient() fairshare.Client {
 	if x.body != nil {
 		return x.body.Owner
 	}
-	if network := x.censusNetwork(); network.IsValid() {
+	if network := x.usageNetwork(); network.IsValid() {
 		return fairshare.Client{Network: network, Connection: x.Session.Request.Client}
 	}
 	return fairshare.Client{}
 }
 
-// DisplaceRequests ends the requests of victims that wait for their body or a backend, or have one.
-func (t *Thread) DisplaceRequests(victims map[fairshare.Client]bool) {
+// PreemptRequests ends the requests of victims that wait for their body or a backend, or have one.
+func (t *Thread) PreemptRequests(victims map[fairshare.Client]bool) {
 	for _, x := range slices.Clone(t.Active) {
 		if x.Upstream == nil && x.QueueEntry.Queue == nil && x.wait != waitRequestBody || x.internal != nil {
 			continue // also if it has ended meanwhile
 		}
-		if network := x.censusNetwork(); network.IsValid() && victims[fairshare.Client{Network: network, Connection: x.Session.Request.Client}] {
-			x.displace(lb.MemoryLimit)
+		if network := x.usageNetwork(); network.IsValid() && victims[fairshare.Client{Network: network, Connection: x.Session.Request.Client}] {
+			x.preempt(lb.MemoryLimit)
 		}
 	}
 }
 
 // HeldRequestBytes returns the bytes of the request's body that the exchange and its upstream have not sent. It omits
-// those of Filter.ReadBody, which the census bounds.
+// those of Filter.ReadBody, which the usage scan bounds.
 func (x *Exchange) HeldRequestBytes() int {
 	if x.body != nil {
 		return min(x.unsentBytes(), pausedBytes)
@@ -199,7 +199,7 @@ func (x *Exchange) unsentBytes() (n int) {
 	return n
 }
 
-// Loss orders requests by the harm of their displacement.
+// Loss orders requests by the harm of their preemption.
 type Loss uint8
 
 const (
@@ -208,32 +208,32 @@ const (
 	LossOfOthers              // the cache or a filter sent it, and other clients may need the response
 )
 
-// PlaceHolder is a request or TCP connection that counts in a limit.
-type PlaceHolder struct {
-	Network  netip.Addr
-	Since    time.Duration
-	Loss     Loss
-	Displace func() // in the loop of its thread
+// PermitHolder is a request or TCP connection that counts in a limit.
+type PermitHolder struct {
+	Network netip.Addr
+	Since   time.Duration
+	Loss    Loss
+	Preempt func() // in the loop of its thread
 }
 
-// EachPlaceHolder calls add for the uses of the endpoints that are full. A request without progress for stalledAfter is stalled.
-func (t *Thread) EachPlaceHolder(full func(*Endpoint) bool, stalledAfter time.Duration,
-	add func(_ *Backend, longLived bool, _ PlaceHolder)) {
+// EachPermitHolder calls add for the holders of permits of the endpoints that are full. A request without progress for stalledAfter is stalled.
+func (t *Thread) EachPermitHolder(full func(*Endpoint) bool, stalledAfter time.Duration,
+	add func(_ *Backend, longLived bool, _ PermitHolder)) {
 	for _, x := range t.Active {
 		if x.countedInLoad && !x.suspension.active && full(x.Backend.Endpoint) {
 			c, isH1 := x.Upstream.(*ClientH1)
-			add(x.Backend, isH1 && c.longLived, x.placeHolder(stalledAfter))
+			add(x.Backend, isH1 && c.longLived, x.permitHolder(stalledAfter))
 		}
 	}
 	for d := range t.Dials {
 		if b := d.Target(); b != nil && d.Entry().Queue == nil && full(b.Endpoint) {
-			add(b, true, d.PlaceHolder())
+			add(b, true, d.PermitHolder())
 		}
 	}
 }
 
-func (x *Exchange) placeHolder(stalledAfter time.Duration) PlaceHolder {
-	h, serial := PlaceHolder{Network: x.censusNetwork(), Since: x.attemptedAt, Loss: LossOfWork}, x.Serial
+func (x *Exchange) permitHolder(stalledAfter time.Duration) PermitHolder {
+	h, serial := PermitHolder{Network: x.usageNetwork(), Since: x.attemptedAt, Loss: LossOfWork}, x.Serial
 	if x.kind == KindFetch {
 		h.Network = fairshare.Network(x.causedBy)
 	}
@@ -244,9 +244,9 @@ func (x *Exchange) placeHolder(stalledAfter time.Duration) PlaceHolder {
 	case !x.hasClient():
 		h.Loss = LossOfOthers
 	}
-	h.Displace = func() {
+	h.Preempt = func() {
 		if x.Serial == serial && x.countedInLoad && !x.suspension.active {
-			x.displace(lb.Overload)
+			x.preempt(lb.Overload)
 		}
 	}
 	return h
@@ -254,7 +254,7 @@ func (x *Exchange) placeHolder(stalledAfter time.Duration) PlaceHolder {
 
 // Waited returns the time in this queue, and in earlier ones of the same request.
 func (p *QueueEntry) Waited() time.Duration {
-	waited := p.thread.Loop.Now() - p.Place.Since
+	waited := p.thread.Loop.Now() - p.position.Since
 	if x, ok := p.waiter.(*Exchange); ok {
 		waited += x.queueTime
 	}

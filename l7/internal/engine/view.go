@@ -9,14 +9,6 @@ import (
 	"github.com/cirque-lb/lb/internal/state"
 )
 
-// RuntimeState is the state of backends that a view combines with a configuration. It
-// changes without a reload.
-type RuntimeState struct {
-	ViewInputs
-	Old       *View // its balancers are reused if their candidates are the same; nil if there is none
-	unchanged bool  // state and ejections are those of old
-}
-
 // View is a configuration with the state of its backends. A request keeps its configuration
 // until it ends, but Exchange.useState can replace the state.
 type View struct {
@@ -32,7 +24,7 @@ type View struct {
 }
 
 // NewView combines a configuration with the state of its backends. It fails if the balancer of a pool cannot be built.
-func NewView(s *Snapshot, o RuntimeState) (*View, error) {
+func NewView(s *Snapshot, o ViewInputs) (*View, error) {
 	v := &View{Snapshot: s, Draining: o.State.Draining, drainingListeners: o.State.Listeners, createdAt: o.Now}
 	v.canarySplits, v.disabled = s.splitsFor(o.State.Canaries), o.State.Disabled()
 	for _, pool := range s.Pools {
@@ -44,7 +36,7 @@ func NewView(s *Snapshot, o RuntimeState) (*View, error) {
 			v.PoolViews = append(v.PoolViews, *p.Old)
 			continue
 		}
-		c, reweighAfter, err := p.View(&o.ViewInputs)
+		c, reweighAfter, err := p.View(&o)
 		if err != nil {
 			return nil, fmt.Errorf("pool %s: %w", pool.Name(), err)
 		}
@@ -107,6 +99,6 @@ func (v *View) ListenerDrains(listener string) bool {
 
 // Check returns the error that Commit would meet in the balancers of s.
 func (en *Engine) Check(s *Snapshot) error {
-	_, err := NewView(s, RuntimeState{Old: en.View.Load(), unchanged: true})
+	_, err := NewView(s, ViewInputs{Old: en.View.Load(), unchanged: true})
 	return err
 }

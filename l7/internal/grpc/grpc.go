@@ -68,7 +68,7 @@ func Response(req *l7.Request, status int, message string, h l7.Header) *l7.Resp
 }
 
 // Status returns the grpc-status for an HTTP status, by gRPC's
-// doc/http-grpc-status-mapping.md. A time-out is DEADLINE_EXCEEDED instead of
+// doc/http-grpc-status-mapping.md. A timeout is DEADLINE_EXCEEDED instead of
 // UNAVAILABLE.
 func Status(e *l7.Error) int {
 	if e.Reason == lb.UpstreamTimeout || e.Status == 408 {

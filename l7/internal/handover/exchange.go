@@ -102,7 +102,7 @@ type Times struct {
 	Deadline time.Duration `json:"deadline,omitempty"` // 0: none
 }
 
-// Timeout has the time-outs of the route, as the request began with them.
+// Timeout has the timeouts of the route, as the request began with them.
 type Timeout struct {
 	Request        time.Duration `json:"request"`
 	Attempt        time.Duration `json:"attempt,omitempty"`

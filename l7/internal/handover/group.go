@@ -67,7 +67,7 @@ type Counted struct {
 type ClientH1 struct {
 	Requests uint32        `json:"requests,omitempty"`  // so far, with the current one
 	Unread   []byte        `json:"unread,omitempty"`    // input that is not parsed yet
-	IdleLeft time.Duration `json:"idle_left,omitempty"` // until an idle connection closes; 0: the whole time-out
+	IdleLeft time.Duration `json:"idle_left,omitempty"` // until an idle connection closes; 0: the whole timeout
 	Current  *RequestH1    `json:"current,omitempty"`   // nil between requests
 }
 
@@ -95,7 +95,7 @@ type Relay struct {
 	Socket      Socket        `json:"socket,omitzero"`
 	Backend     BackendID     `json:"backend"`
 	IdleTimeout time.Duration `json:"idle_timeout"`
-	IdleLeft    time.Duration `json:"idle_left,omitempty"` // 0: the whole time-out
+	IdleLeft    time.Duration `json:"idle_left,omitempty"` // 0: the whole timeout
 	Age         time.Duration `json:"age"`
 	BytesIn     int64         `json:"in,omitempty"` // from the client, so far
 	BytesOut    int64         `json:"out,omitempty"`

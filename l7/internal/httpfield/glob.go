@@ -8,7 +8,7 @@ import (
 // This file compares the names of headers and parameters with patterns such as x-b3-*.
 //
 // The case of letters does not matter, and all punctuation is equal, because some backends read x_b3.flags as
-// x-b3-flags. A List never changes, and may be used concurrently.
+// x-b3-flags. Globs never change, and may be used concurrently.
 
 // Globs has patterns.
 type Globs []pattern

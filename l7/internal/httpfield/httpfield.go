@@ -222,9 +222,9 @@ func WithoutDigests(h []h1.Field) []h1.Field {
 	return h
 }
 
-// ContinuesSignIn reports whether a response has a challenge with a token, which the client must
+// ContinuesAuthentication reports whether a response has a challenge with a token, which the client must
 // answer on the same connection.
-func ContinuesSignIn(status int, h []h1.Field) bool {
+func ContinuesAuthentication(status int, h []h1.Field) bool {
 	if status != 401 {
 		return false
 	}

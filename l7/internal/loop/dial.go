@@ -38,7 +38,7 @@ type Remote struct {
 }
 
 // Dial starts to connect c. Connected is called later, never from within Dial. There is no
-// time-out; Close cancels the attempt.
+// timeout; Close cancels the attempt.
 func (c *Conn) Dial(l *Loop, to Remote, d Dialer) error {
 	if l.dialsStarted >= dialsPerTurn || !to.Priority && !l.memoryPressure.mayDial() {
 		l.lastDialNumber++

@@ -50,8 +50,8 @@ type Transport interface {
 
 var _ Transport = (*Conn)(nil)
 
-// IdleLeft returns what is left of an idle time-out that has expired since the last write to t, because the peer still reads from the
-// socket's buffer. A blocked transport is not idle: it has a time-out of its own.
+// IdleLeft returns what is left of an idle timeout that has expired since the last write to t, because the peer still reads from the
+// socket's buffer. A blocked transport is not idle: it has a timeout of its own.
 func IdleLeft(t Transport, timeout time.Duration) time.Duration {
 	if t.Blocked() {
 		return timeout

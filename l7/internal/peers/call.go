@@ -18,7 +18,7 @@ const nodesHost = "cache.invalid"
 // Field is the field of requests and responses between nodes that has their content.
 const Field = "cirque-cache"
 
-// nodeCallRoute has the time-outs of messages between nodes.
+// nodeCallRoute has the timeouts of messages between nodes.
 var nodeCallRoute = &engine.Route{Route: l7.Route{Name: "route:0", Config: &config.Route{
 	Timeout: config.RouteTimeout{Request: CallWait, Idle: CallWait / 2, Total: CallWait}, Retry: new(config.Retry),
 }}}

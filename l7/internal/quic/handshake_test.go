@@ -71,7 +71,7 @@ func TestClientsConnectDuringAFloodOfHandshakes(t *testing.T) {
 	}
 }
 
-func TestFailedHandshakesFreeTheirPlace(t *testing.T) {
+func TestFailedHandshakesFreeTheirPermit(t *testing.T) {
 	t.Parallel()
 	results := make(chan Result)
 	s := serveTest(t, func(r Result) { results <- r })

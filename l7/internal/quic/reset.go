@@ -15,7 +15,7 @@ const (
 )
 
 // shortResets sends the stateless resets that quic-go omits. A client that waits for a response
-// sends only short packets, so without a reset it would notice a crashed worker only at its idle time-out.
+// sends only short packets, so without a reset it would notice a crashed worker only at its idle timeout.
 type shortResets struct {
 	key   []byte                       // the reset key of quicgo.Transport, so the tokens are the same
 	owns  func(id [IDLength]byte) bool // nil if no resets are sent

@@ -78,5 +78,5 @@ func (t *Thread) closeHolders(victims map[fairshare.Client]bool) {
 			c.ForceClose()
 		}
 	})
-	t.DisplaceRequests(victims)
+	t.PreemptRequests(victims)
 }

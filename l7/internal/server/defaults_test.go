@@ -11,7 +11,7 @@ import (
 	"github.com/cirque-lb/lb/l7/internal/loop"
 )
 
-// Every time-out and every size has a limit by default.
+// Every timeout and every size has a limit by default.
 func TestDefaults(t *testing.T) {
 	c, err := config.Parse([]byte(pool("127.0.0.1:1")), config.Options{})
 	if err != nil {

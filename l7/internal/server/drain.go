@@ -127,7 +127,7 @@ func (srv *Server) limitDrain(end time.Time) {
 const closeGrace = 200 * time.Millisecond
 
 // closeRemaining ends a drain whose time is over. It closes the connections itself, because the exit of the process
-// would write no log lines, and would leave the clients of HTTP/3 to their time-outs.
+// would write no log lines, and would leave the clients of HTTP/3 to their timeouts.
 func (srv *Server) closeRemaining() {
 	srv.lastProgress.Store(new(srv.HandoverProgress().EndRest(stats.EndedDeadline)))
 	var closing sync.WaitGroup

@@ -410,7 +410,7 @@ func (s *ServerH1) Writable() {
 
 // Drain implements ClientConn. An idle connection closes soon, and a busy one after its
 // response: SendHead checks mustClose. A connection without a request so far keeps its
-// time-out, because its first request is probably on the way.
+// timeout, because its first request is probably on the way.
 func (s *ServerH1) Drain() {
 	if s.Req == nil && s.state == serverHead && s.RequestCount > 0 {
 		s.thread.Loop.Stop(&s.timer)

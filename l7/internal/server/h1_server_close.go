@@ -139,7 +139,7 @@ func (s *ServerH1) servesHalfClosed() bool {
 	return l == nil || l.Config.HalfClose != config.HalfCloseAbort
 }
 
-// Expired implements loop.Expirer for the head, idle and linger time-outs. During an
+// Expired implements loop.Expirer for the head, idle and linger timeouts. During an
 // exchange only the timer of the exchange counts.
 func (s *ServerH1) Expired(*loop.Timer) {
 	switch {

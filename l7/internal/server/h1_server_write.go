@@ -59,10 +59,10 @@ func (s *ServerH1) chooseFraming(out *h1.EncodeOptions, res *l7.Response, end bo
 
 // decideClose reports whether the connection closes after this response: because the client
 // or the proxy wants that, or because the rest of the request will not be read. A drain lets
-// a sign-in complete first.
+// an authentication complete first.
 func (s *ServerH1) decideClose(res *l7.Response) bool {
 	last := s.finReceived && s.pipeline == nil && !s.consuming
-	signsIn := s.owner.HasBound && httpfield.ContinuesSignIn(res.Status, res.Header)
+	signsIn := s.owner.HasBound && httpfield.ContinuesAuthentication(res.Status, res.Header)
 	if last || s.state == serverBody || s.thread.mustClose(s.client) && !signsIn {
 		s.closeAfterResponse = true
 	}

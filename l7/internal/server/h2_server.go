@@ -296,7 +296,7 @@ func (c *ServerH2) setTimer() {
 	l.Set(&c.timer, max(d, loop.Tick), c)
 }
 
-// Expired implements loop.Expirer. It enforces the time-outs of the connection and its
+// Expired implements loop.Expirer. It enforces the timeouts of the connection and its
 // streams.
 func (c *ServerH2) Expired(*loop.Timer) {
 	now := c.thread.Loop.Now()

@@ -208,7 +208,7 @@ func streamError(err error) *l7.Error {
 		switch conn.Code {
 		case h2.EnhanceYourCalm:
 			e.Reason = lb.StreamBudget
-		case h2.NoError: // the proxy closed the connection after a time-out
+		case h2.NoError: // the proxy closed the connection after a timeout
 			e.Status, e.Reason = 408, lb.ClientTimeout
 		}
 	case errors.Is(err, loop.ErrSlow):

@@ -209,7 +209,7 @@ func (c *ServerH3) Expired(*loop.Timer) {
 }
 
 // keepAlive sends a packet if requests are open and the connection was silent since the last check.
-// Otherwise the idle time-out of QUIC, at either side, would end a silent stream.
+// Otherwise the idle timeout of QUIC, at either side, would end a silent stream.
 func (c *ServerH3) keepAlive() {
 	if len(c.Streams) == 0 {
 		return

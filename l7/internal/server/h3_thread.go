@@ -39,7 +39,7 @@ func (t *Thread) headDecoder() *h3.Decoder {
 	return t.H3.decoder
 }
 
-// TimeoutsH3 are the time-outs of HTTP/3 connections. Tests use others.
+// TimeoutsH3 are the timeouts of HTTP/3 connections. Tests use others.
 type TimeoutsH3 struct {
 	idle        time.Duration // connection without packets
 	Unused      time.Duration // connection without requests, which its client keeps alive

@@ -87,7 +87,7 @@ func New(en *engine.Engine) *Server {
 	return p
 }
 
-// SetTimeouts replaces the time-outs. Call it while there are no clients.
+// SetTimeouts replaces the timeouts. Call it while there are no clients.
 func (srv *Server) SetTimeouts(t ClientTimeouts) {
 	srv.Timeouts = t
 	srv.Certificates.MaxWait = t.Handshake * 4 / 5 // leaves time for the rest of the handshake
@@ -134,7 +134,7 @@ func (srv *Server) AddStats(s *stats.Stats) {
 		telemetry.Counter("lbd_quic_packets_lost_total", lost))
 }
 
-// Time-outs of client connections. A listener can replace the first two.
+// Timeouts of client connections. A listener can replace the first two.
 const (
 	headTimeout      = 10 * time.Second // from the first byte of a request's head to its last
 	keepAliveTimeout = 75 * time.Second // between requests
@@ -143,7 +143,7 @@ const (
 	HandshakeTimeout = 10 * time.Second // of TLS, and for a PROXY header
 )
 
-// ClientTimeouts are the time-outs of client connections. Tests use shorter ones.
+// ClientTimeouts are the timeouts of client connections. Tests use shorter ones.
 type ClientTimeouts struct{ Head, KeepAlive, Linger, Handshake time.Duration }
 
 var DefaultClientTimeouts = ClientTimeouts{headTimeout, keepAliveTimeout, lingerTimeout, HandshakeTimeout}

@@ -16,7 +16,7 @@ import (
 )
 
 // This file connects TCP clients to backends: it selects one, waits in its queue, and tries the next
-// one after a failure. A Dial belongs to the loop of its thread. Start at Dial.Start.
+// one after a failure. All of it runs on the loop of the client.
 
 // maxDialAttempts bounds how many backends are tried for a client.
 const maxDialAttempts = 8
@@ -91,7 +91,7 @@ func (d *TCPDial) Connected(err error) bool {
 	return true
 }
 
-// Expired implements loop.Expirer for the time-outs of the queue and the connect.
+// Expired implements loop.Expirer for the timeouts of the queue and the connect.
 func (d *TCPDial) Expired(*loop.Timer) {
 	if d.IsQueued() {
 		d.leaveQueue("timeout")
@@ -248,8 +248,8 @@ func (d *TCPDial) Fence(current *engine.View, reason lb.Reason) {
 	}
 }
 
-func (d *TCPDial) PlaceHolder() engine.PlaceHolder {
-	h := engine.PlaceHolder{Since: d.startedAt, Loss: engine.LossOfWork, Displace: func() { d.Abort(lb.Overload) }}
+func (d *TCPDial) PermitHolder() engine.PermitHolder {
+	h := engine.PermitHolder{Since: d.startedAt, Loss: engine.LossOfWork, Preempt: func() { d.Abort(lb.Overload) }}
 	if !d.view.Trusts(d.client.Addr().Unmap()) { // a trusted proxy carries the connections of many clients
 		h.Network = fairshare.Network(d.client.Addr())
 	}

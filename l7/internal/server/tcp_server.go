@@ -131,7 +131,7 @@ func (end *tcpEnd) Connected(err error) {
 	p.restartIdleTimer()
 }
 
-// restartIdleTimer restarts the idle time-out.
+// restartIdleTimer restarts the idle timeout.
 func (p *tcpProxy) restartIdleTimer() { p.thread.Loop.Set(&p.timer, p.idleTimeout, p) }
 
 // Received implements loop.User: it forwards b, and pauses reading while the other side is

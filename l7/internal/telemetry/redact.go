@@ -11,7 +11,7 @@ import (
 
 // This file masks the secrets in the queries of URLs before they reach a log.
 //
-// A Names never changes, and may be used concurrently. Start at Names.Text.
+// A Redactor never changes, and may be used concurrently. Start at Redactor.Text.
 
 // mask replaces a secret, as in the conventions of OpenTelemetry.
 const mask = "REDACTED"

@@ -129,7 +129,7 @@ func newConn(l *loop.Loop, gate *fairshare.Gate, raw *loop.Conn, done func(error
 func (c *Conn) Protocol() string { return c.State().NegotiatedProtocol }
 
 // handshake runs on its own goroutine until the handshake ends, fails or is interrupted by
-// a time-out or Close.
+// a timeout or Close.
 func (c *Conn) handshake() {
 	err := c.Wire.AcquireSlot()
 	if err == nil {

@@ -239,7 +239,7 @@ func (w *Wire) copyBorrowed() {
 }
 
 // Close implements net.Conn, as do the methods below. They have no effect: the loop closes
-// the socket and enforces time-outs.
+// the socket and enforces timeouts.
 func (w *Wire) Close() error                     { return nil }
 func (w *Wire) LocalAddr() net.Addr              { return memoryAddr{} }
 func (w *Wire) RemoteAddr() net.Addr             { return memoryAddr{} }

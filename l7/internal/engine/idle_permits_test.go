@@ -80,7 +80,7 @@ func (m *idleModel) count() (unused, kept int) {
 	return unused, int(e.Idle.Load()) - unused
 }
 
-func TestKeptPlacesNeitherExceedTheLimitNorHideAConnection(t *testing.T) {
+func TestKeptPermitsNeitherExceedTheLimitNorHideAConnection(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		limit := rapid.IntRange(0, 12).Draw(t, "limit")
 		m := newIdleModel(t, 3, limit)
@@ -94,7 +94,7 @@ func TestKeptPlacesNeitherExceedTheLimitNorHideAConnection(t *testing.T) {
 					t.Fatalf("a connection was opened beside %d idle ones", unused)
 				}
 				if _, kept := m.count(); unused == 0 && kept > 0 && e.Open.Load() > int64(limit/2+1) {
-					t.Fatalf("a failed search near the limit leaves %d places, for which waiters would be woken", kept)
+					t.Fatalf("a failed search near the limit leaves %d permits, for which waiters would be woken", kept)
 				}
 			},
 			"end": func(t *rapid.T) {
@@ -104,7 +104,7 @@ func TestKeptPlacesNeitherExceedTheLimitNorHideAConnection(t *testing.T) {
 			},
 			"evict": func(t *rapid.T) {
 				if !e.evict(m.engine.Threads[thread.Draw(t, "thread")]) && e.Idle.Load() != 0 {
-					t.Fatalf("a failed eviction leaves %d places, for which waiters would be woken", e.Idle.Load())
+					t.Fatalf("a failed eviction leaves %d permits, for which waiters would be woken", e.Idle.Load())
 				}
 			},
 			"sweep": func(t *rapid.T) {
@@ -112,7 +112,7 @@ func TestKeptPlacesNeitherExceedTheLimitNorHideAConnection(t *testing.T) {
 					e.sweep(th)
 				}
 				if e.Idle.Load() > e.Open.Load() {
-					t.Fatalf("%d places remain for %d connections", e.Idle.Load(), e.Open.Load())
+					t.Fatalf("%d permits remain for %d connections", e.Idle.Load(), e.Open.Load())
 				}
 			},
 			"": func(t *rapid.T) {
