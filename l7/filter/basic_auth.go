@@ -82,8 +82,8 @@ func basicAuth(n config.Node) (l7.Filter, error) {
 // authenticator verifies the credentials of requests.
 type authenticator struct {
 	challenge   *l7.Error               // the 401
-	hashes      map[string]PasswordHash // by user name
-	dummy       PasswordHash            // the slowest hash
+	hashes      map[string]passwordHash // by user name
+	dummy       passwordHash            // the slowest hash
 	credentials l7.Local[credentials]
 	key         [32]byte // secret of the digests
 	accepted    digestSet
@@ -98,7 +98,7 @@ type credentials struct {
 }
 
 func newAuthenticator(realm string) *authenticator {
-	a := &authenticator{hashes: map[string]PasswordHash{}, challenge: &l7.Error{Status: 401, Source: l7.FromClient, Reason: lb.Unauthorized,
+	a := &authenticator{hashes: map[string]passwordHash{}, challenge: &l7.Error{Status: 401, Source: l7.FromClient, Reason: lb.Unauthorized,
 		Header: l7.Header{{Name: "WWW-Authenticate", Value: `Basic realm="` + realm + `", charset="UTF-8"`}}}}
 	rand.Read(a.key[:]) // never fails (crypto/rand)
 	return a
@@ -108,7 +108,7 @@ func (a *authenticator) add(name, hash string) error {
 	if name == "" || strings.ContainsFunc(name, func(r rune) bool { return r < ' ' || r == 0x7f || r == ':' }) {
 		return fmt.Errorf("the name is empty, or has a colon or a control character")
 	}
-	h, err := ParsePasswordHash(hash)
+	h, err := parsePasswordHash(hash)
 	if err != nil {
 		return err
 	}

@@ -15,8 +15,8 @@ import (
 
 // This file verifies passwords against the hashes that htpasswd, openssl passwd and mkpasswd write.
 
-// PasswordHash is the hash of a password. It may be used concurrently.
-type PasswordHash struct {
+// passwordHash is the hash of a password. It may be used concurrently.
+type passwordHash struct {
 	htpasswd.EncodedPasswd
 	// Cost is about the CPU time of MatchesPassword in microseconds. Only the order of costs matters.
 	Cost int
@@ -31,10 +31,10 @@ var (
 // maxRounds of SHA-crypt take about as long as bcrypt with config.MaxPasswordCost.
 const maxRounds = 1_000_000
 
-// ParsePasswordHash reads a hash of bcrypt, SHA-crypt ($5$, $6$), MD5-crypt ($apr1$, $1$) or SHA-1 ({SHA}, {SSHA}). It rejects
+// parsePasswordHash reads a hash of bcrypt, SHA-crypt ($5$, $6$), MD5-crypt ($apr1$, $1$) or SHA-1 ({SHA}, {SSHA}). It rejects
 // one that takes more than about a second to verify. Errors do not quote the text.
-func ParsePasswordHash(text string) (PasswordHash, error) {
-	var h PasswordHash
+func parsePasswordHash(text string) (passwordHash, error) {
+	var h passwordHash
 	var accept htpasswd.PasswdParser
 	if cost, err := bcrypt.Cost([]byte(text)); err == nil {
 		if cost > config.MaxPasswordCost {
@@ -55,7 +55,7 @@ func ParsePasswordHash(text string) (PasswordHash, error) {
 	}
 	var err error
 	if h.EncodedPasswd, err = accept(text); err != nil || h.EncodedPasswd == nil {
-		return PasswordHash{}, errors.New("the hash is none of bcrypt, $5$, $6$, $apr1$, $1$, {SHA} and {SSHA}: create one with lbctl password")
+		return passwordHash{}, errors.New("the hash is none of bcrypt, $5$, $6$, $apr1$, $1$, {SHA} and {SSHA}: create one with lbctl password")
 	}
 	return h, nil
 }

@@ -16,11 +16,11 @@ func TestHashesOfOtherToolsMatchTheirPasswordOnly(t *testing.T) {
 		"{SHA}i69eePmkar6dL/jZzqrSAvOgn7E=",
 		"{SSHA}yoEoJLVjKy406sp0BIUH6SeSIchzYWx0",
 	} {
-		h, err := ParsePasswordHash(text)
+		h, err := parsePasswordHash(text)
 		if err != nil || !h.MatchesPassword("sésame") || h.MatchesPassword("sesame") || h.MatchesPassword("") || h.MatchesPassword(text) {
 			t.Errorf("%s: error %v, or the wrong password matches", text, err)
 		}
-		if _, err := ParsePasswordHash(text[:len(text)-3]); err == nil {
+		if _, err := parsePasswordHash(text[:len(text)-3]); err == nil {
 			t.Errorf("%s is accepted without its end", text)
 		}
 	}
@@ -28,7 +28,7 @@ func TestHashesOfOtherToolsMatchTheirPasswordOnly(t *testing.T) {
 
 func TestPlainTextAndSlowHashesAreRejected(t *testing.T) {
 	for _, text := range []string{"", "s3cr3t", "{PLAIN}s3cr3t", "$6$rounds=2000000$s3cr3t$" + strings.Repeat("a", 86)} {
-		if _, err := ParsePasswordHash(text); err == nil || strings.Contains(err.Error(), "s3cr3t") {
+		if _, err := parsePasswordHash(text); err == nil || strings.Contains(err.Error(), "s3cr3t") {
 			t.Errorf("%q: got %v, want an error without the text", text, err)
 		}
 	}

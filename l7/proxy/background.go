@@ -13,7 +13,7 @@ import (
 
 // This file runs the Run functions of filters: from the commit of their configuration until they are replaced
 // and their last request has ended. It also reads their gauges. All methods may be called concurrently.
-// Start at BackgroundRunner.Commit.
+// Start at backgroundRunner.Commit.
 
 const (
 	usageScanInterval = 500 * time.Millisecond // while a replaced filter runs
@@ -22,8 +22,8 @@ const (
 	stopTimeout       = time.Second
 )
 
-// BackgroundRunner has a goroutine for each filter with a Run function.
-type BackgroundRunner struct {
+// backgroundRunner has a goroutine for each filter with a Run function.
+type backgroundRunner struct {
 	engine    *engine.Engine
 	committed chan struct{}
 	tasks     sync.WaitGroup
@@ -39,13 +39,13 @@ type task struct {
 	commit int // number of the last one with the filter
 }
 
-// NewBackgroundRunner returns a runner for the filters of an engine.
-func NewBackgroundRunner(en *engine.Engine) *BackgroundRunner {
-	return &BackgroundRunner{engine: en, committed: make(chan struct{}, 1), running: map[*l7.Filter]*task{}}
+// newBackgroundRunner returns a runner for the filters of an engine.
+func newBackgroundRunner(en *engine.Engine) *backgroundRunner {
+	return &backgroundRunner{engine: en, committed: make(chan struct{}, 1), running: map[*l7.Filter]*task{}}
 }
 
 // Commit starts the filters of s that do not run yet. Call it after the engine has committed s.
-func (r *BackgroundRunner) Commit(s *engine.Snapshot) {
+func (r *backgroundRunner) Commit(s *engine.Snapshot) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	if r.stopped {
@@ -69,7 +69,7 @@ func (r *BackgroundRunner) Commit(s *engine.Snapshot) {
 }
 
 // runFilter calls f.Run until it returns nil or ctx ends.
-func (r *BackgroundRunner) runFilter(ctx context.Context, f *l7.Filter) {
+func (r *backgroundRunner) runFilter(ctx context.Context, f *l7.Filter) {
 	for pause := minPause; ; pause = min(2*pause, maxPause) {
 		start := time.Now()
 		err := r.call(ctx, f)
@@ -89,7 +89,7 @@ func (r *BackgroundRunner) runFilter(ctx context.Context, f *l7.Filter) {
 	}
 }
 
-func (r *BackgroundRunner) call(ctx context.Context, f *l7.Filter) (err error) {
+func (r *backgroundRunner) call(ctx context.Context, f *l7.Filter) (err error) {
 	defer func() {
 		if p := recover(); p != nil {
 			err = fmt.Errorf("panic: %v", p)
@@ -101,7 +101,7 @@ func (r *BackgroundRunner) call(ctx context.Context, f *l7.Filter) (err error) {
 
 // Run ends replaced filters after their last request, and all filters when ctx ends. It finds the requests by a usage scan,
 // so that these count nothing.
-func (r *BackgroundRunner) Run(ctx context.Context) {
+func (r *backgroundRunner) Run(ctx context.Context) {
 	defer r.Stop()
 	var again <-chan time.Time
 	for {
@@ -120,7 +120,7 @@ func (r *BackgroundRunner) Run(ctx context.Context) {
 }
 
 // replaced returns the filters that run and get no new requests, each with the number of its last commit.
-func (r *BackgroundRunner) replaced() map[*l7.Filter]int {
+func (r *backgroundRunner) replaced() map[*l7.Filter]int {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	all := map[*l7.Filter]int{}
@@ -146,7 +146,7 @@ func inUse(t *engine.Thread) (all []*l7.Filter) {
 }
 
 // end ends the replaced filters that are not used, unless a later commit has them again.
-func (r *BackgroundRunner) end(replaced map[*l7.Filter]int, used []*l7.Filter) {
+func (r *backgroundRunner) end(replaced map[*l7.Filter]int, used []*l7.Filter) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	for f, commit := range replaced {
@@ -158,7 +158,7 @@ func (r *BackgroundRunner) end(replaced map[*l7.Filter]int, used []*l7.Filter) {
 }
 
 // Stop ends all filters, and waits up to stopTimeout for them. Later commits start none.
-func (r *BackgroundRunner) Stop() {
+func (r *backgroundRunner) Stop() {
 	r.mu.Lock()
 	r.stopped = true
 	for _, t := range r.running {

@@ -7,7 +7,7 @@ import (
 )
 
 // Samples returns the gauges of the filters of the last commit. Replaced filters would count a list twice.
-func (r *BackgroundRunner) Samples() []stats.Sample {
+func (r *backgroundRunner) Samples() []stats.Sample {
 	var current []*l7.Filter
 	r.mu.Lock()
 	for f, t := range r.running {
@@ -23,7 +23,7 @@ func (r *BackgroundRunner) Samples() []stats.Sample {
 	return sums.Samples()
 }
 
-func (r *BackgroundRunner) addGauges(sums telemetry.Gauges, f *l7.Filter) {
+func (r *backgroundRunner) addGauges(sums telemetry.Gauges, f *l7.Filter) {
 	defer func() {
 		if p := recover(); p != nil {
 			_ = r.engine.Threads[0].ReportPanic(f.Name, "Gauges", p)

@@ -335,7 +335,7 @@ func TestAHeldBodyCountsWhileABlockingPhaseReadsIt(t *testing.T) {
 	runOnLoop(l, func() { l.proxy.engine.Threads[0].AddRequestMemory(held) })
 	close(leave)
 	if n := held[fairshare.Of(c.LocalAddr().(*net.TCPAddr).AddrPort())]; n < size {
-		t.Errorf("the census counts %d bytes for the client: %v", n, held)
+		t.Errorf("the usage scan counts %d bytes for the client: %v", n, held)
 	}
 	c.response().want(t, "200", "ok")
 }

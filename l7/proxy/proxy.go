@@ -57,7 +57,7 @@ type Proxy struct {
 	peers   *peers.Channel
 	limiter *clusterlimit.Limiter
 	cache   *cache.Cache
-	filters *BackgroundRunner
+	filters *backgroundRunner
 
 	mu      sync.Mutex          // orders Commit, SetState and Reserve, and guards sharing
 	sharing *state.CacheSharing // of the last state
@@ -73,7 +73,7 @@ func New(o Options) (*Proxy, error) {
 	}
 	channel := peers.New(en)
 	p := &Proxy{
-		engine: en, server: server.New(en), peers: channel, filters: NewBackgroundRunner(en),
+		engine: en, server: server.New(en), peers: channel, filters: newBackgroundRunner(en),
 		limiter: clusterlimit.New(en, channel), cache: cache.New(en, channel, o.Cache, o.Disks),
 	}
 	p.builder = engine.SnapshotBuilder{

@@ -52,10 +52,10 @@ type Engine struct {
 	Certificates certs.Store
 	Blocking     fairshare.Counter    // phases of filters that run off the loops
 	Access       *telemetry.AccessLog // nil if none is written
-	Breakdowns   telemetry.Breakdowns
-	attempts     AttemptBatches // for the budgets of retries
+	breakdowns   telemetry.Breakdowns
+	attempts     attemptBatches // for the budgets of retries
 
-	Mu             sync.Mutex // guards the fields below
+	mu             sync.Mutex // guards the fields below
 	Snapshot       *Snapshot
 	state          state.State
 	endpoints      map[endpointKey]*Endpoint
@@ -66,9 +66,9 @@ type Engine struct {
 	lastLoad       int                        // number of the newest load
 	fenced         map[lb.BackendID]lb.Reason // see upstream_fence.go; replaced, never changed
 	budgets        map[string]*RetryBudget
-	FilterTimes    map[string]*telemetry.PhaseTimes
-	Outliers       OutlierDetectors
-	SlowStarts     SlowStarts
+	filterTimes    map[string]*telemetry.PhaseTimes
+	outliers       outlierDetectors
+	slowStarts     slowStarts
 	slowStartTimer *time.Timer // next step of a slow start; nil before the first
 }
 
@@ -81,8 +81,8 @@ func New(o Options) (*Engine, error) {
 	}
 	p := &Engine{
 		options: o, Log: o.Log,
-		endpoints: map[endpointKey]*Endpoint{}, Loads: map[lb.BackendID]*load{}, budgets: map[string]*RetryBudget{}, FilterTimes: map[string]*telemetry.PhaseTimes{},
-		SlowStarts: SlowStarts{}, Handshakes: tlsconn.NewHandshakeGate(), attempts: make(AttemptBatches, o.Threads),
+		endpoints: map[endpointKey]*Endpoint{}, Loads: map[lb.BackendID]*load{}, budgets: map[string]*RetryBudget{}, filterTimes: map[string]*telemetry.PhaseTimes{},
+		slowStarts: slowStarts{}, Handshakes: tlsconn.NewHandshakeGate(), attempts: make(attemptBatches, o.Threads),
 	}
 	if err := p.openLimits(o.Limits); err != nil {
 		return nil, err
@@ -118,18 +118,18 @@ func (en *Engine) CloseLoops() error {
 
 // Commit makes s the running configuration. Requests in progress keep theirs.
 func (en *Engine) Commit(s *Snapshot) {
-	en.Mu.Lock()
-	defer en.Mu.Unlock()
+	en.mu.Lock()
+	defer en.mu.Unlock()
 	unchanged := map[string]bool{}
 	for _, pool := range s.Pools {
 		unchanged[pool.Name()] = en.Snapshot.has(pool)
 		if en.Snapshot != nil && en.Snapshot.ByName[pool.Name()] != nil { // all backends of a new pool start equally
-			en.SlowStarts.AddNew(en.Snapshot.ByName[pool.Name()].Config, pool.Config, time.Now())
+			en.slowStarts.addNew(en.Snapshot.ByName[pool.Name()].Config, pool.Config, time.Now())
 		}
 	}
 	en.Snapshot = s
-	en.Certificates.Commit(s.Config, s.ServerTLS)
-	en.Outliers.Configure(s.Config.Pools, unchanged, en.detectOutliers)
+	en.Certificates.Commit(s.Config, s.serverTLS)
+	en.outliers.configure(s.Config.Pools, unchanged, en.detectOutliers)
 
 	en.retireEndpoints()
 	en.retireLoads(unchanged)
@@ -208,12 +208,12 @@ func (en *Engine) retireLoads(unchanged map[string]bool) {
 // SetState sets the health of the backends and the operator overrides. It closes
 // connections that these no longer allow.
 func (en *Engine) SetState(s state.State) {
-	en.Mu.Lock()
-	defer en.Mu.Unlock()
+	en.mu.Lock()
+	defer en.mu.Unlock()
 	if s.SessionKey == nil {
 		s.SessionKey = en.state.SessionKey
 	}
-	en.SlowStarts.AddRestored(&en.state, &s, time.Now())
+	en.slowStarts.addRestored(&en.state, &s, time.Now())
 	was := en.state.Disabled()
 	en.closeUnused(&en.state, &s)
 	en.state = s
@@ -231,7 +231,7 @@ func (en *Engine) SetState(s state.State) {
 	}
 }
 
-// switchView replaces the view after a change of the state. The caller holds Mu.
+// switchView replaces the view after a change of the state. The caller holds mu.
 func (en *Engine) switchView() { en.replaceView(false) }
 
 // replaceView builds the view. With sameState, only the snapshot has changed.
@@ -239,7 +239,7 @@ func (en *Engine) replaceView(sameState bool) {
 	if en.Snapshot == nil {
 		return
 	}
-	inputs := ViewInputs{State: en.state, Ejected: en.Outliers.Ejected, SlowStarts: en.SlowStarts, Now: time.Now(),
+	inputs := ViewInputs{State: en.state, ejected: en.outliers.ejected, slowStarts: en.slowStarts, Now: time.Now(),
 		Old: en.View.Load(), unchanged: sameState}
 	v, err := NewView(en.Snapshot, inputs)
 	if err != nil { // Prepare has built it once

@@ -145,7 +145,7 @@ type Exchange struct {
 	RequestComplete bool         // its last byte was received
 	requestHeadSent bool         // the current attempt has sent the head: body pieces go to the backend at once
 	buffer          retryBuffer
-	body            *HeldBody // nil unless a filter has waited for the body
+	body            *heldBody // nil unless a filter has waited for the body
 	maxBody         int64     // least Filter.MaxBody so far; 0: none
 	trailers        l7.Header
 	UpstreamRequest l7.Request // head that the backend gets
@@ -198,7 +198,7 @@ type Exchange struct {
 	ownFields        telemetry.OwnFields
 	status           int   // of the response; 0: none was sent
 	BytesIn          int64 // of the request's body
-	BytesOut         int64 // of the response's body
+	bytesOut         int64 // of the response's body
 	StartedAt        time.Duration
 	attemptedAt      time.Duration // start of the last attempt, after its time in a queue
 	requestSentAt    time.Duration // when the last attempt sent the head
@@ -230,7 +230,7 @@ func (x *Exchange) Begin(req *l7.Request, end bool) {
 		l.Serve(x)
 		return
 	}
-	if res := x.View.Challenges.Answer(req); res != nil {
+	if res := x.View.challenges.Answer(req); res != nil {
 		x.Respond(res)
 		return
 	}
@@ -270,7 +270,7 @@ func (x *Exchange) register(req *l7.Request, v *View) {
 	x.StartedAt = x.Thread.Loop.Now()
 	x.Session.Start = x.Thread.Loop.Time()
 	x.View = v
-	x.Session.Attach((*filterView)(x), x.View.Trusted)
+	x.Session.Attach((*filterView)(x), x.View.trusted)
 	x.chain = &noChain
 	x.Thread.requests.Add(1)
 	x.Thread.addActive(x)
@@ -397,13 +397,13 @@ func (x *Exchange) UpstreamHead(res *l7.Response, end bool) {
 			x.Responder.Observe(res) // before a Response phase can fail or the client can leave
 		}
 		if x.Pacer != nil {
-			x.Pacer.Credit()
+			x.Pacer.credit()
 		}
 		if x.trace != nil {
 			x.trace.attempt.status = res.Status
 		}
-		if x.View.Via != nil {
-			res.Header.Add("Via", x.View.Via.Of(res.Version))
+		if x.View.via != nil {
+			res.Header.Add("Via", x.View.via.Of(res.Version))
 		}
 	}
 	if res.Status == 401 && x.requireHTTP1(res) {

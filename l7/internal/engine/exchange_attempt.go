@@ -36,7 +36,7 @@ func (x *Exchange) dispatch() {
 	case route.Config.Respond != nil:
 		x.Respond(httpmsg.FixedResponse(route.Config.Respond))
 		return
-	case route.Rule == nil:
+	case route.rule == nil:
 		x.Fail(&l7.Error{Status: 404, Reason: lb.NoRoute})
 		return
 	}
@@ -136,7 +136,7 @@ func (x *Exchange) connect(b *Backend) {
 		x.pickByBalancer()
 		return
 	}
-	x.Thread.Backends.Request(&b.Load.Backend, b.Load.number)
+	x.Thread.backends.Request(&b.Load.Backend, b.Load.number)
 	if x.trace != nil {
 		x.beginAttemptSpan(b)
 	}
@@ -275,8 +275,8 @@ func (x *Exchange) filterRequestBody(p []byte, end bool, trailers l7.Header) {
 	var e *l7.Error
 	switch {
 	case x.maxBody > 0 && x.BytesIn > x.maxBody && !x.responseComplete:
-		e = ErrorBodyTooLarge()
-	case x.body.Holds():
+		e = errorBodyTooLarge()
+	case x.body.holds():
 		x.holdBody(p, end, trailers)
 		return
 	case x.chain.blockingIn && x.filtersRequestBody():

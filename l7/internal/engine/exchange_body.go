@@ -15,12 +15,12 @@ import (
 // A filter may decide by the body of a request, see l7.Filter.ReadBody. No backend may get a byte before that decision,
 // so the exchange holds the beginning of the body until the Request phases have run.
 
-// HeldBody has the bytes as the client sent them. They stay unfiltered until all Request phases have run, because each of
-// these may call SkipBody. A nil HeldBody is that of a request for which no filter has waited.
-type HeldBody struct {
-	// Owner is the client in whose share of the memory the bytes count. A usage scan cannot ask the session while a phase
+// heldBody has the bytes as the client sent them. They stay unfiltered until all Request phases have run, because each of
+// these may call SkipBody. A nil heldBody is that of a request for which no filter has waited.
+type heldBody struct {
+	// owner is the client in whose share of the memory the bytes count. A usage scan cannot ask the session while a phase
 	// runs off the loop.
-	Owner fairshare.Client
+	owner fairshare.Client
 
 	data     []byte // a buffer of the loop
 	trailers l7.Header
@@ -29,17 +29,17 @@ type HeldBody struct {
 	size     int // of data when it was released
 }
 
-// Holds reports whether the next piece belongs to b.
-func (b *HeldBody) Holds() bool { return b != nil && !b.released }
+// holds reports whether the next piece belongs to b.
+func (b *heldBody) holds() bool { return b != nil && !b.released }
 
 // Add stores a piece. end and trailers are those of the client.
-func (b *HeldBody) Add(l *loop.Loop, p []byte, end bool, trailers l7.Header) {
+func (b *heldBody) Add(l *loop.Loop, p []byte, end bool, trailers l7.Header) {
 	b.data, b.end, b.trailers = l.Append(b.data, p), end, trailers
 }
 
-// Has reports whether a filter that reads n bytes need not wait. length is that of the request, or -1. A body of unknown
+// has reports whether a filter that reads n bytes need not wait. length is that of the request, or -1. A body of unknown
 // length may end after exactly n bytes and is then complete, so it needs one more.
-func (b *HeldBody) Has(n, length int64) bool {
+func (b *heldBody) has(n, length int64) bool {
 	if b == nil {
 		return n <= 0
 	}
@@ -47,14 +47,14 @@ func (b *HeldBody) Has(n, length int64) bool {
 	return n <= 0 || b.end || have > n || have == n && length > n
 }
 
-// Prefix returns at most n bytes, and whether they are the whole body.
-func (b *HeldBody) Prefix(n int64) (p []byte, complete bool) {
+// prefix returns at most n bytes, and whether they are the whole body.
+func (b *heldBody) prefix(n int64) (p []byte, complete bool) {
 	size := int(min(int64(len(b.data)), max(0, n)))
 	return b.data[:size:size], b.end && size == len(b.data)
 }
 
 // Release passes the bytes to next, which must not keep them. Later pieces do not belong to b.
-func (b *HeldBody) Release(l *loop.Loop, next func(p []byte, end bool, trailers l7.Header)) {
+func (b *heldBody) Release(l *loop.Loop, next func(p []byte, end bool, trailers l7.Header)) {
 	data := b.data
 	b.data, b.released, b.size = nil, true, len(data)
 	next(data, b.end, b.trailers)
@@ -62,18 +62,18 @@ func (b *HeldBody) Release(l *loop.Loop, next func(p []byte, end bool, trailers 
 }
 
 // Released returns how many bytes Release has passed on.
-func (b *HeldBody) Released() int {
+func (b *heldBody) Released() int {
 	if b == nil {
 		return 0
 	}
 	return b.size
 }
 
-// Memory returns the bytes that b occupies.
-func (b *HeldBody) Memory() int { return cap(b.data) }
+// memory returns the bytes that b occupies.
+func (b *heldBody) memory() int { return cap(b.data) }
 
-// ErrorBodyTooLarge returns the error for a body above l7.Filter.MaxBody.
-func ErrorBodyTooLarge() *l7.Error {
+// errorBodyTooLarge returns the error for a body above l7.Filter.MaxBody.
+func errorBodyTooLarge() *l7.Error {
 	return &l7.Error{Status: 413, Source: l7.FromClient, Reason: lb.BodyTooLarge}
 }
 
@@ -88,14 +88,14 @@ func (x *Exchange) awaitBody(f *Filter, k int) bool {
 		x.maxBody = min(f.MaxBody, cmp.Or(x.maxBody, f.MaxBody))
 	}
 	if x.maxBody > 0 && max(req.Length, x.BytesIn) > x.maxBody {
-		return !x.afterRequestPhase(x.currentFilter, nil, ErrorBodyTooLarge())
+		return !x.afterRequestPhase(x.currentFilter, nil, errorBodyTooLarge())
 	}
-	if onlyBuffers := f.Request == nil && f.Subrequest == nil && f.Stage == nil; x.body.Has(f.ReadBody, req.Length) ||
+	if onlyBuffers := f.Request == nil && f.Subrequest == nil && f.Stage == nil; x.body.has(f.ReadBody, req.Length) ||
 		onlyBuffers && x.isCallTo(config.HTTP2, config.GRPC) { // a client that lies evades no check
 		return false
 	}
 	if x.body == nil {
-		x.body = &HeldBody{Owner: x.usageClient()}
+		x.body = &heldBody{owner: x.usageClient()}
 		if x.acceptsInterim(100) {
 			x.Downstream.SendInterim(100, nil)
 		}
@@ -151,8 +151,8 @@ func (x *Exchange) replayLimit() int { return max(ReplayLimit, x.body.Released()
 
 // Body implements Session.Body.
 func (x *filterView) Body() ([]byte, bool) {
-	if !x.body.Holds() {
+	if !x.body.holds() {
 		return nil, x.RequestComplete && x.BytesIn == 0
 	}
-	return x.body.Prefix(x.chain.Filters[x.currentFilter].ReadBody)
+	return x.body.prefix(x.chain.Filters[x.currentFilter].ReadBody)
 }

@@ -19,14 +19,14 @@ const (
 // Pacer has the debt of an HTTP/2 or HTTP/3 connection for its cancelled requests.
 type Pacer struct{ paidAt time.Duration } // loop time
 
-// Charge counts a request whose work was wasted.
-func (p *Pacer) Charge(now time.Duration) {
+// charge counts a request whose work was wasted.
+func (p *Pacer) charge(now time.Duration) {
 	p.paidAt = min(max(p.paidAt, now)+CancelCost, now+CancelBurst+maxPause)
 }
 
-// Credit counts the response of a backend. It pays for one cancelled request, so a busy connection of
+// credit counts the response of a backend. It pays for one cancelled request, so a busy connection of
 // another proxy is not delayed.
-func (p *Pacer) Credit() { p.paidAt = max(0, p.paidAt-CancelCost) }
+func (p *Pacer) credit() { p.paidAt = max(0, p.paidAt-CancelCost) }
 
 // Pause returns how long a new request waits.
 func (p *Pacer) Pause(now time.Duration) time.Duration { return p.paidAt - CancelBurst - now }
@@ -63,6 +63,6 @@ func (x *Exchange) abandon() {
 	case x.wait == waitPace:
 		x.suspension.active = false
 	case x.Pacer != nil && x.Session.Response == nil:
-		x.Pacer.Charge(x.Thread.Loop.Now())
+		x.Pacer.charge(x.Thread.Loop.Now())
 	}
 }

@@ -301,7 +301,7 @@ func (x *Exchange) callRequest(f *Filter) (res *l7.Response, err error) {
 	defer x.recoverPanic(f, "Request", &err)
 	defer x.checkRequestPath(x.Session.Request.Target, &err)
 	if x.timesPhases {
-		defer f.Times.Record(telemetry.PhaseRequest, time.Now())
+		defer f.times.Record(telemetry.PhaseRequest, time.Now())
 	}
 	return f.Request(&x.Session)
 }
@@ -321,7 +321,7 @@ func (x *Exchange) callPick(f *Filter) (b *l7.Backend, err error) {
 	defer x.recoverPanic(f, "Pick", &err)
 	defer x.checkRequestPath(x.Session.Request.Target, &err)
 	if x.timesPhases {
-		defer f.Times.Record(telemetry.PhasePick, time.Now())
+		defer f.times.Record(telemetry.PhasePick, time.Now())
 	}
 	return f.Pick(&x.Session)
 }
@@ -331,7 +331,7 @@ func (x *Exchange) callUpstream(f *Filter) (err error) {
 	defer checkPath(&x.UpstreamRequest, x.UpstreamRequest.Target, &err)
 	defer x.checkRequestPath(x.Session.Request.Target, &err)
 	if x.timesPhases {
-		defer f.Times.Record(telemetry.PhaseUpstream, time.Now())
+		defer f.times.Record(telemetry.PhaseUpstream, time.Now())
 	}
 	return f.Upstream(&x.Session, &x.UpstreamRequest)
 }
@@ -340,7 +340,7 @@ func (x *Exchange) callRetry(f *Filter, e *l7.Error) (allowed bool) {
 	var err error
 	defer x.recoverPanic(f, "Retry", &err) // a panic prevents the retry
 	if x.timesPhases {
-		defer f.Times.Record(telemetry.PhaseRetry, time.Now())
+		defer f.times.Record(telemetry.PhaseRetry, time.Now())
 	}
 	target := x.Session.Request.Target
 	allowed = f.Retry(&x.Session, e)
@@ -360,7 +360,7 @@ func (x *Exchange) callRetryStatus(f *Filter, res *l7.Response) (again bool) {
 func (x *Exchange) callResponse(f *Filter) (err error) {
 	defer x.recoverPanic(f, "Response", &err)
 	if x.timesPhases {
-		defer f.Times.Record(telemetry.PhaseResponse, time.Now())
+		defer f.times.Record(telemetry.PhaseResponse, time.Now())
 	}
 	return f.Response(&x.Session, x.Session.Response)
 }
@@ -373,7 +373,7 @@ func (x *Exchange) callBody(i int, which telemetry.Phase, body func(*l7.Session,
 	defer x.recoverPanic(f, name, &err)
 	defer x.checkRequestPath(x.Session.Request.Target, &err)
 	if x.timesPhases {
-		defer f.Times.Record(which, time.Now())
+		defer f.times.Record(which, time.Now())
 	}
 	return body(&x.Session, p, end)
 }
@@ -382,7 +382,7 @@ func (x *Exchange) callFail(f *Filter, e *l7.Error) (res *l7.Response) {
 	var err error
 	defer x.recoverPanic(f, "Fail", &err)
 	if x.timesPhases {
-		defer f.Times.Record(telemetry.PhaseFail, time.Now())
+		defer f.times.Record(telemetry.PhaseFail, time.Now())
 	}
 	return f.Fail(&x.Session, e)
 }
@@ -391,7 +391,7 @@ func (x *Exchange) callLog(f *Filter) {
 	var err error
 	defer x.recoverPanic(f, "Log", &err)
 	if x.timesPhases {
-		defer f.Times.Record(telemetry.PhaseLog, time.Now())
+		defer f.times.Record(telemetry.PhaseLog, time.Now())
 	}
 	f.Log(&x.Session, x.logError())
 }

@@ -112,7 +112,7 @@ func (x *Exchange) forwardResponseBody(p []byte, end bool, e *l7.Error) {
 		x.abort(e)
 		return
 	}
-	x.BytesOut += int64(len(p))
+	x.bytesOut += int64(len(p))
 	if end && len(x.Session.Trailer) > 0 {
 		if len(p) > 0 {
 			x.Downstream.SendBody(p, false)

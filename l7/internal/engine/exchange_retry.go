@@ -54,21 +54,21 @@ func (h *attemptHistory) retried(e *l7.Error, reused bool) {
 // isIdempotent reports whether the request may be processed twice: its method is in
 // retry.methods.
 func (x *Exchange) isIdempotent() bool {
-	return slices.Contains(x.Route.Retry.Methods, x.Session.Request.Method)
+	return slices.Contains(x.Route.retry.methods, x.Session.Request.Method)
 }
 
 // needsReplayBuffer reports whether a retry may have to send the body again. That does not
 // depend on the method if no backend processed the request: an HTTP/2 backend can refuse
 // any stream, and an idle connection can end before the backend reads a byte.
 func (x *Exchange) needsReplayBuffer() bool {
-	on := &x.Route.Retry
+	on := &x.Route.retry
 	switch {
 	case !x.buffer.fits(0, x.replayLimit()):
 		return false
-	case x.Pool().Config.Protocol != config.HTTP1 && on.Refused, x.connectionReused && on.Reset:
+	case x.Pool().Config.Protocol != config.HTTP1 && on.refused, x.connectionReused && on.reset:
 		return true
 	}
-	return ((on.Timeout || len(x.Route.Config.Retry.Status) > 0) && x.isIdempotent() || len(x.chain.retryStatus) > 0) && x.attemptsLeft()
+	return ((on.timeout || len(x.Route.Config.Retry.Status) > 0) && x.isIdempotent() || len(x.chain.retryStatus) > 0) && x.attemptsLeft()
 }
 
 // attemptsLeft reports whether retry.attempts allows one more attempt. Attempts that
@@ -109,7 +109,7 @@ func (x *Exchange) countFailure(e *l7.Error) {
 	case e.Failure == l7.FailedConnect:
 		reach.ConnectFailed(x.Thread.Loop.Now())
 	case e.Failure == l7.FailedNoResponse && !x.connectionReused:
-		reach.ConnectionEnded(x.Thread.Loop.Now())
+		reach.connectionEnded(x.Thread.Loop.Now())
 	}
 	if r := x.Session.Response; r == nil || r.Status < 500 { // observeResponse counts the others
 		x.Backend.Load.failed()
@@ -133,7 +133,7 @@ func (x *Exchange) mayRetry(e *l7.Error) bool {
 		return true
 	}
 	t, share := x.Thread, float64(x.Route.Config.Retry.Budget)
-	return x.attemptsLeft() && t.Engine.attempts.Retry(t.Index, x.Pool().budget, t.Loop.Now(), x.Session.ShareOwner().Network, share)
+	return x.attemptsLeft() && t.Engine.attempts.retry(t.Index, x.Pool().budget, t.Loop.Now(), x.Session.ShareOwner().Network, share)
 }
 
 // maxUnprocessed limits the free retries of a request, see retryIsFree.
@@ -160,18 +160,18 @@ func (x *Exchange) hasUntriedBackend() bool {
 
 // retriesAfter reports whether the route's retry.on includes the failure e.
 func (x *Exchange) retriesAfter(e *l7.Error) bool {
-	on := &x.Route.Retry
+	on := &x.Route.retry
 	switch e.Failure {
 	case l7.FailedConnect:
-		return on.Connect
+		return on.connect
 	case l7.FailedRefused, l7.FailedGoaway:
-		return on.Refused
+		return on.refused
 	case l7.FailedNoResponse:
 		// If an idle connection ends at its next request, the backend was probably
 		// closing it.
-		return on.Reset && (!e.Sent || x.connectionReused && x.isIdempotent())
+		return on.reset && (!e.Sent || x.connectionReused && x.isIdempotent())
 	case l7.FailedTimeout:
-		return on.Timeout && x.mayRetryTimeout()
+		return on.timeout && x.mayRetryTimeout()
 	case l7.FailedStatus:
 		return true // retryStatus has decided
 	}
@@ -256,14 +256,14 @@ func (x *Exchange) retry(e *l7.Error) {
 	x.attempt()
 }
 
-// RetryOn is a route's retry.on and retry.methods.
-type RetryOn struct {
-	Connect, Reset, Refused, Timeout bool
-	Methods                          []string // repeated even if a backend may have processed the request
+// retryOn is a route's retry.on and retry.methods.
+type retryOn struct {
+	connect, reset, refused, timeout bool
+	methods                          []string // repeated even if a backend may have processed the request
 }
 
-// NewRetryOn returns the failures and methods that the settings permit to retry.
-func NewRetryOn(c *config.Retry) RetryOn {
+// newRetryOn returns the failures and methods that the settings permit to retry.
+func newRetryOn(c *config.Retry) retryOn {
 	on := func(name string) bool { return slices.Contains(c.On, name) }
-	return RetryOn{on("connect"), on("reset"), on("refused"), on("timeout"), c.Methods}
+	return retryOn{on("connect"), on("reset"), on("refused"), on("timeout"), c.Methods}
 }

@@ -118,7 +118,7 @@ func (x *filterView) Backends(pool *l7.Pool, yield func(*l7.Backend, int) bool) 
 		return
 	}
 	for i, b := range x.View.PoolViews[p.Index].Backends {
-		failed := b.Endpoint.Reachability.AvoidedUntil.Load() > int64(now) || p == x.lastPool && slices.Contains(x.history.tried, i)
+		failed := b.Endpoint.Reachability.avoidedUntil.Load() > int64(now) || p == x.lastPool && slices.Contains(x.history.tried, i)
 		if !failed && !b.Load.drained.Load() && !yield(&b.Backend, int(b.Load.Active.Load())) {
 			return
 		}

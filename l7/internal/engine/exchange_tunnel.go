@@ -66,7 +66,7 @@ func (x *Exchange) tunnelToClient(p []byte, end bool) {
 		return
 	}
 	x.RestartTimer()
-	x.BytesOut += int64(len(p))
+	x.bytesOut += int64(len(p))
 	x.responseComplete = end
 	x.Downstream.SendBody(p, end)
 	if end && x.RequestComplete {
@@ -81,7 +81,7 @@ func (x *Exchange) tunnelTimedOut() {
 	var left time.Duration
 	if x.responsePaused {
 		left = x.Timeout.Tunnel
-	} else if d, ok := x.Downstream.(SpliceDownstream); ok {
+	} else if d, ok := x.Downstream.(spliceDownstream); ok {
 		if transport, _ := d.ResponseTarget(); transport != nil {
 			left = loop.IdleLeft(transport, x.Timeout.Tunnel)
 		}

@@ -11,7 +11,7 @@ import (
 // Filter is a filter with the state that the engine has for it.
 type Filter struct {
 	l7.Filter
-	Times      *telemetry.PhaseTimes
+	times      *telemetry.PhaseTimes
 	Stage      Stage      // nil for most filters
 	Background *l7.Filter // identifies a filter with Run or Gauges in all copies of this struct; nil for others
 }
@@ -31,7 +31,7 @@ type Chain struct {
 	changesIn, changesOut   bool // a phase may change the head of the request or response
 	checksAuthorization     bool // see l7.Filter
 
-	Guarded []string // the names in Identity that belong to the client, in lower case; see Guards
+	guarded []string // the names in Identity that belong to the client, in lower case; see Guards
 }
 
 // Filters returns the filters of the request.
@@ -50,7 +50,7 @@ func NewChain(filters []Filter) Chain {
 		c.checksAuthorization = c.checksAuthorization || f.ChecksAuthorization
 		for _, name := range f.Identity {
 			if httpfield.BelongsToClient(name) {
-				c.Guarded = append(c.Guarded, strings.ToLower(name))
+				c.guarded = append(c.guarded, strings.ToLower(name))
 			}
 		}
 		c.blockingIn = c.blockingIn || f.Blocking && f.RequestBody != nil
@@ -79,21 +79,21 @@ func addIf(list []int, i int, has bool) []int {
 	return list
 }
 
-// FilterKey identifies a filter across configurations. A filter with the same key is kept,
+// filterKey identifies a filter across configurations. A filter with the same key is kept,
 // with its state: a rate limit that started again with each change would allow every client
 // another burst.
-type FilterKey struct {
-	Match string   // the listener's name, or the route's match as JSON; the route's default name changes when lines are added above it
-	Text  string   // name and settings as the configuration has them
-	Files [32]byte // digest of the files that the settings name
-	Nth   int      // position among equal filters
+type filterKey struct {
+	match string   // the listener's name, or the route's match as JSON; the route's default name changes when lines are added above it
+	text  string   // name and settings as the configuration has them
+	files [32]byte // digest of the files that the settings name
+	nth   int      // position among equal filters
 }
 
-// PhaseTimes returns the counters for a filter's name.
-func (en *Engine) PhaseTimes(filter string) *telemetry.PhaseTimes {
-	en.Mu.Lock()
-	defer en.Mu.Unlock()
-	return telemetry.Entry(en.FilterTimes, filter)
+// phaseTimes returns the counters for a filter's name.
+func (en *Engine) phaseTimes(filter string) *telemetry.PhaseTimes {
+	en.mu.Lock()
+	defer en.mu.Unlock()
+	return telemetry.Entry(en.filterTimes, filter)
 }
 
 // sampled reports whether the phases of the next request are timed.

@@ -124,7 +124,7 @@ func (c *ClientH1) Connected(err error) {
 		c.Endpoint.dialFailed(err, c.OpenedAt, c.Thread.Loop.Now())
 		c.Endpoint.connectionClosed(c.Thread)
 		if x == nil {
-			c.Endpoint.Reachability.PrewarmFailures.Add(1)
+			c.Endpoint.Reachability.prewarmFailures.Add(1)
 			c.Endpoint.Prewarming.Add(-1)
 			return
 		}
@@ -587,7 +587,7 @@ func (c *ClientH1) startTLS() {
 			c.detach()
 			c.Close()
 			if x == nil {
-				c.Endpoint.Reachability.PrewarmFailures.Add(1)
+				c.Endpoint.Reachability.prewarmFailures.Add(1)
 				c.Endpoint.Prewarming.Add(-1)
 				return
 			}

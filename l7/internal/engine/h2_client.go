@@ -38,7 +38,7 @@ type clientH2 struct {
 	idleSince      time.Duration // start of the time without streams
 	lastReceived   time.Duration // time of the last input
 	pingSentAt     time.Duration // time of the unanswered PING; 0: none
-	pings          PingBudget
+	pings          pingBudget
 	Solo           bool // carries only one request
 	flushScheduled bool
 	closed         bool
@@ -70,7 +70,7 @@ func (t *Thread) connectH2(x *Exchange, b *Backend) (Upstream, bool, *l7.Error) 
 	find := t.connectionH2
 	// Other nodes accept the long heads of messages, and a handshake would delay each larger one.
 	if x.history.isolated || !b.Endpoint.mayShareH2(x.Session.Request.Header) ||
-		httpmsg.HeadWeight(x.Session.Request) > b.Endpoint.longestAccepted.MaxShared() && x.kind != KindPeerCall {
+		httpmsg.HeadWeight(x.Session.Request) > b.Endpoint.longestAccepted.maxShared() && x.kind != KindPeerCall {
 		find = t.dialSoloH2
 	}
 	c, err := find(b.Endpoint, &b.Pool.Config.Connections)
@@ -250,7 +250,7 @@ func (c *clientH2) startTLS() {
 // it.
 func (c *clientH2) failConnect(e *l7.Error) {
 	if len(c.pending) == 0 && e.Source == l7.FromUpstream {
-		c.endpoint.Reachability.PrewarmFailures.Add(1)
+		c.endpoint.Reachability.prewarmFailures.Add(1)
 	}
 	waiting := c.pending
 	c.pending = nil
@@ -404,7 +404,7 @@ func (c *clientH2) checkAlive(now time.Duration) bool {
 	case now-c.lastReceived < unheard, c.pingSentAt > 0 && c.lastReceived >= c.pingSentAt:
 		c.pingSentAt = 0
 	case c.pingSentAt == 0:
-		if c.pings.Spend(now, c.conn.Opened()) {
+		if c.pings.spend(now, c.conn.Opened()) {
 			c.pingSentAt = now
 			c.conn.Ping()
 		}
@@ -474,53 +474,53 @@ const (
 	slowPingInterval = 310 * time.Second
 )
 
-// PingBudget limits the PINGs to a backend whose streams are silent.
-type PingBudget struct {
-	Spent  int           // PINGs since the last HEADERS or DATA frame
-	LastAt time.Duration // loop time of the last PING
-	Opened int           // streams that the connection had opened by then
+// pingBudget limits the PINGs to a backend whose streams are silent.
+type pingBudget struct {
+	spent  int           // PINGs since the last HEADERS or DATA frame
+	lastAt time.Duration // loop time of the last PING
+	opened int           // streams that the connection had opened by then
 }
 
-// Spend counts a PING, or reports false if it has to wait. After the first PING, only a new request
+// spend counts a PING, or reports false if it has to wait. After the first PING, only a new request
 // justifies an early one.
-func (b *PingBudget) Spend(now time.Duration, opened int) bool {
-	quick := b.Spent == 0 || b.Spent < maxQuickPings && opened > b.Opened
-	if !quick && now-b.LastAt < slowPingInterval {
+func (b *pingBudget) spend(now time.Duration, opened int) bool {
+	quick := b.spent == 0 || b.spent < maxQuickPings && opened > b.opened
+	if !quick && now-b.lastAt < slowPingInterval {
 		return false
 	}
-	b.Spent, b.LastAt, b.Opened = b.Spent+1, now, opened
+	b.spent, b.lastAt, b.opened = b.spent+1, now, opened
 	return true
 }
 
-// Refill follows a HEADERS or DATA frame of the backend.
-func (b *PingBudget) Refill() { b.Spent = 0 }
+// refill follows a HEADERS or DATA frame of the backend.
+func (b *pingBudget) refill() { b.spent = 0 }
 
-// HeadLimit learns the weight (httpmsg.HeadWeight) of the heaviest request head that a backend accepts
+// headLimit learns the weight (httpmsg.HeadWeight) of the heaviest request head that a backend accepts
 // without closing its HTTP/2 connection. All threads may use it.
-type HeadLimit struct {
+type headLimit struct {
 	longest atomic.Int64 // a negative value is a negated loop time: until then, accepted heads are not recorded
 }
 
-// MinSharedHead is the weight up to which heads always share connections.
-const MinSharedHead = 4 << 10
+// minSharedHead is the weight up to which heads always share connections.
+const minSharedHead = 4 << 10
 
 // soloPeriod is how long heavier heads get connections of their own after a backend has
 // closed a connection.
 const soloPeriod = time.Minute
 
-// MaxShared returns the weight of the heaviest head that may share a connection.
-func (l *HeadLimit) MaxShared() int { return max(MinSharedHead, int(l.longest.Load())) }
+// maxShared returns the weight of the heaviest head that may share a connection.
+func (l *headLimit) maxShared() int { return max(minSharedHead, int(l.longest.Load())) }
 
 // Accepted records that the backend has responded to a head.
-func (l *HeadLimit) Accepted(weight int, now time.Duration) {
+func (l *headLimit) Accepted(weight int, now time.Duration) {
 	if longest := l.longest.Load(); int64(weight) > longest && -longest <= int64(now) {
 		l.longest.Store(int64(weight))
 	}
 }
 
-// Suspect records a head that may have made the backend close a connection.
-func (l *HeadLimit) Suspect(weight int, now time.Duration) {
-	if weight > MinSharedHead {
+// suspect records a head that may have made the backend close a connection.
+func (l *headLimit) suspect(weight int, now time.Duration) {
+	if weight > minSharedHead {
 		l.longest.Store(-int64(now + soloPeriod))
 	}
 }

@@ -343,7 +343,7 @@ func (r *RequestH2) openTunnel() {
 // Head implements h2.Handler.
 func (c *clientH2) Head(s *h2.Stream, h *h2.Head, end bool) {
 	r := s.Owner.(*RequestH2)
-	c.pings.Refill()
+	c.pings.refill()
 	if r.x == nil {
 		return
 	}
@@ -391,7 +391,7 @@ func (c *clientH2) Head(s *h2.Stream, h *h2.Head, end bool) {
 // Data implements h2.Handler.
 func (c *clientH2) Data(s *h2.Stream, p []byte, end bool) {
 	r := s.Owner.(*RequestH2)
-	c.pings.Refill()
+	c.pings.refill()
 	switch {
 	case r.x == nil:
 	case r.tunnel == httpmsg.TunnelOpen:

@@ -50,7 +50,7 @@ func closedByFault(err error) bool {
 // isolate gives the next attempt of a request that may have ended its connection a
 // connection of its own.
 func (c *clientH2) isolate(x *Exchange, e *l7.Error) {
-	c.endpoint.longestAccepted.Suspect(httpmsg.HeadWeight(&x.UpstreamRequest), c.thread.Loop.Now())
+	c.endpoint.longestAccepted.suspect(httpmsg.HeadWeight(&x.UpstreamRequest), c.thread.Loop.Now())
 	if c.Solo {
 		e.Failure = l7.FailedOther
 	}

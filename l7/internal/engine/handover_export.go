@@ -126,7 +126,7 @@ func (x *Exchange) Export() (handover.Exchange, Place) {
 	out.Attempt, out.Times = x.exportAttempt(), x.exportTimes()
 	out.Timeout = handover.Timeout{Request: t.Request, Attempt: t.Attempt, Idle: t.Idle, Tunnel: t.Tunnel, Total: t.Total,
 		DefaultRequest: t.DefaultRequest, DefaultIdle: t.DefaultIdle}
-	out.BytesIn, out.BytesOut, out.LogFields, out.Private = x.BytesIn, x.BytesOut, handover.FieldsOf(x.ownFields), x.private
+	out.BytesIn, out.BytesOut, out.LogFields, out.Private = x.BytesIn, x.bytesOut, handover.FieldsOf(x.ownFields), x.private
 	if res := s.Response; res != nil {
 		out.Response = &handover.Response{Status: x.status, Version: res.Version, Header: handover.FieldsOf(res.Header), Length: res.Length,
 			Complete: x.responseComplete, Paused: x.responsePaused}
@@ -156,8 +156,8 @@ func (x *Exchange) StateBytes() int {
 func (x *Exchange) exportRoute() handover.Exchange {
 	s := handover.Exchange{Route: handover.Route{Match: config.MatchText(x.Route.Config.Match)}, Pool: x.Session.Pool.Name(),
 		Backend: handover.BackendID(x.Backend.ID()), Filters: x.continuingFilters()}
-	if x.Route.Rule != nil {
-		s.Route.Position = x.Route.Rule.Position
+	if x.Route.rule != nil {
+		s.Route.Position = x.Route.rule.Position
 	}
 	return s
 }
@@ -286,8 +286,8 @@ func (c *clientH2) Retire() {
 func (c *clientH2) Export() handover.Backend {
 	now := c.thread.Loop.Now()
 	c.conn.Each(func(s *h2.Stream) { s.Owner.(*RequestH2).stream = nil }) // the collector frees the requests
-	s := &handover.BackendH2{Conn: c.conn.Export(now), SilentFor: now - c.lastReceived, Pings: c.pings.Spent, PingAge: now - c.pings.LastAt,
-		PingOpened: c.pings.Opened}
+	s := &handover.BackendH2{Conn: c.conn.Export(now), SilentFor: now - c.lastReceived, Pings: c.pings.spent, PingAge: now - c.pings.lastAt,
+		PingOpened: c.pings.opened}
 	socket := handover.Detach(c.transport)
 	return handover.Backend{Socket: socket, Written: c.socket.Written(), H2: s}
 }

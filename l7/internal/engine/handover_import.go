@@ -36,14 +36,14 @@ func (v *View) Place(s *handover.Exchange, req *l7.Request) (Place, error) {
 	p.pool = cmp.Or(v.ByName[s.Pool], p.Backend.Pool)
 	probe := &Exchange{View: v}
 	probe.Session.Request = httpmsg.CloneRequest(req)
-	probe.Session.Attach((*filterView)(probe), v.Trusted)
+	probe.Session.Attach((*filterView)(probe), v.trusted)
 	l, answered := v.Listeners[req.Listener], s.Response != nil
 	if l == nil || l.Index == nil {
 		return p, fmt.Errorf("no listener %q with routes", req.Listener)
 	}
 	r, _ := probe.selectRoute(l) // filters may have changed the request since it was routed, and a reload the routes
 	isSame := func(r *Route) bool {
-		return r != nil && r.Rule != nil && r.Rule.IsOn(req.Listener) && config.MatchText(r.Config.Match) == s.Route.Match
+		return r != nil && r.rule != nil && r.rule.IsOn(req.Listener) && config.MatchText(r.Config.Match) == s.Route.Match
 	}
 	if at := s.Route.Position; 0 <= at && at < len(v.Config.Routes) && isSame(v.Routes[at]) {
 		r = v.Routes[at]
@@ -77,7 +77,7 @@ func (c *Chain) continuing(names []string, answered bool) (*Chain, bool) {
 		switch {
 		case names[i] == "":
 		case answered:
-			filters[i] = Filter{Filter: l7.Filter{Name: f.Name, Blocking: f.Blocking, Movable: f.Movable, Log: f.Log}, Times: f.Times}
+			filters[i] = Filter{Filter: l7.Filter{Name: f.Name, Blocking: f.Blocking, Movable: f.Movable, Log: f.Log}, times: f.times}
 		default:
 			f.RequestBody, f.Stage = nil, nil
 			filters[i] = f
@@ -98,7 +98,7 @@ func (t *Thread) ImportExchange(d Downstream, req *l7.Request, s *handover.Excha
 	x.Authority, _ = h1.ParseAuthority(req.HostOrLocal())
 	x.Timeout = config.RouteTimeout{Request: limit.Request, Attempt: limit.Attempt, Idle: limit.Idle, Tunnel: limit.Tunnel, Total: limit.Total,
 		DefaultRequest: limit.DefaultRequest, DefaultIdle: limit.DefaultIdle}
-	x.namedHost, x.enteredFilters, x.private, x.BytesIn, x.BytesOut = p.host, x.turnaround, s.Private, s.BytesIn, s.BytesOut
+	x.namedHost, x.enteredFilters, x.private, x.BytesIn, x.bytesOut = p.host, x.turnaround, s.Private, s.BytesIn, s.BytesOut
 	x.RequestComplete, x.maxBody, x.interimSent = s.Request.Complete, s.Request.MaxBody, s.Request.HasInterim
 	x.Session.Attempt, x.history.unprocessed, x.history.maybeProcessed, x.ownHash = a.Number, a.Unprocessed, a.MaybeProcessed, a.HashKey
 	x.requestHeadSent, x.countedInLoad, x.pickedByBalancer, x.connectionReused = true, true, a.ByBalancer, a.Reused
@@ -157,7 +157,7 @@ func (t *Thread) ImportBackend(s *handover.Backend, all []*Exchange, states []*h
 	now, h := t.Loop.Now(), s.H2
 	c := &clientH2{thread: t, endpoint: b.Endpoint, group: new(groupH2), limits: &b.Pool.Config.Connections, settingsReceived: true,
 		goawayNoted: true, openedAt: now, idleSince: now, lastReceived: now - h.SilentFor,
-		pings: PingBudget{Spent: h.Pings, LastAt: now - h.PingAge, Opened: h.PingOpened}}
+		pings: pingBudget{spent: h.Pings, lastAt: now - h.PingAge, opened: h.PingOpened}}
 	c.transport = s.Socket.AttachBackend(t.Loop, &c.socket, c, s.Written)
 	c.conn = h2.Import(h.Conn, c, now)
 	c.conn.UseSpares(&c.thread.SparesH2)

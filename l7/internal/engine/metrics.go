@@ -17,15 +17,15 @@ func CollectMetrics(en *Engine) stats.Stats {
 	for _, t := range en.Threads {
 		s.Requests += t.Requests()
 		t.Tally.AddCanaries(&s)
-		t.Backends.Flush()
+		t.backends.Flush()
 	}
-	en.Mu.Lock()
-	defer en.Mu.Unlock()
-	open, serving := en.OpenConnections(), en.View.Load().servingBackends()
+	en.mu.Lock()
+	defer en.mu.Unlock()
+	open, serving := en.openConnections(), en.View.Load().servingBackends()
 	for id, l := range en.Loads {
 		s.Backends = append(s.Backends, stats.BackendLoad{ID: id, Active: int(l.Active.Load()),
 			Connections: open[id.Address], Requests: l.Requests.Load(), Failures: l.Failures.Load(),
-			Latency: l.FirstByteTimes.Timing(), Ejected: en.Outliers.Ejected[id], Serves: serving[id]})
+			Latency: l.FirstByteTimes.Timing(), Ejected: en.outliers.ejected[id], Serves: serving[id]})
 	}
 	slices.SortFunc(s.Backends, func(a, b stats.BackendLoad) int { return compareIDs(a.ID, b.ID) })
 	return s
@@ -43,13 +43,13 @@ func requestStats(en *Engine) (s stats.Stats) {
 		stale += t.Counts.Stale.Load()
 		slow += t.Loop.SlowTurns()
 	}
-	en.Mu.Lock()
-	phases := telemetry.PhaseSamples(en.FilterTimes)
-	en.Mu.Unlock()
+	en.mu.Lock()
+	phases := telemetry.PhaseSamples(en.filterTimes)
+	en.mu.Unlock()
 	if en.Access != nil {
 		dropped = en.Access.Dropped()
 	}
-	s.Routes, s.Hosts = en.Breakdowns.Collect(tallies)
+	s.Routes, s.Hosts = en.breakdowns.Collect(tallies)
 	s.Samples = append(slices.Concat(telemetry.Samples(tallies), phases, telemetry.CachedSamples(tallies)),
 		stats.Sample{Name: "lbd_worker_memory_bytes", Gauge: true, Value: float64(en.Memory.Used.Load())},
 		stats.Sample{Name: "lbd_worker_memory_pressure", Gauge: true, Value: float64(en.Memory.Level.Load())},
@@ -69,12 +69,12 @@ func compareIDs(a, b lb.BackendID) int {
 
 // Served reports whether a backend has recently responded with a status that the check of its pool expects.
 func Served(en *Engine, id lb.BackendID, within time.Duration) bool {
-	en.Mu.Lock()
+	en.mu.Lock()
 	l := en.Loads[id]
-	en.Mu.Unlock()
+	en.mu.Unlock()
 	if l == nil {
 		return false
 	}
-	at := time.Duration(l.LastCheckStatus.Load())
+	at := time.Duration(l.lastCheckStatus.Load())
 	return at > 0 && en.Threads[0].Loop.Clock()-at < within
 }

@@ -65,18 +65,18 @@ func (x *Exchange) BuildUpstreamRequest() {
 	}
 	var f httpmsg.ForwardedFields
 	header = f.Separate(header, &x.Session, &x.View.Cleaner)
-	if x.View.Guards != nil && x.kind == KindClient {
+	if x.View.guards != nil && x.kind == KindClient {
 		header = x.withoutGuarded(header)
 	}
 	header, x.forwardedText = f.AppendTo(header, x.forwardedText, in, x.View.Config.ProxyHeaders.Forwarded)
-	if x.View.Via != nil {
-		header = append(header, l7.Field{Name: "Via", Value: x.View.Via.Of(in.Version)})
+	if x.View.via != nil {
+		header = append(header, l7.Field{Name: "Via", Value: x.View.via.Of(in.Version)})
 	}
 	out.Header = header
 }
 
 // Trusts reports whether addr is a trusted proxy.
-func (v *View) Trusts(addr netip.Addr) bool { return v.Trusted.Contains(addr) }
+func (v *View) Trusts(addr netip.Addr) bool { return v.trusted.Contains(addr) }
 
 // EditedHeader implements Session.EditedHeader.
 func (v *filterView) EditedHeader() (l7.Header, error) {
@@ -100,5 +100,5 @@ func (v *filterView) EditedHeader() (l7.Header, error) {
 // identifiesClient reports whether a field has the client's credentials, or is a source of the forwarding fields.
 func (v *View) identifiesClient(f l7.Field) bool {
 	return httpfield.IsCredential(f.Name) || httpmsg.IsRebuiltField(f.Name) ||
-		v.Trusted.HasHeader() && httpfield.EqualFold(f.Name, v.Trusted.Header)
+		v.trusted.HasHeader() && httpfield.EqualFold(f.Name, v.trusted.Header)
 }

@@ -74,9 +74,9 @@ func (b *RetryBudget) retry(now time.Duration, network netip.Addr, share float64
 	return true
 }
 
-// AttemptBatches has the first attempts that each thread has not yet added to their RetryBudget, so that a request writes
+// attemptBatches has the first attempts that each thread has not yet added to their RetryBudget, so that a request writes
 // no counter of other threads. A budget collects them before it rejects a retry. Create it with make, by thread.
-type AttemptBatches []struct {
+type attemptBatches []struct {
 	mu    sync.Mutex // guards pools
 	pools [batchPools]uncounted
 	_     [56]byte // to a multiple of a cache line
@@ -94,7 +94,7 @@ type uncounted struct {
 }
 
 // Request counts a first attempt. pool is the number of the budget's pool.
-func (t AttemptBatches) Request(thread int, b *RetryBudget, pool int, now time.Duration) {
+func (t attemptBatches) Request(thread int, b *RetryBudget, pool int, now time.Duration) {
 	own, w := &t[thread], int64(now/budgetWindow)
 	own.mu.Lock()
 	u := &own.pools[uint(pool)%batchPools]
@@ -106,8 +106,8 @@ func (t AttemptBatches) Request(thread int, b *RetryBudget, pool int, now time.D
 	own.mu.Unlock()
 }
 
-// Retry counts a retry for a client network and returns true, unless the budget is exhausted.
-func (t AttemptBatches) Retry(thread int, b *RetryBudget, now time.Duration, network netip.Addr, share float64) bool {
+// retry counts a retry for a client network and returns true, unless the budget is exhausted.
+func (t attemptBatches) retry(thread int, b *RetryBudget, now time.Duration, network netip.Addr, share float64) bool {
 	if t[thread:thread+1].collect(b, now); b.retry(now, network, share) {
 		return true
 	}
@@ -119,7 +119,7 @@ func (t AttemptBatches) Retry(thread int, b *RetryBudget, now time.Duration, net
 }
 
 // collect searches all slots, because a reload can change the number of a pool.
-func (t AttemptBatches) collect(b *RetryBudget, now time.Duration) {
+func (t attemptBatches) collect(b *RetryBudget, now time.Duration) {
 	for i := range t {
 		t[i].mu.Lock()
 		for k := range t[i].pools {

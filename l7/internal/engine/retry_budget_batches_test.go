@@ -15,7 +15,7 @@ func TestABudgetGrantsRetriesForTheRequestsOfAllThreads(t *testing.T) {
 			requests, retries [3][64]int // by pool and window
 			now               = budgetWindow
 		)
-		batches, pools, threads := make(AttemptBatches, 4), rapid.IntRange(0, 2), rapid.IntRange(0, 3)
+		batches, pools, threads := make(attemptBatches, 4), rapid.IntRange(0, 2), rapid.IntRange(0, 3)
 		for range rapid.IntRange(1, 50).Draw(t, "steps") {
 			now += time.Duration(rapid.IntRange(1, 12000).Draw(t, "pause")) * time.Millisecond
 			p, thread, w := pools.Draw(t, "pool"), threads.Draw(t, "thread"), now/budgetWindow
@@ -26,7 +26,7 @@ func TestABudgetGrantsRetriesForTheRequestsOfAllThreads(t *testing.T) {
 			p, thread = pools.Draw(t, "failing pool"), threads.Draw(t, "failing thread")
 			for range rapid.IntRange(0, 60).Draw(t, "failures") {
 				want := retries[p][w] < MinRetries || retries[p][w]+retries[p][w-1] < (requests[p][w]+requests[p][w-1])/2
-				if got := batches.Retry(thread, &budgets[p], now, netip.Addr{}, 0.5); got != want {
+				if got := batches.retry(thread, &budgets[p], now, netip.Addr{}, 0.5); got != want {
 					t.Fatalf("granted: %t, with the requests %v and the retries %v", got, requests[p][w-1:w+1], retries[p][w-1:w+1])
 				} else if got {
 					retries[p][w]++

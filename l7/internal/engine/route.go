@@ -16,17 +16,17 @@ import (
 type Route struct {
 	l7.Route
 
-	Rule       *route.Rule // nil for Common.Unrouted
+	rule       *route.Rule // nil for Common.Unrouted
 	Chain      *Chain
-	FilterKeys []FilterKey // of the filters in Chain that another configuration can reuse
+	filterKeys []filterKey // of the filters in Chain that another configuration can reuse
 	Splits     []Split     // pools that get the requests; empty: the route responds itself
-	Retry      RetryOn
+	retry      retryOn
 }
 
 // Split is a pool of a route and its weight.
 type Split struct {
 	Pool   *Pool
-	Weight int
+	weight int
 }
 
 // selectPool returns the pool for a request, by weight. If a pool has no healthy backend, nor
@@ -37,12 +37,12 @@ func (v *View) selectPool(r *Route, random uint64) *Pool {
 	}
 	splits, best, total := v.splitsOf(r), state.Unavailable, 0
 	for _, s := range splits {
-		switch f := v.PoolViews[v.serving(s.Pool).Index].Availability; {
-		case s.Weight == 0 || f < best:
+		switch f := v.PoolViews[v.serving(s.Pool).Index].availability; {
+		case s.weight == 0 || f < best:
 		case f > best:
-			best, total = f, s.Weight
+			best, total = f, s.weight
 		default:
-			total += s.Weight
+			total += s.weight
 		}
 	}
 	if total == 0 {
@@ -50,10 +50,10 @@ func (v *View) selectPool(r *Route, random uint64) *Pool {
 	}
 	at := int(random % uint64(total))
 	for _, s := range splits {
-		if v.PoolViews[v.serving(s.Pool).Index].Availability != best {
+		if v.PoolViews[v.serving(s.Pool).Index].availability != best {
 			continue
 		}
-		if at -= s.Weight; at < 0 {
+		if at -= s.weight; at < 0 {
 			return s.Pool
 		}
 	}
@@ -79,9 +79,9 @@ func (x *Exchange) selectRoute(l *Listener) (*Route, error) {
 // Common has the filters and timeouts of a listener. All its addresses share it.
 type Common struct {
 	Unrouted  *Route            // of requests that match no route; it has the filters and timeouts
-	Rejecting *Chain            // those of the filters that see a request that is rejected before its route is known
-	Joined    map[*Chain]*Route // by the chain of a route with filters: that route behind the filters of the listener
-	Role      config.Role       // of all its filters
+	rejecting *Chain            // those of the filters that see a request that is rejected before its route is known
+	joined    map[*Chain]*Route // by the chain of a route with filters: that route behind the filters of the listener
+	role      config.Role       // of all its filters
 }
 
 // enterRoute sets route, filters and timeouts of a request. One of the arguments may be nil.
@@ -90,7 +90,7 @@ func (x *Exchange) enterRoute(r *Route, c *Common) {
 	if x.setRoute(r); c != nil {
 		x.Timeout.Inherit(&c.Unrouted.Config.Timeout)
 	}
-	for _, name := range x.chain.Guarded {
+	for _, name := range x.chain.guarded {
 		if !x.chain.verifies(name) {
 			x.Session.Request.Header.Del(name)
 		}
@@ -104,7 +104,7 @@ func (c *Common) join(r *Route) (*Route, *Chain) {
 	case r == nil || len(r.Chain.Filters) == 0:
 		return cmp.Or(r, c.Unrouted), c.Unrouted.Chain
 	default:
-		r = c.Joined[r.Chain]
+		r = c.joined[r.Chain]
 	}
 	return r, r.Chain
 }
@@ -113,7 +113,7 @@ func (c *Common) join(r *Route) (*Route, *Chain) {
 func (x *Exchange) failUnrouted(e *l7.Error) {
 	if l := x.Thread.ListenerOf(x.View.Snapshot, x.Session.Request.Listener); l != nil && l.Common != nil {
 		x.enterRoute(nil, l.Common)
-		x.useChain(l.Common.Rejecting)
+		x.useChain(l.Common.rejecting)
 		x.enteredFilters = x.turnaround
 	}
 	x.Fail(e)

@@ -17,22 +17,22 @@ import (
 
 // Snapshot is a complete configuration in the form that requests use. It never changes.
 type Snapshot struct {
-	Generation uint64
+	generation uint64
 	Config     *config.Config
 	Limits     h1.Limits
-	Via        httpmsg.ViaTexts
-	Trusted    *clientip.Proxies
+	via        httpmsg.ViaTexts
+	trusted    *clientip.Proxies
 	Cleaner    clientip.Cleaner
-	Guards     *Guards // nil if no filter sets a field that belongs to the client
+	guards     *guards // nil if no filter sets a field that belongs to the client
 	Redact     telemetry.Redactor
 	Listeners  map[string]*Listener
 	Routes     []*Route // those of Config, and then those of Common.Joined that have a cache
 	Pools      []*Pool
 	ByName     map[string]*Pool
-	Filters    map[FilterKey]Filter     // that the next snapshot can reuse
+	filters    map[filterKey]Filter     // that the next snapshot can reuse
 	Background []*l7.Filter             // the filters with Run or Gauges, some more than once
-	ServerTLS  map[string]*certs.Server // by listener
-	Challenges *certs.Challenges        // of the CA; nil if no certificate comes from ACME
+	serverTLS  map[string]*certs.Server // by listener
+	challenges *certs.Challenges        // of the CA; nil if no certificate comes from ACME
 }
 
 // Listener is a listener of a configuration, with its routes.
@@ -64,8 +64,8 @@ func LimitsOf(c *config.Config) h1.Limits {
 	return h1.Limits{Head: int(c.Limits.Head), URI: int(c.Limits.URI), Fields: c.Limits.Fields, Keep: c.ProxyHeaders.Keeps}
 }
 
-// BuildPool returns the running pool if neither its configuration nor its files have changed.
-func (en *Engine) BuildPool(c *config.Pool, index int, r *certs.Files) (*Pool, error) {
+// buildPool returns the running pool if neither its configuration nor its files have changed.
+func (en *Engine) buildPool(c *config.Pool, index int, r *certs.Files) (*Pool, error) {
 	pool := &Pool{Pool: l7.Pool{Config: c}, Index: index, budget: en.budget(c.Name), needsLatency: c.Balance == "ewma"}
 	if c.Protocol == config.HTTP2 && c.Check != nil && c.Check.HTTP != "" {
 		pool.checkStatuses = c.Check.Expect
@@ -103,8 +103,8 @@ func (en *Engine) BuildPool(c *config.Pool, index int, r *certs.Files) (*Pool, e
 
 // endpoint returns the endpoint with this key, which an older generation may have created.
 func (en *Engine) endpoint(key endpointKey, r *certs.Files) (*Endpoint, error) {
-	en.Mu.Lock()
-	defer en.Mu.Unlock()
+	en.mu.Lock()
+	defer en.mu.Unlock()
 	if e := en.endpoints[key]; e != nil {
 		return e, nil
 	}
@@ -123,8 +123,8 @@ func (en *Engine) endpoint(key endpointKey, r *certs.Files) (*Endpoint, error) {
 }
 
 func (en *Engine) load(id lb.BackendID) *load {
-	en.Mu.Lock()
-	defer en.Mu.Unlock()
+	en.mu.Lock()
+	defer en.mu.Unlock()
 	if en.Loads[id] == nil {
 		en.lastLoad++
 		en.Loads[id] = &load{number: en.lastLoad}
@@ -133,8 +133,8 @@ func (en *Engine) load(id lb.BackendID) *load {
 }
 
 func (en *Engine) budget(pool string) *RetryBudget {
-	en.Mu.Lock()
-	defer en.Mu.Unlock()
+	en.mu.Lock()
+	defer en.mu.Unlock()
 	if en.budgets[pool] == nil {
 		en.budgets[pool] = new(RetryBudget)
 	}

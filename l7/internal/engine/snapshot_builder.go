@@ -31,10 +31,10 @@ type StageBuilder func(c *config.Config, r *config.Route, filters []Filter, at i
 // invalid, and never changes the running configuration.
 func (sb *SnapshotBuilder) Prepare(gen uint64, cfg *config.Config, files map[string][]byte) (*Snapshot, error) {
 	s := &Snapshot{
-		Generation: gen,
+		generation: gen,
 		Config:     cfg,
 		Limits:     LimitsOf(cfg),
-		Via:        httpmsg.NewViaTexts(cfg.ProxyHeaders.Via),
+		via:        httpmsg.NewViaTexts(cfg.ProxyHeaders.Via),
 		Redact:     telemetry.NewRedactor(cfg.Log.Redact),
 		Listeners:  map[string]*Listener{},
 		ByName:     map[string]*Pool{},
@@ -42,7 +42,7 @@ func (sb *SnapshotBuilder) Prepare(gen uint64, cfg *config.Config, files map[str
 	secrets := sb.Engine.Certificates.NewFiles(files)
 	pools := s.ByName
 	for _, c := range cfg.Pools {
-		pool, err := sb.Engine.BuildPool(c, len(s.Pools), secrets)
+		pool, err := sb.Engine.buildPool(c, len(s.Pools), secrets)
 		if err != nil {
 			return nil, fmt.Errorf("pool %s: %w", c.Name, err)
 		}
@@ -53,7 +53,7 @@ func (sb *SnapshotBuilder) Prepare(gen uint64, cfg *config.Config, files map[str
 		return nil, err
 	}
 	filters := sb.newFilterBuilder(cfg, secrets)
-	s.Filters = filters.new
+	s.filters = filters.new
 	if err := filters.listeners(s); err != nil {
 		return nil, err
 	}
@@ -69,7 +69,7 @@ func (sb *SnapshotBuilder) Prepare(gen uint64, cfg *config.Config, files map[str
 	}
 	s.Routes = routes
 	s.Background = filters.background()
-	s.Cleaner, s.Guards = newCleaner(s), newGuards(s)
+	s.Cleaner, s.guards = newCleaner(s), newGuards(s)
 	if err := filters.joinRoutes(s); err != nil {
 		return nil, err
 	}
@@ -81,14 +81,14 @@ func (sb *SnapshotBuilder) Prepare(gen uint64, cfg *config.Config, files map[str
 }
 
 func (sb *SnapshotBuilder) buildListeners(s *Snapshot, secrets *certs.Files) (err error) {
-	if s.Trusted, err = clientip.New(&s.Config.Trusted, secrets.Files); err != nil {
+	if s.trusted, err = clientip.New(&s.Config.Trusted, secrets.Files); err != nil {
 		return fmt.Errorf("trusted: %w", err)
 	}
-	if s.ServerTLS, s.Challenges, err = sb.Engine.Certificates.BuildListeners(s.Config, secrets); err != nil {
+	if s.serverTLS, s.challenges, err = sb.Engine.Certificates.BuildListeners(s.Config, secrets); err != nil {
 		return err
 	}
 	for _, c := range s.Config.Listeners {
-		s.Listeners[c.Name] = &Listener{Config: c, Pool: s.ByName[c.Pool], Secure: s.ServerTLS[c.Name]}
+		s.Listeners[c.Name] = &Listener{Config: c, Pool: s.ByName[c.Pool], Secure: s.serverTLS[c.Name]}
 	}
 	return nil
 }
@@ -103,12 +103,12 @@ func indexRoutes(s *Snapshot, all []*Route) error {
 		}
 		var routes []*route.Rule
 		for _, r := range all {
-			if r.Rule.IsOn(c.Name) {
-				routes = append(routes, r.Rule)
+			if r.rule.IsOn(c.Name) {
+				routes = append(routes, r.rule)
 			}
 		}
 		common := s.Listeners[c.Name].Common
-		rewrites := common != nil && common.Role.Has(config.RewritesPath)
+		rewrites := common != nil && common.role.Has(config.RewritesPath)
 		same := slices.IndexFunc(built, func(x *route.Table) bool { return x.RewritesPath == rewrites && slices.Equal(x.Routes, routes) })
 		if same < 0 {
 			x, err := route.NewTable(routes)
@@ -128,7 +128,7 @@ func buildRoute(c *config.Route, index int, pools map[string]*Pool, m *filterBui
 	if err != nil {
 		return nil, err
 	}
-	r.Patterns = r.Rule.Patterns()
+	r.Patterns = r.rule.Patterns()
 	if r.Splits = m.onePool[c.Pool]; r.Splits != nil {
 		return r, nil
 	}
@@ -141,7 +141,7 @@ func buildRoute(c *config.Route, index int, pools map[string]*Pool, m *filterBui
 		if pool == nil {
 			return nil, fmt.Errorf("no pool %q", ref.Pool)
 		}
-		r.Splits = append(r.Splits, Split{Pool: pool, Weight: ref.Weight})
+		r.Splits = append(r.Splits, Split{Pool: pool, weight: ref.Weight})
 	}
 	if c.Pool != "" {
 		m.onePool[c.Pool] = r.Splits

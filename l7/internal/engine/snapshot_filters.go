@@ -19,7 +19,7 @@ type filterBuilder struct {
 	*SnapshotBuilder
 	files        *certs.Files
 	networks     netlist.Files
-	old, new     map[FilterKey]Filter
+	old, new     map[filterKey]Filter
 	built        []*l7.Filter // new ones with Run or Gauges, also those without a key
 	oldRoutes    []*Route
 	oldListeners map[string]*Listener
@@ -29,10 +29,10 @@ type filterBuilder struct {
 }
 
 func (sb *SnapshotBuilder) newFilterBuilder(c *config.Config, files *certs.Files) *filterBuilder {
-	b := &filterBuilder{SnapshotBuilder: sb, files: files, config: c, new: map[FilterKey]Filter{}}
+	b := &filterBuilder{SnapshotBuilder: sb, files: files, config: c, new: map[filterKey]Filter{}}
 	b.onePool, b.networks.Contents = map[string][]Split{}, files.Files
 	if v := sb.Engine.View.Load(); v != nil {
-		b.old, b.oldRoutes, b.new = v.Filters, v.Routes[:len(v.Config.Routes)], make(map[FilterKey]Filter, len(v.Filters))
+		b.old, b.oldRoutes, b.new = v.filters, v.Routes[:len(v.Config.Routes)], make(map[filterKey]Filter, len(v.filters))
 		b.oldListeners = v.Listeners
 	}
 	return b
@@ -46,15 +46,15 @@ func (b *filterBuilder) route(c *config.Route, index int) (*Route, error) {
 	if index < len(b.oldRoutes) && b.isUnchanged(b.oldRoutes[index], c) {
 		r := *b.oldRoutes[index]
 		r.Splits = nil
-		for _, key := range r.FilterKeys {
+		for _, key := range r.filterKeys {
 			b.new[key] = b.old[key]
 		}
 		return &r, nil
 	}
-	r := &Route{Route: l7.Route{Config: c, Name: "route:" + config.LineIn(c.File, c.Line)}, Retry: NewRetryOn(c.Retry)}
+	r := &Route{Route: l7.Route{Config: c, Name: "route:" + config.LineIn(c.File, c.Line)}, retry: newRetryOn(c.Retry)}
 	if len(c.Filters) == 0 {
 		var err error
-		r.Rule, err = route.NewRule(c, index, nil, &b.networks)
+		r.rule, err = route.NewRule(c, index, nil, &b.networks)
 		r.Chain = &noFilters
 		return r, err
 	}
@@ -69,7 +69,7 @@ func (b *filterBuilder) route(c *config.Route, index int) (*Route, error) {
 	for i := range roles {
 		roles[i] = r.Chain.Filters[i].Role()
 	}
-	r.Rule, err = route.NewRule(c, index, roles, &b.networks)
+	r.rule, err = route.NewRule(c, index, roles, &b.networks)
 	return r, err
 }
 
@@ -107,11 +107,11 @@ func (b *filterBuilder) addStages(c *config.Route, filters []Filter) error {
 // isUnchanged reports whether r was built from c itself and from the same files. This is usual after
 // a change of discovered backends or of certificates.
 func (b *filterBuilder) isUnchanged(r *Route, c *config.Route) bool {
-	if r.Config != c || c.MatchesByFile() || len(r.FilterKeys) != len(c.Filters) {
+	if r.Config != c || c.MatchesByFile() || len(r.filterKeys) != len(c.Filters) {
 		return false
 	}
-	for i, key := range r.FilterKeys {
-		if files, _ := c.Filters[i].Files(); len(files) > 0 && b.files.Digest(files...) != key.Files {
+	for i, key := range r.filterKeys {
+		if files, _ := c.Filters[i].Files(); len(files) > 0 && b.files.Digest(files...) != key.files {
 			return false
 		}
 	}
@@ -123,11 +123,11 @@ func (b *filterBuilder) isUnchanged(r *Route, c *config.Route) bool {
 func (b *filterBuilder) filter(r *Route, match string, spec *config.FilterSpec) (Filter, error) {
 	files, known := spec.Files()
 	if !known { // the digest could miss a changed file
-		return b.build(spec, FilterKey{Match: match, Text: spec.String()})
+		return b.build(spec, filterKey{match: match, text: spec.String()})
 	}
-	key := FilterKey{Match: match, Text: spec.String(), Files: b.files.Digest(files...)}
+	key := filterKey{match: match, text: spec.String(), files: b.files.Digest(files...)}
 	for _, taken := b.new[key]; taken; _, taken = b.new[key] {
-		key.Nth++
+		key.nth++
 	}
 	f, same := b.old[key]
 	if !same {
@@ -136,11 +136,11 @@ func (b *filterBuilder) filter(r *Route, match string, spec *config.FilterSpec) 
 			return f, err
 		}
 	}
-	b.new[key], r.FilterKeys = f, append(r.FilterKeys, key)
+	b.new[key], r.filterKeys = f, append(r.filterKeys, key)
 	return f, nil
 }
 
-func (b *filterBuilder) build(spec *config.FilterSpec, key FilterKey) (Filter, error) {
+func (b *filterBuilder) build(spec *config.FilterSpec, key filterKey) (Filter, error) {
 	build := b.Filters[spec.Name]
 	if build == nil {
 		return Filter{}, fmt.Errorf("no filter %q", spec.Name)
@@ -158,13 +158,13 @@ func (b *filterBuilder) build(spec *config.FilterSpec, key FilterKey) (Filter, e
 		if f.Rate != nil {
 			secret = b.ClusterSecret
 		}
-		f.Share((*l7.Counts)(b.Engine.Limits.Counts(fmt.Sprint(key.Match, "\x00", key.Text, "\x00", key.Nth), secret)))
+		f.Share((*l7.Counts)(b.Engine.Limits.Counts(fmt.Sprint(key.match, "\x00", key.text, "\x00", key.nth), secret)))
 	}
 	if f.Run != nil || f.Gauges != nil {
 		f.Background = new(f.Filter)
 		b.built = append(b.built, f.Background)
 	}
-	f.Times = b.Engine.PhaseTimes(f.Name)
+	f.times = b.Engine.phaseTimes(f.Name)
 	return f, nil
 }
 
@@ -182,16 +182,16 @@ func (b *filterBuilder) background() []*l7.Filter {
 // HasFilter reports whether a filter of any listener or route has this role.
 func HasFilter(s *Snapshot, role config.Role) bool {
 	for _, l := range s.Listeners {
-		if l.Common != nil && l.Common.Role.Has(role) {
+		if l.Common != nil && l.Common.role.Has(role) {
 			return true
 		}
 	}
-	return slices.ContainsFunc(s.Routes, func(r *Route) bool { return r.Rule.Role.Has(role) })
+	return slices.ContainsFunc(s.Routes, func(r *Route) bool { return r.rule.Role.Has(role) })
 }
 
 // newCleaner reserves the fields that the filters of any listener or route set.
 func newCleaner(s *Snapshot) clientip.Cleaner {
-	c := clientip.Cleaner{Proxies: s.Trusted}
+	c := clientip.Cleaner{Proxies: s.trusted}
 	reserve := func(filters []Filter) {
 		for i := range filters {
 			c.Reserve(filters[i].Identity, filters[i].ProxyFields)

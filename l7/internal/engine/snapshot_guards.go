@@ -7,20 +7,20 @@ import (
 )
 
 // newGuards finds the backends behind the filters that set a field of the client. It returns nil if there are none.
-func newGuards(s *Snapshot) *Guards {
+func newGuards(s *Snapshot) *guards {
 	guarded := guardedPools(s)
 	if len(guarded) == 0 {
 		return nil
 	}
-	g := &Guards{ByAddress: map[string][]string{}, ByPool: map[string][]string{}}
+	g := &guards{byAddress: map[string][]string{}, byPool: map[string][]string{}}
 	for pool, names := range guarded {
 		for address := range addressesOf(s, pool) {
-			g.ByAddress[address] = httpfield.Union(g.ByAddress[address], names)
+			g.byAddress[address] = httpfield.Union(g.byAddress[address], names)
 		}
 	}
 	for pool := range s.ByName {
 		for address := range addressesOf(s, pool) {
-			g.ByPool[pool] = httpfield.Union(g.ByPool[pool], g.ByAddress[address])
+			g.byPool[pool] = httpfield.Union(g.byPool[pool], g.byAddress[address])
 		}
 	}
 	return g
@@ -43,15 +43,15 @@ func guardedPools(s *Snapshot) map[string][]string {
 		}
 	}
 	for _, r := range s.Routes {
-		add(r, r.Chain.Guarded)
+		add(r, r.Chain.guarded)
 	}
 	for _, l := range withCommon(s) {
 		common := l.Common.Unrouted
-		add(common, common.Chain.Guarded)
+		add(common, common.Chain.guarded)
 		for _, rule := range l.Index.Routes {
 			r := s.Routes[rule.Position]
-			add(r, common.Chain.Guarded)
-			add(common, r.Chain.Guarded)
+			add(r, common.Chain.guarded)
+			add(common, r.Chain.guarded)
 		}
 	}
 	return all

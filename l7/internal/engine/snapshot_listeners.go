@@ -32,16 +32,16 @@ func (b *filterBuilder) listeners(s *Snapshot) error {
 
 func (b *filterBuilder) common(l *config.Listener) (*Common, error) {
 	c := &config.Route{Filters: l.Filters, Timeout: l.Timeout, Retry: config.DefaultRetry()} // subrequests are retried
-	r := &Route{Route: l7.Route{Config: c}, Retry: NewRetryOn(c.Retry)}
+	r := &Route{Route: l7.Route{Config: c}, retry: newRetryOn(c.Retry)}
 	if err := b.chain(r, l.Name); err != nil {
 		return nil, err
 	}
 	rejecting := slices.DeleteFunc(slices.Clone(r.Chain.Filters), needsValidRequest)
-	common := &Common{Unrouted: r, Rejecting: new(NewChain(rejecting)), Joined: map[*Chain]*Route{}}
+	common := &Common{Unrouted: r, rejecting: new(NewChain(rejecting)), joined: map[*Chain]*Route{}}
 	for i := range r.Chain.Filters {
-		common.Role |= r.Chain.Filters[i].Role()
+		common.role |= r.Chain.Filters[i].Role()
 	}
-	if common.Role.Has(config.Caches) {
+	if common.role.Has(config.Caches) {
 		return nil, errors.New("only a route can have a cache")
 	}
 	return common, nil
@@ -78,7 +78,7 @@ func (b *filterBuilder) joinRoutes(s *Snapshot) error {
 			} else if err := b.join(l.Common.Unrouted, &joined); err != nil {
 				return fmt.Errorf("routes[%d] behind the filters of listener %s: %w", rule.Position, l.Config.Name, err)
 			}
-			l.Common.Joined[r.Chain] = &joined
+			l.Common.joined[r.Chain] = &joined
 			if rule.Role.Has(config.Caches) {
 				s.Routes = append(s.Routes, &joined)
 			}
@@ -94,18 +94,18 @@ func (b *filterBuilder) joinedBefore(l *Listener) map[*Chain]*Route {
 		return nil
 	}
 	was, is := old.Common.Unrouted, l.Common.Unrouted
-	allHaveKeys := len(was.FilterKeys) == len(was.Chain.Filters) && len(is.FilterKeys) == len(is.Chain.Filters)
-	if !allHaveKeys || !slices.Equal(was.FilterKeys, is.FilterKeys) {
+	allHaveKeys := len(was.filterKeys) == len(was.Chain.Filters) && len(is.filterKeys) == len(is.Chain.Filters)
+	if !allHaveKeys || !slices.Equal(was.filterKeys, is.filterKeys) {
 		return nil
 	}
-	return old.Common.Joined
+	return old.Common.joined
 }
 
 // join puts the filters of a listener before those of r. A cache is built again, because the filters before it shape its
 // keys, and its fetches take their timeouts from the route.
 func (b *filterBuilder) join(listener, r *Route) error {
 	filters := slices.Concat(listener.Chain.Filters, r.Chain.Filters)
-	if r.Rule.Role.Has(config.Caches) {
+	if r.rule.Role.Has(config.Caches) {
 		c := *r.Config
 		c.Filters = slices.Concat(listener.Config.Filters, c.Filters)
 		c.Timeout.Inherit(&listener.Config.Timeout)

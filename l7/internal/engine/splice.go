@@ -10,8 +10,8 @@ import (
 // exchange counts such bytes, and then handles an empty piece of the body. So timeouts,
 // back-pressure and the end of a body have one implementation.
 
-// SpliceDownstream is a Downstream that can send pieces of a response without seeing them.
-type SpliceDownstream interface {
+// spliceDownstream is a Downstream that can send pieces of a response without seeing them.
+type spliceDownstream interface {
 	// ResponseTarget is loop.Splicer.SpliceTarget for the body of the response.
 	ResponseTarget() (to loop.Transport, limit int64)
 	// ResponseSpliced counts bytes that were written to the target.
@@ -24,7 +24,7 @@ func (c *ClientH1) SpliceTarget() (loop.Transport, int64) {
 		return nil, 0
 	}
 	x := c.x
-	client, ok := x.Downstream.(SpliceDownstream)
+	client, ok := x.Downstream.(spliceDownstream)
 	if !ok || x.Finished || x.suspension.active || x.headDelayed || !x.responseHeadSent || x.responseComplete {
 		return nil, 0
 	}
@@ -40,8 +40,8 @@ func (c *ClientH1) SpliceTarget() (loop.Transport, int64) {
 
 func (c *ClientH1) Spliced(n int) {
 	x := c.x
-	x.BytesOut += int64(n)
-	x.Downstream.(SpliceDownstream).ResponseSpliced(n)
+	x.bytesOut += int64(n)
+	x.Downstream.(spliceDownstream).ResponseSpliced(n)
 	if c.State == clientBody {
 		if c.res.body.Skip(n); c.res.body.Done() {
 			// The splice has stopped at the end of the body. The next request must not get the bytes behind it.
@@ -61,7 +61,7 @@ func (x *Exchange) RequestTarget() (to loop.Transport, limit int64) {
 		return nil, 0
 	case x.tunnel:
 		return c.Transport, math.MaxInt64
-	case x.responseComplete || x.buffer.fromStart || x.PendingMirror != nil || x.body.Holds() || x.filtersRequestBody() || c.res.chunkedRequest:
+	case x.responseComplete || x.buffer.fromStart || x.PendingMirror != nil || x.body.holds() || x.filtersRequestBody() || c.res.chunkedRequest:
 		return nil, 0
 	case x.maxBody > 0:
 		return c.Transport, x.maxBody - x.BytesIn

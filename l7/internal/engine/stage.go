@@ -118,7 +118,7 @@ func (x *Exchange) CanSendFile(n int) bool {
 // client is behind.
 func (x *Exchange) SendFile(fd int, offset int64, n int) int {
 	sent, blocked := x.Downstream.SendFile(fd, offset, n)
-	if x.BytesOut += int64(sent); sent > 0 {
+	if x.bytesOut += int64(sent); sent > 0 {
 		x.RestartTimer()
 	}
 	if blocked {
@@ -135,7 +135,7 @@ func (t *Thread) Inspect(req *l7.Request, f func(*Exchange, error)) {
 	defer t.recycle(x)
 	x.View, x.chain, x.RequestComplete = t.Engine.View.Load(), &noChain, true
 	x.Session.Request, x.Session.Start = req, t.Loop.Time()
-	x.Session.Attach((*filterView)(x), x.View.Trusted)
+	x.Session.Attach((*filterView)(x), x.View.trusted)
 	req.Header = x.View.Cleaner.Head(req.Listener, req.Client.Addr(), req.Header)
 	r, err := x.selectRoute(x.View.Listeners[req.Listener])
 	if r != nil {

@@ -27,7 +27,7 @@ func (t *Thread) record(x *Exchange) {
 		return
 	}
 	route := x.Session.Route
-	if route != nil && x.Route.Rule == nil { // see Common.Unrouted
+	if route != nil && x.Route.rule == nil { // see Common.Unrouted
 		route = nil
 	}
 	t.Tally.Routed(route, x.namedHost, o)
@@ -81,7 +81,7 @@ func (x *Exchange) describe(o *telemetry.Record, now time.Duration) *telemetry.R
 	s := &x.Session
 	*o = telemetry.Record{}
 	o.Listener, o.Status, o.Generated = s.Request.Listener, x.status, x.generated
-	o.BytesIn, o.BytesOut, o.Total = x.BytesIn, x.BytesOut, now-x.StartedAt
+	o.BytesIn, o.BytesOut, o.Total = x.BytesIn, x.bytesOut, now-x.StartedAt
 	if s.Pool != nil {
 		o.Pool = s.Pool.Name()
 	}

@@ -49,7 +49,7 @@ type Thread struct {
 	requests      atomic.Int64 // in progress
 	Counts        telemetry.Connections
 	Tally         telemetry.Tally
-	Backends      telemetry.Batch
+	backends      telemetry.Batch
 	turns         balance.Turns
 	scratchRecord telemetry.Record // memory for Exchange.outcome
 	recorder      telemetry.Recorder
@@ -84,7 +84,7 @@ func (t *Thread) Expired(*loop.Timer) {
 	if t.sweepNext == len(all) {
 		t.sweepNext = 0
 		t.Loop.ForgetStolen()
-		t.Backends.Reset()
+		t.backends.Reset()
 		t.SparesH2.Trim()
 		t.sweepBound()
 		t.prewarm()

@@ -90,7 +90,7 @@ func (x *Exchange) boundPool() *Pool {
 		return nil
 	}
 	for _, s := range x.View.splitsOf(x.Route) {
-		if s.Weight > 0 && x.boundTo(s.Pool) != nil {
+		if s.weight > 0 && x.boundTo(s.Pool) != nil {
 			return s.Pool
 		}
 	}

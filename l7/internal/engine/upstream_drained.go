@@ -48,7 +48,7 @@ func (en *Engine) isDrained(id lb.BackendID) bool {
 
 // pickUndrained selects a backend with the pool's balancer, or returns nil.
 func (x *Exchange) pickUndrained() *Backend {
-	for range MaxScanned {
+	for range maxScanned {
 		b := x.View.Pick(x.Thread, x.Pool(), x, &x.history.tried)
 		if b == nil || !b.Load.drained.Load() {
 			return b
@@ -118,8 +118,8 @@ func (en *Engine) closeUnused(before, now *state.State) {
 // of several servers behind the address. A connection that times out proves nothing: a
 // busy server drops SYNs as well.
 func (e *Endpoint) dialFailed(err error, began, now time.Duration) {
-	until := e.Reachability.AvoidedUntil.Load()
-	avoidedSince := until - e.Reachability.Avoidance.Load()
+	until := e.Reachability.avoidedUntil.Load()
+	avoidedSince := until - e.Reachability.avoidance.Load()
 	if errors.Is(err, unix.ECONNREFUSED) && until != 0 && int64(began) >= avoidedSince {
 		e.staleBefore.Store(int64(now))
 	}

@@ -14,9 +14,9 @@ import (
 // A backend can pass its health check and still fail real requests. So each worker counts the failures in a row, and
 // ejects such a backend for a while (passive health checks). balance.Outliers decides for how long, and how many at most.
 
-// OutlierDetectors has the detectors of all pools. The zero value has none. Its user needs a lock.
-type OutlierDetectors struct {
-	Ejected map[lb.BackendID]*stats.Ejection // replaced, never changed
+// outlierDetectors has the detectors of all pools. The zero value has none. Its user needs a lock.
+type outlierDetectors struct {
+	ejected map[lb.BackendID]*stats.Ejection // replaced, never changed
 	byPool  map[string]*outlierDetector
 }
 
@@ -26,9 +26,9 @@ type outlierDetector struct {
 	timer       *time.Timer
 }
 
-// Configure updates the detectors for a new configuration. Backends that remain keep their ejections. A timer calls
+// configure updates the detectors for a new configuration. Backends that remain keep their ejections. A timer calls
 // due when a pool needs an Update.
-func (d *OutlierDetectors) Configure(pools []*config.Pool, unchanged map[string]bool, due func(pool string)) {
+func (d *outlierDetectors) configure(pools []*config.Pool, unchanged map[string]bool, due func(pool string)) {
 	old := d.byPool
 	d.byPool = map[string]*outlierDetector{}
 	for _, pool := range pools {
@@ -67,7 +67,7 @@ func (d *outlierDetector) configure(pool *config.Pool) {
 }
 
 // Update ejects the failing backends of a pool, and ends ejections whose time is over. It resets their streaks.
-func (d *OutlierDetectors) Update(pool string, now time.Time, streak func(lb.BackendID) *FailureStreak) (ejected, restored []lb.BackendID) {
+func (d *outlierDetectors) Update(pool string, now time.Time, streak func(lb.BackendID) *FailureStreak) (ejected, restored []lb.BackendID) {
 	one := d.byPool[pool]
 	if one == nil {
 		return nil, nil
@@ -93,11 +93,11 @@ func (d *OutlierDetectors) Update(pool string, now time.Time, streak func(lb.Bac
 	return reset(out), reset(back)
 }
 
-func (d *OutlierDetectors) listEjected() {
-	d.Ejected = map[lb.BackendID]*stats.Ejection{}
+func (d *outlierDetectors) listEjected() {
+	d.ejected = map[lb.BackendID]*stats.Ejection{}
 	for pool, one := range d.byPool {
 		for _, e := range one.Ejected() {
-			d.Ejected[lb.BackendID{Pool: pool, Address: e.Name}] = &stats.Ejection{Reason: lb.Outlier, Since: e.Since, Until: e.Until, Times: e.Times}
+			d.ejected[lb.BackendID{Pool: pool, Address: e.Name}] = &stats.Ejection{Reason: lb.Outlier, Since: e.Since, Until: e.Until, Times: e.Times}
 		}
 	}
 }
@@ -106,22 +106,22 @@ func (d *OutlierDetectors) listEjected() {
 // connections at once must not appear to be fast.
 const failureLatency = time.Second
 
-// checkStatusStep is the resolution of LastCheckStatus, whose cache line each request reads.
+// checkStatusStep is the resolution of lastCheckStatus, whose cache line each request reads.
 const checkStatusStep = 20 * time.Millisecond
 
 // observeResponse records the response's head in the statistics of the backend.
 func (x *Exchange) observeResponse(res *l7.Response) {
 	b := x.Backend
-	b.Endpoint.Reachability.Responded()
-	x.Thread.Backends.Response(&b.Load.Backend, b.Load.number, x.respondedAt-x.attemptedAt)
+	b.Endpoint.Reachability.responded()
+	x.Thread.backends.Response(&b.Load.Backend, b.Load.number, x.respondedAt-x.attemptedAt)
 	b.observeLatency(x.respondedAt, x.respondedAt-x.attemptedAt)
 	failed := res.Status >= 500 || b.Pool.Config.Protocol == config.GRPC && res.Header.Get("grpc-status") == "14"
 	if failed {
 		b.Load.failed()
 	}
 	if len(b.Pool.checkStatuses) > 0 && b.Pool.checkStatuses.Contains(res.Status) {
-		if last := time.Duration(b.Load.LastCheckStatus.Load()); last == 0 || x.respondedAt-last > checkStatusStep {
-			b.Load.LastCheckStatus.Store(int64(x.respondedAt))
+		if last := time.Duration(b.Load.lastCheckStatus.Load()); last == 0 || x.respondedAt-last > checkStatusStep {
+			b.Load.lastCheckStatus.Store(int64(x.respondedAt))
 		}
 	}
 	b.observeOutcome(x.Thread, failed)
@@ -170,16 +170,16 @@ func (b *Backend) observeOutcome(t *Thread, failed bool) {
 // detectOutliers ejects the failing backends of a pool, and ends ejections whose time is
 // over.
 func (en *Engine) detectOutliers(pool string) {
-	en.Mu.Lock()
-	defer en.Mu.Unlock()
+	en.mu.Lock()
+	defer en.mu.Unlock()
 	now := time.Now()
-	ejected, restored := en.Outliers.Update(pool, now, func(id lb.BackendID) *FailureStreak { return &en.Loads[id].FailureStreak })
+	ejected, restored := en.outliers.Update(pool, now, func(id lb.BackendID) *FailureStreak { return &en.Loads[id].FailureStreak })
 	for _, id := range ejected {
 		en.Threads[0].Tally.Event("lbd_ejections_total", "pool", pool, "reason", string(lb.Outlier))
 		en.Log.Warn("backend ejected", "backend", id.String(), "reason", lb.Outlier)
 	}
 	for _, id := range restored {
-		en.SlowStarts[id] = now
+		en.slowStarts[id] = now
 		en.Log.Info("backend is no longer ejected", "backend", id.String())
 	}
 	if len(ejected)+len(restored) > 0 {

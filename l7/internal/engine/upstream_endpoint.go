@@ -47,7 +47,7 @@ type Endpoint struct {
 	secure       *clientTLS  // nil without TLS
 	Retired      atomic.Bool // the configuration no longer contains it
 	Reachability Reachability
-	idleTimeout  IdleTimeoutEstimate
+	idleTimeout  idleTimeoutEstimate
 	Queue        connpool.Queue
 	LongLived    atomic.Int64 // open connections that atLimit ignores by default
 	Key          endpointKey
@@ -56,9 +56,9 @@ type Endpoint struct {
 	permits            atomic.Pointer[connpool.Permits] // mirrors Open, once a pool sets per_backend
 	Prewarming         atomic.Int64                     // prewarmed connections that are being opened
 	lastGoawayRequests atomic.Int32                     // requests on the last HTTP/2 connection that the backend ended by GOAWAY
-	longestAccepted    HeadLimit                        // see h2_client_solo.go
+	longestAccepted    headLimit                        // see h2_client_solo.go
 	requestLimit       atomic.Int32                     // requests after which the backend ends an HTTP/2 connection; 0: unknown or no limit
-	listing            uint32                           // Engine.listings when a configuration last contained it; Engine.Mu guards it
+	listing            uint32                           // Engine.listings when a configuration last contained it; Engine.mu guards it
 
 	Idle connpool.IdleCount // permits in the stacks; the number of idle connections unless the endpoint isRoomy
 }
@@ -176,7 +176,7 @@ func (e *Endpoint) takeIdle(t *Thread, limits *config.PoolLimits, client proxied
 // isUsable reports whether an idle connection can serve a request of this client now.
 func (c *ClientH1) isUsable(client proxiedClient, now time.Duration) bool {
 	return (client == proxiedClient{} || c.proxiedClient == client) && !(c.afterHEAD && now-c.idleSince < unexpectedBodyWait) &&
-		c.surelyOpen(now) && !c.Endpoint.idleTimeout.ExpiresSoon(now-c.idleSince) && !c.Endpoint.isStale(c.OpenedAt)
+		c.surelyOpen(now) && !c.Endpoint.idleTimeout.expiresSoon(now-c.idleSince) && !c.Endpoint.isStale(c.OpenedAt)
 }
 
 // unexpectedBodyWait is how long a connection is unused after a response to HEAD. Some

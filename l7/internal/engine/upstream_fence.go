@@ -10,7 +10,7 @@ import (
 // A fenced backend gets no request, not even one with an older view, and loses its connections. That applies to all
 // but one backend of a pool with balance: first, and to the backends that are down if the check has down: close.
 
-// fencedIn returns the backends that a view fences, with the reason. They include removed ones. The caller holds Mu.
+// fencedIn returns the backends that a view fences, with the reason. They include removed ones. The caller holds mu.
 func (en *Engine) fencedIn(v *View) map[lb.BackendID]lb.Reason {
 	fences := func(p *Pool) bool { return p != nil && (p.Config.OneAtATime() || p.Config.Check.ClosesDown()) }
 	if !slices.ContainsFunc(v.Pools, fences) {
@@ -23,7 +23,7 @@ func (en *Engine) fencedIn(v *View) map[lb.BackendID]lb.Reason {
 			continue
 		}
 		switch c := &v.PoolViews[p.Index]; {
-		case en.state.Health[id] == lb.Down && p.Config.Check.ClosesDown() && !c.IgnoresHealth:
+		case en.state.Health[id] == lb.Down && p.Config.Check.ClosesDown() && !c.ignoresHealth:
 			fenced[id] = lb.BackendDown
 		case p.Config.OneAtATime() && (len(c.Backends) == 0 || c.Backends[0].Load != l):
 			fenced[id] = lb.BackendStandby
@@ -33,7 +33,7 @@ func (en *Engine) fencedIn(v *View) map[lb.BackendID]lb.Reason {
 }
 
 // storeAndFence makes v the current view. Fences end before that and begin afterwards, so that a request always finds
-// the backends of the current view open. The caller holds Mu.
+// the backends of the current view open. The caller holds mu.
 func (en *Engine) storeAndFence(v *View) {
 	before, fenced, busy := en.fenced, en.fencedIn(v), false
 	en.fenced, v.fenced = fenced, fenced

@@ -5,11 +5,11 @@ import (
 	"time"
 )
 
-// IdleTimeoutEstimate estimates after what idle time a backend closes a connection. Many
+// idleTimeoutEstimate estimates after what idle time a backend closes a connection. Many
 // backends, uvicorn and Go among them, do not announce it. A request that arrives while the
 // backend closes the connection may fail, so no request uses a connection around that time.
 // All threads share the estimate. The zero value is a backend without a known timeout.
-type IdleTimeoutEstimate struct {
+type idleTimeoutEstimate struct {
 	lastIdle atomic.Int64 // idle time of the last connection that the backend closed, in ns
 	timeout  atomic.Int64 // idle time after which the backend closes connections, in ns; 0: unknown
 }
@@ -19,7 +19,7 @@ func IdleMargin(d time.Duration) time.Duration { return max(5*time.Millisecond, 
 
 // Observe records that the backend closed a connection after this idle time. Two equal
 // times in a row become the estimate.
-func (r *IdleTimeoutEstimate) Observe(idle time.Duration) {
+func (r *idleTimeoutEstimate) Observe(idle time.Duration) {
 	previous := time.Duration(r.lastIdle.Swap(int64(idle)))
 	if (idle - previous).Abs() > IdleMargin(idle) {
 		idle = 0
@@ -27,9 +27,9 @@ func (r *IdleTimeoutEstimate) Observe(idle time.Duration) {
 	r.timeout.Store(int64(idle))
 }
 
-// ExpiresSoon reports whether the backend is about to close a connection that has been idle
+// expiresSoon reports whether the backend is about to close a connection that has been idle
 // for this time. A connection that stays open well past the estimate disproves it.
-func (r *IdleTimeoutEstimate) ExpiresSoon(idle time.Duration) bool {
+func (r *idleTimeoutEstimate) expiresSoon(idle time.Duration) bool {
 	usual := time.Duration(r.timeout.Load())
 	if usual == 0 || idle < usual-IdleMargin(usual) {
 		return false

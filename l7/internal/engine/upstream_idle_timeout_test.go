@@ -21,14 +21,14 @@ func TestIdleTimeoutsOfBackendsAreEstimated(t *testing.T) {
 		{"long after", []time.Duration{5 * s, 5 * s}, 6 * s, false},
 		{"a restart between", []time.Duration{5 * s, 5 * s, s}, 5 * s, false},
 	} {
-		var r IdleTimeoutEstimate
+		var r idleTimeoutEstimate
 		for _, d := range c.ended {
 			r.Observe(d)
 		}
-		if got := r.ExpiresSoon(c.idle); got != c.ends {
+		if got := r.expiresSoon(c.idle); got != c.ends {
 			t.Errorf("%s: got %v", c.name, got)
 		}
-		if c.idle > 5*s && r.ExpiresSoon(5*s) {
+		if c.idle > 5*s && r.expiresSoon(5*s) {
 			t.Errorf("%s: the rule outlives a connection that stayed open", c.name)
 		}
 	}

@@ -17,13 +17,13 @@ import (
 func (v *View) Pick(t *Thread, p *Pool, client keySource, tried *[]int) *Backend {
 	c := &v.PoolViews[p.Index]
 	options := balance.PickOptions{Random: rand.Uint64(), Now: t.Loop.Now(), Excluded: *tried, Turns: &t.turns}
-	if c.UsesHash {
+	if c.usesHash {
 		var ok bool
 		if options.Key, ok = client.HashKey(p.Config.Hash); !ok {
 			options.Key = options.Random
 		}
 	}
-	if c.IgnoresHealth {
+	if c.ignoresHealth {
 		t.Tally.Event("lbd_pool_panic_requests_total", "pool", p.Name(), "reason", string(lb.PoolPanic))
 	}
 	i := c.Balancer.Pick(options)
@@ -34,10 +34,10 @@ func (v *View) Pick(t *Thread, p *Pool, client keySource, tried *[]int) *Backend
 	if i < 0 {
 		return nil
 	}
-	if b := c.Backends[i]; b.Endpoint.Reachability.IsAvoided() || !c.UsesHash && !b.AcceptsAtOnce() {
+	if b := c.Backends[i]; b.Endpoint.Reachability.IsAvoided() || !c.usesHash && !b.acceptsAtOnce() {
 		// After each avoidance, a connection tests the backend. If probe cannot open one, the request is the test.
-		if !b.IsAvoided() || len(c.Backends) == 1 || !b.Endpoint.Reachability.RetryDue(options.Now) || t.probe(b, client) {
-			i = c.Alternative(options, i)
+		if !b.isAvoided() || len(c.Backends) == 1 || !b.Endpoint.Reachability.RetryDue(options.Now) || t.probe(b, client) {
+			i = c.alternative(options, i)
 		}
 	}
 	*tried = append(*tried, i)
@@ -68,10 +68,10 @@ func (x *Exchange) HashKey(c *config.HashKey) (uint64, bool) {
 // try instead: connections to the backend serve a single client, or it accepts
 // connections but does not respond.
 func (t *Thread) probe(b *Backend, client keySource) bool {
-	if _, isRequest := client.(*Exchange); !isRequest || b.Endpoint.Key.sendsProxyHeader || b.Endpoint.Reachability.IsUnresponsive() {
+	if _, isRequest := client.(*Exchange); !isRequest || b.Endpoint.Key.sendsProxyHeader || b.Endpoint.Reachability.isUnresponsive() {
 		return false
 	}
-	for range b.Endpoint.Reachability.PrewarmFailures.Swap(0) {
+	for range b.Endpoint.Reachability.prewarmFailures.Swap(0) {
 		b.observeOutcome(t, true)
 	}
 	limits := &b.Pool.Config.Connections
@@ -83,7 +83,7 @@ func (t *Thread) probe(b *Backend, client keySource) bool {
 		err = t.dialIdle(b.Endpoint, limits)
 	}
 	if err != nil && err.Source == l7.FromUpstream {
-		b.Endpoint.Reachability.PrewarmFailures.Add(1)
+		b.Endpoint.Reachability.prewarmFailures.Add(1)
 	}
 	return true
 }
@@ -91,10 +91,10 @@ func (t *Thread) probe(b *Backend, client keySource) bool {
 // maxSkipped limits the further picks if the picked backend is full or avoided.
 const maxSkipped = 4
 
-// Alternative picks another backend than first, which is full or avoided. It prefers one
+// alternative picks another backend than first, which is full or avoided. It prefers one
 // that has room and is reachable, then one that is reachable. If there is none, it
 // returns first, and the request waits there.
-func (c *poolView) Alternative(options balance.PickOptions, first int) int {
+func (c *poolView) alternative(options balance.PickOptions, first int) int {
 	best := first
 	options.Excluded = append(slices.Clone(options.Excluded), first)
 	for range maxSkipped {
@@ -102,7 +102,7 @@ func (c *poolView) Alternative(options balance.PickOptions, first int) int {
 		if i < 0 {
 			return best
 		}
-		if !c.avoided(i) && (c.UsesHash || c.Backends[i].AcceptsAtOnce()) {
+		if !c.avoided(i) && (c.usesHash || c.Backends[i].acceptsAtOnce()) {
 			return i
 		}
 		if c.avoided(best) {
@@ -117,18 +117,18 @@ func (c *poolView) Alternative(options balance.PickOptions, first int) int {
 }
 
 // avoided reports whether backend i is avoided, because the last connection failed.
-func (c *poolView) avoided(i int) bool { return c.Backends[i].IsAvoided() }
+func (c *poolView) avoided(i int) bool { return c.Backends[i].isAvoided() }
 
-// MaxScanned limits the backends that anyReachable checks. With half of them down, 64 in
+// maxScanned limits the backends that anyReachable checks. With half of them down, 64 in
 // a row are down once in 10^19.
-const MaxScanned = 64
+const maxScanned = 64
 
 // anyReachable returns a reachable backend after several picks of avoided ones, or best
 // if it finds none.
 func (c *poolView) anyReachable(options *balance.PickOptions, best int) int {
 	n := len(c.Backends)
 	start := int((options.Random ^ options.Key) % uint64(n))
-	for k := range min(n, MaxScanned) {
+	for k := range min(n, maxScanned) {
 		if i := (start + k) % n; !c.avoided(i) && c.Candidates[i].Weight > 0 && !slices.Contains(options.Excluded, i) {
 			return i
 		}

@@ -46,8 +46,8 @@ type load struct {
 	drained         atomic.Bool   // an operator or a fence keeps new requests away
 	FailureStreak   FailureStreak // if the pool has an outlier policy
 	Failures        atomic.Uint64
-	LastCheckStatus atomic.Int64      // loop time of the last status in Pool.checkStatuses; 0: none
-	permits         *connpool.Permits // mirrors Active; Engine.Mu guards it
+	lastCheckStatus atomic.Int64      // loop time of the last status in Pool.checkStatuses; 0: none
+	permits         *connpool.Permits // mirrors Active; Engine.mu guards it
 	number          int               // for telemetry.Batch
 	_               [16]byte
 
@@ -60,11 +60,11 @@ type load struct {
 func (l *load) Begin()  { l.Active.Add(1); l.Requests.Add(1) }
 func (l *load) failed() { l.Failures.Add(1) }
 
-// IsAvoided reports whether the last connection failed.
-func (b *Backend) IsAvoided() bool { return b.Endpoint.Reachability.IsAvoided() }
+// isAvoided reports whether the last connection failed.
+func (b *Backend) isAvoided() bool { return b.Endpoint.Reachability.IsAvoided() }
 
-// Candidate returns the name and the counters, which survive reloads, without a weight.
-func (b *Backend) Candidate() balance.Candidate {
+// candidate returns the name and the counters, which survive reloads, without a weight.
+func (b *Backend) candidate() balance.Candidate {
 	return balance.Candidate{Name: b.Address(), Active: &b.Load.Active, Latency: &b.Load.Latency}
 }
 
@@ -73,8 +73,8 @@ func (b *Backend) end() { b.Load.Active.Add(-1); b.requests.Settle() }
 
 // shareLimits makes the limits that the pool of b sets count for all processes of the node.
 func (en *Engine) shareLimits(b *Backend) {
-	en.Mu.Lock()
-	defer en.Mu.Unlock()
+	en.mu.Lock()
+	defer en.mu.Unlock()
 	if b.Pool.Config.Connections.Requests > 0 {
 		b.requests = cmp.Or(b.Load.permits, en.permits.Count("requests "+b.ID().String(), &b.Load.Active))
 		b.Load.permits = b.requests
@@ -123,8 +123,8 @@ func NewPeerPool(c *config.Pool) *Pool {
 // AddPeerBackend adds another node to such a pool. Its connections stay while the node, its address and the digest of
 // the TLS secrets are the same, and KeepPeerBackends lists it.
 func (en *Engine) AddPeerBackend(pool *Pool, n state.CacheNode, secure *tls.Config, digest [32]byte) (*Backend, error) {
-	en.Mu.Lock()
-	defer en.Mu.Unlock()
+	en.mu.Lock()
+	defer en.mu.Unlock()
 	key := endpointKey{Address: n.Address.String(), Protocol: pool.Config.Protocol, secrets: digest, node: n.Name}
 	e := en.endpoints[key]
 	if e == nil {
@@ -140,8 +140,8 @@ func (en *Engine) AddPeerBackend(pool *Pool, n state.CacheNode, secure *tls.Conf
 
 // KeepPeerBackends lets the connections to all other nodes than these close.
 func (en *Engine) KeepPeerBackends(all []*Backend) {
-	en.Mu.Lock()
-	defer en.Mu.Unlock()
+	en.mu.Lock()
+	defer en.mu.Unlock()
 	if en.peerBackends = all; en.Snapshot != nil {
 		en.retireEndpoints()
 	}

@@ -20,38 +20,38 @@ const (
 
 // RunPreemption preempts requests for waiters until ctx ends.
 func RunPreemption(ctx context.Context, en *Engine) {
-	for pause := en.NewPacer(); pause.Wait(ctx, preemptInterval, HasWaiters(en)); {
-		if HasWaiters(en) {
+	for pause := en.NewPacer(); pause.Wait(ctx, preemptInterval, hasWaiters(en)); {
+		if hasWaiters(en) {
 			preemptForWaiters(ctx, en.Threads)
 		}
 	}
 }
 
 func preemptForWaiters(ctx context.Context, threads []*Thread) {
-	waiters := map[BackendLimit][]StarvedWaiter{}
-	full := map[*Endpoint][]BackendLimit{}
-	for _, w := range Gather(ctx, threads, func(t *Thread) []StarvedWaiter {
-		return StarvedWaiters(t, preemptAfter)
+	waiters := map[backendLimit][]starvedWaiter{}
+	full := map[*Endpoint][]backendLimit{}
+	for _, w := range Gather(ctx, threads, func(t *Thread) []starvedWaiter {
+		return starvedWaiters(t, preemptAfter)
 	}) {
-		if waiters[w.Limit] == nil {
-			full[w.Limit.Endpoint] = append(full[w.Limit.Endpoint], w.Limit)
+		if waiters[w.limit] == nil {
+			full[w.limit.endpoint] = append(full[w.limit.endpoint], w.limit)
 		}
-		waiters[w.Limit] = append(waiters[w.Limit], w)
+		waiters[w.limit] = append(waiters[w.limit], w)
 	}
 	if len(waiters) == 0 {
 		return
 	}
-	holders := map[BackendLimit][]ScannedHolder{}
-	for _, h := range Gather(ctx, threads, func(t *Thread) []ScannedHolder {
-		return PermitHolders(t, full, preemptAfter)
+	holders := map[backendLimit][]scannedHolder{}
+	for _, h := range Gather(ctx, threads, func(t *Thread) []scannedHolder {
+		return permitHolders(t, full, preemptAfter)
 	}) {
-		holders[h.Limit] = append(holders[h.Limit], h)
+		holders[h.limit] = append(holders[h.limit], h)
 	}
 	for limit, all := range waiters {
-		matchWaiters(all, holders[limit], func(w StarvedWaiter, h ScannedHolder) {
-			w.Thread.Loop.Post(func() {
-				if w.Promote() {
-					h.Thread.Loop.Post(h.Preempt)
+		matchWaiters(all, holders[limit], func(w starvedWaiter, h scannedHolder) {
+			w.thread.Loop.Post(func() {
+				if w.promote() {
+					h.thread.Loop.Post(h.Preempt)
 				}
 			})
 		})
@@ -59,7 +59,7 @@ func preemptForWaiters(ctx context.Context, threads []*Thread) {
 }
 
 // matchWaiters calls preempt for the waiters that get a permit of the largest network.
-func matchWaiters(waiters []StarvedWaiter, holders []ScannedHolder, preempt func(StarvedWaiter, ScannedHolder)) {
+func matchWaiters(waiters []starvedWaiter, holders []scannedHolder, preempt func(starvedWaiter, scannedHolder)) {
 	permits, total := map[netip.Addr]int{}, len(holders)
 	var largest netip.Addr
 	for _, h := range holders {
@@ -67,20 +67,20 @@ func matchWaiters(waiters []StarvedWaiter, holders []ScannedHolder, preempt func
 			largest = h.Network
 		}
 	}
-	holders = slices.DeleteFunc(holders, func(h ScannedHolder) bool { return h.Network != largest || h.Loss == LossOfOthers })
-	slices.SortFunc(holders, func(a, b ScannedHolder) int {
+	holders = slices.DeleteFunc(holders, func(h scannedHolder) bool { return h.Network != largest || h.Loss == LossOfOthers })
+	slices.SortFunc(holders, func(a, b scannedHolder) int {
 		return cmp.Or(cmp.Compare(a.Loss, b.Loss), cmp.Compare(b.Since, a.Since))
 	})
-	slices.SortFunc(waiters, func(a, b StarvedWaiter) int { return cmp.Compare(a.Since, b.Since) })
+	slices.SortFunc(waiters, func(a, b starvedWaiter) int { return cmp.Compare(a.since, b.since) })
 	for _, w := range waiters {
 		if len(holders) == 0 || !largest.IsValid() || 2*permits[largest] <= total {
 			return
 		}
-		if permits[w.Network]+1 < permits[largest] && (w.Left <= lastChance || holders[0].Loss == LossOfStalled) {
+		if permits[w.network]+1 < permits[largest] && (w.left <= lastChance || holders[0].Loss == LossOfStalled) {
 			preempt(w, holders[0])
 			holders = holders[1:]
 			permits[largest]--
-			permits[w.Network]++
+			permits[w.network]++
 		}
 	}
 }

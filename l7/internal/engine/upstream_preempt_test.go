@@ -23,20 +23,20 @@ func TestOnlyANetworkWithMostPermitsLosesOne(t *testing.T) {
 		{"aab", "b", LossOfStalled, true, 0},
 		{"a", "b", LossOfStalled, true, 0},
 	} {
-		var holders []ScannedHolder
-		var waiters []StarvedWaiter
+		var holders []scannedHolder
+		var waiters []starvedWaiter
 		for _, name := range c.holders {
-			holders = append(holders, ScannedHolder{PermitHolder: PermitHolder{Network: network(name), Loss: c.loss}})
+			holders = append(holders, scannedHolder{PermitHolder: PermitHolder{Network: network(name), Loss: c.loss}})
 		}
 		for _, name := range c.waiters {
-			w := StarvedWaiter{Network: network(name), Left: time.Hour}
+			w := starvedWaiter{network: network(name), left: time.Hour}
 			if c.late {
-				w.Left = lastChance
+				w.left = lastChance
 			}
 			waiters = append(waiters, w)
 		}
 		got := 0
-		if matchWaiters(waiters, holders, func(StarvedWaiter, ScannedHolder) { got++ }); got != c.want {
+		if matchWaiters(waiters, holders, func(starvedWaiter, scannedHolder) { got++ }); got != c.want {
 			t.Errorf("%+v: %d requests are preempted", c, got)
 		}
 	}

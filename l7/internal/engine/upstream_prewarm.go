@@ -60,7 +60,7 @@ func (t *Thread) dialIdle(e *Endpoint, limits *config.PoolLimits) *l7.Error {
 // has reached connect_timeout.
 func (c *ClientH1) prewarmDone(now time.Duration) bool {
 	if c.State == clientConnecting && now-c.OpenedAt > c.Limits.ConnectTimeout {
-		c.Endpoint.Reachability.PrewarmFailures.Add(1)
+		c.Endpoint.Reachability.prewarmFailures.Add(1)
 		c.Endpoint.Prewarming.Add(-1)
 		c.Close()
 	}

@@ -23,7 +23,7 @@ type waiter interface {
 type QueueEntry struct {
 	Queue    *connpool.Queue // nil if the waiter does not wait
 	waiter   waiter
-	Backend  *Backend
+	backend  *Backend
 	thread   *Thread
 	position *connpool.QueueEntry // few waiters need one at a time
 }
@@ -69,15 +69,15 @@ func (b *Backend) HasConnection() bool {
 // Multiplexes reports whether b speaks HTTP/2.
 func (b *Backend) Multiplexes() bool { return b.Endpoint.Key.Protocol != config.HTTP1 }
 
-// AcceptsAtOnce reports whether a request to b probably need not wait.
-func (b *Backend) AcceptsAtOnce() bool {
+// acceptsAtOnce reports whether a request to b probably need not wait.
+func (b *Backend) acceptsAtOnce() bool {
 	return b.HasRoom() && b.Load.Pending.Load() == 0 && b.HasConnection()
 }
 
 // Enqueue adds w to the queue of b, with p as its entry.
 func (t *Thread) Enqueue(w waiter, owner fairshare.Client, p *QueueEntry, b *Backend) {
 	q := &b.Endpoint.Queue
-	*p = QueueEntry{Queue: q, waiter: w, Backend: b, thread: t, position: t.queuePositions.Get()}
+	*p = QueueEntry{Queue: q, waiter: w, backend: b, thread: t, position: t.queuePositions.Get()}
 	b.Load.Pending.Add(1)
 	q.Add(p.position, connpool.Ticket{Waiter: w, Backend: b, Pool: b.Load, Client: owner, Loop: t.Loop})
 	if limits := &b.Pool.Config.Connections; b.requests != nil || b.connections != nil {
@@ -100,8 +100,8 @@ func (p *QueueEntry) Leave(outcome string) time.Duration {
 	since, woken := p.position.Since, q.Remove(p.position)
 	p.thread.queuePositions.Put(p.position)
 	p.position = nil
-	p.Backend.Load.Pending.Add(-1)
-	p.thread.Tally.Event("lbd_upstream_queued_requests_total", "pool", p.Backend.Pool.Name(), "outcome", outcome)
+	p.backend.Load.Pending.Add(-1)
+	p.thread.Tally.Event("lbd_upstream_queued_requests_total", "pool", p.backend.Pool.Name(), "outcome", outcome)
 	if woken && outcome != OutcomeServed {
 		q.WakeNext(p.thread.Loop)
 	}
@@ -129,16 +129,16 @@ func (en *Engine) reselectQueued(v *View) {
 		return
 	}
 	en.onEachThread(func(t *Thread) {
-		t.EachQueued(func(p *QueueEntry) {
-			if excluded[p.Backend.ID()] {
+		t.eachQueued(func(p *QueueEntry) {
+			if excluded[p.backend.ID()] {
 				p.waiter.Reselect(v)
 			}
 		})
 	})
 }
 
-// EachQueued calls f for every queue entry of the thread. f may end the waiter.
-func (t *Thread) EachQueued(f func(*QueueEntry)) {
+// eachQueued calls f for every queue entry of the thread. f may end the waiter.
+func (t *Thread) eachQueued(f func(*QueueEntry)) {
 	serials := make([]uint64, len(t.Active))
 	for i, x := range t.Active {
 		serials[i] = x.Serial
@@ -158,7 +158,7 @@ func (t *Thread) EachQueued(f func(*QueueEntry)) {
 // RejectQueued rejects the requests of large clients that buffer part of their body while they
 // wait for a backend.
 func (t *Thread) RejectQueued() {
-	t.EachQueued(func(p *QueueEntry) {
+	t.eachQueued(func(p *QueueEntry) {
 		if x, ok := p.waiter.(*Exchange); ok && len(x.buffer.data) > 0 && t.Engine.Memory.Rejects(p.position.Client.Network) {
 			x.UpstreamFailed(&l7.Error{Status: 503, Reason: lb.MemoryLimit})
 		}

@@ -16,10 +16,10 @@ const (
 // requests prefer other backends. That needs neither a health check nor an outlier
 // policy. All threads share it, and the zero value is a reachable endpoint.
 type Reachability struct {
-	AvoidedUntil atomic.Int64 // loop time of the next connection attempt; 0: the last one succeeded
-	Avoidance    atomic.Int64 // length of the time that ends at AvoidedUntil
-	// PrewarmFailures counts failed connections for which no request waited.
-	PrewarmFailures atomic.Int32
+	avoidedUntil atomic.Int64 // loop time of the next connection attempt; 0: the last one succeeded
+	avoidance    atomic.Int64 // length of the time that ends at avoidedUntil
+	// prewarmFailures counts failed connections for which no request waited.
+	prewarmFailures atomic.Int32
 	// silentEnds counts new connections in a row that the backend closed without a
 	// response.
 	silentEnds atomic.Int32
@@ -30,19 +30,19 @@ type Reachability struct {
 // if its own backend is down. A backend that closes only some connections is not avoided.
 const MaxSilentEnds = 3
 
-// ConnectionEnded records a new connection that ended without a response to its request.
-func (r *Reachability) ConnectionEnded(now time.Duration) {
+// connectionEnded records a new connection that ended without a response to its request.
+func (r *Reachability) connectionEnded(now time.Duration) {
 	if r.silentEnds.Add(1) >= MaxSilentEnds {
 		r.ConnectFailed(now)
 	}
 }
 
-// IsUnresponsive reports whether the backend accepts connections but does not respond. Then
+// isUnresponsive reports whether the backend accepts connections but does not respond. Then
 // only a response ends the avoidance; a successful connection does not.
-func (r *Reachability) IsUnresponsive() bool { return r.silentEnds.Load() >= MaxSilentEnds }
+func (r *Reachability) isUnresponsive() bool { return r.silentEnds.Load() >= MaxSilentEnds }
 
-// Responded records a response.
-func (r *Reachability) Responded() {
+// responded records a response.
+func (r *Reachability) responded() {
 	if r.silentEnds.Load() != 0 {
 		r.silentEnds.Store(0)
 		r.Connected()
@@ -52,36 +52,36 @@ func (r *Reachability) Responded() {
 // ConnectFailed records a connection that was refused or timed out. Failures during an
 // avoidance do not extend it.
 func (r *Reachability) ConnectFailed(now time.Duration) {
-	if until := r.AvoidedUntil.Load(); until <= int64(now) {
+	if until := r.avoidedUntil.Load(); until <= int64(now) {
 		r.avoid(until, now)
 	}
 }
 
 // avoid starts the next, longer avoidance. It returns false if another thread did that.
 func (r *Reachability) avoid(until int64, now time.Duration) bool {
-	pause := min(max(2*r.Avoidance.Load(), int64(minAvoidance)), int64(maxAvoidance))
-	if !r.AvoidedUntil.CompareAndSwap(until, int64(now)+pause) {
+	pause := min(max(2*r.avoidance.Load(), int64(minAvoidance)), int64(maxAvoidance))
+	if !r.avoidedUntil.CompareAndSwap(until, int64(now)+pause) {
 		return false
 	}
-	r.Avoidance.Store(pause)
+	r.avoidance.Store(pause)
 	return true
 }
 
 // Connected records a successful connection.
 func (r *Reachability) Connected() {
-	if r.AvoidedUntil.Load() != 0 && !r.IsUnresponsive() {
-		r.AvoidedUntil.Store(0)
-		r.Avoidance.Store(0)
+	if r.avoidedUntil.Load() != 0 && !r.isUnresponsive() {
+		r.avoidedUntil.Store(0)
+		r.avoidance.Store(0)
 	}
 }
 
-// IsAvoided reports whether requests should prefer other backends.
-func (r *Reachability) IsAvoided() bool { return r.AvoidedUntil.Load() != 0 }
+// isAvoided reports whether requests should prefer other backends.
+func (r *Reachability) IsAvoided() bool { return r.avoidedUntil.Load() != 0 }
 
 // RetryDue returns true to one caller at the end of each avoidance, which then tries to
 // connect. It starts the next avoidance.
 func (r *Reachability) RetryDue(now time.Duration) bool {
-	until := r.AvoidedUntil.Load()
+	until := r.avoidedUntil.Load()
 	return until != 0 && until <= int64(now) && r.avoid(until, now)
 }
 

@@ -13,11 +13,11 @@ import (
 // A backend that has just started has cold caches, and its full share of the requests could overload it. With
 // slow_start its weight grows in steps. A timer builds a new view for each step, so requests pay nothing for it.
 
-// SlowStarts has the time at which each starting backend came up.
-type SlowStarts map[lb.BackendID]time.Time
+// slowStarts has the time at which each starting backend came up.
+type slowStarts map[lb.BackendID]time.Time
 
-// AddRestored adds the backends that came up between two states, by their health check or by an operator.
-func (s SlowStarts) AddRestored(old, new *state.State, now time.Time) {
+// addRestored adds the backends that came up between two states, by their health check or by an operator.
+func (s slowStarts) addRestored(old, new *state.State, now time.Time) {
 	for id, was := range old.Health {
 		if was == lb.Down && new.Health[id] != lb.Down {
 			s[id] = now
@@ -30,8 +30,8 @@ func (s SlowStarts) AddRestored(old, new *state.State, now time.Time) {
 	}
 }
 
-// AddNew adds the backends that a configuration adds to a pool.
-func (s SlowStarts) AddNew(old, new *config.Pool, now time.Time) {
+// addNew adds the backends that a configuration adds to a pool.
+func (s slowStarts) addNew(old, new *config.Pool, now time.Time) {
 	if old == new {
 		return
 	}
@@ -49,11 +49,11 @@ func (s SlowStarts) AddNew(old, new *config.Pool, now time.Time) {
 // slowStartSteps is the number of steps in which a weight grows.
 const slowStartSteps = 20
 
-// SlowStartShares has the share of its weight that each starting backend of a pool gets, by address. It is nil if none starts.
-type SlowStartShares map[string]float64
+// slowStartShares has the share of its weight that each starting backend of a pool gets, by address. It is nil if none starts.
+type slowStartShares map[string]float64
 
-// Shares returns the shares of a pool, and the time until they change.
-func (s SlowStarts) Shares(p *config.Pool, now time.Time) (shares SlowStartShares, next time.Duration) {
+// shares returns the shares of a pool, and the time until they change.
+func (s slowStarts) shares(p *config.Pool, now time.Time) (shares slowStartShares, next time.Duration) {
 	if p.SlowStart == 0 || len(s) == 0 {
 		return nil, 0
 	}
@@ -64,7 +64,7 @@ func (s SlowStarts) Shares(p *config.Pool, now time.Time) (shares SlowStartShare
 		}
 		if share := balance.SlowStartShare(now.Sub(since), p.SlowStart); share < 1 {
 			if shares == nil {
-				shares = SlowStartShares{}
+				shares = slowStartShares{}
 			}
 			shares[b.Address], next = share, p.SlowStart/slowStartSteps
 		}
@@ -76,8 +76,8 @@ func (s SlowStarts) Shares(p *config.Pool, now time.Time) (shares SlowStartShare
 // not grow in steps.
 const slowStartScale = 100
 
-// Scale returns the current weight of a backend of the pool.
-func (s SlowStartShares) Scale(address string, weight int) int {
+// scale returns the current weight of a backend of the pool.
+func (s slowStartShares) scale(address string, weight int) int {
 	if s == nil {
 		return weight
 	}
@@ -90,9 +90,9 @@ func (s SlowStartShares) Scale(address string, weight int) int {
 // scheduleSlowStart sets the timer for the next step of the slow starts, and removes
 // completed ones. The caller holds mu.
 func (en *Engine) scheduleSlowStart(v *View) {
-	for id, since := range en.SlowStarts {
+	for id, since := range en.slowStarts {
 		if pool := v.ByName[id.Pool]; pool == nil || v.createdAt.Sub(since) >= pool.Config.SlowStart {
-			delete(en.SlowStarts, id)
+			delete(en.slowStarts, id)
 		}
 	}
 	if v.reweighAfter == 0 {
@@ -100,8 +100,8 @@ func (en *Engine) scheduleSlowStart(v *View) {
 	}
 	if en.slowStartTimer == nil {
 		en.slowStartTimer = time.AfterFunc(v.reweighAfter, func() {
-			en.Mu.Lock()
-			defer en.Mu.Unlock()
+			en.mu.Lock()
+			defer en.mu.Unlock()
 			en.switchView()
 		})
 		return
@@ -111,7 +111,7 @@ func (en *Engine) scheduleSlowStart(v *View) {
 
 // StartingBackends returns the number of backends in a slow start.
 func (en *Engine) StartingBackends() int {
-	en.Mu.Lock()
-	defer en.Mu.Unlock()
-	return len(en.SlowStarts)
+	en.mu.Lock()
+	defer en.mu.Unlock()
+	return len(en.slowStarts)
 }

@@ -21,25 +21,25 @@ import (
 // "TOKEN.TOKEN.MINUTE". A token is an HMAC of the backend's address with a key that all nodes have. So every node
 // finds the backend, and clients do not learn its address. Pools that share backends share the tokens.
 
-// MaxStickyPools is the maximum number of tokens in a cookie.
-const MaxStickyPools = 8
+// maxStickyPools is the maximum number of tokens in a cookie.
+const maxStickyPools = 8
 
 const (
 	tokenLength = 16 // characters
-	maxCookie   = MaxStickyPools*(tokenLength+1) + 12
+	maxCookie   = maxStickyPools*(tokenLength+1) + 12
 )
 
-// StickySessions finds the backends of a pool by the tokens in cookies. It never changes.
-type StickySessions struct {
+// stickySessions finds the backends of a pool by the tokens in cookies. It never changes.
+type stickySessions struct {
 	config   *config.Sticky
 	key      []byte
 	backends map[string]*Backend // by token
 	tokens   map[*Backend]string
 }
 
-// NewStickySessions computes the tokens of a pool. Without a key, there are none: the caller only tests a configuration.
-func NewStickySessions(c *config.Sticky, key []byte, backends []*Backend) *StickySessions {
-	s := &StickySessions{c, key, make(map[string]*Backend, len(backends)), make(map[*Backend]string, len(backends))}
+// newStickySessions computes the tokens of a pool. Without a key, there are none: the caller only tests a configuration.
+func newStickySessions(c *config.Sticky, key []byte, backends []*Backend) *stickySessions {
+	s := &stickySessions{c, key, make(map[string]*Backend, len(backends)), make(map[*Backend]string, len(backends))}
 	if key == nil {
 		return s
 	}
@@ -53,17 +53,17 @@ func NewStickySessions(c *config.Sticky, key []byte, backends []*Backend) *Stick
 	return s
 }
 
-// HasKey reports whether the tokens are those of this key.
-func (s *StickySessions) HasKey(key []byte) bool { return bytes.Equal(s.key, key) }
+// hasKey reports whether the tokens are those of this key.
+func (s *stickySessions) hasKey(key []byte) bool { return bytes.Equal(s.key, key) }
 
-// Has reports whether a token in a cookie with this name belongs to the pool.
-func (s *StickySessions) Has(cookie, token string) bool {
+// has reports whether a token in a cookie with this name belongs to the pool.
+func (s *stickySessions) has(cookie, token string) bool {
 	_, found := s.backends[token]
 	return found && s.config.Cookie == cookie
 }
 
-// Cookie returns the client's cookie, or "". No proxy of this cluster sends longer ones.
-func (s *StickySessions) Cookie(r *l7.Request) string {
+// cookie returns the client's cookie, or "". No proxy of this cluster sends longer ones.
+func (s *stickySessions) cookie(r *l7.Request) string {
 	value := httpfield.FirstCookie(r.Header, s.config.Cookie)
 	if len(value) > maxCookie {
 		return ""
@@ -72,7 +72,7 @@ func (s *StickySessions) Cookie(r *l7.Request) string {
 }
 
 // Find returns the backend of the first token that belongs to the pool, or nil.
-func (s *StickySessions) Find(cookie string) *Backend {
+func (s *stickySessions) Find(cookie string) *Backend {
 	for token := range strings.SplitSeq(cookie, ".") {
 		if b, found := s.backends[token]; found {
 			return b
@@ -81,16 +81,16 @@ func (s *StickySessions) Find(cookie string) *Backend {
 	return nil
 }
 
-// SetCookie returns the Set-Cookie field for a session on b, or "" if the client needs none. It keeps the tokens
+// setCookie returns the Set-Cookie field for a session on b, or "" if the client needs none. It keeps the tokens
 // that inUse reports for other pools with the same cookie.
-func (s *StickySessions) SetCookie(session *l7.Session, b *Backend, inUse func(cookie, token string) bool) string {
-	had, now := s.Cookie(session.Request), time.Now()
+func (s *stickySessions) setCookie(session *l7.Session, b *Backend, inUse func(cookie, token string) bool) string {
+	had, now := s.cookie(session.Request), time.Now()
 	if s.Find(had) == b && !httpmsg.SessionCookieIsDue(s.config, had, now) {
 		return ""
 	}
 	value, kept := s.tokens[b], 1
 	for token := range strings.SplitSeq(had, ".") {
-		if _, own := s.backends[token]; kept < MaxStickyPools && !own && inUse(s.config.Cookie, token) {
+		if _, own := s.backends[token]; kept < maxStickyPools && !own && inUse(s.config.Cookie, token) {
 			value += "." + token
 			kept++
 		}
@@ -103,11 +103,11 @@ func (s *StickySessions) SetCookie(session *l7.Session, b *Backend, inUse func(c
 // one failed because an idle connection ended.
 func (x *Exchange) sessionBackend() *Backend {
 	c := &x.View.PoolViews[x.Pool().Index]
-	if c.Sticky == nil || !x.keepsAffinity() {
+	if c.sticky == nil || !x.keepsAffinity() {
 		return nil
 	}
-	b := c.Sticky.Find(c.Sticky.Cookie(x.Session.Request))
-	at, continues := c.Sessions[b]
+	b := c.sticky.Find(c.sticky.cookie(x.Session.Request))
+	at, continues := c.sessions[b]
 	if !continues || b.Load.drained.Load() || b.Endpoint.Reachability.IsAvoided() {
 		return nil
 	}
@@ -124,16 +124,16 @@ func (x *Exchange) sessionPool(r *Route) *Pool {
 		return nil
 	}
 	var newest *Pool
-	first := MaxStickyPools
+	first := maxStickyPools
 	for _, s := range x.View.splitsOf(r) {
 		c := &x.View.PoolViews[s.Pool.Index]
 		isStable := r.Config.Promote != nil && r.Config.Promote.Stable == s.Pool.Name()
-		if c.Sticky == nil || s.Weight == 0 && !isStable {
+		if c.sticky == nil || s.weight == 0 && !isStable {
 			continue
 		}
 		at := 0
-		for token := range strings.SplitSeq(c.Sticky.Cookie(x.Session.Request), ".") {
-			_, continues := c.Sessions[c.Sticky.Find(token)]
+		for token := range strings.SplitSeq(c.sticky.cookie(x.Session.Request), ".") {
+			_, continues := c.sessions[c.sticky.Find(token)]
 			if continues && at < first {
 				newest, first = s.Pool, at
 			}
@@ -159,7 +159,7 @@ func (x *Exchange) setSessionCookie(res *l7.Response) {
 	if x.kind == KindFetch || httpmsg.IsShareable(res.Header) {
 		return
 	}
-	if field := x.View.PoolViews[p.Index].Sticky.SetCookie(&x.Session, b, x.View.hasSession); field != "" {
+	if field := x.View.PoolViews[p.Index].sticky.setCookie(&x.Session, b, x.View.hasSession); field != "" {
 		res.Header.Add("Set-Cookie", field)
 		x.private = true
 	}
@@ -168,7 +168,7 @@ func (x *Exchange) setSessionCookie(res *l7.Response) {
 // hasSession reports whether a token belongs to a pool with this cookie.
 func (v *View) hasSession(cookie, token string) bool {
 	for i := range v.PoolViews {
-		if s := v.PoolViews[i].Sticky; s != nil && s.Has(cookie, token) {
+		if s := v.PoolViews[i].sticky; s != nil && s.has(cookie, token) {
 			return true
 		}
 	}

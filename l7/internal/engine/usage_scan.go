@@ -34,75 +34,75 @@ func Gather[T any](ctx context.Context, threads []*Thread, f func(*Thread) []T) 
 	return all
 }
 
-// BackendLimit identifies the permits for which a waiter waits.
-type BackendLimit struct {
-	Endpoint  *Endpoint
+// backendLimit identifies the permits for which a waiter waits.
+type backendLimit struct {
+	endpoint  *Endpoint
 	load      *atomic.Int64 // connections.requests of a pool; nil for connections.per_backend
 	thread    *Thread       // whose HTTP/2 connections are full; nil if all threads share the permits
 	longLived bool          // long-lived connections count
 }
 
-func limitOf(p *QueueEntry, t *Thread) BackendLimit {
-	b := p.Backend
+func limitOf(p *QueueEntry, t *Thread) backendLimit {
+	b := p.backend
 	switch {
 	case !b.HasRoom():
-		return BackendLimit{Endpoint: b.Endpoint, load: &b.Load.Active, longLived: true}
+		return backendLimit{endpoint: b.Endpoint, load: &b.Load.Active, longLived: true}
 	case b.Multiplexes():
-		return BackendLimit{Endpoint: b.Endpoint, thread: t, longLived: true}
+		return backendLimit{endpoint: b.Endpoint, thread: t, longLived: true}
 	}
-	return BackendLimit{Endpoint: b.Endpoint, longLived: !b.Pool.Config.Connections.DefaultPerBackend}
+	return backendLimit{endpoint: b.Endpoint, longLived: !b.Pool.Config.Connections.DefaultPerBackend}
 }
 
-// StarvedWaiter is an entry that has waited for long. Only its thread may use entry.
-type StarvedWaiter struct {
+// starvedWaiter is an entry that has waited for long. Only its thread may use entry.
+type starvedWaiter struct {
 	entry   *QueueEntry
-	Thread  *Thread
-	Limit   BackendLimit
-	Network netip.Addr
-	Since   time.Duration
-	Left    time.Duration // until the end of connections.wait
+	thread  *Thread
+	limit   backendLimit
+	network netip.Addr
+	since   time.Duration
+	left    time.Duration // until the end of connections.wait
 }
 
-// HasWaiters reports whether any queue has an entry.
-func HasWaiters(en *Engine) bool {
+// hasWaiters reports whether any queue has an entry.
+func hasWaiters(en *Engine) bool {
 	return slices.ContainsFunc(*en.EndpointList.Load(), func(e *Endpoint) bool { return e.Queue.Count.Load() > 0 })
 }
 
-// StarvedWaiters returns the entries that have waited for a time, or for half of connections.wait.
-func StarvedWaiters(t *Thread, after time.Duration) (all []StarvedWaiter) {
-	t.EachQueued(func(p *QueueEntry) {
-		waited, wait := p.Waited(), p.Backend.Pool.Config.Connections.Wait
+// starvedWaiters returns the entries that have waited for a time, or for half of connections.wait.
+func starvedWaiters(t *Thread, after time.Duration) (all []starvedWaiter) {
+	t.eachQueued(func(p *QueueEntry) {
+		waited, wait := p.waited(), p.backend.Pool.Config.Connections.Wait
 		if waited >= min(after, wait/2) {
-			all = append(all, StarvedWaiter{p, t, limitOf(p, t), p.position.Client.Network, p.position.Since, wait - waited})
+			all = append(all, starvedWaiter{p, t, limitOf(p, t), p.position.Client.Network, p.position.Since, wait - waited})
 		}
 	})
 	return all
 }
 
-// Promote gives the waiter the next free permit, which could otherwise return to the preempted network.
+// promote gives the waiter the next free permit, which could otherwise return to the preempted network.
 // It returns false if the waiter needs none any more.
-func (w StarvedWaiter) Promote() bool {
-	p, q := w.entry, &w.Limit.Endpoint.Queue
-	return p.Queue == q && p.position.Since == w.Since && q.Promote(p.position)
+func (w starvedWaiter) promote() bool {
+	p, q := w.entry, &w.limit.endpoint.Queue
+	return p.Queue == q && p.position.Since == w.since && q.Promote(p.position)
 }
 
-// ScannedHolder is the holder of a permit.
-type ScannedHolder struct {
+// scannedHolder is the holder of a permit.
+type scannedHolder struct {
 	PermitHolder
-	Thread *Thread
-	Limit  BackendLimit
+	thread *Thread
+	limit  backendLimit
 }
 
-// PermitHolders lists the holders of permits of the limits that are reached. A request without progress for stalledAfter is stalled.
-func PermitHolders(t *Thread, full map[*Endpoint][]BackendLimit, stalledAfter time.Duration) (all []ScannedHolder) {
+// permitHolders lists the holders of permits of the limits that are reached. A request without progress for stalledAfter is stalled.
+func permitHolders(t *Thread, full map[*Endpoint][]backendLimit, stalledAfter time.Duration) (all []scannedHolder) {
 	add := func(b *Backend, longLived bool, h PermitHolder) {
 		for _, l := range full[b.Endpoint] {
 			if (l.load == nil || l.load == &b.Load.Active) && (l.thread == nil || l.thread == t) && (l.longLived || !longLived) {
-				all = append(all, ScannedHolder{h, t, l})
+				all = append(all, scannedHolder{h, t, l})
 			}
 		}
 	}
-	t.EachPermitHolder(func(e *Endpoint) bool { return full[e] != nil }, stalledAfter, add)
+	t.eachPermitHolder(func(e *Endpoint) bool { return full[e] != nil }, stalledAfter, add)
 	return all
 }
 
@@ -129,7 +129,7 @@ func (x *Exchange) preempt(reason lb.Reason) {
 func (x *Exchange) estimateMemory() int64 {
 	n := RequestBytes + len(x.buffer.data)
 	if x.body != nil {
-		n = RequestBytes + x.body.Memory() + x.unsentBytes()
+		n = RequestBytes + x.body.memory() + x.unsentBytes()
 	}
 	if x.requestPaused {
 		n += pausedBytes
@@ -159,7 +159,7 @@ func (t *Thread) AddRequestMemory(bytes map[fairshare.Client]int64) {
 // usageClient returns the client whose memory a request uses. Its network is invalid if a usage scan omits the request.
 func (x *Exchange) usageClient() fairshare.Client {
 	if x.body != nil {
-		return x.body.Owner
+		return x.body.owner
 	}
 	if network := x.usageNetwork(); network.IsValid() {
 		return fairshare.Client{Network: network, Connection: x.Session.Request.Client}
@@ -216,8 +216,8 @@ type PermitHolder struct {
 	Preempt func() // in the loop of its thread
 }
 
-// EachPermitHolder calls add for the holders of permits of the endpoints that are full. A request without progress for stalledAfter is stalled.
-func (t *Thread) EachPermitHolder(full func(*Endpoint) bool, stalledAfter time.Duration,
+// eachPermitHolder calls add for the holders of permits of the endpoints that are full. A request without progress for stalledAfter is stalled.
+func (t *Thread) eachPermitHolder(full func(*Endpoint) bool, stalledAfter time.Duration,
 	add func(_ *Backend, longLived bool, _ PermitHolder)) {
 	for _, x := range t.Active {
 		if x.countedInLoad && !x.suspension.active && full(x.Backend.Endpoint) {
@@ -252,8 +252,8 @@ func (x *Exchange) permitHolder(stalledAfter time.Duration) PermitHolder {
 	return h
 }
 
-// Waited returns the time in this queue, and in earlier ones of the same request.
-func (p *QueueEntry) Waited() time.Duration {
+// waited returns the time in this queue, and in earlier ones of the same request.
+func (p *QueueEntry) waited() time.Duration {
 	waited := p.thread.Loop.Now() - p.position.Since
 	if x, ok := p.waiter.(*Exchange); ok {
 		waited += x.queueTime

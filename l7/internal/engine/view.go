@@ -28,15 +28,15 @@ func NewView(s *Snapshot, o ViewInputs) (*View, error) {
 	v := &View{Snapshot: s, Draining: o.State.Draining, drainingListeners: o.State.Listeners, createdAt: o.Now}
 	v.canarySplits, v.disabled = s.splitsFor(o.State.Canaries), o.State.Disabled()
 	for _, pool := range s.Pools {
-		p := ViewSource{Config: pool.Config, Members: pool.Members}
+		p := viewSource{config: pool.Config, members: pool.Members}
 		if o.Old != nil && o.Old.ByName[pool.Name()] != nil {
-			p.Old, p.Kept = &o.Old.PoolViews[o.Old.ByName[pool.Name()].Index], o.Old.has(pool)
+			p.old, p.kept = &o.Old.PoolViews[o.Old.ByName[pool.Name()].Index], o.Old.has(pool)
 		}
-		if o.unchanged && p.Kept && !p.Old.Starting {
-			v.PoolViews = append(v.PoolViews, *p.Old)
+		if o.unchanged && p.kept && !p.old.starting {
+			v.PoolViews = append(v.PoolViews, *p.old)
 			continue
 		}
-		c, reweighAfter, err := p.View(&o)
+		c, reweighAfter, err := p.view(&o)
 		if err != nil {
 			return nil, fmt.Errorf("pool %s: %w", pool.Name(), err)
 		}
@@ -52,8 +52,8 @@ func NewView(s *Snapshot, o ViewInputs) (*View, error) {
 // the first that has any backend to try, or else p.
 func (v *View) serving(p *Pool) *Pool {
 	best := p
-	for p.Config.Fallback != "" && v.PoolViews[best.Index].Availability != state.Available {
-		if p = v.ByName[p.Config.Fallback]; v.PoolViews[p.Index].Availability > v.PoolViews[best.Index].Availability {
+	for p.Config.Fallback != "" && v.PoolViews[best.Index].availability != state.Available {
+		if p = v.ByName[p.Config.Fallback]; v.PoolViews[p.Index].availability > v.PoolViews[best.Index].availability {
 			best = p
 		}
 	}
@@ -70,8 +70,8 @@ func (v *View) FallBack(t *Thread, p *Pool, tried *[]int) *Pool {
 	return to
 }
 
-// OpenConnections returns the number of open connections by address. The caller holds mu.
-func (en *Engine) OpenConnections() map[string]int {
+// openConnections returns the number of open connections by address. The caller holds mu.
+func (en *Engine) openConnections() map[string]int {
 	n := make(map[string]int, len(en.endpoints))
 	for key, e := range en.endpoints {
 		n[key.Address] += int(e.Open.Load())

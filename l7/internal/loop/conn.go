@@ -40,9 +40,9 @@ type User interface {
 	Writable()
 }
 
-// Watcher is a user that wants to know about events instead of receiving input; see
+// watcher is a user that wants to know about events instead of receiving input; see
 // Conn.Watch.
-type Watcher interface{ Watched() }
+type watcher interface{ Watched() }
 
 // Conn is a connected, non-blocking stream socket. Embed it, and call Init or Dial to add
 // it to a loop. The user has to process or copy all input, and can limit it with Pause.
@@ -118,7 +118,7 @@ func (c *Conn) ready(events uint32) {
 		c.finishDial()
 		return
 	case c.watched:
-		c.user.(Watcher).Watched()
+		c.user.(watcher).Watched()
 		return
 	}
 	if events&unix.EPOLLOUT != 0 && c.blocked {
@@ -323,7 +323,7 @@ func (c *Conn) HandOver() (fd int, unsent []byte) {
 	unsent = append([]byte(nil), c.out[c.sent:]...)
 	c.dropOutput()
 	if c.origin == accepted && c.rate.doublings > 0 { // the other process assumes the default
-		limitUnsent(int(c.fd), MaxUnsent)
+		limitUnsent(int(c.fd), maxUnsent)
 	}
 	return c.Release(), unsent
 }

@@ -315,15 +315,15 @@ func (l *Loop) Turns() uint64 { return l.turns.Load() }
 // call it.
 func (l *Loop) PressureClosed() uint64 { return l.memoryPressure.closed.Load() }
 
-// Progress returns the position of the loop, and whether it works. If both stay the same
+// progress returns the position of the loop, and whether it works. If both stay the same
 // and it works, the loop is still in the same turn. Any thread may call it.
-func (l *Loop) Progress() (p Progress, working bool) {
-	p = Progress{l.turns.Load(), l.sleeps.Load()}
+func (l *Loop) progress() (p progress, working bool) {
+	p = progress{l.turns.Load(), l.sleeps.Load()}
 	return p, p.turns > 0 && p.sleeps%2 == 0
 }
 
-// Progress is comparable: two equal values are from the same turn.
-type Progress struct{ turns, sleeps uint64 }
+// progress is comparable: two equal values are from the same turn.
+type progress struct{ turns, sleeps uint64 }
 
 // Goroutine returns the number of the loop's goroutine, as it appears in tracebacks, or 0
 // before Run. Any thread may call it.

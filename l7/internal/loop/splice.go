@@ -18,9 +18,9 @@ const (
 	pipeRetry = 10 * time.Second
 )
 
-// Splicer is a user that forwards input unchanged to another connection of the same loop. The
+// splicer is a user that forwards input unchanged to another connection of the same loop. The
 // kernel then passes large input on without a copy. Any input may still arrive by Received.
-type Splicer interface {
+type splicer interface {
 	// SpliceTarget returns where the next input goes, and up to how many bytes. A limit of 0, or
 	// any other transport than a plain connection, selects Received.
 	SpliceTarget() (to Transport, limit int64)
@@ -32,7 +32,7 @@ type Splicer interface {
 // After 0 without an error the caller has to read, because splice(2) stops at urgent data, and
 // reports that like a FIN or like an empty socket.
 func (c *Conn) splice(span int) (int, error) {
-	user, ok := c.user.(Splicer)
+	user, ok := c.user.(splicer)
 	if !ok {
 		return 0, nil
 	}

@@ -8,12 +8,12 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// MaxUnsent is how many unsent bytes the kernel buffers per connection after LimitUnsent, unless the peer reads fast.
-const MaxUnsent = 128 << 10
+// maxUnsent is how many unsent bytes the kernel buffers per connection after LimitUnsent, unless the peer reads fast.
+const maxUnsent = 128 << 10
 
-// LimitUnsent limits the kernel's buffer to MaxUnsent for all connections that listener
+// LimitUnsent limits the kernel's buffer to maxUnsent for all connections that listener
 // accepts. Without it a peer that does not read costs the kernel megabytes.
-func LimitUnsent(listener int) { limitUnsent(listener, MaxUnsent) }
+func LimitUnsent(listener int) { limitUnsent(listener, maxUnsent) }
 
 // maxUnsentFile returns the limit while SendFile sends. It is higher, because the kernel buffers no
 // copies then, and each wake-up of the loop costs CPU time. The bytes still count as TCP memory, so
@@ -33,7 +33,7 @@ func limitUnsent(fd, n int) {
 // writes, and the queue adds little delay. A peer has to read at least twice the memory that it can then leave occupied.
 const (
 	ratePeriod   = 40 * time.Millisecond
-	rateUnit     = 4 * MaxUnsent // bytes per period for each MaxUnsent of the limit
+	rateUnit     = 4 * maxUnsent // bytes per period for each maxUnsent of the limit
 	maxDoublings = 3
 )
 
@@ -44,11 +44,11 @@ const roomUnit = 64 << 10
 type outputRate struct {
 	period    uint8 // in which the measurement began
 	written   uint8 // by then, in rateUnit
-	doublings uint8 // of MaxUnsent
+	doublings uint8 // of maxUnsent
 	roomEnd   uint8 // of the room that the kernel has reported in this period, as a position in the output, in roomUnit
 }
 
-func (r *outputRate) limit() int { return MaxUnsent << r.doublings }
+func (r *outputRate) limit() int { return maxUnsent << r.doublings }
 
 // update reports whether the limit has changed. Only the first call in each period can change it.
 func (r *outputRate) update(now time.Duration, written uint64) bool {
@@ -65,12 +65,12 @@ func (r *outputRate) update(now time.Duration, written uint64) bool {
 
 // noteRoom records that the kernel had room for n more bytes after it had accepted written.
 func (r *outputRate) noteRoom(written uint64, n int) {
-	r.roomEnd = uint8((written + uint64(min(n, MaxUnsent<<maxDoublings))) / roomUnit)
+	r.roomEnd = uint8((written + uint64(min(n, maxUnsent<<maxDoublings))) / roomUnit)
 }
 
 // knownRoom returns what is left of that room, rounded down. It is not positive if nothing is left.
 func (r *outputRate) knownRoom(written uint64) int {
-	if units := r.roomEnd - uint8(written/roomUnit); units <= MaxUnsent<<maxDoublings/roomUnit {
+	if units := r.roomEnd - uint8(written/roomUnit); units <= maxUnsent<<maxDoublings/roomUnit {
 		return int(units)*roomUnit - int(written%roomUnit)
 	}
 	return 0
@@ -110,7 +110,7 @@ func (c *Conn) kernelRoom() int {
 	if c.origin == accepted {
 		room = c.rate.limit() - rawUnsent(int(c.fd))
 	}
-	if room > MaxUnsent {
+	if room > maxUnsent {
 		room = min(room, rawSendBufferRoom(int(c.fd)))
 	}
 	return max(0, room)

@@ -13,7 +13,7 @@ func TestTheUnsentLimitFollowsTheRate(t *testing.T) {
 	var now time.Duration
 	var written uint64
 	for _, step := range []struct{ megabitsPerSecond, limit int }{
-		{1, MaxUnsent}, {100, MaxUnsent}, {300, 256 << 10}, {10_000, 1 << 20}, {0, MaxUnsent}, {1000, 1 << 20}, {50, MaxUnsent},
+		{1, maxUnsent}, {100, maxUnsent}, {300, 256 << 10}, {10_000, 1 << 20}, {0, maxUnsent}, {1000, 1 << 20}, {50, maxUnsent},
 	} {
 		for i := range 3_000_000 { // both marks wrap around
 			now, written = now+time.Millisecond, written+uint64(step.megabitsPerSecond)*125
@@ -56,7 +56,7 @@ func TestTheKernelGetsTheUnsentLimitAndAHandoverResetsIt(t *testing.T) {
 		}
 		fd, _ := c.HandOver()
 		defer unix.Close(fd)
-		if limit() != MaxUnsent {
+		if limit() != maxUnsent {
 			t.Errorf("the limit is %d after the handover", limit())
 		}
 	})

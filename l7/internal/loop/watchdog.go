@@ -26,8 +26,8 @@ const (
 type watchdog struct {
 	loops        []*Loop
 	log          *slog.Logger
-	lastProgress []Progress // at the last check, by thread
-	reported     []Progress // last blocked iteration that was reported, by thread
+	lastProgress []progress // at the last check, by thread
+	reported     []progress // last blocked iteration that was reported, by thread
 	lastReport   time.Time
 	suppressed   int    // blocked iterations since, which were not logged
 	dump         []byte // buffer for the stacks of all goroutines
@@ -35,7 +35,7 @@ type watchdog struct {
 
 // RunWatchdog checks the event loops until ctx ends.
 func RunWatchdog(ctx context.Context, loops []*Loop, log *slog.Logger) {
-	w := &watchdog{loops: loops, log: log, lastProgress: make([]Progress, len(loops)), reported: make([]Progress, len(loops))}
+	w := &watchdog{loops: loops, log: log, lastProgress: make([]progress, len(loops)), reported: make([]progress, len(loops))}
 	for pause, next, inTurn := NewPacer(loops), busyInterval, false; pause.Wait(ctx, next, inTurn); {
 		var worked bool
 		next = idleInterval
@@ -48,7 +48,7 @@ func RunWatchdog(ctx context.Context, loops []*Loop, log *slog.Logger) {
 // check reports blocked loops, and returns whether a loop has worked since the last check, and whether one still does.
 func (w *watchdog) check() (worked, inTurn bool) {
 	for i, l := range w.loops {
-		progress, busy := l.Progress()
+		progress, busy := l.progress()
 		if busy && progress == w.lastProgress[i] && progress != w.reported[i] {
 			w.reported[i] = progress
 			w.report(i, progress)
@@ -60,14 +60,14 @@ func (w *watchdog) check() (worked, inTurn bool) {
 }
 
 // report logs the stack of a blocked loop, at most once in stackInterval.
-func (w *watchdog) report(thread int, progress Progress) {
+func (w *watchdog) report(thread int, progress progress) {
 	l := w.loops[thread]
 	if time.Since(w.lastReport) < stackInterval || !w.log.Enabled(context.Background(), slog.LevelWarn) {
 		w.suppressed++
 		return
 	}
 	stack := w.stack(l.Goroutine())
-	if now, _ := l.Progress(); now != progress {
+	if now, _ := l.progress(); now != progress {
 		stack = "the loop continued before its stack was read"
 	}
 	w.log.Warn("an event loop is blocked", "thread", thread,

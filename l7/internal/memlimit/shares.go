@@ -20,7 +20,7 @@ const (
 	closeShare     = 64      // a network with less than 1/64 of all estimated bytes loses no connection
 )
 
-// Shares is the immutable result of a census.
+// Shares is the immutable result of a usage scan.
 type Shares struct {
 	Large   map[netip.Addr]bool
 	Ceiling bool // memory use is above CeilingPercent

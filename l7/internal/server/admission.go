@@ -177,7 +177,7 @@ func newConnectionCounts(t *quota.Table, clients *quota.Counts) connectionCounts
 }
 
 // connectionUses is a connection in these counts.
-type connectionUses struct{ Total, Listener, Client quota.Use }
+type connectionUses struct{ total, listener, client quota.Use }
 
 // connectionLimits are the limits for a new connection; 0: none.
 type connectionLimits struct {
@@ -191,15 +191,15 @@ type connectionLimits struct {
 func (c *connectionCounts) acquire(listener uint64, client netip.Addr, limits connectionLimits) (u connectionUses, reason lb.Reason) {
 	var ok bool
 	if !limits.ofNode {
-		if u.Total, ok = c.table.Acquire(c.total, limits.total); !ok {
+		if u.total, ok = c.table.Acquire(c.total, limits.total); !ok {
 			return u, lb.ConnectionLimit
 		}
 	}
-	if u.Listener, ok = c.table.Acquire(listener, limits.listener); !ok {
+	if u.listener, ok = c.table.Acquire(listener, limits.listener); !ok {
 		c.release(u)
 		return u, lb.ConnectionLimit
 	}
-	if u.Client, ok = c.acquireClient(client, limits.client); !ok {
+	if u.client, ok = c.acquireClient(client, limits.client); !ok {
 		c.release(u)
 		return u, lb.ClientLimit
 	}
@@ -219,16 +219,16 @@ func (c *connectionCounts) clientKey(a netip.Addr) uint64 {
 }
 
 func (c *connectionCounts) release(u connectionUses) {
-	c.table.Release(u.Client)
-	c.table.Release(u.Listener)
-	c.table.Release(u.Total)
+	c.table.Release(u.client)
+	c.table.Release(u.listener)
+	c.table.Release(u.total)
 }
 
 // memoryID differs for each memory, because the keys do.
 func (c *connectionCounts) memoryID() uint64 { return c.names.Key("\x00memory") }
 
 func (c *connectionCounts) moving(u connectionUses) handover.Counted {
-	return handover.Counted{Total: u.Total, Listener: u.Listener, Client: u.Client, Process: c.table.Process(), Memory: c.memoryID()}
+	return handover.Counted{Total: u.total, Listener: u.listener, Client: u.client, Process: c.table.Process(), Memory: c.memoryID()}
 }
 
 // takeOver counts a connection that another process handed over, without a limit.
@@ -236,10 +236,10 @@ func (c *connectionCounts) takeOver(m handover.Counted, listener uint64, client 
 	if m.Memory != c.memoryID() { // the other process belongs to an older version
 		m = handover.Counted{Process: -1}
 	}
-	u.Total = c.table.TakeOver(c.total, m.Total, m.Process)
-	u.Listener = c.table.TakeOver(listener, m.Listener, m.Process)
+	u.total = c.table.TakeOver(c.total, m.Total, m.Process)
+	u.listener = c.table.TakeOver(listener, m.Listener, m.Process)
 	if client.IsValid() {
-		u.Client = c.table.TakeOver(c.clientKey(client), m.Client, m.Process)
+		u.client = c.table.TakeOver(c.clientKey(client), m.Client, m.Process)
 	}
 	return u
 }

@@ -129,7 +129,7 @@ const closeGrace = 200 * time.Millisecond
 // closeRemaining ends a drain whose time is over. It closes the connections itself, because the exit of the process
 // would write no log lines, and would leave the clients of HTTP/3 to their timeouts.
 func (srv *Server) closeRemaining() {
-	srv.lastProgress.Store(new(srv.HandoverProgress().EndRest(stats.EndedDeadline)))
+	srv.lastProgress.Store(new(srv.handoverProgress().EndRest(stats.EndedDeadline)))
 	var closing sync.WaitGroup
 	closing.Add(len(srv.Threads))
 	srv.OnEachThread(func(t *Thread) {
@@ -143,12 +143,12 @@ func (srv *Server) closeRemaining() {
 	srv.finishDrain()
 }
 
-// DrainProgress returns HandoverProgress, or the final counts after the end of the drain; nil: the server does not drain.
+// DrainProgress returns handoverProgress, or the final counts after the end of the drain; nil: the server does not drain.
 func (srv *Server) DrainProgress() *stats.Handover {
 	if !srv.drainStarted.Load() {
 		return nil
 	}
-	now := srv.HandoverProgress()
+	now := srv.handoverProgress()
 	return cmp.Or(srv.lastProgress.Load(), &now) // in this order, now has none of the connections that closeRemaining closed
 }
 

@@ -88,7 +88,7 @@ func (t *Thread) detach(g *group, out *handover.Group, reads handover.Formats) {
 	for i, conn := range g.clients {
 		c := conn.clientInfo()
 		if p, ok := conn.(*tcpProxy); ok {
-			bound.clients[i].relayTo, bound.backends = p.upstream.Backend, append(bound.backends, p.upstream.Backend)
+			bound.clients[i].relayTo, bound.backends = p.upstream.backend, append(bound.backends, p.upstream.backend)
 		}
 		bound.clients[i].released = c.isReleased()
 		c.OpenCount.Add(-1)
@@ -160,7 +160,7 @@ func (c *ServerH2) export(to *handover.Client) {
 }
 
 func (p *tcpProxy) export(c *handover.Client) {
-	l, b := p.thread.Loop, p.upstream.Backend
+	l, b := p.thread.Loop, p.upstream.backend
 	c.Relay = &handover.Relay{Backend: handover.BackendID(b.ID()), IdleTimeout: p.idleTimeout, IdleLeft: max(time.Nanosecond, l.Left(&p.timer)),
 		Age: l.Now() - p.startedAt, BytesIn: p.clientEnd.received, BytesOut: p.backendEnd.received}
 	c.Socket, c.Relay.Socket = handover.Detach(p.clientEnd.transport), handover.Detach(p.backendEnd.transport)

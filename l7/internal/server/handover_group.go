@@ -239,11 +239,11 @@ func (c *ServerH2) exchanges() (all []*engine.Exchange) {
 }
 
 func (p *tcpProxy) obstacle() (handover.Obstacle, handover.Formats, int) {
-	b := p.upstream.Backend
+	b := p.upstream.backend
 	o, needs := handover.CheckTransport(p.clientEnd.transport)
 	switch {
 	case o != handover.None:
-	case p.finished || p.upstream.IsQueued() || b == nil || !p.backendEnd.conn.Movable():
+	case p.finished || p.upstream.isQueued() || b == nil || !p.backendEnd.conn.Movable():
 		o = handover.Busy
 	case !p.thread.Engine.View.Load().Has(b):
 		o = handover.Removed

@@ -176,11 +176,11 @@ func (t *Thread) adopt(g *handover.Group, o handover.Obstacle) {
 func (t *Thread) adoptClient(s *handover.Client) *Client {
 	srv := t.Server
 	uses := srv.counts.takeOver(s.Counted, srv.counts.names.Key(s.Listener), s.Peer.Addr())
-	c := describeClient(s, &ListenerInfo{Server: srv, OpenCount: srv.OpenCounter(s.Listener), total: uses.Total, ofListener: uses.Listener})
+	c := describeClient(s, &ListenerInfo{Server: srv, OpenCount: srv.OpenCounter(s.Listener), total: uses.total, ofListener: uses.listener})
 	if t.adoptedInfo == nil || *t.adoptedInfo != *c.ListenerInfo {
 		t.adoptedInfo = c.ListenerInfo
 	}
-	c.ListenerInfo, c.counted = t.adoptedInfo, uses.Client
+	c.ListenerInfo, c.counted = t.adoptedInfo, uses.client
 	c.OpenCount.Add(1)
 	return c
 }

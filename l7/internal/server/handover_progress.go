@@ -25,8 +25,8 @@ func (srv *Server) countClosed() {
 	}
 }
 
-// HandoverProgress implements proxy.Proxy.HandoverProgress.
-func (srv *Server) HandoverProgress() stats.Handover {
+// handoverProgress implements proxy.Proxy.HandoverProgress.
+func (srv *Server) handoverProgress() stats.Handover {
 	var h stats.Handover
 	srv.progress.firstReport.CompareAndSwap(nil, new(time.Now()))
 	if time.Since(*srv.progress.firstReport.Load()) >= shortRequest {

@@ -104,7 +104,7 @@ func (t *Thread) serve(fd int, c *Client, l *engine.Listener) {
 
 // infoFor returns the ListenerInfo of a client that was accepted on fd.
 func (a *acceptor) infoFor(l *engine.Listener, fd int, uses connectionUses) *ListenerInfo {
-	info := ListenerInfo{Server: a.thread.Server, Listener: a.listener, OpenCount: a.openCount, total: uses.Total, ofListener: uses.Listener, Scheme: "http", local: l.Config.Bind}
+	info := ListenerInfo{Server: a.thread.Server, Listener: a.listener, OpenCount: a.openCount, total: uses.total, ofListener: uses.listener, Scheme: "http", local: l.Config.Bind}
 	if l.Config.Protocol == config.ListenHTTPS {
 		info.Scheme = "https"
 	}
@@ -143,7 +143,7 @@ type Client struct {
 }
 
 func newClient(info *ListenerInfo, peer netip.AddrPort, uses connectionUses) *Client {
-	return &Client{ListenerInfo: info, addr: peer.Addr(), port: peer.Port(), counted: uses.Client}
+	return &Client{ListenerInfo: info, addr: peer.Addr(), port: peer.Port(), counted: uses.client}
 }
 
 func (c *Client) peer() netip.AddrPort { return netip.AddrPortFrom(c.addr, c.port) }

@@ -41,7 +41,7 @@ type Server struct {
 	done              chan struct{}
 
 	end          atomic.Int64                   // Unix time in ns at which a drain closes the remaining connections; 0: no drain
-	progress     handoverCounts                 // for HandoverProgress
+	progress     handoverCounts                 // for handoverProgress
 	lastProgress atomic.Pointer[stats.Handover] // at that end
 
 	mu                sync.Mutex      // guards the fields below

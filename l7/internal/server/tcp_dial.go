@@ -21,15 +21,15 @@ import (
 // maxDialAttempts bounds how many backends are tried for a client.
 const maxDialAttempts = 8
 
-// TCPDial selects the backend of a TCP client, waits in its queue if it is busy, and counts the connection in its load
+// tcpDial selects the backend of a TCP client, waits in its queue if it is busy, and counts the connection in its load
 // and limits. The user owns the socket.
-type TCPDial struct {
+type tcpDial struct {
 	thread  *engine.Thread
 	view    *engine.View
-	Pool    *engine.Pool
-	Backend *engine.Backend // nil unless it is dialed, connected or waited for
+	pool    *engine.Pool
+	backend *engine.Backend // nil unless it is dialed, connected or waited for
 	client  netip.AddrPort
-	user    DialUser
+	user    dialUser
 	tried   []int
 
 	queueEntry engine.QueueEntry // position in the queue of a busy backend
@@ -39,8 +39,8 @@ type TCPDial struct {
 	connected  bool
 }
 
-// DialUser is the owner of a Dial.
-type DialUser interface {
+// dialUser is the owner of a Dial.
+type dialUser interface {
 	// Dial starts to connect. The user passes the result to Dial.Connected.
 	Dial(loop.Remote) error
 	// CancelDial closes a socket that is still connecting.
@@ -49,53 +49,53 @@ type DialUser interface {
 	Finish(*l7.Error)
 }
 
-// Init prepares d for a client of a pool of v. Start or Adopt follows.
-func (d *TCPDial) Init(t *engine.Thread, v *engine.View, pool *engine.Pool, client netip.AddrPort, user DialUser) {
-	*d = TCPDial{thread: t, view: v, Pool: pool, client: client, user: user, startedAt: t.Loop.Now()}
+// init prepares d for a client of a pool of v. Start or Adopt follows.
+func (d *tcpDial) init(t *engine.Thread, v *engine.View, pool *engine.Pool, client netip.AddrPort, user dialUser) {
+	*d = tcpDial{thread: t, view: v, pool: pool, client: client, user: user, startedAt: t.Loop.Now()}
 }
 
-// Start connects to a backend.
-func (d *TCPDial) Start() {
+// start connects to a backend.
+func (d *tcpDial) start() {
 	d.thread.Dials[d] = struct{}{}
 	d.connect()
 }
 
 // Adopt takes a connection to b that another process has handed over. It is in the load of b already.
-func (d *TCPDial) Adopt(b *engine.Backend) {
-	d.thread.Dials[d], d.Backend, d.connected = struct{}{}, b, true
+func (d *tcpDial) Adopt(b *engine.Backend) {
+	d.thread.Dials[d], d.backend, d.connected = struct{}{}, b, true
 	b.AdoptDial()
 }
 
-// Attempts returns how many backends were tried. Of an adopted connection, only the successful attempt is known.
-func (d *TCPDial) Attempts() int {
+// attempts returns how many backends were tried. Of an adopted connection, only the successful attempt is known.
+func (d *tcpDial) attempts() int {
 	if d.connected {
 		return max(1, len(d.tried))
 	}
 	return len(d.tried)
 }
 
-// IsQueued reports whether the client waits for a busy backend.
-func (d *TCPDial) IsQueued() bool { return d.queueEntry.Queue != nil }
+// isQueued reports whether the client waits for a busy backend.
+func (d *tcpDial) isQueued() bool { return d.queueEntry.Queue != nil }
 
 // Connected records the result of a dial, and reports whether it succeeded. Otherwise it tries the next backend.
-func (d *TCPDial) Connected(err error) bool {
+func (d *tcpDial) Connected(err error) bool {
 	d.thread.Loop.Stop(&d.timer)
 	if err != nil {
-		d.Backend.ObserveDial(d.thread, d.dialedAt, true)
+		d.backend.ObserveDial(d.thread, d.dialedAt, true)
 		d.releaseBackend()
 		d.connect()
 		return false
 	}
 	d.connected = true
-	d.Backend.ObserveDial(d.thread, d.dialedAt, false)
+	d.backend.ObserveDial(d.thread, d.dialedAt, false)
 	return true
 }
 
 // Expired implements loop.Expirer for the timeouts of the queue and the connect.
-func (d *TCPDial) Expired(*loop.Timer) {
-	if d.IsQueued() {
+func (d *tcpDial) Expired(*loop.Timer) {
+	if d.isQueued() {
 		d.leaveQueue("timeout")
-		d.Backend = nil
+		d.backend = nil
 		d.user.Finish(&l7.Error{Reason: lb.Overload})
 		return
 	}
@@ -104,24 +104,24 @@ func (d *TCPDial) Expired(*loop.Timer) {
 }
 
 // Close leaves the queue, or counts the end of the connection.
-func (d *TCPDial) Close() {
+func (d *tcpDial) Close() {
 	delete(d.thread.Dials, d)
 	d.thread.Loop.Stop(&d.timer)
 	switch {
-	case d.IsQueued():
+	case d.isQueued():
 		d.leaveQueue("gone")
-		d.Backend = nil
-	case d.Backend != nil:
+		d.backend = nil
+	case d.backend != nil:
 		d.releaseBackend()
 	}
 }
 
 // connect dials the next backend or waits in the queue of a busy one.
-func (d *TCPDial) connect() {
+func (d *tcpDial) connect() {
 	e := &l7.Error{Source: l7.FromUpstream, Reason: lb.ConnectFailed}
-	for len(d.tried) < min(maxDialAttempts, max(1, len(d.view.PoolViews[d.Pool.Index].Backends))) {
-		d.Pool = d.view.FallBack(d.thread, d.Pool, &d.tried)
-		b := d.view.Pick(d.thread, d.Pool, d, &d.tried)
+	for len(d.tried) < min(maxDialAttempts, max(1, len(d.view.PoolViews[d.pool.Index].Backends))) {
+		d.pool = d.view.FallBack(d.thread, d.pool, &d.tried)
+		b := d.view.Pick(d.thread, d.pool, d, &d.tried)
 		if b == nil {
 			d.user.Finish(&l7.Error{Reason: lb.NoHealthyBackend})
 			return
@@ -130,8 +130,8 @@ func (d *TCPDial) connect() {
 			d.useState(d.thread.Engine.View.Load())
 			continue
 		}
-		d.Backend = b
-		if b.Load.Pending.Load() == 0 && d.Backend.ReserveDial(d.thread) {
+		d.backend = b
+		if b.Load.Pending.Load() == 0 && d.backend.ReserveDial(d.thread) {
 			if e = d.dial(); e == nil {
 				return
 			}
@@ -141,23 +141,23 @@ func (d *TCPDial) connect() {
 			}
 			continue
 		}
-		if wait := d.Pool.Config.Connections.Wait; wait > 0 {
+		if wait := d.pool.Config.Connections.Wait; wait > 0 {
 			d.thread.Loop.Set(&d.timer, wait, d)
 			d.thread.Enqueue(d, fairshare.Of(d.client), &d.queueEntry, b)
 			return
 		}
-		d.Backend, e = nil, &l7.Error{Reason: lb.Overload}
+		d.backend, e = nil, &l7.Error{Reason: lb.Overload}
 	}
 	d.user.Finish(e)
 }
 
 // dial starts to connect to the selected backend.
-func (d *TCPDial) dial() *l7.Error {
-	b := d.Backend
+func (d *tcpDial) dial() *l7.Error {
+	b := d.backend
 	defer b.EndReservation()
 	if b.Load.Begin(); b.IsDrained() { // since it was selected
 		b.End()
-		d.Backend = nil
+		d.backend = nil
 		d.useState(d.thread.Engine.View.Load())
 		return &l7.Error{Source: l7.FromUpstream, Reason: lb.ConnectFailed}
 	}
@@ -165,21 +165,21 @@ func (d *TCPDial) dial() *l7.Error {
 	if err := d.user.Dial(b.Endpoint.Remote); err != nil {
 		e := httpmsg.DialError(err)
 		if e.Reason == lb.ConnectFailed {
-			d.Backend.ObserveDial(d.thread, d.dialedAt, true)
+			d.backend.ObserveDial(d.thread, d.dialedAt, true)
 		}
 		b.End()
-		d.Backend = nil
+		d.backend = nil
 		return e
 	}
 	b.Endpoint.LongLived.Add(1)
 	b.Endpoint.Open.Add(1)
-	d.thread.Loop.Set(&d.timer, d.Pool.Config.Connections.ConnectTimeout, d)
+	d.thread.Loop.Set(&d.timer, d.pool.Config.Connections.ConnectTimeout, d)
 	return nil
 }
 
 // TryConnect implements the waiter of Thread.Enqueue, as does Reselect.
-func (d *TCPDial) TryConnect() bool {
-	if !d.Backend.ReserveDial(d.thread) {
+func (d *tcpDial) TryConnect() bool {
+	if !d.backend.ReserveDial(d.thread) {
 		return false
 	}
 	d.leaveQueue(engine.OutcomeServed)
@@ -193,20 +193,20 @@ func (d *TCPDial) TryConnect() bool {
 	return true
 }
 
-func (d *TCPDial) leaveQueue(outcome string) {
+func (d *tcpDial) leaveQueue(outcome string) {
 	d.queueEntry.Leave(outcome)
 	d.thread.Loop.Stop(&d.timer)
 }
 
-func (d *TCPDial) Reselect(current *engine.View) {
+func (d *tcpDial) Reselect(current *engine.View) {
 	d.leaveQueue("gone")
-	d.Backend = nil
+	d.backend = nil
 	d.useState(current)
 	d.connect()
 }
 
 // HashKey implements the key source of View.Pick. A TCP connection can only be hashed by its client address.
-func (d *TCPDial) HashKey(c *config.HashKey) (uint64, bool) {
+func (d *tcpDial) HashKey(c *config.HashKey) (uint64, bool) {
 	if c != nil && !c.Client {
 		return 0, false
 	}
@@ -214,28 +214,28 @@ func (d *TCPDial) HashKey(c *config.HashKey) (uint64, bool) {
 }
 
 // releaseBackend updates the counters after the backend connection has closed.
-func (d *TCPDial) releaseBackend() {
-	d.Backend.EndDial(d.thread)
-	d.Backend = nil
+func (d *tcpDial) releaseBackend() {
+	d.backend.EndDial(d.thread)
+	d.backend = nil
 }
 
 // useState takes the current state of the backends, unless the configuration has changed.
-func (d *TCPDial) useState(current *engine.View) {
+func (d *tcpDial) useState(current *engine.View) {
 	if current != d.view && current.Snapshot == d.view.Snapshot {
 		d.view, d.tried = current, d.tried[:0]
 	}
 }
 
 // Target implements engine.Dial, as do the methods below.
-func (d *TCPDial) Target() *engine.Backend { return d.Backend }
+func (d *tcpDial) Target() *engine.Backend { return d.backend }
 
-func (d *TCPDial) Entry() *engine.QueueEntry { return &d.queueEntry }
+func (d *tcpDial) Entry() *engine.QueueEntry { return &d.queueEntry }
 
-func (d *TCPDial) Abort(reason lb.Reason) { d.user.Finish(&l7.Error{Reason: reason}) }
+func (d *tcpDial) Abort(reason lb.Reason) { d.user.Finish(&l7.Error{Reason: reason}) }
 
-func (d *TCPDial) Fence(current *engine.View, reason lb.Reason) {
+func (d *tcpDial) Fence(current *engine.View, reason lb.Reason) {
 	switch {
-	case d.IsQueued():
+	case d.isQueued():
 		d.Reselect(current)
 	case !d.connected:
 		d.thread.Loop.Stop(&d.timer)
@@ -248,7 +248,7 @@ func (d *TCPDial) Fence(current *engine.View, reason lb.Reason) {
 	}
 }
 
-func (d *TCPDial) PermitHolder() engine.PermitHolder {
+func (d *tcpDial) PermitHolder() engine.PermitHolder {
 	h := engine.PermitHolder{Since: d.startedAt, Loss: engine.LossOfWork, Preempt: func() { d.Abort(lb.Overload) }}
 	if !d.view.Trusts(d.client.Addr().Unmap()) { // a trusted proxy carries the connections of many clients
 		h.Network = fairshare.Network(d.client.Addr())

@@ -22,7 +22,7 @@ import (
 type tcpProxy struct {
 	thread      *Thread
 	client      *Client
-	upstream    TCPDial
+	upstream    tcpDial
 	clientEnd   tcpEnd
 	backendEnd  tcpEnd
 	timer       loop.Timer
@@ -95,7 +95,7 @@ func (t *Thread) serveDecrypted(secure *tlsconn.Conn, c *Client, received []byte
 
 func (t *Thread) newTCPProxy(c *Client, v *engine.View, pool *engine.Pool, idleTimeout time.Duration) *tcpProxy {
 	p := &tcpProxy{thread: t, client: c, startedAt: t.Loop.Now(), idleTimeout: idleTimeout}
-	p.upstream.Init(t.Thread, v, pool, c.peer(), p)
+	p.upstream.init(t.Thread, v, pool, c.peer(), p)
 	p.clientEnd = tcpEnd{proxy: p, peer: &p.backendEnd}
 	p.backendEnd = tcpEnd{proxy: p, peer: &p.clientEnd}
 	p.clientEnd.transport, p.backendEnd.transport = &p.clientEnd.conn, &p.backendEnd.conn
@@ -106,7 +106,7 @@ func (t *Thread) newTCPProxy(c *Client, v *engine.View, pool *engine.Pool, idleT
 func (p *tcpProxy) start() {
 	p.clientEnd.transport.Pause()
 	p.thread.Clients.add(p)
-	p.upstream.Start()
+	p.upstream.start()
 }
 
 // Dial implements tcpdial.User, as does CancelDial.
@@ -122,7 +122,7 @@ func (end *tcpEnd) Connected(err error) {
 	if !p.upstream.Connected(err) {
 		return
 	}
-	p.client.sendProxyHeader(&p.backendEnd.conn, p.upstream.Pool)
+	p.client.sendProxyHeader(&p.backendEnd.conn, p.upstream.pool)
 	if len(p.received) > 0 {
 		p.clientEnd.Received(p.received)
 		p.received = nil
@@ -208,7 +208,7 @@ func (p *tcpProxy) Finish(e *l7.Error) {
 	p.finished = true
 	p.thread.Loop.Stop(&p.timer)
 	p.record(e)
-	if p.upstream.Backend != nil && !p.upstream.IsQueued() {
+	if p.upstream.backend != nil && !p.upstream.isQueued() {
 		p.backendEnd.close(e != nil)
 	}
 	p.upstream.Close()
@@ -260,10 +260,10 @@ func (e *tcpEnd) Expired(*loop.Timer) {
 // record logs the connection like a request without a status.
 func (p *tcpProxy) record(e *l7.Error) {
 	l := p.thread.Loop
-	o := telemetry.Record{Start: l.At(p.startedAt), Client: p.client.peer(), Listener: p.client.Listener, Pool: p.upstream.Pool.Name(),
-		Attempts: p.upstream.Attempts(), BytesIn: p.clientEnd.received, BytesOut: p.backendEnd.received, Total: l.Now() - p.startedAt}
-	if p.upstream.Backend != nil {
-		o.Backend = p.upstream.Backend.Address()
+	o := telemetry.Record{Start: l.At(p.startedAt), Client: p.client.peer(), Listener: p.client.Listener, Pool: p.upstream.pool.Name(),
+		Attempts: p.upstream.attempts(), BytesIn: p.clientEnd.received, BytesOut: p.backendEnd.received, Total: l.Now() - p.startedAt}
+	if p.upstream.backend != nil {
+		o.Backend = p.upstream.backend.Address()
 	}
 	if e != nil {
 		o.Reason, o.Source, o.Err = e.Reason, e.Source, e.Err

@@ -6,22 +6,22 @@ import (
 	"unsafe"
 )
 
-// AppendMember appends key and s as a JSON string, or nothing if s is empty.
-func AppendMember(dst []byte, key, s string) []byte {
+// appendMember appends key and s as a JSON string, or nothing if s is empty.
+func appendMember(dst []byte, key, s string) []byte {
 	if s == "" {
 		return dst
 	}
 	dst = append(append(dst, key...), '"')
-	dst = AppendEscaped(dst, CutText(s, MaxText))
+	dst = appendEscaped(dst, cutText(s, maxText))
 	return append(dst, '"')
 }
 
-// CutText returns the first n bytes of s at most. It may split a character.
-func CutText(s string, n int) string { return s[:min(n, len(s))] }
+// cutText returns the first n bytes of s at most. It may split a character.
+func cutText(s string, n int) string { return s[:min(n, len(s))] }
 
-// AppendEscaped appends the contents of a JSON string. It escapes quotes, backslashes,
+// appendEscaped appends the contents of a JSON string. It escapes quotes, backslashes,
 // control characters and invalid UTF-8.
-func AppendEscaped(dst []byte, s string) []byte {
+func appendEscaped(dst []byte, s string) []byte {
 	if isPlainText(s) {
 		return append(dst, s...)
 	}
@@ -29,7 +29,7 @@ func AppendEscaped(dst []byte, s string) []byte {
 	from := 0
 	for i := 0; i < len(s); {
 		c := s[i]
-		if IsPlainByte[c] {
+		if isPlainByte[c] {
 			i++
 			continue
 		}
@@ -70,15 +70,15 @@ func isPlainText(s string) bool {
 		}
 	}
 	for _, c := range b {
-		if !IsPlainByte[c] {
+		if !isPlainByte[c] {
 			return false
 		}
 	}
 	return true
 }
 
-// IsPlainByte has the ASCII characters that a JSON string contains without an escape.
-var IsPlainByte = func() (t [256]bool) {
+// isPlainByte has the ASCII characters that a JSON string contains without an escape.
+var isPlainByte = func() (t [256]bool) {
 	for c := ' '; c < 0x7f; c++ {
 		t[c] = c != '"' && c != '\\'
 	}
@@ -86,6 +86,6 @@ var IsPlainByte = func() (t [256]bool) {
 }()
 
 const (
-	MaxText    = 2 << 10 // bytes of each text from the client; the rest is omitted
-	MaxMessage = 512     // bytes of an error
+	maxText    = 2 << 10 // bytes of each text from the client; the rest is omitted
+	maxMessage = 512     // bytes of an error
 )

@@ -43,8 +43,8 @@ func appendOptional(dst []byte, s string) []byte {
 // backslashes and all bytes that are not printable ASCII.
 func appendQuoted(dst []byte, s string) []byte {
 	const hex = "0123456789ABCDEF"
-	for i := range len(CutText(s, MaxText)) {
-		if c := s[i]; IsPlainByte[c] {
+	for i := range len(cutText(s, maxText)) {
+		if c := s[i]; isPlainByte[c] {
 			dst = append(dst, c)
 		} else {
 			dst = append(dst, '\\', 'x', hex[c>>4], hex[c&15])

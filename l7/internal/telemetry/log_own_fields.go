@@ -21,16 +21,16 @@ type OwnFields []l7.Field
 func (all *OwnFields) Set(name, text string) bool {
 	i := slices.IndexFunc(*all, func(f l7.Field) bool { return f.Name == name })
 	if i < 0 {
-		if i = len(*all); i >= MaxOwnFields || !IsOwnName(name) {
+		if i = len(*all); i >= MaxOwnFields || !isOwnName(name) {
 			return false
 		}
 		*all = append(*all, l7.Field{Name: strings.Clone(name)})
 	}
-	(*all)[i].Value = strings.Clone(CutText(text, maxOwnText))
+	(*all)[i].Value = strings.Clone(cutText(text, maxOwnText))
 	return true
 }
 
-// IsOwnName reports whether a filter may give this name to a field or a histogram.
-func IsOwnName(name string) bool {
+// isOwnName reports whether a filter may give this name to a field or a histogram.
+func isOwnName(name string) bool {
 	return name != "" && len(name) <= maxOwnName && strings.Trim(name, "abcdefghijklmnopqrstuvwxyz0123456789_") == ""
 }

@@ -290,23 +290,23 @@ func (b *buffer) appendLine(dst []byte, o *Record) []byte {
 	if o.Proxy.IsValid() {
 		dst = append(o.Proxy.AppendTo(append(dst, `,"peer":"`...)), '"')
 	}
-	dst = AppendMember(dst, `,"listener":`, o.Listener)
-	dst = AppendMember(dst, `,"method":`, o.Method)
-	dst = AppendMember(dst, `,"host":`, o.Host)
-	dst = AppendMember(dst, `,"path":`, b.mask(o, o.Target))
+	dst = appendMember(dst, `,"listener":`, o.Listener)
+	dst = appendMember(dst, `,"method":`, o.Method)
+	dst = appendMember(dst, `,"host":`, o.Host)
+	dst = appendMember(dst, `,"path":`, b.mask(o, o.Target))
 	if o.Version != 0 {
 		dst = append(append(append(dst, `,"protocol":"`...), o.Version.String()...), '"')
 	}
 	dst = append(dst, `,"status":`...)
 	dst = strconv.AppendInt(dst, int64(o.Status), 10)
-	dst = AppendMember(dst, `,"grpc_status":`, o.GRPCStatus)
+	dst = appendMember(dst, `,"grpc_status":`, o.GRPCStatus)
 	if o.Reason != "" {
-		dst = AppendMember(dst, `,"reason":`, string(o.Reason))
-		dst = AppendMember(dst, `,"source":`, o.Source.String())
+		dst = appendMember(dst, `,"reason":`, string(o.Reason))
+		dst = appendMember(dst, `,"source":`, o.Source.String())
 	}
-	dst = AppendMember(dst, `,"route":`, o.Route)
-	dst = AppendMember(dst, `,"pool":`, o.Pool)
-	dst = AppendMember(dst, `,"backend":`, o.Backend)
+	dst = appendMember(dst, `,"route":`, o.Route)
+	dst = appendMember(dst, `,"pool":`, o.Pool)
+	dst = appendMember(dst, `,"backend":`, o.Backend)
 	dst = append(dst, `,"attempts":`...)
 	dst = strconv.AppendInt(dst, int64(o.Attempts), 10)
 	dst = append(dst, `,"bytes_in":`...)
@@ -320,19 +320,19 @@ func (b *buffer) appendLine(dst []byte, o *Record) []byte {
 	if o.FirstByte > 0 {
 		dst = appendSeconds(dst, `,"upstream_first_byte":`, o.FirstByte)
 	}
-	dst = AppendMember(dst, `,"cache":`, CacheResultNames[o.Cache])
-	dst = AppendMember(dst, `,"cache_reason":`, o.Uncached.String())
-	dst = AppendMember(dst, `,"request_id":`, o.RequestID)
+	dst = appendMember(dst, `,"cache":`, CacheResultNames[o.Cache])
+	dst = appendMember(dst, `,"cache_reason":`, o.Uncached.String())
+	dst = appendMember(dst, `,"request_id":`, o.RequestID)
 	dst = b.appendFields(appendTrace(dst, o.Trace), o)
 	if o.Err != nil {
-		dst = AppendMember(dst, `,"error":`, CutText(b.mask(o, o.Err.Error()), MaxMessage))
+		dst = appendMember(dst, `,"error":`, cutText(b.mask(o, o.Err.Error()), maxMessage))
 	}
 	return append(dst, "}\n"...)
 }
 
 // mask returns the part of a text that a line has room for, without the secrets in its queries.
 func (b *buffer) mask(o *Record, text string) string {
-	return o.Redact.Text(&b.masked, CutText(text, MaxText))
+	return o.Redact.Text(&b.masked, cutText(text, maxText))
 }
 
 // appendFields appends the object with the fields of the configuration and of filters, or nothing if all are empty.
@@ -345,14 +345,14 @@ func (b *buffer) appendFields(dst []byte, o *Record) []byte {
 	start, separator := len(dst), `,"fields":{"`
 	for _, t := range o.Fields {
 		if text, _ := o.Session.Expand(t); text != "" { // no value is unsafe in a log
-			dst = AppendEscaped(append(dst, separator...), t.Use.Field)
-			dst, separator = AppendMember(dst, `":`, b.mask(o, text)), `,"`
+			dst = appendEscaped(append(dst, separator...), t.Use.Field)
+			dst, separator = appendMember(dst, `":`, b.mask(o, text)), `,"`
 		}
 	}
 	req.Target = target
 	for _, f := range o.Own {
 		if f.Value != "" && !slices.ContainsFunc(o.Fields, func(t *placeholder.Template) bool { return t.Use.Field == f.Name }) {
-			dst, separator = AppendMember(append(append(dst, separator...), f.Name...), `":`, b.mask(o, f.Value)), `,"`
+			dst, separator = appendMember(append(append(dst, separator...), f.Name...), `":`, b.mask(o, f.Value)), `,"`
 		}
 	}
 	if len(dst) > start {

@@ -92,7 +92,7 @@ func FuzzAccessLog(f *testing.F) {
 		if err := json.Unmarshal(line, &got); err != nil {
 			t.Fatalf("%v in %q", err, line)
 		}
-		if want := strings.ToValidUTF8(s, "\ufffd"); utf8.ValidString(s) && len(s) <= MaxText && got.Path != want {
+		if want := strings.ToValidUTF8(s, "\ufffd"); utf8.ValidString(s) && len(s) <= maxText && got.Path != want {
 			t.Errorf("got %q, want %q", got.Path, want)
 		}
 	})

@@ -37,7 +37,7 @@ func (t *Tally) Observe(name string, v float64) bool {
 	defer t.mu.Unlock()
 	h := t.values[name]
 	if h == nil {
-		if len(t.values) >= MaxValueNames || !IsOwnName(name) {
+		if len(t.values) >= MaxValueNames || !isOwnName(name) {
 			return false
 		}
 		if t.values == nil {
@@ -82,7 +82,7 @@ type Gauges map[string]float64
 
 // Add adds v to a gauge, and reports whether name and value are within the bounds.
 func (g Gauges) Add(name string, v float64) bool {
-	if _, known := g[name]; !(math.Abs(v) <= maxValue) || !known && (len(g) >= MaxValueNames || !IsOwnName(name)) {
+	if _, known := g[name]; !(math.Abs(v) <= maxValue) || !known && (len(g) >= MaxValueNames || !isOwnName(name)) {
 		return false
 	}
 	g[name] += v

@@ -8,9 +8,9 @@ import (
 	"github.com/cirque-lb/lb/l7"
 )
 
-// AppendSpanName appends the name, and opens the attributes with the method. Unknown methods are
+// appendSpanName appends the name, and opens the attributes with the method. Unknown methods are
 // replaced, because stores of traces index both and clients can invent any number of them.
-func AppendSpanName(dst []byte, method, pattern string) []byte {
+func appendSpanName(dst []byte, method, pattern string) []byte {
 	name, original := method, ""
 	switch method {
 	case "GET", "HEAD", "POST", "PUT", "PATCH", "DELETE", "OPTIONS", "CONNECT", "TRACE", "QUERY":
@@ -19,33 +19,33 @@ func AppendSpanName(dst []byte, method, pattern string) []byte {
 	}
 	dst = append(append(dst, `,"name":"`...), name...)
 	if pattern != "" {
-		dst = AppendEscaped(append(dst, ' '), pattern)
+		dst = appendEscaped(append(dst, ' '), pattern)
 	}
-	dst = AppendMember(dst, `","attributes":[{"key":"http.request.method","value":{"stringValue":`, method)
-	return AppendAttribute(append(dst, "}}"...), "http.request.method_original", original)
+	dst = appendMember(dst, `","attributes":[{"key":"http.request.method","value":{"stringValue":`, method)
+	return appendAttribute(append(dst, "}}"...), "http.request.method_original", original)
 }
 
-// AppendSpanEnd appends the result, and closes attributes and span.
-func AppendSpanEnd(dst []byte, status int, e *l7.Error, failed bool) []byte {
-	dst = AppendNumberAttribute(dst, "http.response.status_code", int64(status))
+// appendSpanEnd appends the result, and closes attributes and span.
+func appendSpanEnd(dst []byte, status int, e *l7.Error, failed bool) []byte {
+	dst = appendNumberAttribute(dst, "http.response.status_code", int64(status))
 	if e != nil {
-		dst = AppendAttribute(dst, "lbd.reason", string(e.Reason))
+		dst = appendAttribute(dst, "lbd.reason", string(e.Reason))
 	}
 	kind, message := "_OTHER", ""
 	switch {
 	case !failed:
 		return append(dst, "]}"...)
 	case e != nil:
-		kind, message = string(e.Reason), CutText(e.Error(), MaxMessage)
+		kind, message = string(e.Reason), cutText(e.Error(), maxMessage)
 	case status >= 400:
 		kind = strconv.Itoa(status)
 	}
-	dst = append(AppendAttribute(dst, "error.type", kind), `],"status":{"code":2`...)
-	return append(AppendMember(dst, `,"message":`, message), "}}"...)
+	dst = append(appendAttribute(dst, "error.type", kind), `],"status":{"code":2`...)
+	return append(appendMember(dst, `,"message":`, message), "}}"...)
 }
 
-// SpanVersion returns a version as in the attribute network.protocol.version: "1.1" or "2".
-func SpanVersion(v l7.Version) string {
+// spanVersion returns a version as in the attribute network.protocol.version: "1.1" or "2".
+func spanVersion(v l7.Version) string {
 	text := strings.TrimPrefix(v.String(), "HTTP/")
 	if v >= l7.HTTP20 {
 		return text[:1]
@@ -53,16 +53,16 @@ func SpanVersion(v l7.Version) string {
 	return text
 }
 
-// AppendAttribute appends an attribute with a string, unless that is empty.
-func AppendAttribute(dst []byte, key, value string) []byte {
+// appendAttribute appends an attribute with a string, unless that is empty.
+func appendAttribute(dst []byte, key, value string) []byte {
 	if value == "" {
 		return dst
 	}
-	return append(AppendMember(appendAttributeKey(dst, key), `{"stringValue":`, value), "}}"...)
+	return append(appendMember(appendAttributeKey(dst, key), `{"stringValue":`, value), "}}"...)
 }
 
-// AppendNumberAttribute appends an attribute with an integer, unless that is 0.
-func AppendNumberAttribute(dst []byte, key string, value int64) []byte {
+// appendNumberAttribute appends an attribute with an integer, unless that is 0.
+func appendNumberAttribute(dst []byte, key string, value int64) []byte {
 	if value == 0 {
 		return dst
 	}
@@ -70,8 +70,8 @@ func AppendNumberAttribute(dst []byte, key string, value int64) []byte {
 	return append(strconv.AppendInt(dst, value, 10), `"}}`...)
 }
 
-// AppendAddressAttribute appends an attribute with an IP address, unless that is invalid.
-func AppendAddressAttribute(dst []byte, key string, value netip.Addr) []byte {
+// appendAddressAttribute appends an attribute with an IP address, unless that is invalid.
+func appendAddressAttribute(dst []byte, key string, value netip.Addr) []byte {
 	if !value.IsValid() {
 		return dst
 	}

@@ -37,41 +37,41 @@ func AppendServerSpan(dst []byte, span Span, host string, o *Record, e *l7.Error
 		pattern = strings.Join(s.Route.Config.Match.Path, "|")
 	}
 	dst = span.appendStart(dst, spanServer)
-	dst = AppendSpanName(dst, req.Method, pattern)
-	dst = AppendAttribute(dst, "http.route", pattern)
-	dst = AppendAttribute(dst, "url.scheme", s.Scheme())
-	dst = AppendAttribute(dst, "url.path", req.Path())
-	dst = AppendAttribute(dst, "server.address", host)
-	dst = AppendAddressAttribute(dst, "client.address", s.Client())
-	dst = AppendAttribute(dst, "network.protocol.version", SpanVersion(req.Version))
-	dst = AppendAttribute(dst, "user_agent.original", req.Header.Get("user-agent"))
-	dst = AppendNumberAttribute(dst, "http.request.body.size", o.BytesIn)
-	dst = AppendNumberAttribute(dst, "http.response.body.size", o.BytesOut)
-	dst = AppendAttribute(dst, "lbd.listener", o.Listener)
+	dst = appendSpanName(dst, req.Method, pattern)
+	dst = appendAttribute(dst, "http.route", pattern)
+	dst = appendAttribute(dst, "url.scheme", s.Scheme())
+	dst = appendAttribute(dst, "url.path", req.Path())
+	dst = appendAttribute(dst, "server.address", host)
+	dst = appendAddressAttribute(dst, "client.address", s.Client())
+	dst = appendAttribute(dst, "network.protocol.version", spanVersion(req.Version))
+	dst = appendAttribute(dst, "user_agent.original", req.Header.Get("user-agent"))
+	dst = appendNumberAttribute(dst, "http.request.body.size", o.BytesIn)
+	dst = appendNumberAttribute(dst, "http.response.body.size", o.BytesOut)
+	dst = appendAttribute(dst, "lbd.listener", o.Listener)
 	if s.Route != nil {
-		dst = AppendAttribute(dst, "lbd.route", s.Route.Name)
+		dst = appendAttribute(dst, "lbd.route", s.Route.Name)
 	}
-	dst = AppendAttribute(dst, "lbd.cache", CacheResultNames[o.Cache])
-	dst = AppendAttribute(dst, "lbd.grpc_status", o.GRPCStatus)
-	dst = AppendAttribute(dst, "lbd.request_id", req.Header.Get("x-request-id"))
+	dst = appendAttribute(dst, "lbd.cache", CacheResultNames[o.Cache])
+	dst = appendAttribute(dst, "lbd.grpc_status", o.GRPCStatus)
+	dst = appendAttribute(dst, "lbd.request_id", req.Header.Get("x-request-id"))
 	failed := o.Status >= 500 || grpc.IsServerFault(o.GRPCStatus) || e != nil && e.Status >= 500 && e.Reason != lb.NotCached
-	return AppendSpanEnd(dst, o.Status, e, failed)
+	return appendSpanEnd(dst, o.Status, e, failed)
 }
 
 // AppendAttemptSpan appends the span of an attempt at b, with the failure e or nil. number counts from 1, and
 // status is 0 without a response.
 func AppendAttemptSpan(dst []byte, span Span, b *l7.Backend, number, status int, e *l7.Error) []byte {
 	dst = span.appendStart(dst, spanClient)
-	dst = AppendSpanName(dst, span.Session.Request.Method, "")
+	dst = appendSpanName(dst, span.Session.Request.Method, "")
 	if path, unix := strings.CutPrefix(b.Address(), "unix:"); unix {
-		dst = AppendAttribute(dst, "server.address", path)
+		dst = appendAttribute(dst, "server.address", path)
 	} else if address, err := netip.ParseAddrPort(b.Address()); err == nil {
-		dst = AppendAddressAttribute(dst, "server.address", address.Addr())
-		dst = AppendNumberAttribute(dst, "server.port", int64(address.Port()))
+		dst = appendAddressAttribute(dst, "server.address", address.Addr())
+		dst = appendNumberAttribute(dst, "server.port", int64(address.Port()))
 	}
-	dst = AppendNumberAttribute(dst, "http.request.resend_count", int64(number-1))
-	dst = AppendAttribute(dst, "lbd.pool", b.PoolName)
-	return AppendSpanEnd(dst, status, e, status >= 400 || e != nil && e.Source != l7.FromClient)
+	dst = appendNumberAttribute(dst, "http.request.resend_count", int64(number-1))
+	dst = appendAttribute(dst, "lbd.pool", b.PoolName)
+	return appendSpanEnd(dst, status, e, status >= 400 || e != nil && e.Source != l7.FromClient)
 }
 
 // appendStart opens the span.
@@ -84,5 +84,5 @@ func (span *Span) appendStart(dst []byte, kind byte) []byte {
 	dst = strconv.AppendInt(append(dst, `","startTimeUnixNano":"`...), span.Start.UnixNano(), 10)
 	dst = strconv.AppendInt(append(dst, `","endTimeUnixNano":"`...), span.End.UnixNano(), 10)
 	dst = append(append(dst, `","kind":`...), kind)
-	return AppendMember(dst, `,"traceState":`, span.Session.Request.Header.Get("tracestate"))
+	return appendMember(dst, `,"traceState":`, span.Session.Request.Header.Get("tracestate"))
 }
