@@ -1,4 +1,6 @@
-// Package l7 has the types for writing a filter: code that reads or changes the requests and responses of a route.
+// Package l7 lets a program add its own logic to the proxy, such as a check of tokens or a choice of backend that the
+// configuration cannot express. That logic is a filter: code that reads or changes the requests and responses of a
+// route.
 //
 // # Writing a filter
 //

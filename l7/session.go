@@ -84,7 +84,7 @@ func (s *Session) Client() netip.Addr {
 }
 
 // ShareOwner returns the client whose share of a common bound the request uses: the network of
-// Client, and the connection. A filter with a queue or a limit passes it to package share.
+// Client, and the connection. A filter with a queue or a limit passes it to package fairshare.
 func (s *Session) ShareOwner() fairshare.Client {
 	return fairshare.Client{Network: fairshare.Network(s.Client()), Connection: s.Request.Client}
 }

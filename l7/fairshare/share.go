@@ -1,5 +1,12 @@
-// Package fairshare divides a bound among the clients that use it. A single client can use all of it
-// while it is alone, and cannot take it from others.
+// Package fairshare keeps one client from using up a resource that all clients need. With a plain limit of 100
+// password checks, one attacker takes all 100. With a fixed limit per client, most of the resource stays idle. Here a
+// client can use the whole bound while it is alone, and cannot take it from others:
+//
+//	gate := fairshare.NewGate(4, 128) // 4 at once, 128 may wait
+//	if err := gate.Acquire(ctx, session.ShareOwner()); err != nil {
+//		return err
+//	}
+//	defer gate.Release()
 //
 // A Queue has entries that can wait or be dropped. A Gate is a semaphore with such a queue. A Counter
 // counts uses that cannot be taken back. All divide first among networks, and then among the

@@ -1,5 +1,10 @@
-// Package filter holds the stock filters, one file each. Their names in All are those of
-// the configuration. To write a filter, start at l7.Filter.
+// Package filter has the work that most sites need in front of their application: authentication, rate limits,
+// compression, and changes of headers and paths. A route names these stock filters in its configuration:
+//
+//	filters: [request_id: {}, compress: {}]
+//
+// [All] maps the names to their builders, and [With] adds a filter of your own. To write one, start at package l7;
+// request_id.go is a short model.
 package filter
 
 import (

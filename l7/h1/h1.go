@@ -1,4 +1,6 @@
-// Package h1 implements the HTTP/1 codec (RFC 9112): bytes in, messages out, and back.
+// Package h1 reads and writes HTTP/1 (RFC 9112) for an event loop, which gets its input in arbitrary pieces and
+// cannot wait for more as net/http does. It is strict about framing: if a proxy and its backend disagree about the
+// end of a request, a client can smuggle a second one past the proxy.
 //
 // It does no I/O, reads no clock and starts no goroutine, so tables and fuzzing can test
 // all of it. In steady state it does not allocate.

@@ -1,5 +1,6 @@
-// Package h2 implements one side of an HTTP/2 connection (RFC 9113) without I/O: bytes in,
-// events out; messages in, bytes out. It uses no socket, clock or goroutine.
+// Package h2 lets an event loop serve HTTP/2 (RFC 9113) without the goroutines that net/http needs for each
+// connection and stream. It implements one side of a connection: bytes in, events out; messages in, bytes out. It
+// uses no socket or clock.
 //
 // The owner passes received bytes to Conn.Receive, which calls the Handler. It writes the
 // result of Conn.Output, and reports to Conn.Advance how much was written. A Conn and its

@@ -1,5 +1,5 @@
-// Package h3 encodes and decodes HTTP/3 (RFC 9114) for a server, without I/O: the bytes of a
-// stream in, frames out; responses in, bytes out.
+// Package h3 turns the streams of a QUIC connection, which carry only bytes, into requests and responses. It encodes
+// and decodes HTTP/3 (RFC 9114) for a server. It does no I/O, so that an event loop can use it.
 //
 // A Request parses the stream of one request, a Control the control stream of a client, and an
 // Encoder writes responses. QPACK (RFC 9204) is used without a dynamic table in both

@@ -1,6 +1,8 @@
-// Package balance selects backends. A balancer is a pure function of its candidates, of
-// their loads and latencies, and of the options of a pick. It reads no clock and holds no
-// lock.
+// Package balance spreads requests over the backends of a pool: evenly, by load, or so that a key always reaches the
+// same one. Every request of every thread needs that choice, so a balancer holds no lock and reads no clock.
+//
+//	b, err := balance.New("least_request", candidates)
+//	i := b.Pick(balance.PickOptions{Random: rand.Uint64()})
 //
 // New builds a balancer for a fixed list of candidates, such as the backends of a pool that
 // are up. When the list or a weight changes, build another one. That takes time linear in

@@ -1,5 +1,6 @@
-// Package cachedisk stores the records of the HTTP cache in one preallocated file per device.
-// It knows neither HTTP nor the index: the caller keeps the places of the records in memory.
+// Package cachedisk lets the HTTP cache grow beyond memory and survive a reboot, without a slow or failing disk ever
+// stopping a request. It stores records in one preallocated file per device. It contains neither HTTP nor the index:
+// the caller keeps the places of the records in memory.
 //
 // The file is a ring of segments:
 //

@@ -1,7 +1,7 @@
-// Package cachestore is the memory of the HTTP cache: one sealed memfd of a fixed size that
-// all workers of a node map. Any worker reads it without a lock and writes it by
-// compare-and-swap, so a worker that is killed at any instruction leaves nothing locked and no
-// wrong byte. The memory outlives the workers as long as one process has it open.
+// Package cachestore lets all worker processes of a node share one HTTP cache, and keeps it when they crash or are
+// upgraded. The cache is one sealed memfd of a fixed size that all of them map. Any worker reads it without a lock
+// and writes it by compare-and-swap, so a worker that is killed at any instruction leaves nothing locked and no wrong
+// byte. The memory lives as long as one process has it open.
 //
 // The package knows keys, heads and bodies as bytes. HTTP is the caller's part.
 //

@@ -1,5 +1,9 @@
-// Package clientip decides which peers are proxies, reads the address of the client that they report, and removes the
-// fields that a peer must not send.
+// Package clientip finds the real client behind a CDN or another proxy. Such a proxy reports it in a field like
+// X-Forwarded-For, but any client can forge that field. So the package reads it only from trusted peers, and removes
+// the fields that a peer must not send:
+//
+//	proxies, err := clientip.New(&cfg.Trusted, files)
+//	client := proxies.Client(peer, header)
 //
 // A Proxies and a complete Cleaner never change, and may be used concurrently. Start at Cleaner.Head.
 package clientip

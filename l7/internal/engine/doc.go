@@ -1,4 +1,10 @@
-// Package engine takes one request from its head to its log line, and has the pools and connections to backends.
+// Package engine does the work that is the same for every request, whichever version of HTTP carries it: find the
+// route, run the filters, select a backend, retry, pass the response on, and write the log line. It also has the
+// pools and the connections to backends. A server uses it like this:
+//
+//	x := thread.NewExchange(downstream) // the response arrives at the methods of downstream
+//	x.Begin(request, false)
+//	x.RequestBody(piece, true)
 //
 // An Engine has a fixed number of threads. Each thread runs one event loop that reads, parses, routes and writes, and
 // never blocks. Begin at exchange.go. The first word of a file name is its subject.

@@ -1,5 +1,9 @@
-// Package handover defines the state in which open connections move from one worker to another, its versions and its
-// validation. docs/internals/handover.md explains the protocol.
+// Package handover lets connections survive an upgrade. A WebSocket or a download may last for hours, so the old
+// worker passes its socket to the new one, with the state of TLS, HTTP and the requests in progress. This package
+// defines that state, its versions and its validation; docs/internals/handover.md explains the protocol.
+//
+//	text, err := group.Encode(reads)            // in the old worker
+//	group, n, err := handover.Decode(text, fds) // in the new one, followed by Group.Check
 //
 // The types are a wire format between two builds. A changed meaning needs a new version in format.go, and golden files
 // prove that the earlier ones are still read. Text of peers is []byte, because encoding/json replaces invalid UTF-8.

@@ -1,8 +1,8 @@
-// Package httpcache holds the rules of a shared HTTP cache: which responses may be
-// stored, how long they are fresh, and how a stored response answers a request. It
-// follows RFC 9111 (caching), 9110 (conditions and ranges), 5861 (stale responses),
-// 8246 (immutable), 9211 (Cache-Status), 9213 (CDN-Cache-Control) and 9875 (cache
-// groups). The package does no I/O, takes the time as a parameter and keeps no state.
+// Package httpcache decides when a stored response may answer a request. A mistake shows one user the page of
+// another, so the rules of a shared cache are here, apart from all I/O: which responses may be stored, how long they
+// are fresh, and how they answer a request. It follows RFC 9111 (caching), 9110 (conditions and ranges), 5861 (stale
+// responses), 8246 (immutable), 9211 (Cache-Status), 9213 (CDN-Cache-Control) and 9875 (cache groups). It takes the
+// time as a parameter and keeps no state.
 //
 // A request passes these functions:
 //

@@ -1,5 +1,10 @@
-// Package loop is an event loop: one epoll loop per thread, with connections, a timer
-// wheel, buffers and wake-ups from other threads.
+// Package loop serves many connections with few threads. A goroutine for each connection would cost a stack while it
+// is idle, and a switch for each event. So each thread runs one epoll loop, with connections, a timer wheel, buffers
+// and wake-ups from other threads:
+//
+//	l, err := loop.New()
+//	err = conn.Init(l, fd, user) // the loop calls user.Received with the input
+//	err = l.Run(ctx)
 //
 // A Loop and everything that belongs to it may only be used from its own thread, which
 // means from within its callbacks. Exceptions are Post, Conn.Steal and the methods that say

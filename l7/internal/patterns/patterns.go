@@ -1,5 +1,5 @@
-// Package patterns selects from many regular expressions the few that can match a text,
-// so that a search takes about the same time with one expression as with thousands.
+// Package patterns keeps routing fast with thousands of regular expressions, which would take too long to try one by
+// one. It selects the few that can match a text, so that the time of a search hardly depends on their number.
 //
 // Most expressions require some literal text: ^/users/\d+$ matches no text without
 // "/users/". New stores each expression under three bytes of its literal text, preferably

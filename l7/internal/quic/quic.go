@@ -1,5 +1,5 @@
-// Package quic serves QUIC connections to an event loop. It is the only package that uses
-// quic-go, so that another QUIC library can replace quic-go here.
+// Package quic connects quic-go, whose calls block, to an event loop, which must not block. It is the only package
+// that uses quic-go, so that another QUIC library can replace it here.
 //
 // A Socket accepts connections. Goroutines of this package read and write their streams, and call
 // the owner on its loop: Options.Accepted for a new connection, then the methods of ConnUser and

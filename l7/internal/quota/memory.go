@@ -1,5 +1,9 @@
-// Package quota has the counts for limits that all workers of a node share: a rate or a number
-// of concurrent uses, for each key.
+// Package quota makes a limit count for all worker processes of a node, because the requests of one client may reach
+// any of them. It counts a rate or a number of concurrent uses, for each key:
+//
+//	if permit, ok := table.Acquire(key, 100); ok {
+//		defer table.Release(permit)
+//	}
 //
 // The counts are in one memory file that each worker maps. The data path takes no locks, because a
 // worker may be killed at any point: one atomic operation changes an entry. Start at Table.Take and

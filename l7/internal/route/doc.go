@@ -1,2 +1,9 @@
-// Package route selects the route of a request, also if backends would read its path or query in different ways.
+// Package route finds the first route that matches a request, without trying thousands one by one. Backends read
+// paths and queries in different ways, and a client must not use that to get past the filters of a route. So the
+// selection considers each reading.
+//
+//	table, err := route.NewTable(rules) // of NewRule, once per configuration
+//	rule, err := table.Select(session, host, normalize, &named)
+//
+// Rule.Mismatch gives `lbctl explain` the reason why a route does not match.
 package route

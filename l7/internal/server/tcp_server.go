@@ -109,7 +109,7 @@ func (p *tcpProxy) start() {
 	p.upstream.start()
 }
 
-// Dial implements tcpdial.User, as does CancelDial.
+// Dial implements dialUser, as does CancelDial.
 func (p *tcpProxy) Dial(to loop.Remote) error {
 	return p.backendEnd.conn.Dial(p.thread.Loop, to, &p.backendEnd)
 }

@@ -1,5 +1,6 @@
-// Package tlsrecord is the record layer of TLS 1.3 (RFC 8446, section 5) and TLS 1.2 (RFC 5246, section 6.2) for AEAD
-// suites, after the handshake. Unlike that of crypto/tls, it keeps no buffers, and its state can move to another process.
+// Package tlsrecord lets a TLS connection move to another process, and stay idle without buffers. crypto/tls can do
+// neither. So this package replaces it after the handshake: it is the record layer of TLS 1.3 (RFC 8446, section 5)
+// and TLS 1.2 (RFC 5246, section 6.2) for AEAD suites.
 //
 // It does no I/O, and has no cipher of its own. No type may be used concurrently. Start at Capture, which obtains a Layer
 // from a handshake of crypto/tls, then read Layer.Seal and Layer.Open.
