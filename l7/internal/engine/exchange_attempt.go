@@ -234,8 +234,15 @@ func (x *Exchange) sendRequest() {
 	bodyless := x.RequestComplete && len(x.buffer.data) == 0 && len(x.trailers) == 0
 	x.Upstream.SendHead(&x.UpstreamRequest, bodyless)
 	x.waitForResponse()
-	if !bodyless {
-		x.sendBufferedBody()
+	if bodyless {
+		return
+	}
+	x.sendUpstream(x.buffer.data)
+	if !x.needsReplayBuffer() {
+		x.buffer.drop(x.Thread.Loop)
+	}
+	if x.requestPaused && x.Upstream.Buffered() < HighWater {
+		x.resumeRequestBody()
 	}
 }
 
@@ -246,18 +253,6 @@ func (x *Exchange) CheckedRequest() []byte {
 		return nil
 	}
 	return x.Parsed
-}
-
-// sendBufferedBody sends the part of the body that arrived before the connection was
-// ready.
-func (x *Exchange) sendBufferedBody() {
-	x.sendUpstream(x.buffer.data)
-	if !x.needsReplayBuffer() {
-		x.buffer.drop(x.Thread.Loop)
-	}
-	if x.requestPaused && x.Upstream.Buffered() < HighWater {
-		x.resumeRequestBody()
-	}
 }
 
 // sendUpstream sends p, and after the last piece of the body the trailers.

@@ -117,7 +117,11 @@ func (s *scan) run() {
 	}
 	for range scanAtOnce {
 		if s.next = min(s.next, t.Clients.Length); s.next == 0 {
-			s.endPass()
+			// The pass is complete.
+			s.retired = s.retired || s.retires
+			s.blocked = nil
+			t.Loop.Set(&s.timer, s.interval, s)
+			s.interval = min(s.interval*5/4, maxScanInterval)
 			return
 		}
 		if s.waits.Store(true); !t.Server.hasRoomInTransit() {
@@ -128,13 +132,6 @@ func (s *scan) run() {
 		s.visit(*t.Clients.At(s.next))
 	}
 	t.Loop.Post(s.run)
-}
-
-func (s *scan) endPass() {
-	s.retired = s.retired || s.retires
-	s.blocked = nil
-	s.thread.Loop.Set(&s.timer, s.interval, s)
-	s.interval = min(s.interval*5/4, maxScanInterval)
 }
 
 // visit moves the group of a client, or notes why it stays.
