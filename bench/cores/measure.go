@@ -49,7 +49,7 @@ func (b *bench) measure(r row, l layout, start string) (map[site]float64, error)
 	defer p.Kill()
 	load := newLoad(r, p, cmp.Or(r.clients, perThread*l.threads))
 	defer load.close()
-	if err := errors.Join(p.Admin().AwaitReady(l.processes), load.connect(), load.send(*requests)); err != nil {
+	if err := errors.Join(p.Node().AwaitReady(l.processes), load.connect(), load.send(*requests)); err != nil {
 		return nil, err
 	}
 	if _, err := signal(records, "start", start, "*.started", l.processes); err != nil {

@@ -99,12 +99,12 @@ listeners:
 routes: [ { match: { path: /probe }, respond: { status: 200, body: ok } }, { pool: app } ]
 pools: { app: { backends: ["{origin}"] } }
 `)
-	lbd.Command = func(_, config string) *exec.Cmd { return exec.Command(binary, "run", "-c", config) }
+	lbd = rig.LBDAt(binary, lbd.Config)
 	r, err := lbd.Start(origin)
 	if err != nil {
 		return nil, err
 	}
-	if err := r.Admin().AwaitReady(1); err != nil {
+	if err := r.Node().AwaitReady(1); err != nil {
 		r.Stop()
 		return nil, err
 	}

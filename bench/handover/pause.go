@@ -54,7 +54,7 @@ func measurePause(o options) error {
 		holders, probes = append(holders, h), append(probes, more...)
 	}
 	began := time.Now()
-	longest, err := probe(probes, func() error { return lbd.Admin().Upgrade(o.lbd, 1) })
+	longest, err := probe(probes, func() error { return lbd.Node().Upgrade(o.lbd, 1) })
 	if err != nil {
 		return fmt.Errorf("probes during the upgrade: %w", err)
 	}

@@ -11,7 +11,6 @@ import (
 	"flag"
 	"fmt"
 	"log"
-	"os/exec"
 	"time"
 
 	"golang.org/x/sys/unix"
@@ -104,12 +103,12 @@ listeners: { web: { bind: "127.0.0.1:{port}"`+listener+` } }
 routes: [ { pool: app } ]
 pools: { app: { backends: ["{origin}"] } }
 `)
-	lbd.Command = func(_, config string) *exec.Cmd { return exec.Command(binary, "run", "-c", config) }
+	lbd = rig.LBDAt(binary, lbd.Config)
 	r, err := lbd.Start(origin)
 	if err != nil {
 		return nil, err
 	}
-	if err := r.Admin().AwaitReady(workers); err != nil {
+	if err := r.Node().AwaitReady(workers); err != nil {
 		r.Stop()
 		return nil, err
 	}

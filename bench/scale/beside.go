@@ -3,7 +3,6 @@ package main
 import (
 	"fmt"
 	"os"
-	"os/exec"
 	"path/filepath"
 	"strings"
 	"time"
@@ -44,7 +43,7 @@ func (b *bench) besideOthers(binary, against string, n int) (rows []row) {
 
 func (b *bench) changesOf(binary, text string) (c costs) {
 	p := rig.LBDWith(1, text)
-	p.Command = func(_, config string) *exec.Cmd { return exec.Command(binary, "run", "-c", config) }
+	p = rig.LBDAt(binary, p.Config)
 	r := b.start(p)
 	if r == nil {
 		return c

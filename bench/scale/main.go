@@ -119,7 +119,7 @@ func (b *bench) wakeUps(binary string) float64 {
 		return 0
 	}
 	defer r.Stop()
-	b.note(r.Admin().AwaitReady(2))
+	b.note(r.Node().AwaitReady(2))
 	time.Sleep(idleTime / 2)
 	before := sleeps(r.Pid)
 	time.Sleep(idleTime)

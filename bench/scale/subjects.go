@@ -7,8 +7,6 @@ import (
 	"net/http"
 	"net/url"
 	"os"
-	"os/exec"
-	"path/filepath"
 	"strings"
 	"syscall"
 	"time"
@@ -61,7 +59,7 @@ func lbdOf(binary string, workers, routes int) rig.Proxy {
 pools: { app: { backends: ["{origin}"] } }
 routes:
 `+routesOf(lbdRoute, routes))
-	p.Command = func(_, config string) *exec.Cmd { return exec.Command(binary, "run", "-c", config) }
+	p = rig.LBDAt(binary, p.Config)
 	return p
 }
 
@@ -85,8 +83,10 @@ func (b *bench) lbd(binary string, routes int, changes bool) (c costs) {
 	return c
 }
 
-func adminOf(r *rig.Running) rig.Admin {
-	return rig.NewAdmin(filepath.Join(r.Dir, "run", "lbd.sock"), patience)
+func adminOf(r *rig.Running) *rig.Node {
+	n := r.Node()
+	n.Timeout = patience
+	return n
 }
 
 func (b *bench) addBackend(r *rig.Running) float64 {

@@ -4,9 +4,9 @@ import (
 	"bytes"
 	"context"
 	"errors"
-	"os/exec"
 	"slices"
 
+	"github.com/cirque-lb/lb/cmd/admintypes"
 	"github.com/cirque-lb/lb/internal/api"
 	"github.com/cirque-lb/lb/internal/testing/lan"
 	"github.com/cirque-lb/lb/internal/testing/rig"
@@ -45,7 +45,8 @@ func (s *site) replaceBackend(ctx context.Context) error {
 	if err := errors.Join(s.startShop(ctx, 3), s.register("put", 3)); err != nil {
 		return err
 	}
-	if err := s.await(ctx, "the new backend", func(now status) bool { return slices.Contains(now.Pools, pool{"shop", 3}) }); err != nil {
+	grown := func(p admintypes.Pool) bool { return p.Name == "shop" && p.Usable == 3 }
+	if err := s.await(ctx, "the new backend", func(now rig.Status) bool { return slices.ContainsFunc(now.Pools, grown) }); err != nil {
 		return err
 	}
 	for pool, address := range backends(1) {
@@ -59,7 +60,7 @@ func (s *site) replaceBackend(ctx context.Context) error {
 
 func (s *site) drainNodes(ctx context.Context) error {
 	for _, n := range lan.Nodes {
-		if err := errors.Join(s.Ctl(n, "node", "drain", "--wait"), s.Ctl(n, "node", "undrain"), s.awaitServing(ctx)); err != nil {
+		if err := errors.Join(s.Node(n).Ctl("node", "drain", "--wait"), s.Node(n).Ctl("node", "undrain"), s.awaitServing(ctx)); err != nil {
 			return err
 		}
 	}
@@ -81,7 +82,7 @@ func (s *site) killNodes(ctx context.Context) error {
 // has no effects during the next event.
 func (s *site) awaitMoves(ctx context.Context) error {
 	return rig.Until(ctx, patience, func() error {
-		metrics, err := exec.Command("curl", "-sS", "--noproxy", "*", "-m", "30", "--unix-socket", s.Socket(lan.Nodes[0]), "http://lbd/metrics").Output()
+		metrics, err := s.Node(lan.Nodes[0]).Metrics()
 		if err == nil && !bytes.Contains(metrics, []byte("\nlbd_cluster_epochs 1\n")) {
 			return errors.New("the cluster keeps earlier epochs")
 		}
@@ -95,5 +96,7 @@ func (s *site) release(ctx context.Context) error {
 	if err := s.apply("split: { shop: 1, next: 1 }\n    promote: { canary: next, after: 10s, requests: 10, latency: 10x }"); err != nil {
 		return err
 	}
-	return s.await(ctx, "the promotion", func(now status) bool { return len(now.Canaries) == 1 && now.Canaries[0].State == api.CanaryPromoted })
+	return s.await(ctx, "the promotion", func(now rig.Status) bool {
+		return len(now.Canaries) == 1 && now.Canaries[0].State == api.CanaryPromoted
+	})
 }

@@ -18,6 +18,7 @@ import (
 	"syscall"
 
 	"github.com/cirque-lb/lb/internal/testing/lan"
+	"github.com/cirque-lb/lb/internal/testing/rig"
 )
 
 func main() {
@@ -42,7 +43,7 @@ func run(ctx context.Context, only, logs string) (err error) {
 		return err
 	}
 	s.LAN, err = lan.New("cirque-apps", "bin/lbd", "bin/lbctl")
-	defer func() { err = errors.Join(err, lan.CopyLogs(logs, s.Dir), s.close()) }()
+	defer func() { err = errors.Join(err, rig.CopyLogs(logs, s.Dir), s.close()) }()
 	if err != nil {
 		return err
 	}

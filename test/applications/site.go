@@ -10,10 +10,10 @@ import (
 	"path/filepath"
 	"slices"
 	"strings"
+	"syscall"
 	"time"
 
-	"github.com/cirque-lb/lb/internal/api"
-	"github.com/cirque-lb/lb/internal/steering"
+	"github.com/cirque-lb/lb/cmd/admintypes"
 	"github.com/cirque-lb/lb/internal/testing/certtest"
 	"github.com/cirque-lb/lb/internal/testing/lan"
 	"github.com/cirque-lb/lb/internal/testing/rig"
@@ -99,17 +99,11 @@ func (s *site) startShop(ctx context.Context, instance int) error {
 // serve starts a server, and returns when it listens.
 func (s *site) serve(ctx context.Context, name string, port int, program string, args ...string) error {
 	c := s.inWork(s.servers.Command(program, args...))
-	ended, err := lan.Start(c, filepath.Join(s.Dir, name+".log"))
+	server, err := rig.StartDaemon(c, filepath.Join(s.Dir, name+".log"))
 	if err != nil {
 		return err
 	}
-	s.running[name] = func() {
-		_ = c.Process.Signal(os.Interrupt) // it may have ended
-		select {
-		case <-ended:
-		case <-time.After(patience):
-		}
-	}
+	s.running[name] = func() { _ = server.End(syscall.SIGINT, patience) } // it may have ended
 	return rig.Until(ctx, patience, func() error {
 		if out, _ := s.servers.Command("ss", "-Hltn", fmt.Sprint("sport = :", port)).Output(); len(out) == 0 {
 			return fmt.Errorf("%s does not listen", name)
@@ -142,30 +136,15 @@ func (s *site) register(operation string, instance int) (err error) {
 func (s *site) apply(target string) error {
 	text, err := programs.ReadFile("programs/site.yaml")
 	objects := strings.NewReplacer("{dir}", s.Dir, "pool: shop # until the release", target).Replace(string(text))
-	return errors.Join(err, s.Ctl(lan.Nodes[0], "config", "adopt"), s.Apply(objects))
-}
-
-// status is the part of `lbctl status -o json` that the events use.
-type status struct {
-	Nodes    []peer
-	Pools    []pool
-	VIPs     []steering.Reach
-	Canaries []api.Canary
-}
-
-type peer struct{ State string }
-
-type pool struct {
-	Name   string
-	Usable int
+	return errors.Join(err, s.Node(lan.Nodes[0]).Ctl("config", "adopt"), s.Apply(objects))
 }
 
 // await returns when the status of every node meets a condition.
-func (s *site) await(ctx context.Context, what string, met func(status) bool) error {
+func (s *site) await(ctx context.Context, what string, met func(rig.Status) bool) error {
 	return rig.Until(ctx, patience, func() error {
 		for _, n := range lan.Nodes {
-			var now status
-			if err := s.Status(n, &now); err != nil {
+			now, err := s.Node(n).Status()
+			if err != nil {
 				return err
 			}
 			if !met(now) {
@@ -177,9 +156,9 @@ func (s *site) await(ctx context.Context, what string, met func(status) bool) er
 }
 
 func (s *site) awaitServing(ctx context.Context) error {
-	return s.await(ctx, "all nodes and pools", func(now status) bool {
-		return slices.Equal(now.Nodes, slices.Repeat([]peer{{"serving"}}, len(lan.Nodes))) && len(now.VIPs) == 1 && len(now.VIPs[0].Nodes) == 1 &&
-			!slices.ContainsFunc(now.Pools, func(p pool) bool { return p.Usable == 0 })
+	return s.await(ctx, "all nodes and pools", func(now rig.Status) bool {
+		return now.AllServe(len(lan.Nodes)) && len(now.VIPs) == 1 && len(now.VIPs[0].Nodes) == 1 &&
+			!slices.ContainsFunc(now.Pools, func(p admintypes.Pool) bool { return p.Usable == 0 })
 	})
 }
 

@@ -11,7 +11,6 @@ import (
 	"sync"
 	"time"
 
-	"github.com/cirque-lb/lb/internal/testing/lan"
 	"github.com/cirque-lb/lb/internal/testing/rig"
 )
 
@@ -36,7 +35,7 @@ func (a action) took() time.Duration { return time.Duration(a.Ended-a.Began) * t
 
 // users receives the actions of all users.
 type users struct {
-	ended <-chan struct{} // closed when their process has exited
+	process *rig.Daemon
 
 	mu      sync.Mutex // guards actions
 	actions []action   // since the last call of take
@@ -65,7 +64,7 @@ func (s *site) startUsers(ctx context.Context) error {
 	// With CAP_SYS_NICE, Chromium would take the CPUs from the nodes.
 	c := s.inWork(s.client.Command("setpriv", "--bounding-set", "-sys_nice", "--inh-caps", "-sys_nice", "node", "users.js", s.Dir, s.psql))
 	c.ExtraFiles = []*os.File{w}
-	if u.ended, err = lan.Start(c, filepath.Join(s.Dir, "users.log")); err != nil {
+	if u.process, err = rig.StartDaemon(c, filepath.Join(s.Dir, "users.log")); err != nil {
 		return err
 	}
 	err = u.await(ctx)
@@ -81,11 +80,9 @@ func (s *site) startUsers(ctx context.Context) error {
 func (u *users) await(ctx context.Context) (exited error) {
 	now := time.Now().UnixMilli()
 	err := rig.Until(ctx, patience, func() error {
-		select {
-		case <-u.ended:
+		if u.process.HasEnded() {
 			exited = errors.New("users.js has exited")
 			return nil
-		default:
 		}
 		u.mu.Lock()
 		defer u.mu.Unlock()

@@ -1,7 +1,6 @@
 package main
 
 import (
-	"bytes"
 	"context"
 	"encoding/json"
 	"errors"
@@ -51,7 +50,6 @@ type cluster struct {
 
 type node struct {
 	*rig.Running
-	admin rig.Admin
 	links [][protocols]link
 }
 
@@ -83,9 +81,8 @@ func (c *cluster) start(nodes int, backends []string) error {
 	if err := errors.Join(certificate.Write(c.dir, "site"), os.WriteFile(filepath.Join(c.dir, "cluster.key"), key, 0o600)); err != nil {
 		return err
 	}
-	proxy := rig.Proxy{Name: "lbd", Config: configuration, Command: func(_, config string) *exec.Cmd {
-		return exec.Command("sh", "-c", `exec "$0"/lbd run -c "$1" 2>>"$2"/log`, c.programs, config, c.dir)
-	}}
+	proxy := rig.LBDAt(filepath.Join(c.programs, "lbd"), configuration)
+	proxy.Log = filepath.Join(c.dir, "log")
 	join := ""
 	for i := range nodes {
 		membership := ""
@@ -99,12 +96,12 @@ func (c *cluster) start(nodes int, backends []string) error {
 		if err != nil {
 			return err
 		}
-		n := &node{Running: running, admin: running.Admin()}
+		n := &node{Running: running}
 		for range linksPerNode {
 			n.links = append(n.links, newLinks(n.Addr))
 		}
 		c.nodes = append(c.nodes, n)
-		if err := n.admin.AwaitReady(workers); err != nil {
+		if err := n.Node().AwaitReady(workers); err != nil {
 			return err
 		}
 	}
@@ -134,13 +131,12 @@ func (c *cluster) purge(node int, p api.CachePurge) error {
 	if err != nil {
 		return err
 	}
-	res, err := c.nodes[node].admin.Post("http://lbd/v1/cache/purge", "application/json", bytes.NewReader(body))
+	response, err := c.nodes[node].Node().Request("POST", "/v1/cache/purge", string(body))
 	if err != nil {
 		return err
 	}
-	defer res.Body.Close()
 	var purged api.CachePurged
-	err = json.NewDecoder(res.Body).Decode(&purged)
+	err = json.Unmarshal(response, &purged)
 	done := 0
 	for _, n := range purged.Nodes {
 		if n.State == api.PurgeDone {
@@ -148,7 +144,7 @@ func (c *cluster) purge(node int, p api.CachePurge) error {
 		}
 	}
 	if err != nil || done < len(c.nodes) {
-		return fmt.Errorf("purge %s: %s, %+v (%v)", body, res.Status, purged.Nodes, err)
+		return fmt.Errorf("purge %s: %+v (%v)", body, purged.Nodes, err)
 	}
 	return nil
 }

@@ -109,11 +109,11 @@ func (r *run) supervise(ended <-chan struct{}) {
 			r.printProgress()
 			printed = time.Now()
 		case upgrades < r.upgrades && share*float64(r.upgrades) > float64(upgrades)+0.3:
-			err = r.cluster.nodes[upgrades%r.nodes].admin.Upgrade(r.cluster.programs+"/lbd", workers)
+			err = r.cluster.nodes[upgrades%r.nodes].Node().Upgrade(r.cluster.programs+"/lbd", workers)
 			upgrades++
 		case kills < r.kills && share*float64(r.kills) > float64(kills)+0.7:
 			r.killing.begin()
-			err = r.cluster.nodes[kills%r.nodes].admin.ReplaceWorker(kills/r.nodes, workers, func(map[uint16]bool) {})
+			err = r.cluster.nodes[kills%r.nodes].Node().ReplaceWorker(kills/r.nodes, workers, func(map[uint16]bool) {})
 			r.killing.end()
 			kills++
 		}

@@ -100,9 +100,9 @@ func (r *replay) run(proxy rig.Proxy, trace []int, upgrades, kills int) (hits fl
 		killing, event := i >= upgrades && i < upgrades+kills, make(chan error, 1)
 		switch {
 		case i < upgrades:
-			go func() { event <- r.cache.Admin().Upgrade("bin/lbd", workers) }()
+			go func() { event <- r.cache.Node().Upgrade("bin/lbd", workers) }()
 		case killing:
-			go func() { event <- r.cache.Admin().ReplaceWorker(i, workers, func(map[uint16]bool) {}) }()
+			go func() { event <- r.cache.Node().ReplaceWorker(i, workers, func(map[uint16]bool) {}) }()
 		default:
 			event <- nil
 		}

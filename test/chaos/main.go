@@ -53,25 +53,26 @@ type event struct {
 	do   func() error
 }
 
+var logTo = flag.String("log", "", "a file for the output of the proxy, and for all failures")
+
 func main() {
 	small := flag.Bool("quick", false, "about a minute instead of the whole load")
 	seed := flag.Uint64("seed", uint64(time.Now().UnixNano()), "repeats an order of events")
 	lbd := flag.String("lbd", "bin/lbd", "the program")
 	peer := flag.String("peer", "lbd", "lbd, nginx or haproxy")
 	rate := flag.Float64("rate", 0, "requests per second, of all clients; 0: the plan's")
-	logTo := flag.String("log", "", "a file for all that the proxy says, and all that failed")
 	flag.IntVar(&most, "events", 1<<20, "stop after so many")
 	rush := flag.Bool("rush", false, "instead: 100 upgrades of lbd in a minute, at half of the most it can serve")
 	soak := flag.Bool("soak", false, "instead: a long load on lbd with faulty clients and backends, and a search for leaks")
 	duration := flag.Duration("duration", 20*time.Minute, "of the soak")
 	flag.Parse()
 	if *logTo != "" {
-		f, err := os.Create(*logTo)
+		f, err := os.OpenFile(*logTo, os.O_CREATE|os.O_TRUNC|os.O_APPEND|os.O_WRONLY, 0o644) // the proxy appends, too
 		if err != nil {
 			fmt.Fprintln(os.Stderr, "chaos:", err)
 			os.Exit(2)
 		}
-		said, failures = f, f
+		failures = f
 	}
 	p := full
 	if *small {

@@ -19,7 +19,7 @@ import (
 // peer is nginx or HAProxy with the same services and drain time as lbd.
 type peer struct {
 	*place
-	name string
+	rig.Proxy
 }
 
 func newPeer(name string) (*peer, error) {
@@ -30,9 +30,10 @@ func newPeer(name string) (*peer, error) {
 	if err != nil {
 		return nil, err
 	}
-	s := &peer{place: p, name: name}
+	s := &peer{place: p, Proxy: rig.HAProxyAt(name, haproxyText, "-W")}
 	if name == "nginx" {
-		p.at.raw = 0 // Debian's nginx-light has no TCP proxy
+		s.Proxy = rig.NginxAt(name, nginxText) // without "daemon off", which rules out a binary upgrade
+		p.at.raw = 0                           // Debian's nginx-light has no TCP proxy
 	}
 	return s, s.configure(0)
 }
@@ -88,30 +89,18 @@ listen raw
   server one {echo}
 `
 
-func (s *peer) file() string { return filepath.Join(s.dir, s.name+".conf") }
+func (s *peer) file() string { return filepath.Join(s.dir, s.Name+".conf") }
 
 func (s *peer) configure(n int) error {
-	text := map[string]string{"nginx": nginxText, "haproxy": haproxyText}[s.name]
-	text = strings.NewReplacer("{dir}", s.dir, "{web}", strconv.Itoa(s.at.web), "{tls}", strconv.Itoa(s.at.tls),
-		"{raw}", strconv.Itoa(s.at.raw), "{backend}", s.backend.Addr, "{echo}", s.echo.Addr, "{n}", strconv.Itoa(n)).Replace(text)
+	text := strings.NewReplacer("{dir}", s.dir, "{web}", strconv.Itoa(s.at.web), "{tls}", strconv.Itoa(s.at.tls),
+		"{raw}", strconv.Itoa(s.at.raw), "{backend}", s.backend.Addr, "{echo}", s.echo.Addr, "{n}", strconv.Itoa(n)).Replace(s.Config)
 	return os.WriteFile(s.file(), []byte(text), 0o644)
 }
 
 func (s *peer) start() error {
-	args := []string{"-W", "-f", s.file()}
-	if s.name == "nginx" {
-		args = []string{"-p", s.dir, "-c", s.file()} // as a daemon, because others have no binary upgrade
-	}
-	path, err := exec.LookPath(s.name)
-	if err != nil {
+	if _, err := rig.StartDaemon(s.Command(s.dir, s.file()), s.log); err != nil {
 		return err
 	}
-	c := exec.Command(path, args...) // nginx executes this path for its successor
-	c.Stdout, c.Stderr = &s.out, &s.out
-	if err := c.Start(); err != nil {
-		return err
-	}
-	go c.Wait()
 	return s.settle()
 }
 
@@ -124,7 +113,7 @@ func (s *peer) pid() (pid int) {
 
 // workers returns the number of workers when none drains.
 func (s *peer) workers() int {
-	if s.name == "nginx" {
+	if s.Name == "nginx" {
 		return 2
 	}
 	return 1
@@ -145,7 +134,7 @@ func (s *peer) events(p plan, random *rand.Rand, l *load) []event {
 		n := random.IntN(1000)
 		all = append(all, event{"reload", func() error { return s.reload(n) }})
 	}
-	if s.name == "haproxy" {
+	if s.Name == "haproxy" {
 		for range p.upgrades {
 			all = append(all, event{"reload, which executes the program again", func() error { return s.reload(0) }})
 		}
@@ -166,11 +155,7 @@ func (s *peer) reload(n int) error {
 	if err := s.configure(n); err != nil {
 		return err
 	}
-	signal := syscall.SIGHUP
-	if s.name == "haproxy" {
-		signal = syscall.SIGUSR2
-	}
-	if err := syscall.Kill(s.pid(), signal); err != nil {
+	if err := syscall.Kill(s.pid(), s.Reload); err != nil {
 		return err
 	}
 	return s.await("new workers", func() bool { return len(rig.Children(s.pid())) > s.workers() })

@@ -2,6 +2,7 @@ package main
 
 import (
 	"bufio"
+	"bytes"
 	"fmt"
 	"os"
 	"strconv"
@@ -64,12 +65,11 @@ func (s *site) measure() (r resources) {
 		fds, _ := os.ReadDir(fmt.Sprintf("/proc/%d/fd", pid))
 		r.fds += len(fds)
 	}
-	res, err := s.admin.Get("http://lbd/metrics")
+	page, err := s.node.Metrics()
 	if err != nil {
 		return r
 	}
-	defer res.Body.Close()
-	for lines := bufio.NewScanner(res.Body); lines.Scan(); {
+	for lines := bufio.NewScanner(bytes.NewReader(page)); lines.Scan(); {
 		name, value, _ := strings.Cut(lines.Text(), " ")
 		n, _ := strconv.ParseFloat(value, 64)
 		name, _, _ = strings.Cut(name, "{")

@@ -33,7 +33,7 @@ func runRush(s *site) (bool, error) {
 	began, before := time.Now(), l.sum()
 	done := 0
 	for ; done < rushUpgrades && time.Since(began) < 2*rushTime && err == nil; done++ {
-		err = s.upgrade(s.lbd)
+		err = s.node.BeginUpgrade(s.node.Binary)
 		// At a steady pace, unless the machine is late.
 		time.Sleep(time.Until(began.Add(time.Duration(done+1) * rushTime / rushUpgrades)))
 	}

@@ -2,17 +2,15 @@ package main
 
 import (
 	"bytes"
+	"cmp"
 	"errors"
 	"fmt"
-	"io"
 	"maps"
 	"math/rand/v2"
 	"os"
-	"os/exec"
 	"path/filepath"
 	"slices"
 	"strconv"
-	"sync"
 	"syscall"
 	"time"
 
@@ -28,7 +26,7 @@ type place struct {
 	at      ports
 	backend *rig.Origin
 	echo    *rig.Origin // for TCP
-	out     tail
+	log     string      // file with the output of the subject
 }
 
 func newPlace() (*place, error) {
@@ -36,7 +34,7 @@ func newPlace() (*place, error) {
 	if err != nil {
 		return nil, err
 	}
-	p := &place{dir: dir}
+	p := &place{dir: dir, log: cmp.Or(*logTo, filepath.Join(dir, "proxy.log"))}
 	if err := os.Chmod(dir, 0o755); err != nil { // for workers without privileges
 		return nil, err
 	}
@@ -94,8 +92,7 @@ func (p *place) processes() (pids []int) {
 // site is an lbd with its configuration.
 type site struct {
 	*place
-	lbd   string
-	admin rig.Admin
+	node *rig.Node
 
 	accessLog     string // path, or off
 	routes, pools string // further lines of the configuration
@@ -122,13 +119,9 @@ func newSite(lbd string, logged bool) (*site, error) {
 		return nil, err
 	}
 	p.at.quic = p.at.tls
-	s := &site{place: p, lbd: filepath.Join(p.dir, "lbd"), accessLog: "off"}
-	s.admin = rig.NewAdmin(filepath.Join(p.dir, "run", "lbd.sock"), settleTime)
-	program, err := os.ReadFile(lbd)
-	if err != nil {
-		return nil, err
-	}
-	if err := os.WriteFile(s.lbd, program, 0o755); err != nil {
+	s := &site{place: p, node: rig.NewNode(filepath.Join(p.dir, "lbd"), p.dir), accessLog: "off"}
+	s.node.Log = p.log
+	if err := rig.Install(s.node.Binary, lbd); err != nil {
 		return nil, err
 	}
 	if logged {
@@ -144,7 +137,7 @@ func (s *site) events(p plan, random *rand.Rand, l *load) []event {
 	for i := range p.upgrades {
 		switch n := i / 5 % (len(broken) + 1); {
 		case i%5 < 4:
-			all = append(all, event{"upgrade", func() error { return s.upgrade(s.lbd) }})
+			all = append(all, event{"upgrade", func() error { return s.node.BeginUpgrade(s.node.Binary) }})
 		case n < len(broken):
 			all = append(all, event{"upgrade to what " + broken[n].name, func() error { return s.refuse(broken[n]) }})
 		default:
@@ -153,7 +146,7 @@ func (s *site) events(p plan, random *rand.Rand, l *load) []event {
 	}
 	for range p.kills {
 		n := random.IntN(2)
-		all = append(all, event{"kill a worker", func() error { return s.admin.ReplaceWorker(n, 2, l.took) }})
+		all = append(all, event{"kill a worker", func() error { return s.node.ReplaceWorker(n, 2, l.took) }})
 	}
 	for range p.supervisors {
 		all = append(all, event{"kill the supervisor", s.killSupervisor})
@@ -164,8 +157,6 @@ func (s *site) events(p plan, random *rand.Rand, l *load) []event {
 	}
 	return all
 }
-
-func (s *site) file() string { return filepath.Join(s.dir, "lbd.yaml") }
 
 func (s *site) configure(n int) error {
 	text := fmt.Sprintf(`
@@ -186,37 +177,30 @@ pools:
   echo: { backends: [%[7]q] }
   app: { backends: [%[6]q], connections: { per_backend: 100000 } }%[10]s
 `, s.dir, s.at.web, s.at.tls, s.at.raw, n, s.backend.Addr, s.echo.Addr, s.accessLog, s.routes, s.pools)
-	return os.WriteFile(s.file(), []byte(text), 0o644)
+	return s.node.Configure(text)
 }
 
 // start runs a supervisor, which adopts running workers.
 func (s *site) start() error {
-	c := exec.Command(s.lbd, "run", "-c", s.file())
-	c.Stdout, c.Stderr = &s.out, &s.out
-	if err := c.Start(); err != nil {
+	if err := s.node.Start(); err != nil {
 		return err
 	}
-	go c.Wait()
 	return s.settle()
 }
 
 const settleTime = 60 * time.Second
 
 // settle waits until two workers are ready and none drains.
-func (s *site) settle() error { return s.admin.AwaitReady(2) }
-
-func (s *site) upgrade(binary string) error {
-	return s.admin.Change("/v1/upgrade", fmt.Sprintf(`{"binary":%q}`, binary))
-}
+func (s *site) settle() error { return s.node.AwaitReady(2) }
 
 // refuse upgrades to a broken program, and verifies that the upgrade fails and lbd serves on.
 func (s *site) refuse(k kind) error {
 	path := filepath.Join(s.dir, "broken")
-	text := "#!/bin/sh\n" + k.script + "\nexec " + s.lbd + " \"$@\"\n"
+	text := "#!/bin/sh\n" + k.script + "\nexec " + s.node.Binary + " \"$@\"\n"
 	if err := os.WriteFile(path, []byte(text), 0o755); err != nil {
 		return err
 	}
-	err := s.upgrade(path)
+	err := s.node.BeginUpgrade(path)
 	if k.served {
 		return err
 	}
@@ -234,7 +218,7 @@ func (s *site) dieHalfWay(l *load) error {
 	boss := s.supervisor()
 	before := rig.Children(boss)
 	upgraded := make(chan error, 1)
-	go func() { upgraded <- s.upgrade(s.lbd) }()
+	go func() { upgraded <- s.node.BeginUpgrade(s.node.Binary) }()
 	for end := time.Now().Add(settleTime); time.Now().Before(end); {
 		for _, pid := range rig.Children(boss) {
 			cmd, _ := os.ReadFile(fmt.Sprintf("/proc/%d/cmdline", pid))
@@ -276,33 +260,7 @@ func (s *site) reload(n int) error {
 	if err := s.configure(n); err != nil {
 		return err
 	}
-	return s.admin.Change("/v1/config/reload", "")
+	return s.node.Change("/v1/config/reload", "")
 }
 
-// tail keeps the end of lbd's output.
-type tail struct {
-	mu   sync.Mutex // guards text
-	text []byte
-}
-
-const tailSize = 16 << 10
-
-// said receives the whole output.
-var said io.Writer = io.Discard
-
-func (t *tail) Write(p []byte) (int, error) {
-	said.Write(p)
-	t.mu.Lock()
-	defer t.mu.Unlock()
-	t.text = append(t.text, p...)
-	if len(t.text) > 2*tailSize {
-		t.text = bytes.Clone(t.text[len(t.text)-tailSize:])
-	}
-	return len(p), nil
-}
-
-func (s *place) tail() string {
-	s.out.mu.Lock()
-	defer s.out.mu.Unlock()
-	return string(s.out.text[max(0, len(s.out.text)-4000):])
-}
+func (p *place) tail() string { return rig.LogTail(p.log) }

@@ -55,7 +55,7 @@ func patroni(s *site) {
 	leader := s.changeLeader("Patroni hangs", "1", func() { s.signalPatroni(nodes["1"], syscall.SIGSTOP) })
 	s.once("the old leader still accepts direct writes", "psql -X -U postgres -h 10.0.4.1 -c 'insert into writes default values'", "INSERT")
 	if s.err == nil {
-		rig.Terminate(patience, lbd)
+		lbd.Supervisor.Stop(patience)
 	}
 	s.startRecipe("PostgreSQL with Patroni", "")
 	s.backend("a new lbd without saved results finds it down", "leader/10.0.4.1:5432", "down", "no response")

@@ -1,6 +1,7 @@
 package main
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -12,6 +13,7 @@ import (
 	"syscall"
 	"time"
 
+	"github.com/cirque-lb/lb/internal/testing/certtest"
 	"github.com/cirque-lb/lb/internal/testing/rig"
 )
 
@@ -28,8 +30,7 @@ type site struct {
 	dir     string // working directory of all commands
 	servers []*exec.Cmd
 	hosts   []*exec.Cmd // the servers that ignore SIGTERM
-	lbd     *rig.Running
-	socket  string // of the admin API of the last lbd
+	nodes   []*rig.Node // commands go to the last one
 	passed  int
 	err     error
 }
@@ -42,8 +43,8 @@ func newSite(ctx context.Context) *site {
 }
 
 func (s *site) close() {
-	if s.lbd != nil {
-		s.lbd.Stop()
+	for _, n := range s.nodes {
+		n.Supervisor.Stop(10 * time.Second)
 	}
 	for _, c := range s.hosts {
 		if c.Process != nil {
@@ -103,7 +104,7 @@ func (s *site) postgresBin() string {
 // serve starts a server, whose output is appended to NAME.log.
 func (s *site) serve(name, command string) *exec.Cmd {
 	c := s.command("exec " + command + " >>" + name + ".log 2>&1")
-	c.Cancel = func() error { return c.Process.Signal(syscall.SIGTERM) } // the workers of lbd would survive SIGKILL
+	c.Cancel = func() error { return c.Process.Signal(syscall.SIGTERM) } // its children would survive SIGKILL
 	if s.err == nil {
 		s.err = c.Start()
 	}
@@ -119,22 +120,36 @@ func (s *site) kill(server *exec.Cmd) {
 	}
 }
 
-// startLBD runs lbd. A listener must be bound to {port}, which becomes the result.
+// startLBD runs lbd with two workers. A listener must be bound to {port}, which becomes the result.
+// {dir} has cert.pem and cert.key.
 func (s *site) startLBD(config string) (port string) {
-	if s.err != nil {
-		return ""
+	_, port, _ = strings.Cut(rig.FreeAddr(), ":")
+	s.err = cmp.Or(s.err, certtest.SelfSigned(24*time.Hour, "lab.example").Write(s.dir, "cert"))
+	config = strings.NewReplacer("{port}", port, "{dir}", s.dir).Replace(config)
+	if n := s.startNode("workers: { processes: 2, threads: 1 }\n" + config); s.err == nil {
+		s.err = n.AwaitReady(2)
 	}
-	proxy := rig.LBDWith(2, config)
-	if s.lbd, s.err = proxy.Start(""); s.err != nil {
-		return ""
-	}
-	s.socket = s.lbd.Dir + "/run/lbd.sock"
-	_, port, _ = strings.Cut(s.lbd.Addr, ":")
 	return port
 }
 
+// startNode runs a new lbd, and returns when it lists its backends.
+func (s *site) startNode(config string) *rig.Node {
+	binary, err := filepath.Abs("bin/lbd") // scripts run in another directory
+	if s.err = cmp.Or(s.err, err); s.err != nil {
+		return nil
+	}
+	n := rig.NewNode(binary, filepath.Join(s.dir, fmt.Sprint("lbd", len(s.nodes))))
+	settings := fmt.Sprintf("node: { data_dir: %s/data, run_dir: %[1]s/run }\nfastpath: { mode: off }\n", n.Dir)
+	if s.err = errors.Join(n.Configure(settings+config), n.Start()); s.err != nil {
+		return nil
+	}
+	s.nodes = append(s.nodes, n)
+	s.await(s.lbctl("backend list"), "(?m)^\\w+/")
+	return n
+}
+
 // startRecipe runs a new lbd with the configuration under a heading of the guide. That ends with its pools, which morePools continues.
-func (s *site) startRecipe(heading, morePools string) *exec.Cmd {
+func (s *site) startRecipe(heading, morePools string) *rig.Node {
 	if s.err != nil {
 		return nil
 	}
@@ -144,27 +159,15 @@ func (s *site) startRecipe(heading, morePools string) *exec.Cmd {
 		s.err = errors.Join(fmt.Errorf("%s has no configuration under %q", guide, heading), err)
 		return nil
 	}
-	name := fmt.Sprint("lbd", len(s.servers))
-	dir := filepath.Join(s.dir, name)
-	node := fmt.Sprintf("node: { data_dir: %s/data, run_dir: %[1]s/run }\nfastpath: { mode: off }\n", dir)
-	s.write(name+".yaml", node+string(found[1])+strings.TrimPrefix(morePools, "\n"))
-	s.socket = dir + "/run/lbd.sock"
-	c := s.serve(name, s.built("lbd")+" run -c "+name+".yaml")
-	s.await(s.lbctl("backend list"), "(?m)^\\w+/")
-	return c
-}
-
-// built returns the absolute path of a program in bin.
-func (s *site) built(program string) (path string) {
-	if s.err == nil {
-		path, s.err = filepath.Abs("bin/" + program)
-	}
-	return path
+	return s.startNode(string(found[1]) + strings.TrimPrefix(morePools, "\n"))
 }
 
 // lbctl returns a script that runs lbctl.
 func (s *site) lbctl(args string) string {
-	return fmt.Sprintf("%s --addr %s %s", s.built("lbctl"), s.socket, args)
+	if s.err != nil {
+		return ""
+	}
+	return s.nodes[len(s.nodes)-1].CtlCommand(s.ctx).String() + " " + args
 }
 
 // await repeats a script until its output matches a pattern.

@@ -11,7 +11,6 @@
 package main
 
 import (
-	"cmp"
 	"context"
 	"errors"
 	"flag"
@@ -41,7 +40,6 @@ func main() {
 	peers := flag.Bool("peers", false, "compare lbd with keepalived and HAProxy, and with keepalived and Caddy")
 	nat := flag.Bool("nat", false, "test NAT services")
 	other := flag.String("other", "bin/lbd-other", "with -nat: upgrade to this daemon, whose maps have another layout")
-	from := flag.String("from", "", "with -nat: start with this daemon of an earlier version")
 	flag.Parse()
 	ctx, stop := signal.NotifyContext(context.Background(), syscall.SIGINT, syscall.SIGTERM)
 	var err error
@@ -51,7 +49,7 @@ func main() {
 	case *peers:
 		err = compare(ctx, *lbd, *lbctl)
 	case *nat:
-		err = visit(cmp.Or(*from, *lbd), *lbctl, "", func(s *site) error { return (&natSite{site: s}).prove(ctx, *lbd, *other) })
+		err = visit(*lbd, *lbctl, "", func(s *site) error { return (&natSite{site: s}).prove(ctx, *lbd, *other) })
 	default:
 		err = visit(*lbd, *lbctl, "", func(s *site) error { return s.prove(ctx) })
 	}

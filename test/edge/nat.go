@@ -51,7 +51,7 @@ func (s *natSite) prove(ctx context.Context, lbd, other string) error {
 		}, nil},
 		{"a backend is removed", func() error { return s.apply(7002, 7003) }, func(f lostFlow) bool { return f.Server.Port() == 7001 }},
 		{"a node drains, ECMP omits it", func() error { return errors.Join(s.spread(1, 2), s.drain(last, atLastNode, "node", "drain")) }, nil},
-		{"the node returns", func() error { return errors.Join(s.ctl(last, "node", "undrain"), s.spread(2, 3, 1)) }, nil},
+		{"the node returns", func() error { return errors.Join(last.lbd.Ctl("node", "undrain"), s.spread(2, 3, 1)) }, nil},
 		{"all nodes are upgraded", func() error { return s.upgradeTo(lbd) }, nil},
 		{"the same with other maps", func() error { return s.upgradeTo(other) }, nil},
 		{"a supervisor is killed", func() error { return s.restartSupervisor(ctx) }, nil},
@@ -164,7 +164,7 @@ func (s *natSite) show(ctx context.Context) error {
 	}
 	owner := s.nodes[e.Source.Addr().As4()[3]-1]
 	for _, args := range [][]string{{"service", "list"}, {"explain", fmt.Sprintf("udp %s > %s", e.LocalAddr(), natVIPs[0])}} {
-		out, err := s.CtlCommand(owner.name, args...).CombinedOutput()
+		out, err := owner.lbd.CtlOutput(args...)
 		fmt.Printf("%s$ lbctl %s\n%s\n", owner.name, strings.Join(args, " "), out)
 		if err != nil {
 			return err
@@ -177,7 +177,7 @@ func (s *natSite) show(ctx context.Context) error {
 // The wait is longer than nodes keep an epoch that no flow needs.
 func (s *natSite) drain(n *node, held func(l4test.Echo) bool, args ...string) error {
 	ended := make(chan error, 1)
-	go func() { ended <- s.ctl(n, append(args, "--wait")...) }()
+	go func() { ended <- n.lbd.Ctl(append(args, "--wait")...) }()
 	select {
 	case err := <-ended:
 		return errors.Join(errors.New("the drain ended while it had flows"), err)
@@ -194,18 +194,14 @@ func (s *natSite) drain(n *node, held func(l4test.Echo) bool, args ...string) er
 }
 
 func (s *natSite) upgradeTo(daemon string) error {
-	text, err := os.ReadFile(daemon)
-	if err != nil {
-		return err
-	}
-	err = errors.Join(os.WriteFile(s.Binary()+".new", text, 0o755), os.Rename(s.Binary()+".new", s.Binary()))
+	err := rig.Install(s.Binary(), daemon)
 	for _, n := range s.nodes {
-		err = errors.Join(err, s.ctl(n, "upgrade", "--wait"))
+		err = errors.Join(err, n.lbd.Ctl("upgrade", "--wait"))
 	}
 	return err
 }
 
 func (s *natSite) restartSupervisor(ctx context.Context) error {
 	n := s.nodes[0]
-	return errors.Join(s.Daemon(n.name).Process.Kill(), s.load.settle(ctx), s.PowerOn(n.name), rig.Until(ctx, startTime, s.ready))
+	return errors.Join(n.lbd.Supervisor.Process.Kill(), s.load.settle(ctx), s.PowerOn(n.name), rig.Until(ctx, startTime, s.ready))
 }

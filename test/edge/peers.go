@@ -143,12 +143,12 @@ func (k *stack) begin(ctx context.Context, s *site) error {
 		return errors.Join(s.start(ctx), s.serve(ctx))
 	}
 	for i, n := range s.nodes {
-		in := strings.NewReplacer("{dir}", n.dir, "{name}", n.name, "{priority}", fmt.Sprint(100+i))
-		if err := os.Mkdir(n.dir, 0o755); err != nil {
+		in := strings.NewReplacer("{dir}", n.lbd.Dir, "{name}", n.name, "{priority}", fmt.Sprint(100+i))
+		if err := os.Mkdir(n.lbd.Dir, 0o755); err != nil {
 			return err
 		}
 		for name, text := range k.files {
-			if err := os.WriteFile(filepath.Join(n.dir, name), []byte(in.Replace(text)), 0o600); err != nil {
+			if err := os.WriteFile(filepath.Join(n.lbd.Dir, name), []byte(in.Replace(text)), 0o600); err != nil {
 				return err
 			}
 		}
@@ -163,9 +163,9 @@ func (k *stack) begin(ctx context.Context, s *site) error {
 func (n *node) launch(programs []string) error {
 	for _, line := range programs {
 
-		c := n.Command("sh", "-c", "exec "+strings.ReplaceAll(line, "{dir}", n.dir))
-		c.Env = append(os.Environ(), "HOME="+n.dir)
-		if _, err := lan.Start(c, n.dir+".log"); err != nil {
+		c := n.Command("sh", "-c", "exec "+strings.ReplaceAll(line, "{dir}", n.lbd.Dir))
+		c.Env = append(os.Environ(), "HOME="+n.lbd.Dir)
+		if _, err := rig.StartDaemon(c, n.lbd.Log); err != nil {
 			return err
 		}
 	}
@@ -174,7 +174,7 @@ func (n *node) launch(programs []string) error {
 
 // shell runs a command to its end.
 func (n *node) shell(line string) error {
-	if out, err := n.Command("sh", "-c", strings.ReplaceAll(line, "{dir}", n.dir)).CombinedOutput(); err != nil {
+	if out, err := n.Command("sh", "-c", strings.ReplaceAll(line, "{dir}", n.lbd.Dir)).CombinedOutput(); err != nil {
 		return fmt.Errorf("%s on %s: %w: %s", line, n.name, err, out)
 	}
 	return nil
@@ -234,7 +234,7 @@ func (k *stack) drainActive(_ context.Context, s *site) (repair func() error, er
 		return nil, err
 	}
 	if k.start == nil {
-		return func() error { return s.ctl(n, "node", "undrain") }, s.ctl(n, "node", "drain", "--wait")
+		return func() error { return n.lbd.Ctl("node", "undrain") }, n.lbd.Ctl("node", "drain", "--wait")
 	}
 	return func() error { return n.launch(k.restore) }, n.shell(k.drain)
 }
@@ -243,7 +243,7 @@ func (k *stack) drainActive(_ context.Context, s *site) (repair func() error, er
 func (k *stack) upgradeAll(_ context.Context, s *site) (repair func() error, err error) {
 	for _, n := range s.nodes {
 		if k.start == nil {
-			err = s.ctl(n, "upgrade", "--wait")
+			err = n.lbd.Ctl("upgrade", "--wait")
 		} else {
 			err = errors.Join(n.shell(k.upgrade), n.launch(k.next))
 		}

@@ -126,13 +126,13 @@ func (t *trial) die(ctx context.Context, how string, end func(*node) error) (str
 func (t *trial) drain(ctx context.Context) (string, error) {
 	t.end()
 	for _, n := range t.nodes {
-		if err := t.ctl(n, "node", "drain", "--wait"); err != nil {
+		if err := n.lbd.Ctl("node", "drain", "--wait"); err != nil {
 			return "drain", err
 		}
 		if hops := t.router.hops(); len(hops) != len(t.nodes)-1 || strings.Contains(fmt.Sprint(hops), n.name) {
 			return "drain", fmt.Errorf("%s is empty, and the router sends the VIP to %v", n.name, hops)
 		}
-		if err := errors.Join(t.ctl(n, "node", "undrain"), rig.Until(ctx, startTime, t.ready)); err != nil {
+		if err := errors.Join(n.lbd.Ctl("node", "undrain"), rig.Until(ctx, startTime, t.ready)); err != nil {
 			return "drain", err
 		}
 	}
@@ -141,7 +141,7 @@ func (t *trial) drain(ctx context.Context) (string, error) {
 
 // upgrade upgrades one node after the other.
 func (t *trial) upgrade(ctx context.Context) (string, error) {
-	return t.repeat("upgrades", true, func(n *node) error { return t.ctl(n, "upgrade", "--wait") })
+	return t.repeat("upgrades", true, func(n *node) error { return n.lbd.Ctl("upgrade", "--wait") })
 }
 
 // crash kills supervisors, which the service manager starts again. With BFD, the router removes
@@ -150,7 +150,7 @@ func (t *trial) crash(ctx context.Context) (string, error) {
 	var longest time.Duration
 	result, err := t.repeat("kills of the supervisor", !t.bfd, func(n *node) error {
 		begin := time.Now()
-		if err := t.Daemon(n.name).Process.Kill(); err != nil {
+		if err := n.lbd.Supervisor.Process.Kill(); err != nil {
 			return err
 		}
 		if err := rig.Until(ctx, startTime, func() error { return errors.Join(t.restart(n), t.announces(n)) }); err != nil {
@@ -165,7 +165,7 @@ func (t *trial) crash(ctx context.Context) (string, error) {
 // restart starts a supervisor that has ended, as the service manager does.
 func (t *trial) restart(n *node) error {
 	select {
-	case <-t.Daemon(n.name).Ended:
+	case <-n.lbd.Supervisor.Ended:
 		time.Sleep(restartPause)
 		return t.PowerOn(n.name)
 	default:
@@ -175,7 +175,7 @@ func (t *trial) restart(n *node) error {
 
 // announces returns nil if a node has a session with the router, which has its route.
 func (t *trial) announces(n *node) error {
-	status, err := t.status(n)
+	status, err := n.lbd.Status()
 	if err != nil {
 		return err
 	}

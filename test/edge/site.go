@@ -2,11 +2,9 @@ package main
 
 import (
 	"context"
-	"encoding/json"
 	"errors"
 	"fmt"
 	"os"
-	"path/filepath"
 	"strings"
 	"time"
 
@@ -36,7 +34,8 @@ type site struct {
 // node is a host that runs lbd.
 type node struct {
 	*l4test.Namespace
-	name, dir string
+	lbd  *rig.Node
+	name string
 }
 
 // visit builds the network, with a router if it is named, and starts the origin. It removes both when
@@ -49,7 +48,7 @@ func visit(lbd, lbctl, router string, use func(*site) error) (err error) {
 	s.LAN, err = lan.New("cirque-edge", lbd, lbctl)
 	defer func() {
 		if err != nil {
-			err = errors.Join(fmt.Errorf("%w; the logs are in %s", err, *keptLogs), lan.CopyLogs(*keptLogs, s.Dir))
+			err = errors.Join(fmt.Errorf("%w; the logs are in %s", err, *keptLogs), rig.CopyLogs(*keptLogs, s.Dir))
 		}
 		err = errors.Join(err, s.Close())
 	}()
@@ -88,7 +87,7 @@ func (s *site) build(router string) (err error) {
 				return err
 			}
 		}
-		n.dir = filepath.Join(s.Dir, n.name)
+		n.lbd = s.Node(name)
 		s.nodes = append(s.nodes, n)
 	}
 	return nil
@@ -110,7 +109,7 @@ func (s *site) start(ctx context.Context) error {
 		}
 	}
 	for _, n := range s.nodes {
-		if err := rig.Until(ctx, startTime, func() error { return s.ctl(n, "config", "adopt") }); err != nil {
+		if err := rig.Until(ctx, startTime, func() error { return n.lbd.Ctl("config", "adopt") }); err != nil {
 			return err
 		}
 	}
@@ -147,21 +146,6 @@ pools: { origin: { backends: ["%[5]s"] } }
 	return errors.Join(rig.Until(ctx, startTime, s.ready), s.checkOrders(1))
 }
 
-// status is the part of `lbctl status -o json` that the test uses.
-type status struct {
-	Nodes []struct{ Name, State string }
-	VIPs  []struct{ Nodes []string }
-
-	Routers []struct{ VIPs []string }
-}
-
-func (s *site) status(n *node) (found status, err error) {
-	err = s.Status(n.name, &found)
-	return found, err
-}
-
-func (s *site) ctl(n *node, args ...string) error { return s.Ctl(n.name, args...) }
-
 // ready returns nil when every node lists three serving nodes, and one that answers ARP.
 func (s *site) ready() error {
 	if s.router != nil {
@@ -170,19 +154,12 @@ func (s *site) ready() error {
 		}
 	}
 	for _, n := range s.nodes {
-		status, err := s.status(n)
+		status, err := n.lbd.Status()
 		if err != nil {
 			return err
 		}
-		serving := 0
-		for _, other := range status.Nodes {
-			if other.State == "serving" {
-				serving++
-			}
-		}
-		if serving != len(s.nodes) || s.router == nil && !s.static && (len(status.VIPs) != 1 || len(status.VIPs[0].Nodes) != 1) {
-			found, _ := json.Marshal(status.VIPs)
-			return fmt.Errorf("%s finds %d serving nodes and the VIPs %s", n.name, serving, found)
+		if !status.AllServe(len(s.nodes)) || s.router == nil && !s.static && (len(status.VIPs) != 1 || len(status.VIPs[0].Nodes) != 1) {
+			return fmt.Errorf("%s has the nodes %+v and the VIPs %+v", n.name, status.Nodes, status.VIPs)
 		}
 	}
 	return nil
@@ -190,7 +167,7 @@ func (s *site) ready() error {
 
 // owner returns the node that answers ARP for the VIP.
 func (s *site) owner() (*node, error) {
-	status, err := s.status(s.nodes[0])
+	status, err := s.nodes[0].lbd.Status()
 	if err != nil {
 		return nil, err
 	}

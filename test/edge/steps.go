@@ -49,12 +49,12 @@ func (s *site) drainOther(ctx context.Context, l *load) error {
 		other = s.nodes[1]
 	}
 	l.end()
-	if err := s.ctl(other, "node", "drain", "--wait"); err != nil {
+	if err := other.lbd.Ctl("node", "drain", "--wait"); err != nil {
 		return err
 	}
 	lost := l.end()
 	fmt.Printf("%s drained: lost connections: %v\n", other.name, lost)
-	if err := errors.Join(s.ctl(other, "node", "undrain"), rig.Until(ctx, startTime, s.ready)); err != nil {
+	if err := errors.Join(other.lbd.Ctl("node", "undrain"), rig.Until(ctx, startTime, s.ready)); err != nil {
 		return err
 	}
 	return judge(0, lost)
@@ -78,7 +78,7 @@ func (s *site) renew(ctx context.Context, l *load) error {
 	}
 	l.end()
 	began := time.Now()
-	if err := s.ctl(s.nodes[0], "cert", "renew", names[0]); err != nil {
+	if err := s.nodes[0].lbd.Ctl("cert", "renew", names[0]); err != nil {
 		return err
 	}
 	renewed := map[string]bool{}

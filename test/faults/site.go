@@ -60,7 +60,7 @@ func visit(ctx context.Context, lbd, lbctl, pool string, use func(*site) error) 
 	s.LAN, err = lan.New("cirque-faults", lbd, lbctl)
 	defer func() {
 		if err != nil {
-			err = errors.Join(fmt.Errorf("%w; the logs are in %s", err, keptLogs), lan.CopyLogs(keptLogs, s.Dir))
+			err = errors.Join(fmt.Errorf("%w; the logs are in %s", err, keptLogs), rig.CopyLogs(keptLogs, s.Dir))
 		}
 		err = errors.Join(err, s.Close())
 	}()
@@ -137,28 +137,19 @@ func (s *site) addNode(name string, number int) error {
 		s.plug(name, "private", end(host, "eth1", fmt.Sprint("10.89.0.", number))),
 		s.plug(name, "back", end(host, "eth2", fmt.Sprint("10.90.0.", number))),
 		lan.Command(host, "ip", "route add default via "+gateway), host.Sysctl("net.ipv4.conf.all.rp_filter", "2"), // as the package does
-		os.Mkdir(dir, 0o755), os.WriteFile(s.file(name), fmt.Appendf(nil, settings, name, dir, filepath.Base(s.Dir), number, s.pool), 0o644),
+		s.Node(name).Configure(fmt.Sprintf(settings, name, dir, filepath.Base(s.Dir), number, s.pool)),
 		s.PowerOn(name))
-}
-
-func (s *site) file(node string) string { return filepath.Join(s.Dir, node, "lbd.yaml") }
-
-// status is the part of `lbctl status -o json` that the test uses.
-type status struct {
-	Nodes    []struct{ State string }
-	VIPs     []struct{ Nodes []string }
-	Problems []struct{ Subject, Text string }
 }
 
 // ready returns nil when every node lists three serving nodes, one replies to ARP, and requests succeed.
 func (s *site) ready() error {
 	for name := range s.nodes {
-		var now status
-		if err := s.Status(name, &now); err != nil {
+		now, err := s.Node(name).Status()
+		if err != nil {
 			return err
 		}
-		if fmt.Sprint(now.Nodes) != "[{serving} {serving} {serving}]" || len(now.VIPs) != 1 || len(now.VIPs[0].Nodes) != 1 {
-			return fmt.Errorf("%s has the status %+v", name, now)
+		if !now.AllServe(len(s.nodes)) || len(now.VIPs) != 1 || len(now.VIPs[0].Nodes) != 1 {
+			return fmt.Errorf("%s has the nodes %+v, the VIPs %+v and the problems %+v", name, now.Nodes, now.VIPs, now.Problems)
 		}
 	}
 	return s.client.Do(func() error { return errors.Join(get(80), get(81)) })
@@ -166,8 +157,8 @@ func (s *site) ready() error {
 
 // owner returns the node that replies to ARP.
 func (s *site) owner() (string, error) {
-	var now status
-	if err := s.Status(lan.Nodes[0], &now); err != nil || len(now.VIPs) == 0 || len(now.VIPs[0].Nodes) == 0 {
+	now, err := s.Node(lan.Nodes[0]).Status()
+	if err != nil || len(now.VIPs) == 0 || len(now.VIPs[0].Nodes) == 0 {
 		return "", errors.Join(errors.New("no node replies to ARP"), err)
 	}
 	return now.VIPs[0].Nodes[0], nil
@@ -176,8 +167,8 @@ func (s *site) owner() (string, error) {
 // problem returns the line about a node that the status of every node has.
 func (s *site) problem(node, reason string) (line string, err error) {
 	for name := range s.nodes {
-		var now status
-		if err := s.Status(name, &now); err != nil {
+		now, err := s.Node(name).Status()
+		if err != nil {
 			return "", err
 		}
 		if len(now.Problems) == 0 || now.Problems[0].Subject != "node "+node || !strings.Contains(now.Problems[0].Text, reason) {
@@ -207,11 +198,9 @@ func (s *site) occupyXDP(node string, broken bool) error {
 	if !broken {
 		return s.foreign.Close()
 	}
-	daemon := s.Daemon(node)
-	if err := daemon.Process.Signal(syscall.SIGTERM); err != nil {
+	if err := s.Node(node).Supervisor.End(syscall.SIGTERM, patience); err != nil {
 		return err
 	}
-	<-daemon.Ended
 	time.Sleep(9 * time.Second) // for so long, peers offer each SYN to the previous owner first
 	const pass = 2
 	program, err := ebpf.NewProgram(&ebpf.ProgramSpec{Type: ebpf.XDP, Instructions: asm.Instructions{asm.Mov.Imm(asm.R0, pass), asm.Return()}})
@@ -219,7 +208,7 @@ func (s *site) occupyXDP(node string, broken bool) error {
 		return err
 	}
 	defer program.Close()
-	return errors.Join(lan.Command(s.nodes[node], s.Binary(), "detach -c %s", s.file(node)), s.nodes[node].Do(func() error {
+	return errors.Join(lan.Command(s.nodes[node], s.Binary(), "detach -c %s", s.Node(node).File), s.nodes[node].Do(func() error {
 		card, err := net.InterfaceByName("eth0")
 		if err == nil {
 			s.foreign, err = link.AttachXDP(link.XDPOptions{Program: program, Interface: card.Index})

@@ -82,7 +82,7 @@ func (e *experiment) upgradeAll() (int, error) {
 func (e *experiment) upgrade(i int) error {
 	switch {
 	case e.proxy != "lbd":
-		return e.site.reloadPeer(e.proxy)
+		return e.site.replaceWorkers(e.site.proxy.Reload)
 	case e.reload:
 		return e.site.reloadLBD(i)
 	}
@@ -93,7 +93,7 @@ func (e *experiment) upgrade(i int) error {
 	if err != nil {
 		return err
 	}
-	if err := e.site.replaceWorkers(func() error { return e.site.lbctl("upgrade", "--binary", binary) }); err != nil {
+	if err := e.site.replaceWorkers(func() error { return e.site.proxy.Node().Ctl("upgrade", "--binary", binary) }); err != nil {
 		return err
 	}
 	if !e.lingers && !poll.Until(e.patience, 20*time.Millisecond, func() bool { return len(e.site.oldWorkers()) == 0 }) {

@@ -2,38 +2,26 @@ package main
 
 import (
 	"fmt"
-	"os/exec"
 	"path/filepath"
-	"strings"
 
 	"github.com/cirque-lb/lb/internal/testing/rig"
 )
 
-// proxyOf returns the selected proxy, whose error output goes to a file.
-func proxyOf(o options, logFile string) (p rig.Proxy, err error) {
-	var command []string // the path of the configuration follows
+// proxyOf returns the selected proxy.
+func proxyOf(o options) (rig.Proxy, error) {
 	switch o.proxy {
 	case "lbd":
-		p.Config, command = lbdConfig, []string{filepath.Join(o.bin, "lbd"), "run", "-c"}
+		config := lbdConfig
 		if o.drain > 0 {
-			p.Config = fmt.Sprintf("drain: { timeout: %v }%s", o.drain, p.Config)
+			config = fmt.Sprintf("drain: { timeout: %v }%s", o.drain, config)
 		}
+		return rig.LBDAt(filepath.Join(o.bin, "lbd"), config), nil
 	case "nginx":
-		const module = "libnginx-mod-stream" // with nginx as a dependency
-		command = []string{"", "-e", "stderr", "-c"}
-		command[0], err = rig.Debian("unstable", module, "nginx")
-		p.Config = strings.ReplaceAll(nginxConfig, "{modules}", filepath.Join(command[0], "../../packages", module, "usr/lib/nginx/modules"))
+		return rig.RecentNginx(nginxConfig)
 	case "haproxy":
-		p.Config, command = haproxyConfig, []string{"", "-W", "-f"}
-		command[0], err = rig.Debian("sid", "haproxy", "haproxy")
-	default:
-		err = fmt.Errorf("-proxy is %q; use lbd, nginx or haproxy", o.proxy)
+		return rig.RecentHAProxy(haproxyConfig, "-W")
 	}
-	p.Name = o.proxy
-	p.Command = func(_, config string) *exec.Cmd {
-		return exec.Command("sh", append([]string{"-c", `exec "$@" 2>"$0"`, logFile}, append(command, config)...)...)
-	}
-	return p, err
+	return rig.Proxy{}, fmt.Errorf("-proxy is %q; use lbd, nginx or haproxy", o.proxy)
 }
 
 // lbdConfig has the defaults, except for the time that a long poll may wait. Two threads make connections change their thread.
@@ -42,7 +30,7 @@ node: { data_dir: "{dir}/data", run_dir: "{dir}/run" }
 workers: { processes: 1, threads: 2 }
 fastpath: { mode: off }
 log: { access: "{files}/access.log", format: json }
-admin: { http: "{metrics}" }
+admin: { http: "" }
 listeners:
   http: { bind: "127.0.0.1:{port}", timeout: { request: 24h } }
   https:
@@ -85,7 +73,6 @@ const filters = `[ request_id, rate_limit: { per_second: 10000 }, cors: { origin
 
 // nginxConfig raises the limits that would end a connection without a reload.
 const nginxConfig = `
-load_module {modules}/ngx_stream_module.so;
 daemon off; worker_processes 1; pid {dir}/nginx.pid; error_log stderr;
 events { worker_connections 1000; }
 stream {

@@ -4,16 +4,13 @@ import (
 	"crypto/tls"
 	"errors"
 	"fmt"
-	"io"
 	"log"
 	"net"
 	"net/http"
 	"os"
-	"os/exec"
 	"path/filepath"
 	"regexp"
 	"slices"
-	"syscall"
 	"time"
 
 	"google.golang.org/grpc"
@@ -61,21 +58,21 @@ func (s *site) start(e *experiment) (err error) {
 		return err
 	}
 	s.listeners = map[string]string{}
-	for _, name := range []string{"https", "mutual", "tls", "metrics"} {
+	for _, name := range []string{"https", "mutual", "tls"} {
 		s.listeners[name] = rig.FreeAddr()
 		pairs = append(pairs, "{"+name+"}", s.listeners[name])
 	}
-	p, err := proxyOf(e.options, s.file("proxy.log"))
+	p, err := proxyOf(e.options)
 	if err != nil {
 		return err
 	}
+	p.Log = s.file("proxy.log")
 	if s.proxy, err = p.Start("", append(pairs, "{files}", s.dir)...); err != nil {
-		text, _ := os.ReadFile(s.file("proxy.log"))
-		return fmt.Errorf("%w\n%s", err, text)
+		return fmt.Errorf("%w\n%s", err, rig.LogTail(p.Log))
 	}
 	s.listeners["http"] = s.proxy.Addr
 	if e.proxy == "lbd" {
-		return s.proxy.Admin().AwaitReady(1)
+		return s.proxy.Node().AwaitReady(1)
 	}
 	return nil
 }
@@ -114,12 +111,7 @@ func (s *site) close() {
 	if s.dir == "" {
 		return
 	}
-	err := os.MkdirAll(s.logs, 0o755)
-	for _, name := range []string{"proxy.log", "access.log"} {
-		text, _ := os.ReadFile(s.file(name))
-		err = errors.Join(err, os.WriteFile(filepath.Join(s.logs, name), text, 0o644))
-	}
-	if err != nil {
+	if err := rig.CopyLogs(s.logs, s.dir); err != nil {
 		log.Printf("keep the logs: %v", err)
 	}
 	os.RemoveAll(s.dir)
@@ -144,11 +136,6 @@ func (s *site) oldWorkers() []int {
 	return slices.DeleteFunc(slices.Clone(s.replaced), func(pid int) bool { return rig.Resident([]int{pid}) == 0 })
 }
 
-func (s *site) reloadPeer(name string) error {
-	signal := map[string]syscall.Signal{"nginx": syscall.SIGHUP, "haproxy": syscall.SIGUSR2}[name]
-	return s.replaceWorkers(func() error { return syscall.Kill(s.proxy.Pid, signal) })
-}
-
 // reloadLBD adds a route, which is the last key of the file.
 func (s *site) reloadLBD(n int) error {
 	text, err := os.ReadFile(s.proxy.File)
@@ -156,15 +143,7 @@ func (s *site) reloadLBD(n int) error {
 		return err
 	}
 	text = fmt.Appendf(text, "  - { match: { path: /reload-%d }, pool: plain }\n", n)
-	return errors.Join(os.WriteFile(s.proxy.File, text, 0o644), s.lbctl("config", "reload"))
-}
-
-func (s *site) lbctl(arguments ...string) error {
-	c := exec.Command(filepath.Join(s.bin, "lbctl"), append(arguments, "--addr", filepath.Join(s.proxy.Dir, "run", "lbd.sock"))...)
-	if out, err := c.CombinedOutput(); err != nil {
-		return fmt.Errorf("%s: %w: %s", c, err, out)
-	}
-	return nil
+	return errors.Join(os.WriteFile(s.proxy.File, text, 0o644), s.proxy.Node().Ctl("config", "reload"))
 }
 
 // awaitBinary waits until the supervisor and its new children run a program.
@@ -187,12 +166,7 @@ var fallbacks = regexp.MustCompile(`(?m)^lbd_tls_fallbacks_total\S* [1-9].*$`)
 
 // checkFallbacks requires that the record layer has taken every TLS connection.
 func (s *site) checkFallbacks() error {
-	res, err := (&http.Client{Timeout: s.patience}).Get("http://" + s.listeners["metrics"] + "/metrics")
-	if err != nil {
-		return err
-	}
-	defer res.Body.Close()
-	text, err := io.ReadAll(res.Body)
+	text, err := s.proxy.Node().Metrics()
 	if found := fallbacks.FindAll(text, -1); found != nil {
 		return fmt.Errorf("connections stay with crypto/tls: %s", found)
 	}

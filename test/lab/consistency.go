@@ -9,6 +9,8 @@ import (
 	"slices"
 	"strings"
 	"time"
+
+	"github.com/cirque-lb/lb/internal/testing/rig"
 )
 
 // The consistency table lists the connections that each kind of change breaks, per 100 000
@@ -79,7 +81,7 @@ type row struct {
 // consistency prints the table.
 func (l *lab) consistency(ctx context.Context, f flags) error {
 	if l.short = f.short; !l.short {
-		if err := copyFile(l.path("lbd.other"), f.other); err != nil {
+		if err := rig.Install(l.path("lbd.other"), f.other); err != nil {
 			return fmt.Errorf("copy the daemon with another layout (make e2e SUITE=consistency builds it): %w", err)
 		}
 	}

@@ -19,7 +19,7 @@ func (l *lab) drainNode(ctx context.Context) (r report, verdicts []verdict, err 
 	if err != nil {
 		return r, nil, err
 	}
-	if _, err := l.ctl(m, "node", "drain"); err != nil {
+	if err := l.node(m).Ctl("node", "drain"); err != nil {
 		return r, nil, err
 	}
 	pause(ctx, time.Second) // until keep-alive clients have received "Connection: close"
@@ -44,7 +44,7 @@ func (l *lab) drainNode(ctx context.Context) (r report, verdicts []verdict, err 
 }
 
 func (l *lab) undrainNode(ctx context.Context, r *report, m machine, resting int) (verdicts []verdict, err error) {
-	if _, err := l.ctl(m, "node", "undrain"); err != nil {
+	if err := l.node(m).Ctl("node", "undrain"); err != nil {
 		return nil, err
 	}
 	back := l.until(ctx, settleTime, "the nodes agree", l.agreed)

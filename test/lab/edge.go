@@ -2,21 +2,19 @@ package main
 
 import (
 	"bytes"
-	"context"
 	_ "embed"
-	"encoding/json"
-	"errors"
 	"fmt"
-	"os/exec"
 	"strings"
 	"text/template"
+
+	"github.com/cirque-lb/lb/internal/testing/rig"
 )
 
 // config is a node's lbd.yaml.
 func (l *lab) config(m machine) []byte {
 	return l.nodeConfig(m, settings{
 		LongDrain: !l.echo,
-		Data:      l.path(m.Name, "data"), Run: l.path(m.Name, "run"), Key: l.path("cluster.key"), Socket: l.socket(m),
+		Data:      l.path(m.Name, "data"), Run: l.path(m.Name, "run"), Key: l.path("cluster.key"), Socket: l.node(m).Socket(),
 		Interface: m.uplink(), Pins: l.pins + "/" + m.Name, Processes: l.processes(), Threads: fmt.Sprint(l.threads()), Echo: l.echo,
 		Certificate: l.certificate, NAT: l.nat,
 	})
@@ -66,93 +64,9 @@ func (t *topology) nodeConfig(m machine, s settings) []byte {
 	return b.Bytes()
 }
 
-func (l *lab) socket(m machine) string { return l.path(m.Name, "lbd.sock") }
-
-// status is the part of `lbctl status -o json` that the lab uses.
-type status struct {
-	State    string         `json:"state"`
-	Fastpath fastpathStatus `json:"fastpath"`
-	Workers  []workerStatus `json:"workers"`
-	Nodes    []nodeStatus   `json:"nodes"`
-	Pools    []poolStatus   `json:"pools"`
-	Problems []struct {
-		Subject, Text string
-	} `json:"problems"`
-}
-
-type fastpathStatus struct {
-	Mode   string `json:"mode"`
-	Reason string `json:"reason"`
-	Epoch  string `json:"epoch"`
-}
-
-type workerStatus struct {
-	Name  string `json:"name"`
-	PID   int    `json:"pid"`
-	State string `json:"state"`
-	Slots []int  `json:"slots"`
-}
-
-type nodeStatus struct {
-	Name   string `json:"name"`
-	State  string `json:"state"`
-	Self   bool   `json:"self"`
-	Ready  bool   `json:"ready"`
-	Listed bool   `json:"listed"`
-	View   uint16 `json:"view"`
-	Weight int    `json:"weight"`
-}
-
-type poolStatus struct {
-	Name     string `json:"name"`
-	Backends int    `json:"backends"`
-	Usable   int    `json:"usable"`
-}
-
-// serving lists the workers that take new connections.
-func (s status) serving() (workers []workerStatus) {
-	for _, w := range s.Workers {
-		if w.State == "ready" {
-			workers = append(workers, w)
-		}
-	}
-	return workers
-}
-
-func (s status) allReady(processes int) bool { return len(s.serving()) == processes }
-
-func (s status) pids() (pids []int) {
-	for _, w := range s.serving() {
-		pids = append(pids, w.PID)
-	}
-	return pids
-}
-
-// exitDegraded is lbctl's exit code for a node that an operator should look at.
-const exitDegraded = 8
-
-func (l *lab) status(m machine) (s status, err error) {
-	out, err := l.ctl(m, "status", "-o", "json")
-	var exit *exec.ExitError
-	if err != nil && (!errors.As(err, &exit) || exit.ExitCode() != exitDegraded) {
-		return s, err
-	}
-	if err := json.Unmarshal(out, &s); err != nil {
-		return s, fmt.Errorf("read status: %w", err)
-	}
-	return s, nil
-}
-
-// ctl runs lbctl against a node and returns what it printed.
-func (l *lab) ctl(m machine, args ...string) ([]byte, error) {
-	ctx, cancel := context.WithTimeout(context.Background(), startTime)
-	defer cancel()
-	cmd := exec.CommandContext(ctx, l.lbctl, append([]string{"--addr", l.socket(m)}, args...)...)
-	var stderr bytes.Buffer
-	cmd.Stderr = &stderr
-	out, err := cmd.Output()
-	if err != nil {
-		return out, fmt.Errorf("lbctl %s: %w: %s", strings.Join(args, " "), err, strings.TrimSpace(stderr.String()))
-	}
-	return out, nil
+// node returns the lbd of a machine.
+func (l *lab) node(m machine) *rig.Node {
+	n := rig.NewNode(l.lbd, l.path(m.Name))
+	n.Host = l.hosts[m.Name]
+	return n
 }

@@ -12,6 +12,7 @@ import (
 	"time"
 
 	"github.com/cirque-lb/lb/internal/testing/lan"
+	"github.com/cirque-lb/lb/internal/testing/rig"
 )
 
 // named reports whether a flow's node, a name or an address, is m.
@@ -26,11 +27,11 @@ func nodeDied(dead machine, at time.Time) func(failure) bool {
 // loseWorker kills a worker that serves a third of a node's slots.
 func (l *lab) loseWorker(ctx context.Context) (o outcome, err error) {
 	m := l.role("node")[0]
-	s, err := l.status(m)
-	if err != nil || len(s.serving()) == 0 {
+	s, err := l.node(m).Status()
+	if err != nil || len(s.ReadyWorkers()) == 0 {
 		return o, errors.Join(err, errors.New("no worker to kill"))
 	}
-	victim := s.serving()[0].PID
+	victim := s.ReadyWorkers()[0].PID
 	ids, err := l.quicIDsAt(m, victim)
 	if err != nil {
 		return o, err
@@ -39,8 +40,8 @@ func (l *lab) loseWorker(ctx context.Context) (o outcome, err error) {
 		return o, fmt.Errorf("stop worker: %w", err)
 	}
 	pause(ctx, 400*time.Millisecond) // until its accept queues have connections
-	web, err1 := landed(l.VIP, s.pids())
-	echo, err2 := landed(echoOf(l.VIP), s.pids())
+	web, err1 := landed(l.VIP, s.ReadyPIDs())
+	echo, err2 := landed(echoOf(l.VIP), s.ReadyPIDs())
 	err = errors.Join(err1, err2)
 	killed := time.Now()
 	if err := errors.Join(err, syscall.Kill(victim, syscall.SIGKILL)); err != nil {
@@ -64,10 +65,7 @@ func (l *lab) upgradeMuch(ctx context.Context) (o outcome, err error) {
 	for i := range 20 {
 		binary := l.path(fmt.Sprintf("lbd.%d", i%4))
 		if i < 4 {
-			if err := copyFile(binary+".new", l.lbd); err != nil {
-				return o, err
-			}
-			if err := os.Rename(binary+".new", binary); err != nil {
+			if err := rig.Install(binary, l.lbd); err != nil {
 				return o, err
 			}
 		}
@@ -83,25 +81,23 @@ func (l *lab) upgradeMuch(ctx context.Context) (o outcome, err error) {
 // upgrade drain.
 func (l *lab) change(ctx context.Context, m machine, binary string) error {
 	return l.until(ctx, 2*calmTime, m.Name+" is upgraded", func() error {
-		before, err := l.status(m)
+		before, err := l.node(m).Status()
 		if err != nil {
 			return err
 		}
-		if _, err := l.ctl(m, "upgrade", "--wait", "--binary", binary); err != nil {
+		if err := l.node(m).Ctl("upgrade", "--wait", "--binary", binary); err != nil {
 			return err
 		}
-		return l.awaitWorkers(ctx, calmTime, m, before.pids()...)
+		return l.awaitWorkers(ctx, calmTime, m, before.ReadyPIDs()...)
 	})
 }
 
 func (l *lab) drain(m machine) error {
-	_, err := l.ctl(m, "node", "drain")
-	return err
+	return l.node(m).Ctl("node", "drain")
 }
 
 func (l *lab) undrain(m machine) error {
-	_, err := l.ctl(m, "node", "undrain")
-	return err
+	return l.node(m).Ctl("node", "undrain")
 }
 
 func (l *lab) settled(ctx context.Context) error {

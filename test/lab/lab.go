@@ -13,6 +13,7 @@ import (
 	"slices"
 	"time"
 
+	"github.com/cirque-lb/lb/cmd/admintypes"
 	"github.com/cirque-lb/lb/internal/testing/certtest"
 	"github.com/cirque-lb/lb/internal/testing/rig"
 )
@@ -21,9 +22,8 @@ import (
 type lab struct {
 	*world
 	smoke bool
-	echo  bool // the nodes have a TCP listener as well
-	nat   bool // and NAT services; only the holders of the lifetime test start
-	lbctl string
+	echo  bool   // the nodes have a TCP listener as well
+	nat   bool   // and NAT services; only the holders of the lifetime test start
 	lbd   string // the binary, in a directory that workers can read
 	load  *loadClient
 
@@ -49,15 +49,8 @@ func open(ctx context.Context, w *world, f flags) (*lab, error) {
 	if err := certtest.SelfSigned(24*time.Hour, "lab.example").Write(w.dir, "site"); err != nil {
 		return nil, err
 	}
-	lbd, err := absolute(f.lbd)
-	if err != nil {
+	if err := errors.Join(rig.Install(l.lbd, f.lbd), rig.Install(w.path("lbctl"), f.lbctl)); err != nil {
 		return nil, err
-	}
-	if l.lbctl, err = absolute(f.lbctl); err != nil {
-		return nil, err
-	}
-	if err := copyFile(l.lbd, lbd); err != nil {
-		return nil, fmt.Errorf("copy %s: %w", lbd, err)
 	}
 	if err := l.startOrigins(); err != nil {
 		return nil, err
@@ -92,10 +85,7 @@ func (l *lab) startNodes(ctx context.Context) error {
 		return err
 	}
 	for _, m := range l.role("node") {
-		if err := os.MkdirAll(l.path(m.Name), 0o755); err != nil {
-			return err
-		}
-		if err := os.WriteFile(l.path(m.Name, "lbd.yaml"), l.config(m), 0o644); err != nil {
+		if err := l.node(m).Configure(string(l.config(m))); err != nil {
 			return err
 		}
 	}
@@ -116,7 +106,12 @@ func (l *lab) firstNodes() []machine {
 }
 
 func (l *lab) startNode(m machine) error {
-	return l.start(m, m.Name, l.lbd, "run", "-c", l.path(m.Name, "lbd.yaml"))
+	n := l.node(m)
+	if err := n.Start(); err != nil {
+		return err
+	}
+	l.running[m.Name] = n.Supervisor
+	return nil
 }
 
 func (l *lab) startLoad(ctx context.Context) error {
@@ -138,12 +133,12 @@ func (l *lab) startLoad(ctx context.Context) error {
 func (l *lab) agreed() error {
 	nodes := l.firstNodes()
 	for _, m := range nodes {
-		s, err := l.status(m)
+		s, err := l.node(m).Status()
 		if err != nil {
 			return fmt.Errorf("%s: %w", m.Name, err)
 		}
 		in := 0
-		self := slices.IndexFunc(s.Nodes, func(n nodeStatus) bool { return n.Self })
+		self := slices.IndexFunc(s.Nodes, func(n admintypes.Node) bool { return n.Self })
 		if self < 0 {
 			return fmt.Errorf("%s does not see itself", m.Name)
 		}
@@ -155,9 +150,9 @@ func (l *lab) agreed() error {
 		switch {
 		case in != len(nodes):
 			return fmt.Errorf("%s sees %d of %d nodes ready, listed and of one view", m.Name, in, len(nodes))
-		case !s.allReady(l.processes()):
+		case len(s.ReadyWorkers()) != l.processes():
 			return fmt.Errorf("%s: not all workers are ready: %+v", m.Name, s.Workers)
-		case slices.ContainsFunc(s.Pools, func(p poolStatus) bool { return p.Usable < p.Backends }):
+		case slices.ContainsFunc(s.Pools, func(p admintypes.Pool) bool { return p.Usable < p.Backends }):
 			return fmt.Errorf("%s: not all backends are usable: %+v", m.Name, s.Pools)
 		}
 	}
@@ -183,7 +178,7 @@ func (l *lab) dead() (err error) {
 	for _, name := range slices.Sorted(maps.Keys(l.running)) {
 		select {
 		case <-l.running[name].Ended:
-			err = errors.Join(err, fmt.Errorf("%s ended (%s):\n%s", name, l.running[name].ProcessState, l.logTail(name)))
+			err = errors.Join(err, fmt.Errorf("%s ended (%s):\n%s", name, l.running[name].ProcessState, rig.LogTail(l.path(name+".log"))))
 		default:
 		}
 	}
@@ -209,5 +204,5 @@ The lab stays up until Ctrl-C. From another shell, as root:
   %[3]s --addr %[4]s status
   %[3]s --addr %[4]s explain 'tcp %[5]s:40000 > %[2]s'
   ls %[6]s   # configurations and logs
-`, filepath.Join(netnsDir, l.namespace(l.byName("client"))), l.VIP, l.lbctl, l.socket(m), l.byName("client").address(), l.dir)
+`, filepath.Join(netnsDir, l.namespace(l.byName("client"))), l.VIP, l.node(m).LBCtl, l.node(m).Socket(), l.byName("client").address(), l.dir)
 }

@@ -100,7 +100,7 @@ func (l *lab) agreedWithout(m machine) error {
 		if other.Name == m.Name {
 			continue
 		}
-		s, err := l.status(other)
+		s, err := l.node(other).Status()
 		if err != nil {
 			return err
 		}

@@ -22,6 +22,7 @@ import (
 	"time"
 
 	"github.com/cirque-lb/lb/internal/testing/lan"
+	"github.com/cirque-lb/lb/internal/testing/rig"
 )
 
 type flags struct {
@@ -149,7 +150,7 @@ func visit(ctx context.Context, f flags, t *topology, use func(*lab) error) (err
 	}
 	defer func() { err = errors.Join(err, w.close()) }()
 	if f.logs != "" {
-		defer func() { err = errors.Join(err, lan.CopyLogs(f.logs, w.dir)) }()
+		defer func() { err = errors.Join(err, rig.CopyLogs(f.logs, w.dir)) }()
 	}
 	l, err := open(ctx, w, f)
 	if err != nil {
@@ -171,16 +172,4 @@ func (l *lab) show(ctx context.Context, f flags) error {
 		return l.consistency(ctx, f)
 	}
 	return l.tour(ctx, f.steps)
-}
-
-// absolute returns the absolute path of a program.
-func absolute(path string) (string, error) {
-	path, err := filepath.Abs(path)
-	if err == nil {
-		_, err = os.Stat(path)
-	}
-	if err != nil {
-		return "", fmt.Errorf("%w (run make build first)", err)
-	}
-	return path, nil
 }

@@ -10,6 +10,8 @@ import (
 	"strings"
 	"syscall"
 	"time"
+
+	"github.com/cirque-lb/lb/cmd/admintypes"
 )
 
 // The QUIC table lists the HTTP/3 connections that each kind of change costs lbd, nginx and
@@ -247,17 +249,15 @@ func (l *lab) quicIDsAt(m machine, pid int) (ids []string, err error) {
 		if f.Kind != http3 || f.Node != m.Name {
 			continue
 		}
-		var e struct {
-			QUIC struct{ Workers []workerStatus }
-		}
-		out, err := l.ctl(m, "explain", "--quic-id", f.ID, "-o", "json")
+		var e admintypes.Explanation
+		out, err := l.node(m).CtlOutput("explain", "--quic-id", f.ID, "-o", "json")
 		if err != nil {
 			return nil, err
 		}
 		if err := json.Unmarshal(out, &e); err != nil {
 			return nil, fmt.Errorf("read the explanation of %s: %w", f.ID, err)
 		}
-		if slices.ContainsFunc(e.QUIC.Workers, func(w workerStatus) bool { return w.PID == pid }) {
+		if e.QUIC != nil && slices.ContainsFunc(e.QUIC.Workers, func(w admintypes.QUICWorker) bool { return w.PID == pid }) {
 			ids = append(ids, f.ID)
 		}
 	}

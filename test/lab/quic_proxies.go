@@ -7,7 +7,6 @@ import (
 	"net"
 	"os"
 	"strings"
-	"syscall"
 
 	"github.com/cirque-lb/lb/internal/testing/lan"
 	"github.com/cirque-lb/lb/internal/testing/rig"
@@ -29,30 +28,28 @@ func (d daemons) restore(ctx context.Context) error {
 }
 
 func (d daemons) upgrade(m machine) error {
-	_, err := d.ctl(m, "upgrade", "--binary", d.lbd)
-	return err
+	return d.node(m).Ctl("upgrade", "--binary", d.lbd)
 }
 
 func (d daemons) worker(m machine) (int, []string, error) {
-	s, err := d.status(m)
-	if err != nil || len(s.pids()) == 0 {
+	s, err := d.node(m).Status()
+	if err != nil || len(s.ReadyPIDs()) == 0 {
 		return 0, nil, errors.Join(err, errors.New("no worker to kill"))
 	}
-	ids, err := d.quicIDsAt(m, s.pids()[0])
-	return s.pids()[0], ids, err
+	ids, err := d.quicIDsAt(m, s.ReadyPIDs()[0])
+	return s.ReadyPIDs()[0], ids, err
 }
 
 // peers are the nodes with nginx or HAProxy.
 type peers struct {
 	*lab
 	program rig.Proxy
-	reload  syscall.Signal
 }
 
 // startPeers starts nginx or HAProxy on all nodes. They share the secret of stateless resets.
 func (l *lab) startPeers(ctx context.Context) error {
-	p := peers{lab: l, reload: map[string]syscall.Signal{"nginx": syscall.SIGHUP, "haproxy": syscall.SIGUSR2}[l.proxy]}
-	if p.reload == 0 {
+	p := peers{lab: l}
+	if l.proxy != "nginx" && l.proxy != "haproxy" {
 		return fmt.Errorf("unknown proxy %q: use lbd, nginx or haproxy", l.proxy)
 	}
 	var err error
@@ -89,7 +86,7 @@ func (p peers) restore(ctx context.Context) (err error) {
 	return err
 }
 
-func (p peers) upgrade(m machine) error { return p.running[m.Name].Process.Signal(p.reload) }
+func (p peers) upgrade(m machine) error { return p.running[m.Name].Process.Signal(p.program.Reload) }
 
 func (p peers) drain(m machine) error { return p.running[m.Name].Process.Signal(p.program.Drain) }
 

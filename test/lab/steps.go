@@ -12,6 +12,9 @@ import (
 	"strings"
 	"syscall"
 	"time"
+
+	"github.com/cirque-lb/lb/internal/api"
+	"github.com/cirque-lb/lb/internal/testing/rig"
 )
 
 // perSlot is the number of connections that step (a) opens for each slot. With it, 10 % are
@@ -41,15 +44,15 @@ func (l *lab) spread(ctx context.Context) (r report, verdicts []verdict, err err
 func (l *lab) cells(wanted []uint16) (map[string]int, error) {
 	cells := map[string]int{}
 	for _, m := range l.role("node") {
-		s, err := l.status(m)
+		s, err := l.node(m).Status()
 		if err != nil {
 			return nil, err
 		}
-		on, err := landed(l.VIP, s.pids())
+		on, err := landed(l.VIP, s.ReadyPIDs())
 		if err != nil {
 			return nil, fmt.Errorf("%s: %w", m.Name, err)
 		}
-		names := threadNames(m.Name, s.serving(), on)
+		names := threadNames(m.Name, s.ReadyWorkers(), on)
 		for port, t := range on.accepted {
 			if _, found := slices.BinarySearch(wanted, port); found {
 				cells[names[t]]++
@@ -60,7 +63,7 @@ func (l *lab) cells(wanted []uint16) (map[string]int, error) {
 }
 
 // threadNames names threads by their slots: loops are made in the slots' order.
-func threadNames(node string, workers []workerStatus, on landing) map[thread]string {
+func threadNames(node string, workers []api.Worker, on landing) map[thread]string {
 	byPID := map[int][]thread{}
 	for _, t := range on.accepted {
 		if !slices.Contains(byPID[t.pid], t) {
@@ -101,11 +104,11 @@ func judgeCells(cells map[string]int, slots, opened int) []verdict {
 // these, and kills it.
 func (l *lab) killWorker(ctx context.Context) (r report, verdicts []verdict, err error) {
 	m := l.role("node")[0]
-	s, err := l.status(m)
-	if err != nil || len(s.serving()) == 0 {
+	s, err := l.node(m).Status()
+	if err != nil || len(s.ReadyWorkers()) == 0 {
 		return r, nil, errors.Join(err, errors.New("no worker to kill"))
 	}
-	victim := s.serving()[0]
+	victim := s.ReadyWorkers()[0]
 	ids, err := l.quicIDsAt(m, victim.PID)
 	if err != nil {
 		return r, nil, err
@@ -114,7 +117,7 @@ func (l *lab) killWorker(ctx context.Context) (r report, verdicts []verdict, err
 		return r, nil, fmt.Errorf("stop worker %s: %w", victim.Name, err)
 	}
 	pause(ctx, 400*time.Millisecond) // less than the heartbeat's time-out of 1 s
-	on, err := landed(l.VIP, s.pids())
+	on, err := landed(l.VIP, s.ReadyPIDs())
 	on.quic = ids
 	killed := time.Now()
 	if err := errors.Join(err, syscall.Kill(victim.PID, syscall.SIGKILL)); err != nil {
@@ -164,7 +167,7 @@ func judgeKill(r report, on landing, victim int, killed time.Time) []verdict {
 // killSupervisor kills a node's lbd, and starts it again after a while.
 func (l *lab) killSupervisor(ctx context.Context) (r report, verdicts []verdict, err error) {
 	m := l.role("node")[2]
-	before, err := l.status(m)
+	before, err := l.node(m).Status()
 	if err != nil {
 		return r, nil, err
 	}
@@ -184,11 +187,11 @@ func (l *lab) killSupervisor(ctx context.Context) (r report, verdicts []verdict,
 	pause(ctx, l.window())
 	again, err := l.load.take()
 	r.add(again)
-	after, statusErr := l.status(m)
+	after, statusErr := l.node(m).Status()
 	verdicts = []verdict{
 		check(dead.Failed == 0, "%d failures while it was dead (%d connections, %d of them on %s)", dead.Failed, dead.Opened, through, m.Name),
 		check(back == nil && again.all().Failed == 0, "%d failures in its restart%s", again.all().Failed, because(back)),
-		check(slices.Equal(sorted(before.pids()), sorted(after.pids())), "workers adopted: pids %v, before %v", after.pids(), before.pids()),
+		check(slices.Equal(sorted(before.ReadyPIDs()), sorted(after.ReadyPIDs())), "workers adopted: pids %v, before %v", after.ReadyPIDs(), before.ReadyPIDs()),
 	}
 	return r, append(verdicts, unhurt(r)...), errors.Join(err, statusErr)
 }
@@ -266,7 +269,7 @@ func (l *lab) upgrade(ctx context.Context) (r report, verdicts []verdict, err er
 	}
 	for i, binary := range []string{l.path("lbd.1"), broken, l.path("lbd.2")} {
 		if binary != broken {
-			if err := copyFile(binary, l.lbd); err != nil {
+			if err := rig.Install(binary, l.lbd); err != nil {
 				return r, nil, err
 			}
 		}
@@ -281,25 +284,25 @@ func (l *lab) upgrade(ctx context.Context) (r report, verdicts []verdict, err er
 }
 
 func (l *lab) upgradeTo(ctx context.Context, m machine, binary string, broken bool) (r report, v verdict, err error) {
-	before, err := l.status(m)
+	before, err := l.node(m).Status()
 	if err != nil {
 		return r, v, err
 	}
-	_, said := l.ctl(m, "upgrade", "--binary", binary)
+	said := l.node(m).Ctl("upgrade", "--binary", binary)
 	var after []int
 	settled := l.until(ctx, settleTime, "the workers are ready", func() error {
-		s, err := l.status(m) // from the new supervisor, which adopts the workers
-		if after = s.pids(); err == nil && !s.allReady(l.processes()) {
+		s, err := l.node(m).Status() // from the new supervisor, which adopts the workers
+		if after = s.ReadyPIDs(); err == nil && len(s.ReadyWorkers()) != l.processes() {
 			err = fmt.Errorf("workers: %+v", s.Workers)
 		}
 		return err
 	})
-	kept := slices.Equal(sorted(before.pids()), sorted(after))
-	fresh := !slices.ContainsFunc(after, func(pid int) bool { return slices.Contains(before.pids(), pid) })
+	kept := slices.Equal(sorted(before.ReadyPIDs()), sorted(after))
+	fresh := !slices.ContainsFunc(after, func(pid int) bool { return slices.Contains(before.ReadyPIDs(), pid) })
 	if broken {
 		v = check(said != nil && kept, "refused, the old workers serve on%s", because(said))
 	} else {
-		v = check(errors.Join(said, settled) == nil && fresh, "new workers %v for %v%s", after, before.pids(), because(errors.Join(said, settled)))
+		v = check(errors.Join(said, settled) == nil && fresh, "new workers %v for %v%s", after, before.ReadyPIDs(), because(errors.Join(said, settled)))
 	}
 	pause(ctx, l.window())
 	r, err = l.load.take()
@@ -320,8 +323,8 @@ func sorted(list []int) []int { slices.Sort(list); return list }
 // awaitWorkers waits until all workers of a node are ready, and none of them is an old one.
 func (l *lab) awaitWorkers(ctx context.Context, limit time.Duration, m machine, old ...int) error {
 	return l.until(ctx, limit, "new workers are ready", func() error {
-		s, err := l.status(m)
-		if err == nil && (!s.allReady(l.processes()) || slices.ContainsFunc(s.pids(), func(pid int) bool { return slices.Contains(old, pid) })) {
+		s, err := l.node(m).Status()
+		if err == nil && (len(s.ReadyWorkers()) != l.processes() || slices.ContainsFunc(s.ReadyPIDs(), func(pid int) bool { return slices.Contains(old, pid) })) {
 			err = fmt.Errorf("workers: %+v", s.Workers)
 		}
 		return err

@@ -91,7 +91,7 @@ func (l *lab) tour(ctx context.Context, route string) error {
 // setOut starts the load and prints the nodes with their workers.
 func (l *lab) setOut(ctx context.Context) error {
 	for _, m := range l.role("node") {
-		s, err := l.status(m)
+		s, err := l.node(m).Status()
 		if err != nil {
 			return err
 		}

@@ -1,10 +1,8 @@
 package main
 
 import (
-	"cmp"
 	"errors"
 	"fmt"
-	"io"
 	"os"
 	"os/exec"
 	"path/filepath"
@@ -17,6 +15,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/cirque-lb/lb/internal/testing/lan"
+	"github.com/cirque-lb/lb/internal/testing/rig"
 	"github.com/cirque-lb/lb/l4/l4test"
 )
 
@@ -32,7 +31,7 @@ type world struct {
 
 	network *l4test.Network
 	hosts   map[string]*l4test.Namespace // by the name of the machine
-	running map[string]*lan.Daemon       // by name
+	running map[string]*rig.Daemon       // by name
 }
 
 func newWorld(t *topology, prefix string) (*world, error) {
@@ -44,7 +43,7 @@ func newWorld(t *topology, prefix string) (*world, error) {
 		return nil, fmt.Errorf("open directory of the lab to workers: %w", err)
 	}
 	return &world{topology: t, prefix: prefix, dir: dir, pins: "/sys/fs/bpf/" + prefix,
-		network: l4test.New(prefix), hosts: map[string]*l4test.Namespace{}, running: map[string]*lan.Daemon{}}, nil
+		network: l4test.New(prefix), hosts: map[string]*l4test.Namespace{}, running: map[string]*rig.Daemon{}}, nil
 }
 
 func (w *world) namespace(m machine) string { return w.prefix + "-" + m.Name }
@@ -147,9 +146,8 @@ func (w *world) start(m machine, name string, argv ...string) error {
 }
 
 func (w *world) startCommand(m machine, name string, cmd *exec.Cmd) error {
-	cmd.SysProcAttr = &syscall.SysProcAttr{Setpgid: true} // the lab handles Ctrl-C
-	p := &lan.Daemon{Cmd: cmd}
-	if err := w.hosts[m.Name].Do(func() (err error) { p.Ended, err = lan.Start(cmd, w.path(name+".log")); return err }); err != nil {
+	var p *rig.Daemon
+	if err := w.hosts[m.Name].Do(func() (err error) { p, err = rig.StartDaemon(cmd, w.path(name+".log")); return err }); err != nil {
 		return fmt.Errorf("start %s: %w", name, err)
 	}
 	w.running[name] = p
@@ -163,21 +161,7 @@ func (w *world) kill(name string) error {
 		return fmt.Errorf("kill %s: not running", name)
 	}
 	delete(w.running, name)
-	if err := p.Process.Kill(); err != nil {
-		return fmt.Errorf("kill %s: %w", name, err)
-	}
-	<-p.Ended
-	return nil
-}
-
-// logTail is the end of a program's log, for an error message.
-func (w *world) logTail(name string) string {
-	text, err := os.ReadFile(w.path(name + ".log"))
-	if err != nil {
-		return err.Error()
-	}
-	lines := strings.Split(strings.TrimSpace(string(text)), "\n")
-	return strings.Join(lines[max(0, len(lines)-12):], "\n")
+	return p.End(syscall.SIGKILL, settleTime)
 }
 
 // close removes everything: first the processes, including those that lbd left behind.
@@ -205,21 +189,6 @@ func demolish(prefix, pins string) error {
 		errs = append(errs, netns.DeleteNamed(filepath.Base(path)))
 	}
 	return errors.Join(append(errs, os.RemoveAll(pins))...)
-}
-
-// copyFile copies a program with permission for workers without privileges.
-func copyFile(to, from string) error {
-	in, err := os.Open(from)
-	if err != nil {
-		return err
-	}
-	defer in.Close()
-	out, err := os.OpenFile(to, os.O_CREATE|os.O_WRONLY|os.O_TRUNC, 0o755)
-	if err != nil {
-		return err
-	}
-	_, err = io.Copy(out, in)
-	return cmp.Or(err, out.Close())
 }
 
 // byName finds a machine.

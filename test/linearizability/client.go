@@ -140,15 +140,12 @@ func expected(code int) bool {
 // execute runs lbctl, decodes its result, and returns the operation with its times, and the exit code.
 func (c *client) execute(op operation, input string, result any, args ...string) (operation, int) {
 	var out, message bytes.Buffer
-	cmd := c.site.CtlCommand(c.node.name, append(args, "-o", "json")...)
+	ctx, cancel := context.WithTimeout(context.Background(), patience)
+	defer cancel()
+	cmd := c.site.Node(c.node.name).CtlCommand(ctx, append(args, "-o", "json")...)
 	cmd.Stdin, cmd.Stdout, cmd.Stderr = strings.NewReader(input), &out, &message
 	op.Client, op.Node, op.Call = c.id, c.node.name, c.history.now()
-	err := cmd.Start()
-	if err == nil {
-		limit := time.AfterFunc(patience, func() { _ = cmd.Process.Kill() })
-		err = cmd.Wait()
-		limit.Stop()
-	}
+	err := cmd.Run()
 	op.Return = c.history.now()
 	code := cmd.ProcessState.ExitCode()
 	if code == 0 || code == exitLagging {

@@ -165,16 +165,7 @@ func (m *nemesis) killSupervisor() error {
 
 // signal ends the supervisor of a node.
 func (m *nemesis) signal(n *host, s syscall.Signal) error {
-	d := m.Daemon(n.name)
-	if err := d.Process.Signal(s); err != nil {
-		return fmt.Errorf("signal lbd on %s: %w", n.name, err)
-	}
-	select {
-	case <-d.Ended:
-		return nil
-	case <-time.After(patience):
-		return fmt.Errorf("lbd on %s has not ended %s after the signal %q", n.name, patience, s)
-	}
+	return m.Node(n.name).Supervisor.End(s, patience)
 }
 
 // killStore kills lbd-store on all nodes. Each lbd must start it again.
@@ -223,7 +214,7 @@ func (m *nemesis) stop() error {
 // upgrade replaces the programs of one node after the other.
 func (m *nemesis) upgrade() error {
 	for _, n := range m.shuffled(m.nodes) {
-		if err := m.Ctl(n.name, "upgrade"); err != nil {
+		if err := m.Node(n.name).Ctl("upgrade"); err != nil {
 			return err
 		}
 	}
@@ -293,11 +284,11 @@ func (m *nemesis) recoverFrom(lost *host) error {
 	}
 	survivor := m.nodes[1-slices.Index(m.nodes, lost)].name
 	err := until(m.ctx, func() error {
-		var status struct{ Store struct{ Quorum bool } }
-		if err := m.Status(survivor, &status); err != nil || status.Store.Quorum && len(lan.Processes(lost.Namespace)) > 0 {
+		status, err := m.Node(survivor).Status()
+		if err != nil || status.Store != nil && status.Store.Quorum && len(lan.Processes(lost.Namespace)) > 0 {
 			return err
 		}
-		return m.Ctl(survivor, "cluster", "recover")
+		return m.Node(survivor).Ctl("cluster", "recover")
 	})
 	if err != nil {
 		return err

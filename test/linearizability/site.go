@@ -2,11 +2,9 @@ package main
 
 import (
 	"context"
-	"encoding/json"
 	"errors"
 	"fmt"
 	"io"
-	"io/fs"
 	"net"
 	"net/http"
 	"os"
@@ -69,13 +67,6 @@ func newSite(o options) (s *site, err error) {
 	if s.LAN, err = lan.New("cirque-linear", filepath.Join(o.bin, "lbd"), filepath.Join(o.bin, "lbctl")); err != nil {
 		return s, err
 	}
-	program, err := os.ReadFile(filepath.Join(o.bin, "lbd-store"))
-	if err == nil {
-		err = os.WriteFile(filepath.Join(s.Dir, "lbd-store"), program, 0o755)
-	}
-	if err != nil && !errors.Is(err, fs.ErrNotExist) { // lbd reports it if it needs the program
-		return s, err
-	}
 	if err := s.addOrigin(); err != nil {
 		return s, err
 	}
@@ -91,8 +82,8 @@ func newSite(o options) (s *site, err error) {
 	}
 	err = os.WriteFile(filepath.Join(s.Dir, "key"), []byte(cluster.NewKey().String()+"\n"), 0o600)
 	for _, n := range s.nodes {
-		text := fmt.Appendf(nil, settings, n.name, n.dir, n.address, list(s.nodes, `"%[2]s:7946"`), store)
-		err = errors.Join(err, os.WriteFile(filepath.Join(n.dir, "lbd.yaml"), text, 0o644))
+		text := fmt.Sprintf(settings, n.name, n.dir, n.address, list(s.nodes, `"%[2]s:7946"`), store)
+		err = errors.Join(err, s.Node(n.name).Configure(text))
 	}
 	return s, err
 }
@@ -145,15 +136,15 @@ func (s *site) start(ctx context.Context, h *history) error {
 	}
 	first := s.nodes[0].name
 	err := until(ctx, func() error {
-		var status struct{ Nodes []struct{} }
-		if err := s.Status(first, &status); err != nil || len(status.Nodes) < len(s.nodes) {
+		status, err := s.Node(first).Status()
+		if err != nil || len(status.Nodes) < len(s.nodes) {
 			return errors.Join(fmt.Errorf("%s has met %d nodes", first, len(status.Nodes)), err)
 		}
 		file := filepath.Join(s.Dir, "objects.yaml")
-		if err := errors.Join(os.WriteFile(file, []byte(objects(nil)), 0o644), s.Ctl(first, "config", "adopt")); err != nil {
+		if err := errors.Join(os.WriteFile(file, []byte(objects(nil)), 0o644), s.Node(first).Ctl("config", "adopt")); err != nil {
 			return err
 		}
-		return s.Ctl(first, "config", "apply", "-f", file)
+		return s.Node(first).Ctl("config", "apply", "-f", file)
 	})
 	if err != nil {
 		return fmt.Errorf("configure the cluster: %w", err)
@@ -169,7 +160,7 @@ func (s *site) powerOn(h *host) error {
 		return s.PowerOn(h.name)
 	}
 	clients, peers := "http://"+h.address+":2379", "http://"+h.address+":2380"
-	_, err := lan.Start(h.Command("etcd", "--name", h.name, "--data-dir", h.dataDir(), "--auto-compaction-retention", "5m",
+	_, err := rig.StartDaemon(h.Command("etcd", "--name", h.name, "--data-dir", h.dataDir(), "--auto-compaction-retention", "5m",
 		"--listen-client-urls", clients, "--advertise-client-urls", clients, "--listen-peer-urls", peers, "--initial-advertise-peer-urls", peers,
 		"--initial-cluster", list(s.etcd, "%s=http://%s:2380")), filepath.Join(s.Dir, h.name+".log"))
 	return errors.Join(err, s.Hosts.SetLinks(s.Bridge, h.name, "up"))
@@ -212,19 +203,17 @@ func (s *site) awaitHealth(ctx context.Context) error {
 	return nil
 }
 
-// healthy also requires the voters that the next fault may need. A build without a store has none.
+// healthy also requires the voters that the next fault may need.
 func (s *site) healthy(n *host) error {
-	var status struct {
-		Problems []struct{ Subject, Text string }
-		Store    *struct {
-			Members []struct{ Learner, Alive bool }
-		}
-	}
-	if err := s.Status(n.name, &status); err != nil || len(status.Problems) > 0 {
+	status, err := s.Node(n.name).Status()
+	if err != nil || len(status.Problems) > 0 {
 		return errors.Join(fmt.Errorf("%s has the problems %v", n.name, status.Problems), err)
 	}
-	if status.Store == nil || s.etcd != nil {
+	if s.etcd != nil {
 		return nil
+	}
+	if status.Store == nil {
+		return fmt.Errorf("%s reports no store", n.name)
 	}
 	voters := 0
 	for _, m := range status.Store.Members {
@@ -257,7 +246,7 @@ func (s *site) agree(ctx context.Context, h *history) error {
 			if op.Outcome != done {
 				return fmt.Errorf("%s cannot read the document: %s", n.name, op.Error)
 			}
-			out, err := s.CtlCommand(n.name, "backend", "list", "-o", "name").Output()
+			out, err := s.Node(n.name).CtlOutput("backend", "list", "-o", "name")
 			if running := slices.Sorted(slices.Values(addresses.FindAllString(string(out), -1))); err == nil && !slices.Equal(running, op.Backends) {
 				return fmt.Errorf("%s runs %v, but its document has %v", n.name, running, op.Backends)
 			}
@@ -272,12 +261,12 @@ func (s *site) agree(ctx context.Context, h *history) error {
 
 func (s *site) keepLogs(dir string) error {
 	for _, n := range s.nodes {
-		var status json.RawMessage
-		if s.keepStoreLog(n); s.Status(n.name, &status) == nil {
+		s.keepStoreLog(n)
+		if status, _ := s.Node(n.name).CtlOutput("status", "-o", "json"); len(status) > 0 { // problems set the exit code
 			_ = os.WriteFile(filepath.Join(s.Dir, n.name+"-status.log"), status, 0o644) // only for diagnosis
 		}
 	}
-	return lan.CopyLogs(dir, s.Dir)
+	return rig.CopyLogs(dir, s.Dir)
 }
 
 func (s *site) close() error { return errors.Join(s.server.Close(), s.Close()) }

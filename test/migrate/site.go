@@ -41,11 +41,9 @@ func newSite(ctx context.Context, name string) *site {
 	if s.lan, s.err = lan.New("mig"+name[:1], "bin/lbd", "bin/lbctl"); s.err != nil {
 		return s
 	}
-	lbctl, err1 := filepath.Abs("bin/lbctl")
-	client, err2 := s.lan.Join("client", 200)
-	origin, err3 := s.lan.Join("origin", 100)
-	s.client, s.err = client, errors.Join(err1, err2, err3, os.Symlink(lbctl, filepath.Join(s.lan.Dir, "lbctl")),
-		os.WriteFile(filepath.Join(s.lan.Dir, "systemctl"), systemctl, 0o755))
+	client, err1 := s.lan.Join("client", 200)
+	origin, err2 := s.lan.Join("origin", 100)
+	s.client, s.err = client, errors.Join(err1, err2, os.WriteFile(filepath.Join(s.lan.Dir, "systemctl"), systemctl, 0o755))
 	if s.err == nil {
 		var stop func()
 		stop, s.err = serveBackends(origin)

@@ -1,9 +1,10 @@
-// Package lan runs a cluster of three nodes in network namespaces on one bridge, 10.88.0.0/24.
-// The nodes have the addresses 1 to 3. It needs root. Start at New.
+// Package lan gives suites a network in which ARP, XDP and the loss of a host are real, which loopback cannot offer.
+//
+// The hosts are network namespaces on one bridge, 10.88.0.0/24, so it needs root. A suite calls New, then Join, Install and
+// PowerOn for each of the Nodes, which have the addresses 1 to 3. It operates them through Node, and ends with Close.
 package lan
 
 import (
-	"encoding/json"
 	"errors"
 	"fmt"
 	"net/netip"
@@ -19,10 +20,14 @@ import (
 
 	"github.com/cirque-lb/lb/cluster"
 	"github.com/cirque-lb/lb/internal/testing/poll"
+	"github.com/cirque-lb/lb/internal/testing/rig"
 	"github.com/cirque-lb/lb/l4/l4test"
 )
 
 const mtu = 1600 // 1500 and the tunnel headers
+
+// commandTime bounds a command on a node, which may wait for a drain.
+const commandTime = 5 * time.Minute
 
 // Nodes are the names of the nodes, in the order of their addresses.
 var Nodes = []string{"edge-1", "edge-2", "edge-3"}
@@ -31,34 +36,26 @@ var Nodes = []string{"edge-1", "edge-2", "edge-3"}
 type LAN struct {
 	Network *l4test.Network
 	Bridge  *l4test.Namespace // its ports have the names of the hosts
-	Dir     string            // has a directory for each node
+	Dir     string            // has the binaries, and a directory and a log for each node
 	Hosts   Hosts             // of the Nodes; set it before Join
 
-	hosts   map[string]*l4test.Namespace
-	daemons map[string]Daemon
-	key     cluster.Key
-	lbctl   string
+	hosts map[string]*l4test.Namespace
+	nodes map[string]*rig.Node
+	key   cluster.Key
 }
 
 // New builds the bridge. The names of all namespaces begin with prefix. After an error, the caller
 // closes the part that exists.
 func New(prefix, lbd, lbctl string) (l *LAN, err error) {
 	l = &LAN{Network: l4test.New(fmt.Sprint(prefix, "-", os.Getpid())), key: cluster.NewKey()}
-	l.hosts, l.daemons = map[string]*l4test.Namespace{}, map[string]Daemon{}
+	l.hosts, l.nodes = map[string]*l4test.Namespace{}, map[string]*rig.Node{}
 	if l.Dir, err = os.MkdirTemp("", prefix+"-"); err != nil {
 		return l, err
 	}
-	if l.lbctl, err = filepath.Abs(lbctl); err != nil {
+	err = errors.Join(os.Chmod(l.Dir, 0o755), rig.Install(l.Binary(), lbd), rig.Install(filepath.Join(l.Dir, "lbctl"), lbctl),
+		rig.Install(l.Binary()+"-store", filepath.Join(filepath.Dir(lbd), "lbd-store")))
+	if err != nil {
 		return l, err
-	}
-	for to, from := range map[string]string{l.Binary(): lbd, l.Binary() + "-store": filepath.Join(filepath.Dir(lbd), "lbd-store")} {
-		text, err := os.ReadFile(from)
-		if err != nil {
-			return l, fmt.Errorf("%w (run make build first)", err)
-		}
-		if err := errors.Join(os.Chmod(l.Dir, 0o755), os.WriteFile(to, text, 0o755)); err != nil {
-			return l, err
-		}
 	}
 	if l.Bridge, err = l.Network.Namespace("lan"); err != nil {
 		return l, err
@@ -79,7 +76,9 @@ func (l *LAN) Join(name string, address int) (*l4test.Namespace, error) {
 	if err != nil {
 		return nil, err
 	}
-	l.hosts[name] = ns
+	n := rig.NewNode(l.Binary(), filepath.Join(l.Dir, name))
+	n.Host, n.Timeout = ns, commandTime
+	l.hosts[name], l.nodes[name] = ns, n
 	own := netip.MustParsePrefix(fmt.Sprintf("10.88.0.%d/24", address))
 	port := l4test.End{In: l.Bridge, Name: name}
 	err = l.kindOf(name).Connect(l.Network, port, l4test.End{In: ns, Name: "eth0", Address: []netip.Prefix{own}}, mtu)
@@ -117,55 +116,18 @@ fastpath: { required: true, interfaces: [eth0], pins: %[3]s/%[1]s }
 cluster: { bind: "%[4]s:7946", join: ["%[6]s:7946", "%[7]s:7946", "%[8]s:7946"], key_file: %[2]s/key }
 %[5]s
 `, node, dir, l.pins(), l.clusterAddress(address), more, l.clusterAddress(1), l.clusterAddress(2), l.clusterAddress(3))
-	return errors.Join(os.Mkdir(dir, 0o755), os.WriteFile(filepath.Join(dir, "key"), []byte(l.key.String()+"\n"), 0o600),
-		os.WriteFile(filepath.Join(dir, "lbd.yaml"), []byte(text), 0o644))
+	return errors.Join(l.Node(node).Configure(text), os.WriteFile(filepath.Join(dir, "key"), []byte(l.key.String()+"\n"), 0o600))
 }
 
-// A Daemon is a program that Start has started.
-type Daemon struct {
-	*exec.Cmd
-	Ended <-chan struct{} // closed when it has exited
-}
-
-// Daemon returns the last lbd that PowerOn has started on a node.
-func (l *LAN) Daemon(node string) Daemon { return l.daemons[node] }
+// Node returns the lbd of a host that has joined.
+func (l *LAN) Node(host string) *rig.Node { return l.nodes[host] }
 
 // PowerOn connects the link of a node, and starts lbd.
-func (l *LAN) PowerOn(node string) (err error) {
+func (l *LAN) PowerOn(node string) error {
 	if err := l.kindOf(node).SetLinks(l.Bridge, node, "up"); err != nil {
 		return err
 	}
-	d := Daemon{Cmd: l.hosts[node].Command(l.Binary(), "run", "-c", filepath.Join(l.Dir, node, "lbd.yaml"))}
-	d.Ended, err = Start(d.Cmd, filepath.Join(l.Dir, node+".log"))
-	l.daemons[node] = d
-	return err
-}
-
-// Start starts a program whose output is appended to a file. The channel is closed when it has exited.
-func Start(c *exec.Cmd, file string) (<-chan struct{}, error) {
-	log, err := os.OpenFile(file, os.O_CREATE|os.O_APPEND|os.O_WRONLY, 0o644)
-	if err != nil {
-		return nil, err
-	}
-	defer log.Close()
-	c.Stdout, c.Stderr = log, log
-	if err := c.Start(); err != nil {
-		return nil, err
-	}
-	ended := make(chan struct{})
-	go func() {
-		_ = c.Wait()
-		close(ended)
-	}()
-	return ended, nil
-}
-
-// Ctl runs lbctl on a node.
-func (l *LAN) Ctl(node string, args ...string) error {
-	if out, err := l.CtlCommand(node, args...).CombinedOutput(); err != nil {
-		return fmt.Errorf("lbctl %s on %s: %w: %s", strings.Join(args, " "), node, err, out)
-	}
-	return nil
+	return l.Node(node).Start()
 }
 
 // CtlAll runs lbctl on all nodes at the same time.
@@ -173,7 +135,7 @@ func (l *LAN) CtlAll(args ...string) error {
 	errs := make([]error, len(Nodes))
 	var all sync.WaitGroup
 	for i, n := range Nodes {
-		all.Go(func() { errs[i] = l.Ctl(n, args...) })
+		all.Go(func() { errs[i] = l.Node(n).Ctl(args...) })
 	}
 	all.Wait()
 	return errors.Join(errs...)
@@ -182,36 +144,8 @@ func (l *LAN) CtlAll(args ...string) error {
 // Apply configures the whole cluster by one command.
 func (l *LAN) Apply(objects string) error {
 	file := filepath.Join(l.Dir, "site.yaml")
-	return errors.Join(os.WriteFile(file, []byte(objects), 0o644), l.Ctl(Nodes[0], "config", "apply", "-f", file))
+	return errors.Join(os.WriteFile(file, []byte(objects), 0o644), l.Node(Nodes[0]).Ctl("config", "apply", "-f", file))
 }
-
-// CopyLogs copies the files *.log of a directory to another one, which it creates.
-func CopyLogs(to, from string) error {
-	logs, _ := filepath.Glob(filepath.Join(from, "*.log"))
-	err := os.MkdirAll(to, 0o755)
-	for _, file := range logs {
-		text, unread := os.ReadFile(file)
-		err = errors.Join(err, unread, os.WriteFile(filepath.Join(to, filepath.Base(file)), text, 0o644))
-	}
-	return err
-}
-
-// Status decodes the output of `lbctl status -o json` into a structure.
-func (l *LAN) Status(node string, into any) error {
-	out, err := l.CtlCommand(node, "status", "-o", "json").Output()
-	if invalid := json.Unmarshal(out, into); invalid != nil { // the exit code also reports problems
-		return fmt.Errorf("lbctl status on %s: %w", node, errors.Join(err, invalid))
-	}
-	return nil
-}
-
-// CtlCommand prepares lbctl for a node.
-func (l *LAN) CtlCommand(node string, args ...string) *exec.Cmd {
-	return exec.Command(l.lbctl, append([]string{"--addr", l.Socket(node)}, args...)...)
-}
-
-// Socket returns the path of a node's admin socket.
-func (l *LAN) Socket(node string) string { return filepath.Join(l.Dir, node, "run", "lbd.sock") }
 
 // PowerOff cuts the link of a host, and ends all its processes.
 func (l *LAN) PowerOff(host string) error {

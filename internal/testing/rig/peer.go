@@ -1,6 +1,17 @@
-// Package rig has the parts that the suites of test and bench share: proxies on free ports (peer.go, proxies.go),
-// origins (origin.go), load (load.go, probe.go), control of processes and of lbd (process.go, admin.go),
-// and an HTTP/2 client that writes single frames (link.go).
+// Package rig saves each suite of test and bench from starting, operating and cleaning up real processes in its own way.
+//
+// A Node is one lbd, in a network namespace or not:
+//
+//	n := rig.NewNode("bin/lbd", dir)
+//	err := errors.Join(n.Configure(text), n.Start(), n.AwaitReady(2), n.Ctl("node", "drain"))
+//
+// A Proxy is lbd, nginx or HAProxy on free ports, for suites that compare them:
+//
+//	p := rig.LBD(config)
+//	running, err := p.Start(origin.Addr)
+//	defer running.Stop()
+//
+// The package also has origins (origin.go), load (load.go, probe.go), and an HTTP/2 client that writes single frames (link.go).
 package rig
 
 import (
@@ -30,17 +41,22 @@ type Proxy struct {
 	Config string
 	File   string         // name of the file with Config; "": config
 	Drain  syscall.Signal // ends the proxy when its clients have closed
+	Reload syscall.Signal // makes nginx or HAProxy replace their workers
+	Log    string         // file for the output; "": errors go to those of this process
+
+	binary string // of lbd
 }
 
 // Running is a started Proxy.
 type Running struct {
-	Addr  string // HTTP/1
-	H2    string // HTTP/2 in clear text, without an upgrade
-	Pid   int
-	Dir   string
-	File  string // path of the configuration
-	proxy *Proxy
-	cmd   *exec.Cmd
+	Addr    string // HTTP/1
+	H2      string // HTTP/2 in clear text, without an upgrade
+	Pid     int
+	Dir     string
+	File    string // path of the configuration
+	proxy   *Proxy
+	daemon  *Daemon
+	stopped bool
 }
 
 // Start runs a proxy in front of an origin. The pairs are placeholders of its Config and their
@@ -63,14 +79,11 @@ func (p *Proxy) Start(origin string, pairs ...string) (*Running, error) {
 	if err != nil {
 		return nil, err
 	}
-	r.cmd = p.Command(dir, r.File)
-	r.cmd.Stderr = os.Stderr
-	r.cmd.SysProcAttr = &syscall.SysProcAttr{Setpgid: true} // Stop kills the group
-	if err := r.cmd.Start(); err != nil {
+	if r.daemon, err = StartDaemon(p.Command(dir, r.File), p.Log); err != nil {
 		os.RemoveAll(dir)
 		return nil, err
 	}
-	r.Pid = r.cmd.Process.Pid
+	r.Pid = r.daemon.Process.Pid
 	if err := AwaitListener(r.H2); err != nil {
 		r.Stop()
 		return nil, fmt.Errorf("%s: %w", p.Name, err)
@@ -78,41 +91,39 @@ func (p *Proxy) Start(origin string, pairs ...string) (*Running, error) {
 	return r, nil
 }
 
-// Admin returns a client of lbd's admin API, with a time-out of a minute.
-func (r *Running) Admin() Admin { return NewAdmin(filepath.Join(r.Dir, "run", "lbd.sock"), startTime) }
+// Node returns the node of a proxy that is lbd.
+func (r *Running) Node() *Node {
+	n := NewNode(r.proxy.binary, r.Dir)
+	n.File, n.Log, n.Supervisor = r.File, r.proxy.Log, r.daemon
+	return n
+}
+
+// Reload sends the signal Proxy.Reload.
+func (r *Running) Reload() error { return r.daemon.Process.Signal(r.proxy.Reload) }
 
 // Drain sends the proxy the signal to end when its clients have closed.
 func (r *Running) Drain() error {
 	if r.proxy.Drain == 0 {
 		return errors.ErrUnsupported
 	}
-	return r.cmd.Process.Signal(r.proxy.Drain)
+	return r.daemon.Process.Signal(r.proxy.Drain)
 }
 
 // Stop ends the proxy and its children. It may be called again.
 func (r *Running) Stop() {
-	if r.cmd.ProcessState != nil {
+	if r.stopped {
 		return
 	}
-	r.cmd.Process.Signal(syscall.SIGTERM)
-	kill := time.AfterFunc(3*time.Second, r.killFamily)
-	r.cmd.Wait()
-	kill.Stop()
+	r.stopped = true
+	r.daemon.Stop(3 * time.Second)
 	syscall.Kill(-r.Pid, syscall.SIGKILL)
 	os.RemoveAll(r.Dir)
 }
 
 // Kill ends the proxy and its children at once, as a power failure does.
 func (r *Running) Kill() {
-	r.killFamily()
+	r.daemon.Kill()
 	r.Stop()
-}
-
-// killFamily also reaches the workers of lbd, which have process groups of their own.
-func (r *Running) killFamily() {
-	for _, pid := range Family(r.Pid) {
-		syscall.Kill(pid, syscall.SIGKILL)
-	}
 }
 
 // Memory returns the resident size of the proxy and its children, in bytes.

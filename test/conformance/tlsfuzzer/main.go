@@ -183,12 +183,12 @@ routes: [ { pool: app } ]
 pools: { app: { backends: ["{origin}"] } }
 `)
 	lbd.Config = strings.Replace(lbd.Config, "threads: 1", "threads: 1"+setting, 1)
-	lbd.Command = func(_, config string) *exec.Cmd { return exec.Command(binary, "run", "-c", config) }
+	lbd = rig.LBDAt(binary, lbd.Config)
 	r, err := lbd.Start(origin, "{rsa}", filepath.Join(dir, "rsa"))
 	if err != nil {
 		return nil, err
 	}
-	if err := r.Admin().AwaitReady(1); err != nil {
+	if err := r.Node().AwaitReady(1); err != nil {
 		r.Stop()
 		return nil, err
 	}

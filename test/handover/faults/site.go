@@ -5,7 +5,6 @@ import (
 	"cmp"
 	"context"
 	"crypto/tls"
-	"encoding/json"
 	"errors"
 	"fmt"
 	"io"
@@ -53,9 +52,6 @@ type site struct {
 
 func startSite(o options, workers int) (s *site, err error) {
 	s = &site{options: o, workers: workers}
-	if s.other, err = filepath.Abs(o.other); err != nil {
-		return s, err
-	}
 	lines, err := rig.TCPOrigin(func(c net.Conn) { go sendLines(c); checkLines(c, func(int) {}); c.Close() })
 	if err != nil {
 		return s, err
@@ -76,7 +72,7 @@ func startSite(o options, workers int) (s *site, err error) {
 	if err != nil {
 		return s, err
 	}
-	if err := s.proxy.Admin().AwaitReady(workers); err != nil {
+	if err := s.proxy.Node().AwaitReady(workers); err != nil {
 		return s, err
 	}
 	at["tcp"] = s.proxy.Addr
@@ -93,18 +89,8 @@ func startSite(o options, workers int) (s *site, err error) {
 
 // oldWorker returns the name and the process of the worker whose connections move.
 func (s *site) oldWorker() (name string, pid int, err error) {
-	res, err := s.proxy.Admin().Get("http://lbd/v1/status")
-	if err != nil {
-		return "", 0, err
-	}
-	defer res.Body.Close()
-	var status struct {
-		Workers []struct {
-			Name string
-			PID  int
-		}
-	}
-	if err := json.NewDecoder(res.Body).Decode(&status); err != nil || len(status.Workers) == 0 {
+	status, err := s.proxy.Node().Status()
+	if err != nil || len(status.Workers) == 0 {
 		return "", 0, fmt.Errorf("the status has no worker (%v)", err)
 	}
 	return status.Workers[0].Name, status.Workers[0].PID, nil
@@ -113,9 +99,9 @@ func (s *site) oldWorker() (name string, pid int, err error) {
 // handOver upgrades the only worker, or drains one of two.
 func (s *site) handOver(worker string) error {
 	if s.workers > 1 {
-		return s.proxy.Admin().Change("/v1/workers/drain", fmt.Sprintf(`{"name":%q,"drain":true}`, worker))
+		return s.proxy.Node().Change("/v1/workers/drain", fmt.Sprintf(`{"name":%q,"drain":true}`, worker))
 	}
-	return s.proxy.Admin().Change("/v1/upgrade", fmt.Sprintf(`{"binary":%q}`, s.other))
+	return s.proxy.Node().BeginUpgrade(s.other)
 }
 
 func (s *site) close() {
