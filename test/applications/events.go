@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"context"
 	"errors"
+	"fmt"
 	"slices"
 
 	"github.com/cirque-lb/lb/cmd/admintypes"
@@ -26,6 +27,7 @@ type event struct {
 func (s *site) events() []event {
 	return []event{
 		{name: "none", do: func(context.Context) error { return nil }},
+		{name: "five reloads", do: s.reloadOften},
 		{name: "etcd restarts", do: s.restartEtcd},
 		{name: "a backend is replaced", do: s.replaceBackend},
 		{name: "each node drains", do: s.drainNodes, cuts: 2 * len(lan.Nodes)},
@@ -35,9 +37,22 @@ func (s *site) events() []event {
 	}
 }
 
+// reload applies the configuration with one more route, for a host that no user visits.
+func (s *site) reload(host string) error {
+	return s.apply("pool: shop\n  - { match: { host: " + host + ".example }, respond: { status: 410 } }")
+}
+
+func (s *site) reloadOften(ctx context.Context) (err error) {
+	for i := 0; i < 5 && err == nil; i++ {
+		err = errors.Join(s.reload(fmt.Sprint("reload-", i)), s.users.await(ctx))
+	}
+	return err
+}
+
+// restartEtcd also reloads during the outage, which must keep the discovered backends.
 func (s *site) restartEtcd(ctx context.Context) error {
 	s.running["etcd"]()
-	return errors.Join(s.users.await(ctx), s.startEtcd(ctx))
+	return errors.Join(s.reload("without-etcd"), s.users.await(ctx), s.startEtcd(ctx))
 }
 
 // replaceBackend adds instance 3 of the shop. Then it drains, stops and removes instance 1.

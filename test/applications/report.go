@@ -2,7 +2,6 @@ package main
 
 import (
 	"cmp"
-	"errors"
 	"fmt"
 	"maps"
 	"slices"
@@ -67,9 +66,6 @@ func (e event) explains(g group, kind string, n int) bool {
 
 // print writes the table and the result.
 func (r *report) print() error {
-	if r.rows == nil {
-		return errors.New("no event has this name")
-	}
 	fmt.Print("\n| event |")
 	for _, g := range groups {
 		fmt.Printf(" %s |", g.name)

@@ -6,33 +6,17 @@ import (
 	"path/filepath"
 )
 
-var pages = experiment{
+var pages = check{
 	name: "error and maintenance pages",
 	rows: []string{"requests of the office while maintenance begins", "maintenance pages for other clients", "error pages while the backend is down"},
-	configs: map[string]string{
-		"lbd": `
+	config: `
 #maintenance  - { match: { not: { client: 127.0.0.1/32 } }, filters: [error_page: { file: "{files}/sorry.html" }], respond: { status: 503 } }
   - { filters: [error_page: { file: "{files}/sorry.html" }], pool: app }
 pools: { app: { backends: ["{origin}"] } }`,
-		"haproxy": `
-  http-error status 503 content-type text/html file {files}/sorry.html
-  #maintenance http-request deny deny_status 503 unless { src 127.0.0.1 }
-  default_backend app`,
-		"nginx": `
-  server {
-    listen 127.0.0.1:{h2};
-    error_page 502 503 /sorry.html;
-    location = /sorry.html { internal; root {files}; }
-    location / {
-      #maintenance if ($remote_addr != 127.0.0.1) { return 503; }
-      proxy_pass http://app;
-    }
-  }`,
-	},
 	run: runPages,
 }
 
-func runPages(t *trial) ([]result, error) {
+func runPages(t *setup) ([]result, error) {
 	const page = "<h1>Sorry</h1>"
 	backend, other := t.backend(""), clientAt("127.0.0.2")
 	defer other.CloseIdleConnections()
@@ -41,9 +25,9 @@ func runPages(t *trial) ([]result, error) {
 	}
 	browser := map[string][]string{"Accept": {"text/html"}}
 	office, err := during(func() error { return t.reload("#maintenance", "") }, func(int) error { return t.get(browser).is(200, "") })
-	others := round(users, func(int) error { return get(other, t.nodes[0].H2, browser).is(503, page) })
+	others := round(visitors, func(int) error { return get(other, t.nodes[0].Addr, browser).is(503, page) })
 	backend.Close()
-	down := round(users, func(int) error {
+	down := round(visitors, func(int) error {
 		r := t.get(browser)
 		return r.is(max(r.status, 502), page) // 502 or 503
 	})

@@ -17,18 +17,13 @@ import (
 	"github.com/cirque-lb/lb/internal/testing/rig"
 )
 
-var tracing = experiment{
+var tracing = check{
 	name: "tracing",
 	rows: []string{"spans in 5 reloads", "spans while the collector responds with 503 for 1 s", "spans of the last requests before SIGTERM"},
-	configs: map[string]string{
-		"lbd": `
+	config: `
   - pool: app
 pools: { app: { backends: ["{origin}"] } }
 trace: { to: "http://{helper}", keep: always }`,
-		"envoy": `http_filters: [` + envoyRouter + `], tracing: { provider: { name: otel, typed_config: {
-          "@type": type.googleapis.com/envoy.config.trace.v3.OpenTelemetryConfig, service_name: edge,
-          http_service: { http_uri: { uri: "http://{helper}/v1/traces", cluster: helper, timeout: 10s } } } } }`,
-	},
 	run: runTracing,
 }
 
@@ -41,7 +36,7 @@ type collector struct {
 	downUntil time.Time
 }
 
-func runTracing(t *trial) ([]result, error) {
+func runTracing(t *setup) ([]result, error) {
 	c := new(collector)
 	if err := t.start(1, addressOf(t.backend("Traceparent")), addressOf(t.serve(c.receive))); err != nil {
 		return nil, err
@@ -56,7 +51,7 @@ func runTracing(t *trial) ([]result, error) {
 		return nil
 	}, request)
 	outage.lost += c.missing()
-	last := round(users+3, request) // a prime number, so that a batch is incomplete
+	last := round(visitors+3, request) // a prime number, so that a batch is incomplete
 	t.client.CloseIdleConnections()
 	t.nodes[0].Stop()
 	last.lost += c.missing()
@@ -75,7 +70,7 @@ func (c *collector) receive(w http.ResponseWriter, r *http.Request) {
 }
 
 // request begins a sampled trace. The backend must get it with a span of the proxy as the parent.
-func (c *collector) request(t *trial) error {
+func (c *collector) request(t *setup) error {
 	var id [24]byte
 	rand.Read(id[:])
 	trace := fmt.Sprintf("00-%x-", id[:16])

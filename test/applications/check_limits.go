@@ -1,42 +1,33 @@
 package main
 
 import (
-	"errors"
 	"fmt"
 	"time"
 
 	"github.com/cirque-lb/lb/internal/testing/rig"
 )
 
-var limits = experiment{
+var limits = check{
 	name: "10 requests/s over 3 nodes",
-	rows: []string{"verdicts in 5 bursts to one node", "verdicts in 5 bursts to all nodes", "permitted requests after Redis or a node has stopped"},
-	configs: map[string]string{
-		"lbd": `
+	rows: []string{"verdicts in 5 bursts to one node", "verdicts in 5 bursts to all nodes", "permitted requests after a node has stopped"},
+	config: `
   - { filters: [rate_limit: { per_second: 10, burst: 10, over: cluster }], pool: app }
 pools: { app: { backends: ["{origin}"] } }`,
-		"traefik": `{ rateLimit: { average: 10, burst: 10, redis: { endpoints: ["{helper}"] } } }`,
-	},
 	run: runLimits,
 }
 
-func runLimits(t *trial) ([]result, error) {
-	redis := rig.FreeAddr()
-	stop, err := t.daemon("redis-server", redis, "--bind", "127.0.0.1", "--port", portOf(redis), "--save", "")
-	if err := errors.Join(err, t.start(3, addressOf(t.backend("")), redis)); err != nil {
+func runLimits(t *setup) ([]result, error) {
+	if err := t.start(3, addressOf(t.backend("")), ""); err != nil {
 		return nil, err
 	}
 	results := []result{t.bursts(t.nodes[:1]), t.bursts(t.nodes), {}}
-	if t.proxy == "lbd" {
-		stop = t.nodes[2].Kill
-	}
 	time.Sleep(refill)
-	stop()
+	t.nodes[2].Kill()
 	// Each client has its own limit, so the stopped node counted for about a third of them.
-	results[2] = round(users, func(user int) error {
+	results[2] = round(visitors, func(user int) error {
 		c := clientAt(fmt.Sprint("127.0.1.", user+1))
 		defer c.CloseIdleConnections()
-		return get(c, t.nodes[user%2].H2, nil).is(200, "")
+		return get(c, t.nodes[user%2].Addr, nil).is(200, "")
 	})
 	return results, nil
 }
@@ -45,9 +36,9 @@ const refill = 2 * time.Second
 
 // bursts sends 80 requests at once, and counts wrong verdicts: 10 must pass, and one more may for
 // each 100 ms that the burst has begun.
-func (t *trial) bursts(nodes []*rig.Running) (sum result) {
+func (t *setup) bursts(nodes []*rig.Running) (sum result) {
 	const size, burst = 80, 10
-	request := func(i int) error { return get(t.client, nodes[i%len(nodes)].H2, nil).is(200, "") }
+	request := func(i int) error { return get(t.client, nodes[i%len(nodes)].Addr, nil).is(200, "") }
 	round(size, request) // opens the connections
 	for range 5 {
 		time.Sleep(refill)
