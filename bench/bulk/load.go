@@ -82,7 +82,7 @@ func (l *load) round() error {
 // send returns the number of requests of one round. Go's client and server are too slow to keep a proxy busy with small ones.
 func (l *load) send() (int64, error) {
 	if l.small == 0 {
-		return rig.RepeatFor(clients, *length, l.request)
+		return rig.RepeatFor(clients, rounds.Length, l.request)
 	}
 	var fields []string
 	for name := range browser {

@@ -11,17 +11,14 @@ import (
 	"cmp"
 	"crypto/aes"
 	"crypto/cipher"
-	"errors"
-	"flag"
 	"fmt"
-	"log"
 	"math"
 	"net/http"
 	"os"
 	"slices"
-	"strings"
 	"time"
 
+	"github.com/cirque-lb/lb/bench/internal/driver"
 	"github.com/cirque-lb/lb/internal/testing/rig"
 )
 
@@ -49,25 +46,13 @@ var rows = []row{
 	{name: "TLS HTTP/2, page of 14 KiB", listener: onTLS, http2: true, small: 14 << 10, target: 0.55},
 }
 
-// olderTarget is the limit of lbd's CPU time, relative to the build of -against.
-const olderTarget = 1.03
-
 var (
-	lbd     = flag.String("lbd", "bin/lbd", "the lbd binary")
-	against = flag.String("against", "", "an older lbd binary, for the column \"older\"")
-	only    = flag.String("only", "", "measure only the rows whose name contains this")
-	rounds  = flag.Int("rounds", 30, "alternating rounds")
-	length  = flag.Duration("length", 100*time.Millisecond, "of one round for one proxy")
+	builds = driver.BuildFlags()
+	only   = driver.OnlyFlag()
+	rounds = driver.RoundFlags(30, 100*time.Millisecond)
 )
 
-func main() {
-	log.SetFlags(0)
-	flag.Parse()
-	rig.EndOnInterrupt()
-	if err := run(); err != nil {
-		log.Fatalf("bench: %v", err)
-	}
-}
+func main() { driver.Main(run) }
 
 func run() error {
 	dir, err := os.MkdirTemp("", "lbd-bulk-")
@@ -85,11 +70,9 @@ func run() error {
 		return err
 	}
 	defer small.Stop()
-	fmt.Printf("| CPU time per request, µs | %s | lbd / best | target | lbd / older |\n", strings.Join(columns, " | "))
-	fmt.Println(strings.Repeat("|---", len(columns)+4) + "|")
-	var missed []string
+	table := driver.NewTable(slices.Concat([]string{"CPU time per request, µs"}, columns, []string{"lbd / best", "target", "lbd / older"})...)
 	for _, r := range rows {
-		if !strings.Contains(r.name, *only) {
+		if !only(r.name) {
 			continue
 		}
 		origin := large.Addr
@@ -100,15 +83,9 @@ func run() error {
 		if err != nil {
 			return fmt.Errorf("%s: %w", r.name, err)
 		}
-		if !r.report(costs) {
-			missed = append(missed, r.name)
-		}
+		r.report(table, costs)
 	}
-	if len(missed) > 0 {
-		return errors.New("targets missed: " + strings.Join(missed, "; "))
-	}
-	fmt.Println("all targets hold")
-	return nil
+	return driver.Verdict(table)
 }
 
 // measure returns the µs per request, by proxy.
@@ -121,22 +98,21 @@ func (r row) measure(origin, dir string) (map[string]float64, error) {
 		return nil, err
 	}
 	var loads []*load
+	var names []string
 	for _, p := range proxies {
 		l, err := r.connect(p)
 		if err != nil {
 			return nil, fmt.Errorf("%s: %w", p.name, err)
 		}
 		defer l.close()
-		loads = append(loads, l)
+		loads, names = append(loads, l), append(names, p.name)
+	}
+	if err := driver.Alternate(r.rounds(), names, func(i int) error { return loads[i].round() }); err != nil {
+		return nil, err
 	}
 	costs := map[string]float64{}
-	for range r.rounds() {
-		for _, l := range loads {
-			if err := l.round(); err != nil {
-				return nil, fmt.Errorf("%s: %w", l.proxy.name, err)
-			}
-			costs[l.proxy.name] = float64(l.cpu.Microseconds()) / float64(l.requests)
-		}
+	for _, l := range loads {
+		costs[l.proxy.name] = float64(l.cpu.Microseconds()) / float64(l.requests)
 	}
 	if r.listener == onTLS {
 		costs["relay"] += cipherCost(cmp.Or(r.small, len(body)))
@@ -174,27 +150,20 @@ func cipherCost(size int) float64 {
 // rounds returns the number of rounds. Those of wrk and h2load take a second.
 func (r row) rounds() int {
 	if r.small > 0 {
-		return max(1, *rounds/6)
+		return rounds.Count / 6
 	}
-	return max(1, *rounds)
+	return rounds.Count
 }
 
-// report prints the row and reports whether its targets hold.
-func (r row) report(costs map[string]float64) bool {
-	cell := func(format string, value float64) string {
-		if value == 0 {
-			return " |"
-		}
-		return fmt.Sprintf(" "+format+" |", value)
-	}
-	line := "| " + r.name + " |"
+func (r row) report(table *driver.Table, costs map[string]float64) {
+	cells := []string{r.name}
 	for _, name := range columns {
-		line += cell("%.4g", math.Round(10*costs[name])/10)
+		cells = append(cells, driver.Cell("%.4g", math.Round(10*costs[name])/10))
 	}
 	toBest, toOlder := costs["lbd"]/min(costs["nginx"], costs["HAProxy"]), 0.0
 	if older := costs["older"]; older > 0 {
 		toOlder = costs["lbd"] / older
 	}
-	fmt.Println(line + cell("%.2f", toBest) + cell("%.2f", r.target) + cell("%.2f", toOlder))
-	return toBest <= r.target && toOlder <= olderTarget
+	cells = append(cells, driver.Cell("%.2f", toBest), driver.Cell("%.2f", r.target), driver.Cell("%.2f", toOlder))
+	table.Row(toBest <= r.target && toOlder <= driver.AgainstTarget, cells...)
 }

@@ -26,12 +26,11 @@ type proxy struct {
 
 // startProxies starts the programs of all columns. The caller stops them, also after an error.
 func startProxies(origin, dir, relayOption string) (started []*proxy, err error) {
-	const module = "libnginx-mod-stream" // with nginx as a dependency
-	nginx, err := rig.Debian("unstable", module, "nginx")
+	nginx, err := rig.RecentNginx(nginxConfig)
 	if err != nil {
 		return nil, err
 	}
-	haproxy, err := rig.Debian("sid", "haproxy", "haproxy")
+	haproxy, err := rig.RecentHAProxy(haproxyConfig)
 	if err != nil {
 		return nil, err
 	}
@@ -40,32 +39,21 @@ func startProxies(origin, dir, relayOption string) (started []*proxy, err error)
 		return nil, fmt.Errorf("compile bench/l7/relay/relay.c: %w\n%s", err, out)
 	}
 	_, originPort, _ := strings.Cut(origin, ":")
-	programs := []rig.Proxy{
-		pinned("lbd", lbdConfig, *lbd, "run", "-c"),
-		pinned("nginx", nginxConfig, nginx, "-e", "stderr", "-c"),
-		pinned("HAProxy", haproxyConfig, "sh", "-c", `exec "$0" -f "$1" >"$1.log"`, haproxy),
-		pinned("relay", "exec "+relay+" {port} "+originPort, "sh"),
+	haproxy.Log = filepath.Join(dir, "haproxy.log") // its access log is its standard output
+	programs := map[string]rig.Proxy{"lbd": rig.LBDAt(builds.LBD, lbdConfig), "nginx": nginx, "HAProxy": haproxy,
+		"relay": rig.Script("relay", "exec "+relay+" {port} "+originPort)}
+	if builds.Against != "" {
+		programs["older"] = rig.LBDAt(builds.Against, lbdConfig)
 	}
-	if *against != "" {
-		programs = append(programs, pinned("older", lbdConfig, *against, "run", "-c"))
-	}
-	modules := filepath.Join(nginx, "../../packages", module, "usr/lib/nginx/modules")
-	for _, program := range programs {
-		p := &proxy{name: program.Name, addrs: map[string]string{onTCP: rig.FreeAddr(), onTLS: rig.FreeAddr()}}
-		if p.Running, err = program.Start(origin, onTCP, p.addrs[onTCP], onTLS, p.addrs[onTLS], "{modules}", modules); err != nil {
+	for name, program := range programs {
+		p := &proxy{name: name, addrs: map[string]string{onTCP: rig.FreeAddr(), onTLS: rig.FreeAddr()}}
+		if p.Running, err = program.Pinned(0).Start(origin, onTCP, p.addrs[onTCP], onTLS, p.addrs[onTLS]); err != nil {
 			return started, err
 		}
 		started = append(started, p)
 		p.addrs[onPlain] = p.Addr
 	}
 	return started, nil
-}
-
-// pinned returns a proxy on core 0. The file with its configuration follows the command.
-func pinned(name, config string, command ...string) rig.Proxy {
-	return rig.Proxy{Name: name, Config: config, Command: func(_, file string) *exec.Cmd {
-		return rig.Pin(0, exec.Command(command[0], append(command[1:], file)...))
-	}}
 }
 
 const lbdConfig = `
@@ -86,7 +74,6 @@ pools:
 
 // nginxConfig has large buffers, and keeps bodies out of temporary files.
 const nginxConfig = `
-load_module {modules}/ngx_stream_module.so;
 daemon off; worker_processes 1; pid {dir}/nginx.pid; error_log stderr crit;
 events { worker_connections 4096; }
 stream {

@@ -9,6 +9,8 @@
 // proxy. A proxy fails a row if an attack is not ended, if its memory grows out of proportion
 // or is not released, if a bystander gets no response, or if the 99th percentile is three
 // times that of the other two measurements. The exit status is 1 if lbd fails a row.
+//
+// A second table (-only overload) has well-behaved clients above the configured limits; see overload.
 package main
 
 import (
@@ -16,10 +18,10 @@ import (
 	"flag"
 	"fmt"
 	"log"
-	"os"
 	"strings"
 	"time"
 
+	"github.com/cirque-lb/lb/bench/internal/driver"
 	"github.com/cirque-lb/lb/internal/testing/rig"
 )
 
@@ -32,62 +34,78 @@ type options struct {
 }
 
 func main() {
-	log.SetFlags(0)
 	var o options
 	flag.IntVar(&o.attackers, "attackers", 4, "number of connections of a flood of frames")
 	flag.DurationVar(&o.length, "length", 3*round, "duration of a flood of frames")
 	flag.IntVar(&o.connections, "connections", 5000, "number of slow connections, at most 5000")
 	flag.DurationVar(&o.hold, "hold", 50*time.Second, "time-out of a slow connection")
 	peer := flag.String("peer", "", "attack only this one: lbd, nginx or haproxy")
-	only := flag.String("only", "", "only attacks whose name contains this")
-	flag.Parse()
-	rig.EndOnInterrupt()
-	o.connections = min(o.connections, 5000)
-	if err := run(o, *peer, *only); err != nil {
-		log.Fatal("floods: ", err)
-	}
+	only := driver.OnlyFlag()
+	driver.Main(func() error { return run(o, *peer, only) })
 }
 
-func run(o options, peer, only string) error {
+func run(o options, peer string, only func(string) bool) error {
+	o.connections = min(o.connections, 5000)
 	origin, err := startOrigin()
 	if err != nil {
 		return fmt.Errorf("serve the origin: %w", err)
 	}
 	defer origin.Close()
-	fmt.Println("| attack | proxy | connections and their end | sent | memory grew | came back to | bystanders failed | their p99 (no attack, attack on another server) | |\n|---|---|---|---|---|---|---|---|---|")
-	missed, held := 0, 0
-	for i := range proxies {
-		p := &proxies[i]
+	attacked := driver.NewTable("attack", "proxy", "connections and their end", "sent", "memory grew", "came back to",
+		"bystanders failed", "their p99 (no attack, attack on another server)", "")
+	err = forEach(proxies, peer, attacks, func(p *rig.Proxy, a attack) error {
+		if !only(a.name) {
+			return nil
+		}
+		return a.visit(attacked, o, p, origin.Addr)
+	})
+	if err != nil {
+		return err
+	}
+	fmt.Println()
+	overloaded := driver.NewTable("overload", "proxy", "offered", "successful/s", "rejected", "no response", "p99", "earlier clients: failed, p99", "")
+	err = forEach(limited, peer, overloads, func(p *rig.Proxy, o overload) error {
+		if !only("overload: "+o.name) || o.pairs(p) == nil {
+			return nil
+		}
+		return o.visit(overloaded, p, origin.Addr)
+	})
+	if err != nil {
+		return err
+	}
+	return driver.Verdict(attacked, overloaded)
+}
+
+// forEach visits all rows with each selected proxy. It skips nginx or HAProxy if they cannot run, but never lbd.
+func forEach[Row any](proxies []rig.Proxy, peer string, rows []Row, visit func(*rig.Proxy, Row) error) error {
+	for _, p := range proxies {
 		if peer != "" && p.Name != peer {
 			continue
 		}
-		for _, a := range attacks {
-			if !strings.Contains(a.name, only) {
-				continue
-			}
-			r, err := p.Start(origin.Addr)
-			if err != nil {
-				fmt.Fprintf(os.Stderr, "floods: skip %s: %v\n", p.Name, err)
+		for _, row := range rows {
+			if err := visit(&p, row); err != nil && p.Name == "lbd" {
+				return err
+			} else if err != nil {
+				log.Printf("skip %s: %v", p.Name, err)
 				break
-			}
-			res := a.run(o, r, origin.Addr)
-			r.Stop()
-			wrong := strings.Trim(res.wrong()+"; "+res.late(), "; ")
-			fmt.Printf("| %s | %s | %s | %s | %s | %s | %d of %d | %v (%v, %v) | %s |\n", a.name, p.Name, res.ends.String(), size(res.sent), size(res.grew), size(res.stays),
-				res.attacked.failed, res.attacked.requests, ms(res.attacked.p99), ms(res.calm.p99), ms(res.beside.p99), cmp.Or(wrong, "held"))
-			switch {
-			case p.Name != "lbd":
-			case wrong == "":
-				held++
-			default:
-				missed++
 			}
 		}
 	}
-	fmt.Printf("\nlbd held %d of %d\n", held, held+missed)
-	if missed > 0 {
-		return fmt.Errorf("lbd missed %d of %d", missed, held+missed)
+	return nil
+}
+
+// visit attacks a new process of a proxy, and adds the row.
+func (a *attack) visit(table *driver.Table, o options, p *rig.Proxy, origin string) error {
+	r, err := p.Start(origin)
+	if err != nil {
+		return err
 	}
+	defer r.Stop()
+	res := a.run(o, r, origin)
+	wrong := strings.Trim(res.wrong()+"; "+res.late(), "; ")
+	table.Row(wrong == "" || p.Name != "lbd", a.name, p.Name, res.ends.String(), size(res.sent), size(res.grew), size(res.stays),
+		fmt.Sprintf("%d of %d", res.attacked.failed, res.attacked.requests),
+		fmt.Sprintf("%v (%v, %v)", ms(res.attacked.p99), ms(res.calm.p99), ms(res.beside.p99)), cmp.Or(wrong, "held"))
 	return nil
 }
 

@@ -12,11 +12,16 @@ import (
 )
 
 // startOrigin serves "ok" at every path, and 4 MiB at /big. At /sink it reads the request
-// body first.
+// body first, and at /slow and /long it waits.
 func startOrigin() (*rig.Origin, error) {
 	block := []byte(strings.Repeat("x", 64<<10))
 	return rig.HTTPOrigin(&http.Server{Handler: http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-		if r.URL.Path == "/sink" {
+		switch r.URL.Path {
+		case "/slow":
+			time.Sleep(takes)
+		case "/long":
+			time.Sleep(long)
+		case "/sink":
 			io.Copy(io.Discard, r.Body)
 		}
 		if r.URL.Path != "/big" {

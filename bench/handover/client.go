@@ -17,9 +17,9 @@ import (
 	"github.com/cirque-lb/lb/internal/testing/rig"
 )
 
-// A conn is a TLS connection without a goroutine or a buffer of its own.
+// A conn is a connection without a goroutine or a buffer of its own.
 type conn struct {
-	*tls.Conn
+	net.Conn
 	path   string
 	stream uint32 // the next one of HTTP/2; 0: HTTP/1
 }
@@ -55,11 +55,15 @@ func (k kind) dial(addr, path string) (*conn, error) {
 		config.NextProtos = []string{"h2"}
 	}
 	d := &net.Dialer{LocalAddr: &net.TCPAddr{IP: net.IPv4(127, 1, 0, byte(1+sources.Add(1)%250))}, KeepAlive: -1, Timeout: time.Minute}
-	secure, err := tls.DialWithDialer(d, "tcp", addr, config)
+	raw, err := d.Dial("tcp", addr)
 	if err != nil {
 		return nil, err
 	}
-	c := &conn{Conn: secure, path: path}
+	c := &conn{Conn: raw, path: path}
+	if !k.plain {
+		c.Conn = tls.Client(raw, config)
+	}
+	c.SetDeadline(time.Now().Add(time.Minute)) // the first write includes the handshake
 	if k.http2 {
 		c.stream = 1
 		io.WriteString(c, http2.ClientPreface)

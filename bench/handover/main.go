@@ -1,64 +1,53 @@
-// Command handover measures the costs of TLS connections that can move: the memory of idle ones beside nginx, the CPU time
-// beside an earlier build, and the longest pause of a connection while an upgrade moves as many as a worker can open.
-// The exit status is 1 if a target is missed. Start at run.
+// Command handover measures what it costs that connections can stay open and move to another worker: the memory of idle TLS
+// connections beside nginx, that of 100 000 plain ones, the CPU time beside an earlier build, and the longest pause of a
+// connection while an upgrade moves as many as a worker can open. The exit status is 1 if a target is missed. Start at run.
 package main
 
 import (
 	"errors"
 	"flag"
 	"fmt"
-	"log"
 	"os"
 	"os/exec"
-	"path/filepath"
 	"strings"
 	"time"
 
+	"github.com/cirque-lb/lb/bench/internal/driver"
 	"github.com/cirque-lb/lb/internal/testing/rig"
 )
 
 type options struct {
-	lbd, against, nginx string
-	idle, moving        int // connections
+	*driver.Builds
+	nginx               string
+	idle, plain, moving int // connections
 	rest                time.Duration
 	short               bool
 }
 
 func main() {
-	log.SetFlags(0)
-	var o options
-	flag.StringVar(&o.lbd, "lbd", "bin/lbd", "the lbd binary")
-	flag.StringVar(&o.against, "against", "", "directory with an earlier lbd; the CPU times need it")
+	o := options{Builds: driver.BuildFlags()}
 	flag.StringVar(&o.nginx, "nginx", "", "the nginx binary (default: that of Debian unstable)")
 	flag.IntVar(&o.idle, "idle", 5000, "connections whose memory is measured")
 	flag.DurationVar(&o.rest, "rest", 20*time.Second, "time for which they are idle before")
 	flag.IntVar(&o.moving, "moving", 100_000, "connections that move, at most 90% of the limit of open files")
-	flag.BoolVar(&o.short, "short", false, "1 000 connections and short rounds: shows failures, but no exact ratios")
-	only := flag.String("only", "", "memory, cpu or pause (default: all)")
-	holder := flag.String("holder", "", "internal: hold -moving connections to this address")
-	flag.Parse()
-	if *holder != "" {
-		runHolder(*holder, o.moving)
-		return
-	}
-	if o.short {
-		o.idle, o.moving = min(o.idle, 1000), min(o.moving, 1000)
-	}
-	if o.against != "" {
-		o.against = filepath.Join(o.against, "lbd")
-	}
-	rig.EndOnInterrupt()
-	if err := run(o, *only); err != nil {
-		log.Fatalf("bench: %v", err)
-	}
+	flag.BoolVar(&o.short, "short", false, "few connections and short rounds: shows failures, but no exact ratios")
+	flag.IntVar(&o.plain, "plain", 100_000, "idle connections without TLS")
+	only := flag.String("only", "", "memory, plain, cpu or pause (default: all)")
+	driver.Main(func() error { return run(o, *only) })
 }
 
 func run(o options, only string) (err error) {
-	parts := map[string]func(options) error{"memory": measureMemory, "cpu": measureCPU, "pause": measurePause}
-	if only != "" && parts[only] == nil {
-		return fmt.Errorf("-only is %q; use memory, cpu or pause", only)
+	if flag.Arg(0) == "hold" {
+		return runHolder(flag.Arg(1), flag.Arg(2), flag.Arg(3))
 	}
-	for _, name := range []string{"memory", "cpu", "pause"} {
+	if o.short {
+		o.idle, o.moving, o.plain = min(o.idle, 1000), min(o.moving, 1000), min(o.plain, 10_000)
+	}
+	parts := map[string]func(options) error{"memory": measureMemory, "plain": measurePlain, "cpu": measureCPU, "pause": measurePause}
+	if only != "" && parts[only] == nil {
+		return fmt.Errorf("-only is %q; use memory, plain, cpu or pause", only)
+	}
+	for _, name := range []string{"memory", "plain", "cpu", "pause"} {
 		if only == "" || only == name {
 			err = errors.Join(err, parts[name](o))
 		}
@@ -71,11 +60,11 @@ func run(o options, only string) (err error) {
 
 // measureCPU runs two rows of bench/l7.
 func measureCPU(o options) error {
-	if o.against == "" {
+	if o.Against == "" {
 		fmt.Println("CPU time is not measured without -against")
 		return nil
 	}
-	c := exec.Command("go", "run", "./bench/l7", "-lbd", o.lbd, "-against", o.against, "-only", "older build, TLS", "-rounds", "9")
+	c := exec.Command("go", "run", "./bench/l7", "-lbd", o.LBD, "-against", o.Against, "-only", "older build, TLS", "-rounds", "9")
 	if o.short {
 		c.Args = append(c.Args, "-quick")
 	}
@@ -86,16 +75,14 @@ func measureCPU(o options) error {
 	return nil
 }
 
-// startLBD runs one worker. The path /probe needs no origin.
-func startLBD(binary, origin string) (*rig.Running, error) {
-	lbd := rig.LBD(`
+// https has the keys of a listener with TLS.
+const https = `protocol: https, tls: { certificates: [{ cert: "{dir}/cert.pem", key: "{dir}/cert.key" }] }`
+
+// startLBD runs lbd with further keys of its listener. The path /probe needs no origin.
+func startLBD(binary, origin string, workers int, listener string) (*rig.Running, error) {
+	lbd := rig.LBDWith(workers, `
 limits: { connections: 1000000, per_client: off }
-listeners:
-  web:
-    bind: "127.0.0.1:{port}"
-    protocol: https
-    keepalive_timeout: 1h
-    tls: { certificates: [{ cert: "{dir}/cert.pem", key: "{dir}/cert.key" }] }
+listeners: { web: { bind: "127.0.0.1:{port}", keepalive_timeout: 1h, `+listener+` } }
 routes: [ { match: { path: /probe }, respond: { status: 200, body: ok } }, { pool: app } ]
 pools: { app: { backends: ["{origin}"] } }
 `)
@@ -104,7 +91,7 @@ pools: { app: { backends: ["{origin}"] } }
 	if err != nil {
 		return nil, err
 	}
-	if err := r.Node().AwaitReady(1); err != nil {
+	if err := r.Node().AwaitReady(workers); err != nil {
 		r.Stop()
 		return nil, err
 	}
@@ -125,8 +112,6 @@ func startNginx(binary, origin string) (*rig.Running, error) {
   ssl_protocols TLSv1.3; ssl_certificate {dir}/cert.pem; ssl_certificate_key {dir}/cert.key;
   location / { proxy_pass http://app; proxy_http_version 1.1; proxy_set_header Connection ""; }
 }`)
-	nginx.Command = func(dir, config string) *exec.Cmd {
-		return exec.Command(binary, "-p", dir, "-e", "stderr", "-c", config)
-	}
+	nginx = rig.NginxAt(binary, nginx.Config)
 	return nginx.Start(origin)
 }

@@ -10,12 +10,15 @@ import (
 	"strings"
 	"time"
 
+	"golang.org/x/sys/unix"
+
 	"github.com/cirque-lb/lb/internal/testing/rig"
 )
 
 // A kind of idle connection has had one request.
 type kind struct {
 	name   string
+	plain  bool // without TLS
 	http2  bool
 	upload int     // bytes
 	target float64 // times the memory of nginx
@@ -28,10 +31,7 @@ var kinds = []kind{
 }
 
 func measureMemory(o options) (missed error) {
-	origin, err := rig.HTTPOrigin(&http.Server{Handler: http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-		io.Copy(io.Discard, r.Body)
-		io.WriteString(w, "ok")
-	})})
+	origin, err := startOrigin()
 	if err == nil && o.nginx == "" {
 		o.nginx, err = rig.Debian("unstable", "libnginx-mod-stream", "nginx") // the package of the other suites
 	}
@@ -42,11 +42,11 @@ func measureMemory(o options) (missed error) {
 	version, _ := exec.Command(o.nginx, "-v").CombinedOutput()
 	fmt.Printf("Anonymous memory per idle connection, of %d after %v; %s", o.idle, o.rest, version)
 	starts := []func() (*rig.Running, error){
-		func() (*rig.Running, error) { return startLBD(o.lbd, origin.Addr) },
+		func() (*rig.Running, error) { return startLBD(o.LBD, origin.Addr, 1, https) },
 		func() (*rig.Running, error) { return startNginx(o.nginx, origin.Addr) },
 	}
-	if o.against != "" {
-		starts = append(starts, func() (*rig.Running, error) { return startLBD(o.against, origin.Addr) })
+	if o.Against != "" {
+		starts = append(starts, func() (*rig.Running, error) { return startLBD(o.Against, origin.Addr, 1, https) })
 	}
 	for _, k := range kinds {
 		each, err := k.measure(o, starts)
@@ -55,7 +55,7 @@ func measureMemory(o options) (missed error) {
 		}
 		ratio := each[0] / each[1]
 		fmt.Printf("  %-31s lbd %5.0f B, nginx %5.0f B: %.2f x (target <= %.2f)", k.name, each[0], each[1], ratio, k.target)
-		if o.against != "" {
+		if o.Against != "" {
 			fmt.Printf("; earlier lbd %5.0f B: %.2f x", each[2], each[2]/each[1])
 		}
 		fmt.Println()
@@ -112,4 +112,77 @@ func anonymous(parent int) (sum float64) {
 		sum += kib * 1024
 	}
 	return sum
+}
+
+// plainTarget limits the growth of the resident memory by an idle connection without TLS, in bytes.
+const plainTarget = 500
+
+// measurePlain needs many connections, because each costs so little. If the limit of open files is low, it uses several
+// workers and holders.
+func measurePlain(o options) error {
+	files, err := raiseFiles(uint64(o.plain) + 4096)
+	if err != nil {
+		return err
+	}
+	perProcess := files * 3 / 4 // the kernel does not spread connections evenly
+	workers := (o.plain + perProcess - 1) / perProcess
+	origin, err := startOrigin()
+	if err != nil {
+		return err
+	}
+	defer origin.Close()
+	lbd, err := startLBD(o.LBD, origin.Addr, workers, "protocol: http")
+	if err != nil {
+		return err
+	}
+	defer lbd.Stop()
+	var holders []*holder
+	var resident [2]int64
+	for round, n := range []int{1000 * workers, o.plain} { // the first round causes the allocations that happen once
+		for ; n > 0; n -= perProcess {
+			h, err := startHolder("plain", lbd.Addr, min(n, perProcess))
+			if err != nil {
+				return err
+			}
+			defer h.stop()
+			holders = append(holders, h)
+		}
+		resident[round] = rig.Resident(rig.Children(lbd.Pid))
+	}
+	for _, h := range holders {
+		if lost, err := h.ask(); lost > 0 || err != nil {
+			return errors.Join(fmt.Errorf("%d idle plain connections were lost", lost), err)
+		}
+	}
+	each := float64(resident[1]-resident[0]) / float64(o.plain)
+	fmt.Printf("%d idle plain connections of %d workers: %.0f B each (target <= %d)\n", o.plain, workers, each, plainTarget)
+	if each > plainTarget {
+		return fmt.Errorf("an idle plain connection costs %.0f B, target <= %d", each, plainTarget)
+	}
+	return nil
+}
+
+func startOrigin() (*rig.Origin, error) {
+	return rig.HTTPOrigin(&http.Server{Handler: http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		io.Copy(io.Discard, r.Body)
+		io.WriteString(w, "ok")
+	})})
+}
+
+// raiseFiles raises the limit of open files of this process and its children to n, or to the
+// permitted maximum, and returns it.
+func raiseFiles(n uint64) (int, error) {
+	var have unix.Rlimit
+	if err := unix.Getrlimit(unix.RLIMIT_NOFILE, &have); err != nil {
+		return 0, err
+	}
+	limit := unix.Rlimit{Cur: n, Max: max(n, have.Max)}
+	if unix.Setrlimit(unix.RLIMIT_NOFILE, &limit) == nil {
+		return int(n), nil
+	}
+	limit = unix.Rlimit{Cur: have.Max, Max: have.Max}
+	if err := unix.Setrlimit(unix.RLIMIT_NOFILE, &limit); err != nil {
+		return 0, fmt.Errorf("raise the limit of open files to %d: %w", have.Max, err)
+	}
+	return int(have.Max), nil
 }

@@ -5,7 +5,6 @@ import (
 	"errors"
 	"fmt"
 	"io"
-	"log"
 	"os"
 	"os/exec"
 	"slices"
@@ -33,7 +32,7 @@ func measurePause(o options) error {
 		return err
 	}
 	share := min(o.moving, int(files.Max/10*9)) / holderCount
-	lbd, err := startLBD(o.lbd, "127.0.0.1:9")
+	lbd, err := startLBD(o.LBD, "127.0.0.1:9", 1, https)
 	if err != nil {
 		return err
 	}
@@ -41,7 +40,7 @@ func measurePause(o options) error {
 	var holders []*holder
 	var probes []*conn
 	for i := range holderCount {
-		h, err := startHolder(lbd.Addr, share)
+		h, err := startHolder("tls", lbd.Addr, share)
 		if err != nil {
 			return err
 		}
@@ -54,7 +53,7 @@ func measurePause(o options) error {
 		holders, probes = append(holders, h), append(probes, more...)
 	}
 	began := time.Now()
-	longest, err := probe(probes, func() error { return lbd.Node().Upgrade(o.lbd, 1) })
+	longest, err := probe(probes, func() error { return lbd.Node().Upgrade(o.LBD, 1) })
 	if err != nil {
 		return fmt.Errorf("probes during the upgrade: %w", err)
 	}
@@ -103,8 +102,9 @@ type holder struct {
 	out io.Reader
 }
 
-func startHolder(addr string, n int) (*holder, error) {
-	h := &holder{cmd: exec.Command("/proc/self/exe", "-holder", addr, "-moving", strconv.Itoa(n))}
+// startHolder returns when n connections of a protocol, "plain" or "tls", are open.
+func startHolder(protocol, addr string, n int) (*holder, error) {
+	h := &holder{cmd: exec.Command("/proc/self/exe", "hold", protocol, addr, strconv.Itoa(n))}
 	h.cmd.Stderr = os.Stderr
 	var err1, err2 error
 	h.in, err1 = h.cmd.StdinPipe()
@@ -114,7 +114,7 @@ func startHolder(addr string, n int) (*holder, error) {
 	}
 	if lost, err := h.ask(); lost > 0 || err != nil {
 		h.stop()
-		return nil, fmt.Errorf("a holder has lost %d connections before the upgrade (%v)", lost, err)
+		return nil, fmt.Errorf("a holder has lost %d connections at its start (%v)", lost, err)
 	}
 	return h, nil
 }
@@ -130,13 +130,22 @@ func (h *holder) stop() {
 	h.cmd.Wait()
 }
 
-func runHolder(addr string, n int) {
-	first, err1 := kind{}.open(addr, "/probe", n/2)
-	second, err2 := kind{http2: true}.open(addr, "/probe", n-n/2)
+func runHolder(protocol, addr, count string) error {
+	n, err := strconv.Atoi(count)
+	if err != nil {
+		return err
+	}
+	halves, path := [2]kind{{}, {http2: true}}, "/probe"
+	if protocol == "plain" {
+		halves, path = [2]kind{{plain: true}, {plain: true}}, "/"
+	}
+	first, err1 := halves[0].open(addr, path, n/2)
+	second, err2 := halves[1].open(addr, path, n-n/2)
 	if err := errors.Join(err1, err2); err != nil {
-		log.Fatalf("holder: %v", err)
+		return fmt.Errorf("holder: %w", err)
 	}
 	for in := bufio.NewScanner(os.Stdin); in.Scan(); {
 		fmt.Println(countLost(first) + countLost(second))
 	}
+	return nil
 }

@@ -77,11 +77,11 @@ func perExchange(p *rig.Running, clients, streams int, r request) (float64, erro
 // cpuPer repeats work in n goroutines for one round, and returns the proxy's CPU time per call, in µs.
 // It begins with half a round that does not count: a proxy that was idle first has page faults.
 func cpuPer(p *rig.Running, n int, work func(i int) error) (float64, error) {
-	if _, err := rig.RepeatFor(n, *length/2, work); err != nil {
+	if _, err := rig.RepeatFor(n, rounds.Length/2, work); err != nil {
 		return 0, err
 	}
 	before := p.CPU()
-	calls, err := rig.RepeatFor(n, *length, work)
+	calls, err := rig.RepeatFor(n, rounds.Length, work)
 	return float64((p.CPU() - before).Microseconds()) / float64(calls), err
 }
 

@@ -8,21 +8,20 @@ import (
 	"errors"
 	"flag"
 	"fmt"
-	"math/rand/v2"
-	"os"
+	"os/signal"
 	"slices"
 	"strings"
 	"time"
 
+	"github.com/cirque-lb/lb/bench/internal/driver"
 	"github.com/cirque-lb/lb/internal/testing/rig"
 )
 
 var (
 	peers       = flag.String("peers", strings.Join([]string{"nginx", wide, "haproxy", "caddy", bare, traced}, " "), "the columns beside lbd")
-	against     = flag.String("against", "", "an older lbd binary, for the column \"older\"")
-	only        = flag.String("only", "", "measure only the rows that contain this text")
-	rounds      = flag.Int("rounds", 5, "rounds per row, of which the median counts")
-	length      = flag.Duration("length", time.Second, "duration of a round")
+	builds      = driver.BuildFlags()
+	only        = driver.OnlyFlag()
+	rounds      = driver.RoundFlags(5, time.Second)
 	connections = flag.Int("connections", 10000, "open connections in the row of memory")
 )
 
@@ -43,27 +42,15 @@ var rows = []row{
 	{name: "KB of memory per connection", measure: perConnection, once: true},
 }
 
-// olderTarget is the highest ratio of lbd to the build of -against, in every row.
-const olderTarget = 1.03
-
-func main() {
-	flag.Parse()
-	var err error
-	if flag.Arg(0) == "serve" {
-		err = serveBare(flag.Arg(2), flag.Arg(1) == traced)
-	} else {
-		err = run()
-	}
-	if err != nil {
-		fmt.Fprintln(os.Stderr, err)
-		os.Exit(1)
-	}
-}
+func main() { driver.Main(run) }
 
 func run() error {
-	rig.EndOnInterrupt()
+	if flag.Arg(0) == "serve" {
+		signal.Reset() // SIGTERM is the normal end of this server
+		return serveBare(flag.Arg(2), flag.Arg(1) == traced)
+	}
 	names := append([]string{"lbd"}, strings.Fields(*peers)...)
-	if *against != "" {
+	if builds.Against != "" {
 		names = slices.Insert(names, 1, older)
 	}
 	origin, err := startOrigin()
@@ -71,21 +58,23 @@ func run() error {
 		return err
 	}
 	defer origin.Close()
-	fmt.Printf("| | %s | ratios (targets) |\n|---|%s---|\n", strings.Join(names, " | "), strings.Repeat("---|", len(names)))
+	table := driver.NewTable(slices.Concat([]string{""}, names, []string{"ratios (targets)"})...)
 	var errs []error
 	for _, r := range rows {
-		if !strings.Contains(r.name, *only) {
+		if !only(r.name) {
 			continue
 		}
 		values, err := r.run(names, origin.Addr)
-		if err == nil {
-			err = r.report(names, values)
-		}
 		if err != nil {
 			errs = append(errs, fmt.Errorf("%s: %w", r.name, err))
+			continue
 		}
+		r.report(table, names, values)
 	}
-	return errors.Join(errs...)
+	if errs != nil {
+		return errors.Join(errs...)
+	}
+	return driver.Verdict(table)
 }
 
 // run returns the values of all rounds by proxy.
@@ -99,38 +88,31 @@ func (r row) run(names []string, origin string) ([][]float64, error) {
 		defer p.Stop()
 		proxies = append(proxies, p)
 	}
-	values := make([][]float64, len(names))
-	for round := 0; round == 0 || round < *rounds && !r.once; round++ {
-		for _, i := range rand.Perm(len(proxies)) { // no proxy always inherits the caches of the same other one
-			v, err := r.measure(proxies[i])
-			if err != nil {
-				return nil, fmt.Errorf("%s: %w", names[i], err)
-			}
-			values[i] = append(values[i], v)
-		}
+	values, count := make([][]float64, len(names)), rounds.Count
+	if r.once {
+		count = 1
 	}
-	return values, nil
+	return values, driver.Alternate(count, names, func(i int) error {
+		v, err := r.measure(proxies[i])
+		values[i] = append(values[i], v)
+		return err
+	})
 }
 
-// report prints the row, and returns the targets that lbd has missed.
-func (r row) report(names []string, values [][]float64) error {
+func (r row) report(table *driver.Table, names []string, values [][]float64) {
 	var ratios []string
-	var missed []error
-	fmt.Printf("| %s |", r.name)
+	cells, held := []string{r.name}, true
 	for i, v := range values {
-		fmt.Printf(" %.0f |", rig.Median(v))
+		cells = append(cells, fmt.Sprintf("%.0f", rig.Median(v)))
 		target := r.targets[names[i]]
 		if names[i] == older {
-			target = olderTarget
+			target = driver.AgainstTarget
 		}
 		if target > 0 {
 			ratio := rig.Median(values[0]) / rig.Median(v)
 			ratios = append(ratios, fmt.Sprintf("%.2f × %s (%g)", ratio, names[i], target))
-			if ratio > target {
-				missed = append(missed, fmt.Errorf("missed the target of %g × %s", target, names[i]))
-			}
+			held = held && ratio <= target
 		}
 	}
-	fmt.Printf(" %s |\n", strings.Join(ratios, ", "))
-	return errors.Join(missed...)
+	table.Row(held, append(cells, strings.Join(ratios, ", "))...)
 }

@@ -46,8 +46,10 @@ func start(name, origin string) (*rig.Running, error) {
 	p.Command = func(dir, config string) *exec.Cmd {
 		c := command(dir, config)
 		switch name {
+		case "lbd":
+			c.Args[0] = builds.LBD
 		case older:
-			c.Args[0] = *against
+			c.Args[0] = builds.Against
 		case "haproxy": // it opens no log file, and -q discards its standard output
 			c.Args = append([]string{"sh", "-c", `exec "$@" 3>"$0/access.log"`, dir}, c.Args...)
 		}

@@ -14,15 +14,13 @@ import (
 	"errors"
 	"flag"
 	"fmt"
-	"log"
 	"os"
 	"os/signal"
 	"slices"
-	"strings"
 	"sync"
 	"time"
 
-	"github.com/cirque-lb/lb/internal/testing/rig"
+	"github.com/cirque-lb/lb/bench/internal/driver"
 )
 
 // A row of the table.
@@ -114,24 +112,24 @@ var rows = []row{
 // longest is the time-out of a run.
 const longest = time.Hour
 
-func main() {
-	log.SetFlags(0)
-	p := plan{}
-	flag.IntVar(&p.rounds, "rounds", 5, "alternating rounds, at least 3")
-	flag.DurationVar(&p.length, "length", 3*time.Second, "of one measurement")
-	quick := flag.Bool("quick", false, "3 rounds of 1 s: shows failures, but no exact ratios")
-	flag.StringVar(&p.lbd, "lbd", "bin/lbd", "the lbd binary")
-	flag.StringVar(&p.older, "against", "", "an older lbd binary, for the row \"against\"")
-	flag.IntVar(&p.objects, "objects", 10_000_000, "in the cache of the row with many objects; -quick takes at most 100 000")
-	only := flag.String("only", "", "measure only the rows whose name contains this")
-	profile := flag.String("profile", "", "instead of measuring, load lbd alone with short messages, and leave its worker's CPU profile here")
-	shake := flag.String("shake", "", "shake hands with this address, and nothing else")
-	flag.Parse()
+var (
+	builds  = driver.BuildFlags()
+	only    = driver.OnlyFlag()
+	rounds  = driver.RoundFlags(5, 3*time.Second)
+	quick   = flag.Bool("quick", false, "3 rounds of 1 s: shows failures, but no exact ratios")
+	objects = flag.Int("objects", 10_000_000, "in the cache of the row with many objects; -quick takes at most 100 000")
+	profile = flag.String("profile", "", "instead of measuring, load lbd alone with short messages, and leave its worker's CPU profile here")
+	shake   = flag.String("shake", "", "shake hands with this address, and nothing else")
+)
+
+func main() { driver.Main(run) }
+
+func run() error {
+	p := plan{rounds: rounds.Count, length: rounds.Length, lbd: builds.LBD, older: builds.Against, objects: *objects}
 	if *shake != "" {
 		shakeHands(*shake, p.length)
-		return
+		return nil
 	}
-	rig.EndOnInterrupt()
 	if *quick {
 		p.rounds, p.length, p.objects = 3, time.Second, min(p.objects, 100_000)
 	}
@@ -140,16 +138,13 @@ func main() {
 	defer stop()
 	ctx, cancel := context.WithTimeout(ctx, longest)
 	defer cancel()
-	run := func() error { return measureAll(ctx, p, *only) }
 	if *profile != "" {
-		run = func() error { return takeProfile(ctx, p, *profile) }
+		return takeProfile(ctx, p, *profile)
 	}
-	if err := run(); err != nil {
-		log.Fatalf("bench: %v", err)
-	}
+	return measureAll(ctx, p)
 }
 
-func measureAll(ctx context.Context, p plan, only string) error {
+func measureAll(ctx context.Context, p plan) error {
 	b, err := setUp(ctx, p.lbd)
 	defer b.close()
 	if err != nil {
@@ -157,7 +152,7 @@ func measureAll(ctx context.Context, p plan, only string) error {
 	}
 	var verdicts []verdict
 	for _, r := range slices.Concat(rows, filterRows, against(p.older), cacheRows) {
-		if !strings.Contains(r.name, only) {
+		if !only(r.name) {
 			continue
 		}
 		v, err := b.measureRow(ctx, r, p)
@@ -207,26 +202,22 @@ type cost struct {
 // measure runs all rounds and returns the costs by proxy.
 func (b *bench) measure(ctx context.Context, r row, p plan) (map[string][]cost, error) {
 	results := map[string][]cost{}
-	for round := range p.rounds {
-		for _, name := range r.who {
-			at := b.proxies[name]
-			if at == nil || at.ports[r.on] == 0 {
-				continue
-			}
-			url := at.url(r.on) + r.path
-			if round == 0 {
-				if _, err := r.load(ctx, b, url, warmUp); err != nil {
-					return nil, fmt.Errorf("%s: %w", name, err)
-				}
-			}
-			c, err := b.once(ctx, r, at, url, p.length)
-			if err != nil {
-				return nil, fmt.Errorf("%s: %w", name, err)
-			}
-			results[name] = append(results[name], c)
+	return results, driver.Alternate(p.rounds, r.who, func(i int) error {
+		name := r.who[i]
+		at := b.proxies[name]
+		if at == nil || at.ports[r.on] == 0 {
+			return nil
 		}
-	}
-	return results, nil
+		url := at.url(r.on) + r.path
+		if results[name] == nil {
+			if _, err := r.load(ctx, b, url, warmUp); err != nil {
+				return err
+			}
+		}
+		c, err := b.once(ctx, r, at, url, p.length)
+		results[name] = append(results[name], c)
+		return err
+	})
 }
 
 // measureTogether is measure for a row whose proxies share each round. It scales each round to the

@@ -6,6 +6,8 @@ import (
 	"os/exec"
 	"path/filepath"
 	"strings"
+
+	"github.com/cirque-lb/lb/internal/testing/rig"
 )
 
 // Every proxy has the settings that its documentation recommends for speed, with one worker of
@@ -58,7 +60,7 @@ http {
     location / { }
   }
 }`, strings.Repeat("x", 1024))))
-	return b.start(p, loadCore, "nginx", "-p", b.dir, "-c", conf)
+	return b.start(p, loadCore, rig.NginxCommand(b.dir, conf).Args...)
 }
 
 func (b *bench) startRelay(ctx context.Context, _ string) (*proxy, error) {
@@ -167,19 +169,20 @@ func (b *bench) startLogging(_ context.Context, lbd string) (*proxy, error) {
 // startOneNginx starts nginx with an upstream "app". config is the rest of its http block.
 func (b *bench) startOneNginx(p *proxy, config string) (*proxy, error) {
 	name := fmt.Sprint("nginx-", p.ports[onPlain])
-	return b.start(p, proxyCore, "nginx", "-p", b.dir, "-c", b.file(name+".conf", b.fill(p, `
+	file := b.file(name+".conf", b.fill(p, `
 daemon off; worker_processes 1; pid {dir}/`+name+`.pid; error_log /dev/null;
 events { worker_connections 4096; }
 http {
   access_log off; keepalive_requests 1000000000; keepalive_timeout 600s;
   upstream app { server 127.0.0.1:{origin}; keepalive 256; keepalive_requests 1000000000; }
   proxy_http_version 1.1; proxy_set_header Connection "";
-`+config+"}")))
+`+config+"}"))
+	return b.start(p, proxyCore, rig.NginxCommand(b.dir, file).Args...)
 }
 
 // startOneHAProxy starts HAProxy with a backend "app". config continues its section of defaults.
 func (b *bench) startOneHAProxy(p *proxy, config string) (*proxy, error) {
-	return b.start(p, proxyCore, "haproxy", "-f", b.file("haproxy.cfg", b.fill(p, `
+	file := b.file("haproxy.cfg", b.fill(p, `
 global
   nbthread 1
   maxconn 8192
@@ -192,5 +195,6 @@ defaults
   http-reuse always`+config+`
 backend app
   server origin 127.0.0.1:{origin}
-`)))
+`))
+	return b.start(p, proxyCore, rig.HAProxyCommand(b.dir, file).Args...)
 }

@@ -6,6 +6,7 @@ import (
 	"slices"
 	"time"
 
+	"github.com/cirque-lb/lb/bench/internal/driver"
 	"github.com/cirque-lb/lb/internal/testing/rig"
 )
 
@@ -127,32 +128,20 @@ func (c cost) get(q quantity) float64 {
 	return c.calls
 }
 
-// conclude prints all verdicts. It returns an error with the number of missed targets.
+// conclude prints all verdicts, and returns the missed targets.
 func conclude(verdicts []verdict) error {
-	fmt.Printf("\n%-52s %-22s %-28s %s\n", "result", "", "measured", "target")
-	missed := 0
-	for i, v := range verdicts {
-		name := v.row
-		if i > 0 && verdicts[i-1].row == name {
-			name = ""
-		}
-		word := ""
-		switch {
-		case v.target == "":
+	fmt.Println()
+	table := driver.NewTable("result", "", "measured", "target", "")
+	for _, v := range verdicts {
+		word := "MISSED"
+		if v.target == "" {
 			word = "published"
-		case v.held:
-			word = "  held"
-		default:
-			word = "  MISSED"
-			missed++
+		} else if v.held {
+			word = "held"
 		}
-		fmt.Printf("%-52s %-22s %-28s %s%s\n", name, v.what, v.measured, v.target, word)
+		table.Row(v.held || v.target == "", v.row, v.what, v.measured, v.target, word)
 	}
-	if missed > 0 {
-		return fmt.Errorf("%d of %d targets missed", missed, len(verdicts))
-	}
-	fmt.Println("bench: all targets held")
-	return nil
+	return driver.Verdict(table)
 }
 
 func us(d time.Duration) float64 { return float64(d) / float64(time.Microsecond) }

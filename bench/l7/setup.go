@@ -9,7 +9,7 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
-	"strconv"
+	"sync"
 	"time"
 
 	"github.com/cirque-lb/lb/internal/testing/rig"
@@ -21,7 +21,7 @@ const proxyCore, loadCore = 0, 1
 type bench struct {
 	dir     string
 	proxies map[string]*proxy
-	started []*exec.Cmd
+	started []*rig.Daemon
 	asked   int // number of status requests to the origin
 }
 
@@ -95,7 +95,11 @@ func (b *bench) add(p *proxy, err error) error {
 
 // end ends all started programs except the first ones.
 func (b *bench) end(first int) {
-	rig.Terminate(5*time.Second, b.started[first:]...)
+	var all sync.WaitGroup
+	for _, d := range b.started[first:] {
+		all.Go(func() { d.Stop(5 * time.Second) })
+	}
+	all.Wait()
 	b.started = b.started[:first]
 }
 
@@ -126,27 +130,22 @@ func (b *bench) file(name, content string) string {
 func cpuOf(root int) rig.Usage { return rig.UsageOf(rig.Family(root)) }
 
 // start runs a program on the given core until close, and waits for the ports of p.
-func (b *bench) start(p *proxy, core int, name string, args ...string) (*proxy, error) {
-	path, err := lookPath(name)
+func (b *bench) start(p *proxy, core int, command ...string) (*proxy, error) {
+	path, err := lookPath(command[0])
 	if err != nil {
 		return p, err
 	}
-	c := rig.Pin(core, exec.Command(path, args...))
+	c := rig.Pin(core, exec.Command(path, command[1:]...))
 	c.Dir = b.dir
-	out, err := os.Create(filepath.Join(b.dir, filepath.Base(name)+"."+strconv.Itoa(len(b.started))+".log"))
+	output := filepath.Join(b.dir, fmt.Sprintf("%s.%d.log", filepath.Base(path), len(b.started)))
+	started, err := rig.StartDaemon(c, output)
 	if err != nil {
 		return p, err
 	}
-	defer out.Close()
-	c.Stdout, c.Stderr = out, out
-	if err := c.Start(); err != nil {
-		return p, err
-	}
-	b.started = append(b.started, c)
+	b.started = append(b.started, started)
 	for _, port := range p.ports {
 		if err := rig.AwaitListener(fmt.Sprint("127.0.0.1:", port)); err != nil {
-			said, _ := os.ReadFile(out.Name())
-			return p, fmt.Errorf("%w; its output:\n%s", err, said)
+			return p, fmt.Errorf("%w; its output:\n%s", err, rig.LogTail(output))
 		}
 	}
 	p.pid = c.Process.Pid

@@ -32,7 +32,7 @@ func (b *bench) besideOthers(binary, against string, n int) (rows []row) {
 			"pools:\n" + c.pools + "  app: { backends: [\"{origin}\"] }\nroutes:\n" + routesOf(lbdRoute, 1)
 		now, old := b.changesOf(binary, text), costs{}
 		if against != "" {
-			old = b.changesOf(filepath.Join(against, "lbd"), text)
+			old = b.changesOf(against, text)
 		}
 		rows = append(rows,
 			row{"one new route beside as many " + c.what, now.reload, old.reload, 0.5},
@@ -42,9 +42,7 @@ func (b *bench) besideOthers(binary, against string, n int) (rows []row) {
 }
 
 func (b *bench) changesOf(binary, text string) (c costs) {
-	p := rig.LBDWith(1, text)
-	p = rig.LBDAt(binary, p.Config)
-	r := b.start(p)
+	r := b.start(rig.LBDAt(binary, rig.LBD(text).Config))
 	if r == nil {
 		return c
 	}

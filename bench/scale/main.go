@@ -1,6 +1,6 @@
 // Command scale measures what a large configuration costs: the CPU time of a start and of changes, the memory
 // of a route, and the wake-ups of an idle node. It compares lbd with nginx, and with an older lbd if -against
-// names a directory with one. CPU time and counts of the kernel depend little on the load of the host.
+// names one. CPU time and counts of the kernel depend little on the load of the host.
 //
 // The exit status is 1 if a target is missed. Start at run; subjects.go has the programs, and beside.go the
 // configurations with many pools or certificates.
@@ -9,7 +9,6 @@ package main
 import (
 	"flag"
 	"fmt"
-	"log"
 	"net/http"
 	"net/http/httptest"
 	"os"
@@ -18,21 +17,16 @@ import (
 	"strconv"
 	"time"
 
+	"github.com/cirque-lb/lb/bench/internal/driver"
 	"github.com/cirque-lb/lb/internal/testing/rig"
 )
 
 func main() {
-	log.SetFlags(0)
-	binary := flag.String("lbd", "bin/lbd", "the lbd binary")
-	against := flag.String("against", "", "directory with an older lbd")
+	builds := driver.BuildFlags()
 	routes := flag.Int("routes", 10_000, "host routes; the largest configuration has ten times as many")
 	rounds := flag.Int("rounds", 3, "repetitions of each change")
 	beside := flag.Bool("beside", false, "measure only the changes beside pools and certificates")
-	flag.Parse()
-	rig.EndOnInterrupt()
-	if err := run(*binary, *against, *routes, *rounds, *beside); err != nil {
-		log.Fatalf("bench: %v", err)
-	}
+	driver.Main(func() error { return run(builds.LBD, builds.Against, *routes, *rounds, *beside) })
 }
 
 // costs are the results of one program. CPU times are those of all its processes, in seconds.
@@ -53,12 +47,16 @@ func run(binary, against string, routes, rounds int, onlyBeside bool) error {
 	if b.err != nil {
 		return b.err
 	}
-	fmt.Printf("%-52s %9s %9s %7s %7s\n", fmt.Sprintf("%d host routes; CPU time in s", routes), "lbd", "other", "ratio", "target")
-	if missed := report(rows); missed > 0 {
-		return fmt.Errorf("%d targets missed", missed)
+	table := driver.NewTable(fmt.Sprintf("%d host routes; CPU time in s", routes), "lbd", "other", "ratio", "target")
+	for _, r := range rows {
+		ratio := 0.0
+		if r.other > 0 {
+			ratio = r.own / r.other
+		}
+		table.Row(r.target == 0 || ratio <= r.target,
+			r.what, fmt.Sprintf("%.3f", r.own), driver.Cell("%.3f", r.other), driver.Cell("%.3f", ratio), driver.Cell("%.2f", r.target))
 	}
-	fmt.Println("all measured targets met")
-	return nil
+	return driver.Verdict(table)
 }
 
 func (b *bench) besideRoutes(binary, against string, routes int) []row {
@@ -68,8 +66,8 @@ func (b *bench) besideRoutes(binary, against string, routes int) []row {
 	nginx := b.nginx(first)
 	var old costs
 	if against != "" {
-		old = b.lbd(filepath.Join(against, "lbd"), first, true)
-		old.wakeUps = b.wakeUps(filepath.Join(against, "lbd"))
+		old = b.lbd(against, first, true)
+		old.wakeUps = b.wakeUps(against)
 	}
 	return []row{
 		{"reload of one new route, to the older lbd", now.reload, old.reload, 0.10},
@@ -89,24 +87,6 @@ func (b *bench) besideRoutes(binary, against string, routes int) []row {
 type row struct {
 	what               string
 	own, other, target float64
-}
-
-func report(rows []row) (missed int) {
-	for _, r := range rows {
-		fmt.Printf("%-52s %9.3f", r.what, r.own)
-		if r.other > 0 {
-			fmt.Printf(" %9.3f %7.3f", r.other, r.own/r.other)
-		}
-		if r.other > 0 && r.target > 0 {
-			fmt.Printf(" %7.2f", r.target)
-			if r.own/r.other > r.target {
-				fmt.Print("  MISSED")
-				missed++
-			}
-		}
-		fmt.Println()
-	}
-	return missed
 }
 
 // idleTime is the duration for which wakeUps counts.

@@ -59,8 +59,7 @@ func lbdOf(binary string, workers, routes int) rig.Proxy {
 pools: { app: { backends: ["{origin}"] } }
 routes:
 `+routesOf(lbdRoute, routes))
-	p = rig.LBDAt(binary, p.Config)
-	return p
+	return rig.LBDAt(binary, p.Config)
 }
 
 // lbd measures the start of a supervisor with one worker, and then either changes or the memory.

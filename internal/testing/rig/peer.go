@@ -47,6 +47,13 @@ type Proxy struct {
 	binary string // of lbd
 }
 
+// Pinned returns a copy that runs on one core.
+func (p Proxy) Pinned(core int) *Proxy {
+	command := p.Command
+	p.Command = func(dir, config string) *exec.Cmd { return Pin(core, command(dir, config)) }
+	return &p
+}
+
 // Running is a started Proxy.
 type Running struct {
 	Addr    string // HTTP/1

@@ -61,8 +61,12 @@ backend app
 
 // Varnish returns Varnish in front of {origin}. The argument is the rest of its command line, for a shell.
 func Varnish(arguments string) Proxy {
-	return Proxy{Name: "varnish", Config: "exec varnishd -F -n {dir}/work -a 127.0.0.1:{port} -b {origin} " + arguments + "\n",
-		Command: func(_, config string) *exec.Cmd { return exec.Command("sh", config) }}
+	return Script("varnish", "exec varnishd -F -n {dir}/work -a 127.0.0.1:{port} -b {origin} "+arguments+"\n")
+}
+
+// Script returns a proxy that has arguments instead of a configuration. A shell runs the script, which may have placeholders.
+func Script(name, script string) Proxy {
+	return Proxy{Name: name, Config: script, Command: func(_, file string) *exec.Cmd { return exec.Command("sh", file) }}
 }
 
 // NginxCommand is the Command of a Proxy with a whole configuration of nginx.

@@ -7,7 +7,7 @@ import (
 	"github.com/cirque-lb/lb/internal/testing/rig"
 )
 
-const plain = "GET / HTTP/1.1\r\nHost: overload\r\nConnection: close\r\n\r\n"
+const plain = "GET /slow HTTP/1.1\r\nHost: overload\r\nConnection: close\r\n\r\n"
 
 // large is a request whose head a proxy keeps in memory until the response.
 var large = "GET /long HTTP/1.1\r\nHost: overload\r\nConnection: close\r\nX-Large: " + strings.Repeat("x", 60<<10) + "\r\n\r\n"
@@ -46,7 +46,8 @@ func pick(settings map[string]string) func(*rig.Proxy) []string {
 	}
 }
 
-var proxies = []rig.Proxy{
+// limited are the proxies with the placeholders of pick.
+var limited = []rig.Proxy{
 	rig.LBD(`
 {limits}
 listeners: { web: { bind: "127.0.0.1:{port}"{listener} } }

@@ -18,8 +18,8 @@ import (
 )
 
 const (
-	patience = 3 * time.Second
-	atOnce   = 20_000 // clients, at most
+	clientTimeout = 3 * time.Second
+	atOnce        = 20_000 // clients, at most
 )
 
 // outcome is the result of a load.
@@ -90,14 +90,14 @@ func (o *overload) offer(addr string, perSecond float64) *outcome {
 
 // once sends one request on a new connection.
 func once(addr, from, request string) string {
-	d := net.Dialer{Timeout: patience, LocalAddr: &net.TCPAddr{IP: net.ParseIP(from)}}
+	d := net.Dialer{Timeout: clientTimeout, LocalAddr: &net.TCPAddr{IP: net.ParseIP(from)}}
 	conn, err := d.Dial("tcp", addr)
 	if err != nil {
 		return errorText("connect", err)
 	}
 	defer conn.Close()
 	conn.(*net.TCPConn).SetLinger(0) // leaves no port in TIME_WAIT
-	conn.SetDeadline(time.Now().Add(patience))
+	conn.SetDeadline(time.Now().Add(clientTimeout))
 	go io.WriteString(conn, request) // a rejection may arrive before the request is written
 	res, err := http.ReadResponse(bufio.NewReader(conn), nil)
 	if err != nil {
@@ -137,7 +137,7 @@ type earlierClients []rig.Probe
 
 func connect(addr string) (all earlierClients, err error) {
 	for range earlier {
-		all = append(all, rig.Probe{URL: "http://" + addr + "/now", Client: &http.Client{Timeout: patience, Transport: &http.Transport{MaxConnsPerHost: 1}}})
+		all = append(all, rig.Probe{URL: "http://" + addr + "/", Client: &http.Client{Timeout: clientTimeout, Transport: &http.Transport{MaxConnsPerHost: 1}}})
 	}
 	for _, p := range all {
 		err = errors.Join(err, p.Get())
@@ -153,7 +153,7 @@ func (e earlierClients) close() {
 
 // during sends requests while a load lasts, and adds their outcome to that of the load.
 func (e earlierClients) during(load func() *outcome) (out *outcome) {
-	for _, s := range rig.Watch(e, pace, func() { out = load() }) {
+	for _, s := range rig.Watch(e, earlierPace, func() { out = load() }) {
 		out.earlier = append(out.earlier, s.Took)
 		switch {
 		case s.Err == nil:
@@ -165,18 +165,4 @@ func (e earlierClients) during(load func() *outcome) (out *outcome) {
 		}
 	}
 	return out
-}
-
-// startOrigin responds after 200 ms, at /long after a second, and at /now immediately.
-func startOrigin() (*rig.Origin, error) {
-	return rig.HTTPOrigin(&http.Server{MaxHeaderBytes: 1 << 20, Handler: http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-		switch r.URL.Path {
-		case "/now":
-		case "/long":
-			time.Sleep(long)
-		default:
-			time.Sleep(takes)
-		}
-		io.WriteString(w, "ok")
-	})})
 }
