@@ -1,4 +1,5 @@
-// Package browsertest drives a headless Chromium in tests.
+// Package browsertest is for behaviour that only a real browser shows, such as the scripts of a page. Start returns a headless
+// Chromium for a test.
 package browsertest
 
 import (

@@ -1,5 +1,6 @@
-// Package certtest creates certificates for tests and benchmarks, with ECDSA P-256 keys. It
-// panics on errors, which only a broken source of randomness can cause.
+// Package certtest replaces certificates in the repository, which would expire, by new ones with ECDSA P-256 keys. Call
+// SelfSigned, or New and Issue if the client verifies them. It panics on errors, which only a broken source of randomness can
+// cause.
 package certtest
 
 import (

@@ -1,4 +1,5 @@
-// Package etcdtest runs an etcd for a test.
+// Package etcdtest is for tests of watches and transactions, in which a fake would only repeat our assumptions. Start runs a real
+// etcd for a test.
 //
 // That is lbd-store, which every machine can build. The long run prefers the etcd of the host, as an external store of another version.
 package etcdtest

@@ -1,5 +1,5 @@
-// Package fabric is a network in memory for memberlist, with partitions, delay, loss and nodes that pause. With the clock of
-// a synctest bubble, minutes of a cluster with production timing need no waiting.
+// Package fabric makes cluster tests fast that would wait minutes for the timeouts of production. It is a network in memory for
+// memberlist, with partitions, delay, loss and nodes that pause. Use it in a synctest bubble, whose clock needs no waiting.
 package fabric
 
 import (

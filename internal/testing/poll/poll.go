@@ -1,4 +1,5 @@
-// Package poll lets tests and benchmarks wait for a state that sends no event.
+// Package poll replaces fixed sleeps, which are too short on a busy machine and too long on an idle one. For a state that sends
+// no event, call Until with a generous limit and the condition.
 package poll
 
 import (

@@ -1,4 +1,5 @@
-// Package porttest selects ports for the programs that tests start.
+// Package porttest keeps parallel tests from taking a port between its selection and the start of the program that listens on it.
+// Tests call Free or Address, and suites call Select.
 package porttest
 
 import (

@@ -1,5 +1,6 @@
-// Package quictest has the socket of a QUIC client whose port changes, as it does when a NAT
-// forgets the client, and a relay that drops, delays and corrupts packets.
+// Package quictest adds the faults that QUIC must survive and that loopback never has. Listen returns the socket of a client
+// whose port changes, as it does when a NAT forgets the client. NewRelay drops, delays and corrupts the packets between a client
+// and a server.
 package quictest
 
 import (

@@ -1,4 +1,5 @@
-// Package testenv gives tests the binaries of this repository, and skips the tests that a machine or a short run cannot afford.
+// Package testenv saves each test of a whole program from linking it again: Binary and Install share one build. NeedPrograms and
+// NeedThorough skip the tests that a machine or a short run cannot afford.
 //
 // LBD_TEST_BIN names a directory with lbd, lbctl and lbd-store, as `make test` sets it. LBD_TEST_THOROUGH=1 selects the long run.
 package testenv
