@@ -156,12 +156,28 @@ func (l *lab) prepareQUIC(ctx context.Context, e quicEvent) error {
 	err := errors.Join(l.load.do("/steady", timeouts, nil), l.proxies.restore(ctx), l.announce(0, without...), l.renewQUIC(ctx))
 	timeouts.Answer = inMS(max(e.wait, quicTimeout))
 	err = errors.Join(err, l.load.do("/steady", timeouts, nil))
+	if l.proxy == "lbd" { // the others get no verdict
+		err = errors.Join(err, l.awaitQUICClients(ctx))
+	}
 	pause(ctx, quicStep) // until the clients have probed for larger packets
 	r, err2 := l.load.take()
 	if l.proxy == "lbd" && len(r.Failures) > 0 {
 		err = errors.Join(err, errors.New(r.Failures[0].String()))
 	}
 	return errors.Join(err, err2)
+}
+
+// awaitQUICClients returns when each client has had a response. Before that its node is unknown, and a kill could not excuse its loss.
+func (l *lab) awaitQUICClients(ctx context.Context) error {
+	return l.until(ctx, calmTime, "all clients have a response", func() error {
+		var flows []liveFlow
+		err := l.load.do("/flows", order{}, &flows)
+		flows = slices.DeleteFunc(flows, func(f liveFlow) bool { return f.Kind != http3 || f.Node == "" })
+		if err == nil && len(flows) < quicClients {
+			return fmt.Errorf("only %d of %d", len(flows), quicClients)
+		}
+		return err
+	})
 }
 
 // renewQUIC returns when all earlier connections have ended.
