@@ -1,6 +1,7 @@
 package node
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
 	"os"
@@ -63,7 +64,8 @@ func Load(file string, filters map[string]func(config.Node) error) (*State, erro
 		s.rejected = WithOtherErrors(err, text, config.Options{File: file, Filters: filters})
 	}
 	if err := s.openDataDir(s.dataDir()); err != nil {
-		return nil, err
+		// With an invalid file, the directory may be the default one instead of the one that the file means.
+		return nil, cmp.Or(s.rejected, err)
 	}
 	if err := s.choose(); err != nil {
 		s.Close()
