@@ -22,7 +22,10 @@ import (
 
 var loopback = netip.MustParseAddrPort("127.0.0.1:0")
 
-func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
+func TestMain(m *testing.M) {
+	// memberlist does not end this goroutine at Shutdown, but after the timeout of its probe.
+	goleak.VerifyTestMain(m, goleak.IgnoreTopFunction("github.com/hashicorp/memberlist.(*Memberlist).handleIndirectPing.func2"))
+}
 
 // calm has fast gossip and long timeouts, so that a busy machine makes no node look dead.
 var calm = timing{
