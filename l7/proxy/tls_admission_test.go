@@ -183,6 +183,7 @@ func (l *admissionLab) connect(inHandshake func()) (use func() error) {
 		}
 	case "h2":
 		config.NextProtos = []string{"h2"}
+		//lint:ignore SA1019 the test controls the handshake, so it needs a client for an existing connection
 		client, err = new(http2.Transport).NewClientConn(tls.Client(pgDial(l.test, l.addr), config))
 	default:
 		config.NextProtos = nil
