@@ -16,6 +16,8 @@ import (
 	"github.com/cirque-lb/lb/l7/internal/cachestore"
 )
 
+// These tests are not parallel: they fill the cache, and a loop that pauses for cachestore.LeaseTime loses its slices.
+
 // dynamicOrigin is a backend whose bodies differ in each response, and have no validator. The path begins
 // with the size in KiB, and has "chunked" for a response without a length.
 func dynamicOrigin(t testing.TB) string {
@@ -83,7 +85,6 @@ func (l *lab) wantNoShares() {
 }
 
 func TestEvictionCutsNoResponseThatHasBegun(t *testing.T) {
-	t.Parallel()
 	l := cached(t, labOptions{threads: 2}, []string{"cache"}, dynamicOrigin(t))
 	l.dial().get("/7000/stored")
 	slow := []download{l.beginDownload(7000, "stored"), l.beginDownload(7000, "first"), l.beginDownload(7000, "chunked")}
@@ -96,7 +97,6 @@ func TestEvictionCutsNoResponseThatHasBegun(t *testing.T) {
 
 // One client cannot pin the whole memory: above its share, its responses come from the backend.
 func TestSlowResponsesOfOneClientLeaveMemoryForOthers(t *testing.T) {
-	t.Parallel()
 	l := cached(t, labOptions{}, []string{"cache"}, dynamicOrigin(t))
 	var slow []download
 	for i := range 24 {
@@ -121,7 +121,6 @@ func TestSlowResponsesOfOneClientLeaveMemoryForOthers(t *testing.T) {
 }
 
 func TestAResponseCompletesIfTheMemoryBecomesFull(t *testing.T) {
-	t.Parallel()
 	o := startStepped(t)
 	l := cached(t, labOptions{}, []string{"cache"}, o.addr)
 	body := pattern(5<<20) + "end"
@@ -144,7 +143,6 @@ func TestAResponseCompletesIfTheMemoryBecomesFull(t *testing.T) {
 }
 
 func TestTheSlicesOfAResponseComeFromOneBackend(t *testing.T) {
-	t.Parallel()
 	body := pattern(4 << 20)
 	var backends []string
 	for i := range 3 {
@@ -158,7 +156,6 @@ func TestTheSlicesOfAResponseComeFromOneBackend(t *testing.T) {
 
 // The backend marks the later slices as private: they reach their client, and no other.
 func TestSlicesThatMayNotBeStoredReachOnlyTheirClient(t *testing.T) {
-	t.Parallel()
 	body := pattern(4 << 20)
 	var private atomic.Int64
 	c := cached(t, labOptions{}, []string{"cache"}, startBackend(t, func(w http.ResponseWriter, r *http.Request) {
@@ -179,7 +176,6 @@ func TestSlicesThatMayNotBeStoredReachOnlyTheirClient(t *testing.T) {
 }
 
 func TestTheRangeAndConditionsOfAClientApplyToResponsesThatAreNotStored(t *testing.T) {
-	t.Parallel()
 	modified := time.Date(2024, 1, 1, 0, 0, 0, 0, time.UTC)
 	c := cached(t, labOptions{}, []string{"cache"}, startBackend(t, func(w http.ResponseWriter, r *http.Request) {
 		w.Header().Set("Cache-Control", "private")
@@ -199,7 +195,6 @@ func TestTheRangeAndConditionsOfAClientApplyToResponsesThatAreNotStored(t *testi
 }
 
 func TestA304ThatMayNotBeStoredReachesItsClientOnly(t *testing.T) {
-	t.Parallel()
 	o, _ := scripted(t, message("200 OK", "Cache-Control: public, no-cache\r\nETag: \"1\"\r\n", "style"),
 		"HTTP/1.1 304 Not Modified\r\nCache-Control: private\r\nSet-Cookie: sid=renewed\r\n\r\n", message("200 OK", "", "again"))
 	c := cached(t, labOptions{}, []string{"cache"}, o.addr).dial()
@@ -212,7 +207,6 @@ func TestA304ThatMayNotBeStoredReachesItsClientOnly(t *testing.T) {
 }
 
 func TestOneFetchServesAllThatWaitedEvenIfItIsStale(t *testing.T) {
-	t.Parallel()
 	o := startStepped(t)
 	l := cached(t, labOptions{threads: 2}, []string{"cache"}, o.addr)
 	var clients []*peer
@@ -230,7 +224,6 @@ func TestOneFetchServesAllThatWaitedEvenIfItIsStale(t *testing.T) {
 
 // The date of a file proves nothing about the bytes of two compressions.
 func TestCompressedCopiesAreNotJoined(t *testing.T) {
-	t.Parallel()
 	const head = "HTTP/1.1 200 OK\r\nCache-Control: max-age=60\r\nContent-Encoding: gzip\r\nTransfer-Encoding: chunked\r\n"
 	for _, validator := range []string{"Last-Modified: Mon, 01 Jan 2024 00:00:00 GMT\r\n\r\n", "ETag: \"1\"\r\n\r\n"} {
 		o := startStepped(t)
@@ -248,7 +241,6 @@ func TestCompressedCopiesAreNotJoined(t *testing.T) {
 }
 
 func TestARelayedResponseContinuesBehindASmallWindow(t *testing.T) {
-	t.Parallel()
 	body := pattern(1 << 20)
 	o, _ := numbered(t, "Cache-Control: private\r\n", body)
 	l := cached(t, labOptions{}, []string{"cache"}, o.addr)
@@ -269,7 +261,6 @@ func TestARelayedResponseContinuesBehindASmallWindow(t *testing.T) {
 }
 
 func TestTheFetchesThatAClientLeavesAreBounded(t *testing.T) {
-	t.Parallel()
 	for _, head := range []string{"", "HTTP/1.1 200 OK\r\nCache-Control: max-age=60\r\nContent-Length: 9\r\n\r\nhalf"} {
 		var open atomic.Int64
 		began := make(chan bool, 100)
@@ -296,7 +287,6 @@ func TestTheFetchesThatAClientLeavesAreBounded(t *testing.T) {
 }
 
 func TestTheRefreshesOfAClientAreBounded(t *testing.T) {
-	t.Parallel()
 	o := startOrigin(t, func(c *peer) {
 		for head := c.request(); head != "" && field(head, "if-none-match") == ""; head = c.request() {
 			c.send(message("200 OK", "Cache-Control: max-age=1, stale-while-revalidate=600\r\nAge: 5\r\nETag: \"1\"\r\n", "old"))

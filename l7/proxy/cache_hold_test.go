@@ -7,10 +7,11 @@ import (
 	"github.com/cirque-lb/lb/internal/testing/testenv"
 )
 
+// These tests are not parallel: they fill the cache, and a loop that pauses for cachestore.LeaseTime loses its slices.
+
 // Without a validator, a slice that was evicted can't be fetched again. The clients must get whole
 // responses although these bodies take more than the memory.
 func TestResponsesWithoutAValidatorAreServedWhole(t *testing.T) {
-	t.Parallel()
 	body := pattern(4 << 20)
 	o, asked := numbered(t, "Cache-Control: max-age=600\r\n", body)
 	l := cached(t, labOptions{}, []string{"cache"}, o.addr)

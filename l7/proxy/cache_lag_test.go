@@ -13,6 +13,8 @@ import (
 	"github.com/cirque-lb/lb/l7/internal/cachestore"
 )
 
+// These tests are not parallel: they fill the cache, and a loop that pauses for cachestore.LeaseTime loses its slices.
+
 // oversized is a backend whose chunked body exceeds the limit of a cache of 64 MiB, and two workers
 // that share such a cache.
 type oversized struct {
@@ -50,7 +52,6 @@ func startOversized(t *testing.T, kib int, etag string, dynamic bool) *oversized
 }
 
 func TestAClientThatReadsNothingDelaysNoOtherReaderOfAFetch(t *testing.T) {
-	t.Parallel()
 	for _, test := range []struct {
 		name, etag     string
 		kib            int
@@ -64,7 +65,6 @@ func TestAClientThatReadsNothingDelaysNoOtherReaderOfAFetch(t *testing.T) {
 		{name: "it gets a unique body from its pins", kib: 20 << 10, dynamic: true, fetches: 1, segments: 18},
 	} {
 		t.Run(test.name, func(t *testing.T) {
-			t.Parallel()
 			o := startOversized(t, test.kib, test.etag, test.dynamic)
 			fast, stalled, worker := o.a.beginDownload(test.kib, "chunked"), o.b.beginDownload(test.kib, "chunked"), o.b
 			if test.stalledFetches {
@@ -84,7 +84,6 @@ func TestAClientThatReadsNothingDelaysNoOtherReaderOfAFetch(t *testing.T) {
 }
 
 func TestAReaderThatCannotResumeGetsNoBytesOfAnotherBody(t *testing.T) {
-	t.Parallel()
 	const kib = 96 << 10
 	o := startOversized(t, kib, "", true)
 	fast, stalled := o.a.beginDownload(kib, "chunked"), o.b.beginDownload(kib, "chunked")
@@ -100,7 +99,6 @@ func TestAReaderThatCannotResumeGetsNoBytesOfAnotherBody(t *testing.T) {
 
 // The reader is in another worker than the fetch, whose request has left.
 func TestAFetchWaitsForItsOnlyReader(t *testing.T) {
-	t.Parallel()
 	const kib = 72 << 10
 	o := startOversized(t, kib, "", true)
 	gone, slow := o.a.beginDownload(kib, "chunked"), o.b.beginDownload(kib, "chunked")

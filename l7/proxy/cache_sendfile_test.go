@@ -8,10 +8,11 @@ import (
 	"time"
 )
 
+// These tests are not parallel: they fill the cache, and a loop that pauses for cachestore.LeaseTime loses its slices.
+
 // The kernel refers to the memory of the cache until the client has read the bytes. Meanwhile the
 // store may evict the object and use its memory again.
 func TestASlowClientGetsNoBytesOfLaterResponses(t *testing.T) {
-	t.Parallel()
 	const size = 6 << 20
 	backend := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		w.Header().Set("Cache-Control", "max-age=600")
