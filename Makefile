@@ -31,7 +31,7 @@ test: export LBD_TEST_BIN = $(CURDIR)/bin
 test: build ## all tests; as root also those of packets; LBD_TEST_THOROUGH=1 runs longer; ARGS=-count=1 ignores earlier results
 	@$(GO) tool -n pebble >/dev/null && $(GO) tool -n pebble-challtestsrv >/dev/null # the CA of the tests; they would wait for its build
 	@packages=$(TESTED) && $(GO) run ./internal/testreport $(if $(SKIPS),-skips $(SKIPS)) \
-	  $(GO) test -json -vet=off -timeout 30m -p $$((3 + $$(nproc))) -parallel 8 $(ARGS) $(SLOWEST) $$packages
+	  $(GO) test -json -vet=off -timeout 30m -p $$((2 * $$(nproc))) -parallel 8 $(ARGS) $(SLOWEST) $$packages
 
 build: ## bin/lbd, bin/lbctl, and bin/lbd-store for clusters
 	$(NEEDS_LINUX)

@@ -17,7 +17,6 @@ func knock(t *testing.T, l *lab, source string) {
 }
 
 func TestWorkersRejectBlockedAndLimitedSources(t *testing.T) {
-	t.Parallel()
 	const protect = "protect: { block: [127.0.0.0/24], allow: [127.0.0.1/32], syns_per_second: 1 }\n"
 	l := startLab(t, labOptions{}, protect+bounded("connections: 10000", "", startOrigin(t, respondWith(ok)).addr))
 	for range 5 {

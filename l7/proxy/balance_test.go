@@ -39,7 +39,6 @@ func poolWith(pool string, origins ...*origin) string {
 }
 
 func TestEveryBalancerServes(t *testing.T) {
-	t.Parallel()
 	origins, served := startCountingOrigins(t, 3)
 	for _, name := range []string{"round_robin", "least_request", "random", "ewma", "maglev", "ring_hash"} {
 		keys := "balance: " + name
@@ -62,7 +61,6 @@ func TestEveryBalancerServes(t *testing.T) {
 }
 
 func TestRequestsWithTheSameKeyGoToTheSameBackend(t *testing.T) {
-	t.Parallel()
 	origins, _ := startCountingOrigins(t, 5)
 	for _, c := range []struct{ hash, field string }{
 		{"header: x-user", "X-User: %d"},
@@ -92,7 +90,6 @@ func TestRequestsWithTheSameKeyGoToTheSameBackend(t *testing.T) {
 }
 
 func TestRequestsWithoutAKeyGoToAllBackends(t *testing.T) {
-	t.Parallel()
 	origins, served := startCountingOrigins(t, 3)
 	c := startLab(t, labOptions{}, poolWith("balance: maglev, hash: { cookie: sid }", origins...)).dial()
 	for range 60 {
@@ -107,7 +104,6 @@ func TestRequestsWithoutAKeyGoToAllBackends(t *testing.T) {
 
 // The table of maglev must not be built again for each health change in other pools.
 func TestChangesOfOtherPoolsKeepABalancer(t *testing.T) {
-	t.Parallel()
 	origins, _ := startCountingOrigins(t, 2)
 	document := poolWith("balance: maglev", origins...) + "  other: { backends: [\"127.0.0.1:1\"] }\n"
 	l := startLab(t, labOptions{}, document)
@@ -128,7 +124,6 @@ func TestChangesOfOtherPoolsKeepABalancer(t *testing.T) {
 }
 
 func TestAPoolInPanicIgnoresHealth(t *testing.T) {
-	t.Parallel()
 	origins, served := startCountingOrigins(t, 4)
 	l := startLab(t, labOptions{}, poolWith("panic: 50%", origins...))
 	down := func(n int) {
@@ -158,7 +153,6 @@ func TestAPoolInPanicIgnoresHealth(t *testing.T) {
 }
 
 func TestBackupsServeBeforeAPoolIgnoresHealth(t *testing.T) {
-	t.Parallel()
 	origins, served := startCountingOrigins(t, 3)
 	l := startLab(t, labOptions{}, fmt.Sprintf(`
 listeners: { web: { bind: "127.0.0.1:1" } }
@@ -185,7 +179,6 @@ func (l *lab) weights(pool string) (out []int) {
 }
 
 func TestASlowStartBeginsWithATenthOfTheWeight(t *testing.T) {
-	t.Parallel()
 	origins, _ := startCountingOrigins(t, 2)
 	document := poolWith("slow_start: 1h", origins...)
 	l := startLab(t, labOptions{}, document)
@@ -212,7 +205,6 @@ func TestASlowStartBeginsWithATenthOfTheWeight(t *testing.T) {
 }
 
 func TestASlowStartEnds(t *testing.T) {
-	t.Parallel()
 	origins, _ := startCountingOrigins(t, 2)
 	l := startLab(t, labOptions{}, poolWith("slow_start: 50ms", origins...))
 	id := lb.BackendID{Pool: "app", Address: origins[0].addr}
@@ -251,7 +243,6 @@ func (l *lab) awaitEjected(want int) []string {
 }
 
 func TestAFailingBackendIsEjectedForATime(t *testing.T) {
-	t.Parallel()
 	var ill atomic.Bool
 	ill.Store(true)
 	bad := startOrigin(t, func(c *peer) {
@@ -326,7 +317,6 @@ func TestEjectionsEndWhenThePolicyIsRemoved(t *testing.T) {
 }
 
 func TestErrorsOfTheProxyEjectNoBackend(t *testing.T) {
-	t.Parallel()
 	reached, release := make(chan bool), make(chan bool)
 	slow := startOrigin(t, func(c *peer) {
 		for c.request() != "" {
@@ -444,7 +434,6 @@ func TestRequestsSkipFullBackends(t *testing.T) {
 
 // A backend that hangs must not appear to be fast because clients abort their requests.
 func TestAbortedRequestsCountInTheLatency(t *testing.T) {
-	t.Parallel()
 	o, asked, _ := startGatedOrigin(t)
 	l := startLab(t, labOptions{}, listening("half_close: abort", poolWith("balance: ewma", o)))
 	c := l.dial().send("GET / HTTP/1.1\r\nHost: a\r\n\r\n")
@@ -462,7 +451,6 @@ func TestAbortedRequestsCountInTheLatency(t *testing.T) {
 
 // With consistent hashing a request waits for the backend of its key.
 func TestRequestsWithAKeyWaitForTheirBackend(t *testing.T) {
-	t.Parallel()
 	asked, gate := make(chan int, 9), make(chan bool)
 	var addrs []string
 	for i := range 2 {

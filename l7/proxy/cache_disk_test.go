@@ -170,7 +170,6 @@ func (f *faultyDisk) ReadAt(p []byte, at int64) (int, error) {
 }
 
 func TestASlowOrBrokenDiskFailsNoRequest(t *testing.T) {
-	t.Parallel()
 	release := make(chan struct{})
 	t.Cleanup(func() { close(release) })
 	for name, fault := range map[string]func() error{

@@ -93,7 +93,6 @@ func TestTheStoredVariantsOfAURLAreListed(t *testing.T) {
 }
 
 func TestTheStoredSlicesOfALargeFileAreCounted(t *testing.T) {
-	t.Parallel()
 	const size = 3 << 20
 	o := startFileServer(t, pattern(size), `"1"`)
 	l := cached(t, labOptions{}, []string{"cache"}, o.addr)

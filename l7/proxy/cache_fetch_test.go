@@ -141,7 +141,6 @@ func TestAnUncacheableResponseReleasesTheRequestsThatWait(t *testing.T) {
 // The backend responds with errors for longer than the stale response may replace them.
 // Then no request waits for the error of another one.
 func TestAnErrorOfARefreshReleasesTheRequestsThatWait(t *testing.T) {
-	t.Parallel()
 	const clients = 8
 	first, all := make(chan bool), make(chan bool)
 	var n atomic.Int64
@@ -304,7 +303,6 @@ func TestAFailedFetchIsTriedOnceMore(t *testing.T) {
 }
 
 func TestARequestWaitsNoLongerThanForABackend(t *testing.T) {
-	t.Parallel()
 	o := startOrigin(t, func(c *peer) { io.Copy(io.Discard, c.Conn) })
 	l := startLab(t, labOptions{filters: map[string]l7.Filter{"cache": cacheFilter(nil)}},
 		"cache: { memory: 64MiB }\n"+routed("filters: [cache], timeout: { request: 100ms }", o.addr))
@@ -317,7 +315,6 @@ func TestARequestWaitsNoLongerThanForABackend(t *testing.T) {
 
 // A fetch goes on without its client, but not for a body without an end.
 func TestAnEndlessResponseEndsWithItsClients(t *testing.T) {
-	t.Parallel()
 	ended := make(chan bool, 1)
 	o := startOrigin(t, func(c *peer) {
 		c.request()

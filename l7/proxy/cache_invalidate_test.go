@@ -81,7 +81,6 @@ func TestAPOSTInvalidatesAlthoughAFilterRejectsItsResponse(t *testing.T) {
 }
 
 func TestADrainedNodeGetsTheInvalidationsOfURLsAndGroups(t *testing.T) {
-	t.Parallel()
 	o, _ := numbered(t, "Cache-Control: max-age=60\r\nCache-Groups: \"g\"\r\nCache-Group-Invalidation: \"g\"\r\n", "hello")
 	s := shareCaches(t, 2, labOptions{}, []string{"cache"}, o.addr)
 	c, path := s.labs[1].dial(), s.ownedBy(1)
@@ -96,7 +95,6 @@ func TestADrainedNodeGetsTheInvalidationsOfURLsAndGroups(t *testing.T) {
 
 // The supervisor of the first node has restarted, and has not found the second one yet.
 func TestANodeThatHasJustLeftTheMembersGetsInvalidations(t *testing.T) {
-	t.Parallel()
 	o, _ := numbered(t, "Cache-Control: max-age=60\r\n", "hello")
 	s := shareCaches(t, 2, labOptions{}, []string{"cache"}, o.addr)
 	c, path := s.labs[1].dial(), s.ownedBy(1)
@@ -109,7 +107,6 @@ func TestANodeThatHasJustLeftTheMembersGetsInvalidations(t *testing.T) {
 }
 
 func TestAnUnreachableNodeFailsNoPOSTAndCatchesUp(t *testing.T) {
-	t.Parallel()
 	for name, further := range map[string]int{"by names": 3 * cache.MaxNames, "by a purge of all": 1 << 18} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()

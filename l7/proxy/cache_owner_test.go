@@ -83,7 +83,6 @@ func (s *sharedCaches) ownedBy(i int) string {
 }
 
 func TestTheOwnerOfAResponseFetchesItForAllNodes(t *testing.T) {
-	t.Parallel()
 	o, asked := numbered(t, "Cache-Control: max-age=60\r\nETag: \"1\"\r\n", "hello")
 	s := shareCaches(t, 3, labOptions{}, []string{"cache"}, o.addr)
 	path := s.ownedBy(1)
@@ -110,7 +109,6 @@ func TestTheOwnerOfAResponseFetchesItForAllNodes(t *testing.T) {
 // The backend responds later than DefaultOwnerWait. The owner tells the other nodes that it fetches
 // the response, so they wait.
 func TestNodesWaitForTheOwnerOfASlowResponse(t *testing.T) {
-	t.Parallel()
 	o := startStepped(t)
 	s := shareCaches(t, 3, labOptions{threads: 2}, []string{"cache"}, o.addr)
 	path := s.ownedBy(0)
@@ -130,7 +128,6 @@ func TestNodesWaitForTheOwnerOfASlowResponse(t *testing.T) {
 // An owner that accepts connections and sends nothing delays a request by DefaultOwnerWait. Later
 // requests do not wait for it.
 func TestNodesReplaceASilentOwner(t *testing.T) {
-	t.Parallel()
 	o, _ := numbered(t, "Cache-Control: max-age=60\r\n", "hello")
 	s := shareCaches(t, 2, labOptions{}, []string{"cache"}, o.addr)
 	silent := startOrigin(t, func(c *peer) { c.readAll() })
@@ -150,7 +147,6 @@ func TestNodesReplaceASilentOwner(t *testing.T) {
 }
 
 func TestNodesReplaceADeadOwner(t *testing.T) {
-	t.Parallel()
 	o, _ := numbered(t, "Cache-Control: max-age=60\r\n", "hello")
 	s := shareCaches(t, 2, labOptions{}, []string{"cache"}, o.addr)
 	s.nodes[1].Address = freePort(t)
@@ -161,7 +157,6 @@ func TestNodesReplaceADeadOwner(t *testing.T) {
 // While the membership changes, each node can take the other one for the owner. Then no
 // request waits for the other node.
 func TestNodesThatDisagreeAboutTheOwnerUseTheBackend(t *testing.T) {
-	t.Parallel()
 	o, _ := numbered(t, "Cache-Control: max-age=60\r\n", "hello")
 	s := shareCaches(t, 2, labOptions{}, []string{"cache"}, o.addr)
 	s.tell(0, s.nodes[1])
@@ -180,7 +175,6 @@ func TestNodesThatDisagreeAboutTheOwnerUseTheBackend(t *testing.T) {
 // The owner ends its connections while it sends a body. The node completes the body with a
 // range, or compares what the backend repeats.
 func TestTheBackendCompletesTheBodyOfAnOwner(t *testing.T) {
-	t.Parallel()
 	body := pattern(3 << 20)
 	for name, validator := range map[string]string{"by a range": "ETag: \"1\"\r\nAccept-Ranges: bytes\r\n", "by the whole body": ""} {
 		t.Run(name, func(t *testing.T) {
@@ -224,7 +218,6 @@ func TestTheBackendCompletesTheBodyOfAnOwner(t *testing.T) {
 
 // What a node may not store does not reach another node.
 func TestAnOwnerSendsOnlyStoredResponses(t *testing.T) {
-	t.Parallel()
 	for _, lines := range []string{"Cache-Control: private, max-age=60\r\n", "Cache-Control: max-age=60\r\nSet-Cookie: user=1\r\n", "Cache-Control: no-store\r\n"} {
 		o, _ := numbered(t, lines, "hello")
 		s := shareCaches(t, 2, labOptions{}, []string{"cache"}, o.addr)
@@ -239,7 +232,6 @@ func TestAnOwnerSendsOnlyStoredResponses(t *testing.T) {
 
 // Two routes have the same pool, and only the first one stores responses without a lifetime.
 func TestAnOwnerAppliesTheSettingsOfTheClientsRoute(t *testing.T) {
-	t.Parallel()
 	o := startOrigin(t, func(c *peer) {
 		for head := c.request(); head != ""; head = c.request() {
 			c.send(message("200 OK", "", "for "+field(head, "cookie")))
@@ -262,7 +254,6 @@ func TestAnOwnerAppliesTheSettingsOfTheClientsRoute(t *testing.T) {
 }
 
 func TestVariantsRangesAndConditionsWorkThroughTheOwner(t *testing.T) {
-	t.Parallel()
 	o := startOrigin(t, func(c *peer) {
 		for head := c.request(); head != ""; head = c.request() {
 			language := field(head, "accept-language")
@@ -290,7 +281,6 @@ func TestVariantsRangesAndConditionsWorkThroughTheOwner(t *testing.T) {
 
 // A client that names a key itself neither reads nor replaces the response of another URL.
 func TestClientsCannotChooseTheKeyOfAnotherNode(t *testing.T) {
-	t.Parallel()
 	o := startOrigin(t, func(c *peer) {
 		for head := c.request(); head != ""; head = c.request() {
 			path := strings.Fields(head)[1]
@@ -308,7 +298,6 @@ func TestClientsCannotChooseTheKeyOfAnotherNode(t *testing.T) {
 
 // Only a peer with a key of the cluster completes the handshake.
 func TestClientsCannotReachTheListenerForNodes(t *testing.T) {
-	t.Parallel()
 	o, _ := numbered(t, "Cache-Control: max-age=60\r\n", "hello")
 	s := shareCaches(t, 1, labOptions{}, []string{"cache"}, o.addr)
 	address := s.nodes[0].Address.String()
@@ -347,7 +336,6 @@ func TestClientsCannotReachTheListenerForNodes(t *testing.T) {
 }
 
 func TestAPurgeReachesTheNodesThatShareTheCache(t *testing.T) {
-	t.Parallel()
 	o, asked := numbered(t, "Cache-Control: max-age=60\r\nSurrogate-Key: news\r\n", "hello")
 	s := shareCaches(t, 3, labOptions{}, []string{"cache"}, o.addr)
 	path := s.ownedBy(1)
@@ -384,7 +372,6 @@ func TestAPurgeReachesTheNodesThatShareTheCache(t *testing.T) {
 
 // The owner was unreachable during a purge, or gets it later.
 func TestANodeTakesNoPurgedResponseFromTheOwner(t *testing.T) {
-	t.Parallel()
 	for _, body := range []string{"", "hello", pattern(1 << 20)} {
 		for _, soft := range []bool{false, true} {
 			o, _ := numbered(t, "Cache-Control: max-age=60\r\nSurrogate-Key: news\r\n", body)
@@ -405,7 +392,6 @@ func TestANodeTakesNoPurgedResponseFromTheOwner(t *testing.T) {
 
 // The owner fails in the middle of a body, and the backend has a new version with the same beginning.
 func TestTheBackendCompletesNoBodyWithAnotherVersion(t *testing.T) {
-	t.Parallel()
 	const head = "HTTP/1.1 200 OK\r\nCache-Control: max-age=60\r\nContent-Length: 6\r\n"
 	var asked atomic.Int64
 	o := startOrigin(t, func(c *peer) {
@@ -430,7 +416,6 @@ func TestTheBackendCompletesNoBodyWithAnotherVersion(t *testing.T) {
 
 // The owner lacks a purge, and its refresh of the purged response fails.
 func TestAFailedRefreshOfTheOwnerDoesNotHideAPurge(t *testing.T) {
-	t.Parallel()
 	down := message("503 Service Unavailable", "", "down")
 	o, _ := scripted(t, message("200 OK", "Cache-Control: max-age=60\r\nAge: 100\r\nETag: \"1\"\r\n", "old"), down, down)
 	s := shareCaches(t, 2, labOptions{}, []string{"cache"}, o.addr)
@@ -446,7 +431,6 @@ func TestAFailedRefreshOfTheOwnerDoesNotHideAPurge(t *testing.T) {
 // The invalidation of a POST reaches a node without the response first. This node then requests the
 // response from the owner, which gets the invalidation last.
 func TestANodeTakesNoInvalidatedResponseFromTheOwner(t *testing.T) {
-	t.Parallel()
 	o, _ := numbered(t, "Cache-Control: max-age=60\r\n", "hello")
 	s := shareCaches(t, 3, labOptions{}, []string{"cache"}, o.addr)
 	path, copied := s.ownedBy(1), make(chan bool)

@@ -98,7 +98,6 @@ func TestAFailedRefreshServesTheStaleResponse(t *testing.T) {
 }
 
 func TestTheStaleResponseIsServedIfTheBackendIsSilent(t *testing.T) {
-	t.Parallel()
 	for _, timeout := range []string{"request: 50ms", "total: 2s"} {
 		t.Run(timeout, func(t *testing.T) {
 			o := startStepped(t)
@@ -117,7 +116,6 @@ func TestTheStaleResponseIsServedIfTheBackendIsSilent(t *testing.T) {
 }
 
 func TestACookieThatIsNotStoredReachesItsClient(t *testing.T) {
-	t.Parallel()
 	o, _ := scripted(t,
 		message("200 OK", "ETag: \"1\"\r\nSet-Cookie: a=1\r\nCache-Control: max-age=50, no-cache=\"set-cookie\"\r\nAge: 48\r\n", "body"),
 		"HTTP/1.1 304 Not Modified\r\nETag: \"1\"\r\nSet-Cookie: a=2\r\n\r\n")

@@ -15,7 +15,6 @@ import (
 // After clients and backends that fail, stall or send wrong lengths at random places, no
 // state remains.
 func TestAbortedConnectionsLeaveNoState(t *testing.T) {
-	t.Parallel()
 	moody := startOrigin(t, func(c *peer) {
 		for c.request() != "" {
 			switch rand.IntN(12) {

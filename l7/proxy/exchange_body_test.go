@@ -180,7 +180,6 @@ func TestABackendNeverGetsTheEndOfABodyThatIsTooLarge(t *testing.T) {
 }
 
 func TestABodyThatStopsBeforeTheBackendGetsA408(t *testing.T) {
-	t.Parallel()
 	l := startLab(t, labOptions{filters: map[string]l7.Filter{"f": {ReadBody: 10}}},
 		routed("timeout: { idle: 100ms }, filters: [f: {}]", closedPort(t)))
 	c := l.dial().send("POST / HTTP/1.1\r\nHost: a\r\nContent-Length: 5\r\n\r\n")

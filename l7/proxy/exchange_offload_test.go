@@ -59,7 +59,6 @@ func TestABlockingPhaseCanReadTheResponseOfAReusedHTTP2Stream(t *testing.T) {
 // A response that arrives during a Blocking phase waits until the phase has returned.
 // Pausing the stream does not hold back the head of an HTTP/2 response.
 func TestEventsAreDeferredDuringABlockingPhase(t *testing.T) {
-	t.Parallel()
 	asked, blocked, release, answered := make(chan bool), make(chan bool), make(chan bool), make(chan bool)
 	o := startRawOrigin(t, func(r *raw, conn int) {
 		for {
@@ -107,7 +106,6 @@ func TestEventsAreDeferredDuringABlockingPhase(t *testing.T) {
 // The total timeout may pass while a phase blocks and the connection to the backend is
 // being opened.
 func TestATotalTimeoutWaitsForABlockingPhase(t *testing.T) {
-	t.Parallel()
 	blocked, release := make(chan bool), make(chan bool)
 	o := startOrigin(t, func(c *peer) { c.readAll() }) // shakes no hands
 	f := l7.Filter{Blocking: true, RequestBody: func(_ *l7.Session, p []byte, _ bool) ([]byte, error) {

@@ -32,7 +32,6 @@ func startLabWithShortDefaults(t *testing.T, document string) *lab {
 }
 
 func TestOnlyStreamsSurviveTheDefaultTimeouts(t *testing.T) {
-	t.Parallel()
 	const chunked, sized = "HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n1\r\no\r\n", "HTTP/1.1 200 OK\r\nContent-Length: 2\r\n\r\no"
 	for _, c := range []struct {
 		name, route, method, field, before, after string
@@ -65,7 +64,6 @@ func TestOnlyStreamsSurviveTheDefaultTimeouts(t *testing.T) {
 }
 
 func TestSilentHTTP3StreamsOutlastTheIdleTimeoutOfQUIC(t *testing.T) {
-	t.Parallel()
 	const idle = time.Second
 	backend := startBackend(t, func(w http.ResponseWriter, _ *http.Request) {
 		time.Sleep(2 * idle) // the silence
@@ -83,7 +81,6 @@ func TestSilentHTTP3StreamsOutlastTheIdleTimeoutOfQUIC(t *testing.T) {
 }
 
 func TestASilentStreamCausesOnePING(t *testing.T) {
-	t.Parallel()
 	var pings atomic.Int64
 	o := startRawOrigin(t, func(r *raw, _ int) {
 		for f, err := r.fr.ReadFrame(); err == nil; f, err = r.fr.ReadFrame() {

@@ -14,7 +14,6 @@ import (
 
 // The client of these requests has its response before the fetch ends.
 func TestAFetchEndsIndependentlyOfTheClientsRequest(t *testing.T) {
-	t.Parallel()
 	answered := make(chan struct{})
 	source := startOrigin(t, func(c *peer) {
 		for head := c.request(); head != ""; head = c.request() {

@@ -12,7 +12,6 @@ import (
 
 // A backend may send a FIN and still read much data.
 func TestABackendThatSentAFINReceivesTheRestOfATunnel(t *testing.T) {
-	t.Parallel()
 	const size = 4 << 20
 	got := make(chan int64, 1)
 	o := startOrigin(t, func(c *peer) {
@@ -46,7 +45,6 @@ func TestABackendThatSentAFINReceivesTheRestOfATunnel(t *testing.T) {
 // If the proxy did not reset the stream, a backend that continues to send would keep it
 // open.
 func TestAbortedTunnelsAreResetAtHTTP2Backends(t *testing.T) {
-	t.Parallel()
 	ended, reset := make(chan bool, 1), make(chan bool, 1)
 	o := startRawOrigin(t, func(r *raw, _ int) {
 		for {

@@ -27,7 +27,6 @@ func TestChangedBodiesHaveNoDigestInTheirTrailers(t *testing.T) {
 
 // A filter describes the body in the head, so it must know whether there is one.
 func TestFiltersKnowThatABodyIsEmpty(t *testing.T) {
-	t.Parallel()
 	const head = "HTTP/1.1 200 OK\r\nETag: \"v1\"\r\n"
 	writes := func(parts ...string) func(*peer) {
 		return func(c *peer) {
@@ -87,7 +86,6 @@ func TestAHeadIsDelayedOnlyBriefly(t *testing.T) {
 
 // A RequestBody phase may block while the body of the response arrives.
 func TestADelayedHeadWaitsForABlockingPhase(t *testing.T) {
-	t.Parallel()
 	headSent, blocked, bodySent := make(chan bool), make(chan bool), make(chan bool)
 	f := l7.Filter{Blocking: true,
 		RequestBody: func(_ *l7.Session, p []byte, end bool) ([]byte, error) {

@@ -15,7 +15,6 @@ import (
 )
 
 func TestAFilterSetsTheTimeoutOfOneRequest(t *testing.T) {
-	t.Parallel()
 	o := startOrigin(t, func(c *peer) {
 		if strings.Contains(c.request(), "/1h") {
 			time.Sleep(100 * time.Millisecond) // longer than the route permits

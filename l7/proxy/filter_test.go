@@ -363,7 +363,6 @@ func TestAnInvalidTargetOfAFilterIsA500(t *testing.T) {
 }
 
 func TestPhasesAreTimed(t *testing.T) {
-	t.Parallel()
 	o := startOrigin(t, respondWith(ok))
 	slow := l7.Filter{Response: func(*l7.Session, *l7.Response) error { time.Sleep(2 * time.Millisecond); return nil },
 		Log: func(*l7.Session, error) {}}

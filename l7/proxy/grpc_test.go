@@ -92,7 +92,6 @@ func TestGRPCTimeoutEndsTheCall(t *testing.T) {
 }
 
 func TestGRPCStreamsMayBeIdleLongerThanBodies(t *testing.T) {
-	t.Parallel()
 	release := make(chan bool)
 	o := startRawOrigin(t, func(r *raw, _ int) {
 		id := r.awaitRequest()
@@ -118,7 +117,6 @@ func TestGRPCStreamsMayBeIdleLongerThanBodies(t *testing.T) {
 
 // Servers know the deadline of a call as well, and may end the call first.
 func TestACallThatTheServerEndsAtItsDeadlineIsATimeout(t *testing.T) {
-	t.Parallel()
 	o := startRawOrigin(t, func(r *raw, _ int) {
 		for id := r.awaitRequest(); id != 0; id = r.awaitRequest() {
 			time.Sleep(2 * time.Millisecond)

@@ -8,7 +8,6 @@ import (
 )
 
 func TestConnectionsThatTheBackendIsAboutToCloseAreNotUsed(t *testing.T) {
-	t.Parallel()
 	const keeps = 300 * time.Millisecond
 	o := startOrigin(t, func(c *peer) {
 		idle := time.AfterFunc(patience, func() { c.Close() })

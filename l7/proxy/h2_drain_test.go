@@ -84,7 +84,6 @@ func (l *lab) withholdsEnds() bool {
 // httpx loses the responses in progress when GOAWAY arrives, and its connection is never
 // without one when many tasks share it.
 func TestH2DrainWaitsForResponsesOfBusyClients(t *testing.T) {
-	t.Parallel()
 	for name, response := range map[string]string{
 		"bodies":   "HTTP/1.1 200 OK\r\nContent-Length: 2\r\n\r\nok",
 		"heads":    "HTTP/1.1 204 No Content\r\n\r\n",

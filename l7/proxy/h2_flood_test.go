@@ -108,7 +108,6 @@ func (l *lab) attack(frame func(r *raw, i int) error) (calmed bool) {
 // Clients that request much and read nothing get a limited number of streams, and no more
 // than the backend can serve.
 func TestH2ClientsWithoutAWindowGetNoMoreStreams(t *testing.T) {
-	t.Parallel()
 	big := strings.Repeat("x", 10_000)
 	o := startOrigin(t, func(c *peer) {
 		for head := c.request(); head != ""; head = c.request() {
@@ -171,7 +170,6 @@ func TestH2ClientsWithoutAWindowGetNoMoreStreams(t *testing.T) {
 
 // The same applies to clients that stop reading later.
 func TestH2ClientsThatStopReadingGetNoMoreStreams(t *testing.T) {
-	t.Parallel()
 	o := startOrigin(t, func(c *peer) {
 		for c.request() != "" {
 			c.send("HTTP/1.1 200 OK\r\nContent-Length: 2000\r\n\r\n" + strings.Repeat("x", 1000))

@@ -362,7 +362,6 @@ func TestH2StreamsFinishAfterGOAWAY(t *testing.T) {
 // A client that does not read must pause the backend, so that the proxy does not buffer the
 // response.
 func TestH2SlowReadersPauseTheBackend(t *testing.T) {
-	t.Parallel()
 	var sent int
 	stopped := make(chan bool)
 	o := startOrigin(t, func(c *peer) {
@@ -390,7 +389,6 @@ func TestH2SlowReadersPauseTheBackend(t *testing.T) {
 
 // Responses from before a drain also reach slow clients.
 func TestH2SlowClientsGetEverythingBeforeTheClose(t *testing.T) {
-	t.Parallel()
 	const size = 4 << 20
 	o := startOrigin(t, func(c *peer) {
 		c.request()

@@ -28,7 +28,6 @@ func (l *lab) setTimeoutsH2(change func(*engine.TimeoutsH2)) {
 }
 
 func TestH2ClosesIdleConnections(t *testing.T) {
-	t.Parallel()
 	o := startOrigin(t, respondWith(ok))
 	l := startLab(t, labOptions{}, pool(o.addr))
 	l.setTimeoutsH2(func(t *engine.TimeoutsH2) { t.Idle = 50 * time.Millisecond })
@@ -38,7 +37,6 @@ func TestH2ClosesIdleConnections(t *testing.T) {
 }
 
 func TestH2SlowHeadsCloseTheConnection(t *testing.T) {
-	t.Parallel()
 	for name, begin := range map[string]func(r *raw){
 		"HEADERS without END_HEADERS": func(r *raw) {
 			r.fr.WriteHeaders(http2.HeadersFrameParam{StreamID: 1, BlockFragment: []byte{0x82}})
@@ -69,7 +67,6 @@ func TestH2SlowHeadsCloseTheConnection(t *testing.T) {
 }
 
 func TestH2StreamsWithoutAWindowTimeOut(t *testing.T) {
-	t.Parallel()
 	gone := make(chan bool, 1)
 	o := startOrigin(t, func(c *peer) {
 		c.request()
@@ -91,7 +88,6 @@ func TestH2StreamsWithoutAWindowTimeOut(t *testing.T) {
 
 // After a fast period the socket accepts nothing until 512 KiB are read, which takes this client longer than the timeout.
 func TestH2StreamsContinueWhileTheClientReadsTheSocketBuffer(t *testing.T) {
-	t.Parallel()
 	const fast, size, stall = 48 << 20, 56 << 20, time.Second
 	o := startOrigin(t, func(c *peer) {
 		c.request()
@@ -124,7 +120,6 @@ func TestH2StreamsContinueWhileTheClientReadsTheSocketBuffer(t *testing.T) {
 
 // The end of a response may wait for the client's window after its exchange has ended.
 func TestH2StalledEndsOfResponsesTimeOut(t *testing.T) {
-	t.Parallel()
 	o := startOrigin(t, respondWith(ok))
 	l := startLab(t, labOptions{}, pool(o.addr))
 	l.setTimeoutsH2(func(t *engine.TimeoutsH2) { t.Stall = 50 * time.Millisecond })
@@ -135,7 +130,6 @@ func TestH2StalledEndsOfResponsesTimeOut(t *testing.T) {
 }
 
 func TestUploadsToABackendWithoutAWindowFail(t *testing.T) {
-	t.Parallel()
 	o := startRawOrigin(t, func(r *raw, _ int) {
 		for {
 			f, err := r.fr.ReadFrame()
@@ -156,7 +150,6 @@ func TestUploadsToABackendWithoutAWindowFail(t *testing.T) {
 }
 
 func TestSilentBackendsGetAPINGAndAreClosed(t *testing.T) {
-	t.Parallel()
 	pings := make(chan bool, 10)
 	o := startRawOrigin(t, func(r *raw, _ int) {
 		for {
@@ -179,7 +172,6 @@ func TestSilentBackendsGetAPINGAndAreClosed(t *testing.T) {
 
 // New requests must not prolong the timeout of a connection that is not established.
 func TestH2ConnectionsThatAreNotEstablishedTimeOut(t *testing.T) {
-	t.Parallel()
 	o := startOrigin(t, func(p *peer) {
 		if p.number == 1 {
 			io.Copy(io.Discard, p.Conn) // without any response

@@ -18,7 +18,6 @@ import (
 // All requests to a backend share the window of a connection. One client that does not read
 // must not exhaust it.
 func TestSlowReadersDoNotBlockASharedBackendConnection(t *testing.T) {
-	t.Parallel()
 	large := strings.Repeat("x", 400<<10)
 	o := startH2Origin(t, 0, func(w http.ResponseWriter, r *http.Request) { w.Write([]byte(large)) })
 	l := startLab(t, labOptions{}, poolH2("http2", o.addr))
@@ -124,7 +123,6 @@ func TestShortDeadlinesCountAsResets(t *testing.T) {
 
 // Clients of gRPC streams may wait for the response head before they send more.
 func TestGRPCClientsMayWaitForTheResponseHead(t *testing.T) {
-	t.Parallel()
 	o := startRawOrigin(t, func(r *raw, _ int) {
 		for !strings.HasPrefix(r.next(), "DATA") {
 		}
@@ -185,7 +183,6 @@ func TestTunnelsMayBeHalfClosedFromTheStart(t *testing.T) {
 // A short timeout.total is configured by the operator, so it does not count against the
 // client.
 func TestTotalTimeoutsOfARouteDoNotCountAsResets(t *testing.T) {
-	t.Parallel()
 	o := startOrigin(t, func(c *peer) { c.readAll() }) // never responds
 	l := startLab(t, labOptions{}, routed("timeout: { total: 100ms }", o.addr))
 	r := l.raw()
@@ -233,7 +230,6 @@ func TestSlowLogPhasesAreBounded(t *testing.T) {
 // some clients lose the response if a reset follows. If the rest never arrives, the stream
 // still ends.
 func TestH2EarlyResponsesWaitForTheRestOfShortRequests(t *testing.T) {
-	t.Parallel()
 	l := startLab(t, labOptions{}, "listeners: { web: { bind: \"127.0.0.1:1\" } }\nroutes: [ { respond: { status: 404 } } ]\n")
 	l.setTimeoutsH2(func(*engine.TimeoutsH2) {})
 	r := l.raw()

@@ -67,7 +67,6 @@ func TestHalfClosedClientsGetTheirResponses(t *testing.T) {
 // A client that closes its socket sends the same FIN as one that only stops sending. It
 // responds to the next write with a RST.
 func TestRequestsEndWhenTheClientIsGone(t *testing.T) {
-	t.Parallel()
 	for name, end := range map[string]func(*peer){
 		"a reset":                  (*peer).Reset,
 		"a FIN, then a reset":      func(p *peer) { p.closeWrite(); time.Sleep(20 * time.Millisecond); p.Reset() },

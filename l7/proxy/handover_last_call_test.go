@@ -43,7 +43,6 @@ func (l *lab) openStream(encoding string) *peer {
 }
 
 func TestACompressedStreamHoldsItsGroupUntilTheLastCall(t *testing.T) {
-	t.Parallel()
 	from, to, release := startStreams(t)
 	compressed, others := from.openStream("gzip"), []*peer{from.openStream("identity"), from.openStream("identity")}
 	handOver(t, from, to)
@@ -69,7 +68,6 @@ func TestACompressedStreamHoldsItsGroupUntilTheLastCall(t *testing.T) {
 }
 
 func TestTheLastCallSparesARequestThatHoldsNoOther(t *testing.T) {
-	t.Parallel()
 	from, to, release := startStreams(t)
 	compressed := from.openStream("gzip")
 	handOver(t, from, to)
@@ -82,7 +80,6 @@ func TestTheLastCallSparesARequestThatHoldsNoOther(t *testing.T) {
 }
 
 func TestTheLastCallFreesAGroupThatAnHTTP3StreamHolds(t *testing.T) {
-	t.Parallel()
 	addr, release := startStreamOrigin(t)
 	document := listening("protocol: https, tls: { certificates: [{ cert: a.pem, key: a.key }] }", poolH2("http2", addr))
 	from := startLabH3(t, labOptions{}, document)

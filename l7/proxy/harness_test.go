@@ -27,8 +27,11 @@ import (
 	"github.com/cirque-lb/lb/l7/internal/server"
 )
 
-// A loop keeps its processor while it polls, so the loops of parallel tests need one each, and their clients others.
-func init() { runtime.GOMAXPROCS(max(16, runtime.GOMAXPROCS(0))) }
+// A loop keeps its processor while it polls, so parallel tests need more of them than a small host has.
+//
+// A test is not parallel if it must act before a short timer of the proxy expires: on a busy host, the garbage
+// collections of other tests pause the whole process for that long.
+func init() { runtime.GOMAXPROCS(max(8, runtime.GOMAXPROCS(0))) }
 
 // patience is the timeout of everything that a test waits for.
 const patience = 30 * time.Second

@@ -63,7 +63,6 @@ func (s *sharedCaches) keepLeases(node int) {
 }
 
 func TestNodesCountConcurrentRequestsTogether(t *testing.T) {
-	t.Parallel()
 	s := startHolding(t, l7.Rate{InFlight: 10})
 	for i := range s.labs {
 		s.tell(i, s.nodes...)
@@ -86,7 +85,6 @@ func TestNodesCountConcurrentRequestsTogether(t *testing.T) {
 }
 
 func TestARequestAboveTheRateOfTheClusterIsNotInFlight(t *testing.T) {
-	t.Parallel()
 	s := startHolding(t, l7.Rate{InFlight: 80, Interval: time.Hour, Tolerance: 4 * time.Hour})
 	for i := range s.labs {
 		s.tell(i, s.nodes...)
@@ -119,7 +117,6 @@ func TestANewOwnerCountsTheRequestsInFlight(t *testing.T) {
 }
 
 func TestNodesUseTheirShareOfConcurrentRequestsWithoutTheOwner(t *testing.T) {
-	t.Parallel()
 	s := startHolding(t, l7.Rate{InFlight: 10})
 	nodes := slices.Clone(s.nodes)
 	nodes[2].Address = netip.MustParseAddrPort(startOrigin(t, func(c *peer) { c.readAll() }).addr)

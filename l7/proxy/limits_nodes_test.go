@@ -69,7 +69,6 @@ func (s *sharedCaches) burst(user string, nodes ...int) int {
 }
 
 func TestNodesCountARateTogether(t *testing.T) {
-	t.Parallel()
 	s := startCounting(t, 3)
 	for i := range s.labs {
 		s.tell(i, s.nodes...)
@@ -86,7 +85,6 @@ func TestNodesCountARateTogether(t *testing.T) {
 // The nodes notice at different times that one joins or leaves. A user who has used up the limit gets
 // no further requests.
 func TestARateStaysExactWhileNodesJoinAndLeave(t *testing.T) {
-	t.Parallel()
 	s := startCounting(t, 3)
 	all, two := s.nodes, s.nodes[:2]
 	s.tell(0, two...)
@@ -182,7 +180,6 @@ func TestALateOwnerChangesARateByOneRequestForEachNode(t *testing.T) {
 
 // Each message that is longer than all before it would otherwise wait for a handshake.
 func TestLongMessagesToANodeShareItsConnection(t *testing.T) {
-	t.Parallel()
 	s := startCounting(t, 2)
 	for i := range s.labs {
 		s.tell(i, s.nodes...)
@@ -199,7 +196,6 @@ func TestLongMessagesToANodeShareItsConnection(t *testing.T) {
 }
 
 func TestOtherNodesDoNotCountInTheConnectionsOfClients(t *testing.T) {
-	t.Parallel()
 	s := startLimiting(t, 2, l7.Rate{Interval: time.Hour}, "limits: { connections: 1 }\nroutes: [ { filters: [limit], respond: {} } ]\n")
 	for i := range s.labs {
 		s.tell(i, s.nodes...)
@@ -211,7 +207,6 @@ func TestOtherNodesDoNotCountInTheConnectionsOfClients(t *testing.T) {
 
 // Without the owner, each of three nodes allows a third of 10 requests, rounded up.
 func TestNodesUseTheirShareOfARateWithoutTheOwner(t *testing.T) {
-	t.Parallel()
 	s := startCounting(t, 3)
 	silent := startOrigin(t, func(c *peer) { c.readAll() })
 	nodes := slices.Clone(s.nodes)

@@ -56,7 +56,6 @@ func TestClientsOfRejectedUploadsGetTheResponse(t *testing.T) {
 }
 
 func TestLingeringIsBounded(t *testing.T) {
-	t.Parallel()
 	const refused = "POST /deny HTTP/1.1\r\nHost: a.example\r\nContent-Length: 1000000000\r\n\r\n"
 	for _, c := range []struct {
 		name, document string
@@ -92,7 +91,6 @@ func TestLingeringIsBounded(t *testing.T) {
 // httpx sends its whole request over HTTP/2 before it reads the response. It fails if a
 // reset arrives before.
 func TestH2RejectedUploadsAreReadToTheEnd(t *testing.T) {
-	t.Parallel()
 	l := startLab(t, labOptions{}, poolWithoutUploads("127.0.0.1:1"))
 	l.setTimeoutsH2(func(to *engine.TimeoutsH2) { to.LingerSilence = patience }) // a busy host can silence the client
 	r := l.raw()
@@ -114,7 +112,6 @@ func TestH2RejectedUploadsAreReadToTheEnd(t *testing.T) {
 
 // curl before version 8 loses a response if a reset arrives in the same read.
 func TestH2ResetFollowsAnEarlyResponseAfterASilence(t *testing.T) {
-	t.Parallel()
 	l := startLab(t, labOptions{}, poolWithoutUploads("127.0.0.1:1"))
 	r := l.raw()
 	r.head(1, false, request("POST", "/deny")...)

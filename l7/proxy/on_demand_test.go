@@ -13,7 +13,6 @@ import (
 )
 
 func TestAHandshakeWaitsForACertificateOnDemand(t *testing.T) {
-	t.Parallel()
 	const document = `
 acme: { on_demand: { domains: ["*.apps.example"] } }
 listeners: { web: { bind: "127.0.0.1:1", protocol: https, tls: { certificates: [{ cert: a.pem, key: a.key }] } } }

@@ -65,7 +65,6 @@ func TestFirstRequestsOfAConnectionKeepTheirMemory(t *testing.T) {
 
 // The keep-alive timeout begins after the client has read the last response.
 func TestSlowClientsGetTheWholeLastResponse(t *testing.T) {
-	t.Parallel()
 	large := strings.Repeat("x", 9<<20)
 	f := l7.Filter{Request: func(*l7.Session) (*l7.Response, error) { return &l7.Response{Status: 200, Body: []byte(large)}, nil }}
 	l := startLab(t, labOptions{filters: map[string]l7.Filter{"f": f}}, routeWithFilters([]string{"f"}, "127.0.0.1:1"))
@@ -110,7 +109,6 @@ func TestFiltersMayRejectResponsesWithTrailers(t *testing.T) {
 // A client that expects a 100 sends no body before it, so the timeout of the response
 // applies.
 func TestWaitingForA100UsesTheResponseTimeout(t *testing.T) {
-	t.Parallel()
 	o := startOrigin(t, func(c *peer) {
 		c.request()
 		time.Sleep(300 * time.Millisecond)
@@ -126,7 +124,6 @@ func TestWaitingForA100UsesTheResponseTimeout(t *testing.T) {
 
 // Old clients send an empty line behind a body.
 func TestEmptyLinesAreNotRequests(t *testing.T) {
-	t.Parallel()
 	o := startOrigin(t, respondWith(ok))
 	l := startLabWithTimeouts(t, 50*time.Millisecond, 300*time.Millisecond, pool(o.addr))
 	c := l.dial().send("GET / HTTP/1.1\r\nHost: a\r\n\r\n\r\n")

@@ -101,7 +101,6 @@ func TestPROXYHeadersOfOtherNetworksAreNotParsed(t *testing.T) {
 }
 
 func TestConnectionsWithoutAPROXYHeaderAreClosed(t *testing.T) {
-	t.Parallel()
 	o := startOrigin(t, forwardedFor)
 	l := startLab(t, labOptions{}, expectProxyHeaders(pool(o.addr)))
 	for _, bytes := range []string{"GET / HTTP/1.1\r\nHost: a\r\n\r\n", "PROXY TCP4 1\r\n", v2(0x21, 0x11, 4, tcp4)} {

@@ -86,7 +86,6 @@ func TestARefusedConnectionIsRetriedAtAnotherBackend(t *testing.T) {
 }
 
 func TestErrorResponsesHaveAReason(t *testing.T) {
-	t.Parallel()
 	silent := startOrigin(t, func(c *peer) { c.request(); c.readAll() })
 	for _, c := range []struct{ name, document, status, body string }{
 		{"a refused connection", pool(closedPort(t)), "502", "502 Bad Gateway: connect_failed\n"},
@@ -134,7 +133,6 @@ func TestBackendsThatAreDownGetNoRequests(t *testing.T) {
 }
 
 func TestRetriesHaveABudget(t *testing.T) {
-	t.Parallel()
 	silent := func(c *peer) { c.request(); c.readAll() }
 	l := startLab(t, labOptions{}, routed("timeout: { request: 10ms }", startOrigin(t, silent).addr, startOrigin(t, silent).addr))
 	c := l.dial()
@@ -160,7 +158,6 @@ func (l *lab) count(name string) int {
 }
 
 func TestASlowRequestHeadGetsA408(t *testing.T) {
-	t.Parallel()
 	l := startLabWithTimeouts(t, 100*time.Millisecond, time.Minute, pool(closedPort(t)))
 	c := l.dial().send("GET / HTTP/1.1\r\nHo")
 	c.response().want(t, "408", "408 Request Timeout: client_timeout\n")
@@ -168,7 +165,6 @@ func TestASlowRequestHeadGetsA408(t *testing.T) {
 }
 
 func TestIdleConnectionsAreClosedWithoutAResponse(t *testing.T) {
-	t.Parallel()
 	o := startOrigin(t, respondWith(ok))
 	l := startLabWithTimeouts(t, 50*time.Millisecond, 100*time.Millisecond, pool(o.addr))
 	c := l.dial()
@@ -183,7 +179,6 @@ func TestIdleConnectionsAreClosedWithoutAResponse(t *testing.T) {
 }
 
 func TestAnIncompleteRequestBodyGetsA408(t *testing.T) {
-	t.Parallel()
 	o := startOrigin(t, func(c *peer) { c.request(); c.readAll() })
 	l := startLab(t, labOptions{}, routed("timeout: { idle: 50ms }", o.addr))
 	c := l.dial().send("POST / HTTP/1.1\r\nHost: a\r\nContent-Length: 10\r\n\r\nabc")
@@ -191,7 +186,6 @@ func TestAnIncompleteRequestBodyGetsA408(t *testing.T) {
 }
 
 func TestAnIncompleteResponseBodyIsAborted(t *testing.T) {
-	t.Parallel()
 	o := startOrigin(t, func(c *peer) {
 		c.request()
 		c.send("HTTP/1.1 200 OK\r\nContent-Length: 10\r\n\r\nabc")
@@ -320,7 +314,6 @@ func TestThreadsShareIdleConnections(t *testing.T) {
 }
 
 func TestClosedIdleConnectionsAreNotUsed(t *testing.T) {
-	t.Parallel()
 	closeIt := make(chan bool)
 	o := startOrigin(t, func(c *peer) {
 		c.request()
@@ -343,7 +336,6 @@ func TestClosedIdleConnectionsAreNotUsed(t *testing.T) {
 }
 
 func TestRequestsAboveTheLimitOfABackendGetA503(t *testing.T) {
-	t.Parallel()
 	reached, release := make(chan bool), make(chan bool)
 	o := startOrigin(t, func(c *peer) { c.request(); reached <- true; <-release; c.send(ok) })
 	l := startLab(t, labOptions{}, strings.Replace(pool(o.addr), "app: {", "app: { connections: { per_backend: 1, wait: 200ms },", 1))
@@ -401,7 +393,6 @@ func TestDrain(t *testing.T) {
 }
 
 func TestDrainEndsAtItsDeadline(t *testing.T) {
-	t.Parallel()
 	o := startOrigin(t, func(c *peer) { c.request(); c.readAll() })
 	l := startLab(t, labOptions{}, pool(o.addr))
 	l.dial().send("GET / HTTP/1.1\r\nHost: a\r\n\r\n")
@@ -414,7 +405,6 @@ func TestDrainEndsAtItsDeadline(t *testing.T) {
 }
 
 func TestADrainingNodeAsksClientsToClose(t *testing.T) {
-	t.Parallel()
 	o := startOrigin(t, respondWith(ok))
 	l := startLab(t, labOptions{}, pool(o.addr))
 	c := l.dial()

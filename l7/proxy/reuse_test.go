@@ -14,7 +14,6 @@ import (
 
 // All settings of a connection are in the key of its endpoint.
 func TestIdleConnectionsAreSharedByEqualPools(t *testing.T) {
-	t.Parallel()
 	p, err := New(Options{Threads: 1})
 	if err != nil {
 		t.Fatal(err)
@@ -88,7 +87,6 @@ pools: { a: { backends: [%q] }, b: { backends: [%q] }, c: { backends: [%q] } }
 }
 
 func TestAMissingDateIsAdded(t *testing.T) {
-	t.Parallel()
 	o := startOrigin(t, func(c *peer) {
 		for head := c.request(); head != ""; head = c.request() {
 			more := ""

@@ -15,7 +15,6 @@ func requestFor(client, path string) string {
 }
 
 func TestClientsTakeTurnsInTheQueueOfABackend(t *testing.T) {
-	t.Parallel()
 	const greedy = 20
 	asked, gate := make(chan string, greedy+1), make(chan bool)
 	o := startOrigin(t, func(c *peer) {

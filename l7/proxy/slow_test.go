@@ -31,7 +31,6 @@ func writeSlowly(c *peer, part string, times int) {
 }
 
 func TestSlowRequestBodiesGetA408(t *testing.T) {
-	t.Parallel()
 	for name, head := range map[string]string{"with a length": "Content-Length: 100000\r\n\r\n", "in chunks": "Transfer-Encoding: chunked\r\n\r\n"} {
 		t.Run(name, func(t *testing.T) {
 			o := startOrigin(t, func(c *peer) { c.request(); c.readAll() })
@@ -44,7 +43,6 @@ func TestSlowRequestBodiesGetA408(t *testing.T) {
 }
 
 func TestOnlyTunnelsAllowSlowBodies(t *testing.T) {
-	t.Parallel()
 	o := startOrigin(t, func(c *peer) { c.request(); c.readAll() })
 	l := startLab(t, labOptions{}, bounded("body_rate: 1MiB", "timeout: { idle: 200ms }", o.addr))
 	c := l.dial().send("POST / HTTP/1.1\r\nHost: a\r\nContent-Type: application/grpc\r\nContent-Length: 100000\r\n\r\n")
@@ -69,7 +67,6 @@ func TestLongUploadsAreAllowedAboveTheMinimumRate(t *testing.T) {
 }
 
 func TestH2SlowRequestBodiesGetA408(t *testing.T) {
-	t.Parallel()
 	o := startOrigin(t, func(c *peer) { c.request(); c.readAll() })
 	l := startLab(t, labOptions{}, bounded("body_rate: 1MiB", "timeout: { idle: 200ms }", o.addr))
 	from, to := io.Pipe()
@@ -89,7 +86,6 @@ func TestH2SlowRequestBodiesGetA408(t *testing.T) {
 
 // A window that opens by a single byte now and then is progress, but too slow.
 func TestH2SlowWindowUpdatesEndTheStream(t *testing.T) {
-	t.Parallel()
 	o := startOrigin(t, respondWith("HTTP/1.1 200 OK\r\nContent-Length: 100\r\n\r\n"+strings.Repeat("x", 100)))
 	l := startLab(t, labOptions{}, bounded("body_rate: 1MiB", "", o.addr))
 	l.setTimeoutsH2(func(t *engine.TimeoutsH2) { t.Stall = 200 * time.Millisecond })
@@ -113,7 +109,6 @@ func TestH2SlowWindowUpdatesEndTheStream(t *testing.T) {
 
 // The proxy leaves most of an unread response to the backend and the kernel.
 func TestSlowReadersUseLittleMemory(t *testing.T) {
-	t.Parallel()
 	const size = 100 << 20
 	blocked := make(chan bool)
 	o := startOrigin(t, func(c *peer) {

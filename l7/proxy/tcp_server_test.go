@@ -53,7 +53,6 @@ func TestTCPForwardsBytesAndFINsInBothDirections(t *testing.T) {
 
 // The backend has sent everything, or waits for the proxy. The client reads from the socket's buffer for longer than the timeout.
 func TestAConnectionIsNotIdleWhileItsClientReads(t *testing.T) {
-	t.Parallel()
 	const upgrade = "Connection: upgrade\r\nUpgrade: x\r\n\r\n"
 	for _, tunnel := range []bool{false, true} {
 		for _, size := range []int{100 << 10, 1 << 20} {
@@ -183,7 +182,6 @@ func TestReloadsBeforeThePROXYHeader(t *testing.T) {
 
 // Partial data must not look complete.
 func TestTCPForwardsResets(t *testing.T) {
-	t.Parallel()
 	ends := make(chan string, 1)
 	o := startOrigin(t, func(c *peer) {
 		c.line()
@@ -216,16 +214,18 @@ func dialSmall(l *lab) *peer {
 // A backend may respond and then close the connection with unread input. The resulting RST
 // must not discard the response.
 func TestTCPForwardsDataBeforeAReset(t *testing.T) {
-	t.Parallel()
 	answer := strings.Repeat("x", 100<<10)
+	greeted := make(chan struct{})
 	o := startOrigin(t, func(c *peer) {
 		c.line()
 		c.send(answer)
-		time.Sleep(100 * time.Millisecond) // "QUIT" arrives and stays unread, so the close sends a RST
+		close(greeted)
+		c.Conn.Read(make([]byte, 1)) // the rest of "QUIT" stays unread, so the close sends a RST
+		time.Sleep(100 * time.Millisecond)
 	})
 	l := startLab(t, labOptions{}, tcpTo(o.addr))
 	c := dialSmall(l).send("hello\n")
-	time.Sleep(50 * time.Millisecond)
+	<-greeted
 	c.send("QUIT\n")
 	time.Sleep(300 * time.Millisecond) // a slow client
 	if got := c.readAll(); got != answer+"<reset>" {

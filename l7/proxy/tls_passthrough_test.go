@@ -107,7 +107,6 @@ func inRecords(b []byte, size int) (all [][]byte) {
 }
 
 func TestListenersWithoutCertificatesDecryptNothing(t *testing.T) {
-	t.Parallel()
 	a := newAuthority("ca")
 	vpn, rest := serveTLSName(t, a, "vpn.example"), serveTLSName(t, a, "rest.example")
 	document := func(more string) string {

@@ -368,7 +368,6 @@ func (p *peer) wantHandshakeFailure(t testing.TB) {
 }
 
 func TestTLSHandshakesTimeOut(t *testing.T) {
-	t.Parallel()
 	a := newAuthority("ca")
 	l := startLabTLS(t, a, labOptions{}, listenerTLS("", "127.0.0.1:9"))
 	quick := server.DefaultClientTimeouts

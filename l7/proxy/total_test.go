@@ -9,7 +9,6 @@ import (
 
 // timeout.total limits a request with all its attempts, even if it makes progress.
 func TestTheTotalTimeoutEndsARequest(t *testing.T) {
-	t.Parallel()
 	const total = 200 * time.Millisecond
 	for name, c := range map[string]struct {
 		origin func(*peer)
@@ -60,10 +59,10 @@ func TestTunnelsHaveNoTotalTimeout(t *testing.T) {
 	o := startOrigin(t, func(c *peer) {
 		c.request()
 		c.send("HTTP/1.1 101 Switching Protocols\r\nConnection: upgrade\r\nUpgrade: x\r\n\r\n")
-		time.Sleep(200 * time.Millisecond) // much longer than timeout.total
+		time.Sleep(4 * time.Second) // longer than timeout.total
 		c.send("hello")
 	})
-	l := startLab(t, labOptions{}, routed("timeout: { total: 50ms }", o.addr))
+	l := startLab(t, labOptions{}, routed("timeout: { total: 3s }", o.addr))
 	c := l.dial().send("GET / HTTP/1.1\r\nHost: a\r\nConnection: upgrade\r\nUpgrade: x\r\n\r\n")
 	c.response()
 	if got := c.body(5); got != "hello" {

@@ -75,7 +75,6 @@ func TestH2DrainWaitsForTheFirstRequest(t *testing.T) {
 
 // A client without any request gets GOAWAY after the idle grace.
 func TestH2DrainWaitsForALimitedTime(t *testing.T) {
-	t.Parallel()
 	l := startLab(t, labOptions{}, pool(startOrigin(t, respondWith(ok)).addr))
 	r := l.raw()
 	r.fr.WritePing(false, [8]byte{})
@@ -92,7 +91,6 @@ func TestH2DrainWaitsForALimitedTime(t *testing.T) {
 // A request that arrived before the timeout of its connection gets a response, even if the
 // loop handles the timeout first.
 func TestRequestsThatArriveInTimeAreServed(t *testing.T) {
-	t.Parallel()
 	const keepAlive = 50 * time.Millisecond
 	o := startOrigin(t, respondWith(ok))
 	l := startLabWithTimeouts(t, time.Second, keepAlive, pool(o.addr))
@@ -116,7 +114,6 @@ func TestRequestsThatArriveInTimeAreServed(t *testing.T) {
 // A TLS client is about to send its first request after the handshake. The response to it
 // closes the connection, no matter when the drain began.
 func TestDrainsKeepConnectionsBeforeTheirFirstRequest(t *testing.T) {
-	t.Parallel()
 	a := newAuthority("ca")
 	o := startOrigin(t, respondWith(ok))
 	l := startLabTLS(t, a, labOptions{}, listenerTLS("", o.addr))
@@ -167,7 +164,6 @@ func (l *lab) getLargeResponse() *http.Response {
 
 // A draining worker must not exit before slow clients have the end of their responses.
 func TestDrainsWaitForSlowClients(t *testing.T) {
-	t.Parallel()
 	l := startLab(t, labOptions{filters: map[string]l7.Filter{"much": much}}, routeWithFilters([]string{"much"}, "127.0.0.1:9"))
 	res := l.getLargeResponse()
 	l.drainUntil(time.Now().Add(2 * patience))

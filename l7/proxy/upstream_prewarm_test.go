@@ -37,7 +37,6 @@ func TestAPoolOpensItsIdleConnectionsAtOnce(t *testing.T) {
 }
 
 func TestFailedPrewarmingIsRetriedWithinTheLimit(t *testing.T) {
-	t.Parallel()
 	silent := startOrigin(t, func(c *peer) { io.Copy(io.Discard, c) })
 	document := strings.Replace(poolWithMinIdle(", connect_timeout: 100ms", silent.addr), "connections:", "tls: { insecure: true, server_name: a }, connections:", 1)
 	l := startLab(t, labOptions{}, document)

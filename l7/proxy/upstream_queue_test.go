@@ -71,7 +71,6 @@ func TestRequestsWaitForAFullBackend(t *testing.T) {
 }
 
 func TestTheTimeInAQueueIsLimited(t *testing.T) {
-	t.Parallel()
 	for wait, outcome := range map[string]string{"300ms": "timeout", "0s": "full"} {
 		o, asked, _ := startGatedOrigin(t)
 		l := startLab(t, labOptions{}, poolWithLimits("per_backend: 1, wait: "+wait, o.addr))
@@ -208,7 +207,6 @@ func TestTCPConnectionsWaitForAFullBackend(t *testing.T) {
 }
 
 func TestTheTimeOfTCPConnectionsInAQueueIsLimited(t *testing.T) {
-	t.Parallel()
 	o := startOrigin(t, func(c *peer) { c.send("hello\n"); c.readAll() })
 	l := startLab(t, labOptions{}, strings.Replace(tcpTo(o.addr), "backends:", "connections: { per_backend: 1, wait: 100ms }, backends:", 1))
 	l.dial().line()
@@ -243,7 +241,6 @@ func TestEWMAUsesTheConnectTimeOfTCPBackends(t *testing.T) {
 
 // Connections that were opened at the same time must not all end at the same time.
 func TestMaxAgeHasJitter(t *testing.T) {
-	t.Parallel()
 	o := startOrigin(t, func(c *peer) { c.readAll() })
 	l := startLab(t, labOptions{}, poolWithLimits("max_age: 100s", o.addr))
 	b := l.proxy.engine.View.Load().ByName["app"].Members[0]
@@ -364,7 +361,6 @@ pools:
 
 // Requests are served in the order of their arrival, over all connections and threads.
 func TestQueuedRequestsAreServedInOrder(t *testing.T) {
-	t.Parallel()
 	for _, threads := range []int{1, 3} {
 		const n = 20
 		served, gate := make(chan string, n+1), make(chan bool)

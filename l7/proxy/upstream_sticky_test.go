@@ -46,7 +46,6 @@ func setCookies(r response) []string {
 }
 
 func TestClientsStayOnTheirBackend(t *testing.T) {
-	t.Parallel()
 	origins, served := startCountingOrigins(t, 4)
 	l := startLab(t, labOptions{threads: 2}, poolWith("sticky: edge", origins...))
 	for range 20 {
@@ -66,7 +65,6 @@ func TestClientsStayOnTheirBackend(t *testing.T) {
 }
 
 func TestSessionsSurviveWeightZeroAndMoveAfterADrain(t *testing.T) {
-	t.Parallel()
 	origins, _ := startCountingOrigins(t, 2)
 	l := startLab(t, labOptions{}, poolWith("sticky: edge", origins...))
 	b := l.browser()
@@ -103,7 +101,6 @@ func TestSessionsSurviveWeightZeroAndMoveAfterADrain(t *testing.T) {
 
 // Two pools with the same cookie must not take turns in replacing it.
 func TestPoolsShareASessionCookie(t *testing.T) {
-	t.Parallel()
 	origins, _ := startCountingOrigins(t, 6)
 	list := func(some []*origin) string {
 		var addrs []string
@@ -129,7 +126,6 @@ pools:
 }
 
 func TestClientsOfASplitStayInTheirPool(t *testing.T) {
-	t.Parallel()
 	origins, _ := startCountingOrigins(t, 2)
 	l := startLab(t, labOptions{}, fmt.Sprintf(`
 listeners: { web: { bind: "127.0.0.1:0" } }
@@ -150,7 +146,6 @@ pools:
 }
 
 func TestSessionsStayOnARouteWithACache(t *testing.T) {
-	t.Parallel()
 	origins, _ := startCountingOrigins(t, 4)
 	l := startLab(t, labOptions{filters: map[string]l7.Filter{"cache": cacheFilter(nil)}}, fmt.Sprintf(`
 cache: { memory: 64MiB }
@@ -212,7 +207,6 @@ func TestSessionCookie(t *testing.T) {
 
 // All nodes have the same key, so a session continues on another node.
 func TestSessionsContinueOnOtherNodes(t *testing.T) {
-	t.Parallel()
 	origins, _ := startCountingOrigins(t, 5)
 	document := poolWith("sticky: edge", origins...)
 	nodes := []*lab{startLab(t, labOptions{}, document), startLab(t, labOptions{}, document)}

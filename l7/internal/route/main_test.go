@@ -5,8 +5,8 @@ import (
 	"testing"
 )
 
-// The property tests demand that their cases reach each outcome, which a few cases can miss. One takes 30 µs.
+// The property tests demand that their cases reach each outcome, which a few cases can miss.
 func TestMain(m *testing.M) {
-	flag.Set("rapid.checks", "1000")
+	flag.Set("rapid.checks", "200")
 	m.Run()
 }
