@@ -15,9 +15,9 @@ import (
 	"github.com/cirque-lb/lb/internal/steering"
 )
 
-// Stragglers lists the connections and NAT flows of this node outside its rows, as of the last
+// PinnedFlows lists the connections and NAT flows of this node outside its rows, as of the last
 // Apply. The kernel lists the sockets, and rowHash gives their rows.
-func (d *Datapath) Stragglers() (stragglers []steering.Straggler, err error) {
+func (d *Datapath) PinnedFlows() (pinnedFlows []steering.PinnedFlow, err error) {
 	if d.diag == nil {
 		return nil, errors.New("the kernel cannot list its sockets")
 	}
@@ -28,9 +28,9 @@ func (d *Datapath) Stragglers() (stragglers []steering.Straggler, err error) {
 		return nil, nil
 	}
 	err = errors.Join(
-		d.diag.each(func(t steering.Tuple) { stragglers = c.appendSocket(stragglers, t) }),
-		d.flows.each(func(t steering.Tuple) { stragglers = c.appendFlow(stragglers, t, netip.AddrPort{}) }))
-	return stragglers, err
+		d.diag.each(func(t steering.Tuple) { pinnedFlows = c.appendSocket(pinnedFlows, t) }),
+		d.flows.each(func(t steering.Tuple) { pinnedFlows = c.appendFlow(pinnedFlows, t, netip.AddrPort{}) }))
+	return pinnedFlows, err
 }
 
 // EndNATFlows removes the flows of all NAT services, and returns their number. The next segment of
@@ -76,8 +76,8 @@ func newClaims(s steering.Steering, owners func(steering.Epoch) []int16) *claims
 	return c
 }
 
-// appendSocket appends the connection of a socket if it is a straggler at a VIP.
-func (c *claims) appendSocket(to []steering.Straggler, t steering.Tuple) []steering.Straggler {
+// appendSocket appends the connection of a socket if it is a pinned flow at a VIP.
+func (c *claims) appendSocket(to []steering.PinnedFlow, t steering.Tuple) []steering.PinnedFlow {
 	byRows, served := c.vips[t.Dst]
 	if !served {
 		byRows, served = c.vips[netip.AddrPortFrom(t.Dst.Addr(), 0)]
@@ -92,8 +92,8 @@ func (c *claims) appendSocket(to []steering.Straggler, t steering.Tuple) []steer
 }
 
 // appendFlow appends a flow unless the current epoch gives its row to this node.
-func (c *claims) appendFlow(to []steering.Straggler, t steering.Tuple, client netip.AddrPort) []steering.Straggler {
-	s := steering.Straggler{Key: flowKey(c.steering, t)}
+func (c *claims) appendFlow(to []steering.PinnedFlow, t steering.Tuple, client netip.AddrPort) []steering.PinnedFlow {
+	s := steering.PinnedFlow{Key: flowKey(c.steering, t)}
 	row := rowOf(s.Key)
 	i := slices.IndexFunc(c.epochs, func(e claim) bool { return e.self >= 0 && e.owners[row] == e.self })
 	if i == 0 {

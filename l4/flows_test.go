@@ -14,25 +14,25 @@ func TestPublishedConnectionsNeedNoEpoch(t *testing.T) {
 		n.member.Boot = n.datapath.Boot()
 	}
 	s.arriveAt(a)
-	stragglers := func(n *node, want int) []steering.Straggler {
+	pinnedFlows := func(n *node, want int) []steering.PinnedFlow {
 		t.Helper()
-		found, err := n.datapath.Stragglers()
+		found, err := n.datapath.PinnedFlows()
 		if err != nil || len(found) != want {
-			t.Fatalf("%s has the stragglers %v, want %d: %v", n.member.Name, found, want, err)
+			t.Fatalf("%s has the pinned flows %v, want %d: %v", n.member.Name, found, want, err)
 		}
 		return found
 	}
 	s.steer(s.only(a))
 	old := []*conn{s.dial(vip4), s.dial(vip6)}
-	stragglers(a, 0)
+	pinnedFlows(a, 0)
 	s.steer(s.only(a), s.only(b), s.only(a))
-	stragglers(a, 0)
+	pinnedFlows(a, 0)
 	s.steer(s.only(b), s.only(a))
 	s.dial(vip4)
-	stragglers(b, 0)
-	for _, f := range stragglers(a, 2) {
+	pinnedFlows(b, 0)
+	for _, f := range pinnedFlows(a, 2) {
 		if f.Epoch == 0 || !f.Client.IsValid() {
-			t.Errorf("a straggler lacks its epoch or its client: %+v", f)
+			t.Errorf("a pinned flow lacks its epoch or its client: %+v", f)
 		}
 	}
 	s.publish()
@@ -43,16 +43,16 @@ func TestPublishedConnectionsNeedNoEpoch(t *testing.T) {
 			c.echo()
 		}
 	}
-	if f := stragglers(a, 2)[0]; f.Epoch != 0 {
-		t.Errorf("a straggler needs an epoch that no node has: %+v", f)
+	if f := pinnedFlows(a, 2)[0]; f.Epoch != 0 {
+		t.Errorf("a pinned flow needs an epoch that no node has: %+v", f)
 	}
 }
 
-// publish gives every node the stragglers of all nodes. They apply with the next steer.
+// publish gives every node the pinned flows of all nodes. They apply with the next steer.
 func (s *site) publish() {
 	published := map[string][]uint64{}
 	for _, n := range s.nodes {
-		found, err := n.datapath.Stragglers()
+		found, err := n.datapath.PinnedFlows()
 		s.check(err)
 		published[n.member.Name] = nil
 		for _, f := range found {

@@ -69,7 +69,7 @@ func (n *modelNode) hasHeard(e steering.Epoch) bool {
 // examine lets a node publish its connections.
 func (m *model) examine(n *modelNode) {
 	c := newClaims(n.steering(), cachedOwners)
-	var found []steering.Straggler
+	var found []steering.PinnedFlow
 	for f := range n.sockets {
 		t := steering.Tuple{Protocol: lb.TCP, Src: netip.AddrPortFrom(f.client(), uint16(f.port)), Dst: netip.AddrPortFrom(f.vip(), 80)}
 		found = c.appendSocket(found, t)

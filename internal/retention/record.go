@@ -53,7 +53,7 @@ func (m mark) compare(e steering.Epoch) int {
 
 // Publish replaces the record of this node. pinned are its connections outside its rows in
 // epochs, found by an examination that began at that time. After an error the previous record applies.
-func (l *Ledger) Publish(g gossip.Transport, epochs []steering.Epoch, pinned []steering.Straggler, began time.Time) error {
+func (l *Ledger) Publish(g gossip.Transport, epochs []steering.Epoch, pinned []steering.PinnedFlow, began time.Time) error {
 	if len(epochs) == 0 {
 		return nil
 	}
@@ -65,7 +65,7 @@ func (l *Ledger) Publish(g gossip.Transport, epochs []steering.Epoch, pinned []s
 	r := record{Knows: mark{epochs[0].Counter, epochs[0].Origin}, Flows: manifest{digestOf(keys), len(excess)}, keys: keys}
 	for _, e := range earlier(epochs) {
 		digest := e.Digest()
-		if l.isFresh(digest, began) || slices.ContainsFunc(excess, func(s steering.Straggler) bool { return s.Epoch == digest }) {
+		if l.isFresh(digest, began) || slices.ContainsFunc(excess, func(s steering.PinnedFlow) bool { return s.Epoch == digest }) {
 			r.Epochs = append(r.Epochs, digest)
 		}
 	}
@@ -82,21 +82,21 @@ func (l *Ledger) Publish(g gossip.Transport, epochs []steering.Epoch, pinned []s
 // choose returns the sorted keys to publish, and the connections beyond the limit. Pinned flows
 // stay, because their epochs may be forgotten. Then come those without an epoch, and those of the
 // oldest ones, which the next change is most likely to displace from their rows.
-func (l *Ledger) choose(epochs []steering.Epoch, pinned []steering.Straggler) (keys []uint64, excess []steering.Straggler) {
+func (l *Ledger) choose(epochs []steering.Epoch, pinned []steering.PinnedFlow) (keys []uint64, excess []steering.PinnedFlow) {
 	if limit := l.limit(len(epochs[0].Members)); len(pinned) > limit {
 		ranks := map[uint64]int{}
 		for i, e := range epochs {
 			ranks[e.Digest()] = len(epochs) - i
 		}
 		before := l.records[l.self].keys
-		rank := func(s steering.Straggler) int {
+		rank := func(s steering.PinnedFlow) int {
 			if has(before, s.Key) {
 				return -1
 			}
 			return ranks[s.Epoch]
 		}
 		sorted := slices.Clone(pinned)
-		slices.SortFunc(sorted, func(a, b steering.Straggler) int { return cmp.Compare(rank(a), rank(b)) })
+		slices.SortFunc(sorted, func(a, b steering.PinnedFlow) int { return cmp.Compare(rank(a), rank(b)) })
 		pinned, excess = sorted[:limit], sorted[limit:]
 	}
 	for _, s := range pinned {

@@ -33,10 +33,10 @@ func (g *board) node(t *testing.T, name string, epochs ...steering.Epoch) node {
 	return n
 }
 
-func (n node) publish(stragglers []steering.Straggler, at time.Time) {
+func (n node) publish(pinnedFlows []steering.PinnedFlow, at time.Time) {
 	n.t.Helper()
 	n.Receive(n.seat)
-	if err := n.Ledger.Publish(n.seat, n.epochs, stragglers, at); err != nil {
+	if err := n.Ledger.Publish(n.seat, n.epochs, pinnedFlows, at); err != nil {
 		n.t.Fatal(err)
 	}
 }
@@ -46,16 +46,16 @@ func (n node) forgets(at time.Time, gone ...string) []uint64 {
 	return n.Forget(func(m steering.Member) bool { return slices.Contains(gone, m.Name) }, at)
 }
 
-// stragglers returns n connections with keys from first on.
-func stragglers(first, n int, epoch uint64) (all []steering.Straggler) {
+// pinnedFlows returns n connections with keys from first on.
+func pinnedFlows(first, n int, epoch uint64) (all []steering.PinnedFlow) {
 	for i := range n {
-		all = append(all, steering.Straggler{Key: uint64(first + i), Epoch: epoch})
+		all = append(all, steering.PinnedFlow{Key: uint64(first + i), Epoch: epoch})
 	}
 	return all
 }
 
 func TestAnEpochIsKeptWhileAMemberNeedsIt(t *testing.T) {
-	some := stragglers(1, 3, before.Digest())
+	some := pinnedFlows(1, 3, before.Digest())
 	for sentence, x := range map[string]struct {
 		holder func(node)
 		gone   string
@@ -68,8 +68,8 @@ func TestAnEpochIsKeptWhileAMemberNeedsIt(t *testing.T) {
 		"it examined them too early":   {holder: func(n node) { n.publish(nil, later.Add(-time.Second)) }, kept: true},
 		"it lacks the current epoch":   {holder: func(n node) { n.Note(both[1:], start); n.publish(nil, later) }, kept: true},
 		"its flows have not arrived":   {holder: func(n node) { n.publish(some, later); flowsTopic.Withdraw(n.seat) }, kept: true},
-		"it has too many flows":        {holder: func(n node) { n.publish(stragglers(1, NodeFlows+1, before.Digest()), later) }, kept: true},
-		"it has the most flows it may": {holder: func(n node) { n.publish(stragglers(1, NodeFlows, before.Digest()), later) }},
+		"it has too many flows":        {holder: func(n node) { n.publish(pinnedFlows(1, NodeFlows+1, before.Digest()), later) }, kept: true},
+		"it has the most flows it may": {holder: func(n node) { n.publish(pinnedFlows(1, NodeFlows, before.Digest()), later) }},
 	} {
 		g := new(board)
 		self := g.node(t, "a", both...)
@@ -106,9 +106,9 @@ func TestPublishedFlowsKeepTheirPlacesAtTheLimit(t *testing.T) {
 	g := new(board)
 	oldest := steering.Epoch{Counter: 4, Members: before.Members}
 	n := g.node(t, "a", current, before, oldest)
-	first := stragglers(1, NodeFlows-1, before.Digest())
+	first := pinnedFlows(1, NodeFlows-1, before.Digest())
 	n.publish(first, later)
-	n.publish(slices.Concat(stragglers(1e6, 5, before.Digest()), stragglers(2e6, 1, oldest.Digest()), first), later)
+	n.publish(slices.Concat(pinnedFlows(1e6, 5, before.Digest()), pinnedFlows(2e6, 1, oldest.Digest()), first), later)
 	peer := g.node(t, "b", both...)
 	peer.Receive(peer.seat)
 	keys := peer.Flows()["a"]
@@ -129,7 +129,7 @@ func TestAllMembersTogetherStayWithinTheirLimit(t *testing.T) {
 	}
 	total := 0
 	for _, n := range nodes { // at once: none has the new records of the others
-		if err := n.Ledger.Publish(n.seat, n.epochs, stragglers(1, NodeFlows, 0), later); err != nil {
+		if err := n.Ledger.Publish(n.seat, n.epochs, pinnedFlows(1, NodeFlows, 0), later); err != nil {
 			t.Fatal(err)
 		}
 		published, _ := n.Count(n.self)
@@ -146,7 +146,7 @@ func TestEndedFlowsAreRemovedTogether(t *testing.T) {
 		after     time.Duration
 		has, want int
 	}{{0, 5, 5}, {time.Second, 4, 5}, {shrinkEvery, 3, 3}, {shrinkEvery + time.Second, 4, 4}, {shrinkEvery + 2*time.Second, 0, 0}} {
-		n.publish(stragglers(1, step.has, 0), later.Add(step.after))
+		n.publish(pinnedFlows(1, step.has, 0), later.Add(step.after))
 		if got, _ := n.Count("a"); got != step.want {
 			t.Errorf("after %s, %d flows are published for %d connections", step.after, got, step.has)
 		}
@@ -163,7 +163,7 @@ func TestANodeAwaitsTheFlowsOfANewEpoch(t *testing.T) {
 		if !n.Awaits(start) {
 			t.Errorf("it does not wait for %s", holder.self)
 		}
-		holder.publish(stragglers(1, 1, 0), start)
+		holder.publish(pinnedFlows(1, 1, 0), start)
 		n.Receive(n.seat)
 	}
 	n.seat.Clear() // the supervisors of the peers restart

@@ -155,8 +155,8 @@ type Steering struct {
 // MaxPublished bounds the keys of all members in Steering.Published.
 const MaxPublished = 131072
 
-// Straggler is a connection of this node whose row belongs to another node, or to none.
-type Straggler struct {
+// PinnedFlow is a connection of this node whose row belongs to another node, or to none.
+type PinnedFlow struct {
 	Key   uint64 // identifies its flow in Steering.Published
 	Epoch uint64 // digest of the newest epoch that gives its row to this node; 0: none does
 	// Client is the remote end of its socket. It is invalid for a NAT flow, and if a new connection

@@ -432,9 +432,9 @@ func (d *fakeDatapath) SilentPeers() []netip.Addr { return nil }
 
 func (d *fakeDatapath) ServingPeers() []netip.Addr { return nil }
 
-func (d *fakeDatapath) Stragglers() ([]steering.Straggler, error) { return nil, nil }
-func (d *fakeDatapath) NATFlows() map[lb.BackendID]int            { return nil }
-func (d *fakeDatapath) EndNATFlows() (int, error)                 { return 0, nil }
+func (d *fakeDatapath) PinnedFlows() ([]steering.PinnedFlow, error) { return nil, nil }
+func (d *fakeDatapath) NATFlows() map[lb.BackendID]int              { return nil }
+func (d *fakeDatapath) EndNATFlows() (int, error)                   { return 0, nil }
 
 // fakeCluster is a cluster of two.
 type fakeCluster struct {

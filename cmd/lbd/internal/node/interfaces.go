@@ -85,9 +85,9 @@ type Datapath interface {
 	Explain(steering.Tuple) Path
 	SilentPeers() []netip.Addr  // peers whose datapath sends no heartbeat replies
 	ServingPeers() []netip.Addr // peers whose event loops run, according to heartbeats
-	// Stragglers lists the connections of this node outside its rows. EndNATFlows removes all flows
+	// PinnedFlows lists the connections of this node outside its rows. EndNATFlows removes all flows
 	// of NAT services, and returns their number.
-	Stragglers() ([]steering.Straggler, error)
+	PinnedFlows() ([]steering.PinnedFlow, error)
 	EndNATFlows() (int, error)
 	NATFlows() map[lb.BackendID]int // open flows of NAT services, counted after the last Apply
 	Samples() []stats.Sample

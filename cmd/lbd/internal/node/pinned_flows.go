@@ -93,14 +93,14 @@ func (n *Node) examine(epochs []steering.Epoch) {
 	s, began, steers, overdue := &n.pinned, n.o.Now(), n.steers(), n.nodeDrain.overdue
 	s.examining, s.due = true, false
 	n.group.Go(func() {
-		var found []steering.Straggler
+		var found []steering.PinnedFlow
 		var err error
 		if steers && overdue {
 			n.endNATFlows()
 		}
 		start := time.Now()
 		if steers {
-			found, err = n.o.Datapath.Stragglers()
+			found, err = n.o.Datapath.PinnedFlows()
 		}
 		took := time.Since(start)
 		n.doUnlessStopped(func() {
@@ -130,7 +130,7 @@ func (n *Node) endNATFlows() {
 	}
 }
 
-func (n *Node) publishPinnedFlows(epochs []steering.Epoch, found []steering.Straggler, began time.Time) {
+func (n *Node) publishPinnedFlows(epochs []steering.Epoch, found []steering.PinnedFlow, began time.Time) {
 	before := n.countPinnedFlows()
 	if err := n.pinned.ledger.Publish(n.o.Cluster, epochs, found, began); err != nil {
 		n.pinned.due = true
@@ -147,7 +147,7 @@ func (n *Node) publishPinnedFlows(epochs []steering.Epoch, found []steering.Stra
 // rebalance selects the connections that drain: those whose epoch was replaced rebalanceAfter ago,
 // or is forgotten. Of more than movedAtOnce it takes a random choice, because tunnels stay in the list.
 // The next examination is in time for the others, and for the end of retention.FreshFor.
-func (s *pinnedFlows) rebalance(epochs []steering.Epoch, found []steering.Straggler, now time.Time) {
+func (s *pinnedFlows) rebalance(epochs []steering.Epoch, found []steering.PinnedFlow, now time.Time) {
 	s.moved = nil
 	for _, f := range found {
 		since := s.ledger.Replaced(f.Epoch)

@@ -21,7 +21,7 @@ func TestMovedConnectionsDrainInTimeAfterSlowExaminations(t *testing.T) {
 	s := &pinnedFlows{ledger: retention.New("a")}
 	s.ledger.Note(twoEpochs, began)
 	epoch := twoEpochs[1].Digest()
-	found := []steering.Straggler{{Epoch: epoch, Client: netip.MustParseAddrPort("192.0.2.1:4000")}, {Epoch: epoch}}
+	found := []steering.PinnedFlow{{Epoch: epoch, Client: netip.MustParseAddrPort("192.0.2.1:4000")}, {Epoch: epoch}}
 	now := began
 	for draining, next := range []time.Duration{rebalanceAfter, retention.FreshFor} {
 		s.next = now.Add(time.Hour)
@@ -35,9 +35,9 @@ func TestMovedConnectionsDrainInTimeAfterSlowExaminations(t *testing.T) {
 
 func TestTunnelsKeepNoMovedConnectionFromDraining(t *testing.T) {
 	s := &pinnedFlows{ledger: retention.New("a")}
-	var found []steering.Straggler
+	var found []steering.PinnedFlow
 	for port := range uint16(movedAtOnce + 100) {
-		found = append(found, steering.Straggler{Client: netip.AddrPortFrom(web.Addr, port)})
+		found = append(found, steering.PinnedFlow{Client: netip.AddrPortFrom(web.Addr, port)})
 	}
 	drained := map[netip.AddrPort]bool{}
 	for range 10 {
@@ -83,7 +83,7 @@ func TestConnectionsBeyondTheLimitAreReportedAndKeepTheirMarks(t *testing.T) {
 	}
 	n.updateVIPHistory(steering.Steering{Withdrawn: []steering.VIP{web}})
 	for _, step := range []struct{ connections, problems int }{{retention.NodeFlows + 1, 1}, {retention.NodeFlows + 2, 1}, {1, 0}} {
-		found := make([]steering.Straggler, step.connections)
+		found := make([]steering.PinnedFlow, step.connections)
 		n.publishPinnedFlows(twoEpochs, found, now)
 		now = now.Add(2 * markFor)
 		n.updateVIPHistory(steering.Steering{})
