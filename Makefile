@@ -25,7 +25,7 @@ run: ## the quickstart: lbd with three demo backends; no root
 # Most tests wait for timers and other processes, so several run per CPU, and the slowest packages begin first.
 # RAPID_CHECKS is the number of cases per property test. make check runs vet, and compiles the packages without tests.
 # go test does not notice a variable that is read before the first test, so the thorough run must not use its cache.
-SLOWEST = ./cmd/lbd/app ./l7/proxy ./l4 ./cmd/lbctl ./test/conformance/behave ./cmd/lbd/internal/acme ./cluster
+SLOWEST = ./cmd/lbd/app ./l7/proxy ./l4 ./cmd/lbctl ./cmd/lbd/internal/acme ./cluster ./test/conformance/behave
 TESTED  = $$($(GO) list -f '{{if or .TestGoFiles .XTestGoFiles}}{{.ImportPath}}{{end}}' ./...)
 test: export RAPID_CHECKS ?= $(if $(LBD_TEST_THOROUGH),100,10)
 test: export LBD_TEST_BIN = $(CURDIR)/bin

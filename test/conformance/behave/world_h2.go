@@ -65,7 +65,7 @@ func downH2(head []string, show func(*rig.Answer) string) func(*world) string {
 func shortH2(w *world) string {
 	return w.link(func(l *rig.Link) string {
 		l.Say(1, false, askAs("POST", "content-length", "5")...)
-		streamed := w.waitFor(300*time.Millisecond, func() bool { return len(w.requests()) > 0 }) // false: the proxy buffers requests
+		streamed := w.wait(func() bool { return len(w.requests()) > 0 }) // false: the proxy buffers requests
 		l.Put(1, true, "ab")
 		a := l.Await(1)
 		if !streamed {
