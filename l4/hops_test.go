@@ -42,6 +42,7 @@ func segmentAt(c net.Conn, seq uint32) []byte {
 
 // sequence returns the number of the next byte that a socket sends.
 func sequence(t *testing.T, c net.Conn) (next uint32) {
+	needRoot(t) // for TCP_REPAIR
 	raw, err := c.(*net.TCPConn).SyscallConn()
 	if err != nil {
 		t.Fatal(err)

@@ -16,6 +16,7 @@ import (
 	"github.com/cirque-lb/lb/config"
 	"github.com/cirque-lb/lb/internal/testing/poll"
 	"github.com/cirque-lb/lb/internal/testing/porttest"
+	"github.com/cirque-lb/lb/internal/testing/testenv"
 )
 
 const tsigSecret = "c2VjcmV0IG9mIHRoZSB0ZXN0IGZvciB1cGRhdGVz"
@@ -171,6 +172,7 @@ func TestLetsEncryptGetsItsProfileForAddresses(t *testing.T) {
 
 func TestAProgramCreatesDNSRecordsAtTheTargetOfAnAlias(t *testing.T) {
 	t.Parallel()
+	testenv.NeedPrograms(t, "curl")
 	r := newRack(t, "a.example")
 	log := r.records + "/log"
 	script := "#!/bin/sh\necho \"$1 $2\" >>" + log + "\n[ $1 = remove ] || curl -sf http://" + r.ca.Admin + "/set-txt -d \"{\\\"host\\\":\\\"$2\\\",\\\"value\\\":\\\"$3\\\"}\"\n"
