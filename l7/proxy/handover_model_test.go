@@ -293,6 +293,7 @@ func (s *shuttle) checkLog() error {
 	var text []byte
 	poll.Until(patience, 10*time.Millisecond, func() bool {
 		text, _ = os.ReadFile(s.log.Name())
+		text = text[:bytes.LastIndexByte(text, '\n')+1] // a read can see a part of a write
 		text = roamerLine.ReplaceAll(text, nil)
 		return bytes.Count(text, []byte("\n")) >= len(s.wanted)
 	})

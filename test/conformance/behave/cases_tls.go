@@ -268,7 +268,7 @@ func cutOff(w *world) string {
 	}
 	defer c.Close()
 	c.say("POST /x HTTP/1.1\r\nHost: a.example\r\nContent-Length: 10\r\n\r\nhello")
-	if !w.waitFor(300*time.Millisecond, func() bool { return len(w.requests()) > 0 }) {
+	if !w.wait(func() bool { return len(w.requests()) > 0 }) {
 		t.NetConn().(*net.TCPConn).CloseWrite()
 		c.rest()
 		return fmt.Sprintf("up %d", len(w.requests())) // the proxy buffers requests
