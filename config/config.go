@@ -91,7 +91,7 @@ type NodeSettings struct {
 	// IP address at which peers and backends reach this node. A cluster and VIPs need it.
 	// Default: the address of `cluster.bind`.
 	Address netip.Addr `yaml:"address"`
-	// Directory for state that survives a reboot. Default: /var/lib/lbd; without root
+	// Directory for state that survives a reboot. Default: $LBD_DATA_DIR, else /var/lib/lbd; without root
 	// $XDG_STATE_HOME/lbd.
 	DataDir string `yaml:"data_dir"`
 	// Directory for sockets and locks, emptied by a reboot. Default: /run/lbd; without root

@@ -47,6 +47,11 @@ func (h *Host) nodeName() string {
 }
 
 func (h *Host) dataDir() string {
+	if h.Getenv != nil { // the other defaults of root need none
+		if dir := h.Getenv("LBD_DATA_DIR"); path.IsAbs(dir) {
+			return dir
+		}
+	}
 	if h.UID == 0 {
 		return "/var/lib/lbd"
 	}

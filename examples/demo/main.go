@@ -51,7 +51,13 @@ func run(ctx context.Context, lbd, file string) error {
 			}
 		}
 	}
-	cmd, ended, err := start(lbd, file)
+	// The demo must neither change the state of an installed lbd nor depend on that of an earlier run.
+	data, err := os.MkdirTemp("", "lbd-demo-")
+	if err != nil {
+		return err
+	}
+	defer os.RemoveAll(data)
+	cmd, ended, err := start(lbd, file, data)
 	if err != nil {
 		return err
 	}
@@ -89,8 +95,9 @@ func backend(address string) error {
 
 // start starts lbd in its own process group, so that it gets the signal of Ctrl-C once, from this
 // process. It ends when this process is killed.
-func start(lbd, file string) (*exec.Cmd, <-chan error, error) {
+func start(lbd, file, dataDir string) (*exec.Cmd, <-chan error, error) {
 	cmd := exec.Command(lbd, "run", "-c", file)
+	cmd.Env = append(os.Environ(), "LBD_DATA_DIR="+dataDir)
 	cmd.Stdout, cmd.Stderr = &requestLines{out: os.Stdout}, os.Stderr
 	cmd.WaitDelay = 5 * time.Second // for the last lines
 	cmd.SysProcAttr = &syscall.SysProcAttr{Setpgid: true, Pdeathsig: syscall.SIGTERM}

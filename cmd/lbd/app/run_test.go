@@ -164,7 +164,8 @@ func (s *site) command(args ...string) *exec.Cmd {
 	all := slices.Concat(s.enter, []string{lbdPath}, args)
 	c := exec.Command(all[0], all[1:]...)
 	c.Stdout, c.Stderr = s.out, s.out
-	c.Env = append(os.Environ(), s.environment...)
+	c.Env = append(os.Environ(), "LBD_DATA_DIR="+filepath.Join(s.dir, "default-data")) // an invalid file names none
+	c.Env = append(c.Env, s.environment...)
 	if s.uid != 0 {
 		c.SysProcAttr = &syscall.SysProcAttr{Credential: &syscall.Credential{Uid: s.uid, Gid: s.uid}}
 	}
