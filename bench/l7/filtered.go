@@ -57,7 +57,20 @@ func against(older string) []row {
 			return b.startFiltered(noFilter, p.lbd, "", "")
 		},
 		who: []string{name, noFilter}, subject: noFilter, targets: []target{{total, name, 1.01, 0}}},
-		againstOverTLS(older, "a request of 1 KiB", wrk, "/", 1.0), againstOverTLS(older, "a handshake", handshakes, "", 1.05)}
+		againstWithCache(older), againstOverTLS(older, "a request of 1 KiB", wrk, "/", 1.0), againstOverTLS(older, "a handshake", handshakes, "", 1.05)}
+}
+
+func againstWithCache(older string) row {
+	const before, now = "lbd, older, hits", "lbd, hits"
+	return row{name: "against an older build, cache hits", load: wrk, on: onPlain, path: "/cacheable/1KiB", together: true,
+		start: func(b *bench, _ context.Context, p plan) error {
+			config := toOrigin("filters: [ cache: {} ], ", "")
+			if err := b.add(b.startPlainLBD(before, older, config)); err != nil {
+				return err
+			}
+			return b.add(b.startPlainLBD(now, p.lbd, config))
+		},
+		who: []string{before, now}, subject: now, targets: []target{{total, before, 1.02, 0}}}
 }
 
 func againstOverTLS(older, name string, l load, path string, most float64) row {
