@@ -31,7 +31,7 @@ const (
 	VersionRejected  Reason = "version_rejected"   // 505
 	NotImplemented   Reason = "not_implemented"    // 501: an unknown transfer coding
 	ExpectRejected   Reason = "expect_rejected"    // 417: an unknown expectation
-	Misdirected      Reason = "misdirected"        // 421: the listener forwards connections for this host without decryption
+	Misdirected      Reason = "misdirected"        // 421: the listener forwards connections for this host without decryption, or has lost the address
 	RateLimited      Reason = "rate_limited"       // 429
 	AccessDenied     Reason = "access_denied"      // 403: the client's address is not allowed
 	Unauthorized     Reason = "unauthorized"       // 401: no credentials, or wrong ones

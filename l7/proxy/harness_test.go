@@ -110,6 +110,12 @@ func (l *lab) listenAs(listener string) string {
 	if err != nil {
 		l.t.Fatal(err)
 	}
+	return l.acceptOn(listener, ln)
+}
+
+// acceptOn is listenAs with a given socket, which it closes.
+func (l *lab) acceptOn(listener string, ln net.Listener) string {
+	l.t.Helper()
 	defer ln.Close()
 	for i := range l.proxy.server.Threads {
 		f, err := ln.(*net.TCPListener).File()

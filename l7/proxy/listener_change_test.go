@@ -50,7 +50,7 @@ func TestAKeptConnectionFollowsItsAddress(t *testing.T) {
 		"other filters":         {`web: { ` + both + https + deny + ` }`, "403", false},
 		"renamed":               {`new: { ` + both + https + ` }`, "200", true},
 		"moved":                 {`web: { ` + one + https + ` }, new: { ` + two + https + deny + ` }`, "403", true},
-		"removed":               {`web: { ` + one + https + deny + ` }`, "403", true},
+		"removed":               {`web: { ` + one + https + deny + ` }`, "421", true},
 		"removed, no filter":    {`web: { ` + one + https + ` }`, "200", true},
 		"certificates needed":   {`web: { ` + both + mutual + ` }`, "", true},
 		"moved to mutual TLS":   {`web: { ` + one + https + deny + ` }, new: { ` + two + mutual + ` }`, "", true},
@@ -126,17 +126,50 @@ func TestAKeptConnectionGetsTheListenerThatItWouldReachNow(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
 			l := startLab(t, labOptions{filters: markAndDeny}, `{ listeners: { web: { bind: "127.0.0.1:1" } }, routes: [respond: {}] }`)
-			_, port, _ := net.SplitHostPort(l.addr)
+			ln, err := net.Listen("tcp", "127.0.0.1:0")
+			if err != nil {
+				t.Fatal(err)
+			}
+			_, port, _ := net.SplitHostPort(ln.Addr().String())
 			reload := func(listeners string) {
 				l.reload(`{ listeners: { ` + strings.ReplaceAll(listeners, "PORT", port) + ` }, routes: [respond: {}] }`)
 			}
 			reload(`web: { bind: "` + c.before + `" }`)
+			l.addr = l.acceptOn("web", ln)
 			client := l.dial()
 			client.send(keptRequest).response()
 			reload(c.after)
 			got := client.send(keptRequest).response()
 			if !strings.Contains(got.status, "200") || (field(got.head, "connection") == "close") != c.closes {
 				t.Errorf("got %s\n%s\nwant 200, closes: %v", got.status, got.head, c.closes)
+			}
+		})
+	}
+}
+
+func TestAnOpenConnectionDoesNotPassAnAddressThatReplacesAFilter(t *testing.T) {
+	t.Parallel()
+	const guarded, moved, private = `"127.0.0.1:1", filters: [deny]`, `"127.0.0.2:1", filters: [deny]`, `"127.0.0.2:1"`
+	document := func(web string) string { return `{ listeners: { web: { bind: ` + web + ` } }, routes: [respond: {}] }` }
+	for name, change := range map[string]func(*lab){
+		"one reload":    func(l *lab) { l.reload(document(private)) },
+		"two reloads":   func(l *lab) { l.reload(document(moved)); l.reload(document(private)) },
+		"moved twice":   func(l *lab) { l.reload(document(private)); l.reload(document(`"127.0.0.3:1"`)) },
+		"in the reload": func(l *lab) { l.configure(document(private)) },
+		"and a handover": func(l *lab) {
+			l.reload(document(moved))
+			handOver(l.t.(*testing.T), l, startLab(l.t, labOptions{}, document(private)))
+			l.reload(document(private))
+		},
+	} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			l := startLab(t, labOptions{filters: markAndDeny}, document(guarded))
+			client := l.dial()
+			client.send(keptRequest).response()
+			change(l)
+			if got := client.send(keptRequest).response(); !strings.Contains(got.status, "421") {
+				t.Errorf("got %q, want 421", got.status)
 			}
 		})
 	}

@@ -140,10 +140,11 @@ type Exchange struct {
 	Deadline  time.Duration       // loop time at which timeout.total or the client's own deadline ends; 0: none
 
 	// The request.
-	Authority       h1.Authority // its parsed host; the downstream may set it before Begin
-	Parsed          []byte       // the head, if the HTTP/1 parser has checked it and the strings of the request point into it
-	RequestComplete bool         // its last byte was received
-	requestHeadSent bool         // the current attempt has sent the head: body pieces go to the backend at once
+	Authority       h1.Authority    // its parsed host; the downstream may set it before Begin
+	Bind            *netip.AddrPort // of its listener, when that last had the address of the connection; nil without a connection
+	Parsed          []byte          // the head, if the HTTP/1 parser has checked it and the strings of the request point into it
+	RequestComplete bool            // its last byte was received
+	requestHeadSent bool            // the current attempt has sent the head: body pieces go to the backend at once
 	buffer          retryBuffer
 	body            *heldBody // nil unless a filter has waited for the body
 	maxBody         int64     // least Filter.MaxBody so far; 0: none
@@ -242,7 +243,7 @@ func (x *Exchange) Begin(req *l7.Request, end bool) {
 	case err != nil:
 		x.failUnrouted(httpmsg.RequestError(err))
 		return
-	case l.isMisdirected(x.Authority.Name):
+	case l.isMisdirected(x.Authority.Name), l != nil && x.Bind != nil && *x.Bind != l.Config.Bind && !x.mayUseChanged(l):
 		x.failUnrouted(&l7.Error{Status: 421, Source: l7.FromClient, Reason: lb.Misdirected})
 		return
 	case route == nil && (l == nil || l.Common == nil):

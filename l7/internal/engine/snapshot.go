@@ -17,22 +17,23 @@ import (
 
 // Snapshot is a complete configuration in the form that requests use. It never changes.
 type Snapshot struct {
-	generation uint64
-	Config     *config.Config
-	Limits     h1.Limits
-	via        httpmsg.ViaTexts
-	trusted    *clientip.Proxies
-	Cleaner    clientip.Cleaner
-	guards     *guards // nil if no filter sets a field that belongs to the client
-	Redact     telemetry.Redactor
-	Listeners  map[string]*Listener
-	Routes     []*Route // those of Config, and then those of Common.Joined that have a cache
-	Pools      []*Pool
-	ByName     map[string]*Pool
-	filters    map[filterKey]Filter     // that the next snapshot can reuse
-	Background []*l7.Filter             // the filters with Run or Gauges, some more than once
-	serverTLS  map[string]*certs.Server // by listener
-	challenges *certs.Challenges        // of the CA; nil if no certificate comes from ACME
+	generation  uint64
+	Config      *config.Config
+	Limits      h1.Limits
+	via         httpmsg.ViaTexts
+	trusted     *clientip.Proxies
+	Cleaner     clientip.Cleaner
+	guards      *guards // nil if no filter sets a field that belongs to the client
+	Redact      telemetry.Redactor
+	Listeners   map[string]*Listener
+	formerBinds []*config.Listener // listeners of the configuration before, whose open connections may use this one
+	Routes      []*Route           // those of Config, and then those of Common.Joined that have a cache
+	Pools       []*Pool
+	ByName      map[string]*Pool
+	filters     map[filterKey]Filter     // that the next snapshot can reuse
+	Background  []*l7.Filter             // the filters with Run or Gauges, some more than once
+	serverTLS   map[string]*certs.Server // by listener
+	challenges  *certs.Challenges        // of the CA; nil if no certificate comes from ACME
 }
 
 // Listener is a listener of a configuration, with its routes.

@@ -68,6 +68,9 @@ func (sb *SnapshotBuilder) Prepare(gen uint64, cfg *config.Config, files map[str
 		return nil, err
 	}
 	s.Routes = routes
+	if v := sb.Engine.View.Load(); v != nil {
+		s.formerBinds = formerBinds(v.Snapshot, s)
+	}
 	s.Background = filters.background()
 	s.Cleaner, s.guards = newCleaner(s), newGuards(s)
 	if err := filters.joinRoutes(s); err != nil {

@@ -3,7 +3,9 @@ package engine
 import (
 	"errors"
 	"fmt"
+	"net/netip"
 	"slices"
+	"strings"
 
 	"github.com/cirque-lb/lb/config"
 	"github.com/cirque-lb/lb/l7"
@@ -116,4 +118,39 @@ func (b *filterBuilder) join(listener, r *Route) error {
 	}
 	r.Chain = new(NewChain(filters))
 	return nil
+}
+
+// mayUseChanged reports whether a request may use l, whose bind is no longer that which admitted the connection. An address
+// can be a guard: a reload that restricts a listener to a private one may also remove its filters.
+func (x *Exchange) mayUseChanged(l *Listener) bool {
+	return !x.Bind.IsValid() || l.Covers(*x.Bind) || l.Config.ProxyProtocol == nil && l.Covers(x.Session.Request.Local) ||
+		slices.ContainsFunc(x.View.formerBinds, func(old *config.Listener) bool {
+			return old.Bind == *x.Bind && old.WrittenName() == l.Config.WrittenName()
+		})
+}
+
+// Covers reports whether the bind of l includes an address, which may be a wildcard.
+func (l *Listener) Covers(a netip.AddrPort) bool {
+	bind := l.Config.Bind
+	return bind == a || bind.Port() == a.Port() && bind.Addr().IsUnspecified() && (bind.Addr().Is6() || a.Addr().Is4())
+}
+
+// formerBinds returns the listeners of before that have lost their addresses, if only addresses and pools have changed.
+func formerBinds(before, now *Snapshot) (lost []*config.Listener) {
+	for _, old := range before.Config.Listeners {
+		if l := now.Listeners[old.Name]; l == nil || l.Config.Bind != old.Bind {
+			lost = append(lost, old)
+		}
+	}
+	if lost == nil {
+		return nil
+	}
+	for _, c := range config.Diff(before.Config, now.Config) {
+		name := strings.TrimSuffix(strings.TrimPrefix(c.Path, "listeners."), ".bind")
+		isAddress := strings.HasPrefix(c.Path, "listeners.") && (before.Listeners[name] != nil || now.Listeners[name] != nil)
+		if !isAddress && !strings.HasPrefix(c.Path, "pools.") {
+			return nil
+		}
+	}
+	return lost
 }

@@ -50,6 +50,7 @@ type Client struct {
 	Listener string         `json:"listener"`
 	Peer     netip.AddrPort `json:"peer"`
 	Local    netip.AddrPort `json:"local"`
+	Bind     netip.AddrPort `json:"bind,omitzero"` // of the listener, when it last had the address of the connection
 	Counted  Counted        `json:"counted,omitzero"`
 	Drains   bool           `json:"drains,omitempty"` // its row has another owner, or its address another listener
 

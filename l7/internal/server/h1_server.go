@@ -291,6 +291,7 @@ func (s *ServerH1) startExchange() {
 	}
 	req.x = s.thread.NewExchange(s)
 	req.x.Authority, req.x.Parsed, req.x.Owner = req.parser.Authority(), req.head, &s.owner
+	req.x.Bind = &s.client.bind
 	req.x.Begin(s.buildRequest(), s.state == serverResponse)
 }
 

@@ -188,7 +188,7 @@ func (c *ServerH2) Head(s *h2.Stream, h *h2.Head, end bool) {
 		st.refuseStalledClient()
 		return
 	}
-	st.x.Pacer, st.x.Authority = &c.pacer, st.authority
+	st.x.Pacer, st.x.Authority, st.x.Bind = &c.pacer, st.authority, &c.client.bind
 	st.x.Begin(&st.request, end || st.tunnel != httpmsg.NoTunnel)
 }
 

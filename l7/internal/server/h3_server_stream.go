@@ -156,7 +156,7 @@ func (st *streamH3) start(end bool) {
 		st.request.Length = 0
 	}
 	st.x = t.NewExchange(st)
-	st.x.Pacer, st.x.Authority = &st.c.pacer, st.authority
+	st.x.Pacer, st.x.Authority, st.x.Bind = &st.c.pacer, st.authority, &st.c.client.bind
 	st.x.Begin(&st.request, end || st.tunnel != httpmsg.NoTunnel)
 }
 

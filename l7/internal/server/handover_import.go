@@ -90,7 +90,7 @@ func securityOf(c *handover.Client) *tlsconn.Security {
 
 // describeClient returns a client that is in no count yet. It completes info.
 func describeClient(s *handover.Client, info *ListenerInfo) *Client {
-	info.Listener, info.Scheme, info.local = s.Listener, "http", s.Local
+	info.Listener, info.Scheme, info.local, info.bind = s.Listener, "http", s.Local, s.Bind
 	if s.Socket.TLS != nil && s.Relay == nil {
 		info.Scheme = "https"
 	}

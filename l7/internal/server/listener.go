@@ -21,6 +21,7 @@ import (
 type acceptor struct {
 	thread    *Thread
 	listener  string
+	bind      netip.AddrPort // of the listener, when it last had the address of the socket
 	ln        *loop.Listener
 	openCount *atomic.Int64 // open connections of the listener in this process
 	key       uint64        // of the listener in Server.counts
@@ -45,6 +46,9 @@ func (t *Thread) listen(listener string, fd int) error {
 func (a *acceptor) setListener(name string) {
 	srv := a.thread.Server
 	a.listener, a.openCount, a.key = name, srv.OpenCounter(name), srv.counts.names.Key(name)
+	if l := srv.View.Load().Listeners[name]; l != nil {
+		a.bind = l.Config.Bind
+	}
 }
 
 // unlisten stops accepting on fd and closes it.
@@ -104,7 +108,7 @@ func (t *Thread) serve(fd int, c *Client, l *engine.Listener) {
 
 // infoFor returns the ListenerInfo of a client that was accepted on fd.
 func (a *acceptor) infoFor(l *engine.Listener, fd int, uses connectionUses) *ListenerInfo {
-	info := ListenerInfo{Server: a.thread.Server, Listener: a.listener, OpenCount: a.openCount, total: uses.total, ofListener: uses.listener, Scheme: "http", local: l.Config.Bind}
+	info := ListenerInfo{Server: a.thread.Server, Listener: a.listener, OpenCount: a.openCount, total: uses.total, ofListener: uses.listener, Scheme: "http", local: a.bind, bind: a.bind}
 	if l.Config.Protocol == config.ListenHTTPS {
 		info.Scheme = "https"
 	}
@@ -126,6 +130,7 @@ type ListenerInfo struct {
 	OpenCount *atomic.Int64 // open connections of the listener in this process
 	Scheme    string
 	local     netip.AddrPort
+	bind      netip.AddrPort // of the listener, when it last had the address of the connection
 
 	// The counts of the node. They have the same entries as long as any connection is open.
 	total, ofListener quota.Use

@@ -153,9 +153,13 @@ func followListener(conn ClientConn, changes *listenerChanges, affected []candid
 	if !ok {
 		return affected
 	}
-	if change.successor != c.Listener {
+	bind := c.bind
+	if o := change.owner; o != nil && o.Config.Name == change.successor && (!c.moved || o.Covers(bind)) {
+		bind = o.Config.Bind
+	}
+	if change.successor != c.Listener || bind != c.bind {
 		info := *c.ListenerInfo // it keeps the counts in which the connection is
-		info.Listener = change.successor
+		info.Listener, info.bind = change.successor, bind
 		c.ListenerInfo = &info
 	}
 	if !awaitsHandshake(conn) {
