@@ -248,7 +248,7 @@ type StatusRange struct{ From, To int }
 
 // OutlierPolicy ejects backends by the results of requests.
 type OutlierPolicy struct {
-	// Failed requests in a row (5xx, connection errors and time-outs) that eject a backend.
+	// Failed requests in a row (5xx, connection errors and timeouts) that eject a backend.
 	Consecutive5xx int `yaml:"consecutive_5xx" default:"5" range:"1..10000"`
 	// Time after which one earlier ejection no longer counts.
 	Interval time.Duration `yaml:"interval" default:"10s" range:"100ms..1h"`

@@ -386,7 +386,7 @@ pools: # Groups of backends, by name
       fall: 3 # Failed checks in a row after which a backend is unhealthy
       down: close # Treatment of the open connections and requests of a backend that becomes unhealthy: keep or close
     outlier: # Ejection of backends whose responses fail; `{}` uses the defaults
-      consecutive_5xx: 5 # Failed requests in a row (5xx, connection errors and time-outs) that eject a backend
+      consecutive_5xx: 5 # Failed requests in a row (5xx, connection errors and timeouts) that eject a backend
       interval: 10s # Time after which one earlier ejection no longer counts
       eject: 30s # Duration of the first ejection
       max_ejected: 10% # Maximum share of backends that are ejected at the same time, but at least one of several

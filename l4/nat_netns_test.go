@@ -185,7 +185,7 @@ func TestNATFlowsKeepTheirBackendUntilItIsDown(t *testing.T) {
 	s.wantEnded(first)
 	s.edit(func(one *steering.SteeredService) { one.IdleTimeout = time.Second })
 	for _, e := range slices.Concat(first, second) {
-		e.Write([]byte("applies the new time-out"))
+		e.Write([]byte("applies the new timeout"))
 	}
 	s.until("the table is empty", func() bool { return l4.NATEntries(d) == 0 })
 }

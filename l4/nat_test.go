@@ -119,7 +119,7 @@ func (r natRig) usePorts(list string) {
 	}
 }
 
-// forget removes the flow of a client's port, as its time-out does.
+// forget removes the flow of a client's port, as its timeout does.
 func (r natRig) forget(client uint16) {
 	key := keyOfTuple(flowTo(web4, client))
 	e, _ := r.d.flows.find(flowTo(web4, client))

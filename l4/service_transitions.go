@@ -95,7 +95,7 @@ func (s numberedService) digest() (digest uint64) {
 }
 
 // endTransitions removes the previous backends and the records of each ring whose last change is older than the
-// flow time-out of its service. Connections that still use another backend then go to the current one.
+// flow timeout of its service. Connections that still use another backend then go to the current one.
 func (d *Datapath) endTransitions(now time.Time) {
 	for _, s := range d.directServices() {
 		if !d.isOver(s, now) {
@@ -136,7 +136,7 @@ func (d *Datapath) rewriteRing(number uint32, places []uint64, now time.Time) er
 	return nil
 }
 
-// Transitions returns the transitions whose flow time-out has not passed, sorted by VIP. version changes with the result of
+// Transitions returns the transitions whose flow timeout has not passed, sorted by VIP. version changes with the result of
 // Rings. It is 0 if the node forwards no TCP service without NAT.
 func (d *Datapath) Transitions() (all []steering.Transition, version uint64) {
 	d.mu.Lock()
@@ -156,7 +156,7 @@ func (d *Datapath) Transitions() (all []steering.Transition, version uint64) {
 	return all, version
 }
 
-// RestartTransitions lets the flow time-out of some transitions begin again. It ignores those that have ended.
+// RestartTransitions lets the flow timeout of some transitions begin again. It ignores those that have ended.
 func (d *Datapath) RestartTransitions(all []steering.Transition) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
@@ -252,7 +252,7 @@ func (d *Datapath) Rings() (all []steering.Ring) {
 
 // AdoptRings replaces the previous backends with those of a peer. A node that joins or returns has missed changes, and has
 // seen others while it was cut off, or learnt the state of the cluster. A ring with another digest stays as it is,
-// and a place with a recorded connection stays in transition. A ring whose flow time-out has passed neither begins nor restarts
+// and a place with a recorded connection stays in transition. A ring whose flow timeout has passed neither begins nor restarts
 // a transition here, which would hold the transition on those peers that have not ended it yet.
 func (d *Datapath) AdoptRings(rings []steering.Ring) error {
 	d.mu.Lock()

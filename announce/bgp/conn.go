@@ -130,7 +130,7 @@ func localAddr(conn *net.TCPConn) netip.Addr {
 	return a.AddrPort().Addr().Unmap()
 }
 
-// write sends the output of a session. What a time-out leaves stays there.
+// write sends the output of a session. What a timeout leaves stays there.
 func write(conn *net.TCPConn, s *Session, limit time.Duration) error {
 	if len(s.Output) == 0 {
 		return nil

@@ -30,7 +30,7 @@ type options struct {
 	attackers   int           // connections at once that send frames
 	length      time.Duration // of a flood
 	connections int           // slow connections at once
-	hold        time.Duration // time-out of a slow connection
+	hold        time.Duration // timeout of a slow connection
 }
 
 func main() {
@@ -38,7 +38,7 @@ func main() {
 	flag.IntVar(&o.attackers, "attackers", 4, "number of connections of a flood of frames")
 	flag.DurationVar(&o.length, "length", 3*round, "duration of a flood of frames")
 	flag.IntVar(&o.connections, "connections", 5000, "number of slow connections, at most 5000")
-	flag.DurationVar(&o.hold, "hold", 50*time.Second, "time-out of a slow connection")
+	flag.DurationVar(&o.hold, "hold", 50*time.Second, "timeout of a slow connection")
 	peer := flag.String("peer", "", "attack only this one: lbd, nginx or haproxy")
 	only := driver.OnlyFlag()
 	driver.Main(func() error { return run(o, *peer, only) })

@@ -109,7 +109,7 @@ var rows = []row{
 	{name: "added p99 at half load", special: latency},
 }
 
-// longest is the time-out of a run.
+// longest is the timeout of a run.
 const longest = time.Hour
 
 var (

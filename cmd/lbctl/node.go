@@ -102,7 +102,7 @@ func (c *ctl) nodeLeave() *cobra.Command {
 		Use: "leave [NAME]", Short: "Drain a node, remove it from the cluster and stop its lbd", Args: cobra.MaximumNArgs(1),
 		ValidArgsFunction: c.completeNode,
 		Long: `Drain this node, announce to the other nodes that it leaves, and stop lbd and its
-workers, like SIGTERM. The other nodes take over at once instead of after a time-out.
+workers, like SIGTERM. The other nodes take over at once instead of after a timeout.
 The node rejoins the cluster when lbd starts again.
 
 With --dead NAME, the other nodes treat an unreachable node as having left, so that

@@ -70,7 +70,7 @@ type Timing struct {
 }
 
 // TimingBounds are in seconds: a proxied request takes 0.2 ms at best, and the
-// default time-out is 60 s.
+// default timeout is 60 s.
 var TimingBounds = [...]float64{.00025, .0005, .001, .0025, .005, .01, .025, .05, .1, .25, .5, 1, 2.5, 5, 10, 30, 60}
 
 // Add returns the sum of both. It drops o if a version with other bounds wrote it.

@@ -1,4 +1,4 @@
-// Package syslog sends lines to a syslog server. Unlike log/syslog it has time-outs, sends many lines with one write, and
+// Package syslog sends lines to a syslog server. Unlike log/syslog it has timeouts, sends many lines with one write, and
 // reports how many are lost.
 //
 // A Sender is not for concurrent use. Start at Parse and Sender.Send.

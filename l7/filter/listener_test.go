@@ -208,7 +208,7 @@ func TestTheTimeoutOfAListenerAppliesUnlessTheRouteHasItsOwn(t *testing.T) {
 		}
 	}()
 	if status := get(t, p.URL+"/own").StatusCode; status != 200 {
-		t.Errorf("the route with its own time-out got %d", status)
+		t.Errorf("the route with its own timeout got %d", status)
 	}
 	<-release
 }

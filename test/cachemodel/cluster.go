@@ -19,11 +19,11 @@ import (
 
 const (
 	workers = 2
-	// patience is the time-out for the start of a cluster.
+	// patience is the timeout for the start of a cluster.
 	patience = time.Minute
 )
 
-// The time-outs are long, so that a busy machine causes no failures.
+// The timeouts are long, so that a busy machine causes no failures.
 const configuration = `
 node: { name: {name}, address: 127.0.0.1, data_dir: "{dir}/data", run_dir: "{dir}/run" }
 workers: { processes: {workers}, threads: 1 }

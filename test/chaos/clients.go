@@ -18,7 +18,7 @@ import (
 	"github.com/cirque-lb/lb/internal/testing/rig"
 )
 
-// patience is the time-out of a response.
+// patience is the timeout of a response.
 const patience = 20 * time.Second
 
 // dialer makes connections. The function open, if not nil, runs before the first request.

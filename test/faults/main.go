@@ -1,6 +1,6 @@
 // Command faults breaks one of three nodes in each way in which a host fails while its daemon lives, and measures for how long
 // new connections fail. The broken node is the one that replies to ARP for the VIP, or one to which that node forwards packets.
-// All time-outs and checks have their defaults.
+// All timeouts and checks have their defaults.
 //
 //	client -- router -- public --+-- eth0 of each node
 //	                    private -+-- eth1: gossip and tunnels

@@ -48,7 +48,7 @@ var events = []event{
 	{"both back within a second", (*lab).bothBack},
 }
 
-// Time-outs of the table's clients. TCP doubles the time between retransmissions: after 11 s
+// Timeouts of the table's clients. TCP doubles the time between retransmissions: after 11 s
 // without a route, a segment may take 22 s to arrive.
 const (
 	connectTime = 10 * time.Second

@@ -256,7 +256,7 @@ func (l *lab) loseLink(ctx context.Context) (o outcome, err error) {
 	return l.outlive(ctx, m, began)
 }
 
-// outlive waits until the peers of a dead node agree without it, and until the time-outs of
+// outlive waits until the peers of a dead node agree without it, and until the timeouts of
 // its clients have expired.
 func (l *lab) outlive(ctx context.Context, m machine, began time.Time) (o outcome, err error) {
 	o.died = nodeDied(m, time.Now())

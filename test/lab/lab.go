@@ -33,7 +33,7 @@ type lab struct {
 	short       bool // as in flags
 }
 
-// Time-outs.
+// Timeouts.
 const (
 	startTime  = 60 * time.Second
 	settleTime = 30 * time.Second

@@ -13,7 +13,7 @@ import (
 )
 
 // The lifetime test opens WebSockets and NAT flows at two nodes. Then four other nodes join, drain,
-// leave and return, so that many rows pass through more owners than a row can list. All time-outs
+// leave and return, so that many rows pass through more owners than a row can list. All timeouts
 // of the nodes have their defaults.
 
 const (

@@ -43,7 +43,7 @@ const (
 type load struct {
 	target netip.AddrPort
 
-	connect, answer atomic.Int64 // time-outs in ns
+	connect, answer atomic.Int64 // timeouts in ns
 	life            atomic.Int64 // generation of the tunnels and HTTP/3 connections: older ones end
 	rebinds         atomic.Int64 // HTTP/3 clients change their ports when it grows
 

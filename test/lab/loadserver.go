@@ -26,7 +26,7 @@ type order struct {
 	QUIC      int `json:"quic,omitempty"`
 	Every     ms  `json:"every,omitempty"`   // between the requests of an HTTP/3 client; 0: think
 	Rebind    ms  `json:"rebind,omitempty"`  // between the changes of its port; 0: only by /rebind
-	Connect   ms  `json:"connect,omitempty"` // new time-out
+	Connect   ms  `json:"connect,omitempty"` // new timeout
 	Answer    ms  `json:"answer,omitempty"`
 	N         int `json:"n,omitempty"` // /hold
 	AtOnce    int `json:"at_once,omitempty"`

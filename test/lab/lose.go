@@ -31,7 +31,7 @@ func (l *lab) loseNode(ctx context.Context) (r report, verdicts []verdict, err e
 	died := time.Now()
 	gone := l.until(ctx, settleTime, "its peers agree without it", func() error { return l.agreedWithout(m) })
 	took := time.Since(began)
-	pause(ctx, patience+2*time.Second) // until the time-outs of its clients have expired
+	pause(ctx, patience+2*time.Second) // until the timeouts of its clients have expired
 	if r, err = l.load.take(); err != nil {
 		return r, nil, err
 	}

@@ -116,7 +116,7 @@ func (l *lab) killWorker(ctx context.Context) (r report, verdicts []verdict, err
 	if err := syscall.Kill(victim.PID, syscall.SIGSTOP); err != nil {
 		return r, nil, fmt.Errorf("stop worker %s: %w", victim.Name, err)
 	}
-	pause(ctx, 400*time.Millisecond) // less than the heartbeat's time-out of 1 s
+	pause(ctx, 400*time.Millisecond) // less than the heartbeat's timeout of 1 s
 	on, err := landed(l.VIP, s.ReadyPIDs())
 	on.quic = ids
 	killed := time.Now()

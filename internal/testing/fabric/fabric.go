@@ -118,7 +118,7 @@ func (p *Port) DialTimeout(to string, timeout time.Duration) (net.Conn, error) {
 	return p.DialAddressTimeout(memberlist.Address{Addr: to}, timeout)
 }
 
-// DialAddressTimeout opens a connection. It waits for the time-out if the link is cut, because no host rejects the connection.
+// DialAddressTimeout opens a connection. It waits for the timeout if the link is cut, because no host rejects the connection.
 func (p *Port) DialAddressTimeout(to memberlist.Address, timeout time.Duration) (net.Conn, error) {
 	deadline := time.Now().Add(timeout)
 	p.Sent.Add(connectionOverhead)

@@ -36,7 +36,7 @@ var interrupted atomic.Bool
 // Interrupted reports whether the process is ending after a signal.
 func Interrupted() bool { return interrupted.Load() }
 
-// endFamily sends SIGTERM to all descendants of this process, and SIGKILL after the time-out.
+// endFamily sends SIGTERM to all descendants of this process, and SIGKILL after the timeout.
 func endFamily(patience time.Duration) {
 	started := Family(os.Getpid())[1:]
 	for _, pid := range started {

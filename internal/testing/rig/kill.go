@@ -63,7 +63,7 @@ func ClientPorts(pid int) (map[uint16]bool, error) {
 	return out, nil
 }
 
-// stopTime is the time-out for SIGSTOP.
+// stopTime is the timeout for SIGSTOP.
 const stopTime = 2 * time.Second
 
 // awaitStop returns when no thread of a process runs. The signal wakes one thread, which stops

@@ -261,7 +261,7 @@ func (l *Link) Await(stream uint32) *Answer {
 }
 
 // Rest reads until the end of the connection and returns the reason: "GOAWAY CODE", "close" or
-// "silence" after the time-out.
+// "silence" after the timeout.
 func (l *Link) Rest() string {
 	for l.Step() {
 	}

@@ -15,7 +15,7 @@ import (
 	"github.com/cirque-lb/lb/internal/testing/poll"
 )
 
-// startTime is the time-out for a program to listen. A busy machine needs most of it.
+// startTime is the timeout for a program to listen. A busy machine needs most of it.
 const startTime = time.Minute
 
 // AwaitListener returns when a TCP address accepts connections.

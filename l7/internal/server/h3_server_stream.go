@@ -332,7 +332,7 @@ func (st *streamH3) check(now time.Duration) {
 	}
 	if !st.began {
 		if waited >= t.headTimeout(st.c.client) {
-			st.malformed(nil, &h3.Error{Code: h3.RequestIncomplete, Stream: true, Reason: "incomplete head after the time-out"})
+			st.malformed(nil, &h3.Error{Code: h3.RequestIncomplete, Stream: true, Reason: "incomplete head after the timeout"})
 		}
 		return
 	}

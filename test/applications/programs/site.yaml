@@ -1,4 +1,4 @@
-# The objects of the site. All time-outs have their defaults. {dir} is the directory of the run.
+# The objects of the site. All timeouts have their defaults. {dir} is the directory of the run.
 listeners:
   web:
     bind: "10.88.0.50:443"

@@ -19,7 +19,7 @@ import (
 )
 
 // TestBehaviours requires the first outcome of each behaviour from the proxy of this repository.
-// The cases share an origin, so they run one after the other. Those that wait for a time-out of
+// The cases share an origin, so they run one after the other. Those that wait for a timeout of
 // the proxy, and send the origin nothing, run beside them.
 func TestBehaviours(t *testing.T) {
 	o, err := startOrigin()
@@ -70,7 +70,7 @@ func TestBehaviours(t *testing.T) {
 	for _, b := range all() {
 		t.Run(b.name, func(t *testing.T) {
 			if b.slow && testing.Short() {
-				t.Skip("waits for a time-out")
+				t.Skip("waits for a timeout")
 			}
 			var got string
 			if early := waiting[b.name]; early != nil {

@@ -14,7 +14,7 @@ type behaviour struct {
 	do func(*world) string
 	// want has the correct outcomes, with that of Cirque first. A "*" matches any text.
 	want     []string
-	slow     bool // waits for a time-out
+	slow     bool // waits for a timeout
 	noOrigin bool // slow, and sends the origin nothing
 	only     bool // needs routes that only the configuration of lbd has
 }

@@ -49,12 +49,12 @@ func upstreamCases() []behaviour {
 		{name: "the client goes in the middle of a body", origin: pouring, do: abortPouring, want: []string{"the origin's write failed soon"}},
 		{name: "connect refused, another host", only: true, do: several("GET /two/ HTTP/1.1\r\nHost: a\r\n\r\n"), want: []string{"200 200 200 200"}},
 		{name: "connect refused, POST, another host", only: true, do: several("POST /two/ HTTP/1.1\r\nHost: a\r\nContent-Length: 2\r\n\r\nab"), want: []string{"200 200 200 200"}},
-		{name: "connect time-out, another host", only: true, slow: true, do: several("GET /both/ HTTP/1.1\r\nHost: a\r\n\r\n"), want: []string{"200 200 200 200"}},
+		{name: "connect timeout, another host", only: true, slow: true, do: several("GET /both/ HTTP/1.1\r\nHost: a\r\n\r\n"), want: []string{"200 200 200 200"}},
 		{name: "no response in time, another host", only: true, slow: true, do: several("GET /late/ HTTP/1.1\r\nHost: a\r\n\r\n"), want: []string{"200 200 200 200"}},
 		{name: "no response in time, PUT, another host", only: true, slow: true, do: several("PUT /late/ HTTP/1.1\r\nHost: a\r\nContent-Length: 2\r\n\r\nab"), want: []string{"200 200 200 200"}},
 		{name: "no response in time, POST that may come twice", only: true, slow: true, do: several("POST /latecall/ HTTP/1.1\r\nHost: a\r\nContent-Length: 2\r\n\r\nab"), want: []string{"200 200 200 200"}},
 		{name: "connect refused", only: true, do: down("GET /none/ HTTP/1.1\r\nHost: a\r\n\r\n", status), want: []string{"502 ", "503 "}},
-		{name: "connect time-out", only: true, slow: true, do: down("GET /hang/ HTTP/1.1\r\nHost: a\r\n\r\n", status), want: []string{"504 "}},
+		{name: "connect timeout", only: true, slow: true, do: down("GET /hang/ HTTP/1.1\r\nHost: a\r\n\r\n", status), want: []string{"504 "}},
 		{name: "no response in time", only: true, slow: true, origin: thinking, do: down("GET /slow/ HTTP/1.1\r\nHost: a\r\n\r\n", status), want: []string{"504 "}},
 	}
 }
@@ -248,7 +248,7 @@ func abortPouring(w *world) string {
 	return "the origin's write failed soon"
 }
 
-// dribble sends an endless head byte by byte. It defeats a time-out that each byte renews.
+// dribble sends an endless head byte by byte. It defeats a timeout that each byte renews.
 func dribble(w *world) string {
 	return w.client(func(c *conn) string {
 		c.say("GET /x HTTP/1.1\r\nHost: a\r\n")

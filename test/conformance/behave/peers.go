@@ -15,7 +15,7 @@ import (
 // peer is one of the compared proxies.
 type peer struct {
 	rig.Proxy
-	head   time.Duration // time-out of a whole head
+	head   time.Duration // timeout of a whole head
 	second bool          // has all routes of the configuration of lbd
 }
 

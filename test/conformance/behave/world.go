@@ -15,7 +15,7 @@ import (
 	"github.com/cirque-lb/lb/internal/testing/rig"
 )
 
-// patience is the default time-out of a case.
+// patience is the default timeout of a case.
 const patience = 3 * time.Second
 
 // world has the proxy's address and the origin of a case. Cases run one after the other.
@@ -31,10 +31,10 @@ type world struct {
 	tls         *worldTLS
 	// second means that the proxy routes /two/ to a closed port and the origin, /none/ to the
 	// closed port, /hang/ to an address that never accepts, /both/ to that and the origin,
-	// /slow/ to the origin with a short response time-out, /late/ and (with repeated POSTs)
+	// /slow/ to the origin with a short response timeout, /late/ and (with repeated POSTs)
 	// /latecall/ to a backend that never responds and the origin.
 	second bool
-	// headTimeout is the proxy's time-out of a whole head.
+	// headTimeout is the proxy's timeout of a whole head.
 	headTimeout time.Duration
 }
 

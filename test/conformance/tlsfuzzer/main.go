@@ -130,7 +130,7 @@ func compareAll(on, off *server, only string) error {
 	return nil
 }
 
-// compare runs a script against both servers. A case that is worse runs once more, because the scripts have short time-outs.
+// compare runs a script against both servers. A case that is worse runs once more, because the scripts have short timeouts.
 func compare(on, off *server, script string) (with, without results, err error) {
 	failed := make(chan error)
 	go func() {

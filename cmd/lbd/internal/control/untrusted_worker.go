@@ -71,7 +71,7 @@ func (h *HelloReply) check() error {
 	h.Drain = min(max(h.Drain, 0), maxDrain.Milliseconds())
 	for _, text := range strings.Fields(h.Disks) {
 		if timeout, err := time.ParseDuration(text); err != nil || timeout < 0 {
-			return fmt.Errorf("%w: %.20q is no time-out of a disk", ErrInvalid, text)
+			return fmt.Errorf("%w: %.20q is no timeout of a disk", ErrInvalid, text)
 		}
 	}
 	for _, s := range h.Datagrams {

@@ -52,7 +52,7 @@ func TestAHelloWithImpossibleValuesIsRejected(t *testing.T) {
 		{"no thread", func(h *HelloReply) { h.Threads = 0 }, ErrInvalid},
 		{"many threads", func(h *HelloReply) { h.Threads = maxThreads + 1 }, ErrInvalid},
 		{"path as a disk", func(h *HelloReply) { h.Disks = "/etc/shadow" }, ErrInvalid},
-		{"negative time-out", func(h *HelloReply) { h.Disks = "-1s" }, ErrInvalid},
+		{"negative timeout", func(h *HelloReply) { h.Disks = "-1s" }, ErrInvalid},
 		{"configured UDP port", udp("127.0.0.1:443", "127.0.0.1:443", 1, 2), nil},
 		{"assigned UDP port", udp("[::]:0", "0.0.0.0:40000"), nil},
 		{"privileged UDP port", udp("127.0.0.1:0", "127.0.0.1:53"), ErrInvalid},

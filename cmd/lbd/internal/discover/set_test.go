@@ -213,7 +213,7 @@ func TestAQuestionTakesOnlySoLong(t *testing.T) {
 		time.Sleep(askTime + time.Millisecond)
 		synctest.Wait()
 		if err := r.Sources()[0].Err; !errors.Is(err, context.DeadlineExceeded) {
-			t.Errorf("after %s: %v, want a time-out", askTime, err)
+			t.Errorf("after %s: %v, want a timeout", askTime, err)
 		}
 	})
 }
