@@ -156,15 +156,15 @@ func (t Target) handshake(ctx context.Context, conn net.Conn) (net.Conn, error) 
 	return secure, nil
 }
 
-// proxyHeader returns the PROXY header of a probe. Version 2 is LOCAL, because a probe has no client. Version 1 has the
-// addresses of the connection, because some servers reject UNKNOWN.
+// proxyHeader returns the PROXY header of a probe. It has the addresses of the connection, like that of a client,
+// because some servers reject the forms without addresses (UNKNOWN and LOCAL).
 func (t Target) proxyHeader(conn net.Conn) []byte {
-	if !t.ProxyV1 {
-		return proxyproto.Append(nil, netip.AddrPort{}, netip.AddrPort{}, nil)
-	}
-	from, _ := conn.LocalAddr().(*net.TCPAddr) // nil for a Unix socket, which gives UNKNOWN
+	from, _ := conn.LocalAddr().(*net.TCPAddr) // nil for a Unix socket, which gives these forms
 	to, _ := conn.RemoteAddr().(*net.TCPAddr)
-	return proxyproto.AppendV1(nil, from.AddrPort(), to.AddrPort())
+	if t.ProxyV1 {
+		return proxyproto.AppendV1(nil, from.AddrPort(), to.AddrPort())
+	}
+	return proxyproto.Append(nil, from.AddrPort(), to.AddrPort(), nil)
 }
 
 func sendHeader(ctx context.Context, conn net.Conn, header []byte) error {

@@ -16,6 +16,7 @@ import (
 
 	"github.com/cirque-lb/lb"
 	"github.com/cirque-lb/lb/config"
+	"github.com/cirque-lb/lb/internal/proxyproto"
 )
 
 var sockets = prober{}
@@ -178,7 +179,7 @@ func TestHTTPChecksUseTheProtocolOfThePool(t *testing.T) {
 	runProbes(t, tests)
 }
 
-// proxyHeaderListener reads a LOCAL PROXY header from each connection.
+// proxyHeaderListener reads a PROXY header with the addresses of each connection.
 type proxyHeaderListener struct {
 	net.Listener
 	t *testing.T
@@ -187,8 +188,9 @@ type proxyHeaderListener struct {
 func (l proxyHeaderListener) Accept() (net.Conn, error) {
 	c, err := l.Listener.Accept()
 	if err == nil {
-		head := make([]byte, 16)
-		if _, err := io.ReadFull(c, head); err != nil || string(head) != "\r\n\r\n\x00\r\nQUIT\n\x20\x00\x00\x00" {
+		want := proxyproto.Append(nil, c.RemoteAddr().(*net.TCPAddr).AddrPort(), c.LocalAddr().(*net.TCPAddr).AddrPort(), nil)
+		head := make([]byte, len(want))
+		if _, err := io.ReadFull(c, head); err != nil || string(head) != string(want) {
 			l.t.Errorf("the connection begins with %q, %v", head, err)
 		}
 	}

@@ -179,7 +179,7 @@ func AppendV1(b []byte, source, destination netip.AddrPort) []byte {
 
 // Append appends a version 2 header for a proxied TCP connection. If only one
 // address is IPv4, both are written as IPv6. If an address is missing, the command is
-// LOCAL, which marks a connection of the proxy itself, such as a health check. secure
+// LOCAL, which marks a connection of the proxy itself. secure
 // describes the TLS session that the proxy terminates, or is nil.
 func Append(b []byte, source, destination netip.AddrPort, secure *TLS) []byte {
 	b = append(b, ProxySignature...)
