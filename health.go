@@ -1,16 +1,20 @@
 package lb
 
-// Health is the observed state of a backend. Unknown counts as up, except in pools that select by role.
+// Health is the observed state of a backend. The backends of a pool without a check stay Unknown.
 type Health uint8
 
 // The states of a backend.
 const (
-	Unknown Health = iota
+	Unknown Health = iota // the check has no result yet
 	Up
-	Down
+	Down // dead, broken or in the wrong role
+	Busy // alive, but too slow or too full to pass the check
 )
 
-func (h Health) String() string { return [...]string{"unknown", "up", "down"}[min(h, Down)] }
+// Fails reports whether the backend is down or busy.
+func (h Health) Fails() bool { return h == Down || h == Busy }
+
+func (h Health) String() string { return [...]string{"unknown", "up", "down", "busy"}[min(h, Busy)] }
 
 // MarshalText writes the state's name.
 func (h Health) MarshalText() ([]byte, error) { return []byte(h.String()), nil }
@@ -23,6 +27,8 @@ func (h *Health) UnmarshalText(b []byte) error {
 		*h = Up
 	case "down":
 		*h = Down
+	case "busy":
+		*h = Busy
 	}
 	return nil
 }

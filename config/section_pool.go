@@ -31,6 +31,7 @@ type Pool struct {
 	// Load-balancing algorithm. `ewma` prefers backends with low latency. `maglev` and `ring_hash`
 	// are consistent hashing by `hash`. `first` uses one backend at a time, for a single writer: the
 	// first healthy one of the list, with backups last. When that changes, the connections to the others close.
+	// With a check of the role `primary`, the serving backend stays while it passes.
 	Balance string `yaml:"balance" default:"round_robin" one:"round_robin|least_request|random|ewma|maglev|ring_hash|first"`
 	// Key of consistent hashing, for `maglev` and `ring_hash`. Default: the client's address.
 	Hash *HashKey `yaml:"hash"`
@@ -179,13 +180,13 @@ type Check struct {
 	// Time between two checks while the results contradict the backend's state. Default: a
 	// quarter of `interval`, at least 100ms.
 	Fast time.Duration `yaml:"fast" range:"100ms..1h"`
-	// Time after which a check without a result fails.
+	// Time after which a check without a result fails. A backend that has accepted the connection then counts as busy.
 	Timeout time.Duration `yaml:"timeout" default:"1s" range:"10ms..1m"`
 	// Successful checks in a row after which a backend is healthy.
 	Rise int `yaml:"rise" default:"2" range:"1..100"`
 	// Failed checks in a row after which a backend is unhealthy.
 	Fall int `yaml:"fall" default:"3" range:"1..100"`
-	// Treatment of the open connections and requests of a backend that becomes unhealthy.
+	// Treatment of the open connections and requests of a backend that is down; a busy one keeps them.
 	// `keep`: they continue. `close`: the proxy ends them, so that clients connect to another backend.
 	Down string `yaml:"down" default:"keep" one:"keep|close"`
 }

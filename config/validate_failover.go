@@ -9,13 +9,32 @@ func (p *Pool) Hashes() bool { return p.Balance == "maglev" || p.Balance == "rin
 func (p *Pool) OneAtATime() bool { return p.Balance == "first" }
 
 // AwaitsCheck reports whether a new backend gets no traffic until it has passed the check, because it may have the wrong role.
-func (p *Pool) AwaitsCheck() bool {
-	c, set := p.Check, func(r DatabaseRole) bool { return r == Primary || r == Replica }
-	return c != nil && (p.OneAtATime() ||
-		c.MySQL != nil && set(c.MySQL.Role) || c.Postgres != nil && set(c.Postgres.Role) || c.Redis != nil && set(c.Redis.Role))
+func (p *Pool) AwaitsCheck() bool { return p.Check != nil && (p.OneAtATime() || p.Check.Role() != "") }
+
+// KeepsPrimary reports whether the serving backend stays while it passes the check, whatever its place in the list.
+func (p *Pool) KeepsPrimary() bool { return p.OneAtATime() && p.Check.Role() == Primary }
+
+// IsDatabase reports whether the check uses the protocol of a database.
+func (c *Check) IsDatabase() bool { return c.MySQL != nil || c.Postgres != nil || c.Redis != nil }
+
+// Role returns the role that the check requires, or "" if it accepts any. c may be nil.
+func (c *Check) Role() (role DatabaseRole) {
+	switch {
+	case c == nil:
+	case c.MySQL != nil:
+		role = c.MySQL.Role
+	case c.Postgres != nil:
+		role = c.Postgres.Role
+	case c.Redis != nil:
+		role = c.Redis.Role
+	}
+	if role != Primary && role != Replica {
+		return ""
+	}
+	return role
 }
 
-// ClosesDown reports whether a backend that fails the check loses its connections. c may be nil.
+// ClosesDown reports whether a backend that is down loses its connections. c may be nil.
 func (c *Check) ClosesDown() bool { return c != nil && c.Down == "close" }
 
 // singleWriter rejects the settings that would send some requests to a second backend of a pool with balance: first,

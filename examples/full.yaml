@@ -384,7 +384,7 @@ pools: # Groups of backends, by name
       timeout: 1s # Time after which a check without a result fails
       rise: 2 # Successful checks in a row after which a backend is healthy
       fall: 3 # Failed checks in a row after which a backend is unhealthy
-      down: close # Treatment of the open connections and requests of a backend that becomes unhealthy: keep or close
+      down: close # Treatment of the open connections and requests of a backend that is down; a busy one keeps them: keep or close
     outlier: # Ejection of backends whose responses fail; `{}` uses the defaults
       consecutive_5xx: 5 # Failed requests in a row (5xx, connection errors and timeouts) that eject a backend
       interval: 10s # Time after which one earlier ejection no longer counts

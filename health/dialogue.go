@@ -9,6 +9,7 @@ import (
 
 	"github.com/cirque-lb/lb/config"
 	"github.com/cirque-lb/lb/health/internal/database"
+	"github.com/cirque-lb/lb/internal/api"
 )
 
 // steps returns the dialogue of a tcp check, which is empty if the check only connects.
@@ -33,7 +34,7 @@ func probeSteps(conn net.Conn, t Target) (detail string, err error) {
 		}
 		if err == nil && len(want) > 0 {
 			detail = "received what the check expects"
-			unread, err = t.readPast(conn, unread, want)
+			unread, err = t.readPast(conn, unread, want, len(send) > 0)
 		}
 		if err != nil && len(t.Check.Steps) > 0 {
 			err = fmt.Errorf("step %d: %w", i+1, err)
@@ -46,7 +47,12 @@ func probeSteps(conn net.Conn, t Target) (detail string, err error) {
 }
 
 // readPast reads until the input, which begins with in, contains want. It returns the bytes after want.
-func (t Target) readPast(conn io.Reader, in, want []byte) (rest []byte, err error) {
+// If the step has sent a message, in is the rest of an earlier response, and does not show that the server has responded.
+func (t Target) readPast(conn io.Reader, in, want []byte, sent bool) (rest []byte, err error) {
+	earlier := 0
+	if sent {
+		earlier = len(in)
+	}
 	for {
 		if _, rest, found := bytes.Cut(in, want); found {
 			return rest, nil
@@ -54,13 +60,13 @@ func (t Target) readPast(conn io.Reader, in, want []byte) (rest []byte, err erro
 		if len(in) >= maxBody {
 			break
 		}
-		if in, err = readMore(conn, in); err != nil && len(in) == 0 {
+		if in, err = readMore(conn, in); err != nil && (len(in) == 0 || len(in) == earlier && isTimeout(err)) {
 			return nil, describeError("receive", err, t.Check.Timeout)
 		} else if err != nil {
 			break
 		}
 	}
-	return nil, declinedError{fmt.Errorf("received %d bytes without the text that the check expects", len(in))}
+	return nil, refusedError{fmt.Errorf("received %d bytes without the text that the check expects", len(in)), api.Declined}
 }
 
 // probeDatabase authenticates to a database.

@@ -72,7 +72,7 @@ func TestAReportHasTheTimeInWhichABackendWasUp(t *testing.T) {
 	m.Update([]Target{target})
 	after := func(ok bool) api.HealthReport {
 		due, _ := m.nextDue(time.Now().Add(time.Hour))
-		m.addResult(due, api.CheckResult{Time: time.Now(), OK: ok}, false)
+		m.addResult(due, api.CheckResult{Time: time.Now(), OK: ok})
 		return m.Reports()[0]
 	}
 	if first, up, down := after(false), after(true), after(false); !first.UpSince.IsZero() || !down.UpSince.Equal(up.Since) {

@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"net"
 
+	"github.com/cirque-lb/lb/internal/api"
 	"github.com/cirque-lb/lb/l7/h2"
 )
 
@@ -37,6 +38,8 @@ func serving(res *response) (detail string, err error) {
 	switch {
 	case res.status != 200:
 		return "", fmt.Errorf("status %d, expected 200", res.status)
+	case res.grpcStatus == "8": // RESOURCE_EXHAUSTED
+		return "", refusedError{fmt.Errorf("grpc-status %q %s", res.grpcStatus, res.grpcText), api.Full}
 	case res.grpcStatus != "0":
 		return "", fmt.Errorf("grpc-status %q %s", res.grpcStatus, res.grpcText)
 	case bytes.Equal(res.body, []byte{0, 0, 0, 0, 2, 1 << 3, 1}):

@@ -3,8 +3,8 @@
 //
 // A Monitor probes each target at intervals. After rise successes or fall failures in a row it reports a change. A
 // reload resets the results of a target only if its pool, address or check changes. Start at Monitor.Run. state.go
-// has the rule for changes, probe.go the probes, dialogue.go those without HTTP, and share.go the exchange of
-// results in a cluster.
+// has the rule for changes, probe.go the probes, dialogue.go those without HTTP, refusal.go the signs of a busy
+// backend, and share.go the exchange of results in a cluster.
 //
 // All methods of a Monitor may be called concurrently.
 //
@@ -64,7 +64,7 @@ func (t Target) requestsReplaceCheck() bool {
 	return t.Protocol == config.HTTP2 && c.HTTP != "" && c.Body == "" && c.Certificate == 0 && c.Port == 0 && !c.Address.IsValid()
 }
 
-// Change is a backend that went up or down.
+// Change is a backend that has another health than before.
 type Change struct {
 	ID       lb.BackendID
 	From, To lb.Health
@@ -93,6 +93,8 @@ type Options struct {
 	// Served reports whether a backend has recently responded to a request with a status
 	// that the check expects. It can block for a second. Nil: every check needs a probe.
 	Served func(id lb.BackendID, within time.Duration) bool
+	// Excluded reports whether an operator keeps traffic away from a backend. It must not block, or call the Monitor. Nil: none is.
+	Excluded func(lb.BackendID) bool
 	// Dial opens the connection of a probe. Nil: a socket of this host.
 	Dial func(ctx context.Context, network, address string) (net.Conn, error)
 	// ProbePath probes a Target.Path until ctx ends. It is required if a target has one.
@@ -103,6 +105,7 @@ type Options struct {
 type Monitor struct {
 	changed    func(Change)
 	served     func(id lb.BackendID, within time.Duration) bool
+	excluded   func(lb.BackendID) bool
 	prober     prober
 	inProgress chan struct{} // one element per probe in progress
 	wake       chan struct{} // the schedule has a new first entry
@@ -112,7 +115,7 @@ type Monitor struct {
 	targets map[key]*target
 	byPool  map[string][]*target
 	ignored map[lb.BackendID]bool      // see Ignore
-	down    map[lb.BackendID]lb.Health // the targets that are down
+	failing map[lb.BackendID]lb.Health // the targets that are down or busy
 	due     schedule
 	changes []Change // not reported yet, at most maxPendingChanges
 
@@ -175,6 +178,9 @@ type target struct {
 	peers         peerResults
 	fastProbes    int // number of further probes at the short interval
 
+	passedEarlier bool      // it was up or busy before a restart, or with its previous check
+	relievedAt    time.Time // since when it is silent although others take its traffic; else zero
+
 	state   state
 	since   time.Time
 	upSince time.Time // see api.HealthReport
@@ -192,19 +198,23 @@ func New(o Options) *Monitor {
 	if o.Served == nil {
 		o.Served = func(lb.BackendID, time.Duration) bool { return false }
 	}
+	if o.Excluded == nil {
+		o.Excluded = func(lb.BackendID) bool { return false }
+	}
 	if o.Changed == nil {
 		o.Changed = func(Change) {}
 	}
 	return &Monitor{
 		changed:    o.Changed,
 		served:     o.Served,
+		excluded:   o.Excluded,
 		prober:     prober{dial: o.Dial, path: o.ProbePath},
 		inProgress: make(chan struct{}, o.MaxProbes),
 		wake:       make(chan struct{}, 1),
 		hasChanges: make(chan struct{}, 1),
 		targets:    map[key]*target{},
 		byPool:     map[string][]*target{},
-		down:       map[lb.BackendID]lb.Health{},
+		failing:    map[lb.BackendID]lb.Health{},
 		sharing:    sharing{pools: map[string]uint64{}},
 	}
 }
@@ -226,11 +236,15 @@ func (m *Monitor) UpdateExcept(targets []Target, unchanged map[string]bool) {
 			delete(m.sharing.pools, pool)
 		}
 	}
+	passed := make(map[lb.BackendID]bool)
 	for _, t := range before {
+		if h := t.state.health; h == lb.Up || h == lb.Busy || h == lb.Unknown && t.passedEarlier {
+			passed[t.ID] = true
+		}
 		t.removed = true // unless list finds it again
-		delete(m.down, t.ID)
+		delete(m.failing, t.ID)
 	}
-	listed := m.list(targets)
+	listed := m.list(targets, passed)
 	if len(m.targets) > 0 {
 		m.saved = nil // it is for the first targets after a restart
 	}
@@ -244,8 +258,8 @@ func (m *Monitor) UpdateExcept(targets []Target, unchanged map[string]bool) {
 	m.applyPeerResults(slices.Values(listed))
 }
 
-// list finds or creates the states of targets, and adds them to their pools.
-func (m *Monitor) list(targets []Target) []*target {
+// list finds or creates the states of targets, and adds them to their pools. passed is for target.passedEarlier.
+func (m *Monitor) list(targets []Target, passed map[lb.BackendID]bool) []*target {
 	listed := make([]*target, 0, len(targets))
 	var k key
 	for i := range targets {
@@ -258,16 +272,18 @@ func (m *Monitor) list(targets []Target) []*target {
 		switch {
 		case t == nil:
 			t = &target{key: k, hash: hashOf(k.id.Pool, k.id.Address, k.check), nextProbe: time.Now()}
-			if h := m.saved[t.hash]; h == lb.Down || h == lb.Up && (m.recent || !want.ByRole) {
-				t.state, t.since, t.reason = state{health: h, ok: h != lb.Down}, time.Now(), "result from before the restart"
+			h := m.saved[t.hash]
+			t.passedEarlier = passed[k.id] || h == lb.Up || h == lb.Busy
+			if h == lb.Down || h != lb.Unknown && (m.recent || !want.ByRole) {
+				t.state, t.since, t.reason = state{health: h, ok: h == lb.Up}, time.Now(), "result from before the restart"
 			}
 			m.targets[k] = t
 		case !t.removed: // it is listed twice
 			continue
 		}
 		t.Target, t.removed = *want, false
-		if t.state.health == lb.Down {
-			m.down[t.ID] = lb.Down
+		if t.state.health.Fails() {
+			m.failing[t.ID] = t.state.health
 		}
 		m.byPool[t.ID.Pool] = append(m.byPool[t.ID.Pool], t)
 		listed = append(listed, t)
@@ -358,7 +374,7 @@ func (m *Monitor) runProbe(ctx context.Context, t *target) {
 	m.mu.Unlock()
 	start := time.Now()
 	if skip && m.served(probed.ID, probed.Check.Interval) {
-		m.addResult(t, api.CheckResult{Time: start, OK: true, Took: time.Since(start), Detail: "requests succeed"}, false)
+		m.addResult(t, api.CheckResult{Time: start, OK: true, Took: time.Since(start), Detail: "requests succeed"})
 		return
 	}
 	detail, err := m.prober.probe(ctx, probed)
@@ -367,14 +383,13 @@ func (m *Monitor) runProbe(ctx context.Context, t *target) {
 	}
 	result := api.CheckResult{Time: start, OK: err == nil, Took: time.Since(start), Detail: detail}
 	if err != nil {
-		result.Detail, result.Refusal = err.Error(), refusalOf(err)
+		result.Detail, result.Refusal = err.Error(), m.refusalOf(probed, err)
 	}
-	m.addResult(t, result, result.Refusal == api.WrongRole)
+	m.addResult(t, result)
 }
 
-// addResult updates the state of a target and schedules its next probe. A certain failure needs no
-// repetition: the backend itself has reported it.
-func (m *Monitor) addResult(t *target, r api.CheckResult, certain bool) {
+// addResult updates the state of a target and schedules its next probe.
+func (m *Monitor) addResult(t *target, r api.CheckResult) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	t.inFlight = false
@@ -388,11 +403,9 @@ func (m *Monitor) addResult(t *target, r api.CheckResult, certain bool) {
 	}
 	t.results = slices.Insert(t.results, 0, r)
 	t.results = t.results[:min(len(t.results), maxResults)]
-	from, fall := t.state.health, t.Check.Fall
-	if certain {
-		fall = 1
-	}
-	if t.state = t.state.after(r.OK, t.Check.Rise, fall); t.state.health != from {
+	from := t.state.health
+	m.advance(t, r)
+	if t.state.health != from {
 		t.noteChange(from, r.Detail)
 		m.queueChange(Change{ID: t.ID, From: from, To: t.state.health, At: t.since, Detail: r.Detail, ByRole: t.ByRole})
 	}
@@ -416,8 +429,7 @@ func (t *target) noteChange(from lb.Health, reason string) {
 // interval returns the time between probes. It is short after Suspect, and while the last
 // results contradict the state of the target, so that a change is confirmed soon.
 func (t *target) interval() time.Duration {
-	contradicts := t.state.streak > 0 && t.state.ok == (t.state.health == lb.Down)
-	if t.fastProbes == 0 && !contradicts {
+	if t.fastProbes == 0 && !t.state.isContradicted() {
 		return t.Check.Interval
 	}
 	return min(cmp.Or(t.Check.Fast, max(t.Check.Interval/4, minInterval)), t.Check.Interval)
@@ -426,10 +438,10 @@ func (t *target) interval() time.Duration {
 // queueChange records a change, and queues it for Options.Changed. If that function does not return, the
 // oldest changes are dropped; Health still returns the current state.
 func (m *Monitor) queueChange(c Change) {
-	if c.To == lb.Down {
-		m.down[c.ID] = lb.Down
+	if c.To.Fails() {
+		m.failing[c.ID] = c.To
 	} else {
-		delete(m.down, c.ID)
+		delete(m.failing, c.ID)
 	}
 	if len(m.changes) == maxPendingChanges {
 		m.changes = m.changes[1:]
@@ -474,11 +486,11 @@ func (m *Monitor) Health() map[lb.BackendID]lb.Health {
 	return state
 }
 
-// Down is Health for the targets that are down. Its cost does not depend on the others.
-func (m *Monitor) Down() map[lb.BackendID]lb.Health {
+// Failing is Health for the targets that are down or busy. Its cost does not depend on the others.
+func (m *Monitor) Failing() map[lb.BackendID]lb.Health {
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	return maps.Clone(m.down)
+	return maps.Clone(m.failing)
 }
 
 // Reports returns every target with its last results, sorted by pool and address.
@@ -490,7 +502,7 @@ func (m *Monitor) Reports() []api.HealthReport {
 		reports = append(reports, api.HealthReport{
 			ID: t.ID, Health: t.state.health, Since: t.since, UpSince: t.upSince, Reason: t.reason, Streak: t.state.streak,
 			Last: slices.Clone(t.results), Checks: t.probes, Fails: t.fails, ByPeers: !t.probing,
-			Disputed: t.probing && t.state.health == lb.Down && t.peers.up > 0 && t.peers.down == 0,
+			Disputed: t.probing && t.state.health.Fails() && t.peers.up > 0 && t.peers.down == 0,
 			PeersUp:  t.peers.up, PeersDown: t.peers.down,
 		})
 	}

@@ -9,6 +9,7 @@ import (
 	"maps"
 	"net"
 	"net/http"
+	"os"
 	"slices"
 	"sync"
 	"sync/atomic"
@@ -37,11 +38,17 @@ func testTarget(address string) Target {
 // fakeBackends are backends that are connected by pipes, for tests with synthetic time.
 type fakeBackends struct {
 	mu      sync.Mutex
-	status  map[string]int // by address; 0: connections are refused; -1: no response
+	status  map[string]int // by address; 0: connections are refused; or one of the constants below
 	dials   map[string]int // by address
 	open    int            // connections
 	maxOpen int
 }
+
+const (
+	silent   = -1 // accepts connections, but does not respond
+	vanished = -2 // connections time out
+	noPort   = -3 // the node has no free port
+)
 
 func newFakeBackends() *fakeBackends {
 	return &fakeBackends{status: map[string]int{}, dials: map[string]int{}}
@@ -64,7 +71,12 @@ func (f *fakeBackends) dial(ctx context.Context, _, address string) (net.Conn, e
 	defer f.mu.Unlock()
 	f.dials[address]++
 	status := f.status[address]
-	if status == 0 {
+	switch status {
+	case vanished:
+		return nil, context.DeadlineExceeded
+	case noPort:
+		return nil, &net.OpError{Op: "dial", Err: os.NewSyscallError("connect", syscall.EADDRNOTAVAIL)}
+	case 0:
 		return nil, &net.OpError{Op: "dial", Err: syscall.ECONNREFUSED}
 	}
 	client, backend := net.Pipe()
@@ -146,14 +158,18 @@ func TestANewTargetIsProbedAtOnce(t *testing.T) {
 	})
 }
 
-func TestAFailingBackendGoesDownInTimeAndRecovers(t *testing.T) {
+func TestAFailingBackendIsFoundInTimeAndRecovers(t *testing.T) {
 	for _, test := range []struct {
 		status int
 		reason string
+		want   lb.Health
 	}{
-		{0, "connect: connection refused"},
-		{500, "status 500, expected 200-299"},
-		{-1, "read response: no response within 1s"},
+		{0, "connect: connection refused", lb.Down},
+		{500, "status 500, expected 200-299", lb.Down},
+		{503, "status 503, expected 200-299", lb.Down},
+		{vanished, "connect: no response within 1s", lb.Down},
+		{429, "status 429, expected 200-299", lb.Busy},
+		{silent, "read response: no response within 1s", lb.Busy},
 	} {
 		t.Run(test.reason, func(t *testing.T) {
 			run(t, 0, func(f *fakeBackends, m *Monitor, changes func() []Change) {
@@ -163,7 +179,7 @@ func TestAFailingBackendGoesDownInTimeAndRecovers(t *testing.T) {
 				after(13 * time.Second)
 				f.set("a:1", test.status)
 				after(3*2*time.Second + time.Second) // fall x interval + timeout
-				if got := m.Health()[id]; got != lb.Down {
+				if got := m.Health()[id]; got != test.want || m.Failing()[id] != got {
 					t.Fatalf("after fall x interval + timeout: %v", got)
 				}
 				if d := m.Reports()[0]; d.Reason != test.reason || d.Last[0].OK || d.Streak < 3 {
@@ -317,7 +333,7 @@ func TestAnUpdateOfOnePoolKeepsTheOthers(t *testing.T) {
 		m.Update([]Target{kept, gone, stays})
 		time.Sleep(time.Minute)
 		m.UpdateExcept([]Target{stays}, map[string]bool{"other": true})
-		if down := m.Down(); len(down) != 2 || down[kept.ID] != lb.Down || down[stays.ID] != lb.Down {
+		if down := m.Failing(); len(down) != 2 || down[kept.ID] != lb.Down || down[stays.ID] != lb.Down {
 			t.Errorf("down after the update: %v", down)
 		}
 		peer := New(Options{})
@@ -329,7 +345,7 @@ func TestAnUpdateOfOnePoolKeepsTheOthers(t *testing.T) {
 		probes := f.count(gone.ID.Address)
 		f.set(kept.ID.Address, 200)
 		time.Sleep(time.Minute)
-		if down := m.Down(); len(down) != 1 || m.Health()[kept.ID] != lb.Up || f.count(gone.ID.Address) != probes {
+		if down := m.Failing(); len(down) != 1 || m.Health()[kept.ID] != lb.Up || f.count(gone.ID.Address) != probes {
 			t.Errorf("down: %v; further probes of the removed target: %d", down, f.count(gone.ID.Address)-probes)
 		}
 	})

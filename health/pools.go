@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"github.com/cirque-lb/lb"
+	"github.com/cirque-lb/lb/internal/api"
 )
 
 // Backends per call of Recheck: one success confirms a pool, but a lost one needs all failures.
@@ -51,7 +52,13 @@ func (m *Monitor) LostPools() map[string]time.Time {
 }
 
 func allFail(targets []*target) bool {
-	return !slices.ContainsFunc(targets, func(t *target) bool { return t.state.health != lb.Down || t.state.ok })
+	return !slices.ContainsFunc(targets, func(t *target) bool { return !t.isLost() || t.state.ok })
+}
+
+// isLost reports whether a fault of this node may explain the state. A busy backend that accepts connections is
+// reachable, and would be as busy for the other nodes.
+func (t *target) isLost() bool {
+	return t.state.health == lb.Down || t.state.health == lb.Busy && len(t.results) > 0 && t.results[0].Refusal == api.Backlogged
 }
 
 // LastSuccess returns the start of the newest probe of this node that a backend of a pool has passed. It ignores backends
@@ -99,7 +106,7 @@ func cutOffPools(targets iter.Seq[*target]) map[string]bool {
 	for t := range targets {
 		switch {
 		case !t.assigned:
-		case t.state.health != lb.Down:
+		case !t.isLost():
 			reached[t.ID.Pool] = true
 		case t.peers.up > 0:
 			disputed[t.ID.Pool] = true

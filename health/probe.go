@@ -19,6 +19,7 @@ import (
 	"time"
 
 	"github.com/cirque-lb/lb/config"
+	"github.com/cirque-lb/lb/internal/api"
 	"github.com/cirque-lb/lb/internal/proxyproto"
 	"github.com/cirque-lb/lb/internal/steering"
 	"github.com/cirque-lb/lb/l7/h2"
@@ -44,7 +45,7 @@ func (p prober) probe(ctx context.Context, t Target) (detail string, err error) 
 	t = t.atCheckPort()
 	conn, err := p.connect(ctx, t)
 	if err != nil {
-		return "", describeError("connect", err, t.Check.Timeout)
+		return "", err
 	}
 	defer conn.Close()
 	stop := context.AfterFunc(ctx, func() { conn.SetDeadline(time.Unix(1, 0)) })
@@ -57,7 +58,7 @@ func (p prober) probe(ctx context.Context, t Target) (detail string, err error) 
 		return probeHTTP(conn, t)
 	case c.GRPC != nil:
 		return probeGRPC(conn, t)
-	case c.MySQL != nil, c.Postgres != nil, c.Redis != nil:
+	case c.IsDatabase():
 		return probeDatabase(ctx, conn, t)
 	case len(t.steps()) > 0:
 		return probeSteps(conn, t)
@@ -121,13 +122,19 @@ func (p prober) connect(ctx context.Context, t Target) (net.Conn, error) {
 		dial = t.dialer(network).DialContext
 	}
 	conn, err := dial(ctx, network, address)
-	if err == nil && t.Proxy {
+	if err != nil {
+		return nil, dialError(err, t.Check.Timeout)
+	}
+	if t.Proxy {
 		err = sendHeader(ctx, conn, t.proxyHeader(conn))
 	}
-	if err != nil || !t.usesTLS() || t.Check.MySQL != nil || t.Check.Postgres != nil { // these negotiate TLS later
-		return conn, err
+	if err == nil && t.usesTLS() && t.Check.MySQL == nil && t.Check.Postgres == nil { // these negotiate TLS later
+		conn, err = t.handshake(ctx, conn)
 	}
-	return t.handshake(ctx, conn)
+	if err != nil {
+		return nil, describeError("connect", err, t.Check.Timeout)
+	}
+	return conn, nil
 }
 
 func (t Target) usesTLS() bool { return t.TLS != nil || t.Check.TLS }
@@ -197,7 +204,7 @@ func (t Target) tlsConfig() *tls.Config {
 // offered protocol rejects the handshake (RFC 7301, section 3.2).
 func (t Target) protocols() []string {
 	switch {
-	case t.Check.MySQL != nil, t.Check.Postgres != nil, t.Check.Redis != nil:
+	case t.Check.IsDatabase():
 	case t.usesHTTP2() && t.Check.Send == "" && len(t.Check.Steps) == 0: // a dialogue has no HTTP/2 frames
 		return []string{"h2"}
 	case !t.usesHTTP2() && (t.Check.HTTP != "" || t.TLS != nil):
@@ -226,8 +233,11 @@ func probeHTTP(conn net.Conn, t Target) (detail string, err error) {
 	if want := t.Check.Expect; len(want) > 0 && !want.Contains(res.status) {
 		text, _ := want.MarshalText() // never fails
 		err = fmt.Errorf("status %d, expected %s", res.status, text)
-		if res.status == 503 {
-			err = declinedError{err}
+		switch res.status {
+		case 429:
+			err = refusedError{err, api.Full}
+		case 503: // also the response of a server that starts, drains or is a standby
+			err = refusedError{err, api.Declined}
 		}
 		return "", err
 	}
@@ -268,7 +278,7 @@ func describeError(doing string, err error, timeout time.Duration) error {
 	var number syscall.Errno
 	switch {
 	case isTimeout(err):
-		return fmt.Errorf("%s: no response within %v", doing, timeout)
+		return timeoutError{error: fmt.Errorf("%s: no response within %v", doing, timeout), connected: true}
 	case errors.As(err, &number):
 		return fmt.Errorf("%s: %w", doing, number)
 	case errors.Is(err, io.EOF), errors.Is(err, io.ErrUnexpectedEOF):

@@ -2,21 +2,75 @@ package health
 
 import (
 	"errors"
+	"os"
+	"syscall"
+	"time"
 
 	"github.com/cirque-lb/lb/health/internal/database"
 	"github.com/cirque-lb/lb/internal/api"
 )
 
-// declinedError is a response with which a standby may fail a check by design.
-type declinedError struct{ error }
+// refusedError is a failure whose kind only the probe can tell.
+type refusedError struct {
+	error
+	refusal api.Refusal
+}
 
-// refusalOf classifies the error of a probe.
-func refusalOf(err error) api.Refusal {
+// timeoutError is a probe that has reached the timeout of its check.
+type timeoutError struct {
+	error
+	connected bool
+}
+
+// dialError describes a failure to open the connection of a probe.
+func dialError(err error, timeout time.Duration) error {
+	switch described := describeError("connect", err, timeout); {
+	case lacksResource(err):
+		return refusedError{described, api.NotProbed}
+	case errors.Is(err, syscall.EAGAIN):
+		return refusedError{errors.New("connect: the queue of the Unix socket is full"), api.Silent}
+	case isTimeout(err):
+		return timeoutError{error: described}
+	default:
+		return described
+	}
+}
+
+// lacksResource reports whether a dial has failed because this node has no free port, descriptor or memory.
+func lacksResource(err error) bool {
+	var call *os.SyscallError
+	if !errors.As(err, &call) {
+		return false
+	}
+	switch call.Err {
+	case syscall.EADDRNOTAVAIL:
+		return call.Syscall == "connect" // for bind, the node lacks the source address of the pool
+	case syscall.EADDRINUSE, syscall.EMFILE, syscall.ENFILE, syscall.ENOBUFS, syscall.ENOMEM:
+		return true
+	}
+	return false
+}
+
+// refusalOf classifies the error of a probe. It may call Options.Served.
+func (m *Monitor) refusalOf(t Target, err error) api.Refusal {
+	var refused refusedError
+	var timeout timeoutError
+	asksAgent := t.address() != t.ID.Address
 	switch {
 	case errors.Is(err, database.ErrRole):
 		return api.WrongRole
-	case errors.As(err, new(declinedError)):
-		return api.Declined
+	case errors.As(err, new(database.FullError)):
+		return api.Full
+	case errors.As(err, &refused):
+		return refused.refusal
+	case !errors.As(err, &timeout):
+	case asksAgent && t.ByRole && !t.Check.IsDatabase():
+		// An agent such as Patroni does not wait behind clients. If it hangs, it cannot demote its server, which
+		// must lose its clients before another one is elected.
+	case timeout.connected:
+		return api.Silent
+	case !asksAgent && m.served(t.ID, t.Check.Timeout): // a full accept queue drops SYNs, as a dead host does
+		return api.Backlogged
 	}
 	return 0
 }

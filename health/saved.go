@@ -16,7 +16,7 @@ import (
 func (m *Monitor) Save() []byte {
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	values := map[lb.Health][]byte{lb.Up: encode(lb.Up), lb.Down: encode(lb.Down)}
+	values := map[lb.Health][]byte{lb.Up: encode(lb.Up), lb.Down: encode(lb.Down), lb.Busy: encode(lb.Busy)}
 	text := append(make([]byte, 0, 2+26*len(m.targets)), '{') // by hand, because the daemon calls Save all the time
 	for _, pool := range slices.Sorted(maps.Keys(m.byPool)) {
 		for _, t := range m.byPool[pool] {
@@ -34,7 +34,7 @@ func (m *Monitor) Save() []byte {
 
 // Restore reads the result of Save. The targets of the first Update then begin with their
 // saved health. So after a restart no request is sent to a backend that was known to be
-// down. A target with ByRole begins as up only if the results are recent, because a failover
+// down. A target with ByRole begins as up or busy only if the results are recent, because a failover
 // may have happened while no monitor ran. Restore fails if text is not valid.
 func (m *Monitor) Restore(text []byte, recent bool) error {
 	saved := map[string]lb.Health{}

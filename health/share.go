@@ -25,7 +25,7 @@ import (
 // for a pool that it may be cut off from (pools.go).
 //
 // A node publishes a summary with a digest of each pool, and lists of the backends that are
-// down. Two nodes compute the same digest if they probe the same backends with the same
+// down or busy. Two nodes compute the same digest if they probe the same backends with the same
 // checks. Then every backend of the pool that the peer does not list is up. With more than 5
 // nodes, the peer must also have the same list of nodes, because that selects the probers, or have been
 // a prober by the previous list.
@@ -38,10 +38,13 @@ const (
 
 var summaryTopic = gossip.Topic[summary]{Spec: gossip.Health}
 
-// downTopic has the sorted hashes of the targets that are down. The hash of a target selects its list.
+// downTopic has the sorted hashes of the targets that are down or busy. The hash of a target selects its list.
+// A busy target has a second entry there, its busyHash.
 func downTopic(list int) gossip.Topic[gossip.Hashes] {
 	return gossip.Topic[gossip.Hashes]{Spec: gossip.HealthDown[list]}
 }
+
+func (t *target) busyHash() uint64 { return ^t.hash }
 
 // summary is the record with the pools whose results a node publishes.
 type summary struct {
@@ -71,6 +74,7 @@ type nodeResults struct {
 // peerResults counts the results of other probers of a target.
 type peerResults struct {
 	up, down int
+	busy     int // among down
 }
 
 // Share applies the results of the other nodes, and publishes those of this one, whose name is self. A node
@@ -211,13 +215,16 @@ func (m *Monitor) applyPeerResults(targets iter.Seq[*target]) {
 			continue
 		}
 		now := lb.Up
-		if 2*t.peers.down > results {
+		switch {
+		case 2*(t.peers.down-t.peers.busy) > results:
 			now = lb.Down
+		case 2*t.peers.down > results:
+			now = lb.Busy
 		}
 		if from := t.state.health; now != from {
 			m.changeHealth(t, now, fmt.Sprintf("%d of %d nodes that check the backend report it as %s", max(t.peers.up, t.peers.down), results, now))
 		}
-		t.state = state{health: now, ok: now != lb.Down}
+		t.state = state{health: now, ok: now == lb.Up}
 	}
 	m.pruneSchedule()
 }
@@ -249,6 +256,9 @@ func (s *sharing) resultsOf(t *target) (r peerResults) {
 		} else {
 			r.up++
 		}
+		if hasHash(p.down[t.hash%downLists], t.busyHash()) {
+			r.busy++
+		}
 	}
 	return r
 }
@@ -276,13 +286,14 @@ func (m *Monitor) ownResults() nodeResults {
 	unknown := map[string]bool{} // by pool
 	var down [downLists][]uint64
 	for _, t := range m.targets {
-		switch {
+		switch i := t.hash % downLists; {
 		case !t.assigned:
 		case t.state.health == lb.Unknown:
 			unknown[t.ID.Pool] = true
 		case t.state.health == lb.Down:
-			i := t.hash % downLists
 			down[i] = append(down[i], t.hash)
+		case t.state.health == lb.Busy:
+			down[i] = append(down[i], t.hash, t.busyHash())
 		}
 	}
 	out, complete := nodeResults{}, true

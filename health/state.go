@@ -1,28 +1,78 @@
 package health
 
-import "github.com/cirque-lb/lb"
+import (
+	"slices"
+	"time"
 
-// state is the state of a backend after its probes. The zero value is unknown, which
-// counts as up.
+	"github.com/cirque-lb/lb"
+	"github.com/cirque-lb/lb/internal/api"
+)
+
+// state is the state of a backend after its probes. The zero value is unknown.
 type state struct {
 	health lb.Health
 	ok     bool // whether the last probe succeeded
-	streak int  // equal results in a row
+	streak int  // successes or failures in a row
+	downs  int  // failures in a row that load does not explain
 }
 
-// after returns the state after another result. A backend goes down after fall failures
-// in a row, and up after rise successes. A backend in the unknown state gets requests
-// already, so one success is enough.
-func (s state) after(ok bool, rise, fall int) state {
-	if ok != s.ok {
+// after returns the state after a probe that has found the backend up, busy or down. After fall failures in a row, a
+// backend is down if all of them have found it down, and otherwise busy. Only rise successes end the state down. One
+// success is enough for an unknown backend, which has no failure to disprove.
+func (s state) after(found lb.Health, rise, fall int) state {
+	if ok := found == lb.Up; ok != s.ok {
 		s.ok, s.streak = ok, 0
 	}
 	s.streak++
+	if s.downs++; found != lb.Down {
+		s.downs = 0
+	}
 	switch {
-	case !ok && s.streak >= max(fall, 1):
+	case s.downs >= max(fall, 1):
 		s.health = lb.Down
-	case ok && (s.streak >= max(rise, 1) || s.health == lb.Unknown):
+	case !s.ok && s.streak >= fall && s.health != lb.Down:
+		s.health = lb.Busy
+	case s.ok && (s.streak >= rise || s.health == lb.Unknown):
 		s.health = lb.Up
 	}
 	return s
+}
+
+// isContradicted reports whether the last result would change the state if it were repeated.
+func (s state) isContradicted() bool {
+	return s.streak > 0 && s.ok == s.health.Fails() || s.health == lb.Busy && s.downs > 0
+}
+
+// frozenAfter is how long a backend may stay silent while others take its traffic. A queue would be empty by then.
+const frozenAfter = 30 * time.Second
+
+// advance applies the result of a probe to the state of a target. The caller holds mu.
+func (m *Monitor) advance(t *target, r api.CheckResult) {
+	if r.Refusal != api.Silent || t.state.health != lb.Busy || !m.hasUsable(t.ID.Pool) {
+		t.relievedAt = time.Time{}
+	} else if t.relievedAt.IsZero() {
+		t.relievedAt = r.Time
+	}
+	isFrozen := !t.relievedAt.IsZero() && r.Time.Sub(t.relievedAt) >= frozenAfter
+	found, fall := lb.Down, t.Check.Fall
+	switch {
+	case r.Refusal == api.NotProbed:
+		return
+	case r.OK:
+		found = lb.Up
+	case r.Refusal == api.Full && t.ByRole && t.Check.IsDatabase() && t.Check.Role() == "":
+		found = lb.Up // the standby of balance: first passes this check as well, and would take over from a working writer
+	case r.Refusal == api.WrongRole, isFrozen:
+		fall = 1 // a repetition would add no certainty
+	case t.ByRole && t.state.health == lb.Unknown && !t.passedEarlier:
+		// A busy backend may get traffic, but this one has never shown its role.
+	case r.Refusal == api.Full, r.Refusal == api.Silent, r.Refusal == api.Backlogged:
+		found = lb.Busy
+	}
+	t.state = t.state.after(found, t.Check.Rise, fall)
+}
+
+// hasUsable reports whether a backend of a pool is up and may get traffic. The caller holds mu.
+func (m *Monitor) hasUsable(pool string) bool {
+	return slices.ContainsFunc(m.byPool[pool], func(t *target) bool { return t.state.health == lb.Up && !m.excluded(t.ID) })
 }

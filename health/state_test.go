@@ -13,8 +13,8 @@ func TestRiseAndFall(t *testing.T) {
 	for _, test := range []struct {
 		name       string
 		rise, fall int
-		results    string // +: success, -: failure
-		want       string // health after each result; ?: unknown, u: up, d: down
+		results    string // +: success, -: failure, ~: busy
+		want       string // health after each result; ?: unknown, u: up, d: down, b: busy
 	}{
 		{"the first success is enough for up", 2, 3, "+", "u"},
 		{"down after fall failures in a row", 2, 3, "+---", "uuud"},
@@ -23,14 +23,18 @@ func TestRiseAndFall(t *testing.T) {
 		{"a failure resets the count of successes", 2, 3, "---+-+-++", "??ddddddu"},
 		{"unknown until fall failures", 2, 3, "--+", "??u"},
 		{"rise and fall of one", 1, 1, "-+-+", "dudu"},
+		{"busy follows fall and rise", 2, 3, "+~~~~++", "uuubbbu"},
+		{"a busy backend dies", 2, 3, "~~~---", "??bbbd"},
+		{"single errors under load are no death", 2, 3, "+~~-~--~", "uuubbbbb"},
+		{"a backend that is down must pass", 2, 3, "---~~~~", "??ddddd"},
 		{"zero counts as one", 0, 0, "-+", "du"},
 	} {
 		t.Run(test.name, func(t *testing.T) {
 			var s state
 			var got strings.Builder
 			for _, r := range test.results {
-				s = s.after(r == '+', test.rise, test.fall)
-				got.WriteByte("?ud"[s.health])
+				s = s.after(map[rune]lb.Health{'+': lb.Up, '-': lb.Down, '~': lb.Busy}[r], test.rise, test.fall)
+				got.WriteByte("?udb"[s.health])
 			}
 			if got.String() != test.want {
 				t.Errorf("%s: got %s, want %s", test.results, got.String(), test.want)
@@ -48,7 +52,7 @@ func TestAChangeNeedsResultsInARow(t *testing.T) {
 		var s state
 		for i, ok := range results {
 			before := s.health
-			s = s.after(ok, rise, fall)
+			s = s.after(map[bool]lb.Health{true: lb.Up, false: lb.Down}[ok], rise, fall)
 			row := 1
 			for row <= i && results[i-row] == ok {
 				row++

@@ -11,17 +11,18 @@ const (
 // All topics, each with the package that has its type and its merge rule. The names are part of the
 // protocol. A test checks that they differ, and that the chunks add up to at most MaxRecords.
 var (
-	Keys         = declare(Spec{Name: "keys"})               // cluster: names of the gossip keys
-	Config       = declare(Spec{Name: "config", Lazy: true}) // node: the configuration that it runs
-	VIPs         = declare(Spec{Name: "vips"})               // node: the VIPs that it serves
-	Neighbours   = declare(Spec{Name: "neighbours"})         // node: the VIPs for which it replies to ARP
-	PeerAddress  = declare(Spec{Name: "cache"})              // node: the address of its shared cache and limits
-	Readiness    = declare(Spec{Name: "readiness"})          // readiness: faults and their confirmations
-	Store        = declare(Spec{Name: "store"})              // etcdmember: the state of its member of etcd
-	Certificates = declare(Spec{Name: "certificates"})       // acme: digests of certificates and challenges
+	Keys         = declare(Spec{Name: "keys"})                        // cluster: names of the gossip keys
+	Config       = declare(Spec{Name: "config", Lazy: true})          // node: the configuration that it runs
+	VIPs         = declare(Spec{Name: "vips"})                        // node: the VIPs that it serves
+	Neighbours   = declare(Spec{Name: "neighbours"})                  // node: the VIPs for which it replies to ARP
+	PeerAddress  = declare(Spec{Name: "cache"})                       // node: the address of its shared cache and limits
+	Primaries    = declare(Spec{Name: "primaries", Compressed: true}) // plan: the primary of each database
+	Readiness    = declare(Spec{Name: "readiness"})                   // readiness: faults and their confirmations
+	Store        = declare(Spec{Name: "store"})                       // etcdmember: the state of its member of etcd
+	Certificates = declare(Spec{Name: "certificates"})                // acme: digests of certificates and challenges
 
 	Health     = declare(Spec{Name: "health", Lazy: true})  // health: the pools that it checks
-	HealthDown = declareShards("health-down", HealthShards) // health: the backends that are down
+	HealthDown = declareShards("health-down", HealthShards) // health: the backends that are down or busy
 
 	Overrides        = declare(Spec{Name: "overrides", Chunks: 12, Compressed: true}) // override: drains and weights
 	OverridesApplied = declare(Spec{Name: "overrides-applied"})                       // override: progress

@@ -34,13 +34,17 @@ type Worker struct {
 	QUICSockets map[string][]uint16 `json:"-"`
 }
 
-// Refusal is the way in which a server that responds has failed a check. It is zero for all other results.
+// Refusal is the way in which a check has failed although its server may be alive. It is zero for all other results.
 type Refusal uint8
 
 // The refusals.
 const (
-	WrongRole Refusal = iota + 1 // a database has another role than the check requires
-	Declined                     // status 503, or a dialogue without the expected text
+	WrongRole  Refusal = iota + 1 // a database has another role than the check requires
+	Declined                      // status 503, or a dialogue without the expected text
+	Full                          // the server reports that it is at a limit
+	Silent                        // it accepts the connection, but does not respond in time
+	Backlogged                    // it accepts no connection in time, but responds to requests
+	NotProbed                     // this node lacks a port, a descriptor or memory for the probe
 )
 
 // HealthReport is the state of a backend that has a health check.
@@ -57,7 +61,7 @@ type HealthReport struct {
 	UpSince time.Time // when it had become up, if the last change ended that state; else zero
 
 	ByPeers            bool // other nodes check the backend, and this node uses their results
-	Disputed           bool // this node finds the backend down, and all other results find it up
+	Disputed           bool // this node finds the backend down or busy, and all other results find it up
 	PeersUp, PeersDown int  // other nodes with a recent result
 }
 

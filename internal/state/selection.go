@@ -4,6 +4,7 @@ import (
 	"slices"
 
 	"github.com/cirque-lb/lb"
+	"github.com/cirque-lb/lb/config"
 )
 
 // Select decides which backends of a pool may get new traffic, and gives a reason for each one. The proxy, the L4
@@ -16,15 +17,21 @@ import (
 //	too few are up                      those that are up, and the backups
 //	some are up                         these
 //	a backup is up                      the backups
-//	otherwise                           the ejected ones, which may still respond
+//	otherwise                           the busy and the ejected ones, which may still respond
+//
+// A backend without the result of its check counts as up only if no other is up or busy, and its role does not matter.
 //
 // Select is pure, and takes linear time.
 func Select(p Policy, backends []Backend) Selection {
 	s := Selection{Verdicts: make([]Verdict, len(backends))}
-	var up, backups, ejected, regular []int
+	var up, backups, lastResort, regular []int
+	hasChecked := p.HasCheck && slices.ContainsFunc(backends, func(b Backend) bool {
+		return b.Health == lb.Up && b.Verdict() == Usable || b.Verdict() == Busy
+	})
 	for i, b := range backends {
 		v := b.Verdict()
-		if !v.IsExcluded() && p.awaits(b) && !p.OneAtATime {
+		yields := hasChecked && !p.AwaitsCheck && b.Health == lb.Unknown
+		if !v.IsExcluded() && (yields || p.awaits(b)) && !p.OneAtATime {
 			v = Unchecked
 		}
 		s.Verdicts[i] = v
@@ -32,8 +39,8 @@ func Select(p Policy, backends []Backend) Selection {
 			regular = append(regular, i)
 		}
 		switch {
-		case v == Ejected:
-			ejected = append(ejected, i)
+		case v == Ejected, v == Busy:
+			lastResort = append(lastResort, i)
 		case v == Usable && b.Backup:
 			backups = append(backups, i)
 		case v == Usable:
@@ -50,8 +57,8 @@ func Select(p Policy, backends []Backend) Selection {
 		s.mark(regular, UsedInPanic)
 		s.mark(up, Usable)
 	case len(s.Healthy) == 0:
-		s.Selected = ejected
-		s.mark(ejected, LastResort)
+		s.Selected = lastResort
+		s.mark(lastResort, LastResort)
 	case s.TooFewUp || len(up) == 0:
 		s.Selected = s.Healthy
 	default:
@@ -66,7 +73,13 @@ func Select(p Policy, backends []Backend) Selection {
 // A backend without the result of a check does not begin to serve, because it may be a standby. It may also be the
 // writer. So after a start, when no backend serves yet, those behind it wait for its result: otherwise the one with
 // the fastest check would get the first writes.
+//
+// A busy backend serves if no other can take over.
 func (s *Selection) selectFirst(p Policy, backends []Backend) {
+	if i := p.primary(backends); i >= 0 {
+		s.selectPrimary(p, backends[i], i)
+		return
+	}
 	isServed := p.RemovedServes || slices.ContainsFunc(backends, func(b Backend) bool { return b.Serves })
 	waits := false
 	for _, i := range s.Healthy {
@@ -83,6 +96,44 @@ func (s *Selection) selectFirst(p Policy, backends []Backend) {
 			s.Selected = []int{i}
 		}
 	}
+	if s.Selected == nil && !waits {
+		s.selectBusy(backends)
+	}
+}
+
+// selectBusy selects the busy backend that serves already, or else the first one, with backups last.
+func (s *Selection) selectBusy(backends []Backend) {
+	for i, b := range backends {
+		if s.Verdicts[i] != Busy || b.Superseded {
+			continue
+		}
+		if b.Serves {
+			s.Selected = []int{i}
+			break
+		}
+		if s.Selected == nil || backends[s.Selected[0]].Backup && !b.Backup {
+			s.Selected = []int{i}
+		}
+	}
+	s.mark(s.Selected, LastResort)
+}
+
+// selectPrimary selects the backend b at index i, or none. Only the supervisor replaces a primary, because all nodes must agree.
+func (s *Selection) selectPrimary(p Policy, b Backend, i int) {
+	v := s.Verdicts[i]
+	s.mark(s.Healthy, NotPrimary)
+	s.Healthy = nil
+	switch {
+	case b.Superseded:
+		v = NotPrimary
+	case v == Usable && p.awaits(b):
+		v = Unchecked
+	case v == Usable:
+		s.Selected, s.Healthy = []int{i}, []int{i}
+	case v == Busy:
+		s.Selected, v = []int{i}, LastResort
+	}
+	s.Verdicts[i] = v
 }
 
 func (s *Selection) mark(backends []int, v Verdict) {
@@ -95,11 +146,30 @@ func (s *Selection) mark(backends []int, v Verdict) {
 type Policy struct {
 	Panic         float64 // share of the backends, from 0 to 1, below which too few are up
 	OneAtATime    bool    // balance: first
-	AwaitsCheck   bool    // a new backend may have the wrong role, so it has to pass its check first
-	RemovedServes bool    // the backend that got the traffic until now has left the pool
+	KeepsPrimary  bool    // see State.Primaries
+	HasCheck      bool
+	AwaitsCheck   bool // a new backend may have the wrong role, so it has to pass its check first
+	RemovedServes bool // the backend that got the traffic until now has left the pool
+}
+
+// PolicyOf returns the policy with which the proxy uses a pool.
+func PolicyOf(p *config.Pool) Policy {
+	return Policy{Panic: float64(p.Panic), OneAtATime: p.OneAtATime(), KeepsPrimary: p.KeepsPrimary(), HasCheck: p.Check != nil, AwaitsCheck: p.AwaitsCheck()}
 }
 
 func (p Policy) awaits(b Backend) bool { return p.AwaitsCheck && b.Health == lb.Unknown && !b.Serves }
+
+// primary returns the index of the only backend that may serve, or -1 if the order of the list decides. A worker
+// gets a configuration before the state that names its primary, and keeps the serving backend meanwhile.
+func (p Policy) primary(backends []Backend) int {
+	if !p.KeepsPrimary {
+		return -1
+	}
+	if i := slices.IndexFunc(backends, func(b Backend) bool { return b.Primary }); i >= 0 {
+		return i
+	}
+	return slices.IndexFunc(backends, func(b Backend) bool { return b.Serves && !b.Superseded && b.Verdict() == Usable })
+}
 
 // Backend has the facts of a backend that Select needs.
 type Backend struct {
@@ -109,12 +179,13 @@ type Backend struct {
 	Admin      Admin
 	Ejected    bool // because its requests fail
 	Serves     bool // the previous selection has it, so it continues while a changed check has no result
+	Primary    bool // see State.Primaries
 	Superseded bool // a newer configuration has another writer, see State.Writers
 }
 
 // Backend returns the facts of a configured backend, with its health and its override.
 func (s *State) Backend(id lb.BackendID, weight int, backup bool) Backend {
-	return Backend{Weight: weight, Backup: backup, Health: s.Health[id], Admin: s.Admin[id]}
+	return Backend{Weight: weight, Backup: backup, Health: s.Health[id], Admin: s.Admin[id], Primary: s.Primaries[id.Pool] == id.Address}
 }
 
 // Verdict is the first step of Select. It judges a backend without regard to the others of its pool.
@@ -128,6 +199,8 @@ func (b Backend) Verdict() Verdict {
 		return ZeroWeight
 	case b.Health == lb.Down:
 		return Down
+	case b.Health == lb.Busy:
+		return Busy
 	case b.Ejected:
 		return Ejected
 	}
@@ -137,7 +210,7 @@ func (b Backend) Verdict() Verdict {
 // Selection is the result of Select. Its indices refer to the list of backends.
 type Selection struct {
 	Selected      []int     // get new traffic
-	Healthy       []int     // could get it, and are neither down nor ejected; backups come last
+	Healthy       []int     // could get it, and are not down, busy or ejected; backups come last
 	Verdicts      []Verdict // of each backend
 	TooFewUp      bool      // by Policy.Panic
 	IgnoresHealth bool      // too few are up, and no backup can help
@@ -149,7 +222,7 @@ type Availability uint8
 // The ranks, from the lowest.
 const (
 	Unavailable Availability = iota // no backend
-	Degraded                        // only backends that are down or ejected
+	Degraded                        // only backends that are down, busy or ejected
 	Available
 )
 
@@ -170,17 +243,19 @@ type Verdict uint8
 // Backends with the first three verdicts get traffic.
 const (
 	Usable      Verdict = iota
-	UsedInPanic         // down or ejected, but too few backends are up
-	LastResort          // ejected, but no other backend is left
+	UsedInPanic         // down, busy or ejected, but too few backends are up
+	LastResort          // busy or ejected, but no other backend is left
 
 	Disabled
 	Drained
 	ZeroWeight
 	Down
+	Busy
 	Ejected
 	Unchecked       // it has to pass its check first
 	BehindUnchecked // balance: first waits for the check of an earlier backend
 	Standby         // balance: first uses another backend
+	NotPrimary      // another backend is the primary, whatever this one claims
 	IdleBackup      // enough other backends are up
 )
 

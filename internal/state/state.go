@@ -39,9 +39,10 @@ func (a Admin) EndsSessions() bool { return a.Disable || a.Drain && !a.KeepSessi
 // State is the input of the workers besides the configuration: observed health and operator
 // overrides. A backend that is not listed is Unknown.
 type State struct {
-	// Health has the backends that are down. Up has an effect only with config.Pool.AwaitsCheck, so the supervisor omits it elsewhere.
 	Health map[lb.BackendID]lb.Health `json:"health,omitempty"`
 	Admin  map[lb.BackendID]Admin     `json:"admin,omitempty"`
+	// Primaries has the address of the only backend that may serve each pool with config.Pool.KeepsPrimary.
+	Primaries map[string]string `json:"primaries,omitempty"`
 	// Writers has the addresses that may serve each pool with balance: first. Only draining workers get it, because
 	// they keep an earlier configuration, in which another backend may be the first.
 	Writers map[string][]string `json:"writers,omitempty"`

@@ -209,7 +209,7 @@ func (p *Proxy) Idle() time.Duration {
 	return least
 }
 
-// Served reports whether a backend of an http2 pool has recently responded with a status
+// Served reports whether a backend of an HTTP pool has recently responded with a status
 // that the health check of the pool expects.
 func (p *Proxy) Served(id lb.BackendID, within time.Duration) bool {
 	return engine.Served(p.engine, id, within)

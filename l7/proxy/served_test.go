@@ -38,3 +38,13 @@ func TestAResponseWithAnExpectedStatusReplacesACheck(t *testing.T) {
 		}
 	}
 }
+
+func TestAResponseOverHTTP1ShowsThatABackendServes(t *testing.T) {
+	t.Parallel()
+	a := startNamedHTTP(t, "a", nil)
+	l := startLab(t, labOptions{}, withPoolKeys("check: { http: / }", pool(a)))
+	l.dial().get("/")
+	if !l.proxy.Served(lb.BackendID{Pool: "app", Address: a}, patience) {
+		t.Error("a check would take its full accept queue for a dead host")
+	}
+}

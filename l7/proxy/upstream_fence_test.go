@@ -298,3 +298,29 @@ func TestCloseEndsTunnelsAndRequests(t *testing.T) {
 	tunnel.wantClosed(t)
 	request.response().want(t, "502", "502 Bad Gateway: backend_down\n")
 }
+
+func TestABusyBackendKeepsItsConnections(t *testing.T) {
+	t.Parallel()
+	a, b := startNamedEcho(t, "a"), startNamedEcho(t, "b")
+	for _, test := range []struct {
+		keys string
+		b    lb.Health
+		next string // gets new connections
+	}{
+		{"balance: first, check: { redis: primary }", lb.Down, "a"},
+		{"check: { tcp: true, down: close }", lb.Down, "a"},
+		{"check: { tcp: true, down: close }", lb.Up, "b"},
+	} {
+		l := startLab(t, labOptions{}, withPoolKeys(test.keys, tcpTo(a, b)))
+		l.proxy.SetState(healthOf(lb.Up, a))
+		c := l.dial()
+		c.send("name?\n").line()
+		s := healthOf(lb.Busy, a)
+		s.Health[lb.BackendID{Pool: "app", Address: b}] = test.b
+		l.proxy.SetState(s)
+		runOnLoop(l, func() {})
+		if open, next := c.send("name?\n").line(), l.dial().send("name?\n").line(); open != "a" || next != test.next {
+			t.Errorf("%+v: the open connection reaches %q, a new one %q", test, open, next)
+		}
+	}
+}

@@ -30,8 +30,11 @@ func redis(s *site) {
 	s.kill(first)
 	s.do(cli + "10.0.4.2 replicaof no one")
 	s.step("the promoted replica serves the data", cli+"192.0.2.10 get key", "before")
-	s.serve("first-again", server+"10.0.4.1 --replicaof 10.0.4.2 6379")
-	s.backend("the old primary returns as a replica and stays down", "primary/10.0.4.1:6379", "down", "wrong role")
+	s.serve("first-again", server+"10.0.4.1")
+	s.step("the old primary returns as a primary, which is a problem", s.lbctl("status"), "more than one primary")
+	s.always("it gets no clients", cli+"192.0.2.10 config get bind | tail -1", "10.0.4.2")
+	s.do(cli + "10.0.4.1 replicaof 10.0.4.2 6379")
+	s.backend("as a replica it is down", "primary/10.0.4.1:6379", "down", "wrong role")
 	s.always("all writes reach the new primary", cli+"192.0.2.10 set key after", "OK")
 }
 

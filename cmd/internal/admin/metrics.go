@@ -123,7 +123,7 @@ var helps = map[string]string{
 	"lbd_backend_checks_total":                       "Health checks by result.",
 	"lbd_backend_draining":                           "1 if an operator drained or disabled the backend.",
 	"lbd_backend_standby":                            "1 for a backend that is down only because it has another role; absent for the others.",
-	"lbd_backend_up":                                 "1 if the backend is healthy or its health is not known yet.",
+	"lbd_backend_up":                                 "1 if the backend is healthy or its health is not known yet; 0 if it is down or busy.",
 	"lbd_build_info":                                 "Version of the running lbd; the value is always 1.",
 	"lbd_cluster_dropped_total":                      "Gossip messages and events that were dropped because a queue was full.",
 	"lbd_cluster_epoch_counter":                      "Number of the current epoch.",

@@ -145,7 +145,8 @@ type Backend struct {
 	ID          string        `json:"id"` // pool/address
 	Pool        string        `json:"pool"`
 	Address     string        `json:"address"`
-	State       string        `json:"state"` // up | down | ejected (by all workers) | unknown | draining | drained | disabled
+	Primary     bool          `json:"primary,omitempty"` // no other backend of the pool may serve while this one passes its check
+	State       string        `json:"state"`             // up | busy | down | ejected (by all workers) | unknown | draining | drained | disabled
 	Health      string        `json:"health"`
 	Weight      int           `json:"weight"`     // current weight
 	Configured  int           `json:"configured"` // weight in the configuration

@@ -69,6 +69,15 @@ func (d *daemon) healthChanged(c health.Change) {
 	d.node.Note(c.Event())
 }
 
+// isExcluded implements health.Options.Excluded.
+func (d *daemon) isExcluded(id lb.BackendID) bool {
+	s := d.node.Snapshot()
+	p := s.Config.Pool(id.Pool)
+	return p == nil || !slices.ContainsFunc(p.Backends, func(b *config.Backend) bool {
+		return b.Address == id.Address && !s.State.Backend(id, b.Weight, b.Backup).Verdict().IsExcluded()
+	})
+}
+
 // runHealthFile saves changed health results, and lets the monitor check ejected backends
 // more often.
 func (d *daemon) runHealthFile(ctx context.Context) error {

@@ -14,6 +14,7 @@ import (
 	"fmt"
 	"io"
 	"net"
+	"slices"
 
 	"github.com/cirque-lb/lb/config"
 )
@@ -23,6 +24,9 @@ type StartTLS func() (net.Conn, error)
 
 // ErrRole reports a server that works, but has another role than the check requires.
 var ErrRole = errors.New("wrong role")
+
+// FullError reports a server that works, but is at a limit and rejects further clients.
+type FullError struct{ error }
 
 var errNoTLS = errors.New("the server does not support TLS")
 
@@ -85,10 +89,14 @@ func compareRole(want config.DatabaseRole, isPrimary func() (bool, error)) (deta
 	return string(role), nil
 }
 
-// serverError describes an error code of a server.
-func serverError[Code comparable](code Code, meanings map[Code]string) error {
+// serverError describes an error code of a server. The codes in full give a FullError.
+func serverError[Code comparable](code Code, meanings map[Code]string, full ...Code) error {
+	err := fmt.Errorf("error %v", code)
 	if meaning := meanings[code]; meaning != "" {
-		return fmt.Errorf("error %v: %s", code, meaning)
+		err = fmt.Errorf("%w: %s", err, meaning)
 	}
-	return fmt.Errorf("error %v", code)
+	if slices.Contains(full, code) {
+		return FullError{err}
+	}
+	return err
 }

@@ -103,6 +103,10 @@ var dialogues = []struct {
 		"unexpected EOF", ""},
 	{"redis", redisCheck("any"), "+OK\r\n+PONG\r\n", "accepts clients", "$4\r\nAUTH\r\n$6\r\nsecret\r\n"},
 	{"redis, a primary", redisCheck("primary"), "+OK\r\n+PONG\r\n$16\r\n#\r\nrole:master\r\n\r\n", "primary", "replication"},
+	{"mysql, full", mysqlCheck("any", false), packet(0, "\xff\x10\x04Too"), "error 1040: too many connections", ""},
+	{"postgres, full", postgresCheck("any", ""), message("E", "SFATAL\x00C53300\x00\x00"), "error 53300: too many connections", ""},
+	{"redis, full", redisCheck("any"), "-ERR max number of clients reached\r\n", "too many connections", ""},
+	{"redis, a script makes it full", redisCheck("any"), "+OK\r\n-BUSY x\r\n", "PING: error BUSY: " + redisErrors["BUSY"], ""},
 	{"redis, loading", redisCheck("any"), "+OK\r\n-LOADING x\r\n", "PING: error LOADING: " + redisErrors["LOADING"], ""},
 	{"redis, an echo of the password", redisCheck("any"), "-secret is unknown\r\n", "AUTH: error ERR", ""},
 }
@@ -117,7 +121,7 @@ func TestChecksFollowTheirServers(t *testing.T) {
 		if result != d.result || !strings.Contains(server.got.String(), d.sends) {
 			t.Errorf("%s: got %q after sending %q, want %q after %q", d.name, result, &server.got, d.result, d.sends)
 		}
-		if errors.Is(err, ErrRole) != strings.HasPrefix(result, "wrong role") {
+		if errors.Is(err, ErrRole) != strings.HasPrefix(result, "wrong role") || errors.As(err, new(FullError)) != strings.HasSuffix(d.name, "full") {
 			t.Errorf("%s: the error %v has the wrong kind", d.name, err)
 		}
 	}

@@ -242,6 +242,8 @@ var mysqlErrors = map[uint16]string{
 	1053: "the server is shutting down",
 	1129: "the server has blocked this node; run FLUSH HOSTS there",
 	1130: "no user may connect from this node",
+	1203: "the user has too many connections",
+	1226: "the user has reached a resource limit",
 	1698: "the user cannot sign in with a password",
 	3159: "the server requires TLS",
 }
@@ -260,7 +262,7 @@ func (m *mysql) receive() ([]byte, error) {
 	case len(p) == 0, p[0] == packetError && len(p) < 3:
 		return nil, m.malformed
 	case p[0] == packetError:
-		return nil, serverError(binary.LittleEndian.Uint16(p[1:]), mysqlErrors)
+		return nil, serverError(binary.LittleEndian.Uint16(p[1:]), mysqlErrors, 1040, 1203, 1226)
 	}
 	return p, nil
 }

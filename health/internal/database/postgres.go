@@ -224,7 +224,7 @@ func (p *postgres) receive() (kind byte, body []byte, err error) {
 	}
 	for field := range bytes.SplitSeq(body, []byte{0}) {
 		if sqlState.Match(field) {
-			return 0, nil, serverError(string(field[1:]), postgresErrors)
+			return 0, nil, serverError(string(field[1:]), postgresErrors, "53300")
 		}
 	}
 	return 0, nil, p.malformed

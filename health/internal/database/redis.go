@@ -72,11 +72,14 @@ func (r *redis) call(words ...string) (string, error) {
 	case '+':
 		return rest, nil
 	case '-':
+		if strings.HasPrefix(rest, "ERR max number of clients") { // it has no code of its own
+			return "", FullError{errors.New("too many connections")}
+		}
 		code, _, _ := strings.Cut(rest, " ")
 		if redisErrors[code] == "" {
 			code = "ERR"
 		}
-		return "", fmt.Errorf("%s: %w", words[0], serverError(code, redisErrors))
+		return "", fmt.Errorf("%s: %w", words[0], serverError(code, redisErrors, "BUSY"))
 	case '$':
 		if n, err := strconv.ParseUint(rest, 10, 16); err == nil {
 			text, err := r.read(int(n) + len("\r\n"))

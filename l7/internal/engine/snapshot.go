@@ -68,7 +68,7 @@ func LimitsOf(c *config.Config) h1.Limits {
 // buildPool returns the running pool if neither its configuration nor its files have changed.
 func (en *Engine) buildPool(c *config.Pool, index int, r *certs.Files) (*Pool, error) {
 	pool := &Pool{Pool: l7.Pool{Config: c}, Index: index, budget: en.budget(c.Name), needsLatency: c.Balance == "ewma"}
-	if c.Protocol == config.HTTP2 && c.Check != nil && c.Check.HTTP != "" {
+	if c.Protocol != config.GRPC && c.Check != nil && c.Check.HTTP != "" {
 		pool.checkStatuses = c.Check.Expect
 	}
 	if c.Outlier != nil {

@@ -24,7 +24,7 @@ type Pool struct {
 	budget        *RetryBudget
 	needsLatency  bool            // the balancer uses latencies
 	maxFailures   int32           // failures in a row that start an outlier detection; 0: no outlier policy
-	checkStatuses config.Statuses // responses with these statuses replace a health check; empty: none do
+	checkStatuses config.Statuses // that its http check expects, for Served
 	secrets       [32]byte        // digest of the files for TLS
 }
 

@@ -80,7 +80,7 @@ func (p *viewSource) balancer(c *poolView) balance.Balancer {
 
 // selectBackends calls state.Select, with the facts that only a worker has: its ejections and its previous selection.
 func (p *viewSource) selectBackends(o *ViewInputs) state.Selection {
-	policy := state.Policy{Panic: float64(p.config.Panic), OneAtATime: p.config.OneAtATime(), AwaitsCheck: p.config.AwaitsCheck()}
+	policy := state.PolicyOf(p.config)
 	serving := p.selected()
 	if !policy.AwaitsCheck || policy.OneAtATime && len(serving) > 1 { // of several, none is known to be the writer
 		serving = nil
@@ -129,7 +129,7 @@ func (p *viewSource) sessionBackends(c *poolView, o *ViewInputs) map[*Backend]in
 	}
 	all := make(map[*Backend]int, len(p.members))
 	for _, b := range p.members {
-		if o.State.Health[b.ID()] != lb.Down && o.ejected[b.ID()] == nil && !o.State.Admin[b.ID()].EndsSessions() {
+		if !o.State.Health[b.ID()].Fails() && o.ejected[b.ID()] == nil && !o.State.Admin[b.ID()].EndsSessions() {
 			all[b] = -1
 		}
 	}

@@ -188,7 +188,7 @@ func (m *model) backendLines(width, room int) []line {
 		switch {
 		case i == at:
 			l = line{text: ">" + l.text[1:], look: inverse}
-		case r.state == "down" || r.state == "ejected":
+		case r.state == "down" || r.state == "busy" || r.state == "ejected":
 			l.look = alarm
 		case r.state == "drained" || r.state == "draining" || r.state == "disabled":
 			l.look = faint

@@ -193,7 +193,7 @@ func (s View) usableBackends(pool string) (usable, down int) {
 	}
 	for _, b := range p.Backends {
 		switch s.State.Backend(b.ID(pool), b.Weight, b.Backup).Verdict() {
-		case state.Down:
+		case state.Down, state.Busy:
 			down++
 		case state.Usable:
 			usable++

@@ -29,12 +29,13 @@ func backendsOf(s *node.Snapshot, stats stats.Stats, reports []api.HealthReport)
 			id := b.ID(p.Name)
 			override := s.Overrides.Backends[id]
 			override.KeepSessions = s.State.Admin[id].KeepSessions
-			health := s.State.Health[id] // omits most backends that are up
+			health := s.State.Health[id] // omits those that are up for a moment after a start
 			if health == lb.Unknown && (p.Check == nil || probed[id].Health == lb.Up) {
 				health = lb.Up
 			}
 			all = append(all, backendOf(b, id, health, override, loads[id], probed[id]))
 			all[len(all)-1].Standby = standbys[id]
+			all[len(all)-1].Primary = s.State.Primaries[p.Name] == b.Address
 		}
 	}
 	markPaths(all, s, probed)
@@ -47,7 +48,7 @@ func backendsOf(s *node.Snapshot, stats stats.Stats, reports []api.HealthReport)
 func markLastResort(all []admin.Backend) {
 	left := map[string]bool{}
 	for _, b := range all {
-		left[b.Pool] = left[b.Pool] || usable(b)
+		left[b.Pool] = left[b.Pool] || factsOf(b).Verdict() == state.Usable
 	}
 	for _, b := range all {
 		if b.Ejected != nil {
@@ -107,26 +108,29 @@ func backendState(h lb.Health, a state.Admin, l stats.BackendLoad) string {
 		return "draining"
 	case a.Drain:
 		return "drained"
-	case h != lb.Down && l.Ejected != nil && l.Ejecting == l.Workers:
+	case !h.Fails() && l.Ejected != nil && l.Ejecting == l.Workers:
 		return "ejected"
 	}
 	return h.String()
 }
 
-// usable reports whether a backend may get new requests.
+// usable reports whether a backend may get new requests. A busy one does if no other is up.
 func usable(b admin.Backend) bool {
-	return factsOf(b).Verdict() == state.Usable || b.Ejected != nil && b.Ejected.Serves
+	v := factsOf(b).Verdict()
+	return v == state.Usable || v == state.Busy || b.Ejected != nil && b.Ejected.Serves
 }
 
 // factsOf returns a backend for state.Select. It counts as ejected if no worker uses it.
 func factsOf(b admin.Backend) state.Backend {
-	facts := state.Backend{Weight: b.Weight, Backup: b.Backup, Admin: state.Admin{Drain: b.Drain, Disable: b.Disable},
+	facts := state.Backend{Weight: b.Weight, Backup: b.Backup, Primary: b.Primary, Admin: state.Admin{Drain: b.Drain, Disable: b.Disable},
 		Ejected: b.Ejected != nil && b.Ejected.Workers >= b.Ejected.Of}
 	switch b.Health {
 	case lb.Up.String():
 		facts.Health = lb.Up
 	case lb.Down.String():
 		facts.Health = lb.Down
+	case lb.Busy.String():
+		facts.Health = lb.Busy
 	}
 	return facts
 }
@@ -180,7 +184,7 @@ func checkText(c *config.Check) string {
 	return fmt.Sprintf("%s every %s", what, c.Interval)
 }
 
-// backendProblems lists pools that cannot serve and backends that are down. Drained and
+// backendProblems lists pools that cannot serve and backends that are down or busy. Drained and
 // disabled backends are no problems, nor are standbys.
 func backendProblems(c *config.Config, pools []admin.Pool, backends []admin.Backend) []api.Problem {
 	var all []api.Problem
@@ -207,6 +211,11 @@ func backendProblems(c *config.Config, pools []admin.Pool, backends []admin.Back
 			all = append(all, pathProblem(b))
 			continue
 		}
+		if b.Health == lb.Busy.String() && !b.Drain && !b.Disable {
+			all = append(all, api.Problem{Subject: "backend " + b.ID, Text: strings.TrimSuffix("is busy: "+b.Check, ": "),
+				Do: "check whether it is overloaded or hangs; add capacity, or raise its limit or check.timeout"})
+			continue
+		}
 		if b.Disputed && !b.Drain && !b.Disable {
 			all = append(all, api.Problem{Subject: "backend " + b.ID, Text: "is down, but only for this node: " + b.Check,
 				Do: "check the network between this node and the backend; the other nodes reach it"})
@@ -221,4 +230,42 @@ func backendProblems(c *config.Config, pools []admin.Pool, backends []admin.Back
 		}
 	}
 	return all
+}
+
+// primaryProblems lists the pools in which several backends claim to be the primary, unless an operator has excluded all but one.
+func primaryProblems(c *config.Config, backends []admin.Backend) (all []api.Problem) {
+	claims, primary := map[string][]string{}, map[string]string{}
+	for _, b := range backends {
+		if b.Primary {
+			primary[b.Pool] = b.Address
+		}
+		if b.Primary || b.Health == lb.Up.String() && !factsOf(b).Verdict().IsExcluded() {
+			claims[b.Pool] = append(claims[b.Pool], b.Address)
+		}
+	}
+	for _, p := range c.Pools {
+		if p.Check.Role() != config.Primary || len(claims[p.Name]) < 2 {
+			continue
+		}
+		text := "has more than one primary: " + strings.Join(claims[p.Name], ", ")
+		do := "demote or drain the wrong one"
+		if address := primary[p.Name]; address != "" {
+			text += "; only " + address + " gets connections"
+		} else if !p.OneAtATime() {
+			do += ", and set balance: first"
+		}
+		all = append(all, api.Problem{Subject: "pool " + p.Name, Text: text, Do: do + "; if all accept writes by design, remove the role from the check"})
+	}
+	return all
+}
+
+// probeProblems reports that this node cannot send probes, so that the health of backends may be outdated.
+func probeProblems(reports []api.HealthReport) []api.Problem {
+	for _, r := range reports {
+		if !r.ByPeers && len(r.Last) > 0 && r.Last[0].Refusal == api.NotProbed {
+			return []api.Problem{{Subject: "host", Text: fmt.Sprintf("cannot check %s, which keeps its state: %s", r.ID, r.Detail()),
+				Do: "check the free ports (ss -s), file descriptors and memory of this node"}}
+		}
+	}
+	return nil
 }

@@ -389,7 +389,7 @@ func backendChoices(p *config.Pool, backends []admin.Backend, loads map[lb.Backe
 		facts[i] = factsOf(b)
 		facts[i].Serves = loads[lb.BackendID{Pool: b.Pool, Address: b.Address}].Serves
 	}
-	s := state.Select(state.Policy{Panic: float64(p.Panic), OneAtATime: p.OneAtATime(), AwaitsCheck: p.AwaitsCheck()}, facts)
+	s := state.Select(state.PolicyOf(p), facts)
 	choices := make([]admin.BackendChoice, len(backends))
 	for i, b := range backends {
 		why := b.Health
@@ -406,8 +406,8 @@ func backendChoices(p *config.Pool, backends []admin.Backend, loads map[lb.Backe
 			why = fmt.Sprintf("drained by an operator, %d requests in progress", b.Active)
 		case state.ZeroWeight:
 			why = "the weight is 0"
-		case state.Down:
-			why = strings.TrimSuffix("down: "+b.Check, ": ")
+		case state.Down, state.Busy:
+			why = strings.TrimSuffix(b.Health+": "+b.Check, ": ")
 		case state.Ejected:
 			why = ejection(b.Ejected)
 		case state.Unchecked:
@@ -416,6 +416,8 @@ func backendChoices(p *config.Pool, backends []admin.Backend, loads map[lb.Backe
 			why = "balance: first waits for the first check of " + backends[s.Healthy[0]].ID
 		case state.Standby:
 			why = "standby, because balance: first uses only " + backends[s.Selected[0]].ID
+		case state.NotPrimary:
+			why = "another backend is the primary, and stays until it fails its check on all nodes"
 		case state.IdleBackup:
 			why = "backup, not needed while other backends are up"
 		}

@@ -141,7 +141,7 @@ func checkReason(p *config.Pool, r api.HealthReport) string {
 	case r.Health == lb.Unknown && p.AwaitsCheck():
 		return fmt.Sprintf("the health check (%s) has not passed yet, and a new backend gets no traffic until then", checkText(c))
 	case len(r.Last) == 0:
-		return fmt.Sprintf("the first health check (%s) is not finished, so the backend counts as up", checkText(c))
+		return fmt.Sprintf("the first health check (%s) is not finished, so the backend gets traffic only if no other is up", checkText(c))
 	}
 	last := "failed"
 	if r.Last[0].OK {
@@ -149,7 +149,7 @@ func checkReason(p *config.Pool, r api.HealthReport) string {
 	}
 	text := fmt.Sprintf("the health check (%s) %s %s: %s", checkText(c), last, streak(r.Streak), r.Last[0].Detail)
 	if r.Health == lb.Unknown {
-		return fmt.Sprintf("%s; the backend counts as up until the result is certain: %d passes or %d failures in a row", text, c.Rise, c.Fall)
+		return fmt.Sprintf("%s; until it passes once or fails %d times in a row, the backend gets traffic only if no other is up", text, c.Fall)
 	}
 	text += fmt.Sprintf("; %s since %s", r.Health, timeText(r.Since))
 	if r.Reason != "" && r.Reason != r.Last[0].Detail {

@@ -96,12 +96,15 @@ func randomPools(r *rand.Rand, addresses []string) string {
 }
 
 func setRandomState(r *rand.Rand, s *node.Snapshot) {
-	s.State = state.State{Health: map[lb.BackendID]lb.Health{}, Admin: map[lb.BackendID]state.Admin{}}
+	s.State = state.State{Health: map[lb.BackendID]lb.Health{}, Admin: map[lb.BackendID]state.Admin{}, Primaries: map[string]string{}}
 	s.Overrides.Backends = s.State.Admin
 	for _, p := range s.Config.Pools {
 		for _, b := range p.Backends {
 			if p.Check != nil {
-				s.State.Health[b.ID(p.Name)] = []lb.Health{lb.Unknown, lb.Up, lb.Down}[r.IntN(3)]
+				s.State.Health[b.ID(p.Name)] = []lb.Health{lb.Unknown, lb.Up, lb.Down, lb.Busy}[r.IntN(4)]
+			}
+			if p.KeepsPrimary() && r.IntN(3) == 0 {
+				s.State.Primaries[p.Name] = b.Address
 			}
 			if r.IntN(4) == 0 {
 				s.State.Admin[b.ID(p.Name)] = []state.Admin{{Drain: true}, {Disable: true}, {Weight: new(0)}}[r.IntN(3)]

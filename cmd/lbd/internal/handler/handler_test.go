@@ -313,7 +313,8 @@ pools: { imap: { backends: ["127.0.0.1:9001", "127.0.0.1:9002"] }, empty: { back
 }
 
 func TestExplainGivesAReasonForEachSkippedBackend(t *testing.T) {
-	s := snapshot(t)
+	s, backup := snapshot(t), lb.BackendID{Pool: "app", Address: "127.0.0.1:9003"}
+	s.State.Health[backup] = lb.Up
 	q := admin.ExplainRequest{URL: "http://a.shop.example/api/x", Header: map[string]string{"x-canary": "1"}}
 	whys := func() map[string]string {
 		out := map[string]string{}
@@ -323,6 +324,11 @@ func TestExplainGivesAReasonForEachSkippedBackend(t *testing.T) {
 		return out
 	}
 	want := map[string]string{"app/127.0.0.1:9001": "down: connect: refused", "app/127.0.0.1:9002": "up", "app/127.0.0.1:9003": "backup, not needed while other backends are up"}
+	if d := cmp.Diff(want, whys()); d != "" {
+		t.Errorf("backends (-want +got):\n%s", d)
+	}
+	s.State.Health = map[lb.BackendID]lb.Health{first: lb.Down, second: lb.Busy}
+	want[second.String()], want[backup.String()] = "busy, but used because no other backend is left", "has not passed its check yet"
 	if d := cmp.Diff(want, whys()); d != "" {
 		t.Errorf("backends (-want +got):\n%s", d)
 	}

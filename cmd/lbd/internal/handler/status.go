@@ -31,6 +31,8 @@ func statusOf(s *node.Snapshot, stats stats.Stats, reports []api.HealthReport, p
 		out.Document = s.Document.String()
 	}
 	out.Problems = append(out.Problems, backendProblems(s.Config, out.Pools, backends)...)
+	out.Problems = append(out.Problems, primaryProblems(s.Config, backends)...)
+	out.Problems = append(out.Problems, probeProblems(reports)...)
 	addPaths(&out, backends, reports)
 	if out.Notes == nil {
 		out.Notes = []string{}

@@ -166,7 +166,7 @@ func (n *Node) event(e lb.Event) {
 // names after the dot.
 var warningKinds = []string{
 	"down", "ejected", "stuck", "rejected", "failed", "upgrade-failed", "error", "exceeded", "drain-overdue", "reverted", "drift",
-	"withdrawn",
+	"withdrawn", "busy",
 }
 
 // levelOf returns the log level of an event.

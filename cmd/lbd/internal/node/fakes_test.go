@@ -294,7 +294,7 @@ func (m *fakeMonitor) Up(pool string) (up []lb.BackendID) {
 	return up
 }
 
-func (m *fakeMonitor) Down() map[lb.BackendID]lb.Health {
+func (m *fakeMonitor) Failing() map[lb.BackendID]lb.Health {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	out := map[lb.BackendID]lb.Health{}

@@ -137,9 +137,9 @@ type Path struct {
 type Monitor interface {
 	// Update replaces the targets, except those of the unchanged pools.
 	Update(targets []plan.Target, unchanged map[string]bool)
-	Down() map[lb.BackendID]lb.Health // only the targets that are down; the caller owns the map
-	Up(pool string) []lb.BackendID    // the targets of a pool that have passed their check
-	Reports() []api.HealthReport      // sorted by identity
+	Failing() map[lb.BackendID]lb.Health // only the targets that are down or busy; the caller owns the map
+	Up(pool string) []lb.BackendID       // the targets of a pool that have passed their check
+	Reports() []api.HealthReport         // sorted by identity
 }
 
 // Discovery finds backends that a configuration does not list by address. Its creator sends

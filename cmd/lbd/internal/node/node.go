@@ -131,6 +131,8 @@ type Node struct {
 	datapath              datapathState
 	live                  liveness
 	firstChecks           firstChecks
+	newChecks             expiringSet[string] // pools; see firstProbesTime
+	primaries             primaries
 	addresses             addressWatch
 	certificatesCheckedAt time.Time // time of the last check of expiry dates
 	spread                vipSpread
@@ -233,7 +235,7 @@ func New(o Options) (*Node, error) {
 // openParts creates the parts that run beside the loop, from their files in data_dir.
 func (n *Node) openParts() {
 	o, name := n.o, n.booted.Node.Name
-	var warnings [3]string
+	var warnings [4]string
 	n.purges, warnings[0] = purge.New(purge.Options{Node: name, Cluster: o.Cluster, Workers: o.Supervisor, DataDir: n.dataDir, Log: n.log, Await: n.await})
 	n.canaries, warnings[1] = canary.NewController(n.booted, canary.Options{
 		Node: name, Cluster: o.Cluster, DataDir: n.dataDir, Log: n.log, Now: o.Now, Event: n.event, Changed: n.Wake,
@@ -246,6 +248,7 @@ func (n *Node) openParts() {
 	n.backends, warnings[2] = override.New(override.Options{
 		Node: name, Cluster: o.Cluster, DataDir: n.dataDir, Log: n.log, Now: o.Now, Count: n.countDrained, Event: n.event, Changed: n.Wake,
 	})
+	warnings[3] = n.loadPrimaries()
 	n.overrides.Backends = n.backends.State().Backends
 	n.openReplica()
 	for _, w := range warnings {
@@ -285,6 +288,7 @@ func (n *Node) Run(ctx context.Context) error {
 	n.reconcile()
 	close(n.serving)
 	n.group.Go(func() { n.runFiles(ctx) })
+	n.group.Go(func() { n.runSavePrimaries(ctx) })
 	n.group.Go(func() { n.canaries.Run(ctx) })
 	n.group.Go(func() { n.backends.Run(ctx) })
 	if n.o.Cluster != nil {
@@ -398,6 +402,7 @@ func (n *Node) tick() bool {
 		n.lastServing, changed = s, true
 	}
 	changed = !n.sharing.holdUntil.IsZero() || !n.firstChecks.until.IsZero() || changed
+	changed = n.newChecks.expire(n.o.Now()) || changed
 	changed = n.live.expire(n.o.Now()) || changed
 	return changed || n.datapath.err != nil && !n.o.Now().Before(n.datapath.retry)
 }

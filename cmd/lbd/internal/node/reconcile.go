@@ -5,6 +5,7 @@ import (
 	"maps"
 	"reflect"
 	"slices"
+	"time"
 
 	"github.com/cirque-lb/lb"
 	"github.com/cirque-lb/lb/cluster/gossip"
@@ -21,6 +22,7 @@ func (n *Node) reconcile() {
 	n.followBackendOverrides()
 	n.updateTargets()
 	f := n.observe()
+	f.Primaries = n.updatePrimaries(f)
 	d := plan.Derive(f)
 	if n.spread.note(n.o.Now(), d.Steering.VIPs, f.Served) {
 		f.AddedVIPs = n.spread.added.list()
@@ -50,6 +52,8 @@ func (n *Node) updateTargets() {
 	for i, p := range c.Pools {
 		if n.probing != nil && i < len(n.probing.Pools) && n.probing.Pools[i] == p {
 			unchanged[p.Name] = true
+		} else if hasNewCheck(p, n.probing) && !p.AwaitsCheck() {
+			n.newChecks.keep(n.o.Now().Add(firstProbesTime), p.Name)
 		}
 	}
 	n.probing = c
@@ -85,7 +89,7 @@ func (n *Node) observe() plan.Observed {
 		n.observed.readiness, f.Withdrawal = r, plan.Withdrawal{Withdrawn: r.Withdrawn, Kept: r.Kept, LocalOnly: r.LocalOnly}
 	}
 	if n.o.Monitor != nil {
-		f.Health = n.o.Monitor.Down()
+		f.Health = n.o.Monitor.Failing()
 		f.Disputes = disputes(n.o, f.Config, f.Health)
 		n.observed.disputes = f.Disputes
 		f.Health = n.withUp(f.Health)
@@ -108,28 +112,49 @@ func (n *Node) observe() plan.Observed {
 	return f
 }
 
-// withUp adds the backends that are up in the pools that send nothing to those without a result.
+// firstProbesTime is how long a pool with a new check waits for the first results of all backends before it prefers those
+// that have passed. Otherwise the fastest one would get all traffic for a moment, and the keys of a hash would move.
+const firstProbesTime = 250 * time.Millisecond
+
+// hasNewCheck reports whether all backends of a pool begin without a result. before may be nil.
+func hasNewCheck(p *config.Pool, before *config.Config) bool {
+	if p.Check == nil || before == nil {
+		return p.Check != nil
+	}
+	old := before.Pool(p.Name)
+	return old == nil || len(old.Backends) == 0 || !reflect.DeepEqual(old.Check, p.Check)
+}
+
+// withUp adds the backends that are up to those that fail their check.
 func (n *Node) withUp(health map[lb.BackendID]lb.Health) map[lb.BackendID]lb.Health {
+	n.newChecks.expire(n.o.Now())
 	for _, p := range n.running.config.Pools {
-		if !p.AwaitsCheck() {
+		if p.Check == nil {
 			continue
 		}
-		for _, id := range n.o.Monitor.Up(p.Name) {
-			if health == nil {
-				health = map[lb.BackendID]lb.Health{}
-			}
+		up := n.o.Monitor.Up(p.Name)
+		isBusy := func(b *config.Backend) bool { return health[b.ID(p.Name)] == lb.Busy } // it would outrank the omitted ones
+		if _, isNew := n.newChecks[p.Name]; isNew && len(up) < len(p.Backends) && !slices.ContainsFunc(p.Backends, isBusy) {
+			continue
+		}
+		for _, id := range up {
 			health[id] = lb.Up
 		}
 	}
 	return health
 }
 
-// disputes returns the backends that only this node finds down, if it has services; down has all that it finds down.
-func disputes(o Options, c *config.Config, down map[lb.BackendID]lb.Health) plan.Disputes {
-	if len(c.Services) == 0 || len(down) == 0 {
+// disputes returns the backends that fail their check only on this node, if it has services.
+func disputes(o Options, c *config.Config, health map[lb.BackendID]lb.Health) plan.Disputes {
+	if len(c.Services) == 0 {
 		return plan.Disputes{}
 	}
-	return plan.DisputesOf(c, o.Monitor.Reports(), o.Now())
+	for _, h := range health {
+		if h.Fails() {
+			return plan.DisputesOf(c, o.Monitor.Reports(), o.Now())
+		}
+	}
+	return plan.Disputes{}
 }
 
 // applyDesired sends each part of the node what changed. Workers receive health before the
@@ -218,7 +243,7 @@ func sameState(a, b state.State) bool {
 	return a.Draining == b.Draining && a.Cut == b.Cut && maps.Equal(a.Health, b.Health) && maps.Equal(a.Listeners, b.Listeners) &&
 		reflect.DeepEqual(a.Cache, b.Cache) && reflect.DeepEqual(a.Admin, b.Admin) && maps.Equal(a.Canaries, b.Canaries) &&
 		slices.Equal(a.SessionKey, b.SessionKey) && slices.Equal(a.QUICSecret, b.QUICSecret) && slices.Equal(a.Moved, b.Moved) &&
-		maps.EqualFunc(a.Writers, b.Writers, slices.Equal)
+		maps.EqualFunc(a.Writers, b.Writers, slices.Equal) && maps.Equal(a.Primaries, b.Primaries)
 }
 
 // fastpath returns the current state of the fast path.

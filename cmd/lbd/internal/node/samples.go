@@ -3,7 +3,6 @@ package node
 import (
 	"slices"
 
-	"github.com/cirque-lb/lb"
 	"github.com/cirque-lb/lb/cmd/lbd/internal/plan"
 	"github.com/cirque-lb/lb/internal/api"
 	"github.com/cirque-lb/lb/internal/stats"
@@ -83,7 +82,7 @@ func backendSamples(s *Snapshot, reports []api.HealthReport) []stats.Sample {
 			id := b.ID(p.Name)
 			a := s.State.Admin[id]
 			all = append(all,
-				gauge("lbd_backend_up", truth(s.State.Health[id] != lb.Down), "pool", p.Name, "backend", b.Address),
+				gauge("lbd_backend_up", truth(!s.State.Health[id].Fails()), "pool", p.Name, "backend", b.Address),
 				gauge("lbd_backend_draining", truth(a.Drain || a.Disable), "pool", p.Name, "backend", b.Address))
 		}
 	}

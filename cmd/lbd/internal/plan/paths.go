@@ -44,7 +44,7 @@ func pathOf(s *config.Service) steering.BackendPath {
 	return steering.BackendPath{VIP: vip, Forward: s.Forward}
 }
 
-// Disputes has the backends that are down for this node, and up for all peers.
+// Disputes has the backends that are down or busy for this node, and up for all peers.
 type Disputes struct {
 	Backends map[lb.BackendID]bool
 	// Replying has the paths to these backends whose last probe got a reply. Only the check of this node

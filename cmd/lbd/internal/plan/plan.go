@@ -38,6 +38,7 @@ type Observed struct {
 	SessionBackends      map[lb.BackendID]bool // drained backends that keep their sticky sessions
 
 	Health    map[lb.BackendID]lb.Health
+	Primaries Primaries
 	Disputes  Disputes
 	Sockets   []steering.SteeredBind
 	SlotsGone bool // no slot has been live for some time
@@ -159,6 +160,7 @@ func WorkerState(f Observed) state.State {
 		Listeners:  drainingListeners(f),
 		Cache:      cacheSharing(f),
 	}
+	s.Primaries = f.Primaries.addresses()
 	s.Writers = writers(f.Config, &s)
 	return s
 }

@@ -33,7 +33,7 @@ func services(f Observed) []steering.SteeredService {
 // while enough other backends take new flows.
 func serviceBackends(f Observed, s *config.Service, p *config.Pool, reachable func(*config.Backend) bool) []steering.SteeredBackend {
 	health, overrides := f.Health, f.backendOverrides()
-	policy, facts := state.Policy{Panic: float64(p.Panic)}, factsOf(p, &state.State{Health: health, Admin: overrides})
+	policy, facts := state.Policy{Panic: float64(p.Panic), HasCheck: p.Check != nil}, factsOf(p, &state.State{Health: health, Admin: overrides})
 	selection := state.Select(policy, facts)
 	var main, backup []steering.SteeredBackend
 	for i, b := range p.Backends {
@@ -46,13 +46,15 @@ func serviceBackends(f Observed, s *config.Service, p *config.Pool, reachable fu
 		}
 		id := b.ID(p.Name)
 		override := overrides[id]
-		up := selection.IgnoresHealth && !b.Backup || health[id] != lb.Down || f.Disputes.Replying[steering.PathID(s.Name, b.Address)]
+		verdict, replies := selection.Verdicts[i], f.Disputes.Replying[steering.PathID(s.Name, b.Address)]
+		yields := verdict == state.Unchecked || verdict == state.Busy && !replies
+		up := selection.IgnoresHealth && !b.Backup || health[id] != lb.Down || replies
 		keeps := up && (reachable(b) || s.Transport() == lb.TCP)            // a server that refuses new connections still serves open ones
 		keeps = keeps || f.Disputes.Backends[id] && s.Transport() == lb.TCP // the fault is this node's, and peers keep these connections
 		keeps = keeps || f.Disputes.Spared[id] && s.Transport() == lb.TCP && !s.IsNAT()
 		one := steering.SteeredBackend{
 			ID: id, Address: at.Addr().Unmap(), Weight: override.WeightOr(b.Weight),
-			TakesNew: up && reachable(b) && !selection.Verdicts[i].IsExcluded(), KeepsFlows: keeps && !override.Disable && !override.Cut,
+			TakesNew: up && reachable(b) && !verdict.IsExcluded() && !yields, KeepsFlows: keeps && !override.Disable && !override.Cut,
 		}
 		one.Disputed = !override.Drain && (f.Disputes.Backends[id] || f.Disputes.Backends[steering.PathID(s.Name, b.Address)])
 		if s.IsNAT() {

@@ -1,6 +1,8 @@
 package plan
 
 import (
+	"fmt"
+	"strings"
 	"testing"
 
 	"github.com/cirque-lb/lb"
@@ -29,6 +31,23 @@ func TestAServiceAppliesThePanicThresholdAsTheProxyDoes(t *testing.T) {
 		}
 		if got != want {
 			t.Errorf("of %s, %s take new flows, want %s", pool, got, want)
+		}
+	}
+}
+
+func TestAServiceKeepsTheFlowsOfBusyAndUncheckedBackends(t *testing.T) {
+	t.Parallel()
+	const states = "?udb" // in the order of lb.Health
+	for pool, want := range map[string]string{"ub?d": "u", "bbd": "bb", "??d": "??"} {
+		p, f := &config.Pool{Name: "p", Check: new(config.Check)}, Observed{Health: map[lb.BackendID]lb.Health{}}
+		for i, kind := range pool {
+			p.Backends = append(p.Backends, &config.Backend{Address: fmt.Sprintf("10.0.0.%d:80", i+1), Weight: 1})
+			f.Health[p.Backends[i].ID(p.Name)] = lb.Health(strings.IndexRune(states, kind))
+		}
+		for i, b := range serviceBackends(f, new(config.Service), p, func(*config.Backend) bool { return true }) {
+			if b.TakesNew != (i < len(want)) || b.KeepsFlows != (pool[i] != 'd') {
+				t.Errorf("backend %d of %s: %+v", i, pool, b)
+			}
 		}
 	}
 }

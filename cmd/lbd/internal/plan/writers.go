@@ -22,13 +22,22 @@ func writers(c *config.Config, s *state.State) (all map[string][]string) {
 	return all
 }
 
-// writersOf returns the first backend that is up. It adds those before it that have no result of their check yet,
-// because the workers keep such a backend if it serves already.
+// writersOf returns the primary, or else the first backend that is up. It adds those before it that have no result of their
+// check yet, and the busy ones if none is up, because the workers keep such a backend if it serves already.
 func writersOf(p *config.Pool, s *state.State) (addresses []string) {
-	for _, i := range state.Select(state.Policy{}, factsOf(p, s)).Healthy {
+	if primary, has := s.Primaries[p.Name]; has {
+		return []string{primary}
+	}
+	selection := state.Select(state.Policy{}, factsOf(p, s))
+	for _, i := range selection.Healthy {
 		id := p.Backends[i].ID(p.Name)
 		if addresses = append(addresses, id.Address); p.Check == nil || s.Health[id] == lb.Up {
-			break
+			return addresses
+		}
+	}
+	for i, v := range selection.Verdicts {
+		if v == state.Busy || v == state.LastResort {
+			addresses = append(addresses, p.Backends[i].Address)
 		}
 	}
 	return addresses
@@ -49,7 +58,7 @@ func awaitsChecks(c *config.Config, s *state.State) bool {
 		if !p.AwaitsCheck() {
 			return false
 		}
-		selection := state.Select(state.Policy{OneAtATime: p.OneAtATime(), AwaitsCheck: true}, factsOf(p, s))
+		selection := state.Select(state.PolicyOf(p), factsOf(p, s))
 		return len(selection.Selected) == 0 && slices.Contains(selection.Verdicts, state.Unchecked)
 	})
 }

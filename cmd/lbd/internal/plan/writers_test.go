@@ -28,6 +28,8 @@ pools:
 		{lb.Up, lb.Down, lb.Up, []string{b}},
 		{lb.Up, lb.Unknown, lb.Up, []string{a, b}},
 		{lb.Up, lb.Down, lb.Down, []string{backup}},
+		{lb.Down, lb.Busy, lb.Up, []string{b}},
+		{lb.Down, lb.Busy, lb.Busy, []string{a, b}},
 		{lb.Down, lb.Down, lb.Down, nil},
 	} {
 		got := WorkerState(Observed{Config: c, Health: map[lb.BackendID]lb.Health{

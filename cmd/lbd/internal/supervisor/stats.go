@@ -131,7 +131,7 @@ func (sv *Supervisor) Rejected() []stats.Rejection {
 }
 
 // Served reports whether any worker got, within the given time, a response from a backend
-// that replaces a health check (proxy.Proxy.Served). A worker that does not respond has none.
+// that its health check expects (proxy.Proxy.Served). A worker that does not respond has none.
 func (sv *Supervisor) Served(id lb.BackendID, within time.Duration) bool {
 	var any atomic.Bool
 	_ = each(sv.connected(), func(w *worker) error {
