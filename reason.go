@@ -50,7 +50,7 @@ const (
 	Draining         Reason = "draining"           // lbd closed the connection or stream because it drains
 	TLSHandshake     Reason = "tls_handshake"      // the TLS handshake with the client failed
 	InternalError    Reason = "internal_error"     // 500: an internal error of lbd
-	Outlier          Reason = "outlier"            // the backend was ejected after too many failures in a row
+	Outlier          Reason = "outlier"            // the backend was ejected because it fails more requests than its pool
 	PoolPanic        Reason = "pool_panic"         // too few backends are healthy, so lbd ignores their health
 )
 

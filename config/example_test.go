@@ -20,7 +20,7 @@ func ExampleParse() {
 	}
 	pool := c.Pools[0]
 	fmt.Println(pool.Name, pool.Balance, pool.Backends[0].Address, pool.Backends[0].Weight)
-	// Output: app round_robin 10.0.0.1:80 1
+	// Output: app ewma 10.0.0.1:80 1
 }
 
 // An error has the place in the document, and a hint if there is an obvious fix.

@@ -28,13 +28,16 @@ type Pool struct {
 	Protocol PoolProtocol `yaml:"protocol" default:"http1" one:"http1|http2|grpc"`
 	// TLS to the backends; `{}` uses the defaults. Default: no TLS.
 	TLS *ClientTLS `yaml:"tls"`
-	// Load-balancing algorithm. `ewma` prefers backends with low latency. `maglev` and `ring_hash`
+	// Load-balancing algorithm. `ewma` uses the backends in turn, and avoids busy, slow and failing ones. `maglev` and `ring_hash`
 	// are consistent hashing by `hash`. `first` uses one backend at a time, for a single writer: the
 	// first healthy one of the list, with backups last. When that changes, the connections to the others close.
 	// With a check of the role `primary`, the serving backend stays while it passes.
-	Balance string `yaml:"balance" default:"round_robin" one:"round_robin|least_request|random|ewma|maglev|ring_hash|first"`
+	Balance string `yaml:"balance" default:"ewma" one:"ewma|round_robin|least_request|random|maglev|ring_hash|first"`
 	// Key of consistent hashing, for `maglev` and `ring_hash`. Default: the client's address.
 	Hash *HashKey `yaml:"hash"`
+	// Load at which `maglev` and `ring_hash` send a key to another backend, as a multiple of a backend's share of the
+	// requests in progress, such as `1.25x`. Default: a key always keeps its backend.
+	BoundedLoad Factor `yaml:"bounded_load" range:"1x..1000x"`
 	// Cookie that keeps each client on the same backend. Its name alone is enough:
 	// `sticky: edge`. Default: no sticky sessions.
 	Sticky *Sticky `yaml:"sticky"`
@@ -47,8 +50,8 @@ type Pool struct {
 	Panic Share `yaml:"panic" words:"off=0%"`
 	// Active health check. Default: none, and every backend counts as healthy.
 	Check *Check `yaml:"check"`
-	// Ejection of backends whose responses fail; `{}` uses the defaults. Default: no ejection.
-	Outlier *OutlierPolicy `yaml:"outlier"`
+	// Ejection of backends that fail more requests than the others (passive health checks). `outlier: off` ejects none.
+	Outlier OutlierPolicy `yaml:"outlier"`
 	// Backends of the pool. An address or host name alone is enough for each: `["10.0.1.1:8080", "app2:8080"]`.
 	Backends []*Backend `yaml:"backends" range:"0..10000"`
 	// Discovery of further backends by DNS, from a file, an HTTP server or a registry.
@@ -249,14 +252,14 @@ type StatusRange struct{ From, To int }
 
 // OutlierPolicy ejects backends by the results of requests.
 type OutlierPolicy struct {
-	// Failed requests in a row (5xx, connection errors and timeouts) that eject a backend.
+	// Failed requests (5xx, resets and timeouts) before an ejection, at least. With `max_ejected: 100%`, that many
+	// in a row eject a backend, and failed connections count too.
 	Consecutive5xx int `yaml:"consecutive_5xx" default:"5" range:"1..10000"`
-	// Time after which one earlier ejection no longer counts.
-	Interval time.Duration `yaml:"interval" default:"10s" range:"100ms..1h"`
-	// Duration of the first ejection. Each further one is longer by the same time, up to ten times.
-	Eject time.Duration `yaml:"eject" default:"30s" range:"1s..24h"`
-	// Maximum share of backends that are ejected at the same time, but at least one of several.
-	MaxEjected Share `yaml:"max_ejected" default:"10%"`
+	// Time after which an ejected backend gets trial requests. It returns when three in a row succeed.
+	Eject time.Duration `yaml:"eject" default:"15s" range:"1s..24h"`
+	// Maximum share of backends that are ejected at the same time, but at least one of several. With `100%`, a backend
+	// is not compared with the others, so a whole pool can give way to its backups, its fallback or another pool of a split.
+	MaxEjected Share `yaml:"max_ejected" default:"50%" words:"off=0%" short:"true"`
 }
 
 // Backend is one server of a pool; in the document also just its address.

@@ -409,6 +409,9 @@ func (v *validator) unixBackend(p *Pool, b *Backend, file string) {
 }
 
 func (v *validator) hash(p *Pool) {
+	if p.BoundedLoad > 0 && !p.Hashes() {
+		v.errorf(&p.BoundedLoad, CodeHash, "write balance: maglev", "bounded_load is for balance maglev and ring_hash; this pool balances by %s", p.Balance)
+	}
 	if p.Hash == nil {
 		return
 	}

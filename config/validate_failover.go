@@ -52,7 +52,7 @@ func (v *validator) singleWriter(p *Pool) {
 			v.errorf(at, CodeFailover, hint, "balance: first uses one backend at a time, but %s", why)
 		}
 	}
-	reject(p.Outlier != nil, &p.Outlier, "use a check instead", "each worker process would eject backends on its own")
+	reject(p.Outlier.MaxEjected == 1, &p.Outlier, "use a check instead", "each worker process would eject backends on its own")
 	reject(p.Panic > 0, &p.Panic, "leave panic out", "panic sends requests to several")
 	reject(p.SlowStart > 0, &p.SlowStart, "leave slow_start out", "slow_start shares the requests between several")
 	reject(p.Sticky != nil, &p.Sticky, "leave sticky out", "sticky keeps clients on the previous one")
@@ -101,10 +101,10 @@ func (v *validator) noteFailover(p *Pool) {
 	switch {
 	case p.OneAtATime() && p.Check == nil:
 		v.note(&p.Balance, "add a check", "without a check, pool %q keeps using its first backend when that fails", p.Name)
-	case p.Fallback != "" && p.Check == nil && p.Outlier == nil && p.Discover == nil && len(p.Backends) > 0:
+	case p.Fallback != "" && p.Check == nil && p.Outlier.MaxEjected < 1 && p.Discover == nil && len(p.Backends) > 0:
 		v.note(&p.Fallback, "add a check", "without a check, pool %q does not use its fallback when its backends fail", p.Name)
 	case backups > 1 && len(p.Backends) == backups+1 && !v.has(&p.Balance):
-		v.note(&p.Backends, "write balance: first to use one at a time, or balance: round_robin",
+		v.note(&p.Backends, "write balance: first to use one at a time, or balance: ewma",
 			"the %d backups of pool %q all get requests when its backend fails", backups, p.Name)
 	}
 }

@@ -12,5 +12,5 @@ pools:
   stable: { check: { http: /healthz }, backends: ["10.0.1.1:8080", "10.0.1.2:8080"] }
   canary:
     check: { http: /healthz }
-    outlier: { consecutive_5xx: 5, interval: 10s, eject: 30s, max_ejected: 100% }
+    outlier: { consecutive_5xx: 5, eject: 30s, max_ejected: 100% }
     backends: ["10.0.1.7:8080"]

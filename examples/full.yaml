@@ -358,7 +358,7 @@ pools: # Groups of backends, by name
       cert: /etc/lbd/c.pem # PEM file with the client certificate that the proxy presents
       key: /etc/lbd/c.key # PEM file with the private key of the client certificate
       insecure: false # Accept every certificate without verification
-    balance: least_request # Load-balancing algorithm: round_robin, least_request, random, ewma, maglev, ring_hash or first
+    balance: least_request # Load-balancing algorithm: ewma, round_robin, least_request, random, maglev, ring_hash or first
     connections: # Connections to the backends
       per_backend: 1024 # Maximum number of open connections per backend, from all worker processes of a node
       wait: 10s # Time that a request waits when `per_backend` or `requests` is reached
@@ -385,11 +385,10 @@ pools: # Groups of backends, by name
       rise: 2 # Successful checks in a row after which a backend is healthy
       fall: 3 # Failed checks in a row after which a backend is unhealthy
       down: close # Treatment of the open connections and requests of a backend that is down; a busy one keeps them: keep or close
-    outlier: # Ejection of backends whose responses fail; `{}` uses the defaults
-      consecutive_5xx: 5 # Failed requests in a row (5xx, connection errors and timeouts) that eject a backend
-      interval: 10s # Time after which one earlier ejection no longer counts
-      eject: 30s # Duration of the first ejection
-      max_ejected: 10% # Maximum share of backends that are ejected at the same time, but at least one of several
+    outlier: # Ejection of backends that fail more requests than the others (passive health checks)
+      consecutive_5xx: 5 # Failed requests (5xx, resets and timeouts) before an ejection, at least
+      eject: 15s # Time after which an ejected backend gets trial requests
+      max_ejected: 50% # Maximum share of backends that are ejected at the same time, but at least one of several
     backends: # Backends of the pool
       - "10.0.1.1:8080"
       - address: "10.0.1.2:8080" # Address with a port, such as `192.0.2.1:80` or `[2001:db8::1]:80`, or `unix:/PATH`
@@ -457,6 +456,7 @@ pools: # Groups of backends, by name
   # Consistent hashing: requests with the same key go to the same backend.
   by-header:
     balance: maglev
+    bounded_load: 1.25x # Load at which `maglev` and `ring_hash` send a key to another backend, as a multiple of a backend's share of the requests in progress, such as `1.25x`
     hash: # Key of consistent hashing, for `maglev` and `ring_hash`
       header: x-user # Request header whose value selects the backend
       regex: "^([^@]+)@" # Regular expression (RE2) with one group, which selects the part of the value that counts

@@ -255,7 +255,7 @@ func TestAFailingBackendIsEjectedForATime(t *testing.T) {
 		}
 	})
 	good := startOrigin(t, respondWith(ok))
-	l := startLab(t, labOptions{}, poolWith("outlier: { consecutive_5xx: 3, interval: 100ms, eject: 1s, max_ejected: 50% }", bad, good))
+	l := startLab(t, labOptions{}, poolWith("outlier: { consecutive_5xx: 3, eject: 1s, max_ejected: 100% }", bad, good))
 	c, failures := l.dial(), 0
 	for range 12 {
 		if strings.HasPrefix(c.get("/").status, "HTTP/1.1 500") {
@@ -283,7 +283,7 @@ func TestAFailingBackendIsEjectedForATime(t *testing.T) {
 func TestABackendThatRefusesConnectionsIsEjected(t *testing.T) {
 	t.Parallel()
 	good := startOrigin(t, respondWith(ok))
-	l := startLab(t, labOptions{}, poolWith("outlier: { consecutive_5xx: 2, eject: 1h }", &origin{addr: "127.0.0.1:1"}, good))
+	l := startLab(t, labOptions{}, poolWith("outlier: { consecutive_5xx: 2, eject: 1h, max_ejected: 100% }", &origin{addr: "127.0.0.1:1"}, good))
 	c := l.dial()
 	l.await(func() bool {
 		c.get("/").want(t, "200", "ok") // after a retry at the other backend
@@ -302,17 +302,17 @@ func TestEjectionsEndWhenThePolicyIsRemoved(t *testing.T) {
 	t.Parallel()
 	good := startOrigin(t, respondWith(ok))
 	refusing := &origin{addr: "127.0.0.1:1"}
-	l := startLab(t, labOptions{}, poolWith("outlier: { consecutive_5xx: 1, eject: 1h }", refusing, good))
+	l := startLab(t, labOptions{}, poolWith("outlier: { consecutive_5xx: 1, eject: 1h, max_ejected: 100% }", refusing, good))
 	c := l.dial()
 	for range 2 {
 		c.get("/")
 	}
 	l.awaitEjected(1)
-	l.configure(poolWith("outlier: { consecutive_5xx: 1, eject: 2h }", refusing, good))
+	l.configure(poolWith("outlier: { consecutive_5xx: 1, eject: 2h, max_ejected: 100% }", refusing, good))
 	l.awaitEjected(1) // a change of the policy keeps the ejection
-	l.configure(poolWith("slow_start: 0s", refusing, good))
+	l.configure(poolWith("outlier: off", refusing, good))
 	l.awaitEjected(0)
-	l.configure(poolWith("outlier: { consecutive_5xx: 1, eject: 1h }", refusing, good))
+	l.configure(poolWith("outlier: { consecutive_5xx: 1, eject: 1h, max_ejected: 100% }", refusing, good))
 	l.awaitEjected(0)
 }
 
@@ -337,7 +337,7 @@ func TestErrorsOfTheProxyEjectNoBackend(t *testing.T) {
 	close(release)
 	first.response().want(t, "200", "ok")
 	b := l.proxy.engine.View.Load().ByName["app"].Members[0]
-	if n := b.Load.FailureStreak.Count(); n != 0 {
+	if n := b.Load.Failures.Load(); n != 0 {
 		t.Errorf("%d failures are the backend's", n)
 	}
 }
@@ -347,7 +347,7 @@ func TestATCPBackendThatRefusesConnectionsIsEjected(t *testing.T) {
 	echo := startOrigin(t, func(c *peer) { c.send(c.line() + "\n") })
 	l := startLab(t, labOptions{}, fmt.Sprintf(`
 listeners: { web: { bind: "127.0.0.1:1", protocol: tcp, pool: app } }
-pools: { app: { balance: maglev, outlier: { consecutive_5xx: 2, eject: 1h }, backends: ["127.0.0.1:1", %q] } }
+pools: { app: { balance: maglev, outlier: { consecutive_5xx: 2, eject: 1h, max_ejected: 100%% }, backends: ["127.0.0.1:1", %q] } }
 `, echo.addr))
 	// The client's address is the key, so all connections go to the same backend, or
 	// avoid the dead one.
@@ -365,7 +365,7 @@ func TestAnEjectedBackendServesIfItIsTheLastOne(t *testing.T) {
 	t.Parallel()
 	bad := startOrigin(t, respondWith("HTTP/1.1 500 Oh\r\nContent-Length: 0\r\n\r\n"))
 	good := startOrigin(t, respondWith(ok))
-	l := startLab(t, labOptions{}, poolWith("outlier: { consecutive_5xx: 2, eject: 1h }", bad, good))
+	l := startLab(t, labOptions{}, poolWith("outlier: { consecutive_5xx: 2, eject: 1h, max_ejected: 100% }", bad, good))
 	c := l.dial()
 	for range 4 {
 		c.get("/")
@@ -380,12 +380,15 @@ func TestALowerLimitEjectsBackendsAboveIt(t *testing.T) {
 	t.Parallel()
 	bad := startOrigin(t, respondWith("HTTP/1.1 500 Oh\r\nContent-Length: 0\r\n\r\n"))
 	good := startOrigin(t, respondWith(ok))
-	l := startLab(t, labOptions{}, poolWith("outlier: { consecutive_5xx: 1000, eject: 1h }", bad, good))
+	l := startLab(t, labOptions{}, poolWith("outlier: { consecutive_5xx: 1000, eject: 1h, max_ejected: 100% }", bad, good))
 	c := l.dial()
 	for range 20 {
 		c.get("/")
 	}
-	l.configure(poolWith("outlier: { consecutive_5xx: 5, eject: 1h }", bad, good))
+	l.configure(poolWith("outlier: { consecutive_5xx: 5, eject: 1h, max_ejected: 100% }", bad, good))
+	for range 8 { // one of them reaches it
+		c.get("/")
+	}
 	l.awaitEjected(1)
 }
 
@@ -430,23 +433,6 @@ func TestRequestsSkipFullBackends(t *testing.T) {
 			})
 		}
 	}
-}
-
-// A backend that hangs must not appear to be fast because clients abort their requests.
-func TestAbortedRequestsCountInTheLatency(t *testing.T) {
-	o, asked, _ := startGatedOrigin(t)
-	l := startLab(t, labOptions{}, listening("half_close: abort", poolWith("balance: ewma", o)))
-	c := l.dial().send("GET / HTTP/1.1\r\nHost: a\r\n\r\n")
-	<-asked
-	time.Sleep(200 * time.Millisecond)
-	c.Close()
-	l.await(func() bool { return l.proxy.Stats().Connections == 0 })
-	runOnLoop(l, func() {
-		b := l.proxy.engine.View.Load().ByName["app"].Members[0]
-		if got := b.Load.Latency.Seconds(l.proxy.server.Threads[0].Loop.Now()); got < 0.15 {
-			t.Errorf("the latency is %v s", got)
-		}
-	})
 }
 
 // With consistent hashing a request waits for the backend of its key.

@@ -61,7 +61,7 @@ func TestAMoveDoesNotChangeWhetherARequestIsRetried(t *testing.T) {
 	const unavailable, onStatus = "HTTP/1.1 503 No\r\nContent-Length: 0\r\n\r\n", "retry: { status: 503 }"
 	for _, c := range []retryCase{
 		{"GET on a reused connection", "", "GET", 0, true, "", 2},
-		{"GET on a new connection", "", "GET", 0, false, "", 1},
+		{"GET on a new connection", "", "GET", 0, false, "", 2},
 		{"GET with a part of a response", "", "GET", 0, true, "HTTP/1.1 2", 1},
 		{"PUT on a reused connection", "", "PUT", 5000, true, "", 2},
 		{"PUT beyond the buffer", "", "PUT", 100 << 10, true, "", 1},

@@ -67,10 +67,10 @@ func TestBackendsThatCloseEveryConnectionAreAvoided(t *testing.T) {
 		}
 	})
 	good := startOrigin(t, echo)
-	l := startLab(t, labOptions{}, pool(bad.addr, good.addr))
+	l := startLab(t, labOptions{}, poolWith("balance: round_robin, outlier: off", bad, good))
 	c, failed := l.dial(), 0
 	for range 200 {
-		if strings.Contains(c.get("/").status, "502") {
+		if strings.Contains(c.send(emptyPOST).response().status, "502") {
 			failed++
 		}
 	}

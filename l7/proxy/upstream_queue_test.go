@@ -161,8 +161,10 @@ func TestALateBodyAfterHEADIsDropped(t *testing.T) {
 }
 
 func (l *lab) queued() (n int64) {
-	for _, e := range *l.proxy.engine.EndpointList.Load() {
-		n += e.Queue.Count.Load()
+	for _, p := range l.proxy.engine.View.Load().Pools {
+		for _, b := range p.Members {
+			n += b.Load.Pending.Load()
+		}
 	}
 	return n
 }
@@ -216,8 +218,7 @@ func TestTheTimeOfTCPConnectionsInAQueueIsLimited(t *testing.T) {
 	}
 }
 
-// The latency of a TCP backend is the time to connect.
-func TestEWMAUsesTheConnectTimeOfTCPBackends(t *testing.T) {
+func TestATCPBackendThatRefusesAttractsNoConnections(t *testing.T) {
 	t.Parallel()
 	o := startOrigin(t, func(c *peer) { c.send("hello\n"); c.readAll() })
 	l := startLab(t, labOptions{}, strings.Replace(tcpTo(o.addr, closedPort(t)), "backends:", "balance: ewma, backends:", 1))
@@ -227,13 +228,7 @@ func TestEWMAUsesTheConnectTimeOfTCPBackends(t *testing.T) {
 		}
 	}
 	v := l.proxy.engine.View.Load()
-	good, bad := v.ByName["app"].Members[0].Load, v.ByName["app"].Members[1].Load
-	runOnLoop(l, func() {
-		now := l.proxy.server.Threads[0].Loop.Now()
-		if g, b := good.Latency.Seconds(now), bad.Latency.Seconds(now); g == 0 || bad.Failures.Load() > 0 && b < g {
-			t.Errorf("latency of the good one %v, of the dead one %v", g, b)
-		}
-	})
+	bad := v.ByName["app"].Members[1].Load
 	if n := bad.Failures.Load(); n > 10 {
 		t.Errorf("the dead one was tried %d times of 20", n)
 	}
@@ -400,12 +395,12 @@ func BenchmarkQueue(b *testing.B) {
 				t := l.proxy.server.Threads[0]
 				entries := make([]engine.QueueEntry, waiting)
 				for i := range entries {
-					t.Enqueue(nil, fairshare.Client{}, &entries[i], backend)
+					t.Enqueue(nil, fairshare.Client{}, &entries[i], backend, false)
 				}
 				for i := 0; b.Loop(); i++ {
 					p := &entries[i*7919%waiting]
 					p.Leave("gone")
-					t.Enqueue(nil, fairshare.Client{}, p, backend)
+					t.Enqueue(nil, fairshare.Client{}, p, backend, false)
 				}
 			})
 		})

@@ -28,7 +28,7 @@ func TestOneClientCannotKeepAllPermitsOfABackend(t *testing.T) {
 			for range 12 {
 				l.dial().send(c.request)
 			}
-			l.await(func() bool { return load.Requests.Load() == 12 && load.Pending.Load() > 0 })
+			l.await(func() bool { return load.Active.Load()+load.Pending.Load() == 12 && load.Pending.Load() > 0 })
 			l.dial().send(requestFor("192.0.2.2", "/")).response().want(t, "200", "ok")
 		})
 	}

@@ -4,7 +4,7 @@ services:
 pools:
   db:
     balance: first
-    outlier: {}
+    outlier: { max_ejected: 100% }
     panic: 50%
     slow_start: 10s
     sticky: edge

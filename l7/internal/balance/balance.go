@@ -1,7 +1,7 @@
 // Package balance spreads requests over the backends of a pool: evenly, by load, or so that a key always reaches the
 // same one. Every request of every thread needs that choice, so a balancer holds no lock and reads no clock.
 //
-//	b, err := balance.New("least_request", candidates)
+//	b, err := balance.New("least_request", candidates, balance.Options{})
 //	i := b.Pick(balance.PickOptions{Random: rand.Uint64()})
 //
 // New builds a balancer for a fixed list of candidates, such as the backends of a pool that
@@ -10,9 +10,9 @@
 //
 // All methods of balancers may be called concurrently. Besides the candidates' own load
 // counters, threads share at most one atomic counter: round_robin, least_request and ewma use
-// it for each run of Turns, maglev and ring_hash only under load.
+// it for each run of Turns, maglev and ring_hash only with a bound on the load.
 //
-// Outliers decides which failing backends are ejected. SlowStartShare returns the share of
+// A Monitor finds slow and failing backends, and decides which are ejected. SlowStartShare returns the share of
 // the weight that a new backend gets.
 package balance
 
@@ -26,10 +26,20 @@ import (
 
 // Candidate is a backend that a balancer can pick.
 type Candidate struct {
-	Name    string        // unique; maglev and ring_hash assign keys by it
-	Weight  int           // share of the picks relative to the other candidates; 0 or less: none
-	Active  *atomic.Int64 // requests in progress; round_robin and random do not read it
-	Latency *Latency      // recent response times; only ewma reads it
+	Name   string        // unique; maglev and ring_hash assign keys by it
+	Weight int           // share of the picks relative to the other candidates; 0 or less: none
+	Active *atomic.Int64 // requests in progress; round_robin and random do not read it
+	Stats  *Stats        // for ewma and least_request
+}
+
+// Options configures a balancer. All fields are optional.
+type Options struct {
+	Monitor *Monitor       // of the candidates, for ewma
+	Counter *atomic.Uint64 // of turns, if other balancers and processes continue them
+	// Connections returns the long-lived connections of a candidate, by its index. Default: Candidate.Active.
+	Connections func(i int) int
+	// MaxLoad bounds the requests in progress of a candidate of maglev or ring_hash, as a multiple of its share. 0: no bound.
+	MaxLoad float64
 }
 
 // Balancer picks one of the candidates that it was built for.
@@ -41,11 +51,12 @@ type Balancer interface {
 
 // PickOptions are the inputs of a single pick.
 type PickOptions struct {
-	Random   uint64        // uniformly distributed, a new one for each pick
-	Key      uint64        // for maglev and ring_hash: picks with the same key get the same candidate
-	Now      time.Duration // for ewma: time on the clock of Latency.Observe
-	Excluded []int         // indices of candidates that Pick must not return
-	Turns    *Turns        // of the calling thread; nil: each pick writes the shared counter
+	Random       uint64        // uniformly distributed, a new one for each pick
+	Key          uint64        // for maglev and ring_hash: picks with the same key get the same candidate
+	Now          time.Duration // on the clock of the Monitor
+	IsConnection bool          // the pick is for a TCP connection or a tunnel
+	Excluded     []int         // indices of candidates that Pick must not return
+	Turns        *Turns        // of the calling thread; nil: each pick writes the shared counter
 }
 
 func (o *PickOptions) excludes(i int) bool {
@@ -53,7 +64,7 @@ func (o *PickOptions) excludes(i int) bool {
 }
 
 // builders has the balancers by their name in the configuration.
-var builders = map[string]func([]Candidate) Balancer{
+var builders = map[string]func([]Candidate, Options) Balancer{
 	"round_robin":   newRoundRobin,
 	"least_request": newLeastRequest,
 	"random":        newRandom,
@@ -65,7 +76,7 @@ var builders = map[string]func([]Candidate) Balancer{
 
 // New builds a balancer: round_robin, least_request, random, ewma, maglev, ring_hash or first. It
 // fails for other names and for more than 65 536 candidates.
-func New(name string, candidates []Candidate) (Balancer, error) {
+func New(name string, candidates []Candidate, o Options) (Balancer, error) {
 	build, ok := builders[name]
 	if !ok {
 		return nil, fmt.Errorf("no balancer %q", name)
@@ -73,7 +84,7 @@ func New(name string, candidates []Candidate) (Balancer, error) {
 	if len(candidates) > maxCandidates {
 		return nil, fmt.Errorf("%d candidates; a balancer takes at most %d", len(candidates), maxCandidates)
 	}
-	return build(candidates), nil
+	return build(candidates, o), nil
 }
 
 // maxCandidates is the limit of the 16-bit indices in the tables.

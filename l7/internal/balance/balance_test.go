@@ -9,7 +9,6 @@ import (
 	"sync"
 	"sync/atomic"
 	"testing"
-	"time"
 
 	"pgregory.net/rapid"
 )
@@ -17,7 +16,7 @@ import (
 func candidates(weights ...int) []Candidate {
 	out := make([]Candidate, len(weights))
 	for i, w := range weights {
-		out[i] = Candidate{Name: fmt.Sprintf("10.0.%d.%d:80", i/256, i%256), Weight: w, Active: new(atomic.Int64), Latency: new(Latency)}
+		out[i] = Candidate{Name: fmt.Sprintf("10.0.%d.%d:80", i/256, i%256), Weight: w, Active: new(atomic.Int64), Stats: new(Stats)}
 	}
 	return out
 }
@@ -27,7 +26,7 @@ func randomOptions(random *rand.Rand) PickOptions {
 }
 
 func build(t testing.TB, name string, c []Candidate) Balancer {
-	b, err := New(name, c)
+	b, err := New(name, c, Options{})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -84,7 +83,7 @@ func TestNewBalancersStartWithDifferentBackends(t *testing.T) {
 func TestTheListOfTurnsEqualsTheirCalculation(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		weights := rapid.SliceOfN(rapid.IntRange(1, 40), 1, 20).Draw(t, "weights")
-		walk, scheduled := newRoundRobin(candidates(weights...)).(*roundRobin), newRoundRobin(candidates(weights...)).(*roundRobin)
+		walk, scheduled := newRoundRobin(candidates(weights...), Options{}).(*roundRobin), newRoundRobin(candidates(weights...), Options{}).(*roundRobin)
 		sum := uint64(0)
 		for _, w := range walk.weight {
 			sum += w
@@ -108,7 +107,7 @@ func TestRoundRobinIsExact(t *testing.T) {
 		for _, w := range weights {
 			sum += w
 		}
-		b, _ := New("round_robin", candidates(weights...))
+		b, _ := New("round_robin", candidates(weights...), Options{})
 		got := make([]int, len(weights))
 		for k := range 3 * sum {
 			got[b.Pick(PickOptions{})]++
@@ -160,7 +159,7 @@ func TestExcludedBackendsAreNotPicked(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			rapid.Check(t, func(t *rapid.T) {
 				weights := rapid.SliceOfN(rapid.IntRange(0, 1000), 0, 8).Draw(t, "weights")
-				b, _ := New(name, candidates(weights...))
+				b, _ := New(name, candidates(weights...), Options{})
 				want := 0
 				for _, w := range weights {
 					if w > 0 {
@@ -191,7 +190,6 @@ func TestEquallyGoodBackendsAreUsedInTurns(t *testing.T) {
 		c := candidates(1, 1, 1, 1, 1)
 		for i := range c {
 			c[i].Active.Store(3)
-			c[i].Latency.Observe(0, time.Millisecond)
 		}
 		b, random := build(t, name, c), rand.New(rand.NewPCG(1, 2))
 		last := b.Pick(randomOptions(random))
@@ -313,7 +311,7 @@ func TestThreadsShareABalancer(t *testing.T) {
 }
 
 func TestUnknownBalancersAreRejected(t *testing.T) {
-	if _, err := New("magic", nil); err == nil || err.Error() != `no balancer "magic"` {
+	if _, err := New("magic", nil, Options{}); err == nil || err.Error() != `no balancer "magic"` {
 		t.Errorf("got %v", err)
 	}
 }

@@ -1,101 +1,84 @@
 package balance
 
 import (
+	"cmp"
 	"math"
-	"sync/atomic"
 	"time"
 )
 
-// ewma picks the cheaper of two candidates. The cost of a candidate is its recent latency
-// times its requests in progress (Finagle's Peak EWMA).
-// Like least_request, it ignores the cost in one pick of 64. Latencies decay with time,
-// so a slow candidate is tried again.
+// ewma gives the candidates turns by weight, and passes a turn on if another one would respond sooner. So idle and
+// equal candidates get exactly their shares.
+//
+// The cost of a candidate is the number of requests that wait for it, times its slowness (as in Finagle's peak EWMA).
+// As in Prequal (Wydrowski et al., NSDI 2024), the requests in flight are the main signal, since they are never out of
+// date. Slowness is 1 unless the Monitor has found a clear difference.
 type ewma struct {
 	twoChoices
-	latency []*Latency
+	monitor *Monitor
 }
 
-func newEWMA(candidates []Candidate) Balancer {
-	e := new(ewma)
-	e.init(candidates)
-	for _, i := range e.index {
-		e.latency = append(e.latency, candidates[i].Latency)
-	}
+func newEWMA(candidates []Candidate, o Options) Balancer {
+	e := &ewma{monitor: cmp.Or(o.Monitor, new(Monitor))}
+	e.init(candidates, o)
 	return e
 }
 
+const (
+	// maxChoices bounds the candidates whose counters a pick reads. Other cores write them.
+	maxChoices = 8
+	// In a pool that responds within fastPool a short queue costs little, and requests are many. It has two choices.
+	fastPool = latencyFloor + 2*time.Millisecond
+)
+
 func (e *ewma) Pick(o PickOptions) int {
-	return e.pickBetter(&o, func(x, y int) bool { return e.cost(x, o.Now) > e.cost(y, o.Now) })
+	best := e.nextAllowed(&o)
+	if best < 0 {
+		return -1
+	}
+	n, s := len(e.index), e.stats[best]
+	if n == 1 || e.monitor.isTrialDue(s, e.waiting(best), o.Now) || s.IsSuspended() && e.monitor.Overflows(o.Random) {
+		return e.index[best]
+	}
+	if o.IsConnection {
+		return e.index[e.leastConnected(best, &o)]
+	}
+	choices := maxChoices
+	if typical := time.Duration(e.monitor.typical.Load()); typical > 0 && typical < fastPool && s.slowness.Load() == 0 {
+		choices = 2
+	}
+	least := (e.cost(best, o.Now) - turnCredit) / float64(e.weight[best])
+	idle := (1 - switchCredit) / float64(e.max) // no other candidate can cost less
+	turn, start := best, below(o.Random, n-1)
+	for k := 0; k < min(choices, n)-1 && least > idle; k++ {
+		i := (turn + 1 + (start+k)%(n-1)) % n
+		if o.excludes(e.index[i]) || e.stats[i].errs(o.Now) {
+			continue
+		}
+		if cost := (e.cost(i, o.Now) - switchCredit) / float64(e.weight[i]); cost < least {
+			best, least = i, cost
+		}
+	}
+	return e.index[best]
 }
 
-// unknownCost is the latency, in seconds, of a candidate that has requests in progress but
-// has not responded yet. It keeps a new candidate from getting most of the requests.
-const unknownCost = 10
+// The candidate with the turn does not count the new request, so it keeps the turn while it is idle, whatever its weight.
+// The others count most of it, so they need one request less at the same weight.
+const turnCredit, switchCredit = 1, 0.25
 
+func (e *ewma) waiting(i int) int64 { return max(0, e.active[i].Load()-e.stats[i].Streams.Load()) }
+
+// cost is 1 for an idle and healthy candidate. Slowness counts twice: it delays a request for certain, while other requests
+// do so only if the backend has no free worker.
 func (e *ewma) cost(i int, now time.Duration) float64 {
-	active := e.active[i].Load()
-	latency := e.latency[i].Seconds(now)
-	if latency == 0 && active > 0 {
-		latency = unknownCost
+	s, waiting := e.stats[i], e.waiting(i)
+	if s.IsSuspended() {
+		return math.Inf(1)
 	}
-	return latency * float64(active+1) / float64(e.weight[i])
-}
-
-// Latency is a moving average of the response times of a backend. It rises to a longer time
-// at once, falls slowly, and decays without observations. The zero value is ready for use.
-// Its methods may be called concurrently.
-type Latency struct {
-	// packed holds the average in seconds as a float32 in the upper half, and the time of
-	// the last observation in milliseconds in the lower half.
-	packed atomic.Uint64
-}
-
-// latencyTau is the time constant: after it an observation has 1/e of its weight.
-const latencyTau = 10 * time.Second
-
-// Observe adds a response that took some time and arrived at now, on any monotonic clock.
-func (l *Latency) Observe(now, took time.Duration) {
-	for {
-		old := l.packed.Load()
-		was, kept := unpack(old, now)
-		seconds := took.Seconds()
-		if seconds < was {
-			// The average decays by the time since the last observation, not by
-			// their number.
-			seconds = was*kept + seconds*(1-kept)
-		}
-		if l.packed.CompareAndSwap(old, pack(seconds, now)) {
-			return
+	slowness := max(1, float64(s.slowness.Load())/100)
+	if waiting > 1 { // a backend that hangs produces no latencies; a single request may just be expensive
+		if silence, late := s.Silence(now), e.monitor.Late(); silence > late {
+			slowness = max(slowness, min(2*float64(silence)/float64(late), maxSlowness))
 		}
 	}
-}
-
-// ObserveAtLeast adds a response that did not arrive within some time. It never lowers the
-// average.
-func (l *Latency) ObserveAtLeast(now, waited time.Duration) {
-	if waited.Seconds() > l.Seconds(now) {
-		l.Observe(now, waited)
-	}
-}
-
-// Seconds returns the average at now, and 0 if there was no observation.
-func (l *Latency) Seconds(now time.Duration) float64 {
-	was, kept := unpack(l.packed.Load(), now)
-	return was * kept
-}
-
-func pack(seconds float64, now time.Duration) uint64 {
-	return uint64(math.Float32bits(float32(seconds)))<<32 | uint64(uint32(now.Milliseconds()))
-}
-
-// unpack returns the average at the last observation, and the factor by which it has
-// decayed since. now may be slightly earlier than that, because each thread has its own
-// clock.
-func unpack(packed uint64, now time.Duration) (seconds, kept float64) {
-	seconds = float64(math.Float32frombits(uint32(packed >> 32)))
-	since := int32(uint32(now.Milliseconds()) - uint32(packed))
-	if seconds == 0 || since <= 0 {
-		return seconds, 1
-	}
-	return seconds, math.Exp(-float64(since) / float64(latencyTau.Milliseconds()))
+	return float64(waiting+1) * slowness * slowness
 }

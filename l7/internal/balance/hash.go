@@ -9,7 +9,7 @@ import (
 // Hash returns the key of a text, which is the same in every process and on every node.
 // It is FNV-1a with another mixing step, because the upper bits of FNV-1a depend little
 // on short texts. There is no secret: an attacker can find many texts whose keys get the
-// same candidate. loadBound limits the effect.
+// same candidate. Options.MaxLoad limits the effect.
 func Hash[T string | []byte](text T) uint64 {
 	h := uint64(14695981039346656037)
 	for i := range len(text) {
@@ -24,11 +24,12 @@ func HashAddress(a netip.Addr) uint64 {
 	return Hash(b[:])
 }
 
-// loadBound limits the requests in progress at a candidate to 5/4 of its share (Mirrokni,
+// loadBound limits the requests in progress at a candidate to a multiple of its share (Mirrokni,
 // Thorup and Zadimoghaddam, "Consistent Hashing with Bounded Loads"). Requests beyond
 // that go to the next candidate of their key.
 type loadBound struct {
-	sum uint64 // of the weights
+	factor float64 // 0: no bound
+	sum    uint64  // of the weights
 
 	// active is the sum of the requests in progress at all candidates. It is counted
 	// again after every countInterval checks, which is a sixteenth of the number of
@@ -39,25 +40,25 @@ type loadBound struct {
 	active        atomic.Int64
 }
 
-// A candidate may have 5/4 of its share. With few requests in progress a share is a
+// With few requests in progress a share is a
 // fraction of a request, and many requests would miss the candidate of their key. So the
 // bound is at least 16 requests.
-const (
-	boundNumerator   = 5
-	boundDenominator = 4
-	boundMinimum     = 16
-)
+const boundMinimum = 16
 
-func (b *loadBound) init(s *set) {
+func (b *loadBound) init(s *set, factor float64) {
+	b.factor = factor
 	b.countInterval = max(1, uint64(len(s.index))/16)
 	for _, w := range s.weight {
 		b.sum += w
 	}
 }
 
-// full reports whether candidate i of s has reached its bound: ceil(5/4 of its share of all
-// requests in progress, this one included).
+// full reports whether candidate i of s has reached its bound: factor times its share of all
+// requests in progress, this one included.
 func (b *loadBound) full(s *set, i int) bool {
+	if b.factor == 0 {
+		return false
+	}
 	active := s.active[i].Load()
 	if active < boundMinimum {
 		return false
@@ -66,8 +67,7 @@ func (b *loadBound) full(s *set, i int) bool {
 		b.count(s)
 	}
 	all := uint64(max(b.active.Load(), active)) + 1
-	whole := boundDenominator * b.sum
-	return uint64(active) >= (boundNumerator*all*s.weight[i]+whole-1)/whole
+	return float64(active)*float64(b.sum) >= b.factor*float64(all*s.weight[i])
 }
 
 func (b *loadBound) count(s *set) {

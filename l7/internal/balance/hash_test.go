@@ -66,8 +66,8 @@ func TestFewKeysMoveWhateverTheWeights(t *testing.T) {
 			sum += w
 		}
 		for _, name := range hashing {
-			a, _ := New(name, all)
-			b, _ := New(name, rest)
+			a, _ := New(name, all, Options{})
+			b, _ := New(name, rest, Options{})
 			before := owners(a, all, 5_000)
 			share, own := moved(before, owners(b, rest, len(before))), 0.0
 			for _, o := range before {
@@ -110,7 +110,7 @@ func TestNoBackendExceedsItsLoadBound(t *testing.T) {
 			popular := rapid.Float64Range(0, 1).Draw(t, "popular")
 			random := rand.New(rand.NewPCG(rapid.Uint64().Draw(t, "seed"), 1))
 			c := candidates(weights...)
-			b, _ := New(name, c)
+			b, _ := New(name, c, Options{MaxLoad: 1.25})
 			sum := 0
 			for _, w := range weights {
 				sum += w
@@ -124,7 +124,7 @@ func TestNoBackendExceedsItsLoadBound(t *testing.T) {
 			}
 			for i := range c {
 				share := float64(requests) * float64(weights[i]) / float64(sum)
-				most := max(boundMinimum, int64(math.Ceil(share*boundNumerator/boundDenominator)))
+				most := max(boundMinimum, int64(math.Ceil(share*1.25)))
 				if got := c[i].Active.Load(); got > most {
 					t.Fatalf("%s, weights %v, %d requests: candidate %d has %d, want at most %d", name, weights, requests, i, got, most)
 				}
@@ -136,7 +136,7 @@ func TestNoBackendExceedsItsLoadBound(t *testing.T) {
 func TestFewRequestsDoNotReachTheLoadBound(t *testing.T) {
 	for _, name := range hashing {
 		c := candidates(1, 1, 1)
-		b, _ := New(name, c)
+		b, _ := New(name, c, Options{MaxLoad: 1.25})
 		first := b.Pick(PickOptions{Key: 42})
 		for range boundMinimum {
 			if i := b.Pick(PickOptions{Key: 42}); i != first {
@@ -168,9 +168,21 @@ func BenchmarkBuild(b *testing.B) {
 			b.Run(fmt.Sprintf("%s/%d", name, n), func(b *testing.B) {
 				b.ReportAllocs()
 				for b.Loop() {
-					New(name, c)
+					New(name, c, Options{})
 				}
 			})
+		}
+	}
+}
+
+func TestAKeyKeepsItsBackendUnderAnyLoad(t *testing.T) {
+	for _, name := range hashing {
+		c := candidates(1, 1, 1)
+		b := build(t, name, c)
+		first := b.Pick(PickOptions{Key: 42})
+		c[first].Active.Store(10_000)
+		if i := b.Pick(PickOptions{Key: 42}); i != first {
+			t.Errorf("%s: the key moved from %d to %d", name, first, i)
 		}
 	}
 }

@@ -13,12 +13,38 @@ type leastRequest struct{ twoChoices }
 // If all picks of 10 000 candidates are random, nearly all memory of a backend is in no cache.
 type twoChoices struct {
 	roundRobin
-	draw alias
+	draw        alias
+	stats       []*Stats
+	connections func(i int) int
 }
 
-func (c *twoChoices) init(candidates []Candidate) {
-	c.roundRobin.init(candidates)
+func (c *twoChoices) init(candidates []Candidate, o Options) {
+	c.roundRobin.init(candidates, o)
 	c.draw = newAlias(c.weight)
+	for _, i := range c.index {
+		c.stats = append(c.stats, candidates[i].Stats)
+	}
+	if c.connections = o.Connections; c.connections == nil {
+		c.connections = func(i int) int { return int(candidates[i].Active.Load()) }
+	}
+}
+
+// leastConnected returns the candidate with the fewest connections per weight, and prefers the one with the turn. A
+// connection stays for long, so two choices are too few: a backend that has restarted would not catch up.
+func (c *twoChoices) leastConnected(turn int, o *PickOptions) int {
+	n := len(c.index)
+	best, least := turn, float64(c.connections(c.index[turn]))/float64(c.weight[turn])
+	start := below(o.Random, n)
+	for k := 0; k < min(n, maxCompared) && least > 0; k++ {
+		i := (start + k) % n
+		if o.excludes(c.index[i]) || c.stats[i].errs(o.Now) {
+			continue
+		}
+		if cost := (float64(c.connections(c.index[i])) + 1 - switchCredit) / float64(c.weight[i]); cost < least {
+			best, least = i, cost
+		}
+	}
+	return best
 }
 
 // exploreBits makes one pick in 64 ignore the load. A slow backend always has more requests
@@ -26,13 +52,21 @@ func (c *twoChoices) init(candidates []Candidate) {
 // recovered.
 const exploreBits = 6
 
-func newLeastRequest(candidates []Candidate) Balancer {
+func newLeastRequest(candidates []Candidate, o Options) Balancer {
 	l := new(leastRequest)
-	l.init(candidates)
+	l.init(candidates, o)
 	return l
 }
 
-func (l *leastRequest) Pick(o PickOptions) int { return l.pickBetter(&o, l.busier) }
+func (l *leastRequest) Pick(o PickOptions) int {
+	if !o.IsConnection {
+		return l.pickBetter(&o, l.busier)
+	}
+	if turn := l.nextAllowed(&o); turn >= 0 {
+		return l.index[l.leastConnected(turn, &o)]
+	}
+	return -1
+}
 
 // busier reports whether a has more requests per weight than b.
 func (l *leastRequest) busier(a, b int) bool {
@@ -57,7 +91,7 @@ func (c *twoChoices) pickBetter(o *PickOptions, worse func(i, j int) bool) int {
 		random = next(random)
 		j = c.draw.pick(random)
 	}
-	if explore := random<<(64-exploreBits) == 0; !explore && worse(i, j) {
+	if explore := random<<(64-exploreBits) == 0; !explore && worse(i, j) && !c.stats[j].errs(o.Now) {
 		i, j = j, i
 	}
 	for _, k := range [...]int{i, j} {
@@ -68,7 +102,7 @@ func (c *twoChoices) pickBetter(o *PickOptions, worse func(i, j int) bool) int {
 	return c.bestAllowed(below(next(random), len(c.index)), o, worse)
 }
 
-// maxCompared limits the candidates that bestAllowed compares.
+// maxCompared limits the candidates that bestAllowed and leastConnected compare.
 const maxCompared = 64
 
 // bestAllowed returns the best of the first candidates from start on that are not excluded.

@@ -19,9 +19,9 @@ type maglev struct {
 // tableSize is a prime that is much larger than most pools. A table takes 131 KiB.
 const tableSize = 65537
 
-func newMaglev(candidates []Candidate) Balancer {
+func newMaglev(candidates []Candidate, o Options) Balancer {
 	m := &maglev{set: newSet(candidates)}
-	m.init(&m.set)
+	m.init(&m.set, o.MaxLoad)
 	if len(m.index) > 0 {
 		m.fill(candidates)
 	}

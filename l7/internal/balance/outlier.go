@@ -3,138 +3,281 @@ package balance
 import (
 	"cmp"
 	"maps"
+	"math"
 	"slices"
 	"time"
 )
 
-// Policy is the outlier policy of a pool. The n-th ejection of a backend in a row lasts n
-// times FirstEjection, at most ten times.
+// The first failure of a backend begins an episode, in which its attempts and those of the others are counted. A URL or
+// a client that fails everywhere raises both rates. Only a difference that chance cannot explain changes the standing.
+const (
+	healthy   int32 = iota
+	observed        // in an episode
+	suspended       // ewma gives it only trials
+	halfOpen        // after an ejection: every balancer gives it only trials
+	ejected
+)
+
+const (
+	// Evidence is a log-likelihood ratio: chance produces x in fewer than one of e^x episodes. A wrong suspension ends
+	// after firstTrial, so it needs less.
+	evidenceToSuspend = 4
+	evidenceToEject   = 16
+	// An outlier has less than this part of the success rate of the others.
+	outlierSuccess = 0.9
+	// minCompared attempts of the others are needed to end an episode.
+	minCompared = 4
+	// confirmAfter lets the failures of the others arrive, if many requests fail at once.
+	confirmAfter = 250 * time.Millisecond
+	firstTrial   = 200 * time.Millisecond
+	trialsToPass = 3 // in a row
+)
+
+// Policy is the outlier policy of a pool.
 type Policy struct {
-	Interval      time.Duration // after each such time without an ejection, the count falls by one
-	FirstEjection time.Duration
-	MaxEjected    float64 // share of the backends that may be ejected at once, 0 to 1
+	Failures int           // before an ejection, at least
+	Eject    time.Duration // from an ejection to the trials
+	// MaxEjected is the share of the backends that may be ejected at once, from 0 to 1. At 1 none may be left for a
+	// comparison, so Failures in a row eject a backend.
+	MaxEjected float64
 }
 
-// maxEjectionFactor limits the length of an ejection to a multiple of the first one.
-const maxEjectionFactor = 10
-
-// Outliers decides which backends of one pool are ejected. It is a state machine without a
-// clock or a goroutine: call Update when a backend begins to fail, and at the time that
-// NextUpdate returns. The zero value has no backends. Calls must not overlap.
-type Outliers struct {
-	policy     Policy
-	backends   map[string]*outlier
-	nextUpdate time.Time // zero: none is due
-}
-
-// outlier is the state of one backend.
-type outlier struct {
-	ejected   bool
-	since     time.Time // last time that ejected changed
-	until     time.Time // end of the ejection; or when ejections falls by one
-	ejections int       // in a row
-}
+func (p Policy) compares() bool { return p.MaxEjected < 1 }
 
 // Ejection describes an ejected backend.
 type Ejection struct {
-	Name         string
-	Since, Until time.Time
-	Times        int // ejections in a row, with this one
+	Since, Until time.Duration
+	Times        int // without a recovery, including this one
 }
 
-// Configure sets the policy and the names of the backends. Backends that stay keep their
-// ejections.
-func (o *Outliers) Configure(p Policy, names []string) {
-	old := o.backends
-	o.policy, o.backends = p, map[string]*outlier{}
-	for _, name := range names {
-		o.backends[name] = cmp.Or(old[name], new(outlier))
-	}
-}
+type tally struct{ successes, failures int64 }
 
-// Update ejects failing backends and ends the ejections whose time is over. It returns the
-// sorted names of both. At most Policy.MaxEjected of the backends are ejected at once, but
-// one of several always can be. If more of them fail, another Update is due after
-// Policy.Interval.
-func (o *Outliers) Update(now time.Time, failing func(name string) bool) (ejected, restored []string) {
-	names := slices.Sorted(maps.Keys(o.backends))
-	count := 0
-	for _, name := range names {
-		if b := o.backends[name]; b.ejected && now.Before(b.until) {
-			count++
-		} else if b.ejected {
-			*b = outlier{since: now, until: now.Add(o.policy.Interval), ejections: b.ejections}
-			restored = append(restored, name)
-		} else {
-			b.forgive(now, o.policy.Interval)
-		}
-	}
-	waiting := false
-	for _, name := range names {
-		b := o.backends[name]
-		if b.ejected || slices.Contains(restored, name) || !failing(name) {
-			continue // the failures of a restored backend are older than its ejection
-		}
-		if count >= o.maxEjected() {
-			waiting = true
-			continue
-		}
-		b.eject(now, o.policy.FirstEjection)
-		ejected = append(ejected, name)
-		count++
-	}
-	o.schedule(now, waiting)
-	return ejected, restored
-}
+func (t tally) attempts() float64    { return float64(t.successes + t.failures) }
+func (t tally) successRate() float64 { return float64(t.successes) / t.attempts() }
 
-// maxEjected returns how many backends may be ejected at once. A single backend is ejected
-// only if the policy allows all.
-func (o *Outliers) maxEjected() int {
-	n := len(o.backends)
-	if n < 2 && o.policy.MaxEjected < 1 || o.policy.MaxEjected == 0 {
+// likelihood returns the log-likelihood of the counts at their own rate.
+func (t tally) likelihood() float64 {
+	if t.successes == 0 || t.failures == 0 {
 		return 0
 	}
-	return max(1, int(o.policy.MaxEjected*float64(n)+1e-9))
+	return float64(t.successes)*math.Log(t.successRate()) + float64(t.failures)*math.Log(1-t.successRate())
 }
 
-func (b *outlier) eject(now time.Time, first time.Duration) {
-	b.ejections = min(b.ejections+1, maxEjectionFactor)
-	b.ejected, b.since, b.until = true, now, now.Add(time.Duration(b.ejections)*first)
+type episode struct {
+	own         tally
+	notOthers   tally    // the part of the pool's counts that is older, or the backend's own
+	keys        []uint64 // the last values of Outcome.Key that failed
+	passed      int      // successes in a row
+	suspendedAt time.Duration
+	ejections   int
 }
 
-// forgive reduces the count of ejections by one for each interval without a new one.
-func (b *outlier) forgive(now time.Time, interval time.Duration) {
-	for b.ejections > 0 && !now.Before(b.until) {
-		b.ejections--
-		b.until = b.until.Add(interval)
+const maxKeys = 16
+
+// compare returns the evidence that s fails more often than the others (half of the G statistic: Sokal and Rohlf,
+// "Biometry", chapter 17). isAlike: it succeeds about as often.
+func (m *Monitor) compare(s *Stats) (evidence float64, isAlike bool) {
+	e := s.episode
+	own, others := e.own, tally{m.successes.Load() - e.notOthers.successes, m.failures - e.notOthers.failures}
+	switch {
+	case own.successRate() >= outlierSuccess:
+		return 0, true
+	case others.attempts() == 0:
+		return 0, false
+	case own.successRate() >= outlierSuccess*others.successRate():
+		return 0, others.attempts() >= minCompared
+	}
+	both := tally{own.successes + others.successes, own.failures + others.failures}
+	return own.likelihood() + others.likelihood() - both.likelihood(), false
+}
+
+func (m *Monitor) succeeded(s *Stats, now time.Duration, o *Outcome) {
+	e, standing := s.episode, s.standing.Load()
+	if standing < suspended && m.episodes.Load() > 0 {
+		m.successes.Add(1)
+	}
+	if standing == healthy || standing == ejected || standing == suspended && now-o.Latency < e.suspendedAt { // it began before
+		return
+	}
+	e.own.successes++
+	switch e.passed++; {
+	case standing == observed:
+		e.notOthers.successes++
+		if _, isAlike := m.compare(s); isAlike || !m.policy.compares() {
+			m.setStanding(s, healthy)
+		}
+	case e.passed < trialsToPass:
+		s.backoff = 0
+		s.nextTrial.Store(int64(now))
+	case standing == halfOpen:
+		m.setStanding(s, healthy)
+	default: // a backend that fails only some requests passes trials too, so its episode continues
+		m.setStanding(s, observed)
 	}
 }
 
-// schedule sets the time of the next update. waiting: a failing backend could not be
-// ejected.
-func (o *Outliers) schedule(now time.Time, waiting bool) {
-	o.nextUpdate = time.Time{}
-	if waiting {
-		o.nextUpdate = now.Add(o.policy.Interval)
+// failed counts a failure, and reports whether it ejects s.
+func (m *Monitor) failed(s *Stats, now time.Duration, o *Outcome) bool {
+	if o.Trial {
+		s.backOff(now, firstTrial)
 	}
-	for _, b := range o.backends {
-		if (b.ejected || b.ejections > 0) && (o.nextUpdate.IsZero() || b.until.Before(o.nextUpdate)) {
-			o.nextUpdate = b.until
+	// The caller avoids an unreachable backend anyway, and notices its return sooner than a trial would.
+	if s.standing.Load() == ejected || m.policy.compares() && (o.Result == Unreachable || len(m.members) < 2) {
+		return false
+	}
+	if s.episode == nil {
+		m.setStanding(s, observed)
+	}
+	e, standing := s.episode, s.standing.Load()
+	if e.passed = 0; !m.policy.compares() {
+		e.own.failures++
+		return (standing == halfOpen || e.own.failures >= int64(m.policy.Failures)) && m.eject(s, now)
+	}
+	if o.Key != 0 { // the others never get these requests, and might fail as well
+		if slices.Contains(e.keys, o.Key) {
+			return false
+		}
+		e.keys = append(e.keys[max(0, len(e.keys)+1-maxKeys):], o.Key)
+	}
+	if e.own.failures++; standing == observed {
+		m.failures++
+		e.notOthers.failures++
+	}
+	if e.own.failures > 1 {
+		m.reorder.Store(true)
+	}
+	switch evidence, isAlike := m.compare(s); {
+	case isAlike:
+		m.setStanding(s, healthy)
+	case evidence < evidenceToSuspend:
+	case standing == halfOpen,
+		evidence >= evidenceToEject && e.own.failures >= int64(m.policy.Failures) && e.suspendedAt > 0 && now-e.suspendedAt >= confirmAfter:
+		if m.mayEject(now) {
+			return m.eject(s, now)
+		}
+		fallthrough
+	default:
+		if standing == observed && e.own.failures > 1 && m.suspended < len(m.members)-1 {
+			m.setStanding(s, suspended)
+			e.suspendedAt, s.backoff = cmp.Or(e.suspendedAt, now), 0
+			s.backOff(now, firstTrial)
 		}
 	}
+	return false
 }
 
-// NextUpdate returns when the next Update is due, even if no other backend fails. Zero:
-// none is.
-func (o *Outliers) NextUpdate() time.Time { return o.nextUpdate }
+// Reorders reports, once, that the caller should skip a random number of turns. If a good and a bad request alternate
+// in a pool of two, one backend would otherwise get all bad ones.
+func (m *Monitor) Reorders() bool { return m.reorder.Load() && m.reorder.Swap(false) }
 
-// Ejected lists the ejected backends, sorted by name.
-func (o *Outliers) Ejected() []Ejection {
-	var out []Ejection
-	for _, name := range slices.Sorted(maps.Keys(o.backends)) {
-		if b := o.backends[name]; b.ejected {
-			out = append(out, Ejection{name, b.since, b.until, b.ejections})
+func (m *Monitor) mayEject(now time.Duration) bool {
+	most := max(1, int(m.policy.MaxEjected*float64(len(m.members))+1e-9))
+	return m.policy.MaxEjected > 0 && len(m.ejected) < most && now >= m.overload.noEjectionBefore
+}
+
+func (m *Monitor) eject(s *Stats, now time.Duration) bool {
+	m.setStanding(s, ejected)
+	*s.episode = episode{notOthers: tally{m.successes.Load(), m.failures}, ejections: s.episode.ejections + 1}
+	if m.ejected == nil {
+		m.ejected = map[*Stats]Ejection{}
+	}
+	m.ejected[s] = Ejection{now, now + m.policy.Eject, s.episode.ejections}
+	return true
+}
+
+// setStanding keeps the counts and lists of the pool in step with a change of s.
+func (m *Monitor) setStanding(s *Stats, to int32) {
+	from := s.standing.Swap(to)
+	delete(m.ejected, s)
+	if from >= suspended {
+		m.suspended--
+	}
+	if to >= suspended {
+		m.suspended++
+	}
+	switch {
+	case from == healthy && to != healthy:
+		m.episodes.Add(1)
+		s.episode = &episode{notOthers: tally{m.successes.Load(), m.failures}}
+	case from != healthy && to == healthy:
+		m.episodes.Add(-1)
+		s.episode = nil
+	}
+	if to < suspended && from >= suspended || to == halfOpen {
+		s.backoff = 0
+		s.nextTrial.Store(0)
+	}
+}
+
+// Ejected ends the ejections whose time is over, and returns the others.
+func (m *Monitor) Ejected(now time.Duration) map[*Stats]Ejection {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	for s, e := range m.ejected {
+		if now >= e.Until {
+			m.setStanding(s, halfOpen)
 		}
 	}
-	return out
+	return maps.Clone(m.ejected)
 }
+
+// IsSuspended reports whether the backend fails more often than its pool, and has not passed its trials.
+func (s *Stats) IsSuspended() bool { return s.standing.Load() >= suspended }
+
+// WasEjected reports whether the backend was ejected, and has not passed its trials.
+func (s *Stats) WasEjected() bool { return s.standing.Load() >= halfOpen }
+
+// overload finds that the rest of a pool cannot take the requests of its suspended backends. Its queues would then grow
+// until all requests fail, which is worse than the failures of one backend.
+type overload struct {
+	recent, before   average // logarithms of the latency with the time in queues: now, and before any suspension
+	failing          float64 // share of the recent attempts
+	fullSince        time.Duration
+	noEjectionBefore time.Duration
+}
+
+const (
+	// Overflow begins when the latency has grown by both of these, and is complete at twice that latency.
+	overloadFactor = 4
+	overloadDelay  = 250 * time.Millisecond
+	recentSpan     = 32
+)
+
+// observeLoad takes a sample of a backend that is not suspended, and reports whether it has ended ejections.
+func (m *Monitor) observeLoad(now time.Duration, o *Outcome, failed bool) (changed bool) {
+	l := &m.overload
+	if l.failing *= 1 - 1.0/recentSpan; failed {
+		l.failing += 1.0 / recentSpan
+	} else if o.Latency >= 0 && o.Result != Rejected {
+		x := logOf(o.Latency + o.Queued)
+		if l.recent.add(x, recentSpan); m.suspended == 0 || l.before.samples < recentSpan {
+			l.before.add(x, 32*recentSpan)
+		}
+	}
+	share := 0.0
+	if m.suspended > 0 && m.policy.compares() {
+		if before := durationOf(l.before.value); o.Crowded || o.Queued > 0 {
+			share = float64(durationOf(l.recent.value))/float64(max(overloadFactor*before, before+overloadDelay)) - 1
+		}
+		if share < 1 {
+			l.fullSince = now
+		} else if now-l.fullSince > 3*maxBackoff { // the overflow does not help, so the delay has another cause
+			l.before.value = l.recent.value
+		}
+		share = min(max(share, 4*(l.failing-0.5), 0), 1)
+	}
+	if n := int32(1000 * share); n != m.overflow.Load() {
+		m.overflow.Store(n)
+	}
+	if share == 0 {
+		return false
+	}
+	l.noEjectionBefore, changed = now+maxBackoff, len(m.ejected) > 0
+	for s := range m.ejected {
+		m.setStanding(s, halfOpen)
+	}
+	return changed
+}
+
+// Overflows reports whether a suspended backend gets its turn, because the others are overloaded. random is that of the pick.
+func (m *Monitor) Overflows(random uint64) bool { return int32(random%1000) < m.overflow.Load() }

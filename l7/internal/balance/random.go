@@ -6,7 +6,7 @@ type random struct {
 	draw alias
 }
 
-func newRandom(candidates []Candidate) Balancer {
+func newRandom(candidates []Candidate, _ Options) Balancer {
 	s := newSet(candidates)
 	return &random{s, newAlias(s.weight)}
 }

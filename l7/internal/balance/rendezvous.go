@@ -25,10 +25,15 @@ func NewRendezvous(candidates []Candidate) *Rendezvous {
 func (r *Rendezvous) Pick(key uint64) int {
 	best, least := -1, math.Inf(1)
 	for i, h := range r.hashes {
-		share := (float64(next(key^h)>>11) + 0.5) / (1 << 53) // between 0 and 1
-		if cost := -math.Log(share) / r.weights[i]; cost < least {
+		if cost := RendezvousCost(key, h, r.weights[i]); cost < least {
 			best, least = i, cost
 		}
 	}
 	return best
+}
+
+// RendezvousCost ranks a candidate for a key, by the Hash of its name. The one with the least cost gets the key.
+func RendezvousCost(key, name uint64, weight float64) float64 {
+	share := (float64(next(key^name)>>11) + 0.5) / (1 << 53) // between 0 and 1
+	return -math.Log(share) / weight
 }

@@ -32,10 +32,10 @@ const (
 	maxPoints     = 1 << 20
 )
 
-func newRingHash(candidates []Candidate) Balancer {
+func newRingHash(candidates []Candidate, o Options) Balancer {
 	s := newSet(candidates)
 	r := &ringHash{set: s}
-	r.init(&s)
+	r.init(&s, o.MaxLoad)
 	each := math.Min(defaultPoints, maxPoints/math.Max(float64(len(s.index)), 1)) / s.mean()
 	counts := make([]int, len(s.index)) // points of each candidate
 	sum := 0

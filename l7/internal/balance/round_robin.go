@@ -1,6 +1,9 @@
 package balance
 
-import "sync/atomic"
+import (
+	"slices"
+	"sync/atomic"
+)
 
 // roundRobin picks the candidates in turns, by weight and evenly spread, without a lock. It
 // is a static stride scheduler.
@@ -11,23 +14,25 @@ import "sync/atomic"
 // weights no candidate is skipped.
 type roundRobin struct {
 	set
-	max   uint64
-	turns []uint16 // all picks of max rounds, if most candidates are skipped; nil if few are
-	id    uint64
-	first atomic.Uint64 // the first turn
+	max    uint64
+	turns  []uint16 // all picks of max rounds, if most candidates are skipped; nil if few are
+	id     uint64
+	shared *atomic.Uint64 // replaces first and counter; may be nil
+	first  atomic.Uint64  // the first turn
 
 	_       [56]byte      // each pick reads the fields above
 	counter atomic.Uint64 // turns taken
 	_       [56]byte
 }
 
-func newRoundRobin(candidates []Candidate) Balancer {
+func newRoundRobin(candidates []Candidate, o Options) Balancer {
 	r := new(roundRobin)
-	r.init(candidates)
+	r.init(candidates, o)
 	return r
 }
 
-func (r *roundRobin) init(candidates []Candidate) {
+func (r *roundRobin) init(candidates []Candidate, o Options) {
+	r.shared = o.Counter
 	r.set, r.id = newSet(candidates), lastID.Add(1)
 	divisor := uint64(0)
 	for _, w := range r.weight {
@@ -94,21 +99,29 @@ func gcd(a, b uint64) uint64 {
 const maxTurns = 4096
 
 func (r *roundRobin) Pick(o PickOptions) int {
+	if i := r.nextAllowed(&o); i >= 0 {
+		return r.index[i]
+	}
+	return -1
+}
+
+// nextAllowed returns the next candidate with a turn that is not excluded, as an index in set, or -1.
+func (r *roundRobin) nextAllowed(o *PickOptions) int {
 	if len(r.index) == 0 {
 		return -1
 	}
 	for range maxTurns {
-		i, ok := r.turn(&o)
+		i, ok := r.turn(o)
 		if !ok {
 			continue
 		}
-		if at := r.index[i]; !o.excludes(at) {
-			return at
+		if !o.excludes(r.index[i]) {
+			return i
 		} else if len(o.Excluded) >= len(r.index) {
 			break
 		}
 	}
-	return r.firstAllowed(below(o.Random, len(r.index)), &o)
+	return slices.Index(r.index, r.firstAllowed(below(o.Random, len(r.index)), o))
 }
 
 // take takes n consecutive turns, and returns the number of those before them.
@@ -116,6 +129,9 @@ func (r *roundRobin) Pick(o PickOptions) int {
 // The first turn is random. A balancer is built again whenever a candidate goes up or down. If
 // all began with the same turn, the first candidates would get more requests than the last.
 func (r *roundRobin) take(n, random uint64) uint64 {
+	if r.shared != nil {
+		return r.shared.Add(n) - n
+	}
 	if r.first.Load() == 0 && r.counter.Load() == 0 {
 		r.first.CompareAndSwap(0, random>>32)
 	}

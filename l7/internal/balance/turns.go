@@ -6,8 +6,8 @@ import (
 )
 
 // Turns has the turns that one thread has taken from the counters of balancers in advance. A thread that picks less
-// than once a second takes one at a time. Otherwise it takes a run of consecutive turns, and uses all of them: the shares
-// stay exact, but the order is that of each thread. The zero value is ready for use.
+// than once a second takes one at a time. Otherwise it takes a run of consecutive turns, and uses all of them unless a long burst
+// ends. So the shares hold, but the order is that of each thread. The zero value is ready for use.
 type Turns [16]run
 
 type run struct {
@@ -45,6 +45,9 @@ func (t *Turns) next(r *roundRobin, o *PickOptions) uint64 {
 		return r.take(1, o.Random)
 	}
 	if own.lastPick = o.Now; paused {
+		if own.picks > maxRun { // the rest of a long run would keep single requests out of turn
+			own.next = own.end
+		}
 		own.picks = 0
 	}
 	if own.next == own.end {

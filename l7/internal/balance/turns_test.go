@@ -12,15 +12,19 @@ func evenRoundRobin(n int) *roundRobin {
 	for i := range all {
 		all[i].Weight = 1
 	}
-	return newRoundRobin(all).(*roundRobin)
+	return newRoundRobin(all, Options{}).(*roundRobin)
 }
 
 func TestThreadsUseEveryTurnOnce(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		r, threads, used, now := evenRoundRobin(3), make([]Turns, 3), map[uint64]bool{}, time.Duration(0)
+		left := uint64(0)
 		for range rapid.IntRange(1, 30).Draw(t, "bursts") {
 			own := &threads[rapid.IntRange(0, 2).Draw(t, "thread")]
 			now += time.Duration(rapid.IntRange(0, 1200).Draw(t, "pause")) * time.Millisecond
+			if run := own[r.id%uint64(len(own))]; now-run.lastPick > runPause && run.picks > maxRun {
+				left += run.end - run.next
+			}
 			for range rapid.IntRange(1, 400).Draw(t, "picks") {
 				turn := own.next(r, &PickOptions{Now: now})
 				if used[turn] {
@@ -29,7 +33,6 @@ func TestThreadsUseEveryTurnOnce(t *testing.T) {
 				used[turn] = true
 			}
 		}
-		left := uint64(0)
 		for i := range threads {
 			own := threads[i][r.id%uint64(len(threads[i]))]
 			left += own.end - own.next

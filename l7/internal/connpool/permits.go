@@ -148,7 +148,7 @@ func (c *Permits) IsWanted() bool {
 
 // Waiters are the clients of a process that wait for a permit.
 type Waiters struct {
-	Number *atomic.Int64
+	Number func() int64
 	Limit  int
 	Wake   func() // is called while there is room; it must not block
 }
@@ -171,7 +171,7 @@ func (c *Permits) poll() bool {
 	c.Settle()
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	if c.waiters != nil && c.waiters.Number.Load() == 0 {
+	if c.waiters != nil && c.waiters.Number() == 0 {
 		c.waiters = nil
 	}
 	w := c.waiters

@@ -1,6 +1,7 @@
 package connpool
 
 import (
+	"slices"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -12,7 +13,7 @@ import (
 // This file orders the requests and TCP connections that wait because their backend has
 // reached its limit of connections or requests, and wakes them on their event loops.
 
-// Queue has the waiters of one address. It uses fair queueing, see fairshare.Queue, over all threads and all
+// Queue has the waiters of one pool, or those that need one address. It uses fair queueing, see fairshare.Queue, over all threads and all
 // pools of the address, except for OtherThreadDelay. So the order is first come, first served
 // while each has one request. The time of each operation does not depend on the number of entries.
 //
@@ -33,7 +34,7 @@ type Waiter interface {
 	TryConnect() bool
 }
 
-// Backend is the address as one pool sees it. Any thread may call its methods.
+// Backend is an address as one pool sees it, or any backend of a pool. Any thread may call its methods.
 type Backend interface {
 	HasRoom() bool       // it is below the pool's limit of requests
 	HasConnection() bool // it has an idle connection, or may get another one
@@ -66,13 +67,25 @@ type QueueEntry struct {
 func (p *QueueEntry) Reset() { *p = QueueEntry{} }
 
 // Add adds a waiter, in its loop. p must be zero. The caller then checks for room, and calls WakeNext if there is some.
-func (q *Queue) Add(p *QueueEntry, t Ticket) {
+func (q *Queue) Add(p *QueueEntry, t Ticket) (wasEmpty bool) {
 	p.Ticket, p.Since = t, t.Loop.Now()
-	q.Count.Add(1)
+	wasEmpty = q.Count.Add(1) == 1
 	q.mu.Lock()
 	defer q.mu.Unlock()
 	p.position.Value, p.subqueue = p, q.subqueue(p)
 	p.subqueue.waiting.Push(&p.position, t.Client, p.Since)
+	return wasEmpty
+}
+
+// HasWokenBefore reports whether an entry that was added before a time is about to connect. The waiters of another
+// queue for the same backend leave the room to it.
+func (q *Queue) HasWokenBefore(since time.Duration) bool {
+	if q.Count.Load() == 0 {
+		return false
+	}
+	q.mu.Lock()
+	defer q.mu.Unlock()
+	return slices.ContainsFunc(q.wakeLists, func(d *wakeList) bool { return d.entries.first != nil && d.entries.first.Since < since })
 }
 
 // Remove removes an entry, in its loop. A caller whose entry was woken and does not use the room must call WakeNext.

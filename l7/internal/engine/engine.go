@@ -14,6 +14,7 @@ import (
 
 	"github.com/cirque-lb/lb"
 	"github.com/cirque-lb/lb/internal/state"
+	"github.com/cirque-lb/lb/internal/stats"
 	"github.com/cirque-lb/lb/l7/fairshare"
 	"github.com/cirque-lb/lb/l7/internal/certs"
 	"github.com/cirque-lb/lb/l7/internal/connpool"
@@ -47,6 +48,8 @@ type Engine struct {
 	Limits       *quota.Table
 	permits      *connpool.Node // of backends; nil: no other process shares Limits
 	ClientCounts *quota.Counts  // keys of client networks
+	balancerKeys *quota.Counts  // of turns and connections
+	poolWaiters  atomic.Int64   // in the queues of all pools
 	Memory       memlimit.Watcher
 	Handshakes   *fairshare.Gate
 	Certificates certs.Store
@@ -65,9 +68,10 @@ type Engine struct {
 	Loads          map[lb.BackendID]*load
 	lastLoad       int                        // number of the newest load
 	fenced         map[lb.BackendID]lb.Reason // see upstream_fence.go; replaced, never changed
-	budgets        map[string]*RetryBudget
+	pools          map[string]*poolState
 	filterTimes    map[string]*telemetry.PhaseTimes
-	outliers       outlierDetectors
+	ejected        map[lb.BackendID]*stats.Ejection // replaced, never changed
+	ejectionTimer  *time.Timer                      // end of the next ejection; nil before the first
 	slowStarts     slowStarts
 	slowStartTimer *time.Timer // next step of a slow start; nil before the first
 }
@@ -81,13 +85,14 @@ func New(o Options) (*Engine, error) {
 	}
 	p := &Engine{
 		options: o, Log: o.Log,
-		endpoints: map[endpointKey]*Endpoint{}, Loads: map[lb.BackendID]*load{}, budgets: map[string]*RetryBudget{}, filterTimes: map[string]*telemetry.PhaseTimes{},
+		endpoints: map[endpointKey]*Endpoint{}, Loads: map[lb.BackendID]*load{}, pools: map[string]*poolState{}, filterTimes: map[string]*telemetry.PhaseTimes{},
 		slowStarts: slowStarts{}, Handshakes: tlsconn.NewHandshakeGate(), attempts: make(attemptBatches, o.Threads),
 	}
 	if err := p.openLimits(o.Limits); err != nil {
 		return nil, err
 	}
 	p.ClientCounts = p.Limits.Counts("clients", nil)
+	p.balancerKeys = p.Limits.Counts("balancers", nil)
 	p.state.SessionKey = make([]byte, 32)
 	rand.Read(p.state.SessionKey) // it never returns an error
 	p.EndpointList.Store(new([]*Endpoint))
@@ -129,7 +134,6 @@ func (en *Engine) Commit(s *Snapshot) {
 	}
 	en.Snapshot = s
 	en.Certificates.Commit(s.Config, s.serverTLS)
-	en.outliers.configure(s.Config.Pools, unchanged, en.detectOutliers)
 
 	en.retireEndpoints()
 	en.retireLoads(unchanged)
@@ -202,7 +206,12 @@ func (en *Engine) retireLoads(unchanged map[string]bool) {
 		}
 	}
 	en.lingering = lingering
-	maps.DeleteFunc(en.budgets, func(name string, _ *RetryBudget) bool { return en.Snapshot.ByName[name] == nil })
+	for name, p := range en.pools {
+		if en.Snapshot.ByName[name] == nil {
+			p.retired.Store(true)
+			delete(en.pools, name)
+		}
+	}
 }
 
 // SetState sets the health of the backends and the operator overrides. It closes
@@ -216,10 +225,14 @@ func (en *Engine) SetState(s state.State) {
 	en.slowStarts.addRestored(&en.state, &s, time.Now())
 	was := en.state.Disabled()
 	en.closeUnused(&en.state, &s)
+	down := newlyDown(&en.state, &s)
 	en.state = s
 	en.markDrained(nil)
 
 	en.switchView()
+	if len(down) > 0 {
+		en.onEachThread(func(t *Thread) { t.retryUnanswered(down) })
+	}
 
 	if disabled := s.Disabled(); len(disabled) > 0 {
 		newly := maps.Clone(disabled)
@@ -239,13 +252,14 @@ func (en *Engine) replaceView(sameState bool) {
 	if en.Snapshot == nil {
 		return
 	}
-	inputs := ViewInputs{State: en.state, ejected: en.outliers.ejected, slowStarts: en.slowStarts, Now: time.Now(),
+	inputs := ViewInputs{State: en.state, ejected: en.ejected, counts: en.Limits, slowStarts: en.slowStarts, Now: time.Now(),
 		Old: en.View.Load(), unchanged: sameState}
 	v, err := NewView(en.Snapshot, inputs)
 	if err != nil { // Prepare has built it once
 		en.Log.Error("cannot build the view", "err", err)
 		return
 	}
+	en.configureMonitors(v)
 	en.storeAndFence(v)
 	en.reselectQueued(v)
 	en.scheduleSlowStart(v)

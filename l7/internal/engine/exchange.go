@@ -101,6 +101,7 @@ type Upstream interface {
 //	attempt, connect, connected   get a connection to a backend
 //	upstreamPhases, sendRequest   send the head
 //	RequestBody                   sends the body, meanwhile        exchange.go
+//	endAttempt                    reports the outcome              exchange_outcome.go
 //	attemptFailed, retry          start another attempt            exchange_retry.go
 //	UpstreamHead, responsePhases  receive and filter the head      exchange_response.go
 //	sendResponseHead              sends it to the client
@@ -157,6 +158,7 @@ type Exchange struct {
 
 	// The attempts.
 	history          attemptHistory
+	load             attemptLoad   // of the current one
 	ownHash          uint64        // of Session.SetHashKey; 0: none
 	dispatchedAt     time.Duration // loop time at which the pool was selected
 	pickedByBalancer bool          // not by a filter
@@ -380,6 +382,9 @@ func (x *Exchange) UpstreamInterim(status int, h l7.Header) {
 // must stay valid until the response has ended. end: the response has no body, and the
 // upstream has dropped its reference to the exchange.
 func (x *Exchange) UpstreamHead(res *l7.Response, end bool) {
+	if x.countedInLoad && !x.load.hasHead {
+		x.noteHead(res, end)
+	}
 	if res.Status >= 400 && x.retryStatus(res, end) {
 		return
 	}
@@ -393,7 +398,6 @@ func (x *Exchange) UpstreamHead(res *l7.Response, end bool) {
 	x.respondedAt = x.Thread.Loop.Now()
 	x.Session.Response = res
 	if x.Backend != nil { // else a responder has sent it
-		x.observeResponse(res)
 		if x.Responder != nil {
 			x.Responder.Observe(res) // before a Response phase can fail or the client can leave
 		}
@@ -462,6 +466,9 @@ func (x *Exchange) UpstreamTrailers(h l7.Header) {
 	if x.Finished {
 		return
 	}
+	if x.countedInLoad {
+		x.noteCallStatus(h)
+	}
 	x.upstreamDone()
 	if x.suspension.deferEvent(deferredEvent{kind: eventUpstreamTrailers, header: h}) {
 		return
@@ -475,14 +482,23 @@ func (x *Exchange) UpstreamTrailers(h l7.Header) {
 // UpstreamFailed ends the attempt without a complete response. The upstream has dropped
 // its reference to the exchange.
 func (x *Exchange) UpstreamFailed(e *l7.Error) {
+	x.Upstream = nil
+	x.failAttempt(e)
+}
+
+// failAttempt aborts the attempt. A retry or the error response follows.
+func (x *Exchange) failAttempt(e *l7.Error) {
 	if x.Finished {
 		return
 	}
-	x.DetachUpstream()
-	if x.suspension.deferEvent(deferredEvent{kind: eventUpstreamFailed, err: e}) {
-		return
+	if x.pastDeadline() { // a gRPC backend ends the call at the client's deadline
+		x.endAttempt(errAbandoned)
+	} else {
+		x.endAttempt(e)
 	}
-	x.attemptFailed(e)
+	if !x.suspension.deferEvent(deferredEvent{kind: eventUpstreamFailed, err: e}) {
+		x.attemptFailed(e)
+	}
 }
 
 // upstreamWritable resumes the request's body after Upstream.Buffered has fallen below

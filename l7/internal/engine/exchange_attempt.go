@@ -51,7 +51,7 @@ func (x *Exchange) dispatch() {
 func (x *Exchange) dispatchTo(pool *Pool) {
 	x.SetPool(pool)
 	x.dispatchedAt = x.Thread.Loop.Now()
-	x.Thread.Engine.attempts.Request(x.Thread.Index, pool.budget, pool.Index, x.dispatchedAt)
+	x.Thread.Engine.attempts.Request(x.Thread.Index, &pool.budget, pool.Index, x.dispatchedAt)
 	x.attempt()
 }
 
@@ -75,11 +75,11 @@ func (x *Exchange) ChoosePool() *Pool {
 func (x *Exchange) attempt() {
 	x.Session.Attempt++
 	x.setBackend(nil)
-	x.pickedByBalancer = false
+	x.pickedByBalancer, x.load = false, attemptLoad{}
 	if p := x.Pool(); p != nil && p.Config.Fallback != "" {
 		if to := x.View.FallBack(x.Thread, p, &x.history.tried); to != p {
 			x.SetPool(to)
-			x.Thread.Engine.attempts.Request(x.Thread.Index, to.budget, to.Index, x.Thread.Loop.Now())
+			x.Thread.Engine.attempts.Request(x.Thread.Index, &to.budget, to.Index, x.Thread.Loop.Now())
 		}
 	}
 	x.pickPhases(0)
@@ -126,22 +126,21 @@ func (x *Exchange) pickByBalancer() {
 	}
 }
 
-// connect gets a connection to b, or waits in the queue of b if b is full. If an operator
+// connect gets a connection to b, or waits in a queue if b is full. If an operator
 // drains b, the balancer selects another backend.
 func (x *Exchange) connect(b *Backend) {
 	x.setBackend(b)
 	x.attemptedAt = x.Thread.Loop.Now()
-	reserved := (b.Load.Pending.Load() == 0 || x.boundTo(b.Pool) != nil) && b.reserve()
+	reserved := (!b.HasWaitersBefore(x.load.isFree) || x.boundTo(b.Pool) != nil) && b.reserve()
 	if !reserved && b.Load.drained.Load() {
 		x.pickByBalancer()
 		return
 	}
-	x.Thread.backends.Request(&b.Load.Backend, b.Load.number)
 	if x.trace != nil {
 		x.beginAttemptSpan(b)
 	}
 	if reserved {
-		if x.connectReserved() {
+		if x.connectReserved(b) {
 			return
 		}
 		b.Endpoint.wakeQueue(x.Thread)
@@ -149,11 +148,10 @@ func (x *Exchange) connect(b *Backend) {
 	x.enqueue(b)
 }
 
-// connectReserved takes an idle connection to the attempt's backend or opens one. The
+// connectReserved takes an idle connection to b or opens one. The
 // request is counted in the backend's load already. If the backend has no connection for
 // it, connectReserved takes it out of the load and returns false.
-func (x *Exchange) connectReserved() bool {
-	b := x.Backend
+func (x *Exchange) connectReserved(b *Backend) bool {
 	up, reused, err := x.Thread.connect(x, b, x.history.needsNewConnection)
 	if err != nil && isFull(err) {
 		b.end()
@@ -163,7 +161,14 @@ func (x *Exchange) connectReserved() bool {
 		x.queueTime += x.QueueEntry.Leave(OutcomeServed)
 	}
 	x.attemptedAt = x.Thread.Loop.Now()
-	x.countedInLoad = true
+	if b != x.Backend { // it was free first
+		x.setBackend(b)
+		if x.load.isTrial = false; x.trace != nil {
+			x.trace.attempt.backend = b
+		}
+	}
+	x.Thread.backends.Request(&b.Load.Backend, b.Load.number)
+	x.beginLoad()
 	if err != nil {
 		x.UpstreamFailed(err)
 		return true
@@ -177,7 +182,7 @@ func (x *Exchange) connectReserved() bool {
 	return true
 }
 
-// enqueue waits until b has room. All attempts together wait for connections.wait at
+// enqueue waits until b has room, or another backend that can serve the request. All attempts together wait for connections.wait at
 // most.
 func (x *Exchange) enqueue(b *Backend) {
 	left := b.Pool.Config.Connections.Wait - x.queueTime
@@ -187,17 +192,21 @@ func (x *Exchange) enqueue(b *Backend) {
 		return
 	}
 	x.setTimer(waitQueue, left)
-	x.Thread.Enqueue(x, x.Session.ShareOwner(), &x.QueueEntry, b)
+	x.Thread.Enqueue(x, x.Session.ShareOwner(), &x.QueueEntry, b, x.load.isFree && !x.chain.blockingIn) // a phase off the loop may read Session.Backend
 }
 
-// TryConnect implements waiter.
-func (x *Exchange) TryConnect() bool {
-	return x.Backend.reserve() && x.connectReserved()
+// TryBackend implements waiter.
+func (x *Exchange) TryBackend(b *Backend) bool {
+	if b != x.Backend {
+		x.useState(x.Thread.Engine.View.Load())
+		x.View.ReplacePick(&x.history.tried, b)
+	}
+	return b.reserve() && x.connectReserved(b)
 }
 
 // Reselect implements waiter.
 func (x *Exchange) Reselect(current *View) {
-	x.DetachUpstream()
+	x.endAttempt(nil)
 	x.useState(current)
 	x.history.unprocessed++
 	if !x.suspension.deferEvent(deferredEvent{kind: eventReselect}) {
@@ -348,23 +357,10 @@ func (x *Exchange) newResponseH1() *responseState {
 	return x.responseH1
 }
 
-// DetachUpstream ends an attempt whose connection or stream has ended: it removes the attempt
-// from the load of its backend. An attempt that waits leaves the queue of its backend.
+// DetachUpstream ends an attempt whose upstream has dropped its reference to the exchange.
 func (x *Exchange) DetachUpstream() {
-	if x.QueueEntry.Queue != nil {
-		x.queueTime += x.QueueEntry.Leave("gone")
-	}
 	x.Upstream = nil
-	x.wait = waitNothing
-	x.requestHeadSent = false
-	if x.countedInLoad {
-		x.countedInLoad = false
-		b := x.Backend
-		b.end()
-		if b.Endpoint.Key.Protocol != config.HTTP1 || b.Pool.Config.Connections.Requests > 0 {
-			b.Endpoint.wakeQueue(x.Thread)
-		}
-	}
+	x.endAttempt(nil)
 }
 
 // upstreamDone ends the attempt after a complete response. The rest of the request is not
@@ -378,10 +374,6 @@ func (x *Exchange) upstreamDone() {
 
 // abortAttempt ends the attempt early, if there is one, and drops the buffered body.
 func (x *Exchange) abortAttempt() {
-	if x.Upstream != nil {
-		x.observeAbandoned()
-		x.Upstream.Abort()
-	}
-	x.DetachUpstream()
+	x.endAttempt(errAbandoned)
 	x.buffer.drop(x.Thread.Loop)
 }

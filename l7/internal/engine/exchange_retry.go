@@ -6,6 +6,7 @@ import (
 
 	"github.com/cirque-lb/lb"
 	"github.com/cirque-lb/lb/config"
+	"github.com/cirque-lb/lb/internal/state"
 	"github.com/cirque-lb/lb/l7"
 	"github.com/cirque-lb/lb/l7/internal/httpmsg"
 	"github.com/cirque-lb/lb/l7/internal/loop"
@@ -39,6 +40,7 @@ type attemptHistory struct {
 	unprocessed        int   // attempts that no backend processed; they do not count in retry.attempts
 	maybeProcessed     bool  // a backend may have processed one of the failed attempts
 	needsNewConnection bool  // the next attempt uses no idle connection
+	blamesBackend      bool  // an attempt has failed in a way that healthy backends do not cause
 	isolated           bool  // the backend closed an HTTP/2 connection during this request: the next attempt shares no connection
 }
 
@@ -68,7 +70,7 @@ func (x *Exchange) needsReplayBuffer() bool {
 	case x.Pool().Config.Protocol != config.HTTP1 && on.refused, x.connectionReused && on.reset:
 		return true
 	}
-	return ((on.timeout || len(x.Route.Config.Retry.Status) > 0) && x.isIdempotent() || len(x.chain.retryStatus) > 0) && x.attemptsLeft()
+	return ((on.timeout || on.reset || len(x.Route.Config.Retry.Status) > 0) && x.isIdempotent() || len(x.chain.retryStatus) > 0) && x.attemptsLeft()
 }
 
 // attemptsLeft reports whether retry.attempts allows one more attempt. Attempts that
@@ -85,7 +87,6 @@ func (x *Exchange) attemptFailed(e *l7.Error) {
 		x.deadlineExceeded()
 		return
 	}
-	x.countFailure(e)
 	x.history.failed(e)
 	switch {
 	case x.responseHeadSent:
@@ -97,24 +98,6 @@ func (x *Exchange) attemptFailed(e *l7.Error) {
 	default:
 		x.Fail(e)
 	}
-}
-
-// countFailure counts a failed attempt against its backend. Streams above the last one of a
-// GOAWAY do not count: some backends close each connection after a number of requests.
-func (x *Exchange) countFailure(e *l7.Error) {
-	if e.Failure == l7.FailedGoaway || e.Source != l7.FromUpstream || x.Backend == nil {
-		return
-	}
-	switch reach := &x.Backend.Endpoint.Reachability; {
-	case e.Failure == l7.FailedConnect:
-		reach.ConnectFailed(x.Thread.Loop.Now())
-	case e.Failure == l7.FailedNoResponse && !x.connectionReused:
-		reach.connectionEnded(x.Thread.Loop.Now())
-	}
-	if r := x.Session.Response; r == nil || r.Status < 500 { // observeResponse counts the others
-		x.Backend.Load.failed()
-	}
-	x.observeFailure(e)
 }
 
 // canReplayBody reports whether another attempt can send the body from its beginning.
@@ -133,7 +116,7 @@ func (x *Exchange) mayRetry(e *l7.Error) bool {
 		return true
 	}
 	t, share := x.Thread, float64(x.Route.Config.Retry.Budget)
-	return x.attemptsLeft() && t.Engine.attempts.retry(t.Index, x.Pool().budget, t.Loop.Now(), x.Session.ShareOwner().Network, share)
+	return x.attemptsLeft() && t.Engine.attempts.retry(t.Index, &x.Pool().budget, t.Loop.Now(), x.Session.ShareOwner().Network, share)
 }
 
 // maxUnprocessed limits the free retries of a request, see retryIsFree.
@@ -149,13 +132,14 @@ func (x *Exchange) retryIsFree(e *l7.Error) bool {
 	if e.Failure != l7.FailedConnect && (x.connectionReused || e.Failure != l7.FailedNoResponse) {
 		return true
 	}
-	return x.pickedByBalancer && x.hasUntriedBackend()
+	return x.pickedByBalancer && x.View.Candidates(x.Pool()) > len(x.history.tried)
 }
 
 // hasUntriedBackend reports whether the balancer has a backend that this request did not
 // try.
 func (x *Exchange) hasUntriedBackend() bool {
-	return len(x.View.PoolViews[x.Pool().Index].Candidates) > len(x.history.tried)
+	c := &x.View.PoolViews[x.Pool().Index]
+	return len(c.Backends)+c.backups > len(x.history.tried)
 }
 
 // retriesAfter reports whether the route's retry.on includes the failure e.
@@ -168,8 +152,8 @@ func (x *Exchange) retriesAfter(e *l7.Error) bool {
 		return on.refused
 	case l7.FailedNoResponse:
 		// If an idle connection ends at its next request, the backend was probably
-		// closing it.
-		return on.reset && (!e.Sent || x.connectionReused && x.isIdempotent())
+		// closing it. After the reset of a new one, only another backend can help.
+		return on.reset && (!e.Sent || x.isIdempotent() && (x.connectionReused || !x.interimSent && x.hasUntriedBackend()))
 	case l7.FailedTimeout:
 		return on.timeout && x.mayRetryTimeout()
 	case l7.FailedStatus:
@@ -184,7 +168,7 @@ func (x *Exchange) retryStatus(res *l7.Response, end bool) bool {
 	if x.Backend == nil || x.suspension.active || x.headDeferred {
 		return false
 	}
-	listed := x.Route.Config.Retry.Status.Contains(res.Status) && x.hasUntriedBackend() && x.isIdempotent()
+	listed := (x.Route.Config.Retry.Status.Contains(res.Status) || res.Status >= 500 && x.expectsFailure()) && x.hasUntriedBackend() && x.isIdempotent()
 	if !listed && !slices.ContainsFunc(x.chain.retryStatus, func(i int) bool { return x.callRetryStatus(&x.chain.Filters[i], res) }) {
 		return false
 	}
@@ -192,14 +176,62 @@ func (x *Exchange) retryStatus(res *l7.Response, end bool) bool {
 	if x.pastDeadline() || !x.mayRetry(e) {
 		return false
 	}
-	x.respondedAt, x.history.maybeProcessed = x.Thread.Loop.Now(), true
-	x.observeResponse(res)
-	if !end {
-		x.Upstream.Abort()
+	if x.history.maybeProcessed = true; end {
+		x.Upstream = nil
 	}
-	x.DetachUpstream()
+	x.endAttempt(nil)
 	x.retryPhases(0, e)
 	return true
+}
+
+// expectsFailure reports whether the attempt is a trial of a failing backend. Its client should not pay for that, so
+// an error status or a late response is followed by a retry, if the method permits it.
+func (x *Exchange) expectsFailure() bool { return x.load.isTrial && x.Backend.Load.Stats.IsSuspended() }
+
+// minTrialTimeout is the least time that a failing backend has to respond to a trial.
+const minTrialTimeout = time.Second
+
+// newlyDown returns the backends whose check has begun to fail.
+func newlyDown(before, now *state.State) map[lb.BackendID]bool {
+	down := map[lb.BackendID]bool{}
+	for id, h := range now.Health {
+		if h == lb.Down && before.Health[id] != lb.Down {
+			down[id] = true
+		}
+	}
+	return down
+}
+
+// retryUnanswered repeats the requests that wait for a backend that is down and silent. One that fails its check on
+// purpose, before it stops, still responds and keeps its requests.
+func (t *Thread) retryUnanswered(down map[lb.BackendID]bool) {
+	for _, x := range slices.Clone(t.Active) {
+		if b := x.Backend; x.countedInLoad && down[b.ID()] && b.Load.Stats.Silence(t.Loop.Now()) > max(time.Second, b.Pool.monitor.Late()) {
+			x.retryElsewhere()
+		}
+	}
+}
+
+// retryElsewhere replaces an attempt without a response, whose backend is down. If that is not safe, or no backend is
+// up, it returns false and the attempt continues.
+func (x *Exchange) retryElsewhere() bool {
+	if x.wait != waitResponseHead || x.suspension.active || x.interimSent || x.kind == KindPeerCall || !x.isIdempotent() {
+		return false
+	}
+	x.useState(x.Thread.Engine.View.Load())
+	e := &l7.Error{Status: 502, Source: l7.FromUpstream, Reason: lb.BackendDown, Sent: true, Failure: l7.FailedNoResponse}
+	if x.View.PoolViews[x.View.serving(x.Pool()).Index].availability != state.Available || !x.mayRetry(e) {
+		return false
+	}
+	x.replaceAttempt(e)
+	return true
+}
+
+// replaceAttempt aborts an attempt that a backend may be processing, after mayRetry has permitted another one.
+func (x *Exchange) replaceAttempt(e *l7.Error) {
+	x.endAttempt(e)
+	x.history.maybeProcessed = true
+	x.retryPhases(0, e)
 }
 
 // mayRetryTimeout reports whether the request can be repeated because its response is late.
@@ -211,11 +243,14 @@ func (x *Exchange) mayRetryTimeout() bool {
 // responseTimeouts returns how long to wait for the response's head, and how much longer if
 // no retry is possible at that time.
 func (x *Exchange) responseTimeouts() (wait, extra time.Duration) {
-	t := &x.Timeout
-	if t.Attempt == 0 || !x.attemptsLeft() || !x.mayRetryTimeout() {
+	t, attempt := &x.Timeout, x.Timeout.Attempt
+	if attempt == 0 && x.expectsFailure() {
+		attempt = min(max(minTrialTimeout, 4*x.Backend.Pool.monitor.Late()), t.Request)
+	}
+	if attempt == 0 || !x.attemptsLeft() || !x.mayRetryTimeout() {
 		return t.Request, 0
 	}
-	return t.Attempt, t.Request - t.Attempt
+	return attempt, t.Request - attempt
 }
 
 // responseTimedOut follows timeout.attempt or timeout.request. After timeout.attempt
@@ -229,16 +264,11 @@ func (x *Exchange) responseTimedOut() {
 	case extra == 0 && x.streamWait() > 0:
 		x.setTimer(waitResponseHead, x.streamWait())
 	case extra == 0:
-		x.Upstream.Abort()
-		x.UpstreamFailed(e)
+		x.failAttempt(e)
 	case !x.mayRetry(e):
 		x.setTimer(waitResponseHead, extra)
 	default:
-		x.Upstream.Abort()
-		x.DetachUpstream()
-		x.countFailure(e)
-		x.history.maybeProcessed = true
-		x.retryPhases(0, e)
+		x.replaceAttempt(e)
 	}
 }
 
@@ -252,6 +282,11 @@ func (x *Exchange) retry(e *l7.Error) {
 		x.pickMatching(func(b *Backend) bool { return b == x.Backend }) // counts it as tried
 	}
 	x.requestHeadSent = false
+	if h := &x.history; !x.isRoutine(e) || e.Reason == lb.BackendDown {
+		h.blamesBackend = true
+	} else if x.Pool().Config.Hashes() && len(h.tried) > 0 { // the key keeps its backend
+		h.tried = h.tried[:len(h.tried)-1]
+	}
 	x.history.retried(e, x.connectionReused)
 	x.attempt()
 }

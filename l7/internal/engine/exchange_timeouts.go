@@ -39,6 +39,7 @@ func (x *Exchange) setTimer(w waitKind, d time.Duration) {
 // waitForResponse sets the timer for the next event after a piece of the request was sent:
 // another piece, or the response.
 func (x *Exchange) waitForResponse() {
+	x.noteRequestProgress()
 	switch {
 	case x.Session.Response != nil:
 		x.RestartTimer()
@@ -134,8 +135,7 @@ func (x *Exchange) Expired(*loop.Timer) {
 	}
 	switch x.wait {
 	case waitConnection:
-		x.Upstream.Abort()
-		x.UpstreamFailed(&l7.Error{Status: 504, Source: l7.FromUpstream, Reason: lb.ConnectTimeout, Failure: l7.FailedConnect})
+		x.failAttempt(&l7.Error{Status: 504, Source: l7.FromUpstream, Reason: lb.ConnectTimeout, Failure: l7.FailedConnect})
 	case waitQueue:
 		x.QueueEntry.Leave("timeout")
 		x.UpstreamFailed(&l7.Error{Status: 503, Reason: lb.Overload})
@@ -196,8 +196,7 @@ func (x *Exchange) responseBodyTimedOut() {
 		x.RestartTimer()
 		return
 	}
-	x.Upstream.Abort()
-	x.UpstreamFailed(&l7.Error{Status: 504, Source: l7.FromUpstream, Reason: lb.UpstreamTimeout, Sent: true})
+	x.failAttempt(&l7.Error{Status: 504, Source: l7.FromUpstream, Reason: lb.UpstreamTimeout, Sent: true})
 }
 
 // streamSilence is how long a backend may be silent before and inside a stream, unless the route

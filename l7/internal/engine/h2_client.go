@@ -37,7 +37,7 @@ type clientH2 struct {
 	maxAge         time.Duration
 	idleSince      time.Duration // start of the time without streams
 	lastReceived   time.Duration // time of the last input
-	pingSentAt     time.Duration // time of the unanswered PING; 0: none
+	pingSentAt     time.Duration // time of the last PING; 0: none
 	pings          pingBudget
 	Solo           bool // carries only one request
 	flushScheduled bool
@@ -145,7 +145,7 @@ func (t *Thread) dialH2(e *Endpoint, limits *config.PoolLimits, g *groupH2) (*cl
 
 // freeStreams returns how many more requests the connection can take.
 func (c *clientH2) freeStreams() int {
-	if c.endpoint.isStale(c.openedAt) {
+	if c.endpoint.isStale(c.openedAt) || c.awaitsPong() && c.thread.Loop.Now()-c.pingSentAt > c.limits.ConnectTimeout {
 		return 0
 	}
 	if c.Solo {
@@ -365,7 +365,7 @@ func (c *clientH2) setTimer() {
 		return
 	}
 	d := c.thread.H2.Timeouts.Check
-	if c.conn.Streams() == 0 {
+	if c.conn.Streams() == 0 && !c.awaitsPong() {
 		now := c.thread.Loop.Now()
 		d = max(0, min(c.idleSince+c.limits.IdleTimeout, c.openedAt+c.maxAge)-now)
 	}
@@ -388,7 +388,7 @@ func (c *clientH2) Expired(*loop.Timer) {
 		c.conn.Drain() // no new requests; Done after the last response
 	}
 	c.dropStalled(now)
-	if c.conn.Streams() > 0 && !c.checkAlive(now) {
+	if !c.checkAlive(now) {
 		c.close()
 		c.conn.Fail(errPingTimeout)
 		return
@@ -397,22 +397,40 @@ func (c *clientH2) Expired(*loop.Timer) {
 	c.setTimer()
 }
 
-// checkAlive sends a PING to a silent backend, and reports false if the last PING was not
+// checkAlive sends a PING to a backend whose streams are silent, and reports false if the last PING was not
 // answered in time.
 func (c *clientH2) checkAlive(now time.Duration) bool {
-	switch unheard := c.thread.H2.Timeouts.PingAfter; {
-	case now-c.lastReceived < unheard, c.pingSentAt > 0 && c.lastReceived >= c.pingSentAt:
-		c.pingSentAt = 0
-	case c.pingSentAt == 0:
-		if c.pings.spend(now, c.conn.Opened()) {
-			c.pingSentAt = now
-			c.conn.Ping()
-		}
-	case now-c.pingSentAt >= unheard:
-		return false
+	limit := c.thread.H2.Timeouts.PingAfter
+	if c.awaitsPong() {
+		return now-c.pingSentAt < limit
+	}
+	if c.conn.Streams() > 0 && now-c.lastReceived >= limit {
+		c.ping(now)
 	}
 	return true
 }
+
+// probe sends a PING after a request that was sent at a time and ends without a response, if nothing else has arrived
+// either. With short deadlines, checkAlive may never find an open stream on a connection that a firewall has forgotten.
+func (c *clientH2) probe(sentAt time.Duration) {
+	if now := c.thread.Loop.Now(); !c.closed && c.lastReceived <= sentAt && now-c.lastReceived >= minProbeSilence && !c.awaitsPong() {
+		c.ping(now)
+	}
+}
+
+// minProbeSilence keeps clients that cancel at once from causing many PINGs.
+const minProbeSilence = 500 * time.Millisecond
+
+func (c *clientH2) ping(now time.Duration) {
+	if c.pings.spend(now, c.conn.Opened()) {
+		c.pingSentAt = now
+		c.conn.Ping()
+		c.scheduleFlush()
+	}
+}
+
+// awaitsPong reports whether nothing has arrived since the last PING.
+func (c *clientH2) awaitsPong() bool { return c.pingSentAt > c.lastReceived }
 
 // dropStalled ends the requests whose bodies the backend does not read.
 func (c *clientH2) dropStalled(now time.Duration) {

@@ -290,6 +290,8 @@ func (r *RequestH2) closeError(err error) *l7.Error {
 			}
 		case !stream.Remote:
 			e.Reason = lb.UpstreamProtocol
+		case !r.headReceived && stream.Code == h2.InternalError: // as a reset of HTTP/1
+			e.Failure = l7.FailedNoResponse
 		}
 	case errors.As(err, &conn):
 		e.Reason = lb.UpstreamProtocol

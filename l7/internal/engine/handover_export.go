@@ -222,6 +222,7 @@ func (x *Exchange) Leave(continuing []string, logs bool) {
 	x.Session.Request, x.Parsed = httpmsg.CloneRequest(x.Session.Request), nil // a Blocking phase outlasts the downstream
 	x.Downstream, x.internal, x.Owner, x.Pacer, x.trace, x.dispatchedAt = Discard{}, Discard{}, nil, nil, nil, 0
 	x.Backend.BeginTransit()
+	x.load.isObserved = true // by the next process
 	x.DetachUpstream()
 	x.Finish(nil)
 }

@@ -101,7 +101,7 @@ func (t *Thread) ImportExchange(d Downstream, req *l7.Request, s *handover.Excha
 	x.namedHost, x.enteredFilters, x.private, x.BytesIn, x.bytesOut = p.host, x.turnaround, s.Private, s.BytesIn, s.BytesOut
 	x.RequestComplete, x.maxBody, x.interimSent = s.Request.Complete, s.Request.MaxBody, s.Request.HasInterim
 	x.Session.Attempt, x.history.unprocessed, x.history.maybeProcessed, x.ownHash = a.Number, a.Unprocessed, a.MaybeProcessed, a.HashKey
-	x.requestHeadSent, x.countedInLoad, x.pickedByBalancer, x.connectionReused = true, true, a.ByBalancer, a.Reused
+	x.requestHeadSent, x.pickedByBalancer, x.connectionReused = true, a.ByBalancer, a.Reused
 	if x.buffer.fromStart, x.trailers = a.CanReplay, a.Trailers.Header(); len(a.Body) > 0 {
 		x.buffer.data = t.Loop.Append(nil, a.Body)
 	}
@@ -113,6 +113,11 @@ func (t *Thread) ImportExchange(d Downstream, req *l7.Request, s *handover.Excha
 		x.status, x.responseHeadSent, x.tunnel, x.responseComplete = res.Status, true, s.IsTunnel(), res.Complete
 	}
 	x.importTimes(&s.Times)
+	if x.beginLoad(); s.Response != nil {
+		x.load.hasHead = true
+		x.countAsStream(true)
+	}
+	x.noteRequestProgress()
 	if from := s.Trace; from != nil {
 		x.trace = t.traces.Get()
 		x.trace.Trace, x.trace.Span, x.trace.Sampled, x.trace.parent, x.trace.serves = from.ID, from.Span, from.Sampled, from.Parent, true

@@ -25,7 +25,7 @@ func CollectMetrics(en *Engine) stats.Stats {
 	for id, l := range en.Loads {
 		s.Backends = append(s.Backends, stats.BackendLoad{ID: id, Active: int(l.Active.Load()),
 			Connections: open[id.Address], Requests: l.Requests.Load(), Failures: l.Failures.Load(),
-			Latency: l.FirstByteTimes.Timing(), Ejected: en.outliers.ejected[id], Serves: serving[id]})
+			Latency: l.FirstByteTimes.Timing(), Ejected: en.ejected[id], Serves: serving[id]})
 	}
 	slices.SortFunc(s.Backends, func(a, b stats.BackendLoad) int { return compareIDs(a.ID, b.ID) })
 	return s

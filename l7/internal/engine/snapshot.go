@@ -67,12 +67,9 @@ func LimitsOf(c *config.Config) h1.Limits {
 
 // buildPool returns the running pool if neither its configuration nor its files have changed.
 func (en *Engine) buildPool(c *config.Pool, index int, r *certs.Files) (*Pool, error) {
-	pool := &Pool{Pool: l7.Pool{Config: c}, Index: index, budget: en.budget(c.Name), needsLatency: c.Balance == "ewma"}
+	pool := &Pool{Pool: l7.Pool{Config: c}, Index: index, poolState: en.poolState(c)}
 	if c.Protocol != config.GRPC && c.Check != nil && c.Check.HTTP != "" {
 		pool.checkStatuses = c.Check.Expect
-	}
-	if c.Outlier != nil {
-		pool.maxFailures = int32(c.Outlier.Consecutive5xx)
 	}
 	key := endpointKey{Protocol: c.Protocol, noTLS: c.TLS == nil, sendsProxyHeader: c.ProxyProtocol != "", bind: c.Bind}
 	key.proxyHeaderV1 = c.ProxyProtocol == "v1"
@@ -128,18 +125,18 @@ func (en *Engine) load(id lb.BackendID) *load {
 	defer en.mu.Unlock()
 	if en.Loads[id] == nil {
 		en.lastLoad++
-		en.Loads[id] = &load{number: en.lastLoad}
+		en.Loads[id] = &load{number: en.lastLoad, connectionsKey: en.balancerKeys.Key(id.String())}
 	}
 	return en.Loads[id]
 }
 
-func (en *Engine) budget(pool string) *RetryBudget {
+func (en *Engine) poolState(c *config.Pool) *poolState {
 	en.mu.Lock()
 	defer en.mu.Unlock()
-	if en.budgets[pool] == nil {
-		en.budgets[pool] = new(RetryBudget)
+	if en.pools[c.Name] == nil {
+		en.pools[c.Name] = &poolState{turns: en.Limits.Counter(en.balancerKeys.Key(c.Name))}
 	}
-	return en.budgets[pool]
+	return en.pools[c.Name]
 }
 
 // isMisdirected reports whether the request is for a host whose connections are forwarded without

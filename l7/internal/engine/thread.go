@@ -2,6 +2,7 @@ package engine
 
 import (
 	"cmp"
+	"math/rand/v2"
 	"strings"
 	"sync/atomic"
 	"time"
@@ -39,6 +40,7 @@ type Thread struct {
 	bound          map[*ConnectionOwner][]boundConnection // by owner
 	sweeper        loop.Timer
 	sweepNext      int      // index of the next endpoint to sweep
+	nextAttempt    int      // index in Active, for sweepAttempts
 	sweepers       []func() // see OnSweep
 	date           httpmsg.DateCache
 	Draining       bool          // the proxy drains
@@ -51,6 +53,7 @@ type Thread struct {
 	Tally         telemetry.Tally
 	backends      telemetry.Batch
 	turns         balance.Turns
+	random        rand.PCG         // for picks
 	scratchRecord telemetry.Record // memory for Exchange.outcome
 	recorder      telemetry.Recorder
 	traces        freelist.List[requestTrace, *requestTrace]
@@ -64,6 +67,7 @@ func newThread(p *Engine, index int) (*Thread, error) {
 	}
 	t := &Thread{Engine: p, Index: index, Loop: l, H2: newThreadH2(), Scratch: make([]byte, 0, 4<<10), Dials: map[Dial]struct{}{},
 		EmptyWait: emptyWait, bound: map[*ConnectionOwner][]boundConnection{}}
+	t.random.Seed(rand.Uint64(), rand.Uint64())
 	l.Set(&t.sweeper, SweepEvery, t)
 	return t, nil
 }
@@ -87,6 +91,7 @@ func (t *Thread) Expired(*loop.Timer) {
 		t.backends.Reset()
 		t.SparesH2.Trim()
 		t.sweepBound()
+		t.sweepAttempts()
 		t.prewarm()
 		for _, f := range t.sweepers {
 			f()

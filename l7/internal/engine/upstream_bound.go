@@ -164,7 +164,7 @@ func (t *Thread) sweepBound() {
 			if c.State != ClientIdle {
 				continue
 			}
-			blocks := !c.Limits.DefaultPerBackend && e.Queue.Count.Load() > 0 && e.atLimit(c.Limits) && now-c.idleSince > boundGrace
+			blocks := !c.Limits.DefaultPerBackend && e.Waiters() > 0 && e.atLimit(c.Limits) && now-c.idleSince > boundGrace
 			if blocks || now > c.expiry() || e.Retired.Load() || e.isStale(c.OpenedAt) {
 				c.Close()
 			}

@@ -49,8 +49,9 @@ func (en *Engine) isDrained(id lb.BackendID) bool {
 // pickUndrained selects a backend with the pool's balancer, or returns nil.
 func (x *Exchange) pickUndrained() *Backend {
 	for range maxScanned {
-		b := x.View.Pick(x.Thread, x.Pool(), x, &x.history.tried)
+		b, choice := x.View.Pick(x.Thread, x.Pool(), x, &x.history.tried)
 		if b == nil || !b.Load.drained.Load() {
+			x.load.isFree, x.load.isTrial = choice.IsFree, choice.IsTrial
 			return b
 		}
 		x.useState(x.Thread.Engine.View.Load())
@@ -75,11 +76,7 @@ func (t *Thread) closeBackendRequests(disabled map[lb.BackendID]bool) {
 		}
 		x := t.Active[i]
 		if b := x.Backend; b != nil && (x.Upstream != nil || x.QueueEntry.Queue != nil) && disabled[b.ID()] {
-			e := x.errorDisabled()
-			if x.Upstream != nil {
-				x.Upstream.Abort()
-			}
-			x.UpstreamFailed(e)
+			x.failAttempt(x.errorDisabled())
 		}
 	}
 }

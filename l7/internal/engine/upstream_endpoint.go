@@ -54,6 +54,7 @@ type Endpoint struct {
 
 	Remote             loop.Remote
 	permits            atomic.Pointer[connpool.Permits] // mirrors Open, once a pool sets per_backend
+	pools              atomic.Pointer[[]*poolState]     // whose queues have waited for it
 	Prewarming         atomic.Int64                     // prewarmed connections that are being opened
 	lastGoawayRequests atomic.Int32                     // requests on the last HTTP/2 connection that the backend ended by GOAWAY
 	longestAccepted    headLimit                        // see h2_client_solo.go
@@ -133,7 +134,7 @@ func (e *Endpoint) yieldsPermit(t *Thread, limits *config.PoolLimits) bool {
 		return false
 	}
 	share := max(limits.MinIdle, limits.PerBackend/t.Engine.View.Load().Config.Workers.Processes)
-	return e.Idle.Load() >= int64(share)+e.Queue.Count.Load() || count.IsWanted()
+	return e.Idle.Load() >= int64(share)+e.Waiters() || count.IsWanted()
 }
 
 // evict closes the oldest idle connection of t, or one of another thread. It reports

@@ -68,11 +68,10 @@ func (t *Thread) closeFenced(fenced map[lb.BackendID]lb.Reason) {
 			x.Reselect(current)
 		case x.Upstream == nil:
 		case x.wait == waitConnection:
-			x.Upstream.Abort()
 			x.Reselect(current)
+		case reason == lb.BackendDown && x.retryElsewhere():
 		case reason == lb.BackendDown || x.tunnel || !x.requestHeadSent || !x.RequestComplete || x.Session.Request.Upgrade != "":
-			x.Upstream.Abort()
-			x.UpstreamFailed(&l7.Error{Status: 502, Reason: reason, Sent: x.requestHeadSent})
+			x.failAttempt(&l7.Error{Status: 502, Reason: reason, Sent: x.requestHeadSent})
 		}
 	}
 	for d := range t.Dials {

@@ -1,7 +1,6 @@
 package engine
 
 import (
-	"math/rand/v2"
 	"slices"
 
 	"github.com/cirque-lb/lb"
@@ -11,44 +10,119 @@ import (
 	"github.com/cirque-lb/lb/l7/internal/httpmsg"
 )
 
-// Pick selects a backend of the pool and adds it to tried, a list of candidate indices.
-// It prefers backends that are not in tried, and those that are neither full nor avoided.
-// It returns nil if the pool has no backend.
-func (v *View) Pick(t *Thread, p *Pool, client keySource, tried *[]int) *Backend {
+// Choice describes the result of Pick.
+type Choice struct {
+	IsFree  bool // another backend of the pool would do as well
+	IsTrial bool // see balance.Monitor.BeginTrial
+}
+
+// Pick selects a backend of the pool and adds it to tried, a list of candidate indices. It returns nil if the pool has no
+// backend. It prefers, in this order: a sound backend with room; a sound one; a backup; a reachable one that fails; one
+// that was tried or is unreachable.
+func (v *View) Pick(t *Thread, p *Pool, client picker, tried *[]int) (*Backend, Choice) {
 	c := &v.PoolViews[p.Index]
-	options := balance.PickOptions{Random: rand.Uint64(), Now: t.Loop.Now(), Excluded: *tried, Turns: &t.turns}
-	if c.usesHash {
-		var ok bool
-		if options.Key, ok = client.HashKey(p.Config.Hash); !ok {
-			options.Key = options.Random
+	o := balance.PickOptions{Random: t.random.Uint64(), Now: t.Loop.Now(), Excluded: *tried, Turns: &t.turns, IsConnection: client.IsConnection()}
+	if o.Key = o.Random; c.usesHash {
+		if key, ok := client.HashKey(p.Config.Hash); ok {
+			o.Key = key
+		}
+	} else if p.monitor.Reorders() {
+		for range t.random.Uint64() % 4 {
+			c.Balancer.Pick(o)
 		}
 	}
 	if c.ignoresHealth {
 		t.Tally.Event("lbd_pool_panic_requests_total", "pool", p.Name(), "reason", string(lb.PoolPanic))
 	}
-	i := c.Balancer.Pick(options)
-	if i < 0 {
-		options.Excluded = nil
-		i = c.Balancer.Pick(options)
+	i := c.Balancer.Pick(o)
+	isExhausted := i < 0
+	if isExhausted {
+		o.Excluded = nil
+		if i = c.Balancer.Pick(o); i < 0 {
+			return nil, Choice{}
+		}
 	}
-	if i < 0 {
-		return nil
-	}
-	if b := c.Backends[i]; b.Endpoint.Reachability.IsAvoided() || !c.usesHash && !b.acceptsAtOnce() {
+	b, isTrial, isPassed := c.Backends[i], false, false
+	switch {
+	case b.isAvoided():
 		// After each avoidance, a connection tests the backend. If probe cannot open one, the request is the test.
-		if !b.isAvoided() || len(c.Backends) == 1 || !b.Endpoint.Reachability.RetryDue(options.Now) || t.probe(b, client) {
-			i = c.alternative(options, i)
+		isPassed = v.Candidates(p) == 1 || !b.Endpoint.Reachability.RetryDue(o.Now) || t.probe(b, client)
+	case !c.usesHash && !b.acceptsAtOnce():
+		isPassed = true
+	case len(*tried) == 0 && p.monitor.BeginTrial(&b.Load.Stats, b.Load.waiting(), o.Now): // a retry may be the last attempt
+		isTrial = true
+	default:
+		isPassed = !b.isSound() && !c.ignoresHealth && !p.monitor.Overflows(o.Random)
+	}
+	if isPassed {
+		i = c.alternative(o, i)
+		b = c.Backends[i]
+	}
+	if len(c.spare) > 0 && (isPassed && !b.isSound() || isExhausted && client.NeedsAnother()) {
+		if k := c.pickSpare(o.Key, *tried); k >= 0 && (k < c.backups || b.isAvoided()) {
+			*tried = append(*tried, len(c.Backends)+k)
+			return c.spare[k], Choice{}
 		}
 	}
 	*tried = append(*tried, i)
-	return c.Backends[i]
+	return b, Choice{IsFree: !c.usesHash && len(p.Members) > 1, IsTrial: isTrial}
 }
 
-// keySource is a client for which a backend is picked: a request, or a TCP connection.
-type keySource interface {
+// Candidates returns the number of backends that Pick can return.
+func (v *View) Candidates(p *Pool) int {
+	return len(v.PoolViews[p.Index].Backends) + len(v.PoolViews[p.Index].spare)
+}
+
+// ReplacePick replaces the last entry of tried, because the queue of the pool has given b to the client.
+func (v *View) ReplacePick(tried *[]int, b *Backend) {
+	if i := slices.Index(v.PoolViews[b.Pool.Index].Backends, b); i >= 0 {
+		*tried = append((*tried)[:max(0, len(*tried)-1)], i)
+	}
+}
+
+// isSound reports whether b is reachable, and gets more than trials.
+func (b *Backend) isSound() bool {
+	s := &b.Load.Stats
+	return !b.isAvoided() && (!s.IsSuspended() || !s.WasEjected() && b.Pool.Config.Balance != "ewma")
+}
+
+// pickSpare returns the index of an untried spare backend, or -1. It prefers reachable ones, and then backups. Among these
+// it uses rendezvous hashing, which follows keys and weights without a table.
+func (c *poolView) pickSpare(key uint64, tried []int) int {
+	best, bestRank, bestCost := -1, 0, 0.0
+	for k, b := range c.spare {
+		if slices.Contains(tried, len(c.Backends)+k) {
+			continue
+		}
+		rank, cost := 1, balance.RendezvousCost(key, balance.Hash(b.Address()), float64(b.Config.Weight))
+		if !b.isAvoided() {
+			rank += 2
+		}
+		if k < c.backups {
+			rank++
+		}
+		if rank > bestRank || rank == bestRank && cost < bestCost {
+			best, bestRank, bestCost = k, rank, cost
+		}
+	}
+	return best
+}
+
+// picker is a client for which a backend is picked: a request, or a TCP connection.
+type picker interface {
 	// HashKey returns the key for consistent hashing; false: the client has none.
 	HashKey(c *config.HashKey) (uint64, bool)
+	// IsConnection reports whether the client will keep its backend for long.
+	IsConnection() bool
+	// NeedsAnother reports whether a backup is better than a backend that was tried.
+	NeedsAnother() bool
 }
+
+// IsConnection reports whether the request asks for a tunnel.
+func (x *Exchange) IsConnection() bool { return x.Session.Request.Upgrade != "" }
+
+// NeedsAnother implements picker.
+func (x *Exchange) NeedsAnother() bool { return x.history.blamesBackend }
 
 // HashKey returns the hash of the text that the pool names, or by default of the client's address. It returns false if
 // the request lacks it.
@@ -67,12 +141,12 @@ func (x *Exchange) HashKey(c *config.HashKey) (uint64, bool) {
 // that a backend that drops packets delays none. probe returns false if a request has to
 // try instead: connections to the backend serve a single client, or it accepts
 // connections but does not respond.
-func (t *Thread) probe(b *Backend, client keySource) bool {
+func (t *Thread) probe(b *Backend, client picker) bool {
 	if _, isRequest := client.(*Exchange); !isRequest || b.Endpoint.Key.sendsProxyHeader || b.Endpoint.Reachability.isUnresponsive() {
 		return false
 	}
 	for range b.Endpoint.Reachability.prewarmFailures.Swap(0) {
-		b.observeOutcome(t, true)
+		b.observe(t, &balance.Outcome{Result: balance.Unreachable})
 	}
 	limits := &b.Pool.Config.Connections
 	var err *l7.Error
@@ -91,46 +165,37 @@ func (t *Thread) probe(b *Backend, client keySource) bool {
 // maxSkipped limits the further picks if the picked backend is full or avoided.
 const maxSkipped = 4
 
-// alternative picks another backend than first, which is full or avoided. It prefers one
-// that has room and is reachable, then one that is reachable. If there is none, it
-// returns first, and the request waits there.
-func (c *poolView) alternative(options balance.PickOptions, first int) int {
-	best := first
-	options.Excluded = append(slices.Clone(options.Excluded), first)
-	for range maxSkipped {
-		i := c.Balancer.Pick(options)
-		if i < 0 {
-			return best
-		}
-		if !c.avoided(i) && (c.usesHash || c.Backends[i].acceptsAtOnce()) {
-			return i
-		}
-		if c.avoided(best) {
-			best = i
-		}
-		options.Excluded = append(options.Excluded, i)
-	}
-	if c.avoided(best) {
-		return c.anyReachable(&options, best)
-	}
-	return best
-}
-
-// avoided reports whether backend i is avoided, because the last connection failed.
-func (c *poolView) avoided(i int) bool { return c.Backends[i].isAvoided() }
-
-// maxScanned limits the backends that anyReachable checks. With half of them down, 64 in
-// a row are down once in 10^19.
+// maxScanned limits the backends that a pick checks after that. With half of them down, 64 in a row are down once in 10^19.
 const maxScanned = 64
 
-// anyReachable returns a reachable backend after several picks of avoided ones, or best
-// if it finds none.
-func (c *poolView) anyReachable(options *balance.PickOptions, best int) int {
-	n := len(c.Backends)
-	start := int((options.Random ^ options.Key) % uint64(n))
-	for k := range min(n, maxScanned) {
-		if i := (start + k) % n; !c.avoided(i) && c.Candidates[i].Weight > 0 && !slices.Contains(options.Excluded, i) {
-			return i
+// alternative returns a better backend than first, which is full or not sound, or else first.
+func (c *poolView) alternative(o balance.PickOptions, first int) int {
+	const unreachable, failing, full, ready = 0, 1, 2, 3
+	rank := func(i int) int {
+		switch b := c.Backends[i]; {
+		case b.isAvoided():
+			return unreachable
+		case !b.isSound():
+			return failing
+		case !c.usesHash && !b.acceptsAtOnce():
+			return full
+		}
+		return ready
+	}
+	best, bestRank, n := first, rank(first), len(c.Backends)
+	o.Excluded = append(slices.Clone(o.Excluded), first)
+	for k := 0; k < maxSkipped+min(n, maxScanned) && bestRank < ready; k++ {
+		i := int((o.Key + uint64(k)) % uint64(n))
+		if k < maxSkipped {
+			if i = c.Balancer.Pick(o); i < 0 {
+				break
+			}
+			o.Excluded = append(o.Excluded, i)
+		} else if slices.Contains(o.Excluded, i) {
+			continue
+		}
+		if r := rank(i); r > bestRank {
+			best, bestRank = i, r
 		}
 	}
 	return best

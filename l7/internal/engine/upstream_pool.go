@@ -19,13 +19,21 @@ import (
 type Pool struct {
 	l7.Pool
 
-	Members       []*Backend // in the order of Pool.Backends
-	Index         int        // in Snapshot.Pools
-	budget        *RetryBudget
-	needsLatency  bool            // the balancer uses latencies
-	maxFailures   int32           // failures in a row that start an outlier detection; 0: no outlier policy
-	checkStatuses config.Statuses // that its http check expects, for Served
-	secrets       [32]byte        // digest of the files for TLS
+	Members []*Backend // in the order of Pool.Backends
+	Index   int        // in Snapshot.Pools
+	*poolState
+	selected      atomic.Pointer[[]*Backend] // poolView.Backends of the last view with this pool, for its queue
+	checkStatuses config.Statuses            // responses with these statuses show the health checks that a backend serves
+	secrets       [32]byte                   // digest of the files for TLS
+}
+
+// poolState is the part of a pool that survives reloads.
+type poolState struct {
+	monitor balance.Monitor
+	budget  RetryBudget
+	queue   connpool.Queue // of the waiters that any backend can serve
+	turns   *atomic.Uint64 // of the node; may be nil
+	retired atomic.Bool    // the configuration no longer has the pool
 }
 
 // Backend is one server of a pool.
@@ -42,30 +50,34 @@ type Backend struct {
 // load counts the requests of a worker process to a backend. It survives reloads. Requests
 // read its first cache line, and write the second one.
 type load struct {
-	Pending         atomic.Int64  // requests in the queue of the endpoint
-	drained         atomic.Bool   // an operator or a fence keeps new requests away
-	FailureStreak   FailureStreak // if the pool has an outlier policy
+	Pending         atomic.Int64 // requests that wait for it; those in the queue of the pool count at their first choice
+	drained         atomic.Bool  // an operator or a fence keeps new requests away
 	Failures        atomic.Uint64
 	lastCheckStatus atomic.Int64      // loop time of the last status in Pool.checkStatuses; 0: none
 	permits         *connpool.Permits // mirrors Active; Engine.mu guards it
 	number          int               // for telemetry.Batch
-	_               [16]byte
+	connectionsKey  uint64            // of its TCP connections and tunnels in Engine.Limits
+	_               [8]byte
 
-	Active  atomic.Int64
-	Latency balance.Latency // if the balancer needs it
+	Active atomic.Int64
 	telemetry.Backend
-	_ [16]byte // a size that the allocator aligns to cache lines
+	_ [24]byte
+
+	Stats balance.Stats
+	_     [48]byte // a size that the allocator aligns to cache lines
 }
 
-func (l *load) Begin()  { l.Active.Add(1); l.Requests.Add(1) }
-func (l *load) failed() { l.Failures.Add(1) }
+func (l *load) Begin() { l.Active.Add(1); l.Requests.Add(1) }
+
+// waiting returns the number of requests that wait for the head of a response.
+func (l *load) waiting() int64 { return l.Active.Load() - l.Stats.Streams.Load() }
 
 // isAvoided reports whether the last connection failed.
 func (b *Backend) isAvoided() bool { return b.Endpoint.Reachability.IsAvoided() }
 
 // candidate returns the name and the counters, which survive reloads, without a weight.
 func (b *Backend) candidate() balance.Candidate {
-	return balance.Candidate{Name: b.Address(), Active: &b.Load.Active, Latency: &b.Load.Latency}
+	return balance.Candidate{Name: b.Address(), Active: &b.Load.Active, Stats: &b.Load.Stats}
 }
 
 // end counts the end of a request or connection.
@@ -117,7 +129,7 @@ func (s *Snapshot) Backend(id lb.BackendID) *Backend {
 
 // NewPeerPool returns an empty pool for other nodes, which belongs to no configuration.
 func NewPeerPool(c *config.Pool) *Pool {
-	return &Pool{Pool: l7.Pool{Config: c}, budget: new(RetryBudget)}
+	return &Pool{Pool: l7.Pool{Config: c}, poolState: new(poolState)}
 }
 
 // AddPeerBackend adds another node to such a pool. Its connections stay while the node, its address and the digest of

@@ -9,6 +9,7 @@ import (
 	"github.com/cirque-lb/lb/internal/state"
 	"github.com/cirque-lb/lb/internal/stats"
 	"github.com/cirque-lb/lb/l7/internal/balance"
+	"github.com/cirque-lb/lb/l7/internal/quota"
 )
 
 // Deciding for each request which backends are usable would need a lock. So each change of the configuration, of health
@@ -18,6 +19,7 @@ import (
 type viewSource struct {
 	config  *config.Pool
 	members []*Backend
+	state   *poolState
 	old     *poolView // the previous view of a pool with this name, or nil
 	kept    bool      // Old has the same Config and Members
 }
@@ -26,6 +28,7 @@ type viewSource struct {
 type ViewInputs struct {
 	State      state.State
 	ejected    map[lb.BackendID]*stats.Ejection
+	counts     *quota.Table // of the node
 	slowStarts slowStarts
 	Now        time.Time
 	Old        *View // its balancers are reused if their candidates are the same; nil if there is none
@@ -37,6 +40,10 @@ type poolView struct {
 	Backends      []*Backend
 	Candidates    []balance.Candidate
 	Balancer      balance.Balancer
+	spare         []*Backend // for requests that no backend above can serve: idle backups, and then ejected backends
+	backups       int        // in spare
+	isMonitored   bool       // the monitor of the pool has these backends
+	maxLoad       float64
 	algorithm     string
 	usesHash      bool // the balancer picks by a hash of the request
 	availability  state.Availability
@@ -50,9 +57,18 @@ type poolView struct {
 func (p *viewSource) view(o *ViewInputs) (c poolView, reweighAfter time.Duration, err error) {
 	s := p.selectBackends(o)
 	c = poolView{Backends: make([]*Backend, len(s.Selected)), availability: s.Availability(), ignoresHealth: s.IgnoresHealth,
-		algorithm: p.config.Balance, usesHash: p.config.Hashes()}
+		algorithm: p.config.Balance, usesHash: p.config.Hashes(), maxLoad: float64(p.config.BoundedLoad)}
 	for i, member := range s.Selected {
 		c.Backends[i] = p.members[member]
+	}
+	for i, verdict := range s.Verdicts {
+		switch verdict {
+		case state.IdleBackup:
+			c.spare = slices.Insert(c.spare, c.backups, p.members[i])
+			c.backups++
+		case state.Ejected:
+			c.spare = append(c.spare, p.members[i])
+		}
 	}
 	c.sticky, c.sessions = p.stickySessions(o), p.sessionBackends(&c, o)
 	shares, reweighAfter := o.slowStarts.shares(p.config, o.Now)
@@ -65,14 +81,16 @@ func (p *viewSource) view(o *ViewInputs) (c poolView, reweighAfter time.Duration
 	if c.Balancer = p.balancer(&c); c.Balancer != nil {
 		return c, reweighAfter, nil
 	}
-	c.Balancer, err = balance.New(c.algorithm, c.Candidates)
+	counts, backends := o.counts, c.Backends
+	c.Balancer, err = balance.New(c.algorithm, c.Candidates, balance.Options{Monitor: &p.state.monitor, Counter: p.state.turns, MaxLoad: c.maxLoad,
+		Connections: func(i int) int { return counts.Uses(backends[i].Load.connectionsKey) }})
 	return c, reweighAfter, err
 }
 
 // balancer returns the balancer of the old view if the candidates are the same, or nil if they
 // differ. So a change elsewhere rebuilds no tables, and round_robin continues its turns.
 func (p *viewSource) balancer(c *poolView) balance.Balancer {
-	if was := p.old; was != nil && was.algorithm == c.algorithm && slices.Equal(was.Candidates, c.Candidates) {
+	if was := p.old; was != nil && was.algorithm == c.algorithm && was.maxLoad == c.maxLoad && slices.Equal(was.Candidates, c.Candidates) {
 		return was.Balancer
 	}
 	return nil

@@ -1,6 +1,7 @@
 package engine
 
 import (
+	"iter"
 	"slices"
 	"time"
 
@@ -11,19 +12,24 @@ import (
 	"github.com/cirque-lb/lb/l7/internal/connpool"
 )
 
+// A client that finds all backends full waits in the queue of its pool, from which the first free backend takes it. One
+// that needs a certain backend, by a hash, a session or a filter, waits in the queue of that address. If both have
+// waiters, the one that has waited longer gets the room.
+
 // waiter waits for room at a backend: the exchange of a request, or a TCP proxy.
 type waiter interface {
-	connpool.Waiter
+	// TryBackend connects to b, and leaves the queue. It returns false if b is still full, and handles all other errors.
+	TryBackend(b *Backend) bool
 	// Reselect selects another backend from the current view, because this one gets no
 	// more requests.
 	Reselect(current *View)
 }
 
-// QueueEntry is the entry of a waiter in the queue of a backend. Only the waiter's thread uses it.
+// QueueEntry is the entry of a waiter in a queue. Only the waiter's thread uses it.
 type QueueEntry struct {
 	Queue    *connpool.Queue // nil if the waiter does not wait
 	waiter   waiter
-	backend  *Backend
+	backend  *Backend // that it needs, or that the balancer has picked
 	thread   *Thread
 	position *connpool.QueueEntry // few waiters need one at a time
 }
@@ -74,28 +80,118 @@ func (b *Backend) acceptsAtOnce() bool {
 	return b.HasRoom() && b.Load.Pending.Load() == 0 && b.HasConnection()
 }
 
-// Enqueue adds w to the queue of b, with p as its entry.
-func (t *Thread) Enqueue(w waiter, owner fairshare.Client, p *QueueEntry, b *Backend) {
-	q := &b.Endpoint.Queue
+// HasWaitersBefore reports whether a new client of b has to queue behind others. isFree is Choice.IsFree.
+func (b *Backend) HasWaitersBefore(isFree bool) bool {
+	return b.Load.Pending.Load() > 0 || isFree && b.Pool.queue.Count.Load() > 0 && b.isSound()
+}
+
+// Enqueue adds w to the queue of b, with p as its entry; with isFree, to that of its pool.
+func (t *Thread) Enqueue(w waiter, owner fairshare.Client, p *QueueEntry, b *Backend, isFree bool) {
+	q, ticket := &b.Endpoint.Queue, connpool.Ticket{Waiter: p, Backend: b, Pool: b.Load, Client: owner, Loop: t.Loop}
+	if isFree {
+		q, ticket.Backend, ticket.Pool = &b.Pool.queue, (*anyBackend)(b.Pool), b.Pool
+		t.Engine.poolWaiters.Add(1)
+	}
 	*p = QueueEntry{Queue: q, waiter: w, backend: b, thread: t, position: t.queuePositions.Get()}
 	b.Load.Pending.Add(1)
-	q.Add(p.position, connpool.Ticket{Waiter: w, Backend: b, Pool: b.Load, Client: owner, Loop: t.Loop})
-	if limits := &b.Pool.Config.Connections; b.requests != nil || b.connections != nil {
-		wake := func() { t.Loop.Post(func() { b.Endpoint.wakeQueue(t) }) }
-		b.requests.Await(connpool.Waiters{Number: &b.Load.Pending, Limit: limits.Requests, Wake: wake})
-		b.connections.Await(connpool.Waiters{Number: &q.Count, Limit: limits.PerBackend, Wake: wake})
+	if wasEmpty := q.Add(p.position, ticket); !isFree {
+		t.awaitPermits(b)
+	} else if wasEmpty {
+		t.awaitPool(b.Pool)
 	}
 	if b.Load.drained.Load() { // since w tried to connect
 		go t.Engine.reselectQueued(t.Engine.View.Load())
-	} else if b.HasRoom() && b.HasConnection() {
+	} else if ticket.Backend.HasRoom() && ticket.Backend.HasConnection() {
 		q.WakeNext(t.Loop)
 	}
 }
+
+// awaitPool makes all backends of p wake its queue.
+func (t *Thread) awaitPool(p *Pool) {
+	for _, b := range p.Members {
+		for {
+			old := b.Endpoint.pools.Load()
+			if old != nil && slices.Contains(*old, p.poolState) {
+				break
+			}
+			pools := slices.DeleteFunc(slices.Clone(b.Endpoint.queuedPools()), func(s *poolState) bool { return s.retired.Load() && s.queue.Count.Load() == 0 })
+			if b.Endpoint.pools.CompareAndSwap(old, new(append(pools, p.poolState))) {
+				break
+			}
+		}
+		t.awaitPermits(b)
+	}
+}
+
+// awaitPermits wakes the waiters for b when another process frees a permit.
+func (t *Thread) awaitPermits(b *Backend) {
+	if limits := &b.Pool.Config.Connections; b.requests != nil || b.connections != nil {
+		wake := func() { t.Loop.Post(func() { b.Endpoint.wakeQueue(t) }) }
+		ofPool := func() int64 { return b.Load.Pending.Load() + b.Pool.queue.Count.Load() }
+		b.requests.Await(connpool.Waiters{Number: ofPool, Limit: limits.Requests, Wake: wake})
+		b.connections.Await(connpool.Waiters{Number: b.Endpoint.Waiters, Limit: limits.PerBackend, Wake: wake})
+	}
+}
+
+func (p *QueueEntry) isInPoolQueue() bool { return p.Queue == &p.backend.Pool.queue }
+
+// TryConnect implements connpool.Waiter.
+func (p *QueueEntry) TryConnect() bool {
+	try := func(b *Backend) bool { return !p.yields(b.Endpoint) && p.waiter.TryBackend(b) }
+	if !p.isInPoolQueue() {
+		return try(p.backend)
+	}
+	for b := range (*anyBackend)(p.backend.Pool).free(p.thread.random.Uint64()) {
+		if try(b) {
+			return true
+		}
+	}
+	return false
+}
+
+// yields reports whether an older waiter of another queue is about to connect to e.
+func (p *QueueEntry) yields(e *Endpoint) bool {
+	precedes := func(q *connpool.Queue) bool {
+		return q != p.Queue && q.HasWokenBefore(p.position.Since-connpool.OtherThreadDelay)
+	}
+	return precedes(&e.Queue) || slices.ContainsFunc(e.queuedPools(), func(s *poolState) bool { return precedes(&s.queue) })
+}
+
+// anyBackend is a pool as a connpool.Backend.
+type anyBackend Pool
+
+// free yields the backends that can take a waiter, beginning at any index. A failing backend always has room, and would
+// empty the queue with errors. So it counts only if none is sound.
+func (p *anyBackend) free(start uint64) iter.Seq[*Backend] {
+	return func(yield func(*Backend) bool) {
+		all := *p.selected.Load()
+		hasSound := slices.ContainsFunc(all, (*Backend).isSound)
+		for k := range all {
+			b := all[(start>>1+uint64(k))%uint64(len(all))]
+			if b.HasRoom() && b.HasConnection() && !b.IsDrained() && (b.isSound() || !hasSound) && !yield(b) {
+				return
+			}
+		}
+	}
+}
+
+func (p *anyBackend) HasRoom() bool {
+	for range p.free(0) {
+		return true
+	}
+	return false
+}
+
+func (p *anyBackend) HasConnection() bool { return true } // HasRoom includes it
+func (p *anyBackend) Multiplexes() bool   { return p.Config.Protocol != config.HTTP1 }
 
 // Leave removes an entry and returns how long it waited. If it was woken and does not use
 // the room, the next entry is woken.
 func (p *QueueEntry) Leave(outcome string) time.Duration {
 	q := p.Queue
+	if p.isInPoolQueue() {
+		p.thread.Engine.poolWaiters.Add(-1)
+	}
 	p.Queue = nil
 	since, woken := p.position.Since, q.Remove(p.position)
 	p.thread.queuePositions.Put(p.position)
@@ -111,14 +207,39 @@ func (p *QueueEntry) Leave(outcome string) time.Duration {
 // OutcomeServed is the outcome of an entry that got a connection.
 const OutcomeServed = "served"
 
-// wakeQueue wakes the next waiter, because t has ended a connection or request of e.
-func (e *Endpoint) wakeQueue(t *Thread) { e.Queue.Wake(t.Loop) }
+// wakeQueue wakes the next waiter of each queue for e, because t has ended a connection or request of e.
+func (e *Endpoint) wakeQueue(t *Thread) {
+	if e.Queue.Wake(t.Loop); t.Engine.poolWaiters.Load() > 0 {
+		for _, p := range e.queuedPools() {
+			p.queue.Wake(t.Loop)
+		}
+	}
+}
+
+func (e *Endpoint) queuedPools() []*poolState {
+	if all := e.pools.Load(); all != nil {
+		return *all
+	}
+	return nil
+}
+
+// Waiters returns the number of waiters that e could serve.
+func (e *Endpoint) Waiters() int64 {
+	n := e.Queue.Count.Load()
+	for _, p := range e.queuedPools() {
+		n += p.queue.Count.Load()
+	}
+	return n
+}
 
 // reselectQueued selects other backends for the waiters whose backends get no requests in
-// v.
+// v, and offers the backends of v to the queues of the pools.
 func (en *Engine) reselectQueued(v *View) {
 	excluded := map[lb.BackendID]bool{}
 	for _, pool := range v.Pools {
+		if t := en.Threads[0]; pool.queue.Count.Load() > 0 {
+			t.Loop.Post(func() { t.awaitPool(pool); pool.queue.Wake(t.Loop) })
+		}
 		for _, b := range pool.Members {
 			if b.Load.Pending.Load() > 0 && !v.PoolViews[pool.Index].Contains(b) {
 				excluded[b.ID()] = true

@@ -84,19 +84,3 @@ func (r *Reachability) RetryDue(now time.Duration) bool {
 	until := r.avoidedUntil.Load()
 	return until != 0 && until <= int64(now) && r.avoid(until, now)
 }
-
-// FailureStreak counts failures in a row.
-type FailureStreak struct{ n atomic.Int32 }
-
-// Add counts a failure, and returns the length of the streak.
-func (s *FailureStreak) Add() int32 { return s.n.Add(1) }
-
-// Count returns the length of the streak.
-func (s *FailureStreak) Count() int32 { return s.n.Load() }
-
-// Reset ends the streak.
-func (s *FailureStreak) Reset() {
-	if s.n.Load() != 0 { // avoids a write to a cache line that threads share
-		s.n.Store(0)
-	}
-}

@@ -1,9 +1,9 @@
 package engine
 
 import (
-	"time"
-
 	"github.com/cirque-lb/lb"
+	"github.com/cirque-lb/lb/l7/internal/balance"
+	"github.com/cirque-lb/lb/l7/internal/quota"
 )
 
 // Dial is a TCP connection that waits for a backend or has one, see package tcpdial.
@@ -52,22 +52,32 @@ func (b *Backend) End() { b.end() }
 // IsDrained reports whether an operator or a fence keeps new connections away.
 func (b *Backend) IsDrained() bool { return b.Load.drained.Load() }
 
-// ObserveDial records the result of a connection attempt. Its duration is the only latency that is known.
-func (b *Backend) ObserveDial(t *Thread, began time.Duration, failed bool) {
-	now := t.Loop.Now()
+// ObserveDial records the result of a connection attempt.
+func (b *Backend) ObserveDial(t *Thread, failed bool) {
+	o := balance.Outcome{Latency: -1}
 	if failed {
-		b.Endpoint.Reachability.ConnectFailed(now)
-		b.Load.failed()
-		began = min(began, now-failureLatency)
-	} else {
+		b.Endpoint.Reachability.ConnectFailed(t.Loop.Now())
+		o.Result = balance.Unreachable
+	} else if b.isAvoided() {
+		b.Load.Stats.Recovered()
 		b.Endpoint.Reachability.Connected()
 	}
-	b.observeLatency(now, now-began)
-	b.observeOutcome(t, failed)
+	b.observe(t, &o)
+}
+
+// BeginDial counts a connection that is in the load of b already. EndDial needs the result.
+func (b *Backend) BeginDial(t *Thread) quota.Use {
+	b.Endpoint.LongLived.Add(1)
+	b.Endpoint.Open.Add(1)
+	b.Load.Stats.Streams.Add(1)
+	use, _ := t.Engine.Limits.Acquire(b.Load.connectionsKey, 0)
+	return use
 }
 
 // EndDial counts the end of a connection.
-func (b *Backend) EndDial(t *Thread) {
+func (b *Backend) EndDial(t *Thread, use quota.Use) {
+	t.Engine.Limits.Release(use)
+	b.Load.Stats.Streams.Add(-1)
 	b.end()
 	b.Endpoint.LongLived.Add(-1)
 	b.Endpoint.connectionClosed(t)
@@ -75,11 +85,11 @@ func (b *Backend) EndDial(t *Thread) {
 
 // AdoptDial counts a connection that another process has handed over. It is in the load of b already, and the
 // process that opened it has counted the request.
-func (b *Backend) AdoptDial() {
-	b.Endpoint.LongLived.Add(1)
-	b.Endpoint.Open.Add(1)
+func (b *Backend) AdoptDial(t *Thread) quota.Use {
+	use := b.BeginDial(t)
 	b.requests.Settle()
 	b.connections.Settle()
+	return use
 }
 
 // A connection that is handed over counts in the load of its backend in both processes while it is between them, so

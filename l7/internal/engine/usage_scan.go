@@ -65,7 +65,7 @@ type starvedWaiter struct {
 
 // hasWaiters reports whether any queue has an entry.
 func hasWaiters(en *Engine) bool {
-	return slices.ContainsFunc(*en.EndpointList.Load(), func(e *Endpoint) bool { return e.Queue.Count.Load() > 0 })
+	return en.poolWaiters.Load() > 0 || slices.ContainsFunc(*en.EndpointList.Load(), func(e *Endpoint) bool { return e.Queue.Count.Load() > 0 })
 }
 
 // starvedWaiters returns the entries that have waited for a time, or for half of connections.wait.
@@ -82,8 +82,8 @@ func starvedWaiters(t *Thread, after time.Duration) (all []starvedWaiter) {
 // promote gives the waiter the next free permit, which could otherwise return to the preempted network.
 // It returns false if the waiter needs none any more.
 func (w starvedWaiter) promote() bool {
-	p, q := w.entry, &w.limit.endpoint.Queue
-	return p.Queue == q && p.position.Since == w.since && q.Promote(p.position)
+	p := w.entry
+	return p.Queue != nil && p.backend.Endpoint == w.limit.endpoint && p.position.Since == w.since && p.Queue.Promote(p.position)
 }
 
 // scannedHolder is the holder of a permit.

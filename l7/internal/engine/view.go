@@ -28,7 +28,7 @@ func NewView(s *Snapshot, o ViewInputs) (*View, error) {
 	v := &View{Snapshot: s, Draining: o.State.Draining, drainingListeners: o.State.Listeners, createdAt: o.Now}
 	v.canarySplits, v.disabled = s.splitsFor(o.State.Canaries), o.State.Disabled()
 	for _, pool := range s.Pools {
-		p := viewSource{config: pool.Config, members: pool.Members}
+		p := viewSource{config: pool.Config, members: pool.Members, state: pool.poolState}
 		if o.Old != nil && o.Old.ByName[pool.Name()] != nil {
 			p.old, p.kept = &o.Old.PoolViews[o.Old.ByName[pool.Name()].Index], o.Old.has(pool)
 		}

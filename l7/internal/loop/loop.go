@@ -202,6 +202,18 @@ func (l *Loop) turn() error {
 	return nil
 }
 
+// Simulate replaces Run in a simulation with testing/synctest. It updates Now, and runs the work of
+// Post and Later. Sockets and timers get no events.
+func (l *Loop) Simulate() {
+	l.now = l.Clock()
+	for range maxRounds {
+		if l.runDeferred(); len(l.posted) == 0 {
+			return
+		}
+		(*waker)(l).ready(0)
+	}
+}
+
 // tick reads the clock once per turn.
 func (l *Loop) tick() {
 	now := time.Since(l.start)

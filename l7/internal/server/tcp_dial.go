@@ -13,6 +13,7 @@ import (
 	"github.com/cirque-lb/lb/l7/internal/engine"
 	"github.com/cirque-lb/lb/l7/internal/httpmsg"
 	"github.com/cirque-lb/lb/l7/internal/loop"
+	"github.com/cirque-lb/lb/l7/internal/quota"
 )
 
 // This file connects TCP clients to backends: it selects one, waits in its queue, and tries the next
@@ -31,6 +32,7 @@ type tcpDial struct {
 	client  netip.AddrPort
 	user    dialUser
 	tried   []int
+	counted quota.Use // among the connections of the node to the backend
 
 	queueEntry engine.QueueEntry // position in the queue of a busy backend
 	timer      loop.Timer        // for the queue and the connect
@@ -63,7 +65,7 @@ func (d *tcpDial) start() {
 // Adopt takes a connection to b that another process has handed over. It is in the load of b already.
 func (d *tcpDial) Adopt(b *engine.Backend) {
 	d.thread.Dials[d], d.backend, d.connected = struct{}{}, b, true
-	b.AdoptDial()
+	d.counted = b.AdoptDial(d.thread)
 }
 
 // attempts returns how many backends were tried. Of an adopted connection, only the successful attempt is known.
@@ -81,13 +83,13 @@ func (d *tcpDial) isQueued() bool { return d.queueEntry.Queue != nil }
 func (d *tcpDial) Connected(err error) bool {
 	d.thread.Loop.Stop(&d.timer)
 	if err != nil {
-		d.backend.ObserveDial(d.thread, d.dialedAt, true)
+		d.backend.ObserveDial(d.thread, true)
 		d.releaseBackend()
 		d.connect()
 		return false
 	}
 	d.connected = true
-	d.backend.ObserveDial(d.thread, d.dialedAt, false)
+	d.backend.ObserveDial(d.thread, false)
 	return true
 }
 
@@ -119,9 +121,9 @@ func (d *tcpDial) Close() {
 // connect dials the next backend or waits in the queue of a busy one.
 func (d *tcpDial) connect() {
 	e := &l7.Error{Source: l7.FromUpstream, Reason: lb.ConnectFailed}
-	for len(d.tried) < min(maxDialAttempts, max(1, len(d.view.PoolViews[d.pool.Index].Backends))) {
+	for len(d.tried) < min(maxDialAttempts, max(1, d.view.Candidates(d.pool))) {
 		d.pool = d.view.FallBack(d.thread, d.pool, &d.tried)
-		b := d.view.Pick(d.thread, d.pool, d, &d.tried)
+		b, choice := d.view.Pick(d.thread, d.pool, d, &d.tried)
 		if b == nil {
 			d.user.Finish(&l7.Error{Reason: lb.NoHealthyBackend})
 			return
@@ -131,7 +133,7 @@ func (d *tcpDial) connect() {
 			continue
 		}
 		d.backend = b
-		if b.Load.Pending.Load() == 0 && d.backend.ReserveDial(d.thread) {
+		if !b.HasWaitersBefore(choice.IsFree) && d.backend.ReserveDial(d.thread) {
 			if e = d.dial(); e == nil {
 				return
 			}
@@ -143,7 +145,7 @@ func (d *tcpDial) connect() {
 		}
 		if wait := d.pool.Config.Connections.Wait; wait > 0 {
 			d.thread.Loop.Set(&d.timer, wait, d)
-			d.thread.Enqueue(d, fairshare.Of(d.client), &d.queueEntry, b)
+			d.thread.Enqueue(d, fairshare.Of(d.client), &d.queueEntry, b, choice.IsFree)
 			return
 		}
 		d.backend, e = nil, &l7.Error{Reason: lb.Overload}
@@ -165,23 +167,24 @@ func (d *tcpDial) dial() *l7.Error {
 	if err := d.user.Dial(b.Endpoint.Remote); err != nil {
 		e := httpmsg.DialError(err)
 		if e.Reason == lb.ConnectFailed {
-			d.backend.ObserveDial(d.thread, d.dialedAt, true)
+			d.backend.ObserveDial(d.thread, true)
 		}
 		b.End()
 		d.backend = nil
 		return e
 	}
-	b.Endpoint.LongLived.Add(1)
-	b.Endpoint.Open.Add(1)
+	d.counted = b.BeginDial(d.thread)
 	d.thread.Loop.Set(&d.timer, d.pool.Config.Connections.ConnectTimeout, d)
 	return nil
 }
 
-// TryConnect implements the waiter of Thread.Enqueue, as does Reselect.
-func (d *tcpDial) TryConnect() bool {
-	if !d.backend.ReserveDial(d.thread) {
+// TryBackend implements the waiter of Thread.Enqueue, as does Reselect.
+func (d *tcpDial) TryBackend(b *engine.Backend) bool {
+	if !b.ReserveDial(d.thread) {
 		return false
 	}
+	d.backend = b
+	d.view.ReplacePick(&d.tried, b)
 	d.leaveQueue(engine.OutcomeServed)
 	switch e := d.dial(); {
 	case e == nil:
@@ -213,9 +216,20 @@ func (d *tcpDial) HashKey(c *config.HashKey) (uint64, bool) {
 	return balance.HashAddress(d.client.Addr()), true
 }
 
+func (d *tcpDial) IsConnection() bool { return true }
+func (d *tcpDial) NeedsAnother() bool { return true }
+
+// backendClosed notes that the backend has ended the connection before the client. One that does so at once, such as a
+// full database, has the fewest connections, and must not attract the others.
+func (d *tcpDial) backendClosed() {
+	if now := d.thread.Loop.Now(); d.backend != nil && now-d.dialedAt < time.Second {
+		d.backend.Load.Stats.Erred(now)
+	}
+}
+
 // releaseBackend updates the counters after the backend connection has closed.
 func (d *tcpDial) releaseBackend() {
-	d.backend.EndDial(d.thread)
+	d.backend.EndDial(d.thread, d.counted)
 	d.backend = nil
 }
 

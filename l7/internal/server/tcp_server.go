@@ -174,6 +174,9 @@ func (e *tcpEnd) Writable() {
 func (e *tcpEnd) Ended(err error) {
 	e.readClosed = true
 	p := e.proxy
+	if e != &p.clientEnd && !e.peer.readClosed {
+		p.upstream.backendClosed()
+	}
 	switch {
 	case p.finished: // while the last bytes were written
 		e.transport.Close()

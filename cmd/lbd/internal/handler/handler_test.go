@@ -296,15 +296,15 @@ pools: { imap: { backends: ["127.0.0.1:9001", "127.0.0.1:9002"] }, empty: { back
 		q       admin.ExplainRequest
 		verdict string
 	}{
-		{admin.ExplainRequest{URL: "tls://a.imap.example:993"}, "listener mail forwards the connection: pool imap, round_robin over 2 backends"},
-		{admin.ExplainRequest{URL: "tls://vpn.example"}, "listener web forwards the connection without decryption: pool imap, round_robin over 2 backends"},
-		{admin.ExplainRequest{URL: "https://vpn.example/x"}, "listener web forwards the connection without decryption: pool imap, round_robin over 2 backends"},
+		{admin.ExplainRequest{URL: "tls://a.imap.example:993"}, "listener mail forwards the connection: pool imap, ewma over 2 backends"},
+		{admin.ExplainRequest{URL: "tls://vpn.example"}, "listener web forwards the connection without decryption: pool imap, ewma over 2 backends"},
+		{admin.ExplainRequest{URL: "https://vpn.example/x"}, "listener web forwards the connection without decryption: pool imap, ewma over 2 backends"},
 		{admin.ExplainRequest{URL: "tls://shop.example"}, "route 1 (line 6) responds without a backend: respond 200"},
 		{admin.ExplainRequest{URL: "tls://other.example:993"}, `closed (no_route): listener mail has no pool for the server name "other.example"`},
 		{admin.ExplainRequest{URL: "tls://empty.example:5432"}, "listener db forwards the connection: pool empty, closed (no_healthy_backend)"},
 		{admin.ExplainRequest{Tuple: "198.51.100.7:40000 > 192.0.2.10:5432"},
-			"listener db forwards the connection: pool imap, round_robin over 2 backends; use tls://NAME:5432 to see the pool of a server name"},
-		{admin.ExplainRequest{Tuple: "198.51.100.7:40000 > 192.0.2.10:25"}, "listener smtp forwards the connection: pool imap, round_robin over 2 backends"},
+			"listener db forwards the connection: pool imap, ewma over 2 backends; use tls://NAME:5432 to see the pool of a server name"},
+		{admin.ExplainRequest{Tuple: "198.51.100.7:40000 > 192.0.2.10:25"}, "listener smtp forwards the connection: pool imap, ewma over 2 backends"},
 	} {
 		if got := explained(t, s, c.q).Verdict; got != c.verdict {
 			t.Errorf("%+v: got %q, want %q", c.q, got, c.verdict)

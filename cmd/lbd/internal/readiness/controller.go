@@ -72,9 +72,9 @@ func (v View) inUse() (View, map[lb.BackendID]bool) {
 			facts[k] = state.Backend{Weight: b.Weight, Backup: b.Backup, Admin: v.Overrides[b.ID(p.Name)]}
 		}
 		verdicts := state.Select(state.Policy{}, facts).Verdicts
-		// Without a check or ejections, no other backend fails, so an idle backup stays idle.
+		// Without a check, and unless all others can be ejected, an idle backup gets only their failed requests.
 		isUnused := func(v state.Verdict) bool {
-			return v.IsExcluded() || v == state.IdleBackup && p.Check == nil && p.Outlier == nil
+			return v.IsExcluded() || v == state.IdleBackup && p.Check == nil && p.Outlier.MaxEjected < 1
 		}
 		if !slices.ContainsFunc(verdicts, isUnused) {
 			continue

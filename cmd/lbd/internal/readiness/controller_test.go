@@ -65,7 +65,7 @@ func TestOnlyBackendsThatGetRequestsAreMeasured(t *testing.T) {
 	if len(unused) != 10 || !unused[steering.PathID("dns", "drained")] {
 		t.Errorf("unused: %v", unused)
 	}
-	p.Outlier = &config.OutlierPolicy{}
+	p.Outlier = config.OutlierPolicy{MaxEjected: 1}
 	if _, unused = (View{Config: &config.Config{Pools: []*config.Pool{p}}}).inUse(); unused[id(6)] {
 		t.Error("a backup is not measured, although it takes over from ejected backends")
 	}

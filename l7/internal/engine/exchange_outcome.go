@@ -1,0 +1,223 @@
+package engine
+
+import (
+	"time"
+
+	"github.com/cirque-lb/lb"
+	"github.com/cirque-lb/lb/config"
+	"github.com/cirque-lb/lb/l7"
+	"github.com/cirque-lb/lb/l7/fairshare"
+	"github.com/cirque-lb/lb/l7/internal/balance"
+	"github.com/cirque-lb/lb/l7/internal/quota"
+)
+
+// attemptLoad is the part of an attempt in the counts of its backend.
+type attemptLoad struct {
+	sentAt     time.Duration  // end of the request; 0: it is incomplete
+	connection quota.Use      // of a tunnel, in the counts of the node
+	result     balance.Result // of the response so far
+	hasHead    bool
+	isStream   bool // counted in balance.Stats.Streams
+	isTrial    bool // see balance.Monitor.BeginTrial
+	isFree     bool // any backend of the pool could serve it
+	isObserved bool // result has reached the monitor
+}
+
+// errAbandoned ends an attempt whose client has left, or has reached its deadline.
+var errAbandoned = &l7.Error{Source: l7.FromClient, Reason: lb.ClientAbort}
+
+// endAttempt is the end of every attempt. It aborts the upstream if that is still attached, frees the permit or the place
+// in a queue, and reports the outcome. e is the failure, errAbandoned, or nil. Without a response, nil and the errors of
+// the proxy are no outcome of the backend.
+func (x *Exchange) endAttempt(e *l7.Error) {
+	if x.QueueEntry.Queue != nil {
+		x.queueTime += x.QueueEntry.Leave("gone")
+	}
+	if x.Upstream != nil {
+		if r, ok := x.Upstream.(*RequestH2); ok && e != nil && x.requestHeadSent && !x.load.hasHead {
+			r.C.probe(x.requestSentAt)
+		}
+		x.Upstream.Abort()
+	}
+	x.Upstream, x.wait, x.requestHeadSent = nil, waitNothing, false
+	if !x.countedInLoad {
+		return
+	}
+	b, now := x.Backend, x.Thread.Loop.Now()
+	switch {
+	case e != nil && e.Source == l7.FromUpstream:
+		switch {
+		case e.Failure == l7.FailedConnect:
+			b.Endpoint.Reachability.ConnectFailed(now)
+			x.observe(balance.Unreachable)
+		case x.isRoutine(e) && !e.Sent:
+		default:
+			if e.Failure == l7.FailedNoResponse && !x.connectionReused {
+				b.Endpoint.Reachability.connectionEnded(now)
+			}
+			x.observe(balance.Failed)
+		}
+	case x.load.hasHead:
+		x.observe(x.load.result)
+	case e == errAbandoned && x.load.sentAt > 0 && !x.load.isStream:
+		x.observe(balance.Abandoned)
+	}
+	x.countAsStream(false)
+	x.Thread.Engine.Limits.Release(x.load.connection)
+	x.countedInLoad, x.load = false, attemptLoad{}
+	b.end()
+	if b.Multiplexes() || b.Pool.Config.Connections.Requests > 0 {
+		b.Endpoint.wakeQueue(x.Thread)
+	}
+}
+
+// isRoutine reports whether healthy backends cause e too: they close connections that are idle, or have served many requests.
+func (x *Exchange) isRoutine(e *l7.Error) bool {
+	return e.Failure == l7.FailedGoaway || e.Failure == l7.FailedNoResponse && x.connectionReused
+}
+
+// observe reports the result of the attempt, unless it has done so. A stream can fail after its success.
+func (x *Exchange) observe(result balance.Result) {
+	a := &x.load
+	if a.isObserved && (result != balance.Failed || a.result == balance.Failed || x.tunnel) {
+		return
+	}
+	o := balance.Outcome{Result: result, Latency: -1, Queued: x.queueTime, Trial: a.isTrial}
+	switch {
+	case a.sentAt == 0:
+	case a.hasHead:
+		o.Latency = x.respondedAt - a.sentAt
+	default:
+		o.Latency = x.Thread.Loop.Now() - a.sentAt
+	}
+	if result >= balance.Failed && !a.isFree {
+		o.Key = x.affinityKey()
+	}
+	a.result, a.isObserved = result, true
+	x.Backend.observe(x.Thread, &o)
+}
+
+// affinityKey identifies the requests that go to the same backend as this one.
+func (x *Exchange) affinityKey() uint64 {
+	if x.suspension.active { // another goroutine may use the session
+		return 1
+	}
+	if c := x.Backend.Pool.Config; c.Hashes() {
+		if key, ok := x.HashKey(c.Hash); ok {
+			return key
+		} else if c.Sticky == nil {
+			return 0
+		}
+	}
+	return balance.HashAddress(fairshare.Network(x.Session.Client()))
+}
+
+// observe passes the outcome of a request or a TCP connection to the counters, the balancer and ejection.
+func (b *Backend) observe(t *Thread, o *balance.Outcome) {
+	if o.Result == balance.Failed || o.Result == balance.Unreachable {
+		b.Load.Failures.Add(1)
+	}
+	o.Crowded = b.Load.waiting() > 1
+	if b.Pool.monitor.Observe(&b.Load.Stats, t.Loop.Now(), o) {
+		go t.Engine.updateEjections()
+	}
+}
+
+// beginLoad follows the increment of load.Active.
+func (x *Exchange) beginLoad() {
+	x.countedInLoad = true
+	l := x.Backend.Load
+	if l.waiting() <= 1 {
+		l.Stats.ResetSilence(x.Thread.Loop.Now())
+	}
+	if x.IsConnection() {
+		x.load.connection, _ = x.Thread.Engine.Limits.Acquire(l.connectionsKey, 0)
+	}
+}
+
+// noteRequestProgress starts the latency at the end of the request. Until then the attempt waits for its client.
+func (x *Exchange) noteRequestProgress() {
+	a, now := &x.load, x.Thread.Loop.Now()
+	if !x.countedInLoad || a.hasHead || a.sentAt > 0 {
+		return
+	}
+	if x.RequestComplete {
+		if a.sentAt = now; a.isStream && x.Backend.Load.waiting() <= 0 {
+			x.Backend.Load.Stats.ResetSilence(now)
+		}
+	}
+	x.countAsStream(!x.RequestComplete)
+}
+
+func (x *Exchange) countAsStream(is bool) {
+	switch streams := &x.Backend.Load.Stats.Streams; {
+	case is == x.load.isStream:
+	case is:
+		streams.Add(1)
+	default:
+		streams.Add(-1)
+	}
+	x.load.isStream = is
+}
+
+// checkStatusStep is the resolution of lastCheckStatus, whose cache line each request reads.
+const checkStatusStep = 20 * time.Millisecond
+
+// noteHead records the head of the backend's response. end: it has no body.
+func (x *Exchange) noteHead(res *l7.Response, end bool) {
+	b, a, now := x.Backend, &x.load, x.Thread.Loop.Now()
+	a.hasHead, x.respondedAt = true, now
+	b.Endpoint.Reachability.responded()
+	b.Load.Stats.ResetSilence(now)
+	x.Thread.backends.Response(&b.Load.Backend, b.Load.number, now-x.attemptedAt)
+	if len(b.Pool.checkStatuses) > 0 && b.Pool.checkStatuses.Contains(res.Status) {
+		if last := time.Duration(b.Load.lastCheckStatus.Load()); last == 0 || now-last > checkStatusStep {
+			b.Load.lastCheckStatus.Store(int64(now))
+		}
+	}
+	switch {
+	case res.Status >= 500:
+		a.result = balance.Failed
+	case res.Status >= 400:
+		a.result = balance.Rejected
+	case end && b.Multiplexes():
+		x.noteCallStatus(res.Header)
+	}
+	if res.Status == 101 || !end && (res.Length < 0 || res.Length > HighWater) {
+		if x.countAsStream(true); b.Pool.Config.Protocol != config.GRPC { // the status of a call is in its trailers
+			x.observe(a.result)
+		}
+	}
+}
+
+// noteCallStatus records the grpc-status in h, if there is one. The failures are the codes that google.rpc.Code maps to
+// a 5xx.
+func (x *Exchange) noteCallStatus(h l7.Header) {
+	switch h.Get("grpc-status") {
+	case "", "0":
+	case "2", "4", "12", "13", "14", "15":
+		x.observe(balance.Failed)
+	default:
+		x.load.result = max(x.load.result, balance.Rejected)
+	}
+}
+
+// sweepAttempts finds the streams that no head reveals: gRPC calls that continue after it, and long polls. It checks up to
+// sweepAtOnce requests.
+func (t *Thread) sweepAttempts() {
+	now := t.Loop.Now()
+	for range min(len(t.Active), sweepAtOnce) {
+		t.nextAttempt = (t.nextAttempt + 1) % len(t.Active)
+		switch x := t.Active[t.nextAttempt]; {
+		case !x.countedInLoad:
+		case x.load.hasHead:
+			if x.load.isStream && now-x.respondedAt >= SweepEvery {
+				x.observe(x.load.result)
+			}
+		case x.load.sentAt > 0:
+			if waited := now - x.load.sentAt; waited > x.Backend.Pool.monitor.LongPoll() && x.Backend.Load.Stats.Silence(now) < waited/2 {
+				x.countAsStream(true)
+			}
+		}
+	}
+}

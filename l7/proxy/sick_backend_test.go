@@ -1,0 +1,264 @@
+package proxy
+
+import (
+	"fmt"
+	"io"
+	"net"
+	"net/http"
+	"strings"
+	"sync/atomic"
+	"testing"
+	"time"
+
+	"golang.org/x/net/http2"
+
+	"github.com/cirque-lb/lb"
+	"github.com/cirque-lb/lb/internal/state"
+	"github.com/cirque-lb/lb/l7/internal/engine"
+	"github.com/cirque-lb/lb/l7/internal/quota"
+)
+
+const (
+	serverError = "HTTP/1.1 500 Oh\r\nContent-Length: 0\r\n\r\n"
+	emptyPOST   = "POST / HTTP/1.1\r\nHost: a\r\nContent-Length: 0\r\n\r\n"
+)
+
+func (l *lab) member(i int) *engine.Backend {
+	return l.proxy.engine.View.Load().ByName["app"].Members[i]
+}
+
+// twoWorkers starts two proxies that share the counts of a node.
+func twoWorkers(t *testing.T, document string) [2]*lab {
+	limits, err := quota.Create()
+	if err != nil {
+		t.Fatal(err)
+	}
+	t.Cleanup(func() { limits.Close() })
+	return [2]*lab{startLab(t, labOptions{limits: limits}, document), startLab(t, labOptions{limits: limits}, document)}
+}
+
+func TestTheWorkersOfANodeUseBackendsInTurn(t *testing.T) {
+	t.Parallel()
+	var addrs []string
+	for _, name := range []string{"a", "b", "c"} {
+		addrs = append(addrs, startOrigin(t, respondWith("HTTP/1.1 200 OK\r\nContent-Length: 1\r\n\r\n"+name)).addr)
+	}
+	workers, got := twoWorkers(t, pool(addrs...)), ""
+	for _, w := range []int{0, 1, 1, 0, 1, 0} {
+		got += workers[w].dial().get("/").body
+	}
+	if got != "abcabc" {
+		t.Errorf("got %s", got)
+	}
+}
+
+func TestConnectionsGoByTheCountsOfTheNode(t *testing.T) {
+	t.Parallel()
+	for first, document := range map[string]func(...string) string{"": tcpTo, upgradeToEcho: pool} {
+		addrs := []string{startEchoServer(t), startEchoServer(t), startEchoServer(t)}
+		workers := twoWorkers(t, document(addrs...))
+		workers[0].proxy.SetState(state.State{Health: map[lb.BackendID]lb.Health{{Pool: "app", Address: addrs[2]}: lb.Down}})
+		for i := range 12 {
+			if err := dialHandoverClient(t, workers[i/8].addr, first).echo(); err != nil {
+				t.Fatal(err)
+			}
+		}
+		if n := workers[1].member(2).Load.Active.Load(); n != 4 {
+			t.Errorf("the empty backend got %d of 4 connections", n)
+		}
+	}
+}
+
+func TestStreamsAndUploadsDoNotRepelRequests(t *testing.T) {
+	t.Parallel()
+	for _, long := range []string{"GET /events HTTP/1.1\r\nHost: a\r\n\r\n", "POST /upload HTTP/1.1\r\nHost: a\r\nContent-Length: 9\r\n\r\n1"} {
+		serve := func(c *peer) {
+			head := c.request()
+			for ; strings.HasPrefix(head, "GET / "); head = c.request() {
+				c.send(ok)
+			}
+			if strings.Contains(head, "/events") {
+				c.send("HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n1\r\na\r\n")
+			}
+			c.readAll()
+		}
+		l := startLab(t, labOptions{}, pool(startOrigin(t, serve).addr, startOrigin(t, serve).addr))
+		stream, busy := l.dial().send(long), l.member(0).Load
+		l.await(func() bool { return busy.Stats.Streams.Load() == 1 })
+		for range 10 {
+			l.dial().get("/").want(t, "200", "ok")
+		}
+		if l.proxy.Stats(); busy.Requests.Load() != 6 {
+			t.Errorf("%.12s: its backend got %d of 11 requests", long, busy.Requests.Load())
+		}
+		stream.Conn.(*net.TCPConn).SetLinger(0)
+		stream.Close()
+		l.await(func() bool { return busy.Stats.Streams.Load() == 0 })
+	}
+}
+
+func TestEveryKindOfFailureEjectsByDefault(t *testing.T) {
+	t.Parallel()
+	status := func(name, code string) http.HandlerFunc {
+		return func(w http.ResponseWriter, _ *http.Request) {
+			w.Header().Set("Content-Type", "application/grpc")
+			w.Header().Set(name, code)
+			if name != "Grpc-Status" {
+				w.(http.Flusher).Flush()
+			}
+		}
+	}
+	for name, bad := range map[string]http.HandlerFunc{
+		"status":        func(w http.ResponseWriter, _ *http.Request) { w.WriteHeader(500) },
+		"gRPC head":     status("Grpc-Status", "14"),
+		"gRPC trailers": status(http.TrailerPrefix+"Grpc-Status", "13"),
+		"reset":         func(http.ResponseWriter, *http.Request) { panic(http.ErrAbortHandler) },
+		"truncated":     func(w http.ResponseWriter, _ *http.Request) { w.(http.Flusher).Flush(); panic(http.ErrAbortHandler) },
+	} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			sick := startH2Origin(t, 10, bad).addr
+			l := startLab(t, labOptions{}, poolH2("grpc", sick, startH2Origin(t, 10, status("Grpc-Status", "0")).addr))
+			client := l.h2c()
+			l.await(func() bool {
+				if res, err := client.Post("http://"+l.addr, "application/grpc", nil); err == nil {
+					io.Copy(io.Discard, res.Body)
+					res.Body.Close()
+				}
+				return len(l.ejected()) > 0
+			})
+			if got := l.ejected(); len(got) != 1 || !strings.HasPrefix(got[0], sick) {
+				t.Errorf("ejected: %v", got)
+			}
+		})
+	}
+}
+
+func TestAClientDoesNotSeeAFailedTrial(t *testing.T) {
+	t.Parallel()
+	l := startLab(t, labOptions{}, pool(startOrigin(t, respondWith(serverError)).addr, startOrigin(t, respondWith(ok)).addr))
+	c := l.dial()
+	l.await(func() bool { c.get("/"); return l.member(0).Load.Stats.IsSuspended() })
+	l.await(func() bool { c.get("/").want(t, "200", "ok"); return len(l.ejected()) == 1 })
+}
+
+func TestAKeyThatFailsDoesNotCountAgainstItsBackend(t *testing.T) {
+	t.Parallel()
+	serve := func(c *peer) {
+		for head := c.request(); head != ""; head = c.request() {
+			if strings.Contains(head, "/bad") {
+				c.send(serverError)
+			} else {
+				c.send(ok)
+			}
+		}
+	}
+	l := startLab(t, labOptions{}, poolWith(`balance: maglev, hash: { key: "{path}" }`, startOrigin(t, serve), startOrigin(t, serve)))
+	c := l.dial()
+	for i := range 100 {
+		c.get("/bad")
+		if c.get(fmt.Sprint("/", i)); l.member(0).Load.Stats.IsSuspended() || l.member(1).Load.Stats.IsSuspended() {
+			t.Fatal("a backend is suspended")
+		}
+	}
+}
+
+func TestAClientThatGivesUpOnASilentBackendCountsAgainstIt(t *testing.T) {
+	t.Parallel()
+	hung := startH2Origin(t, 100, func(_ http.ResponseWriter, r *http.Request) { <-r.Context().Done() })
+	l := startLab(t, labOptions{}, poolH2("grpc", hung.addr, startH2Origin(t, 100, func(http.ResponseWriter, *http.Request) {}).addr))
+	client := l.h2c()
+	client.Timeout = 1200 * time.Millisecond
+	l.await(func() bool {
+		if res, err := client.Post("http://"+l.addr, "application/grpc", nil); err == nil {
+			res.Body.Close()
+		}
+		return l.member(0).Load.Stats.IsSuspended()
+	})
+}
+
+func TestTheFirstFreeBackendServesTheQueue(t *testing.T) {
+	t.Parallel()
+	for _, limit := range []string{"requests: 1", "per_backend: 1"} {
+		stuck, stuckAsked, _ := startGatedOrigin(t)
+		free, freeAsked, gate := startGatedOrigin(t)
+		workers := twoWorkers(t, poolWith("connections: { wait: 5m, "+limit+" }", stuck, free))
+		workers[0].dial().send(emptyPOST)
+		<-stuckAsked
+		clients := []*peer{workers[0].dial().send(emptyPOST)}
+		<-freeAsked
+		for i := range 8 {
+			clients = append(clients, workers[i/4].dial().send(emptyPOST))
+		}
+		workers[0].await(func() bool { return workers[0].queued()+workers[1].queued() == 8 })
+		for range clients {
+			select {
+			case gate <- struct{}{}:
+			case <-time.After(patience):
+				t.Fatalf("%s: requests wait beside a free backend", limit)
+			}
+		}
+		for _, c := range clients {
+			c.response().want(t, "200", "ok")
+		}
+	}
+}
+
+func TestBackupsAreTheLastCandidates(t *testing.T) {
+	t.Parallel()
+	backup := startOrigin(t, respondWith(ok)).addr
+	for _, document := range []func(...string) string{pool, tcpTo} {
+		l := startLab(t, labOptions{}, strings.Replace(document(closedPort(t), closedPort(t), backup), `"`+backup+`"`, `{ backup: true, address: "`+backup+`" }`, 1))
+		for range 10 {
+			l.dial().send(emptyPOST).response().want(t, "200", "ok")
+		}
+	}
+}
+
+func TestOnlyIdempotentRequestsLeaveABackendThatGoesDown(t *testing.T) {
+	t.Parallel()
+	for down, post := range map[string]string{"keep": "200", "close": "502"} {
+		silent, asked, gate := startGatedOrigin(t)
+		good := startOrigin(t, respondWith(ok))
+		l := startLab(t, labOptions{}, poolWith("check: { tcp: true, down: "+down+" }", silent, good))
+		only := func(up, down *origin) {
+			l.proxy.SetState(state.State{Health: map[lb.BackendID]lb.Health{{Pool: "app", Address: up.addr}: lb.Up, {Pool: "app", Address: down.addr}: lb.Down}})
+		}
+		only(silent, good)
+		getting, posting := l.dial().send(keptRequest), l.dial().send(emptyPOST)
+		<-asked
+		<-asked
+		if down == "keep" {
+			time.Sleep(1100 * time.Millisecond) // until it counts as silent
+		}
+		only(good, silent)
+		getting.response().want(t, "200", "ok")
+		gate <- struct{}{}
+		gate <- struct{}{}
+		got := posting.response()
+		if l.proxy.Stats(); !strings.Contains(got.status, post) || l.member(1).Load.Requests.Load() != 1 {
+			t.Errorf("%s: the POST got %q, and the other backend %d requests", down, got.status, l.member(1).Load.Requests.Load())
+		}
+	}
+}
+
+func TestAnUnansweredCallCausesAPING(t *testing.T) {
+	t.Parallel()
+	var pinged atomic.Bool
+	o := startRawOrigin(t, func(r *raw, _ int) {
+		for f, err := r.fr.ReadFrame(); err == nil; f, err = r.fr.ReadFrame() {
+			if _, ok := f.(*http2.PingFrame); ok {
+				pinged.Store(true)
+			}
+		}
+	})
+	l := startLab(t, labOptions{}, poolH2("grpc", o.addr))
+	l.setTimeoutsH2(func(t *engine.TimeoutsH2) { t.PingAfter = time.Hour })
+	r, id := l.raw(), uint32(1)
+	l.await(func() bool { // until a call avoids the connection
+		r.call(id, "grpc-timeout", "1S")
+		r.want(fmt.Sprintf("HEADERS %d :status=200 content-type=application/grpc grpc-status=4 grpc-message=upstream_timeout content-length=0 end", id))
+		id += 2
+		return pinged.Load() && o.conns.Load() > 1
+	})
+}
