@@ -36,6 +36,7 @@ type clientH2 struct {
 	openedAt       time.Duration
 	maxAge         time.Duration
 	idleSince      time.Duration // start of the time without streams
+	busySince      time.Duration // start of the time with streams
 	lastReceived   time.Duration // time of the last input
 	pingSentAt     time.Duration // time of the last PING; 0: none
 	pings          pingBudget
@@ -404,7 +405,7 @@ func (c *clientH2) checkAlive(now time.Duration) bool {
 	if c.awaitsPong() {
 		return now-c.pingSentAt < limit
 	}
-	if c.conn.Streams() > 0 && now-c.lastReceived >= limit {
+	if c.conn.Streams() > 0 && now-max(c.lastReceived, c.busySince) >= limit {
 		c.ping(now)
 	}
 	return true

@@ -167,7 +167,7 @@ func (c *clientH2) open(r *RequestH2, noBody bool) (*h2.Stream, error) {
 		return nil, h2.ErrNoStream
 	}
 	if c.conn.Streams() == 0 {
-		c.lastReceived = c.thread.Loop.Now()
+		c.busySince = c.thread.Loop.Now()
 		defer c.setTimer()
 	}
 	return c.conn.Open(r, noBody)

@@ -287,7 +287,7 @@ func (c *clientH2) Retire() {
 func (c *clientH2) Export() handover.Backend {
 	now := c.thread.Loop.Now()
 	c.conn.Each(func(s *h2.Stream) { s.Owner.(*RequestH2).stream = nil }) // the collector frees the requests
-	s := &handover.BackendH2{Conn: c.conn.Export(now), SilentFor: now - c.lastReceived, Pings: c.pings.spent, PingAge: now - c.pings.lastAt,
+	s := &handover.BackendH2{Conn: c.conn.Export(now), SilentFor: now - max(c.lastReceived, c.busySince), Pings: c.pings.spent, PingAge: now - c.pings.lastAt,
 		PingOpened: c.pings.opened}
 	socket := handover.Detach(c.transport)
 	return handover.Backend{Socket: socket, Written: c.socket.Written(), H2: s}
