@@ -61,10 +61,11 @@ func (z *nameserver) start(t *testing.T) {
 
 func (z *nameserver) stop() {
 	z.mu.Lock()
-	defer z.mu.Unlock()
-	if z.server != nil {
-		z.server.Shutdown()
-		z.server = nil
+	server := z.server
+	z.server = nil
+	z.mu.Unlock()
+	if server != nil {
+		server.Shutdown() // waits for handlers, which take mu
 	}
 }
 
