@@ -56,7 +56,7 @@ func (en *Engine) updateEjections() {
 			if en.ejected[b.ID()] == nil {
 				en.Threads[0].Tally.Event("lbd_ejections_total", "pool", p.Name(), "reason", string(lb.Outlier))
 				if e.Times == 1 {
-					go en.Log.Warn("backend ejected", "backend", b.ID().String(), "reason", lb.Outlier) // the log may block
+					en.Log.Warn("backend ejected", "backend", b.ID().String(), "reason", lb.Outlier)
 				}
 			}
 		}

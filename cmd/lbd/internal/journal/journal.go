@@ -20,12 +20,13 @@ import (
 	"github.com/cirque-lb/lb/internal/api"
 )
 
-// New makes a logger that writes to w, one line per record.
+// New makes a logger that writes to w, one line per record. If the reader of w stalls, it delays one caller
+// by 0.1 s, keeps 1024 lines, and drops further ones.
 func New(w *os.File, level slog.Leveler) *slog.Logger {
 	o := &slog.HandlerOptions{Level: level, ReplaceAttr: public}
-	h := handler{}
+	h, q := handler{}, new(queue)
 	for i, at := range levels {
-		h[i] = slog.NewTextHandler(&writer{w, at}, o)
+		h[i] = slog.NewTextHandler(queuedWriter{q, &writer{w, at}}, o)
 	}
 	return slog.New(h)
 }

@@ -1,0 +1,73 @@
+package journal
+
+import (
+	"bytes"
+	"io"
+	"log/slog"
+	"sync"
+	"time"
+)
+
+const (
+	maxQueued = 1024
+	// A caller waits for its line, so that the last one before an exit is not lost, but only for maxWait.
+	maxWait = 100 * time.Millisecond
+)
+
+// queue keeps a reader of the log that stalls from stopping the goroutines that log.
+type queue struct {
+	mu      sync.Mutex // guards the fields below
+	lines   []queuedLine
+	written chan struct{} // closed when all lines are written; nil: they are
+	since   time.Time     // at which written was made
+	dropped int
+}
+
+type queuedLine struct {
+	to   io.Writer
+	text []byte
+}
+
+type queuedWriter struct {
+	*queue
+	to io.Writer
+}
+
+func (w queuedWriter) Write(line []byte) (int, error) {
+	w.mu.Lock()
+	if len(w.lines) < maxQueued {
+		w.lines = append(w.lines, queuedLine{w.to, bytes.Clone(line)})
+	} else {
+		w.dropped++
+	}
+	if w.written == nil {
+		w.written, w.since = make(chan struct{}), time.Now()
+		go w.flush()
+	}
+	written, left := w.written, maxWait-time.Since(w.since)
+	w.mu.Unlock()
+	select {
+	case <-written:
+	case <-time.After(left):
+	}
+	return len(line), nil
+}
+
+func (q *queue) flush() {
+	q.mu.Lock()
+	defer q.mu.Unlock()
+	for len(q.lines) > 0 {
+		lines, dropped := q.lines, q.dropped
+		q.lines, q.dropped = nil, 0
+		q.mu.Unlock()
+		for _, l := range lines {
+			_, _ = l.to.Write(l.text) // a log that cannot be written has no place to report it
+		}
+		if dropped > 0 {
+			slog.New(slog.NewTextHandler(lines[0].to, nil)).Warn("dropped lines, because the log was not read", "lines", dropped)
+		}
+		q.mu.Lock()
+	}
+	close(q.written)
+	q.written = nil
+}
