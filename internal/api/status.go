@@ -96,6 +96,7 @@ type SourceStatus struct {
 	Failing  time.Time // start of the failure; zero: the last lookup succeeded
 	Err      error     // of the last lookup
 	Missing  bool      // a DNS server has ever responded that the name has no address
+	Gone     bool      // it has done so for 30 s, or since the start
 	Lookups  uint64
 	Failures uint64
 }

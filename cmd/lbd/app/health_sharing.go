@@ -60,6 +60,9 @@ func (d *daemon) loadHealthFile() {
 // healthChanged reports a change. That of a writer is saved at once: after a crash, the next supervisor would
 // otherwise find the new writer down, and close its connections.
 func (d *daemon) healthChanged(c health.Change) {
+	if c.To.Fails() {
+		d.node.RefreshNames(c.ID.Pool)
+	}
 	if c.ByRole {
 		select {
 		case d.roleChanged <- struct{}{}:
@@ -81,7 +84,7 @@ func (d *daemon) isExcluded(id lb.BackendID) bool {
 // runHealthFile saves changed health results, and lets the monitor check ejected backends
 // more often.
 func (d *daemon) runHealthFile(ctx context.Context) error {
-	ejected := ejections{}
+	ejected, failures := ejections{}, map[string]uint64{}
 	var kept string
 	keep := func() {
 		text := string(d.monitor.Save())
@@ -103,8 +106,34 @@ func (d *daemon) runHealthFile(ctx context.Context) error {
 		case <-pace.After(healthFileEvery):
 			keep()
 			ejected = d.reportEjections(ejected)
+			failures = d.refreshFailingNames(failures)
 		}
 	}
+}
+
+// refreshFailingNames looks up the host names of the pools in which requests have failed since the last call. It returns
+// the failures of each pool with names.
+func (d *daemon) refreshFailingNames(before map[string]uint64) map[string]uint64 {
+	now := map[string]uint64{}
+	for _, p := range d.node.Snapshot().Config.Pools {
+		if p.Names != nil {
+			now[p.Name] = 0
+		}
+	}
+	if len(now) == 0 {
+		return nil
+	}
+	for _, b := range d.node.Stats().Backends {
+		if _, hasNames := now[b.ID.Pool]; hasNames {
+			now[b.ID.Pool] += b.Failures
+		}
+	}
+	for pool, n := range now {
+		if n > before[pool] {
+			d.node.RefreshNames(pool)
+		}
+	}
+	return now
 }
 
 // reportEjections reports backends that workers ejected as events. It also requests checks

@@ -10,6 +10,7 @@
 package discover
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -90,6 +91,13 @@ const (
 	backOffTo = 30 * time.Second
 )
 
+// Limits for sources in DNS. Their TTLs are no promise: Docker's is 10 minutes, also for a container that has gone.
+const (
+	dnsEvery    = 9 * time.Second  // at the latest
+	refreshRest = time.Second      // between two lookups that Refresh causes
+	goneAfter   = 30 * time.Second // of responses that a name has no address, as "hold nx" of HAProxy
+)
+
 // Limits of connections on which sources send changes.
 const (
 	// maxWatching is below the 200 connections that an agent of Consul accepts from one address.
@@ -126,11 +134,12 @@ type Set struct {
 
 // watch is one watched source.
 type watch struct {
-	name   string
-	source Source
-	remote bool // not a file of this host
-	stop   context.CancelFunc
-	asked  chan struct{} // closed after the first lookup
+	name    string
+	source  Source
+	remote  bool          // not a file of this host
+	refresh chan struct{} // a token for a lookup now; nil unless the source is in DNS
+	stop    context.CancelFunc
+	asked   chan struct{} // closed after the first lookup
 
 	last     []config.Backend // sorted; the last good answer
 	answered time.Time        // time of the last good answer; zero: none in this process
@@ -139,6 +148,8 @@ type watch struct {
 	err      error            // of the last lookup
 	failing  time.Time        // time of the first failure in a row
 	missing  bool             // see api.SourceStatus
+	absent   time.Time        // first of the responses in a row that the name has no address
+	gone     bool             // see api.SourceStatus
 	fails    int              // failures in a row
 	cut      int              // times in a row that Watch failed before it reported backends
 	asks     uint64
@@ -216,9 +227,26 @@ func (s *Set) watch(d config.Discovery) *watch {
 	}
 	ctx, stop := context.WithCancel(s.ctx)
 	w := &watch{name: name, source: s.open(d), stop: stop, asked: make(chan struct{}), remote: d.File == "", last: s.recalledFor(d)}
+	if d.DNS != "" || d.SRV != "" {
+		w.refresh = make(chan struct{}, 1)
+	}
 	s.watches[name] = w
 	s.running.Go(func() { s.runWatch(ctx, w) })
 	return w
+}
+
+// Refresh repeats the lookups of those sources that are in DNS, at most once a second. It does not wait.
+func (s *Set) Refresh(sources []config.Discovery) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	for _, d := range sources {
+		if w := s.watches[d.String()]; w != nil {
+			select {
+			case w.refresh <- struct{}{}:
+			default:
+			}
+		}
+	}
 }
 
 // Found returns the last good answer of a source; nil if there is none.
@@ -252,7 +280,7 @@ func (s *Set) Sources() []api.SourceStatus {
 	for _, w := range s.watches {
 		all = append(all, api.SourceStatus{
 			Name: w.name, Backends: len(w.last), Answered: w.answered, Skipped: w.skipped, Reasons: w.reasons,
-			Failing: w.failing, Err: w.err, Missing: w.missing, Lookups: w.asks, Failures: w.failures,
+			Failing: w.failing, Err: w.err, Missing: w.missing, Gone: w.gone, Lookups: w.asks, Failures: w.failures,
 		})
 	}
 	slices.SortFunc(all, func(a, b api.SourceStatus) int { return strings.Compare(a.Name, b.Name) })
@@ -263,8 +291,12 @@ func (s *Set) Sources() []api.SourceStatus {
 func (s *Set) runWatch(ctx context.Context, w *watch) {
 	timer := time.NewTimer(0)
 	defer timer.Stop()
-	for first := true; ; first = false {
+	var asked time.Time
+	for {
 		select {
+		case <-w.refresh:
+			timer.Reset(time.Until(asked.Add(refreshRest)))
+			continue
 		case <-timer.C:
 		case <-ctx.Done():
 			return
@@ -274,8 +306,11 @@ func (s *Set) runWatch(ctx context.Context, w *watch) {
 			return
 		}
 		pause := s.learn(w, answer, err)
-		if first {
+		if asked.IsZero() {
 			close(w.asked)
+		}
+		if asked = time.Now(); w.refresh != nil {
+			pause = min(pause, dnsEvery-rand.N(dnsEvery/10))
 		}
 		if source, ok := w.source.(Watcher); ok && err == nil {
 			pause = s.await(ctx, w, source, pause)
@@ -350,7 +385,7 @@ func (s *Set) learn(w *watch, answer Answer, err error) time.Duration {
 	s.noteSkipped(w, answer.Skipped)
 	found := tidy(answer.Backends)
 	differs := !slices.Equal(found, w.last)
-	w.last, w.answered = found, time.Now()
+	w.last, w.answered, w.absent, w.gone = found, time.Now(), time.Time{}, false
 	mended := w.err != nil && w.cut < 2
 	if mended {
 		w.err, w.failing, w.fails = nil, time.Time{}, 0
@@ -397,6 +432,16 @@ func (s *Set) failed(w *watch, err error) time.Duration {
 	w.err, w.missing = err, w.missing || isMissing(err)
 	pause := min(backOff<<min(w.fails, 10), backOffTo)
 	w.fails++
+	if !isMissing(err) {
+		w.absent = time.Time{}
+	} else if w.absent = cmp.Or(w.absent, time.Now()); !w.gone {
+		// The age of a saved answer is unknown.
+		if left := time.Until(w.absent.Add(goneAfter)); left > 0 && !w.answered.IsZero() {
+			return min(pause, left)
+		}
+		w.gone = true
+		s.signal()
+	}
 	return pause + rand.N(pause/4)
 }
 

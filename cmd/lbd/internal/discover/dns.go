@@ -11,11 +11,13 @@ import (
 	"strconv"
 	"time"
 
-	"github.com/cirque-lb/lb/config"
 	"github.com/miekg/dns"
+
+	"github.com/cirque-lb/lb/config"
 )
 
-// Parameters of DNS queries. The resolver of the standard library does not return the TTL.
+// Parameters of DNS queries. They serve SRV records and sources with their own servers, whose TTLs and additional
+// records the standard library does not return.
 const (
 	resolvConf = "/etc/resolv.conf"
 	tryTime    = 2 * time.Second
@@ -196,21 +198,47 @@ type hosts struct {
 	host    host
 	port    uint16
 	servers []netip.AddrPort
-	file    string // precedes DNS, unless there are servers
+	lookup  func(ctx context.Context, network, name string) ([]netip.Addr, error) // of the host; for a source without servers
 }
 
 func newHosts(d config.Discovery) *hosts {
 	name, port, _ := net.SplitHostPort(d.DNS) // validated
 	n, _ := strconv.ParseUint(port, 10, 16)
-	return &hosts{host: host{name: name}, port: uint16(n), servers: d.Servers, file: etcHosts}
+	return &hosts{host: host{name: name}, port: uint16(n), servers: d.Servers, lookup: hostResolver.LookupNetIP}
 }
 
-// resolve returns the addresses in the hosts file, or else those of A and AAAA records, and their remaining time.
+// hostResolver follows /etc/nsswitch.conf, /etc/hosts and /etc/resolv.conf. Without StrictErrors, a failed query would
+// continue with the next search domain, and could find another server.
+var hostResolver = &net.Resolver{PreferGo: true, StrictErrors: true}
+
+// hostsEvery is the time between two lookups by hostResolver, which keeps its files for as long.
+const hostsEvery = 5 * time.Second
+
+// askHost resolves the name as other programs of the host do.
+func (h *hosts) askHost(ctx context.Context) ([]netip.Addr, error) {
+	both, cancel := context.WithTimeout(ctx, askTime*3/4)
+	defer cancel()
+	all, err := h.lookup(both, "ip", h.host.name)
+	if e, ok := errors.AsType[*net.DNSError](err); ok && e.IsNotFound {
+		return nil, errNothing
+	} else if err != nil { // some servers fail only the queries for IPv6
+		if all, _ = h.lookup(ctx, "ip4", h.host.name); all == nil {
+			return nil, err
+		}
+		all = append(all, h.host.last[1]...)
+	}
+	for i := range all {
+		all[i] = all[i].Unmap()
+	}
+	h.host.remember(all)
+	return all, nil
+}
+
+// resolve returns the addresses of the name, and the time until the next lookup.
 func (h *hosts) resolve(ctx context.Context) ([]netip.Addr, time.Duration, error) {
 	if len(h.servers) == 0 {
-		if all := inHostsFile(h.file, h.host.name); all != nil {
-			return all, hostsTTL, nil
-		}
+		all, err := h.askHost(ctx)
+		return all, hostsEvery, err
 	}
 	r, err := newResolver(h.servers)
 	if err != nil {

@@ -11,8 +11,9 @@ import (
 	"testing"
 	"time"
 
-	"github.com/cirque-lb/lb/config"
 	"github.com/miekg/dns"
+
+	"github.com/cirque-lb/lb/config"
 )
 
 // zone is a DNS server on loopback, UDP and TCP.
@@ -355,5 +356,26 @@ func TestASetFollowsDNS(t *testing.T) {
 	}
 	if want := []config.Backend{{Address: "10.0.0.2:80", Weight: 1}}; !slices.Equal(s.Found(d), want) {
 		t.Errorf("found %v, want %v", s.Found(d), want)
+	}
+}
+
+func TestHostNamesUseTheResolverOfTheHost(t *testing.T) {
+	h := newHosts(config.Discovery{DNS: "localhost:80"})
+	if got, _, err := find(t, h); !strings.Contains(got, "127.0.0.1:80") {
+		t.Errorf("found %s, %v", got, err)
+	}
+	failure := &net.DNSError{IsTemporary: true}
+	h.lookup = func(_ context.Context, network, _ string) ([]netip.Addr, error) {
+		if network == "ip4" {
+			return []netip.Addr{netip.MustParseAddr("10.0.0.1")}, nil
+		}
+		return nil, failure
+	}
+	if got, _, err := find(t, h); !strings.Contains(got, "10.0.0.1:80") {
+		t.Errorf("with failing queries for IPv6: found %s, %v", got, err)
+	}
+	failure.IsNotFound = true
+	if _, _, err := find(t, h); !isMissing(err) {
+		t.Errorf("got %v for a missing name", err)
 	}
 }

@@ -274,3 +274,29 @@ func TestTooManyBackendsAreRefused(t *testing.T) {
 		}
 	})
 }
+
+func TestNamesAreLookedUpOftenAndAtOnceAfterARefresh(t *testing.T) {
+	inBubble(t, func(t *testing.T, r *rig) {
+		source, name := r.sources["a"], []config.Discovery{{DNS: "a:80", File: "a"}}
+		source.say(nil, 10*time.Minute, "10.0.0.1:80")
+		r.Follow(name)
+		time.Sleep(10 * time.Second)
+		for range 5 {
+			r.Refresh(name)
+			time.Sleep(100 * time.Millisecond)
+		}
+		if n := source.asked(); n != 3 {
+			t.Errorf("%d lookups, want the first, one by time and one for the refreshes", n)
+		}
+		for _, step := range []struct {
+			err  error
+			time time.Duration
+			gone bool
+		}{{errors.New("timeout"), time.Hour, false}, {errNoName, 29 * time.Second, false}, {errNoName, 11 * time.Second, true}, {nil, 10 * time.Second, false}} {
+			source.say(step.err, time.Hour, "10.0.0.1:80")
+			if time.Sleep(step.time); r.Sources()[0].Gone != step.gone {
+				t.Errorf("after %+v: %+v", step, r.Sources()[0])
+			}
+		}
+	})
+}

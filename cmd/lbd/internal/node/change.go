@@ -294,6 +294,9 @@ func (n *Node) build(ctx context.Context, now running, e edit) (then running, er
 		return then, &Error{Kind: Rejected, Text: refusal(err, inUse), Err: err}
 	}
 	then.summary = then.summarize()
+	if e.action == reloadAction && n.o.Discovery != nil {
+		n.o.Discovery.Refresh(sources(then.listed))
+	}
 	n.find(ctx, &then)
 	return then, nil
 }

@@ -77,7 +77,7 @@ func (n *Node) merge(r *running) {
 	found := map[string][]config.Backend{}
 	sources := n.o.Discovery.Sources() // before the results, so that a name that resolves meanwhile is not passed over
 	for _, p := range r.listed.Pools {
-		backends := discovered.Collect(p, n.o.Discovery.Found)
+		backends := withoutGoneNames(p, discovered.Collect(p, n.o.Discovery.Found), sources)
 		for _, name := range unansweredNames(p, sources) {
 			if !slices.ContainsFunc(backends, func(b config.Backend) bool { return b.Name == name }) { // it may have a saved result
 				backends = append(backends, discovered.Unanswered(name))
@@ -93,6 +93,36 @@ func (n *Node) merge(r *running) {
 	}
 }
 
+// RefreshNames looks up the names of a pool again, because one of its backends has failed. It does not wait.
+func (n *Node) RefreshNames(pool string) {
+	if c := n.Snapshot().Config; c != nil && c.Pool(pool) != nil && n.o.Discovery != nil {
+		n.o.Discovery.Refresh(c.Pool(pool).Sources())
+	}
+}
+
+// withoutGoneNames removes the addresses of host names that no longer exist, since another application may get them.
+// A fault of DNS must neither empty a pool nor replace a writer, so they stay in these cases.
+func withoutGoneNames(p *config.Pool, found []config.Backend, sources []api.SourceStatus) []config.Backend {
+	if p.Names == nil || p.OneAtATime() {
+		return found
+	}
+	rest := slices.DeleteFunc(slices.Clone(found), func(b config.Backend) bool { return b.Name != "" && statusOfName(b.Name, sources).Gone })
+	if len(rest) == 0 && len(p.Backends) == len(p.Names) {
+		return found
+	}
+	return rest
+}
+
+// statusOfName returns the state of the lookups of a host name, or zero. sources is sorted by name.
+func statusOfName(name string, sources []api.SourceStatus) api.SourceStatus {
+	i, known := slices.BinarySearchFunc(sources, config.Discovery{DNS: name}.String(),
+		func(s api.SourceStatus, name string) int { return strings.Compare(s.Name, name) })
+	if !known {
+		return api.SourceStatus{}
+	}
+	return sources[i]
+}
+
 // unansweredNames returns the host names of a pool with balance: first that have never had an address, and of which no server
 // has said that they have none. sources is sorted by name.
 func unansweredNames(p *config.Pool, sources []api.SourceStatus) (names []string) {
@@ -100,9 +130,7 @@ func unansweredNames(p *config.Pool, sources []api.SourceStatus) (names []string
 		return nil
 	}
 	for _, name := range p.Names {
-		i, known := slices.BinarySearchFunc(sources, config.Discovery{DNS: name}.String(),
-			func(s api.SourceStatus, name string) int { return strings.Compare(s.Name, name) })
-		if !known || sources[i].Backends == 0 && !sources[i].Missing {
+		if s := statusOfName(name, sources); s.Backends == 0 && !s.Missing {
 			names = append(names, name)
 		}
 	}
@@ -261,6 +289,9 @@ func sourceProblems(all []api.SourceStatus, f discoveryState) []api.Problem {
 		kept := "it has never responded, so its pools have only the configured backends"
 		if s.Backends > 0 {
 			kept = fmt.Sprintf("lbd keeps using the last result: %s", words.Plural(s.Backends, "backend"))
+			if s.Gone {
+				kept += ", but not in pools that list the name and balance among other backends"
+			}
 		}
 		out = append(out, api.Problem{Subject: "discovery " + s.Name,
 			Text: fmt.Sprintf("has been failing since %s: %s; %s", s.Failing.UTC().Format(time.RFC3339), firstLine(api.Public(s.Err)), kept), Do: "fix the source; lbd retries automatically"})

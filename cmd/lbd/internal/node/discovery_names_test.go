@@ -13,6 +13,7 @@ import (
 
 	"github.com/cirque-lb/lb/cmd/lbd/internal/discover"
 	"github.com/cirque-lb/lb/config"
+	"github.com/cirque-lb/lb/internal/api"
 )
 
 // failingDNS returns a discovery whose DNS server responds to all queries with one code.
@@ -63,6 +64,23 @@ func TestFirstPassesOverANameOnlyIfThatDoesNotExist(t *testing.T) {
 		problems := unansweredProblems(&Snapshot{Serving: true, Config: r.config, Sources: n.o.Discovery.Sources()})
 		if err != nil || !slices.Equal(got, test.want) || len(got) < 3 && !strings.Contains(fmt.Sprint(problems), "db1:80") {
 			t.Errorf("%+v: got %v, %v, %v", test, got, problems, err)
+		}
+	}
+}
+
+func TestANameThatIsGoneLeavesAPoolWithOtherBackends(t *testing.T) {
+	gone := []api.SourceStatus{{Name: config.Discovery{DNS: "a:80"}.String(), Gone: true}}
+	for pool, want := range map[string]int{
+		`backends: ["a:80", "10.0.0.2:80"]`:                 0,
+		`backends: ["a:80"]`:                                1,
+		`balance: first, backends: ["a:80", "10.0.0.2:80"]`: 1,
+	} {
+		c, err := config.Parse([]byte(`pools: { p: { `+pool+` } }`), config.Options{})
+		if err != nil {
+			t.Fatal(err)
+		}
+		if got := withoutGoneNames(c.Pools[0], []config.Backend{{Address: "10.0.0.1:80", Name: "a:80"}}, gone); len(got) != want {
+			t.Errorf("%s: got %v", pool, got)
 		}
 	}
 }

@@ -333,6 +333,8 @@ func (d *fakeDiscovery) Recall(found map[string][]config.Backend) {
 	}
 }
 
+func (d *fakeDiscovery) Refresh([]config.Discovery) {}
+
 func (d *fakeDiscovery) Follow(all []config.Discovery) {
 	d.mu.Lock()
 	defer d.mu.Unlock()

@@ -147,7 +147,8 @@ type Monitor interface {
 type Discovery interface {
 	// Recall provides the saved results of an earlier process, by source.
 	Recall(map[string][]config.Backend)
-	Follow([]config.Discovery) // replaces the sources; does not wait
+	Follow([]config.Discovery)  // replaces the sources; does not wait
+	Refresh([]config.Discovery) // looks up those in DNS again; does not wait
 	// Await adds sources, and returns when each was queried once, or ctx ends.
 	Await(context.Context, []config.Discovery)
 	Found(config.Discovery) []config.Backend // the last good result; nil: none yet
