@@ -11,7 +11,7 @@ import (
 // Discovery finds backends of a pool besides those that it lists, in exactly one source.
 type Discovery struct {
 	// DNS name with a port; each A and AAAA address is a backend. The name is looked up again
-	// when the TTL ends. Without `servers`, /etc/hosts comes first.
+	// at least every 10 s. Without `servers`, it is resolved as the host resolves it.
 	DNS string `yaml:"dns"`
 	// Name of SRV records, which give ports, weights and priorities. Targets with a worse
 	// priority are backups.

@@ -265,7 +265,7 @@ type OutlierPolicy struct {
 // Backend is one server of a pool; in the document also just its address.
 type Backend struct {
 	// Address with a port, such as `192.0.2.1:80` or `[2001:db8::1]:80`, or `unix:/PATH`. A host name
-	// with a port, such as `db1:5432`, is looked up in /etc/hosts and then in DNS, and again when its TTL ends.
+	// with a port, such as `db1:5432`, is resolved as the host resolves it, every 5 s.
 	Address string `yaml:"address" need:"true" short:"true"`
 	// Share of requests, relative to the other backends. 0: no new requests.
 	Weight int `yaml:"weight" default:"1" range:"0..1000"`
@@ -279,6 +279,8 @@ type Backend struct {
 
 	Found bool   `yaml:"-" json:"-"`          // discovered, not listed
 	Name  string `yaml:"-" json:",omitempty"` // the entry of Pool.Names that resolved to Address
+	// IPv6 is the second address of that name, for connections that Address refuses.
+	IPv6 netip.Addr `yaml:"-" json:",omitzero"`
 }
 
 // Host returns the host name that resolved to the backend's address, or "".

@@ -39,6 +39,7 @@ import (
 type Target struct {
 	ID       lb.BackendID
 	Name     string              // host name and port that resolved to the address, for TLS and Host; "": none
+	IPv6     netip.Addr          // see config.Backend
 	Check    config.Check        // of this backend, with all defaults; see config.Check.For
 	Protocol config.PoolProtocol // of the pool; "": HTTP/1.1
 	TLS      *tls.Config         // encrypts the connections to the backend, unless it is nil

@@ -122,6 +122,11 @@ func (p prober) connect(ctx context.Context, t Target) (net.Conn, error) {
 		dial = t.dialer(network).DialContext
 	}
 	conn, err := dial(ctx, network, address)
+	if _, port, _ := net.SplitHostPort(address); err != nil && t.IPv6.IsValid() && !t.Check.Address.IsValid() {
+		if second, failed := dial(ctx, network, net.JoinHostPort(t.IPv6.String(), port)); failed == nil {
+			conn, err = second, nil
+		}
+	}
 	if err != nil {
 		return nil, dialError(err, t.Check.Timeout)
 	}

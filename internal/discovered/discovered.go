@@ -29,8 +29,9 @@ type Cache struct {
 
 // mergeKey is what a merged pool depends on, besides its list.
 type mergeKey struct {
-	pool     *config.Pool // of the document
-	prefers6 bool
+	pool      *config.Pool // of the document
+	prefers6  bool
+	isSteered bool // a service uses the pool, and cannot try a second address
 }
 
 // derived is a result, and the list that it was computed from.
@@ -56,13 +57,14 @@ func (f *Cache) Merge(c *config.Config, found map[string][]config.Backend) *conf
 	with := *c
 	with.Pools = slices.Clone(c.Pools)
 	for i, p := range c.Pools {
-		key := mergeKey{p, p.Names != nil && needsIPv6(c, p)}
+		key := mergeKey{p, p.Names != nil && needsIPv6(c, p),
+			p.Names != nil && slices.ContainsFunc(c.Services, func(s *config.Service) bool { return s.Pool == p.Name })}
 		list, d := found[p.Name], last[key]
 		if p.Names == nil && (p.Discover == nil || len(list) == 0) {
 			continue
 		}
 		if d.result == nil || !slices.Equal(d.from, list) {
-			d = derived[*config.Pool]{list, withFound(p, list, key.prefers6)}
+			d = derived[*config.Pool]{list, withFound(key, list)}
 		}
 		with.Pools[i], f.merged[key] = d.result, d
 	}
@@ -83,8 +85,9 @@ func needsIPv6(c *config.Config, p *config.Pool) (needs bool) {
 	return needs
 }
 
-// withFound returns a copy of p in which each address appears once.
-func withFound(p *config.Pool, found []config.Backend, prefers6 bool) *config.Pool {
+// withFound returns a copy of the pool in which each address appears once.
+func withFound(key mergeKey, found []config.Backend) *config.Pool {
+	p := key.pool
 	byName := make(map[string][]config.Backend, len(p.Names))
 	for _, name := range p.Names {
 		byName[name] = nil
@@ -111,8 +114,13 @@ func withFound(p *config.Pool, found []config.Backend, prefers6 bool) *config.Po
 		if !isName {
 			with.Backends = append(with.Backends, entry)
 		}
-		for _, address := range ofOneVersion(resolved, p.Bind, prefers6) {
+		addresses := ofOneVersion(resolved, p.Bind, key.prefers6)
+		for _, address := range addresses {
 			b := *entry
+			if len(addresses) == 1 && len(resolved) > 1 && !p.Bind.IsValid() && !key.isSteered { // one server with both versions
+				second, _ := netip.ParseAddrPort(ofOneVersion(resolved, p.Bind, true)[0])
+				b.IPv6 = second.Addr()
+			}
 			b.Name, b.Address = entry.Address, address
 			add(b)
 		}
@@ -151,7 +159,7 @@ func beforeUnanswered(p *config.Pool, byName map[string][]config.Backend) (entri
 }
 
 // ofOneVersion returns the addresses of a name that have the IP version of the pool's bind. Without one, it prefers IPv4,
-// unless prefers6 is set. A server with both versions would otherwise count twice, and many listen on only one address of localhost.
+// unless prefers6 is set. A server with both versions would otherwise count twice.
 func ofOneVersion(resolved []config.Backend, bind netip.Addr, prefers6 bool) []string {
 	var v4, v6 []string
 	for _, b := range resolved {

@@ -5,15 +5,22 @@ import (
 	"io"
 	"net"
 	"net/http"
+	"net/netip"
+	"os"
+	"regexp"
 	"strings"
 	"sync/atomic"
 	"testing"
 	"time"
 
 	"golang.org/x/net/http2"
+	"golang.org/x/sys/unix"
 
 	"github.com/cirque-lb/lb"
+	"github.com/cirque-lb/lb/config"
+	"github.com/cirque-lb/lb/internal/discovered"
 	"github.com/cirque-lb/lb/internal/state"
+	"github.com/cirque-lb/lb/internal/testing/testenv"
 	"github.com/cirque-lb/lb/l7/internal/engine"
 	"github.com/cirque-lb/lb/l7/internal/quota"
 )
@@ -261,4 +268,69 @@ func TestAnUnansweredCallCausesAPING(t *testing.T) {
 		id += 2
 		return pinged.Load() && o.conns.Load() > 1
 	})
+}
+
+func TestAHostNameIsAlsoTriedByIPv6(t *testing.T) {
+	t.Parallel()
+	refusing := closedPort(t)
+	ln, err := net.Listen("tcp", strings.Replace(refusing, "127.0.0.1", "[::1]", 1))
+	if err != nil {
+		t.Skip("needs IPv6")
+	}
+	defer ln.Close()
+	go http.Serve(ln, http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) { io.WriteString(w, "ok") }))
+	for _, document := range []string{pool("app:80"), tcpTo("app:80")} {
+		l := startLab(t, labOptions{}, document)
+		found := map[string][]config.Backend{"app": {{Name: "app:80", Address: refusing}, {Name: "app:80", Address: ln.Addr().String()}}}
+		s, err := l.proxy.Prepare(2, new(discovered.Cache).Merge(l.proxy.engine.View.Load().Config, found), nil)
+		if err != nil {
+			t.Fatal(err)
+		}
+		l.proxy.Commit(s)
+		l.dial().send(emptyPOST).response().want(t, "200", "ok")
+	}
+}
+
+// dropInput makes a socket ignore all packets, as if its host had vanished.
+func dropInput(t *testing.T, c net.Conn) {
+	raw, _ := c.(*net.TCPConn).SyscallConn()
+	raw.Control(func(fd uintptr) {
+		program := unix.SockFprog{Len: 1, Filter: &unix.SockFilter{Code: unix.BPF_RET}}
+		if err := unix.SetsockoptSockFprog(int(fd), unix.SOL_SOCKET, unix.SO_ATTACH_FILTER, &program); err != nil {
+			t.Error(err)
+		}
+	})
+}
+
+func TestAnUnacknowledgedRequestGoesToAnotherBackend(t *testing.T) {
+	testenv.NeedThorough(t, "waits for 10 s of retransmissions")
+	t.Parallel()
+	vanishing := startOrigin(t, func(c *peer) {
+		c.request()
+		dropInput(t, c.Conn)
+		c.send(ok)
+		<-t.Context().Done()
+	})
+	c := startLab(t, labOptions{}, pool(vanishing.addr, startOrigin(t, respondWith(ok)).addr)).dial()
+	for range 3 {
+		c.get("/").want(t, "200", "ok")
+	}
+}
+
+func TestBothSidesOfALongConnectionHaveKeepalive(t *testing.T) {
+	t.Parallel()
+	for first, document := range map[string]func(...string) string{"": tcpTo, upgradeToEcho: pool} {
+		backend := startEchoServer(t)
+		l := startLab(t, labOptions{}, document(backend))
+		runOnLoop(l, func() {}) // the listener has its options now
+		client := dialHandoverClient(t, l.addr, first)
+		for _, peer := range []string{backend, client.LocalAddr().String()} {
+			timer := regexp.MustCompile(fmt.Sprintf(`:%04X 01 \S+ 02:`, netip.MustParseAddrPort(peer).Port())) // proc_net_tcp.rst
+			l.await(func() bool {
+				time.Sleep(100 * time.Millisecond)
+				sockets, _ := os.ReadFile("/proc/net/tcp")
+				return timer.Match(sockets)
+			})
+		}
+	}
 }

@@ -88,7 +88,7 @@ func (m monitor) Update(targets []plan.Target, unchanged map[string]bool) {
 			to = m.reach(t.ID.Pool, u)
 			pools[t.ID.Pool] = to
 		}
-		to.ID, to.Check, to.Path, to.Name = t.ID, t.Check, t.Path, t.Name
+		to.ID, to.Check, to.Path, to.Name, to.IPv6 = t.ID, t.Check, t.Path, t.Name, t.IPv6
 		out[i] = to
 	}
 	m.Monitor.UpdateExcept(out, unchanged)

@@ -8,6 +8,7 @@ import (
 	"github.com/cirque-lb/lb/l7"
 	"github.com/cirque-lb/lb/l7/fairshare"
 	"github.com/cirque-lb/lb/l7/internal/balance"
+	"github.com/cirque-lb/lb/l7/internal/loop"
 	"github.com/cirque-lb/lb/l7/internal/quota"
 )
 
@@ -17,6 +18,7 @@ type attemptLoad struct {
 	connection quota.Use      // of a tunnel, in the counts of the node
 	result     balance.Result // of the response so far
 	hasHead    bool
+	keepsAlive bool // see watchConnection
 	isStream   bool // counted in balance.Stats.Streams
 	isTrial    bool // see balance.Monitor.BeginTrial
 	isFree     bool // any backend of the pool could serve it
@@ -208,7 +210,8 @@ func (t *Thread) sweepAttempts() {
 	now := t.Loop.Now()
 	for range min(len(t.Active), sweepAtOnce) {
 		t.nextAttempt = (t.nextAttempt + 1) % len(t.Active)
-		switch x := t.Active[t.nextAttempt]; {
+		x := t.Active[t.nextAttempt]
+		switch x.watchConnection(); {
 		case !x.countedInLoad:
 		case x.load.hasHead:
 			if x.load.isStream && now-x.respondedAt >= SweepEvery {
@@ -218,6 +221,43 @@ func (t *Thread) sweepAttempts() {
 			if waited := now - x.load.sentAt; waited > x.Backend.Pool.monitor.LongPoll() && x.Backend.Load.Stats.Silence(now) < waited/2 {
 				x.countAsStream(true)
 			}
+		}
+	}
+}
+
+// watchConnection lets the kernel find a dead peer of an HTTP/1 attempt that takes long. Short ones, which are nearly all,
+// thus need no system call.
+func (x *Exchange) watchConnection() {
+	c, isH1 := x.Upstream.(*ClientH1)
+	if !isH1 || !x.requestHeadSent || x.suspension.active || x.Thread.Loop.Now()-x.attemptedAt < SweepEvery {
+		return
+	}
+	if !x.load.keepsAlive {
+		x.load.keepsAlive = true
+		loop.KeepAlive(c.Conn.FD())
+	}
+	if !x.load.hasHead && x.pickedByBalancer && x.isIdempotent() && x.canReplayBody() && x.hasUntriedBackend() {
+		c.Conn.LimitUnacked(retriedUnackedLimit)
+		return
+	}
+	c.Conn.LimitUnacked(loop.UnackedLimit)
+	if d, ok := x.Downstream.(spliceDownstream); ok {
+		if client, _ := d.ResponseTarget(); client != nil {
+			client.LimitUnacked(loop.UnackedLimit)
+		}
+	}
+}
+
+// retriedUnackedLimit replaces loop.UnackedLimit for a request that another backend can serve.
+const retriedUnackedLimit = 10 * time.Second
+
+// sweepDials checks up to sweepAtOnce TCP connections. The order of a map is random, so each has its turn.
+func (t *Thread) sweepDials() {
+	left := sweepAtOnce
+	for d := range t.Dials {
+		d.LimitUnacked()
+		if left--; left == 0 {
+			return
 		}
 	}
 }

@@ -130,7 +130,7 @@ func (t *Thread) dialH2(e *Endpoint, limits *config.PoolLimits, g *groupH2) (*cl
 	c := &clientH2{thread: t, endpoint: e, group: g, limits: limits, openedAt: now, lastReceived: now, idleSince: now}
 	c.maxAge = withJitter(limits.MaxAge)
 	to := e.Remote
-	to.Priority = true // many requests share the connection
+	to.Priority, to.KeepAlive = true, true // many requests share the connection
 	if err := c.socket.Dial(t.Loop, to, c); err != nil {
 		e.dialFailed(err, now, now)
 		return nil, err

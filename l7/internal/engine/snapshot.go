@@ -86,7 +86,7 @@ func (en *Engine) buildPool(c *config.Pool, index int, r *certs.Files) (*Pool, e
 		if slices.Contains(c.Names, b.Address) { // only the supervisor resolves names
 			continue
 		}
-		key.Address = b.Address
+		key.Address, key.ipv6 = b.Address, b.IPv6
 		if c.TLS != nil {
 			key.tls.ServerName = cmp.Or(c.TLS.ServerName, b.Host())
 		}

@@ -92,6 +92,7 @@ func (t *Thread) Expired(*loop.Timer) {
 		t.SparesH2.Trim()
 		t.sweepBound()
 		t.sweepAttempts()
+		t.sweepDials()
 		t.prewarm()
 		for _, f := range t.sweepers {
 			f()

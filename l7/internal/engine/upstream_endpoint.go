@@ -27,6 +27,7 @@ type endpointKey struct {
 	proxyHeaderV1    bool // of version 1
 	noTLS            bool
 	Address          string
+	ipv6             netip.Addr // see config.Backend
 	tls              config.ClientTLS
 	bind             netip.Addr // source address; invalid: the kernel chooses it
 	secrets          [32]byte   // digest of the files that tls names
@@ -83,7 +84,7 @@ func newEndpoint(key endpointKey, threads int) (*Endpoint, error) {
 	if err != nil {
 		return nil, fmt.Errorf("backend address %q: %w", key.Address, err)
 	}
-	e.Remote = loop.Remote{Addr: addr, From: key.bind}
+	e.Remote = loop.Remote{Addr: addr, Second: key.ipv6, From: key.bind}
 	return e, nil
 }
 

@@ -12,6 +12,7 @@ type Dial interface {
 	Entry() *QueueEntry
 	PermitHolder() PermitHolder
 	Abort(lb.Reason)
+	LimitUnacked() // see loop.Conn
 	// Fence selects another backend, or aborts the connection if it is established.
 	Fence(current *View, reason lb.Reason)
 }

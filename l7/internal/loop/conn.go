@@ -294,6 +294,9 @@ func (c *Conn) Close() {
 		c.loop.cancelQueuedDial()
 		return
 	}
+	if c.origin == connecting {
+		delete(c.loop.secondDials, c)
+	}
 	c.loop.release(c.index)
 	rawClose(int(c.fd))
 }

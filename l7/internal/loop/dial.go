@@ -29,9 +29,11 @@ type dial struct {
 
 // Remote is the address to connect to.
 type Remote struct {
-	Addr netip.AddrPort // not valid: use Path
-	Path string         // of a unix socket
-	From netip.Addr     // local address; not valid: the kernel selects one
+	Addr      netip.AddrPort // not valid: use Path
+	Second    netip.Addr     // of the same server, for an error at Addr; not valid: none
+	KeepAlive bool           // the connection may be silent for long
+	Path      string         // of a unix socket
+	From      netip.Addr     // local address; not valid: the kernel selects one
 	// Priority begins the connection even if kernel TCP memory is short, because its client
 	// has read responses before.
 	Priority bool
@@ -113,6 +115,9 @@ func (c *Conn) dial(l *Loop, to Remote, d Dialer) error {
 	}
 	if family != unix.AF_UNIX {
 		_ = unix.SetsockoptInt(fd, unix.IPPROTO_TCP, unix.TCP_NODELAY, 1)
+		if to.KeepAlive {
+			KeepAlive(fd)
+		}
 	}
 	if to.From.IsValid() && family != unix.AF_UNIX {
 		if err := bindFrom(fd, to.From); err != nil {
@@ -122,14 +127,26 @@ func (c *Conn) dial(l *Loop, to Remote, d Dialer) error {
 	}
 	err = unix.Connect(fd, sa)
 	if err != nil && err != unix.EINPROGRESS && err != unix.EINTR {
-		unix.Close(fd)
+		if unix.Close(fd); to.Second.IsValid() {
+			return c.dial(l, to.second(), d)
+		}
 		return os.NewSyscallError("connect", err)
 	}
 	if err := c.init(l, fd, d, unix.EPOLLOUT); err != nil {
 		return err
 	}
-	c.origin = connecting
+	if c.origin = connecting; to.Second.IsValid() {
+		if l.secondDials == nil {
+			l.secondDials = map[*Conn]Remote{}
+		}
+		l.secondDials[c] = to.second()
+	}
 	return nil
+}
+
+func (r Remote) second() Remote {
+	r.Addr, r.Second = netip.AddrPortFrom(r.Second, r.Addr.Port()), netip.Addr{}
+	return r
 }
 
 // bindFrom binds fd to a local address. connect selects the port later, when it knows the
@@ -155,6 +172,15 @@ func (c *Conn) finishDial() {
 	code, err := unix.GetsockoptInt(int(c.fd), unix.SOL_SOCKET, unix.SO_ERROR)
 	if err == nil && code != 0 {
 		err = os.NewSyscallError("connect", unix.Errno(code))
+	}
+	second, hasSecond := c.loop.secondDials[c]
+	delete(c.loop.secondDials, c)
+	if err != nil && hasSecond {
+		c.loop.release(c.index)
+		rawClose(int(c.fd))
+		c.fd = -1
+		c.startDial(dial{to: second})
+		return
 	}
 	c.origin = dialed
 	d := c.user.(Dialer)

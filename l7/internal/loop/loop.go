@@ -69,11 +69,12 @@ type Loop struct {
 	deferred []Runner // to run at the end of this turn
 	spare    buffers
 
-	dialsStarted   int    // connections begun in this turn
-	queuedDials    []dial // connections to begin in a later turn
-	priorityDials  []dial // the same, with Remote.Priority
-	lastDialNumber uint32 // number of the last queued dial
-	canceledDials  int    // upper bound of the closed connections in both queues
+	dialsStarted   int              // connections begun in this turn
+	secondDials    map[*Conn]Remote // for the connections that are being opened, and have a Remote.Second
+	queuedDials    []dial           // connections to begin in a later turn
+	priorityDials  []dial           // the same, with Remote.Priority
+	lastDialNumber uint32           // number of the last queued dial
+	canceledDials  int              // upper bound of the closed connections in both queues
 
 	memoryPressure memoryPressure
 

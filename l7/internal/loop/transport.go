@@ -22,6 +22,8 @@ type Transport interface {
 	Blocked() bool
 	// Unacked returns how many written bytes the peer's kernel has not acknowledged.
 	Unacked() int
+	// LimitUnacked is that of Conn.
+	LimitUnacked(time.Duration)
 	// SinceSent returns how long ago the kernel last sent data to a living peer. For a slow one that is long after the last write.
 	SinceSent() time.Duration
 	// HasInput reports whether the kernel holds bytes or a FIN that were not read yet.

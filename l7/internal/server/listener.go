@@ -32,6 +32,7 @@ type acceptor struct {
 func (t *Thread) listen(listener string, fd int) error {
 	a := &acceptor{thread: t}
 	a.setListener(listener)
+	loop.KeepAlive(fd)
 	ln, err := t.Loop.Listen(fd, a)
 	if err != nil {
 		return fmt.Errorf("accept for listener %s: %w", listener, err)

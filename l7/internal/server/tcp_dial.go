@@ -47,6 +47,8 @@ type dialUser interface {
 	Dial(loop.Remote) error
 	// CancelDial closes a socket that is still connecting.
 	CancelDial()
+	// LimitUnacked calls that method of both sockets.
+	LimitUnacked()
 	// Finish ends the client's connection, and calls Dial.Close.
 	Finish(*l7.Error)
 }
@@ -244,6 +246,8 @@ func (d *tcpDial) useState(current *engine.View) {
 func (d *tcpDial) Target() *engine.Backend { return d.backend }
 
 func (d *tcpDial) Entry() *engine.QueueEntry { return &d.queueEntry }
+
+func (d *tcpDial) LimitUnacked() { d.user.LimitUnacked() }
 
 func (d *tcpDial) Abort(reason lb.Reason) { d.user.Finish(&l7.Error{Reason: reason}) }
 

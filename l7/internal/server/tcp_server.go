@@ -109,9 +109,18 @@ func (p *tcpProxy) start() {
 	p.upstream.start()
 }
 
-// Dial implements dialUser, as does CancelDial.
+// Dial implements dialUser, as do the next two methods.
 func (p *tcpProxy) Dial(to loop.Remote) error {
+	to.KeepAlive = true
 	return p.backendEnd.conn.Dial(p.thread.Loop, to, &p.backendEnd)
+}
+
+func (p *tcpProxy) LimitUnacked() {
+	for _, e := range [...]*tcpEnd{&p.clientEnd, &p.backendEnd} {
+		if e.transport != nil {
+			e.transport.LimitUnacked(loop.UnackedLimit)
+		}
+	}
 }
 
 func (p *tcpProxy) CancelDial() { p.backendEnd.conn.Close() }

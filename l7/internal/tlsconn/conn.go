@@ -393,6 +393,9 @@ func (c *Conn) HasInput() bool { return c.raw.HasInput() }
 
 func (c *Conn) Unacked() int { return c.raw.Unacked() + len(c.plaintext) }
 
+// LimitUnacked implements loop.Transport.
+func (c *Conn) LimitUnacked(limit time.Duration) { c.raw.LimitUnacked(limit) }
+
 func (c *Conn) SinceSent() time.Duration { return c.raw.SinceSent() }
 
 func (c *Conn) Blocked() bool { return c.raw.Blocked() }

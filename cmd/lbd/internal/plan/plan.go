@@ -215,7 +215,7 @@ func Targets(c *config.Config, except map[string]bool) (all []Target) {
 		}
 		all = slices.Grow(all, len(p.Backends))
 		for _, b := range p.Backends {
-			all = append(all, Target{ID: b.ID(p.Name), Check: p.Check.For(b), Name: b.Name})
+			all = append(all, Target{ID: b.ID(p.Name), Check: p.Check.For(b), Name: b.Name, IPv6: b.IPv6})
 		}
 	}
 	return all
@@ -357,6 +357,7 @@ type Target struct {
 	ID    lb.BackendID
 	Check config.Check
 	Name  string               // host name and port that resolved to the address; "": none
+	IPv6  netip.Addr           // see config.Backend
 	Path  steering.BackendPath // zero, except in PathTargets
 }
 

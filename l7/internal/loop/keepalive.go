@@ -1,0 +1,38 @@
+package loop
+
+import (
+	"time"
+
+	"golang.org/x/sys/unix"
+)
+
+// KeepAlive makes the kernel end a connection whose peer has vanished, after 3 minutes of silence, or sooner if the sysctls
+// of the host say so. Accepted sockets inherit it from their listener. It has no effect on a Unix socket.
+func KeepAlive(fd int) {
+	for _, most := range [...]struct{ option, value int }{{unix.TCP_KEEPIDLE, 120}, {unix.TCP_KEEPINTVL, probeAfter}, {unix.TCP_KEEPCNT, 4}} {
+		if have, err := unix.GetsockoptInt(fd, unix.IPPROTO_TCP, most.option); err == nil && have > most.value {
+			_ = unix.SetsockoptInt(fd, unix.IPPROTO_TCP, most.option, most.value)
+		}
+	}
+	_ = unix.SetsockoptInt(fd, unix.SOL_SOCKET, unix.SO_KEEPALIVE, 1)
+}
+
+// UnackedLimit is the time for which the peer of a long-lived connection may acknowledge nothing.
+const UnackedLimit = time.Minute
+
+// LimitUnacked makes the kernel end the connection when its data has stayed unacknowledged for limit, instead of 15
+// minutes; keepalive pauses meanwhile. Call it periodically. It sets TCP_USER_TIMEOUT only during retransmissions, because
+// that option also ends the connection to a live peer that does not read.
+func (c *Conn) LimitUnacked(limit time.Duration) {
+	if c.closed || c.loop == nil || c.origin == connecting {
+		return
+	}
+	info, err := unix.GetsockoptTCPInfo(int(c.fd), unix.IPPROTO_TCP, unix.TCP_INFO)
+	if err != nil || info.Total_retrans == 0 {
+		return
+	}
+	if info.Retransmits < 3 {
+		limit = 0
+	}
+	_ = unix.SetsockoptInt(int(c.fd), unix.IPPROTO_TCP, unix.TCP_USER_TIMEOUT, int(limit.Milliseconds()))
+}
