@@ -35,7 +35,7 @@ type Pool struct {
 	Balance string `yaml:"balance" default:"ewma" one:"ewma|round_robin|least_request|random|maglev|ring_hash|first"`
 	// Key of consistent hashing, for `maglev` and `ring_hash`. Default: the client's address.
 	Hash *HashKey `yaml:"hash"`
-	// Load at which `maglev` and `ring_hash` send a key to another backend, as a multiple of a backend's share of the
+	// Load at which `maglev` and `ring_hash` send a key to another backend. It is a multiple of a backend's share of the
 	// requests in progress, such as `1.25x`. Default: a key always keeps its backend.
 	BoundedLoad Factor `yaml:"bounded_load" range:"1x..1000x"`
 	// Cookie that keeps each client on the same backend. Its name alone is enough:

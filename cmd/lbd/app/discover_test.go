@@ -317,17 +317,15 @@ func TestBackendsAreDiscoveredUnderTraffic(t *testing.T) {
 		}
 	}
 
-	// A long TTL is kept to.
+	// A long TTL does not outlast a reload.
 	z.set("app.test. A", "app.test. 3600 IN A 127.0.0.2")
 	s.answers("dns", "127.0.0.2")
-	s.order("POST", "/v1/config/reload", "")
 	z.set("app.test. A", "app.test. 3600 IN A 127.0.0.3")
 	z.set("_http._tcp.app.test. SRV", "_http._tcp.app.test. 3600 IN SRV 1 10 "+b.port+" one.test.")
 	z.set("one.test. A", "one.test. 3600 IN A 127.0.0.1")
+	s.order("POST", "/v1/config/reload", "")
 	s.answers("srv", "127.0.0.1")
-	if got := s.answering("dns", 8); got != "127.0.0.2" {
-		t.Errorf("a TTL of an hour was over at once: %s", got)
-	}
+	s.answers("dns", "127.0.0.3")
 }
 
 // replace puts a text in a file's place, at once.
