@@ -1,6 +1,9 @@
 package httpcache
 
-import "github.com/cirque-lb/lb/l7/h1"
+import (
+	"github.com/cirque-lb/lb/l7/h1"
+	"github.com/cirque-lb/lb/l7/internal/structured"
+)
 
 // directive is one member of a Cache-Control field (RFC 9111 section 5.2).
 type directive struct {
@@ -140,16 +143,16 @@ func isFieldList(s string) bool {
 func targetedControl(fields []h1.Field) (control, bool) {
 	c := noControl
 	empty, typed := true, true
-	ok := parseDictionary(joined(fields, "cdn-cache-control"), func(key string, v value) {
+	ok := structured.ParseDictionary(joined(fields, "cdn-cache-control"), func(key string, v structured.Value) {
 		empty = false
 		if t := c.time(key); t != nil {
-			typed = typed && v.kind == kindInteger
-			*t = int32(min(max(v.number, 0), maxSeconds))
-			c.shared = c.shared || v.number >= 0 && t == &c.sharedMaxAge
+			typed = typed && v.Kind == structured.Integer
+			*t = int32(min(max(v.Number, 0), maxSeconds))
+			c.shared = c.shared || v.Number >= 0 && t == &c.sharedMaxAge
 			return
 		}
-		on := v.kind != kindBoolean || v.number != 0
-		c.set(&directive{name: key, value: v.text, valid: true}, on)
+		on := v.Kind != structured.Boolean || v.Number != 0
+		c.set(&directive{name: key, value: v.Text, valid: true}, on)
 	})
 	return c, ok && typed && !empty
 }

@@ -6,6 +6,7 @@ import (
 
 	"github.com/cirque-lb/lb/l7/h1"
 	"github.com/cirque-lb/lb/l7/internal/httpfield"
+	"github.com/cirque-lb/lb/l7/internal/structured"
 )
 
 // AppendStored appends the fields of a response that a cache stores (RFC 9111 section
@@ -79,8 +80,8 @@ func (h *head) forbids(fields []h1.Field, name string) bool {
 	}
 	if h.targeted {
 		found := false
-		parseDictionary(joined(fields, "cdn-cache-control"), func(key string, v value) {
-			found = found || (key == "no-cache" || key == "private") && hasMember(v.text, name)
+		structured.ParseDictionary(joined(fields, "cdn-cache-control"), func(key string, v structured.Value) {
+			found = found || (key == "no-cache" || key == "private") && hasMember(v.Text, name)
 		})
 		return found
 	}

@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"github.com/cirque-lb/lb/l7/h1"
+	"github.com/cirque-lb/lb/l7/internal/structured"
 )
 
 // Each fuzz test writes what a parser found in the plainest form and expects the
@@ -51,15 +52,15 @@ func FuzzStructuredFields(f *testing.F) {
 	}
 	f.Fuzz(func(t *testing.T, text string) {
 		var list, dictionary []string
-		if parseList(text, func(v value) { list = append(list, plainValue(v)) }) {
+		if structured.ParseList(text, func(v structured.Value) { list = append(list, plainValue(v)) }) {
 			var again []string
-			if !parseList(strings.Join(list, ", "), func(v value) { again = append(again, plainValue(v)) }) || fmt.Sprint(again) != fmt.Sprint(list) {
+			if !structured.ParseList(strings.Join(list, ", "), func(v structured.Value) { again = append(again, plainValue(v)) }) || fmt.Sprint(again) != fmt.Sprint(list) {
 				t.Errorf("list %q, then %q", list, again)
 			}
 		}
-		if parseDictionary(text, func(key string, v value) { dictionary = append(dictionary, key+"="+plainValue(v)) }) {
+		if structured.ParseDictionary(text, func(key string, v structured.Value) { dictionary = append(dictionary, key+"="+plainValue(v)) }) {
 			var again []string
-			if !parseDictionary(strings.Join(dictionary, ", "), func(key string, v value) { again = append(again, key+"="+plainValue(v)) }) ||
+			if !structured.ParseDictionary(strings.Join(dictionary, ", "), func(key string, v structured.Value) { again = append(again, key+"="+plainValue(v)) }) ||
 				fmt.Sprint(again) != fmt.Sprint(dictionary) {
 				t.Errorf("dictionary %q, then %q", dictionary, again)
 			}
@@ -67,26 +68,26 @@ func FuzzStructuredFields(f *testing.F) {
 	})
 }
 
-func plainValue(v value) string {
-	switch v.kind {
-	case kindInteger:
-		return fmt.Sprint(v.number)
-	case kindDecimal:
-		return fmt.Sprintf("%d.0", v.number)
-	case kindString:
-		return `"` + strings.NewReplacer(`\`, `\\`, `"`, `\"`).Replace(v.text) + `"`
-	case kindBytes:
-		return ":" + v.text + ":"
-	case kindBoolean:
-		return fmt.Sprintf("?%d", v.number)
-	case kindDate:
-		return fmt.Sprintf("@%d", v.number)
-	case kindDisplay:
-		return `%"` + v.text + `"`
-	case kindInnerList:
+func plainValue(v structured.Value) string {
+	switch v.Kind {
+	case structured.Integer:
+		return fmt.Sprint(v.Number)
+	case structured.Decimal:
+		return fmt.Sprintf("%d.0", v.Number)
+	case structured.String:
+		return `"` + strings.NewReplacer(`\`, `\\`, `"`, `\"`).Replace(v.Text) + `"`
+	case structured.Bytes:
+		return ":" + v.Text + ":"
+	case structured.Boolean:
+		return fmt.Sprintf("?%d", v.Number)
+	case structured.Date:
+		return fmt.Sprintf("@%d", v.Number)
+	case structured.Display:
+		return `%"` + v.Text + `"`
+	case structured.InnerList:
 		return "()"
 	}
-	return v.text
+	return v.Text
 }
 
 func FuzzDate(f *testing.F) {

@@ -5,6 +5,7 @@ import (
 	"strings"
 
 	"github.com/cirque-lb/lb/l7/h1"
+	"github.com/cirque-lb/lb/l7/internal/structured"
 )
 
 // Invalidates reports whether a request changed its URL, so that stored responses are
@@ -126,9 +127,9 @@ func AppendInvalidatedGroups(dst []string, origin string, fields []h1.Field) []s
 func groups(fields []h1.Field, name string) []string {
 	var found []string
 	typed := true
-	ok := parseList(joined(fields, name), func(v value) {
-		typed = typed && v.kind == kindString
-		found = append(found, v.text)
+	ok := structured.ParseList(joined(fields, name), func(v structured.Value) {
+		typed = typed && v.Kind == structured.String
+		found = append(found, v.Text)
 	})
 	if !ok || !typed {
 		return nil

@@ -1,6 +1,10 @@
 package httpcache
 
-import "testing"
+import (
+	"testing"
+
+	"github.com/cirque-lb/lb/l7/internal/structured"
+)
 
 func TestCacheStatusHasTheParametersOfRFC9211(t *testing.T) {
 	for _, c := range []struct {
@@ -18,7 +22,7 @@ func TestCacheStatusHasTheParametersOfRFC9211(t *testing.T) {
 		if got != c.want {
 			t.Errorf("%q, want %q", got, c.want)
 		}
-		if !parseList(got, func(value) {}) {
+		if !structured.ParseList(got, func(structured.Value) {}) {
 			t.Errorf("%q is no structured field", got)
 		}
 	}

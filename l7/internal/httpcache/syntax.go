@@ -170,3 +170,6 @@ func joined(fields []h1.Field, name string) string {
 	}
 	return list
 }
+
+func isDigit(c byte) bool { return '0' <= c && c <= '9' }
+func isLower(c byte) bool { return 'a' <= c && c <= 'z' }

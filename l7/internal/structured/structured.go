@@ -1,4 +1,8 @@
-package httpcache
+// Package structured parses the values of newer HTTP fields, such as Priority and CDN-Cache-Control, which share one
+// syntax (RFC 9651). It reports the members to a function, so that usual values need no allocation:
+//
+//	valid := structured.ParseDictionary("u=1, i", func(key string, v structured.Value) { ... })
+package structured
 
 import (
 	"encoding/base64"
@@ -7,42 +11,44 @@ import (
 	"unicode/utf8"
 )
 
-// value is a bare item of a structured field (RFC 9651 section 3.3).
-type value struct {
-	kind   valueKind
-	number int64  // of an integer or a date; 1 of the boolean ?1
-	text   string // of a string without its escapes, of a token; other kinds as received
+// Value is a bare item of a structured field (RFC 9651 section 3.3).
+type Value struct {
+	Kind   Kind
+	Number int64  // of an integer or a date; 1 of the boolean ?1
+	Text   string // of a string without its escapes, of a token; other kinds as received
 }
 
-type valueKind uint8
+// Kind is the type of a Value.
+type Kind uint8
 
+// The kinds.
 const (
-	kindInteger valueKind = iota + 1
-	kindDecimal
-	kindString
-	kindToken
-	kindBytes
-	kindBoolean
-	kindDate
-	kindDisplay
-	kindInnerList // has neither number nor text
+	Integer Kind = iota + 1
+	Decimal
+	String
+	Token
+	Bytes
+	Boolean
+	Date
+	Display
+	InnerList // has neither number nor text
 )
 
-// structured is the rest of a structured field that is being parsed. Its methods
+// parser is the rest of a structured field that is being parsed. Its methods
 // report false at the first error; the field is then invalid as a whole (RFC 9651
 // section 4.2).
-type structured struct{ rest string }
+type parser struct{ rest string }
 
-// parseDictionary calls member for each member in order, which includes those that a
+// ParseDictionary calls member for each member in order, which includes those that a
 // later one of the same key replaces. Parameters are checked and ignored.
-func parseDictionary(text string, member func(key string, v value)) bool {
-	p := structured{strings.Trim(text, " ")}
+func ParseDictionary(text string, member func(key string, v Value)) bool {
+	p := parser{strings.Trim(text, " ")}
 	for p.rest != "" {
 		key, ok := p.key()
 		if !ok {
 			return false
 		}
-		v := value{kind: kindBoolean, number: 1}
+		v := Value{Kind: Boolean, Number: 1}
 		if p.skip('=') {
 			v, ok = p.itemOrList()
 		} else {
@@ -59,9 +65,9 @@ func parseDictionary(text string, member func(key string, v value)) bool {
 	return true
 }
 
-// parseList calls member for each member in order.
-func parseList(text string, member func(v value)) bool {
-	p := structured{strings.Trim(text, " ")}
+// ParseList calls member for each member in order.
+func ParseList(text string, member func(v Value)) bool {
+	p := parser{strings.Trim(text, " ")}
 	for p.rest != "" {
 		v, ok := p.itemOrList()
 		if !ok {
@@ -77,7 +83,7 @@ func parseList(text string, member func(v value)) bool {
 
 // comma consumes the separator of two members. It fails if there is none, and at a
 // comma without a member behind it.
-func (p *structured) comma() bool {
+func (p *parser) comma() bool {
 	p.rest = strings.TrimLeft(p.rest, " \t")
 	if p.rest == "" {
 		return true
@@ -89,7 +95,7 @@ func (p *structured) comma() bool {
 	return p.rest != ""
 }
 
-func (p *structured) skip(c byte) bool {
+func (p *parser) skip(c byte) bool {
 	if p.rest == "" || p.rest[0] != c {
 		return false
 	}
@@ -98,13 +104,13 @@ func (p *structured) skip(c byte) bool {
 }
 
 // take consumes the first n bytes.
-func (p *structured) take(n int) string {
+func (p *parser) take(n int) string {
 	taken := p.rest[:n]
 	p.rest = p.rest[n:]
 	return taken
 }
 
-func (p *structured) key() (string, bool) {
+func (p *parser) key() (string, bool) {
 	n := 0
 	for n < len(p.rest) && (isLower(p.rest[n]) || p.rest[n] == '*' ||
 		n > 0 && (isDigit(p.rest[n]) || strings.IndexByte("_-.", p.rest[n]) >= 0)) {
@@ -113,7 +119,7 @@ func (p *structured) key() (string, bool) {
 	return p.take(n), n > 0
 }
 
-func (p *structured) itemOrList() (value, bool) {
+func (p *parser) itemOrList() (Value, bool) {
 	if !p.skip('(') {
 		v, ok := p.bareItem()
 		return v, ok && p.parameters()
@@ -121,18 +127,18 @@ func (p *structured) itemOrList() (value, bool) {
 	for {
 		p.rest = strings.TrimLeft(p.rest, " ")
 		if p.skip(')') {
-			return value{kind: kindInnerList}, p.parameters()
+			return Value{Kind: InnerList}, p.parameters()
 		}
 		if _, ok := p.bareItem(); !ok || !p.parameters() {
-			return value{}, false
+			return Value{}, false
 		}
 		if p.rest == "" || p.rest[0] != ' ' && p.rest[0] != ')' {
-			return value{}, false
+			return Value{}, false
 		}
 	}
 }
 
-func (p *structured) parameters() bool {
+func (p *parser) parameters() bool {
 	for p.skip(';') {
 		p.rest = strings.TrimLeft(p.rest, " ")
 		if _, ok := p.key(); !ok {
@@ -147,43 +153,43 @@ func (p *structured) parameters() bool {
 	return true
 }
 
-func (p *structured) bareItem() (value, bool) {
+func (p *parser) bareItem() (Value, bool) {
 	if p.rest == "" {
-		return value{}, false
+		return Value{}, false
 	}
 	switch c := p.rest[0]; {
 	case c == '-' || isDigit(c):
 		return p.numeral()
 	case c == '"':
 		return p.quoted()
-	case c == '*' || isLower(lowerByte(c)):
+	case c == '*' || isLetter(c):
 		n := 1
-		for n < len(p.rest) && (tokenByte[p.rest[n]] || p.rest[n] == ':' || p.rest[n] == '/') {
+		for n < len(p.rest) && inToken(p.rest[n]) {
 			n++
 		}
-		return value{kind: kindToken, text: p.take(n)}, true
+		return Value{Kind: Token, Text: p.take(n)}, true
 	case c == ':':
 		return p.bytes()
 	case c == '?':
 		if len(p.rest) < 2 || p.rest[1] != '0' && p.rest[1] != '1' {
-			return value{}, false
+			return Value{}, false
 		}
-		return value{kind: kindBoolean, number: int64(p.take(2)[1] - '0')}, true
+		return Value{Kind: Boolean, Number: int64(p.take(2)[1] - '0')}, true
 	case c == '@':
 		p.rest = p.rest[1:]
 		v, ok := p.numeral()
-		ok = ok && v.kind == kindInteger
-		v.kind = kindDate
+		ok = ok && v.Kind == Integer
+		v.Kind = Date
 		return v, ok
 	case c == '%':
 		return p.display()
 	}
-	return value{}, false
+	return Value{}, false
 }
 
 // numeral reads an integer of up to 15 digits, or a decimal of up to 12 digits before
 // the point and 3 behind it (RFC 9651 section 4.2.4).
-func (p *structured) numeral() (value, bool) {
+func (p *parser) numeral() (Value, bool) {
 	negative := p.skip('-')
 	n, digits := int64(0), 0
 	for digits < len(p.rest) && digits < 16 && isDigit(p.rest[digits]) {
@@ -191,48 +197,46 @@ func (p *structured) numeral() (value, bool) {
 		digits++
 	}
 	if digits == 0 || digits > 15 {
-		return value{}, false
+		return Value{}, false
 	}
 	p.take(digits)
 	if negative {
 		n = -n
 	}
 	if !p.skip('.') {
-		return value{kind: kindInteger, number: n}, true
+		return Value{Kind: Integer, Number: n}, true
 	}
 	fraction := 0
 	for fraction < len(p.rest) && isDigit(p.rest[fraction]) {
 		fraction++
 	}
 	if digits > 12 || fraction == 0 || fraction > 3 {
-		return value{}, false
+		return Value{}, false
 	}
 	p.take(fraction)
-	return value{kind: kindDecimal, number: n}, true
+	return Value{Kind: Decimal, Number: n}, true
 }
 
-func (p *structured) quoted() (value, bool) {
-	n := quotedEnd(p.rest)
-	if n < 0 {
-		return value{}, false
-	}
-	text := p.take(n)[1 : n-1]
+func (p *parser) quoted() (Value, bool) {
 	escaped := false
-	for i := 0; i < len(text); i++ {
-		if text[i] < 0x20 || text[i] > 0x7e {
-			return value{}, false
-		}
-		if text[i] == '\\' {
+	for i := 1; i < len(p.rest); i++ {
+		switch c := p.rest[i]; {
+		case c < 0x20 || c > 0x7e:
+			return Value{}, false
+		case c == '\\':
 			escaped = true
-			if i++; text[i] != '"' && text[i] != '\\' {
-				return value{}, false
+			if i++; i == len(p.rest) || p.rest[i] != '"' && p.rest[i] != '\\' {
+				return Value{}, false
 			}
+		case c == '"':
+			text := p.take(i + 1)[1:i]
+			if escaped {
+				text = unescape(text)
+			}
+			return Value{Kind: String, Text: text}, true
 		}
 	}
-	if escaped {
-		text = unescape(text)
-	}
-	return value{kind: kindString, text: text}, true
+	return Value{}, false
 }
 
 func unescape(s string) string {
@@ -246,34 +250,39 @@ func unescape(s string) string {
 	return b.String()
 }
 
-func (p *structured) bytes() (value, bool) {
+func (p *parser) bytes() (Value, bool) {
 	n := strings.IndexByte(p.rest[1:], ':')
 	if n < 0 {
-		return value{}, false
+		return Value{}, false
 	}
 	text := p.take(n + 2)[1 : n+1]
 	_, err := base64.RawStdEncoding.DecodeString(strings.TrimRight(text, "="))
-	return value{kind: kindBytes, text: text}, err == nil
+	return Value{Kind: Bytes, Text: text}, err == nil
 }
 
-func (p *structured) display() (value, bool) {
+func (p *parser) display() (Value, bool) {
 	if len(p.rest) < 3 || p.rest[1] != '"' {
-		return value{}, false
+		return Value{}, false
 	}
 	n := strings.IndexByte(p.rest[2:], '"')
 	if n < 0 {
-		return value{}, false
+		return Value{}, false
 	}
 	text := p.take(n + 3)[2 : n+2]
 	for i := range len(text) {
 		if text[i] < 0x20 || text[i] > 0x7e || text[i] == '%' && (i+2 >= len(text) || !isHex(text[i+1]) || !isHex(text[i+2])) {
-			return value{}, false
+			return Value{}, false
 		}
 	}
 	decoded, err := url.PathUnescape(text)
-	return value{kind: kindDisplay, text: text}, err == nil && utf8.ValidString(decoded)
+	return Value{Kind: Display, Text: text}, err == nil && utf8.ValidString(decoded)
 }
 
-func isDigit(c byte) bool { return '0' <= c && c <= '9' }
-func isLower(c byte) bool { return 'a' <= c && c <= 'z' }
-func isHex(c byte) bool   { return isDigit(c) || 'a' <= c && c <= 'f' }
+func isDigit(c byte) bool  { return '0' <= c && c <= '9' }
+func isLower(c byte) bool  { return 'a' <= c && c <= 'z' }
+func isHex(c byte) bool    { return isDigit(c) || 'a' <= c && c <= 'f' }
+func isLetter(c byte) bool { return isLower(c) || 'A' <= c && c <= 'Z' }
+
+func inToken(c byte) bool {
+	return isLetter(c) || isDigit(c) || strings.IndexByte("!#$%&'*+-.^_`|~:/", c) >= 0
+}
