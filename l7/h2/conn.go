@@ -23,8 +23,8 @@ type Conn struct {
 
 	// Input.
 	started          bool // budget.refilledAt is set
+	settingsReceived bool // the peer's SETTINGS arrived
 	prefaceRead      int
-	settingsReceived bool    // the peer's SETTINGS arrived
 	partialFrame     *buffer // incomplete frame, or nil
 	data             data
 	block            block
@@ -38,19 +38,28 @@ type Conn struct {
 	output        *buffer // nil if empty
 	outputWritten int     // bytes of output that were written
 	encoder       encoder
-	senders       *Stream // ring of streams that can send data
+	lastData      int32  // index in output of the last frame of writeThrough in this batch, or -1
+	batch         uint32 // counts the calls of endBatch
 	sendWindow    int64
 	windowDebt    int64   // bytes sent that the peer has not returned to the windows; each counts for two windows
 	section       section // being encoded
 
+	// Order of the output, see schedule.go.
+	senders         *Stream          // ring of streams that can send data
+	allowance       int64            // bytes of DATA, see Allow
+	overtaken       int32            // bytes that others have sent since senders became the first
+	prioritized     bool             // a stream has had a priority
+	equalShares     bool             // set by IgnorePriorities
+	earlyPriorities *EarlyPriorities // nil until one arrives
+
 	// State of the peer.
 	settingsAcked  bool // it has acknowledged our SETTINGS
+	peerConnect    bool
+	goawayReceived bool
 	peerStreams    uint32
 	peerWindow     uint32
-	peerConnect    bool
 	peerHeaderList uint32 // maximum size of a header list, in bytes
-	goawayReceived bool
-	peerProcessed  int // of a client: requests that the peer's GOAWAY includes; -1: no GOAWAY
+	peerProcessed  int    // of a client: requests that the peer's GOAWAY includes; -1: no GOAWAY
 	pongs          int
 
 	// IDs of the streams that this side reset last.
@@ -59,8 +68,8 @@ type Conn struct {
 
 	draining        bool
 	endsHeld        bool    // set by HoldEnds
-	lastAccepted    *uint32 // set by the final GOAWAY: higher streams are refused
 	transportFailed bool    // nothing can be sent or received any more
+	lastAccepted    *uint32 // set by the final GOAWAY: higher streams are refused
 }
 
 // withDefaults replaces zero values by defaults.
@@ -107,6 +116,9 @@ func newConn(config *Config, h Handler) *Conn {
 		peerStreams:    100, // until the peer's SETTINGS arrive
 		peerWindow:     defaultWindow,
 		sendWindow:     defaultWindow,
+		allowance:      math.MaxInt64,
+		lastData:       -1,
+		batch:          1,
 	}
 	c.recvWindow = int64(c.config.ConnWindow)
 	c.budget.tokens = c.config.Control
@@ -301,5 +313,6 @@ func (c *Conn) releaseOut() {
 	if c.output != nil {
 		c.spares.putBuffer(c.output)
 		c.output, c.outputWritten = nil, 0
+		c.endBatch()
 	}
 }

@@ -21,6 +21,8 @@ func TestFloodsAreStopped(t *testing.T) {
 		{"SETTINGS", 1100, nil, func(w *wire, i int) { _ = w.WriteSettings() }},
 		{"unknown frames", 1100, nil, func(w *wire, i int) { _ = w.WriteRawFrame(0xbe, 0, 0, []byte("x")) }},
 		{"PRIORITY", 1100, nil, func(w *wire, i int) { _ = w.WritePriority(7, http2.PriorityParam{StreamDep: 3}) }},
+		{"PRIORITY_UPDATE", 1100, func(w *wire) { w.head(1, true, get()...) }, func(w *wire, i int) { w.priorityUpdate(1, "u=1") }},
+		{"PRIORITY_UPDATE for idle streams", 1100, nil, func(w *wire, i int) { w.priorityUpdate(uint32(2*i+1), "u=1") }},
 		{"RST on closed streams", 1100, func(w *wire) { w.head(9, true, "x", "y") }, func(w *wire, i int) { _ = w.WriteRSTStream(1, 0) }},
 		{"empty DATA", 1100, func(w *wire) { w.head(1, false, post()...) }, func(w *wire, i int) { _ = w.WriteData(1, false, nil) }},
 		{"windows of one byte", 1100, func(w *wire) { w.head(1, false, post()...) }, func(w *wire, i int) { _ = w.WriteWindowUpdate(1, 1) }},

@@ -15,6 +15,8 @@ const (
 	frameWindow       = 0x8
 	frameContinuation = 0x9
 
+	framePriorityUpdate = 0x10 // RFC 9218
+
 	flagEndStream  = 0x1
 	flagAck        = 0x1
 	flagEndHeaders = 0x4
@@ -28,6 +30,8 @@ const (
 	settingFrameSize  = 0x5
 	settingHeaderList = 0x6
 	settingConnect    = 0x8
+
+	settingNoOldPriorities = 0x9 // SETTINGS_NO_RFC7540_PRIORITIES of RFC 9218
 
 	headerLen     = 9
 	frameSize     = 16384 // default of SETTINGS_MAX_FRAME_SIZE: this side sends and accepts no larger frames

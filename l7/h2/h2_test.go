@@ -12,7 +12,7 @@ func TestServersSendSettingsFirst(t *testing.T) {
 	h := newRecorder()
 	c := New(&Config{}, h)
 	want(t, "output", newReader().text(t, output(c)),
-		"SETTINGS [MAX_CONCURRENT_STREAMS = 100] [MAX_HEADER_LIST_SIZE = 65536]\nWINDOW 0 8323073")
+		"SETTINGS [MAX_CONCURRENT_STREAMS = 100] [NO_RFC7540_PRIORITIES = 1] [MAX_HEADER_LIST_SIZE = 65536]\nWINDOW 0 8323073")
 }
 
 func TestMalformedRequestsAreReset(t *testing.T) {

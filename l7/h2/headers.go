@@ -158,6 +158,7 @@ func (c *Conn) onRequest(id uint32) {
 	b := &c.block
 	c.budget.Earn(1, c.config.Control)
 	s := c.add(id)
+	c.SetPriority(s, c.earlyPriorities.Take(uint64(id), &b.head))
 	s.flags |= recvHead
 	s.length = b.head.Length
 	if b.end {

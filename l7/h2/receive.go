@@ -129,6 +129,9 @@ func (c *Conn) dispatch(f frame, p []byte) {
 	case framePriority:
 		c.countEmptyFrame()
 		c.onPriority(f, p)
+	case framePriorityUpdate:
+		c.countEmptyFrame()
+		c.onPriorityUpdate(f, p)
 	case framePush:
 		c.fail(ProtocolError, "PUSH_PROMISE")
 	default:

@@ -17,6 +17,8 @@ const (
 	// frames, unless it is the last one. Otherwise a window of one byte would be a way to
 	// attack.
 	smallFrame = 256
+	// smallPiece is the size below which a piece is worth another copy, to share a frame with the next ones.
+	smallPiece = 1 << 10
 )
 
 // Output returns the bytes to write next, including DATA of the streams. They are valid
@@ -27,6 +29,7 @@ func (c *Conn) Output() []byte {
 	}
 	c.pump()
 	c.reap()
+	c.endBatch()
 	if c.output == nil {
 		return nil
 	}
@@ -60,33 +63,7 @@ func (c *Conn) pending() int {
 // reading from it until Congested returns false.
 func (c *Conn) Congested() bool { return c.pending() >= outLimit }
 
-// pump moves DATA frames into the output, one per stream in turn.
-func (c *Conn) pump() {
-	for c.senders != nil && c.err == nil && c.pending() < outTarget {
-		s := c.senders
-		if s.queue.size > 0 && c.sendWindow <= 0 {
-			// The connection's window is exhausted, so only empty frames with END_STREAM
-			// can be sent.
-			if s = c.senderWithoutData(); s == nil {
-				return
-			}
-		}
-		c.senders = s.next
-		c.sendQueued(s)
-	}
-}
-
-// senderWithoutData returns a stream that has only its end to send, or nil.
-func (c *Conn) senderWithoutData() *Stream {
-	for s := c.senders.next; s != c.senders; s = s.next {
-		if s.queue.size == 0 {
-			return s
-		}
-	}
-	return nil
-}
-
-// sendQueued moves one frame of s into the output.
+// sendQueued moves one frame of s, which has left the ring of senders, into the output.
 func (c *Conn) sendQueued(s *Stream) {
 	n := c.fits(s, s.queue.size)
 	last := n == s.queue.size && s.has(endQueued) && !c.endsHeld
@@ -97,16 +74,13 @@ func (c *Conn) sendQueued(s *Stream) {
 		c.sentData(s, n)
 	}
 	if last {
-		c.removeSender(s)
 		if s.has(hasTrailers) {
 			c.sendTrailers(s)
 		}
 		c.sentEnd(s)
 		return
 	}
-	if !c.sendable(s) {
-		c.removeSender(s)
-	}
+	c.addSender(s)
 	if s.queue.size <= lowMark {
 		c.handler.StreamWritable(s)
 	}
@@ -115,6 +89,9 @@ func (c *Conn) sendQueued(s *Stream) {
 // fits returns how many of n bytes the next frame of s may carry. A window can be negative
 // (section 6.9.2). An empty frame needs no window.
 func (c *Conn) fits(s *Stream, n int) int {
+	if c.allowance <= 0 {
+		return 0
+	}
 	return int(max(0, min(int64(n), frameSize, s.sendWindow, c.sendWindow)))
 }
 
@@ -130,6 +107,7 @@ func (c *Conn) sentData(s *Stream, n int) {
 	s.sendWindow -= int64(n)
 	s.sent += int64(n)
 	c.sendWindow -= int64(n)
+	c.allowance -= int64(n)
 	c.windowDebt += 2 * int64(n)
 	if n >= smallFrame || s.queue.size == 0 {
 		c.budget.Earn(3, c.config.Control)
@@ -154,6 +132,7 @@ func (c *Conn) Write(s *Stream, p []byte, end bool) { c.write(s, p, end, outTarg
 // does not call the Handler.
 func (c *Conn) AppendWrite(dst []byte, s *Stream, p []byte, end bool) []byte {
 	c.outputBuffer()
+	c.endBatch()
 	own := c.output.b
 	c.output.b = append(dst, own[c.outputWritten:]...)
 	c.write(s, p, end, math.MaxInt)
@@ -185,14 +164,21 @@ func (c *Conn) write(s *Stream, p []byte, end bool, target int) {
 
 // writeThrough puts as much of p as possible directly into the output and returns the rest.
 func (c *Conn) writeThrough(s *Stream, p []byte, end bool, target int) []byte {
+	joinsLater := s.batch == c.batch && len(p) < smallPiece && !end
 	for c.pending() < target {
 		n := c.fits(s, len(p))
 		last := end && n == len(p)
 		if n == 0 && !last {
 			break
 		}
-		b := appendFrame(c.outputBuffer(), n, frameData, endFlag(last), s.id)
-		c.output.b = append(b, p[:n]...)
+		if !c.extendFrame(s, n, last) {
+			if joinsLater {
+				break // the frame is full, or another follows it: the queue joins the further pieces
+			}
+			c.lastData, s.batch = int32(len(c.outputBuffer())), c.batch
+			c.output.b = appendFrame(c.output.b, n, frameData, endFlag(last), s.id)
+		}
+		c.output.b = append(c.output.b, p[:n]...)
 		p = p[n:]
 		c.sentData(s, n)
 		if last {
@@ -201,6 +187,27 @@ func (c *Conn) writeThrough(s *Stream, p []byte, end bool, target int) []byte {
 		}
 	}
 	return p
+}
+
+// extendFrame adds n to the length of the last frame of the output, if that is DATA of s with room for them. Some clients
+// close a connection on which thousands of small frames wait.
+func (c *Conn) extendFrame(s *Stream, n int, end bool) bool {
+	if c.lastData < 0 || n == 0 {
+		return false
+	}
+	b := c.output.b[c.lastData:]
+	f := parseFrame(b)
+	if f.id != s.id || len(b) != headerLen+f.length || f.length+n > frameSize {
+		return false
+	}
+	putFrame(b, f.length+n, frameData, endFlag(end), s.id)
+	return true
+}
+
+// endBatch makes the frames in the output final, because the owner may write them.
+func (c *Conn) endBatch() {
+	c.lastData = -1
+	c.batch++
 }
 
 // section is a header section that is being encoded.

@@ -15,6 +15,7 @@ func (c *Conn) sendPreface() {
 		b = appendSetting(b, settingPush, 0)
 	} else {
 		b = appendSetting(b, settingStreams, c.config.Streams)
+		b = appendSetting(b, settingNoOldPriorities, 1)
 	}
 	b = appendSetting(b, settingHeaderList, c.config.HeaderList)
 	if c.config.Connect && !c.config.Client {
@@ -69,6 +70,10 @@ func (c *Conn) setting(id uint16, v uint32) {
 		}
 	case settingHeaderList:
 		c.peerHeaderList = v
+	case settingNoOldPriorities:
+		if v > 1 {
+			c.fail(ProtocolError, "NO_RFC7540_PRIORITIES is neither 0 nor 1")
+		}
 	case settingConnect:
 		if v > 1 {
 			c.fail(ProtocolError, "ENABLE_CONNECT_PROTOCOL is neither 0 nor 1")

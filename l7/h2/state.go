@@ -27,6 +27,10 @@ type State struct {
 	SendWindow int64  `json:"send_window,omitempty"`
 	WindowDebt int64  `json:"window_debt,omitempty"` // bytes that the peer has not returned, counted for both windows
 
+	Overtaken       int32                `json:"overtaken,omitempty"`        // bytes that were sent ahead of the first stream
+	EqualShares     bool                 `json:"equal_shares,omitempty"`     // priorities are ignored
+	EarlyPriorities []EarlyPriorityState `json:"early_priorities,omitempty"` // the oldest first
+
 	Decoder DecoderState `json:"decoder"`
 	Encoder EncoderState `json:"encoder"`
 
@@ -121,6 +125,22 @@ type StreamState struct {
 	EndQueued   bool         `json:"end_queued,omitempty"`   // the end follows Queue
 	HasTrailers bool         `json:"has_trailers,omitempty"` // as a trailer section, which may be empty
 	Trailers    []FieldState `json:"trailers,omitempty"`
+
+	Priority *PriorityState `json:"priority,omitempty"` // nil: urgency 3, incremental
+}
+
+// PriorityState is a Priority.
+type PriorityState struct {
+	Urgency          int8 `json:"urgency"`
+	Incremental      bool `json:"incremental,omitempty"`
+	FixedUrgency     bool `json:"fixed_urgency,omitempty"` // by the response
+	FixedIncremental bool `json:"fixed_incremental,omitempty"`
+}
+
+// EarlyPriorityState is a PRIORITY_UPDATE whose request has not arrived.
+type EarlyPriorityState struct {
+	ID       uint32        `json:"id"`
+	Priority PriorityState `json:"priority"`
 }
 
 // FieldState is a Field as bytes, because JSON replaces invalid UTF-8 in strings.
@@ -134,11 +154,12 @@ const (
 	connStateSize   = 512
 	streamStateSize = 192
 	fieldStateSize  = 32
+	earlyStateSize  = 64
 )
 
 // Size returns roughly how many bytes the state takes.
 func (s *State) Size() int {
-	n := connStateSize + len(s.Frame) + len(s.Output) + len(s.Decoder.Table) + 4*len(s.ResetIDs)
+	n := connStateSize + len(s.Frame) + len(s.Output) + len(s.Decoder.Table) + 4*len(s.ResetIDs) + earlyStateSize*len(s.EarlyPriorities)
 	for i := range s.Streams {
 		n += streamStateSize + len(s.Streams[i].Queue)
 		for _, f := range s.Streams[i].Trailers {
@@ -150,7 +171,7 @@ func (s *State) Size() int {
 
 // Size returns an upper bound of the Size of the exported State. It assumes a full HPACK table.
 func (c *Conn) Size() int {
-	n := connStateSize + c.pending() + tableSize + 4*min(c.resetCount, len(c.resetStreams))
+	n := connStateSize + c.pending() + tableSize + 4*min(c.resetCount, len(c.resetStreams)) + earlyStateSize*len(c.earlyPriorities.all())
 	if c.partialFrame != nil {
 		n += len(c.partialFrame.b)
 	}

@@ -25,6 +25,11 @@ func (s *State) Check() error {
 	s.Budget.check(&c, s.Settings.Control)
 	c.within("send_window", s.SendWindow, 0, maxWindow)
 	c.within("window_debt", s.WindowDebt, 0, maxCount)
+	c.within("overtaken", int64(s.Overtaken), 0, maxOvertaken+frameSize)
+	c.within("length of early_priorities", int64(len(s.EarlyPriorities)), 0, maxEarlyPriorities)
+	for _, u := range s.EarlyPriorities {
+		c.within("an urgency of early_priorities", int64(u.Priority.Urgency), 0, maxUrgency)
+	}
 	if c.err == nil {
 		s.checkStreams(&c)
 	}
@@ -164,6 +169,9 @@ func (s *StreamState) check(c *checker, fullWindow int64) {
 	c.within("paused_bytes", s.PausedBytes, 0, s.RecvTarget-s.RecvWindow-s.RecvCredit)
 	c.require(s.Paused || s.PausedBytes == 0, "paused_bytes", "needs paused")
 	c.require(s.HeadReceived || !s.EndReceived, "end_received", "needs head_received")
+	if s.Priority != nil {
+		c.within("priority.urgency", int64(s.Priority.Urgency), 0, maxUrgency)
+	}
 	c.within("sent", s.Sent, 0, maxCount)
 	c.within("send_window", s.SendWindow, -maxWindow, maxWindow)
 	c.require(!s.EndSent || !s.EndReceived, "end_sent", "and end_received close the stream")

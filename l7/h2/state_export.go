@@ -21,7 +21,7 @@ var errExported = &ConnError{Code: NoError, Reason: "the connection was exported
 // Handler. Afterwards c is Done and ignores all calls, and its Streams are invalid. CanExport
 // must be true, and the caller must not be the Handler.
 func (c *Conn) Export(now Now) *State {
-	config := c.config
+	config, overtaken := c.config, c.overtaken
 	s := &State{
 		Client: config.Client,
 		Settings: SettingsState{Streams: config.Streams, StreamWindow: config.StreamWindow, ConnWindow: config.ConnWindow,
@@ -32,6 +32,10 @@ func (c *Conn) Export(now Now) *State {
 		PrefaceLeft: len(Preface) - c.prefaceRead, Data: c.data.export(), RecvWindow: c.recvWindow, RecvCredit: c.recvCredit,
 		SendWindow: c.sendWindow, WindowDebt: c.windowDebt, Decoder: exportDecoder(c.decoder), Encoder: c.encoder.export(),
 		EndsHeld: c.endsHeld, Draining: c.draining, LastAccepted: c.lastAccepted,
+		Overtaken: overtaken, EqualShares: c.equalShares,
+	}
+	for _, u := range c.earlyPriorities.all() {
+		s.EarlyPriorities = append(s.EarlyPriorities, EarlyPriorityState{uint32(u.id), u.priority.export()})
 	}
 	if c.started {
 		s.Budget = c.budget.export(now, config.Control)
@@ -78,6 +82,9 @@ func (s *Stream) export(now Now) StreamState {
 		Paused: s.has(paused), PausedBytes: s.pausedBytes, RecvWindow: s.recvWindow, RecvCredit: s.recvCredit, RecvTarget: s.recvTarget,
 		HeadSent: s.has(sentHead), EndSent: s.has(sendEnd), Sent: s.sent, SendWindow: s.sendWindow,
 	}
+	if s.priority != (Priority{}) {
+		st.Priority = new(s.priority.export())
+	}
 	if s.length >= 0 {
 		st.Length = new(s.length)
 	}
@@ -92,6 +99,10 @@ func (s *Stream) export(now Now) StreamState {
 	}
 	s.flags |= removed
 	return st
+}
+
+func (p Priority) export() PriorityState {
+	return PriorityState{p.Urgency(), p.Incremental(), p.fixedUrgency, p.fixedIncremental}
 }
 
 func (c *Conn) exportResetIDs() (ids []uint32) {

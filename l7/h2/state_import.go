@@ -24,6 +24,10 @@ func Import(s *State, h Handler, now Now) *Conn {
 	for i := range s.Streams {
 		c.importStream(&s.Streams[i])
 	}
+	c.overtaken, c.equalShares = s.Overtaken, s.EqualShares
+	for _, u := range s.EarlyPriorities {
+		c.putEarlyPriority(u.ID, u.Priority.priority())
+	}
 	c.data = data{stream: c.streams[s.Data.Stream], left: s.Data.Content, pad: s.Data.Padding, end: s.Data.End}
 	c.partialFrame, c.output = bufferWith(s.Frame), bufferWith(s.Output)
 	c.encoder.restore(s.Encoder)
@@ -42,11 +46,18 @@ func (c *Conn) importStream(st *StreamState) {
 	if st.Length != nil {
 		s.length = *st.Length
 	}
+	if st.Priority != nil {
+		c.SetPriority(s, st.Priority.priority())
+	}
 	s.queue.write(st.Queue)
 	for _, f := range st.Trailers {
 		s.trailers = append(s.trailers, Field{string(f.Name), string(f.Value)})
 	}
 	c.addSender(s)
+}
+
+func (s *PriorityState) priority() Priority {
+	return Priority{s.Urgency - defaultUrgency, !s.Incremental, s.FixedUrgency, s.FixedIncremental}
 }
 
 func (f streamFlags) when(set bool) streamFlags {

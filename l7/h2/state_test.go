@@ -20,15 +20,15 @@ import (
 var fieldDecisions = map[reflect.Type]struct{ equal, converted, dropped string }{
 	reflect.TypeFor[Conn](): {
 		equal: "nextID lastID prefaceRead settingsReceived recvWindow recvCredit sendWindow windowDebt settingsAcked peerStreams " +
-			"peerWindow peerConnect peerHeaderList goawayReceived peerProcessed pongs draining endsHeld",
+			"peerWindow peerConnect peerHeaderList goawayReceived peerProcessed pongs draining endsHeld overtaken equalShares",
 		converted: "config streams started partialFrame data decoder budget output outputWritten encoder senders resetStreams " +
-			"resetCount lastAccepted",
-		dropped: "spares handler now err finished retired block section transportFailed", // see CanExport
+			"resetCount lastAccepted prioritized earlyPriorities",
+		dropped: "spares handler now err finished retired block section transportFailed allowance lastData batch", // see CanExport
 	},
 	reflect.TypeFor[Stream](): {
-		equal:     "id recvWindow recvTarget recvCredit pausedBytes length received sendWindow sent",
+		equal:     "id recvWindow recvTarget recvCredit pausedBytes length received sendWindow sent priority",
 		converted: "flags openedAt queue trailers next prev",
-		dropped:   "Owner",
+		dropped:   "Owner batch",
 	},
 	reflect.TypeFor[Config](): {equal: "Client Streams StreamWindow ConnWindow HeaderList Fields Resets Control Connect"},
 	reflect.TypeFor[Budget](): {equal: "tokens", converted: "spanStart opened resets cancelsPaidAt refilledAt"},

@@ -22,6 +22,8 @@ type Stream struct {
 	// Output.
 	sendWindow int64
 	sent       int64
+	priority   Priority
+	batch      uint32 // Conn.batch at its last frame of writeThrough
 	queue      queue
 	trailers   []Field // sent after queue
 	next, prev *Stream // ring of Conn.senders
@@ -59,6 +61,9 @@ func (c *Conn) StreamBlocked(s *Stream) bool { return s.sendWindow <= 0 || c.Blo
 
 // Blocked reports whether the peer accepts no more data on any stream for now.
 func (c *Conn) Blocked() bool { return c.sendWindow <= 0 }
+
+// HasWindow reports whether the window of s permits data. That of the connection may not.
+func (s *Stream) HasWindow() bool { return s.sendWindow > 0 }
 
 // SmallWindow reports whether the peer accepts hardly any data on s.
 func (s *Stream) SmallWindow() bool { return s.sendWindow < smallFrame }
@@ -195,43 +200,4 @@ func (c *Conn) mayIgnore(id uint32) bool {
 		}
 	}
 	return false
-}
-
-// addSender adds s to the ring of senders if it is sendable.
-func (c *Conn) addSender(s *Stream) {
-	if s.has(sending|removed|sendEnd) || !c.sendable(s) {
-		return
-	}
-	s.flags |= sending
-	if c.senders == nil {
-		c.senders, s.next, s.prev = s, s, s
-		return
-	}
-	s.next, s.prev = c.senders, c.senders.prev
-	s.prev.next, s.next.prev = s, s
-}
-
-// removeSender removes s from the ring of senders.
-func (c *Conn) removeSender(s *Stream) {
-	if !s.has(sending) {
-		return
-	}
-	s.flags &^= sending
-	if s.next == s {
-		c.senders = nil
-	} else {
-		s.prev.next, s.next.prev = s.next, s.prev
-		if c.senders == s {
-			c.senders = s.next
-		}
-	}
-	s.next, s.prev = nil, nil
-}
-
-// sendable reports whether s has data and a window, or only its end to send.
-func (c *Conn) sendable(s *Stream) bool {
-	if s.queue.size > 0 {
-		return s.sendWindow > 0
-	}
-	return s.has(endQueued) && !c.endsHeld
 }

@@ -1,0 +1,140 @@
+package h2
+
+import "cmp"
+
+// The streams that can send form one ring, in which Conn.senders has waited longest. A stream moves to the end after
+// each of its frames. Without priorities that is round robin. With them, each frame costs a pass through the ring,
+// but an idle connection needs no list for each urgency.
+
+// maxOvertaken is how many bytes other streams may send before the stream that has waited longest sends a frame,
+// whatever its priority. Streams that would starve thus share 1/17 of the connection.
+const maxOvertaken = 16 * frameSize
+
+// pump moves DATA frames into the output.
+func (c *Conn) pump() {
+	for c.senders != nil && c.err == nil && c.pending() < outTarget {
+		s := c.nextSender()
+		if s == nil {
+			return
+		}
+		if s != c.senders {
+			c.overtaken += int32(c.fits(s, s.queue.size))
+		}
+		c.removeSender(s)
+		c.sendQueued(s)
+	}
+}
+
+// nextSender returns the stream that sends the next frame, or nil.
+func (c *Conn) nextSender() *Stream {
+	switch {
+	case c.sendWindow <= 0 || c.allowance <= 0:
+		return c.senderWithoutData()
+	case !c.prioritized || c.overtaken >= maxOvertaken:
+		return c.senders
+	}
+	return c.mostUrgent()
+}
+
+// mostUrgent applies RFC 9218, section 10. Within the lowest urgency, the incremental streams alternate with each other
+// and with the oldest sequential one. The end of a stream costs nothing, so it does not wait.
+func (c *Conn) mostUrgent() *Stream {
+	var incremental, sequential, first *Stream // first is the one of the two that has waited longer
+	urgency := int8(maxUrgency)
+	for s := range c.eachSender {
+		if s.priority.Urgency() < urgency {
+			urgency, incremental, sequential = s.priority.Urgency(), nil, nil
+		}
+		switch {
+		case s.queue.size == 0:
+			return s
+		case s.priority.Urgency() > urgency:
+		case s.priority.Incremental():
+			if incremental == nil {
+				incremental, first = s, cmp.Or(sequential, s)
+			}
+		case sequential == nil || s.id < sequential.id:
+			sequential, first = s, cmp.Or(incremental, s)
+		}
+	}
+	return first
+}
+
+// senderWithoutData returns a stream that has only its end to send, or nil.
+func (c *Conn) senderWithoutData() *Stream {
+	for s := range c.eachSender {
+		if s.queue.size == 0 {
+			return s
+		}
+	}
+	return nil
+}
+
+// Precedes reports whether other streams wait to send, and further data of s would overtake all of them.
+func (c *Conn) Precedes(s *Stream) bool {
+	for other := range c.eachSender {
+		p, o := s.priority, other.priority
+		if inSequence := p.sequential && o.sequential && s.id < other.id; p.offset > o.offset || p.offset == o.offset && !inSequence {
+			return false
+		}
+	}
+	return c.senders != nil
+}
+
+// HasSenders reports whether a stream has queued output that its own window permits.
+func (c *Conn) HasSenders() bool { return c.senders != nil }
+
+// Allow limits the output, including what it holds now, to n bytes and the rest of a frame. Further DATA waits on the
+// streams until the next call, so that more urgent data can overtake it. Without a call there is no limit.
+func (c *Conn) Allow(n int) { c.allowance = int64(n - c.pending()) }
+
+// Allows reports whether n more bytes of DATA are within the limit of Allow.
+func (c *Conn) Allows(n int) bool { return int64(n) <= c.allowance }
+
+func (c *Conn) eachSender(yield func(*Stream) bool) {
+	for s := c.senders; s != nil && yield(s) && s.next != c.senders; {
+		s = s.next
+	}
+}
+
+// addSender adds s to the end of the ring of senders if it is sendable.
+func (c *Conn) addSender(s *Stream) {
+	if s.has(sending|removed|sendEnd) || !c.sendable(s) {
+		return
+	}
+	s.flags |= sending
+	if c.senders == nil {
+		c.senders, s.next, s.prev = s, s, s
+		return
+	}
+	s.next, s.prev = c.senders, c.senders.prev
+	s.prev.next, s.next.prev = s, s
+}
+
+// removeSender removes s from the ring of senders.
+func (c *Conn) removeSender(s *Stream) {
+	if !s.has(sending) {
+		return
+	}
+	s.flags &^= sending
+	if s == c.senders {
+		c.overtaken = 0
+	}
+	if s.next == s {
+		c.senders = nil
+	} else {
+		s.prev.next, s.next.prev = s.next, s.prev
+		if c.senders == s {
+			c.senders = s.next
+		}
+	}
+	s.next, s.prev = nil, nil
+}
+
+// sendable reports whether s has data and a window, or only its end to send.
+func (c *Conn) sendable(s *Stream) bool {
+	if s.queue.size > 0 {
+		return s.sendWindow > 0
+	}
+	return s.has(endQueued) && !c.endsHeld
+}
