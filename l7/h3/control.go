@@ -1,31 +1,57 @@
 package h3
 
+import "github.com/cirque-lb/lb/l7/h2"
+
 // Identifiers of settings (RFC 9114, section 7.2.4.1).
 const (
 	settingMaxFieldSection uint64 = 0x6
 	settingConnect         uint64 = 0x8 // RFC 9220
 )
 
-// maxSettings bounds the length of SETTINGS.
-const maxSettings = 1 << 10
+// maxControlFrame bounds the length of SETTINGS and PRIORITY_UPDATE.
+const maxControlFrame = 1 << 10
 
 // Control parses the control stream of a client, behind its type. The zero value is ready to use.
 type Control struct {
+	// OnPriority, if not nil, receives each valid PRIORITY_UPDATE. The stream may not be open.
+	OnPriority func(streamID uint64, signal h2.Priority)
+
 	frames   frames
 	received bool // SETTINGS
 }
 
 // Receive parses p, which is the next part of the stream.
 func (c *Control) Receive(p []byte) error {
-	_, payload, rest, some, err := c.frames.next(p, c.accept)
-	if err == nil && some { // SETTINGS, because accept skips all others
-		c.received = true
-		if err = checkSettings(payload); err == nil {
-			_, _, _, _, err = c.frames.next(rest, c.accept)
+	for {
+		kind, payload, rest, some, err := c.frames.next(p, c.accept)
+		switch {
+		case err != nil:
+		case !some:
+			return nil
+		case kind == frameSettings:
+			c.received = true
+			err = checkSettings(payload)
+		default: // accept skips all others
+			err = c.priorityUpdate(payload)
 		}
+		if err != nil {
+			return err
+		}
+		p = rest
 	}
-	if err != nil {
-		return err
+}
+
+func (c *Control) priorityUpdate(p []byte) *Error {
+	c.frames.empty++
+	id, n := varint(p)
+	switch {
+	case n == 0:
+		return connError(FrameError, "PRIORITY_UPDATE without a stream ID")
+	case id%4 != 0:
+		return connError(IDError, "PRIORITY_UPDATE for a stream that carries no request")
+	}
+	if signal, valid := h2.ParsePriority(string(p[n:])); valid && c.OnPriority != nil {
+		c.OnPriority(id, signal)
 	}
 	return nil
 }
@@ -33,11 +59,15 @@ func (c *Control) Receive(p []byte) error {
 func (c *Control) accept(kind frameType) (uint64, *Error) {
 	switch {
 	case kind == frameSettings && !c.received:
-		return maxSettings, nil
+		return maxControlFrame, nil
 	case !c.received:
 		return 0, connError(MissingSettings, "the control stream does not begin with SETTINGS")
 	case kind == frameGoaway || kind == frameMaxPushID: // the server pushes nothing
 		return 0, nil
+	case kind == frameRequestPriority:
+		return maxControlFrame, nil
+	case kind == framePushPriority:
+		return 0, connError(IDError, "PRIORITY_UPDATE for a push without a promise")
 	case kind == frameCancelPush:
 		return 0, connError(IDError, "CANCEL_PUSH without a promise") // RFC 9114, section 7.2.3
 	case kind.assigned():

@@ -46,3 +46,33 @@ func (e *Encoder) AppendSection(b []byte) []byte {
 
 // AppendData appends the header of a DATA frame with n bytes, which must follow.
 func AppendData(b []byte, n int) []byte { return appendFrame(b, frameData, n) }
+
+// DataJoiner puts consecutive small pieces of a body into one DATA frame, while that frame is unsent. The zero value
+// begins a new frame, so assign it after any other output.
+type DataJoiner struct{ length int } // of the last frame; 0: it cannot grow
+
+// The largest lengths that take one byte and two (RFC 9000, section 16).
+const (
+	maxShort  = 1<<6 - 1
+	maxJoined = 1<<14 - 1
+)
+
+// AppendHeader appends to b what has to precede the next piece, which has n > 0 bytes. unsent is the end of the earlier
+// output, and begins with a frame. AppendHeader may change the last frame in it.
+func (j *DataJoiner) AppendHeader(b, unsent []byte, n int) []byte {
+	if j.length == 0 || len(unsent) == 0 || j.length+n > maxJoined {
+		j.length = n
+		return AppendData(b, n)
+	}
+	payload := len(unsent) - j.length
+	lengthAt := payload - 1
+	if j.length > maxShort {
+		lengthAt--
+	} else if j.length+n > maxShort { // the length needs a second byte, so the payload moves
+		b = append(b, unsent[len(unsent)-1])
+		copy(unsent[payload+1:], unsent[payload:])
+	}
+	j.length += n
+	_ = appendVarint(unsent[:lengthAt], uint64(j.length))
+	return b
+}

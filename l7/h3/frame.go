@@ -11,11 +11,17 @@ const (
 	framePushPromise frameType = 0x5
 	frameGoaway      frameType = 0x7
 	frameMaxPushID   frameType = 0xd
+
+	// PRIORITY_UPDATE (RFC 9218, section 7.2).
+	frameRequestPriority frameType = 0xf0700
+	framePushPriority    frameType = 0xf0701
 )
 
 // assigned reports whether HTTP/3 defines the type, or reserves it because HTTP/2 uses it. Such a frame
 // is an error where it is not expected; other types are skipped (RFC 9114, section 7.2.8).
-func (t frameType) assigned() bool { return t <= 0x9 || t == frameMaxPushID }
+func (t frameType) assigned() bool {
+	return t <= 0x9 || t == frameMaxPushID || t == frameRequestPriority || t == framePushPriority
+}
 
 // frames splits a stream into frames. It delivers the payload of DATA frames in pieces, collects
 // that of other known frames, and skips unknown frames.

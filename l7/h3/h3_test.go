@@ -1,6 +1,7 @@
 package h3
 
 import (
+	"bytes"
 	"errors"
 	"fmt"
 	"slices"
@@ -215,6 +216,10 @@ func TestControlStreams(t *testing.T) {
 	}{
 		{"SETTINGS", valid, 0, 0},
 		{"frames that need no reaction", valid + "\x0d\x01\x05" + "\x07\x01\x00" + "\x21\x02ab", 0, 3},
+		{"PRIORITY_UPDATE, also with an invalid value", valid + "\x80\x0f\x07\x00\x02\x04i" + "\x80\x0f\x07\x00\x02\x04,", 0, 2},
+		{"PRIORITY_UPDATE without an ID", valid + "\x80\x0f\x07\x00\x00", FrameError, 1},
+		{"PRIORITY_UPDATE for a control stream", valid + "\x80\x0f\x07\x00\x01\x02", IDError, 1},
+		{"PRIORITY_UPDATE for a push", valid + "\x80\x0f\x07\x01\x01\x00", IDError, 0},
 		{"no SETTINGS first", "\x07\x01\x00", MissingSettings, 0},
 		{"SETTINGS twice", valid + valid, FrameUnexpected, 0},
 		{"a setting twice", "\x04\x04\x06\x01\x06\x01", SettingsError, 0},
@@ -283,5 +288,32 @@ func TestTheDecoderStreamCanOnlyCancelStreams(t *testing.T) {
 		if got != want {
 			t.Errorf("%x: got %d, want %d", stream, got, want)
 		}
+	}
+}
+
+func TestPiecesShareAFrameUntilItIsSentOrFull(t *testing.T) {
+	var j DataJoiner
+	var stream, body, received []byte
+	sent := 0
+	for _, n := range []int{1, 62, 1, 36, 0, 5, maxJoined - 5, 1, maxJoined + 1, 2, 2} { // 0: the output is sent
+		if n == 0 {
+			sent = len(stream)
+			continue
+		}
+		piece := bytes.Repeat([]byte("abc"), n)[:n]
+		header := j.AppendHeader(nil, stream[sent:], n)
+		stream, body = slices.Concat(stream, header, piece), append(body, piece...)
+	}
+	var got []int
+	for len(stream) > 0 {
+		length, n := varint(stream[1:])
+		received = append(received, stream[1+n:][:length]...)
+		got, stream = append(got, int(length)), stream[1+n+int(length):]
+	}
+	if !bytes.Equal(received, body) {
+		t.Error("the body has changed")
+	}
+	if want := []int{100, maxJoined, 1, maxJoined + 1, 4}; !slices.Equal(got, want) {
+		t.Errorf("got frames of %v bytes, want %v", got, want)
 	}
 }
