@@ -325,7 +325,7 @@ func (c *Conn) Movable() bool {
 func (c *Conn) HandOver() (fd int, unsent []byte) {
 	unsent = append([]byte(nil), c.out[c.sent:]...)
 	c.dropOutput()
-	if c.origin == accepted && c.rate.doublings > 0 { // the other process assumes the default
+	if c.origin == accepted && c.rate.doublings != 0 { // the other process assumes the default
 		limitUnsent(int(c.fd), maxUnsent)
 	}
 	return c.Release(), unsent

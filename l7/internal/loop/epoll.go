@@ -183,6 +183,14 @@ func rawUnsent(fd int) int {
 	return int(n)
 }
 
+// rawTCPInfo fills info without an allocation. It reports false for other sockets than those of TCP.
+func rawTCPInfo(fd int, info *unix.TCPInfo) bool {
+	size := uint32(unsafe.Sizeof(*info))
+	_, _, errno := syscall.RawSyscall6(unix.SYS_GETSOCKOPT, uintptr(fd), unix.IPPROTO_TCP, unix.TCP_INFO,
+		uintptr(unsafe.Pointer(info)), uintptr(unsafe.Pointer(&size)), 0)
+	return errno == 0
+}
+
 // rawSendBufferRoom returns the free bytes in the send buffer of a socket. They also have to hold the kernel's metadata.
 func rawSendBufferRoom(fd int) int {
 	var info [unix.SK_MEMINFO_WMEM_QUEUED + 1]uint32

@@ -30,6 +30,11 @@ type Transport interface {
 	HasInput() bool
 	// Room returns how many more bytes the kernel is likely to accept.
 	Room() int
+	// Pace returns how many bytes to write next, so that few wait unsent. After 0, Writable follows. It is for accepted
+	// connections whose user can reorder its output.
+	Pace() int
+	// AwaitWritable makes the transport Blocked until the kernel needs more output, which may be in the next turn.
+	AwaitWritable()
 	// SetReadSize limits the next read from the socket to n bytes, or to 16 KiB if n is less.
 	SetReadSize(n int)
 	// Pause stops calls of Received until Resume. Ended may still be called for a dead connection.

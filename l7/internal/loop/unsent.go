@@ -44,11 +44,11 @@ const roomUnit = 64 << 10
 type outputRate struct {
 	period    uint8 // in which the measurement began
 	written   uint8 // by then, in rateUnit
-	doublings uint8 // of maxUnsent
+	doublings int8  // of maxUnsent; only Pace makes it negative
 	roomEnd   uint8 // of the room that the kernel has reported in this period, as a position in the output, in roomUnit
 }
 
-func (r *outputRate) limit() int { return maxUnsent << r.doublings }
+func (r *outputRate) limit() int { return MinUnsent << (maxHalvings + r.doublings) }
 
 // update reports whether the limit has changed. Only the first call in each period can change it.
 func (r *outputRate) update(now time.Duration, written uint64) bool {
@@ -57,7 +57,10 @@ func (r *outputRate) update(now time.Duration, written uint64) bool {
 		return false
 	}
 	rate := (units - r.written) / (period - r.period)
-	doublings := uint8(min(bits.Len8(rate/2), maxDoublings))
+	doublings := int8(min(bits.Len8(rate/2), maxDoublings))
+	if doublings == 0 {
+		doublings = min(0, r.doublings)
+	}
 	changed := doublings != r.doublings
 	*r = outputRate{period, units, doublings, uint8(written / roomUnit)}
 	return changed
@@ -81,15 +84,61 @@ func (c *Conn) Room() int {
 	if c.blocked || c.closed {
 		return 0
 	}
-	if c.rate.update(c.loop.now, c.written) && c.origin == accepted && !c.sendsFile {
-		limitUnsent(int(c.fd), c.rate.limit())
-	}
+	c.measureRate()
 	room := c.rate.knownRoom(c.written)
 	if room < MaxIO {
 		room = c.kernelRoom()
 		c.rate.noteRoom(c.written, room)
 	}
 	return max(0, room-c.Buffered())
+}
+
+func (c *Conn) measureRate() {
+	if c.rate.update(c.loop.now, c.written) && c.origin == accepted && !c.sendsFile {
+		limitUnsent(int(c.fd), c.rate.limit())
+	}
+}
+
+// MinUnsent is the lowest limit of Pace, in bytes: one record of TLS.
+const MinUnsent = maxUnsent >> maxHalvings
+
+const maxHalvings = 3
+
+// Pace implements Transport. It lowers the limit of a slow connection. The written bytes would show its rate too late, so
+// Pace uses the estimate of the kernel.
+func (c *Conn) Pace() int {
+	if c.blocked || c.closed || c.writeErrno != 0 {
+		return 0
+	}
+	c.measureRate()
+	var info unix.TCPInfo
+	if c.rate.doublings > 0 || !rawTCPInfo(int(c.fd), &info) {
+		return c.rate.limit()
+	}
+	if doublings := pacedDoublings(&info); doublings != c.rate.doublings {
+		c.rate.doublings = doublings
+		limitUnsent(int(c.fd), c.rate.limit())
+	}
+	// The kernel alone would exceed a low limit, because it first fills its last buffer of up to 64 KiB. It reports
+	// a socket as writable below half of the limit.
+	if c.rate.doublings < 0 && int(info.Notsent_bytes)+c.Buffered() >= c.rate.limit()/2 {
+		c.block()
+		return 0
+	}
+	return c.rate.limit()
+}
+
+// pacedDoublings selects what the kernel sends in 4 to 8 ms. If the peer is slower than the network, its window is the bound.
+func pacedDoublings(info *unix.TCPInfo) int8 {
+	soon := min(info.Pacing_rate/125, uint64(info.Snd_wnd), maxUnsent)
+	return int8(bits.Len64(soon/(2*MinUnsent))) - maxHalvings
+}
+
+// AwaitWritable implements Transport.
+func (c *Conn) AwaitWritable() {
+	if !c.closed && c.writeErrno == 0 {
+		c.block()
+	}
 }
 
 // SinceSent implements Transport. It returns the longest duration for a closed connection and for a unix socket.

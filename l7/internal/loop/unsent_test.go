@@ -24,6 +24,18 @@ func TestTheUnsentLimitFollowsTheRate(t *testing.T) {
 	}
 }
 
+func TestThePacedLimitFollowsTheNetworkAndThePeer(t *testing.T) {
+	for _, c := range []struct{ megabitsPerSecond, window, limit int }{
+		{0, 1 << 20, MinUnsent}, {10, 1 << 20, MinUnsent}, {50, 1 << 20, 32 << 10}, {100, 1 << 20, 64 << 10},
+		{10_000, 1 << 20, maxUnsent}, {10_000, 0, MinUnsent},
+	} {
+		rate := outputRate{doublings: pacedDoublings(&unix.TCPInfo{Pacing_rate: uint64(c.megabitsPerSecond) * 125_000, Snd_wnd: uint32(c.window)})}
+		if rate.update(time.Second, 0); rate.limit() != c.limit {
+			t.Errorf("%+v: got %d", c, rate.limit())
+		}
+	}
+}
+
 func TestTheKnownRoomIsWhatIsLeftOfTheReportedOne(t *testing.T) {
 	for start := uint64(0); start < 40<<20; start += 99_991 {
 		for _, reported := range []int{0, 1000, MaxIO, 700_000, 1 << 20} {

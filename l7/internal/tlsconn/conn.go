@@ -402,6 +402,10 @@ func (c *Conn) Blocked() bool { return c.raw.Blocked() }
 
 func (c *Conn) Room() int { return max(0, c.raw.Room()-len(c.plaintext)) }
 
+func (c *Conn) Pace() int { return c.raw.Pace() }
+
+func (c *Conn) AwaitWritable() { c.raw.AwaitWritable() }
+
 func (c *Conn) SetReadSize(n int) { c.raw.SetReadSize(n) }
 
 func (c *Conn) Buffered() int { return c.raw.Buffered() + len(c.plaintext) }
