@@ -30,6 +30,12 @@ type Conn struct {
 
 	postponed []*Stream // they wait for the end of the handshake
 	content   uint64    // bytes of streams in both directions
+
+	// See priority.go.
+	prioritized bool       // a stream has had a priority
+	writers     []*Stream  // their runWrite runs; the first has waited longest
+	overtaken   int        // bytes that others have sent since it became the first
+	leftovers   []leftover // the oldest first
 }
 
 // start passes the connection to the owner, and its streams from then on.
@@ -56,7 +62,7 @@ func (c *Conn) runRequests() {
 		if err != nil {
 			return
 		}
-		s := &Stream{conn: c, send: raw, receive: raw}
+		s := &Stream{conn: c, send: raw, receive: raw, priority: defaultPriority}
 		c.unread.accepted(raw.StreamID())
 		go s.runRead()
 	}
@@ -120,7 +126,8 @@ func (c *Conn) OpenControl() *Stream {
 	if err != nil {
 		return nil
 	}
-	return &Stream{conn: c, send: raw}
+	promote(raw) // a GOAWAY must not wait for responses
+	return &Stream{conn: c, send: raw, priority: priority{0, true}}
 }
 
 // Peer returns the address of the client, which may change.

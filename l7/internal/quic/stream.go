@@ -54,7 +54,9 @@ type Stream struct {
 	closing    bool // the output ends after these bytes
 	closed     bool // the end was sent
 	sent       atomic.Int64
-	stopWatch  func() bool // ends the watch for STOP_SENDING
+	priority   priority
+	promoted   atomic.Int32 // bytes that it may still send regardless of its priority
+	stopWatch  func() bool  // ends the watch for STOP_SENDING
 }
 
 type receiver interface {
@@ -68,6 +70,7 @@ type receiver interface {
 type sender interface {
 	TryWriteAll([]byte) error
 	WriteWithLimit([]byte, func(int) int) (int, error)
+	SetPriority(urgency int8, incremental bool)
 	CancelWrite(quicgo.StreamErrorCode)
 	Close() error
 	Context() context.Context
@@ -229,6 +232,9 @@ func (s *Stream) Write(p []byte) {
 	s.conn.content += uint64(len(p))
 }
 
+// Unflushed returns the end of the output that quic-go does not have yet. The caller may change its bytes.
+func (s *Stream) Unflushed() []byte { return s.output }
+
 // A write of runWrite wakes several goroutines, so streams to fast clients write more at once.
 // Slow clients hold less memory.
 const (
@@ -255,20 +261,23 @@ func (s *Stream) Flush() {
 		return
 	}
 	if n := len(s.output); n > 0 {
-		if s.direct+n > maxDirect || n >= slowRoom/2 || s.send.TryWriteAll(s.output) != nil {
+		if s.direct+n > maxDirect || n >= slowRoom/2 || s.outranked() || s.send.TryWriteAll(s.output) != nil {
 			p := s.output
 			s.output, s.writing, s.sentAt = nil, n, s.sent.Load()
 			s.writeBegan = s.conn.loop().Now()
+			s.conn.writers = append(s.conn.writers, s)
 			go s.runWrite(p)
 			return
 		}
 		s.direct += n
+		s.conn.overtake(n)
 		s.sent.Add(int64(n))
 		s.recycleOutput()
 	}
 	if s.closing {
 		s.closed = true
 		s.unwatch()
+		s.conn.protectEnd(s)
 		_ = s.send.Close() // fails only on a cancelled stream
 	}
 }
@@ -280,10 +289,7 @@ func (s *Stream) recycleOutput() {
 
 // runWrite writes p, which may take long.
 func (s *Stream) runWrite(p []byte) {
-	_, _ = s.send.WriteWithLimit(p, func(n int) int { // after an error, the watch calls stopped
-		s.sent.Add(int64(n))
-		return n
-	})
+	_, _ = s.send.WriteWithLimit(p, s.countSent) // after an error, the watch calls stopped
 	s.conn.post(func() { s.wrote(p) })
 }
 
@@ -291,6 +297,7 @@ func (s *Stream) wrote(p []byte) {
 	s.fast = len(p) >= slowRoom/2 && s.conn.loop().Now()-s.writeBegan < fastWrite
 	s.conn.loop().Recycle(p)
 	s.writing, s.direct = 0, 0
+	s.conn.removeWriter(s, len(p))
 	if s.silent() {
 		return
 	}

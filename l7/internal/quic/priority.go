@@ -1,0 +1,122 @@
+package quic
+
+import (
+	"slices"
+	"time"
+)
+
+// quic-go sends strictly by priority, so an endless download would starve all less urgent streams. This file promotes
+// such streams for a moment. The numbers are those of HTTP/2.
+const (
+	promotedBytes = 16 << 10           // what a promoted stream sends
+	maxOvertaken  = 16 * promotedBytes // what other streams send until the longest waiting one is promoted
+)
+
+// quic-go does not report when it has sent a short response that it took at once. So each is promoted after
+// leftoverAge, or when maxLeftovers have followed it. That has no effect if it was sent.
+const (
+	leftoverAge  = 5 * time.Second
+	maxLeftovers = 128
+)
+
+type leftover struct {
+	send     sender
+	closedAt time.Duration
+}
+
+// priority has the parameters of RFC 9218.
+type priority struct {
+	urgency     int8
+	incremental bool
+}
+
+var defaultPriority = priority{3, true} // of quic-go
+
+// promote lets a stream alternate with the most urgent ones.
+func promote(s sender) { s.SetPriority(0, true) }
+
+// SetPriority sets the urgency, from 0 (first) to 7, and whether the stream alternates with others of that urgency.
+func (s *Stream) SetPriority(urgency int8, incremental bool) {
+	if p := (priority{urgency, incremental}); p != s.priority {
+		s.priority, s.conn.prioritized = p, true
+		s.applyPriority()
+	}
+}
+
+func (s *Stream) applyPriority() {
+	if s.promoted.Load() <= 0 && !s.closed {
+		s.send.SetPriority(s.priority.urgency, s.priority.incremental)
+	}
+}
+
+// MayBeOvertaken reports whether priorities can explain that the output waits. If a promoted stream waits, the cause is
+// the client.
+func (s *Stream) MayBeOvertaken() bool {
+	return s.conn.prioritized && s.writing > 0 && s.promoted.Load() <= 0
+}
+
+// outranked reports whether new output may have to wait for that of another stream.
+func (s *Stream) outranked() bool {
+	return s.conn.prioritized && slices.ContainsFunc(s.conn.writers, func(w *Stream) bool {
+		return w.priority.urgency < s.priority.urgency || w.priority == s.priority && !s.priority.incremental
+	})
+}
+
+// countSent runs on a goroutine of quic-go, which has put n bytes of runWrite into a packet.
+func (s *Stream) countSent(n int) int {
+	s.sent.Add(int64(n))
+	if s.promoted.Load() > 0 && s.promoted.Add(-int32(n)) <= 0 {
+		s.conn.post(s.applyPriority)
+	}
+	return n
+}
+
+// removeWriter follows a runWrite of n bytes.
+func (c *Conn) removeWriter(s *Stream, n int) {
+	if s.promoted.Swap(0) > 0 {
+		s.applyPriority()
+	}
+	i := slices.Index(c.writers, s)
+	if c.writers = slices.Delete(c.writers, i, i+1); i == 0 {
+		c.overtaken = 0
+		return
+	}
+	c.overtake(n)
+}
+
+// overtake counts n bytes that were sent ahead of the first writer.
+func (c *Conn) overtake(n int) {
+	if !c.prioritized || len(c.writers) == 0 {
+		return
+	}
+	if c.overtaken += n; c.overtaken < maxOvertaken {
+		return
+	}
+	first := c.writers[0]
+	c.writers, c.overtaken = append(slices.Delete(c.writers, 0, 1), first), 0
+	first.promoted.Store(promotedBytes)
+	promote(first.send)
+}
+
+// protectEnd keeps what is left of a closing stream from starving.
+func (c *Conn) protectEnd(s *Stream) {
+	switch {
+	case !c.prioritized:
+	case s.direct == 0: // only the FIN is left
+		promote(s.send)
+	default:
+		c.leftovers = append(c.leftovers, leftover{s.send, c.loop().Now()})
+		c.PromoteLeftovers()
+	}
+}
+
+// PromoteLeftovers sends short responses that have waited for long behind more urgent ones. Call it every few seconds.
+func (c *Conn) PromoteLeftovers() {
+	n := 0
+	for ; n < len(c.leftovers) && (len(c.leftovers)-n > maxLeftovers || c.loop().Now()-c.leftovers[n].closedAt >= leftoverAge); n++ {
+		promote(c.leftovers[n].send)
+	}
+	if c.leftovers = slices.Delete(c.leftovers, 0, n); len(c.leftovers) == 0 {
+		c.leftovers = nil
+	}
+}
