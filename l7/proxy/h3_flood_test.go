@@ -162,6 +162,9 @@ func TestHTTP3FloodsEndTheConnection(t *testing.T) {
 		},
 		"instructions of the QPACK encoder": func(r *rawH3) { r.fill("\x02", 0x20) },
 		"instructions of the QPACK decoder": func(r *rawH3) { r.fill("\x03", 0x40) },
+		"PRIORITY_UPDATE": func(r *rawH3) {
+			r.control.Write([]byte(strings.Repeat("\x80\x0f\x07\x00\x04\x00u=1", 1000)))
+		},
 		"unknown frames on the control stream": func(r *rawH3) {
 			r.control.Write([]byte(strings.Repeat("\x21\x00", 1000)))
 		},

@@ -28,6 +28,7 @@ type ServerH2 struct {
 	state            serverState // serverOpen, serverLinger or serverClosed
 	flushScheduled   bool        // RunLater is due
 	readPaused       bool
+	awaitsRefill     bool          // see StreamWritable
 	goawayFirst      bool          // GOAWAY must precede the ends of responses, see h2_drain.go
 	idleSince        time.Duration // start of the time without streams
 	goawayBy         time.Duration // when GOAWAY is due; 0: no drain
@@ -37,6 +38,7 @@ type ServerH2 struct {
 	unacked          int32  // bytes of the transport at the last call of newlyAcked
 	lingerRounds     uint16 // how often lingering was extended for unacknowledged bytes
 	dataRead         uint32 // bytes of bodies in the last read
+	sentByEnded      int64  // bytes since the last check, of streams that have ended
 	noWindowStreams  int    // streams that began without a window
 	stalledStreams   int    // streams that made no progress between the last two checks
 	reportedStalled  int    // what this connection adds to Thread.StalledStreams
@@ -60,6 +62,10 @@ func (t *Thread) serveH2(tr loop.Transport, cl *Client, seen []byte) {
 	limits := &t.Engine.View.Load().Config.Limits
 	c.conn = h2.New(&h2.Config{Streams: uint32(cl.maxStreams()), HeaderList: uint32(limits.Head), Fields: limits.Fields, Connect: true}, c)
 	c.conn.UseSpares(&c.thread.SparesH2)
+	c.conn.Allow(loop.MinUnsent)
+	if cl.needsEqualShares() {
+		c.conn.IgnorePriorities()
+	}
 	tr.SetUser(c)
 	t.Clients.add(c)
 	c.setTimer()
@@ -118,6 +124,9 @@ func (c *ServerH2) flush() {
 		return
 	}
 	for c.transport.Buffered() < engine.WriteAheadH2 {
+		if c.conn.HasSenders() {
+			c.pace(1)
+		}
 		out := c.conn.Output()
 		if len(out) == 0 {
 			if c.readyForGoaway() {
@@ -128,6 +137,10 @@ func (c *ServerH2) flush() {
 		}
 		c.transport.WriteMutable(out)
 		c.conn.Advance(len(out))
+		if c.awaitsRefill {
+			c.awaitsRefill = false
+			c.transport.AwaitWritable()
+		}
 	}
 	if c.conn.Done() {
 		c.startLinger()
@@ -143,8 +156,16 @@ func (c *ServerH2) flush() {
 	}
 }
 
-// Writable implements loop.User.
-func (c *ServerH2) Writable() { c.flush() }
+// pace renews the codec's allowance if it does not cover n bytes. So only data that the kernel sends soon leaves the
+// streams, where more urgent data can overtake it.
+func (c *ServerH2) pace(n int) {
+	if !c.conn.Allows(n) && !c.awaitsRefill {
+		c.conn.Allow(c.transport.Pace())
+	}
+}
+
+// Writable implements loop.User. The rest of the turn may bring more urgent data.
+func (c *ServerH2) Writable() { c.scheduleFlush() }
 
 // Ended implements loop.User. After a FIN the client cannot extend the window, so its
 // responses end as well.
@@ -228,6 +249,15 @@ func (c *ServerH2) Trailers(s *h2.Stream, fields []h2.Field) {
 func (c *ServerH2) StreamWritable(s *h2.Stream) {
 	if st := s.Owner.(*StreamH2); st.x != nil {
 		st.x.ClientWritable()
+	}
+	// A fast client takes more at once than a stream queues. Less urgent streams would fill the socket before the loop
+	// has read from the backend again, so they wait for one turn.
+	if st, open := s.Owner.(*StreamH2); open && st.backlogged && s.Buffered() == 0 {
+		st.backlogged = false
+		if c.conn.Precedes(s) {
+			c.awaitsRefill = true
+			c.conn.Allow(0)
+		}
 	}
 }
 
@@ -338,10 +368,11 @@ func (c *ServerH2) stillReads() bool {
 	return c.newlyAcked() >= c.thread.Loop.MinBytes(lingerLongest) && c.unacked > 0
 }
 
-// ackedShare returns newlyAcked per stream that waits to send. It deducts what the streams have sent since the last check:
-// beside a download, the buffer shrinks and grows by chance.
-func (c *ServerH2) ackedShare() int64 {
-	var waiting, sent int64
+// shares divides the progress since the last check among the streams that wait to send: the bytes that all streams have
+// sent, and newlyAcked. It deducts the first from the second: beside a download, the buffer shrinks and grows by chance.
+func (c *ServerH2) shares() (sentShare, ackedShare int64) {
+	sent, waiting := c.sentByEnded, int64(0)
+	c.sentByEnded = 0
 	c.conn.Each(func(s *h2.Stream) {
 		sent += s.Sent() - s.Owner.(*StreamH2).lastSent
 		if s.Buffered() > 0 {
@@ -349,9 +380,9 @@ func (c *ServerH2) ackedShare() int64 {
 		}
 	})
 	if waiting == 0 {
-		return 0
+		return 0, 0
 	}
-	return max(0, c.newlyAcked()-sent) / waiting
+	return sent / waiting, max(0, c.newlyAcked()-sent) / waiting
 }
 
 // dropStalled ends the streams whose clients read less than limits.body_rate.
@@ -359,9 +390,13 @@ func (c *ServerH2) dropStalled(now time.Duration) {
 	stall := c.thread.H2.Timeouts.Stall
 	minProgress := c.thread.Loop.MinBytes(stall)
 	c.stalledStreams = 0
-	share := c.ackedShare()
+	sentShare, ackedShare := c.shares()
 	c.conn.Each(func(s *h2.Stream) {
 		st := s.Owner.(*StreamH2)
+		share := ackedShare
+		if s.HasWindow() { // it may wait behind more urgent streams
+			share += max(0, sentShare-(s.Sent()-st.lastSent))
+		}
 		st.progressMark -= share
 		progress := s.Sent() - st.progressMark
 		active := s.Sent() != st.lastSent || share > 0

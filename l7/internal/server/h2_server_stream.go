@@ -24,6 +24,7 @@ type StreamH2 struct {
 	lastSent     int64 // bytes of s sent at the last check
 	stalledSince time.Duration
 	noWindow     bool // it began without a window
+	backlogged   bool // much was queued since the queue was last empty, so the backend probably has more
 
 	lingerBudget *lingerBudget // while the rest of the request is discarded, else nil
 }
@@ -39,6 +40,7 @@ func (st *StreamH2) link(s *h2.Stream) { st.stream, s.Owner = s, st }
 
 // unlink follows the end of that stream. Both objects are recycled, at different times.
 func (st *StreamH2) unlink() {
+	st.C.sentByEnded += st.stream.Sent() - st.lastSent
 	st.stream.Owner, st.stream = nil, nil
 	st.streamEnded()
 }
@@ -57,6 +59,7 @@ func (st *StreamH2) SendHead(res *l7.Response, end bool) {
 		return
 	}
 	conn := st.C.conn
+	conn.SetPriority(st.stream, responsePriority(st.stream.Priority(), res.Header))
 	if st.tunnel == httpmsg.TunnelRequested {
 		st.sendTunnelHead(res, end)
 		return
@@ -99,10 +102,16 @@ func statusText(n int) string {
 }
 
 func (st *StreamH2) SendBody(p []byte, end bool) {
-	if st.stream != nil {
-		st.C.thread.WriteH2(st.C.transport, st.C.conn, st.stream, p, end)
-		st.C.scheduleFlush()
+	c, s := st.C, st.stream
+	if s == nil {
+		return
 	}
+	if s.Buffered() == 0 && !c.conn.HasSenders() { // otherwise p is queued in any case
+		c.pace(len(p))
+	}
+	c.thread.WriteH2(c.transport, c.conn, s, p, end)
+	st.backlogged = st.backlogged || s.Buffered() >= loop.MinUnsent/2
+	c.scheduleFlush()
 }
 
 func (st *StreamH2) SendTrailers(h l7.Header) {

@@ -39,6 +39,10 @@ type ServerH3 struct {
 	sentAtCheck      uint64        // of quic.Conn.Sent at the last call of keepAlive
 	quietChecks      int           // such calls in a row without output
 	responseRead     bool          // the client has received a whole response
+
+	equalShares     bool // priorities are ignored
+	earlyPriorities h2.EarlyPriorities
+	sentByEnded     int64 // bytes since the last check, of streams that have ended
 }
 
 type stateH3 uint8
@@ -60,7 +64,7 @@ const (
 
 // serveH3 serves HTTP/3 on a connection.
 func (t *Thread) serveH3(conn *quic.Conn, a *listenerH3, cl *Client) {
-	c := &ServerH3{Conn: conn, listener: a, thread: t, client: cl, idleSince: t.Loop.Now()}
+	c := &ServerH3{Conn: conn, listener: a, thread: t, client: cl, idleSince: t.Loop.Now(), equalShares: cl.needsEqualShares()}
 	c.budget.Earn(MaxControlH3, MaxControlH3)
 	conn.SetUser(c)
 	t.Clients.add(c)
@@ -79,7 +83,7 @@ func (t *Thread) serveH3(conn *quic.Conn, a *listenerH3, cl *Client) {
 // Opened implements quic.ConnUser.
 func (c *ServerH3) Opened(s *quic.Stream) {
 	if s.Unidirectional() {
-		s.SetUser(&ControlH3{C: c, stream: s})
+		s.SetUser(&ControlH3{C: c, stream: s, parser: h3.Control{OnPriority: c.updatePriority}})
 		c.countResets(1) // a client needs three, and this side cancels the others
 		return
 	}
@@ -136,6 +140,7 @@ func (c *ServerH3) remove(st *streamH3) {
 	c.Streams[st.index], moved.index = moved, st.index
 	c.Streams[last] = nil
 	c.Streams = c.Streams[:last]
+	c.sentByEnded += st.stream.Sent() - st.lastSent
 	st.setStalled(false)
 	st.stream.Retain(0)
 	if st.x == nil {
@@ -201,6 +206,7 @@ func (c *ServerH3) Expired(*loop.Timer) {
 		c.Drain()
 	}
 	c.dropStalled()
+	c.Conn.PromoteLeftovers()
 	c.keepAlive()
 	c.checkPackets()
 	if c.State < ClosedH3 {
@@ -259,11 +265,25 @@ func (c *ServerH3) checkPackets() {
 // dropStalled ends the streams whose clients read less than limits.body_rate, or do not complete the
 // head of their request.
 func (c *ServerH3) dropStalled() {
+	share := c.sentShare()
 	for i := len(c.Streams) - 1; i >= 0; i-- {
 		if i < len(c.Streams) {
-			c.Streams[i].check(c.thread.Loop.Now())
+			c.Streams[i].check(c.thread.Loop.Now(), share)
 		}
 	}
+}
+
+// sentShare returns what each waiting stream would have sent since the last check, with equal shares.
+func (c *ServerH3) sentShare() int64 {
+	sent, waiting := c.sentByEnded, int64(0)
+	c.sentByEnded = 0
+	for _, st := range c.Streams {
+		sent += st.stream.Sent() - st.lastSent
+		if st.stream.Buffered() > 0 {
+			waiting++
+		}
+	}
+	return sent / max(1, waiting)
 }
 
 // Drain implements ClientConn. The first GOAWAY lets the client move to another connection while its

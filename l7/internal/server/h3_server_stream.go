@@ -19,11 +19,13 @@ import (
 
 // streamH3 is one request of a ServerH3. It implements engine.Downstream.
 type streamH3 struct {
-	c      *ServerH3
-	stream *quic.Stream
-	index  int              // in c.streams
-	x      *engine.Exchange // nil before the head and after the exchange has ended
-	parser h3.Request
+	c        *ServerH3
+	stream   *quic.Stream
+	index    int              // in c.streams
+	x        *engine.Exchange // nil before the head and after the exchange has ended
+	parser   h3.Request
+	joiner   h3.DataJoiner
+	priority h2.Priority
 	streamRequest
 
 	gone           bool // the stream has ended
@@ -32,13 +34,14 @@ type streamH3 struct {
 	inputEnded     bool
 	outputEnded    bool // the response is complete, but may not be sent yet
 	flushScheduled bool // RunLater is due
+	outputWaited   bool // at the last check
 	stalled        bool // it counts in c.stalledStreams
 
 	timer        loop.Timer // while delayed
 	openedAt     time.Duration
 	checkedAt    time.Duration // start of the current measurement of the client's rate, or its last input while lingering
 	progressMark int64         // bytes that were sent until then
-	waitingAt    int64         // 1 + bytes that were sent at the last check; 0: no output waited
+	lastSent     int64         // bytes that were sent at the last check
 
 	lingerBudget *lingerBudget // while the rest of the request is discarded, else nil
 }
@@ -91,6 +94,7 @@ func (st *streamH3) begin(h *h2.Head, end bool) {
 	t := st.c.thread
 	st.began = true
 	st.c.budget.Earn(controlPerRequestH3, MaxControlH3)
+	st.setPriority(st.c.earlyPriorities.Take(st.stream.ID(), h))
 	e := st.build(h, l7.HTTP30, st.c.client)
 	if st.stream.Early() {
 		st.request.Header.Set("early-data", "1") // the backend may respond with 425 (RFC 8470, section 5.1)
@@ -320,8 +324,14 @@ func (st *streamH3) reset(code h3.ErrCode) {
 }
 
 // check ends the stream if the client does not complete the head, reads too slowly, or is silent
-// while the stream lingers.
-func (st *streamH3) check(now time.Duration) {
+// while the stream lingers. A stream that waits behind more urgent ones counts as having sent share bytes.
+func (st *streamH3) check(now time.Duration, share int64) {
+	sent := st.stream.Sent() - st.lastSent
+	st.lastSent += sent
+	if sent < share && st.stream.MayBeOvertaken() {
+		st.progressMark -= share - sent
+		sent = share
+	}
 	t := st.c.thread
 	waited := now - st.checkedAt
 	if st.lingerBudget != nil {
@@ -336,7 +346,7 @@ func (st *streamH3) check(now time.Duration) {
 		}
 		return
 	}
-	st.checkStalled()
+	st.checkStalled(sent)
 	progress, stall := st.stream.Sent()-st.progressMark, t.H3.Timeouts.Stall
 	if st.stream.Buffered() == 0 || progress >= t.Loop.MinBytes(stall) {
 		st.checkedAt, st.progressMark = now, st.stream.Sent()
@@ -354,12 +364,10 @@ func (st *streamH3) check(now time.Duration) {
 }
 
 // checkStalled counts a stream whose output has waited since the last check, see h2_stalled.go.
-func (st *streamH3) checkStalled() {
-	before := st.waitingAt
-	if st.waitingAt = 0; st.stream.Buffered() > 0 {
-		st.waitingAt = 1 + st.stream.Sent()
-	}
-	st.setStalled(before > 0 && st.waitingAt == before)
+func (st *streamH3) checkStalled(sent int64) {
+	waits := st.stream.Buffered() > 0
+	st.setStalled(st.outputWaited && waits && sent == 0)
+	st.outputWaited = waits
 }
 
 func (st *streamH3) setStalled(stalled bool) {
@@ -387,6 +395,7 @@ func (st *streamH3) SendHead(res *l7.Response, end bool) {
 		return
 	}
 	encoder := st.c.thread.H3.encoder
+	st.setPriority(responsePriority(st.priority, res.Header))
 	status := res.Status
 	if st.tunnel == httpmsg.TunnelRequested {
 		status = st.openTunnel(res)
@@ -414,6 +423,7 @@ func (st *streamH3) endHead(end bool) {
 	t := st.c.thread
 	t.Scratch = t.H3.encoder.AppendSection(t.Scratch[:0])
 	st.stream.Write(t.Scratch)
+	st.joiner = h3.DataJoiner{}
 	st.endOutput(end)
 }
 
@@ -431,7 +441,7 @@ func (st *streamH3) SendBody(p []byte, end bool) {
 	}
 	if len(p) > 0 {
 		t := st.c.thread
-		t.Scratch = h3.AppendData(t.Scratch[:0], len(p))
+		t.Scratch = st.joiner.AppendHeader(t.Scratch[:0], st.stream.Unflushed(), len(p))
 		st.stream.Write(t.Scratch)
 		st.stream.Write(p)
 	}

@@ -220,6 +220,7 @@ func (t *Thread) adoptH2(from *handover.Client, cl *Client) *ServerH2 {
 	c.transport = from.Socket.AttachClient(t.Loop, new(loop.Conn), c)
 	c.conn = h2.Import(h.Conn, c, now)
 	c.conn.UseSpares(&c.thread.SparesH2)
+	c.conn.Allow(0)
 	c.conn.Each(func(s *h2.Stream) {
 		st := c.newStream()
 		st.link(s)

@@ -4,6 +4,7 @@ import (
 	"testing"
 	"unsafe"
 
+	"github.com/cirque-lb/lb/l7/h2"
 	"github.com/cirque-lb/lb/l7/internal/loop"
 )
 
@@ -15,6 +16,7 @@ func TestAnIdleConnectionIsSmall(t *testing.T) {
 		got, want uintptr
 	}{
 		{"serverH1", unsafe.Sizeof(ServerH1{}), 240},
+		{"h2.Conn", unsafe.Sizeof(h2.Conn{}), 896 - 8}, // objects of this size have a header
 		{"client", unsafe.Sizeof(Client{}), 48},
 		{"loop.Conn", unsafe.Sizeof(loop.Conn{}), 104},
 		{"loop.Timer", unsafe.Sizeof(loop.Timer{}), 48},
