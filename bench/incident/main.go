@@ -122,7 +122,8 @@ func run() error {
 // holds reports whether the defaults have met the targets. results has the order of the columns.
 func holds(f fault, results []result) bool {
 	own, robin := results[0], results[1]
-	held := own.p99 <= 1.05*robin.p99 && own.failed <= 1.05*robin.failed && (f != healthy || !own.hasEjected)
+	// A quick error is no good latency: with more than 1 % of them, round robin has no p99 to compare.
+	held := (own.p99 <= 1.05*robin.p99 || robin.failed > 0.01) && own.failed <= 1.05*robin.failed && (f != healthy || !own.hasEjected)
 	if len(results) == 2 {
 		return held
 	}

@@ -143,7 +143,7 @@ func (m *Monitor) failed(s *Stats, now time.Duration, o *Outcome) bool {
 		m.failures++
 		e.notOthers.failures++
 	}
-	if e.own.failures > 1 {
+	if e.own.failures > 1 && e.own.failures <= maxReorders {
 		m.reorder.Store(true)
 	}
 	switch evidence, isAlike := m.compare(s); {
@@ -165,6 +165,9 @@ func (m *Monitor) failed(s *Stats, now time.Duration, o *Outcome) bool {
 	}
 	return false
 }
+
+// maxReorders bounds them in an episode, since the skipped turns are those of the other backends.
+const maxReorders = 16
 
 // Reorders reports, once, that the caller should skip a random number of turns. If a good and a bad request alternate
 // in a pool of two, one backend would otherwise get all bad ones.

@@ -425,3 +425,11 @@ func TestTheSimulationFindsPlantedFaults(t *testing.T) {
 		}
 	}
 }
+
+func TestRoundRobinKeepsItsSharesBesideAFailingBackend(t *testing.T) {
+	in := measured(fails)
+	in.keys = "balance: round_robin, outlier: off,"
+	if got := in.summary(t); got.shares[0] > 1.02 {
+		t.Error(got)
+	}
+}
