@@ -35,8 +35,8 @@ type charge struct {
 
 const (
 	// maxCharge is the limit of one connection, in bytes. 250 paused uploads stay below it:
-	// each retains up to 136 KiB, and the frames of a full window take 12 MiB.
-	maxCharge = 48 << 20
+	// each retains up to 136 KiB, and the frames of a full window take 24 MiB.
+	maxCharge = 64 << 20
 	// smallNetwork is the divisor of the limit that gives the charge of a network with little input.
 	smallNetwork = 16
 )

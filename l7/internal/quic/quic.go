@@ -79,12 +79,12 @@ type Loop interface {
 }
 
 // Receive windows. They begin small, and grow while the owner reads fast and the Budget has room.
-// Paused streams use up the window of the connection: 24 of them do not block the others.
+// Paused streams use up the window of the connection: 24 new ones, or two with the largest window, do not block the others.
 const (
 	firstStreamWindow = 32 << 10
-	streamWindow      = 256 << 10
+	streamWindow      = 6 << 20
 	firstConnWindow   = 1 << 20
-	connWindow        = 8 << 20
+	connWindow        = 16 << 20
 )
 
 // maxControlStreams is the number of unidirectional streams of a client. HTTP/3 needs three; the

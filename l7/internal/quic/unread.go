@@ -3,6 +3,7 @@ package quic
 import (
 	"net/netip"
 	"runtime"
+	"slices"
 	"sync"
 
 	quicgo "github.com/quic-go/quic-go"
@@ -26,11 +27,14 @@ type unread struct {
 
 // unreadStream has the frames of a stream that were not read, by the block in which they end.
 type unreadStream struct {
-	blocks        [unreadBlocks]struct{ frames, bytes int32 }
+	blocks        []unreadFrames  // the first one has the offset read
+	first         [4]unreadFrames // memory of blocks for most streams
 	frames, peak  int64
 	bytes         int64
 	read, highest int64 // offsets
 }
+
+type unreadFrames struct{ frames, bytes int32 }
 
 // Memory in bytes, rounded up.
 const (
@@ -42,8 +46,7 @@ const (
 	chargeStep  = 64 << 10 // smaller changes do not reach the budget, so most requests take no common lock
 	minLeftover = 4 << 10  // less is not charged after the end of a stream
 
-	unreadBlock  = 16 << 10
-	unreadBlocks = streamWindow/unreadBlock + 2
+	unreadBlock = 16 << 10
 )
 
 // AddProducer implements qlogwriter.Trace.
@@ -80,7 +83,12 @@ func (u *unread) received(id quicgo.StreamID, end, length int64) {
 	if length < smallFrame {
 		cost = length + frameCost
 	}
-	block := &s.blocks[(end-1)/unreadBlock%unreadBlocks]
+	// The bound applies to a frame that violates flow control.
+	i := int(min((end-1)/unreadBlock-s.read/unreadBlock, 2*streamWindow/unreadBlock))
+	for len(s.blocks) <= i {
+		s.blocks = append(s.blocks, unreadFrames{})
+	}
+	block := &s.blocks[i]
 	block.frames++
 	block.bytes += int32(cost)
 	s.frames, s.bytes = s.frames+1, s.bytes+cost
@@ -95,6 +103,7 @@ func (u *unread) stream(id quicgo.StreamID) *unreadStream {
 	s := u.streams[id]
 	if s == nil {
 		s = new(unreadStream)
+		s.blocks = s.first[:0]
 		u.streams[id] = s
 		u.change(streamCost)
 	}
@@ -120,11 +129,11 @@ func (u *unread) consumed(id quicgo.StreamID, n int) {
 	if s.read >= s.highest {
 		last++
 	}
-	for i := first; i < last; i++ {
-		block := &s.blocks[i%unreadBlocks]
+	done := min(int(last-first), len(s.blocks))
+	for _, block := range s.blocks[:done] {
 		s.frames, s.bytes = s.frames-int64(block.frames), s.bytes-int64(block.bytes)
-		block.frames, block.bytes = 0, 0
 	}
+	s.blocks = slices.Delete(s.blocks, 0, done)
 	u.change(s.cost() - before)
 }
 
