@@ -80,7 +80,7 @@ func (c Config) withDefaults() *Config {
 		}
 	}
 	number(&c.Streams, 100)
-	number(&c.StreamWindow, 256<<10)
+	number(&c.StreamWindow, DefaultStreamWindow)
 	number(&c.ConnWindow, 8<<20)
 	number(&c.HeaderList, 64<<10)
 	c.StreamWindow = min(max(c.StreamWindow, defaultWindow), maxWindow)

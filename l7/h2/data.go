@@ -153,21 +153,38 @@ func (c *Conn) creditConn(n int64) {
 	}
 }
 
-// creditStream returns n bytes to a stream's window. The first update enlarges the window
-// to Config.StreamWindow.
+// creditStream returns n bytes to a stream's window. An update also changes the size of the window: the first one enlarges it
+// to Config.StreamWindow. A window shrinks by bytes that do not return.
 func (c *Conn) creditStream(s *Stream, n int64) {
 	s.recvCredit += n
-	if s.recvCredit < s.recvTarget/2 || c.err != nil {
+	step, extra := s.recvTarget/2, c.ExtraWindow(s)
+	if s.recvExtra > 0 { // a distant peer needs nearly all of its window
+		step = s.recvTarget / 8
+	}
+	if s.recvCredit < step || c.err != nil {
 		return
 	}
-	if extra := int64(c.config.StreamWindow) - s.recvTarget; extra > 0 {
-		s.recvCredit += extra
-		s.recvTarget += extra
+	change := max(int64(c.config.StreamWindow)+s.recvExtra-s.recvTarget, -s.recvCredit)
+	s.recvCredit += change
+	s.recvTarget += change
+	c.creditConn(c.ExtraWindow(s) - extra)
+	if s.recvCredit > 0 {
+		c.output.b = appendWindow(c.outputBuffer(), s.id, uint32(s.recvCredit))
+		s.recvWindow += s.recvCredit
+		s.recvCredit = 0
 	}
-	c.output.b = appendWindow(c.outputBuffer(), s.id, uint32(s.recvCredit))
-	s.recvWindow += s.recvCredit
-	s.recvCredit = 0
 }
+
+// DefaultStreamWindow is that of Config.StreamWindow, and MaxExtraWindow the bound of EnlargeWindow, in bytes.
+const DefaultStreamWindow, MaxExtraWindow = 256 << 10, 16 << 20
+
+// EnlargeWindow sets by how many bytes the receive window of s exceeds Config.StreamWindow. It takes effect as the handler
+// consumes data. The window of the connection changes by as much, so that a paused stream leaves the others their part; the sum
+// must stay below 2 GiB.
+func (c *Conn) EnlargeWindow(s *Stream, extra int64) { s.recvExtra = min(extra, MaxExtraWindow) }
+
+// ExtraWindow returns the enlargement that is in effect.
+func (c *Conn) ExtraWindow(s *Stream) int64 { return max(0, s.recvTarget-int64(c.config.StreamWindow)) }
 
 // Pause stops returning bytes to the window of s. Up to one window of data still arrives.
 func (c *Conn) Pause(s *Stream) { s.flags |= paused }

@@ -19,7 +19,7 @@ type State struct {
 	Frame       []byte      `json:"frame,omitempty"`        // beginning of an incomplete frame
 	Data        DataState   `json:"data,omitzero"`
 	RecvWindow  int64       `json:"recv_window,omitempty"`
-	RecvCredit  int64       `json:"recv_credit,omitempty"` // consumed bytes that no WINDOW_UPDATE has returned yet
+	RecvCredit  int64       `json:"recv_credit,omitempty"` // consumed bytes that no WINDOW_UPDATE has returned yet; negative while the window shrinks
 	Budget      BudgetState `json:"budget,omitzero"`
 
 	// Output.

@@ -89,7 +89,7 @@ func (s *State) checkIDs(c *checker) {
 func (s *State) checkInput(c *checker) {
 	d := &s.Data
 	c.within("recv_window", s.RecvWindow, 0, maxWindow)
-	c.within("recv_credit", s.RecvCredit, 0, maxWindow)
+	c.within("recv_credit", s.RecvCredit, -maxWindow, maxWindow)
 	c.within("preface_left", int64(s.PrefaceLeft), 0, int64(len(Preface)))
 	c.require(s.PrefaceLeft == 0 || !s.Client && !s.Peer.Settings && len(s.Frame) == 0, "preface_left", "needs a server without frames")
 	c.within("data.content", int64(d.Content), 0, frameSize)
@@ -147,11 +147,11 @@ func (s *State) checkStreams(c *checker) {
 		c.within("id", int64(st.ID), 1, highest)
 		c.require(st.ID&1 == 1 && !twice, "id", "is even or occurs twice")
 		c.require(s.Client || st.HeadReceived, "head_received", "is missing at a server")
-		if st.check(c, int64(s.Settings.StreamWindow)); c.err != nil {
+		if st.check(c, int64(s.Settings.StreamWindow)+MaxExtraWindow); c.err != nil {
 			c.err = fmt.Errorf("streams[%d]: %w", i, c.err)
 		}
 		receiving[st.ID] = st.HeadReceived && !st.EndReceived
-		window += st.PausedBytes
+		window += st.PausedBytes - max(0, st.RecvTarget-int64(s.Settings.StreamWindow))
 	}
 	c.require(s.Data.Stream == 0 || receiving[s.Data.Stream], "data.stream", "receives no body")
 	c.within("recv_window with the bytes that will return to it", window, 0, int64(s.Settings.ConnWindow))

@@ -28,7 +28,7 @@ var fieldDecisions = map[reflect.Type]struct{ equal, converted, dropped string }
 	reflect.TypeFor[Stream](): {
 		equal:     "id recvWindow recvTarget recvCredit pausedBytes length received sendWindow sent priority",
 		converted: "flags openedAt queue trailers next prev",
-		dropped:   "Owner batch",
+		dropped:   "Owner batch recvExtra",
 	},
 	reflect.TypeFor[Config](): {equal: "Client Streams StreamWindow ConnWindow HeaderList Fields Resets Control Connect"},
 	reflect.TypeFor[Budget](): {equal: "tokens", converted: "spanStart opened resets cancelsPaidAt refilledAt"},

@@ -14,6 +14,7 @@ type Stream struct {
 	// Input.
 	recvWindow  int64 // bytes that the peer may still send
 	recvTarget  int64 // size of the full window
+	recvExtra   int64 // see EnlargeWindow
 	recvCredit  int64 // consumed bytes that the peer does not know of yet
 	pausedBytes int64 // bytes delivered since Pause
 	length      int64 // Content-Length, or -1
@@ -61,6 +62,9 @@ func (c *Conn) StreamBlocked(s *Stream) bool { return s.sendWindow <= 0 || c.Blo
 
 // Blocked reports whether the peer accepts no more data on any stream for now.
 func (c *Conn) Blocked() bool { return c.sendWindow <= 0 }
+
+// Received returns the bytes of the body that have arrived.
+func (s *Stream) Received() int64 { return s.received }
 
 // HasWindow reports whether the window of s permits data. That of the connection may not.
 func (s *Stream) HasWindow() bool { return s.sendWindow > 0 }
@@ -142,7 +146,7 @@ func (c *Conn) remove(s *Stream) {
 		c.block.stream, c.block.kind = nil, blockDiscard
 	}
 	s.queue.clear()
-	c.creditConn(s.pausedBytes)
+	c.creditConn(s.pausedBytes - c.ExtraWindow(s))
 	s.pausedBytes = 0
 	c.retired = append(c.retired, s)
 }

@@ -1,6 +1,7 @@
 package h2
 
 import (
+	"math/rand/v2"
 	"strings"
 	"testing"
 
@@ -120,5 +121,53 @@ func TestPausedStreamsDoNotStopOthers(t *testing.T) {
 	p.run()
 	if n := p.sh.data[s.ID()]; n != 5<<20 {
 		t.Errorf("%d bytes arrived", n)
+	}
+}
+
+// The peer sends as much as it may, while windows grow and shrink, and streams pause and end.
+func TestEnlargedWindowsLoseAndGainNoCredit(t *testing.T) {
+	const connWindow, streams = 4 * DefaultStreamWindow, 3
+	c, h, w, _ := server(t, Config{ConnWindow: connWindow})
+	random, body := rand.New(rand.NewPCG(1, 2)), make([]byte, frameSize)
+	send := func(s *Stream) int64 {
+		n := min(frameSize, s.recvWindow, c.recvWindow)
+		if n > 0 {
+			_ = w.WriteData(s.id, false, body[:n])
+		}
+		if err := c.Receive(w.bytes(), 0); err != nil {
+			t.Fatal(err)
+		}
+		output(c)
+		h.take()
+		return n
+	}
+	var open [streams]*Stream
+	for id := uint32(1); id < 400; id += 2 {
+		i, extra := random.IntN(streams), max(0, random.Int64N(1<<20)-1<<18)
+		if open[i] == nil {
+			w.head(id, false, post()...)
+			_ = c.Receive(w.bytes(), 0)
+			open[i] = h.streams[id]
+		}
+		s := open[i]
+		c.Resume(s)
+		for c.EnlargeWindow(s, extra); c.ExtraWindow(s) != extra; {
+			if send(s) == 0 {
+				t.Fatal("paused streams block another one")
+			}
+		}
+		for c.Pause(s); send(s) > 0; {
+		}
+		if s.pausedBytes > DefaultStreamWindow+extra {
+			t.Fatalf("%d bytes have arrived with %d extra", s.pausedBytes, extra)
+		}
+		if random.IntN(4) == 0 {
+			c.Reset(s, Cancel)
+			open[i] = nil
+		}
+	}
+	c.Each(func(s *Stream) { c.Reset(s, Cancel) })
+	if got := c.recvWindow + c.recvCredit; got != connWindow {
+		t.Errorf("the window of the connection has %d bytes, want %d", got, connWindow)
 	}
 }

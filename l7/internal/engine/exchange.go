@@ -153,6 +153,8 @@ type Exchange struct {
 	UpstreamRequest l7.Request // head that the backend gets
 	forwardedText   []byte     // memory of the Forwarded and X-Forwarded-For values in UpstreamRequest
 	requestPaused   bool
+	clientIsNear    bool          // see minTunedRTT
+	windows         *windows      // nil unless a body comes from a distant peer
 	bodyDeadline    time.Duration // loop time by which the next piece of the body must arrive; 0: none
 	bodyTooSlow     bool          // limits.body_rate, not timeout.idle, set bodyDeadline
 
@@ -535,6 +537,9 @@ func (x *Exchange) Release() {
 		x.endTrace()
 	}
 
+	if n := x.windows.reserved(); n > 0 {
+		x.Thread.Engine.Memory.ReserveWindow(x.windows.network, n, 0)
+	}
 	x.Thread.removeActive(x)
 	x.Thread.requests.Add(-1)
 	downstream := x.Downstream

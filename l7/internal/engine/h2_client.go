@@ -34,6 +34,7 @@ type clientH2 struct {
 
 	timer          loop.Timer
 	openedAt       time.Duration
+	rtt            time.Duration
 	maxAge         time.Duration
 	idleSince      time.Duration // start of the time without streams
 	busySince      time.Duration // start of the time with streams
@@ -211,7 +212,7 @@ func (c *clientH2) startPending() {
 		c.failConnect(&l7.Error{Status: 503, Source: l7.FromUpstream, Reason: lb.Overload, Err: h2.ErrNoStream, Failure: l7.FailedConnect})
 		return
 	}
-	c.settingsReceived = true
+	c.settingsReceived, c.rtt = true, c.transport.RTT()
 	c.endpoint.Reachability.Connected()
 	c.idleSince = c.thread.Loop.Now()
 	c.group.maxStreams = c.conn.Available()

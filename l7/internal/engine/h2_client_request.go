@@ -393,7 +393,9 @@ func (c *clientH2) Head(s *h2.Stream, h *h2.Head, end bool) {
 // Data implements h2.Handler.
 func (c *clientH2) Data(s *h2.Stream, p []byte, end bool) {
 	r := s.Owner.(*RequestH2)
-	c.pings.refill()
+	if c.pings.refill(); r.x != nil {
+		r.x.sizeResponseWindow(c, s)
+	}
 	switch {
 	case r.x == nil:
 	case r.tunnel == httpmsg.TunnelOpen:

@@ -164,7 +164,7 @@ func (t *Thread) ImportBackend(s *handover.Backend, all []*Exchange, states []*h
 		goawayNoted: true, openedAt: now, idleSince: now, lastReceived: now - h.SilentFor,
 		pings: pingBudget{spent: h.Pings, lastAt: now - h.PingAge, opened: h.PingOpened}}
 	c.transport = s.Socket.AttachBackend(t.Loop, &c.socket, c, s.Written)
-	c.conn = h2.Import(h.Conn, c, now)
+	c.conn, c.rtt = h2.Import(h.Conn, c, now), c.transport.RTT()
 	c.conn.UseSpares(&c.thread.SparesH2)
 	c.conn.Drain()
 	for i, x := range all {

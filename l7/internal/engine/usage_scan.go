@@ -137,7 +137,7 @@ func (x *Exchange) estimateMemory() int64 {
 	if x.responsePaused {
 		n += pausedBytes
 	}
-	return int64(n)
+	return int64(n) + x.windows.reserved()
 }
 
 // Estimates in bytes. Only their ratios matter.

@@ -27,8 +27,8 @@ func (c *Conn) LimitUnacked(limit time.Duration) {
 	if c.closed || c.loop == nil || c.origin == connecting {
 		return
 	}
-	info, err := unix.GetsockoptTCPInfo(int(c.fd), unix.IPPROTO_TCP, unix.TCP_INFO)
-	if err != nil || info.Total_retrans == 0 {
+	var info unix.TCPInfo
+	if !rawTCPInfo(int(c.fd), &info) || info.Total_retrans == 0 {
 		return
 	}
 	if info.Retransmits < 3 {

@@ -22,6 +22,8 @@ type Transport interface {
 	Blocked() bool
 	// Unacked returns how many written bytes the peer's kernel has not acknowledged.
 	Unacked() int
+	// RTT returns the shortest recent round-trip time, or 0 if it is unknown. It costs a system call.
+	RTT() time.Duration
 	// LimitUnacked is that of Conn.
 	LimitUnacked(time.Duration)
 	// SinceSent returns how long ago the kernel last sent data to a living peer. For a slow one that is long after the last write.

@@ -164,3 +164,12 @@ func (c *Conn) kernelRoom() int {
 	}
 	return max(0, room)
 }
+
+// RTT implements Transport.
+func (c *Conn) RTT() time.Duration {
+	var info unix.TCPInfo
+	if c.closed || !rawTCPInfo(int(c.fd), &info) {
+		return 0
+	}
+	return time.Duration(min(info.Min_rtt, info.Rtt)) * time.Microsecond // the minimum is 2^32-1 without a sample
+}

@@ -40,6 +40,8 @@ type Watcher struct {
 	Limit  atomic.Int64
 	Shares atomic.Pointer[Shares] // nil below Exceeded
 
+	windows windows
+
 	samples       []metrics.Sample // the fields from here on belong to the watcher's goroutine
 	gcCycles      uint64           // garbage collections so far
 	lastGC        time.Time        // when a new collection was first seen

@@ -225,6 +225,7 @@ func (c *ServerH2) Data(s *h2.Stream, p []byte, end bool) {
 		c.conn.CountReset()
 		st.x.ClientFailed(&l7.Error{Status: 400, Source: l7.FromClient, Reason: lb.BadRequest, Err: errEarlyTunnel})
 	default:
+		st.x.SizeRequestWindow(c.transport, c.conn, s)
 		st.x.RequestBody(p, end)
 	}
 }

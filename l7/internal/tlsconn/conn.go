@@ -393,6 +393,9 @@ func (c *Conn) HasInput() bool { return c.raw.HasInput() }
 
 func (c *Conn) Unacked() int { return c.raw.Unacked() + len(c.plaintext) }
 
+// RTT implements loop.Transport.
+func (c *Conn) RTT() time.Duration { return c.raw.RTT() }
+
 // LimitUnacked implements loop.Transport.
 func (c *Conn) LimitUnacked(limit time.Duration) { c.raw.LimitUnacked(limit) }
 

@@ -1,0 +1,36 @@
+package memlimit
+
+import (
+	"net/netip"
+	"sync"
+)
+
+// A receive window promises memory to a peer, and cannot be taken back. So enlarged windows are reserved in advance: an
+// eighth of the limit for all, and a quarter of that for one client network.
+const (
+	windowsShare, networkShare = 8, 4
+	maxWindows                 = 1000 << 20 // the window of a connection ends at 2 GiB, and one to a backend begins with 1
+)
+
+type windows struct {
+	mu        sync.Mutex // guards the fields below
+	total     int64
+	byNetwork map[netip.Addr]int64
+}
+
+// ReserveWindow changes a reservation of a client network from have to want bytes, and returns its new size. That is less
+// than want if the memory has no room for the growth.
+func (m *Watcher) ReserveWindow(network netip.Addr, have, want int64) int64 {
+	w, all := &m.windows, min(m.Limit.Load()/windowsShare, maxWindows)
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	if w.byNetwork == nil {
+		w.byNetwork = map[netip.Addr]int64{}
+	}
+	change := min(want-have, max(0, min(all-w.total, all/networkShare-w.byNetwork[network])))
+	w.total += change
+	if w.byNetwork[network] += change; w.byNetwork[network] == 0 {
+		delete(w.byNetwork, network)
+	}
+	return have + change
+}
