@@ -91,6 +91,9 @@ type Listener struct {
 	// Reaction to an HTTP/1 client that closes its sending side after a request. `abort` cancels
 	// the request, because a client that has gone sends the same FIN; `serve` sends the response.
 	HalfClose HalfClose `yaml:"half_close" default:"abort" one:"abort|serve"`
+	// Congestion control of TCP for new connections, such as `cubic`. `auto` is BBR if the kernel permits it, and otherwise
+	// the default of the host. HTTP/3 always uses NewReno.
+	CongestionControl string `yaml:"congestion_control" default:"auto" range:"1..15"`
 }
 
 // WrittenName returns the name in the document, which the listeners for all addresses of `bind` have in common.

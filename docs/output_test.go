@@ -49,6 +49,7 @@ func (b block) shown(output string) string {
 // volatile matches what differs between any two runs. Configured durations, counts, addresses and states are not
 // among it; a block in which they vary has the directive "varies".
 var volatile = regexp.MustCompile(strings.Join([]string{
+	`\b(bbr|cubic|reno)$`, // depends on the kernel
 	`\d{4}-\d\d-\d\d([T ]\d\d:\d\d(:\d\d(\.\d+)?)?(Z|[+-]\d\d:\d\d)?)?`,
 	`\w{3}, \d\d \w{3} \d{4} \d\d:\d\d:\d\d GMT`,
 	`\bup (\d+[hms])+\b`,

@@ -169,6 +169,7 @@ listeners: # Addresses that the workers serve, by name
     keepalive_timeout: 75s # Time without a request after which an HTTP connection is closed
     head_timeout: 10s # Time in which a client must send the whole head of a request
     half_close: abort # Reaction to an HTTP/1 client that closes its sending side after a request: abort or serve
+    congestion_control: auto # Congestion control of TCP for new connections, such as `cubic`
   web3:
     bind: "192.0.2.11:443"
     protocol: https
@@ -456,7 +457,7 @@ pools: # Groups of backends, by name
   # Consistent hashing: requests with the same key go to the same backend.
   by-header:
     balance: maglev
-    bounded_load: 1.25x # Load at which `maglev` and `ring_hash` send a key to another backend, as a multiple of a backend's share of the requests in progress, such as `1.25x`
+    bounded_load: 1.25x # Load at which `maglev` and `ring_hash` send a key to another backend
     hash: # Key of consistent hashing, for `maglev` and `ring_hash`
       header: x-user # Request header whose value selects the backend
       regex: "^([^@]+)@" # Regular expression (RE2) with one group, which selects the part of the value that counts

@@ -47,7 +47,7 @@ func newFakeNode(owner string) *fakeNode {
 		Node: "edge-1", Version: "1.2.3", Started: long, State: "serving", Since: long, Owner: owner, File: "/etc/lbd/lbd.yaml",
 		Fastpath:    admin.Fastpath{Wanted: "auto", Mode: "native", Interfaces: map[string]string{"eth0": "native"}, Epoch: "7@edge-2", View: 0xbeef},
 		Connections: 12, Requests: 3,
-		Listeners: []admin.Listener{{Name: "web", Bind: "192.0.2.10:80", Protocol: "http", Scope: "vip", Slots: 4, Live: 4, Connections: 12, Requests: 48123}},
+		Listeners: []admin.Listener{{Name: "web", Bind: "192.0.2.10:80", Protocol: "http", Scope: "vip", Slots: 4, Live: 4, Connections: 12, Requests: 48123, Congestion: "bbr"}},
 		Routes:    []admin.Route{{Index: 1, Line: 8, Match: "host shop.example, path /api/", Filters: []string{"headers"}, Target: "pool app"}},
 		Pools:     []admin.Pool{{Name: "app", Protocol: "http1", Balance: "least_request", Check: "http /healthz every 2s", Backends: 2, Usable: 2, Active: 3}},
 		Canaries:  []api.Canary{},

@@ -96,13 +96,13 @@ func list(c *ctl, short string, part func(admin.Status) (any, *table)) *cobra.Co
 }
 
 func listenerTable(all []admin.Listener) *table {
-	t := &table{narrow: 5, heads: []string{"LISTENER", "BIND", "PROTOCOL", "CONNECTIONS", "REQUESTS", "SCOPE", "SLOTS"}}
+	t := &table{narrow: 6, heads: []string{"LISTENER", "BIND", "PROTOCOL", "CONNECTIONS", "REQUESTS", "CONGESTION", "SCOPE", "SLOTS"}}
 	for _, l := range all {
 		name := l.Name
 		if l.Drain != "" {
 			name += " (" + l.Drain + ")"
 		}
-		t.add(l.Name, name, l.Bind, l.Protocol, l.Connections, l.Requests, l.Scope, fmt.Sprintf("%d/%d", l.Live, l.Slots))
+		t.add(l.Name, name, l.Bind, l.Protocol, l.Connections, l.Requests, l.Congestion, l.Scope, fmt.Sprintf("%d/%d", l.Live, l.Slots))
 	}
 	return t
 }

@@ -212,9 +212,10 @@ func (b SteeredBackend) IsAvoided() bool { return b.Disputed && b.KeepsFlows && 
 
 // SteeredBind is one bound address and port with its listening sockets.
 type SteeredBind struct {
-	Bind    netip.AddrPort // an unspecified address stands for every local one
-	Sockets []int          // by slot: file descriptor of the listening socket, or -1
-	Live    []bool         // by slot: whether it takes new connections
+	Bind       netip.AddrPort // an unspecified address stands for every local one
+	Sockets    []int          // by slot: file descriptor of the listening socket, or -1
+	Congestion string         // algorithm of its TCP connections, for the status
+	Live       []bool         // by slot: whether it takes new connections
 	// Unattended: no thread of any worker runs. The slots stay live, so connections wait in their queues.
 	Unattended bool
 	ByQueue    bool // the sockets have a program of their own that selects the slot by the receive queue

@@ -71,7 +71,8 @@ type Listener struct {
 	Protocol    string  `json:"protocol"`
 	Scope       string  `json:"scope"` // local | vip
 	Slots       int     `json:"slots"`
-	Live        int     `json:"live"` // slots that accept new connections
+	Live        int     `json:"live"`                         // slots that accept new connections
+	Congestion  string  `json:"congestion_control,omitempty"` // of new TCP connections
 	Connections float64 `json:"connections"`
 	Requests    float64 `json:"requests"`        // since the start of the first worker
 	Drain       string  `json:"drain,omitempty"` // draining | empty | closed; "": the listener does not drain

@@ -81,7 +81,7 @@ func listenersOf(s *node.Snapshot, stats stats.Stats) []admin.Listener {
 		}
 		for _, b := range s.Sockets {
 			if b.Bind == l.Bind {
-				a.Slots, a.Live = len(b.Live), count(b.Live)
+				a.Slots, a.Live, a.Congestion = len(b.Live), count(b.Live), b.Congestion
 			}
 		}
 		_, a.Drain = s.ListenerDrain(l.Name)

@@ -42,6 +42,9 @@ type Group struct {
 	Live    []bool         // the last state of the kernel's program; nil: its own hash
 	ByQueue bool           // the program selects the slots by receive queues
 
+	Congestion    string // algorithm of its connections; "" before SetCongestionControl
+	congestionKey string // that selected it
+
 	byQueue []unix.SockFilter // the last such program that Steer has tried
 }
 
@@ -77,7 +80,9 @@ func (g *Group) Grow(slots int) error {
 		if err != nil {
 			return ExplainBind(Endpoint{Bind: g.Actual}, err)
 		}
-		g.FDs = append(g.FDs, fd)
+		if g.FDs = append(g.FDs, fd); g.Congestion != "" {
+			_ = setCongestion(fd, g.Congestion) // it has worked for the others
+		}
 	}
 	return nil
 }

@@ -182,6 +182,12 @@ func (sv *Supervisor) open(listeners []*config.Listener, slots int) ([]*listen.G
 		if err := sv.checkDatagrams(l); err != nil {
 			errs = append(errs, fmt.Errorf("http3 of listener %s: %w", l.Name, err))
 		}
+		if l.CongestionControl != "" && l.CongestionControl != "auto" {
+			if _, err := listen.CongestionControl(l.CongestionControl); err != nil {
+				errs = append(errs, fmt.Errorf("listener %s: %w", l.Name, err))
+				continue
+			}
+		}
 		if sv.group(l.Bind) != nil || slices.ContainsFunc(opened, func(g *listen.Group) bool { return g.Name == l.Bind }) {
 			continue
 		}
@@ -191,6 +197,7 @@ func (sv *Supervisor) open(listeners []*config.Listener, slots int) ([]*listen.G
 			continue
 		}
 		opened = append(opened, g)
+		sv.setCongestionControl(g, l)
 		for _, fd := range g.FDs {
 			ours[listen.Inode(fd)] = true
 		}
@@ -200,6 +207,13 @@ func (sv *Supervisor) open(listeners []*config.Listener, slots int) ([]*listen.G
 		return nil, err
 	}
 	return opened, nil
+}
+
+// setCongestionControl follows the check of open, so an error is unlikely.
+func (sv *Supervisor) setCongestionControl(g *listen.Group, l *config.Listener) {
+	if err := g.SetCongestionControl(l.CongestionControl); err != nil {
+		sv.options.Log.Warn("set the congestion control", "listener", l.Name, "err", err)
+	}
 }
 
 func closeGroups(groups []*listen.Group) {
@@ -343,6 +357,11 @@ func (sv *Supervisor) commitAll(ctx context.Context, u Update, opened []*listen.
 		wake(w.updated)
 	}
 	closed := sv.takeUnused(u.Config)
+	for _, l := range u.Config.Listeners {
+		if g := sv.group(l.Bind); g != nil {
+			sv.setCongestionControl(g, l)
+		}
+	}
 	sv.mu.Unlock()
 
 	if u.BeforeAccept != nil { // a worker gets slots only after the repeated commit below, which also handles errors

@@ -293,7 +293,7 @@ func (sv *Supervisor) Sockets() []steering.SteeredBind {
 		if live == nil {
 			live = slices.Repeat([]bool{true}, len(g.FDs))
 		}
-		out = append(out, steering.SteeredBind{Bind: g.Actual, Sockets: slices.Clone(g.FDs), Live: slices.Clone(live), Unattended: unattended,
+		out = append(out, steering.SteeredBind{Bind: g.Actual, Sockets: slices.Clone(g.FDs), Live: slices.Clone(live), Unattended: unattended, Congestion: g.Congestion,
 			ByQueue: g.ByQueue})
 	}
 	return out
