@@ -35,8 +35,8 @@ type charge struct {
 
 const (
 	// maxCharge is the limit of one connection, in bytes. 250 paused uploads stay below it:
-	// each retains up to 136 KiB, and the frames of a full window take 24 MiB.
-	maxCharge = 64 << 20
+	// each retains up to 136 KiB, and the frames of a full window take 144 MiB.
+	maxCharge = 180 << 20
 	// smallNetwork is the divisor of the limit that gives the charge of a network with little input.
 	smallNetwork = 16
 )
@@ -134,6 +134,17 @@ func (b *Budget) mayGrow(c *charge) bool {
 	defer b.mu.Unlock()
 	n := b.networks[c.network]
 	return b.limit == 0 || b.total < b.limit/2 || n == nil || n.total < b.limit/smallNetwork
+}
+
+// streamWindow returns the largest window for the streams of a new connection, in bytes. pausedStreams of them take a
+// quarter of the limit at most.
+func (b *Budget) streamWindow(network netip.Addr) int64 {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	if n := b.networks[network]; b.total >= b.limit/2 || n != nil && n.total >= b.limit/smallNetwork {
+		return streamWindow
+	}
+	return min(b.limit/4/pausedStreams, maxStreamWindow)
 }
 
 // cause returns ErrMemory if the budget has ended the connection, and otherwise err.

@@ -8,6 +8,8 @@ import (
 	"sync"
 
 	quicgo "github.com/quic-go/quic-go"
+
+	"github.com/cirque-lb/lb/l7/fairshare"
 )
 
 // Limits of the unfinished handshakes of a socket.
@@ -54,6 +56,10 @@ func (s *Socket) needsRetry(peer net.Addr) bool {
 func (s *Socket) configFor(client *quicgo.ClientInfo) (*quicgo.Config, error) {
 	c, policy := s.config(), s.options.Admit(addrPort(client.RemoteAddr))
 	c.Allow0RTT, c.MaxIncomingStreams = policy.EarlyData, int64(policy.Requests)
+	if window := s.options.Budget.streamWindow(fairshare.Network(addrPort(client.RemoteAddr).Addr())); window > 2*streamWindow {
+		c.MaxStreamReceiveWindow = uint64(window)
+		c.InitialConnectionReceiveWindow, c.MaxConnectionReceiveWindow = uint64(pausedStreams*window), uint64(pausedStreams*window)
+	}
 	return c, nil
 }
 

@@ -79,13 +79,17 @@ type Loop interface {
 }
 
 // Receive windows. They begin small, and grow while the owner reads fast and the Budget has room.
-// Paused streams use up the window of the connection: 24 new ones, or two with the largest window, do not block the others.
+// Paused streams use up the window of the connection: 24 of them do not block the others.
 const (
 	firstStreamWindow = 32 << 10
-	streamWindow      = 6 << 20
+	streamWindow      = 256 << 10
 	firstConnWindow   = 1 << 20
-	connWindow        = 16 << 20
+	connWindow        = 8 << 20
 )
+
+// A distant client needs larger windows, and gets them if the Budget has room when it connects. quic-go can neither shrink
+// a window nor enlarge that of a blocked connection, so the connection begins with the room for pausedStreams.
+const maxStreamWindow, pausedStreams = 6 << 20, 16
 
 // maxControlStreams is the number of unidirectional streams of a client. HTTP/3 needs three; the
 // others allow for extensions.

@@ -84,7 +84,7 @@ func (u *unread) received(id quicgo.StreamID, end, length int64) {
 		cost = length + frameCost
 	}
 	// The bound applies to a frame that violates flow control.
-	i := int(min((end-1)/unreadBlock-s.read/unreadBlock, 2*streamWindow/unreadBlock))
+	i := int(min((end-1)/unreadBlock-s.read/unreadBlock, 2*maxStreamWindow/unreadBlock))
 	for len(s.blocks) <= i {
 		s.blocks = append(s.blocks, unreadFrames{})
 	}
