@@ -180,6 +180,15 @@ func (c *Conn) SetPriority(s *Stream, p Priority) {
 	}
 }
 
+// ExpirePriorities drops the signals of the client for the streams that were opened before a time.
+func (c *Conn) ExpirePriorities(before Now) {
+	for _, s := range c.streams {
+		if s.openedAt < before {
+			s.priority = s.priority.Updated(Priority{})
+		}
+	}
+}
+
 // IgnorePriorities gives all later streams equal shares. That suits a peer that carries the requests of many clients
 // (RFC 9218, section 13.1).
 func (c *Conn) IgnorePriorities() { c.equalShares = true }

@@ -222,3 +222,16 @@ func TestSmallPiecesShareFrames(t *testing.T) {
 	c.Write(a, piece, true)
 	want(t, "behind a written header", r.text(t, append(written, output(c)...)), "DATA 1 100\nDATA 1 200 end")
 }
+
+func TestOldStreamsGetEqualShares(t *testing.T) {
+	t.Parallel()
+	for before, frames := range []string{"DATA 3 10\nDATA 1 10", "DATA 1 10\nDATA 3 10"} {
+		c, r := twoRequests(t, "u=7", "u=0")
+		c.Allow(0)
+		c.Write(c.Stream(1), bodyPattern[:10], false)
+		c.Write(c.Stream(3), bodyPattern[:10], false)
+		c.ExpirePriorities(Now(before))
+		c.Allow(100)
+		want(t, "output", r.text(t, output(c)), frames)
+	}
+}

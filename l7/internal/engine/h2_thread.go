@@ -27,6 +27,7 @@ type TimeoutsH2 struct {
 	Stall         time.Duration // time without progress while output waits for the peer's window
 	GoawayDelay   time.Duration // from the first GOAWAY, which allows new streams, to the final one
 	EndDelay      time.Duration // the end of a response is withheld at most during a drain
+	Priority      time.Duration // after which a stream gets an equal share, also of HTTP/3: backends end a response that hardly moves
 	PingAfter     time.Duration // silence of a backend until it gets a PING, and the time for its response
 }
 
@@ -37,6 +38,7 @@ var DefaultTimeoutsH2 = TimeoutsH2{
 	Stall:         30 * time.Second,
 	GoawayDelay:   time.Second,
 	EndDelay:      time.Second,
+	Priority:      20 * time.Second,
 	PingAfter:     10 * time.Second,
 }
 

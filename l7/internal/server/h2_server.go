@@ -392,6 +392,7 @@ func (c *ServerH2) dropStalled(now time.Duration) {
 	minProgress := c.thread.Loop.MinBytes(stall)
 	c.stalledStreams = 0
 	sentShare, ackedShare := c.shares()
+	c.conn.ExpirePriorities(now - c.thread.H2.Timeouts.Priority)
 	c.conn.Each(func(s *h2.Stream) {
 		st := s.Owner.(*StreamH2)
 		share := ackedShare
