@@ -216,16 +216,24 @@ const hostsEvery = 5 * time.Second
 
 // askHost resolves the name as other programs of the host do.
 func (h *hosts) askHost(ctx context.Context) ([]netip.Addr, error) {
-	both, cancel := context.WithTimeout(ctx, askTime*3/4)
+	isAbsent := func(err error) bool {
+		e, ok := errors.AsType[*net.DNSError](err)
+		return ok && e.IsNotFound
+	}
+	soon, cancel := context.WithTimeout(ctx, time.Second)
 	defer cancel()
-	all, err := h.lookup(both, "ip", h.host.name)
-	if e, ok := errors.AsType[*net.DNSError](err); ok && e.IsNotFound {
-		return nil, errNothing
-	} else if err != nil { // some servers fail only the queries for IPv6
-		if all, _ = h.lookup(ctx, "ip4", h.host.name); all == nil {
-			return nil, err
+	all, err := h.lookup(soon, "ip", h.host.name)
+	if err != nil && !isAbsent(err) { // some servers fail or drop only the queries for IPv6
+		if all, err = h.lookup(ctx, "ip4", h.host.name); err == nil {
+			all = append(all, h.host.last[1]...)
+		} else if isAbsent(err) {
+			all, err = h.lookup(ctx, "ip6", h.host.name)
 		}
-		all = append(all, h.host.last[1]...)
+	}
+	if isAbsent(err) {
+		return nil, errNothing
+	} else if err != nil {
+		return nil, err
 	}
 	for i := range all {
 		all[i] = all[i].Unmap()
