@@ -18,10 +18,10 @@ func CongestionControl(name string) (string, error) {
 		_ = setCongestion(fd, "bbr")
 		return congestionOf(fd), nil
 	}
-	switch err := setCongestion(fd, name); err {
-	case nil:
+	switch err := setCongestion(fd, name); {
+	case err == nil && congestionOf(fd) == name:
 		return name, nil
-	case unix.EPERM:
+	case err == unix.EPERM:
 		return "", fmt.Errorf("congestion_control %q needs CAP_NET_ADMIN; or add it to net.ipv4.tcp_allowed_congestion_control", name)
 	default:
 		return "", fmt.Errorf("the kernel has no congestion_control %q: load its module, or select one of net.ipv4.tcp_available_congestion_control", name)
