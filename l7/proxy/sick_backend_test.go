@@ -334,3 +334,43 @@ func TestBothSidesOfALongConnectionHaveKeepalive(t *testing.T) {
 		}
 	}
 }
+
+func TestAHeadWithoutABodyIsNoAnswer(t *testing.T) {
+	t.Parallel()
+	stalling := startOrigin(t, respondWith("HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n"))
+	l := startLab(t, labOptions{}, pool(stalling.addr, startOrigin(t, respondWith(ok)).addr))
+	l.dial().send(keptRequest).line()
+	for range 4 {
+		l.dial().get("/").want(t, "200", "ok")
+	}
+}
+
+func TestWaitersUseABackendThatIsAddedMeanwhile(t *testing.T) {
+	t.Parallel()
+	const limit = "connections: { requests: 1, wait: 5m }"
+	stuck, asked, _ := startGatedOrigin(t)
+	l := startLab(t, labOptions{}, poolWith(limit, stuck))
+	l.dial().send(emptyPOST)
+	<-asked
+	waiting := []*peer{l.dial().send(emptyPOST), l.dial().send(emptyPOST)}
+	l.await(func() bool { return l.queued() == 2 })
+	l.configure(poolWith(limit, startOrigin(t, respondWith(ok))))
+	for _, c := range waiting {
+		c.response().want(t, "200", "ok")
+	}
+}
+
+func TestWaitersFindThatABackendHasReturned(t *testing.T) {
+	t.Parallel()
+	stuck, asked, _ := startGatedOrigin(t)
+	stopped := &origin{addr: closedPort(t)}
+	l := startLab(t, labOptions{}, poolWith("connections: { requests: 1, wait: 5m }", stuck, stopped))
+	l.dial().send(emptyPOST)
+	<-asked
+	waiting := l.dial().send(emptyPOST)
+	l.await(func() bool { return l.queued() == 1 })
+	server := &http.Server{Addr: stopped.addr, Handler: http.HandlerFunc(func(http.ResponseWriter, *http.Request) {})}
+	go server.ListenAndServe()
+	defer server.Close()
+	waiting.response().want(t, "200", "")
+}

@@ -54,6 +54,7 @@ type PickOptions struct {
 	Random       uint64        // uniformly distributed, a new one for each pick
 	Key          uint64        // for maglev and ring_hash: picks with the same key get the same candidate
 	Now          time.Duration // on the clock of the Monitor
+	OutOfTurn    bool          // a random turn replaces the next one, which stays for the next pick
 	IsConnection bool          // the pick is for a TCP connection or a tunnel
 	Excluded     []int         // indices of candidates that Pick must not return
 	Turns        *Turns        // of the calling thread; nil: each pick writes the shared counter

@@ -46,12 +46,16 @@ func (e *ewma) Pick(o PickOptions) int {
 	if typical := time.Duration(e.monitor.typical.Load()); typical > 0 && typical < fastPool && s.slowness.Load() == 0 {
 		choices = 2
 	}
-	least := (e.cost(best, o.Now) - turnCredit) / float64(e.weight[best])
+	own, errors := e.cost(best, o.Now), s.Errors(o.Now)
+	least := (own - turnCredit) / float64(e.weight[best])
+	if s.IsSuspended() || s.slowness.Load() != 0 || e.waiting(best) > 0 && s.Silence(o.Now) > e.monitor.Late() {
+		errors = max(errors, maxErrors-1) // a few errors of another one are probably those of its requests
+	}
 	idle := (1 - switchCredit) / float64(e.max) // no other candidate can cost less
 	turn, start := best, below(o.Random, n-1)
 	for k := 0; k < min(choices, n)-1 && least > idle; k++ {
 		i := (turn + 1 + (start+k)%(n-1)) % n
-		if o.excludes(e.index[i]) || e.stats[i].errs(o.Now) {
+		if o.excludes(e.index[i]) || e.stats[i].Errors(o.Now) > errors {
 			continue
 		}
 		if cost := (e.cost(i, o.Now) - switchCredit) / float64(e.weight[i]); cost < least {

@@ -21,7 +21,7 @@ const (
 	// of a single request. That is about 3 standard deviations of an average over backendSpan.
 	slowDeviations = 1.2
 	maxSlowness    = 16
-	firstSlowTrial = 500 * time.Millisecond
+	firstSlowTrial = 250 * time.Millisecond
 )
 
 func logOf(d time.Duration) float64 { return math.Log(float64(d + latencyFloor)) }
@@ -61,6 +61,9 @@ func (m *Monitor) observeLatency(s *Stats, now time.Duration, o *Outcome) {
 	}
 	s.latency.add(s.latency.value+step, backendSpan)
 	if pool.variance.samples < poolSpan/4 {
+		if o.Result == Succeeded {
+			storeRoughly(&m.late, max(4*durationOf(max(x, pool.mean.value)), minGuessedLate))
+		}
 		return
 	}
 	deviation := math.Sqrt(pool.variance.value)
@@ -112,9 +115,10 @@ func (m *Monitor) medianOfOthers(s *Stats) (median float64, known bool) {
 	return others[(len(others)-1)/2], true
 }
 
-const minLate = 50 * time.Millisecond
+// minGuessedLate applies while the variation of requests is unknown.
+const minLate, minGuessedLate = 50 * time.Millisecond, 500 * time.Millisecond
 
-// Late returns a time that few responses of the pool exceed: at least 50 ms, and 1 s while too few are known.
+// Late returns a time that few responses of the pool exceed: at least 50 ms, and 1 s before the first.
 func (m *Monitor) Late() time.Duration { return cmp.Or(time.Duration(m.late.Load()), time.Second) }
 
 // LongPoll returns the time after which a request is a stream if its backend responds to others.

@@ -37,7 +37,7 @@ func (c *twoChoices) leastConnected(turn int, o *PickOptions) int {
 	start := below(o.Random, n)
 	for k := 0; k < min(n, maxCompared) && least > 0; k++ {
 		i := (start + k) % n
-		if o.excludes(c.index[i]) || c.stats[i].errs(o.Now) {
+		if o.excludes(c.index[i]) || c.stats[i].Errors(o.Now) > c.stats[turn].Errors(o.Now) {
 			continue
 		}
 		if cost := (float64(c.connections(c.index[i])) + 1 - switchCredit) / float64(c.weight[i]); cost < least {
@@ -91,7 +91,7 @@ func (c *twoChoices) pickBetter(o *PickOptions, worse func(i, j int) bool) int {
 		random = next(random)
 		j = c.draw.pick(random)
 	}
-	if explore := random<<(64-exploreBits) == 0; !explore && worse(i, j) && !c.stats[j].errs(o.Now) {
+	if explore := random<<(64-exploreBits) == 0; !explore && worse(i, j) && c.stats[j].Errors(o.Now) <= c.stats[i].Errors(o.Now)+1 {
 		i, j = j, i
 	}
 	for _, k := range [...]int{i, j} {

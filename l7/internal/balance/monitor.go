@@ -44,6 +44,7 @@ type Stats struct {
 	silentSince atomic.Int64 // the last response, or the first request after a time without any
 	errsUntil   atomic.Int64 // see Erred; 0: the last response was no error
 	nextTrial   atomic.Int64
+	errors      atomic.Int32 // in a row, up to maxErrors
 	slowness    atomic.Int32 // latency in percent of that of the pool; 0: about the same
 	standing    atomic.Int32
 
@@ -68,10 +69,11 @@ const (
 // Outcome is the end of an attempt.
 type Outcome struct {
 	Result  Result
-	Latency time.Duration // from the end of the request to the head of the response, or to the failure; negative: unknown
+	Latency time.Duration // from the end of the request to the beginning of the response, or to the failure; negative: unknown
 	Queued  time.Duration // in the proxy, before the attempt
 	Crowded bool          // further requests wait for the backend
 	Trial   bool          // see Monitor.BeginTrial
+	Client  uint64        // hash of its network, if there is a Key
 	Key     uint64        // of the session or hash that ties the request to this backend; 0: any backend could have got it
 }
 
@@ -100,7 +102,7 @@ func (m *Monitor) Configure(p Policy, members []*Stats) (changed bool) {
 			m.setStanding(s, healthy)
 			s.latency = average{}
 			s.slowness.Store(0)
-			s.errsUntil.Store(0)
+			s.Recovered()
 		}
 	}
 	m.policy, m.members = p, members
@@ -110,13 +112,10 @@ func (m *Monitor) Configure(p Policy, members []*Stats) (changed bool) {
 // Observe records the outcome of an attempt at s, and reports whether Ejected has changed.
 func (m *Monitor) Observe(s *Stats, now time.Duration, o *Outcome) (changed bool) {
 	result := o.Result
-	if result == Abandoned {
-		if o.Latency < m.Late() {
-			return false
-		}
-		if s.Silence(now) >= o.Latency { // no other request was answered either
-			result = Failed
-		}
+	if result == Abandoned && o.Latency < m.Late() {
+		return false
+	} else if m.IsHung(s, now, o) {
+		result = Failed
 	}
 	if result != Succeeded {
 		s.Erred(now)
@@ -154,9 +153,17 @@ func (m *Monitor) Observe(s *Stats, now time.Duration, o *Outcome) (changed bool
 	return changed
 }
 
+// IsHung reports whether a client has given up after an unusually long wait, in which s has answered no other request.
+func (m *Monitor) IsHung(s *Stats, now time.Duration, o *Outcome) bool {
+	return o.Result == Abandoned && o.Latency >= m.Late() && s.Silence(now) >= o.Latency
+}
+
 // Erred notes a quick end without useful work. Such a backend has nothing in progress, and so would attract the
-// requests of the others. It gets only its own turns until its next success, or for maxBackoff.
+// requests of the others. So it gets no turn of a backend with fewer errors in a row. They count for maxBackoff.
 func (s *Stats) Erred(now time.Duration) {
+	if s.errors.Load() < maxErrors {
+		s.errors.Add(1)
+	}
 	if until := now + maxBackoff; until-time.Duration(s.errsUntil.Load()) > clockStep {
 		s.errsUntil.Store(int64(until))
 	}
@@ -166,12 +173,21 @@ func (s *Stats) Erred(now time.Duration) {
 func (s *Stats) Recovered() {
 	if s.errsUntil.Load() != 0 {
 		s.errsUntil.Store(0)
+		s.errors.Store(0)
 	}
 }
 
-func (s *Stats) errs(now time.Duration) bool { return s.errsUntil.Load() > int64(now) }
+const maxErrors = 8
 
-// ResetSilence notes the head of a response, or a request to a backend that owes none.
+// Errors returns the number of recent errors in a row, up to 8.
+func (s *Stats) Errors(now time.Duration) int32 {
+	if s.errsUntil.Load() <= int64(now) {
+		return 0
+	}
+	return min(s.errors.Load(), maxErrors)
+}
+
+// ResetSilence notes the beginning of a response, or a request to a backend that owes none.
 func (s *Stats) ResetSilence(now time.Duration) {
 	if s.Silence(now) > clockStep {
 		s.silentSince.Store(int64(now))

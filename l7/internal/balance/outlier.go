@@ -23,6 +23,8 @@ const (
 	// after firstTrial, so it needs less.
 	evidenceToSuspend = 4
 	evidenceToEject   = 16
+	// A short episode has few attempts of the others, so its failures must also be unusual for the pool.
+	unusual = 1e-4
 	// An outlier has less than this part of the success rate of the others.
 	outlierSuccess = 0.9
 	// minCompared attempts of the others are needed to end an episode.
@@ -31,6 +33,10 @@ const (
 	confirmAfter = 250 * time.Millisecond
 	firstTrial   = 200 * time.Millisecond
 	trialsToPass = 3 // in a row
+	// Below this rate of successes the others would seldom pass either, and one success is enough.
+	poolPassesTrials = 0.8
+	// A key counts again if its backend has served no request at all for this time.
+	uselessAfter = 3 * time.Second
 )
 
 // Policy is the outlier policy of a pool.
@@ -65,20 +71,20 @@ func (t tally) likelihood() float64 {
 
 type episode struct {
 	own         tally
-	notOthers   tally    // the part of the pool's counts that is older, or the backend's own
-	keys        []uint64 // the last values of Outcome.Key that failed
-	passed      int      // successes in a row
+	notOthers   tally         // the part of the pool's counts that is older, or the backend's own
+	keys        []uint64      // the last values of Outcome.Key and Client that failed
+	passed      int           // successes in a row
+	failedAt    time.Duration // for the first time since its last success
 	suspendedAt time.Duration
 	ejections   int
 }
 
-const maxKeys = 16
+const maxKeys = 32
 
 // compare returns the evidence that s fails more often than the others (half of the G statistic: Sokal and Rohlf,
 // "Biometry", chapter 17). isAlike: it succeeds about as often.
 func (m *Monitor) compare(s *Stats) (evidence float64, isAlike bool) {
-	e := s.episode
-	own, others := e.own, tally{m.successes.Load() - e.notOthers.successes, m.failures - e.notOthers.failures}
+	own, others := s.episode.own, m.others(s.episode)
 	switch {
 	case own.successRate() >= outlierSuccess:
 		return 0, true
@@ -91,6 +97,10 @@ func (m *Monitor) compare(s *Stats) (evidence float64, isAlike bool) {
 	return own.likelihood() + others.likelihood() - both.likelihood(), false
 }
 
+func (m *Monitor) others(e *episode) tally {
+	return tally{m.successes.Load() - e.notOthers.successes, m.failures - e.notOthers.failures}
+}
+
 func (m *Monitor) succeeded(s *Stats, now time.Duration, o *Outcome) {
 	e, standing := s.episode, s.standing.Load()
 	if standing < suspended && m.episodes.Load() > 0 {
@@ -100,12 +110,15 @@ func (m *Monitor) succeeded(s *Stats, now time.Duration, o *Outcome) {
 		return
 	}
 	e.own.successes++
+	e.failedAt = 0
 	switch e.passed++; {
 	case standing == observed:
 		e.notOthers.successes++
 		if _, isAlike := m.compare(s); isAlike || !m.policy.compares() {
 			m.setStanding(s, healthy)
 		}
+	case m.policy.compares() && m.others(e).successRate() < poolPassesTrials:
+		m.setStanding(s, healthy)
 	case e.passed < trialsToPass:
 		s.backoff = 0
 		s.nextTrial.Store(int64(now))
@@ -119,6 +132,9 @@ func (m *Monitor) succeeded(s *Stats, now time.Duration, o *Outcome) {
 // failed counts a failure, and reports whether it ejects s.
 func (m *Monitor) failed(s *Stats, now time.Duration, o *Outcome) bool {
 	if o.Trial {
+		if s.episode != nil && m.others(s.episode).successRate() < poolPassesTrials { // the request may be the cause
+			s.backoff = 0
+		}
 		s.backOff(now, firstTrial)
 	}
 	// The caller avoids an unreachable backend anyway, and notices its return sooner than a trial would.
@@ -133,17 +149,18 @@ func (m *Monitor) failed(s *Stats, now time.Duration, o *Outcome) bool {
 		e.own.failures++
 		return (standing == halfOpen || e.own.failures >= int64(m.policy.Failures)) && m.eject(s, now)
 	}
-	if o.Key != 0 { // the others never get these requests, and might fail as well
-		if slices.Contains(e.keys, o.Key) {
+	e.failedAt = cmp.Or(e.failedAt, now)
+	if isUseless := now-e.failedAt >= uselessAfter; o.Key != 0 && !isUseless { // the others never get these requests, and might fail as well
+		if slices.Contains(e.keys, o.Key) || slices.Contains(e.keys, o.Client) {
 			return false
 		}
-		e.keys = append(e.keys[max(0, len(e.keys)+1-maxKeys):], o.Key)
+		e.keys = append(e.keys[max(0, len(e.keys)+2-maxKeys):], o.Key, o.Client)
 	}
 	if e.own.failures++; standing == observed {
 		m.failures++
 		e.notOthers.failures++
 	}
-	if e.own.failures > 1 && e.own.failures <= maxReorders {
+	if e.own.failures > 1 {
 		m.reorder.Store(true)
 	}
 	switch evidence, isAlike := m.compare(s); {
@@ -157,7 +174,7 @@ func (m *Monitor) failed(s *Stats, now time.Duration, o *Outcome) bool {
 		}
 		fallthrough
 	default:
-		if standing == observed && e.own.failures > 1 && m.suspended < len(m.members)-1 {
+		if isUnusual := e.own.failures > 1 && math.Pow(min(m.overload.usualFailing, 0.5), float64(e.own.failures)) < unusual; standing == observed && isUnusual && m.suspended < len(m.members)-1 {
 			m.setStanding(s, suspended)
 			e.suspendedAt, s.backoff = cmp.Or(e.suspendedAt, now), 0
 			s.backOff(now, firstTrial)
@@ -166,10 +183,7 @@ func (m *Monitor) failed(s *Stats, now time.Duration, o *Outcome) bool {
 	return false
 }
 
-// maxReorders bounds them in an episode, since the skipped turns are those of the other backends.
-const maxReorders = 16
-
-// Reorders reports, once, that the caller should skip a random number of turns. If a good and a bad request alternate
+// Reorders reports, once, that the caller should pick out of turn, half of the time. If a good and a bad request alternate
 // in a pool of two, one backend would otherwise get all bad ones.
 func (m *Monitor) Reorders() bool { return m.reorder.Load() && m.reorder.Swap(false) }
 
@@ -235,6 +249,7 @@ func (s *Stats) WasEjected() bool { return s.standing.Load() >= halfOpen }
 type overload struct {
 	recent, before   average // logarithms of the latency with the time in queues: now, and before any suspension
 	failing          float64 // share of the recent attempts
+	usualFailing     float64 // and over a longer time
 	fullSince        time.Duration
 	noEjectionBefore time.Duration
 }
@@ -249,6 +264,7 @@ const (
 // observeLoad takes a sample of a backend that is not suspended, and reports whether it has ended ejections.
 func (m *Monitor) observeLoad(now time.Duration, o *Outcome, failed bool) (changed bool) {
 	l := &m.overload
+	l.usualFailing += (l.failing - l.usualFailing) / (4 * recentSpan)
 	if l.failing *= 1 - 1.0/recentSpan; failed {
 		l.failing += 1.0 / recentSpan
 	} else if o.Latency >= 0 && o.Result != Rejected {

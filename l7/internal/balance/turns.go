@@ -32,6 +32,10 @@ var lastID atomic.Uint64
 
 // next returns the number of the next turn of r. t may be nil.
 func (t *Turns) next(r *roundRobin, o *PickOptions) uint64 {
+	if o.OutOfTurn {
+		o.Key = next(o.Key)
+		return o.Key >> 32
+	}
 	if t == nil {
 		return r.take(1, o.Random)
 	}

@@ -448,6 +448,8 @@ func (x *Exchange) UpstreamBody(p []byte, end bool) {
 	}
 	if end {
 		x.upstreamDone()
+	} else if len(p) > 0 {
+		x.noteAnswer()
 	}
 	if x.suspension.active && x.suspension.deferEvent(deferredEvent{kind: eventUpstreamBody, data: p, end: end}) {
 		return
@@ -537,8 +539,8 @@ func (x *Exchange) Release() {
 		x.endTrace()
 	}
 
-	if n := x.windows.reserved(); n > 0 {
-		x.Thread.Engine.Memory.ReserveWindow(x.windows.network, n, 0)
+	if x.windows != nil {
+		x.releaseWindows()
 	}
 	x.Thread.removeActive(x)
 	x.Thread.requests.Add(-1)

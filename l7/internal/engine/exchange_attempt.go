@@ -159,11 +159,12 @@ func (x *Exchange) connectReserved(b *Backend) bool {
 	}
 	if x.QueueEntry.Queue != nil {
 		x.queueTime += x.QueueEntry.Leave(OutcomeServed)
+		x.load.isTrial = x.load.isFree && b.Load.Stats.IsSuspended() && !b.isSound()
 	}
 	x.attemptedAt = x.Thread.Loop.Now()
 	if b != x.Backend { // it was free first
 		x.setBackend(b)
-		if x.load.isTrial = false; x.trace != nil {
+		if x.trace != nil {
 			x.trace.attempt.backend = b
 		}
 	}
@@ -337,6 +338,9 @@ func (x *Exchange) pauseRequestBody() {
 func (x *Exchange) resumeRequestBody() {
 	x.requestPaused = false
 	x.bodyDeadline = 0
+	if x.requestHeadSent {
+		x.noteRequestProgress()
+	}
 	x.Downstream.ResumeBody()
 }
 

@@ -1,6 +1,7 @@
 package engine
 
 import (
+	"strings"
 	"time"
 
 	"github.com/cirque-lb/lb"
@@ -15,9 +16,11 @@ import (
 // attemptLoad is the part of an attempt in the counts of its backend.
 type attemptLoad struct {
 	sentAt     time.Duration  // end of the request; 0: it is incomplete
+	answeredAt time.Duration  // see noteAnswer; 0: not yet
 	connection quota.Use      // of a tunnel, in the counts of the node
 	result     balance.Result // of the response so far
 	hasHead    bool
+	isLong     bool // the body may take as long as the client needs
 	keepsAlive bool // see watchConnection
 	isStream   bool // counted in balance.Stats.Streams
 	isTrial    bool // see balance.Monitor.BeginTrial
@@ -59,9 +62,14 @@ func (x *Exchange) endAttempt(e *l7.Error) {
 			}
 			x.observe(balance.Failed)
 		}
-	case x.load.hasHead:
+	case x.load.answeredAt > 0, x.load.hasHead && e == nil:
+		x.load.isLong = false
+		x.noteAnswer()
 		x.observe(x.load.result)
-	case e == errAbandoned && x.load.sentAt > 0 && !x.load.isStream:
+	case e == errAbandoned && !x.load.isStream:
+		if x.requestPaused && x.load.sentAt == 0 { // the backend does not read
+			x.load.sentAt = max(x.progressAt, x.requestSentAt)
+		}
 		x.observe(balance.Abandoned)
 	}
 	x.countAsStream(false)
@@ -87,36 +95,37 @@ func (x *Exchange) observe(result balance.Result) {
 	o := balance.Outcome{Result: result, Latency: -1, Queued: x.queueTime, Trial: a.isTrial}
 	switch {
 	case a.sentAt == 0:
-	case a.hasHead:
-		o.Latency = x.respondedAt - a.sentAt
+	case a.answeredAt > 0:
+		o.Latency = a.answeredAt - a.sentAt
 	default:
 		o.Latency = x.Thread.Loop.Now() - a.sentAt
 	}
 	if result >= balance.Failed && !a.isFree {
-		o.Key = x.affinityKey()
+		o.Key, o.Client = x.affinityKey()
 	}
 	a.result, a.isObserved = result, true
 	x.Backend.observe(x.Thread, &o)
 }
 
-// affinityKey identifies the requests that go to the same backend as this one.
-func (x *Exchange) affinityKey() uint64 {
+// affinityKey returns the Key and the Client of a balance.Outcome.
+func (x *Exchange) affinityKey() (key, client uint64) {
 	if x.suspension.active { // another goroutine may use the session
-		return 1
+		return 1, 1
 	}
+	client = balance.HashAddress(fairshare.Network(x.Session.Client()))
 	if c := x.Backend.Pool.Config; c.Hashes() {
 		if key, ok := x.HashKey(c.Hash); ok {
-			return key
+			return key, client
 		} else if c.Sticky == nil {
-			return 0
+			return 0, 0
 		}
 	}
-	return balance.HashAddress(fairshare.Network(x.Session.Client()))
+	return client, client
 }
 
 // observe passes the outcome of a request or a TCP connection to the counters, the balancer and ejection.
 func (b *Backend) observe(t *Thread, o *balance.Outcome) {
-	if o.Result == balance.Failed || o.Result == balance.Unreachable {
+	if o.Result == balance.Failed || o.Result == balance.Unreachable || b.Pool.monitor.IsHung(&b.Load.Stats, t.Loop.Now(), o) {
 		b.Load.Failures.Add(1)
 	}
 	o.Crowded = b.Load.waiting() > 1
@@ -137,18 +146,21 @@ func (x *Exchange) beginLoad() {
 	}
 }
 
-// noteRequestProgress starts the latency at the end of the request. Until then the attempt waits for its client.
+// noteRequestProgress starts the latency at the end of the request. Until then the attempt waits for its client, unless
+// the backend does not read.
 func (x *Exchange) noteRequestProgress() {
 	a, now := &x.load, x.Thread.Loop.Now()
 	if !x.countedInLoad || a.hasHead || a.sentAt > 0 {
 		return
 	}
 	if x.RequestComplete {
-		if a.sentAt = now; a.isStream && x.Backend.Load.waiting() <= 0 {
-			x.Backend.Load.Stats.ResetSilence(now)
-		}
+		a.sentAt = now
 	}
-	x.countAsStream(!x.RequestComplete)
+	awaitsClient := !x.RequestComplete && !x.requestPaused
+	if a.isStream && !awaitsClient && x.Backend.Load.waiting() <= 0 {
+		x.Backend.Load.Stats.ResetSilence(now)
+	}
+	x.countAsStream(awaitsClient)
 }
 
 func (x *Exchange) countAsStream(is bool) {
@@ -170,7 +182,6 @@ func (x *Exchange) noteHead(res *l7.Response, end bool) {
 	b, a, now := x.Backend, &x.load, x.Thread.Loop.Now()
 	a.hasHead, x.respondedAt = true, now
 	b.Endpoint.Reachability.responded()
-	b.Load.Stats.ResetSilence(now)
 	x.Thread.backends.Response(&b.Load.Backend, b.Load.number, now-x.attemptedAt)
 	if len(b.Pool.checkStatuses) > 0 && b.Pool.checkStatuses.Contains(res.Status) {
 		if last := time.Duration(b.Load.lastCheckStatus.Load()); last == 0 || now-last > checkStatusStep {
@@ -185,8 +196,23 @@ func (x *Exchange) noteHead(res *l7.Response, end bool) {
 	case end && b.Multiplexes():
 		x.noteCallStatus(res.Header)
 	}
-	if res.Status == 101 || !end && (res.Length < 0 || res.Length > HighWater) {
-		if x.countAsStream(true); b.Pool.Config.Protocol != config.GRPC { // the status of a call is in its trailers
+	a.isLong = res.Status == 101 || !end && (res.Length < 0 || res.Length > HighWater)
+	if res.Status == 101 || res.Status >= 400 || res.Length < 0 && strings.HasPrefix(res.Header.Get("content-type"), eventStream) {
+		x.noteAnswer()
+	}
+}
+
+// noteAnswer ends the wait for the backend. A head alone seldom does, since many servers send it before their work: a
+// backend that hangs after it would be the fastest.
+func (x *Exchange) noteAnswer() {
+	a := &x.load
+	if !a.hasHead || a.answeredAt > 0 {
+		return
+	}
+	a.answeredAt = x.Thread.Loop.Now()
+	x.Backend.Load.Stats.ResetSilence(a.answeredAt)
+	if a.isLong {
+		if x.countAsStream(true); x.Backend.Pool.Config.Protocol != config.GRPC { // the status of a call is in its trailers
 			x.observe(a.result)
 		}
 	}
@@ -211,10 +237,11 @@ func (t *Thread) sweepAttempts() {
 	for range min(len(t.Active), sweepAtOnce) {
 		t.nextAttempt = (t.nextAttempt + 1) % len(t.Active)
 		x := t.Active[t.nextAttempt]
+		x.followUpload()
 		switch x.watchConnection(); {
 		case !x.countedInLoad:
-		case x.load.hasHead:
-			if x.load.isStream && now-x.respondedAt >= SweepEvery {
+		case x.load.answeredAt > 0:
+			if x.load.isStream && now-x.load.answeredAt >= SweepEvery {
 				x.observe(x.load.result)
 			}
 		case x.load.sentAt > 0:

@@ -203,7 +203,7 @@ func newlyDown(before, now *state.State) map[lb.BackendID]bool {
 }
 
 // retryUnanswered repeats the requests that wait for a backend that is down and silent. One that fails its check on
-// purpose, before it stops, still responds and keeps its requests.
+// purpose, before it stops, keeps its requests while it responds to some.
 func (t *Thread) retryUnanswered(down map[lb.BackendID]bool) {
 	for _, x := range slices.Clone(t.Active) {
 		if b := x.Backend; x.countedInLoad && down[b.ID()] && b.Load.Stats.Silence(t.Loop.Now()) > max(time.Second, b.Pool.monitor.Late()) {

@@ -102,3 +102,28 @@ func (w *windows) reserved() int64 {
 	}
 	return w.request.reserved + w.response.reserved
 }
+
+// followUpload follows the end of a request of which a large window may still wait for the backend. timeout.request begins
+// when that has read it, and the reservation ends. A backend that reads nothing has the timeout of its connection.
+func (x *Exchange) followUpload() {
+	if x.windows == nil || x.windows.request.reserved == 0 || !x.RequestComplete || !x.requestHeadSent || x.suspension.active {
+		return
+	}
+	if x.wait == waitResponseHead {
+		x.waitForResponse()
+	}
+	w := &x.windows.request
+	w.reserved = x.Thread.Engine.Memory.ReserveWindow(x.windows.network, w.reserved, min(w.reserved, int64(x.Upstream.Buffered())))
+}
+
+// unsentReservedFor is how long the rest of a response stays reserved after its exchange, since no downstream reports when it
+// has left. Otherwise each request of a slow client could leave a whole window behind.
+const unsentReservedFor = 5 * time.Minute
+
+func (x *Exchange) releaseWindows() {
+	memory, network := &x.Thread.Engine.Memory, x.windows.network
+	unsent := min(x.windows.response.reserved, max(0, int64(x.Downstream.Buffered())-h2.DefaultStreamWindow))
+	if memory.ReserveWindow(network, x.windows.reserved(), unsent); unsent > 0 {
+		time.AfterFunc(unsentReservedFor, func() { memory.ReserveWindow(network, unsent, 0) })
+	}
+}

@@ -114,7 +114,7 @@ func (t *Thread) ImportExchange(d Downstream, req *l7.Request, s *handover.Excha
 	}
 	x.importTimes(&s.Times)
 	if x.beginLoad(); s.Response != nil {
-		x.load.hasHead = true
+		x.load.hasHead, x.load.answeredAt = true, t.Loop.Now()
 		x.countAsStream(true)
 	}
 	x.noteRequestProgress()

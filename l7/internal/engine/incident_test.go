@@ -47,6 +47,7 @@ type incident struct {
 	load     float64 // share of the capacity
 	isMixed  bool    // one request in ten costs 20 times as much
 	badShare float64 // of the requests, which fail everywhere during the incident; -1: every second one
+	missing  float64 // share of the requests that get a 404 everywhere
 	fault    fault
 	sick     int // backends with the fault
 
@@ -222,6 +223,8 @@ func (s *simulation) serve(i int) {
 	work, result := r.work, balance.Succeeded
 	if r.isBad {
 		result = balance.Failed
+	} else if r.luck < s.missing {
+		result = balance.Rejected
 	}
 	switch f := s.fault; {
 	case i >= s.sick || !s.isIncident():
@@ -360,6 +363,8 @@ func TestARequestThatFailsEverywhereEjectsNoBackend(t *testing.T) {
 		in.from, in.until = in.end/4, in.end*3/4
 		if s := in.run(t); len(s.ejected) > 0 {
 			t.Errorf("%+v ejected %v", in, s.ejected)
+		} else if got := s.between(0, in.end); in.end > window && slices.Min(got.shares) < 0.7 {
+			t.Errorf("%+v: %v", in, got)
 		}
 	}
 }
@@ -431,5 +436,33 @@ func TestRoundRobinKeepsItsSharesBesideAFailingBackend(t *testing.T) {
 	in.keys = "balance: round_robin, outlier: off,"
 	if got := in.summary(t); got.shares[0] > 1.02 {
 		t.Error(got)
+	}
+}
+
+func TestMissingPagesDoNotHideAHungBackend(t *testing.T) {
+	for _, missing := range []float64{0.3, 1} {
+		in := measured(hangs)
+		in.weights, in.load, in.missing = equal(2), 0.1, missing
+		if got := in.summary(t); got.shares[0] > 0.1 {
+			t.Errorf("%v missing: %v", missing, got)
+		}
+	}
+}
+
+func TestAKeyCountsAgainIfItsBackendServesNothing(t *testing.T) {
+	var m balance.Monitor
+	var good, bad balance.Stats
+	m.Configure(balance.Policy{Failures: 5, Eject: time.Hour, MaxEjected: 0.5}, []*balance.Stats{&good, &bad})
+	for now := time.Second; now < time.Minute; now += 100 * time.Millisecond {
+		m.Observe(&good, now, &balance.Outcome{})
+		m.Observe(&bad, now, &balance.Outcome{Result: balance.Failed, Key: 1})
+		if now < 50*time.Second && now%time.Second == 0 {
+			if m.Observe(&bad, now, &balance.Outcome{}); bad.IsSuspended() {
+				t.Fatal("one key suspends a backend that serves others")
+			}
+		}
+	}
+	if !bad.WasEjected() {
+		t.Error("the backend is not ejected")
 	}
 }

@@ -93,6 +93,7 @@ func (t *Thread) Expired(*loop.Timer) {
 		t.sweepBound()
 		t.sweepAttempts()
 		t.sweepDials()
+		t.sweepQueues()
 		t.prewarm()
 		for _, f := range t.sweepers {
 			f()

@@ -23,6 +23,7 @@ func (en *Engine) configureMonitors(v *View) {
 		}
 		c.isMonitored = true
 		p.selected.Store(new(c.Backends))
+		p.current.Store(p)
 		members := make([]*balance.Stats, 0, len(p.Members))
 		for _, b := range slices.Concat(c.Backends, c.spare[c.backups:]) {
 			members = append(members, &b.Load.Stats)

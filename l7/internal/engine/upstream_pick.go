@@ -27,9 +27,7 @@ func (v *View) Pick(t *Thread, p *Pool, client picker, tried *[]int) (*Backend, 
 			o.Key = key
 		}
 	} else if p.monitor.Reorders() {
-		for range t.random.Uint64() % 4 {
-			c.Balancer.Pick(o)
-		}
+		o.OutOfTurn = t.random.Uint64()%2 == 0
 	}
 	if c.ignoresHealth {
 		t.Tally.Event("lbd_pool_panic_requests_total", "pool", p.Name(), "reason", string(lb.PoolPanic))
@@ -65,7 +63,7 @@ func (v *View) Pick(t *Thread, p *Pool, client picker, tried *[]int) (*Backend, 
 		}
 	}
 	*tried = append(*tried, i)
-	return b, Choice{IsFree: !c.usesHash && len(p.Members) > 1, IsTrial: isTrial}
+	return b, Choice{IsFree: !c.usesHash, IsTrial: isTrial}
 }
 
 // Candidates returns the number of backends that Pick can return.
@@ -75,6 +73,9 @@ func (v *View) Candidates(p *Pool) int {
 
 // ReplacePick replaces the last entry of tried, because the queue of the pool has given b to the client.
 func (v *View) ReplacePick(tried *[]int, b *Backend) {
+	if !v.has(b.Pool) {
+		return
+	}
 	if i := slices.Index(v.PoolViews[b.Pool.Index].Backends, b); i >= 0 {
 		*tried = append((*tried)[:max(0, len(*tried)-1)], i)
 	}

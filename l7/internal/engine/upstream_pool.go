@@ -31,9 +31,10 @@ type Pool struct {
 type poolState struct {
 	monitor balance.Monitor
 	budget  RetryBudget
-	queue   connpool.Queue // of the waiters that any backend can serve
-	turns   *atomic.Uint64 // of the node; may be nil
-	retired atomic.Bool    // the configuration no longer has the pool
+	queue   connpool.Queue       // of the waiters that any backend can serve
+	turns   *atomic.Uint64       // of the node; may be nil
+	current atomic.Pointer[Pool] // of the last view
+	retired atomic.Bool          // the configuration no longer has the pool
 }
 
 // Backend is one server of a pool.
@@ -69,7 +70,7 @@ type load struct {
 
 func (l *load) Begin() { l.Active.Add(1); l.Requests.Add(1) }
 
-// waiting returns the number of requests that wait for the head of a response.
+// waiting returns the number of requests that wait for the beginning of a response.
 func (l *load) waiting() int64 { return l.Active.Load() - l.Stats.Streams.Load() }
 
 // isAvoided reports whether the last connection failed.

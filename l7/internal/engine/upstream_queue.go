@@ -18,6 +18,7 @@ import (
 
 // waiter waits for room at a backend: the exchange of a request, or a TCP proxy.
 type waiter interface {
+	picker
 	// TryBackend connects to b, and leaves the queue. It returns false if b is still full, and handles all other errors.
 	TryBackend(b *Backend) bool
 	// Reselect selects another backend from the current view, because this one gets no
@@ -97,7 +98,7 @@ func (t *Thread) Enqueue(w waiter, owner fairshare.Client, p *QueueEntry, b *Bac
 	if wasEmpty := q.Add(p.position, ticket); !isFree {
 		t.awaitPermits(b)
 	} else if wasEmpty {
-		t.awaitPool(b.Pool)
+		t.awaitPool(b.Pool.successor())
 	}
 	if b.Load.drained.Load() { // since w tried to connect
 		go t.Engine.reselectQueued(t.Engine.View.Load())
@@ -157,6 +158,15 @@ func (p *QueueEntry) yields(e *Endpoint) bool {
 	return precedes(&e.Queue) || slices.ContainsFunc(e.queuedPools(), func(s *poolState) bool { return precedes(&s.queue) })
 }
 
+// successor returns the pool whose backends serve the waiters of p. That is the current one of its name, since an operator
+// adds backends just when requests wait. A request cannot change its protocol or its kind of affinity, though.
+func (p *Pool) successor() *Pool {
+	if next := p.current.Load(); next.Config.Protocol == p.Config.Protocol && next.Config.Sticky == nil && !next.Config.Hashes() {
+		return next
+	}
+	return p
+}
+
 // anyBackend is a pool as a connpool.Backend.
 type anyBackend Pool
 
@@ -164,7 +174,7 @@ type anyBackend Pool
 // empty the queue with errors. So it counts only if none is sound.
 func (p *anyBackend) free(start uint64) iter.Seq[*Backend] {
 	return func(yield func(*Backend) bool) {
-		all := *p.selected.Load()
+		all := *(*Pool)(p).successor().selected.Load()
 		hasSound := slices.ContainsFunc(all, (*Backend).isSound)
 		for k := range all {
 			b := all[(start>>1+uint64(k))%uint64(len(all))]
@@ -251,10 +261,40 @@ func (en *Engine) reselectQueued(v *View) {
 	}
 	en.onEachThread(func(t *Thread) {
 		t.eachQueued(func(p *QueueEntry) {
-			if excluded[p.backend.ID()] {
+			// A new pick would use the configuration with which the waiter began.
+			old := p.backend.Pool
+			follows := p.isInPoolQueue() && old.successor() != old && len(*old.successor().selected.Load()) > 0
+			if excluded[p.backend.ID()] && !follows {
 				p.waiter.Reselect(v)
 			}
 		})
+	})
+}
+
+// sweepQueues offers waiters to the backends whose trial is due. Otherwise only a new request would find that they have
+// recovered.
+func (t *Thread) sweepQueues() {
+	if t.Engine.poolWaiters.Load() == 0 {
+		return
+	}
+	now, offered := t.Loop.Now(), map[*poolState]bool{}
+	t.eachQueued(func(p *QueueEntry) {
+		pool := p.backend.Pool
+		if !p.isInPoolQueue() || offered[pool.poolState] {
+			return
+		}
+		offered[pool.poolState] = true
+		for _, b := range *pool.successor().selected.Load() {
+			switch {
+			case b.isSound(), !b.HasRoom():
+			case b.isAvoided():
+				if b.Endpoint.Reachability.RetryDue(now) && !t.probe(b, p.waiter) && p.waiter.TryBackend(b) {
+					return
+				}
+			case pool.monitor.BeginTrial(&b.Load.Stats, 0, now) && p.waiter.TryBackend(b):
+				return
+			}
+		}
 	})
 }
 
