@@ -2,7 +2,7 @@
 // scraped every second and reloads every five.
 //
 // Requests arrive at random times, at 30 % of the rate that the slowest proxy can serve. The proxy has one core, and client
-// and origin share another. Each percentile is given less that of requests straight to the origin.
+// and origin share another. The first row has requests straight to the origin.
 package main
 
 import (
@@ -24,6 +24,8 @@ import (
 	"sync"
 	"syscall"
 	"time"
+
+	"golang.org/x/sys/unix"
 
 	"github.com/cirque-lb/lb/bench/internal/driver"
 	"github.com/cirque-lb/lb/internal/testing/rig"
@@ -130,12 +132,10 @@ func run() error {
 	}); err != nil {
 		return err
 	}
-	table := driver.NewTable(fmt.Sprintf("added ms at %.0f requests/s", rate), "p50", "p99", "p99.9")
-	for i := 1; i < len(names); i++ {
-		added := func(q float64) string {
-			return fmt.Sprintf("%.2f", 1000*(rig.Quantile(times[i], q)-rig.Quantile(times[0], q)).Seconds())
-		}
-		table.Row(true, names[i], added(0.5), added(0.99), added(0.999))
+	table := driver.NewTable(fmt.Sprintf("ms at %.0f requests/s", rate), "p50", "p99", "p99.9")
+	for i, name := range names {
+		ms := func(q float64) string { return fmt.Sprintf("%.2f", 1000*rig.Quantile(times[i], q).Seconds()) }
+		table.Row(true, name, ms(0.5), ms(0.99), ms(0.999))
 	}
 	return driver.Verdict(table)
 }
@@ -165,12 +165,21 @@ func measure(p rig.Proxy, r *rig.Running, rate float64, times *[]time.Duration) 
 
 // send appends the times of one round. They include the wait for a free connection, so that a pause counts for all requests in it.
 func send(addr string, rate float64, times *[]time.Duration) (err error) {
+	fd, err := unix.TimerfdCreate(unix.CLOCK_MONOTONIC, unix.TFD_NONBLOCK|unix.TFD_CLOEXEC) // time.Sleep would send a burst each millisecond
+	if err != nil {
+		return err
+	}
+	timer := os.NewFile(uintptr(fd), "timer")
+	defer timer.Close()
 	var mu sync.Mutex
 	var all sync.WaitGroup
 	c, end := newClients(addr, 128), time.Now().Add(rounds.Length)
 	defer c.close()
 	for at := time.Now(); at.Before(end); at = at.Add(time.Duration(rand.ExpFloat64() / rate * 1e9)) {
-		time.Sleep(time.Until(at))
+		if wait := time.Until(at); wait > 0 {
+			unix.TimerfdSettime(fd, 0, &unix.ItimerSpec{Value: unix.NsecToTimespec(int64(wait))}, nil)
+			timer.Read(make([]byte, 8))
+		}
 		began := time.Now()
 		all.Go(func() {
 			failed := c.request()
