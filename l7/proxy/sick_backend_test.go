@@ -374,3 +374,20 @@ func TestWaitersFindThatABackendHasReturned(t *testing.T) {
 	defer server.Close()
 	waiting.response().want(t, "200", "")
 }
+
+func TestAWaitingTCPClientGetsThePROXYHeaderOfItsNewBackend(t *testing.T) {
+	t.Parallel()
+	document := func(keys string, o *origin) string {
+		return strings.Replace(tcpTo(o.addr), "app: {", "app: { connections: { requests: 1, wait: 5m }, "+keys, 1)
+	}
+	stuck, asked, _ := startGatedOrigin(t)
+	l := startLab(t, labOptions{}, document("", stuck))
+	l.dial().send(emptyPOST)
+	<-asked
+	waiting := l.dial().send("hello\n")
+	l.await(func() bool { return l.queued() == 1 })
+	l.configure(document("proxy_protocol: v1,", startOrigin(t, func(c *peer) { c.send(c.line() + "\n") })))
+	if got := waiting.line(); !strings.HasPrefix(got, "PROXY TCP4") {
+		t.Errorf("the backend got %q", got)
+	}
+}

@@ -205,6 +205,11 @@ func (x *Exchange) TryBackend(b *Backend) bool {
 	return b.reserve() && x.connectReserved(b)
 }
 
+// CanRiskTrial implements waiter.
+func (x *Exchange) CanRiskTrial() bool {
+	return !x.suspension.active && x.RequestComplete && x.Session.Attempt == 1 && x.attemptsLeft() && x.isIdempotent()
+}
+
 // Reselect implements waiter.
 func (x *Exchange) Reselect(current *View) {
 	x.endAttempt(nil)

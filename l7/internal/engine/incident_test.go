@@ -186,6 +186,7 @@ func (s *simulation) arrive(random *rand.Rand, meanPause float64) {
 
 func (r *simulatedRequest) HashKey(*config.HashKey) (uint64, bool) { return 0, false }
 func (r *simulatedRequest) IsConnection() bool                     { return false }
+func (r *simulatedRequest) CanRiskTrial() bool                     { return false }
 func (r *simulatedRequest) NeedsAnother() bool                     { return false }
 func (r *simulatedRequest) Reselect(*View)                         { r.entry.Leave("gone"); r.pick() }
 

@@ -21,6 +21,8 @@ type waiter interface {
 	picker
 	// TryBackend connects to b, and leaves the queue. It returns false if b is still full, and handles all other errors.
 	TryBackend(b *Backend) bool
+	// CanRiskTrial reports whether a failure of its next attempt would be followed by a retry.
+	CanRiskTrial() bool
 	// Reselect selects another backend from the current view, because this one gets no
 	// more requests.
 	Reselect(current *View)
@@ -134,7 +136,7 @@ func (t *Thread) awaitPermits(b *Backend) {
 	}
 }
 
-func (p *QueueEntry) isInPoolQueue() bool { return p.Queue == &p.backend.Pool.queue }
+func (p *QueueEntry) isInPoolQueue() bool { return p.Queue != nil && p.Queue == &p.backend.Pool.queue }
 
 // TryConnect implements connpool.Waiter.
 func (p *QueueEntry) TryConnect() bool {
@@ -271,27 +273,31 @@ func (en *Engine) reselectQueued(v *View) {
 	})
 }
 
-// sweepQueues offers waiters to the backends whose trial is due. Otherwise only a new request would find that they have
+// sweepQueues tests the backends whose trial is due, by a probe or a waiter. Otherwise only a new request would find that they have
 // recovered.
 func (t *Thread) sweepQueues() {
 	if t.Engine.poolWaiters.Load() == 0 {
 		return
 	}
-	now, offered := t.Loop.Now(), map[*poolState]bool{}
+	type offer struct {
+		pool    *poolState
+		canRisk bool
+	}
+	now, offered := t.Loop.Now(), map[offer]bool{}
 	t.eachQueued(func(p *QueueEntry) {
-		pool := p.backend.Pool
-		if !p.isInPoolQueue() || offered[pool.poolState] {
+		pool, canRisk := p.backend.Pool, p.waiter.CanRiskTrial()
+		if !p.isInPoolQueue() || offered[offer{pool.poolState, canRisk}] {
 			return
 		}
-		offered[pool.poolState] = true
+		offered[offer{pool.poolState, canRisk}] = true
 		for _, b := range *pool.successor().selected.Load() {
 			switch {
 			case b.isSound(), !b.HasRoom():
 			case b.isAvoided():
-				if b.Endpoint.Reachability.RetryDue(now) && !t.probe(b, p.waiter) && p.waiter.TryBackend(b) {
+				if b.Endpoint.Reachability.RetryDue(now) && !t.probe(b, p.waiter) && canRisk && p.waiter.TryBackend(b) {
 					return
 				}
-			case pool.monitor.BeginTrial(&b.Load.Stats, 0, now) && p.waiter.TryBackend(b):
+			case canRisk && pool.monitor.BeginTrial(&b.Load.Stats, 0, now) && p.waiter.TryBackend(b):
 				return
 			}
 		}

@@ -23,7 +23,7 @@ func (t *Thread) closeDials(disabled map[lb.BackendID]bool) {
 		return
 	}
 	for d := range t.Dials {
-		if b := d.Target(); b != nil && disabled[b.ID()] {
+		if b := d.Target(); b != nil && !d.Entry().isInPoolQueue() && disabled[b.ID()] {
 			d.Abort(lb.Draining)
 		}
 	}

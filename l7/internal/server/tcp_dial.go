@@ -182,7 +182,7 @@ func (d *tcpDial) dial() *l7.Error {
 
 // TryBackend implements the waiter of Thread.Enqueue, as does Reselect.
 func (d *tcpDial) TryBackend(b *engine.Backend) bool {
-	if !b.ReserveDial(d.thread) {
+	if d.useState(d.thread.Engine.View.Load()); !b.ReserveDial(d.thread) {
 		return false
 	}
 	d.backend = b
@@ -219,6 +219,7 @@ func (d *tcpDial) HashKey(c *config.HashKey) (uint64, bool) {
 }
 
 func (d *tcpDial) IsConnection() bool { return true }
+func (d *tcpDial) CanRiskTrial() bool { return len(d.tried) <= 1 }
 func (d *tcpDial) NeedsAnother() bool { return true }
 
 // backendClosed notes that the backend has ended the connection before the client. One that does so at once, such as a
@@ -235,10 +236,11 @@ func (d *tcpDial) releaseBackend() {
 	d.backend = nil
 }
 
-// useState takes the current state of the backends, unless the configuration has changed.
+// useState takes the current state of the pool, unless a reload has removed that. Unlike a request, a TCP client has
+// no route that would tie it to its configuration.
 func (d *tcpDial) useState(current *engine.View) {
-	if current != d.view && current.Snapshot == d.view.Snapshot {
-		d.view, d.tried = current, d.tried[:0]
+	if pool := current.ByName[d.pool.Name()]; current != d.view && pool != nil {
+		d.view, d.pool, d.tried = current, pool, d.tried[:0]
 	}
 }
 

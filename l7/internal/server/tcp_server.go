@@ -131,7 +131,7 @@ func (end *tcpEnd) Connected(err error) {
 	if !p.upstream.Connected(err) {
 		return
 	}
-	p.client.sendProxyHeader(&p.backendEnd.conn, p.upstream.pool)
+	p.client.sendProxyHeader(&p.backendEnd.conn, p.upstream.backend.Pool)
 	if len(p.received) > 0 {
 		p.clientEnd.Received(p.received)
 		p.received = nil
