@@ -340,6 +340,10 @@ func TestAHeadWithoutABodyIsNoAnswer(t *testing.T) {
 	stalling := startOrigin(t, respondWith("HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n"))
 	l := startLab(t, labOptions{}, pool(stalling.addr, startOrigin(t, respondWith(ok)).addr))
 	l.dial().send(keptRequest).line()
+	hung := l.member(0).Load
+	l.await(func() bool { return hung.Stats.Streams.Load() == 1 }) // one may be an idle stream
+	l.dial().get("/").want(t, "200", "ok")
+	l.dial().send(keptRequest).line()
 	for range 4 {
 		l.dial().get("/").want(t, "200", "ok")
 	}
@@ -347,7 +351,7 @@ func TestAHeadWithoutABodyIsNoAnswer(t *testing.T) {
 
 func TestWaitersUseABackendThatIsAddedMeanwhile(t *testing.T) {
 	t.Parallel()
-	const limit = "connections: { requests: 1, wait: 5m }"
+	const limit = "sticky: s, connections: { requests: 1, wait: 5m }"
 	stuck, asked, _ := startGatedOrigin(t)
 	l := startLab(t, labOptions{}, poolWith(limit, stuck))
 	l.dial().send(emptyPOST)
@@ -356,7 +360,9 @@ func TestWaitersUseABackendThatIsAddedMeanwhile(t *testing.T) {
 	l.await(func() bool { return l.queued() == 2 })
 	l.configure(poolWith(limit, startOrigin(t, respondWith(ok))))
 	for _, c := range waiting {
-		c.response().want(t, "200", "ok")
+		if got := c.response(); got.body != "ok" || field(got.head, "set-cookie") == "" {
+			t.Errorf("got %s\n%s", got.status, got.head)
+		}
 	}
 }
 

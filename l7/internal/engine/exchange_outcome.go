@@ -244,8 +244,13 @@ func (t *Thread) sweepAttempts() {
 			if x.load.isStream && now-x.load.answeredAt >= SweepEvery {
 				x.observe(x.load.result)
 			}
-		case x.load.sentAt > 0:
-			if waited := now - x.load.sentAt; waited > x.Backend.Pool.monitor.LongPoll() && x.Backend.Load.Stats.Silence(now) < waited/2 {
+		case x.load.sentAt > 0 && !x.load.isStream:
+			s, monitor, waited := &x.Backend.Load.Stats, &x.Backend.Pool.monitor, now-x.load.sentAt
+			mayBeIdle := x.load.isLong && waited > max(SweepEvery, monitor.Late())
+			if (mayBeIdle || waited > monitor.LongPoll()) && s.Silence(now) < waited/2 {
+				x.countAsStream(true)
+			} else if mayBeIdle && s.Errors(now) == 0 { // the next request shows whether the backend hangs
+				s.Erred(now)
 				x.countAsStream(true)
 			}
 		}

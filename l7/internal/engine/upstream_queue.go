@@ -161,9 +161,9 @@ func (p *QueueEntry) yields(e *Endpoint) bool {
 }
 
 // successor returns the pool whose backends serve the waiters of p. That is the current one of its name, since an operator
-// adds backends just when requests wait. A request cannot change its protocol or its kind of affinity, though.
+// adds backends just when requests wait. A request cannot change its protocol, though, and has no key for a hash.
 func (p *Pool) successor() *Pool {
-	if next := p.current.Load(); next.Config.Protocol == p.Config.Protocol && next.Config.Sticky == nil && !next.Config.Hashes() {
+	if next := p.current.Load(); next.Config.Protocol == p.Config.Protocol && !next.Config.Hashes() {
 		return next
 	}
 	return p

@@ -153,13 +153,19 @@ func (x *Exchange) setSessionCookie(res *l7.Response) {
 	if b == nil && x.Responder != nil {
 		b = x.Responder.Source()
 	}
+	v := x.View
+	if b != nil && p != nil && b.Pool != p && b.Pool.poolState == p.poolState { // the request has waited through a reload
+		if current := x.Thread.Engine.View.Load(); current.has(b.Pool) {
+			v, p = current, b.Pool
+		}
+	}
 	if b == nil || p == nil || b.Pool != p || p.Config.Sticky == nil {
 		return
 	}
 	if x.kind == KindFetch || httpmsg.IsShareable(res.Header) {
 		return
 	}
-	if field := x.View.PoolViews[p.Index].sticky.setCookie(&x.Session, b, x.View.hasSession); field != "" {
+	if field := v.PoolViews[p.Index].sticky.setCookie(&x.Session, b, v.hasSession); field != "" {
 		res.Header.Add("Set-Cookie", field)
 		x.private = true
 	}
