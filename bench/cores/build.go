@@ -68,7 +68,7 @@ func build(source, dir string) (string, error) {
 	if err != nil {
 		return "", fmt.Errorf("build the recording lbd: %w\n%s", err, out)
 	}
-	return lbd, nil
+	return lbd, os.Setenv("GOCOVERDIR", filepath.Join(dir, "records")) // the only directory in which a worker may write
 }
 
 var packageClause = regexp.MustCompile(`(?m)^package \w+`)
