@@ -23,8 +23,8 @@ import (
 // change, so that any two binaries can reject each other. During an upgrade the old supervisor
 // starts the new workers, and the new supervisor adopts the old ones.
 const (
-	Protocol       = 3
-	OldestProtocol = 3
+	Protocol       = 4
+	OldestProtocol = 4
 )
 
 // Supports reports whether this binary can use a version of the protocol, on either side.
