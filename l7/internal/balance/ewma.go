@@ -36,7 +36,7 @@ func (e *ewma) Pick(o PickOptions) int {
 		return -1
 	}
 	n, s := len(e.index), e.stats[best]
-	if n == 1 || e.monitor.isTrialDue(s, e.waiting(best), o.Now) || s.IsSuspended() && e.monitor.Overflows(o.Random) {
+	if n == 1 || e.monitor.isTrialDue(s, e.active[best], o.Now) || s.IsSuspended() && e.monitor.Overflows(o.Random) {
 		return e.index[best]
 	}
 	if o.IsConnection {
@@ -48,7 +48,7 @@ func (e *ewma) Pick(o PickOptions) int {
 	}
 	own, errors := e.cost(best, o.Now), s.Errors(o.Now)
 	least := (own - turnCredit) / float64(e.weight[best])
-	if s.IsSuspended() || s.slowness.Load() != 0 || e.waiting(best) > 0 && s.Silence(o.Now) > e.monitor.Late() {
+	if s.IsSuspended() || s.slowness.Load() != 0 || own > 1 && s.Silence(o.Now) > e.monitor.Late() {
 		errors = max(errors, maxErrors-1) // a few errors of another one are probably those of its requests
 	}
 	idle := (1 - switchCredit) / float64(e.max) // no other candidate can cost less

@@ -15,12 +15,14 @@ import (
 // While no attempt fails, the pool takes the lock once in sampleEvery, and the other attempts only read.
 type Monitor struct {
 	nextSample atomic.Int64
-	typical    atomic.Int64 // latency of the pool; 0: unknown
-	late       atomic.Int64 // few responses take longer; 0: unknown
-	episodes   atomic.Int32 // backends whose failures are being compared
-	overflow   atomic.Int32 // thousandths of their turns that suspended backends get
-	reorder    atomic.Bool  // see Reorders
 	_          [64]byte
+
+	typical  atomic.Int64 // latency of the pool; 0: unknown
+	late     atomic.Int64 // few responses take longer; 0: unknown
+	episodes atomic.Int32 // backends whose failures are being compared
+	overflow atomic.Int32 // thousandths of their turns that suspended backends get
+	reorder  atomic.Bool  // see Reorders
+	_        [64]byte
 
 	successes atomic.Int64 // of the backends that are not suspended, during episodes
 
@@ -71,7 +73,7 @@ type Outcome struct {
 	Result  Result
 	Latency time.Duration // from the end of the request to the beginning of the response, or to the failure; negative: unknown
 	Queued  time.Duration // in the proxy, before the attempt
-	Crowded bool          // further requests wait for the backend
+	Active  *atomic.Int64 // Candidate.Active, with this attempt; may be nil
 	Trial   bool          // see Monitor.BeginTrial
 	Client  uint64        // hash of its network, if there is a Key
 	Key     uint64        // of the session or hash that ties the request to this backend; 0: any backend could have got it
@@ -79,8 +81,8 @@ type Outcome struct {
 
 const (
 	sampleEvery = 4 * time.Millisecond
-	// clockStep is the resolution of the times that each request would otherwise write.
-	clockStep = 10 * time.Millisecond
+	// ClockStep is the resolution of the times that each request would otherwise write.
+	ClockStep = 10 * time.Millisecond
 	// maxBackoff bounds the time for which a recovery goes unnoticed.
 	maxBackoff = 10 * time.Second
 )
@@ -141,7 +143,7 @@ func (m *Monitor) Observe(s *Stats, now time.Duration, o *Outcome) (changed bool
 			m.observeLatency(s, now, o)
 		}
 		if !s.IsSuspended() && result != Unreachable {
-			changed = m.observeLoad(now, o, result == Failed)
+			changed = m.observeLoad(s, now, o, result == Failed)
 		}
 	}
 	switch result {
@@ -164,7 +166,7 @@ func (s *Stats) Erred(now time.Duration) {
 	if s.errors.Load() < maxErrors {
 		s.errors.Add(1)
 	}
-	if until := now + maxBackoff; until-time.Duration(s.errsUntil.Load()) > clockStep {
+	if until := now + maxBackoff; until-time.Duration(s.errsUntil.Load()) > ClockStep {
 		s.errsUntil.Store(int64(until))
 	}
 }
@@ -189,7 +191,7 @@ func (s *Stats) Errors(now time.Duration) int32 {
 
 // ResetSilence notes the beginning of a response, or a request to a backend that owes none.
 func (s *Stats) ResetSilence(now time.Duration) {
-	if s.Silence(now) > clockStep {
+	if s.Silence(now) > ClockStep {
 		s.silentSince.Store(int64(now))
 	}
 }
@@ -200,17 +202,17 @@ func (s *Stats) Silence(now time.Duration) time.Duration {
 }
 
 // isTrialDue reports whether a backend that is slow, suspended or silent should get a request nevertheless.
-func (m *Monitor) isTrialDue(s *Stats, waiting int64, now time.Duration) bool {
-	isAvoided := s.slowness.Load() != 0 || s.IsSuspended() || waiting > 0 && s.Silence(now) > m.LongPoll()
+func (m *Monitor) isTrialDue(s *Stats, active *atomic.Int64, now time.Duration) bool {
+	isAvoided := s.slowness.Load() != 0 || s.IsSuspended() || s.Silence(now) > m.LongPoll() && active.Load() > s.Streams.Load()
 	return isAvoided && int64(now) >= s.nextTrial.Load()
 }
 
-// BeginTrial reports whether the request that was just given to s is a trial. waiting is the number of its other
-// requests without a response.
-func (m *Monitor) BeginTrial(s *Stats, waiting int64, now time.Duration) bool {
+// BeginTrial reports whether the request that was just given to s is a trial. active is Candidate.Active,
+// without that request.
+func (m *Monitor) BeginTrial(s *Stats, active *atomic.Int64, now time.Duration) bool {
 	due := s.nextTrial.Load()
 	// The outcome usually sets an earlier time.
-	return m.isTrialDue(s, waiting, now) && s.nextTrial.CompareAndSwap(due, int64(now+maxBackoff))
+	return m.isTrialDue(s, active, now) && s.nextTrial.CompareAndSwap(due, int64(now+maxBackoff))
 }
 
 // backOff doubles the time between trials, which is at least first.

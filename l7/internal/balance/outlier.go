@@ -262,7 +262,7 @@ const (
 )
 
 // observeLoad takes a sample of a backend that is not suspended, and reports whether it has ended ejections.
-func (m *Monitor) observeLoad(now time.Duration, o *Outcome, failed bool) (changed bool) {
+func (m *Monitor) observeLoad(s *Stats, now time.Duration, o *Outcome, failed bool) (changed bool) {
 	l := &m.overload
 	l.usualFailing += (l.failing - l.usualFailing) / (4 * recentSpan)
 	if l.failing *= 1 - 1.0/recentSpan; failed {
@@ -275,7 +275,8 @@ func (m *Monitor) observeLoad(now time.Duration, o *Outcome, failed bool) (chang
 	}
 	share := 0.0
 	if m.suspended > 0 && m.policy.compares() {
-		if before := durationOf(l.before.value); o.Crowded || o.Queued > 0 {
+		isCrowded := o.Active != nil && o.Active.Load()-s.Streams.Load() > 1
+		if before := durationOf(l.before.value); isCrowded || o.Queued > 0 {
 			share = float64(durationOf(l.recent.value))/float64(max(overloadFactor*before, before+overloadDelay)) - 1
 		}
 		if share < 1 {

@@ -128,7 +128,7 @@ func (b *Backend) observe(t *Thread, o *balance.Outcome) {
 	if o.Result == balance.Failed || o.Result == balance.Unreachable || b.Pool.monitor.IsHung(&b.Load.Stats, t.Loop.Now(), o) {
 		b.Load.Failures.Add(1)
 	}
-	o.Crowded = b.Load.waiting() > 1
+	o.Active = &b.Load.Active
 	if b.Pool.monitor.Observe(&b.Load.Stats, t.Loop.Now(), o) {
 		go t.Engine.updateEjections()
 	}
@@ -138,8 +138,8 @@ func (b *Backend) observe(t *Thread, o *balance.Outcome) {
 func (x *Exchange) beginLoad() {
 	x.countedInLoad = true
 	l := x.Backend.Load
-	if l.waiting() <= 1 {
-		l.Stats.ResetSilence(x.Thread.Loop.Now())
+	if now := x.Thread.Loop.Now(); l.Stats.Silence(now) > balance.ClockStep && l.waiting() <= 1 { // other threads write the count
+		l.Stats.ResetSilence(now)
 	}
 	if x.IsConnection() {
 		x.load.connection, _ = x.Thread.Engine.Limits.Acquire(l.connectionsKey, 0)

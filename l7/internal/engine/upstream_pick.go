@@ -47,7 +47,7 @@ func (v *View) Pick(t *Thread, p *Pool, client picker, tried *[]int) (*Backend, 
 		isPassed = v.Candidates(p) == 1 || !b.Endpoint.Reachability.RetryDue(o.Now) || t.probe(b, client)
 	case !c.usesHash && !b.acceptsAtOnce():
 		isPassed = true
-	case len(*tried) == 0 && p.monitor.BeginTrial(&b.Load.Stats, b.Load.waiting(), o.Now): // a retry may be the last attempt
+	case len(*tried) == 0 && p.monitor.BeginTrial(&b.Load.Stats, &b.Load.Active, o.Now): // a retry may be the last attempt
 		isTrial = true
 	default:
 		isPassed = !b.isSound() && !c.ignoresHealth && !p.monitor.Overflows(o.Random)
