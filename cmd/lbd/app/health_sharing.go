@@ -123,7 +123,7 @@ func (d *daemon) refreshFailingNames(before map[string]uint64) map[string]uint64
 	if len(now) == 0 {
 		return nil
 	}
-	for _, b := range d.node.Stats().Backends {
+	for _, b := range d.supervisor.LastStats().Backends {
 		if _, hasNames := now[b.ID.Pool]; hasNames {
 			now[b.ID.Pool] += b.Failures
 		}
@@ -145,7 +145,7 @@ func (d *daemon) reportEjections(was ejections) ejections {
 	if !judged && len(was) == 0 {
 		return was
 	}
-	loads := d.node.Stats().Backends
+	loads := d.supervisor.LastStats().Backends
 	for _, b := range loads {
 		if b.Ejected != nil {
 			d.monitor.Suspect(b.ID)
