@@ -70,7 +70,9 @@ func (l *NeighbourCheck) Run(ctx context.Context) error {
 		switch {
 		case err != nil: // the next tick tries again
 		case asked != nil:
-			l.judge(asked)
+			if !l.judge(asked) {
+				last = time.Time{} // the next tick asks again
+			}
 			asked = nil
 		case !maps.Equal(candidates, known) || time.Since(last) >= lookupEvery:
 			asked, known, last = candidates, candidates, time.Now()
@@ -121,21 +123,24 @@ func (l *NeighbourCheck) candidates() (map[neighbourKey]Unanswered, error) {
 }
 
 // judge keeps the addresses that the kernel could not resolve. An address that the kernel
-// removed from its table in the meantime keeps its last result.
-func (l *NeighbourCheck) judge(asked map[neighbourKey]Unanswered) {
+// removed from its table in the meantime keeps its last result, and the round is then not complete.
+func (l *NeighbourCheck) judge(asked map[neighbourKey]Unanswered) (isComplete bool) {
 	neighbours, err := readNeighbours(l.network)
 	if err != nil {
-		return
+		return false
 	}
+	isComplete = true
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	var failed []Unanswered
 	for key, u := range asked {
 		n, known := neighbours[key]
+		isComplete = isComplete && known
 		if known && n.State == unix.NUD_FAILED || !known && slices.Contains(l.unanswered, u) {
 			failed = append(failed, u)
 		}
 	}
 	slices.SortFunc(failed, func(a, b Unanswered) int { return a.VIP.Compare(b.VIP) })
 	l.unanswered = failed
+	return isComplete
 }
