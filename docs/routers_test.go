@@ -9,7 +9,8 @@ import (
 )
 
 // routerSteps runs the configurations of guides/bgp.md: lbd on edge-1 announces the VIPs to BIRD or
-// FRR on the router. Both get a password and IPv6 as well. Each step prints ok or FAIL.
+// FRR on the router. Both get a password and IPv6 as well, and BFD every 800 ms, because a busy host can pause for the
+// 600 ms of the guide; the suite edge-bgp has that interval. Each step prints ok or FAIL.
 const routerSteps = `
 for n in tor:1 edge-1:11; do ip -n ${n%%:*} addr add 2001:db8::${n#*:}/64 dev eth0 nodad; done
 ip -n tor route del 192.0.2.10/32
@@ -20,6 +21,7 @@ sed -i 's/bfd: true/&, password_file: \/etc\/lbd\/tor.key/' "$root/announce"
 sed '/^listeners:/a\  web6: { bind: "[2001:db8:1::10]:80" }' "$REPO/examples/cluster.yaml" | cat - "$root/announce" >"$root/lbd.yaml"
 cat >"$root/router" <<'CONF'
 %[2]sCONF
+sed -i 's/bfd { }/bfd { interface "*" { interval 800 ms; }; }/; s/-interval 200/-interval 800/' "$root/router"
 %[3]s
 on edge-1 start-lbd /lbd.yaml || echo "FAIL start"
 routes() { { ip -n tor route show proto %[4]s; ip -n tor -6 route show proto %[4]s; } | grep -cE '^(192.0.2.10|2001:db8:1::10) '; }
@@ -33,16 +35,12 @@ becomes() { # COUNT WHAT
 becomes 2 "announced, over a session with a password"
 for i in $(seq 100); do on edge-1 lbctl status | grep -q '10.0.0.1 .* up ' && break; sleep 0.1; done
 on edge-1 lbctl status | grep -q '10.0.0.1 .* up ' && echo "ok BFD is up" || { echo "FAIL BFD is not up"; on edge-1 lbctl status | tail -8; }
-for attempt in 1 2 3; do # BFD also fails if this host does not run for 600 ms
-	ip -n tor -o monitor route >"$root/changes" & monitor=$!
-	for i in $(seq %[5]d); do on edge-1 lbctl upgrade --wait >"$root/said" 2>&1 || { echo "FAIL upgrade $i"; cat "$root/said"; }; done
-	sleep 1
-	kill $monitor
-	changes=$(grep -E '192.0.2.10|2001:db8:1::10' "$root/changes" | tr '\n' ' ')
-	[ -z "$changes" ] && break
-	echo "note attempt $attempt: a route changed during upgrades: $changes"
-	for i in $(seq 600); do [ "$(routes)" = 2 ] && break; sleep 0.1; done
-done
+ip -n tor -o monitor route >"$root/changes" & monitor=$!
+for i in $(seq %[5]d); do on edge-1 lbctl upgrade --wait >"$root/said" 2>&1 || { echo "FAIL upgrade $i"; cat "$root/said"; }; done
+sleep 1
+kill $monitor
+changes=$(grep -E '192.0.2.10|2001:db8:1::10' "$root/changes" | tr '\n' ' ')
+[ -z "$changes" ] || echo "FAIL a route changed during upgrades: $changes"
 [ -z "$changes" ] && [ "$(routes)" = 2 ] && echo "ok the routes stay during upgrades"
 on edge-1 lbctl node drain >/dev/null
 becomes 0 "withdrawn while the node drains"
@@ -53,7 +51,7 @@ ip link set to-edge-1 down # the node loses power: no packet tells the router
 begin=$(date +%%s%%3N)
 becomes 0 "removed after a failure of the node"
 took=$(($(date +%%s%%3N) - begin))
-[ $took -lt 5000 ] && echo "ok detected in time" || echo "FAIL the router needed $took ms, want 600 ms and the delay of a busy host"
+[ $took -lt 5000 ] && echo "ok detected in time" || echo "FAIL the router needed $took ms, want 2400 ms and the delay of a busy host"
 echo "note the router removed the routes after $took ms"
 ip link set to-edge-1 up
 becomes 2 "announced when the link is back"

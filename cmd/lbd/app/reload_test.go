@@ -2,6 +2,7 @@ package app
 
 import (
 	"bufio"
+	"bytes"
 	"errors"
 	"flag"
 	"fmt"
@@ -191,27 +192,24 @@ func (s *site) large(routes, backends int) string {
 	return b.String()
 }
 
-// Without open connections, SIGTERM ends lbd at once.
+// Without open connections, SIGTERM ends lbd without a wait for the drain, which here would outlast the test.
 func TestAnIdleLbdEndsAtOnce(t *testing.T) {
-	const tries = 3
-	var took []time.Duration
-	for range tries {
-		s := newSite(t)
-		c := s.start()
-		workers := s.pids()
-		began := time.Now()
-		c.Process.Signal(syscall.SIGTERM)
-		s.until("it is gone", func() bool { return syscall.Kill(c.Process.Pid, 0) == syscall.ESRCH })
-		took = append(took, time.Since(began))
-		for _, pid := range workers {
-			if syscall.Kill(pid, 0) == nil {
-				t.Errorf("worker %d is left", pid)
-			}
-		}
-		if took[len(took)-1] < time.Second {
-			t.Logf("ended in %v", took)
-			return
+	t.Parallel()
+	s := newSite(t)
+	text, err := os.ReadFile(s.file())
+	if err == nil {
+		err = os.WriteFile(s.file(), bytes.Replace(text, []byte("timeout: 5s"), []byte("timeout: 1h"), 1), 0o644)
+	}
+	if err != nil {
+		t.Fatal(err)
+	}
+	c := s.start()
+	workers := s.pids()
+	c.Process.Signal(syscall.SIGTERM)
+	s.until("it is gone", func() bool { return syscall.Kill(c.Process.Pid, 0) == syscall.ESRCH })
+	for _, pid := range workers {
+		if syscall.Kill(pid, 0) == nil {
+			t.Errorf("worker %d is left", pid)
 		}
 	}
-	t.Errorf("it took %v", took)
 }
