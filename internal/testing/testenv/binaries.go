@@ -75,26 +75,52 @@ var binaries = sync.OnceValues(func() (string, error) {
 
 // build writes to bin/test of the repository. The tests of all packages share it, so that go links only after a change.
 func build() (dir string, err error) {
-	root, err := runGo(source, "list", "-m", "-f", "{{.Dir}}")
+	root, unlock, err := lockModule()
 	if err != nil {
 		return "", err
 	}
+	defer unlock()
 	dir = filepath.Join(root, "bin", "test")
-	if err := os.MkdirAll(dir, 0o755); err != nil {
-		return "", err
-	}
-	lock, err := os.Open(dir)
-	if err != nil {
-		return "", err
-	}
-	defer lock.Close()
-	if err := syscall.Flock(int(lock.Fd()), syscall.LOCK_EX); err != nil {
-		return "", fmt.Errorf("lock %s: %w", dir, err)
-	}
 	if _, err := runGo(root, "build", "-buildvcs=false", "-ldflags=-s", "-o", dir+"/", "./cmd/..."); err != nil {
 		return "", err
 	}
 	return dir, dependOnSources(root)
+}
+
+var tools sync.Map // the name of a tool to the function that returns its path
+
+// Tool returns the absolute path of a tool of go.mod. The first call builds it.
+func Tool(t testing.TB, name string) string {
+	t.Helper()
+	once, _ := tools.LoadOrStore(name, sync.OnceValues(func() (string, error) {
+		root, unlock, err := lockModule()
+		if err != nil {
+			return "", err
+		}
+		defer unlock()
+		return runGo(root, "tool", "-n", name)
+	}))
+	path, err := once.(func() (string, error))()
+	if err != nil {
+		t.Fatal(err)
+	}
+	return path
+}
+
+// lockModule excludes the builds of other test processes. go writes a binary in place, so a second build would keep the
+// file open while the first caller starts it (ETXTBSY).
+func lockModule() (root string, unlock func() error, err error) {
+	if root, err = runGo(source, "list", "-m", "-f", "{{.Dir}}"); err != nil {
+		return "", nil, err
+	}
+	lock, err := os.Open(root)
+	if err != nil {
+		return "", nil, err
+	}
+	if err := syscall.Flock(int(lock.Fd()), syscall.LOCK_EX); err != nil {
+		return "", nil, errors.Join(fmt.Errorf("lock %s: %w", root, err), lock.Close())
+	}
+	return root, lock.Close, nil
 }
 
 // dependOnSources reads the directories of the binaries' packages, so that an edit there invalidates the cached result of the test.

@@ -17,9 +17,7 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
-	"strings"
 	"sync"
-	"syscall"
 	"testing"
 	"time"
 
@@ -129,40 +127,10 @@ func (c *CA) Stop() {
 	}
 }
 
-var builds sync.Map // the name of a program to the function that returns its path
-
-// build returns the path of a tool of go.mod, and builds it once for all tests.
-func build(program string) ([]byte, error) {
-	once, _ := builds.LoadOrStore(program, sync.OnceValues(func() ([]byte, error) { return buildAlone(program) }))
-	return once.(func() ([]byte, error))()
-}
-
-// buildAlone excludes the tests of other packages. go writes the tool into its cache in place, so a second build
-// would keep the file open while the first caller starts it (ETXTBSY).
-func buildAlone(program string) ([]byte, error) {
-	module, err := exec.Command("go", "env", "GOMOD").Output()
-	if err != nil {
-		return nil, err
-	}
-	lock, err := os.Open(filepath.Dir(string(module)))
-	if err != nil {
-		return nil, err
-	}
-	defer lock.Close()
-	if err := syscall.Flock(int(lock.Fd()), syscall.LOCK_EX); err != nil {
-		return nil, err
-	}
-	return exec.Command("go", "tool", "-n", program).Output()
-}
-
 func (c *CA) run(program string, arguments ...string) *exec.Cmd {
 	c.t.Helper()
-	path, err := build(program)
-	if err != nil {
-		c.t.Fatalf("build %s: %v", program, err)
-	}
 	ctx, cancel := context.WithCancel(context.Background())
-	p := exec.CommandContext(ctx, strings.TrimSpace(string(path)), arguments...)
+	p := exec.CommandContext(ctx, testenv.Tool(c.t, program), arguments...)
 	p.Env = append(os.Environ(), c.env...)
 	p.Stdout, p.Stderr = c.Log, c.Log
 	if err := p.Start(); err != nil {
