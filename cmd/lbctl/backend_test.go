@@ -3,7 +3,7 @@ package main
 import (
 	"testing"
 
-	"github.com/cirque-lb/lb/cmd/internal/admin"
+	"github.com/cirque-lb/lb/internal/admin"
 )
 
 func TestTheListShowsHowManyWorkersEjectedABackend(t *testing.T) {

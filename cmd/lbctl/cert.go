@@ -7,7 +7,7 @@ import (
 	"strings"
 	"time"
 
-	"github.com/cirque-lb/lb/cmd/internal/admin"
+	"github.com/cirque-lb/lb/internal/admin"
 	"github.com/spf13/cobra"
 
 	"github.com/cirque-lb/lb/internal/api"

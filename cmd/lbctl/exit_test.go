@@ -9,7 +9,7 @@ import (
 	"sync/atomic"
 	"testing"
 
-	"github.com/cirque-lb/lb/cmd/internal/admin"
+	"github.com/cirque-lb/lb/internal/admin"
 )
 
 func TestTheExitStatusShowsTheOutcomeOfAnEdit(t *testing.T) {

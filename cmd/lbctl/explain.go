@@ -6,8 +6,8 @@ import (
 	"io"
 	"strings"
 
-	"github.com/cirque-lb/lb/cmd/internal/admin"
 	"github.com/cirque-lb/lb/config"
+	"github.com/cirque-lb/lb/internal/admin"
 	"github.com/spf13/cobra"
 )
 

@@ -12,8 +12,8 @@ import (
 
 	"github.com/spf13/cobra"
 
-	"github.com/cirque-lb/lb/cmd/internal/admin"
-	"github.com/cirque-lb/lb/cmd/internal/admin/admintest"
+	"github.com/cirque-lb/lb/internal/admin"
+	"github.com/cirque-lb/lb/internal/admin/admintest"
 )
 
 // golden compares the output of a command with its file in testdata/json. UPDATE=1 writes

@@ -12,7 +12,7 @@ import (
 	"os/signal"
 	"syscall"
 
-	"github.com/cirque-lb/lb/cmd/internal/manual"
+	"github.com/cirque-lb/lb/internal/manual"
 )
 
 // version is set by the linker.

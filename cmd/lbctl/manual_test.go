@@ -3,7 +3,7 @@ package main
 import (
 	"testing"
 
-	"github.com/cirque-lb/lb/cmd/internal/manual"
+	"github.com/cirque-lb/lb/internal/manual"
 )
 
 func TestTheManualIsThatOfTheCommands(t *testing.T) {

@@ -3,7 +3,7 @@ package main
 import (
 	"fmt"
 
-	"github.com/cirque-lb/lb/cmd/internal/admin"
+	"github.com/cirque-lb/lb/internal/admin"
 	"github.com/spf13/cobra"
 )
 

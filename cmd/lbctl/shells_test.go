@@ -11,7 +11,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/cirque-lb/lb/cmd/internal/admin"
+	"github.com/cirque-lb/lb/internal/admin"
 )
 
 // typist uses a shell on a pseudo-terminal.

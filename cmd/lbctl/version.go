@@ -6,7 +6,7 @@ import (
 	"runtime"
 	"time"
 
-	"github.com/cirque-lb/lb/cmd/internal/admin"
+	"github.com/cirque-lb/lb/internal/admin"
 	"github.com/spf13/cobra"
 )
 

@@ -7,7 +7,7 @@ import (
 	"fmt"
 	"slices"
 
-	"github.com/cirque-lb/lb/cmd/admintypes"
+	"github.com/cirque-lb/lb/internal/admin"
 	"github.com/cirque-lb/lb/internal/api"
 	"github.com/cirque-lb/lb/internal/testing/lan"
 	"github.com/cirque-lb/lb/internal/testing/rig"
@@ -60,7 +60,7 @@ func (s *site) replaceBackend(ctx context.Context) error {
 	if err := errors.Join(s.startShop(ctx, 3), s.register("put", 3)); err != nil {
 		return err
 	}
-	grown := func(p admintypes.Pool) bool { return p.Name == "shop" && p.Usable == 3 }
+	grown := func(p admin.Pool) bool { return p.Name == "shop" && p.Usable == 3 }
 	if err := s.await(ctx, "the new backend", func(now rig.Status) bool { return slices.ContainsFunc(now.Pools, grown) }); err != nil {
 		return err
 	}

@@ -13,7 +13,7 @@ import (
 	"syscall"
 	"time"
 
-	"github.com/cirque-lb/lb/cmd/admintypes"
+	"github.com/cirque-lb/lb/internal/admin"
 	"github.com/cirque-lb/lb/internal/testing/certtest"
 	"github.com/cirque-lb/lb/internal/testing/lan"
 	"github.com/cirque-lb/lb/internal/testing/rig"
@@ -158,7 +158,7 @@ func (s *site) await(ctx context.Context, what string, met func(rig.Status) bool
 func (s *site) awaitServing(ctx context.Context) error {
 	return s.await(ctx, "all nodes and pools", func(now rig.Status) bool {
 		return now.AllServe(len(lan.Nodes)) && len(now.VIPs) == 1 && len(now.VIPs[0].Nodes) == 1 &&
-			!slices.ContainsFunc(now.Pools, func(p admintypes.Pool) bool { return p.Usable == 0 })
+			!slices.ContainsFunc(now.Pools, func(p admin.Pool) bool { return p.Usable == 0 })
 	})
 }
 

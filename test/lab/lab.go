@@ -13,7 +13,7 @@ import (
 	"slices"
 	"time"
 
-	"github.com/cirque-lb/lb/cmd/admintypes"
+	"github.com/cirque-lb/lb/internal/admin"
 	"github.com/cirque-lb/lb/internal/testing/certtest"
 	"github.com/cirque-lb/lb/internal/testing/rig"
 )
@@ -138,7 +138,7 @@ func (l *lab) agreed() error {
 			return fmt.Errorf("%s: %w", m.Name, err)
 		}
 		in := 0
-		self := slices.IndexFunc(s.Nodes, func(n admintypes.Node) bool { return n.Self })
+		self := slices.IndexFunc(s.Nodes, func(n admin.Node) bool { return n.Self })
 		if self < 0 {
 			return fmt.Errorf("%s does not see itself", m.Name)
 		}
@@ -152,7 +152,7 @@ func (l *lab) agreed() error {
 			return fmt.Errorf("%s sees %d of %d nodes ready, listed and of one view", m.Name, in, len(nodes))
 		case len(s.ReadyWorkers()) != l.processes():
 			return fmt.Errorf("%s: not all workers are ready: %+v", m.Name, s.Workers)
-		case slices.ContainsFunc(s.Pools, func(p admintypes.Pool) bool { return p.Usable < p.Backends }):
+		case slices.ContainsFunc(s.Pools, func(p admin.Pool) bool { return p.Usable < p.Backends }):
 			return fmt.Errorf("%s: not all backends are usable: %+v", m.Name, s.Pools)
 		}
 	}

@@ -9,7 +9,7 @@ import (
 	"syscall"
 	"time"
 
-	"github.com/cirque-lb/lb/cmd/admintypes"
+	"github.com/cirque-lb/lb/internal/admin"
 )
 
 // The lifetime test opens WebSockets and NAT flows at two nodes. Then four other nodes join, drain,
@@ -105,7 +105,7 @@ func (l *lab) take(ctx context.Context, verb string, m machine, serving []machin
 // serves returns nil when a node has joined the cluster of the holders, and takes new connections.
 func (l *lab) serves(m machine) error {
 	s, err := l.node(m).Status()
-	hasRows := slices.ContainsFunc(s.Nodes, func(n admintypes.Node) bool { return n.Self && n.Listed && n.Weight > 0 })
+	hasRows := slices.ContainsFunc(s.Nodes, func(n admin.Node) bool { return n.Self && n.Listed && n.Weight > 0 })
 	if err == nil && (len(s.Nodes) <= holders || !hasRows) {
 		err = fmt.Errorf("its members are %+v", s.Nodes)
 	}

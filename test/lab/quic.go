@@ -11,7 +11,7 @@ import (
 	"syscall"
 	"time"
 
-	"github.com/cirque-lb/lb/cmd/admintypes"
+	"github.com/cirque-lb/lb/internal/admin"
 )
 
 // The QUIC table lists the HTTP/3 connections that each kind of change costs lbd, nginx and
@@ -265,7 +265,7 @@ func (l *lab) quicIDsAt(m machine, pid int) (ids []string, err error) {
 		if f.Kind != http3 || f.Node != m.Name {
 			continue
 		}
-		var e admintypes.Explanation
+		var e admin.Explanation
 		out, err := l.node(m).CtlOutput("explain", "--quic-id", f.ID, "-o", "json")
 		if err != nil {
 			return nil, err
@@ -273,7 +273,7 @@ func (l *lab) quicIDsAt(m machine, pid int) (ids []string, err error) {
 		if err := json.Unmarshal(out, &e); err != nil {
 			return nil, fmt.Errorf("read the explanation of %s: %w", f.ID, err)
 		}
-		if e.QUIC != nil && slices.ContainsFunc(e.QUIC.Workers, func(w admintypes.QUICWorker) bool { return w.PID == pid }) {
+		if e.QUIC != nil && slices.ContainsFunc(e.QUIC.Workers, func(w admin.QUICWorker) bool { return w.PID == pid }) {
 			ids = append(ids, f.ID)
 		}
 	}

@@ -16,7 +16,7 @@ import (
 	"time"
 
 	"github.com/cirque-lb/lb/cluster"
-	"github.com/cirque-lb/lb/cmd/internal/admin"
+	"github.com/cirque-lb/lb/internal/admin"
 	"github.com/cirque-lb/lb/internal/api"
 	"github.com/cirque-lb/lb/internal/testing/testenv"
 )

@@ -9,8 +9,8 @@ import (
 	"github.com/goccy/go-yaml/ast"
 	"github.com/goccy/go-yaml/parser"
 
-	"github.com/cirque-lb/lb/cmd/internal/manual"
 	"github.com/cirque-lb/lb/config"
+	"github.com/cirque-lb/lb/internal/manual"
 	"github.com/cirque-lb/lb/l7/filter"
 )
 

@@ -16,7 +16,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/cirque-lb/lb/cmd/internal/admin"
+	"github.com/cirque-lb/lb/internal/admin"
 	"github.com/cirque-lb/lb/internal/stats"
 )
 

@@ -10,8 +10,8 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/cirque-lb/lb/cmd/internal/manual"
 	"github.com/cirque-lb/lb/config"
+	"github.com/cirque-lb/lb/internal/manual"
 	"github.com/cirque-lb/lb/l7/filter"
 )
 

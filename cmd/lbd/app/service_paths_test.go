@@ -8,7 +8,7 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/cirque-lb/lb/cmd/internal/admin"
+	"github.com/cirque-lb/lb/internal/admin"
 )
 
 // The field has every way to forward, in both IP versions, and pools with and without a check.

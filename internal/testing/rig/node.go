@@ -16,7 +16,7 @@ import (
 	"strings"
 	"time"
 
-	"github.com/cirque-lb/lb/cmd/admintypes"
+	"github.com/cirque-lb/lb/internal/admin"
 	"github.com/cirque-lb/lb/internal/api"
 	"github.com/cirque-lb/lb/internal/testing/poll"
 	"github.com/cirque-lb/lb/internal/testing/testenv"
@@ -105,13 +105,13 @@ func (n *Node) CtlCommand(ctx context.Context, args ...string) *exec.Cmd {
 }
 
 // Status is the output of `lbctl status -o json`.
-type Status struct{ admintypes.Status }
+type Status struct{ admin.Status }
 
 // Status requests the status. It starts no lbctl, because suites poll it while they measure.
 func (n *Node) Status() (Status, error) {
 	ctx, cancel := context.WithTimeout(context.Background(), n.Timeout)
 	defer cancel()
-	s, err := admintypes.Dial(n.Socket()).Status(ctx)
+	s, err := admin.Dial(n.Socket()).Status(ctx)
 	return Status{s}, err
 }
 
@@ -130,7 +130,7 @@ func (s Status) ReadyPIDs() (pids []int) {
 
 // AllServe reports whether the cluster has this number of nodes, and each one serves.
 func (s Status) AllServe(nodes int) bool {
-	return len(s.Nodes) == nodes && !slices.ContainsFunc(s.Nodes, func(n admintypes.Node) bool { return n.State != "serving" })
+	return len(s.Nodes) == nodes && !slices.ContainsFunc(s.Nodes, func(n admin.Node) bool { return n.State != "serving" })
 }
 
 // Request sends a request with a JSON body to the admin API, and returns the body of the response. Unlike lbctl it never

@@ -10,8 +10,8 @@ import (
 	"slices"
 	"testing"
 
-	"github.com/cirque-lb/lb/cmd/internal/admin"
 	"github.com/cirque-lb/lb/config"
+	"github.com/cirque-lb/lb/internal/admin"
 )
 
 // hostWith returns a host with these files under /proc and /sys.

@@ -5,7 +5,7 @@ package doctor
 import (
 	"testing"
 
-	"github.com/cirque-lb/lb/cmd/internal/admin"
+	"github.com/cirque-lb/lb/internal/admin"
 )
 
 func TestDoctorChecksThePortsAndRoutesOfNAT(t *testing.T) {

@@ -9,8 +9,8 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/cirque-lb/lb/cmd/internal/admin"
 	"github.com/cirque-lb/lb/config"
+	"github.com/cirque-lb/lb/internal/admin"
 	"github.com/cirque-lb/lb/internal/api"
 )
 

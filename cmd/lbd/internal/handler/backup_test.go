@@ -5,7 +5,7 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/cirque-lb/lb/cmd/internal/admin"
+	"github.com/cirque-lb/lb/internal/admin"
 )
 
 func TestABackupOfAnotherFormatIsRefused(t *testing.T) {

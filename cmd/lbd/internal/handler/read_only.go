@@ -4,8 +4,8 @@ import (
 	"context"
 	"strings"
 
-	"github.com/cirque-lb/lb/cmd/internal/admin"
 	"github.com/cirque-lb/lb/config"
+	"github.com/cirque-lb/lb/internal/admin"
 )
 
 // public implements the admin API for read-only addresses. It hides the values of headers

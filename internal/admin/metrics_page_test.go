@@ -11,10 +11,10 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/cirque-lb/lb/cmd/internal/manual"
+	"github.com/cirque-lb/lb/internal/manual"
 )
 
-const moduleRoot = "../../.."
+const moduleRoot = "../.."
 
 var (
 	metricName  = regexp.MustCompile(`"(lbd_[a-z0-9_]*[a-z0-9])"(.*)`)
@@ -93,7 +93,7 @@ func TestThePageOfMetricsListsEachOfTheCode(t *testing.T) {
 	var page strings.Builder
 	page.WriteString(`# Metrics
 
-<!-- Made from the code: UPDATE=1 go test ./cmd/internal/admin -run Metrics -->
+<!-- Made from the code: UPDATE=1 go test ./internal/admin -run Metrics -->
 
 ` + "`http://127.0.0.1:9900/metrics` (`admin.http`) has them in Prometheus' format, beside those of the Go runtime\n" +
 		"and the process. A Grafana dashboard and alert rules are in [packaging/monitoring](../../packaging/monitoring);\n" +

@@ -9,7 +9,7 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/cirque-lb/lb/cmd/internal/admin/admintest"
+	"github.com/cirque-lb/lb/internal/admin/admintest"
 )
 
 // bodies are requests that a node can carry out, by method and path.
