@@ -104,7 +104,7 @@ const (
 	XDPNeighbourReply Reason = "xdp_neighbour_reply" // send: the reply to an ARP request or neighbour solicitation for a VIP
 	XDPQUICLocal      Reason = "xdp_quic_local"      // pass: the connection ID names this node
 	XDPQUICSent       Reason = "xdp_quic_sent"       // send: to the node that the connection ID names
-	XDPQUICUnknown    Reason = "xdp_quic_unknown"    // pass: the connection ID names no living member; a worker sends a stateless reset
+	XDPQUICUnknown    Reason = "xdp_quic_unknown"    // pass: the connection ID names no live member; a worker sends a stateless reset
 
 	XDPNAT       Reason = "xdp_nat"         // send: translated, to a backend of a NAT service
 	XDPNATReply  Reason = "xdp_nat_reply"   // send: translated, to a client of a NAT service

@@ -6,7 +6,7 @@ import (
 )
 
 // A host that is reinstalled before its peers detect its death replies to their probes, so its old identity would
-// live on, and block the new one. Therefore a peer that sees another key for a living name at its address sends
+// live on, and block the new one. Therefore a peer that sees another key for a live name at its address sends
 // challenges there. The holder of the pinned key replies with new metadata, which no other node can sign.
 
 // maxChallenges is the number of challenges without a reply after which a name is free. They follow the digests.

@@ -70,10 +70,10 @@ func TestADeadNodeIsSoonNoMember(t *testing.T) {
 		for range 30 {
 			time.Sleep(10*time.Second + time.Duration(random.Int64N(int64(time.Second)))) // any moment between two probes
 			i := random.IntN(len(all))
-			dead, living := all[i], slices.Delete(slices.Clone(all), i, i+1)
+			dead, live := all[i], slices.Delete(slices.Clone(all), i, i+1)
 			f.Divide(map[string]int{dead.Address().String(): 1})
 			began := time.Now()
-			for slices.ContainsFunc(living, func(c *Cluster) bool { return len(c.Epochs()[0].Members) == len(all) }) && time.Since(began) < time.Minute {
+			for slices.ContainsFunc(live, func(c *Cluster) bool { return len(c.Epochs()[0].Members) == len(all) }) && time.Since(began) < time.Minute {
 				time.Sleep(10 * time.Millisecond)
 			}
 			worst = max(worst, time.Since(began))

@@ -198,7 +198,7 @@ func (v *view) wanted(now time.Time) (members []steering.Member, again time.Time
 }
 
 // joined returns the members with this node and every ready peer, without dead ones that have
-// no grace. Living members keep their entries, because only the member itself changes its entry.
+// no grace. Live members keep their entries, because only the member itself changes its entry.
 func (v *view) joined(members []steering.Member) []steering.Member {
 	set := map[string]steering.Member{v.self.Name: v.self}
 	for _, m := range members {

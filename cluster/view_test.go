@@ -180,7 +180,7 @@ func TestTranscripts(t *testing.T) {
 
 // TestAnyHistoryEndsInAgreement: after any sequence of joins, departures, deaths, drains
 // and partitions, nodes that can all reach each other end with equal lists. The current
-// epoch has exactly the living, ready members, and no node creates another one.
+// epoch has exactly the live, ready members, and no node creates another one.
 func TestAnyHistoryEndsInAgreement(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		w := newWorld()

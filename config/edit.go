@@ -19,7 +19,7 @@ var (
 	ErrNoBackend     = errors.New("no such backend")
 	ErrBackendExists = errors.New("the backend exists already")
 	// ErrByHand: the document is written in a way that an edit could harm.
-	ErrByHand = errors.New("the document cannot be edited safely; edit it by hand")
+	ErrByHand = errors.New("the configuration cannot be edited safely; edit it by hand")
 )
 
 // AddBackend adds a backend to a pool of the document. The rest of the text stays as it is,

@@ -36,7 +36,7 @@ func (n *modelNode) Records(part string) (all []api.GossipRecord) {
 
 // fetch gives a node the records of its side; with a name, only those parts.
 func (m *model) fetch(n *modelNode, only string) {
-	for _, from := range m.living() {
+	for _, from := range m.live() {
 		for id, body := range from.records {
 			if from.side == n.side && id.member == from.member.Name && (only == "" || id.part == only) {
 				n.records[id] = body
@@ -47,7 +47,7 @@ func (m *model) fetch(n *modelNode, only string) {
 
 // fetchPart delivers one part before the others.
 func (m *model) fetchPart() {
-	n := m.draw(m.living(), "fetches")
+	n := m.draw(m.live(), "fetches")
 	m.fetch(n, rapid.SampledFrom([]string{"needs", "flows/0"}).Draw(m.t, "part"))
 	n.learn(nil, m.gone(n.side))
 }
@@ -85,7 +85,7 @@ func (m *model) examine(n *modelNode) {
 func (m *model) wait() {
 	m.gossipAll()
 	m.now = m.now.Add(retention.FreshFor + time.Second)
-	for _, n := range m.living() {
+	for _, n := range m.live() {
 		if rapid.IntRange(0, 3).Draw(m.t, "is slow") < 3 {
 			m.examine(n)
 		}
@@ -127,7 +127,7 @@ func (m *model) isInChain(f *modelFlow) bool {
 // one by one, and they return one by one. The connections in the rows of these nodes must survive each step.
 func (m *model) outage() {
 	members := m.history[0].Members
-	if m.split || len(m.living()) < len(m.nodes) || len(members) < len(m.nodes) {
+	if m.split || len(m.live()) < len(m.nodes) || len(members) < len(m.nodes) {
 		return
 	}
 	m.gossipAll()

@@ -15,7 +15,7 @@ type modelQUIC struct {
 
 // openQUIC starts a connection, which the owner of its row must get.
 func (m *model) openQUIC() {
-	port, ingress := m.nextPort(), m.draw(m.living(), "ingress of QUIC")
+	port, ingress := m.nextPort(), m.draw(m.live(), "ingress of QUIC")
 	where, reason := m.deliver(quicFrame(port, longHeader(data(8))), ingress)
 	if where == nil {
 		if reason != "lost" && reason != unlisted && reason != lb.XDPNoOwner {
@@ -33,11 +33,11 @@ func (m *model) openQUIC() {
 }
 
 // talkQUIC sends a packet of each connection through each node. Only its owner may get a packet of
-// a living connection, because other nodes would reset it. Once the nodes agree, every packet
+// a live connection, because other nodes would reset it. Once the nodes agree, every packet
 // must arrive, also to reset a dead connection. Unlike with TCP, the number of epochs since the
 // start of a connection does not matter.
 func (m *model) talkQUIC() {
-	for _, ingress := range m.living() {
+	for _, ingress := range m.live() {
 		current := m.isCurrent(ingress)
 		ingress.reconcile()
 		ingress.converge(m.split || !current)

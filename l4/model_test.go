@@ -26,7 +26,7 @@ type model struct {
 	history []steering.Epoch // newest first, with the forgotten ones
 }
 
-// reset restores the living nodes with one epoch.
+// reset restores the live nodes with one epoch.
 func (m *model) reset() {
 	first := steering.Epoch{Counter: 1, Origin: "edge-1"}
 	for _, n := range m.nodes {
@@ -55,7 +55,7 @@ func (m *model) finish(f *modelFlow) {
 
 const anySide = -1
 
-func (m *model) living() (alive []*modelNode) {
+func (m *model) live() (alive []*modelNode) {
 	for _, n := range m.nodes {
 		if n.alive {
 			alive = append(alive, n)
@@ -77,7 +77,7 @@ func (m *model) gone(side int) (names []string) {
 
 // newest returns all epochs that are known on a side.
 func (m *model) newest(side int) (all []steering.Epoch) {
-	for _, n := range m.living() {
+	for _, n := range m.live() {
 		for _, e := range n.known {
 			if i, found := slices.BinarySearchFunc(all, e, func(a, b steering.Epoch) int { return b.Compare(a) }); n.side == side && !found {
 				all = slices.Insert(all, i, e)
@@ -170,7 +170,7 @@ func (m *model) nextPort() int {
 // open starts a connection of each protocol.
 func (m *model) open() {
 	m.openQUIC()
-	f := &modelFlow{port: m.nextPort(), ingress: m.draw(m.living(), "ingress"), parts: rapid.Bool().Draw(m.t, "in fragments")}
+	f := &modelFlow{port: m.nextPort(), ingress: m.draw(m.live(), "ingress"), parts: rapid.Bool().Draw(m.t, "in fragments")}
 	where, reason := m.deliver(f.frame("S"), f.ingress)
 	want := owners(f.ingress.known, f.row(), nil)
 	if where == nil {
@@ -250,7 +250,7 @@ func (m *model) draw(from []*modelNode, what string) *modelNode {
 
 // weigh starts or ends the drain of a node.
 func (m *model) weigh() {
-	n := m.draw(m.living(), "weighed")
+	n := m.draw(m.live(), "weighed")
 	w := rapid.SampledFrom([]int{0, 4, 8}).Draw(m.t, "weight")
 	m.mint(n, func(members []steering.Member) []steering.Member {
 		for i := range members {
@@ -264,10 +264,10 @@ func (m *model) weigh() {
 
 // die kills a node with its connections, and another node removes it.
 func (m *model) die() {
-	if len(m.living()) < 3 || m.split {
+	if len(m.live()) < 3 || m.split {
 		return
 	}
-	n := m.draw(m.living(), "dies")
+	n := m.draw(m.live(), "dies")
 	for _, f := range slices.Clone(m.flows) {
 		if f.owner == n {
 			m.finish(f)
@@ -275,9 +275,9 @@ func (m *model) die() {
 	}
 	n.alive = false
 	m.history = slices.DeleteFunc(m.history, func(e steering.Epoch) bool { // the epochs that only this node had
-		return !slices.ContainsFunc(m.living(), func(o *modelNode) bool { return o.hasHeard(e) })
+		return !slices.ContainsFunc(m.live(), func(o *modelNode) bool { return o.hasHeard(e) })
 	})
-	heir := m.draw(m.living(), "mints")
+	heir := m.draw(m.live(), "mints")
 	m.mint(heir, func(members []steering.Member) []steering.Member {
 		return slices.DeleteFunc(members, func(o steering.Member) bool { return slices.Contains(m.gone(anySide), o.Name) })
 	})
@@ -309,13 +309,13 @@ func (m *model) rejoin() {
 
 // gossip gives a node all epochs and records of its side.
 func (m *model) gossip() {
-	n := m.draw(m.living(), "learns")
+	n := m.draw(m.live(), "learns")
 	m.fetch(n, "")
 	n.learn(m.newest(n.side), m.gone(n.side))
 }
 
 func (m *model) gossipAll() {
-	for _, n := range m.living() {
+	for _, n := range m.live() {
 		m.fetch(n, "")
 		n.learn(m.newest(n.side), m.gone(n.side))
 	}
@@ -325,7 +325,7 @@ func (m *model) gossipAll() {
 func (m *model) move() {
 	for _, f := range m.flows {
 		var there []*modelNode
-		for _, n := range m.living() {
+		for _, n := range m.live() {
 			if n.side == f.ingress.side {
 				there = append(there, n)
 			}
@@ -336,11 +336,11 @@ func (m *model) move() {
 
 // partition cuts one node off. Both sides remove each other.
 func (m *model) partition() {
-	if m.split || len(m.living()) < 3 {
+	if m.split || len(m.live()) < 3 {
 		return
 	}
 	m.gossipAll()
-	alone := m.draw(m.living(), "cut off")
+	alone := m.draw(m.live(), "cut off")
 	m.split, alone.side = true, 1
 	for _, minter := range []*modelNode{alone, m.other(alone)} {
 		m.mint(minter, func(members []steering.Member) []steering.Member {
@@ -408,7 +408,7 @@ func TestNoConnectionWhoseOwnerLivesIsLost(t *testing.T) {
 			case "heal":
 				m.heal()
 			case "examine":
-				m.examine(m.draw(m.living(), "examines"))
+				m.examine(m.draw(m.live(), "examines"))
 			case "fetch part":
 				m.fetchPart()
 			case "outage":

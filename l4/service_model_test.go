@@ -138,15 +138,15 @@ func (n *serviceNode) round() {
 	}
 }
 
-func (m *serviceModel) living() []*serviceNode {
+func (m *serviceModel) live() []*serviceNode {
 	return slices.DeleteFunc(slices.Clone(m.nodes), func(n *serviceNode) bool { return n.failed })
 }
 
-func (m *serviceModel) anyNode() *serviceNode { return m.living()[m.IntN(len(m.living()))] }
+func (m *serviceModel) anyNode() *serviceNode { return m.live()[m.IntN(len(m.live()))] }
 
 func (m *serviceModel) synchronize() {
 	for range 3 {
-		for _, n := range m.living() {
+		for _, n := range m.live() {
 			n.round()
 		}
 	}
@@ -159,7 +159,7 @@ func (m *serviceModel) changeBackend() string {
 	if b.KeepsFlows = b.TakesNew || m.IntN(2) == 0; !b.KeepsFlows {
 		maps.DeleteFunc(m.open, func(_ int, at string) bool { return at == b.ID.Address })
 	}
-	for _, n := range m.living() {
+	for _, n := range m.live() {
 		if n.avoids == b.ID.Address {
 			n.avoids = ""
 		}
@@ -173,14 +173,14 @@ func (m *serviceModel) step() string {
 	case n.failed:
 		n.comeBack()
 		return n.name + " returns"
-	case m.IntN(3) == 0 && len(m.living()) == len(m.nodes):
+	case m.IntN(3) == 0 && len(m.live()) == len(m.nodes):
 		return n.name + n.fail(m.IntN(4))
-	case m.IntN(4) == 0 && len(m.living()) == len(m.nodes) && n.avoids == "":
+	case m.IntN(4) == 0 && len(m.live()) == len(m.nodes) && n.avoids == "":
 		return m.cutOffAtTheEnd(n)
 	case m.IntN(6) == 0:
 		n.start(false)
 		return n.name + " restarts its supervisor"
-	case m.IntN(3) == 0 && n == m.nodes[0] && len(m.living()) == len(m.nodes):
+	case m.IntN(3) == 0 && n == m.nodes[0] && len(m.live()) == len(m.nodes):
 		n.avoids = map[bool]string{true: b2}[n.avoids == "" && m.backends[1].TakesNew]
 		n.steer(m.backends)
 		return fmt.Sprintf("%s avoids %q", n.name, n.avoids)

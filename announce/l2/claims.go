@@ -27,7 +27,7 @@ const conflictEvent = "vip.conflict"
 
 // pauses follow the first announcements of a VIP. One may be lost. The second one comes after
 // the programs of a dead owner have stopped (LOOPS_FAILED_AFTER in bpf/resolve.h), and the last
-// one after a living owner has.
+// one after a live owner has.
 var pauses = []time.Duration{500 * time.Millisecond, 500 * time.Millisecond, yieldFor}
 
 // claims decides for which VIPs this node probes, replies and sends announcements. It uses

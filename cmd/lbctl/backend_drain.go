@@ -13,7 +13,7 @@ import (
 )
 
 const backendDrainHelp = `Stop new requests to a backend, on all nodes. When the command returns, every worker of
-every living node has applied the drain, and the backend gets no new request, except
+every live node has applied the drain, and the backend gets no new request, except
 those of sticky sessions. If a worker or a node does not respond, the command names it
 after 5 seconds and exits with code 4. Unreachable nodes cause a warning; they apply
 the drain when they are back.

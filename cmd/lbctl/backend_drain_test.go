@@ -7,7 +7,7 @@ import (
 	"github.com/cirque-lb/lb/internal/api"
 )
 
-func TestADrainIsOverWhenEveryLivingNodeIsEmpty(t *testing.T) {
+func TestADrainIsOverWhenEveryLiveNodeIsEmpty(t *testing.T) {
 	for _, c := range []struct {
 		other, only, want string
 	}{

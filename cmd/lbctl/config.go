@@ -90,7 +90,7 @@ func (c *ctl) configApply() *cobra.Command {
 	var file string
 	cmd := &cobra.Command{
 		Use: "apply -f FILE", Short: "Replace the configuration of listeners, routes, pools and services", Args: cobra.NoArgs,
-		Long: `Replace the document with listeners, routes, pools and services. lbd validates it,
+		Long: `Replace the listeners, routes, pools and services of the shared configuration. lbd validates it,
 and every worker prepares it, before any worker uses it. After an error the running
 configuration stays unchanged. If the configuration file owns these objects, edit
 the file and run lbctl config reload instead.
@@ -230,12 +230,12 @@ func (c *ctl) configAdopt() *cobra.Command {
 	var a api.ChangeOptions
 	cmd := &cobra.Command{Use: "adopt", Short: "Move listeners, routes, pools and services from the file to lbctl", Args: cobra.NoArgs,
 		Long: `Copy listeners, routes, pools, services and acme from the configuration file to a
-document in data_dir, which lbctl edits from then on. The file keeps the settings
+shared configuration in data_dir, which lbctl edits from then on. The file keeps the settings
 of the node; lbd ignores the objects that remain in it. lbctl config release
 reverses this for one node.
 
 In a cluster, one command switches all nodes to the objects of this node's file, and
-starts the store that orders their edits. If the cluster has a document already, they
+starts the store that orders their edits. If the cluster has one already, they
 use that one, unless all nodes have released it.`}
 	cmd.RunE = func(cmd *cobra.Command, _ []string) error {
 		return c.change(cmd, "preparing the configuration in the workers", func(api *admin.Client) (api.ChangeResult, error) {
@@ -258,7 +258,7 @@ is lost: copy the output of lbctl config show into the file first, or use --disc
 			defer cancel()
 			return api.Release(ctx, o, a)
 		})
-	cmd.Flags().BoolVar(&o.Discard, "discard", false, "discard the document even if the file differs from the running configuration")
+	cmd.Flags().BoolVar(&o.Discard, "discard", false, "discard the shared configuration even if the file differs from the running configuration")
 	return cmd
 }
 

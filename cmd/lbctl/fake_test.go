@@ -448,7 +448,7 @@ func (n *fakeNode) Backup(context.Context) (admin.Backup, error) {
 
 func (n *fakeNode) Restore(ctx context.Context, b admin.Backup, a api.ChangeOptions) (api.ChangeResult, error) {
 	if string(b.Parts["document"]) != `"pools: {}"` {
-		return api.ChangeResult{}, &admin.Error{Status: http.StatusBadRequest, Code: admin.CodeRequest, Detail: "the backup has no document"}
+		return api.ChangeResult{}, &admin.Error{Status: http.StatusBadRequest, Code: admin.CodeRequest, Detail: "the backup has no shared configuration"}
 	}
 	return n.Adopt(ctx, a)
 }

@@ -155,7 +155,7 @@ func (c *Client) Confirm(ctx context.Context, how api.ChangeOptions) (api.Change
 	return c.change(ctx, "/v1/config/confirm", how, nil)
 }
 
-// Adopt moves the objects from the file to the document.
+// Adopt moves the objects from the file to the shared configuration.
 func (c *Client) Adopt(ctx context.Context, how api.ChangeOptions) (api.ChangeResult, error) {
 	return c.change(ctx, "/v1/config/adopt", how, nil)
 }

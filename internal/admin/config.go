@@ -75,10 +75,10 @@ func readText(r *http.Request) ([]byte, error) {
 		return nil, tooLarge(big.Limit)
 	}
 	if err != nil {
-		return nil, badRequest("read the document: %v", err)
+		return nil, badRequest("read the configuration: %v", err)
 	}
 	if !hasContent(text) { // more likely the output of a failed program than intent
-		return nil, badRequest("the document is empty, which would remove all listeners, routes, pools and services; write {} if that is intended")
+		return nil, badRequest("the configuration is empty, which would remove all listeners, routes, pools and services; write {} if that is intended")
 	}
 	return text, nil
 }

@@ -63,7 +63,7 @@ const (
 	EditUnreachable = "unreachable"
 )
 
-// Lagging returns the living nodes that should run the change, and do not.
+// Lagging returns the live nodes that should run the change, and do not.
 func (c ChangeResult) Lagging() (nodes []string) {
 	for _, n := range c.Nodes {
 		if n.State == EditRejected || n.State == EditPending {

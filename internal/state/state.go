@@ -101,7 +101,7 @@ type CacheSharing struct {
 	Self    string         `json:"self"`             // name of this node
 	Bind    netip.AddrPort `json:"bind"`             // where this node serves the others
 	Nodes   []CacheNode    `json:"nodes,omitempty"`  // that own responses; a draining node owns none
-	Others  []CacheNode    `json:"others,omitempty"` // living nodes that own no responses; they get invalidations
+	Others  []CacheNode    `json:"others,omitempty"` // live nodes that own no responses; they get invalidations
 	Secrets [][]byte       `json:"secrets"`          // by which nodes authenticate each other; the first one is current
 }
 

@@ -147,7 +147,7 @@ func verdict(h *history, t *traffic, faults int, complete bool, logs string) err
 	for _, op := range result.stuck {
 		fmt.Println("cannot come next:", op)
 	}
-	summary := fmt.Sprintf("%d acknowledged writes during %d faults: %d lost, %s, %d of %d requests to living nodes failed",
+	summary := fmt.Sprintf("%d acknowledged writes during %d faults: %d lost, %s, %d of %d requests to live nodes failed",
 		h.acknowledged(), faults, len(lost), result, t.failed.Load(), t.sent.Load())
 	unexpected := slices.IndexFunc(all, func(op operation) bool { return op.Unexpected })
 	if unexpected >= 0 {

@@ -222,7 +222,7 @@ func (s *site) healthy(n *host) error {
 		}
 	}
 	if voters < min(3, len(s.nodes)) {
-		return fmt.Errorf("%s reports %d living voters", n.name, voters)
+		return fmt.Errorf("%s reports %d live voters", n.name, voters)
 	}
 	return nil
 }
@@ -244,7 +244,7 @@ func (s *site) agree(ctx context.Context, h *history) error {
 		err := until(ctx, func() error {
 			op := c.read()
 			if op.Outcome != done {
-				return fmt.Errorf("%s cannot read the document: %s", n.name, op.Error)
+				return fmt.Errorf("%s cannot read the configuration: %s", n.name, op.Error)
 			}
 			out, err := s.Node(n.name).CtlOutput("backend", "list", "-o", "name")
 			if running := slices.Sorted(slices.Values(addresses.FindAllString(string(out), -1))); err == nil && !slices.Equal(running, op.Backends) {

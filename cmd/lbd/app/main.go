@@ -69,12 +69,12 @@ func Main(binary string, offered map[string]l7.Builder) {
 }
 
 // documentAdvice follows the errors of a saved document, which lbd validate does not read.
-const documentAdvice = "This version rejects the document in data_dir, so a change of the configuration file does not help. " +
+const documentAdvice = "This version rejects the shared configuration in data_dir, so a change of the configuration file does not help. " +
 	"Start the previous version of lbd, correct the text of `lbctl config show` with `lbctl config apply`, and upgrade again."
 
 // fileAdvice takes its place if the fault is in a file that the document names. No version would start.
-const fileAdvice = "The document in data_dir names a file that is missing or invalid. Restore that file, and start lbd again. " +
-	"The newest file in data_dir/generations has the document."
+const fileAdvice = "The shared configuration in data_dir names a file that is missing or invalid. Restore that file, and start lbd again. " +
+	"The newest file in data_dir/generations has that configuration."
 
 // describeDocument returns the message for the errors of a saved document.
 func describeDocument(es config.Errors) string {

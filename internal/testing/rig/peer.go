@@ -136,7 +136,7 @@ func (r *Running) Kill() {
 // Memory returns the resident size of the proxy and its children, in bytes.
 func (r *Running) Memory() int64 { return Resident(Family(r.Pid)) }
 
-// CPU returns the time that the proxy and its living children have run.
+// CPU returns the time that the proxy and its live children have run.
 func (r *Running) CPU() (sum time.Duration) {
 	for _, pid := range Family(r.Pid) {
 		var t unix.Timespec

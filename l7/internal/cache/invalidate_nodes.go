@@ -16,7 +16,7 @@ import (
 	"github.com/cirque-lb/lb/l7/internal/peers"
 )
 
-// With cache.share, all living members get the invalidations of a node, also those that drain. The
+// With cache.share, all live members get the invalidations of a node, also those that drain. The
 // outbox of the store keeps the names until each node has confirmed them, so a node that was unreachable
 // catches up. A copy from an owner that lags is rejected, see cachestore.Store.PurgedSince.
 

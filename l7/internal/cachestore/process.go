@@ -42,7 +42,7 @@ func (s *Store) setLock(at int, kind int16) error {
 	return unix.FcntlFlock(uintptr(s.fd), unix.F_OFD_SETLK, &unix.Flock_t{Type: kind, Start: int64(at), Len: 1})
 }
 
-// join takes an entry that no living process holds.
+// join takes an entry that no live process holds.
 func (s *Store) join() error {
 	for i := range s.processes {
 		if !s.lock(i) {

@@ -26,7 +26,7 @@ type Transport interface {
 	RTT() time.Duration
 	// LimitUnacked is that of Conn.
 	LimitUnacked(time.Duration)
-	// SinceSent returns how long ago the kernel last sent data to a living peer. For a slow one that is long after the last write.
+	// SinceSent returns how long ago the kernel last sent data to a live peer. For a slow one that is long after the last write.
 	SinceSent() time.Duration
 	// HasInput reports whether the kernel holds bytes or a FIN that were not read yet.
 	HasInput() bool

@@ -209,7 +209,7 @@ func (t *Table) join() error {
 }
 
 // Collect ends the uses of all processes that were killed. With none, it takes a system call for each
-// living one.
+// live one.
 func (t *Table) Collect() {
 	for i := range t.processes {
 		if i != t.process && t.processes[i].Load() != 0 && t.lock(i) {

@@ -174,7 +174,7 @@ func TestUsesOfAKilledProcessEnd(t *testing.T) {
 	lives.Collect()
 	next := open(t, f)
 	if got := count(next, 1<<countBits); got != 1 {
-		t.Errorf("%d uses are left, want that of the living process", got)
+		t.Errorf("%d uses are left, want that of the live process", got)
 	}
 	lives.Release(use)
 	if got := count(next, 1<<countBits); got != 0 {

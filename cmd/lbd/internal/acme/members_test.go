@@ -32,8 +32,8 @@ func TestAWitnessOwnsNoCertificateAndDelaysNoOrder(t *testing.T) {
 			t.Fatalf("the witness owns %s", record)
 		}
 	}
-	if !n.replicas.membersKnown() || !n.answered() || len(n.replicas.living()) != 1 {
-		t.Errorf("members known: %t, answered: %t, living: %v", n.replicas.membersKnown(), n.answered(), n.replicas.living())
+	if !n.replicas.membersKnown() || !n.answered() || len(n.replicas.live()) != 1 {
+		t.Errorf("members known: %t, answered: %t, live: %v", n.replicas.membersKnown(), n.answered(), n.replicas.live())
 	}
 	if len(witness.storage.List()) != 1 {
 		t.Error("the witness has no copy of the record")

@@ -106,7 +106,7 @@ func (m *Manager) order(ctx context.Context, c *config.Config, id string, names 
 	if t.state.isAtOtherCA(c.ACME.URL()) {
 		t.state.Failures, t.state.Unable = 0, nil
 	}
-	if m.replicas != nil && containsAll(t.state.Unable, m.replicas.living()) {
+	if m.replicas != nil && containsAll(t.state.Unable, m.replicas.live()) {
 		t.state.Unable = nil
 	}
 	before, nodes := t.state.clone(), m.challenged()

@@ -150,8 +150,8 @@ func (r *replicas) rank(name string) (before int) {
 	return before
 }
 
-// living returns the live nodes that take part, this one included.
-func (r *replicas) living() []string {
+// live returns the live nodes that take part, this one included.
+func (r *replicas) live() []string {
 	members := []string{r.self}
 	for _, m := range stateTopic.Read(r.cluster) {
 		if m.Alive && m.Member != r.self && !m.Value.Passive {

@@ -5,7 +5,7 @@ import (
 	"time"
 )
 
-// A living owner gets no certificate if its disk is full, if its configuration lacks the
+// A live owner gets no certificate if its disk is full, if its configuration lacks the
 // certificate, or if it cannot reach the CA. The other nodes then take over, in the order of
 // rendezvous hashing.
 

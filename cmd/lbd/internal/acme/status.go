@@ -16,7 +16,7 @@ import (
 func (m *Manager) Renewals() map[string]api.Renewal {
 	members := []string{m.o.Node}
 	if m.replicas != nil {
-		members = m.replicas.living()
+		members = m.replicas.live()
 	}
 	all := map[string]api.Renewal{}
 	for w, r := range m.renewals {

@@ -446,12 +446,12 @@ func TestTheStatusCountsTheVotersThatAreMissingForLong(t *testing.T) {
 	if got := m.missingVoters(); got != 2 {
 		t.Errorf("%d voters are missing among four nodes, want 2", got)
 	}
-	living := m.peers
+	live := m.peers
 	m.peers = map[string]peer{"a": {alive: true}, "b": {alive: true, record: record{Leaving: true}}, "c": {}}
 	if got := m.missingVoters(); got != 0 {
 		t.Errorf("%d voters are missing during maintenance", got)
 	}
-	if m.peers = living; m.missingVoters() != 0 {
+	if m.peers = live; m.missingVoters() != 0 {
 		t.Error("nodes that have just returned are missing")
 	}
 }

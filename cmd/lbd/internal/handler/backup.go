@@ -109,7 +109,7 @@ func checkBackup(b admin.Backup, parts []backupPart) error {
 		return &admin.Error{Status: http.StatusBadRequest, Code: admin.CodeRequest, Hint: "restore it with the version of lbd that made it",
 			Detail: "the backup has state that this lbd does not know: " + strings.Join(unknown, ", ")}
 	case b.Parts["document"] == nil:
-		return &admin.Error{Status: http.StatusBadRequest, Code: admin.CodeRequest, Detail: "the backup has no document"}
+		return &admin.Error{Status: http.StatusBadRequest, Code: admin.CodeRequest, Detail: "the backup has no shared configuration"}
 	}
 	return nil
 }

@@ -20,7 +20,7 @@ func TestABackupOfAnotherFormatIsRefused(t *testing.T) {
 		{"a backup without overrides", admin.Backup{Version: 1, Parts: map[string]json.RawMessage{"document": document}}, ""},
 		{"a later format", admin.Backup{Version: 2, Parts: map[string]json.RawMessage{"document": document}}, "the backup has format 2, this lbd reads format 1"},
 		{"a part of a later lbd", admin.Backup{Version: 1, Parts: map[string]json.RawMessage{"document": document, "quotas": []byte("{}")}}, "quotas"},
-		{"no document", admin.Backup{Version: 1}, "has no document"},
+		{"no document", admin.Backup{Version: 1}, "has no shared configuration"},
 	} {
 		err := checkBackup(c.backup, parts)
 		if (err == nil) != (c.want == "") || err != nil && !strings.Contains(err.Error(), c.want) {

@@ -31,7 +31,7 @@ type edit struct {
 	mustMatch   bool   // reject it if it changes what the node serves
 	follows     bool   // it applies a revision of the cluster
 	alone       bool   // it changes the objects without a store
-	adopts      bool   // it moves the objects from the file to the document
+	adopts      bool   // it moves the objects from the file to the shared configuration
 	command     string // identifies the edit if its request is repeated; "": action
 	// commit, if set, is called after the workers have built the change. An error cancels the change.
 	commit func() error

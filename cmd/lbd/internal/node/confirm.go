@@ -33,7 +33,7 @@ func (e edit) newTrial(now running, at time.Time) (*api.Trial, error) {
 		return nil, fail(Conflict, fmt.Sprintf("run `lbctl config confirm` to keep the change, or `lbctl config rollback %s` to revert it", now.shownTrial().Back),
 			"generation %s is waiting for confirmation until %s, and blocks other changes", now.name(), clock(now.trial.Until))
 	case !e.confirmable:
-		return nil, fail(Invalid, "", "--confirm works only with changes of the document, not with %s", e.action)
+		return nil, fail(Invalid, "", "--confirm works only with changes of the shared configuration, not with %s", e.action)
 	case e.Confirm < minTrial || e.Confirm > maxTrial:
 		return nil, fail(Invalid, "such as 60s", "the time for --confirm must be between %s and %s, not %s", minTrial, maxTrial, e.Confirm)
 	}

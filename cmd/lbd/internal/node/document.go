@@ -139,7 +139,7 @@ func (n *Node) Diff(ctx context.Context, text []byte, name string) ([]api.Differ
 	return done.Changes, err
 }
 
-// Adopt moves the objects from the file to the document in data_dir, on all nodes of a cluster. If
+// Adopt moves the objects from the file to the shared configuration in data_dir, on all nodes of a cluster. If
 // the cluster has a document, they use that one instead.
 func (n *Node) Adopt(ctx context.Context, a api.ChangeOptions) (api.ChangeResult, error) {
 	if err := n.checkAdoption(); err != nil { // before it creates a store

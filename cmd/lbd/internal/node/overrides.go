@@ -142,7 +142,7 @@ func (n *Node) MayLeave(name string, a api.ChangeOptions) error {
 // Dismiss lets an unreachable node count as one that has left, so that commands no longer report it.
 func (n *Node) Dismiss(name string, a api.ChangeOptions) error {
 	if !slices.Contains(n.Unreachable(), name) {
-		return fail(NotFound, "a living node leaves by `lbctl node leave` there", "there is no unreachable node %q", name)
+		return fail(NotFound, "a live node leaves by `lbctl node leave` there", "there is no unreachable node %q", name)
 	}
 	if err := checkMatch(a, n.snapshot.Load().Generation); err != nil || a.DryRun {
 		return err

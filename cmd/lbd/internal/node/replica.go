@@ -124,7 +124,7 @@ func (n *Node) share() {
 		before := s.Drift
 		if s.State = n.replica.State(); s.Drift != nil && (before == nil || before.Document != s.Drift.Document) {
 			n.event(lb.Event{Kind: "config.drift", Subject: s.Drift.Document.String(),
-				Detail: fmt.Sprintf("this node cannot apply the document, so generation %s stays in use: %s",
+				Detail: fmt.Sprintf("this node cannot apply the shared configuration, so generation %s stays in use: %s",
 					n.running.name(), firstLine(s.Drift.Text))})
 		}
 	}
@@ -204,14 +204,14 @@ func (n *Node) documentProblems(s *Snapshot) []api.Problem {
 	if d := s.Drift; d != nil {
 		all = append(all, api.Problem{Subject: "document", Text: fmt.Sprintf("this node cannot apply %s, so %s stays in use: %s",
 			d.Document, s.Generation, firstLine(d.Text)),
-			Do: "fix the cause on this node, or edit the document; lbd retries automatically"})
+			Do: "fix the cause on this node, or edit the shared configuration; lbd retries automatically"})
 	}
 	for _, p := range s.Peers {
 		if one := s.ConfigStatuses[p.Name]; !p.Self && one.Alive && one.Drift != nil && len(all) < words.MaxNamed {
 			all = append(all, api.Problem{Subject: "node " + p.Name,
 				Text: fmt.Sprintf("cannot apply document %s, so an older one stays in use there: %s",
 					one.Drift.Document, firstLine(one.Drift.Text)),
-				Do: "fix the cause on that node, or edit the document"})
+				Do: "fix the cause on that node, or edit the shared configuration"})
 		}
 	}
 	return all

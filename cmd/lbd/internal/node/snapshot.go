@@ -217,7 +217,7 @@ func (n *Node) notes(d plan.Desired, s *Snapshot) []string {
 		notes = append(notes, fmt.Sprintf("listeners, routes, pools and services in %s are ignored, because they are configured with lbctl", s.File))
 	}
 	if s.Owner == datadir.OwnedDocument && errors.Is(n.sharing.Err, api.ErrNoStore) && len(s.Peers) > 1 {
-		notes = append(notes, "the document cannot be edited yet: lbd creates its store when most nodes are up")
+		notes = append(notes, "the configuration cannot be edited yet: lbd creates its store when most nodes are up")
 	}
 	if t := s.Trial; t != nil {
 		notes = append(notes, fmt.Sprintf("generation %s is waiting for confirmation: lbd reverts to %s at %s unless you run `lbctl config confirm`", s.Generation, t.Back, clock(t.Until)))

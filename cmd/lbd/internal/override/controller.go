@@ -2,7 +2,7 @@
 // urgent during an outage, so drains, disables and weights need no quorum, and a node that was down learns them
 // when it returns.
 //
-// Every node saves a table of all overrides, and merges the tables that it receives by gossip. Two living nodes
+// Every node saves a table of all overrides, and merges the tables that it receives by gossip. Two live nodes
 // publish each table, and others take over if they die. Every node also publishes a report: the commands that its
 // workers have applied, and the requests that are left on drained backends.
 //

@@ -138,12 +138,12 @@ func (r *replica) observe(find func(lb.BackendID) presence) {
 // collect removes the marks of the backends that this node has removed and that the peers lack. A discovered
 // backend has no other end, so a majority of the nodes does not wait for dead ones.
 func (r *replica) collect(peers []peer) {
-	living := slices.DeleteFunc(slices.Clone(peers), func(p peer) bool { return !p.alive })
+	live := slices.DeleteFunc(slices.Clone(peers), func(p peer) bool { return !p.alive })
 	ended := map[dot]bool{}
 	for id, b := range r.Backends {
 		asked := peers
-		if b.Presence == discovered && 2*(len(living)+1) > len(peers)+1 {
-			asked = living
+		if b.Presence == discovered && 2*(len(live)+1) > len(peers)+1 {
+			asked = live
 		}
 		if len(b.Ending) > 0 && !slices.ContainsFunc(asked, func(p peer) bool { return !slices.Contains(p.report.Absent, id) }) {
 			for _, d := range b.Ending {

@@ -58,11 +58,11 @@ func (h history) forgot(l purgeLog) bool {
 
 // relay returns the logs that this node must publish: a live node lacks them, no live author publishes
 // them, and no node with a lower name has them. The rest follows when the newest ones are executed.
-func (h history) relay(self string, living map[string]purgeReport, offered map[string]bool) (logs []purgeLog) {
+func (h history) relay(self string, live map[string]purgeReport, offered map[string]bool) (logs []purgeLog) {
 	size := 0
 	for _, l := range h.newestFirst() {
 		lacks, first := false, true
-		for name, r := range living {
+		for name, r := range live {
 			has := r.Logs[l.ID] >= l.last()
 			lacks = lacks || !has
 			first = first && !(has && name < self)

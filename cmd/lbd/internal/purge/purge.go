@@ -309,10 +309,10 @@ func (p *Purger) executePurges(ctx context.Context) {
 	p.mu.Unlock()
 	progressed := p.executeLogs(ctx, logs)
 
-	living := map[string]purgeReport{}
+	live := map[string]purgeReport{}
 	for _, r := range fromPeers(p.o, reportTopic, &p.reports) {
 		if r.Alive {
-			living[r.Member] = r.Value
+			live[r.Member] = r.Value
 		}
 	}
 	p.mu.Lock()
@@ -322,7 +322,7 @@ func (p *Purger) executePurges(ctx context.Context) {
 		p.savePurges()
 	}
 	err := reportTopic.Publish(p.o.Cluster, p.report(authors))
-	if relay := p.history.relay(p.o.Node, living, offered); relay != nil {
+	if relay := p.history.relay(p.o.Node, live, offered); relay != nil {
 		err = errors.Join(err, relayTopic.Publish(p.o.Cluster, relay))
 	} else {
 		err = errors.Join(err, relayTopic.Withdraw(p.o.Cluster))

@@ -71,20 +71,20 @@ func newModel(seed uint64, p planted) *model {
 func (m *model) upTo(d time.Duration) time.Duration { return time.Duration(m.random.Int64N(int64(d))) }
 func (m *model) anyNode() *modelNode                { return m.nodes[m.random.IntN(len(m.nodes))] }
 
-func (m *model) living() []*modelNode {
+func (m *model) live() []*modelNode {
 	return slices.DeleteFunc(slices.Clone(m.nodes), func(n *modelNode) bool { return !n.crashed.IsZero() })
 }
 
 func (m *model) run(d time.Duration) {
 	for range d / modelStep {
 		m.now = m.now.Add(modelStep)
-		for _, n := range m.living() {
+		for _, n := range m.live() {
 			own, state, _ := n.tracker.step(m.input(n), m.now)
 			if state.Withdrawn != n.state.Withdrawn {
 				n.changes++
 			}
 			n.state = state
-			for _, to := range m.living() {
+			for _, to := range m.live() {
 				to.inbox[n.name] = append(to.inbox[n.name], letter{m.now.Add(m.upTo(maxGossipDelay)), own})
 			}
 		}
@@ -149,8 +149,8 @@ func (m *model) cut(n *modelNode, incoming, outgoing bool) {
 }
 
 func (m *model) crash() {
-	if living := m.living(); len(living) > 1 {
-		living[m.random.IntN(len(living))].crashed = m.now
+	if live := m.live(); len(live) > 1 {
+		live[m.random.IntN(len(live))].crashed = m.now
 	}
 }
 
@@ -181,7 +181,7 @@ func (m *model) disturb() {
 
 // settled verifies a cluster that has had no event for a while.
 func (m *model) settled() error {
-	candidates := slices.DeleteFunc(m.living(), func(n *modelNode) bool { return n.draining })
+	candidates := slices.DeleteFunc(m.live(), func(n *modelNode) bool { return n.draining })
 	serving := slices.DeleteFunc(slices.Clone(candidates), func(n *modelNode) bool { return n.state.Withdrawn })
 	if len(candidates) > 0 && len(serving) == 0 {
 		return errors.New("all nodes have withdrawn")

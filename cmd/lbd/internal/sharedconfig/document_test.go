@@ -367,7 +367,7 @@ func TestAnExternalStoreAcceptsTheClientCertificate(t *testing.T) {
 	m.mustAdd("a")
 }
 
-func TestAnEditFailsWhileALivingNodeUsesAnotherStore(t *testing.T) {
+func TestAnEditFailsWhileALiveNodeUsesAnotherStore(t *testing.T) {
 	t.Parallel()
 	s := newSite(t, etcdtest.Start(t), 2)
 	s.nodes[1].apart.Store(true)

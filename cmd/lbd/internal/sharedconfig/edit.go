@@ -270,16 +270,16 @@ func (e *editor) obstacle(ctx context.Context, v view, own Local) (string, error
 	}
 	if own.Revision.Compare(v.head.Revision) > 0 {
 		e.r.Wake()
-		return "the store does not have the document of this node yet", nil
+		return "the store does not have the configuration of this node yet", nil
 	}
 	for _, p := range e.r.o.Peers() {
 		// The store has lost that revision, as with an old disk image of a voter.
 		if p.Alive && p.Runs.Compare(v.head.Revision) > 0 && !p.Runs.Unrelated(v.head.Revision) {
-			return "node " + p.Name + " has a newer document than the store, and has not reached it; check or stop that node", nil
+			return "node " + p.Name + " has a newer configuration than the store, and has not reached it; check or stop that node", nil
 		}
 	}
 	if name, err := e.r.unheard(ctx, v); name != "" || err != nil {
-		return "node " + name + " may have a newer document than the store, and has not reached it; check or stop that node", err
+		return "node " + name + " may have a newer configuration than the store, and has not reached it; check or stop that node", err
 	}
 	return "", nil
 }

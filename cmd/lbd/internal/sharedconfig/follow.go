@@ -211,16 +211,16 @@ func (f *follower) tendLock(ctx context.Context, v view) {
 // keeps its name, so that numbers never go back.
 func (f *follower) offer(ctx context.Context, v view, own Local) error {
 	if own.Trial {
-		return errors.New("the store lacks the document of this node, which has an unconfirmed change")
+		return errors.New("the store lacks the configuration of this node, which has an unconfirmed change")
 	}
-	d := Document{Entry{Revision: own.Revision, By: "lbd", Action: "take over the document of " + f.o.Node, Offered: true}, own.Text}
+	d := Document{Entry{Revision: own.Revision, By: "lbd", Action: "take over the configuration of " + f.o.Node, Offered: true}, own.Text}
 	if d.Incarnation == 0 {
 		d.Generation = state.Generation{Counter: max(d.Generation.Counter, v.head.Generation.Counter+1), Node: d.Inherited.Node}
 		d.Origin = cmp.Or(d.Origin, v.nextOrigin()) // it has one from an earlier store
 	}
 	switch err := f.write(ctx, v, d); {
 	case err == nil:
-		f.o.Log.Info("the store has taken over the document of this node", "revision", d.Generation)
+		f.o.Log.Info("the store has taken over the configuration of this node", "revision", d.Generation)
 	case !errors.Is(err, errConflict):
 		return fmt.Errorf("write revision %s to the store: %w", d.Generation, err)
 	}

@@ -52,7 +52,7 @@ func (m *model) word() string {
 	return fmt.Sprint("w", m.issued)
 }
 
-func (m *model) living(t *rapid.T) *member {
+func (m *model) live(t *rapid.T) *member {
 	alive := slices.DeleteFunc(slices.Clone(m.nodes), func(n *member) bool { return n.dead.Load() })
 	return alive[rapid.IntRange(0, len(alive)-1).Draw(t, "node")]
 }
@@ -69,7 +69,7 @@ func (m *model) added(n *member, word string) {
 }
 
 func (m *model) add(t *rapid.T) {
-	n, other, word := m.living(t), m.living(t), m.word()
+	n, other, word := m.live(t), m.live(t), m.word()
 	faults := map[string]func(send func() error) error{
 		"none": func(send func() error) error { return send() },
 		"lost": func(func() error) error { return context.DeadlineExceeded },
@@ -95,7 +95,7 @@ func (m *model) add(t *rapid.T) {
 
 func (m *model) repeat(t *rapid.T) {
 	if word := rapid.SampledFrom(m.words).Draw(t, "word"); m.numbers[word] > 0 {
-		m.added(m.living(t), word)
+		m.added(m.live(t), word)
 	}
 	for _, send := range m.late {
 		_ = send()
@@ -126,11 +126,11 @@ func (m *model) recover(t *rapid.T) {
 	for _, n := range rapid.Permutation(m.nodes).Draw(t, "order") {
 		n.start()
 	}
-	m.added(m.living(t), m.word())
+	m.added(m.live(t), m.word())
 }
 
 func (m *model) check(t *rapid.T) {
-	head, err := m.living(t).Head(context.Background())
+	head, err := m.live(t).Head(context.Background())
 	got := strings.Fields(string(head.Text))
 	if err != nil || !slices.Equal(got, m.words) || head.Generation.Counter != uint64(len(m.words)) {
 		t.Fatalf("revision %s has %v, error %v, want %v", head.Generation, got, err, m.words)

@@ -198,7 +198,7 @@ func verdict(p Peer, r Report, revision state.Revision) api.NodeResult {
 	case r.Runs.Compare(revision) >= 0:
 		return result(api.EditApplied, "")
 	case !p.Alive:
-		return result(api.EditUnreachable, "the node applies the document when it is reachable again")
+		return result(api.EditUnreachable, "the node applies the configuration when it is reachable again")
 	case seen && r.Independent:
 		return result(api.EditIndependent, "the node uses its own configuration file")
 	case seen && r.Error != "":

@@ -169,11 +169,11 @@ var (
 	ErrMinority = errors.New("this node does not see most nodes of the cluster, which may have a store already")
 	ErrJoining  = errors.New("this node has not received the configuration of its cluster yet")
 	ErrRejected = errors.New("the store rejects the change")
-	ErrBusy     = errors.New("the document cannot be edited now")
+	ErrBusy     = errors.New("the configuration cannot be edited now")
 	ErrReused   = errors.New("the request ID belongs to another command")
 	ErrNotKept  = errors.New("the history has no text of this revision")
 
-	ErrUnrelated = errors.New("the node has the document of another cluster; " +
+	ErrUnrelated = errors.New("the node has the configuration of another cluster; " +
 		"save it by `lbctl config show`, then run `lbctl config release --discard` and `lbctl config adopt` on it to use that of the store")
 )
 

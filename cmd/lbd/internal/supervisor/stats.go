@@ -36,7 +36,7 @@ type nodeCounters struct {
 // the last ones of each running worker.
 type totals struct {
 	Retired stats.Stats         `json:"retired"`
-	Living  map[int]stats.Stats `json:"living"` // by pid
+	Live    map[int]stats.Stats `json:"live"` // by pid
 	Drains  []stats.WorkerDrain `json:"drains,omitempty"`
 	Routes  stats.Breakdown     `json:"routes,omitzero"`
 	Hosts   stats.Breakdown     `json:"hosts,omitzero"`
@@ -179,9 +179,9 @@ func (sv *Supervisor) saveStats() {
 	sv.saving.Lock()
 	defer sv.saving.Unlock()
 	sv.mu.Lock()
-	t := totals{Retired: sv.counters.retired, Living: map[int]stats.Stats{}, Drains: sv.drainReports(), Routes: sv.counters.routes, Hosts: sv.counters.hosts}
+	t := totals{Retired: sv.counters.retired, Live: map[int]stats.Stats{}, Drains: sv.drainReports(), Routes: sv.counters.routes, Hosts: sv.counters.hosts}
 	for _, w := range sv.allWorkers() {
-		t.Living[w.pid] = w.stats
+		t.Live[w.pid] = w.stats
 	}
 	sv.mu.Unlock()
 	text, err := json.Marshal(t)
@@ -210,13 +210,13 @@ func (sv *Supervisor) restoreStats(all []foundWorker) {
 	sv.counters.retired, sv.counters.routes, sv.counters.hosts = t.Retired, t.Routes, t.Hosts
 	for _, w := range all {
 		received := w.worker.stats
-		w.worker.stats = t.Living[w.worker.pid]
+		w.worker.stats = t.Live[w.worker.pid]
 		if w.worker.finalStats { // its drain has ended during the adoption
 			sv.setStats(w.worker, received)
 		}
-		delete(t.Living, w.worker.pid)
+		delete(t.Live, w.worker.pid)
 	}
-	for _, gone := range t.Living {
+	for _, gone := range t.Live {
 		retireInto(&sv.counters.retired, gone)
 	}
 	for _, d := range t.Drains {

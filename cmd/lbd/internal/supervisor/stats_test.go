@@ -94,7 +94,7 @@ func TestFinalCountersThatArriveDuringAnAdoptionReplaceTheSavedOnes(t *testing.T
 	t.Parallel()
 	sv := &Supervisor{options: Options{RunDir: t.TempDir()}}
 	lingering := stats.Handover{Lingering: map[string]int{"busy": 1}}
-	sv.saveRecord(sv.totalsPath(), totals{Living: map[int]stats.Stats{7: {Handover: &lingering}}})
+	sv.saveRecord(sv.totalsPath(), totals{Live: map[int]stats.Stats{7: {Handover: &lingering}}})
 	final, err := json.Marshal(stats.Stats{Handover: &stats.Handover{Moved: 1}})
 	if err != nil {
 		t.Fatal(err)
