@@ -18,6 +18,7 @@ import (
 	"sync/atomic"
 	"syscall"
 	"time"
+	"unsafe"
 
 	"golang.org/x/sys/unix"
 
@@ -203,16 +204,28 @@ func (h *handover) execute(path string, missed chan os.Signal) error {
 	defer runtime.UnlockOSThread()
 	blockSignals()
 	h.Signals = append(h.Signals, pendingSignals(missed)...)
-	signal.Ignore(unix.SIGHUP, unix.SIGINT)
-	if missed != nil {
-		defer signal.Notify(missed, supervisorSignals...)
-	}
+	defer ignoreSignal(unix.SIGHUP)()
+	defer ignoreSignal(unix.SIGINT)()
 	text, err := json.Marshal(h)
 	if err != nil {
 		return err
 	}
 	err = syscall.Exec(path, os.Args, append(os.Environ(), handoverEnv+"="+string(text)))
 	return fmt.Errorf("execute %s: %w", path, err)
+}
+
+// ignoreSignal lets the kernel discard a signal, also after an execution, and returns the function that restores its handler.
+// signal.Ignore is no substitute: the Go runtime ends the process if another thread is entering the handler at that moment.
+func ignoreSignal(s syscall.Signal) (restore func()) {
+	const sigIgn, maskBytes = 1, 8
+	type action struct{ handler, flags, restorer, mask uint64 } // of rt_sigaction(2) on amd64 and arm64
+	swap := func(to action) (old action) {
+		// It fails only for an invalid signal or address.
+		_, _, _ = unix.RawSyscall6(unix.SYS_RT_SIGACTION, uintptr(s), uintptr(unsafe.Pointer(&to)), uintptr(unsafe.Pointer(&old)), maskBytes, 0, 0)
+		return old
+	}
+	old := swap(action{handler: sigIgn})
+	return func() { swap(old) }
 }
 
 // supervisorSignals are the signals that a supervisor handles. Without a handler, each of

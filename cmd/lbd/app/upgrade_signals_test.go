@@ -9,6 +9,7 @@ import (
 	"runtime"
 	"slices"
 	"strings"
+	"sync"
 	"sync/atomic"
 	"testing"
 	"time"
@@ -38,6 +39,27 @@ func TestASuccessorGetsTheLastSignal(t *testing.T) {
 			t.Fatalf("signal %d: the successor gets %v", n, got)
 		}
 	}
+}
+
+// A reload may arrive at any instruction of an upgrade. A failure ends the whole test binary.
+func TestASignalThatArrivesWhileItBecomesIgnoredEndsNoProcess(t *testing.T) {
+	received := make(chan os.Signal, 1)
+	signal.Notify(received, unix.SIGHUP)
+	defer signal.Stop(received)
+	var done atomic.Bool
+	var sender sync.WaitGroup
+	sender.Go(func() {
+		for !done.Load() {
+			unix.Kill(os.Getpid(), unix.SIGHUP)
+		}
+	})
+	for range 200 {
+		<-received // the handler is restored
+		ignoreSignal(unix.SIGHUP)()
+	}
+	done.Store(true)
+	sender.Wait()
+	pendingSignals(received) // the last one must not meet the default action
 }
 
 // The Go runtime unblocks SIGHUP when it starts, before the binary can install a handler.
