@@ -59,6 +59,8 @@ type fetch struct {
 	replaces uint64 // version of the stored response whose slice is fetched
 	backend  uint64 // that sends the response, or has sent its other parts; as in fetchRecord
 
+	waitsForStore bool // the backend is paused, and timer is set
+
 	direct bool       // the request gets the rest of its body without the store, see direct.go
 	window bodyWindow // of a body that is not stored
 
@@ -385,7 +387,7 @@ func (f *fetch) Room() int {
 // the buffer of its connection: only that exchange resumes the fetch.
 func (f *fetch) Buffered() int {
 	switch r := f.requester(); {
-	case f.fill != nil && f.waitsForStore(), r != nil && r.relays && r.Body.paused:
+	case f.fill != nil && f.waitsForStore && f.timer.Armed(), r != nil && r.relays && r.Body.paused:
 		return engine.HighWater + 1
 	case r != nil && f.direct:
 		return len(r.Body.direct.buffer)

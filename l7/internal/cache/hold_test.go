@@ -9,11 +9,13 @@ import (
 	"github.com/cirque-lb/lb/l7"
 	"github.com/cirque-lb/lb/l7/internal/cachestore"
 	"github.com/cirque-lb/lb/l7/internal/engine"
+	"github.com/cirque-lb/lb/l7/internal/loop"
 )
 
 func TestAClientAboveItsShareStopsPinningOnlyBehindAnotherReader(t *testing.T) {
 	const slice = cachestore.SliceSize
-	store, object := fillingObject(t, 2*slice)
+	store, fill := startFill(t, 2*slice)
+	object := fill.Object()
 	object.Reach(2 * slice)
 	r := Reader{x: new(engine.Exchange), cache: &RouteCache{Store: store}, thread: &thread{cache: new(Cache)}}
 	r.x.View = &engine.View{Snapshot: &engine.Snapshot{Config: new(config.Config)}}
@@ -35,8 +37,27 @@ func TestAClientAboveItsShareStopsPinningOnlyBehindAnotherReader(t *testing.T) {
 	}
 }
 
-// fillingObject returns an object of which a fetch has stored size bytes, and its store.
-func fillingObject(t *testing.T, size int) (*cachestore.Store, cachestore.Object) {
+// A reader in another worker may ask for a pause just after the fetch has decided to continue.
+func TestAFetchPausesItsBackendOnlyWithATimerThatResumesIt(t *testing.T) {
+	l, err := loop.New()
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer l.Close()
+	_, fill := startFill(t, 2*cachestore.SliceSize)
+	f := &fetch{fill: fill, thread: &thread{Thread: &engine.Thread{Loop: l}}}
+	f.pauseForStore()
+	fill.Object().Pause(l.Time())
+	if f.Buffered() > engine.HighWater {
+		t.Error("the backend is paused without a timer")
+	}
+	if f.pauseForStore(); f.Buffered() <= engine.HighWater || !f.timer.Armed() {
+		t.Errorf("after the next piece: %d bytes count as buffered, and the timer is set: %v", f.Buffered(), f.timer.Armed())
+	}
+}
+
+// startFill returns a store, and a fill that has stored size bytes in it.
+func startFill(t *testing.T, size int) (*cachestore.Store, *cachestore.Fill) {
 	t.Helper()
 	memory, err := cachestore.Create(64 << 20)
 	if err != nil {
@@ -55,5 +76,5 @@ func fillingObject(t *testing.T, size int) (*cachestore.Store, cachestore.Object
 	if _, err := fill.Append(make([]byte, size)); err != nil {
 		t.Fatal(err)
 	}
-	return store, fill.Object()
+	return store, fill
 }

@@ -25,10 +25,7 @@ func (f *fetch) append(p []byte, end bool) {
 		f.pending = l.Append(f.pending, p)
 	}
 	f.flight.progress()
-	switch {
-	case f.waitsForStore():
-		l.Set(&f.timer, storeTick, f)
-	case end:
+	if !f.pauseForStore() && end {
 		f.complete()
 	}
 }
@@ -56,9 +53,16 @@ func (f *fetch) write(p []byte) (rest []byte, ok bool) {
 	return p, true
 }
 
-// waitsForStore reports whether the backend is paused: the store is full, or all readers are too far behind.
-func (f *fetch) waitsForStore() bool {
-	return len(f.pending) > 0 || !f.bodyEnded && f.fill.Paused(f.thread.Loop.Time())
+// pauseForStore pauses the backend until the next tick if the store is full, or if all readers are too far behind, and
+// reports whether it has. A reader in another worker may ask for a pause at any instruction, so only this function
+// reads that request: a pause without the timer would never end.
+func (f *fetch) pauseForStore() bool {
+	l := f.thread.Loop
+	f.waitsForStore = len(f.pending) > 0 || !f.bodyEnded && f.fill.Paused(l.Time())
+	if f.waitsForStore {
+		l.Set(&f.timer, storeTick, f)
+	}
+	return f.waitsForStore
 }
 
 // Expired handles the timers of the fetch.
@@ -87,8 +91,7 @@ func (f *fetch) storePending() {
 	switch waited := l.Now() - f.fullSince; {
 	case len(f.pending) > 0 && (waited > sharedStoreWait || waited > storeWait && !f.fill.Read(l.Time())):
 		f.stopStoring()
-	case f.waitsForStore():
-		l.Set(&f.timer, storeTick, f)
+	case f.pauseForStore():
 	case f.bodyEnded:
 		f.complete()
 		if f.x == nil {
