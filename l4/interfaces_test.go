@@ -9,6 +9,7 @@ import (
 
 	"github.com/cirque-lb/lb"
 	"github.com/cirque-lb/lb/internal/testing/poll"
+	"github.com/cirque-lb/lb/internal/testing/testenv"
 	"github.com/cirque-lb/lb/l4"
 	"github.com/cirque-lb/lb/l4/l4test"
 )
@@ -16,6 +17,7 @@ import (
 // ip runs commands of ip(8) in a namespace.
 func (s *site) ip(ns *l4test.Namespace, commands ...string) {
 	s.t.Helper()
+	testenv.NeedPrograms(s.t, "ip", "nsenter")
 	batch := ns.Command("ip", "-batch", "-")
 	batch.Stdin = strings.NewReader(strings.Join(commands, "\n") + "\n")
 	if out, err := batch.CombinedOutput(); err != nil {

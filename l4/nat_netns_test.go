@@ -258,6 +258,7 @@ func TestNATDropsNewFlowsAtItsLimits(t *testing.T) {
 
 // narrow lowers the MTU of a route, which the hosts at its ends learn only by ICMP.
 func (s *natSite) narrow(network int, device string) {
+	testenv.NeedPrograms(s.t, "ip", "nsenter")
 	for _, host := range []string{"10.0.%d.2", "fd00:%d::2"} {
 		s.check(s.router.Command("ip", "route", "add", fmt.Sprintf(host, network), "dev", device, "mtu", "lock", "1300").Run())
 	}

@@ -10,6 +10,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/cirque-lb/lb/internal/testing/testenv"
 	"github.com/cirque-lb/lb/l4"
 	"github.com/cirque-lb/lb/l4/l4test"
 )
@@ -27,6 +28,7 @@ func TestUnansweredVIPsAreFound(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
+	testenv.NeedPrograms(t, "ip", "nsenter")
 	network := l4test.New(fmt.Sprintf("l4l%d", os.Getpid()))
 	t.Cleanup(func() { check(network.Close()) })
 	node, err := network.Namespace("node")

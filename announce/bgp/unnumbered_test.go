@@ -15,6 +15,7 @@ import (
 	"github.com/cirque-lb/lb"
 	"github.com/cirque-lb/lb/config"
 	"github.com/cirque-lb/lb/internal/testing/poll"
+	"github.com/cirque-lb/lb/internal/testing/testenv"
 )
 
 // Each router has the interface port, and no address but its link-local one.
@@ -75,6 +76,7 @@ func inNamespaces(t *testing.T) bool {
 	if os.Geteuid() != 0 {
 		t.Skip("needs root")
 	}
+	testenv.NeedPrograms(t, "ip", "mount")
 	t.Parallel()
 	dir, err := os.MkdirTemp("", "bgp") // FRR cannot enter t.TempDir
 	if err != nil {

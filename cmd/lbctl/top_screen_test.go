@@ -104,6 +104,7 @@ func TestTopOnATerminal(t *testing.T) {
 	if testing.Short() {
 		t.Skip("needs a build of lbd and starts processes")
 	}
+	testenv.NeedPrograms(t, "stty")
 	lbctl, socket := topWorld(t)
 	shell := exec.Command("sh", "-c", "echo before; "+lbctl+" --addr "+socket+" top --every 500ms; echo after $?; stty -a | grep -o ' -*icanon'")
 	shell.Env = append(os.Environ(), "TERM=xterm", "NO_COLOR=", "LC_ALL=C.UTF-8")

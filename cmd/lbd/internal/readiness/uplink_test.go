@@ -10,6 +10,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/cirque-lb/lb/internal/testing/testenv"
 	"github.com/cirque-lb/lb/l4/l4test"
 )
 
@@ -30,6 +31,7 @@ func newSite(t *testing.T) *site {
 	if os.Geteuid() != 0 {
 		t.Skip("needs root")
 	}
+	testenv.NeedPrograms(t, "ip", "nsenter")
 	t.Parallel()
 	s, network := &site{t: t, now: time.Now()}, l4test.New(fmt.Sprint("uplink", os.Getpid(), "-", sites.Add(1)))
 	t.Cleanup(func() { network.Close() })
