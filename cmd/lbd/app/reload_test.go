@@ -2,7 +2,6 @@ package app
 
 import (
 	"bufio"
-	"bytes"
 	"errors"
 	"flag"
 	"fmt"
@@ -196,13 +195,7 @@ func (s *site) large(routes, backends int) string {
 func TestAnIdleLbdEndsAtOnce(t *testing.T) {
 	t.Parallel()
 	s := newSite(t)
-	text, err := os.ReadFile(s.file())
-	if err == nil {
-		err = os.WriteFile(s.file(), bytes.Replace(text, []byte("timeout: 5s"), []byte("timeout: 1h"), 1), 0o644)
-	}
-	if err != nil {
-		t.Fatal(err)
-	}
+	s.replaceInFile("timeout: 5s", "timeout: 1h")
 	c := s.start()
 	workers := s.pids()
 	c.Process.Signal(syscall.SIGTERM)
