@@ -59,7 +59,8 @@ func TestAPanicInAHandoverAffectsOnlyItsGroup(t *testing.T) {
 			p := startTwoProxies(t, labOptions{filters: map[string]l7.Filter{"look": look}, log: panics.logger()}, document)
 			from, to := p.holder, p.far
 			before := dialHandoverClient(t, from.addr, upgradeToEcho)
-			faulty, backend := from.dial().send("GET /faulty HTTP/1.1\r\nHost: a\r\n\r\n"), <-accepted
+			// The sweep of the loop would read the damaged pool of a request that can be retried.
+			faulty, backend := from.dial().send("POST /faulty HTTP/1.1\r\nHost: a\r\nContent-Length: 0\r\n\r\n"), <-accepted
 			backend.request()
 			after := dialHandoverClient(t, from.addr, upgradeToEcho)
 
