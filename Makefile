@@ -23,6 +23,7 @@ run: ## the quickstart: lbd with three demo backends; no root
 	@bin/demo
 
 # Most tests wait for timers and other processes, so several run per CPU, and the slowest packages begin first.
+# The thorough tests compute more, so fewer of them run at once: otherwise they starve the tests that have time-outs.
 # RAPID_CHECKS is the number of cases per property test. make check runs vet, and compiles the packages without tests.
 # go test does not notice a variable that is read before the first test, so the thorough run must not use its cache.
 SLOWEST = ./cmd/lbd/app ./l7/proxy ./l4 ./cmd/lbctl ./cmd/lbd/internal/acme ./cluster ./test/conformance/behave
@@ -32,7 +33,7 @@ test: export LBD_TEST_BIN = $(CURDIR)/bin
 test: build ## all tests; as root also those of packets; LBD_TEST_THOROUGH=1 runs longer; ARGS=-count=1 ignores earlier results
 	@$(GO) tool -n pebble >/dev/null && $(GO) tool -n pebble-challtestsrv >/dev/null # the CA of the tests; they would wait for its build
 	@packages=$(TESTED) && $(GO) run ./internal/testreport $(if $(SKIPS),-skips $(SKIPS)) \
-	  $(GO) test -json -vet=off -timeout 30m -p $$((2 * $$(nproc))) -parallel 8 $(if $(LBD_TEST_THOROUGH),-count=1) $(ARGS) $(SLOWEST) $$packages
+	  $(GO) test -json -vet=off -timeout 30m -p $$((2 * $$(nproc))) $(if $(LBD_TEST_THOROUGH),-parallel 4 -count=1,-parallel 8) $(ARGS) $(SLOWEST) $$packages
 
 build: ## bin/lbd, bin/lbctl, and bin/lbd-store for clusters
 	$(NEEDS_LINUX)

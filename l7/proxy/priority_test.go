@@ -127,8 +127,8 @@ func (l *logLines) awaitLines(t *testing.T, n int) {
 }
 
 // Stream 5 has no window, so its timeout shows that stream 3 has waited for as long.
+// The test runs alone, because a client that waits a second for the CPU has really stalled.
 func TestAnHTTP2StreamBehindAMoreUrgentOneIsNotStalled(t *testing.T) {
-	t.Parallel()
 	l := startLab(t, labOptions{}, pool(startSizedOrigin(t)))
 	l.setTimeoutsH2(func(t *engine.TimeoutsH2) { t.Stall = time.Second })
 	r := l.raw()
@@ -194,8 +194,8 @@ func TestPrioritiesOrderHTTP3Responses(t *testing.T) {
 	}
 }
 
+// It runs alone, as the test of HTTP/2 does.
 func TestAnHTTP3StreamBehindMoreUrgentOnesIsNeitherStalledNorStarved(t *testing.T) {
-	t.Parallel()
 	l := startLabH3(t, labOptions{}, listenerTLS("", startSizedOrigin(t)))
 	l.setTimeouts(func(to *server.TimeoutsH3) { to.Check, to.Stall = 20*time.Millisecond, time.Second })
 	r := l.rawNarrow()

@@ -112,9 +112,9 @@ func (s *site) goroutines() (all int) {
 }
 
 // A document with up to 10 000 backends and 1 000 routes is applied while a client
-// sends requests. The test bounds the longest response time.
+// sends requests. The test bounds the longest response time. It runs alone, because the workers need
+// a second of CPU time within the supervisor's time-out.
 func TestALargeDocumentIsAppliedBesideRequests(t *testing.T) {
-	t.Parallel()
 	if testing.Short() {
 		t.Skip("takes seconds")
 	}
