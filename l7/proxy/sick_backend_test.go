@@ -8,6 +8,7 @@ import (
 	"net/netip"
 	"os"
 	"regexp"
+	"strconv"
 	"strings"
 	"sync/atomic"
 	"testing"
@@ -168,6 +169,60 @@ func TestAKeyThatFailsDoesNotCountAgainstItsBackend(t *testing.T) {
 			t.Fatal("a backend is suspended")
 		}
 	}
+}
+
+// keyedPool has two backends that respond with their number, and a client with a hash or a session.
+type keyedPool struct {
+	*browser
+	own   int         // the client's backend
+	isBad atomic.Bool // own resets every request; all backends reset /bad
+}
+
+// eachKeyedPool runs a test with a hash and with a session.
+func eachKeyedPool(t *testing.T, test func(*testing.T, *keyedPool)) {
+	t.Parallel()
+	for _, settings := range []string{"balance: maglev", "sticky: edge"} {
+		t.Run(settings, func(t *testing.T) {
+			t.Parallel()
+			p := new(keyedPool)
+			start := func(i int) *origin {
+				return startOrigin(t, func(c *peer) {
+					for head := c.request(); head != ""; head = c.request() {
+						if strings.Contains(head, "/bad") || p.isBad.Load() && i == p.own {
+							return
+						}
+						c.send(fmt.Sprint("HTTP/1.1 200 OK\r\nContent-Length: 1\r\n\r\n", i))
+					}
+				})
+			}
+			p.browser = startLab(t, labOptions{}, poolWith(settings, start(0), start(1))).browser()
+			p.own, _ = strconv.Atoi(p.get("/"))
+			test(t, p)
+		})
+	}
+}
+
+func (p *keyedPool) wantBackend(t *testing.T, i int) {
+	t.Helper()
+	if got := p.get("/"); got != strconv.Itoa(i) {
+		t.Fatalf("got %q, want backend %d", got, i)
+	}
+}
+
+func TestARequestWithAKeyIsRetriedElsewhereAfterItsIdleAndItsNewConnection(t *testing.T) {
+	eachKeyedPool(t, func(t *testing.T, p *keyedPool) {
+		p.isBad.Store(true)
+		p.wantBackend(t, 1-p.own)
+	})
+}
+
+func TestARequestThatEndsEveryConnectionDoesNotMoveItsKey(t *testing.T) {
+	eachKeyedPool(t, func(t *testing.T, p *keyedPool) {
+		for range 2 * engine.MaxSilentEnds {
+			p.send("POST", "/bad", "Content-Length: 0")
+		}
+		p.wantBackend(t, p.own)
+	})
 }
 
 func TestAClientThatGivesUpOnASilentBackendCountsAgainstIt(t *testing.T) {

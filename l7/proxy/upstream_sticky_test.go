@@ -21,7 +21,9 @@ type browser struct {
 func (l *lab) browser() *browser { return &browser{l, map[string]string{}} }
 
 // get returns the body of the response. Each request has a connection of its own.
-func (b *browser) get(path string, fields ...string) string {
+func (b *browser) get(path string, fields ...string) string { return b.send("GET", path, fields...) }
+
+func (b *browser) send(method, path string, fields ...string) string {
 	var cookies []string
 	for name, value := range b.cookies {
 		cookies = append(cookies, name+"="+value)
@@ -29,7 +31,7 @@ func (b *browser) get(path string, fields ...string) string {
 	if cookies != nil {
 		fields = append(fields, "Cookie: "+strings.Join(cookies, "; "))
 	}
-	res := b.lab.dial().send("GET " + path + " HTTP/1.1\r\n" + strings.Join(append(fields, "Host: a"), "\r\n") + "\r\n\r\n").response()
+	res := b.lab.dial().send(method + " " + path + " HTTP/1.1\r\n" + strings.Join(append(fields, "Host: a"), "\r\n") + "\r\n\r\n").response()
 	for _, text := range setCookies(res) {
 		c, err := http.ParseSetCookie(text)
 		if err != nil {

@@ -91,6 +91,12 @@ func (x *Exchange) keepsAffinity() bool {
 	return x.Session.Attempt <= 1 || x.Session.Attempt == 2 && x.history.needsNewConnection
 }
 
+// followsKey reports whether a hash or a session has selected the backend, although another one could serve the request.
+func (x *Exchange) followsKey() bool {
+	c := x.Backend.Pool.Config
+	return x.pickedByBalancer && !x.load.isFree && (c.Hashes() || c.Sticky != nil)
+}
+
 // pickMatching selects the first backend of the pool that matches and is not drained, or returns nil.
 func (x *Exchange) pickMatching(matches func(*Backend) bool) *Backend {
 	for i, b := range x.View.PoolViews[x.Pool().Index].Backends {
@@ -131,6 +137,9 @@ func (x *Exchange) pickByBalancer() {
 func (x *Exchange) connect(b *Backend) {
 	x.setBackend(b)
 	x.attemptedAt = x.Thread.Loop.Now()
+	if b == x.history.closedIdle && x.followsKey() && x.hasUntriedBackend() {
+		x.history.retriedSameBackend = true
+	}
 	reserved := (!b.HasWaitersBefore(x.load.isFree) || x.boundTo(b.Pool) != nil) && b.reserve()
 	if !reserved && b.Load.drained.Load() {
 		x.pickByBalancer()

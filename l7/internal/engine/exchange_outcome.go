@@ -58,7 +58,11 @@ func (x *Exchange) endAttempt(e *l7.Error) {
 		case x.isRoutine(e) && !e.Sent:
 		default:
 			if e.Failure == l7.FailedNoResponse && !x.connectionReused {
-				b.Endpoint.Reachability.connectionEnded(now)
+				var key uint64
+				if x.followsKey() {
+					key, _ = x.affinityKey()
+				}
+				b.Endpoint.connectionEnded(now, key)
 			}
 			x.observe(balance.Failed)
 		}

@@ -42,6 +42,19 @@ type attemptHistory struct {
 	needsNewConnection bool  // the next attempt uses no idle connection
 	blamesBackend      bool  // an attempt has failed in a way that healthy backends do not cause
 	isolated           bool  // the backend closed an HTTP/2 connection during this request: the next attempt shares no connection
+
+	// closedIdle is the backend whose idle connection ended at this request. If the request returns to it, as one with a
+	// hash or a session does, retriedSameBackend leaves it its retry at another backend.
+	closedIdle         *Backend
+	retriedSameBackend bool
+}
+
+// counted returns how many of the first n attempts count in retry.attempts.
+func (h *attemptHistory) counted(n int) int {
+	if h.retriedSameBackend {
+		n--
+	}
+	return n - h.unprocessed
 }
 
 func (h *attemptHistory) failed(e *l7.Error) {
@@ -76,7 +89,7 @@ func (x *Exchange) needsReplayBuffer() bool {
 // attemptsLeft reports whether retry.attempts allows one more attempt. Attempts that
 // no backend processed do not count.
 func (x *Exchange) attemptsLeft() bool {
-	return x.Session.Attempt-x.history.unprocessed < x.Route.Config.Retry.Attempts
+	return x.history.counted(x.Session.Attempt) < x.Route.Config.Retry.Attempts
 }
 
 // attemptFailed starts another attempt if the route allows it, and responds with e if not.
@@ -286,6 +299,9 @@ func (x *Exchange) retry(e *l7.Error) {
 		h.blamesBackend = true
 	} else if x.Pool().Config.Hashes() && len(h.tried) > 0 { // the key keeps its backend
 		h.tried = h.tried[:len(h.tried)-1]
+	}
+	if x.isRoutine(e) && !httpmsg.IsUnprocessed(e) && !x.history.needsNewConnection {
+		x.history.closedIdle = x.Backend
 	}
 	x.history.retried(e, x.connectionReused)
 	x.attempt()

@@ -30,8 +30,13 @@ type Reachability struct {
 // if its own backend is down. A backend that closes only some connections is not avoided.
 const MaxSilentEnds = 3
 
-// connectionEnded records a new connection that ended without a response to its request.
-func (r *Reachability) connectionEnded(now time.Duration) {
+// connectionEnded records a new connection that ended without a response to its request. key is balance.Outcome.Key:
+// repeated requests with one key count once, since they may end the connections of every backend.
+func (e *Endpoint) connectionEnded(now time.Duration, key uint64) {
+	r := &e.Reachability
+	if e.silentKey.Swap(key) == key && key != 0 && r.silentEnds.Load() > 0 {
+		return
+	}
 	if r.silentEnds.Add(1) >= MaxSilentEnds {
 		r.ConnectFailed(now)
 	}
