@@ -19,6 +19,8 @@ type Primary struct {
 	Name    string `json:"name,omitempty"`   // the host name, by which it keeps its place at a new address
 	Term    uint64 `json:"term"`             // grows with each replacement
 	Passes  bool   `json:"passes,omitempty"` // it is up on that node, and not drained
+	// Contested: another backend passed when this one last did. That is no successor, so it does not replace a busy primary.
+	Contested bool `json:"contested,omitempty"`
 }
 
 // Primaries has the primary of each pool with config.Pool.KeepsPrimary that has ever had one.
@@ -47,8 +49,9 @@ func nextPrimary(p *config.Pool, facts []state.Backend, own Primary, peers []Pri
 	}
 	best := strongest(p, claims)
 	i, term := best.indexIn(p), best.Term
+	contested := own.Contested && i == own.indexIn(p)
 	// Usable includes a primary without a result, for which the pool waits.
-	if stays := best.Passes || i >= 0 && facts[i].Verdict() == state.Usable; !stays {
+	if stays := best.Passes || i >= 0 && (facts[i].Verdict() == state.Usable || contested && facts[i].Verdict() == state.Busy); !stays {
 		if first := state.Select(state.PolicyOf(p), facts).Selected; len(first) > 0 && passes(first[0]) {
 			i, term = first[0], max(term, own.Term)+1
 		}
@@ -56,7 +59,13 @@ func nextPrimary(p *config.Pool, facts []state.Backend, own Primary, peers []Pri
 	if i < 0 {
 		return own // discovery may list it again
 	}
-	return Primary{Address: p.Backends[i].Address, Name: p.Backends[i].Name, Term: term, Passes: passes(i)}
+	if passes(i) {
+		contested = false
+		for other := range facts {
+			contested = contested || other != i && passes(other)
+		}
+	}
+	return Primary{Address: p.Backends[i].Address, Name: p.Backends[i].Name, Term: term, Passes: passes(i), Contested: contested}
 }
 
 // strongest returns the claim whose backend serves on the most nodes, and among these the newest one. It ignores

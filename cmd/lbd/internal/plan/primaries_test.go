@@ -3,6 +3,7 @@ package plan
 import (
 	"math/rand/v2"
 	"slices"
+	"strings"
 	"testing"
 
 	"github.com/cirque-lb/lb"
@@ -67,6 +68,7 @@ func TestNodesAgreeOnAPrimaryAndKeepItWhileItPassesOnOne(t *testing.T) {
 				}
 			}
 			now := nodes[0].Primaries["db"].Address
+			isContested := slices.ContainsFunc(nodes, func(f Observed) bool { return f.Primaries["db"].Contested && f.Health[id(now)] == lb.Busy })
 			switch {
 			case slices.ContainsFunc(nodes, func(f Observed) bool { return f.Primaries["db"].Address != now }):
 				t.Fatalf("seed %d, step %d: the nodes disagree", seed, step)
@@ -74,10 +76,32 @@ func TestNodesAgreeOnAPrimaryAndKeepItWhileItPassesOnOne(t *testing.T) {
 				t.Fatalf("seed %d, step %d: %s replaces %s, which passes", seed, step, now, before)
 			case now != before && !passes(now):
 				t.Fatalf("seed %d, step %d: %s takes over without passing", seed, step, now)
-			case !passes(now) && slices.ContainsFunc(addresses, passes) && !slices.ContainsFunc(nodes, func(f Observed) bool { return len(f.Health) == 0 }):
+			case !passes(now) && !isContested && slices.ContainsFunc(addresses, passes) && !slices.ContainsFunc(nodes, func(f Observed) bool { return len(f.Health) == 0 }):
 				t.Fatalf("seed %d, step %d: %s fails everywhere, but stays", seed, step, now)
 			}
 			files = append(files, nodes[0].Primaries)
+		}
+	}
+}
+
+func TestABusyPrimaryYieldsToASuccessorButNotToItsPredecessor(t *testing.T) {
+	t.Parallel()
+	const states = "?udb" // in the order of lb.Health
+	for steps, want := range map[string]string{
+		"du uu ub":    "b:1",
+		"du uu ub ud": "a:1",
+		"du db ub":    "a:1",
+		"du uu du ub": "a:1",
+	} {
+		f := Observed{Config: databasePool("a:1", "b:1"), Health: map[lb.BackendID]lb.Health{}}
+		for step := range strings.FieldsSeq(steps) {
+			for i, b := range f.Config.Pools[0].Backends {
+				f.Health[b.ID("db")] = lb.Health(strings.IndexByte(states, step[i]))
+			}
+			f.Primaries = NextPrimaries(f, nil)
+		}
+		if s := WorkerState(f); !slices.Equal(s.Writers["db"], []string{want}) {
+			t.Errorf("%s: the writers are %v, want %s", steps, s.Writers, want)
 		}
 	}
 }
