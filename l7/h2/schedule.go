@@ -10,6 +10,10 @@ import "cmp"
 // whatever its priority. Streams that would starve thus share 1/17 of the connection.
 const maxOvertaken = 16 * frameSize
 
+// ShortOutput is the most that a stream of events or a small response has queued. Such output would wait for a whole turn
+// of each starving download before it, so it ignores priorities in the second half of each maxOvertaken.
+const ShortOutput = 1 << 10
+
 // pump moves DATA frames into the output.
 func (c *Conn) pump() {
 	for c.senders != nil && c.err == nil && c.pending() < outTarget {
@@ -17,10 +21,11 @@ func (c *Conn) pump() {
 		if s == nil {
 			return
 		}
-		if s != c.senders {
-			c.overtaken += int32(c.fits(s, s.queue.size))
+		overtaken := c.overtaken + int32(c.fits(s, s.queue.size))
+		usesTurn := s == c.senders && (s.queue.size > ShortOutput || c.overtaken >= maxOvertaken)
+		if c.removeSender(s); !usesTurn && c.senders != nil {
+			c.overtaken = overtaken
 		}
-		c.removeSender(s)
 		c.sendQueued(s)
 	}
 }
@@ -30,7 +35,16 @@ func (c *Conn) nextSender() *Stream {
 	switch {
 	case c.sendWindow <= 0 || c.allowance <= 0:
 		return c.senderWithoutData()
-	case !c.prioritized || c.overtaken >= maxOvertaken:
+	case c.overtaken >= maxOvertaken:
+		return c.senders
+	case c.overtaken >= maxOvertaken/2:
+		for s := range c.eachSender {
+			if s.queue.size <= ShortOutput {
+				return s
+			}
+		}
+	}
+	if !c.prioritized {
 		return c.senders
 	}
 	return c.mostUrgent()

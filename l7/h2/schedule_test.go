@@ -4,6 +4,7 @@ import (
 	"fmt"
 	"math/rand/v2"
 	"slices"
+	"strings"
 	"testing"
 
 	"golang.org/x/net/http2"
@@ -74,19 +75,29 @@ func (m *scheduleModel) leave(s *modelStream) {
 }
 
 func (m *scheduleModel) nextFrame() string {
+	short := slices.IndexFunc(m.waiting, func(s *modelStream) bool { return s.queued <= 1<<10 })
+	if short >= 0 && m.overtaken >= 128<<10 && m.overtaken < 256<<10 {
+		return m.send(m.waiting[short])
+	}
 	for _, s := range m.waiting {
 		outranked := slices.ContainsFunc(m.waiting, func(o *modelStream) bool {
 			return o.urgency < s.urgency || o.urgency == s.urgency && !o.incremental && !s.incremental && o.id < s.id
 		})
 		if !outranked || m.overtaken >= 256<<10 {
-			n := min(s.queued, s.window, 16<<10)
-			s.queued, s.window, m.overtaken = s.queued-n, s.window-n, m.overtaken+n
-			m.leave(s)
-			m.enter(s)
-			return fmt.Sprintf("DATA %d %d", s.id, n)
+			return m.send(s)
 		}
 	}
 	return ""
+}
+
+func (m *scheduleModel) send(s *modelStream) string {
+	n, before, keepsTurn := min(s.queued, s.window, 16<<10), m.overtaken, s.queued <= 1<<10 && m.overtaken < 256<<10
+	s.queued, s.window, m.overtaken = s.queued-n, s.window-n, before+n
+	if m.leave(s); keepsTurn && len(m.waiting) > 0 {
+		m.overtaken = before + n
+	}
+	m.enter(s)
+	return fmt.Sprintf("DATA %d %d", s.id, n)
 }
 
 // runSchedule applies random events to a server and the model, and returns their first difference. plant changes the
@@ -177,6 +188,32 @@ func twoRequests(t *testing.T, first, second string) (*Conn, *reader) {
 		t.Fatal(err)
 	}
 	return c, r
+}
+
+func TestShortResponsesDoNotWaitForATurnEach(t *testing.T) {
+	t.Parallel()
+	c, _, w, r := server(t, Config{})
+	_ = w.WriteSettings(http2.Setting{ID: http2.SettingInitialWindowSize, Val: 1 << 30})
+	_ = w.WriteWindowUpdate(0, 1<<30)
+	const urgent = 61
+	for id := uint32(1); id < urgent; id += 2 {
+		w.head(id, true, get("priority", "u=3, i")...)
+	}
+	w.head(urgent, true, get("priority", "u=1")...)
+	if err := c.Receive(w.bytes(), 0); err != nil {
+		t.Fatal(err)
+	}
+	c.Allow(0)
+	for range 4 {
+		c.Write(c.Stream(urgent), bodyPattern[:90_000], false)
+	}
+	for id := uint32(1); id < urgent; id += 2 {
+		c.Write(c.Stream(id), bodyPattern[:500], false)
+	}
+	c.Allow(maxOvertaken)
+	if n := strings.Count(r.text(t, output(c)), " 500"); n != 30 {
+		t.Errorf("%d of 30 have left", n)
+	}
 }
 
 func TestTheEndOfAStreamDoesNotWait(t *testing.T) {

@@ -10,6 +10,7 @@ import (
 const (
 	promotedBytes = 16 << 10           // what a promoted stream sends
 	maxOvertaken  = 16 * promotedBytes // what other streams send until the longest waiting one is promoted
+	shortOutput   = 1 << 10            // output that waits for no turn of its own
 )
 
 // quic-go does not report when it has sent a short response that it took at once. So each is promoted after
@@ -94,8 +95,16 @@ func (c *Conn) overtake(n int) {
 	}
 	first := c.writers[0]
 	c.writers, c.overtaken = append(slices.Delete(c.writers, 0, 1), first), 0
-	first.promoted.Store(promotedBytes)
-	promote(first.send)
+	short := 0
+	for _, w := range c.writers {
+		if w.writing <= shortOutput {
+			short += w.writing
+		}
+		if w == first || w.writing <= shortOutput && short <= promotedBytes {
+			w.promoted.Store(promotedBytes)
+			promote(w.send)
+		}
+	}
 }
 
 // protectEnd keeps what is left of a closing stream from starving.

@@ -77,6 +77,26 @@ func TestAnOvertakenStreamIsPromotedForAMoment(t *testing.T) {
 	}
 }
 
+func TestShortOutputIsPromotedBesideTheFirstStream(t *testing.T) {
+	t.Parallel()
+	c, l := manualConn()
+	var senders []*manualSender
+	sizes := []int{4 * promotedBytes, 4 * promotedBytes, 100}
+	for i, size := range sizes {
+		_, m := sendResponse(c, int8(5+i), size)
+		senders = append(senders, m)
+	}
+	_, high := sendResponse(c, 1, maxOvertaken)
+	high.permits <- maxOvertaken
+	l.runNext()
+	for i, want := range []int8{0, 6, 0} {
+		if senders[i].urgency != want {
+			t.Errorf("stream %d has the urgency %d, want %d", i, senders[i].urgency, want)
+		}
+		senders[i].permits <- sizes[i]
+	}
+}
+
 func TestShortResponsesDoNotStarve(t *testing.T) {
 	t.Parallel()
 	c, l := manualConn()
