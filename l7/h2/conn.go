@@ -50,6 +50,7 @@ type Conn struct {
 	overtaken       int32            // bytes that others have sent since senders became the first
 	prioritized     bool             // a stream has had a priority
 	equalShares     bool             // set by IgnorePriorities
+	hasExpired      bool             // at the last ExpirePriorities
 	earlyPriorities *EarlyPriorities // nil until one arrives
 
 	// State of the peer.

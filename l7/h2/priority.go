@@ -85,6 +85,15 @@ func (p Priority) Updated(signal Priority) Priority {
 	return p
 }
 
+// BesideExpired returns p for a connection on which a download has lost its priority by its age. That has the default
+// urgency now, and must not overtake the responses that the client wanted before it, so none is less urgent.
+func (p Priority) BesideExpired() Priority {
+	if p.Urgency() > defaultUrgency {
+		return p.Updated(Priority{})
+	}
+	return p
+}
+
 // Overridden returns p with the parameters in the Priority field of a response. The others stay (RFC 9218, section 8).
 func (p Priority) Overridden(value string) Priority {
 	set, _ := parseParameters(value)
@@ -174,17 +183,27 @@ func (s *Stream) Priority() Priority { return s.priority }
 
 // SetPriority changes it, also for queued data. The Conn itself applies the signals of the client.
 func (c *Conn) SetPriority(s *Stream, p Priority) {
+	if c.hasExpired {
+		p = p.BesideExpired()
+	}
 	if !c.equalShares {
 		s.priority = p
 		c.prioritized = c.prioritized || p != Priority{}
 	}
 }
 
-// ExpirePriorities drops the signals of the client for the streams that were opened before a time.
+// ExpirePriorities drops the signals of the client for the streams that were opened before a time, and have more than
+// ShortOutput queued. Streams of events delay no other, so they keep theirs.
 func (c *Conn) ExpirePriorities(before Now) {
+	c.hasExpired = false
 	for _, s := range c.streams {
-		if s.openedAt < before {
-			s.priority = s.priority.Updated(Priority{})
+		if s.openedAt < before && s.queue.size > ShortOutput {
+			s.priority, c.hasExpired = s.priority.Updated(Priority{}), true
+		}
+	}
+	if c.hasExpired {
+		for _, s := range c.streams {
+			s.priority = s.priority.BesideExpired()
 		}
 	}
 }

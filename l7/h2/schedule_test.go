@@ -260,15 +260,40 @@ func TestSmallPiecesShareFrames(t *testing.T) {
 	want(t, "behind a written header", r.text(t, append(written, output(c)...)), "DATA 1 100\nDATA 1 200 end")
 }
 
-func TestOldStreamsGetEqualShares(t *testing.T) {
+func TestOldDownloadsGetEqualShares(t *testing.T) {
 	t.Parallel()
-	for before, frames := range []string{"DATA 3 10\nDATA 1 10", "DATA 1 10\nDATA 3 10"} {
+	for _, k := range []struct {
+		before Now
+		size   int
+		first  string
+	}{{0, 2000, "DATA 3"}, {1, 2000, "DATA 1"}, {1, 10, "DATA 3"}} {
 		c, r := twoRequests(t, "u=7", "u=0")
 		c.Allow(0)
-		c.Write(c.Stream(1), bodyPattern[:10], false)
-		c.Write(c.Stream(3), bodyPattern[:10], false)
-		c.ExpirePriorities(Now(before))
-		c.Allow(100)
-		want(t, "output", r.text(t, output(c)), frames)
+		c.Write(c.Stream(1), bodyPattern[:k.size], false)
+		c.Write(c.Stream(3), bodyPattern[:k.size], false)
+		c.ExpirePriorities(k.before)
+		c.Allow(1)
+		want(t, "output", r.text(t, output(c)), fmt.Sprint(k.first, " ", k.size))
+	}
+}
+
+func TestAnOldDownloadOvertakesNoNewResponse(t *testing.T) {
+	t.Parallel()
+	c, _, w, _ := server(t, Config{})
+	for i, priority := range []string{"u=7", "u=5", "u=5", "u=1"} {
+		w.head(uint32(2*i+1), true, get("priority", priority)...)
+		if err := c.Receive(w.bytes(), Now(i)); err != nil {
+			t.Fatal(err)
+		}
+		if i == 1 {
+			c.Allow(0)
+			c.Write(c.Stream(1), bodyPattern[:2000], false)
+			c.ExpirePriorities(1)
+		}
+	}
+	for i, urgency := range []int8{3, 3, 3, 1} {
+		if got := c.Stream(uint32(2*i + 1)).Priority().Urgency(); got != urgency {
+			t.Errorf("request %d has the urgency %d, want %d", i, got, urgency)
+		}
 	}
 }

@@ -41,6 +41,7 @@ type ServerH3 struct {
 	responseRead     bool          // the client has received a whole response
 
 	equalShares     bool // priorities are ignored
+	hasExpired      bool // at the last expirePriorities
 	earlyPriorities h2.EarlyPriorities
 	sentByEnded     int64 // bytes since the last check, of streams that have ended
 }
@@ -205,6 +206,7 @@ func (c *ServerH3) Expired(*loop.Timer) {
 	case len(c.Streams) == 0 && c.thread.Loop.Now()-c.idleSince >= c.thread.keepAliveTimeout(c.client, c.thread.H3.Timeouts.Unused):
 		c.Drain()
 	}
+	c.expirePriorities()
 	c.dropStalled()
 	c.Conn.PromoteLeftovers()
 	c.keepAlive()

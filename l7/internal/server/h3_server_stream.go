@@ -333,9 +333,6 @@ func (st *streamH3) check(now time.Duration, share int64) {
 		sent = share
 	}
 	t := st.c.thread
-	if now-st.openedAt > t.H2.Timeouts.Priority {
-		st.setPriority(st.priority.Updated(h2.Priority{}))
-	}
 	waited := now - st.checkedAt
 	if st.lingerBudget != nil {
 		if waited >= t.Server.Timeouts.Linger {

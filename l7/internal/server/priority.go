@@ -32,7 +32,26 @@ func (c *ServerH3) updatePriority(id uint64, signal h2.Priority) {
 	c.earlyPriorities.Put(id, signal)
 }
 
+// expirePriorities does for HTTP/3 what h2.Conn.ExpirePriorities does.
+func (c *ServerH3) expirePriorities() {
+	before := c.thread.Loop.Now() - c.thread.H2.Timeouts.Priority
+	c.hasExpired = false
+	for _, st := range c.Streams {
+		if st.openedAt < before && st.stream.Buffered() > h2.ShortOutput {
+			st.priority, c.hasExpired = st.priority.Updated(h2.Priority{}), true
+		}
+	}
+	if c.hasExpired {
+		for _, st := range c.Streams {
+			st.setPriority(st.priority)
+		}
+	}
+}
+
 func (st *streamH3) setPriority(p h2.Priority) {
+	if st.c.hasExpired {
+		p = p.BesideExpired()
+	}
 	if !st.c.equalShares {
 		st.priority = p
 		st.stream.SetPriority(p.Urgency(), p.Incremental())
