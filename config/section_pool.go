@@ -190,7 +190,7 @@ type Check struct {
 	// Failed checks in a row after which a backend is unhealthy.
 	Fall int `yaml:"fall" default:"3" range:"1..100"`
 	// Treatment of the open connections and requests of a backend that is down; a busy one keeps them.
-	// `keep`: they continue. `close`: the proxy ends them, so that clients connect to another backend.
+	// `keep`: they continue. `close`: the proxy or the service ends them, so that clients connect to another backend.
 	Down string `yaml:"down" default:"keep" one:"keep|close"`
 }
 

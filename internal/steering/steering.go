@@ -202,7 +202,7 @@ type SteeredBackend struct {
 	Port        uint16 // for a NAT service; otherwise 0, because packets keep their port
 	Weight      int    // relative share of new flows
 	TakesNew    bool   // false: the other backends get its share
-	KeepsFlows  bool   // its connections stay, because it is up or unchecked
+	KeepsFlows  bool   // its open flows stay, even if it takes no new ones
 	Disputed    bool   // it is down for this node, but takes new flows from its peers
 	IdleAtPeers bool   // it is a backup that only this node uses
 }

@@ -151,7 +151,7 @@ func disputes(o Options, c *config.Config, health map[lb.BackendID]lb.Health) pl
 	}
 	for _, h := range health {
 		if h.Fails() {
-			return plan.DisputesOf(c, o.Monitor.Reports(), o.Now())
+			return plan.DisputesOf(c, o.Monitor.Reports())
 		}
 	}
 	return plan.Disputes{}

@@ -32,7 +32,7 @@ func TestABackendThatOnlyThisNodeFindsDownKeepsItsConnections(t *testing.T) {
 	c, err := config.Parse([]byte(`
 fastpath: { interfaces: [eth0] }
 services: { web: { bind: "192.0.2.10:80", pool: p } }
-pools: { p: { backends: ["10.0.0.2:80"] } }
+pools: { p: { check: { tcp: true, down: close }, backends: ["10.0.0.2:80"] } }
 `), config.Options{})
 	if err != nil {
 		t.Fatal(err)

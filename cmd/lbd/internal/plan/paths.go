@@ -50,44 +50,17 @@ type Disputes struct {
 	// Replying has the paths to these backends whose last probe got a reply. Only the check of this node
 	// fails then, and the service keeps the backend, so that its ring stays like those of the peers.
 	Replying map[lb.BackendID]bool
-	// Spared has the backends that may be down only because the link of this node has failed: they have just gone down for this
-	// node alone, or all others are down as well, or have just recovered. They keep their connections, which others would reset.
-	Spared map[lb.BackendID]bool
-}
-
-const (
-	recoveryTime = 10 * time.Second // enough for all backends to pass a check with the default times
-	flapTime     = 6 * time.Second  // ends before the retransmission at 13 s, at which the client of a dead backend gets its reset
-)
-
-func spared(c *config.Config, reports []api.HealthReport, now time.Time) map[lb.BackendID]bool {
-	stable, all := map[string]bool{}, map[lb.BackendID]bool{}
-	for _, r := range reports {
-		stable[r.ID.Pool] = stable[r.ID.Pool] || r.Health != lb.Down && now.Sub(r.Since) >= recoveryTime
-	}
-	for _, r := range reports {
-		if r.Health == lb.Down && (!stable[r.ID.Pool] || now.Sub(r.Since) < flapTime && (r.PeersDown == 0 || mayPanic(c, r.ID))) {
-			all[r.ID] = true
-		}
-	}
-	return all
-}
-
-// mayPanic reports whether a backend that is down gets traffic again if the checks of others fail a moment later.
-func mayPanic(c *config.Config, id lb.BackendID) bool {
-	p := c.Pool(id.Pool)
-	return p != nil && p.Panic > 0
 }
 
 // DisputesOf finds the disputes in the reports of all targets.
-func DisputesOf(c *config.Config, reports []api.HealthReport, now time.Time) Disputes {
-	d := Disputes{Backends: map[lb.BackendID]bool{}, Replying: map[lb.BackendID]bool{}, Spared: spared(c, reports, now)}
+func DisputesOf(c *config.Config, reports []api.HealthReport) Disputes {
+	d := Disputes{Backends: map[lb.BackendID]bool{}, Replying: map[lb.BackendID]bool{}}
 	for _, r := range reports {
 		if r.Disputed {
 			d.Backends[r.ID] = true
 		}
 	}
-	if len(d.Backends)+len(d.Spared) == 0 {
+	if len(d.Backends) == 0 {
 		return Disputes{}
 	}
 	byPathPool := map[string]*config.Service{}

@@ -3,7 +3,6 @@ package plan
 import (
 	"fmt"
 	"testing"
-	"time"
 
 	"github.com/cirque-lb/lb"
 	"github.com/cirque-lb/lb/config"
@@ -107,7 +106,7 @@ pools: { p: { backends: ["10.0.0.1:80", "10.0.0.2:80"] } }
 			{ID: id, Health: lb.Down, Disputed: k.disputed},
 			{ID: path.ID, Health: lb.Up, Last: []api.CheckResult{k.probe, replied}},
 		}
-		all := services(Observed{Config: c, Health: map[lb.BackendID]lb.Health{id: lb.Down}, Disputes: DisputesOf(c, reports, time.Now())})
+		all := services(Observed{Config: c, Health: map[lb.BackendID]lb.Health{id: lb.Down}, Disputes: DisputesOf(c, reports)})
 		if direct, nat := all[0].Backends[0].TakesNew, all[1].Backends[0].TakesNew; direct != k.takes || nat {
 			t.Errorf("%s: the backend takes new flows: %t, and by NAT: %t; want %t and false", k.name, direct, nat, k.takes)
 		}
@@ -128,44 +127,29 @@ pools: { p: { backends: ["10.0.0.1:53"] } }
 	}
 }
 
-func TestBackendsKeepTheirConnectionsThroughALinkFlap(t *testing.T) {
-	c, err := config.Parse([]byte(`
+func TestHealthDecidesOnlyAboutNewTCPConnections(t *testing.T) {
+	for _, k := range []struct {
+		service, down string
+		keeps         bool
+	}{
+		{"forward: ipip", "keep", true},
+		{"forward: nat", "keep", true},
+		{"forward: ipip", "close", false},
+		{"forward: nat", "close", false},
+		{"forward: nat, protocol: udp", "keep", false},
+	} {
+		c, err := config.Parse([]byte(`
 fastpath: { interfaces: [eth0] }
-services: { db: { bind: "192.0.2.10:80", protocol: tcp, pool: p } }
-pools: { p: { backends: ["10.0.0.1:80", "10.0.0.2:80", "10.0.0.3:80"] } }
+services: { db: { bind: "192.0.2.10:80", `+k.service+`, pool: p } }
+pools: { p: { check: { tcp: true, down: `+k.down+` }, backends: ["10.0.0.1:80", "10.0.0.2:80"] } }
 `), config.Options{})
-	if err != nil {
-		t.Fatal(err)
-	}
-	now, backends := time.Now(), c.Pools[0].Backends
-	for seconds, keeps := range map[[2]time.Duration]bool{{60, 2}: true, {2, 60}: true, {8, 60}: false} {
-		downFor, upFor := seconds[0]*time.Second, seconds[1]*time.Second
-		reports := []api.HealthReport{
-			{ID: backends[0].ID("p"), Health: lb.Down, Since: now.Add(-downFor)},
-			{ID: backends[1].ID("p"), Health: lb.Up, Since: now.Add(-upFor)},
-			{ID: backends[2].ID("p"), Health: lb.Up, Since: now},
-		}
-		all := services(Observed{Config: c, Health: map[lb.BackendID]lb.Health{reports[0].ID: lb.Down}, Disputes: DisputesOf(c, reports, now)})
-		if b := all[0].Backends[0]; b.KeepsFlows != keeps || b.TakesNew {
-			t.Errorf("%v after it has failed, and %v after the first backend has recovered: %+v", downFor, upFor, b)
-		}
-	}
-}
-
-// The checks of a pool fail up to an interval apart, so its panic begins after the first backend is down for all nodes.
-func TestTheFirstBackendToFailKeepsItsConnectionsForAPanic(t *testing.T) {
-	for threshold, keeps := range map[string]bool{"50%": true, "off": false} {
-		c, err := config.Parse([]byte(`pools: { p: { panic: `+threshold+`, backends: ["10.0.0.1:80", "10.0.0.2:80"] } }`), config.Options{})
 		if err != nil {
 			t.Fatal(err)
 		}
-		now, backends := time.Now(), c.Pools[0].Backends
-		reports := []api.HealthReport{
-			{ID: backends[0].ID("p"), Health: lb.Down, Since: now.Add(-2 * time.Second), PeersDown: 1},
-			{ID: backends[1].ID("p"), Health: lb.Up, Since: now.Add(-time.Hour)},
-		}
-		if got := DisputesOf(c, reports, now).Spared[reports[0].ID]; got != keeps {
-			t.Errorf("with panic: %s, it keeps its connections: %v", threshold, got)
+		backends := c.Pools[0].Backends
+		all := services(Observed{Config: c, Health: map[lb.BackendID]lb.Health{backends[0].ID("p"): lb.Down, backends[1].ID("p"): lb.Up}})
+		if b := all[0].Backends[0]; b.KeepsFlows != k.keeps || b.TakesNew {
+			t.Errorf("%+v: got %+v", k, b)
 		}
 	}
 }

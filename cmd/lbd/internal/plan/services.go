@@ -49,9 +49,10 @@ func serviceBackends(f Observed, s *config.Service, p *config.Pool, reachable fu
 		verdict, replies := selection.Verdicts[i], f.Disputes.Replying[steering.PathID(s.Name, b.Address)]
 		yields := verdict == state.Unchecked || verdict == state.Busy && !replies
 		up := selection.IgnoresHealth && !b.Backup || health[id] != lb.Down || replies
-		keeps := up && (reachable(b) || s.Transport() == lb.TCP)            // a server that refuses new connections still serves open ones
-		keeps = keeps || f.Disputes.Backends[id] && s.Transport() == lb.TCP // the fault is this node's, and peers keep these connections
-		keeps = keeps || f.Disputes.Spared[id] && s.Transport() == lb.TCP && !s.IsNAT()
+		keeps := up && reachable(b)
+		if s.Transport() == lb.TCP { // a server that fails its check or refuses new connections may still serve open ones
+			keeps = up || !p.Check.ClosesDown() || f.Disputes.Backends[id] // in a dispute the fault is this node's
+		}
 		one := steering.SteeredBackend{
 			ID: id, Address: at.Addr().Unmap(), Weight: override.WeightOr(b.Weight),
 			TakesNew: up && reachable(b) && !verdict.IsExcluded() && !yields, KeepsFlows: keeps && !override.Disable && !override.Cut,

@@ -35,7 +35,7 @@ func TestAServiceAppliesThePanicThresholdAsTheProxyDoes(t *testing.T) {
 	}
 }
 
-func TestAServiceKeepsTheFlowsOfBusyAndUncheckedBackends(t *testing.T) {
+func TestBusyAndUncheckedBackendsOfAServiceYieldButKeepTheirFlows(t *testing.T) {
 	t.Parallel()
 	const states = "?udb" // in the order of lb.Health
 	for pool, want := range map[string]string{"ub?d": "u", "bbd": "bb", "??d": "??"} {
@@ -45,7 +45,7 @@ func TestAServiceKeepsTheFlowsOfBusyAndUncheckedBackends(t *testing.T) {
 			f.Health[p.Backends[i].ID(p.Name)] = lb.Health(strings.IndexRune(states, kind))
 		}
 		for i, b := range serviceBackends(f, new(config.Service), p, func(*config.Backend) bool { return true }) {
-			if b.TakesNew != (i < len(want)) || b.KeepsFlows != (pool[i] != 'd') {
+			if b.TakesNew != (i < len(want)) || !b.KeepsFlows {
 				t.Errorf("backend %d of %s: %+v", i, pool, b)
 			}
 		}
