@@ -65,6 +65,8 @@ type Pool struct {
 	Bind netip.Addr `yaml:"bind"`
 
 	Names []string `yaml:"-"` // the addresses under backends that have a host name
+
+	hasProxyKeys bool // it sets a key that services ignore
 }
 
 // ClientTLS configures TLS to backends.

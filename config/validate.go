@@ -57,6 +57,7 @@ func (v *validator) all() {
 	for _, s := range v.config.Services {
 		v.service(s)
 	}
+	v.servicePools()
 	v.discoveredPorts()
 	v.binds()
 	v.fragments()
@@ -321,6 +322,7 @@ func (v *validator) pool(p *Pool) {
 		v.errorf(&p.Sticky.Cookie, CodeSticky, "use letters, digits, - and _", "%q cannot be the name of a cookie", p.Sticky.Cookie)
 	}
 	v.check(p)
+	p.hasProxyKeys = len(v.proxyKeys(p)) > 0
 }
 
 // minIdle checks the number of idle connections that the proxy opens in advance.

@@ -2,6 +2,7 @@ package config
 
 import (
 	"net/netip"
+	"slices"
 	"strings"
 	"time"
 
@@ -50,6 +51,62 @@ func (v *validator) service(s *Service) {
 		v.serviceBackends(s, p)
 		v.serviceFailover(s, p)
 	}
+}
+
+// A proxyKey is a key of a pool that only the proxy applies.
+type proxyKey struct {
+	name string
+	at   any
+	hint string
+}
+
+// proxyKeys returns those that p sets. A service hashes as maglev does, and a check uses the keys of connections.
+func (v *validator) proxyKeys(p *Pool) []proxyKey {
+	const listener, affinity = "remove it, or use a listener with protocol: tcp", "remove it, and write affinity: client in the service"
+	keys := []proxyKey{
+		{"hash", &p.Hash, affinity}, {"sticky", &p.Sticky, affinity}, {"bounded_load", &p.BoundedLoad, listener},
+		{"connections", &p.Connections, listener}, {"slow_start", &p.SlowStart, listener}, {"outlier", &p.Outlier, listener},
+		{"proxy_protocol", &p.ProxyProtocol, listener},
+	}
+	if p.Balance != "maglev" {
+		keys = append(keys, proxyKey{"balance", &p.Balance, listener})
+	}
+	if p.Check == nil {
+		keys = append(keys, proxyKey{"protocol", &p.Protocol, listener}, proxyKey{"tls", &p.TLS, listener}, proxyKey{"bind", &p.Bind, listener})
+	}
+	return slices.DeleteFunc(keys, func(k proxyKey) bool { return !v.has(k.at) })
+}
+
+// servicePools rejects the keys of the proxy in pools that only services use.
+func (v *validator) servicePools() {
+	var handled map[string]bool
+	for _, s := range v.config.Services {
+		p := v.poolOf[s.Pool]
+		if p == nil || !p.hasProxyKeys || p.OneAtATime() { // serviceFailover rejects the last
+			continue
+		}
+		if handled == nil {
+			handled = v.config.ProxiedPools()
+		}
+		if handled[p.Name] || v.hasUncheckedFilter() {
+			continue
+		}
+		handled[p.Name] = true
+		v.needsAll = v.needsAll || v.isShared(p) // for the places of its keys
+		for _, k := range v.proxyKeys(p) {
+			v.errorf(k.at, CodeServicePool, k.hint, "%s has no effect in pool %q: service %q forwards packets by a hash", k.name, p.Name, s.Name)
+		}
+	}
+}
+
+// hasUncheckedFilter reports whether the pools that some filter uses are unknown.
+func (v *validator) hasUncheckedFilter() bool {
+	for f := range v.config.allFilters {
+		if !f.checked {
+			return true
+		}
+	}
+	return false
 }
 
 // serviceBackends requires backends that packets can be sent to.
