@@ -231,3 +231,12 @@ func ignoreInterruption(err error) error {
 	}
 	return err
 }
+
+func TestAnIPv6VIPIsAnnouncedAfterItsLinkWasDown(t *testing.T) {
+	t.Parallel()
+	s := newLANSite(t)
+	b := s.nodes[1]
+	b.announce("eth0")
+	s.ip(b.ns, "link set eth0 down", "link set eth0 up")
+	b.announce("eth0")
+}
