@@ -232,6 +232,27 @@ func ignoreInterruption(err error) error {
 	return err
 }
 
+func TestTheAgentAssignsItsVIPsAndRemovesOnlyItsOwn(t *testing.T) {
+	t.Parallel()
+	s := newLANSite(t)
+	options := l4.Options{Backend: true, Interfaces: []string{"eth0"}, Pins: s.nodes[0].options.Pins + "-agent"}
+	want := func(when string, has4, has6 bool) {
+		t.Helper()
+		out, err := s.backend.Command("ip", "address", "show", "dev", "lo").Output()
+		if err != nil || strings.Contains(string(out), vip4.Addr().String()) != has4 || strings.Contains(string(out), vip6.Addr().String()) != has6 {
+			t.Errorf("%s: %v\n%s", when, err, out)
+		}
+	}
+	remove := func() { s.check(s.backend.Do(func() error { return l4.Detach(options) })) }
+	want("with the agent", true, true)
+	remove()
+	want("without it", false, false)
+	s.ip(s.backend, "address add "+vip4.Addr().String()+" dev lo")
+	s.startAgent(options.Pins)
+	remove()
+	want("with an address of the operator", true, false)
+}
+
 func TestAnIPv6VIPIsAnnouncedAfterItsLinkWasDown(t *testing.T) {
 	t.Parallel()
 	s := newLANSite(t)

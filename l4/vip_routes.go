@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"hash/fnv"
+	"math"
 	"net"
 	"net/netip"
 	"slices"
@@ -23,6 +24,7 @@ type vipRoutes struct {
 	network *netlink.Handle
 	lo      int               // index of the interface lo
 	metric  int               // differs from that of other daemons on this host
+	assigns bool              // VIPs also become addresses of lo
 	wanted  map[vipRoute]bool // by the last reconcileRoutes
 }
 
@@ -36,7 +38,7 @@ func newVIPRoutes(h *netdev.Host, o Options) (*vipRoutes, error) {
 		return nil, fmt.Errorf("open netlink: %w", err)
 	}
 	_ = network.SetStrictCheck(true) // the kernel then filters the lists; otherwise it sends every route of a BGP table
-	return &vipRoutes{network: network, lo: lo.Attrs().Index, metric: routeMetric(cmp.Or(o.RunDir, o.Pins))}, nil
+	return &vipRoutes{network: network, lo: lo.Attrs().Index, metric: routeMetric(cmp.Or(o.RunDir, o.Pins)), assigns: o.Backend}, nil
 }
 
 // routeMetric derives the metric from the run directory. So each daemon on a host has its
@@ -57,7 +59,7 @@ func (v *vipRoutes) local(vip netip.Addr) vipRoute { return vipRoute{vip, unix.R
 
 func (v *vipRoutes) route(r vipRoute) *netlink.Route {
 	return &netlink.Route{
-		Dst:       &net.IPNet{IP: r.vip.AsSlice(), Mask: net.CIDRMask(r.vip.BitLen(), r.vip.BitLen())},
+		Dst:       hostNetwork(r.vip),
 		LinkIndex: r.iface,
 		Table:     r.table,
 		Type:      unix.RTN_LOCAL,
@@ -80,7 +82,44 @@ func (v *vipRoutes) remove(r vipRoute) error {
 	if err != nil && !errors.Is(err, unix.ESRCH) {
 		return fmt.Errorf("remove the local route of %s: %w", r.vip, err)
 	}
+	if v.assigns && r == v.local(r.vip) {
+		return v.unassign(r.vip)
+	}
 	return nil
+}
+
+// assignedFlags tell the addresses of assign from those of the operator. A deprecated one is no source of new connections.
+const assignedFlags = unix.IFA_F_NOPREFIXROUTE | unix.IFA_F_DEPRECATED
+
+// assign makes a VIP an address of lo. A route is not enough for servers that open a socket for each address, as BIND does.
+func (v *vipRoutes) assign(vip netip.Addr) error {
+	forever := uint32(math.MaxUint32)
+	err := v.network.AddrAdd(nil, &netlink.Addr{
+		IPNet: hostNetwork(vip), LinkIndex: v.lo, Scope: unix.RT_SCOPE_HOST, Flags: unix.IFA_F_NOPREFIXROUTE,
+		PreferedLft: 0, ValidLft: int(forever),
+	})
+	if ignoring(unix.EEXIST, err) != nil {
+		return fmt.Errorf("assign %s to lo: %w", vip, err)
+	}
+	return nil
+}
+
+// unassign undoes assign.
+func (v *vipRoutes) unassign(vip netip.Addr) error {
+	addresses, err := netdev.Complete(func() ([]netlink.Addr, error) { return v.network.AddrList(nil, netlink.FAMILY_ALL) })
+	for _, a := range addresses {
+		if a.LinkIndex == v.lo && a.IP.Equal(vip.AsSlice()) && a.Flags&assignedFlags == assignedFlags {
+			err = v.network.AddrDel(nil, &netlink.Addr{IPNet: a.IPNet, LinkIndex: v.lo})
+		}
+	}
+	if err != nil {
+		return fmt.Errorf("remove %s from lo: %w", vip, err)
+	}
+	return nil
+}
+
+func hostNetwork(a netip.Addr) *net.IPNet {
+	return &net.IPNet{IP: a.AsSlice(), Mask: net.CIDRMask(a.BitLen(), a.BitLen())}
 }
 
 // list returns the routes of this daemon.
@@ -133,6 +172,9 @@ func (d *Datapath) reconcileRoutes() error {
 	want, vrfs := map[vipRoute]bool{}, d.vrfs()
 	for vip := range d.applied.routes {
 		want[d.routes.local(vip)] = true
+		if d.routes.assigns {
+			err = cmp.Or(d.routes.assign(vip), err)
+		}
 		for _, vrf := range vrfs {
 			want[vipRoute{vip, int(vrf.Table), vrf.Index}] = true
 		}
