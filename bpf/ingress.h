@@ -71,7 +71,7 @@ INLINE int to_service(struct xdp_md *ctx, const struct packet *p, __u64 hash, __
 	};
 	if (unlikely(p->part)) {
 		scratch->flow.part = p->part;
-		scratch->flow.later = !p->tcp;
+		scratch->flow.later = p->offset != 0;
 	}
 
 	return serve(ctx, &scratch->flow);

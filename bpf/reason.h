@@ -49,7 +49,7 @@ enum reason {
 	REASON_NEIGHBOUR_REPLY,	/* send: the reply to an ARP request or neighbour solicitation for a VIP */
 	REASON_QUIC_LOCAL,	/* pass: the connection ID names this node */
 	REASON_QUIC_SENT,	/* send: to the node that the connection ID names */
-	REASON_QUIC_UNKNOWN,	/* pass: the connection ID names no living member; a worker sends a stateless reset */
+	REASON_QUIC_UNKNOWN,	/* pass: the connection ID names no live member; a worker sends a stateless reset */
 	REASON_NAT,	/* send: translated, to a backend of a NAT service */
 	REASON_NAT_REPLY,	/* send: translated, to a client of a NAT service */
 	REASON_NAT_NO_FLOW,	/* pass: a segment to a NAT service that belongs to no flow; the kernel sends an RST */

@@ -194,6 +194,18 @@ INLINE __u32 backend_of_segment(struct xdp_md *ctx, const struct flow *f, __u64 
 	return number;
 }
 
+/*
+ * Later fragments have no port, so they use the ring of any UDP service at their address. Those services
+ * have one pool, but the probes of one port may fail. Fragments that overtake the first one keep that choice.
+ */
+INLINE __u32 backend_of_fragment(const struct flow *f, __u32 number)
+{
+	if (f->later)
+		return owner_of_part(f->part) ?: number;
+	remember_part(f->part, number);
+	return number;
+}
+
 INLINE void count_traffic(__u32 number, __u32 length, __u32 kind)
 {
 	struct traffic *t = bpf_map_lookup_elem(&traffic, &number);
@@ -380,6 +392,8 @@ __attribute__((noinline)) int serve(struct xdp_md *ctx, struct flow *f)
 	number = *place & 0xffff;
 	if (unlikely(*place >> 16) && f->protocol == IPPROTO_TCP)
 		number = backend_of_segment(ctx, f, hash, *place);
+	else if (unlikely(f->part) && f->protocol == IPPROTO_UDP)
+		number = backend_of_fragment(f, number);
 	b = backend_of(number);
 	if (!b || !number)
 		return pass_or_drop(REASON_NO_BACKEND);

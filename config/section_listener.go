@@ -246,7 +246,7 @@ type Service struct {
 	Pool string `yaml:"pool" need:"true"`
 	// Treatment of IP fragments. `drop` discards them. `hash` accepts them: all flows of a client
 	// then go to one backend, and the service must be the only one of its protocol at its
-	// address.
+	// address, unless all are UDP services with the same `pool` and `forward`, other than `nat`.
 	Fragments Fragments `yaml:"fragments" default:"drop" one:"drop|hash"`
 }
 

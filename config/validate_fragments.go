@@ -14,7 +14,17 @@ type taker struct {
 	protocol  lb.Protocol
 	bind      any // place of its address
 	fragments *Fragments
-	service   bool
+	service   *Service
+}
+
+// sharesFragments reports whether the later fragments of either may go to the other. Listeners have the same owner. UDP
+// services have the same backends if they have one pool, and keep the port unless they translate it.
+func (t taker) sharesFragments(other taker) bool {
+	a, b := t.service, other.service
+	if a == nil || b == nil {
+		return a == b
+	}
+	return t.protocol == lb.UDP && a.Pool == b.Pool && a.Forward == b.Forward && !a.IsNAT()
 }
 
 // fragments checks that all listeners and services at an address treat fragments alike. Only
@@ -36,8 +46,8 @@ func (v *validator) fragments() {
 			continue
 		}
 		other, taken := alone[a][t.protocol]
-		if *t.fragments == FragmentsHash && taken && (other.service || t.service) {
-			v.errorf(v.said(t), CodeFragments, "give it an address of its own", "%s takes fragments at %s, and so does %s: they name no %s port", t.name, a, other.name, t.protocol)
+		if *t.fragments == FragmentsHash && taken && !t.sharesFragments(other) {
+			v.errorf(v.said(t), CodeFragments, "give it an address of its own; only UDP services with one pool and one forward, other than nat, can share it", "%s takes fragments at %s, and so does %s: they name no %s port", t.name, a, other.name, t.protocol)
 			continue
 		}
 		alone[a][t.protocol] = t
@@ -55,11 +65,11 @@ func (v *validator) said(t taker) any {
 func (v *validator) takers() (all []taker) {
 	for _, l := range v.config.Listeners {
 		for i, bind := range l.Binds {
-			all = append(all, taker{fmt.Sprintf("listener %q", l.Name), bind, lb.TCP, &l.Binds[i], &l.Fragments, false})
+			all = append(all, taker{fmt.Sprintf("listener %q", l.Name), bind, lb.TCP, &l.Binds[i], &l.Fragments, nil})
 		}
 	}
 	for _, s := range v.config.Services {
-		all = append(all, taker{fmt.Sprintf("service %q", s.Name), s.Bind, s.Transport(), &s.Bind, &s.Fragments, true})
+		all = append(all, taker{fmt.Sprintf("service %q", s.Name), s.Bind, s.Transport(), &s.Bind, &s.Fragments, s})
 	}
 	return all
 }

@@ -224,6 +224,31 @@ func TestFragmentsToAServiceGoToOneBackend(t *testing.T) {
 	}
 }
 
+// The later fragments of both ports begin at the ring of one of them.
+func TestFragmentsFollowTheFirstOneIfTwoPortsHaveOtherBackends(t *testing.T) {
+	t.Parallel()
+	for _, first := range []steering.VIP{log4, log6} {
+		second := first
+		second.Port++
+		s := steeringOf(edge1)
+		s.VIPs, s.Fragments = nil, []netip.Addr{first.Addr}
+		s.Services = []steering.SteeredService{service(first, "ipip", b1), service(second, "ipip", b2)}
+		r := newRig(t, edge1).apply(s).reachAll(func(*bpf.Backend) {})
+		for port, want := range map[uint16]string{first.Port: b1, second.Port: b2} {
+			whole := frame(eth(v4), ip4(client4, log4.Addr.String(), layers.IPProtocolUDP), udp(3000, int(port)), data(112))
+			if first.Addr.Is6() {
+				whole = frame(eth(v6), ip6(client6, log6.Addr.String(), layers.IPProtocolUDP), udp(3000, int(port)), data(112))
+			}
+			for i, f := range split(whole, 40, uint32(port)) {
+				_, _, out := r.run(f)
+				if got, _ := unwrap(t, "ipip", out); got.String() != want {
+					t.Errorf("%s, port %d: %s went to %s", first.Addr, port, places[i], got)
+				}
+			}
+		}
+	}
+}
+
 func TestExplainReportsThatFragmentsIgnorePorts(t *testing.T) {
 	t.Parallel()
 	r := newRig(t, edge1)
