@@ -106,9 +106,13 @@ const (
 	XDPQUICSent       Reason = "xdp_quic_sent"       // send: to the node that the connection ID names
 	XDPQUICUnknown    Reason = "xdp_quic_unknown"    // pass: the connection ID names no live member; a worker sends a stateless reset
 
-	XDPNAT       Reason = "xdp_nat"         // send: translated, to a backend of a NAT service
-	XDPNATReply  Reason = "xdp_nat_reply"   // send: translated, to a client of a NAT service
-	XDPNATNoFlow Reason = "xdp_nat_no_flow" // pass: a segment to a NAT service that belongs to no flow; the kernel sends an RST
-	XDPNATNoPort Reason = "xdp_nat_no_port" // drop: no source port is free for a new flow to the backend
-	XDPNATFull   Reason = "xdp_nat_full"    // drop: a new flow exceeds fastpath.nat_flows
+	XDPNAT         Reason = "xdp_nat"          // send: translated, to a backend of a NAT service
+	XDPNATReply    Reason = "xdp_nat_reply"    // send: translated, to a client of a NAT service
+	XDPNATNoFlow   Reason = "xdp_nat_no_flow"  // pass: a segment to a NAT service that belongs to no flow; the kernel sends an RST
+	XDPNATNoPort   Reason = "xdp_nat_no_port"  // drop: no source port is free for a new flow to the backend
+	XDPNATFull     Reason = "xdp_nat_full"     // drop: a new flow exceeds fastpath.nat_flows
+	XDPQuery       Reason = "xdp_query"        // send: to a backend that may have the connection of a segment
+	XDPReturned    Reason = "xdp_returned"     // send: from a backend to a node: a segment without a connection, or the answer to a query
+	XDPSearchEnded Reason = "xdp_search_ended" // drop: a search could not carry the packet, or a backend does not answer; the client retransmits it
+	XDPSearchLimit Reason = "xdp_search_limit" // drop: a segment needs a search, and the budget of queries is spent
 )

@@ -173,10 +173,15 @@ type VIPEntry struct {
 // VIPBucketsOf returns the two buckets in which an address may be, as find_vip in
 // hash.h does.
 func VIPBucketsOf(a Address) (first, second uint32) {
-	hash := binary.LittleEndian.Uint64(a[:])*0x9e3779b97f4a7c15 ^ binary.LittleEndian.Uint64(a[8:])
-	hash = (hash ^ hash>>32) * 0xbf58476d1ce4e5b9
-	hash ^= hash >> 32
+	hash := AddressHash(binary.LittleEndian.Uint64(a[:]), binary.LittleEndian.Uint64(a[8:]))
 	return uint32(hash) % VIPBuckets, uint32(hash>>32) % VIPBuckets
+}
+
+// AddressHash is address_hash of hash.h.
+func AddressHash(first, second uint64) uint64 {
+	hash := first*0x9e3779b97f4a7c15 ^ second
+	hash = (hash ^ hash>>32) * 0xbf58476d1ce4e5b9
+	return hash ^ hash>>32
 }
 
 // BindKey identifies a bind. The zero Address matches every address.
@@ -232,7 +237,8 @@ func Spec() (*ebpf.CollectionSpec, error) { return loadDatapath() }
 // Programs that only some hosts need.
 const (
 	SteerPacket   = datapathProgSteerPacket
-	UnwrapPacket  = datapathProgUnwrapPacket
+	AcceptPacket  = datapathProgAcceptPacket
+	WatchReply    = datapathProgWatchReply
 	SteerSocket   = datapathProgSteerSocket
 	FindNeighbour = datapathProgFindNeighbour
 )
@@ -249,7 +255,8 @@ func Load(spec *ebpf.CollectionSpec, options ebpf.CollectionOptions) (o Objects,
 	}
 	o.datapathPrograms = datapathPrograms{
 		SteerPacket:   c.DetachProgram(SteerPacket),
-		UnwrapPacket:  c.DetachProgram(UnwrapPacket),
+		AcceptPacket:  c.DetachProgram(AcceptPacket),
+		WatchReply:    c.DetachProgram(WatchReply),
 		SteerSocket:   c.DetachProgram(SteerSocket),
 		ProtectSocket: c.DetachProgram(datapathProgProtectSocket),
 		FindNeighbour: c.DetachProgram(FindNeighbour),

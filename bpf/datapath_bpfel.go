@@ -16,7 +16,10 @@ import (
 //
 // Used for safe lookups in a Collection or CollectionSpec.
 const (
+	datapathMapAccounts         = "accounts"
+	datapathMapAgent            = "agent"
 	datapathMapAllowance        = "allowance"
+	datapathMapBackendMacs      = "backend_macs"
 	datapathMapBackendPorts     = "backend_ports"
 	datapathMapBackends         = "backends"
 	datapathMapBinds            = "binds"
@@ -28,18 +31,19 @@ const (
 	datapathMapFilter           = "filter"
 	datapathMapFlows            = "flows"
 	datapathMapHolders          = "holders"
+	datapathMapHosts            = "hosts"
 	datapathMapIcmpSent         = "icmp_sent"
 	datapathMapLimits           = "limits"
 	datapathMapLinks            = "links"
 	datapathMapLoopHeartbeat    = "loop_heartbeat"
+	datapathMapMessage          = "message"
 	datapathMapNatKey           = "nat_key"
 	datapathMapNatTable         = "nat_table"
 	datapathMapNeighbourReplies = "neighbour_replies"
 	datapathMapNode             = "node"
-	datapathMapOpenFlows        = "open_flows"
+	datapathMapOrders           = "orders"
 	datapathMapParts            = "parts"
 	datapathMapPathMtus         = "path_mtus"
-	datapathMapPeerFlows        = "peer_flows"
 	datapathMapPeerIndex        = "peer_index"
 	datapathMapPeers            = "peers"
 	datapathMapQuicCopies       = "quic_copies"
@@ -57,12 +61,13 @@ const (
 	datapathMapViewMismatch     = "view_mismatch"
 	datapathMapVipTable         = "vip_table"
 	datapathMapVips             = "vips"
+	datapathProgAcceptPacket    = "accept_packet"
 	datapathProgFindNeighbour   = "find_neighbour"
 	datapathProgProtectSocket   = "protect_socket"
 	datapathProgStartClock      = "start_clock"
 	datapathProgSteerPacket     = "steer_packet"
 	datapathProgSteerSocket     = "steer_socket"
-	datapathProgUnwrapPacket    = "unwrap_packet"
+	datapathProgWatchReply      = "watch_reply"
 )
 
 // loadDatapath returns the embedded CollectionSpec for datapath.
@@ -107,19 +112,23 @@ type datapathSpecs struct {
 //
 // It can be passed ebpf.CollectionSpec.Assign.
 type datapathProgramSpecs struct {
+	AcceptPacket  *ebpf.ProgramSpec `ebpf:"accept_packet"`
 	FindNeighbour *ebpf.ProgramSpec `ebpf:"find_neighbour"`
 	ProtectSocket *ebpf.ProgramSpec `ebpf:"protect_socket"`
 	StartClock    *ebpf.ProgramSpec `ebpf:"start_clock"`
 	SteerPacket   *ebpf.ProgramSpec `ebpf:"steer_packet"`
 	SteerSocket   *ebpf.ProgramSpec `ebpf:"steer_socket"`
-	UnwrapPacket  *ebpf.ProgramSpec `ebpf:"unwrap_packet"`
+	WatchReply    *ebpf.ProgramSpec `ebpf:"watch_reply"`
 }
 
 // datapathMapSpecs contains maps before they are loaded into the kernel.
 //
 // It can be passed ebpf.CollectionSpec.Assign.
 type datapathMapSpecs struct {
+	Accounts         *ebpf.MapSpec `ebpf:"accounts"`
+	Agent            *ebpf.MapSpec `ebpf:"agent"`
 	Allowance        *ebpf.MapSpec `ebpf:"allowance"`
+	BackendMacs      *ebpf.MapSpec `ebpf:"backend_macs"`
 	BackendPorts     *ebpf.MapSpec `ebpf:"backend_ports"`
 	Backends         *ebpf.MapSpec `ebpf:"backends"`
 	Binds            *ebpf.MapSpec `ebpf:"binds"`
@@ -131,18 +140,19 @@ type datapathMapSpecs struct {
 	Filter           *ebpf.MapSpec `ebpf:"filter"`
 	Flows            *ebpf.MapSpec `ebpf:"flows"`
 	Holders          *ebpf.MapSpec `ebpf:"holders"`
+	Hosts            *ebpf.MapSpec `ebpf:"hosts"`
 	IcmpSent         *ebpf.MapSpec `ebpf:"icmp_sent"`
 	Limits           *ebpf.MapSpec `ebpf:"limits"`
 	Links            *ebpf.MapSpec `ebpf:"links"`
 	LoopHeartbeat    *ebpf.MapSpec `ebpf:"loop_heartbeat"`
+	Message          *ebpf.MapSpec `ebpf:"message"`
 	NatKey           *ebpf.MapSpec `ebpf:"nat_key"`
 	NatTable         *ebpf.MapSpec `ebpf:"nat_table"`
 	NeighbourReplies *ebpf.MapSpec `ebpf:"neighbour_replies"`
 	Node             *ebpf.MapSpec `ebpf:"node"`
-	OpenFlows        *ebpf.MapSpec `ebpf:"open_flows"`
+	Orders           *ebpf.MapSpec `ebpf:"orders"`
 	Parts            *ebpf.MapSpec `ebpf:"parts"`
 	PathMtus         *ebpf.MapSpec `ebpf:"path_mtus"`
-	PeerFlows        *ebpf.MapSpec `ebpf:"peer_flows"`
 	PeerIndex        *ebpf.MapSpec `ebpf:"peer_index"`
 	Peers            *ebpf.MapSpec `ebpf:"peers"`
 	QuicCopies       *ebpf.MapSpec `ebpf:"quic_copies"`
@@ -188,7 +198,10 @@ func (o *datapathObjects) Close() error {
 //
 // It can be passed to loadDatapathObjects or ebpf.CollectionSpec.LoadAndAssign.
 type datapathMaps struct {
+	Accounts         *ebpf.Map `ebpf:"accounts"`
+	Agent            *ebpf.Map `ebpf:"agent"`
 	Allowance        *ebpf.Map `ebpf:"allowance"`
+	BackendMacs      *ebpf.Map `ebpf:"backend_macs"`
 	BackendPorts     *ebpf.Map `ebpf:"backend_ports"`
 	Backends         *ebpf.Map `ebpf:"backends"`
 	Binds            *ebpf.Map `ebpf:"binds"`
@@ -200,18 +213,19 @@ type datapathMaps struct {
 	Filter           *ebpf.Map `ebpf:"filter"`
 	Flows            *ebpf.Map `ebpf:"flows"`
 	Holders          *ebpf.Map `ebpf:"holders"`
+	Hosts            *ebpf.Map `ebpf:"hosts"`
 	IcmpSent         *ebpf.Map `ebpf:"icmp_sent"`
 	Limits           *ebpf.Map `ebpf:"limits"`
 	Links            *ebpf.Map `ebpf:"links"`
 	LoopHeartbeat    *ebpf.Map `ebpf:"loop_heartbeat"`
+	Message          *ebpf.Map `ebpf:"message"`
 	NatKey           *ebpf.Map `ebpf:"nat_key"`
 	NatTable         *ebpf.Map `ebpf:"nat_table"`
 	NeighbourReplies *ebpf.Map `ebpf:"neighbour_replies"`
 	Node             *ebpf.Map `ebpf:"node"`
-	OpenFlows        *ebpf.Map `ebpf:"open_flows"`
+	Orders           *ebpf.Map `ebpf:"orders"`
 	Parts            *ebpf.Map `ebpf:"parts"`
 	PathMtus         *ebpf.Map `ebpf:"path_mtus"`
-	PeerFlows        *ebpf.Map `ebpf:"peer_flows"`
 	PeerIndex        *ebpf.Map `ebpf:"peer_index"`
 	Peers            *ebpf.Map `ebpf:"peers"`
 	QuicCopies       *ebpf.Map `ebpf:"quic_copies"`
@@ -233,7 +247,10 @@ type datapathMaps struct {
 
 func (m *datapathMaps) Close() error {
 	return _DatapathClose(
+		m.Accounts,
+		m.Agent,
 		m.Allowance,
+		m.BackendMacs,
 		m.BackendPorts,
 		m.Backends,
 		m.Binds,
@@ -245,18 +262,19 @@ func (m *datapathMaps) Close() error {
 		m.Filter,
 		m.Flows,
 		m.Holders,
+		m.Hosts,
 		m.IcmpSent,
 		m.Limits,
 		m.Links,
 		m.LoopHeartbeat,
+		m.Message,
 		m.NatKey,
 		m.NatTable,
 		m.NeighbourReplies,
 		m.Node,
-		m.OpenFlows,
+		m.Orders,
 		m.Parts,
 		m.PathMtus,
-		m.PeerFlows,
 		m.PeerIndex,
 		m.Peers,
 		m.QuicCopies,
@@ -287,22 +305,24 @@ type datapathVariables struct {
 //
 // It can be passed to loadDatapathObjects or ebpf.CollectionSpec.LoadAndAssign.
 type datapathPrograms struct {
+	AcceptPacket  *ebpf.Program `ebpf:"accept_packet"`
 	FindNeighbour *ebpf.Program `ebpf:"find_neighbour"`
 	ProtectSocket *ebpf.Program `ebpf:"protect_socket"`
 	StartClock    *ebpf.Program `ebpf:"start_clock"`
 	SteerPacket   *ebpf.Program `ebpf:"steer_packet"`
 	SteerSocket   *ebpf.Program `ebpf:"steer_socket"`
-	UnwrapPacket  *ebpf.Program `ebpf:"unwrap_packet"`
+	WatchReply    *ebpf.Program `ebpf:"watch_reply"`
 }
 
 func (p *datapathPrograms) Close() error {
 	return _DatapathClose(
+		p.AcceptPacket,
 		p.FindNeighbour,
 		p.ProtectSocket,
 		p.StartClock,
 		p.SteerPacket,
 		p.SteerSocket,
-		p.UnwrapPacket,
+		p.WatchReply,
 	)
 }
 

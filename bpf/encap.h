@@ -63,11 +63,11 @@ INLINE __u32 halves(__be32 word)
 	return (word & 0xffff) + (word >> 16);
 }
 
-INLINE void write_outer_ip(struct iphdr *ip, __be32 from, __be32 to, __u8 protocol, __u16 length)
+INLINE void write_ip(struct iphdr *ip, __be32 from, __be32 to, __u8 protocol, __u16 length, __u32 ttl)
 {
 	const __be32 first = be32(0x45000000) | (__u32)be16(length) << 16;
 	const __be32 second = be32(0x00004000);	/* never fragmented */
-	const __be32 third = be32(OUTER_TTL << 24) | (__u32)protocol << 8;
+	const __be32 third = be32(ttl << 24) | (__u32)protocol << 8;
 	__u64 sum = (__u64)first + second + third + from + to;
 	__be32 *word = (void *)ip;
 
@@ -77,6 +77,11 @@ INLINE void write_outer_ip(struct iphdr *ip, __be32 from, __be32 to, __u8 protoc
 	word[2] = third | (__u32)(__u16)~halves(sum) << 16;
 	word[3] = from;
 	word[4] = to;
+}
+
+INLINE void write_outer_ip(struct iphdr *ip, __be32 from, __be32 to, __u8 protocol, __u16 length)
+{
+	write_ip(ip, from, to, protocol, length, OUTER_TTL);
 }
 
 INLINE void write_outer_ip6(struct ipv6hdr *ip, const struct address *from,

@@ -27,6 +27,17 @@ INLINE int is_repeated(struct bpf_sock *sk, const struct tcphdr *tcp)
 }
 
 /*
+ * Whether a segment acknowledges the SYN-ACK of a half-open connection. After a repeated SYN, another
+ * host may have sent the one that the client accepted.
+ */
+INLINE int completes(struct bpf_sock *sk, const struct tcphdr *tcp)
+{
+	struct tcp_request_sock *request = bpf_skc_to_tcp_request_sock(sk);
+
+	return !request || !tcp->ack || __builtin_bswap32(tcp->ack_seq) == request->snt_isn + 1;
+}
+
+/*
  * Whether the sequence number is near the one that the socket expects. Otherwise the segment
  * belongs to a newer connection, and the client of this socket left while this node was
  * unreachable.
@@ -37,7 +48,7 @@ INLINE int is_expected(struct bpf_sock *sk, const struct tcphdr *tcp)
 	__u32 near;
 
 	if (!known)
-		return 1;	/* half-open */
+		return completes(sk, tcp);
 	near = RETRANSMIT_WINDOW + known->rcv_wnd;
 	return __builtin_bswap32(tcp->seq) - known->rcv_nxt + near < 2 * near;
 }

@@ -5,7 +5,7 @@
 #include "flow_owner.h"
 #include "holder.h"
 #include "quic_owner.h"
-#include "service.h"
+#include "search.h"
 #include "tunnel_tx.h"
 #include "vip.h"
 
@@ -65,7 +65,8 @@ INLINE int to_service(struct xdp_md *ctx, const struct packet *p, __u64 hash, __
 	if (!scratch)
 		return XDP_DROP;	/* unreachable */
 	scratch->flow = (struct flow){
-		.src = p->src, .hash = hash, .service = service, .l3 = p->l3, .length = p->length,
+		.src = p->src, .dst = p->dst, .sport = p->sport, .dport = p->dport,
+		.hash = hash, .service = service, .l3 = p->l3, .length = p->length,
 		.kind = p->kind, .protocol = p->protocol, .tcp = p->tcp,
 		.version = ip_version(p),
 	};

@@ -49,6 +49,7 @@ struct sock_common { __u32 skc_tw_rcv_nxt; } __attribute__((preserve_access_inde
 
 /* The programs read these fields from connected sockets. */
 struct tcp_sock { __u32 rcv_nxt, rcv_wnd; } __attribute__((preserve_access_index));
+struct tcp_request_sock { __u32 snt_isn; } __attribute__((preserve_access_index));
 
 #define HELPER(type, name, id, ...) static type (*const name)(__VA_ARGS__) = (void *)(id)
 
@@ -71,12 +72,15 @@ HELPER(__s64, bpf_csum_diff, BPF_FUNC_csum_diff, const void *from, __u32 from_si
 HELPER(long, bpf_xdp_adjust_head, BPF_FUNC_xdp_adjust_head, struct xdp_md *ctx, int delta);
 HELPER(long, bpf_xdp_load_bytes, BPF_FUNC_xdp_load_bytes, struct xdp_md *ctx, __u32 offset,
        void *to, __u32 size);
+HELPER(long, bpf_xdp_store_bytes, BPF_FUNC_xdp_store_bytes, struct xdp_md *ctx, __u32 offset,
+       const void *from, __u32 size);
 HELPER(__u64, bpf_xdp_get_buff_len, BPF_FUNC_xdp_get_buff_len, struct xdp_md *ctx);
 HELPER(struct bpf_sock *, bpf_skc_lookup_tcp, BPF_FUNC_skc_lookup_tcp, void *ctx,
        struct bpf_sock_tuple *tuple, __u32 size, __u64 netns, __u64 flags);
 HELPER(long, bpf_probe_read_kernel, BPF_FUNC_probe_read_kernel, void *to, __u32 size,
        const void *from);
 HELPER(struct tcp_sock *, bpf_skc_to_tcp_sock, BPF_FUNC_skc_to_tcp_sock, void *sock);
+HELPER(struct tcp_request_sock *, bpf_skc_to_tcp_request_sock, BPF_FUNC_skc_to_tcp_request_sock, void *sock);
 HELPER(long, bpf_sk_release, BPF_FUNC_sk_release, void *sock);
 HELPER(long, bpf_tcp_check_syncookie, BPF_FUNC_tcp_check_syncookie, void *sock, void *ip,
        __u32 ip_size, struct tcphdr *tcp, __u32 tcp_size);

@@ -218,20 +218,24 @@ MAP_DEFINITION(BPF_MAP_TYPE_PERCPU_ARRAY, __u32, __u64, REASONS, 0) counters SEC
 
 /* The properties of a packet for functions that the verifier checks separately. */
 struct flow {
-	struct address src;
+	struct address src, dst;
 	__u64 hash;
+	__u64 place;		/* the hash that selects its place in the ring of a service */
 	__u64 part;		/* as in struct packet */
 	__u32 service;
 	__u16 l3, length;
 	__u8 kind, version, protocol;
 	__u8 later;		/* not the first fragment */
 	__u32 tcp;		/* as in struct packet */
+	__be16 sport, dport;
+	__u32 unused;
 };
-_Static_assert(sizeof(struct flow) == 48, "struct flow");
+_Static_assert(sizeof(struct flow) == 80, "struct flow");
 
 /* Variables that exceed the stack of 512 bytes. */
 struct scratch {
 	struct flow flow;
+	struct address sender;	/* of a message, search.h */
 	__u32 common[SOCK_COMMON / sizeof(__u32)];
 	struct bpf_fib_lookup route;
 };

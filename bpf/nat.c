@@ -12,6 +12,7 @@
  * to its owner (nat_owner.h). It is a separate object that only nodes with a NAT service load.
  */
 #include "nat_packet.h"
+#include "selection.h"
 #include "vip.h"
 
 #define SECOND 1000000000ULL	/* ns */
@@ -193,20 +194,23 @@ __attribute__((noinline)) int reserve_port(int rested)
 	return (int)bpf_map_update_elem(table, &s->flow.other, &s->reservation, BPF_ANY) ? REASON_NAT_FULL : 0;
 }
 
-/* Returns the number of the backend for a new flow. All nodes select the same one. */
-__attribute__((noinline)) __u32 select_backend(struct nat_tuple *t, __u32 service)
+/* Returns the number of the backend for a new flow. For an open one, it only keeps the affinity of the client. */
+__attribute__((noinline)) __u32 backend_for(struct nat_tuple *t, __u32 service, int opens)
 {
 	const struct service *s = bpf_map_lookup_elem(&services, &service);
 	struct node *node = this_node();
+	const struct place *place;
 	struct flow f = {};
-	const __u64 *place;
 
-	if (!t || !s || !node)
+	if (!t || !s || !node || !(opens || s->flags & SERVICE_BY_CLIENT))
 		return 0;
-	f.src = t->src;
+	f = (struct flow){ .src = t->src, .dst = t->dst, .service = service, .kind = opens ? KIND_SYN : KIND_SEGMENT };
 	f.hash = flow_hash(node, &t->src, &t->dst, t->sport, t->dport, t->protocol);
-	place = place_of(service, connection_hash(node, s, &f));
-	return place ? *place & 0xffff : 0;
+	f.place = place_hash(&f, s->flags);
+	place = place_of(service, f.place);
+	if (!place)
+		return 0;
+	return s->flags & SERVICE_BY_CLIENT ? backend_of_client(&f, s->timeout, place->backend) : place->backend;
 }
 
 /* Writes both entries of a flow for the current packet; returns 0 or a reason. */
@@ -351,10 +355,11 @@ INLINE int from_client(struct __sk_buff *skb, void *table, struct headers *h, __
 	struct nat_entry *flow = live_flow(table, &h->tuple);
 	const int may_open = !h->later && (h->tuple.protocol == IPPROTO_UDP || (h->flags & (SYN | ACK | RST)) == SYN);
 	const int opens = may_open && (!flow || (is_closed(flow) && !keeps_port(flow)));
+	const __u32 number = opens || flow ? backend_for(&h->tuple, service, opens) : 0;
 	int why;
 
 	if (opens) {
-		why = open_flow(select_backend(&h->tuple, service));
+		why = open_flow(number);
 		if (why)
 			return drop(why);
 		flow = bpf_map_lookup_elem(table, &h->tuple);

@@ -55,4 +55,8 @@ var Reasons = []Reason{
 	{"xdp_nat_no_flow", "pass"},
 	{"xdp_nat_no_port", "drop"},
 	{"xdp_nat_full", "drop"},
+	{"xdp_query", "send"},
+	{"xdp_returned", "send"},
+	{"xdp_search_ended", "drop"},
+	{"xdp_search_limit", "drop"},
 }

@@ -55,9 +55,13 @@ enum reason {
 	REASON_NAT_NO_FLOW,	/* pass: a segment to a NAT service that belongs to no flow; the kernel sends an RST */
 	REASON_NAT_NO_PORT,	/* drop: no source port is free for a new flow to the backend */
 	REASON_NAT_FULL,	/* drop: a new flow exceeds fastpath.nat_flows */
+	REASON_QUERY,	/* send: to a backend that may have the connection of a segment */
+	REASON_RETURNED,	/* send: from a backend to a node: a segment without a connection, or the answer to a query */
+	REASON_SEARCH_ENDED,	/* drop: a search could not carry the packet, or a backend does not answer; the client retransmits it */
+	REASON_SEARCH_LIMIT,	/* drop: a segment needs a search, and the budget of queries is spent */
 	REASONS,
 };
 _Static_assert(REASONS <= 64, "a bit each in DROPS");
 
 /* The reasons that drop. */
-#define DROPS 0x602e0cffff000ULL
+#define DROPS 0x6602e0cffff000ULL

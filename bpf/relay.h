@@ -8,6 +8,7 @@
 #include "decap.h"
 #include "flow_owner.h"
 #include "heartbeat.h"
+#include "search.h"
 #include "tunnel_tx.h"
 #include "vip.h"
 
@@ -33,8 +34,8 @@ INLINE int from_peer(struct xdp_md *ctx, struct node *node, struct packet *p)
 		return pass_or_drop(REASON_BAD_TUNNEL);
 	peer = bpf_map_lookup_elem(&peer_index, &p->src);
 	why = check_outer(node, tunnel, peer);
-	if (unlikely(why != STEER))
-		return pass_or_drop(why);
+	if (unlikely(why != STEER))	/* agents use the same port */
+		return from_agent(ctx, p->l3) ?: pass_or_drop(why);
 	if (unlikely(tunnel->gue.words & GUE_CONTROL))
 		return reply_heartbeat(ctx, node, p, peer);
 	hops = tunnel->path.hops >> 4;

@@ -4,14 +4,6 @@ package bpf
 const (
 	Services = 512
 	Backends = 16384 // of all services
-	Flows    = 131072
-)
-
-// Bits 0 to 15 of the record of a connection. Bits 16 to 31 are the Life of its backend.
-const (
-	RecordBackend     = Backends - 1 // the number of the backend
-	RecordEstablished = 0x4000       // a segment has followed the SYN
-	RecordClosed      = 0x8000       // the client has sent FIN or RST
 )
 
 // Ways to forward the packets of a service to its backends.
@@ -22,14 +14,24 @@ const (
 	ForwardNAT
 )
 
-// ServiceByClient is a flag of a Service: all flows of a client go to one backend.
-const ServiceByClient = 1
+// Flags of a Service.
+const (
+	ServiceByClient = 1 << iota // all flows of a client go to one backend
+	ServiceTracks               // a backend is silent, so the flow table gets every connection
+	ServiceShared               // l2 with a backend on this node, which also gets the frames of other nodes
+)
 
 // Service is an L4 service.
 type Service struct {
 	Forward uint8
 	Flags   uint8
-	_       uint16
+	Timeout uint16 // of an idle UDP session or client, in FlowTicks; 0: none
+}
+
+// Host is the host of a backend. Service 0 stands for all services whose backends reply directly.
+type Host struct {
+	Address Address
+	Service uint32
 }
 
 // SourceKey is a prefix of source addresses. The length of an IPv4 prefix includes
@@ -63,7 +65,9 @@ const (
 	BackendBounce   = 1 << iota // as PeerBounce
 	BackendByKernel             // as PeerByKernel
 	BackendHere                 // on this node
-	BackendKeeps                // up or unchecked: keeps its connections
+	BackendKeeps                // keeps its flows
+	BackendTakes                // gets new flows
+	BackendSilent               // answers no queries: it lacks the agent, or is unreachable
 )
 
 // BackendTagged is a flag of a Backend, as PeerTagged.

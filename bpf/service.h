@@ -1,13 +1,7 @@
 /* SPDX-License-Identifier: (GPL-2.0-only OR BSD-2-Clause) */
 /*
- * L4 services: packets go to backends that reply to the client directly.
- *
- * The flow hash selects a place in the Maglev ring of the service, and the place names the
- * backend. If the backend of a place changes, the place names the current and the previous
- * backend for a while: new connections go to the current one and are recorded, segments of
- * unrecorded connections go to the previous one, unless it is down. User space ends this
- * state. Other places need no lookup. The packets of a connection may move to another node, so
- * the nodes exchange their records (l4/service_records.go).
+ * L4 services: their maps, and the way of a packet to a backend that replies to the client
+ * directly. selection.h selects the backend, and search.h corrects that choice.
  */
 #pragma once
 
@@ -18,7 +12,6 @@
 
 #define SERVICES 512		/* number 0: none */
 #define BACKENDS 16384		/* of all services; number 0: none */
-#define FLOWS 131072		/* recorded connections, on all CPUs */
 
 enum forward {
 	FORWARD_IPIP = 1,	/* IP in IP, both versions */
@@ -28,18 +21,22 @@ enum forward {
 };
 
 #define SERVICE_BY_CLIENT 1	/* all flows of a client go to one backend */
+#define SERVICE_TRACKS 2	/* a backend is silent, so the flow table gets every connection */
+#define SERVICE_SHARED 4	/* l2 with a backend on this node, which also gets the frames of other nodes */
 
 struct service {
 	__u8 forward;
 	__u8 flags;		/* SERVICE_* */
-	__u16 unused;
+	__u16 timeout;		/* of an idle UDP session or client, in FLOW_TICKs; 0: none */
 };
 _Static_assert(sizeof(struct service) == 4, "struct service");
 
 #define BACKEND_BOUNCE 1	/* as PEER_BOUNCE */
 #define BACKEND_BY_KERNEL 2	/* as PEER_BY_KERNEL */
 #define BACKEND_HERE 4		/* on this node */
-#define BACKEND_KEEPS 8		/* up or unchecked: keeps its connections */
+#define BACKEND_KEEPS 8		/* keeps its flows */
+#define BACKEND_TAKES 0x10	/* gets new flows */
+#define BACKEND_SILENT 0x20	/* answers no queries: it lacks the agent, or is unreachable */
 #define BACKEND_TAGGED 0x80	/* as PEER_TAGGED */
 
 /* A backend of a service and the path to it. */
@@ -63,21 +60,29 @@ struct traffic {
 };
 _Static_assert(sizeof(struct traffic) == 24, "struct traffic");
 
-#define RECORD_BACKEND (BACKENDS - 1)
-#define RECORD_ESTABLISHED 0x4000	/* a segment has followed the SYN */
-#define RECORD_CLOSED 0x8000		/* the client has sent FIN or RST */
+/* The host of a backend. */
+struct host {
+	struct address address;
+	__u32 service;
+};
+_Static_assert(sizeof(struct host) == 20, "struct host");
 
-/* Recorded connections by connection_hash: number of the backend | RECORD_* | life << 16. */
-MAP_DEFINITION(BPF_MAP_TYPE_LRU_HASH, __u64, __u32, FLOWS, BPF_F_NO_COMMON_LRU) flows SEC(".maps");
-/* Copies of the open ones, which later connections must not evict while they are idle. If it is full, they have no copy. */
-MAP_DEFINITION(BPF_MAP_TYPE_HASH, __u64, __u32, FLOWS, BPF_F_NO_PREALLOC) open_flows SEC(".maps");
-/* The open connections that other nodes have recorded. */
-MAP_DEFINITION(BPF_MAP_TYPE_HASH, __u64, __u32, FLOWS, BPF_F_NO_PREALLOC) peer_flows SEC(".maps");
+/* A place of a Maglev ring. User space writes the backends, and the programs write the mark. */
+struct place {
+	__u16 backend;		/* for new flows; 0: none */
+	__u16 previous;		/* a search begins there; 0: none */
+	__u32 marked;		/* when a connection of this place last used the flow table; 0: none is in it */
+};
+
 MAP_DEFINITION(BPF_MAP_TYPE_ARRAY, __u32, struct service, SERVICES, 0) services SEC(".maps");
 MAP_DEFINITION(BPF_MAP_TYPE_ARRAY, __u32, struct backend, BACKENDS, BPF_F_MMAPABLE) backends SEC(".maps");
 MAP_DEFINITION(BPF_MAP_TYPE_PERCPU_ARRAY, __u32, struct traffic, BACKENDS, 0) traffic SEC(".maps");
+/* The number of a backend of the service on that host. Service 0 stands for all that reply directly. */
+MAP_DEFINITION(BPF_MAP_TYPE_HASH, struct host, __u32, 2 * BACKENDS, BPF_F_NO_PREALLOC) hosts SEC(".maps");
+/* The MAC addresses of the other backends of the services with SERVICE_SHARED. */
+MAP_DEFINITION(BPF_MAP_TYPE_HASH, __u8[ETH_ALEN], __u8, BACKENDS, BPF_F_NO_PREALLOC) backend_macs SEC(".maps");
 
-/* Current backend | previous backend << 16, or 0. */
+/* Its values are struct place. */
 struct ring {
 	uint_field(type, BPF_MAP_TYPE_ARRAY);
 	type_field(key, __u32);
@@ -95,17 +100,7 @@ struct {
 	struct ring *values[];
 } rings SEC(".maps");
 
-/* Identifies a connection. The upper half selects its place, so the key of a record names that too. */
-INLINE __u64 connection_hash(struct node *node, const struct service *s, const struct flow *f)
-{
-	struct address none = {};
-
-	if (s->flags & SERVICE_BY_CLIENT)
-		return flow_hash(node, &f->src, &none, 0, 0, 0) >> 32 << 32 | (__u32)f->hash;
-	return f->hash;
-}
-
-INLINE __u64 *place_of(__u32 service, __u64 hash)
+INLINE struct place *place_of(__u32 service, __u64 hash)
 {
 	__u32 place = row_of(hash);
 	void *ring = bpf_map_lookup_elem(&rings, &service);
@@ -118,92 +113,12 @@ INLINE struct backend *backend_of(__u32 number)
 	return bpf_map_lookup_elem(&backends, &number);
 }
 
-#define OPENS 1	/* the progress of a SYN */
-
-/* Returns OPENS, or the flag that a packet adds to the record of its connection. at: the offset of its TCP header. */
-INLINE __u32 progress_of(struct xdp_md *ctx, __u32 kind, __u64 at)
+INLINE __u32 backend_on(const struct address *address, __u32 service)
 {
-	struct tcphdr *tcp;
+	const struct host host = { *address, service };
+	const __u32 *number = bpf_map_lookup_elem(&hosts, &host);
 
-	if (kind != KIND_SEGMENT)
-		return kind == KIND_SYN ? OPENS : 0;
-	tcp = header_at(ctx, at, sizeof(*tcp));
-	return tcp && ((__u8 *)tcp)[13] & (FIN | RST) ? RECORD_CLOSED : RECORD_ESTABLISHED;
-}
-
-INLINE void write_record(__u64 *hash, __u32 record)
-{
-	bpf_map_update_elem(&flows, hash, &record, BPF_ANY);
-	if ((record & (RECORD_ESTABLISHED | RECORD_CLOSED)) == RECORD_ESTABLISHED)
-		bpf_map_update_elem(&open_flows, hash, &record, BPF_ANY);
-	else
-		bpf_map_delete_elem(&open_flows, hash);
-}
-
-/*
- * Returns the record of a connection, or 0. The node adopts that of a peer, which may fail or forget it.
- * It also replaces a closed record with another backend, whose addresses and ports the client has reused.
- */
-INLINE __u32 record_of(__u64 *hash, __u32 progress)
-{
-	__u32 *own = bpf_map_lookup_elem(&flows, hash) ?: bpf_map_lookup_elem(&open_flows, hash), *theirs = NULL;
-	__u32 value = own ? *own : 0;
-
-	if (!own || value & RECORD_CLOSED)
-		theirs = bpf_map_lookup_elem(&peer_flows, hash);
-	if (theirs && (*theirs ^ value) & RECORD_BACKEND) {
-		value = *theirs | progress;
-		write_record(hash, value);
-	} else if (own && progress & ~value) {
-		write_record(hash, value | progress);
-	}
-	return value;
-}
-
-/* The backend of a connection whose place has two. A second call for the same packet changes nothing. */
-__attribute__((noinline)) __u32 backend_of_flow(__u64 hash, __u32 place, __u32 service, __u32 progress)
-{
-	__u32 current = place & 0xffff, previous = place >> 16, record;
-	struct backend *b;
-
-	if (progress == OPENS) {
-		b = backend_of(current);
-		write_record(&hash, current | (b ? b->life << 16 : 0));
-		return current;
-	}
-	record = record_of(&hash, progress);
-	if (record) {
-		b = backend_of(record & RECORD_BACKEND);
-		if (b && b->life == record >> 16 && b->service == service && b->flags & BACKEND_KEEPS)
-			return record & RECORD_BACKEND;
-	}
-	b = backend_of(previous);
-	return b && b->flags & BACKEND_KEEPS ? previous : current;
-}
-
-/* Fragments follow the first one, which has the ports. */
-INLINE __u32 backend_of_segment(struct xdp_md *ctx, const struct flow *f, __u64 hash, __u32 place)
-{
-	__u32 number;
-
-	if (f->later)
-		return owner_of_part(f->part);
-	number = backend_of_flow(hash, place, f->service, progress_of(ctx, f->kind, f->tcp));
-	if (f->part)
-		remember_part(f->part, number);
-	return number;
-}
-
-/*
- * Later fragments have no port, so they use the ring of any UDP service at their address. Those services
- * have one pool, but the probes of one port may fail. Fragments that overtake the first one keep that choice.
- */
-INLINE __u32 backend_of_fragment(const struct flow *f, __u32 number)
-{
-	if (f->later)
-		return owner_of_part(f->part) ?: number;
-	remember_part(f->part, number);
-	return number;
+	return number ? *number : 0;
 }
 
 INLINE void count_traffic(__u32 number, __u32 length, __u32 kind)
@@ -274,7 +189,7 @@ INLINE void write_tunnel(void *at, const struct backend *b, int outer4, __u32 fo
 
 /* Looks up the path in the kernel, or lets the kernel resolve the neighbour. */
 INLINE int to_backend_by_kernel(struct xdp_md *ctx, struct ethhdr *eth, const struct backend *b,
-				__u32 length, __u32 number)
+				__u32 length, __u32 number, __u32 reason)
 {
 	struct scratch *scratch = this_scratch();
 	struct bpf_fib_lookup *route;
@@ -298,7 +213,7 @@ INLINE int to_backend_by_kernel(struct xdp_md *ctx, struct ethhdr *eth, const st
 	case BPF_FIB_LKUP_RET_SUCCESS:
 		__builtin_memcpy(eth->h_dest, route->dmac, sizeof(eth->h_dest));
 		__builtin_memcpy(eth->h_source, route->smac, sizeof(eth->h_source));
-		return result_of(bpf_redirect(route->ifindex, 0), REASON_SERVED);
+		return result_of(bpf_redirect(route->ifindex, 0), reason);
 	case BPF_FIB_LKUP_RET_BLACKHOLE:
 	case BPF_FIB_LKUP_RET_UNREACHABLE:
 	case BPF_FIB_LKUP_RET_PROHIBIT:
@@ -308,18 +223,18 @@ INLINE int to_backend_by_kernel(struct xdp_md *ctx, struct ethhdr *eth, const st
 }
 
 /* Sends the frame over the path that user space resolved. */
-INLINE int send_on_path(struct xdp_md *ctx, struct ethhdr *eth, const struct backend *b)
+INLINE int send_on_path(struct xdp_md *ctx, struct ethhdr *eth, const struct backend *b, __u32 reason)
 {
 	*(struct macs *)eth = b->macs;
 	if (unlikely(b->flags & BACKEND_TAGGED))
-		return send_tagged(ctx, b->ifindex, REASON_SERVED);
+		return send_tagged(ctx, b->ifindex, reason);
 	if (b->flags & BACKEND_BOUNCE && b->ifindex == ctx->ingress_ifindex)
-		return result_of(XDP_TX, REASON_SERVED);
-	return result_of(bpf_redirect(b->ifindex, 0), REASON_SERVED);
+		return result_of(XDP_TX, reason);
+	return result_of(bpf_redirect(b->ifindex, 0), reason);
 }
 
 INLINE int to_backend(struct xdp_md *ctx, const struct macs *arrived, const struct backend *b,
-		      __be16 type, __u32 length, __u32 number)
+		      __be16 type, __u32 length, __u32 number, __u32 reason)
 {
 	const struct clock *clock = this_clock();
 	struct cursor c = frame_of(ctx);
@@ -330,9 +245,9 @@ INLINE int to_backend(struct xdp_md *ctx, const struct macs *arrived, const stru
 	eth->h_proto = type;
 	if (unlikely(!clock || clock->now >= b->valid_until)) {
 		*(struct macs *)eth = *arrived;
-		return to_backend_by_kernel(ctx, eth, b, length, number);
+		return to_backend_by_kernel(ctx, eth, b, length, number, reason);
 	}
-	return send_on_path(ctx, eth, b);
+	return send_on_path(ctx, eth, b, reason);
 }
 
 /* Sends the packet to the backend, in a tunnel or unchanged. */
@@ -360,47 +275,37 @@ INLINE int forward_to(struct xdp_md *ctx, const struct flow *f, const struct bac
 	    bpf_xdp_adjust_head(ctx, (int)l3 - (int)(sizeof(struct ethhdr) + size)))
 		return pass_or_drop(REASON_HEADROOM);
 	if (forward == FORWARD_L2)
-		return to_backend(ctx, &arrived, b, type, length, number);
+		return to_backend(ctx, &arrived, b, type, length, number, REASON_SERVED);
 
 	/* The longer tunnel: behind the shorter one, the bytes belong to the IP header of the packet. */
 	ip = header_at(ctx, sizeof(struct ethhdr), v4 ? tunnel_size(1, FORWARD_GUE) : tunnel_size(0, FORWARD_GUE));
 	if (!ip)
 		return pass_or_drop(REASON_HEADROOM);
 	write_tunnel(ip, b, v4, forward, f->version, f->length, f->hash);
-	return to_backend(ctx, &arrived, b, v4 ? be16(ETH_P_IP) : be16(ETH_P_IPV6), length, number);
+	return to_backend(ctx, &arrived, b, v4 ? be16(ETH_P_IP) : be16(ETH_P_IPV6), length, number, REASON_SERVED);
 }
 
-/* Handles a packet to a service. The verifier checks this function separately. */
-__attribute__((noinline)) int serve(struct xdp_md *ctx, struct flow *f)
+/* The verifier checks this function separately. */
+__attribute__((noinline)) int deliver_fitting(struct xdp_md *ctx, struct flow *f, __u32 number, __u32 forward)
 {
-	struct node *node = this_node();
-	struct service *s;
-	struct backend *b;
-	__u32 number, service;
-	__u64 *place, hash;
+	const struct backend *b = backend_of(number);
 
-	if (!f || !node)
-		return XDP_DROP;
-	service = f->service; /* kernels before 6.2 accept no key inside an argument */
-	s = bpf_map_lookup_elem(&services, &service);
-	if (!s)
-		return pass_or_drop(REASON_NO_BACKEND);
-	hash = connection_hash(node, s, f);
-	place = place_of(service, hash);
-	if (!place || !*place)
-		return pass_or_drop(REASON_NO_BACKEND);
-	number = *place & 0xffff;
-	if (unlikely(*place >> 16) && f->protocol == IPPROTO_TCP)
-		number = backend_of_segment(ctx, f, hash, *place);
-	else if (unlikely(f->part) && f->protocol == IPPROTO_UDP)
-		number = backend_of_fragment(f, number);
-	b = backend_of(number);
-	if (!b || !number)
-		return pass_or_drop(REASON_NO_BACKEND);
-	if (unlikely(f->length + overhead(b, s->forward) > b->mtu))
-		return send_too_big(ctx, f, b->mtu - overhead(b, s->forward));
+	if (!f || !b)
+		return XDP_DROP;	/* unreachable */
 	count_traffic(number, f->length, f->kind);
 	if (unlikely(b->flags & BACKEND_HERE))
 		return pass_or_drop(REASON_SERVED_HERE);
-	return forward_to(ctx, f, b, number, s->forward);
+	return forward_to(ctx, f, b, number, forward);
+}
+
+/* Delivers a packet to a backend. As one function with deliver_fitting, it would exceed the stack on Linux 6.1. */
+INLINE int deliver(struct xdp_md *ctx, struct flow *f, __u32 number, __u32 forward)
+{
+	const struct backend *b = backend_of(number);
+
+	if (!b || !number)
+		return pass_or_drop(REASON_NO_BACKEND);
+	if (unlikely(f->length + overhead(b, forward) > b->mtu))
+		return send_too_big(ctx, f, b->mtu - overhead(b, forward));
+	return deliver_fitting(ctx, f, number, forward);
 }

@@ -2,7 +2,7 @@
 /*
  * Steps 1 and 2 for plain packets: TCP or UDP behind an IP header without options, in a frame without
  * VLAN tags. Their headers have constant offsets. A plain packet to an L4 service leaves here if the path
- * to its backend is known. Unless the backends are changing, it calls only the two helpers that send it,
+ * to its backend is known. It calls only the two helpers that send it,
  * and before Linux 6.10 the lookups of its two counters.
  *
  * The general code has the same result for every packet; a test of package l4 compares the two.
@@ -18,7 +18,6 @@ INLINE int read_plain(struct cursor c, struct packet *p, const int version);
 INLINE int serve_plain(struct xdp_md *ctx, const struct node *node, struct cursor c, struct packet *spare,
 		       __u32 service, const int version);
 INLINE int try_backend(struct xdp_md *ctx, const struct packet *p, __u64 hash, __u32 service);
-INLINE int try_here(const struct packet *p, __u32 number, const struct backend *b, __u32 forward);
 INLINE int try_forward(struct xdp_md *ctx, const struct packet *p, __u32 hash, __u32 number,
 		       const struct backend *b, const __u32 forward, const int outer4);
 INLINE int send_in_tunnel(struct xdp_md *ctx, const struct packet *p, __u32 hash, const struct backend *b,
@@ -76,6 +75,8 @@ INLINE int shortcut(struct xdp_md *ctx, const struct node *node, struct cursor c
 	struct vip *vip = find_vip(&dst);
 	int why;
 
+	if (!vip && unlikely(ports->source == TUNNEL_PORT))
+		return result_only(from_agent(ctx, sizeof(struct ethhdr)) ?: pass_or_drop(REASON_NOT_VIP));
 	if (!vip || (version == 6 && is_ipv4(&dst)))
 		return pass_or_drop(REASON_NOT_VIP);
 	*served = search_ports(vip, 0, ports->dest, plain_protocol(c, version));
@@ -142,7 +143,7 @@ INLINE int try_backend(struct xdp_md *ctx, const struct packet *p, __u64 hash, _
 	const struct clock *clock;
 	const struct backend *b;
 	__u32 number, forward;
-	__u64 *place;
+	struct place *place;
 
 	if (unlikely(!s || s->flags))
 		return NOT_SENT;
@@ -150,15 +151,14 @@ INLINE int try_backend(struct xdp_md *ctx, const struct packet *p, __u64 hash, _
 	place = place_of(service, hash);
 	if (unlikely(!place))
 		return NOT_SENT;
-	number = *place;
-	if (unlikely(number >> 16))
-		number = p->protocol == IPPROTO_TCP ?
-			 backend_of_flow(hash, number, service, progress_of(ctx, p->kind, p->l4)) : number & 0xffff;
+	number = place->backend;
+	if (p->kind == KIND_DATAGRAM)
+		number = backend_of_session(hash, service, s->timeout, number, KIND_DATAGRAM);
+	else if (unlikely(place->marked))
+		number = backend_of_connection(hash, service, place, p->kind) & FLOW_VALUE ?: number;
 	b = backend_of(number);
-	if (unlikely(!number || !b))
+	if (unlikely(!number || !b || b->flags & (p->kind == KIND_DATAGRAM ? BACKEND_HERE : BACKEND_HERE | BACKEND_SILENT)))
 		return NOT_SENT;
-	if (unlikely(b->flags & BACKEND_HERE))
-		return try_here(p, number, b, forward);
 	clock = this_clock();
 	if (unlikely(!clock || clock->now >= b->valid_until))
 		return NOT_SENT;
@@ -169,15 +169,6 @@ INLINE int try_backend(struct xdp_md *ctx, const struct packet *p, __u64 hash, _
 					      try_forward(ctx, p, hash, number, b, FORWARD_GUE, 0);
 	return is_ipv4(&b->address) ? try_forward(ctx, p, hash, number, b, FORWARD_IPIP, 1) :
 				      try_forward(ctx, p, hash, number, b, FORWARD_IPIP, 0);
-}
-
-/* Passes the packet to a backend on this node, unless it is too big. */
-INLINE int try_here(const struct packet *p, __u32 number, const struct backend *b, __u32 forward)
-{
-	if (p->length + overhead(b, forward) > b->mtu)
-		return NOT_SENT;
-	count_traffic(number, p->length, p->kind);
-	return pass_or_drop(REASON_SERVED_HERE);
 }
 
 /* As forward_to, or NOT_SENT for a packet that is too big, truncated, in several buffers, or at its last hop. */
@@ -193,7 +184,8 @@ INLINE int try_forward(struct xdp_md *ctx, const struct packet *p, __u32 hash, _
 		return NOT_SENT;
 	if (unlikely(!(ip_version(p) == 4 ? age4(ip) : age6(ip))))
 		return NOT_SENT;
-	result = forward == FORWARD_L2 ? send_on_path(ctx, c.at, b) : send_in_tunnel(ctx, p, hash, b, forward, outer4);
+	result = forward == FORWARD_L2 ? send_on_path(ctx, c.at, b, REASON_SERVED) :
+					 send_in_tunnel(ctx, p, hash, b, forward, outer4);
 	count_traffic(number, p->length, p->kind);	/* before the helpers, it would cost 5 % more */
 	return result;
 }
@@ -213,5 +205,5 @@ INLINE int send_in_tunnel(struct xdp_md *ctx, const struct packet *p, __u32 hash
 		return pass_or_drop(REASON_HEADROOM);
 	eth->h_proto = outer4 ? be16(ETH_P_IP) : be16(ETH_P_IPV6);
 	write_tunnel(eth + 1, b, outer4, forward, ip_version(p), p->length, hash);
-	return send_on_path(ctx, eth, b);
+	return send_on_path(ctx, eth, b, REASON_SERVED);
 }

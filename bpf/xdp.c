@@ -14,6 +14,7 @@
  *	flow_owner.h	5. whether this node has the connection, and which packets wait
  *	tunnel_tx.h	6. sending to another node
  *	shortcut.h	steps 1 and 2 for plain packets, and their way to the backends of L4 services
+ *	search.h	step 3 for L4 services; selection.h selects their backends
  *	holder.h	step 3 for connections that have outlasted the owners of their row
  *	nat_owner.h	steps 3 and 5 for NAT services
  *	links.h		step 6 through VLANs, bonds and bridges
@@ -71,7 +72,7 @@ INLINE int steer(struct xdp_md *ctx, struct node *node)
 INLINE int read_any(struct xdp_md *ctx, struct node *node, struct cursor c, struct packet *p, __u64 *served)
 {
 	__be16 type = take_ethernet(&c, p);
-	int why = REASON_NOT_IP;
+	int why = REASON_NOT_IP, may_be_message = type == be16(ETH_P_RETURNED);
 	struct ipv6hdr *ip6;
 	struct iphdr *ip;
 
@@ -81,17 +82,21 @@ INLINE int read_any(struct xdp_md *ctx, struct node *node, struct cursor c, stru
 			why = parse_tunnel4(&c, node, ip, p);
 		if (why == NOT_TUNNEL)
 			why = read_vip4(&c, ip, p);
+		may_be_message = why == REASON_NOT_VIP && ip->protocol == IPPROTO_UDP;
 	} else if (type == be16(ETH_P_IPV6)) {
 		ip6 = take(&c, sizeof(*ip6));
 		if (ip6)
 			why = parse_tunnel6(&c, node, ip6, p);
 		if (why == NOT_TUNNEL)
 			why = read_vip6(&c, ip6, p);
+		may_be_message = why == REASON_NOT_VIP && ip6->nexthdr == IPPROTO_UDP;
 	}
 	if (likely(why == TUNNEL))
 		return result_only(from_peer(ctx, node, p));
 	if (unlikely(why == ICMP_TO_NODE))
 		return result_only(learn_path_mtu(ctx, p->l3));
+	if (unlikely(may_be_message))
+		return result_only(from_agent(ctx, p->l3) ?: pass_or_drop(why));
 	if (why != STEER)
 		return pass_or_drop(why);
 	hide_from_verifier(node, &p->l3);	/* one path for the verifier, with and without VLAN tags */

@@ -236,11 +236,11 @@ type Service struct {
 	// `client` sends all flows of a client address to one backend. Default: each flow is
 	// assigned by addresses and ports.
 	Affinity string `yaml:"affinity" one:"client"`
-	// Time that TCP connections stay on their backend after the set of backends changes. With
-	// `nat` they stay until they end.
-	FlowTimeout time.Duration `yaml:"flow_timeout" default:"10m" range:"0s..24h"`
-	// Time without a packet after which a flow of a `nat` service ends. Default: 30s for UDP, and
-	// 2h4m for TCP, which outlasts the usual interval of keepalives.
+	// Time after its last packet for which a client keeps its backend although the pool changes.
+	// It needs `affinity: client`.
+	AffinityTimeout time.Duration `yaml:"affinity_timeout" default:"5m" range:"1s..18h"`
+	// Time without a packet after which a UDP session, or a TCP connection of a `nat` service, ends.
+	// Default: 30s for UDP, and 2h4m for TCP, which outlasts the usual interval of keepalives.
 	IdleTimeout time.Duration `yaml:"idle_timeout" range:"1s..168h"`
 	// Pool that receives the packets.
 	Pool string `yaml:"pool" need:"true"`

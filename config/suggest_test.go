@@ -116,7 +116,7 @@ func TestNewcomersReadWhatToWrite(t *testing.T) {
 		{"", "log: debug", "write log: { level: debug }"},
 		{"", "forward: { via: edge }", "write proxy_headers"},
 		{"", "protect: { misses_per_second: 10 }", "write unknown_flows_per_second"},
-		{"", "services: { dns: { hold: 10m, bind: \"192.0.2.1:53\", pool: app } }\nfastpath: { interfaces: [eth0] }", "write flow_timeout"},
+		{"", "services: { dns: { persistence_timeout: 10m, bind: \"192.0.2.1:53\", pool: app } }\nfastpath: { interfaces: [eth0] }", "write affinity: client, and affinity_timeout"},
 		{"pool", "connections: { warm: 2 }, backends: []", "write min_idle"},
 		{"", "trusted: private_ranges", `write ["10.0.0.0/8", "172.16.0.0/12", "192.168.0.0/16"]`},
 	} {

@@ -32,8 +32,17 @@ func (s *Service) Idle() time.Duration {
 }
 
 func (v *validator) service(s *Service) {
-	if s.IdleTimeout > 0 && !s.IsNAT() {
-		v.errorf(&s.IdleTimeout, CodeServiceNAT, "remove it, or set forward to nat", "idle_timeout has no effect on service %q, because only nat tracks flows", s.Name)
+	switch {
+	case s.IdleTimeout == 0 || s.IsNAT():
+	case s.Transport() == lb.TCP:
+		v.errorf(&s.IdleTimeout, CodeServiceNAT, "remove it, or set forward to nat", "idle_timeout has no effect on service %q, because its backends decide when a connection ends", s.Name)
+	case s.Affinity != "":
+		v.errorf(&s.IdleTimeout, CodeServiceNAT, "write affinity_timeout", "idle_timeout has no effect on service %q, because its sessions follow their client", s.Name)
+	case s.IdleTimeout > 18*time.Hour:
+		v.errorf(&s.IdleTimeout, CodeServiceNAT, "write at most 18h", "idle_timeout of service %q is too long for the flow table", s.Name)
+	}
+	if s.Affinity == "" && v.has(&s.AffinityTimeout) {
+		v.errorf(&s.AffinityTimeout, CodeServicePool, "remove it, or write affinity: client", "affinity_timeout has no effect on service %q", s.Name)
 	}
 	v.poolExists(&s.Pool, s.Pool, "service")
 	a := s.Bind.Addr()

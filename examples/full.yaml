@@ -577,11 +577,11 @@ services: # L4 services, by name: the kernel forwards their packets to backends,
     protocol: tcp
     forward: gue
     affinity: client # `client` sends all flows of a client address to one backend
-    flow_timeout: 10m # Time that TCP connections stay on their backend after the set of backends changes
+    affinity_timeout: 10m # Time after its last packet for which a client keeps its backend although the pool changes
     pool: resolvers
   dns-nat:
     bind: "192.0.2.10:5353"
     protocol: udp
     forward: nat
-    idle_timeout: 5s # Time without a packet after which a flow of a `nat` service ends
+    idle_timeout: 5s # Time without a packet after which a UDP session, or a TCP connection of a `nat` service, ends
     pool: resolvers

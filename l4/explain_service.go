@@ -4,11 +4,12 @@ import (
 	"net/netip"
 
 	"github.com/cirque-lb/lb"
+	"github.com/cirque-lb/lb/bpf"
 	"github.com/cirque-lb/lb/internal/stats"
 	"github.com/cirque-lb/lb/internal/steering"
 )
 
-// explainService repeats the decisions of serve in bpf/service.h. It reports whether the
+// explainService repeats the decisions of serve in bpf/search.h. It reports whether the
 // flow belongs to a service.
 func (e *Explanation) explainService(d *Datapath, hash uint64) bool {
 	s := d.serviceOf(e.Tuple)
@@ -21,10 +22,11 @@ func (e *Explanation) explainService(d *Datapath, hash uint64) bool {
 	if s.IsNAT() && e.explainNAT(d) {
 		return true
 	}
+	flow := hash
 	switch from := e.Tuple.Src.Addr(); {
 	case s.ByClient:
 		hash = clientHash(d.steering.Seed, from)
-		e.because("affinity client: all flows of %s go to the same backend", from)
+		e.because("affinity client: all flows of %s go to the same backend, which it keeps until it is idle for %v", from, s.AffinityTimeout)
 	case takesFragments(d.steering, vip.Addr):
 		hash = clientHash(d.steering.Seed, from)
 		e.because("the service accepts fragments, so ports are ignored: all flows of %s go to the same backend", from)
@@ -42,15 +44,40 @@ func (e *Explanation) explainService(d *Datapath, hash uint64) bool {
 	}
 	e.Backend = d.backendAt(ring[place] & 0xffff)
 	e.BackendPort = d.applied.backends[uint32(ring[place]&0xffff)].port
-	if previous := ring[place] >> 16 & 0xffff; previous != ring[place]&0xffff && d.applied.backends[uint32(previous)].keeps {
+	if previous := ring[place] >> 16 & 0xffff; previous != ring[place]&0xffff && d.applied.backends[uint32(previous)].keeps() && !s.IsNAT() {
 		e.PreviousBackend = d.backendAt(previous)
 	}
 	e.because("position %d of the ring belongs to %s", place, e.BackendName())
 	if e.PreviousBackend.IsValid() && e.Tuple.Protocol == lb.TCP {
-		e.because("the position belonged to %s before: connections from that time stay there for up to %v, and newer ones are tracked individually", e.PreviousBackend, s.FlowTimeout)
+		e.because("the position belonged to %s before: if an open connection is not at its backend, the node asks there first, and then the others", e.PreviousBackend)
 	}
+	e.explainRecord(d, number, flow, hash)
 	e.explainInactive(s)
 	return true
+}
+
+// explainRecord names the backend in the flow table, if that is not the one of the ring. client is the hash that selects the place.
+func (e *Explanation) explainRecord(d *Datapath, service uint32, flow, client uint64) {
+	s := d.applied.services[service]
+	key, timeout, needs, what := flow, uint32(s.Timeout), uint16(bpf.BackendKeeps), "the flow"
+	if s.Flags&bpf.ServiceByClient != 0 {
+		key, what = client^bpf.AddressHash(uint64(service), 0), "the client"
+		if e.Tuple.Protocol == lb.TCP {
+			needs = bpf.BackendTakes
+		}
+	}
+	var bucket [bpf.FlowWays]bpf.FlowEntry
+	if d.kernel == nil || d.kernel.Flows.Lookup(uint32(key%bpf.FlowBuckets), &bucket) != nil {
+		return
+	}
+	for _, entry := range bucket {
+		b := d.applied.backends[entry.Backend(key)]
+		expired := timeout != 0 && entry.Idle(bpf.FlowTime(monotonic())) > timeout
+		if b.service == service && b.flags&needs != 0 && !expired && (b.address.Addr() != e.Backend || b.port != e.BackendPort) {
+			e.Backend, e.BackendPort = b.address.Addr(), b.port
+			e.because("the flow table of this node keeps %s on %s", what, e.BackendName())
+		}
+	}
 }
 
 // serviceOf returns the service at the flow's destination: the one of the port, else the

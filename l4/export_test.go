@@ -95,7 +95,7 @@ func LoopsRunForAnHour(d *Datapath) {
 func Programs(d *Datapath) (names []string) {
 	k := d.kernel
 	for name, p := range map[string]*ebpf.Program{
-		bpf.SteerPacket: k.SteerPacket, bpf.UnwrapPacket: k.UnwrapPacket, bpf.SteerSocket: k.SteerSocket, bpf.FindNeighbour: k.FindNeighbour,
+		bpf.SteerPacket: k.SteerPacket, bpf.AcceptPacket: k.AcceptPacket, bpf.SteerSocket: k.SteerSocket, bpf.FindNeighbour: k.FindNeighbour,
 	} {
 		if p != nil {
 			names = append(names, name)
@@ -103,4 +103,17 @@ func Programs(d *Datapath) (names []string) {
 	}
 	slices.Sort(names)
 	return names
+}
+
+// SilentBackends returns the number of backends that searches cannot ask.
+func SilentBackends(d *Datapath) (n int) {
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	_, silent := d.probeTargets()
+	for _, is := range silent {
+		if is {
+			n++
+		}
+	}
+	return n
 }

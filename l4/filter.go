@@ -23,6 +23,19 @@ func ingressFilter(l netlink.Link, pins string, priority uint16, name string) *n
 	}
 }
 
+// keepFilter attaches a program as a filter, unless that runs it already.
+func keepFilter(network *netlink.Handle, l netlink.Link, filter *netlink.BpfFilter, program *ebpf.Program) error {
+	info, err := program.Info()
+	if err != nil {
+		return err
+	}
+	if id, _ := info.ID(); attachedProgram(network, l, filter) == id {
+		return nil
+	}
+	filter.Fd = program.FD()
+	return putFilter(network, filter)
+}
+
 // attachedProgram returns the program of the filter, or 0 if the interface lacks the filter.
 func attachedProgram(network *netlink.Handle, l netlink.Link, filter *netlink.BpfFilter) ebpf.ProgramID {
 	all, _ := network.FilterList(l, filter.Parent) // the interface may have been deleted

@@ -13,19 +13,21 @@ import (
 // An inlet is an interface at which packets of clients or peers arrive. The Report has an entry
 // for each.
 type inlet struct {
-	name  string       // as configured, so it may be an alternative name
-	link  netlink.Link // is nil if the interface does not exist
-	named bool         // by Options.Interfaces; others are added because packets arrive there
+	name       string       // as configured, so it may be an alternative name
+	link       netlink.Link // is nil if the interface does not exist
+	named      bool         // by Options.Interfaces; others are added because packets arrive there
+	toBackends bool         // only the messages of agents arrive there
 }
 
 // inlets returns the interfaces whose packets the XDP program must see: the configured ones, those
-// that announce VIPs, and those that carry the tunnel between nodes.
+// that announce VIPs, those that carry the tunnel between nodes, and those to the backends of searches.
 func (d *Datapath) inlets() (all []inlet) {
 	if len(d.options.Interfaces) == 0 {
 		return nil
 	}
-	for i, name := range slices.Concat(d.options.Interfaces, d.options.Announce, d.tunnelInterfaces()) {
-		in := inlet{name, d.host.Named(name), i < len(d.options.Interfaces)}
+	names := slices.Concat(d.options.Interfaces, d.options.Announce, d.tunnelInterfaces())
+	for i, name := range slices.Concat(names, d.searchInterfaces()) {
+		in := inlet{name, d.host.Named(name), i < len(d.options.Interfaces), i >= len(names)}
 		if !slices.ContainsFunc(all, func(o inlet) bool { return o.name == name || !in.named && in.link != nil && o.link == in.link }) {
 			all = append(all, in)
 		}

@@ -22,7 +22,6 @@ type kernel struct {
 	vipTable words
 	copies   words // of the map quic_copies
 	backends words
-	backend  bool // this host is a backend (lbd agent), not a node
 	rings    map[uint32]*serviceRing
 }
 
@@ -199,6 +198,8 @@ func (k *kernel) put(w write, sockets map[uint64]int) error {
 		return k.putService(w)
 	case tableBackends:
 		return k.putBackend(w)
+	case tableHosts:
+		return putMap(k.Hosts, w)
 	case tableRings:
 		return k.putRing(w)
 	}

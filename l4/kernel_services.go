@@ -3,6 +3,7 @@ package l4
 import (
 	"errors"
 	"fmt"
+	"sync/atomic"
 	"unsafe"
 
 	"github.com/cilium/ebpf"
@@ -17,14 +18,14 @@ type serviceRing struct {
 	words
 }
 
-// xdpProgram returns the XDP program for this host: SteerPacket on a node, UnwrapPacket on
-// a backend.
-func (k *kernel) xdpProgram() *ebpf.Program {
-	if k.backend {
-		return k.UnwrapPacket
-	}
-	return k.SteerPacket
-}
+// Flags that user space derives from the state of paths and agents, and not from a Steering.
+const (
+	derivedServiceFlags = bpf.ServiceTracks | bpf.ServiceShared
+	plannedBackendFlags = bpf.BackendKeeps | bpf.BackendTakes
+)
+
+// placeMark has the bits of a place that the programs write.
+const placeMark = 0xffffffff << 32
 
 const backendWords = int(unsafe.Sizeof(bpf.Backend{}) / 8)
 
@@ -46,7 +47,7 @@ func (k *kernel) readServices(t *tables) error {
 		if err := k.BackendPorts.Lookup(n, &port); err != nil {
 			return fmt.Errorf("read the port of backend %d: %w", n, err)
 		}
-		t.backends[n] = backend{b.Address, port, uint32(b.Service), b.Flags&bpf.BackendKeeps != 0}
+		t.backends[n] = backend{b.Address, port, uint32(b.Service), b.Flags & plannedBackendFlags}
 	}
 	for n := range uint32(bpf.Services) {
 		var s bpf.Service
@@ -60,10 +61,11 @@ func (k *kernel) readServices(t *tables) error {
 			}
 		}
 		if s.Forward != 0 {
+			s.Flags &^= derivedServiceFlags
 			t.services[n] = s
 		}
 	}
-	return nil
+	return readMap(k.Hosts, t.hosts)
 }
 
 func (k *kernel) adoptRing(n uint32, id ebpf.MapID) ([]uint64, error) {
@@ -76,7 +78,7 @@ func (k *kernel) adoptRing(n uint32, id ebpf.MapID) ([]uint64, error) {
 	}
 	ring := make([]uint64, bpf.Rows)
 	for place := range ring {
-		ring[place] = k.rings[n].load(place)
+		ring[place] = k.rings[n].load(place) &^ placeMark
 	}
 	return ring, nil
 }
@@ -95,7 +97,11 @@ func (k *kernel) holdRing(n uint32, m *ebpf.Map) error {
 }
 
 func (k *kernel) putService(w write) error {
-	s, _ := w.value.(bpf.Service)
+	s, exists := w.value.(bpf.Service)
+	var before bpf.Service
+	if exists && k.Services.Lookup(w.key, &before) == nil {
+		s.Flags |= before.Flags & derivedServiceFlags
+	}
 	return k.Services.Put(w.key, s)
 }
 
@@ -111,8 +117,8 @@ func (k *kernel) putRing(w write) error {
 		return k.makeRing(n, places)
 	}
 	for place, v := range places {
-		if r.load(place) != v {
-			r.store(place, v)
+		for before := r.load(place); before&^placeMark != v; before = r.load(place) {
+			atomic.CompareAndSwapUint64(&r.word[place], before, before&placeMark|v)
 		}
 	}
 	return nil
@@ -153,13 +159,13 @@ func (k *kernel) dropRing(n uint32) error {
 }
 
 // putBackend writes a backend without a next hop. If the number had another backend, its
-// life counter rises, which invalidates the connections that were recorded for the previous
-// one.
+// life counter rises, which ends the NAT flows of the previous one. A new backend is silent until it
+// answers a probe.
 func (k *kernel) putBackend(w write) error {
 	n := w.key.(uint32)
 	before := k.loadBackend(n)
 	v, _ := w.value.(backend)
-	b := bpf.Backend{MTU: maxMTU, Address: v.address, Service: uint16(v.service), Life: before.Life}
+	b := bpf.Backend{MTU: maxMTU, Address: v.address, Service: uint16(v.service), Life: before.Life, Flags: bpf.BackendSilent}
 	if before.Address == v.address && before.Service == b.Service {
 		b = before
 	} else {
@@ -171,10 +177,7 @@ func (k *kernel) putBackend(w write) error {
 			return fmt.Errorf("clear the traffic counters of backend %d: %w", n, err)
 		}
 	}
-	b.Flags &^= bpf.BackendKeeps
-	if v.keeps {
-		b.Flags |= bpf.BackendKeeps
-	}
+	b.Flags = b.Flags&^plannedBackendFlags | v.flags
 	k.storeBackend(n, b)
 	return nil
 }

@@ -27,7 +27,6 @@ import (
 	"slices"
 	"sync"
 	"sync/atomic"
-	"time"
 
 	"github.com/cilium/ebpf/ringbuf"
 	"github.com/cilium/ebpf/rlimit"
@@ -52,7 +51,7 @@ type Options struct {
 	RunDir     string          // on tmpfs, keeps the boot id
 	Log        *slog.Logger    // defaults to slog.Default()
 	Note       func(lb.Event)  // receives events about repairs, and one per minute and reason of dropped packets; it may be nil
-	Backend    bool            // run as a backend of L4 services, which decapsulates packets (lbd agent)
+	Backend    bool            // run only as a backend of L4 services, without XDP (lbd agent)
 	NATFlows   int             // limits the flows of NAT services; the default is 262144
 
 	load loader // nil: bpf.Load
@@ -105,9 +104,8 @@ type Datapath struct {
 	nat         *translator // is nil if there is no NAT service
 	natProblems []string    // of the last refresh
 
-	converging  convergence
-	transitions transitions
-	peerFlows   map[uint64]uint32 // the entries of the map peer_flows; nil: not read yet
+	converging convergence
+	searches   searches
 }
 
 // Open loads the programs, maps and links, or adopts those that are pinned. If an interface
@@ -124,17 +122,16 @@ func Open(o Options) (*Datapath, error) {
 		return nil, err
 	}
 	d := &Datapath{
-		options:     o,
-		boot:        boot,
-		stop:        make(chan struct{}),
-		refreshNow:  make(chan struct{}, 1),
-		planner:     planner{address: o.Address.Unmap(), owners: map[uint64][]int16{}, cookie: cookieOf},
-		applied:     newTables(make([]uint64, steering.Rows)),
-		upkeep:      newUpkeep(o),
-		tunnels:     map[int]bool{},
-		missing:     map[string]bool{},
-		notes:       map[string]bool{},
-		transitions: newTransitions(),
+		options:    o,
+		boot:       boot,
+		stop:       make(chan struct{}),
+		refreshNow: make(chan struct{}, 1),
+		planner:    planner{address: o.Address.Unmap(), owners: map[uint64][]int16{}, cookie: cookieOf},
+		applied:    newTables(make([]uint64, steering.Rows)),
+		upkeep:     newUpkeep(o),
+		tunnels:    map[int]bool{},
+		missing:    map[string]bool{},
+		notes:      map[string]bool{},
 	}
 	if err := d.open(); err != nil {
 		if d.attach != nil && !d.report.Adopted {
@@ -227,7 +224,6 @@ func (d *Datapath) load() (why string) {
 		d.applied.node.Flags &^= bpf.NodeCapturing
 		k.storeNode(d.applied.node)
 	}
-	k.backend = d.options.Backend
 	d.kernel, d.report.Adopted = k, adopted
 	d.attach = newAttacher(p, d.network)
 	return ""
@@ -264,6 +260,10 @@ func (d *Datapath) disable(why string) {
 
 func (d *Datapath) attachAll() {
 	d.report.Interfaces = nil
+	if d.options.Backend { // Apply attaches its programs, once their maps are complete
+		d.report.Interfaces = d.unfitForAgent()
+		return
+	}
 	if d.migration != nil { // Apply replaces the programs later
 		d.report.Sockets = SocketReport{Steered: true}
 		for _, in := range d.inlets() {
@@ -276,9 +276,7 @@ func (d *Datapath) attachAll() {
 }
 
 func (d *Datapath) steerSockets() {
-	if d.options.Backend {
-		d.report.Sockets = SocketReport{Why: "sk_lookup is not used on a backend (lbd agent)"}
-	} else if err := d.attach.attachSocketLookup(d.kernel.SteerSocket); err != nil {
+	if err := d.attach.attachSocketLookup(d.kernel.SteerSocket); err != nil {
 		d.report.Sockets = SocketReport{Why: err.Error()}
 	} else {
 		d.report.Sockets = SocketReport{Steered: true}
@@ -359,13 +357,16 @@ func (d *Datapath) Apply(s steering.Steering) error {
 			return fmt.Errorf("%s: %w", w, err)
 		}
 		d.applied.record(w)
-		d.transitions.note(w, time.Now())
 		d.writes++
 	}
 	d.steering, d.derived = s, d.planner.last
 	d.prober.setPeers(d.otherPeers(), s.Tags, binary.BigEndian.Uint16(want.node.View[:]))
 	d.refreshWays()
+	if err := d.placeAgent(); err != nil && d.options.Backend { // on a node, reconcileHost reports it
+		return err
+	}
 	d.migrate()
+	d.startSearches()
 	d.finishNAT()
 	d.watchDrops()
 	d.upkeep.sockets = sockets
@@ -438,6 +439,7 @@ func (d *Datapath) close() error {
 	if d.drops != nil {
 		errs = append(errs, d.drops.Close())
 	}
+	errs = append(errs, d.searches.probes.close())
 	d.mu.Unlock()
 	d.done.Wait()
 	d.migration.close()
@@ -478,7 +480,7 @@ func Detach(o Options) error {
 	}
 	defer routes.network.Close()
 	own, err := routes.list(host)
-	errs := []error{pinsIn(o.Pins).remove(), err, detachNAT(network, o.Pins)}
+	errs := []error{pinsIn(o.Pins).remove(), err, detachNAT(network, o.Pins), detachAgent(network, o.Pins)}
 	errs = append(errs, removeFilters(network, pinsIn(o.Pins).base(), neighbourFilter))
 	inUse, idle := pinsIn(o.Pins).otherLayouts()
 	for _, p := range slices.Concat(inUse, idle) {

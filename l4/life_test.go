@@ -70,7 +70,7 @@ func TestADaemonLoadsOnlyTheProgramsThatItCanAttach(t *testing.T) {
 	}{
 		{nil, nil, "steer_socket"},
 		{nil, eth0, "find_neighbour steer_socket"},
-		{eth0, nil, "find_neighbour steer_packet steer_socket"},
+		{eth0, nil, "accept_packet find_neighbour steer_packet steer_socket"},
 	} {
 		s.check(n.datapath.Close())
 		n.options.Interfaces, n.options.Announce = step.interfaces, step.announce

@@ -50,7 +50,7 @@ func TestAnAddressThatLooksMappedIsOfIPv6(t *testing.T) {
 
 func TestAServiceWithAddressesThatLookMapped(t *testing.T) {
 	t.Parallel()
-	node, agent := newRig(t, edge1), newRig(t, edge2)
+	node, agent := newRig(t, edge1), newAgentRig(t)
 	trusted := services()
 	trusted.Sources = []steering.SteeredSource{{Prefix: netip.PrefixFrom(src6, 64), Trusted: true}, {Prefix: netip.PrefixFrom(src4, 24), Trusted: true}}
 	trusted.VIPs = []steering.VIP{{Addr: oddService.Addr, Protocol: lb.TCP}, {Addr: web4.Addr, Protocol: lb.TCP}}
@@ -66,8 +66,8 @@ func TestAServiceWithAddressesThatLookMapped(t *testing.T) {
 				if at, inner := unwrap(t, forward, sent); at.String() != b || !bytes.Equal(inner, aged(f[14:])) {
 					t.Errorf("%s by %s to %s: to %s\n% x, want\n% x", vip, forward, b, at, inner, aged(f[14:]))
 				}
-				if verdict, reason, out := agent.unwrapped(sent); verdict != pass || reason != lb.XDPUnwrapped || !bytes.Equal(out[12:], append(bytes.Clone(f[12:14]), aged(f[14:])...)) {
-					t.Errorf("%s by %s to %s: the agent: verdict %d for %s:\n% x", vip, forward, b, verdict, reason, out)
+				if verdict, out := agent.filter(agent.AcceptPacket, sent); verdict != tcNext || !bytes.Equal(out[12:], append(bytes.Clone(f[12:14]), aged(f[14:])...)) {
+					t.Errorf("%s by %s to %s: the agent: verdict %d:\n% x", vip, forward, b, verdict, out)
 				}
 			}
 		}

@@ -128,11 +128,11 @@ func (p pins) migrationTo(k *kernel) (*migration, error) {
 
 // notCopied lists the maps that hold sockets, times or state that the programs create
 // again.
-var notCopied = []string{tableSlots, "clock", "scratch", "nat_key", "view_mismatch", "allowance", "loop_heartbeat", "sample", "drops_sampled", "filter", "drops", "captures"}
+var notCopied = []string{tableSlots, "clock", "scratch", "message", "accounts", "nat_key", "view_mismatch", "allowance", "loop_heartbeat", "sample", "drops_sampled", "filter", "drops", "captures"}
 
 // programMaps lists the maps that the programs write for each packet or connection. They are
 // copied last, so that little is lost before the new programs run.
-var programMaps = []string{"counters", "traffic", "flows", "open_flows"}
+var programMaps = []string{"counters", "traffic", "flows"}
 
 // begin copies the other maps, unless some links have moved already.
 func (m *migration) begin(k *kernel) error {
@@ -285,7 +285,7 @@ func (m *migration) moveLinks(to pins, program func(pin string) *ebpf.Program) e
 func (k *kernel) program(pin string) *ebpf.Program {
 	switch {
 	case strings.HasPrefix(pin, "link_xdp_"):
-		return k.xdpProgram()
+		return k.SteerPacket
 	case strings.HasPrefix(pin, "link_tcx_"):
 		return k.FindNeighbour
 	case strings.HasPrefix(pin, "link_sk_"):

@@ -143,7 +143,7 @@ func (w *nextHops) peer(address netip.Addr) (p bpf.Peer, missing error) {
 func (w *nextHops) backend(b *bpf.Backend) (missing error) {
 	address := b.Address.Addr()
 	b.Source, b.ValidUntil, b.Ifindex, b.MTU, b.MACs = bpf.Address{}, 0, 0, maxMTU, [2][6]byte{}
-	b.Flags &= bpf.BackendKeeps
+	b.Flags &= plannedBackendFlags | bpf.BackendSilent
 	found, err := w.find("backend", address)
 	if err != nil {
 		return err

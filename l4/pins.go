@@ -131,8 +131,8 @@ func (o Options) needs(program string) bool {
 	switch program {
 	case bpf.SteerPacket:
 		return !o.Backend && len(o.Interfaces) > 0
-	case bpf.UnwrapPacket:
-		return o.Backend
+	case bpf.AcceptPacket, bpf.WatchReply:
+		return len(o.Interfaces) > 0
 	case bpf.FindNeighbour:
 		return !o.Backend && len(o.Interfaces)+len(o.Announce) > 0
 	case bpf.SteerSocket:
@@ -178,7 +178,8 @@ func (k *kernel) maps() map[string]*ebpf.Map {
 		tableVIPs: k.Vips, tableVIPTable: k.VipTable, tableBinds: k.Binds, tableSlots: k.Slots, tableHolders: k.Holders,
 		"quic_copies": k.QuicCopies, "counters": k.Counters, "clock": k.Clock, "scratch": k.Scratch,
 		tableServices: k.Services, tableBackends: k.Objects.Backends, tableRings: k.Objects.Rings, tableSources: k.Sources, tableLimits: k.Limits, "senders": k.Senders, "icmp_sent": k.IcmpSent,
-		"links": k.Links, "flows": k.Flows, "open_flows": k.OpenFlows, "peer_flows": k.PeerFlows, "traffic": k.Traffic,
+		"links": k.Links, "flows": k.Flows, "traffic": k.Traffic,
+		tableHosts: k.Hosts, "backend_macs": k.BackendMacs, "orders": k.Orders, "accounts": k.Accounts, "message": k.Message, "agent": k.Agent,
 		"path_mtus": k.PathMtus, "parts": k.Parts, "loop_heartbeat": k.LoopHeartbeat, "view_mismatch": k.ViewMismatch, "allowance": k.Allowance, "neighbour_replies": k.NeighbourReplies,
 		"nat_table": k.NatTable, "nat_key": k.NatKey, "backend_ports": k.BackendPorts,
 		"sample": k.Sample, "drops_sampled": k.DropsSampled, "filter": k.Filter, "drops": k.Drops, "captures": k.Captures,

@@ -45,7 +45,9 @@ func (d *Datapath) place() {
 	}
 	d.report.Interfaces = nil
 	for _, in := range inlets {
-		d.report.Interfaces = append(d.report.Interfaces, reports[in.name])
+		if !in.toBackends || d.placed.modes[in.link.Attrs().Index] != "" { // services work without it
+			d.report.Interfaces = append(d.report.Interfaces, reports[in.name])
+		}
 	}
 	used := map[int]bool{}
 	for index := range d.placed.modes {
@@ -55,11 +57,9 @@ func (d *Datapath) place() {
 	maps.DeleteFunc(d.attach.tried, func(index int, _ attempt) bool {
 		return !used[index] && (!candidates[index] || before.modes[index] != "")
 	})
-	if !d.options.Backend {
-		d.placeFinders(before.finders)
-		d.placed.describeLinks(d.host)
-		d.placed.note(writeMap(d.kernel.Links, d.placed.links))
-	}
+	d.placeFinders(before.finders)
+	d.placed.describeLinks(d.host)
+	d.placed.note(writeMap(d.kernel.Links, d.placed.links))
 	d.placed.note(d.attach.detachNeighbourFinders(d.host, d.placed.finders))
 }
 
@@ -119,7 +119,7 @@ func (d *Datapath) placeOn(l netlink.Link, mode lb.FastpathMode) attempt {
 	index := l.Attrs().Index
 	last, tried := d.attach.tried[index]
 	lost := tried && last.mode != lb.FastpathOff && attachedMode(l.Attrs()) == lb.FastpathOff
-	result := d.attach.attachXDP(d.host, l, mode, d.kernel.xdpProgram())
+	result := d.attach.attachXDP(d.host, l, mode, d.kernel.SteerPacket)
 	if result.mode == lb.FastpathOff {
 		return result
 	}

@@ -3,6 +3,7 @@ package l4
 import (
 	"encoding/binary"
 	"fmt"
+	"math"
 	"net/netip"
 	"slices"
 
@@ -17,7 +18,19 @@ type backend struct {
 	address bpf.Address
 	port    uint16 // 0 unless the service translates it
 	service uint32
-	keeps   bool
+	flags   uint16 // bpf.BackendKeeps and bpf.BackendTakes
+}
+
+func (b backend) keeps() bool { return b.flags&bpf.BackendKeeps != 0 }
+
+func flagsOf(b steering.SteeredBackend) (flags uint16) {
+	if b.KeepsFlows {
+		flags |= bpf.BackendKeeps
+	}
+	if b.TakesNew && b.Weight > 0 {
+		flags |= bpf.BackendTakes
+	}
+	return flags
 }
 
 // identityOf returns the key of a backend in the result of inverseBackends.
@@ -73,17 +86,24 @@ func (p *planner) planServices(s steering.Steering, have tables, want *tables) (
 			if _, twice := want.backends[n]; twice {
 				return nil, fmt.Errorf("service %s has backend %s twice", one.Name, b.Address)
 			}
-			at.keeps = b.KeepsFlows
+			at.flags = flagsOf(b)
 			taken[i], want.backends[n] = n, at
+			want.addHost(at, n)
 		}
-		places := p.place(number, one.Backends)
-		before := have.rings[number]
-		if one.IsNAT() {
-			before = nil // the flow table has the backends of existing flows
-		}
-		want.rings[number] = ringEntries(before, places, sharedPlaces(one, places), taken, want.backends)
+		want.rings[number] = ringEntries(have.rings[number], p.place(number, one), taken)
 	}
 	return numbers, nil
+}
+
+// addHost lets the programs find a backend by its address. Of several ports of a host, they find one that takes new flows.
+func (t *tables) addHost(b backend, number uint32) {
+	host := bpf.Host{Address: b.address, Service: b.service}
+	if t.backends[t.hosts[host]].flags&bpf.BackendTakes == 0 {
+		t.hosts[host] = number
+	}
+	if b.port == 0 {
+		t.hosts[bpf.Host{Address: b.address}] = 1
+	}
 }
 
 // numbersOf returns the number of the service at each VIP.
@@ -100,11 +120,11 @@ func numbersOf(have tables) map[steering.VIP]uint32 {
 	return numbers
 }
 
-// inverseBackends returns the number of each backend, with keeps cleared.
+// inverseBackends returns the number of each backend, without its flags.
 func inverseBackends(have map[uint32]backend) map[backend]uint32 {
 	index := make(map[backend]uint32, len(have))
 	for n, b := range have {
-		b.keeps = false
+		b.flags = 0
 		index[b] = n
 	}
 	return index
@@ -115,12 +135,17 @@ func serviceOf(s steering.SteeredService, fragments bool) bpf.Service {
 	if s.ByClient || fragments { // both select the backend without ports
 		out.Flags |= bpf.ServiceByClient
 	}
+	timeout := s.IdleTimeout
+	if s.ByClient {
+		timeout = s.AffinityTimeout
+	}
+	out.Timeout = uint16(min((timeout+bpf.FlowTick-1)/bpf.FlowTick, math.MaxUint16))
 	return out
 }
 
 // place divides the ring of a service among its backends.
-func (p *planner) place(number uint32, backends []steering.SteeredBackend) []int16 {
-	shares := backendShares(backends)
+func (p *planner) place(number uint32, s steering.SteeredService) []int16 {
+	shares := backendShares(s)
 	if last, ok := p.rings[number]; ok && slices.Equal(last.shares, shares) {
 		return last.places
 	}
@@ -131,65 +156,42 @@ func (p *planner) place(number uint32, backends []steering.SteeredBackend) []int
 	return p.rings[number].places
 }
 
-// sharedPlaces returns the places that the other nodes have. own are those of this node, which may avoid some backends.
-func sharedPlaces(s steering.SteeredService, own []int16) []int16 {
-	if s.IsNAT() || !slices.ContainsFunc(s.Backends, steering.SteeredBackend.IsAvoided) {
-		return own
-	}
-	shares := backendShares(s.Backends)
+// backendShares names the backends. With affinity the names omit the ports, so that services whose pools have the
+// same hosts have the same ring.
+func backendShares(s steering.SteeredService) []share {
+	shares, ports := make([]share, len(s.Backends)), map[netip.Addr]uint16{}
 	for i, b := range s.Backends {
-		if shares[i].active = b.TakesNew || b.IsAvoided(); b.IdleAtPeers {
-			shares[i].weight = 0
+		port := b.Port
+		if s.ByClient {
+			port = ports[b.Address]
+			ports[b.Address]++
 		}
-	}
-	return ring(shares)
-}
-
-func backendShares(backends []steering.SteeredBackend) []share {
-	shares := make([]share, len(backends))
-	for i, b := range backends {
-		shares[i] = share{nameOf(b.Address, b.Port), b.Weight, b.TakesNew}
+		shares[i] = share{nameOf(b.Address, port), b.Weight, b.TakesNew}
 	}
 	return shares
 }
 
-// ringEntries returns the places as the programs read them. Bits 0 to 15 are the current
-// backend, for new connections. Bits 16 to 31 are the previous backend, for connections
-// that are not in the map flows. They are 0 if the place has no connections to other
-// backends. A backend that is down stays the previous one, because the fault may be this node's.
-func ringEntries(have []uint64, places, shared []int16, numbers []uint32, backends map[uint32]backend) []uint64 {
-	exists := func(number uint32) bool {
-		_, known := backends[number]
-		return known
-	}
+// ringEntries returns the lower halves of the places (struct place in bpf/service.h): the backend for new flows, and
+// above it the last different one. That is only the first guess of a search, so it may be wrong or removed.
+func ringEntries(have []uint64, places []int16, numbers []uint32) []uint64 {
 	ring := make([]uint64, len(places))
 	for place, i := range places {
-		var current, usual uint32 // usual: the current backend of the other nodes
 		if i >= 0 {
-			current = numbers[i]
-		}
-		if shared[place] >= 0 {
-			usual = numbers[shared[place]]
-		}
-		var before, previous uint32
-		if have != nil {
-			before, previous = uint32(have[place]&0xffff), uint32(have[place]>>16&0xffff)
+			ring[place] = uint64(numbers[i])
 		}
 		switch {
-		case previous != 0 && !exists(previous):
-			previous = usual // the place may have recorded connections to a third backend
-		case previous == 0 && (before != current || before != usual) && exists(before):
-			previous = before
-		case previous == 0 && usual != current:
-			previous = usual
+		case have == nil:
+		case have[place]&0xffff == ring[place]:
+			ring[place] = have[place]
+		default:
+			ring[place] |= have[place] & 0xffff << 16
 		}
-		ring[place] = uint64(current) | uint64(previous)<<16
 	}
 	return ring
 }
 
-// clientHash selects the backend if all flows of a client go to one; connection_hash in
-// bpf/service.h uses the same function.
+// clientHash selects the backend if all flows of a client go to one; place_hash in
+// bpf/selection.h uses the same function.
 func clientHash(seed [16]byte, client netip.Addr) uint64 {
 	var b [37]byte
 	a := client.As16()

@@ -106,7 +106,7 @@ func (d *Datapath) reconcile() (repaired bool) {
 // reconcileAttachments follows interfaces that appear, disappear, or are created again under the
 // same name: a bond, a VLAN, a reloaded driver.
 func (d *Datapath) reconcileAttachments() {
-	if d.attach == nil || d.migration != nil {
+	if d.attach == nil || d.migration != nil || d.options.Backend {
 		return
 	}
 	if d.attach.lostSocketLookup() {
@@ -142,7 +142,7 @@ func (d *Datapath) reconcileTraffic() {
 // reconcileHost sets routes, sysctls, offloads and multicast groups.
 func (d *Datapath) reconcileHost() {
 	d.upkeep.problems = d.vrfProblems()
-	errs := []error{d.reconcileRoutes(), d.reconcileSysctls(len(d.applied.routes) > 0), d.reconcileOffloads()}
+	errs := []error{d.reconcileRoutes(), d.reconcileSysctls(len(d.applied.routes) > 0), d.reconcileOffloads(), d.placeAgent()}
 	_ = d.reconcileReplies() // the announcer calls ReplyFor after the same events, and reports its errors
 	for _, err := range errs {
 		if err != nil {

@@ -43,7 +43,7 @@ func (d *Datapath) refreshNextHops() bool {
 	}
 	clear(d.missing)
 	clear(d.notes)
-	defer d.endTransitions(time.Now())
+	defer d.refreshSearches()
 	if len(d.applied.peers) < 2 && len(d.applied.backends) == 0 {
 		d.peerMTU = 0
 		d.limitQUIC(0)
@@ -84,7 +84,7 @@ func (d *Datapath) refreshNextHops() bool {
 		if v.port != 0 && b.Ifindex != 0 {
 			continue // NAT needs only the route, because the kernel sends its packets
 		}
-		if v.keeps { // a backend that is down needs no next hop
+		if v.keeps() { // a backend that is down needs no next hop
 			d.noteMissing(missing)
 		}
 	}

@@ -64,7 +64,7 @@ type Explanation struct {
 	Service         string     `json:"service,omitempty"`         // the L4 service of the VIP
 	Backend         netip.Addr `json:"backend,omitzero"`          // where new flows go
 	BackendPort     uint16     `json:"backend_port,omitempty"`    // of a NAT service
-	PreviousBackend netip.Addr `json:"previous_backend,omitzero"` // where connections from before the last change of the ring go
+	PreviousBackend netip.Addr `json:"previous_backend,omitzero"` // had the place before, so a search for a connection begins there
 
 	Why []string `json:"why"` // one sentence per decision, in order
 }
@@ -132,7 +132,7 @@ func (d *Datapath) Report() Report {
 	r := d.report
 	r.Loaded = d.kernel != nil
 	r.Interfaces, r.MSS = slices.Clone(r.Interfaces), d.mss
-	r.Notes = slices.Sorted(maps.Keys(d.notes))
+	r.Notes = append(slices.Sorted(maps.Keys(d.notes)), d.silentNotes()...)
 	r.Problems = slices.Concat(r.Problems, d.placed.problems, d.upkeep.problems, d.problems,
 		d.natProblems, d.natShortages(), slices.Sorted(maps.Keys(d.missing)))
 	return r

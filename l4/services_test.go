@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"fmt"
 	"net/netip"
+	"slices"
 	"testing"
 	"time"
 
@@ -31,7 +32,7 @@ const (
 )
 
 func service(vip steering.VIP, forward string, backends ...string) steering.SteeredService {
-	s := steering.SteeredService{Name: "s", VIP: vip, Forward: forward, FlowTimeout: time.Hour}
+	s := steering.SteeredService{Name: "s", VIP: vip, Forward: forward, IdleTimeout: time.Minute, AffinityTimeout: time.Hour}
 	for _, b := range backends {
 		s.Backends = append(s.Backends, steering.SteeredBackend{
 			ID: lb.BackendID{Pool: "p", Address: b}, Address: netip.MustParseAddr(b), Weight: 1, TakesNew: true, KeepsFlows: true,
@@ -46,17 +47,20 @@ func services(all ...steering.SteeredService) steering.Steering {
 	return s
 }
 
-// reachAll gives each backend an edited next hop.
+// reachAll gives each backend an edited next hop, and an agent that answers.
 func (r *rig) reachAll(edit func(*bpf.Backend)) *rig {
 	for n := range r.have.backends {
 		b := r.loadBackend(n)
-		b.Flags &= bpf.BackendKeeps
+		b.Flags &= plannedBackendFlags
 		b.ValidUntil, b.Ifindex, b.MTU, b.MACs, b.Source = monotonic()+1e12, fabric, 1600, macs, bpf.AddressOf(src4)
 		if b.Address.Addr().Is6() {
 			b.Source = bpf.AddressOf(src6)
 		}
 		edit(&b)
 		r.storeBackend(n, b)
+	}
+	if err := r.writeSearches(r.have); err != nil {
+		r.t.Fatal(err)
 	}
 	return r
 }
@@ -197,7 +201,7 @@ func TestTheRingIsTheSameInGoAndC(t *testing.T) {
 		s := service(web4, "ipip", b1, b2, b3)
 		s.ByClient = byClient
 		r.serve(s)
-		places := r.planner.place(1, s.Backends)
+		places := r.planner.place(1, s)
 		seen := map[string]int{}
 		for port := range 300 {
 			got := r.backendOf(to(web4, 1000+port, "A"))
@@ -216,75 +220,123 @@ func TestTheRingIsTheSameInGoAndC(t *testing.T) {
 	}
 }
 
-func TestConnectionsStayWhenTheRingChanges(t *testing.T) {
-	t.Parallel()
-	r := newRig(t, edge1).serve(service(web4, "ipip", b1, b2))
-	old := map[int]string{}
-	for port := range 200 {
-		old[port] = r.backendOf(to(web4, 1000+port, "S"))
+// age lets time pass for the flow table.
+func (r *rig) age(d time.Duration) {
+	w, err := mapWords(r.Flows)
+	if err != nil {
+		r.t.Fatal(err)
 	}
-	drained := service(web4, "ipip", b1, b2, b3)
-	drained.Backends[0].TakesNew = false
-	r.serve(drained)
-	fresh := map[int]string{}
-	for port := range 200 {
-		if at := r.backendOf(to(web4, 1000+port, "A")); at != old[port] {
-			t.Fatalf("a connection of %s went to %s when that was drained", old[port], at)
-		}
-		if fresh[port] = r.backendOf(to(web4, 2000+port, "S")); fresh[port] == b1 {
-			t.Fatal("a new connection went to a drained backend")
-		}
-	}
-	r.serve(service(web4, "ipip", b1, b2)) // b3 is removed, and b1 returns
-	for port := range 200 {
-		if at := r.backendOf(to(web4, 1000+port, "PA")); at != old[port] {
-			t.Fatalf("a connection of %s went to %s", old[port], at)
-		}
-		if at := r.backendOf(to(web4, 2000+port, "FA")); at != fresh[port] && fresh[port] != b3 {
-			t.Fatalf("a connection that began at %s, while the ring turned, went to %s", fresh[port], at)
-		}
-	}
-	down := service(web4, "ipip", b1, b2)
-	down.Backends[0].TakesNew, down.Backends[0].KeepsFlows = false, false
-	r.serve(down)
-	for port := range 200 {
-		if at := r.backendOf(to(web4, 1000+port, "A")); at != b2 {
-			t.Fatalf("a segment went to %s, which is down", at)
+	defer w.unmap()
+	for i, entry := range w.word {
+		if entry != 0 {
+			const usedAt, timeBits = 15, 0xffffff
+			w.word[i] = entry&^(timeBits<<usedAt) | (entry>>usedAt-uint64(d/bpf.FlowTick))&timeBits<<usedAt
 		}
 	}
 }
 
-func TestAReusedBackendNumberLosesItsConnections(t *testing.T) {
+func TestAUDPSessionKeepsItsBackendUntilItIsIdle(t *testing.T) {
 	t.Parallel()
-	r := newRig(t, edge1).serve(service(web4, "ipip", b1, b2))
-	drained := service(web4, "ipip", b1, b2)
-	drained.Backends[0].TakesNew = false
-	r.serve(drained)
-	for port := range 50 {
-		r.backendOf(to(web4, port, "S")) // those of b1's places are recorded as b2's
-	}
-	next := service(web4, "ipip", b1)
-	r.serve(next) // b2 is removed
-	next = service(web4, "ipip", b1, b3)
-	next.Backends[1].TakesNew = false
-	r.serve(next) // b3 gets its number and nothing else
-	for port := range 50 {
-		if at := r.backendOf(to(web4, port, "A")); at != b1 {
-			t.Fatalf("a segment went to %s, which never took anything", at)
+	r := newRig(t, edge1).serve(service(log4, "ipip", b1))
+	want := func(when string, firstPort int, backend string) {
+		t.Helper()
+		for port := range 20 {
+			if at := r.backendOf(to(log4, firstPort+port, "")); at != backend {
+				t.Fatalf("%s: a datagram went to %s, want %s", when, at, backend)
+			}
 		}
 	}
-}
-
-func TestDatagramsFollowTheRing(t *testing.T) {
-	t.Parallel()
-	r := newRig(t, edge1).serve(service(log4, "ipip", b1, b2))
+	want("at first", 1000, b1)
+	want("at first", 2000, b1)
 	drained := service(log4, "ipip", b1, b2)
 	drained.Backends[0].TakesNew = false
 	r.serve(drained)
-	for port := range 50 {
-		if at := r.backendOf(to(log4, 1000+port, "")); at != b2 {
-			t.Fatalf("a datagram went to %s, which is drained", at)
+	want("a new session", 3000, b2)
+	for range 3 {
+		r.age(50 * time.Second)
+		want("an active session", 1000, b1)
+	}
+	want("an idle session", 2000, b2)
+	drained.Backends[0].KeepsFlows = false
+	r.serve(drained)
+	want("after the drain", 1000, b2)
+}
+
+func TestAFloodOfDatagramsEvictsNoSession(t *testing.T) {
+	t.Parallel()
+	r := newRig(t, edge1).serve(service(log4, "ipip", b1))
+	r.backendOf(to(log4, 1000, ""))
+	r.backendOf(to(log4, 1000, ""))
+	drained := service(log4, "ipip", b1, b2)
+	drained.Backends[0].TakesNew = false
+	r.serve(drained).age(30 * time.Second)
+	bucket := flowHash(seed, tuple(lb.UDP, client4, 1000, log4.Addr.String(), log4.Port)) % bpf.FlowBuckets
+	flood := steering.Tuple{Protocol: lb.UDP, Dst: netip.AddrPortFrom(log4.Addr, log4.Port)}
+	for n, sent := 0, 0; sent < 2*bpf.FlowWays; n++ {
+		flood.Src = netip.AddrPortFrom(netip.AddrFrom4([4]byte{203, 0, byte(n >> 24), byte(n >> 16)}), uint16(n))
+		if flowHash(seed, flood)%bpf.FlowBuckets == bucket {
+			r.backendOf(frame(eth(v4), ip4(flood.Src.Addr().String(), log4.Addr.String(), layers.IPProtocolUDP), udp(int(flood.Src.Port()), 514), data(30)))
+			sent++
 		}
+	}
+	if at := r.backendOf(to(log4, 1000, "")); at != b1 {
+		t.Errorf("the session moved to %s", at)
+	}
+}
+
+func TestAClientWithAffinityKeepsItsHost(t *testing.T) {
+	t.Parallel()
+	r := newRig(t, edge1)
+	ports := []steering.VIP{web4, {Addr: web4.Addr, Port: 8080, Protocol: lb.TCP}}
+	serve := func(drained int, backends ...string) {
+		var all []steering.SteeredService
+		for _, vip := range ports {
+			s := service(vip, "ipip", backends...)
+			s.ByClient = true
+			if drained >= 0 {
+				s.Backends[drained].TakesNew = false
+			}
+			all = append(all, s)
+		}
+		r.serve(all...)
+	}
+	hosts := func(vip steering.VIP) (all []string) {
+		for client := range 30 {
+			from := fmt.Sprint("198.51.100.", client)
+			all = append(all, r.backendOf(frame(eth(v4), ip4(from, vip.Addr.String(), layers.IPProtocolTCP), tcp(1, int(vip.Port), "S"))))
+		}
+		return all
+	}
+	serve(-1, b1, b2)
+	before := hosts(ports[0])
+	serve(-1, b1, b2, b3)
+	for _, vip := range slices.Backward(ports) {
+		if now := hosts(vip); !slices.Equal(now, before) {
+			t.Errorf("with a third backend, port %d has %v, want %v", vip.Port, now, before)
+		}
+	}
+	r.age(2 * time.Hour)
+	if now := hosts(ports[0]); !slices.Contains(now, b3) {
+		t.Errorf("after the timeout, no client has the third backend: %v", now)
+	}
+	serve(0, b1, b2, b3)
+	if now := hosts(ports[0]); slices.Contains(now, b1) || !slices.Equal(now, hosts(ports[1])) {
+		t.Errorf("after a drain of %s: %v and %v", b1, now, hosts(ports[1]))
+	}
+}
+
+func TestNATServicesWithAffinityIgnoreThePortsOfBackends(t *testing.T) {
+	var rings [2][]int16
+	for i, port := range []uint16{80, 443} {
+		s := service(web4, "nat", b1, b2, b3)
+		s.ByClient = true
+		for j := range s.Backends {
+			s.Backends[j].Port = port
+		}
+		rings[i] = ring(backendShares(s))
+	}
+	if !slices.Equal(rings[0], rings[1]) {
+		t.Error("the rings differ")
 	}
 }
 
@@ -389,20 +441,6 @@ func TestICMPErrorsGoToTheBackendOfTheirFlow(t *testing.T) {
 	}
 	if len(seen) != 3 {
 		t.Errorf("only %v were asked", seen)
-	}
-	// A backend that lost places still gets the ICMP errors of its connections.
-	want := map[int]string{}
-	for port := range 60 {
-		want[port] = r.backendOf(to(web4, 1000+port, "S"))
-	}
-	drained := service(web4, "ipip", b1, b2, b3)
-	drained.Backends[0].TakesNew = false
-	r.serve(drained)
-	for port := range 60 {
-		quoted := frame(ip4("192.0.2.10", client4, layers.IPProtocolTCP), tcp(8443, 1000+port, "A"))[:28]
-		if got := r.backendOf(icmp(3, quoted)); got != want[port] {
-			t.Fatalf("an error about a connection of %s went to %s when that was drained", want[port], got)
-		}
 	}
 }
 

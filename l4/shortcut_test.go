@@ -95,21 +95,24 @@ func (r *rig) weightedTraffic() (sum bpf.Traffic) {
 	return sum
 }
 
-func (r *rig) allRecords() map[uint64]uint32 {
-	all := map[uint64]uint32{}
-	var hash uint64
-	var record uint32
-	entries := r.Flows.Iterate()
-	for entries.Next(&hash, &record) {
-		all[hash] = record
-	}
-	if err := entries.Err(); err != nil {
+// allRecords returns the entries of the flow table without their times, by index. A packet that leaves the shortcut
+// confirms its own entry, so that bit is omitted as well.
+func (r *rig) allRecords() map[int]uint64 {
+	w, err := mapWords(r.Flows)
+	if err != nil {
 		r.t.Fatal(err)
+	}
+	defer w.unmap()
+	all := map[int]uint64{}
+	for i, entry := range w.word {
+		if entry != 0 {
+			all[i] = entry &^ (0x1ffffff << 14)
+		}
 	}
 	return all
 }
 
-// randomServices changes the backends with each call, so some places have two.
+// randomServices changes the backends with each call, so some flows are not where the ring says.
 func randomServices(random *rand.Rand, vips []steering.VIP) steering.Steering {
 	s := steeringOf(edge1, only(edge1, edge2))
 	for _, vip := range vips {
@@ -136,6 +139,8 @@ func randomPath(seed uint64, b *bpf.Backend) {
 		b.Flags, b.Ifindex = b.Flags|bpf.BackendBounce, 1 // a test run receives on lo
 	case 3:
 		b.Flags, b.ValidUntil = b.Flags|bpf.BackendByKernel, 0
+	case 6:
+		b.Flags |= bpf.BackendSilent
 	case 4, 5:
 		b.MTU = uint16(58 + random.IntN(90)) // near the sizes of the packets
 	}

@@ -28,6 +28,7 @@ type tables struct {
 
 	services map[uint32]bpf.Service // by number
 	backends map[uint32]backend     // by number
+	hosts    map[bpf.Host]uint32    // number of a backend
 	rings    map[uint32][]uint64    // by service number
 	sources  map[bpf.SourceKey]bpf.Source
 	limits   bpf.Limits
@@ -48,6 +49,7 @@ func newTables(rows []uint64) tables {
 		routes:   map[netip.Addr]bool{},
 		services: map[uint32]bpf.Service{},
 		backends: map[uint32]backend{},
+		hosts:    map[bpf.Host]uint32{},
 		rings:    map[uint32][]uint64{},
 		sources:  map[bpf.SourceKey]bpf.Source{},
 	}
@@ -81,6 +83,7 @@ const (
 	tableRoutes    = "routes"
 	tableServices  = "services"
 	tableBackends  = "backends"
+	tableHosts     = "hosts"
 	tableRings     = "rings"
 	tableSources   = "sources"
 	tableLimits    = "limits"
@@ -112,6 +115,7 @@ func diff(have, want tables) (w []write) {
 	w = entryWrites(w, tableSources, have.sources, want.sources, compareSources)
 	w = entryWrites(w, tableBackends, have.backends, want.backends, cmp.Compare)
 	w = ringWrites(w, have.rings, want.rings)
+	w = entryWrites(w, tableHosts, have.hosts, want.hosts, compareHosts)
 	w = entryWrites(w, tableServices, have.services, want.services, cmp.Compare)
 	w = entryWrites(w, tableRoutes, have.routes, want.routes, netip.Addr.Compare)
 	w = entryWrites(w, tableVIPs, have.vips, want.vips, cmp.Compare)
@@ -123,6 +127,7 @@ func diff(have, want tables) (w []write) {
 	w = deletes(w, tableSources, have.sources, want.sources, compareSources)
 	w = deletes(w, tableServices, have.services, want.services, cmp.Compare)
 	w = deletes(w, tableRings, have.rings, want.rings, cmp.Compare)
+	w = deletes(w, tableHosts, have.hosts, want.hosts, compareHosts)
 	w = deletes(w, tableBackends, have.backends, want.backends, cmp.Compare)
 	w = deletes(w, tableQUICNodes, have.quicNodes, want.quicNodes, cmp.Compare)
 	w = deletes(w, tableHolders, oldHolders, newHolders, cmp.Compare)
@@ -205,6 +210,8 @@ func (t *tables) record(w write) {
 		recordIn(t.services, w)
 	case tableBackends:
 		recordIn(t.backends, w)
+	case tableHosts:
+		recordIn(t.hosts, w)
 	case tableRings:
 		recordIn(t.rings, w)
 	}
@@ -224,6 +231,10 @@ func inverse[K, V comparable](m map[K]V) map[V]K {
 		out[v] = k
 	}
 	return out
+}
+
+func compareHosts(a, b bpf.Host) int {
+	return cmp.Or(a.Address.Compare(b.Address), cmp.Compare(a.Service, b.Service))
 }
 
 func compareBinds(a, b bpf.BindKey) int {

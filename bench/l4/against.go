@@ -23,9 +23,9 @@ func (b *bench) loadOther(file string, own *ebpf.CollectionSpec) (*bench, error)
 			spec.Maps[name] = m.Copy()
 		}
 	}
-	for name, p := range own.Programs {
+	for name := range own.Programs {
 		if spec.Programs[name] == nil { // loaded, but not measured
-			spec.Programs[name] = p.Copy()
+			spec.Programs[name] = own.Programs["empty"].Copy()
 		}
 	}
 	return other, other.load(spec)
@@ -37,15 +37,19 @@ const publishedFlows = 2000
 
 // publish writes these flows, and marks their rows.
 func (b *bench) publish(rows []uint64) error {
-	key := siphash.NewKey([16]byte{0: 1, 8: 2}) // the seed of fill
 	for n := range uint32(publishedFlows) {
-		tuple := binary.BigEndian.AppendUint32(nil, binary.BigEndian.Uint32(firstClient[:])+n)
-		tuple = binary.BigEndian.AppendUint32(append(tuple, vips[4].AsSlice()...), connected<<16|80)
-		hash := key.Sum(append(tuple, unix.IPPROTO_TCP))
+		hash := hashOf(n, connected, 80)
 		rows[hash>>32%bpf.Rows] |= bpf.PublishedBit(hash)
 		if err := b.Holders.Put(hash, uint32(3)); err != nil {
 			return err
 		}
 	}
 	return nil
+}
+
+// hashOf returns the flow hash of a TCP connection from client n to the IPv4 VIP.
+func hashOf(n uint32, sport, dport uint16) uint64 {
+	tuple := binary.BigEndian.AppendUint32(nil, binary.BigEndian.Uint32(firstClient[:])+n)
+	tuple = binary.BigEndian.AppendUint32(append(tuple, vips[4].AsSlice()...), uint32(sport)<<16|uint32(dport))
+	return siphash.NewKey([16]byte{0: 1, 8: 2}).Sum(append(tuple, unix.IPPROTO_TCP)) // the seed of fill
 }

@@ -74,6 +74,8 @@ const (
 	established = 0.70 // a packet of a known flow that stays on this node, or goes to a backend
 	forwarded   = 0.95 // one that goes to another node
 	newFlow     = 0.25
+	moved       = 0.80 // a segment of a connection that a search has found
+	session     = 1.00 // a datagram of a service, which the flow table records
 	withSocket  = 2.25 // the program looks up a socket
 )
 
@@ -87,7 +89,7 @@ const (
 	portIPIP = 8001 + iota
 	portGUE
 	portL2
-	portTurns    // a service with backends that change for all flows
+	portTurns    // a service whose connections a search has found, so that all places are marked
 	portByClient // a service with one backend for all flows of a client
 	portHere     // a service whose backends are on this node
 	portByKernel // a service whose packets leave through the kernel, as on a bridge
@@ -126,10 +128,10 @@ var cases = slices.Concat(
 	[]testCase{
 		{"service, ipip, TCP, VLAN tag", tagged(to(segment(4, ack), portIPIP)), 4 + source4, 1000, local, 16, "xdp_served", established, hit4},
 		{"service, ipip, TCP, by client", to(segment(4, ack), portByClient), source4, 1000, local, 20, "xdp_served", established, hit4},
-		{"service, TCP, backend on this node", to(segment(4, ack), portHere), source4, 1000, local, 0, "xdp_served_here", established, hit4},
+		{"service, TCP, backend on this node", to(segment(4, ack), portHere), source4, 1000, local, 0, "xdp_served_here", withSocket, hit4},
 		{"service, ipip, TCP, sent by the kernel", to(segment(4, ack), portByKernel), source4, 1000, local, 20, "xdp_unresolved", established, hit4},
-		{"service in change, ipip, TCP established", to(segment(4, ack), portTurns), source4, 1000, local, 20, "xdp_served", established, hit4},
-		{"service in change, ipip, TCP new", to(segment(4, syn), portTurns), source4, every, local, 20, "xdp_served", 0, new4},
+		{"service in change, ipip, TCP established", to(segment(4, ack), portTurns), source4, 1000, local, 20, "xdp_served", moved, hit4},
+		{"service in change, ipip, TCP new", to(segment(4, syn), portTurns), source4, every, local, 20, "xdp_served", newFlow, new4},
 	},
 )
 
@@ -147,7 +149,11 @@ func service(mode string, port uint16, grows4, grows6 int32) []testCase {
 	both := func(what string, known, first []byte, source uint32, grows int32, hit, miss yard) []testCase {
 		name := "service, " + mode + ", " + what
 		c := testCase{frame: to(known, port), source: source, row: local, grows: grows, reason: "xdp_served", yard: hit}
-		return append(flows(name, established, c), testCase{name + ", new", to(first, port), source, every, local, grows, c.reason, newFlow, miss})
+		knownTarget, newTarget := established, newFlow
+		if what == "UDP" {
+			knownTarget, newTarget = session, session
+		}
+		return append(flows(name, knownTarget, c), testCase{name + ", new", to(first, port), source, every, local, grows, c.reason, newTarget, miss})
 	}
 	return slices.Concat(
 		both("TCP", segment(4, ack), segment(4, syn), source4, grows4, hit4, new4),
@@ -224,7 +230,7 @@ func (b *bench) fill() error {
 			return err
 		}
 	}
-	return errors.Join(b.fillServices(uint64(now.Nano())+valid), b.fillQUIC(), b.fillYardstick())
+	return errors.Join(b.fillServices(uint64(now.Nano())), b.fillQUIC(), b.fillYardstick())
 }
 
 // ports has the ports of a VIP: the three of the workers, and a service of each kind.
@@ -257,7 +263,7 @@ func serviceOf(vip netip.Addr, port uint32) uint32 {
 const backendsEach = 100 // per service, and of the yardstick
 
 // fillServices adds the services, each with its own backends.
-func (b *bench) fillServices(valid uint64) error {
+func (b *bench) fillServices(now uint64) error {
 	spec, err := bpf.Spec()
 	if err != nil {
 		return err
@@ -265,7 +271,7 @@ func (b *bench) fillServices(valid uint64) error {
 	for _, a := range vips {
 		for i := range uint32(services) {
 			number := serviceOf(a, i)
-			s, backend := kindOf(portIPIP+i, valid)
+			s, backend := kindOf(portIPIP+i, now+valid)
 			if err := b.Services.Put(number, s); err != nil {
 				return err
 			}
@@ -276,9 +282,28 @@ func (b *bench) fillServices(valid uint64) error {
 					return err
 				}
 			}
-			if err := b.fillRing(spec.Maps["rings"].InnerMap, number, i == portTurns-portIPIP); err != nil {
+			var order bpf.Order
+			if i == portHere-portIPIP {
+				order.Here = uint16(first)
+			}
+			if err := errors.Join(b.Orders.Put(number, order), b.fillRing(spec.Maps["rings"].InnerMap, number, portIPIP+i, now)); err != nil {
 				return err
 			}
+		}
+	}
+	return b.recordMoved(now)
+}
+
+// recordMoved writes the entries that searches would have made for the clients of portTurns.
+func (b *bench) recordMoved(now uint64) error {
+	if b.Flows.Type() != ebpf.Array { // an earlier build
+		return nil
+	}
+	for n := range uint32(1000) {
+		hash := hashOf(n, 40000, portTurns)
+		bucket := [bpf.FlowWays]bpf.FlowEntry{bpf.NewFlowEntry(hash, serviceOf(vips[4], portTurns-portIPIP)*backendsEach+n%backendsEach, bpf.FlowTime(now))}
+		if err := b.Flows.Put(uint32(hash%bpf.FlowBuckets), bucket); err != nil {
+			return err
 		}
 	}
 	return nil
@@ -286,8 +311,8 @@ func (b *bench) fillServices(valid uint64) error {
 
 // kindOf returns the service at a port, and the fields that its backends have in common.
 func kindOf(port uint32, valid uint64) (bpf.Service, bpf.Backend) {
-	s := bpf.Service{Forward: bpf.ForwardIPIP}
-	b := bpf.Backend{ValidUntil: valid, Ifindex: 99, MTU: 1600, Flags: bpf.BackendKeeps, Life: 1}
+	s := bpf.Service{Forward: bpf.ForwardIPIP, Timeout: 300}
+	b := bpf.Backend{ValidUntil: valid, Ifindex: 99, MTU: 1600, Flags: bpf.BackendKeeps | bpf.BackendTakes, Life: 1}
 	switch port {
 	case portGUE:
 		s.Forward = bpf.ForwardGUE
@@ -303,7 +328,7 @@ func kindOf(port uint32, valid uint64) (bpf.Service, bpf.Backend) {
 	return s, b
 }
 
-func (b *bench) fillRing(spec *ebpf.MapSpec, service uint32, turns bool) error {
+func (b *bench) fillRing(spec *ebpf.MapSpec, service, port uint32, now uint64) error {
 	ring, err := ebpf.NewMap(spec)
 	if err != nil {
 		return err
@@ -312,8 +337,11 @@ func (b *bench) fillRing(spec *ebpf.MapSpec, service uint32, turns bool) error {
 	indexes, places := make([]uint32, bpf.Rows), make([]uint64, bpf.Rows)
 	for i := range places {
 		indexes[i], places[i] = uint32(i), uint64(int(service)*backendsEach+i*7919%backendsEach)
-		if turns {
-			places[i] |= uint64(int(service)*backendsEach+i*104729%backendsEach) << 16
+		switch port {
+		case portTurns:
+			places[i] |= uint64(int(service)*backendsEach+i*104729%backendsEach)<<16 | uint64(bpf.FlowTime(now))<<32
+		case portHere: // a service has one such backend
+			places[i] = uint64(service * backendsEach)
 		}
 	}
 	if _, err := ring.BatchUpdate(indexes, places, nil); err != nil {

@@ -74,6 +74,7 @@ type objects struct {
 	Idle       *ebpf.Program `ebpf:"idle"`
 	Stretch    *ebpf.Program `ebpf:"stretch"`
 	Empty      *ebpf.Program `ebpf:"empty"`
+	Tunnelled  *ebpf.Program `ebpf:"tunnelled"`
 	Plan       *ebpf.Map     `ebpf:"plan"`
 	YardVIPs   *ebpf.Map     `ebpf:"yard_vips"`
 	YardReals  *ebpf.Map     `ebpf:"yard_reals"`
@@ -186,7 +187,7 @@ func (b *bench) yardCount(which int) (sum uint64, err error) {
 // exits counts the packets by reason.
 func (b *bench) exits() (map[string]uint64, error) {
 	counts := map[string]uint64{}
-	for i, r := range bpf.Reasons {
+	for i, r := range bpf.Reasons[:b.Counters.MaxEntries()] { // an earlier build has fewer
 		var perCPU []uint64
 		if err := b.Counters.Lookup(uint32(i), &perCPU); err != nil {
 			return nil, err

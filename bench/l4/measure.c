@@ -156,3 +156,15 @@ int empty(struct xdp_md *ctx)
 {
 	return XDP_PASS;
 }
+
+/* Encapsulates a packet as the peer of cases.go would, and lets the agent decapsulate it. */
+SEC("tc")
+int tunnelled(struct __sk_buff *skb)
+{
+	struct iphdr ip;
+
+	write_outer_ip(&ip, be32(0x0a000002), be32(0x0a000001), IPPROTO_IPIP, skb->len - L3 + sizeof(ip));
+	if (bpf_skb_adjust_room(skb, sizeof(ip), BPF_ADJ_ROOM_MAC, 0) || bpf_skb_store_bytes(skb, L3, &ip, sizeof(ip), 0))
+		return TC_DROP;
+	return accept_packet(skb);
+}

@@ -36,11 +36,6 @@ var (
 
 	NeededEpochs = declare(Spec{Name: "needs"})            // retention: the epochs that its connections need
 	PinnedFlows  = declare(Spec{Name: "flows", Chunks: 6}) // retention: connections outside its rows
-
-	// Package l4/flowsync encodes these itself, in chunks that are valid alone.
-	_ = declare(Spec{Name: "transitions", Chunks: 2})
-	_ = declare(Spec{Name: "service-flows", Chunks: 4})
-	_ = declare(Spec{Name: "service-rings", Chunks: 8})
 )
 
 // HealthShards is the number of topics in HealthDown.

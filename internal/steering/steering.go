@@ -183,13 +183,11 @@ type SteeredService struct {
 	VIP      VIP
 	Forward  string // ipip | gue | l2 | nat
 	ByClient bool   // all flows of a client go to one backend
-	// FlowTimeout is how long existing connections keep their backend after the shares of
-	// the backends changed.
-	FlowTimeout time.Duration
-	// IdleTimeout is how long a flow of a NAT service lasts without a packet.
+	// AffinityTimeout is how long a client keeps its backend after its last packet, if ByClient is set.
+	AffinityTimeout time.Duration
+	// IdleTimeout is how long a UDP session, or a flow of a NAT service, lasts without a packet.
 	IdleTimeout time.Duration
 	Backends    []SteeredBackend
-	AllDown     bool // this node reaches none of them
 }
 
 // IsNAT reports whether nodes translate the flows of the service, and get its replies.
@@ -197,18 +195,13 @@ func (s SteeredService) IsNAT() bool { return s.Forward == "nat" }
 
 // SteeredBackend is a backend of a SteeredService.
 type SteeredBackend struct {
-	ID          lb.BackendID
-	Address     netip.Addr
-	Port        uint16 // for a NAT service; otherwise 0, because packets keep their port
-	Weight      int    // relative share of new flows
-	TakesNew    bool   // false: the other backends get its share
-	KeepsFlows  bool   // its open flows stay, even if it takes no new ones
-	Disputed    bool   // it is down for this node, but takes new flows from its peers
-	IdleAtPeers bool   // it is a backup that only this node uses
+	ID         lb.BackendID
+	Address    netip.Addr
+	Port       uint16 // for a NAT service; otherwise 0, because packets keep their port
+	Weight     int    // relative share of new flows
+	TakesNew   bool   // false: the other backends get its share
+	KeepsFlows bool   // its open flows stay, even if it takes no new ones
 }
-
-// IsAvoided reports whether only the other nodes send new connections to the backend.
-func (b SteeredBackend) IsAvoided() bool { return b.Disputed && b.KeepsFlows && !b.TakesNew }
 
 // SteeredBind is one bound address and port with its listening sockets.
 type SteeredBind struct {

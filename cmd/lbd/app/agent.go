@@ -1,6 +1,7 @@
 package app
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
 	"net/netip"
@@ -16,7 +17,7 @@ import (
 // backendOptions has the flags of lbd agent.
 type backendOptions struct {
 	interfaces, vips, from []string
-	mode, pins, runDir     string
+	pins, runDir           string
 	remove                 bool
 }
 
@@ -27,7 +28,8 @@ func newAgent() *cobra.Command {
 		Long: `Make this host a backend of L4 services. The host decapsulates the packets of the
 load balancer's nodes (forward: ipip and gue), accepts packets for the VIPs, and does
 not answer ARP requests for them. The server must listen on all addresses or on the
-VIP, which becomes an address of lo, and replies to clients directly.
+VIP, which becomes an address of lo, and replies to clients directly. The host returns the
+segments of TCP connections that it lacks, so that the node can find their backend.
 
 The command configures the kernel and exits. The settings last until --remove or a
 reboot. Run it again with other flags to change them. The unit lbd-agent.service runs
@@ -39,7 +41,6 @@ it at each boot, with the flags in /etc/lbd/agent.conf.`,
 	f.StringSliceVarP(&o.interfaces, "interface", "i", nil, "network interface that receives the packets; may be repeated")
 	f.StringSliceVar(&o.vips, "vip", nil, "VIP of a service; may be repeated")
 	f.StringSliceVar(&o.from, "from", nil, "`network` of the load balancer's nodes; may be repeated; not needed for forward: l2")
-	f.StringVar(&o.mode, "mode", "auto", "XDP mode: auto, native or generic")
 	f.StringVar(&o.pins, "pins", "/sys/fs/bpf/lbd/agent", "directory for the pinned BPF programs")
 	f.StringVar(&o.runDir, "run-dir", "/run/lbd-agent", "directory for the previous kernel settings, which --remove restores")
 	f.BoolVar(&o.remove, "remove", false, "remove the programs and restore the previous settings")
@@ -49,7 +50,7 @@ it at each boot, with the flags in /etc/lbd/agent.conf.`,
 
 func (o backendOptions) run(c *cobra.Command) error {
 	options := l4.Options{
-		Mode: lb.FastpathMode(o.mode), Required: true, Backend: true,
+		Required: true, Backend: true,
 		Interfaces: o.interfaces, Pins: o.pins, RunDir: o.runDir,
 	}
 	if o.remove {
@@ -70,19 +71,14 @@ func (o backendOptions) run(c *cobra.Command) error {
 	if err := errors.Join(d.Apply(s), d.Close()); err != nil {
 		return err
 	}
-	for _, i := range d.Report().Interfaces {
-		fmt.Fprintf(c.OutOrStdout(), "%s (%s): accepts packets for %s from %s\n", i.Name, i.Mode, strings.Join(o.vips, ", "), strings.Join(o.from, ", "))
+	for _, name := range o.interfaces {
+		fmt.Fprintf(c.OutOrStdout(), "%s: accepts packets for %s from %s\n", name, strings.Join(o.vips, ", "), cmp.Or(strings.Join(o.from, ", "), "its link"))
 	}
 	return nil
 }
 
 // steering parses addresses and networks.
 func (o backendOptions) steering() (s steering.Steering, err error) {
-	switch lb.FastpathMode(o.mode) {
-	case lb.FastpathAuto, lb.FastpathNative, lb.FastpathGeneric:
-	default:
-		return s, fmt.Errorf("--mode %s: use auto, native or generic", o.mode)
-	}
 	if len(o.interfaces) == 0 || len(o.vips) == 0 {
 		return s, errors.New("--interface and --vip are required; see lbd agent --help")
 	}

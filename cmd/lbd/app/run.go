@@ -32,7 +32,6 @@ import (
 	"github.com/cirque-lb/lb/internal/netdev"
 	"github.com/cirque-lb/lb/internal/steering"
 	"github.com/cirque-lb/lb/l4"
-	"github.com/cirque-lb/lb/l4/flowsync"
 )
 
 func newRun() *cobra.Command {
@@ -164,9 +163,8 @@ func (d *daemon) serve() (next *os.File, err error) {
 	ended := make(chan error, 1)
 	d.run("monitor", func() error { return errors.Join(d.monitor.Run(ctx), d.paths.Close()) })
 	d.run("health file", func() error { return d.runHealthFile(ctx) })
-	syncer := d.newSyncer()
-	d.runAdmin(ctx, syncer)
-	d.runShared(ctx, syncer)
+	d.runAdmin(ctx)
+	d.runShared(ctx)
 	owner, stopNode := context.WithCancel(ctx)
 	defer stopNode()
 	d.work.Go(func() { ended <- d.node.Run(owner) })
@@ -214,21 +212,11 @@ func (d *daemon) awaitParts() {
 	d.work.Wait()
 }
 
-// newSyncer returns nil on a standalone node, and on one without a datapath.
-func (d *daemon) newSyncer() *flowsync.Syncer {
-	if d.cluster == nil || d.datapath == nil {
-		return nil
-	}
-	return flowsync.New(flowsync.Options{
-		Node: d.config.Node.Name, Datapath: d.datapath, Adopted: d.datapath.Report().Adopted, Gossip: d.cluster, Note: d.node.Note, Log: d.log,
-	}, time.Now())
-}
-
 // runAdmin serves the admin API on its addresses.
-func (d *daemon) runAdmin(ctx context.Context, syncer *flowsync.Syncer) {
+func (d *daemon) runAdmin(ctx context.Context) {
 	full, readOnly := handler.New(d.withStore(handler.Parts{
 		Node: d.node, Workers: d.supervisor, Certificates: d.acme, Keys: d.keyring(), Packets: d.capturer(), Lookups: d.watchVIPs(ctx),
-		Connections: syncer, Upgrade: d.upgrade, RequestExit: d.requestExit, Now: wallClock, Timeline: d.runTimeline(ctx),
+		Upgrade: d.upgrade, RequestExit: d.requestExit, Now: wallClock, Timeline: d.runTimeline(ctx),
 	}))
 	o := admin.Options{Log: d.log, Audit: d.audit}
 	d.run("admin socket", func() error { return admin.Serve(ctx, d.socket, full, o) })
@@ -241,14 +229,11 @@ func (d *daemon) runAdmin(ctx context.Context, syncer *flowsync.Syncer) {
 }
 
 // runShared starts the parts that cooperate with other nodes.
-func (d *daemon) runShared(ctx context.Context, syncer *flowsync.Syncer) {
+func (d *daemon) runShared(ctx context.Context) {
 	if d.cluster != nil {
 		d.run("cluster", func() error { return d.cluster.Run(ctx) })
 		d.run("health of the cluster", func() error { return d.runHealthSharing(ctx) })
 		d.run("readiness", func() error { return d.runReadiness(ctx) })
-	}
-	if syncer != nil {
-		d.run("connections of services", func() error { return syncer.Run(ctx) })
 	}
 	if d.quorum != nil {
 		d.run("store", func() error { return d.quorum.Run(ctx) })

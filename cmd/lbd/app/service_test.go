@@ -120,7 +120,7 @@ func (f *field) addBackend(i int) {
 		f.check(ns.Sysctl("net.ipv4.conf."+name+".rp_filter", "0"))
 	}
 	f.backends = append(f.backends, ns)
-	if out := f.agent(i); !bytes.Contains(out, []byte("eth0 (native): accepts packets for 192.0.2.1")) {
+	if out := f.agent(i); !bytes.Contains(out, []byte("eth0: accepts packets for 192.0.2.1")) {
 		f.t.Fatalf("lbd agent: %s", out)
 	}
 	f.check(ns.Do(func() error { return f.listen(ns.Name) }))
@@ -128,7 +128,7 @@ func (f *field) addBackend(i int) {
 
 // agent runs lbd agent on a backend, and returns its output.
 func (f *field) agent(i int, more ...string) []byte {
-	args := []string{"agent", "--interface", "eth0", "--mode", "native", "--from", "10.0.1.2", "--from", "fd00:1::/64",
+	args := []string{"agent", "--interface", "eth0", "--from", "10.0.1.2", "--from", "fd00:1::/64",
 		"--pins", fmt.Sprintf("%s/bpf/agent-%d", f.dir, i), "--run-dir", fmt.Sprintf("%s/agent-%d", f.dir, i)}
 	for n := range 5 {
 		args = append(args, "--vip", fmt.Sprintf("192.0.2.%d,2001:db8::%d", n+1, n+1))

@@ -19,7 +19,6 @@ import (
 	"github.com/cirque-lb/lb/internal/api"
 	"github.com/cirque-lb/lb/internal/stats"
 	"github.com/cirque-lb/lb/l4"
-	"github.com/cirque-lb/lb/l4/flowsync"
 )
 
 // Parts are the parts of a daemon that the admin API reads and changes.
@@ -31,7 +30,6 @@ type Parts struct {
 	Keys         *Keyring               // nil: standalone node
 	Packets      Capturer               // nil: no fast path
 	Lookups      *l4.NeighbourCheck     // nil: netlink is not available
-	Connections  *flowsync.Syncer       // nil: standalone node, or no fast path
 	Voters       Voters                 // nil: standalone node, or an external store
 	Store        func() api.StoreStatus // nil: standalone node
 
@@ -81,9 +79,6 @@ func (c adminHandler) status(ctx context.Context) (admin.Status, *config.Config)
 	out.Problems = append(out.Problems, unselectedVIPs(s.Config.Announce.BGP, s.Reach)...)
 	if c.parts.Lookups != nil {
 		out.Problems = append(out.Problems, lookupProblems(c.parts.Lookups.Unanswered())...)
-	}
-	if c.parts.Connections != nil {
-		out.Problems = append(out.Problems, c.parts.Connections.Problems()...)
 	}
 	return out, s.Config
 }

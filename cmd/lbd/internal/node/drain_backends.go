@@ -90,10 +90,10 @@ func (n *Node) countBackendRequests(drains map[lb.BackendID]*drain, s stats.Stat
 	}
 }
 
-// hasUncountedFlows reports whether a draining backend may have connections of a service with direct replies. Nodes
-// keep no table of them, so only drain.timeout proves that they have ended.
+// hasUncountedFlows reports whether a draining backend may have flows of a service with direct replies. Nodes
+// do not count them, so only drain.timeout proves that they have ended.
 func hasUncountedFlows(c *config.Config, id lb.BackendID) bool {
 	return slices.ContainsFunc(c.Services, func(s *config.Service) bool {
-		return s.Pool == id.Pool && !s.IsNAT() && s.Transport() == lb.TCP && s.FlowTimeout > 0
+		return s.Pool == id.Pool && !s.IsNAT()
 	}) && configures(c, id)
 }

@@ -2,7 +2,6 @@ package plan
 
 import (
 	"net/netip"
-	"slices"
 	"time"
 
 	"github.com/cirque-lb/lb"
@@ -48,7 +47,7 @@ func pathOf(s *config.Service) steering.BackendPath {
 type Disputes struct {
 	Backends map[lb.BackendID]bool
 	// Replying has the paths to these backends whose last probe got a reply. Only the check of this node
-	// fails then, and the service keeps the backend, so that its ring stays like those of the peers.
+	// fails then, and the service keeps the backend.
 	Replying map[lb.BackendID]bool
 }
 
@@ -74,13 +73,6 @@ func DisputesOf(c *config.Config, reports []api.HealthReport) Disputes {
 		}
 	}
 	return d
-}
-
-// allDown reports whether the check or the path of each backend of a service has failed.
-func allDown(f Observed, s *config.Service, p *config.Pool) bool {
-	return len(p.Backends) > 0 && !slices.ContainsFunc(p.Backends, func(b *config.Backend) bool {
-		return f.Health[b.ID(p.Name)] != lb.Down && f.Health[steering.PathID(s.Name, b.Address)] != lb.Down
-	})
 }
 
 // reachableBackends is serviceBackends without the backends whose path is down. If none would be left,

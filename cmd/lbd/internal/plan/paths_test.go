@@ -40,26 +40,6 @@ pools: { p: { backends: ["10.0.0.1:53", "10.0.0.2:53", { address: "10.0.0.3:53",
 	}
 }
 
-func TestABackupIsIdleAtPeersWhileTheyReachAMainBackend(t *testing.T) {
-	for disputed, want := range map[bool]int{true: 3, false: 0} {
-		main := steering.SteeredBackend{Weight: 3, KeepsFlows: true, Disputed: disputed}
-		all := withBackups([]steering.SteeredBackend{main}, []steering.SteeredBackend{{Weight: 1, TakesNew: true}})
-		if all[0].Weight != want || !all[1].TakesNew || all[1].IdleAtPeers != disputed {
-			t.Errorf("the main backend is disputed: %t; got %+v", disputed, all)
-		}
-	}
-}
-
-func TestAnAvoidedBackupHasItsWeightWhilePeersUseIt(t *testing.T) {
-	for mainIsUp, want := range map[bool]int{true: 0, false: 2} {
-		main := steering.SteeredBackend{Weight: 3, TakesNew: mainIsUp, KeepsFlows: mainIsUp}
-		all := withBackups([]steering.SteeredBackend{main}, []steering.SteeredBackend{{Weight: 2, KeepsFlows: true, Disputed: true}})
-		if all[1].Weight != want || (all[0].Weight > 0) != mainIsUp {
-			t.Errorf("the main backend is up: %t; got %+v", mainIsUp, all)
-		}
-	}
-}
-
 func TestAPathThatIsDownKeepsOpenTCPConnections(t *testing.T) {
 	c, err := config.Parse([]byte(`
 fastpath: { interfaces: [eth0] }

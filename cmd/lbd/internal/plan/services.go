@@ -22,8 +22,8 @@ func services(f Observed) []steering.SteeredService {
 		}
 		all = append(all, steering.SteeredService{
 			Name: s.Name, VIP: steering.VIP{Addr: s.Bind.Addr(), Port: s.Bind.Port(), Protocol: s.Transport()},
-			Forward: s.Forward, ByClient: s.Affinity == "client", FlowTimeout: s.FlowTimeout,
-			IdleTimeout: s.Idle(), Backends: reachableBackends(f, s, p), AllDown: allDown(f, s, p),
+			Forward: s.Forward, ByClient: s.Affinity == "client", AffinityTimeout: s.AffinityTimeout,
+			IdleTimeout: s.Idle(), Backends: reachableBackends(f, s, p),
 		})
 	}
 	return all
@@ -57,7 +57,6 @@ func serviceBackends(f Observed, s *config.Service, p *config.Pool, reachable fu
 			ID: id, Address: at.Addr().Unmap(), Weight: override.WeightOr(b.Weight),
 			TakesNew: up && reachable(b) && !verdict.IsExcluded() && !yields, KeepsFlows: keeps && !override.Disable && !override.Cut,
 		}
-		one.Disputed = !override.Drain && (f.Disputes.Backends[id] || f.Disputes.Backends[steering.PathID(s.Name, b.Address)])
 		if s.IsNAT() {
 			one.Port = at.Port()
 		}
@@ -73,21 +72,12 @@ func serviceBackends(f Observed, s *config.Service, p *config.Pool, reachable fu
 	return merge(withBackups(main, backup))
 }
 
-// withBackups takes the weights from the group that gets no new flows. A node that only avoids the backends of a group keeps
-// theirs, because it needs the ring of its peers to share connections with them.
+// withBackups takes the weights from the group that gets no new flows.
 func withBackups(main, backup []steering.SteeredBackend) []steering.SteeredBackend {
 	takes := func(b steering.SteeredBackend) bool { return b.TakesNew }
-	used := func(b steering.SteeredBackend) bool { return b.TakesNew || b.IsAvoided() && b.Weight > 0 } // by any node
-	var idle []steering.SteeredBackend
-	switch {
-	case !slices.ContainsFunc(main, used) && slices.ContainsFunc(backup, used):
+	idle := backup
+	if !slices.ContainsFunc(main, takes) && slices.ContainsFunc(backup, takes) {
 		idle = main
-	case !slices.ContainsFunc(main, takes) && slices.ContainsFunc(backup, takes):
-		for i := range backup {
-			backup[i].IdleAtPeers = true
-		}
-	default:
-		idle = backup
 	}
 	for i := range idle {
 		idle[i].Weight, idle[i].TakesNew = 0, false
@@ -95,8 +85,8 @@ func withBackups(main, backup []steering.SteeredBackend) []steering.SteeredBacke
 	return append(main, backup...)
 }
 
-// backupsJoin reports whether the backups serve beside other backends, because too few of these are up. All nodes need
-// the same ring, so a backend that is down only for this node counts as up.
+// backupsJoin reports whether the backups serve beside other backends, because too few of these are up. A backend that is down
+// only for this node counts as up, because it still serves the other nodes.
 func backupsJoin(f Observed, p *config.Pool, policy state.Policy, facts []state.Backend) bool {
 	facts = slices.Clone(facts)
 	for i, b := range p.Backends {
@@ -119,7 +109,6 @@ func merge(all []steering.SteeredBackend) []steering.SteeredBackend {
 		if n := len(out); n > 0 && out[n-1].Address == b.Address && out[n-1].Port == b.Port {
 			one := &out[n-1]
 			one.Weight, one.TakesNew, one.KeepsFlows = one.Weight+b.Weight, one.TakesNew || b.TakesNew, one.KeepsFlows || b.KeepsFlows
-			one.Disputed, one.IdleAtPeers = one.Disputed || b.Disputed, one.IdleAtPeers && b.IdleAtPeers
 			continue
 		}
 		out = append(out, b)

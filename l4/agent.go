@@ -1,0 +1,132 @@
+package l4
+
+import (
+	"errors"
+	"fmt"
+	"net/netip"
+	"slices"
+	"strings"
+
+	"github.com/cilium/ebpf"
+	"github.com/vishvananda/netlink"
+
+	"github.com/cirque-lb/lb"
+	"github.com/cirque-lb/lb/bpf"
+	"github.com/cirque-lb/lb/internal/netdev"
+)
+
+// The programs of a backend (bpf/agent.c) are filters of traffic control, like that of NAT services. lbd agent attaches
+// them, and so does a node that is a backend of its own services.
+
+// Bytes that GUE, the longer tunnel, adds to a packet.
+const gueOverhead4, gueOverhead6 = 32, 52
+
+// Addresses for documentation (RFC 5737, RFC 3849), which only a default route matches.
+var distant4, distant6 = netip.MustParseAddr("203.0.113.255"), netip.MustParseAddr("2001:db8:ffff:ffff::1")
+
+// placeAgent attaches the programs if this host is a backend, and removes them from all other interfaces.
+func (d *Datapath) placeAgent() error {
+	if d.kernel == nil || d.kernel.AcceptPacket == nil {
+		return nil
+	}
+	var before bpf.Agent
+	role, overhead, ingress := d.agentRole()
+	if err := d.kernel.Agent.Lookup(uint32(0), &before); err != nil || role == 0 && before.Role == 0 {
+		return err
+	}
+	settings, egress := bpf.Agent{Role: role}, ingress
+	for _, l := range ingress {
+		if mtu := uint32(l.Attrs().MTU - overhead); overhead > 0 && (settings.MTU == 0 || mtu < settings.MTU) {
+			settings.MTU = mtu
+		}
+	}
+	if role != 0 {
+		egress = slices.Concat(ingress, d.defaultInterfaces())
+	}
+	errs := []error{d.kernel.Agent.Put(uint32(0), settings)}
+	for _, l := range d.host.Links {
+		errs = append(errs,
+			d.setFilter(l, acceptFilter(l, d.options.Pins), d.kernel.AcceptPacket, slices.Contains(ingress, l)),
+			d.setFilter(l, watchFilter(l, d.options.Pins), d.kernel.WatchReply, slices.Contains(egress, l)))
+	}
+	return errors.Join(errs...)
+}
+
+// agentRole returns the role of this host, the bytes that its tunnels add at most, and the interfaces at which their packets arrive.
+func (d *Datapath) agentRole() (role uint32, overhead int, ingress []netlink.Link) {
+	tunnel := func(v6 bool) {
+		if overhead = max(overhead, gueOverhead4); v6 {
+			overhead = gueOverhead6
+		}
+	}
+	if d.options.Backend {
+		for _, s := range d.steering.Sources {
+			tunnel(s.Prefix.Addr().Is6())
+		}
+		return bpf.AgentAlone, overhead, d.clientInterfaces()
+	}
+	for n, v := range d.applied.backends {
+		if v.port != 0 || d.kernel.loadBackend(n).Flags&bpf.BackendHere == 0 {
+			continue
+		}
+		if role = bpf.AgentOnNode; d.applied.services[v.service].Forward != bpf.ForwardL2 {
+			tunnel(v.address.Addr().Is6())
+		}
+		if l := d.host.Holder(v.address.Addr()); l != nil && netdev.IsEthernet(l) {
+			ingress = append(ingress, l)
+		}
+	}
+	if role == 0 {
+		return 0, 0, nil
+	}
+	for index := range routedAt(d.host, d.inlets()) {
+		ingress = append(ingress, d.host.At(index))
+	}
+	return role, overhead, ingress
+}
+
+// defaultInterfaces returns the Ethernet interfaces of the routes to distant clients.
+func (d *Datapath) defaultInterfaces() []netlink.Link {
+	return slices.Concat(d.interfacesTo(distant4), d.interfacesTo(distant6))
+}
+
+func (d *Datapath) setFilter(l netlink.Link, filter *netlink.BpfFilter, program *ebpf.Program, wanted bool) (err error) {
+	if wanted {
+		err = keepFilter(d.network, l, filter, program)
+	} else if attachedProgram(d.network, l, filter) != 0 {
+		err = d.network.FilterDel(filter)
+	}
+	if err != nil {
+		return fmt.Errorf("attach the programs of a backend to %s, which needs the kernel modules sch_ingress and cls_bpf: %w", l.Attrs().Name, err)
+	}
+	return nil
+}
+
+// unfitForAgent reports the interfaces that lbd agent cannot use.
+func (d *Datapath) unfitForAgent() (all []InterfaceReport) {
+	for _, name := range d.options.Interfaces {
+		l := d.host.Named(name)
+		why := unfit(d.host, l)
+		if why == "" && strings.Contains(otherProgram(l.Attrs()), bpf.SteerPacket) {
+			why = "this host is a node, which is a backend of its own services without an agent"
+		}
+		if why != "" {
+			all = append(all, InterfaceReport{name, lb.FastpathOff, why})
+		}
+	}
+	return all
+}
+
+func acceptFilter(l netlink.Link, pins string) *netlink.BpfFilter {
+	return ingressFilter(l, pins, natPriority+1, "lbd-agent")
+}
+
+func watchFilter(l netlink.Link, pins string) *netlink.BpfFilter {
+	filter := acceptFilter(l, pins)
+	filter.Parent = netlink.HANDLE_MIN_EGRESS
+	return filter
+}
+
+func detachAgent(network *netlink.Handle, pins string) error {
+	return errors.Join(removeFilters(network, pins, acceptFilter), removeFilters(network, pins, watchFilter))
+}

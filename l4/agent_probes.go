@@ -1,0 +1,185 @@
+package l4
+
+import (
+	"context"
+	"encoding/binary"
+	"errors"
+	"fmt"
+	"maps"
+	"net"
+	"net/netip"
+	"sync"
+	"syscall"
+	"time"
+
+	"golang.org/x/sys/unix"
+
+	"github.com/cirque-lb/lb/bpf"
+)
+
+const (
+	agentProbeEvery   = time.Second // for each agentProbeBatch targets
+	agentProbeBatch   = 2000
+	agentSilentAfter  = 2                     // probes without an answer; a wrong verdict costs only entries in the flow table
+	agentAnswersDelay = 10 * time.Millisecond // in which answers gather before the maps follow them
+	agentProbeBuffer  = 8 << 20               // bytes; probes to dead hosts wait in it until their lookup fails
+)
+
+// An agentTarget is a backend, with the VIP of its service.
+type agentTarget struct {
+	backend netip.Addr
+	vip     netip.AddrPort
+}
+
+// agentProbes finds out which backends answer queries. A probe is a query without a segment, and its answer counts
+// only if it has passed the XDP program.
+type agentProbes struct {
+	conn *net.UDPConn
+	wake chan struct{} // a target is new, or has begun to answer
+
+	mu      sync.Mutex // guards the field below
+	targets map[agentTarget]*agentState
+}
+
+type agentState struct {
+	silent, probed bool
+	unanswered     int
+}
+
+// newAgentProbes opens its socket in the network namespace of the caller.
+func newAgentProbes() (*agentProbes, error) {
+	config := net.ListenConfig{Control: func(_, _ string, raw syscall.RawConn) error {
+		return raw.Control(func(fd uintptr) {
+			for _, o := range [][3]int{
+				{unix.IPPROTO_IP, unix.IP_TTL, 255}, {unix.IPPROTO_IPV6, unix.IPV6_UNICAST_HOPS, 255}, // as in bpf/query.h
+				{unix.IPPROTO_UDP, unix.UDP_NO_CHECK6_RX, 1},
+				{unix.SOL_SOCKET, unix.SO_SNDBUFFORCE, agentProbeBuffer}, {unix.SOL_SOCKET, unix.SO_RCVBUFFORCE, agentProbeBuffer},
+			} {
+				_ = unix.SetsockoptInt(int(fd), o[0], o[1], o[2]) // the host may lack IPv6
+			}
+		})
+	}}
+	conn, err := config.ListenPacket(context.Background(), "udp", ":0")
+	if err != nil {
+		return nil, fmt.Errorf("open the socket for the probes of agents: %w", err)
+	}
+	return &agentProbes{conn: conn.(*net.UDPConn), wake: make(chan struct{}, 1), targets: map[agentTarget]*agentState{}}, nil
+}
+
+// follow replaces the targets, of which new ones begin with the given state. It returns those whose state differs from it.
+func (p *agentProbes) follow(silent map[agentTarget]bool) (changed map[agentTarget]bool) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	maps.DeleteFunc(p.targets, func(t agentTarget, _ *agentState) bool { _, wanted := silent[t]; return !wanted })
+	changed = map[agentTarget]bool{}
+	for t, is := range silent {
+		if s := p.targets[t]; s == nil {
+			p.targets[t] = &agentState{silent: is}
+			p.signal()
+		} else if s.silent != is {
+			changed[t] = s.silent
+		}
+	}
+	return changed
+}
+
+func (p *agentProbes) signal() {
+	select {
+	case p.wake <- struct{}{}:
+	default: // run has yet to see an earlier signal
+	}
+}
+
+// run sends probes until stop closes, and calls changed after targets have begun or ceased to answer.
+func (p *agentProbes) run(stop <-chan struct{}, changed func()) {
+	var round <-chan time.Time // is nil without targets
+	for {
+		all := false
+		select {
+		case <-stop:
+			return
+		case <-round:
+			all, round = true, nil
+		case <-p.wake:
+			time.Sleep(agentAnswersDelay)
+		}
+		due, total, failed := p.due(all)
+		if failed || !all {
+			changed()
+		}
+		_ = p.conn.SetWriteDeadline(time.Now().Add(agentProbeEvery)) // it fails only after close
+		for _, t := range due {
+			_, _ = p.conn.WriteToUDPAddrPort(probeFor(t.vip), netip.AddrPortFrom(t.backend, bpf.TunnelPort)) // an error counts as silence
+		}
+		if round == nil && total > 0 {
+			round = time.After(agentProbeEvery * time.Duration(1+total/agentProbeBatch))
+		}
+	}
+}
+
+// due returns all targets or the new ones, the number of all, and whether one has become silent.
+func (p *agentProbes) due(all bool) (due []agentTarget, total int, failed bool) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	for t, s := range p.targets {
+		if s.probed && !all {
+			continue
+		}
+		if s.unanswered >= agentSilentAfter && !s.silent {
+			s.silent, failed = true, true
+		}
+		s.probed = true
+		s.unanswered++
+		due = append(due, t)
+	}
+	return due, len(p.targets), failed
+}
+
+func probeFor(vip netip.AddrPort) []byte {
+	q := bpf.Query{GUE: [4]byte{bpf.QueryWords, bpf.QueryAsk}, Flags: bpf.QueryProbe}
+	q.Segment.Dst = bpf.AddressOf(vip.Addr())
+	binary.BigEndian.PutUint16(q.Segment.TCP[2:], vip.Port())
+	message, _ := binary.Append(nil, binary.LittleEndian, q) // its size is fixed
+	return message
+}
+
+// runAnswers reads answers until the socket closes.
+func (p *agentProbes) runAnswers() {
+	var q bpf.Query
+	message := make([]byte, binary.Size(q))
+	for {
+		n, from, err := p.conn.ReadFromUDPAddrPort(message)
+		if errors.Is(err, net.ErrClosed) {
+			return
+		}
+		if _, err := binary.Decode(message[:n], binary.LittleEndian, &q); err != nil || q.GUE != [4]byte{bpf.QueryWords, bpf.QueryAlive} {
+			continue
+		}
+		vip := netip.AddrPortFrom(q.Segment.Dst.Addr(), binary.BigEndian.Uint16(q.Segment.TCP[2:]))
+		p.mu.Lock()
+		if s := p.targets[agentTarget{from.Addr().Unmap().WithZone(""), vip}]; s != nil {
+			if s.silent {
+				p.signal()
+			}
+			s.silent, s.unanswered = false, 0
+		}
+		p.mu.Unlock()
+	}
+}
+
+// hasFailed reports whether a target is silent although it had the time to answer.
+func (p *agentProbes) hasFailed(t agentTarget) bool {
+	if p == nil {
+		return false
+	}
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	return p.targets[t] != nil && p.targets[t].unanswered > agentSilentAfter
+}
+
+func (p *agentProbes) close() error {
+	if p == nil {
+		return nil
+	}
+	return p.conn.Close()
+}
