@@ -66,8 +66,8 @@ func New(prefix, lbd, lbctl string) (l *LAN, err error) {
 // Binary returns the path of the copy of lbd, which workers without privileges can read.
 func (l *LAN) Binary() string { return filepath.Join(l.Dir, "lbd") }
 
-// pins returns the directory for the maps in the kernel. Other runs on this machine have others.
-func (l *LAN) pins() string { return filepath.Join("/sys/fs/bpf", filepath.Base(l.Dir)) }
+// Pins returns the directory for the maps in the kernel. Other runs on this machine have others.
+func (l *LAN) Pins() string { return filepath.Join("/sys/fs/bpf", filepath.Base(l.Dir)) }
 
 // Join connects a new host to the bridge. Connect turns on GRO at the port, without which the
 // port drops the frames that XDP sends.
@@ -115,7 +115,7 @@ workers: { processes: 1, threads: 1 }
 fastpath: { required: true, interfaces: [eth0], pins: %[3]s/%[1]s }
 cluster: { bind: "%[4]s:7946", join: ["%[6]s:7946", "%[7]s:7946", "%[8]s:7946"], key_file: %[2]s/key }
 %[5]s
-`, node, dir, l.pins(), l.clusterAddress(address), more, l.clusterAddress(1), l.clusterAddress(2), l.clusterAddress(3))
+`, node, dir, l.Pins(), l.clusterAddress(address), more, l.clusterAddress(1), l.clusterAddress(2), l.clusterAddress(3))
 	return errors.Join(l.Node(node).Configure(text), os.WriteFile(filepath.Join(dir, "key"), []byte(l.key.String()+"\n"), 0o600))
 }
 
@@ -162,7 +162,7 @@ func (l *LAN) Close() error {
 	for _, ns := range l.hosts {
 		KillProcesses(ns)
 	}
-	return errors.Join(os.RemoveAll(l.pins()), l.Network.Close(), os.RemoveAll(l.Dir))
+	return errors.Join(os.RemoveAll(l.Pins()), l.Network.Close(), os.RemoveAll(l.Dir))
 }
 
 // Command runs a program with the words of a formatted line. The error has its output.
