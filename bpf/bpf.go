@@ -134,12 +134,13 @@ const (
 	ServedRecentlyWithdrawn             // was withdrawn until recently: connections may be at the failover owner
 )
 
-// Served is a served port of a VIP. Port 0 matches all, and is the last entry.
+// Served has served ports of a VIP. Entries do not overlap, except the last ones, which may have all ports from 0 on.
 type Served struct {
 	Port     [2]byte // network order
 	Protocol uint8
 	Flags    uint8
-	Service  uint32 // 0: the workers
+	Service  uint16 // 0: the workers
+	More     uint16 // further ports after Port
 }
 
 // VIPFragments is a flag of a VIP that accepts fragments. Its rows depend on

@@ -89,12 +89,13 @@ _Static_assert(sizeof(struct peer) == 48, "struct peer");
 #define SERVED_QUIC 0x80	/* connection IDs select the node, quic_owner.h */
 #define SERVED_NAT 0x40	/* the rows steer the packets of this service, nat_owner.h */
 
-/* A served port of a VIP. Port 0 matches all, and is the last entry. */
+/* Served ports of a VIP. Entries do not overlap, except the last ones, which may have all ports from 0 on. */
 struct served {
 	__be16 port;
 	__u8 protocol;
 	__u8 flags;		/* SERVED_* */
-	__u32 service;		/* number of an L4 service; 0: the workers */
+	__u16 service;		/* number of an L4 service; 0: the workers */
+	__u16 more;		/* further ports after the first one */
 };
 _Static_assert(sizeof(struct served) == 8, "struct served");
 

@@ -229,7 +229,7 @@ __attribute__((noinline)) int open_flow(__u32 number)
 		return REASON_NO_NEIGHBOUR;
 	s->reservation = (struct nat_entry){ .other = s->packet.tuple, .expires = expires };
 	s->flow = (struct nat_entry){
-		.other = { b->address, b->source, be16(*port), 0, s->packet.tuple.protocol, 1, 0 },
+		.other = { b->address, b->source, be16(*port) ?: s->packet.tuple.dport, 0, s->packet.tuple.protocol, 1, 0 },
 		.expires = expires, .backend = number, .life = b->life,
 	};
 	for (int i = 0; i < RESTED_ATTEMPTS && why == REASON_NAT_NO_PORT && s->packet.tuple.protocol == IPPROTO_TCP; i++)

@@ -58,7 +58,7 @@ struct {
 	struct nat_flows *values[];
 } nat_table SEC(".maps");
 
-/* The port of each backend of a NAT service, in host byte order. */
+/* The port of each backend of a NAT service, in host byte order; 0: the one that the client uses. */
 MAP_DEFINITION(BPF_MAP_TYPE_ARRAY, __u32, __u16, BACKENDS, 0) backend_ports SEC(".maps");
 
 INLINE void *this_nat_table(void)

@@ -44,7 +44,7 @@ INLINE int read_vip6(struct cursor *c, struct ipv6hdr *ip, struct packet *p)
 
 INLINE int is_at(const struct served *s, __u32 port, __u32 protocol)
 {
-	return (s->port == port || !s->port) && s->protocol == protocol;
+	return (__u16)(be16(port) - be16(s->port)) <= s->more && s->protocol == protocol;
 }
 
 INLINE __u64 service_of(const struct served *s)

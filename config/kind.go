@@ -81,6 +81,8 @@ func scalarKind(t reflect.Type) string {
 		return "IP address"
 	case reflect.TypeFor[netip.AddrPort]():
 		return "IP address with port"
+	case reflect.TypeFor[ServiceBind]():
+		return "IP address with port or range of ports"
 	case reflect.TypeFor[netip.Prefix]():
 		return "network"
 	}

@@ -225,8 +225,9 @@ type ProxyProtocol struct {
 type Service struct {
 	Name string `yaml:"-"`
 
-	// VIP and port of the service.
-	Bind netip.AddrPort `yaml:"bind" need:"true"`
+	// VIP and port of the service. It can have a range of ports, such as `192.0.2.10:30000-30100`, or port 0 for all
+	// ports that nothing else binds. Packets to these keep their port, also with `nat`.
+	Bind ServiceBind `yaml:"bind" need:"true"`
 	// Transport protocol.
 	Protocol string `yaml:"protocol" default:"tcp" one:"tcp|udp"`
 	// Encapsulation of packets to backends. `ipip` is IP in IP, `gue` is UDP, and `l2` is none, for

@@ -289,8 +289,18 @@ func (v *validator) binds() {
 			}
 		}
 	}
+	var ranges []*Service
 	for _, s := range v.config.Services {
-		claimAs(s.Bind, s.Transport(), owner{&s.Bind, fmt.Sprintf("service %q", s.Name)})
+		if s.Bind.IsRange() {
+			ranges = append(ranges, s)
+		} else {
+			claimAs(s.Bind.first, s.Transport(), owner{&s.Bind, fmt.Sprintf("service %q", s.Name)})
+		}
+	}
+	for i, s := range ranges {
+		v.distinctRange(s, ranges[:i], func(port uint16) string {
+			return seen[place{netip.AddrPortFrom(s.Bind.Addr(), port), s.Transport()}].name
+		})
 	}
 }
 

@@ -69,7 +69,7 @@ func (v *validator) takers() (all []taker) {
 		}
 	}
 	for _, s := range v.config.Services {
-		all = append(all, taker{fmt.Sprintf("service %q", s.Name), s.Bind, s.Transport(), &s.Bind, &s.Fragments, s})
+		all = append(all, taker{fmt.Sprintf("service %q", s.Name), s.Bind.first, s.Transport(), &s.Bind, &s.Fragments, s})
 	}
 	return all
 }

@@ -62,6 +62,30 @@ func (v *validator) service(s *Service) {
 	}
 }
 
+// distinctRange reports a range that shares a port with an earlier range, or with the owner of a single port.
+// Port 0 yields to both, so it conflicts only with itself.
+func (v *validator) distinctRange(s *Service, earlier []*Service, ownerOf func(port uint16) string) {
+	const hint = "split the range, or write port 0 for all ports that nothing else binds"
+	b := s.Bind
+	for _, other := range earlier {
+		switch o := other.Bind; {
+		case o.Addr() != b.Addr() || other.Transport() != s.Transport():
+		case o == b:
+			v.errorf(&s.Bind, CodeBindTwice, "", "service %q binds %s, which service %q binds already", s.Name, b, other.Name)
+			return
+		case min(o.Port(), b.Port()) != 0 && (o.HasPort(b.Port()) || b.HasPort(o.Port())):
+			v.errorf(&s.Bind, CodeBindTwice, hint, "service %q binds %s, which overlaps %s of service %q", s.Name, b, o, other.Name)
+			return
+		}
+	}
+	for port := b.Port(); port != 0 && b.HasPort(port); port++ {
+		if owner := ownerOf(port); owner != "" {
+			v.errorf(&s.Bind, CodeBindTwice, hint, "service %q binds %s, and %s binds port %d of these", s.Name, b, owner, port)
+			return
+		}
+	}
+}
+
 // A proxyKey is a key of a pool that only the proxy applies.
 type proxyKey struct {
 	name string
@@ -126,7 +150,7 @@ func (v *validator) serviceBackends(s *Service, p *Pool) {
 				"service %q sends packets, and backend %s%s is a socket's path", s.Name, b.Address, inPool(p.Name))
 			return
 		}
-		if at, err := netip.ParseAddrPort(b.Address); err == nil && s.IsNAT() && s.Bind.IsValid() && !v.natBackend(s, at) {
+		if at, err := netip.ParseAddrPort(b.Address); err == nil && s.IsNAT() && s.Bind.Addr().IsValid() && !v.natBackend(s, at) {
 			return
 		}
 	}

@@ -29,6 +29,7 @@ var (
 		reflect.TypeFor[Share]():          readerOf(CodeShare, parseShare),
 		reflect.TypeFor[netip.Addr]():     readerOf(CodeAddress, parseAddr),
 		reflect.TypeFor[netip.AddrPort](): readerOf(CodeAddress, parseAddrPort),
+		reflect.TypeFor[ServiceBind]():    readerOf(CodeAddress, parseServiceBind),
 		reflect.TypeFor[netip.Prefix]():   readerOf(CodeNetwork, parsePrefix),
 	}
 	readBool, readFloat = readerOf(CodeType, parseBool), readerOf(CodeType, parseFloat)
@@ -104,7 +105,7 @@ func wanted(t reflect.Type) string {
 		return "a factor such as 1.2x"
 	case t == reflect.TypeFor[netip.Addr]():
 		return "an IP address"
-	case t == reflect.TypeFor[netip.AddrPort]():
+	case t == reflect.TypeFor[netip.AddrPort](), t == reflect.TypeFor[ServiceBind]():
 		return "an address with a port"
 	case t == reflect.TypeFor[netip.Prefix]():
 		return "a network such as 10.0.0.0/8"

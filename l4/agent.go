@@ -66,7 +66,7 @@ func (d *Datapath) agentRole() (role uint32, overhead int, ingress []netlink.Lin
 		return bpf.AgentAlone, overhead, d.clientInterfaces()
 	}
 	for n, v := range d.applied.backends {
-		if v.port != 0 || d.kernel.loadBackend(n).Flags&bpf.BackendHere == 0 {
+		if d.applied.translates(v) || d.kernel.loadBackend(n).Flags&bpf.BackendHere == 0 {
 			continue
 		}
 		if role = bpf.AgentOnNode; d.applied.services[v.service].Forward != bpf.ForwardL2 {

@@ -17,8 +17,8 @@ func (e *Explanation) explainService(d *Datapath, hash uint64) bool {
 		return false
 	}
 	vip := s.VIP
-	e.VIP, e.Service = &vip, s.Name
-	e.because("%s is service %s: packets go to its backends by %s", vip, s.Name, s.Forward)
+	e.VIP, e.LastPort, e.Service = &vip, s.LastPort, s.Name
+	e.because("%s is service %s: packets go to its backends by %s", vip.Through(s.LastPort), s.Name, s.Forward)
 	if s.IsNAT() && e.explainNAT(d) {
 		return true
 	}
@@ -89,11 +89,11 @@ func (d *Datapath) serviceOf(t steering.Tuple) *steering.SteeredService {
 		if s.VIP.Addr.Unmap() != t.Dst.Addr().Unmap() || s.VIP.Protocol != t.Protocol {
 			continue
 		}
-		switch s.VIP.Port {
-		case t.Dst.Port():
-			return s
-		case 0:
+		switch port := t.Dst.Port(); {
+		case s.VIP.Port == 0:
 			anyPort = s
+		case s.VIP.Port <= port && port <= max(s.VIP.Port, s.LastPort):
+			return s
 		}
 	}
 	if anyPort != nil && d.servedByWorkers(t) {

@@ -128,7 +128,7 @@ func (d *Datapath) refreshNAT() {
 	}
 	toBackends := map[int]bool{}
 	for n, b := range d.applied.backends {
-		if b.port != 0 {
+		if d.applied.translates(b) {
 			toBackends[int(d.kernel.loadBackend(n).Ifindex)] = true
 		}
 	}

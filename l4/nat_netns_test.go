@@ -161,6 +161,30 @@ func TestNATFlowsOutliveChangesOfOwnerAndArrival(t *testing.T) {
 	s.exchange(flows[12:], 100)
 }
 
+func TestNATKeepsThePortsOfARange(t *testing.T) {
+	t.Parallel()
+	s := newNATSite(t, 2, 1600)
+	s.steer(s.only(s.nodes[1]))
+	s.edit(func(one *steering.SteeredService) {
+		one.VIP.Port, one.LastPort, one.Backends = 7000, 7002, one.Backends[:1]
+		one.Backends[0].Port = 0
+	})
+	var flows []*l4test.Echo
+	for _, one := range s.services {
+		for _, port := range []uint16{7001, 7002} {
+			e, err := s.client.DialEcho(one.VIP.Protocol.String(), netip.AddrPortFrom(one.VIP.Addr, port), echoTimeout)
+			s.check(err)
+			defer e.Close()
+			if s.check(e.Exchange(100, echoTimeout)); e.Server.Port() != port {
+				t.Errorf("a flow to port %d has reached %s", port, e.Server)
+			}
+			flows = append(flows, e)
+		}
+	}
+	s.edit(func(one *steering.SteeredService) { one.LastPort = 8000 })
+	s.exchange(flows, 100)
+}
+
 func TestNATFlowsKeepTheirBackendUntilItIsDown(t *testing.T) {
 	t.Parallel()
 	s := newNATSite(t, 1, 1500)

@@ -41,11 +41,17 @@ type flowTable struct {
 // census is the result of a sweep.
 type census struct {
 	flows int            // in the table, with closed connections that wait for retransmissions
-	ports map[uint32]int // the same by the number of the backend
-	open  map[uint32]int // without closed connections
+	ports map[uint32]int // the same by the number of the backend, at its busiest port
+	open  map[uint32]int // by that number, without closed connections
 	err   error
 
-	changes uint64 // flowTable.changes at its start
+	changes uint64              // flowTable.changes at its start
+	byPort  map[backendPort]int // each port of a backend has all source ports
+}
+
+type backendPort struct {
+	number uint16
+	port   [2]byte
 }
 
 func (d *Datapath) runSweeps() {
@@ -148,7 +154,7 @@ func (t *flowTable) sweep() {
 	t.sweeping.Lock()
 	defer t.sweeping.Unlock()
 	t.use(func() {
-		c := &census{ports: map[uint32]int{}, open: map[uint32]int{}, changes: t.changes.Load()}
+		c := &census{ports: map[uint32]int{}, open: map[uint32]int{}, byPort: map[backendPort]int{}, changes: t.changes.Load()}
 		now, reservations := monotonic(), 0
 		reserved := make(map[bpf.NATTuple]struct{}, t.census().flows)
 		c.err = eachEntry(t.table, func(key *bpf.NATTuple, e *bpf.NATEntry) {
@@ -174,7 +180,9 @@ func (t *flowTable) sweep() {
 
 func (c *census) add(e *bpf.NATEntry) {
 	c.flows++
-	c.ports[uint32(e.Backend)]++
+	at := backendPort{e.Backend, e.Other.Sport}
+	c.byPort[at]++
+	c.ports[uint32(e.Backend)] = max(c.ports[uint32(e.Backend)], c.byPort[at])
 	if !e.Closed() {
 		c.open[uint32(e.Backend)]++
 	}

@@ -5,6 +5,7 @@ import (
 	"encoding/binary"
 	"fmt"
 	"maps"
+	"math"
 	"net/netip"
 	"slices"
 
@@ -343,10 +344,13 @@ func portsOf(s steering.Steering, services map[steering.VIP]uint32) (map[bpf.Add
 		address := bpf.AddressOf(v.Addr)
 		value := served[address]
 		if value.Ports == bpf.VIPPorts {
-			return nil, fmt.Errorf("VIP %s has more than %d ports: use any port (0)", v.Addr, bpf.VIPPorts)
+			return nil, fmt.Errorf("VIP %s has more than %d ports: use a range of ports", v.Addr, bpf.VIPPorts)
 		}
 		port := &value.Port[value.Ports]
-		port.Protocol, port.Service = uint8(v.Protocol), services[v]
+		port.Protocol, port.Service = uint8(v.Protocol), uint16(services[v])
+		if v.Port == 0 {
+			port.More = math.MaxUint16
+		}
 		if slices.Contains(s.LocalOnly, v) {
 			port.Flags |= bpf.ServedLocalOnly
 		}
@@ -372,9 +376,14 @@ func portsOf(s steering.Steering, services map[steering.VIP]uint32) (map[bpf.Add
 		if takesFragments(s, v.Addr) {
 			value.Flags |= bpf.VIPFragments
 		}
-		if slices.ContainsFunc(s.Services, func(one steering.SteeredService) bool { return one.IsNAT() && unmappedVIP(one.VIP) == v }) {
-			port.Flags |= bpf.ServedNAT
-			value.Flags |= bpf.VIPNAT
+		if i := slices.IndexFunc(s.Services, func(one steering.SteeredService) bool { return unmappedVIP(one.VIP) == v }); i >= 0 {
+			if last := s.Services[i].LastPort; last > v.Port {
+				port.More = last - v.Port
+			}
+			if s.Services[i].IsNAT() {
+				port.Flags |= bpf.ServedNAT
+				value.Flags |= bpf.VIPNAT
+			}
 		}
 		value.Ports++
 		served[address] = value

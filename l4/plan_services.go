@@ -101,10 +101,13 @@ func (t *tables) addHost(b backend, number uint32) {
 	if t.backends[t.hosts[host]].flags&bpf.BackendTakes == 0 {
 		t.hosts[host] = number
 	}
-	if b.port == 0 {
+	if !t.translates(b) {
 		t.hosts[bpf.Host{Address: b.address}] = 1
 	}
 }
+
+// translates reports whether a backend belongs to a NAT service.
+func (t *tables) translates(b backend) bool { return t.services[b.service].Forward == bpf.ForwardNAT }
 
 // numbersOf returns the number of the service at each VIP.
 func numbersOf(have tables) map[steering.VIP]uint32 {
@@ -113,7 +116,7 @@ func numbersOf(have tables) map[steering.VIP]uint32 {
 		ports := have.vips[e.VIP]
 		for _, p := range ports.Port[:ports.Ports] {
 			if p.Service != 0 {
-				numbers[steering.VIP{Addr: e.Address.Addr(), Port: binary.BigEndian.Uint16(p.Port[:]), Protocol: lb.Protocol(p.Protocol)}] = p.Service
+				numbers[steering.VIP{Addr: e.Address.Addr(), Port: binary.BigEndian.Uint16(p.Port[:]), Protocol: lb.Protocol(p.Protocol)}] = uint32(p.Service)
 			}
 		}
 	}

@@ -81,7 +81,7 @@ func (d *Datapath) refreshNextHops() bool {
 		b := d.kernel.loadBackend(n)
 		missing := w.backend(&b)
 		d.kernel.storeBackend(n, b)
-		if v.port != 0 && b.Ifindex != 0 {
+		if d.applied.translates(v) && b.Ifindex != 0 {
 			continue // NAT needs only the route, because the kernel sends its packets
 		}
 		if v.keeps() { // a backend that is down needs no next hop

@@ -54,12 +54,13 @@ func (r Report) Mode() lb.FastpathMode {
 
 // Explanation describes the path of the packets of one flow.
 type Explanation struct {
-	Tuple steering.Tuple  `json:"tuple"`
-	VIP   *steering.VIP   `json:"vip,omitempty"` // is nil if the packet is not steered, so that the kernel decides
-	Row   int             `json:"row"`           // -1 without a VIP; for a service without NAT, the place in its ring
-	Chain []Hop           `json:"chain,omitempty"`
-	Bind  *netip.AddrPort `json:"bind,omitempty"` // the listener that sk_lookup finds on this node
-	Slot  int             `json:"slot"`           // -1: none on this node
+	Tuple    steering.Tuple  `json:"tuple"`
+	VIP      *steering.VIP   `json:"vip,omitempty"` // is nil if the packet is not steered, so that the kernel decides
+	LastPort uint16          // of the range of a service
+	Row      int             `json:"row"` // -1 without a VIP; for a service without NAT, the place in its ring
+	Chain    []Hop           `json:"chain,omitempty"`
+	Bind     *netip.AddrPort `json:"bind,omitempty"` // the listener that sk_lookup finds on this node
+	Slot     int             `json:"slot"`           // -1: none on this node
 
 	Service         string     `json:"service,omitempty"`         // the L4 service of the VIP
 	Backend         netip.Addr `json:"backend,omitzero"`          // where new flows go

@@ -450,3 +450,27 @@ func withOptions(packet []byte) []byte {
 	p[0] = 0x46
 	return p
 }
+
+func TestARangeServesItsPortsAndPortZeroTheOthers(t *testing.T) {
+	t.Parallel()
+	for _, vip := range []steering.VIP{log4, log6, web4, web6} {
+		at := func(port uint16) steering.VIP {
+			return steering.VIP{Addr: vip.Addr, Port: port, Protocol: vip.Protocol}
+		}
+		ranged := service(at(30200), "ipip", b1) // the low bytes of its ports wrap
+		ranged.LastPort = 30300
+		steered := services(ranged, service(at(30301), "ipip", b2), service(at(0), "ipip", b3))
+		r := newRig(t, edge1).serve(steered.Services...)
+		d := &Datapath{steering: steered, applied: r.have}
+		for port, want := range map[uint16]string{1: b3, 30199: b3, 30200: b1, 30208: b1, 30300: b1, 30301: b2, 30302: b3, 65535: b3} {
+			_, reason, sent := r.run(to(at(port), 40000, "S"))
+			if reason != lb.XDPServed {
+				t.Fatalf("%s: %s", at(port), reason)
+			}
+			got, _ := unwrap(t, "ipip", sent)
+			if explained := d.Explain(flowTo(at(port), 40000)); got.String() != want || explained.Backend != got {
+				t.Errorf("%s goes to %s, want %s; explained as %q", at(port), got, want, explained.Why)
+			}
+		}
+	}
+}

@@ -236,7 +236,7 @@ func (b *bench) fill() error {
 // ports has the ports of a VIP: the three of the workers, and a service of each kind.
 func (b *bench) ports(a netip.Addr) (v bpf.VIP) {
 	add := func(port uint16, protocol uint8, service uint32) {
-		s := bpf.Served{Protocol: protocol, Service: service}
+		s := bpf.Served{Protocol: protocol, Service: uint16(service)}
 		binary.BigEndian.PutUint16(s.Port[:], port)
 		v.Port[v.Ports] = s
 		v.Ports++

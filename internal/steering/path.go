@@ -9,7 +9,7 @@ import (
 
 // BackendPath is the way on which the packets of a service without NAT reach one of its backends.
 type BackendPath struct {
-	VIP     VIP
+	VIP     VIP            // port 0: no particular port must be open
 	Forward string         // ipip | gue | l2
 	Backend netip.AddrPort // as in the pool; packets keep the port of the VIP
 }

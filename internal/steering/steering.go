@@ -3,6 +3,7 @@ package steering
 import (
 	"cmp"
 	"encoding/binary"
+	"fmt"
 	"hash/fnv"
 	"net/netip"
 	"slices"
@@ -21,6 +22,14 @@ type VIP struct {
 
 func (v VIP) String() string {
 	return netip.AddrPortFrom(v.Addr, v.Port).String() + "/" + v.Protocol.String()
+}
+
+// Through is String for a range of ports that begins at v.
+func (v VIP) Through(last uint16) string {
+	if v.Port == 0 || last <= v.Port {
+		return v.String()
+	}
+	return fmt.Sprintf("%s-%d/%s", netip.AddrPortFrom(v.Addr, v.Port), last, v.Protocol)
 }
 
 // Compare orders VIPs by address, port and protocol.
@@ -180,7 +189,8 @@ type SteeredSource struct {
 // SteeredService is an L4 service as the datapath uses it.
 type SteeredService struct {
 	Name     string
-	VIP      VIP
+	VIP      VIP    // with the first port of a range; it identifies the service
+	LastPort uint16 // of a range; 0: there is none
 	Forward  string // ipip | gue | l2 | nat
 	ByClient bool   // all flows of a client go to one backend
 	// AffinityTimeout is how long a client keeps its backend after its last packet, if ByClient is set.
@@ -197,7 +207,7 @@ func (s SteeredService) IsNAT() bool { return s.Forward == "nat" }
 type SteeredBackend struct {
 	ID         lb.BackendID
 	Address    netip.Addr
-	Port       uint16 // for a NAT service; otherwise 0, because packets keep their port
+	Port       uint16 // for a NAT service with one port; 0: packets keep their port
 	Weight     int    // relative share of new flows
 	TakesNew   bool   // false: the other backends get its share
 	KeepsFlows bool   // its open flows stay, even if it takes no new ones

@@ -230,7 +230,7 @@ func (d *datapath) Explain(t steering.Tuple) node.Path {
 	e := d.Datapath.Explain(t)
 	p := node.Path{Row: e.Row, Slot: e.Slot, Why: e.Why}
 	if e.VIP != nil {
-		p.VIP = e.VIP.String()
+		p.VIP = e.VIP.Through(e.LastPort)
 	}
 	p.Service, p.Backend = e.Service, e.BackendName()
 	for _, hop := range e.Chain {

@@ -4,7 +4,7 @@ package doctor
 
 import (
 	"fmt"
-	"net/netip"
+	"strings"
 )
 
 // fewSourcePorts is the number of flows per backend below which doctor warns.
@@ -22,7 +22,7 @@ func (p *checkedHost) nat() (found []Finding) {
 		check, ports := "NAT "+s.Name, fmt.Sprintf("source ports for %d flows per backend", s.SourcePorts)
 		const morePorts = `sysctl -w net.ipv4.ip_local_port_range="32768 60999"`
 		forwarding := "net/ipv4/ip_forward"
-		if bind, _ := netip.ParseAddrPort(s.Bind); bind.Addr().Is6() {
+		if strings.HasPrefix(s.Bind, "[") {
 			forwarding = "net/ipv6/conf/all/forwarding"
 		}
 		switch forwards, _ := p.read("/proc/sys/" + forwarding); {

@@ -110,12 +110,12 @@ func (e *explanation) fromThisNode(source netip.Addr) bool {
 }
 
 // serviceAt returns the TCP service at the address of a URL, or nil.
-func (e *explanation) serviceAt(host string, port uint16) *config.Service {
+func (e *explanation) serviceAt(host string, port uint16) (found *config.Service) {
 	address, _ := netip.ParseAddr(host) // a name matches no service
 	for _, v := range e.s.Config.Services {
-		if v.Bind == netip.AddrPortFrom(address.Unmap(), port) && v.Transport() == lb.TCP {
-			return v
+		if v.Bind.Addr() == address.Unmap() && v.Bind.HasPort(port) && v.Transport() == lb.TCP && (found == nil || v.Bind.Port() != 0) {
+			found = v
 		}
 	}
-	return nil
+	return found
 }

@@ -40,6 +40,9 @@ func PathTargets(c *config.Config, own []netip.Addr) (all []Target) {
 // pathOf returns the paths of a service, without a backend.
 func pathOf(s *config.Service) steering.BackendPath {
 	vip := steering.VIP{Addr: s.Bind.Addr().Unmap(), Port: s.Bind.Port(), Protocol: s.Transport()}
+	if s.Bind.IsRange() {
+		vip.Port = 0 // a server opens most ports of a range on demand
+	}
 	return steering.BackendPath{VIP: vip, Forward: s.Forward}
 }
 

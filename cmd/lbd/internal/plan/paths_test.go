@@ -133,3 +133,24 @@ pools: { p: { check: { tcp: true, down: `+k.down+` }, backends: ["10.0.0.1:80", 
 		}
 	}
 }
+
+func TestARangeKeepsThePortsOfClientsAndNeedsNoOpenPort(t *testing.T) {
+	c, err := config.Parse([]byte(`
+fastpath: { interfaces: [eth0] }
+services:
+  nat: { bind: "192.0.2.10:30000-30100", forward: nat, pool: p }
+  direct: { bind: "192.0.2.11:30000-30100", pool: p }
+pools: { p: { backends: ["10.0.0.1:21"] } }
+`), config.Options{})
+	if err != nil {
+		t.Fatal(err)
+	}
+	for _, s := range services(Observed{Config: c}) {
+		if s.VIP.Port != 30000 || s.LastPort != 30100 || s.Backends[0].Port != 0 {
+			t.Errorf("%s goes to port %d", s.VIP.Through(s.LastPort), s.Backends[0].Port)
+		}
+	}
+	if path := PathTargets(c, nil)[0].Path; path.VIP.Port != 0 {
+		t.Errorf("the probes need a server at %s", path.VIP)
+	}
+}

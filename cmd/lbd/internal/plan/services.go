@@ -22,7 +22,7 @@ func services(f Observed) []steering.SteeredService {
 		}
 		all = append(all, steering.SteeredService{
 			Name: s.Name, VIP: steering.VIP{Addr: s.Bind.Addr(), Port: s.Bind.Port(), Protocol: s.Transport()},
-			Forward: s.Forward, ByClient: s.Affinity == "client", AffinityTimeout: s.AffinityTimeout,
+			LastPort: s.Bind.LastPort(), Forward: s.Forward, ByClient: s.Affinity == "client", AffinityTimeout: s.AffinityTimeout,
 			IdleTimeout: s.Idle(), Backends: reachableBackends(f, s, p),
 		})
 	}
@@ -57,7 +57,7 @@ func serviceBackends(f Observed, s *config.Service, p *config.Pool, reachable fu
 			ID: id, Address: at.Addr().Unmap(), Weight: override.WeightOr(b.Weight),
 			TakesNew: up && reachable(b) && !verdict.IsExcluded() && !yields, KeepsFlows: keeps && !override.Disable && !override.Cut,
 		}
-		if s.IsNAT() {
+		if s.IsNAT() && !s.Bind.IsRange() {
 			one.Port = at.Port()
 		}
 		if b.Backup {
@@ -140,17 +140,17 @@ func serviceNotes(f Observed) (notes []string) {
 
 // fragments returns the VIPs that accept fragments.
 func fragments(f Observed) (vips []netip.Addr) {
-	take := func(bind netip.AddrPort, what config.Fragments) {
-		a := bind.Addr().Unmap()
+	take := func(bind netip.Addr, what config.Fragments) {
+		a := bind.Unmap()
 		if what == config.FragmentsHash && !IsLocal(a, f.Addresses) && !slices.Contains(vips, a) {
 			vips = append(vips, a)
 		}
 	}
 	for _, l := range f.Config.Listeners {
-		take(l.Bind, l.Fragments)
+		take(l.Bind.Addr(), l.Fragments)
 	}
 	for _, s := range f.Config.Services {
-		take(s.Bind, s.Fragments)
+		take(s.Bind.Addr(), s.Fragments)
 	}
 	return vips
 }

@@ -138,7 +138,10 @@ func TestFragmentsAreAcceptedWhereConfigured(t *testing.T) {
 			{Bind: netip.MustParseAddrPort("192.0.2.11:80"), Fragments: config.FragmentsDrop},
 			{Bind: netip.MustParseAddrPort("127.0.0.1:80"), Fragments: config.FragmentsHash}, // no VIP
 		},
-		Services: []*config.Service{{Bind: netip.MustParseAddrPort("[2001:db8::1]:53"), Protocol: "udp", Fragments: config.FragmentsHash}},
+		Services: []*config.Service{{Protocol: "udp", Fragments: config.FragmentsHash}},
+	}
+	if err := c.Services[0].Bind.UnmarshalText([]byte("[2001:db8::1]:53")); err != nil {
+		t.Fatal(err)
 	}
 	s, _ := planSteering(Observed{Config: c}, nil)
 	if want := []netip.Addr{netip.MustParseAddr("192.0.2.10"), netip.MustParseAddr("2001:db8::1")}; !slices.Equal(s.Fragments, want) || s.ForwardLimit != 77 {
