@@ -11,7 +11,7 @@
  * The program runs at the ingress of traffic control, after the XDP program has steered the packet
  * to its owner (nat_owner.h). It is a separate object that only nodes with a NAT service load.
  */
-#include "nat_packet.h"
+#include "nat_dns.h"
 #include "selection.h"
 #include "vip.h"
 
@@ -19,11 +19,13 @@
 #define OPENING_TIMEOUT 10	/* seconds without a packet, during the handshake */
 #define CLOSING_TIMEOUT 240	/* after the FIN of the backend (RFC 5382, REQ-5) */
 #define CLOSED_TIMEOUT 10	/* after both FINs or an RST, for retransmissions */
+#define QUERY_TIMEOUT 10	/* of a DNS query without a reply; resolvers give up by then */
+#define SPARE_AFTER (SECOND / 4)	/* from the reply to a flow that is_spare, for its copies and fragments */
 #define NEAR 65536		/* bytes from the expected sequence number */
 #define PORT_ATTEMPTS 32	/* with 80 % of the ports in use, 1 new flow of 1000 finds none */
 #define PORTS 65536
 #define TIME_WAIT 62		/* seconds for which a backend remembers a closed connection: 60 on Linux */
-#define RESTED_ATTEMPTS 24	/* before PORT_ATTEMPTS, for a port that is not in TIME_WAIT */
+#define RESTED_ATTEMPTS 24	/* before PORT_ATTEMPTS, for a port that is neither in TIME_WAIT nor spare */
 #define RESTS (1 << 19)
 #define EEXIST 17
 
@@ -52,7 +54,8 @@ struct nat_rests {
 struct nat_part {
 	__u64 expires;		/* monotonic ns */
 	struct port_pair ports;
-	__u32 unused;
+	__be16 query;		/* message_id */
+	__u16 unused;
 };
 
 MAP_DEFINITION(BPF_MAP_TYPE_ARRAY, __u32, struct nat_service, SERVICES, 0) nat_services SEC(".maps");
@@ -63,7 +66,7 @@ MAP_DEFINITION(BPF_MAP_TYPE_LRU_HASH, __u64, struct nat_part, PARTS, 0) nat_part
 /* Variables that exceed the stack of 512 bytes. */
 struct nat_scratch {
 	struct headers packet, quoted;
-	struct nat_entry flow, reservation;	/* of a new flow */
+	struct nat_entry flow, reservation, query;	/* of a new flow */
 };
 
 MAP_DEFINITION(BPF_MAP_TYPE_PERCPU_ARRAY, __u32, struct nat_scratch, 1, 0) nat_scratch SEC(".maps");
@@ -77,6 +80,7 @@ INLINE struct nat_scratch *this_nat_scratch(void)
 
 INLINE int load_flow(struct __sk_buff *skb, struct headers *h);
 INLINE int from_client(struct __sk_buff *skb, void *table, struct headers *h, __u32 service);
+INLINE int query_from_client(struct __sk_buff *skb, struct nat_scratch *s, __u32 service, __be16 id);
 INLINE int from_backend(struct __sk_buff *skb, void *table, struct headers *h);
 INLINE int icmp_error(struct __sk_buff *skb, void *table, struct headers *h, struct headers *quoted);
 
@@ -88,6 +92,7 @@ int translate(struct __sk_buff *skb)
 	struct headers *h;
 	struct vip *vip;
 	__u32 service;
+	__be16 id;
 
 	/* A frame with a tag arrives again at the interface of its VLAN. pkt_type 0: to this host. */
 	if (!scratch || !table || skb->pkt_type || (skb->vlan_present && skb->vlan_tci & 0xfff) ||
@@ -107,7 +112,10 @@ int translate(struct __sk_buff *skb)
 	if (!vip)
 		return from_backend(skb, table, h);
 	service = nat_service(served_at(vip, h->tuple.dport, h->tuple.protocol));
-	return service ? from_client(skb, table, h, service) : TC_NEXT;
+	if (!service)
+		return TC_NEXT;
+	id = query_id(skb, h);
+	return id ? query_from_client(skb, scratch, service, id) : from_client(skb, table, h, service);
 }
 
 /* Reads the transport header. Later fragments get the ports of the first one, if that has arrived. */
@@ -124,7 +132,7 @@ INLINE int load_flow(struct __sk_buff *skb, struct headers *h)
 	part = part_of(&t->src, &t->dst, h->id, t->protocol);
 	now = bpf_ktime_get_coarse_ns();
 	if (!h->later) {
-		first = (struct nat_part){ now + 2 * SECOND, { t->sport, t->dport }, 0 };
+		first = (struct nat_part){ now + 2 * SECOND, { t->sport, t->dport }, message_id(skb, h), 0 };
 		bpf_map_update_elem(&nat_parts, &part, &first, BPF_ANY);
 		return 1;
 	}
@@ -133,6 +141,7 @@ INLINE int load_flow(struct __sk_buff *skb, struct headers *h)
 		return 0;
 	t->sport = known->ports.source;
 	t->dport = known->ports.dest;
+	h->query = known->query;
 	return 1;
 }
 
@@ -158,40 +167,92 @@ INLINE __u32 *rest_of(const struct nat_entry *flow)
 	return rests ? &rests->until[((flow->backend * 0x9e3779b1U >> 13) + flow->other.dport) & (RESTS - 1)] : NULL;
 }
 
+INLINE int add_entry(void *table, const struct nat_tuple *key, const struct nat_entry *entry)
+{
+	const int failed = bpf_map_update_elem(table, key, entry, BPF_NOEXIST);
+
+	return !failed ? 0 : failed == -EEXIST ? REASON_NAT_NO_PORT : REASON_NAT_FULL;
+}
+
 /*
- * Tries to reserve a random source port (RFC 6056) for the new flow; returns 0 or a reason. It
- * reuses the ports of expired flows, so new flows do not depend on a running supervisor.
+ * Tries to write the reservation of the new flow; returns 0 or a reason. It reuses the ports of expired
+ * flows, so new flows do not depend on a running supervisor. With `spare`, it also ends a spare flow.
+ */
+__attribute__((noinline)) int take_port(int spare)
+{
+	struct nat_scratch *s = this_nat_scratch();
+	void *table = this_nat_table();
+	struct nat_entry *before, *flow;
+	__u64 expires;
+
+	if (!s || !table)
+		return REASON_NAT_NO_PORT;
+	before = bpf_map_lookup_elem(table, &s->flow.other);
+	if (!before)
+		return add_entry(table, &s->flow.other, &s->reservation);
+	expires = before->expires;
+	if (expires > bpf_ktime_get_coarse_ns())
+		return REASON_NAT_NO_PORT;
+	flow = flow_of(table, &s->flow.other, before);
+	if ((flow && !(spare && is_spare(flow, before))) ||
+	    __sync_val_compare_and_swap(&before->expires, expires, s->reservation.expires) != expires)
+		return REASON_NAT_NO_PORT;
+	if (flow && (__sync_val_compare_and_swap(port_state(flow), 0, PORT_TAKEN) || bpf_map_delete_elem(table, &before->other)))
+		return REASON_NAT_NO_PORT;
+	return (int)bpf_map_update_elem(table, &s->flow.other, &s->reservation, BPF_ANY) ? REASON_NAT_FULL : 0;
+}
+
+/* Returns a random one (RFC 6056) of the source ports, or of their first half; 0: there is none. */
+INLINE __be16 random_port(int half)
+{
+	__u32 zero = 0;
+	const struct nat_ports *ports = bpf_map_lookup_elem(&nat_ports, &zero);
+
+	if (!ports || !ports->count)
+		return 0;
+	return be16(ports->port[bpf_get_prandom_u32() % ((ports->count + half) >> half) & (PORTS - 1)]);
+}
+
+/*
+ * Tries to reserve a source port for the new flow; returns 0 or a reason.
  *
  * A backend in TIME_WAIT rejects half of the SYNs from other clients, because their time stamps or
  * sequence numbers are lower (RFC 6191). With `rested`, the port must have had no recent connection.
  */
 __attribute__((noinline)) int reserve_port(int rested)
 {
-	__u32 zero = 0;
-	const struct nat_ports *ports = bpf_map_lookup_elem(&nat_ports, &zero);
 	struct nat_scratch *s = this_nat_scratch();
-	void *table = this_nat_table();
-	struct nat_entry *before;
 	const __u32 *rest;
-	__u64 expires;
-	long failed;
 
-	if (!s || !table || !ports || !ports->count)
+	if (!s || !(s->flow.other.dport = random_port(0)))
 		return REASON_NAT_NO_PORT;
-	s->flow.other.dport = be16(ports->port[bpf_get_prandom_u32() % ports->count & (PORTS - 1)]);
-	rest = rested ? rest_of(&s->flow) : NULL;
+	rest = rested && s->packet.tuple.protocol == IPPROTO_TCP ? rest_of(&s->flow) : NULL;
 	if (rest && *rest > bpf_ktime_get_coarse_ns() / SECOND)
 		return REASON_NAT_NO_PORT;
-	before = bpf_map_lookup_elem(table, &s->flow.other);
-	if (!before) {
-		failed = bpf_map_update_elem(table, &s->flow.other, &s->reservation, BPF_NOEXIST);
-		return !(int)failed ? 0 : (int)failed == -EEXIST ? REASON_NAT_NO_PORT : REASON_NAT_FULL;
-	}
-	expires = before->expires;
-	if (expires > bpf_ktime_get_coarse_ns() || flow_of(table, &s->flow.other, before) ||
-	    __sync_val_compare_and_swap(&before->expires, expires, s->reservation.expires) != expires)
+	return take_port(!rested);
+}
+
+/*
+ * Tries to write the new query at a shared port; returns 0 or a reason. Queries leave half of the ports to flows.
+ * A reservation that expires within two seconds is not extended, because take_port may be replacing it.
+ */
+__attribute__((noinline)) int share_port(__u32 id)
+{
+	struct nat_scratch *s = this_nat_scratch();
+	void *table = this_nat_table();
+	struct nat_entry *shared;
+	int why = 0;
+
+	if (!s || !table || !(s->flow.other.dport = random_port(1)))
 		return REASON_NAT_NO_PORT;
-	return (int)bpf_map_update_elem(table, &s->flow.other, &s->reservation, BPF_ANY) ? REASON_NAT_FULL : 0;
+	s->flow.other.query = 0;
+	shared = bpf_map_lookup_elem(table, &s->flow.other);
+	if (is_shared(shared) && shared->expires > bpf_ktime_get_coarse_ns() + 2 * SECOND)
+		shared->expires = s->reservation.expires;
+	else
+		why = take_port(1);
+	s->flow.other.query = id;
+	return why ?: add_entry(table, &s->flow.other, &s->query);
 }
 
 /* Returns the number of the backend for a new flow. For an open one, it only keeps the affinity of the client. */
@@ -213,26 +274,60 @@ __attribute__((noinline)) __u32 backend_for(struct nat_tuple *t, __u32 service, 
 	return s->flags & SERVICE_BY_CLIENT ? backend_of_client(&f, s->timeout, place->backend) : place->backend;
 }
 
-/* Writes both entries of a flow for the current packet; returns 0 or a reason. */
-__attribute__((noinline)) int open_flow(__u32 number)
+/* Prepares the entry of the client for the current packet, without a source port; returns 0 or a reason. */
+INLINE int begin_flow(struct nat_scratch *s, __u32 number)
 {
 	const __u16 *port = bpf_map_lookup_elem(&backend_ports, &number);
-	const __u64 expires = bpf_ktime_get_coarse_ns() + SECOND;
 	const struct backend *b = backend_of(number);
-	struct nat_scratch *s = this_nat_scratch();
-	void *table = this_nat_table();
-	int why = REASON_NAT_NO_PORT;
 
-	if (!number || !port || !b || !s || !table)
+	if (!number || !port || !b)
 		return REASON_NO_BACKEND;
 	if (!b->ifindex)
 		return REASON_NO_NEIGHBOUR;
-	s->reservation = (struct nat_entry){ .other = s->packet.tuple, .expires = expires };
 	s->flow = (struct nat_entry){
 		.other = { b->address, b->source, be16(*port) ?: s->packet.tuple.dport, 0, s->packet.tuple.protocol, 1, 0 },
-		.expires = expires, .backend = number, .life = b->life,
+		.expires = bpf_ktime_get_coarse_ns() + SECOND, .backend = number, .life = b->life,
 	};
-	for (int i = 0; i < RESTED_ATTEMPTS && why == REASON_NAT_NO_PORT && s->packet.tuple.protocol == IPPROTO_TCP; i++)
+	return 0;
+}
+
+/* Writes the entry of the current packet, a DNS query; returns 0 or a reason. */
+__attribute__((noinline)) int open_query(__u32 number, __u32 id, __u32 ifindex)
+{
+	const __u64 expires = bpf_ktime_get_coarse_ns() + QUERY_TIMEOUT * SECOND;
+	struct nat_scratch *s = this_nat_scratch();
+	int why;
+
+	if (!s)
+		return REASON_NO_BACKEND;
+	why = begin_flow(s, number);
+	if (why)
+		return why;
+	s->reservation = (struct nat_entry){ .expires = expires + 2 * SECOND };
+	s->query = (struct nat_entry){
+		.other = s->packet.tuple, .expires = expires, .ifindex = ifindex, .backend = number, .life = s->flow.life,
+	};
+	why = REASON_NAT_NO_PORT;
+	for (int i = 0; i < PORT_ATTEMPTS && why == REASON_NAT_NO_PORT; i++)
+		why = share_port(id);
+	return why;
+}
+
+/* Writes both entries of a flow for the current packet; returns 0 or a reason. */
+__attribute__((noinline)) int open_flow(__u32 number)
+{
+	struct nat_scratch *s = this_nat_scratch();
+	void *table = this_nat_table();
+	int why;
+
+	if (!s || !table)
+		return REASON_NO_BACKEND;
+	why = begin_flow(s, number);
+	if (why)
+		return why;
+	s->reservation = (struct nat_entry){ .other = s->packet.tuple, .expires = s->flow.expires };
+	why = REASON_NAT_NO_PORT;
+	for (int i = 0; i < RESTED_ATTEMPTS && why == REASON_NAT_NO_PORT; i++)
 		why = reserve_port(1);
 	for (int i = 0; i < PORT_ATTEMPTS && why == REASON_NAT_NO_PORT; i++)
 		why = reserve_port(0);
@@ -368,21 +463,57 @@ INLINE int from_client(struct __sk_buff *skb, void *table, struct headers *h, __
 		count(REASON_NAT_NO_FLOW);
 		return TC_NEXT;
 	}
+	if (!opens && may_open && is_to_dns(&h->tuple) && !hold_port(flow))
+		return drop(REASON_NAT_NO_PORT);
 	flow->ifindex = reply_interface(&h->tuple, service, skb->ifindex);
 	update_flow(flow, h, service);
 	count_packet(skb, flow->backend, opens);
 	return to_its_backend(skb, h, NULL, flow);
 }
 
+INLINE int query_from_client(struct __sk_buff *skb, struct nat_scratch *s, __u32 service, __be16 id)
+{
+	struct headers *h = &s->packet;
+	const int why = open_query(backend_for(&h->tuple, service, 1), id, reply_interface(&h->tuple, service, skb->ifindex));
+
+	if (why)
+		return drop(why);
+	count_packet(skb, s->flow.backend, 1);
+	return to_its_backend(skb, h, NULL, &s->flow);
+}
+
+/* A reply ends its query. One in fragments leaves that to QUERY_TIMEOUT. */
+INLINE int reply_to_query(struct __sk_buff *skb, void *table, struct headers *h)
+{
+	const struct nat_entry *query = query_of(skb, h, table, &h->tuple);
+	int verdict;
+
+	if (!query || skb->gso_size)	/* GRO may have merged the replies for several clients */
+		return TC_NEXT;
+	verdict = to_its_client(skb, h, NULL, query, query);
+	if (!h->fragment)
+		bpf_map_delete_elem(table, &h->tuple);
+	return verdict;
+}
+
 INLINE int from_backend(struct __sk_buff *skb, void *table, struct headers *h)
 {
-	const struct nat_entry *reservation = bpf_map_lookup_elem(table, &h->tuple);
-	struct nat_entry *flow = with_backend(flow_of(table, &h->tuple, reservation));
-	const struct backend *b = flow ? backend_of(flow->backend) : NULL;
+	struct nat_entry *reservation = bpf_map_lookup_elem(table, &h->tuple), *flow;
+	const struct backend *b;
 	__u32 mss;
 
+	if (is_shared(reservation))
+		return reply_to_query(skb, table, h);
+	flow = with_backend(flow_of(table, &h->tuple, reservation));
+	b = flow ? backend_of(flow->backend) : NULL;
 	if (!b)
 		return TC_NEXT;
+	if (is_to_dns(&reservation->other) && !h->later) {
+		if (!flow->answered)
+			reservation->expires = bpf_ktime_get_coarse_ns() + SPARE_AFTER;
+		else if (!hold_port(flow))
+			return TC_NEXT;
+	}
 	mss = update_flow(flow, h, b->service);
 	if (h->flags & SYN)
 		limit_mss(skb, h, mss);
@@ -407,7 +538,10 @@ INLINE int icmp_error(struct __sk_buff *skb, void *table, struct headers *h, str
 		return flow ? to_its_backend(skb, h, quoted, flow) : TC_NEXT;
 	}
 	reservation = bpf_map_lookup_elem(table, &key);
-	flow = flow_of(table, &key, reservation);
+	if (is_shared(reservation))
+		flow = reservation = query_of(skb, quoted, table, &key);
+	else
+		flow = flow_of(table, &key, reservation);
 	return flow ? to_its_client(skb, h, quoted, flow, reservation) : TC_NEXT;
 }
 

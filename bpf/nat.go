@@ -6,6 +6,7 @@ import (
 	"errors"
 
 	"github.com/cilium/ebpf"
+	"golang.org/x/sys/unix"
 )
 
 // natCompiled is nat.c. NATObjects names its parts, so the bindings of bpf2go are not kept.
@@ -25,17 +26,18 @@ type NATTuple struct {
 	Src, Dst     Address
 	Sport, Dport [2]byte // network order
 	Protocol     uint8
-	Reply        bool // backend to node; otherwise client to VIP
-	Unused       uint16
+	Reply        bool   // backend to node; otherwise client to VIP
+	Query        uint16 // ID of a DNS query, in network order; 0: none
 }
 
-// NATEntry is a value of the flow table. The entry of the replies has only Other and Expires.
+// NATEntry is a value of the flow table. The entry of the replies has only Other and Expires, unless it is that of
+// a DNS query, which has no other entry.
 type NATEntry struct {
 	Other                     NATTuple // key of the other direction
 	Expires                   uint64   // monotonic ns
 	Ifindex                   uint32
 	Backend, Life             uint16
-	SYNACK, Acknowledged      uint32
+	SYNACK, Acknowledged      uint32 // for UDP, SYNACK is the port_state of nat_dns.h
 	Answered, Established     bool
 	ClientFIN, BackendFIN     bool
 	ClientReset, BackendReset bool
@@ -46,6 +48,11 @@ type NATEntry struct {
 // Closed reports whether a TCP connection has ended, as is_closed in nat_flow.h does.
 func (e *NATEntry) Closed() bool {
 	return e.ClientReset || e.BackendReset || e.ClientFIN && e.BackendFIN
+}
+
+// Spare reports whether the flow of a client gives up its port if no other one is free, as is_spare in nat_dns.h does.
+func (e *NATEntry) Spare(client *NATTuple) bool {
+	return client.Protocol == unix.IPPROTO_UDP && client.Dport == [2]byte{0, 53} && e.Answered && e.SYNACK == 0
 }
 
 // NATService has the settings of a NAT service.

@@ -14,7 +14,7 @@ struct nat_tuple {
 	__be16 sport, dport;
 	__u8 protocol;
 	__u8 reply;		/* 0: client to VIP; 1: backend to node */
-	__u16 unused;
+	__be16 query;		/* ID of a DNS query, or 0 */
 };
 _Static_assert(sizeof(struct nat_tuple) == 40, "struct nat_tuple");
 
@@ -22,13 +22,16 @@ _Static_assert(sizeof(struct nat_tuple) == 40, "struct nat_tuple");
  * A flow has an entry for each direction. That of the client has the state. That of the replies
  * reserves the source port: until it expires, and as long as the entry of the client refers to it.
  * The directions may run on two CPUs at once, so each flag has its own byte.
+ *
+ * A DNS query has only the entry of its reply, with the state. Its source port has a reservation
+ * without a client, which all queries at that port share.
  */
 struct nat_entry {
 	struct nat_tuple other;	/* key of the other direction */
 	__u64 expires;		/* monotonic ns */
 	__u32 ifindex;		/* at which the last packet of the client arrived */
 	__u16 backend, life;	/* number and life of the backend */
-	__u32 syn_ack;		/* sequence number of the backend's SYN-ACK */
+	__u32 syn_ack;		/* sequence number of the backend's SYN-ACK; for UDP, see port_state */
 	__u32 acknowledged;	/* last acknowledgement number of the backend */
 	__u8 answered;		/* the backend sent a packet */
 	__u8 established;	/* the client acknowledged the SYN-ACK */

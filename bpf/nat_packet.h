@@ -29,6 +29,7 @@ struct headers {
 	__u8 options;		/* the TCP header has options */
 	__u8 v4, ttl;
 	__u8 fragment, later;	/* later: not the first fragment */
+	__be16 query;		/* of a later fragment: message_id of the first one */
 };
 
 INLINE int drop(__u32 reason)

@@ -41,7 +41,7 @@ type flowTable struct {
 // census is the result of a sweep.
 type census struct {
 	flows int            // in the table, with closed connections that wait for retransmissions
-	ports map[uint32]int // the same by the number of the backend, at its busiest port
+	ports map[uint32]int // those that need a port of their own, by the number of the backend, at its busiest port
 	open  map[uint32]int // by that number, without closed connections
 	err   error
 
@@ -159,16 +159,22 @@ func (t *flowTable) sweep() {
 		reserved := make(map[bpf.NATTuple]struct{}, t.census().flows)
 		c.err = eachEntry(t.table, func(key *bpf.NATTuple, e *bpf.NATEntry) {
 			switch {
+			case key.Query != 0:
+				if t.isLive(e, now) || !t.removeUnchanged(key, e) {
+					c.flows++
+					c.open[uint32(e.Backend)]++
+					reservations++
+				}
 			case key.Reply:
 				reservations++
 			case t.isLive(e, now) || !t.removeUnchanged(key, e):
 				reserved[e.Other] = struct{}{}
-				c.add(e)
+				c.add(key, e)
 			}
 		})
 		if c.err == nil && reservations != c.flows {
 			c.err = eachEntry(t.table, func(key *bpf.NATTuple, e *bpf.NATEntry) {
-				// A reservation expires a second after its flow began, so the first pass saw that flow.
+				// A reservation expires after its flow began, so the first pass saw that flow.
 				if _, used := reserved[*key]; key.Reply && !used && e.Expires <= now {
 					t.removeUnchanged(key, e)
 				}
@@ -178,11 +184,12 @@ func (t *flowTable) sweep() {
 	})
 }
 
-func (c *census) add(e *bpf.NATEntry) {
+func (c *census) add(key *bpf.NATTuple, e *bpf.NATEntry) {
 	c.flows++
-	at := backendPort{e.Backend, e.Other.Sport}
-	c.byPort[at]++
-	c.ports[uint32(e.Backend)] = max(c.ports[uint32(e.Backend)], c.byPort[at])
+	if at := (backendPort{e.Backend, e.Other.Sport}); !e.Spare(key) {
+		c.byPort[at]++
+		c.ports[uint32(e.Backend)] = max(c.ports[uint32(e.Backend)], c.byPort[at])
+	}
 	if !e.Closed() {
 		c.open[uint32(e.Backend)]++
 	}

@@ -1,0 +1,81 @@
+/* SPDX-License-Identifier: (GPL-2.0-only OR BSD-2-Clause) */
+/*
+ * Datagrams to port 53 of a NAT service. Each comes from another port of its client and needs one
+ * reply, so a source port for each until idle_timeout would permit only 300 per second.
+ *
+ * Queries share source ports, and the ID of a reply selects the client. Other datagrams begin ordinary
+ * flows, which give up their port after the reply if no other one is free.
+ */
+#pragma once
+
+#include "nat_packet.h"
+
+#define DNS_PORT be16(53)
+
+/* RFC 1035, section 4.1.1. */
+struct dns_header {
+	__be16 id, flags, questions, answers, authorities, additionals;
+};
+
+#define DNS_QR_OPCODE be16(0xf800)
+
+INLINE int is_to_dns(const struct nat_tuple *client)
+{
+	return client->protocol == IPPROTO_UDP && client->dport == DNS_PORT;
+}
+
+/* Returns the ID of a standard query in one packet, or 0. Its 53 fixed bits tell it from a tunnel at this port. */
+INLINE __be16 query_id(struct __sk_buff *skb, const struct headers *h)
+{
+	struct dns_header dns;
+
+	if (!is_to_dns(&h->tuple) || h->fragment || skb->gso_size ||
+	    bpf_skb_load_bytes(skb, h->l4 + sizeof(struct udphdr), &dns, sizeof(dns)))
+		return 0;
+	return dns.flags & DNS_QR_OPCODE || dns.questions != be16(1) || dns.answers || dns.authorities ? 0 : dns.id;
+}
+
+/* Returns the ID that a datagram has if it is a DNS message, or 0. */
+INLINE __be16 message_id(struct __sk_buff *skb, const struct headers *h)
+{
+	__be16 id;
+
+	if (h->later)
+		return h->query;
+	return bpf_skb_load_bytes(skb, h->l4 + sizeof(struct udphdr), &id, sizeof(id)) ? 0 : id;
+}
+
+INLINE int is_shared(const struct nat_entry *reservation)
+{
+	return reservation && !reservation->other.protocol;
+}
+
+/* Returns the query that a message belongs to, or NULL. It adds the ID to the key of a shared port. */
+INLINE struct nat_entry *query_of(struct __sk_buff *skb, const struct headers *h, void *table, struct nat_tuple *key)
+{
+	key->query = message_id(skb, h);
+	return key->query ? live_flow(table, key) : NULL;
+}
+
+enum port_state {
+	PORT_HELD = 1,	/* a side has sent a second datagram */
+	PORT_TAKEN = 2,	/* by another flow */
+};
+
+/* The state of the source port of a flow to port 53. It begins as 0, and changes only once. */
+INLINE __u32 *port_state(struct nat_entry *flow)
+{
+	return &flow->syn_ack;
+}
+
+/* Whether a flow has had one datagram to port 53 and one reply, and nothing else. */
+INLINE int is_spare(struct nat_entry *flow, const struct nat_entry *reservation)
+{
+	return is_to_dns(&reservation->other) && flow->answered && !*port_state(flow);
+}
+
+/* Lets a flow keep its port after a further datagram. Returns 0 if it has just lost the port. */
+INLINE int hold_port(struct nat_entry *flow)
+{
+	return (*port_state(flow) ?: __sync_val_compare_and_swap(port_state(flow), 0, PORT_HELD)) != PORT_TAKEN;
+}
