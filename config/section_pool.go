@@ -142,10 +142,14 @@ type PoolLimits struct {
 
 // Check is an active health check.
 type Check struct {
-	// Path of an HTTP check. A check has exactly one of http, tcp, grpc, mysql, postgres and redis.
+	// Path of an HTTP check. A check has exactly one of http, tcp, udp, dns, grpc, mysql, postgres and redis.
 	HTTP string `yaml:"http"`
 	// Check that the backend accepts a TCP connection.
 	TCP bool `yaml:"tcp"`
+	// Send a datagram, which is empty without `send`. "Port unreachable" fails the check; no reply fails it only with `receive`.
+	UDP bool `yaml:"udp" json:",omitzero"`
+	// Name for a DNS query by UDP, which must get the response code NOERROR.
+	DNS string `yaml:"dns" json:",omitzero"`
 	// Service name of a gRPC health check; "" is the whole server.
 	GRPC *string `yaml:"grpc"`
 	// Sign in to MySQL or MariaDB. The user alone is enough: `mysql: lbd_check`.
@@ -164,11 +168,11 @@ type Check struct {
 	Host string `yaml:"host"`
 	// Further headers of the request, for `http` and `grpc`. Diffs and reports do not show their values.
 	Headers map[string]string `yaml:"headers" range:"0..32"`
-	// Text to send after the connection is open, for `tcp`.
+	// Text to send after the connection is open, for `tcp`; or as the datagram of `udp`.
 	Send string `yaml:"send" range:"1..4096"`
-	// Text that the first 64 KiB of the reply must contain, for `tcp`.
+	// Text that the first 64 KiB of the reply must contain, for `tcp`; or its first 1200 bytes, for `udp`.
 	Receive string `yaml:"receive" range:"1..4096"`
-	// Dialogue in place of `send` and `receive`, for `tcp`. Each step sends first, and then receives.
+	// Dialogue in place of `send` and `receive`, for `tcp`. Each step sends first, and then receives. `udp` can have one step.
 	Steps []CheckStep `yaml:"steps" range:"1..16"`
 	// Port that is checked. At another port than that of the backend, the pool's `protocol`, `tls`
 	// and `proxy_protocol` do not apply. Default: the port of the backend.

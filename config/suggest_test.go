@@ -80,7 +80,7 @@ func TestNewcomersReadWhatToWrite(t *testing.T) {
 		{"match", "query: a=b", `write query: { a: "b" }`},
 		{"route", "pool: [app, canary]", "write split: { POOL: 90, OTHER: 10 } for several pools"},
 		{"pool", "check: { interval: 5s }, backends: []",
-			"write http: /PATH, tcp: true, grpc: SERVICE, mysql: USER, postgres: USER or redis: any"},
+			"write http: /PATH, tcp: true, udp: true, dns: NAME, grpc: SERVICE, mysql: USER, postgres: USER or redis: any"},
 		{"pool", "check: { redis: true }, backends: []", "write any, primary or replica"},
 		{"pool", "check: { mysql: true }, backends: []", "write the name of the user that signs in"},
 		{"pool", "check: { tcp: 81 }, backends: []", "write tcp: true, port: 81"},

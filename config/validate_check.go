@@ -32,14 +32,15 @@ func (v *validator) check(p *Pool) {
 	if c == nil {
 		return
 	}
-	if count(v.has(&c.HTTP), v.has(&c.TCP), v.has(&c.GRPC), v.has(&c.MySQL), v.has(&c.Postgres), v.has(&c.Redis)) != 1 {
-		v.errorf(c, CodeCheckKind, "write http: /PATH, tcp: true, grpc: SERVICE, mysql: USER, postgres: USER or redis: any",
-			"a check is exactly one of http, tcp, grpc, mysql, postgres, redis")
+	if count(v.has(&c.HTTP), v.has(&c.TCP), v.has(&c.UDP), v.has(&c.DNS), v.has(&c.GRPC), v.has(&c.MySQL), v.has(&c.Postgres), v.has(&c.Redis)) != 1 {
+		v.errorf(c, CodeCheckKind, "write http: /PATH, tcp: true, udp: true, dns: NAME, grpc: SERVICE, mysql: USER, postgres: USER or redis: any",
+			"a check is exactly one of http, tcp, udp, dns, grpc, mysql, postgres, redis")
 		return
 	}
 	if v.has(&c.TCP) && !c.TCP {
 		v.errorf(&c.TCP, CodeCheckKind, "remove the check to have none", "tcp: false is no check")
 	}
+	v.checkDatagram(c)
 	if v.has(&c.HTTP) && !validTarget(c.HTTP) {
 		v.errorf(&c.HTTP, CodeCheckKind, hintForValue("pools.*.check.http", c.HTTP, "begin it with /"), "%q is not a valid request path", c.HTTP)
 	}
@@ -53,12 +54,42 @@ func (v *validator) check(p *Pool) {
 	v.checkSteps(c)
 	v.checkTexts(c)
 	otherPort := c.Port != 0 || slices.ContainsFunc(p.Backends, func(b *Backend) bool { return b.CheckPort != 0 })
-	v.checkParts(c, p.TLS != nil && !otherPort)
+	v.checkParts(c, p.TLS != nil && !otherPort && !c.IsUDP())
+}
+
+// IsUDP reports whether there is a check, and it sends a datagram.
+func (c *Check) IsUDP() bool { return c != nil && (c.UDP || c.DNS != "") }
+
+// maxCheckDatagram, in bytes, fits into a tunnel on any usual link.
+const maxCheckDatagram = 1200
+
+func (v *validator) checkDatagram(c *Check) {
+	send := []byte(c.Send)
+	if len(c.Steps) > 0 {
+		send, _ = c.Steps[0].Bytes()
+	}
+	switch {
+	case v.has(&c.UDP) && !c.UDP:
+		v.errorf(&c.UDP, CodeCheckKind, "remove the check to have none", "udp: false is no check")
+	case v.has(&c.DNS) && !validQueryName(c.DNS):
+		v.errorf(&c.DNS, CodeCheckKind, `write a name that the servers resolve, such as example.com, or "." for the root`, "%q is no name for a DNS query", c.DNS)
+	case c.IsUDP() && c.TLS:
+		v.errorf(&c.TLS, CodeCheckKind, "remove it", "a check by UDP cannot use TLS")
+	case c.UDP && (len(c.Steps) > 1 || len(send) > maxCheckDatagram):
+		v.errorf(&c.UDP, CodeCheckKind, "", "a udp check sends one datagram of at most %d bytes", maxCheckDatagram)
+	}
+}
+
+// validQueryName rejects true as well, which is the value of the checks beside dns.
+func validQueryName(name string) bool {
+	labels := strings.Split(strings.TrimSuffix(name, "."), ".")
+	invalid := func(label string) bool { return len(label) > 63 || !validToken(label) }
+	return name == "." || name != "true" && len(name) <= 253 && !slices.ContainsFunc(labels, invalid)
 }
 
 // checkParts reports settings that a check of this kind does not have.
 func (v *validator) checkParts(c *Check, secure bool) {
-	requests := v.has(&c.HTTP) || v.has(&c.GRPC)
+	requests, dialogue := v.has(&c.HTTP) || v.has(&c.GRPC), v.has(&c.TCP) || v.has(&c.UDP)
 	for _, part := range []struct {
 		name string
 		at   any
@@ -66,9 +97,9 @@ func (v *validator) checkParts(c *Check, secure bool) {
 		fits bool
 	}{
 		{"method", &c.Method, "http", v.has(&c.HTTP)}, {"body", &c.Body, "http", v.has(&c.HTTP)},
-		{"expect", &c.Expect, "http", v.has(&c.HTTP)}, {"steps", &c.Steps, "tcp", v.has(&c.TCP)},
+		{"expect", &c.Expect, "http", v.has(&c.HTTP)}, {"steps", &c.Steps, "tcp and udp", dialogue},
 		{"host", &c.Host, "http and grpc", requests}, {"headers", &c.Headers, "http and grpc", requests},
-		{"send", &c.Send, "tcp", v.has(&c.TCP)}, {"receive", &c.Receive, "tcp", v.has(&c.TCP)},
+		{"send", &c.Send, "tcp and udp", dialogue}, {"receive", &c.Receive, "tcp and udp", dialogue},
 	} {
 		if v.has(part.at) && !part.fits {
 			v.errorf(part.at, CodeCheckKind, "", "%s is for %s checks", part.name, part.of)

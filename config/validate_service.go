@@ -104,8 +104,11 @@ func (v *validator) proxyKeys(p *Pool) []proxyKey {
 	if p.Balance != "maglev" {
 		keys = append(keys, proxyKey{"balance", &p.Balance, listener})
 	}
+	if p.Check == nil || p.Check.IsUDP() {
+		keys = append(keys, proxyKey{"protocol", &p.Protocol, listener}, proxyKey{"tls", &p.TLS, listener})
+	}
 	if p.Check == nil {
-		keys = append(keys, proxyKey{"protocol", &p.Protocol, listener}, proxyKey{"tls", &p.TLS, listener}, proxyKey{"bind", &p.Bind, listener})
+		keys = append(keys, proxyKey{"bind", &p.Bind, listener})
 	}
 	return slices.DeleteFunc(keys, func(k proxyKey) bool { return !v.has(k.at) })
 }

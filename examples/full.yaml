@@ -505,8 +505,8 @@ pools: # Groups of backends, by name
     check:
       tcp: true # Check that the backend accepts a TCP connection
       tls: true # Use TLS for the check of a pool without `tls`, or of another port
-      send: "PING\r\n" # Text to send after the connection is open, for `tcp`
-      receive: PONG # Text that the first 64 KiB of the reply must contain, for `tcp`
+      send: "PING\r\n" # Text to send after the connection is open, for `tcp`; or as the datagram of `udp`
+      receive: PONG # Text that the first 64 KiB of the reply must contain, for `tcp`; or its first 1200 bytes, for `udp`
     backends: ["10.0.3.1:5432"]
   # Checks in the protocols of databases.
   mariadb:
@@ -561,8 +561,14 @@ pools: # Groups of backends, by name
     check:
       grpc: shop.Cart # Service name of a gRPC health check; "" is the whole server
     backends: ["10.0.4.1:9090"]
+  logs:
+    check:
+      udp: true # Send a datagram, which is empty without `send`
+    backends: ["10.0.2.3:514"]
   resolvers:
-    check: { tcp: true, interval: 5s }
+    check:
+      dns: example.com # Name for a DNS query by UDP, which must get the response code NOERROR
+      interval: 5s
     backends: ["10.0.2.1:53", "10.0.2.2:53"]
 
 services: # L4 services, by name: the kernel forwards their packets to backends, without a proxy

@@ -3,7 +3,7 @@
 //
 // A Monitor probes each target at intervals. After rise successes or fall failures in a row it reports a change. A
 // reload resets the results of a target only if its pool, address or check changes. Start at Monitor.Run. state.go
-// has the rule for changes, probe.go the probes, dialogue.go those without HTTP, refusal.go the signs of a busy
+// has the rule for changes, probe.go the probes, dialogue.go and udp.go those without HTTP, refusal.go the signs of a busy
 // backend, and share.go the exchange of results in a cluster.
 //
 // All methods of a Monitor may be called concurrently.
@@ -19,7 +19,9 @@ import (
 	"context"
 	"crypto/tls"
 	"encoding/json"
+	"errors"
 	"fmt"
+	"io"
 	"maps"
 	"math/rand/v2"
 	"net"
@@ -27,6 +29,7 @@ import (
 	"reflect"
 	"slices"
 	"sync"
+	"syscall"
 	"time"
 
 	"github.com/cirque-lb/lb"
@@ -100,6 +103,9 @@ type Options struct {
 	Dial func(ctx context.Context, network, address string) (net.Conn, error)
 	// ProbePath probes a Target.Path until ctx ends. It is required if a target has one.
 	ProbePath func(ctx context.Context, path steering.BackendPath) (detail string, err error)
+	// DialPath opens the flow of a udp or dns check on the path of a service, which via describes. The flow ends with ctx.
+	// If DialPath is nil, or returns neither a flow nor an error, the check goes to the address of the backend.
+	DialPath func(ctx context.Context, pool string, backend netip.AddrPort) (conn io.ReadWriteCloser, via string, err error)
 }
 
 // Monitor probes targets. Create it with New.
@@ -180,6 +186,7 @@ type target struct {
 	fastProbes    int // number of further probes at the short interval
 
 	passedEarlier bool      // it was up or busy before a restart, or with its previous check
+	refusedAt     time.Time // start of the last probe that found the port closed
 	relievedAt    time.Time // since when it is silent although others take its traffic; else zero
 
 	state   state
@@ -209,7 +216,7 @@ func New(o Options) *Monitor {
 		changed:    o.Changed,
 		served:     o.Served,
 		excluded:   o.Excluded,
-		prober:     prober{dial: o.Dial, path: o.ProbePath},
+		prober:     prober{dial: o.Dial, path: o.ProbePath, dialPath: o.DialPath},
 		inProgress: make(chan struct{}, o.MaxProbes),
 		wake:       make(chan struct{}, 1),
 		hasChanges: make(chan struct{}, 1),
@@ -381,6 +388,11 @@ func (m *Monitor) runProbe(ctx context.Context, t *target) {
 	detail, err := m.prober.probe(ctx, probed)
 	if ctx.Err() != nil {
 		return // the monitor ends, and the probe has no result
+	}
+	if errors.Is(err, syscall.ECONNREFUSED) {
+		m.mu.Lock()
+		t.refusedAt = start
+		m.mu.Unlock()
 	}
 	result := api.CheckResult{Time: start, OK: err == nil, Took: time.Since(start), Detail: detail}
 	if err != nil {

@@ -30,8 +30,9 @@ const maxBody = 64 << 10
 
 // prober sends probes.
 type prober struct {
-	dial func(ctx context.Context, network, address string) (net.Conn, error)
-	path func(ctx context.Context, path steering.BackendPath) (detail string, err error)
+	dial     func(ctx context.Context, network, address string) (net.Conn, error)
+	path     func(ctx context.Context, path steering.BackendPath) (detail string, err error)
+	dialPath func(ctx context.Context, pool string, backend netip.AddrPort) (conn io.ReadWriteCloser, via string, err error)
 }
 
 // probe checks a target once, within the timeout of the check. It returns a short
@@ -41,6 +42,9 @@ func (p prober) probe(ctx context.Context, t Target) (detail string, err error) 
 	defer cancel()
 	if t.isPath() {
 		return p.path(ctx, t.Path)
+	}
+	if t.Check.IsUDP() {
+		return p.probeUDP(ctx, t)
 	}
 	t = t.atCheckPort()
 	conn, err := p.connect(ctx, t)

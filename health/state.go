@@ -56,7 +56,7 @@ func (m *Monitor) advance(t *target, r api.CheckResult) {
 	isFrozen := !t.relievedAt.IsZero() && r.Time.Sub(t.relievedAt) >= frozenAfter
 	found, fall := lb.Down, t.Check.Fall
 	switch {
-	case r.Refusal == api.NotProbed:
+	case r.Refusal == api.NotProbed, r.OK && r.Time.Sub(t.refusedAt) < icmpPause && t.passesBySilence():
 		return
 	case r.OK:
 		found = lb.Up

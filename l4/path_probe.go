@@ -1,6 +1,7 @@
 package l4
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -32,7 +33,7 @@ type PathProber struct {
 	sockets []*os.File // receive replies, one for each IP version; the first one also sends
 	mark    uint16     // upper half of each token, by which the sockets filter
 	serial  uint16
-	waiting map[uint32]chan probeReply // by token
+	waiting map[uint16]chan probeReply // by portOf their tokens
 	closed  bool
 }
 
@@ -42,6 +43,9 @@ var ErrNotProbed = errors.New("not probed")
 // probeRepeat is the time after which a probe is sent again. It covers a lost packet, and the
 // resolution of the next hop.
 const probeRepeat = 200 * time.Millisecond
+
+// refusalDelay is how long "port unreachable" may follow the reply to a later packet, which can take another queue.
+const refusalDelay = 50 * time.Millisecond
 
 // Probe returns a description of the reply, or the reason why there is none when ctx ends.
 func (p *PathProber) Probe(ctx context.Context, path steering.BackendPath) (detail string, err error) {
@@ -64,31 +68,59 @@ func (p *PathProber) Probe(ctx context.Context, path steering.BackendPath) (deta
 		if err == nil {
 			err = p.send(probe.probeRoute, probe.requests()...)
 		}
-		select {
-		case r := <-replies:
-			if r.from == path.VIP.Addr {
-				return p.judge(probe, r)
-			}
-		case <-repeat.C:
-		case <-ctx.Done():
-			if err != nil {
-				return "", err
-			}
-			return "", probe.silence()
+		if r, ok := probe.await(ctx, replies, repeat.C); ok {
+			return p.judge(ctx, probe, r, replies)
+		}
+		if ctx.Err() != nil {
+			return "", cmp.Or(err, probe.silence())
 		}
 	}
 }
 
-// judge returns the result for a reply, and closes the half-open connection at the backend.
-func (p *PathProber) judge(probe pathProbe, r probeReply) (detail string, err error) {
-	if r.flags&tcpSYN != 0 {
-		_ = p.send(probe.probeRoute, probe.reset()) // without it, the connection expires
+// await returns the next reply to the probe, unless the time or ctx ends first.
+func (p pathProbe) await(ctx context.Context, replies <-chan probeReply, until <-chan time.Time) (probeReply, bool) {
+	for {
+		select {
+		case r := <-replies:
+			if p.gets(r) {
+				return r, true
+			}
+		case <-until:
+			return probeReply{}, false
+		case <-ctx.Done():
+			return probeReply{}, false
+		}
 	}
-	if r.flags&tcpRST != 0 && probe.needsListener() {
-		return "", fmt.Errorf("connection refused by %s: the server must listen on %s, or on all addresses", probe.Forward, probe.to)
+}
+
+// gets reports whether a reply at the port of the probe belongs to it.
+func (p pathProbe) gets(r probeReply) bool {
+	if r.protocol == unix.IPPROTO_UDP {
+		return r.from == p.VIP.Addr && r.server == p.VIP.Port
+	}
+	return r.from == p.VIP.Addr && r.token == p.token
+}
+
+// judge returns the result for a reply, and closes the half-open connection at the backend.
+func (p *PathProber) judge(ctx context.Context, probe pathProbe, r probeReply, more <-chan probeReply) (detail string, err error) {
+	late := time.After(refusalDelay)
+	for ok := true; ok; r, ok = probe.await(ctx, more, late) {
+		if r.flags&tcpSYN != 0 {
+			_ = p.send(probe.probeRoute, probe.reset()) // without it, the connection expires
+		}
+		if r.refused || r.flags&tcpRST != 0 && probe.needsListener() {
+			return "", fmt.Errorf("%w by %s: the server must listen on %s, or on all addresses",
+				unix.ECONNREFUSED, probe.Forward, netip.AddrPortFrom(probe.VIP.Addr, probe.VIP.Port))
+		}
+		if !probe.sendsDatagram() {
+			break
+		}
 	}
 	return probe.Replied(), nil
 }
+
+// sendsDatagram reports whether the probe tests a UDP port.
+func (p pathProbe) sendsDatagram() bool { return p.VIP.Protocol == lb.UDP && p.VIP.Port != 0 }
 
 // needsListener reports whether the probe goes to the port of the clients. Otherwise any reply
 // shows that the backend receives packets for the VIP.
@@ -116,20 +148,25 @@ func (p *PathProber) begin() (token uint32, replies chan probeReply, err error) 
 			return 0, nil, fmt.Errorf("open a packet socket, which needs CAP_NET_RAW: %w", err)
 		}
 	}
-	p.serial++
-	token, replies = uint32(p.mark)<<16|uint32(p.serial), make(chan probeReply, 1)
-	p.waiting[token] = replies
-	return token, replies, nil
+	for range probePorts {
+		p.serial++
+		if token = uint32(p.mark)<<16 | uint32(p.serial); p.waiting[portOf(token)] == nil {
+			replies = make(chan probeReply, 4) // each request may get one
+			p.waiting[portOf(token)] = replies
+			return token, replies, nil
+		}
+	}
+	return 0, nil, fmt.Errorf("%d probes are in progress", probePorts)
 }
 
 func (p *PathProber) end(token uint32) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	delete(p.waiting, token)
+	delete(p.waiting, portOf(token))
 }
 
 func (p *PathProber) open() error {
-	p.mark, p.waiting = uint16(rand.Uint32()), map[uint32]chan probeReply{}
+	p.mark, p.waiting = uint16(rand.Uint32()), map[uint16]chan probeReply{}
 	four, err := replySocket(unix.ETH_P_IP, replyFilter4(p.mark))
 	if err != nil {
 		return err
@@ -175,8 +212,8 @@ func (p *PathProber) runReplies(socket *os.File) {
 		}
 		p.mu.Lock()
 		select {
-		case p.waiting[r.token] <- r:
-		default: // the probe has ended, or has a reply
+		case p.waiting[r.port] <- r:
+		default: // the probe has ended, or has its replies
 		}
 		p.mu.Unlock()
 	}
@@ -214,9 +251,14 @@ func (p *PathProber) Close() (err error) {
 	return err
 }
 
-// probeReply is a SYN-ACK, an RST or an echo reply.
+// probeReply is a SYN-ACK, an RST, an echo reply, a datagram, or "port unreachable" for a datagram.
 type probeReply struct {
-	from  netip.Addr
-	token uint32
-	flags byte // of TCP
+	protocol byte       // of the request
+	from     netip.Addr // the destination of the request
+	port     uint16     // of the probe
+	token    uint32     // except for UDP
+	flags    byte       // of TCP
+	server   uint16     // UDP port
+	refused  bool
+	payload  []byte
 }

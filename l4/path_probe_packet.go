@@ -1,8 +1,8 @@
 package l4
 
 import (
+	"cmp"
 	"encoding/binary"
-	"math/rand/v2"
 	"net/netip"
 	"slices"
 
@@ -13,7 +13,7 @@ import (
 )
 
 // pathProbe builds the packets of one probe. A reply repeats its token: as the acknowledgement
-// number, or as the identifier and the sequence number of an echo.
+// number, or as the identifier and the sequence number of an echo. A datagram has only the port.
 type pathProbe struct {
 	steering.BackendPath
 	probeRoute
@@ -31,11 +31,17 @@ const (
 	outerTTL = 64
 
 	dynamicPorts = 0xc000 // the first one, RFC 6335, section 6
-	replyBytes   = 60     // an IPv6 header and a TCP header
+	probePorts   = 1024   // of one PathProber
+	replyBytes   = 1280
 )
 
+// portOf returns the source port of a probe. Its mark selects a block of the dynamic ports.
+func portOf(token uint32) uint16 {
+	return dynamicPorts | uint16(token>>16)&^(probePorts-1) | uint16(token)%probePorts
+}
+
 func newPathProbe(path steering.BackendPath, token uint32) pathProbe {
-	p := pathProbe{BackendPath: path, token: token, port: dynamicPorts | uint16(rand.Uint32())}
+	p := pathProbe{BackendPath: path, token: token, port: portOf(token)}
 	p.to = netip.AddrPortFrom(path.VIP.Addr, path.Backend.Port())
 	if p.needsListener() {
 		p.to = netip.AddrPortFrom(path.VIP.Addr, path.VIP.Port)
@@ -44,7 +50,8 @@ func newPathProbe(path steering.BackendPath, token uint32) pathProbe {
 }
 
 // requests returns a SYN. A UDP server need not reply to a datagram, so its host gets a SYN as well,
-// and an echo request, in case that its firewall permits only one of them.
+// and an echo request, in case that its firewall permits only one of them. An empty datagram before them
+// reveals a closed port.
 func (p pathProbe) requests() [][]byte {
 	syn := p.segment(p.token-1, tcpSYN)
 	if p.needsListener() {
@@ -54,7 +61,19 @@ func (p pathProbe) requests() [][]byte {
 	if p.client.Is4() {
 		protocol, kind = unix.IPPROTO_ICMP, 8
 	}
-	return [][]byte{syn, p.packet(protocol, binary.BigEndian.AppendUint32([]byte{kind, 0, 0, 0}, p.token), 2)}
+	echo := p.packet(protocol, binary.BigEndian.AppendUint32([]byte{kind, 0, 0, 0}, p.token), 2)
+	if p.sendsDatagram() {
+		return [][]byte{p.datagram(nil), syn, echo}
+	}
+	return [][]byte{syn, echo}
+}
+
+func (p pathProbe) datagram(payload []byte) []byte {
+	udp := make([]byte, 8, 8+len(payload))
+	binary.BigEndian.PutUint16(udp, p.port)
+	binary.BigEndian.PutUint16(udp[2:], p.VIP.Port)
+	binary.BigEndian.PutUint16(udp[4:], uint16(cap(udp)))
+	return p.packet(unix.IPPROTO_UDP, append(udp, payload...), 6)
 }
 
 func (p pathProbe) reset() []byte { return p.segment(p.token, tcpRST) }
@@ -73,9 +92,9 @@ func (p pathProbe) segment(sequence uint32, flags byte) []byte {
 func (p pathProbe) packet(protocol byte, payload []byte, checksumAt int) []byte {
 	var pseudo []byte // RFC 9293, section 3.1; the sum is the same for the layout of IPv6
 	if protocol != unix.IPPROTO_ICMP {
-		pseudo = slices.Concat(p.client.AsSlice(), p.VIP.Addr.AsSlice(), []byte{0, protocol, 0, byte(len(payload))})
+		pseudo = slices.Concat(p.client.AsSlice(), p.VIP.Addr.AsSlice(), []byte{0, protocol}, lengthOf(len(payload)))
 	}
-	binary.BigEndian.PutUint16(payload[checksumAt:], internetChecksum(append(pseudo, payload...)))
+	binary.BigEndian.PutUint16(payload[checksumAt:], cmp.Or(internetChecksum(append(pseudo, payload...)), 0xffff)) // for UDP, 0 means none
 	inner, innerProtocol := ipPacket(p.client, p.VIP.Addr, protocol, probeTTL, payload), byte(unix.IPPROTO_IPV6)
 	if p.client.Is4() {
 		innerProtocol = unix.IPPROTO_IPIP
@@ -93,21 +112,22 @@ func (p pathProbe) packet(protocol byte, payload []byte, checksumAt int) []byte 
 	return inner
 }
 
-// ipPacket returns a packet with a payload of less than 236 bytes.
+func lengthOf(n int) []byte { return binary.BigEndian.AppendUint16(nil, uint16(n)) }
+
 func ipPacket(from, to netip.Addr, protocol, ttl byte, payload []byte) []byte {
 	if to.Is6() {
-		return slices.Concat([]byte{0x60, 0, 0, 0, 0, byte(len(payload)), protocol, ttl}, from.AsSlice(), to.AsSlice(), payload)
+		return slices.Concat([]byte{0x60, 0, 0, 0}, lengthOf(len(payload)), []byte{protocol, ttl}, from.AsSlice(), to.AsSlice(), payload)
 	}
-	header := slices.Concat([]byte{0x45, 0, 0, byte(20 + len(payload)), 0, 0, 0x40, 0, ttl, protocol, 0, 0}, from.AsSlice(), to.AsSlice())
+	header := slices.Concat([]byte{0x45, 0}, lengthOf(20+len(payload)), []byte{0, 0, 0x40, 0, ttl, protocol, 0, 0}, from.AsSlice(), to.AsSlice())
 	binary.BigEndian.PutUint16(header[10:], internetChecksum(header))
 	return append(header, payload...)
 }
 
-// internetChecksum is that of RFC 1071, for an even number of bytes.
+// internetChecksum is that of RFC 1071.
 func internetChecksum(b []byte) uint16 {
 	var sum uint32
-	for pair := range slices.Chunk(b, 2) {
-		sum += uint32(binary.BigEndian.Uint16(pair))
+	for i, octet := range b {
+		sum += uint32(octet) << (8 * (1 - i%2))
 	}
 	sum = sum>>16 + sum&0xffff
 	return ^uint16(sum + sum>>16)
@@ -115,54 +135,82 @@ func internetChecksum(b []byte) uint16 {
 
 // parseProbeReply reads a packet that a reply filter has accepted.
 func parseProbeReply(packet []byte) (r probeReply, ok bool) {
-	var protocol byte
+	from, _, protocol, payload := splitIP(packet)
+	r.from, r.protocol = from, protocol
 	switch {
-	case len(packet) >= 20+8 && packet[0] == 0x45:
-		r.from, protocol, packet = netip.AddrFrom4([4]byte(packet[12:])), packet[9], packet[20:]
-	case len(packet) >= 40+8 && packet[0]>>4 == 6:
-		r.from, protocol, packet = netip.AddrFrom16([16]byte(packet[8:])), packet[6], packet[40:]
+	case len(payload) < 8, protocol == unix.IPPROTO_TCP && len(payload) < 20:
+		return r, false
+	case protocol == unix.IPPROTO_UDP:
+		r.server, r.port = binary.BigEndian.Uint16(payload), binary.BigEndian.Uint16(payload[2:])
+		end := min(len(payload), int(binary.BigEndian.Uint16(payload[4:]))) // a link may add padding
+		r.payload = slices.Clone(payload[8:max(8, end)])
+		return r, true
+	case protocol == unix.IPPROTO_TCP:
+		r.token, r.flags = binary.BigEndian.Uint32(payload[8:]), payload[13]
+	case payload[0] == 0 || payload[0] == 129: // the types of echo replies
+		r.token = binary.BigEndian.Uint32(payload[4:])
 	default:
-		return r, false
+		if _, r.from, r.protocol, payload = splitIP(payload[8:]); r.protocol != unix.IPPROTO_UDP || len(payload) < 4 {
+			return r, false
+		}
+		r.port, r.server, r.refused = binary.BigEndian.Uint16(payload), binary.BigEndian.Uint16(payload[2:]), true
+		return r, true
 	}
-	if protocol != unix.IPPROTO_TCP {
-		r.token = binary.BigEndian.Uint32(packet[4:])
-		return r, packet[0] == 0 || packet[0] == 129 // the types of echo replies
-	}
-	if len(packet) < 20 {
-		return r, false
-	}
-	r.token, r.flags = binary.BigEndian.Uint32(packet[8:]), packet[13]
+	r.port = portOf(r.token)
 	return r, true
 }
 
-func replyFilter4(mark uint16) []unix.SockFilter { return replyFilter(mark, 9, 20, unix.IPPROTO_ICMP) }
-
-func replyFilter6(mark uint16) []unix.SockFilter {
-	return replyFilter(mark, 6, 40, unix.IPPROTO_ICMPV6)
+// splitIP reads an IP header without options. The payload of any other packet is empty.
+func splitIP(packet []byte) (from, to netip.Addr, protocol byte, payload []byte) {
+	switch {
+	case len(packet) >= 20 && packet[0] == 0x45:
+		return netip.AddrFrom4([4]byte(packet[12:])), netip.AddrFrom4([4]byte(packet[16:])), packet[9], packet[20:]
+	case len(packet) >= 40 && packet[0]>>4 == 6:
+		return netip.AddrFrom16([16]byte(packet[8:])), netip.AddrFrom16([16]byte(packet[24:])), packet[6], packet[40:]
+	}
+	return from, to, 0, nil
 }
 
-// replyFilter returns a classic BPF program for ICMP messages, SYNs and RSTs whose token begins with
-// mark. protocolAt and payloadAt are offsets in the IP packet.
-func replyFilter(mark uint16, protocolAt, payloadAt, icmp uint32) []unix.SockFilter {
+func replyFilter4(mark uint16) []unix.SockFilter {
+	return replyFilter(mark, 9, 20, unix.IPPROTO_ICMP, 3<<8|3)
+}
+
+func replyFilter6(mark uint16) []unix.SockFilter {
+	return replyFilter(mark, 6, 40, unix.IPPROTO_ICMPV6, 1<<8|4)
+}
+
+// replyFilter returns a classic BPF program for ICMP messages, SYNs and RSTs whose token begins with mark, and for datagrams
+// and refusals at the ports of these tokens. protocolAt and payloadAt are offsets in the IP packet. closed has the type and
+// code of "port unreachable".
+func replyFilter(mark uint16, protocolAt, payloadAt, icmp, closed uint32) []unix.SockFilter {
 	const (
 		loadByte = unix.BPF_LD | unix.BPF_B | unix.BPF_ABS
 		loadHalf = unix.BPF_LD | unix.BPF_H | unix.BPF_ABS
 		equal    = unix.BPF_JMP | unix.BPF_JEQ | unix.BPF_K
 		anyBit   = unix.BPF_JMP | unix.BPF_JSET | unix.BPF_K
 		jump     = unix.BPF_JMP | unix.BPF_JA
+		and      = unix.BPF_ALU | unix.BPF_AND | unix.BPF_K
 		accept   = unix.BPF_RET | unix.BPF_K // so many bytes
 	)
 	return []unix.SockFilter{
-		{Code: loadByte, K: protocolAt},
-		{Code: equal, K: unix.IPPROTO_TCP, Jf: 4},
-		{Code: loadByte, K: payloadAt + 13},
-		{Code: anyBit, K: tcpSYN | tcpRST, Jf: 6},
-		{Code: loadHalf, K: payloadAt + 8},
-		{Code: jump, K: 2},
-		{Code: equal, K: icmp, Jf: 3},
-		{Code: loadHalf, K: payloadAt + 4},
-		{Code: equal, K: uint32(mark), Jf: 1},
-		{Code: accept, K: replyBytes},
-		{Code: accept, K: 0},
+		0:  {Code: loadByte, K: protocolAt},
+		1:  {Code: equal, K: unix.IPPROTO_TCP, Jf: 4}, // to 6
+		2:  {Code: loadByte, K: payloadAt + 13},
+		3:  {Code: anyBit, K: tcpSYN | tcpRST, Jf: 14}, // to 18
+		4:  {Code: loadHalf, K: payloadAt + 8},
+		5:  {Code: equal, K: uint32(mark), Jt: 11, Jf: 12}, // to 17 or 18
+		6:  {Code: equal, K: unix.IPPROTO_UDP, Jf: 2},      // to 9
+		7:  {Code: loadHalf, K: payloadAt + 2},
+		8:  {Code: jump, K: 6},            // to 15
+		9:  {Code: equal, K: icmp, Jf: 8}, // to 18
+		10: {Code: loadHalf, K: payloadAt},
+		11: {Code: equal, K: closed, Jt: 2}, // to 14
+		12: {Code: loadHalf, K: payloadAt + 4},
+		13: {Code: equal, K: uint32(mark), Jt: 3, Jf: 4}, // to 17 or 18
+		14: {Code: loadHalf, K: payloadAt + 8 + payloadAt},
+		15: {Code: and, K: 0x10000 - probePorts},
+		16: {Code: equal, K: uint32(portOf(uint32(mark) << 16)), Jf: 1},
+		17: {Code: accept, K: replyBytes},
+		18: {Code: accept, K: 0},
 	}
 }

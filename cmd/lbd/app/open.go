@@ -128,7 +128,7 @@ func (d *daemon) open() error {
 	note := func(e lb.Event) { d.node.Note(e) } // the node exists before the first event
 	d.speaker = bgp.NewSpeaker(note)
 	d.roleChanged = make(chan struct{}, 1)
-	d.monitor = health.New(health.Options{Changed: d.healthChanged, Served: workers.Served, Excluded: d.isExcluded, ProbePath: d.probePath})
+	d.monitor = health.New(health.Options{Changed: d.healthChanged, Served: workers.Served, Excluded: d.isExcluded, ProbePath: d.probePath, DialPath: d.dialPath})
 	d.loadHealthFile()
 	d.discovery = discover.New(discover.Options{Note: note})
 	if c.Cluster != nil {

@@ -3,8 +3,12 @@ package app
 import (
 	"context"
 	"errors"
+	"fmt"
+	"io"
+	"net/netip"
 	"slices"
 
+	"github.com/cirque-lb/lb/cmd/lbd/internal/plan"
 	"github.com/cirque-lb/lb/internal/api"
 	"github.com/cirque-lb/lb/internal/steering"
 	"github.com/cirque-lb/lb/l4"
@@ -16,11 +20,29 @@ func (d *daemon) probePath(ctx context.Context, path steering.BackendPath) (deta
 	if !s.Fastpath.Forwards() {
 		return "XDP is off", nil
 	}
-	if path.Forward == "l2" && slices.ContainsFunc(s.Peers, func(p api.Peer) bool { return p.Address == path.Backend.Addr() }) {
-		return "the backend is a node", nil // its XDP program would send the probe on to any backend
+	if endsAtXDP(path, s.Peers) {
+		return "the backend is a node", nil
 	}
 	if detail, err = d.paths.Probe(ctx, path); errors.Is(err, l4.ErrNotProbed) {
 		return err.Error(), nil
 	}
 	return detail, err
+}
+
+// endsAtXDP reports whether the backend is a node whose XDP program would send a probe on to any backend.
+func endsAtXDP(path steering.BackendPath, peers []api.Peer) bool {
+	return path.Forward == "l2" && slices.ContainsFunc(peers, func(p api.Peer) bool { return p.Address == path.Backend.Addr() })
+}
+
+// dialPath is health.Options.DialPath.
+func (d *daemon) dialPath(ctx context.Context, pool string, backend netip.AddrPort) (conn io.ReadWriteCloser, via string, err error) {
+	s := d.node.Snapshot()
+	path, found := plan.CheckPath(s.Config, pool, backend)
+	if !found || !s.Fastpath.Forwards() || endsAtXDP(path, s.Peers) {
+		return nil, "", nil
+	}
+	if conn, err = d.paths.DialUDP(ctx, path); errors.Is(err, l4.ErrNotProbed) {
+		return nil, "", nil
+	}
+	return conn, fmt.Sprintf("%s by %s", netip.AddrPortFrom(path.VIP.Addr, path.VIP.Port), path.Forward), err
 }

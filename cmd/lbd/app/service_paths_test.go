@@ -54,6 +54,47 @@ services:
 	}
 }
 
+// The servers listen on their VIPs only. Each service has a pool of its own, and half of these have no check.
+func TestADeadUDPServerLosesItsTraffic(t *testing.T) {
+	t.Parallel()
+	f := newField(t)
+	var udp []fieldService
+	var pools strings.Builder
+	for _, s := range fieldServices() {
+		if s.protocol != "udp" {
+			continue
+		}
+		check := ""
+		if len(udp)%4%3 == 0 { // both kinds for each IP version
+			text := strings.Repeat("odd", 111)
+			check = fmt.Sprintf("check: { udp: true, send: %s, receive: %[1]s, interval: 500ms },", text)
+		}
+		backends := map[string]string{"four": `"10.0.2.2:7", "10.0.3.2:7"`, "six": `"[fd00:2::2]:7", "[fd00:3::2]:7"`, "near": `"10.9.0.2:7", "10.9.1.2:7"`}
+		fmt.Fprintf(&pools, "  %s: { %s backends: [%s] }\n", s.name, check, backends[s.pool])
+		s.pool = s.name
+		udp = append(udp, s)
+	}
+	f.configureServices(udp, 7)
+	f.replaceInFile("pools:\n", "pools:\n"+pools.String())
+	for _, limit := range []string{"net.ipv4.icmp_ratelimit", "net.ipv6.icmp.ratelimit"} { // five servers die at once
+		f.check(f.backends[1].Sysctl(limit, "0"))
+	}
+	f.startEdge()
+	f.awaitUsable(2)
+	for _, socket := range f.sockets[f.backends[1].Name] {
+		socket.Close()
+	}
+	f.awaitUsable(1)
+	f.awaitProblem("port unreachable (192.0.2.1:7 by ipip)")
+	f.awaitProblem("connection refused by ipip: the server must listen on [2001:db8::1]:7")
+	for _, s := range udp {
+		f.until(s.name+" avoids the backend", func() bool { return f.servedOnlyBy(s, f.backends[0].Name) })
+	}
+	if got := fmt.Sprint(f.edgeStatus().Problems); strings.Contains(got, "10.0.2.2") || strings.Contains(got, "fd00:2::2") || strings.Contains(got, "10.9.0.2") {
+		t.Errorf("the living servers have problems: %s", got)
+	}
+}
+
 func (f *field) awaitProblem(text string) {
 	f.t.Helper()
 	f.until(text, func() bool {

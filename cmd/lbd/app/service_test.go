@@ -31,7 +31,8 @@ type field struct {
 	client, router *l4test.Namespace
 	edge           *l4test.Namespace
 	backends       []*l4test.Namespace
-	space          string // the name of the node's
+	sockets        map[string][]net.PacketConn // of the UDP servers, by the name of their host
+	space          string                      // the name of the node's
 }
 
 // fieldService is a service of the field with its forwarding mode and backends.
@@ -70,7 +71,7 @@ func newFieldWithoutBackends(t *testing.T) *field {
 		t.Skip("making network namespaces needs root")
 	}
 	testenv.NeedPrograms(t, "nsenter")
-	f := &field{site: newSite(t), net: l4test.New(fmt.Sprintf("svc%d-%d", os.Getpid(), fields.Add(1)))}
+	f := &field{site: newSite(t), sockets: map[string][]net.PacketConn{}, net: l4test.New(fmt.Sprintf("svc%d-%d", os.Getpid(), fields.Add(1)))}
 	t.Cleanup(func() { f.check(f.net.Close()) })
 	f.check(f.net.BPFFS(f.dir + "/bpf"))
 	f.client, f.router, f.edge = f.namespace("client"), f.namespace("router"), f.namespace("edge")
@@ -173,6 +174,7 @@ func (f *field) listen(name string) error {
 			return err
 		}
 		f.t.Cleanup(func() { p.Close() })
+		f.sockets[name] = append(f.sockets[name], p)
 		go func() {
 			b := make([]byte, 2000)
 			for {

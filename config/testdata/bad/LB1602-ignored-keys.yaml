@@ -7,6 +7,7 @@ pools:
   unchecked: { tls: {}, backends: ["10.0.1.1:443"] }
   checked: { tls: {}, check: { http: / }, backends: ["10.0.1.1:443"] }
   proxied: { balance: least_request, backends: ["10.0.1.1:5432"] }
+  names: { tls: {}, check: { dns: example.com }, backends: ["10.0.1.1:53"] }
 services:
   a: { bind: "192.0.2.11:1", pool: least }
   b: { bind: "192.0.2.11:2", pool: least }
@@ -14,3 +15,4 @@ services:
   d: { bind: "192.0.2.11:4", pool: unchecked }
   e: { bind: "192.0.2.11:5", pool: checked }
   f: { bind: "192.0.2.11:6", pool: proxied }
+  g: { bind: "192.0.2.11:7", pool: names }

@@ -166,6 +166,10 @@ func checkText(c *config.Check) string {
 	switch {
 	case c.HTTP != "":
 		what = "http " + withoutQuery(c.HTTP)
+	case c.UDP:
+		what = "udp"
+	case c.DNS != "":
+		what = "dns " + c.DNS
 	case c.GRPC != nil:
 		what = strings.TrimSpace("grpc " + *c.GRPC)
 	case c.MySQL != nil:

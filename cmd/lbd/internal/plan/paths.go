@@ -1,6 +1,7 @@
 package plan
 
 import (
+	"cmp"
 	"net/netip"
 	"time"
 
@@ -26,15 +27,38 @@ func PathTargets(c *config.Config, own []netip.Addr) (all []Target) {
 		if k := p.Check; k != nil {
 			times = config.Check{Interval: k.Interval, Fast: k.Fast, Timeout: k.Timeout, Rise: k.Rise, Fall: k.Fall}
 		}
-		path := pathOf(s)
 		for _, b := range p.Backends {
 			if at, err := netip.ParseAddrPort(b.Address); err == nil {
+				path := pathOf(s)
 				path.Backend = netip.AddrPortFrom(at.Addr().Unmap(), at.Port())
+				if p.Check.IsUDP() && checksOn(c, p, b, path) {
+					path.VIP.Port = 0 // one datagram is enough
+				}
 				all = append(all, Target{ID: steering.PathID(s.Name, b.Address), Check: times, Path: path})
 			}
 		}
 	}
 	return all
+}
+
+// CheckPath returns the path for a udp or dns check of a backend at a port: that of the first UDP service without NAT
+// that has the pool and the port. Its servers may listen on the VIP alone.
+func CheckPath(c *config.Config, pool string, at netip.AddrPort) (path steering.BackendPath, found bool) {
+	for _, s := range c.Services {
+		if s.Pool == pool && !s.IsNAT() && s.Transport() == lb.UDP && s.Bind.HasPort(at.Port()) {
+			path = pathOf(s)
+			path.VIP.Port, path.Backend = at.Port(), netip.AddrPortFrom(at.Addr().Unmap(), at.Port())
+			return path, true
+		}
+	}
+	return path, false
+}
+
+// checksOn reports whether the udp or dns check of a backend goes to the VIP and port of a path.
+func checksOn(c *config.Config, p *config.Pool, b *config.Backend, path steering.BackendPath) bool {
+	k := p.Check.For(b)
+	checked, _ := CheckPath(c, p.Name, netip.AddrPortFrom(path.Backend.Addr(), cmp.Or(uint16(k.Port), path.Backend.Port())))
+	return !k.Address.IsValid() && checked.VIP == path.VIP
 }
 
 // pathOf returns the paths of a service, without a backend.

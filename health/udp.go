@@ -1,0 +1,150 @@
+package health
+
+import (
+	"bytes"
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"math/rand/v2"
+	"net"
+	"net/netip"
+	"strings"
+	"syscall"
+	"time"
+
+	"golang.org/x/net/dns/dnsmessage"
+
+	"github.com/cirque-lb/lb"
+	"github.com/cirque-lb/lb/internal/api"
+)
+
+// maxReply is the part of a datagram that a probe reads, in bytes.
+const maxReply = 1200
+
+// probeUDP sends the datagram of a udp or dns check, and judges the first reply.
+func (p prober) probeUDP(ctx context.Context, t Target) (detail string, err error) {
+	conn, via, err := p.dialUDP(ctx, t)
+	if err != nil {
+		return "", err
+	}
+	defer conn.Close()
+	defer context.AfterFunc(ctx, func() { conn.Close() })()
+	exchange := func(request []byte) ([]byte, error) {
+		reply, n := make([]byte, maxReply), 0
+		_, err := conn.Write(request)
+		if err == nil {
+			n, err = conn.Read(reply)
+		}
+		switch {
+		case errors.Is(err, syscall.ECONNREFUSED):
+			return nil, closedPortError{}
+		case err != nil && ctx.Err() != nil:
+			return nil, fmt.Errorf("%w within %v", errNoReply, t.Check.Timeout)
+		case err != nil:
+			return nil, describeError("udp", err, t.Check.Timeout)
+		}
+		return reply[:n], nil
+	}
+	if t.Check.DNS != "" {
+		detail, err = probeDNS(exchange, t.Check.DNS)
+	} else {
+		detail, err = probeDatagram(exchange, t)
+	}
+	if err != nil {
+		return "", fmt.Errorf("%w%s", err, via)
+	}
+	return detail + via, nil
+}
+
+// errNoReply means down, not busy: no handshake has shown that a server is there.
+var errNoReply = errors.New("no reply")
+
+type closedPortError struct{}
+
+func (closedPortError) Error() string { return "port unreachable" }
+func (closedPortError) Unwrap() error { return syscall.ECONNREFUSED }
+
+// dialUDP returns the path of a service to the backend, or else a socket. via describes the path, for the end of a result.
+func (p prober) dialUDP(ctx context.Context, t Target) (conn io.ReadWriteCloser, via string, err error) {
+	if to, err := netip.ParseAddrPort(t.address()); err == nil && p.dialPath != nil && !t.Check.Address.IsValid() {
+		if conn, via, err := p.dialPath(ctx, t.ID.Pool, to); conn != nil || err != nil {
+			return conn, " (" + via + ")", err
+		}
+	}
+	var d net.Dialer
+	if t.Bind.IsValid() {
+		d.LocalAddr = net.UDPAddrFromAddrPort(netip.AddrPortFrom(t.Bind, 0))
+	}
+	if conn, err = d.DialContext(ctx, "udp", t.address()); err != nil {
+		return nil, "", dialError(err, t.Check.Timeout)
+	}
+	return conn, "", nil
+}
+
+// datagram returns what a udp check sends and expects.
+func (t Target) datagram() (send, want []byte) {
+	if steps := t.steps(); len(steps) > 0 {
+		return steps[0].Bytes()
+	}
+	return nil, nil
+}
+
+func probeDatagram(exchange func([]byte) ([]byte, error), t Target) (detail string, err error) {
+	send, want := t.datagram()
+	reply, err := exchange(send)
+	switch {
+	case len(want) == 0 && (err == nil || errors.Is(err, errNoReply)):
+		return "not refused", nil
+	case err != nil:
+		return "", err
+	case !bytes.Contains(reply, want):
+		return "", refusedError{fmt.Errorf("received %d bytes without the text that the check expects", len(reply)), api.Declined}
+	}
+	return "received what the check expects", nil
+}
+
+// probeDNS requests the IPv4 addresses of a name, with recursion. The name must exist, but needs no such address.
+func probeDNS(exchange func([]byte) ([]byte, error), name string) (detail string, err error) {
+	question := dnsmessage.Question{Type: dnsmessage.TypeA, Class: dnsmessage.ClassINET}
+	if question.Name, err = dnsmessage.NewName(strings.TrimSuffix(name, ".") + "."); err != nil {
+		return "", err
+	}
+	query := dnsmessage.Message{Header: dnsmessage.Header{ID: uint16(rand.Uint32()), RecursionDesired: true}, Questions: []dnsmessage.Question{question}}
+	request, err := query.Pack()
+	if err != nil {
+		return "", err
+	}
+	reply, err := exchange(request)
+	if err != nil {
+		return "", err
+	}
+	switch h, err := new(dnsmessage.Parser).Start(reply); {
+	case err != nil || !h.Response || h.ID != query.ID:
+		return "", fmt.Errorf("received %d bytes that are no response to the query", len(reply))
+	case h.RCode != dnsmessage.RCodeSuccess:
+		code, named := responseCodes[h.RCode]
+		if !named {
+			code = fmt.Sprint("response code ", uint16(h.RCode))
+		}
+		return "", refusedError{fmt.Errorf("%s for %s", code, name), api.Declined}
+	}
+	return "NOERROR", nil
+}
+
+var responseCodes = map[dnsmessage.RCode]string{
+	dnsmessage.RCodeServerFailure: "SERVFAIL", dnsmessage.RCodeNameError: "NXDOMAIN", dnsmessage.RCodeRefused: "REFUSED",
+}
+
+// icmpPause is the time after "port unreachable" in which its absence proves nothing. Linux sends one such
+// message per second to an address, for all ports together.
+const icmpPause = 5 * time.Second
+
+// passesBySilence reports whether a probe succeeds if the datagram gets no reply.
+func (t Target) passesBySilence() bool {
+	if t.isPath() {
+		return t.Path.VIP.Protocol == lb.UDP
+	}
+	_, want := t.datagram()
+	return t.Check.UDP && len(want) == 0
+}

@@ -1,0 +1,79 @@
+package l4
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"net"
+	"net/netip"
+	"sync"
+	"time"
+
+	"golang.org/x/sys/unix"
+
+	"github.com/cirque-lb/lb/internal/steering"
+)
+
+// DialUDP returns a flow to the VIP and port of a path, at its backend, as a connected UDP socket would. It ends
+// with ctx. Read returns ECONNREFUSED for "port unreachable".
+func (p *PathProber) DialUDP(ctx context.Context, path steering.BackendPath) (io.ReadWriteCloser, error) {
+	route, err := p.routes.find(path)
+	for ; err != nil && !errors.Is(err, ErrNotProbed); route, err = p.routes.find(path) {
+		select {
+		case <-time.After(probeRepeat):
+		case <-ctx.Done():
+			return nil, err
+		}
+	}
+	if err != nil {
+		return nil, err
+	}
+	if route.local {
+		return new(net.Dialer).DialContext(ctx, "udp", netip.AddrPortFrom(path.VIP.Addr, path.VIP.Port).String())
+	}
+	token, replies, err := p.begin()
+	if err != nil {
+		return nil, fmt.Errorf("%w: %w", ErrNotProbed, err)
+	}
+	c := &pathConn{ctx: ctx, prober: p, probe: newPathProbe(path, token), replies: replies}
+	c.probe.probeRoute = route
+	return c, nil
+}
+
+type pathConn struct {
+	ctx     context.Context
+	prober  *PathProber
+	probe   pathProbe
+	replies <-chan probeReply
+	closed  sync.Once
+}
+
+func (c *pathConn) Write(payload []byte) (int, error) {
+	if err := c.prober.send(c.probe.probeRoute, c.probe.datagram(payload)); err != nil {
+		return 0, err
+	}
+	return len(payload), nil
+}
+
+func (c *pathConn) Read(into []byte) (int, error) {
+	for {
+		select {
+		case r := <-c.replies:
+			switch {
+			case r.protocol != unix.IPPROTO_UDP || !c.probe.gets(r):
+			case r.refused:
+				return 0, unix.ECONNREFUSED
+			default:
+				return copy(into, r.payload), nil
+			}
+		case <-c.ctx.Done():
+			return 0, c.ctx.Err()
+		}
+	}
+}
+
+func (c *pathConn) Close() error {
+	c.closed.Do(func() { c.prober.end(c.probe.token) })
+	return nil
+}
