@@ -115,4 +115,6 @@ const (
 	XDPReturned    Reason = "xdp_returned"     // send: from a backend to a node: a segment without a connection, or the answer to a query
 	XDPSearchEnded Reason = "xdp_search_ended" // drop: a search could not carry the packet, or a backend does not answer; the client retransmits it
 	XDPSearchLimit Reason = "xdp_search_limit" // drop: a segment needs a search, and the budget of queries is spent
+
+	XDPBeacon Reason = "xdp_beacon" // drop: the beacon of a node that misses its peers; recorded
 )

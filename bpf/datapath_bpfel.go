@@ -22,6 +22,7 @@ const (
 	datapathMapBackendMacs      = "backend_macs"
 	datapathMapBackendPorts     = "backend_ports"
 	datapathMapBackends         = "backends"
+	datapathMapBeacons          = "beacons"
 	datapathMapBinds            = "binds"
 	datapathMapCaptures         = "captures"
 	datapathMapClock            = "clock"
@@ -131,6 +132,7 @@ type datapathMapSpecs struct {
 	BackendMacs      *ebpf.MapSpec `ebpf:"backend_macs"`
 	BackendPorts     *ebpf.MapSpec `ebpf:"backend_ports"`
 	Backends         *ebpf.MapSpec `ebpf:"backends"`
+	Beacons          *ebpf.MapSpec `ebpf:"beacons"`
 	Binds            *ebpf.MapSpec `ebpf:"binds"`
 	Captures         *ebpf.MapSpec `ebpf:"captures"`
 	Clock            *ebpf.MapSpec `ebpf:"clock"`
@@ -204,6 +206,7 @@ type datapathMaps struct {
 	BackendMacs      *ebpf.Map `ebpf:"backend_macs"`
 	BackendPorts     *ebpf.Map `ebpf:"backend_ports"`
 	Backends         *ebpf.Map `ebpf:"backends"`
+	Beacons          *ebpf.Map `ebpf:"beacons"`
 	Binds            *ebpf.Map `ebpf:"binds"`
 	Captures         *ebpf.Map `ebpf:"captures"`
 	Clock            *ebpf.Map `ebpf:"clock"`
@@ -253,6 +256,7 @@ func (m *datapathMaps) Close() error {
 		m.BackendMacs,
 		m.BackendPorts,
 		m.Backends,
+		m.Beacons,
 		m.Binds,
 		m.Captures,
 		m.Clock,

@@ -2,6 +2,7 @@
 /* Step 3: packets from clients. */
 #pragma once
 
+#include "beacon.h"
 #include "flow_owner.h"
 #include "holder.h"
 #include "quic_owner.h"
@@ -28,7 +29,8 @@ INLINE int from_client(struct xdp_md *ctx, struct node *node, struct packet *p, 
 	int converging;
 
 	if (served == NOT_SERVED)
-		return pass_or_drop(REASON_NO_PORT);
+		return p->kind == KIND_DATAGRAM && !p->part ? result_only(to_closed_port(ctx, p->l4)) :
+							      pass_or_drop(REASON_NO_PORT);
 	if (unlikely(flags & SERVED_QUIC) && p->kind == KIND_DATAGRAM)
 		return to_quic_owner(ctx, p, flags);
 	if (unlikely(p->vip->flags & VIP_FRAGMENTS) && !service)

@@ -59,4 +59,5 @@ var Reasons = []Reason{
 	{"xdp_returned", "send"},
 	{"xdp_search_ended", "drop"},
 	{"xdp_search_limit", "drop"},
+	{"xdp_beacon", "drop"},
 }

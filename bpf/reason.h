@@ -59,9 +59,10 @@ enum reason {
 	REASON_RETURNED,	/* send: from a backend to a node: a segment without a connection, or the answer to a query */
 	REASON_SEARCH_ENDED,	/* drop: a search could not carry the packet, or a backend does not answer; the client retransmits it */
 	REASON_SEARCH_LIMIT,	/* drop: a segment needs a search, and the budget of queries is spent */
+	REASON_BEACON,	/* drop: the beacon of a node that misses its peers; recorded */
 	REASONS,
 };
 _Static_assert(REASONS <= 64, "a bit each in DROPS");
 
 /* The reasons that drop. */
-#define DROPS 0x6602e0cffff000ULL
+#define DROPS 0xe602e0cffff000ULL

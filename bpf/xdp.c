@@ -17,6 +17,7 @@
  *	search.h	step 3 for L4 services; selection.h selects their backends
  *	holder.h	step 3 for connections that have outlasted the owners of their row
  *	nat_owner.h	steps 3 and 5 for NAT services
+ *	beacon.h	step 3 for the signs of life of nodes that are cut off
  *	links.h		step 6 through VLANs, bonds and bridges
  */
 #include "capture.h"

@@ -68,6 +68,7 @@ type Datapath struct {
 	stop       chan struct{}   // closed by Close
 	refreshNow chan struct{}   // a next hop is missing: runRefresh refreshes soon
 	prober     *prober         // is nil if no heartbeats are sent
+	beacons    *beaconSockets  // is nil without the programs
 	diag       *diag           // is nil if the kernel does not list its sockets
 	drops      *ringbuf.Reader // is nil if dropped packets cause no events
 	flows      flowTable       // of NAT services
@@ -104,8 +105,7 @@ type Datapath struct {
 	nat         *translator // is nil if there is no NAT service
 	natProblems []string    // of the last refresh
 
-	converging convergence
-	searches   searches
+	searches searches
 }
 
 // Open loads the programs, maps and links, or adopts those that are pinned. If an interface
@@ -184,6 +184,7 @@ func (d *Datapath) startHeartbeats() {
 	} else {
 		d.done.Go(d.prober.runReplies)
 	}
+	d.beacons = openBeaconSockets()
 	d.done.Go(d.runHeartbeats)
 	if d.diag, err = newDiag(); err != nil {
 		d.options.Log.Debug("the node cannot count connections per epoch", "err", err)
@@ -339,7 +340,7 @@ func (d *Datapath) Apply(s steering.Steering) error {
 	d.writes, d.problems = 0, append(d.planner.addressProblems(s), quicProblems(s)...)
 	d.noteProblem(d.readHost())
 	if want.node.View != d.applied.node.View {
-		d.converging.beginTransition(&want.node, monotonic())
+		beginTransition(&want.node, monotonic())
 	}
 	if len(want.routes) > 0 {
 		_ = d.reconcileSysctls(true) // before the kernel has a VIP to reply for; reconcileHost reports errors
@@ -443,7 +444,7 @@ func (d *Datapath) close() error {
 	d.mu.Unlock()
 	d.done.Wait()
 	d.migration.close()
-	errs = append(errs, d.diag.close(), d.nat.close(), d.flows.close())
+	errs = append(errs, d.beacons.close(), d.diag.close(), d.nat.close(), d.flows.close())
 	if d.attach != nil {
 		errs = append(errs, d.attach.close())
 	}

@@ -25,14 +25,17 @@ const (
 	suspectAfter   = 2  // missed heartbeats: the membership may be about to change
 	downAfter      = 3  // a SYN no longer goes to this peer first while its former rows are in transition
 	silentAfter    = 6  // if gossip also reports the peer as failed, it counts as dead
-	deadAfter      = 28 // 14 s: the peer is dead. A partition of 10 s ends earlier, and so does the agreement on the members after it.
+	deadAfter      = 28 // 14 s without a reply or a beacon: the peer is dead
+
+	// maxHeld bounds the heartbeats in a row for which a live peer holds back resets: 15 minutes, after which Linux
+	// gives up a connection (tcp_retries2).
+	maxHeld = 1800
 )
 
 // Periods after a change of the members, see docs/internals/steering.md.
 const (
-	transitionFor = 8 * time.Second  // a SYN goes to the previous owner of its row first; TCP retransmits it after 1, 3 and 7 s
-	convergingFor = 2 * time.Second  // a segment without a socket is dropped, not reset
-	maxConverging = 15 * time.Second // in a row, whatever the reasons
+	transitionFor = 8 * time.Second // a SYN goes to the previous owner of its row first; TCP retransmits it after 1, 3 and 7 s
+	convergingFor = 2 * time.Second // a segment without a socket is dropped, not reset
 )
 
 // A prober sends heartbeats to the XDP programs of peers. A program replies without its
@@ -50,6 +53,8 @@ type prober struct {
 type liveness struct {
 	requests  uint32 // number of the last request
 	missed    int    // requests in a row without a reply
+	vouched   int    // further requests during which it may be alive without a reply, see vouchFor
+	differed  int    // requests in a row after which it replied with another view
 	replied   bool   // a reply has arrived
 	view      uint16
 	loopAge   time.Duration // the time since its event loops last ran; it is negative if unknown
@@ -60,6 +65,9 @@ func (l *liveness) suspected() bool { return l.replied && l.missed >= suspectAft
 func (l *liveness) down() bool      { return l.missed >= downAfter }
 func (l *liveness) silent() bool    { return l.missed >= silentAfter }
 func (l *liveness) dead() bool      { return l.missed >= deadAfter }
+
+// cutOff reports whether the peer does not reply, but may be alive.
+func (l *liveness) cutOff() bool { return l.down() && l.vouched > 0 && l.missed < maxHeld }
 
 // newProber opens its socket in the network namespace of the caller. With early, the host may get the
 // address later.
@@ -148,10 +156,33 @@ func (p *prober) sendRequests() {
 		return
 	}
 	for a, l := range p.peers {
-		l.missed++ // the reply resets it
-		l.requests++
+		l.countRequest(p.view)
 		// A failed send counts as a missed heartbeat.
 		_, _ = p.conn.WriteToUDPAddrPort(p.request(l.requests), netip.AddrPortFrom(a, bpf.TunnelPort))
+	}
+}
+
+// countRequest advances the counters by one heartbeat. view is that of this node.
+func (l *liveness) countRequest(view uint16) {
+	if l.differed++; l.view == view || l.down() {
+		l.differed = 0
+	}
+	l.missed++ // the reply resets it
+	l.requests++
+	l.vouched = max(0, l.vouched-1)
+}
+
+// vouchFor records that some peers may be alive now, although they do not reply.
+func (p *prober) vouchFor(peers []netip.Addr) {
+	if p == nil {
+		return
+	}
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	for _, a := range peers {
+		if l := p.peers[a]; l != nil {
+			l.vouched = deadAfter
+		}
 	}
 }
 
@@ -185,8 +216,8 @@ func (p *prober) receive(from netip.Addr, b []byte) {
 	}
 }
 
-// state evaluates the replies. differing: a peer has another membership view, or is suspected
-// and not yet dead. A suspected peer may be alive, and segments of its connections may arrive
+// state evaluates the replies. differing: a peer has another membership view, is cut off, or is
+// suspected and not yet dead. Such a peer may have connections whose segments arrive
 // at this node. While differing is set, the programs drop such segments instead of resetting
 // the connections. down and silent list the peers that missed downAfter and silentAfter
 // heartbeats.
@@ -197,7 +228,7 @@ func (p *prober) state() (differing bool, down, silent []netip.Addr) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	for a, l := range p.peers {
-		if l.suspected() && !l.dead() || l.replied && l.missed <= 1 && l.view != p.view {
+		if l.suspected() && !l.dead() || l.cutOff() || l.replied && l.missed <= 1 && l.view != p.view && l.differed < maxHeld {
 			differing = true
 		}
 		if l.down() {
@@ -219,7 +250,7 @@ func (p *prober) close() error {
 	return p.conn.Close()
 }
 
-// runHeartbeats sends heartbeats, and updates the node's times (transition_until,
+// runHeartbeats sends heartbeats and beacons, and updates the node's times (transition_until,
 // converging_until) and the peers that are down.
 func (d *Datapath) runHeartbeats() {
 	ticker := time.NewTicker(heartbeatEvery)
@@ -232,8 +263,13 @@ func (d *Datapath) runHeartbeats() {
 		}
 		d.prober.sendRequests()
 		d.mu.Lock()
+		d.prober.vouchFor(d.receiveBeacons())
+		if d.isUnplugged() {
+			d.prober.vouchFor(d.down)
+		}
 		d.updateLiveness()
 		d.mu.Unlock()
+		d.sendBeacons()
 	}
 }
 
@@ -245,45 +281,30 @@ func (d *Datapath) updateLiveness() {
 		d.refreshNextHops()
 	}
 	n, now := d.applied.node, monotonic()
-	d.converging.extend(&n, differing, now)
+	extendConvergence(&n, differing, now)
 	if n != d.applied.node {
 		d.kernel.storeNode(n)
 		d.applied.node = n
 	}
 }
 
-// convergence records when the current period of convergence began (monotonic ns). It is 0 if the
-// rows are stable.
-type convergence struct{ since uint64 }
-
-// extend lets rows converge for another convergingFor if there is a reason, and for at most
-// maxConverging in a row. It clears times that have passed, because the programs test for
-// zero faster than they compare times.
-func (c *convergence) extend(n *bpf.Node, reason bool, now uint64) {
-	if n.ConvergingUntil <= now {
+// extendConvergence lets rows converge for another convergingFor if there is a reason. It clears times that
+// have passed, because the programs test for zero faster than they compare times.
+func extendConvergence(n *bpf.Node, reason bool, now uint64) {
+	if reason {
+		n.ConvergingUntil = now + uint64(convergingFor)
+	} else if n.ConvergingUntil <= now {
 		n.ConvergingUntil = 0
-		if !reason {
-			c.since = 0
-		}
 	}
 	if n.TransitionUntil <= now {
 		n.TransitionUntil = 0
 	}
-	if !reason {
-		return
-	}
-	if c.since == 0 {
-		c.since = now
-	}
-	if until := min(now+uint64(convergingFor), c.since+uint64(maxConverging)); until > now && until > n.ConvergingUntil {
-		n.ConvergingUntil = until
-	}
 }
 
 // beginTransition records a change of the epochs in the node's times.
-func (c *convergence) beginTransition(n *bpf.Node, now uint64) {
+func beginTransition(n *bpf.Node, now uint64) {
 	n.TransitionUntil = now + uint64(transitionFor)
-	c.extend(n, true, now)
+	extendConvergence(n, true, now)
 }
 
 // servingWithin is how recently the event loops of a serving node ran.
@@ -291,14 +312,27 @@ const servingWithin = 5 * time.Second
 
 // ServingPeers lists the peers whose event loops run, according to heartbeats. It includes
 // peers that gossip has lost.
-func (d *Datapath) ServingPeers() (peers []netip.Addr) {
-	if d.prober == nil {
+func (d *Datapath) ServingPeers() []netip.Addr {
+	return d.prober.peersWith(func(l *liveness) bool { return l.replied && !l.silent() && l.loopAge >= 0 && l.loopAge < servingWithin })
+}
+
+// CutOffPeers lists the peers that do not reply, but may be alive: their beacons arrive, or this node has lost its link.
+func (d *Datapath) CutOffPeers() []netip.Addr { return d.prober.peersWith((*liveness).cutOff) }
+
+// DeadPeers lists the peers that have been silent for 14 s, and are not cut off.
+func (d *Datapath) DeadPeers() []netip.Addr {
+	return d.prober.peersWith(func(l *liveness) bool { return l.dead() && !l.cutOff() })
+}
+
+// peersWith returns the peers that have a property, sorted.
+func (p *prober) peersWith(property func(*liveness) bool) (peers []netip.Addr) {
+	if p == nil {
 		return nil
 	}
-	d.prober.mu.Lock()
-	defer d.prober.mu.Unlock()
-	for a, l := range d.prober.peers {
-		if l.replied && !l.silent() && l.loopAge >= 0 && l.loopAge < servingWithin {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	for a, l := range p.peers {
+		if property(l) {
 			peers = append(peers, a)
 		}
 	}

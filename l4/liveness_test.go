@@ -12,36 +12,45 @@ import (
 )
 
 // A partition looks like a crash. Segments of connections on the other side are dropped
-// while the partition may still heal, and no longer.
+// while the peer may be alive, and no longer.
 func TestRowsConvergeWhileAPeerMayBeCutOff(t *testing.T) {
+	const second, hour = time.Second, time.Hour
 	at := netip.MustParseAddr("10.0.0.2")
 	for _, c := range []struct {
-		sentence string
-		cut      time.Duration // time without replies
-		most     time.Duration // bound for the time in which rows converge
-		least    time.Duration
+		sentence              string
+		cut, beacons, differs time.Duration // until when it does not reply, sends beacons, has another view
+		least, most           time.Duration // bounds for the time in which rows converge
 	}{
-		{"an answer that is late", heartbeatEvery, 0, 0},
-		{"a partition of 10 s", 10 * time.Second, 13 * time.Second, 11 * time.Second},
-		{"a death", time.Minute, 16 * time.Second, 14 * time.Second},
+		{"an answer that is late", heartbeatEvery, 0, 0, 0, 0},
+		{"a partition of 10 s", 10 * second, 0, 0, 11 * second, 13 * second},
+		{"a death", hour, 0, 0, 14 * second, 16 * second},
+		{"a partition of 60 s, and gossip heals later", 60 * second, 60 * second, 65 * second, 66 * second, 68 * second},
+		{"a death during a partition", hour, 60 * second, 0, 74 * second, 76 * second},
+		{"a partition without an end", hour, hour, 0, 900 * second, 902 * second},
+		{"a loss of gossip for 60 s", 0, 0, 60 * second, 61 * second, 63 * second},
+		{"a peer without a supervisor", 0, 0, hour, 900 * second, 902 * second},
 	} {
 		l := &liveness{replied: true}
 		p := &prober{peers: map[netip.Addr]*liveness{at: l}}
-		var u convergence
 		var n bpf.Node
-		begin := uint64(time.Hour)
 		held := []time.Duration{}
-		for since := time.Duration(0); since < 2*time.Minute; since += heartbeatEvery {
-			now := begin + uint64(since)
-			l.missed++
+		for since := time.Duration(0); since < hour; since += heartbeatEvery {
+			now := uint64(hour + since)
+			l.countRequest(p.view)
 			if since >= c.cut {
-				l.missed = 0 // the reply arrives before the next request
+				l.missed, l.view = 0, 0 // the reply arrives before the next request
+				if since < c.differs {
+					l.view = 1
+				}
 			}
-			if since == 3*time.Second && c.cut > since {
-				u.beginTransition(&n, now) // its peers agree on epochs without it
+			if since < c.beacons && since%(10*second) == 9*second { // ECMP sends most of them to other nodes
+				p.vouchFor([]netip.Addr{at})
+			}
+			if since == 3*second && c.cut > since {
+				beginTransition(&n, now) // its peers agree on epochs without it
 			}
 			reason, _, _ := p.state()
-			u.extend(&n, reason, now)
+			extendConvergence(&n, reason, now)
 			if n.ConvergingUntil > now {
 				held = append(held, since)
 			}
@@ -59,9 +68,6 @@ func TestRowsConvergeWhileAPeerMayBeCutOff(t *testing.T) {
 		last := slices.Max(held)
 		if last < c.least || last > c.most || len(held) != int((last-held[0])/heartbeatEvery)+1 {
 			t.Errorf("%s: held from %v to %v at %d of the moments between, want to the end between %v and %v", c.sentence, held[0], last, len(held), c.least, c.most)
-		}
-		if u.since != 0 {
-			t.Errorf("%s: a later change would not be held for", c.sentence)
 		}
 	}
 }

@@ -39,7 +39,7 @@ var events = []event{
 	{"daemon restart on all nodes at once", (*lab).restartDaemons},
 	{"schema migration on all nodes", (*lab).migrate},
 	{"two nodes drained within a second", (*lab).drainTwo},
-	{"partition of 10 s, healed", (*lab).partition},
+	{"partition of 20 s, healed", (*lab).partition},
 	{"node's link down", (*lab).loseLink},
 	{"link up again", (*lab).restoreLink},
 	{"node kill", (*lab).powerCut},
@@ -48,8 +48,8 @@ var events = []event{
 	{"both back within a second", (*lab).bothBack},
 }
 
-// Timeouts of the table's clients. TCP doubles the time between retransmissions: after 11 s
-// without a route, a segment may take 22 s to arrive.
+// Timeouts of the table's clients. TCP doubles the time between retransmissions: after 21 s
+// without a route, a segment may take 42 s to arrive.
 const (
 	connectTime = 10 * time.Second
 	lookOn      = 4 * time.Second // after all is well again
@@ -60,7 +60,7 @@ func (l *lab) answerTime() time.Duration {
 	if l.short {
 		return connectTime
 	}
-	return 30 * time.Second
+	return 45 * time.Second
 }
 
 // shortRows use the tunnels between the nodes, pinned programs, and the links.

@@ -228,7 +228,7 @@ func (l *lab) partition(ctx context.Context) (o outcome, err error) {
 	if err := l.cut("add", nodes[2], nodes[:2]); err != nil {
 		return o, err
 	}
-	pause(ctx, 10*time.Second)
+	pause(ctx, 20*time.Second)
 	o.note = fmt.Sprintf("seen after %s", l.noticed(began, nodes[:2], nodes[2]))
 	return o, errors.Join(l.cut("delete", nodes[2], nodes[:2]), l.settled(ctx))
 }

@@ -432,6 +432,10 @@ func (d *fakeDatapath) Explain(steering.Tuple) Path {
 func (d *fakeDatapath) Samples() []stats.Sample   { return nil }
 func (d *fakeDatapath) SilentPeers() []netip.Addr { return nil }
 
+func (d *fakeDatapath) CutOffPeers() []netip.Addr { return nil }
+
+func (d *fakeDatapath) DeadPeers() []netip.Addr { return nil }
+
 func (d *fakeDatapath) ServingPeers() []netip.Addr { return nil }
 
 func (d *fakeDatapath) PinnedFlows() ([]steering.PinnedFlow, error) { return nil, nil }

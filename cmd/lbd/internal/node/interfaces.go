@@ -84,6 +84,8 @@ type Datapath interface {
 	Fastpath() Fastpath
 	Explain(steering.Tuple) Path
 	SilentPeers() []netip.Addr  // peers whose datapath sends no heartbeat replies
+	CutOffPeers() []netip.Addr  // those of them that may be alive
+	DeadPeers() []netip.Addr    // those of them without a sign of life for 14 s
 	ServingPeers() []netip.Addr // peers whose event loops run, according to heartbeats
 	// PinnedFlows lists the connections of this node outside its rows. EndNATFlows removes all flows
 	// of NAT services, and returns their number.

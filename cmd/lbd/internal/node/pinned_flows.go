@@ -47,7 +47,13 @@ func (n *Node) observeFlows(epochs []steering.Epoch) (published map[string][]uin
 		s.examineSoon()
 	}
 	s.ledger.Receive(n.o.Cluster)
-	return s.ledger.Flows(), s.ledger.Awaits(now)
+	return s.ledger.Flows(), n.awaitsFlows(now)
+}
+
+// awaitsFlows includes those of a peer that is cut off. Its beacons may reach only this node, whose view
+// then keeps the others from resetting its connections.
+func (n *Node) awaitsFlows(now time.Time) bool {
+	return n.pinned.ledger.Awaits(now) || len(n.cutOffPeers()) > 0
 }
 
 func (s *pinnedFlows) examineSoon() { s.due, s.next = true, time.Time{} }
@@ -64,26 +70,27 @@ func (n *Node) tickPinnedFlows() (changed bool) {
 		n.examine(applied.Epochs)
 	}
 	var probed []steering.Epoch
+	var dead []netip.Addr
 	if n.steers() {
-		probed = applied.Epochs
+		probed, dead = applied.Epochs, n.o.Datapath.DeadPeers()
 	}
-	n.o.Cluster.Forget(s.ledger.Forget(goneMembers(n.o.Cluster.Peers(), probed, n.silentPeers()), now))
-	return s.ledger.Awaits(now) != applied.AwaitsFlows
+	n.o.Cluster.Forget(s.ledger.Forget(goneMembers(n.o.Cluster.Peers(), probed, dead), now))
+	return n.awaitsFlows(now) != applied.AwaitsFlows
 }
 
 // steers reports whether this node sends and receives packets in tunnels.
 func (n *Node) steers() bool { return n.fastpath().Forwards() }
 
 // goneMembers returns a function that reports whether a member has lost its connections: it has
-// left, or neither gossip nor its fast path replies. Only the members of probed get heartbeats.
-func goneMembers(peers []api.Peer, probed []steering.Epoch, silent []netip.Addr) func(steering.Member) bool {
+// left, or neither gossip nor its fast path shows that it lives. Only the members of probed get heartbeats.
+func goneMembers(peers []api.Peer, probed []steering.Epoch, dead []netip.Addr) func(steering.Member) bool {
 	states := map[string]api.PeerState{}
 	for _, p := range peers {
 		states[p.Name] = p.State
 	}
 	return func(m steering.Member) bool {
 		state := states[m.Name]
-		return state == api.PeerLeft || state != api.PeerAlive && (slices.Contains(silent, m.Address) || !plan.ListedEver(probed, m.Name))
+		return state == api.PeerLeft || state != api.PeerAlive && (slices.Contains(dead, m.Address) || !plan.ListedEver(probed, m.Name))
 	}
 }
 

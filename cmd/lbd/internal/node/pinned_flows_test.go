@@ -51,6 +51,42 @@ func TestTunnelsKeepNoMovedConnectionFromDraining(t *testing.T) {
 	}
 }
 
+// partition records the epochs that a node forgets.
+type partition struct {
+	*fakeCluster
+	forgotten []uint64
+}
+
+func (p *partition) Forget(digests []uint64) { p.forgotten = digests }
+
+type silentPeer struct {
+	Datapath
+	dead, cutOff []netip.Addr
+}
+
+func (silentPeer) Fastpath() Fastpath          { return Fastpath{Mode: "native"} }
+func (d silentPeer) DeadPeers() []netip.Addr   { return d.dead }
+func (d silentPeer) CutOffPeers() []netip.Addr { return d.cutOff }
+
+func TestAMemberThatIsCutOffKeepsItsEpochAndIsAwaited(t *testing.T) {
+	a, b := steering.Member{Name: "a"}, steering.Member{Name: "b", Address: netip.MustParseAddr("10.0.0.12")}
+	epochs := []steering.Epoch{{Counter: 2, Members: []steering.Member{a}}, {Counter: 1, Members: []steering.Member{a, b}}}
+	for _, d := range []silentPeer{{}, {cutOff: []netip.Addr{b.Address}}, {dead: []netip.Addr{b.Address}}} {
+		now, c := time.Unix(100, 0), &partition{fakeCluster: newFakeCluster(&diary{})}
+		n := &Node{
+			o:      Options{Cluster: c, Datapath: d, Now: func() time.Time { return now }},
+			booted: &config.Config{}, pinned: pinnedFlows{ledger: retention.New("a"), examining: true},
+			applied: &plan.Desired{Steering: steering.Steering{Epochs: epochs}},
+		}
+		n.observeFlows(epochs)
+		now = now.Add(time.Minute)
+		n.tickPinnedFlows()
+		if _, awaits := n.observeFlows(epochs); awaits != (d.cutOff != nil) || (c.forgotten != nil) != (d.dead != nil) {
+			t.Errorf("with %+v, the node awaits flows: %t, and forgets %v", d, awaits, c.forgotten)
+		}
+	}
+}
+
 func TestAMemberWithoutASupervisorIsNotGone(t *testing.T) {
 	b := steering.Member{Name: "b", Address: netip.MustParseAddr("10.0.0.12")}
 	listed, silent := []steering.Epoch{{Members: []steering.Member{b}}}, []netip.Addr{b.Address}

@@ -98,7 +98,7 @@ func (n *Node) observe() plan.Observed {
 		f.Clustered, f.Epochs = true, c.Epochs()
 		f.Tags = c.Tags()
 		f.Peers, f.Served, f.Silent = c.Peers(), gossip.ByMember(vipsTopic.ReadCached(c, &n.observed.vips)), n.silentPeers()
-		f.Serving = n.servingPeers()
+		f.Serving, f.CutOff = n.servingPeers(), n.cutOffPeers()
 		f.Moved = n.pinned.moved
 		f.Published, f.AwaitsFlows = n.observeFlows(f.Epochs)
 		f.CacheAddresses, f.CacheSecrets = n.cacheAddresses(f.Config), c.CacheSecrets()

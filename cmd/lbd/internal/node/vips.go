@@ -104,3 +104,11 @@ func (n *Node) silentPeers() []netip.Addr {
 	}
 	return n.o.Datapath.SilentPeers()
 }
+
+// cutOffPeers returns the peers that send no heartbeat replies, but may be alive.
+func (n *Node) cutOffPeers() []netip.Addr {
+	if n.o.Datapath == nil {
+		return nil
+	}
+	return n.o.Datapath.CutOffPeers()
+}

@@ -57,6 +57,7 @@ type Observed struct {
 
 	Peers             []api.Peer
 	Silent            []netip.Addr              // peers that send no heartbeat replies
+	CutOff            []netip.Addr              // those of them that may be alive
 	Serving           []netip.Addr              // peers whose event loops run, according to heartbeats
 	Served            map[string][]steering.VIP // VIPs that each node serves, by node
 	AddedVIPs         []steering.VIP            // VIPs that the first node added in the last seconds

@@ -91,6 +91,9 @@ func DeadPeers(f Observed) (names, notes []string) {
 		}
 		if slices.Contains(f.Silent, p.Address) {
 			names = append(names, p.Name)
+			if slices.Contains(f.CutOff, p.Address) {
+				notes = append(notes, fmt.Sprintf("node %s is cut off and may be alive, so segments of unknown connections are dropped, not reset", p.Name))
+			}
 		} else if f.Clustered && ListedEver(f.Epochs, p.Name) && f.Fastpath != "off" && p.State == api.PeerDead {
 			workers := "its workers do not respond"
 			if slices.Contains(f.Serving, p.Address) {

@@ -1,0 +1,128 @@
+package l4
+
+import (
+	"crypto/hmac"
+	"crypto/sha256"
+	"errors"
+	"maps"
+	"math/rand/v2"
+	"net/netip"
+	"slices"
+
+	"golang.org/x/sys/unix"
+
+	"github.com/cirque-lb/lb"
+	"github.com/cirque-lb/lb/internal/steering"
+)
+
+// Heartbeats cannot tell a partition from a crash. But the segments of a peer's connections arrive at this node only
+// if the router reaches both. So a node that misses a peer sends beacons to the VIPs, through the router, and the
+// XDP program of any node that gets packets of clients records them (bpf/beacon.h).
+
+// Beacons per heartbeat and interface. Each has another port, so that ECMP spreads them.
+const (
+	beaconsPerPeer = 4 // that is down
+	maxBeacons     = 64
+)
+
+// A beaconToken is the content of the beacons of one node. Unlike the tag, it is of no use in a tunnel, because a
+// router without a route to the VIP sends it to the Internet.
+type beaconToken [8]byte
+
+func tokenOf(seed [16]byte, node netip.Addr) beaconToken {
+	h := hmac.New(sha256.New, seed[:])
+	h.Write([]byte("lb beacon of " + node.String()))
+	return beaconToken(h.Sum(nil))
+}
+
+// receiveBeacons returns the peers that are down and have sent a beacon since the last call.
+func (d *Datapath) receiveBeacons() (senders []netip.Addr) {
+	awaited := map[beaconToken]netip.Addr{}
+	for _, peer := range d.down {
+		awaited[tokenOf(d.steering.Seed, peer)] = peer
+	}
+	if len(awaited) > 0 { // the router returns some beacons to their sender
+		awaited[tokenOf(d.steering.Seed, d.planner.address)] = d.planner.address
+	}
+	// After an error a beacon counts as lost, and the next call repeats the write.
+	arrived := map[beaconToken]uint32{}
+	_ = readMap(d.kernel.Beacons, arrived)
+	for token := range arrived {
+		if !awaited[token].IsValid() {
+			_ = d.kernel.Beacons.Delete(token)
+		}
+	}
+	for token, peer := range awaited {
+		if arrived[token] != 0 {
+			senders = append(senders, peer)
+		}
+		_ = d.kernel.Beacons.Put(token, uint32(0))
+	}
+	return senders
+}
+
+// sendBeacons sends beacons on each interface to the clients while a peer is down.
+func (d *Datapath) sendBeacons() {
+	d.mu.Lock()
+	count, token := min(beaconsPerPeer*len(d.down), maxBeacons), tokenOf(d.steering.Seed, d.planner.address)
+	links := d.clientInterfaces()
+	var vips []netip.Addr
+	if count > 0 {
+		vips = slices.Collect(maps.Keys(d.applied.routes))
+	}
+	d.mu.Unlock()
+	if len(vips) == 0 {
+		return
+	}
+	for range count {
+		const firstPort = 1024
+		to := netip.AddrPortFrom(vips[rand.N(len(vips))], firstPort+rand.N[uint16](1<<16-firstPort))
+		if d.Explain(steering.Tuple{Protocol: lb.UDP, Src: to, Dst: to}).VIP != nil {
+			continue // a backend would get it
+		}
+		for _, l := range links {
+			d.beacons.send(token, to, l.Attrs().Index)
+		}
+	}
+}
+
+// beaconSockets has a UDP socket for each IP version, or -1 if the host lacks that version.
+type beaconSockets struct{ v4, v6 int }
+
+// openBeaconSockets opens them in the network namespace of the caller.
+func openBeaconSockets() *beaconSockets {
+	open := func(family int) int {
+		fd, err := unix.Socket(family, unix.SOCK_DGRAM|unix.SOCK_CLOEXEC|unix.SOCK_NONBLOCK, 0)
+		if err != nil {
+			return -1
+		}
+		return fd
+	}
+	return &beaconSockets{open(unix.AF_INET), open(unix.AF_INET6)}
+}
+
+// send names the interface, so that the kernel ignores the local route of the VIP. A failed send is a lost beacon.
+func (s *beaconSockets) send(token beaconToken, to netip.AddrPort, link int) {
+	if a, port := to.Addr(), int(to.Port()); a.Is4() {
+		_ = unix.Sendmsg(s.v4, token[:], unix.PktInfo4(&unix.Inet4Pktinfo{Ifindex: int32(link)}), &unix.SockaddrInet4{Addr: a.As4(), Port: port}, 0)
+	} else {
+		_ = unix.Sendmsg(s.v6, token[:], unix.PktInfo6(&unix.Inet6Pktinfo{Ifindex: uint32(link)}), &unix.SockaddrInet6{Addr: a.As16(), Port: port}, 0)
+	}
+}
+
+func (s *beaconSockets) close() error {
+	if s == nil {
+		return nil
+	}
+	return errors.Join(ignoring(unix.EBADF, unix.Close(s.v4)), ignoring(unix.EBADF, unix.Close(s.v6)))
+}
+
+// isUnplugged reports whether all interfaces to the peers have lost their link. Their silence then shows nothing about them.
+func (d *Datapath) isUnplugged() bool {
+	for index := range d.tunnels {
+		if l := d.host.At(index); l != nil && l.Attrs().RawFlags&unix.IFF_LOWER_UP != 0 {
+			return false
+		}
+	}
+	return len(d.tunnels) > 0
+}
