@@ -315,6 +315,9 @@ func (c *Cluster) updatePeer(p peer) {
 		if before != p.state {
 			c.event("member."+string(p.state), p.Name, p.gossip.String())
 		}
+		if before == api.PeerDead && p.alive() {
+			c.gossip.welcomeBack(p, v.current())
+		}
 	})
 }
 

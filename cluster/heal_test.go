@@ -54,6 +54,27 @@ func TestAPartitionOfAnyLengthHealsSoon(t *testing.T) {
 	})
 }
 
+// After a short partition, UDP gossip can revive a member before a dial exchanges the epochs. Each side is a member of its own
+// epoch, so none creates a new one, and both would reset the connections of the other until the next push/pull.
+func TestAMemberThatReturnsGetsTheEpochsAtOnce(t *testing.T) {
+	poll.OneProcessor(t)
+	synctest.Test(t, func(t *testing.T) {
+		f := &fabric.Fabric{}
+		all := plugged(t, f, 2)
+		healed(t, all, time.Minute)
+		for round := range 20 {
+			time.Sleep(10 * time.Second)
+			f.Divide(map[string]int{all[round%len(all)].Address().String(): 1})
+			time.Sleep(time.Second + time.Duration(round)*50*time.Millisecond)
+			f.Divide(map[string]int{})
+			poll.Until(time.Minute, 10*time.Millisecond, func() bool {
+				return !slices.ContainsFunc(all, func(c *Cluster) bool { _, dead := c.reach(); return dead != nil })
+			})
+			healed(t, all, 500*time.Millisecond)
+		}
+	})
+}
+
 // TestADeadNodeIsSoonNoMember measures the time until the live nodes have an epoch without a
 // dead one. New connections fail until then if their rows lead to the dead node.
 func TestADeadNodeIsSoonNoMember(t *testing.T) {

@@ -37,6 +37,14 @@ func (g *gossiper) publishEpoch(e steering.Epoch, peers map[string]peer) {
 	g.announce(e)
 }
 
+// welcomeBack announces the current epoch to a peer that was dead. UDP gossip can revive it without an exchange of
+// epochs, and each side would continue with its own. A large cluster omits a peer that has returned within its grace.
+func (g *gossiper) welcomeBack(p peer, current steering.Epoch) {
+	if _, listed := find(current.Members, p.Name); current.Counter > 0 && !(listed && g.isLarge()) {
+		g.post(letter{p.Name, p.gossip, encode(kindAnnounce, announce(current, g.name))})
+	}
+}
+
 // announce announces that this node has e.
 func (g *gossiper) announce(e steering.Epoch) {
 	g.queue.QueueBroadcast(uniqueBroadcast(encode(kindAnnounce, announce(e, g.name))))
