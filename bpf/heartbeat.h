@@ -7,14 +7,14 @@
 /*
  * Replies to the heartbeat of a peer: returns the packet with the view of this node and
  * the time since its event loops last ran. The supervisor of the peer receives it at the source
- * port of the request. Other control messages are dropped.
+ * port of the request. Padding stays, so the reply tests the MTU of its path. Other control messages are dropped.
  */
 INLINE int reply_heartbeat(struct xdp_md *ctx, const struct node *node, const struct packet *p,
 			const __u32 *index)
 {
 	const struct clock *clock = this_clock();
 	__u32 zero = 0, by = *index;
-	__u16 length = node->outer_ip + sizeof(struct tunnel) + sizeof(struct heartbeat_message);
+	__u16 length = p->length;
 	struct loop_heartbeat *loops = bpf_map_lookup_elem(&loop_heartbeat, &zero);
 	const struct peer *peer = bpf_map_lookup_elem(&peers, &by);
 	struct heartbeat_message *message;
@@ -25,7 +25,8 @@ INLINE int reply_heartbeat(struct xdp_md *ctx, const struct node *node, const st
 	struct iphdr *ip;
 	__be16 port;
 
-	if (!macs || !clock || !loops || !peer || p->length != length)
+	if (!macs || !clock || !loops || !peer || !is_whole(ctx, p->l3 + length) ||
+	    length < node->outer_ip + sizeof(*tunnel) + sizeof(*message))
 		return pass_or_drop(REASON_BAD_TUNNEL);
 	swap_macs(macs);
 	c = frame_of(ctx);
@@ -42,7 +43,7 @@ INLINE int reply_heartbeat(struct xdp_md *ctx, const struct node *node, const st
 	port = tunnel->udp.source;
 	tunnel->udp.source = tunnel->udp.dest;
 	tunnel->udp.dest = port;
-	tunnel->udp.len = be16(sizeof(*tunnel) + sizeof(*message));
+	tunnel->udp.len = be16(length - node->outer_ip);
 	tunnel->udp.check = 0;
 	c = frame_of(ctx);
 	skip(&c, p->l3, 0x1f);

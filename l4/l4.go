@@ -102,6 +102,9 @@ type Datapath struct {
 	down      []netip.Addr    // peers that missed downAfter heartbeats
 	silent    []netip.Addr    // peers that missed silentAfter heartbeats
 
+	limits   map[netip.Addr]int // MTUs of the paths to peers that drop padded heartbeats
+	narrowed []string           // their problems
+
 	nat         *translator // is nil if there is no NAT service
 	natProblems []string    // of the last refresh
 

@@ -59,6 +59,7 @@ type liveness struct {
 	view      uint16
 	loopAge   time.Duration // the time since its event loops last ran; it is negative if unknown
 	repliedAt time.Time     // of the last reply
+	size      pathSize
 }
 
 func (l *liveness) suspected() bool { return l.replied && l.missed >= suspectAfter }
@@ -80,8 +81,12 @@ func newProber(from netip.Addr, early bool) (*prober, error) {
 			if early {
 				_ = unix.SetsockoptInt(int(fd), unix.IPPROTO_IP, unix.IP_FREEBIND, 1) // also for IPv6; bind reports a failure
 			}
-			if from.Is6() { // the programs send no checksums
-				_ = unix.SetsockoptInt(int(fd), unix.IPPROTO_UDP, unix.UDP_NO_CHECK6_RX, 1)
+			// Padded heartbeats must not be fragmented, like the packets that they stand for.
+			_ = unix.SetsockoptInt(int(fd), unix.IPPROTO_IP, unix.IP_MTU_DISCOVER, unix.IP_PMTUDISC_PROBE)
+			if from.Is6() {
+				_ = unix.SetsockoptInt(int(fd), unix.IPPROTO_IPV6, unix.IPV6_MTU_DISCOVER, unix.IPV6_PMTUDISC_PROBE)
+				_ = unix.SetsockoptInt(int(fd), unix.IPPROTO_IPV6, unix.IPV6_DONTFRAG, 1)
+				_ = unix.SetsockoptInt(int(fd), unix.IPPROTO_UDP, unix.UDP_NO_CHECK6_RX, 1) // the programs send no checksums
 			}
 		})
 	}}
@@ -155,10 +160,20 @@ func (p *prober) sendRequests() {
 	if len(p.tags) == 0 {
 		return
 	}
+	every := uint32(max(paddedEvery, len(p.peers)/paddedEvery))
 	for a, l := range p.peers {
+		var sizes []int
+		if l.replied && l.missed == 0 {
+			sizes = l.size.next((l.requests+uint32(a.As16()[15]))%every == 0)
+		}
 		l.countRequest(p.view)
 		// A failed send counts as a missed heartbeat.
-		_, _ = p.conn.WriteToUDPAddrPort(p.request(l.requests), netip.AddrPortFrom(a, bpf.TunnelPort))
+		request, to := p.request(l.requests), netip.AddrPortFrom(a, bpf.TunnelPort)
+		_, _ = p.conn.WriteToUDPAddrPort(request, to)
+		for _, size := range sizes {
+			padding := make([]byte, max(0, size-outerHeaders(a)-heartbeatSize))
+			_, _ = p.conn.WriteToUDPAddrPort(slices.Concat(request, padding), to)
+		}
 	}
 }
 
@@ -188,7 +203,7 @@ func (p *prober) vouchFor(peers []netip.Addr) {
 
 // runReplies receives replies until the socket is closed.
 func (p *prober) runReplies() {
-	b := make([]byte, 64)
+	b := make([]byte, maxMTU)
 	for {
 		n, from, err := p.conn.ReadFromUDPAddrPort(b)
 		if errors.Is(err, net.ErrClosed) {
@@ -204,11 +219,12 @@ func (p *prober) receive(from netip.Addr, b []byte) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	l := p.peers[from]
-	if l == nil || len(b) != heartbeatSize || b[1] != heartbeatReply || binary.BigEndian.Uint32(b[12:]) != l.requests ||
+	if l == nil || len(b) < heartbeatSize || b[1] != heartbeatReply || binary.BigEndian.Uint32(b[12:]) != l.requests ||
 		!slices.Contains(p.tags, binary.BigEndian.Uint32(b[8:])) {
 		return
 	}
 	l.missed, l.replied, l.repliedAt = 0, true, time.Now()
+	l.size.receive(outerHeaders(from) + len(b))
 	l.view = binary.BigEndian.Uint16(b[6:])
 	l.loopAge = -1
 	if ms := binary.BigEndian.Uint32(b[16:]); ms != noHeartbeat {
@@ -279,6 +295,10 @@ func (d *Datapath) updateLiveness() {
 	if !slices.Equal(down, d.down) || !slices.Equal(silent, d.silent) {
 		d.down, d.silent = down, silent
 		d.refreshNextHops()
+	}
+	if limits := d.prober.limits(); !maps.Equal(limits, d.limits) {
+		d.limits = limits
+		d.followPaths()
 	}
 	n, now := d.applied.node, monotonic()
 	extendConvergence(&n, differing, now)

@@ -110,3 +110,31 @@ func TestHeartbeatsBeforeAJoinDoNotCountAsMissed(t *testing.T) {
 		}
 	}
 }
+
+func TestPaddedHeartbeatsFindTheSizeThatPasses(t *testing.T) {
+	s := pathSize{full: 9000}
+	for _, c := range []struct {
+		sentence               string
+		mtu, heartbeats, limit int
+	}{
+		{"all sizes pass", 9000, 40, 0},
+		{"a burst of losses", 1500, narrowAfter, 0},
+		{"its end", 9000, 8, 0},
+		{"a switch port with a small MTU", 1500, 12, 1500},
+		{"a smaller one", 1420, 40, 1400},
+		{"a larger one", 1600, 4, 1592},
+		{"the repair", 9000, 4, 0},
+		{"a peer whose version rejects padding", 0, 40, 0},
+	} {
+		for i := range c.heartbeats {
+			for _, size := range s.next(i%paddedEvery == 0) {
+				if size <= c.mtu {
+					s.receive(size)
+				}
+			}
+		}
+		if s.limit() != c.limit {
+			t.Errorf("%s: the limit is %d, want %d", c.sentence, s.limit(), c.limit)
+		}
+	}
+}

@@ -5,11 +5,13 @@ import (
 	"net/netip"
 	"strings"
 	"testing"
+	"time"
 
 	"github.com/vishvananda/netlink"
 	"golang.org/x/sys/unix"
 
 	"github.com/cirque-lb/lb"
+	"github.com/cirque-lb/lb/internal/testing/poll"
 	"github.com/cirque-lb/lb/l4"
 )
 
@@ -88,5 +90,36 @@ func TestTheMTUBehindAHopReachesTheFirstNode(t *testing.T) {
 	old.echo()
 	if n := ingress.count(lb.XDPICMPTooBig); n != reported {
 		t.Errorf("the client got %d more messages", n-reported)
+	}
+}
+
+// The router's port to the ingress drops large frames as they arrive, so no ICMP message reaches that node.
+func TestAPortThatDropsLargePacketsLowersTheMTUOfItsPath(t *testing.T) {
+	t.Parallel()
+	for name, prepare := range map[string]func(*site){"over IPv4": func(*site) {}, "over IPv6": (*site).overIPv6} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			s := newSite(t, 2)
+			ingress, owner := s.nodes[0], s.nodes[1]
+			s.arriveAt(ingress)
+			prepare(s)
+			s.steer(s.only(owner))
+			s.check(s.router.Do(func() error {
+				port, err := netlink.LinkByName(ingress.member.Name)
+				if err != nil {
+					return err
+				}
+				return netlink.LinkSetMTU(port, 1500)
+			}))
+			for _, n := range s.nodes {
+				if !poll.Until(time.Minute, 50*time.Millisecond, func() bool { return n.datapath.Report().MSS <= 1500-48-60 }) {
+					t.Fatalf("%s: %+v", n.member.Name, n.datapath.Report())
+				}
+			}
+			if r := ingress.datapath.Report(); len(r.Problems) != 1 || !strings.Contains(r.Problems[0], "limited to 1500 bytes") {
+				t.Errorf("%+v", r)
+			}
+			s.dial(vip4).echo()
+		})
 	}
 }

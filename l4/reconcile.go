@@ -129,6 +129,11 @@ func (d *Datapath) reconcileTraffic() {
 		return
 	}
 	d.reconcileHost()
+	d.followPaths()
+}
+
+// followPaths updates the next hops, and the limits that depend on their MTUs.
+func (d *Datapath) followPaths() {
 	d.refreshWays()
 	d.refreshNAT()
 	before := d.mss

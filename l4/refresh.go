@@ -43,6 +43,7 @@ func (d *Datapath) refreshNextHops() bool {
 	}
 	clear(d.missing)
 	clear(d.notes)
+	d.narrowed = nil
 	defer d.refreshSearches()
 	if len(d.applied.peers) < 2 && len(d.applied.backends) == 0 {
 		d.peerMTU = 0
@@ -67,6 +68,10 @@ func (d *Datapath) refreshNextHops() bool {
 		}
 		if note := d.kernel.narrow(index, &p, monotonic()); note != "" {
 			d.notes[note] = true
+		}
+		if problem := d.narrowByHeartbeats(&p); problem != "" {
+			d.narrowed = append(d.narrowed, problem)
+			routeMTU = min(routeMTU, int(p.MTU))
 		}
 		if slices.Contains(d.down, address.Addr()) {
 			p.Flags |= bpf.PeerDown

@@ -135,6 +135,6 @@ func (d *Datapath) Report() Report {
 	r.Interfaces, r.MSS = slices.Clone(r.Interfaces), d.mss
 	r.Notes = append(slices.Sorted(maps.Keys(d.notes)), d.silentNotes()...)
 	r.Problems = slices.Concat(r.Problems, d.placed.problems, d.upkeep.problems, d.problems,
-		d.natProblems, d.natShortages(), slices.Sorted(maps.Keys(d.missing)))
+		d.natProblems, d.natShortages(), slices.Sorted(maps.Keys(d.missing)), slices.Sorted(slices.Values(d.narrowed)))
 	return r
 }
