@@ -200,6 +200,13 @@ type Bind struct {
 	Slot [BindSlots]uint16
 }
 
+// Handshakes counts the SYNs to a BindKey on one CPU. The NAT services of a VIP have the port 0.
+type Handshakes struct {
+	Flows     uint64 // a bit for each flow
+	SYNs      uint32
+	Completed uint32 // of NAT services
+}
+
 // Neighbour identifies a VIP that this node announces on an interface.
 type Neighbour struct {
 	VIP     Address

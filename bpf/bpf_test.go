@@ -66,7 +66,7 @@ func TestGoAndCAgreeOnTheMaps(t *testing.T) {
 		{"service", Service{}}, {"backend", Backend{}}, {"traffic", Traffic{}}, {"source_key", SourceKey{}}, {"source", Source{}}, {"limits", Limits{}},
 		{"filter", Filter{}}, {"quic_settings", QUICSettings{}}, {"path_mtu", PathMTU{}}, {"view_mismatch", ViewMismatch{}}, {"allowance", Allowance{}},
 		{"host", Host{}}, {"order", Order{}}, {"query", Query{}}, {"agent", Agent{}}, {"flow_bucket", [FlowWays]FlowEntry{}},
-		{"link", Link{}}, {"neighbour", Neighbour{}}, {"neighbour_reply", NeighbourReply{}},
+		{"handshakes", Handshakes{}}, {"link", Link{}}, {"neighbour", Neighbour{}}, {"neighbour_reply", NeighbourReply{}},
 	} {
 		var s *btf.Struct
 		if err := spec.Types.TypeByName(c.name, &s); err != nil {

@@ -31,6 +31,7 @@ const (
 	datapathMapDropsSampled     = "drops_sampled"
 	datapathMapFilter           = "filter"
 	datapathMapFlows            = "flows"
+	datapathMapHandshakes       = "handshakes"
 	datapathMapHolders          = "holders"
 	datapathMapHosts            = "hosts"
 	datapathMapIcmpSent         = "icmp_sent"
@@ -141,6 +142,7 @@ type datapathMapSpecs struct {
 	DropsSampled     *ebpf.MapSpec `ebpf:"drops_sampled"`
 	Filter           *ebpf.MapSpec `ebpf:"filter"`
 	Flows            *ebpf.MapSpec `ebpf:"flows"`
+	Handshakes       *ebpf.MapSpec `ebpf:"handshakes"`
 	Holders          *ebpf.MapSpec `ebpf:"holders"`
 	Hosts            *ebpf.MapSpec `ebpf:"hosts"`
 	IcmpSent         *ebpf.MapSpec `ebpf:"icmp_sent"`
@@ -215,6 +217,7 @@ type datapathMaps struct {
 	DropsSampled     *ebpf.Map `ebpf:"drops_sampled"`
 	Filter           *ebpf.Map `ebpf:"filter"`
 	Flows            *ebpf.Map `ebpf:"flows"`
+	Handshakes       *ebpf.Map `ebpf:"handshakes"`
 	Holders          *ebpf.Map `ebpf:"holders"`
 	Hosts            *ebpf.Map `ebpf:"hosts"`
 	IcmpSent         *ebpf.Map `ebpf:"icmp_sent"`
@@ -265,6 +268,7 @@ func (m *datapathMaps) Close() error {
 		m.DropsSampled,
 		m.Filter,
 		m.Flows,
+		m.Handshakes,
 		m.Holders,
 		m.Hosts,
 		m.IcmpSent,

@@ -4,6 +4,7 @@
 
 #include "beacon.h"
 #include "flow_owner.h"
+#include "handshake.h"
 #include "holder.h"
 #include "quic_owner.h"
 #include "search.h"
@@ -42,8 +43,10 @@ INLINE int from_client(struct xdp_md *ctx, struct node *node, struct packet *p, 
 	if (to.first == SELF) {
 		converging = unlikely(node->converging_until) && p->kind == KIND_SEGMENT &&
 			     is_converging(node, 0);
-		if (likely(!to.second && !converging))
+		if (likely(!to.second && !converging)) {
+			count_syn(p);
 			return pass_or_drop(flags & SERVED_LOCAL_ONLY ? REASON_LOCAL_ONLY : REASON_LOCAL);
+		}
 		if (has_flow(ctx, p))
 			return pass_or_drop(REASON_FOUND);
 		if (unlikely(flags & SERVED_WITHDRAWN) && to.second && p->kind == KIND_SYN) {

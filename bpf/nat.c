@@ -11,6 +11,7 @@
  * The program runs at the ingress of traffic control, after the XDP program has steered the packet
  * to its owner (nat_owner.h). It is a separate object that only nodes with a NAT service load.
  */
+#include "handshake.h"
 #include "nat_dns.h"
 #include "selection.h"
 #include "vip.h"
@@ -344,8 +345,13 @@ __attribute__((noinline)) int open_flow(__u32 number)
 INLINE void track(struct nat_entry *flow, const struct headers *h)
 {
 	if (!h->tuple.reply) {
-		if (h->flags & ACK && flow->answered && h->ack - flow->syn_ack - 1 < NEAR)
+		if (!flow->established && h->flags & ACK && flow->answered && h->ack - flow->syn_ack - 1 < NEAR) {
+			struct handshakes *counts = handshakes_at(&h->tuple.dst, 0);
+
 			flow->established = 1;
+			if (counts)
+				counts->completed++;
+		}
 		if (h->seq - flow->acknowledged < NEAR)
 			flow->client_reset = !!(h->flags & RST);
 		if (h->flags & FIN)

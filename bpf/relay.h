@@ -7,6 +7,7 @@
 
 #include "decap.h"
 #include "flow_owner.h"
+#include "handshake.h"
 #include "heartbeat.h"
 #include "search.h"
 #include "tunnel_tx.h"
@@ -54,8 +55,10 @@ INLINE int from_peer(struct xdp_md *ctx, struct node *node, struct packet *p)
 	if (unlikely(length != p->length + offset))
 		return pass_or_drop(REASON_BAD_TUNNEL);
 
-	if (p->kind == KIND_SYN ? !half_open_only || last : p->kind == KIND_DATAGRAM && last)
+	if (p->kind == KIND_SYN ? !half_open_only || last : p->kind == KIND_DATAGRAM && last) {
+		count_syn(p);
 		return to_stack(ctx, p, offset, REASON_RECEIVED);
+	}
 	converging = unlikely(differs || node->converging_until) && p->kind == KIND_SEGMENT &&
 		     is_converging(node, differs);
 	if (likely(hops == 1 && !converging))

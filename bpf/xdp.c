@@ -18,6 +18,7 @@
  *	holder.h	step 3 for connections that have outlasted the owners of their row
  *	nat_owner.h	steps 3 and 5 for NAT services
  *	beacon.h	step 3 for the signs of life of nodes that are cut off
+ *	handshake.h	counts the SYNs that steps 3 and 4 pass to the kernel
  *	links.h		step 6 through VLANs, bonds and bridges
  */
 #include "capture.h"

@@ -192,6 +192,7 @@ var helps = map[string]string{
 	"lbd_quic_forwarded_packets_total":               "QUIC packets that a thread received for another one, by result. With CAP_BPF they are rare, and dropped.",
 	"lbd_quic_packets_lost_total":                    "Packets to clients that were lost, of HTTP/3 connections that have ended.",
 	"lbd_quic_address_changes_total":                 "HTTP/3 connections that continued after the client's address changed.",
+	"lbd_tcp_handshakes_total":                       "TCP connections that workers took from the kernel, including rejected ones, by listener.",
 	"lbd_tls_fallbacks_total":                        "TLS connections that stay with crypto/tls and cannot move at an upgrade, by reason.",
 	"lbd_tls_handshake_failures_total":               "Failed TLS handshakes with clients, by reason.",
 	"lbd_worker_goroutines":                          "Goroutines of the workers.",

@@ -173,6 +173,17 @@ type PinnedFlow struct {
 	Client netip.AddrPort
 }
 
+// Handshakes counts the attempts of clients to open TCP connections on this node.
+type Handshakes struct {
+	Flows           uint64 // the hash of each flow with a SYN sets one bit
+	SYNs, Completed uint64
+}
+
+// Plus returns the sum of two counts.
+func (h Handshakes) Plus(o Handshakes) Handshakes {
+	return Handshakes{h.Flows | o.Flows, h.SYNs + o.SYNs, h.Completed + o.Completed}
+}
+
 // SourceLimits bounds the packets and SYNs that one source may send per second; 0:
 // no limit.
 type SourceLimits struct{ Packets, SYNs int }

@@ -66,7 +66,7 @@ func switched(onNode bool, program, cause, end string) func(*site, string, bool)
 }
 
 var faults = []fault{
-	{"the tunnel's port is filtered", "does not reply to the heartbeats", filtered("private", "egress", 6080)},
+	{"the tunnel's port is filtered", "does not reply to the heartbeats", filtered("private", "egress", "dport 6080 0xffff")},
 	{"XDP cannot attach", "another XDP program", (*site).occupyXDP},
 	{"the public link fails", "eth0 has no link", switched(false, "ip", "link set NODE down", "link set NODE up")},
 	{"the public port drops all frames", "does not respond on eth0",
@@ -75,8 +75,9 @@ var faults = []fault{
 	{"the link to the backends fails", "no backend of the pool", switched(false, "ip", "link set NODE-back down", "link set NODE-back up")},
 	{"the backends' port drops all frames", "no backend of the pool",
 		switched(false, "ip", "link set NODE-back nomaster", "link set NODE-back master back")},
-	{"a firewall drops a checked port", "no backend of the pool app", filtered("back", "ingress", 8080)},
-	{"a firewall drops an unchecked port", "no backend of the pool unchecked", filtered("back", "ingress", 8081)},
+	{"a firewall drops a checked port", "no backend of the pool app", filtered("back", "ingress", "dport 8080 0xffff")},
+	{"a firewall drops an unchecked port", "no backend of the pool unchecked", filtered("back", "ingress", "dport 8081 0xffff")},
+	{"the public port may not send from the VIP", "no handshake at", filtered("", "ingress", "src "+vip)},
 }
 
 func run(ctx context.Context, lbd, lbctl, only string) error {

@@ -179,17 +179,17 @@ func (s *site) problem(node, reason string) (line string, err error) {
 	return line, nil
 }
 
-// filtered returns a fault in which a switch drops the packets to a port: those that leave it for the node (egress), or that
-// come from the node (ingress).
-func filtered(bridge, direction string, port int) func(*site, string, bool) error {
+// filtered returns a fault in which a switch drops the packets that match: those that leave it for the node (egress), or that
+// come from the node (ingress). The public bridge has no name.
+func filtered(bridge, direction, match string) func(*site, string, bool) error {
 	return func(s *site, node string, broken bool) error {
-		dev := node + "-" + bridge
+		dev := strings.TrimSuffix(node+"-"+bridge, "-")
 		if !broken {
 			return lan.Command(s.Bridge, "tc", "qdisc del dev %s clsact", dev)
 		}
 		const drop = "action mirred egress redirect dev lo" // more kernels have this action than "drop"
 		return errors.Join(lan.Command(s.Bridge, "tc", "qdisc add dev %s clsact", dev),
-			lan.Command(s.Bridge, "tc", "filter add dev %s %s protocol ip u32 match ip dport %d 0xffff %s", dev, direction, port, drop))
+			lan.Command(s.Bridge, "tc", "filter add dev %s %s protocol ip u32 match ip %s %s", dev, direction, match, drop))
 	}
 }
 

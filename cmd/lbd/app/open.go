@@ -24,6 +24,7 @@ import (
 	"github.com/cirque-lb/lb/cmd/lbd/internal/journal"
 	"github.com/cirque-lb/lb/cmd/lbd/internal/listen"
 	"github.com/cirque-lb/lb/cmd/lbd/internal/node"
+	"github.com/cirque-lb/lb/cmd/lbd/internal/readiness"
 	"github.com/cirque-lb/lb/cmd/lbd/internal/sharedconfig"
 	"github.com/cirque-lb/lb/cmd/lbd/internal/supervisor"
 	"github.com/cirque-lb/lb/config"
@@ -131,6 +132,7 @@ func (d *daemon) open() error {
 	d.monitor = health.New(health.Options{Changed: d.healthChanged, Served: workers.Served, Excluded: d.isExcluded, ProbePath: d.probePath, DialPath: d.dialPath})
 	d.loadHealthFile()
 	d.discovery = discover.New(discover.Options{Note: note})
+	d.handshakes = readiness.NewHandshakes((&handshakeCounter{daemon: d}).take, func() { d.node.Wake() })
 	if c.Cluster != nil {
 		d.identity = d.bootID()
 		if d.cluster, err = openCluster(c, keys, d.identity, d.log, note); err != nil {
@@ -231,6 +233,7 @@ func (d *daemon) nodeOptions(pathless error) node.Options {
 	if d.datapath != nil {
 		o.Datapath = d.datapath
 	}
+	o.Readiness = d.handshakes
 	if d.cluster != nil {
 		o.Cluster, o.Readiness = d.cluster, d.readiness
 		if d.handover == nil { // the previous binary was up to date

@@ -22,8 +22,9 @@ func (d *daemon) openReadiness(note func(lb.Event)) (err error) {
 	}
 	d.readiness = readiness.New(readiness.Options{
 		Node: d.config.Node.Name, Cluster: d.cluster, Health: d.monitor, Network: d.uplink, View: d.readinessView, Down: d.downPeers,
-		Loads: func() []stats.BackendLoad { return d.supervisor.Stats().Backends },
-		Note:  note, Changed: func() { d.node.Wake() }, Marker: filepath.Join(d.config.Node.RunDir, "withdrawn"), Log: d.log,
+		Handshakes: d.handshakes,
+		Loads:      func() []stats.BackendLoad { return d.supervisor.Stats().Backends },
+		Note:       note, Changed: func() { d.node.Wake() }, Marker: filepath.Join(d.config.Node.RunDir, "withdrawn"), Log: d.log,
 		Suspect: d.datapath != nil && d.supervisor.Supervisor.Adopted() == nil && d.detached(d.datapath.Fastpath()) != "",
 	})
 	return nil

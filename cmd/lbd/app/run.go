@@ -72,6 +72,7 @@ type daemon struct {
 	readiness  *readiness.Controller  // nil: standalone node
 	quorum     *etcdmember.Manager    // nil: standalone node
 	uplink     *readiness.Prober      // of readiness
+	handshakes *readiness.Handshakes
 	speaker    *bgp.Speaker
 	node       *node.Node
 	audit      *admin.AuditLog
@@ -163,6 +164,7 @@ func (d *daemon) serve() (next *os.File, err error) {
 	ended := make(chan error, 1)
 	d.run("monitor", func() error { return errors.Join(d.monitor.Run(ctx), d.paths.Close()) })
 	d.run("health file", func() error { return d.runHealthFile(ctx) })
+	d.run("handshakes", func() error { return d.runHandshakes(ctx) })
 	d.runAdmin(ctx)
 	d.runShared(ctx)
 	owner, stopNode := context.WithCancel(ctx)

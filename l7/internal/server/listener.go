@@ -23,9 +23,10 @@ type acceptor struct {
 	listener  string
 	bind      netip.AddrPort // of the listener, when it last had the address of the socket
 	ln        *loop.Listener
-	openCount *atomic.Int64 // open connections of the listener in this process
-	key       uint64        // of the listener in Server.counts
-	info      *ListenerInfo // of the last client, reused while it stays the same
+	openCount *atomic.Int64  // open connections of the listener in this process
+	accepted  *atomic.Uint64 // all its connections, also rejected ones
+	key       uint64         // of the listener in Server.counts
+	info      *ListenerInfo  // of the last client, reused while it stays the same
 }
 
 // listen starts to accept connections on fd, and owns fd from then on.
@@ -47,6 +48,8 @@ func (t *Thread) listen(listener string, fd int) error {
 func (a *acceptor) setListener(name string) {
 	srv := a.thread.Server
 	a.listener, a.openCount, a.key = name, srv.OpenCounter(name), srv.counts.names.Key(name)
+	n, _ := srv.handshakes.LoadOrStore(name, new(atomic.Uint64))
+	a.accepted = n.(*atomic.Uint64)
 	if l := srv.View.Load().Listeners[name]; l != nil {
 		a.bind = l.Config.Bind
 	}
@@ -65,6 +68,7 @@ func (t *Thread) unlisten(fd int) {
 
 // Accepted implements loop.Acceptor.
 func (a *acceptor) Accepted(fd int, peer netip.AddrPort) {
+	a.accepted.Add(1)
 	t := a.thread
 	v := t.Engine.View.Load()
 	l := v.Listeners[a.listener]

@@ -27,6 +27,7 @@ type Server struct {
 
 	Connections       atomic.Int64 // open client connections of this process
 	open              sync.Map     // the same by listener: string -> *atomic.Int64
+	handshakes        sync.Map     // by listener: *atomic.Uint64
 	counts            connectionCounts
 	protection        atomic.Pointer[protection]
 	BackendDescriptor atomic.Int64 // file descriptors from this number on are reserved for backends
@@ -132,6 +133,12 @@ func (srv *Server) AddStats(s *stats.Stats) {
 		telemetry.Counter("lbd_accept_pauses_total", pauses),
 		stats.Sample{Name: "lbd_quic_connections", Gauge: true, Value: float64(open)},
 		telemetry.Counter("lbd_quic_packets_lost_total", lost))
+	srv.handshakes.Range(func(name, n any) bool {
+		s.Samples = append(s.Samples, stats.Sample{
+			Name: "lbd_tcp_handshakes_total", Labels: []string{"listener", name.(string)}, Value: float64(n.(*atomic.Uint64).Load()),
+		})
+		return true
+	})
 }
 
 // Timeouts of client connections. A listener can replace the first two.

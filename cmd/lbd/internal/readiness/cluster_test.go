@@ -3,6 +3,7 @@ package readiness
 import (
 	"context"
 	"log/slog"
+	"math/rand/v2"
 	"net/netip"
 	"path/filepath"
 	"slices"
@@ -26,6 +27,8 @@ type pair struct {
 	silent map[string]bool // by node: the next hop to its backends
 	routed string          // the node that has a gateway to the backends
 	events []string
+	load   load
+	random *rand.Rand
 }
 
 // host is the view of one node.
@@ -73,13 +76,18 @@ func (p *pair) start(t *testing.T, name, dir string) (c *Controller, stop func()
 		VIPs: []netip.Addr{netip.MustParseAddr("192.0.2.10")}, Members: []steering.Member{{Name: "a", Weight: 1}, {Name: "b", Weight: 1}},
 		Config: &config.Config{Pools: []*config.Pool{{Name: "app", Check: &config.Check{}, Backends: []*config.Backend{{Address: "10.0.0.21:80", Weight: 1}}}}},
 	}
+	p.mu.Lock()
+	p.random = rand.New(rand.NewPCG(1, 2))
+	p.mu.Unlock()
+	handshakes := NewHandshakes(h.take, func() {})
 	c = New(Options{
 		Node: name, Cluster: h, Health: h, Network: h, View: func() View { return view }, Down: func() []netip.Addr { return nil },
-		Note: h.note, Changed: func() {}, Marker: filepath.Join(dir, name), Log: slog.New(slog.DiscardHandler),
+		Handshakes: handshakes, Note: h.note, Changed: func() {}, Marker: filepath.Join(dir, name), Log: slog.New(slog.DiscardHandler),
 	})
 	ctx, cancel := context.WithCancel(t.Context())
 	var running sync.WaitGroup
 	running.Go(func() { c.Run(ctx) })
+	running.Go(func() { handshakes.Run(ctx) })
 	return c, func() { cancel(); running.Wait() }
 }
 

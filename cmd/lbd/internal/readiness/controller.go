@@ -32,16 +32,17 @@ var reportTopic = gossip.Topic[report]{Spec: gossip.Readiness}
 
 // Options are the parts that a Controller uses. All are required.
 type Options struct {
-	Node    string
-	Cluster Cluster
-	Health  Health
-	Network Network
-	View    func() View
-	Loads   func() []stats.BackendLoad // the counters of the workers
-	Down    func() []netip.Addr        // peers that do not reply to heartbeats; none if this node has no XDP program
-	Note    func(lb.Event)             // receives an event after each change of State.Withdrawn
-	Changed func()                     // is called after each change of State
-	Marker  string                     // path of the file that exists while the node is withdrawn, for the next process
+	Node       string
+	Cluster    Cluster
+	Health     Health
+	Network    Network
+	Handshakes *Handshakes // its caller runs it
+	View       func() View
+	Loads      func() []stats.BackendLoad // the counters of the workers
+	Down       func() []netip.Addr        // peers that do not reply to heartbeats; none if this node has no XDP program
+	Note       func(lb.Event)             // receives an event after each change of State.Withdrawn
+	Changed    func()                     // is called after each change of State
+	Marker     string                     // path of the file that exists while the node is withdrawn, for the next process
 	// Suspect: the node joins with a known fault. It starts as withdrawn, so that it gets no rows before a peer has confirmed that.
 	Suspect bool
 	Log     *slog.Logger
@@ -127,7 +128,7 @@ type Controller struct {
 func New(o Options) *Controller {
 	_, err := os.Stat(o.Marker)
 	c := &Controller{o: o, wake: make(chan struct{}, 1)}
-	c.measurer = measurer{network: o.Network, health: o.Health, ports: newPortProber(c.Wake)}
+	c.measurer = measurer{network: o.Network, health: o.Health, ports: newPortProber(c.Wake), handshakes: o.Handshakes}
 	c.state.Store(&State{Withdrawn: err == nil || o.Suspect})
 	return c
 }
@@ -193,6 +194,9 @@ func (c *Controller) step(ctx context.Context, measure bool) bool {
 	in.results, in.probeTargets = c.measurer.results, c.measurer.probeTargets
 	own, result, fresh := c.tracker.step(in, time.Now())
 	c.measurer.repeat(fresh)
+	if !result.Withdrawn {
+		result.Problems = append(result.Problems, c.o.Handshakes.State().Problems...)
+	}
 	c.store(result)
 	c.publish(own)
 	return len(fresh) > 0

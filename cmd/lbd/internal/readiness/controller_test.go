@@ -35,7 +35,7 @@ func TestOnlyANodeWithVIPsReportsFaults(t *testing.T) {
 	pools := []*config.Pool{{Name: "app", Backends: []*config.Backend{{Address: "10.0.0.21:80"}}}}
 	b := steering.Member{Name: "b", Address: netip.MustParseAddr("10.0.0.12")}
 	for _, vips := range [][]netip.Addr{nil, {netip.MustParseAddr("192.0.2.10")}} {
-		c := New(Options{Node: "a", Cluster: silentHost{}, Health: silentHost{}, Network: silentHost{},
+		c := New(Options{Node: "a", Cluster: silentHost{}, Health: silentHost{}, Network: silentHost{}, Handshakes: NewHandshakes(nil, nil),
 			Down: func() []netip.Addr { return []netip.Addr{b.Address} }})
 		view := View{Config: &config.Config{Pools: pools}, VIPs: vips, Detached: "eth0: busy", Members: []steering.Member{b}}
 		peers := c.peers(view)
@@ -90,7 +90,7 @@ func TestANodeThatAloneLacksANameOfAFirstPoolWithdraws(t *testing.T) {
 		if resolves {
 			p.Backends = append(p.Backends, named)
 		}
-		m := measurer{network: silentHost{}, health: upHealth{up: up}}
+		m := measurer{network: silentHost{}, health: upHealth{up: up}, handshakes: NewHandshakes(nil, nil)}
 		m.measure(View{Config: &config.Config{Pools: []*config.Pool{p}}, VIPs: []netip.Addr{netip.MustParseAddr("192.0.2.10")},
 			Unresolved: map[string]bool{named.Name: !resolves}}, nil, now)
 		return m.results

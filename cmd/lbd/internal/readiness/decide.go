@@ -9,7 +9,7 @@
 // whatever order the nodes detect it; and neither does a crash or a partition, because these prevent the
 // confirmation.
 //
-// Start at decide, which has the rules. tracker.go adds time, and Controller measures.
+// Start at decide, which has the rules. tracker.go adds time, and Controller measures. handshakes.go judges the traffic itself.
 //
 // The daemon calls New and Controller.Run, and the node reads Controller.State after each Options.Changed.
 package readiness
@@ -27,15 +27,16 @@ type Check string
 
 // The checks. Those of a pool or a path end with its name.
 const (
-	linkCheck   Check = "link"   // the interfaces and gateways towards clients work
-	pathCheck   Check = "link "  // a part of linkCheck, see UplinkStatus
-	route4Check Check = "route4" // replies from IPv4 VIPs have a default route
-	route6Check Check = "route6"
-	xdpCheck    Check = "xdp"    // every interface of the fast path has its program
-	poolCheck   Check = "pool "  // at least one backend is reachable
-	portCheck   Check = "port "  // at least one backend accepts connections at a port that no check covers
-	nameCheck   Check = "name "  // a host name in a pool with balance: first has an address
-	tunnelCheck Check = "tunnel" // in Report.Confirms only: the node has read that it is unreachable
+	linkCheck      Check = "link"   // the interfaces and gateways towards clients work
+	pathCheck      Check = "link "  // a part of linkCheck, see UplinkStatus
+	route4Check    Check = "route4" // replies from IPv4 VIPs have a default route
+	route6Check    Check = "route6"
+	xdpCheck       Check = "xdp"    // every interface of the fast path has its program
+	poolCheck      Check = "pool "  // at least one backend is reachable
+	portCheck      Check = "port "  // at least one backend accepts connections at a port that no check covers
+	nameCheck      Check = "name "  // a host name in a pool with balance: first has an address
+	handshakeCheck Check = "tcp "   // a listener, or the NAT services of a VIP, complete handshakes
+	tunnelCheck    Check = "tunnel" // in Report.Confirms only: the node has read that it is unreachable
 )
 
 // pool returns the pool of a check, if the check is of a kind.
@@ -65,7 +66,7 @@ func (c Check) severity() severity {
 	case c == xdpCheck:
 		return lostXDP
 	case strings.HasPrefix(string(c), string(poolCheck)), strings.HasPrefix(string(c), string(portCheck)),
-		strings.HasPrefix(string(c), string(nameCheck)):
+		strings.HasPrefix(string(c), string(nameCheck)), strings.HasPrefix(string(c), string(handshakeCheck)):
 		return lostPool
 	}
 	return healthy // of a newer version

@@ -41,9 +41,10 @@ type Health interface {
 
 // measurer runs the checks of a node.
 type measurer struct {
-	network Network
-	health  Health
-	ports   *portProber
+	network    Network
+	health     Health
+	ports      *portProber
+	handshakes *Handshakes
 
 	results      map[Check]result
 	probeTargets []netip.Addr
@@ -84,6 +85,7 @@ func (m *measurer) measure(v View, peers map[string]peer, now time.Time) {
 	m.measurePools(v, wanted, now)
 	m.measurePaths(v, wanted)
 	m.measureNames(v, now)
+	m.handshakes.measure(wanted, m.results)
 }
 
 // measureNames adds the results of the host names in pools with balance: first. A node that lacks one would write to another

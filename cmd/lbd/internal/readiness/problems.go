@@ -4,6 +4,7 @@ import (
 	"fmt"
 	"maps"
 	"slices"
+	"strings"
 
 	"github.com/cirque-lb/lb/cmd/internal/words"
 	"github.com/cirque-lb/lb/internal/api"
@@ -17,13 +18,20 @@ func (t *tracker) problems(all reports, out decision, s State) (problems []api.P
 	if s.Withdrawn {
 		names = append([]string{t.self}, names...)
 	}
+	stalled := map[string]string{}
 	for _, name := range names {
 		text, do := "no other node confirms a fault now", "wait: it returns after 5 s without one, or after up to 80 s if it has relapsed"
 		if out[name] != nil {
 			text, do = all.explain(name, out[name])
+			if c := out[name][0]; strings.HasPrefix(string(c), string(handshakeCheck)) {
+				stalled[name] = all[name].Faults[c]
+			}
+		} else if at := t.stalled[name]; at != "" { // without SYNs, the end of the fault shows nothing
+			text, do, stalled[name] = "it completed no handshake at "+at+", and returns on trial within 80 s", handshakeFix, at
 		}
 		problems = append(problems, api.Problem{Subject: "node " + name, Text: "is withdrawn and gets no new connections: " + text, Do: do})
 	}
+	t.stalled = stalled
 	own := all[t.self]
 	if _, fails := own.Faults[linkCheck]; fails && !s.Withdrawn {
 		text, do := all.explain(t.self, []Check{linkCheck})
@@ -48,6 +56,9 @@ func (all reports) explain(name string, causes []Check) (text, do string) {
 	}
 	if _, is := causes[0].pool(nameCheck); is {
 		return "it has no address for " + detail + ", and other nodes have one", "compare /etc/hosts and /etc/resolv.conf of the nodes"
+	}
+	if _, is := causes[0].pool(handshakeCheck); is {
+		return "it completes no handshake at " + detail + ", and other nodes do", handshakeFix
 	}
 	switch causes[0] {
 	case route4Check, route6Check:

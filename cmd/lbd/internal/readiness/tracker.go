@@ -80,6 +80,7 @@ type tracker struct {
 	confirmed map[Check]time.Time     // since when each fault of this node is a reason to withdraw
 	listed    map[string]time.Time    // since when each peer is a live member
 	down      map[string]time.Time    // since when each does not reply to heartbeats
+	stalled   map[string]string       // by withdrawn member: where it completed no handshake, if that was its last cause
 
 	withdrawn bool
 	lastCause time.Time     // of the withdrawal

@@ -1,0 +1,145 @@
+package readiness
+
+import (
+	"math/rand/v2"
+	"net/netip"
+	"slices"
+	"strings"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/cirque-lb/lb/internal/steering"
+)
+
+var web = netip.MustParseAddrPort("192.0.2.10:443")
+
+// load is the traffic to a VIP in each interval.
+type load struct {
+	clients   float64  // probability of each of 20 clients
+	flood     int      // flows that send a SYN, and complete no handshake
+	oneFlow   int      // SYNs of a single flow, whose row is that of b
+	broken    []string // nodes that complete no handshake
+	withdrawn bool     // b gets no SYNs
+}
+
+// at returns the half of the traffic that the rows give to a node.
+func (l load) at(node string, random *rand.Rand) (h steering.Handshakes) {
+	if node == "b" && l.withdrawn {
+		return h
+	}
+	open := func(completes bool) {
+		if random.IntN(2) == 0 {
+			return
+		}
+		c := steering.Handshakes{Flows: 1 << random.IntN(64), SYNs: 1}
+		if completes {
+			c.Completed = 1
+		}
+		h = h.Plus(c)
+	}
+	for range 20 {
+		if random.Float64() < l.clients {
+			open(!slices.Contains(l.broken, node))
+		}
+	}
+	for range l.flood {
+		open(false)
+	}
+	if node == "b" && l.oneFlow > 0 {
+		h = h.Plus(steering.Handshakes{Flows: 1, SYNs: uint64(l.oneFlow)})
+	}
+	return h
+}
+
+func (h host) take(bool) map[netip.AddrPort]steering.Handshakes {
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	return map[netip.AddrPort]steering.Handshakes{web: h.load.at(h.name, h.random)}
+}
+
+func (p *pair) runWith(l load, d time.Duration) []string {
+	p.mu.Lock()
+	p.load = l
+	p.mu.Unlock()
+	return p.run(d, nil)
+}
+
+func TestANodeThatAloneCompletesNoHandshakeWithdraws(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		p, dir := &pair{}, t.TempDir()
+		a, stopA := p.start(t, "a", dir)
+		defer stopA()
+		_, stopB := p.start(t, "b", dir)
+		defer stopB()
+		for _, c := range []struct {
+			sentence string
+			load     load
+			time     time.Duration
+			events   []string
+			problem  string // of a
+		}{
+			{"no fault", load{clients: 1}, 10 * time.Second, nil, ""},
+			{"a common fault", load{clients: 1, broken: []string{"a", "b"}}, time.Minute, nil, "receives SYNs on this node"},
+			{"its end", load{clients: 1}, 10 * time.Second, nil, ""},
+			{"a fault of b", load{clients: 1, broken: []string{"b"}}, 8 * time.Second, []string{"node.withdrawn b"}, "completes no handshake at " + web.String()},
+			{"the time without SYNs", load{clients: 1, withdrawn: true}, 13 * time.Second, nil, "returns on trial"},
+			{"the end of the hold-down time", load{clients: 1, withdrawn: true}, 10 * time.Second, []string{"node.returned b"}, ""},
+		} {
+			got, problems := p.runWith(c.load, c.time), a.State().Problems
+			if !slices.Equal(got, c.events) || (problems == nil) != (c.problem == "") || problems != nil && !strings.Contains(problems[0].Text, c.problem) {
+				t.Errorf("%s: events %q, problems %+v", c.sentence, got, problems)
+			}
+		}
+	})
+}
+
+func TestAFloodOfSYNsWithdrawsNoNode(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		p, dir := &pair{}, t.TempDir()
+		for _, name := range []string{"a", "b"} {
+			_, stop := p.start(t, name, dir)
+			defer stop()
+		}
+		for _, l := range []load{
+			{flood: 100},
+			{flood: 100, clients: 1},
+			{flood: 100, clients: 0.02},
+			{flood: 2, clients: 0.05},
+			{oneFlow: 1e6, clients: 0.05},
+			{oneFlow: 1e6, clients: 1},
+		} {
+			if got := p.runWith(l, 5*time.Minute); got != nil {
+				t.Errorf("%+v: events %q", l, got)
+			}
+		}
+	})
+}
+
+// Each of these histories of b and its peer a has one reason against a withdrawal. Random traffic reaches them too rarely.
+func TestAFaultNeedsManyFlowsAndAPeerWithoutAFlood(t *testing.T) {
+	const many = 1<<faultFlows - 1
+	for _, c := range []struct {
+		sentence string
+		a, b     steering.Handshakes // in each interval
+		confirms bool
+	}{
+		{"a real fault", steering.Handshakes{SYNs: 10, Completed: 9}, steering.Handshakes{Flows: many, SYNs: 10}, true},
+		{"a flood of few flows", steering.Handshakes{SYNs: 10, Completed: 10}, steering.Handshakes{Flows: 0b111, SYNs: 1e6}, false},
+		{"a flood at both, and clients by chance only at a", steering.Handshakes{SYNs: 1e6, Completed: 10}, steering.Handshakes{Flows: many, SYNs: 1e6}, false},
+		{"a flood at b, which still serves", steering.Handshakes{SYNs: 10, Completed: 10}, steering.Handshakes{Flows: many, SYNs: 1e6, Completed: 1}, false},
+		{"clients on the host a", steering.Handshakes{Completed: 10}, steering.Handshakes{Flows: many, SYNs: 10}, false},
+	} {
+		resultOf := func(counts steering.Handshakes) result {
+			h, now := NewHandshakes(nil, func() {}), time.Unix(1, 0)
+			for range 10 {
+				h.add(map[netip.AddrPort]steering.Handshakes{web: counts}, now, now.Add(measureEvery))
+				now = now.Add(measureEvery)
+			}
+			return h.latest.Load().checks[handshakeCheck+Check(web.String())]
+		}
+		if a, b := resultOf(c.a), resultOf(c.b); (b.failed && !a.passed.IsZero()) != c.confirms {
+			t.Errorf("%s: a has %+v, b has %+v", c.sentence, a, b)
+		}
+	}
+}
