@@ -53,7 +53,7 @@ type ProbeResult struct {
 type UplinkStatus struct {
 	ProbeResult
 	// paths has parts of Result, by names that are equal on all nodes: lan0, lan1 and so on for UplinkTargets.Announce, gateway4,
-	// gateway6, routers and static. The path neighbours is no part of Result: it is a fault only if another node passes it.
+	// gateway6, routers and static.
 	paths map[string]ProbeResult
 	// routed has one VIP per IP version: the first without a default route (false), or else any (true).
 	routed map[netip.Addr]bool
@@ -109,54 +109,7 @@ func (p *Prober) Probe(t UplinkTargets, now time.Time) UplinkStatus {
 	} else if len(t.announce) == 0 {
 		p.path("static")(p.checkStatic(t.fastpath, gateways))
 	}
-	if len(t.announce) > 0 {
-		p.status.paths["neighbours"] = ProbeResult{passed: now}.with(now, p.checkNeighbours(t))
-	}
 	return p.status
-}
-
-// checkNeighbours finds that replies to the LAN have no route, as after the removal of its address from a host without a
-// default route. Nodes in different LANs all fail this check.
-func (p *Prober) checkNeighbours(t UplinkTargets) error {
-	for _, is4 := range []bool{true, false} {
-		other := func(a netip.Addr) bool { return a.Is4() != is4 }
-		vips, hosts := slices.DeleteFunc(slices.Clone(t.vips), other), slices.DeleteFunc(slices.Clone(t.probeTargets), other)
-		if len(vips) == 0 || len(hosts) == 0 {
-			continue
-		}
-		if lost := p.unrouted(hosts, vips[0], t.announce); lost.IsValid() {
-			return fmt.Errorf("it has no route to %s, in the network of the VIPs", lost)
-		}
-	}
-	return nil
-}
-
-// unrouted returns one of some hosts if none has a route from a VIP. If another node has found this one among its neighbours,
-// only hosts in the networks of the interfaces count: the others may be in a second network of that node.
-func (p *Prober) unrouted(hosts []netip.Addr, vip netip.Addr, interfaces []string) netip.Addr {
-	var lost []netip.Addr
-	for _, a := range hosts {
-		if h, err := p.route(a, vip); err != nil {
-			lost = append(lost, a)
-		} else if !h.local {
-			return netip.Addr{}
-		}
-	}
-	var own []netip.Prefix
-	for _, name := range interfaces {
-		link, _ := p.linkNamed(name)
-		if link == nil || link.Attrs().MasterIndex != 0 { // checkLAN reports the former, and a VRF has routes of its own
-			return netip.Addr{}
-		}
-		own = append(own, p.prefixes(link)...)
-	}
-	slices.SortFunc(lost, netip.Addr.Compare)
-	for _, a := range lost {
-		if len(lost) == len(hosts) || sourceFor(a, own).Contains(a) {
-			return a
-		}
-	}
-	return netip.Addr{}
 }
 
 // path returns a function that merges the result of a check into a path and into the status.

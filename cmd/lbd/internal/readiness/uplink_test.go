@@ -224,24 +224,6 @@ func TestABackendBehindAGatewayIsNotAdjacent(t *testing.T) {
 	}))
 }
 
-func TestRepliesToTheLANNeedARoute(t *testing.T) {
-	s := newSite(t)
-	targets := UplinkTargets{vips: []netip.Addr{vip4}, announce: []string{"eth0"}, probeTargets: []netip.Addr{
-		netip.MustParseAddr("10.0.0.1"), netip.MustParseAddr("10.0.0.11"),
-	}}
-	for _, c := range []struct{ command, fault string }{
-		{"link set eth0 up", ""},
-		{"route del 10.0.0.0/24", "it has no route to 10.0.0.1, in the network of the VIPs"},
-		{"addr del 10.0.0.11/24 dev eth0", "it has no route to 10.0.0.1, in the network of the VIPs"},
-		{"route add default via 10.1.0.1", ""},
-	} {
-		s.ip(s.node, c.command)
-		if got := s.await(targets, "").paths["neighbours"]; got.fault != c.fault || got.passed.IsZero() != (c.fault != "") {
-			t.Errorf("after %s: %+v", c.command, got)
-		}
-	}
-}
-
 func TestEachPathHasAResultOfItsOwn(t *testing.T) {
 	s, targets := newSite(t), UplinkTargets{vips: []netip.Addr{vip4}, announce: []string{"eth0"}}
 	s.ip(s.node, "route add default via 10.1.0.2")
