@@ -12,7 +12,7 @@ import (
 
 // Times and bounds of the tracker.
 const (
-	firstHoldDown = 5 * time.Second // without a fault, before a withdrawn node returns; it doubles if the node withdraws again
+	firstHoldDown = 5 * time.Second // without a fault, before a withdrawn node returns; it doubles if a cause repeats
 	maxHoldDown   = 80 * time.Second
 	forgetFlaps   = 10 * time.Minute // in service, after which the hold-down time is the first one again
 
@@ -83,15 +83,16 @@ type tracker struct {
 	stalled   map[string]string       // by withdrawn member: where it completed no handshake, if that was its last cause
 
 	withdrawn bool
-	lastCause time.Time     // of the withdrawal
-	returned  time.Time     // end of the last withdrawal
-	holdDown  time.Duration // of the current or last withdrawal
+	lastCause time.Time      // of the withdrawal
+	returned  time.Time      // end of the last withdrawal
+	holdDown  time.Duration  // of the current or last withdrawal
+	causes    map[Check]bool // of the withdrawals since the hold-down time was the first one, at most maxFaults
 }
 
 // newTracker returns the tracker of a node. withdrawn is the state of the previous process, which lasts for the hold-down
 // time, in which the new one measures.
 func newTracker(self string, withdrawn bool, now time.Time) *tracker {
-	return &tracker{self: self, started: now, withdrawn: withdrawn, lastCause: now, holdDown: firstHoldDown}
+	return &tracker{self: self, started: now, withdrawn: withdrawn, lastCause: now, holdDown: firstHoldDown, causes: map[Check]bool{}}
 }
 
 // step applies an input. fresh lists the checks that a peer has just reported or confirmed, which this node should repeat soon.
@@ -118,7 +119,7 @@ func (t *tracker) step(in input, now time.Time) (own report, s State, fresh []Ch
 			serving = append(serving, name)
 		}
 	}
-	t.transition(lasts, serving != nil, now)
+	t.transition(causes, lasts, serving != nil, now)
 
 	own.Withdrawn = t.withdrawn
 	candidates[t.self] = own
@@ -153,15 +154,20 @@ func (t *tracker) outlasts(causes []Check, in input, now time.Time) (lasts bool,
 
 // transition withdraws the node or returns it to service. A node withdraws only after another one has rows, and returns at
 // once if it is the last.
-func (t *tracker) transition(caused, othersServe bool, now time.Time) {
+func (t *tracker) transition(causes []Check, caused, othersServe bool, now time.Time) {
 	if caused {
 		t.lastCause = now
 	}
 	switch {
 	case !t.withdrawn && caused && othersServe:
-		t.withdrawn, t.holdDown = true, min(2*t.holdDown, maxHoldDown)
+		t.withdrawn = true
 		if t.returned.IsZero() || now.Sub(t.returned) >= forgetFlaps {
-			t.holdDown = firstHoldDown
+			t.holdDown, t.causes = firstHoldDown, map[Check]bool{}
+		} else if t.causes[causes[0]] || len(t.causes) >= maxFaults {
+			t.holdDown = min(2*t.holdDown, maxHoldDown)
+		}
+		if len(t.causes) < maxFaults {
+			t.causes[causes[0]] = true
 		}
 	case t.withdrawn && (!othersServe || now.Sub(t.lastCause) >= t.holdDown):
 		t.withdrawn, t.returned = false, now

@@ -79,6 +79,20 @@ func TestANodeThatRelapsesStaysWithdrawnForLonger(t *testing.T) {
 	}
 }
 
+func TestAnotherFaultIsNoRelapse(t *testing.T) {
+	now := time.Unix(1, 0)
+	tr := newTracker("a", false, now)
+	var got []time.Duration
+	for _, c := range []Check{linkCheck, xdpCheck, modelPool, xdpCheck, linkCheck, route4Check} {
+		tr.transition([]Check{c}, true, true, now)
+		now, got = now.Add(tr.holdDown), append(got, tr.holdDown)
+		tr.transition(nil, false, true, now)
+	}
+	if got := fmt.Sprint(got); got != "[5s 5s 5s 10s 20s 20s]" {
+		t.Errorf("the node returns after %s", got)
+	}
+}
+
 func TestTheNextProcessStaysWithdrawnWhileItMeasures(t *testing.T) {
 	m := newModel(1, planted{})
 	n := m.nodes[0]
