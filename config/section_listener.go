@@ -230,10 +230,10 @@ type Service struct {
 	Bind ServiceBind `yaml:"bind" need:"true"`
 	// Transport protocol.
 	Protocol string `yaml:"protocol" default:"tcp" one:"tcp|udp"`
-	// Encapsulation of packets to backends. `ipip` is IP in IP, `gue` is UDP, and `l2` is none, for
+	// Encapsulation of packets to backends. `gue` is UDP, `ipip` is IP in IP, and `l2` is none, for
 	// backends in the same LAN. `nat` translates addresses and ports instead: backends need no
 	// agent, see the address of a node, and reply through that node.
-	Forward string `yaml:"forward" default:"ipip" one:"ipip|gue|l2|nat"`
+	Forward string `yaml:"forward" default:"gue" one:"ipip|gue|l2|nat"`
 	// `client` sends all flows of a client address to one backend. Default: each flow is
 	// assigned by addresses and ports.
 	Affinity string `yaml:"affinity" one:"client"`
