@@ -153,6 +153,21 @@ func TestTheProgramsLoad(t *testing.T) {
 	}
 }
 
+func TestTheProgramsAtTracepointsLoad(t *testing.T) {
+	if os.Geteuid() != 0 {
+		t.Skip("loading programs needs root")
+	}
+	spec, err := DriverDropsSpec(1)
+	if err != nil {
+		t.Fatal(err)
+	}
+	c, err := ebpf.NewCollection(spec)
+	if err != nil {
+		t.Fatal(err)
+	}
+	c.Close()
+}
+
 func load(t *testing.T, spec *ebpf.CollectionSpec, into any) {
 	t.Helper()
 	if err := spec.LoadAndAssign(into, nil); err != nil {

@@ -108,7 +108,8 @@ type Datapath struct {
 	nat         *translator // is nil if there is no NAT service
 	natProblems []string    // of the last refresh
 
-	searches searches
+	searches    searches
+	driverDrops *driverDrops // is nil without CountDriverDrops
 }
 
 // Open loads the programs, maps and links, or adopts those that are pinned. If an interface
@@ -443,7 +444,8 @@ func (d *Datapath) close() error {
 	if d.drops != nil {
 		errs = append(errs, d.drops.Close())
 	}
-	errs = append(errs, d.searches.probes.close())
+	errs = append(errs, d.searches.probes.close(), d.driverDrops.close())
+	d.driverDrops = nil
 	d.mu.Unlock()
 	d.done.Wait()
 	d.migration.close()

@@ -106,7 +106,7 @@ func (d *Datapath) Samples() []stats.Sample {
 		return samples
 	}
 	samples = append(samples, stats.Sample{Name: "lbd_stragglers_destroyed_total", Value: float64(d.destroyed.Load())})
-	return slices.Concat(samples, packets, d.serviceSamples(), d.natSamples())
+	return slices.Concat(samples, packets, d.driverSamples(), d.serviceSamples(), d.natSamples())
 }
 
 // PacketSamples returns the packets by reason and verdict, or nil without the programs. Unlike Samples it reads no table

@@ -118,6 +118,7 @@ var helps = map[string]string{
 	"lbd_upstream_connections_stale_total":           "Idle connections that the backend had closed before lbd reused them.",
 	"lbd_upstream_connections_taken_over_total":      "Idle connections that one thread took over from another.",
 	"lbd_upstream_first_byte_seconds":                "Time from the end of the request to the first byte of the response.",
+	"lbd_xdp_driver_drops_total":                     "Frames that XDP sent and the kernel or a driver then dropped, by the interface at which they arrived.",
 	"lbd_xdp_packets_total":                          "Packets by XDP verdict and reason.",
 	"lbd_admin_invalid_samples":                      "Samples that are missing from this response because they are invalid or duplicates.",
 	"lbd_backend_checks_total":                       "Health checks by result.",

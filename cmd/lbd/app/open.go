@@ -218,6 +218,9 @@ func (d *daemon) openDatapath() (*datapath, error) {
 	if err != nil {
 		return nil, err
 	}
+	if err := p.CountDriverDrops(); err != nil {
+		d.log.Info("the node cannot count the frames that drivers drop after XDP", "err", err)
+	}
 	return &datapath{Datapath: p}, nil
 }
 

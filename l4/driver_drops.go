@@ -1,0 +1,87 @@
+package l4
+
+import (
+	"errors"
+	"fmt"
+
+	"github.com/cilium/ebpf"
+	"github.com/cilium/ebpf/link"
+
+	"github.com/cirque-lb/lb/bpf"
+	"github.com/cirque-lb/lb/internal/stats"
+)
+
+// driverDrops counts the frames that drivers drop after XDP (bpf/driver_drops.c). It is not pinned, so it ends with the process.
+type driverDrops struct {
+	objects *ebpf.Collection
+	links   []link.Link
+}
+
+// CountDriverDrops adds the frames that drivers drop after XDP to Samples, until Close. Call it once. It does nothing without
+// the XDP program, and fails on a kernel without tracepoints.
+func (d *Datapath) CountDriverDrops() error {
+	if d.kernel == nil || d.kernel.SteerPacket == nil {
+		return nil
+	}
+	drops, err := openDriverDrops(d.upkeep.namespace)
+	if err != nil {
+		return fmt.Errorf("attach to the tracepoints of XDP: %w", err)
+	}
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	d.driverDrops = drops
+	return nil
+}
+
+func openDriverDrops(namespace uint32) (*driverDrops, error) {
+	spec, err := bpf.DriverDropsSpec(namespace)
+	if err != nil {
+		return nil, err
+	}
+	c := new(driverDrops)
+	if c.objects, err = ebpf.NewCollection(spec); err != nil {
+		return nil, err
+	}
+	for name, program := range c.objects.Programs {
+		l, err := link.AttachRawTracepoint(link.RawTracepointOptions{Name: spec.Programs[name].AttachTo, Program: program})
+		if err != nil {
+			return nil, errors.Join(err, c.close())
+		}
+		c.links = append(c.links, l)
+	}
+	return c, nil
+}
+
+// driverSamples has a sample for each interface that has the XDP program or has dropped frames.
+func (d *Datapath) driverSamples() (samples []stats.Sample) {
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	if d.driverDrops == nil {
+		return nil
+	}
+	for _, l := range d.host.Links {
+		var perCPU []uint64
+		err := d.driverDrops.objects.Maps[bpf.DriverDrops].Lookup(uint32(l.Attrs().Index), &perCPU)
+		if err != nil && d.placed.modes[l.Attrs().Index] == "" {
+			continue
+		}
+		sample := stats.Sample{Name: "lbd_xdp_driver_drops_total", Labels: []string{"interface", l.Attrs().Name}}
+		for _, frames := range perCPU {
+			sample.Value += float64(frames)
+		}
+		samples = append(samples, sample)
+	}
+	return samples
+}
+
+func (c *driverDrops) close() error {
+	if c == nil {
+		return nil
+	}
+	var errs []error
+	for _, l := range c.links {
+		errs = append(errs, l.Close())
+	}
+	c.objects.Close()
+	return errors.Join(errs...)
+}
