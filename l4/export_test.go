@@ -1,6 +1,7 @@
 package l4
 
 import (
+	"log/slog"
 	"slices"
 
 	"github.com/cilium/ebpf"
@@ -66,6 +67,15 @@ func AttachAgain(d *Datapath) {
 // Follow reconciles until Close, in the network namespace that in enters.
 func Follow(d *Datapath, in func(func() error) error) {
 	d.done.Go(func() { _ = in(func() error { d.runReconcile(); return nil }) })
+}
+
+// KeepsCarrier reports whether an interface has a link after the wait that follows an attachment.
+func KeepsCarrier(d *Datapath, log *slog.Logger, iface string, attach func()) bool {
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	waiter := &Datapath{options: Options{Log: log}, network: d.network, host: d.host, placed: d.placed}
+	waiter.keepingCarriers(attach)
+	return d.hasCarrier(d.host.Named(iface))
 }
 
 // AvoidTCX makes the datapath use a filter of traffic control, as before Linux 6.6.

@@ -162,7 +162,7 @@ func (d *Datapath) open() (err error) {
 	if why := d.load(); why != "" {
 		d.disable(why)
 	} else {
-		d.attachAll()
+		d.keepingCarriers(d.attachAll)
 		d.done.Go(d.runRefresh)
 		d.done.Go(d.runSweeps)
 		d.startHeartbeats()

@@ -176,6 +176,12 @@ func (h *Host) Children(l netlink.Link) (children []netlink.Link) {
 // IsEthernet reports whether the packets of an interface have an Ethernet header.
 func IsEthernet(l netlink.Link) bool { return l.Attrs().EncapType == "ether" }
 
+// HasCarrier reports whether an interface is up and has a link. The kernel delays the operational state by up to a second.
+func HasCarrier(l netlink.Link) bool {
+	const up = unix.IFF_UP | unix.IFF_LOWER_UP
+	return l.Attrs().RawFlags&up == up
+}
+
 // OwnVRF returns the index of the VRF to which ip-vrf(8) binds the sockets of this process, or 0.
 func OwnVRF() int {
 	fd, err := unix.Socket(unix.AF_INET, unix.SOCK_DGRAM|unix.SOCK_CLOEXEC, 0)
