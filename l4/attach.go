@@ -75,13 +75,27 @@ func (a *attacher) attachXDP(h *netdev.Host, iface netlink.Link, mode lb.Fastpat
 		return last
 	}
 	var next attempt
+	obstacles := obstaclesAt(h, iface) // before generic XDP turns LRO off
 	if next.mode, next.why = a.adopt(iface, mode, program); next.mode == lb.FastpathOff {
 		next.mode, next.why = a.attach(iface, mode, program)
+	}
+	if next.mode != lb.FastpathNative && mode != lb.FastpathGeneric {
+		next.why = strings.Join(append(obstacles, next.why), "; ")
 	}
 	_ = a.refresh(iface) // if the interface is gone, the next call reports that
 	next.conditions = conditionsOf(h, iface, mode)
 	a.tried[iface.Attrs().Index] = next
 	return next
+}
+
+// obstaclesAt names the settings for which the cards of an interface reject native XDP.
+func obstaclesAt(h *netdev.Host, iface netlink.Link) (causes []string) {
+	for _, card := range h.Cards(iface) {
+		for _, o := range netdev.ReadCard(card.Attrs().Name, card.Attrs().MTU).Obstacles() {
+			causes = append(causes, o.Cause)
+		}
+	}
+	return causes
 }
 
 // attachedAt reports how XDP runs on or below an inlet now, whichever program it is.
@@ -124,7 +138,7 @@ func (a *attacher) adopt(iface netlink.Link, mode lb.FastpathMode, program *ebpf
 	}
 	a.keepLink(path, l)
 	if have == lb.FastpathGeneric && mode == lb.FastpathAuto {
-		return have, "generic mode was kept from the previous lbd; native mode was not tried"
+		return have, "generic mode was kept from the previous lbd; native mode is tried again after lbd detach"
 	}
 	return have, ""
 }

@@ -17,13 +17,24 @@ const (
 // Feature reports whether an offload of an interface is on. It has its name in the kernel, such as
 // rx-gro. The interface is in the network namespace of the calling thread.
 func Feature(iface, name string) (on bool, err error) {
+	on, _, err = readFeature(iface, name)
+	return on, err
+}
+
+func readFeature(iface, name string) (on, changeable bool, err error) {
 	bit, blocks, err := findFeature(iface, name)
 	if err != nil {
-		return false, err
+		return false, false, err
 	}
-	const active = 2 // of the words available, requested, active and never_changed
 	reply, err := ethtool(iface, 16*blocks, unix.ETHTOOL_GFEATURES, uint32(blocks))
-	return err == nil && binary.NativeEndian.Uint32(reply[8+16*(bit/32)+4*active:])>>(bit%32)&1 != 0, err
+	if err != nil {
+		return false, false, err
+	}
+	const available, active = 0, 2 // of the words available, requested, active and never_changed
+	isSet := func(word int) bool {
+		return binary.NativeEndian.Uint32(reply[8+16*(bit/32)+4*word:])>>(bit%32)&1 != 0
+	}
+	return isSet(active), isSet(available), nil
 }
 
 // SetFeature requests a state of an offload. A driver may ignore that without an error.

@@ -163,6 +163,11 @@ func (h *Host) Below(l netlink.Link) (below []netlink.Link) {
 	return below
 }
 
+// Cards returns the lowest interfaces below l, or l if it has none.
+func (h *Host) Cards(l netlink.Link) []netlink.Link {
+	return slices.DeleteFunc(append(h.Below(l), l), func(l netlink.Link) bool { return len(h.Lowers(l)) > 0 })
+}
+
 // Children returns the interfaces whose parent is l.
 func (h *Host) Children(l netlink.Link) (children []netlink.Link) {
 	for _, child := range h.Links {

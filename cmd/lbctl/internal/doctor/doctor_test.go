@@ -7,7 +7,6 @@ import (
 	"net/netip"
 	"os"
 	"path/filepath"
-	"slices"
 	"testing"
 
 	"github.com/cirque-lb/lb/config"
@@ -128,30 +127,5 @@ func TestDoctorTriesPortsUnlessLbdHasThem(t *testing.T) {
 	vip := &checkedHost{config: &config.Config{Listeners: []*config.Listener{{Bind: netip.MustParseAddrPort("192.0.2.10:0")}}}}
 	if got := vip.ports(); got[0].Result != "ok" {
 		t.Errorf("a VIP: %+v", got)
-	}
-}
-
-func TestDoctorFindsWhatTheCardDoesToFrames(t *testing.T) {
-	for _, c := range []struct {
-		sentence string
-		flags    uint32
-		want     []string
-	}{
-		{"nothing", 0, nil},
-		{"LRO", mergesFrames, []string{"ethtool -K eth0 lro off"}},
-	} {
-		var fixes []string
-		for _, f := range frameFindings("eth0", c.flags) {
-			fixes = append(fixes, f.Fix)
-		}
-		if !slices.Equal(fixes, c.want) {
-			t.Errorf("%s: %q, want %q", c.sentence, fixes, c.want)
-		}
-	}
-	if flags, err := cardFlags("lo"); err != nil || flags&mergesFrames != 0 {
-		t.Errorf("lo has the flags %#x, %v", flags, err)
-	}
-	if _, err := cardFlags("not-there"); err == nil {
-		t.Error("an interface that is not there has flags")
 	}
 }

@@ -39,7 +39,6 @@ func Examine(ctx context.Context, o Options) []Finding {
 	found = append(found, p.kernel(), p.btf(), p.bpffs(), p.capabilities())
 	for _, name := range p.interfaces {
 		found = append(found, p.link(name)...)
-		found = append(found, p.offloads(name)...)
 	}
 	found = append(found, p.reversePath()...)
 	found = append(found, p.vips()...)

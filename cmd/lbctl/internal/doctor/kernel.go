@@ -17,6 +17,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/cirque-lb/lb/config"
+	"github.com/cirque-lb/lb/internal/netdev"
 )
 
 // The oldest supported kernels. The programs call bpf_xdp_load_bytes, which is new in 5.18,
@@ -128,16 +129,19 @@ func (p *checkedHost) link(name string) []Finding {
 		}
 	}
 	found := []Finding{ok(check, fmt.Sprintf("driver %s, XDP %s", p.driver(name), xdpMode(xdp)))}
-	if xdp != nil && xdp.Attached && xdp.AttachMode == nl.XDP_ATTACHED_SKB {
-		fix := "use a network card whose driver supports native XDP"
-		if l.Type() == "bridge" || l.Type() == "macvlan" {
-			fix = "if no other host receives frames through the card below " + name + ", name that card in fastpath.interfaces"
-		}
-		found[0] = warn(check, "driver "+p.driver(name)+", XDP in generic mode", fix)
+	cards, attached := cardsOf(l), xdp != nil && xdp.Attached
+	if attached && xdp.AttachMode == nl.XDP_ATTACHED_SKB {
+		found[0] = warn(check, "driver "+p.driver(name)+", XDP in generic mode", p.genericFix(name, l.Type(), cards))
 	}
 	if need := p.fullMTU(); a.MTU < need {
-		found = append(found, warn("MTU "+name, fmt.Sprintf("%d is too small for full packets that are encapsulated to another node", a.MTU),
-			fmt.Sprintf("ip link set %s mtu %d, and the same on the switches", name, need)))
+		fix := fmt.Sprintf("ip link set %s mtu %d, and the same on the switches", name, need)
+		if attached && slices.ContainsFunc(cards, func(c netdev.Card) bool { return c.Driver == "igb" }) {
+			fix = detachFirst + fix // with a program, igb does not enlarge its buffers
+		}
+		found = append(found, warn("MTU "+name, fmt.Sprintf("%d is too small for full packets that are encapsulated to another node", a.MTU), fix))
+	}
+	for _, c := range cards {
+		found = append(found, p.cardFindings(c, attached)...)
 	}
 	return found
 }

@@ -1,0 +1,69 @@
+//go:build linux
+
+package doctor
+
+import (
+	"strings"
+
+	"github.com/vishvananda/netlink"
+
+	"github.com/cirque-lb/lb"
+	"github.com/cirque-lb/lb/internal/netdev"
+)
+
+// detachFirst precedes a fix that needs a new attachment. A restart alone keeps the program, because its removal takes many links down.
+const detachFirst = "stop lbd; lbd detach; "
+
+// cardsOf returns the cards at or below an interface; none if the kernel does not list them.
+func cardsOf(l netlink.Link) (cards []netdev.Card) {
+	host, err := netdev.Read(new(netlink.Handle))
+	if err != nil || host.At(l.Attrs().Index) == nil {
+		return nil
+	}
+	for _, card := range host.Cards(host.At(l.Attrs().Index)) {
+		cards = append(cards, netdev.ReadCard(card.Attrs().Name, card.Attrs().MTU))
+	}
+	return cards
+}
+
+// genericFix returns the way from generic to native XDP on an interface of this type.
+func (p *checkedHost) genericFix(name, kind string, cards []netdev.Card) string {
+	switch {
+	case p.config != nil && p.config.Fastpath.Mode == lb.FastpathGeneric:
+		return "remove fastpath.mode"
+	case kind == "bridge" || kind == "macvlan":
+		return "if no other host receives frames through the card below " + name + ", name that card in fastpath.interfaces"
+	}
+	fix := detachFirst + "start lbd; if the mode stays, see lbctl status and dmesg" // generic XDP has turned LRO off, which may have been the cause
+	for _, c := range cards {
+		if len(c.Obstacles()) > 0 {
+			return "see the check card " + c.Name
+		}
+		if !c.HasNativeXDP() {
+			fix = "see dmesg for a reason of the driver " + c.Driver + "; without one, use a card whose driver has native XDP"
+		}
+	}
+	return fix
+}
+
+// cardFindings names the settings of a card that prevent native XDP, or that change frames before XDP sees them.
+func (p *checkedHost) cardFindings(c netdev.Card, attached bool) (found []Finding) {
+	var causes, fixes []string
+	for _, o := range c.Obstacles() {
+		causes, fixes = append(causes, o.Cause), append(fixes, o.Fix)
+	}
+	fix := strings.Join(fixes, "; ")
+	if attached && !c.FixedGRO {
+		fix = detachFirst + fix
+	}
+	switch cause := strings.Join(causes, "; "); {
+	case c.FixedGRO && p.fullMTU() > 0:
+		found = append(found, bad("card "+c.Name, cause+": merged packets are too big to forward, so uploads stall", fix))
+	case cause != "":
+		found = append(found, warn("card "+c.Name, "no native XDP: "+cause, fix))
+	}
+	if c.LRO {
+		found = append(found, bad("LRO "+c.Name, "on: merged packets are too big for encapsulation", "ethtool -K "+c.Name+" lro off"))
+	}
+	return found
+}
