@@ -14,7 +14,8 @@ import (
 )
 
 // The kernel suspends GRO on an interface with a generic XDP program, but not on the cards below it.
-// These then merge segments into packets that fit into no tunnel, and uploads stall.
+// These then merge segments into packets that fit into no tunnel, and uploads stall. So does a virtual card
+// whose hypervisor does not let the driver turn hardware GRO off.
 
 // mergingOffloads are the features by which a card or its driver merges segments.
 var mergingOffloads = []string{"rx-gro", "rx-gro-hw", "rx-lro"}
@@ -34,6 +35,9 @@ func newOffloads(runDir string) *settings {
 		err := netdev.SetFeature(iface, feature, value == "on")
 		if now, _ := get(key); err == nil && now != value {
 			err = errors.New("the driver keeps the setting")
+			if feature == "rx-gro-hw" && value == "off" {
+				err = fmt.Errorf("%w; %s", err, netdev.FixedGROFix)
+			}
 		}
 		if err != nil {
 			return fmt.Errorf("ethtool -K %s %s: %w", key, value, err)
@@ -56,17 +60,15 @@ func (d *Datapath) reconcileOffloads() error {
 			continue
 		}
 		for _, feature := range mergingOffloads {
-			want[card.Attrs().Name+" "+feature] = []string{"off"}
+			if feature != "rx-gro" || d.placed.modes[card.Attrs().Index] == "" {
+				want[card.Attrs().Name+" "+feature] = []string{"off"}
+			}
 		}
 	}
 	changes, err := d.upkeep.offloads.apply(want)
 	for _, c := range changes {
 		iface, feature, _ := strings.Cut(c.key, " ")
-		kind := "fastpath.changed"
-		if c.again {
-			kind = repairEvent
-		}
-		d.event(kind, iface, "turned "+feature+" off, because GRO below generic XDP makes packets too big to forward")
+		d.changed(c, iface, "turned "+feature+" off, because GRO below generic XDP makes packets too big to forward")
 	}
 	if err != nil {
 		return fmt.Errorf("turn GRO off below generic XDP, where it stalls uploads: %w", err)
@@ -74,7 +76,7 @@ func (d *Datapath) reconcileOffloads() error {
 	return hidden
 }
 
-// cardsBelowGenericXDP returns the lowest interfaces below the generic programs. If the real card is in
+// cardsBelowGenericXDP returns the lowest interfaces at or below the generic programs. If the real card is in
 // another namespace, that is its VLAN or macvlan.
 func (d *Datapath) cardsBelowGenericXDP() (cards []netlink.Link) {
 	forwards := d.options.Clustered
@@ -86,9 +88,9 @@ func (d *Datapath) cardsBelowGenericXDP() (cards []netlink.Link) {
 		if !forwards || mode != lb.FastpathGeneric || l == nil {
 			continue
 		}
-		for _, lower := range append(d.host.Below(l), l) {
-			if len(d.host.Lowers(lower)) == 0 && (lower != l || netdev.HasParent(l)) && lower.Type() != "tuntap" {
-				cards = append(cards, lower)
+		for _, card := range d.host.Cards(l) {
+			if card.Type() != "tuntap" {
+				cards = append(cards, card)
 			}
 		}
 	}

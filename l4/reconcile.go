@@ -31,24 +31,30 @@ type upkeep struct {
 	vrf       int    // index of the VRF in which this process runs; 0: none
 
 	sysctls, offloads *settings
+	hashes            *settings
 	merged            mergedPackets
 	sockets           map[uint64]int        // of the last Apply, by cookie; nil before the first one
 	replies           map[int][]netip.Addr  // of the last ReplyFor; nil before the first one
 	groups            map[neighbourKey]bool // multicast groups of these replies
 
 	problems []string
+	notes    []string
 	events   []lb.Event
 }
 
 func newUpkeep(o Options) upkeep {
-	return upkeep{namespace: currentNamespace(), vrf: netdev.OwnVRF(), sysctls: newSysctls(o.RunDir), offloads: newOffloads(o.RunDir)}
+	return upkeep{
+		namespace: currentNamespace(), vrf: netdev.OwnVRF(),
+		sysctls: newSysctls(o.RunDir), offloads: newOffloads(o.RunDir), hashes: newHashes(o.RunDir),
+	}
 }
 
-// restore gives sysctls and offloads their previous values.
+// restore gives sysctls, offloads and hashes their previous values.
 func (u upkeep) restore() error {
 	_, sysctls := u.sysctls.apply(nil)
 	_, offloads := u.offloads.apply(nil)
-	return errors.Join(sysctls, offloads)
+	_, hashes := u.hashes.apply(nil)
+	return errors.Join(sysctls, offloads, hashes)
 }
 
 // runReconcile reconciles until Close.
@@ -144,9 +150,9 @@ func (d *Datapath) followPaths() {
 	}
 }
 
-// reconcileHost sets routes, sysctls, offloads and multicast groups.
+// reconcileHost sets routes, sysctls, offloads, hashes and multicast groups.
 func (d *Datapath) reconcileHost() {
-	d.upkeep.problems = d.vrfProblems()
+	d.upkeep.problems, d.upkeep.notes = d.vrfProblems(), d.reconcileHashes()
 	errs := []error{d.reconcileRoutes(), d.reconcileSysctls(len(d.applied.routes) > 0), d.reconcileOffloads(), d.placeAgent()}
 	_ = d.reconcileReplies() // the announcer calls ReplyFor after the same events, and reports its errors
 	for _, err := range errs {
@@ -169,6 +175,15 @@ func (d *Datapath) refreshWays() {
 const repairEvent = "kernel.repaired"
 
 func (d *Datapath) repaired(subject, detail string) { d.event(repairEvent, subject, detail) }
+
+// changed records the change of a setting of an interface.
+func (d *Datapath) changed(c change, iface, detail string) {
+	if c.again {
+		d.repaired(iface, detail)
+	} else {
+		d.event("fastpath.changed", iface, detail)
+	}
+}
 
 // event queues an event, because Options.Note must not run under the lock.
 func (d *Datapath) event(kind, subject, detail string) {

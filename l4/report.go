@@ -133,7 +133,7 @@ func (d *Datapath) Report() Report {
 	r := d.report
 	r.Loaded = d.kernel != nil
 	r.Interfaces, r.MSS = slices.Clone(r.Interfaces), d.mss
-	r.Notes = append(slices.Sorted(maps.Keys(d.notes)), d.silentNotes()...)
+	r.Notes = slices.Concat(d.upkeep.notes, d.silentNotes(), slices.Sorted(maps.Keys(d.notes)))
 	r.Problems = slices.Concat(r.Problems, d.placed.problems, d.upkeep.problems, d.problems,
 		d.natProblems, d.natShortages(), slices.Sorted(maps.Keys(d.missing)), slices.Sorted(slices.Values(d.narrowed)))
 	return r

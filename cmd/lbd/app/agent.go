@@ -68,11 +68,16 @@ func (o backendOptions) run(c *cobra.Command) error {
 	if err != nil {
 		return codedError{exitMissing, err}
 	}
-	if err := errors.Join(d.Apply(s), d.Close()); err != nil {
+	err = d.Apply(s)
+	notes := d.Report().Notes
+	if err := errors.Join(err, d.Close()); err != nil {
 		return err
 	}
 	for _, name := range o.interfaces {
 		fmt.Fprintf(c.OutOrStdout(), "%s: accepts packets for %s from %s\n", name, strings.Join(o.vips, ", "), cmp.Or(strings.Join(o.from, ", "), "its link"))
+	}
+	for _, note := range notes {
+		fmt.Fprintln(c.OutOrStdout(), "note:", note)
 	}
 	return nil
 }
