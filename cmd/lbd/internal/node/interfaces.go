@@ -109,6 +109,7 @@ type Fastpath struct {
 	Interfaces map[string]string // interface -> native | generic | off
 	Reason     string            // why it is not the best mode; "": it is
 	Problems   []string          // problems that an operator can fix
+	Notes      []string          // limitations that this host cannot avoid
 }
 
 // Forwards reports whether an interface has the XDP program.

@@ -206,13 +206,22 @@ func otherSeeds(c *config.ClusterSettings) []string {
 	return slices.DeleteFunc(slices.Clone(c.Join), func(s string) bool { return s == c.Bind.String() })
 }
 
+// fastpathNotes bounds the notes of the fast path, which may have one for each peer and backend.
+func fastpathNotes(f Fastpath) []string {
+	const most = 5
+	if len(f.Notes) <= most {
+		return f.Notes
+	}
+	return append(f.Notes[:most:most], fmt.Sprintf("the fast path has %d more notes", len(f.Notes)-most))
+}
+
 // notes returns lines for the status that are no problems.
 func (n *Node) notes(d plan.Desired, s *Snapshot) []string {
 	notes := slices.Clone(d.Notes)
 	if s.Fastpath.Reason != "" {
 		notes = append(notes, fmt.Sprintf("fast path %s: %s", s.Fastpath.Mode, s.Fastpath.Reason))
 	}
-	notes = append(notes, replyNotes(n.booted, s.Fastpath)...)
+	notes = slices.Concat(notes, fastpathNotes(s.Fastpath), replyNotes(n.booted, s.Fastpath))
 	if s.Owner == datadir.OwnedDocument && n.running.fileHasObjects {
 		notes = append(notes, fmt.Sprintf("listeners, routes, pools and services in %s are ignored, because they are configured with lbctl", s.File))
 	}
