@@ -2,8 +2,10 @@ package node
 
 import (
 	"net/netip"
+	"strings"
 	"testing"
 
+	"github.com/cirque-lb/lb/cmd/lbd/internal/plan"
 	"github.com/cirque-lb/lb/config"
 	"github.com/cirque-lb/lb/internal/api"
 	"github.com/cirque-lb/lb/internal/steering"
@@ -29,5 +31,13 @@ func TestClusterProblemsHaveAFix(t *testing.T) {
 		if got := clusterProblems(s); len(got) != c.want {
 			t.Errorf("%s: %+v, want %d", c.name, got, c.want)
 		}
+	}
+}
+
+func TestTheStatusHasTheFirstNotesOfTheFastPath(t *testing.T) {
+	n := &Node{booted: &config.Config{}}
+	s := &Snapshot{Config: n.booted, Fastpath: Fastpath{Notes: strings.Fields("a b c d e f g")}}
+	if got := strings.Join(n.notes(plan.Desired{}, s), ","); got != "a,b,c,d,e,the fast path has 2 more notes" {
+		t.Errorf("the notes are %q", got)
 	}
 }
