@@ -54,6 +54,7 @@ type flow struct {
 	service
 	backend, source netip.Addr // as the backend sees them
 	heard           time.Time  // when the last successful exchange began
+	requests        byte       // numbers the requests, and wraps around
 }
 
 // excuse permits the losses of a cause until end is called.
@@ -149,16 +150,20 @@ func dial(from *l4test.Namespace, s service) (c net.Conn, err error) {
 	return c, err
 }
 
-// exchange sends a request, and compares the addresses in the reply with the earlier ones. It repeats a datagram every second.
+// exchange sends a request, and compares the addresses in the reply with the earlier ones. It repeats a datagram every second,
+// so it skips the replies to earlier requests: they would show a move only after its cause has ended.
 func exchange(c net.Conn, one *flow) (err error) {
-	timeout, reply := patience, make([]byte, 32)
+	timeout, reply := patience, make([]byte, 33)
 	if one.network == "udp" {
 		timeout = time.Second
 	}
+	one.requests++
 	for range patience / timeout {
 		c.SetDeadline(time.Now().Add(timeout))
-		if _, err = c.Write([]byte{1}); err == nil {
-			_, err = io.ReadFull(c, reply)
+		for _, err = c.Write([]byte{one.requests}); err == nil; {
+			if _, err = io.ReadFull(c, reply); err == nil && reply[32] == one.requests {
+				break
+			}
 		}
 		if !errors.Is(err, os.ErrDeadlineExceeded) {
 			break
@@ -167,7 +172,7 @@ func exchange(c net.Conn, one *flow) (err error) {
 	if err != nil {
 		return err
 	}
-	backend, source := netip.AddrFrom16([16]byte(reply)).Unmap(), netip.AddrFrom16([16]byte(reply[16:])).Unmap()
+	backend, source := netip.AddrFrom16([16]byte(reply)).Unmap(), netip.AddrFrom16([16]byte(reply[16:32])).Unmap()
 	if one.backend.IsValid() && (backend != one.backend || source != one.source) {
 		return fmt.Errorf("%w to %s, from %s", errMoved, backend, source)
 	}

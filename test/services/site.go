@@ -9,6 +9,7 @@ import (
 	"net/http"
 	"net/netip"
 	"path/filepath"
+	"slices"
 	"strings"
 	"sync/atomic"
 	"time"
@@ -147,10 +148,10 @@ func (s *site) addBackend(host, weight int) error {
 	})
 }
 
-// reply has the address of the backend and that of its peer, with 16 bytes each.
-func (b *backend) reply(peer netip.AddrPort) []byte {
+// reply has the address of the backend and that of its peer, with 16 bytes each, and the request.
+func (b *backend) reply(peer netip.AddrPort, request []byte) []byte {
 	own, other := b.address.As16(), peer.Addr().As16()
-	return append(own[:], other[:]...)
+	return slices.Concat(own[:], other[:], request)
 }
 
 func (b *backend) serveTCP(port int) error {
@@ -162,8 +163,9 @@ func (b *backend) serveTCP(port int) error {
 		for c, err := l.AcceptTCP(); err == nil; c, err = l.AcceptTCP() {
 			go func() {
 				defer c.Close()
-				for _, err := c.Read(make([]byte, 1)); err == nil; _, err = c.Read(make([]byte, 1)) {
-					c.Write(b.reply(c.RemoteAddr().(*net.TCPAddr).AddrPort()))
+				request := make([]byte, 1)
+				for _, err := c.Read(request); err == nil; _, err = c.Read(request) {
+					c.Write(b.reply(c.RemoteAddr().(*net.TCPAddr).AddrPort(), request))
 				}
 			}()
 		}
@@ -179,7 +181,7 @@ func (b *backend) serveUDP(at netip.AddrPort) error {
 	go func() {
 		request := make([]byte, 1)
 		for _, from, err := c.ReadFromUDPAddrPort(request); err == nil; _, from, err = c.ReadFromUDPAddrPort(request) {
-			c.WriteToUDPAddrPort(b.reply(from), from)
+			c.WriteToUDPAddrPort(b.reply(from, request), from)
 		}
 	}()
 	return nil
