@@ -13,9 +13,10 @@ import (
 // A call carries state that is too large for records from one node to another. Request and reply are
 // letters, so the key of the cluster encrypts and authenticates them.
 const (
-	callTimeout = 10 * time.Second
-	callQueue   = maxMember // requests that wait for their handler
-	aliveEvery  = 250 * time.Millisecond
+	callTimeout    = 10 * time.Second
+	callQueue      = maxMember // requests that wait for their handler
+	handlersAtOnce = 8
+	aliveEvery     = 250 * time.Millisecond
 )
 
 // callHead is the first line of a request or a reply. The body follows.
@@ -42,19 +43,23 @@ type calls struct {
 	waiting  sync.Map // chan callMessage by ID
 }
 
-// Handle sets the function that replies to the calls of a topic. One goroutine runs all handlers. A peer
+// Handle sets the function that replies to the calls of a topic. Up to 8 handlers run at once. A peer
 // must receive a reply within 2 s, so keep it below a megabyte.
 func (c *Cluster) Handle(topic string, reply func(request []byte) ([]byte, error)) {
 	c.calls.handlers.Store(topic, reply)
 }
 
-// Call sends a request to a peer, and returns the reply of its handler. It fails if the peer dies, and after 10 s.
+// Call sends a request to a peer, and returns the reply of its handler. It fails if the peer is unreachable or dies, and after 10 s.
+// It sends the request itself, so that an unreachable peer delays no epoch. The caller bounds the concurrent calls.
 func (c *Cluster) Call(ctx context.Context, peer, topic string, request []byte) ([]byte, error) {
 	id, replies := rand.Uint64(), make(chan callMessage, 1)
 	c.calls.waiting.Store(id, replies)
 	defer c.calls.waiting.Delete(id)
+	sent := make(chan error, 1)
 	if to := c.peer(peer); to.alive() {
-		c.gossip.post(letter{peer, to.gossip, callMessage{callHead{From: c.gossip.name, ID: id, Topic: topic}, request}.encode(kindCall)})
+		go func() {
+			sent <- c.gossip.deliver(letter{peer, to.gossip, callMessage{callHead{From: c.gossip.name, ID: id, Topic: topic}, request}.encode(kindCall)})
+		}()
 	}
 	late := time.After(callTimeout)
 	for c.peer(peer).alive() {
@@ -64,6 +69,10 @@ func (c *Cluster) Call(ctx context.Context, peer, topic string, request []byte) 
 				return nil, fmt.Errorf("node %s: %s", peer, m.Error)
 			}
 			return m.body, nil
+		case err := <-sent:
+			if err != nil {
+				return nil, fmt.Errorf("call node %s: %w", peer, err)
+			}
 		case <-late:
 			return nil, fmt.Errorf("node %s sent no reply within %s; permit TCP between the nodes at the port of cluster.bind", peer, callTimeout)
 		case <-ctx.Done():
@@ -105,15 +114,21 @@ func (c *Cluster) receiveCall(kind byte, message []byte) error {
 
 // runCalls replies to requests. It sends the replies itself, so that large ones delay no epoch.
 func (c *Cluster) runCalls(ctx context.Context) {
-	for {
-		select {
-		case <-ctx.Done():
-			return
-		case m := <-c.calls.requests:
-			if to := c.peer(m.From); to.gossip.IsValid() {
-				c.gossip.deliver(letter{m.From, to.gossip, c.reply(m).encode(kindReply)})
+	var handlers sync.WaitGroup
+	defer handlers.Wait()
+	for range handlersAtOnce {
+		handlers.Go(func() {
+			for {
+				select {
+				case <-ctx.Done():
+					return
+				case m := <-c.calls.requests:
+					if to := c.peer(m.From); to.gossip.IsValid() {
+						_ = c.gossip.deliver(letter{m.From, to.gossip, c.reply(m).encode(kindReply)}) // the call times out
+					}
+				}
 			}
-		}
+		})
 	}
 }
 

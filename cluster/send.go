@@ -103,7 +103,7 @@ func (g *gossiper) runSend(ctx context.Context) {
 				case <-ctx.Done():
 					return
 				case l := <-g.send:
-					g.deliver(l)
+					_ = g.deliver(l)
 				}
 			}
 		})
@@ -111,11 +111,13 @@ func (g *gossiper) runSend(ctx context.Context) {
 	senders.Wait()
 }
 
-func (g *gossiper) deliver(l letter) {
+func (g *gossiper) deliver(l letter) error {
 	to := &memberlist.Node{Name: l.to, Addr: l.at.Addr().AsSlice(), Port: l.at.Port()}
-	if err := g.list.SendReliable(to, l.body); err != nil {
+	err := g.list.SendReliable(to, l.body)
+	if err != nil {
 		g.cluster.options.Log.Debug("message not delivered", "to", l.to, "at", l.at, "error", err)
 	}
+	return err
 }
 
 // runMetadata sends the metadata of this node after every change.
