@@ -13,4 +13,5 @@ type Event struct {
 	Subject string    `json:"subject"` // the affected object
 	Reason  Reason    `json:"reason,omitempty"`
 	Detail  string    `json:"detail,omitempty"`
+	Node    string    `json:"node,omitempty"` // only in the list of a cluster
 }

@@ -3,6 +3,8 @@ package main
 import (
 	"errors"
 	"fmt"
+	"maps"
+	"slices"
 	"strconv"
 	"strings"
 
@@ -31,7 +33,7 @@ func (c *ctl) backendList() *cobra.Command {
 		return c.repeat(cmd, watch, func() error {
 			ctx, cancel := withTimeout(cmd)
 			defer cancel()
-			all, err := c.client().Backends(ctx)
+			all, err := c.view().Backends(ctx)
 			if err != nil {
 				return err
 			}
@@ -39,7 +41,7 @@ func (c *ctl) backendList() *cobra.Command {
 			return c.show(all, backendTable(all))
 		})
 	}
-	return cmd
+	return c.coverCluster(cmd)
 }
 
 func ofPool(all []admin.Backend, pool string) []admin.Backend {
@@ -72,12 +74,16 @@ func backendTable(all []admin.Backend) *table {
 }
 
 // backendState returns the state of a backend, with the number of workers that ejected it if the
-// others have not.
+// others have not, and with the nodes at which it has another state.
 func backendState(b admin.Backend) string {
+	text := b.State
 	if e := b.Ejected; e != nil && e.Workers < e.Of {
-		return fmt.Sprintf("%s, ejected by %d of %s", b.State, e.Workers, words.Plural(e.Of, "worker"))
+		text += fmt.Sprintf(", ejected by %d of %s", e.Workers, words.Plural(e.Of, "worker"))
 	}
-	return b.State
+	for _, state := range slices.Sorted(maps.Keys(b.Elsewhere)) {
+		text += "; " + state + onNode(words.SomeOf(b.Elsewhere[state]))
+	}
+	return text
 }
 
 // weight returns the current weight, and the configured one if it differs.

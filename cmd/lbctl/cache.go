@@ -29,7 +29,7 @@ restarts of workers.`
 	cmd.RunE = func(cmd *cobra.Command, _ []string) error {
 		ctx, cancel := withTimeout(cmd)
 		defer cancel()
-		s, err := c.client().Cache(ctx)
+		s, err := c.view().Cache(ctx)
 		if err != nil {
 			return err
 		}
@@ -38,7 +38,7 @@ restarts of workers.`
 		}
 		return writeCache(c.out, s, c.format == "wide")
 	}
-	return cmd
+	return c.coverCluster(cmd)
 }
 
 func writeCache(w io.Writer, s admin.Cache, wide bool) error {

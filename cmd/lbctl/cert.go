@@ -18,17 +18,17 @@ func (c *ctl) cert() *cobra.Command {
 }
 
 func (c *ctl) certList() *cobra.Command {
-	return &cobra.Command{
+	return c.coverCluster(&cobra.Command{
 		Use: "list", Short: "List certificates with names and expiry dates", Args: cobra.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			ctx, cancel := withTimeout(cmd)
 			defer cancel()
-			all, err := c.client().Certificates(ctx)
+			all, err := c.view().Certificates(ctx)
 			if err != nil {
 				return err
 			}
 			return c.show(all, certTable(all))
-		}}
+		}})
 }
 
 func certTable(all []api.Certificate) *table {
@@ -43,7 +43,7 @@ func certTable(all []api.Certificate) *table {
 		}
 		t.add(x.File, user, someOf(x.Names), x.NotAfter.UTC().Format(time.DateOnly), left(x.NotAfter.Sub(now())), x.File, renewalText(x.Renewal), byDefault, x.Key, x.Subject, x.Issuer, x.Serial, x.NotBefore.UTC().Format(time.DateOnly))
 	}
-	return t
+	return withNodes(t, 4, "ONLY ON", all, func(x api.Certificate) string { return someOf(x.Nodes) })
 }
 
 // renewalText returns the time of the next order, or the error of the last one.

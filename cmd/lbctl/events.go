@@ -13,12 +13,16 @@ func (c *ctl) events() *cobra.Command {
 	var watch bool
 	var last int
 	cmd := &cobra.Command{Use: "events", Short: "List events, such as ejections, drains and reloads, with their reasons", Args: cobra.NoArgs}
-	cmd.Flags().BoolVarP(&watch, "watch", "w", false, "print new events until interrupted")
+	cmd.Flags().BoolVarP(&watch, "watch", "w", false, "print the new events of this node until interrupted")
 	cmd.Flags().IntVarP(&last, "last", "n", 50, "number of past events to print")
 	cmd.RunE = func(cmd *cobra.Command, _ []string) error {
 		ctx, cancel := withTimeout(cmd)
 		defer cancel()
-		list, err := c.client().Events(ctx, 0)
+		from := c.view()
+		if watch {
+			from = c.client()
+		}
+		list, err := from.Events(ctx, 0)
 		if err != nil {
 			return err
 		}
@@ -37,6 +41,7 @@ func (c *ctl) events() *cobra.Command {
 		}
 		return untilInterrupted(cmd, c.client().Watch(cmd.Context(), after, func(e lb.Event) error { return c.printEvent(e) }))
 	}
+	c.coverCluster(cmd).MarkFlagsMutuallyExclusive("watch", "node")
 	return cmd
 }
 
@@ -45,7 +50,7 @@ func eventTable(list []lb.Event) *table {
 	for _, e := range list {
 		t.add(fmt.Sprint(e.Seq), stamp(e.Time), e.Kind, e.Subject, e.Reason, e.Detail)
 	}
-	return t
+	return withNodes(t, 1, "NODE", list, func(e lb.Event) string { return e.Node })
 }
 
 // printEvent prints an event as one line of text or JSON.

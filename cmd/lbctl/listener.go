@@ -50,11 +50,11 @@ reports why that is not possible.`,
 }
 
 func (c *ctl) rejected() *cobra.Command {
-	return &cobra.Command{Use: "rejected [LISTENER]", Short: "List the last malformed requests with client and reason", Args: cobra.MaximumNArgs(1),
+	return c.coverCluster(&cobra.Command{Use: "rejected [LISTENER]", Short: "List the last malformed requests with client and reason", Args: cobra.MaximumNArgs(1),
 		RunE: func(cmd *cobra.Command, args []string) error {
 			ctx, cancel := withTimeout(cmd)
 			defer cancel()
-			all, err := c.client().Rejected(ctx)
+			all, err := c.view().Rejected(ctx)
 			if err != nil {
 				return err
 			}
@@ -62,7 +62,7 @@ func (c *ctl) rejected() *cobra.Command {
 				all = slices.DeleteFunc(all, func(r stats.Rejection) bool { return r.Listener != args[0] })
 			}
 			return c.show(all, rejectedTable(all))
-		}}
+		}})
 }
 
 // maxShownHead is the number of characters of a request that a table shows.
@@ -77,22 +77,22 @@ func rejectedTable(all []stats.Rejection) *table {
 		}
 		t.add(r.Client.String(), stamp(r.Time), r.Listener, r.Client, r.Status, r.Reason, r.Error, start, r.Head)
 	}
-	return t
+	return withNodes(t, 1, "NODE", all, func(r stats.Rejection) string { return r.Node })
 }
 
 // list returns the command "list" for one part of the status.
 func list(c *ctl, short string, part func(admin.Status) (any, *table)) *cobra.Command {
-	return &cobra.Command{Use: "list", Short: short, Args: cobra.NoArgs,
+	return c.coverCluster(&cobra.Command{Use: "list", Short: short, Args: cobra.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			ctx, cancel := withTimeout(cmd)
 			defer cancel()
-			s, err := c.client().Status(ctx)
+			s, err := c.view().Status(ctx)
 			if err != nil {
 				return err
 			}
 			v, t := part(s)
 			return c.show(v, t)
-		}}
+		}})
 }
 
 func listenerTable(all []admin.Listener) *table {

@@ -26,14 +26,14 @@ func (c *ctl) nodeList() *cobra.Command {
 		return c.repeat(cmd, watch, func() error {
 			ctx, cancel := withTimeout(cmd)
 			defer cancel()
-			s, err := c.client().Status(ctx)
+			s, err := c.quietView().Status(ctx)
 			if err != nil {
 				return err
 			}
 			return c.show(s.Nodes, nodeTable(s.Nodes))
 		})
 	}
-	return cmd
+	return c.coverCluster(cmd)
 }
 
 func nodeTable(all []admin.Node) *table {
@@ -72,9 +72,9 @@ func (c *ctl) nodeDrains() drainable {
 	return drainable{
 		noun: "node", arg: "[NAME]", complete: c.completeNode,
 		drain: "Stop new connections to a node; open ones can finish",
-		long: `Stop new connections to this node. Open HTTP connections close after their next
+		long: `Stop new connections to a node. Open HTTP connections close after their next
 response. Other connections can finish until drain.timeout; then the node is empty.
-Run the command on the node that you want to drain.`,
+Without NAME, the command drains the node that lbctl connects to.`,
 		undrain: "Cancel a drain", empty: "is empty", undrained: "accepts new connections",
 		send: func(ctx context.Context, name string, drain bool, a api.ChangeOptions) (any, string, error) {
 			s, err := c.client().Status(ctx)
@@ -82,10 +82,10 @@ Run the command on the node that you want to drain.`,
 				return nil, "", err
 			}
 			o := admin.DrainRequest{Name: cmp.Or(name, s.Node), Drain: drain}
-			return o, o.Name, c.client().DrainNode(ctx, o, a)
+			return o, o.Name, c.client().On(name, nil).DrainNode(ctx, o, a)
 		},
-		progress: func(ctx context.Context, _ string) (string, bool, error) {
-			s, err := c.client().Status(ctx)
+		progress: func(ctx context.Context, name string) (string, bool, error) {
+			s, err := c.client().On(name, nil).Status(ctx)
 			return openConnections(s.Connections), s.State == "empty", err
 		},
 	}

@@ -28,7 +28,8 @@ type ctl struct {
 	out, errs io.Writer
 	address   string
 	format    string
-	parsed    bool // the command line is valid, and the command runs
+	onlyNode  string // see coverCluster
+	parsed    bool   // the command line is valid, and the command runs
 }
 
 func (c *ctl) root() *cobra.Command {

@@ -38,7 +38,7 @@ func (c *ctl) serviceShow() *cobra.Command {
 	cmd.RunE = func(cmd *cobra.Command, args []string) error {
 		ctx, cancel := withTimeout(cmd)
 		defer cancel()
-		s, err := c.client().Status(ctx)
+		s, err := c.view().Status(ctx)
 		if err != nil {
 			return err
 		}
@@ -50,7 +50,7 @@ func (c *ctl) serviceShow() *cobra.Command {
 		return &admin.Error{Status: 404, Code: admin.CodeNotFound, Detail: fmt.Sprintf("no service is named %q", args[0]),
 			Hint: "`lbctl service list` lists the services"}
 	}
-	return cmd
+	return c.coverCluster(cmd)
 }
 
 func memberTable(s admin.Service) *table {

@@ -23,7 +23,10 @@ func (c *ctl) status() *cobra.Command {
 		Short: "Show listeners, routes, backends, nodes and problems",
 		Long: `Show on one screen the listeners and their traffic, the routes, the health of the
 pools, and the state of the nodes. Problems come last, each with its fix. The exit
-code is 8 if there is a problem that an operator can fix.`,
+code is 8 if there is a problem that an operator can fix.
+
+In a cluster, the counters are the sums of all nodes, and a problem names the nodes
+that have it.`,
 		Args: cobra.NoArgs,
 	}
 	cmd.Flags().BoolVarP(&watch, "watch", "w", false, "refresh every second until interrupted")
@@ -31,7 +34,7 @@ code is 8 if there is a problem that an operator can fix.`,
 		return c.repeat(cmd, watch, func() error {
 			ctx, cancel := withTimeout(cmd)
 			defer cancel()
-			s, err := c.client().Status(ctx)
+			s, err := c.quietView().Status(ctx)
 			if err != nil {
 				return err
 			}
@@ -44,7 +47,7 @@ code is 8 if there is a problem that an operator can fix.`,
 			return nil
 		})
 	}
-	return cmd
+	return c.coverCluster(cmd)
 }
 
 func (c *ctl) showStatus(s admin.Status) error {
@@ -56,7 +59,7 @@ func (c *ctl) showStatus(s admin.Status) error {
 
 func writeStatus(w io.Writer, s admin.Status, wide bool) error {
 	fmt.Fprintf(w, "%s  %s  generation %s  configured %s  up %s\n", s.Node, s.Condition(), s.Generation, owner(s), age(s.Started))
-	fmt.Fprintf(w, "fast path %s  connections %d  requests in progress %d\n", fastpath(s.Fastpath, wide), s.Connections, s.Requests)
+	fmt.Fprintf(w, "fast path %s  connections %d  requests in progress %d%s\n", fastpath(s.Fastpath, wide), s.Connections, s.Requests, words.Coverage(s.Summed, s.Unanswered))
 	if s.Store != nil {
 		fmt.Fprintln(w, storeLine(*s.Store))
 	}
@@ -136,7 +139,7 @@ func writeVerdict(w io.Writer, s admin.Status) error {
 		fmt.Fprintf(w, "note: %s\n", cell(n))
 	}
 	for _, p := range s.Problems {
-		fmt.Fprintf(w, "problem: %s %s\n", p.Subject, cell(p.Text))
+		fmt.Fprintf(w, "problem%s: %s %s\n", onNode(words.SomeOf(p.Nodes)), cell(p.Subject), cell(p.Text))
 		if p.Do != "" {
 			fmt.Fprintf(w, "         %s\n", p.Do)
 		}

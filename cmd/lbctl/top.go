@@ -1,12 +1,14 @@
 package main
 
 import (
+	"context"
 	"fmt"
 	"time"
 
 	"github.com/spf13/cobra"
 
 	"github.com/cirque-lb/lb/cmd/lbctl/internal/top"
+	"github.com/cirque-lb/lb/internal/admin"
 )
 
 func (c *ctl) top() *cobra.Command {
@@ -36,11 +38,19 @@ it prints the daemon's counters, one object per line.`,
 		if every < 50*time.Millisecond {
 			return usage{fmt.Errorf("--every %s: must be at least 50ms", every)}
 		}
-		v := top.Viewer{Client: c.client(), Timeout: requestTimeout, Every: every}
+		v := top.Viewer{Client: topClient{c.client(), c.quietView()}, Timeout: requestTimeout, Every: every}
 		if count > 0 || c.format != "table" || !c.terminal(c.out) || !c.terminal(c.in) {
 			return untilInterrupted(cmd, v.Print(cmd.Context(), c.out, count, c.format == "json"))
 		}
 		return v.Run(cmd.Context(), fileOf(c.in), fileOf(c.out))
 	}
-	return cmd
+	return c.coverCluster(cmd)
 }
+
+// topClient reads the selected nodes. Its overrides reach all nodes anyway.
+type topClient struct {
+	*admin.Client
+	view *admin.Client
+}
+
+func (c topClient) Traffic(ctx context.Context) (admin.Traffic, error) { return c.view.Traffic(ctx) }

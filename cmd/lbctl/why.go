@@ -19,14 +19,14 @@ func (c *ctl) why() *cobra.Command {
 }
 
 func (c *ctl) whyBackend() *cobra.Command {
-	return &cobra.Command{
+	return c.coverCluster(&cobra.Command{
 		Use: "backend POOL/ADDRESS", Short: "Explain why a backend gets requests or not", Args: cobra.ExactArgs(1), ValidArgsFunction: c.completeBackend,
 		Long: `Explain why a backend gets requests or not: its source, the results and durations
 of its last health checks, ejections, events, and the commands of operators.`,
 		RunE: func(cmd *cobra.Command, args []string) error {
 			ctx, cancel := withTimeout(cmd)
 			defer cancel()
-			s, err := c.client().ExplainBackend(ctx, args[0])
+			s, err := c.view().ExplainBackend(ctx, args[0])
 			if err != nil {
 				return err
 			}
@@ -35,7 +35,7 @@ of its last health checks, ejections, events, and the commands of operators.`,
 			}
 			return writeStory(c.out, s)
 		},
-	}
+	})
 }
 
 func writeStory(w io.Writer, s admin.BackendExplanation) error {

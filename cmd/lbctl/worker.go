@@ -71,14 +71,14 @@ func handoverOfWorker(s admin.Status, name string) handover {
 }
 
 func (c *ctl) workerCrashes() *cobra.Command {
-	return &cobra.Command{Use: "crashes [PID]", Short: "List worker crashes with their cause and last requests", Args: cobra.MaximumNArgs(1),
+	return c.coverCluster(&cobra.Command{Use: "crashes [PID]", Short: "List worker crashes with their cause and last requests", Args: cobra.MaximumNArgs(1),
 		Long: `List the last crashes, newest first. With a PID, show the details of one crash: the
 output of the Go runtime or the signal, and the last requests of each thread,
 including the requests in progress. This works without core files.`,
 		RunE: func(cmd *cobra.Command, args []string) error {
 			ctx, cancel := withTimeout(cmd)
 			defer cancel()
-			all, err := c.client().Crashes(ctx)
+			all, err := c.view().Crashes(ctx)
 			if err != nil {
 				return err
 			}
@@ -91,7 +91,7 @@ including the requests in progress. This works without core files.`,
 				}
 			}
 			return &admin.Error{Status: 404, Code: admin.CodeNotFound, Detail: "no crash of a worker with pid " + args[0] + " is recorded", Hint: "`lbctl worker crashes` lists the crashes"}
-		}}
+		}})
 }
 
 func crashTable(all []stats.Crash) *table {
@@ -100,7 +100,7 @@ func crashTable(all []stats.Crash) *table {
 		said, _, _ := strings.Cut(x.Output, "\n")
 		t.add(strconv.Itoa(x.PID), stamp(x.Time), x.Worker, x.PID, x.How, orDash(said), x.Begun, x.Begun-x.Ended, x.Failed, x.Version, x.Time.Sub(x.Started).Round(time.Second))
 	}
-	return t
+	return withNodes(t, 1, "NODE", all, func(x stats.Crash) string { return x.Node })
 }
 
 // showCrash prints the details of a crash.

@@ -64,7 +64,7 @@ func TestNoTCPAddressCanChangeAnything(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	started(t, func(ctx context.Context) error { return ServeHTTP(ctx, l, f) })
+	started(t, func(ctx context.Context) error { return ServeHTTP(ctx, l, f, Options{}) })
 	answers := everything(t, func(ctx context.Context, _, _ string) (net.Conn, error) {
 		return new(net.Dialer).DialContext(ctx, "tcp", l.Addr().String())
 	})

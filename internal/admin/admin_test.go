@@ -524,7 +524,7 @@ func TestWatchGetsOldEventsAndNewOnes(t *testing.T) {
 
 func TestTheReadOnlyServerOnlyReads(t *testing.T) {
 	f := newFake()
-	h := ReadOnly(f)
+	h := ReadOnly(f, Options{})
 	get := func(method, path string) (int, string) {
 		w := httptest.NewRecorder()
 		h.ServeHTTP(w, httptest.NewRequest(method, path, nil))
@@ -561,7 +561,7 @@ func TestSamplesBecomeMetrics(t *testing.T) {
 		{Name: "lbd_odd", Labels: []string{"alone"}, Value: 1},
 	}
 	w := httptest.NewRecorder()
-	ReadOnly(f).ServeHTTP(w, httptest.NewRequest("GET", "/metrics", nil))
+	ReadOnly(f, Options{}).ServeHTTP(w, httptest.NewRequest("GET", "/metrics", nil))
 	text, _ := io.ReadAll(w.Body)
 	for _, want := range []string{
 		"# TYPE lbd_requests_total counter\n", `lbd_requests_total{code="404",listener="web"} 1`,
@@ -587,7 +587,7 @@ func TestMetricNamesAreAccepted(t *testing.T) {
 		f.sample = append(f.sample, s)
 	}
 	w := httptest.NewRecorder()
-	ReadOnly(f).ServeHTTP(w, httptest.NewRequest("GET", "/metrics", nil))
+	ReadOnly(f, Options{}).ServeHTTP(w, httptest.NewRequest("GET", "/metrics", nil))
 	problems, err := promlint.New(w.Body).Lint()
 	if err != nil {
 		t.Fatal(err)

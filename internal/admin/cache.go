@@ -2,6 +2,7 @@ package admin
 
 import (
 	"github.com/cirque-lb/lb/internal/api"
+	"github.com/cirque-lb/lb/internal/stats"
 )
 
 // Cache describes the HTTP cache of a node. Its counters include ended workers.
@@ -24,6 +25,26 @@ type CacheTraffic struct {
 	Bytes     map[string]float64 `json:"bytes"`      // of response bodies
 	HitRatio  float64            `json:"hit_ratio"`  // share of the requests, 0 to 1, that caused no request to a backend
 	ByteRatio float64            `json:"byte_ratio"` // the same share of the bytes
+}
+
+// SetRatios derives the two ratios from the counts.
+func (t *CacheTraffic) SetRatios() {
+	t.HitRatio, t.ByteRatio = savedShare(t.Requests), savedShare(t.Bytes)
+}
+
+// savedShare returns the share of the results that caused no request to a backend.
+func savedShare(results map[string]float64) float64 {
+	all, saved := 0.0, 0.0
+	for result, n := range results {
+		all += n
+		if stats.SavesRequest(result) {
+			saved += n
+		}
+	}
+	if all == 0 {
+		return 0
+	}
+	return saved / all
 }
 
 // CacheReason counts the requests whose response was not stored for a reason.

@@ -27,6 +27,9 @@ const maxAnswer = 64 << 20
 type Client struct {
 	path string
 	http *http.Client
+
+	node       string // see On
+	unanswered func(nodes []string)
 }
 
 // Dial returns a client for the socket at address, a path with an optional prefix unix://.
@@ -34,7 +37,7 @@ type Client struct {
 func Dial(address string) *Client {
 	path := strings.TrimPrefix(address, "unix://")
 	d := net.Dialer{Timeout: 5 * time.Second}
-	return &Client{path, &http.Client{Transport: &http.Transport{
+	return &Client{path: path, http: &http.Client{Transport: &http.Transport{
 		DialContext:       func(ctx context.Context, _, _ string) (net.Conn, error) { return d.DialContext(ctx, "unix", path) },
 		DisableKeepAlives: true,
 	}}}
@@ -323,7 +326,7 @@ func (c *Client) call(ctx context.Context, method, path, match string, body []by
 // send returns a response with status 200; the caller closes its body. Other responses are
 // errors.
 func (c *Client) send(ctx context.Context, method, path string, head http.Header, body []byte) (*http.Response, error) {
-	r, err := http.NewRequestWithContext(ctx, method, "http://lbd"+path, bytes.NewReader(body))
+	r, err := http.NewRequestWithContext(ctx, method, "http://lbd"+c.withNode(path), bytes.NewReader(body))
 	if err != nil {
 		return nil, err
 	}
@@ -340,6 +343,9 @@ func (c *Client) send(ctx context.Context, method, path string, head http.Header
 	}
 	if err != nil {
 		return nil, &Unreachable{Path: c.path, Err: inner(err), Sent: !isDial(err)}
+	}
+	if missing := res.Header[unansweredHeader]; missing != nil && c.unanswered != nil {
+		c.unanswered(missing)
 	}
 	if res.StatusCode == http.StatusOK {
 		return res, nil

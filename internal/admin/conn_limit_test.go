@@ -41,7 +41,7 @@ func TestAClientWithManyConnectionsBlocksNoOtherClient(t *testing.T) {
 		network string
 		serve   func(context.Context, net.Listener, Control) error
 	}{
-		{"tcp", ServeHTTP},
+		{"tcp", func(ctx context.Context, l net.Listener, c Control) error { return ServeHTTP(ctx, l, c, Options{}) }},
 		{"unix", func(ctx context.Context, l net.Listener, c Control) error { return Serve(ctx, l, c, Options{}) }},
 		{"unix", func(ctx context.Context, l net.Listener, c Control) error { return ServeReadOnly(ctx, l, c, Options{}) }},
 	} {

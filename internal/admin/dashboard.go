@@ -4,9 +4,13 @@ import (
 	"context"
 	"embed"
 	"encoding/json"
+	"errors"
 	"fmt"
 	"net/http"
+	"net/url"
 	"path"
+	"slices"
+	"strconv"
 	"sync"
 	"time"
 
@@ -18,6 +22,16 @@ import (
 //
 //go:embed dashboard
 var dashboardFiles embed.FS
+
+// PointStep is the time between two points. All nodes take theirs at its multiples.
+const PointStep = 5 * time.Second
+
+// Paths that only other nodes request, for their dashboards.
+const (
+	dashboardState   = "/dashboard/state"
+	dashboardEarlier = "/dashboard/earlier"
+	dashboardPoints  = "/dashboard/points"
+)
 
 const (
 	refreshEvery = time.Second
@@ -55,11 +69,64 @@ type Point struct {
 	HitRatio *float32           `json:"hit_ratio,omitempty"` // 0 to 1; nil: no requests on routes with a cache
 }
 
-func dashboard(mux *http.ServeMux, c Control) {
+func (a *endpointServer) dashboard(mux *http.ServeMux) {
 	mux.HandleFunc("GET /{$}", func(w http.ResponseWriter, r *http.Request) { serveFile(w, r, "index.html") })
 	mux.HandleFunc("GET /dashboard/{file}", func(w http.ResponseWriter, r *http.Request) { serveFile(w, r, r.PathValue("file")) })
-	looks := &dashboardCache{control: c}
-	mux.HandleFunc("GET /dashboard/stream", func(w http.ResponseWriter, r *http.Request) { streamDashboard(w, r, looks) })
+	looks := &dashboardCache{server: a}
+	mux.HandleFunc("GET /dashboard/stream", func(w http.ResponseWriter, r *http.Request) { a.streamDashboard(w, r, looks) })
+}
+
+func (a *endpointServer) dashboardEndpoints() []endpoint {
+	return withNodeParameter([]endpoint{
+		{method: "GET", path: dashboardState, handle: read(a.ownState)},
+		{method: "GET", path: dashboardEarlier, handle: read(a.ownEarlier)},
+		{method: "GET", path: dashboardPoints, query: []param{{name: "since", kind: "integer"}}, handle: a.ownPoints},
+	})
+}
+
+func (a *endpointServer) ownState(ctx context.Context) (now DashboardState, err error) {
+	if now.Status, err = a.control.Status(ctx); err != nil {
+		return now, err
+	}
+	if n := len(now.Status.Routes); n > shownRoutes {
+		now.Status.Routes, now.MoreRoutes = now.Status.Routes[:shownRoutes], n-shownRoutes
+	}
+	if now.Backends, err = a.control.Backends(ctx); err != nil {
+		return now, err
+	}
+	if now.Traffic, err = a.control.Traffic(ctx); err != nil {
+		return now, err
+	}
+	now.Cache, err = a.control.Cache(ctx)
+	return now, err
+}
+
+func (a *endpointServer) ownEarlier(context.Context) (Counters, error) {
+	c, ok := a.control.Earlier()
+	if !ok {
+		return c, errors.New("the node starts")
+	}
+	return c, nil
+}
+
+// ownPoints responds with the points from a Unix time in milliseconds on.
+func (a *endpointServer) ownPoints(c *call) error {
+	since, _ := strconv.ParseInt(c.r.URL.Query().Get("since"), 10, 64) // the server has checked it
+	all, _ := a.control.Points(0)
+	return writeJSON(c.w, slices.DeleteFunc(slices.Clone(all), func(p Point) bool { return p.Time < since }))
+}
+
+// clusterPoints returns the sums for the new points of this node. It begins two steps earlier, because other nodes may have been late.
+func (a *endpointServer) clusterPoints(ctx context.Context, own []Point) any {
+	if _, others := a.nodes(); len(others) == 0 {
+		return own
+	}
+	step := PointStep.Milliseconds()
+	sum, _, err := a.gather(ctx, dashboardPoints, url.Values{"since": {fmt.Sprint(max(own[0].Time/step-2, 0) * step)}})
+	if err != nil {
+		return own
+	}
+	return sum
 }
 
 var fileTypes = map[string]string{".html": "text/html; charset=utf-8", ".js": "text/javascript; charset=utf-8", ".css": "text/css; charset=utf-8"}
@@ -83,7 +150,7 @@ func serveFile(w http.ResponseWriter, r *http.Request, name string) {
 
 // streamDashboard sends states, events and points until the page is closed. Earlier counters come
 // first, so that the first state has rates. The write deadline disconnects a page that does not read.
-func streamDashboard(w http.ResponseWriter, r *http.Request, looks *dashboardCache) {
+func (a *endpointServer) streamDashboard(w http.ResponseWriter, r *http.Request, looks *dashboardCache) {
 	w.Header().Set("Content-Type", "text/event-stream")
 	w.Header().Set("Cache-Control", "no-store")
 	w.Header().Set("X-Content-Type-Options", "nosniff")
@@ -91,7 +158,7 @@ func streamDashboard(w http.ResponseWriter, r *http.Request, looks *dashboardCac
 	ticker := time.NewTicker(refreshEvery)
 	defer ticker.Stop()
 	rc.SetWriteDeadline(deadline())
-	if c, ok := looks.control.Earlier(); ok {
+	if c, _, err := a.gather(r.Context(), dashboardEarlier, nil); err == nil {
 		send(w, "earlier", c)
 	}
 	var after uint64
@@ -99,10 +166,10 @@ func streamDashboard(w http.ResponseWriter, r *http.Request, looks *dashboardCac
 	for {
 		rc.SetWriteDeadline(deadline())
 		var points []Point
-		if points, position = looks.control.Points(position); len(points) > 0 {
-			send(w, "points", points)
+		if points, position = a.control.Points(position); len(points) > 0 {
+			send(w, "points", a.clusterPoints(r.Context(), points))
 		}
-		list, more := looks.control.Events(after)
+		list, more := a.control.Events(after)
 		if after == 0 && len(list) > firstEvents {
 			list = list[len(list)-firstEvents:]
 		}
@@ -130,7 +197,7 @@ func streamDashboard(w http.ResponseWriter, r *http.Request, looks *dashboardCac
 // dashboardCache creates one DashboardState for all open pages, so that many pages cost
 // little.
 type dashboardCache struct {
-	control Control
+	server *endpointServer
 
 	mu      sync.Mutex // guards the fields below
 	made    time.Time
@@ -144,21 +211,8 @@ func (l *dashboardCache) latest(ctx context.Context) (json.RawMessage, error) {
 	if l.encoded != nil && time.Since(l.made) < refreshEvery/2 {
 		return l.encoded, nil
 	}
-	var now DashboardState
-	var err error
-	if now.Status, err = l.control.Status(ctx); err != nil {
-		return nil, err
-	}
-	if n := len(now.Status.Routes); n > shownRoutes {
-		now.Status.Routes, now.MoreRoutes = now.Status.Routes[:shownRoutes], n-shownRoutes
-	}
-	if now.Backends, err = l.control.Backends(ctx); err != nil {
-		return nil, err
-	}
-	if now.Traffic, err = l.control.Traffic(ctx); err != nil {
-		return nil, err
-	}
-	if now.Cache, err = l.control.Cache(ctx); err != nil {
+	now, _, err := l.server.gather(ctx, dashboardState, nil)
+	if err != nil {
 		return nil, err
 	}
 	l.encoded, err = json.Marshal(now)

@@ -124,7 +124,7 @@ func (b busy) Cache(context.Context) (Cache, error) {
 }
 
 func TestTheDashboardMayRunNothingButItself(t *testing.T) {
-	h := ReadOnly(newBusy())
+	h := ReadOnly(newBusy(), Options{})
 	for path, kind := range map[string]string{"/": "text/html", "/dashboard/app.js": "text/javascript", "/dashboard/uplot.js": "text/javascript", "/dashboard/style.css": "text/css"} {
 		w := httptest.NewRecorder()
 		h.ServeHTTP(w, httptest.NewRequest("GET", path, nil))
@@ -166,7 +166,7 @@ func (c *countingStatus) Status(ctx context.Context) (Status, error) {
 
 func TestAllPagesShareOneLook(t *testing.T) {
 	control := &countingStatus{Control: newBusy()}
-	s := httptest.NewServer(ReadOnly(control))
+	s := httptest.NewServer(ReadOnly(control, Options{}))
 	defer s.Close()
 	start := time.Now()
 	const pages = 60
@@ -195,7 +195,7 @@ func (manyRoutes) Status(context.Context) (Status, error) {
 
 func TestALookHasOnlyTheFirstRoutes(t *testing.T) {
 	var got DashboardState
-	text, err := (&dashboardCache{control: manyRoutes{newFake()}}).latest(t.Context())
+	text, err := (&dashboardCache{server: newAPI(manyRoutes{newFake()}, Options{}, everyUser)}).latest(t.Context())
 	if err == nil {
 		err = json.Unmarshal(text, &got)
 	}
@@ -267,7 +267,7 @@ func (b *browser) walk() {
 
 func TestTheDashboardAnswersTheFiveQuestionsAndRunsNoName(t *testing.T) {
 	b := newBrowser(t)
-	s := httptest.NewServer(ReadOnly(newBusy()))
+	s := httptest.NewServer(ReadOnly(newBusy(), Options{}))
 	defer s.Close()
 	defer s.CloseClientConnections()
 	b.Must("/url", map[string]any{"url": s.URL + "/"}, nil)
@@ -332,7 +332,7 @@ func TestThePictureInTheDocsHasTheHeadingsOfTheDashboard(t *testing.T) {
 		t.Fatal(err)
 	}
 	b := newBrowser(t)
-	s := httptest.NewServer(ReadOnly(newBusy()))
+	s := httptest.NewServer(ReadOnly(newBusy(), Options{}))
 	defer s.Close()
 	defer s.CloseClientConnections()
 	b.Must("/url", map[string]any{"url": s.URL + "/"}, nil)

@@ -54,7 +54,7 @@ var (
 
 func (a *endpointServer) endpoints() []endpoint {
 	c := a.control
-	return []endpoint{
+	return withNodeParameter([]endpoint{
 		{"GET", "/v1/status", everyUser, "Status of the node: listeners, routes, backends, nodes and problems", nil, nil, Status{}, read(c.Status)},
 		{"GET", "/v1/listeners", everyUser, "Listeners", nil, nil, []Listener{}, part(c, func(s Status) []Listener { return s.Listeners })},
 		{"GET", "/v1/routes", everyUser, "Routes, in the order in which they are matched", nil, nil, []Route{}, part(c, func(s Status) []Route { return s.Routes })},
@@ -94,7 +94,7 @@ func (a *endpointServer) endpoints() []endpoint {
 		{"POST", "/v1/canaries/command", modifies, "Pause, resume, promote, roll back or restart a canary on all nodes", nil, api.CanaryCommand{}, nil, action(c.CommandCanary, func(o api.CanaryCommand) string { return "canary " + o.Pool })},
 		{"POST", "/v1/listeners/drain", modifies, "Drain a listener of this node, or cancel the drain", nil, DrainRequest{}, nil, action(c.DrainListener, func(o DrainRequest) string { return "listener " + o.Name })},
 		{"POST", "/v1/workers/drain", modifies, "Drain a worker of this node, or cancel the drain", nil, DrainRequest{}, nil, action(c.DrainWorker, func(o DrainRequest) string { return "worker " + o.Name })},
-		{"POST", "/v1/nodes/drain", modifies, "Drain this node, or cancel the drain", nil, DrainRequest{}, nil, action(c.DrainNode, func(o DrainRequest) string { return strings.TrimSpace("node " + o.Name) })},
+		{"POST", "/v1/nodes/drain", modifies, "Drain a node, or cancel the drain", nil, DrainRequest{}, nil, action(c.DrainNode, func(o DrainRequest) string { return strings.TrimSpace("node " + o.Name) })},
 		{"POST", "/v1/nodes/leave", modifies, "Drain this node, remove it from the cluster and stop lbd", nil, LeaveRequest{}, nil, action(c.Leave, func(o LeaveRequest) string { return strings.TrimSpace("node " + o.Name) })},
 		{"POST", "/v1/certificates/renew", modifies, "Order a new certificate from the CA now", nil, CertificateRequest{}, nil, action(c.RenewCertificate, func(o CertificateRequest) string { return "certificate " + o.Name })},
 		{"GET", "/v1/cluster/keys", operator, "Names of each node's cluster keys", nil, nil, []KeyRing{}, read(c.Keys)},
@@ -104,7 +104,7 @@ func (a *endpointServer) endpoints() []endpoint {
 		{"POST", "/v1/cluster/restore", modifies, "Replace the state of the cluster by a backup, after a check of all its parts", []param{dryRun, requestID}, Backup{}, api.ChangeResult{}, a.restore},
 		{"POST", "/v1/cache/purge", modifies, "Remove stored responses from the HTTP caches of all nodes; complete on this node when the call returns", nil, api.CachePurge{}, api.CachePurged{}, a.purgeCache},
 		{"POST", "/v1/upgrade", modifies, "Replace the workers with a new binary", nil, UpgradeRequest{}, nil, action(c.Upgrade, func(UpgradeRequest) string { return "workers" })},
-	}
+	})
 }
 
 func (a *endpointServer) recoverStore(c *call) error {

@@ -100,8 +100,8 @@ func ServeReadOnly(ctx context.Context, l net.Listener, c Control, o Options) er
 }
 
 // ServeHTTP serves admin.http until ctx ends.
-func ServeHTTP(ctx context.Context, l net.Listener, c Control) error {
-	return serve(ctx, l, &http.Server{Handler: rejectOtherSites(l.Addr(), ReadOnly(c)), WriteTimeout: readTime}, nil)
+func ServeHTTP(ctx context.Context, l net.Listener, c Control, o Options) error {
+	return serve(ctx, l, &http.Server{Handler: rejectOtherSites(l.Addr(), ReadOnly(c, o)), WriteTimeout: readTime}, o.Log)
 }
 
 func serve(ctx context.Context, l net.Listener, s *http.Server, log *slog.Logger) error {

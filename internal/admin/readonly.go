@@ -15,7 +15,10 @@ const scrapes = 4
 
 // ReadOnly serves the dashboard, /metrics, /healthz and /readyz. These endpoints change
 // nothing, so a TCP address can offer them.
-func ReadOnly(c Control) http.Handler {
+func ReadOnly(c Control, o Options) http.Handler { return newAPI(c, o, everyUser).pages() }
+
+func (a *endpointServer) pages() http.Handler {
+	c := a.control
 	registry := prometheus.NewRegistry()
 	registry.MustRegister(collector{c}, collectors.NewGoCollector(),
 		collectors.NewProcessCollector(collectors.ProcessCollectorOpts{}))
@@ -31,7 +34,7 @@ func ReadOnly(c Control) http.Handler {
 		}
 		fmt.Fprintln(w, "ready")
 	})
-	dashboard(mux, c)
+	a.dashboard(mux)
 	mux.HandleFunc("/", notFoundReadOnly)
 	return mux
 }

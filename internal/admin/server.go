@@ -9,6 +9,7 @@
 package admin
 
 import (
+	"cmp"
 	"context"
 	"io"
 	"log/slog"
@@ -84,27 +85,28 @@ const (
 
 // endpointServer serves a Control over HTTP.
 type endpointServer struct {
-	control Control
-	log     *slog.Logger
-	audit   *AuditLog // nil: changes are only in the log
+	control  Control
+	log      *slog.Logger
+	audit    *AuditLog // nil: changes are only in the log
+	access   access    // of its clients
+	cluster  Cluster   // nil: a standalone node
+	relaying chan struct{}
 }
 
 // Options configures a server.
 type Options struct {
-	Log   *slog.Logger // nil: slog.Default()
-	Audit *AuditLog    // nil: changes are only in the log
+	Log     *slog.Logger // nil: slog.Default()
+	Audit   *AuditLog    // nil: changes are only in the log
+	Cluster Cluster      // nil: a standalone node
 }
 
-func newAPI(c Control, o Options) *endpointServer {
-	if o.Log == nil {
-		o.Log = slog.Default()
-	}
-	return &endpointServer{c, o.Log, o.Audit}
+func newAPI(c Control, o Options, of access) *endpointServer {
+	return &endpointServer{c, cmp.Or(o.Log, slog.Default()), o.Audit, of, o.Cluster, make(chan struct{}, relayedAtOnce)}
 }
 
 // Handler serves the whole API. Use it only for the unix socket.
 func Handler(c Control, o Options) http.Handler {
-	a := newAPI(c, o)
+	a := newAPI(c, o, modifies)
 	mux := a.mux(func(endpoint) bool { return true })
 	mux.HandleFunc("/", func(w http.ResponseWriter, r *http.Request) {
 		writeError(w, &Error{Status: http.StatusNotFound, Code: CodeNotFound, Detail: "there is no " + r.Method + " " + r.URL.Path})
@@ -115,7 +117,7 @@ func Handler(c Control, o Options) http.Handler {
 // ReadOnlyHandler serves the endpoints that every user of the host may use: they change
 // nothing and return no document.
 func ReadOnlyHandler(c Control, o Options) http.Handler {
-	a := newAPI(c, o)
+	a := newAPI(c, o, everyUser)
 	mux := a.mux(func(e endpoint) bool { return e.access == everyUser })
 	mux.HandleFunc("/", notFoundReadOnly)
 	return mux
@@ -129,7 +131,7 @@ func (a *endpointServer) mux(want func(endpoint) bool) *http.ServeMux {
 			mux.HandleFunc(e.method+" "+e.path, a.serve(e))
 		}
 	}
-	mux.Handle("GET /", ReadOnly(a.control))
+	mux.Handle("GET /", a.pages())
 	return mux
 }
 
@@ -145,7 +147,7 @@ func (a *endpointServer) serve(e endpoint) http.HandlerFunc {
 		c := &call{endpoint: e, w: w, r: r}
 		err := e.known(r)
 		if err == nil {
-			err = e.handle(c)
+			err = a.route(c)
 		}
 		if e.access == modifies {
 			a.record(c, err)

@@ -41,6 +41,9 @@ type Status struct {
 	VIPs        []steering.Reach    `json:"vips"`
 	Problems    []api.Problem       `json:"problems"` // problems that an operator can fix; any of them makes the node degraded
 	Notes       []string            `json:"notes"`    // chosen modes, and limitations of this host
+
+	Summed     []string `json:"summed,omitempty"`     // the nodes whose counters, workers and problems it has; nil: only Node
+	Unanswered []string `json:"unanswered,omitempty"` // nodes that are missing from that sum
 }
 
 // Condition returns the state for a headline: "withdrawn" takes the place of "serving".
@@ -167,6 +170,9 @@ type Backend struct {
 	Standby     bool          `json:"standby,omitempty"`  // down by design, because it has another role
 	DownFor     []string      `json:"down_for,omitempty"` // services whose packets it does not receive
 	Ejected     *Ejection     `json:"ejected,omitempty"`
+
+	Reasons   map[lb.Reason]uint64 `json:"reasons,omitempty"`   // of the failures
+	Elsewhere map[string][]string  `json:"elsewhere,omitempty"` // in a sum: the nodes at which it has another state, by that state
 }
 
 // Ejection describes why a backend gets no requests although its health checks pass.
@@ -201,6 +207,9 @@ type Traffic struct {
 	Routes    []TrafficCounters `json:"routes,omitempty"` // with requests, by the label of their metrics
 	Hosts     []TrafficCounters `json:"hosts,omitempty"`  // likewise
 	Packets   []PacketCounter   `json:"packets"`          // by XDP verdict and reason
+
+	Summed     []string `json:"summed,omitempty"` // as in Status; rates need two responses with the same nodes
+	Unanswered []string `json:"unanswered,omitempty"`
 }
 
 // TrafficCounters has the cumulative counters of a listener, backend, route or host, which survive

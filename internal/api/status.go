@@ -13,10 +13,14 @@ type Problem struct {
 	Subject string `json:"subject"`
 	Text    string `json:"text"`
 	Do      string `json:"do,omitempty"` // the next step for an operator
+
+	Kind  string   `json:"kind,omitempty"`  // identifies a problem whose text has numbers that differ between nodes
+	Nodes []string `json:"nodes,omitempty"` // in the status of a cluster: the nodes that have it; nil: only the one that responds
 }
 
 // Worker describes one worker process.
 type Worker struct {
+	Node string `json:"node,omitempty"` // only in the list of a cluster
 	// Name is SET.POSITION, such as 2.0. Each start and each upgrade of lbd creates a worker
 	// set with the next number.
 	Name        string    `json:"name"`
@@ -147,6 +151,7 @@ type Certificate struct {
 	NotAfter  time.Time `json:"not_after"`
 	File      string    `json:"file"`
 	Renewal   *Renewal  `json:"renewal,omitempty"` // nil: the certificate comes from a file
+	Nodes     []string  `json:"nodes,omitempty"`   // in the list of a cluster: the nodes that have it; nil: all
 }
 
 // Renewal is the state of a certificate that lbd obtains from a CA.

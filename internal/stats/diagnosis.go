@@ -16,6 +16,7 @@ type CertificateRequest struct {
 
 // Rejection is a malformed request that a worker rejected.
 type Rejection struct {
+	Node     string         `json:"node,omitempty"` // only in the list of a cluster
 	Time     time.Time      `json:"time"`
 	Listener string         `json:"listener"`
 	Client   netip.AddrPort `json:"client"`
@@ -44,6 +45,7 @@ func (e *Excerpt) UnmarshalText(b []byte) error {
 
 // Crash describes a worker that ended unexpectedly.
 type Crash struct {
+	Node    string    `json:"node,omitempty"` // only in the list of a cluster
 	Time    time.Time `json:"time"`
 	Worker  string    `json:"worker"` // Worker.Name
 	PID     int       `json:"pid"`

@@ -30,6 +30,17 @@ func SomeOf(names []string) string {
 	return fmt.Sprintf("%s and %d more", strings.Join(names[:MaxNamed], ", "), len(names)-MaxNamed)
 }
 
+// Coverage describes a sum of nodes for the end of a headline, or returns "" for a single node.
+func Coverage(summed, missing []string) string {
+	switch {
+	case len(missing) > 0:
+		return fmt.Sprintf("  on %s, without %s", Plural(len(summed), "node"), SomeOf(missing))
+	case len(summed) > 1:
+		return "  on " + Plural(len(summed), "node")
+	}
+	return ""
+}
+
 // Printable replaces control characters by spaces, because they could change a terminal.
 func Printable(text string) string {
 	return strings.Map(func(r rune) rune {

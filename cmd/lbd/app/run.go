@@ -221,12 +221,16 @@ func (d *daemon) runAdmin(ctx context.Context) {
 		Upgrade: d.upgrade, RequestExit: d.requestExit, Now: wallClock, Timeline: d.runTimeline(ctx),
 	}))
 	o := admin.Options{Log: d.log, Audit: d.audit}
+	if d.cluster != nil {
+		o.Cluster = d.cluster
+		d.cluster.Handle(admin.RelayTopic, admin.Relay(ctx, full, readOnly, o))
+	}
 	d.run("admin socket", func() error { return admin.Serve(ctx, d.socket, full, o) })
 	if d.readOnly != nil {
 		d.run("admin.read_only_socket", func() error { return admin.ServeReadOnly(ctx, d.readOnly, readOnly, o) })
 	}
 	if d.http != nil {
-		d.run("admin.http", func() error { return admin.ServeHTTP(ctx, d.http, readOnly) })
+		d.run("admin.http", func() error { return admin.ServeHTTP(ctx, d.http, readOnly, o) })
 	}
 }
 

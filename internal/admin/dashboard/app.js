@@ -106,7 +106,7 @@ function table(id, heads, rows, empty) {
 // earlier returns the newest counters that are rateWindow older than now, else the oldest ones, and keeps now.
 function earlier(now) {
   const age = (c) => Date.parse(now.traffic.time) - Date.parse(c.traffic.time);
-  recent = recent.filter((c) => age(c) > 0);
+  recent = recent.filter((c) => age(c) > 0 && String(c.traffic.summed) === String(now.traffic.summed)); // sums of other nodes give no rates
   while (recent.length > 1 && age(recent[1]) >= rateWindow) recent.shift();
   const then = recent[0];
   recent.push({ traffic: now.traffic, cache: now.cache });
@@ -232,6 +232,7 @@ function plotAll() {
 
 // addPoints replaces the points from the first new one on, because a stream that is opened again repeats them.
 function addPoints(more) {
+  if (more.length === 0) return;
   points = points.filter((p) => p.time < more[0].time && p.time > more.at(-1).time - span).concat(more);
   if (shown) plotAll();
 }
@@ -251,11 +252,13 @@ function show(now) {
   const degraded = s.problems.length > 0;
   $("state").textContent = degraded ? "degraded" : s.state;
   $("state").className = "badge " + (degraded ? "bad" : tone(s.state));
-  $("facts").textContent = `lbd ${s.version} · generation ${s.generation} · configured ${s.owner === "file" ? "in " + s.file : "with lbctl"} · up ${ago(s.started, clock)}`;
+  const sum = s.summed ? `sum of ${s.summed.length} of ${s.summed.length + (s.unanswered || []).length} nodes${s.unanswered ? ", without " + s.unanswered.join(", ") : ""} · ` : "";
+  $("latency-caption").textContent = "Time to the first byte, ms" + (s.summed ? ", on the slowest node" : "");
+  $("facts").textContent = `${sum}lbd ${s.version} · generation ${s.generation} · configured ${s.owner === "file" ? "in " + s.file : "with lbctl"} · up ${ago(s.started, clock)}`;
 
   $("problems").hidden = !degraded;
   $("problem-list").replaceChildren(...s.problems.map((p) => {
-    const li = element("li", `${p.subject} ${p.text}`);
+    const li = element("li", `${p.nodes ? "on " + p.nodes.join(", ") + ": " : ""}${p.subject} ${p.text}`);
     if (p.do) li.append(" \u2192 ", ...advice(p.do));
     return li;
   }));
@@ -296,14 +299,17 @@ function show(now) {
       return [r.index, r.match, (r.filters || []).join(", ") || "-", r.target, to.length ? [to.map((p) => `${p.usable} of ${p.backends}`).join(", "), tone] : "-"];
     }), "no route, so every request gets a 404");
 
-  const order = (b) => (b.standby ? 3 : bad.includes(b.state) ? 0 : b.state === "up" ? 2 : 1);
-  table("backends-table", [["Backend", "wide"], ["State"], ["Reason", "wide"], ["Since", "number"], ["Weight", "number"], ["Active", "number"], ["Requests/s", "number"], ["Errors/s", "number"], ["p99", "number"]],
+  const hasProblem = (b) => s.problems.some((p) => p.subject === "backend " + b.id);
+  const elsewhere = (b) => Object.entries(b.elsewhere || {}).map(([state, nodes]) => `; ${state} on ${nodes.join(", ")}`).join("");
+  const failures = (b) => Object.entries(b.reasons || {}).sort(([, m], [, n]) => n - m).slice(0, 2).map(([reason, n]) => `${amount(n)} ${reason}`).join("\n") || "-";
+  const order = (b) => (b.standby ? 3 : bad.includes(b.state) || hasProblem(b) ? 0 : b.state === "up" ? 2 : 1);
+  table("backends-table", [["Backend", "wide"], ["State"], ["Reason", "wide"], ["Since", "number"], ["Weight", "number"], ["Active", "number"], ["Requests/s", "number"], ["Errors/s", "number"], ["p99", "number"], ["Failures"]],
     now.backends.slice().sort((a, b) => order(a) - order(b)).map((b) => {
       const r = servers.get(b.id);
       const noResult = pools.get(b.pool)?.check ? "no health check is finished yet" : "the pool has no health check";
       const why = b.ejected ? `${b.ejected.reason}, ejected by ${b.ejected.workers} of ${b.ejected.of} workers until ${clockTime(new Date(b.ejected.until))}` : b.drain ? "drained by an operator" : b.disable ? "disabled by an operator" : b.check || noResult;
-      return [b.id + (b.backup ? " (backup)" : ""), b.standby && b.state === "down" ? ["standby", "soft"] : [b.state, tone(b.state)], why, ago(b.since, clock), b.weight, b.active,
-        r ? amount(r.requests) : "-", r ? [amount(r.errors), r.errors > 0 ? "bad" : ""] : "-", r ? duration(percentile(r.buckets, 0.99)) : "-"];
+      return [b.id + (b.backup ? " (backup)" : ""), b.standby && b.state === "down" ? ["standby", "soft"] : [b.state + elsewhere(b), b.state === "up" && (b.elsewhere || hasProblem(b)) ? "warn" : tone(b.state)], why, ago(b.since, clock), b.weight, b.active,
+        r ? amount(r.requests) : "-", r ? [amount(r.errors), r.errors > 0 ? "bad" : ""] : "-", r ? duration(percentile(r.buckets, 0.99)) : "-", failures(b)];
     }), "no backend");
 
   showCache(now.cache, before && before.cache, time);
@@ -313,7 +319,7 @@ function show(now) {
       n.weight, n.view ? n.view.toString(16) : "-", n.connections === undefined ? "-" : amount(n.connections), n.address || "-"]));
   showStore(s.store);
   table("workers-table", [["Worker"], ["State"], ["PID", "number"], ["Slots"], ["Version", "span"], ["Since", "number"], ["Restarts", "number"], ["Detail", "wide"]],
-    s.workers.map((w) => [w.name, [w.state, tone(w.state)], w.pid, (w.slots || []).join(" ") || "-", w.version || "-", ago(w.since, clock), [w.restarts, w.restarts ? "warn" : ""], w.detail || ""]));
+    s.workers.map((w) => [(w.node ? w.node + " " : "") + w.name, [w.state, tone(w.state)], w.pid, (w.slots || []).join(" ") || "-", w.version || "-", ago(w.since, clock), [w.restarts, w.restarts ? "warn" : ""], w.detail || ""]));
   if (first) plotAll();
 }
 

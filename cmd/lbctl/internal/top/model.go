@@ -82,7 +82,7 @@ func columnNames() []string {
 // learn adds a sample.
 func (m *model) learn(t admin.Traffic) {
 	m.since = 0
-	if !m.last.Time.IsZero() {
+	if !m.last.Time.IsZero() && slices.Equal(m.last.Summed, t.Summed) { // a node that returns would look like a burst
 		m.since = t.Time.Sub(m.last.Time)
 	}
 	m.listeners = m.rates(m.last.Listeners, t.Listeners)

@@ -72,7 +72,7 @@ func (m *model) headline() string {
 	all := m.all()
 	text := fmt.Sprintf("%s  %s  %s  %s req/s  %s err/s  %s", m.last.Node, m.last.State, m.last.Time.Local().Format("15:04:05"),
 		amount(all.requests), amount(all.errors), words.Plural(all.connections, "connection"))
-	if m.paused {
+	if text += words.Coverage(m.last.Summed, m.last.Unanswered); m.paused {
 		text += "  PAUSED"
 	}
 	return text

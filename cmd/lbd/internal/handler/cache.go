@@ -64,27 +64,12 @@ func cacheTraffic(samples []stats.Sample) []admin.CacheTraffic {
 		}
 	}
 	for i := range all {
-		all[i].HitRatio, all[i].ByteRatio = savedShare(all[i].Requests), savedShare(all[i].Bytes)
+		all[i].SetRatios()
 	}
 	slices.SortFunc(all, func(a, b admin.CacheTraffic) int {
 		return cmp.Or(cmp.Compare(a.Listener, b.Listener), cmp.Compare(a.Pool, b.Pool))
 	})
 	return all
-}
-
-// savedShare returns the share of the results that caused no request to a backend.
-func savedShare(results map[string]float64) float64 {
-	all, saved := 0.0, 0.0
-	for result, n := range results {
-		all += n
-		if stats.SavesRequest(result) {
-			saved += n
-		}
-	}
-	if all == 0 {
-		return 0
-	}
-	return saved / all
 }
 
 // ExplainCache describes what a request would get from the cache of this node. The supervisor

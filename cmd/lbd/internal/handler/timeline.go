@@ -28,7 +28,7 @@ import (
 // supervisor. All methods may be called concurrently. Start at Timeline.Run.
 
 const (
-	step      = 5 * time.Second // between two points
+	step      = admin.PointStep
 	span      = time.Hour
 	maxPoints = int(span / step)
 	saveEvery = 12              // points; a crash of the supervisor loses at most these

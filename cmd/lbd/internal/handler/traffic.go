@@ -2,7 +2,6 @@ package handler
 
 import (
 	"context"
-	"slices"
 	"time"
 
 	"github.com/cirque-lb/lb"
@@ -78,7 +77,7 @@ func listenerFlows(s *node.Snapshot, samples []stats.Sample) []admin.TrafficCoun
 				f.Cached += x.Value
 			}
 		case "lbd_request_duration_seconds":
-			f.Latency = add(f.Latency, x)
+			f.Latency = f.Latency.Add(&admin.Latency{Buckets: x.Buckets, Count: x.Count, Sum: x.Value})
 		}
 	}
 	return all
@@ -97,22 +96,6 @@ func countersOf(b stats.Breakdown) (all []admin.TrafficCounters) {
 		all = append(all, c)
 	}
 	return all
-}
-
-// add adds a histogram to another one with the same bounds.
-func add(sum *admin.Latency, x stats.Sample) *admin.Latency {
-	if sum == nil {
-		return &admin.Latency{Buckets: slices.Clone(x.Buckets), Count: x.Count, Sum: x.Value}
-	}
-	if len(sum.Buckets) != len(x.Buckets) {
-		return sum // a worker of another version has other bounds
-	}
-	for i := range sum.Buckets {
-		sum.Buckets[i].N += x.Buckets[i].N
-	}
-	sum.Count += x.Count
-	sum.Sum += x.Value
-	return sum
 }
 
 // latencyOf converts the response times of a backend; nil: it has sent no response.

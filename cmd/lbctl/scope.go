@@ -1,0 +1,43 @@
+package main
+
+import (
+	"cmp"
+	"slices"
+
+	"github.com/spf13/cobra"
+
+	"github.com/cirque-lb/lb/cmd/internal/words"
+	"github.com/cirque-lb/lb/internal/admin"
+)
+
+// coverCluster adds the flag --node to a command that shows all nodes by default. The command reads through view.
+func (c *ctl) coverCluster(cmd *cobra.Command) *cobra.Command {
+	c.nodeFlag(cmd, &c.onlyNode, "show only the node with this `name`, instead of the whole cluster")
+	return cmd
+}
+
+// view returns the client of a command with coverCluster. It warns of nodes that do not respond.
+func (c *ctl) view() *admin.Client {
+	return c.client().On(c.viewed(), func(nodes []string) {
+		c.printError("warning: the result lacks these nodes, which did not respond: %s", words.SomeOf(nodes))
+	})
+}
+
+// quietView is view for a command whose output names the missing nodes.
+func (c *ctl) quietView() *admin.Client { return c.client().On(c.viewed(), nil) }
+
+func (c *ctl) viewed() string { return cmp.Or(c.onlyNode, admin.AllNodes) }
+
+// withNodes inserts a column with the node of each row, unless no row has one.
+func withNodes[T any](t *table, column int, head string, rows []T, node func(T) string) *table {
+	if !slices.ContainsFunc(rows, func(r T) bool { return node(r) != "" }) {
+		return t
+	}
+	if t.heads = slices.Insert(t.heads, column, head); t.narrow > 0 {
+		t.narrow++
+	}
+	for i, r := range rows {
+		t.rows[i] = slices.Insert(t.rows[i], column, cell(node(r)))
+	}
+	return t
+}

@@ -1,0 +1,278 @@
+package admin
+
+import (
+	"bytes"
+	"cmp"
+	"compress/gzip"
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"io"
+	"net/http"
+	"net/url"
+	"slices"
+	"strings"
+	"sync"
+	"time"
+
+	"github.com/cirque-lb/lb/internal/api"
+)
+
+// Traffic is spread over a cluster, so the counters of one node mislead. With the parameter node, a server relays a
+// request to another node, or to all of them and adds up their responses (sum.go). Nodes exchange nothing otherwise.
+
+// AllNodes is the value of the parameter node that selects the whole cluster.
+const AllNodes = "*"
+
+// unansweredHeader lists the nodes that are missing from a sum.
+const unansweredHeader = "Cirque-Unanswered"
+
+// Bounds of relayed requests.
+const (
+	relayedAtOnce = 32
+	readPatience  = 4 * time.Second // it outlasts the upgrade of a supervisor
+	relayAgain    = 250 * time.Millisecond
+	relayedTime   = 9 * time.Second // of the handler, so that its error arrives before the cluster ends the call
+)
+
+var (
+	anyNode = param{"node", "string", "name of the node that responds, or * for the sum of all nodes; the header " + unansweredHeader + " lists missing ones"}
+	oneNode = param{"node", "string", "name of the node that executes the request"}
+)
+
+// relayedAlone has the paths that can go to one other node, besides those of sums. A peer executes no other request,
+// so the key of the cluster does not permit an upgrade.
+var relayedAlone = []string{"/v1/nodes/drain", "/v1/explain"}
+
+// A Cluster carries requests to other nodes, as cluster.Cluster does.
+type Cluster interface {
+	Roster() []api.Peer
+	Call(ctx context.Context, peer, topic string, request []byte) ([]byte, error)
+}
+
+// RelayTopic is the topic of the calls that Relay handles.
+const RelayTopic = "admin"
+
+type relayedRequest struct {
+	Method   string `json:"method"`
+	URI      string `json:"uri"`
+	Match    string `json:"match,omitempty"` // the header If-Match
+	Body     []byte `json:"body,omitempty"`
+	By       string `json:"by,omitempty"`
+	ReadOnly bool   `json:"read_only,omitempty"` // it came from an address that hides secrets
+}
+
+// relayedResponse travels as gzip. It implements http.ResponseWriter.
+type relayedResponse struct {
+	Status int             `json:"status"`
+	Body   json.RawMessage `json:"body"`
+}
+
+func (r *relayedResponse) Header() http.Header    { return http.Header{} }
+func (r *relayedResponse) WriteHeader(status int) { r.Status = status }
+func (r *relayedResponse) Write(p []byte) (int, error) {
+	r.Body = append(r.Body, p...)
+	return len(p), nil
+}
+
+// err returns the *Error of a response, or nil.
+func (r relayedResponse) err() error {
+	if r.Status == http.StatusOK {
+		return nil
+	}
+	e := new(Error)
+	return cmp.Or(json.Unmarshal(r.Body, e), error(e))
+}
+
+// Relay returns the handler for the requests of other nodes. It uses readOnly for those from read-only addresses.
+func Relay(ctx context.Context, full, readOnly Control, o Options) func(request []byte) ([]byte, error) {
+	o.Cluster = nil // a request travels once
+	servers := map[bool]*endpointServer{false: newAPI(full, o, modifies), true: newAPI(readOnly, o, everyUser)}
+	return func(request []byte) ([]byte, error) {
+		var r relayedRequest
+		if err := json.Unmarshal(request, &r); err != nil {
+			return nil, fmt.Errorf("read the request: %w", err)
+		}
+		ctx, cancel := context.WithTimeout(ctx, relayedTime)
+		defer cancel()
+		var packed bytes.Buffer
+		z, _ := gzip.NewWriterLevel(&packed, gzip.BestSpeed) // the level is valid
+		err := errors.Join(json.NewEncoder(z).Encode(servers[r.ReadOnly].execute(ctx, r)), z.Close())
+		return packed.Bytes(), err
+	}
+}
+
+// execute serves a relayed request on this node.
+func (a *endpointServer) execute(ctx context.Context, relayed relayedRequest) relayedResponse {
+	w := relayedResponse{Status: http.StatusOK}
+	r, err := http.NewRequestWithContext(context.WithValue(ctx, peerKey{}, client{name: relayed.By}), relayed.Method, relayed.URI, bytes.NewReader(relayed.Body))
+	if err != nil {
+		writeError(&w, badRequest("%v", err))
+		return w
+	}
+	if relayed.Match != "" {
+		r.Header.Set("If-Match", relayed.Match)
+	}
+	for _, e := range append(a.endpoints(), a.dashboardEndpoints()...) {
+		if e.method == r.Method && e.path == r.URL.Path && e.access <= a.access && e.isRelayed() {
+			a.serve(e)(&w, r)
+			return w
+		}
+	}
+	writeError(&w, &Error{Status: http.StatusNotFound, Code: CodeNotFound, Detail: "other nodes cannot request " + r.Method + " " + r.URL.Path})
+	return w
+}
+
+func (e endpoint) isRelayed() bool {
+	return slices.ContainsFunc(e.query, func(p param) bool { return p.name == anyNode.name })
+}
+
+// withNodeParameter adds that parameter to the endpoints that have it.
+func withNodeParameter(all []endpoint) []endpoint {
+	for i, e := range all {
+		if e.method == http.MethodGet && sums[e.path] != nil {
+			all[i].query = append(e.query, anyNode)
+		} else if slices.Contains(relayedAlone, e.path) {
+			all[i].query = append(e.query, oneNode)
+		}
+	}
+	return all
+}
+
+// route serves a request on the nodes that its parameter selects.
+func (a *endpointServer) route(c *call) error {
+	query := c.r.URL.Query()
+	node := query.Get(anyNode.name)
+	self, others := a.nodes()
+	if self == "" && node != "" && node != AllNodes {
+		s, err := a.control.Status(c.r.Context())
+		if self = s.Node; err != nil {
+			return err
+		}
+	}
+	switch {
+	case node == "" || node == self || node == AllNodes && len(others) == 0:
+		return c.endpoint.handle(c)
+	case node == AllNodes && !slices.Contains(c.endpoint.query, anyNode):
+		return badRequest("%s %s needs the name of one node", c.r.Method, c.r.URL.Path)
+	case node != AllNodes && !slices.Contains(others, node):
+		return &Error{Status: http.StatusNotFound, Code: CodeNotFound, Detail: fmt.Sprintf("there is no node %q", node), Hint: "`lbctl node list` lists the nodes"}
+	}
+	query.Del(anyNode.name)
+	if node == AllNodes {
+		sum, unanswered, err := a.gather(c.r.Context(), c.r.URL.Path, query)
+		if err != nil {
+			return err
+		}
+		c.w.Header()[unansweredHeader] = unanswered
+		return writeJSON(c.w, sum)
+	}
+	body, err := io.ReadAll(http.MaxBytesReader(nil, c.r.Body, maxRequest))
+	if err != nil {
+		return badRequest("read the request: %v", err)
+	}
+	c.subject = "node " + node
+	res, err := a.ask(c.r.Context(), node, relayedRequest{Method: c.r.Method, URI: c.r.URL.Path + "?" + query.Encode(),
+		Match: c.r.Header.Get("If-Match"), Body: body, By: peer(c.r).name + " on " + self, ReadOnly: a.access == everyUser})
+	if err != nil {
+		return &Error{Status: http.StatusGatewayTimeout, Code: CodeUnknown, Detail: err.Error(), Hint: "`lbctl node list` shows its state; run lbctl there"}
+	}
+	if err := res.err(); err != nil {
+		return err
+	}
+	return writeJSON(c.w, res.Body)
+}
+
+// nodes returns the name of this node, and those of the others that have not left. A standalone node returns nothing.
+func (a *endpointServer) nodes() (self string, others []string) {
+	if a.cluster == nil {
+		return "", nil
+	}
+	for _, p := range a.cluster.Roster() {
+		if p.Self {
+			self = p.Name
+		} else if p.State != api.PeerLeft {
+			others = append(others, p.Name)
+		}
+	}
+	return self, others
+}
+
+// gather sends a GET request to all nodes, and returns the sum of their responses. It fails only if this node does.
+func (a *endpointServer) gather(ctx context.Context, path string, query url.Values) (sum any, unanswered []string, err error) {
+	self, others := a.nodes()
+	r := relayedRequest{Method: http.MethodGet, URI: path + "?" + query.Encode(), ReadOnly: a.access == everyUser}
+	responses := make([]relayedResponse, len(others))
+	var asking sync.WaitGroup
+	for i, node := range others {
+		asking.Go(func() { responses[i], _ = a.ask(ctx, node, r) }) // the sum names the node, and its own status the cause
+	}
+	own := a.execute(ctx, r)
+	if asking.Wait(); own.err() != nil {
+		return nil, nil, own.err()
+	}
+	answers := []answer[json.RawMessage]{{self, own.Body}}
+	for i, res := range responses {
+		if res.Status == http.StatusOK {
+			answers = append(answers, answer[json.RawMessage]{others[i], res.Body})
+		} else if res.Status != http.StatusNotFound { // nodes with files of their own may lack a backend
+			unanswered = append(unanswered, others[i])
+		}
+	}
+	sum, err = sums[path](answers, unanswered)
+	return sum, unanswered, err
+}
+
+// ask sends a request to another node. It repeats a GET request while that node is alive.
+func (a *endpointServer) ask(ctx context.Context, node string, r relayedRequest) (res relayedResponse, err error) {
+	if r.Method == http.MethodGet {
+		var cancel context.CancelFunc
+		ctx, cancel = context.WithTimeoutCause(ctx, readPatience, fmt.Errorf("node %s sent no response within %s", node, readPatience))
+		defer cancel()
+	}
+	select {
+	case a.relaying <- struct{}{}:
+		defer func() { <-a.relaying }()
+	case <-ctx.Done():
+		return res, context.Cause(ctx)
+	}
+	request, _ := json.Marshal(r) // it has only texts and bytes
+	reply, err := a.cluster.Call(ctx, node, RelayTopic, request)
+	for err != nil && r.Method == http.MethodGet && ctx.Err() == nil && a.isAlive(node) {
+		time.Sleep(relayAgain)
+		reply, err = a.cluster.Call(ctx, node, RelayTopic, request)
+	}
+	if err != nil {
+		return res, cmp.Or(context.Cause(ctx), err)
+	}
+	z, err := gzip.NewReader(bytes.NewReader(reply))
+	if err == nil {
+		err = json.NewDecoder(io.LimitReader(z, maxAnswer)).Decode(&res)
+	}
+	if err != nil {
+		return relayedResponse{}, fmt.Errorf("read the response of node %s: %w", node, err)
+	}
+	return res, nil
+}
+
+func (a *endpointServer) isAlive(node string) bool {
+	return slices.ContainsFunc(a.cluster.Roster(), func(p api.Peer) bool { return p.Name == node && p.State == api.PeerAlive })
+}
+
+// On returns a client whose requests go to the node with this name, or with AllNodes to the whole cluster. Endpoints
+// without the parameter node reject them. unanswered receives the nodes that are missing from a sum; it may be nil.
+func (c *Client) On(node string, unanswered func(nodes []string)) *Client {
+	return &Client{c.path, c.http, node, unanswered}
+}
+
+// withNode adds the parameter node to the target of a request.
+func (c *Client) withNode(target string) string {
+	switch {
+	case c.node == "":
+		return target
+	case strings.Contains(target, "?"):
+		return target + "&node=" + url.QueryEscape(c.node)
+	}
+	return target + "?node=" + url.QueryEscape(c.node)
+}

@@ -1,0 +1,358 @@
+package admin
+
+import (
+	"cmp"
+	"encoding/json"
+	"fmt"
+	"maps"
+	"slices"
+	"time"
+
+	"github.com/cirque-lb/lb"
+	"github.com/cirque-lb/lb/internal/api"
+	"github.com/cirque-lb/lb/internal/stats"
+)
+
+// An answer is the response of one node. The first of a list is that of this node, which supplies all that cannot be added up.
+type answer[T any] struct {
+	node  string
+	value T
+}
+
+// sums has the endpoints that can cover the cluster, by path.
+var sums = map[string]sumFunc{
+	"/v1/status":           decoded(sumStatus),
+	"/v1/listeners":        added(addListeners),
+	"/v1/pools":            added(addPools),
+	"/v1/services":         added(addServices),
+	"/v1/backends":         decoded(sumBackends),
+	"/v1/backends/explain": decoded(sumExplanations),
+	"/v1/traffic":          decoded(sumTraffic),
+	"/v1/cache":            added(addCache),
+	"/v1/certificates":     decoded(sumCertificates),
+	"/v1/crashes":          merged(func(c *stats.Crash) (*string, time.Time) { return &c.Node, c.Time }, newestFirst),
+	"/v1/rejected":         merged(func(r *stats.Rejection) (*string, time.Time) { return &r.Node, r.Time }, newestFirst),
+	"/v1/events":           merged(func(e *lb.Event) (*string, time.Time) { return &e.Node, e.Time }, time.Time.Compare),
+	dashboardState:         decoded(sumDashboard),
+	dashboardEarlier:       decoded(sumCounters),
+	dashboardPoints:        decoded(sumPoints),
+}
+
+type sumFunc func(all []answer[json.RawMessage], unanswered []string) (any, error)
+
+// decoded adapts a function for one type of responses.
+func decoded[T any](sum func(all []answer[T], unanswered []string) T) sumFunc {
+	return func(encoded []answer[json.RawMessage], unanswered []string) (any, error) {
+		all := make([]answer[T], len(encoded))
+		for i, a := range encoded {
+			all[i].node = a.node
+			if err := json.Unmarshal(a.value, &all[i].value); err != nil {
+				return nil, fmt.Errorf("read the response of node %s: %w", a.node, err)
+			}
+		}
+		return sum(all, unanswered), nil
+	}
+}
+
+// added adapts a function that adds two responses.
+func added[T any](add func(sum, more T) T) sumFunc {
+	return decoded(func(all []answer[T], _ []string) T { return fold(all, add) })
+}
+
+func fold[T any](all []answer[T], add func(sum, more T) T) T {
+	sum := all[0].value
+	for _, a := range all[1:] {
+		sum = add(sum, a.value)
+	}
+	return sum
+}
+
+// partOf selects one part of each response.
+func partOf[T, Part any](all []answer[T], part func(T) Part) (parts []answer[Part]) {
+	for _, a := range all {
+		parts = append(parts, answer[Part]{a.node, part(a.value)})
+	}
+	return parts
+}
+
+// maxMerged bounds a list with the records of all nodes.
+const maxMerged = 4096
+
+// merged joins lists of records by their times. fields returns the place for the node of a record, and its time.
+func merged[T any](fields func(*T) (node *string, at time.Time), order func(a, b time.Time) int) sumFunc {
+	by := func(order func(a, b time.Time) int) func(a, b T) int {
+		return func(a, b T) int {
+			_, first := fields(&a)
+			_, second := fields(&b)
+			return order(first, second)
+		}
+	}
+	return decoded(func(all []answer[[]T], _ []string) []T {
+		records := []T{}
+		for _, a := range all {
+			for i := range a.value {
+				node, _ := fields(&a.value[i])
+				*node = a.node
+			}
+			records = append(records, a.value...)
+		}
+		slices.SortStableFunc(records, by(time.Time.Compare))
+		records = records[max(0, len(records)-maxMerged):]
+		slices.SortStableFunc(records, by(order))
+		return records
+	})
+}
+
+func newestFirst(a, b time.Time) int { return b.Compare(a) }
+
+// addByKey adds the elements of more to those with the same key, and appends the others.
+func addByKey[T any, K comparable](sum, more []T, key func(T) K, add func(*T, T)) []T {
+	index := make(map[K]int, len(sum))
+	for i, x := range sum {
+		index[key(x)] = i
+	}
+	for _, x := range more {
+		if i, known := index[key(x)]; known {
+			add(&sum[i], x)
+		} else {
+			sum = append(sum, x)
+		}
+	}
+	return sum
+}
+
+// addCounts adds the values of more to those of sum, which may be nil.
+func addCounts[K comparable, V uint64 | float32 | float64](sum, more map[K]V) map[K]V {
+	if sum == nil {
+		return maps.Clone(more)
+	}
+	for key, n := range more {
+		sum[key] += n
+	}
+	return sum
+}
+
+func nodesOf[T any](all []answer[T]) (names []string) {
+	for _, a := range all {
+		names = append(names, a.node)
+	}
+	return names
+}
+
+func sumStatus(all []answer[Status], unanswered []string) Status {
+	sum := all[0].value
+	if len(all)+len(unanswered) == 1 {
+		return sum
+	}
+	sum.Workers, sum.Summed, sum.Unanswered = []api.Worker{}, nodesOf(all), unanswered
+	for i, a := range all {
+		s := a.value
+		for _, w := range s.Workers {
+			w.Node = a.node
+			sum.Workers = append(sum.Workers, w)
+		}
+		if n := slices.IndexFunc(sum.Nodes, func(n Node) bool { return n.Name == a.node }); n >= 0 {
+			sum.Nodes[n].Connections = &s.Connections
+		}
+		if i > 0 {
+			sum.Connections, sum.Requests = sum.Connections+s.Connections, sum.Requests+s.Requests
+			sum.Listeners, sum.Pools = addListeners(sum.Listeners, s.Listeners), addPools(sum.Pools, s.Pools)
+			sum.Services = addServices(sum.Services, s.Services)
+		}
+	}
+	sum.Problems = sumProblems(partOf(all, func(s Status) []api.Problem { return s.Problems }))
+	for _, n := range sum.Nodes {
+		if n.State != string(api.PeerDead) && slices.Contains(unanswered, n.Name) { // a dead node has its problem already
+			sum.Problems = append(sum.Problems, api.Problem{Subject: "node " + n.Name, Text: "did not respond, so its problems and counters are missing",
+				Do: "run `lbctl status` there, and permit TCP between the nodes at the port of cluster.bind"})
+		}
+	}
+	return sum
+}
+
+// sumProblems lists each problem once, with its nodes unless this one is the only one.
+func sumProblems(all []answer[[]api.Problem]) []api.Problem {
+	sum := []api.Problem{}
+	for _, a := range all {
+		for i := range a.value {
+			a.value[i].Nodes = []string{a.node}
+		}
+		sum = addByKey(sum, a.value, func(p api.Problem) [2]string { return [2]string{p.Subject, cmp.Or(p.Kind, p.Text)} },
+			func(p *api.Problem, _ api.Problem) { p.Nodes = append(p.Nodes, a.node) })
+	}
+	for i, p := range sum {
+		if slices.Equal(p.Nodes, []string{all[0].node}) {
+			sum[i].Nodes = nil
+		}
+	}
+	return sum
+}
+
+func addListeners(sum, more []Listener) []Listener {
+	return addByKey(sum, more, func(l Listener) string { return l.Name }, func(l *Listener, o Listener) {
+		l.Connections, l.Requests = l.Connections+o.Connections, l.Requests+o.Requests
+		l.Slots, l.Live = l.Slots+o.Slots, l.Live+o.Live
+	})
+}
+
+func addPools(sum, more []Pool) []Pool {
+	return addByKey(sum, more, func(p Pool) string { return p.Name }, func(p *Pool, o Pool) { p.Active += o.Active })
+}
+
+func addServices(sum, more []Service) []Service {
+	return addByKey(sum, more, func(s Service) string { return s.Name }, func(s *Service, o Service) {
+		s.Packets, s.Bytes, s.Connections, s.Flows = s.Packets+o.Packets, s.Bytes+o.Bytes, s.Connections+o.Connections, s.Flows+o.Flows
+		s.Members = addByKey(s.Members, o.Members, func(m ServiceBackend) string { return m.Address }, func(m *ServiceBackend, o ServiceBackend) {
+			m.Packets, m.Bytes, m.Connections, m.Flows = m.Packets+o.Packets, m.Bytes+o.Bytes, m.Connections+o.Connections, m.Flows+o.Flows
+		})
+	})
+}
+
+func sumBackends(all []answer[[]Backend], _ []string) []Backend {
+	sum := all[0].value
+	for _, a := range all[1:] {
+		sum = addByKey(sum, a.value, func(b Backend) string { return b.ID }, func(b *Backend, o Backend) { b.add(o, a.node) })
+	}
+	return sum
+}
+
+// add adds the counters of another node, and notes its state if that differs.
+func (b *Backend) add(o Backend, node string) {
+	b.Active, b.Connections, b.Requests, b.Failures = b.Active+o.Active, b.Connections+o.Connections, b.Requests+o.Requests, b.Failures+o.Failures
+	b.Reasons = addCounts(b.Reasons, o.Reasons)
+	switch {
+	case b.State == "drained" && o.State == "draining":
+		b.State = o.State
+	case b.State == o.State, b.State == "draining" && o.State == "drained":
+	case b.Elsewhere == nil:
+		b.Elsewhere = map[string][]string{o.State: {node}}
+	default:
+		b.Elsewhere[o.State] = append(b.Elsewhere[o.State], node)
+	}
+}
+
+// sumExplanations keeps the reasons of this node, and adds the verdicts of others that differ.
+func sumExplanations(all []answer[BackendExplanation], _ []string) BackendExplanation {
+	sum := all[0].value
+	for _, a := range all[1:] {
+		if sum.Backend.add(a.value.Backend, a.node); a.value.Verdict != sum.Verdict {
+			sum.Why = append(sum.Why, "on "+a.node+" it "+a.value.Verdict)
+		}
+	}
+	return sum
+}
+
+func sumTraffic(all []answer[Traffic], unanswered []string) Traffic {
+	sum := fold(all, func(sum, t Traffic) Traffic {
+		sum.Listeners, sum.Backends = addCounters(sum.Listeners, t.Listeners), addCounters(sum.Backends, t.Backends)
+		sum.Routes, sum.Hosts = addCounters(sum.Routes, t.Routes), addCounters(sum.Hosts, t.Hosts)
+		sum.Packets = addByKey(sum.Packets, t.Packets, func(p PacketCounter) string { return p.Reason }, func(p *PacketCounter, o PacketCounter) { p.Count += o.Count })
+		return sum
+	})
+	if len(all)+len(unanswered) > 1 {
+		sum.Summed, sum.Unanswered = nodesOf(all), unanswered
+	}
+	return sum
+}
+
+func addCounters(sum, more []TrafficCounters) []TrafficCounters {
+	return addByKey(sum, more, func(c TrafficCounters) string { return c.Name }, func(c *TrafficCounters, o TrafficCounters) {
+		c.Connections, c.Active, c.Requests, c.Errors = c.Connections+o.Connections, c.Active+o.Active, c.Requests+o.Requests, c.Errors+o.Errors
+		c.BytesIn, c.BytesOut, c.Cacheable, c.Cached = c.BytesIn+o.BytesIn, c.BytesOut+o.BytesOut, c.Cacheable+o.Cacheable, c.Cached+o.Cached
+		c.Latency = c.Latency.Add(o.Latency)
+	})
+}
+
+// Add adds another histogram to l, and returns the sum. Both may be nil. It ignores one with other bounds, as from another version.
+func (l *Latency) Add(o *Latency) *Latency {
+	if l == nil && o != nil {
+		return &Latency{slices.Clone(o.Buckets), o.Count, o.Sum}
+	}
+	if o != nil && len(l.Buckets) == len(o.Buckets) {
+		for i, b := range o.Buckets {
+			l.Buckets[i].N += b.N
+		}
+		l.Count, l.Sum = l.Count+o.Count, l.Sum+o.Sum
+	}
+	return l
+}
+
+func addCache(sum, c Cache) Cache {
+	sum.Memory, sum.Used, sum.Objects = sum.Memory+c.Memory, sum.Used+c.Used, sum.Objects+c.Objects
+	sum.EvictedObjects, sum.EvictedBytes = sum.EvictedObjects+c.EvictedObjects, sum.EvictedBytes+c.EvictedBytes
+	sum.Traffic = addByKey(sum.Traffic, c.Traffic, func(t CacheTraffic) [2]string { return [2]string{t.Listener, t.Pool} }, func(t *CacheTraffic, o CacheTraffic) {
+		t.Requests, t.Bytes = addCounts(t.Requests, o.Requests), addCounts(t.Bytes, o.Bytes)
+		t.SetRatios()
+	})
+	sum.Reasons = addByKey(sum.Reasons, c.Reasons, func(r CacheReason) string { return r.Reason }, func(r *CacheReason, o CacheReason) { r.Requests += o.Requests })
+	slices.SortStableFunc(sum.Reasons, func(a, b CacheReason) int { return cmp.Compare(b.Requests, a.Requests) })
+	return sum
+}
+
+// sumCertificates lists each certificate once, with its nodes unless all have it.
+func sumCertificates(all []answer[[]api.Certificate], _ []string) []api.Certificate {
+	sum := []api.Certificate{}
+	for _, a := range all {
+		for i := range a.value {
+			a.value[i].Nodes = []string{a.node}
+		}
+		sum = addByKey(sum, a.value, func(c api.Certificate) [4]string { return [4]string{c.Listener, c.Pool, c.Subject, c.Serial} },
+			func(c *api.Certificate, _ api.Certificate) { c.Nodes = append(c.Nodes, a.node) })
+	}
+	for i, c := range sum {
+		if len(c.Nodes) >= len(all) {
+			sum[i].Nodes = nil
+		}
+	}
+	return sum
+}
+
+func sumCounters(all []answer[Counters], unanswered []string) Counters {
+	return Counters{sumTraffic(partOf(all, func(c Counters) Traffic { return c.Traffic }), unanswered),
+		fold(partOf(all, func(c Counters) Cache { return c.Cache }), addCache)}
+}
+
+func sumDashboard(all []answer[DashboardState], unanswered []string) DashboardState {
+	return DashboardState{
+		Status:     sumStatus(partOf(all, func(s DashboardState) Status { return s.Status }), unanswered),
+		Backends:   sumBackends(partOf(all, func(s DashboardState) []Backend { return s.Backends }), unanswered),
+		Counters:   sumCounters(partOf(all, func(s DashboardState) Counters { return s.Counters }), unanswered),
+		MoreRoutes: all[0].value.MoreRoutes,
+	}
+}
+
+// sumPoints adds up the points of each PointStep. Percentiles cannot be added, so it takes those of the slowest node. It omits
+// the last step while a node that had the one before lacks it.
+func sumPoints(all []answer[[]Point], _ []string) []Point {
+	if len(all) == 1 {
+		return all[0].value
+	}
+	step := PointStep.Milliseconds()
+	sums, counts, cacheable := map[int64]Point{}, map[int64]int{}, map[int64]float32{}
+	for _, a := range all {
+		for _, p := range a.value {
+			at := p.Time / step * step
+			sum := sums[at]
+			sum.Time, sum.Requests = at, addCounts(sum.Requests, p.Requests)
+			sum.Errors, sum.Packets = addCounts(sum.Errors, p.Errors), addCounts(sum.Packets, p.Packets)
+			if len(sum.Latency) != len(p.Latency) && sum.Latency != nil {
+				p.Latency = sum.Latency
+			}
+			for i, seconds := range sum.Latency {
+				p.Latency[i] = max(p.Latency[i], seconds)
+			}
+			if sum.Latency = p.Latency; p.HitRatio != nil { // the mean, because the nodes get equal shares of the requests
+				cacheable[at]++
+				mean := cmp.Or(sum.HitRatio, p.HitRatio)
+				sum.HitRatio = new(*mean + (*p.HitRatio-*mean)/cacheable[at])
+			}
+			sums[at] = sum
+			counts[at]++
+		}
+	}
+	points := slices.SortedFunc(maps.Values(sums), func(a, b Point) int { return cmp.Compare(a.Time, b.Time) })
+	if n := len(points); n > 0 && counts[points[n-1].Time] < counts[points[n-1].Time-step] {
+		return points[:n-1]
+	}
+	return points
+}
