@@ -297,6 +297,9 @@ type AdminSettings struct {
 	// Unix socket with read-only access for every user of the host, or `off`. It does not show
 	// the configuration file. Default: off.
 	ReadOnlySocket string `yaml:"read_only_socket"`
+	// Group whose members may read the state, and drain and weigh backends. If the host has it, lbd opens a socket
+	// for it beside the admin socket, such as lbd-deploy.sock.
+	DeployGroup string `yaml:"deploy_group" default:"lbd-deploy"`
 	// Address (host:port) for /metrics, /healthz, /readyz and the dashboard, or `off`. All of
 	// them are read-only. At a loopback address, the server only accepts requests whose host is
 	// an IP address or localhost. Default: off.

@@ -5,12 +5,14 @@ import (
 	"context"
 	"fmt"
 	"io"
+	"net"
 	"os"
 	"strings"
 	"time"
 
 	"github.com/spf13/cobra"
 	"github.com/spf13/pflag"
+	"golang.org/x/sys/unix"
 
 	"github.com/cirque-lb/lb/config"
 	"github.com/cirque-lb/lb/internal/admin"
@@ -28,8 +30,9 @@ type ctl struct {
 	out, errs io.Writer
 	address   string
 	format    string
-	onlyNode  string // see coverCluster
-	parsed    bool   // the command line is valid, and the command runs
+	remote    *admin.Client // it keeps the connection by ssh
+	onlyNode  string        // see coverCluster
+	parsed    bool          // the command line is valid, and the command runs
 }
 
 func (c *ctl) root() *cobra.Command {
@@ -41,11 +44,11 @@ func (c *ctl) root() *cobra.Command {
 		PersistentPreRunE: func(cmd *cobra.Command, _ []string) error { return c.check(cmd) },
 	}
 	flags := root.PersistentFlags()
-	flags.StringVar(&c.address, "addr", "", "path of the admin socket (default: $LBCTL_ADDR, then the default of admin.socket)")
+	flags.StringVar(&c.address, "addr", "", "path of the admin socket, or ssh://[USER@]HOST[:PORT][/SOCKET] (default: $LBCTL_ADDR, then the default of admin.socket)")
 	flags.StringVarP(&c.format, "output", "o", "table", "output format: table, wide, json, yaml or name")
 	root.RegisterFlagCompletionFunc("output", cobra.FixedCompletions(formats, cobra.ShellCompDirectiveNoFileComp))
 	root.AddCommand(c.status(), c.backend(), c.node(), c.config(), c.upgrade(), c.explain(), c.capture(), c.events(), c.doctor(),
-		c.cluster(), c.cache(), c.listener(), c.worker(), c.route(), c.canary(), c.pool(), c.service(), c.cert(), c.why(), c.top(), c.schema(), c.password(), c.version())
+		c.cluster(), c.cache(), c.listener(), c.worker(), c.route(), c.canary(), c.pool(), c.service(), c.cert(), c.why(), c.top(), c.schema(), c.password(), c.version(), c.dialStdio())
 	c.markBegin(root)
 	return root
 }
@@ -72,8 +75,16 @@ func (c *ctl) check(cmd *cobra.Command) error {
 		return fmt.Errorf("-o %s: unknown format; use one of: %s", c.format, strings.Join(formats, ", "))
 	}
 	address := cmp.Or(c.address, os.Getenv("LBCTL_ADDR"))
-	if scheme, _, ok := strings.Cut(address, "://"); ok && scheme != "unix" {
-		return fmt.Errorf("--addr %s: lbctl connects to unix sockets only; run it on that node: ssh NODE lbctl …", address)
+	switch scheme, _, ok := strings.Cut(address, "://"); {
+	case !ok, scheme == "unix":
+	case scheme != "ssh":
+		return fmt.Errorf("--addr %s: use the path of a unix socket, or ssh://HOST", address)
+	case cmd.Name() == "doctor":
+		return fmt.Errorf("--addr %s: doctor checks its own host; run it there: ssh HOST lbctl doctor", address)
+	default:
+		if _, err := sshArguments(address); err != nil {
+			return fmt.Errorf("--addr %s: %w", address, err)
+		}
 	}
 	return nil
 }
@@ -111,11 +122,20 @@ func noun(name, short string, verbs ...*cobra.Command) *cobra.Command {
 }
 
 // client returns a client for the admin API.
-func (c *ctl) client() *admin.Client { return admin.Dial(c.socket()) }
+func (c *ctl) client() *admin.Client {
+	address := c.socket()
+	if !strings.HasPrefix(address, "ssh://") {
+		return admin.Dial(address)
+	}
+	if c.remote == nil {
+		c.remote = admin.DialWith(address, func(ctx context.Context) (net.Conn, error) { return dialSSH(ctx, address) })
+	}
+	return c.remote
+}
 
 // socket returns the path of the admin API: from --addr or LBCTL_ADDR, or the path of a
 // default configuration. For other users than root, the socket of their own lbd has
-// priority.
+// priority, and members of the deploy group get their socket.
 func (c *ctl) socket() string {
 	if a := cmp.Or(c.address, os.Getenv("LBCTL_ADDR")); a != "" {
 		return strings.TrimPrefix(a, "unix://")
@@ -123,14 +143,22 @@ func (c *ctl) socket() string {
 	const system = "/run/lbd/lbd.sock"
 	cfg, err := config.Parse(nil, config.Options{})
 	if err != nil {
-		return system
+		return permitted(system)
 	}
 	if _, err := os.Stat(cfg.Admin.Socket); err != nil {
 		if _, err := os.Stat(system); err == nil {
-			return system
+			return permitted(system)
 		}
 	}
-	return cfg.Admin.Socket
+	return permitted(cfg.Admin.Socket)
+}
+
+// permitted returns the deploy socket if the user may connect only to that one, and otherwise the admin socket.
+func permitted(socket string) string {
+	if deploy := admin.DeploySocket(socket); unix.Access(socket, unix.W_OK) != nil && unix.Access(deploy, unix.W_OK) == nil {
+		return deploy
+	}
+	return socket
 }
 
 // withTimeout returns the context for a request of a command.

@@ -43,6 +43,20 @@ func Dial(address string) *Client {
 	}}}
 }
 
+// DialWith returns a client that gets its connections from dial, and reuses them because they are expensive. Errors name address.
+func DialWith(address string, dial func(context.Context) (net.Conn, error)) *Client {
+	return &Client{path: address, http: &http.Client{Transport: &http.Transport{
+		DialContext: func(ctx context.Context, _, _ string) (net.Conn, error) {
+			conn, err := dial(ctx)
+			if err != nil {
+				return nil, &net.OpError{Op: "dial", Err: err}
+			}
+			return conn, nil
+		},
+		IdleConnTimeout: idleTime / 2, // before the server closes it
+	}}}
+}
+
 // Unreachable reports that lbd does not respond.
 type Unreachable struct {
 	Path string

@@ -194,6 +194,11 @@ func (d *daemon) listen() (err error) {
 			return err
 		}
 	}
+	listenDeploy := func() (net.Listener, error) { return admin.ListenDeploy(admin.DeploySocket(c.Socket), c.DeployGroup) }
+	if d.deploy, err = retryOpen(listenDeploy, admin.ErrServed); err != nil { // without root, only members of the group can use it
+		d.log.Warn("there is no socket for admin.deploy_group", "err", err)
+		err = nil
+	}
 	if d.http == nil && c.HTTP != "" {
 		d.http, err = listenHTTP(c.HTTP)
 	}

@@ -82,6 +82,7 @@ type daemon struct {
 	roleChanged chan struct{} // the health file lacks the new result of a backend whose role matters
 
 	readOnly net.Listener // admin.read_only_socket; nil: none
+	deploy   net.Listener // for admin.deploy_group; nil: none
 
 	storedSockets storedSockets // from systemd, after a supervisor died
 
@@ -228,6 +229,9 @@ func (d *daemon) runAdmin(ctx context.Context) {
 	d.run("admin socket", func() error { return admin.Serve(ctx, d.socket, full, o) })
 	if d.readOnly != nil {
 		d.run("admin.read_only_socket", func() error { return admin.ServeReadOnly(ctx, d.readOnly, readOnly, o) })
+	}
+	if d.deploy != nil {
+		d.run("deploy socket", func() error { return admin.ServeDeploy(ctx, d.deploy, readOnly, o) })
 	}
 	if d.http != nil {
 		d.run("admin.http", func() error { return admin.ServeHTTP(ctx, d.http, readOnly, o) })

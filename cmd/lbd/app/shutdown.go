@@ -10,6 +10,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/cirque-lb/lb/cmd/lbd/internal/handler"
+	"github.com/cirque-lb/lb/internal/admin"
 )
 
 // Capturer returns the datapath as a Capturer; nil: there is no datapath.
@@ -106,13 +107,16 @@ func (d *daemon) close() {
 	if d.datapath != nil {
 		_ = d.datapath.Close()
 	}
-	for _, l := range []net.Listener{d.socket, d.readOnly, d.http} {
+	for _, l := range []net.Listener{d.socket, d.readOnly, d.deploy, d.http} {
 		if l != nil {
 			_ = l.Close()
 		}
 	}
 	if d.readOnly != nil {
 		_ = os.Remove(d.config.Admin.ReadOnlySocket)
+	}
+	if d.deploy != nil {
+		_ = os.Remove(admin.DeploySocket(d.config.Admin.Socket))
 	}
 	// A previous binary that returns uses the same listener, which clients find by its
 	// path.

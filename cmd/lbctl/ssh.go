@@ -1,0 +1,102 @@
+package main
+
+import (
+	"bufio"
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"net"
+	"net/url"
+	"os"
+	"os/exec"
+	"strings"
+	"time"
+
+	"github.com/spf13/cobra"
+
+	"github.com/cirque-lb/lb/internal/admin"
+)
+
+// With --addr ssh://HOST, lbctl runs the system's ssh, and through it "lbctl dial-stdio" on the host, which connects its
+// standard input and output to the socket. So lbd needs no port, and the user's keys, agent and ssh_config apply.
+
+// connectedLine precedes the data of dial-stdio. A failure before it means that lbd has received no request.
+const connectedLine = "lbctl: connected\n"
+
+// sshArguments returns the arguments of ssh for ssh://[USER@]HOST[:PORT][/SOCKET].
+func sshArguments(address string) ([]string, error) {
+	u, err := url.Parse(address)
+	if err != nil || u.Hostname() == "" || strings.ContainsAny(address, "?#") || u.User.String() != url.User(u.User.Username()).String() {
+		return nil, errors.New("expected ssh://[USER@]HOST[:PORT][/SOCKET], without a password")
+	}
+	args := []string{"-T", "-o", "ConnectTimeout=30"}
+	if u.User != nil {
+		args = append(args, "-l", u.User.Username())
+	}
+	if u.Port() != "" {
+		args = append(args, "-p", u.Port())
+	}
+	args = append(args, "--", u.Hostname(), "lbctl", "dial-stdio")
+	if len(u.Path) > 1 { // a shell on the host reads it
+		args = append(args, "--addr", "'"+strings.ReplaceAll(u.Path, "'", `'\''`)+"'")
+	}
+	return args, nil
+}
+
+// dialSSH returns a connection to the socket of another host. Its ssh ends with the connection.
+func dialSSH(ctx context.Context, address string) (net.Conn, error) {
+	args, err := sshArguments(address)
+	if err != nil {
+		return nil, err
+	}
+	var messages strings.Builder
+	ssh := exec.Command("ssh", args...)
+	ssh.Stderr, ssh.WaitDelay = &messages, time.Second // with ControlPersist, another process keeps the pipes
+	in, errIn := ssh.StdinPipe()
+	out, errOut := ssh.StdoutPipe()
+	if err := cmp.Or(errIn, errOut, ssh.Start()); err != nil {
+		return nil, err
+	}
+	stop := context.AfterFunc(ctx, func() { _ = ssh.Process.Kill(); out.Close() })
+	output := bufio.NewReader(out)
+	for line := ""; line != connectedLine && err == nil; { // the user's shell may print other lines first
+		line, err = output.ReadString('\n')
+	}
+	if !stop() || err != nil {
+		in.Close()
+		return nil, fmt.Errorf("ssh: %w: %s", cmp.Or(context.Cause(ctx), ssh.Wait(), err), strings.TrimSpace(messages.String()))
+	}
+	conn, relay := net.Pipe()
+	go func() {
+		_, _ = io.Copy(in, relay) // the client reports a broken connection
+		in.Close()
+	}()
+	go func() {
+		_, _ = io.Copy(relay, output)
+		relay.Close()
+		_ = ssh.Wait()
+	}()
+	return conn, nil
+}
+
+func (c *ctl) dialStdio() *cobra.Command {
+	return &cobra.Command{Use: "dial-stdio", Short: "Connect standard input and output to the socket, for --addr ssh://HOST", Hidden: true, Args: cobra.NoArgs,
+		RunE: func(cmd *cobra.Command, _ []string) error {
+			conn, err := new(net.Dialer).DialContext(cmd.Context(), "unix", c.socket())
+			if err != nil {
+				return &admin.Unreachable{Path: c.socket(), Err: errors.Unwrap(err)}
+			}
+			defer conn.Close()
+			fmt.Fprint(c.out, connectedLine)
+			go func() {
+				_, _ = io.Copy(conn, c.in) // the client has ended, so lbd must not begin its change
+				conn.Close()
+			}()
+			if _, err := io.Copy(c.out, conn); !errors.Is(err, net.ErrClosed) && !errors.Is(err, os.ErrClosed) {
+				return err
+			}
+			return nil
+		}}
+}
