@@ -3,6 +3,8 @@ package main
 import (
 	"fmt"
 	"io"
+	"maps"
+	"slices"
 	"strings"
 	"time"
 
@@ -44,6 +46,9 @@ func writeStory(w io.Writer, s admin.BackendExplanation) error {
 	fmt.Fprintln(w, cell(s.Verdict))
 	for _, line := range s.Why {
 		fmt.Fprintf(w, "  %s\n", cell(line))
+	}
+	for _, reason := range slices.Sorted(maps.Keys(b.Reasons)) {
+		fmt.Fprintf(w, "  %d of %d attempts failed with %s\n", b.Reasons[reason], b.Requests, reason)
 	}
 	for _, part := range []struct {
 		title string

@@ -85,6 +85,7 @@ type Listener struct {
 // Route is a row of the routing table, in the order of matching.
 type Route struct {
 	Index   int      `json:"index"`
+	Name    string   `json:"name,omitempty"`
 	Line    int      `json:"line"`
 	File    string   `json:"file,omitempty"` // if the route is in an included file
 	Match   string   `json:"match"`

@@ -144,13 +144,7 @@ func (b Breakdown) Samples(counter, histogram, label string) (all []Sample) {
 				all = append(all, Sample{Name: counter, Labels: []string{label, s.Name, "code_class", CodeClasses[i]}, Value: float64(n)})
 			}
 		}
-		h := Sample{Name: histogram, Labels: []string{label, s.Name}, Value: s.Seconds}
-		for i, n := range s.Buckets {
-			if h.Count += n; i < len(TimingBounds) {
-				h.Buckets = append(h.Buckets, Bucket{Le: TimingBounds[i], N: h.Count})
-			}
-		}
-		all = append(all, h)
+		all = append(all, (&Timing{s.Buckets[:], s.Seconds}).Sample(histogram, label, s.Name))
 	}
 	return all
 }

@@ -1,6 +1,7 @@
 package stats
 
 import (
+	"maps"
 	"slices"
 	"time"
 
@@ -57,9 +58,39 @@ type BackendLoad struct {
 	Ejected     *Ejection    `json:"ejected,omitempty"`
 	Serves      bool         `json:"serves,omitempty"` // see state.Backend; only in pools that await their check
 
+	Reasons  map[lb.Reason]uint64 `json:"reasons,omitempty"`  // of the failures; immutable
+	Waiting  int                  `json:"waiting,omitempty"`  // requests in a queue that have selected it
+	Slowness int                  `json:"slowness,omitempty"` // the balancer's estimate of its latency, in multiples of the pool's; 0: alike
+
 	// In a sum of several workers' loads.
 	Workers  int `json:"workers,omitempty"`  // workers that have the backend now
 	Ejecting int `json:"ejecting,omitempty"` // of these, workers that ejected it
+}
+
+// Add adds the load of another worker, without the fields that count workers.
+func (l *BackendLoad) Add(o BackendLoad) {
+	l.Active, l.Connections, l.Requests, l.Failures = l.Active+o.Active, l.Connections+o.Connections, l.Requests+o.Requests, l.Failures+o.Failures
+	l.Latency, l.Waiting, l.Slowness = l.Latency.Add(o.Latency), l.Waiting+o.Waiting, max(l.Slowness, o.Slowness)
+	if o.Ejected != nil && (l.Ejected == nil || o.Ejected.Until.After(l.Ejected.Until)) {
+		l.Ejected = o.Ejected
+	}
+	if len(o.Reasons) > 0 {
+		sum := maps.Clone(o.Reasons)
+		for reason, n := range l.Reasons {
+			sum[reason] += n
+		}
+		l.Reasons = sum
+	}
+}
+
+// Since returns l without the requests of an earlier state.
+func (l BackendLoad) Since(then BackendLoad) BackendLoad {
+	l.Requests, l.Failures = l.Requests-min(l.Requests, then.Requests), l.Failures-min(l.Failures, then.Failures)
+	l.Latency, l.Reasons = l.Latency.Since(then.Latency), maps.Clone(l.Reasons)
+	for reason, n := range l.Reasons {
+		l.Reasons[reason] -= min(n, then.Reasons[reason])
+	}
+	return l
 }
 
 // Timing is a histogram of response times. Counts[i] has those of at most TimingBounds[i]
@@ -88,6 +119,40 @@ func (t *Timing) Add(o *Timing) *Timing {
 	return sum
 }
 
+// Since returns t without the times of an earlier state. Both may be nil.
+func (t *Timing) Since(then *Timing) *Timing {
+	if t == nil || then == nil || len(t.Counts) != len(then.Counts) {
+		return t
+	}
+	rest := &Timing{Counts: slices.Clone(t.Counts), Sum: max(0, t.Sum-then.Sum)}
+	for i, n := range then.Counts {
+		rest.Counts[i] -= min(n, rest.Counts[i])
+	}
+	return rest
+}
+
+// Total returns the number of times. t may be nil.
+func (t *Timing) Total() (sum uint64) {
+	if t == nil {
+		return 0
+	}
+	for _, n := range t.Counts {
+		sum += n
+	}
+	return sum
+}
+
+// Sample returns the histogram as a metric.
+func (t *Timing) Sample(name string, labels ...string) Sample {
+	h := Sample{Name: name, Labels: labels, Value: t.Sum}
+	for i, n := range t.Counts {
+		if h.Count += n; i < len(TimingBounds) {
+			h.Buckets = append(h.Buckets, Bucket{Le: TimingBounds[i], N: h.Count})
+		}
+	}
+	return h
+}
+
 // Ejection excludes a backend that failed too often from the requests of one worker for a
 // while.
 type Ejection struct {
@@ -107,6 +172,8 @@ type Stats struct {
 
 	Routes Breakdown `json:"routes,omitzero"`
 	Hosts  Breakdown `json:"hosts,omitzero"`
+
+	Failures []Failure `json:"failures,omitempty"` // of running workers; a sum may repeat a cause
 
 	Canaries map[string]CanaryOutcomes `json:"canaries,omitempty"` // by config.Promote.ID
 

@@ -337,7 +337,7 @@ func TestErrorsOfTheProxyEjectNoBackend(t *testing.T) {
 	close(release)
 	first.response().want(t, "200", "ok")
 	b := l.proxy.engine.View.Load().ByName["app"].Members[0]
-	if n := b.Load.Failures.Load(); n != 0 {
+	if n := b.Load.Failures.Total(); n != 0 {
 		t.Errorf("%d failures are the backend's", n)
 	}
 }

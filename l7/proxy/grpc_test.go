@@ -129,7 +129,7 @@ func TestACallThatTheServerEndsAtItsDeadlineIsATimeout(t *testing.T) {
 		r.call(id, "grpc-timeout", "1m")
 		r.want(fmt.Sprintf("HEADERS %d :status=200 content-type=application/grpc grpc-status=4 grpc-message=upstream_timeout content-length=0 end", id))
 	}
-	if n := l.proxy.engine.View.Load().ByName["app"].Members[0].Load.Failures.Load(); n != 0 {
+	if n := l.proxy.engine.View.Load().ByName["app"].Members[0].Load.Failures.Total(); n != 0 {
 		t.Errorf("%d failures are the backend's", n)
 	}
 }

@@ -229,7 +229,7 @@ func TestATCPBackendThatRefusesAttractsNoConnections(t *testing.T) {
 	}
 	v := l.proxy.engine.View.Load()
 	bad := v.ByName["app"].Members[1].Load
-	if n := bad.Failures.Load(); n > 10 {
+	if n := bad.Failures.Total(); n > 10 {
 		t.Errorf("the dead one was tried %d times of 20", n)
 	}
 }

@@ -9,6 +9,13 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} does not respond: lbd is not running, or the host is unreachable"
           do: "run systemctl status lbd; the workers may still be serving"
+      - alert: CirqueProblem
+        expr: lbd_problem == 1
+        for: 2m
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.instance }} has a problem with {{ $labels.subject }}"
+          do: "lbctl status on any node shows the problem and its fix"
       - alert: CirqueErrors
         expr: |
           sum by (instance, listener) (rate(lbd_requests_total{code_class="5xx"}[5m]))
@@ -17,13 +24,13 @@ groups:
         labels: { severity: critical }
         annotations:
           summary: "{{ $value | humanizePercentage }} of the requests to {{ $labels.listener }} get a 5xx response"
-          do: "run lbctl status, and check the reasons in the access log"
+          do: "lbctl status names the route, the backend and the reason"
       - alert: CirqueSlow
         expr: histogram_quantile(0.99, sum by (instance, listener, le) (rate(lbd_request_duration_seconds_bucket[5m]))) > 1
         for: 5m
         labels: { severity: warning }
         annotations:
-          summary: "1% of the requests to {{ $labels.listener }} take longer than {{ $value | humanizeDuration }}"
+          summary: "1% of the requests to {{ $labels.listener }} wait for their first byte for longer than {{ $value | humanizeDuration }}"
           do: "run lbctl top to find out whether one backend is slow"
       - alert: CirquePoolDown
         expr: sum by (instance, pool) (lbd_backend_up) == 0

@@ -42,6 +42,17 @@ tests:
       - { eval_time: 15m, alertname: CirqueRouterHasNoRoutes }
       - { eval_time: 15m, alertname: CirquePacketsLost }
   - interval: 30s
+    name: each problem of the status fires
+    input_series:
+      - { series: 'lbd_problem{instance="a",subject="route shop"}', values: '1x10' }
+    alert_rule_test:
+      - { eval_time: 1m, alertname: CirqueProblem }
+      - eval_time: 3m
+        alertname: CirqueProblem
+        exp_alerts:
+          - exp_labels: { severity: warning, instance: a, subject: route shop }
+            exp_annotations: { summary: "a has a problem with route shop", do: "lbctl status on any node shows the problem and its fix" }
+  - interval: 30s
     name: a node in trouble says which
     input_series:
       - { series: 'up{job="cirque",instance="a"}', values: '0x40' }

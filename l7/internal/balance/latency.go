@@ -91,6 +91,9 @@ func (m *Monitor) observeLatency(s *Stats, now time.Duration, o *Outcome) {
 	}
 }
 
+// Slowness returns the latency of a backend in multiples of that of its pool, up to 16; 0: it is about the same.
+func (s *Stats) Slowness() int { return int(s.slowness.Load() / 100) }
+
 // storeRoughly ignores changes of less than an eighth, because all threads read the value.
 func storeRoughly(to *atomic.Int64, d time.Duration) {
 	if (d - time.Duration(to.Load())).Abs() > d/8 {

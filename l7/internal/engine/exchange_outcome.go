@@ -54,7 +54,7 @@ func (x *Exchange) endAttempt(e *l7.Error) {
 		switch {
 		case e.Failure == l7.FailedConnect:
 			b.Endpoint.Reachability.ConnectFailed(now)
-			x.observe(balance.Unreachable)
+			x.observeFailure(balance.Unreachable, e.Reason)
 		case x.isRoutine(e) && !e.Sent:
 		default:
 			if e.Failure == l7.FailedNoResponse && !x.connectionReused {
@@ -64,7 +64,7 @@ func (x *Exchange) endAttempt(e *l7.Error) {
 				}
 				b.Endpoint.connectionEnded(now, key)
 			}
-			x.observe(balance.Failed)
+			x.observeFailure(balance.Failed, e.Reason)
 		}
 	case x.load.answeredAt > 0, x.load.hasHead && e == nil:
 		x.load.isLong = false
@@ -74,7 +74,7 @@ func (x *Exchange) endAttempt(e *l7.Error) {
 		if x.requestPaused && x.load.sentAt == 0 { // the backend does not read
 			x.load.sentAt = max(x.progressAt, x.requestSentAt)
 		}
-		x.observe(balance.Abandoned)
+		x.observeFailure(balance.Abandoned, lb.UpstreamTimeout) // a failure only if the backend hangs
 	}
 	x.countAsStream(false)
 	x.Thread.Engine.Limits.Release(x.load.connection)
@@ -90,8 +90,11 @@ func (x *Exchange) isRoutine(e *l7.Error) bool {
 	return e.Failure == l7.FailedGoaway || e.Failure == l7.FailedNoResponse && x.connectionReused
 }
 
-// observe reports the result of the attempt, unless it has done so. A stream can fail after its success.
-func (x *Exchange) observe(result balance.Result) {
+// observe reports the result that the status of the response gives.
+func (x *Exchange) observe(result balance.Result) { x.observeFailure(result, lb.UpstreamStatus) }
+
+// observeFailure reports the result of the attempt, unless it has done so. A stream can fail after its success.
+func (x *Exchange) observeFailure(result balance.Result, reason lb.Reason) {
 	a := &x.load
 	if a.isObserved && (result != balance.Failed || a.result == balance.Failed || x.tunnel) {
 		return
@@ -108,7 +111,7 @@ func (x *Exchange) observe(result balance.Result) {
 		o.Key, o.Client = x.affinityKey()
 	}
 	a.result, a.isObserved = result, true
-	x.Backend.observe(x.Thread, &o)
+	x.Backend.observe(x.Thread, &o, reason)
 }
 
 // affinityKey returns the Key and the Client of a balance.Outcome.
@@ -127,10 +130,10 @@ func (x *Exchange) affinityKey() (key, client uint64) {
 	return client, client
 }
 
-// observe passes the outcome of a request or a TCP connection to the counters, the balancer and ejection.
-func (b *Backend) observe(t *Thread, o *balance.Outcome) {
+// observe passes the outcome of a request or a TCP connection to the counters, the balancer and ejection. Only a failure has a reason.
+func (b *Backend) observe(t *Thread, o *balance.Outcome, reason lb.Reason) {
 	if o.Result == balance.Failed || o.Result == balance.Unreachable || b.Pool.monitor.IsHung(&b.Load.Stats, t.Loop.Now(), o) {
-		b.Load.Failures.Add(1)
+		b.Load.Failures.Add(reason)
 	}
 	o.Active = &b.Load.Active
 	if b.Pool.monitor.Observe(&b.Load.Stats, t.Loop.Now(), o) {

@@ -12,6 +12,7 @@ import (
 	"testing/synctest"
 	"time"
 
+	"github.com/cirque-lb/lb"
 	"github.com/cirque-lb/lb/config"
 	"github.com/cirque-lb/lb/internal/testing/testenv"
 	"github.com/cirque-lb/lb/l7/fairshare"
@@ -262,7 +263,7 @@ func (r *simulatedRequest) finish(result balance.Result) {
 	if result != balance.Abandoned {
 		b.Load.Stats.ResetSilence(r.thread.Loop.Now())
 	}
-	b.observe(r.thread, &balance.Outcome{Result: result, Latency: r.now - r.sent, Queued: r.sent - r.arrived, Trial: r.isTrial})
+	b.observe(r.thread, &balance.Outcome{Result: result, Latency: r.now - r.sent, Queued: r.sent - r.arrived, Trial: r.isTrial}, lb.UpstreamStatus)
 	b.end()
 	b.Endpoint.wakeQueue(r.thread)
 }

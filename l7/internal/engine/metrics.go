@@ -24,7 +24,8 @@ func CollectMetrics(en *Engine) stats.Stats {
 	open, serving := en.openConnections(), en.View.Load().servingBackends()
 	for id, l := range en.Loads {
 		s.Backends = append(s.Backends, stats.BackendLoad{ID: id, Active: int(l.Active.Load()),
-			Connections: open[id.Address], Requests: l.Requests.Load(), Failures: l.Failures.Load(),
+			Connections: open[id.Address], Requests: l.Requests.Load(), Failures: l.Failures.Total(), Reasons: l.Failures.Counts(),
+			Waiting: int(l.Pending.Load()), Slowness: l.Stats.Slowness(),
 			Latency: l.FirstByteTimes.Timing(), Ejected: en.ejected[id], Serves: serving[id]})
 	}
 	slices.SortFunc(s.Backends, func(a, b stats.BackendLoad) int { return compareIDs(a.ID, b.ID) })
@@ -49,6 +50,7 @@ func requestStats(en *Engine) (s stats.Stats) {
 	if en.Access != nil {
 		dropped = en.Access.Dropped()
 	}
+	s.Failures = telemetry.Failures(tallies, time.Now())
 	s.Routes, s.Hosts = en.breakdowns.Collect(tallies)
 	s.Samples = append(slices.Concat(telemetry.Samples(tallies), phases, telemetry.CachedSamples(tallies)),
 		stats.Sample{Name: "lbd_worker_memory_bytes", Gauge: true, Value: float64(en.Memory.Used.Load())},

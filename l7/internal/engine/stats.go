@@ -31,6 +31,10 @@ func (t *Thread) record(x *Exchange) {
 		route = nil
 	}
 	t.Tally.Routed(route, x.namedHost, o)
+	if (o.Status >= 500 || o.Status == 0 || o.GRPCStatus != "") && o.Failed() {
+		x.describeAttempts(o)
+		t.Tally.Failed(route, o)
+	}
 	if t.Engine.Access != nil {
 		x.fillLogFields(o)
 	}
@@ -82,6 +86,9 @@ func (x *Exchange) describe(o *telemetry.Record, now time.Duration) *telemetry.R
 	*o = telemetry.Record{}
 	o.Listener, o.Status, o.Generated = s.Request.Listener, x.status, x.generated
 	o.BytesIn, o.BytesOut, o.Total = x.BytesIn, x.bytesOut, now-x.StartedAt
+	if o.Latency = o.Total; x.respondedAt > 0 && x.responseHeadSent && !x.generated {
+		o.Latency = x.respondedAt - x.StartedAt
+	}
 	if s.Pool != nil {
 		o.Pool = s.Pool.Name()
 	}

@@ -147,7 +147,7 @@ func (t *Thread) probe(b *Backend, client picker) bool {
 		return false
 	}
 	for range b.Endpoint.Reachability.prewarmFailures.Swap(0) {
-		b.observe(t, &balance.Outcome{Result: balance.Unreachable})
+		b.observe(t, &balance.Outcome{Result: balance.Unreachable}, lb.ConnectFailed)
 	}
 	limits := &b.Pool.Config.Connections
 	var err *l7.Error

@@ -51,14 +51,13 @@ type Backend struct {
 // load counts the requests of a worker process to a backend. It survives reloads. Requests
 // read its first cache line, and write the second one.
 type load struct {
-	Pending         atomic.Int64 // requests that wait for it; those in the queue of the pool count at their first choice
-	drained         atomic.Bool  // an operator or a fence keeps new requests away
-	Failures        atomic.Uint64
+	Pending         atomic.Int64      // requests that wait for it; those in the queue of the pool count at their first choice
+	drained         atomic.Bool       // an operator or a fence keeps new requests away
 	lastCheckStatus atomic.Int64      // loop time of the last status in Pool.checkStatuses; 0: none
 	permits         *connpool.Permits // mirrors Active; Engine.mu guards it
 	number          int               // for telemetry.Batch
 	connectionsKey  uint64            // of its TCP connections and tunnels in Engine.Limits
-	_               [8]byte
+	Failures        telemetry.Reasons
 
 	Active atomic.Int64
 	telemetry.Backend

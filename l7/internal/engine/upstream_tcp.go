@@ -63,7 +63,7 @@ func (b *Backend) ObserveDial(t *Thread, failed bool) {
 		b.Load.Stats.Recovered()
 		b.Endpoint.Reachability.Connected()
 	}
-	b.observe(t, &o)
+	b.observe(t, &o, lb.ConnectFailed)
 }
 
 // BeginDial counts a connection that is in the load of b already. EndDial needs the result.

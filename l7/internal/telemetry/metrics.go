@@ -28,6 +28,7 @@ type Tally struct {
 	canaries   map[string]*stats.CanaryOutcomes // by config.Promote.ID; guarded by mu
 	routes     slots[config.Route]
 	hosts      slots[route.HostID]
+	failures   failures
 	_          [64]byte
 }
 
@@ -68,7 +69,7 @@ func (t *Tally) Request(o *Record) {
 		s.cached[o.Cache].requests.Add(1)
 		s.cached[o.Cache].bytes.Add(uint64(o.BytesOut))
 	}
-	s.total.Observe(o.Total)
+	s.total.Observe(o.Latency)
 	if o.FirstByte > 0 {
 		s.firstByte.Observe(o.FirstByte)
 	}

@@ -27,9 +27,9 @@ func (t *Tally) Routed(r *l7.Route, host route.Host, o *Record) {
 	if r != nil {
 		key = r.Config
 	}
-	class, bucket := classOf(o), bucketOf(o.Total)
-	t.routes.countsOf(key, "").add(class, bucket, o.Total)
-	t.hosts.countsOf(host.ID, host.Name).add(class, bucket, o.Total)
+	class, bucket := classOf(o), bucketOf(o.Latency)
+	t.routes.countsOf(key, "").add(class, bucket, o.Latency)
+	t.hosts.countsOf(host.ID, host.Name).add(class, bucket, o.Latency)
 }
 
 // A key is in one of the probes slots from its hash on.

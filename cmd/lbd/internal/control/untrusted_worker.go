@@ -10,6 +10,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/cirque-lb/lb"
 	"github.com/cirque-lb/lb/internal/stats"
 )
 
@@ -111,10 +112,14 @@ func correctStats(s *stats.Stats) {
 			return len(x.Name) > stats.MaxSeriesName || x.Seconds < 0 || x.Seconds > maxSample
 		})
 	}
+	s.Failures = slices.DeleteFunc(s.Failures[:min(len(s.Failures), stats.MaxFailures)], func(f stats.Failure) bool {
+		return max(len(f.Route), len(f.Pool), len(f.Backend)) > stats.MaxSeriesName || f.Reason != "" && !isCode(string(f.Reason))
+	})
 	for i := range s.Backends {
 		b := &s.Backends[i]
 		b.Active, b.Connections = max(b.Active, 0), max(b.Connections, 0)
 		b.Workers, b.Ejecting = 0, 0 // the supervisor counts them
+		maps.DeleteFunc(b.Reasons, func(r lb.Reason, _ uint64) bool { return len(b.Reasons) > maxReasons || !isCode(string(r)) })
 		if b.Latency != nil && math.Abs(b.Latency.Sum) > maxSample {
 			b.Latency = nil
 		}
@@ -127,12 +132,15 @@ func boundCount(n int) int { return int(min(max(int64(n), 0), maxCount)) }
 func boundReasons(counts map[string]int) map[string]int {
 	valid := map[string]int{}
 	for _, reason := range slices.Sorted(maps.Keys(counts)) {
-		isCode := reason != "" && len(reason) <= maxReason && strings.Trim(reason, "abcdefghijklmnopqrstuvwxyz0123456789_") == ""
-		if isCode && counts[reason] > 0 && len(valid) < maxReasons {
+		if isCode(reason) && counts[reason] > 0 && len(valid) < maxReasons {
 			valid[reason] = boundCount(counts[reason])
 		}
 	}
 	return valid
+}
+
+func isCode(reason string) bool {
+	return reason != "" && len(reason) <= maxReason && strings.Trim(reason, "abcdefghijklmnopqrstuvwxyz0123456789_") == ""
 }
 
 // returnsDescriptors reports whether the reply to an operation may have descriptors.

@@ -67,18 +67,9 @@ func loadsOf(all stats.Stats) map[lb.BackendID]stats.BackendLoad {
 	loads := map[lb.BackendID]stats.BackendLoad{}
 	for _, l := range all.Backends {
 		sum := loads[l.ID]
-		sum.ID = l.ID
-		sum.Active += l.Active
-		sum.Connections += l.Connections
-		sum.Requests += l.Requests
-		sum.Failures += l.Failures
-		sum.Workers += l.Workers
-		sum.Serves = sum.Serves || l.Serves
-		sum.Ejecting += l.Ejecting
-		sum.Latency = sum.Latency.Add(l.Latency)
-		if l.Ejected != nil && (sum.Ejected == nil || l.Ejected.Until.After(sum.Ejected.Until)) {
-			sum.Ejected = l.Ejected
-		}
+		sum.Add(l)
+		sum.ID, sum.Serves = l.ID, sum.Serves || l.Serves
+		sum.Workers, sum.Ejecting = sum.Workers+l.Workers, sum.Ejecting+l.Ejecting
 		loads[l.ID] = sum
 	}
 	return loads
@@ -88,7 +79,7 @@ func backendOf(b *config.Backend, id lb.BackendID, h lb.Health, a state.Admin, l
 	out := admin.Backend{
 		ID: id.String(), Pool: id.Pool, Address: id.Address, Name: b.Name, Health: h.String(), State: backendState(h, a, l),
 		Weight: a.WeightOr(b.Weight), Configured: b.Weight, Backup: b.Backup, Discovered: b.Found, Drain: a.Drain, Disable: a.Disable,
-		Active: l.Active, Connections: l.Connections, Requests: l.Requests, Failures: l.Failures,
+		Active: l.Active, Connections: l.Connections, Requests: l.Requests, Failures: l.Failures, Reasons: l.Reasons,
 		Check: r.Detail(), Since: r.Since, Disputed: r.Disputed,
 	}
 	if len(r.Last) > 0 {

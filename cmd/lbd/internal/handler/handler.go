@@ -9,6 +9,7 @@ import (
 	"context"
 	"errors"
 	"net/http"
+	"slices"
 	"time"
 
 	"github.com/cirque-lb/lb"
@@ -62,13 +63,23 @@ func (c adminHandler) Status(ctx context.Context) (admin.Status, error) {
 
 // status returns the state of the node with the configuration that it describes.
 func (c adminHandler) status(ctx context.Context) (admin.Status, *config.Config) {
-	stats := c.parts.Node.Stats() // queries the workers
 	s := *c.parts.Node.Snapshot()
 	s.ConfigStatuses = c.parts.Node.ConfigStatuses(ctx, &s)
+	return c.statusOf(s), s.Config
+}
+
+// statusOf sends no request to the store, so that scrapes do not depend on it.
+func (c adminHandler) statusOf(s node.Snapshot) admin.Status {
+	stats := c.parts.Node.Stats() // queries the workers
 	if s.Serving {
 		s.Workers = c.parts.Workers.Workers()
 	}
-	out := statusOf(&s, stats, c.parts.Node.Reports(), c.parts.Node.Packets())
+	reports := c.parts.Node.Reports()
+	out := statusOf(&s, stats, reports, c.parts.Node.Packets())
+	if short, long, ok := c.parts.Timeline.windows(stats); ok {
+		out.Problems = append(out.Problems, trafficProblems(short, long, backendsOf(&s, stats, reports))...)
+	}
+	out.Problems = append(out.Problems, c.parts.Node.FullDisk()...)
 	out.Problems = append(out.Problems, c.parts.Certificates.Problems()...)
 	addStore(&out, c.store())
 	out.Canaries, out.Unreachable = c.parts.Node.Canaries(), c.parts.Node.Unreachable()
@@ -80,7 +91,7 @@ func (c adminHandler) status(ctx context.Context) (admin.Status, *config.Config)
 	if c.parts.Lookups != nil {
 		out.Problems = append(out.Problems, lookupProblems(c.parts.Lookups.Unanswered())...)
 	}
-	return out, s.Config
+	return out
 }
 
 func (c adminHandler) Backends(context.Context) ([]admin.Backend, error) {
@@ -88,7 +99,8 @@ func (c adminHandler) Backends(context.Context) ([]admin.Backend, error) {
 }
 
 func (c adminHandler) Samples() []stats.Sample {
-	return append(c.parts.Node.Samples(), storeSamples(c.store())...)
+	s := c.statusOf(*c.parts.Node.Snapshot())
+	return slices.Concat(c.parts.Node.Samples(), storeSamples(s.Store), problemSamples(s.Problems))
 }
 
 // Certificates lists the certificates of this node, in the order of the document.

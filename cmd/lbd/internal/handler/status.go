@@ -119,7 +119,7 @@ func sumBy(samples []stats.Sample, name, label string) map[string]float64 {
 func routesOf(c *config.Config, canaries map[string]float64) []admin.Route {
 	all := make([]admin.Route, 0, len(c.Routes))
 	for i, r := range c.Routes {
-		all = append(all, admin.Route{Index: i + 1, Line: r.Line, File: r.File, Match: config.MatchText(r.Match),
+		all = append(all, admin.Route{Index: i + 1, Name: r.Name, Line: r.Line, File: r.File, Match: config.MatchText(r.Match),
 			Filters: filterNames(r.Filters), Target: targetText(r, canaries)})
 	}
 	return all

@@ -32,6 +32,7 @@ const (
 	span      = time.Hour
 	maxPoints = int(span / step)
 	saveEvery = 12              // points; a crash of the supervisor loses at most these
+	markEvery = 6               // points
 	minWindow = 2 * time.Second // of the first rates of a page
 )
 
@@ -65,6 +66,7 @@ type Timeline struct {
 	points       []admin.Point // oldest first
 	added        int           // points since the start, with those of the file
 	last, before Reading       // zero until Run begins
+	marks        [2]Reading    // the older one begins the long window of the status
 }
 
 // NewTimeline returns a recorder with the points of the previous supervisor.
@@ -92,7 +94,7 @@ func (r *Timeline) Run(ctx context.Context) {
 	defer r.save()
 	first := r.reading(r.options.Workers.Stats())
 	r.mu.Lock()
-	r.before, r.last = first, first
+	r.before, r.last, r.marks = first, first, [2]Reading{first, first}
 	r.mu.Unlock()
 	for n, then, busy := 1, totalsOf(first), false; ; n++ {
 		select {
@@ -109,7 +111,9 @@ func (r *Timeline) Run(ctx context.Context) {
 		}
 		r.mu.Lock()
 		r.before, r.last = r.last, reading
-		r.add(now.since(then))
+		if r.add(now.since(then)); n%markEvery == 0 {
+			r.marks = [2]Reading{r.marks[1], reading}
+		}
 		r.mu.Unlock()
 		then, busy = now, now.responses() != then.responses()
 		if n%saveEvery == 0 {
@@ -155,6 +159,14 @@ func (r *Timeline) Earlier() (Reading, bool) {
 		return r.before, true
 	}
 	return r.last, !r.last.time.IsZero()
+}
+
+// windows returns the traffic up to these counters in the last 5 to 10 s, and in the last 30 to 60 s. It returns false until Run has begun.
+func (r *Timeline) windows(s stats.Stats) (short, long window, ok bool) {
+	r.mu.Lock()
+	now, before, mark := Reading{time: r.options.Now(), stats: s}, r.before, r.marks[0]
+	r.mu.Unlock()
+	return windowOf(now, before), windowOf(now, mark), !before.time.IsZero()
 }
 
 // maxLines bounds the names in one graph of a point.

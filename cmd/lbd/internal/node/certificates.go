@@ -118,10 +118,13 @@ const expiring = 7 * 24 * time.Hour
 // checkCertificatesEvery is the interval between checks of expiry dates.
 const checkCertificatesEvery = 10 * time.Minute
 
-// tickCertificates reports whether the next check of expiry dates is due.
+// tickCertificates reports whether the next check of expiry dates is due, or a certificate has expired since the last one.
 func (n *Node) tickCertificates() bool {
 	now := n.o.Now()
-	if len(n.running.pairs) == 0 || now.Sub(n.certificatesCheckedAt) < checkCertificatesEvery {
+	hasExpired := func(c api.Certificate) bool {
+		return now.After(c.NotAfter) && !n.certificatesCheckedAt.After(c.NotAfter)
+	}
+	if len(n.running.pairs) == 0 || now.Sub(n.certificatesCheckedAt) < checkCertificatesEvery && !slices.ContainsFunc(n.running.pairs, hasExpired) {
 		return false
 	}
 	n.certificatesCheckedAt = now

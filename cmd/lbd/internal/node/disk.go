@@ -1,9 +1,13 @@
 package node
 
 import (
+	"slices"
 	"time"
 
+	"golang.org/x/sys/unix"
+
 	"github.com/cirque-lb/lb"
+	"github.com/cirque-lb/lb/internal/api"
 )
 
 // diskAgain is the interval of write tests after a failed write.
@@ -14,6 +18,19 @@ type diskState struct {
 	err    error // error of the last failed write; nil: it succeeded
 	trying bool
 	after  time.Time // time of the next test
+}
+
+// minFree is the space that a change of the configuration needs at least, in bytes.
+const minFree = 64 << 10
+
+// FullDisk returns a problem if data_dir has no space, before a write has failed.
+func (n *Node) FullDisk() []api.Problem {
+	var fs unix.Statfs_t
+	if unix.Statfs(n.dataDir.Path, &fs) != nil || fs.Blocks == 0 || fs.Bavail*uint64(fs.Bsize) >= minFree ||
+		slices.ContainsFunc(n.Snapshot().Problems, func(p api.Problem) bool { return p.Subject == "data_dir" }) {
+		return nil
+	}
+	return []api.Problem{{Subject: "data_dir", Text: "is on a full disk, so changes cannot be saved", Do: "free space: df " + n.dataDir.Path}}
 }
 
 // unwritten records an error of data_dir. The status reports it until a write or a test

@@ -1,6 +1,7 @@
 package node
 
 import (
+	"cmp"
 	"slices"
 
 	"github.com/cirque-lb/lb/cmd/lbd/internal/plan"
@@ -28,7 +29,7 @@ func (n *Node) Samples() []stats.Sample {
 	if n.o.Certificates != nil {
 		all = append(all, n.o.Certificates.Samples()...)
 	}
-	all = append(all, backendSamples(s, n.Reports())...)
+	all = slices.Concat(all, backendSamples(s, n.Reports()), loadSamples(workers.Backends))
 	if n.o.Discovery != nil {
 		all = append(all, sourceSamples(n.o.Discovery.Sources())...)
 	}
@@ -59,7 +60,6 @@ func configSamples(s *Snapshot) []stats.Sample {
 		gauge("lbd_config_unconfirmed", truth(s.Trial != nil)),
 		gauge("lbd_node_draining", truth(s.Drain.Draining)),
 		gauge("lbd_node_withdrawn", truth(s.Readiness.Withdrawn)),
-		gauge("lbd_node_problems", float64(len(s.Problems))),
 	}
 	if !s.Reload.Time.IsZero() {
 		all = append(all, gauge("lbd_config_last_reload_timestamp_seconds", float64(s.Reload.Time.UnixMilli())/1000))
@@ -94,6 +94,28 @@ func backendSamples(s *Snapshot, reports []api.HealthReport) []stats.Sample {
 		for result, count := range map[string]uint64{"pass": r.Checks - r.Fails, "fail": r.Fails} {
 			all = append(all, stats.Sample{Name: "lbd_backend_checks_total", Value: float64(count),
 				Labels: []string{"pool", r.ID.Pool, "backend", r.ID.Address, "result", result}})
+		}
+	}
+	return all
+}
+
+// maxLoadSamples bounds the backends with metrics of their requests. Each has about 25 series.
+const maxLoadSamples = 500
+
+// loadSamples returns the requests of the backends that workers use. Of too many, it selects those with the most failures, then with the most requests.
+func loadSamples(loads []stats.BackendLoad) (all []stats.Sample) {
+	loads = slices.DeleteFunc(slices.Clone(loads), func(l stats.BackendLoad) bool { return l.Workers == 0 })
+	slices.SortStableFunc(loads, func(a, b stats.BackendLoad) int {
+		return cmp.Or(cmp.Compare(b.Failures, a.Failures), cmp.Compare(b.Requests, a.Requests))
+	})
+	for _, l := range loads[:min(len(loads), maxLoadSamples)] {
+		labels := []string{"pool", l.ID.Pool, "backend", l.ID.Address}
+		all = append(all, stats.Sample{Name: "lbd_backend_requests_total", Labels: labels, Value: float64(l.Requests)})
+		for reason, n := range l.Reasons {
+			all = append(all, stats.Sample{Name: "lbd_backend_failures_total", Labels: slices.Concat(labels, []string{"reason", string(reason)}), Value: float64(n)})
+		}
+		if l.Latency != nil {
+			all = append(all, l.Latency.Sample("lbd_backend_first_byte_seconds", labels...))
 		}
 	}
 	return all

@@ -30,6 +30,7 @@ func (s *statsSum) add(o stats.Stats) {
 	for id, c := range o.Canaries {
 		s.stats.AddCanary(id, c)
 	}
+	s.stats.Failures = append(s.stats.Failures, o.Failures...)
 	s.stats.Connections += o.Connections
 	s.stats.Requests += o.Requests
 }
@@ -78,15 +79,7 @@ func (s *statsSum) backend(b stats.BackendLoad) {
 		s.stats.Backends = append(s.stats.Backends, b)
 		return
 	}
-	have := &s.stats.Backends[i]
-	have.Active += b.Active
-	have.Connections += b.Connections
-	have.Requests += b.Requests
-	have.Failures += b.Failures
-	have.Latency = have.Latency.Add(b.Latency)
-	if b.Ejected != nil && (have.Ejected == nil || b.Ejected.Until.After(have.Ejected.Until)) {
-		have.Ejected = b.Ejected
-	}
+	s.stats.Backends[i].Add(b)
 }
 
 // countWorker adds a running worker to the number of workers that have its backends. Each
@@ -114,7 +107,7 @@ func retireInto(retired *stats.Stats, last stats.Stats) {
 		}
 	}
 	for _, b := range last.Backends {
-		b.Active, b.Connections, b.Ejected = 0, 0, nil
+		b.Active, b.Connections, b.Waiting, b.Slowness, b.Ejected = 0, 0, 0, 0, nil
 		s.backend(b)
 	}
 	if len(s.stats.Canaries) > stats.MaxCanaryOutcomes {
