@@ -84,7 +84,6 @@ var keyHints = map[string]string{
 	"listeners.*.timeout.connect":        "write connections: { connect_timeout: 2s } at the pool",
 	"listeners.*.timeout.client":         "write keepalive_timeout or head_timeout at the listener, or idle",
 	"routes.*.priority":                  "the order of routes counts: the first match wins",
-	"routes.*.name":                      "routes have no name; logs show their line",
 	"routes.*.return":                    "write respond: { status: 404 }, or redirect: { scheme: https }",
 	"routes.*.redir":                     "write redirect: { host: NAME }, or { scheme: https }",
 	"routes.*.root":                      "no files are served: pass requests to a backend that does",

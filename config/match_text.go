@@ -23,9 +23,20 @@ func PublicMatchText(m Match) string {
 // maxLabel bounds a label, in bytes.
 const maxLabel = 120
 
+// LogName names a route in logs.
+func (r *Route) LogName() string {
+	if r.Name != "" {
+		return r.Name
+	}
+	return "route:" + LineIn(r.File, r.Line)
+}
+
 // MatchLabel names a route in metrics. It does not depend on the place of the route in the configuration. If Public omits
 // values, the pool tells routes apart. A long label ends in a checksum of the whole text.
 func MatchLabel(r *Route) string {
+	if r.Name != "" {
+		return r.Name
+	}
 	omits := false
 	text := renderMatch(r.Match, func(name, _ string) string { omits = true; return name })
 	if omits && r.Pool != "" {

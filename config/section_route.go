@@ -11,6 +11,8 @@ import (
 // Route selects requests and the response to them. It has exactly one of Pool, Split,
 // Redirect and Respond.
 type Route struct {
+	// Name in logs, metrics and problems; routes may share one. Default: the line in logs, and the conditions elsewhere.
+	Name string `yaml:"name"`
 	// Conditions on the request; all of them must hold. Default: every request matches.
 	Match Match `yaml:"match"`
 	// Filters, applied to requests in this order and to responses in reverse order.
@@ -30,7 +32,7 @@ type Route struct {
 	// Fixed response without a backend.
 	Respond *Respond `yaml:"respond"`
 
-	Line int    `yaml:"-"` // where the route begins in the document; its name in logs
+	Line int    `yaml:"-"` // where the route begins in the document; its default name in logs
 	File string `yaml:"-"` // the included file that Line refers to; "": the main one
 
 	text textDigest // zero: other configurations do not share the route

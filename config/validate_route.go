@@ -14,6 +14,9 @@ func (v *validator) route(r *Route) {
 	if at := v.places[r]; at.node != nil {
 		r.Line = firstToken(at.node).Position.Line
 	}
+	if v.has(&r.Name) && !validName(r.Name) {
+		v.errorf(&r.Name, CodeName, "a letter or digit, then letters, digits and . _ -; at most 63", "%q is not a name", r.Name)
+	}
 	v.match(r)
 	v.filters(r.Filters, r.Match.Path)
 	for _, f := range r.Filters {

@@ -108,6 +108,7 @@ cache: # Memory and disks of the HTTP cache, which routes with the filter `cache
 
 admin: # Admin API, metrics and dashboard
   socket: /run/lbd/lbd.sock # Unix socket of the admin API, for root and the group lbd-admin
+  deploy_group: lbd-deploy # Group whose members may read the state, and drain and weigh backends
   read_only_socket: /run/lbd/lbd-ro.sock # Unix socket with read-only access for every user of the host, or `off`
   http: "127.0.0.1:9900" # Address (host:port) for /metrics, /healthz, /readyz and the dashboard, or `off`
 
@@ -196,7 +197,8 @@ listeners: # Addresses that the workers serve, by name
     idle_timeout: 1h # Time without data in both directions after which a connection without HTTP is closed
 
 routes: # Rules that assign HTTP requests to pools
-  - match: # Conditions on the request; all of them must hold
+  - name: api # Name in logs, metrics and problems; routes may share one
+    match: # Conditions on the request; all of them must hold
       listener: [web, tls] # Names of listeners, one of which must receive the request
       client: # Networks, one of which must contain the address of the client
         - network: 10.0.0.0/8 # Network, such as `10.0.0.0/8`

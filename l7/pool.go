@@ -10,7 +10,7 @@ import (
 // Route is a route of a configuration. For a request that matches none, the filters of its listener get one without a name.
 type Route struct {
 	Config *config.Route
-	Name   string // "route:LINE" or "route:FILE:LINE" in logs and metrics
+	Name   string // in logs: its key name, or else "route:LINE" or "route:FILE:LINE"
 
 	Patterns []*regexp.Regexp // those among its paths
 }

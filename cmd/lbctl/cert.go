@@ -43,7 +43,7 @@ func certTable(all []api.Certificate) *table {
 		}
 		t.add(x.File, user, someOf(x.Names), x.NotAfter.UTC().Format(time.DateOnly), left(x.NotAfter.Sub(now())), x.File, renewalText(x.Renewal), byDefault, x.Key, x.Subject, x.Issuer, x.Serial, x.NotBefore.UTC().Format(time.DateOnly))
 	}
-	return withNodes(t, 4, "ONLY ON", all, func(x api.Certificate) string { return someOf(x.Nodes) })
+	return withColumn(t, 4, "ONLY ON", all, func(x api.Certificate) string { return someOf(x.Nodes) })
 }
 
 // renewalText returns the time of the next order, or the error of the last one.

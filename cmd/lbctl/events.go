@@ -50,7 +50,7 @@ func eventTable(list []lb.Event) *table {
 	for _, e := range list {
 		t.add(fmt.Sprint(e.Seq), stamp(e.Time), e.Kind, e.Subject, e.Reason, e.Detail)
 	}
-	return withNodes(t, 1, "NODE", list, func(e lb.Event) string { return e.Node })
+	return withColumn(t, 1, "NODE", list, func(e lb.Event) string { return e.Node })
 }
 
 // printEvent prints an event as one line of text or JSON.

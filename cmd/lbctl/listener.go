@@ -77,7 +77,7 @@ func rejectedTable(all []stats.Rejection) *table {
 		}
 		t.add(r.Client.String(), stamp(r.Time), r.Listener, r.Client, r.Status, r.Reason, r.Error, start, r.Head)
 	}
-	return withNodes(t, 1, "NODE", all, func(r stats.Rejection) string { return r.Node })
+	return withColumn(t, 1, "NODE", all, func(r stats.Rejection) string { return r.Node })
 }
 
 // list returns the command "list" for one part of the status.

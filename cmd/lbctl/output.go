@@ -4,6 +4,7 @@ import (
 	"encoding/json"
 	"fmt"
 	"io"
+	"slices"
 	"strings"
 	"text/tabwriter"
 
@@ -30,6 +31,20 @@ func (t *table) add(name string, cells ...any) {
 	}
 	t.rows = append(t.rows, row)
 	t.names = append(t.names, name)
+}
+
+// withColumn inserts a column at an index, unless all its cells are empty. The table has a row for each element of rows.
+func withColumn[T any](t *table, column int, head string, rows []T, value func(T) string) *table {
+	if !slices.ContainsFunc(rows, func(r T) bool { return value(r) != "" }) {
+		return t
+	}
+	if t.heads = slices.Insert(t.heads, column, head); t.narrow > 0 {
+		t.narrow++
+	}
+	for i, r := range rows {
+		t.rows[i] = slices.Insert(t.rows[i], column, cell(value(r)))
+	}
+	return t
 }
 
 // cell formats a value for a table. An empty value is a dash.

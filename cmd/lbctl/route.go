@@ -19,5 +19,5 @@ func routeTable(all []admin.Route) *table {
 	for _, r := range all {
 		t.add(fmt.Sprint(r.Index), r.Index, config.LineIn(r.File, r.Line), r.Match, strings.Join(r.Filters, ","), r.Target)
 	}
-	return t
+	return withColumn(t, 1, "NAME", all, func(r admin.Route) string { return r.Name })
 }

@@ -2,7 +2,6 @@ package main
 
 import (
 	"cmp"
-	"slices"
 
 	"github.com/spf13/cobra"
 
@@ -27,17 +26,3 @@ func (c *ctl) view() *admin.Client {
 func (c *ctl) quietView() *admin.Client { return c.client().On(c.viewed(), nil) }
 
 func (c *ctl) viewed() string { return cmp.Or(c.onlyNode, admin.AllNodes) }
-
-// withNodes inserts a column with the node of each row, unless no row has one.
-func withNodes[T any](t *table, column int, head string, rows []T, node func(T) string) *table {
-	if !slices.ContainsFunc(rows, func(r T) bool { return node(r) != "" }) {
-		return t
-	}
-	if t.heads = slices.Insert(t.heads, column, head); t.narrow > 0 {
-		t.narrow++
-	}
-	for i, r := range rows {
-		t.rows[i] = slices.Insert(t.rows[i], column, cell(node(r)))
-	}
-	return t
-}

@@ -100,7 +100,7 @@ func crashTable(all []stats.Crash) *table {
 		said, _, _ := strings.Cut(x.Output, "\n")
 		t.add(strconv.Itoa(x.PID), stamp(x.Time), x.Worker, x.PID, x.How, orDash(said), x.Begun, x.Begun-x.Ended, x.Failed, x.Version, x.Time.Sub(x.Started).Round(time.Second))
 	}
-	return withNodes(t, 1, "NODE", all, func(x stats.Crash) string { return x.Node })
+	return withColumn(t, 1, "NODE", all, func(x stats.Crash) string { return x.Node })
 }
 
 // showCrash prints the details of a crash.

@@ -51,7 +51,7 @@ func (b *filterBuilder) route(c *config.Route, index int) (*Route, error) {
 		}
 		return &r, nil
 	}
-	r := &Route{Route: l7.Route{Config: c, Name: "route:" + config.LineIn(c.File, c.Line)}, retry: newRetryOn(c.Retry)}
+	r := &Route{Route: l7.Route{Config: c, Name: c.LogName()}, retry: newRetryOn(c.Retry)}
 	if len(c.Filters) == 0 {
 		var err error
 		r.rule, err = route.NewRule(c, index, nil, &b.networks)
