@@ -10,6 +10,7 @@ import (
 	"slices"
 	"strings"
 	"sync"
+	"time"
 
 	"github.com/google/renameio/v2"
 
@@ -151,6 +152,40 @@ func (r *ring) close() {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	r.drop()
+}
+
+// The file of the ring is in run_dir, so that a slow disk cannot delay the node. A copy in data_dir outlasts a reboot.
+const (
+	eventsCopy      = "events.json"
+	copyEventsEvery = 5 * time.Second // at most; a power cut loses the events of this time
+)
+
+// recallEvents fills an empty ring from the copy.
+func (n *Node) recallEvents() {
+	var saved []lb.Event
+	if all, _ := n.events.after(0); len(all) > 0 || n.dataDir.Load(eventsCopy, &saved) != "" {
+		return
+	}
+	for _, e := range saved {
+		n.events.add(e)
+	}
+}
+
+// runCopyEvents updates the copy after new events, until ctx ends.
+func (n *Node) runCopyEvents(ctx context.Context) {
+	for ended := false; !ended; {
+		select {
+		case <-time.After(copyEventsEvery):
+		case <-ctx.Done():
+			ended = true
+		}
+		all, more := n.events.after(0)
+		_ = n.dataDir.Save(eventsCopy, all) // the status reports a full disk
+		select {
+		case <-more:
+		case <-ctx.Done():
+		}
+	}
 }
 
 // event saves and logs an event. All events of a node pass through it.

@@ -223,6 +223,7 @@ func New(o Options) (*Node, error) {
 		if err := n.events.keepIn(o.Events); err != nil {
 			n.log.Warn("events will not survive a restart", "err", err)
 		}
+		n.recallEvents()
 	}
 	if o.Discovery != nil {
 		n.keptFound = o.State.found
@@ -289,6 +290,9 @@ func (n *Node) Run(ctx context.Context) error {
 	close(n.serving)
 	n.group.Go(func() { n.runFiles(ctx) })
 	n.group.Go(func() { n.runSavePrimaries(ctx) })
+	if n.o.Events != "" {
+		n.group.Go(func() { n.runCopyEvents(ctx) })
+	}
 	n.group.Go(func() { n.canaries.Run(ctx) })
 	n.group.Go(func() { n.backends.Run(ctx) })
 	if n.o.Cluster != nil {
