@@ -1,0 +1,180 @@
+package main
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"net"
+	"net/http"
+	"os"
+	"path/filepath"
+	"sync/atomic"
+	"syscall"
+	"time"
+
+	"github.com/cirque-lb/lb/internal/testing/certtest"
+	"github.com/cirque-lb/lb/internal/testing/lan"
+	"github.com/cirque-lb/lb/internal/testing/rig"
+	"github.com/cirque-lb/lb/l4/l4test"
+)
+
+const (
+	visitorHost, backendHost = 100, 200
+	diskSize                 = 32 << 20 // bytes, of the involved node
+	startTime                = 2 * time.Minute
+)
+
+type site struct {
+	*lan.LAN
+	visitor, servers *l4test.Namespace
+	backends         [3]*http.Server
+	disk             string // mount point; "": none
+}
+
+func (s *site) asked() *rig.Node    { return s.Node(lan.Nodes[0]) }
+func (s *site) involved() *rig.Node { return s.Node(lan.Nodes[1]) }
+
+func backendAt(i int) string { return fmt.Sprintf("10.88.0.%d:%d", backendHost, 8001+i) }
+
+// newSite connects the hosts. After an error, the caller closes the part that exists.
+func newSite(lbd string) (s *site, err error) {
+	s = new(site)
+	if s.LAN, err = lan.New("diagnosis", lbd, filepath.Join(filepath.Dir(lbd), "lbctl")); err != nil {
+		return s, err
+	}
+	for i, name := range lan.Nodes {
+		if _, err := s.Join(name, i+1); err != nil {
+			return s, err
+		}
+	}
+	if s.visitor, err = s.Join("visitor", visitorHost); err != nil {
+		return s, err
+	}
+	if s.servers, err = s.Join("servers", backendHost); err != nil {
+		return s, err
+	}
+	disk := filepath.Join(s.involved().Dir, "data")
+	if err := errors.Join(os.MkdirAll(disk, 0o755), syscall.Mount("none", disk, "tmpfs", 0, fmt.Sprint("mode=755,size=", diskSize))); err != nil {
+		return s, err
+	}
+	s.disk = disk
+	return s, errors.Join(s.startBackend(0), s.startBackend(1), s.startBackend(2))
+}
+
+func (s *site) close() error {
+	if s.disk != "" {
+		_ = syscall.Unmount(s.disk, syscall.MNT_DETACH) // else Close fails
+	}
+	return s.Close()
+}
+
+// startBackend starts a server. All pass their checks, but the first one fails half of /failing, and delays /slow.
+func (s *site) startBackend(i int) error {
+	var failing atomic.Int64
+	s.backends[i] = &http.Server{Handler: http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		switch path := r.URL.Path; {
+		case path == "/missing":
+			http.NotFound(w, r)
+		case path == "/events":
+			w.Header().Set("Content-Type", "text/event-stream")
+			for range 8 {
+				fmt.Fprint(w, ":\n\n")
+				w.(http.Flusher).Flush()
+				time.Sleep(time.Second)
+			}
+		case path == "/narrow", path == "/slow" && i == 0:
+			time.Sleep(500 * time.Millisecond)
+		case path == "/failing" && i == 0 && failing.Add(1)%2 == 0:
+			w.WriteHeader(http.StatusInternalServerError)
+		}
+	})}
+	return s.servers.Do(func() error {
+		l, err := net.Listen("tcp", backendAt(i))
+		if err == nil {
+			go s.backends[i].Serve(l)
+		}
+		return err
+	})
+}
+
+// configure writes the file of a node. version is the text of one route.
+func (s *site) configure(node, version int) error {
+	return s.Install(lan.Nodes[node], node+1, fmt.Sprintf(`log: { access: "off" }
+listeners:
+  web: { bind: ":80" }
+  tls: { bind: ":443", protocol: https, tls: { certificates: [{ cert: shop.pem, key: shop.key }] } }
+routes:
+  - { match: { path: /version }, respond: { status: 200, body: "%d" } }
+  - { match: { path: /failing }, pool: failing }
+  - { match: { path: /slow }, pool: slow }
+  - { match: { path: /narrow }, pool: narrow }
+  - { name: shop, pool: shop }
+pools:
+  shop: { check: { http: /healthz }, backends: [%[2]q, %[3]q, %[4]q] }
+  failing: { backends: [%[2]q, %[3]q, %[4]q] }
+  slow: { backends: [%[2]q, %[3]q, %[4]q] }
+  narrow: { connections: { requests: 1 }, backends: [%[2]q] }
+`, version, backendAt(0), backendAt(1), backendAt(2)))
+}
+
+// start returns when the nodes serve, with healthy traffic until ctx ends.
+func (s *site) start(ctx context.Context) error {
+	certificate := certtest.SelfSigned(90*24*time.Hour, "shop.example")
+	for i, name := range lan.Nodes {
+		if err := errors.Join(s.configure(i, 0), certificate.Write(s.Node(name).Dir, "shop"), s.PowerOn(name)); err != nil {
+			return err
+		}
+	}
+	err := rig.Until(ctx, startTime, func() error {
+		if status, err := s.asked().Status(); err != nil || !status.AllServe(len(lan.Nodes)) {
+			return fmt.Errorf("the nodes are %+v: %v", status.Nodes, err)
+		}
+		return s.asked().Ctl("status")
+	})
+	for node := range lan.Nodes {
+		for _, path := range []string{"/", "/missing", "/events"} {
+			s.visit(ctx, node, path, 1)
+		}
+	}
+	return err
+}
+
+// visit starts clients that each send up to 5 requests a second to a node, until ctx ends.
+func (s *site) visit(ctx context.Context, node int, path string, clients int) {
+	client := http.Client{Transport: &http.Transport{DialContext: func(ctx context.Context, network, address string) (c net.Conn, err error) {
+		err = s.visitor.Do(func() (err error) {
+			c, err = new(net.Dialer).DialContext(ctx, network, address)
+			return err
+		})
+		return c, err
+	}}}
+	for range clients {
+		go func() {
+			for pause(ctx, 200*time.Millisecond) {
+				r, _ := http.NewRequestWithContext(ctx, http.MethodGet, fmt.Sprintf("http://10.88.0.%d%s", node+1, path), nil)
+				if res, err := client.Do(r); err == nil {
+					io.Copy(io.Discard, res.Body)
+					res.Body.Close()
+				}
+			}
+		}()
+	}
+}
+
+// deploy restarts a backend while it is drained. After the last backend, it changes the file of one node after the other.
+func (s *site) deploy(number int) error {
+	i := number % len(s.backends)
+	id := "shop/" + backendAt(i)
+	if err := s.asked().Ctl("backend", "drain", "--wait", id); err != nil {
+		return err
+	}
+	s.backends[i].Close()
+	time.Sleep(time.Second)
+	err := errors.Join(s.startBackend(i), s.asked().Ctl("backend", "undrain", id))
+	for node := 0; i == len(s.backends)-1 && node < len(lan.Nodes) && err == nil; node++ {
+		err = errors.Join(s.configure(node, number), s.Node(lan.Nodes[node]).Ctl("config", "reload"))
+		time.Sleep(time.Second)
+	}
+	return err
+}
