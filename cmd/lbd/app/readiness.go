@@ -8,6 +8,7 @@ import (
 	"slices"
 
 	"github.com/cirque-lb/lb"
+	"github.com/cirque-lb/lb/cmd/lbd/internal/datadir"
 	"github.com/cirque-lb/lb/cmd/lbd/internal/node"
 	"github.com/cirque-lb/lb/cmd/lbd/internal/plan"
 	"github.com/cirque-lb/lb/cmd/lbd/internal/readiness"
@@ -46,6 +47,7 @@ func (d *daemon) readinessView() readiness.View {
 		Config: s.Config, Standby: !s.Ready || s.Drain.Draining, VIPs: s.Servable, Members: plan.CurrentMembers(s.Epochs),
 		Undiscovered: map[string]bool{}, Unresolved: map[string]bool{}, Overrides: s.State.Admin,
 	}
+	v.Outdated, v.Current = s.Outdated, s.Outdated == "" && s.Owner == datadir.OwnedDocument
 	for _, vip := range s.VIPs {
 		v.Replying = append(v.Replying, vip.Addr.Unmap())
 	}

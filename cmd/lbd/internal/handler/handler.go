@@ -153,6 +153,8 @@ func readiness(s *node.Snapshot) error {
 		return errors.New("the first configuration is not applied yet")
 	case s.Drain.Draining:
 		return errors.New("draining")
+	case s.AwaitsDocument:
+		return errors.New("waiting for the shared configuration of the cluster")
 	case s.Readiness.Withdrawn:
 		return errors.New("withdrawn because of a fault that other nodes do not have")
 	case s.Ready && s.Weight == 0 && len(s.Overrides.Listeners) > 0 && len(s.Sockets) == 0:

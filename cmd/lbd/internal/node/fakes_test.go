@@ -445,6 +445,7 @@ func (d *fakeDatapath) EndNATFlows() (int, error)                   { return 0, 
 // fakeCluster is a cluster of two.
 type fakeCluster struct {
 	gossiptest.Member
+	peer    gossiptest.Member
 	diary   *diary
 	changed chan struct{}
 	mu      sync.Mutex // guards the fields below
@@ -452,7 +453,8 @@ type fakeCluster struct {
 }
 
 func newFakeCluster(d *diary) *fakeCluster {
-	return &fakeCluster{Member: new(gossiptest.Network).Member("edge-1"), diary: d, changed: make(chan struct{}, 1)}
+	network := new(gossiptest.Network)
+	return &fakeCluster{Member: network.Member("edge-1"), peer: network.Member("edge-2"), diary: d, changed: make(chan struct{}, 1)}
 }
 
 func (c *fakeCluster) Publish(part string, body []byte, lazy bool) error {

@@ -126,6 +126,7 @@ type Node struct {
 	counting              bool // countDrains is in progress
 	discovery             discoveryState
 	sharing               sharing
+	currency              currency
 	applied               *plan.Desired  // desired state that was applied last; nil: none yet
 	probing               *config.Config // configuration whose targets the monitor has
 	datapath              datapathState
@@ -405,7 +406,7 @@ func (n *Node) tick() bool {
 	if s := n.servingPeers(); !slices.Equal(s, n.lastServing) {
 		n.lastServing, changed = s, true
 	}
-	changed = !n.sharing.holdUntil.IsZero() || !n.firstChecks.until.IsZero() || changed
+	changed = !n.currency.holdUntil.IsZero() || n.currency.outdated != "" || !n.firstChecks.until.IsZero() || changed
 	changed = n.newChecks.expire(n.o.Now()) || changed
 	changed = n.live.expire(n.o.Now()) || changed
 	return changed || n.datapath.err != nil && !n.o.Now().Before(n.datapath.retry)

@@ -107,7 +107,7 @@ func (n *Node) observe() plan.Observed {
 	}
 	f.Neighbours = n.neighbours(plan.AnswerableVIPs(f))
 	n.live.observe(f.Sockets, n.o.Now())
-	f.SlotsGone, f.AwaitsDocument = n.live.gone, !n.sharing.holdUntil.IsZero()
+	f.SlotsGone, f.AwaitsDocument = n.live.gone, !n.currency.holdUntil.IsZero()
 	f.Starting = n.firstChecks.mayWait(n.o.Now())
 	return f
 }

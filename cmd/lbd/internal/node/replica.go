@@ -8,7 +8,6 @@ import (
 	"maps"
 	"math"
 	"reflect"
-	"slices"
 	"time"
 
 	"github.com/cirque-lb/lb"
@@ -20,10 +19,8 @@ import (
 	"github.com/cirque-lb/lb/internal/state"
 )
 
-const (
-	holdTime    = 3 * time.Second // how long a node that starts waits for a newer shared configuration before it attracts traffic
-	verdictTime = 5 * time.Second // how long a command that gossip carries waits for the results of other nodes
-)
+// verdictTime is how long a command that gossip carries waits for the results of other nodes.
+const verdictTime = 5 * time.Second
 
 var statusTopic = gossip.Topic[ConfigStatus]{Spec: gossip.Config}
 
@@ -39,7 +36,9 @@ type ConfigStatus struct {
 	Epoch    uint64         `json:"epoch,omitempty"`   // digest of the current epoch
 	Listens  bool           `json:"listens,omitempty"` // its file owns listeners or services
 	Witness  bool           `json:"witness,omitempty"`
-	Store    string         `json:"store,omitempty"` // result of storeKind, if a shared configuration owns the objects
+	Store    string         `json:"store,omitempty"`    // result of storeKind, if a shared configuration owns the objects
+	Adoption uint64         `json:"adoption,omitempty"` // of its revision
+	Newest   state.Revision `json:"newest,omitzero"`    // its revision, while a node that cannot read the store has an older one
 
 	Alive bool `json:"-"`
 }
@@ -47,9 +46,10 @@ type ConfigStatus struct {
 // sharing is the state of the cluster's shared configuration on this node. Owned by run.
 type sharing struct {
 	sharedconfig.State
-	holdUntil time.Time // zero: the node does not wait for a newer shared configuration
 	published ConfigStatus
 }
+
+func (s *sharing) connected() bool { return s.Compared && s.Err == nil }
 
 // openReplica connects the node to the store of its cluster.
 func (n *Node) openReplica() {
@@ -102,18 +102,6 @@ func (n *Node) storeKind() string {
 	return "embedded"
 }
 
-// holdVIPs lets a node that was down wait for the edits that it missed and for its first checks, before it becomes ready.
-// Its workers serve already. Adopted workers have traffic, so their node does not wait.
-func (n *Node) holdVIPs() {
-	if n.o.Cluster == nil || slices.ContainsFunc(n.o.Supervisor.Workers(), func(w api.Worker) bool { return w.Adopted }) {
-		return
-	}
-	n.firstChecks.pending = true
-	if n.replica != nil && !n.running.revision.Generation.IsZero() {
-		n.sharing.holdUntil = n.o.Now().Add(holdTime)
-	}
-}
-
 // share takes the state of the replica, and publishes the ConfigStatus after a change. Called by run.
 func (n *Node) share() {
 	if n.o.Cluster == nil {
@@ -128,16 +116,19 @@ func (n *Node) share() {
 					n.running.name(), firstLine(s.Drift.Text))})
 		}
 	}
-	connected := s.Compared && s.Err == nil
-	if connected || !n.o.Now().Before(s.holdUntil) {
-		s.holdUntil = time.Time{}
-	}
+	peers := n.peerStatuses()
+	n.compareWithPeers(peers)
 	status := ConfigStatus{Owner: n.running.owner, Drift: s.Drift, Witness: n.running.isWitness(),
 		Listens: n.running.owner == datadir.OwnedFile && n.running.listens()}
 	if n.replica != nil && n.running.owner == datadir.OwnedDocument {
-		status.Store = n.storeKind()
+		status.Store, status.Adoption = n.storeKind(), n.running.revision.Adoption
 	}
-	if !connected || n.running.revision.Generation.IsZero() {
+	for _, p := range peers {
+		if lags(p.Revision, n.running.revision) {
+			status.Newest = n.running.revision
+		}
+	}
+	if !s.connected() || n.running.revision.Generation.IsZero() {
 		status = n.running.status(status)
 	}
 	if epochs := n.o.Cluster.Epochs(); len(epochs) > 0 {
@@ -195,9 +186,9 @@ func (n *Node) ConfigStatuses(ctx context.Context, s *Snapshot) map[string]Confi
 
 // documentProblems returns the nodes that may lack the newest revision.
 func (n *Node) documentProblems(s *Snapshot) []api.Problem {
-	var all []api.Problem
-	lags := s.Owner == datadir.OwnedDocument && n.sharing.holdUntil.IsZero()
-	if err := n.sharing.Err; lags && err != nil && !errors.Is(err, api.ErrNoStore) {
+	all := outdatedProblems(s)
+	settled := s.Owner == datadir.OwnedDocument && !s.AwaitsDocument || s.Outdated != ""
+	if err := n.sharing.Err; settled && err != nil && !errors.Is(err, api.ErrNoStore) {
 		all = append(all, api.Problem{Subject: "document", Text: fmt.Sprintf("%s stays in use, and may be outdated: %v", s.Generation, err),
 			Do: n.quorumHint()})
 	}

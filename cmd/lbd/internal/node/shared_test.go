@@ -25,6 +25,11 @@ import (
 // startWithoutQuorum starts a node that has saved revision 7, and whose store does not respond. Its clock stands
 // still, except for passed.
 func startWithoutQuorum(t *testing.T, passed *atomic.Int64) *Node {
+	return startBeside(t, passed, nil)
+}
+
+// startBeside is startWithoutQuorum with a peer that has published a status.
+func startBeside(t *testing.T, passed *atomic.Int64, peer *ConfigStatus) *Node {
 	dir, began, d := t.TempDir(), time.Now(), &diary{}
 	settings := fmt.Sprintf("node: { name: edge-1, address: 10.0.0.11, data_dir: %s }\ncluster: { bind: \"127.0.0.1:7946\" }\n", dir)
 	saved := datadir.Record{Generation: Generation{Counter: 3, Node: "edge-1"}, Owner: datadir.OwnedDocument, Settings: settings,
@@ -41,8 +46,12 @@ func startWithoutQuorum(t *testing.T, passed *atomic.Int64) *Node {
 	check(err)
 	silent, err := sharedconfig.OpenExternal(&config.StoreSettings{URL: []string{"http://127.0.0.1:1"}})
 	check(err)
+	c := newFakeCluster(d)
+	if peer != nil {
+		check(statusTopic.Publish(c.peer, *peer))
+	}
 	n, err := New(Options{State: loaded, Supervisor: newFakeSupervisor(d), Store: silent, Log: slog.New(slog.DiscardHandler),
-		Cluster: newFakeCluster(d),
+		Cluster: weighted{c},
 		Now:     func() time.Time { return began.Add(time.Duration(passed.Load())) }})
 	check(err)
 	ctx, cancel := context.WithCancel(context.Background())
@@ -77,6 +86,44 @@ func TestANodeWithoutAQuorumServesItsSavedRevision(t *testing.T) {
 	}
 	if all := n.History(t.Context()); len(all) != 1 || all[0].Generation.String() != "7@edge-2" {
 		t.Errorf("the history is %+v", all)
+	}
+}
+
+// weighted is a cluster whose members take traffic.
+type weighted struct{ *fakeCluster }
+
+func (w weighted) Peers() []api.Peer {
+	all := w.fakeCluster.Peers()
+	for i := range all {
+		all[i].Weight = 1
+	}
+	return all
+}
+
+// after lets time pass, and returns the snapshot of the next iteration.
+func after(t *testing.T, n *Node, passed *atomic.Int64, d time.Duration) *Snapshot {
+	t.Helper()
+	passed.Add(int64(d))
+	if err := n.Turn(); err != nil {
+		t.Fatal(err)
+	}
+	return n.Snapshot()
+}
+
+func TestANodeThatCannotReadTheStoreStaysOutWhileAPeerServesANewerRevision(t *testing.T) {
+	t.Parallel()
+	var passed atomic.Int64
+	newer := ConfigStatus{Owner: datadir.OwnedDocument, Newest: secureRevision(8, 8443).Revision}
+	n := startBeside(t, &passed, &newer)
+	if s := after(t, n, &passed, time.Hour); s.Ready || !strings.Contains(fmt.Sprint(s.Problems), "takes no traffic") {
+		t.Errorf("ready %v, problems %v", s.Ready, s.Problems)
+	}
+	newer.Drift = &api.Drift{Document: Generation{Counter: 9, Node: "edge-2"}}
+	if err := statusTopic.Publish(n.o.Cluster.(weighted).peer, newer); err != nil {
+		t.Fatal(err)
+	}
+	if s := after(t, n, &passed, 0); !s.Ready {
+		t.Error("no node has the shared configuration, and this one takes no traffic")
 	}
 }
 

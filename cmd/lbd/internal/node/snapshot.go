@@ -51,6 +51,8 @@ type Snapshot struct {
 	Reach          []steering.Reach // by VIP address
 	Document       Generation       // the edit that created the shared configuration; zero: the file owns the objects
 	Drift          *api.Drift       // the cluster's shared configuration, if it cannot be built here
+	Outdated       string           // why the node must take no traffic while another one has the shared configuration; "": it may
+	AwaitsDocument bool             // it has not been ready yet, because it may lack the shared configuration
 	ConfigStatuses map[string]ConfigStatus
 	Epochs         []steering.Epoch
 	Peers          []api.Peer
@@ -94,6 +96,7 @@ func (n *Node) publish(d plan.Desired) {
 	if n.o.Cluster != nil {
 		s.Clustered, s.Epochs, s.Peers = true, n.o.Cluster.Epochs(), n.o.Cluster.Peers()
 		s.Drift, s.ConfigStatuses = n.sharing.Drift, n.configStatuses()
+		s.Outdated, s.AwaitsDocument = n.outdatedFor(), !n.currency.holdUntil.IsZero()
 		s.Moved = n.countPinnedFlows()
 	}
 	if n.o.Discovery != nil {

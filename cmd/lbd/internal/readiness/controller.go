@@ -60,6 +60,8 @@ type View struct {
 	Unresolved   map[string]bool   // host names in pools with balance: first that have never had an address
 	Members      []steering.Member // of the current epoch
 	Overrides    map[lb.BackendID]state.Admin
+	Outdated     string // why it lacks the shared configuration of the cluster; "": it has that, or uses its file
+	Current      bool   // it has the shared configuration
 }
 
 // inUse returns the view without the backends that get no new requests, and these backends. One of them must neither hide a lost

@@ -32,6 +32,7 @@ const (
 	route4Check    Check = "route4" // replies from IPv4 VIPs have a default route
 	route6Check    Check = "route6"
 	xdpCheck       Check = "xdp"    // every interface of the fast path has its program
+	configCheck    Check = "config" // it has the shared configuration
 	poolCheck      Check = "pool "  // at least one backend is reachable
 	portCheck      Check = "port "  // at least one backend accepts connections at a port that no check covers
 	nameCheck      Check = "name "  // a host name in a pool with balance: first has an address
@@ -53,6 +54,7 @@ const (
 	healthy severity = iota
 	lostPool
 	lostXDP
+	lostConfig
 	lostRoute
 	lostLink
 )
@@ -63,6 +65,8 @@ func (c Check) severity() severity {
 		return lostLink
 	case c == route4Check, c == route6Check:
 		return lostRoute
+	case c == configCheck:
+		return lostConfig
 	case c == xdpCheck:
 		return lostXDP
 	case strings.HasPrefix(string(c), string(poolCheck)), strings.HasPrefix(string(c), string(portCheck)),
@@ -135,12 +139,17 @@ func bySeverity(a, b Check) int {
 
 // toleratedSeverity returns the worst severity with which members stay in service, given all in ascending order. A third of
 // the members with a link stay: the checks of an overloaded pool fail at random, and must not move all traffic to one node.
+// Members with an old configuration stay only if no other one can serve.
 func toleratedSeverity(sorted []severity) severity {
 	linked, _ := slices.BinarySearch(sorted, lostLink)
 	if linked == 0 {
 		return lostLink
 	}
-	return sorted[(linked+2)/3-1]
+	tolerated := sorted[(linked+2)/3-1]
+	if tolerated >= lostConfig && sorted[0] < lostConfig && slices.Contains(sorted, lostConfig) {
+		return lostConfig - 1
+	}
+	return tolerated
 }
 
 // tunnel is the direction from one member to another.

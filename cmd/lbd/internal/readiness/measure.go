@@ -52,9 +52,13 @@ type measurer struct {
 	next         int               // index of the pool whose routes are looked up next
 }
 
-// measure replaces the results. A node without VIPs attracts no traffic that others could serve, so it has none.
+// measure replaces the results. A node without VIPs attracts no traffic that others could serve, so it only has
+// that of its configuration.
 func (m *measurer) measure(v View, peers map[string]peer, now time.Time) {
 	m.results, m.probeTargets = map[Check]result{}, nil
+	if v.Current || v.Outdated != "" {
+		m.results[configCheck] = result{failed: !v.Current, detail: v.Outdated, passed: now}
+	}
 	if !v.hasVIPs() {
 		return
 	}

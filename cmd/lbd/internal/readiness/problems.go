@@ -63,6 +63,8 @@ func (all reports) explain(name string, causes []Check) (text, do string) {
 	switch causes[0] {
 	case route4Check, route6Check:
 		return "it cannot reply to clients, because " + detail, "add a default route, as other nodes have one (ip route; ip -6 route)"
+	case configCheck:
+		return detail, "`lbctl status` on that node shows the cause; the node returns when it has the configuration"
 	case xdpCheck:
 		return "XDP is not attached: " + detail, "run `lbctl doctor` on that node; lbd attaches the program as soon as it can"
 	case tunnelCheck:
