@@ -39,7 +39,8 @@ type Config struct {
 	Fastpath FastpathSettings `yaml:"fastpath"`
 	// How the network delivers packets to VIPs.
 	Announce AnnounceSettings `yaml:"announce"`
-	// Blocks and rate limits by source address, for all listeners and services.
+	// Blocks and rate limits by source address, for all listeners and services. It is part of a shared configuration;
+	// while that has none, the section in the file of each node applies.
 	Protect ProtectSettings `yaml:"protect"`
 	// Membership of this node in a cluster. Default: a standalone node.
 	Cluster *ClusterSettings `yaml:"cluster"`

@@ -8,7 +8,7 @@ import (
 	"github.com/goccy/go-yaml/ast"
 )
 
-// Objects returns the sections listeners, routes, pools and services of a document, with
+// Objects returns the sections listeners, routes, pools, services, acme and protect of a document, with
 // their comments and the included files. It returns nil if the document is not YAML.
 func Objects(doc []byte) []byte {
 	files := parts("", doc)
@@ -19,6 +19,24 @@ func Objects(doc []byte) []byte {
 // Settings returns all other sections of a document.
 func Settings(doc []byte) []byte {
 	return sections(parts("", doc)[0].text, func(key string) bool { return !slices.Contains(objectSections, key) })
+}
+
+// Protect returns the section protect of a document, or nil.
+func Protect(doc []byte) []byte {
+	main := parts("", doc)[0].text
+	if !bytes.Contains(main, []byte(protectSection)) {
+		return nil
+	}
+	if text := sections(main, func(key string) bool { return key == protectSection }); len(text) > 0 {
+		return text
+	}
+	return nil
+}
+
+// Join returns one document with the meaning that ParseWith gives to two.
+func Join(settings, objects []byte) []byte {
+	own := bytes.TrimRight(sections(parts("", settings)[0].text, settingsBeside(objects)), "\n")
+	return slices.Concat(own, []byte("\n"), Objects(objects)) // in block style, without --- or braces around the objects
 }
 
 // sections returns the parts of a document whose top-level keys are wanted.

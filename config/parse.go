@@ -29,7 +29,19 @@ type Options struct {
 
 // objectSections are the sections that an adopted document owns; the others
 // are settings of the node and live in its file.
-var objectSections = []string{"acme", "include", "listeners", "routes", "pools", "services"}
+var objectSections = []string{"acme", "include", "listeners", "routes", "pools", "services", protectSection}
+
+// protectSection is the only one of them that the file of a node supplies while the document lacks it, so that
+// no node loses its blocks by an adoption or an upgrade.
+const protectSection = "protect"
+
+// settingsBeside returns the test for the sections of a node's file that apply beside a document with objects.
+func settingsBeside(objects []byte) func(key string) bool {
+	shared := Protect(objects) != nil
+	return func(key string) bool {
+		return !slices.Contains(objectSections, key) || key == protectSection && !shared
+	}
+}
 
 // Parse reads a document, sets the defaults and validates the result. The error is an Errors
 // with all problems. Parse is safe for concurrent use.
@@ -38,14 +50,16 @@ func Parse(data []byte, o Options) (*Config, error) {
 }
 
 // ParseWith reads the node's settings from one document (o.File) and the objects from another
-// (o.Objects). It ignores objects in the first document, and refuses settings in the second.
+// (o.Objects). It ignores objects in the first document, except a protect that the second one lacks, and refuses
+// settings in the second.
 func ParseWith(settings, objects []byte, o Options) (*Config, error) {
+	applies := settingsBeside(objects)
 	return parseBy(o, func(p *parse) {
 		p.read(p.config, parts(o.File, settings)[0], func(key string) section {
-			if slices.Contains(objectSections, key) {
-				return skipIt
+			if applies(key) {
+				return readIt
 			}
-			return readIt
+			return skipIt
 		})
 		p.readFiles(parts(o.Objects, objects), func(key string) section {
 			if p.shape.isSetting(key) {

@@ -1,6 +1,9 @@
 package node
 
-import "github.com/cirque-lb/lb/internal/api"
+import (
+	"github.com/cirque-lb/lb/cmd/lbd/internal/datadir"
+	"github.com/cirque-lb/lb/internal/api"
+)
 
 // Without the programs in the kernel, the workers apply the section protect. They receive connections,
 // not segments.
@@ -17,10 +20,17 @@ func protectProblems(s *Snapshot) []api.Problem {
 	}}
 }
 
-// protectNotes reports the settings that act later than usual.
-func protectNotes(s *Snapshot) []string {
-	if p := s.Config.Protect; s.Fastpath.Loaded || len(s.Config.Listeners) == 0 || len(p.Block) == 0 && p.SYNsPerSecond == 0 {
-		return nil
+// protectNotes reports a section that is not shared, and the settings that act later than usual.
+func protectNotes(s *Snapshot) (notes []string) {
+	switch r := s.running; {
+	case r.owner != datadir.OwnedDocument || !r.fileProtects:
+	case r.sharedProtects:
+		notes = append(notes, "protect in "+s.File+" is ignored, because the shared configuration has its own")
+	case s.Clustered:
+		notes = append(notes, "protect in "+s.File+" applies only to this node; add it to the shared configuration with `lbctl config apply`")
 	}
-	return []string{"protect: the fast path is off, so the workers reset blocked and excess connections after the TCP handshake"}
+	if p := s.Config.Protect; s.Fastpath.Loaded || len(s.Config.Listeners) == 0 || len(p.Block) == 0 && p.SYNsPerSecond == 0 {
+		return notes
+	}
+	return append(notes, "protect: the fast path is off, so the workers reset blocked and excess connections after the TCP handshake")
 }

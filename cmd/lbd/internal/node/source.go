@@ -5,7 +5,6 @@ import (
 	"cmp"
 	"crypto/sha256"
 	"encoding/hex"
-	"slices"
 
 	"github.com/cirque-lb/lb/cmd/lbd/internal/datadir"
 	"github.com/cirque-lb/lb/config"
@@ -39,7 +38,9 @@ type summary struct {
 	workerText     []byte // result of document, without the credentials of checks
 	unmasked       error  // why workerText has some of them
 	objectsDigest  string
-	fileHasObjects bool
+	fileHasObjects bool // besides protect
+	fileProtects   bool // the file has the section protect
+	sharedProtects bool // the document has it
 }
 
 func (s source) summarize() summary {
@@ -50,7 +51,9 @@ func (s source) summarize() summary {
 	}
 	sum := sha256.Sum256(objects)
 	text, unmasked := config.MaskCheckSecrets(s.file, s.document())
-	return summary{text, unmasked, hex.EncodeToString(sum[:8]), len(inFile) > 0}
+	protect := bytes.TrimSpace(config.Protect(s.settings))
+	return summary{workerText: text, unmasked: unmasked, objectsDigest: hex.EncodeToString(sum[:8]),
+		fileHasObjects: len(inFile) > len(protect), fileProtects: len(protect) > 0, sharedProtects: config.Protect(s.objects) != nil}
 }
 
 // holder returns the text that has the objects, which an operator edits.
@@ -66,8 +69,7 @@ func (s source) document() []byte {
 	if s.owner == datadir.OwnedFile {
 		return s.settings
 	}
-	settings := bytes.TrimRight(config.Settings(s.settings), "\n")
-	return slices.Concat(settings, []byte("\n"), config.Objects(s.objects)) // in block style, without --- or braces around the objects
+	return config.Join(s.settings, s.objects)
 }
 
 func (s source) parse(filters map[string]func(config.Node) error, previous *config.Config) (*config.Config, error) {

@@ -99,3 +99,10 @@ func TestANodeWithADocumentStartsWithItsLastSettingsIfAVariableIsNotSet(t *testi
 		}
 	})
 }
+
+func TestAFileWithOnlyProtectHasNoObjectsOfItsOwn(t *testing.T) {
+	s := source{owner: datadir.OwnedFile, settings: []byte("log: { level: warn }\n# scrapers\nprotect: { block: [192.0.2.0/24] }\n")}
+	if s.summarize().fileHasObjects {
+		t.Error("the node would be a witness, and never follow the shared configuration")
+	}
+}
