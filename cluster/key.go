@@ -92,6 +92,9 @@ func (c *Cluster) CacheSecrets() [][]byte { return c.secrets("lb shared cache") 
 // share, in the same order.
 func (c *Cluster) CertificateSecrets() [][]byte { return c.secrets("lb certificates") }
 
+// FileSecrets returns the secrets that protect the files of the shared configuration in the store, in the same order.
+func (c *Cluster) FileSecrets() [][]byte { return c.secrets("lb shared files") }
+
 // StoreSecrets returns the secrets from which the TLS identities of the store are derived, in the same order.
 func (c *Cluster) StoreSecrets() [][]byte { return c.secrets("lb store") }
 

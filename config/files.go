@@ -8,6 +8,7 @@ import (
 	"errors"
 	"fmt"
 	"io/fs"
+	"iter"
 	"slices"
 	"strings"
 	"time"
@@ -38,6 +39,7 @@ func BuildTime(text []byte, files map[string][]byte) time.Duration {
 // certificate and its key.
 type fileGroup struct {
 	files []fileName
+	local bool // they belong to the node, so a cluster does not share them
 	// check returns an error for the file at an index, or an empty code.
 	check func(contents [][]byte) (at int, code, message string)
 	// judge replaces check if it is set. Its errors have their places.
@@ -62,6 +64,9 @@ func (v *validator) fileAt(name string, at any) fileName {
 // files lists the files that the document names, with their checks.
 func (v *validator) files() []fileGroup {
 	all := append(v.traceFiles(), v.trusted(&v.config.Trusted)...)
+	for i := range all {
+		all[i].local = true
+	}
 	v.config.pieces = make(map[textDigest]*checkedPiece, len(v.pieces))
 	for _, l := range v.config.Listeners {
 		if l.TLS == nil {
@@ -80,7 +85,7 @@ func (v *validator) files() []fileGroup {
 		}
 	}
 	if ca := &v.config.ACME.CA; *ca != "" {
-		all = append(all, fileGroup{files: []fileName{v.fileAt(*ca, ca)}, check: checkCAs})
+		all = append(all, fileGroup{files: []fileName{v.fileAt(*ca, ca)}, local: true, check: checkCAs})
 	}
 	lists := map[string]bool{}
 	for _, r := range v.config.Routes {
@@ -123,9 +128,34 @@ func (v *validator) poolFiles(p *Pool) (all []fileGroup) {
 	case t.CA != "":
 		all = append(all, fileGroup{files: []fileName{v.fileAt(t.CA, &t.CA)}, check: checkCAs})
 	case !t.Insecure:
-		all = append(all, fileGroup{files: []fileName{v.fileAt(SystemCAs, &p.TLS)}, check: checkCAs})
+		all = append(all, fileGroup{files: []fileName{v.fileAt(SystemCAs, &p.TLS)}, local: true, check: checkCAs})
 	}
 	return append(all, v.pairFiles(&t.Cert, &t.Key, t.Cert != "")...)
+}
+
+// SharedFiles returns the names of the files whose contents belong to a shared configuration, some of them more than once.
+// These are all files of ReadFiles, except those of the node's settings, of acme, and SystemCAs. The name of a directory
+// is followed by those of its certificates and keys, if contents has its listing.
+func (c *Config) SharedFiles(contents map[string][]byte) iter.Seq[string] {
+	return func(yield func(string) bool) {
+		for _, g := range c.files {
+			if g.local {
+				continue
+			}
+			for _, f := range g.files {
+				if !yield(f.name) {
+					return
+				}
+			}
+			if name := g.files[0].name; certfile.IsName(name) {
+				for cert, key := range certfile.Pairs(name, contents[name]) {
+					if !yield(cert) || !yield(key) {
+						return
+					}
+				}
+			}
+		}
+	}
 }
 
 // NamesFilesLike reports whether two configurations use the same files together.

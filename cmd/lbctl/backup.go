@@ -22,7 +22,7 @@ import (
 var backupWorkFactor = 18
 
 // maxBackup is the largest backup that lbctl reads, in bytes.
-const maxBackup = 64 << 20
+const maxBackup = 3 * api.MaxSharedBytes
 
 // backupWritten is the result of a backup.
 type backupWritten struct {
@@ -34,11 +34,12 @@ func (c *ctl) backup() *cobra.Command {
 	var passphraseFile string
 	cmd := &cobra.Command{Use: "backup FILE", Short: "Write the state of the cluster to an encrypted file", Args: cobra.ExactArgs(1),
 		Long: `Write the state of the cluster to a file, encrypted with a passphrase: the listeners,
-routes, pools and services, the overrides of backends that apply to all nodes, the drains
+routes, pools and services with their certificates, keys, lists and pages, the overrides
+of backends that apply to all nodes, the drains
 of this node's listeners, and the certificates and accounts that lbd obtained by ACME.
 
 The file has the format of age(1). It does not have the configuration file of a node,
-the files that the configuration names, and the cluster key.`,
+the files that its other settings name, and the cluster key.`,
 		RunE: func(cmd *cobra.Command, args []string) error {
 			passphrase, err := c.passphrase(cmd.Context(), passphraseFile, true)
 			if err != nil {

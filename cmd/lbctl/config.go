@@ -21,7 +21,7 @@ const maxDocument = 16 << 20
 
 func (c *ctl) config() *cobra.Command {
 	return noun("config", "Show, change and roll back the configuration",
-		c.configShow(), c.configDiff(), c.configApply(), c.configConfirm(), c.configReload(), c.configAdopt(), c.configRelease(), c.configHistory(), c.configRollback())
+		c.configShow(), c.configDiff(), c.configApply(), c.configPut(), c.configConfirm(), c.configReload(), c.configAdopt(), c.configRelease(), c.configHistory(), c.configRollback())
 }
 
 func (c *ctl) configShow() *cobra.Command {
@@ -70,13 +70,13 @@ func (c *ctl) configDiff() *cobra.Command {
 	cmd := &cobra.Command{Use: "diff -f FILE", Short: "Show the changes that a file would make, and their effects", Args: cobra.NoArgs}
 	fromFile(cmd, &file)
 	cmd.RunE = func(cmd *cobra.Command, _ []string) error {
-		text, err := c.readDocument(file)
+		d, err := c.readDraft(cmd, file)
 		if err != nil {
 			return err
 		}
 		ctx, cancel := withTimeout(cmd)
 		defer cancel()
-		done, err := c.client().Diff(ctx, text, file)
+		done, err := c.client().Diff(ctx, d)
 		if err != nil {
 			return err
 		}
@@ -95,6 +95,11 @@ and every worker prepares it, before any worker uses it. After an error the runn
 configuration stays unchanged. If the configuration file owns these objects, edit
 the file and run lbctl config reload instead.
 
+lbctl reads the certificates, lists and pages that the file names, with your rights,
+and sends them to all nodes. It looks for a relative name beside FILE, then beside the
+file of the node. The shared configuration keeps its content of a file that is
+missing here, or older.
+
 With --confirm 60s, lbd reverts the change after that time unless you run lbctl
 config confirm. A change that cuts off your access is therefore undone, even if
 lbd restarts in between.`,
@@ -102,14 +107,14 @@ lbd restarts in between.`,
 	fromFile(cmd, &file)
 	confirmFlags(cmd, &a)
 	cmd.RunE = func(cmd *cobra.Command, _ []string) error {
-		text, err := c.readDocument(file)
+		d, err := c.readDraft(cmd, file)
 		if err != nil {
 			return err
 		}
 		return c.change(cmd, "preparing the configuration in the workers", func(api *admin.Client) (api.ChangeResult, error) {
 			ctx, cancel := withTimeout(cmd)
 			defer cancel()
-			return api.Apply(ctx, text, file, a)
+			return api.Apply(ctx, d, a)
 		})
 	}
 	return cmd
@@ -229,8 +234,9 @@ func (c *ctl) configReload() *cobra.Command {
 func (c *ctl) configAdopt() *cobra.Command {
 	var a api.ChangeOptions
 	cmd := &cobra.Command{Use: "adopt", Short: "Move listeners, routes, pools and services from the file to lbctl", Args: cobra.NoArgs,
-		Long: `Copy listeners, routes, pools, services and acme from the configuration file to a
-shared configuration in data_dir, which lbctl edits from then on. The file keeps the settings
+		Long: `Copy listeners, routes, pools, services, acme and protect from the configuration file, with
+the contents of their certificates, lists and pages, to a shared configuration in
+data_dir, which lbctl edits from then on. The file keeps the settings
 of the node; lbd ignores the objects that remain in it. lbctl config release
 reverses this for one node.
 

@@ -193,7 +193,7 @@ func (n *fakeNode) change(a api.ChangeOptions) (api.ChangeResult, error) {
 	return done, nil
 }
 
-func (n *fakeNode) Diff(context.Context, []byte, string) (api.ChangeResult, error) {
+func (n *fakeNode) Diff(context.Context, api.Draft) (api.ChangeResult, error) {
 	return n.change(api.ChangeOptions{DryRun: true})
 }
 
@@ -319,7 +319,8 @@ func (n *fakeNode) Rejected(context.Context) ([]stats.Rejection, error) {
 		Head: stats.Excerpt("POST /x HTTP/1.1\r\nHost: a\r\nContent-Length: 2\r\nContent-Length: 3\r\n\r\n")}}, nil
 }
 
-func (n *fakeNode) Apply(_ context.Context, text []byte, file string, a api.ChangeOptions) (api.ChangeResult, error) {
+func (n *fakeNode) Apply(_ context.Context, d api.Draft, a api.ChangeOptions) (api.ChangeResult, error) {
+	text, file := d.Text, d.Name
 	if strings.Contains(string(text), "unbuilt") {
 		return api.ChangeResult{}, &admin.Error{Status: http.StatusUnprocessableEntity, Code: admin.CodeWorkers, Detail: "the configuration cannot be applied: worker 1.1 (pid 4712) rejected the configuration: no memory. The running configuration (generation 42) is unchanged.",
 			Workers: []api.BuildResult{{Worker: "1.0", PID: 4711, OK: true, Took: 12 * time.Millisecond}, {Worker: "1.1", PID: 4712, Took: 9 * time.Millisecond, Error: "no memory"}}}
@@ -481,4 +482,12 @@ func (n *fakeNode) Leave(_ context.Context, o admin.LeaveRequest, _ api.ChangeOp
 		n.leave()
 	}
 	return nil
+}
+
+func (n *fakeNode) NamedFiles(context.Context, api.Draft) (api.NamedFiles, error) {
+	return api.NamedFiles{Names: []string{}}, nil
+}
+
+func (n *fakeNode) PutFiles(context.Context, map[string]api.File, api.ChangeOptions) (api.ChangeResult, error) {
+	return api.ChangeResult{}, nil
 }

@@ -20,9 +20,9 @@ type slowNode struct{ *fakeNode }
 
 func slowly() { time.Sleep(2 * quietFor) }
 
-func (n slowNode) Apply(ctx context.Context, text []byte, file string, a api.ChangeOptions) (api.ChangeResult, error) {
+func (n slowNode) Apply(ctx context.Context, d api.Draft, a api.ChangeOptions) (api.ChangeResult, error) {
 	slowly()
-	return n.fakeNode.Apply(ctx, text, file, a)
+	return n.fakeNode.Apply(ctx, d, a)
 }
 
 func (n slowNode) Adopt(ctx context.Context, a api.ChangeOptions) (api.ChangeResult, error) {

@@ -109,7 +109,8 @@ func (f *fake) Document(_ context.Context, g string) (Document, error) {
 func (f *fake) History(context.Context) ([]api.HistoryEntry, error) {
 	return []api.HistoryEntry{}, f.heard()
 }
-func (f *fake) Diff(_ context.Context, text []byte, file string) (api.ChangeResult, error) {
+func (f *fake) Diff(_ context.Context, d api.Draft) (api.ChangeResult, error) {
+	text, file := d.Text, d.Name
 	return api.ChangeResult{Generation: state.Generation{Counter: 42, Node: "edge-1"}, DryRun: true, Notes: []string{file, string(text)}}, f.heard()
 }
 func (f *fake) BackendDrain(context.Context, lb.BackendID) ([]api.DrainProgress, error) {
@@ -143,7 +144,8 @@ func (f *fake) Earlier() (Counters, bool) { return Counters{}, false }
 func (f *fake) Traffic(context.Context) (Traffic, error) {
 	return Traffic{Node: "edge-1", Listeners: []TrafficCounters{}, Backends: []TrafficCounters{}, Packets: []PacketCounter{}}, f.heard()
 }
-func (f *fake) Apply(_ context.Context, text []byte, file string, a api.ChangeOptions) (api.ChangeResult, error) {
+func (f *fake) Apply(_ context.Context, d api.Draft, a api.ChangeOptions) (api.ChangeResult, error) {
+	text, file := d.Text, d.Name
 	f.text = file + ": " + string(text)
 	return api.ChangeResult{Generation: state.Generation{Counter: 43, Node: "edge-1"}, Changed: true}, f.changed("apply", a)
 }
@@ -283,7 +285,7 @@ func TestEveryCallReachesTheNodeAndComesBack(t *testing.T) {
 		t.Errorf("document: %v %v", d, err)
 	}
 	how := api.ChangeOptions{Match: "42@edge-1", DryRun: true, Confirm: time.Minute}
-	a, err := c.Apply(ctx, []byte("pools: {}"), "f.yaml", how)
+	a, err := c.Apply(ctx, api.Draft{Text: []byte("pools: {}"), Name: "f.yaml"}, how)
 	if err != nil || a.Generation.String() != "43@edge-1" || !a.Changed {
 		t.Errorf("apply: %v %v", a, err)
 	}
@@ -291,7 +293,7 @@ func TestEveryCallReachesTheNodeAndComesBack(t *testing.T) {
 	if f.text != "f.yaml: pools: {}" || f.ask != how || how.By == "" {
 		t.Errorf("the node was asked to apply %q, %+v; want %+v", f.text, f.ask, how)
 	}
-	if a, err := c.Diff(ctx, []byte("x"), "g.yaml"); err != nil || a.Notes[0] != "g.yaml" || a.Notes[1] != "x" {
+	if a, err := c.Diff(ctx, api.Draft{Text: []byte("x"), Name: "g.yaml"}); err != nil || a.Notes[0] != "g.yaml" || a.Notes[1] != "x" {
 		t.Errorf("diff: %v %v", a, err)
 	}
 	if _, err := c.EditBackend(ctx, api.BackendEdit{Action: "remove", ID: lb.BackendID{Pool: "app", Address: "a:1"}}, api.ChangeOptions{Match: "9@x"}); err != nil || f.ask.Match != "9@x" || f.edit.ID.Address != "a:1" {
@@ -616,4 +618,12 @@ func TestConnectionsAreBounded(t *testing.T) {
 	for _, conn := range open {
 		conn.Close()
 	}
+}
+
+func (f *fake) NamedFiles(context.Context, api.Draft) (api.NamedFiles, error) {
+	return api.NamedFiles{Names: []string{}}, nil
+}
+
+func (f *fake) PutFiles(context.Context, map[string]api.File, api.ChangeOptions) (api.ChangeResult, error) {
+	return api.ChangeResult{}, nil
 }

@@ -60,7 +60,7 @@ func TestEveryAttemptToChangeIsKeptWithWhoTried(t *testing.T) {
 	drain := true
 	c.Status(ctx)
 	c.SetBackendOverride(ctx, api.BackendOverride{ID: lb.BackendID{Pool: "app", Address: "10.0.0.1:80"}, Drain: &drain}, api.ChangeOptions{})
-	c.Apply(ctx, []byte("pools: {}\n"), "f.yaml", api.ChangeOptions{DryRun: true})
+	c.Apply(ctx, api.Draft{Text: []byte("pools: {}\n"), Name: "f.yaml"}, api.ChangeOptions{DryRun: true})
 	f.err = &Error{Status: http.StatusConflict, Code: CodeConflict, Detail: "another generation runs"}
 	c.Rollback(ctx, RollbackRequest{Generation: "41"}, api.ChangeOptions{Match: "40@edge-1"})
 	got := lines(t, a.path)

@@ -13,12 +13,12 @@ import (
 // BackupVersion is the format of a Backup. A change that an earlier lbd cannot read increases it.
 const BackupVersion = 1
 
-// Backup is the state of a cluster, without the settings and files of its nodes. It has secrets.
+// Backup is the state of a cluster, without the settings of its nodes. It has secrets.
 type Backup struct {
 	Version int                        `json:"version"`
 	Time    time.Time                  `json:"time"`
 	Node    string                     `json:"node"`  // that made it
-	Parts   map[string]json.RawMessage `json:"parts"` // document, overrides and replicated records
+	Parts   map[string]json.RawMessage `json:"parts"` // document, files, overrides and replicated records
 }
 
 // restore replaces the state of the cluster.

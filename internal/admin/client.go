@@ -20,7 +20,7 @@ import (
 )
 
 // maxAnswer limits the size of a response, in bytes.
-const maxAnswer = 64 << 20
+const maxAnswer = maxWithFiles
 
 // Client sends requests to a node over its unix socket. Its methods are safe for
 // concurrent use. Errors are *Error, or *Unreachable if the node does not respond.
@@ -154,16 +154,42 @@ func (c *Client) OpenAPI(ctx context.Context) (d map[string]any, err error) {
 	return d, c.get(ctx, "/v1/openapi.json", &d)
 }
 
-// Diff returns the changes that a text would make.
-func (c *Client) Diff(ctx context.Context, text []byte, file string) (a api.ChangeResult, err error) {
-	return a, c.call(ctx, "POST", "/v1/config/diff?file="+url.QueryEscape(file), "", text, &a)
+// NamedFiles returns the files that belong to the Draft of a text.
+func (c *Client) NamedFiles(ctx context.Context, text []byte) (named api.NamedFiles, err error) {
+	return named, c.call(ctx, "POST", "/v1/config/files", "", text, &named)
+}
+
+// Diff returns the changes that a draft would make.
+func (c *Client) Diff(ctx context.Context, d api.Draft) (a api.ChangeResult, err error) {
+	return a, c.sendDraft(ctx, "POST", "/v1/config/diff?file="+url.QueryEscape(d.Name), "", d, &a)
 }
 
 // Apply replaces the document.
-func (c *Client) Apply(ctx context.Context, text []byte, file string, how api.ChangeOptions) (a api.ChangeResult, err error) {
+func (c *Client) Apply(ctx context.Context, d api.Draft, how api.ChangeOptions) (a api.ChangeResult, err error) {
 	err = acrossUpgrade(func() error {
-		return c.call(ctx, "PUT", "/v1/config?"+changeQuery(how, "file", file), how.Match, text, &a)
+		return c.sendDraft(ctx, "PUT", "/v1/config?"+changeQuery(how, "file", d.Name), how.Match, d, &a)
 	})
+	return a, err
+}
+
+func (c *Client) sendDraft(ctx context.Context, method, path, match string, d api.Draft, out any) error {
+	if len(d.Files) == 0 {
+		return c.call(ctx, method, path, match, d.Text, out)
+	}
+	body, err := json.Marshal(d)
+	if err != nil {
+		return err
+	}
+	return c.callWith(ctx, method, path, match, http.Header{"Content-Type": {draftType}}, body, out)
+}
+
+// PutFiles replaces the contents of files of the shared configuration.
+func (c *Client) PutFiles(ctx context.Context, files map[string]api.File, how api.ChangeOptions) (a api.ChangeResult, err error) {
+	body, err := json.Marshal(files)
+	if err != nil {
+		return a, err
+	}
+	err = acrossUpgrade(func() error { return c.call(ctx, "PUT", "/v1/config/files?"+changeQuery(how), how.Match, body, &a) })
 	return a, err
 }
 
@@ -319,9 +345,12 @@ func (c *Client) post(ctx context.Context, path, match string, in, out any) erro
 }
 
 func (c *Client) call(ctx context.Context, method, path, match string, body []byte, out any) error {
-	var head http.Header
+	return c.callWith(ctx, method, path, match, http.Header{}, body, out)
+}
+
+func (c *Client) callWith(ctx context.Context, method, path, match string, head http.Header, body []byte, out any) error {
 	if match != "" {
-		head = http.Header{"If-Match": {`"` + match + `"`}}
+		head.Set("If-Match", `"`+match+`"`)
 	}
 	res, err := c.send(ctx, method, path, head, body)
 	if err != nil {

@@ -7,8 +7,12 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"maps"
 	"net/http"
+	"slices"
 	"strings"
+
+	"github.com/cirque-lb/lb/internal/api"
 )
 
 // staleHeader carries Document.Stale.
@@ -32,27 +36,77 @@ func (a *endpointServer) document(c *call) error {
 // apply replaces the document.
 func (a *endpointServer) apply(c *call) error {
 	c.subject = "config"
-	text, err := readText(c.r)
+	d, err := readDraft(c.r)
 	if err != nil {
 		return err
 	}
-	sum := sha256.Sum256(text)
-	c.body = map[string]any{"bytes": len(text), "sha256": hex.EncodeToString(sum[:])}
+	sum := sha256.Sum256(d.Text)
+	c.body = map[string]any{"bytes": len(d.Text), "sha256": hex.EncodeToString(sum[:])}
 	how, err := c.options()
 	if err != nil {
 		return err
 	}
-	done, err := a.control.Apply(c.r.Context(), text, c.r.URL.Query().Get("file"), how)
+	done, err := a.control.Apply(c.r.Context(), d, how)
 	return c.answer(done, err)
 }
 
 func (a *endpointServer) diff(c *call) error {
-	text, err := readText(c.r)
+	d, err := readDraft(c.r)
 	if err != nil {
 		return err
 	}
-	done, err := a.control.Diff(c.r.Context(), text, c.r.URL.Query().Get("file"))
+	done, err := a.control.Diff(c.r.Context(), d)
 	return c.answer(done, err)
+}
+
+func (a *endpointServer) namedFiles(c *call) error {
+	d, err := readDraft(c.r)
+	if err != nil {
+		return err
+	}
+	named, err := a.control.NamedFiles(c.r.Context(), d)
+	if err != nil {
+		return err
+	}
+	return writeJSON(c.w, named)
+}
+
+const maxAuditedFiles = 10
+
+// putFiles gives the audit log only the names, because the files may have private keys.
+func (a *endpointServer) putFiles(c *call) error {
+	c.subject = "config"
+	var files map[string]api.File
+	if err := readLargeJSON(c.r, &files); err != nil {
+		return err
+	}
+	names := slices.Sorted(maps.Keys(files))
+	c.body = map[string]any{"files": names[:min(len(names), maxAuditedFiles)]}
+	how, err := c.options()
+	if err != nil {
+		return err
+	}
+	done, err := a.control.PutFiles(c.r.Context(), files, how)
+	return c.answer(done, err)
+}
+
+// draftType is the media type of an api.Draft. application/json is a configuration, because JSON is YAML.
+const draftType = "application/vnd.cirque.draft+json"
+
+func isDraft(r *http.Request) bool { return r.Header.Get("Content-Type") == draftType }
+
+func readDraft(r *http.Request) (d api.Draft, err error) {
+	if d.Name = r.URL.Query().Get("file"); !isDraft(r) {
+		d.Text, err = readText(r)
+		return d, err
+	}
+	switch err := readLargeJSON(r, &d); {
+	case err != nil:
+		return d, err
+	case len(d.Text) > maxDocument:
+		return d, tooLarge(maxDocument)
+	}
+	return d, checkContent(d.Text)
 }
 
 // ifMatch returns the generation in If-Match; "": there is none, or it is *.
@@ -77,10 +131,14 @@ func readText(r *http.Request) ([]byte, error) {
 	if err != nil {
 		return nil, badRequest("read the configuration: %v", err)
 	}
+	return text, checkContent(text)
+}
+
+func checkContent(text []byte) error {
 	if !hasContent(text) { // more likely the output of a failed program than intent
-		return nil, badRequest("the configuration is empty, which would remove all listeners, routes, pools and services; write {} if that is intended")
+		return badRequest("the configuration is empty, which would remove all listeners, routes, pools and services; write {} if that is intended")
 	}
-	return text, nil
+	return nil
 }
 
 // hasContent reports whether a YAML text has more than comments and the marker of its beginning.

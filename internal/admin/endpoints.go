@@ -44,6 +44,9 @@ type param struct {
 // document marks a body of YAML.
 type document struct{}
 
+// draft marks a body of YAML, or an api.Draft with the media type draftType.
+type draft struct{}
+
 // Parameters of changes.
 var (
 	dryRun    = param{"dry_run", "boolean", "validate and return the changes without applying them"}
@@ -80,9 +83,11 @@ func (a *endpointServer) endpoints() []endpoint {
 
 		{"GET", "/v1/config", operator, "Configuration of listeners, routes, pools and services; the ETag is the generation", []param{{"generation", "string", "such as 42@edge-1"}}, nil, document{}, a.document},
 		{"GET", "/v1/config/history", everyUser, "Stored generations, newest first", nil, nil, []api.HistoryEntry{}, read(c.History)},
-		{"POST", "/v1/config/diff", operator, "Changes that a configuration would make, and their effects", []param{file}, document{}, api.ChangeResult{}, a.diff},
+		{"POST", "/v1/config/diff", operator, "Changes that a configuration would make, and their effects", []param{file}, draft{}, api.ChangeResult{}, a.diff},
+		{"POST", "/v1/config/files", operator, "Names of the files whose contents belong to a configuration", nil, document{}, api.NamedFiles{}, a.namedFiles},
 
-		{"PUT", "/v1/config", modifies, "Replace the listeners, routes, pools and services of the shared configuration", []param{file, dryRun, confirm, requestID}, document{}, api.ChangeResult{}, a.apply},
+		{"PUT", "/v1/config", modifies, "Replace the listeners, routes, pools and services of the shared configuration", []param{file, dryRun, confirm, requestID}, draft{}, api.ChangeResult{}, a.apply},
+		{"PUT", "/v1/config/files", modifies, "Replace the contents of files of the shared configuration, by name", []param{dryRun, confirm, requestID}, map[string]api.File{}, api.ChangeResult{}, a.putFiles},
 		{"POST", "/v1/config/confirm", modifies, "Confirm a change", []param{dryRun, requestID}, nil, api.ChangeResult{}, changeWithoutBody(c.Confirm)},
 		{"POST", "/v1/config/adopt", modifies, "Move listeners, routes, pools and services from the file to the shared configuration", []param{dryRun, requestID}, nil, api.ChangeResult{}, changeWithoutBody(c.Adopt)},
 		{"POST", "/v1/config/release", modifies, "Move listeners, routes, pools and services back to the file", []param{dryRun}, ReleaseRequest{}, api.ChangeResult{}, change(c.Release, func(ReleaseRequest) string { return "config" })},

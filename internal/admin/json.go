@@ -17,7 +17,13 @@ const writeTimeout = 2 * time.Minute
 func deadline() time.Time { return time.Now().Add(writeTimeout) }
 
 func readJSON(r *http.Request, v any) error {
-	d := json.NewDecoder(http.MaxBytesReader(nil, r.Body, maxRequest))
+	r.Body = http.MaxBytesReader(nil, r.Body, maxRequest)
+	return readLargeJSON(r, v)
+}
+
+// readLargeJSON has only the limit of the endpoint.
+func readLargeJSON(r *http.Request, v any) error {
+	d := json.NewDecoder(r.Body)
 	d.DisallowUnknownFields()
 	err := d.Decode(v)
 	if big := (*http.MaxBytesError)(nil); errors.As(err, &big) {

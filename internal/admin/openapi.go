@@ -5,6 +5,7 @@ import (
 	"strings"
 
 	"github.com/cirque-lb/lb"
+	"github.com/cirque-lb/lb/internal/api"
 )
 
 // openAPI serves the OpenAPI 3.1 description, which is generated from the table of
@@ -86,6 +87,10 @@ func content(s *schemas, v any) object {
 		return nil
 	case document:
 		return object{"application/yaml": object{"schema": object{"type": "string"}}}
+	case draft:
+		both := content(s, document{})
+		both[draftType] = object{"schema": s.of(reflect.TypeFor[api.Draft]())}
+		return both
 	case pcapng:
 		return object{pcapngType: object{"schema": object{"type": "string", "format": "binary"}}}
 	case map[string]any:

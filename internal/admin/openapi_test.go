@@ -19,6 +19,8 @@ var bodies = map[string]string{
 	"POST /v1/capture":            `{"flow":"192.0.2.10:80","packets":2}`,
 	"POST /v1/config/diff":        "pools: {}\n",
 	"PUT /v1/config":              "pools: {}\n",
+	"POST /v1/config/files":       "pools: {}\n",
+	"PUT /v1/config/files":        `{"page.html":{"content":"c29ycnk="}}`,
 	"POST /v1/config/release":     `{"discard":true}`,
 	"POST /v1/config/rollback":    `{"generation":"41@edge-1"}`,
 	"POST /v1/backends":           `{"action":"add","id":"app/10.0.0.1:80"}`,

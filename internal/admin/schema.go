@@ -30,6 +30,8 @@ func (s *schemas) of(t reflect.Type) object {
 		return object{"type": "string", "format": "date-time"}
 	case t == reflect.TypeFor[json.RawMessage]():
 		return object{}
+	case t == reflect.TypeFor[[]byte]():
+		return object{"type": "string", "contentEncoding": "base64"}
 	case t.Implements(textMarshaler), reflect.PointerTo(t).Implements(textMarshaler):
 		return object{"type": "string"}
 	}

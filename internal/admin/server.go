@@ -48,8 +48,10 @@ type Control interface {
 
 	Document(ctx context.Context, generation string) (Document, error) // "": the running one
 	History(context.Context) ([]api.HistoryEntry, error)
-	Diff(ctx context.Context, text []byte, file string) (api.ChangeResult, error)
-	Apply(ctx context.Context, text []byte, file string, a api.ChangeOptions) (api.ChangeResult, error)
+	NamedFiles(context.Context, api.Draft) (api.NamedFiles, error)
+	Diff(context.Context, api.Draft) (api.ChangeResult, error)
+	Apply(context.Context, api.Draft, api.ChangeOptions) (api.ChangeResult, error)
+	PutFiles(context.Context, map[string]api.File, api.ChangeOptions) (api.ChangeResult, error)
 	Confirm(context.Context, api.ChangeOptions) (api.ChangeResult, error)
 	Adopt(context.Context, api.ChangeOptions) (api.ChangeResult, error)
 	Release(context.Context, ReleaseRequest, api.ChangeOptions) (api.ChangeResult, error)
@@ -80,7 +82,7 @@ const (
 	maxDocument  = 16 << 20
 	maxRequest   = 64 << 10
 	maxRequestID = 128
-	maxBackup    = 64 << 20 // a document as JSON text, and certificates
+	maxWithFiles = 3 * api.MaxSharedBytes // a draft or a backup as JSON
 )
 
 // endpointServer serves a Control over HTTP.
@@ -139,8 +141,13 @@ func (a *endpointServer) mux(want func(endpoint) bool) *http.ServeMux {
 func (a *endpointServer) serve(e endpoint) http.HandlerFunc {
 	return func(w http.ResponseWriter, r *http.Request) {
 		limit := int64(maxDocument)
-		if _, backup := e.in.(Backup); backup {
-			limit = maxBackup
+		switch e.in.(type) {
+		case Backup, map[string]api.File:
+			limit = maxWithFiles
+		case draft:
+			if isDraft(r) {
+				limit = maxWithFiles
+			}
 		}
 		r.Body = http.MaxBytesReader(w, r.Body, limit)
 		w = timedWriter{w}

@@ -16,6 +16,30 @@ type ChangeOptions struct {
 	Request string        // an edit of a cluster's document takes effect at most once per ID; "": no ID
 }
 
+// Draft is a new text for the shared configuration, with the files that it names.
+type Draft struct {
+	Text []byte `json:"text"`
+	Name string `json:"-"` // of the text in errors
+	// Files are by their names in Text. One that is missing keeps the content that the shared configuration has.
+	Files map[string]File `json:"files,omitempty"`
+}
+
+// File is the content of a file that a configuration names. That of a directory is its listing, see package certfile.
+type File struct {
+	Content []byte `json:"content"`
+	// Modified keeps an old copy on some host from replacing a newer content. Zero: now.
+	Modified time.Time `json:"modified,omitzero"`
+}
+
+// MaxSharedBytes bounds the contents of all files of a shared configuration.
+const MaxSharedBytes = 64 << 20
+
+// NamedFiles lists the files that a client sends with a Draft.
+type NamedFiles struct {
+	Names     []string `json:"names"`     // that of a directory ends with a slash
+	Directory string   `json:"directory"` // of the node's configuration file
+}
+
 // ChangeResult is the result of an accepted change of the configuration.
 type ChangeResult struct {
 	Generation state.Generation `json:"generation"` // the running one

@@ -212,7 +212,10 @@ func (d *daemon) keyring() *handler.Keyring {
 	}
 	return &handler.Keyring{
 		File: d.config.Cluster.KeyFile, Cluster: d.cluster, Note: d.node.Note,
-		Changed: func(keys []cluster.Key) { d.supervisor.SetTickets(ticketSecrets(keys)) },
+		Changed: func(keys []cluster.Key) {
+			d.supervisor.SetTickets(ticketSecrets(keys))
+			d.node.KeysChanged(context.Background())
+		},
 	}
 }
 

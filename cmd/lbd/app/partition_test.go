@@ -330,7 +330,7 @@ func (w *world) differs() string {
 	return ""
 }
 
-func (w *world) text(p *player) string { return p.node.BackupObjects() }
+func (w *world) text(p *player) string { return string(p.node.BackupObjects().Text) }
 
 // accountForEdits wants each of the last acknowledged edits in the history of the cluster.
 func (w *world) accountForEdits() {

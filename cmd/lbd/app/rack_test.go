@@ -251,7 +251,7 @@ func (r *rack) divide(at []int) {
 func (r *rack) edit(number int) {
 	h := r.hosts[r.random.IntN(len(r.hosts))]
 	r.edits.Go(func() {
-		done, err := h.api().Apply(r.t.Context(), []byte(r.objects(number)), "", api.ChangeOptions{})
+		done, err := h.api().Apply(r.t.Context(), api.Draft{Text: []byte(r.objects(number))}, api.ChangeOptions{})
 		if err != nil {
 			e, ok := errors.AsType[*admin.Error](err)
 			if !ok || !slices.Contains([]string{admin.CodeNoQuorum, admin.CodeUnknown, admin.CodeBusy}, e.Code) {
@@ -395,7 +395,7 @@ func TestDaemonsOfARackHeal(t *testing.T) {
 		h.until("it is gone", func() bool { return syscall.Kill(h.daemon.Process.Pid, 0) == syscall.ESRCH })
 	}
 	r.hosts[0].until("an edit succeeds without them", func() bool {
-		_, err := r.hosts[0].api().Apply(t.Context(), []byte(r.objects(1000)), "", api.ChangeOptions{})
+		_, err := r.hosts[0].api().Apply(t.Context(), api.Draft{Text: []byte(r.objects(1000))}, api.ChangeOptions{})
 		return err == nil
 	})
 	away.daemon, killed.daemon = away.start(), killed.start()

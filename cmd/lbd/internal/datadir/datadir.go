@@ -60,6 +60,8 @@ type Record struct {
 	Files      string           `json:"files"`              // digest of the files that it names
 	Revision   state.Revision   `json:"revision,omitzero"`  // of the shared configuration
 	Released   uint64           `json:"released,omitempty"` // number of the revision at which the file took the objects back
+	Shared     string           `json:"shared,omitempty"`   // ID of the files of the shared configuration, see ReadShared
+	SharedData []byte           `json:"-"`                  // for Commit
 }
 
 // Overrides are the operator overrides of this node.
@@ -95,6 +97,9 @@ type pointer struct {
 // Commit makes r the current generation. It writes the record before the pointer, so that
 // the pointer always names an existing record.
 func (s Dir) Commit(r Record, t *api.Trial) error {
+	if err := s.keepShared(r.Shared, r.SharedData); err != nil {
+		return err
+	}
 	if err := s.keep(r); err != nil {
 		return err
 	}

@@ -22,14 +22,21 @@ type backupPart struct {
 	restore func(ctx context.Context, state json.RawMessage, a api.ChangeOptions) (api.ChangeResult, error)
 }
 
-// backupParts lists the parts in the order of a restore: the document needs the certificates, and
-// the overrides need the backends of the document.
-func (c adminHandler) backupParts() []backupPart {
+// backupParts lists the parts in the order of a restore: the document needs the certificates and the files, and
+// the overrides need the backends of the document. objects has the document for a backup, and receives that of a restore.
+func (c adminHandler) backupParts(objects api.Draft) []backupPart {
 	return []backupPart{
 		{"certificates", func() any { return c.parts.Certificates.Store().List() }, restorePart(func(ctx context.Context, all []acme.Record, a api.ChangeOptions) (api.ChangeResult, error) {
 			return api.ChangeResult{}, c.parts.Certificates.Restore(ctx, all, a.DryRun)
 		})},
-		{"document", func() any { return c.parts.Node.BackupObjects() }, restorePart(c.parts.Node.RestoreObjects)},
+		{"files", func() any { return objects.Files }, restorePart(func(_ context.Context, all map[string]api.File, _ api.ChangeOptions) (api.ChangeResult, error) {
+			objects.Files = all
+			return api.ChangeResult{}, nil
+		})},
+		{"document", func() any { return string(objects.Text) }, restorePart(func(ctx context.Context, text string, a api.ChangeOptions) (api.ChangeResult, error) {
+			objects.Text = []byte(text)
+			return c.parts.Node.RestoreObjects(ctx, objects, a)
+		})},
 		{"overrides", func() any { return c.parts.Node.BackupOverrides() }, restorePart(func(ctx context.Context, o node.BackupOverrides, a api.ChangeOptions) (api.ChangeResult, error) {
 			return api.ChangeResult{}, c.parts.Node.RestoreOverrides(ctx, o, a)
 		})},
@@ -53,7 +60,7 @@ func (c adminHandler) Backup(context.Context) (admin.Backup, error) {
 		return admin.Backup{}, apiError(err)
 	}
 	b := admin.Backup{Version: admin.BackupVersion, Time: time.Now().UTC(), Node: c.parts.Node.Snapshot().Config.Node.Name, Parts: map[string]json.RawMessage{}}
-	for _, p := range c.backupParts() {
+	for _, p := range c.backupParts(c.parts.Node.BackupObjects()) {
 		text, err := json.Marshal(p.save())
 		if err != nil {
 			return b, fmt.Errorf("back up the %s: %w", p.name, err)
@@ -65,7 +72,7 @@ func (c adminHandler) Backup(context.Context) (admin.Backup, error) {
 
 // Restore checks all parts of a backup before it changes anything.
 func (c adminHandler) Restore(ctx context.Context, b admin.Backup, a api.ChangeOptions) (done api.ChangeResult, err error) {
-	parts := c.backupParts()
+	parts := c.backupParts(api.Draft{})
 	if err := checkBackup(b, parts); err != nil {
 		return done, err
 	}

@@ -6,10 +6,11 @@ import (
 	"testing"
 
 	"github.com/cirque-lb/lb/internal/admin"
+	"github.com/cirque-lb/lb/internal/api"
 )
 
 func TestABackupOfAnotherFormatIsRefused(t *testing.T) {
-	parts := adminHandler{}.backupParts()
+	parts := adminHandler{}.backupParts(api.Draft{})
 	document := json.RawMessage(`"pools: {}"`)
 	for _, c := range []struct {
 		name   string

@@ -178,13 +178,22 @@ func (c adminHandler) History(ctx context.Context) ([]api.HistoryEntry, error) {
 	return append([]api.HistoryEntry{}, c.parts.Node.History(ctx)...), nil
 }
 
-func (c adminHandler) Diff(ctx context.Context, text []byte, file string) (api.ChangeResult, error) {
-	changes, err := c.parts.Node.Diff(ctx, text, file)
-	return api.ChangeResult{Generation: c.parts.Node.Snapshot().Generation, Changed: len(changes) > 0, DryRun: true, Changes: changes}, apiError(err)
+func (c adminHandler) NamedFiles(_ context.Context, d api.Draft) (api.NamedFiles, error) {
+	return c.parts.Node.NamedFiles(d), nil
 }
 
-func (c adminHandler) Apply(ctx context.Context, text []byte, file string, a api.ChangeOptions) (api.ChangeResult, error) {
-	done, err := c.parts.Node.Apply(ctx, text, file, a)
+func (c adminHandler) Diff(ctx context.Context, d api.Draft) (api.ChangeResult, error) {
+	done, err := c.parts.Node.Diff(ctx, d)
+	return done, apiError(err)
+}
+
+func (c adminHandler) Apply(ctx context.Context, d api.Draft, a api.ChangeOptions) (api.ChangeResult, error) {
+	done, err := c.parts.Node.Apply(ctx, d, a)
+	return done, apiError(err)
+}
+
+func (c adminHandler) PutFiles(ctx context.Context, files map[string]api.File, a api.ChangeOptions) (api.ChangeResult, error) {
+	done, err := c.parts.Node.PutFiles(ctx, files, a)
 	return done, apiError(err)
 }
 

@@ -29,23 +29,21 @@ func (n *Node) CheckBackup() error {
 	return nil
 }
 
-// BackupObjects returns the text of the running objects, whether the file or a shared configuration owns them.
-func (n *Node) BackupObjects() string {
+// BackupObjects returns the text and the files of the running objects, whether the file or a shared configuration owns them.
+func (n *Node) BackupObjects() api.Draft {
 	now := n.snapshot.Load().running
-	if now.owner == datadir.OwnedDocument {
-		return string(now.objects)
+	d := api.Draft{Text: now.objects, Files: now.shareable()}
+	if now.owner == datadir.OwnedFile {
+		d.Text = config.Objects(now.settings)
 	}
-	return string(config.Objects(now.settings))
+	return d
 }
 
-// RestoreObjects makes a text from a backup the shared configuration, also if the file has objects.
-func (n *Node) RestoreObjects(ctx context.Context, text string, a api.ChangeOptions) (api.ChangeResult, error) {
-	return n.change(ctx, edit{action: "restore", command: "restore " + text, ChangeOptions: a, adopts: true,
-		next: func(now running) (source, error) {
-			next := now.source
-			next.owner, next.objects, next.edited = datadir.OwnedDocument, []byte(text), "the backup"
-			return next, nil
-		}})
+// RestoreObjects makes a result of BackupObjects the shared configuration, also if the file has objects.
+func (n *Node) RestoreObjects(ctx context.Context, d api.Draft, a api.ChangeOptions) (api.ChangeResult, error) {
+	d.Name = "the backup"
+	return n.change(ctx, edit{action: "restore", command: commandWith("restore "+string(d.Text), d.Files), ChangeOptions: a, adopts: true, replaces: true,
+		next: func(now running) (source, error) { return now.source.withDraft(d), nil }})
 }
 
 // BackupOverrides returns the overrides of this node.

@@ -32,6 +32,7 @@ type edit struct {
 	follows     bool   // it applies a revision of the cluster
 	alone       bool   // it changes the objects without a store
 	adopts      bool   // it moves the objects from the file to the shared configuration
+	replaces    bool   // it needs nothing of the shared configuration before it
 	command     string // identifies the edit if its request is repeated; "": action
 	// commit, if set, is called after the workers have built the change. An error cancels the change.
 	commit func() error
@@ -53,7 +54,7 @@ func (n *Node) boot(ctx context.Context) error {
 	last := n.o.State.current
 	n.follow(n.running.listed)
 	n.find(ctx, &n.running)
-	same := last.Generation.Counter > 0 && n.running.source.same(sourceOf(last))
+	same := last.Generation.Counter > 0 && n.running.source.same(n.o.State.currentSource())
 	if !same {
 		n.running.generation = n.next(last.Generation)
 	}
@@ -108,7 +109,7 @@ func (n *Node) record(r running, e edit) datadir.Record {
 	return datadir.Record{
 		Generation: r.generation, Time: n.o.Now().UTC(), By: e.By, Action: e.action,
 		Owner: r.owner, File: r.file, Settings: string(r.settings), Objects: string(r.objects), Files: r.files,
-		Revision: r.revision, Released: r.released,
+		Revision: r.revision, Released: r.released, Shared: r.shared.ID(), SharedData: r.shared.Bytes(),
 	}
 }
 
@@ -192,7 +193,7 @@ func (n *Node) changeHere(ctx context.Context, e edit) (api.ChangeResult, error)
 		return done, nil
 	}
 	then.generation = n.next(now.generation)
-	if e.alone && (!bytes.Equal(then.objects, now.objects) || then.owner != now.owner) {
+	if e.alone && (!bytes.Equal(then.objects, now.objects) || then.owner != now.owner || then.shared.ID() != now.shared.ID()) {
 		// For the day when the node shares its document, as revision 1.
 		then.revision = state.Revision{Inherited: then.generation, Adoption: min(now.revision.Adoption, 1)}
 		if e.adopts && n.replica != nil {
@@ -215,12 +216,16 @@ func (n *Node) preview(ctx context.Context, now running, e edit) (running, api.C
 		n.rejected(e, err)
 		return then, api.ChangeResult{}, err
 	}
-	done := api.ChangeResult{Generation: now.name(), DryRun: e.DryRun, Changes: n.differences(now, then),
+	done := api.ChangeResult{Generation: now.name(), DryRun: e.DryRun, Changes: append(n.differences(now, then), fileDifferences(now, then)...),
 		Trial: now.shownTrial()}
 	done.Notes = restartNotes(n.booted, then.config)
 	if note := e.unused(then); note != "" {
 		done.Notes = append(done.Notes, note)
 	}
+	if then.older != nil {
+		done.Notes = append(done.Notes, "the shared configuration keeps its newer content of "+words.SomeOf(then.older)+"; `lbctl config put` replaces it")
+	}
+	then.older, then.onlySent = nil, false
 	return then, done, nil
 }
 
@@ -288,10 +293,14 @@ func (n *Node) build(ctx context.Context, now running, e edit) (then running, er
 			"node.name and node.data_dir cannot change while lbd runs. %s", unchanged(inUse))
 	}
 	last := n.snapshot.Load().running // now may name files that this node has not read
-	if e.action != reloadAction && then.file == last.file && then.listed.NamesFilesLike(last.listed) {
+	sameSet := then.shared == last.shared && len(then.sent) == 0
+	if e.action != reloadAction && sameSet && then.file == last.file && then.listed.NamesFilesLike(last.listed) {
 		then = n.withFilesOf(then, last)
 	} else if then, err = n.withFiles(then, last); err != nil {
 		return then, &Error{Kind: Rejected, Text: refusal(err, inUse), Err: err}
+	}
+	if err := then.sealFiles(); err != nil {
+		return then, err
 	}
 	then.summary = then.summarize()
 	if e.action == reloadAction && n.o.Discovery != nil {

@@ -94,6 +94,7 @@ func (n *Node) confirmShared(ctx context.Context, a api.ChangeOptions) (api.Chan
 		if try.Head.Revision != now.revision {
 			return fail(Conflict, "repeat the change", "the lock of the change has expired, and %s replaces it", try.Head.Generation)
 		}
+		try.Files = now.shared
 		return try.Commit(ctx, now.objects)
 	})
 	if err != nil || a.DryRun {
@@ -172,7 +173,11 @@ func (n *Node) objectsOf(now running, g Generation) (source, error) {
 	if err != nil {
 		return source{}, because(err, NotFound, "`lbctl config history` lists them", "generation %s cannot be read", g)
 	}
-	return now.source.with(r), nil
+	s := now.source.with(r)
+	if s.shared, err = savedFiles(n.dataDir, r); err != nil {
+		return source{}, because(err, NotFound, "`lbctl config history` lists them", "generation %s is incomplete", g)
+	}
+	return s, nil
 }
 
 // with returns the source with the objects of a record.

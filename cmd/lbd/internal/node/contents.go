@@ -31,7 +31,24 @@ func (n *Node) withFiles(r, last running) (running, error) {
 	read, stable := Reader(r.file), time.Now().Add(-stableAfter).Unix()
 	fresh := map[string][]byte{}
 	r.stamps, r.filesRead = make(map[string]stamp, len(last.stamps)), true
+	forbidden := map[string]bool{}
+	if r.onlySent && len(last.onDisk) == 0 {
+		for name := range r.listed.SharedFiles(nil) {
+			forbidden[name] = true
+		}
+	}
 	contents, err := r.listed.ReadFiles(config.FileOptions{Known: last.contents, Filters: n.o.State.filters, Read: func(name string) ([]byte, error) {
+		switch f, shared := r.sharedFile(name); {
+		case shared && len(f.Content) > maxFile && !certfile.IsName(name):
+			return nil, fmt.Errorf("the file has more than %d bytes", maxFile)
+		case shared:
+			for cert, key := range certfile.Pairs(name, listingOf(name, f)) {
+				forbidden[cert], forbidden[key] = forbidden[name], forbidden[name]
+			}
+			return f.Content, nil
+		case forbidden[name]:
+			return nil, errNotSent
+		}
 		s := stampOf(pathOf(r.file, name))
 		// The files of /proc have no size, and a listing also depends on subdirectories.
 		if s.size > 0 && s.changed.Sec < stable && !certfile.IsName(name) {
@@ -49,6 +66,14 @@ func (n *Node) withFiles(r, last running) (running, error) {
 		}
 	}
 	return n.withContents(r, last, contents), err
+}
+
+// listingOf returns the content of a directory, and nil for a file.
+func listingOf(name string, f api.File) []byte {
+	if certfile.IsName(name) {
+		return f.Content
+	}
+	return nil
 }
 
 // withFilesOf is withFiles for a configuration that names the same files as last. It leaves changed ones to runFiles.
@@ -75,15 +100,20 @@ func (n *Node) withContents(r, last running, contents map[string][]byte) running
 		subtle.XORBytes(sum[:], sum[:], f.digest[:])
 	}
 	r.files = hex.EncodeToString(sum[:])
+	r.onDisk = r.filesOnDisk()
 	r.pairs = certificates(r.listed, r.contents, r.known, len(last.pairs))
 	return r
 }
 
-func newKnownFile(name string, content []byte) *knownFile {
+func digestOf(name string, content []byte) [sha256.Size]byte {
 	h := sha256.New()
 	fmt.Fprintf(h, "%q", name)
 	h.Write(content)
-	f := &knownFile{content: content, digest: [sha256.Size]byte(h.Sum(nil))}
+	return [sha256.Size]byte(h.Sum(nil))
+}
+
+func newKnownFile(name string, content []byte) *knownFile {
+	f := &knownFile{content: content, digest: digestOf(name, content)}
 	if leaf := leafOf(content); leaf != nil {
 		f.leaf = described(leaf, name)
 	}

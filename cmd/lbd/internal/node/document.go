@@ -109,34 +109,39 @@ func (r running) checkComplete(now running) error {
 }
 
 // Apply replaces the objects of the document.
-func (n *Node) Apply(ctx context.Context, text []byte, name string, a api.ChangeOptions) (api.ChangeResult, error) {
-	return n.change(ctx, edit{action: "apply", command: "apply " + string(text), ChangeOptions: a, confirmable: true,
-		next: func(now running) (source, error) { return now.withObjects(text, name) }})
+func (n *Node) Apply(ctx context.Context, d api.Draft, a api.ChangeOptions) (api.ChangeResult, error) {
+	return n.change(ctx, edit{action: "apply", command: commandWith("apply "+string(d.Text), d.Files), ChangeOptions: a, confirmable: true, replaces: true,
+		next: func(now running) (source, error) {
+			if now.owner == datadir.OwnedFile {
+				return source{}, ownedByFile(now.file)
+			}
+			next := now.source.withDraft(d)
+			next.onlySent = true
+			return next, nil
+		}})
 }
 
-// withObjects returns the source with another text of the document; name is that of the text in errors.
-func (s source) withObjects(text []byte, name string) (source, error) {
-	if s.owner == datadir.OwnedFile {
-		return source{}, ownedByFile(s.file)
-	}
-	s.objects, s.edited = text, name
-	return s, nil
+// withDraft returns the source with another document.
+func (s source) withDraft(d api.Draft) source {
+	s.owner, s.objects, s.edited = datadir.OwnedDocument, d.Text, d.Name
+	return s.withSent(d.Files)
 }
 
 // Diff returns the changes that Apply, or a reload of this text, would make.
-func (n *Node) Diff(ctx context.Context, text []byte, name string) ([]api.Difference, error) {
+func (n *Node) Diff(ctx context.Context, d api.Draft) (api.ChangeResult, error) {
 	done, err := n.changeHere(ctx, edit{action: "diff", endsTrial: true, ChangeOptions: api.ChangeOptions{DryRun: true}, next: func(now running) (source, error) {
 		next := now.source
 		if now.owner == datadir.OwnedFile {
 			var err error
-			next.file = name
-			next.settings, err = config.Expand(name, text, os.LookupEnv)
+			next.file = d.Name
+			next.settings, err = config.Expand(d.Name, d.Text, os.LookupEnv)
 			return next, err
 		}
-		next.objects, next.edited = text, name
+		next = next.withDraft(d)
+		next.onlySent = true
 		return next, nil
 	}})
-	return done.Changes, err
+	return api.ChangeResult{Generation: n.Snapshot().Generation, Changed: len(done.Changes) > 0, DryRun: true, Changes: done.Changes, Notes: done.Notes}, err
 }
 
 // Adopt moves the objects from the file to the shared configuration in data_dir, on all nodes of a cluster. If
@@ -149,9 +154,7 @@ func (n *Node) Adopt(ctx context.Context, a api.ChangeOptions) (api.ChangeResult
 		if now.owner == datadir.OwnedDocument {
 			return now.source, nil
 		}
-		next := now.source
-		next.owner, next.objects = datadir.OwnedDocument, config.Objects(now.settings)
-		return next, n.checkAdoption()
+		return now.source.withDraft(api.Draft{Text: config.Objects(now.settings), Name: now.edited, Files: now.shareable()}), n.checkAdoption()
 	}})
 }
 

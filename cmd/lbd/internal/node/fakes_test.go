@@ -489,3 +489,5 @@ func (c *fakeCluster) Peers() []api.Peer {
 		{Member: steering.Member{Name: "edge-2", Address: netip.MustParseAddr("10.0.0.12")}, State: api.PeerAlive, Ready: true},
 	}
 }
+
+func (c *fakeCluster) FileSecrets() [][]byte { return [][]byte{make([]byte, 32)} }

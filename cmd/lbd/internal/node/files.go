@@ -19,6 +19,7 @@ import (
 	"github.com/cirque-lb/lb"
 	"github.com/cirque-lb/lb/cmd/internal/words"
 	"github.com/cirque-lb/lb/cmd/lbd/internal/datadir"
+	"github.com/cirque-lb/lb/cmd/lbd/internal/sharedfiles"
 	"github.com/cirque-lb/lb/config"
 	"github.com/cirque-lb/lb/internal/api"
 	"github.com/cirque-lb/lb/internal/certfile"
@@ -130,6 +131,7 @@ func (n *Node) runFiles(ctx context.Context) {
 	pause := filesEvery
 	var again time.Time // zero: the workers accepted the last files
 	var issued <-chan struct{}
+	var shared *sharedfiles.Set // at the last check
 	if n.o.Certificates != nil {
 		issued = n.o.Certificates.Changed()
 	}
@@ -144,6 +146,9 @@ func (n *Node) runFiles(ctx context.Context) {
 		}
 		began := time.Now()
 		late = late || !again.IsZero() && began.After(again)
+		if now := n.snapshot.Load().running.shared; now != shared {
+			shared, late = now, true
+		}
 		if w.due(n.namedPaths()) || late {
 			again = time.Time{}
 			if err := n.reloadFiles(ctx); err != nil {
@@ -163,6 +168,8 @@ func (n *Node) reloadFiles(ctx context.Context) error {
 	defer n.changes.release()
 	now := n.snapshot.Load().running
 	then, wrong := n.withFiles(now, now)
+	newer := now.newerOnDisk()
+	n.doUnlessStopped(func() { n.newerOnDisk = newer })
 	renewed := differing(now.contents, then.contents)
 	if len(renewed) == 0 {
 		return n.do(func() { n.noteFiles(wrong) })

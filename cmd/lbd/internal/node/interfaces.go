@@ -181,6 +181,7 @@ type Cluster interface {
 	Seed() [16]byte           // key of the row hash
 	Tags() []uint32           // authenticate tunnel packets
 	CacheSecrets() [][]byte   // authenticate the nodes of a shared HTTP cache
+	FileSecrets() [][]byte    // protect the files of the shared configuration
 	Samples() []stats.Sample  // metrics of gossip
 
 	// Records that members publish about themselves.

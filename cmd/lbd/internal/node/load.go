@@ -14,6 +14,7 @@ import (
 
 	"github.com/cirque-lb/lb/cmd/internal/words"
 	"github.com/cirque-lb/lb/cmd/lbd/internal/datadir"
+	"github.com/cirque-lb/lb/cmd/lbd/internal/sharedfiles"
 	"github.com/cirque-lb/lb/config"
 	"github.com/cirque-lb/lb/internal/api"
 )
@@ -27,8 +28,9 @@ type State struct {
 
 	source    source
 	config    *config.Config
-	current   datadir.Record // the newest generation; its Counter is 0 at the first start
-	trial     *api.Trial     // of the current generation
+	current   datadir.Record   // the newest generation; its Counter is 0 at the first start
+	shared    *sharedfiles.Set // its files
+	trial     *api.Trial       // of the current generation
 	overrides datadir.Overrides
 	found     map[string][]config.Backend // last results of discovery, by source
 	seed      [16]byte
@@ -87,6 +89,9 @@ func (s *State) revert(now time.Time) {
 	}
 	then := s.source.with(back)
 	then.revision = sourceOf(back).revision
+	if then.shared, err = savedFiles(s.dir, back); err != nil {
+		return
+	}
 	c, err := then.parse(s.filters, nil)
 	if err != nil {
 		return
@@ -127,6 +132,9 @@ func (s *State) openDataDir(dir string) error {
 		return err
 	}
 	s.warnings = append(s.warnings, warnings...)
+	if s.shared, err = savedFiles(s.dir, s.current); err != nil {
+		s.warnings = append(s.warnings, err.Error()+"; lbd uses the files on this node until it has read the store")
+	}
 	s.found, warnings = s.dir.ReadFound()
 	s.warnings = append(s.warnings, warnings...)
 	if s.overrides, warnings, err = s.dir.ReadOverrides(); err != nil {
@@ -165,6 +173,7 @@ func (s *State) choose() error {
 	s.source.released = last.Released
 	if last.Owner == datadir.OwnedDocument {
 		s.source.owner, s.source.objects, s.source.revision = datadir.OwnedDocument, []byte(last.Objects), sourceOf(last).revision
+		s.source.shared = s.shared
 		// Included files no longer matter, but the variables of the settings do.
 		if s.source.settings, s.rejected = readFileFor(s.source.file, datadir.OwnedDocument); s.rejected == nil {
 			s.config, s.rejected = s.source.parse(s.filters, nil)
@@ -183,6 +192,13 @@ func (s *State) choose() error {
 	}
 	s.config = c
 	return nil
+}
+
+// currentSource returns the source of the newest generation.
+func (s *State) currentSource() source {
+	last := sourceOf(s.current)
+	last.shared = s.shared
+	return last
 }
 
 // InDocument reports whether one of the errors of Load is in the saved shared configuration, or in a file that it names.

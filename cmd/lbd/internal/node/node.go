@@ -126,6 +126,7 @@ type Node struct {
 	counting              bool // countDrains is in progress
 	discovery             discoveryState
 	sharing               sharing
+	newerOnDisk           newerOnDisk
 	currency              currency
 	applied               *plan.Desired  // desired state that was applied last; nil: none yet
 	probing               *config.Config // configuration whose targets the monitor has

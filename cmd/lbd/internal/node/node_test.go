@@ -104,7 +104,7 @@ func (l *lab) command(name string, args []string, body string) string {
 	case "reload":
 		return l.applied(l.node.Reload(ctx, options))
 	case "apply":
-		return l.applied(l.node.Apply(ctx, []byte(body), "new.yaml", options))
+		return l.applied(l.node.Apply(ctx, api.Draft{Text: []byte(body), Name: "new.yaml"}, options))
 	case "confirm":
 		return l.applied(l.node.Confirm(ctx, options))
 	case "release":
@@ -114,8 +114,8 @@ func (l *lab) command(name string, args []string, body string) string {
 	case "unfound":
 		l.finder.set(strings.ReplaceAll(args[0], "_", " "), errors.New(strings.Join(args[1:], " ")))
 	case "diff":
-		changes, err := l.node.Diff(ctx, []byte(strings.ReplaceAll(body, "DIR", l.dir)), "new.yaml")
-		return l.applied(api.ChangeResult{Changes: changes, Generation: l.node.Snapshot().Generation}, err)
+		done, err := l.node.Diff(ctx, api.Draft{Text: []byte(strings.ReplaceAll(body, "DIR", l.dir)), Name: "new.yaml"})
+		return l.applied(api.ChangeResult{Changes: done.Changes, Generation: l.node.Snapshot().Generation}, err)
 	case "adopt":
 		return l.applied(l.node.Adopt(ctx, options))
 	case "rollback":

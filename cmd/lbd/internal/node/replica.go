@@ -60,7 +60,7 @@ func (n *Node) openReplica() {
 	n.replica = sharedconfig.New(sharedconfig.Options{
 		Cluster: c.Name, Node: n.booted.Node.Name, Store: n.o.Store, Seeds: len(otherSeeds(c)), Log: n.log,
 		Local: func() sharedconfig.Local { return n.snapshot.Load().running.local() },
-		Peers: n.documentPeers, Apply: n.applyRevision, Changed: n.Wake,
+		Peers: n.documentPeers, Apply: n.applyRevision, Changed: n.Wake, Secrets: func() [][]byte { return n.o.Cluster.FileSecrets() },
 	})
 }
 
@@ -68,7 +68,7 @@ func (n *Node) openReplica() {
 func (n *Node) StoreStatus() api.StoreStatus { return n.replica.Status() }
 
 func (r running) local() sharedconfig.Local {
-	l := sharedconfig.Local{Revision: r.revision, Text: r.objects, Trial: r.trial != nil, Released: r.released}
+	l := sharedconfig.Local{Revision: r.revision, Text: r.objects, Files: r.shared, Trial: r.trial != nil, Released: r.released}
 	l.Independent = r.owner == datadir.OwnedFile && r.fileHasObjects
 	if r.isWitness() {
 		l.Released = math.MaxUint64 // no adoption on another node switches it

@@ -42,7 +42,8 @@ func (n *Node) Rollback(ctx context.Context, to string, a api.ChangeOptions) (ap
 		if now.owner == datadir.OwnedFile {
 			return source{}, ownedByFile(now.file)
 		}
-		return n.objectsOf(now, g)
+		earlier, err := n.objectsOf(now, g)
+		return now.source.withDraft(api.Draft{Text: earlier.objects, Name: earlier.edited, Files: undated(earlier.shared.Files())}), err
 	}})
 }
 
@@ -64,7 +65,7 @@ func (n *Node) rollbackShared(ctx context.Context, to string, a api.ChangeOption
 		return api.ChangeResult{}, n.storeError(err)
 	}
 	i := slices.IndexFunc(all, func(e sharedconfig.Entry) bool {
-		return e.Generation.String() == to || to == "" && e.Sum != all[0].Sum
+		return e.Generation.String() == to || to == "" && (e.Sum != all[0].Sum || e.Files != all[0].Files)
 	})
 	switch {
 	case i < 0 && to == "":
@@ -79,10 +80,19 @@ func (n *Node) rollbackShared(ctx context.Context, to string, a api.ChangeOption
 	if err != nil {
 		return api.ChangeResult{}, n.storeError(err)
 	}
+	files, err := n.replica.Files(ctx, all[i])
+	if err != nil {
+		return api.ChangeResult{}, n.storeError(err)
+	}
 	name := all[i].Generation.String()
 	return n.change(ctx, edit{action: "rollback to " + name, command: "rollback " + to,
-		ChangeOptions: a, confirmable: true, endsTrial: a.Confirm == 0,
-		next: func(now running) (source, error) { return now.withObjects(text, "generation "+name) }})
+		ChangeOptions: a, confirmable: true, endsTrial: a.Confirm == 0, replaces: true,
+		next: func(now running) (source, error) {
+			if now.owner == datadir.OwnedFile {
+				return source{}, ownedByFile(now.file)
+			}
+			return now.source.withDraft(api.Draft{Text: text, Name: "generation " + name, Files: undated(files.Files())}), nil
+		}})
 }
 
 // previous returns the newest generation before the running one that has other objects. It
@@ -93,7 +103,7 @@ func (n *Node) previous(now running) (Generation, error) {
 			continue
 		}
 		r, err := n.dataDir.Read(g)
-		if err == nil && !bytes.Equal(now.source.with(r).objects, now.objects) {
+		if err == nil && (!bytes.Equal(now.source.with(r).objects, now.objects) || r.Shared != "" && r.Shared != now.shared.ID()) {
 			return g, nil
 		}
 	}

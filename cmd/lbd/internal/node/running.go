@@ -18,6 +18,7 @@ type running struct {
 	contents   map[string][]byte     // contents of its files
 	known      map[string]*knownFile // by name
 	stamps     map[string]stamp      // of files that have these contents
+	onDisk     []string              // result of filesOnDisk
 	filesRead  bool                  // false: the change took over the contents, although files may be broken
 	files      string                // digest of the files
 	pairs      []api.Certificate     // certificates in the files

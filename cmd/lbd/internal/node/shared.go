@@ -5,11 +5,11 @@ import (
 	"cmp"
 	"context"
 	"errors"
-	"strings"
 	"time"
 
 	"github.com/cirque-lb/lb/cmd/lbd/internal/datadir"
 	"github.com/cirque-lb/lb/cmd/lbd/internal/sharedconfig"
+	"github.com/cirque-lb/lb/cmd/lbd/internal/sharedfiles"
 	"github.com/cirque-lb/lb/internal/api"
 	"github.com/cirque-lb/lb/internal/state"
 )
@@ -78,7 +78,7 @@ func (n *Node) attempt(ctx context.Context, e edit, a *sharedconfig.Attempt) (ap
 		return done, err
 	}
 	adoption := e.adopts && (!a.Head.Exists() || !now.local().Follows(a.Head.Revision))
-	done.Changed = adoption || now.trial != nil || !bytes.Equal(then.objects, a.Head.Text)
+	done.Changed = adoption || now.trial != nil || !bytes.Equal(then.objects, a.Head.Text) || then.shared.ID() != a.Head.Files
 	if e.DryRun || !done.Changed {
 		return done, nil
 	}
@@ -87,6 +87,7 @@ func (n *Node) attempt(ctx context.Context, e edit, a *sharedconfig.Attempt) (ap
 	}
 	then.generation, e.commit = n.next(now.generation), func() error { return a.Lock(ctx, e.Confirm) }
 	if then.trial == nil {
+		a.Files = then.shared
 		then.revision, e.commit = a.Next, func() error { return a.Commit(ctx, then.objects) }
 	}
 	finished, err := n.finish(ctx, then, e, done)
@@ -101,11 +102,13 @@ func (n *Node) attempt(ctx context.Context, e edit, a *sharedconfig.Attempt) (ap
 
 // baseOf returns the configuration that an edit changes. It differs from the running one if the node has not applied
 // the head, or adopts it.
-func (n *Node) baseOf(ctx context.Context, e edit, now running, head sharedconfig.Document) (running, error) {
-	base := now
+func (n *Node) baseOf(ctx context.Context, e edit, now running, head sharedconfig.Document) (base running, err error) {
+	base = now
 	if !now.local().Needs(head) {
 		if e.adopts && now.owner == datadir.OwnedFile && head.Exists() && !n.abandoned(ctx, now, head) {
-			base.source = now.at(head)
+			if base, err = n.baseAt(ctx, e, now, head); err != nil {
+				return base, err
+			}
 		}
 		return base, checkMatch(e.ChangeOptions, now.name())
 	}
@@ -116,12 +119,26 @@ func (n *Node) baseOf(ctx context.Context, e edit, now running, head sharedconfi
 	if err := checkMatch(e.ChangeOptions, head.Generation); err != nil {
 		return base, err
 	}
-	base.source, base.trial = now.at(head), nil
+	if base, err = n.baseAt(ctx, e, now, head); err != nil {
+		return base, err
+	}
+	base.trial = nil
 	if c, err := base.parse(n.o.State.filters, now.listed); err == nil {
 		base.listed = c
 		n.find(ctx, &base)
 	}
 	return base, nil
+}
+
+// baseAt returns the running configuration with the source of the head. If the files of that are lost, only an edit that
+// brings its own can follow.
+func (n *Node) baseAt(ctx context.Context, e edit, now running, head sharedconfig.Document) (running, error) {
+	files, err := n.replica.Files(ctx, head.Entry)
+	if e.replaces && (errors.Is(err, sharedfiles.ErrKey) || errors.Is(err, sharedconfig.ErrNotKept)) {
+		err = nil
+	}
+	now.source = now.at(head, files)
+	return now, err
 }
 
 // abandoned reports whether all nodes have returned from the shared configuration to their files, which are therefore newer.
@@ -147,8 +164,14 @@ func (n *Node) NoteRemoval(ctx context.Context, name string) {
 	}
 }
 
-// at returns the source with the objects of a revision.
-func (s source) at(d sharedconfig.Document) source {
+// at returns the source with the objects of a revision. Without files, it keeps those that the revision names, because an
+// edit by an earlier version of lbd drops them.
+func (s source) at(d sharedconfig.Document, files *sharedfiles.Set) source {
+	if files == nil {
+		s = s.withSent(nil)
+	} else {
+		s.shared = files
+	}
 	s.owner, s.objects, s.revision, s.edited = datadir.OwnedDocument, d.Text, d.Revision, "document "+d.Generation.String()
 	return s
 }
@@ -158,19 +181,22 @@ func (n *Node) applyRevision(ctx context.Context, d sharedconfig.Document) error
 	if !n.snapshot.Load().running.local().Needs(d) {
 		return nil
 	}
+	files, err := n.replica.Files(ctx, d.Entry)
+	if err != nil {
+		return err
+	}
 	unneeded := errors.New("the node has changed in the meantime")
-	_, err := n.changeHere(ctx, edit{action: d.Action + " on " + d.Generation.Node, ChangeOptions: api.ChangeOptions{By: d.By},
+	_, err = n.changeHere(ctx, edit{action: d.Action + " on " + d.Generation.Node, ChangeOptions: api.ChangeOptions{By: d.By},
 		follows: true, endsTrial: true, next: func(now running) (source, error) {
 			if !now.local().Needs(d) {
 				return source{}, unneeded
 			}
-			return now.at(d), nil
+			return now.at(d, files), nil
 		}})
 	if err == nil || errors.Is(err, unneeded) {
 		return nil
 	}
-	text, _, _ := strings.Cut(api.Public(err), " The running configuration")
-	return errors.New(text)
+	return errors.New(rejection(err))
 }
 
 // joinDocument switches a node whose file owns the objects to the shared configuration of its cluster, if it follows one.
@@ -220,7 +246,9 @@ func (n *Node) storeError(err error) error {
 	case errors.Is(err, sharedconfig.ErrReused):
 		return wrap(Conflict, "use a new --request-id for each change")
 	case errors.Is(err, sharedconfig.ErrNotKept):
-		return wrap(NotFound, "the store keeps the texts of the last 50 generations")
+		return wrap(NotFound, "the store keeps the last 50 generations, and fewer if they are large")
+	case errors.Is(err, sharedfiles.ErrKey):
+		return wrap(Conflict, "start a node that has run this generation, or send the files again with `lbctl config apply`")
 	}
 	return err
 }

@@ -107,6 +107,7 @@ func (n *Node) publish(d plan.Desired) {
 	s.Problems = slices.Concat(s.Readiness.Problems, unansweredProblems(s), plan.NATProblems(c), s.Problems, s.Moved.problems(), n.backends.State().Problems())
 	s.Notes = append(n.notes(d, s), ending...)
 	s.Problems, s.Notes = append(s.Problems, protectProblems(s)...), append(s.Notes, protectNotes(s)...)
+	s.Problems, s.Notes = append(s.Problems, n.sharedFileProblems()...), append(s.Notes, sharedFileNotes(s)...)
 	n.snapshot.Store(s)
 }
 

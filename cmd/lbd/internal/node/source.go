@@ -7,7 +7,9 @@ import (
 	"encoding/hex"
 
 	"github.com/cirque-lb/lb/cmd/lbd/internal/datadir"
+	"github.com/cirque-lb/lb/cmd/lbd/internal/sharedfiles"
 	"github.com/cirque-lb/lb/config"
+	"github.com/cirque-lb/lb/internal/api"
 	"github.com/cirque-lb/lb/internal/state"
 )
 
@@ -24,12 +26,18 @@ const documentName = "the document"
 // the file as well, or in a document of their own.
 type source struct {
 	owner    datadir.Owner
-	file     string         // path of the configuration file
-	settings []byte         // its complete text
-	objects  []byte         // the document; nil if the file owns the objects
-	edited   string         // name of the document in errors
-	revision state.Revision // of the document
-	released uint64         // number of the revision at which the file took the objects back
+	file     string           // path of the configuration file
+	settings []byte           // its complete text
+	objects  []byte           // the document; nil if the file owns the objects
+	edited   string           // name of the document in errors
+	revision state.Revision   // of the document
+	released uint64           // number of the revision at which the file took the objects back
+	shared   *sharedfiles.Set // the files of the document
+
+	// Of an edit, until build has used them:
+	sent     map[string]api.File // they replace those of shared; nil: the set stays as it is
+	older    []string            // files that the client has sent in vain
+	onlySent bool                // the document must not name further files of the node
 }
 
 // summary has the properties of a source that need a parse of its text. They are computed once,
@@ -83,7 +91,7 @@ func (s source) parse(filters map[string]func(config.Node) error, previous *conf
 // same reports whether both give the same configuration.
 func (s source) same(o source) bool {
 	return s.owner == o.owner && bytes.Equal(s.settings, o.settings) && bytes.Equal(s.objects, o.objects) &&
-		s.revision == o.revision
+		s.revision == o.revision && s.shared.ID() == o.shared.ID()
 }
 
 // Generation identifies a configuration by a counter and the node that created it.

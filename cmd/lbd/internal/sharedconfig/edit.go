@@ -13,6 +13,7 @@ import (
 	clientv3 "go.etcd.io/etcd/client/v3"
 	"google.golang.org/grpc/codes"
 
+	"github.com/cirque-lb/lb/cmd/lbd/internal/sharedfiles"
 	"github.com/cirque-lb/lb/internal/api"
 	"github.com/cirque-lb/lb/internal/state"
 )
@@ -51,8 +52,9 @@ type Result struct {
 
 // Attempt is one try of an edit.
 type Attempt struct {
-	Head Document       // the newest revision
-	Next state.Revision // that Commit creates
+	Head  Document         // the newest revision
+	Next  state.Revision   // that Commit creates
+	Files *sharedfiles.Set // of Next; set them before Commit
 
 	r       *Replica
 	view    view
@@ -403,7 +405,7 @@ func (a *Attempt) Commit(ctx context.Context, text []byte) error {
 	if a.ticket != "" {
 		more = append(more, clientv3.OpDelete(a.ticket))
 	}
-	a.err = a.r.write(context.WithoutCancel(ctx), a.view, Document{Entry{Revision: a.Next, By: q.By, Action: q.Action}, text}, more...)
+	a.err = a.r.write(context.WithoutCancel(ctx), a.view, Document{Entry{Revision: a.Next, By: q.By, Action: q.Action}, text}, a.Files, more...)
 	return a.err
 }
 

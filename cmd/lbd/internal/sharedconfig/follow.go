@@ -153,6 +153,7 @@ func (f *follower) compare(ctx context.Context) error {
 	if own.Revision.Compare(v.head.Revision) > 0 {
 		return f.offer(ctx, v, own)
 	}
+	f.tendFileKeys(ctx, v)
 	f.apply(ctx, v.head)
 	f.tendLock(ctx, v)
 	if !v.head.Exists() {
@@ -218,7 +219,7 @@ func (f *follower) offer(ctx context.Context, v view, own Local) error {
 		d.Generation = state.Generation{Counter: max(d.Generation.Counter, v.head.Generation.Counter+1), Node: d.Inherited.Node}
 		d.Origin = cmp.Or(d.Origin, v.nextOrigin()) // it has one from an earlier store
 	}
-	switch err := f.write(ctx, v, d); {
+	switch err := f.write(ctx, v, d, own.Files); {
 	case err == nil:
 		f.o.Log.Info("the store has taken over the configuration of this node", "revision", d.Generation)
 	case !errors.Is(err, errConflict):

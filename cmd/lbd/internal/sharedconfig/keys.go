@@ -19,6 +19,7 @@ import (
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	clientv3 "go.etcd.io/etcd/client/v3"
 
+	"github.com/cirque-lb/lb/cmd/lbd/internal/sharedfiles"
 	"github.com/cirque-lb/lb/internal/api"
 )
 
@@ -26,6 +27,8 @@ import (
 //
 //	head                   the headValue of the newest revision; every write of a revision compares and sets it
 //	text/NUMBER/SUM/PIECE  the compressed text of a revision
+//	files/ID/PIECE         the encrypted files of one or more revisions
+//	filekey/ID             their key, wrapped by each key of the cluster
 //	log/NUMBER             the Entry of a revision
 //	request/GROUP/ID       the receipt of a request; GROUP is NUMBER / keptEntries
 //	lock                   a LockedError, with a lease, while a change waits for confirmation
@@ -283,9 +286,13 @@ var errConflict = errors.New("another edit came first")
 
 // write makes d the newest revision, unless the head or the lock has changed since v. Only the last request changes
 // the head; it has the last piece, so that most documents need one request.
-func (r *Replica) write(ctx context.Context, v view, d Document, more ...clientv3.Op) error {
+func (r *Replica) write(ctx context.Context, v view, d Document, files *sharedfiles.Set, more ...clientv3.Op) error {
+	oldFiles, err := r.writeFiles(ctx, v, files)
+	if err != nil {
+		return err
+	}
 	packed := pack(d.Text)
-	d.Time, d.Bytes, d.Sum = time.Now().UTC(), len(d.Text), sum(packed)
+	d.Time, d.Bytes, d.Sum, d.Files = time.Now().UTC(), len(d.Text), sum(packed), files.ID()
 	var pieces []clientv3.Op
 	for piece := range slices.Chunk(packed, pieceBytes) {
 		pieces = append(pieces, clientv3.OpPut(fmt.Sprintf("%s%04d", r.keys.text(d.Entry), len(pieces)), string(piece)))
@@ -299,7 +306,7 @@ func (r *Replica) write(ctx context.Context, v view, d Document, more ...clientv
 		clientv3.OpPut(r.keys.head(), encode(headValue{d.Entry, len(v.queue) > 1 || r.waiting.Load() > 0})),
 		clientv3.OpPut(r.keys.numbered("log", d.Generation.Counter), encode(d.Entry)))
 	r.newest.Store(&d) // before the watch reports the revision
-	return r.swap(ctx, v, append(ops, more...)...)
+	return r.swap(ctx, v, slices.Concat(ops, oldFiles, more)...)
 }
 
 // swap executes ops if the head and the lock are still those of v.

@@ -21,6 +21,7 @@ import (
 
 	clientv3 "go.etcd.io/etcd/client/v3"
 
+	"github.com/cirque-lb/lb/cmd/lbd/internal/sharedfiles"
 	"github.com/cirque-lb/lb/internal/api"
 	"github.com/cirque-lb/lb/internal/state"
 )
@@ -44,6 +45,7 @@ type Entry struct {
 	Action  string    `json:"action"`
 	Bytes   int       `json:"bytes"`
 	Sum     string    `json:"sum"`               // digest of the compressed text
+	Files   string    `json:"files,omitempty"`   // ID of its sharedfiles.Set; "": it has none
 	Offered bool      `json:"offered,omitempty"` // it comes from the disk of a node, not from an edit
 }
 
@@ -60,6 +62,7 @@ func (d Document) Exists() bool { return !d.Generation.IsZero() }
 type Local struct {
 	Revision state.Revision // zero: the file owns the objects
 	Text     []byte
+	Files    *sharedfiles.Set
 	Trial    bool // Text is an unconfirmed change of Revision
 	// Independent is set if the file of the node has objects. They stay in use until an adoption after revision
 	// number Released.
@@ -81,7 +84,7 @@ func (l Local) Needs(d Document) bool {
 	if !l.ContinuesIn(d) {
 		return false
 	}
-	return d.Revision != l.Revision || !l.Trial && !bytes.Equal(d.Text, l.Text)
+	return d.Revision != l.Revision || !l.Trial && (!bytes.Equal(d.Text, l.Text) || d.Files != "" && d.Files != l.Files.ID())
 }
 
 // Peer is another node of the cluster, according to gossip.
@@ -103,6 +106,7 @@ type Options struct {
 	Peers         func() []Peer                         // without those that left; does not block
 	Apply         func(context.Context, Document) error // switches the node to a revision, if it still needs it
 	Changed       func()                                // after a change of State; does not block
+	Secrets       func() [][]byte                       // protect the files; several during a rotation of the cluster key
 	Log           *slog.Logger
 }
 
@@ -115,16 +119,17 @@ type State struct {
 
 // Replica edits and follows the shared configuration for one node.
 type Replica struct {
-	o       Options
-	keys    keys
-	began   time.Time
-	wake    chan struct{}
-	editing chan struct{}             // holds a token during an edit of this node
-	waiting atomic.Int32              // edits, for that token
-	failing atomic.Bool               // reads have failed for longer than an election
-	removed atomic.Bool               // see Remove
-	reached atomic.Pointer[time.Time] // the end of the last linearizable read
-	newest  atomic.Pointer[Document]  // the last one that was read or written, so that its text is fetched once
+	o         Options
+	keys      keys
+	began     time.Time
+	wake      chan struct{}
+	editing   chan struct{}             // holds a token during an edit of this node
+	waiting   atomic.Int32              // edits, for that token
+	failing   atomic.Bool               // reads have failed for longer than an election
+	removed   atomic.Bool               // see Remove
+	reached   atomic.Pointer[time.Time] // the end of the last linearizable read
+	newest    atomic.Pointer[Document]  // the last one that was read or written, so that its text is fetched once
+	rewrapped atomic.Pointer[time.Time] // see tendFileKeys; nil: it is due
 
 	mu      sync.Mutex // guards the two below
 	state   State
@@ -171,7 +176,7 @@ var (
 	ErrRejected = errors.New("the store rejects the change")
 	ErrBusy     = errors.New("the configuration cannot be edited now")
 	ErrReused   = errors.New("the request ID belongs to another command")
-	ErrNotKept  = errors.New("the history has no text of this revision")
+	ErrNotKept  = errors.New("the history no longer has the content of this revision")
 
 	ErrUnrelated = errors.New("the node has the configuration of another cluster; " +
 		"save it by `lbctl config show`, then run `lbctl config release --discard` and `lbctl config adopt` on it to use that of the store")

@@ -1,0 +1,150 @@
+package main
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"io/fs"
+	"os"
+	"path/filepath"
+	"strings"
+
+	"github.com/spf13/cobra"
+
+	"github.com/cirque-lb/lb/internal/admin"
+	"github.com/cirque-lb/lb/internal/api"
+	"github.com/cirque-lb/lb/internal/certfile"
+)
+
+func (c *ctl) configPut() *cobra.Command {
+	var a api.ChangeOptions
+	return confirmFlags(&cobra.Command{Use: "put NAME[=PATH]...", Short: "Replace certificates, lists or pages on all nodes", Args: cobra.MinimumNArgs(1),
+		Long: `Replace the contents of files that the shared configuration names, on all nodes and in
+one generation. NAME is the file or the directory of certificates as the configuration
+writes it. lbctl reads it with your rights, from PATH if there is one. Pass a new
+certificate together with its key. After an error, no file has changed.`,
+		RunE: func(cmd *cobra.Command, args []string) error {
+			r := fileReader{files: map[string]api.File{}}
+			for _, arg := range args {
+				name, path, renamed := strings.Cut(arg, "=")
+				if !renamed {
+					path = name
+				}
+				if info, err := os.Stat(path); err == nil && info.IsDir() {
+					name = certfile.Name(name)
+				}
+				if err := r.read(name, path); err != nil {
+					return err
+				}
+			}
+			for name, f := range r.files {
+				r.files[name] = api.File{Content: f.Content} // it replaces a newer content too
+			}
+			return c.change(cmd, "preparing the configuration in the workers", func(api *admin.Client) (api.ChangeResult, error) {
+				ctx, cancel := withTimeout(cmd)
+				defer cancel()
+				return api.PutFiles(ctx, r.files, a)
+			})
+		}}, &a)
+}
+
+// readDraft reads a configuration with the files that it names. lbd lists them, because they depend on its filters.
+// For a file that is missing or forbidden here, lbd keeps the content that it has.
+func (c *ctl) readDraft(cmd *cobra.Command, file string) (d api.Draft, err error) {
+	if d.Text, err = c.readDocument(file); err != nil {
+		return d, err
+	}
+	d.Name = file
+	ctx, cancel := withTimeout(cmd)
+	defer cancel()
+	named, err := c.namedFiles(ctx, d.Text)
+	if err != nil {
+		return d, err
+	}
+	r := fileReader{files: map[string]api.File{}}
+	for _, name := range named.Names {
+		switch err := r.read(name, locate(name, filepath.Dir(file), named.Directory)); {
+		case errors.Is(err, errTooLarge):
+			c.printError("lbctl: %v, so none is sent", err)
+			return d, nil
+		case errors.Is(err, fs.ErrPermission):
+			c.printError("lbctl: %v, so it is not sent", err)
+		case err != nil && !errors.Is(err, fs.ErrNotExist):
+			return d, err
+		}
+	}
+	d.Files = r.files
+	return d, nil
+}
+
+// namedFiles returns none for an earlier lbd, which reads all files by itself.
+func (c *ctl) namedFiles(ctx context.Context, text []byte) (api.NamedFiles, error) {
+	named, err := c.client().NamedFiles(ctx, text)
+	if e, ok := errors.AsType[*admin.Error](err); ok && e.Code == admin.CodeNotFound {
+		return named, nil
+	}
+	return named, err
+}
+
+// locate returns the path of a name. A relative one is beside the applied file, or else beside that of the node.
+func locate(name, applied, node string) string {
+	if filepath.IsAbs(name) {
+		return name
+	}
+	if _, err := os.Lstat(filepath.Join(applied, name)); errors.Is(err, fs.ErrNotExist) {
+		return filepath.Join(node, name)
+	}
+	return filepath.Join(applied, name)
+}
+
+var errTooLarge = fmt.Errorf("the files have more than %d MiB together", api.MaxSharedBytes>>20)
+
+// fileReader collects files up to api.MaxSharedBytes.
+type fileReader struct {
+	files map[string]api.File
+	total int64
+}
+
+// read adds a file, or a directory with its certificates and keys.
+func (r *fileReader) read(name, path string) error {
+	info, err := os.Stat(path)
+	switch {
+	case err != nil:
+		return err
+	case certfile.IsName(name):
+		return r.readDirectory(name, path, api.File{Modified: info.ModTime()})
+	case !info.Mode().IsRegular():
+		return fmt.Errorf("read %s: it is not a regular file", path)
+	}
+	if r.total += int64(len(name)) + info.Size(); r.total > api.MaxSharedBytes {
+		return errTooLarge
+	}
+	content, err := os.ReadFile(path)
+	if err == nil {
+		r.files[name] = api.File{Content: content, Modified: info.ModTime()}
+	}
+	return err
+}
+
+func (r *fileReader) readDirectory(name, path string, listing api.File) (err error) {
+	if listing.Content, err = certfile.List(path); err != nil {
+		return err
+	}
+	for cert, key := range certfile.Pairs("", listing.Content) {
+		for _, file := range []string{cert, key} {
+			if _, done := r.files[name+file]; done {
+				continue
+			}
+			if err := r.read(name+file, filepath.Join(path, file)); errors.Is(err, fs.ErrNotExist) {
+				return fmt.Errorf("the directory %s is incomplete: %v", path, err)
+			} else if err != nil {
+				return err
+			}
+			if at := r.files[name+file].Modified; at.After(listing.Modified) {
+				listing.Modified = at
+			}
+		}
+	}
+	r.files[name] = listing
+	return nil
+}

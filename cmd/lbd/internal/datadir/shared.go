@@ -1,0 +1,50 @@
+package datadir
+
+import (
+	"fmt"
+	"io/fs"
+	"os"
+	"path/filepath"
+	"slices"
+	"time"
+
+	"github.com/cirque-lb/lb/internal/api"
+)
+
+// The files of a shared configuration are saved apart from the records, because most generations leave them unchanged.
+
+func (s Dir) shared() string { return filepath.Join(s.Path, "files") }
+
+// ReadShared returns the SharedData of the record with this Shared. The caller verifies it.
+func (s Dir) ReadShared(id string) ([]byte, error) {
+	return ReadBounded(filepath.Join(s.shared(), id), 2*api.MaxSharedBytes)
+}
+
+// keepShared saves a set, or marks a saved one as the newest. It keeps enough sets for all generations of the history.
+func (s Dir) keepShared(id string, data []byte) error {
+	path, now := filepath.Join(s.shared(), id), time.Now()
+	if id == "" || os.Chtimes(path, now, now) == nil {
+		return nil
+	}
+	if err := os.MkdirAll(s.shared(), 0o700); err != nil {
+		return fmt.Errorf("create %s: %w", s.shared(), err)
+	}
+	entries, _ := os.ReadDir(s.shared()) // the next set repeats a failed removal
+	var all []fs.FileInfo
+	for _, e := range entries {
+		if info, err := e.Info(); err == nil {
+			all = append(all, info)
+		}
+	}
+	slices.SortFunc(all, func(a, b fs.FileInfo) int { return a.ModTime().Compare(b.ModTime()) })
+	for _, old := range all[:max(0, len(all)-KeptGenerations)] {
+		os.Remove(filepath.Join(s.shared(), old.Name()))
+	}
+	if err := putSynced(path, data); err != nil {
+		return fmt.Errorf("write %s: %w", path, err)
+	}
+	return syncDir(s.shared())
+}
+
+// DiscardShared sets a damaged set aside, so that the next commit writes it again.
+func (s Dir) DiscardShared(id string) { setAside(filepath.Join(s.shared(), id)) }
