@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"io"
 	"os"
+	"slices"
 	"time"
 
 	"github.com/spf13/cobra"
@@ -154,11 +155,17 @@ func unanswered(err error) error {
 	return timeout{fmt.Errorf("%s, so the change may or may not take effect; see `lbctl config history`", cause)}
 }
 
-// lagging reports the live nodes that do not run a committed change.
+// lagging reports the live nodes that do not run a committed change, or have not accepted a dry run.
 func (c *ctl) lagging(done api.ChangeResult) error {
 	nodes := done.Lagging()
-	if nodes == nil {
+	switch {
+	case nodes == nil:
 		return nil
+	case done.DryRun && slices.ContainsFunc(done.Nodes, func(n api.NodeResult) bool { return n.State == api.EditRejected }):
+		return &admin.Error{Code: admin.CodeRejected, Detail: "the change would not be in use on " + words.SomeOf(nodes)}
+	case done.DryRun:
+		c.printError("lbctl: the change was not checked on %s", words.SomeOf(nodes))
+		return degraded{}
 	}
 	c.printError("lbctl: generation %s is committed, but not in use on %s; lbd retries automatically", done.Generation, words.SomeOf(nodes))
 	return degraded{}

@@ -71,7 +71,7 @@ type BuildResult struct {
 // NodeResult is the result of a change on one node of the cluster.
 type NodeResult struct {
 	Node string `json:"node"`
-	// State of an edit of the document is "applied", "rejected", "pending" (no result in time),
+	// State of an edit of the document is "applied", "accepted" (by a dry run), "rejected", "pending" (no result in time),
 	// "independent" (its file owns its objects) or "unreachable". A purge of the cache has
 	// the states PurgeDone and following.
 	State  string `json:"state"`
@@ -81,6 +81,7 @@ type NodeResult struct {
 // States of an edit of the document on a node.
 const (
 	EditApplied     = "applied"
+	EditAccepted    = "accepted" // in a dry run
 	EditRejected    = "rejected"
 	EditPending     = "pending"
 	EditIndependent = "independent"

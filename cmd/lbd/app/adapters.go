@@ -35,8 +35,8 @@ type supervisorAdapter struct {
 func (f *supervisorAdapter) Apply(ctx context.Context, u node.Update) error {
 	if err := f.Supervisor.Apply(ctx, supervisor.Update{
 		Generation: u.Generation, File: u.File, Document: u.Document, Files: u.Files, Config: u.Config, Drained: u.Drained, State: u.State, Persist: u.Persist, Built: u.Built,
-		BeforeAccept: u.BeforeAccept,
-	}); err != nil {
+		BeforeAccept: u.BeforeAccept, Rehearsal: u.Rehearsal,
+	}); err != nil || u.Rehearsal {
 		return err
 	}
 	f.mu.Lock()

@@ -246,7 +246,7 @@ func (d *daemon) nodeOptions(pathless error) node.Options {
 	}
 	o.Readiness = d.handshakes
 	if d.cluster != nil {
-		o.Cluster, o.Readiness = d.cluster, d.readiness
+		o.Cluster, o.Calls, o.Readiness = d.cluster, d.cluster, d.readiness
 		if d.handover == nil { // the previous binary was up to date
 			o.CatchUp = d.cluster.CatchUp
 		}

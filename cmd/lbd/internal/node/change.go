@@ -36,6 +36,8 @@ type edit struct {
 	command     string // identifies the edit if its request is repeated; "": action
 	// commit, if set, is called after the workers have built the change. An error cancels the change.
 	commit func() error
+	// rehearsed, if set, receives the result of a dry run that changes the shared configuration, and its Revision.Adoption.
+	rehearsed func(then running, adoption uint64)
 	// next returns the new text, given the running configuration.
 	next func(running) (source, error)
 }
@@ -114,7 +116,7 @@ func (n *Node) record(r running, e edit) datadir.Record {
 }
 
 // apply sends a configuration to the workers. The caller holds n.sockets, so that run uses
-// no socket meanwhile.
+// no socket meanwhile. Without persist, the workers only build it.
 func (n *Node) apply(ctx context.Context, r running, drained []string, persist func() error) ([]api.BuildResult, error) {
 	// A change is completed or undone even if the client disconnects.
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), applyTime+2*config.BuildTime(r.workerText, r.contents))
@@ -131,7 +133,7 @@ func (n *Node) apply(ctx context.Context, r running, drained []string, persist f
 	var built []api.BuildResult
 	err := n.o.Supervisor.Apply(ctx, Update{
 		Generation: r.generation.Counter, File: r.file, Document: r.workerText,
-		Files: files, Config: r.config, Drained: drained, Persist: persist,
+		Files: files, Config: r.config, Drained: drained, Persist: persist, Rehearsal: persist == nil,
 		State: n.firstState(r.config), BeforeAccept: func() { n.catchUpPurges(ctx, r.config) },
 		Built: func(worker string, pid int, took time.Duration, err error) {
 			mu.Lock()
@@ -187,6 +189,8 @@ func (n *Node) changeHere(ctx context.Context, e edit) (api.ChangeResult, error)
 		return done, err
 	case e.mustMatch && !e.DryRun && len(done.Changes) > 0:
 		return api.ChangeResult{}, differs(now, done.Changes)
+	case e.DryRun && e.follows:
+		return done, n.rehearse(ctx, now, then)
 	case e.DryRun, same && (now.trial == nil || then.trial == now.trial):
 		done.Changed = !same
 		n.accepted(e)
@@ -335,7 +339,7 @@ func (n *Node) switchTo(ctx context.Context, then running, e edit) ([]api.BuildR
 		n.unwritten(unsaved)
 		return built, &Error{Kind: Unwritable, Text: fmt.Sprintf("the change cannot be saved: %v. %s", unsaved, unchanged(now.name())), Hint: datadir.WriteHint, Err: unsaved}
 	case err != nil:
-		return built, &Error{Kind: Unbuilt, Text: fmt.Sprintf("the configuration cannot be applied: %v. %s", strings.TrimRight(err.Error(), "."), unchanged(now.name())), Err: err, Workers: built}
+		return built, unbuilt(err, now, built)
 	}
 	n.reportApplied(then)
 	n.stats.forget()
@@ -361,6 +365,11 @@ func (n *Node) switchTo(ctx context.Context, then running, e edit) ([]api.BuildR
 		}
 	})
 	return built, nil
+}
+
+func unbuilt(err error, now running, built []api.BuildResult) error {
+	text := fmt.Sprintf("the configuration cannot be applied: %v. %s", strings.TrimRight(err.Error(), "."), unchanged(now.name()))
+	return &Error{Kind: Unbuilt, Text: text, Err: err, Workers: built}
 }
 
 // commit calls e.commit without n.sockets, because a fail-over must not wait for the store. The supervisor closes no

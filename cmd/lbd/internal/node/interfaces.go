@@ -71,6 +71,8 @@ type Update struct {
 	// Persist is called once, after every worker has built the update, and before any
 	// worker switches to it. An error leaves everything unchanged.
 	Persist func() error
+	// Rehearsal discards the configuration when the workers have built it. New addresses are bound, but get no connections.
+	Rehearsal bool
 	// Built, if set, receives the result of each worker. Calls may be concurrent.
 	Built func(worker string, pid int, took time.Duration, err error)
 	// BeforeAccept, if set, is called when the first workers run the configuration, and before they accept

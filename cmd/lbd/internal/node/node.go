@@ -49,6 +49,7 @@ type Options struct {
 	Monitor    Monitor            // nil: every backend is unknown, which counts as up
 	Cluster    Cluster            // nil: a standalone node
 	Store      sharedconfig.Store // orders the edits of the cluster; nil: a standalone node
+	Calls      Calls              // nil: a dry run checks only this node
 	Datapath   Datapath           // nil: no fast path, for the reason in DatapathError
 	Announcer  Announcer          // nil: VIPs are routed
 	Speaker    Speaker            // nil: this node announces no routes
@@ -110,6 +111,7 @@ type Node struct {
 	// supervisor may close some.
 	sockets sync.Mutex
 
+	dryRuns     dryRuns
 	fileReloads fileReloads   // counters
 	purges      *purge.Purger // of the HTTP cache
 	canaries    *canary.Controller
@@ -302,6 +304,9 @@ func (n *Node) Run(ctx context.Context) error {
 	}
 	if n.replica != nil {
 		n.group.Go(func() { n.replica.Run(ctx) })
+	}
+	if n.o.Calls != nil {
+		n.group.Go(func() { n.runRehearsals(ctx) })
 	}
 	next := pace.After(tick)
 	for {

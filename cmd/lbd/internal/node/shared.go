@@ -28,6 +28,10 @@ func (n *Node) changeShared(ctx context.Context, e edit) (done api.ChangeResult,
 	if e.Match != "" {
 		q.Outdated = func(head sharedconfig.Entry) bool { return e.Match != head.Generation.String() }
 	}
+	var askPeers func() []api.NodeResult // after Edit, so that other edits need not wait
+	e.rehearsed = func(then running, adoption uint64) {
+		askPeers = func() []api.NodeResult { return n.askPeers(ctx, then, adoption, took) }
+	}
 	result, err := n.replica.Edit(ctx, q, func(a *sharedconfig.Attempt) (err error) {
 		began := time.Now()
 		// Usually the workers build only the result, which contains the head. A trial needs the head to revert to.
@@ -49,6 +53,8 @@ func (n *Node) changeShared(ctx context.Context, e edit) (done api.ChangeResult,
 	}
 	if !e.DryRun && done.Trial == nil {
 		done.Nodes = n.awaitRevision(ctx, result.Revision, took)
+	} else if askPeers != nil {
+		done.Nodes = askPeers()
 	}
 	return done, nil
 }
@@ -79,11 +85,15 @@ func (n *Node) attempt(ctx context.Context, e edit, a *sharedconfig.Attempt) (ap
 	}
 	adoption := e.adopts && (!a.Head.Exists() || !now.local().Follows(a.Head.Revision))
 	done.Changed = adoption || now.trial != nil || !bytes.Equal(then.objects, a.Head.Text) || then.shared.ID() != a.Head.Files
-	if e.DryRun || !done.Changed {
+	if !done.Changed {
 		return done, nil
 	}
 	if adoption {
-		a.Next.Adoption = a.Next.Generation.Counter
+		a.Next.Adoption = max(a.Next.Generation.Counter, 1) // a dry run may have no store
+	}
+	if e.DryRun {
+		e.rehearsed(then, a.Next.Adoption)
+		return done, n.rehearse(ctx, now, then)
 	}
 	then.generation, e.commit = n.next(now.generation), func() error { return a.Lock(ctx, e.Confirm) }
 	if then.trial == nil {

@@ -145,7 +145,7 @@ func (sv *Supervisor) applyNext(ctx context.Context, u Update) error {
 	if err != nil {
 		return err
 	}
-	if err := sv.prepareAll(ctx, set, opened, u); err != nil {
+	if err := sv.prepareAll(ctx, set, opened, u); err != nil || u.Rehearsal {
 		sv.abort(set, opened)
 		return err
 	}
