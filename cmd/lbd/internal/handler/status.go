@@ -6,6 +6,7 @@ import (
 	"strings"
 
 	"github.com/cirque-lb/lb"
+	"github.com/cirque-lb/lb/cmd/lbd/internal/datadir"
 	"github.com/cirque-lb/lb/cmd/lbd/internal/node"
 	"github.com/cirque-lb/lb/config"
 	"github.com/cirque-lb/lb/internal/admin"
@@ -276,6 +277,9 @@ func differs(theirs, own node.ConfigStatus, views bool) string {
 	switch {
 	case !epochs:
 		return "epoch"
+	case theirs.DiffersFrom(own) != nil:
+		return "objects"
+	case theirs.Parts != nil && own.Parts != nil && own.Owner == datadir.OwnedFile: // their texts may differ in comments
 	case theirs.Objects != own.Objects && !theirs.Witness && !own.Witness:
 		return "objects"
 	}

@@ -296,6 +296,7 @@ func (n *Node) build(ctx context.Context, now running, e edit) (then running, er
 		return then, fail(Rejected, "restart lbd to change them",
 			"node.name and node.data_dir cannot change while lbd runs. %s", unchanged(inUse))
 	}
+	then.summary = then.summarize()
 	last := n.snapshot.Load().running // now may name files that this node has not read
 	sameSet := then.shared == last.shared && len(then.sent) == 0
 	if e.action != reloadAction && sameSet && then.file == last.file && then.listed.NamesFilesLike(last.listed) {
@@ -306,7 +307,6 @@ func (n *Node) build(ctx context.Context, now running, e edit) (then running, er
 	if err := then.sealFiles(); err != nil {
 		return then, err
 	}
-	then.summary = then.summarize()
 	if e.action == reloadAction && n.o.Discovery != nil {
 		n.o.Discovery.Refresh(sources(then.listed))
 	}

@@ -101,6 +101,7 @@ func (n *Node) withContents(r, last running, contents map[string][]byte) running
 	}
 	r.files = hex.EncodeToString(sum[:])
 	r.onDisk = r.filesOnDisk()
+	r.parts = r.ownParts(last)
 	r.pairs = certificates(r.listed, r.contents, r.known, len(last.pairs))
 	return r
 }

@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"maps"
 	"net/netip"
+	"regexp"
 	"slices"
 	"strings"
 	"sync"
@@ -457,10 +458,13 @@ func newFakeCluster(d *diary) *fakeCluster {
 	return &fakeCluster{Member: network.Member("edge-1"), peer: network.Member("edge-2"), diary: d, changed: make(chan struct{}, 1)}
 }
 
+// digestsOfParts change with the defaults of any key.
+var digestsOfParts = regexp.MustCompile(`,"parts":{[^}]*}`)
+
 func (c *fakeCluster) Publish(part string, body []byte, lazy bool) error {
 	covered := func(prefix string) bool { return strings.HasPrefix(part, prefix) } // by other tests
 	if !slices.ContainsFunc([]string{"flows/", vipsTopic.Name, "needs", "purge", "canar", "overrides"}, covered) {
-		c.diary.add("cluster: %s %s", part, body)
+		c.diary.add("cluster: %s %s", part, digestsOfParts.ReplaceAll(body, nil))
 	}
 	return c.Member.Publish(part, body, lazy)
 }

@@ -129,6 +129,7 @@ type Node struct {
 	discovery             discoveryState
 	sharing               sharing
 	newerOnDisk           newerOnDisk
+	disagreement          disagreement
 	currency              currency
 	applied               *plan.Desired  // desired state that was applied last; nil: none yet
 	probing               *config.Config // configuration whose targets the monitor has
@@ -413,6 +414,7 @@ func (n *Node) tick() bool {
 		n.lastServing, changed = s, true
 	}
 	changed = !n.currency.holdUntil.IsZero() || n.currency.outdated != "" || !n.firstChecks.until.IsZero() || changed
+	changed = n.disagreement.due(n.o.Now()) || changed
 	changed = n.newChecks.expire(n.o.Now()) || changed
 	changed = n.live.expire(n.o.Now()) || changed
 	return changed || n.datapath.err != nil && !n.o.Now().Before(n.datapath.retry)

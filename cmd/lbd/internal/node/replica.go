@@ -27,18 +27,19 @@ var statusTopic = gossip.Topic[ConfigStatus]{Spec: gossip.Config}
 // ConfigStatus is what a node publishes about its configuration, for the status of the others. While the node reports
 // its revision in the store, Runs, Document, Revision and Objects are zero, so that an edit causes no gossip.
 type ConfigStatus struct {
-	Runs     Generation     `json:"runs,omitzero"`
-	Owner    datadir.Owner  `json:"owner"`
-	Document Generation     `json:"document,omitzero"` // zero if the file owns the objects
-	Revision state.Revision `json:"revision,omitzero"`
-	Objects  string         `json:"objects,omitempty"` // digest of their text
-	Drift    *api.Drift     `json:"drift,omitempty"`
-	Epoch    uint64         `json:"epoch,omitempty"`   // digest of the current epoch
-	Listens  bool           `json:"listens,omitempty"` // its file owns listeners or services
-	Witness  bool           `json:"witness,omitempty"`
-	Store    string         `json:"store,omitempty"`    // result of storeKind, if a shared configuration owns the objects
-	Adoption uint64         `json:"adoption,omitempty"` // of its revision
-	Newest   state.Revision `json:"newest,omitzero"`    // its revision, while a node that cannot read the store has an older one
+	Runs     Generation        `json:"runs,omitzero"`
+	Owner    datadir.Owner     `json:"owner"`
+	Document Generation        `json:"document,omitzero"` // zero if the file owns the objects
+	Revision state.Revision    `json:"revision,omitzero"`
+	Objects  string            `json:"objects,omitempty"` // digest of their text
+	Drift    *api.Drift        `json:"drift,omitempty"`
+	Epoch    uint64            `json:"epoch,omitempty"`   // digest of the current epoch
+	Listens  bool              `json:"listens,omitempty"` // its file owns listeners or services
+	Witness  bool              `json:"witness,omitempty"`
+	Store    string            `json:"store,omitempty"`    // result of storeKind, if a shared configuration owns the objects
+	Adoption uint64            `json:"adoption,omitempty"` // of its revision
+	Newest   state.Revision    `json:"newest,omitzero"`    // its revision, while a node that cannot read the store has an older one
+	Parts    map[string]string `json:"parts,omitempty"`    // see DiffersFrom
 
 	Alive bool `json:"-"`
 }
@@ -118,7 +119,7 @@ func (n *Node) share() {
 	}
 	peers := n.peerStatuses()
 	n.compareWithPeers(peers)
-	status := ConfigStatus{Owner: n.running.owner, Drift: s.Drift, Witness: n.running.isWitness(),
+	status := ConfigStatus{Owner: n.running.owner, Drift: s.Drift, Witness: n.running.isWitness(), Parts: n.running.parts,
 		Listens: n.running.owner == datadir.OwnedFile && n.running.listens()}
 	if n.replica != nil && n.running.owner == datadir.OwnedDocument {
 		status.Store, status.Adoption = n.storeKind(), n.running.revision.Adoption
@@ -131,6 +132,7 @@ func (n *Node) share() {
 	if !s.connected() || n.running.revision.Generation.IsZero() {
 		status = n.running.status(status)
 	}
+	n.disagreement.follow(status, peers, n.o.Now())
 	if epochs := n.o.Cluster.Epochs(); len(epochs) > 0 {
 		status.Epoch = epochs[0].Digest()
 	}

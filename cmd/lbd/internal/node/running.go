@@ -1,6 +1,7 @@
 package node
 
 import (
+	"crypto/sha256"
 	"time"
 
 	"github.com/cirque-lb/lb/config"
@@ -12,16 +13,18 @@ type running struct {
 	source
 	summary
 	generation Generation
-	listed     *config.Config        // without discovered backends
-	config     *config.Config        // with discovered backends
-	found      []byte                // the discovered backends, as JSON for the workers
-	contents   map[string][]byte     // contents of its files
-	known      map[string]*knownFile // by name
-	stamps     map[string]stamp      // of files that have these contents
-	onDisk     []string              // result of filesOnDisk
-	filesRead  bool                  // false: the change took over the contents, although files may be broken
-	files      string                // digest of the files
-	pairs      []api.Certificate     // certificates in the files
+	listed     *config.Config               // without discovered backends
+	config     *config.Config               // with discovered backends
+	found      []byte                       // the discovered backends, as JSON for the workers
+	contents   map[string][]byte            // contents of its files
+	known      map[string]*knownFile        // by name
+	stamps     map[string]stamp             // of files that have these contents
+	onDisk     []string                     // result of filesOnDisk
+	parts      map[string]string            // result of ownParts
+	digests    map[string][sha256.Size]byte // of listed, if ownParts needs them
+	filesRead  bool                         // false: the change took over the contents, although files may be broken
+	files      string                       // digest of the files
+	pairs      []api.Certificate            // certificates in the files
 	since      time.Time
 	trial      *api.Trial // nil: no confirmation is pending
 }

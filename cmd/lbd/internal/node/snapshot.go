@@ -108,6 +108,7 @@ func (n *Node) publish(d plan.Desired) {
 	s.Notes = append(n.notes(d, s), ending...)
 	s.Problems, s.Notes = append(s.Problems, protectProblems(s)...), append(s.Notes, protectNotes(s)...)
 	s.Problems, s.Notes = append(s.Problems, n.sharedFileProblems()...), append(s.Notes, sharedFileNotes(s)...)
+	n.disagreement.addTo(s)
 	n.snapshot.Store(s)
 }
 
