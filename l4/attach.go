@@ -66,7 +66,7 @@ func (a *attacher) keepLink(path string, l link.Link) {
 
 // attachXDP attaches the XDP program to an interface. FastpathAuto tries native, then generic
 // XDP. If a program of Cirque runs there, it is replaced in place.
-func (a *attacher) attachXDP(h *netdev.Host, iface netlink.Link, mode lb.FastpathMode, program *ebpf.Program) attempt {
+func (a *attacher) attachXDP(h *netdev.Host, iface netlink.Link, mode lb.FastpathMode, k *kernel) attempt {
 	last, now := a.tried[iface.Attrs().Index], conditionsOf(h, iface, mode)
 	if last.mode != lb.FastpathOff {
 		last.mtu, last.ports = now.mtu, now.ports // they do not end an attachment
@@ -76,8 +76,8 @@ func (a *attacher) attachXDP(h *netdev.Host, iface netlink.Link, mode lb.Fastpat
 	}
 	var next attempt
 	obstacles := obstaclesAt(h, iface) // before generic XDP turns LRO off
-	if next.mode, next.why = a.adopt(iface, mode, program); next.mode == lb.FastpathOff {
-		next.mode, next.why = a.attach(iface, mode, program)
+	if next.mode, next.why = a.adopt(iface, mode, k); next.mode == lb.FastpathOff {
+		next.mode, next.why = a.attach(iface, mode, k)
 	}
 	if next.mode != lb.FastpathNative && mode != lb.FastpathGeneric {
 		next.why = strings.Join(append(obstacles, next.why), "; ")
@@ -114,7 +114,7 @@ func attachedAt(h *netdev.Host, in inlet) InterfaceReport {
 
 // adopt reuses the link that an earlier lbd pinned, if it belongs to this interface and has
 // an allowed mode. Otherwise it removes the link.
-func (a *attacher) adopt(iface netlink.Link, mode lb.FastpathMode, program *ebpf.Program) (lb.FastpathMode, string) {
+func (a *attacher) adopt(iface netlink.Link, mode lb.FastpathMode, k *kernel) (lb.FastpathMode, string) {
 	attrs := iface.Attrs()
 	path := a.pinOf("xdp", attrs)
 	l, err := link.LoadPinnedLink(path, nil)
@@ -126,8 +126,8 @@ func (a *attacher) adopt(iface netlink.Link, mode lb.FastpathMode, program *ebpf
 	useful := err == nil && info.XDP() != nil && int(info.XDP().Ifindex) == attrs.Index &&
 		(mode == have || mode == lb.FastpathAuto && have != lb.FastpathOff)
 	if useful {
-		err = replace(l, info.Program, program)
-		useful = err == nil
+		program, err := k.steerPacket(have)
+		useful = err == nil && replace(l, info.Program, program) == nil
 	}
 	if !useful {
 		_ = detach(l, path) // without its pin, the kernel detaches it anyway
@@ -163,15 +163,14 @@ func replace(l link.Link, old ebpf.ProgramID, program *ebpf.Program) error {
 	return l.Update(program)
 }
 
-// same reports whether both programs have the same instructions (the kernel's digest) and
-// the same maps.
+// same reports whether both programs have the same name, instructions (the kernel's digest) and maps.
 func same(a, b *ebpf.Program) bool {
 	x, err := a.Info()
 	if err != nil {
 		return false
 	}
 	y, err := b.Info()
-	if err != nil || x.Tag != y.Tag {
+	if err != nil || x.Tag != y.Tag || x.Name != y.Name {
 		return false
 	}
 	maps, _ := x.MapIDs()
@@ -181,7 +180,7 @@ func same(a, b *ebpf.Program) bool {
 	return slices.Equal(maps, others)
 }
 
-func (a *attacher) attach(iface netlink.Link, mode lb.FastpathMode, program *ebpf.Program) (lb.FastpathMode, string) {
+func (a *attacher) attach(iface netlink.Link, mode lb.FastpathMode, k *kernel) (lb.FastpathMode, string) {
 	if other := otherProgram(iface.Attrs()); other != "" {
 		return lb.FastpathOff, other
 	}
@@ -190,6 +189,11 @@ func (a *attacher) attach(iface netlink.Link, mode lb.FastpathMode, program *ebp
 		flags := link.XDPDriverMode
 		if m == lb.FastpathGeneric {
 			flags = link.XDPGenericMode
+		}
+		program, err := k.steerPacket(m)
+		if err != nil {
+			why = append(why, err.Error())
+			continue
 		}
 		l, err := link.AttachXDP(link.XDPOptions{Program: program, Interface: iface.Attrs().Index, Flags: flags})
 		if err != nil {

@@ -9,6 +9,7 @@ import (
 	"github.com/cilium/ebpf"
 	"golang.org/x/sys/unix"
 
+	"github.com/cirque-lb/lb"
 	"github.com/cirque-lb/lb/bpf"
 )
 
@@ -23,7 +24,36 @@ type kernel struct {
 	copies   words // of the map quic_copies
 	backends words
 	rings    map[uint32]*serviceRing
+	generic  *ebpf.Program // see steerPacket; nil until an interface needs it
 }
+
+// steerPacket returns the XDP program for a mode. That for generic mode does not declare that it accepts frames in several
+// buffers: for such a program Linux 6.12 copies a frame without the length of its Ethernet header, so that the programs of
+// traffic control misread it and NAT services reject all connections. The kernel joins the buffers instead.
+func (k *kernel) steerPacket(mode lb.FastpathMode) (*ebpf.Program, error) {
+	if mode != lb.FastpathGeneric || k.SteerPacket == nil {
+		return k.SteerPacket, nil
+	}
+	if k.generic != nil {
+		return k.generic, nil
+	}
+	spec, err := ownSpec()
+	if err != nil {
+		return nil, err
+	}
+	program := spec.Programs[bpf.SteerPacket]
+	program.Name, program.Flags = genericName, program.Flags&^unix.BPF_F_XDP_HAS_FRAGS
+	spec.Programs = map[string]*ebpf.ProgramSpec{bpf.SteerPacket: program}
+	c, err := ebpf.NewCollectionWithOptions(spec, ebpf.CollectionOptions{MapReplacements: k.maps()})
+	if err != nil {
+		return nil, fmt.Errorf("load the program for generic XDP: %w", err)
+	}
+	defer c.Close()
+	k.generic = c.DetachProgram(bpf.SteerPacket)
+	return k.generic, nil
+}
+
+const genericName = bpf.SteerPacket + "_g" // the kernel keeps 15 characters
 
 // words is a mapped array. It is written in whole 64-bit words, so a program never reads
 // half of one.
@@ -93,7 +123,7 @@ func (k *kernel) startClock() error {
 }
 
 func (k *kernel) close() error {
-	return errors.Join(k.rows.unmap(), k.node.unmap(), k.peers.unmap(), k.paths.unmap(), k.vipTable.unmap(), k.copies.unmap(), k.closeServices(), k.Objects.Close())
+	return errors.Join(k.rows.unmap(), k.node.unmap(), k.peers.unmap(), k.paths.unmap(), k.vipTable.unmap(), k.copies.unmap(), k.closeServices(), k.generic.Close(), k.Objects.Close())
 }
 
 // read returns the contents of the maps.

@@ -242,7 +242,7 @@ func (d *Datapath) migrate() {
 	}
 	err := d.migration.finish(d.kernel)
 	if err == nil {
-		err = d.migration.moveLinks(d.attach.pins, d.kernel.program)
+		err = d.migration.moveLinks(d.attach.pins, d.program)
 	}
 	if err != nil {
 		d.noteProblem(fmt.Errorf("take over from %s: %w", d.migration.from.dir, err))

@@ -16,6 +16,7 @@ import (
 	"github.com/cilium/ebpf/link"
 	"golang.org/x/sys/unix"
 
+	"github.com/cirque-lb/lb"
 	"github.com/cirque-lb/lb/bpf"
 )
 
@@ -255,7 +256,7 @@ func (c *counts) UnmarshalBinary(b []byte) error {
 
 // moveLinks moves the links of the old layout to the programs and pins of this one. The
 // next call repeats what fails; packets flow in either case.
-func (m *migration) moveLinks(to pins, program func(pin string) *ebpf.Program) error {
+func (m *migration) moveLinks(to pins, program func(pin string, l link.Link) (*ebpf.Program, error)) error {
 	paths, _ := filepath.Glob(filepath.Join(m.from.dir, "link_*"))
 	var errs []error
 	for _, path := range paths {
@@ -264,12 +265,14 @@ func (m *migration) moveLinks(to pins, program func(pin string) *ebpf.Program) e
 			errs = append(errs, fmt.Errorf("open the pinned link %s: %w", path, err))
 			continue
 		}
-		p := program(filepath.Base(path))
-		if p == nil {
+		p, err := program(filepath.Base(path), l)
+		if p == nil && err == nil {
 			errs = append(errs, detach(l, path))
 			continue
 		}
-		err = l.Update(p)
+		if err == nil {
+			err = l.Update(p)
+		}
 		if err == nil {
 			err = os.Rename(path, filepath.Join(to.dir, filepath.Base(path)))
 		}
@@ -282,16 +285,24 @@ func (m *migration) moveLinks(to pins, program func(pin string) *ebpf.Program) e
 }
 
 // program returns the program for a pinned link, or nil if the link is no longer used.
-func (k *kernel) program(pin string) *ebpf.Program {
+func (d *Datapath) program(pin string, l link.Link) (*ebpf.Program, error) {
 	switch {
 	case strings.HasPrefix(pin, "link_xdp_"):
-		return k.SteerPacket
+		info, err := l.Info()
+		if err != nil {
+			return nil, err
+		}
+		mode := lb.FastpathNative // also for a deleted interface
+		if iface, err := d.network.LinkByIndex(int(info.XDP().Ifindex)); err == nil {
+			mode = attachedMode(iface.Attrs())
+		}
+		return d.kernel.steerPacket(mode)
 	case strings.HasPrefix(pin, "link_tcx_"):
-		return k.FindNeighbour
+		return d.kernel.FindNeighbour, nil
 	case strings.HasPrefix(pin, "link_sk_"):
-		return k.SteerSocket
+		return d.kernel.SteerSocket, nil
 	}
-	return nil
+	return nil, nil
 }
 
 // end removes the pins of the old layout.

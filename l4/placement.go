@@ -119,7 +119,7 @@ func (d *Datapath) placeOn(l netlink.Link, mode lb.FastpathMode) attempt {
 	index := l.Attrs().Index
 	last, tried := d.attach.tried[index]
 	lost := tried && last.mode != lb.FastpathOff && attachedMode(l.Attrs()) == lb.FastpathOff
-	result := d.attach.attachXDP(d.host, l, mode, d.kernel.SteerPacket)
+	result := d.attach.attachXDP(d.host, l, mode, d.kernel)
 	if result.mode == lb.FastpathOff {
 		return result
 	}
