@@ -9,7 +9,7 @@ func TestDigestsDifferInTheObjectsThatClientsCanTellApart(t *testing.T) {
 	const text = `
 protect: { block: [192.0.2.0/24] }
 listeners: { web: { bind: "10.0.0.1:80" } }
-routes: [{ match: { path: /a, headers: { x-a: b } }, respond: { status: 403 } }, { pool: app }]
+routes: [{ match: { path: /a, header: { x-a: b } }, respond: { status: 403 } }, { pool: app }]
 pools: { app: { bind: 10.0.0.1, backends: ["10.0.1.1:80", "10.0.1.2:80"] } }
 `
 	for _, c := range []struct{ old, new, want string }{

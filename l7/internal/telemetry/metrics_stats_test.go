@@ -20,7 +20,7 @@ func TestStatsAreTheSumOfAllThreads(t *testing.T) {
 	for _, t := range []*Tally{a, b} {
 		o := countedOutcome()
 		t.Request(o)
-		o.Status, o.Total, o.BytesOut = 503, 20*time.Millisecond, 10
+		o.Status, o.Latency, o.Total, o.BytesOut = 503, 20*time.Millisecond, time.Minute, 10
 		o.Reason, o.Source, o.Generated = lb.NoHealthyBackend, l7.FromProxy, true
 		t.Request(o)
 		t.Retry(lb.ConnectFailed)
@@ -128,6 +128,6 @@ func countedOutcome() *Record {
 		Client:   netip.MustParseAddrPort("192.0.2.1:5000"),
 		Listener: "web", Method: "GET", Host: "shop.example", Target: "/a?b=c", Version: l7.HTTP11,
 		Status: 200, Route: "route:12", Pool: "shop", Backend: "10.0.0.1:80", Attempts: 1,
-		BytesIn: 3, BytesOut: 1024, Total: 1234567 * time.Nanosecond, FirstByte: time.Millisecond, RequestID: "r-1",
+		BytesIn: 3, BytesOut: 1024, Total: 1234567 * time.Nanosecond, Latency: 1234567 * time.Nanosecond, FirstByte: time.Millisecond, RequestID: "r-1",
 	}
 }
