@@ -3,6 +3,7 @@ package readiness
 import (
 	"context"
 	"maps"
+	"math"
 	"math/bits"
 	"net/netip"
 	"slices"
@@ -19,7 +20,7 @@ import (
 //
 // A flood of SYNs has that result as well, if no real client connects. The secret hash spreads its flows over all nodes, so a
 // peer confirms the fault only if most of its own SYNs complete. A flood of a few flows may miss that peer, so a fault needs
-// several flows.
+// several flows. And all handshakes of one flow reach one peer, so those that confirm must be of different flows.
 const (
 	// stallMemory is how long a SYN counts. A withdrawn node gets none, so its fault ends after this time.
 	stallMemory = 10 * time.Second
@@ -28,7 +29,7 @@ const (
 	// The status has a problem with fewer flows if their clients repeat the SYNs, as scanners do not.
 	problemFlows, synsPerFlow = 3, 2
 
-	// A check passes with this many handshakes, if they are passShare of the SYNs.
+	// A check passes with this many handshakes, if they are passShare of the SYNs, and of that share of different flows.
 	passHandshakes  = 8
 	passShare       = 0.75
 	passMemory      = time.Minute
@@ -144,12 +145,18 @@ func passedSince(intervals []handshakeCounts) time.Time {
 			continue
 		}
 		// Without SYNs, the clients are on this host, or the node has no XDP program.
-		if sum.SYNs >= passHandshakes/2 && float64(sum.Completed) >= passShare*float64(sum.SYNs) {
+		if sum.SYNs >= passHandshakes/2 && float64(sum.Completed) >= passShare*float64(sum.SYNs) && isSpread(sum) {
 			return c.began
 		}
 		break
 	}
 	return time.Time{}
+}
+
+// isSpread reports whether the flows have set about as many of the 64 bits as different ones would.
+func isSpread(sum steering.Handshakes) bool {
+	expected := 64 * (1 - math.Pow(63.0/64, float64(max(sum.SYNs, sum.Completed))))
+	return float64(bits.OnesCount64(sum.Flows)) >= passShare*expected
 }
 
 func targetName(at netip.AddrPort) string {

@@ -1,6 +1,7 @@
 package readiness
 
 import (
+	"math"
 	"math/rand/v2"
 	"net/netip"
 	"slices"
@@ -124,10 +125,11 @@ func TestAFaultNeedsManyFlowsAndAPeerWithoutAFlood(t *testing.T) {
 		a, b     steering.Handshakes // in each interval
 		confirms bool
 	}{
-		{"a real fault", steering.Handshakes{SYNs: 10, Completed: 9}, steering.Handshakes{Flows: many, SYNs: 10}, true},
-		{"a flood of few flows", steering.Handshakes{SYNs: 10, Completed: 10}, steering.Handshakes{Flows: 0b111, SYNs: 1e6}, false},
-		{"a flood at both, and clients by chance only at a", steering.Handshakes{SYNs: 1e6, Completed: 10}, steering.Handshakes{Flows: many, SYNs: 1e6}, false},
-		{"a flood at b, which still serves", steering.Handshakes{SYNs: 10, Completed: 10}, steering.Handshakes{Flows: many, SYNs: 1e6, Completed: 1}, false},
+		{"a real fault", steering.Handshakes{Flows: math.MaxUint64, SYNs: 10, Completed: 9}, steering.Handshakes{Flows: many, SYNs: 10}, true},
+		{"a flood of few flows", steering.Handshakes{Flows: math.MaxUint64, SYNs: 10, Completed: 10}, steering.Handshakes{Flows: 0b111, SYNs: 1e6}, false},
+		{"a flood at both, and clients by chance only at a", steering.Handshakes{Flows: math.MaxUint64, SYNs: 1e6, Completed: 10}, steering.Handshakes{Flows: many, SYNs: 1e6}, false},
+		{"a flood at b, which still serves", steering.Handshakes{Flows: math.MaxUint64, SYNs: 10, Completed: 10}, steering.Handshakes{Flows: many, SYNs: 1e6, Completed: 1}, false},
+		{"a scan, and one flow that connects to a again and again", steering.Handshakes{Flows: 0b111, SYNs: 10, Completed: 8}, steering.Handshakes{Flows: many, SYNs: 10}, false},
 		{"clients on the host a", steering.Handshakes{Completed: 10}, steering.Handshakes{Flows: many, SYNs: 10}, false},
 	} {
 		resultOf := func(counts steering.Handshakes) result {
