@@ -11,6 +11,7 @@
 
 #define CONNECTION_TIMEOUT 10000	/* FLOW_TICKs, 3 h: longer than the usual interval of keepalives */
 #define RECORDED 0x10000		/* beside the number of a backend: the table has the flow */
+#define ELSEWHERE BACKENDS		/* in place of the number of a backend: on a host that the service lacks */
 
 /*
  * Returns the backend of an entry if it has one of these flags, and counts the entry as used. The entry may be that
@@ -77,44 +78,68 @@ INLINE void record_connection(const struct flow *f, __u32 value)
 	}
 }
 
-/* Returns the backend of a service on the host that an entry of any service names, or 0. */
-__attribute__((noinline)) __u32 backend_on_same_host(__u64 key, __u32 service, __u32 timeout)
+/* Returns the backend of a service on the host of another backend, or ELSEWHERE. */
+__attribute__((noinline)) __u32 backend_on_same_host(__u32 number, __u32 service)
 {
-	const __u64 *entry = find_flow(key);
-	const struct backend *b = entry ? backend_of(*entry & FLOW_VALUE) : NULL;
-	__u32 number;
+	const struct backend *b = backend_of(number);
 
-	if (!b || (timeout && idle_time(*entry, flow_time()) > timeout))
+	return (b ? backend_on(&b->address, service) : 0) ?: ELSEWHERE;
+}
+
+__attribute__((noinline)) int share_host(__u32 one, __u32 other)
+{
+	const struct backend *a = backend_of(one), *b = backend_of(other);
+
+	return a && b && is_address((const void *)&a->address, &b->address);
+}
+
+/* Returns the backend that an entry of any service names, with the timeout of that service in the upper half; 0 after that time. */
+__attribute__((noinline)) __u32 shared_backend(__u64 key)
+{
+	const __u64 *found = find_flow(key), entry = found ? *found : 0;
+	const struct backend *b = backend_of(entry & FLOW_VALUE);
+	const __u32 service = b ? b->service : 0;
+	const struct service *s = bpf_map_lookup_elem(&services, &service);
+
+	if (!service || !s || (s->timeout && idle_time(entry, flow_time()) > s->timeout))
 		return 0;
-	number = backend_on(&b->address, service);
-	b = backend_of(number);
-	return b && b->flags & BACKEND_TAKES ? number : 0;
+	return s->timeout << 16 | (entry & FLOW_VALUE);
 }
 
 /*
- * The backend of a client with affinity. The client has an entry for the service, and one for the
- * address of the VIP, by which it finds the same host at other ports.
+ * The backend of a client with affinity. The client has an entry for the service, and one for the address of the VIP.
+ * New flows follow the second one, so a client that has had to leave its host at one port leaves it at all ports.
+ * It lasts for the longest timeout of these services.
  */
 __attribute__((noinline)) __u32 backend_of_client(struct flow *f, __u32 timeout, __u32 chosen)
 {
 	__u64 at_service, at_address;
-	__u32 number;
+	const struct backend *b;
+	__u32 own, shared;
 
 	if (!f)
 		return 0;
 	at_service = f->place ^ address_hash(f->service, 0);
 	at_address = f->place ^ address_hash(pair(f->dst.word[0], f->dst.word[1]), pair(f->dst.word[2], f->dst.word[3]));
-	number = recorded_backend(at_service, f->service, timeout, f->kind == KIND_SYN ? BACKEND_TAKES : BACKEND_KEEPS) & FLOW_VALUE;
-	if (number) {
-		record_flow(at_address, number | FLOW_CONFIRMED);
-		return number;
+	own = recorded_backend(at_service, f->service, timeout, f->kind == KIND_SYN ? BACKEND_TAKES : BACKEND_KEEPS) & FLOW_VALUE;
+	shared = shared_backend(at_address);
+	if (own && (!shared || share_host(own, shared & FLOW_VALUE))) {
+		record_flow(at_address, (shared >> 16 > timeout ? shared & FLOW_VALUE : own) | FLOW_CONFIRMED);
+		return own;
 	}
-	number = backend_on_same_host(at_address, f->service, timeout) ?: chosen;
-	if (number && f->kind != KIND_ERROR) {
-		record_flow(at_service, number);
-		record_flow(at_address, number);
-	}
-	return number;
+	if (own && f->kind != KIND_SYN)
+		return own;
+	if (shared)
+		shared = backend_on_same_host(shared & FLOW_VALUE, f->service);
+	b = backend_of(shared);
+	chosen = b && b->flags & BACKEND_TAKES ? shared : own ?: chosen;
+	if (!chosen || f->kind == KIND_ERROR)
+		return chosen;
+	if (chosen != own)
+		record_flow(at_service, chosen);
+	if (chosen != shared && shared != ELSEWHERE)
+		record_flow(at_address, chosen);
+	return chosen;
 }
 
 /* Returns the hash that selects the place of a flow. */

@@ -323,6 +323,46 @@ func TestAClientWithAffinityKeepsItsHost(t *testing.T) {
 	if now := hosts(ports[0]); slices.Contains(now, b1) || !slices.Equal(now, hosts(ports[1])) {
 		t.Errorf("after a drain of %s: %v and %v", b1, now, hosts(ports[1]))
 	}
+	serve(1, b1, b2, b3)
+	moved := hosts(ports[0])
+	serve(-1, b1, b2, b3)
+	for _, vip := range slices.Backward(ports) {
+		if now := hosts(vip); !slices.Equal(now, moved) {
+			t.Errorf("after a drain that only port %d has seen, port %d has %v, want %v", ports[0].Port, vip.Port, now, moved)
+		}
+	}
+}
+
+func TestAffinityAtOnePortOutlastsVisitsToOthers(t *testing.T) {
+	t.Parallel()
+	r := newRig(t, edge1)
+	other := steering.VIP{Addr: web4.Addr, Port: 8080, Protocol: lb.TCP}
+	serve := func(web []string, others ...string) {
+		long, short := service(web4, "ipip", web...), service(other, "ipip", others...)
+		long.ByClient, long.AffinityTimeout, short.ByClient, short.AffinityTimeout = true, 8*time.Hour, true, time.Minute
+		r.serve(long, short)
+	}
+	hosts := func(vip steering.VIP) (all []string) {
+		for client := range 30 {
+			from := fmt.Sprint("198.51.100.", client)
+			all = append(all, r.backendOf(frame(eth(v4), ip4(from, vip.Addr.String(), layers.IPProtocolTCP), tcp(1, int(vip.Port), "S"))))
+		}
+		return all
+	}
+	serve([]string{b1, b2}, b2, b3)
+	before := hosts(web4)
+	hosts(other)
+	if now := hosts(web4); !slices.Equal(now, before) {
+		t.Errorf("after a pool with other hosts: %v, want %v", now, before)
+	}
+	serve([]string{b1, b2, b3}, b1, b2, b3)
+	hosts(other)
+	hosts(other)
+	r.age(2 * time.Hour)
+	hosts(other)
+	if now := hosts(web4); !slices.Equal(now, before) {
+		t.Errorf("after the shorter timeout of the other port: %v, want %v", now, before)
+	}
 }
 
 func TestNATServicesWithAffinityIgnoreThePortsOfBackends(t *testing.T) {
