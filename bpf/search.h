@@ -33,7 +33,8 @@ MAP_DEFINITION(BPF_MAP_TYPE_HASH, __u32, struct order, SERVICES, BPF_F_NO_PREALL
 /*
  * The budget of queries, as times until which accounts are spent (the virtual scheduling of ITU-T I.371). All
  * clients use account 0 first. Then the address of a client selects one of the others, which
- * together have the same rate. A search that has begun always continues.
+ * together have the same rate. The query to the previous backend is free, so that no flood stalls the connections
+ * that one change has moved. A search that has begun to ask the others always continues.
  */
 #define SHARES 64
 #define QUERY_COST 20000ULL		/* ns: 50 000 queries per second */
@@ -146,7 +147,7 @@ INLINE __u32 begin_search(struct xdp_md *ctx, struct flow *f, struct query *q, _
 	q->order = order->digest;
 	q->step = 0;
 	q->account = has_credit(0) ? 0 : 1 + place_hash(f, SERVICE_BY_CLIENT) % SHARES;
-	return !order->count || has_credit(q->account) ? next_step(f, q, selected) : DROP_FOR(REASON_SEARCH_LIMIT);
+	return next_step(f, q, selected);
 }
 
 /* Returns the backend that had the place of the flow before, if it can be asked. */
@@ -200,6 +201,8 @@ __attribute__((noinline)) __u32 next_step(struct flow *f, struct query *q, __u32
 		if (first)
 			return first | ASK;
 	}
+	if (q->step == 1 && order->count && !has_credit(q->account))
+		return DROP_FOR(REASON_SEARCH_LIMIT);
 	index = q->step++ - 1;
 	asm volatile("" : "+r"(index));	/* else clang checks the bounds of a copy */
 	if (index >= ORDER_LENGTH || index >= order->count || (flags_of(&q->segment.tcp) & RST && index >= RESET_STEPS))
@@ -237,7 +240,8 @@ __attribute__((noinline)) int ask(struct xdp_md *ctx, struct flow *f, __u32 numb
 		write_envelope(at, 1, &b->source, &b->address, TUNNEL_PORT, sizeof(*q) + length);
 	else
 		write_envelope(at, 0, &b->source, &b->address, TUNNEL_PORT, sizeof(*q) + length);
-	charge(q->account);
+	if (q->step > 1)
+		charge(q->account);
 	return to_backend(ctx, &arrived, b, v4 ? be16(ETH_P_IP) : be16(ETH_P_IPV6), size + length, number, REASON_QUERY);
 }
 

@@ -184,6 +184,7 @@ func TestStraySegmentsOfAClientLeaveOthersTheirSearches(t *testing.T) {
 	f, node := newFarm(t, b1, b2), newRig(t, edge1)
 	f.serve(node, 0)
 	f.open(node, 1)
+	node.apply(services()) // so no place has a previous backend
 	f.serve(node, 1)
 	if err := node.Accounts.Put(uint32(0), monotonic()+3600e9); err != nil { // the account of all clients
 		t.Fatal(err)
@@ -204,6 +205,26 @@ func TestStraySegmentsOfAClientLeaveOthersTheirSearches(t *testing.T) {
 	}
 	if host, _, reason := f.send(node, to(web4, 1, "A")); host != 0 {
 		t.Errorf("the segment of another client reached host %d (%s)", host, reason)
+	}
+}
+
+func TestThePreviousBackendIsAskedWithoutABudget(t *testing.T) {
+	t.Parallel()
+	f, node := newFarm(t, b1, b2), newRig(t, edge1)
+	f.serve(node, 0)
+	f.open(node, 1)
+	f.serve(node, 1)
+	for account := range node.Accounts.MaxEntries() {
+		if err := node.Accounts.Put(account, monotonic()+3600e9); err != nil {
+			t.Fatal(err)
+		}
+	}
+	if host, _, reason := f.send(node, to(web4, 1, "A")); host != 0 {
+		t.Errorf("the segment of a connection reached host %d (%s)", host, reason)
+	}
+	f.queries = 0
+	if _, _, reason := f.send(node, to(web4, 2, "A")); reason != lb.XDPSearchLimit || f.queries != 1 {
+		t.Errorf("a stray segment ended with %s after %d queries", reason, f.queries)
 	}
 }
 
