@@ -26,8 +26,9 @@ import (
 // the SYN, and drop the reply. The zero value is usable, and opens its sockets for the first probe.
 // Probe may be called concurrently.
 type PathProber struct {
-	routes probeRoutes
-	done   sync.WaitGroup
+	routes   probeRoutes
+	refusals refusals
+	done     sync.WaitGroup
 
 	mu      sync.Mutex // guards the fields below
 	sockets []*os.File // receive replies, one for each IP version; the first one also sends
@@ -55,6 +56,9 @@ func (p *PathProber) Probe(ctx context.Context, path steering.BackendPath) (deta
 	}
 	defer p.end(token)
 	probe := newPathProbe(path, token)
+	if p.refusals.holds(path, time.Now()) {
+		return "", probe.refusal()
+	}
 	repeat := time.NewTicker(probeRepeat)
 	defer repeat.Stop()
 	for {
@@ -69,7 +73,9 @@ func (p *PathProber) Probe(ctx context.Context, path steering.BackendPath) (deta
 			err = p.send(probe.probeRoute, probe.requests()...)
 		}
 		if r, ok := probe.await(ctx, replies, repeat.C); ok {
-			return p.judge(ctx, probe, r, replies)
+			detail, err = p.judge(ctx, probe, r, replies)
+			p.refusals.record(path, err != nil && probe.sendsDatagram(), time.Now())
+			return detail, err
 		}
 		if ctx.Err() != nil {
 			return "", cmp.Or(err, probe.silence())
@@ -109,8 +115,7 @@ func (p *PathProber) judge(ctx context.Context, probe pathProbe, r probeReply, m
 			_ = p.send(probe.probeRoute, probe.reset()) // without it, the connection expires
 		}
 		if r.refused || r.flags&tcpRST != 0 && probe.needsListener() {
-			return "", fmt.Errorf("%w by %s: the server must listen on %s, or on all addresses",
-				unix.ECONNREFUSED, probe.Forward, netip.AddrPortFrom(probe.VIP.Addr, probe.VIP.Port))
+			return "", probe.refusal()
 		}
 		if !probe.sendsDatagram() {
 			break
@@ -125,6 +130,12 @@ func (p pathProbe) sendsDatagram() bool { return p.VIP.Protocol == lb.UDP && p.V
 // needsListener reports whether the probe goes to the port of the clients. Otherwise any reply
 // shows that the backend receives packets for the VIP.
 func (p pathProbe) needsListener() bool { return p.VIP.Protocol == lb.TCP && p.VIP.Port != 0 }
+
+// refusal returns the error for a closed port.
+func (p pathProbe) refusal() error {
+	return fmt.Errorf("%w by %s: the server must listen on %s, or on all addresses",
+		unix.ECONNREFUSED, p.Forward, netip.AddrPortFrom(p.VIP.Addr, p.VIP.Port))
+}
 
 // silence returns the error for a probe without a reply.
 func (p pathProbe) silence() error {

@@ -1,0 +1,60 @@
+package l4
+
+import (
+	"maps"
+	"net/netip"
+	"sync"
+	"time"
+
+	"github.com/cirque-lb/lb/internal/steering"
+)
+
+// Linux sends a node one "port unreachable" per second (icmp_ratelimit), and a closed UDP port without that message looks
+// open. So the closed ports of a backend take turns, and keep their last result in between.
+const (
+	refusalSpacing = 1500 * time.Millisecond // for each closed port
+	refusalMemory  = time.Hour               // for ports that are no longer probed
+)
+
+// refusals has the closed UDP ports of each backend. The zero value is usable, and methods may be called concurrently.
+type refusals struct {
+	mu    sync.Mutex // guards the fields below
+	at    map[netip.Addr]map[steering.BackendPath]time.Time
+	swept time.Time
+}
+
+// holds reports whether the port of a path is closed and must wait for its turn.
+func (r *refusals) holds(path steering.BackendPath, now time.Time) bool {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	closed := r.at[path.Backend.Addr()]
+	return len(closed) > 1 && now.Sub(closed[path]) < time.Duration(len(closed))*refusalSpacing
+}
+
+func (r *refusals) record(path steering.BackendPath, refused bool, now time.Time) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	host := path.Backend.Addr()
+	if !refused {
+		delete(r.at[host], path)
+		return
+	}
+	if now.Sub(r.swept) > refusalMemory {
+		r.sweep(now)
+	}
+	if r.at[host] == nil {
+		r.at[host] = map[steering.BackendPath]time.Time{}
+	}
+	r.at[host][path] = now
+}
+
+func (r *refusals) sweep(now time.Time) {
+	kept := map[netip.Addr]map[steering.BackendPath]time.Time{}
+	for host, closed := range r.at {
+		maps.DeleteFunc(closed, func(_ steering.BackendPath, at time.Time) bool { return now.Sub(at) > refusalMemory })
+		if len(closed) > 0 {
+			kept[host] = closed
+		}
+	}
+	r.at, r.swept = kept, now
+}
