@@ -136,16 +136,34 @@ INLINE int serve_plain(struct xdp_md *ctx, const struct node *node, struct curso
 	return to_service(ctx, spare, hash, service);
 }
 
+/* As backend_of_connection, which it calls only if an entry or the mark needs a change. */
+INLINE __u32 try_connection(__u64 hash, __u32 service, struct place *place, __u32 kind, __u32 now)
+{
+	const __u64 *found = find_flow(hash);
+	const struct backend *b;
+	__u64 entry;
+
+	if (!found && now - place->marked <= CONNECTION_TIMEOUT)
+		return 0;
+	if (found && kind != KIND_SYN && place->marked == now) {
+		entry = *(volatile __u64 *)found;
+		b = backend_of(entry & FLOW_VALUE);
+		if (entry & FLOW_CONFIRMED && !idle_time(entry, now) && b && b->service == service && b->flags & BACKEND_KEEPS)
+			return entry & FLOW_VALUE;
+	}
+	return backend_of_connection(hash, service, place, kind) & FLOW_VALUE;
+}
+
 /* Returns the result, or NOT_SENT with the packet unchanged. */
 INLINE int try_backend(struct xdp_md *ctx, const struct packet *p, __u64 hash, __u32 service)
 {
 	const struct service *s = bpf_map_lookup_elem(&services, &service);
-	const struct clock *clock;
+	const struct clock *clock = this_clock();
 	const struct backend *b;
 	__u32 number, forward;
 	struct place *place;
 
-	if (unlikely(!s || s->flags))
+	if (unlikely(!s || s->flags || !clock))
 		return NOT_SENT;
 	forward = s->forward;
 	place = place_of(service, hash);
@@ -155,12 +173,11 @@ INLINE int try_backend(struct xdp_md *ctx, const struct packet *p, __u64 hash, _
 	if (p->kind == KIND_DATAGRAM)
 		number = backend_of_session(hash, service, s->timeout, number, KIND_DATAGRAM);
 	else if (unlikely(place->marked))
-		number = backend_of_connection(hash, service, place, p->kind) & FLOW_VALUE ?: number;
+		number = try_connection(hash, service, place, p->kind, flow_time_of(clock)) ?: number;
 	b = backend_of(number);
 	if (unlikely(!number || !b || b->flags & (p->kind == KIND_DATAGRAM ? BACKEND_HERE : BACKEND_HERE | BACKEND_SILENT)))
 		return NOT_SENT;
-	clock = this_clock();
-	if (unlikely(!clock || clock->now >= b->valid_until))
+	if (unlikely(clock->now >= b->valid_until))
 		return NOT_SENT;
 	if (forward == FORWARD_L2)
 		return try_forward(ctx, p, hash, number, b, FORWARD_L2, 0);
