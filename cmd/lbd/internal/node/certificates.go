@@ -135,7 +135,7 @@ func (n *Node) tickCertificates() bool {
 func expiryWarnings(pairs []api.Certificate, now time.Time) (problems []api.Problem, notes []string) {
 	const most = 5
 	line := func(c api.Certificate, how string) string {
-		return fmt.Sprintf("certificate %s of %s (%s) %s on %s", certificateName(c), certificateUser(c), c.File, how, c.NotAfter.UTC().Format(time.DateOnly))
+		return fmt.Sprintf("%s of %s (%s) %s on %s", certificateName(c), certificateUser(c), c.File, how, c.NotAfter.UTC().Format(time.DateOnly))
 	}
 	for _, c := range pairs {
 		switch left := c.NotAfter.Sub(now); {
@@ -147,7 +147,7 @@ func expiryWarnings(pairs []api.Certificate, now time.Time) (problems []api.Prob
 		case left < 0 && len(problems) < most:
 			problems = append(problems, api.Problem{Subject: "certificate", Text: line(c, "expired"), Do: "replace the file; lbd reads it within seconds"})
 		case left >= 0 && left < expiring && len(notes) < most:
-			notes = append(notes, line(c, "expires"))
+			notes = append(notes, "certificate "+line(c, "expires"))
 		}
 	}
 	return problems, notes
