@@ -52,10 +52,18 @@ func TestADeployScriptOnlyDrainsAndWeighs(t *testing.T) {
 	}
 	s := newSite(t)
 	s.replaceInFile("listeners:", "admin: { deploy_group: "+group.Name+" }\nlisteners:")
-	s.start()
+	supervisor := s.start()
 	socket, id := admin.DeploySocket(s.socket()), "app/"+s.pool[0]
-	if i, err := os.Stat(socket); err != nil || i.Mode().Perm() != 0o660 || int(i.Sys().(*syscall.Stat_t).Gid) != os.Getgid() {
-		t.Fatalf("the socket: %+v, %v", i, err)
+	before, err := os.Stat(socket)
+	if err != nil || before.Mode().Perm() != 0o660 || int(before.Sys().(*syscall.Stat_t).Gid) != os.Getgid() {
+		t.Fatalf("the socket: %+v, %v", before, err)
+	}
+	if err := os.Link(socket, socket+"~"); err != nil { // so that no new socket gets its inode
+		t.Fatal(err)
+	}
+	s.upgradeWorkers(supervisor.Process)
+	if after, err := os.Stat(socket); err != nil || !os.SameFile(before, after) {
+		t.Fatalf("an upgrade replaced the socket, and so refused connections for a while: %v", err)
 	}
 	for _, step := range []struct {
 		socket, command string

@@ -175,6 +175,10 @@ func (d *daemon) listen() (err error) {
 	if d.handover != nil {
 		d.socket = inheritListener(d.handover.Admin, d.handover.Socket, c.Socket)
 		d.http = inheritListener(d.handover.HTTP, d.handover.Address, c.HTTP)
+		d.deploy = inheritListener(d.handover.Deploy, d.handover.Group+":"+d.handover.Socket, c.DeployGroup+":"+c.Socket)
+		if d.deploy == nil && d.handover.Deploy > 0 {
+			_ = os.Remove(admin.DeploySocket(d.handover.Socket)) // it has the previous group
+		}
 	}
 	if d.socket == nil {
 		d.socket = d.storedSockets.take("admin", c.Socket)
@@ -194,10 +198,12 @@ func (d *daemon) listen() (err error) {
 			return err
 		}
 	}
-	listenDeploy := func() (net.Listener, error) { return admin.ListenDeploy(admin.DeploySocket(c.Socket), c.DeployGroup) }
-	if d.deploy, err = retryOpen(listenDeploy, admin.ErrServed); err != nil { // without root, only members of the group can use it
-		d.log.Warn("there is no socket for admin.deploy_group", "err", err)
-		err = nil
+	if d.deploy == nil {
+		listenDeploy := func() (net.Listener, error) { return admin.ListenDeploy(admin.DeploySocket(c.Socket), c.DeployGroup) }
+		if d.deploy, err = retryOpen(listenDeploy, admin.ErrServed); err != nil { // without root, only members of the group can use it
+			d.log.Warn("there is no socket for admin.deploy_group", "err", err)
+			err = nil
+		}
 	}
 	if d.http == nil && c.HTTP != "" {
 		d.http, err = listenHTTP(c.HTTP)

@@ -88,11 +88,11 @@ type daemon struct {
 
 	storedSessions []bgp.Handover // with routers, after a restart by systemd
 
-	identity      steering.BootID           // of this node in gossip
-	handover      *handover                 // from the previous binary; nil: an ordinary start
-	successor     chan *os.File             // receives the program that replaces this one
-	adminClosed   chan struct{}             // closed when this program accepts no more commands
-	keptListeners struct{ admin, http int } // descriptors for a successor
+	identity      steering.BootID                   // of this node in gossip
+	handover      *handover                         // from the previous binary; nil: an ordinary start
+	successor     chan *os.File                     // receives the program that replaces this one
+	adminClosed   chan struct{}                     // closed when this program accepts no more commands
+	keptListeners struct{ admin, http, deploy int } // descriptors for a successor
 
 	workersStay bool // workers and admin listeners stay open for the next supervisor
 

@@ -115,7 +115,7 @@ func (d *daemon) close() {
 	if d.readOnly != nil {
 		_ = os.Remove(d.config.Admin.ReadOnlySocket)
 	}
-	if d.deploy != nil {
+	if d.deploy != nil && d.keptListeners.deploy == 0 && !d.handover.revocable() {
 		_ = os.Remove(admin.DeploySocket(d.config.Admin.Socket))
 	}
 	// A previous binary that returns uses the same listener, which clients find by its

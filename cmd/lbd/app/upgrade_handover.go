@@ -67,6 +67,8 @@ type handover struct {
 	Socket  string          `json:"socket"`            // path of the admin API
 	HTTP    int             `json:"http,omitempty"`    // listener of admin.http; 0: none
 	Address string          `json:"address,omitempty"` // address of admin.http
+	Deploy  int             `json:"deploy,omitempty"`  // listener of the deploy socket; 0: none
+	Group   string          `json:"group,omitempty"`   // its admin.deploy_group
 	Old     int             `json:"old"`               // the previous binary
 	Guard   int             `json:"guard,omitempty"`   // pipe to the guard; a byte confirms that the successor serves
 	Watch   int             `json:"watch,omitempty"`   // PID of the guard
@@ -107,7 +109,7 @@ func inherited() (*handover, error) {
 
 func (h *handover) descriptors() []int {
 	var fds []int
-	for _, fd := range []int{h.Admin, h.HTTP, h.Old, h.Guard, h.Program} {
+	for _, fd := range []int{h.Admin, h.HTTP, h.Deploy, h.Old, h.Guard, h.Program} {
 		if fd > 0 {
 			fds = append(fds, fd)
 		}
@@ -179,7 +181,7 @@ func (h *handover) revert(why error, missed chan os.Signal) error {
 		n := &handover{
 			Version: handoverVersion, From: h.From, Path: h.Path, Tried: h.Tried, Boot: h.Boot, RunDir: h.RunDir,
 			Admin: h.Admin, Socket: h.Socket, HTTP: h.HTTP, Address: h.Address, Old: h.Old, Guard: h.Guard, Watch: h.Watch,
-			Signals: h.Signals, Failure: why.Error(), Sessions: h.Sessions, Extra: h.Extra,
+			Deploy: h.Deploy, Group: h.Group, Signals: h.Signals, Failure: why.Error(), Sessions: h.Sessions, Extra: h.Extra,
 		}
 		if h.terminating.Load() {
 			n.Signals = append(n.Signals, int(unix.SIGTERM))
@@ -312,6 +314,7 @@ func (d *daemon) handOver(next *os.File) error {
 	h := &handover{
 		Version: handoverVersion, From: thisVersion(), Path: d.binary, Tried: next.Name(), Boot: d.identity, RunDir: d.config.Node.RunDir,
 		Admin: d.keptListeners.admin, Socket: d.config.Admin.Socket, HTTP: d.keptListeners.http, Address: d.config.Admin.HTTP, Old: int(old.Fd()), Program: int(next.Fd()),
+		Deploy: d.keptListeners.deploy, Group: d.config.Admin.DeployGroup,
 		Extra: 3 * d.supervisor.BuildTime(), // the successor parses the file and the text of the workers, and they build it
 	}
 	if err := h.startGuard(); err != nil {
@@ -332,6 +335,9 @@ func (d *daemon) keepListeners() (err error) {
 	}
 	if d.http != nil {
 		d.keptListeners.http, err = duplicate(d.http)
+	}
+	if d.deploy != nil && err == nil {
+		d.keptListeners.deploy, err = duplicate(d.deploy)
 	}
 	return err
 }
