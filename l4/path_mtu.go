@@ -39,7 +39,7 @@ func (k *kernel) narrow(index uint32, p *bpf.Peer, now uint64) (note string) {
 	case now > path.At+uint64(pathMTUTTL):
 		k.forgetPath(index)
 		return ""
-	case path.MTU >= uint32(p.MTU):
+	case path.MTU > uint32(p.MTU): // they are equal if the kernel has learnt it as well, from a padded heartbeat
 		return ""
 	}
 	p.MTU = uint16(path.MTU)
