@@ -50,7 +50,7 @@ reports why that is not possible.`,
 }
 
 func (c *ctl) rejected() *cobra.Command {
-	return c.coverCluster(&cobra.Command{Use: "rejected [LISTENER]", Short: "List the last malformed requests with client and reason", Args: cobra.MaximumNArgs(1),
+	return c.coverCluster(&cobra.Command{Use: "rejected [LISTENER]", Short: "List the last failed TLS handshakes and malformed requests, with client and cause", Args: cobra.MaximumNArgs(1),
 		RunE: func(cmd *cobra.Command, args []string) error {
 			ctx, cancel := withTimeout(cmd)
 			defer cancel()
@@ -75,8 +75,13 @@ func rejectedTable(all []stats.Rejection) *table {
 		if len(start) > maxShownHead {
 			start = start[:maxShownHead] + "..."
 		}
+		if r.Cause != "" {
+			t.add(r.Client.String(), stamp(r.Time), r.Listener, r.Client, "", r.Cause, r.Error, "", "")
+			continue
+		}
 		t.add(r.Client.String(), stamp(r.Time), r.Listener, r.Client, r.Status, r.Reason, r.Error, start, r.Head)
 	}
+	withColumn(t, 3, "SERVER NAME", all, func(r stats.Rejection) string { return r.ServerName })
 	return withColumn(t, 1, "NODE", all, func(r stats.Rejection) string { return r.Node })
 }
 

@@ -100,7 +100,7 @@ func (c *Client) Crashes(ctx context.Context) (all []stats.Crash, err error) {
 	return all, c.get(ctx, "/v1/crashes", &all)
 }
 
-// Rejected lists the last malformed requests, newest first.
+// Rejected lists the last malformed requests and failed handshakes, newest first.
 func (c *Client) Rejected(ctx context.Context) (all []stats.Rejection, err error) {
 	return all, c.get(ctx, "/v1/rejected", &all)
 }

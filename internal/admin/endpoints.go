@@ -72,7 +72,7 @@ func (a *endpointServer) endpoints() []endpoint {
 		{"GET", "/v1/traffic", everyUser, "Counters per listener, backend, route and host", nil, nil, Traffic{}, read(c.Traffic)},
 		{"GET", "/v1/certificates", everyUser, "Certificates with names and expiry dates", nil, nil, []api.Certificate{}, read(c.Certificates)},
 		{"GET", "/v1/crashes", operator, "The last worker crashes, with cause, output and last requests", nil, nil, []stats.Crash{}, read(c.Crashes)},
-		{"GET", "/v1/rejected", operator, "The last malformed requests, newest first", nil, nil, []stats.Rejection{}, read(c.Rejected)},
+		{"GET", "/v1/rejected", operator, "The last malformed requests and failed handshakes, newest first", nil, nil, []stats.Rejection{}, read(c.Rejected)},
 		{"GET", "/v1/version", everyUser, "Version of the running lbd", nil, nil, Version{}, part(c, func(s Status) Version { return thisVersion(s.Version) })},
 		{"GET", "/v1/events", everyUser, "Events after a sequence number; with Accept: text/event-stream, a stream of new events", []param{{"after", "integer", "sequence number of the last event that the client has"}}, nil, []lb.Event{}, a.events},
 		{"GET", "/v1/cache", everyUser, "Memory, hit ratios and reasons of the HTTP cache", nil, nil, Cache{}, read(c.Cache)},

@@ -33,7 +33,7 @@ type Control interface {
 	ExplainCache(context.Context, ExplainRequest) (CacheExplanation, error)
 	Certificates(context.Context) ([]api.Certificate, error)
 	Crashes(context.Context) ([]stats.Crash, error)      // of workers, newest first
-	Rejected(context.Context) ([]stats.Rejection, error) // the last malformed requests, newest first
+	Rejected(context.Context) ([]stats.Rejection, error) // the last malformed requests and failed handshakes, newest first
 	Explain(context.Context, ExplainRequest) (Explanation, error)
 	Capture(ctx context.Context, o CaptureRequest, to io.Writer) (CaptureResult, error) // writes pcapng
 	Samples() []stats.Sample                                                            // for /metrics

@@ -23,7 +23,7 @@ func (p *Proxy) AcceptDatagrams(index int, listener string, fd int, ids Connecti
 // StopAccept stops accepting on fd and closes it.
 func (p *Proxy) StopAccept(listener string, fd int) { p.server.StopAccept(listener, fd) }
 
-// Rejected returns the last malformed requests, newest first.
+// Rejected returns the last malformed requests and failed handshakes, newest first.
 func (p *Proxy) Rejected() []stats.Rejection { return p.server.Rejected() }
 
 // SetTicketKeys encrypts new session tickets with the first key and accepts tickets of all

@@ -163,13 +163,16 @@ func TestFailedHTTP3HandshakesAreCountedAndKept(t *testing.T) {
 	l := startLabH3(t, labOptions{files: files}, listenerTLS(", client_ca: ca.pem", closedPort(t)))
 	distrusts := l.tlsConfig()
 	distrusts.RootCAs = newAuthority("other").Pool()
-	for reason, config := range map[string]*tls.Config{"certificate": l.tlsConfig(), "alert": distrusts} {
+	for reason, config := range map[string]*tls.Config{"certificate": l.tlsConfig(), "distrusted": distrusts} {
 		quicgo.DialAddr(t.Context(), l.udp, config, &quicgo.Config{HandshakeIdleTimeout: patience})
 		l.await(func() bool {
 			return l.proxy.count("lbd_tls_handshake_failures_total", "listener", "web", "reason", reason) == 1
 		})
 	}
 	l.await(func() bool { return len(l.proxy.Rejected()) == 2 })
+	if got := l.proxy.Rejected()[0].ServerName; got != distrusts.ServerName || got == "" {
+		t.Errorf("the server name is %q", got)
+	}
 }
 
 func TestHTTP3HandshakesWaitForTheirTurnToSign(t *testing.T) {

@@ -513,7 +513,7 @@ func TestTLSHandshakeFailuresAreCounted(t *testing.T) {
 	raw.Close()
 	l.dial().send("GET / HTTP/1.1\r\n\r\n").readAll()
 	l.dial().send("\x16\x03").Close()
-	want := map[string]float64{"alert": 1, "protocol": 1, "client_abort": 1}
+	want := map[string]float64{"distrusted": 1, "not_tls": 1, "client_abort": 1}
 	if !poll.Until(patience, time.Millisecond, func() bool { return cmp.Equal(want, handshakeFailures(l)) }) {
 		t.Fatalf("(-want +got):\n%s", cmp.Diff(want, handshakeFailures(l)))
 	}

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"os"
+	"os/exec"
 	"path/filepath"
 	"syscall"
 	"time"
@@ -27,9 +28,20 @@ func (s *site) faults() []fault {
 			"status", `on edge-2: backend slow/` + backendAt(0) + ` is slow`},
 		{"a full queue", func(ctx context.Context) error { s.visit(ctx, 1, "/narrow", 20); return nil },
 			"status", `on edge-2: pool narrow has a full queue`},
+		{"a client that distrusts the CA", s.distrust, "listener rejected", `edge-2 +tls +10\.88\.0\.100:\d+ +shop\.example .*does not trust the CA`},
 		{"an expired certificate", s.expireCertificate, "status", `on edge-2: certificate .*expired`},
 		{"a full disk", s.fillDisk, "status", `on edge-2: data_dir .*(full disk|no space)`},
 	}
+}
+
+// distrust runs curl, which lacks the CA. Then another host sends more garbage than the list has room for.
+func (s *site) distrust(ctx context.Context) error {
+	const unknownCA = 60 // exit status of curl
+	err := s.visitor.Do(exec.CommandContext(ctx, "curl", "-s", "--noproxy", "*", "--resolve", "shop.example:443:10.88.0.2", "https://shop.example/").Run)
+	if exit, ok := errors.AsType[*exec.ExitError](err); !ok || exit.ExitCode() != unknownCA {
+		return errors.Join(errors.New("curl did not reject the certificate"), err)
+	}
+	return s.servers.Do(exec.CommandContext(ctx, "curl", "-s", "--noproxy", "*", "http://10.88.0.2:443/[1-300]").Run)
 }
 
 // expireCertificate returns when a certificate that was valid at its installation has expired.

@@ -345,6 +345,7 @@ func (t *ticketKeys) configFor(domain [32]byte) *tls.Config {
 	}
 	b := &tls.Config{GetConfigForClient: func(h *tls.ClientHelloInfo) (*tls.Config, error) {
 		w := h.Conn.(*tlsconn.Wire)
+		w.NoteServerName(h.ServerName)
 		s := serverOf(w)
 		if c := s.challenges.configFor(h); c != nil {
 			return c, nil

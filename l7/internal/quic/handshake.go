@@ -2,10 +2,12 @@ package quic
 
 import (
 	"context"
+	"crypto/tls"
 	"errors"
 	"net"
 	"net/netip"
 	"sync"
+	"sync/atomic"
 
 	quicgo "github.com/quic-go/quic-go"
 
@@ -63,6 +65,22 @@ func (s *Socket) configFor(client *quicgo.ClientInfo) (*quicgo.Config, error) {
 	return c, nil
 }
 
+// Failure describes a handshake that TLS has ended.
+type Failure struct {
+	Peer       netip.AddrPort
+	ServerName string // see NoteServerName
+	Alert      uint8
+	Remote     bool // the client sent the alert
+	Err        error
+}
+
+// NoteServerName keeps the name in a ClientHello for the Failure of its handshake.
+func NoteServerName(hello *tls.ClientHelloInfo) {
+	if h, ok := hello.Context().Value(handshakeKey{}).(*handshake); ok {
+		h.serverName.Store(hello.ServerName)
+	}
+}
+
 var errRefused = errors.New("connection refused")
 
 // begin implements quicgo.Transport.ConnContext: a handshake begins.
@@ -81,7 +99,8 @@ func (s *Socket) begin(ctx context.Context, client *quicgo.ClientInfo) (context.
 	h.stopWatch = context.AfterFunc(ctx, func() {
 		err := context.Cause(ctx)
 		if e, ok := errors.AsType[*quicgo.TransportError](err); ok && e.ErrorCode.IsCryptoError() {
-			s.options.Failed(addrPort(client.RemoteAddr), e.Remote, err)
+			name, _ := h.serverName.Load().(string)
+			s.options.Failed(Failure{addrPort(client.RemoteAddr), name, uint8(e.ErrorCode), e.Remote, err})
 		}
 		s.endHandshake(h, resultOf(err))
 	})
@@ -104,10 +123,11 @@ func (s *Socket) endHandshake(h *handshake, r Result) {
 
 // handshake is an unfinished handshake.
 type handshake struct {
-	client    netip.Addr  // invalid: the address may be forged
-	stopWatch func() bool // false: the handshake was counted as a failure
-	network   netip.Addr  // client after the handshake
-	unread    *unread
+	serverName atomic.Value // string
+	client     netip.Addr   // invalid: the address may be forged
+	stopWatch  func() bool  // false: the handshake was counted as a failure
+	network    netip.Addr   // client after the handshake
+	unread     *unread
 }
 
 type handshakeKey struct{}

@@ -28,7 +28,7 @@ func serveTest(t *testing.T, count func(Result)) (s *Socket) {
 		Loop: directLoop{}, Accepted: func(*Conn) {}, Count: count, Steered: true, Handshake: time.Minute,
 		Admit:    func(peer netip.AddrPort) Policy { return Policy{Client: peer.Addr()} },
 		NewID:    func(uint16) (id [IDLength]byte) { rand.Read(id[:]); return id },
-		SocketOf: socketByDigit, Forwarded: func(bool) {}, Failed: func(netip.AddrPort, bool, error) {},
+		SocketOf: socketByDigit, Forwarded: func(bool) {}, Failed: func(Failure) {},
 	}
 	listenUDP(t, "127.0.0.1:0").raw.Control(func(fd uintptr) { s = must(Serve(int(fd), o)) })
 	t.Cleanup(s.Close)

@@ -41,8 +41,8 @@ type Options struct {
 	Accepted func(*Conn)
 	// Count reports the result of each attempt to connect.
 	Count func(Result)
-	// Failed reports a handshake that TLS has ended. remote: the client sent the alert.
-	Failed func(peer netip.AddrPort, remote bool, err error)
+	// Failed reports a handshake that TLS has ended.
+	Failed func(Failure)
 
 	Handshake time.Duration // limit for the handshake
 	Idle      time.Duration // connections without packets for this time end

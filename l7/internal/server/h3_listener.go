@@ -111,7 +111,8 @@ func (a *listenerH3) Expired(*loop.Timer) {
 var errListenerGone = errors.New("the listener no longer exists")
 
 // configFor returns the TLS configuration for a handshake.
-func (a *listenerH3) configFor(*tls.ClientHelloInfo) (*tls.Config, error) {
+func (a *listenerH3) configFor(hello *tls.ClientHelloInfo) (*tls.Config, error) {
+	quic.NoteServerName(hello)
 	p := a.thread.Server
 	l := p.View.Load().Listeners[a.openedFor]
 	if l == nil || l.Secure == nil {
@@ -143,13 +144,12 @@ func (a *listenerH3) countHandshake(r quic.Result) {
 }
 
 // handshakeFailed records a failure of TLS, as for TCP.
-func (a *listenerH3) handshakeFailed(peer netip.AddrPort, remote bool, err error) {
-	why := failureReason(err)
-	if remote {
-		why = "alert"
+func (a *listenerH3) handshakeFailed(f quic.Failure) {
+	if f.Remote {
+		f.Err = tlsconn.RemoteAlert(f.Alert)
 	}
-	c := newClient(&ListenerInfo{Listener: a.openedFor}, peer, connectionUses{})
-	a.thread.Loop.Post(func() { a.thread.handshakeFailed(c, why, err) })
+	c := newClient(&ListenerInfo{Listener: a.openedFor}, f.Peer, connectionUses{})
+	a.thread.Loop.Post(func() { a.thread.handshakeFailed(c, f.ServerName, failureReason(f.Err), f.Err) })
 }
 
 func (a *listenerH3) countForwarded(sent bool) {
@@ -189,7 +189,7 @@ func (a *listenerH3) accepted(conn *quic.Conn) {
 	c.security = tlsconn.SecurityOf(conn.TLS())
 	if err := t.admitsAfterHandshake(c); err != nil {
 		conn.Refuse()
-		t.handshakeFailed(c, failureReason(err), err)
+		t.handshakeFailed(c, c.security.ServerName, failureReason(err), err)
 		c.closed()
 		return
 	}

@@ -12,12 +12,11 @@ import (
 	"github.com/cirque-lb/lb/l7/internal/httpfield"
 )
 
-// malformedRequests has the last malformed requests of a thread. They show operators what is
-// wrong with such requests, which a counter does not.
+// malformedRequests has the last malformed requests and failed handshakes of a thread. They show operators what is
+// wrong with them, which a counter does not.
 type malformedRequests struct {
-	mu    sync.Mutex // guards the fields below
-	ring  [MaxMalformed]stats.Rejection
-	count uint64 // of all malformed requests
+	mu   sync.Mutex        // guards kept
+	kept []stats.Rejection // oldest first
 }
 
 const (
@@ -47,8 +46,36 @@ func (t *Thread) recordMalformed(r *l7.Request, head []byte, e *l7.Error) {
 func (s *malformedRequests) add(r stats.Rejection) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	s.ring[s.count%MaxMalformed] = r
-	s.count++
+	if s.kept = append(s.kept, r); len(s.kept) > MaxMalformed {
+		i := mostRepeated(s.kept)
+		s.kept = slices.Delete(s.kept, i, i+1)
+	}
+}
+
+// mostRepeated returns the oldest entry of the most frequent kind. Among equals it prefers the client network with the
+// most entries. So a flood replaces only its own entries.
+func mostRepeated(all []stats.Rejection) (index int) {
+	kinds := make([]rejectionKind, 0, MaxMalformed+1)
+	for i := range all {
+		kinds = append(kinds, kindOf(&all[i]))
+	}
+	most := 0
+	for i, kind := range kinds {
+		score := 0
+		for _, later := range kinds[i:] {
+			if later.network != kind.network {
+				continue
+			}
+			score++
+			if later == kind {
+				score += len(kinds)
+			}
+		}
+		if score > most {
+			index, most = i, score
+		}
+	}
+	return index
 }
 
 // hideSecrets replaces the values of credentials and cookies by asterisks, in place.
@@ -87,7 +114,7 @@ func (srv *Server) Rejected() []stats.Rejection {
 	for _, t := range srv.Threads {
 		s := &t.malformed
 		s.mu.Lock()
-		for _, r := range s.ring[:min(s.count, MaxMalformed)] {
+		for _, r := range s.kept {
 			r.Head = bytes.Clone(r.Head)
 			all = append(all, r)
 		}

@@ -105,7 +105,7 @@ func (p *postgresConn) Received(b []byte) {
 		p.received, p.declinedGSS = nil, true
 		p.reply('N')
 	default:
-		p.thread.handshakeFailed(p.client, "protocol", errPostgresPlain)
+		p.thread.handshakeFailed(p.client, "", "not_tls", errPostgresPlain)
 		p.plain.Write([]byte(tlsRequired))
 		p.finish()
 	}
@@ -175,7 +175,7 @@ func (p *postgresConn) candidates() (all []*engine.Backend) {
 func (p *postgresConn) Ended(err error) {
 	switch {
 	case p.cancels == nil && p.secure == nil:
-		p.thread.handshakeFailed(p.client, "client_abort", err)
+		p.thread.handshakeFailed(p.client, "", "client_abort", err)
 		p.ForceClose()
 	case p.cancels == nil:
 		p.ForceClose()
@@ -187,7 +187,7 @@ func (p *postgresConn) Ended(err error) {
 // Expired implements loop.Expirer: the client or a backend takes too long.
 func (p *postgresConn) Expired(*loop.Timer) {
 	if p.cancels == nil {
-		p.thread.handshakeFailed(p.client, string(lb.ClientTimeout), errors.New("the client of PostgreSQL sent no complete message"))
+		p.thread.handshakeFailed(p.client, "", string(lb.ClientTimeout), errors.New("the client of PostgreSQL sent no complete message"))
 	}
 	p.finish()
 }

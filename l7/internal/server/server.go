@@ -34,6 +34,7 @@ type Server struct {
 	Unread            quic.Budget  // input of HTTP/3
 	alternatives      alternatives
 	socketsH3         atomic.Int32
+	failureLog        failureLog
 	imported          atomic.Uint64
 	inTransit         atomic.Int64 // exported sockets whose transfer has no result yet
 	bytesInTransit    atomic.Int64 // the estimated size of their state

@@ -3,14 +3,9 @@ package server
 import (
 	"crypto/tls"
 	"errors"
-	"net"
 	"net/netip"
-	"strings"
-
-	"golang.org/x/sys/unix"
 
 	"github.com/cirque-lb/lb"
-	"github.com/cirque-lb/lb/internal/stats"
 	"github.com/cirque-lb/lb/l7/fairshare"
 	"github.com/cirque-lb/lb/l7/internal/certs"
 	"github.com/cirque-lb/lb/l7/internal/engine"
@@ -80,43 +75,13 @@ func (s *HandshakeConn) handshakeDone(err error) {
 // alert.
 func (s *HandshakeConn) fail(err error) {
 	s.unregister()
-	s.thread.handshakeFailed(s.client, failureReason(err), err)
+	s.thread.handshakeFailed(s.client, s.Transport.RequestedName(), failureReason(err), err)
 	var header tls.RecordHeaderError
 	if errors.As(err, &header) && header.Conn != nil && s.hasRoutes && looksLikeHTTP(header.RecordHeader) {
 		s.Raw.Write([]byte("HTTP/1.0 400 Bad Request\r\nContent-Type: text/plain\r\nConnection: close\r\n\r\nThis port requires HTTPS.\n"))
 	}
 	s.Transport.Finish()
 	s.client.closed()
-}
-
-// handshakeFailed counts a failed handshake, and keeps it for operators unless the client left.
-func (t *Thread) handshakeFailed(c *Client, why string, err error) {
-	t.Tally.Event("lbd_tls_handshake_failures_total", "listener", c.Listener, "reason", why)
-	if why != "client_abort" {
-		t.malformed.add(stats.Rejection{Time: t.Loop.Time(), Listener: strings.Clone(c.Listener), Client: c.peer(),
-			Version: "TLS", Reason: lb.TLSHandshake, Error: err.Error()})
-	}
-}
-
-// failureReason returns the metric label for an error of a handshake.
-func failureReason(err error) string {
-	var certificate *tls.CertificateVerificationError
-	var alert *net.OpError
-	switch {
-	case errors.Is(err, tlsconn.ErrTruncated), errors.Is(err, unix.ECONNRESET):
-		return "client_abort"
-	case errors.Is(err, tlsconn.ErrTooManyHandshakes):
-		return string(lb.Overload)
-	case errors.As(err, &certificate), strings.Contains(err.Error(), "didn't provide a certificate"): // the error has no type
-		return "certificate"
-	case errors.Is(err, certs.ErrRevoked), errors.Is(err, certs.ErrNoCertificate), errors.Is(err, certs.ErrNoCA):
-		return "certificate"
-	case strings.Contains(err.Error(), "no certificates configured"): // strict_sni; the error is not exported
-		return "server_name"
-	case errors.As(err, &alert) && alert.Op == "remote error":
-		return "alert" // the client rejected the handshake
-	}
-	return "protocol"
 }
 
 func looksLikeHTTP(header [5]byte) bool {
@@ -136,9 +101,11 @@ func (s *HandshakeConn) unregister() {
 
 // Expired implements loop.Expirer: the handshake takes too long.
 func (s *HandshakeConn) Expired(*loop.Timer) {
-	s.thread.Tally.Event("lbd_tls_handshake_failures_total", "listener", s.client.Listener, "reason", string(lb.ClientTimeout))
+	s.thread.handshakeFailed(s.client, s.Transport.RequestedName(), string(lb.ClientTimeout), errSlowHandshake)
 	s.ForceClose()
 }
+
+var errSlowHandshake = errors.New("the client did not complete the handshake in time")
 
 func (s *HandshakeConn) Drain() {} // the first response closes the connection
 

@@ -83,7 +83,7 @@ func (t *Thread) serveHello(fd int, c *Client, l *engine.Listener, h clientHello
 		t.serveTLS(fd, c, l, h.received)
 	case h.err != nil:
 		unix.Close(fd)
-		t.handshakeFailed(c, "protocol", h.err)
+		t.handshakeFailed(c, "", "protocol", h.err)
 		c.closed()
 	default:
 		_, _ = unix.Write(fd, unrecognizedName)
@@ -114,7 +114,7 @@ func (h *helloConn) Ended(err error) { h.fail("client_abort", err) }
 func (h *helloConn) Expired(*loop.Timer) { h.fail(string(lb.ClientTimeout), certs.ErrShortHello) }
 
 func (h *helloConn) fail(why string, err error) {
-	h.thread.handshakeFailed(h.client, why, err)
+	h.thread.handshakeFailed(h.client, "", why, err)
 	h.ForceClose()
 }
 

@@ -136,6 +136,9 @@ func (c *Conn) handshake() {
 		err = c.conn.Handshake()
 	}
 	c.Wire.ReleaseSlot()
+	if err != nil {
+		err = c.Wire.trueCause(err)
+	}
 	c.loop.Post(func() { c.handshakeDone(err) })
 }
 

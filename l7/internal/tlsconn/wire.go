@@ -30,6 +30,9 @@ type Wire struct {
 	fallback tlsrecord.Fallback
 	muted    bool // the record layer has taken over: a write would repeat one of its nonces, and is dropped
 
+	lastRead   [alertLength]byte // by the handshake, see trueCause
+	serverName string            // guarded by Mu
+
 	open     bool   // the handshake is over: only the loop uses wire
 	gather   bool   // writes wait for flush
 	Input    []byte // received bytes in memory that the Wire owns
@@ -113,6 +116,7 @@ func (w *Wire) readHandshake(p []byte) (int, error) {
 	if w.capture != nil {
 		n = w.capture.Received(p[:n])
 	}
+	w.noteRead(p[:n])
 	w.Input = w.Input[n:]
 	if len(w.Input) == 0 {
 		w.Input = nil

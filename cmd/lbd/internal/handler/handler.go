@@ -134,7 +134,7 @@ func (c adminHandler) RenewCertificate(ctx context.Context, o admin.CertificateR
 	return nil
 }
 
-// Rejected lists the last malformed requests, newest first.
+// Rejected lists the last malformed requests and failed handshakes, newest first.
 func (c adminHandler) Rejected(context.Context) ([]stats.Rejection, error) {
 	return append([]stats.Rejection{}, c.parts.Workers.Rejected()...), nil
 }

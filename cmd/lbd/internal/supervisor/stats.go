@@ -108,7 +108,7 @@ func addNew(node *stats.Breakdown, last, report stats.Breakdown) stats.Breakdown
 	return report
 }
 
-// Rejected returns the last malformed requests of all workers, newest first. Workers that do
+// Rejected returns the last malformed requests and failed handshakes of all workers, newest first. Workers that do
 // not respond are skipped.
 func (sv *Supervisor) Rejected() []stats.Rejection {
 	var mu sync.Mutex // guards all

@@ -53,7 +53,7 @@ type Server interface {
 	Flush()                      // is called once, after the drain
 	LastIterations() []time.Time // of each event loop
 	Stats() stats.Stats
-	Rejected() []stats.Rejection // the last malformed requests
+	Rejected() []stats.Rejection // the last malformed requests and failed handshakes
 	CertificateRequests() []stats.CertificateRequest
 	Served(id lb.BackendID, within time.Duration) bool
 	PurgeCache(context.Context, api.CachePurge) error

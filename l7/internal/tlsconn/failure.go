@@ -1,0 +1,65 @@
+package tlsconn
+
+import (
+	"crypto/tls"
+	"errors"
+	"net"
+)
+
+// In TLS 1.3, OpenSSL rejects the certificate of a server by an alert that is not encrypted. crypto/tls decrypts that record, and
+// reports "bad record MAC" (findings/go-hides-the-alerts-of-openssl.sh). So Wire keeps the last bytes of a handshake.
+
+const (
+	alertRecord = 21
+	fatalAlert  = 2
+	alertLength = recordPrefix + 2 // of a record that is not encrypted
+
+	badRecordMAC tls.AlertError = 20
+)
+
+// noteRead appends the bytes that the handshake has read to lastRead.
+func (w *Wire) noteRead(p []byte) {
+	p = p[max(0, len(p)-alertLength):]
+	copy(w.lastRead[copy(w.lastRead[:], w.lastRead[len(p):]):], p)
+}
+
+// trueCause returns the error of a handshake. It wraps a tls.AlertError if the peer has sent an alert.
+func (w *Wire) trueCause(err error) error {
+	e, ok := errors.AsType[*net.OpError](err)
+	if !ok || e.Err == nil {
+		return err
+	}
+	last := w.lastRead
+	if e.Op == "local error" && e.Err.Error() == badRecordMAC.Error() &&
+		last[0] == alertRecord && last[3] == 0 && last[4] == 2 && last[5] == fatalAlert {
+		return RemoteAlert(last[6])
+	}
+	for code := 0; e.Op == "remote error" && code < 256; code++ {
+		if tls.AlertError(code).Error() == e.Err.Error() { // the type of e.Err is not exported
+			return RemoteAlert(uint8(code))
+		}
+	}
+	return err
+}
+
+// RemoteAlert returns the error for an alert of the peer.
+func RemoteAlert(code uint8) error {
+	return &net.OpError{Op: "remote error", Err: tls.AlertError(code)}
+}
+
+// NoteServerName keeps the name in a ClientHello. crypto/tls reports it only after it has accepted version and cipher.
+func (w *Wire) NoteServerName(name string) {
+	w.Mu.Lock()
+	defer w.Mu.Unlock()
+	w.serverName = name
+}
+
+// RequestedName returns the server name of a client whose handshake has failed, or "".
+func (c *Conn) RequestedName() string {
+	if c.Wire == nil {
+		return c.State().ServerName
+	}
+	c.Wire.Mu.Lock()
+	defer c.Wire.Mu.Unlock()
+	return c.Wire.serverName
+}
