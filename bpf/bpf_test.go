@@ -65,7 +65,7 @@ func TestGoAndCAgreeOnTheMaps(t *testing.T) {
 		{"vip", VIP{}}, {"vip_entry", VIPEntry{}}, {"vip_bucket", [VIPBucket]VIPEntry{}}, {"bind_key", BindKey{}}, {"bind", Bind{}}, {"clock", Clock{}},
 		{"service", Service{}}, {"backend", Backend{}}, {"traffic", Traffic{}}, {"source_key", SourceKey{}}, {"source", Source{}}, {"limits", Limits{}},
 		{"filter", Filter{}}, {"quic_settings", QUICSettings{}}, {"path_mtu", PathMTU{}}, {"view_mismatch", ViewMismatch{}}, {"allowance", Allowance{}},
-		{"host", Host{}}, {"order", Order{}}, {"query", Query{}}, {"agent", Agent{}}, {"flow_bucket", [FlowWays]FlowEntry{}},
+		{"flow", Flow{}}, {"host", Host{}}, {"order", Order{}}, {"query", Query{}}, {"agent", Agent{}}, {"flow_bucket", [FlowWays]FlowEntry{}},
 		{"handshakes", Handshakes{}}, {"link", Link{}}, {"neighbour", Neighbour{}}, {"neighbour_reply", NeighbourReply{}},
 	} {
 		var s *btf.Struct

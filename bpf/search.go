@@ -20,17 +20,6 @@ func NewFlowEntry(key uint64, backend, now uint32) FlowEntry {
 	return FlowEntry(key>>39<<39 | uint64(now&0xffffff)<<15 | 0x4000 | uint64(backend))
 }
 
-// Backend returns the number of the backend if the entry has this key, or else 0.
-func (e FlowEntry) Backend(key uint64) uint32 {
-	if (uint64(e)^key)>>39 != 0 {
-		return 0
-	}
-	return uint32(e & 0x3fff)
-}
-
-// Idle returns the FlowTicks from its last use to a FlowTime.
-func (e FlowEntry) Idle(now uint32) uint32 { return (now - uint32(e>>15)) & 0xffffff }
-
 // OrderLength bounds the backends that a search asks.
 const OrderLength = 2042
 

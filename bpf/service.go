@@ -86,6 +86,16 @@ type Backend struct {
 	Life       uint16
 }
 
+// Flow describes a packet of a service. The values of the map scratch begin with it.
+type Flow struct {
+	Src, Dst Address
+	Hash     uint64
+	Place    uint64 // the hash that selects its place in the ring
+	_        uint64
+	Service  uint32
+	_        [20]byte
+}
+
 // Traffic is the traffic to a backend.
 type Traffic struct {
 	Packets, Bytes uint64

@@ -3,6 +3,7 @@ package l4
 import (
 	"crypto/hmac"
 	"crypto/sha256"
+	"encoding/binary"
 	"errors"
 	"maps"
 	"math/rand/v2"
@@ -12,7 +13,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/cirque-lb/lb"
-	"github.com/cirque-lb/lb/internal/steering"
+	"github.com/cirque-lb/lb/bpf"
 )
 
 // Heartbeats cannot tell a partition from a crash. But the segments of a peer's connections arrive at this node only
@@ -77,13 +78,22 @@ func (d *Datapath) sendBeacons() {
 	for range count {
 		const firstPort = 1024
 		to := netip.AddrPortFrom(vips[rand.N(len(vips))], firstPort+rand.N[uint16](1<<16-firstPort))
-		if d.Explain(steering.Tuple{Protocol: lb.UDP, Src: to, Dst: to}).VIP != nil {
+		if d.servesUDP(to) {
 			continue // a backend would get it
 		}
 		for _, l := range links {
 			d.beacons.send(token, to, l.Attrs().Index)
 		}
 	}
+}
+
+func (d *Datapath) servesUDP(at netip.AddrPort) bool {
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	_, vip := d.applied.vipAt(at.Addr())
+	return slices.ContainsFunc(vip.Port[:vip.Ports], func(s bpf.Served) bool {
+		return lb.Protocol(s.Protocol) == lb.UDP && at.Port()-binary.BigEndian.Uint16(s.Port[:]) <= s.More
+	})
 }
 
 // beaconSockets has a UDP socket for each IP version, or -1 if the host lacks that version.

@@ -78,8 +78,7 @@ func TestNothingMovesWhenAllDaemonsRestart(t *testing.T) {
 	}
 	owner := func(c *conn) string {
 		to := netip.MustParseAddrPort(c.RemoteAddr().String())
-		e := a.datapath.Explain(steering.Tuple{Protocol: lb.TCP, Src: netip.MustParseAddrPort(c.LocalAddr().String()), Dst: to})
-		return e.Chain[0].Name
+		return l4.OwnerOf(a.datapath, steering.Tuple{Protocol: lb.TCP, Src: netip.MustParseAddrPort(c.LocalAddr().String()), Dst: to})
 	}
 	programs := map[*node]uint32{}
 	for _, n := range s.nodes {
@@ -122,9 +121,9 @@ func TestALocalClientIsServedByItsOwnNode(t *testing.T) {
 		got := make([]byte, 64)
 		n, err := c.Read(got)
 		s.check(err)
-		e := a.datapath.Explain(steering.Tuple{Protocol: lb.TCP, Src: netip.MustParseAddrPort(c.LocalAddr().String()), Dst: vip4})
-		if e.Chain[0].Name != "edge-2" {
-			t.Errorf("the row is %s's", e.Chain[0].Name)
+		owner := l4.OwnerOf(a.datapath, steering.Tuple{Protocol: lb.TCP, Src: netip.MustParseAddrPort(c.LocalAddr().String()), Dst: vip4})
+		if owner != "edge-2" {
+			t.Errorf("the row is %s's", owner)
 		}
 		if who := string(got[:n-1]); who != "edge-1/0" && who != "edge-1/1" {
 			t.Errorf("answered by %s", who)

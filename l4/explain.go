@@ -1,138 +1,190 @@
 package l4
 
 import (
+	"errors"
 	"fmt"
 	"net/netip"
 	"slices"
 
+	"github.com/cirque-lb/lb"
 	"github.com/cirque-lb/lb/bpf"
 	"github.com/cirque-lb/lb/internal/steering"
 )
 
-// Explain returns the decisions that the programs take for a flow, as of the last Apply.
-func (d *Datapath) Explain(t steering.Tuple) Explanation {
+// Explain runs the programs on the first packet of a flow, and describes their decisions. It sends nothing, and changes
+// no map of the node. The first call in a minute loads the programs again, which takes about 0.5 s.
+func (d *Datapath) Explain(t steering.Tuple) (e Explanation, err error) {
+	e = Explanation{Tuple: t, Row: -1, Slot: -1}
+	if t.Src.Addr().Is4() != t.Dst.Addr().Is4() {
+		return e, fmt.Errorf("%s and %s have different IP versions", t.Src.Addr(), t.Dst.Addr())
+	}
+	d.sandbox.mu.Lock()
+	defer d.sandbox.mu.Unlock()
+	s, err := d.sandbox.open(d.kernel)
+	if err != nil {
+		return e, err
+	}
 	d.mu.Lock()
 	defer d.mu.Unlock()
-	e := Explanation{Tuple: t, Row: -1, Slot: -1}
-	hash := flowHash(d.steering.Seed, t)
-	if e.explainService(d, hash) {
-		return e
+	e.Blocked = blockOf(d.steering.Sources, t.Src.Addr())
+	if s != nil && s.SteerPacket != nil {
+		err = e.explainPacket(d, s)
 	}
-	e.explainVIP(d.steering.VIPs)
-	if e.VIP != nil {
-		e.Row = rowOf(rowHash(d.steering, t))
-		if takesFragments(d.steering, t.Dst.Addr()) {
-			e.because("the VIP accepts fragments, so its rows do not depend on ports: all flows of %s use the same row", t.Src.Addr())
-		}
-		e.explainChain(d)
-		e.explainHolders(d)
-		if slices.Contains(d.steering.QUIC, *e.VIP) {
-			e.because("the row applies to the first packets of a QUIC connection; its connection IDs select the node and the socket of the others")
-			return e
-		}
+	if err != nil || e.Dropped || e.Service != "" || e.Node != "" {
+		return e, err
 	}
-	if e.VIP == nil || len(e.Chain) == 0 || e.Chain[0].Self {
-		e.explainSlot(d, hash)
-	}
-	return e
+	err = e.explainSlot(d, s)
+	return e, err
 }
 
 func (e *Explanation) because(format string, a ...any) {
 	e.Why = append(e.Why, fmt.Sprintf(format, a...))
 }
 
-func (e *Explanation) explainVIP(vips []steering.VIP) {
-	dst := e.Tuple.Dst
-	known := false
-	for _, port := range []uint16{dst.Port(), 0} {
-		for _, v := range vips {
-			if v.Addr.Unmap() != dst.Addr().Unmap() {
-				continue
-			}
-			known = true
-			if e.VIP == nil && v.Port == port && v.Protocol == e.Tuple.Protocol {
-				e.VIP = &v
-			}
+// blockOf returns the longest prefix that contains a client, if it blocks.
+func blockOf(sources []steering.SteeredSource, client netip.Addr) (block netip.Prefix) {
+	longest := -1
+	for _, s := range sources {
+		switch bits := s.Prefix.Bits(); {
+		case bits < longest || !s.Prefix.Contains(client):
+		case s.Exempt:
+			block, longest = netip.Prefix{}, bits
+		case s.Blocked && bits > longest:
+			block, longest = s.Prefix, bits
 		}
 	}
-	switch {
-	case e.VIP != nil:
-		e.because("%s is a VIP", *e.VIP)
-	case known:
-		e.because("%s is the address of a VIP, but port %d/%s is not served: the kernel replies", dst.Addr(), dst.Port(), e.Tuple.Protocol)
-	default:
+	return block
+}
+
+// explainPacket runs the XDP program. That program only steers the packets of NAT services, but nat.c selects their backends
+// from the same rings. So the first run has these services as direct ones. It has no rings, and only finds the service.
+func (e *Explanation) explainPacket(d *Datapath, s *sandbox) error {
+	number, vip := d.applied.vipAt(e.Tuple.Dst.Addr())
+	direct := vip
+	for i := range direct.Port {
+		direct.Port[i].Flags &^= bpf.ServedNAT
+	}
+	if err := errors.Join(s.forget(), s.Vips.Put(number, direct)); err != nil {
+		return err
+	}
+	o, err := s.run(e.Tuple, tcpSYN)
+	if err != nil {
+		return err
+	}
+	if o.flow.Service != 0 {
+		isNAT, err := e.explainService(d, s, o.flow)
+		if err != nil || !isNAT {
+			return err
+		}
+		if err := s.Vips.Put(number, vip); err != nil {
+			return err
+		}
+		if o, err = s.run(e.Tuple, tcpSYN); err != nil {
+			return err
+		}
+	}
+	e.explainSteering(d, o)
+	return nil
+}
+
+// explainService finds the backend of a flow that the program has assigned to a service.
+func (e *Explanation) explainService(d *Datapath, s *sandbox, f bpf.Flow) (isNAT bool, err error) {
+	numbers := numbersOf(d.applied)
+	i := slices.IndexFunc(d.steering.Services, func(s steering.SteeredService) bool { return numbers[unmappedVIP(s.VIP)] == f.Service })
+	if i < 0 {
+		return false, errors.New("the maps have a service that the node has not applied yet; try again")
+	}
+	service := d.steering.Services[i]
+	e.VIP, e.Service, e.Row = service.VIP.Through(service.LastPort), service.Name, rowOf(f.Place)
+	e.because("%s is service %s: packets go to its backends by %s", e.VIP, e.Service, service.Forward)
+	if service.IsNAT() && e.explainNAT(d) {
+		return true, nil
+	}
+	if err := s.copyService(f.Service); err != nil {
+		return false, err
+	}
+	backendOf := func(flags byte) (b backend) {
+		o, failed := s.run(e.Tuple, flags)
+		e.Reason, e.Dropped = lb.Reason(o.Name), o.Verdict == "drop"
+		b, unread := s.receiver(d.applied.backends, f.Service)
+		err = errors.Join(err, failed, unread)
+		return b
+	}
+	open, first := backendOf(tcpACK), backendOf(tcpSYN) // in this order, because a SYN removes an entry of the flow table
+	if first.service != 0 {
+		e.Backend, e.BackendPort = first.address.Addr(), first.port
+	}
+	if ring := d.applied.rings[f.Service]; ring != nil && ring[e.Row]&0xffff != 0 {
+		b := d.applied.backends[uint32(ring[e.Row]&0xffff)]
+		if e.because("position %d of the ring belongs to %s", e.Row, nameOf(b.address.Addr(), b.port)); b != first && first.service != 0 {
+			e.because("the flow table of this node keeps the client on %s", e.BackendName())
+		}
+	}
+	if open != first && open.service != 0 {
+		e.because("an open connection with these ports stays on %s", nameOf(open.address.Addr(), open.port))
+	}
+	return service.IsNAT() && !e.Dropped, err
+}
+
+// explainSteering describes the result for a packet that no direct service has got.
+func (e *Explanation) explainSteering(d *Datapath, o runResult) {
+	e.Reason, e.Dropped = lb.Reason(o.Name), o.Verdict == "drop"
+	switch dst := e.Tuple.Dst; e.Reason {
+	case lb.XDPNotVIP:
 		e.because("%s is not a VIP: packets pass unchanged", dst.Addr())
+		return
+	case lb.XDPNoPort:
+		e.because("%s is the address of a VIP, but port %d/%s is not served: the kernel replies", dst.Addr(), dst.Port(), e.Tuple.Protocol)
+		return
+	}
+	if e.Dropped {
+		e.because("the XDP program drops the packet (%s)", e.Reason)
+		return
+	}
+	if e.Service == "" {
+		e.VIP = steering.VIP{Addr: e.Tuple.Dst.Addr(), Port: e.Tuple.Dst.Port(), Protocol: e.Tuple.Protocol}.String()
+	}
+	e.Row, e.Chain = rowOf(rowHash(d.steering, e.Tuple)), []string{d.steering.Self}
+	if len(d.steering.Epochs) > 0 {
+		e.Chain = nil
+		for _, owner := range d.derived.chains[e.Row] {
+			if owner >= 0 {
+				e.Chain = append(e.Chain, d.derived.members[owner].Name)
+			}
+		}
+		if i := slices.IndexFunc(d.derived.members, func(m steering.Member) bool { return m.Address.Unmap() == o.to }); i >= 0 && o.to != e.Tuple.Dst.Addr() {
+			e.Node = d.derived.members[i].Name
+		}
+		e.explainHolders(d)
+	}
+	if e.Node == "" {
+		e.because("the XDP program passes the packet to this node (%s)", e.Reason)
+	} else {
+		e.because("the XDP program sends the packet to %s (%s)", e.Node, e.Reason)
 	}
 }
 
-func (e *Explanation) explainChain(d *Datapath) {
-	if len(d.steering.Epochs) == 0 {
-		e.Chain = []Hop{{Name: d.steering.Self, Address: d.options.Address, Self: true}}
-		e.because("there is no epoch, so this node owns every row")
-		return
-	}
-	chain := d.derived.chains[e.Row]
-	if m, withdrawn := d.planner.failoverOwner(d.steering, e.VIP, e.Row); withdrawn {
-		e.because("the listener drains on this node, so new connections go to %s", m.Name)
-	}
-	for i, owner := range chain {
-		if owner < 0 {
-			continue
-		}
-		m := d.derived.members[owner]
-		hop := Hop{Name: m.Name, Address: m.Address, Self: m.Name == d.steering.Self}
-		e.Chain = append(e.Chain, hop)
-		if i == 0 {
-			e.because("row %d belongs to %s", e.Row, hop.Name)
-		} else {
-			e.because("%[2]s owned row %[1]d before: it receives packets of connections that the current owner does not have", e.Row, hop.Name)
-		}
-	}
-	if chain[0] < 0 {
-		e.because("row %d accepts no new connections, because every node has weight 0", e.Row)
-	}
-}
-
-// explainSlot repeats the decisions of bpf/socket.c.
-func (e *Explanation) explainSlot(d *Datapath, hash uint64) {
-	if leavesSlotsToQueues(d.steering) {
-		e.because("if a listener is bound to %s, the receive queue of a new connection selects its slot", e.Tuple.Dst)
-		return
-	}
-	bind, value, ok := d.bindOf(e.Tuple.Dst)
-	if !ok {
-		e.because("no listener of lbd is bound to %s on this node: the kernel handles the packet", e.Tuple.Dst)
-		return
-	}
-	e.Bind = &bind
-	index := uint32(value.Slot[slotOf(hash, int(value.Live))])
-	for _, b := range d.steering.Binds {
-		if bindKey(b.Bind) != bindKey(bind) {
-			continue
-		}
-		e.Slot = slices.IndexFunc(b.Sockets, func(fd int) bool {
-			cookie, err := d.planner.cookie(fd)
-			return fd >= 0 && err == nil && cookie == d.applied.slots[index]
-		})
-	}
-	if !d.report.Sockets.Steered {
-		e.Slot = -1
+// explainSlot runs the sk_lookup program. s may be nil.
+func (e *Explanation) explainSlot(d *Datapath, s *sandbox) error {
+	if s == nil || !d.report.Sockets.Steered {
 		e.because("sk_lookup is off: the kernel selects the listening socket by its own hash")
-		return
+		return nil
 	}
-	e.because("a new connection to %s goes to slot %d, one of %d ready slots", bind, e.Slot, value.Live)
-}
-
-func (d *Datapath) bindOf(dst netip.AddrPort) (netip.AddrPort, bpf.Bind, bool) {
-	addresses := []netip.Addr{dst.Addr()}
-	if dst.Addr().Unmap().Is4() {
-		addresses = append(addresses, netip.IPv4Unspecified())
+	cookie, passes, err := s.selectSocket(e.Tuple)
+	if err != nil {
+		return err
 	}
-	for _, a := range append(addresses, netip.IPv6Unspecified()) {
-		bind := netip.AddrPortFrom(a, dst.Port())
-		if value, ok := d.applied.binds[bindKey(bind)]; ok && value.Live > 0 {
-			return bind, value, true
+	for _, b := range d.steering.Binds {
+		if slot := slices.Index(b.Sockets, d.upkeep.sockets[cookie]); cookie != 0 && slot >= 0 {
+			e.Slot = slot
+			e.because("a new connection to %s goes to slot %d", b.Bind, slot)
+			return nil
 		}
 	}
-	return netip.AddrPort{}, bpf.Bind{}, false
+	if passes {
+		e.because("sk_lookup selects no slot: the kernel looks for a listening socket")
+	} else {
+		e.Reason, e.Dropped = lb.XDPNoSlot, true
+	}
+	return nil
 }

@@ -7,6 +7,7 @@ import (
 	"github.com/cilium/ebpf"
 
 	"github.com/cirque-lb/lb/bpf"
+	"github.com/cirque-lb/lb/internal/steering"
 )
 
 // Writes returns the number of writes of the last Apply.
@@ -126,4 +127,11 @@ func SilentBackends(d *Datapath) (n int) {
 		}
 	}
 	return n
+}
+
+// OwnerOf returns the name of the owner of the row of a flow.
+func OwnerOf(d *Datapath, t steering.Tuple) string {
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	return d.derived.members[d.derived.chains[rowOf(rowHash(d.steering, t))][0]].Name
 }

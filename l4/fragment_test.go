@@ -2,7 +2,6 @@ package l4
 
 import (
 	"net/netip"
-	"strings"
 	"testing"
 
 	"github.com/gopacket/gopacket"
@@ -246,24 +245,5 @@ func TestFragmentsFollowTheFirstOneIfTwoPortsHaveOtherBackends(t *testing.T) {
 				}
 			}
 		}
-	}
-}
-
-func TestExplainReportsThatFragmentsIgnorePorts(t *testing.T) {
-	t.Parallel()
-	r := newRig(t, edge1)
-	s := taking(steeringOf(edge1, only(edge1, edge2, edge3)))
-	r.apply(s)
-	d := &Datapath{steering: s, derived: r.planner.last, applied: r.have, planner: r.planner}
-	rows := map[int]bool{}
-	for port := range uint16(20) {
-		e := d.Explain(tuple(lb.TCP, client4, 1000+port, "192.0.2.10", 80))
-		rows[e.Row] = true
-		if !strings.Contains(strings.Join(e.Why, "\n"), "accepts fragments") {
-			t.Errorf("%v", e.Why)
-		}
-	}
-	if len(rows) != 1 {
-		t.Errorf("%d rows", len(rows))
 	}
 }

@@ -29,6 +29,3 @@ func unmapped(a netip.Addr) []byte { return a.Unmap().AsSlice() }
 
 // rowOf reduces the upper half of a hash modulo lb.Rows, which is 1<<16 + 1.
 func rowOf(hash uint64) int { return int(uint32(hash>>32) % steering.Rows) }
-
-// slotOf maps the lower half of a hash to one of n slots.
-func slotOf(hash uint64, n int) int { return int(uint64(uint32(hash)) * uint64(n) >> 32) }

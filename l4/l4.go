@@ -73,7 +73,8 @@ type Datapath struct {
 	drops      *ringbuf.Reader // is nil if dropped packets cause no events
 	flows      flowTable       // of NAT services
 
-	capturing sync.Mutex // locked while a Capture runs
+	capturing sync.Mutex  // locked while a Capture runs
+	sandbox   keptSandbox // of Explain
 
 	destroyed atomic.Uint64 // flows removed by EndNATFlows
 	done      sync.WaitGroup
@@ -449,6 +450,7 @@ func (d *Datapath) close() error {
 	d.mu.Unlock()
 	d.done.Wait()
 	d.migration.close()
+	d.sandbox.release()
 	errs = append(errs, d.beacons.close(), d.diag.close(), d.nat.close(), d.flows.close())
 	if d.attach != nil {
 		errs = append(errs, d.attach.close())

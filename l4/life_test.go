@@ -345,20 +345,16 @@ func TestExplainFollowsThePrograms(t *testing.T) {
 	s := newSite(t, 2)
 	a, b := s.nodes[0], s.nodes[1]
 	s.arriveAt(a)
-	s.steer(s.only(b), s.only(a))
-	for range 8 {
-		c := s.dial(vip4)
-		flow := steering.Tuple{Protocol: lb.TCP, Src: netip.MustParseAddrPort(c.LocalAddr().String()), Dst: vip4}
-		ea, eb := a.datapath.Explain(flow), b.datapath.Explain(flow)
-		if ea.VIP == nil || ea.Row != eb.Row || len(ea.Chain) != 2 || ea.Chain[0].Name != "edge-2" || ea.Chain[1].Name != "edge-1" || ea.Slot != -1 {
-			t.Errorf("edge-1: %+v", ea)
-		}
-		if eb.Slot != c.slot || !eb.Chain[0].Self {
-			t.Errorf("edge-2: %+v, but slot %d answered", eb, c.slot)
-		}
+	s.steer(s.only(b))
+	c := s.dial(vip4)
+	flow := steering.Tuple{Protocol: lb.TCP, Src: netip.MustParseAddrPort(c.LocalAddr().String()), Dst: vip4}
+	ea, err := a.datapath.Explain(flow)
+	if err != nil || ea.VIP == "" || strings.Join(ea.Chain, " ") != "edge-2" || ea.Node != "edge-2" || ea.Slot != -1 {
+		t.Errorf("edge-1: %+v, %v", ea, err)
 	}
-	e := a.datapath.Explain(steering.Tuple{Protocol: lb.TCP, Src: vip6, Dst: netip.MustParseAddrPort("203.0.113.1:80")})
-	if e.VIP != nil || e.Row != -1 || !strings.Contains(e.Why[0], "is not a VIP") {
-		t.Errorf("no VIP: %+v", e)
+	eb, err := b.datapath.Explain(flow)
+	s.check(err)
+	if eb.Slot != c.slot || eb.Row != ea.Row {
+		t.Errorf("edge-2: %+v, but slot %d answered", eb, c.slot)
 	}
 }

@@ -198,12 +198,18 @@ func TestNATFlowsKeepTheirBackendUntilItIsDown(t *testing.T) {
 	second := s.flows()
 	s.exchange(first, 1000)
 	for i, e := range first {
-		why := d.Explain(steering.Tuple{
+		why, err := d.Explain(steering.Tuple{
 			Protocol: s.services[i].VIP.Protocol, Src: netip.MustParseAddrPort(e.LocalAddr().String()), Dst: netip.MustParseAddrPort(e.RemoteAddr().String()),
 		})
+		s.check(err)
 		if e.Server.Port() != 7001 || second[i].Server.Port() != 7002 || why.BackendName() != e.Server.String() || !strings.Contains(fmt.Sprint(why.Why), e.Source.String()) {
 			t.Errorf("backends %s, then %s; explained as %q", e.Server, second[i].Server, why.Why)
 		}
+	}
+	next := steering.Tuple{Protocol: s.services[0].VIP.Protocol, Dst: netip.MustParseAddrPort(first[0].RemoteAddr().String())}
+	next.Src = netip.AddrPortFrom(netip.MustParseAddrPort(first[0].LocalAddr().String()).Addr(), 1)
+	if why, err := d.Explain(next); err != nil || why.BackendName() != second[0].Server.String() || why.Reason != lb.XDPLocal {
+		t.Errorf("a new flow is explained as %+v, %v", why, err)
 	}
 	s.edit(func(one *steering.SteeredService) { one.Backends[0].KeepsFlows = false })
 	s.wantEnded(first)

@@ -85,10 +85,8 @@ func (d *Datapath) natShortages() (problems []string) {
 	return slices.Compact(problems)
 }
 
-// explainNAT adds the owners of the flow and its entry, and reports whether this node has one.
+// explainNAT adds the entry of the flow, and reports whether this node has one.
 func (e *Explanation) explainNAT(d *Datapath) bool {
-	e.Row = rowOf(rowHash(d.steering, e.Tuple))
-	e.explainChain(d)
 	entry, live := d.flows.find(e.Tuple)
 	if !live {
 		e.because("this node has no entry for the flow; the ring selects the backend of a new flow")

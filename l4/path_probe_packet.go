@@ -23,7 +23,7 @@ type pathProbe struct {
 }
 
 const (
-	tcpSYN, tcpRST = 0x02, 0x04
+	tcpSYN, tcpRST, tcpACK = 0x02, 0x04, 0x10
 
 	// probeTTL lets a backend forward the probe to a container. A backend that lacks the VIP routes
 	// it back to a node, where it expires before another backend can reply.

@@ -391,6 +391,16 @@ func portsOf(s steering.Steering, services map[steering.VIP]uint32) (map[bpf.Add
 	return served, nil
 }
 
+// vipAt returns the number and the ports of a VIP address, or zero values.
+func (t tables) vipAt(a netip.Addr) (uint32, bpf.VIP) {
+	for _, e := range t.vipTable {
+		if e.Address == bpf.AddressOf(a) {
+			return e.VIP, t.vips[e.VIP]
+		}
+	}
+	return 0, bpf.VIP{}
+}
+
 // takesFragments reports whether the rows of a VIP ignore ports.
 func takesFragments(s steering.Steering, vip netip.Addr) bool {
 	return slices.ContainsFunc(s.Fragments, func(a netip.Addr) bool { return a.Unmap() == vip.Unmap() })

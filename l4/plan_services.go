@@ -9,7 +9,6 @@ import (
 
 	"github.com/cirque-lb/lb"
 	"github.com/cirque-lb/lb/bpf"
-	"github.com/cirque-lb/lb/internal/siphash"
 	"github.com/cirque-lb/lb/internal/steering"
 )
 
@@ -191,13 +190,4 @@ func ringEntries(have []uint64, places []int16, numbers []uint32) []uint64 {
 		}
 	}
 	return ring
-}
-
-// clientHash selects the backend if all flows of a client go to one; place_hash in
-// bpf/selection.h uses the same function.
-func clientHash(seed [16]byte, client netip.Addr) uint64 {
-	var b [37]byte
-	a := client.As16()
-	copy(b[:], a[:])
-	return siphash.NewKey(seed).Sum(b[:])
 }

@@ -54,27 +54,22 @@ func (r Report) Mode() lb.FastpathMode {
 
 // Explanation describes the path of the packets of one flow.
 type Explanation struct {
-	Tuple    steering.Tuple  `json:"tuple"`
-	VIP      *steering.VIP   `json:"vip,omitempty"` // is nil if the packet is not steered, so that the kernel decides
-	LastPort uint16          // of the range of a service
-	Row      int             `json:"row"` // -1 without a VIP; for a service without NAT, the place in its ring
-	Chain    []Hop           `json:"chain,omitempty"`
-	Bind     *netip.AddrPort `json:"bind,omitempty"` // the listener that sk_lookup finds on this node
-	Slot     int             `json:"slot"`           // -1: none on this node
+	Tuple   steering.Tuple
+	Reason  lb.Reason    // of the verdict of the programs; "": no XDP program runs
+	Dropped bool         // by that verdict
+	Blocked netip.Prefix // the entry of the sources that blocks the client; also set if the programs do not check the packet
 
-	Service         string     `json:"service,omitempty"`         // the L4 service of the VIP
-	Backend         netip.Addr `json:"backend,omitzero"`          // where new flows go
-	BackendPort     uint16     `json:"backend_port,omitempty"`    // of a NAT service
-	PreviousBackend netip.Addr `json:"previous_backend,omitzero"` // had the place before, so a search for a connection begins there
+	VIP   string   // "": the packet is not steered
+	Row   int      // -1 without a VIP; for a service without NAT, the place in its ring
+	Chain []string // the owners of the row, the current one first
+	Node  string   // the other node that gets the packet, or ""
+	Slot  int      // -1: none on this node
 
-	Why []string `json:"why"` // one sentence per decision, in order
-}
+	Service     string     // the L4 service of the VIP
+	Backend     netip.Addr // of the flow
+	BackendPort uint16     // of a NAT service
 
-// Hop is an owner of a row: the current one first, then previous ones.
-type Hop struct {
-	Name    string     `json:"name"`
-	Address netip.Addr `json:"address"`
-	Self    bool       `json:"self,omitempty"`
+	Why []string // one sentence per decision, in order
 }
 
 // Counters returns the number of packets by reason since the maps were created.
@@ -137,4 +132,41 @@ func (d *Datapath) Report() Report {
 	r.Problems = slices.Concat(r.Problems, d.placed.problems, d.upkeep.problems, d.problems,
 		d.natProblems, d.natShortages(), slices.Sorted(maps.Keys(d.missing)), slices.Sorted(slices.Values(d.narrowed)))
 	return r
+}
+
+// serviceSamples returns the traffic and the share of each backend of each service.
+func (d *Datapath) serviceSamples() (samples []stats.Sample) {
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	if d.kernel == nil {
+		return nil
+	}
+	numbers, index := numbersOf(d.applied), inverseBackends(d.applied.backends)
+	for _, s := range d.steering.Services {
+		number := numbers[unmappedVIP(s.VIP)]
+		share := map[uint64]int{}
+		for _, place := range d.applied.rings[number] {
+			share[place&0xffff]++
+		}
+		for _, b := range s.Backends {
+			n, ok := index[identityOf(b, number)]
+			if !ok {
+				continue
+			}
+			got, err := d.kernel.traffic(n)
+			if err != nil {
+				continue
+			}
+			labels := []string{"service", s.Name, "backend", b.ID.Address}
+			samples = append(samples,
+				stats.Sample{Name: "lbd_service_packets_total", Labels: labels, Value: float64(got.Packets)},
+				stats.Sample{Name: "lbd_service_bytes_total", Labels: labels, Value: float64(got.Bytes)},
+				stats.Sample{Name: "lbd_service_connections_total", Labels: labels, Value: float64(got.Connections)},
+				stats.Sample{Name: "lbd_service_share", Labels: labels, Gauge: true, Value: float64(share[uint64(n)]) / steering.Rows})
+			if s.IsNAT() {
+				samples = append(samples, stats.Sample{Name: "lbd_service_flows", Labels: labels, Gauge: true, Value: float64(d.flows.census().open[n])})
+			}
+		}
+	}
+	return samples
 }

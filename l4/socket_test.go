@@ -2,53 +2,27 @@ package l4
 
 import (
 	"context"
-	"encoding/binary"
 	"fmt"
 	"net"
 	"net/netip"
 	"syscall"
 	"testing"
 
-	"github.com/cilium/ebpf"
 	"golang.org/x/sys/unix"
 
 	"github.com/cirque-lb/lb"
 	"github.com/cirque-lb/lb/internal/steering"
 )
 
-// lookup is what sk_lookup sees of a new connection (struct bpf_sk_lookup).
-type lookup struct {
-	Cookie     uint64
-	Family     uint32
-	Protocol   uint32
-	RemoteIP4  [4]byte
-	RemoteIP6  [16]byte
-	RemotePort [2]byte
-	_          uint16
-	LocalIP4   [4]byte
-	LocalIP6   [16]byte
-	LocalPort  uint32
-	Ifindex    uint32
-	_          uint32
-}
-
 // choose returns the cookie of the socket that a connection is given to, 0 for
 // none, and whether the program lets the kernel go on.
 func (r *rig) choose(t steering.Tuple) (uint64, bool) {
 	r.t.Helper()
-	in := lookup{Protocol: uint32(t.Protocol), LocalPort: uint32(t.Dst.Port())}
-	binary.BigEndian.PutUint16(in.RemotePort[:], t.Src.Port())
-	if t.Dst.Addr().Is4() {
-		in.Family, in.RemoteIP4, in.LocalIP4 = unix.AF_INET, t.Src.Addr().As4(), t.Dst.Addr().As4()
-	} else {
-		in.Family, in.RemoteIP6, in.LocalIP6 = unix.AF_INET6, t.Src.Addr().As16(), t.Dst.Addr().As16()
-	}
-	var out lookup
-	verdict, err := r.SteerSocket.Run(&ebpf.RunOptions{Context: in, ContextOut: &out})
+	cookie, passes, err := r.selectSocket(t)
 	if err != nil {
 		r.t.Fatal(err)
 	}
-	return out.Cookie, verdict == 1
+	return cookie, passes
 }
 
 // listeners opens n sockets of one reuseport group.

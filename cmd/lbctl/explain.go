@@ -21,7 +21,10 @@ func (c *ctl) explain() *cobra.Command {
 would use, and why the others do not match. For a flow, show the VIP, the row of
 the forwarding table, its owners and the socket slot. With --from, a URL shows
 both. For tls://NAME:PORT, show the pool that the server name selects. For a QUIC
-connection ID, show its node, socket and worker. The command sends no traffic.`,
+connection ID, show its node, socket and worker.
+
+For a flow, the node runs its XDP program on a made-up first packet, so the result
+includes blocks and limits. The command sends no traffic and changes no counter.`,
 		Example: `  lbctl explain http://shop.example/cart --header x-canary=1
   lbctl explain tls://imap.example:993
   lbctl explain tcp 198.51.100.7:40000 192.0.2.10:80

@@ -360,6 +360,11 @@ type PacketPath struct {
 	Slot  int      `json:"slot"`          // -1: a slot of another node, or the kernel selects the socket
 	Why   []string `json:"why,omitempty"` // one sentence per decision
 
+	Reason  lb.Reason `json:"reason,omitempty"`  // of the verdict of the XDP program for the first packet
+	Dropped bool      `json:"dropped,omitempty"` // by that verdict
+	Blocked string    `json:"blocked,omitempty"` // the network in protect that blocks the client
+	Node    string    `json:"node,omitempty"`    // the other node that gets the packet
+
 	Service string `json:"service,omitempty"` // L4 service of the flow
 	Backend string `json:"backend,omitempty"` // backend of new flows of the service
 }

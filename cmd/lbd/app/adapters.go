@@ -227,14 +227,9 @@ func (d *datapath) Fastpath() node.Fastpath {
 }
 
 func (d *datapath) Explain(t steering.Tuple) node.Path {
-	e := d.Datapath.Explain(t)
-	p := node.Path{Row: e.Row, Slot: e.Slot, Why: e.Why}
-	if e.VIP != nil {
-		p.VIP = e.VIP.Through(e.LastPort)
+	e, err := d.Datapath.Explain(t)
+	return node.Path{
+		Err: err, Reason: e.Reason, Dropped: e.Dropped, Blocked: e.Blocked, VIP: e.VIP, Row: e.Row, Chain: e.Chain, Node: e.Node, Slot: e.Slot,
+		Why: e.Why, Service: e.Service, Backend: e.BackendName(),
 	}
-	p.Service, p.Backend = e.Service, e.BackendName()
-	for _, hop := range e.Chain {
-		p.Chain = append(p.Chain, hop.Name)
-	}
-	return p
 }

@@ -49,7 +49,21 @@ func explainQuestion(s *node.Snapshot, w explainSource, q admin.ExplainRequest) 
 	default:
 		err = e.flow(q)
 	}
+	e.droppedPackets()
 	return e.out, err
+}
+
+// droppedPackets replaces the verdict if the packets reach no listener or backend.
+func (e *explanation) droppedPackets() {
+	switch p := e.out.Packet; {
+	case p == nil, p.Reason == lb.XDPNoBackend:
+	case p.Blocked != "" && p.Reason == lb.XDPBlocked:
+		e.out.Verdict = fmt.Sprintf("dropped (%s): protect blocks %s", p.Reason, p.Blocked)
+	case p.Dropped:
+		e.out.Verdict = fmt.Sprintf("dropped by the fast path (%s)", p.Reason)
+	case p.Blocked != "" && e.out.Listener != "": // by the filter of the socket, or by the worker
+		e.out.Verdict = fmt.Sprintf("dropped (%s): protect blocks %s", lb.SourceBlocked, p.Blocked)
+	}
 }
 
 type explanation struct {
@@ -65,7 +79,9 @@ func (e *explanation) flow(q admin.ExplainRequest) error {
 		return err
 	}
 	l := e.listenerAt(t.Dst)
-	e.packet(t)
+	if err := e.packet(t); err != nil {
+		return err
+	}
 	if w := e.out.Packet; w.Service != "" {
 		e.out.Verdict = fmt.Sprintf("service %s sends the flow to backend %s", w.Service, w.Backend)
 		if w.Backend == "" {
@@ -73,7 +89,7 @@ func (e *explanation) flow(q admin.ExplainRequest) error {
 		}
 		if e.fromThisNode(t.Src.Addr()) {
 			e.out.Verdict = fmt.Sprintf("service %s does not get the flow, because %s", w.Service, localClients)
-			w.Row, w.Chain, w.Backend, w.Why = -1, nil, "", []string{t.Src.Addr().String() + " is an address of this node"}
+			*w = admin.PacketPath{Tuple: w.Tuple, VIP: w.VIP, Service: w.Service, Row: -1, Slot: -1, Why: []string{t.Src.Addr().String() + " is an address of this node"}}
 		}
 		return nil
 	}
@@ -87,8 +103,8 @@ func (e *explanation) flow(q admin.ExplainRequest) error {
 		return nil
 	}
 	e.out.Verdict = fmt.Sprintf("the flow is a connection to listener %s", l.Name)
-	if p := e.out.Packet; len(p.Chain) > 0 && p.Chain[0] != e.s.Name {
-		e.out.Verdict += fmt.Sprintf(" on node %s", p.Chain[0])
+	if p := e.out.Packet; p.Node != "" {
+		e.out.Verdict += " on node " + p.Node
 	}
 	e.out.Verdict += "; use a URL to see how its requests are routed"
 	return nil
@@ -125,12 +141,20 @@ func badRequest(format string, args ...any) error {
 }
 
 // packet adds the explanation of the datapath.
-func (e *explanation) packet(t steering.Tuple) {
+func (e *explanation) packet(t steering.Tuple) error {
+	if t.Src.Addr().Is4() != t.Dst.Addr().Is4() {
+		return badRequest("the client %s cannot reach %s, which has another IP version", t.Src, t.Dst)
+	}
 	p, ok := e.node.Explain(t)
-	e.out.Packet = &admin.PacketPath{Tuple: t.String(), VIP: p.VIP, Row: p.Row, Chain: p.Chain, Slot: p.Slot, Why: p.Why, Service: p.Service, Backend: p.Backend}
+	e.out.Packet = &admin.PacketPath{Tuple: t.String(), VIP: p.VIP, Row: p.Row, Chain: p.Chain, Slot: p.Slot, Why: p.Why,
+		Reason: p.Reason, Dropped: p.Dropped, Node: p.Node, Service: p.Service, Backend: p.Backend}
+	if p.Blocked.IsValid() {
+		e.out.Packet.Blocked = p.Blocked.String()
+	}
 	if !ok {
 		e.out.Packet.Why = []string{"the fast path is off on this node: the kernel selects the listening socket by its own hash"}
 	}
+	return p.Err
 }
 
 // listenerAt returns the listener that is bound to an address, or to all addresses with the
@@ -170,14 +194,14 @@ func (e *explanation) url(q admin.ExplainRequest) (*l7.Request, error) {
 	}
 	if v := e.serviceAt(u.Hostname(), portOf(u)); v != nil && q.Listener == "" { // also if a listener has the port on all addresses
 		e.out.Verdict = fmt.Sprintf("service %s sends the connections of other hosts to pool %s; %s", v.Name, v.Pool, localClients)
-		return nil, nil
+		return nil, e.from(q.From, u, netip.AddrPortFrom(netip.IPv6Unspecified(), portOf(u)))
 	}
 	if l == nil {
 		e.out.Verdict = fmt.Sprintf("no listener accepts %s on port %d; the listeners are %s", u.Scheme, portOf(u), e.listenerNames())
 		return nil, nil
 	}
 	e.listener(l)
-	if err := e.from(q.From, u, l); err != nil {
+	if err := e.from(q.From, u, l.Bind); err != nil {
 		return nil, err
 	}
 	if !l.Protocol.HasRoutes() || l.Passthrough != nil && l.PassthroughFor(u.Hostname()) != "" {
@@ -259,7 +283,7 @@ func (e *explanation) listenerNames() string {
 }
 
 // from also explains the packets of the request, if the client's address is known.
-func (e *explanation) from(client string, u *url.URL, l *config.Listener) error {
+func (e *explanation) from(client string, u *url.URL, dst netip.AddrPort) error {
 	if client == "" {
 		return nil
 	}
@@ -267,12 +291,13 @@ func (e *explanation) from(client string, u *url.URL, l *config.Listener) error 
 	if err != nil {
 		return badRequest("%q is not the client's ADDRESS:PORT", client)
 	}
-	dst := l.Bind
+	src = netip.AddrPortFrom(src.Addr().Unmap(), src.Port())
 	if address, err := netip.ParseAddr(u.Hostname()); err == nil && dst.Addr().IsUnspecified() {
 		dst = netip.AddrPortFrom(address.Unmap(), dst.Port())
+	} else if dst.Addr().IsUnspecified() && src.Addr().Is4() {
+		dst = netip.AddrPortFrom(netip.IPv4Unspecified(), dst.Port())
 	}
-	e.packet(steering.Tuple{Protocol: lb.TCP, Src: netip.AddrPortFrom(src.Addr().Unmap(), src.Port()), Dst: dst})
-	return nil
+	return e.packet(steering.Tuple{Protocol: lb.TCP, Src: src, Dst: dst})
 }
 
 // request builds the request to explain. If it has X-Forwarded-Proto or trusted.header, and no client address,

@@ -128,9 +128,15 @@ type Readiness interface {
 
 // Path describes how the datapath handles a flow.
 type Path struct {
+	Err     error        // the programs could not run
+	Reason  lb.Reason    // of their verdict; "": no XDP program runs
+	Dropped bool         // by that verdict
+	Blocked netip.Prefix // the entry of protect that blocks the client; invalid: none
+
 	VIP   string   // "": no VIP matches, and the packet passes unchanged
 	Row   int      // -1: none
 	Chain []string // names of the owners of the row, the current one first
+	Node  string   // the other node that gets the packet, or ""
 	Slot  int      // -1: none on this node
 	Why   []string // one sentence per decision
 
