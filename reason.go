@@ -48,6 +48,7 @@ const (
 	StreamBudget     Reason = "stream_budget"      // HTTP/2: too many resets, control frames or empty frames
 	NotCached        Reason = "not_cached"         // 504: the client wants a stored response only, and none is usable
 	Draining         Reason = "draining"           // lbd closed the connection or stream because it drains
+	OperatorClosed   Reason = "operator_closed"    // an operator closed the connection of the client
 	TLSHandshake     Reason = "tls_handshake"      // the TLS handshake with the client failed
 	InternalError    Reason = "internal_error"     // 500: an internal error of lbd
 	Outlier          Reason = "outlier"            // the backend was ejected because it fails more requests than its pool

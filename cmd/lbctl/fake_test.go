@@ -314,6 +314,13 @@ func (n *fakeNode) Crashes(context.Context) ([]stats.Crash, error) {
 			{Time: long, Method: "POST", Listener: "web", Route: "route:12", Path: "/pay", Status: 200, Took: 5 * time.Millisecond}}}}}, nil
 }
 
+func (n *fakeNode) Connections(_ context.Context, q stats.ConnectionQuery) (stats.Connections, error) {
+	return stats.Connections{Matched: 1, Limit: q.Limit, List: []stats.Connection{{
+		Worker: "1.0", Client: netip.MustParseAddrPort("198.51.100.7:40000"), Listener: "web", Protocol: "http/1", Age: time.Minute, State: "response",
+		Backend: "app/10.0.0.1:80", Requests: 1, Request: &stats.OpenRequest{Age: time.Second, Route: "cart", Method: "GET", Host: "shop.example", Path: "/cart"},
+	}}}, nil
+}
+
 func (n *fakeNode) Rejected(context.Context) ([]stats.Rejection, error) {
 	return []stats.Rejection{{Time: long, Listener: "web", Client: netip.MustParseAddrPort("198.51.100.7:40000"), Version: "HTTP/1.1", Status: 400, Reason: "bad_framing", Error: "Content-Length twice",
 		Head: stats.Excerpt("POST /x HTTP/1.1\r\nHost: a\r\nContent-Length: 2\r\nContent-Length: 3\r\n\r\n")}}, nil

@@ -58,6 +58,8 @@ func TestJSONMatchesItsSchema(t *testing.T) {
 		{"nodes", []string{"node", "list"}},
 		{"backends", []string{"backend", "list"}},
 		{"certificates", []string{"cert", "list"}},
+		{"connections", []string{"connection", "list"}},
+		{"connections", []string{"connection", "close", "--client", "198.51.100.7"}},
 		{"rejections", []string{"listener", "rejected"}},
 		{"backend-explanation", []string{"why", "backend", "app/10.0.1.1:8080"}},
 		{"traffic", []string{"top", "--count", "1", "--every", "50ms"}},

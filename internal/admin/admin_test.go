@@ -134,6 +134,10 @@ func (f *fake) Crashes(context.Context) ([]stats.Crash, error) {
 	return []stats.Crash{{Worker: "1.0", PID: 4711, Recording: stats.Recording{Requests: []stats.RecordedRequest{{Method: "GET"}}}}}, f.heard()
 }
 
+func (f *fake) Connections(_ context.Context, q stats.ConnectionQuery) (stats.Connections, error) {
+	return stats.Connections{Limit: q.Limit, List: []stats.Connection{}}, f.heard()
+}
+
 func (f *fake) Rejected(context.Context) ([]stats.Rejection, error) {
 	return []stats.Rejection{{Listener: "web", Status: 400}}, f.heard()
 }

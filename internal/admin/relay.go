@@ -131,8 +131,8 @@ func (e endpoint) isRelayed() bool {
 // withNodeParameter adds that parameter to the endpoints that have it.
 func withNodeParameter(all []endpoint) []endpoint {
 	for i, e := range all {
-		if e.method == http.MethodGet && sums[e.path] != nil {
-			all[i].query = append(e.query, anyNode)
+		if (e.method == http.MethodGet || e.path == closePath) && sums[e.path] != nil {
+			all[i].query = append(slices.Clip(e.query), anyNode)
 		} else if slices.Contains(relayedAlone, e.path) {
 			all[i].query = append(e.query, oneNode)
 		}
@@ -160,21 +160,22 @@ func (a *endpointServer) route(c *call) error {
 		return &Error{Status: http.StatusNotFound, Code: CodeNotFound, Detail: fmt.Sprintf("there is no node %q", node), Hint: "`lbctl node list` lists the nodes"}
 	}
 	query.Del(anyNode.name)
+	body, err := io.ReadAll(http.MaxBytesReader(nil, c.r.Body, maxRequest))
+	if err != nil {
+		return badRequest("read the request: %v", err)
+	}
+	c.subject = "node " + node
+	r := relayedRequest{Method: c.r.Method, URI: c.r.URL.Path + "?" + query.Encode(),
+		Match: c.r.Header.Get("If-Match"), Body: body, By: peer(c.r).name + " on " + self, ReadOnly: a.access == everyUser}
 	if node == AllNodes {
-		sum, unanswered, err := a.gather(c.r.Context(), c.r.URL.Path, query)
+		sum, unanswered, err := a.askAll(c.r.Context(), c.r.URL.Path, r)
 		if err != nil {
 			return err
 		}
 		c.w.Header()[unansweredHeader] = unanswered
 		return writeJSON(c.w, sum)
 	}
-	body, err := io.ReadAll(http.MaxBytesReader(nil, c.r.Body, maxRequest))
-	if err != nil {
-		return badRequest("read the request: %v", err)
-	}
-	c.subject = "node " + node
-	res, err := a.ask(c.r.Context(), node, relayedRequest{Method: c.r.Method, URI: c.r.URL.Path + "?" + query.Encode(),
-		Match: c.r.Header.Get("If-Match"), Body: body, By: peer(c.r).name + " on " + self, ReadOnly: a.access == everyUser})
+	res, err := a.ask(c.r.Context(), node, r)
 	if err != nil {
 		return &Error{Status: http.StatusGatewayTimeout, Code: CodeUnknown, Detail: err.Error(), Hint: "`lbctl node list` shows its state; run lbctl there"}
 	}
@@ -201,8 +202,12 @@ func (a *endpointServer) nodes() (self string, others []string) {
 
 // gather sends a GET request to all nodes, and returns the sum of their responses. It fails only if this node does.
 func (a *endpointServer) gather(ctx context.Context, path string, query url.Values) (sum any, unanswered []string, err error) {
+	return a.askAll(ctx, path, relayedRequest{Method: http.MethodGet, URI: path + "?" + query.Encode(), ReadOnly: a.access == everyUser})
+}
+
+// askAll is gather for any request.
+func (a *endpointServer) askAll(ctx context.Context, path string, r relayedRequest) (sum any, unanswered []string, err error) {
 	self, others := a.nodes()
-	r := relayedRequest{Method: http.MethodGet, URI: path + "?" + query.Encode(), ReadOnly: a.access == everyUser}
 	responses := make([]relayedResponse, len(others))
 	var asking sync.WaitGroup
 	for i, node := range others {
@@ -216,7 +221,7 @@ func (a *endpointServer) gather(ctx context.Context, path string, query url.Valu
 	for i, res := range responses {
 		if res.Status == http.StatusOK {
 			answers = append(answers, answer[json.RawMessage]{others[i], res.Body})
-		} else if res.Status != http.StatusNotFound { // nodes with files of their own may lack a backend
+		} else if res.Status != http.StatusNotFound || r.Method != http.MethodGet { // nodes with files of their own may lack a backend
 			unanswered = append(unanswered, others[i])
 		}
 	}
@@ -226,7 +231,7 @@ func (a *endpointServer) gather(ctx context.Context, path string, query url.Valu
 
 // ask sends a request to another node. It repeats a GET request while that node is alive.
 func (a *endpointServer) ask(ctx context.Context, node string, r relayedRequest) (res relayedResponse, err error) {
-	if r.Method == http.MethodGet {
+	if r.Method == http.MethodGet || strings.HasPrefix(r.URI, closePath) {
 		var cancel context.CancelFunc
 		ctx, cancel = context.WithTimeoutCause(ctx, readPatience, fmt.Errorf("node %s sent no response within %s", node, readPatience))
 		defer cancel()

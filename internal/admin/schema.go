@@ -100,8 +100,8 @@ var outputs = map[string]any{
 	"status": Status{}, "listeners": []Listener{}, "routes": []Route{}, "pools": []Pool{}, "services": []Service{},
 	"nodes": []Node{}, "backends": []Backend{}, "certificates": []api.Certificate{}, "rejections": []stats.Rejection{}, "backend-explanation": BackendExplanation{}, "traffic": Traffic{}, "explanation": Explanation{}, "cache": Cache{}, "cache-purge": api.CachePurged{}, "cache-explanation": CacheExplanation{}, "cache-objects": []api.CacheObject{},
 	"service": Service{}, "workers": []api.Worker{}, "crashes": []stats.Crash{}, "crash": stats.Crash{}, "key-rings": []KeyRing{},
-	"recovery": Recovery{},
-	"event":    lb.Event{}, "events": []lb.Event{}, "history": []api.HistoryEntry{}, "document": Document{}, "applied": api.ChangeResult{},
+	"recovery": Recovery{}, "connections": stats.Connections{},
+	"event": lb.Event{}, "events": []lb.Event{}, "history": []api.HistoryEntry{}, "document": Document{}, "applied": api.ChangeResult{},
 }
 
 // Schema returns the JSON Schema of one output; "": of all, each as a property. more has

@@ -32,8 +32,9 @@ type Control interface {
 	Cache(context.Context) (Cache, error)
 	ExplainCache(context.Context, ExplainRequest) (CacheExplanation, error)
 	Certificates(context.Context) ([]api.Certificate, error)
-	Crashes(context.Context) ([]stats.Crash, error)      // of workers, newest first
-	Rejected(context.Context) ([]stats.Rejection, error) // the last malformed requests and failed handshakes, newest first
+	Crashes(context.Context) ([]stats.Crash, error)                                // of workers, newest first
+	Rejected(context.Context) ([]stats.Rejection, error)                           // the last malformed requests and failed handshakes, newest first
+	Connections(context.Context, stats.ConnectionQuery) (stats.Connections, error) // lists or closes those of clients
 	Explain(context.Context, ExplainRequest) (Explanation, error)
 	Capture(ctx context.Context, o CaptureRequest, to io.Writer) (CaptureResult, error) // writes pcapng
 	Samples() []stats.Sample                                                            // for /metrics

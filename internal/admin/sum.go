@@ -32,6 +32,8 @@ var sums = map[string]sumFunc{
 	"/v1/certificates":     decoded(sumCertificates),
 	"/v1/crashes":          merged(func(c *stats.Crash) (*string, time.Time) { return &c.Node, c.Time }, newestFirst),
 	"/v1/rejected":         merged(func(r *stats.Rejection) (*string, time.Time) { return &r.Node, r.Time }, newestFirst),
+	connectionsPath:        decoded(sumConnections),
+	closePath:              decoded(sumConnections),
 	"/v1/events":           merged(func(e *lb.Event) (*string, time.Time) { return &e.Node, e.Time }, time.Time.Compare),
 	dashboardState:         decoded(sumDashboard),
 	dashboardEarlier:       decoded(sumCounters),

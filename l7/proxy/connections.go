@@ -1,6 +1,8 @@
 package proxy
 
 import (
+	"context"
+
 	"github.com/cirque-lb/lb/internal/stats"
 	"github.com/cirque-lb/lb/l7/internal/server"
 )
@@ -25,6 +27,11 @@ func (p *Proxy) StopAccept(listener string, fd int) { p.server.StopAccept(listen
 
 // Rejected returns the last malformed requests and failed handshakes, newest first.
 func (p *Proxy) Rejected() []stats.Rejection { return p.server.Rejected() }
+
+// Connections lists the client connections that q selects, and closes them if q demands it. It fails if ctx ends first.
+func (p *Proxy) Connections(ctx context.Context, q stats.ConnectionQuery) (stats.Connections, error) {
+	return p.server.FindConnections(ctx, q)
+}
 
 // SetTicketKeys encrypts new session tickets with the first key and accepts tickets of all
 // keys. It returns an error if keys is empty. If it is never called, the proxy creates its

@@ -44,6 +44,7 @@ type Thread struct {
 	sweepers       []func() // see OnSweep
 	date           httpmsg.DateCache
 	Draining       bool          // the proxy drains
+	OperatorCloses bool          // set while ForceClose runs on behalf of an operator
 	EmptyWait      time.Duration // see emptyWait; a test on a busy host needs longer
 
 	listenerCache listenerCache

@@ -74,6 +74,9 @@ type envelope[T any] struct {
 	Kind    string `json:"kind"`
 	Sockets int    `json:"sockets"`
 	Group   T      `json:"group"`
+
+	// Opened has that field of each client. It is outside the group, so that a receiver may ignore it.
+	Opened []int64 `json:"opened,omitempty"`
 }
 
 const (
@@ -99,7 +102,13 @@ func (g *Group) Encode(reads Formats) (text json.RawMessage, err error) {
 
 func (g *Group) encode(reads Formats) (json.RawMessage, error) {
 	if reads.Has(g.needs()) {
-		return json.Marshal(envelope[*Group]{envelopeVersion, kindGroup, len(g.Sockets()), g})
+		e := envelope[*Group]{Version: envelopeVersion, Kind: kindGroup, Sockets: len(g.Sockets()), Group: g}
+		if slices.ContainsFunc(g.Clients, func(c Client) bool { return c.Opened != 0 }) {
+			for _, c := range g.Clients {
+				e.Opened = append(e.Opened, c.Opened)
+			}
+		}
+		return json.Marshal(e)
 	}
 	return nil, ErrFormat
 }
@@ -136,6 +145,9 @@ func Decode(text []byte, fds []int) (g *Group, sockets int, err error) {
 	}
 	for i, s := range all {
 		s.FD = fds[i]
+	}
+	for i := range min(len(e.Opened), len(g.Clients)) {
+		g.Clients[i].Opened = e.Opened[i]
 	}
 	return g, e.Sockets, nil
 }

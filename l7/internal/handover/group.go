@@ -53,6 +53,7 @@ type Client struct {
 	Bind     netip.AddrPort `json:"bind,omitzero"` // of the listener, when it last had the address of the connection
 	Counted  Counted        `json:"counted,omitzero"`
 	Drains   bool           `json:"drains,omitempty"` // its row has another owner, or its address another listener
+	Opened   int64          `json:"-"`                // Unix time in ns, see envelope; 0: unknown
 
 	H1    *ClientH1 `json:"h1,omitempty"`
 	H2    *ClientH2 `json:"h2,omitempty"`

@@ -148,7 +148,7 @@ func (a *listenerH3) handshakeFailed(f quic.Failure) {
 	if f.Remote {
 		f.Err = tlsconn.RemoteAlert(f.Alert)
 	}
-	c := newClient(&ListenerInfo{Listener: a.openedFor}, f.Peer, connectionUses{})
+	c := &Client{ListenerInfo: &ListenerInfo{Listener: a.openedFor}, addr: f.Peer.Addr(), port: f.Peer.Port()}
 	a.thread.Loop.Post(func() { a.thread.handshakeFailed(c, f.ServerName, failureReason(f.Err), f.Err) })
 }
 
@@ -181,7 +181,7 @@ func (a *listenerH3) accepted(conn *quic.Conn) {
 		shared := info
 		a.info = &shared
 	}
-	c := newClient(a.info, peer, uses)
+	c := t.newClient(a.info, peer, uses)
 	if t.filtersReject(c, true) {
 		conn.Refuse()
 		return

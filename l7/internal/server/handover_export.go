@@ -93,7 +93,7 @@ func (t *Thread) detach(g *group, out *handover.Group, reads handover.Formats) {
 		bound.clients[i].released = c.isReleased()
 		c.OpenCount.Add(-1)
 		out.Clients[i] = handover.Client{Listener: c.Listener, Peer: c.peer(), Local: c.local, Counted: c.Server.counts.moving(c.uses()),
-			Bind: c.bind, Drains: c.moved}
+			Bind: c.bind, Drains: c.moved, Opened: c.opened}
 		conn.export(&out.Clients[i])
 	}
 	for i, l := range g.links {

@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"errors"
 	"fmt"
+	"time"
 
 	"github.com/cirque-lb/lb/l7"
 	"github.com/cirque-lb/lb/l7/h1"
@@ -94,7 +95,8 @@ func describeClient(s *handover.Client, info *ListenerInfo) *Client {
 	if s.Socket.TLS != nil && s.Relay == nil {
 		info.Scheme = "https"
 	}
-	return &Client{ListenerInfo: info, addr: s.Peer.Addr(), port: s.Peer.Port(), moved: s.Drains, security: securityOf(s)}
+	return &Client{ListenerInfo: info, addr: s.Peer.Addr(), port: s.Peer.Port(), moved: s.Drains, security: securityOf(s),
+		opened: cmp.Or(s.Opened, time.Now().UnixNano())}
 }
 
 func (c *Client) requestOf(x *handover.Exchange) l7.Request {

@@ -83,7 +83,7 @@ func (a *acceptor) Accepted(fd int, peer netip.AddrPort) {
 		return
 	}
 	t.accepts.Add(1)
-	c := newClient(a.infoFor(l, fd, uses), peer, uses)
+	c := t.newClient(a.infoFor(l, fd, uses), peer, uses)
 	if expectsProxyHeader(l, peer.Addr()) {
 		t.readProxyHeader(fd, c, l)
 		return
@@ -150,10 +150,11 @@ type Client struct {
 	standing standing          // in a handover
 	counted  quota.Use         // among the connections of the client
 	security *tlsconn.Security // nil without TLS
+	opened   int64             // Unix time in ns
 }
 
-func newClient(info *ListenerInfo, peer netip.AddrPort, uses connectionUses) *Client {
-	return &Client{ListenerInfo: info, addr: peer.Addr(), port: peer.Port(), counted: uses.client}
+func (t *Thread) newClient(info *ListenerInfo, peer netip.AddrPort, uses connectionUses) *Client {
+	return &Client{ListenerInfo: info, addr: peer.Addr(), port: peer.Port(), counted: uses.client, opened: t.Loop.Time().UnixNano()}
 }
 
 func (c *Client) peer() netip.AddrPort { return netip.AddrPortFrom(c.addr, c.port) }

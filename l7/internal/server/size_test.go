@@ -17,7 +17,7 @@ func TestAnIdleConnectionIsSmall(t *testing.T) {
 	}{
 		{"serverH1", unsafe.Sizeof(ServerH1{}), 240},
 		{"h2.Conn", unsafe.Sizeof(h2.Conn{}), 896 - 8}, // objects of this size have a header
-		{"client", unsafe.Sizeof(Client{}), 48},
+		{"client", unsafe.Sizeof(Client{}), 64},
 		{"loop.Conn", unsafe.Sizeof(loop.Conn{}), 104},
 		{"loop.Timer", unsafe.Sizeof(loop.Timer{}), 48},
 	} {

@@ -290,7 +290,7 @@ func (p *tcpProxy) Drain() {}
 func (p *tcpProxy) clientAddr() netip.AddrPort { return p.client.peer() }
 
 func (p *tcpProxy) ForceClose() {
-	p.Finish(&l7.Error{Reason: p.thread.Engine.Memory.CloseReason(p.client.addr)})
+	p.Finish(&l7.Error{Reason: p.thread.CloseReason(p.client.addr)})
 }
 
 func (p *tcpProxy) index() *int { return &p.listIndex }

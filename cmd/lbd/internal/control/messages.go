@@ -34,6 +34,7 @@ const (
 	OpPing       = "ping"       // liveness of the event loops      -> Pong
 	OpStats      = "stats"      // counters                         -> stats.Stats
 	OpRejected   = "refused"    // the last malformed requests      -> []stats.Rejection
+	OpClients    = "clients"    // list or close connections        stats.ConnectionQuery -> stats.Connections
 	OpPurge      = "purge"      // remove stored responses          api.CachePurge -> PurgeReply
 	OpCached     = "cached"     // explain the cache for a request  api.CacheQuery -> api.CacheExplanation
 	OpServed     = "served"     // recent responses of a backend    ServedRequest -> bool

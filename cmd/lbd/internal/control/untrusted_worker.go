@@ -54,6 +54,8 @@ func checkReply(reply any) error {
 		correctStats(r)
 	case *[]stats.Rejection:
 		*r = (*r)[:min(len(*r), maxRejections)]
+	case *stats.Connections:
+		r.Matched, r.List, r.Unanswered = boundCount(r.Matched), r.List[:min(len(r.List), stats.MaxConnections)], nil
 	}
 	return nil
 }

@@ -44,6 +44,7 @@ type Workers interface {
 	Workers() []api.Worker
 	Crashes() []stats.Crash
 	Rejected() []stats.Rejection
+	Connections(stats.ConnectionQuery) stats.Connections
 	ExplainCache(context.Context, api.CacheQuery) (api.CacheExplanation, error)
 }
 
@@ -132,6 +133,11 @@ func (c adminHandler) RenewCertificate(ctx context.Context, o admin.CertificateR
 		return &admin.Error{Status: http.StatusNotFound, Code: admin.CodeNotFound, Detail: "no certificate from a CA has the name " + o.Name, Hint: "`lbctl cert list` lists the certificates"}
 	}
 	return nil
+}
+
+// Connections lists or closes client connections.
+func (c adminHandler) Connections(_ context.Context, q stats.ConnectionQuery) (stats.Connections, error) {
+	return c.parts.Workers.Connections(q), nil
 }
 
 // Rejected lists the last malformed requests and failed handshakes, newest first.

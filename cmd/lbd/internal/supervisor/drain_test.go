@@ -6,6 +6,7 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/cirque-lb/lb/internal/stats"
 	"github.com/cirque-lb/lb/internal/testing/porttest"
 )
 
@@ -57,6 +58,10 @@ func TestThePositionOfADrainedWorkerStaysEmpty(t *testing.T) {
 	}
 	if got := state(sv); !slices.Contains(got, "draining") && !slices.Contains(got, "lingering") || len(got) != 2 {
 		t.Errorf("states %v", got)
+	}
+	found := sv.Connections(stats.ConnectionQuery{Limit: 100})
+	if !slices.ContainsFunc(found.List, func(c stats.Connection) bool { return c.Worker == name }) {
+		t.Errorf("the connections lack that of the draining worker: %+v", found)
 	}
 	if err := sv.DrainWorker(t.Context(), workerName(sv.current, 1-place), true); !errors.Is(err, ErrLastWorker) {
 		t.Errorf("error %v, want %v", err, ErrLastWorker)

@@ -179,6 +179,11 @@ func (e *echo) Stats() stats.Stats {
 	}
 }
 
+func (e *echo) Connections(context.Context, stats.ConnectionQuery) (stats.Connections, error) {
+	n := int(e.clients.Load())
+	return stats.Connections{Matched: n, List: make([]stats.Connection, n)}, nil
+}
+
 func (e *echo) Rejected() []stats.Rejection { return nil }
 
 // CertificateRequests returns the name of the worker each time.

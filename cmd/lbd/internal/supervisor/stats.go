@@ -46,15 +46,7 @@ type totals struct {
 // may move from draining workers to the others meanwhile. It reads the draining workers first,
 // so that no connection is missing.
 func (sv *Supervisor) Stats() stats.Stats {
-	var leaving, others []*worker
-	for _, w := range sv.connected() {
-		if sv.isDrainingWorker(w) {
-			leaving = append(leaving, w)
-		} else {
-			others = append(others, w)
-		}
-	}
-	for _, some := range [][]*worker{leaving, others} {
+	for _, some := range sv.drainingFirst() {
 		_ = each(some, func(w *worker) error {
 			if !sv.isUnresponsive(w) { // otherwise its last counters count
 				sv.pull(w)
@@ -128,6 +120,42 @@ func (sv *Supervisor) Rejected() []stats.Rejection {
 	})
 	slices.SortStableFunc(all, func(a, b stats.Rejection) int { return b.Time.Compare(a.Time) })
 	return all
+}
+
+// Connections lists or closes the client connections of all workers. It begins with the draining ones, so that it misses no
+// connection that they hand over meanwhile, unless that is in transit.
+func (sv *Supervisor) Connections(q stats.ConnectionQuery) stats.Connections {
+	var mu sync.Mutex // guards all
+	all := stats.Connections{Limit: q.Limit, List: []stats.Connection{}}
+	for _, workers := range sv.drainingFirst() {
+		_ = each(workers, func(w *worker) error {
+			var some stats.Connections
+			if _, err := w.conn.Quick(sv.ctx, control.OpClients, q, nil, &some); err != nil && !w.gone() {
+				some = stats.Connections{Unanswered: []string{w.name()}}
+			}
+			for i := range some.List {
+				some.List[i].Node, some.List[i].Worker = "", w.name()
+			}
+			mu.Lock()
+			defer mu.Unlock()
+			all.Add(some)
+			return nil
+		})
+	}
+	return all
+}
+
+// drainingFirst returns the draining workers, and the others.
+func (sv *Supervisor) drainingFirst() [][]*worker {
+	var leaving, others []*worker
+	for _, w := range sv.connected() {
+		if sv.isDrainingWorker(w) {
+			leaving = append(leaving, w)
+		} else {
+			others = append(others, w)
+		}
+	}
+	return [][]*worker{leaving, others}
 }
 
 // Served reports whether any worker got, within the given time, a response from a backend

@@ -16,6 +16,7 @@ import (
 	"github.com/cirque-lb/lb/config"
 	"github.com/cirque-lb/lb/internal/api"
 	"github.com/cirque-lb/lb/internal/state"
+	"github.com/cirque-lb/lb/internal/stats"
 )
 
 // handle executes one request of the supervisor. A configuration is built in the
@@ -79,6 +80,9 @@ func (p *process) execute(m control.Message) (body any, fds []int, err error) {
 		return p.server.Stats(), nil, nil
 	case control.OpRejected:
 		return p.server.Rejected(), nil, nil
+	case control.OpClients:
+		found, err := p.connections(m)
+		return found, nil, err
 	case control.OpPurge:
 		err := with(m, func(c api.CachePurge) error { return p.server.PurgeCache(context.Background(), c) })
 		return control.PurgeReply{Unrecorded: !p.server.PurgesRecorded()}, nil, err
@@ -161,6 +165,16 @@ func (p *process) explainCache(m control.Message) (e api.CacheExplanation, err e
 		return err
 	})
 	return e, err
+}
+
+func (p *process) connections(m control.Message) (found stats.Connections, err error) {
+	err = with(m, func(q stats.ConnectionQuery) (err error) {
+		ctx, cancel := context.WithTimeout(context.Background(), control.QuickTimeout)
+		defer cancel()
+		found, err = p.server.Connections(ctx, q)
+		return err
+	})
+	return found, err
 }
 
 // with decodes the body of a request for do.

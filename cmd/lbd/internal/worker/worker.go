@@ -54,6 +54,7 @@ type Server interface {
 	LastIterations() []time.Time // of each event loop
 	Stats() stats.Stats
 	Rejected() []stats.Rejection // the last malformed requests and failed handshakes
+	Connections(context.Context, stats.ConnectionQuery) (stats.Connections, error)
 	CertificateRequests() []stats.CertificateRequest
 	Served(id lb.BackendID, within time.Duration) bool
 	PurgeCache(context.Context, api.CachePurge) error

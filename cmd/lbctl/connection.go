@@ -1,0 +1,118 @@
+package main
+
+import (
+	"errors"
+	"fmt"
+	"strings"
+
+	"github.com/spf13/cobra"
+
+	"github.com/cirque-lb/lb/cmd/internal/words"
+	"github.com/cirque-lb/lb/internal/stats"
+)
+
+func (c *ctl) connection() *cobra.Command {
+	return noun("connection", "List and close the connections of clients", c.connectionList(), c.connectionClose())
+}
+
+func (c *ctl) connectionList() *cobra.Command {
+	cmd := c.coverCluster(&cobra.Command{Use: "list", Short: "List the connections of clients, those with the oldest requests first", Args: cobra.NoArgs,
+		Long: `List the connections that the workers of all nodes have, including draining workers.
+Each line has the oldest request that the flags select, and STATE is the event that
+this request waits for. The flows of L4 services pass no worker, and are not listed.`,
+		Example: `  lbctl connection list --client 203.0.113.0/24
+  lbctl connection list --route cart --request-age 30s`})
+	selector := c.connectionFlags(cmd)
+	limit := cmd.Flags().Int("limit", stats.DefaultConnections, fmt.Sprintf("list at most this `number` of connections, up to %d", stats.MaxConnections))
+	cmd.RunE = func(cmd *cobra.Command, _ []string) error {
+		s, err := selector()
+		if err != nil {
+			return err
+		}
+		ctx, cancel := withTimeout(cmd)
+		defer cancel()
+		found, err := c.view().Connections(ctx, s, *limit)
+		if err != nil {
+			return err
+		}
+		if err := c.show(found, connectionTable(found.List)); err != nil {
+			return err
+		}
+		if found.Matched > len(found.List) {
+			c.printError("these are %d of %d connections; select fewer, or raise --limit", len(found.List), found.Matched)
+		}
+		if found.Unanswered != nil {
+			c.printError("warning: the result lacks these workers, which did not respond: %s", words.SomeOf(found.Unanswered))
+		}
+		return nil
+	}
+	return cmd
+}
+
+func (c *ctl) connectionClose() *cobra.Command {
+	cmd := &cobra.Command{Use: "close", Short: "Close the selected connections of clients at once", Args: cobra.NoArgs,
+		Long: `Close the connections that lbctl connection list shows with the same flags. At least
+one flag must select them. All requests of these connections end, with the reason
+operator_closed; with HTTP/2 and HTTP/3 also those that the flags do not select.
+Clients can connect again.`,
+		Example: `  lbctl connection close --client 203.0.113.66
+  lbctl connection close --backend shop/10.0.1.1:8080 --request-age 5m`}
+	c.nodeFlag(cmd, &c.onlyNode, "close them only on the node with this `name`, instead of the whole cluster")
+	selector := c.connectionFlags(cmd)
+	cmd.RunE = func(cmd *cobra.Command, _ []string) error {
+		s, err := selector()
+		if err != nil {
+			return err
+		}
+		if err := s.CheckClose(); err != nil {
+			return usage{err}
+		}
+		ctx, cancel := withTimeout(cmd)
+		defer cancel()
+		var nodes []string
+		closed, err := c.client().On(c.viewed(), func(unanswered []string) { nodes = unanswered }).CloseConnections(ctx, s)
+		if err != nil {
+			return err
+		}
+		if err := c.printResult(closed, fmt.Sprint(closed.Matched), "closed %s", words.Plural(closed.Matched, "connection")); err != nil {
+			return err
+		}
+		if silent := append(nodes, closed.Unanswered...); silent != nil {
+			return timeout{errors.New("these nodes or workers did not respond, and may still have such connections: " + words.SomeOf(silent))}
+		}
+		return nil
+	}
+	return cmd
+}
+
+// connectionFlags adds the flags that select connections, and returns the function that reads them.
+func (c *ctl) connectionFlags(cmd *cobra.Command) func() (stats.ConnectionSelector, error) {
+	var s stats.ConnectionSelector
+	flags := cmd.Flags()
+	client := flags.String("client", "", "select connections from this `address` or network")
+	flags.StringVar(&s.Route, "route", "", "select connections with a request in progress on the route with this `name`")
+	flags.StringVar(&s.Backend, "backend", "", "select connections that use this `backend`: POOL/ADDRESS, or ADDRESS in any pool")
+	flags.DurationVar(&s.Age, "age", 0, "select connections that are at least this old")
+	flags.DurationVar(&s.RequestAge, "request-age", 0, "select connections with a request in progress that is at least this old")
+	cmd.RegisterFlagCompletionFunc("backend", c.completeBackend)
+	return func() (_ stats.ConnectionSelector, err error) {
+		if *client != "" {
+			if s.Client, err = stats.ParseClient(*client); err != nil {
+				return s, usage{fmt.Errorf("--client: %w", err)}
+			}
+		}
+		return s, nil
+	}
+}
+
+func connectionTable(all []stats.Connection) *table {
+	t := &table{narrow: 9, heads: []string{"CLIENT", "LISTENER", "PROTOCOL", "AGE", "STATE", "ROUTE", "BACKEND", "REQUEST AGE", "REQUEST", "REQUESTS", "WORKER"}}
+	for _, c := range all {
+		var route, age, request string
+		if r := c.Request; r != nil {
+			route, age, request = r.Route, span(r.Age), strings.TrimSpace(r.Method+" "+r.Host+r.Path)
+		}
+		t.add(c.Client.String(), c.Client, c.Listener, c.Protocol, span(c.Age), c.State, route, c.Backend, age, request, c.Requests, c.Worker)
+	}
+	return withColumn(t, 0, "NODE", all, func(c stats.Connection) string { return c.Node })
+}

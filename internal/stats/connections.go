@@ -1,0 +1,104 @@
+package stats
+
+import (
+	"cmp"
+	"errors"
+	"fmt"
+	"net/netip"
+	"slices"
+	"time"
+)
+
+// Bounds of a list of connections.
+const (
+	DefaultConnections = 100
+	MaxConnections     = 1000
+)
+
+// ConnectionSelector selects the client connections that meet all its conditions. A zero field is no condition.
+// Route, Backend and RequestAge apply to one and the same request in progress.
+type ConnectionSelector struct {
+	Client     netip.Prefix  `json:"client,omitzero"`
+	Route      string        `json:"route,omitempty"`
+	Backend    string        `json:"backend,omitempty"`     // POOL/ADDRESS, or ADDRESS in any pool; also of a TCP connection
+	Age        time.Duration `json:"age,omitempty"`         // at least
+	RequestAge time.Duration `json:"request_age,omitempty"` // at least
+}
+
+// CheckClose returns an error unless s can select connections to close.
+func (s ConnectionSelector) CheckClose() error {
+	switch {
+	case s.Age < 0 || s.RequestAge < 0:
+		return errors.New("an age must not be negative")
+	case s == ConnectionSelector{}:
+		return errors.New("this would close all connections: select them by client, route, backend or age")
+	}
+	return nil
+}
+
+// ParseClient parses an address or a network.
+func ParseClient(text string) (netip.Prefix, error) {
+	if a, err := netip.ParseAddr(text); err == nil {
+		return a.Unmap().Prefix(a.Unmap().BitLen())
+	}
+	network, err := netip.ParsePrefix(text)
+	if err != nil {
+		return network, fmt.Errorf("%q is no address or network, such as 203.0.113.66 or 203.0.113.0/24", text)
+	}
+	return network.Masked(), nil
+}
+
+// ConnectionQuery lists or closes connections.
+type ConnectionQuery struct {
+	ConnectionSelector
+	Limit int  `json:"limit"` // of the list, up to MaxConnections
+	Close bool `json:"close,omitempty"`
+}
+
+// Connections is the result of a ConnectionQuery.
+type Connections struct {
+	Matched    int          `json:"matched"`
+	Limit      int          `json:"limit"`
+	List       []Connection `json:"list"`                 // the first Limit ones: by the age of their request, then by their own
+	Unanswered []string     `json:"unanswered,omitempty"` // workers whose connections are missing
+}
+
+// Add adds the connections of another thread, worker or node.
+func (c *Connections) Add(more Connections) {
+	c.Matched, c.Unanswered = c.Matched+more.Matched, append(c.Unanswered, more.Unanswered...)
+	c.List = append(append([]Connection{}, c.List...), more.List...)
+	slices.SortStableFunc(c.List, func(a, b Connection) int {
+		return cmp.Or(cmp.Compare(b.requestAge(), a.requestAge()), cmp.Compare(b.Age, a.Age))
+	})
+	c.List = c.List[:min(len(c.List), max(c.Limit, 0))]
+}
+
+// Connection is an open connection of a client.
+type Connection struct {
+	Node     string         `json:"node,omitempty"` // only in the list of a cluster
+	Worker   string         `json:"worker"`
+	Client   netip.AddrPort `json:"client"`
+	Listener string         `json:"listener"`
+	Protocol string         `json:"protocol"` // http/1, http/2, http/3, tcp; "" before one of them begins
+	Age      time.Duration  `json:"age"`
+	State    string         `json:"state"`             // of Request, if there is one: the event that it waits for
+	Backend  string         `json:"backend,omitempty"` // POOL/ADDRESS, of Request or of a TCP connection
+	Requests int            `json:"requests"`          // in progress
+	Request  *OpenRequest   `json:"request,omitempty"` // the oldest one that the selector matches
+}
+
+func (c Connection) requestAge() time.Duration {
+	if c.Request == nil {
+		return -1
+	}
+	return c.Request.Age
+}
+
+// OpenRequest is a request in progress, or the one that has upgraded its connection. Long texts are cut.
+type OpenRequest struct {
+	Age    time.Duration `json:"age"`
+	Route  string        `json:"route,omitempty"`
+	Method string        `json:"method,omitempty"` // "" while a filter may change the request, as are host and path
+	Host   string        `json:"host,omitempty"`
+	Path   string        `json:"path,omitempty"` // without the query
+}

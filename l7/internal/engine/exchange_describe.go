@@ -1,0 +1,50 @@
+package engine
+
+import (
+	"cmp"
+	"net/netip"
+	"strings"
+
+	"github.com/cirque-lb/lb"
+	"github.com/cirque-lb/lb/internal/stats"
+)
+
+// maxDescribed bounds each text of a described request, in bytes.
+const maxDescribed = 200
+
+// Describe returns the request for a list of connections, and the event that it waits for.
+func (x *Exchange) Describe() (r *stats.OpenRequest, state string) {
+	r = &stats.OpenRequest{Age: x.Thread.Loop.Now() - x.StartedAt}
+	if x.Route != nil {
+		r.Route = x.Route.Name
+	}
+	if x.suspension.active { // another goroutine may use the session
+		return r, "filter"
+	}
+	keep := func(text string) string { return strings.Clone(text[:min(len(text), maxDescribed)]) }
+	req := x.Session.Request
+	path, _, _ := strings.Cut(req.Target, "?")
+	r.Method, r.Host, r.Path = keep(req.Method), keep(req.Host), keep(path)
+	switch {
+	case x.tunnel:
+		return r, "upgraded"
+	case x.responsePaused:
+		return r, "client reads"
+	case x.requestPaused && x.wait == waitRequestBody:
+		return r, "backend reads"
+	}
+	return r, cmp.Or(waitNames[x.wait], "active")
+}
+
+var waitNames = map[waitKind]string{
+	waitConnection: "connect", waitQueue: "queue", waitRequestBody: "request body", waitResponseHead: "response",
+	waitFirstByte: "response body", waitResponseBody: "response body", waitResponder: "cache", waitPace: "paced",
+}
+
+// CloseReason returns the reason for a connection of this client that is closed by force.
+func (t *Thread) CloseReason(client netip.Addr) lb.Reason {
+	if t.OperatorCloses {
+		return lb.OperatorClosed
+	}
+	return t.Engine.Memory.CloseReason(client)
+}
