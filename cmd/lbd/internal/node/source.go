@@ -16,7 +16,7 @@ import (
 // Bounds of files.
 const (
 	maxDocument = 16 << 20
-	maxFile     = 4 << 20 // a certificate, key or CA; package lb bounds their total
+	maxFile     = 32 << 20 // has room for a list of a million networks; package config bounds the total
 )
 
 // documentName is the name of the saved document in errors.
