@@ -5,7 +5,7 @@
 #
 # After a change: systemctl reload lbd
 admin: { http: "127.0.0.1:9900" } # the dashboard, /metrics, /healthz, /readyz
-log: { access: "off" }             # stdout | FILE | off
+log: { access: /var/log/lbd/access.log } # or stdout, syslog, off; logrotate keeps 14 days
 
 listeners:
   web: { bind: ":80" }

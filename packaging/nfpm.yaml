@@ -15,7 +15,7 @@ description: |-
   L4/L7 load balancer with an XDP fast path
   Cirque balances TCP, HTTP/1, HTTP/2, HTTP/3 and gRPC on bare-metal Linux hosts. An XDP
   program forwards each flow to the node that owns it, where worker processes proxy it.
-recommends: [iproute2, ca-certificates] # the latter verify the server of a public CA
+recommends: [iproute2, logrotate, ca-certificates] # the last verify the server of a public CA
 suggests: [prometheus]
 deb:
   compression: xz
@@ -30,6 +30,7 @@ contents:
   - { src: dist/stage/lbctl, dst: /usr/bin/lbctl, file_info: { mode: 0755 } }
   - { dst: /etc/lbd, type: dir }
   - { src: packaging/lbd.yaml, dst: /etc/lbd/lbd.yaml, type: config|noreplace, file_info: { mode: 0644 } }
+  - { src: packaging/lbd.logrotate, dst: /etc/logrotate.d/lbd, type: config|noreplace, file_info: { mode: 0644 } }
   - { src: packaging/lbd.service, dst: /usr/lib/systemd/system/lbd.service, file_info: { mode: 0644 } }
   - { src: packaging/lbd-agent.service, dst: /usr/lib/systemd/system/lbd-agent.service, file_info: { mode: 0644 } }
   - { src: packaging/lbd.sysusers, dst: /usr/lib/sysusers.d/lbd.conf, file_info: { mode: 0644 } }

@@ -200,11 +200,8 @@ func TestInstalledExamplesKeepTheDashboardAndTheAccessLogOff(t *testing.T) {
 	if list == nil {
 		t.Fatal("nfpm.yaml has no examples")
 	}
-	for _, name := range append(strings.Split(list[1], ","), "") {
+	for _, name := range strings.Split(list[1], ",") {
 		file := "../examples/" + name + ".yaml"
-		if name == "" {
-			file = "lbd.yaml"
-		}
 		c, err := config.Parse([]byte(read(t, file)), config.Options{File: file, Filters: filter.Check()})
 		if err != nil {
 			t.Error(err)
@@ -232,5 +229,16 @@ func TestTheVersionIsThatOfTheChangelog(t *testing.T) {
 		if out, err := exec.Command(filepath.Join(root, "packaging/version")).Output(); err != nil || strings.TrimSpace(string(out)) != want {
 			t.Errorf("%s: got %s, %v; want %s", heading, out, err, want)
 		}
+	}
+}
+
+func TestThePackageLogsRequestsToAFileThatLogrotateCovers(t *testing.T) {
+	c, err := config.Parse([]byte(read(t, "lbd.yaml")), config.Options{File: "lbd.yaml"})
+	if err != nil {
+		t.Fatal(err)
+	}
+	pattern, _, _ := strings.Cut(read(t, "lbd.logrotate"), " ")
+	if covered, _ := filepath.Match(pattern, c.Log.Access); !covered || c.Admin.HTTP == "" {
+		t.Errorf("logrotate covers %s, log.access is %s, admin.http is %s", pattern, c.Log.Access, c.Admin.HTTP)
 	}
 }
