@@ -29,6 +29,7 @@ func (s *site) faults() []fault {
 		{"a full queue", func(ctx context.Context) error { s.visit(ctx, 1, "/narrow", 20); return nil },
 			"status", `on edge-2: pool narrow has a full queue`},
 		{"a client that distrusts the CA", s.distrust, "listener rejected", `edge-2 +tls +10\.88\.0\.100:\d+ +shop\.example .*does not trust the CA`},
+		{"a node with another configuration", s.deployToOneNode, "status", `configuration of edge-2 differs from that of this node in routes`},
 		{"an expired certificate", s.expireCertificate, "status", `on edge-2: certificate .*expired`},
 		{"a full disk", s.fillDisk, "status", `on edge-2: data_dir .*(full disk|no space)`},
 	}
@@ -42,6 +43,10 @@ func (s *site) distrust(ctx context.Context) error {
 		return errors.Join(errors.New("curl did not reject the certificate"), err)
 	}
 	return s.servers.Do(exec.CommandContext(ctx, "curl", "-s", "--noproxy", "*", "http://10.88.0.2:443/[1-300]").Run)
+}
+
+func (s *site) deployToOneNode(context.Context) error {
+	return errors.Join(s.configure(1, -1), s.involved().Ctl("config", "reload"))
 }
 
 // expireCertificate returns when a certificate that was valid at its installation has expired.
