@@ -265,11 +265,10 @@ type Limits struct {
 type CacheSettings struct {
 	// Memory for cached responses on this node, which all workers share. `auto` takes a tenth of the
 	// memory of the host or control group. The system provides it as the cache fills. A new value
-	// applies after the next `lbctl upgrade`, with an empty cache. The minimum is 32 MiB.
+	// empties it. The minimum is 32 MiB.
 	Memory Bytes `yaml:"memory" words:"auto=0B" range:"0B..1TiB"`
 	// Files that extend the memory, one per device. They keep responses that were requested more
-	// than once, also over a restart of the host. A full, slow or broken device fails no request. A
-	// change applies after the next `lbctl upgrade`.
+	// than once, also over a restart of the host. A full, slow or broken device fails no request.
 	Disk []CacheDisk `yaml:"disk" range:"0..8"`
 	// Share one cache with the nodes of the cluster that also set this. Each response is owned by one
 	// node, which fetches it for all. The nodes connect over TLS to the port of

@@ -253,6 +253,9 @@ func wholePEM(text []byte) error {
 	return nil
 }
 
+// ErrSkipped is returned by FileOptions.Read to omit a file, and the checks that need it.
+var ErrSkipped = errors.New("the file is skipped")
+
 // FileOptions configures ReadFiles.
 type FileOptions struct {
 	// Read returns the content of a file by its name in the document, or of SystemCAs. For a name that
@@ -311,6 +314,9 @@ func (c *Config) CheckKeyFile(read func(name string) ([]byte, error), parse func
 	}
 	e := c.keyFile.at
 	text, err := read(c.keyFile.name)
+	if errors.Is(err, ErrSkipped) {
+		return nil
+	}
 	if err != nil {
 		e.Code, e.Message = CodeFileRead, fmt.Sprintf("cannot read %s: %s", c.keyFile.name, plainCause(err))
 		return Errors{&e}
@@ -389,7 +395,7 @@ func (r *fileReader) right(g *fileGroup, wasGroup bool) bool {
 	ok, same := true, wasGroup
 	contents := make([][]byte, len(g.files))
 	for i, f := range g.files {
-		if err := r.failed[f.name]; err != nil {
+		if err := r.failed[f.name]; err != nil && !errors.Is(err, ErrSkipped) {
 			r.report(f, CodeFileRead, "cannot read %s: %s", f.title(), plainCause(err))
 			ok = false
 		}

@@ -7,6 +7,7 @@ import (
 	"io"
 	"os"
 	"slices"
+	"strings"
 	"time"
 
 	"github.com/spf13/cobra"
@@ -68,7 +69,9 @@ func fromFile(cmd *cobra.Command, file *string) {
 
 func (c *ctl) configDiff() *cobra.Command {
 	var file string
-	cmd := &cobra.Command{Use: "diff -f FILE", Short: "Show the changes that a file would make, and their effects", Args: cobra.NoArgs}
+	cmd := &cobra.Command{Use: "diff -f FILE", Short: "Show the changes that a file would make, and their effects", Args: cobra.NoArgs,
+		Long: `Show the changes that a file would make, and their effects. The exit code is 10 if
+there are any, and 0 if there are none.`}
 	fromFile(cmd, &file)
 	cmd.RunE = func(cmd *cobra.Command, _ []string) error {
 		d, err := c.readDraft(cmd, file)
@@ -81,7 +84,10 @@ func (c *ctl) configDiff() *cobra.Command {
 		if err != nil {
 			return err
 		}
-		return c.showApplied(done)
+		if err := c.showApplied(done); err != nil || !done.Changed {
+			return err
+		}
+		return differs{}
 	}
 	return cmd
 }
@@ -94,7 +100,8 @@ func (c *ctl) configApply() *cobra.Command {
 		Long: `Replace the listeners, routes, pools and services of the shared configuration. lbd validates it,
 and every worker prepares it, before any worker uses it. After an error the running
 configuration stays unchanged. If the configuration file owns these objects, edit
-the file and run lbctl config reload instead.
+the file and run lbctl config reload instead. FILE can be the whole file of this
+node; its other settings take effect with the next reload.
 
 lbctl reads the certificates, lists and pages that the file names, with your rights,
 and sends them to all nodes. It looks for a relative name beside FILE, then beside the
@@ -230,7 +237,10 @@ func (c *ctl) configConfirm() *cobra.Command {
 }
 
 func (c *ctl) configReload() *cobra.Command {
-	return c.plainChange("reload", "Reload the configuration file, like SIGHUP", "", "preparing the configuration in the workers",
+	return c.plainChange("reload", "Reload the configuration file, like SIGHUP",
+		`Reload the configuration file, and wait until it is in force. If a key needs new
+processes, lbd replaces its own and the workers, as in an upgrade. If a part of the
+file cannot take effect, the command fails and changes nothing.`, "preparing the configuration in the workers",
 		func(api *admin.Client, cmd *cobra.Command, a api.ChangeOptions) (api.ChangeResult, error) {
 			ctx, cancel := withTimeout(cmd)
 			defer cancel()
@@ -244,8 +254,8 @@ func (c *ctl) configAdopt() *cobra.Command {
 		Long: `Copy listeners, routes, pools, services, acme and protect from the configuration file, with
 the contents of their certificates, lists and pages, to a shared configuration in
 data_dir, which lbctl edits from then on. The file keeps the settings
-of the node; lbd ignores the objects that remain in it. lbctl config release
-reverses this for one node.
+of the node; a reload fails while objects in it differ from the shared ones.
+lbctl config release reverses this for one node.
 
 In a cluster, one command switches all nodes to the objects of this node's file, and
 starts the store that orders their edits. If the cluster has one already, they
@@ -330,6 +340,9 @@ func (c *ctl) showApplied(a api.ChangeResult) error {
 		if d.Breaks != "" {
 			fmt.Fprintf(c.out, "  breaks: %s\n", d.Breaks)
 		}
+	}
+	if a.Upgrade != nil {
+		fmt.Fprintf(c.out, "new processes for: %s\n", strings.Join(a.Upgrade, ", "))
 	}
 	for _, n := range a.Notes {
 		fmt.Fprintf(c.out, "note: %s\n", n)

@@ -24,7 +24,8 @@ const (
 	exitMissing     = 6 // missing privilege or kernel feature
 	exitUnreachable = 7
 	exitDegraded    = 8
-	exitNoQuorum    = 9 // nothing was changed
+	exitNoQuorum    = 9  // nothing was changed
+	exitDiffers     = 10 // only of config diff
 )
 
 // usage is an error in the command line.
@@ -42,6 +43,11 @@ func (p postponed) Error() string { return p.rejection.Error() }
 type degraded struct{}
 
 func (degraded) Error() string { return "degraded" }
+
+// differs reports differences that config diff has already printed.
+type differs struct{}
+
+func (differs) Error() string { return "differs" }
 
 // missing reports a missing privilege or kernel feature.
 type missing struct{ error }
@@ -61,6 +67,8 @@ func (c *ctl) explainFailure(cmd *cobra.Command, err error) int {
 		return exitOK
 	case errors.As(err, &degraded{}):
 		return exitDegraded
+	case errors.As(err, &differs{}):
+		return exitDiffers
 	case errors.As(err, &misused):
 		c.printError("lbctl: %v", err)
 		if cmd.HasSubCommands() {

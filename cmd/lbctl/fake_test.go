@@ -355,7 +355,7 @@ func (n *fakeNode) Rollback(_ context.Context, _ admin.RollbackRequest, a api.Ch
 func (n *fakeNode) Reload(context.Context, api.ChangeOptions) (api.ChangeResult, error) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
-	return api.ChangeResult{Generation: n.running(), Notes: []string{"fastpath: these settings take effect when lbd restarts"}}, nil
+	return api.ChangeResult{Generation: n.running(), Notes: []string{"a note of lbd"}}, nil
 }
 
 func (n *fakeNode) EditBackend(_ context.Context, _ api.BackendEdit, a api.ChangeOptions) (api.ChangeResult, error) {
@@ -496,5 +496,5 @@ func (n *fakeNode) NamedFiles(context.Context, api.Draft) (api.NamedFiles, error
 }
 
 func (n *fakeNode) PutFiles(context.Context, map[string]api.File, api.ChangeOptions) (api.ChangeResult, error) {
-	return api.ChangeResult{}, nil
+	return api.ChangeResult{Generation: n.running()}, nil
 }

@@ -98,6 +98,7 @@ func TestJSONMatchesItsSchema(t *testing.T) {
 		{"key-change", []string{"cluster", "key", "use", "4e5f6071", "--force"}},
 		{"key-change", []string{"cluster", "key", "remove", "0a1b2c3d"}},
 		{"applied", []string{"config", "confirm"}},
+		{"applied", []string{"config", "put", document}},
 		{"applied", []string{"config", "adopt"}},
 		{"applied", []string{"config", "rollback", "41@edge-1"}},
 		{"applied", []string{"backend", "add", "app/10.0.1.3:8080"}},
@@ -124,7 +125,7 @@ func TestJSONMatchesItsSchema(t *testing.T) {
 		name := strings.Join(c.args, " ")
 		ran = append(ran, name)
 		var out, errs bytes.Buffer
-		if code := run(t.Context(), append(c.args, "--addr", path, "-o", "json"), strings.NewReader("secret\n"), &out, &errs); code != exitOK && c.schema != "findings" && c.schema != "cache-warm" {
+		if code := run(t.Context(), append(c.args, "--addr", path, "-o", "json"), strings.NewReader("secret\n"), &out, &errs); code != exitOK && code != exitDiffers && c.schema != "findings" && c.schema != "cache-warm" {
 			t.Errorf("%s: exit %d: %s", name, code, &errs)
 			continue
 		}

@@ -15,6 +15,7 @@ func TestTheManualIsThatOfTheCommands(t *testing.T) {
 			{"7", "no response from lbd"},
 			{"8", "degraded: lbd has a problem that an operator can fix, or a node has not completed a purge or applied a committed change"},
 			{"9", "the store of the cluster has no quorum; nothing was changed"},
+			{"10", "config diff has found differences"},
 		}},
 		{Head: "Environment", Terms: [][2]string{{"LBCTL_ADDR", "path of the admin socket, if --addr is not set"}, {"NO_COLOR", "disables colours on a terminal"}}},
 		{Head: "Files", Terms: [][2]string{{"/run/lbd/lbd.sock", "the admin socket, which root and the group lbd-admin can use"}}},

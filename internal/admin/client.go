@@ -3,6 +3,7 @@ package admin
 import (
 	"bytes"
 	"context"
+	"crypto/rand"
 	"encoding/json"
 	"errors"
 	"fmt"
@@ -208,9 +209,24 @@ func (c *Client) Release(ctx context.Context, o ReleaseRequest, how api.ChangeOp
 	return c.change(ctx, "/v1/config/release", how, o)
 }
 
-// Reload lets the node read its file again.
+// Reload lets the node read its file again, and returns when that is in force.
 func (c *Client) Reload(ctx context.Context, how api.ChangeOptions) (api.ChangeResult, error) {
-	return c.change(ctx, "/v1/config/reload", how, nil)
+	const path = "/v1/config/reload"
+	how.Request = rand.Text()
+	done, err := c.change(ctx, path, how, nil)
+	if err != nil || done.DryRun || done.Upgrade == nil {
+		return done, err
+	}
+	how.Match = ""
+	result, err := c.change(ctx, path, how, nil)
+	if u, ok := errors.AsType[*Unreachable](err); ok && u.Sent { // the new supervisor has failed, and the previous one returns
+		result, err = c.change(ctx, path, how, nil)
+	}
+	if err == nil && result.Upgrade != nil {
+		err = errors.New("lbd has restarted during the reload, so its result is unknown; see `lbctl status`")
+	}
+	done.Generation = result.Generation
+	return done, err
 }
 
 // Rollback restores the objects of an earlier generation as a new generation.

@@ -92,7 +92,7 @@ func (a *endpointServer) endpoints() []endpoint {
 		{"POST", "/v1/config/confirm", modifies, "Confirm a change", []param{dryRun, requestID}, nil, api.ChangeResult{}, changeWithoutBody(c.Confirm)},
 		{"POST", "/v1/config/adopt", modifies, "Move listeners, routes, pools and services from the file to the shared configuration", []param{dryRun, requestID}, nil, api.ChangeResult{}, changeWithoutBody(c.Adopt)},
 		{"POST", "/v1/config/release", modifies, "Move listeners, routes, pools and services back to the file", []param{dryRun}, ReleaseRequest{}, api.ChangeResult{}, change(c.Release, func(ReleaseRequest) string { return "config" })},
-		{"POST", "/v1/config/reload", modifies, "Reload the configuration file, like SIGHUP", []param{dryRun}, nil, api.ChangeResult{}, changeWithoutBody(c.Reload)},
+		{"POST", "/v1/config/reload", modifies, "Reload the configuration file, like SIGHUP", []param{dryRun, requestID}, nil, api.ChangeResult{}, changeWithoutBody(c.Reload)},
 		{"POST", "/v1/config/rollback", modifies, "Restore the objects of an earlier generation", []param{dryRun, confirm, requestID}, RollbackRequest{}, api.ChangeResult{}, change(c.Rollback, func(RollbackRequest) string { return "config" })},
 		{"POST", "/v1/backends", modifies, "Add, change or remove a backend of the shared configuration", []param{dryRun, confirm, requestID}, api.BackendEdit{}, api.ChangeResult{}, change(c.EditBackend, func(e api.BackendEdit) string { return "backend " + e.ID.String() })},
 

@@ -46,10 +46,13 @@ type ChangeResult struct {
 	Changed    bool             `json:"changed"`
 	DryRun     bool             `json:"dry_run,omitempty"`
 	Changes    []Difference     `json:"changes,omitempty"`
-	Notes      []string         `json:"notes,omitempty"` // settings that need a restart, and text without effect
-	Workers    []BuildResult    `json:"workers,omitempty"`
-	Trial      *Trial           `json:"trial,omitempty"` // nil: no confirmation is necessary
-	Nodes      []NodeResult     `json:"nodes,omitempty"` // results of the other nodes of the cluster
+	Notes      []string         `json:"notes,omitempty"` // about input without effect
+	// Upgrade has the keys for which a reload replaces the processes of lbd. It does so after this response; the same
+	// request with the same request_id then gets the result.
+	Upgrade []string      `json:"upgrade,omitempty"`
+	Workers []BuildResult `json:"workers,omitempty"`
+	Trial   *Trial        `json:"trial,omitempty"` // nil: no confirmation is necessary
+	Nodes   []NodeResult  `json:"nodes,omitempty"` // results of the other nodes of the cluster
 }
 
 // Difference is one difference between two configurations, with its effect on traffic.

@@ -5,7 +5,6 @@ import (
 	"crypto/rand"
 	"errors"
 	"fmt"
-	"log/slog"
 	"net"
 	"net/netip"
 	"os"
@@ -21,7 +20,6 @@ import (
 	"github.com/cirque-lb/lb/cmd/lbd/internal/acme"
 	"github.com/cirque-lb/lb/cmd/lbd/internal/discover"
 	"github.com/cirque-lb/lb/cmd/lbd/internal/handler"
-	"github.com/cirque-lb/lb/cmd/lbd/internal/journal"
 	"github.com/cirque-lb/lb/cmd/lbd/internal/listen"
 	"github.com/cirque-lb/lb/cmd/lbd/internal/node"
 	"github.com/cirque-lb/lb/cmd/lbd/internal/readiness"
@@ -93,10 +91,8 @@ func ownBinary() (string, error) {
 	return filepath.Abs(called)
 }
 
-func newLog(l config.LogSettings) *slog.Logger {
-	var level slog.Level
-	_ = level.UnmarshalText([]byte(l.Level)) // it is valid, and "" means info
-	return journal.New(os.Stderr, level)
+func (d *daemon) setLogLevel(c *config.Config) {
+	_ = d.level.UnmarshalText([]byte(c.Log.Level)) // it is valid
 }
 
 // open creates all parts. Only adopted workers serve yet.
@@ -178,6 +174,12 @@ func (d *daemon) listen() (err error) {
 		d.deploy = inheritListener(d.handover.Deploy, d.handover.Group+":"+d.handover.Socket, c.DeployGroup+":"+c.Socket)
 		if d.deploy == nil && d.handover.Deploy > 0 {
 			_ = os.Remove(admin.DeploySocket(d.handover.Socket)) // it has the previous group
+			unix.Close(d.handover.Deploy)
+			d.handover.Deploy = 0
+		}
+		if d.http == nil && d.handover.HTTP > 0 { // the new address may overlap it; a previous binary that returns listens again
+			unix.Close(d.handover.HTTP)
+			d.handover.HTTP = 0
 		}
 	}
 	if d.socket == nil {

@@ -407,6 +407,7 @@ func (f *idleSupervisor) OpenListener(context.Context, string) error          { 
 func (f *idleSupervisor) PurgeCache(context.Context, api.CachePurge) error    { return nil }
 func (f *idleSupervisor) Stats() stats.Stats                                  { return stats.Stats{} }
 func (f *idleSupervisor) Workers() []api.Worker                               { return nil }
+func (f *idleSupervisor) Unapplied(*config.Config) []string                   { return nil }
 func (f *idleSupervisor) Notes() []string                                     { return nil }
 func (f *idleSupervisor) Changed() <-chan struct{}                            { return f.changed }
 func (f *idleSupervisor) Events() <-chan lb.Event                             { return f.events }

@@ -22,6 +22,7 @@ import (
 	"github.com/cirque-lb/lb/cmd/lbd/internal/discover"
 	"github.com/cirque-lb/lb/cmd/lbd/internal/etcdmember"
 	"github.com/cirque-lb/lb/cmd/lbd/internal/handler"
+	"github.com/cirque-lb/lb/cmd/lbd/internal/journal"
 	"github.com/cirque-lb/lb/cmd/lbd/internal/node"
 	"github.com/cirque-lb/lb/cmd/lbd/internal/readiness"
 	"github.com/cirque-lb/lb/cmd/lbd/internal/sharedconfig"
@@ -58,6 +59,7 @@ type daemon struct {
 	file       string // path from the command line
 	binary     string // path of the program for the next upgrade
 	log        *slog.Logger
+	level      slog.LevelVar // of log
 	state      *node.State
 	supervisor *supervisorAdapter
 	datapath   *datapath     // nil: it cannot be opened
@@ -90,7 +92,8 @@ type daemon struct {
 
 	identity      steering.BootID                   // of this node in gossip
 	handover      *handover                         // from the previous binary; nil: an ordinary start
-	successor     chan *os.File                     // receives the program that replaces this one
+	successor     chan *successor                   // receives the program that replaces this one
+	handedOver    chan struct{}                     // closed when the previous binary can no longer return
 	adminClosed   chan struct{}                     // closed when this program accepts no more commands
 	keptListeners struct{ admin, http, deploy int } // descriptors for a successor
 
@@ -135,14 +138,19 @@ func start(file string, previous *handover, signals chan os.Signal) error {
 		return err
 	}
 	defer state.Close()
+	if err := previous.continueReload(state); err != nil {
+		return err
+	}
 	if es := (config.Errors)(nil); errors.As(state.Rejected(), &es) && previous == nil && mayQuote(es) {
 		fmt.Fprintf(os.Stderr, "%s\nlbd starts with the configuration that ran last.\n", es)
 	}
 	d := &daemon{
-		config: state.Config(), file: file, binary: binary, state: state, log: newLog(state.Config().Log),
-		handover: previous, successor: make(chan *os.File, 1), signals: signals, storedSockets: findStoredSockets(),
-		adminClosed: make(chan struct{}),
+		config: state.Config(), file: file, binary: binary, state: state,
+		handover: previous, successor: make(chan *successor, 1), signals: signals, storedSockets: findStoredSockets(),
+		adminClosed: make(chan struct{}), handedOver: make(chan struct{}),
 	}
+	d.setLogLevel(d.config)
+	d.log = journal.New(os.Stderr, &d.level)
 	if err := d.open(); err != nil {
 		d.close()
 		d.endSessions()
@@ -159,7 +167,7 @@ func start(file string, previous *handover, signals chan os.Signal) error {
 
 // serve runs until a signal or an error of the first configuration ends it, or until an
 // upgrade replaces this program by next.
-func (d *daemon) serve() (next *os.File, err error) {
+func (d *daemon) serve() (next *successor, err error) {
 	ctx, cancel := context.WithCancel(context.Background())
 	defer cancel()
 	ended := make(chan error, 1)
@@ -173,7 +181,9 @@ func (d *daemon) serve() (next *os.File, err error) {
 	d.work.Go(func() { ended <- d.node.Run(owner) })
 	d.work.Go(func() { d.ready(ctx) })
 	if d.handover != nil {
-		d.work.Go(func() { d.awaitServing(ctx.Done()) })
+		d.work.Go(func() { d.awaitServing(ctx) })
+	} else {
+		close(d.handedOver)
 	}
 	next, signalled, err := d.await(ctx, ended)
 	if signalled {
@@ -219,7 +229,7 @@ func (d *daemon) awaitParts() {
 func (d *daemon) runAdmin(ctx context.Context) {
 	full, readOnly := handler.New(d.withStore(handler.Parts{
 		Node: d.node, Workers: d.supervisor, Certificates: d.acme, Keys: d.keyring(), Packets: d.capturer(), Lookups: d.watchVIPs(ctx),
-		Upgrade: d.upgrade, RequestExit: d.requestExit, Now: wallClock, Timeline: d.runTimeline(ctx),
+		Reload: d.reload, Upgrade: d.upgrade, RequestExit: d.requestExit, Now: wallClock, Timeline: d.runTimeline(ctx),
 	}))
 	o := admin.Options{Log: d.log, Audit: d.audit}
 	if d.cluster != nil {
@@ -292,13 +302,13 @@ func (d *daemon) ready(ctx context.Context) {
 }
 
 // await handles signals until lbd exits, fails or is replaced.
-func (d *daemon) await(ctx context.Context, ended <-chan error) (next *os.File, signalled bool, err error) {
+func (d *daemon) await(ctx context.Context, ended <-chan error) (next *successor, signalled bool, err error) {
 	for {
 		select {
 		case err := <-ended:
 			return nil, false, err
 		case next := <-d.successor:
-			d.log.Info("replacing the supervisor", "program", next.Name())
+			d.log.Info("replacing the supervisor", "program", next.program.Name())
 			return next, false, nil
 		case s := <-d.signals:
 			if s == unix.SIGTERM || s == unix.SIGINT {
@@ -316,11 +326,7 @@ func (d *daemon) handleSignal(ctx context.Context, s os.Signal) {
 	var err error
 	switch s {
 	case unix.SIGHUP:
-		var done api.ChangeResult
-		done, err = d.node.Reload(ctx, api.ChangeOptions{By: "SIGHUP"})
-		for _, note := range done.Notes {
-			d.log.Warn("reload: " + note)
-		}
+		_, err = d.reload(ctx, api.ChangeOptions{By: "SIGHUP"})
 	case unix.SIGUSR1:
 		err = d.supervisor.ReopenLogs()
 	case unix.SIGUSR2:

@@ -23,6 +23,7 @@ import (
 	"github.com/cirque-lb/lb/cluster"
 	"github.com/cirque-lb/lb/cmd/lbd/internal/node"
 	"github.com/cirque-lb/lb/cmd/lbd/internal/plan"
+	"github.com/cirque-lb/lb/config"
 	"github.com/cirque-lb/lb/health"
 	"github.com/cirque-lb/lb/internal/api"
 	"github.com/cirque-lb/lb/internal/state"
@@ -270,6 +271,7 @@ func (w *modelWorkers) SetState(state.State)                         {}
 func (w *modelWorkers) AwaitState(context.Context) []string          { return nil }
 func (w *modelWorkers) Stats() stats.Stats                           { return stats.Stats{} }
 func (w *modelWorkers) Workers() []api.Worker                        { return nil }
+func (w *modelWorkers) Unapplied(*config.Config) []string            { return nil }
 func (w *modelWorkers) Notes() []string                              { return nil }
 func (w *modelWorkers) Changed() <-chan struct{}                     { return w.changed }
 func (w *modelWorkers) Events() <-chan lb.Event                      { return nil }

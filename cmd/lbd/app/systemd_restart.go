@@ -76,7 +76,7 @@ func (d *daemon) prepareRestart(ctx context.Context) bool {
 	}
 	options := api.ChangeOptions{By: "systemctl restart"}
 	if err == nil {
-		_, err = d.node.Reload(ctx, options)
+		err = d.node.ReloadBeforeRestart(ctx, options)
 	}
 	if err == nil {
 		err = d.node.Upgrade(ctx, "", options)

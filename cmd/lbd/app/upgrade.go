@@ -121,6 +121,9 @@ func firstLines(text string) string {
 
 // upgrade checks the binary, replaces the workers, and lets serve replace the supervisor.
 func (d *daemon) upgrade(ctx context.Context, binary string, a api.ChangeOptions) error {
+	if err := d.awaitHandover(ctx); err != nil {
+		return err
+	}
 	path := cmp.Or(binary, d.binary)
 	program, err := privilege.OpenBinary(path)
 	if err == nil {
@@ -135,13 +138,24 @@ func (d *daemon) upgrade(ctx context.Context, binary string, a api.ChangeOptions
 		program.Close()
 		return err
 	}
-	select {
-	case d.successor <- program:
-		<-d.adminClosed // so the next command of the client reaches the successor
-	default: // another successor is about to be executed
-		program.Close()
-	}
+	d.replaceBy(&successor{program: program})
 	return nil
+}
+
+// successor is the program that replaces this supervisor.
+type successor struct {
+	program *os.File
+	reload  *pendingReload // nil: an upgrade
+}
+
+// replaceBy lets serve execute a successor, unless another one is about to be executed.
+func (d *daemon) replaceBy(next *successor) {
+	select {
+	case d.successor <- next:
+		<-d.adminClosed // so the next command of the client reaches the successor
+	default:
+		next.program.Close()
+	}
 }
 
 // byDescriptor returns a path to an open file that is valid even if another file has its

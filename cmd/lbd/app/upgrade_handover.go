@@ -25,6 +25,7 @@ import (
 	"github.com/cirque-lb/lb"
 	"github.com/cirque-lb/lb/announce/bgp"
 	"github.com/cirque-lb/lb/cmd/lbd/internal/journal"
+	"github.com/cirque-lb/lb/cmd/lbd/internal/node"
 	"github.com/cirque-lb/lb/cmd/lbd/internal/supervisor"
 	"github.com/cirque-lb/lb/internal/steering"
 )
@@ -48,9 +49,10 @@ const handoverEnv = "LBD_HANDOVER"
 
 // Time limits of a successor. The first two grow by handover.Extra.
 const (
-	serveTimeout = 20 * time.Second // until the node serves
-	guardTimeout = serveTimeout + 10*time.Second
-	mainTimeout  = 5 * time.Second // for the message to systemd about the new PID
+	serveTimeout   = 20 * time.Second // until the node serves
+	guardTimeout   = serveTimeout + 10*time.Second
+	workersTimeout = 30 * time.Second // more for a reload, whose successor replaces the workers
+	mainTimeout    = 5 * time.Second  // for the message to systemd about the new PID
 )
 
 // handover is the state that a supervisor passes to the binary that replaces it. Listeners,
@@ -77,6 +79,7 @@ type handover struct {
 	Extra   time.Duration   `json:"extra,omitempty"`   // ns that the successor gets for the size of the configuration
 	Failure string          `json:"failure,omitempty"` // error of the successor, for the previous binary
 
+	Reload   *pendingReload `json:"reload,omitempty"`   // nil: an upgrade
 	Sessions []bgp.Handover `json:"sessions,omitempty"` // with routers, until a process resumes them
 
 	once        sync.Once // guards the end of the handover: confirmed or reverted
@@ -181,7 +184,7 @@ func (h *handover) revert(why error, missed chan os.Signal) error {
 		n := &handover{
 			Version: handoverVersion, From: h.From, Path: h.Path, Tried: h.Tried, Boot: h.Boot, RunDir: h.RunDir,
 			Admin: h.Admin, Socket: h.Socket, HTTP: h.HTTP, Address: h.Address, Old: h.Old, Guard: h.Guard, Watch: h.Watch,
-			Deploy: h.Deploy, Group: h.Group, Signals: h.Signals, Failure: why.Error(), Sessions: h.Sessions, Extra: h.Extra,
+			Deploy: h.Deploy, Group: h.Group, Signals: h.Signals, Failure: why.Error(), Sessions: h.Sessions, Extra: h.Extra, Reload: h.Reload,
 		}
 		if h.terminating.Load() {
 			n.Signals = append(n.Signals, int(unix.SIGTERM))
@@ -278,16 +281,35 @@ func pendingSignals(missed <-chan os.Signal) (all []int) {
 
 // awaitServing confirms the handover when the node serves, or reverts it after
 // serveTimeout.
-func (d *daemon) awaitServing(done <-chan struct{}) {
+func (d *daemon) awaitServing(ctx context.Context) {
+	defer close(d.handedOver)
+	var err error
 	limit := serveTimeout + d.handover.Extra
 	select {
 	case <-d.node.Serving():
-		d.reportHandover()
+		if err = d.completeReload(ctx); err == nil {
+			d.reportHandover()
+		}
 	case <-time.After(limit):
+		err = fmt.Errorf("it was not ready within %v", limit)
+	case <-ctx.Done():
+	}
+	if err != nil && ctx.Err() == nil {
 		d.endSessions()
-		err := d.handover.revert(fmt.Errorf("it was not ready within %v", limit), d.signals)
-		d.log.Error("upgrade of the supervisor", "err", err)
-	case <-done:
+		d.log.Error("upgrade of the supervisor", "err", d.handover.revert(err, d.signals))
+	}
+}
+
+// awaitHandover returns when the node serves, and the previous binary can no longer return.
+func (d *daemon) awaitHandover(ctx context.Context) error {
+	if err := d.node.AwaitServing(ctx); err != nil {
+		return err
+	}
+	select {
+	case <-d.handedOver:
+		return nil
+	case <-ctx.Done():
+		return &node.Error{Kind: node.Restart, Text: "lbd is replacing its processes; nothing was changed", Hint: "repeat the command"}
 	}
 }
 
@@ -300,13 +322,17 @@ func (d *daemon) reportHandover() {
 	if h.Failure != "" {
 		e.Kind, e.Detail = "node.upgrade-failed", fmt.Sprintf("the supervisor of %s was not ready, so the old one continues: %s", h.Tried, h.Failure)
 	}
+	if h.Failure != "" && h.Reload != nil {
+		e.Kind, e.Detail = "config.rejected", h.reloadError().Error()
+	}
 	d.log.Info(e.Detail)
 	d.node.Note(e)
 }
 
 // handOver executes the successor. It returns only if neither the successor nor the
 // previous binary can be executed.
-func (d *daemon) handOver(next *os.File) error {
+func (d *daemon) handOver(to *successor) error {
+	next := to.program
 	old, err := os.Open("/proc/self/exe")
 	if err != nil {
 		return fmt.Errorf("hand over: %w", err)
@@ -316,6 +342,9 @@ func (d *daemon) handOver(next *os.File) error {
 		Admin: d.keptListeners.admin, Socket: d.config.Admin.Socket, HTTP: d.keptListeners.http, Address: d.config.Admin.HTTP, Old: int(old.Fd()), Program: int(next.Fd()),
 		Deploy: d.keptListeners.deploy, Group: d.config.Admin.DeployGroup,
 		Extra: 3 * d.supervisor.BuildTime(), // the successor parses the file and the text of the workers, and they build it
+	}
+	if h.Reload = to.reload; h.Reload != nil {
+		h.Extra += workersTimeout
 	}
 	if err := h.startGuard(); err != nil {
 		d.log.Warn("the upgrade runs without a guard process", "err", err)
@@ -374,7 +403,7 @@ func (h *handover) startGuard() error {
 	// gets no listener: while no supervisor serves the admin API, connections must be
 	// refused.
 	g := &handover{Version: h.Version, From: h.From, Path: h.Path, Tried: h.Tried, Boot: h.Boot, RunDir: h.RunDir, PID: os.Getpid(), Old: guardBinary}
-	g.Extra = h.Extra
+	g.Extra, g.Reload = h.Extra, h.Reload
 	program, err := unix.FcntlInt(uintptr(h.Old), unix.F_DUPFD_CLOEXEC, 10)
 	if err != nil {
 		return err

@@ -1,7 +1,10 @@
 package app
 
 import (
+	"errors"
 	"fmt"
+	"io/fs"
+	"slices"
 
 	"github.com/spf13/cobra"
 
@@ -19,6 +22,7 @@ func newValidate() *cobra.Command {
 	}
 	file := configFlag(c)
 	schema := c.Flags().Bool("schema", false, "print the JSON Schema of configuration files and exit")
+	skipMissing := c.Flags().Bool("skip-missing", false, "accept that certificates, keys and other named files do not exist, as in a pipeline")
 	c.RunE = func(c *cobra.Command, _ []string) error {
 		if *schema {
 			_, err := fmt.Fprintf(c.OutOrStdout(), "%s\n", config.Schema(l7.Check(filters)))
@@ -36,16 +40,14 @@ func newValidate() *cobra.Command {
 		if err != nil {
 			return err
 		}
-		if _, err := cfg.ReadFiles(config.FileOptions{Read: node.Reader(*file), Filters: l7.Check(filters)}); err != nil {
-			return err
-		}
-		if _, err := clusterKeys(cfg, *file); err != nil {
+		missing, err := checkFiles(cfg, *file, *skipMissing)
+		if err != nil {
 			return err
 		}
 		_, err = fmt.Fprintf(c.OutOrStdout(), "%s: ok (%s, %s, %s)\n", *file, words.Plural(len(cfg.Listeners), "listener"),
 			words.Plural(len(cfg.Routes), "route"), words.Plural(len(cfg.Pools), "pool"))
-		if note := node.UnusedObjects(*file, cfg); note != "" {
-			fmt.Fprintln(c.ErrOrStderr(), "note: "+note)
+		if missing != nil {
+			fmt.Fprintln(c.ErrOrStderr(), "note: not checked, because they are missing: "+words.SomeOf(missing))
 		}
 		if len(notes) > 0 {
 			fmt.Fprintln(c.ErrOrStderr(), notes)
@@ -56,6 +58,24 @@ func newValidate() *cobra.Command {
 		return err
 	}
 	return c
+}
+
+// checkFiles checks the files that a configuration names. With skipMissing, it returns the names of those that do not exist.
+func checkFiles(c *config.Config, file string, skipMissing bool) (missing []string, err error) {
+	read := func(name string) ([]byte, error) {
+		content, err := node.Reader(file)(name)
+		if skipMissing && errors.Is(err, fs.ErrNotExist) {
+			missing = append(missing, config.FileTitle(name))
+			return nil, config.ErrSkipped
+		}
+		return content, err
+	}
+	if _, err := c.ReadFiles(config.FileOptions{Read: read, Filters: l7.Check(filters)}); err != nil {
+		return nil, err
+	}
+	err = c.CheckKeyFile(read, checkKeys)
+	slices.Sort(missing)
+	return missing, err
 }
 
 // parse parses a document with the filters of this program, like the workers do.

@@ -298,17 +298,6 @@ func (s Dir) Try() error {
 	return nil
 }
 
-// CurrentOwner returns the owner of the current generation, or "" if that cannot be read. It writes
-// nothing, so other processes may call it.
-func (s Dir) CurrentOwner() Owner {
-	var p pointer
-	if readSealed(s.current(), &p) != nil {
-		return ""
-	}
-	r, _ := s.Read(p.Generation)
-	return r.Owner
-}
-
 // Load decodes a file of Save into v. A missing file leaves v unchanged. After any other error, it
 // returns a warning and the caller must discard v; a corrupt file is set aside.
 func (s Dir) Load(name string, v any) (warning string) {

@@ -34,6 +34,7 @@ type Parts struct {
 	Voters       Voters                 // nil: standalone node, or an external store
 	Store        func() api.StoreStatus // nil: standalone node
 
+	Reload      func(context.Context, api.ChangeOptions) (api.ChangeResult, error)  // with an upgrade, if the file needs one
 	Upgrade     func(ctx context.Context, binary string, a api.ChangeOptions) error // replaces workers and supervisor
 	RequestExit func()                                                              // drains the node and ends lbd
 	Now         func() time.Time                                                    // the displayed time
@@ -224,7 +225,7 @@ func (c adminHandler) Rollback(ctx context.Context, o admin.RollbackRequest, a a
 }
 
 func (c adminHandler) Reload(ctx context.Context, a api.ChangeOptions) (api.ChangeResult, error) {
-	done, err := c.parts.Node.Reload(ctx, a)
+	done, err := c.parts.Reload(ctx, a)
 	return done, apiError(err)
 }
 

@@ -5,7 +5,6 @@ import (
 	"context"
 	"fmt"
 	"maps"
-	"reflect"
 	"slices"
 	"strings"
 	"sync"
@@ -29,6 +28,7 @@ type edit struct {
 	confirmable bool   // it supports confirmation
 	endsTrial   bool   // it ends a pending confirmation
 	mustMatch   bool   // reject it if it changes what the node serves
+	entire      bool   // reject it unless all of the file takes effect
 	follows     bool   // it applies a revision of the cluster
 	alone       bool   // it changes the objects without a store
 	adopts      bool   // it moves the objects from the file to the shared configuration
@@ -61,11 +61,14 @@ func (n *Node) boot(ctx context.Context) error {
 		n.running.generation = n.next(last.Generation)
 	}
 	n.running.since = n.o.Now()
-	action := "start"
+	action, by := "start", "lbd"
+	if n.o.State.reloadedBy != "" {
+		action, by = reloadAction, n.o.State.reloadedBy
+	}
 	if back := n.o.State.reverted; back != nil {
 		action = revertAction(*back)
 	}
-	r := n.record(n.running, edit{action: action, ChangeOptions: api.ChangeOptions{By: "lbd"}})
+	r := n.record(n.running, edit{action: action, ChangeOptions: api.ChangeOptions{By: by}})
 	_, err = n.apply(ctx, n.running, n.overrides.Drained(), func() error {
 		if same {
 			return nil
@@ -81,7 +84,7 @@ func (n *Node) boot(ctx context.Context) error {
 	n.stats.forget()
 	n.reload = Reload{Time: n.o.Now(), OK: n.o.State.rejected == nil}
 	if n.o.State.rejected != nil {
-		n.reload.Text = api.Public(n.o.State.rejected)
+		n.reload = n.failedReload(n.o.State.rejected)
 		n.log.Error("the file has errors, so lbd uses the last generation that ran", "file", n.running.file, "generation", n.running.name(), "error", n.reload.Text)
 	}
 	for _, line := range n.loading {
@@ -189,6 +192,13 @@ func (n *Node) changeHere(ctx context.Context, e edit) (api.ChangeResult, error)
 		return done, err
 	case e.mustMatch && !e.DryRun && len(done.Changes) > 0:
 		return api.ChangeResult{}, differs(now, done.Changes)
+	case e.entire && done.Upgrade != nil:
+		if err := n.checkUpgrade(ctx, now, then); err != nil {
+			n.rejected(e, err)
+			return api.ChangeResult{}, err
+		}
+		done.Changed = true
+		return done, nil
 	case e.DryRun && e.follows:
 		return done, n.rehearse(ctx, now, then)
 	case e.DryRun, same && (now.trial == nil || then.trial == now.trial):
@@ -222,9 +232,8 @@ func (n *Node) preview(ctx context.Context, now running, e edit) (running, api.C
 	}
 	done := api.ChangeResult{Generation: now.name(), DryRun: e.DryRun, Changes: append(n.differences(now, then), fileDifferences(now, then)...),
 		Trial: now.shownTrial()}
-	done.Notes = restartNotes(n.booted, then.config)
-	if note := e.unused(then); note != "" {
-		done.Notes = append(done.Notes, note)
+	if e.entire || e.action == diffAction {
+		done.Upgrade = n.upgradeKeys(then.listed)
 	}
 	if then.older != nil {
 		done.Notes = append(done.Notes, "the shared configuration keeps its newer content of "+words.SomeOf(then.older)+"; `lbctl config put` replaces it")
@@ -297,6 +306,11 @@ func (n *Node) build(ctx context.Context, now running, e edit) (then running, er
 			"node.name and node.data_dir cannot change while lbd runs. %s", unchanged(inUse))
 	}
 	then.summary = then.summarize()
+	if e.entire {
+		if err := n.checkEntire(then, inUse); err != nil {
+			return then, err
+		}
+	}
 	last := n.snapshot.Load().running // now may name files that this node has not read
 	sameSet := then.shared == last.shared && len(then.sent) == 0
 	if e.action != reloadAction && sameSet && then.file == last.file && then.listed.NamesFilesLike(last.listed) {
@@ -384,15 +398,6 @@ func (n *Node) commit(e edit) error {
 	return e.commit()
 }
 
-// unused returns a line about the changes in the file that have no effect, because the
-// document owns the objects; "": all of them have an effect.
-func (e edit) unused(then running) string {
-	if then.owner == datadir.OwnedDocument && (e.action == reloadAction || e.action == adoptAction) {
-		return fileUnused(then.file)
-	}
-	return ""
-}
-
 func (e edit) event(then running) lb.Event {
 	kind := "config.applied"
 	switch {
@@ -401,11 +406,7 @@ func (e edit) event(then running) lb.Event {
 	case strings.HasPrefix(e.action, "revert"):
 		kind = "config.reverted"
 	}
-	detail := e.action + " by " + e.By
-	if note := e.unused(then); note != "" {
-		detail += "; " + note
-	}
-	return lb.Event{Kind: kind, Subject: then.name().String(), Detail: detail}
+	return lb.Event{Kind: kind, Subject: then.name().String(), Detail: e.action + " by " + e.By}
 }
 
 // rejected records a failed edit. The status shows only the error of the file, because the
@@ -418,7 +419,7 @@ func (n *Node) rejected(e edit, err error) {
 	if e.action != reloadAction || e.DryRun {
 		return
 	}
-	n.doUnlessStopped(func() { n.reload = Reload{Time: n.o.Now(), Text: api.Public(err)} })
+	n.doUnlessStopped(func() { n.reload = n.failedReload(err) })
 }
 
 func (n *Node) accepted(e edit) {
@@ -431,27 +432,4 @@ func (n *Node) recordReload(e edit) {
 	if e.action == reloadAction {
 		n.reload = Reload{Time: n.o.Now(), OK: true}
 	}
-}
-
-// restartNotes returns the changed settings that need a restart of lbd.
-func restartNotes(booted, then *config.Config) []string {
-	var changed []string
-	for _, s := range []struct {
-		name string
-		a, b any
-	}{
-		{"node", booted.Node, then.Node},
-		{"fastpath", booted.Fastpath, then.Fastpath},
-		{"announce.l2", booted.Announce.L2, then.Announce.L2},
-		{"cluster", booted.Cluster, then.Cluster},
-		{"admin", booted.Admin, then.Admin},
-	} {
-		if !reflect.DeepEqual(s.a, s.b) {
-			changed = append(changed, s.name)
-		}
-	}
-	if changed == nil {
-		return nil
-	}
-	return []string{strings.Join(changed, ", ") + ": these settings take effect when lbd restarts"}
 }

@@ -22,21 +22,12 @@ import (
 const (
 	reloadAction = "reload"
 	adoptAction  = "adopt"
+	diffAction   = "diff"
 )
 
 // ownedByFile is the error of every edit of objects while the file owns them.
 func ownedByFile(file string) error {
 	return fail(OwnedByFile, "", "listeners, routes, pools and services are configured in %s; edit the file and run `lbctl config reload`, or run `lbctl config adopt` to change them with lbctl", file)
-}
-
-// Reload reads the file again, for SIGHUP and `lbctl config reload`.
-func (n *Node) Reload(ctx context.Context, a api.ChangeOptions) (api.ChangeResult, error) {
-	return n.changeHere(ctx, edit{action: reloadAction, ChangeOptions: a, next: func(now running) (source, error) {
-		next := now.source
-		var err error
-		next.settings, err = readSettings(now, now.owner)
-		return next, err
-	}})
 }
 
 // readSettings reads the file for a configuration whose objects will have this owner.
@@ -110,6 +101,10 @@ func (r running) checkComplete(now running) error {
 
 // Apply replaces the objects of the document.
 func (n *Node) Apply(ctx context.Context, d api.Draft, a api.ChangeOptions) (api.ChangeResult, error) {
+	d, _, err := n.splitOwnFile(d)
+	if err != nil {
+		return api.ChangeResult{}, err
+	}
 	return n.change(ctx, edit{action: "apply", command: commandWith("apply "+string(d.Text), d.Files), ChangeOptions: a, confirmable: true, replaces: true,
 		next: func(now running) (source, error) {
 			if now.owner == datadir.OwnedFile {
@@ -129,7 +124,7 @@ func (s source) withDraft(d api.Draft) source {
 
 // Diff returns the changes that Apply, or a reload of this text, would make.
 func (n *Node) Diff(ctx context.Context, d api.Draft) (api.ChangeResult, error) {
-	done, err := n.changeHere(ctx, edit{action: "diff", endsTrial: true, ChangeOptions: api.ChangeOptions{DryRun: true}, next: func(now running) (source, error) {
+	done, err := n.changeHere(ctx, edit{action: diffAction, endsTrial: true, ChangeOptions: api.ChangeOptions{DryRun: true}, next: func(now running) (source, error) {
 		next := now.source
 		if now.owner == datadir.OwnedFile {
 			var err error
@@ -137,11 +132,15 @@ func (n *Node) Diff(ctx context.Context, d api.Draft) (api.ChangeResult, error) 
 			next.settings, err = config.Expand(d.Name, d.Text, os.LookupEnv)
 			return next, err
 		}
-		next = next.withDraft(d)
+		objects, whole, err := n.splitOwnFile(d)
+		if whole != nil {
+			next.settings = whole
+		}
+		next = next.withDraft(objects)
 		next.onlySent = true
-		return next, nil
+		return next, err
 	}})
-	return api.ChangeResult{Generation: n.Snapshot().Generation, Changed: len(done.Changes) > 0, DryRun: true, Changes: done.Changes, Notes: done.Notes}, err
+	return api.ChangeResult{Generation: n.Snapshot().Generation, Changed: len(done.Changes) > 0, DryRun: true, Changes: done.Changes, Notes: done.Notes, Upgrade: done.Upgrade}, err
 }
 
 // Adopt moves the objects from the file to the shared configuration in data_dir, on all nodes of a cluster. If

@@ -31,6 +31,7 @@ type Supervisor interface {
 	// Upgrade replaces the workers by those of a binary ("": the path of lbd at its start),
 	// and returns when they serve.
 	Upgrade(ctx context.Context, binary string) error
+	Unapplied(*config.Config) []string // keys that the running workers cannot apply
 	// DrainWorker starts or ends the drain of a worker. Errors: ErrNoWorker, ErrLastWorker.
 	DrainWorker(ctx context.Context, name string, drain bool) error
 	// CloseListener closes the sockets of a listener, keeps its connections, and reports

@@ -36,10 +36,11 @@ type State struct {
 	seed      [16]byte
 	// reverted is the generation that was restored, because a change was not confirmed in
 	// time.
-	reverted *Generation
-	rejected error    // error of the file; the current generation runs instead
-	warnings []string // problems in data_dir
-	unlocked error    // why data_dir is not locked, so that nothing can be saved
+	reverted   *Generation
+	reloadedBy string   // see ReloadedBy
+	rejected   error    // error of the file; the current generation runs instead
+	warnings   []string // problems in data_dir
+	unlocked   error    // why data_dir is not locked, so that nothing can be saved
 }
 
 // Config returns the first configuration. The caller opens the supervisor, the datapath and

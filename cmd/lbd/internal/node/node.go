@@ -122,6 +122,7 @@ type Node struct {
 	running               running
 	overrides             datadir.Overrides
 	reload                Reload
+	awaitsWorkers         bool // the reload that started this supervisor has not replaced the workers yet
 	nodeDrain             nodeDrain
 	listenerDrains        map[string]*listenerDrain
 	backendDrains         map[lb.BackendID]*drain
@@ -162,6 +163,7 @@ type Reload struct {
 	Time time.Time
 	OK   bool
 	Text string // the error
+	fix  string // "": the error is in the text of the file
 }
 
 // datapathState is the state of the datapath as the loop knows it.
@@ -215,7 +217,7 @@ func New(o Options) (*Node, error) {
 		changes: newSemaphore(), overrideChanges: newSemaphore(),
 		overrides: o.State.overrides, datapath: datapathState{force: true}, live: liveness{gone: true}, openProblems: openProblems{loading: o.State.warnings},
 		listenerDrains: map[string]*listenerDrain{}, backendDrains: map[lb.BackendID]*drain{},
-		disk: diskState{err: o.State.unlocked},
+		disk: diskState{err: o.State.unlocked}, awaitsWorkers: o.State.reloadedBy != "",
 	}
 	if t := o.State.trial; t != nil { // the remaining time counts on the monotonic clock of this process
 		t.Until = o.Now().Add(min(t.Until.Sub(o.Now()), maxTrial))

@@ -220,5 +220,5 @@ func (n *Node) changeWorkers(ctx context.Context, a api.ChangeOptions, change fu
 	if err := change(context.WithoutCancel(ctx)); err != nil {
 		return err
 	}
-	return n.do(func() { n.datapath.force = true })
+	return n.do(func() { n.datapath.force, n.awaitsWorkers = true, false })
 }

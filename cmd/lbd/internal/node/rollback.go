@@ -4,13 +4,11 @@ import (
 	"bytes"
 	"cmp"
 	"context"
-	"fmt"
 	"slices"
 	"strings"
 
 	"github.com/cirque-lb/lb/cmd/lbd/internal/datadir"
 	"github.com/cirque-lb/lb/cmd/lbd/internal/sharedconfig"
-	"github.com/cirque-lb/lb/config"
 	"github.com/cirque-lb/lb/internal/api"
 )
 
@@ -127,20 +125,4 @@ func (n *Node) fullyNamed(text string) (Generation, error) {
 		return g, err
 	}
 	return g, fail(Invalid, "`lbctl config rollback "+candidates[0]+"`", "%s is not the full name of a generation; did you mean %s?", text, strings.Join(candidates, ", "))
-}
-
-// fileUnused returns the warning for changes to objects in the file while a document owns
-// the objects.
-func fileUnused(file string) string {
-	return fmt.Sprintf("listeners, routes, pools and services are configured with lbctl: changes to them in %s have no effect, only changes to the other settings", file)
-}
-
-// UnusedObjects returns a warning if the objects in a configuration file have no effect,
-// because `lbctl config adopt` moved them to the document in data_dir. It returns "" if they
-// have an effect, or if data_dir cannot be read. It writes nothing.
-func UnusedObjects(file string, c *config.Config) string {
-	if (datadir.Dir{Path: c.Node.DataDir}).CurrentOwner() != datadir.OwnedDocument {
-		return ""
-	}
-	return fileUnused(file) + "; use `lbctl config apply`, or `lbctl config release` to configure them in the file again"
 }

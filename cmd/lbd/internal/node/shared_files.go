@@ -73,6 +73,7 @@ func (n *Node) NamedFiles(d api.Draft) api.NamedFiles {
 	if now.owner == datadir.OwnedFile && n.isAlone() {
 		return named
 	}
+	d, _, _ = n.splitOwnFile(d)
 	if c, err := now.source.withDraft(d).parse(n.o.State.filters, now.listed); err == nil {
 		named.Names = append(named.Names, slices.Compact(slices.Sorted(c.SharedFiles(nil)))...)
 	}

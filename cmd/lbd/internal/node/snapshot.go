@@ -114,12 +114,8 @@ func (n *Node) publish(d plan.Desired) {
 
 // ownProblems returns the problems of configuration, disk and datapath.
 func (n *Node) ownProblems() []api.Problem {
-	var all []api.Problem
+	all := n.reloadProblems()
 	add := func(subject, text, do string) { all = append(all, api.Problem{Subject: subject, Text: text, Do: do}) }
-	if !n.reload.OK && n.reload.Text != "" {
-		add("config", fmt.Sprintf("%s has errors, so generation %s stays in use: %s", n.running.file, n.running.name(), firstLine(n.reload.Text)),
-			"correct the file (`lbd validate -c "+n.running.file+"` shows the lines), then run `lbctl config reload`")
-	}
 	for _, line := range n.loading {
 		add("data_dir", line, "check "+n.dataDir.Path)
 	}
@@ -239,7 +235,7 @@ func (n *Node) notes(d plan.Desired, s *Snapshot) []string {
 	if s.Serving {
 		notes = append(notes, n.o.Supervisor.Notes()...)
 	}
-	return append(notes, restartNotes(n.booted, s.Config)...)
+	return notes
 }
 
 // Files returns the contents of the files that Config names. The caller must not change them.

@@ -49,7 +49,7 @@ func (sv *Supervisor) Apply(ctx context.Context, u Update) error {
 		u.BeforeAccept = nil
 		err = sv.applyNext(ctx, u)
 	}
-	if err != nil {
+	if err != nil || u.Rehearsal {
 		undo()
 	}
 	return err
@@ -154,7 +154,6 @@ func (sv *Supervisor) applyNext(ctx context.Context, u Update) error {
 		return err
 	}
 	sv.commitAll(ctx, u, opened)
-	sv.noteWorkers(u.Config)
 	if err := sv.sendLogs(); err != nil {
 		sv.options.Log.Warn("pass the log files to the workers", "err", err)
 	}
@@ -441,18 +440,24 @@ func (sv *Supervisor) connected() []*worker {
 	return out
 }
 
-// noteWorkers reports a worker set that differs from the configuration.
-func (sv *Supervisor) noteWorkers(c *config.Config) {
+// Unapplied returns the keys of a configuration that need another worker set than the running one.
+func (sv *Supervisor) Unapplied(c *config.Config) (keys []string) {
 	sv.mu.Lock()
-	processes, have := sv.current.processes, sv.current.threads
-	sv.mu.Unlock()
-	want := max(1, c.Workers.Processes)
-	if t := threads(c.Workers.Threads, want); want != processes || t != have {
-		sv.note("workers", fmt.Sprintf("workers: %d processes of %d threads are running; run lbctl upgrade to apply the configured %d of %d",
-			processes, have, want, t))
-		return
+	defer sv.mu.Unlock()
+	set := sv.current
+	if set == nil {
+		return nil
 	}
-	sv.note("workers", "")
+	if want := max(1, c.Workers.Processes); want != set.processes {
+		keys = append(keys, "workers.processes")
+	} else if threads(c.Workers.Threads, want) != set.threads {
+		keys = append(keys, "workers.threads")
+	}
+	silent := func(p *position) bool { return p.worker != nil && p.worker.conn != nil && !p.worker.access }
+	if c.Log.Access != "off" && slices.ContainsFunc(set.positions, silent) {
+		keys = append(keys, "log.access")
+	}
+	return keys
 }
 
 // binds returns the addresses of a configuration, each once.

@@ -80,8 +80,7 @@ func (sv *Supervisor) sendLogs() error {
 	sv.mu.Lock()
 	access := sv.access
 	sv.mu.Unlock()
-	off := access == nil
-	if off {
+	if access == nil {
 		null, err := os.OpenFile(os.DevNull, os.O_WRONLY, 0)
 		if err != nil {
 			return err
@@ -90,18 +89,14 @@ func (sv *Supervisor) sendLogs() error {
 		access = null
 	}
 	var errs []error
-	late := ""
 	for _, w := range sv.connected() {
 		fds := []int{int(sv.stderr.Fd())}
 		if w.access {
 			fds = append(fds, int(access.Fd()))
-		} else if !off {
-			late = "run lbctl upgrade to apply log.access: the running workers were started without an access log"
 		}
 		if _, err := w.conn.Quick(sv.ctx, control.OpLogs, control.LogsRequest{Access: w.access}, fds, nil); err != nil {
 			errs = append(errs, fmt.Errorf("worker %s: %w", w.name(), err))
 		}
 	}
-	sv.note("access", late)
 	return errors.Join(errs...)
 }

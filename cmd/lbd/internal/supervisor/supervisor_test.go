@@ -568,8 +568,8 @@ func TestAnUpgradeMayChangeTheNumberOfSlots(t *testing.T) {
 			request(t, addr)
 		}
 	}
-	if notes := strings.Join(sv.Notes(), " "); strings.Contains(notes, "lbctl upgrade") {
-		t.Errorf("notes %q", notes)
+	if keys := sv.Unapplied(sv.update.Config); keys != nil {
+		t.Errorf("the workers do not apply %q", keys)
 	}
 }
 

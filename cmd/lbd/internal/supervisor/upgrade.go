@@ -113,10 +113,6 @@ func (sv *Supervisor) handOver(ctx context.Context, old, set *workerSet, u *Upda
 	if set.slots() < slots {
 		sv.run(func() { sv.runRemoveSlots(set) })
 	}
-	if u.Config != nil {
-		sv.noteWorkers(u.Config)
-	}
-	sv.note("access", "")
 	sv.note("drained", "")
 	sv.note("stopped", "")
 	wake(sv.changed)
