@@ -26,7 +26,7 @@ func flagsOf(b steering.SteeredBackend) (flags uint16) {
 	if b.KeepsFlows {
 		flags |= bpf.BackendKeeps
 	}
-	if b.TakesNew && b.Weight > 0 {
+	if b.TakesNew && b.Weight > 0 || b.KeepsClients {
 		flags |= bpf.BackendTakes
 	}
 	return flags

@@ -334,6 +334,30 @@ func TestAClientWithAffinityKeepsItsHost(t *testing.T) {
 	}
 }
 
+func TestABackendOfWeight0KeepsItsClientsAndGetsNoOthers(t *testing.T) {
+	t.Parallel()
+	r := newRig(t, edge1)
+	hosts := func(network string) (all []string) {
+		for client := range 30 {
+			all = append(all, r.backendOf(frame(eth(v4), ip4(fmt.Sprint(network, client), web4.Addr.String(), layers.IPProtocolTCP), tcp(1, int(web4.Port), "S"))))
+		}
+		return all
+	}
+	s := service(web4, "ipip", b1, b2)
+	s.ByClient = true
+	r.serve(s)
+	before := hosts("198.51.100.")
+	s.Backends = slices.Clone(s.Backends)
+	s.Backends[0].Weight, s.Backends[0].TakesNew, s.Backends[0].KeepsClients = 0, false, true
+	r.serve(s)
+	if now := hosts("198.51.100."); !slices.Equal(now, before) {
+		t.Errorf("the clients have %v, want %v", now, before)
+	}
+	if others := hosts("203.0.113."); slices.Contains(others, b1) {
+		t.Errorf("new clients have %v", others)
+	}
+}
+
 func TestAffinityAtOnePortOutlastsVisitsToOthers(t *testing.T) {
 	t.Parallel()
 	r := newRig(t, edge1)

@@ -222,6 +222,8 @@ type SteeredBackend struct {
 	Weight     int    // relative share of new flows
 	TakesNew   bool   // false: the other backends get its share
 	KeepsFlows bool   // its open flows stay, even if it takes no new ones
+	// KeepsClients: it gets the new flows of the clients that have affinity to it, although its weight is 0.
+	KeepsClients bool
 }
 
 // SteeredBind is one bound address and port with its listening sockets.

@@ -134,6 +134,32 @@ pools: { p: { check: { tcp: true, down: `+k.down+` }, backends: ["10.0.0.1:80", 
 	}
 }
 
+func TestAHealthyBackendOfWeight0KeepsItsClients(t *testing.T) {
+	for _, k := range []struct {
+		service string
+		health  lb.Health
+		keeps   bool
+	}{
+		{"affinity: client", lb.Up, true},
+		{"affinity: client", lb.Down, false},
+		{"forward: gue", lb.Up, false},
+	} {
+		c, err := config.Parse([]byte(`
+fastpath: { interfaces: [eth0] }
+services: { ftp: { bind: "192.0.2.10:21", `+k.service+`, pool: p } }
+pools: { p: { check: { tcp: true }, backends: [{ address: "10.0.0.1:21", weight: 0 }, "10.0.0.2:21"] } }
+`), config.Options{})
+		if err != nil {
+			t.Fatal(err)
+		}
+		backends := c.Pools[0].Backends
+		all := services(Observed{Config: c, Health: map[lb.BackendID]lb.Health{backends[0].ID("p"): k.health, backends[1].ID("p"): lb.Up}})
+		if b := all[0].Backends[0]; b.KeepsClients != k.keeps || b.TakesNew {
+			t.Errorf("%+v: got %+v", k, b)
+		}
+	}
+}
+
 func TestARangeKeepsThePortsOfClientsAndNeedsNoOpenPort(t *testing.T) {
 	c, err := config.Parse([]byte(`
 fastpath: { interfaces: [eth0] }

@@ -56,6 +56,7 @@ func serviceBackends(f Observed, s *config.Service, p *config.Pool, reachable fu
 		one := steering.SteeredBackend{
 			ID: id, Address: at.Addr().Unmap(), Weight: override.WeightOr(b.Weight),
 			TakesNew: up && reachable(b) && !verdict.IsExcluded() && !yields, KeepsFlows: keeps && !override.Disable && !override.Cut,
+			KeepsClients: up && reachable(b) && verdict == state.ZeroWeight && s.Affinity == "client",
 		}
 		if s.IsNAT() && !s.Bind.IsRange() {
 			one.Port = at.Port()
@@ -109,6 +110,7 @@ func merge(all []steering.SteeredBackend) []steering.SteeredBackend {
 		if n := len(out); n > 0 && out[n-1].Address == b.Address && out[n-1].Port == b.Port {
 			one := &out[n-1]
 			one.Weight, one.TakesNew, one.KeepsFlows = one.Weight+b.Weight, one.TakesNew || b.TakesNew, one.KeepsFlows || b.KeepsFlows
+			one.KeepsClients = one.KeepsClients || b.KeepsClients
 			continue
 		}
 		out = append(out, b)
