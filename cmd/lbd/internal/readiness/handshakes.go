@@ -26,7 +26,8 @@ const (
 	stallMemory = 10 * time.Second
 	stallAfter  = 2 * time.Second // from the first SYN without a handshake
 	faultFlows  = 8
-	// The status has a problem with fewer flows if their clients repeat the SYNs, as scanners do not.
+	// The status has a problem with fewer flows if their clients repeat the SYNs, as scanners do not. These count
+	// for passMemory, because a quiet site has no three clients within stallMemory.
 	problemFlows, synsPerFlow = 3, 2
 
 	// A check passes with this many handshakes, if they are passShare of the SYNs, and of that share of different flows.
@@ -88,7 +89,7 @@ func (h *Handshakes) Run(ctx context.Context) error {
 // isPending reports whether a handshake may still complete.
 func (h *Handshakes) isPending(now time.Time) bool {
 	for _, intervals := range h.history {
-		if sum, _ := sinceLastHandshake(intervals, now); sum.SYNs > 0 {
+		if sum, _ := sinceLastHandshake(intervals, now, stallMemory); sum.SYNs > 0 {
 			return true
 		}
 	}
@@ -109,15 +110,13 @@ func (h *Handshakes) add(counts map[netip.AddrPort]steering.Handshakes, began, n
 			delete(h.history, at)
 			continue
 		}
-		sum, first := sinceLastHandshake(intervals, now)
-		flows := bits.OnesCount64(sum.Flows)
-		repeated := flows >= problemFlows && sum.SYNs >= uint64(synsPerFlow*flows)
-		stalled := (flows >= faultFlows || repeated) && now.Sub(first) >= stallAfter
-		if stalled {
+		sum, first := sinceLastHandshake(intervals, now, stallMemory)
+		failed := bits.OnesCount64(sum.Flows) >= faultFlows && now.Sub(first) >= stallAfter
+		if failed || clientsRepeat(intervals, now) {
 			next.stalled = append(next.stalled, targetName(at))
 		}
 		next.checks[handshakeCheck+Check(targetName(at))] = result{
-			failed: stalled && flows >= faultFlows, detail: targetName(at), passed: passedSince(intervals), settle: handshakeSettle,
+			failed: failed, detail: targetName(at), passed: passedSince(intervals), settle: handshakeSettle,
 		}
 	}
 	slices.Sort(next.stalled)
@@ -126,10 +125,17 @@ func (h *Handshakes) add(counts map[netip.AddrPort]steering.Handshakes, began, n
 	}
 }
 
+// clientsRepeat reports whether several clients have repeated their SYNs since the last handshake.
+func clientsRepeat(intervals []handshakeCounts, now time.Time) bool {
+	sum, first := sinceLastHandshake(intervals, now, passMemory)
+	flows := bits.OnesCount64(sum.Flows)
+	return flows >= problemFlows && sum.SYNs >= uint64(synsPerFlow*flows) && now.Sub(first) >= stallAfter
+}
+
 // sinceLastHandshake returns the sum of the recent intervals after the last one with a handshake, and the end of the first of them.
-func sinceLastHandshake(intervals []handshakeCounts, now time.Time) (sum steering.Handshakes, first time.Time) {
+func sinceLastHandshake(intervals []handshakeCounts, now time.Time, memory time.Duration) (sum steering.Handshakes, first time.Time) {
 	for _, c := range slices.Backward(intervals) {
-		if c.Completed > 0 || now.Sub(c.ended) > stallMemory {
+		if c.Completed > 0 || now.Sub(c.ended) > memory {
 			break
 		}
 		sum, first = sum.Plus(c.Handshakes), c.ended

@@ -117,6 +117,28 @@ func TestAFloodOfSYNsWithdrawsNoNode(t *testing.T) {
 	})
 }
 
+func TestAQuietSiteHasAProblemUntilAHandshakeCompletes(t *testing.T) {
+	h, now := NewHandshakes(nil, func() {}), time.Unix(1, 0)
+	hasProblemAfter := func(counts steering.Handshakes) bool {
+		now = now.Add(15 * time.Second)
+		h.add(map[netip.AddrPort]steering.Handshakes{web: counts}, now.Add(-measureEvery), now)
+		return h.State().Problems != nil
+	}
+	for client := range 10 {
+		if got := hasProblemAfter(steering.Handshakes{Flows: 1 << client, SYNs: 4}); got != (client+1 >= problemFlows) {
+			t.Errorf("after %d clients, the status has a problem: %t", client+1, got)
+		}
+	}
+	if hasProblemAfter(steering.Handshakes{Flows: 1, SYNs: 1, Completed: 1}) {
+		t.Error("the problem outlasts a handshake")
+	}
+	for scanner := range 10 {
+		if hasProblemAfter(steering.Handshakes{Flows: 7 << (3 * scanner), SYNs: 3}) {
+			t.Error("scanners cause a problem")
+		}
+	}
+}
+
 // Each of these histories of b and its peer a has one reason against a withdrawal. Random traffic reaches them too rarely.
 func TestAFaultNeedsManyFlowsAndAPeerWithoutAFlood(t *testing.T) {
 	const many = 1<<faultFlows - 1
