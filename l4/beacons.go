@@ -76,15 +76,26 @@ func (d *Datapath) sendBeacons() {
 		return
 	}
 	for range count {
-		const firstPort = 1024
-		to := netip.AddrPortFrom(vips[rand.N(len(vips))], firstPort+rand.N[uint16](1<<16-firstPort))
-		if d.servesUDP(to) {
-			continue // a backend would get it
+		to, found := d.closedPort(vips[rand.N(len(vips))])
+		if !found {
+			continue
 		}
 		for _, l := range links {
 			d.beacons.send(token, to, l.Attrs().Index)
 		}
 	}
+}
+
+// closedPort returns a random UDP port of a VIP at which no backend would get a beacon. It tries a system port second,
+// because a service may have all others.
+func (d *Datapath) closedPort(vip netip.Addr) (netip.AddrPort, bool) {
+	const systemPorts = 1024
+	for _, port := range []uint16{systemPorts + rand.N[uint16](1<<16-systemPorts), 1 + rand.N[uint16](systemPorts-1)} {
+		if to := netip.AddrPortFrom(vip, port); !d.servesUDP(to) {
+			return to, true
+		}
+	}
+	return netip.AddrPort{}, false
 }
 
 func (d *Datapath) servesUDP(at netip.AddrPort) bool {

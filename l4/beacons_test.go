@@ -10,6 +10,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/cirque-lb/lb"
+	"github.com/cirque-lb/lb/internal/steering"
 	"github.com/cirque-lb/lb/internal/testing/poll"
 	"github.com/cirque-lb/lb/l4"
 )
@@ -36,6 +37,11 @@ func TestBeaconsTellAPartitionFromACrash(t *testing.T) {
 			t.Parallel()
 			s := newSite(t, 3)
 			a, cutOff, dead := s.nodes[0], s.nodes[1], s.nodes[2]
+			for _, n := range s.nodes {
+				n.steering.Services = []steering.SteeredService{{ // as for TURN
+					Name: "relay", VIP: steering.VIP{Addr: vip, Port: 1024, Protocol: lb.UDP}, LastPort: 65535, Forward: "gue",
+				}}
+			}
 			s.steer(s.only(a, cutOff, dead))
 			via := func(n *node) netip.Addr {
 				if vip.Is4() {
