@@ -142,8 +142,10 @@ type FastpathSettings struct {
 type ProtectSettings struct {
 	// Source networks whose packets are dropped. The longest matching prefix decides.
 	Block []netip.Prefix `yaml:"block" range:"0..30000"`
-	// Source networks without rate limits. They are exempt from the block of a shorter prefix.
+	// Source networks without rate limits. They are exempt from bans, and from the block of a shorter prefix.
 	Allow []netip.Prefix `yaml:"allow" range:"0..30000"`
+	// Rules that ban clients on all nodes, by name. They never ban `allow`, trusted proxies, nodes or backends.
+	Ban []*BanRule `yaml:"ban" by:"Name" range:"0..16"`
 	// Packets per second that one IPv4 address or IPv6 /64 can send. For TCP it needs the fast path. 0: no limit.
 	PacketsPerSecond int `yaml:"packets_per_second" range:"0..100000000"`
 	// New connections (TCP SYNs, QUIC handshakes) per second and IPv4 address or IPv6 /64. 0: no limit.

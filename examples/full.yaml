@@ -42,6 +42,13 @@ announce: # How the network delivers packets to VIPs
 protect: # Blocks and rate limits by source address, for all listeners and services
   block: ["203.0.113.0/24"] # Source networks whose packets are dropped
   allow: ["203.0.113.7/32"] # Source networks without rate limits
+  ban: # Rules that ban clients on all nodes, by name
+    logins:
+      statuses: "401,429" # Statuses of the responses that count, such as `"401,429"`
+      responses: 20 # Number of such responses to one IPv4 address or IPv6 /64 that causes a ban
+      within: 1m # Time in which they count, from the first one
+      for: 10m # Duration of the ban
+      dry_run: true # Only list the clients in `lbctl ban list`, and continue to serve them
   packets_per_second: 200000 # Packets per second that one IPv4 address or IPv6 /64 can send
   syns_per_second: 1000 # New connections (TCP SYNs, QUIC handshakes) per second and IPv4 address or IPv6 /64
   unknown_flows_per_second: 1000000 # Packets of unknown flows that each CPU forwards to other nodes, per second

@@ -34,6 +34,9 @@ var (
 	PurgesRelayed = declare(Spec{Name: "purges-relayed"}) // purge: logs whose authors are gone
 	Purged        = declare(Spec{Name: "purged"})         // purge: progress
 
+	Bans       = declare(Spec{Name: "bans", Chunks: 24, Compressed: true})       // ban: the table, from a few nodes
+	RecentBans = declare(Spec{Name: "bans-recent", Chunks: 6, Compressed: true}) // ban: its own last commands
+
 	NeededEpochs = declare(Spec{Name: "needs"})            // retention: the epochs that its connections need
 	PinnedFlows  = declare(Spec{Name: "flows", Chunks: 6}) // retention: connections outside its rows
 )

@@ -1,0 +1,136 @@
+package ban
+
+import (
+	"errors"
+	"maps"
+	"slices"
+	"time"
+
+	"github.com/cirque-lb/lb/cluster/gossip"
+	"github.com/cirque-lb/lb/internal/api"
+)
+
+// A table may have a megabyte, so a ban must not make every node send its own. Each node publishes only its recent
+// commands. The keepers, which are the two live nodes with the lowest names, publish the table for nodes that missed those.
+// Another node publishes it while it has entries that are in neither place, as after a partition.
+var (
+	recentTopic = gossip.Topic[[]entry]{Spec: gossip.RecentBans}
+	tableTopic  = gossip.Topic[[]entry]{Spec: gossip.Bans}
+)
+
+const (
+	keepers    = 2
+	tableEvery = 10 * time.Second // at most, for the file and for the topic
+	recentTime = 3 * tableEvery
+	patience   = 5 * time.Second // of other nodes with the keepers, because topics arrive in any order
+)
+
+// exchangeState is what a node has read and published.
+type exchangeState struct {
+	recentCache, tableCache gossip.Cache[[]entry]
+
+	sources     []string  // the live members whose values lackedSince is based on
+	compared    *State    // and the table
+	lackedSince time.Time // since when these values lack an entry; zero: they do not
+	published   *State    // nil: none
+	publishedAt time.Time
+
+	publishedRecent []entry
+}
+
+// exchange merges the entries of the other nodes, and publishes those that they may need.
+func (c *Controller) exchange() {
+	if c.o.Cluster == nil {
+		c.merge(nil)
+		return
+	}
+	recent, tables := recentTopic.ReadCached(c.o.Cluster, &c.recentCache), tableTopic.ReadCached(c.o.Cluster, &c.tableCache)
+	var received []entry
+	for _, m := range slices.Concat(recent, tables) {
+		if m.Changed {
+			received, c.compared = append(received, m.Value...), nil
+		}
+	}
+	c.merge(received)
+	s := c.State()
+	err := c.publishRecent()
+	if len(s.entries) > 0 || c.published != nil {
+		keepers := c.keepers()
+		tables = slices.DeleteFunc(tables, func(m gossip.Message[[]entry]) bool { return !slices.Contains(keepers, m.Member) })
+		c.compare(s, slices.Concat(recent, tables))
+		err = errors.Join(err, c.publishTable(s, slices.Contains(keepers, c.o.Node)))
+	}
+	if err != nil {
+		c.o.Log.Error("send the bans to the other nodes", "err", err)
+	}
+}
+
+func (c *Controller) publishRecent() error {
+	entries := c.recentCommands()
+	if slices.Equal(entries, c.publishedRecent) {
+		return nil
+	}
+	if c.publishedRecent = entries; entries == nil {
+		return recentTopic.Withdraw(c.o.Cluster)
+	}
+	return recentTopic.Publish(c.o.Cluster, entries)
+}
+
+// recentCommands returns the entries that this process has created within recentTime.
+func (c *Controller) recentCommands() (all []entry) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	now := c.o.Now()
+	maps.DeleteFunc(c.recent, func(k key, at time.Time) bool { return now.Sub(at) >= recentTime || c.table[k].Kept == 0 })
+	for _, k := range slices.SortedFunc(maps.Keys(c.recent), compareKeys) {
+		all = append(all, c.table[k])
+	}
+	return all
+}
+
+func (c *Controller) keepers() []string {
+	names := []string{c.o.Node}
+	for _, p := range c.o.Cluster.Roster() {
+		if !p.Self && p.State == api.PeerAlive {
+			names = append(names, p.Name)
+		}
+	}
+	slices.Sort(names)
+	return names[:min(len(names), keepers)]
+}
+
+// compare updates lackedSince.
+func (c *Controller) compare(s *State, values []gossip.Message[[]entry]) {
+	values = slices.DeleteFunc(values, func(m gossip.Message[[]entry]) bool { return !m.Alive })
+	var sources []string
+	for _, m := range values {
+		sources = append(sources, m.Member)
+	}
+	if s == c.compared && slices.Equal(sources, c.sources) {
+		return
+	}
+	c.compared, c.sources = s, sources
+	offered := table{}
+	for _, m := range values {
+		offered.merge(m.Value, 0)
+	}
+	if !slices.ContainsFunc(s.entries, func(e entry) bool { return !offered.has(e) }) {
+		c.lackedSince = time.Time{}
+	} else if c.lackedSince.IsZero() {
+		c.lackedSince = c.o.Now()
+	}
+}
+
+func (c *Controller) publishTable(s *State, isKeeper bool) error {
+	now := c.o.Now()
+	lacked := !c.lackedSince.IsZero() && (c.published != nil || now.Sub(c.lackedSince) >= patience)
+	switch {
+	case len(s.entries) == 0 || !isKeeper && !lacked:
+		c.published = nil
+		return tableTopic.Withdraw(c.o.Cluster)
+	case c.published == s || c.published != nil && now.Sub(c.publishedAt) < tableEvery:
+		return nil
+	}
+	c.published, c.publishedAt = s, now
+	return tableTopic.Publish(c.o.Cluster, s.entries)
+}

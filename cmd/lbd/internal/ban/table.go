@@ -1,0 +1,121 @@
+package ban
+
+import (
+	"cmp"
+	"maps"
+	"net/netip"
+	"slices"
+	"time"
+
+	"github.com/cirque-lb/lb/internal/api"
+)
+
+// A kind has its own share of the table, so that a botnet displaces no ban of an operator.
+type kind uint8
+
+const (
+	manual kind = iota
+	automatic
+	dryRun
+	kinds
+)
+
+// shares bounds the entries of each kind.
+type shares [kinds]int
+
+var defaultShares = shares{manual: 5000, automatic: 15_000, dryRun: 1000}
+
+type key struct {
+	Network netip.Prefix `json:"n"`
+	Kind    kind         `json:"k,omitempty"`
+}
+
+// An entry is the last command for a network. Times are Unix milliseconds.
+type entry struct {
+	key
+	// Kept is when all nodes delete the entry, and also its version: the greater one wins. A command sets it to the end of its
+	// ban, or just above that of the entry that it replaces. So an entry outlives all that it has replaced, and none returns.
+	Kept   int64  `json:"v"`
+	Until  int64  `json:"u,omitempty"` // end of the ban; 0: it was removed
+	Reason string `json:"r,omitempty"`
+	By     string `json:"b,omitempty"` // the user or the rule
+	Node   string `json:"o,omitempty"`
+}
+
+// compare is a total order, by version first.
+func compare(a, b entry) int {
+	if a.Kept != b.Kept {
+		return cmp.Compare(a.Kept, b.Kept)
+	}
+	return cmp.Or(cmp.Compare(a.Until, b.Until), compareKeys(a.key, b.key), cmp.Compare(a.Node, b.Node), cmp.Compare(a.By, b.By), cmp.Compare(a.Reason, b.Reason))
+}
+
+func compareKeys(a, b key) int {
+	return cmp.Or(a.Network.Compare(b.Network), cmp.Compare(a.Kind, b.Kind))
+}
+
+func (e entry) isValid() bool {
+	return e.Kind < kinds && e.Network.IsValid() && e.Network == e.Network.Masked() && e.Until <= e.Kept && e.Kept < 1<<47
+}
+
+func (e entry) public() api.Ban {
+	b := api.Ban{Network: e.Network, Until: time.UnixMilli(e.Until).UTC(), Reason: e.Reason, By: e.By + " on " + e.Node}
+	if e.Kind != manual {
+		b.Rule, b.By = e.By, "rule "+b.By
+	}
+	if e.Kind == dryRun {
+		b.Inactive = "dry run"
+	}
+	return b
+}
+
+// A table has the greatest entry of each key. Its content does not depend on the order of merge and trim.
+type table map[key]entry
+
+// successor returns the entry of a command, which replaces the one in the table.
+func (t table) successor(e entry) entry {
+	e.Kept = max(e.Until, t[e.key].Kept+1)
+	return e
+}
+
+// merge adds the valid entries that are new at a time, and reports whether there were any.
+func (t table) merge(entries []entry, now int64) (changed bool) {
+	for _, e := range entries {
+		if e.Kept > now && e.isValid() && !t.has(e) {
+			t[e.key], changed = e, true
+		}
+	}
+	return changed
+}
+
+// has reports whether the table has an entry, or one that replaces it.
+func (t table) has(e entry) bool { return compare(t[e.key], e) >= 0 }
+
+// trim deletes the expired entries, and the first to expire of a kind above its share. These would also be
+// the next to leave the table, so a deleted entry never fits again.
+func (t table) trim(most shares, now int64) {
+	maps.DeleteFunc(t, func(_ key, e entry) bool { return e.Kept <= now })
+	for k := range kinds {
+		if excess := t.count(k) - most[k]; excess > 0 {
+			all := slices.DeleteFunc(slices.Collect(maps.Values(t)), func(e entry) bool { return e.Kind != k })
+			slices.SortFunc(all, compare)
+			for _, e := range all[:excess] {
+				delete(t, e.key)
+			}
+		}
+	}
+}
+
+func (t table) count(of kind) (n int) {
+	for k := range t {
+		if k.Kind == of {
+			n++
+		}
+	}
+	return n
+}
+
+// sorted returns the entries by network.
+func (t table) sorted() []entry {
+	return slices.SortedFunc(maps.Values(t), func(a, b entry) int { return compareKeys(a.key, b.key) })
+}

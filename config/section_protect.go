@@ -1,0 +1,28 @@
+package config
+
+import (
+	"fmt"
+	"time"
+)
+
+// BanRule bans the clients that get too many responses with some statuses.
+type BanRule struct {
+	Name string `yaml:"-"`
+
+	// Statuses of the responses that count, such as 401 and 429.
+	Statuses Statuses `yaml:"statuses" need:"true"`
+	// Number of such responses to one IPv4 address or IPv6 /64 that causes a ban. Each node counts separately.
+	Responses int `yaml:"responses" need:"true" range:"1..1000000"`
+	// Time in which they count, from the first one.
+	Within time.Duration `yaml:"within" default:"1m" range:"1s..1h"`
+	// Duration of the ban.
+	For time.Duration `yaml:"for" default:"10m" range:"1s..720h"`
+	// Only list the clients in `lbctl ban list`, and continue to serve them.
+	DryRun bool `yaml:"dry_run"`
+}
+
+// Reason returns the reason of the rule's bans.
+func (r *BanRule) Reason() string {
+	statuses, _ := r.Statuses.MarshalText() // never fails
+	return fmt.Sprintf("%d responses with status %.50s", r.Responses, statuses)
+}
