@@ -38,7 +38,7 @@ const (
 	Overload         Reason = "overload"           // 503: a pool has no free connection, or another limit of lbd is reached
 	ConnectionLimit  Reason = "connection_limit"   // the connection limit of the node or the listener is reached
 	ClientLimit      Reason = "client_limit"       // limits.per_client is reached
-	SourceBlocked    Reason = "source_blocked"     // protect.block contains the source
+	SourceBlocked    Reason = "source_blocked"     // protect.block or a ban contains the source; 403 behind a trusted proxy
 	SourceLimited    Reason = "source_limited"     // the source exceeds protect.syns_per_second or protect.packets_per_second
 	MemoryLimit      Reason = "memory_limit"       // 503: limits.memory is reached; 408: kernel TCP memory is short and the client is not reading
 	NoDescriptors    Reason = "no_descriptors"     // 503: no file descriptor is left for a connection to a backend
@@ -97,7 +97,7 @@ const (
 	XDPLocalOnly      Reason = "xdp_local_only"      // pass: to a VIP that some member lacks; the receiving node serves it
 	XDPHeartbeat      Reason = "xdp_heartbeat"       // send: the reply to the heartbeat of a peer
 	XDPUnwrapped      Reason = "xdp_unwrapped"       // pass: decapsulated at a backend
-	XDPBlocked        Reason = "xdp_blocked"         // drop: protect.block contains the source
+	XDPBlocked        Reason = "xdp_blocked"         // drop: protect.block or a ban contains the source
 	XDPRateLimited    Reason = "xdp_rate_limited"    // drop: the source exceeds protect.packets_per_second
 	XDPSynLimited     Reason = "xdp_syn_limited"     // drop: the source exceeds protect.syns_per_second
 	XDPICMPTooBig     Reason = "xdp_icmp_too_big"    // send: larger than the MTU of the path to the owner; ICMP to the sender

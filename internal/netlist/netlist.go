@@ -63,6 +63,17 @@ func (l List) Contains(a netip.Addr) bool {
 	return found || i > 0 && l[i-1].Contains(a)
 }
 
+// Overlapping returns a network of the list that contains p or lies within it.
+func (l List) Overlapping(p netip.Prefix) (netip.Prefix, bool) {
+	i, _ := slices.BinarySearchFunc(l, p.Addr(), func(p netip.Prefix, a netip.Addr) int { return p.Addr().Compare(a) })
+	for _, near := range l[max(i-1, 0):min(i+1, len(l))] {
+		if near.Overlaps(p) {
+			return near, true
+		}
+	}
+	return netip.Prefix{}, false
+}
+
 // Files parses each of some files once. It is not for concurrent use.
 type Files struct {
 	Contents map[string][]byte // by name

@@ -68,6 +68,8 @@ type State struct {
 	// Canaries has the share of the requests that each canary gets, from 0 to 1, by config.Promote.ID.
 	// It replaces the weights of the split.
 	Canaries map[string]float64 `json:"canaries,omitempty"`
+	// Banned lists the networks with an active ban, sorted. None lies within protect.allow.
+	Banned []netip.Prefix `json:"banned,omitempty"`
 	// Cache lists the nodes that share the HTTP cache; nil: this node does not share its own.
 	Cache *CacheSharing `json:"cache,omitempty"`
 }

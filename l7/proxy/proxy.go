@@ -59,8 +59,9 @@ type Proxy struct {
 	cache   *cache.Cache
 	filters *backgroundRunner
 
-	mu      sync.Mutex          // orders Commit, SetState and Reserve, and guards sharing
+	mu      sync.Mutex          // orders Commit, SetState and Reserve, and guards the fields below
 	sharing *state.CacheSharing // of the last state
+	banned  []netip.Prefix      // the same
 }
 
 // New returns a proxy without a configuration. It fails if the kernel has no resources for an event loop.
@@ -120,6 +121,7 @@ func (p *Proxy) Commit(s *Snapshot) {
 	p.filters.Commit(s)
 	p.server.SetMemoryLimit(s.Config)
 	p.server.SetProtection(s.Config.Protect)
+	p.server.SetBans(p.banned)
 	p.followPeers()
 }
 
@@ -132,6 +134,8 @@ func (p *Proxy) SetState(s state.State) {
 	p.followPeers()
 	p.engine.SetState(s)
 	p.server.ApplyState(&s)
+	p.banned = s.Banned
+	p.server.SetBans(p.banned)
 }
 
 // followPeers follows a change of the nodes or of the configuration. The caller holds mu.
@@ -175,6 +179,19 @@ func (p *Proxy) Stats() stats.Stats {
 	s.Samples = append(s.Samples, p.filters.Samples()...)
 	return s
 }
+
+// Clients returns the heaviest clients of the last minutes.
+func (p *Proxy) Clients() stats.Clients {
+	var all []stats.Clients
+	for _, t := range p.engine.Threads {
+		all = append(all, t.TopClients.Report(time.Now()))
+	}
+	return stats.SumClients(all...)
+}
+
+// Offenders returns the clients that have exceeded a rule of protect.ban since the last call. The caller decides on
+// their bans, and passes those to SetState.
+func (p *Proxy) Offenders() []stats.Offender { return p.engine.Bans.TakeOffenders() }
 
 // Done returns a channel that is closed at the end of a drain.
 func (p *Proxy) Done() <-chan struct{} { return p.server.Done() }

@@ -51,6 +51,7 @@ type Engine struct {
 	balancerKeys *quota.Counts  // of turns and connections
 	poolWaiters  atomic.Int64   // in the queues of all pools
 	Memory       memlimit.Watcher
+	Bans         Bans
 	Handshakes   *fairshare.Gate
 	Certificates certs.Store
 	Blocking     fairshare.Counter    // phases of filters that run off the loops

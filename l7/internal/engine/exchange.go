@@ -198,6 +198,7 @@ type Exchange struct {
 	suspension suspension // while a phase runs off the loop
 
 	// For the log line.
+	client           netip.Addr // as it was before any filter ran
 	Failure          *l7.Error
 	namedHost        route.Host
 	ownFields        telemetry.OwnFields
@@ -233,6 +234,10 @@ func (x *Exchange) Begin(req *l7.Request, end bool) {
 	l := x.Thread.ListenerOf(x.View.Snapshot, req.Listener)
 	if l != nil && l.ForNodes() {
 		l.Serve(x)
+		return
+	}
+	if x.Thread.Engine.Bans.Contains(x.client) { // behind a proxy; the server closes the connections of others
+		x.Fail(&l7.Error{Status: 403, Source: l7.FromClient, Reason: lb.SourceBlocked})
 		return
 	}
 	if res := x.View.challenges.Answer(req); res != nil {

@@ -15,6 +15,7 @@ func (x *Exchange) receive(req *l7.Request) {
 	x.register(req, x.Thread.Engine.View.Load())
 	if x.kind != KindPeer { // the other node has cleaned it, and its filters have set their fields
 		req.Header = x.View.Cleaner.Head(req.Listener, req.Client.Addr(), req.Header)
+		x.client = x.Session.Client()
 	}
 }
 

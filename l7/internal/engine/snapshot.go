@@ -22,6 +22,7 @@ type Snapshot struct {
 	Limits      h1.Limits
 	via         httpmsg.ViaTexts
 	trusted     *clientip.Proxies
+	banRules    []banRule
 	Cleaner     clientip.Cleaner
 	guards      *guards // nil if no filter sets a field that belongs to the client
 	Redact      telemetry.Redactor

@@ -71,6 +71,7 @@ func (sb *SnapshotBuilder) Prepare(gen uint64, cfg *config.Config, files map[str
 	if v := sb.Engine.View.Load(); v != nil {
 		s.formerBinds = formerBinds(v.Snapshot, s)
 	}
+	s.banRules = sb.Engine.banRules(s.Config)
 	s.Background = filters.background()
 	s.Cleaner, s.guards = newCleaner(s), newGuards(s)
 	if err := filters.joinRoutes(s); err != nil {

@@ -31,6 +31,8 @@ func (t *Thread) record(x *Exchange) {
 		route = nil
 	}
 	t.Tally.Routed(route, x.namedHost, o)
+	t.TopClients.Count(x.client, o, t.Loop.Time())
+	t.countOffence(x)
 	if (o.Status >= 500 || o.Status == 0 || o.GRPCStatus != "") && o.Failed() {
 		x.describeAttempts(o)
 		t.Tally.Failed(route, o)

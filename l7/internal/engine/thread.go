@@ -52,6 +52,7 @@ type Thread struct {
 	requests      atomic.Int64 // in progress
 	Counts        telemetry.Connections
 	Tally         telemetry.Tally
+	TopClients    telemetry.Clients
 	backends      telemetry.Batch
 	turns         balance.Turns
 	random        rand.PCG         // for picks

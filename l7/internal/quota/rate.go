@@ -34,6 +34,28 @@ func (t *Table) Take(key uint64, at time.Time, interval, tolerance time.Duration
 	}
 }
 
+// Reaches counts an event, and reports whether it is the nth within a window that begins with the first one. The count then
+// starts again. n is below 2^20: the state is the end of the window, with the count in place of its last millisecond.
+func (t *Table) Reaches(key uint64, at time.Time, window time.Duration, n int) bool {
+	const countMask = 1<<20 - 1
+	now := int64(t.clock + at.Sub(t.started))
+	r := t.rateOf(key, now)
+	for {
+		state := r.arrival.Load()
+		next := state + 1
+		if state&^countMask <= now+int64(maxLoopDelay) { // a new entry has the time of some loop
+			next = (now+int64(window))&^countMask + 1
+		}
+		reached := next&countMask >= int64(n)
+		if reached {
+			next = 0
+		}
+		if r.arrival.CompareAndSwap(state, next) {
+			return reached
+		}
+	}
+}
+
 // rateOf returns the entry of a key, and creates it if necessary.
 func (t *Table) rateOf(key uint64, now int64) *rate {
 	first := key % (rateCount / ways) * ways

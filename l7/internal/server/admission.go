@@ -31,6 +31,9 @@ func (a *acceptor) admit(v *engine.View, l *engine.Listener, fd int, peer netip.
 	p := a.thread.Server
 	limits := &v.Config.Limits
 	if !l.ForNodes() {
+		if p.Bans.Contains(peer.Addr()) {
+			return connectionUses{}, lb.SourceBlocked
+		}
 		if reason := p.protection.Load().rejectsConnection(peer.Addr()); reason != "" {
 			return connectionUses{}, reason
 		}

@@ -50,18 +50,31 @@ func (srv *Server) SetProtection(c config.ProtectSettings) {
 	}
 }
 
-// closeBlocked omits listeners with the PROXY protocol, whose clients have the address in the header.
+// SetBans replaces the banned networks, and closes their connections.
+func (srv *Server) SetBans(banned []netip.Prefix) {
+	var allowed []netip.Prefix
+	if v := srv.View.Load(); v != nil {
+		allowed = v.Config.Protect.Allow
+	}
+	if srv.Bans.Set(banned, allowed) && srv.View.Load() != nil {
+		srv.OnEachThread((*Thread).closeBlocked)
+	}
+}
+
+// closeBlocked applies only bans to listeners with the PROXY protocol, whose clients have the address in the header.
 func (t *Thread) closeBlocked() {
 	p, v := t.Server.protection.Load(), t.Engine.View.Load()
-	if p == nil {
-		return
-	}
 	t.Clients.Each(func(c ClientConn) {
 		client := c.clientInfo()
-		if l := v.Listeners[client.Listener]; l == nil || l.ForNodes() || l.Config.ProxyProtocol != nil {
+		l := v.Listeners[client.Listener]
+		if l == nil || l.ForNodes() {
 			return
 		}
-		if blocked, _ := p.lookUp(client.addr); blocked {
+		blocked := t.Engine.Bans.Contains(client.addr)
+		if !blocked && p != nil && l.Config.ProxyProtocol == nil {
+			blocked, _ = p.lookUp(client.addr)
+		}
+		if blocked {
 			c.ForceClose()
 		}
 	})
@@ -124,7 +137,10 @@ func reset(fd int) {
 
 // drops reports whether protect drops a QUIC packet. The goroutine that reads the socket calls it.
 func (a *listenerH3) drops(source netip.Addr) bool {
-	reason := a.thread.Server.protection.Load().rejectsPacket(source)
+	reason := lb.SourceBlocked
+	if !a.thread.Engine.Bans.Contains(source) {
+		reason = a.thread.Server.protection.Load().rejectsPacket(source)
+	}
 	if reason != "" {
 		a.thread.Tally.Event("lbd_quic_dropped_packets_total", "reason", string(reason), "", "")
 	}

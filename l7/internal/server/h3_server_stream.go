@@ -89,6 +89,9 @@ func (st *streamH3) retained() int {
 	return n
 }
 
+// Early reports whether the request arrived before the end of the handshake.
+func (st *streamH3) Early() bool { return st.stream.Early() }
+
 // begin starts the exchange of a whole head.
 func (st *streamH3) begin(h *h2.Head, end bool) {
 	t := st.c.thread

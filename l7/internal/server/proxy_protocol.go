@@ -69,6 +69,11 @@ func (p *proxyHeaderConn) serve() {
 		c.closed()
 		return
 	}
+	if p.thread.Engine.Bans.Contains(c.addr) {
+		p.thread.resetConnection(fd, c.Listener, lb.SourceBlocked)
+		c.closed()
+		return
+	}
 	p.thread.serve(fd, c, p.listener)
 }
 

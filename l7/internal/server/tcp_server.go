@@ -280,6 +280,7 @@ func (p *tcpProxy) record(e *l7.Error) {
 	if e != nil {
 		o.Reason, o.Source, o.Err = e.Reason, e.Source, e.Err
 	}
+	p.thread.TopClients.Count(o.Client.Addr(), &o, l.Time())
 	p.thread.WriteRecord(&o)
 }
 

@@ -1,0 +1,64 @@
+package stats
+
+import (
+	"cmp"
+	"maps"
+	"net/netip"
+	"slices"
+)
+
+// Clients has the heaviest clients of the last two to three minutes. The counts are lower bounds.
+type Clients struct {
+	Addresses []ClientLoad `json:"addresses"` // IPv4 addresses and IPv6 /64
+	Networks  []ClientLoad `json:"networks"`  // IPv4 /24 and IPv6 /48
+}
+
+// ClientLoad counts the completed requests of a network. A connection of a TCP listener is one request.
+type ClientLoad struct {
+	Network  netip.Prefix `json:"network"`
+	Requests uint64       `json:"requests"`
+	Errors   uint64       `json:"errors"` // responses with a status from 400
+	Bytes    uint64       `json:"bytes"`  // of bodies, in both directions
+}
+
+// ClientOrders has the value by which each ranking sorts.
+var ClientOrders = map[string]func(ClientLoad) uint64{
+	"requests": func(c ClientLoad) uint64 { return c.Requests },
+	"errors":   func(c ClientLoad) uint64 { return c.Errors },
+	"bytes":    func(c ClientLoad) uint64 { return c.Bytes },
+}
+
+// TopClients is the length of each ranking.
+const TopClients = 100
+
+// SumClients adds the counts of threads, workers or nodes. It keeps the first TopClients of each ranking, sorted by requests.
+func SumClients(all ...Clients) Clients {
+	var addresses, networks []ClientLoad
+	for _, c := range all {
+		addresses, networks = append(addresses, c.Addresses...), append(networks, c.Networks...)
+	}
+	return Clients{heaviest(addresses), heaviest(networks)}
+}
+
+func heaviest(loads []ClientLoad) []ClientLoad {
+	sums := map[netip.Prefix]ClientLoad{}
+	for _, l := range loads {
+		s := sums[l.Network]
+		sums[l.Network] = ClientLoad{l.Network, s.Requests + l.Requests, s.Errors + l.Errors, s.Bytes + l.Bytes}
+	}
+	all, kept := slices.Collect(maps.Values(sums)), []ClientLoad{}
+	for order := range ClientOrders {
+		kept = append(kept, RankClients(all, order, TopClients)...)
+	}
+	return slices.Compact(RankClients(kept, "requests", len(kept)))
+}
+
+// RankClients returns the first n clients by one of ClientOrders, without those whose value is 0.
+func RankClients(all []ClientLoad, order string, n int) []ClientLoad {
+	value := ClientOrders[order]
+	all = slices.DeleteFunc(append([]ClientLoad{}, all...), func(c ClientLoad) bool { return value(c) == 0 })
+	slices.SortFunc(all, func(a, b ClientLoad) int {
+		return cmp.Or(cmp.Compare(value(b), value(a)), a.Network.Compare(b.Network))
+	})
+	return all[:min(n, len(all))]
+}

@@ -1,0 +1,100 @@
+package engine
+
+import (
+	"net/netip"
+	"slices"
+	"sync"
+	"sync/atomic"
+
+	"github.com/cirque-lb/lb/config"
+	"github.com/cirque-lb/lb/internal/netlist"
+	"github.com/cirque-lb/lb/internal/stats"
+	"github.com/cirque-lb/lb/l7/fairshare"
+	"github.com/cirque-lb/lb/l7/internal/quota"
+)
+
+// Bans has the banned networks, and the clients that have exceeded a rule. Its methods may be called concurrently.
+type Bans struct {
+	lists atomic.Pointer[banLists] // nil: no network is banned
+
+	mu        sync.Mutex // guards the fields below
+	banned    []netip.Prefix
+	allowed   []netip.Prefix
+	offenders []stats.Offender
+}
+
+type banLists struct{ banned, allowed netlist.List }
+
+// Set replaces the networks, and reports whether connections may have to be closed.
+func (b *Bans) Set(banned, allowed []netip.Prefix) (changed bool) {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	if slices.Equal(banned, b.banned) && slices.Equal(allowed, b.allowed) {
+		return false
+	}
+	if b.banned, b.allowed = banned, allowed; len(banned) == 0 {
+		b.lists.Store(nil)
+		return false
+	}
+	b.lists.Store(&banLists{netlist.Of(slices.Clone(banned)), netlist.Of(slices.Clone(allowed))})
+	return true
+}
+
+// Contains reports whether a client is banned.
+func (b *Bans) Contains(client netip.Addr) bool {
+	l := b.lists.Load()
+	if l == nil {
+		return false
+	}
+	client = client.Unmap().WithZone("")
+	return l.banned.Contains(client) && !l.allowed.Contains(client)
+}
+
+// TakeOffenders returns the clients that have exceeded a rule since the last call.
+func (b *Bans) TakeOffenders() (all []stats.Offender) {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	all, b.offenders = b.offenders, nil
+	return all
+}
+
+func (b *Bans) report(o stats.Offender) {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	if len(b.offenders) < stats.MaxOffenders && !slices.Contains(b.offenders, o) {
+		b.offenders = append(b.offenders, o)
+	}
+}
+
+// banRule is a rule with the keys of its counts, which all workers share.
+type banRule struct {
+	*config.BanRule
+	counts *quota.Counts
+}
+
+func (en *Engine) banRules(c *config.Config) (all []banRule) {
+	for _, r := range c.Protect.Ban {
+		all = append(all, banRule{r, en.Limits.Counts("protect ban "+r.Name+" "+r.Within.String(), nil)})
+	}
+	return all
+}
+
+// countOffence applies the rules to a response. Early data does not count: a replay would ban the original sender.
+// The supervisor checks the other exemptions.
+func (t *Thread) countOffence(x *Exchange) {
+	client := x.client
+	for _, r := range x.View.banRules {
+		if !r.Statuses.Contains(x.status) || x.isEarly() || !client.IsValid() || x.View.Trusts(client) || t.Engine.Bans.Contains(client) {
+			continue
+		}
+		source := fairshare.Network(client)
+		if r.counts.Table().Reaches(r.counts.KeyOfAddress(source), t.Loop.Time(), r.Within, r.Responses) {
+			t.Engine.Bans.report(stats.Offender{Address: source, Rule: r.Name})
+		}
+	}
+}
+
+func (x *Exchange) isEarly() bool {
+	stream, may := x.Downstream.(interface{ Early() bool })
+	return may && stream.Early()
+}

@@ -1,0 +1,144 @@
+package telemetry
+
+import (
+	"encoding/binary"
+	"math/rand/v2"
+	"net/netip"
+	"sync"
+	"time"
+
+	"github.com/cirque-lb/lb/internal/stats"
+)
+
+// Clients finds the heaviest clients of a thread in 180 KiB, however many there are. Its methods may be called concurrently.
+type Clients struct {
+	mu      sync.Mutex // guards the fields below; only a report contends for it
+	minutes *[3]clientMinute
+	seed    uint64 // odd, and secret, so that a client cannot select its bucket
+}
+
+// clientMinute has a ranking by requests, by errors and by bytes, of addresses and of networks.
+type clientMinute struct {
+	number   int64 // since 1970
+	rankings [2][3]ranking
+}
+
+// A ranking applies the algorithm of Misra and Gries to each bucket: a client without an entry wears down the lightest
+// one, and takes it at 0. So heavy clients stay, while a flood of others replaces each other.
+type ranking [1 << bucketBits][4]clientEntry
+
+const bucketBits = 6
+
+type clientEntry struct {
+	key    uint64
+	weight uint64
+	counts clientCounts // since the client has the entry
+}
+
+type clientCounts [3]uint64 // requests, errors, bytes
+
+// A key is the first half of an IPv6 address, or an IPv4 address behind ipv4Key, which is a prefix of multicast.
+const ipv4Key = 0xffffffff << 32
+
+// Count counts a request, or a connection of a TCP listener, at its end.
+func (c *Clients) Count(client netip.Addr, o *Record, now time.Time) {
+	if !client.IsValid() {
+		return
+	}
+	b := client.As16()
+	address := binary.BigEndian.Uint64(b[:])
+	network := address &^ 0xffff
+	if client.Is4() || client.Is4In6() {
+		address = ipv4Key | uint64(binary.BigEndian.Uint32(b[12:]))
+		network = address &^ 0xff
+	}
+	counts := clientCounts{1, 0, uint64(o.BytesIn + o.BytesOut)}
+	if o.Status >= 400 {
+		counts[1] = 1
+	}
+	c.mu.Lock()
+	m := c.minute(now.Unix() / 60)
+	for size, key := range [2]uint64{address, network} {
+		bucket := key * c.seed >> (64 - bucketBits)
+		for by, weight := range counts {
+			if weight > 0 {
+				addClient(&m.rankings[size][by][bucket], key, weight, &counts)
+			}
+		}
+	}
+	c.mu.Unlock()
+}
+
+func (c *Clients) minute(number int64) *clientMinute {
+	if c.minutes == nil {
+		c.minutes, c.seed = new([3]clientMinute), rand.Uint64()|1
+	}
+	m := &c.minutes[uint64(number)%uint64(len(c.minutes))]
+	if m.number != number {
+		*m = clientMinute{number: number}
+	}
+	return m
+}
+
+func addClient(bucket *[4]clientEntry, key, weight uint64, counts *clientCounts) {
+	lightest := &bucket[0]
+	for i := range bucket {
+		e := &bucket[i]
+		if e.key == key {
+			e.weight += weight
+			e.counts[0], e.counts[1], e.counts[2] = e.counts[0]+counts[0], e.counts[1]+counts[1], e.counts[2]+counts[2]
+			return
+		}
+		if e.weight < lightest.weight {
+			lightest = e
+		}
+	}
+	if lightest.weight > weight {
+		lightest.weight -= weight
+	} else {
+		*lightest = clientEntry{key, weight, *counts}
+	}
+}
+
+// Report returns the clients of the current minute and the two before it.
+func (c *Clients) Report(now time.Time) stats.Clients {
+	c.mu.Lock()
+	if c.minutes == nil {
+		c.mu.Unlock()
+		return stats.Clients{}
+	}
+	minutes := *c.minutes
+	c.mu.Unlock()
+	var all stats.Clients
+	for i := range minutes {
+		if m := &minutes[i]; now.Unix()/60-m.number < int64(len(minutes)) {
+			all.Addresses = appendLoads(all.Addresses, &m.rankings[0], 32, 64)
+			all.Networks = appendLoads(all.Networks, &m.rankings[1], 24, 48)
+		}
+	}
+	return stats.SumClients(all)
+}
+
+// appendLoads takes the greatest counts of each client, because its entries may have different ages.
+func appendLoads(all []stats.ClientLoad, rankings *[3]ranking, bits4, bits6 int) []stats.ClientLoad {
+	greatest := map[uint64]clientCounts{}
+	for by := range rankings {
+		for _, bucket := range &rankings[by] {
+			for _, e := range bucket {
+				if g := greatest[e.key]; e.weight > 0 {
+					greatest[e.key] = clientCounts{max(g[0], e.counts[0]), max(g[1], e.counts[1]), max(g[2], e.counts[2])}
+				}
+			}
+		}
+	}
+	for key, counts := range greatest {
+		var b [16]byte
+		binary.BigEndian.PutUint64(b[:], key)
+		network := netip.PrefixFrom(netip.AddrFrom16(b), bits6)
+		if key&ipv4Key == ipv4Key {
+			network = netip.PrefixFrom(netip.AddrFrom4([4]byte(b[4:8])), bits4)
+		}
+		all = append(all, stats.ClientLoad{Network: network, Requests: counts[0], Errors: counts[1], Bytes: counts[2]})
+	}
+	return all
+}

@@ -1,0 +1,86 @@
+package proxy
+
+import (
+	"net/netip"
+	"slices"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/cirque-lb/lb/internal/state"
+	"github.com/cirque-lb/lb/internal/stats"
+	"github.com/cirque-lb/lb/internal/testing/poll"
+)
+
+func (l *lab) ban(network string) {
+	l.proxy.SetState(state.State{Banned: []netip.Prefix{netip.MustParsePrefix(network)}})
+}
+
+func (l *lab) awaitBlocked(n int) {
+	l.t.Helper()
+	if !poll.Until(patience, time.Millisecond, func() bool {
+		return int(l.proxy.count("lbd_rejected_connections_total", "listener", "web", "reason", "source_blocked")) == n
+	}) {
+		l.t.Fatal("the connection was not rejected")
+	}
+}
+
+func TestABanClosesAndRejectsConnectionsUntilItEnds(t *testing.T) {
+	t.Parallel()
+	l := startLab(t, labOptions{}, routed("", startOrigin(t, respondWith(ok)).addr))
+	l.dial().get("/").want(t, "200", "ok")
+	l.ban("127.0.0.0/8")
+	l.awaitClients(0)
+	knock(t, l, "127.0.0.2")
+	l.awaitBlocked(1)
+	l.proxy.SetState(state.State{})
+	l.dial().get("/").want(t, "200", "ok")
+}
+
+func TestABanAppliesToTheClientThatATrustedProxyReports(t *testing.T) {
+	t.Parallel()
+	l := startLab(t, labOptions{}, "trusted: [127.0.0.0/8]\nprotect: { allow: [203.0.113.7/32] }\n"+routed("", startOrigin(t, respondWith(ok)).addr))
+	l.ban("203.0.113.0/24")
+	proxy := l.dial()
+	proxy.getWith("/", "X-Forwarded-For: 203.0.113.9\r\n").want(t, "403", "403 Forbidden: source_blocked\n")
+	proxy.getWith("/", "X-Forwarded-For: 203.0.113.7\r\n").want(t, "200", "ok")
+	proxy.getWith("/", "X-Forwarded-For: 203.0.113.9, 198.51.100.1\r\n").want(t, "200", "ok")
+	l.waitForLoop()
+	want := stats.ClientLoad{Network: netip.MustParsePrefix("203.0.113.0/24"), Requests: 2, Errors: 1}
+	if got := l.proxy.Clients().Networks[0]; got.Network != want.Network || got.Requests != want.Requests || got.Errors != want.Errors {
+		t.Errorf("the heaviest network is %+v, want %+v", got, want)
+	}
+}
+
+func TestABanAppliesToTheClientOfAPROXYHeader(t *testing.T) {
+	t.Parallel()
+	doc := strings.Replace(routed("", startOrigin(t, respondWith(ok)).addr), `web: { `, `web: { proxy_protocol: { from: [127.0.0.0/8] }, `, 1)
+	l := startLab(t, labOptions{}, doc)
+	from := func(client string) *peer { return l.dial().send("PROXY TCP4 " + client + " 192.0.2.1 40000 80\r\n") }
+	from("203.0.113.9").get("/").want(t, "200", "ok")
+	l.ban("203.0.113.0/24")
+	l.awaitClients(0)
+	from("203.0.113.9")
+	l.awaitBlocked(1)
+	from("198.51.100.1").get("/").want(t, "200", "ok")
+}
+
+func TestARuleReportsAClientAtItsLastPermittedResponse(t *testing.T) {
+	t.Parallel()
+	const head = "trusted: [127.0.0.0/8]\nprotect: { ban: { logins: { statuses: \"401,429\", responses: 3, within: 1h }, other: { statuses: 500, responses: 1 } } }\n"
+	l := startLab(t, labOptions{}, head+routed("", startOrigin(t, respondWith("HTTP/1.1 401 Unauthorized\r\nContent-Length: 0\r\n\r\n")).addr))
+	proxy := l.dial()
+	fail := func(clients ...string) []stats.Offender {
+		for _, c := range clients {
+			proxy.getWith("/", "X-Forwarded-For: "+c+"\r\n").want(t, "401", "")
+		}
+		l.waitForLoop()
+		return l.proxy.Offenders()
+	}
+	if got := fail("2001:db8::1", "2001:db8::2", "2001:db8:0:1::1", "127.0.0.9", "127.0.0.9", "127.0.0.9"); got != nil {
+		t.Errorf("too early: %v", got)
+	}
+	if got, want := fail("2001:db8::3"), []stats.Offender{{Address: netip.MustParseAddr("2001:db8::"), Rule: "logins"}}; !slices.Equal(got, want) {
+		t.Errorf("got %v, want %v", got, want)
+	}
+}
