@@ -321,6 +321,22 @@ func (n *fakeNode) Connections(_ context.Context, q stats.ConnectionQuery) (stat
 	}}}, nil
 }
 
+func (n *fakeNode) Clients(context.Context) (stats.Clients, error) {
+	load := func(network string) []stats.ClientLoad {
+		return []stats.ClientLoad{{Network: netip.MustParsePrefix(network), Requests: 900, Errors: 30, Bytes: 4096}}
+	}
+	return stats.Clients{Addresses: load("203.0.113.9/32"), Networks: load("203.0.113.0/24")}, nil
+}
+
+func (n *fakeNode) Bans(context.Context) ([]api.Ban, error) {
+	return []api.Ban{{Network: netip.MustParsePrefix("203.0.113.0/24"), Until: long.Add(4 * time.Hour), Reason: "scraper", By: "uid 0 on edge-1"}}, nil
+}
+
+func (n *fakeNode) Ban(_ context.Context, b api.BanCommand, _ api.ChangeOptions) (api.BanResult, error) {
+	network, _, err := b.Parse()
+	return api.BanResult{Network: network, Nodes: []api.NodeResult{{Node: "edge-1", State: api.BanDone}}}, err
+}
+
 func (n *fakeNode) Rejected(context.Context) ([]stats.Rejection, error) {
 	return []stats.Rejection{{Time: long, Listener: "web", Client: netip.MustParseAddrPort("198.51.100.7:40000"), Version: "HTTP/1.1", Status: 400, Reason: "bad_framing", Error: "Content-Length twice",
 		Head: stats.Excerpt("POST /x HTTP/1.1\r\nHost: a\r\nContent-Length: 2\r\nContent-Length: 3\r\n\r\n")}}, nil

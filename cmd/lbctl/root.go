@@ -48,7 +48,7 @@ func (c *ctl) root() *cobra.Command {
 	flags.StringVarP(&c.format, "output", "o", "table", "output format: table, wide, json, yaml or name")
 	root.RegisterFlagCompletionFunc("output", cobra.FixedCompletions(formats, cobra.ShellCompDirectiveNoFileComp))
 	root.AddCommand(c.status(), c.backend(), c.node(), c.config(), c.upgrade(), c.explain(), c.capture(), c.events(), c.doctor(),
-		c.cluster(), c.cache(), c.listener(), c.connection(), c.worker(), c.route(), c.canary(), c.pool(), c.service(), c.cert(), c.why(), c.top(), c.schema(), c.password(), c.version(), c.dialStdio())
+		c.cluster(), c.ban(), c.cache(), c.listener(), c.connection(), c.worker(), c.route(), c.canary(), c.pool(), c.service(), c.cert(), c.why(), c.top(), c.schema(), c.password(), c.version(), c.dialStdio())
 	c.markBegin(root)
 	return root
 }

@@ -44,6 +44,7 @@ it prints the daemon's counters, one object per line.`,
 		}
 		return v.Run(cmd.Context(), fileOf(c.in), fileOf(c.out))
 	}
+	cmd.AddCommand(c.topClients())
 	return c.coverCluster(cmd)
 }
 

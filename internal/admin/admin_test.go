@@ -138,6 +138,14 @@ func (f *fake) Connections(_ context.Context, q stats.ConnectionQuery) (stats.Co
 	return stats.Connections{Limit: q.Limit, List: []stats.Connection{}}, f.heard()
 }
 
+func (f *fake) Clients(context.Context) (stats.Clients, error) { return stats.SumClients(), nil }
+
+func (f *fake) Bans(context.Context) ([]api.Ban, error) { return []api.Ban{}, nil }
+
+func (f *fake) Ban(context.Context, api.BanCommand, api.ChangeOptions) (api.BanResult, error) {
+	return api.BanResult{Nodes: []api.NodeResult{}}, nil
+}
+
 func (f *fake) Rejected(context.Context) ([]stats.Rejection, error) {
 	return []stats.Rejection{{Listener: "web", Status: 400}}, f.heard()
 }

@@ -106,6 +106,21 @@ func (c *Client) Rejected(ctx context.Context) (all []stats.Rejection, err error
 	return all, c.get(ctx, "/v1/rejected", &all)
 }
 
+// Clients returns the heaviest addresses and networks of the last minutes.
+func (c *Client) Clients(ctx context.Context) (all stats.Clients, err error) {
+	return all, c.get(ctx, "/v1/clients", &all)
+}
+
+// Bans lists the bans of the cluster.
+func (c *Client) Bans(ctx context.Context) (all []api.Ban, err error) {
+	return all, c.get(ctx, "/v1/bans", &all)
+}
+
+// Ban adds or removes a ban on all nodes.
+func (c *Client) Ban(ctx context.Context, b api.BanCommand) (done api.BanResult, err error) {
+	return done, c.post(ctx, "/v1/bans", "", b, &done)
+}
+
 // Version returns the version of the running lbd.
 func (c *Client) Version(ctx context.Context) (v Version, err error) {
 	return v, c.get(ctx, "/v1/version", &v)

@@ -74,6 +74,8 @@ func (a *endpointServer) endpoints() []endpoint {
 		{"GET", "/v1/crashes", operator, "The last worker crashes, with cause, output and last requests", nil, nil, []stats.Crash{}, read(c.Crashes)},
 		{"GET", "/v1/rejected", operator, "The last malformed requests and failed handshakes, newest first", nil, nil, []stats.Rejection{}, read(c.Rejected)},
 		{"GET", connectionsPath, operator, "Connections of clients, those with the oldest requests first", connectionParams, nil, stats.Connections{}, a.connections},
+		{"GET", "/v1/clients", operator, "The heaviest addresses and networks of the last minutes", nil, nil, stats.Clients{}, read(c.Clients)},
+		{"GET", "/v1/bans", operator, "Bans of the cluster, by network", nil, nil, []api.Ban{}, read(c.Bans)},
 		{"GET", "/v1/version", everyUser, "Version of the running lbd", nil, nil, Version{}, part(c, func(s Status) Version { return thisVersion(s.Version) })},
 		{"GET", "/v1/events", everyUser, "Events after a sequence number; with Accept: text/event-stream, a stream of new events", []param{{"after", "integer", "sequence number of the last event that the client has"}}, nil, []lb.Event{}, a.events},
 		{"GET", "/v1/cache", everyUser, "Memory, hit ratios and reasons of the HTTP cache", nil, nil, Cache{}, read(c.Cache)},
@@ -98,6 +100,7 @@ func (a *endpointServer) endpoints() []endpoint {
 
 		{"POST", "/v1/backends/override", modifies, "Drain or disable a backend, or override its weight, on all nodes or on one, without changing the configuration", nil, api.BackendOverride{}, nil, action(c.SetBackendOverride, func(o api.BackendOverride) string { return "backend " + o.ID.String() })},
 		{"POST", closePath, modifies, "Close the connections of clients that meet all conditions, of which there must be one", nil, stats.ConnectionSelector{}, stats.Connections{}, a.closeConnections},
+		{"POST", "/v1/bans", modifies, "Add or remove a ban on all nodes; the response has the result of each", nil, api.BanCommand{}, api.BanResult{}, a.ban},
 		{"POST", "/v1/canaries/command", modifies, "Pause, resume, promote, roll back or restart a canary on all nodes", nil, api.CanaryCommand{}, nil, action(c.CommandCanary, func(o api.CanaryCommand) string { return "canary " + o.Pool })},
 		{"POST", "/v1/listeners/drain", modifies, "Drain a listener of this node, or cancel the drain", nil, DrainRequest{}, nil, action(c.DrainListener, func(o DrainRequest) string { return "listener " + o.Name })},
 		{"POST", "/v1/workers/drain", modifies, "Drain a worker of this node, or cancel the drain", nil, DrainRequest{}, nil, action(c.DrainWorker, func(o DrainRequest) string { return "worker " + o.Name })},
@@ -136,6 +139,18 @@ func (a *endpointServer) purgeCache(c *call) error {
 		return badRequest("%v", err)
 	}
 	done, err := a.control.PurgeCache(c.r.Context(), p, how)
+	if err != nil {
+		return err
+	}
+	return writeJSON(c.w, done)
+}
+
+func (a *endpointServer) ban(c *call) error {
+	b, how, err := readChange(c, func(b api.BanCommand) string { return "ban " + b.Network })
+	if err != nil {
+		return err
+	}
+	done, err := a.control.Ban(c.r.Context(), b, how)
 	if err != nil {
 		return err
 	}

@@ -35,6 +35,8 @@ type Control interface {
 	Crashes(context.Context) ([]stats.Crash, error)                                // of workers, newest first
 	Rejected(context.Context) ([]stats.Rejection, error)                           // the last malformed requests and failed handshakes, newest first
 	Connections(context.Context, stats.ConnectionQuery) (stats.Connections, error) // lists or closes those of clients
+	Clients(context.Context) (stats.Clients, error)
+	Bans(context.Context) ([]api.Ban, error)
 	Explain(context.Context, ExplainRequest) (Explanation, error)
 	Capture(ctx context.Context, o CaptureRequest, to io.Writer) (CaptureResult, error) // writes pcapng
 	Samples() []stats.Sample                                                            // for /metrics
@@ -68,6 +70,7 @@ type Control interface {
 	Upgrade(context.Context, UpgradeRequest, api.ChangeOptions) error
 	PurgeCache(context.Context, api.CachePurge, api.ChangeOptions) (api.CachePurged, error)
 
+	Ban(context.Context, api.BanCommand, api.ChangeOptions) (api.BanResult, error)
 	CommandCanary(context.Context, api.CanaryCommand, api.ChangeOptions) error
 	RenewCertificate(context.Context, CertificateRequest, api.ChangeOptions) error // starts the order, and returns at once
 

@@ -30,6 +30,7 @@ var sums = map[string]sumFunc{
 	"/v1/traffic":          decoded(sumTraffic),
 	"/v1/cache":            added(addCache),
 	"/v1/certificates":     decoded(sumCertificates),
+	"/v1/clients":          decoded(sumClients),
 	"/v1/crashes":          merged(func(c *stats.Crash) (*string, time.Time) { return &c.Node, c.Time }, newestFirst),
 	"/v1/rejected":         merged(func(r *stats.Rejection) (*string, time.Time) { return &r.Node, r.Time }, newestFirst),
 	connectionsPath:        decoded(sumConnections),
@@ -357,4 +358,12 @@ func sumPoints(all []answer[[]Point], _ []string) []Point {
 		return points[:n-1]
 	}
 	return points
+}
+
+func sumClients(all []answer[stats.Clients], _ []string) stats.Clients {
+	var values []stats.Clients
+	for _, a := range all {
+		values = append(values, a.value)
+	}
+	return stats.SumClients(values...)
 }

@@ -72,6 +72,12 @@ func simulate(t *testing.T, n int) {
 		t.Errorf("want less than 20 kB/s, at most 3 s, and 2 epochs")
 	}
 
+	everywhere := s.ban()
+	t.Logf("%d nodes: the workers of all had the ban of a rule after %v", n, everywhere)
+	if everywhere > 3*time.Second {
+		t.Errorf("want at most 3 s")
+	}
+
 	dying := s.nodes[n-1]
 	s.nodes = s.nodes[:n-1]
 	created, probes, began := s.epochs(), s.probes.Load(), time.Now()
@@ -134,6 +140,7 @@ func simulatedAddress(i int) netip.AddrPort {
 func (s *simulation) start(dir string, i int) *simulatedNode {
 	name, at, log := fmt.Sprintf("edge-%03d", i), simulatedAddress(i), slog.New(slog.DiscardHandler)
 	text := fmt.Sprintf("node: { name: %s, address: %s, data_dir: %[3]s/%[1]s, run_dir: %[3]s/run }\n", name, at.Addr(), dir) +
+		"protect: { ban: { logins: { statuses: 401, responses: 5 } } }\n" +
 		"listeners: { web: { bind: \"192.0.2.10:80\" } }\nroutes: [{ pool: app }]\npools:\n  app:\n    check: { tcp: true }\n    backends:\n"
 	for b := range simulatedBackends {
 		text += fmt.Sprintf("      - 10.1.0.%d:80\n", b+1)
@@ -142,7 +149,7 @@ func (s *simulation) start(dir string, i int) *simulatedNode {
 	s.must(os.WriteFile(file, []byte(text), 0o644))
 	loaded, err := node.Load(file, nil)
 	s.must(err)
-	one := &simulatedNode{port: s.fabric.Plug(at), workers: &modelWorkers{changed: make(chan struct{}, 1)}}
+	one := &simulatedNode{port: s.fabric.Plug(at), workers: &modelWorkers{changed: make(chan struct{}, 1), offenders: make(chan []stats.Offender)}}
 	one.workers.slots.Store(2)
 	one.cluster, err = cluster.Open(cluster.Options{
 		Name: "simulated", Self: steering.Member{Name: name, Address: at.Addr(), Weight: 2}, Bind: at, Keys: []cluster.Key{{1}},
@@ -155,7 +162,7 @@ func (s *simulation) start(dir string, i int) *simulatedNode {
 	})
 	s.must(err)
 	d := &daemon{config: loaded.Config(), cluster: one.cluster, log: log, monitor: health.New(health.Options{Dial: s.dial})}
-	n, err := node.New(node.Options{State: loaded, Supervisor: one.workers, Monitor: modelMonitor{d.monitor}, Cluster: one.cluster, Log: log,
+	n, err := node.New(node.Options{State: loaded, Supervisor: one.workers, Monitor: modelMonitor{d.monitor}, Cluster: one.cluster, Log: log, Offenders: one.workers.offenders,
 		Addresses: func() ([]netip.Addr, error) { return []netip.Addr{at.Addr()}, nil }})
 	s.must(err)
 	ctx, cancel := context.WithCancel(s.ctx)
@@ -222,23 +229,31 @@ func (s *simulation) change(weight int32) (delays []time.Duration) {
 	changed := s.nodes[len(s.nodes)/2].workers
 	changed.slots.Store(weight)
 	changed.changed <- struct{}{}
-	delays = s.arrivals(func(c *cluster.Cluster) bool { return c.Epochs()[0].Members[len(s.nodes)/2].Weight == int(weight) })
+	delays = s.arrivals(func(one *simulatedNode) bool {
+		return one.cluster.Epochs()[0].Members[len(s.nodes)/2].Weight == int(weight)
+	})
 	time.Sleep(time.Second)
 	body := []byte(fmt.Sprint(weight))
 	s.must(s.nodes[0].cluster.Publish("order", body, false))
-	delays = append(delays, s.arrivals(func(c *cluster.Cluster) bool {
-		all := c.Records("order")
+	delays = append(delays, s.arrivals(func(one *simulatedNode) bool {
+		all := one.cluster.Records("order")
 		return len(all) == 1 && slices.Equal(all[0].Body, body)
 	})...)
 	time.Sleep(30 * time.Second)
 	return delays
 }
 
-func (s *simulation) arrivals(has func(*cluster.Cluster) bool) (delays []time.Duration) {
+// ban lets a worker report a client, and returns when the last node bans it. Only gossip carries such a ban.
+func (s *simulation) ban() time.Duration {
+	s.nodes[len(s.nodes)/2].workers.offenders <- []stats.Offender{{Address: netip.MustParseAddr("203.0.113.9"), Rule: "logins"}}
+	return slices.Max(s.arrivals(func(one *simulatedNode) bool { return one.workers.banned.Load() == 1 }))
+}
+
+func (s *simulation) arrivals(has func(*simulatedNode) bool) (delays []time.Duration) {
 	waiting := slices.Clone(s.nodes)
 	for began := time.Now(); len(waiting) > 0; {
 		time.Sleep(50 * time.Millisecond)
-		waiting = slices.DeleteFunc(waiting, func(one *simulatedNode) bool { return has(one.cluster) || time.Since(began) > time.Minute })
+		waiting = slices.DeleteFunc(waiting, func(one *simulatedNode) bool { return has(one) || time.Since(began) > time.Minute })
 		for len(delays)+len(waiting) < len(s.nodes) {
 			delays = append(delays, time.Since(began))
 		}
@@ -263,11 +278,14 @@ type modelWorkers struct {
 	node.Supervisor
 	slots   atomic.Int32
 	changed chan struct{}
+
+	offenders chan []stats.Offender
+	banned    atomic.Int32 // networks
 }
 
 func (w *modelWorkers) Apply(_ context.Context, u node.Update) error { return u.Persist() }
 func (w *modelWorkers) Adopted() map[string][]byte                   { return nil }
-func (w *modelWorkers) SetState(state.State)                         {}
+func (w *modelWorkers) SetState(s state.State)                       { w.banned.Store(int32(len(s.Banned))) }
 func (w *modelWorkers) AwaitState(context.Context) []string          { return nil }
 func (w *modelWorkers) Stats() stats.Stats                           { return stats.Stats{} }
 func (w *modelWorkers) Workers() []api.Worker                        { return nil }

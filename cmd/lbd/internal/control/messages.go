@@ -35,6 +35,7 @@ const (
 	OpStats      = "stats"      // counters                         -> stats.Stats
 	OpRejected   = "refused"    // the last malformed requests      -> []stats.Rejection
 	OpClients    = "clients"    // list or close connections        stats.ConnectionQuery -> stats.Connections
+	OpTopClients = "top"        // the heaviest clients             -> stats.Clients
 	OpPurge      = "purge"      // remove stored responses          api.CachePurge -> PurgeReply
 	OpCached     = "cached"     // explain the cache for a request  api.CacheQuery -> api.CacheExplanation
 	OpServed     = "served"     // recent responses of a backend    ServedRequest -> bool
@@ -114,6 +115,7 @@ type Pong struct {
 	LoopAges     []int64                    `json:"loop_ages"`                      // ms since each event loop last ran
 	Idle         int64                      `json:"idle,omitempty"`                 // ms since the last event of any loop; 0: one is not idle
 	Certificates []stats.CertificateRequest `json:"certificate_requests,omitempty"` // see worker.Server.CertificateRequests
+	Offenders    []stats.Offender           `json:"offenders,omitempty"`            // since the last ping
 }
 
 // LogsRequest comes with the descriptors of stderr and, with Access, of the access log.

@@ -46,6 +46,7 @@ type Workers interface {
 	Crashes() []stats.Crash
 	Rejected() []stats.Rejection
 	Connections(stats.ConnectionQuery) stats.Connections
+	Clients() stats.Clients
 	ExplainCache(context.Context, api.CacheQuery) (api.CacheExplanation, error)
 }
 
@@ -144,6 +145,22 @@ func (c adminHandler) Connections(_ context.Context, q stats.ConnectionQuery) (s
 // Rejected lists the last malformed requests and failed handshakes, newest first.
 func (c adminHandler) Rejected(context.Context) ([]stats.Rejection, error) {
 	return append([]stats.Rejection{}, c.parts.Workers.Rejected()...), nil
+}
+
+func (c adminHandler) Clients(context.Context) (stats.Clients, error) {
+	return c.parts.Workers.Clients(), nil
+}
+
+func (c adminHandler) Bans(ctx context.Context) ([]api.Ban, error) {
+	if err := c.parts.Node.AwaitServing(ctx); err != nil {
+		return nil, apiError(err)
+	}
+	return c.parts.Node.Snapshot().Bans(), nil
+}
+
+func (c adminHandler) Ban(ctx context.Context, b api.BanCommand, a api.ChangeOptions) (api.BanResult, error) {
+	done, err := c.parts.Node.Ban(ctx, b, a)
+	return done, apiError(err)
 }
 
 // Crashes lists the last workers that exited unexpectedly, newest first.

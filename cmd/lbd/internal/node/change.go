@@ -13,6 +13,7 @@ import (
 	"github.com/cirque-lb/lb"
 	"github.com/cirque-lb/lb/cmd/internal/words"
 	"github.com/cirque-lb/lb/cmd/lbd/internal/datadir"
+	"github.com/cirque-lb/lb/cmd/lbd/internal/plan"
 	"github.com/cirque-lb/lb/config"
 	"github.com/cirque-lb/lb/internal/api"
 	"github.com/cirque-lb/lb/internal/state"
@@ -68,6 +69,8 @@ func (n *Node) boot(ctx context.Context) error {
 	if back := n.o.State.reverted; back != nil {
 		action = revertAction(*back)
 	}
+	n.followBans()
+	n.publish(plan.Desired{}) // the first workers get the bans
 	r := n.record(n.running, edit{action: action, ChangeOptions: api.ChangeOptions{By: by}})
 	_, err = n.apply(ctx, n.running, n.overrides.Drained(), func() error {
 		if same {

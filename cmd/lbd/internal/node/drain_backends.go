@@ -60,6 +60,7 @@ func (n *Node) firstState(c *config.Config) state.State {
 	for id, a := range f.Overrides.Backends {
 		f.SessionBackends[id] = a.Drain && max(0, n.o.Now().Sub(a.Since)) < sessionTime(c, id)
 	}
+	f.Banned = n.snapshot.Load().banned.active
 	return plan.WorkerState(f)
 }
 

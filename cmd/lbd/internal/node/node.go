@@ -27,6 +27,7 @@ import (
 
 	"github.com/cirque-lb/lb"
 	"github.com/cirque-lb/lb/cluster/gossip"
+	"github.com/cirque-lb/lb/cmd/lbd/internal/ban"
 	"github.com/cirque-lb/lb/cmd/lbd/internal/canary"
 	"github.com/cirque-lb/lb/cmd/lbd/internal/datadir"
 	"github.com/cirque-lb/lb/cmd/lbd/internal/override"
@@ -60,6 +61,8 @@ type Options struct {
 	Discovery Discovery
 	// Certificates is nil if no certificate can come from a CA.
 	Certificates Certificates
+	// Offenders has the clients that exceed a rule of protect.ban; nil: no rule bans.
+	Offenders <-chan []stats.Offender
 	// DatapathError is why there is no Datapath. With fastpath.required, New returns it.
 	DatapathError error
 	// CheckKeys returns an error if the content of cluster.key_file is invalid; nil: no check.
@@ -116,11 +119,13 @@ type Node struct {
 	purges      *purge.Purger // of the HTTP cache
 	canaries    *canary.Controller
 	backends    *override.Controller
+	bans        *ban.Controller
 	replica     *sharedconfig.Replica // nil: a standalone node
 
 	// Owned by run.
 	running               running
 	overrides             datadir.Overrides
+	banned                banView
 	reload                Reload
 	awaitsWorkers         bool // the reload that started this supervisor has not replaced the workers yet
 	nodeDrain             nodeDrain
@@ -243,7 +248,7 @@ func New(o Options) (*Node, error) {
 // openParts creates the parts that run beside the loop, from their files in data_dir.
 func (n *Node) openParts() {
 	o, name := n.o, n.booted.Node.Name
-	var warnings [4]string
+	var warnings [5]string
 	n.purges, warnings[0] = purge.New(purge.Options{Node: name, Cluster: o.Cluster, Workers: o.Supervisor, DataDir: n.dataDir, Log: n.log, Await: n.await})
 	n.canaries, warnings[1] = canary.NewController(n.booted, canary.Options{
 		Node: name, Cluster: o.Cluster, DataDir: n.dataDir, Log: n.log, Now: o.Now, Event: n.event, Changed: n.Wake,
@@ -257,6 +262,7 @@ func (n *Node) openParts() {
 		Node: name, Cluster: o.Cluster, DataDir: n.dataDir, Log: n.log, Now: o.Now, Count: n.countDrained, Event: n.event, Changed: n.Wake,
 	})
 	warnings[3] = n.loadPrimaries()
+	n.bans, warnings[4] = ban.New(ban.Options{Node: name, Cluster: o.Cluster, DataDir: n.dataDir, Log: n.log, Now: o.Now, Changed: n.Wake})
 	n.overrides.Backends = n.backends.State().Backends
 	n.openReplica()
 	for _, w := range warnings {
@@ -287,6 +293,9 @@ func (n *Node) Run(ctx context.Context) error {
 	defer n.group.Wait()
 	defer close(n.stopped)
 	n.addresses.refresh(n.o)
+	if n.o.Calls != nil {
+		n.o.Calls.Handle(banTopic, n.replyBan)
+	}
 	n.catchUp(ctx)
 	if err := n.boot(ctx); err != nil {
 		return err
@@ -302,6 +311,8 @@ func (n *Node) Run(ctx context.Context) error {
 	}
 	n.group.Go(func() { n.canaries.Run(ctx) })
 	n.group.Go(func() { n.backends.Run(ctx) })
+	n.group.Go(func() { n.bans.Run(ctx) })
+	n.group.Go(func() { n.runRules(ctx) })
 	if n.o.Cluster != nil {
 		n.group.Go(func() { n.purges.Run(ctx) })
 	}
@@ -355,6 +366,7 @@ func (n *Node) catchUp(ctx context.Context) {
 	n.o.CatchUp(ctx)
 	n.canaries.CatchUp()
 	n.backends.CatchUp()
+	n.bans.CatchUp()
 	n.overrides.Backends = n.overridesInForce()
 	n.publish(plan.Desired{})
 }
@@ -373,6 +385,7 @@ func (n *Node) catchUpPurges(ctx context.Context, c *config.Config) {
 func (n *Node) wakeParts() {
 	n.purges.Wake()
 	n.backends.Wake()
+	n.bans.Wake()
 	if n.o.Certificates != nil {
 		n.o.Certificates.Wake()
 	}

@@ -96,10 +96,10 @@ func (n *Node) awaitSteering(ctx context.Context) bool {
 }
 
 // steersOverrides reports whether the datapath has the parts of the steering that depend on
-// overrides.
+// overrides and bans.
 func (n *Node) steersOverrides() bool {
 	want, have := plan.Derive(n.observe()).Steering, n.applied.Steering
-	return slices.Equal(want.Withdrawn, have.Withdrawn) && reflect.DeepEqual(want.Services, have.Services)
+	return slices.Equal(want.Withdrawn, have.Withdrawn) && reflect.DeepEqual(want.Services, have.Services) && slices.Equal(want.Sources, have.Sources)
 }
 
 // DrainNode starts or ends the drain of this node.

@@ -1,6 +1,11 @@
 package node
 
 import (
+	"fmt"
+	"net/netip"
+	"strings"
+
+	"github.com/cirque-lb/lb/cmd/internal/words"
 	"github.com/cirque-lb/lb/cmd/lbd/internal/datadir"
 	"github.com/cirque-lb/lb/internal/api"
 )
@@ -20,7 +25,7 @@ func protectProblems(s *Snapshot) []api.Problem {
 	}}
 }
 
-// protectNotes reports a section that is not shared, and the settings that act later than usual.
+// protectNotes reports blocks and bans, a section that is not shared, and the settings that act later than usual.
 func protectNotes(s *Snapshot) (notes []string) {
 	switch r := s.running; {
 	case r.owner != datadir.OwnedDocument || !r.fileProtects:
@@ -29,8 +34,52 @@ func protectNotes(s *Snapshot) (notes []string) {
 	case s.Clustered:
 		notes = append(notes, "protect in "+s.File+" applies only to this node; add it to the shared configuration with `lbctl config apply`")
 	}
-	if p := s.Config.Protect; s.Fastpath.Loaded || len(s.Config.Listeners) == 0 || len(p.Block) == 0 && p.SYNsPerSecond == 0 {
+	p := s.Config.Protect
+	if len(p.Block) > 0 {
+		notes = append(notes, "protect.block drops the packets of "+words.Plural(len(p.Block), "network"))
+	}
+	if bans := len(s.banned.active); bans > 0 {
+		notes = append(notes, "bans drop the packets of "+words.Plural(bans, "network")+": lbctl ban list")
+	}
+	if s.Fastpath.Loaded || len(s.Config.Listeners) == 0 || len(p.Block)+len(s.banned.active) == 0 && p.SYNsPerSecond == 0 {
 		return notes
 	}
 	return append(notes, "protect: the fast path is off, so the workers reset blocked and excess connections after the TCP handshake")
+}
+
+// Bans returns the bans of the cluster, by network.
+func (s *Snapshot) Bans() []api.Ban { return append([]api.Ban{}, s.banned.all...) }
+
+// BanOf returns the active ban of a client that lasts longest.
+func (s *Snapshot) BanOf(client netip.Addr) (longest api.Ban, banned bool) {
+	client = client.Unmap()
+	for _, b := range s.banned.all {
+		if b.Inactive == "" && b.Network.Contains(client) && b.Until.After(longest.Until) {
+			longest, banned = b, true
+		}
+	}
+	return longest, banned && longestMatch(s.Config.Protect.Allow, client).Bits() < 0
+}
+
+// WhyBlocked names the ban or the entry of protect.block that drops the packets of a source; "": there is none.
+func (s *Snapshot) WhyBlocked(source netip.Addr) string {
+	var why []string
+	if b, banned := s.BanOf(source); banned {
+		why = append(why, strings.TrimSuffix(fmt.Sprintf("%s is banned until %s by %s: %s", b.Network, clock(b.Until), b.By, b.Reason), ": "))
+	}
+	p, source := s.Config.Protect, source.Unmap()
+	if blocked := longestMatch(p.Block, source); blocked.Bits() > longestMatch(p.Allow, source).Bits() {
+		why = append(why, fmt.Sprint("protect.block has ", blocked))
+	}
+	return strings.Join(why, "; ")
+}
+
+// longestMatch returns the longest prefix that contains an address. Without one, its Bits are -1.
+func longestMatch(all []netip.Prefix, a netip.Addr) (longest netip.Prefix) {
+	for _, p := range all {
+		if p.Contains(a) && p.Bits() > longest.Bits() {
+			longest = p
+		}
+	}
+	return longest
 }

@@ -20,6 +20,7 @@ import (
 // publishes a snapshot. Called by run after every request and event.
 func (n *Node) reconcile() {
 	n.followBackendOverrides()
+	n.followBans()
 	n.updateTargets()
 	f := n.observe()
 	f.Primaries = n.updatePrimaries(f)
@@ -75,7 +76,7 @@ func (n *Node) observe() plan.Observed {
 		OverdueListeners: drainsThat(n.listenerDrains, (*listenerDrain).isOverdue), OverdueBackends: drainsThat(n.backendDrains, (*drain).isOverdue),
 		SessionBackends: drainsThat(n.backendDrains, (*drain).hasSessions),
 		Sockets:         n.o.Supervisor.Sockets(), Seed: n.flowSeed(),
-		Addresses: n.addresses.list, Canaries: n.canaries.State().Shares,
+		Addresses: n.addresses.list, Canaries: n.canaries.State().Shares, Banned: n.banned.active,
 	}
 	now := n.fastpath()
 	if now.Forwards() != n.observed.fastpath.Forwards() {
@@ -243,7 +244,7 @@ func sameState(a, b state.State) bool {
 	return a.Draining == b.Draining && a.Cut == b.Cut && maps.Equal(a.Health, b.Health) && maps.Equal(a.Listeners, b.Listeners) &&
 		reflect.DeepEqual(a.Cache, b.Cache) && reflect.DeepEqual(a.Admin, b.Admin) && maps.Equal(a.Canaries, b.Canaries) &&
 		slices.Equal(a.SessionKey, b.SessionKey) && slices.Equal(a.QUICSecret, b.QUICSecret) && slices.Equal(a.Moved, b.Moved) &&
-		maps.EqualFunc(a.Writers, b.Writers, slices.Equal) && maps.Equal(a.Primaries, b.Primaries)
+		maps.EqualFunc(a.Writers, b.Writers, slices.Equal) && maps.Equal(a.Primaries, b.Primaries) && slices.Equal(a.Banned, b.Banned)
 }
 
 // fastpath returns the current state of the fast path.

@@ -21,6 +21,7 @@ import (
 // Snapshot is the state of a node at one moment. It is immutable.
 type Snapshot struct {
 	running running
+	banned  banView
 
 	Version    string
 	Started    time.Time
@@ -80,7 +81,7 @@ func (n *Node) Snapshot() *Snapshot { return n.snapshot.Load() }
 func (n *Node) publish(d plan.Desired) {
 	c := n.running.config
 	s := &Snapshot{
-		running: n.running, Version: n.o.Version, Started: n.started, Serving: n.applied != nil,
+		running: n.running, banned: n.banned, Version: n.o.Version, Started: n.started, Serving: n.applied != nil,
 		Name: n.booted.Node.Name, Generation: n.running.name(), Since: n.running.since,
 		Owner: n.running.owner, File: n.running.file, Config: c,
 		Overrides: n.overrides, State: d.State, Ready: d.Ready, Weight: d.Weight, Reload: n.reload, Trial: n.running.shownTrial(),
@@ -104,7 +105,7 @@ func (n *Node) publish(d plan.Desired) {
 	}
 	ended, ending := expiryWarnings(n.running.pairs, n.o.Now())
 	s.Problems = slices.Concat(n.ownProblems(), ended, sourceProblems(s.Sources, n.discovery), workerProblems(s), reachProblems(d.Reach), clusterProblems(s), n.documentProblems(s), n.canaries.State().Problems())
-	s.Problems = slices.Concat(s.Readiness.Problems, unansweredProblems(s), plan.NATProblems(c), s.Problems, s.Moved.problems(), n.backends.State().Problems())
+	s.Problems = slices.Concat(s.Readiness.Problems, unansweredProblems(s), plan.NATProblems(c), s.Problems, s.Moved.problems(), n.backends.State().Problems(), n.bans.Problems())
 	s.Notes = append(n.notes(d, s), ending...)
 	s.Problems, s.Notes = append(s.Problems, protectProblems(s)...), append(s.Notes, protectNotes(s)...)
 	s.Problems, s.Notes = append(s.Problems, n.sharedFileProblems()...), append(s.Notes, sharedFileNotes(s)...)

@@ -29,6 +29,7 @@ type Observed struct {
 	Config    *config.Config
 	Overrides datadir.Overrides
 	Canaries  map[string]float64 // see state.State
+	Banned    []netip.Prefix     // the same
 	Leaving   bool               // SIGTERM: drain, but not after the next start
 	Overdue   bool               // the drain has exceeded drain.timeout
 
@@ -152,6 +153,7 @@ func WorkerState(f Observed) state.State {
 		Health:   f.Health,
 		Admin:    f.backendOverrides(),
 		Canaries: f.Canaries,
+		Banned:   f.Banned,
 		Draining: draining,
 		Cut:      draining && f.Overdue,
 
@@ -233,7 +235,7 @@ func planSteering(f Observed, withdrawn []steering.VIP) (steering.Steering, []st
 	notes = append(notes, serviceNotes(f)...)
 	s.Services = services(f)
 	s.VIPs = NATVIPs(s.Services)
-	s.Sources, s.Limits = protect(f.Config.Protect)
+	s.Sources, s.Limits = protect(f.Config.Protect, f.Banned)
 	s.Protected = protectedBinds(f)
 	s.ForwardLimit, s.Fragments = f.Config.Protect.UnknownFlowsPerSecond, fragments(f)
 	for _, l := range f.Config.Listeners {

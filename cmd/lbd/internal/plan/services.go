@@ -158,9 +158,9 @@ func fragments(f Observed) (vips []netip.Addr) {
 }
 
 // protect returns the blocked and exempt networks, and the limits per source.
-func protect(p config.ProtectSettings) ([]steering.SteeredSource, steering.SourceLimits) {
+func protect(p config.ProtectSettings, banned []netip.Prefix) ([]steering.SteeredSource, steering.SourceLimits) {
 	var sources []steering.SteeredSource
-	for _, prefix := range p.Block {
+	for _, prefix := range slices.Concat(p.Block, banned) {
 		sources = append(sources, steering.SteeredSource{Prefix: prefix, Blocked: true})
 	}
 	for _, prefix := range p.Allow {
@@ -173,7 +173,7 @@ func protect(p config.ProtectSettings) ([]steering.SteeredSource, steering.Sourc
 // for other nodes.
 func protectedBinds(f Observed) (binds []netip.AddrPort) {
 	for _, b := range f.Sockets {
-		if c := f.Config; c.Protect.LimitsSources() && (c.Cluster == nil || b.Bind != c.Cluster.CacheBind()) {
+		if c := f.Config; (c.Protect.LimitsSources() || len(f.Banned) > 0) && (c.Cluster == nil || b.Bind != c.Cluster.CacheBind()) {
 			binds = append(binds, b.Bind)
 		}
 	}

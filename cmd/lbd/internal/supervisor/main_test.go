@@ -186,6 +186,10 @@ func (e *echo) Connections(context.Context, stats.ConnectionQuery) (stats.Connec
 
 func (e *echo) Rejected() []stats.Rejection { return nil }
 
+func (e *echo) Clients() stats.Clients { return stats.Clients{} }
+
+func (e *echo) Offenders() []stats.Offender { return nil }
+
 // CertificateRequests returns the name of the worker each time.
 func (e *echo) CertificateRequests() []stats.CertificateRequest {
 	return []stats.CertificateRequest{{Domain: e.Name}}

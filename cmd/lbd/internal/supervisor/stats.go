@@ -158,6 +158,26 @@ func (sv *Supervisor) drainingFirst() [][]*worker {
 	return [][]*worker{leaving, others}
 }
 
+// Clients returns the heaviest clients of all workers. Workers that do not respond are skipped.
+func (sv *Supervisor) Clients() stats.Clients {
+	var mu sync.Mutex // guards all
+	var all []stats.Clients
+	_ = each(sv.connected(), func(w *worker) error {
+		var some stats.Clients
+		if sv.isUnresponsive(w) {
+			return nil
+		}
+		if _, err := w.conn.Quick(sv.ctx, control.OpTopClients, nil, nil, &some); err != nil {
+			return nil
+		}
+		mu.Lock()
+		defer mu.Unlock()
+		all = append(all, some)
+		return nil
+	})
+	return stats.SumClients(all...)
+}
+
 // Served reports whether any worker got, within the given time, a response from a backend
 // that its health check expects (proxy.Proxy.Served). A worker that does not respond has none.
 func (sv *Supervisor) Served(id lb.BackendID, within time.Duration) bool {

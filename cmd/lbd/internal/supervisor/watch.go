@@ -297,6 +297,12 @@ func (sv *Supervisor) ping(w *worker) (idle time.Duration) {
 		}
 		return 0
 	}
+	if len(p.Offenders) > 0 {
+		select {
+		case sv.offenders <- p.Offenders:
+		default: // the worker reports them again after their next offence
+		}
+	}
 	sv.mu.Lock()
 	stuck, hangs := stuckThreads(p.LoopAges, w.stuck)
 	for _, r := range p.Certificates {

@@ -83,6 +83,8 @@ func (p *process) execute(m control.Message) (body any, fds []int, err error) {
 	case control.OpClients:
 		found, err := p.connections(m)
 		return found, nil, err
+	case control.OpTopClients:
+		return p.server.Clients(), nil, nil
 	case control.OpPurge:
 		err := with(m, func(c api.CachePurge) error { return p.server.PurgeCache(context.Background(), c) })
 		return control.PurgeReply{Unrecorded: !p.server.PurgesRecorded()}, nil, err
@@ -187,7 +189,7 @@ func with[T any](m control.Message, do func(T) error) error {
 }
 
 func (p *process) pong() control.Pong {
-	out := control.Pong{Certificates: p.server.CertificateRequests()}
+	out := control.Pong{Certificates: p.server.CertificateRequests(), Offenders: p.server.Offenders()}
 	if s, ok := p.server.(interface{ Idle() time.Duration }); ok {
 		out.Idle = s.Idle().Milliseconds()
 	}

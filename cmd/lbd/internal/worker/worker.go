@@ -55,6 +55,8 @@ type Server interface {
 	Stats() stats.Stats
 	Rejected() []stats.Rejection // the last malformed requests and failed handshakes
 	Connections(context.Context, stats.ConnectionQuery) (stats.Connections, error)
+	Clients() stats.Clients
+	Offenders() []stats.Offender
 	CertificateRequests() []stats.CertificateRequest
 	Served(id lb.BackendID, within time.Duration) bool
 	PurgeCache(context.Context, api.CachePurge) error

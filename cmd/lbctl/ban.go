@@ -1,0 +1,109 @@
+package main
+
+import (
+	"fmt"
+	"slices"
+	"time"
+
+	"github.com/spf13/cobra"
+
+	"github.com/cirque-lb/lb/cmd/internal/words"
+	"github.com/cirque-lb/lb/internal/api"
+)
+
+func (c *ctl) ban() *cobra.Command {
+	return noun("ban", "Ban clients from all nodes for some time", c.banAdd(), c.banList(), c.banRemove())
+}
+
+func (c *ctl) banAdd() *cobra.Command {
+	var b api.BanCommand
+	cmd := &cobra.Command{Use: "add NETWORK", Short: "Ban an address or a network on all nodes", Args: cobra.ExactArgs(1),
+		Long: `Ban an address or a network from all listeners and services of all nodes, and close
+its connections. The ban needs no quorum, and survives restarts. A second command for
+the same network replaces the time and the reason.
+
+When the command returns, every node with the result "done" enforces the ban. If a
+node is unreachable or fails, the exit code is 8.
+
+A ban must not contain a node, a backend or a trusted proxy, nor lie within
+protect.allow. The networks of protect.allow within it stay permitted.`,
+		RunE: func(cmd *cobra.Command, args []string) error {
+			b.Network = args[0]
+			return c.sendBan(cmd, b)
+		}}
+	cmd.Flags().StringVar(&b.For, "for", "1h", "`duration` of the ban, at most 720h")
+	cmd.Flags().StringVar(&b.Reason, "reason", "", "`text` for ban list and explain")
+	return cmd
+}
+
+func (c *ctl) banRemove() *cobra.Command {
+	return &cobra.Command{Use: "remove NETWORK", Short: "End the ban of an address or a network on all nodes", Args: cobra.ExactArgs(1),
+		RunE: func(cmd *cobra.Command, args []string) error {
+			return c.sendBan(cmd, api.BanCommand{Network: args[0], Remove: true})
+		}}
+}
+
+// sendBan prints the result, with the nodes that lack the change. It returns degraded if there are any.
+func (c *ctl) sendBan(cmd *cobra.Command, b api.BanCommand) error {
+	if _, _, err := b.Parse(); err != nil {
+		return usage{err}
+	}
+	ctx, cancel := withTimeout(cmd)
+	defer cancel()
+	r, err := c.client().Ban(ctx, b)
+	if err != nil {
+		return err
+	}
+	lacking := slices.DeleteFunc(slices.Clone(r.Nodes), func(n api.NodeResult) bool { return n.State == api.BanDone })
+	nodes := words.Plural(len(r.Nodes), "node")
+	if len(lacking) > 0 {
+		nodes = fmt.Sprintf("%d of %s", len(r.Nodes)-len(lacking), nodes)
+	}
+	text := fmt.Sprintf("banned %s for %s on %s", r.Network, b.For, nodes)
+	if b.Remove {
+		text = fmt.Sprintf("removed the ban of %s on %s", r.Network, nodes)
+	}
+	if len(r.Except) > 0 {
+		var except []string
+		for _, p := range r.Except {
+			except = append(except, p.String())
+		}
+		text += "\nnote: protect.allow still permits " + words.SomeOf(except)
+	}
+	for _, note := range r.Notes {
+		text += "\nnote: " + cell(note)
+	}
+	for _, n := range lacking {
+		text += fmt.Sprintf("\nnode %s  %s  %s", n.Node, n.State, cell(n.Detail))
+	}
+	if err := c.printResult(r, r.Network.String(), "%s", text); err != nil || len(lacking) == 0 {
+		return err
+	}
+	return degraded{}
+}
+
+func (c *ctl) banList() *cobra.Command {
+	return &cobra.Command{Use: "list [NETWORK]", Short: "List the bans, or those that overlap an address or a network", Args: cobra.MaximumNArgs(1),
+		RunE: func(cmd *cobra.Command, args []string) error {
+			keep := func(api.Ban) bool { return true }
+			if len(args) > 0 {
+				network, err := api.ParseNetwork(args[0])
+				if err != nil {
+					return usage{err}
+				}
+				keep = func(b api.Ban) bool { return b.Network.Overlaps(network) }
+			}
+			ctx, cancel := withTimeout(cmd)
+			defer cancel()
+			all, err := c.client().Bans(ctx)
+			if err != nil {
+				return err
+			}
+			all = slices.DeleteFunc(all, func(b api.Ban) bool { return !keep(b) })
+			t := &table{heads: []string{"NETWORK", "LEFT", "REASON", "BY", "UNTIL"}, narrow: 4}
+			for _, b := range all {
+				t.add(b.Network.String(), b.Network, max(0, b.Until.Sub(now())).Round(time.Second), b.Reason, b.By, b.Until.Format(time.RFC3339))
+			}
+			return c.show(all, withColumn(t, 2, "INACTIVE", all, func(b api.Ban) string { return b.Inactive }))
+		}}
+}

@@ -1,0 +1,100 @@
+package app
+
+import (
+	"fmt"
+	"os"
+	"slices"
+	"syscall"
+	"testing"
+
+	"github.com/cirque-lb/lb/internal/admin"
+	"github.com/cirque-lb/lb/internal/api"
+)
+
+// newBanningField starts a node with XDP, whose listeners are a VIP and an address of its own.
+func newBanningField(t *testing.T, protect string) *field {
+	f := newFieldWithoutBackends(t)
+	f.check(os.WriteFile(f.file(), fmt.Appendf(nil, `
+node: { name: edge-1, address: 10.0.1.2, run_dir: %[1]s/run, data_dir: %[1]s/data }
+fastpath: { mode: native, required: true, interfaces: [eth0], pins: %[1]s/bpf/edge }
+workers: { processes: 1, threads: 1 }
+log: { access: "off" }
+protect: { %[2]s }
+listeners: { vip: { bind: "192.0.2.1:80" }, own: { bind: "10.0.1.2:80" } }
+routes: [{ respond: { status: 401, body: served } }]
+pools: { app: { backends: ["10.0.1.1:80"] } }
+`, f.dir, protect), 0o644))
+	f.launchEdge()
+	f.until("serving", func() bool { return f.edgeStatus().State == "serving" })
+	return f
+}
+
+func (f *field) ban(c api.BanCommand) {
+	f.t.Helper()
+	r, err := admin.Dial(f.socket()).Ban(f.t.Context(), c)
+	if err != nil || r.Nodes[0].State != api.BanDone {
+		f.t.Fatalf("%+v: %+v, %v", c, r, err)
+	}
+}
+
+// wantDropped checks that the kernel drops the first packet of the client to each address.
+func (f *field) wantDropped(addresses ...string) {
+	f.t.Helper()
+	for _, address := range addresses {
+		before := f.counter("xdp_blocked")
+		f.until("the kernel drops packets to "+address, func() bool {
+			if isServed(f.client, address) {
+				f.t.Fatalf("%s serves a banned client", address)
+			}
+			return f.counter("xdp_blocked") != before
+		})
+	}
+	if got := f.counter("source_blocked"); got != "" {
+		f.t.Errorf("a worker has seen the client: %s", got)
+	}
+}
+
+func TestTheKernelDropsABannedClientAlsoAfterARestart(t *testing.T) {
+	t.Parallel()
+	f := newBanningField(t, "")
+	f.until("the client is served", func() bool { return isServed(f.client, "192.0.2.1:80") })
+	f.ban(api.BanCommand{Network: "10.0.0.0/24", For: "1h"})
+	f.wantDropped("192.0.2.1:80", "10.0.1.2:80")
+
+	supervisor, _ := f.kin()
+	f.check(syscall.Kill(supervisor, syscall.SIGKILL))
+	f.until("the supervisor is gone", func() bool { return f.edgeStatus().State == "" })
+	f.launchEdge()
+	f.until("serving again", func() bool { return f.edgeStatus().State == "serving" })
+	f.wantDropped("192.0.2.1:80")
+
+	f.ban(api.BanCommand{Network: "10.0.0.0/24", For: "1s"})
+	f.until("the ban ends", func() bool { return isServed(f.client, "192.0.2.1:80") })
+}
+
+func TestARuleBansAClientButNoBackend(t *testing.T) {
+	t.Parallel()
+	f := newBanningField(t, "ban: { logins: { statuses: 401, responses: 6 }, trial: { statuses: 401, responses: 2, dry_run: true } }")
+	var bans []api.Ban
+	listed := func(rule string) bool {
+		bans, _ = admin.Dial(f.socket()).Bans(t.Context())
+		return slices.ContainsFunc(bans, func(b api.Ban) bool { return b.Rule == rule })
+	}
+	for range 6 {
+		f.until("the backend is served", func() bool { return isServed(f.router, "10.0.1.2:80") })
+	}
+	for range 2 {
+		f.until("the client is served", func() bool { return isServed(f.client, "192.0.2.1:80") })
+	}
+	f.until("the dry run lists the client", func() bool { return listed("trial") })
+	f.until("the dry run lets it pass", func() bool { return isServed(f.client, "192.0.2.1:80") })
+	f.until("the rule bans it", func() bool {
+		isServed(f.client, "192.0.2.1:80")
+		return listed("logins") && f.counter("xdp_blocked") != ""
+	})
+	if len(bans) != 2 || bans[0].Network.String() != "10.0.0.2/32" || bans[1].Network != bans[0].Network {
+		t.Errorf("the bans are %+v", bans)
+	}
+	f.ban(api.BanCommand{Network: "10.0.0.2", Remove: true})
+	f.until("the client is served again", func() bool { return isServed(f.client, "192.0.2.1:80") })
+}
