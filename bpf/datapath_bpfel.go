@@ -37,6 +37,7 @@ const (
 	datapathMapIcmpSent         = "icmp_sent"
 	datapathMapLimits           = "limits"
 	datapathMapLinks            = "links"
+	datapathMapListed           = "listed"
 	datapathMapLoopHeartbeat    = "loop_heartbeat"
 	datapathMapMessage          = "message"
 	datapathMapNatKey           = "nat_key"
@@ -148,6 +149,7 @@ type datapathMapSpecs struct {
 	IcmpSent         *ebpf.MapSpec `ebpf:"icmp_sent"`
 	Limits           *ebpf.MapSpec `ebpf:"limits"`
 	Links            *ebpf.MapSpec `ebpf:"links"`
+	Listed           *ebpf.MapSpec `ebpf:"listed"`
 	LoopHeartbeat    *ebpf.MapSpec `ebpf:"loop_heartbeat"`
 	Message          *ebpf.MapSpec `ebpf:"message"`
 	NatKey           *ebpf.MapSpec `ebpf:"nat_key"`
@@ -223,6 +225,7 @@ type datapathMaps struct {
 	IcmpSent         *ebpf.Map `ebpf:"icmp_sent"`
 	Limits           *ebpf.Map `ebpf:"limits"`
 	Links            *ebpf.Map `ebpf:"links"`
+	Listed           *ebpf.Map `ebpf:"listed"`
 	LoopHeartbeat    *ebpf.Map `ebpf:"loop_heartbeat"`
 	Message          *ebpf.Map `ebpf:"message"`
 	NatKey           *ebpf.Map `ebpf:"nat_key"`
@@ -274,6 +277,7 @@ func (m *datapathMaps) Close() error {
 		m.IcmpSent,
 		m.Limits,
 		m.Links,
+		m.Listed,
 		m.LoopHeartbeat,
 		m.Message,
 		m.NatKey,

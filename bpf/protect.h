@@ -7,7 +7,7 @@
 
 #include "parse.h"
 
-#define SOURCES 65536
+#define SOURCES 262144
 
 #define SOURCE_BLOCKED 1
 #define SOURCE_EXEMPT 2		/* no limits, and no block of a wider prefix */
@@ -25,6 +25,77 @@ struct source {
 };
 
 MAP_DEFINITION(BPF_MAP_TYPE_LPM_TRIE, struct source_key, struct source, SOURCES, BPF_F_NO_PREALLOC) sources SEC(".maps");
+
+/*
+ * The networks in the files of protect.block. They may be millions, for which the trie would need a system call
+ * and several cache misses each. User space writes an array, and replaces it as a whole:
+ *
+ *	0		a bit for each IPv4 /24, and for the last 24 bits of each IPv6 /32; 0: no address in it is listed
+ *	LISTED_HEADER	the numbers of IPv4 and of IPv6 ranges
+ *	LISTED_RANGES	the sorted ranges of IPv4, then those of IPv6: first and last address, as numbers
+ */
+#define LISTED_HEADER (1 << 16)
+#define LISTED_RANGES (LISTED_HEADER + 1)
+#define LISTED_STEPS 22	/* of the binary search */
+
+struct list {
+	uint_field(type, BPF_MAP_TYPE_ARRAY);
+	uint_field(key_size, sizeof(__u32));
+	uint_field(value_size, 4 * sizeof(__u64));
+	uint_field(max_entries, 1);
+	uint_field(map_flags, BPF_F_MMAPABLE | BPF_F_INNER_MAP);
+};
+
+struct {
+	uint_field(type, BPF_MAP_TYPE_ARRAY_OF_MAPS);
+	uint_field(max_entries, 1);
+	uint_field(key_size, sizeof(__u32));
+	uint_field(value_size, sizeof(__u32));
+	struct list *values[];
+} listed SEC(".maps");
+
+/* Reports whether src is below the address in two words. */
+INLINE int is_below(const struct address *src, const __u64 *a, int or_equal)
+{
+	const __u64 high = (__u64)be32(src->word[0]) << 32 | be32(src->word[1]);
+	const __u64 low = (__u64)be32(src->word[2]) << 32 | be32(src->word[3]);
+
+	return high != a[0] ? high < a[0] : or_equal ? low <= a[1] : low < a[1];
+}
+
+INLINE int is_listed(const struct address *src)
+{
+	__u32 at = 0, first, count, bit;
+	void *list = bpf_map_lookup_elem(&listed, &at);
+	const __u64 *entry;
+
+	if (!list)
+		return 0;
+	bit = is_ipv4(src) ? be32(src->word[3]) >> 8 : be32(src->word[0]) & 0xffffff;
+	at = bit >> 8;
+	entry = bpf_map_lookup_elem(list, &at);
+	if (!entry || likely(!(entry[bit >> 6 & 3] >> (bit & 63) & 1)))
+		return 0;
+	at = LISTED_HEADER;
+	entry = bpf_map_lookup_elem(list, &at);
+	if (!entry)
+		return 0;
+	first = LISTED_RANGES + (is_ipv4(src) ? 0 : entry[0]);
+	count = is_ipv4(src) ? entry[0] : entry[1];
+	if (!count)
+		return 0;
+#pragma nounroll
+	for (int step = 0; step < LISTED_STEPS && count > 1; step++) {
+		at = first + count / 2;
+		count -= count / 2;
+		entry = bpf_map_lookup_elem(list, &at);
+		if (entry && !is_below(src, entry, 0))
+			first = at;
+	}
+	at = first;
+	entry = bpf_map_lookup_elem(list, &at);
+	return entry && !is_below(src, entry, 0) && is_below(src, entry + 2, 1);
+}
 
 /* Packets and SYNs per source and second; 0: no limit. */
 struct limits {
@@ -86,7 +157,7 @@ __attribute__((noinline)) int guard(struct address *src, __u32 kind)
 	s = bpf_map_lookup_elem(&sources, &key);
 	if (s && s->flags & SOURCE_EXEMPT)
 		return 0;
-	if (s && s->flags & SOURCE_BLOCKED)
+	if ((s && s->flags & SOURCE_BLOCKED) || is_listed(&key.address))
 		return pass_or_drop(REASON_BLOCKED);
 	l = bpf_map_lookup_elem(&limits, &zero);
 	return l && (l->packets || l->syns) ? over_limit(src, kind == KIND_SYN, l) : 0;

@@ -41,7 +41,7 @@ enum reason {
 	REASON_LOCAL_ONLY,	/* pass: to a VIP that some member lacks; the receiving node serves it */
 	REASON_HEARTBEAT,	/* send: the reply to the heartbeat of a peer */
 	REASON_UNWRAPPED,	/* pass: decapsulated at a backend */
-	REASON_BLOCKED,	/* drop: protect.block contains the source */
+	REASON_BLOCKED,	/* drop: protect.block or a ban contains the source */
 	REASON_RATE_LIMITED,	/* drop: the source exceeds protect.packets_per_second */
 	REASON_SYN_LIMITED,	/* drop: the source exceeds protect.syns_per_second */
 	REASON_ICMP_TOO_BIG,	/* send: larger than the MTU of the path to the owner; ICMP to the sender */

@@ -58,7 +58,7 @@ type Limits struct{ Packets, SYNs uint32 }
 const NodeGuarded = 0x80
 
 // Sources is the maximum number of prefixes.
-const Sources = 65536
+const Sources = 262144
 
 // Flags of a Backend.
 const (

@@ -140,8 +140,9 @@ type FastpathSettings struct {
 // ProtectSettings selects the packets to listeners and services that a node drops. The longest prefix
 // that contains a source address decides.
 type ProtectSettings struct {
-	// Source networks whose packets are dropped. The longest matching prefix decides.
-	Block []netip.Prefix `yaml:"block" range:"0..30000"`
+	// Source networks whose packets are dropped. The longest matching prefix decides. `{ file: abusers.lst }` stands for
+	// the networks in a file, except those of `allow`.
+	Block []Network `yaml:"block" range:"0..30000"`
 	// Source networks without rate limits. They are exempt from bans, and from the block of a shorter prefix.
 	Allow []netip.Prefix `yaml:"allow" range:"0..30000"`
 	// Rules that ban clients on all nodes, by name. They never ban `allow`, trusted proxies, nodes or backends.

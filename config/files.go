@@ -67,6 +67,7 @@ func (v *validator) files() []fileGroup {
 	for i := range all {
 		all[i].local = true
 	}
+	all = append(all, v.protect(&v.config.Protect)...)
 	v.config.pieces = make(map[textDigest]*checkedPiece, len(v.pieces))
 	for _, l := range v.config.Listeners {
 		if l.TLS == nil {

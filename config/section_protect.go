@@ -2,8 +2,32 @@ package config
 
 import (
 	"fmt"
+	"net/netip"
 	"time"
 )
+
+// Blocks returns the networks that stand in Block itself, and the names of its files.
+func (p ProtectSettings) Blocks() (networks []netip.Prefix, files []string) {
+	for _, n := range p.Block {
+		if n.File == "" {
+			networks = append(networks, n.Prefix)
+		} else {
+			files = append(files, n.File)
+		}
+	}
+	return networks, files
+}
+
+// protect checks the section, and returns its files.
+func (v *validator) protect(p *ProtectSettings) (files []fileGroup) {
+	v.networks(p.Block)
+	for _, n := range p.Block {
+		if n.named != nil {
+			files = append(files, fileGroup{files: []fileName{*n.named}, check: checkNetworks})
+		}
+	}
+	return files
+}
 
 // BanRule bans the clients that get too many responses with some statuses.
 type BanRule struct {

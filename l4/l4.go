@@ -357,6 +357,9 @@ func (d *Datapath) Apply(s steering.Steering) error {
 	if err := d.prepareNAT(s, want); err != nil {
 		return err
 	}
+	if err := d.applyListed(s.Listed); err != nil {
+		return err
+	}
 	for _, w := range diff(d.applied, want) {
 		d.routeNewBackends(w)
 		if err := d.put(w, sockets); err != nil {

@@ -177,7 +177,7 @@ func (k *kernel) maps() map[string]*ebpf.Map {
 		tableNode: k.Node, tableRows: k.Rows, tablePeers: k.Peers, tablePeerIndex: k.PeerIndex, tableQUIC: k.QuicSettings, tableQUICNodes: k.QuicNodes,
 		tableVIPs: k.Vips, tableVIPTable: k.VipTable, tableBinds: k.Binds, tableSlots: k.Slots, tableHolders: k.Holders,
 		"quic_copies": k.QuicCopies, "counters": k.Counters, "clock": k.Clock, "scratch": k.Scratch,
-		tableServices: k.Services, tableBackends: k.Objects.Backends, tableRings: k.Objects.Rings, tableSources: k.Sources, tableLimits: k.Limits, "senders": k.Senders, "icmp_sent": k.IcmpSent,
+		tableServices: k.Services, tableBackends: k.Objects.Backends, tableRings: k.Objects.Rings, tableSources: k.Sources, "listed": k.Listed, tableLimits: k.Limits, "senders": k.Senders, "icmp_sent": k.IcmpSent,
 		"links": k.Links, "flows": k.Flows, "traffic": k.Traffic,
 		tableHosts: k.Hosts, "backend_macs": k.BackendMacs, "orders": k.Orders, "accounts": k.Accounts, "message": k.Message, "agent": k.Agent,
 		"beacons": k.Beacons, "handshakes": k.Handshakes,

@@ -24,6 +24,7 @@ var limits = []struct {
 	{"VIPs", bpf.VIPs/2 - 1, func(s steering.Steering) int { return len(s.VIPs) + len(s.Services) }},
 	{"binds", bpf.Binds / 2, func(s steering.Steering) int { return len(s.Binds) }},
 	{"sources", bpf.Sources / 2, func(s steering.Steering) int { return len(s.Sources) }},
+	{"listed networks", bpf.MaxListed, func(s steering.Steering) int { return len(s.Listed) }},
 	{"services", bpf.Services/2 - 1, func(s steering.Steering) int { return len(s.Services) }},
 	{"backends of services", bpf.Backends/2 - 1, backendsOf},
 	{"tags", 2, func(s steering.Steering) int { return len(s.Tags) }},
@@ -123,7 +124,7 @@ func (p *planner) planNode(s steering.Steering, have, want tables) bpf.Node {
 			n.Flags |= bpf.NodeServes
 		}
 	}
-	if len(s.Sources) > 0 || s.Limits != (steering.SourceLimits{}) {
+	if len(s.Sources)+len(s.Listed) > 0 || s.Limits != (steering.SourceLimits{}) {
 		n.Flags |= bpf.NodeGuarded
 	}
 	return n

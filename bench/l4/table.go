@@ -36,7 +36,7 @@ func (b *bench) table() (err error) {
 			cell(t.limit.over(t.yardstick), 2), cell(t.other.over(t.yardstick), 2), cell(toOther, 2), verdict)
 	}
 	fmt.Println()
-	if err := errors.Join(b.agentTable(), b.programs()); err != nil {
+	if err := errors.Join(b.listedTable(&v), b.agentTable(), b.programs()); err != nil {
 		return err
 	}
 	fmt.Printf("%d of %d targets held\n", v.held, v.targets)

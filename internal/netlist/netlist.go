@@ -9,6 +9,7 @@ package netlist
 
 import (
 	"cmp"
+	"crypto/sha256"
 	"fmt"
 	"net/netip"
 	"slices"
@@ -28,10 +29,7 @@ func Parse(text []byte) (List, error) {
 		if line = strings.TrimSpace(line); line == "" {
 			continue
 		}
-		p, err := netip.ParsePrefix(line)
-		if a, notAddress := netip.ParseAddr(line); notAddress == nil && a.Zone() == "" {
-			p, err = netip.PrefixFrom(a, a.BitLen()), nil
-		}
+		p, err := parseLine(line)
 		switch {
 		case err != nil: // without the text: the file could be any other, such as a key
 			return nil, fmt.Errorf("line %d is not an address or a network such as 10.0.0.0/8", number)
@@ -43,6 +41,14 @@ func Parse(text []byte) (List, error) {
 		all = append(all, p)
 	}
 	return Of(all), nil
+}
+
+func parseLine(line string) (netip.Prefix, error) {
+	if !strings.ContainsAny(line, "/%") {
+		a, err := netip.ParseAddr(line)
+		return netip.PrefixFrom(a, a.BitLen()), err
+	}
+	return netip.ParsePrefix(line)
 }
 
 // Of returns the list of some networks without bits beyond their masks. It takes over the slice.
@@ -98,4 +104,35 @@ func (f *Files) List(name string) (List, error) {
 	}
 	f.parsed[name] = l
 	return l, nil
+}
+
+// A Union has the networks of several files. The zero value is empty.
+type Union struct {
+	List
+	digest [sha256.Size]byte
+}
+
+// Of returns the union of the named files. That is u if their contents are the same, because a million lines take a second.
+func (u Union) Of(names []string, contents map[string][]byte) (Union, error) {
+	h := sha256.New()
+	for _, name := range names {
+		h.Write(contents[name])
+		h.Write([]byte{'\n'})
+	}
+	next := Union{digest: [sha256.Size]byte(h.Sum(nil))}
+	if next.digest == u.digest {
+		return u, nil
+	}
+	for _, name := range names {
+		l, err := (&Files{Contents: contents}).List(name)
+		if err != nil {
+			return u, err
+		}
+		if next.List == nil {
+			next.List = l
+		} else {
+			next.List = Of(append(next.List, l...))
+		}
+	}
+	return next, nil
 }

@@ -156,7 +156,10 @@ type Steering struct {
 	Services []SteeredService
 	// Sources lists the properties of client networks.
 	Sources []SteeredSource
-	Limits  SourceLimits
+	// Listed has further blocked networks, unless Sources exempts them. They are sorted, and none contains another. The
+	// datapath does not compare the elements, so pass the same slice while they are unchanged.
+	Listed []netip.Prefix
+	Limits SourceLimits
 	// Protected lists the Binds to which Sources and Limits apply, whether they are VIPs or not.
 	Protected []netip.AddrPort
 }

@@ -84,3 +84,12 @@ func TestARuleReportsAClientAtItsLastPermittedResponse(t *testing.T) {
 		t.Errorf("got %v, want %v", got, want)
 	}
 }
+
+func TestWorkersRejectTheNetworksOfAFileExceptThoseOfAllow(t *testing.T) {
+	t.Parallel()
+	const protect = "protect: { block: [{ file: blocked.lst }], allow: [127.0.0.0/31] }\n"
+	l := startLab(t, labOptions{files: map[string][]byte{"blocked.lst": []byte("127.0.0.1\n127.0.0.2\n")}}, protect+routed("", startOrigin(t, respondWith(ok)).addr))
+	l.dial().get("/").want(t, "200", "ok")
+	knock(t, l, "127.0.0.2")
+	l.awaitBlocked(1)
+}

@@ -3,7 +3,9 @@ package app
 import (
 	"fmt"
 	"os"
+	"path/filepath"
 	"slices"
+	"strings"
 	"syscall"
 	"testing"
 
@@ -97,4 +99,27 @@ func TestARuleBansAClientButNoBackend(t *testing.T) {
 	}
 	f.ban(api.BanCommand{Network: "10.0.0.2", Remove: true})
 	f.until("the client is served again", func() bool { return isServed(f.client, "192.0.2.1:80") })
+}
+
+func TestTheKernelFollowsAFileOfBlockedNetworks(t *testing.T) {
+	t.Parallel()
+	file := filepath.Join(t.TempDir(), "blocked.lst")
+	write := func(text string) {
+		if err := os.WriteFile(file, []byte(text), 0o644); err != nil {
+			t.Fatal(err)
+		}
+	}
+	write("10.0.0.0/8\n")
+	f := newBanningField(t, "block: [{ file: "+file+" }], allow: [10.0.1.0/24]")
+	f.wantDropped("192.0.2.1:80", "10.0.1.2:80")
+	f.until("an exempt source is served", func() bool { return isServed(f.router, "10.0.1.2:80") })
+	write("# none\nshop.example\n")
+	if _, err := admin.Dial(f.socket()).Reload(t.Context(), api.ChangeOptions{}); err == nil || !strings.Contains(fmt.Sprint(err), "line 2 is not an address") {
+		t.Errorf("a reload with a bad file: %v", err)
+	}
+	f.wantDropped("192.0.2.1:80")
+	write("203.0.113.0/24\n")
+	_, err := admin.Dial(f.socket()).Reload(t.Context(), api.ChangeOptions{})
+	f.check(err)
+	f.until("the client is served", func() bool { return isServed(f.client, "192.0.2.1:80") })
 }

@@ -6,6 +6,7 @@ import (
 
 	"github.com/cirque-lb/lb"
 	"github.com/cirque-lb/lb/config"
+	"github.com/cirque-lb/lb/internal/netlist"
 	"github.com/cirque-lb/lb/l7"
 	"github.com/cirque-lb/lb/l7/h1"
 	"github.com/cirque-lb/lb/l7/internal/certs"
@@ -23,6 +24,7 @@ type Snapshot struct {
 	via         httpmsg.ViaTexts
 	trusted     *clientip.Proxies
 	banRules    []banRule
+	Blocked     netlist.Union // of the files of protect.block
 	Cleaner     clientip.Cleaner
 	guards      *guards // nil if no filter sets a field that belongs to the client
 	Redact      telemetry.Redactor

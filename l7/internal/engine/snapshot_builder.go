@@ -88,6 +88,13 @@ func (sb *SnapshotBuilder) buildListeners(s *Snapshot, secrets *certs.Files) (er
 	if s.trusted, err = clientip.New(&s.Config.Trusted, secrets.Files); err != nil {
 		return fmt.Errorf("trusted: %w", err)
 	}
+	if v := sb.Engine.View.Load(); v != nil {
+		s.Blocked = v.Blocked
+	}
+	_, lists := s.Config.Protect.Blocks()
+	if s.Blocked, err = s.Blocked.Of(lists, secrets.Files); err != nil {
+		return fmt.Errorf("protect.block: %w", err)
+	}
 	if s.serverTLS, s.challenges, err = sb.Engine.Certificates.BuildListeners(s.Config, secrets); err != nil {
 		return err
 	}

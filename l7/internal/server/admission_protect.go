@@ -9,6 +9,7 @@ import (
 
 	"github.com/cirque-lb/lb"
 	"github.com/cirque-lb/lb/config"
+	"github.com/cirque-lb/lb/internal/netlist"
 	"github.com/cirque-lb/lb/l7/fairshare"
 	"github.com/cirque-lb/lb/l7/internal/quota"
 )
@@ -18,6 +19,7 @@ import (
 type protection struct {
 	blocked              map[netip.Prefix]bool // false: exempt
 	lengths              []int                 // of these prefixes, the longest first
+	inFiles              netlist.List          // blocked unless a prefix above contains the source
 	connections, packets sourceRate
 }
 
@@ -28,18 +30,20 @@ type sourceRate struct {
 }
 
 // SetProtection applies the section protect, and closes the connections of blocked sources.
-func (srv *Server) SetProtection(c config.ProtectSettings) {
+func (srv *Server) SetProtection(c config.ProtectSettings, inFiles netlist.List) {
 	if !c.LimitsSources() {
 		srv.protection.Store(nil)
 		return
 	}
+	blocks, _ := c.Blocks()
 	p := &protection{
+		inFiles:     inFiles,
 		blocked:     make(map[netip.Prefix]bool, len(c.Block)+len(c.Allow)),
 		connections: sourceRate{srv.Limits.Counts("protect connections", nil), c.SYNsPerSecond},
 		packets:     sourceRate{srv.Limits.Counts("protect packets", nil), c.PacketsPerSecond},
 	}
-	for i, prefix := range slices.Concat(c.Block, c.Allow) {
-		p.blocked[prefix.Masked()] = i < len(c.Block)
+	for i, prefix := range slices.Concat(blocks, c.Allow) {
+		p.blocked[prefix.Masked()] = i < len(blocks)
 		p.lengths = append(p.lengths, prefix.Bits())
 	}
 	slices.SortFunc(p.lengths, func(a, b int) int { return b - a })
@@ -117,10 +121,11 @@ func (p *protection) lookUp(source netip.Addr) (blocked, listed bool) {
 	for _, bits := range p.lengths {
 		prefix, _ := source.Prefix(bits) // invalid if it is too long for IPv4
 		if blocked, listed = p.blocked[prefix]; listed {
-			break
+			return blocked, true
 		}
 	}
-	return blocked, listed
+	blocked = p.inFiles.Contains(source.WithZone(""))
+	return blocked, blocked
 }
 
 // resetConnection rejects a connection without a response and without a log record, as the fast path would.

@@ -100,6 +100,8 @@ func (n *Node) withContents(r, last running, contents map[string][]byte) running
 		subtle.XORBytes(sum[:], sum[:], f.digest[:])
 	}
 	r.files = hex.EncodeToString(sum[:])
+	_, lists := r.listed.Protect.Blocks()
+	r.blocked, _ = last.blocked.Of(lists, contents) // ReadFiles has reported missing and invalid ones
 	r.onDisk = r.filesOnDisk()
 	r.parts = r.ownParts(last)
 	r.pairs = certificates(r.listed, r.contents, r.known, len(last.pairs))

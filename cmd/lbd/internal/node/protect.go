@@ -35,8 +35,8 @@ func protectNotes(s *Snapshot) (notes []string) {
 		notes = append(notes, "protect in "+s.File+" applies only to this node; add it to the shared configuration with `lbctl config apply`")
 	}
 	p := s.Config.Protect
-	if len(p.Block) > 0 {
-		notes = append(notes, "protect.block drops the packets of "+words.Plural(len(p.Block), "network"))
+	if blocks, _ := p.Blocks(); len(p.Block) > 0 {
+		notes = append(notes, "protect.block drops the packets of "+words.Plural(len(blocks)+len(s.running.blocked.List), "network"))
 	}
 	if bans := len(s.banned.active); bans > 0 {
 		notes = append(notes, "bans drop the packets of "+words.Plural(bans, "network")+": lbctl ban list")
@@ -68,8 +68,12 @@ func (s *Snapshot) WhyBlocked(source netip.Addr) string {
 		why = append(why, strings.TrimSuffix(fmt.Sprintf("%s is banned until %s by %s: %s", b.Network, clock(b.Until), b.By, b.Reason), ": "))
 	}
 	p, source := s.Config.Protect, source.Unmap()
-	if blocked := longestMatch(p.Block, source); blocked.Bits() > longestMatch(p.Allow, source).Bits() {
-		why = append(why, fmt.Sprint("protect.block has ", blocked))
+	blocks, files := p.Blocks()
+	allowed := longestMatch(p.Allow, source)
+	if blocked := longestMatch(blocks, source); blocked.Bits() > allowed.Bits() {
+		why = append(why, fmt.Sprint("protect blocks ", blocked))
+	} else if listed, ok := s.running.blocked.Overlapping(netip.PrefixFrom(source, source.BitLen())); ok && !allowed.IsValid() {
+		why = append(why, fmt.Sprintf("protect blocks %s, from %s", listed, strings.Join(files, " or ")))
 	}
 	return strings.Join(why, "; ")
 }

@@ -76,7 +76,7 @@ func (n *Node) observe() plan.Observed {
 		OverdueListeners: drainsThat(n.listenerDrains, (*listenerDrain).isOverdue), OverdueBackends: drainsThat(n.backendDrains, (*drain).isOverdue),
 		SessionBackends: drainsThat(n.backendDrains, (*drain).hasSessions),
 		Sockets:         n.o.Supervisor.Sockets(), Seed: n.flowSeed(),
-		Addresses: n.addresses.list, Canaries: n.canaries.State().Shares, Banned: n.banned.active,
+		Addresses: n.addresses.list, Canaries: n.canaries.State().Shares, Banned: n.banned.active, Listed: n.running.blocked.List,
 	}
 	now := n.fastpath()
 	if now.Forwards() != n.observed.fastpath.Forwards() {

@@ -6,6 +6,7 @@ import (
 
 	"github.com/cirque-lb/lb/config"
 	"github.com/cirque-lb/lb/internal/api"
+	"github.com/cirque-lb/lb/internal/netlist"
 )
 
 // running is the current configuration.
@@ -17,6 +18,7 @@ type running struct {
 	config     *config.Config               // with discovered backends
 	found      []byte                       // the discovered backends, as JSON for the workers
 	contents   map[string][]byte            // contents of its files
+	blocked    netlist.Union                // of the files of protect.block
 	known      map[string]*knownFile        // by name
 	stamps     map[string]stamp             // of files that have these contents
 	onDisk     []string                     // result of filesOnDisk

@@ -30,6 +30,7 @@ type Observed struct {
 	Overrides datadir.Overrides
 	Canaries  map[string]float64 // see state.State
 	Banned    []netip.Prefix     // the same
+	Listed    []netip.Prefix     // see steering.Steering
 	Leaving   bool               // SIGTERM: drain, but not after the next start
 	Overdue   bool               // the drain has exceeded drain.timeout
 
@@ -236,7 +237,7 @@ func planSteering(f Observed, withdrawn []steering.VIP) (steering.Steering, []st
 	s.Services = services(f)
 	s.VIPs = NATVIPs(s.Services)
 	s.Sources, s.Limits = protect(f.Config.Protect, f.Banned)
-	s.Protected = protectedBinds(f)
+	s.Listed, s.Protected = f.Listed, protectedBinds(f)
 	s.ForwardLimit, s.Fragments = f.Config.Protect.UnknownFlowsPerSecond, fragments(f)
 	for _, l := range f.Config.Listeners {
 		if IsLocal(l.Bind.Addr(), f.Addresses) {

@@ -160,7 +160,8 @@ func fragments(f Observed) (vips []netip.Addr) {
 // protect returns the blocked and exempt networks, and the limits per source.
 func protect(p config.ProtectSettings, banned []netip.Prefix) ([]steering.SteeredSource, steering.SourceLimits) {
 	var sources []steering.SteeredSource
-	for _, prefix := range slices.Concat(p.Block, banned) {
+	blocks, _ := p.Blocks()
+	for _, prefix := range slices.Concat(blocks, banned) {
 		sources = append(sources, steering.SteeredSource{Prefix: prefix, Blocked: true})
 	}
 	for _, prefix := range p.Allow {
