@@ -40,11 +40,13 @@ announce: # How the network delivers packets to VIPs
         vips: ["192.0.2.0/24"] # VIPs that this router gets, as addresses or networks
 
 protect: # Blocks and rate limits by source address, for all listeners and services
-  block: ["203.0.113.0/24"] # Source networks whose packets are dropped
+  block: # Source networks whose packets are dropped
+    - network: 203.0.113.0/24 # x
+    - file: /etc/lbd/cdn.lst # x
   allow: ["203.0.113.7/32"] # Source networks without rate limits
   ban: # Rules that ban clients on all nodes, by name
     logins:
-      statuses: "401,429" # Statuses of the responses that count, such as `"401,429"`
+      statuses: "401,429" # Statuses of the responses that count, such as 401 and 429
       responses: 20 # Number of such responses to one IPv4 address or IPv6 /64 that causes a ban
       within: 1m # Time in which they count, from the first one
       for: 10m # Duration of the ban

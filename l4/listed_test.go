@@ -34,7 +34,9 @@ func TestTheProgramDropsExactlyTheListedSourcesThatAreNotExempt(t *testing.T) {
 		}
 		list := netlist.Of(networks)
 		s.Listed = list
-		r.apply(s)
+		if err := r.apply(s).putListed(list); err != nil {
+			t.Fatal(err)
+		}
 		sources := []netip.Addr{random()}
 		for i := 0; i < len(list); i += 1 + len(list)/60 {
 			sources = append(sources, random(), list[i].Addr(), list[i].Addr().Prev(), list[i].Addr().Next(), list[len(list)-1].Addr())

@@ -6,7 +6,6 @@ import (
 	"path/filepath"
 	"slices"
 	"strings"
-	"syscall"
 	"testing"
 
 	"github.com/cirque-lb/lb/internal/admin"
@@ -63,8 +62,7 @@ func TestTheKernelDropsABannedClientAlsoAfterARestart(t *testing.T) {
 	f.ban(api.BanCommand{Network: "10.0.0.0/24", For: "1h"})
 	f.wantDropped("192.0.2.1:80", "10.0.1.2:80")
 
-	supervisor, _ := f.kin()
-	f.check(syscall.Kill(supervisor, syscall.SIGKILL))
+	f.check(f.supervisor.Kill())
 	f.until("the supervisor is gone", func() bool { return f.edgeStatus().State == "" })
 	f.launchEdge()
 	f.until("serving again", func() bool { return f.edgeStatus().State == "serving" })

@@ -33,6 +33,7 @@ type field struct {
 	backends       []*l4test.Namespace
 	sockets        map[string][]net.PacketConn // of the UDP servers, by the name of their host
 	space          string                      // the name of the node's
+	supervisor     *os.Process                 // of the last launchEdge
 }
 
 // fieldService is a service of the field with its forwarding mode and backends.
@@ -223,6 +224,7 @@ func (f *field) launchEdge() {
 	c := f.edge.Command(lbdPath, "run", "-c", f.file())
 	c.Stdout, c.Stderr = f.out, f.out
 	f.check(c.Start())
+	f.supervisor = c.Process
 	f.t.Cleanup(func() {
 		c.Process.Kill()
 		c.Process.Wait() // not c.Wait: the worker has the other end of its output

@@ -37,7 +37,21 @@ var simulatedSizes = flag.String("nodes", testenv.Amount("20", "6"), "sizes of t
 
 // TestASimulatedClusterMakesOneEpochPerChange runs the packages cluster, node and health in simulated time, over a network
 // with 1 to 2 ms of delay and 1 % loss. Only the workers and the backends are models. All nodes start at once.
-func TestASimulatedClusterMakesOneEpochPerChange(t *testing.T) {
+func TestASimulatedClusterMakesOneEpochPerChange(t *testing.T) { withEachSize(t, simulate) }
+
+func TestASimulatedClusterSpreadsABanWithinThreeSeconds(t *testing.T) {
+	withEachSize(t, func(t *testing.T, n int) {
+		s := startSimulation(t, n)
+		s.awaitMembers(n)
+		time.Sleep(10 * time.Second)
+		everywhere := s.ban()
+		if t.Logf("%d nodes: the workers of all had the ban of a rule after %v", n, everywhere); everywhere > 3*time.Second {
+			t.Fail()
+		}
+	})
+}
+
+func withEachSize(t *testing.T, simulate func(t *testing.T, nodes int)) {
 	t.Parallel()
 	for size := range strings.SplitSeq(*simulatedSizes, ",") {
 		n, err := strconv.Atoi(size)
@@ -70,12 +84,6 @@ func simulate(t *testing.T, n int) {
 		float64(s.sent()-before)/float64(n)/2000)
 	if rate >= 20 || p99 > 3*time.Second || created != 2 {
 		t.Errorf("want less than 20 kB/s, at most 3 s, and 2 epochs")
-	}
-
-	everywhere := s.ban()
-	t.Logf("%d nodes: the workers of all had the ban of a rule after %v", n, everywhere)
-	if everywhere > 3*time.Second {
-		t.Errorf("want at most 3 s")
 	}
 
 	dying := s.nodes[n-1]

@@ -55,14 +55,21 @@ func explainQuestion(s *node.Snapshot, w explainSource, q admin.ExplainRequest) 
 
 // droppedPackets replaces the verdict if the packets reach no listener or backend.
 func (e *explanation) droppedPackets() {
-	switch p := e.out.Packet; {
-	case p == nil, p.Reason == lb.XDPNoBackend:
-	case p.Blocked != "" && p.Reason == lb.XDPBlocked:
-		e.out.Verdict = fmt.Sprintf("dropped (%s): protect blocks %s", p.Reason, p.Blocked)
+	p := e.out.Packet
+	if p == nil || p.Reason == lb.XDPNoBackend {
+		return
+	}
+	why := e.s.WhyBlocked(e.source)
+	if why == "" && p.Blocked != "" { // the fast path lags behind
+		why = "protect blocks " + p.Blocked
+	}
+	switch {
+	case why != "" && p.Reason == lb.XDPBlocked:
+		e.out.Verdict = fmt.Sprintf("dropped (%s): %s", p.Reason, why)
 	case p.Dropped:
 		e.out.Verdict = fmt.Sprintf("dropped by the fast path (%s)", p.Reason)
-	case p.Blocked != "" && e.out.Listener != "": // by the filter of the socket, or by the worker
-		e.out.Verdict = fmt.Sprintf("dropped (%s): protect blocks %s", lb.SourceBlocked, p.Blocked)
+	case why != "" && e.out.Listener != "": // by the filter of the socket, or by the worker
+		e.out.Verdict = fmt.Sprintf("dropped (%s): %s", lb.SourceBlocked, why)
 	}
 }
 
@@ -70,6 +77,8 @@ type explanation struct {
 	s    *node.Snapshot
 	node explainSource
 	out  admin.Explanation
+
+	source netip.Addr // of out.Packet
 }
 
 // flow explains a packet: listener, row, owners and slot.
@@ -145,6 +154,7 @@ func (e *explanation) packet(t steering.Tuple) error {
 	if t.Src.Addr().Is4() != t.Dst.Addr().Is4() {
 		return badRequest("the client %s cannot reach %s, which has another IP version", t.Src, t.Dst)
 	}
+	e.source = t.Src.Addr()
 	p, ok := e.node.Explain(t)
 	e.out.Packet = &admin.PacketPath{Tuple: t.String(), VIP: p.VIP, Row: p.Row, Chain: p.Chain, Slot: p.Slot, Why: p.Why,
 		Reason: p.Reason, Dropped: p.Dropped, Node: p.Node, Service: p.Service, Backend: p.Backend}
