@@ -22,7 +22,8 @@ func TestTheProtectOfANodeAppliesUntilTheSharedConfigurationHasOne(t *testing.T)
 		if err != nil {
 			t.Fatal(err)
 		}
-		if got := fmt.Sprint(supervisor.Protect.Block, supervisor.Protect.SYNsPerSecond); got != want || Diff(supervisor, worker) != nil {
+		blocks, _ := supervisor.Protect.Blocks()
+		if got := fmt.Sprint(blocks, supervisor.Protect.SYNsPerSecond); got != want || Diff(supervisor, worker) != nil {
 			t.Errorf("%s: got %s, want %s; for the workers: %v", objects, got, want, Diff(supervisor, worker))
 		}
 	}

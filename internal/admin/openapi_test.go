@@ -26,6 +26,7 @@ var bodies = map[string]string{
 	"POST /v1/backends":           `{"action":"add","id":"app/10.0.0.1:80"}`,
 	"POST /v1/backends/override":  `{"id":"app/10.0.0.1:80","drain":true}`,
 	"POST /v1/connections/close":  `{"client":"203.0.113.0/24"}`,
+	"POST /v1/bans":               `{"network":"203.0.113.0/24","for":"1h"}`,
 	"POST /v1/nodes/drain":        `{"drain":true}`,
 	"POST /v1/listeners/drain":    `{"name":"web","drain":true}`,
 	"POST /v1/workers/drain":      `{"name":"1.0","drain":true}`,

@@ -30,6 +30,9 @@ func (s *site) faults() []fault {
 			"status", `on edge-2: pool narrow has a full queue`},
 		{"a client that distrusts the CA", s.distrust, "listener rejected", `edge-2 +tls +10\.88\.0\.100:\d+ +shop\.example .*does not trust the CA`},
 		{"a node with another configuration", s.deployToOneNode, "status", `configuration of edge-2 differs from that of this node in routes`},
+		{"a scraper", s.scrape, "top clients --limit 1", scraper + ` +\d{4} `},
+		{"a banned client", func(context.Context) error { return s.involved().Ctl("ban", "add", scraper, "--reason", "scraper") },
+			"explain http://shop.example/ --from " + scraper + ":40000", `is banned until .* on edge-2: scraper`},
 		{"an expired certificate", s.expireCertificate, "status", `on edge-2: certificate .*expired`},
 		{"a full disk", s.fillDisk, "status", `on edge-2: data_dir .*(full disk|no space)`},
 	}
@@ -47,6 +50,17 @@ func (s *site) distrust(ctx context.Context) error {
 
 func (s *site) deployToOneNode(context.Context) error {
 	return errors.Join(s.configure(1, -1), s.involved().Ctl("config", "reload"))
+}
+
+const scraper = "10.88.0.150"
+
+// scrape lets a new host send more requests than the other clients do in three minutes.
+func (s *site) scrape(ctx context.Context) error {
+	host, err := s.Join("scraper", 150)
+	if err != nil {
+		return err
+	}
+	return host.Do(exec.CommandContext(ctx, "curl", "-s", "--noproxy", "*", "http://10.88.0.2/page[1-9000]").Run)
 }
 
 // expireCertificate returns when a certificate that was valid at its installation has expired.
