@@ -41,8 +41,8 @@ announce: # How the network delivers packets to VIPs
 
 protect: # Blocks and rate limits by source address, for all listeners and services
   block: # Source networks whose packets are dropped
-    - network: 203.0.113.0/24 # x
-    - file: /etc/lbd/cdn.lst # x
+    - network: 203.0.113.0/24 # Network, such as `10.0.0.0/8`
+    - file: /etc/lbd/cdn.lst # File with a network or an address on each line; `#` begins a comment
   allow: ["203.0.113.7/32"] # Source networks without rate limits
   ban: # Rules that ban clients on all nodes, by name
     logins:
