@@ -31,16 +31,11 @@ struct flow_bucket {
 MAP_DEFINITION(BPF_MAP_TYPE_ARRAY, __u32, struct flow_bucket, FLOW_BUCKETS, BPF_F_MMAPABLE) flows SEC(".maps");
 
 /* Never 0. */
-INLINE __u32 flow_time_of(const struct clock *clock)
-{
-	return (clock->now >> FLOW_TICK) + 1;
-}
-
 INLINE __u32 flow_time(void)
 {
 	const struct clock *clock = this_clock();
 
-	return clock ? flow_time_of(clock) : 1;
+	return clock ? (clock->now >> FLOW_TICK) + 1 : 1;
 }
 
 INLINE __u32 idle_time(__u64 entry, __u32 now)

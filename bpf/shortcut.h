@@ -137,8 +137,9 @@ INLINE int serve_plain(struct xdp_md *ctx, const struct node *node, struct curso
 }
 
 /* As backend_of_connection, which it calls only if an entry or the mark needs a change. */
-INLINE __u32 try_connection(__u64 hash, __u32 service, struct place *place, __u32 kind, __u32 now)
+INLINE __u32 try_connection(__u64 hash, __u32 service, struct place *place, __u32 kind)
 {
+	const __u32 now = flow_time();
 	const __u64 *found = find_flow(hash);
 	const struct backend *b;
 	__u64 entry;
@@ -158,12 +159,12 @@ INLINE __u32 try_connection(__u64 hash, __u32 service, struct place *place, __u3
 INLINE int try_backend(struct xdp_md *ctx, const struct packet *p, __u64 hash, __u32 service)
 {
 	const struct service *s = bpf_map_lookup_elem(&services, &service);
-	const struct clock *clock = this_clock();
+	const struct clock *clock;
 	const struct backend *b;
 	__u32 number, forward;
 	struct place *place;
 
-	if (unlikely(!s || s->flags || !clock))
+	if (unlikely(!s || s->flags))
 		return NOT_SENT;
 	forward = s->forward;
 	place = place_of(service, hash);
@@ -173,11 +174,12 @@ INLINE int try_backend(struct xdp_md *ctx, const struct packet *p, __u64 hash, _
 	if (p->kind == KIND_DATAGRAM)
 		number = backend_of_session(hash, service, s->timeout, number, KIND_DATAGRAM);
 	else if (unlikely(place->marked))
-		number = try_connection(hash, service, place, p->kind, flow_time_of(clock)) ?: number;
+		number = try_connection(hash, service, place, p->kind) ?: number;
 	b = backend_of(number);
 	if (unlikely(!number || !b || b->flags & (p->kind == KIND_DATAGRAM ? BACKEND_HERE : BACKEND_HERE | BACKEND_SILENT)))
 		return NOT_SENT;
-	if (unlikely(clock->now >= b->valid_until))
+	clock = this_clock();
+	if (unlikely(!clock || clock->now >= b->valid_until))
 		return NOT_SENT;
 	if (forward == FORWARD_L2)
 		return try_forward(ctx, p, hash, number, b, FORWARD_L2, 0);
