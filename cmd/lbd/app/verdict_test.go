@@ -130,6 +130,43 @@ func TestLatencyEndsAtTheFirstByte(t *testing.T) {
 	}
 }
 
+func TestLatencyOmitsTheUpload(t *testing.T) {
+	t.Parallel()
+	s, begun := newSite(t), make(chan struct{})
+	s.serveWith("", func(_ http.ResponseWriter, r *http.Request) {
+		close(begun)
+		io.Copy(io.Discard, r.Body)
+	})
+	s.start()
+	body, upload := io.Pipe()
+	ended := make(chan time.Time, 1)
+	go func() {
+		io.WriteString(upload, "first")
+		<-begun
+		time.Sleep(200 * time.Millisecond)
+		ended <- time.Now()
+		upload.Close()
+	}()
+	res, err := http.Post(s.url(), "text/plain", body)
+	if err != nil {
+		t.Fatal(err)
+	}
+	res.Body.Close()
+	waited := time.Since(<-ended)
+	var counted []admin.TrafficCounters
+	s.until("the listener, the route and the backend have counted the request", func() bool {
+		traffic, _ := admin.Dial(s.socket()).Traffic(t.Context())
+		counted = slices.DeleteFunc(slices.Concat(traffic.Listeners, traffic.Routes, traffic.Backends),
+			func(c admin.TrafficCounters) bool { return c.Latency == nil || c.Latency.Count == 0 })
+		return len(counted) == 3
+	})
+	for _, c := range counted {
+		if c.Latency.Sum > (waited + 100*time.Millisecond).Seconds() {
+			t.Errorf("the latency of %s is %v s, but the client waited %v after its upload", c.Name, c.Latency.Sum, waited)
+		}
+	}
+}
+
 func TestEventsSurviveAReboot(t *testing.T) {
 	t.Parallel()
 	s := newSite(t)

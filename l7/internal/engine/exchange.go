@@ -206,6 +206,7 @@ type Exchange struct {
 	BytesIn          int64 // of the request's body
 	bytesOut         int64 // of the response's body
 	StartedAt        time.Duration
+	uploadedAt       time.Duration // when the last piece of the body arrived that preceded the response; latencies begin there
 	attemptedAt      time.Duration // start of the last attempt, after its time in a queue
 	requestSentAt    time.Duration // when the last attempt sent the head
 	respondedAt      time.Duration // when the response's head arrived
@@ -326,6 +327,9 @@ func (x *Exchange) RequestBody(p []byte, end bool) {
 	if x.tunnel {
 		x.tunnelToUpstream(p, end)
 		return
+	}
+	if !x.responseHeadSent {
+		x.uploadedAt = x.Thread.Loop.Now()
 	}
 	x.filterRequestBody(p, end, nil)
 }

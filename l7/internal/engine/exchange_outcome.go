@@ -189,7 +189,7 @@ func (x *Exchange) noteHead(res *l7.Response, end bool) {
 	b, a, now := x.Backend, &x.load, x.Thread.Loop.Now()
 	a.hasHead, x.respondedAt = true, now
 	b.Endpoint.Reachability.responded()
-	x.Thread.backends.Response(&b.Load.Backend, b.Load.number, now-x.attemptedAt)
+	x.Thread.backends.Response(&b.Load.Backend, b.Load.number, now-max(x.attemptedAt, x.uploadedAt))
 	if len(b.Pool.checkStatuses) > 0 && b.Pool.checkStatuses.Contains(res.Status) {
 		if last := time.Duration(b.Load.lastCheckStatus.Load()); last == 0 || now-last > checkStatusStep {
 			b.Load.lastCheckStatus.Store(int64(now))

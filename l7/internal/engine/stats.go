@@ -88,9 +88,10 @@ func (x *Exchange) describe(o *telemetry.Record, now time.Duration) *telemetry.R
 	*o = telemetry.Record{}
 	o.Listener, o.Status, o.Generated = s.Request.Listener, x.status, x.generated
 	o.BytesIn, o.BytesOut, o.Total = x.BytesIn, x.bytesOut, now-x.StartedAt
-	if o.Latency = o.Total; x.respondedAt > 0 && x.responseHeadSent && !x.generated {
-		o.Latency = x.respondedAt - x.StartedAt
+	if x.respondedAt > 0 && x.responseHeadSent && !x.generated {
+		now = x.respondedAt
 	}
+	o.Latency = max(0, now-max(x.StartedAt, x.uploadedAt))
 	if s.Pool != nil {
 		o.Pool = s.Pool.Name()
 	}

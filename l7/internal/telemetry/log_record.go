@@ -43,7 +43,7 @@ type Record struct {
 	BytesIn    int64 // of the request's body
 	BytesOut   int64 // of the response's body
 	Total      time.Duration
-	Latency    time.Duration // up to the head of the response, so that a stream does not count as slow; 0 for a connection
+	Latency    time.Duration // from the end of an upload to the head of the response, so that neither uploads nor streams count as slow; 0 for a connection
 	Connect    time.Duration // time to open the connection of the last attempt; 0: it opened none
 	FirstByte  time.Duration // from the request's head to the response's head, at the backend; 0: no response
 	Cache      CacheResult
