@@ -1,6 +1,7 @@
 package api
 
 import (
+	"crypto/sha256"
 	"time"
 
 	"github.com/cirque-lb/lb"
@@ -29,6 +30,8 @@ type File struct {
 	Content []byte `json:"content"`
 	// Modified keeps an old copy on some host from replacing a newer content. Zero: now.
 	Modified time.Time `json:"modified,omitzero"`
+	// Replaced has the digests of the last contents that PutFiles has replaced, because a copy of one can have a new time.
+	Replaced [][sha256.Size]byte `json:"-"`
 }
 
 // MaxSharedBytes bounds the contents of all files of a shared configuration.

@@ -127,6 +127,10 @@ func TestAllNodesServeTheFilesAndBlocksOfTheSharedConfiguration(t *testing.T) {
 
 	// No node has the files on its disk after they are shared.
 	one.ctl(0, "config", "adopt")
+	checkout := t.TempDir()
+	if err := os.CopyFS(checkout, os.DirFS(s.live)); err != nil { // of the links
+		t.Fatal(err)
+	}
 	s.renew("second.example")
 	if out := one.ctl(3, "config", "reload"); !strings.Contains(out, "lbctl config put") {
 		t.Errorf("a reload ignores the renewed certificate: %s", out)
@@ -137,6 +141,21 @@ func TestAllNodesServeTheFilesAndBlocksOfTheSharedConfiguration(t *testing.T) {
 	one.ctl(0, "config", "reload")
 	os.RemoveAll(s.live)
 	s.allRespond("after a renewal", "second.example 403")
+
+	// A deploy gives the previous certificate a new time.
+	err := os.Rename(checkout, s.live)
+	for _, name := range []string{"fullchain.pem", "privkey.pem"} {
+		err = errors.Join(err, os.Chtimes(filepath.Join(s.live, name), time.Time{}, time.Now()))
+	}
+	if err != nil {
+		t.Fatal(err)
+	}
+	if out := s.edit(one, 0, one.ctl(0, "config", "show")); !strings.Contains(out, "keeps its newer content") {
+		t.Errorf("the edit does not report the outdated files: %s", out)
+	}
+	one.ctl(0, "config", "reload")
+	os.RemoveAll(s.live)
+	s.allRespond("after a deploy with the previous certificate", "second.example 403")
 	two.ctl(0, "config", "rollback")
 	s.allRespond("after a rollback", "first.example 403")
 	s.edit(two, 0, objects+"protect: { block: [10.77.0.254/32] }")

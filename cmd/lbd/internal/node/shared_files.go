@@ -3,6 +3,7 @@ package node
 import (
 	"bytes"
 	"context"
+	"crypto/sha256"
 	"errors"
 	"fmt"
 	"maps"
@@ -25,6 +26,9 @@ import (
 
 // errNotSent keeps a client from naming a file that only lbd may read.
 var errNotSent = errors.New("lbctl found no such file that it may read, and the shared configuration lacks it")
+
+// maxReplaced bounds api.File.Replaced. It covers a year of weekly renewals.
+const maxReplaced = 64
 
 // PutFiles replaces the contents of files that the shared configuration names.
 func (n *Node) PutFiles(ctx context.Context, files map[string]api.File, a api.ChangeOptions) (api.ChangeResult, error) {
@@ -52,7 +56,14 @@ func (n *Node) PutFiles(ctx context.Context, files map[string]api.File, a api.Ch
 						"the shared configuration names no file %s", name)
 				}
 			}
-			return now.source.withSent(files), nil
+			next := now.source.withSent(files)
+			for name, f := range next.sent {
+				if old, had := now.shared.Files()[name]; had {
+					f.Replaced = append([][sha256.Size]byte{digestOf(name, old.Content)}, f.Replaced[:min(len(f.Replaced), maxReplaced-1)]...)
+					next.sent[name] = f
+				}
+			}
+			return next, nil
 		}})
 }
 
@@ -80,17 +91,20 @@ func (n *Node) NamedFiles(d api.Draft) api.NamedFiles {
 	return named
 }
 
-// withSent returns the source with files that replace those of its set, except those that are older. Otherwise an edit on a
-// host with an old copy of a certificate would undo its renewal.
+// withSent returns the source with files that replace those of its set, except those that are older or that PutFiles has
+// replaced. Otherwise an edit on a host with an old copy of a certificate would undo its renewal.
 func (s source) withSent(files map[string]api.File) source {
 	s.sent, s.older = map[string]api.File{}, nil
 	now := time.Now() // the clock of file systems
 	for name, f := range files {
 		old, had := s.shared.Files()[name]
-		switch {
+		switch f.Replaced = old.Replaced; {
 		case had && bytes.Equal(old.Content, f.Content):
+		case !f.Modified.IsZero() && wasReplaced(name, f.Content, old):
+			s.older = append(s.older, name)
 		case f.Modified.IsZero() || f.Modified.After(now):
-			s.sent[name] = api.File{Content: f.Content, Modified: now}
+			f.Modified = now
+			s.sent[name] = f
 		case had && !f.Modified.After(old.Modified):
 			s.older = append(s.older, name)
 		default:
@@ -98,6 +112,11 @@ func (s source) withSent(files map[string]api.File) source {
 		}
 	}
 	return s
+}
+
+// wasReplaced reports whether PutFiles has replaced this content of a shared file.
+func wasReplaced(name string, content []byte, shared api.File) bool {
+	return len(shared.Replaced) > 0 && slices.Contains(shared.Replaced, digestOf(name, content))
 }
 
 // undated returns files that withSent accepts in any case.
@@ -141,7 +160,7 @@ func (r *running) sealFiles() error {
 	files := map[string]api.File{}
 	for name := range r.listed.SharedFiles(r.contents) {
 		if f, ok := r.sharedFile(name); ok {
-			files[name] = api.File{Content: r.contents[name], Modified: f.Modified}
+			files[name] = api.File{Content: r.contents[name], Modified: f.Modified, Replaced: f.Replaced}
 		}
 	}
 	r.sent = nil
@@ -218,7 +237,8 @@ func (r running) newerOnDisk() newerOnDisk {
 		if info, err := os.Stat(pathOf(r.file, name)); err != nil || !info.ModTime().After(f.Modified) {
 			continue
 		}
-		if content, err := read(name); err == nil && !bytes.Equal(content, f.Content) && !(certfile.IsName(name) && certfile.IsEmpty(content)) {
+		if content, err := read(name); err == nil && !bytes.Equal(content, f.Content) && !wasReplaced(name, content, f) &&
+			!(certfile.IsName(name) && certfile.IsEmpty(content)) {
 			found.names = append(found.names, name)
 		}
 	}
