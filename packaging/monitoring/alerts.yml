@@ -10,8 +10,9 @@ groups:
           summary: "{{ $labels.instance }} does not respond: lbd is not running, or the host is unreachable"
           do: "run systemctl status lbd; the workers may still be serving"
       - alert: CirqueProblem
-        expr: lbd_problem == 1
-        for: 2m
+        # At low rates a problem comes and goes, and each gap would restart the wait.
+        expr: max_over_time(lbd_problem[1m]) == 1
+        for: 3m
         labels: { severity: warning }
         annotations:
           summary: "{{ $labels.instance }} has a problem with {{ $labels.subject }}"

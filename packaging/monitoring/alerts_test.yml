@@ -47,6 +47,18 @@ tests:
       - { series: 'lbd_problem{instance="a",subject="route shop"}', values: '1x10' }
     alert_rule_test:
       - { eval_time: 1m, alertname: CirqueProblem }
+      - eval_time: 4m
+        alertname: CirqueProblem
+        exp_alerts:
+          - exp_labels: { severity: warning, instance: a, subject: route shop }
+            exp_annotations: { summary: "a has a problem with route shop", do: "lbctl status on any node shows the problem and its fix" }
+  - interval: 15s
+    name: a problem with gaps fires, and a brief one does not
+    input_series:
+      - { series: 'lbd_problem{instance="a",subject="route shop"}', values: '1x3 stale _ 1x3 stale _ 1x3 stale _ 1x3' }
+      - { series: 'lbd_problem{instance="a",subject="route brief"}', values: '1x5 stale' }
+    alert_rule_test:
+      - { eval_time: 2m, alertname: CirqueProblem }
       - eval_time: 3m
         alertname: CirqueProblem
         exp_alerts:
