@@ -177,7 +177,11 @@ func (a *endpointServer) route(c *call) error {
 	}
 	res, err := a.ask(c.r.Context(), node, r)
 	if err != nil {
-		return &Error{Status: http.StatusGatewayTimeout, Code: CodeUnknown, Detail: err.Error(), Hint: "`lbctl node list` shows its state; run lbctl there"}
+		e := &Error{Status: http.StatusGatewayTimeout, Code: CodeUnknown, Detail: err.Error(), Hint: "`lbctl node list` shows its state; run lbctl there"}
+		if c.endpoint.access == modifies { // a stalled node reads the request when it continues
+			e.Detail += "; it may still execute the request"
+		}
+		return e
 	}
 	if err := res.err(); err != nil {
 		return err

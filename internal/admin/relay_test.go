@@ -140,6 +140,8 @@ func TestARequestReachesOneNode(t *testing.T) {
 		err := c.On(node, nil).DrainNode(t.Context(), DrainRequest{Drain: true}, api.ChangeOptions{})
 		if e, _ := errors.AsType[*Error](err); e == nil || e.Code != code {
 			t.Errorf("drain %s: %v, want %s", node, err, code)
+		} else if strings.Contains(e.Detail, "may still execute") != (code == CodeUnknown) {
+			t.Errorf("drain %s: %v; only an unanswered request may take effect later", node, err)
 		}
 	}
 }
