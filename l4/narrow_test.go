@@ -112,7 +112,8 @@ func TestAPortThatDropsLargePacketsLowersTheMTUOfItsPath(t *testing.T) {
 				return netlink.LinkSetMTU(port, 1500)
 			}))
 			for _, n := range s.nodes {
-				if !poll.Until(time.Minute, 50*time.Millisecond, func() bool { return n.datapath.Report().MSS <= 1500-48-60 }) {
+				// The owner may get an ICMP message first, and then follows at its next reconciliation.
+				if !poll.Until(time.Minute, 200*time.Millisecond, func() bool { n.reconcile(); return n.datapath.Report().MSS <= 1500-48-60 }) {
 					t.Fatalf("%s: %+v", n.member.Name, n.datapath.Report())
 				}
 			}
