@@ -3,7 +3,6 @@ package l4
 import (
 	"errors"
 	"fmt"
-	"net/netip"
 	"slices"
 
 	"github.com/cirque-lb/lb"
@@ -26,7 +25,6 @@ func (d *Datapath) Explain(t steering.Tuple) (e Explanation, err error) {
 	}
 	d.mu.Lock()
 	defer d.mu.Unlock()
-	e.Blocked = blockOf(d.steering.Sources, t.Src.Addr())
 	if s != nil && s.SteerPacket != nil {
 		err = e.explainPacket(d, s)
 	}
@@ -39,21 +37,6 @@ func (d *Datapath) Explain(t steering.Tuple) (e Explanation, err error) {
 
 func (e *Explanation) because(format string, a ...any) {
 	e.Why = append(e.Why, fmt.Sprintf(format, a...))
-}
-
-// blockOf returns the longest prefix that contains a client, if it blocks.
-func blockOf(sources []steering.SteeredSource, client netip.Addr) (block netip.Prefix) {
-	longest := -1
-	for _, s := range sources {
-		switch bits := s.Prefix.Bits(); {
-		case bits < longest || !s.Prefix.Contains(client):
-		case s.Exempt:
-			block, longest = netip.Prefix{}, bits
-		case s.Blocked && bits > longest:
-			block, longest = s.Prefix, bits
-		}
-	}
-	return block
 }
 
 // explainPacket runs the XDP program. That program only steers the packets of NAT services, but nat.c selects their backends

@@ -55,9 +55,8 @@ func (r Report) Mode() lb.FastpathMode {
 // Explanation describes the path of the packets of one flow.
 type Explanation struct {
 	Tuple   steering.Tuple
-	Reason  lb.Reason    // of the verdict of the programs; "": no XDP program runs
-	Dropped bool         // by that verdict
-	Blocked netip.Prefix // the entry of the sources that blocks the client; also set if the programs do not check the packet
+	Reason  lb.Reason // of the verdict of the programs; "": no XDP program runs
+	Dropped bool      // by that verdict
 
 	VIP   string   // "": the packet is not steered
 	Row   int      // -1 without a VIP; for a service without NAT, the place in its ring

@@ -362,7 +362,7 @@ type PacketPath struct {
 
 	Reason  lb.Reason `json:"reason,omitempty"`  // of the verdict of the XDP program for the first packet
 	Dropped bool      `json:"dropped,omitempty"` // by that verdict
-	Blocked string    `json:"blocked,omitempty"` // the network in protect that blocks the client
+	Blocked string    `json:"blocked,omitempty"` // the ban or the entry of protect.block that applies to the client
 	Node    string    `json:"node,omitempty"`    // the other node that gets the packet
 
 	Service string `json:"service,omitempty"` // L4 service of the flow

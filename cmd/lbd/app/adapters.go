@@ -229,7 +229,7 @@ func (d *datapath) Fastpath() node.Fastpath {
 func (d *datapath) Explain(t steering.Tuple) node.Path {
 	e, err := d.Datapath.Explain(t)
 	return node.Path{
-		Err: err, Reason: e.Reason, Dropped: e.Dropped, Blocked: e.Blocked, VIP: e.VIP, Row: e.Row, Chain: e.Chain, Node: e.Node, Slot: e.Slot,
+		Err: err, Reason: e.Reason, Dropped: e.Dropped, VIP: e.VIP, Row: e.Row, Chain: e.Chain, Node: e.Node, Slot: e.Slot,
 		Why: e.Why, Service: e.Service, Backend: e.BackendName(),
 	}
 }

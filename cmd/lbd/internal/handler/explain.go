@@ -59,11 +59,7 @@ func (e *explanation) droppedPackets() {
 	if p == nil || p.Reason == lb.XDPNoBackend {
 		return
 	}
-	why := e.s.WhyBlocked(e.source)
-	if why == "" && p.Blocked != "" { // the fast path lags behind
-		why = "protect blocks " + p.Blocked
-	}
-	switch {
+	switch why := p.Blocked; {
 	case why != "" && p.Reason == lb.XDPBlocked:
 		e.out.Verdict = fmt.Sprintf("dropped (%s): %s", p.Reason, why)
 	case p.Dropped:
@@ -77,8 +73,6 @@ type explanation struct {
 	s    *node.Snapshot
 	node explainSource
 	out  admin.Explanation
-
-	source netip.Addr // of out.Packet
 }
 
 // flow explains a packet: listener, row, owners and slot.
@@ -154,13 +148,9 @@ func (e *explanation) packet(t steering.Tuple) error {
 	if t.Src.Addr().Is4() != t.Dst.Addr().Is4() {
 		return badRequest("the client %s cannot reach %s, which has another IP version", t.Src, t.Dst)
 	}
-	e.source = t.Src.Addr()
 	p, ok := e.node.Explain(t)
 	e.out.Packet = &admin.PacketPath{Tuple: t.String(), VIP: p.VIP, Row: p.Row, Chain: p.Chain, Slot: p.Slot, Why: p.Why,
-		Reason: p.Reason, Dropped: p.Dropped, Node: p.Node, Service: p.Service, Backend: p.Backend}
-	if p.Blocked.IsValid() {
-		e.out.Packet.Blocked = p.Blocked.String()
-	}
+		Reason: p.Reason, Dropped: p.Dropped, Node: p.Node, Service: p.Service, Backend: p.Backend, Blocked: e.s.WhyBlocked(t.Src.Addr())}
 	if !ok {
 		e.out.Packet.Why = []string{"the fast path is off on this node: the kernel selects the listening socket by its own hash"}
 	}

@@ -189,8 +189,8 @@ func (quiet) Reports() []api.HealthReport {
 	return []api.HealthReport{{ID: first, Last: []api.CheckResult{{Detail: "connect: refused"}}}}
 }
 func (quiet) Explain(t steering.Tuple) (node.Path, bool) {
-	if block := netip.MustParsePrefix("203.0.113.0/24"); block.Contains(t.Src.Addr()) {
-		return node.Path{Reason: lb.XDPBlocked, Dropped: true, Blocked: block, Row: -1, Slot: -1}, true
+	if netip.MustParsePrefix("203.0.113.0/24").Contains(t.Src.Addr()) {
+		return node.Path{Reason: lb.XDPBlocked, Dropped: true, Row: -1, Slot: -1}, true
 	}
 	return node.Path{VIP: "192.0.2.10:80/tcp", Row: 9, Chain: []string{"edge-2", "edge-1"}, Node: "edge-2", Slot: -1}, true
 }
@@ -244,11 +244,13 @@ func TestExplainFollowsARequest(t *testing.T) {
 }
 
 func TestExplainReportsThatABlockedClientIsDropped(t *testing.T) {
+	s := snapshot(t)
+	s.Config.Protect.Block = []config.Network{{Prefix: netip.MustParsePrefix("203.0.113.0/24")}}
 	for _, q := range []admin.ExplainRequest{
 		{URL: "http://split.example/", From: "203.0.113.66:4000"},
 		{Tuple: "tcp 203.0.113.66:4000 > 192.0.2.10:80"},
 	} {
-		if got := explained(t, snapshot(t), q).Verdict; got != "dropped (xdp_blocked): protect blocks 203.0.113.0/24" {
+		if got := explained(t, s, q).Verdict; got != "dropped (xdp_blocked): protect blocks 203.0.113.0/24" {
 			t.Errorf("%+v: %s", q, got)
 		}
 	}

@@ -129,10 +129,9 @@ type Readiness interface {
 
 // Path describes how the datapath handles a flow.
 type Path struct {
-	Err     error        // the programs could not run
-	Reason  lb.Reason    // of their verdict; "": no XDP program runs
-	Dropped bool         // by that verdict
-	Blocked netip.Prefix // the entry of protect that blocks the client; invalid: none
+	Err     error     // the programs could not run
+	Reason  lb.Reason // of their verdict; "": no XDP program runs
+	Dropped bool      // by that verdict
 
 	VIP   string   // "": no VIP matches, and the packet passes unchanged
 	Row   int      // -1: none
