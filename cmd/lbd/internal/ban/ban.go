@@ -38,7 +38,7 @@ const (
 
 // Errors of commands.
 var (
-	ErrFull     = fmt.Errorf("the cluster has %d bans of operators, including removed ones that would still last", defaultShares[manual])
+	ErrFull     = errors.New("the table of bans is full; removed bans count until their former end")
 	ErrNotFound = errors.New("no such ban")
 )
 
@@ -102,8 +102,12 @@ type Change []byte
 func (c *Controller) Add(network netip.Prefix, until time.Time, reason, by string) (Change, error) {
 	e := entry{key: key{network, manual}, Until: until.UnixMilli(), Reason: reason, By: strings.ToValidUTF8(by[:min(len(by), maxBy)], "")}
 	return c.command(func(int64) ([]entry, error) {
-		if _, replaces := c.table[e.key]; !replaces && c.table.count(manual) >= c.shares[manual] {
-			return nil, ErrFull
+		most := c.shares[manual]
+		if network.IsSingleIP() {
+			most -= most / 5 // if a client rotates its address and fail2ban follows it, the operator can still ban its network
+		}
+		if _, replaces := c.table[e.key]; !replaces && c.table.count(manual) >= most {
+			return nil, fmt.Errorf("no room for %s beside %d others: %w", network, most, ErrFull)
 		}
 		return []entry{e}, nil
 	})

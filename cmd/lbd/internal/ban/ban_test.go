@@ -237,6 +237,23 @@ func TestFullTablesAgreeAndRulesDisplaceNoBanOfAnOperator(t *testing.T) {
 	}
 }
 
+func TestSingleAddressesLeaveRoomForTheBanOfTheirNetwork(t *testing.T) {
+	t.Parallel()
+	c := newCluster(t, 1, shares{manual: 5})
+	add := func(network string) error {
+		_, err := c.nodes[0].Add(netip.MustParsePrefix(network), c.now.Add(time.Hour), "", "root")
+		return err
+	}
+	for i := range 6 {
+		if err := add(fmt.Sprintf("2001:db8::%d/128", i)); errors.Is(err, ErrFull) != (i >= 4) {
+			t.Errorf("address %d: %v", i, err)
+		}
+	}
+	if err := add("2001:db8::/64"); err != nil {
+		t.Error(err)
+	}
+}
+
 func TestTheLargestTableFitsIntoItsTopic(t *testing.T) {
 	t.Parallel()
 	text := func(n int) string {

@@ -64,7 +64,7 @@ func (n *Node) addBan(r *api.BanResult, reason, by string) (ban.Change, error) {
 	}
 	change, err := n.bans.Add(r.Network, r.Until, reason, by)
 	if err != nil {
-		return nil, fail(Busy, "put long lists into a file of protect.block", "%v", err)
+		return nil, fail(Busy, "ban networks instead of single addresses, or put long lists into a file of protect.block", "%v", err)
 	}
 	r.Except = slices.DeleteFunc(slices.Clone(s.Config.Protect.Allow), func(p netip.Prefix) bool { return !p.Overlaps(r.Network) })
 	detail := fmt.Sprintf("until %s by %s", clock(r.Until), by)
