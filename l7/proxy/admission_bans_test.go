@@ -67,7 +67,7 @@ func TestABanAppliesToTheClientOfAPROXYHeader(t *testing.T) {
 
 func TestARuleReportsAClientAtItsLastPermittedResponse(t *testing.T) {
 	t.Parallel()
-	const head = "trusted: [127.0.0.0/8]\nprotect: { ban: { logins: { statuses: \"401,429\", responses: 3, within: 1h }, other: { statuses: 500, responses: 1 } } }\n"
+	const head = "trusted: [127.0.0.0/8]\nprotect: { allow: [\"2001:db8::7/128\"], ban: { logins: { statuses: \"401,429\", responses: 3, within: 1h }, other: { statuses: 500, responses: 1 } } }\n"
 	l := startLab(t, labOptions{}, head+routed("", startOrigin(t, respondWith("HTTP/1.1 401 Unauthorized\r\nContent-Length: 0\r\n\r\n")).addr))
 	proxy := l.dial()
 	fail := func(clients ...string) []stats.Offender {
@@ -79,6 +79,9 @@ func TestARuleReportsAClientAtItsLastPermittedResponse(t *testing.T) {
 	}
 	if got := fail("2001:db8::1", "2001:db8::2", "2001:db8:0:1::1", "127.0.0.9", "127.0.0.9", "127.0.0.9"); got != nil {
 		t.Errorf("too early: %v", got)
+	}
+	if got := fail("2001:db8::7"); got != nil {
+		t.Errorf("a client of protect.allow bans its neighbours: %v", got)
 	}
 	if got, want := fail("2001:db8::3"), []stats.Offender{{Address: netip.MustParseAddr("2001:db8::"), Rule: "logins"}}; !slices.Equal(got, want) {
 		t.Errorf("got %v, want %v", got, want)

@@ -69,12 +69,13 @@ func (b *Bans) report(o stats.Offender) {
 // banRule is a rule with the keys of its counts, which all workers share.
 type banRule struct {
 	*config.BanRule
-	counts *quota.Counts
+	counts  *quota.Counts
+	allowed netlist.List // their responses would ban the other addresses of an IPv6 /64
 }
 
 func (en *Engine) banRules(c *config.Config) (all []banRule) {
 	for _, r := range c.Protect.Ban {
-		all = append(all, banRule{r, en.Limits.Counts("protect ban "+r.Name+" "+r.Within.String(), nil)})
+		all = append(all, banRule{r, en.Limits.Counts("protect ban "+r.Name+" "+r.Within.String(), nil), netlist.Of(slices.Clone(c.Protect.Allow))})
 	}
 	return all
 }
@@ -84,7 +85,10 @@ func (en *Engine) banRules(c *config.Config) (all []banRule) {
 func (t *Thread) countOffence(x *Exchange) {
 	client := x.client
 	for _, r := range x.View.banRules {
-		if !r.Statuses.Contains(x.status) || x.isEarly() || !client.IsValid() || x.View.Trusts(client) || t.Engine.Bans.Contains(client) {
+		if !r.Statuses.Contains(x.status) || x.isEarly() || !client.IsValid() || t.Engine.Bans.Contains(client) {
+			continue
+		}
+		if x.View.Trusts(client) || r.allowed.Contains(client.Unmap().WithZone("")) {
 			continue
 		}
 		source := fairshare.Network(client)
