@@ -1,6 +1,7 @@
 package proxy
 
 import (
+	"net"
 	"net/netip"
 	"slices"
 	"strings"
@@ -35,6 +36,24 @@ func TestABanClosesAndRejectsConnectionsUntilItEnds(t *testing.T) {
 	l.awaitBlocked(1)
 	l.proxy.SetState(state.State{})
 	l.dial().get("/").want(t, "200", "ok")
+}
+
+func TestABanClosesHTTP3ConnectionsAndDropsTheirPackets(t *testing.T) {
+	t.Parallel()
+	l := startLabH3(t, labOptions{}, listenerQUIC("", closedPort(t)))
+	l.dialEarly(nil, nil)
+	l.awaitClients(1)
+	l.ban("127.0.0.0/8")
+	l.awaitClients(0)
+	c, err := net.Dial("udp", l.udp)
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer c.Close()
+	l.await(func() bool {
+		c.Write(make([]byte, 1200))
+		return l.proxy.count("lbd_quic_dropped_packets_total", "reason", "source_blocked") > 0
+	})
 }
 
 func TestABanAppliesToTheClientThatATrustedProxyReports(t *testing.T) {

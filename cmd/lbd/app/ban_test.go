@@ -2,11 +2,13 @@ package app
 
 import (
 	"fmt"
+	"net"
 	"os"
 	"path/filepath"
 	"slices"
 	"strings"
 	"testing"
+	"time"
 
 	"github.com/cirque-lb/lb/internal/admin"
 	"github.com/cirque-lb/lb/internal/api"
@@ -70,6 +72,53 @@ func TestTheKernelDropsABannedClientAlsoAfterARestart(t *testing.T) {
 
 	f.ban(api.BanCommand{Network: "10.0.0.0/24", For: "1s"})
 	f.until("the ban ends", func() bool { return isServed(f.client, "192.0.2.1:80") })
+}
+
+func TestABanStopsOpenAndNewFlowsOfServices(t *testing.T) {
+	t.Parallel()
+	f := newField(t)
+	services := []fieldService{
+		{"ipip", "192.0.2.1", "tcp", "ipip", "four"}, {"gue", "2001:db8::4", "tcp", "gue", "six"},
+		{"l2", "192.0.2.5", "udp", "l2", "near"}, {"nat", "192.0.2.99", "tcp", "nat", "near"},
+	}
+	f.configureServices(services, 7)
+	f.startEdge()
+	use := map[string]func(*exchange) error{"tcp": (*exchange).echo, "udp": (*exchange).ask}
+	open := func() (flows []*exchange) {
+		for _, s := range services {
+			c, err := f.dial(s.protocol, s.vip)
+			f.check(err)
+			f.check(use[s.protocol](c))
+			flows = append(flows, c)
+		}
+		return flows
+	}
+	flows, client := open(), []string{"10.0.0.2", "fd00::/64"}
+	for _, network := range client {
+		f.ban(api.BanCommand{Network: network, For: "1h"})
+	}
+	for i, s := range services {
+		flows[i].SetReadDeadline(time.Now().Add(200 * time.Millisecond))
+		if err := use[s.protocol](flows[i]); !os.IsTimeout(err) {
+			t.Errorf("an open flow of service %s: %v", s.name, err)
+		}
+		if s.protocol != "tcp" {
+			continue
+		}
+		if err := f.client.Do(func() error {
+			c, err := net.DialTimeout("tcp", net.JoinHostPort(s.vip, "7"), 200*time.Millisecond)
+			if err == nil {
+				c.Close()
+			}
+			return err
+		}); err == nil {
+			t.Errorf("service %s accepts a banned client", s.name)
+		}
+	}
+	for _, network := range client {
+		f.ban(api.BanCommand{Network: network, Remove: true})
+	}
+	open()
 }
 
 func TestARuleBansAClientButNoBackend(t *testing.T) {
