@@ -71,6 +71,32 @@ func TestABanAppliesToTheClientThatATrustedProxyReports(t *testing.T) {
 	}
 }
 
+func TestABanEndsTheTunnelsOfAClientBehindATrustedProxy(t *testing.T) {
+	t.Parallel()
+	const upgrade = "Connection: upgrade\r\nUpgrade: websocket\r\n"
+	origin := startOrigin(t, func(c *peer) {
+		c.request()
+		c.send("HTTP/1.1 101 Switching Protocols\r\n" + upgrade + "\r\n")
+		for c.line() != "" {
+			c.send("pong\r\n")
+		}
+	})
+	l := startLab(t, labOptions{}, "trusted: [127.0.0.0/8]\n"+routed("", origin.addr))
+	from := func(client string) *peer {
+		p := l.dial().send("GET / HTTP/1.1\r\nHost: a.example\r\nX-Forwarded-For: " + client + "\r\n" + upgrade + "\r\n")
+		if head := p.head(); !strings.Contains(head, " 101 ") {
+			t.Fatalf("no tunnel: %q", head)
+		}
+		return p
+	}
+	_, other := from("203.0.113.9"), from("198.51.100.1")
+	l.ban("203.0.113.0/24")
+	l.awaitClients(1)
+	if got := other.send("ping\r\n").line(); !strings.HasPrefix(got, "pong") {
+		t.Errorf("the tunnel of another client returns %q", got)
+	}
+}
+
 func TestABanAppliesToTheClientOfAPROXYHeader(t *testing.T) {
 	t.Parallel()
 	doc := strings.Replace(routed("", startOrigin(t, respondWith(ok)).addr), `web: { `, `web: { proxy_protocol: { from: [127.0.0.0/8] }, `, 1)

@@ -6,9 +6,11 @@ import (
 	"sync"
 	"sync/atomic"
 
+	"github.com/cirque-lb/lb"
 	"github.com/cirque-lb/lb/config"
 	"github.com/cirque-lb/lb/internal/netlist"
 	"github.com/cirque-lb/lb/internal/stats"
+	"github.com/cirque-lb/lb/l7"
 	"github.com/cirque-lb/lb/l7/fairshare"
 	"github.com/cirque-lb/lb/l7/internal/quota"
 )
@@ -64,6 +66,24 @@ func (b *Bans) report(o stats.Offender) {
 	if len(b.offenders) < stats.MaxOffenders && !slices.Contains(b.offenders, o) {
 		b.offenders = append(b.offenders, o)
 	}
+}
+
+// EndBanned ends the tunnels and requests that banned clients have at backends. Behind a trusted proxy the connection
+// may also have the requests of other clients.
+func (t *Thread) EndBanned() {
+	for i := len(t.Active) - 1; i >= 0; i-- {
+		if i >= len(t.Active) {
+			continue
+		}
+		if x := t.Active[i]; x.Upstream != nil && !x.Finished && !x.suspension.active && t.Engine.Bans.Contains(x.client) {
+			x.abortAttempt()
+			x.Fail(errorBanned())
+		}
+	}
+}
+
+func errorBanned() *l7.Error {
+	return &l7.Error{Status: 403, Source: l7.FromClient, Reason: lb.SourceBlocked}
 }
 
 // banRule is a rule with the keys of its counts, which all workers share.

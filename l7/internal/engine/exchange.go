@@ -238,7 +238,7 @@ func (x *Exchange) Begin(req *l7.Request, end bool) {
 		return
 	}
 	if x.Thread.Engine.Bans.Contains(x.client) { // behind a proxy; the server closes the connections of others
-		x.Fail(&l7.Error{Status: 403, Source: l7.FromClient, Reason: lb.SourceBlocked})
+		x.Fail(errorBanned())
 		return
 	}
 	if res := x.View.challenges.Answer(req); res != nil {

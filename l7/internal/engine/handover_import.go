@@ -91,6 +91,9 @@ func (c *Chain) continuing(names []string, answered bool) (*Chain, bool) {
 func (t *Thread) ImportExchange(d Downstream, req *l7.Request, s *handover.Exchange, p *Place) *Exchange {
 	x, a, limit := t.NewExchange(d), &s.Attempt, &s.Timeout
 	x.register(req, p.view)
+	if x.kind != KindPeer {
+		x.client = x.Session.Client()
+	}
 	x.setRoute(p.route)
 	x.useChain(p.chain)
 	x.SetPool(p.pool)

@@ -82,6 +82,7 @@ func (t *Thread) closeBlocked() {
 			c.ForceClose()
 		}
 	})
+	t.EndBanned()
 }
 
 // rejectsConnection counts a new connection, and returns the reason to reject it, or "".
