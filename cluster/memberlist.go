@@ -187,7 +187,7 @@ func (g *gossiper) leave(ctx context.Context) error {
 func (g *gossiper) sayGoodBye(ctx context.Context, letters []letter) error {
 	for _, l := range letters {
 		if ctx.Err() == nil {
-			g.deliver(l)
+			_ = g.deliver(l) // it logs the error
 		}
 	}
 	if err := g.sendMetadata(); err != nil { // peers then record that the node left, not that it died
