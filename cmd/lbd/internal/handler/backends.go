@@ -4,6 +4,7 @@ import (
 	"fmt"
 	"slices"
 	"strings"
+	"time"
 
 	"github.com/cirque-lb/lb"
 	"github.com/cirque-lb/lb/cmd/internal/words"
@@ -225,6 +226,33 @@ func backendProblems(c *config.Config, pools []admin.Pool, backends []admin.Back
 		}
 	}
 	return all
+}
+
+// returnTime is how long a backend may stay down after the end of its drain, beside the time that its checks need.
+const returnTime = 10 * time.Second
+
+// awaitChecks turns the problems of backends that have just been undrained into notes. A deploy restarts a drained server and
+// undrains it at once, and then the result of the check is still that of the restart.
+func awaitChecks(s *admin.Status, c *config.Config, events []lb.Event, now time.Time) {
+	undrained := map[string]time.Time{}
+	for _, e := range events {
+		if e.Kind == "backend.undrain" {
+			undrained[e.Subject] = e.Time
+		}
+	}
+	s.Problems = slices.DeleteFunc(s.Problems, func(p api.Problem) bool {
+		id, isBackend := strings.CutPrefix(p.Subject, "backend ")
+		name, _, _ := strings.Cut(id, "/")
+		end := undrained[id].Add(returnTime)
+		if pool := c.Pool(name); pool != nil && pool.Check != nil {
+			end = end.Add(time.Duration(pool.Check.Rise) * pool.Check.Interval)
+		}
+		returns := isBackend && now.Before(end)
+		if returns {
+			s.Notes = append(slices.Clip(s.Notes), p.Subject+" was just undrained, and gets requests when it passes its check")
+		}
+		return returns
+	})
 }
 
 // primaryProblems lists the pools in which several backends claim to be the primary, unless an operator has excluded all but one.

@@ -79,6 +79,8 @@ func (c adminHandler) statusOf(s node.Snapshot) admin.Status {
 	}
 	reports := c.parts.Node.Reports()
 	out := statusOf(&s, stats, reports, c.parts.Node.Packets())
+	events, _ := c.parts.Node.Events(0)
+	awaitChecks(&out, s.Config, events, c.parts.Now())
 	if short, long, ok := c.parts.Timeline.windows(stats); ok {
 		out.Problems = append(out.Problems, trafficProblems(short, long, backendsOf(&s, stats, reports))...)
 	}
