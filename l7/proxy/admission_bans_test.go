@@ -3,6 +3,7 @@ package proxy
 import (
 	"net"
 	"net/netip"
+	"os"
 	"slices"
 	"strings"
 	"testing"
@@ -94,6 +95,26 @@ func TestABanEndsTheTunnelsOfAClientBehindATrustedProxy(t *testing.T) {
 	l.awaitClients(1)
 	if got := other.send("ping\r\n").line(); !strings.HasPrefix(got, "pong") {
 		t.Errorf("the tunnel of another client returns %q", got)
+	}
+}
+
+func TestABanEndsATunnelThatWasMovingToAnotherWorker(t *testing.T) {
+	t.Parallel()
+	document := "trusted: [127.0.0.0/8]\n" + routed("", startEchoServer(t))
+	old, next := startLab(t, labOptions{}, document), startLab(t, labOptions{}, document)
+	from := func(client string) *handoverClient {
+		return dialHandoverClient(t, old.addr, strings.Replace(upgradeToEcho, "Host:", "X-Forwarded-For: "+client+"\r\nHost:", 1))
+	}
+	banned, other := from("203.0.113.9"), from("198.51.100.1")
+	next.ban("203.0.113.0/24")
+	handOver(t, old, next)
+	old.awaitClients(0)
+	banned.SetDeadline(time.Now().Add(patience))
+	if _, err := banned.r.ReadByte(); os.IsTimeout(err) {
+		t.Error("the tunnel of the banned client stays open")
+	}
+	if err := other.echo(); err != nil {
+		t.Errorf("the tunnel of another client: %v", err)
 	}
 }
 

@@ -72,14 +72,21 @@ func (b *Bans) report(o stats.Offender) {
 // may also have the requests of other clients.
 func (t *Thread) EndBanned() {
 	for i := len(t.Active) - 1; i >= 0; i-- {
-		if i >= len(t.Active) {
-			continue
-		}
-		if x := t.Active[i]; x.Upstream != nil && !x.Finished && !x.suspension.active && t.Engine.Bans.Contains(x.client) {
-			x.abortAttempt()
-			x.Fail(errorBanned())
+		if i < len(t.Active) {
+			t.Active[i].endIfBanned()
 		}
 	}
+}
+
+// endIfBanned skips a request that is in a queue or a filter, and cannot see one that moves between workers. So
+// sweepAttempts repeats it.
+func (x *Exchange) endIfBanned() (ended bool) {
+	if x.Upstream == nil || x.Finished || x.suspension.active || !x.Thread.Engine.Bans.Contains(x.client) {
+		return false
+	}
+	x.abortAttempt()
+	x.Fail(errorBanned())
+	return true
 }
 
 func errorBanned() *l7.Error {

@@ -241,9 +241,12 @@ func (x *Exchange) noteCallStatus(h l7.Header) {
 // sweepAtOnce requests.
 func (t *Thread) sweepAttempts() {
 	now := t.Loop.Now()
-	for range min(len(t.Active), sweepAtOnce) {
+	for left := min(len(t.Active), sweepAtOnce); left > 0 && len(t.Active) > 0; left-- {
 		t.nextAttempt = (t.nextAttempt + 1) % len(t.Active)
 		x := t.Active[t.nextAttempt]
+		if x.endIfBanned() {
+			continue
+		}
 		x.followUpload()
 		switch x.watchConnection(); {
 		case !x.countedInLoad:
