@@ -342,6 +342,25 @@ func TestErrorsOfTheProxyEjectNoBackend(t *testing.T) {
 	}
 }
 
+func TestAnAbandonedLongPollIsNoFailureOfItsBackend(t *testing.T) {
+	t.Parallel()
+	reached := make(chan bool, 1)
+	l := startLab(t, labOptions{}, poolWith("balance: round_robin", startOrigin(t, func(c *peer) {
+		c.request()
+		reached <- true
+		c.request()
+	})))
+	b := l.proxy.engine.View.Load().ByName["app"].Members[0]
+	client := l.dial().send("GET / HTTP/1.1\r\nHost: a\r\n\r\n")
+	<-reached
+	time.Sleep(1200 * time.Millisecond) // beyond Monitor.Late
+	client.Close()
+	l.await(func() bool { return l.active() == 0 })
+	if n := b.Load.Failures.Total(); n != 0 {
+		t.Errorf("%d failures are the backend's", n)
+	}
+}
+
 func TestATCPBackendThatRefusesConnectionsIsEjected(t *testing.T) {
 	t.Parallel()
 	echo := startOrigin(t, func(c *peer) { c.send(c.line() + "\n") })

@@ -132,7 +132,9 @@ func (x *Exchange) affinityKey() (key, client uint64) {
 
 // observe passes the outcome of a request or a TCP connection to the counters, the balancer and ejection. Only a failure has a reason.
 func (b *Backend) observe(t *Thread, o *balance.Outcome, reason lb.Reason) {
-	if o.Result == balance.Failed || o.Result == balance.Unreachable || b.Pool.monitor.IsHung(&b.Load.Stats, t.Loop.Now(), o) {
+	// An abandoned long poll looks like a hang. Only the comparison with the rest of the pool distinguishes them.
+	isHung := b.Pool.monitor.IsHung(&b.Load.Stats, t.Loop.Now(), o) && b.Load.Stats.IsSuspended()
+	if o.Result == balance.Failed || o.Result == balance.Unreachable || isHung {
 		b.Load.Failures.Add(reason)
 	}
 	o.Active = &b.Load.Active
