@@ -31,7 +31,7 @@ type File struct {
 	// Modified keeps an old copy on some host from replacing a newer content. Zero: now.
 	Modified time.Time `json:"modified,omitzero"`
 	// Replaced has the digests of the last contents that PutFiles has replaced, because a copy of one can have a new time.
-	Replaced [][sha256.Size]byte `json:"-"`
+	Replaced [][sha256.Size]byte `json:"replaced,omitempty"`
 }
 
 // MaxSharedBytes bounds the contents of all files of a shared configuration.

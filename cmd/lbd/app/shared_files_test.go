@@ -196,3 +196,35 @@ func TestAllNodesServeTheFilesAndBlocksOfTheSharedConfiguration(t *testing.T) {
 		})
 	}
 }
+
+func TestARestoredClusterKeepsARenewalAgainstTheCertificateBefore(t *testing.T) {
+	t.Parallel()
+	lost, key := newRack(t, 0, rand.New(rand.NewPCG(1, 0)))
+	s := &certbotRack{rack: lost, live: filepath.Join(t.TempDir(), "live")}
+	objects, checkout := fmt.Sprintf(shopObjects, s.live), t.TempDir()
+	s.renew("first.example")
+	h, await := lost.join(key, objects)
+	await()
+	h.ctl(0, "config", "adopt")
+	err := os.CopyFS(checkout, os.DirFS(s.live))
+	s.renew("second.example")
+	files := []string{filepath.Join(s.live, "fullchain.pem"), filepath.Join(s.live, "privkey.pem")}
+	h.ctl(0, append([]string{"config", "put"}, files...)...)
+	backup, backupErr := h.api().Backup(t.Context())
+	if err = errors.Join(err, backupErr, os.RemoveAll(s.live)); err != nil {
+		t.Fatal(err)
+	}
+
+	s.rack, key = newRack(t, 0, rand.New(rand.NewPCG(2, 0)))
+	h, await = s.join(key, "\nlisteners: { web: { bind: \":8080\" } }\nroutes: [{ respond: { status: 200 } }]")
+	await()
+	if _, err := h.api().Restore(t.Context(), backup, api.ChangeOptions{}); err != nil {
+		t.Fatal(err)
+	}
+	now := time.Now()
+	if err := errors.Join(os.Rename(checkout, s.live), os.Chtimes(files[0], now, now), os.Chtimes(files[1], now, now)); err != nil {
+		t.Fatal(err)
+	}
+	s.edit(h, 0, objects)
+	s.allRespond("after a deploy with the previous certificate", "second.example 403")
+}

@@ -98,7 +98,10 @@ func (s source) withSent(files map[string]api.File) source {
 	now := time.Now() // the clock of file systems
 	for name, f := range files {
 		old, had := s.shared.Files()[name]
-		switch f.Replaced = old.Replaced; {
+		if f.Replaced == nil { // only a backup has its own
+			f.Replaced = old.Replaced
+		}
+		switch f.Replaced = f.Replaced[:min(len(f.Replaced), maxReplaced)]; {
 		case had && bytes.Equal(old.Content, f.Content):
 		case !f.Modified.IsZero() && wasReplaced(name, f.Content, old):
 			s.older = append(s.older, name)
@@ -143,7 +146,8 @@ func (r running) shareable() map[string]api.File {
 	all, total := map[string]api.File{}, 0
 	for name := range r.listed.SharedFiles(r.contents) {
 		if _, seen := all[name]; !seen && r.contents[name] != nil {
-			all[name], total = api.File{Content: r.contents[name]}, total+len(name)+len(r.contents[name])
+			all[name] = api.File{Content: r.contents[name], Replaced: r.shared.Files()[name].Replaced}
+			total += len(name) + len(r.contents[name])
 		}
 	}
 	if total > api.MaxSharedBytes {
