@@ -23,6 +23,8 @@ const (
 	banTopic       = "ban" // of calls
 	banCallsAtOnce = 32
 	banEventEvery  = time.Minute // for automatic bans, which would displace all other events
+
+	widestBan4, widestBan6 = 8, 16 // bits; no operator of a network has more, so a shorter prefix is a typing error
 )
 
 // Ban adds or removes a ban on all nodes. It returns when each live node enforces the change or has failed to, with
@@ -61,6 +63,10 @@ func (n *Node) addBan(r *api.BanResult, reason, by string) (ban.Change, error) {
 	s := n.Snapshot()
 	if why := s.banned.exemptions().conflict(r.Network); why != "" {
 		return nil, fail(Conflict, "ban other or smaller networks; the client behind a proxy has its own address in `lbctl top clients`", "%s cannot be banned: %s", r.Network, why)
+	}
+	if bits := r.Network.Bits(); bits < widestBan4 || r.Network.Addr().Is6() && bits < widestBan6 {
+		return nil, fail(Conflict, "ban smaller networks, or add it to protect.block", "%s cannot be banned: a ban covers at most a /%d of IPv4, or a /%d of IPv6",
+			r.Network, widestBan4, widestBan6)
 	}
 	change, err := n.bans.Add(r.Network, r.Until, reason, by)
 	if err != nil {
