@@ -26,7 +26,7 @@ func (c *ctl) nodeList() *cobra.Command {
 		return c.repeat(cmd, watch, func() error {
 			ctx, cancel := withTimeout(cmd)
 			defer cancel()
-			s, err := c.quietView().Status(ctx)
+			s, err := c.view().Status(ctx)
 			if err != nil {
 				return err
 			}
