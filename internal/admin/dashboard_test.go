@@ -317,11 +317,11 @@ func TestTheDashboardAnswersTheFiveQuestionsAndRunsNoName(t *testing.T) {
 }
 
 // headings returns the titles of the sections, graphs, numbers and columns of the page, one per line.
-// It omits the columns and the number of the cache, which a node without a cache does not draw.
+// It omits the columns and the number of the cache, which a node without a cache does not draw, and the remark of a cluster.
 func (b *browser) headings() (text string) {
 	b.t.Helper()
 	b.Run(`return [...document.querySelectorAll('nav a, h2, figcaption, #numbers dt, section:not(#cache) thead th')]
-		.map(e => e.textContent + "\n").filter(t => t !== "Cache hits\n").join("")`, &text)
+		.map(e => e.textContent.replace(", on the slowest node", "") + "\n").filter(t => t !== "Cache hits\n").join("")`, &text)
 	return text
 }
 
