@@ -17,16 +17,14 @@
  * Returns the backend of an entry if it has one of these flags, and counts the entry as used. The entry may be that
  * of an earlier connection, which a backend that has failed cannot deny. So RECORDED is omitted once per tick.
  */
-INLINE __u32 recorded_backend(__u64 key, __u32 service, __u32 timeout, __u32 flags)
+INLINE __u32 recorded_backend(__u64 key, __u32 service, __u32 timeout, __u32 flags, __u32 now)
 {
 	__u64 *found = find_flow(key), entry;
 	const struct backend *b;
-	__u32 now;
 
 	if (!found)
 		return 0;
 	entry = *(volatile __u64 *)found;
-	now = flow_time();
 	b = backend_of(entry & FLOW_VALUE);
 	if (!b || b->service != service || !(b->flags & flags) || (timeout && idle_time(entry, now) > timeout))
 		return 0;
@@ -39,7 +37,7 @@ INLINE __u32 recorded_backend(__u64 key, __u32 service, __u32 timeout, __u32 fla
 /* The backend of a UDP session. A datagram without one begins it at the backend chosen. */
 __attribute__((noinline)) __u32 backend_of_session(__u64 hash, __u32 service, __u32 timeout, __u32 chosen, __u32 kind)
 {
-	const __u32 number = recorded_backend(hash, service, timeout, BACKEND_KEEPS) & FLOW_VALUE;
+	const __u32 number = recorded_backend(hash, service, timeout, BACKEND_KEEPS, flow_time()) & FLOW_VALUE;
 
 	if (!number && chosen && kind == KIND_DATAGRAM)
 		record_flow(hash, chosen);
@@ -60,7 +58,7 @@ __attribute__((noinline)) __u32 backend_of_connection(__u64 hash, __u32 service,
 	if (kind == KIND_SYN)
 		forget_flow(hash);
 	else
-		number = recorded_backend(hash, service, CONNECTION_TIMEOUT, BACKEND_KEEPS);
+		number = recorded_backend(hash, service, CONNECTION_TIMEOUT, BACKEND_KEEPS, now);
 	if (number && place->marked != now)
 		place->marked = now;
 	else if (!number && (__s32)(now - place->marked) > CONNECTION_TIMEOUT)
@@ -121,7 +119,8 @@ __attribute__((noinline)) __u32 backend_of_client(struct flow *f, __u32 timeout,
 		return 0;
 	at_service = f->place ^ address_hash(f->service, 0);
 	at_address = f->place ^ address_hash(pair(f->dst.word[0], f->dst.word[1]), pair(f->dst.word[2], f->dst.word[3]));
-	own = recorded_backend(at_service, f->service, timeout, f->kind == KIND_SYN ? BACKEND_TAKES : BACKEND_KEEPS) & FLOW_VALUE;
+	own = recorded_backend(at_service, f->service, timeout, f->kind == KIND_SYN ? BACKEND_TAKES : BACKEND_KEEPS,
+			       flow_time()) & FLOW_VALUE;
 	shared = shared_backend(at_address);
 	if (own && (!shared || share_host(own, shared & FLOW_VALUE))) {
 		record_flow(at_address, (shared >> 16 > timeout ? shared & FLOW_VALUE : own) | FLOW_CONFIRMED);

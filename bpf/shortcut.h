@@ -136,25 +136,6 @@ INLINE int serve_plain(struct xdp_md *ctx, const struct node *node, struct curso
 	return to_service(ctx, spare, hash, service);
 }
 
-/* As backend_of_connection, which it calls only if an entry or the mark needs a change. */
-INLINE __u32 try_connection(__u64 hash, __u32 service, struct place *place, __u32 kind)
-{
-	const __u32 now = flow_time();
-	const __u64 *found = find_flow(hash);
-	const struct backend *b;
-	__u64 entry;
-
-	if (!found && now - place->marked <= CONNECTION_TIMEOUT)
-		return 0;
-	if (found && kind != KIND_SYN && place->marked == now) {
-		entry = *(volatile __u64 *)found;
-		b = backend_of(entry & FLOW_VALUE);
-		if (entry & FLOW_CONFIRMED && !idle_time(entry, now) && b && b->service == service && b->flags & BACKEND_KEEPS)
-			return entry & FLOW_VALUE;
-	}
-	return backend_of_connection(hash, service, place, kind) & FLOW_VALUE;
-}
-
 /* Returns the result, or NOT_SENT with the packet unchanged. */
 INLINE int try_backend(struct xdp_md *ctx, const struct packet *p, __u64 hash, __u32 service)
 {
@@ -174,7 +155,7 @@ INLINE int try_backend(struct xdp_md *ctx, const struct packet *p, __u64 hash, _
 	if (p->kind == KIND_DATAGRAM)
 		number = backend_of_session(hash, service, s->timeout, number, KIND_DATAGRAM);
 	else if (unlikely(place->marked))
-		number = try_connection(hash, service, place, p->kind) ?: number;
+		number = backend_of_connection(hash, service, place, p->kind) & FLOW_VALUE ?: number;
 	b = backend_of(number);
 	if (unlikely(!number || !b || b->flags & (p->kind == KIND_DATAGRAM ? BACKEND_HERE : BACKEND_HERE | BACKEND_SILENT)))
 		return NOT_SENT;
