@@ -118,7 +118,7 @@ func (v *validator) listenerPools(l *Listener) {
 	if l.Protocol != ListenHTTPS && l.Protocol != ListenTLS && v.has(&l.Passthrough) {
 		v.errorf(&l.Passthrough, CodeListenerPool, "write protocol: tls", "passthrough is for protocols https and tls; listener %q has protocol %s", l.Name, l.Protocol)
 	} else {
-		v.serverNames(l, &l.Passthrough)
+		v.serverNames(l, &l.Passthrough, true)
 	}
 	switch {
 	case l.Protocol.HasRoutes() && v.has(&l.Pool):
@@ -129,24 +129,35 @@ func (v *validator) listenerPools(l *Listener) {
 		v.errorf(&l.Name, CodeListenerPool, "add pool", "listener %q has protocol %s but no pool", l.Name, l.Protocol)
 	case !l.Protocol.HasRoutes():
 		if v.has(&l.Pool) {
-			v.streamPool(l, &l.Pool)
+			v.streamPool(l, &l.Pool, l.Protocol == ListenTLS && l.TLS == nil)
 		}
-		v.serverNames(l, &l.ServerNames)
+		v.serverNames(l, &l.ServerNames, false)
 	}
 }
 
-// streamPool checks a pool that receives the byte streams of a listener.
-func (v *validator) streamPool(l *Listener, name *string) {
+// streamPool checks a pool that receives the byte streams of a listener, and its fallbacks.
+func (v *validator) streamPool(l *Listener, name *string, passthrough bool) {
 	v.poolExists(name, *name, "listener")
-	if p := v.poolOf[*name]; p != nil && p.TLS != nil {
-		v.errorf(name, CodeListenerPool, "use a pool without tls; with check: { tls: true } its checks still use TLS",
-			"listener %q adds no TLS to the byte stream, but pool %q requires it", l.Name, *name)
+	const withoutTLS = "use a pool without tls; with check: { tls: true } its checks still use TLS"
+	for p, depth := v.poolOf[*name], 0; p != nil && depth <= maxFallbacks; p, depth = v.poolOf[p.Fallback], depth+1 {
+		switch {
+		case p.TLS == nil:
+			continue
+		case passthrough:
+			v.errorf(name, CodeListenerPool, withoutTLS, "listener %q passes the TLS of its clients through, and pool %q would encrypt it again", l.Name, p.Name)
+		case l.ServesPostgres() || p.Check != nil && (p.Check.Postgres != nil || p.Check.MySQL != nil):
+			v.errorf(name, CodeListenerPool, withoutTLS,
+				"listener %q would begin TLS to pool %q at once, but PostgreSQL and MySQL negotiate it in their own protocols", l.Name, p.Name)
+		default:
+			continue
+		}
+		return
 	}
 }
 
 // serverNames checks pools by server name, and brings the names into the form in which they
 // are compared: lower case, without a dot at the end.
-func (v *validator) serverNames(l *Listener, pools *map[string]string) {
+func (v *validator) serverNames(l *Listener, pools *map[string]string, passthrough bool) {
 	if len(*pools) == 0 {
 		return
 	}
@@ -162,7 +173,7 @@ func (v *validator) serverNames(l *Listener, pools *map[string]string) {
 			continue
 		}
 		v.host(&name)
-		v.streamPool(l, &pool)
+		v.streamPool(l, &pool, passthrough)
 		if _, twice := byName[name]; twice {
 			v.errorf(&name, CodeDuplicate, "", "%q appears twice", name)
 		}

@@ -216,7 +216,7 @@ func (t Target) protocols() []string {
 	case t.Check.IsDatabase():
 	case t.usesHTTP2() && t.Check.Send == "" && len(t.Check.Steps) == 0: // a dialogue has no HTTP/2 frames
 		return []string{"h2"}
-	case !t.usesHTTP2() && (t.Check.HTTP != "" || t.TLS != nil):
+	case !t.usesHTTP2() && t.Check.HTTP != "":
 		return []string{"http/1.1"}
 	}
 	return nil

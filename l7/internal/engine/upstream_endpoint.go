@@ -291,17 +291,25 @@ type clientTLS struct{ config *tls.Config }
 // error if the backend selected another protocol.
 func (c *clientTLS) start(t *Thread, raw *loop.Conn, u loop.User, done func(err error)) *tlsconn.Conn {
 	var secure *tlsconn.Conn
-	secure = tlsconn.Dial(t.Loop, t.Engine.Handshakes, raw, c.config, t.Engine.View.Load().Config.Workers.RecordLayer, func(err error) {
-		if why := secure.Fallback(); why != "" {
-			t.Tally.Event("lbd_tls_fallbacks_total", "peer", "backend", "reason", why)
-		}
+	secure = t.dialTLS(raw, c.config, u, func(err error) {
 		if err == nil {
 			err = c.checkProtocol(secure.Protocol())
 		}
 		done(err)
 	})
-	secure.SetUser(u)
+	return secure
+}
 
+// dialTLS is tlsconn.Dial with the settings of the engine.
+func (t *Thread) dialTLS(raw *loop.Conn, c *tls.Config, u loop.User, done func(err error)) *tlsconn.Conn {
+	var secure *tlsconn.Conn
+	secure = tlsconn.Dial(t.Loop, t.Engine.Handshakes, raw, c, t.Engine.View.Load().Config.Workers.RecordLayer, func(err error) {
+		if why := secure.Fallback(); why != "" {
+			t.Tally.Event("lbd_tls_fallbacks_total", "peer", "backend", "reason", why)
+		}
+		done(err)
+	})
+	secure.SetUser(u)
 	return secure
 }
 

@@ -1,9 +1,13 @@
 package engine
 
 import (
+	"crypto/tls"
+
 	"github.com/cirque-lb/lb"
 	"github.com/cirque-lb/lb/l7/internal/balance"
+	"github.com/cirque-lb/lb/l7/internal/loop"
 	"github.com/cirque-lb/lb/l7/internal/quota"
+	"github.com/cirque-lb/lb/l7/internal/tlsconn"
 )
 
 // Dial is a TCP connection that waits for a backend or has one, see package tcpdial.
@@ -53,17 +57,30 @@ func (b *Backend) End() { b.end() }
 // IsDrained reports whether an operator or a fence keeps new connections away.
 func (b *Backend) IsDrained() bool { return b.Load.drained.Load() }
 
-// ObserveDial records the result of a connection attempt.
-func (b *Backend) ObserveDial(t *Thread, failed bool) {
+// ObserveDial records the result of a connection attempt; failure is "" for a success.
+func (b *Backend) ObserveDial(t *Thread, failure lb.Reason) {
 	o := balance.Outcome{Latency: -1}
-	if failed {
+	if failure != "" {
 		b.Endpoint.Reachability.ConnectFailed(t.Loop.Now())
 		o.Result = balance.Unreachable
 	} else if b.isAvoided() {
 		b.Load.Stats.Recovered()
 		b.Endpoint.Reachability.Connected()
 	}
-	b.observe(t, &o, lb.ConnectFailed)
+	b.observe(t, &o, failure)
+}
+
+// StartStreamTLS begins the handshake of a TCP connection on a connected raw, for u. It offers the application protocol
+// alpn, or for "" that of a pool with HTTP/2, or none. done is as for tlsconn.Dial.
+func (b *Backend) StartStreamTLS(t *Thread, raw *loop.Conn, u loop.User, alpn string, done func(error)) *tlsconn.Conn {
+	c := b.Endpoint.secure.config.Clone()
+	c.Renegotiation = tls.RenegotiateNever // such a connection could not move at an upgrade
+	if alpn != "" {
+		c.NextProtos = []string{alpn}
+	} else if !b.Multiplexes() {
+		c.NextProtos = nil
+	}
+	return t.dialTLS(raw, c, u, done)
 }
 
 // BeginDial counts a connection that is in the load of b already. EndDial needs the result.

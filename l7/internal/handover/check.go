@@ -51,8 +51,7 @@ func (c *Client) check() error {
 		return cmp.Or(checkH2(c.H2.Conn, false), durations(c.H2.IdleFor))
 	case c.Relay != nil:
 		r := c.Relay
-		return cmp.Or(must(r.Socket.TLS == nil, "a relay has no TLS to its backend"), durations(r.IdleTimeout, r.IdleLeft, r.Age),
-			counts(r.BytesIn, r.BytesOut))
+		return cmp.Or(durations(r.IdleTimeout, r.IdleLeft, r.Age), counts(r.BytesIn, r.BytesOut))
 	case c.H1.Current == nil:
 		return durations(c.H1.IdleLeft)
 	}

@@ -241,14 +241,17 @@ func (c *ServerH2) exchanges() (all []*engine.Exchange) {
 func (p *tcpProxy) obstacle() (handover.Obstacle, handover.Formats, int) {
 	b := p.upstream.backend
 	o, needs := handover.CheckTransport(p.clientEnd.transport)
+	ofBackend, backendNeeds := handover.CheckTransport(p.backendEnd.transport)
 	switch {
 	case o != handover.None:
-	case p.finished || p.upstream.isQueued() || b == nil || !p.backendEnd.conn.Movable():
+	case p.finished || !p.upstream.connected:
 		o = handover.Busy
+	case ofBackend != handover.None:
+		o = ofBackend
 	case !p.thread.Engine.View.Load().Has(b):
 		o = handover.Removed
 	}
-	return o, needs, handover.SocketBytes(p.clientEnd.transport) + handover.SocketBytes(p.backendEnd.transport)
+	return o, needs | backendNeeds, handover.SocketBytes(p.clientEnd.transport) + handover.SocketBytes(p.backendEnd.transport)
 }
 
 func (p *tcpProxy) exchanges() []*engine.Exchange { return nil }

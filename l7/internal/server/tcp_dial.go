@@ -2,7 +2,6 @@ package server
 
 import (
 	"net/netip"
-	"os"
 	"time"
 
 	"github.com/cirque-lb/lb"
@@ -35,7 +34,7 @@ type tcpDial struct {
 	counted quota.Use // among the connections of the node to the backend
 
 	queueEntry engine.QueueEntry // position in the queue of a busy backend
-	timer      loop.Timer        // for the queue and the connect
+	timer      loop.Timer        // for the queue, and the connect with its TLS handshake
 	startedAt  time.Duration
 	dialedAt   time.Duration
 	connected  bool
@@ -43,9 +42,9 @@ type tcpDial struct {
 
 // dialUser is the owner of a Dial.
 type dialUser interface {
-	// Dial starts to connect. The user passes the result to Dial.Connected.
+	// Dial starts to connect. The user then calls established or failed.
 	Dial(loop.Remote) error
-	// CancelDial closes a socket that is still connecting.
+	// CancelDial closes a socket that is still connecting, or in its TLS handshake.
 	CancelDial()
 	// LimitUnacked calls that method of both sockets.
 	LimitUnacked()
@@ -81,19 +80,26 @@ func (d *tcpDial) attempts() int {
 // isQueued reports whether the client waits for a busy backend.
 func (d *tcpDial) isQueued() bool { return d.queueEntry.Queue != nil }
 
-// Connected records the result of a dial, and reports whether it succeeded. Otherwise it tries the next backend.
-func (d *tcpDial) Connected(err error) bool {
+// established records the success of an attempt.
+func (d *tcpDial) established() {
 	d.thread.Loop.Stop(&d.timer)
-	if err != nil {
-		d.backend.ObserveDial(d.thread, true)
-		d.releaseBackend()
-		d.connect()
-		return false
-	}
 	d.connected = true
-	d.backend.ObserveDial(d.thread, false)
-	return true
+	d.backend.ObserveDial(d.thread, "")
 }
+
+// failed ends an attempt whose socket is closed, and tries the next backend.
+func (d *tcpDial) failed(e *l7.Error) {
+	d.thread.Loop.Stop(&d.timer)
+	if e.Source != l7.FromUpstream { // the proxy lacks resources: another backend would not help
+		d.user.Finish(e)
+		return
+	}
+	d.backend.ObserveDial(d.thread, e.Reason)
+	d.releaseBackend()
+	d.connectOr(e)
+}
+
+func connectFailed() *l7.Error { return &l7.Error{Source: l7.FromUpstream, Reason: lb.ConnectFailed} }
 
 // Expired implements loop.Expirer for the timeouts of the queue and the connect.
 func (d *tcpDial) Expired(*loop.Timer) {
@@ -104,7 +110,7 @@ func (d *tcpDial) Expired(*loop.Timer) {
 		return
 	}
 	d.user.CancelDial()
-	d.Connected(os.ErrDeadlineExceeded)
+	d.failed(connectFailed())
 }
 
 // Close leaves the queue, or counts the end of the connection.
@@ -121,8 +127,10 @@ func (d *tcpDial) Close() {
 }
 
 // connect dials the next backend or waits in the queue of a busy one.
-func (d *tcpDial) connect() {
-	e := &l7.Error{Source: l7.FromUpstream, Reason: lb.ConnectFailed}
+func (d *tcpDial) connect() { d.connectOr(connectFailed()) }
+
+// connectOr is connect, and ends the client's connection with e if no backend is left.
+func (d *tcpDial) connectOr(e *l7.Error) {
 	for len(d.tried) < min(maxDialAttempts, max(1, d.view.Candidates(d.pool))) {
 		d.pool = d.view.FallBack(d.thread, d.pool, &d.tried)
 		b, choice := d.view.Pick(d.thread, d.pool, d, &d.tried)
@@ -163,13 +171,13 @@ func (d *tcpDial) dial() *l7.Error {
 		b.End()
 		d.backend = nil
 		d.useState(d.thread.Engine.View.Load())
-		return &l7.Error{Source: l7.FromUpstream, Reason: lb.ConnectFailed}
+		return connectFailed()
 	}
 	d.dialedAt = d.thread.Loop.Now()
 	if err := d.user.Dial(b.Endpoint.Remote); err != nil {
 		e := httpmsg.DialError(err)
 		if e.Reason == lb.ConnectFailed {
-			d.backend.ObserveDial(d.thread, true)
+			d.backend.ObserveDial(d.thread, e.Reason)
 		}
 		b.End()
 		d.backend = nil

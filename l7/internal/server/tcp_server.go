@@ -12,6 +12,7 @@ import (
 	"github.com/cirque-lb/lb/internal/proxyproto"
 	"github.com/cirque-lb/lb/l7"
 	"github.com/cirque-lb/lb/l7/internal/engine"
+	"github.com/cirque-lb/lb/l7/internal/httpmsg"
 	"github.com/cirque-lb/lb/l7/internal/loop"
 	"github.com/cirque-lb/lb/l7/internal/telemetry"
 	"github.com/cirque-lb/lb/l7/internal/tlsconn"
@@ -35,7 +36,7 @@ type tcpProxy struct {
 
 // tcpEnd is one of the two connections of a tcpProxy.
 type tcpEnd struct {
-	transport  loop.Transport // conn, or TLS over the connection of a handshake
+	transport  loop.Transport // conn, TLS over it, or for a client TLS over the connection of its handshake
 	conn       loop.Conn
 	proxy      *tcpProxy
 	peer       *tcpEnd
@@ -123,15 +124,44 @@ func (p *tcpProxy) LimitUnacked() {
 	}
 }
 
-func (p *tcpProxy) CancelDial() { p.backendEnd.conn.Close() }
+func (p *tcpProxy) CancelDial() {
+	p.backendEnd.transport.Close()
+	p.backendEnd.transport = &p.backendEnd.conn
+}
 
 // Connected implements loop.Dialer.
 func (end *tcpEnd) Connected(err error) {
 	p := end.proxy
-	if !p.upstream.Connected(err) {
+	if err != nil {
+		p.upstream.failed(connectFailed())
 		return
 	}
-	p.client.sendProxyHeader(&p.backendEnd.conn, p.upstream.backend.Pool)
+	b := p.upstream.backend
+	p.client.sendProxyHeader(&end.conn, b.Pool)
+	if b.Pool.Config.TLS == nil {
+		p.relay()
+		return
+	}
+	alpn := ""
+	if s := p.client.security; s != nil {
+		alpn = s.ALPN
+	}
+	end.transport = b.StartStreamTLS(p.thread.Thread, &end.conn, end, alpn, p.handshakeDone)
+}
+
+// handshakeDone follows the TLS handshake with the backend. No byte of the client was sent yet, so a retry is safe.
+func (p *tcpProxy) handshakeDone(err error) {
+	if err != nil {
+		p.CancelDial()
+		p.upstream.failed(httpmsg.TLSError(err))
+		return
+	}
+	p.relay()
+}
+
+// relay begins to forward bytes.
+func (p *tcpProxy) relay() {
+	p.upstream.established()
 	if len(p.received) > 0 {
 		p.clientEnd.Received(p.received)
 		p.received = nil
@@ -189,8 +219,10 @@ func (e *tcpEnd) Ended(err error) {
 	switch {
 	case p.finished: // while the last bytes were written
 		e.transport.Close()
-	case err == tlsconn.ErrTruncated && e.peer.readClosed: // many clients send no close_notify after that of the server
-		p.Finish(nil)
+	case err == tlsconn.ErrTruncated && e.peer.readClosed:
+		// Many programs send no close_notify after that of their peer, so this is no error. But a client that still
+		// reads must not take the backend's data for complete.
+		p.finish(nil, e == &p.backendEnd)
 	case err != io.EOF && e == &p.clientEnd:
 		p.Finish(&l7.Error{Source: l7.FromClient, Reason: lb.ClientAbort, Err: err})
 	case err != io.EOF:
@@ -213,7 +245,9 @@ func (p *tcpProxy) Expired(*loop.Timer) {
 
 // Finish closes both sides and logs the connection. Without an error, buffered bytes are
 // still written. After an error the data must not look complete.
-func (p *tcpProxy) Finish(e *l7.Error) {
+func (p *tcpProxy) Finish(e *l7.Error) { p.finish(e, e != nil) }
+
+func (p *tcpProxy) finish(e *l7.Error, resetsClient bool) {
 	if p.finished {
 		return
 	}
@@ -224,7 +258,7 @@ func (p *tcpProxy) Finish(e *l7.Error) {
 		p.backendEnd.close(e != nil)
 	}
 	p.upstream.Close()
-	p.clientEnd.close(e != nil)
+	p.clientEnd.close(resetsClient)
 	p.thread.Clients.remove(p)
 	p.client.closed()
 }

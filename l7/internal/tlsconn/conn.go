@@ -429,9 +429,9 @@ func (c *Conn) Resume() {
 	}
 }
 
-// resumeRaw resumes reading from the socket unless the user has paused it.
+// resumeRaw resumes reading from the socket unless the user has paused it. After Close, raw may be another connection.
 func (c *Conn) resumeRaw() {
-	if !c.paused {
+	if !c.paused && c.state != tlsClosed {
 		c.raw.Resume()
 	}
 }
