@@ -51,6 +51,11 @@ var testFilters = map[string]func(Node) error{
 	"ban":    func(n Node) error { n.Declare(Connects | OnlyConnects); return nil },
 	"shared": func(n Node) error { n.Declare(CountsInCluster); return nil },
 	"sulky":  func(Node) error { return errors.New("not today") },
+	"rehost": func(n Node) error {
+		text, _ := scalarText(n.node)
+		_, err := n.Template(text, placeholder.Use{Into: placeholder.BackendHost})
+		return err
+	},
 	"copies": func(n Node) error {
 		text, _ := scalarText(n.node)
 		_, err := n.Template(text, placeholder.Use{Into: placeholder.RequestField, Field: "x-copy"})

@@ -73,7 +73,8 @@ type Pool struct {
 type ClientTLS struct {
 	// PEM file with the CAs that sign the backends' certificates. Default: the system's CAs.
 	CA string `yaml:"ca"`
-	// Name that the backends' certificates must contain. Default: the host of the backend.
+	// Name that the backends' certificates must contain, which lbd also sends (SNI). `"{host}"` is the host of each
+	// request. Default: the host of the backend.
 	ServerName string `yaml:"server_name"`
 	// PEM file with the client certificate that the proxy presents.
 	Cert string `yaml:"cert"`
@@ -82,6 +83,12 @@ type ClientTLS struct {
 	// Accept every certificate without verification. `lbctl status` shows a warning.
 	Insecure bool `yaml:"insecure"`
 }
+
+// hostPlaceholder is the only placeholder of ClientTLS.ServerName.
+const hostPlaceholder = "{host}"
+
+// NamedByHost reports whether the server name is the host of each request. t may be nil.
+func (t *ClientTLS) NamedByHost() bool { return t != nil && t.ServerName == hostPlaceholder }
 
 // HashKey selects the part of a request that consistent hashing uses.
 type HashKey struct {
@@ -164,7 +171,8 @@ type Check struct {
 	Method string `yaml:"method" default:"GET" one:"GET|HEAD|OPTIONS|POST"`
 	// Text that the first 64 KiB of the response body must contain, for `http`.
 	Body string `yaml:"body" range:"1..4096"`
-	// Host header of the request, for `http` and `grpc`. Default: the backend's name or address.
+	// Host header of the request, for `http` and `grpc`. In a pool with `tls.server_name: "{host}"` it is also the
+	// server name, for all checks with TLS. Default: the backend's name or address.
 	Host string `yaml:"host"`
 	// Further headers of the request, for `http` and `grpc`. Diffs and reports do not show their values.
 	Headers map[string]string `yaml:"headers" range:"0..32"`

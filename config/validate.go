@@ -53,6 +53,7 @@ func (v *validator) all() {
 		}
 	}
 	v.fallbacks()
+	v.routesNamedByHost()
 	v.canaries()
 	for _, s := range v.config.Services {
 		v.service(s)
@@ -325,6 +326,7 @@ func (v *validator) pool(p *Pool) {
 			"a PROXY header names one client for a whole connection; connections of protocol %s are shared by many", p.Protocol)
 	}
 	p.Connections.DefaultPerBackend = !v.has(&p.Connections.PerBackend)
+	v.serverName(p)
 	v.minIdle(p)
 	v.singleWriter(p)
 	v.hash(p)

@@ -54,7 +54,12 @@ func (v *validator) check(p *Pool) {
 	v.checkSteps(c)
 	v.checkTexts(c)
 	otherPort := c.Port != 0 || slices.ContainsFunc(p.Backends, func(b *Backend) bool { return b.CheckPort != 0 })
-	v.checkParts(c, p.TLS != nil && !otherPort && !c.IsUDP())
+	secure := p.TLS != nil && !otherPort && !c.IsUDP()
+	needsName := p.TLS.NamedByHost() && (secure || c.TLS)
+	if needsName && !p.TLS.Insecure && !v.has(&c.Host) {
+		v.errorf(c, CodeServerName, "add host, with a site that all backends serve", "the server name of pool %q is the host of a request, and its check has none", p.Name)
+	}
+	v.checkParts(c, secure, needsName)
 }
 
 // IsUDP reports whether there is a check, and it sends a datagram.
@@ -88,7 +93,7 @@ func validQueryName(name string) bool {
 }
 
 // checkParts reports settings that a check of this kind does not have.
-func (v *validator) checkParts(c *Check, secure bool) {
+func (v *validator) checkParts(c *Check, secure, needsName bool) {
 	requests, dialogue := v.has(&c.HTTP) || v.has(&c.GRPC), v.has(&c.TCP) || v.has(&c.UDP)
 	for _, part := range []struct {
 		name string
@@ -98,7 +103,7 @@ func (v *validator) checkParts(c *Check, secure bool) {
 	}{
 		{"method", &c.Method, "http", v.has(&c.HTTP)}, {"body", &c.Body, "http", v.has(&c.HTTP)},
 		{"expect", &c.Expect, "http", v.has(&c.HTTP)}, {"steps", &c.Steps, "tcp and udp", dialogue},
-		{"host", &c.Host, "http and grpc", requests}, {"headers", &c.Headers, "http and grpc", requests},
+		{"host", &c.Host, "http and grpc", requests || needsName}, {"headers", &c.Headers, "http and grpc", requests},
 		{"send", &c.Send, "tcp and udp", dialogue}, {"receive", &c.Receive, "tcp and udp", dialogue},
 	} {
 		if v.has(part.at) && !part.fits {

@@ -1,6 +1,9 @@
 package config
 
-import "slices"
+import (
+	"iter"
+	"slices"
+)
 
 // Hashes reports whether the balancer of the pool selects by the key in Hash.
 func (p *Pool) Hashes() bool { return p.Balance == "maglev" || p.Balance == "ring_hash" }
@@ -61,6 +64,15 @@ func (v *validator) singleWriter(p *Pool) {
 
 // maxFallbacks bounds the pools in a chain of fallbacks, after the first.
 const maxFallbacks = 8
+
+// withFallbacks iterates over a pool, if it exists, and the chain of its fallbacks. It also ends for a circle.
+func (v *validator) withFallbacks(name string) iter.Seq[*Pool] {
+	return func(yield func(*Pool) bool) {
+		for p, depth := v.poolOf[name], 0; p != nil && depth <= maxFallbacks && yield(p); depth++ {
+			p = v.poolOf[p.Fallback]
+		}
+	}
+}
 
 // fallbacks checks that each chain of fallbacks ends.
 func (v *validator) fallbacks() {

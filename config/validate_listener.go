@@ -139,7 +139,7 @@ func (v *validator) listenerPools(l *Listener) {
 func (v *validator) streamPool(l *Listener, name *string, passthrough bool) {
 	v.poolExists(name, *name, "listener")
 	const withoutTLS = "use a pool without tls; with check: { tls: true } its checks still use TLS"
-	for p, depth := v.poolOf[*name], 0; p != nil && depth <= maxFallbacks; p, depth = v.poolOf[p.Fallback], depth+1 {
+	for p := range v.withFallbacks(*name) {
 		switch {
 		case p.TLS == nil:
 			continue
@@ -148,6 +148,8 @@ func (v *validator) streamPool(l *Listener, name *string, passthrough bool) {
 		case l.ServesPostgres() || p.Check != nil && (p.Check.Postgres != nil || p.Check.MySQL != nil):
 			v.errorf(name, CodeListenerPool, withoutTLS,
 				"listener %q would begin TLS to pool %q at once, but PostgreSQL and MySQL negotiate it in their own protocols", l.Name, p.Name)
+		case p.TLS.NamedByHost():
+			v.errorf(name, CodeServerName, "use a pool with a fixed tls.server_name", "the server name of pool %q is the host of a request, and listener %q has none", p.Name, l.Name)
 		default:
 			continue
 		}

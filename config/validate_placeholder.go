@@ -12,6 +12,7 @@ import (
 type texts struct {
 	templates []templateUse
 	keyed     []string // see KeysBy
+	otherHost *Node    // the setting that gives the backend another host than the requested one; may be nil
 }
 
 // templateUse is the place of a text with placeholders.
@@ -29,6 +30,10 @@ func (n Node) Template(text string, use placeholder.Use) (*placeholder.Template,
 	}
 	if t.Varies() && n.doc != nil && n.doc.uses != nil {
 		n.doc.uses.templates = append(n.doc.uses.templates, templateUse{n, t})
+	}
+	name, _, _ := strings.Cut(text, ":")
+	if use.Into == placeholder.BackendHost && name != "" && name != hostPlaceholder && n.doc != nil && n.doc.uses != nil {
+		n.doc.uses.otherHost = &n
 	}
 	return t, nil
 }
@@ -101,6 +106,56 @@ func (v *validator) hashKey(p *Pool) {
 		v.errorf(&h.Key, CodeHash, `write a placeholder, such as "{path}"`, "this key is the same for all requests")
 	}
 	h.Client = h.Client || h.Key == "{client}" // which TCP connections have as well
+}
+
+// serverName checks the placeholder in the server name of a pool.
+func (v *validator) serverName(p *Pool) {
+	switch {
+	case p.TLS == nil:
+	case p.TLS.NamedByHost() && p.Connections.MinIdle > 0:
+		v.errorf(&p.Connections.MinIdle, CodeServerName, "leave min_idle out", "each connection of pool %q belongs to one host; the proxy cannot open it in advance", p.Name)
+	case !p.TLS.NamedByHost() && strings.ContainsAny(p.TLS.ServerName, "{}$"):
+		v.errorf(&p.TLS.ServerName, CodeServerName, `write a name, or "{host}" alone for the host of each request`, "%q is no server name", p.TLS.ServerName)
+	}
+}
+
+// routesNamedByHost rejects a Host that differs from the server name. Filters set it after the handshake.
+func (v *validator) routesNamedByHost() {
+	if !slices.ContainsFunc(v.config.Pools, func(p *Pool) bool { return p.TLS.NamedByHost() }) {
+		return
+	}
+	for _, r := range v.config.Routes {
+		p := v.poolNamedByHost(r)
+		if p == nil {
+			continue
+		}
+		filters := slices.Clone(r.Filters)
+		for _, l := range v.config.Listeners {
+			if r.Match.takes(l) {
+				filters = append(filters, l.Filters...)
+			}
+		}
+		if i := slices.IndexFunc(filters, func(f FilterSpec) bool { return f.otherHost != nil }); i >= 0 {
+			v.errorNode(*filters[i].otherHost, CodeServerName, "use a pool with this host as its tls.server_name",
+				"the backend would get this Host, but pool %q sends the requested host as the server name", p.Name)
+		}
+	}
+}
+
+// poolNamedByHost returns a pool of a route, or a fallback, whose server name is the host of the request, or nil.
+func (v *validator) poolNamedByHost(r *Route) *Pool {
+	names := []string{r.Pool}
+	for _, s := range r.Split {
+		names = append(names, s.Pool)
+	}
+	for _, name := range names {
+		for p := range v.withFallbacks(name) {
+			if p.TLS.NamedByHost() {
+				return p
+			}
+		}
+	}
+	return nil
 }
 
 func (v *validator) hashRegex(h *HashKey) {

@@ -366,7 +366,7 @@ pools: # Groups of backends, by name
     protocol: http1 # Protocol of requests to the backends: http1, http2 or grpc
     tls: # TLS to the backends; `{}` uses the defaults
       ca: /etc/ssl/origin.pem # PEM file with the CAs that sign the backends' certificates
-      server_name: origin.example # Name that the backends' certificates must contain
+      server_name: origin.example # Name that the backends' certificates must contain, which lbd also sends (SNI)
       cert: /etc/lbd/c.pem # PEM file with the client certificate that the proxy presents
       key: /etc/lbd/c.key # PEM file with the private key of the client certificate
       insecure: false # Accept every certificate without verification

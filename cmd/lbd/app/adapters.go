@@ -8,6 +8,7 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
+	"net/url"
 	"path/filepath"
 	"strings"
 	"sync"
@@ -107,6 +108,12 @@ func (m monitor) reach(pool string, u node.Update) health.Target {
 		var err error
 		if t.TLS, err = clientTLS(p.TLS, u.Files); err != nil { // the workers have built the same settings
 			m.log.Error("probe over TLS", "pool", pool, "err", err)
+		}
+	}
+	if p.TLS.NamedByHost() {
+		t.TLS.ServerName = ""
+		if p.Check != nil {
+			t.TLS.ServerName = (&url.URL{Host: p.Check.Host}).Hostname()
 		}
 	}
 	return t

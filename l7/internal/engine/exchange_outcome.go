@@ -52,6 +52,8 @@ func (x *Exchange) endAttempt(e *l7.Error) {
 	switch {
 	case e != nil && e.Source == l7.FromUpstream:
 		switch {
+		case e.Reason == lb.UpstreamTLS && b.Endpoint.Key.namedByHost: // any client could eject the backend with an unknown host
+			b.Load.Failures.Add(e.Reason)
 		case e.Failure == l7.FailedConnect:
 			b.Endpoint.Reachability.ConnectFailed(now)
 			x.observeFailure(balance.Unreachable, e.Reason)

@@ -5,6 +5,7 @@ import (
 	"errors"
 	"io"
 	"math/rand/v2"
+	"strings"
 	"time"
 
 	"github.com/cirque-lb/lb"
@@ -42,7 +43,7 @@ type ClientH1 struct {
 	requestCount        int
 	keepAliveTimeout    time.Duration // idle timeout that the backend announced; 0: none
 	maxRequests         int           // requests per connection that the backend announced; 0: no limit
-	proxiedClient       proxiedClient
+	scope               connectionScope
 }
 
 type clientState uint8
@@ -87,8 +88,8 @@ var errInterim = errors.New("too many interim responses")
 // DialH1 starts a connection for x.
 func (t *Thread) DialH1(x *Exchange, b *Backend) (*ClientH1, error) {
 	limits := &b.Pool.Config.Connections
-	c := &ClientH1{Thread: t, Endpoint: b.Endpoint, Limits: limits, x: x, OpenedAt: t.Loop.Now(), proxiedClient: b.Endpoint.proxiedClient(x.Session.Request)}
-	c.MaxAge = withJitter(limits.MaxAge)
+	c := &ClientH1{Thread: t, Endpoint: b.Endpoint, Limits: limits, x: x, OpenedAt: t.Loop.Now(), scope: b.Endpoint.scopeOf(x.Session.Request)}
+	c.MaxAge, c.scope.serverName = withJitter(limits.MaxAge), strings.Clone(c.scope.serverName)
 	if err := c.dial(); err != nil {
 		return nil, err
 	}
@@ -132,9 +133,9 @@ func (c *ClientH1) Connected(err error) {
 		return
 	}
 	if c.Endpoint.Key.proxyHeaderV1 {
-		c.Conn.Write(proxyproto.AppendV1(nil, c.proxiedClient.source, c.proxiedClient.destination))
+		c.Conn.Write(proxyproto.AppendV1(nil, c.scope.source, c.scope.destination))
 	} else if c.Endpoint.Key.sendsProxyHeader {
-		c.Conn.Write(proxyproto.Append(nil, c.proxiedClient.source, c.proxiedClient.destination, nil))
+		c.Conn.Write(proxyproto.Append(nil, c.scope.source, c.scope.destination, nil))
 	}
 	if c.Endpoint.secure != nil {
 		c.startTLS()
@@ -581,7 +582,7 @@ func (c *ClientH1) Watched() {
 
 // startTLS begins the TLS handshake with the backend.
 func (c *ClientH1) startTLS() {
-	c.Transport = c.Endpoint.secure.start(c.Thread, &c.Conn, c, func(err error) {
+	c.Transport = c.Endpoint.secure.start(c.Thread, &c.Conn, c, c.scope.serverName, func(err error) {
 		x := c.x
 		if err != nil {
 			c.detach()

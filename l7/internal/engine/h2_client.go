@@ -3,6 +3,7 @@ package engine
 import (
 	"errors"
 	"slices"
+	"strings"
 	"sync/atomic"
 	"time"
 
@@ -25,6 +26,8 @@ type clientH2 struct {
 	endpoint  *Endpoint
 	group     *groupH2
 	limits    *config.PoolLimits
+
+	serverName string // see connectionScope
 
 	conn             *h2.Conn     // nil until connected
 	settingsReceived bool         // the backend's SETTINGS arrived
@@ -75,7 +78,7 @@ func (t *Thread) connectH2(x *Exchange, b *Backend) (Upstream, bool, *l7.Error) 
 		httpmsg.HeadWeight(x.Session.Request) > b.Endpoint.longestAccepted.maxShared() && x.kind != KindPeerCall {
 		find = t.dialSoloH2
 	}
-	c, err := find(b.Endpoint, &b.Pool.Config.Connections)
+	c, err := find(b.Endpoint, &b.Pool.Config.Connections, b.Endpoint.serverNameOf(x.Session.Request))
 	if err != nil {
 		return nil, false, err
 	}
@@ -90,31 +93,53 @@ func (t *Thread) connectH2(x *Exchange, b *Backend) (Upstream, bool, *l7.Error) 
 }
 
 // connectionH2 returns a connection to e with room for one more request. It opens one if
-// there is none.
-func (t *Thread) connectionH2(e *Endpoint, limits *config.PoolLimits) (*clientH2, *l7.Error) {
+// there is none. serverName is that of connectionScope.
+func (t *Thread) connectionH2(e *Endpoint, limits *config.PoolLimits, serverName string) (*clientH2, *l7.Error) {
 	g := t.groupH2(e)
 	var full *clientH2 // the backend does not read its uploads, so a new request would wait
 	for _, c := range g.conns {
 		switch {
-		case c.freeStreams() <= 0:
+		case c.serverName != serverName, c.freeStreams() <= 0:
 		case c.settingsReceived && (c.conn.Blocked() || c.conn.Streams() >= maxSharedStreams):
 			full = c
 		default:
 			return c, nil
 		}
 	}
-	switch {
+	switch t.evictH2(e, limits, serverName); {
 	case !e.atLimit(limits), len(g.conns) == 0: // each thread needs a connection, because streams cannot move to another one
 	case full != nil:
 		return full, nil
 	default:
 		return nil, &l7.Error{Status: 503, Reason: lb.Overload, Failure: l7.FailedConnect}
 	}
-	c, err := t.dialH2(e, limits, g)
+	c, err := t.dialH2(e, limits, serverName)
 	if err != nil {
 		return nil, httpmsg.DialError(err)
 	}
 	return c, nil
+}
+
+// evictH2 precedes a new connection for a server name. If e is at its limit, or the thread has its share of idle
+// connections, it closes the one of another name that has been idle longest. So clients cannot fill e with names.
+func (t *Thread) evictH2(e *Endpoint, limits *config.PoolLimits, serverName string) {
+	g := t.H2.groups[e]
+	if serverName == "" || g == nil {
+		return
+	}
+	var oldest *clientH2
+	idle := 0
+	for _, c := range g.conns {
+		if c.serverName == serverName || !c.settingsReceived || c.conn.Streams()+c.reserved > 0 {
+			continue
+		}
+		if idle++; oldest == nil || c.idleSince < oldest.idleSince {
+			oldest = c
+		}
+	}
+	if oldest != nil && (idle >= limits.Idle/len(t.Engine.Threads) || e.atLimit(limits)) {
+		oldest.finish()
+	}
 }
 
 func (t *Thread) groupH2(e *Endpoint) *groupH2 {
@@ -126,10 +151,10 @@ func (t *Thread) groupH2(e *Endpoint) *groupH2 {
 	return g
 }
 
-func (t *Thread) dialH2(e *Endpoint, limits *config.PoolLimits, g *groupH2) (*clientH2, error) {
-	now := t.Loop.Now()
+func (t *Thread) dialH2(e *Endpoint, limits *config.PoolLimits, serverName string) (*clientH2, error) {
+	g, now := t.groupH2(e), t.Loop.Now()
 	c := &clientH2{thread: t, endpoint: e, group: g, limits: limits, openedAt: now, lastReceived: now, idleSince: now}
-	c.maxAge = withJitter(limits.MaxAge)
+	c.maxAge, c.serverName = withJitter(limits.MaxAge), strings.Clone(serverName)
 	to := e.Remote
 	to.Priority, to.KeepAlive = true, true // many requests share the connection
 	if err := c.socket.Dial(t.Loop, to, c); err != nil {
@@ -239,7 +264,7 @@ func (c *clientH2) startPending() {
 
 // startTLS begins the TLS handshake with the backend.
 func (c *clientH2) startTLS() {
-	c.transport = c.endpoint.secure.start(c.thread, &c.socket, c, func(err error) {
+	c.transport = c.endpoint.secure.start(c.thread, &c.socket, c, c.serverName, func(err error) {
 		if err != nil {
 			c.failConnect(httpmsg.TLSError(err))
 			return

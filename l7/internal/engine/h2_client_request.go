@@ -50,7 +50,7 @@ func (r *RequestH2) enqueue() {
 
 // reassign moves a waiting request to another connection.
 func (r *RequestH2) reassign() {
-	to, err := r.C.thread.connectionH2(r.C.endpoint, r.C.limits)
+	to, err := r.C.thread.connectionH2(r.C.endpoint, r.C.limits, r.C.serverName)
 	switch {
 	case err != nil:
 		r.awaitsConn = false

@@ -17,11 +17,11 @@ import (
 // next backend.
 
 // dialSoloH2 opens a connection to e for one request.
-func (t *Thread) dialSoloH2(e *Endpoint, limits *config.PoolLimits) (*clientH2, *l7.Error) {
-	if e.atLimit(limits) {
+func (t *Thread) dialSoloH2(e *Endpoint, limits *config.PoolLimits, serverName string) (*clientH2, *l7.Error) {
+	if t.evictH2(e, limits, serverName); e.atLimit(limits) {
 		return nil, ErrorFull()
 	}
-	c, err := t.dialH2(e, limits, t.groupH2(e))
+	c, err := t.dialH2(e, limits, serverName)
 	if err != nil {
 		return nil, httpmsg.DialError(err)
 	}

@@ -44,7 +44,7 @@ func (m *idleModel) close() {
 func (m *idleModel) begin(thread int) (opened bool) {
 	th, e := m.engine.Threads[thread], m.backend.Endpoint
 	m.backend.Load.Active.Add(1)
-	c := e.takeIdle(th, &m.backend.Pool.Config.Connections, proxiedClient{})
+	c := e.takeIdle(th, &m.backend.Pool.Config.Connections, connectionScope{})
 	if opened = c == nil; opened {
 		fds, err := unix.Socketpair(unix.AF_UNIX, unix.SOCK_STREAM|unix.SOCK_NONBLOCK|unix.SOCK_CLOEXEC, 0)
 		if err != nil {

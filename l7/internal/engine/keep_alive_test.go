@@ -20,7 +20,7 @@ func TestAnnouncedIdleTimeoutsAreRespected(t *testing.T) {
 		if got := conn.expiry(); got != c.most {
 			t.Errorf("timeout=%d: expires after %v, want %v", c.announced, got, c.most)
 		}
-		if taken := conn.isUsable(proxiedClient{}, c.most+time.Millisecond); taken != (c.most == time.Minute) {
+		if taken := conn.isUsable(connectionScope{}, c.most+time.Millisecond); taken != (c.most == time.Minute) {
 			t.Errorf("timeout=%d: taken after %v: %v", c.announced, c.most, taken)
 		}
 	}

@@ -77,7 +77,7 @@ func (en *Engine) buildPool(c *config.Pool, index int, r *certs.Files) (*Pool, e
 	key := endpointKey{Protocol: c.Protocol, noTLS: c.TLS == nil, sendsProxyHeader: c.ProxyProtocol != "", bind: c.Bind}
 	key.proxyHeaderV1 = c.ProxyProtocol == "v1"
 	if c.TLS != nil {
-		key.tls, key.secrets = *c.TLS, r.ClientDigest(c.TLS)
+		key.tls, key.secrets, key.namedByHost = *c.TLS, r.ClientDigest(c.TLS), c.TLS.NamedByHost()
 	}
 	pool.secrets = key.secrets
 	if v := en.View.Load(); v != nil && index < len(v.Pools) {

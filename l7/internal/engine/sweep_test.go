@@ -113,7 +113,7 @@ func TestTheNewestIdleConnectionIsUsedFirst(t *testing.T) {
 		e.AddIdle(c, limits)
 	}
 	for i := 2; i >= 0; i-- {
-		if got := e.takeIdle(th, limits, proxiedClient{}); got != all[i] {
+		if got := e.takeIdle(th, limits, connectionScope{}); got != all[i] {
 			t.Fatalf("%d was not the next", i)
 		}
 	}
@@ -126,7 +126,7 @@ func TestTheNewestIdleConnectionIsUsedFirst(t *testing.T) {
 	if !all[0].Conn.Closed() || !all[1].Conn.Closed() || all[2].Conn.Closed() || e.Idle.Load() != 1 || e.Open.Load() != 1 {
 		t.Errorf("closed: %v %v %v, %d idle", all[0].Conn.Closed(), all[1].Conn.Closed(), all[2].Conn.Closed(), e.Idle.Load())
 	}
-	if e.takeIdle(th, limits, proxiedClient{source: netip.MustParseAddrPort("192.0.2.1:1")}) != nil {
+	if e.takeIdle(th, limits, connectionScope{source: netip.MustParseAddrPort("192.0.2.1:1")}) != nil {
 		t.Error("a connection that is another client's was given away")
 	}
 	limits.Idle = 1

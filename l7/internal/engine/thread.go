@@ -140,7 +140,7 @@ func (t *Thread) connect(x *Exchange, b *Backend, newConnection bool) (Upstream,
 	}
 	newConnection = newConnection || httpmsg.HasConnectionCredentials(x.Session.Request.Header) // the backend may close a used one during the authentication
 	for !newConnection {
-		c := e.takeIdle(t, &b.Pool.Config.Connections, e.proxiedClient(x.Session.Request))
+		c := e.takeIdle(t, &b.Pool.Config.Connections, e.scopeOf(x.Session.Request))
 		if c == nil {
 			break
 		}

@@ -110,7 +110,7 @@ func (x *Exchange) boundBackend() *Backend {
 // takeBound attaches the client's own connection to b, and returns it, or nil if it has no usable one.
 func (x *Exchange) takeBound(b *Backend) *ClientH1 {
 	c := x.boundTo(b.Pool)
-	if c == nil || c.Endpoint != b.Endpoint {
+	if c == nil || c.Endpoint != b.Endpoint || c.scope.serverName != b.Endpoint.serverNameOf(x.Session.Request) {
 		return nil
 	}
 	if !c.surelyOpen(x.Thread.Loop.Now()) || c.Endpoint.isStale(c.OpenedAt) || c.Transport == &c.Conn && !IsSilent(c.Conn.FD()) {

@@ -14,6 +14,7 @@ import (
 
 	"github.com/cirque-lb/lb/config"
 	"github.com/cirque-lb/lb/l7"
+	"github.com/cirque-lb/lb/l7/h1"
 	"github.com/cirque-lb/lb/l7/internal/connpool"
 	"github.com/cirque-lb/lb/l7/internal/loop"
 	"github.com/cirque-lb/lb/l7/internal/tlsconn"
@@ -25,6 +26,7 @@ type endpointKey struct {
 	Protocol         config.PoolProtocol
 	sendsProxyHeader bool // connections begin with a PROXY header
 	proxyHeaderV1    bool // of version 1
+	namedByHost      bool // the server name of TLS is the host of the request
 	noTLS            bool
 	Address          string
 	ipv6             netip.Addr // see config.Backend
@@ -89,22 +91,40 @@ func newEndpoint(key endpointKey, threads int) (*Endpoint, error) {
 	return e, nil
 }
 
-// proxiedClient has the addresses in the PROXY header of a connection. Such a connection
-// serves only requests of that client. Zero: there is no header.
-type proxiedClient struct{ source, destination netip.AddrPort }
+// connectionScope has what a connection sends only once, at its start. It serves only requests with the same values.
+// Zero: it serves all.
+type connectionScope struct {
+	source, destination netip.AddrPort // of the PROXY header
+	serverName          string         // of TLS, if that is the host of the request
+}
 
-// proxiedClient returns the addresses that a connection for this request must have.
-func (e *Endpoint) proxiedClient(r *l7.Request) proxiedClient {
-	if !e.Key.sendsProxyHeader {
-		return proxiedClient{}
+// isScoped reports whether connections have a scope, so that none can be opened without a request.
+func (e *Endpoint) isScoped() bool { return e.Key.sendsProxyHeader || e.Key.namedByHost }
+
+// scopeOf returns the scope that a connection for this request must have. It points into the request.
+func (e *Endpoint) scopeOf(r *l7.Request) (s connectionScope) {
+	if e.Key.sendsProxyHeader {
+		s.source, s.destination = r.Client, r.Local
 	}
-	return proxiedClient{r.Client, r.Local}
+	s.serverName = e.serverNameOf(r)
+	return s
+}
+
+// serverNameOf returns connectionScope.serverName.
+func (e *Endpoint) serverNameOf(r *l7.Request) string {
+	if !e.Key.namedByHost {
+		return ""
+	}
+	if a, ok := h1.ParseAuthority(r.HostOrLocal()); ok {
+		return a.Name
+	}
+	return "invalid" // RFC 6761, section 6.4; "" would match each connection
 }
 
 // AddIdle makes c available to all threads, or closes it if there are too many.
 func (e *Endpoint) AddIdle(c *ClientH1, limits *config.PoolLimits) {
-	if e.Key.sendsProxyHeader && e.Idle.Load() >= int64(limits.Idle) {
-		e.evict(c.Thread) // the client of the oldest one may be gone
+	if e.isScoped() && e.Idle.Load() >= int64(limits.Idle) {
+		e.evict(c.Thread) // the scope of the oldest one may get no further request
 	}
 	if e.Retired.Load() || e.isStale(c.OpenedAt) || c.Transport.Buffered() > 0 ||
 		!limits.DefaultPerBackend && e.yieldsPermit(c.Thread, limits) {
@@ -125,7 +145,7 @@ func (e *Endpoint) AddIdle(c *ClientH1, limits *config.PoolLimits) {
 
 // isRoomy reports whether e is so far from its limits that no decision needs the exact number of idle connections.
 func (e *Endpoint) isRoomy(limits *config.PoolLimits) bool {
-	return limits.DefaultPerBackend && !e.Key.sendsProxyHeader &&
+	return limits.DefaultPerBackend && !e.isScoped() &&
 		e.Open.Load()-e.LongLived.Load() <= int64(min(limits.Idle, limits.PerBackend)/2)
 }
 
@@ -160,9 +180,9 @@ func (e *Endpoint) evict(t *Thread) bool {
 
 // takeIdle returns an idle connection, which is then on the loop of t. It prefers the thread's own ones. It returns nil
 // only if no thread has a suitable one: a further connection might wait in the accept queue of a backend with few slots.
-func (e *Endpoint) takeIdle(t *Thread, limits *config.PoolLimits, client proxiedClient) *ClientH1 {
+func (e *Endpoint) takeIdle(t *Thread, limits *config.PoolLimits, scope connectionScope) *ClientH1 {
 	own, now := &e.IdleByThread[t.Index], t.Loop.Now()
-	usable := func(c *ClientH1) bool { return c.isUsable(client, now) }
+	usable := func(c *ClientH1) bool { return c.isUsable(scope, now) }
 	roomy := e.isRoomy(limits) // otherwise a kept permit would wake a waiter for which there is no connection
 	if c := own.Take(&e.Idle, roomy && limits.MinIdle == 0, usable); c != nil {
 		c.unwatch()
@@ -176,9 +196,9 @@ func (e *Endpoint) takeIdle(t *Thread, limits *config.PoolLimits, client proxied
 	return nil
 }
 
-// isUsable reports whether an idle connection can serve a request of this client now.
-func (c *ClientH1) isUsable(client proxiedClient, now time.Duration) bool {
-	return (client == proxiedClient{} || c.proxiedClient == client) && !(c.afterHEAD && now-c.idleSince < unexpectedBodyWait) &&
+// isUsable reports whether an idle connection can serve a request with this scope now.
+func (c *ClientH1) isUsable(scope connectionScope, now time.Duration) bool {
+	return (scope == connectionScope{} || c.scope == scope) && !(c.afterHEAD && now-c.idleSince < unexpectedBodyWait) &&
 		c.surelyOpen(now) && !c.Endpoint.idleTimeout.expiresSoon(now-c.idleSince) && !c.Endpoint.isStale(c.OpenedAt)
 }
 
@@ -203,7 +223,7 @@ func (e *Endpoint) steal(from int, t *Thread, roomy bool, usable func(*ClientH1)
 			continue
 		}
 		t.Counts.Takeovers.Add(1)
-		moved := &ClientH1{Thread: t, Endpoint: e, OpenedAt: c.OpenedAt, MaxAge: c.MaxAge, Limits: c.Limits, requestCount: c.requestCount, keepAliveTimeout: c.keepAliveTimeout, maxRequests: c.maxRequests, proxiedClient: c.proxiedClient}
+		moved := &ClientH1{Thread: t, Endpoint: e, OpenedAt: c.OpenedAt, MaxAge: c.MaxAge, Limits: c.Limits, requestCount: c.requestCount, keepAliveTimeout: c.keepAliveTimeout, maxRequests: c.maxRequests, scope: c.scope}
 		if err := moved.Conn.Init(t.Loop, fd, moved); err != nil {
 			e.connectionClosed(t)
 			return nil
@@ -288,10 +308,15 @@ func (t *Thread) freeDescriptor() bool {
 type clientTLS struct{ config *tls.Config }
 
 // start begins a handshake on a connected raw. done runs on the loop afterwards, with an
-// error if the backend selected another protocol.
-func (c *clientTLS) start(t *Thread, raw *loop.Conn, u loop.User, done func(err error)) *tlsconn.Conn {
+// error if the backend selected another protocol. serverName is that of the connection's scope.
+func (c *clientTLS) start(t *Thread, raw *loop.Conn, u loop.User, serverName string, done func(err error)) *tlsconn.Conn {
+	config := c.config
+	if serverName != "" {
+		config = config.Clone() // shares the cache of sessions, which is bounded and has the name as its key
+		config.ServerName = serverName
+	}
 	var secure *tlsconn.Conn
-	secure = t.dialTLS(raw, c.config, u, func(err error) {
+	secure = t.dialTLS(raw, config, u, func(err error) {
 		if err == nil {
 			err = c.checkProtocol(secure.Protocol())
 		}

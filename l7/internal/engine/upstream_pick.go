@@ -140,10 +140,10 @@ func (x *Exchange) HashKey(c *config.HashKey) (uint64, bool) {
 
 // probe tries to connect to an avoided backend. No request waits for the connection, so
 // that a backend that drops packets delays none. probe returns false if a request has to
-// try instead: connections to the backend serve a single client, or it accepts
+// try instead: connections to the backend serve a single client or host, or it accepts
 // connections but does not respond.
 func (t *Thread) probe(b *Backend, client picker) bool {
-	if _, isRequest := client.(*Exchange); !isRequest || b.Endpoint.Key.sendsProxyHeader || b.Endpoint.Reachability.isUnresponsive() {
+	if _, isRequest := client.(*Exchange); !isRequest || b.Endpoint.isScoped() || b.Endpoint.Reachability.isUnresponsive() {
 		return false
 	}
 	for range b.Endpoint.Reachability.prewarmFailures.Swap(0) {
@@ -153,7 +153,7 @@ func (t *Thread) probe(b *Backend, client picker) bool {
 	var err *l7.Error
 	switch {
 	case b.Endpoint.Key.Protocol != config.HTTP1:
-		_, err = t.connectionH2(b.Endpoint, limits)
+		_, err = t.connectionH2(b.Endpoint, limits, "")
 	case !b.Endpoint.atLimit(limits):
 		err = t.dialIdle(b.Endpoint, limits)
 	}
