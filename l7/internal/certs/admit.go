@@ -52,8 +52,7 @@ func (s *Server) validChains(peer *tlsconn.Peer) ([][]*x509.Certificate, error) 
 	if len(verified) == 0 {
 		return nil, errors.New("no CA has issued the client certificate")
 	}
-	now := time.Now()
-	options := x509.VerifyOptions{Roots: s.config.ClientCAs, CurrentTime: now, KeyUsages: []x509.ExtKeyUsage{x509.ExtKeyUsageClientAuth}}
+	now, options := time.Now(), s.verifyOptions()
 	isStale := func(chain []*x509.Certificate) bool {
 		toRoot, err := chain[len(chain)-1].Verify(options) // for a member of the pool, this is a look-up
 		return err != nil || len(toRoot[0]) > 1 || slices.ContainsFunc(chain, func(c *x509.Certificate) bool { return now.After(c.NotAfter) })
@@ -61,11 +60,21 @@ func (s *Server) validChains(peer *tlsconn.Peer) ([][]*x509.Certificate, error) 
 	if !slices.ContainsFunc(verified, isStale) {
 		return verified, nil
 	}
+	return s.verify(peer.Sent) // the chains may lack some of these, and have others from the earlier client_ca
+}
+
+// verify returns the chains for the certificates that a client has sent, as a handshake does.
+func (s *Server) verify(sent []*x509.Certificate) ([][]*x509.Certificate, error) {
+	options := s.verifyOptions()
 	options.Intermediates = x509.NewCertPool()
-	for _, c := range peer.Sent[1:] { // as in a handshake; the chains may lack some, and have others from the earlier client_ca
+	for _, c := range sent[1:] {
 		options.Intermediates.AddCert(c)
 	}
-	return peer.Sent[0].Verify(options)
+	return sent[0].Verify(options)
+}
+
+func (s *Server) verifyOptions() x509.VerifyOptions {
+	return x509.VerifyOptions{Roots: s.config.ClientCAs, KeyUsages: []x509.ExtKeyUsage{x509.ExtKeyUsageClientAuth}}
 }
 
 // AdmitsSame reports whether Admits has the same settings and file contents in both listeners. Either may be nil.
@@ -83,6 +92,7 @@ func (s *Server) verifyClients(c *config.ServerTLS, r *Files) (err error) {
 	}
 	// Unlike VerifyPeerCertificate, it also runs for resumed sessions.
 	s.config.VerifyConnection = func(state tls.ConnectionState) error { return s.Admits(tlsconn.SecurityOf(state)) }
+	s.config.WrapSession, s.config.UnwrapSession = s.wrapSession, s.unwrapSession
 	s.clientFiles = r.Digest(c.ClientCA, c.ClientCRL)
 	if s.config.ClientCAs, err = r.pool(c.ClientCA); err != nil || c.ClientCRL == "" {
 		return err

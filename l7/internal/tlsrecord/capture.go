@@ -35,16 +35,21 @@ type Capture struct {
 	peerHello []byte // the beginning of the peer's first message
 }
 
-// Server returns a copy of config for this connection. The keys of tickets protect its session tickets.
+// Server returns a copy of config for this connection. The keys of tickets protect its session tickets, unless config
+// wraps them itself.
 func (c *Capture) Server(config, tickets *tls.Config) *tls.Config {
+	wrap, unwrap := config.WrapSession, config.UnwrapSession
+	if wrap == nil {
+		wrap, unwrap = tickets.EncryptTicket, tickets.DecryptTicket
+	}
 	config = config.Clone()
 	config.KeyLogWriter = (*keyLog)(c)
 	config.WrapSession = func(state tls.ConnectionState, s *tls.SessionState) ([]byte, error) {
 		c.storeMaster(s)
-		return tickets.EncryptTicket(state, s)
+		return wrap(state, s)
 	}
 	config.UnwrapSession = func(ticket []byte, state tls.ConnectionState) (*tls.SessionState, error) {
-		s, err := tickets.DecryptTicket(ticket, state)
+		s, err := unwrap(ticket, state)
 		if s != nil && state.Version == tls.VersionTLS12 && !c.loadMaster(s) {
 			return nil, nil // after one full handshake, the client has a ticket with the secret
 		}
