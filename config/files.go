@@ -192,13 +192,20 @@ func checkPair(contents [][]byte) (at int, code, message string) {
 	if bytes.Equal(contents[0], contents[1]) && !bytes.Contains(contents[1], []byte("PRIVATE KEY-----")) {
 		return 1, CodeFileContent, "holds no private key: append it, or name its file by key (in a directory: NAME.key)"
 	}
+	if bytes.Contains(contents[0], trustedBlock) {
+		return 0, CodeFileContent, trustedProblem
+	}
 	_, err := tls.X509KeyPair(contents[0], contents[1])
 	if err == nil {
 		return 0, "", ""
 	}
 	text := strings.TrimPrefix(strings.TrimPrefix(err.Error(), "tls: "), "x509: ")
-	switch {
-	case strings.Contains(text, "does not match"):
+	switch mismatch := strings.Contains(text, "does not match"); {
+	case bytes.Contains(contents[1], []byte("BEGIN ENCRYPTED PRIVATE KEY")) || bytes.Contains(contents[1], []byte("Proc-Type: 4,ENCRYPTED")):
+		return 1, CodeFileContent, "holds an encrypted key, and lbd takes no passphrase: decrypt it with openssl pkey -in FILE -out NEW"
+	case mismatch && fitsLaterCertificate(contents[0], contents[1]):
+		return 0, CodeFileContent, "has its chain in the wrong order: put the certificate of the key first, and then its issuers"
+	case mismatch:
 		return 1, CodeFilePair, "is not the key of the certificate beside it"
 	case strings.Contains(text, "key input") || strings.Contains(text, "private key") && !strings.Contains(text, "certificate input"):
 		return 1, CodeFileContent, "holds no private key: " + text
@@ -206,15 +213,37 @@ func checkPair(contents [][]byte) (at int, code, message string) {
 	return 0, CodeFileContent, "holds no certificate: " + text
 }
 
+// maxChain bounds the certificates that fitsLaterCertificate tries.
+const maxChain = 10
+
+// fitsLaterCertificate reports whether a key belongs to another certificate of a chain than the first.
+func fitsLaterCertificate(chain, key []byte) bool {
+	for range maxChain {
+		_, chain = pem.Decode(chain)
+		if _, err := tls.X509KeyPair(chain, key); err == nil {
+			return true
+		}
+	}
+	return false
+}
+
+// trustedBlock begins a certificate with the trust settings of OpenSSL, which crypto/tls skips.
+var trustedBlock = []byte("-----BEGIN TRUSTED CERTIFICATE")
+
+const trustedProblem = "holds a TRUSTED CERTIFICATE, a format of OpenSSL: convert it with openssl x509 -in FILE -out NEW"
+
 // checkCAs checks that a file has certificates.
 func checkCAs(contents [][]byte) (at int, code, message string) {
 	if err := wholePEM(contents[0]); err != nil {
 		return 0, CodeFileContent, fmt.Sprintf("holds no certificate: %v", err)
 	}
-	if !x509.NewCertPool().AppendCertsFromPEM(contents[0]) {
-		return 0, CodeFileContent, "holds no certificate"
+	switch {
+	case x509.NewCertPool().AppendCertsFromPEM(contents[0]):
+		return 0, "", ""
+	case bytes.Contains(contents[0], trustedBlock):
+		return 0, CodeFileContent, trustedProblem
 	}
-	return 0, "", ""
+	return 0, CodeFileContent, "holds no certificate"
 }
 
 func checkListing(contents [][]byte) (at int, code, message string) {
@@ -235,21 +264,35 @@ func checkCRL(contents [][]byte) (at int, code, message string) {
 	return 0, "", ""
 }
 
-// wholePEM returns an error for truncated PEM. Parsers accept a file that is still being
-// written, and ignore its last block.
+// wholePEM returns an error for PEM of which parsers would skip a block: the last one of a file that is still being
+// written, or a damaged one. A chain would then lack its intermediate CA.
 func wholePEM(text []byte) error {
 	block, rest := pem.Decode(text)
+	switch {
+	case bytes.Contains(text, []byte("\ufeff-----BEGIN ")):
+		return errors.New("a byte order mark (BOM) precedes a PEM block; remove it")
+	case bytes.Contains(text, []byte("----------BEGIN ")):
+		return errors.New("two PEM blocks share a line; put a line break before -----BEGIN")
+	case block == nil && bytes.Contains(text, []byte("B\x00E\x00G\x00I\x00N\x00")):
+		return errors.New("it is in UTF-16; save it as ASCII")
+	case block == nil && len(text) > 1 && text[0] == 0x30 && text[1] >= 0x77: // an ASN.1 sequence, at least of a key's size
+		return errors.New("it is in DER or PKCS #12; convert it to PEM with openssl")
+	}
 	if block == nil {
 		if bytes.Contains(text, []byte("-----BEGIN ")) {
 			return errors.New("a PEM block in it is not whole")
 		}
 		return errors.New("there is no PEM in it")
 	}
-	for block != nil {
+	blocks := 0
+	for ; block != nil; blocks++ {
 		block, rest = pem.Decode(rest)
 	}
 	if bytes.Contains(rest, []byte("-----BEGIN ")) {
 		return errors.New("its last PEM block is not whole")
+	}
+	if begun := bytes.Count(text, []byte("\n-----BEGIN ")); begun > blocks || begun == blocks && bytes.HasPrefix(text, []byte("-----BEGIN ")) {
+		return errors.New("a PEM block in it is not whole")
 	}
 	return nil
 }

@@ -261,3 +261,26 @@ func TestTheKeyFileIsCheckedWithItsPlace(t *testing.T) {
 		}
 	}
 }
+
+func TestErrorsAboutPEMFilesNameTheCause(t *testing.T) {
+	c, k := newPair("a")
+	other, _ := newPair("issuer")
+	cert, key, issuer := string(c), string(k), string(other)
+	for _, test := range []struct{ cert, key, want string }{
+		{"\ufeff# a comment\n" + cert + "# -----BEGIN CERTIFICATE-----\n" + issuer, key, ""},
+		{"\ufeff" + cert + issuer, key, "byte order mark"},
+		{cert + "\ufeff" + issuer + issuer, key, "byte order mark"},
+		{strings.TrimSpace(cert) + issuer, key, "share a line"},
+		{cert + issuer[:200] + "\n" + issuer, key, "not whole"},
+		{strings.Join(strings.Split(cert, ""), "\x00"), key, "UTF-16"},
+		{string(certtest.New("ca").Certificate.Raw), key, "DER"},
+		{strings.ReplaceAll(cert, "CERTIFICATE", "TRUSTED CERTIFICATE"), key, "TRUSTED"},
+		{cert, "-----BEGIN ENCRYPTED PRIVATE KEY-----\nAAAA\n-----END ENCRYPTED PRIVATE KEY-----\n", "encrypted"},
+		{issuer + cert, key, "wrong order"},
+		{issuer + issuer, key, "is not the key"},
+	} {
+		if _, _, got := checkPair([][]byte{[]byte(test.cert), []byte(test.key)}); !strings.Contains(got, test.want) || test.want == "" && got != "" {
+			t.Errorf("got %q, want %q", got, test.want)
+		}
+	}
+}

@@ -53,6 +53,8 @@ var elsewhere = []string{
 	"file %q was not read",                                   // a fault of lbd: the supervisor sends what Config.Files lists
 	"the document has more than %d words and marks",          // TestLargeDocumentsEndSoon: half a million lines
 	"%s holds no valid keys: %v",                             // of cluster.key_file: TestTheKeyFileIsCheckedWithItsPlace
+	"holds an encrypted key",                                 // TestErrorsAboutPEMFilesNameTheCause
+	"has its chain in the wrong order",                       // the same
 	"cannot include %s: %s",                                  // TestErrorsNameTheIncludedFile
 	"all files together have more than %d routes",            // the same
 	"backend %q has a host name, which a source cannot list", // TestAFileOfBackendsReadsAsAPoolDoes
