@@ -5,7 +5,6 @@ import (
 	"fmt"
 	"io/fs"
 	"os"
-	"slices"
 	"strings"
 
 	"github.com/cilium/ebpf"
@@ -152,32 +151,16 @@ func (a *attacher) refresh(iface netlink.Link) error {
 	return err
 }
 
-// replace updates a link to the program, unless it runs an equal one.
+// replace updates a link to the program in one step, unless it runs that program.
 func replace(l link.Link, old ebpf.ProgramID, program *ebpf.Program) error {
-	if p, err := ebpf.NewProgramFromID(old); err == nil {
-		defer p.Close()
-		if same(p, program) {
-			return nil
-		}
+	info, err := program.Info()
+	if err != nil {
+		return err
+	}
+	if id, _ := info.ID(); id == old {
+		return nil
 	}
 	return l.Update(program)
-}
-
-// same reports whether both programs have the same name, instructions (the kernel's digest) and maps.
-func same(a, b *ebpf.Program) bool {
-	x, err := a.Info()
-	if err != nil {
-		return false
-	}
-	y, err := b.Info()
-	if err != nil || x.Tag != y.Tag || x.Name != y.Name {
-		return false
-	}
-	maps, _ := x.MapIDs()
-	others, _ := y.MapIDs()
-	slices.Sort(maps)
-	slices.Sort(others)
-	return slices.Equal(maps, others)
 }
 
 func (a *attacher) attach(iface netlink.Link, mode lb.FastpathMode, k *kernel) (lb.FastpathMode, string) {

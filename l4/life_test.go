@@ -27,7 +27,7 @@ func TestTheNextDaemonAdoptsPinnedState(t *testing.T) {
 	s.arriveAt(a)
 	s.steer(s.only(b), s.only(a))
 	c := s.dial(vip4)
-	boot, program := a.datapath.Boot(), attached(a)
+	boot := a.datapath.Boot()
 
 	s.check(a.datapath.Close())
 	c.echo() // no daemon runs, and packets are still steered
