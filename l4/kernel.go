@@ -16,6 +16,7 @@ import (
 // kernel holds the open maps and programs of a datapath.
 type kernel struct {
 	bpf.Objects
+	pins     pins
 	rows     words // of the map rows, shared with the programs
 	node     words
 	peers    words

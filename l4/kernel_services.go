@@ -54,11 +54,8 @@ func (k *kernel) readServices(t *tables) error {
 		if err := k.Services.Lookup(n, &s); err != nil {
 			return fmt.Errorf("read service %d of %s: %w", n, k.Services, err)
 		}
-		var ring ebpf.MapID
-		if err := k.Objects.Rings.Lookup(n, &ring); err == nil {
-			if t.rings[n], err = k.adoptRing(n, ring); err != nil {
-				return err
-			}
+		if err := k.adoptRing(n, t); err != nil {
+			return fmt.Errorf("read the ring of service %d: %w", n, err)
 		}
 		if s.Forward != 0 {
 			s.Flags &^= derivedServiceFlags
@@ -68,19 +65,20 @@ func (k *kernel) readServices(t *tables) error {
 	return readMap(k.Hosts, t.hosts)
 }
 
-func (k *kernel) adoptRing(n uint32, id ebpf.MapID) ([]uint64, error) {
-	m, err := ebpf.NewMapFromID(id)
-	if err != nil {
-		return nil, fmt.Errorf("open the ring of service %d: %w", n, err)
+func (k *kernel) adoptRing(n uint32, t *tables) error {
+	m, err := k.pins.openInner(k.Objects.Rings, n)
+	if m == nil {
+		return err
 	}
 	if err := k.holdRing(n, m); err != nil {
-		return nil, err
+		return err
 	}
 	ring := make([]uint64, bpf.Rows)
 	for place := range ring {
 		ring[place] = k.rings[n].load(place) &^ placeMark
 	}
-	return ring, nil
+	t.rings[n] = ring
+	return nil
 }
 
 func (k *kernel) holdRing(n uint32, m *ebpf.Map) error {
@@ -137,7 +135,7 @@ func (k *kernel) makeRing(n uint32, places []uint64) error {
 	for place, v := range places {
 		k.rings[n].store(place, v)
 	}
-	if err := k.Objects.Rings.Put(n, m); err != nil {
+	if err := k.pins.putInner(k.Objects.Rings, n, m); err != nil {
 		k.rings[n].unmap()
 		m.Close()
 		delete(k.rings, n)
@@ -151,7 +149,7 @@ func (k *kernel) dropRing(n uint32) error {
 	if r == nil {
 		return nil
 	}
-	if err := k.Objects.Rings.Delete(n); err != nil && !errors.Is(err, ebpf.ErrKeyNotExist) {
+	if err := k.pins.putInner(k.Objects.Rings, n, nil); err != nil {
 		return err
 	}
 	delete(k.rings, n)

@@ -25,10 +25,7 @@ func (d *Datapath) applyListed(networks []netip.Prefix) error {
 
 func (k *kernel) putListed(networks []netip.Prefix) error {
 	if len(networks) == 0 {
-		if k.Listed.Lookup(uint32(0), new(ebpf.MapID)) != nil { // a deletion waits for all CPUs
-			return nil
-		}
-		return k.Listed.Delete(uint32(0))
+		return k.pins.putInner(k.Listed, 0, nil)
 	}
 	m, err := ebpf.NewMap(&ebpf.MapSpec{Name: "list", Type: ebpf.Array, KeySize: 4, ValueSize: 8 * bpf.ListedWords,
 		MaxEntries: bpf.ListedEntries(len(networks)), Flags: unix.BPF_F_MMAPABLE | unix.BPF_F_INNER_MAP})
@@ -42,5 +39,5 @@ func (k *kernel) putListed(networks []netip.Prefix) error {
 	}
 	defer memory.unmap()
 	bpf.WriteListed(memory.word, networks)
-	return k.Listed.Put(uint32(0), m)
+	return k.pins.putInner(k.Listed, 0, m)
 }

@@ -157,7 +157,13 @@ func (m *migration) copy(k *kernel, which func(name string) bool) error {
 		if from == nil || !which(name) || from.Type() != to.Type() || from.KeySize() != to.KeySize() || from.ValueSize() != to.ValueSize() {
 			continue
 		}
-		if err := copyMap(from, to); err != nil {
+		var err error
+		if from.Type() == ebpf.ArrayOfMaps {
+			err = m.copyInner(from, to, k.pins)
+		} else {
+			err = copyMap(from, to)
+		}
+		if err != nil {
 			errs = append(errs, fmt.Errorf("copy the map %s: %w", name, err))
 		}
 	}
@@ -168,8 +174,6 @@ func copyMap(from, to *ebpf.Map) error {
 	switch {
 	case from.Flags()&unix.BPF_F_MMAPABLE != 0 && to.Flags()&unix.BPF_F_MMAPABLE != 0:
 		return copyWords(from, to)
-	case from.Type() == ebpf.ArrayOfMaps:
-		return copyInner(from, to)
 	case from.Type() == ebpf.PerCPUArray:
 		return copyCounts(from, to)
 	}
@@ -202,18 +206,12 @@ func copyWords(from, to *ebpf.Map) error {
 }
 
 // copyInner puts the same inner maps into both maps.
-func copyInner(from, to *ebpf.Map) error {
+func (m *migration) copyInner(from, to *ebpf.Map, own pins) error {
 	for i := range min(from.MaxEntries(), to.MaxEntries()) {
-		var id ebpf.MapID
-		if from.Lookup(i, &id) != nil {
-			continue
+		inner, err := m.from.openInner(from, i)
+		if inner != nil {
+			err = errors.Join(own.putInner(to, i, inner), inner.Close())
 		}
-		inner, err := ebpf.NewMapFromID(id)
-		if err != nil {
-			return err
-		}
-		err = to.Put(i, inner)
-		inner.Close()
 		if err != nil {
 			return err
 		}

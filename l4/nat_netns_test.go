@@ -222,7 +222,6 @@ func TestNATFlowsKeepTheirBackendUntilItIsDown(t *testing.T) {
 
 // Widen changes the layout for the whole process, so this test does not run in parallel.
 func TestNATFlowsOutliveRestartsAndOtherLayouts(t *testing.T) {
-	testenv.NeedThorough(t, "TestAnotherLayoutTakesOverUnderTraffic")
 	s := newNATSite(t, 1, 1500)
 	n := s.nodes[0]
 	flows := s.flows()
@@ -233,9 +232,10 @@ func TestNATFlowsOutliveRestartsAndOtherLayouts(t *testing.T) {
 	s.exchange(flows, 1000)
 	defer l4.Widen()()
 	n.restart()
+	n.restart()
 	s.exchange(append(flows, s.flows()...), 1000)
 	if got := n.natFilters(); got != 1 {
-		t.Errorf("%d filters after two restarts", got)
+		t.Errorf("%d filters after three restarts", got)
 	}
 	n.steering.Services = nil
 	n.apply()

@@ -75,8 +75,7 @@ func (t *flowTable) open(k *kernel, flows int) error {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	entries := 2 * uint32(cmp.Or(flows, defaultNATFlows))
-	var table *ebpf.Map
-	err := ignoring(ebpf.ErrKeyNotExist, k.NatTable.Lookup(uint32(0), &table))
+	table, err := k.pins.openInner(k.NatTable, 0)
 	if err == nil && (table == nil || table.MaxEntries() != entries) {
 		table, err = replaceFlowTable(k, table, entries)
 	}
@@ -100,7 +99,7 @@ func replaceFlowTable(k *kernel, old *ebpf.Map, entries uint32) (*ebpf.Map, erro
 		})
 	}
 	if err == nil {
-		err = k.NatTable.Put(uint32(0), table)
+		err = k.pins.putInner(k.NatTable, 0, table)
 	}
 	if err != nil {
 		return nil, errors.Join(err, table.Close())

@@ -142,10 +142,25 @@ func setLinksDown() error {
 
 func (n *node) open() {
 	n.site.t.Helper()
-	n.site.check(n.ns.Do(func() (err error) {
+	n.site.check(n.asUnit(func() (err error) {
 		n.datapath, err = l4.Open(n.options)
 		return err
 	}))
+}
+
+// asUnit runs f in the node's namespace without CAP_SYS_ADMIN, as systemd runs lbd. The thread ends with f.
+func (n *node) asUnit(f func() error) error {
+	return n.ns.Do(func() error {
+		header, sets := unix.CapUserHeader{Version: unix.LINUX_CAPABILITY_VERSION_3}, [2]unix.CapUserData{}
+		if err := unix.Capget(&header, &sets[0]); err != nil {
+			return err
+		}
+		sets[0].Effective &^= 1 << unix.CAP_SYS_ADMIN
+		if err := unix.Capset(&header, &sets[0]); err != nil {
+			return err
+		}
+		return f()
+	})
 }
 
 // listen opens a listening socket per slot and VIP.
@@ -235,7 +250,7 @@ func (s *site) steer(sets ...[]steering.Member) {
 
 func (n *node) apply() {
 	n.site.t.Helper()
-	n.site.check(n.ns.Do(func() error { return n.datapath.Apply(n.steering) }))
+	n.site.check(n.asUnit(func() error { return n.datapath.Apply(n.steering) }))
 }
 
 // awaitWays waits until the MAC address of every peer is known. The kernel resolves it in

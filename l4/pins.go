@@ -107,7 +107,7 @@ func (p pins) load(o Options) (*kernel, bool, error) {
 	if err != nil {
 		return nil, false, err
 	}
-	k := new(kernel)
+	k := &kernel{pins: p}
 	if o.load == nil {
 		o.load = bpf.Load
 	}
@@ -121,6 +121,9 @@ func (p pins) load(o Options) (*kernel, bool, error) {
 	if err := errors.Join(k.mapMemory(), k.startClock()); err != nil {
 		k.close()
 		return nil, false, err
+	}
+	if len(pinned) > 0 {
+		k.removeUnusedInner()
 	}
 	return k, len(pinned) > 0, nil
 }
