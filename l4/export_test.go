@@ -1,6 +1,7 @@
 package l4
 
 import (
+	"errors"
 	"log/slog"
 	"slices"
 
@@ -134,4 +135,11 @@ func OwnerOf(d *Datapath, t steering.Tuple) string {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	return d.derived.members[d.derived.chains[rowOf(rowHash(d.steering, t))][0]].Name
+}
+
+// FailToLoad lets the verifier reject the programs.
+func FailToLoad(o *Options) {
+	o.load = func(*ebpf.CollectionSpec, ebpf.CollectionOptions) (bpf.Objects, error) {
+		return bpf.Objects{}, errors.New("rejected")
+	}
 }

@@ -39,10 +39,14 @@ import (
 	"github.com/cirque-lb/lb/internal/steering"
 )
 
+// ErrNoTakeover is the error of Open for Options.Replaces. The attached programs continue with the tables that they have.
+var ErrNoTakeover = errors.New("cannot take over the fast path")
+
 // Options configures a Datapath.
 type Options struct {
 	Mode       lb.FastpathMode // "": auto
 	Required   bool            // Open fails if an interface cannot have Mode
+	Replaces   bool            // Open fails if it cannot take over the programs that an earlier process has attached
 	Interfaces []string        // XDP attaches to them; none: sk_lookup only
 	Announce   []string        // the node may reply to ARP requests and neighbour solicitations on them, see ReplyFor
 	Pins       string          // a directory on bpffs; each layout of the maps has a directory below it
@@ -161,6 +165,9 @@ func (d *Datapath) open() (err error) {
 		return err
 	}
 	if why := d.load(); why != "" {
+		if d.options.Replaces && d.options.Mode != lb.FastpathOff && pinsIn(d.options.Pins).anyAttached() {
+			return fmt.Errorf("%w: %s", ErrNoTakeover, why)
+		}
 		d.disable(why)
 	} else {
 		d.keepingCarriers(d.attachAll)

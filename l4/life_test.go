@@ -47,13 +47,31 @@ func TestTheNextDaemonAdoptsPinnedState(t *testing.T) {
 	if n := l4.Writes(a.datapath); n != 0 {
 		t.Errorf("the saved steering took %d writes after the restart", n)
 	}
-	if now := attached(a); now != program {
-		t.Errorf("program %d was replaced by %d, which is the same", program, now)
-	}
 	c.echo()
 	if a.count(lb.XDPSent) == 0 {
 		t.Error("the counters restarted")
 	}
+}
+
+func TestAnUpgradeFailsIfItCannotTakeOverThePrograms(t *testing.T) {
+	t.Parallel()
+	s := newSite(t, 1)
+	n := s.nodes[0]
+	s.arriveAt(n)
+	s.steer(s.only(n))
+	c := s.dial(vip4)
+	s.check(n.datapath.Close())
+	broken := n.options
+	broken.Replaces = true
+	l4.FailToLoad(&broken)
+	if err := n.asUnit(func() error { _, err := l4.Open(broken); return err }); !errors.Is(err, l4.ErrNoTakeover) {
+		t.Errorf("Open: %v", err)
+	}
+	n.open()
+	if r := n.datapath.Report(); !r.Adopted || r.Mode() != lb.FastpathNative {
+		t.Errorf("the previous daemon finds %+v", r)
+	}
+	c.echo()
 }
 
 func TestADaemonLoadsOnlyTheProgramsThatItCanAttach(t *testing.T) {

@@ -56,6 +56,12 @@ func (p pins) links(kind string) map[string]string {
 	return found
 }
 
+// anyAttached reports whether a program of any layout is attached.
+func (p pins) anyAttached() bool {
+	links, _ := filepath.Glob(filepath.Join(p.base(), "v[0-9]*", "link_*"))
+	return len(links) > 0
+}
+
 // bpffsRoot is the standard mount point of bpffs.
 const bpffsRoot = "/sys/fs/bpf"
 

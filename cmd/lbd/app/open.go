@@ -113,9 +113,9 @@ func (d *daemon) open() error {
 	if err := d.listen(); err != nil {
 		return err
 	}
-	// The Report has missing features; Open returns an error only with fastpath.required.
+	// The Report has missing features; Open returns an error only with fastpath.required, or in an upgrade.
 	var pathless error
-	if d.datapath, pathless = d.openDatapath(); pathless != nil && c.Fastpath.Required {
+	if d.datapath, pathless = d.openDatapath(); pathless != nil && c.Fastpath.Required || errors.Is(pathless, l4.ErrNoTakeover) {
 		return codedError{exitMissing, pathless}
 	}
 	if d.datapath != nil && (c.Cluster != nil || len(c.Fastpath.Interfaces) > 0) { // only XDP programs read it
@@ -230,6 +230,7 @@ func (d *daemon) keyring() *handler.Keyring {
 func (d *daemon) openDatapath() (*datapath, error) {
 	o := pathOptions(d.config)
 	o.Log, o.Note = d.log, func(e lb.Event) { d.node.Note(e) }
+	o.Replaces = d.handover.revocable() // the previous binary returns, rather than leave its programs without updates
 	p, err := l4.Open(o)
 	if err != nil {
 		return nil, err
