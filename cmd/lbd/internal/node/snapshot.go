@@ -194,7 +194,7 @@ func clusterProblems(s *Snapshot) []api.Problem {
 	}
 	if seeds := otherSeeds(s.Config.Cluster); !met && len(seeds) > 0 {
 		all = append(all, api.Problem{Subject: "cluster", Text: "cannot reach any of " + strings.Join(seeds, ", "),
-			Do: "check that these nodes run, the network and cluster.key_file; lbd keeps trying"})
+			Do: "check that these nodes run and each has its own node.name, the network and cluster.key_file; lbd keeps trying"})
 	}
 	return all
 }
