@@ -61,15 +61,15 @@ func main() {
 }
 
 func (s *site) prove(ctx context.Context) (err error) {
-	s.ca, err = startCA(ctx, s.client, s.Dir)
-	defer s.ca.close()
+	s.ca, err = lan.StartCA(ctx, s.client, s.Dir, vip, 90*24*time.Hour)
+	defer s.ca.Close()
 	if err != nil {
 		return err
 	}
 	if err := errors.Join(s.start(ctx), s.configure(ctx)); err != nil {
 		return err
 	}
-	clients := startLoad(s.client, s.vip, s.ca.roots)
+	clients := startLoad(s.client, s.vip, s.ca.Roots)
 	defer clients.close()
 	if err := rig.Until(ctx, startTime, clients.flows); err != nil {
 		return err

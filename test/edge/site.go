@@ -19,10 +19,13 @@ const (
 	startTime = 90 * time.Second   // until the nodes serve, on a busy machine as well
 )
 
+// names are the domains of the site. Both have the address of the VIP.
+var names = []string{"shop.example", "www.shop.example"}
+
 // site is a bridge with three nodes and a client.
 type site struct {
 	*lan.LAN
-	ca          *authority
+	ca          *lan.CA
 	client      *l4test.Namespace
 	nodes       []*node
 	router      *router // nil: the client is on the bridge
@@ -120,13 +123,13 @@ func (s *site) start(ctx context.Context) error {
 // certificate from the CA.
 func (s *site) configure(ctx context.Context) error {
 	text := fmt.Sprintf(`
-acme: { directory: "https://%s:14000/dir", ca: %s }
+acme: { directory: %q, ca: %s }
 listeners:
   web: { bind: "%[3]s:80" }
   tls: { bind: "%[3]s:443", protocol: https, tls: { certificates: [{ acme: [%[4]s] }] } }
 routes: [{ pool: origin }]
 pools: { origin: { backends: ["%[5]s"] } }
-`, caAddress, s.ca.file, s.vip, strings.Join(names, ", "), s.origin)
+`, s.ca.Directory, s.ca.File, s.vip, strings.Join(names, ", "), s.origin)
 	began := time.Now()
 	if err := s.Apply(text); err != nil {
 		return err

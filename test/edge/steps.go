@@ -106,7 +106,7 @@ func (s *site) get(domain string) (node, serial string, err error) {
 	}
 	defer plain.Close()
 	plain.SetDeadline(time.Now().Add(patience))
-	c := tls.Client(plain, &tls.Config{RootCAs: s.ca.roots, ServerName: domain})
+	c := tls.Client(plain, &tls.Config{RootCAs: s.ca.Roots, ServerName: domain})
 	if node, _, err = request(c, bufio.NewReader(c)); err != nil {
 		return "", "", err
 	}
@@ -114,7 +114,7 @@ func (s *site) get(domain string) (node, serial string, err error) {
 }
 
 func (s *site) checkOrders(want int) error {
-	if got := s.ca.orders(); got != want {
+	if got := s.ca.Orders(); got != want {
 		return fmt.Errorf("the CA got %d orders for %d certificates", got, want)
 	}
 	return nil
