@@ -3,7 +3,6 @@ package main
 import (
 	"errors"
 	"io"
-	"math/rand/v2"
 	"net"
 	"net/http"
 	"strconv"
@@ -44,6 +43,8 @@ func serveExchange(w http.ResponseWriter, r *http.Request) {
 		w.WriteHeader(http.StatusEarlyHints)
 	}
 	w.Header().Set("X-Id", r.PathValue("id"))
+	peer, _, _ := net.SplitHostPort(r.RemoteAddr)
+	w.Header().Set("X-Peer", peer)
 	switch manner {
 	case halves, trailer:
 		io.CopyN(w, body, int64(size/2))
@@ -71,32 +72,4 @@ func serveTunnel(w http.ResponseWriter, _ *http.Request) {
 func serveEcho(c net.Conn) {
 	defer c.Close()
 	io.Copy(c, c)
-}
-
-// runFaulty is a backend that serves for some seconds, and resets its connections. Then it refuses,
-// resets or ignores new ones for a while, and begins again. It returns if it cannot listen.
-func runFaulty(address string, random *rand.Rand) error {
-	for {
-		ln, err := net.Listen("tcp", address)
-		if err != nil {
-			return err
-		}
-		server := newBackend()
-		server.ConnState = func(c net.Conn, _ http.ConnState) { c.(*net.TCPConn).SetLinger(0) }
-		go server.Serve(ln)
-		time.Sleep(time.Duration(500+random.IntN(5000)) * time.Millisecond)
-		server.Close()
-
-		if ln, err = net.Listen("tcp", address); err != nil {
-			return err
-		}
-		switch random.IntN(3) {
-		case 0:
-			ln.Close()
-		case 1:
-			go rig.Accept(ln, func(c net.Conn) { c.(*net.TCPConn).SetLinger(0); c.Close() })
-		}
-		time.Sleep(time.Duration(100+random.IntN(2500)) * time.Millisecond)
-		ln.Close()
-	}
 }

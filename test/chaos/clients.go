@@ -5,6 +5,7 @@ import (
 	"bytes"
 	"context"
 	"crypto/tls"
+	"crypto/x509"
 	"errors"
 	"fmt"
 	"io"
@@ -30,7 +31,7 @@ type dialer struct {
 // connect opens a connection. It returns the line even after a failed handshake.
 func (d dialer) connect() (net.Conn, line, error) {
 	began := time.Now()
-	c, err := net.Dial("tcp", d.address)
+	c, err := (&net.Dialer{Timeout: patience, KeepAlive: -1}).Dial("tcp", d.address) // an idle client sends nothing
 	if err != nil {
 		return nil, line{}, err
 	}
@@ -47,9 +48,10 @@ func (d dialer) connect() (net.Conn, line, error) {
 	return opened, n, nil
 }
 
-func secured(protocol string) func(net.Conn) (net.Conn, error) {
+// secured begins TLS. Without roots it trusts each certificate.
+func secured(protocol string, roots *x509.CertPool) func(net.Conn) (net.Conn, error) {
 	return func(c net.Conn) (net.Conn, error) {
-		t := tls.Client(c, &tls.Config{InsecureSkipVerify: true, NextProtos: []string{protocol}})
+		t := tls.Client(c, &tls.Config{ServerName: domain, RootCAs: roots, InsecureSkipVerify: roots == nil, NextProtos: []string{protocol}})
 		return t, t.Handshake()
 	}
 }
@@ -57,7 +59,7 @@ func secured(protocol string) func(net.Conn) (net.Conn, error) {
 // upgraded makes a tunnel. The backend sends nothing before it has received bytes, so the
 // reader has no bytes left over.
 func upgraded(c net.Conn) (net.Conn, error) {
-	io.WriteString(c, "GET /tunnel HTTP/1.1\r\nHost: chaos\r\nConnection: upgrade\r\nUpgrade: websocket\r\n"+
+	io.WriteString(c, "GET /tunnel HTTP/1.1\r\nHost: "+domain+"\r\nConnection: upgrade\r\nUpgrade: websocket\r\n"+
 		"Sec-WebSocket-Version: 13\r\nSec-WebSocket-Key: dGhlIHNhbXBsZSBub25jZQ==\r\n\r\n")
 	res, err := http.ReadResponse(bufio.NewReader(c), nil)
 	if err == nil && res.StatusCode != 101 {
@@ -69,7 +71,7 @@ func upgraded(c net.Conn) (net.Conn, error) {
 func (l *load) clients(t *tally, n int, pace time.Duration, d dialer, say func(*talk) error) {
 	l.add(t, n)
 	for range n {
-		l.work.Go(func() {
+		l.client(func() {
 			for first := true; !l.over(min(pace, 300*time.Millisecond)); {
 				c, n, err := d.connect()
 				if err != nil {
@@ -188,7 +190,7 @@ func (l *load) http2(t *tally, conns, streams int, pace time.Duration, d dialer,
 		s := &shared{load: l, tally: t, dialer: d, once: once}
 		l.shared = append(l.shared, s)
 		for i := range streams {
-			l.work.Go(func() {
+			l.client(func() {
 				for n := i; !l.over(pace); n++ {
 					s.ask(n)
 				}
@@ -220,7 +222,7 @@ func (s *shared) get() (*http.ClientConn, line, error) {
 		if s.conn.Err() == nil && s.conn.Available() > 0 {
 			return s.conn, s.line, nil
 		}
-		if !s.load.excuses(s.line) {
+		if !s.load.excuses(s.tally, s.line, errLast) {
 			s.tally.closed.Add(1)
 		}
 		s.conn = nil

@@ -30,6 +30,9 @@ const (
 	hints   = "hints"   // after a 103
 )
 
+// domain is that of all requests, and the server name of rig.DialQUIC.
+const domain = "lab.example"
+
 var lastID atomic.Uint64
 
 // newExchange returns a GET. The ID after its own is that of an upload.
@@ -57,7 +60,7 @@ func usual(n int) exchange {
 func (x exchange) path() string { return fmt.Sprintf("/%s/%s/%d/%d", x.route, x.manner, x.id, x.size) }
 
 func (x exchange) request(ctx context.Context) *http.Request {
-	r, _ := http.NewRequestWithContext(ctx, "GET", "https://chaos"+x.path(), nil) // the URL is valid
+	r, _ := http.NewRequestWithContext(ctx, "GET", "https://"+domain+x.path(), nil) // the URL is valid
 	if x.upload > 0 {
 		r.Method, r.Body = "POST", io.NopCloser(&rig.Pattern{ID: x.id + 1, Size: x.upload})
 		r.Header.Set("X-Upload", strconv.Itoa(x.upload))

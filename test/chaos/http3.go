@@ -17,48 +17,58 @@ const moveEvery = 3 * time.Second
 func (l *load) http3(t *tally, clients int, pace time.Duration, to netip.AddrPort) {
 	l.add(t, clients)
 	for i := range clients {
-		l.work.Go(func() {
+		l.client(func() {
 			for first := true; !l.over(pace); first = false {
-				alive := time.Now()
+				last := success{began: time.Now()}
 				c, err := rig.DialQUIC(context.Background(), to, patience, i%2 == 0)
 				if err == nil {
 					if first {
 						t.here.Add(1)
 					}
-					alive, err = l.askH3(t, c, pace, alive)
+					err = l.askH3(t, c, pace, &last)
 					c.Close()
 				}
-				l.endedH3(t, alive, err)
+				l.endedH3(t, last, err)
 			}
 		})
 	}
 }
 
-// askH3 sends requests until the load or the connection ends. It returns the start of the last
-// exchange that succeeded; alive is that of the handshake.
-func (l *load) askH3(t *tally, c *rig.QUICConn, pace time.Duration, alive time.Time) (time.Time, error) {
-	move := alive.Add(around(moveEvery / 2))
+// success is the last successful exchange of a connection, or its handshake.
+type success struct {
+	began time.Time
+	node  string // its address, or "" before the first response
+}
+
+// askH3 sends requests until the load or the connection ends.
+func (l *load) askH3(t *tally, c *rig.QUICConn, pace time.Duration, last *success) error {
+	move := last.began.Add(around(moveEvery / 2))
 	for n := 0; !l.over(pace); n++ {
-		began := time.Now()
+		began, x := time.Now(), usual(n)
 		t.sent.Add(1)
-		if err := usual(n).roundTrip(c, patience); err != nil {
-			return alive, err
+		ctx, cancel := context.WithTimeout(context.Background(), patience)
+		res, err := c.RoundTrip(x.request(ctx))
+		err = x.check(res, err)
+		if cancel(); err != nil {
+			return err
 		}
-		if alive = began; began.After(move) {
+		if *last = (success{began, res.Header.Get("X-Peer")}); began.After(move) {
 			move = began.Add(moveEvery)
 			if err := c.Socket.Move(); err != nil {
-				return alive, err
+				return err
 			}
 		}
 	}
-	return alive, nil
+	return nil
 }
 
 // endedH3 counts the end of a connection. The kernel has no list of the QUIC connections of a
-// worker. So a connection may fail if a kill closely followed its last successful exchange.
-func (l *load) endedH3(t *tally, alive time.Time, err error) {
+// worker. So a connection may fail if a kill on its node closely followed its last successful exchange.
+func (l *load) endedH3(t *tally, last success, err error) {
 	l.mu.Lock()
-	killed := slices.ContainsFunc(l.kills, func(at time.Time) bool { return at.After(alive) && at.Sub(alive) < patience/4 })
+	killed := slices.ContainsFunc(l.kills, func(k kill) bool {
+		return k.at.After(last.began) && k.at.Sub(last.began) < patience/4 && (last.node == "" || last.node == k.node)
+	})
 	l.mu.Unlock()
 	switch {
 	case err == nil:
@@ -67,6 +77,6 @@ func (l *load) endedH3(t *tally, alive time.Time, err error) {
 	case killed && !errors.Is(err, rig.ErrWrong):
 		t.excused.Add(1)
 	default:
-		l.ended(t, line{opened: alive}, err)
+		l.ended(t, line{opened: last.began}, err)
 	}
 }

@@ -15,6 +15,7 @@ import (
 
 	"github.com/cirque-lb/lb/internal/testing/poll"
 	"github.com/cirque-lb/lb/internal/testing/rig"
+	"github.com/cirque-lb/lb/l4/l4test"
 )
 
 // load runs all clients. Each verifies its responses, and connects again when its connection
@@ -25,17 +26,26 @@ type load struct {
 	work   sync.WaitGroup
 	kinds  []*tally
 	shared []*shared
+	host   *l4test.Namespace // of the clients; nil: that of this process
 
-	mu     sync.Mutex // guards the fields below
-	kills  []time.Time
-	killed map[uint16]time.Time
+	mu      sync.Mutex // guards the fields below
+	kills   []kill
+	killed  map[uint16]time.Time // client ports, with the time at which their worker or node died
+	drained map[uint16]time.Time // client ports, with the last time at which a stopping node had them
+}
+
+// kill is the death of a worker, or of all workers of a node.
+type kill struct {
+	at   time.Time
+	node string // the address from which it connects to backends
 }
 
 // tally counts one kind of clients.
 type tally struct {
 	name                                 string
-	moves                                bool // an upgrade must not close its connections
-	mayFail                              bool // its requests may fail, but get no wrong response
+	moves                                bool        // an upgrade must not close its connections
+	endless                              bool        // its connections have no requests between which a stopping node could close them
+	explained                            func() bool // reports whether a request may fail now, though not get a wrong response; nil: never
 	clients                              int64
 	here                                 atomic.Int64 // connections that were made once
 	sent, failed, excused, wrong, closed atomic.Int64
@@ -50,7 +60,20 @@ var failures io.Writer = io.Discard
 // keptErrors is the number of errors per kind in the report.
 const keptErrors = 5
 
-func newLoad() *load { return &load{stop: make(chan struct{}), killed: map[uint16]time.Time{}} }
+func newLoad() *load {
+	return &load{stop: make(chan struct{}), killed: map[uint16]time.Time{}, drained: map[uint16]time.Time{}}
+}
+
+// client runs a client on the host of the load.
+func (l *load) client(run func()) {
+	l.work.Go(func() {
+		if l.host == nil {
+			run()
+		} else if err := l.host.Do(func() error { run(); return nil }); err != nil {
+			panic(err)
+		}
+	})
+}
 
 // shares of the rate.
 const (
@@ -63,12 +86,12 @@ func (l *load) start(at ports, p plan) {
 	}
 	web, tls, raw := address(at.web), address(at.tls), address(at.raw)
 	l.clients(tallyOf("keep-alive", true), p.plain, pace(p.plain, sharePlain), dialer{web, nil}, (*talk).ask)
-	l.clients(tallyOf("tls", true), p.tls, pace(p.tls, shareTLS), dialer{tls, secured("http/1.1")}, (*talk).ask)
+	l.clients(tallyOf("tls", true), p.tls, pace(p.tls, shareTLS), dialer{tls, secured("http/1.1", nil)}, (*talk).ask)
 	l.clients(tallyOf("websocket", true), p.tunnels, pace(p.tunnels, shareTunnel), dialer{web, upgraded}, (*talk).echo)
 	if at.raw > 0 {
 		l.clients(tallyOf("tcp", true), p.tcp, pace(p.tcp, shareTCP), dialer{raw, nil}, (*talk).echo)
 	}
-	l.http2(tallyOf("http2", true), p.h2, p.streams, pace(p.h2*p.streams, shareH2), dialer{tls, secured("h2")}, askH2)
+	l.http2(tallyOf("http2", true), p.h2, p.streams, pace(p.h2*p.streams, shareH2), dialer{tls, secured("h2", nil)}, askH2)
 	if at.quic > 0 {
 		l.http3(tallyOf("http3", false), p.h3, pace(p.h3, shareH3), netip.MustParseAddrPort(address(at.quic)))
 	}
@@ -96,12 +119,23 @@ func (l *load) await() error {
 }
 
 // took records the client ports of a worker that is about to be killed.
-func (l *load) took(held map[uint16]bool) {
+func (l *load) took(held map[uint16]bool) { l.tookAt("127.0.0.1", held) }
+
+func (l *load) tookAt(node string, held map[uint16]bool) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	l.kills = append(l.kills, time.Now())
+	l.kills = append(l.kills, kill{time.Now(), node})
 	for port := range held {
 		l.killed[port] = time.Now()
+	}
+}
+
+// drains records the client ports of a node that is stopping.
+func (l *load) drains(held map[uint16]bool) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	for port := range held {
+		l.drained[port] = time.Now()
 	}
 }
 
@@ -115,11 +149,13 @@ func lineOf(c net.Conn, opened time.Time) line {
 	return line{uint16(c.LocalAddr().(*net.TCPAddr).Port), opened}
 }
 
-func (l *load) excuses(n line) bool {
+// excuses reports whether the end of a connection follows from the end of its worker. A node that stops in order
+// must not fail a request.
+func (l *load) excuses(t *tally, n line, err error) bool {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	at, ok := l.killed[n.port]
-	return ok && n.opened.Before(at)
+	orderly := t.endless || errors.Is(err, errLast) || errors.Is(err, errLeft)
+	return n.opened.Before(l.killed[n.port]) || orderly && n.opened.Before(l.drained[n.port])
 }
 
 var (
@@ -131,7 +167,9 @@ var (
 // ended counts the end of a connection or request by its reason.
 func (l *load) ended(t *tally, n line, err error) {
 	switch {
-	case l.excuses(n):
+	case errors.Is(err, rig.ErrWrong):
+		t.wrong.Add(1)
+	case l.excuses(t, n, err), t.explained != nil && t.explained():
 		t.excused.Add(1)
 		return
 	case errors.Is(err, errLast):
@@ -142,13 +180,8 @@ func (l *load) ended(t *tally, n line, err error) {
 		if !t.moves {
 			return
 		}
-	case errors.Is(err, rig.ErrWrong):
-		t.wrong.Add(1)
 	default:
 		t.failed.Add(1)
-		if t.mayFail {
-			return
-		}
 	}
 	err = fmt.Errorf("%s: port %d, open for %v: %w", time.Now().Format("15:04:05.000"), n.port, time.Since(n.opened).Round(time.Millisecond), err)
 	fmt.Fprintln(failures, t.name, err)
@@ -198,15 +231,15 @@ func (l *load) sum() (s total) {
 // report prints the result, and returns whether only permitted failures occurred.
 func (l *load) report(w io.Writer, took time.Duration) bool {
 	ok := true
-	fmt.Fprintf(w, "\n%-12s %8s %9s %7s %6s %13s %14s  (%s)\n", "clients", "number", "sent", "failed", "wrong", "closed by it", "killed worker", took.Round(time.Second))
+	fmt.Fprintf(w, "\n%-16s %8s %9s %7s %6s %13s %14s  (%s)\n", "clients", "number", "sent", "failed", "wrong", "closed by it", "explained", took.Round(time.Second))
 	for _, t := range l.kinds {
-		fmt.Fprintf(w, "%-12s %8d %9d %7d %6d %13d %14d\n", t.name, t.clients, t.sent.Load(), t.failed.Load(), t.wrong.Load(), t.closed.Load(), t.excused.Load())
+		fmt.Fprintf(w, "%-16s %8d %9d %7d %6d %13d %14d\n", t.name, t.clients, t.sent.Load(), t.failed.Load(), t.wrong.Load(), t.closed.Load(), t.excused.Load())
 		for _, err := range t.first {
 			fmt.Fprintf(w, "  %v\n", err)
 		}
-		ok = ok && (t.mayFail || t.failed.Load() == 0) && t.wrong.Load() == 0 && (!t.moves || t.closed.Load() == 0)
+		ok = ok && t.failed.Load() == 0 && t.wrong.Load() == 0 && (!t.moves || t.closed.Load() == 0)
 	}
 	s := l.sum()
-	fmt.Fprintf(w, "requests sent %d, failed %d, wrong %d, connections closed %d, of killed workers %d\n", s.sent, s.failed, s.wrong, s.closed, s.excused)
+	fmt.Fprintf(w, "requests sent %d, failed %d, wrong %d, connections closed %d, explained %d\n", s.sent, s.failed, s.wrong, s.closed, s.excused)
 	return ok
 }

@@ -6,7 +6,7 @@
 // Only a connection that a killed worker held when it died may fail: the worker
 // is stopped, its sockets are read from /proc, then it is killed.
 //
-// With -soak, lbd serves slow and aborting clients and a faulty backend for a long time instead.
+// With -soak, three packaged nodes carry mixed traffic for two hours instead: see soak.go.
 //
 // Start at run. load.go counts the outcomes, clients.go and exchange.go have the clients, site.go
 // the events of lbd, and peers.go those of nginx and HAProxy.
@@ -63,8 +63,9 @@ func main() {
 	rate := flag.Float64("rate", 0, "requests per second, of all clients; 0: the plan's")
 	flag.IntVar(&most, "events", 1<<20, "stop after so many")
 	rush := flag.Bool("rush", false, "instead: 100 upgrades of lbd in a minute, at half of the most it can serve")
-	soak := flag.Bool("soak", false, "instead: a long load on lbd with faulty clients and backends, and a search for leaks")
-	duration := flag.Duration("duration", 20*time.Minute, "of the soak")
+	soak := flag.Bool("soak", false, "instead: three nodes for a long time; the arguments are two Debian packages of different versions")
+	duration := flag.Duration("duration", 2*time.Hour, "of the soak")
+	results := flag.String("results", "bin/soak", "directory for the samples, the plot and the logs of the soak")
 	flag.Parse()
 	if *logTo != "" {
 		f, err := os.OpenFile(*logTo, os.O_CREATE|os.O_TRUNC|os.O_APPEND|os.O_WRONLY, 0o644) // the proxy appends, too
@@ -81,14 +82,18 @@ func main() {
 	if *rate > 0 {
 		p.rate = *rate
 	}
-	ok, err := with(*peer, *lbd, *soak, func(s subject) (bool, error) {
-		if lbd, is := s.(*site); is && *rush {
-			return runRush(lbd)
-		} else if is && *soak {
-			return runSoak(lbd, *duration, *seed)
-		}
-		return run(s, p, *seed)
-	})
+	var ok bool
+	var err error
+	if *soak {
+		ok, err = runSoak(*lbd, flag.Args(), *duration, *seed, *results)
+	} else {
+		ok, err = with(*peer, *lbd, func(s subject) (bool, error) {
+			if lbd, is := s.(*site); is && *rush {
+				return runRush(lbd)
+			}
+			return run(s, p, *seed)
+		})
+	}
 	if err != nil {
 		fmt.Fprintln(os.Stderr, "chaos:", err)
 	}
@@ -101,11 +106,11 @@ func main() {
 var most int
 
 // with starts a subject for do.
-func with(name, lbd string, logged bool, do func(subject) (bool, error)) (ok bool, err error) {
+func with(name, lbd string, do func(subject) (bool, error)) (ok bool, err error) {
 	var s subject
 	switch name {
 	case "lbd":
-		s, err = newSite(lbd, logged)
+		s, err = newSite(lbd)
 	case "nginx", "haproxy":
 		s, err = newPeer(name)
 	default:

@@ -65,7 +65,7 @@ func (l *load) rush(at ports, rate float64) {
 	web, tls := address(at.web), address(at.tls)
 	l.clients(tallyOf("keep-alive", true), rushClients, pace, dialer{web, nil}, func(k *talk) error { return k.send(usual(0)) })
 	l.clients(tallyOf("close", false), rushClients, pace, dialer{web, nil}, (*talk).once)
-	l.http2(tallyOf("http2", true), rushConns, rushClients/rushConns, pace, dialer{tls, secured("h2")},
+	l.http2(tallyOf("http2", true), rushConns, rushClients/rushConns, pace, dialer{tls, secured("h2", nil)},
 		func(c *http.ClientConn, _ int) error { return askH2(c, 0) })
 }
 

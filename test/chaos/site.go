@@ -49,7 +49,7 @@ func newPlace() (*place, error) {
 			return nil, err
 		}
 	}
-	return p, certtest.SelfSigned(24*time.Hour, "chaos").Write(dir, "cert")
+	return p, certtest.SelfSigned(24*time.Hour, domain).Write(dir, "cert")
 }
 
 func (p *place) ports() ports { return p.at }
@@ -93,9 +93,6 @@ func (p *place) processes() (pids []int) {
 type site struct {
 	*place
 	node *rig.Node
-
-	accessLog     string // path, or off
-	routes, pools string // further lines of the configuration
 }
 
 // kind is a defect of a program. If served is set, the defect shows only after the program has
@@ -113,19 +110,16 @@ var broken = []kind{
 	{"dies while it takes over", `[ "$1" = run ] && kill -9 $$`, true},
 }
 
-func newSite(lbd string, logged bool) (*site, error) {
+func newSite(lbd string) (*site, error) {
 	p, err := newPlace()
 	if err != nil {
 		return nil, err
 	}
 	p.at.quic = p.at.tls
-	s := &site{place: p, node: rig.NewNode(filepath.Join(p.dir, "lbd"), p.dir), accessLog: "off"}
+	s := &site{place: p, node: rig.NewNode(filepath.Join(p.dir, "lbd"), p.dir)}
 	s.node.Log = p.log
 	if err := rig.Install(s.node.Binary, lbd); err != nil {
 		return nil, err
-	}
-	if logged {
-		s.accessLog = filepath.Join(p.dir, "access.log")
 	}
 	return s, s.configure(0)
 }
@@ -163,7 +157,7 @@ func (s *site) configure(n int) error {
 node: { name: chaos, run_dir: %[1]s/run, data_dir: %[1]s/data }
 workers: { processes: 2, threads: 2 }
 fastpath: { mode: "off" }
-log: { access: %[8]q }
+log: { access: "off" }
 drain: { timeout: 30s }
 listeners:
   web: { bind: "127.0.0.1:%[2]d" }
@@ -171,12 +165,12 @@ listeners:
   raw: { bind: "127.0.0.1:%[4]d", protocol: tcp, pool: echo }
 routes:
   - match: { path: /generation-%[5]d }
-    respond: { status: 410 }%[9]s
+    respond: { status: 410 }
   - pool: app
 pools:
   echo: { backends: [%[7]q] }
-  app: { backends: [%[6]q], connections: { per_backend: 100000 } }%[10]s
-`, s.dir, s.at.web, s.at.tls, s.at.raw, n, s.backend.Addr, s.echo.Addr, s.accessLog, s.routes, s.pools)
+  app: { backends: [%[6]q], connections: { per_backend: 100000 } }
+`, s.dir, s.at.web, s.at.tls, s.at.raw, n, s.backend.Addr, s.echo.Addr)
 	return s.node.Configure(text)
 }
 

@@ -1,215 +1,222 @@
 package main
 
 import (
-	"cmp"
+	"bytes"
+	"context"
 	"errors"
 	"fmt"
-	"io"
 	"math/rand/v2"
-	"net"
-	"net/http"
 	"os"
+	"path/filepath"
+	"sync"
+	"sync/atomic"
 	"time"
 
+	"github.com/cirque-lb/lb/internal/testing/lan"
 	"github.com/cirque-lb/lb/internal/testing/rig"
 )
 
-// A soak is a long load of ordinary, slow and aborting clients, with a faulty backend and reloads.
-// Only requests for that backend may fail, no response may be wrong, and no truncated one may look
-// whole. Before and after the load, memory, descriptors and goroutines must be equal.
-const (
-	sampleEvery = time.Minute
-	reloadEvery = 45 * time.Second
-	soakPace    = 35 * time.Millisecond
-)
+// A soak runs three packaged nodes with default settings under verified load. Each quarter of it has the same events,
+// so that the resources of the last quarter can be compared with those of the second. One node is never restarted, so
+// that its leaks add up and its timers expire. The second one is upgraded, and the third one also reboots.
+//
+// The events explain only these failures: the connections that a node had when it lost power; the tunnels and NAT flows
+// that it had when it stopped; datagrams around both times; and requests for a pool while one of its backends is sick.
+type soak struct {
+	*soakSite
+	load     *load
+	random   *rand.Rand
+	packages [2]string
+	versions map[*node]int // index into packages
 
-const soakRoutes = `
-  - { match: { path: /calm/ }, pool: calm, filters: [ headers: { response: { set: { x-edge: "1" } } } ] }
-  - { match: { path: /calm-h2/ }, pool: calm-h2 }
-  - { match: { path: /faulty/ }, pool: faulty, timeout: { request: 3s, idle: 3s } }
-  - { match: { path: /faulty-h2/ }, pool: faulty-h2, timeout: { request: 3s, idle: 3s } }`
+	sick       atomic.Bool // a backend is sick, or a request that it got may still wait
+	nodeEnds   atomic.Bool // a node stops or has just lost power
+	translated sync.Map    // the address of the node of each NAT flow, by client port
+}
 
-const soakPools = `
-  calm: { backends: [%[1]q, %[2]q], balance: least_request, connections: { idle_timeout: 2s, max_age: 10s } }
-  calm-h2: { backends: [%[1]q, %[2]q], protocol: http2, connections: { idle_timeout: 2s, max_age: 10s } }
-  faulty:
-    backends: [%[1]q, %[3]q]
-    connections: { idle_timeout: 2s, connect_timeout: 500ms }
-    check: { http: /healthz, interval: 250ms, timeout: 250ms, rise: 1, fall: 2 }
-    outlier: { consecutive_5xx: 5, eject: 1s, max_ejected: 50%% }
-  faulty-h2:
-    backends: [%[2]q, %[3]q]
-    protocol: http2
-    connections: { idle_timeout: 2s, connect_timeout: 500ms }
-    check: { tcp: true, interval: 250ms, timeout: 250ms, rise: 1, fall: 2 }`
+const quarters = 4
 
-// runSoak reports whether only permitted failures occurred, and nothing leaked.
-func runSoak(s *site, length time.Duration, seed uint64) (bool, error) {
-	fmt.Printf("seed %d\n", seed)
-	second, err := rig.HTTPOrigin(newBackend())
-	if err != nil {
+// runSoak reports whether only explained failures occurred, and no resource grew.
+func runSoak(lbd string, packages []string, length time.Duration, seed uint64, results string) (ok bool, err error) {
+	if len(packages) != 2 || os.Geteuid() != 0 {
+		return false, errors.New("the soak needs root and two packages: run make e2e SUITE=soak")
+	}
+	if err := os.MkdirAll(results, 0o755); err != nil {
 		return false, err
 	}
-	defer second.Close()
-	faulty, broke := rig.FreeAddr(), make(chan error, 1)
-	go func() { broke <- runFaulty(faulty, rand.New(rand.NewPCG(seed, 0))) }() // ends with the process
-	s.routes, s.pools = soakRoutes, fmt.Sprintf(soakPools, s.backend.Addr, second.Addr, faulty)
+	fmt.Printf("seed %d\n", seed)
+	s := &soak{soakSite: new(soakSite), load: newLoad(), random: rand.New(rand.NewPCG(seed, 0)), packages: [2]string(packages), versions: map[*node]int{}}
+	end := sync.OnceValue(func() error { return s.close(results) })
+	rig.EndOnInterrupt(func() { end() })
+	defer func() { err = errors.Join(err, end()) }()
+	if err := s.start(lbd, packages[0], length/quarters); err != nil {
+		return false, err
+	}
+	s.load.host = s.visitor
+	s.startClients()
+	defer s.load.end()
+	if err := s.load.await(); err != nil {
+		return false, err
+	}
 
-	var rests [2]resources
-	ok := true
-	for i, length := range []time.Duration{min(length/4, time.Minute), length} { // the first load allocates all that stays
-		good, err := s.soakFor(length, broke)
-		if err != nil {
-			return false, err
-		}
-		if rests[i], err = s.rest(); err != nil {
-			return false, err
-		}
-		fmt.Printf("at rest: %v\n", rests[i])
-		ok = ok && good
+	began := time.Now()
+	stopSampling := s.sample(began, length/240)
+	err = s.follow(began, length)
+	samples := stopSampling()
+	s.load.end()
+	ok = s.load.report(os.Stdout, time.Since(began))
+	orders := s.ca.Orders()
+	fmt.Printf("the CA got %d orders\n", orders)
+	if orders < quarters || orders > 2*quarters+1 {
+		err = errors.Join(err, fmt.Errorf("the CA got %d orders in %d lifetimes of the certificate", orders, quarters))
 	}
-	if grown := rests[0].grown(rests[1]); grown != "" || !ok {
-		kept := s.dir + ".access.log"
-		return false, errors.Join(fmt.Errorf("the soak failed: %s; the access log is %s", cmp.Or(grown, "see the table"), kept),
-			os.Rename(s.accessLog, kept))
+	if err = errors.Join(err, samples.plot(results), samples.compare(os.Stdout, length/quarters)); err != nil || !ok {
+		return false, errors.Join(err, fmt.Errorf("the soak failed; the logs are in %s", results))
 	}
-	fmt.Printf("soak of %v: no wrong response, no failure with healthy backends, no leak\n", length)
+	fmt.Printf("held: %d exchanges in %v, no wrong byte, no failure that the schedule does not explain, no growth\n", s.load.sum().sent, length)
 	return true, nil
 }
 
-// soakFor runs the load with its reloads, and prints the resources at intervals.
-func (s *site) soakFor(length time.Duration, broke <-chan error) (ok bool, err error) {
-	if err := s.reload(0); err != nil {
-		return false, err
+// follow runs the events of each quarter in a random order, at even intervals.
+func (s *soak) follow(began time.Time, length time.Duration) error {
+	for quarter := range quarters {
+		events := s.events()
+		s.random.Shuffle(len(events), func(i, j int) { events[i], events[j] = events[j], events[i] })
+		for i, e := range events {
+			time.Sleep(time.Until(began.Add(length * time.Duration(quarter*len(events)+i) / time.Duration(quarters*len(events)))))
+			at := time.Now()
+			if err := errors.Join(e.do(), s.awaitNodes()); err != nil {
+				return fmt.Errorf("%s: %w", e.what, err)
+			}
+			fmt.Printf("%s %8v  %-34s %5.1f s  %+v\n", at.Format(time.TimeOnly), at.Sub(began).Round(time.Second), e.what, time.Since(at).Seconds(), s.load.sum())
+		}
 	}
-	l := newLoad()
-	l.soak(s.ports())
-	defer l.end()
-	began, end, sample, reload := time.Now(), time.After(length), time.Tick(sampleEvery), time.Tick(reloadEvery)
-	for err == nil {
+	time.Sleep(time.Until(began.Add(length)))
+	return nil
+}
+
+func (s *soak) events() []event {
+	upgraded, rebooted := s.nodes[1], s.nodes[2]
+	all := []event{
+		{"upgrade " + upgraded.Name, func() error { return s.upgrade(upgraded) }},
+		{"upgrade " + rebooted.Name, func() error { return s.upgrade(rebooted) }},
+		{"reboot " + rebooted.Name, func() error { return s.reboot(rebooted) }},
+		{"cut the power of " + rebooted.Name, func() error { return s.cutPower(rebooted) }},
+		{"rotate the logs", s.rotateLogs},
+	}
+	for _, sickness := range sicknesses {
+		all = append(all, event{"a backend " + sickness, func() error { return s.sicken(sickness) }})
+	}
+	for _, b := range s.backends {
+		all = append(all, event{"deploy " + b.address, func() error { return s.deploy(b) }})
+		all = append(all, event{"change the configuration", func() error {
+			b.weight = b.weight%3 + 1
+			return s.configure(s.nodes[s.random.IntN(len(s.nodes))])
+		}})
+	}
+	return all
+}
+
+func (s *soak) upgrade(n *node) error {
+	s.versions[n] = 1 - s.versions[n]
+	out, err := n.InstallPackage(s.packages[s.versions[n]])
+	if err == nil && bytes.Contains(out, []byte("the old version keeps serving")) {
+		return fmt.Errorf("dpkg: %s", out)
+	}
+	return err
+}
+
+// reboot stops lbd as a shutdown does, which drains the node.
+func (s *soak) reboot(n *node) error {
+	defer s.explainDatagrams()()
+	stopped := make(chan error)
+	go func() {
+		_, err := n.Shell("systemctl stop lbd")
+		stopped <- err
+	}()
+	for {
+		s.load.drains(s.heldBy(n))
 		select {
-		case <-end:
-			l.end()
-			return l.report(os.Stdout, length), nil
-		case <-sample:
-			fmt.Printf("%8s  %+v  %v\n", time.Since(began).Round(time.Second), l.sum(), s.measure())
-		case <-reload:
-			err = s.reload(int(time.Since(began).Seconds()))
-		case err = <-broke:
+		case err := <-stopped:
+			return errors.Join(err, n.SetLink("down"), n.Kill(), n.Boot())
+		case <-time.After(200 * time.Millisecond):
 		}
 	}
-	return false, err
 }
 
-func (l *load) soak(at ports) {
-	web, secure := dialer{address(at.web), nil}, address(at.tls)
-	h2 := dialer{secure, secured("h2")}
-	failing := func(name string) *tally { return &tally{name: name, mayFail: true} }
-	streams := func(route string) func(*http.ClientConn, int) error {
-		return func(c *http.ClientConn, _ int) error { return unusual(route).roundTrip(c, patience) }
+func (s *soak) cutPower(n *node) error {
+	defer s.explainDatagrams()()
+	s.load.tookAt(n.address, s.heldBy(n)) // for clients that notice at once
+	if err := n.SetLink("down"); err != nil {
+		return err
 	}
-	l.clients(tallyOf("keep-alive", true), 12, soakPace, web, ending(200, pipelined("calm")))
-	l.clients(tallyOf("tls", true), 6, soakPace, dialer{secure, secured("http/1.1")}, ending(10, pipelined("calm")))
-	l.http2(tallyOf("http2", false), 8, 3, soakPace, h2, streams("calm"))
-	l.clients(tallyOf("websocket", true), 6, soakPace, dialer{web.address, upgraded}, ending(200, (*talk).echo))
-	l.clients(tallyOf("tcp", true), 4, soakPace, dialer{address(at.raw), nil}, ending(200, (*talk).echo))
-	l.clients(tallyOf("slow", true), 12, soakPace, dialer{web.address, slowed}, ending(1, func(k *talk) error { return k.send(large()) }))
-	l.clients(tallyOf("aborting", false), 4, soakPace, web, (*talk).abort)
-	l.clients(tallyOf("no handshake", false), 2, soakPace, dialer{secure, nil}, (*talk).abort)
-	l.http2(failing("canceling"), 2, 1, soakPace, h2, cancelStream)
-	l.clients(failing("faulty"), 8, soakPace, web, ending(200, pipelined("faulty")))
-	l.http2(failing("faulty http2"), 6, 3, soakPace, h2, streams("faulty"))
+	s.load.tookAt(n.address, s.heldBy(n))
+	err := n.Kill()
+	time.Sleep(patience) // the other nodes serve alone
+	return errors.Join(err, n.Boot())
 }
 
-// unusual returns a random exchange. A fifth goes to backends with HTTP/2.
-func unusual(route string) exchange {
-	size := func() int { return rand.IntN(pick(map[int]int{1: 5, 4 << 10: 85, 100 << 10: 9, 1 << 20: 1})) }
-	x := newExchange(pick(map[string]int{now: 47, trailer: 47, halves: 2, late: 2, hints: 2}), size())
-	x.route = route + pick(map[string]int{"": 80, "-h2": 20})
-	if rand.IntN(4) == 0 {
-		x.upload, x.chunked = size(), rand.IntN(2) == 0
-	}
-	return x
+func (s *soak) explainDatagrams() (end func()) {
+	s.nodeEnds.Store(true)
+	return func() { s.nodeEnds.Store(false) }
 }
 
-// pick returns a key with the probability of its value, in percent.
-func pick[T comparable](percents map[T]int) (key T) {
-	n := rand.IntN(100)
-	for key = range percents {
-		if n -= percents[key]; n < 0 {
-			break
+// heldBy returns the client ports of the connections that a node proxies or translates.
+func (s *soak) heldBy(n *node) map[uint16]bool {
+	ports := n.clientPorts()
+	s.translated.Range(func(port, node any) bool {
+		if node == n.address || node == "" {
+			ports[port.(uint16)] = true
 		}
+		return true
+	})
+	return ports
+}
+
+func (s *soak) rotateLogs() error {
+	var errs []error
+	for _, n := range s.nodes {
+		_, err := n.Shell("logrotate --force /etc/logrotate.d/lbd")
+		errs = append(errs, err)
 	}
-	return key
+	return errors.Join(errs...)
 }
 
-// large returns an exchange whose response exceeds the buffers of the kernel.
-func large() exchange {
-	x := unusual("calm")
-	x.size, x.upload = 300<<10+rand.IntN(700<<10), rand.IntN(2)*64<<10
-	return x
+// sicken lets a backend be sick for a while. It may fail requests until the slowest of them has ended.
+func (s *soak) sicken(sickness string) error {
+	s.sick.Store(true)
+	defer s.sick.Store(false)
+	err := s.backends[s.random.IntN(len(s.backends))].sicken(sickness, s.quarter/30)
+	time.Sleep(min(patience, s.quarter/30) + time.Second)
+	return err
 }
 
-// pipelined sends one request, and sometimes up to four at once.
-func pipelined(route string) func(*talk) error {
-	return func(k *talk) error {
-		var all []exchange
-		for range pick(map[int]int{1: 82, 2: 6, 3: 6, 4: 6}) {
-			all = append(all, unusual(route))
+// deploy restarts the application of a backend as the guide does, which must fail no request.
+func (s *soak) deploy(b *backend) error {
+	n := s.nodes[s.random.IntN(len(s.nodes))]
+	each := func(command string) error {
+		_, err := n.Shell("for pool in calm calm-h2; do lbctl backend %s $pool/%s:%d; done", command, b.address, portCalm)
+		return err
+	}
+	if err := each("drain --wait"); err != nil {
+		return err
+	}
+	return errors.Join(b.calm.Close(), b.serveCalm(), each("undrain"))
+}
+
+func (s *soakSite) awaitNodes() error {
+	return rig.Until(context.Background(), soakStartTime, func() error {
+		for _, n := range s.nodes {
+			if status, err := n.Status(); err != nil || !status.AllServe(len(lan.Nodes)) || len(status.Services) == 0 {
+				return fmt.Errorf("%s has the nodes %+v: %v", n.Name, status.Nodes, err)
+			}
 		}
-		return k.send(all...)
-	}
+		return nil
+	})
 }
 
-// ending closes a connection after n calls of say, so that the load includes new ones.
-func ending(n int, say func(*talk) error) func(*talk) error {
-	return func(k *talk) error {
-		if err := say(k); err != nil || k.count < n {
-			return err
-		}
-		return errDone
-	}
-}
-
-// abort closes or resets the connection during a request or its response. The other clients show the effect.
-func (k *talk) abort() error {
-	wire := k.encode(large())
-	go k.Write(wire[:min(len(wire), rand.IntN(2*len(wire)))])
-	k.SetReadDeadline(time.Now().Add(around(25 * time.Millisecond)))
-	io.CopyN(io.Discard, k, rand.Int64N(500<<10))
-	if rand.IntN(2) == 0 {
-		k.Conn.(*net.TCPConn).SetLinger(0)
-	}
-	return errDone
-}
-
-// cancelStream resets a stream during its response, and then the connection of every fifth one.
-func cancelStream(c *http.ClientConn, n int) error {
-	if n%5 == 0 {
-		defer c.Close()
-	}
-	return large().roundTrip(c, around(30*time.Millisecond))
-}
-
-// slowConn reads and writes little at a time, and the begin of a head in pieces of 8 bytes.
-type slowConn struct{ net.Conn }
-
-func slowed(c net.Conn) (net.Conn, error) { return slowConn{c}, nil }
-
-func (c slowConn) Read(p []byte) (int, error) {
-	time.Sleep(40 * time.Millisecond)
-	return c.Conn.Read(p)
-}
-
-func (c slowConn) Write(p []byte) (n int, err error) {
-	for n < len(p) && err == nil {
-		most := 4 << 10
-		if n < 200 {
-			most = 8
-		}
-		most, err = c.Conn.Write(p[n:min(len(p), n+most)])
-		n += most
-		time.Sleep(30 * time.Millisecond)
-	}
-	return n, err
+// keepJournal writes the journal of lbd to a file.
+func (n *node) keepJournal(dir string) error {
+	text, err := n.Shell("journalctl -u lbd --no-pager -o short-precise")
+	return errors.Join(err, os.WriteFile(filepath.Join(dir, n.Name+".log"), text, 0o644))
 }
