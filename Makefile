@@ -12,7 +12,7 @@ SYSTEM      := $(shell uname -s)
 NEEDS_LINUX  = $(if $(filter-out Linux,$(SYSTEM)),$(error lbd needs Linux, and this is $(SYSTEM); vagrant/ has virtual machines))
 
 .DEFAULT_GOAL := build
-.PHONY: run test build lab deb dist check race fuzz generate clean help e2e bench
+.PHONY: run test build lab deb dist check race fuzz generate clean help e2e bench release
 
 ## Use
 
@@ -45,6 +45,9 @@ lab: build ## as root: a scripted tour of a cluster in network namespaces; KEEP=
 deb: ## the Debian package for this architecture, in dist/
 	rm -f dist/lbd_*.deb
 	packaging/build deb
+
+bin/lab: # the backend of the virtual machines
+	GOOS=linux $(GO) build -o $@ ./test/lab
 
 dist: ## all packages, archives and images in dist/, with checksums; KEY=file signs them
 	rm -f dist/lbd[-_]* dist/SHA256SUMS*
@@ -90,6 +93,9 @@ help: ## list the targets
 
 e2e: ## a suite that ends with a verdict: SUITE=name ARGS=flags; without SUITE, the list
 	@test/suite e2e "$(SUITE)" $(ARGS)
+
+release: ## as root: all suites of a release, in about 6 hours; it continues after an interruption; ARGS=-table only reports
+	@test/release $(ARGS)
 
 bench: ## a suite that ends with numbers: SUITE=name ARGS=flags; without SUITE, the list
 	@test/suite bench "$(SUITE)" $(ARGS)
