@@ -89,12 +89,18 @@ func (v *validator) files() []fileGroup {
 		all = append(all, fileGroup{files: []fileName{v.fileAt(*ca, ca)}, local: true, check: checkCAs})
 	}
 	lists := map[string]bool{}
-	for _, r := range v.config.Routes {
-		for _, f := range r.listFiles() {
+	addLists := func(files []fileName) {
+		for _, f := range files {
 			if !lists[f.name] {
 				all, lists[f.name] = append(all, fileGroup{files: []fileName{f}, check: checkNetworks}), true
 			}
 		}
+	}
+	for _, l := range v.config.Listeners {
+		addLists(listFilesOf(l.Filters))
+	}
+	for _, r := range v.config.Routes {
+		addLists(r.listFiles())
 	}
 	for f := range v.config.allFilters {
 		if len(f.files) > 0 {

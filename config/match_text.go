@@ -55,8 +55,8 @@ func renderMatch(m Match, pair func(name, value string) string) string {
 	if len(m.Listener) > 0 {
 		parts = slices.Insert(parts, 0, "listener "+strings.Join(m.Listener, "|"))
 	}
-	if m.Not != nil {
-		parts = append(parts, "not ("+strings.Join(conditionTexts(m.Not, pair), ", ")+")")
+	for i := range m.Not {
+		parts = append(parts, "not ("+strings.Join(conditionTexts(&m.Not[i], pair), ", ")+")")
 	}
 	if parts == nil {
 		return "everything"

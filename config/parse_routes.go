@@ -158,15 +158,22 @@ func (v *validator) isStillValid(r *Route) bool {
 	if r.Pool != "" && noPool(r.Pool) || slices.ContainsFunc(r.Split, func(s WeightedRef) bool { return noPool(s.Pool) }) {
 		return false
 	}
-	for _, name := range r.Match.Listener {
-		if l := v.listenerOf[name]; !isFurtherListener(name) && (l == nil || !l.Protocol.HasRoutes()) {
-			return false
-		}
+	noListener := func(name string) bool {
+		l := v.listenerOf[name]
+		return !isFurtherListener(name) && (l == nil || !l.Protocol.HasRoutes())
+	}
+	if slices.ContainsFunc(r.Match.Listener, noListener) {
+		return false
 	}
 	for i := range r.Filters {
 		f, cluster := &r.Filters[i], v.config.Cluster
 		if slices.ContainsFunc(f.pools, noPool) || f.role.Has(CountsInCluster) && (cluster == nil || !cluster.CacheBind().IsValid()) {
 			return false
+		}
+		for m := range f.matches {
+			if slices.ContainsFunc(m.Listener, noListener) {
+				return false
+			}
 		}
 	}
 	return true

@@ -91,13 +91,13 @@ func (b *schemaBuilder) value(t reflect.Type, f field) object {
 	panic("config: no schema for " + t.String())
 }
 
-// filter is a filter's name, or a mapping of the name to the settings.
+// filter is a filter's name, or a mapping of the name to the settings, with its conditions.
 func (b *schemaBuilder) filter() object {
-	name, settings := object{"type": "string"}, object{"type": "object", "minProperties": 1, "maxProperties": 1}
+	name, settings := object{"type": "string"}, object{"type": "object", "minProperties": 1, "maxProperties": 3}
 	if b.filters == nil {
 		return object{"anyOf": []object{name, settings}}
 	}
-	properties := object{}
+	properties := b.structure(reflect.TypeFor[FilterConditions]())["properties"].(object)
 	for _, key := range keys(b.filters) {
 		one := object{"type": []string{"object", "null"}}
 		if t := settingsOf(b.filters[key]); t != nil && t.Kind() == reflect.Struct {

@@ -43,9 +43,9 @@ type Match struct {
 	// Names of listeners, one of which must receive the request.
 	Listener []string `yaml:"listener"`
 	Conditions
-	// Conditions of requests that the route does not match. Only a request that meets all of them
-	// is excluded.
-	Not *Conditions `yaml:"not"`
+	// Conditions of requests that do not match. Only a request that meets all keys of an entry is excluded; of a
+	// list, one entry suffices.
+	Not []Conditions `yaml:"not" range:"1..100"`
 }
 
 // Conditions are those that a request can meet on any listener.
@@ -86,7 +86,9 @@ type Network struct {
 type FilterSpec struct {
 	Name string
 	Node Node // the value under the name
+	FilterConditions
 
+	written  string         // the conditions as in the document
 	place    Node           // of the name
 	checked  bool           // by Options.Filters
 	files    []fileName     // that the settings name; known after the check
@@ -95,6 +97,18 @@ type FilterSpec struct {
 	reserved ReservedFields // known after the check
 	texts                   // known after the check
 }
+
+// FilterConditions select the requests to which a filter applies.
+type FilterConditions struct {
+	// Apply the filter beside this key only to requests that match. It has the keys of a route's `match`; of a list, one
+	// entry must match.
+	When []Match `yaml:"when" range:"1..100"`
+	// Skip the filter beside this key for requests that match. It has the form of `when`, and takes precedence.
+	Unless []Match `yaml:"unless" range:"1..100"`
+}
+
+// IsConditional reports whether some requests may skip the filter.
+func (c *FilterConditions) IsConditional() bool { return len(c.When)+len(c.Unless) > 0 }
 
 // RouteTimeout bounds the phases of a request.
 type RouteTimeout struct {

@@ -25,6 +25,11 @@ func (v *validator) listenerFilters(l *Listener) {
 				v.errorNode(f.place, CodeOtherSetting, "remove it; of the stock filters, only access decides about connections",
 					"%s is for requests; listener %q has protocol %s", f.Name, l.Name, l.Protocol)
 			}
+			for m := range f.matches {
+				if m.NeedsRequest() {
+					v.errorf(m, CodeOtherSetting, "keep only client", "this condition is for requests; listener %q has protocol %s", l.Name, l.Protocol)
+				}
+			}
 		}
 		return
 	}

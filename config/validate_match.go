@@ -13,19 +13,42 @@ import (
 	"github.com/cirque-lb/lb/internal/netlist"
 )
 
-func (v *validator) match(r *Route) {
-	m := &r.Match
+func (v *validator) match(m *Match) {
 	for i := range m.Listener {
 		v.routeListener(&m.Listener[i])
 	}
 	v.conditions(&m.Conditions)
-	if m.Not == nil {
-		return
+	for i := range m.Not {
+		if v.conditions(&m.Not[i]); m.Not[i].matchesAll() {
+			v.errorf(&m.Not[i], CodeMatch, "remove not", "not has no conditions, so no request matches")
+		}
 	}
-	v.conditions(m.Not)
-	if m.Not.matchesAll() {
-		v.errorf(&m.Not, CodeMatch, "remove not", "not has no conditions, so the route matches no request")
+}
+
+// filterConditions checks when and unless.
+func (v *validator) filterConditions(f *FilterSpec) {
+	for m := range f.matches {
+		if v.match(m); m.matchesAll() && len(m.Listener)+len(m.Not) == 0 {
+			v.errorf(m, CodeMatch, "write a condition, such as { path: /admin }", "every request meets this condition of %s", f.Name)
+		}
 	}
+}
+
+// matches returns the entries of when and unless.
+func (c *FilterConditions) matches(yield func(*Match) bool) {
+	for _, list := range [...][]Match{c.When, c.Unless} {
+		for i := range list {
+			if !yield(&list[i]) {
+				return
+			}
+		}
+	}
+}
+
+// NeedsRequest reports whether there is a condition that a connection alone cannot meet.
+func (m *Match) NeedsRequest() bool {
+	needs := func(c Conditions) bool { c.Client = nil; return !c.matchesAll() }
+	return needs(m.Conditions) || slices.ContainsFunc(m.Not, needs)
 }
 
 // matchesAll reports whether there is no condition.
@@ -41,14 +64,25 @@ func (c *Conditions) Paths() []string {
 	return c.Path
 }
 
-// MatchesByFile reports whether a condition of the route names a file.
+// MatchesByFile reports whether a condition of the route or of its filters names a file.
 func (r *Route) MatchesByFile() bool { return len(r.listFiles()) > 0 }
 
-// listFiles returns the files that the conditions of a route name.
-func (r *Route) listFiles() (all []fileName) {
-	networks := r.Match.Client
-	if r.Match.Not != nil {
-		networks = slices.Concat(networks, r.Match.Not.Client)
+// listFiles returns the files that the conditions of a route and of its filters name.
+func (r *Route) listFiles() []fileName { return append(r.Match.listFiles(), listFilesOf(r.Filters)...) }
+
+func listFilesOf(filters []FilterSpec) (all []fileName) {
+	for i := range filters {
+		for m := range filters[i].matches {
+			all = append(all, m.listFiles()...)
+		}
+	}
+	return all
+}
+
+func (m *Match) listFiles() (all []fileName) {
+	networks := m.Client
+	for i := range m.Not {
+		networks = slices.Concat(networks, m.Not[i].Client)
 	}
 	for _, n := range networks {
 		if n.named != nil {

@@ -17,7 +17,7 @@ func (v *validator) route(r *Route) {
 	if v.has(&r.Name) && !validName(r.Name) {
 		v.errorf(&r.Name, CodeName, "a letter or digit, then letters, digits and . _ -; at most 63", "%q is not a name", r.Name)
 	}
-	v.match(r)
+	v.match(&r.Match)
 	v.filters(r.Filters, r.Match.Path)
 	for _, f := range r.Filters {
 		if f.role.Has(OnlyConnects) {
@@ -84,6 +84,14 @@ func (v *validator) action(r *Route) {
 
 // filters hands each filter its configuration.
 func (v *validator) filters(filters []FilterSpec, paths []string) {
+	conditional := 0
+	for i := range filters {
+		f := &filters[i]
+		v.filterConditions(f)
+		if conditional += count(f.IsConditional()); f.IsConditional() && conditional == MaxConditional+1 {
+			v.errorNode(f.place, CodeRange, "divide the requests among several routes", "at most %d filters of a list can have conditions", MaxConditional)
+		}
+	}
 	if v.options.Filters == nil {
 		return
 	}
@@ -93,6 +101,9 @@ func (v *validator) filters(filters []FilterSpec, paths []string) {
 	v.filterOrder(filters)
 	v.filterTemplates(filters, paths)
 }
+
+// MaxConditional bounds the filters with conditions of a listener, and those of a route.
+const MaxConditional = 32
 
 // filterOrder requires that clients pass every filter that can reject them before the cache
 // responds.
@@ -108,6 +119,9 @@ func (v *validator) filterOrder(filters []FilterSpec) {
 				"clients would get stored responses without passing %s", f.Name)
 		case f.role.Has(Caches):
 			v.errorNode(f.place, CodeFilterOrder, "remove one", "this route has a second %s", f.Name)
+		case f.IsConditional():
+			v.errorNode(f.place, CodeFilterOrder, "move "+f.Name+" before "+filters[cache].Name,
+				"the condition of %s would decide by one request about the response that cache stores for all", f.Name)
 		}
 	}
 }

@@ -86,7 +86,9 @@ func (v *validator) covers(one, other *Route, l *Listener) bool {
 	a, b := &one.Match, &other.Match
 	methods := len(a.Method) == 0 || len(b.Method) > 0 && !slices.ContainsFunc(b.Method, func(m string) bool { return !slices.Contains(a.Method, m) })
 	clients := len(a.Client) == 0 || len(b.Client) > 0 && !slices.ContainsFunc(b.Client, func(n Network) bool { return !n.isWithin(a.Client) })
-	excludes := a.Not != nil && !reflect.DeepEqual(a.Not, b.Not)
+	excludes := slices.ContainsFunc(a.Not, func(not Conditions) bool {
+		return !slices.ContainsFunc(b.Not, func(other Conditions) bool { return reflect.DeepEqual(not, other) })
+	})
 	values := coversValues(a.Header, b.Header) && coversValues(a.Query, b.Query) && coversValues(a.Cookie, b.Cookie)
 	return a.takes(l) && methods && clients && !excludes && values && !v.mayLeadBack(one.Redirect, l)
 }

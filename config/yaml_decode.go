@@ -205,9 +205,17 @@ func (d *decoder) list(n ast.Node, v reflect.Value, f field) {
 	}
 	v.Set(reflect.MakeSlice(v.Type(), len(items), len(items)))
 	for i, item := range items {
-		d.at("*", item, element(v, i), f.item(""))
+		if isCondition(v.Type().Elem()) { // its suggestions do not depend on the list
+			d.value(item, element(v, i), f.item(""))
+		} else {
+			d.at("*", item, element(v, i), f.item(""))
+		}
 	}
 	d.checkLength(n, len(items), f)
+}
+
+func isCondition(t reflect.Type) bool {
+	return t == reflect.TypeFor[Match]() || t == reflect.TypeFor[Conditions]()
 }
 
 // items returns the elements of a list of t; nil: n is no list.
@@ -227,7 +235,7 @@ func (d *decoder) items(n ast.Node, t reflect.Type, f field) []ast.Node {
 // given names.
 func (d *decoder) isElement(n ast.Node, t reflect.Type) bool {
 	m, ok := n.(ast.MapNode)
-	if !ok || reflect.PointerTo(t).Implements(reflect.TypeFor[nodeDecoder]()) {
+	if !ok || isCondition(t) || reflect.PointerTo(t).Implements(reflect.TypeFor[nodeDecoder]()) {
 		return true
 	}
 	if t.Kind() == reflect.Pointer {

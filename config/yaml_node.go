@@ -3,6 +3,7 @@ package config
 import (
 	"fmt"
 	"reflect"
+	"slices"
 	"strings"
 
 	"github.com/goccy/go-yaml/ast"
@@ -91,7 +92,7 @@ func ParseNode(file string, text []byte) (Node, error) {
 	return Node{doc, doc.root}, nil
 }
 
-// decodeNode reads a filter: a mapping of one name, or just the name.
+// decodeNode reads a filter: a mapping of one name and its conditions, or just the name.
 func (f *FilterSpec) decodeNode(d *decoder, n ast.Node) {
 	f.Node = Node{d.doc, nil}
 	if isNull(n) {
@@ -104,12 +105,30 @@ func (f *FilterSpec) decodeNode(d *decoder, n ast.Node) {
 		return
 	}
 	entries, ok := d.entries(n, field{key: "filter"})
+	entries = slices.DeleteFunc(entries, func(e entry) bool { return f.decodeCondition(d, e) })
 	switch {
 	case !ok:
+	case len(entries) == 0 && f.written != "":
+		d.errorf(n, CodeType, "write it beside the name of a filter, without a - of its own", "this condition belongs to no filter")
 	case len(entries) != 1:
 		d.errorf(n, CodeType, "begin each filter with - ", "a filter is one name with its settings; here are %d", len(entries))
 	default:
 		f.Name, f.place = entries[0].key, Node{d.doc, entries[0].node.Key}
 		f.Node.node, _ = d.plain(entries[0].node.Value)
 	}
+}
+
+// decodeCondition reads a key beside the name of a filter, and reports whether it is a condition.
+func (f *FilterSpec) decodeCondition(d *decoder, e entry) bool {
+	v := reflect.ValueOf(&f.FilterConditions).Elem()
+	key, known := shapeOf(v.Type()).fields[e.key]
+	if !known {
+		return false
+	}
+	outer := d.path
+	d.path = "routes.*.match" // for its suggestions
+	d.value(e.node.Value, v.FieldByIndex(key.index), key)
+	d.path = outer
+	f.written += ", " + e.key + ": " + Node{d.doc, e.node.Value}.String()
+	return true
 }

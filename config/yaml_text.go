@@ -25,7 +25,10 @@ func (b Bytes) String() string {
 func (s Share) String() string { return strconv.FormatFloat(float64(s)*100, 'f', -1, 32) + "%" }
 
 // String writes the filter as in a document, on one line.
-func (f FilterSpec) String() string {
+func (f FilterSpec) String() string { return f.Settings() + f.written }
+
+// Settings is String without the conditions.
+func (f *FilterSpec) Settings() string {
 	if f.Node.IsEmpty() {
 		return f.Name
 	}

@@ -76,13 +76,13 @@ type rareConditions struct {
 	methods []string
 	clients []netlist.List
 	values  []valueMatch
-	not     *matcher // the request must not match it; may be nil
+	not     []matcher // the request must match none
 }
 
 var noConditions rareConditions
 
-// newMatcher compiles the conditions of the route at a position. not may be nil.
-func newMatcher(m, not *config.Conditions, position int, files *netlist.Files) (out matcher, err error) {
+// newMatcher compiles the conditions of the route at a position.
+func newMatcher(m *config.Conditions, not []config.Conditions, position int, files *netlist.Files) (out matcher, err error) {
 	out.rareConditions = &noConditions
 	if not != nil || len(m.Method)+len(m.Client)+len(m.Header)+len(m.Query)+len(m.Cookie) > 0 {
 		out.rareConditions = &rareConditions{methods: m.Method}
@@ -93,12 +93,12 @@ func newMatcher(m, not *config.Conditions, position int, files *netlist.Files) (
 			return out, err
 		}
 	}
-	if not != nil {
-		excluded, err := newMatcher(not, nil, position, files)
+	for i := range not {
+		excluded, err := newMatcher(&not[i], nil, position, files)
 		if err != nil {
 			return out, err
 		}
-		out.not = &excluded
+		out.not = append(out.not, excluded)
 	}
 	for _, h := range m.Host {
 		out.hosts = append(out.hosts, canonicalHost(h))
@@ -166,9 +166,18 @@ func (m *matcher) matchOthers(k *lookup) bool {
 	return m.matchMethod(k.session.Request.Method) && m.matchClient(k.session) && m.unmetValue(k) == nil && !m.excludes(k)
 }
 
-// excludes reports whether a request meets all conditions of `not`.
+// excludes reports whether a request meets all conditions of an entry of `not`.
 func (m *matcher) excludes(k *lookup) bool {
-	return m.not != nil && m.not.matchHost(k.host) && m.not.matchPath(k.path) && m.not.matchOthers(k)
+	for i := range m.not {
+		if m.not[i].matches(k) {
+			return true
+		}
+	}
+	return false
+}
+
+func (m *matcher) matches(k *lookup) bool {
+	return m.matchHost(k.host) && m.matchPath(k.path) && m.matchOthers(k)
 }
 
 // matchesAll reports whether there is no condition.

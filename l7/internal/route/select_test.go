@@ -214,7 +214,7 @@ func drawListener(t *rapid.T) *testListener {
 			Method: rapid.SampledFrom([][]string{nil, nil, nil, {"GET"}, {"POST"}}).Draw(t, "match.method"),
 		})}
 		if path := rapid.SampledFrom([]string{"", "", "", "/a", "/%40c/", "=/b/a", "~/b"}).Draw(t, "match.not.path"); path != "" {
-			c.Match.Not = &config.Conditions{Path: []string{path}}
+			c.Match.Not = []config.Conditions{{Path: []string{path}}}
 		}
 		switch rapid.IntRange(0, 7).Draw(t, "answer") {
 		case 0:

@@ -69,7 +69,7 @@ func drawMatch(t *rapid.T) config.Match {
 	m := config.Match{Conditions: drawConditions(t)}
 	if rapid.IntRange(0, 4).Draw(t, "has not") == 0 {
 		not := drawConditions(t)
-		m.Not = &not
+		m.Not = append(m.Not, not)
 	}
 	return m
 }

@@ -146,5 +146,5 @@ func (c *valueMatch) accepts(value string) bool {
 
 // comparesValues reports whether there are conditions on fields, parameters or cookies.
 func (m *matcher) comparesValues() bool {
-	return len(m.values) > 0 || m.not != nil && m.not.comparesValues()
+	return len(m.values) > 0 || slices.ContainsFunc(m.not, func(not matcher) bool { return not.comparesValues() })
 }
