@@ -20,6 +20,19 @@ func PublicMatchText(m Match) string {
 	return renderMatch(m, func(name, _ string) string { return name })
 }
 
+// ConditionsText returns the when and unless of a filter with all their values.
+func ConditionsText(c *FilterConditions) string {
+	var parts []string
+	add := func(key string, list []Match) {
+		for _, m := range list {
+			parts, key = append(parts, key+" "+MatchText(m)), "or"
+		}
+	}
+	add("when", c.When)
+	add("unless", c.Unless)
+	return strings.Join(parts, "; ")
+}
+
 // maxLabel bounds a label, in bytes.
 const maxLabel = 120
 

@@ -138,6 +138,9 @@ func (v *validator) filter(f *FilterSpec) {
 	used := &uses{path: "filters." + f.Name}
 	err := check(f.Node.through(used))
 	f.checked, f.files, f.role, f.reserved, f.texts = true, used.files, used.role, used.reserved, used.texts
+	if f.IsConditional() {
+		f.reserved.Discards = nil
+	}
 	v.clusterLimit(f)
 	v.filterPools(f, used.pools)
 	for _, n := range used.pools {

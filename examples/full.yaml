@@ -218,16 +218,16 @@ routes: # Rules that assign HTTP requests to pools
       header: { x-canary: "1" } # Request headers, all of which must match
       query: { version: "2" } # Query parameters, with values as in `header`
       cookie: { beta: true } # Cookies, with values as in `header`
-      not: # Conditions of requests that the route does not match
-        client: # Networks, one of which must contain the address of the client
-          - network: 10.7.0.0/16 # Network, such as `10.0.0.0/8`
-          - file: /etc/lbd/guests.lst # File with a network or an address on each line; `#` begins a comment
-        host: ["test.shop.example"] # Host names, one of which the request must have
-        path: =/api/health # Path prefix, which ends at a slash: `/api` matches /api/x, not /apix
-        method: [GET] # Request methods, one of which the request must have
-        header: { x-probe: "1" } # Request headers, all of which must match
-        query: { probe: "1" } # Query parameters, with values as in `header`
-        cookie: { probe: "~^(1|yes)$" } # Cookies, with values as in `header`
+      not: # Conditions of requests that do not match
+        - client: # Networks, one of which must contain the address of the client
+            - network: 10.7.0.0/16 # Network, such as `10.0.0.0/8`
+            - file: /etc/lbd/guests.lst # File with a network or an address on each line; `#` begins a comment
+          host: ["test.shop.example"] # Host names, one of which the request must have
+          path: =/api/health # Path prefix, which ends at a slash: `/api` matches /api/x, not /apix
+          method: [GET] # Request methods, one of which the request must have
+          header: { x-probe: "1" } # Request headers, all of which must match
+          query: { probe: "1" } # Query parameters, with values as in `header`
+          cookie: { probe: "~^(1|yes)$" } # Cookies, with values as in `header`
     filters: # Filters, applied to requests in this order and to responses in reverse order
       - request_id: # Give each request an ID, which backends, clients and the access log see
           header: x-request-id # Header with the ID, in the request to the backend and in the response
@@ -245,6 +245,8 @@ routes: # Rules that assign HTTP requests to pools
           in_flight: 20 # Maximum number of concurrent requests
           by: client # Requests that share a limit
           over: node # Nodes that count together: node or cluster
+        when: { method: [POST, PUT] } # Apply the filter beside this key only to requests that match
+        unless: [{ client: 10.0.0.0/8 }, { path: =/api/ping }] # Skip the filter beside this key for requests that match
       - basic_auth: # Require a user name and password (HTTP Basic authentication)
           realm: shop # Name of the protected area, which browsers show in the password dialog
           users: { alice: "$2a$10$lRdqiRf8FTzstQoi1HPwI.MB5HcDo8iKXl6/qB8z9HSi2YxaifSOa" } # User names with hashes of their passwords, as `lbctl password` prints them

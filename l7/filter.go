@@ -10,7 +10,8 @@ import (
 // Filter reads or changes the requests and responses of a listener or a route. It has one function per
 // phase, and those that are nil cost nothing. Phases of the request run from the listener's
 // first filter to the route's last, phases of the response from the last to the first. If a filter
-// responds itself, only the filters before it see that response.
+// responds itself, only the filters before it see that response. For a request that the filter's when or unless
+// excludes, no phase runs.
 //
 // Phases run on the event loop and must not block unless Blocking is set. One Filter serves
 // many requests at once, on several threads. Keep the state of a single request in a Local.
@@ -41,8 +42,8 @@ type Filter struct {
 	ProxyFields []string
 
 	// Discards has patterns, such as x-debug-*, of the request fields that this filter removes or sets for the backend.
-	// If the filter is on a listener, the proxy removes the client's values before routing, so that no condition or
-	// limit depends on them. It keeps the fields that a filter of the listener names in Copies, those that it accepts from
+	// If the filter is on a listener and has no condition, the proxy removes the client's values before routing, so that no
+	// condition or limit depends on them. It keeps the fields that a filter of the listener names in Copies, those that it accepts from
 	// a trusted proxy, and those that clients send on their own behalf (see Identity).
 	Discards []string
 

@@ -112,6 +112,9 @@ func writeExplanation(w io.Writer, e admin.Explanation) {
 	if len(e.Filters) > 0 {
 		fmt.Fprintf(w, "filters   %s\n", strings.Join(e.Filters, ", "))
 	}
+	for _, f := range e.Skipped {
+		fmt.Fprintf(w, "skipped   %s\n", cell(f))
+	}
 	if e.Target != "" {
 		fmt.Fprintf(w, "target    %s\n", e.Target)
 	}

@@ -344,6 +344,7 @@ type Explanation struct {
 	Routes   []RouteVerdict  `json:"routes,omitempty"`
 	Route    int             `json:"route"` // number of the matching route, from 1; -1: none
 	Filters  []string        `json:"filters,omitempty"`
+	Skipped  []string        `json:"skipped,omitempty"` // filters that do not apply, each with its conditions
 	Target   string          `json:"target,omitempty"`
 	Pool     string          `json:"pool,omitempty"`
 	Balance  string          `json:"balance,omitempty"`

@@ -23,6 +23,8 @@ type Explanation struct {
 	// cookie with the name),
 	// "redirect" if the route would redirect the request to itself, or "" if it matches.
 	Mismatches []string
+	// The filters of the listener and the route, divided by the result of their conditions.
+	Applied, Skipped []*config.FilterSpec
 }
 
 // Explain selects the route of a request as a proxy with this configuration does. Parse the configuration with the
@@ -81,7 +83,39 @@ func Explain(c *config.Config, files map[string][]byte, r *l7.Request) (Explanat
 		out.Route = rule.Config
 		out.Mismatches[rule.Position] = "" // mismatch tests only the canonical path
 	}
-	return out, nil
+	if out.Refused == nil {
+		readings := route.ReadingsOf(s, host, l.Normalize)
+		err = out.selectFilters(l, &readings, networks)
+	}
+	return out, err
+}
+
+// selectFilters sets Applied and Skipped, or Refused.
+func (e *Explanation) selectFilters(l *config.Listener, r *route.Readings, networks *netlist.Files) error {
+	filters := l.Filters
+	if e.Route != nil {
+		filters = slices.Concat(filters, e.Route.Filters)
+	}
+	for i := range filters {
+		f, applies := &filters[i], true
+		c, err := route.NewCondition(f, f.Role(), networks)
+		if err != nil {
+			return fmt.Errorf("filter %s: %w", f.Name, err)
+		}
+		if c != nil {
+			applies, err = c.Applies(r)
+		}
+		switch {
+		case err != nil:
+			e.Route, e.Applied, e.Skipped, e.Refused = nil, nil, nil, httpmsg.RequestError(err)
+			return nil
+		case applies:
+			e.Applied = append(e.Applied, f)
+		default:
+			e.Skipped = append(e.Skipped, f)
+		}
+	}
+	return nil
 }
 
 func declaredRoles(c *config.Route) (roles []config.Role) {

@@ -66,6 +66,9 @@ func newReference(t *testing.T) *reference {
 	return r
 }
 
+// repeatedKeys have the keys of routes[].filters or of routes[].match.
+var repeatedKeys = []string{"listeners.NAME.filters", "routes[].filters[].when", "routes[].filters[].unless"}
+
 // walk adds the keys of p, which is at path, and all keys below them.
 func (r *reference) walk(path string, p property) {
 	if p.Ref != "" {
@@ -75,7 +78,7 @@ func (r *reference) walk(path string, p property) {
 		child := p.Properties[key]
 		at := strings.TrimPrefix(path+"."+key, ".")
 		r.rows = append(r.rows, newRow(at, child, slices.Contains(p.Required, key)))
-		if at != "listeners.NAME.filters" { // routes[].filters has the same keys
+		if !slices.Contains(repeatedKeys, at) {
 			r.walk(at, child)
 		}
 	}

@@ -70,7 +70,9 @@ func (t *thread) inquire(q *api.CacheQuery) *inquiry {
 		default:
 			r := c.newReader(x)
 			r.explains = true
-			r.explain(i)
+			if r.explain(i); x.Filters()[c.place].Skipped {
+				i.answer(telemetry.CachePass, "the request skips the filter cache because of its when or unless")
+			}
 		}
 	})
 	return i

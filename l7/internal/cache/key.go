@@ -24,6 +24,7 @@ import (
 //
 //	the URL as the backend gets it: scheme, host without the default port, path, query
 //	the pool, and the digest of the key's settings, the filters after the cache and those that edit requests
+//	the filters that the request has skipped, see selectsResponse
 //	X-Forwarded-Host if it is another host, and a digest of other forwarding fields, see forwarding.go
 //	the fields and cookies that the settings add
 //	if responses of the URL vary: a hash of the request's fields by which they do
@@ -37,6 +38,11 @@ func (r *Reader) makeKey() {
 	r.key = r.appendURL(r.key[:0], r.target())
 	r.key = append(append(r.key, 0), r.x.Pool().Name()...)
 	r.key = append(append(r.key, 0), r.cache.shape...)
+	for n, i := range r.cache.selecting {
+		if r.x.Filters()[i].Skipped {
+			r.key = strconv.AppendInt(append(r.key, "\x00skipped="...), int64(n), 10)
+		}
+	}
 	if host := r.forwardedHost(); host != "" {
 		r.key = append(append(r.key, "\x00host="...), host...)
 	}

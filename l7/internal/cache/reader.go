@@ -1,6 +1,7 @@
 package cache
 
 import (
+	"slices"
 	"time"
 
 	"github.com/cirque-lb/lb"
@@ -177,7 +178,8 @@ func (r *Reader) prepare() *l7.Error {
 		}
 		r.query = httpcache.NewRequest(r.request.Method, r.request.Header)
 	}
-	r.query.Identified = r.cache.identifies || hasCertificate(&x.Session)
+	r.query.Identified = slices.ContainsFunc(r.cache.identifies, func(i int) bool { return !x.Filters()[i].Skipped }) ||
+		hasCertificate(&x.Session)
 	switch r.cache.settings.Reload {
 	case l7.ReloadAll:
 		r.query.Reload = true

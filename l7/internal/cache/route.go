@@ -25,7 +25,8 @@ type RouteCache struct {
 
 	place      int          // of the filter in the route's chain
 	edits      bool         // a filter before it has an Upstream phase
-	identifies bool         // a filter before it identifies the user
+	identifies []int        // places of the filters before it that identify the user
+	selecting  []int        // places of the filters before it that are in the key if a request skips them
 	inner      engine.Chain // the filters after it
 
 	ownerRoute *engine.Route // of requests to the owner of a response, see owner.go
@@ -54,15 +55,27 @@ func newRouteCache(c *config.Route, filters []engine.Filter, at int, store *cach
 	var shaping []config.FilterSpec // filters that edit what the backend gets, or what is stored
 	for i := range filters {
 		if i < at {
-			r.identifies = r.identifies || filters[i].Role().Has(config.Identifies)
 			r.edits = r.edits || filters[i].Upstream != nil
+			if filters[i].Role().Has(config.Identifies) {
+				r.identifies = append(r.identifies, i)
+			}
+			if selectsResponse(&filters[i]) {
+				r.selecting = append(r.selecting, i)
+			}
 		}
-		if i > at || filters[i].Upstream != nil {
+		if i > at || i < at && (filters[i].Upstream != nil || selectsResponse(&filters[i])) {
 			shaping = append(shaping, c.Filters[i])
 		}
 	}
 	r.shape = shapeOf(s, shaping, files)
 	return r
+}
+
+// selectsResponse reports whether requests that skip a filter must not share responses with the others: the filter
+// protects the response, or may change the request.
+func selectsResponse(f *engine.Filter) bool {
+	return f.Condition != nil && (f.Role().Has(config.Authorizes|config.Identifies) ||
+		!f.ReadOnly && (f.Request != nil || f.Subrequest != nil || f.Upstream != nil))
 }
 
 // BuildStage returns the cache of a route for its filter cache.
@@ -76,7 +89,7 @@ func (ca *Cache) BuildStage(cfg *config.Config, c *config.Route, filters []engin
 		}
 	}
 	for i := at + 1; i < len(filters); i++ {
-		if filters[i].Role().Has(config.Authorizes | config.Identifies | config.Caches) {
+		if filters[i].Role().Has(config.Authorizes|config.Identifies|config.Caches) || filters[i].Condition != nil {
 			return nil, fmt.Errorf("filters[%d]: %s must not be after cache", i, filters[i].Name)
 		}
 	}

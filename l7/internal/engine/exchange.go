@@ -125,6 +125,7 @@ type Exchange struct {
 	activeIndex int           // in Thread.Active
 	View        *View         // configuration, the same for the whole request, and health state, which useState updates
 	chain       *Chain        // filters of the listener and the route
+	skipped     uint64        // the filters that chain lacks because of their conditions, see Chain.without
 	trace       *requestTrace // nil if tracing is off
 	kind        Kind
 	Downstream  Downstream
@@ -260,7 +261,11 @@ func (x *Exchange) Begin(req *l7.Request, end bool) {
 		x.Fail(&l7.Error{Status: 404, Reason: lb.NoRoute})
 		return
 	}
-	x.enterRoute(route, l.Common)
+	if err := x.enterRoute(route, l.Common); err != nil {
+		x.chain = &noChain
+		x.failUnrouted(httpmsg.RequestError(err))
+		return
+	}
 	if last := x.StartedAt + x.Timeout.Total; x.Deadline == 0 || last < x.Deadline {
 		x.Deadline = last
 	}

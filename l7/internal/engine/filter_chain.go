@@ -5,6 +5,7 @@ import (
 
 	"github.com/cirque-lb/lb/l7"
 	"github.com/cirque-lb/lb/l7/internal/httpfield"
+	"github.com/cirque-lb/lb/l7/internal/route"
 	"github.com/cirque-lb/lb/l7/internal/telemetry"
 )
 
@@ -14,6 +15,9 @@ type Filter struct {
 	times      *telemetry.PhaseTimes
 	Stage      Stage      // nil for most filters
 	Background *l7.Filter // identifies a filter with Run or Gauges in all copies of this struct; nil for others
+
+	Condition *route.Condition // nil: the filter applies to all requests
+	Skipped   bool             // it only keeps the place of a filter that does not apply to the request
 }
 
 // Chain holds the filters of a route and, for each phase, the list of filters that have it.
@@ -32,6 +36,8 @@ type Chain struct {
 	checksAuthorization     bool // see l7.Filter
 
 	guarded []string // the names in Identity that belong to the client, in lower case; see Guards
+
+	variants *variants // nil if no filter has a condition
 }
 
 // Filters returns the filters of the request.
@@ -39,7 +45,7 @@ func (x *Exchange) Filters() []Filter { return x.chain.Filters }
 
 // NewChain lists the filters of each phase. The chain keeps the slice.
 func NewChain(filters []Filter) Chain {
-	c := Chain{Filters: filters}
+	c := Chain{Filters: filters, variants: newVariants(filters)}
 	for i := range filters {
 		f := &filters[i]
 		if !f.ReadOnly {
@@ -84,7 +90,7 @@ func addIf(list []int, i int, has bool) []int {
 // another burst.
 type filterKey struct {
 	match string   // the listener's name, or the route's match as JSON; the route's default name changes when lines are added above it
-	text  string   // name and settings as the configuration has them
+	text  string   // name and settings as the configuration has them, without conditions
 	files [32]byte // digest of the files that the settings name
 	nth   int      // position among equal filters
 }

@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"errors"
 	"fmt"
+	"math"
 	"slices"
 
 	"github.com/cirque-lb/lb/config"
@@ -96,6 +97,7 @@ func (t *Thread) ImportExchange(d Downstream, req *l7.Request, s *handover.Excha
 	}
 	x.setRoute(p.route)
 	x.useChain(p.chain)
+	x.skipped = math.MaxUint64 // unknown, so a retry must not rely on such a filter to have verified a field
 	x.SetPool(p.pool)
 	x.setBackend(p.Backend)
 	x.Authority, _ = h1.ParseAuthority(req.HostOrLocal())

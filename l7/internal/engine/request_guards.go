@@ -34,7 +34,7 @@ func (x *Exchange) withoutGuarded(h l7.Header) l7.Header {
 // withoutUnverified removes the named fields in place, except those that a filter of the request sets or verifies.
 func (x *Exchange) withoutUnverified(h l7.Header, names []string) l7.Header {
 	for _, name := range names {
-		if c := x.configuredChain(); !c.verifies(name) && !slices.Contains(c.guarded, name) {
+		if c := x.configuredChain().without(x.skipped); !c.verifies(name) && !slices.Contains(c.guarded, name) {
 			h.Del(name)
 		}
 	}

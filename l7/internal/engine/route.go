@@ -84,9 +84,11 @@ type Common struct {
 	role      config.Role       // of all its filters
 }
 
-// enterRoute sets route, filters and timeouts of a request. One of the arguments may be nil.
-func (x *Exchange) enterRoute(r *Route, c *Common) {
-	r, x.chain = c.join(r)
+// enterRoute sets route, filters and timeouts of a request. One of the arguments may be nil. The error is that of
+// selectFilters.
+func (x *Exchange) enterRoute(r *Route, c *Common) (err error) {
+	r, all := c.join(r)
+	x.chain, err = x.selectFilters(all)
 	if x.setRoute(r); c != nil {
 		x.Timeout.Inherit(&c.Unrouted.Config.Timeout)
 	}
@@ -95,6 +97,7 @@ func (x *Exchange) enterRoute(r *Route, c *Common) {
 			x.Session.Request.Header.Del(name)
 		}
 	}
+	return err
 }
 
 // join returns a route and its chain behind the filters of the listener. One of c and r may be nil.
@@ -112,8 +115,9 @@ func (c *Common) join(r *Route) (*Route, *Chain) {
 // failUnrouted rejects a request that must not reach any Request phase.
 func (x *Exchange) failUnrouted(e *l7.Error) {
 	if l := x.Thread.ListenerOf(x.View.Snapshot, x.Session.Request.Listener); l != nil && l.Common != nil {
-		x.enterRoute(nil, l.Common)
-		x.useChain(l.Common.rejecting)
+		_ = x.enterRoute(nil, l.Common) // the request is rejected anyway
+		rejecting, _ := x.selectFilters(l.Common.rejecting)
+		x.useChain(rejecting)
 		x.enteredFilters = x.turnaround
 	}
 	x.Fail(e)

@@ -77,7 +77,11 @@ func (b *filterBuilder) route(c *config.Route, index int) (*Route, error) {
 func (b *filterBuilder) chain(r *Route, match string) (err error) {
 	filters := make([]Filter, len(r.Config.Filters))
 	for i := range filters {
-		if filters[i], err = b.filter(r, match, &r.Config.Filters[i]); err != nil {
+		spec := &r.Config.Filters[i]
+		if filters[i], err = b.filter(r, match, spec); err == nil {
+			filters[i].Condition, err = route.NewCondition(spec, filters[i].Role(), &b.networks)
+		}
+		if err != nil {
 			return fmt.Errorf("filters[%d]: %w", i, err)
 		}
 	}
@@ -123,9 +127,9 @@ func (b *filterBuilder) isUnchanged(r *Route, c *config.Route) bool {
 func (b *filterBuilder) filter(r *Route, match string, spec *config.FilterSpec) (Filter, error) {
 	files, known := spec.Files()
 	if !known { // the digest could miss a changed file
-		return b.build(spec, filterKey{match: match, text: spec.String()})
+		return b.build(spec, filterKey{match: match, text: spec.Settings()})
 	}
-	key := filterKey{match: match, text: spec.String(), files: b.files.Digest(files...)}
+	key := filterKey{match: match, text: spec.Settings(), files: b.files.Digest(files...)}
 	for _, taken := b.new[key]; taken; _, taken = b.new[key] {
 		key.nth++
 	}
@@ -201,7 +205,9 @@ func newCleaner(s *Snapshot) clientip.Cleaner {
 		filters := l.Common.Unrouted.Chain.Filters
 		reserve(filters)
 		for i := range filters {
-			c.Discard(l.Config.Name, filters[i].Discards, filters[i].Copies)
+			if c.Discard(l.Config.Name, nil, filters[i].Copies); filters[i].Condition == nil {
+				c.Discard(l.Config.Name, filters[i].Discards, nil)
+			}
 		}
 	}
 	for _, r := range s.Routes {

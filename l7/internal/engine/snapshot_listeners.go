@@ -97,7 +97,8 @@ func (b *filterBuilder) joinedBefore(l *Listener) map[*Chain]*Route {
 	}
 	was, is := old.Common.Unrouted, l.Common.Unrouted
 	allHaveKeys := len(was.filterKeys) == len(was.Chain.Filters) && len(is.filterKeys) == len(is.Chain.Filters)
-	if !allHaveKeys || !slices.Equal(was.filterKeys, is.filterKeys) {
+	hasConditions := was.Chain.variants != nil || is.Chain.variants != nil // which are not in the keys
+	if !allHaveKeys || hasConditions || !slices.Equal(was.filterKeys, is.filterKeys) {
 		return nil
 	}
 	return old.Common.joined

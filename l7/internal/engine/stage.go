@@ -1,6 +1,7 @@
 package engine
 
 import (
+	"cmp"
 	"time"
 
 	"github.com/cirque-lb/lb/l7"
@@ -139,7 +140,7 @@ func (t *Thread) Inspect(req *l7.Request, f func(*Exchange, error)) {
 	req.Header = x.View.Cleaner.Head(req.Listener, req.Client.Addr(), req.Header)
 	r, err := x.selectRoute(x.View.Listeners[req.Listener])
 	if r != nil {
-		x.enterRoute(r, x.View.Listeners[req.Listener].Common)
+		err = cmp.Or(err, x.enterRoute(r, x.View.Listeners[req.Listener].Common))
 	}
 	f(x, err)
 }

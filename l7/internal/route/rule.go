@@ -177,7 +177,7 @@ func (m *matcher) excludes(k *lookup) bool {
 }
 
 func (m *matcher) matches(k *lookup) bool {
-	return m.matchHost(k.host) && m.matchPath(k.path) && m.matchOthers(k)
+	return m.matchHost(k.host) && m.matchPath(k.path) && m.matchOthers(k) && !(k.unknownMethod && len(m.methods) > 0)
 }
 
 // matchesAll reports whether there is no condition.

@@ -22,6 +22,8 @@ type lookup struct {
 	repeats   bool // a condition has found its name several times
 	spellings bool // a condition has found its name in a spelling that only some backends accept
 	namedHost Host // set by firstMatch
+
+	unknownMethod bool // the backend does not read "get" as GET
 }
 
 // Host is the most specific host in the routes of a listener that matches a request, or zero if they name none. A

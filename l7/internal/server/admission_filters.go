@@ -19,7 +19,7 @@ func (t *Thread) filtersReject(c *Client, hasRequests bool) bool {
 	}
 	filters := l.Common.Unrouted.Chain.Filters
 	for i := range filters {
-		if filters[i].Connect == nil {
+		if f := &filters[i]; f.Connect == nil || f.Condition != nil && !f.Condition.AppliesToConnection(c.Listener, c.peer()) {
 			continue
 		}
 		err := t.callConnect(&filters[i], &l7.Conn{Client: c.peer(), Local: c.local, Listener: c.Listener, HasRequests: hasRequests})

@@ -218,8 +218,11 @@ func (e *explanation) url(q admin.ExplainRequest) (*l7.Request, error) {
 		return nil, err
 	}
 	e.routes(&found, r)
-	if found.Refused == nil {
-		e.out.Filters = filterNames(l.Filters)
+	for _, f := range found.Applied {
+		e.out.Filters = append(e.out.Filters, f.Name)
+	}
+	for _, f := range found.Skipped {
+		e.out.Skipped = append(e.out.Skipped, f.Name+": "+config.ConditionsText(&f.FilterConditions))
 	}
 	switch {
 	case found.Refused != nil:
@@ -369,7 +372,7 @@ func mismatch(what string, r *l7.Request) string {
 
 // target describes the result of a route.
 func (e *explanation) target(r *config.Route) {
-	e.out.Filters, e.out.Target = append(e.out.Filters, filterNames(r.Filters)...), targetText(r, e.s.State.Canaries)
+	e.out.Target = targetText(r, e.s.State.Canaries)
 	at := fmt.Sprintf("route %d (line %s)", e.out.Route, config.LineIn(r.File, r.Line))
 	switch {
 	case r.Redirect != nil || r.Respond != nil:

@@ -1,0 +1,5 @@
+routes:
+  - filters:
+      - headers
+      - when: { path: /a }
+    respond: {}

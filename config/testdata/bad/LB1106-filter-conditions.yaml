@@ -1,0 +1,5 @@
+routes:
+  - filters:
+      - { headers: {}, unless: {} }
+      - { headers: {}, when: [{ path: /a }, { path: b }] }
+    respond: {}

@@ -1,0 +1,1 @@
+routes: [{ filters: [cache, { headers: {}, when: { path: /a } }], respond: {} }]
