@@ -302,6 +302,7 @@ routes: # Rules that assign HTTP requests to pools
             set: { x-edge: "1" } # Headers to set
             add: { x-feature: cart } # Headers to add
           response: # Changes to the response that the client receives
+            status: 200-399 # Statuses of the responses that are changed, such as `200-399`
             remove: [server] # Names of headers to remove; `*` stands for any text, as in `x-b3-*`
             replace: # Replacements in the values of headers, one or a list for each name
               set-cookie:

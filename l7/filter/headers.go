@@ -17,7 +17,13 @@ type headersSettings struct {
 	// Changes to the request that the backend receives.
 	Request edits `yaml:"request"`
 	// Changes to the response that the client receives.
-	Response edits `yaml:"response"`
+	Response responseEdits `yaml:"response"`
+}
+
+type responseEdits struct {
+	edits
+	// Statuses of the responses that are changed, such as `200-399`. Default: all.
+	Status config.Statuses `yaml:"status"`
 }
 
 // headers edits the header fields of requests and responses:
@@ -36,7 +42,7 @@ func headers(n config.Node) (l7.Filter, error) {
 		return l7.Filter{}, err
 	}
 	request, requestErr := compile(n.Key("request"), &c.Request, placeholder.RequestField)
-	response, responseErr := compile(n.Key("response"), &c.Response, placeholder.ResponseField)
+	response, responseErr := compile(n.Key("response"), &c.Response.edits, placeholder.ResponseField)
 	if err := errors.Join(requestErr, responseErr); err != nil {
 		return l7.Filter{}, err
 	}
@@ -56,8 +62,16 @@ func headers(n config.Node) (l7.Filter, error) {
 			return request.apply(s, &r.Header)
 		}
 	}
-	if !response.empty() {
-		f.Response = func(s *l7.Session, r *l7.Response) error { return response.apply(s, &r.Header) }
+	switch statuses := c.Response.Status; {
+	case !response.empty():
+		f.Response = func(s *l7.Session, r *l7.Response) error {
+			if statuses != nil && !statuses.Contains(r.Status) {
+				return nil
+			}
+			return response.apply(s, &r.Header)
+		}
+	case statuses != nil:
+		return f, n.Key("response").Key("status").Errorf("status selects the responses to change; add remove, replace, set or add beside it")
 	}
 	return f, nil
 }

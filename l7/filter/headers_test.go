@@ -183,3 +183,15 @@ pools: { app: { backends: ["127.0.0.1:1"] } }
 		t.Errorf("a %s is cacheable: %s", res.Status, got)
 	}
 }
+
+func TestResponseHeadersDependOnTheStatus(t *testing.T) {
+	const filter = `headers: { response: { status: "200-399,410", set: { cache-control: max-age=600 } } }`
+	for backend, want := range map[string]bool{reflecting(t, 200): true, reflecting(t, 304): true, reflecting(t, 410): true,
+		reflecting(t, 404): false, "127.0.0.1:2": false} {
+		res := getRaw(t, l7test.Start(t, All, through(filter, backend)), "/")
+		if got := res.Header.Get("Cache-Control"); (got == "max-age=600") != want {
+			t.Errorf("status %d has Cache-Control %q", res.StatusCode, got)
+		}
+	}
+	refuses(t, headers, []refusal{{`{ response: { status: 200 } }`, "add remove, replace, set or add"}})
+}
