@@ -95,6 +95,7 @@ type FilterSpec struct {
 	pools    []string       // that the settings name; known after the check
 	role     Role           // known after the check
 	reserved ReservedFields // known after the check
+	shared   sharedState    // known after the check
 	texts                   // known after the check
 }
 

@@ -53,6 +53,7 @@ type uses struct {
 	fields   []fieldUse
 	role     Role
 	reserved ReservedFields
+	shared   sharedState
 	texts
 	contents map[string][]byte // nil: not read yet
 	settings *reflect.Type     // not nil: Decode only notes the type here
@@ -69,6 +70,20 @@ type fieldUse struct {
 func (n Node) GoesBy(field string) {
 	if n.doc != nil && n.doc.uses != nil {
 		n.doc.uses.fields = append(n.doc.uses.fields, fieldUse{n, field})
+	}
+}
+
+// sharedState is the argument of Shares.
+type sharedState struct {
+	at          Node
+	name, terms string
+}
+
+// Shares declares that the filter has state in common with those of its kind that declare the same name, which the node
+// has. A document is refused if their terms differ. These are settings, written as in a document.
+func (n Node) Shares(name, terms string) {
+	if n.doc != nil && n.doc.uses != nil {
+		n.doc.uses.shared = sharedState{n, name, terms}
 	}
 }
 

@@ -47,6 +47,7 @@ func (v *validator) all() {
 		return
 	}
 	v.listenerTemplates()
+	v.sharedStates()
 	for _, p := range v.config.Pools {
 		if !v.isShared(p) {
 			v.pool(p)

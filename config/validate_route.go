@@ -138,6 +138,7 @@ func (v *validator) filter(f *FilterSpec) {
 	used := &uses{path: "filters." + f.Name}
 	err := check(f.Node.through(used))
 	f.checked, f.files, f.role, f.reserved, f.texts = true, used.files, used.role, used.reserved, used.texts
+	f.shared = used.shared
 	if f.IsConditional() {
 		f.reserved.Discards = nil
 	}
@@ -158,6 +159,21 @@ func (v *validator) filter(f *FilterSpec) {
 		v.errs = append(v.errs, many...)
 	default:
 		v.errorNode(f.place, CodeFilter, "", "filter %s: %s", f.Name, plainMessage(err))
+	}
+}
+
+// sharedStates checks that filters with common state agree about it, also those from Options.Previous.
+func (v *validator) sharedStates() {
+	first := map[[2]string]string{}
+	for f := range v.config.allFilters {
+		s, key := &f.shared, [2]string{f.Name, f.shared.name}
+		switch terms, known := first[key]; {
+		case s.name == "":
+		case !known:
+			first[key] = s.terms
+		case terms != s.terms:
+			v.errorNode(s.at, CodeFilter, "write the same here, or choose another name", "an earlier %s with the name %q has { %s }", f.Name, s.name, terms)
+		}
 	}
 }
 

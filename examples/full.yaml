@@ -242,9 +242,12 @@ routes: # Rules that assign HTTP requests to pools
       - rate_limit: # Limit the rate and the number of concurrent requests
           per_second: 50 # Average number of requests per second
           burst: 100 # Number of requests that can arrive at once within the rate
+          wait: 2s # Longest delay of a request above rate and burst, which then continues at the rate
           in_flight: 20 # Maximum number of concurrent requests
           by: client # Requests that share a limit
           over: node # Nodes that count together: node or cluster
+          name: api # Name under which limits of any listeners and routes count together
+          dry_run: false # Reject and delay nothing, and report such requests in the access log and in `lbd_filter_events_total`
         when: { method: [POST, PUT] } # Apply the filter beside this key only to requests that match
         unless: [{ client: 10.0.0.0/8 }, { path: =/api/ping }] # Skip the filter beside this key for requests that match
       - basic_auth: # Require a user name and password (HTTP Basic authentication)

@@ -12,8 +12,31 @@ type Rate struct {
 	Key       uint64        // from Counts.Key or Counts.KeyOfAddress
 	Interval  time.Duration // between requests at the average rate; 0: no limit
 	Tolerance time.Duration // how much earlier than that a request may come
+	Wait      time.Duration // how long a request that comes still earlier is delayed at most, instead of a 429
+	DryRun    bool          // requests are neither rejected nor delayed; see Enforce
 	InFlight  int           // concurrent requests; 0: no limit
 	Err       error         // ends the request instead, as the error of a Request phase does
+}
+
+// Enforce applies the result of counting a request: its delay, or the error that rejects it. It returns the error for the
+// client. With DryRun it only counts the event, and sets the log field with the name of the filter.
+func (r *Rate) Enforce(s *Session, filter string, delay time.Duration, rejection error) error {
+	switch {
+	case rejection == nil && delay <= 0:
+	case r.DryRun:
+		event := "would_delay"
+		if rejection != nil {
+			event = "would_reject"
+		}
+		s.Count(filter, event)
+		s.LogField(filter, event)
+	case rejection != nil:
+		return rejection
+	default:
+		s.Count(filter, "delayed")
+		s.Delay(delay)
+	}
+	return nil
 }
 
 // Use is a request in progress that Acquire has counted.
@@ -41,7 +64,13 @@ func (c *Counts) KeyOfAddress(a netip.Addr) uint64 { return (*quota.Counts)(c).K
 // Take counts a request and returns 0, or returns how long the client has to wait. interval is the
 // time between requests at the average rate. Requests may arrive earlier than that by tolerance.
 func (c *Counts) Take(key uint64, at time.Time, interval, tolerance time.Duration) time.Duration {
-	return c.table().TakeSoon(key, at, interval, tolerance)
+	return max(0, c.table().Reserve(key, at, interval, tolerance))
+}
+
+// Reserve is Take for a Rate. It returns the delay of a request that it has counted, or how long the client has to wait.
+func (c *Counts) Reserve(r *Rate, at time.Time) (delay, retryAfter time.Duration) {
+	result := c.table().Reserve(r.Key, at, r.Interval, r.Tolerance+r.Wait)
+	return max(0, -result-r.Tolerance), max(0, result)
 }
 
 // Acquire counts a request in progress, unless the key has limit of them. If ok is true, call

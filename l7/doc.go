@@ -49,7 +49,7 @@
 //	decide by the body                   Filter.ReadBody, Filter.MaxBody, Session.Body
 //	refresh data in the background       Filter.Run
 //	reject a connection, also of TCP     Filter.Connect
-//	steer one request                    Session.SetTimeout, Session.SetHashKey, Session.Backends, Filter.RetryStatus
+//	steer one request                    Session.SetTimeout, Session.Delay, Session.SetHashKey, Session.Backends, Filter.RetryStatus
 //	read facts of TLS and of the result  Session.TLS, Session.Result
 //	add metrics and log fields           Session.Count, Session.Observe, Session.LogField
 //

@@ -81,6 +81,8 @@ type Filter struct {
 	// Share gets the counts that this filter has in common with the other workers of the node. It
 	// runs once, before the first request.
 	Share func(*Counts)
+	// ShareName gives the same counts to all filters of this Builder that have it, on any listener or route.
+	ShareName string
 
 	// Run does work in the background, such as refreshing a list. Each worker calls it on a goroutine when it commits
 	// the configuration, never for a validation; requests do not wait for it. It continues across reloads that keep the

@@ -54,6 +54,7 @@ type sessionProxy interface {
 	TLS() *tls.ConnectionState
 	Result() Result
 	SetTimeout(time.Duration)
+	Delay(time.Duration)
 	SetHashKey(string)
 	Backends(*Pool, func(*Backend, int) bool)
 	Body() ([]byte, bool)
@@ -152,6 +153,15 @@ func (s *Session) PoolNamed(name string) *Pool {
 func (s *Session) SetTimeout(d time.Duration) {
 	if s.proxy != nil && d > 0 {
 		s.proxy.SetTimeout(d)
+	}
+}
+
+// Delay makes the request wait after this Request phase, without a goroutine. The wait ends early if the client leaves.
+// While 1024 requests of a worker wait, only clients with few of them get more, up to 2048. Other requests get a 429, as
+// do those whose deadline would pass. It ignores a d that is not positive.
+func (s *Session) Delay(d time.Duration) {
+	if s.proxy != nil && d > 0 {
+		s.proxy.Delay(d)
 	}
 }
 

@@ -1,6 +1,7 @@
 package filter
 
 import (
+	"fmt"
 	"math"
 	"net/netip"
 	"strings"
@@ -19,19 +20,27 @@ type rateLimitSettings struct {
 	// Number of requests that can arrive at once within the rate. Default: the requests
 	// of one second.
 	Burst int `yaml:"burst"`
+	// Longest delay of a request above rate and burst, which then continues at the rate. Only a request that would
+	// wait longer gets a 429.
+	Wait time.Duration `yaml:"wait" range:"0s..1m"`
 	// Maximum number of concurrent requests. Default: no limit.
 	InFlight int `yaml:"in_flight" range:"1..1000000"`
 	// Requests that share a limit. `client`: those of an IPv4 address or IPv6 /64.
 	// `header:NAME`: those with the same value of a header. `route`: all of the route. A text with placeholders, such as
 	// `{query.key|client}`: those for which it is the same.
 	// Spaces, separators and the scheme of credentials do not count in a value. A request that repeats
-	// the header with another value gets a 400.
+	// the header with another value gets a 400. All requests without a value share one limit; `when` can exempt them.
 	By string `yaml:"by" default:"client"`
 	// Nodes that count together. `node`: each node has the limit. `cluster`: all nodes
 	// together. The node that owns a key counts its requests. If it does not answer, each
 	// node applies its share of the limit: after 5 ms to one request of a key, and after 200 ms more to all.
 	// The nodes connect to the port of `cluster.bind` plus one.
 	Over string `yaml:"over" default:"node" one:"node|cluster"`
+	// Name under which limits of any listeners and routes count together. They need the same `per_second`, `by` and
+	// `over`. Default: the filter has its own counts.
+	Name string `yaml:"name" range:"1..63"`
+	// Reject and delay nothing, and report such requests in the access log and in `lbd_filter_events_total`.
+	DryRun bool `yaml:"dry_run"`
 }
 
 // rateLimit responds with 429 above a rate, or above a number of concurrent requests:
@@ -39,7 +48,7 @@ type rateLimitSettings struct {
 //	rate_limit: { per_second: 50, burst: 100, in_flight: 20, by: client }
 //
 // All workers of a node share the counts, also during an upgrade, and with over: cluster those of
-// all nodes. They start again when these settings or the match of the route change.
+// all nodes. They start again when these settings or the match of the route change; with a name, only when its terms do.
 func rateLimit(n config.Node) (l7.Filter, error) {
 	var c rateLimitSettings
 	if err := n.Decode(&c); err != nil {
@@ -50,45 +59,57 @@ func rateLimit(n config.Node) (l7.Filter, error) {
 	if err != nil {
 		return l7.Filter{}, err
 	}
-	rate := limiter{counts: count}
+	l := &limiter{counts: count, key: key, rate: l7.Rate{InFlight: c.InFlight, Wait: c.Wait, DryRun: c.DryRun}}
 	switch {
 	case c.PerSecond == nil && c.InFlight == 0:
 		return l7.Filter{}, n.Errorf("rate_limit needs per_second, in_flight or both")
 	case c.PerSecond == nil && c.Burst != 0:
 		return l7.Filter{}, n.Key("burst").Errorf("burst is for per_second")
+	case c.PerSecond == nil && c.Wait != 0:
+		return l7.Filter{}, n.Key("wait").Errorf("wait is for per_second; requests above in_flight get a 429 at once")
 	case c.PerSecond != nil:
-		if err := rate.configure(n, *c.PerSecond, c.Burst); err != nil {
+		if err := l.configure(n, *c.PerSecond, c.Burst); err != nil {
 			return l7.Filter{}, err
 		}
 	}
-	share := func(c *l7.Counts) { *count = *c }
-	if c.Over == "cluster" {
-		return l7.Filter{Name: "rate_limit", AddsNoRights: true, ReadOnly: true, Share: share, Rate: func(s *l7.Session) l7.Rate {
-			k, err := key(s)
-			return l7.Rate{Key: k, Interval: rate.interval, Tolerance: rate.tolerance, InFlight: c.InFlight, Err: err}
-		}}, nil
+	f := l7.Filter{Name: "rate_limit", AddsNoRights: true, ReadOnly: true, Share: func(c *l7.Counts) { *count = *c }}
+	if c.Name != "" {
+		terms := c.terms()
+		n.Key("name").Shares(c.Name, terms)
+		f.ShareName = c.Name + "\x00" + terms
 	}
-	f := l7.Filter{Name: "rate_limit", AddsNoRights: true, ReadOnly: true, Share: share, Request: func(s *l7.Session) (*l7.Response, error) {
-		k, err := key(s)
-		if err != nil {
-			return nil, err
-		}
-		if wait := rate.take(k, s.Start); wait > 0 {
-			return nil, limited(wait)
-		}
-		return nil, nil
-	}}
-	if c.InFlight > 0 {
-		limitConcurrency(&f, c.InFlight, key, rate)
+	switch {
+	case c.Over == "cluster":
+		f.Rate = l.rateOf
+	case c.InFlight > 0:
+		f.Request, f.Log = l.request, l.release
+	default:
+		f.Request = l.request
 	}
 	return f, nil
 }
 
-// limiter limits the rate of requests by key. Without an interval it allows all requests.
+// terms returns the settings that give the counts their meaning.
+func (c *rateLimitSettings) terms() string {
+	terms := fmt.Sprintf("by: %s, over: %s", c.By, c.Over)
+	if c.PerSecond != nil {
+		return fmt.Sprintf("per_second: %v, %s", *c.PerSecond, terms)
+	}
+	return terms
+}
+
+// limiter limits requests by key.
 type limiter struct {
-	counts    *l7.Counts
-	interval  time.Duration // between requests at the average rate
-	tolerance time.Duration // how much earlier than that a request may come: the burst
+	counts *l7.Counts
+	key    keyFunc
+	rate   l7.Rate // without a key
+	uses   l7.Local[reservation]
+}
+
+// reservation is the permit of a request within in_flight.
+type reservation struct {
+	use    l7.Use
+	active bool
 }
 
 func (l *limiter) configure(n config.Node, perSecond float64, burst int) error {
@@ -102,51 +123,53 @@ func (l *limiter) configure(n config.Node, perSecond float64, burst int) error {
 		return n.Key("burst").Errorf("burst is %d; it must be between 1 and 1000000", burst)
 	}
 	interval := time.Duration(float64(time.Second) / perSecond)
-	l.interval, l.tolerance = max(interval, 1), interval*time.Duration(burst-1)
+	l.rate.Interval, l.rate.Tolerance = max(interval, 1), interval*time.Duration(burst-1)
 	return nil
 }
 
-// take counts a request and returns 0, or returns how long the client has to wait.
-func (l *limiter) take(key uint64, at time.Time) (wait time.Duration) {
-	if l.interval == 0 {
-		return 0
+func (l *limiter) rateOf(s *l7.Session) l7.Rate {
+	r := l.rate
+	r.Key, r.Err = l.key(s)
+	return r
+}
+
+func (l *limiter) request(s *l7.Session) (*l7.Response, error) {
+	r := l.rateOf(s)
+	delay, err := l.count(s, &r)
+	return nil, r.Enforce(s, "rate_limit", delay, err)
+}
+
+// count checks the concurrent requests before the rate, so that requests above them do not count in the rate.
+func (l *limiter) count(s *l7.Session, r *l7.Rate) (delay time.Duration, _ error) {
+	if r.Err != nil {
+		return 0, r.Err
 	}
-	return l.counts.Take(key, at, l.interval, l.tolerance)
+	if r.InFlight > 0 {
+		use, ok := l.counts.Acquire(r.Key, r.InFlight)
+		if !ok {
+			return 0, limited(0)
+		}
+		*l.uses.Of(s) = reservation{use, true}
+	}
+	if r.Interval == 0 {
+		return 0, nil
+	}
+	delay, retryAfter := l.counts.Reserve(r, s.Start)
+	if retryAfter > 0 {
+		return 0, limited(retryAfter)
+	}
+	return delay, nil
+}
+
+func (l *limiter) release(s *l7.Session, _ error) {
+	if r := l.uses.Of(s); r.active {
+		l.counts.Release(r.use)
+		r.active = false
+	}
 }
 
 func limited(wait time.Duration) *l7.Error {
 	return &l7.Error{Status: 429, Source: l7.FromClient, Reason: lb.RateLimited, RetryAfter: wait}
-}
-
-// limitConcurrency adds a limit on concurrent requests to f. It is checked before the
-// rate, so that requests above it do not count in the rate.
-func limitConcurrency(f *l7.Filter, limit int, key keyFunc, rate limiter) {
-	type reservation struct {
-		use    l7.Use
-		active bool
-	}
-	var reservations l7.Local[reservation]
-	f.Request = func(s *l7.Session) (*l7.Response, error) {
-		k, err := key(s)
-		if err != nil {
-			return nil, err
-		}
-		use, ok := rate.counts.Acquire(k, limit)
-		if !ok {
-			return nil, limited(0)
-		}
-		*reservations.Of(s) = reservation{use, true}
-		if wait := rate.take(k, s.Start); wait > 0 {
-			return nil, limited(wait)
-		}
-		return nil, nil
-	}
-	f.Log = func(s *l7.Session, _ error) {
-		if r := reservations.Of(s); r.active {
-			rate.counts.Release(r.use)
-			r.active = false
-		}
-	}
 }
 
 // keyFunc maps a request to a key, or rejects it. Requests with the same key share a limit.

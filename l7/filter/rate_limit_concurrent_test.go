@@ -59,10 +59,10 @@ func TestConcurrentRequestsAreCountedExactly(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		round++
 		limit := rapid.IntRange(1, 3).Draw(t, "limit")
-		var f l7.Filter
-		limitConcurrency(&f, limit, func(s *l7.Session) (uint64, error) {
+		l := &limiter{counts: counts, rate: l7.Rate{InFlight: limit}, key: func(s *l7.Session) (uint64, error) {
 			return counts.Key(fmt.Sprint(round, s.Request.Header.Get("x-user"))), nil
-		}, limiter{counts: counts})
+		}}
+		f := l7.Filter{Request: l.request, Log: l.release}
 		running := map[string][]*l7.Session{}
 		for range rapid.IntRange(0, 60).Draw(t, "steps") {
 			user := rapid.SampledFrom([]string{"a", "b", "c"}).Draw(t, "user")

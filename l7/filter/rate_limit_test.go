@@ -3,6 +3,7 @@ package filter
 import (
 	"errors"
 	"fmt"
+	"net/http"
 	"net/netip"
 	"strings"
 	"testing"
@@ -11,6 +12,7 @@ import (
 	"github.com/cirque-lb/lb"
 	"github.com/cirque-lb/lb/config"
 	"github.com/cirque-lb/lb/l7"
+	"github.com/cirque-lb/lb/l7/l7test"
 )
 
 // send passes a request of a client to the filter and returns "ok" or the time to wait.
@@ -128,5 +130,68 @@ func BenchmarkRateLimit(b *testing.B) {
 	for b.Loop() {
 		s.Start = s.Start.Add(time.Microsecond)
 		f.Request(s)
+	}
+}
+
+func TestLimitsWithOneNameCountTogether(t *testing.T) {
+	for _, over := range []string{"node", "cluster"} {
+		routes := func(more string) string {
+			return "cluster: { bind: \"127.0.0.1:7946\" }\n" + twoListeners("", strings.ReplaceAll(`
+  { match: { path: /a }, filters: [rate_limit: { LIMIT, name: one`+more+` }], respond: {} },
+  { match: { path: /b }, filters: [rate_limit: { LIMIT, name: two }], respond: {} },
+  { filters: [rate_limit: { LIMIT, name: one }], respond: {} }`, "LIMIT", "per_second: 0.001, burst: 2, over: "+over), "127.0.0.1:2")
+		}
+		p := l7test.Start(t, All, routes(""))
+		var got []int
+		for _, path := range []string{"/a", "/c", "/a", "/c", "/b"} {
+			got = append(got, getRaw(t, p, path).StatusCode)
+		}
+		p.Configure(routes(", in_flight: 5"))
+		if got := fmt.Sprint(got, getRaw(t, p, "/a").StatusCode); got != "[200 200 429 429 200] 429" {
+			t.Errorf("over %s: got %s", over, got)
+		}
+	}
+	_, err := config.Parse([]byte(twoListeners("filters: [rate_limit: { name: a, per_second: 1 }]",
+		"{ filters: [rate_limit: { name: a, per_second: 2 }], respond: {} }", "127.0.0.1:2")), config.Options{Filters: Check()})
+	if err == nil || !strings.Contains(err.Error(), "has { per_second: 1, by: client, over: node }") {
+		t.Errorf("two rates with one name: got %v", err)
+	}
+}
+
+func TestWaitAdmitsRequestsUpToItsTime(t *testing.T) {
+	f, now := limit(t, "{ per_second: 5, burst: 1, wait: 2s }"), time.Now().Add(time.Hour)
+	for i := range 11 {
+		if got := send(&f, "192.0.2.1", now); got != "ok" {
+			t.Fatalf("request %d: %s", i+1, got)
+		}
+	}
+	if got := send(&f, "192.0.2.1", now); got != "wait 200ms" {
+		t.Errorf("request 12: %s", got)
+	}
+}
+
+func TestALimitDelaysOrOnlyReports(t *testing.T) {
+	t.Parallel()
+	for _, over := range []string{"node", "cluster"} {
+		start := func(settings string) *l7test.Proxy {
+			return l7test.Start(t, All, "cluster: { bind: \"127.0.0.1:7946\" }\n"+through("rate_limit: { over: "+over+", "+settings+" }", reflecting(t, 200)))
+		}
+		p, began := start("per_second: 20, burst: 1, wait: 1s"), time.Now()
+		for range 4 {
+			res, err := http.Post(p.URL, "text/plain", strings.NewReader(strings.Repeat("x", 1<<20)))
+			if err != nil || res.StatusCode != 200 {
+				t.Fatalf("over %s: got %v, %v", over, res, err)
+			}
+			res.Body.Close()
+		}
+		if d := time.Since(began); d < 100*time.Millisecond { // the rate demands 150 ms
+			t.Errorf("over %s: 4 requests at 20 per second took %v", over, d)
+		}
+		p = start("per_second: 0.02, burst: 1, wait: 1m, dry_run: true, by: \"header:x-key\"")
+		for _, lines := range [][]string{nil, nil, nil, {"x-key: a", "x-key: b"}} {
+			if got := getRaw(t, p, "/", lines...).StatusCode; got != 200 {
+				t.Errorf("over %s: a dry run responds with %d", over, got)
+			}
+		}
 	}
 }

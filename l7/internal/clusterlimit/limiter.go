@@ -86,8 +86,7 @@ func (s *rateStage) Request(x *engine.Exchange) (taken bool) {
 	t := s.limiter.threads[x.Thread.Index]
 	q := rateCheck{x: x, thread: t, filter: s.name}
 	if err := x.Call("Rate", func() error { q.rate = s.rate(&x.Session); return q.rate.Err }); err != nil {
-		x.Fail(err)
-		return true
+		return q.enforce(err)
 	}
 	q.findOwners(s.limiter.peers.Nodes(), t.Loop.Now())
 	if q.rate.InFlight > 0 {
@@ -95,20 +94,35 @@ func (s *rateStage) Request(x *engine.Exchange) (taken bool) {
 		x.Attach(q.lease)
 	}
 	wait, decided := q.take()
-	switch {
-	case !decided:
-		waiting := q // q itself would escape to the heap for every request
-		waiting.resume = x.Suspend()
-		t.askOwner(&waiting)
-	case wait > 0:
-		x.Fail(rateError(wait))
+	if decided {
+		return q.enforce(rateError(wait))
 	}
-	return !decided || wait > 0
+	waiting := q // q itself would escape to the heap for every request
+	waiting.resume = x.Suspend()
+	t.askOwner(&waiting)
+	return true
+}
+
+// enforce reports whether it has rejected or delayed the request. rejection may be nil.
+func (q *rateCheck) enforce(rejection *l7.Error) (taken bool) {
+	if rejection == nil {
+		_ = q.rate.Enforce(&q.x.Session, q.filter, q.delay, nil) // it returns only the rejection
+		return q.x.BeginDelay()
+	}
+	if q.rate.Enforce(&q.x.Session, q.filter, 0, rejection) == nil {
+		return false
+	}
+	q.x.Fail(rejection)
+	return true
 }
 
 // Response takes no response.
 func (s *rateStage) Response(*engine.Exchange) (taken bool) { return false }
 
+// rateError returns nil for a request that the owners have allowed.
 func rateError(wait time.Duration) *l7.Error {
+	if wait == 0 {
+		return nil
+	}
 	return &l7.Error{Status: 429, Source: l7.FromClient, Reason: lb.RateLimited, RetryAfter: wait}
 }

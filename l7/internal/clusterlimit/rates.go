@@ -49,8 +49,9 @@ type rateCheck struct {
 	filter  string            // its name
 	resume  func(then func()) // of the exchange, while it waits
 	rate    l7.Rate
-	lease   *lease // that the owners have to grant before they count the rate; nil if they count the rate
-	nodes   int    // in the cluster
+	delay   time.Duration // the longest that an owner has set so far
+	lease   *lease        // that the owners have to grant before they count the rate; nil if they count the rate
+	nodes   int           // in the cluster
 	current *peers.Node
 	owners  [peers.MaxFormerNodes + 1]*peers.Node // by name
 	next    int
@@ -78,7 +79,7 @@ func (q *rateCheck) addOwners(c *peers.Set, now time.Duration) {
 	}
 	for i := range c.Former {
 		f := &c.Former[i]
-		if now-f.EndedAt > q.rate.Interval+q.rate.Tolerance+settleTime {
+		if now-f.EndedAt > q.rate.Interval+q.rate.Tolerance+q.rate.Wait+settleTime {
 			return
 		}
 		if i := f.Owners.Pick(q.rate.Key); i >= 0 {
@@ -98,7 +99,17 @@ func (q *rateCheck) addOwner(n *peers.Node) {
 
 // takeHere counts the request on this node.
 func (q *rateCheck) takeHere(r l7.Rate) time.Duration {
-	return q.thread.limiter.table.TakeSoon(r.Key, q.thread.Loop.Time(), r.Interval, r.Tolerance)
+	return q.noteDelay(r, q.reserve(r))
+}
+
+func (q *rateCheck) reserve(r l7.Rate) time.Duration {
+	return q.thread.limiter.table.Reserve(r.Key, q.thread.Loop.Time(), r.Interval, r.Tolerance+r.Wait)
+}
+
+// noteDelay reads a result of quota.Table.Reserve for r, and returns how long a rejected client has to wait, or 0.
+func (q *rateCheck) noteDelay(r l7.Rate, result time.Duration) (wait time.Duration) {
+	q.delay = max(q.delay, min(-result-r.Tolerance, r.Wait))
+	return max(0, result)
 }
 
 // rateAtOwner returns the rate that the next owner applies. Requests reach a second owner in another
@@ -156,19 +167,20 @@ func (q *rateCheck) takeUnusedShare() bool {
 		return acquireOnce(q.thread.limiter.table, &q.lease.shared, ^q.rate.Key, 1) == 0
 	}
 	r := shareOf(q.rate, q.nodes)
-	r.Tolerance = 0
+	r.Tolerance, r.Wait = 0, 0
 	return q.takeHere(r) == 0
 }
 
 // answered continues the request after the answer of another node; ok is false if there was none.
 func (q *rateCheck) answered(wait time.Duration, ok bool) {
+	wait = q.noteDelay(q.rateAtOwner(), wait)
 	switch n := q.owners[q.next]; {
 	case !ok:
 		wait = q.withoutAnswer(n)
 	case q.lease != nil && wait > 0:
 		q.lease.owners = q.lease.owners[:len(q.lease.owners)-1] // this owner needs no release
 	case q.lease == nil && n == q.current:
-		q.takeHere(shareOf(q.rate, q.nodes)) // so that the share is used up if the owner is late or dies now
+		q.reserve(shareOf(q.rate, q.nodes)) // so that the share is used up if the owner is late or dies now
 	}
 	q.proceed(wait)
 }
@@ -185,9 +197,7 @@ func (q *rateCheck) proceed(wait time.Duration) {
 		}
 	}
 	q.resume(func() {
-		if wait > 0 {
-			q.x.Fail(rateError(wait))
-		} else {
+		if !q.enforce(rateError(wait)) {
 			q.x.Continue()
 		}
 	})
@@ -214,7 +224,7 @@ func (t *thread) askOwner(q *rateCheck) {
 		return
 	}
 	r := q.rateAtOwner()
-	t.batchFor(n, MethodCount).add(limitRecord{r.Key, uint64(r.Interval), uint64(r.Tolerance)}, q)
+	t.batchFor(n, MethodCount).add(limitRecord{r.Key, uint64(r.Interval), uint64(r.Tolerance + r.Wait)}, q)
 }
 
 // batchFor returns a batch with room for another record.
@@ -300,7 +310,7 @@ const MethodCount = "COUNT"
 
 var errRates = errors.New("the rates of another node are malformed")
 
-// countForNode counts the requests of another node, and responds with the time that each has to wait.
+// countForNode counts the requests of another node, and responds with the result of quota.Table.Reserve for each.
 func (l *Limiter) countForNode(x *engine.Exchange, text string) {
 	raw, err := base64.RawURLEncoding.DecodeString(text)
 	if err != nil || len(raw)%RateSize != 0 || len(raw) > MaxRateBatch*RateSize {
@@ -321,12 +331,12 @@ func shareOf(r l7.Rate, n int) l7.Rate {
 	nodes := time.Duration(max(1, n))
 	burst := r.Tolerance/r.Interval + 1
 	interval := r.Interval * nodes
-	return l7.Rate{Key: ^r.Key, Interval: interval, Tolerance: ((burst+nodes-1)/nodes - 1) * interval}
+	return l7.Rate{Key: ^r.Key, Interval: interval, Tolerance: ((burst+nodes-1)/nodes - 1) * interval, Wait: r.Wait}
 }
 
 func (l *Limiter) countRecord(x *engine.Exchange, r limitRecord) (wait time.Duration) {
 	if x.Session.Request.Method == methodLease {
 		return l.Leases.apply(l.table, r, x.StartedAt)
 	}
-	return l.table.TakeSoon(r[0], x.Session.Start, max(time.Duration(r[1]), 1), max(time.Duration(r[2]), 0))
+	return l.table.Reserve(r[0], x.Session.Start, max(time.Duration(r[1]), 1), max(time.Duration(r[2]), 0))
 }

@@ -55,6 +55,7 @@ type Engine struct {
 	Handshakes   *fairshare.Gate
 	Certificates certs.Store
 	Blocking     fairshare.Counter    // phases of filters that run off the loops
+	Delayed      fairshare.Counter    // requests that wait for Session.Delay
 	Access       *telemetry.AccessLog // nil if none is written
 	breakdowns   telemetry.Breakdowns
 	attempts     attemptBatches // for the budgets of retries

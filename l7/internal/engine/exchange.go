@@ -196,7 +196,8 @@ type Exchange struct {
 	GeneratedError   bool           // the proxy made it from an error
 	private          bool           // see Session.KeepPrivate
 
-	suspension suspension // while a phase runs off the loop
+	suspension suspension    // while a phase runs off the loop
+	delay      time.Duration // of Session.Delay, until BeginDelay
 
 	// For the log line.
 	client           netip.Addr // as it was before any filter ran

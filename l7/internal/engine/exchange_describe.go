@@ -39,6 +39,7 @@ func (x *Exchange) Describe() (r *stats.OpenRequest, state string) {
 var waitNames = map[waitKind]string{
 	waitConnection: "connect", waitQueue: "queue", waitRequestBody: "request body", waitResponseHead: "response",
 	waitFirstByte: "response body", waitResponseBody: "response body", waitResponder: "cache", waitPace: "paced",
+	waitDelay: "delayed",
 }
 
 // CloseReason returns the reason for a connection of this client that is closed by force.

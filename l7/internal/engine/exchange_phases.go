@@ -4,6 +4,7 @@ import (
 	"errors"
 	"fmt"
 	"runtime/debug"
+	"slices"
 	"time"
 
 	"github.com/cirque-lb/lb"
@@ -68,6 +69,9 @@ func (x *Exchange) afterRequestPhase(i int, res *l7.Response, err error) bool {
 	case res != nil:
 		x.turnaround = i
 		x.Respond(res)
+	case x.delay > 0 && x.chain.Filters[i].Subrequest == nil:
+		x.step, x.turnaround = slices.Index(x.chain.request, i), i
+		x.BeginDelay()
 	default:
 		return true
 	}

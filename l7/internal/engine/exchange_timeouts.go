@@ -25,6 +25,7 @@ const (
 	waitTunnel                // a byte in either direction of a tunnel
 	waitResponder             // the response of a stage, see Await
 	waitPace                  // the end of a pause, see Pacer
+	waitDelay                 // the end of Session.Delay
 )
 
 // setTimer limits the wait for w to d, or to the deadline if that is earlier.
@@ -120,8 +121,12 @@ func (x *Exchange) pastDeadline() bool { return x.Deadline > 0 && x.Thread.Loop.
 
 // Expired handles the timeout of x.wait.
 func (x *Exchange) Expired(*loop.Timer) {
-	if x.wait == waitPace {
+	switch x.wait {
+	case waitPace:
 		x.endPause()
+		return
+	case waitDelay:
+		x.endDelay()
 		return
 	}
 	late := x.pastDeadline()

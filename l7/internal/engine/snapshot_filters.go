@@ -162,7 +162,11 @@ func (b *filterBuilder) build(spec *config.FilterSpec, key filterKey) (Filter, e
 		if f.Rate != nil {
 			secret = b.ClusterSecret
 		}
-		f.Share((*l7.Counts)(b.Engine.Limits.Counts(fmt.Sprint(key.match, "\x00", key.text, "\x00", key.nth), secret)))
+		name := fmt.Sprint(key.match, "\x00", key.text, "\x00", key.nth)
+		if f.ShareName != "" {
+			name = "\x00" + spec.Name + "\x00" + f.ShareName
+		}
+		f.Share((*l7.Counts)(b.Engine.Limits.Counts(name, secret)))
 	}
 	if f.Run != nil || f.Gauges != nil {
 		f.Background = new(f.Filter)

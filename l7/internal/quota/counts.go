@@ -74,13 +74,14 @@ func Private() (*Table, error) {
 // maxLoopDelay is how old the time of an event loop usually is at most.
 const maxLoopDelay = 10 * time.Millisecond
 
-// TakeSoon is Take for the time of an event loop. Another loop may have counted a request with a later time already.
-// So before a rejection for a short time, it reads the clock.
-func (t *Table) TakeSoon(key uint64, at time.Time, interval, tolerance time.Duration) time.Duration {
-	wait := t.Take(key, at, interval, tolerance)
+// Reserve is Take for the time of an event loop. Another loop may have counted a request with a later time already.
+// So before a rejection for a short time, it reads the clock. If it has counted the request, the result is not positive:
+// it is the time of the request minus that at which the average rate would allow it.
+func (t *Table) Reserve(key uint64, at time.Time, interval, tolerance time.Duration) time.Duration {
+	wait := t.take(key, at, interval, tolerance)
 	if wait > 0 && wait <= maxLoopDelay {
 		if now := time.Now(); now.After(at) {
-			return t.Take(key, now, interval, tolerance)
+			return t.take(key, now, interval, tolerance)
 		}
 	}
 	return wait

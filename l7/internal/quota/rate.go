@@ -20,16 +20,22 @@ type rate struct {
 // requests, which then starts again. So too many keys make the limit less strict, and cannot exhaust
 // the memory.
 func (t *Table) Take(key uint64, at time.Time, interval, tolerance time.Duration) (wait time.Duration) {
+	return max(0, t.take(key, at, interval, tolerance))
+}
+
+// take is Take with the result of Reserve.
+func (t *Table) take(key uint64, at time.Time, interval, tolerance time.Duration) time.Duration {
 	now := int64(t.clock + at.Sub(t.started))
 	r := t.rateOf(key, now)
 	for {
 		arrival := r.arrival.Load()
 		next := max(arrival, now)
-		if early := time.Duration(next - now); early > tolerance {
+		early := time.Duration(next - now)
+		if early > tolerance {
 			return early - tolerance
 		}
 		if r.arrival.CompareAndSwap(arrival, next+int64(interval)) {
-			return 0
+			return -early
 		}
 	}
 }

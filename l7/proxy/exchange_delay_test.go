@@ -1,0 +1,70 @@
+package proxy
+
+import (
+	"fmt"
+	"net"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/cirque-lb/lb/internal/testing/poll"
+	"github.com/cirque-lb/lb/l7"
+	"github.com/cirque-lb/lb/l7/fairshare"
+	"github.com/cirque-lb/lb/l7/internal/engine"
+)
+
+func startDelaying(t *testing.T, d time.Duration) *lab {
+	delay := l7.Filter{Request: func(s *l7.Session) (*l7.Response, error) { s.Delay(d); return nil, nil }}
+	return startLab(t, labOptions{filters: map[string]l7.Filter{"delay": delay}},
+		"listeners: { web: { bind: \"127.0.0.1:1\" } }\nroutes: [ { filters: [delay], respond: {} } ]\n")
+}
+
+func (l *lab) awaitDelayed(t *testing.T, want int) {
+	t.Helper()
+	if delayed := &l.proxy.engine.Delayed; !poll.Until(patience, time.Millisecond, func() bool { return delayed.Load() == want }) {
+		t.Fatalf("%d requests wait, want %d", delayed.Load(), want)
+	}
+}
+
+func TestAClientThatLeavesEndsItsDelay(t *testing.T) {
+	l := startDelaying(t, time.Hour)
+	c := l.dial().send("GET / HTTP/1.1\r\nHost: a\r\n\r\n")
+	l.awaitDelayed(t, 1)
+	c.Close()
+	l.awaitDelayed(t, 0)
+}
+
+func TestDelaysAreBoundedInNumberAndByTheDeadline(t *testing.T) {
+	l := startDelaying(t, time.Hour)
+	c := l.dial()
+	owner := fairshare.Of(c.LocalAddr().(*net.TCPAddr).AddrPort())
+	for range engine.MaxDelayed {
+		l.proxy.engine.Delayed.Add(owner)
+	}
+	for _, c := range []*peer{c, startDelaying(t, 25*time.Hour).dial()} {
+		if r := c.get("/"); !strings.Contains(r.status, " 429") {
+			t.Errorf("got %s", r.status)
+		}
+	}
+	l.dial().send("GET / HTTP/1.1\r\nHost: a\r\n\r\n")
+	l.awaitDelayed(t, engine.MaxDelayed+1)
+}
+
+// Of the 80 requests, 10 are within the burst and 5 within the wait.
+func TestNodesDelayRequestsByTheCountOfTheOwner(t *testing.T) {
+	s := startLimiting(t, 3, l7.Rate{Interval: time.Hour, Tolerance: 9*time.Hour + 15*time.Minute, Wait: 5 * time.Hour, DryRun: true},
+		"routes: [ { filters: [limit], respond: {} } ]\n")
+	for i := range s.labs {
+		s.tell(i, s.nodes...)
+	}
+	passed := s.burst("a", 0, 1, 2)
+	events := func(event string) (sum int) {
+		for _, l := range s.labs {
+			sum += max(0, int(l.proxy.count("lbd_filter_events_total", "filter", "limit", "event", event)))
+		}
+		return sum
+	}
+	if got := fmt.Sprint(passed, events("would_delay"), events("would_reject")); got != "80 5 65" {
+		t.Errorf("passed, delayed and rejected: got %s, want 80 5 65", got)
+	}
+}
