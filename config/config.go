@@ -218,6 +218,10 @@ type LogSettings struct {
 type ProxyHeaderSettings struct {
 	// Add a Forwarded header (RFC 7239) to requests, besides X-Forwarded-*.
 	Forwarded bool `yaml:"forwarded"`
+	// Set X-Real-IP to the address of the client. Unlike a filter that sets it, this works on routes with a cache.
+	RealIP bool `yaml:"real_ip"`
+	// Set X-Forwarded-Port to the port to which the client has connected. The value of a trusted proxy stays.
+	Port bool `yaml:"port"`
 	// Name of this proxy in the Via header of requests and responses. Default: no Via header.
 	Via string `yaml:"via"`
 	// Keep request headers whose names contain an underscore, such as gRPC metadata. CGI

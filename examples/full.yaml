@@ -90,6 +90,8 @@ trusted: # Proxies whose X-Forwarded-* and Forwarded headers are trusted
 
 proxy_headers: # Headers that describe the proxy and the client to backends, besides X-Forwarded-*
   forwarded: true # Add a Forwarded header (RFC 7239) to requests, besides X-Forwarded-*
+  real_ip: true # Set X-Real-IP to the address of the client
+  port: true # Set X-Forwarded-Port to the port to which the client has connected
   via: edge # Name of this proxy in the Via header of requests and responses
   underscores: false # Keep request headers whose names contain an underscore, such as gRPC metadata
 
@@ -289,6 +291,7 @@ routes: # Rules that assign HTTP requests to pools
             without: ["utm_*", fbclid] # Query parameters without influence on the response, such as `utm_*`
             header: [x-country] # Request headers whose values select the response
             cookie: [currency] # Cookies whose values select the response
+          cookies: keep # Treatment of the cookies that are not in `key`: keep or drop
           status: true # Add the response header Cache-Status (RFC 9211), which shows the decision of the cache
           reload: off # Clients that can get a new response with Cache-Control: no-cache: off, trusted or all
       - compress: # Compress responses for clients that accept it

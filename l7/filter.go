@@ -75,7 +75,8 @@ type Filter struct {
 	// The proxy then does not check their headers again.
 	ReadOnly bool
 
-	// Cache makes the filter the HTTP cache of its route. Such a filter has no functions.
+	// Cache makes the filter the HTTP cache of its route. Such a filter has no phase but Upstream, which must not block and
+	// runs before the key is built.
 	Cache *CacheSettings
 
 	// Share gets the counts that this filter has in common with the other workers of the node. It

@@ -104,10 +104,23 @@ func (t *Template) CacheProblem(keyed []string, after bool) (problem, hint strin
 				"send the value in a header, and name that in cache: { key: { header: [...] } }"
 		case use.Into == RequestField && !inKey:
 			return fmt.Sprintf("the backend could respond by %s in %s, but cache would store one response for all values", v, use.Field),
-				fmt.Sprintf("write cache: { key: { header: [%s] } } to store one for each value, or remove the header", use.Field)
+				cacheHint(v.Kind, use.Field)
 		}
 	}
 	return "", ""
+}
+
+// cacheHint is the fix for a request header whose value is not in the key of a cache.
+func cacheHint(k Kind, field string) string {
+	switch {
+	case k == Client && strings.EqualFold(field, "x-real-ip"):
+		return "write proxy_headers: { real_ip: true } at the top of the file instead"
+	case k == Port && strings.EqualFold(field, "x-forwarded-port"):
+		return "write proxy_headers: { port: true } at the top of the file instead"
+	case k == Client || k == ClientPort: // with it in the key, no two clients would share a response
+		return "remove the header; backends get the address in X-Forwarded-For, and with proxy_headers: { real_ip: true } in X-Real-IP"
+	}
+	return fmt.Sprintf("write cache: { key: { header: [%s] } } to store one for each value, or remove the header", field)
 }
 
 func (k Kind) isInURL() bool {

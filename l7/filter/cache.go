@@ -1,11 +1,13 @@
 package filter
 
 import (
+	"slices"
 	"strings"
 	"time"
 
 	"github.com/cirque-lb/lb/config"
 	"github.com/cirque-lb/lb/l7"
+	"github.com/cirque-lb/lb/l7/internal/httpfield"
 )
 
 // Store responses and serve later requests with them (HTTP cache).
@@ -24,6 +26,9 @@ type cacheSettings struct {
 	MaxObject config.Bytes `yaml:"max_object" default:"1GiB" range:"1KiB..1TiB"`
 	// Parts of requests that select the response, besides scheme, host, path and query.
 	Key keySettings `yaml:"key"`
+	// Treatment of the cookies that are not in `key`. With `drop`, backends do not get them with GET and HEAD, so `ttl`
+	// applies to these requests too. Other methods and WebSockets keep them.
+	Cookies string `yaml:"cookies" default:"keep" one:"keep|drop"`
 	// Add the response header Cache-Status (RFC 9211), which shows the decision of the cache.
 	Status bool `yaml:"status" default:"true"`
 	// Clients that can get a new response with Cache-Control: no-cache. `trusted` selects the
@@ -70,5 +75,28 @@ func cache(n config.Node) (l7.Filter, error) {
 		s.Headers = append(s.Headers, strings.ToLower(name))
 	}
 	n.KeysBy(s.Headers)
-	return l7.Filter{Name: "cache", Cache: s}, nil
+	f := l7.Filter{Name: "cache", Cache: s}
+	if c.Cookies == "drop" {
+		f.Movable = l7.Always
+		f.Upstream = func(_ *l7.Session, r *l7.Request) error {
+			if (r.Method == "GET" || r.Method == "HEAD") && r.Upgrade == "" {
+				keepCookies(&r.Header, s.Cookies)
+			}
+			return nil
+		}
+	}
+	return f, nil
+}
+
+// keepCookies removes all cookies except those with some names.
+func keepCookies(h *l7.Header, names []string) {
+	var kept []string
+	for c := range httpfield.Cookies(*h) {
+		if slices.Contains(names, c.Name) {
+			kept = append(kept, c.Text)
+		}
+	}
+	if h.Del("cookie"); kept != nil {
+		h.Add("Cookie", strings.Join(kept, "; "))
+	}
 }

@@ -2,6 +2,7 @@ package filter
 
 import (
 	"errors"
+	"fmt"
 	"net/http"
 	"net/http/httptest"
 	"strings"
@@ -128,4 +129,42 @@ pools: { app: { backends: ["`+strings.TrimPrefix(backend.URL, "http://")+`"] } }
 			t.Errorf("Access-Control-Allow-Origin is %q, want *", got)
 		}
 	}
+}
+
+func TestDroppedCookiesReachNeitherTheBackendNorTheKey(t *testing.T) {
+	p := l7test.Start(t, All, "cache: { memory: 64MiB }\n"+
+		through(`{ cache: { ttl: 1h, cookies: drop, key: { cookie: [lang] } }, unless: { cookie: { session: true } } }`, counting(t)))
+	for _, c := range [][3]string{
+		{"GET", "ga=1", "1[]"}, {"GET", "ga=2", "1[]"}, {"GET", "ga=1; lang=de", "2[lang=de]"}, {"GET", "lang=de; ga=2; Lang=fr", "2[lang=de]"},
+		{"GET", "ga=1; session=a", "3[ga=1; session=a]"}, {"GET", "ga=3", "1[]"}, {"DELETE", "ga=1", "4[ga=1]"},
+	} {
+		if got := text(t, sendHead(t, p.Addr, c[0]+" / HTTP/1.1\r\nHost: a\r\nCookie: "+c[1])); got != c[2] {
+			t.Errorf("%s with %s: got %s, want %s", c[0], c[1], got, c[2])
+		}
+	}
+}
+
+func TestACachedRouteSendsTheAddressAndThePortOfTheClient(t *testing.T) {
+	backend := origin(t, func(w http.ResponseWriter, r *http.Request) {
+		fmt.Fprint(w, r.Header["X-Real-Ip"], r.Header["X-Forwarded-Port"])
+	})
+	start := func(trusted string) *l7test.Proxy {
+		return l7test.Start(t, All, "cache: { memory: 64MiB }\nproxy_headers: { real_ip: true, port: true }\ntrusted: "+trusted+
+			twoListeners("", "{ filters: [cache: { ttl: 1h }], pool: app }", backend))
+	}
+	expect := func(res *http.Response, want string) {
+		t.Helper()
+		if got := text(t, res); got != want {
+			t.Errorf("got %s, want %s", got, want)
+		}
+	}
+	p := start("[]")
+	for port, address := range map[string]string{"1": p.Addr, "3": strings.TrimPrefix(urlOfListener(t, p, "other"), "http://")} { // one URL
+		expect(sendHead(t, address, "GET / HTTP/1.1\r\nHost: a\r\nx-real-ip: 192.0.2.1\r\nx-forwarded-port: 9"), "[127.0.0.1] ["+port+"]")
+	}
+	p = start("[127.0.0.0/8]")
+	const https = "x-forwarded-proto: https"
+	expect(getRaw(t, p, "/", https, "x-forwarded-for: 192.0.2.1", "x-real-ip: 192.0.2.9"), "[192.0.2.1] [443]")
+	expect(getRaw(t, p, "/", https, "x-forwarded-for: 192.0.2.2"), "[192.0.2.1] [443]") // stored
+	expect(getRaw(t, p, "/", https, "x-forwarded-for: 192.0.2.2", "x-forwarded-port: 8443"), "[192.0.2.2] [8443]")
 }

@@ -4,10 +4,13 @@ import (
 	"crypto/sha256"
 	"encoding/hex"
 	"slices"
+	"strconv"
 	"strings"
 
 	"github.com/cirque-lb/lb/l7"
 	"github.com/cirque-lb/lb/l7/internal/httpfield"
+	"github.com/cirque-lb/lb/l7/internal/httpmsg"
+	"github.com/cirque-lb/lb/l7/internal/urlpath"
 )
 
 // Backends build links and redirects from forwarding fields such as X-Forwarded-Port and
@@ -37,6 +40,17 @@ func (r *Reader) appendForwarding(key []byte) []byte {
 	}
 	sum := sha256.Sum256(key[end:])
 	return hex.AppendEncode(append(key[:end], "\x00forwarded="...), sum[:])
+}
+
+// appendPort appends the port of proxy_headers, unless it is that of the client's URL. A client can send any Host to any
+// port of a listener.
+func (r *Reader) appendPort(key []byte) []byte {
+	s := &r.x.Session
+	port := httpmsg.ClientPort(s)
+	if port == urlpath.PortOf(r.x.Authority, s.Scheme()) && !r.cache.edits { // a filter may change the host
+		return key
+	}
+	return strconv.AppendUint(append(key, "\x00port="...), uint64(port), 10)
 }
 
 // appendSelecting appends the parts of a forwarding field that select the response, and that no other

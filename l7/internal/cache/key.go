@@ -25,7 +25,7 @@ import (
 //	the URL as the backend gets it: scheme, host without the default port, path, query
 //	the pool, and the digest of the key's settings, the filters after the cache and those that edit requests
 //	the filters that the request has skipped, see selectsResponse
-//	X-Forwarded-Host if it is another host, and a digest of other forwarding fields, see forwarding.go
+//	X-Forwarded-Host and -Port if they differ from the URL, and a digest of other forwarding fields, see forwarding.go
 //	the fields and cookies that the settings add
 //	if responses of the URL vary: a hash of the request's fields by which they do
 //	of identified users: a mark, see Reader.find
@@ -45,6 +45,9 @@ func (r *Reader) makeKey() {
 	}
 	if host := r.forwardedHost(); host != "" {
 		r.key = append(append(r.key, "\x00host="...), host...)
+	}
+	if r.x.View.Config.ProxyHeaders.Port {
+		r.key = r.appendPort(r.key)
 	}
 	r.key = r.appendForwarding(r.key)
 	if slices.ContainsFunc(r.cache.settings.Headers, isComposedField) {

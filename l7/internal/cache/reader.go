@@ -190,10 +190,10 @@ func (r *Reader) prepare() *l7.Error {
 	return nil
 }
 
-// edit runs the Upstream phases of the filters before the cache on r.request.
+// edit runs the Upstream phases of the cache and of the filters before it on r.request.
 func (r *Reader) edit() *l7.Error {
 	r.compose()
-	if err := r.x.EditUpstreamRequest(r.cache.place); err != nil {
+	if err := r.x.EditUpstreamRequest(r.cache.place + 1); err != nil {
 		return err
 	}
 	r.removeIgnored() // a filter may have changed the query

@@ -24,7 +24,7 @@ type RouteCache struct {
 	rules    string // digest of the settings that decide what is stored, see nodeRouteKey
 
 	place      int          // of the filter in the route's chain
-	edits      bool         // a filter before it has an Upstream phase
+	edits      bool         // it, or a filter before it, has an Upstream phase
 	identifies []int        // places of the filters before it that identify the user
 	selecting  []int        // places of the filters before it that are in the key if a request skips them
 	inner      engine.Chain // the filters after it
@@ -52,6 +52,7 @@ func newRouteCache(c *config.Route, filters []engine.Filter, at int, store *cach
 	r.partial = r.policy
 	r.partial.MaxObject = s.MaxObject
 	r.rules = rulesOf(s)
+	r.edits = filters[at].Upstream != nil
 	var shaping []config.FilterSpec // filters that edit what the backend gets, or what is stored
 	for i := range filters {
 		if i < at {

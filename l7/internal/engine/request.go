@@ -70,6 +70,12 @@ func (x *Exchange) BuildUpstreamRequest() {
 		header = x.withoutGuarded(header)
 	}
 	header, x.forwardedText = f.AppendTo(header, x.forwardedText, in, x.View.Config.ProxyHeaders.Forwarded)
+	if x.View.Config.ProxyHeaders.RealIP {
+		header, x.forwardedText = httpmsg.SetRealIP(header, x.forwardedText, &x.Session)
+	}
+	if x.View.Config.ProxyHeaders.Port {
+		header, x.forwardedText = httpmsg.AddPort(header, x.forwardedText, &x.Session)
+	}
 	if x.View.via != nil {
 		header = append(header, l7.Field{Name: "Via", Value: x.View.via.Of(in.Version)})
 	}

@@ -1,13 +1,17 @@
 package httpmsg
 
 import (
+	"cmp"
 	"net/netip"
+	"strconv"
 	"strings"
 	"unsafe"
 
 	"github.com/cirque-lb/lb/l7"
+	"github.com/cirque-lb/lb/l7/h1"
 	"github.com/cirque-lb/lb/l7/internal/clientip"
 	"github.com/cirque-lb/lb/l7/internal/httpfield"
+	"github.com/cirque-lb/lb/l7/internal/urlpath"
 )
 
 // ForwardedFields has the values of X-Forwarded-For, X-Forwarded-Proto, X-Forwarded-Host
@@ -99,9 +103,45 @@ func (f *ForwardedFields) AppendTo(h l7.Header, text []byte, in *l7.Request, sta
 	if standard {
 		from := len(text)
 		text = appendForwarded(text, f, in)
-		h = append(h, l7.Field{Name: "Forwarded", Value: unsafe.String(unsafe.SliceData(text[from:]), len(text)-from)})
+		h = append(h, l7.Field{Name: "Forwarded", Value: textFrom(text, from)})
 	}
 	return h, text
+}
+
+// SetRealIP sets X-Real-IP, or removes it for a client without an address. It appends the value to text.
+func SetRealIP(h l7.Header, text []byte, s *l7.Session) (l7.Header, []byte) {
+	h = httpfield.Without(h, "x-real-ip")
+	client, from := s.Client(), len(text)
+	if !client.IsValid() {
+		return h, text
+	}
+	text = client.AppendTo(text)
+	return append(h, l7.Field{Name: "X-Real-IP", Value: textFrom(text, from)}), text
+}
+
+// AddPort adds X-Forwarded-Port, unless a trusted proxy has sent one. It appends the value to text.
+func AddPort(h l7.Header, text []byte, s *l7.Session) (l7.Header, []byte) {
+	if h.Has("x-forwarded-port") {
+		return h, text
+	}
+	from := len(text)
+	text = strconv.AppendUint(text, uint64(ClientPort(s)), 10)
+	return append(h, l7.Field{Name: "X-Forwarded-Port", Value: textFrom(text, from)}), text
+}
+
+// ClientPort returns the port to which the client has connected. If a trusted proxy reports the scheme, it is that of
+// the client's URL: the local port could lead to links such as https://shop.example:80.
+func ClientPort(s *l7.Session) uint16 {
+	r := s.Request
+	if r.Local.IsValid() && !r.Header.Has("x-forwarded-proto") { // the request is cleaned
+		return r.Local.Port()
+	}
+	host, _ := h1.ParseAuthority(cmp.Or(r.Header.Get("x-forwarded-host"), r.Host))
+	return urlpath.PortOf(host, s.Scheme())
+}
+
+func textFrom(text []byte, from int) string {
+	return unsafe.String(unsafe.SliceData(text[from:]), len(text)-from)
 }
 
 // appendForwarded appends the value of a Forwarded field (RFC 7239): the elements of a
