@@ -1,5 +1,5 @@
 # GitLab.com: behind a CDN, with a pool for each kind of request. Canaries get some projects, and the clients that opt in by a cookie.
-# Differs: `normalize` replaces the redirect of `//`; only /users/ gets the captcha header; lists of paths are no separate files.
+# Differs: `normalize` replaces the redirect of `//`; lists of paths are no separate files.
 listeners:
   web:
     bind: ":443"
@@ -10,11 +10,14 @@ listeners:
       - headers:
           request: { set: { x-forwarded-for: "{client}", gitlab-real-ip: "{client}", x-ssl: "true" } }
           response: { set: { gitlab-lb: "{node}", gitlab-sv: "{backend}" } }
+      - headers: { request: { set: { x-gitlab-show-login-captcha: "1" } } }
+        when: { client: { file: /etc/lbd/captcha.lst } }
+        unless: &office { client: { file: /etc/lbd/office.lst } }
 trusted: { from: [file: /etc/lbd/cdn.lst], header: cf-connecting-ip }
 routes:
   - { match: { host: www.git.example }, redirect: { host: git.example } }
-  - { match: { client: { file: /etc/lbd/blocked.lst }, not: &outside { client: { file: /etc/lbd/office.lst } } }, respond: { status: 403 } }
-  - { match: { path: "~(?i)^/(spam|abuse)/", not: *outside }, respond: { status: 403 } }
+  - { match: { client: { file: /etc/lbd/blocked.lst }, not: *office }, respond: { status: 403 } }
+  - { match: { path: "~(?i)^/(spam|abuse)/", not: *office }, respond: { status: 403 } }
   - { match: { path: /assets/ }, pool: assets }
   - { match: { path: "~(?i)^/api/v4/(code_suggestions|ai_assisted)/" }, pool: ai }
 
@@ -31,11 +34,6 @@ routes:
   - { match: { path: *git, not: *page }, pool: git }
   - { match: { header: { upgrade: "~(?i)^websocket$" } }, pool: websockets }
 
-  - match: { path: /users/, client: &suspect { file: /etc/lbd/captcha.lst }, cookie: *in }
-    filters: &captcha [headers: { request: { set: { x-gitlab-show-login-captcha: "1" } } }]
-    pool: canary-web
-  - { match: { path: /users/, client: *suspect, cookie: *out }, filters: *captcha, pool: main-web }
-  - { match: { path: /users/, client: *suspect }, filters: *captcha, pool: web }
   - { match: { cookie: *out }, pool: main-web }
   - { match: { cookie: *in }, pool: canary-web }
   - { match: { path: /our-group/ }, pool: canary-web }

@@ -1,5 +1,5 @@
 # GitLab on one host: Workhorse, the agent server for Kubernetes, and a cache of the assets. lbd masks tokens in its log by default.
-# Differs: requests for cached assets have the client's address only in X-Forwarded-For, not in X-Real-IP.
+proxy_headers: { real_ip: true }
 listeners:
   plain: { bind: ":80" }
   web:
@@ -17,13 +17,13 @@ routes:
   - { match: { listener: plain }, redirect: { scheme: https, host: git.example, status: 301 } }
   - { match: { path: /assets }, filters: [cache], pool: workhorse }
   - match: { path: =/-/kubernetes-agent/ }
-    filters: [&real-ip { headers: { request: { set: { x-real-ip: "{client}" } } } }, rewrite: { prefix: /-/kubernetes-agent, to: / }]
+    filters: [rewrite: { prefix: /-/kubernetes-agent, to: / }]
     pool: agents
   - match: { path: /-/kubernetes-agent/k8s-proxy/ }
-    filters: [*real-ip, rewrite: { prefix: /-/kubernetes-agent/k8s-proxy, to: / }]
+    filters: [rewrite: { prefix: /-/kubernetes-agent/k8s-proxy, to: / }]
     pool: kubernetes
-  - { match: { path: ['~^/api/v\d', '~\.git/'] }, filters: [*real-ip], pool: workhorse }
-  - filters: [error_page: { file: /etc/lbd/sorry.html, status: "500,502" }, *real-ip]
+  - { match: { path: ['~^/api/v\d', '~\.git/'] }, pool: workhorse }
+  - filters: [error_page: { file: /etc/lbd/sorry.html, status: "500,502" }]
     pool: workhorse
 pools:
   workhorse: { backends: ["unix:/run/gitlab/workhorse.sock"] }

@@ -1,5 +1,5 @@
 # Mattermost: TLS, limits for uploads, policies for browsers, and a cache.
-# Differs: only /static is cached, and its requests have the client's address only in X-Forwarded-For, not in X-Real-IP.
+proxy_headers: { real_ip: true }
 listeners:
   plain: { bind: ":80" }
   web:
@@ -22,7 +22,6 @@ listeners:
               x-xss-protection: 1; mode=block
 routes:
   - { match: { listener: plain }, redirect: { scheme: https, status: 301 } }
-  - { match: { path: /static }, filters: [cache], pool: mattermost }
-  - { filters: [headers: { request: { set: { x-real-ip: "{client}" } } }], pool: mattermost }
+  - { filters: [cache], pool: mattermost }
 pools:
   mattermost: { backends: ["mattermost:8065"] }
