@@ -107,6 +107,8 @@ var keyHints = map[string]string{
 	"listeners.*.redirect":               "write it in a route: - { match: { listener: NAME }, redirect: { scheme: https } }",
 	"listeners.*.routes":                 "write match: { listener: NAME } in the routes",
 	"listeners.*.host":                   "write match: { host: NAME } in a route",
+	"when":                               "write it beside the name of a filter, as in { compress: {}, when: { path: /a } }; a route has match",
+	"unless":                             "write it beside the name of a filter, as in { compress: {}, unless: { path: /a } }; a route has match.not",
 	"proxy_set_header":                   "write filters: [headers: { request: { set: { NAME: VALUE } } }] in a listener or a route",
 	"add_header":                         "write filters: [headers: { response: { set: { NAME: VALUE } } }] in a listener or a route",
 	"routes.*.headers":                   "write filters: [headers: { request: { set: { NAME: VALUE } } }]",
