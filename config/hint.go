@@ -382,8 +382,8 @@ var valueHints = []struct{ At, Text, write string }{
 
 	{"variable", `.*proxy_add_x_forwarded_for.*`, "leave it out: backends get the client's address in X-Forwarded-For"},
 	{"variable", `\$\{?http_(?:upgrade|connection)\}?`, "leave it out: WebSocket needs no setting"},
-	{"variable", `\$\{?(?:http_)?host\}?|\$\{?server_name\}?|.*hdr\((?i:host)\).*`,
-		"write {host}; without this setting, the host stays as it is"},
+	{"variable", `\$\{?(?:host|server_name)\}?`, "write {host}; without this setting, the host stays as it is"},
+	{"variable", `\$\{?http_host\}?|.*hdr\((?i:host)\).*`, "write {authority}; without this setting, the host stays as it is"},
 	{"variable", `\$\{?http_([a-z0-9]+)\}?|.*hdr\(([\w-]+)\).*`, "write {header.$1$2}"},
 	{"variable", `\$\{?http_.*`, "write {header.NAME}, with hyphens in the name"},
 	{"variable", `\$\{?arg_(\w+)\}?|.*urlp?(?:_param)?\((\w+)\).*`, "write {query.$1$2}"},
@@ -416,7 +416,8 @@ var valueHints = []struct{ At, Text, write string }{
 
 // verbatim are the places whose text goes into messages as it stands.
 var verbatim = []string{"routes.*.redirect.host", "routes.*.redirect.path", "filters.headers.request.set.*", "filters.headers.request.add.*",
-	"filters.headers.response.set.*", "filters.headers.response.add.*", "filters.rewrite.host", "filters.forward_auth.path",
+	"filters.headers.response.set.*", "filters.headers.response.add.*", "filters.rewrite.host", "filters.rewrite.query.set.*",
+	"filters.forward_auth.path",
 	"filters.rate_limit.by", "pools.*.hash.key", "log.fields.*", "routes.*.respond.headers.*"}
 
 // variableHints are those of nginx and HAProxy, in this order.

@@ -186,11 +186,11 @@ type Redirect struct {
 	Status int `yaml:"status" default:"308" one:"301|302|303|307|308"`
 	// Scheme of the new URL. Default: unchanged.
 	Scheme string `yaml:"scheme" one:"http|https"`
-	// Host of the new URL, with a port if it needs one. It can have the placeholders `{host}`, `{port}` and `{node}`.
-	// Default: unchanged.
+	// Host of the new URL, with a port if it needs one. It can have the placeholders `{host}`, `{port}`,
+	// `{authority}` and `{node}`. Default: unchanged.
 	Host string `yaml:"host"`
-	// Path of the new URL, optionally with a query. It can have placeholders, such as `{1}` for the first group of the
-	// route's pattern. Default: unchanged.
+	// Path of the new URL, optionally with a query and a fragment. It can have placeholders, such as `{1}` for the first
+	// group of the route's pattern. Default: unchanged.
 	Path string `yaml:"path"`
 	// Whether the new URL has the query of the request. Default: `drop` with `path`, and `keep` without.
 	Query string `yaml:"query" one:"keep|drop"`

@@ -63,7 +63,11 @@ func (v *validator) filterTemplates(filters []FilterSpec, paths []string) {
 // names reports whether the placeholders of a text exist.
 func (v *validator) names(t templateUse, code string, groups []string) bool {
 	for _, value := range t.Values() {
-		if value.Kind == placeholder.Header {
+		switch {
+		case value.Kind != placeholder.Header:
+		case strings.EqualFold(value.Name, "host"):
+			v.errorNode(t.at, code, "write {authority}, or {host} without the port", "%s is always empty", value)
+		default:
 			v.arrives(t.at, code, value.Name)
 		}
 	}

@@ -227,12 +227,25 @@ func (v *validator) redirect(r *Redirect, paths []string) {
 	}
 	r.HostTemplate = v.template(&r.Host, placeholder.RedirectHost, CodeRouteAnswer, nil)
 	r.PathTemplate = v.template(&r.Path, placeholder.Target, CodeRouteAnswer, placeholder.Groups(paths))
-	if r.PathTemplate != nil && !validTarget(r.PathTemplate.Sample()) {
-		v.errorf(&r.Path, CodeRouteAnswer, hintForValue("routes.*.redirect.path", r.Path, "begin it with /"), "%q is not a path to redirect to", r.Path)
+	if r.PathTemplate != nil {
+		if hint := LocationHint(r.PathTemplate.Sample()); hint != "" {
+			v.errorf(&r.Path, CodeRouteAnswer, hintForValue("routes.*.redirect.path", r.Path, hint), "%q is not a path to redirect to", r.Path)
+		}
 	}
 	if r.HostTemplate != nil && (r.Host == "" || strings.ContainsAny(r.Host, "/ \t@?#") || !validField(r.Host)) {
 		v.errorf(&r.Host, CodeRouteAnswer, hintForValue("routes.*.redirect.host", r.Host, ""), "%q is not a host to redirect to", r.Host)
 	}
+}
+
+// LocationHint returns the fix for the part of a Location after its host, or "" if that is valid.
+func LocationHint(target string) string {
+	switch {
+	case !strings.HasPrefix(target, "/"):
+		return "begin it with /"
+	case !validTarget(strings.Replace(target, "#", "", 1)):
+		return "percent-encode spaces, a second # and characters beyond ASCII"
+	}
+	return ""
 }
 
 func (v *validator) respond(r *Respond) {

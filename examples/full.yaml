@@ -319,6 +319,9 @@ routes: # Rules that assign HTTP requests to pools
       - rewrite: # Change the path and the Host header that the backend receives
           prefix: /api # Path prefix to replace by `to`
           to: /v2 # Replacement for the part of the path that matches
+          query:
+            remove: [debug]
+            set: { site: "{host}" }
           host: origin.example # Host header that the backend receives
           keep_urls: true # Leave the URLs in responses unchanged, because the backend writes them as clients see them
       - mirror: # Send copies of requests to another pool, except those with a body over 64 KiB

@@ -85,7 +85,8 @@ func finish(into placeholder.Destination, text string) (string, error) {
 		if into != placeholder.Replacement && (!strings.HasPrefix(text, "/") || strings.HasPrefix(text, "//")) { // "//name" is a host
 			text = "/" + strings.TrimLeft(text, "/")
 		}
-		if path, plain := urlpath.OfTarget(text); !plain && urlpath.HasDotSegments(urlpath.DecodeEscapes(path, urlpath.Unreserved)) {
+		target, _, _ := strings.Cut(text, "#")
+		if path, plain := urlpath.OfTarget(target); !plain && urlpath.HasDotSegments(urlpath.DecodeEscapes(path, urlpath.Unreserved)) {
 			return "", errDotSegment
 		}
 	}
@@ -146,6 +147,10 @@ func (s *Session) fact(kind placeholder.Kind) string {
 	case kind == placeholder.Host:
 		a, _ := h1.ParseAuthority(r.HostOrLocal())
 		return a.Name
+	case kind == placeholder.Authority:
+		return s.Host()
+	case kind == placeholder.URL:
+		return s.Scheme() + "://" + s.Host() + strings.TrimPrefix(r.Target, "*") // RFC 9112, section 3.3
 	case kind == placeholder.Query:
 		return r.Query()
 	case kind == placeholder.URI:

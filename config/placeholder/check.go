@@ -65,8 +65,8 @@ func (t *Template) Problem(groups []string, nearest func(word string, candidates
 // foreign has hints for names that other proxies use.
 var foreign = map[string]string{
 	"remote_addr": "write {client}", "remote_host": "write {client}", "remote_ip": "write {client}", "remote": "write {client}",
-	"client_ip": "write {client}", "ip": "write {client}", "remote_port": "write {client.port}", "hostport": "write {host}:{port}",
-	"request_uri": "write {uri}", "url": "write {scheme}://{host}{uri}", "args": "write {query}", "upstream_hostport": "write {backend}",
+	"client_ip": "write {client}", "ip": "write {client}", "remote_port": "write {client.port}", "hostport": "write {authority}",
+	"request_uri": "write {uri}", "http_host": "write {authority}", "args": "write {query}", "upstream_hostport": "write {backend}",
 	"header": "write {header.NAME}", "cookie": "write {cookie.NAME}",
 }
 
@@ -124,7 +124,7 @@ func cacheHint(k Kind, field string) string {
 }
 
 func (k Kind) isInURL() bool {
-	return k == Host || k == Path || k == Query || k == URI || k == Parameter || k == Group
+	return k == Host || k == Authority || k == Path || k == Query || k == URI || k == URL || k == Parameter || k == Group
 }
 
 // IsIn reports whether a text that is not compiled has the name of a placeholder in braces.

@@ -75,7 +75,7 @@ func (u Use) keeps(p *Part, kind Kind) *byteSet {
 		}
 		return &inCookie
 	case BackendHost, RedirectHost:
-		if kind == Host || kind == Backend { // may have brackets or a port
+		if kind == Host || kind == Authority || kind == Backend { // may have brackets or a port
 			return &inField
 		}
 		return &inLabel

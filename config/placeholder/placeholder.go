@@ -43,10 +43,12 @@ const (
 	Scheme
 	Host
 	Port
+	Authority
 	Method
 	Path
 	Query
 	URI
+	URL
 	TLSVersion
 	TLSServerName
 	TLSSubject
@@ -64,7 +66,7 @@ const (
 var names = [...]string{
 	Client: "client", ClientPort: "client.port", Scheme: "scheme", Host: "host", Port: "port", Method: "method", Path: "path",
 	Query: "query", URI: "uri", TLSVersion: "tls.version", TLSServerName: "tls.server_name", TLSSubject: "tls.subject",
-	TLSCert: "tls.cert", TLSChain: "tls.chain",
+	TLSCert: "tls.cert", TLSChain: "tls.chain", Authority: "authority", URL: "url",
 	Node: "node", Backend: "backend", Header: "header.", Parameter: "query.", Cookie: "cookie.", Group: "",
 }
 
@@ -86,8 +88,9 @@ const (
 	BackendHost                      // the Host that the backend gets
 	BackendPath                      // the path that the backend gets, or its beginning
 	Replacement                      // a part of that path, in the syntax of regexp.Regexp.Expand
+	BackendQuery                     // a part of the query that the backend gets
 	RedirectHost                     // the host of a Location
-	Target                           // the path and query of a Location or a subrequest
+	Target                           // the path, query and fragment of a Location, or the target of a subrequest
 	Key                              // input of a hash, with one spelling for each value
 	LogField                         // a field of the access log, whose format has its own escapes
 )
@@ -106,7 +109,7 @@ func Parse(text string, use Use) (*Template, error) {
 	if m := numbered.FindStringSubmatch(text); m != nil && use.Into != Replacement && (!use.isField() || alone.MatchString(text)) {
 		return nil, fmt.Errorf("%s is plain text here; write {%s} for a group of the route's pattern", m[0], m[1])
 	}
-	t, end, inQuery := &Template{Use: use}, 0, false
+	t, end, inQuery := &Template{Use: use}, 0, use.Into == BackendQuery
 	for _, at := range braces.FindAllStringIndex(text, -1) {
 		found := text[at[0]:at[1]]
 		t.End, end = t.End+text[end:at[0]], at[1]
@@ -152,14 +155,14 @@ var errLocation = errors.New("a placeholder in this header could send clients to
 // allows returns an error for a value that is unsafe or unknown at the destination.
 func (u Use) allows(v Value, inQuery bool) error {
 	switch {
-	case u.Into == RedirectHost && v.Kind != Host && v.Kind != Port && v.Kind != Node:
-		return fmt.Errorf("with %s a link could send clients to another host; write {host}, {port}, {node} or a route for each host", v)
+	case u.Into == RedirectHost && v.Kind != Host && v.Kind != Port && v.Kind != Authority && v.Kind != Node:
+		return fmt.Errorf("with %s a link could send clients to another host; write {host}, {port}, {authority}, {node} or a route for each host", v)
 	case u.Into == ResponseField && (strings.EqualFold(u.Field, "location") || strings.EqualFold(u.Field, "refresh")):
 		return errLocation
 	case v.Kind == Backend && (u.Into == Key || u.Into == Target):
 		return errors.New("{backend} is not known yet; only the filters headers and rewrite have it")
-	case (v.Kind == URI || v.Kind == Query) && u.Into.IsPath() && !inQuery:
-		return fmt.Errorf("%s would be escaped in a path; write {path}, and keep the query by query: keep or ?{query}", v)
+	case (v.Kind == URI || v.Kind == URL || v.Kind == Query) && u.Into.IsPath() && !inQuery:
+		return fmt.Errorf("%s would be escaped in a path; write {path}, or {path}?{query} with the query", v)
 	}
 	return nil
 }

@@ -69,8 +69,8 @@ func newReplacer(n config.Node, name string, c replacement) (r replacer, err err
 	if r.pattern, err = compileRegex(n, c.Regex); err != nil {
 		return r, err
 	}
-	if group := unknownGroup(r.pattern, c.To); group != "" {
-		return r, n.Errorf("to uses $%s; the regex has no such parentheses", group)
+	if err = checkGroups(n, r.pattern, c.To); err != nil {
+		return r, err
 	}
 	if found := otherReference.FindStringSubmatch(reference.ReplaceAllString(c.To, "")); found != nil {
 		return r, n.Errorf("%s is plain text in to; write $%s for a group of the regex", found[0], found[1]+found[2])

@@ -79,6 +79,29 @@ pools: { app: { backends: ["`+app+`"] } }`)
 	}
 }
 
+func TestRedirectsAndRewritesHaveQueriesAndFragments(t *testing.T) {
+	app := origin(t, func(w http.ResponseWriter, r *http.Request) { fmt.Fprint(w, r.RequestURI) })
+	p := l7test.Start(t, All, `
+routes:
+  - { match: { path: [=/login, =/] }, redirect: { path: "/#/login", query: keep } }
+  - { match: { path: /app }, redirect: { host: "www.{authority}", path: "/#{path}?from={url}" } }
+  - { match: { path: /up }, redirect: { path: "/a/{query.to}#b" } }
+  - { match: { path: "~^/user/(.*)" }, filters: [rewrite: { to: "/user?id={1}" }], pool: app }
+  - { filters: [rewrite: { query: { set: { site: "{host}" } } }, cache], pool: app }
+pools: { app: { backends: ["`+app+`"] } }`)
+	for target, want := range map[string]string{
+		"/login?a=1":    "308 http://shop.example/?a=1#/login",
+		"/?site=other":  "200 /?site=shop.example", // the redirect would loop
+		"/app/x?a=1&b":  "308 http://www.shop.example/#/app/x?from=http:%2F%2Fshop.example%2Fapp%2Fx%3Fa%3D1%26b",
+		"/up?to=..":     "400",
+		"/user/1&a=b?c": "200 /user?id=1%26a%3Db",
+	} {
+		if got, _ := sendWithoutRedirects(t, p, target); got != want {
+			t.Errorf("%s: got %s, want %s", target, got, want)
+		}
+	}
+}
+
 func TestAHashKeyKeepsEqualValuesOnOneBackend(t *testing.T) {
 	var backends []string
 	for i := range 4 {
@@ -196,6 +219,10 @@ func TestUnsafeAndUnknownPlaceholdersAreRejected(t *testing.T) {
 		`match: { path: "~^/(.*)" }, redirect: { path: /new/$1 }`:                         `write {1}`,
 		`match: { path: "~^/(.*)" }, redirect: { host: "{1}.example" }`:                   `could send clients to another host`,
 		`redirect: { path: "{query.to}" }`:                                                `begin it with /`,
+		`redirect: { path: "/a b" }`:                                                      `percent-encode spaces`,
+		`filters: [rewrite: { host: "{header.host}" }]`:                                   `write {authority}`,
+		`filters: [rewrite: { host: $http_host }]`:                                        `write {authority}`,
+		`filters: [rewrite: { query: { set: { a: "{client}" } } }, cache]`:                `a purge of the client's URL`,
 	} {
 		if !strings.Contains(route, "redirect:") {
 			route += ", respond: {}"

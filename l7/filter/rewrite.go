@@ -10,15 +10,18 @@ import (
 	"github.com/cirque-lb/lb/l7"
 )
 
-// Change the path and the Host header that the backend receives.
+// Change the path, the query and the Host header that the backend receives.
 type rewriteSettings struct {
 	// Path prefix to replace by `to`. It ends at a slash: `/api` does not match /apix.
 	Prefix string `yaml:"prefix"`
 	// Regular expression (RE2); each match in the path is replaced by `to`.
 	Regex string `yaml:"regex"`
 	// Replacement for the part of the path that matches. After `regex`, `$1` is the text
-	// of the first group. It can have placeholders; without `prefix` and `regex` it then replaces the whole path.
+	// of the first group. Without `prefix` and `regex` it replaces the whole path. It can have placeholders.
+	// A part after `?` replaces the query; `{query}` in it is that of the client.
 	To string `yaml:"to"`
+	// Changes to the parameters of the query. They follow `to`, and also apply if the path does not match.
+	Query queryEdits `yaml:"query"`
 	// Host header that the backend receives. It can have placeholders. Default: unchanged.
 	Host string `yaml:"host"`
 	// Leave the URLs in responses unchanged, because the backend writes them as clients see them. By
@@ -30,12 +33,13 @@ type rewriteSettings struct {
 //
 //	rewrite: { prefix: /api, to: / }
 //	rewrite: { regex: "^/v([0-9]+)/(.*)$", to: "/$2/v$1" }
-//	rewrite: { host: origin.example }
+//	rewrite: { to: "/index.php?page={path}&{query}" }
+//	rewrite: { host: origin.example, query: { remove: [debug] } }
 //
 // A prefix matches complete segments: /api matches /api and /api/x, not /apix. A regex
 // (RE2) is replaced wherever it matches in the path, and $1 or ${1} in the replacement is
 // the text of its first group. Both match the same paths as the path of a route, in every
-// spelling: /%61pi/x and //api/x are below /api. The query and paths without a match are
+// spelling: /%61pi/x and //api/x are below /api. Paths without a match are
 // unchanged. Routes and other filters see the path that the client sent.
 //
 // The URLs in the fields of requests and responses follow, see rewrite_urls.go.
@@ -44,22 +48,30 @@ func rewrite(n config.Node) (l7.Filter, error) {
 	if err := n.Decode(&c); err != nil {
 		return l7.Filter{}, err
 	}
-	to, toErr := compileTo(n.Key("to"), &c)
+	toPath, _, _ := strings.Cut(c.To, "?")
+	if c.Prefix+c.Regex == "" && c.To != "" {
+		c.Regex = "^.*$"
+	}
+	to, toErr := compileTo(n.Key("to"), toPath, c.Prefix != "")
 	host, hostErr := n.Key("host").Template(c.Host, placeholder.Use{Into: placeholder.BackendHost})
 	if err := cmp.Or(toErr, hostErr); err != nil {
 		return l7.Filter{}, err
 	}
-	path, err := pathRewriter(n, c.Prefix, c.Regex, to.Sample())
+	path, err := pathRewriter(n, &c, to.Sample())
+	if err != nil {
+		return l7.Filter{}, err
+	}
+	query, err := newQueryRewriter(n, &c, c.To[len(toPath):])
 	if err != nil {
 		return l7.Filter{}, err
 	}
 	if strings.ContainsAny(c.Host, "/?#@ \t\r\n") {
 		return l7.Filter{}, n.Key("host").Errorf("%q is not a host", c.Host)
 	}
-	if path == nil && c.Host == "" {
-		return l7.Filter{}, n.Errorf("rewrite needs prefix or regex with to, or host")
+	if path == nil && query == nil && c.Host == "" {
+		return l7.Filter{}, n.Errorf("rewrite needs to, query or host")
 	}
-	w := &rewriter{settings: c, path: path, to: to, host: host}
+	w := &rewriter{settings: c, path: path, query: query, to: to, host: host}
 	f := l7.Filter{Name: "rewrite", RewritesPath: true, Upstream: w.upstream, Movable: l7.Always}
 	if !c.KeepURLs {
 		f.Response = w.response
@@ -67,29 +79,26 @@ func rewrite(n config.Node) (l7.Filter, error) {
 	return f, nil
 }
 
-// compileTo compiles the setting to. If that replaces the whole path, it sets the regex for it.
-func compileTo(n config.Node, c *rewriteSettings) (*placeholder.Template, error) {
-	if c.Prefix != "" {
-		return n.Template(c.To, placeholder.Use{Into: placeholder.BackendPath})
+// compileTo compiles the path in the setting to.
+func compileTo(n config.Node, path string, forPrefix bool) (*placeholder.Template, error) {
+	if forPrefix {
+		return n.Template(path, placeholder.Use{Into: placeholder.BackendPath})
 	}
 	// With braces, the text of a placeholder cannot continue the name of a group.
-	braced := reference.ReplaceAllStringFunc(c.To, func(ref string) string {
+	braced := reference.ReplaceAllStringFunc(path, func(ref string) string {
 		if ref == "$$" || ref[1] == '{' {
 			return ref
 		}
 		return "${" + ref[1:] + "}"
 	})
-	to, err := n.Template(braced, placeholder.Use{Into: placeholder.Replacement})
-	if c.Regex == "" && to.Varies() {
-		c.Regex = "^.*$"
-	}
-	return to, err
+	return n.Template(braced, placeholder.Use{Into: placeholder.Replacement})
 }
 
 // rewriter is the filter of one route.
 type rewriter struct {
 	settings rewriteSettings
 	path     func(path, to string) string // nil if paths are unchanged
+	query    *queryRewriter               // nil if queries are unchanged
 	to, host *placeholder.Template
 	requests l7.Local[rewritten]
 }
@@ -117,6 +126,11 @@ func (w *rewriter) upstream(s *l7.Session, r *l7.Request) (err error) {
 	if u.newHost, u.newPath = r.Host, w.forward(u, u.path); u.newPath != u.path {
 		r.Target = u.newPath + r.Target[len(u.path):]
 	}
+	if w.query != nil && strings.HasPrefix(u.path, "/") {
+		if r.Target, err = w.query.target(s, u, r.Query()); err != nil {
+			return err
+		}
+	}
 	return w.rewriteFields(u, r)
 }
 
@@ -130,19 +144,18 @@ func (w *rewriter) forward(u *rewritten, path string) string {
 	return path
 }
 
-// pathRewriter returns the function that rewrites paths, or nil if they are unchanged.
-func pathRewriter(n config.Node, prefix, regex, to string) (func(path, to string) string, error) {
+// pathRewriter returns the function that rewrites paths, or nil if they are unchanged. to is a sample of the new path.
+func pathRewriter(n config.Node, c *rewriteSettings, to string) (func(path, to string) string, error) {
+	prefix, regex := c.Prefix, c.Regex
 	switch {
 	case prefix != "" && regex != "":
 		return nil, n.Errorf("rewrite takes prefix or regex, not both")
-	case prefix == "" && regex == "" && to != "":
-		return nil, n.Key("to").Errorf("to is for prefix or regex")
 	case prefix == "" && regex == "":
 		return nil, nil
 	case !strings.HasPrefix(to, "/") && (prefix != "" || !strings.HasPrefix(to, "$")):
-		return nil, n.Key("to").Errorf("to is %q; it begins with /", to)
+		return nil, n.Key("to").Errorf("to is %q; it begins with /", c.To)
 	case !inTarget(to):
-		return nil, n.Key("to").Errorf("to is %q; a path has no spaces, ? or #", to)
+		return nil, n.Key("to").Errorf("to is %q; %s", c.To, notInTarget)
 	case prefix != "" && !strings.HasPrefix(prefix, "/"):
 		return nil, n.Key("prefix").Errorf("prefix is %q; it begins with /", prefix)
 	case prefix != "":
@@ -161,8 +174,8 @@ func pathRewriter(n config.Node, prefix, regex, to string) (func(path, to string
 	if found := otherReference.FindStringSubmatch(to); found != nil && found[1] != "" {
 		return nil, n.Key("to").Errorf("%s is plain text in to; write $%s for a group of the regex", found[0], found[1])
 	}
-	if name := unknownGroup(re, to); name != "" {
-		return nil, n.Key("to").Errorf("to uses $%s; the regex has no such parentheses", name)
+	if err := checkGroups(n.Key("to"), re, to); err != nil {
+		return nil, err
 	}
 	return func(path, to string) string { return replaceRegex(path, re, to) }, nil
 }
@@ -218,26 +231,30 @@ func rooted(path string) string {
 	return "/" + strings.TrimLeft(path, "/\\\t")
 }
 
-// inTarget reports whether the path of a request may contain s.
+const notInTarget = "percent-encode spaces, # and characters beyond ASCII"
+
+// inTarget reports whether the target of a request may contain s.
 func inTarget(s string) bool {
-	return !strings.ContainsFunc(s, func(r rune) bool { return r <= ' ' || r >= 0x7f || r == '?' || r == '#' })
+	return !strings.ContainsFunc(s, func(r rune) bool { return r <= ' ' || r >= 0x7f || r == '#' })
 }
 
 var reference = regexp.MustCompile(`\$(?:(\$)|\{(\w+)\}|(\w+))`)
 
-// unknownGroup returns the first reference in to that the regex has no group for. It would
+// checkGroups rejects a reference in to that the regex has no group for. It would
 // silently be replaced by nothing.
-func unknownGroup(re *regexp.Regexp, to string) string {
+func checkGroups(n config.Node, re *regexp.Regexp, to string) error {
 	for _, m := range reference.FindAllStringSubmatch(to, -1) {
 		name := m[2] + m[3]
-		if name == "" {
-			continue // $$ is a dollar
+		if name == "" || hasGroup(re, name) { // $$ is a dollar
+			continue
 		}
-		if !hasGroup(re, name) {
-			return name
+		rest := strings.TrimLeft(name, "0123456789")
+		if number := name[:len(name)-len(rest)]; number != "" && hasGroup(re, number) {
+			return n.Errorf("to uses $%s, which is one name; write $${%s}%s for group %[2]s and the text after it", name, number, rest)
 		}
+		return n.Errorf("to uses $%s; the regex has no such parentheses", name)
 	}
-	return ""
+	return nil
 }
 
 func hasGroup(re *regexp.Regexp, name string) bool {

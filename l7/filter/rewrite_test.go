@@ -50,10 +50,27 @@ func TestRewrite(t *testing.T) {
 		{`{ regex: "^/strip(.*)$", to: "/$1" }`, "/strip/a", "/a"},
 		{`{ regex: "^/strip/(.*)$", to: "$1" }`, "/strip/", "/"},
 		{`{ host: b.example }`, "/x", "/x"},
+		{`{ to: /index.html }`, "/a/b?c", "/index.html?c"},
+		{`{ to: "/x?" }`, "/a?b=1", "/x"},
+		{`{ to: "/x?{query}" }`, "/a?b=%2F&c", "/x?b=%2F&c"},
+		{`{ to: "/index.php?page={path}&{query}" }`, "/a&b=1", "/index.php?page=%2Fa%26b%3D1"},
+		{`{ to: "/x?a={query.b}" }`, "/?b=1%26c%3D2+3", "/x?a=1%26c%3D2%203"},
+		{`{ prefix: /a, to: "/b?c=1" }`, "/a/x?d", "/b/x?c=1"},
+		{`{ prefix: /a, to: "/b?c=1" }`, "/ax?d", "/ax?d"},
+		{`{ regex: "^/u/(.*)", to: "/user?id=$1&{query}" }`, "/u/1&admin=1;a+b%20?x=$1", "/user?id=1%26admin%3D1%3Ba%2Bb%20&x=$1"},
+		{`{ regex: "^/u/(?P<id>a)(b)?", to: "/u?i=$id&j=${2}0&k=$$" }`, "/u/a", "/u?i=a&j=0&k=$"},
+		{`{ regex: "^/u/(.*)", to: "/user?id=$1" }`, "/v?x", "/v?x"},
+		{`{ query: { remove: [a] } }`, "/?a=1&b=%2f&%61&ab=2", "/?b=%2f&ab=2"},
+		{`{ query: { remove: [a] } }`, "/?a=1;c=2", "/"},
+		{`{ query: { set: { a: "x y&{method}" } } }`, "/?a=1&b=2;a=3;c&+a=4", "/?b=2;c&a=x+y%26"},
+		{`{ query: { set: { a: "{header.a}", b: "" } } }`, "/?a=1", "/?b="},
+		{`{ query: { set: { a: "{query}" } } }`, "/?b=1&c", "/?b=1&c&a=b%3D1%26c"},
+		{`{ to: "/x?a=1&b=2", query: { set: { a: "3" } } }`, "/", "/x?b=2&a=3"},
+		{`{ query: { set: { a: b } } }`, "*", "*"},
 	} {
 		f := built(t, rewrite, c.config)
 		r := &l7.Request{Target: c.target}
-		if err := f.Upstream(&l7.Session{Request: r}, r); err != nil || r.Target != c.want {
+		if err := f.Upstream(&l7.Session{Request: new(*r)}, r); err != nil || r.Target != c.want {
 			t.Errorf("%s: %s became %s, want %s (%v)", c.config, c.target, r.Target, c.want, err)
 		}
 	}
@@ -86,15 +103,18 @@ func TestRewriteThroughAProxy(t *testing.T) {
 
 func TestRewriteRejectsWrongSettings(t *testing.T) {
 	refuses(t, rewrite, []refusal{
-		{`{}`, `needs prefix or regex with to, or host`},
+		{`{}`, `needs to, query or host`},
 		{`{ prefix: /a, regex: /b, to: /c }`, `prefix or regex, not both`},
 		{`{ prefix: /a }`, `to is ""; it begins with /`},
 		{`{ prefix: a, to: /b }`, `prefix is "a"; it begins with /`},
 		{`{ prefix: /api/*, to: / }`, `prefix /api/* has a *`},
 		{`{ prefix: /a, to: $1 }`, `$1 is plain text here; write {1}`},
-		{`{ to: /b }`, `to is for prefix or regex`},
-		{`{ prefix: /a, to: "/b?c" }`, `no spaces, ? or #`},
-		{`{ prefix: /a, to: "/b c" }`, `no spaces, ? or #`},
+		{`{ prefix: /a, to: "/b?c#d" }`, `percent-encode spaces, #`},
+		{`{ prefix: /a, to: "/b c" }`, `percent-encode spaces, #`},
+		{`{ to: "/{path} x" }`, `to is "/{path} x"`},
+		{`{ prefix: /a, to: "/b?c=$1" }`, `write {1}`},
+		{`{ regex: "(a)", to: "/b?c=$2" }`, `to uses $2`},
+		{`{ query: { remove: ["utm_*"] } }`, `write each whole name`},
 		{`{ regex: "(", to: /b }`, `regex does not compile: missing closing )`},
 		{`{ regex: "//+", to: / }`, `resolved before; normalize: true on the listener`},
 		{`{ regex: "/{2,}", to: / }`, `resolved before`},
@@ -105,7 +125,7 @@ func TestRewriteRejectsWrongSettings(t *testing.T) {
 		{`{ regex: "~^/a/(.*)", to: /$1 }`, `regex needs no ~ in front`},
 		{`{ regex: "^/a/(.*)", to: '/\1' }`, `write $1 for a group`},
 		{`{ regex: "(a)", to: /$2 }`, `to uses $2`},
-		{`{ regex: "(a)", to: /$1st }`, `to uses $1st`},
+		{`{ regex: "(a)", to: /$1_small }`, `write $${1}_small`},
 		{`{ host: "a/b" }`, `"a/b" is not a host`},
 	})
 }

@@ -19,6 +19,10 @@ func RedirectTo(s *l7.Session, to *config.Redirect) (host, target string, err er
 	if target, err = expand(s, to.PathTemplate, to.Path); err != nil {
 		return "", "", err
 	}
+	fragment := ""
+	if at := strings.IndexByte(target, '#'); at >= 0 {
+		target, fragment = target[:at], target[at:]
+	}
 	switch query := s.Request.Query(); {
 	case target == "" && to.Query == "drop":
 		target = s.Request.Path()
@@ -30,7 +34,7 @@ func RedirectTo(s *l7.Session, to *config.Redirect) (host, target string, err er
 	default:
 		target += "?" + query
 	}
-	return host, target, nil
+	return host, target + fragment, nil
 }
 
 func expand(s *l7.Session, t *placeholder.Template, text string) (string, error) {
@@ -64,6 +68,7 @@ func (r *Rule) redirectsToItself(k *lookup) bool {
 			return false
 		}
 	}
+	target, _, _ = strings.Cut(target, "#") // clients do not send it
 	_, query, _ := strings.Cut(target, "?")
 	return (to.Path == "" || l7.CanonicalPath(target) == k.path) && query == s.Request.Query()
 }
