@@ -107,6 +107,7 @@ func (v *validator) files() []fileGroup {
 			all = append(all, fileGroup{files: f.files, judge: f.judgeFiles})
 		}
 	}
+	all = append(all, v.config.responseFiles()...)
 	for _, p := range v.config.Pools {
 		all = v.pieceFiles(all, p, func() []fileGroup { return v.poolFiles(p) })
 	}

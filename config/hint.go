@@ -86,10 +86,10 @@ var keyHints = map[string]string{
 	"routes.*.priority":                  "the order of routes counts: the first match wins",
 	"routes.*.return":                    "write respond: { status: 404 }, or redirect: { scheme: https }",
 	"routes.*.redir":                     "write redirect: { host: NAME }, or { scheme: https }",
-	"routes.*.root":                      "no files are served: pass requests to a backend that does",
-	"routes.*.file_server":               "no files are served: pass requests to a backend that does",
-	"routes.*.try_files":                 "no files are served: pass requests to a backend that does",
-	"root":                               "no files are served: pass requests to a backend that does",
+	"routes.*.root":                      "no folders are served: pass requests to a web server, or write respond: { file: FILE } for one file",
+	"routes.*.file_server":               "no folders are served: pass requests to a web server, or write respond: { file: FILE } for one file",
+	"routes.*.try_files":                 "no folders are served: pass requests to a web server, or write respond: { file: FILE } for one file",
+	"root":                               "no folders are served: pass requests to a web server, or write respond: { file: FILE } for one file",
 	"return":                             "write respond: { status: 404 } in a route",
 	"acl":                                "write match in a route",
 	"ssl_certificate":                    "write tls: { certificates: [{ cert: FILE, key: FILE }] } at a listener",
@@ -418,7 +418,7 @@ var valueHints = []struct{ At, Text, write string }{
 var verbatim = []string{"routes.*.redirect.host", "routes.*.redirect.path", "filters.headers.request.set.*", "filters.headers.request.add.*",
 	"filters.headers.response.set.*", "filters.headers.response.add.*", "filters.rewrite.host", "filters.rewrite.query.set.*",
 	"filters.forward_auth.path",
-	"filters.rate_limit.by", "pools.*.hash.key", "log.fields.*", "routes.*.respond.headers.*"}
+	"filters.rate_limit.by", "pools.*.hash.key", "log.fields.*", "routes.*.respond.headers.*", "routes.*.respond.text"}
 
 // variableHints are those of nginx and HAProxy, in this order.
 var variableHints = regexp.MustCompile(`\$\{?(?:arg_\w+|args|client_\w+|cookie_\w+|host|http_\w+|is_args|proxy_\w+|query_string|remote_\w+|request\w*|scheme|server_\w+|ssl_\w+|upstream_\w+|uri)\b\}?` +

@@ -134,7 +134,8 @@ func digestOf(text string) textDigest {
 // isSelfContained reports whether another document can share a route. The ID of a canary depends on its
 // pool, and errors in files need the current line.
 func (r *Route) isSelfContained() bool {
-	return r.Promote == nil && !r.MatchesByFile() && !slices.ContainsFunc(r.Filters, func(f FilterSpec) bool { return len(f.files) > 0 })
+	return r.Promote == nil && !r.MatchesByFile() && !r.respondsWithFile() &&
+		!slices.ContainsFunc(r.Filters, func(f FilterSpec) bool { return len(f.files) > 0 })
 }
 
 // previousRoutes returns the routes of Options.Previous that need no new check of their own values.

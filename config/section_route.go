@@ -206,8 +206,19 @@ type Respond struct {
 	// Status code. With 444, as in nginx, the client gets no response: lbd closes its connection, or resets the
 	// stream of HTTP/2 and HTTP/3.
 	Status int `yaml:"status" default:"200" range:"200..599"`
-	// Response body.
+	// Response body, sent as it stands. A response has at most one of body, text and file.
 	Body string `yaml:"body" range:"0..64KiB"`
+	// Response body with placeholders, such as `{client}`. A client chooses their values, so the type is always text/plain.
+	Text string `yaml:"text" range:"0..64KiB"`
+	// File with the response body, of at most 1 MiB. The end of its name selects the type, unless `headers` has one.
+	// The response has an ETag. A changed file applies at once.
+	File string `yaml:"file"`
 	// Response headers.
 	Headers map[string]string `yaml:"headers"`
+
+	Template *placeholder.Template `yaml:"-" json:"-"` // of Text; nil: the key is absent
+	named    *fileName             // File with its place
 }
+
+// HasBody reports whether a key sets the body.
+func (r *Respond) HasBody() bool { return r.Body != "" || r.Text != "" || r.File != "" }

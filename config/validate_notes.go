@@ -5,6 +5,8 @@ import (
 	"fmt"
 	"slices"
 	"strings"
+
+	"github.com/cirque-lb/lb/config/placeholder"
 )
 
 // noteCode replaces the error code in notes.
@@ -80,6 +82,9 @@ func (v *validator) noteRoute(r *Route) {
 			v.noteNode(v.keyAt(&r.Match.Header, name), "write cookie: { NAME: VALUE }",
 				"this matches only requests that have no other cookie")
 		}
+	}
+	if r.Respond != nil && placeholder.IsIn(r.Respond.Body) {
+		v.note(&r.Respond.Body, "write text in place of body", "a placeholder is plain text in body")
 	}
 	if v.has(&r.Timeout.Total) && r.Timeout.Request > r.Timeout.Total {
 		v.note(&r.Timeout.Total, "", "total ends requests before request, which is %s", r.Timeout.Request)

@@ -29,7 +29,7 @@ func (v *validator) route(r *Route) {
 	v.poolExists(&r.Pool, r.Pool, "route")
 	v.split(r.Split)
 	v.redirect(r.Redirect, r.Match.Path)
-	v.respond(r.Respond)
+	v.respond(r)
 	v.retry(r)
 	v.timeout(&r.Timeout)
 }
@@ -246,29 +246,4 @@ func LocationHint(target string) string {
 		return "percent-encode spaces, a second # and characters beyond ASCII"
 	}
 	return ""
-}
-
-func (v *validator) respond(r *Respond) {
-	if r == nil {
-		return
-	}
-	if r.Body != "" && (r.Status == 204 || r.Status == 304) {
-		v.errorf(&r.Body, CodeRouteAnswer, "", "a response with status %d has no body", r.Status)
-	}
-	if r.Status == NoResponse && len(r.Body)+len(r.Headers) > 0 {
-		v.errorf(&r.Status, CodeRouteAnswer, "remove body and headers, or write another status", "status 444 sends no response")
-	}
-	for name, value := range r.Headers {
-		switch {
-		case !validToken(name):
-			v.errorf(&r.Headers, CodeRouteAnswer, "", "%q is not the name of a header", name)
-		case isFraming(name):
-			v.errorf(&r.Headers, CodeRouteAnswer, "", "header %q is set by the proxy itself", name)
-		case !validField(value):
-			v.errorf(&r.Headers, CodeRouteAnswer, "", "header %q: the value holds a control character or outer space", name)
-		case placeholder.IsIn(value):
-			v.errorf(&r.Headers, CodeRouteAnswer, "set it by filters: [headers: { response: { set: { NAME: VALUE } } }]",
-				"header %q: a placeholder is plain text here", name)
-		}
-	}
 }

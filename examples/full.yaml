@@ -371,6 +371,12 @@ routes: # Rules that assign HTTP requests to pools
       status: 200 # Status code
       body: "User-agent: *\n" # Response body
       headers: { content-type: text/plain } # Response headers
+  - match: { path: =/ip }
+    respond:
+      text: "{client}\n"
+  - match: { path: =/favicon.ico }
+    respond:
+      file: /etc/lbd/favicon.ico
   - pool: shop
 
 pools: # Groups of backends, by name

@@ -79,6 +79,8 @@ func (u Use) keeps(p *Part, kind Kind) *byteSet {
 			return &inField
 		}
 		return &inLabel
+	case PlainText: // terminals interpret control characters
+		return &inField
 	case Key, LogField:
 		return nil
 	}

@@ -91,6 +91,7 @@ const (
 	BackendQuery                     // a part of the query that the backend gets
 	RedirectHost                     // the host of a Location
 	Target                           // the path, query and fragment of a Location, or the target of a subrequest
+	PlainText                        // the body of a response that no browser interprets
 	Key                              // input of a hash, with one spelling for each value
 	LogField                         // a field of the access log, whose format has its own escapes
 )
@@ -106,7 +107,7 @@ var (
 
 // Parse compiles a text. It takes an unknown name for that of a group, which the caller must look up.
 func Parse(text string, use Use) (*Template, error) {
-	if m := numbered.FindStringSubmatch(text); m != nil && use.Into != Replacement && (!use.isField() || alone.MatchString(text)) {
+	if m := numbered.FindStringSubmatch(text); m != nil && use.Into != Replacement && (!use.isField() && use.Into != PlainText || alone.MatchString(text)) {
 		return nil, fmt.Errorf("%s is plain text here; write {%s} for a group of the route's pattern", m[0], m[1])
 	}
 	t, end, inQuery := &Template{Use: use}, 0, use.Into == BackendQuery
@@ -159,7 +160,7 @@ func (u Use) allows(v Value, inQuery bool) error {
 		return fmt.Errorf("with %s a link could send clients to another host; write {host}, {port}, {authority}, {node} or a route for each host", v)
 	case u.Into == ResponseField && (strings.EqualFold(u.Field, "location") || strings.EqualFold(u.Field, "refresh")):
 		return errLocation
-	case v.Kind == Backend && (u.Into == Key || u.Into == Target):
+	case v.Kind == Backend && (u.Into == Key || u.Into == Target || u.Into == PlainText):
 		return errors.New("{backend} is not known yet; only the filters headers and rewrite have it")
 	case (v.Kind == URI || v.Kind == URL || v.Kind == Query) && u.Into.IsPath() && !inQuery:
 		return fmt.Errorf("%s would be escaped in a path; write {path}, or {path}?{query} with the query", v)

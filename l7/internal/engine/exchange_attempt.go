@@ -34,7 +34,11 @@ func (x *Exchange) dispatch() {
 		x.Finish(x.Failure)
 		return
 	case route.Config.Respond != nil:
-		x.Respond(httpmsg.FixedResponse(route.Config.Respond))
+		if res, err := httpmsg.FixedResponse(&x.Session, route.Config.Respond, route.file); err != nil {
+			x.Fail(err)
+		} else {
+			x.Respond(res)
+		}
 		return
 	case route.rule == nil:
 		x.Fail(&l7.Error{Status: 404, Reason: lb.NoRoute})

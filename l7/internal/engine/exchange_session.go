@@ -61,7 +61,7 @@ func (x *filterView) HasDefaultBody() bool {
 		return false
 	}
 	respond := x.Route.Config.Respond
-	return x.GeneratedError || respond != nil && respond.Body == "" && x.turnaround == len(x.chain.Filters)
+	return x.GeneratedError || respond != nil && !respond.HasBody() && x.turnaround == len(x.chain.Filters)
 }
 
 func (x *filterView) DiscardBody() {

@@ -9,6 +9,7 @@ import (
 	"github.com/cirque-lb/lb/l7"
 	"github.com/cirque-lb/lb/l7/h1"
 	"github.com/cirque-lb/lb/l7/internal/grpc"
+	"github.com/cirque-lb/lb/l7/internal/httpmsg"
 	"github.com/cirque-lb/lb/l7/internal/route"
 )
 
@@ -21,6 +22,7 @@ type Route struct {
 	filterKeys []filterKey // of the filters in Chain that another configuration can reuse
 	Splits     []Split     // pools that get the requests; empty: the route responds itself
 	retry      retryOn
+	file       *httpmsg.File // of respond; may be nil
 }
 
 // Split is a pool of a route and its weight.

@@ -140,6 +140,13 @@ func buildRoute(c *config.Route, index int, pools map[string]*Pool, m *filterBui
 		return nil, err
 	}
 	r.Patterns = r.rule.Patterns()
+	if c.Respond != nil && c.Respond.File != "" {
+		content, ok := m.files.Files[c.Respond.File]
+		if !ok {
+			return nil, fmt.Errorf("file %s was not read", c.Respond.File)
+		}
+		r.file = httpmsg.NewFile(content, m.files.Digest(c.Respond.File))
+	}
 	if r.Splits = m.onePool[c.Pool]; r.Splits != nil {
 		return r, nil
 	}

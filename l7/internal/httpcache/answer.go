@@ -75,12 +75,7 @@ func AnswerUnstored(q *Request, r *Response) Answer {
 func (o *Object) notModified(q *Request, stored []h1.Field) bool {
 	if q.has&hasIfNoneMatch != 0 {
 		etag, _ := lookup(stored, "etag")
-		for i := range q.Fields {
-			if equalFold(q.Fields[i].Name, "if-none-match") && matches(q.Fields[i].Value, etag) {
-				return true
-			}
-		}
-		return false
+		return HasTag(q.Fields, etag)
 	}
 	if q.has&hasIfModifiedSince == 0 {
 		return false
@@ -92,6 +87,16 @@ func (o *Object) notModified(q *Request, stored []h1.Field) bool {
 		modified = o.Date
 	}
 	return ok && modified <= since
+}
+
+// HasTag reports whether the If-None-Match of a request matches an entity tag.
+func HasTag(request []h1.Field, etag string) bool {
+	for i := range request {
+		if equalFold(request[i].Name, "if-none-match") && matches(request[i].Value, etag) {
+			return true
+		}
+	}
+	return false
 }
 
 // matches evaluates If-None-Match by the weak comparison (RFC 9110 section 13.1.2).

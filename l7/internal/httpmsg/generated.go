@@ -2,6 +2,7 @@ package httpmsg
 
 import (
 	"cmp"
+	"encoding/hex"
 	"errors"
 	"maps"
 	"slices"
@@ -13,6 +14,7 @@ import (
 	"github.com/cirque-lb/lb/l7"
 	"github.com/cirque-lb/lb/l7/h1"
 	"github.com/cirque-lb/lb/l7/internal/grpc"
+	"github.com/cirque-lb/lb/l7/internal/httpcache"
 	"github.com/cirque-lb/lb/l7/internal/route"
 )
 
@@ -35,16 +37,56 @@ func ErrorResponse(req *l7.Request, e *l7.Error) *l7.Response {
 	return res
 }
 
-// FixedResponse returns the response of a route with respond.
-func FixedResponse(r *config.Respond) *l7.Response {
+// File is the file of a route with respond. All requests share it.
+type File struct {
+	content []byte
+	tag     string
+}
+
+// NewFile returns a file whose entity tag is part of a digest of its content, and so the same on all nodes.
+func NewFile(content []byte, digest [32]byte) *File {
+	return &File{content, `"` + hex.EncodeToString(digest[:12]) + `"`}
+}
+
+// FixedResponse returns the response of a route with respond. file is nil unless the route names one.
+func FixedResponse(s *l7.Session, r *config.Respond, file *File) (*l7.Response, *l7.Error) {
 	res := &l7.Response{Status: r.Status, Body: []byte(r.Body)}
 	for _, name := range slices.Sorted(maps.Keys(r.Headers)) {
 		res.Header.Add(name, r.Headers[name])
 	}
-	if r.Body != "" && !res.Header.Has("content-type") {
-		res.Header.Add("Content-Type", "text/plain; charset=utf-8")
+	if r.HasBody() && !res.Header.Has("content-type") {
+		res.Header.Add("Content-Type", cmp.Or(r.FileType(), "text/plain; charset=utf-8"))
 	}
-	return res
+	switch {
+	case file != nil:
+		file.fill(res, s.Request)
+	case r.Template != nil:
+		text, err := s.Expand(r.Template)
+		if err != nil {
+			return nil, badValue(err)
+		}
+		res.Body = []byte(text)
+		res.Header.Set("X-Content-Type-Options", "nosniff")
+	}
+	return res, nil
+}
+
+// fill sets the body, or the status 304 if the client has it (RFC 9110, section 13.1.2).
+func (f *File) fill(res *l7.Response, req *l7.Request) {
+	if res.Body = f.content; res.Status != 200 {
+		return
+	}
+	if !res.Header.Has("etag") {
+		res.Header.Add("ETag", f.tag)
+	}
+	if (req.Method == "GET" || req.Method == "HEAD") && httpcache.HasTag(req.Header, res.Header.Get("etag")) {
+		res.Status, res.Body = 304, nil
+	}
+}
+
+// badValue converts an error of l7.Session.Expand.
+func badValue(err error) *l7.Error {
+	return &l7.Error{Status: 400, Source: l7.FromClient, Reason: lb.BadRequest, Err: errors.Unwrap(err)}
 }
 
 // RedirectResponse returns the response of a route with redirect. Parts of the URL that the
@@ -52,7 +94,7 @@ func FixedResponse(r *config.Respond) *l7.Response {
 func RedirectResponse(s *l7.Session, r *config.Redirect) (*l7.Response, *l7.Error) {
 	host, target, err := route.RedirectTo(s, r)
 	if err != nil {
-		return nil, &l7.Error{Status: 400, Source: l7.FromClient, Reason: lb.BadRequest, Err: errors.Unwrap(err)}
+		return nil, badValue(err)
 	}
 	scheme := cmp.Or(r.Scheme, s.Scheme())
 	if host == "" {
