@@ -417,7 +417,7 @@ var valueHints = []struct{ At, Text, write string }{
 // verbatim are the places whose text goes into messages as it stands.
 var verbatim = []string{"routes.*.redirect.host", "routes.*.redirect.path", "filters.headers.request.set.*", "filters.headers.request.add.*",
 	"filters.headers.response.set.*", "filters.headers.response.add.*", "filters.rewrite.host", "filters.rewrite.query.set.*",
-	"filters.forward_auth.path",
+	"filters.forward_auth.path", "filters.forward_auth.headers.*", "filters.forward_auth.sign_in",
 	"filters.rate_limit.by", "pools.*.hash.key", "log.fields.*", "routes.*.respond.headers.*", "routes.*.respond.text"}
 
 // variableHints are those of nginx and HAProxy, in this order.

@@ -260,6 +260,8 @@ routes: # Rules that assign HTTP requests to pools
       - forward_auth: # Ask a sign-on gateway, such as oauth2-proxy or Authelia, whether a request is allowed
           pool: sso # Pool of the gateway
           path: / # Path of the gateway that verifies requests
+          headers: { x-original-url: "{url}" }
+          sign_in: "/oauth2/start?rd={url}"
           copy: [x-auth-request-email] # Response headers of the gateway that the request gets, such as the name of the user
           cache: 10s # Time for which a 2xx also applies to equal requests
       - jwt: # Require a signed token (JWT) in the header `Authorization: Bearer`, and verify it without a gateway

@@ -93,7 +93,7 @@ func (t *Template) CacheProblem(keyed []string, after bool) (problem, hint strin
 	inKey := slices.ContainsFunc(keyed, func(name string) bool { return strings.EqualFold(name, use.Field) })
 	for _, v := range t.Values() {
 		switch {
-		case use.Into == Key, use.Into == Target, v.Kind == Scheme, v.Kind == Node, v.Kind == Backend && after:
+		case use.Into == Key, use.Into == Target, use.BeforeCache, v.Kind == Scheme, v.Kind == Node, v.Kind == Backend && after:
 		case after:
 			return fmt.Sprintf("%s of one request would shape the response that cache stores for all", v), "move this filter before cache"
 		case use.Into == ResponseField:

@@ -76,6 +76,8 @@ func (v Value) String() string { return "{" + names[v.Kind] + v.Name + "}" }
 type Use struct {
 	Into  Destination
 	Field string // name of the header, or of the field of the log
+	// BeforeCache: the text is complete before a cache or a backend gets the request, and neither of them gets it.
+	BeforeCache bool
 }
 
 // Destination is a kind of place. It decides about escapes and about the placeholders that a text may have.
@@ -160,7 +162,7 @@ func (u Use) allows(v Value, inQuery bool) error {
 		return fmt.Errorf("with %s a link could send clients to another host; write {host}, {port}, {authority}, {node} or a route for each host", v)
 	case u.Into == ResponseField && (strings.EqualFold(u.Field, "location") || strings.EqualFold(u.Field, "refresh")):
 		return errLocation
-	case v.Kind == Backend && (u.Into == Key || u.Into == Target || u.Into == PlainText):
+	case v.Kind == Backend && (u.Into == Key || u.Into == Target || u.Into == PlainText || u.BeforeCache):
 		return errors.New("{backend} is not known yet; only the filters headers and rewrite have it")
 	case (v.Kind == URI || v.Kind == URL || v.Kind == Query) && u.Into.IsPath() && !inQuery:
 		return fmt.Errorf("%s would be escaped in a path; write {path}, or {path}?{query} with the query", v)

@@ -1,8 +1,10 @@
 package filter
 
 import (
+	"cmp"
 	"crypto/sha256"
 	"errors"
+	"maps"
 	"slices"
 	"strings"
 	"sync"
@@ -12,6 +14,7 @@ import (
 	"github.com/cirque-lb/lb/config"
 	"github.com/cirque-lb/lb/config/placeholder"
 	"github.com/cirque-lb/lb/l7"
+	"github.com/cirque-lb/lb/l7/internal/httpmsg"
 )
 
 // Ask a sign-on gateway, such as oauth2-proxy or Authelia, whether a request is allowed.
@@ -21,6 +24,12 @@ type forwardAuthSettings struct {
 	// Path of the gateway that verifies requests. With a status of 2xx the request continues. Any
 	// other response is sent to the client. It can have a query and placeholders: `/auth?scope={header.x-scope}`.
 	Path string `yaml:"path" need:"true"`
+	// Headers that only the gateway gets, such as `x-original-url: "{url}"`. They replace the client's headers of the same
+	// name. A value can have placeholders; if it is empty then, the header is removed.
+	Headers map[string]string `yaml:"headers" range:"0..64"`
+	// Page to which a client is redirected (302) if the gateway responds with 401: a path or a URL, such as
+	// `/oauth2/start?rd={url}`. It can have the placeholders of `redirect`. Default: the client gets the 401.
+	SignIn string `yaml:"sign_in"`
 	// Response headers of the gateway that the request gets, such as the name of the user. Clients
 	// cannot set them on any route. With `authorization`, the gateway gets the
 	// client's value and the backend the gateway's.
@@ -53,6 +62,9 @@ func forwardAuth(n config.Node) (l7.Filter, error) {
 		return l7.Filter{}, n.Key("path").Errorf("%q is not a path; it must begin with /", c.Path)
 	}
 	g := gateway{settings: c, path: path, named: namedValues(path), asked: &l7.Local[question]{}}
+	if err := cmp.Or(g.compileHeaders(n.Key("headers")), g.compileSignIn(n.Key("sign_in"))); err != nil {
+		return l7.Filter{}, err
+	}
 	for _, name := range c.Copy {
 		if err := checkName(n.Key("copy"), name); err != nil {
 			return l7.Filter{}, err
@@ -67,10 +79,48 @@ func forwardAuth(n config.Node) (l7.Filter, error) {
 	}, nil
 }
 
-// namedValues returns a key for each header, parameter and cookie in a path. Such a key fails if a request repeats the
+func (g *gateway) compileHeaders(n config.Node) error {
+	for _, name := range slices.Sorted(maps.Keys(g.settings.Headers)) {
+		at, text := n.Key(name), g.settings.Headers[name]
+		t, err := at.Template(text, placeholder.Use{Into: placeholder.RequestField, Field: name, BeforeCache: true})
+		if err := cmp.Or(checkName(n, name), checkValue(at, name, text), err); err != nil {
+			return err
+		}
+		if strings.EqualFold(name, "host") || httpmsg.IsRebuiltField(name) {
+			return at.Errorf("the proxy writes %s from the client's request; remove it", name)
+		}
+		g.headers, g.named = append(g.headers, t), append(g.named, namedValues(t)...)
+	}
+	return nil
+}
+
+// compileSignIn compiles the host and the target apart, so that no value of a link can select the site.
+func (g *gateway) compileSignIn(n config.Node) (err error) {
+	text, p := g.settings.SignIn, &g.signIn
+	if text == "" {
+		return nil
+	}
+	url, ok := splitURL(text)
+	if !ok || url.scheme == "//" || strings.ContainsAny(url.host, "@\\") || !inTarget(url.host) {
+		return n.Errorf("%q is neither a path nor a URL; begin it with / or https://HOST/", text)
+	}
+	p.scheme = url.scheme
+	if p.host, err = n.Template(url.host, placeholder.Use{Into: placeholder.RedirectHost, BeforeCache: true}); err != nil {
+		return err
+	}
+	if p.target, err = n.Template(url.path+url.rest, placeholder.Use{Into: placeholder.Target}); err != nil {
+		return err
+	}
+	if hint := config.LocationHint(p.target.Sample()); hint != "" {
+		return n.Errorf("%q is not a page to redirect to; %s", text, hint)
+	}
+	return nil
+}
+
+// namedValues returns a key for each header, parameter and cookie in a text for the gateway. Such a key fails if a request repeats the
 // name with another value: the gateway would allow the first one, and the backend could use the last.
-func namedValues(path *placeholder.Template) (keys []*placeholder.Template) {
-	for _, v := range path.Values() {
+func namedValues(text *placeholder.Template) (keys []*placeholder.Template) {
+	for _, v := range text.Values() {
 		if v.Kind == placeholder.Header || v.Kind == placeholder.Parameter || v.Kind == placeholder.Cookie {
 			keys = append(keys, keyTemplate(v))
 		}
@@ -82,10 +132,18 @@ func namedValues(path *placeholder.Template) (keys []*placeholder.Template) {
 type gateway struct {
 	settings forwardAuthSettings
 	path     *placeholder.Template
+	headers  []*placeholder.Template // Use.Field is the name
+	signIn   signInPage
 	named    []*placeholder.Template // see namedValues
 	copied   []string                // lower case
 	asked    *l7.Local[question]
 	allowed  allowances[[32]byte]
+}
+
+// signInPage is the setting sign_in.
+type signInPage struct {
+	scheme       string                // with "://"; "" for a path
+	host, target *placeholder.Template // nil without the setting
 }
 
 // question is the state of a request.
@@ -139,11 +197,11 @@ func (g *gateway) subrequest(s *l7.Session) (*l7.Subrequest, error) {
 	}
 	q.header = slices.DeleteFunc(q.header, func(f l7.Field) bool { return isListed(notForwarded, f) })
 	if g.settings.Cache > 0 {
-		asked, err := s.Expand(g.path)
+		asked, own, err := g.expand(s)
 		if err != nil {
 			return nil, err
 		}
-		q.key = keyOf(s, asked, q.header)
+		q.key = keyOf(s, asked, append(own, q.header...))
 		if known, ok := g.allowed.find(q.key, s.Start); ok {
 			replaceFields(&s.Request.Header, g.copied, known.fields)
 			return nil, nil
@@ -156,18 +214,54 @@ func (g *gateway) subrequest(s *l7.Session) (*l7.Subrequest, error) {
 func (g *gateway) nextReading(s *l7.Session, q *question) (*l7.Subrequest, error) {
 	r := *s.Request
 	uri := q.paths[q.allowed] + r.Target[len(r.Path()):]
-	s.Request.Target = uri // {path} is this reading
-	asked, err := s.Expand(g.path)
+	s.Request.Target = uri // {path} and {url} have this reading
+	asked, own, err := g.expand(s)
 	if s.Request.Target = r.Target; err != nil {
 		return nil, err
 	}
 	r.Method, r.Host, r.Target, r.Upgrade, r.Length = "GET", s.Host(), asked, "", 0
 	r.Header = slices.Clone(q.header) // the end of the subrequest invalidates it
 	replaceFields(&r.Header, otherURLs, l7.Header{{Name: "X-Forwarded-Method", Value: s.Request.Method}, {Name: "X-Forwarded-Uri", Value: uri}})
+	for _, f := range own {
+		if r.Header.Del(f.Name); f.Value != "" {
+			r.Header.Add(f.Name, f.Value)
+		}
+	}
 	return &l7.Subrequest{Pool: s.PoolNamed(string(g.settings.Pool)), Request: &r, More: q.allowed+1 < len(q.paths)}, nil
 }
 
+// expand returns the target of the request to the gateway, and the fields of the setting headers.
+func (g *gateway) expand(s *l7.Session) (target string, own l7.Header, err error) {
+	for _, t := range g.headers {
+		value, err := s.Expand(t)
+		if err != nil {
+			return "", nil, err
+		}
+		own.Add(t.Use.Field, value)
+	}
+	target, err = s.Expand(g.path)
+	return target, own, err
+}
+
+// redirect returns the response that replaces a 401. It keeps the cookies, with which a gateway ends a session.
+func (p *signInPage) redirect(s *l7.Session, rejection *l7.Response) (*l7.Response, error) {
+	host, hostErr := s.Expand(p.host)
+	target, err := s.Expand(p.target)
+	if err = cmp.Or(hostErr, err); err != nil {
+		return nil, err
+	}
+	res := &l7.Response{Status: 302, Header: l7.Header{{Name: "Location", Value: p.scheme + host + target}}}
+	for cookie := range rejection.Header.Values("set-cookie") {
+		res.Header.Add("Set-Cookie", cookie)
+	}
+	s.KeepPrivate() // a filter may give all responses of the route a lifetime
+	return res, nil
+}
+
 func (g *gateway) answer(s *l7.Session, res *l7.Response) (*l7.Response, error) {
+	if res.Status == 401 && g.signIn.target != nil {
+		return g.signIn.redirect(s, res)
+	}
 	if res.Status < 200 || res.Status > 299 {
 		if res.Header.Has("set-cookie") {
 			s.KeepPrivate()

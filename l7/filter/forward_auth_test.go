@@ -5,6 +5,7 @@ import (
 	"io"
 	"net/http"
 	"strings"
+	"sync"
 	"sync/atomic"
 	"testing"
 	"time"
@@ -300,4 +301,89 @@ pools: { app: { backends: [%q] }, sso: { backends: [%q] } }`, app, sso))
 			}
 		}
 	}
+}
+
+func TestOnlyTheGatewayGetsItsOwnHeaders(t *testing.T) {
+	var mu sync.Mutex
+	var asked []string
+	sso := origin(t, func(w http.ResponseWriter, r *http.Request) {
+		mu.Lock()
+		defer mu.Unlock()
+		asked = append(asked, fmt.Sprint(r.Header.Values("X-Original-Url"), r.Header.Values("X-Real-Ip"), r.Header.Values("X-Scope")))
+	})
+	app := origin(t, func(w http.ResponseWriter, r *http.Request) { fmt.Fprint(w, r.Header.Values("X-Real-Ip")) })
+	p := l7test.Start(t, All, `
+routes:
+  - filters:
+      - forward_auth: { pool: sso, path: /, headers: { x-original-url: "{url}", x-real-ip: "{client}", x-scope: "{query.scope}" } }
+      - cache
+    pool: app
+pools: { app: { backends: ["`+app+`"] }, sso: { backends: ["`+sso+`"] } }`)
+	for _, c := range []struct{ target, want, asked string }{
+		{"/x/../%61dmin?scope=a", "200 []", "[[http://shop.example/admin?scope=a] [127.0.0.1] [a]]"},
+		{"/a;x/b", "200 []", "[[http://shop.example/a;x/b] [127.0.0.1] [] [http://shop.example/a/b] [127.0.0.1] []]"},
+		{"/?scope=a&scope=b", "400", "[]"},
+	} {
+		got, _ := sendWithoutRedirects(t, p, c.target, "X-Original-URL", "/public", "X-Scope", "all")
+		mu.Lock()
+		if got != c.want || fmt.Sprint(asked) != c.asked {
+			t.Errorf("%s: got %s after %v, want %s after %s", c.target, got, asked, c.want, c.asked)
+		}
+		asked = nil
+		mu.Unlock()
+	}
+}
+
+func TestTheCacheOfAGatewayHasItsOwnHeadersInItsKey(t *testing.T) {
+	var asked atomic.Int64
+	p := startSignOn(t, `, cache: 1h, headers: { x-port: "{client.port}" }`, func(http.ResponseWriter, *http.Request) { asked.Add(1) })
+	for range 2 {
+		c := http.Client{Transport: new(http.Transport)}
+		defer c.CloseIdleConnections()
+		for range 2 {
+			res, err := c.Get(p.URL)
+			if err != nil {
+				t.Fatal(err)
+			}
+			text(t, res)
+			res.Body.Close()
+		}
+	}
+	if asked.Load() != 2 {
+		t.Errorf("the gateway got %d requests for 2 connections", asked.Load())
+	}
+}
+
+func TestA401OfTheGatewayLeadsToTheSignInPage(t *testing.T) {
+	gateway := func(w http.ResponseWriter, r *http.Request) {
+		w.Header().Set("Set-Cookie", "session=; Max-Age=0")
+		if r.Header.Get("Cookie") != "" {
+			w.WriteHeader(403)
+			return
+		}
+		w.WriteHeader(401)
+	}
+	for _, c := range []struct{ page, target, want string }{
+		{"/start?rd={url}", "/a?b=1&rd=//other.example", "302 /start?rd=http:%2F%2Fshop.example%2Fa%3Fb%3D1%26rd%3D%2F%2Fother.example"},
+		{"/start?rd={uri}", "//other.example/", "302 /start?rd=%2Fother.example%2F"},
+		{"/{path}/in", "//other.example", "302 /other.example/in"},
+		{"/{query.to}", "/?to=/other.example", "302 /%2Fother.example"},
+		{"https://id.{host}?rd={path}#/in", "/a", "302 https://id.shop.example/?rd=%2Fa#/in"},
+	} {
+		p := startSignOn(t, `, sign_in: "`+c.page+`"`, gateway)
+		if got, h := sendWithoutRedirects(t, p, c.target); got != c.want || h.Get("Set-Cookie") == "" || h.Get("Cache-Control") != "private" {
+			t.Errorf("%s for %s: got %s with %v, want %s", c.page, c.target, got, h, c.want)
+		}
+		if got, _ := sendWithoutRedirects(t, p, c.target, "Cookie", "session=mallory"); got != "403" {
+			t.Errorf("%s: a 403 became %s", c.page, got)
+		}
+	}
+	refuses(t, forwardAuth, []refusal{
+		{`{ pool: a, path: /, sign_in: "{query.to}" }`, `neither a path nor a URL`},
+		{`{ pool: a, path: /, sign_in: "//id.example/" }`, `neither a path nor a URL`},
+		{`{ pool: a, path: /, sign_in: "https://id.example{path}" }`, `could send clients to another host`},
+		{`{ pool: a, path: /, sign_in: "/a b" }`, `percent-encode spaces`},
+		{`{ pool: a, path: /, headers: { x-forwarded-host: a } }`, `the proxy writes x-forwarded-host`},
+		{`{ pool: a, path: /, headers: { a: "{backend}" } }`, `not known yet`},
+	})
 }

@@ -31,7 +31,9 @@ func (x *Exchange) sendResponseHead() {
 	end := x.headOnly
 	if x.generated {
 		end = len(res.Body) == 0
-		res.Length = int64(len(res.Body))
+		if res.Length = int64(len(res.Body)); res.Status == 304 {
+			res.Length = -1 // it would be that of a 200 (RFC 9110, section 8.6)
+		}
 		if x.Session.Request.Method == "HEAD" {
 			end = true
 		}
