@@ -90,6 +90,7 @@ func conditionTexts(m *Conditions, pair func(name, value string) string) (parts 
 	}
 	list("client", clients)
 	list("host", m.Host)
+	list("sni", m.SNI)
 	list("path", m.Path)
 	list("method", m.Method)
 	for _, p := range []struct {

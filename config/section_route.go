@@ -54,7 +54,11 @@ type Conditions struct {
 	// is the address that the proxy reports. `{ file: office.lst }` stands for the networks in a file.
 	Client []Network `yaml:"client" range:"0..1000"`
 	// Host names, one of which the request must have. `*.shop.example` matches all subdomains, but not shop.example.
+	// `shop.*` matches all names that begin so, and `~REGEX` is a regular expression (RE2) for the name in lower case.
 	Host []string `yaml:"host"`
+	// Server names as in `host`, one of which the client must have sent in the TLS handshake. Connections without one
+	// match none.
+	SNI []string `yaml:"sni"`
 	// Path prefix, which ends at a slash: `/api` matches /api/x, not /apix. `=/x` matches the exact
 	// path, and `~REGEX` a regular expression (RE2). Of a list, one must match.
 	Path []string `yaml:"path"`

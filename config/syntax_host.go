@@ -3,6 +3,8 @@ package config
 import (
 	"fmt"
 	"net/netip"
+	"regexp/syntax"
+	"slices"
 	"strings"
 )
 
@@ -23,7 +25,7 @@ func hostPatternHint(name string) string {
 	case err == nil:
 		return fmt.Sprintf("write %q", "["+name+"]")
 	case strings.Contains(name, "*"):
-		return "a wildcard is *. and the rest of the name"
+		return "a wildcard is *.NAME or NAME.*; write ~REGEX for other patterns"
 	case strings.ContainsFunc(name, func(r rune) bool { return r > 0x7e }):
 		return "write it as DNS has it, xn--..."
 	case strings.Contains(name, ":"):
@@ -32,18 +34,50 @@ func hostPatternHint(name string) string {
 	return ""
 }
 
-// widerHosts are the hosts of routes that match all that a host matches.
+// hostPatternProblem says why a regular expression, or one of its alternatives, matches no host.
+func hostPatternProblem(pattern string) (problem, hint string) {
+	parsed, err := syntax.Parse(pattern, syntax.Perl)
+	switch {
+	case err != nil && strings.HasPrefix(pattern, "*"):
+		return "does not compile", "write ~" + strings.TrimSpace(pattern[1:]) + " in lower case"
+	case err != nil:
+		return "does not compile: " + regexpProblem(err), LookaroundHint(pattern)
+	}
+	for literal := range literals(parsed) {
+		switch text := string(literal.Rune); {
+		case literal.Flags&syntax.FoldCase == 0 && text != strings.ToLower(text):
+			return "has capitals, but hosts are compared in lower case", "write " + strings.ToLower(text)
+		case strings.ContainsAny(text, "/ ") || strings.Contains(text, ":") && !strings.Contains(pattern, `\[`):
+			return "has " + quote(text) + ", which no host has", "hosts match without spaces, scheme, port and path"
+		}
+	}
+	return "", ""
+}
+
+// coversHosts reports whether each name that matches a list also matches a wider one. An empty list matches all.
+func coversHosts(wide, narrow []string) bool {
+	isOther := func(host string) bool {
+		return !slices.ContainsFunc(widerHosts(host), func(wider string) bool { return slices.Contains(wide, wider) })
+	}
+	return len(wide) == 0 || len(narrow) > 0 && !slices.ContainsFunc(narrow, isOther)
+}
+
+// widerHosts are the hosts of routes that match all that a host matches. A pattern is only within itself.
 func widerHosts(host string) []string {
 	if host == "" {
 		return []string{""}
 	}
 	wider := []string{"", host}
-	name := strings.TrimPrefix(host, "*.")
-	for {
-		_, parent, ok := strings.Cut(name, ".")
-		if !ok {
-			return wider
+	for i := range len(host) {
+		if host[i] != '.' || host[0] == '~' {
+			continue
 		}
-		wider, name = append(wider, "*."+parent), parent
+		if !strings.HasSuffix(host, "*") {
+			wider = append(wider, "*"+host[i:])
+		}
+		if host[0] != '*' {
+			wider = append(wider, host[:i]+".*")
+		}
 	}
+	return wider
 }

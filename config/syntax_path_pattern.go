@@ -1,6 +1,7 @@
 package config
 
 import (
+	"iter"
 	"regexp/syntax"
 	"slices"
 	"strings"
@@ -11,10 +12,7 @@ import (
 func patternProblem(pattern string) (problem, hint string) {
 	parsed, err := syntax.Parse(pattern, syntax.Perl)
 	if err != nil {
-		if strings.Contains(pattern, "(?!") || strings.Contains(pattern, "(?=") || strings.Contains(pattern, "(?<") {
-			hint = "there is no lookaround: write a route for the exception before this one"
-		}
-		return "does not compile: " + regexpProblem(err), hint
+		return "does not compile: " + regexpProblem(err), LookaroundHint(pattern)
 	}
 	if why := impossible(parsed); why == resolved {
 		return "matches no request: " + why, "normalize: true on the listener resolves them for backends as well"
@@ -22,6 +20,25 @@ func patternProblem(pattern string) (problem, hint string) {
 		return "matches no request: " + why, ""
 	}
 	return "", ""
+}
+
+// LookaroundHint returns the advice for an expression that does not compile because it has lookaround, and "" for others.
+func LookaroundHint(pattern string) string {
+	if slices.ContainsFunc([]string{"(?!", "(?=", "(?<!", "(?<="}, func(s string) bool { return strings.Contains(pattern, s) }) {
+		return "there is no lookaround: write a route for the exception before this one"
+	}
+	return ""
+}
+
+// literals returns the texts in an expression, also those of alternatives.
+func literals(re *syntax.Regexp) iter.Seq[*syntax.Regexp] {
+	return func(yield func(*syntax.Regexp) bool) {
+		for left := []*syntax.Regexp{re}; len(left) > 0; left = append(left[1:], left[0].Sub...) {
+			if left[0].Op == syntax.OpLiteral && !yield(left[0]) {
+				return
+			}
+		}
+	}
 }
 
 // regexpProblem is the error without the package's own prefix.

@@ -53,7 +53,7 @@ func (m *Match) NeedsRequest() bool {
 
 // matchesAll reports whether there is no condition.
 func (c *Conditions) matchesAll() bool {
-	return slices.Contains(c.Paths(), "/") && len(c.Client)+len(c.Host)+len(c.Method)+len(c.Header)+len(c.Query)+len(c.Cookie) == 0
+	return slices.Contains(c.Paths(), "/") && len(c.Client)+len(c.Host)+len(c.SNI)+len(c.Method)+len(c.Header)+len(c.Query)+len(c.Cookie) == 0
 }
 
 // Paths returns Path, or the prefix of all paths if that is empty.
@@ -95,6 +95,9 @@ func (m *Match) listFiles() (all []fileName) {
 func (v *validator) conditions(m *Conditions) {
 	for i := range m.Host {
 		v.host(&m.Host[i])
+	}
+	for i := range m.SNI {
+		v.host(&m.SNI[i])
 	}
 	for i := range m.Method {
 		v.method(&m.Method[i])
@@ -236,9 +239,19 @@ func (v *validator) routeListener(name *string) {
 	}
 }
 
-// host requires an exact name or *.suffix and brings it into the form in which hosts
+// host requires an exact name, *.suffix, prefix.* or a pattern. It brings the first three into the form in which hosts
 // are compared: lower case, without a dot at its end.
 func (v *validator) host(host *string) {
+	if pattern, ok := strings.CutPrefix(*host, "~"); ok {
+		if problem, hint := hostPatternProblem(pattern); problem != "" {
+			v.errorf(host, CodeMatch, hint, "host %s %s", quote(*host), problem)
+		}
+		return
+	}
+	if prefix, ok := strings.CutSuffix(strings.ToLower(*host), ".*"); ok && isHostPattern(prefix+".x") {
+		*host = prefix + ".*"
+		return
+	}
 	name, wildcard := strings.CutPrefix(*host, "*.")
 	name = strings.ToLower(strings.TrimSuffix(name, "."))
 	if inner, ok := strings.CutPrefix(name, "["); ok && !wildcard {

@@ -90,7 +90,7 @@ func (v *validator) covers(one, other *Route, l *Listener) bool {
 		return !slices.ContainsFunc(b.Not, func(other Conditions) bool { return reflect.DeepEqual(not, other) })
 	})
 	values := coversValues(a.Header, b.Header) && coversValues(a.Query, b.Query) && coversValues(a.Cookie, b.Cookie)
-	return a.takes(l) && methods && clients && !excludes && values && !v.mayLeadBack(one.Redirect, l)
+	return a.takes(l) && methods && clients && coversHosts(a.SNI, b.SNI) && !excludes && values && !v.mayLeadBack(one.Redirect, l)
 }
 
 // isWithin reports whether one of some networks contains n. A file can change, so it is only within itself.

@@ -33,6 +33,8 @@ var singles = map[string]string{
 	"routes":                                   `{ routes: %s } | { respond: { status: 204 } }`,
 	"routes.*.match.listener":                  `{ listeners: { a: { bind: ":80" } }, routes: [{ match: { listener: %s }, respond: {} }] } | a`,
 	"routes.*.match.host":                      `{ routes: [{ match: { host: %s }, respond: {} }] } | a.example`,
+	"routes.*.match.sni":                       `{ routes: [{ match: { sni: %s }, respond: {} }] } | a.example`,
+	"routes.*.match.not.*.sni":                 `{ routes: [{ match: { not: { sni: %s } }, respond: {} }] } | a.example`,
 	"routes.*.match.client":                    `{ routes: [{ match: { client: %s }, respond: {} }] } | 10.0.0.0/8`,
 	"routes.*.match.not.*.client":              `{ routes: [{ match: { not: { client: %s } }, respond: {} }] } | 10.0.0.0/8`,
 	"routes.*.match.not.*.host":                `{ routes: [{ match: { not: { host: %s } }, respond: {} }] } | a.example`,

@@ -215,6 +215,7 @@ routes: # Rules that assign HTTP requests to pools
         - network: 10.0.0.0/8 # Network, such as `10.0.0.0/8`
         - file: /etc/lbd/office.lst # File with a network or an address on each line; `#` begins a comment
       host: ["shop.example", "*.shop.example"] # Host names, one of which the request must have
+      sni: ["shop.*"]
       path: /api/ # Path prefix, which ends at a slash: `/api` matches /api/x, not /apix
       method: [GET, POST] # Request methods, one of which the request must have
       header: { x-canary: "1" } # Request headers, all of which must match
@@ -225,6 +226,7 @@ routes: # Rules that assign HTTP requests to pools
             - network: 10.7.0.0/16 # Network, such as `10.0.0.0/8`
             - file: /etc/lbd/guests.lst # File with a network or an address on each line; `#` begins a comment
           host: ["test.shop.example"] # Host names, one of which the request must have
+          sni: ["~^test[0-9]+[.]"]
           path: =/api/health # Path prefix, which ends at a slash: `/api` matches /api/x, not /apix
           method: [GET] # Request methods, one of which the request must have
           header: { x-probe: "1" } # Request headers, all of which must match

@@ -19,7 +19,7 @@ type Explanation struct {
 	Route   *config.Route // route of the request; nil if none matches
 	Refused *l7.Error     // the request is rejected with this error; nil if it is not
 	// Mismatches has an entry for each route of the configuration: the first condition
-	// that the request does not meet (listener, host, path, method, client, not, or header, query or
+	// that the request does not meet (listener, host, sni, path, method, client, not, or header, query or
 	// cookie with the name),
 	// "redirect" if the route would redirect the request to itself, or "" if it matches.
 	Mismatches []string

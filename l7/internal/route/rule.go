@@ -59,7 +59,7 @@ func (r *Rule) IsOn(listener string) bool {
 
 // matcher is a config.Match in the form that requests are compared with.
 type matcher struct {
-	hosts []string    // canonical; ".suffix" for the wildcard "*.suffix"
+	hosts []string    // canonical; ".suffix" for the wildcard "*.suffix", and "prefix." for "prefix.*"
 	paths []pathMatch // nil: all match
 	*rareConditions
 }
@@ -73,6 +73,9 @@ type pathMatch struct {
 
 // rareConditions are those that most routes lack. These routes share noConditions.
 type rareConditions struct {
+	hostPatterns []*patterns.Matcher // alternatives to hosts
+	serverName   *matcher            // has only hosts; may be nil
+
 	methods []string
 	clients []netlist.List
 	values  []valueMatch
@@ -100,14 +103,45 @@ func newMatcher(m *config.Conditions, not []config.Conditions, position int, fil
 		}
 		out.not = append(out.not, excluded)
 	}
-	for _, h := range m.Host {
-		out.hosts = append(out.hosts, canonicalHost(h))
+	if err = out.setHosts(m.Host, position); err != nil {
+		return out, err
 	}
-	if slices.Equal(out.hosts, m.Host) {
-		out.hosts = m.Host // one list less in memory
+	if len(m.SNI) > 0 {
+		out.ownRare().serverName = &matcher{rareConditions: &noConditions}
+		if err = out.serverName.setHosts(m.SNI, position); err != nil {
+			return out, err
+		}
 	}
 	out.paths, err = newPaths(m.Path, position)
 	return out, err
+}
+
+// ownRare returns rare conditions that no other matcher shares.
+func (m *matcher) ownRare() *rareConditions {
+	if m.rareConditions == &noConditions {
+		m.rareConditions = new(rareConditions)
+	}
+	return m.rareConditions
+}
+
+func (m *matcher) setHosts(texts []string, position int) error {
+	for _, text := range texts {
+		pattern, ok := strings.CutPrefix(text, "~")
+		if !ok {
+			m.hosts = append(m.hosts, canonicalHost(text))
+			continue
+		}
+		re, err := patterns.Compile(pattern, position+len(m.hostPatterns))
+		if err != nil {
+			return fmt.Errorf("host %q: %w", text, err)
+		}
+		rare := m.ownRare()
+		rare.hostPatterns = append(rare.hostPatterns, re)
+	}
+	if slices.Equal(m.hosts, texts) {
+		m.hosts = texts // one list less in memory
+	}
+	return nil
 }
 
 func newPaths(texts []string, position int) (paths []pathMatch, err error) {
@@ -149,8 +183,11 @@ func newClients(networks []config.Network, files *netlist.Files) (lists []netlis
 }
 
 // canonicalHost returns a host of the configuration in the form of h1.Authority.Name, and
-// ".suffix" for "*.suffix".
+// wildcards without their "*".
 func canonicalHost(h string) string {
+	if strings.HasSuffix(h, ".*") {
+		return strings.ToLower(h[:len(h)-1])
+	}
 	name, wildcard := strings.CutPrefix(h, "*.")
 	if a, ok := h1.ParseAuthority(name); ok {
 		name = a.Name
@@ -163,7 +200,8 @@ func canonicalHost(h string) string {
 
 // matchOthers reports whether a request meets the conditions besides host and path.
 func (m *matcher) matchOthers(k *lookup) bool {
-	return m.matchMethod(k.session.Request.Method) && m.matchClient(k.session) && m.unmetValue(k) == nil && !m.excludes(k)
+	return m.matchMethod(k.session.Request.Method) && m.matchClient(k.session) && m.matchServerName(k.session.Request) &&
+		m.unmetValue(k) == nil && !m.excludes(k)
 }
 
 // excludes reports whether a request meets all conditions of an entry of `not`.
@@ -182,7 +220,7 @@ func (m *matcher) matches(k *lookup) bool {
 
 // matchesAll reports whether there is no condition.
 func (m *matcher) matchesAll() bool {
-	return m.not == nil && len(m.hosts)+len(m.paths)+len(m.methods)+len(m.clients)+len(m.values) == 0
+	return m.not == nil && m.serverName == nil && len(m.hosts)+len(m.hostPatterns)+len(m.paths)+len(m.methods)+len(m.clients)+len(m.values) == 0
 }
 
 // matchClient reports whether one of the networks contains the client's address.
@@ -195,15 +233,20 @@ func (m *matcher) matchClient(s *l7.Session) bool {
 }
 
 func (m *matcher) matchHost(host string) bool {
-	if len(m.hosts) == 0 {
-		return true
-	}
 	for _, h := range m.hosts {
-		if h == host || h[0] == '.' && len(host) > len(h) && strings.HasSuffix(host, h) {
+		if h == host || len(host) > len(h) && (h[0] == '.' && strings.HasSuffix(host, h) || h[len(h)-1] == '.' && strings.HasPrefix(host, h)) {
 			return true
 		}
 	}
-	return false
+	return m.anyHost() || slices.ContainsFunc(m.hostPatterns, func(re *patterns.Matcher) bool { return re.MatchString(host) })
+}
+
+// anyHost reports whether there is no condition on the host.
+func (m *matcher) anyHost() bool { return len(m.hosts)+len(m.hostPatterns) == 0 }
+
+// matchServerName ignores the case (RFC 6066, section 3).
+func (m *matcher) matchServerName(r *l7.Request) bool {
+	return m.serverName == nil || r.ServerName != "" && m.serverName.matchHost(strings.ToLower(r.ServerName))
 }
 
 func (m *matcher) matchPath(path string) bool {
@@ -230,6 +273,8 @@ func (r *Rule) Mismatch(s *l7.Session, host h1.Authority) string {
 	switch {
 	case !m.matchHost(k.host):
 		return "host"
+	case !m.matchServerName(req):
+		return "sni"
 	case !m.matchPath(k.path):
 		return "path"
 	case !m.matchMethod(req.Method):

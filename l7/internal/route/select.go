@@ -30,7 +30,7 @@ type lookup struct {
 // client can therefore select only among the hosts of the configuration.
 type Host struct {
 	ID   *HostID
-	Name string // ".suffix" for a wildcard; it points into the request
+	Name string // ".suffix" or "prefix." for a wildcard, which point into the request; "~pattern"
 }
 
 // HostID stands for a host of a table by its address.

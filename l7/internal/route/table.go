@@ -16,9 +16,11 @@ import (
 type Table struct {
 	Routes        []*Rule
 	RewritesPath  bool                   // a filter of the listener has this role
-	hosts         map[string]*hostRoutes // by name, or by ".suffix" of a wildcard
+	hosts         map[string]*hostRoutes // by name, or by ".suffix" or "prefix." of a wildcard
 	anyHost       *hostRoutes
-	longestSuffix int // length of the longest key of a wildcard
+	longestSuffix int // length of the longest key of such a wildcard
+	longestPrefix int
+	hostPatterns  *patternHosts // nil: there are none
 	exact         map[hostPath]*routeGroup
 	prefixes      map[hostPath]*routeGroup // routes that match a path and all paths below it
 	matchesValues bool                     // a route has conditions on header fields, query parameters or cookies
@@ -38,6 +40,19 @@ type hostRoutes struct {
 	regexps     *regexpRoutes
 }
 
+// patternHosts has the routes whose hosts are regular expressions.
+type patternHosts struct {
+	byText  map[string]*patternHost
+	ordered []*patternHost // by index in set
+	set     *patterns.Set
+}
+
+type patternHost struct {
+	hostRoutes
+	pattern *patterns.Matcher
+	name    string // as in the configuration
+}
+
 // regexpRoutes has the routes of a host whose paths are regular expressions.
 type regexpRoutes struct {
 	byText   map[string]*routeGroup
@@ -53,22 +68,39 @@ func NewTable(routes []*Rule) (*Table, error) {
 	x.hosts = make(map[string]*hostRoutes, len(routes))
 	for i, r := range routes {
 		x.matchesValues = x.matchesValues || r.match.comparesValues()
-		names := r.match.hosts
-		if len(names) == 0 {
+		if r.match.anyHost() {
 			x.add(x.anyHost, i)
 		}
-		for _, name := range names {
+		for _, pattern := range r.match.hostPatterns {
+			x.add(x.hostOf(pattern), i)
+		}
+		for _, name := range r.match.hosts {
 			if x.hosts[name] == nil {
 				x.hosts[name] = new(hostRoutes)
 			}
 			if strings.HasPrefix(name, ".") {
 				x.longestSuffix = max(x.longestSuffix, len(name))
+			} else if strings.HasSuffix(name, ".") {
+				x.longestPrefix = max(x.longestPrefix, len(name))
 			}
 			x.add(x.hosts[name], i)
 		}
 	}
 	x.sameFilters = isUniform(routes)
 	return x, x.finish()
+}
+
+// hostOf returns the routes of a pattern for hosts, and creates them if necessary.
+func (x *Table) hostOf(pattern *patterns.Matcher) *hostRoutes {
+	if x.hostPatterns == nil {
+		x.hostPatterns = &patternHosts{byText: map[string]*patternHost{}}
+	}
+	all, text := x.hostPatterns, pattern.String()
+	if all.byText[text] == nil {
+		all.byText[text] = &patternHost{pattern: pattern, name: "~" + text}
+		all.ordered = append(all.ordered, all.byText[text])
+	}
+	return &all.byText[text].hostRoutes
 }
 
 // isUniform reports whether every request has a route, and all routes have the same
@@ -141,7 +173,23 @@ func (x *Table) finish() error {
 			return err
 		}
 	}
-	return nil
+	if x.hostPatterns == nil {
+		return nil
+	}
+	return x.hostPatterns.finish(x.Routes)
+}
+
+func (p *patternHosts) finish(routes []*Rule) (err error) {
+	var texts []string
+	for _, h := range p.ordered {
+		if err := h.finish(routes); err != nil {
+			return err
+		}
+		texts = append(texts, h.pattern.String())
+	}
+	p.byText = nil
+	p.set, err = patterns.New(texts)
+	return err
 }
 
 func (h *hostRoutes) finish(routes []*Rule) error {
@@ -171,7 +219,15 @@ type search struct {
 func (x *Table) firstMatch(k *lookup, from int) int {
 	s := search{x, k, from, len(x.Routes)}
 	s.host(x.anyHost)
-	// A wildcard matches at least one character before its suffix.
+	if x.hostPatterns != nil {
+		s.patternHosts(x.hostPatterns)
+	}
+	// A wildcard matches at least one character.
+	for i := range min(len(k.host)-1, x.longestPrefix) {
+		if k.host[i] == '.' {
+			s.hostNamed(k.host[:i+1])
+		}
+	}
 	for i := len(k.host) - 1; i > 0 && len(k.host)-i <= x.longestSuffix; i-- {
 		if k.host[i] == '.' {
 			s.hostNamed(k.host[i:])
@@ -179,6 +235,17 @@ func (x *Table) firstMatch(k *lookup, from int) int {
 	}
 	s.hostNamed(k.host)
 	return s.best
+}
+
+// patternHosts searches the routes of the regular expressions that match the host.
+func (s *search) patternHosts(p *patternHosts) {
+	candidates := p.set.Search(s.lookup.host)
+	for i := candidates.Next(); i >= 0; i = candidates.Next() {
+		if h := p.ordered[i]; h.pattern.MatchString(s.lookup.host) {
+			s.namedHost = Host{(*HostID)(&h.hostRoutes), h.name}
+			s.host(&h.hostRoutes)
+		}
+	}
 }
 
 // hostNamed searches the routes of a name or a wildcard. The most specific one comes last.

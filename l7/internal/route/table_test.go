@@ -82,7 +82,7 @@ func drawConditions(t *rapid.T) config.Conditions {
 		values := rapid.SampledFrom([]config.Values{{"1"}, {"2"}, {""}, {"1", "2"}, {"1", "1"}, {"~"}, {}, {"~^[23]"}, {"1", "~^$"}})
 		return rapid.MapOfN(rapid.SampledFrom(someNames), values, 0, 1).Draw(t, label)
 	}
-	m := config.Conditions{Host: some([]string{"a", "*.a", "b.a", "*.b.a", "c.b.a", "[::1]"}, "hosts")}
+	m := config.Conditions{Host: some([]string{"a", "*.a", "b.a", "*.b.a", "c.b.a", "[::1]", "b.*", "c.b.*", "c.*", `~^[cx]\.b`, "~a$"}, "hosts")}
 	for range rapid.IntRange(0, 3).Draw(t, "paths") {
 		switch rapid.IntRange(0, 3).Draw(t, "path kind") {
 		case 1:
@@ -149,6 +149,28 @@ func TestARouteIndexFindsTheFirstMatchingRoute(t *testing.T) {
 	})
 }
 
+func TestPatternsMatchHostsAndServerNames(t *testing.T) {
+	x := indexOf(t, []config.Match{
+		matching(config.Conditions{SNI: []string{"*.vip.example", "~^x*$"}}),
+		matching(config.Conditions{Host: []string{"app.*"}}),
+		matching(config.Conditions{Host: []string{`~^pr-\d+\.`, "other"}}),
+	})
+	for _, c := range []struct {
+		host, serverName, named string
+		want                    int
+	}{
+		{"app.example", "A.Vip.example", "app.", 0}, {"a", "xx", "", 0}, {"a.vip.example", "", "", 3},
+		{"app.shop.example", "vip.example", "app.", 1}, {"app", "", "", 3}, {"apps.example", "", "", 3}, {"my.app.example", "", "", 3},
+		{"pr-7.example", "", `~^pr-\d+\.`, 2}, {"pr-x.example", "", "", 3}, {"other", "", "other", 2},
+	} {
+		k := lookupOf("GET", c.host, "/")
+		k.session.Request.ServerName = c.serverName
+		if got := x.firstMatch(k, 0); got != c.want || k.namedHost.Name != c.named {
+			t.Errorf("host %q, server name %q: route %d of %q, want %d of %q", c.host, c.serverName, got, k.namedHost.Name, c.want, c.named)
+		}
+	}
+}
+
 func TestALongGroupOfRoutesIgnoresTheCaseOfMethods(t *testing.T) {
 	matches := []config.Match{matching(config.Conditions{Method: []string{"POST"}})}
 	for i := range 2 * fewRoutes {
@@ -176,6 +198,14 @@ var manyRoutes = []struct {
 		return config.Conditions{Host: []string{fmt.Sprintf("*.h%d.example", i)}}
 	},
 		func(last int) *lookup { return lookupOf("GET", fmt.Sprintf("www.h%d.example", last), "/index.html") }},
+	{"wildcards at the end", func(i int) config.Conditions { return config.Conditions{Host: []string{fmt.Sprintf("h%d.*", i)}} },
+		func(last int) *lookup { return lookupOf("GET", fmt.Sprintf("h%d.shop.example", last), "/index.html") }},
+	{"expressions for hosts", func(i int) config.Conditions {
+		return config.Conditions{Host: []string{fmt.Sprintf(`~^tenant-%d-[a-z]+\.example$`, i)}}
+	},
+		func(last int) *lookup {
+			return lookupOf("GET", fmt.Sprintf("tenant-%d-eu.example", last), "/index.html")
+		}},
 	{"prefixes", func(i int) config.Conditions {
 		return config.Conditions{Path: []string{fmt.Sprintf("/service-%d/", i)}}
 	},

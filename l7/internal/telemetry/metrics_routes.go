@@ -173,8 +173,12 @@ func hostName(id *route.HostID, name []byte) string {
 	if id == nil {
 		return anyHost
 	}
-	if text := string(name); !strings.HasPrefix(text, ".") {
+	switch text := string(name); {
+	case strings.HasPrefix(text, "."):
+		return "*" + text
+	case strings.HasSuffix(text, ".") && text[0] != '~':
+		return text + "*"
+	default:
 		return text
 	}
-	return "*" + string(name)
 }

@@ -1,6 +1,7 @@
 package handler
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"maps"
@@ -307,6 +308,9 @@ func (e *explanation) from(client string, u *url.URL, dst netip.AddrPort) error 
 // it comes from a trusted proxy.
 func (e *explanation) request(u *url.URL, q admin.ExplainRequest, l *config.Listener) *l7.Request {
 	r := &l7.Request{Method: q.Method, Scheme: u.Scheme, Host: u.Host, Target: u.RequestURI(), Listener: l.Name}
+	if _, err := netip.ParseAddr(u.Hostname()); err != nil && l.TLS != nil { // clients send no address (RFC 6066, section 3)
+		r.ServerName = strings.TrimSuffix(u.Hostname(), ".")
+	}
 	if r.Method == "" {
 		r.Method = http.MethodGet
 	}
@@ -353,6 +357,8 @@ func mismatch(what string, r *l7.Request) string {
 		return "the listener is " + r.Listener
 	case "host":
 		return "the host is " + r.Host
+	case "sni":
+		return "the TLS server name is " + cmp.Or(r.ServerName, "absent")
 	case "path":
 		return "the path is " + l7.CanonicalPath(r.Target)
 	case "method":
