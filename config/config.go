@@ -171,7 +171,7 @@ type ClusterSettings struct {
 	// Addresses (host:port) of other nodes, which this node contacts to join the cluster.
 	Join []string `yaml:"join"`
 	// File with the keys that encrypt gossip; `lbctl cluster key new` prints a key. It is
-	// required unless `bind` is a loopback address.
+	// required unless `bind` is a loopback address. A relative path refers to the directory of the configuration.
 	KeyFile string `yaml:"key_file"`
 	// An existing etcd that keeps the shared configuration. Default: the nodes run one themselves after
 	// `lbctl config adopt`.

@@ -205,6 +205,8 @@ var keyHints = map[string]string{
 	"routes.*.respond.code":              "write status",
 }
 
+const noUnlimited = "lbd has no wait without a limit; write a long one, such as "
+
 // valueHints has the replacements for invalid values, by their
 // place and text. $1 is what the first parentheses hold.
 var valueHints = []struct{ At, Text, write string }{
@@ -236,7 +238,7 @@ var valueHints = []struct{ At, Text, write string }{
 	{"routes.*.match", "(?i)path(?:prefix)?\\(`([^`]+)`\\)", "write match: { path: $1 }"},
 	{"routes.*.match", `([\w-]+(?:\.[\w-]+)+)`, "write match: { host: $1 }"},
 	{"routes.*.match.path", `= +(/.*)`, "write =$1"},
-	{"routes.*.match.path", `\^~ *(/.*)`, "write $1"},
+	{"routes.*.match.path", `\^~ *(/.*)`, "write $1, and put this route before those with patterns"},
 	{"routes.*.match.path", `~\* *(.*)`, "write ~(?i)$1"},
 	{"routes.*.match.path", `~ +(.*)`, "write ~$1"},
 	{"routes.*.match.path", `(\^/.*)`, "write ~$1"},
@@ -271,6 +273,8 @@ var valueHints = []struct{ At, Text, write string }{
 	{"routes.*.respond", `(\d\d\d)`, "write respond: { status: $1 }"},
 	{"routes.*.respond", `(\d\d\d) +(.+)`, `write respond: { status: $1, body: "$2" }`},
 	{"routes.*.respond", `(.*)`, `write respond: { body: "$1" }`},
+	{"listeners.*.timeout", `0+(?:m?s|m|h)?`, noUnlimited + "timeout: { request: 24h }"},
+	{"routes.*.timeout", `0+(?:m?s|m|h)?`, noUnlimited + "timeout: { request: 24h }"},
 	{"listeners.*.timeout", `(\d+m?s|\d+m)`, "write timeout: { request: $1 }"},
 	{"routes.*.timeout", `(\d+m?s|\d+m)`, "write timeout: { request: $1 }"},
 	{"routes.*.retry", `(\d+)`, "write retry: { attempts: $1 }, which counts the first"},
@@ -362,6 +366,8 @@ var valueHints = []struct{ At, Text, write string }{
 	{"trusted.*", `private_ranges`, `write ["10.0.0.0/8", "172.16.0.0/12", "192.168.0.0/16"]`},
 	{"filters.access", `(\S+)`, "write access: { allow: [$1] }"},
 	{"filters.access.allow.*", `\S+-\S+`, "write networks such as 10.0.0.0/28"},
+	{"filters.access.allow.*", "", "for a file of networks, write a route before this one: { match: { not: { client: { file: FILE } } }, respond: { status: 403 } }"},
+	{"filters.access.deny.*", "", "for a file of networks, write a route before this one: { match: { client: { file: FILE } }, respond: { status: 403 } }"},
 	{"filters.access.deny.*", `\S+-\S+`, "write networks such as 10.0.0.0/28"},
 	{"filters.basic_auth", `(/.*)`, "write basic_auth: { file: $1 }"},
 	{"filters.basic_auth", `.*`, "write basic_auth: { users: { NAME: HASH } }; lbctl password makes the hash"},
@@ -376,6 +382,9 @@ var valueHints = []struct{ At, Text, write string }{
 	{"filters.headers.response.set", "", "write set: { NAME: VALUE }"},
 	{"filters.mirror", `(.+)`, "write mirror: { pool: $1 }"},
 	{"filters.rate_limit", `(\d+)(?:/s|r/s)?`, "write rate_limit: { per_second: $1 }"},
+	{"filters.rate_limit", `(\d+)r?/m(?:in)?`, "write rate_limit: { per_second: N }, where N is $1 divided by 60; it can be a fraction"},
+	{"filters.rate_limit.per_second", `(\d+)r?/s`, "write $1"},
+	{"filters.rate_limit.per_second", `(\d+)r?/m(?:in)?`, "write $1 divided by 60; it can be a fraction, such as 0.5"},
 	{"filters.request_id", `([\w-]+)`, "write request_id: { header: $1 }"},
 	{"filters.rewrite", `(/.*)`, "write rewrite: { prefix: $1, to: / }"},
 	{"filters.access.allow.*", `(?i)all|any|\*`, "leave allow out: deny lists the others"},

@@ -2,9 +2,11 @@ package config
 
 import (
 	"iter"
+	"net/url"
 	"regexp/syntax"
 	"slices"
 	"strings"
+	"unicode"
 )
 
 // patternProblem says why a regular expression matches no path of a request, and
@@ -14,12 +16,31 @@ func patternProblem(pattern string) (problem, hint string) {
 	if err != nil {
 		return "does not compile: " + regexpProblem(err), LookaroundHint(pattern)
 	}
+	if odd := unescaped(pattern, parsed); odd != "" {
+		return "has " + quote(odd) + ", which is always escaped in requests", "write " + url.PathEscape(odd)
+	}
 	if why := impossible(parsed); why == resolved {
 		return "matches no request: " + why, "normalize: true on the listener resolves them for backends as well"
 	} else if why != "" {
 		return "matches no request: " + why, ""
 	}
 	return "", ""
+}
+
+// unescaped returns a character of an expression that paths only have as an escape, or "". It may be in one of several
+// alternatives, which then never matches.
+func unescaped(pattern string, parsed *syntax.Regexp) string {
+	for _, r := range pattern { // the parser turns (é|x) into a class
+		if r > unicode.MaxASCII {
+			return string(r)
+		}
+	}
+	for literal := range literals(parsed) {
+		if at := slices.IndexFunc(literal.Rune, func(r rune) bool { return r <= ' ' || r >= 0x7f || r == '#' }); at >= 0 {
+			return string(literal.Rune[at])
+		}
+	}
+	return ""
 }
 
 // LookaroundHint returns the advice for an expression that does not compile because it has lookaround, and "" for others.
@@ -141,8 +162,6 @@ func strangeToPaths(literal string, anyCase bool) string {
 	switch {
 	case strings.Contains(literal, "?"):
 		return "the query is no part of the path"
-	case strings.ContainsFunc(literal, func(r rune) bool { return r <= ' ' || r >= 0x7f || r == '#' }):
-		return "spaces, # and characters beyond ASCII are always escaped"
 	case strings.Contains(literal, "//"), strings.Contains(literal, "/./"), strings.Contains(literal, "/../"):
 		return resolved
 	}

@@ -23,7 +23,7 @@ func valueProblem(value string) (problem, hint string) {
 		return "does not compile", "write ~(?i)" + strings.TrimSpace(pattern[1:])
 	case isPattern:
 		if _, err := regexp.Compile(pattern); err != nil {
-			return "does not compile: " + strings.TrimPrefix(err.Error(), "error parsing regexp: "), ""
+			return "does not compile: " + strings.TrimPrefix(err.Error(), "error parsing regexp: "), LookaroundHint(pattern)
 		}
 	case strings.HasPrefix(value, "!~"):
 		return "is no negation", "write not: with '" + value[1:] + "'" + literal

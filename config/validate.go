@@ -209,7 +209,6 @@ func (v *validator) cluster(c *ClusterSettings) {
 		v.errorf(&c.Bind, CodeNodeAddress, "set node.address", "peers cannot reach %s, and node.address is not set", c.Bind)
 	}
 	if c.KeyFile != "" {
-		v.absolute(&c.KeyFile)
 		v.config.keyFile = v.fileAt(c.KeyFile, &c.KeyFile)
 	}
 	if c.Store != nil {

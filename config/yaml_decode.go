@@ -152,6 +152,9 @@ func (d *decoder) scalar(n ast.Node, v reflect.Value, f field, read reader) {
 		return
 	}
 	if err := f.check(v); err != nil {
+		if v.Type() == durationType && v.IsZero() && strings.Contains(d.path, "timeout") {
+			err.hint = noUnlimited + "the maximum"
+		}
 		d.refuse(n, err.code, err.hint, "%s", strings.Replace(err.message, "%s", f.title(), 1))
 		return
 	}

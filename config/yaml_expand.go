@@ -131,6 +131,7 @@ var (
 	quotedText   = regexp.MustCompile(`^(?:"(?:[^"\\]|\\.)*"|'(?:[^']|'')*')`)
 	variableText = regexp.MustCompile(`\$\$\{|\$\{[^}]*\}?`)
 	variableName = regexp.MustCompile(`^\$\{([A-Za-z_][A-Za-z0-9_]*)\}$`)
+	groupNumber  = regexp.MustCompile(`^\$\{\d+\}$`)
 	// plainText has the form of names, numbers, durations and paths, which need no quotes.
 	plainText = regexp.MustCompile(`^[A-Za-z0-9/][A-Za-z0-9_./%-]*$`)
 )
@@ -147,7 +148,11 @@ func (e *expander) variable(n ast.Node, text string) string {
 	}
 	name := variableName.FindStringSubmatch(text)
 	if name == nil {
-		e.report(n, "write $${ for the text ${", "%s is not a variable such as ${NAME}", text)
+		hint := "write $${ for the text ${"
+		if groupNumber.MatchString(text) {
+			hint = "write $" + text + " for a group of the regex"
+		}
+		e.report(n, hint, "%s is not a variable such as ${NAME}", text)
 		return text
 	}
 	value, ok := e.lookup(name[1])

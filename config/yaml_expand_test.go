@@ -26,7 +26,7 @@ func TestVariablesReplaceTextInValues(t *testing.T) {
    2 | b: [x, "${GONE}"]
      |        ^^^^^^^^^ set it in the environment of lbd, or write $${GONE} for this text`},
 		{"a: ${host}", "write {host}; without this setting, the host stays as it is"},
-		{"a: ${1}", "f.yaml:1:4: LB1023 ${1} is not a variable such as ${NAME}\n   1 | a: ${1}\n     |    ^^^^ write $${ for the text ${"},
+		{"a: ${1}", "f.yaml:1:4: LB1023 ${1} is not a variable such as ${NAME}\n   1 | a: ${1}\n     |    ^^^^ write $${1} for a group of the regex"},
 		{"a: ${GONE", "${GONE is not a variable"},
 		{"a: \"x\n  ${PORT}\"", "a value with a variable has several lines"},
 		{"a: x\n  ${PORT}", "a value with a variable has several lines"},

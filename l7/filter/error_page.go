@@ -1,6 +1,7 @@
 package filter
 
 import (
+	"bytes"
 	"path"
 	"slices"
 	"strings"
@@ -45,6 +46,10 @@ func errorPage(n config.Node) (l7.Filter, error) {
 		return l7.Filter{}, err
 	}
 	mediaType := pageTypes[strings.ToLower(path.Ext(c.File.Name))]
+	if strings.HasSuffix(c.File.Name, ".http") || bytes.HasPrefix(c.File.Content, []byte("HTTP/1.")) {
+		return l7.Filter{}, n.Key("file").Errorf("%s is an errorfile of HAProxy, but a page is only a body; "+
+			"remove its lines up to the first empty one, and end its name in .html", c.File.Name)
+	}
 	if mediaType == "" {
 		return l7.Filter{}, n.Key("file").Errorf("the name of an error page ends in .html, .json, .txt or .xml")
 	}

@@ -190,7 +190,11 @@ func compileRegex(n config.Node, regex string) (*regexp.Regexp, error) {
 	}
 	re, err := regexp.Compile(regex)
 	if err != nil {
-		return nil, n.Errorf("regex does not compile: %s", strings.TrimPrefix(err.Error(), "error parsing regexp: "))
+		problem := strings.TrimPrefix(err.Error(), "error parsing regexp: ")
+		if config.LookaroundHint(regex) != "" {
+			problem += "; there is no lookaround: match the text around it in a group, and repeat that in to as $1"
+		}
+		return nil, n.Errorf("regex does not compile: %s", problem)
 	}
 	return re, nil
 }

@@ -218,8 +218,12 @@ func (d *daemon) keyring() *handler.Keyring {
 	if d.cluster == nil {
 		return nil
 	}
+	file := d.config.Cluster.KeyFile
+	if file != "" {
+		file = node.PathOf(d.file, file)
+	}
 	return &handler.Keyring{
-		File: d.config.Cluster.KeyFile, Cluster: d.cluster, Note: d.node.Note,
+		File: file, Cluster: d.cluster, Note: d.node.Note,
 		Changed: func(keys []cluster.Key) {
 			d.supervisor.SetTickets(ticketSecrets(keys))
 			d.node.KeysChanged(context.Background())

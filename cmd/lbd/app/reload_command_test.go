@@ -12,6 +12,8 @@ import (
 	"syscall"
 	"testing"
 
+	"github.com/cirque-lb/lb/cluster"
+	"github.com/cirque-lb/lb/config"
 	"github.com/cirque-lb/lb/internal/testing/porttest"
 	"github.com/cirque-lb/lb/internal/testing/testenv"
 )
@@ -208,5 +210,32 @@ func TestValidateCanRunWithoutTheSecrets(t *testing.T) {
 	s.replaceInFile("routes:\n", "routes:\n  - { pool: app, filters: [basic_auth: { file: lbd.yaml }] }\n")
 	if code, text := s.lbd("validate", "--skip-missing"); code != exitConfig || strings.Contains(text, "LB1501") {
 		t.Errorf("a file that exists is invalid: exit %d, %s", code, text)
+	}
+}
+
+func TestValidateCountsServices(t *testing.T) {
+	const service = "fastpath: { interfaces: eth0 }\nservices: { a: { bind: \"192.0.2.1:80\", pool: a } }\npools: { a: { backends: [] } }\n"
+	for text, want := range map[string]string{
+		service: "1 service, 1 pool",
+		service + "listeners: { a: { bind: \":81\" } }": "1 listener, 0 routes, 1 service, 1 pool",
+	} {
+		c, err := config.Parse([]byte(text), config.Options{})
+		if err != nil {
+			t.Fatal(err)
+		}
+		if got := contentsOf(c); got != want {
+			t.Errorf("got %q, want %q", got, want)
+		}
+	}
+}
+
+func TestARelativeKeyFileIsBesideTheConfiguration(t *testing.T) {
+	c, err := config.Parse([]byte(`cluster: { bind: "127.0.0.1:7946", key_file: cluster.key }`), config.Options{})
+	if err != nil {
+		t.Fatal(err)
+	}
+	d := daemon{config: c, file: "/etc/lbd/lbd.yaml", cluster: new(cluster.Cluster)}
+	if got := d.keyring().File; got != "/etc/lbd/cluster.key" {
+		t.Errorf("a new key would be written to %s", got)
 	}
 }

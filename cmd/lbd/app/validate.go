@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"io/fs"
 	"slices"
+	"strings"
 
 	"github.com/spf13/cobra"
 
@@ -44,8 +45,7 @@ func newValidate() *cobra.Command {
 		if err != nil {
 			return err
 		}
-		_, err = fmt.Fprintf(c.OutOrStdout(), "%s: ok (%s, %s, %s)\n", *file, words.Plural(len(cfg.Listeners), "listener"),
-			words.Plural(len(cfg.Routes), "route"), words.Plural(len(cfg.Pools), "pool"))
+		_, err = fmt.Fprintf(c.OutOrStdout(), "%s: ok (%s)\n", *file, contentsOf(cfg))
 		if missing != nil {
 			fmt.Fprintln(c.ErrOrStderr(), "note: not checked, because they are missing: "+words.SomeOf(missing))
 		}
@@ -76,6 +76,18 @@ func checkFiles(c *config.Config, file string, skipMissing bool) (missing []stri
 	err = c.CheckKeyFile(read, checkKeys)
 	slices.Sort(missing)
 	return missing, err
+}
+
+// contentsOf counts the objects of a configuration. It omits the layer that a file does not use.
+func contentsOf(c *config.Config) string {
+	var parts []string
+	if len(c.Services) == 0 || len(c.Listeners)+len(c.Routes) > 0 {
+		parts = append(parts, words.Plural(len(c.Listeners), "listener"), words.Plural(len(c.Routes), "route"))
+	}
+	if len(c.Services) > 0 {
+		parts = append(parts, words.Plural(len(c.Services), "service"))
+	}
+	return strings.Join(append(parts, words.Plural(len(c.Pools), "pool")), ", ")
 }
 
 // parse parses a document with the filters of this program, like the workers do.

@@ -1,3 +1,2 @@
 node: { data_dir: state, run_dir: /var/run/a-directory-with-a-very-long-name/and-another-one-with-a-very-long-name/and-one-more-just-to-be-sure }
 log: { access: access.log }
-cluster: { bind: "127.0.0.1:7946", key_file: cluster.key }

@@ -49,7 +49,7 @@ func (n *Node) withFiles(r, last running) (running, error) {
 		case forbidden[name]:
 			return nil, errNotSent
 		}
-		s := stampOf(pathOf(r.file, name))
+		s := stampOf(PathOf(r.file, name))
 		// The files of /proc have no size, and a listing also depends on subdirectories.
 		if s.size > 0 && s.changed.Sec < stable && !certfile.IsName(name) {
 			if r.stamps[name] = s; s == last.stamps[name] {

@@ -31,13 +31,14 @@ import (
 func Reader(config string) func(name string) ([]byte, error) {
 	return func(name string) ([]byte, error) {
 		if certfile.IsName(name) {
-			return certfile.List(pathOf(config, name))
+			return certfile.List(PathOf(config, name))
 		}
-		return datadir.ReadBounded(pathOf(config, name), maxFile)
+		return datadir.ReadBounded(PathOf(config, name), maxFile)
 	}
 }
 
-func pathOf(cfg, name string) string {
+// PathOf returns the path of a file that the configuration at cfg names.
+func PathOf(cfg, name string) string {
 	switch {
 	case name == config.SystemCAs:
 		return systemCAs()
@@ -267,17 +268,17 @@ func (n *Node) namedPaths() []string {
 	paths := make([]string, 0, len(now.contents))
 	for name, content := range now.contents {
 		if !config.IsObtained(name) {
-			paths = append(paths, pathOf(now.file, name))
+			paths = append(paths, PathOf(now.file, name))
 		}
 		if !certfile.IsName(name) {
 			continue
 		}
 		for _, sub := range certfile.Vacant(name, content) {
-			paths = append(paths, pathOf(now.file, sub))
+			paths = append(paths, PathOf(now.file, sub))
 		}
 		for cert, key := range certfile.Pairs(name, content) {
 			if now.contents[cert] == nil || now.contents[key] == nil { // it is invalid, and may be corrected
-				paths = append(paths, pathOf(now.file, cert), pathOf(now.file, key))
+				paths = append(paths, PathOf(now.file, cert), PathOf(now.file, key))
 			}
 		}
 	}

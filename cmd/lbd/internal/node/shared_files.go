@@ -238,7 +238,7 @@ type newerOnDisk struct {
 func (r running) newerOnDisk() newerOnDisk {
 	found, read := newerOnDisk{set: r.shared}, Reader(r.file)
 	for name, f := range r.shared.Files() {
-		if info, err := os.Stat(pathOf(r.file, name)); err != nil || !info.ModTime().After(f.Modified) {
+		if info, err := os.Stat(PathOf(r.file, name)); err != nil || !info.ModTime().After(f.Modified) {
 			continue
 		}
 		if content, err := read(name); err == nil && !bytes.Equal(content, f.Content) && !wasReplaced(name, content, f) &&
