@@ -218,6 +218,8 @@ type LogSettings struct {
 type ProxyHeaderSettings struct {
 	// Add a Forwarded header (RFC 7239) to requests, besides X-Forwarded-*.
 	Forwarded bool `yaml:"forwarded"`
+	// Add `by` to that header: the address and port to which the client connected.
+	ForwardedBy bool `yaml:"forwarded_by"`
 	// Set X-Real-IP to the address of the client. Unlike a filter that sets it, this works on routes with a cache.
 	RealIP bool `yaml:"real_ip"`
 	// Set X-Forwarded-Port to the port to which the client has connected. The value of a trusted proxy stays.

@@ -89,7 +89,7 @@ func TestNewcomersReadWhatToWrite(t *testing.T) {
 		{"pool", "discover: web", "write discover: { dns: \"NAME:PORT\" }, { srv: NAME }, { file: FILE } or { http: URL }"},
 		{"", "admin: true", `write admin: { http: "127.0.0.1:9900" }`},
 		{"", "fastpath: off", "write fastpath: { mode: off }"},
-		{"", "proxy_headers: true", "its keys are forwarded, real_ip, port, via, underscores"},
+		{"", "proxy_headers: true", "its keys are forwarded, forwarded_by, real_ip, port, via, underscores"},
 		{"filter", "gzip", "write compress"},
 		{"filter", "stripPrefix: { prefixes: [/api] }", "write rewrite: { prefix: /OLD, to: /NEW }"},
 		{"filter", "jwt_authn: {}", "write jwt: { issuer: URL, audience: NAME, keys: FILE }"},

@@ -133,6 +133,9 @@ func (v *validator) node() {
 	if c.Admin.HTTP != "" {
 		v.hostPort(&c.Admin.HTTP)
 	}
+	if h := &c.ProxyHeaders; h.ForwardedBy && !h.Forwarded {
+		v.errorf(&h.ForwardedBy, CodeText, "add forwarded: true", "forwarded_by has no effect without the header Forwarded")
+	}
 	if via := &c.ProxyHeaders.Via; *via != "" && !validToken(strings.ReplaceAll(*via, ":", "")) {
 		v.errorf(via, CodeName, "a name, or a host with its port", "%q cannot stand in a Via field", *via)
 	}

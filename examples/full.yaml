@@ -90,6 +90,7 @@ trusted: # Proxies whose X-Forwarded-* and Forwarded headers are trusted
 
 proxy_headers: # Headers that describe the proxy and the client to backends, besides X-Forwarded-*
   forwarded: true # Add a Forwarded header (RFC 7239) to requests, besides X-Forwarded-*
+  forwarded_by: true
   real_ip: true # Set X-Real-IP to the address of the client
   port: true # Set X-Forwarded-Port to the port to which the client has connected
   via: edge # Name of this proxy in the Via header of requests and responses

@@ -1,6 +1,5 @@
 # Keycloak: TLS on both sides, optional client certificates, and the administration for private networks only.
 # The cookie of a sign-in ends with the name of the server that has its state.
-# Differs: the header Forwarded has no `by`.
 listeners:
   web:
     bind: ":8443"
@@ -11,7 +10,7 @@ listeners:
           request:
             remove: ["x-original-*", traceparent, tracestate, baggage, b3, "x-b3-*", uber-trace-id, x-ot-span-context]
             set: { client-cert: "{tls.cert}", client-cert-chain: "{tls.chain}" }
-proxy_headers: { forwarded: true }
+proxy_headers: { forwarded: true, forwarded_by: true }
 routes:
   - { match: { path: &public [/realms/, /resources/, /.well-known/], cookie: &first { AUTH_SESSION_ID: "~keycloak1$" } }, pool: first }
   - { match: { path: *public, cookie: &second { AUTH_SESSION_ID: "~keycloak2$" } }, pool: second }

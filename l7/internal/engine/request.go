@@ -64,7 +64,7 @@ func (x *Exchange) BuildUpstreamRequest() {
 	if x.filtersRequestBody() && !(x.RequestComplete && in.Length == 0) {
 		out.Length = -1
 	}
-	var f httpmsg.ForwardedFields
+	f := httpmsg.ForwardedFields{By: x.View.Config.ProxyHeaders.ForwardedBy}
 	header = f.Separate(header, &x.Session, &x.View.Cleaner)
 	if x.View.guards != nil && x.kind == KindClient {
 		header = x.withoutGuarded(header)

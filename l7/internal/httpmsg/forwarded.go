@@ -17,6 +17,8 @@ import (
 // ForwardedFields has the values of X-Forwarded-For, X-Forwarded-Proto, X-Forwarded-Host
 // and Forwarded that a trusted proxy sent.
 type ForwardedFields struct {
+	By bool // the element of this proxy in Forwarded has that parameter
+
 	client, proto, host, list string
 	reported                  netip.Addr // the client, if the proxy reports it in trusted.header
 }
@@ -159,6 +161,10 @@ func appendForwarded(b []byte, f *ForwardedFields, in *l7.Request) []byte {
 		b = append(appendNode(b, f.reported), ", "...)
 	}
 	b = append(append(appendNode(b, in.Client.Addr()), ";proto="...), in.Scheme...)
+	if f.By && in.Local.IsValid() {
+		local := netip.AddrPortFrom(in.Local.Addr().Unmap().WithZone(""), in.Local.Port())
+		b = append(local.AppendTo(append(b, `;by="`...)), '"')
+	}
 	switch {
 	case in.Host == "":
 		return b

@@ -20,3 +20,12 @@ func TestForwardedQuotesHostsThatAreNoTokens(t *testing.T) {
 		}
 	}
 }
+
+func TestForwardedCanHaveTheLocalAddress(t *testing.T) {
+	for local, want := range map[string]string{"[::ffff:192.0.2.9]:443": `"192.0.2.9:443"`, "[fe80::1%eth0]:443": `"[fe80::1]:443"`} {
+		r := &l7.Request{Scheme: "https", Client: netip.MustParseAddrPort("192.0.2.1:5000"), Local: netip.MustParseAddrPort(local)}
+		if got := string(appendForwarded(nil, &ForwardedFields{By: true}, r)); got != "for=192.0.2.1;proto=https;by="+want {
+			t.Errorf("%s: got %s", local, got)
+		}
+	}
+}

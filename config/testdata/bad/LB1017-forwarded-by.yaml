@@ -1,0 +1,1 @@
+proxy_headers: { forwarded_by: true }
