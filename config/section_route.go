@@ -198,6 +198,9 @@ type Redirect struct {
 	Path string `yaml:"path"`
 	// Whether the new URL has the query of the request. Default: `drop` with `path`, and `keep` without.
 	Query string `yaml:"query" one:"keep|drop"`
+	// The new URL has the path of the request with one slash for each run of them. Alone, it makes the route match only
+	// paths with `//`.
+	MergeSlashes bool `yaml:"merge_slashes"`
 
 	HostTemplate, PathTemplate *placeholder.Template `yaml:"-" json:"-"` // nil: the key is absent
 }

@@ -222,8 +222,11 @@ func (v *validator) redirect(r *Redirect, paths []string) {
 	if r == nil {
 		return
 	}
-	if count(v.has(&r.Scheme), v.has(&r.Host), v.has(&r.Path), r.Query == "drop") == 0 {
+	if count(v.has(&r.Scheme), v.has(&r.Host), v.has(&r.Path), r.Query == "drop", r.MergeSlashes) == 0 {
 		v.errorf(r, CodeRouteAnswer, "add scheme, host or path", "this redirect changes nothing: it would loop")
+	}
+	if r.MergeSlashes && v.has(&r.Path) {
+		v.errorf(&r.MergeSlashes, CodeRouteAnswer, "remove one of them", "merge_slashes is for the path of the request, and path replaces that")
 	}
 	r.HostTemplate = v.template(&r.Host, placeholder.RedirectHost, CodeRouteAnswer, nil)
 	r.PathTemplate = v.template(&r.Path, placeholder.Target, CodeRouteAnswer, placeholder.Groups(paths))

@@ -90,7 +90,7 @@ trusted: # Proxies whose X-Forwarded-* and Forwarded headers are trusted
 
 proxy_headers: # Headers that describe the proxy and the client to backends, besides X-Forwarded-*
   forwarded: true # Add a Forwarded header (RFC 7239) to requests, besides X-Forwarded-*
-  forwarded_by: true
+  forwarded_by: true # Add `by` to that header: the address and port to which the client connected
   real_ip: true # Set X-Real-IP to the address of the client
   port: true # Set X-Forwarded-Port to the port to which the client has connected
   via: edge # Name of this proxy in the Via header of requests and responses
@@ -216,7 +216,7 @@ routes: # Rules that assign HTTP requests to pools
         - network: 10.0.0.0/8 # Network, such as `10.0.0.0/8`
         - file: /etc/lbd/office.lst # File with a network or an address on each line; `#` begins a comment
       host: ["shop.example", "*.shop.example"] # Host names, one of which the request must have
-      sni: ["shop.*"]
+      sni: ["shop.*"] # Server names as in `host`, one of which the client must have sent in the TLS handshake
       path: /api/ # Path prefix, which ends at a slash: `/api` matches /api/x, not /apix
       method: [GET, POST] # Request methods, one of which the request must have
       header: { x-canary: "1" } # Request headers, all of which must match
@@ -227,7 +227,7 @@ routes: # Rules that assign HTTP requests to pools
             - network: 10.7.0.0/16 # Network, such as `10.0.0.0/8`
             - file: /etc/lbd/guests.lst # File with a network or an address on each line; `#` begins a comment
           host: ["test.shop.example"] # Host names, one of which the request must have
-          sni: ["~^test[0-9]+[.]"]
+          sni: ["~^test[0-9]+[.]"] # Server names as in `host`, one of which the client must have sent in the TLS handshake
           path: =/api/health # Path prefix, which ends at a slash: `/api` matches /api/x, not /apix
           method: [GET] # Request methods, one of which the request must have
           header: { x-probe: "1" } # Request headers, all of which must match
@@ -263,8 +263,8 @@ routes: # Rules that assign HTTP requests to pools
       - forward_auth: # Ask a sign-on gateway, such as oauth2-proxy or Authelia, whether a request is allowed
           pool: sso # Pool of the gateway
           path: / # Path of the gateway that verifies requests
-          headers: { x-original-url: "{url}" }
-          sign_in: "/oauth2/start?rd={url}"
+          headers: { x-original-url: "{url}" } # Headers that only the gateway gets, such as `x-original-url: "{url}"`
+          sign_in: "/oauth2/start?rd={url}" # Page to which a client is redirected (302) if the gateway responds with 401: a path or a URL, such as `/oauth2/start?rd={url}`
           copy: [x-auth-request-email] # Response headers of the gateway that the request gets, such as the name of the user
           cache: 10s # Time for which a 2xx also applies to equal requests
       - jwt: # Require a signed token (JWT) in the header `Authorization: Bearer`, and verify it without a gateway
@@ -321,12 +321,12 @@ routes: # Rules that assign HTTP requests to pools
                   to: "$1; Secure" # Replacement for each match, in which `$1` is the text of the first group
             set: { x-frame-options: DENY } # Headers to set
             add: { link: "</app.css>; rel=preload" } # Headers to add
-      - rewrite: # Change the path and the Host header that the backend receives
+      - rewrite: # Change the path, the query and the Host header that the backend receives
           prefix: /api # Path prefix to replace by `to`
           to: /v2 # Replacement for the part of the path that matches
-          query:
-            remove: [debug]
-            set: { site: "{host}" }
+          query: # Changes to the parameters of the query
+            remove: [debug] # Names of parameters to remove
+            set: { site: shop } # Parameters to set, without escapes
           host: origin.example # Host header that the backend receives
           keep_urls: true # Leave the URLs in responses unchanged, because the backend writes them as clients see them
       - mirror: # Send copies of requests to another pool, except those with a body over 64 KiB
@@ -369,19 +369,21 @@ routes: # Rules that assign HTTP requests to pools
       status: 308 # Status code: 301, 302, 303, 307 or 308
       scheme: https # Scheme of the new URL: http or https
       host: shop.example # Host of the new URL, with a port if it needs one
-      path: /welcome # Path of the new URL, optionally with a query
+      path: /welcome # Path of the new URL, optionally with a query and a fragment
       query: keep # Whether the new URL has the query of the request: keep or drop
+  - redirect:
+      merge_slashes: true # The new URL has the path of the request with one slash for each run of them
   - match: { path: =/robots.txt }
     respond: # Fixed response without a backend
       status: 200 # Status code
-      body: "User-agent: *\n" # Response body
+      body: "User-agent: *\n" # Response body, sent as it stands
       headers: { content-type: text/plain } # Response headers
   - match: { path: =/ip }
     respond:
-      text: "{client}\n"
+      text: "{client}\n" # Response body with placeholders, such as `{client}`
   - match: { path: =/favicon.ico }
     respond:
-      file: /etc/lbd/favicon.ico
+      file: /etc/lbd/favicon.ico # File with the response body, of at most 1 MiB
   - pool: shop
 
 pools: # Groups of backends, by name

@@ -1,11 +1,10 @@
 # GitLab.com: behind a CDN, with a pool for each kind of request. Canaries get some projects, and the clients that opt in by a cookie.
-# Differs: `normalize` replaces the redirect of `//`; lists of paths are no separate files.
+# Differs: lists of paths are no separate files.
 listeners:
   web:
     bind: ":443"
     protocol: https
     tls: { certificates: [cert: /etc/lbd/site.pem] }
-    normalize: true
     filters:
       - headers:
           request: { set: { x-forwarded-for: "{client}", gitlab-real-ip: "{client}", x-ssl: "true" } }
@@ -16,6 +15,7 @@ listeners:
 trusted: { from: [file: /etc/lbd/cdn.lst], header: cf-connecting-ip }
 routes:
   - { match: { host: www.git.example }, redirect: { host: git.example } }
+  - { match: { not: *office }, redirect: { merge_slashes: true } }
   - { match: { client: { file: /etc/lbd/blocked.lst }, not: *office }, respond: { status: 403 } }
   - { match: { path: "~(?i)^/(spam|abuse)/", not: *office }, respond: { status: 403 } }
   - { match: { path: /assets/ }, pool: assets }

@@ -102,6 +102,22 @@ pools: { app: { backends: ["`+app+`"] } }`)
 	}
 }
 
+func TestARedirectMergesSlashesAndMatchesNoOtherPath(t *testing.T) {
+	app := origin(t, func(w http.ResponseWriter, r *http.Request) { fmt.Fprint(w, r.RequestURI) })
+	p := l7test.Start(t, All, `
+routes: [redirect: { merge_slashes: true }, pool: app]
+pools: { app: { backends: ["`+app+`"] } }`)
+	for target, want := range map[string]string{
+		"/a///%62//?c=//":  "308 http://shop.example/a/%62/?c=//",
+		"//other.example":  "308 http://shop.example/other.example",
+		"/a%2F%2Fb%2E?c//": "200 /a%2F%2Fb%2E?c//",
+	} {
+		if got, _ := sendWithoutRedirects(t, p, target); got != want {
+			t.Errorf("%s: got %s, want %s", target, got, want)
+		}
+	}
+}
+
 func TestAHashKeyKeepsEqualValuesOnOneBackend(t *testing.T) {
 	var backends []string
 	for i := range 4 {

@@ -34,6 +34,9 @@ func RedirectTo(s *l7.Session, to *config.Redirect) (host, target string, err er
 	default:
 		target += "?" + query
 	}
+	if path, _, _ := strings.Cut(target, "?"); to.MergeSlashes && strings.Contains(path, "//") {
+		target = urlpath.WithoutEmptySegments(path) + target[len(path):]
+	}
 	return host, target + fragment, nil
 }
 
@@ -49,7 +52,7 @@ func expand(s *l7.Session, t *placeholder.Template, text string) (string, error)
 // terminates TLS.
 func (r *Rule) redirectsToItself(k *lookup) bool {
 	to, s := r.Config.Redirect, k.session
-	if to == nil {
+	if to == nil || to.MergeSlashes && strings.Contains(s.Request.Path(), "//") {
 		return false
 	}
 	scheme := s.Scheme()

@@ -1,0 +1,2 @@
+routes:
+  - redirect: { path: /a, merge_slashes: true }
