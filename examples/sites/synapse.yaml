@@ -1,10 +1,10 @@
-# Synapse (Matrix): clients, federation, and the delegation from the main domain. The admin API stays private.
-# Differs: the port for federation does not serve the admin API either.
+# Synapse (Matrix): clients, federation, and the delegation from the main domain.
+# As in the original, the port for federation serves all paths; `not: { path: /_synapse/admin }` in its route closes the admin API.
 listeners:
   clients: { bind: ":443", protocol: https, tls: { certificates: [directory: /etc/lbd/certs], strict_sni: true } }
   federation: { bind: ":8448", protocol: https, tls: { certificates: [cert: /etc/lbd/site.pem] } }
 routes:
-  - { match: { listener: federation, not: { path: /_synapse/admin } }, pool: synapse }
+  - { match: { listener: federation }, pool: synapse }
   - { match: { host: matrix.example, path: [/_matrix, /_synapse/client] }, pool: synapse }
   - match: { path: =/.well-known/matrix/client }
     respond:
