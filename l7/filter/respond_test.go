@@ -2,13 +2,16 @@ package filter
 
 import (
 	"bytes"
+	"crypto/rand"
 	"fmt"
 	"net/http"
 	"slices"
 	"strings"
+	"sync/atomic"
 	"testing"
 
 	"github.com/cirque-lb/lb/config"
+	"github.com/cirque-lb/lb/l7"
 	"github.com/cirque-lb/lb/l7/l7test"
 )
 
@@ -51,6 +54,32 @@ routes:
 	p.Configure(document)
 	if res := get(t, p.URL+"/logo", "If-None-Match", tag); text(t, res) != "new" {
 		t.Errorf("after a change of the file: %s", res.Status)
+	}
+}
+
+func TestAClientThatDoesNotReadGetsNoCopyOfAFile(t *testing.T) {
+	var sent atomic.Int64
+	count := func(config.Node) (l7.Filter, error) {
+		return l7.Filter{ResponseBody: func(_ *l7.Session, p []byte, _ bool) ([]byte, error) { sent.Add(int64(len(p))); return p, nil }}, nil
+	}
+	file := make([]byte, 1<<20)
+	rand.Read(file)
+	p := l7test.StartWithFiles(t, With("count", count), map[string][]byte{"a.png": file},
+		`routes: [{ match: { path: /a }, filters: [count], respond: { file: a.png } }]`)
+	transport := &http.Transport{Protocols: new(http.Protocols), HTTP2: &http.HTTP2Config{MaxReceiveBufferPerStream: 64 << 10}}
+	transport.Protocols.SetUnencryptedHTTP2(true)
+	defer transport.CloseIdleConnections()
+	res, err := (&http.Client{Transport: transport}).Get(p.URL + "/a")
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer res.Body.Close()
+	get(t, p.URL+"/other") // the only thread has then handled the first request
+	if n := sent.Load(); n > 256<<10 {
+		t.Errorf("the proxy has queued %d bytes for a window of 64 KiB", n)
+	}
+	if text(t, res) != string(file) {
+		t.Error("the body differs from the file")
 	}
 }
 

@@ -20,6 +20,7 @@ import (
 	"github.com/quic-go/quic-go/http3"
 
 	"github.com/cirque-lb/lb"
+	"github.com/cirque-lb/lb/l7"
 	"github.com/cirque-lb/lb/l7/h3"
 	"github.com/cirque-lb/lb/l7/internal/server"
 )
@@ -436,5 +437,15 @@ func TestRequestsOfAClosedHTTP3ConnectionAreLoggedAsAborted(t *testing.T) {
 	r.conn.CloseWithError(quicgo.ApplicationErrorCode(h3.NoError), "")
 	if line := <-log.lines; line["reason"] != string(lb.ClientAbort) {
 		t.Errorf("got %v", line)
+	}
+}
+
+func TestHTTP3ClientsGetALongGeneratedBody(t *testing.T) {
+	long := strings.Repeat("0123456789", 100_000)
+	respond := l7.Filter{Request: func(*l7.Session) (*l7.Response, error) { return &l7.Response{Status: 200, Body: []byte(long)}, nil }}
+	document := strings.Replace(listenerTLS("", "127.0.0.1:1"), "protocol: https,", "protocol: https, filters: [long],", 1)
+	c := startLabH3(t, labOptions{filters: map[string]l7.Filter{"long": respond}}, document).client()
+	if _, body := exchangeH3(t, c, newRequest(t, "GET", "/", nil)); body != long {
+		t.Errorf("got %d of %d bytes", len(body), len(long))
 	}
 }

@@ -192,6 +192,7 @@ type Exchange struct {
 	tunnel           bool           // after a 101, bytes flow both ways without phases
 	responseH1       *responseState // memory of an HTTP/1 backend's response
 	responseH2       l7.Response    // response of an HTTP/2 backend
+	unsentBody       []byte         // of a generated response, while it is paused
 	generated        bool           // the proxy or a filter made the response
 	GeneratedError   bool           // the proxy made it from an error
 	private          bool           // see Session.KeepPrivate
@@ -380,6 +381,8 @@ func (x *Exchange) ClientWritable() {
 	if x.Upstream != nil {
 		x.Upstream.ResumeBody()
 		x.RestartTimer()
+	} else if x.unsentBody != nil {
+		x.sendInPieces(x.unsentBody)
 	}
 }
 

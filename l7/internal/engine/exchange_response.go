@@ -70,6 +70,12 @@ func (x *Exchange) CheckedResponse(res *l7.Response) []byte {
 // sendGeneratedBody sends body and trailers of a generated response.
 func (x *Exchange) sendGeneratedBody(res *l7.Response) {
 	trailers := res.Trailer
+	if len(res.Body) > HighWater && len(trailers) == 0 && x.kind == KindClient && !x.chain.blockingOut {
+		x.Thread.Loop.Disarm(&x.Timer) // the connection has its own timeout for a client that does not read
+		x.wait = waitNothing
+		x.sendInPieces(res.Body)
+		return
+	}
 	if len(trailers) == 0 {
 		x.filterResponseBody(res.Body, true)
 		return
@@ -80,6 +86,23 @@ func (x *Exchange) sendGeneratedBody(res *l7.Response) {
 		}
 	}
 	x.UpstreamTrailers(trailers)
+}
+
+// sendInPieces sends a long generated body as fast as the client reads it; ClientWritable continues. Otherwise each
+// stream of a client that does not read would hold its own copy.
+func (x *Exchange) sendInPieces(body []byte) {
+	const piece = HighWater / 2
+	x.unsentBody = nil
+	for serial := x.Serial; len(body) > piece; {
+		if x.filterResponseBody(body[:piece], false); x.Serial != serial || x.Finished {
+			return // a filter failed
+		}
+		if body = body[piece:]; x.Downstream.Buffered() > HighWater {
+			x.unsentBody, x.responsePaused, x.progressAt = body, true, x.Thread.Loop.Now()
+			return
+		}
+	}
+	x.filterResponseBody(body, true)
 }
 
 // filterResponseBody runs the ResponseBody phases on a piece of the body.
