@@ -1,14 +1,20 @@
 # Element Server Suite: the workers of Synapse in Kubernetes, behind an ingress controller. One worker of each way to balance.
-# Differs: the controller must send X-Forwarded-Proto; the readiness probe asks only the main process.
+# The probe asks the main process, and each worker that has no fallback.
 listeners:
   web:
     bind: ":8008"
     filters:
-      - headers: { response: { set: { strict-transport-security: max-age=31536000, permissions-policy: interest-cohort=() } } }
+      - headers: { request: { set: { x-forwarded-for: "{client}" } }, response: { set: { permissions-policy: interest-cohort=() } } }
+      - headers: { request: { set: { x-forwarded-proto: https } } }
+        when: &silent { header: { x-forwarded-proto: false } }
+      - headers: { response: { set: { strict-transport-security: max-age=31536000 } } }
+        when: [*silent, { header: { x-forwarded-proto: "~(?i)^https$" } }]
   probe: { bind: ":8406" }
 trusted: [10.0.0.0/8]
 routes:
-  - { match: { listener: probe, path: =/synapse_ready }, filters: [rewrite: { prefix: /synapse_ready, to: /health }], pool: main }
+  - match: { listener: probe, path: =/synapse_ready }
+    filters: [forward_auth: { pool: main, path: /health }, forward_auth: { pool: media, path: /health }]
+    respond: { status: 200 }
   - { match: { listener: probe }, respond: { status: 404 } }
   - match: { method: OPTIONS }
     respond:
@@ -26,12 +32,16 @@ routes:
   - { match: { path: ["~^/_matrix/client/[^/]+/rooms/([^/]+)/send/", "~^/_matrix/client/[^/]+/join/([^/]+)"] }, pool: event-creator }
   - { match: { path: /_matrix/federation/v1/send/ }, pool: federation-inbound }
   - { match: { method: GET, path: /_matrix/federation/ }, pool: federation-reader }
+  - { match: { path: [/_matrix/media/, /_matrix/client/v1/media/] }, pool: media }
   - pool: main
 pools:
   main:
     discover: { srv: _synapse-http._tcp.main.matrix.svc.cluster.local }
     check: &check { http: /health, port: 8080 }
     connections: { requests: 250 }
+  media:
+    discover: { srv: _synapse-http._tcp.media.matrix.svc.cluster.local }
+    check: *check
   initial-sync:
     discover: { srv: _synapse-http._tcp.initial-sync.matrix.svc.cluster.local }
     check: *check

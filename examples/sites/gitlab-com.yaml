@@ -1,5 +1,5 @@
 # GitLab.com: behind a CDN, with a pool for each kind of request. Canaries get some projects, and the clients that opt in by a cookie.
-# Differs: lists of paths are no separate files.
+# The original reads its lists of paths from files; here they stand in the routes.
 listeners:
   web:
     bind: ":443"
