@@ -21,7 +21,7 @@ import (
 // that its leaks add up and its timers expire. The second one is upgraded, and the third one also reboots.
 //
 // The events explain only these failures: the connections that a node had when it lost power; the tunnels and NAT flows
-// that it had when it stopped; datagrams around both times; and requests for a pool while one of its backends is sick.
+// that it had when it stopped; datagrams until it is back; and requests for a pool while one of its backends is sick.
 type soak struct {
 	*soakSite
 	load     *load
@@ -30,7 +30,7 @@ type soak struct {
 	versions map[*node]int // index into packages
 
 	sick       atomic.Bool // a backend is sick, or a request that it got may still wait
-	nodeEnds   atomic.Bool // a node stops or has just lost power
+	nodeEnds   atomic.Bool // a node reboots
 	translated sync.Map    // the address of the node of each NAT flow, by client port
 }
 
@@ -156,9 +156,14 @@ func (s *soak) cutPower(n *node) error {
 	return errors.Join(err, n.Boot())
 }
 
+// explainDatagrams permits the loss of the datagrams that are sent until a node is back.
 func (s *soak) explainDatagrams() (end func()) {
 	s.nodeEnds.Store(true)
-	return func() { s.nodeEnds.Store(false) }
+	return func() {
+		s.awaitNodes() // follow reports its error
+		time.Sleep(datagramTimeout)
+		s.nodeEnds.Store(false)
+	}
 }
 
 // heldBy returns the client ports of the connections that a node proxies or translates.

@@ -18,8 +18,9 @@ import (
 )
 
 const (
-	soakPace = 400 * time.Millisecond
-	objects  = 500 // on the cached route
+	soakPace        = 400 * time.Millisecond
+	datagramTimeout = 5 * time.Second
+	objects         = 500 // on the cached route
 
 	// idleLimit is the default of timeout.tunnel and of a listener's idle_timeout.
 	idleLimit = time.Hour
@@ -153,7 +154,7 @@ func (l *load) datagrams(t *tally, clients int, address string) {
 func echoDatagram(c net.Conn) error {
 	id := lastID.Add(2)
 	sent, _ := io.ReadAll(&rig.Pattern{ID: id, Size: 100 + rand.IntN(1300)}) // a pattern cannot fail
-	c.SetDeadline(time.Now().Add(patience / 4))
+	c.SetDeadline(time.Now().Add(datagramTimeout))
 	_, err := c.Write(sent)
 	for reply := (rig.Pattern{}); err == nil && reply.ID != id; {
 		got, n := make([]byte, 2048), 0
