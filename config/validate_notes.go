@@ -21,11 +21,27 @@ func (v *validator) notes() {
 	v.noteRouted()
 	v.noteTrace()
 	v.noteShadowed()
+	v.config.places = map[any]Node{}
 	for _, r := range v.config.Routes {
 		v.noteRoute(r)
+		v.config.places[r] = v.places[r]
 	}
 	v.notePools()
 	slices.SortStableFunc(*v.options.Notes, func(a, b *Error) int { return cmp.Or(cmp.Compare(a.File, b.File), a.Line-b.Line, a.Column-b.Column) })
+}
+
+// NoteAt returns a note about a route, for checks that need more than this package. It quotes the line only if the
+// configuration was parsed with Options.Notes.
+func (c *Config) NoteAt(r *Route, message, hint string) *Error {
+	if place := c.places[r]; place.doc != nil {
+		return place.doc.errorNode(place.node, noteCode, message, hint)
+	}
+	return &Error{Code: noteCode, File: r.File, Line: r.Line, Column: 1, Message: message, Hint: hint}
+}
+
+// Note is NoteAt for a filter.
+func (f *FilterSpec) Note(message, hint string) *Error {
+	return f.place.doc.errorNode(f.place.node, noteCode, message, hint)
 }
 
 func (v *validator) note(at any, hint, format string, args ...any) {
@@ -75,7 +91,6 @@ func (v *validator) noteRoute(r *Route) {
 			v.note(&r.Match.Path, "write ~^/"+rest+" for the beginning only, or ~.*/"+rest+" if that is intended",
 				"this expression matches anywhere in a path, such as /x/%s", rest)
 		}
-		v.noteSlash(r, path)
 	}
 	for name, values := range r.Match.Header {
 		if strings.EqualFold(name, "cookie") && len(values) > 0 && !strings.HasPrefix(values[0], "~") {
@@ -89,37 +104,6 @@ func (v *validator) noteRoute(r *Route) {
 	if v.has(&r.Timeout.Total) && r.Timeout.Request > r.Timeout.Total {
 		v.note(&r.Timeout.Total, "", "total ends requests before request, which is %s", r.Timeout.Request)
 	}
-}
-
-// noteSlash reports a password or an access list for /admin/ that does not apply to
-// /admin. Django, Rails and Express serve the same page for both.
-func (v *validator) noteSlash(r *Route, path string) {
-	open, ok := strings.CutSuffix(path, "/")
-	if !ok || !strings.HasPrefix(open, "/") || !r.restricts() || r.Pool == "" {
-		return
-	}
-	wider := widerPaths("=" + open)
-	leaves := false
-	for _, o := range v.config.Routes {
-		if slices.Contains(o.Match.Path, open) || slices.Contains(o.Match.Path, "="+open) {
-			return
-		}
-		includes := slices.ContainsFunc(o.Match.Paths(), func(p string) bool { return slices.Contains(wider, p) })
-		leaves = leaves || o.Pool == r.Pool && !o.restricts() && includes && o.Match.meets(&r.Match)
-	}
-	if leaves {
-		v.note(&r.Match.Path, "write "+open+", which matches both", "%s reaches the same backends without these filters", open)
-	}
-}
-
-// restricts reports whether a filter decides which clients have access.
-func (r *Route) restricts() bool {
-	return slices.ContainsFunc(r.Filters, func(f FilterSpec) bool { return f.role.Has(Authorizes) })
-}
-
-// meets reports whether two matches have a host in common.
-func (m *Match) meets(other *Match) bool {
-	return len(m.Host) == 0 || len(other.Host) == 0 || slices.ContainsFunc(m.Host, func(h string) bool { return slices.Contains(other.Host, h) })
 }
 
 func (v *validator) notePools() {

@@ -106,38 +106,6 @@ pools:
 	}
 }
 
-func TestNotesFindPasswordsThatAPathWithoutItsSlashAvoids(t *testing.T) {
-	authorizes := func(n Node) error { n.Declare(Authorizes); return nil }
-	checks := map[string]func(Node) error{"basic_auth": authorizes, "jwt": authorizes, "forward_auth": authorizes,
-		"access": authorizes, "request_id": func(Node) error { return nil }}
-	for _, c := range []struct {
-		name, routes string
-		noted        bool
-	}{
-		{"a catch-all", "[{ match: { path: /admin/ }, filters: [basic_auth], pool: app }, { pool: app }]", true},
-		{"a token", "[{ match: { path: /admin/ }, filters: [jwt], pool: app }, { pool: app }]", true},
-		{"a gateway", "[{ match: { path: /admin/ }, filters: [forward_auth], pool: app }, { pool: app }]", true},
-		{"a wider path", "[{ match: { path: /a/b/ }, filters: [access], pool: app }, { match: { path: /a }, pool: app }]", true},
-		{"a route of its own", "[{ match: { path: /admin/ }, filters: [basic_auth], pool: app }, { match: { path: =/admin }, redirect: { path: /admin/ } }, { pool: app }]", false},
-		{"both paths match", "[{ match: { path: /admin }, filters: [basic_auth], pool: app }, { pool: app }]", false},
-		{"no other route", "[{ match: { path: /admin/ }, filters: [basic_auth], pool: app }]", false},
-		{"other backends", "[{ match: { path: /admin/ }, filters: [basic_auth], pool: app }, { pool: other }]", false},
-		{"another host", "[{ match: { path: /admin/, host: a.example }, filters: [basic_auth], pool: app }, { match: { host: b.example }, pool: app }]", false},
-		{"a filter that restricts no access", "[{ match: { path: /admin/ }, filters: [request_id], pool: app }, { pool: app }]", false},
-		{"the same filter everywhere", "[{ match: { path: /admin/ }, filters: [access], pool: app }, { filters: [access], pool: app }]", false},
-	} {
-		var notes Errors
-		document := "listeners: { web: { bind: \":80\" } }\npools: { app: { backends: 10.0.0.1:80 }, other: { backends: 10.0.0.1:80 } }\nroutes: " + c.routes
-		if _, err := Parse([]byte(document), Options{Host: testHost, Notes: &notes, Filters: checks}); err != nil {
-			t.Fatal(err)
-		}
-		noted := slices.ContainsFunc(notes, func(n *Error) bool { return strings.Contains(n.Message, "without these filters") })
-		if noted != c.noted {
-			t.Errorf("%s: noted %v, want %v: %v", c.name, noted, c.noted, notes)
-		}
-	}
-}
-
 func TestBGPWithoutTheFastPathIsNoted(t *testing.T) {
 	for settings, want := range map[string]int{
 		"":                                 1,

@@ -8,7 +8,7 @@ import (
 	"github.com/cirque-lb/lb/internal/netlist"
 	"github.com/cirque-lb/lb/l7"
 	"github.com/cirque-lb/lb/l7/h1"
-	"github.com/cirque-lb/lb/l7/internal/clientip"
+	"github.com/cirque-lb/lb/l7/internal/bypass"
 	"github.com/cirque-lb/lb/l7/internal/engine"
 	"github.com/cirque-lb/lb/l7/internal/httpmsg"
 	"github.com/cirque-lb/lb/l7/internal/route"
@@ -46,36 +46,20 @@ func Explain(c *config.Config, files map[string][]byte, r *l7.Request) (Explanat
 		out.Refused = httpmsg.RequestError(err)
 		return out, nil
 	}
-	trusted, err := clientip.New(&c.Trusted, files)
-	if err != nil {
-		return out, fmt.Errorf("trusted: %w", err)
-	}
-	s := &l7.Session{Request: r}
-	s.Attach(nil, trusted)
-	cleaner, reserved := clientip.Cleaner{Proxies: trusted}, c.Reserved()
-	cleaner.Reserve(reserved.Identity, reserved.FromProxy)
-	for i := range l.Filters {
-		own := l.Filters[i].Reserved()
-		cleaner.Discard(r.Listener, own.Discards, own.Copies)
-	}
-	r.Header = cleaner.Head(r.Listener, r.Client.Addr(), r.Header)
-	networks := &netlist.Files{Contents: files}
-	var rules []*route.Rule
-	for i, spec := range c.Routes {
-		rule, err := route.NewRule(spec, i, declaredRoles(spec), networks)
-		if err != nil {
-			return out, fmt.Errorf("routes[%d]: %w", i, err)
-		}
-		if out.Mismatches[i] = "listener"; rule.IsOn(r.Listener) {
-			rules = append(rules, rule)
-			out.Mismatches[i] = rule.Mismatch(s, host)
-		}
-	}
-	table, err := route.NewTable(rules)
+	router, err := route.NewRouter(c, files)
 	if err != nil {
 		return out, err
 	}
-	table.RewritesPath = slices.ContainsFunc(l.Filters, func(f config.FilterSpec) bool { return f.Role().Has(config.RewritesPath) })
+	s := router.Receive(r)
+	for i, rule := range router.Rules {
+		if out.Mismatches[i] = "listener"; rule.IsOn(r.Listener) {
+			out.Mismatches[i] = rule.Mismatch(s, host)
+		}
+	}
+	table, err := router.Table(l)
+	if err != nil {
+		return out, err
+	}
 	switch rule, err := table.Select(s, host, l.Normalize, new(route.Host)); {
 	case err != nil:
 		out.Refused = httpmsg.RequestError(err)
@@ -85,7 +69,7 @@ func Explain(c *config.Config, files map[string][]byte, r *l7.Request) (Explanat
 	}
 	if out.Refused == nil {
 		readings := route.ReadingsOf(s, host, l.Normalize)
-		err = out.selectFilters(l, &readings, networks)
+		err = out.selectFilters(l, &readings, router.Networks)
 	}
 	return out, err
 }
@@ -118,9 +102,8 @@ func (e *Explanation) selectFilters(l *config.Listener, r *route.Readings, netwo
 	return nil
 }
 
-func declaredRoles(c *config.Route) (roles []config.Role) {
-	for i := range c.Filters {
-		roles = append(roles, c.Filters[i].Role())
-	}
-	return roles
+// Bypasses returns notes about requests that reach backends around a route that authorizes or refuses requests. The first two
+// arguments are those of Explain. The notes quote their lines if the configuration was parsed with Options.Notes.
+func Bypasses(c *config.Config, files map[string][]byte, filters map[string]l7.Builder) (config.Errors, error) {
+	return bypass.Find(c, files, filters)
 }

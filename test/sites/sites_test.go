@@ -2,6 +2,7 @@ package main
 
 import (
 	"cmp"
+	"errors"
 	"fmt"
 	"maps"
 	"os"
@@ -16,6 +17,7 @@ import (
 	"github.com/cirque-lb/lb/internal/testing/certtest"
 	"github.com/cirque-lb/lb/l7"
 	"github.com/cirque-lb/lb/l7/filter"
+	l7proxy "github.com/cirque-lb/lb/l7/proxy"
 )
 
 const examples = "../../examples/sites/"
@@ -62,11 +64,13 @@ func TestEachSiteIsValidWithoutNotes(t *testing.T) {
 		}
 		var notes config.Errors
 		c, err := config.Parse(text, config.Options{File: name, Filters: files.Filters, Notes: &notes})
-		if err == nil {
-			_, err = c.ReadFiles(files)
+		if err != nil {
+			t.Fatal(err)
 		}
-		if err != nil || len(notes) > 0 {
-			t.Errorf("%s: %v\n%v", name, err, notes)
+		contents, unread := c.ReadFiles(files)
+		bypasses, err := l7proxy.Bypasses(c, contents, filter.All)
+		if notes = append(notes, bypasses...); unread != nil || err != nil || len(notes) > 0 {
+			t.Errorf("%s: %v\n%v", name, errors.Join(unread, err), notes)
 		}
 	}
 }

@@ -4,6 +4,7 @@ import (
 	"errors"
 	"fmt"
 	"io/fs"
+	"maps"
 	"slices"
 	"strings"
 
@@ -13,13 +14,14 @@ import (
 	"github.com/cirque-lb/lb/cmd/lbd/internal/node"
 	"github.com/cirque-lb/lb/config"
 	"github.com/cirque-lb/lb/l7"
+	"github.com/cirque-lb/lb/l7/proxy"
 )
 
 func newValidate() *cobra.Command {
 	c := &cobra.Command{
 		Use: "validate", Short: "Check a configuration file", Args: usage(cobra.NoArgs),
 		Long: "Check a configuration file without applying it, and print all errors. The exit code is 3 if there are any. " +
-			"Notes point out valid settings that are probably mistakes, such as routes that no request can reach; they do not change the exit code.",
+			"Notes point out valid settings that are probably mistakes, such as routes that no request can reach, or requests that get around a password; they do not change the exit code.",
 	}
 	file := configFlag(c)
 	schema := c.Flags().Bool("schema", false, "print the JSON Schema of configuration files and exit")
@@ -29,22 +31,20 @@ func newValidate() *cobra.Command {
 			_, err := fmt.Fprintf(c.OutOrStdout(), "%s\n", config.Schema(l7.Check(filters)))
 			return err
 		}
-		text, err := node.ReadSettings(*file)
-		if err != nil {
-			return node.WithOtherErrors(err, text, config.Options{File: *file, Filters: l7.Check(filters)})
-		}
-		if err := node.NotBlank(*file, text); err != nil {
-			return codedError{exitConfig, err}
-		}
 		var notes config.Errors
-		cfg, err := config.Parse(text, config.Options{File: *file, Filters: l7.Check(filters), Notes: &notes})
+		cfg, err := parseFile(*file, &notes)
 		if err != nil {
 			return err
 		}
-		missing, err := checkFiles(cfg, *file, *skipMissing)
+		files, missing, err := checkFiles(cfg, *file, *skipMissing)
 		if err != nil {
 			return err
 		}
+		bypasses, err := proxy.Bypasses(cfg, files, filters)
+		if err != nil {
+			return err
+		}
+		notes = append(bypasses, notes...)
 		_, err = fmt.Fprintf(c.OutOrStdout(), "%s: ok (%s)\n", *file, contentsOf(cfg))
 		if missing != nil {
 			fmt.Fprintln(c.ErrOrStderr(), "note: not checked, because they are missing: "+words.SomeOf(missing))
@@ -60,22 +60,37 @@ func newValidate() *cobra.Command {
 	return c
 }
 
-// checkFiles checks the files that a configuration names. With skipMissing, it returns the names of those that do not exist.
-func checkFiles(c *config.Config, file string, skipMissing bool) (missing []string, err error) {
+// parseFile reads and parses a file with those that it includes. notes may be nil.
+func parseFile(file string, notes *config.Errors) (*config.Config, error) {
+	text, err := node.ReadSettings(file)
+	if err != nil {
+		return nil, node.WithOtherErrors(err, text, config.Options{File: file, Filters: l7.Check(filters)})
+	}
+	if err := node.NotBlank(file, text); err != nil {
+		return nil, codedError{exitConfig, err}
+	}
+	return config.Parse(text, config.Options{File: file, Filters: l7.Check(filters), Notes: notes})
+}
+
+// checkFiles reads and checks the files that a configuration names. With skipMissing, those that do not exist are empty, and
+// it returns their names.
+func checkFiles(c *config.Config, file string, skipMissing bool) (files map[string][]byte, missing []string, err error) {
+	skipped := map[string][]byte{}
 	read := func(name string) ([]byte, error) {
 		content, err := node.Reader(file)(name)
 		if skipMissing && errors.Is(err, fs.ErrNotExist) {
-			missing = append(missing, config.FileTitle(name))
+			missing, skipped[name] = append(missing, config.FileTitle(name)), nil
 			return nil, config.ErrSkipped
 		}
 		return content, err
 	}
-	if _, err := c.ReadFiles(config.FileOptions{Read: read, Filters: l7.Check(filters)}); err != nil {
-		return nil, err
+	if files, err = c.ReadFiles(config.FileOptions{Read: read, Filters: l7.Check(filters)}); err != nil {
+		return nil, nil, err
 	}
+	maps.Copy(files, skipped)
 	err = c.CheckKeyFile(read, checkKeys)
 	slices.Sort(missing)
-	return missing, err
+	return files, missing, err
 }
 
 // contentsOf counts the objects of a configuration. It omits the layer that a file does not use.
