@@ -1,9 +1,16 @@
 package main
 
 import (
+	"bytes"
+	"cmp"
+	"context"
+	"encoding/json"
 	"errors"
 	"fmt"
 	"io"
+	"os"
+	"os/exec"
+	"path/filepath"
 	"strings"
 
 	"github.com/cirque-lb/lb/config"
@@ -14,6 +21,7 @@ import (
 func (c *ctl) explain() *cobra.Command {
 	var q admin.ExplainRequest
 	var headers []string
+	var file string
 	cmd := &cobra.Command{
 		Use:   "explain URL | [tcp] ADDRESS:PORT [>] ADDRESS:PORT | --quic-id HEX",
 		Short: "Show how a request or a packet is routed, and why",
@@ -24,8 +32,12 @@ both. For tls://NAME:PORT, show the pool that the server name selects. For a QUI
 connection ID, show its node, socket and worker.
 
 For a flow, the node runs its XDP program on a made-up first packet, so the result
-includes blocks and limits. The command sends no traffic and changes no counter.`,
+includes blocks and limits. The command sends no traffic and changes no counter.
+
+With -c, show how a file would route a URL. That needs no running daemon, but the
+program lbd, beside lbctl or in PATH. The result has no backends and no packets.`,
 		Example: `  lbctl explain http://shop.example/cart --header x-canary=1
+  lbctl explain -c new.yaml -X DELETE http://shop.example/admin.json
   lbctl explain tls://imap.example:993
   lbctl explain tcp 198.51.100.7:40000 192.0.2.10:80
   lbctl explain --quic-id 4be1907c22d35a08f16e93c7`,
@@ -35,6 +47,7 @@ includes blocks and limits. The command sends no traffic and changes no counter.
 	cmd.Flags().StringVar(&q.Listener, "listener", "", "listener that receives the request (default: selected by scheme and port)")
 	cmd.Flags().StringVar(&q.From, "from", "", "client's ADDRESS:PORT")
 	cmd.Flags().StringVar(&q.QUICID, "quic-id", "", "destination connection ID in the packets of an HTTP/3 client")
+	cmd.Flags().StringVarP(&file, "config", "c", "", "use this configuration `file` instead of the running configuration")
 	cmd.RegisterFlagCompletionFunc("listener", c.completeListener)
 	cmd.RunE = func(cmd *cobra.Command, args []string) error {
 		switch {
@@ -52,9 +65,14 @@ includes blocks and limits. The command sends no traffic and changes no counter.
 		if q.Header, err = parseHeaders(headers); err != nil {
 			return err
 		}
-		ctx, cancel := withTimeout(cmd)
-		defer cancel()
-		e, err := c.client().Explain(ctx, q)
+		var e admin.Explanation
+		if file != "" {
+			e, err = explainFile(cmd.Context(), file, q)
+		} else {
+			ctx, cancel := withTimeout(cmd)
+			defer cancel()
+			e, err = c.client().Explain(ctx, q)
+		}
 		if err != nil {
 			return err
 		}
@@ -65,6 +83,38 @@ includes blocks and limits. The command sends no traffic and changes no counter.
 		return nil
 	}
 	return cmd
+}
+
+// explainFile runs lbd, because only that program has the route selection and the operator's own filters.
+func explainFile(ctx context.Context, file string, q admin.ExplainRequest) (e admin.Explanation, err error) {
+	if q.URL == "" {
+		return e, usage{errors.New("-c needs a URL, because the path of a packet depends on the running node")}
+	}
+	self, _ := os.Executable() // without it, PATH remains
+	lbd, err := exec.LookPath(filepath.Join(filepath.Dir(self), "lbd"))
+	if err != nil {
+		if lbd, err = exec.LookPath("lbd"); err != nil {
+			return e, errors.New("-c needs the program lbd, beside lbctl or in PATH; it runs on Linux")
+		}
+	}
+	question, err := json.Marshal(q)
+	if err != nil {
+		return e, err
+	}
+	var problem strings.Builder
+	run := exec.CommandContext(ctx, lbd, "explain", "-c", file)
+	run.Stdin, run.Stderr = bytes.NewReader(question), &problem
+	answer, err := run.Output()
+	switch text := strings.TrimPrefix(strings.TrimSpace(problem.String()), "lbd: "); {
+	case err == nil:
+		return e, json.Unmarshal(answer, &e)
+	case run.ProcessState.ExitCode() == exitRejected:
+		return e, &admin.Error{Code: admin.CodeRejected, Detail: text}
+	case run.ProcessState.ExitCode() == exitUsage:
+		return e, usage{errors.New(text)}
+	default:
+		return e, errors.New(cmp.Or(text, lbd+": "+err.Error()))
+	}
 }
 
 // parseHeaders parses the values of --header.

@@ -153,7 +153,7 @@ func newRoot() *cobra.Command {
 	root.SetFlagErrorFunc(func(c *cobra.Command, err error) error {
 		return codedError{exitUsage, fmt.Errorf("%w\nsee %s --help", err, c.CommandPath())}
 	})
-	root.AddCommand(newRun(), newValidate(), newReload(), newDetach(), newAgent(), newVersion(), newWorker(), newPreflight(), newGuard())
+	root.AddCommand(newRun(), newValidate(), newExplain(), newReload(), newDetach(), newAgent(), newVersion(), newWorker(), newPreflight(), newGuard())
 	return root
 }
 

@@ -32,6 +32,14 @@ func (c adminHandler) Explain(_ context.Context, q admin.ExplainRequest) (admin.
 	return explainQuestion(c.parts.Node.Snapshot(), c.parts.Node, q)
 }
 
+// ExplainFile describes how a configuration that does not run would route a request. files has the contents of those
+// that it names.
+func ExplainFile(c *config.Config, files map[string][]byte, q admin.ExplainRequest) (admin.Explanation, error) {
+	e := explanation{s: node.SnapshotOf(c, files), out: admin.Explanation{Scope: "none", Route: -1}}
+	_, err := e.url(q)
+	return e.out, err
+}
+
 // explainSource is the part of a node that explanations use besides the snapshot.
 type explainSource interface {
 	Stats() stats.Stats
@@ -72,7 +80,7 @@ func (e *explanation) droppedPackets() {
 
 type explanation struct {
 	s    *node.Snapshot
-	node explainSource
+	node explainSource // nil: there is only a file, so no packet path and no health
 	out  admin.Explanation
 }
 
@@ -295,6 +303,9 @@ func (e *explanation) from(client string, u *url.URL, dst netip.AddrPort) error 
 	if err != nil {
 		return badRequest("%q is not the client's ADDRESS:PORT", client)
 	}
+	if e.node == nil {
+		return nil
+	}
 	src = netip.AddrPortFrom(src.Addr().Unmap(), src.Port())
 	if address, err := netip.ParseAddr(u.Hostname()); err == nil && dst.Addr().IsUnspecified() {
 		dst = netip.AddrPortFrom(address.Unmap(), dst.Port())
@@ -398,6 +409,9 @@ func (e *explanation) target(r *config.Route) {
 // pool reports for each backend of a pool and of the fallbacks that it needs whether it may be selected, and the reason.
 // It returns the balancer of the pool that serves.
 func (e *explanation) pool(name string) (balance string) {
+	if e.node == nil {
+		return ""
+	}
 	loads, reports := e.node.Stats(), e.node.Reports()
 	first, best := len(e.out.Backends), state.Unavailable
 	for p := e.s.Config.Pool(name); p != nil && best != state.Available; p = e.s.Config.Pool(p.Fallback) {
@@ -483,6 +497,8 @@ func (e *explanation) backendVerdict() string {
 		}
 	}
 	switch {
+	case e.node == nil:
+		return e.out.Target
 	case n == 0:
 		return fmt.Sprintf("%s, answered with 503 (%s)", e.out.Target, lb.NoHealthyBackend)
 	case e.out.Balance == "":

@@ -27,6 +27,9 @@ func (e *explanation) stream(l *config.Listener, serverName string) {
 }
 
 func (e *explanation) streamVerdict() string {
+	if e.node == nil {
+		return e.out.Target
+	}
 	for _, b := range e.out.Backends {
 		if b.Eligible {
 			return e.backendVerdict()

@@ -241,3 +241,10 @@ func (n *Node) notes(d plan.Desired, s *Snapshot) []string {
 
 // Files returns the contents of the files that Config names. The caller must not change them.
 func (s *Snapshot) Files() map[string][]byte { return s.running.contents }
+
+// SnapshotOf returns a snapshot that has only a configuration and the contents of its files.
+func SnapshotOf(c *config.Config, files map[string][]byte) *Snapshot {
+	s := &Snapshot{Config: c}
+	s.running.contents = files
+	return s
+}
