@@ -91,7 +91,7 @@ func (p *Proxy) Start(origin string, pairs ...string) (*Running, error) {
 		return nil, err
 	}
 	r.Pid = r.daemon.Process.Pid
-	if err := AwaitListener(r.H2); err != nil {
+	if err := awaitListener(r.H2, r.daemon.HasEnded); err != nil {
 		r.Stop()
 		return nil, fmt.Errorf("%s: %w", p.Name, err)
 	}

@@ -19,11 +19,16 @@ import (
 const startTime = time.Minute
 
 // AwaitListener returns when a TCP address accepts connections.
-func AwaitListener(addr string) error {
+func AwaitListener(addr string) error { return awaitListener(addr, func() bool { return false }) }
+
+// awaitListener fails at once if the program has ended, as it does with an invalid configuration.
+func awaitListener(addr string, ended func() bool) error {
 	var c net.Conn
 	var err error
-	if !poll.Until(startTime, 10*time.Millisecond, func() bool { c, err = net.Dial("tcp", addr); return err == nil }) {
+	if !poll.Until(startTime, 10*time.Millisecond, func() bool { c, err = net.Dial("tcp", addr); return err == nil || ended() }) {
 		return fmt.Errorf("no listener within %v: %w", startTime, err)
+	} else if err != nil {
+		return fmt.Errorf("the program has ended: %w", err)
 	}
 	return c.Close()
 }
