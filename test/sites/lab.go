@@ -19,7 +19,7 @@ import (
 
 const (
 	front    = "192.0.2.10" // address of each proxy; backends use the same ports at other addresses
-	patience = time.Minute
+	patience = 8 * time.Second
 )
 
 // site is a file of examples/sites, with its requests and the peer's configuration in cases.

@@ -88,6 +88,11 @@ func (l *lab) send(r request) (result, error) {
 		c = tls.Client(c, &tls.Config{ServerName: cmp.Or(r.sni, r.host), InsecureSkipVerify: true,
 			GetClientCertificate: func(*tls.CertificateRequestInfo) (*tls.Certificate, error) { return &cert, nil }})
 	}
+	return r.exchange(c)
+}
+
+// exchange writes the request and reads its response.
+func (r request) exchange(c io.ReadWriter) (result, error) {
 	go r.write(c) // a proxy may respond before it has read the body
 	res, err := http.ReadResponse(bufio.NewReader(c), &http.Request{Method: r.method})
 	if errors.Is(err, os.ErrDeadlineExceeded) {
