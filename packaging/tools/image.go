@@ -80,12 +80,17 @@ func (r release) image(arch string) (string, error) {
 	return name, create(name, func(w io.Writer) error { return r.pack(w, folder) })
 }
 
-// container returns an image with one layer, which has the programs.
+// container returns an image with one layer, which has the programs and their licences.
 func (r release) container(recipe recipe, arch string) (v1.Image, error) {
 	var files bytes.Buffer
 	t := tar.NewWriter(&files)
 	for _, program := range recipe.programs {
 		if err := addFile(t, strings.TrimPrefix(program, "/"), filepath.Join(stage, path.Base(program)), 0o755, r.time); err != nil {
+			return nil, err
+		}
+	}
+	for _, file := range []string{"LICENSE", filepath.Join(stage, "docs", "third-party-licenses.txt")} {
+		if err := addFile(t, filepath.Base(file), file, 0o644, r.time); err != nil {
 			return nil, err
 		}
 	}
