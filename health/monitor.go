@@ -131,7 +131,8 @@ type Monitor struct {
 	recent  bool                 // see Restore
 }
 
-// key identifies the state of a target across updates.
+// key identifies the state of a target across updates. Its hash must be equal in all versions, so a new field of
+// config.Check needs json:",omitzero".
 type key struct {
 	id    lb.BackendID
 	check string

@@ -16,9 +16,9 @@ import (
 	"github.com/cirque-lb/lb/internal/admin/admintest"
 )
 
-// golden compares the output of a command with its file in testdata/json. UPDATE=1 writes
+// compareOutput compares the output of a command with its file in testdata/json. UPDATE=1 writes
 // the file.
-func golden(t *testing.T, name string, got []byte) {
+func compareOutput(t *testing.T, name string, got []byte) {
 	t.Helper()
 	file := filepath.Join("testdata", "json", strings.NewReplacer(" ", "_", "/", "-", ":", "-").Replace(name)+".json")
 	if os.Getenv("UPDATE") != "" {
@@ -146,7 +146,7 @@ func TestJSONMatchesItsSchema(t *testing.T) {
 			t.Errorf("%s: %s", name, e)
 		}
 		if !slices.Contains([]string{"findings", "version", "key", "password", "cache-warm", "backup"}, c.schema) { // of this host, of this build, another one each time
-			golden(t, name, out.Bytes())
+			compareOutput(t, name, out.Bytes())
 		}
 	}
 	covered["event"] = true // a line of events --watch: an element of events

@@ -16,16 +16,21 @@ import (
 	"github.com/cirque-lb/lb/l7/internal/httpcache"
 )
 
-// The documentation of the access log must list exactly the fields that a line can have.
-func TestTheLogsPageNamesEveryField(t *testing.T) {
+// fullRecord returns a record whose line has every field.
+func fullRecord() *Record {
 	full := typicalOutcome()
 	full.Reason, full.Connect, full.Err = lb.UpstreamReset, time.Millisecond, errors.New("reset")
 	full.Proxy, full.GRPCStatus = full.Client, "14"
 	full.Cache, full.Uncached = CachePass, httpcache.Reasons()[0]
 	full.Trace, full.Session = new(TraceContext), &l7.Session{Request: new(l7.Request)}
 	full.Fields = []*placeholder.Template{{Use: placeholder.Use{Field: "site"}, End: "shop"}}
+	return full
+}
+
+// The documentation of the access log must list exactly the fields that a line can have.
+func TestTheLogsPageNamesEveryField(t *testing.T) {
 	var fields map[string]any
-	if err := json.Unmarshal(new(buffer).appendLine(nil, full), &fields); err != nil {
+	if err := json.Unmarshal(new(buffer).appendLine(nil, fullRecord()), &fields); err != nil {
 		t.Fatal(err)
 	}
 	page, err := os.ReadFile("../../../docs/reference/log.md")

@@ -58,16 +58,16 @@ type counts struct {
 	times   Histogram
 }
 
-// golden is 2^64 divided by the golden ratio, for multiplicative hashing (Knuth, TAOCP, section 6.4). No client chooses
+// goldenRatio is 2^64 divided by the golden ratio, for multiplicative hashing (Knuth, TAOCP, section 6.4). No client chooses
 // the keys, and maphash would add 0.3 % to each request.
-const golden = 0x9e3779b97f4a7c15
+const goldenRatio = 0x9e3779b97f4a7c15
 
 // countsOf returns the counts of a key. It copies the name if the key gets a slot.
 func (s *slots[K]) countsOf(key *K, name string) *counts {
 	if key == nil {
 		return &s.noKey
 	}
-	free, first := -1, int(uint64(uintptr(unsafe.Pointer(key)))*golden>>(64-slotBits))
+	free, first := -1, int(uint64(uintptr(unsafe.Pointer(key)))*goldenRatio>>(64-slotBits))
 	for i := first; i < first+probes; i++ {
 		switch slot := &s.all[i%slotCount]; slot.key.Load() {
 		case key:

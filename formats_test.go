@@ -1,0 +1,17 @@
+package lb_test
+
+import (
+	"testing"
+
+	"github.com/cirque-lb/lb"
+	"github.com/cirque-lb/lb/internal/testing/golden"
+)
+
+func TestReleasedFormatsKeepTheirMeaning(t *testing.T) {
+	golden.Check(t,
+		golden.Stable("reasons.json", golden.Matches(`Reason += "(.+?)"`, "reason.go")),
+		golden.Stable("events.json", golden.Matches(`Kind: +"([a-z_-]+\.[a-z_.-]+)"`, "*/*.go", "*/*/*.go", "cmd/lbd/*/*.go", "cmd/lbd/internal/*/*.go")),
+		golden.Stable("config-codes.json", golden.Matches(`(Code\w+ += "LB\d+")`, "config/codes.go")),
+		golden.Stable("health.json", []lb.Health{lb.Unknown, lb.Up, lb.Down, lb.Busy}),
+	)
+}

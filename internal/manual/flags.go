@@ -1,0 +1,23 @@
+package manual
+
+import (
+	"maps"
+
+	"github.com/spf13/cobra"
+	"github.com/spf13/pflag"
+)
+
+// Flags returns the types of the flags of root and of each command below it, by the path of the command.
+func Flags(root *cobra.Command) map[string]map[string]string {
+	flags := map[string]string{}
+	root.LocalFlags().VisitAll(func(f *pflag.Flag) {
+		if flags["--"+f.Name] = f.Value.Type(); f.Shorthand != "" {
+			flags["-"+f.Shorthand] = f.Name
+		}
+	})
+	all := map[string]map[string]string{root.CommandPath(): flags}
+	for _, sub := range root.Commands() {
+		maps.Copy(all, Flags(sub))
+	}
+	return all
+}

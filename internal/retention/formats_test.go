@@ -1,0 +1,15 @@
+package retention
+
+import (
+	"testing"
+
+	"github.com/cirque-lb/lb/cluster/gossip/gossiptest"
+	"github.com/cirque-lb/lb/internal/testing/golden"
+)
+
+func TestReleasedFormatsKeepTheirMeaning(t *testing.T) {
+	golden.Check(t,
+		gossiptest.Format(needsTopic),
+		gossiptest.Format(flowsTopic),
+	)
+}
