@@ -38,9 +38,10 @@ INLINE __u32 flow_time(void)
 	return clock ? (clock->now >> FLOW_TICK) + 1 : 1;
 }
 
-INLINE __u32 idle_time(__u64 entry, __u32 now)
+/* Returns -1 for an entry that another CPU has used in the tick after now. */
+INLINE __s32 idle_time(__u64 entry, __u32 now)
 {
-	return (now - (entry >> FLOW_USED_AT)) & FLOW_TIME;
+	return (__s32)((now + 1 - (entry >> FLOW_USED_AT)) & FLOW_TIME) - 1;
 }
 
 INLINE struct flow_bucket *bucket_of(__u64 key)
@@ -84,7 +85,7 @@ __attribute__((noinline)) int record_flow(__u64 key, __u32 value)
 #pragma unroll
 	for (int i = 0; i < FLOW_WAYS; i++) {
 		const __u64 entry = bucket->entry[i];
-		__u64 age = idle_time(entry, now) + (~entry & FLOW_CONFIRMED) / (FLOW_CONFIRMED / UNCONFIRMED_AGE), older;
+		__u64 age = (__u32)(idle_time(entry, now) + 1) + (~entry & FLOW_CONFIRMED) / (FLOW_CONFIRMED / UNCONFIRMED_AGE), older;
 
 		if (!((entry ^ key) >> FLOW_KEY_AT) || !entry)
 			age = (__u64)(1 + !!entry) << 32;

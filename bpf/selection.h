@@ -26,10 +26,10 @@ INLINE __u32 recorded_backend(__u64 key, __u32 service, __u32 timeout, __u32 fla
 		return 0;
 	entry = *(volatile __u64 *)found;
 	b = backend_of(entry & FLOW_VALUE);
-	if (!b || b->service != service || !(b->flags & flags) || (timeout && idle_time(entry, now) > timeout))
+	if (!b || b->service != service || !(b->flags & flags) || (timeout && idle_time(entry, now) > (__s32)timeout))
 		return 0;
 	write_flow(found, key, (entry & FLOW_VALUE) | FLOW_CONFIRMED, now);
-	if (unlikely((b->flags & (BACKEND_SILENT | BACKEND_TAKES)) == BACKEND_SILENT) && idle_time(entry, now))
+	if (unlikely((b->flags & (BACKEND_SILENT | BACKEND_TAKES)) == BACKEND_SILENT) && idle_time(entry, now) > 0)
 		return entry & FLOW_VALUE;
 	return (entry & FLOW_VALUE) | RECORDED;
 }
