@@ -23,9 +23,11 @@ type natRig struct {
 	d *Datapath
 }
 
-func newNATRig(t *testing.T, vip steering.VIP) natRig {
+func newNATRig(t *testing.T, vip steering.VIP) natRig { return newNATRigWith(t, vip, time.Hour) }
+
+func newNATRigWith(t *testing.T, vip steering.VIP, idleTimeout time.Duration) natRig {
 	s := service(vip, "nat", b1)
-	s.Backends[0].Port, s.IdleTimeout = 8080, time.Hour
+	s.Backends[0].Port, s.IdleTimeout = 8080, idleTimeout
 	r := natRig{rig: newRig(t, edge1).serve(s).reachAll(func(b *bpf.Backend) { b.Ifindex = 1 })}
 	r.d = &Datapath{kernel: r.kernel, options: Options{NATFlows: 16}}
 	if err := r.d.prepareNAT(services(s), r.have); err != nil {

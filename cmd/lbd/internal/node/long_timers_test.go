@@ -1,0 +1,33 @@
+package node
+
+import (
+	"testing"
+	"time"
+
+	"github.com/cirque-lb/lb/internal/api"
+)
+
+func TestACertificateFromAFileHasANoteInItsLastWeek(t *testing.T) {
+	const week = 7 * 24 * time.Hour
+	end := time.Now()
+	pairs := []api.Certificate{{Names: []string{"a.example"}, NotAfter: end}}
+	for left, want := range map[time.Duration][2]int{week: {0, 0}, week - time.Second: {0, 1}, 0: {0, 1}, -time.Second: {1, 0}} {
+		if problems, notes := expiryWarnings(pairs, end.Add(-left)); [2]int{len(problems), len(notes)} != want {
+			t.Errorf("%s before the end: %v, %v", left, problems, notes)
+		}
+	}
+}
+
+func TestTheLongestTrialEndsAfterADay(t *testing.T) {
+	const day = 24 * time.Hour
+	now, e := time.Now(), edit{confirmable: true}
+	e.Confirm = day
+	trial, err := e.newTrial(running{}, now)
+	if err != nil || trialOver(trial, now.Add(day-time.Second)) || !trialOver(trial, now.Add(day)) {
+		t.Errorf("got %+v, %v", trial, err)
+	}
+	e.Confirm++
+	if _, err := e.newTrial(running{}, now); err == nil {
+		t.Error("a longer trial is accepted")
+	}
+}
