@@ -7,6 +7,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/cirque-lb/lb/internal/stats"
 	"github.com/cirque-lb/lb/internal/testing/poll"
 	"github.com/cirque-lb/lb/l7"
 	"github.com/cirque-lb/lb/l7/fairshare"
@@ -30,6 +31,9 @@ func TestAClientThatLeavesEndsItsDelay(t *testing.T) {
 	l := startDelaying(t, time.Hour)
 	c := l.dial().send("GET / HTTP/1.1\r\nHost: a\r\n\r\n")
 	l.awaitDelayed(t, 1)
+	if got := l.summary(stats.ConnectionSelector{}); got != "http/1 delayed" {
+		t.Errorf("the list of connections has %q", got)
+	}
 	c.Close()
 	l.awaitDelayed(t, 0)
 }

@@ -18,7 +18,7 @@ func (x *Exchange) Describe() (r *stats.OpenRequest, state string) {
 	if x.Route != nil {
 		r.Route = x.Route.Name
 	}
-	if x.suspension.active { // another goroutine may use the session
+	if x.suspension.active && x.wait != waitDelay && x.wait != waitPace { // another goroutine may use the session
 		return r, "filter"
 	}
 	keep := func(text string) string { return strings.Clone(text[:min(len(text), maxDescribed)]) }
