@@ -106,7 +106,7 @@ func (q *queryRewriter) expand(s *l7.Session, path string, groups []int) (string
 func (q *queryRewriter) withoutRemoved(text string) string {
 	var kept []string
 	for p := range urlquery.Parameters(text, true) {
-		switch isRemoved := slices.ContainsFunc(q.removed, func(name string) bool { some, _ := p.HasName(name); return some }); {
+		switch isRemoved := q.removes(p.Name); {
 		case isRemoved && kept == nil: // for the other backends, the rest is its value
 			return ""
 		case isRemoved:
@@ -118,6 +118,19 @@ func (q *queryRewriter) withoutRemoved(text string) string {
 	}
 	return strings.Join(kept, ";")
 }
+
+// removes reports whether some backend reads the name of a parameter as a removed one. ASP.NET ignores the case, a[] is
+// a for PHP, Rails and Express, and PHP also ends a name at a zero byte and reads a.b as a_b.
+func (q *queryRewriter) removes(written string) bool {
+	var memory [64]byte
+	name, _, _ := strings.Cut(strings.TrimLeft(urlquery.DecodeIn(memory[:], written), " "), "\x00")
+	return slices.ContainsFunc(q.removed, func(removed string) bool {
+		n := len(removed)
+		return (len(name) == n || len(name) > n && name[n] == '[') && strings.EqualFold(asInPHP.Replace(name[:n]), asInPHP.Replace(removed))
+	})
+}
+
+var asInPHP = strings.NewReplacer(".", "_", " ", "_", "[", "_")
 
 // newQueryRewriter returns nil if queries are unchanged. to is the end of that setting from its "?" on.
 func newQueryRewriter(n config.Node, c *rewriteSettings, to string) (*queryRewriter, error) {

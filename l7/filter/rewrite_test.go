@@ -62,6 +62,7 @@ func TestRewrite(t *testing.T) {
 		{`{ regex: "^/u/(.*)", to: "/user?id=$1" }`, "/v?x", "/v?x"},
 		{`{ query: { remove: [a] } }`, "/?a=1&b=%2f&%61&ab=2", "/?b=%2f&ab=2"},
 		{`{ query: { remove: [a] } }`, "/?a=1;c=2", "/"},
+		{`{ query: { remove: [a, b_c, "d[e]"] } }`, "/?A=1&a[]=2&a%5Bx%5D=3&a%00x=4&b.c=5&b+c=6&d[e][]=7&d[f]=8&x[a]=9", "/?d[f]=8&x[a]=9"},
 		{`{ query: { set: { a: "x y&{method}" } } }`, "/?a=1&b=2;a=3;c&+a=4", "/?b=2;c&a=x+y%26"},
 		{`{ query: { set: { a: "{header.a}", b: "" } } }`, "/?a=1", "/?b="},
 		{`{ query: { set: { a: "{query}" } } }`, "/?b=1&c", "/?b=1&c&a=b%3D1%26c"},
