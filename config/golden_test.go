@@ -46,8 +46,12 @@ var testFilters = map[string]func(Node) error{
 		}
 		return errors.New("the list holds nothing that it could mirror")
 	},
-	"cache":  func(n Node) error { n.Declare(Caches); return nil },
-	"access": func(n Node) error { n.Declare(Authorizes); return nil },
+	"cache": func(n Node) error { n.Declare(Caches); return nil },
+	"access": func(n Node) error {
+		n.Declare(Authorizes)
+		n.Reserve(ReservedFields{Identity: []string{"X-User"}})
+		return nil
+	},
 	"ban":    func(n Node) error { n.Declare(Connects | OnlyConnects); return nil },
 	"shared": func(n Node) error { n.Declare(CountsInCluster); return nil },
 	"counts": func(n Node) error { n.Shares("site", "per_second: "+n.String()); return nil },

@@ -132,7 +132,13 @@ func (n Node) Reserve(r ReservedFields) {
 }
 
 // Reserved returns the headers that the filter has declared. There are none if Options.Filters was nil.
-func (f *FilterSpec) Reserved() ReservedFields { return f.reserved }
+func (f *FilterSpec) Reserved() ReservedFields {
+	r := f.reserved
+	if f.IsConditional() { // it may not apply, which is unknown before routing
+		r.Discards = nil
+	}
+	return r
+}
 
 // Reserved returns Identity and FromProxy of all filters, some names more than once. There are none if Options.Filters was nil.
 func (c *Config) Reserved() (all ReservedFields) {

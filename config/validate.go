@@ -48,6 +48,7 @@ func (v *validator) all() {
 	}
 	v.listenerTemplates()
 	v.sharedStates()
+	v.conditionsOnIdentity()
 	for _, p := range v.config.Pools {
 		if !v.isShared(p) {
 			v.pool(p)

@@ -34,6 +34,35 @@ func (v *validator) filterConditions(f *FilterSpec) {
 	}
 }
 
+// conditionsOnIdentity rejects a when or unless with a header that only filters set. No request has it when conditions
+// are evaluated, so a guard or a limit for some users would apply to none.
+func (v *validator) conditionsOnIdentity() {
+	identity := map[string]bool{}
+	for _, name := range v.config.Reserved().Identity {
+		identity[strings.ToLower(name)] = true
+	}
+	for f := range v.config.allFilters {
+		for m := range f.matches {
+			for _, name := range m.headers() {
+				if identity[name] {
+					v.errorNode(f.place, CodeMatch, "compare the path, the client or a header that clients send",
+						"the condition of %s never finds header %q: only a filter can set it, and conditions precede all filters", f.Name, name)
+				}
+			}
+		}
+	}
+}
+
+// headers returns the names of the headers that m compares, in lower case.
+func (m *Match) headers() (all []string) {
+	for _, c := range append([]Conditions{m.Conditions}, m.Not...) {
+		for _, name := range keys(c.Header) {
+			all = append(all, strings.ToLower(name))
+		}
+	}
+	return all
+}
+
 // matches returns the entries of when and unless.
 func (c *FilterConditions) matches(yield func(*Match) bool) {
 	for _, list := range [...][]Match{c.When, c.Unless} {

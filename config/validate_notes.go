@@ -3,6 +3,7 @@ package config
 import (
 	"cmp"
 	"fmt"
+	"path"
 	"slices"
 	"strings"
 
@@ -21,6 +22,7 @@ func (v *validator) notes() {
 	v.noteRouted()
 	v.noteTrace()
 	v.noteShadowed()
+	v.noteChangedHeaders()
 	v.config.places = map[any]Node{}
 	for _, r := range v.config.Routes {
 		v.noteRoute(r)
@@ -103,6 +105,47 @@ func (v *validator) noteRoute(r *Route) {
 	}
 	if v.has(&r.Timeout.Total) && r.Timeout.Request > r.Timeout.Total {
 		v.note(&r.Timeout.Total, "", "total ends requests before request, which is %s", r.Timeout.Request)
+	}
+}
+
+// noteChangedHeaders reports conditions on a header that an earlier filter sets or removes. The rules of HAProxy run in
+// their order, so there a client could not meet such a condition with a value of its own.
+func (v *validator) noteChangedHeaders() {
+	for _, l := range v.config.Listeners {
+		v.noteChangedFor(l.Filters, nil)
+	}
+	for _, r := range v.config.Routes {
+		var before []FilterSpec
+		for _, l := range v.config.Listeners {
+			for i := range l.Filters {
+				if f := &l.Filters[i]; f.IsConditional() && r.Match.takes(l) { // others remove the headers before routing
+					before = append(before, *f)
+				}
+			}
+		}
+		v.noteChanged(v.places[&r.Match], &r.Match, before)
+		v.noteChangedFor(r.Filters, before)
+	}
+}
+
+func (v *validator) noteChangedFor(filters, before []FilterSpec) {
+	for i := range filters {
+		for m := range filters[i].matches {
+			v.noteChanged(filters[i].place, m, slices.Concat(before, filters[:i]))
+		}
+	}
+}
+
+func (v *validator) noteChanged(at Node, m *Match, before []FilterSpec) {
+	if len(before) == 0 || len(m.Client) > 0 {
+		return
+	}
+	for _, name := range m.headers() {
+		matches := func(pattern string) bool { ok, _ := path.Match(strings.ToLower(pattern), name); return ok }
+		if i := slices.IndexFunc(before, func(f FilterSpec) bool { return slices.ContainsFunc(f.reserved.Discards, matches) }); i >= 0 {
+			v.noteNode(at, "add client to the condition, or move "+before[i].Name+" after it if any client may send the header",
+				"this condition compares header %q before %s changes it", name, before[i].Name)
+		}
 	}
 }
 

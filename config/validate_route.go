@@ -139,9 +139,6 @@ func (v *validator) filter(f *FilterSpec) {
 	err := check(f.Node.through(used))
 	f.checked, f.files, f.role, f.reserved, f.texts = true, used.files, used.role, used.reserved, used.texts
 	f.shared = used.shared
-	if f.IsConditional() {
-		f.reserved.Discards = nil
-	}
 	v.clusterLimit(f)
 	v.filterPools(f, used.pools)
 	for _, n := range used.pools {

@@ -3,8 +3,10 @@ package l7
 import (
 	"context"
 	"net/netip"
+	"slices"
 
 	"github.com/cirque-lb/lb/config"
+	"github.com/cirque-lb/lb/l7/internal/httpfield"
 )
 
 // Filter reads or changes the requests and responses of a listener or a route. It has one function per
@@ -240,7 +242,8 @@ func Check(filters map[string]Builder) map[string]func(config.Node) error {
 		checks[name] = func(n config.Node) error {
 			f, err := build(n)
 			n.Declare(f.Role())
-			n.Reserve(config.ReservedFields{Identity: f.Identity, FromProxy: f.ProxyFields, Discards: f.Discards, Copies: f.Copies})
+			identity := slices.DeleteFunc(slices.Clone(f.Identity), httpfield.BelongsToClient)
+			n.Reserve(config.ReservedFields{Identity: identity, FromProxy: f.ProxyFields, Discards: f.Discards, Copies: f.Copies})
 			return err
 		}
 	}

@@ -198,3 +198,29 @@ func TestExplainListsTheSkippedFilters(t *testing.T) {
 		t.Errorf("got %q", got)
 	}
 }
+
+func TestAConditionOnAHeaderThatAFilterChangesIsReported(t *testing.T) {
+	const (
+		sso   = `{ forward_auth: { pool: app, path: /, copy: [X-User, authorization] } }`
+		strip = `{ headers: { request: { remove: [X-Int*] } }, unless: { client: 10.0.0.0/8 } }`
+		guard = `{ ` + denyAll + `, unless: { header: { x-internal: true } } }`
+		noted = `compares header "x-internal" before headers changes it`
+	)
+	for _, c := range []struct{ listener, route, want string }{
+		{sso, `filters: [{ ` + denyAll + `, when: { header: { x-user: guest } } }]`, `never finds header "x-user"`},
+		{sso, `filters: [{ ` + denyAll + `, when: { not: { header: { X-USER: root } } } }]`, `never finds header "x-user"`},
+		{sso, `filters: [{ ` + denyAll + `, when: { header: { authorization: false } } }]`, ""},
+		{strip, `filters: [` + guard + `]`, noted},
+		{strip, `match: { header: { x-internal: true } }`, noted},
+		{strip, `match: { header: { x-internal: true }, client: 10.0.0.0/8 }`, ""},
+		{"", `filters: [{ headers: { request: { set: { x-internal: "" } } } }, ` + guard + `]`, noted},
+		{"", `filters: [` + guard + `, ` + strip + `]`, ""},
+	} {
+		var notes config.Errors
+		document := twoListeners("filters: ["+c.listener+"]", "{ pool: app, "+c.route+" }", "127.0.0.1:2")
+		_, err := config.Parse([]byte(document), config.Options{Filters: Check(), Notes: &notes})
+		if got := fmt.Sprint(err, notes); !strings.Contains(got, c.want) || c.want == "" && (err != nil || len(notes) > 0) {
+			t.Errorf("%s behind %s: got %s, want %q", c.route, c.listener, got, c.want)
+		}
+	}
+}
