@@ -105,6 +105,9 @@ func (x *Exchange) sendInPieces(body []byte) {
 	x.filterResponseBody(body, true)
 }
 
+// HasUnsentBody reports whether the rest of a generated response waits for the client to read.
+func (x *Exchange) HasUnsentBody() bool { return x.unsentBody != nil }
+
 // filterResponseBody runs the ResponseBody phases on a piece of the body.
 // forwardResponseBody follows.
 func (x *Exchange) filterResponseBody(p []byte, end bool) {

@@ -133,8 +133,11 @@ func (s *ServerH1) handleFIN() {
 // servesHalfClosed reports whether a client that sends FIN after its request gets the
 // response. A client that has closed its socket sends the same FIN, and resets the
 // connection when it receives data. A request that waits in the queue of a backend is
-// dropped in any case, because most such clients have given up.
+// dropped in any case, because most such clients have given up. A generated response has no backend's work to cancel.
 func (s *ServerH1) servesHalfClosed() bool {
+	if s.Req != nil && s.Req.x != nil && s.Req.x.HasUnsentBody() {
+		return true
+	}
 	l := s.thread.Engine.View.Load().Listeners[s.client.Listener]
 	return l == nil || l.Config.HalfClose != config.HalfCloseAbort
 }
