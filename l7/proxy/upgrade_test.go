@@ -135,12 +135,12 @@ func TestDrainsKeepConnectionsBeforeTheirFirstRequest(t *testing.T) {
 // muchSize is more than the kernel accepts at once.
 const muchSize = 4 << 20
 
-// much responds to requests for /much.
+// much responds to requests for /much. Because of the trailer the proxy queues the whole body, and the request ends at once.
 var much = l7.Filter{Request: func(s *l7.Session) (*l7.Response, error) {
 	if s.Request.Target != "/much" {
 		return nil, nil
 	}
-	return &l7.Response{Status: 200, Length: muchSize, Body: make([]byte, muchSize)}, nil
+	return &l7.Response{Status: 200, Length: muchSize, Body: make([]byte, muchSize), Trailer: l7.Header{{Name: "A", Value: "b"}}}, nil
 }}
 
 // getLargeResponse connects a slow client and returns the head of the response to /much.
