@@ -43,6 +43,7 @@ pools: { app: { backends: "10.0.0.1:80" }, other: { backends: "10.0.0.2:80" } }
 
 func TestEachWayAroundAGuardIsShownByARequest(t *testing.T) {
 	for routes, want := range map[string]string{
+		"match: { path: ~^/in/a }, DENY; filters: [rewrite: { prefix: /, to: /in/ }], OPEN":                           "as /in/a ",
 		"match: { path: /admin }, AUTH; OPEN":                                                                         `GET http://any.example/admin.json reaches pool "app" by the route on line 3, without this basic_auth`,
 		"match: { path: /.env }, respond: { status: 404 }; OPEN":                                                      "/.env.json reaches",
 		"match: { path: /admin/ }, AUTH; OPEN":                                                                        "/admin reaches",
@@ -87,6 +88,8 @@ func TestEachWayAroundAGuardIsShownByARequest(t *testing.T) {
 func TestExceptionsAndClosedWaysGetNoNote(t *testing.T) {
 	for _, routes := range []string{
 		"match: { path: /admin }, AUTH",
+		"match: { path: ~^/app/a }, DENY; match: { path: /app/ }, filters: [rewrite: { prefix: /app, to: / }], OPEN",
+		"match: { path: ~^/app/a }, filters: [PASSWORD, &s { rewrite: { prefix: /app, to: / } }], OPEN; match: { path: /app/ }, filters: [*s], OPEN",
 		"filters: [{ PASSWORD, when: { path: ~^/a } }], OPEN",
 		"filters: [{ PASSWORD, unless: [{ path: /public }, { method: GET }] }], OPEN",
 		"filters: [{ PASSWORD, when: { method: POST }, unless: { method: [PUT, PATCH, DELETE] } }], OPEN",

@@ -225,7 +225,10 @@ func (s *search) rewriteInto(g *guard, target request, rule *route.Rule) (_ outc
 				continue
 			}
 			direct, ok := s.upstream(o)
-			if !ok || !g.stops(s.send(direct)) {
+			if !ok {
+				continue
+			}
+			if guarded := s.send(direct); !g.stops(guarded) || s.isStripped(guarded, rule) {
 				continue
 			}
 			// Without a path, the guard is about a host, and the route is an exception unless it leads there from another one.
@@ -237,6 +240,16 @@ func (s *search) rewriteInto(g *guard, target request, rule *route.Rule) (_ outc
 		}
 	}
 	return outcome{}, ""
+}
+
+// isStripped reports whether backends get a guarded path without its prefix; for a refused one, by the route open.
+// The guard for /app/admin then protects their /admin, and not the /app/admin that they get for /app/app/admin.
+func (s *search) isStripped(guarded outcome, open *route.Rule) bool {
+	if len(poolsOf(guarded.rule.Config)) == 0 && guarded.matches(open) {
+		guarded.rule = open
+	}
+	sent, ok := s.upstream(guarded)
+	return ok && len(sent.path) < len(guarded.path)
 }
 
 // upstream runs the filters of a route that change paths, and returns the request as the backend receives it.
