@@ -136,6 +136,17 @@ func TestTheFiltersOfAListenerAreGuardsToo(t *testing.T) {
 	}
 }
 
+func TestTheRequestOfANoteCanBeRepeated(t *testing.T) {
+	notes := find(t, "match: { path: /a, cookie: { a: b, c: d } }, AUTH", "OPEN")
+	if len(notes) != 1 || !strings.Contains(notes[0].Message, `with "cookie: a=b; c=d" reaches`) {
+		t.Errorf("two cookies: %v", notes)
+	}
+	plain := request{listener: &config.Listener{Protocol: config.ListenHTTP}, host: "a.example", serverName: "b.example"}
+	if text := plain.String(); strings.Contains(text, "server name") {
+		t.Errorf("without TLS: %s", text)
+	}
+}
+
 func TestEachPathOfAHintEndsItsNote(t *testing.T) {
 	for _, path := range []string{"/admin", "/admin/", "/.env"} {
 		hint := find(t, "match: { path: "+path+" }, AUTH", "OPEN")[0].Hint

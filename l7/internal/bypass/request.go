@@ -36,6 +36,7 @@ var stranger = netip.MustParseAddr("203.0.113.1")
 func (s *search) requestFor(matches ...*config.Match) (_ request, ok bool) {
 	r := request{client: stranger, method: "GET", host: unknownHost}
 	listeners, query := slices.Clone(s.listeners), url.Values{}
+	var cookies []string
 	for _, m := range matches {
 		listeners = slices.DeleteFunc(listeners, func(l *config.Listener) bool {
 			return len(m.Listener) > 0 && !slices.Contains(m.Listener, l.Name) && !slices.Contains(m.Listener, l.WrittenName())
@@ -53,7 +54,7 @@ func (s *search) requestFor(matches ...*config.Match) (_ request, ok bool) {
 			r.client = s.sampleClient(m.Client[0])
 		}
 		sampleValues(m.Header, func(name, value string) { r.header.Add(name, value) })
-		sampleValues(m.Cookie, func(name, value string) { r.header.Add("cookie", name+"="+value) })
+		sampleValues(m.Cookie, func(name, value string) { cookies = append(cookies, name+"="+value) })
 		sampleValues(m.Query, query.Set)
 	}
 	if len(listeners) == 0 {
@@ -61,6 +62,9 @@ func (s *search) requestFor(matches ...*config.Match) (_ request, ok bool) {
 	}
 	// The plain listener of a site often only redirects.
 	r.listener = listeners[max(0, slices.IndexFunc(listeners, func(l *config.Listener) bool { return l.Protocol == config.ListenHTTPS }))]
+	if len(cookies) > 0 { // lbctl explain takes one value for each header
+		r.header.Add("cookie", strings.Join(cookies, "; "))
+	}
 	if len(query) > 0 {
 		r.query = "?" + query.Encode()
 	}
@@ -90,7 +94,7 @@ func (r request) String() string {
 		host += fmt.Sprint(":", port)
 	}
 	text := fmt.Sprintf("%s %s://%s%s%s", r.method, scheme, host, r.path, r.query)
-	if r.serverName != "" && r.serverName != r.host {
+	if r.listener.TLS != nil && r.serverName != "" && r.serverName != r.host {
 		text += " with the server name " + r.serverName
 	}
 	if r.client != stranger {
