@@ -125,7 +125,7 @@ func (s stage) validate(t *testing.T, c *guideCase, section string) (verdict str
 	switch {
 	case err != nil:
 		return "rejects", out
-	case strings.Contains(string(out), " reaches pool "):
+	case strings.Count(string(out), ": note: ") > strings.Count(string(out), " uses pool "): // most cases leave a pool unused
 		return "warns", out
 	}
 	return "silent", out

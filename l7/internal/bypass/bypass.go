@@ -30,16 +30,19 @@ const (
 
 // Find returns a note for each way around a guard. files has the contents of the files that conditions name.
 func Find(c *config.Config, files map[string][]byte, builders map[string]l7.Builder) (config.Errors, error) {
-	guards := guardsOf(c)
-	if len(guards) == 0 {
-		return nil, nil
-	}
 	router, err := route.NewRouter(c, files)
 	if err != nil {
 		return nil, err
 	}
 	s := &search{config: c, router: router, builders: builders, steps: baseSteps + stepsPerRoute*len(c.Routes)}
 	s.indexRoutes()
+	for l := range writtenListeners(c) {
+		s.futileDenials(l.Filters)
+	}
+	for _, r := range c.Routes {
+		s.futileDenials(r.Filters)
+	}
+	guards := guardsOf(c)
 	// The first pass takes a few steps for each guard. The second one compares it with other routes.
 	for _, pass := range [][]func(*guard){{s.similarPaths, s.otherMethods, s.otherHost, s.otherListeners, s.futileCondition}, {s.earlierRoutes, s.rewrites}} {
 		for _, g := range guards {

@@ -147,6 +147,24 @@ func TestTheRequestOfANoteCanBeRepeated(t *testing.T) {
 	}
 }
 
+func TestAnAllowedNetworkWithinAFutileDenialIsNoted(t *testing.T) {
+	for lists, want := range map[string]int{
+		"allow: 10.1.1.5/32, deny: 10.1.0.0/16":               1,
+		`allow: "2001:db8:1::/48", deny: "2001:db8::/32"`:     1,
+		"allow: 10.1.1.5/32, deny: [0.0.0.0/0, 10.1.0.0/16]":  1,
+		"allow: 10.1.1.5/32, deny: 0.0.0.0/0":                 0,
+		"allow: 10.0.0.0/8, deny: 10.1.0.0/16":                0,
+		"allow: [10.0.0.0/8, 10.1.1.5/32], deny: 10.1.0.0/16": 0,
+		"allow: [0.0.0.0/0, 10.1.1.5/32], deny: 10.1.0.0/16":  0,
+		"deny: 10.1.0.0/16":                                   0,
+	} {
+		access := "access: { " + lists + " }"
+		if own, shared := find(t, "filters: ["+access+"], OPEN"), findWith(t, access, "OPEN"); len(own) != want || len(shared) != want {
+			t.Errorf("%s: want %d notes, got %v in a route and %v in a listener", lists, want, own, shared)
+		}
+	}
+}
+
 func TestEachPathOfAHintEndsItsNote(t *testing.T) {
 	for _, path := range []string{"/admin", "/admin/", "/.env"} {
 		hint := find(t, "match: { path: "+path+" }, AUTH", "OPEN")[0].Hint

@@ -1,6 +1,7 @@
 package bypass
 
 import (
+	"iter"
 	"slices"
 
 	"github.com/cirque-lb/lb/config"
@@ -28,10 +29,7 @@ const (
 )
 
 func guardsOf(c *config.Config) (all []*guard) {
-	for i, l := range c.Listeners {
-		if i > 0 && l.WrittenName() == c.Listeners[i-1].WrittenName() { // a further address
-			continue
-		}
+	for l := range writtenListeners(c) {
 		for _, g := range conditionalGuards(guard{match: &config.Match{Listener: []string{l.Name}}}, l.Filters) {
 			if len(g.filter.When) > 0 { // or else it applies to all routes
 				all = append(all, g)
@@ -63,6 +61,17 @@ func guardsOf(c *config.Config) (all []*guard) {
 		all = append(all, &g)
 	}
 	return all
+}
+
+// writtenListeners omits the listeners that stand for the further addresses of another one.
+func writtenListeners(c *config.Config) iter.Seq[*config.Listener] {
+	return func(yield func(*config.Listener) bool) {
+		for i, l := range c.Listeners {
+			if (i == 0 || l.WrittenName() != c.Listeners[i-1].WrittenName()) && !yield(l) {
+				return
+			}
+		}
+	}
 }
 
 // conditionalGuards returns a guard for each entry in the when of each check that has conditions.
