@@ -42,6 +42,7 @@ func Find(c *config.Config, files map[string][]byte, builders map[string]l7.Buil
 	for _, r := range c.Routes {
 		s.futileDenials(r.Filters)
 	}
+	s.otherPaths()
 	guards := guardsOf(c)
 	// The first pass takes a few steps for each guard. The second one compares it with other routes.
 	for _, pass := range [][]func(*guard){{s.similarPaths, s.otherMethods, s.otherHost, s.otherListeners, s.futileCondition}, {s.earlierRoutes, s.rewrites}} {

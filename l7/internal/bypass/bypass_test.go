@@ -43,7 +43,8 @@ pools: { app: { backends: "10.0.0.1:80" }, other: { backends: "10.0.0.2:80" } }
 
 func TestEachWayAroundAGuardIsShownByARequest(t *testing.T) {
 	for routes, want := range map[string]string{
-		"match: { path: ~^/in/a }, DENY; filters: [rewrite: { prefix: /, to: /in/ }], OPEN":                           "as /in/a ",
+		"match: { host: a.example, path: /v1/ }, pool: other; match: { host: a.example, path: /v2/ }, pool: other; OPEN": `http://a.example/other reaches pool "app" by the route on line 4`,
+		"match: { path: ~^/in/a }, DENY; filters: [rewrite: { prefix: /, to: /in/ }], OPEN":                              "as /in/a ",
 		"match: { path: /admin }, AUTH; OPEN":                                                                         `GET http://any.example/admin.json reaches pool "app" by the route on line 3, without this basic_auth`,
 		"match: { path: /.env }, respond: { status: 404 }; OPEN":                                                      "/.env.json reaches",
 		"match: { path: /admin/ }, AUTH; OPEN":                                                                        "/admin reaches",
@@ -88,6 +89,10 @@ func TestEachWayAroundAGuardIsShownByARequest(t *testing.T) {
 func TestExceptionsAndClosedWaysGetNoNote(t *testing.T) {
 	for _, routes := range []string{
 		"match: { path: /admin }, AUTH",
+		"match: { host: a.example, path: /v1/ }, pool: other; match: { host: a.example }, OPEN; OPEN",
+		"match: { host: a.example, path: /v1/ }, pool: other; match: { host: a.example, path: /v2/ }, OPEN; OPEN",
+		`match: { host: a.example, path: /v1/ }, pool: other; match: { host: "*.example" }, OPEN`,
+		"match: { host: a.example, path: /v1/ }, pool: other; DENY",
 		"match: { path: ~^/app/a }, DENY; match: { path: /app/ }, filters: [rewrite: { prefix: /app, to: / }], OPEN",
 		"match: { path: ~^/app/a }, filters: [PASSWORD, &s { rewrite: { prefix: /app, to: / } }], OPEN; match: { path: /app/ }, filters: [*s], OPEN",
 		"filters: [{ PASSWORD, when: { path: ~^/a } }], OPEN",

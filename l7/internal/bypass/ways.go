@@ -12,7 +12,7 @@ import (
 	"github.com/cirque-lb/lb/l7/internal/route"
 )
 
-// Each method of this file tries one way around a guard, and reports at most one request.
+// Each method of this file tries one way around a guard, and reports at most one request for it.
 
 // similarPaths tries the names beside a prefix. Rails serves /admin.json for /admin, Django /admin for /admin/, and Express
 // and IIS ignore the case. A pattern or an exact path states where it ends.
@@ -90,6 +90,38 @@ func (s *search) otherHost(g *guard) {
 func namesHosts(m *config.Match) bool {
 	named := func(c config.Conditions) bool { return len(c.Host)+len(c.SNI) > 0 }
 	return named(m.Conditions) || slices.ContainsFunc(m.Not, named)
+}
+
+// otherPaths tries a path that no route names, for each host that has pools for some paths. A server of nginx responds with 404,
+// while here the request continues to the default of all hosts.
+func (s *search) otherPaths() {
+	tried := map[string]bool{}
+	for _, own := range s.config.Routes {
+		if len(own.Match.Path) == 0 || len(poolsOf(own)) == 0 {
+			continue
+		}
+		r, ok := s.requestFor(&config.Match{Listener: own.Match.Listener})
+		for _, host := range own.Match.Host {
+			if !ok || tried[host] || len(s.notes) >= maxNotes {
+				continue
+			}
+			tried[host], r.host, r.path = true, sampleHost(host), "/other"
+			o := s.send(r)
+			if o.rule == nil || namesHosts(&o.rule.Config.Match) {
+				continue
+			}
+			by := o.rule.Config
+			known := func(pool string) bool {
+				return slices.Contains(poolsOf(own), pool) || len(s.forwarding[place{pool, host, every}]) > 0
+			}
+			if pools := poolsOf(by); len(pools) > 0 && !slices.ContainsFunc(pools, known) {
+				s.notes = append(s.notes, s.config.NoteAt(own,
+					fmt.Sprintf("%s reaches pool %q by the route on line %s, because this host has no route for its other paths", r, pools[0], config.LineIn(by.File, by.Line)),
+					fmt.Sprintf("add a last route for host %q with respond: { status: 404 }; or with that pool", host)))
+				break
+			}
+		}
+	}
 }
 
 // otherListeners tries the listeners that a guard omits.
