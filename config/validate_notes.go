@@ -7,6 +7,8 @@ import (
 	"slices"
 	"strings"
 
+	"github.com/goccy/go-yaml/ast"
+
 	"github.com/cirque-lb/lb/config/placeholder"
 )
 
@@ -100,6 +102,7 @@ func (v *validator) noteRoute(r *Route) {
 				"this matches only requests that have no other cookie")
 		}
 	}
+	v.noteNot(r)
 	if r.Respond != nil && placeholder.IsIn(r.Respond.Body) {
 		v.note(&r.Respond.Body, "write text in place of body", "a placeholder is plain text in body")
 	}
@@ -146,6 +149,20 @@ func (v *validator) noteChanged(at Node, m *Match, before []FilterSpec) {
 			v.noteNode(at, "add client to the condition, or move "+before[i].Name+" after it if any client may send the header",
 				"this condition compares header %q before %s changes it", name, before[i].Name)
 		}
+	}
+}
+
+// noteNot reports a not that reads like "neither a nor b" where that mistake forwards more requests. An entry of a list
+// states that its keys belong together.
+func (v *validator) noteNot(r *Route) {
+	not := &r.Match.Not
+	if len(*not) != 1 || r.Pool == "" && len(r.Split) == 0 {
+		return
+	}
+	_, isList := v.places[not].node.(*ast.SequenceNode)
+	if conditions := conditionTexts(&(*not)[0], func(name, _ string) string { return name }); !isList && len(conditions) > 1 {
+		v.note(not, "write not: [{ A }, { B }] to exclude each; or not: [{ A, B }] if that is intended",
+			"this route forwards a request that meets only some of these conditions: %s", strings.Join(conditions, ", "))
 	}
 }
 

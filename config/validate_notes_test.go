@@ -106,6 +106,23 @@ pools:
 	}
 }
 
+func TestSeveralKeysInTheNotOfAForwardingRouteAreNoted(t *testing.T) {
+	for route, want := range map[string]int{
+		"match: { not: { path: /a, method: PUT } }, pool: app":                1,
+		"match: { not: { header: { a: true, b: true } } }, split: { app: 1 }": 1,
+		"match: { not: [{ path: /a, method: PUT }] }, pool: app":              0,
+		"match: { not: [{ path: /a }, { method: PUT }] }, pool: app":          0,
+		"match: { not: { path: [/a, /b] } }, pool: app":                       0,
+		"match: { not: { path: /a, method: PUT } }, respond: { status: 403 }": 0,
+	} {
+		var notes Errors
+		document := "listeners: { web: { bind: \":80\" } }\npools: { app: { backends: 10.0.0.1:80 } }\nroutes: [{ " + route + " }, pool: app]"
+		if _, err := Parse([]byte(document), Options{Host: testHost, Notes: &notes}); err != nil || len(notes) != want {
+			t.Errorf("%s: want %d notes, got %v, %v", route, want, notes, err)
+		}
+	}
+}
+
 func TestBGPWithoutTheFastPathIsNoted(t *testing.T) {
 	for settings, want := range map[string]int{
 		"":                                 1,
