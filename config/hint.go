@@ -238,7 +238,7 @@ var valueHints = []struct{ At, Text, write string }{
 	{"routes.*.match", "(?i)path(?:prefix)?\\(`([^`]+)`\\)", "write match: { path: $1 }"},
 	{"routes.*.match", `([\w-]+(?:\.[\w-]+)+)`, "write match: { host: $1 }"},
 	{"routes.*.match.path", `= +(/.*)`, "write =$1"},
-	{"routes.*.match.path", `\^~ *(/.*)`, "write $1, and put this route before those with patterns"},
+	{"routes.*.match.path", `\^~ *(/.*)`, "write ~^$1, and put this route before those with patterns"},
 	{"routes.*.match.path", `~\* *(.*)`, "write ~(?i)$1"},
 	{"routes.*.match.path", `~ +(.*)`, "write ~$1"},
 	{"routes.*.match.path", `(\^/.*)`, "write ~$1"},

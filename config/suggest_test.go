@@ -44,7 +44,7 @@ func TestNewcomersReadWhatToWrite(t *testing.T) {
 		{"route", "timeout: 30s, pool: app", "write timeout: { request: 30s }"},
 		{"route", "retry: 3, pool: app", "write retry: { attempts: 3 }, which counts the first"},
 		{"match", "host: .shop.example", `write [shop.example, "*.shop.example"]`},
-		{"match", "path: ^~ /img/", "write /img/, and put this route before those with patterns"},
+		{"match", "path: ^~ /img/", "write ~^/img/, and put this route before those with patterns"},
 		{"match", "pathPrefix: /api", "write path: /PREFIX"},
 		{"match", "method: GET|POST", "write [GET, POST]"},
 		{"listener", "protocol: udp", "UDP needs no proxy: write services: { NAME: { bind: ADDRESS, protocol: udp, pool: NAME } }"},

@@ -27,7 +27,7 @@ func TestHabitsOfOtherProxiesGetTheirFix(t *testing.T) {
 		{`filters: [rewrite: { regex: "^/(.*)", to: "/$${1}_small" }]`, "<nil>"},
 		{`filters: [error_page: { file: 503.http }]`, "remove its lines up to the first empty one"},
 		{`filters: [error_page: { file: 503.html }]`, "remove its lines up to the first empty one"},
-		{`match: { path: "^~ /x" }`, "write /x, and put this route before those with patterns"},
+		{`match: { path: "^~ /x" }`, "write ~^/x, and put this route before those with patterns"},
 		{`match: { path: "~^/(café|x)" }`, "write %C3%A9"},
 		{`match: { path: "~^/(é|x)" }`, "write %C3%A9"},
 		{`match: { path: "~^/(a b|x)" }`, "write %20"},
