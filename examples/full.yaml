@@ -384,6 +384,8 @@ routes: # Rules that assign HTTP requests to pools
   - match: { path: =/favicon.ico }
     respond:
       file: /etc/lbd/favicon.ico # File with the response body, of at most 1 MiB
+  # Without this route, the last one would forward the requests for the API that the first one does not match.
+  - { match: { path: "~(?i)^/api(/|$)" }, respond: { status: 403 } }
   - pool: shop
 
 pools: # Groups of backends, by name

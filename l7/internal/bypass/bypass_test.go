@@ -2,6 +2,8 @@ package bypass
 
 import (
 	"fmt"
+	"os"
+	"path/filepath"
 	"regexp"
 	"strings"
 	"testing"
@@ -181,6 +183,29 @@ func TestEachPathOfAHintEndsItsNote(t *testing.T) {
 			if notes := find(t, "match: { path: "+fix+" }, AUTH", "OPEN"); len(notes) > 0 {
 				t.Errorf("%s: %v", fix, notes)
 			}
+		}
+	}
+}
+
+func TestTheExamplesHaveNoWayAroundAGuard(t *testing.T) {
+	names, _ := filepath.Glob("../../../examples/*.yaml")
+	if len(names) == 0 {
+		t.Fatal("no examples")
+	}
+	for _, name := range names {
+		text, err := os.ReadFile(name)
+		if err != nil {
+			t.Fatal(err)
+		}
+		c, err := config.Parse(text, config.Options{File: name, Filters: l7.Check(filter.All)})
+		if err != nil {
+			t.Fatal(err)
+		}
+		files := map[string][]byte{}
+		empty := func(name string) ([]byte, error) { files[name] = nil; return nil, config.ErrSkipped }
+		_, unread := c.ReadFiles(config.FileOptions{Read: empty, Filters: l7.Check(filter.All)})
+		if notes, err := Find(c, files, filter.All); unread != nil || err != nil || len(notes) > 0 {
+			t.Errorf("%s: %v, %v\n%v", name, unread, err, notes)
 		}
 	}
 }
