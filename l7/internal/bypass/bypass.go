@@ -17,6 +17,7 @@ import (
 	"github.com/cirque-lb/lb/config"
 	"github.com/cirque-lb/lb/l7"
 	"github.com/cirque-lb/lb/l7/h1"
+	"github.com/cirque-lb/lb/l7/internal/engine"
 	"github.com/cirque-lb/lb/l7/internal/route"
 )
 
@@ -34,7 +35,7 @@ func Find(c *config.Config, files map[string][]byte, builders map[string]l7.Buil
 	if err != nil {
 		return nil, err
 	}
-	s := &search{config: c, router: router, builders: builders, steps: baseSteps + stepsPerRoute*len(c.Routes)}
+	s := &search{config: c, router: router, builders: builders, limits: engine.LimitsOf(c), steps: baseSteps + stepsPerRoute*len(c.Routes)}
 	s.indexRoutes()
 	for l := range writtenListeners(c) {
 		s.futileDenials(l.Filters)
@@ -66,6 +67,7 @@ type search struct {
 	config   *config.Config
 	router   *route.Router
 	builders map[string]l7.Builder
+	limits   h1.Limits
 	index
 	steps int // that remain
 	notes config.Errors
@@ -90,6 +92,9 @@ func (s *search) receive(r request) outcome {
 
 func (s *search) send(r request) outcome {
 	o := s.receive(r)
+	if _, err := h1.CheckHost(r.host); err != nil || h1.CheckTarget(r.method, r.path+r.query, &s.limits) != nil {
+		return o
+	}
 	if !s.indexed[r.listener] {
 		s.indexed[r.listener] = true
 		s.steps -= len(s.router.Rules)

@@ -91,6 +91,8 @@ func TestEachWayAroundAGuardIsShownByARequest(t *testing.T) {
 func TestExceptionsAndClosedWaysGetNoNote(t *testing.T) {
 	for _, routes := range []string{
 		"match: { path: /admin }, AUTH",
+		`match: { path: /a }, OPEN; match: { path: '~\s' }, DENY`, // the only sample is malformed
+		`match: { host: '~^\W', path: /a }, pool: other; OPEN`,
 		"match: { host: a.example, path: /v1/ }, pool: other; match: { host: a.example }, OPEN; OPEN",
 		"match: { host: a.example, path: /v1/ }, pool: other; match: { host: a.example, path: /v2/ }, OPEN; OPEN",
 		`match: { host: a.example, path: /v1/ }, pool: other; match: { host: "*.example" }, OPEN`,
