@@ -125,6 +125,9 @@ func parseHeaders(lines []string) (map[string]string, error) {
 		if !ok {
 			return nil, usage{fmt.Errorf("--header %s: expected NAME=VALUE", line)}
 		}
+		if _, repeated := header[name]; repeated {
+			return nil, usage{fmt.Errorf("--header %s: only one value is possible; join the values, or try each one", name)}
+		}
 		header[name] = value
 	}
 	return header, nil

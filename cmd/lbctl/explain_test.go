@@ -21,3 +21,9 @@ func TestFieldsAreReadAsLbctlAndCurlWriteThem(t *testing.T) {
 		}
 	}
 }
+
+func TestARepeatedHeaderIsRejectedInsteadOfReplaced(t *testing.T) {
+	if header, err := parseHeaders([]string{"x-role=guest", "x-role: admin"}); err == nil {
+		t.Errorf("no error, and the headers %v", header)
+	}
+}
