@@ -91,6 +91,7 @@ func TestEachWayAroundAGuardIsShownByARequest(t *testing.T) {
 func TestExceptionsAndClosedWaysGetNoNote(t *testing.T) {
 	for _, routes := range []string{
 		"match: { path: /admin }, AUTH",
+		"match: { path: ~^/a/ }, DENY; match: { path: /b/ }, filters: [rewrite: { prefix: /b, to: / }], pool: other; OPEN",
 		`match: { path: /a }, OPEN; match: { path: '~\s' }, DENY`, // the only sample is malformed
 		`match: { host: '~^\W', path: /a }, pool: other; OPEN`,
 		"match: { host: a.example, path: /v1/ }, pool: other; match: { host: a.example }, OPEN; OPEN",

@@ -260,7 +260,7 @@ func (s *search) rewriteInto(g *guard, target request, rule *route.Rule) (_ outc
 			if !ok {
 				continue
 			}
-			if guarded := s.send(direct); !g.stops(guarded) || s.isStripped(guarded, rule) {
+			if guarded := s.send(direct); !g.stops(guarded) || s.isElsewhere(guarded, rule) {
 				continue
 			}
 			// Without a path, the guard is about a host, and the route is an exception unless it leads there from another one.
@@ -274,14 +274,19 @@ func (s *search) rewriteInto(g *guard, target request, rule *route.Rule) (_ outc
 	return outcome{}, ""
 }
 
-// isStripped reports whether backends get a guarded path without its prefix; for a refused one, by the route open.
-// The guard for /app/admin then protects their /admin, and not the /app/admin that they get for /app/app/admin.
-func (s *search) isStripped(guarded outcome, open *route.Rule) bool {
-	if len(poolsOf(guarded.rule.Config)) == 0 && guarded.matches(open) {
-		guarded.rule = open
+// isElsewhere reports whether a guarded request is for another resource than the one that the route open sends its path to.
+// The guard for /app/admin protects /admin of the backends if /app is stripped, and a refusal protects the pool behind it.
+func (s *search) isElsewhere(guarded outcome, open *route.Rule) bool {
+	for _, r := range s.router.Rules[guarded.rule.Position:] {
+		s.steps--
+		if pools := poolsOf(r.Config); len(pools) > 0 && guarded.matches(r) {
+			guarded.rule = r
+			sent, ok := s.upstream(guarded)
+			shared := slices.ContainsFunc(poolsOf(open.Config), func(p string) bool { return slices.Contains(pools, p) })
+			return !shared || ok && len(sent.path) < len(guarded.path)
+		}
 	}
-	sent, ok := s.upstream(guarded)
-	return ok && len(sent.path) < len(guarded.path)
+	return false
 }
 
 // upstream runs the filters of a route that change paths, and returns the request as the backend receives it.
