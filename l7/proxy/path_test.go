@@ -21,6 +21,7 @@ func TestNoSpellingOfAPathAvoidsItsRoute(t *testing.T) {
 			"/auth/x": "401", "/%61uth/x": "401", "/%7Eme": "202",
 			"//auth/x": "401", "/x/../auth/x": "401", "/%2e/auth/x": "401",
 			"/auth%2fx": "400", "/x/..%2Fauth/x": "400", "/auth;a=b/x": "400", "/x/..;/auth/x": "400", "/x%5c..%5Cauth%5cx": "400",
+			"/~me%00x": "400", "/~me%0a": "400", "/x%00y": "200", "/x%0A": "200",
 			"//x//y": "200", "/x/../y": "200", "/a%2Fb;c=d": "200", "/x?y=/../auth/": "200", "/x?y=%2Fauth%2F": "200",
 		} {
 			if got := c.get(path); !strings.HasPrefix(got.status, "HTTP/1.1 "+want) {

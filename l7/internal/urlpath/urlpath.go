@@ -25,6 +25,8 @@ var readingSteps = [...]func(path string) string{
 	WithoutEmptySegments,
 	WithoutDotSegments,
 	withoutHost,
+	func(p string) string { p, _, _ = strings.Cut(p, "%00"); return p }, // a string of C ends there
+	func(p string) string { return strings.TrimSuffix(p, "%0A") },       // $ of PCRE also matches before it
 }
 
 // maxReadings limits the sum of the lengths of all readings of a path, plus readingCost
