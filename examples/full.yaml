@@ -264,7 +264,7 @@ routes: # Rules that assign HTTP requests to pools
           pool: sso # Pool of the gateway
           path: / # Path of the gateway that verifies requests
           headers: { x-original-url: "{url}" } # Headers that only the gateway gets, such as `x-original-url: "{url}"`
-          sign_in: "/oauth2/start?rd={url}" # Page to which a client is redirected (302) if the gateway responds with 401: a path or a URL, such as `/oauth2/start?rd={url}`
+          sign_in: "/oauth2/start?rd={url}" # Page to which a client is redirected (302) if the gateway responds with 401
           copy: [x-auth-request-email] # Response headers of the gateway that the request gets, such as the name of the user
           cache: 10s # Time for which a 2xx also applies to equal requests
       - jwt: # Require a signed token (JWT) in the header `Authorization: Bearer`, and verify it without a gateway

@@ -27,8 +27,8 @@ type forwardAuthSettings struct {
 	// Headers that only the gateway gets, such as `x-original-url: "{url}"`. They replace the client's headers of the same
 	// name. A value can have placeholders; if it is empty then, the header is removed.
 	Headers map[string]string `yaml:"headers" range:"0..64"`
-	// Page to which a client is redirected (302) if the gateway responds with 401: a path or a URL, such as
-	// `/oauth2/start?rd={url}`. It can have the placeholders of `redirect`. Default: the client gets the 401.
+	// Page to which a client is redirected (302) if the gateway responds with 401. It is a path or a URL, such as
+	// `/oauth2/start?rd={url}`, and can have the placeholders of `redirect`. Default: the client gets the 401.
 	SignIn string `yaml:"sign_in"`
 	// Response headers of the gateway that the request gets, such as the name of the user. Clients
 	// cannot set them on any route. With `authorization`, the gateway gets the
