@@ -97,6 +97,13 @@ func TestTheUnitPermitsARPAndNeighbourDiscovery(t *testing.T) {
 	}
 }
 
+// connect(2) needs write permission, which even root lacks for the socket of another user.
+func TestTheUnitPermitsChecksOfUnixSockets(t *testing.T) {
+	if !regexp.MustCompile(`(?m)^CapabilityBoundingSet=.*\bCAP_DAC_OVERRIDE\b`).MatchString(read(t, "lbd.service")) {
+		t.Error("the supervisor lacks CAP_DAC_OVERRIDE")
+	}
+}
+
 // The user that workers become and the group of the admin socket.
 func TestSystemdMakesTheUsers(t *testing.T) {
 	sysusers := program(t, "systemd-sysusers", "systemd")

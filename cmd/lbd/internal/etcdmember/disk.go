@@ -89,7 +89,7 @@ func checkSpace(dir string, least uint64) error {
 // emptyDir creates a directory, or removes its content.
 func emptyDir(dir string) error { return errors.Join(removeAll(dir), os.MkdirAll(dir, 0o700)) }
 
-// removeAll removes the files of a member. The unit of lbd lacks CAP_DAC_OVERRIDE, so it must own them.
+// removeAll removes the files of a member. Without CAP_DAC_OVERRIDE, as in some containers, lbd must own them.
 func removeAll(dir string) error {
 	_ = chownAll(dir, os.Geteuid(), os.Getegid()) // RemoveAll reports the consequence
 	return os.RemoveAll(dir)
