@@ -87,6 +87,11 @@ func (c *ctl) awaitOldWorkers(cmd *cobra.Command, before admin.Status, limit tim
 		ctx, cancel := withTimeout(cmd)
 		defer cancel()
 		s, err := c.client().Status(ctx)
+		for _, p := range s.Problems {
+			if p.Kind == api.KindReverted {
+				return "", false, fmt.Errorf("the %s %s", p.Subject, p.Text)
+			}
+		}
 		h = handoverOf(drainsSince(before, s), s.Workers)
 		h.Earlier = runningOf(before, s)
 		complete := s.State != "starting" // a starting supervisor does not list the old workers yet

@@ -18,6 +18,9 @@ type Problem struct {
 	Nodes []string `json:"nodes,omitempty"` // in the status of a cluster: the nodes that have it; nil: only the one that responds
 }
 
+// KindReverted is the kind of the Problem of a supervisor that continues because its successor failed.
+const KindReverted = "reverted"
+
 // Worker describes one worker process.
 type Worker struct {
 	Node string `json:"node,omitempty"` // only in the list of a cluster

@@ -230,6 +230,7 @@ func (d *daemon) runAdmin(ctx context.Context) {
 	full, readOnly := handler.New(d.withStore(handler.Parts{
 		Node: d.node, Workers: d.supervisor, Certificates: d.acme, Keys: d.keyring(), Packets: d.capturer(), Lookups: d.watchVIPs(ctx),
 		Reload: d.reload, Upgrade: d.upgrade, RequestExit: d.requestExit, Now: wallClock, Timeline: d.runTimeline(ctx),
+		Problems: d.handover.problems(),
 	}))
 	o := admin.Options{Log: d.log, Audit: d.audit}
 	if d.cluster != nil {

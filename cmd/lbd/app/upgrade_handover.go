@@ -27,6 +27,7 @@ import (
 	"github.com/cirque-lb/lb/cmd/lbd/internal/journal"
 	"github.com/cirque-lb/lb/cmd/lbd/internal/node"
 	"github.com/cirque-lb/lb/cmd/lbd/internal/supervisor"
+	"github.com/cirque-lb/lb/internal/api"
 	"github.com/cirque-lb/lb/internal/steering"
 )
 
@@ -320,13 +321,26 @@ func (d *daemon) reportHandover() {
 	e := lb.Event{Time: time.Now(), Kind: "node.supervisor", Subject: d.config.Node.Name,
 		Detail: fmt.Sprintf("lbd %s took over from %s", thisVersion(), h.From)}
 	if h.Failure != "" {
-		e.Kind, e.Detail = "node.upgrade-failed", fmt.Sprintf("the supervisor of %s was not ready, so the old one continues: %s", h.Tried, h.Failure)
+		e.Kind, e.Detail = "node.upgrade-failed", h.upgradeFailure()
 	}
 	if h.Failure != "" && h.Reload != nil {
 		e.Kind, e.Detail = "config.rejected", h.reloadError().Error()
 	}
 	d.log.Info(e.Detail)
 	d.node.Note(e)
+}
+
+func (h *handover) upgradeFailure() string {
+	return fmt.Sprintf("the supervisor of %s was not ready, so the old one continues: %s", h.Tried, h.Failure)
+}
+
+// problems reports a reverted upgrade. Its request has succeeded, because the response precedes the start of the successor.
+func (h *handover) problems() []api.Problem {
+	if h == nil || h.Failure == "" || h.Reload != nil {
+		return nil
+	}
+	return []api.Problem{{Subject: "upgrade", Kind: api.KindReverted, Text: "has replaced only the workers: " + h.upgradeFailure(),
+		Do: "fix the cause, then run lbctl upgrade"}}
 }
 
 // handOver executes the successor. It returns only if neither the successor nor the

@@ -222,6 +222,17 @@ func TestTheAdminSocketOutlivesASuccessorThatFails(t *testing.T) {
 	s.until("it is found", s.ready)
 }
 
+func TestARevertedUpgradeFailsTheCommandUntilAnotherSucceeds(t *testing.T) {
+	t.Parallel()
+	s := newSite(t)
+	next := s.successor(s.meetOnce())
+	s.start()
+	if out := s.ctl(1, "upgrade", "--wait", "--binary", next); !strings.Contains(out, "the old one continues") {
+		t.Errorf("lbctl printed %q", out)
+	}
+	s.ctl(0, "upgrade", "--wait", "--binary", s.script(""))
+}
+
 // A signal to exit that arrives during an upgrade ends lbd, whichever binary runs by then,
 // and no other supervisor continues.
 func TestASignalToEndOutlivesAnUpgrade(t *testing.T) {

@@ -33,6 +33,7 @@ type Parts struct {
 	Lookups      *l4.NeighbourCheck     // nil: netlink is not available
 	Voters       Voters                 // nil: standalone node, or an external store
 	Store        func() api.StoreStatus // nil: standalone node
+	Problems     []api.Problem          // that last as long as this supervisor
 
 	Reload      func(context.Context, api.ChangeOptions) (api.ChangeResult, error)  // with an upgrade, if the file needs one
 	Upgrade     func(ctx context.Context, binary string, a api.ChangeOptions) error // replaces workers and supervisor
@@ -84,6 +85,7 @@ func (c adminHandler) statusOf(s node.Snapshot) admin.Status {
 	if short, long, ok := c.parts.Timeline.windows(stats); ok {
 		out.Problems = append(out.Problems, trafficProblems(short, long, backendsOf(&s, stats, reports))...)
 	}
+	out.Problems = append(out.Problems, c.parts.Problems...)
 	out.Problems = append(out.Problems, c.parts.Node.FullDisk()...)
 	out.Problems = append(out.Problems, c.parts.Certificates.Problems()...)
 	addStore(&out, c.store())
