@@ -1,0 +1,46 @@
+package repo
+
+import (
+	"errors"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"strings"
+	"testing"
+
+	"github.com/cirque-lb/lb/internal/testing/testenv"
+)
+
+func TestAReleasePassesOnlyIfItsSuitesPassedWithItsFiles(t *testing.T) {
+	t.Parallel()
+	testenv.NeedPrograms(t, "git")
+	const lists = `[ "$2" != due ] || exec echo one 1; `
+	for _, c := range []struct {
+		name, suite string
+		passes      bool
+	}{
+		{"the suite passes", lists, true},
+		{"the suite is skipped", lists + "exit 77", false},
+		{"the list of suites fails", "exit 1", false},
+		{"a file is edited meanwhile", lists + "echo >>test/suite", false},
+		{"a change is committed meanwhile", lists + "echo >>test/suite; git commit -qam later", false},
+	} {
+		t.Run(c.name, func(t *testing.T) {
+			dir := t.TempDir()
+			script, err := os.ReadFile("test/release")
+			err = errors.Join(err, os.WriteFile(filepath.Join(dir, "release"), script, 0o644),
+				os.WriteFile(filepath.Join(dir, "suite"), []byte("#!/bin/sh\n"+c.suite+"\n"), 0o644))
+			if err != nil {
+				t.Fatal(err)
+			}
+			run := exec.Command("sh", "-ec", `install -Dt test release suite; echo bin >.gitignore
+				git init -q; git config user.name test; git config user.email test@example.org; git add .; git commit -qm first
+				test/release || true; git reset -q --hard "$(git rev-list --max-parents=0 HEAD)"; test/release -table`)
+			run.Dir, run.Env = dir, []string{"PATH=" + os.Getenv("PATH")}
+			out, err := run.CombinedOutput()
+			if (err == nil) != c.passes || !strings.Contains(string(out), "release: ") {
+				t.Errorf("test/release: %v\n%s", err, out)
+			}
+		})
+	}
+}
