@@ -85,14 +85,27 @@ func (s *soak) follow(began time.Time, length time.Duration) error {
 		for i, e := range events {
 			time.Sleep(time.Until(began.Add(length * time.Duration(quarter*len(events)+i) / time.Duration(quarters*len(events)))))
 			at := time.Now()
-			if err := errors.Join(e.do(), s.awaitNodes()); err != nil {
+			if err := errors.Join(s.verifyNoRestart(), e.do(), s.awaitNodes()); err != nil {
 				return fmt.Errorf("%s: %w", e.what, err)
 			}
 			fmt.Printf("%s %8v  %-34s %5.1f s  %+v\n", at.Format(time.TimeOnly), at.Sub(began).Round(time.Second), e.what, time.Since(at).Seconds(), s.load.sum())
 		}
 	}
 	time.Sleep(time.Until(began.Add(length)))
-	return nil
+	return s.verifyNoRestart()
+}
+
+// verifyNoRestart fails if a supervisor has crashed since its node booted. No client notices that, and it hides leaks.
+func (s *soak) verifyNoRestart() error {
+	var errs []error
+	for _, n := range s.nodes {
+		out, err := n.Shell("systemctl show -p NRestarts --value lbd")
+		if restarts := string(bytes.TrimSpace(out)); err == nil && restarts != "0" {
+			err = fmt.Errorf("systemd has restarted lbd on %s %s times", n.Name, restarts)
+		}
+		errs = append(errs, err)
+	}
+	return errors.Join(errs...)
 }
 
 func (s *soak) events() []event {
