@@ -138,7 +138,7 @@ func (k *talk) ask() error { return k.send(usual(k.count)) }
 func (k *talk) send(all ...exchange) error {
 	k.SetDeadline(time.Now().Add(patience))
 	k.count++
-	go k.Write(k.encode(all...)) // the reads report its failure
+	go k.Write(k.encode(all...)) // the reads report its failure, but a reset as EOF if the write has received the error
 	for _, x := range all {
 		res, err := http.ReadResponse(k.r, nil)
 		if err == nil && x.manner == hints && res.StatusCode == http.StatusEarlyHints {
