@@ -221,7 +221,7 @@ func respond(w http.ResponseWriter, v visit, from, to int) {
 		return
 	}
 	w.WriteHeader(v.status)
-	if from == to {
+	if from == to || v.method == http.MethodHead { // a close after the whole response would fail the next request on the connection
 		return
 	}
 	write := func(end int) {
