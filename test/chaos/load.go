@@ -9,6 +9,7 @@ import (
 	"net/netip"
 	"os"
 	"slices"
+	"strings"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -217,8 +218,14 @@ func (l *load) end() {
 // total is the sum over all kinds.
 type total struct{ sent, failed, wrong, closed, excused int64 }
 
-func (l *load) sum() (s total) {
+func (l *load) sum() total { return l.sumOf("") }
+
+// sumOf adds the kinds whose names begin with prefix.
+func (l *load) sumOf(prefix string) (s total) {
 	for _, t := range l.kinds {
+		if !strings.HasPrefix(t.name, prefix) {
+			continue
+		}
 		s.sent += t.sent.Load()
 		s.failed += t.failed.Load()
 		s.wrong += t.wrong.Load()

@@ -21,7 +21,7 @@ import (
 // that its leaks add up and its timers expire. The second one is upgraded, and the third one also reboots.
 //
 // The events explain only these failures: the connections that a node had when it lost power; the tunnels and NAT flows
-// that it had when it stopped; datagrams until it is back; and requests for a pool while one of its backends is sick.
+// that it had when it stopped; some datagrams until it is back; and some requests for a pool while one of its backends is sick.
 type soak struct {
 	*soakSite
 	load     *load
@@ -35,6 +35,12 @@ type soak struct {
 }
 
 const quarters = 4
+
+// Bounds of the failures that one event explains.
+const (
+	mostSickFailures  = 0.1                     // of the requests; without ejection, a sixth to a third would fail
+	mostLostDatagrams = 2 * 2 * datagramClients // two of each client
+)
 
 // runSoak reports whether only explained failures occurred, and no resource grew.
 func runSoak(lbd string, packages []string, length time.Duration, seed uint64, results string) (ok bool, err error) {
@@ -113,8 +119,8 @@ func (s *soak) events() []event {
 	all := []event{
 		{"upgrade " + upgraded.Name, func() error { return s.upgrade(upgraded) }},
 		{"upgrade " + rebooted.Name, func() error { return s.upgrade(rebooted) }},
-		{"reboot " + rebooted.Name, func() error { return s.reboot(rebooted) }},
-		{"cut the power of " + rebooted.Name, func() error { return s.cutPower(rebooted) }},
+		{"reboot " + rebooted.Name, func() error { return s.losingDatagrams(s.reboot, rebooted) }},
+		{"cut the power of " + rebooted.Name, func() error { return s.losingDatagrams(s.cutPower, rebooted) }},
 		{"rotate the logs", s.rotateLogs},
 	}
 	for _, sickness := range sicknesses {
@@ -141,7 +147,6 @@ func (s *soak) upgrade(n *node) error {
 
 // reboot stops lbd as a shutdown does, which drains the node.
 func (s *soak) reboot(n *node) error {
-	defer s.explainDatagrams()()
 	stopped := make(chan error)
 	go func() {
 		_, err := n.Shell("systemctl stop lbd")
@@ -158,7 +163,6 @@ func (s *soak) reboot(n *node) error {
 }
 
 func (s *soak) cutPower(n *node) error {
-	defer s.explainDatagrams()()
 	s.load.tookAt(n.address, s.heldBy(n)) // for clients that notice at once
 	if err := n.SetLink("down"); err != nil {
 		return err
@@ -169,14 +173,19 @@ func (s *soak) cutPower(n *node) error {
 	return errors.Join(err, n.Boot())
 }
 
-// explainDatagrams permits the loss of the datagrams that are sent until a node is back.
-func (s *soak) explainDatagrams() (end func()) {
+// losingDatagrams runs a reboot, and permits some loss of the datagrams that are sent until the node is back.
+func (s *soak) losingDatagrams(reboot func(*node) error, n *node) error {
 	s.nodeEnds.Store(true)
-	return func() {
-		s.awaitNodes() // follow reports its error
-		time.Sleep(datagramTimeout)
-		s.nodeEnds.Store(false)
+	defer s.nodeEnds.Store(false)
+	before := s.load.sumOf("udp")
+	if err := errors.Join(reboot(n), s.awaitNodes()); err != nil {
+		return err
 	}
+	time.Sleep(datagramTimeout)
+	if lost := s.load.sumOf("udp").excused - before.excused; lost > mostLostDatagrams {
+		return fmt.Errorf("%d datagrams were lost", lost)
+	}
+	return nil
 }
 
 // heldBy returns the client ports of the connections that a node proxies or translates.
@@ -204,8 +213,13 @@ func (s *soak) rotateLogs() error {
 func (s *soak) sicken(sickness string) error {
 	s.sick.Store(true)
 	defer s.sick.Store(false)
+	before := s.load.sumOf("sick pool")
 	err := s.backends[s.random.IntN(len(s.backends))].sicken(sickness, s.quarter/30)
 	time.Sleep(min(patience, s.quarter/30) + time.Second)
+	after := s.load.sumOf("sick pool")
+	if failed, sent := after.excused-before.excused, after.sent-before.sent; float64(failed) > mostSickFailures*float64(sent) {
+		return fmt.Errorf("%d of %d requests for its pools failed", failed, sent)
+	}
 	return err
 }
 

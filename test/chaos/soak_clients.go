@@ -19,6 +19,7 @@ import (
 
 const (
 	soakPace        = 400 * time.Millisecond
+	datagramClients = 6 // of each service
 	datagramTimeout = 5 * time.Second
 	objects         = 500 // on the cached route
 
@@ -61,8 +62,8 @@ func (s *soak) startClients() {
 			l.clients(stream(kind.name+", expiring"), 9, soakPace, kind.to, l.expire)
 		}
 	}
-	l.datagrams(&tally{name: "udp, nat", explained: s.nodeEnds.Load}, 6, at(portNAT))
-	l.datagrams(&tally{name: "udp, dsr", explained: s.nodeEnds.Load}, 6, at(portDSR))
+	l.datagrams(&tally{name: "udp, nat", explained: s.nodeEnds.Load}, datagramClients, at(portNAT))
+	l.datagrams(&tally{name: "udp, dsr", explained: s.nodeEnds.Load}, datagramClients, at(portDSR))
 }
 
 // greeted reads the line in which a backend names its peer. With NAT that is the node of the flow, which nodes
