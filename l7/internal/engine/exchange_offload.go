@@ -77,7 +77,7 @@ const (
 	eventRequestTrailers
 	eventReject
 	eventClientGone
-	eventUpstreamHead
+	eventUpstreamHead // this and all later ones belong to an attempt
 	eventUpstreamBody
 	eventUpstreamTrailers
 	eventUpstreamFailed
@@ -257,6 +257,9 @@ func (x *Exchange) replayEvents(serial uint64, events []deferredEvent) {
 }
 
 func (x *Exchange) replay(e deferredEvent) {
+	if x.HasUnsentBody() && e.kind >= eventUpstreamHead {
+		return // a generated response has replaced the attempt
+	}
 	switch e.kind {
 	case eventRequestBody:
 		x.RequestBody(e.data, e.end)

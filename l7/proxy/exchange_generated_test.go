@@ -1,0 +1,39 @@
+package proxy
+
+import (
+	"errors"
+	"io"
+	"strings"
+	"testing"
+
+	"github.com/cirque-lb/lb/l7"
+)
+
+// longPage exceeds the buffers of the sockets, so its exchange lasts until the client reads it.
+var longPage = strings.Repeat("x", 9<<20)
+
+// startWithLongPage runs a proxy that responds with longPage to the errors of a filter and of a backend.
+func startWithLongPage(t *testing.T, f l7.Filter, backend string) *lab {
+	page := l7.Filter{Response: func(_ *l7.Session, r *l7.Response) error { r.Body = []byte(longPage); return nil }}
+	return startLab(t, labOptions{filters: map[string]l7.Filter{"page": page, "f": f}}, routeWithFilters([]string{"page", "f"}, backend))
+}
+
+// wantLongPage reads the page after the proxy has paused it.
+func (l *lab) wantLongPage(c *peer) {
+	l.t.Helper()
+	c.head()
+	l.waitForLoop()
+	got := make([]byte, len(longPage))
+	if n, err := io.ReadFull(c.r, got); string(got) != longPage {
+		l.t.Errorf("got %d bytes, of which %d are the page's: %v", n, strings.Count(string(got), "x"), err)
+	}
+}
+
+// The body arrives with the head, and so during the phase.
+func TestALongPageGetsNoBytesOfTheResponseThatItReplaces(t *testing.T) {
+	t.Parallel()
+	rejects := l7.Filter{Blocking: true, Response: func(*l7.Session, *l7.Response) error { return errors.New("no") }}
+	l := startWithLongPage(t, rejects, startOrigin(t, respondWith(ok)).addr)
+	c := l.dial().send("GET / HTTP/1.1\r\nHost: a\r\n\r\n")
+	l.wantLongPage(c)
+}
