@@ -2,10 +2,14 @@ package proxy
 
 import (
 	"errors"
+	"fmt"
 	"io"
 	"strings"
 	"testing"
+	"time"
 
+	"github.com/cirque-lb/lb/internal/stats"
+	"github.com/cirque-lb/lb/internal/testing/poll"
 	"github.com/cirque-lb/lb/l7"
 )
 
@@ -36,4 +40,39 @@ func TestALongPageGetsNoBytesOfTheResponseThatItReplaces(t *testing.T) {
 	l := startWithLongPage(t, rejects, startOrigin(t, respondWith(ok)).addr)
 	c := l.dial().send("GET / HTTP/1.1\r\nHost: a\r\n\r\n")
 	l.wantLongPage(c)
+}
+
+// upload sends a request whose body exceeds the buffers of the sockets.
+func upload(c *peer) error {
+	const size = 32 << 20
+	c.send(fmt.Sprintf("POST / HTTP/1.1\r\nHost: a\r\nContent-Length: %d\r\n\r\n", size))
+	_, err := c.Write(make([]byte, size))
+	return err
+}
+
+func TestAClientThatReadsAfterItsUploadGetsALongPage(t *testing.T) {
+	t.Parallel()
+	t.Run("a filter rejects each piece", func(t *testing.T) {
+		rejects := l7.Filter{RequestBody: func(*l7.Session, []byte, bool) ([]byte, error) { return nil, errors.New("no") }}
+		l := startWithLongPage(t, rejects, startOrigin(t, func(c *peer) { io.Copy(io.Discard, c) }).addr)
+		c := l.dial()
+		if err := upload(c); err != nil {
+			t.Fatal(err)
+		}
+		l.wantLongPage(c)
+	})
+	t.Run("the backend has paused the upload", func(t *testing.T) {
+		accepted := make(chan *peer, 1)
+		l := startWithLongPage(t, l7.Filter{}, startOrigin(t, func(c *peer) { accepted <- c; <-t.Context().Done() }).addr)
+		c, sent := l.dial(), make(chan error, 1)
+		go func() { sent <- upload(c) }()
+		if !poll.Until(patience, time.Millisecond, func() bool { return l.summary(stats.ConnectionSelector{}) == "http/1 backend reads app" }) {
+			t.Fatal("the upload is not paused")
+		}
+		(<-accepted).Close()
+		if err := <-sent; err != nil {
+			t.Fatal(err)
+		}
+		l.wantLongPage(c)
+	})
 }

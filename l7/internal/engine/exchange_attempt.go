@@ -297,6 +297,8 @@ func (x *Exchange) sendUpstream(p []byte) {
 func (x *Exchange) filterRequestBody(p []byte, end bool, trailers l7.Header) {
 	var e *l7.Error
 	switch {
+	case x.HasUnsentBody(): // as after the end of the exchange, no filter or mirror gets the piece
+		return
 	case x.maxBody > 0 && x.BytesIn > x.maxBody && !x.responseComplete:
 		e = errorBodyTooLarge()
 	case x.body.holds() && x.responseComplete: // a filter has rejected the request, so the piece is discarded

@@ -73,6 +73,9 @@ func (x *Exchange) sendGeneratedBody(res *l7.Response) {
 	if len(res.Body) > HighWater && len(trailers) == 0 && x.kind == KindClient && !x.chain.blockingOut {
 		x.Thread.Loop.Disarm(&x.Timer) // the connection has its own timeout for a client that does not read
 		x.wait = waitNothing
+		if x.requestPaused { // many clients read only after their upload
+			x.resumeRequestBody()
+		}
 		x.sendInPieces(res.Body)
 		return
 	}
