@@ -76,3 +76,14 @@ func TestAClientThatReadsAfterItsUploadGetsALongPage(t *testing.T) {
 		l.wantLongPage(c)
 	})
 }
+
+// RFC 9112, section 9.5, recommends this to clients.
+func TestAClientThatEndsItsUploadEarlyGetsALongPage(t *testing.T) {
+	t.Parallel()
+	rejects := l7.Filter{Request: func(*l7.Session) (*l7.Response, error) { return nil, errors.New("no") }}
+	l := startWithLongPage(t, rejects, closedPort(t))
+	c := l.dial().send("POST / HTTP/1.1\r\nHost: a\r\nContent-Length: 9\r\n\r\nabc")
+	c.closeWrite()
+	l.wantLongPage(c)
+	c.wantClosed(t)
+}
