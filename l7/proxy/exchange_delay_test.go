@@ -4,9 +4,12 @@ import (
 	"fmt"
 	"net"
 	"strings"
+	"sync/atomic"
 	"testing"
 	"time"
 
+	"github.com/cirque-lb/lb"
+	"github.com/cirque-lb/lb/internal/state"
 	"github.com/cirque-lb/lb/internal/stats"
 	"github.com/cirque-lb/lb/internal/testing/poll"
 	"github.com/cirque-lb/lb/l7"
@@ -36,6 +39,24 @@ func TestAClientThatLeavesEndsItsDelay(t *testing.T) {
 	}
 	c.Close()
 	l.awaitDelayed(t, 0)
+}
+
+func TestADelayedRequestAvoidsABackendThatWentDownMeanwhile(t *testing.T) {
+	t.Parallel()
+	first := startOrigin(t, respondWith("HTTP/1.1 500 Sick\r\nContent-Length: 0\r\n\r\n")).addr
+	var running atomic.Pointer[lab]
+	delay := l7.Filter{Blocking: true, Request: func(s *l7.Session) (*l7.Response, error) {
+		running.Load().proxy.SetState(state.State{Health: map[lb.BackendID]lb.Health{{Pool: "app", Address: first}: lb.Down}})
+		s.Delay(time.Millisecond)
+		return nil, nil
+	}}
+	l := startLab(t, labOptions{filters: map[string]l7.Filter{"delay": delay}}, fmt.Sprintf(`
+listeners: { web: { bind: "127.0.0.1:1" } }
+routes: [ { filters: [delay], pool: app } ]
+pools: { app: { backends: [%q, { address: %q, backup: true }] } }
+`, first, startOrigin(t, respondWith(ok)).addr))
+	running.Store(l)
+	l.dial().get("/").want(t, "200", "ok")
 }
 
 func TestDelaysAreBoundedInNumberAndByTheDeadline(t *testing.T) {

@@ -52,6 +52,7 @@ func (x *Exchange) shortenDelay() {
 func (x *Exchange) endDelay() {
 	x.wait = waitNothing
 	x.Thread.Engine.Delayed.Release(x.Session.ShareOwner())
+	x.useState(x.Thread.Engine.View.Load())
 	x.resume(nil, nil, func(*l7.Response, error) { x.Continue() })
 }
 
