@@ -140,7 +140,8 @@ routes:
   - { match: { path: /login }, filters: [ tag ], pool: app }
   - { pool: app }
 pools: { app: { backends: ["`+backend+`"] } }`)
-	for target, want := range map[string]int{"/app/x": 200, "/app/x/..%2fy": 400, "/login;jsessionid=1": 200} {
+	for target, want := range map[string]int{"/app/x": 200, "/app/x/..%2fy": 400, "/app/x/..%00": 400, "/app/x/%2e%2e%0a": 400,
+		"/app/x%00y%0A": 200, "/login;jsessionid=1": 200} {
 		if got := get(t, p.URL+target).StatusCode; got != want {
 			t.Errorf("%s has the status %d, want %d", target, got, want)
 		}

@@ -68,7 +68,8 @@ func decodeUnambiguous(path string) string {
 	return path
 }
 
-var separators = strings.NewReplacer("%2F", "/", "%5C", "/", `\`, "/", "%3B", ";")
+// separators has the texts at which one of the readingSteps ends a segment.
+var separators = strings.NewReplacer("%2F", "/", "%5C", "/", `\`, "/", "%3B", ";", "%00", "/", "%0A", "/")
 
 // HasDotSegments reports whether some server finds "." or ".." among the segments.
 func HasDotSegments(path string) bool {
