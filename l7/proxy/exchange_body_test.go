@@ -5,6 +5,7 @@ import (
 	"cmp"
 	"fmt"
 	"io"
+	"maps"
 	"net"
 	"net/http"
 	"net/http/httptest"
@@ -339,20 +340,19 @@ func TestAHeldBodyCountsWhileABlockingPhaseReadsIt(t *testing.T) {
 	c.response().want(t, "200", "ok")
 }
 
-// Both sizes exceed the buffers of the sockets.
 func TestARejectedBodyIsNotHeldWhileTheClientIgnoresTheResponse(t *testing.T) {
 	t.Parallel()
-	const size = 16 << 20
 	l := bodyLab(t, l7.Filter{ReadBody: 10, Request: func(*l7.Session) (*l7.Response, error) {
-		return &l7.Response{Status: 403, Body: make([]byte, size)}, nil
+		return &l7.Response{Status: 200, Body: []byte(longPage)}, nil
 	}}, closedPort(t))
-	c := l.dial().send(fmt.Sprintf("POST / HTTP/1.1\r\nHost: a\r\nContent-Length: %d\r\n\r\n%s", 2*size, make([]byte, size)))
+	res, err := l.uploadH2()
+	if err != nil {
+		t.Fatal(err)
+	}
 	held := map[fairshare.Client]int64{}
 	runOnLoop(l, func() { l.proxy.engine.Threads[0].AddRequestMemory(held) })
-	if n := held[fairshare.Of(c.LocalAddr().(*net.TCPAddr).AddrPort())]; n == 0 || n > 2<<20 {
-		t.Errorf("the request occupies %d bytes", n)
+	if n := slices.Collect(maps.Values(held)); len(n) != 1 || n[0] > 2<<20 {
+		t.Errorf("the requests occupy %d bytes", n)
 	}
-	if r := c.response(); len(r.body) != size {
-		t.Errorf("got %s with %d bytes", r.status, len(r.body))
-	}
+	l.wantLongBody(res.Body)
 }

@@ -301,7 +301,6 @@ func (x *Exchange) filterRequestBody(p []byte, end bool, trailers l7.Header) {
 		return
 	case x.maxBody > 0 && x.BytesIn > x.maxBody && !x.responseComplete:
 		e = errorBodyTooLarge()
-	case x.body.holds() && x.responseComplete: // a filter has rejected the request, so the piece is discarded
 	case x.body.holds():
 		x.holdBody(p, end, trailers)
 		return

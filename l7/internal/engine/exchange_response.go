@@ -70,7 +70,7 @@ func (x *Exchange) CheckedResponse(res *l7.Response) []byte {
 // sendGeneratedBody sends body and trailers of a generated response.
 func (x *Exchange) sendGeneratedBody(res *l7.Response) {
 	trailers := res.Trailer
-	if len(res.Body) > HighWater && len(trailers) == 0 && x.kind == KindClient && !x.chain.blockingOut {
+	if len(res.Body) > HighWater && len(trailers) == 0 && x.maySendInPieces() {
 		x.Thread.Loop.Disarm(&x.Timer) // the connection has its own timeout for a client that does not read
 		x.wait = waitNothing
 		if x.requestPaused { // many clients read only after their upload
@@ -89,6 +89,13 @@ func (x *Exchange) sendGeneratedBody(res *l7.Response) {
 		}
 	}
 	x.UpstreamTrailers(trailers)
+}
+
+// maySendInPieces reports whether the exchange may last until the client has read a generated body. That of an incomplete
+// or malformed HTTP/1 request must end, because only then the connection discards its input, and many clients read only after
+// their upload. Such a connection closes after the response, so it holds one copy at most.
+func (x *Exchange) maySendInPieces() bool {
+	return x.kind == KindClient && !x.chain.blockingOut && (x.RequestComplete || x.Session.Request.Version >= l7.HTTP20)
 }
 
 // sendInPieces sends a long generated body as fast as the client reads it; ClientWritable continues. Otherwise each

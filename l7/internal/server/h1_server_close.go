@@ -122,8 +122,6 @@ func (s *ServerH1) handleFIN() {
 	case s.state == serverTunnel:
 		s.finReceived = false
 		s.Req.x.RequestBody(nil, true)
-	case s.state == serverBody && s.Req.x.HasUnsentBody(): // the response has ended the upload (RFC 9112, section 9.5)
-		s.state = serverResponse
 	case s.state == serverBody || s.Req.x.QueueEntry.Queue != nil || !s.servesHalfClosed():
 		s.truncated = true // responses to earlier requests are still sent
 		s.Req.x.ClientGone(io.EOF)
