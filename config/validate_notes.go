@@ -144,6 +144,9 @@ func (v *validator) noteChanged(at Node, m *Match, before []FilterSpec) {
 		return
 	}
 	for _, name := range m.headers() {
+		if name == "x-forwarded-for" || name == "x-forwarded-proto" || name == "x-forwarded-host" {
+			continue // only a trusted proxy can send them
+		}
 		matches := func(pattern string) bool { ok, _ := path.Match(strings.ToLower(pattern), name); return ok }
 		if i := slices.IndexFunc(before, func(f FilterSpec) bool { return slices.ContainsFunc(f.reserved.Discards, matches) }); i >= 0 {
 			v.noteNode(at, "add client to the condition, or move "+before[i].Name+" after it if any client may send the header",
