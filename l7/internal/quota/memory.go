@@ -188,8 +188,16 @@ func (t *Table) lock(at int) bool { return t.setLock(at, unix.F_WRLCK) == nil }
 
 func (t *Table) unlock(at int) { _ = t.setLock(at, unix.F_UNLCK) }
 
+// setLock may run during Close, so it keeps the descriptor open while it uses it.
 func (t *Table) setLock(at int, kind int16) error {
-	return unix.FcntlFlock(t.file.Fd(), unix.F_OFD_SETLK, &unix.Flock_t{Type: kind, Start: int64(at), Len: 1})
+	raw, err := t.file.SyscallConn()
+	if err != nil {
+		return err
+	}
+	closed := raw.Control(func(fd uintptr) {
+		err = unix.FcntlFlock(fd, unix.F_OFD_SETLK, &unix.Flock_t{Type: kind, Start: int64(at), Len: 1})
+	})
+	return errors.Join(closed, err)
 }
 
 // join takes the place of a process, after the uses of killed processes have ended.
