@@ -137,6 +137,22 @@ INLINE int in_transition(const struct node *node, __u32 before)
 	return clock && clock->now < node->transition_until && peer && !(peer->flags & PEER_DOWN);
 }
 
+/* Records that a peer has another view than this node, and returns for how many ns that has been so. */
+INLINE __u64 record_mismatch(const struct node *node, const struct clock *clock)
+{
+	__u32 zero = 0;
+	struct view_mismatch *d = bpf_map_lookup_elem(&view_mismatch, &zero);
+
+	if (!d)
+		return ~0ULL;	/* unreachable */
+	if (d->view != node->view || clock->now - d->last > MISMATCH_FORGOTTEN) {
+		d->since = clock->now;
+		d->view = node->view;
+	}
+	d->last = clock->now;
+	return clock->now - d->since;
+}
+
 /*
  * Whether the rows of the nodes may differ at the moment. Segments without a socket are then
  * dropped instead of reset, and TCP retransmits them. differs: the packet carries another view
@@ -145,22 +161,12 @@ INLINE int in_transition(const struct node *node, __u32 before)
 INLINE int is_converging(const struct node *node, int differs)
 {
 	const struct clock *clock = this_clock();
-	struct view_mismatch *d;
-	__u32 zero = 0;
 
 	if (!clock)
 		return 0;
 	if (clock->now < node->converging_until)
 		return 1;
-	d = differs ? bpf_map_lookup_elem(&view_mismatch, &zero) : NULL;
-	if (!d)
-		return 0;
-	if (d->view != node->view || clock->now - d->last > MISMATCH_FORGOTTEN) {
-		d->since = clock->now;
-		d->view = node->view;
-	}
-	d->last = clock->now;
-	return clock->now - d->since < CONVERGING_FOR;
+	return differs && record_mismatch(node, clock) < CONVERGING_FOR;
 }
 
 /*

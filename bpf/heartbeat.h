@@ -2,14 +2,18 @@
 /* Replies to heartbeats, without the supervisor: peers do not mistake its restart for a crash. */
 #pragma once
 
+#include "flow_owner.h"
 #include "links.h"
 
 /*
  * Replies to the heartbeat of a peer: returns the packet with the view of this node and
  * the time since its event loops last ran. The supervisor of the peer receives it at the source
  * port of the request. Padding stays, so the reply tests the MTU of its path. Other control messages are dropped.
+ *
+ * A request with another view lets the rows converge. Without a supervisor, that is the only sign that peers
+ * have removed this node, and take connections in the rows that it still regards as its own.
  */
-INLINE int reply_heartbeat(struct xdp_md *ctx, const struct node *node, const struct packet *p,
+INLINE int reply_heartbeat(struct xdp_md *ctx, struct node *node, const struct packet *p,
 			const __u32 *index)
 {
 	const struct clock *clock = this_clock();
@@ -35,6 +39,8 @@ INLINE int reply_heartbeat(struct xdp_md *ctx, const struct node *node, const st
 	message = take(&c, sizeof(*message));
 	if (!tunnel || !message || tunnel->gue.protocol != HEARTBEAT_REQUEST)
 		return pass_or_drop(REASON_BAD_TUNNEL);
+	if (tunnel->path.view != node->view && record_mismatch(node, clock) < CONVERGING_AT_MOST)
+		node->converging_until = clock->now + CONVERGING_FOR;
 	message->age = be32(!loops->at ? NEVER : clock->now <= loops->at ? 0 :
 			    (__u32)((clock->now - loops->at) / 1000000));
 	tunnel->gue.protocol = HEARTBEAT_REPLY;

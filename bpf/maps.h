@@ -163,7 +163,7 @@ _Static_assert(sizeof(struct allowance) == 16, "struct allowance");
 /*
  * When packets of peers with another view than this node's arrived: the first one of the current
  * mismatch, and the last one. For CONVERGING_FOR after the first one, segments without a socket
- * are dropped instead of reset. User space can extend this time by converging_until.
+ * are dropped instead of reset. Heartbeats and user space extend this time by converging_until.
  */
 struct view_mismatch {
 	__u64 since, last;	/* monotonic ns */
@@ -173,6 +173,7 @@ struct view_mismatch {
 _Static_assert(sizeof(struct view_mismatch) == 24, "struct view_mismatch");
 
 #define CONVERGING_FOR (2ULL * 1000000000)	/* ns */
+#define CONVERGING_AT_MOST (900ULL * 1000000000)	/* ns in a row; maxHeld in l4/liveness.go */
 #define MISMATCH_FORGOTTEN (10ULL * 1000000000)	/* ns without a mismatch */
 
 /*

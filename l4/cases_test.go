@@ -13,7 +13,7 @@ import (
 )
 
 // edgeCases is the number of edge cases in docs/internals/steering.md.
-const edgeCases = 32
+const edgeCases = 33
 
 var (
 	caseRow   = regexp.MustCompile(`(?m)^\| (\d+) \| (.*) \|$`)

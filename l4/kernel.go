@@ -243,6 +243,10 @@ func (k *kernel) storeNode(n bpf.Node) {
 	}
 }
 
+func (k *kernel) convergingUntil() uint64 {
+	return k.node.load(int(unsafe.Offsetof(bpf.Node{}.ConvergingUntil) / 8))
+}
+
 func putMap(m *ebpf.Map, w write) error {
 	if w.value != nil {
 		return m.Put(w.key, w.value)

@@ -300,6 +300,7 @@ func (d *Datapath) updateLiveness() {
 		d.limits = limits
 		d.followPaths()
 	}
+	d.applied.node.ConvergingUntil = d.kernel.convergingUntil() // the heartbeats of peers extend it as well
 	n, now := d.applied.node, monotonic()
 	extendConvergence(&n, differing, now)
 	if n != d.applied.node {

@@ -3,6 +3,7 @@ package l4
 import (
 	"bytes"
 	"encoding/binary"
+	"errors"
 	"net/netip"
 	"slices"
 	"testing"
@@ -315,6 +316,38 @@ func question(from netip.Addr, n uint32) []byte {
 	p := &prober{tags: []uint32{0xfeedface}, view: 77}
 	return frame(eth(v4), &layers.IPv4{Version: 4, TTL: 64, Protocol: layers.IPProtocolUDP, SrcIP: from.AsSlice(), DstIP: edge2.Address.AsSlice()},
 		udp(45678, bpf.TunnelPort), gopacket.Payload(p.request(n)))
+}
+
+func TestANodeWithoutASupervisorResetsNothingWhilePeersHaveOtherRows(t *testing.T) {
+	t.Parallel()
+	r := newRig(t, edge2).apply(steeringOf(edge2, idleBut(edge2))).settled()
+	after := func(heartbeat []byte, want lb.Reason) {
+		t.Helper()
+		if _, reason, _ := r.run(heartbeat); reason != lb.XDPHeartbeat {
+			t.Fatalf("the heartbeat: %s", reason)
+		}
+		if _, reason, _ := r.run(segment("A")); reason != want {
+			t.Errorf("a segment without a socket: %s, want %s", reason, want)
+		}
+	}
+	differedFor := func(age time.Duration) {
+		var d bpf.ViewMismatch
+		err := r.ViewMismatch.Lookup(uint32(0), &d)
+		d.Since = d.Last - uint64(age)
+		if err := errors.Join(err, r.ViewMismatch.Put(uint32(0), d)); err != nil {
+			t.Fatal(err)
+		}
+		r.settled()
+	}
+	after(r.agreeing(question(edge1.Address, 7)), lb.XDPLocal)
+	after(question(edge1.Address, 8), lb.XDPConverging)
+	if until := r.convergingUntil(); until == 0 || until > monotonic()+uint64(convergingFor) {
+		t.Errorf("the rows converge until %d, and now is %d", until, monotonic())
+	}
+	differedFor(maxHeld*heartbeatEvery - time.Minute)
+	after(question(edge1.Address, 9), lb.XDPConverging)
+	differedFor(maxHeld * heartbeatEvery)
+	after(question(edge1.Address, 10), lb.XDPLocal)
 }
 
 func TestHeartbeatsAreAnsweredInXDP(t *testing.T) {

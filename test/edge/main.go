@@ -1,7 +1,7 @@
 // Command edge tests an edge site without any router: three nodes, a client and a CA on a plain
 // bridge. One `lbctl config apply` configures them: one node answers ARP for the VIP, and one
-// orders the certificate. Then the first one dies, another one drains, all are upgraded, and the
-// certificate is renewed, while connections stay open.
+// orders the certificate. Then the first one dies, another one drains, a supervisor stalls, all are
+// upgraded, and the certificate is renewed, while connections stay open.
 //
 // With -routers, the client is behind BIRD and FRR instead, which get the VIP by BGP. With -peers,
 // the same events happen to lbd, to keepalived with HAProxy, and to keepalived with Caddy. With
@@ -81,6 +81,7 @@ func (s *site) prove(ctx context.Context) (err error) {
 	}{
 		{"the node that answers ARP dies", s.killOwner},
 		{"another node drains", s.drainOther},
+		{"a supervisor stalls", s.stallOwner},
 		{"all nodes are upgraded", s.upgradeAll},
 		{"the certificate is renewed", s.renew},
 	}

@@ -2,11 +2,13 @@ package main
 
 import (
 	"bufio"
+	"bytes"
 	"context"
 	"crypto/tls"
 	"errors"
 	"fmt"
 	"net"
+	"syscall"
 	"time"
 
 	"github.com/cirque-lb/lb/internal/testing/lan"
@@ -58,6 +60,47 @@ func (s *site) drainOther(ctx context.Context, l *load) error {
 		return err
 	}
 	return judge(0, lost)
+}
+
+// stallOwner stops the supervisor of the node that answers ARP until the others have removed it, as a slow upgrade does.
+// Its programs keep their rows and still answer, so the client may send it the segments of connections that others have taken.
+func (s *site) stallOwner(ctx context.Context, earlier *load) error {
+	const removalTime = 6 * time.Second // also for the announcements of the next owner
+	owner, err := s.owner()
+	if err != nil {
+		return err
+	}
+	var card *net.Interface
+	if err := owner.Do(func() (err error) { card, err = net.InterfaceByName("eth0"); return err }); err != nil {
+		return err
+	}
+	if err := rig.Until(ctx, startTime, owner.hasOneEpoch); err != nil {
+		return err
+	}
+	earlier.end()
+	if err := syscall.Kill(owner.lbd.Supervisor.Process.Pid, syscall.SIGSTOP); err != nil {
+		return err
+	}
+	time.Sleep(removalTime)
+	l := startLoad(s.client, s.vip, nil)
+	defer l.close()
+	err = errors.Join(rig.Until(ctx, startTime, l.flows),
+		lan.Command(s.client, "ip", "neigh replace %s lladdr %s dev eth0 nud reachable", s.vip, card.HardwareAddr))
+	time.Sleep(time.Second)
+	err = errors.Join(err, syscall.Kill(owner.lbd.Supervisor.Process.Pid, syscall.SIGCONT), rig.Until(ctx, startTime, s.ready))
+	time.Sleep(patience + time.Second) // a connection that hangs times out
+	lost, lostEarlier := l.end(), earlier.end()
+	fmt.Printf("the supervisor of %s stalled: lost connections: %v, of earlier ones: %v\n", owner.name, lost, lostEarlier)
+	return errors.Join(err, judge(0, lost), judge(0, lostEarlier))
+}
+
+// hasOneEpoch returns nil when the rows of the node have no previous owners, to which it would forward unknown segments.
+func (n *node) hasOneEpoch() error {
+	page, err := n.lbd.Metrics()
+	if err == nil && !bytes.Contains(page, []byte("\nlbd_cluster_epochs 1\n")) {
+		return fmt.Errorf("%s has several epochs", n.name)
+	}
+	return err
 }
 
 // upgradeAll upgrades the nodes at the same time.
