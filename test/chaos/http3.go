@@ -13,8 +13,9 @@ import (
 // moveEvery is the time after which an HTTP/3 client changes its port.
 const moveEvery = 3 * time.Second
 
-// http3 starts clients that have one connection each. Half of them have no connection IDs.
-func (l *load) http3(t *tally, clients int, pace time.Duration, to netip.AddrPort) {
+// http3 starts clients that have one connection each. Half of them have no connection IDs. A client replaces
+// its connection after a number of requests.
+func (l *load) http3(t *tally, clients, requests int, pace time.Duration, to netip.AddrPort) {
 	l.add(t, clients)
 	for i := range clients {
 		l.client(func() {
@@ -25,7 +26,7 @@ func (l *load) http3(t *tally, clients int, pace time.Duration, to netip.AddrPor
 					if first {
 						t.here.Add(1)
 					}
-					err = l.askH3(t, c, pace, &last)
+					err = l.askH3(t, c, requests, pace, &last)
 					c.Close()
 				}
 				l.endedH3(t, last, err)
@@ -40,10 +41,10 @@ type success struct {
 	node  string // its address, or "" before the first response
 }
 
-// askH3 sends requests until the load or the connection ends.
-func (l *load) askH3(t *tally, c *rig.QUICConn, pace time.Duration, last *success) error {
+// askH3 sends a number of requests, unless the load or the connection ends before.
+func (l *load) askH3(t *tally, c *rig.QUICConn, requests int, pace time.Duration, last *success) error {
 	move := last.began.Add(around(moveEvery / 2))
-	for n := 0; !l.over(pace); n++ {
+	for n := 0; n < requests && !l.over(pace); n++ {
 		began, x := time.Now(), usual(n)
 		t.sent.Add(1)
 		ctx, cancel := context.WithTimeout(context.Background(), patience)

@@ -4,6 +4,7 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"math"
 	"math/rand/v2"
 	"net"
 	"net/netip"
@@ -94,7 +95,7 @@ func (l *load) start(at ports, p plan) {
 	}
 	l.http2(tallyOf("http2", true), p.h2, p.streams, pace(p.h2*p.streams, shareH2), dialer{tls, secured("h2", nil)}, askH2)
 	if at.quic > 0 {
-		l.http3(tallyOf("http3", false), p.h3, pace(p.h3, shareH3), netip.MustParseAddrPort(address(at.quic)))
+		l.http3(tallyOf("http3", false), p.h3, math.MaxInt, pace(p.h3, shareH3), netip.MustParseAddrPort(address(at.quic)))
 	}
 }
 
