@@ -23,7 +23,9 @@ func TestAReleasePassesOnlyIfItsSuitesPassedWithItsFiles(t *testing.T) {
 		{"the suite is skipped", lists + "exit 77", false},
 		{"the list of suites fails", "exit 1", false},
 		{"a file is edited meanwhile", lists + "echo >>test/suite", false},
-		{"a change is committed meanwhile", lists + "echo >>test/suite; git commit -qam later", false},
+		{"a change of the product is committed meanwhile", lists + "echo >>main.go; git commit -qam later", false},
+		{"a change of a suite is committed meanwhile", lists + "echo >>test/suite; git commit -qam later", true},
+		{"a change of a suite is committed during ci", `[ "$2" != due ] || exec echo ci 1; echo >>test/suite; git commit -qam later`, false},
 	} {
 		t.Run(c.name, func(t *testing.T) {
 			dir := t.TempDir()
@@ -33,7 +35,7 @@ func TestAReleasePassesOnlyIfItsSuitesPassedWithItsFiles(t *testing.T) {
 			if err != nil {
 				t.Fatal(err)
 			}
-			run := exec.Command("sh", "-ec", `install -Dt test release suite; echo bin >.gitignore
+			run := exec.Command("sh", "-ec", `install -Dt test release suite; echo bin >.gitignore; touch main.go
 				git init -q; git config user.name test; git config user.email test@example.org; git add .; git commit -qm first
 				test/release || true; git reset -q --hard "$(git rev-list --max-parents=0 HEAD)"; test/release -table`)
 			run.Dir, run.Env = dir, []string{"PATH=" + os.Getenv("PATH")}
