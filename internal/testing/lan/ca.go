@@ -108,11 +108,11 @@ func (c *CA) Write(p []byte) (int, error) {
 	return c.log.Write(p)
 }
 
-// Orders returns the number of orders that the CA has received.
+// Orders returns the number of orders that the CA has accepted. It rejects one renewal in 256 at first (findings/pebble-replaces-serial.sh).
 func (c *CA) Orders() int {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	return bytes.Count(c.log.Bytes(), []byte("/order-plz"))
+	return bytes.Count(c.log.Bytes(), []byte("Added order "))
 }
 
 // Close ends the programs.
