@@ -235,7 +235,9 @@ func (d *daemon) openDatapath() (*datapath, error) {
 	o := pathOptions(d.config)
 	o.Log, o.Note = d.log, func(e lb.Event) { d.node.Note(e) }
 	o.Replaces = d.handover.revocable() // the previous binary returns, rather than leave its programs without updates
+	began := time.Now()
 	p, err := l4.Open(o)
+	d.datapathTime = time.Since(began)
 	if err != nil {
 		return nil, err
 	}

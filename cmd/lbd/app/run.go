@@ -97,6 +97,8 @@ type daemon struct {
 	adminClosed   chan struct{}                     // closed when this program accepts no more commands
 	keptListeners struct{ admin, http, deploy int } // descriptors for a successor
 
+	datapathTime time.Duration // that it took to open the datapath, mostly in the kernel's verifier
+
 	workersStay bool // workers and admin listeners stay open for the next supervisor
 
 	signals chan os.Signal

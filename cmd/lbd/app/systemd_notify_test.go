@@ -152,6 +152,9 @@ func TestSystemdIsNotifiedWhenAGuardBecomesTheSupervisor(t *testing.T) {
 	l := s.load(2)
 	upgraded := make(chan int)
 	go func() { code, _ := s.upgradeTo(next); upgraded <- code }()
+	if us, _ := strconv.ParseInt(sd.hear("EXTEND_TIMEOUT_USEC="), 10, 64); us <= (30 * time.Second).Microseconds() {
+		t.Errorf("the watchdog waits for %d µs, but the guard for over 30 s", us)
+	}
 	pid, err := strconv.Atoi(sd.hear("MAINPID="))
 	if code := <-upgraded; code != http.StatusOK {
 		t.Errorf("the upgrade is answered with %d", code)

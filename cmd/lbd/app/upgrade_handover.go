@@ -77,7 +77,7 @@ type handover struct {
 	Watch   int             `json:"watch,omitempty"`   // PID of the guard
 	Program int             `json:"program,omitempty"` // the executed file, which the interpreter of a script reads
 	Signals []int           `json:"signals,omitempty"` // received and not handled yet
-	Extra   time.Duration   `json:"extra,omitempty"`   // ns that the successor gets for the size of the configuration
+	Extra   time.Duration   `json:"extra,omitempty"`   // ns that the successor gets for the size of the configuration and the speed of the host
 	Failure string          `json:"failure,omitempty"` // error of the successor, for the previous binary
 
 	Reload   *pendingReload `json:"reload,omitempty"`   // nil: an upgrade
@@ -355,11 +355,14 @@ func (d *daemon) handOver(to *successor) error {
 		Version: handoverVersion, From: thisVersion(), Path: d.binary, Tried: next.Name(), Boot: d.identity, RunDir: d.config.Node.RunDir,
 		Admin: d.keptListeners.admin, Socket: d.config.Admin.Socket, HTTP: d.keptListeners.http, Address: d.config.Admin.HTTP, Old: int(old.Fd()), Program: int(next.Fd()),
 		Deploy: d.keptListeners.deploy, Group: d.config.Admin.DeployGroup,
-		Extra: 3 * d.supervisor.BuildTime(), // the successor parses the file and the text of the workers, and they build it
+		// The successor loads the BPF programs, parses the file and the text of the workers, and they build it.
+		Extra: 3 * (d.datapathTime + d.supervisor.BuildTime()),
 	}
 	if h.Reload = to.reload; h.Reload != nil {
 		h.Extra += workersTimeout
 	}
+	// A successor sends no keep-alive before it serves, and the watchdog of systemd must not end it before its guard would.
+	_ = notify(fmt.Sprint("EXTEND_TIMEOUT_USEC=", (guardTimeout + h.Extra + watchdogInterval()).Microseconds()))
 	if err := h.startGuard(); err != nil {
 		d.log.Warn("the upgrade runs without a guard process", "err", err)
 	}
