@@ -116,7 +116,7 @@ INLINE int has_socket(struct xdp_md *ctx, const struct packet *p)
 /* Whether this node has the flow of the packet: in the table of NAT services, or as a socket. */
 INLINE int has_flow(struct xdp_md *ctx, struct packet *p)
 {
-	int found = unlikely(p->vip->flags & VIP_NAT) ? has_nat_flow(p) : NOT_NAT;
+	int found = unlikely(p->vip->flags & VIP_NAT) ? has_nat_flow(ctx, p) : NOT_NAT;
 
 	return found == NOT_NAT ? has_socket(ctx, p) : found;
 }

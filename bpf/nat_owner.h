@@ -14,6 +14,19 @@
 /* The key of a lookup; the stack has no room for it. */
 MAP_DEFINITION(BPF_MAP_TYPE_PERCPU_ARRAY, __u32, struct nat_tuple, 1, 0) nat_key SEC(".maps");
 
+/*
+ * Whether a segment belongs to a newer connection than a half-open or closed flow, because the client has
+ * reused its port. Another node may have that connection. seq: the upper half of the sequence number.
+ */
+INLINE int is_newer(const struct nat_entry *flow, __u16 seq)
+{
+	const __u16 near = RETRANSMIT_WINDOW >> 16;
+
+	if (!flow->syn_ack || (flow->established && !is_closed(flow)))
+		return 0;
+	return (__u16)(seq - (flow->acknowledged >> 16) + near) >= 2 * near;
+}
+
 /* The verifier checks this function once, instead of once per kind of packet. */
 __attribute__((noinline)) int find_nat_flow(struct vip *vip, struct address *src, struct address *dst,
 					    __u64 transport, __u64 part)
@@ -33,6 +46,8 @@ __attribute__((noinline)) int find_nat_flow(struct vip *vip, struct address *src
 	*key = (struct nat_tuple){ *src, *dst, sport, dport, protocol, 0, 0 };
 	flow = live_flow(table, key);
 	found = flow && (kind != KIND_SYN || !(flow->established || is_closed(flow)));
+	if (found && protocol == IPPROTO_TCP && (kind == KIND_SYN || kind == KIND_SEGMENT))
+		found = !is_newer(flow, transport >> 48);
 	if (part)
 		remember_part(part, found ? SELF : 0);
 	return found;
@@ -42,11 +57,14 @@ __attribute__((noinline)) int find_nat_flow(struct vip *vip, struct address *src
  * Whether this node has the flow of a packet; for a SYN, whether it has the connection half-open.
  * NOT_NAT: the port belongs to no NAT service.
  */
-INLINE int has_nat_flow(struct packet *p)
+INLINE int has_nat_flow(struct xdp_md *ctx, struct packet *p)
 {
+	const struct tcphdr *tcp = p->tcp ? header_at(ctx, p->tcp, sizeof(*tcp)) : NULL;
 	/* A function has at most five arguments. */
 	__u64 transport = p->sport | (__u64)p->dport << 16 | (__u64)p->protocol << 32 | (__u64)p->kind << 40;
 
+	if (tcp)
+		transport |= (__u64)(__builtin_bswap32(tcp->seq) >> 16) << 48;
 	return find_nat_flow(p->vip, &p->src, &p->dst, transport, p->part);
 }
 

@@ -164,6 +164,30 @@ func TestASYNAfterTheResetOfATIMEWAITKeepsItsPortOnce(t *testing.T) {
 	}
 }
 
+func TestAHalfOpenOrClosedNATFlowKeepsItsOwnSegmentsOnly(t *testing.T) {
+	t.Parallel()
+	r := newNATRig(t, web4)
+	r.convergingNow() // so that the program looks for the flow
+	const first, newer = 1<<32 - 1, 200 << 20
+	expect := func(state string, seq uint32, want lb.Reason) {
+		t.Helper()
+		segment := tcp(40000, 8443, "A")
+		segment.Seq = seq
+		if _, reason, _ := r.run(frame(eth(v4), ip4(client4, "192.0.2.10", layers.IPProtocolTCP), segment)); reason != want {
+			t.Errorf("%s, sequence number %d: %s, want %s", state, seq, reason, want)
+		}
+	}
+	r.segment(40000, 0, "S", first, 0)
+	r.segment(0, 2000, "SA", 500, 0)
+	expect("half-open", 0, lb.XDPFound)
+	expect("half-open", newer, lb.XDPConverging)
+	r.segment(40000, 0, "A", 0, 501)
+	expect("established, within a large window", newer, lb.XDPFound)
+	r.segment(40000, 0, "R", 0, 0)
+	expect("closed", first, lb.XDPFound)
+	expect("closed", newer, lb.XDPConverging)
+}
+
 func TestThePortOfAnExpiredNATFlowIsReusedWithoutASweep(t *testing.T) {
 	t.Parallel()
 	r := newNATRig(t, log4)
