@@ -23,6 +23,8 @@ const (
 	datagramTimeout = 5 * time.Second
 	objects         = 500 // on the cached route
 
+	shortFlowInterval = 40 * time.Millisecond
+
 	// idleLimit is the default of timeout.tunnel and of a listener's idle_timeout.
 	idleLimit = time.Hour
 	idleSlack = 2 * time.Minute
@@ -62,9 +64,32 @@ func (s *soak) startClients() {
 			l.clients(stream(kind.name+", expiring"), 9, soakPace, kind.to, l.expire)
 		}
 	}
-	l.clients(stream("nat, short"), 8, soakPace, nat, ending(1, (*talk).echo)) // each leaves map entries, which must expire
+	l.arrivals(stream("nat, short"), shortFlowInterval, nat, (*talk).echo) // each leaves map entries, which must expire
 	l.datagrams(&tally{name: "udp, nat", explained: s.nodeEnds.Load}, datagramClients, at(portNAT))
 	l.datagrams(&tally{name: "udp, dsr", explained: s.nodeEnds.Load}, datagramClients, at(portDSR))
+}
+
+// arrivals opens a connection for one call of say at each interval, without waiting for the earlier ones (an open loop).
+// So their rate, and with it the state that they leave in a node, does not depend on how busy the host is.
+// The time-outs of d and say bound the number of open connections.
+func (l *load) arrivals(t *tally, interval time.Duration, d dialer, say func(*talk) error) {
+	l.add(t, 1)
+	t.here.Add(1)
+	l.client(func() {
+		for next := time.Now(); !l.over(0); next = next.Add(interval) {
+			time.Sleep(time.Until(next))
+			l.client(func() {
+				c, n, err := d.connect()
+				if err != nil {
+					t.sent.Add(1)
+					l.ended(t, n, err)
+					return
+				}
+				defer c.Close()
+				l.runTalk(t, c, n, 0, ending(1, say))
+			})
+		}
+	})
 }
 
 // greeted reads the line in which a backend names its peer. With NAT that is the node of the flow, which nodes
