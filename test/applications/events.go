@@ -1,7 +1,6 @@
 package main
 
 import (
-	"bytes"
 	"context"
 	"errors"
 	"fmt"
@@ -96,13 +95,7 @@ func (s *site) killNodes(ctx context.Context) error {
 // awaitMoves returns when no connection depends on an earlier epoch, so that the return of a node
 // has no effects during the next event.
 func (s *site) awaitMoves(ctx context.Context) error {
-	return rig.Until(ctx, patience, func() error {
-		metrics, err := s.Node(lan.Nodes[0]).Metrics()
-		if err == nil && !bytes.Contains(metrics, []byte("\nlbd_cluster_epochs 1\n")) {
-			return errors.New("the cluster keeps earlier epochs")
-		}
-		return err
-	})
+	return rig.Until(ctx, patience, s.Node(lan.Nodes[0]).HasOneEpoch)
 }
 
 // release moves the shop to instance 4. The limit of the latency is wide, because all programs share

@@ -2,7 +2,6 @@ package main
 
 import (
 	"bufio"
-	"bytes"
 	"context"
 	"crypto/tls"
 	"errors"
@@ -74,7 +73,7 @@ func (s *site) stallOwner(ctx context.Context, earlier *load) error {
 	if err := owner.Do(func() (err error) { card, err = net.InterfaceByName("eth0"); return err }); err != nil {
 		return err
 	}
-	if err := rig.Until(ctx, startTime, owner.hasOneEpoch); err != nil {
+	if err := rig.Until(ctx, startTime, owner.lbd.HasOneEpoch); err != nil {
 		return err
 	}
 	earlier.end()
@@ -92,15 +91,6 @@ func (s *site) stallOwner(ctx context.Context, earlier *load) error {
 	lost, lostEarlier := l.end(), earlier.end()
 	fmt.Printf("the supervisor of %s stalled: lost connections: %v, of earlier ones: %v\n", owner.name, lost, lostEarlier)
 	return errors.Join(err, judge(0, lost), judge(0, lostEarlier))
-}
-
-// hasOneEpoch returns nil when the rows of the node have no previous owners, to which it would forward unknown segments.
-func (n *node) hasOneEpoch() error {
-	page, err := n.lbd.Metrics()
-	if err == nil && !bytes.Contains(page, []byte("\nlbd_cluster_epochs 1\n")) {
-		return fmt.Errorf("%s has several epochs", n.name)
-	}
-	return err
 }
 
 // upgradeAll upgrades the nodes at the same time.

@@ -166,6 +166,15 @@ func (n *Node) Change(path, body string) error {
 // Metrics returns the page for Prometheus.
 func (n *Node) Metrics() ([]byte, error) { return n.Request(http.MethodGet, "/metrics", "") }
 
+// HasOneEpoch returns nil if the rows of the node have no previous owners, to which it would forward unknown segments.
+func (n *Node) HasOneEpoch() error {
+	page, err := n.Metrics()
+	if err == nil && !bytes.Contains(page, []byte("\nlbd_cluster_epochs 1\n")) {
+		return errors.New("the node keeps earlier epochs")
+	}
+	return err
+}
+
 // BeginUpgrade upgrades to a binary, and returns while the old workers may still run. lbd rejects a build with other formats.
 func (n *Node) BeginUpgrade(binary string) error {
 	binary, err := filepath.Abs(binary)
