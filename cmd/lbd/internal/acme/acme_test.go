@@ -78,18 +78,36 @@ func TestRecordsAreEncryptedAgainAfterAKeyRotation(t *testing.T) {
 	r.until("a new node reads the records", r.serving)
 }
 
+// newRackWithRenewal returns a rack with one node, and its certificate, which an order can replace. Pebble cannot find
+// one whose serial number begins with a set bit (findings/pebble-replaces-serial.sh), so the rack then begins anew.
+func newRackWithRenewal(t *testing.T) (*rack, certificate) {
+	t.Helper()
+	for range 20 {
+		r := newRack(t, "a.example")
+		r.start("")
+		r.until("the certificate is issued", r.serving)
+		var issued certificate
+		r.nodes[0].storage.read(r.nodes[0].storage.List()[1].Name, &issued)
+		leaf, err := issued.leaf()
+		if err != nil {
+			t.Fatal(err)
+		}
+		if leaf.SerialNumber.BitLen()%8 != 0 {
+			return r, issued
+		}
+	}
+	t.Fatal("all serial numbers begin with a set bit")
+	return nil, certificate{}
+}
+
 func TestTheCASetsTheTimeOfARenewal(t *testing.T) {
 	t.Parallel()
-	r := newRack(t, "a.example")
-	r.start("")
-	r.until("the certificate is issued", r.serving)
+	r, issued := newRackWithRenewal(t)
 	n := r.nodes[0]
 	before := n.Renewals()["acme: [a.example]"]
 	if !strings.HasPrefix(before.Reason, "the CA suggests") || time.Until(before.Next) < time.Hour {
 		t.Fatalf("got %+v", before)
 	}
-	var issued certificate
-	n.storage.read(n.storage.List()[1].Name, &issued)
 	now := time.Now()
 	r.ca.Suggest(string(issued.PEM), now.Add(-2*time.Hour), now.Add(-time.Hour))
 	r.clock.advance(7 * time.Hour) // the node asks the CA, and corrects its clock

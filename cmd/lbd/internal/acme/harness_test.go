@@ -250,7 +250,9 @@ func (r *rack) serving() bool {
 	return true
 }
 
-func (r *rack) orders() int { return r.ca.Log.Count("/order-plz") }
+// orders returns the number of orders that the CA has accepted. It rejects one renewal in 256 at first
+// (findings/pebble-replaces-serial.sh).
+func (r *rack) orders() int { return r.ca.Log.Count("Added order ") }
 
 // fakeCluster is a cluster in memory.
 type fakeCluster struct {
