@@ -30,10 +30,20 @@ type load struct {
 	shared []*shared
 	host   *l4test.Namespace // of the clients; nil: that of this process
 
-	mu      sync.Mutex // guards the fields below
-	kills   []kill
-	killed  map[uint16]time.Time // client ports, with the time at which their worker or node died
-	drained map[uint16]time.Time // client ports, with the last time at which a stopping node had them
+	mu       sync.Mutex // guards the fields below
+	kills    []kill
+	killed   map[uint16]time.Time // client ports, with the time at which their worker or node died
+	drained  map[uint16]time.Time // client ports, with the last time at which a stopping node had them
+	absences []absence
+}
+
+// absence is the time in which a node reboots or replaces its supervisor. Other nodes may take its new connections meanwhile.
+type absence struct {
+	from, to time.Time // to is zero until the node is back
+}
+
+func (a absence) covers(at time.Time) bool {
+	return at.After(a.from) && (a.to.IsZero() || at.Before(a.to))
 }
 
 // kill is the death of a worker, or of all workers of a node.
@@ -141,6 +151,22 @@ func (l *load) drains(held map[uint16]bool) {
 	}
 }
 
+// returnTime bounds the time from the status "serving" of a node until all others steer its rows to it.
+const returnTime = 5 * time.Second
+
+// noteAbsence records that a node is absent until back is called.
+func (l *load) noteAbsence() (back func()) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	i := len(l.absences)
+	l.absences = append(l.absences, absence{from: time.Now()})
+	return func() {
+		l.mu.Lock()
+		defer l.mu.Unlock()
+		l.absences[i].to = time.Now().Add(returnTime)
+	}
+}
+
 // line is a client's connection in the accounts.
 type line struct {
 	port   uint16
@@ -152,12 +178,14 @@ func lineOf(c net.Conn, opened time.Time) line {
 }
 
 // excuses reports whether the end of a connection follows from the end of its worker. A node that stops in order
-// must not fail a request.
+// must not fail a request. A connection that began in the absence of a node may end after a complete response:
+// lbd asks its client to reconnect, so that the node gets its load back (docs/concepts/packets.md).
 func (l *load) excuses(t *tally, n line, err error) bool {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	orderly := t.endless || errors.Is(err, errLast) || errors.Is(err, errLeft)
-	return n.opened.Before(l.killed[n.port]) || orderly && n.opened.Before(l.drained[n.port])
+	rebalanced := t.moves && errors.Is(err, errLast) && slices.ContainsFunc(l.absences, func(a absence) bool { return a.covers(n.opened) })
+	return n.opened.Before(l.killed[n.port]) || orderly && n.opened.Before(l.drained[n.port]) || rebalanced
 }
 
 var (
@@ -174,10 +202,7 @@ func (l *load) ended(t *tally, n line, err error) {
 	case l.excuses(t, n, err), t.explained != nil && t.explained():
 		t.excused.Add(1)
 		return
-	case errors.Is(err, errLast):
-		t.closed.Add(1)
-		return
-	case errors.Is(err, errLeft):
+	case errors.Is(err, errLast), errors.Is(err, errLeft):
 		t.closed.Add(1)
 		if !t.moves {
 			return
@@ -245,7 +270,11 @@ func (l *load) report(w io.Writer, took time.Duration) bool {
 		for _, err := range t.first {
 			fmt.Fprintf(w, "  %v\n", err)
 		}
-		ok = ok && t.failed.Load() == 0 && t.wrong.Load() == 0 && (!t.moves || t.closed.Load() == 0)
+		wasClosed := t.moves && t.closed.Load() > 0
+		if wasClosed {
+			fmt.Fprintln(w, "  the proxy must not close these connections")
+		}
+		ok = ok && t.failed.Load() == 0 && t.wrong.Load() == 0 && !wasClosed
 	}
 	s := l.sum()
 	fmt.Fprintf(w, "requests sent %d, failed %d, wrong %d, connections closed %d, explained %d\n", s.sent, s.failed, s.wrong, s.closed, s.excused)

@@ -22,6 +22,7 @@ import (
 //
 // The events explain only these failures: the connections that a node had when it lost power; the tunnels and NAT flows
 // that it had when it stopped; some datagrams until it is back; and some requests for a pool while one of its backends is sick.
+// Besides, lbd may ask an HTTP client to reconnect if it connected during a reboot or an upgrade.
 type soak struct {
 	*soakSite
 	load     *load
@@ -137,12 +138,13 @@ func (s *soak) events() []event {
 }
 
 func (s *soak) upgrade(n *node) error {
+	defer s.load.noteAbsence()()
 	s.versions[n] = 1 - s.versions[n]
 	out, err := n.InstallPackage(s.packages[s.versions[n]])
 	if err == nil && bytes.Contains(out, []byte("the old version keeps serving")) {
 		return fmt.Errorf("dpkg: %s", out)
 	}
-	return err
+	return errors.Join(err, s.awaitNodes())
 }
 
 // reboot stops lbd as a shutdown does, which drains the node.
@@ -178,9 +180,11 @@ func (s *soak) losingDatagrams(reboot func(*node) error, n *node) error {
 	s.nodeEnds.Store(true)
 	defer s.nodeEnds.Store(false)
 	before := s.load.sumOf("udp")
+	back := s.load.noteAbsence()
 	if err := errors.Join(reboot(n), s.awaitNodes()); err != nil {
 		return err
 	}
+	back()
 	time.Sleep(datagramTimeout)
 	if lost := s.load.sumOf("udp").excused - before.excused; lost > mostLostDatagrams {
 		return fmt.Errorf("%d datagrams were lost", lost)
