@@ -1,6 +1,7 @@
 package proxy
 
 import (
+	"bytes"
 	"fmt"
 	"strings"
 	"sync"
@@ -15,8 +16,14 @@ import (
 
 // call sends a unary request in raw frames.
 func (r *raw) call(id uint32, more ...string) {
+	// One write has both frames. If a deadline passed between them, the timeout would be the client's.
+	var frames bytes.Buffer
+	direct := r.fr
+	r.fr = http2.NewFramer(&frames, nil)
 	r.head(id, false, append(request("POST", "/p.S/M", "content-type", "application/grpc", "te", "trailers"), more...)...)
 	r.fr.WriteData(id, true, []byte("\x00\x00\x00\x00\x02hi"))
+	r.fr = direct
+	r.c.Write(frames.Bytes())
 }
 
 func TestGRPCCallsAreForwarded(t *testing.T) {
