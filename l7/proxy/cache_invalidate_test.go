@@ -3,10 +3,13 @@ package proxy
 import (
 	"errors"
 	"fmt"
+	"io"
+	"net"
 	"net/netip"
 	"slices"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"testing"
 	"time"
 
@@ -103,6 +106,36 @@ func TestANodeThatHasJustLeftTheMembersGetsInvalidations(t *testing.T) {
 	s.labs[0].dial().send(postTo(path)).response()
 	if !poll.Until(patience, time.Millisecond, func() bool { return field(c.get(path).head, "x-number") == "3" }) {
 		t.Error("the second node still serves the old response")
+	}
+}
+
+// When one worker of a node crashes, several messages fail at once, and its other workers serve.
+func TestAPOSTWaitsForANodeThatFailsBriefly(t *testing.T) {
+	o, _ := numbered(t, "Cache-Control: max-age=60\r\n", "hello")
+	s := shareCaches(t, 2, labOptions{}, []string{"cache"}, o.addr)
+	c, path := s.labs[1].dial(), s.ownedBy(1)
+	c.get(path).has(t, "x-number", "1")
+	var connections atomic.Int32
+	relay := startOrigin(t, func(from *peer) {
+		if connections.Add(1) <= 2 {
+			return
+		}
+		to, err := net.Dial("tcp", s.nodes[1].Address.String())
+		if err != nil {
+			t.Error(err)
+			return
+		}
+		defer to.Close()
+		go io.Copy(from.Conn, to)
+		io.Copy(to, from.Conn)
+	})
+	nodes := slices.Clone(s.nodes)
+	nodes[1].Address = netip.MustParseAddrPort(relay.addr)
+	s.tell(0, nodes...)
+	s.labs[0].dial().send(postTo(path)).response().want(t, "200", "hello")
+	c.get(path).has(t, "x-number", "3")
+	if n := connections.Load(); n < 3 {
+		t.Errorf("%d connections, so the first two have not failed", n)
 	}
 }
 

@@ -28,10 +28,9 @@ const (
 	// allNames replaces the names for a node that has missed more than the outbox has.
 	allNames = "*"
 
-	// After maxUnconfirmed failed messages in a row, no response waits for a node, and a thread sends it a
-	// message at most every resendPause.
-	maxUnconfirmed = 2
-	resendPause    = 100 * time.Millisecond
+	// After a failed message, a thread pauses before the next one. No response waits for a node that is down.
+	retryPause = 10 * time.Millisecond
+	downPause  = 100 * time.Millisecond
 )
 
 // invalidationSender sends the outbox to the other nodes, with one message per node at a time. Each
@@ -42,7 +41,7 @@ type invalidationSender struct {
 	scheduled bool
 	busyUntil map[string]time.Duration // by node: the loop time before which it gets no further message
 	waiters   []invalidationWaiter     // the oldest first
-	timer     loop.Timer               // ends the wait of the oldest
+	timer     loop.Timer               // while there are waiters: ends pauses, and the wait of the oldest
 	overdue   uint64                   // Store.Announced at the last sweep
 }
 
@@ -73,8 +72,8 @@ func (s *invalidationSender) peers() []*peers.Node {
 func (s *invalidationSender) confirmed() uint64 {
 	least := uint64(math.MaxUint64)
 	for _, n := range s.peers() {
-		if n.Unconfirmed.Load() < maxUnconfirmed && n.IsPeer(s.thread.Loop.Now()) {
-			least = min(least, s.store.Confirmed(n.Name))
+		if cursor := s.store.Confirmed(n.Name); !n.Delivery.IsDown(cursor) && n.IsPeer(s.thread.Loop.Now()) {
+			least = min(least, cursor)
 		}
 	}
 	return least
@@ -103,7 +102,7 @@ func (s *invalidationSender) RunLater() {
 	for confirmed := s.confirmed(); len(s.waiters) > 0; {
 		w := s.waiters[0]
 		if w.number > confirmed && w.until > l.Now() {
-			l.Set(&s.timer, w.until-l.Now(), s)
+			l.Set(&s.timer, min(w.until-l.Now(), retryPause), s)
 			return
 		}
 		s.waiters[0] = invalidationWaiter{}
@@ -115,6 +114,7 @@ func (s *invalidationSender) RunLater() {
 
 // send sends a node the next names that it has not confirmed.
 func (s *invalidationSender) send(n *peers.Node) {
+	cursor := s.store.Confirmed(n.Name)
 	names, upTo, lost := s.store.Unconfirmed(n.Name, MaxNames)
 	text := allNames
 	if !lost {
@@ -133,9 +133,10 @@ func (s *invalidationSender) send(n *peers.Node) {
 		delete(s.busyUntil, n.Name)
 		if executed {
 			s.store.Confirm(n.Name, upTo)
-			n.Unconfirmed.Store(0)
-		} else if n.Unconfirmed.Add(1) >= maxUnconfirmed {
-			s.busyUntil[n.Name] = t.Loop.Now() + resendPause
+		} else if n.Delivery.Failed(cursor, t.Loop.Now()); n.Delivery.IsDown(cursor) {
+			s.busyUntil[n.Name] = t.Loop.Now() + downPause
+		} else {
+			s.busyUntil[n.Name] = t.Loop.Now() + retryPause
 		}
 		s.schedule(t, s.store)
 	})

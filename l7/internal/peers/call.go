@@ -2,6 +2,7 @@ package peers
 
 import (
 	"strings"
+	"sync/atomic"
 	"time"
 
 	"github.com/cirque-lb/lb/config"
@@ -56,3 +57,31 @@ func (c *nodeCall) SendHead(res *l7.Response, _ bool) {
 }
 
 func (c *nodeCall) Done() { c.then(c.answer, c.ok) }
+
+// maxFailingTime is how long messages to a node must fail before it counts as down. Their number would not do: when one
+// worker of the node crashes, the messages of several threads fail at once, while its other workers serve.
+const maxFailingTime = CallWait / 2
+
+// Delivery records the failures of messages to a node, for all threads. They belong to a cursor: the number of entries
+// that the node has confirmed. So a confirmation ends them, also one that another process has received.
+type Delivery struct{ failures atomic.Pointer[failures] }
+
+type failures struct {
+	cursor      uint64
+	first, last time.Duration // loop times
+}
+
+// Failed records that a message with the entries after a cursor has failed at a loop time.
+func (d *Delivery) Failed(cursor uint64, now time.Duration) {
+	f := &failures{cursor: cursor, first: now, last: now}
+	if before := d.failures.Load(); before != nil && before.cursor == cursor {
+		f.first = before.first
+	}
+	d.failures.Store(f)
+}
+
+// IsDown reports whether messages with the entries after a cursor have failed for at least 500 ms.
+func (d *Delivery) IsDown(cursor uint64) bool {
+	f := d.failures.Load()
+	return f != nil && f.cursor == cursor && f.last-f.first >= maxFailingTime
+}

@@ -23,11 +23,11 @@ type Set struct {
 
 // Node is a node of the cluster.
 type Node struct {
-	Name        string
-	Backend     *engine.Backend // nil for this node
-	Unconfirmed atomic.Int32    // messages in a row that failed, of those that every peer must get
-	late        atomic.Int32    // messages in a row without an answer, see NoteAnswer
-	until       time.Duration   // loop time until which a former member is a peer; 0 for a member
+	Name     string
+	Backend  *engine.Backend // nil for this node
+	Delivery *Delivery       // of the messages that every peer must get
+	late     atomic.Int32    // messages in a row without an answer, see NoteAnswer
+	until    time.Duration   // loop time until which a former member is a peer; 0 for a member
 }
 
 const (
@@ -49,7 +49,7 @@ func newSet(en *engine.Engine, s *state.CacheSharing) (*Set, error) {
 	pool := engine.NewPeerPool(&nodesPool)
 	var candidates []balance.Candidate
 	for i, n := range slices.Concat(s.Nodes, s.Others) {
-		node := &Node{Name: n.Name}
+		node := &Node{Name: n.Name, Delivery: new(Delivery)}
 		if n.Name != s.Self {
 			if node.Backend, err = en.AddPeerBackend(pool, n, secure.Client, secure.digest); err != nil {
 				return nil, err
@@ -100,9 +100,7 @@ func (c *Set) keepFormerPeers(old *Set, now time.Duration) {
 	}
 	for _, n := range old.Peers {
 		if n.IsPeer(now) && !slices.ContainsFunc(c.Peers, func(other *Node) bool { return other.Name == n.Name }) {
-			former := &Node{Name: n.Name, Backend: n.Backend, until: cmp.Or(n.until, now+formerPeerTime)}
-			former.Unconfirmed.Store(n.Unconfirmed.Load())
-			c.Peers = append(c.Peers, former)
+			c.Peers = append(c.Peers, &Node{Name: n.Name, Backend: n.Backend, Delivery: n.Delivery, until: cmp.Or(n.until, now+formerPeerTime)})
 		}
 	}
 }
