@@ -116,6 +116,9 @@ func (s *invalidationSender) RunLater() {
 func (s *invalidationSender) send(n *peers.Node) {
 	cursor := s.store.Confirmed(n.Name)
 	names, upTo, lost := s.store.Unconfirmed(n.Name, MaxNames)
+	if len(names) == 0 && !lost {
+		return // another thread has just got their confirmation, so none would end a failure of this message
+	}
 	text := allNames
 	if !lost {
 		raw := make([]byte, 0, len(names)*8)
