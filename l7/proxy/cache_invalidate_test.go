@@ -3,13 +3,10 @@ package proxy
 import (
 	"errors"
 	"fmt"
-	"io"
-	"net"
 	"net/netip"
 	"slices"
 	"strings"
 	"sync"
-	"sync/atomic"
 	"testing"
 	"time"
 
@@ -115,26 +112,17 @@ func TestAPOSTWaitsForANodeThatFailsBriefly(t *testing.T) {
 	s := shareCaches(t, 2, labOptions{}, []string{"cache"}, o.addr)
 	c, path := s.labs[1].dial(), s.ownedBy(1)
 	c.get(path).has(t, "x-number", "1")
-	var connections atomic.Int32
 	relay := startOrigin(t, func(from *peer) {
-		if connections.Add(1) <= 2 {
-			return
+		if from.number > 2 {
+			s.relayTo(1, from)
 		}
-		to, err := net.Dial("tcp", s.nodes[1].Address.String())
-		if err != nil {
-			t.Error(err)
-			return
-		}
-		defer to.Close()
-		go io.Copy(from.Conn, to)
-		io.Copy(to, from.Conn)
 	})
 	nodes := slices.Clone(s.nodes)
 	nodes[1].Address = netip.MustParseAddrPort(relay.addr)
 	s.tell(0, nodes...)
 	s.labs[0].dial().send(postTo(path)).response().want(t, "200", "hello")
 	c.get(path).has(t, "x-number", "3")
-	if n := connections.Load(); n < 3 {
+	if n := relay.conns.Load(); n < 3 {
 		t.Errorf("%d connections, so the first two have not failed", n)
 	}
 }

@@ -65,6 +65,18 @@ func (s *sharedCaches) tell(i int, nodes ...state.CacheNode) {
 	s.labs[i].proxy.SetState(state.State{Cache: &state.CacheSharing{Self: s.nodes[i].Name, Bind: s.nodes[i].Address, Nodes: nodes, Secrets: [][]byte{{1}}}})
 }
 
+// relayTo copies bytes between a connection and a node's port for other caches, until the connection ends.
+func (s *sharedCaches) relayTo(i int, from *peer) {
+	to, err := net.Dial("tcp", s.nodes[i].Address.String())
+	if err != nil {
+		s.t.Error(err)
+		return
+	}
+	defer to.Close()
+	go io.Copy(from.Conn, to)
+	io.Copy(to, from.Conn)
+}
+
 // ownedBy returns a new path on a.example whose responses this node owns.
 func (s *sharedCaches) ownedBy(i int) string {
 	s.t.Helper()
@@ -437,11 +449,7 @@ func TestANodeTakesNoInvalidatedResponseFromTheOwner(t *testing.T) {
 	s.labs[1].dial().get(path).has(t, "x-number", "1")
 	slowLink := startOrigin(t, func(c *peer) {
 		<-copied
-		if owner, err := net.Dial("tcp", s.nodes[1].Address.String()); err == nil {
-			defer owner.Close()
-			go io.Copy(c.Conn, owner)
-			io.Copy(owner, c.Conn)
-		}
+		s.relayTo(1, c)
 	})
 	nodes := slices.Clone(s.nodes)
 	nodes[1].Address = netip.MustParseAddrPort(slowLink.addr)
