@@ -185,7 +185,8 @@ func TestADrainDuringAnUpgradeReachesOldAndNewWorkers(t *testing.T) {
 			err := s.drainBackend(0, drain)
 			var unreachable *admin.Unreachable
 			var e *admin.Error
-			if errors.As(err, &unreachable) || errors.As(err, &e) && strings.Contains(e.Detail, "lbd stopped") || e != nil && e.Code == admin.CodeBusy {
+			if errors.As(err, &unreachable) || errors.As(err, &e) && (e.Code == admin.CodeRestart || e.Code == admin.CodeBusy ||
+				e.Code == admin.CodeLate && strings.Contains(e.Detail, "lbd stopped")) {
 				return false // the supervisor is being replaced
 			}
 			if err != nil {
