@@ -60,6 +60,9 @@ type Thread struct {
 	recorder      telemetry.Recorder
 	traces        freelist.List[requestTrace, *requestTrace]
 	spanText      []byte // buffer in which spans are encoded
+
+	// simulatedConnect replaces connect in the simulation of the tests, which has no sockets. It is nil otherwise.
+	simulatedConnect func(x *Exchange, b *Backend, newConnection bool) (Upstream, bool, *l7.Error)
 }
 
 func newThread(p *Engine, index int) (*Thread, error) {
@@ -131,6 +134,9 @@ func (t *Thread) ListenerOf(s *Snapshot, name string) *Listener {
 // connect returns a connection to b for x: an idle one (true), or a new one (false). For a
 // new one connected or UpstreamFailed follows.
 func (t *Thread) connect(x *Exchange, b *Backend, newConnection bool) (Upstream, bool, *l7.Error) {
+	if t.simulatedConnect != nil {
+		return t.simulatedConnect(x, b, newConnection)
+	}
 	e := b.Endpoint
 	if e.Key.Protocol != config.HTTP1 {
 		return t.connectH2(x, b)

@@ -203,10 +203,11 @@ func (l *Loop) turn() error {
 	return nil
 }
 
-// Simulate replaces Run in a simulation with testing/synctest. It updates Now, and runs the work of
-// Post and Later. Sockets and timers get no events.
-func (l *Loop) Simulate() {
-	l.now = l.Clock()
+// Simulate replaces Run in a simulation with testing/synctest. It sets Now, and runs the expired timers
+// and the work of Post and Later. Sockets get no events.
+func (l *Loop) Simulate(now time.Duration) {
+	l.now = now
+	l.wheel.advance(l.now)
 	for range maxRounds {
 		if l.runDeferred(); len(l.posted) == 0 {
 			return
