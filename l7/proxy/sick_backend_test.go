@@ -150,6 +150,20 @@ func TestAClientDoesNotSeeAFailedTrial(t *testing.T) {
 	l.await(func() bool { c.get("/").want(t, "200", "ok"); return len(l.ejected()) == 1 })
 }
 
+func TestAFailedTrialRepeatsNoWrite(t *testing.T) {
+	t.Parallel()
+	l := startLab(t, labOptions{}, pool(startOrigin(t, respondWith(serverError)).addr, startOrigin(t, respondWith(ok)).addr))
+	c, sent := l.dial(), uint64(0)
+	l.await(func() bool {
+		c.send("DELETE / HTTP/1.1\r\nHost: a\r\n\r\n").response()
+		sent++
+		return len(l.ejected()) == 1
+	})
+	if received := l.member(0).Load.Requests.Load() + l.member(1).Load.Requests.Load(); received != sent {
+		t.Errorf("the backends received %d requests, and the client sent %d", received, sent)
+	}
+}
+
 func TestAKeyThatFailsDoesNotCountAgainstItsBackend(t *testing.T) {
 	t.Parallel()
 	serve := func(c *peer) {

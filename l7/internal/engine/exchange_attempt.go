@@ -220,7 +220,7 @@ func (x *Exchange) TryBackend(b *Backend) bool {
 
 // CanRiskTrial implements waiter.
 func (x *Exchange) CanRiskTrial() bool {
-	return !x.suspension.active && x.RequestComplete && x.Session.Attempt == 1 && x.attemptsLeft() && x.isIdempotent()
+	return !x.suspension.active && x.RequestComplete && x.Session.Attempt == 1 && x.attemptsLeft() && x.onlyReads()
 }
 
 // Reselect implements waiter.

@@ -197,9 +197,19 @@ func (x *Exchange) retryStatus(res *l7.Response, end bool) bool {
 	return true
 }
 
-// expectsFailure reports whether the attempt is a trial of a failing backend. Its client should not pay for that, so
-// an error status or a late response is followed by a retry, if the method permits it.
-func (x *Exchange) expectsFailure() bool { return x.load.isTrial && x.Backend.Load.Stats.IsSuspended() }
+// expectsFailure reports whether the attempt is a trial of a failing backend, and only reads. Its client should not pay
+// for the trial, so an error status or a late response is followed by a retry.
+func (x *Exchange) expectsFailure() bool {
+	return x.load.isTrial && x.Backend.Load.Stats.IsSuspended() && x.onlyReads()
+}
+
+// onlyReads reports whether the proxy may repeat the request on a guess of its own. Being idempotent is not enough: a
+// PUT that the proxy has abandoned can still complete, and overwrite the client's next one. So only the failures that
+// the route's retry settings name repeat a write.
+func (x *Exchange) onlyReads() bool {
+	method := x.Session.Request.Method
+	return (method == "GET" || method == "HEAD") && x.isIdempotent()
+}
 
 // minTrialTimeout is the least time that a failing backend has to respond to a trial.
 const minTrialTimeout = time.Second
@@ -215,11 +225,15 @@ func newlyDown(before, now *state.State) map[lb.BackendID]bool {
 	return down
 }
 
-// retryUnanswered repeats the requests that wait for a backend that is down and silent. One that fails its check on
+// retryUnanswered repeats the reads that wait for a backend that is down and silent. One that fails its check on
 // purpose, before it stops, keeps its requests while it responds to some.
 func (t *Thread) retryUnanswered(down map[lb.BackendID]bool) {
 	for _, x := range slices.Clone(t.Active) {
-		if b := x.Backend; x.countedInLoad && down[b.ID()] && b.Load.Stats.Silence(t.Loop.Now()) > max(time.Second, b.Pool.monitor.Late()) {
+		b := x.Backend
+		if !x.countedInLoad || !down[b.ID()] || x.suspension.active || !x.onlyReads() {
+			continue
+		}
+		if b.Load.Stats.Silence(t.Loop.Now()) > max(time.Second, b.Pool.monitor.Late()) {
 			x.retryElsewhere()
 		}
 	}
