@@ -232,11 +232,42 @@ func TestARequestWithAKeyIsRetriedElsewhereAfterItsIdleAndItsNewConnection(t *te
 
 func TestARequestThatEndsEveryConnectionDoesNotMoveItsKey(t *testing.T) {
 	eachKeyedPool(t, func(t *testing.T, p *keyedPool) {
-		for range 2 * engine.MaxSilentEnds {
+		for range 20 {
 			p.send("POST", "/bad", "Content-Length: 0")
 		}
 		p.wantBackend(t, p.own)
 	})
+}
+
+func TestTheFailuresOfOthersMoveNoSessionAndNoKey(t *testing.T) {
+	t.Parallel()
+	for _, settings := range []string{"sticky: edge", "balance: maglev, hash: { header: user }"} {
+		t.Run(settings, func(t *testing.T) {
+			t.Parallel()
+			var own atomic.Int32 // the user's backend, which closes the connection at /bad
+			start := func(i int32) *origin {
+				return startOrigin(t, func(c *peer) {
+					for head := c.request(); head != "" && (i != own.Load() || !strings.Contains(head, "/bad")); head = c.request() {
+						c.send(fmt.Sprint("HTTP/1.1 200 OK\r\nContent-Length: 1\r\n\r\n", i))
+					}
+				})
+			}
+			l := startLab(t, labOptions{}, poolWith(settings, start(0), start(1)))
+			user, stranger := l.browser(), l.dial()
+			home := user.get("/", "User: a")
+			i, _ := strconv.Atoi(home)
+			own.Store(int32(i))
+			l.await(func() bool {
+				stranger.get("/bad")
+				return len(l.ejected()) > 0 || settings != "sticky: edge" && l.member(i).Load.Stats.IsSuspended()
+			})
+			for range 10 {
+				if got := user.get("/", "User: a"); got != home {
+					t.Fatalf("the user has moved from backend %s to %q", home, got)
+				}
+			}
+		})
+	}
 }
 
 func TestAClientThatGivesUpOnASilentBackendCountsAgainstIt(t *testing.T) {

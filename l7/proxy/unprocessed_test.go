@@ -12,7 +12,6 @@ import (
 	"golang.org/x/net/http2"
 
 	"github.com/cirque-lb/lb/config"
-	"github.com/cirque-lb/lb/l7/internal/engine"
 )
 
 // once are route settings that prevent the repetition of requests that a backend may have
@@ -67,14 +66,14 @@ func TestBackendsThatCloseEveryConnectionAreAvoided(t *testing.T) {
 		}
 	})
 	good := startOrigin(t, echo)
-	l := startLab(t, labOptions{}, poolWith("balance: round_robin, outlier: off", bad, good))
+	l := startLab(t, labOptions{}, poolWith("outlier: off", bad, good))
 	c, failed := l.dial(), 0
 	for range 200 {
 		if strings.Contains(c.send(emptyPOST).response().status, "502") {
 			failed++
 		}
 	}
-	if failed < engine.MaxSilentEnds || failed > 20 {
+	if failed == 0 || failed > 20 {
 		t.Errorf("%d of 200 requests failed", failed)
 	}
 	serves.Store(true)

@@ -17,12 +17,13 @@ type Monitor struct {
 	nextSample atomic.Int64
 	_          [64]byte
 
-	typical  atomic.Int64 // latency of the pool; 0: unknown
-	late     atomic.Int64 // few responses take longer; 0: unknown
-	episodes atomic.Int32 // backends whose failures are being compared
-	overflow atomic.Int32 // thousandths of their turns that suspended backends get
-	reorder  atomic.Bool  // see Reorders
-	_        [64]byte
+	typical     atomic.Int64 // latency of the pool; 0: unknown
+	late        atomic.Int64 // few responses take longer; 0: unknown
+	episodes    atomic.Int32 // backends whose failures are being compared
+	overflow    atomic.Int32 // thousandths of their turns that suspended backends get
+	countsBound atomic.Bool  // the policy makes no comparison, so every request counts
+	reorder     atomic.Bool  // see Reorders
+	_           [64]byte
 
 	successes atomic.Int64 // of the backends that are not suspended, during episodes
 
@@ -75,8 +76,9 @@ type Outcome struct {
 	Queued  time.Duration // in the proxy, before the attempt
 	Active  *atomic.Int64 // Candidate.Active, with this attempt; may be nil
 	Trial   bool          // see Monitor.BeginTrial
-	Client  uint64        // hash of its network, if there is a Key
-	Key     uint64        // of the session or hash that ties the request to this backend; 0: any backend could have got it
+	// IsBound is set if a session, a hash key or a filter has chosen the backend. The other backends never get such a
+	// request and might fail it as well, so it is no evidence against this one.
+	IsBound bool
 }
 
 const (
@@ -108,11 +110,15 @@ func (m *Monitor) Configure(p Policy, members []*Stats) (changed bool) {
 		}
 	}
 	m.policy, m.members = p, members
+	m.countsBound.Store(!p.compares())
 	return len(m.ejected) != before
 }
 
 // Observe records the outcome of an attempt at s, and reports whether Ejected has changed.
 func (m *Monitor) Observe(s *Stats, now time.Duration, o *Outcome) (changed bool) {
+	if o.IsBound && !m.countsBound.Load() {
+		return false
+	}
 	result := o.Result
 	if result == Abandoned && o.Latency < m.Late() {
 		return false

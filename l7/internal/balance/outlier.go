@@ -4,7 +4,6 @@ import (
 	"cmp"
 	"maps"
 	"math"
-	"slices"
 	"time"
 )
 
@@ -35,8 +34,6 @@ const (
 	trialsToPass = 3 // in a row
 	// Below this rate of successes the others would seldom pass either, and one success is enough.
 	poolPassesTrials = 0.8
-	// A key counts again if its backend has served no request at all for this time.
-	uselessAfter = 3 * time.Second
 )
 
 // Policy is the outlier policy of a pool.
@@ -71,15 +68,11 @@ func (t tally) likelihood() float64 {
 
 type episode struct {
 	own         tally
-	notOthers   tally         // the part of the pool's counts that is older, or the backend's own
-	keys        []uint64      // the last values of Outcome.Key and Client that failed
-	passed      int           // successes in a row
-	failedAt    time.Duration // for the first time since its last success
+	notOthers   tally // the part of the pool's counts that is older, or the backend's own
+	passed      int   // successes in a row
 	suspendedAt time.Duration
 	ejections   int
 }
-
-const maxKeys = 32
 
 // compare returns the evidence that s fails more often than the others (half of the G statistic: Sokal and Rohlf,
 // "Biometry", chapter 17). isAlike: it succeeds about as often.
@@ -110,7 +103,6 @@ func (m *Monitor) succeeded(s *Stats, now time.Duration, o *Outcome) {
 		return
 	}
 	e.own.successes++
-	e.failedAt = 0
 	switch e.passed++; {
 	case standing == observed:
 		e.notOthers.successes++
@@ -148,13 +140,6 @@ func (m *Monitor) failed(s *Stats, now time.Duration, o *Outcome) bool {
 	if e.passed = 0; !m.policy.compares() {
 		e.own.failures++
 		return (standing == halfOpen || e.own.failures >= int64(m.policy.Failures)) && m.eject(s, now)
-	}
-	e.failedAt = cmp.Or(e.failedAt, now)
-	if isUseless := now-e.failedAt >= uselessAfter; o.Key != 0 && !isUseless { // the others never get these requests, and might fail as well
-		if slices.Contains(e.keys, o.Key) || slices.Contains(e.keys, o.Client) {
-			return false
-		}
-		e.keys = append(e.keys[max(0, len(e.keys)+2-maxKeys):], o.Key, o.Client)
 	}
 	if e.own.failures++; standing == observed {
 		m.failures++

@@ -80,7 +80,7 @@ func (x *Exchange) attempt() {
 	x.Session.Attempt++
 	x.setBackend(nil)
 	x.pickedByBalancer, x.load = false, attemptLoad{}
-	if p := x.Pool(); p != nil && p.Config.Fallback != "" {
+	if p := x.Pool(); p != nil && p.Config.Fallback != "" && !x.hasEjectedSession() {
 		if to := x.View.FallBack(x.Thread, p, &x.history.tried); to != p {
 			x.SetPool(to)
 			x.Thread.Engine.attempts.Request(x.Thread.Index, &to.budget, to.Index, x.Thread.Loop.Now())
@@ -89,10 +89,10 @@ func (x *Exchange) attempt() {
 	x.pickPhases(0)
 }
 
-// keepsAffinity reports whether the attempt goes to the backend of a session or of an affinity: the
-// first one does, and its repetition on a new connection.
+// keepsAffinity reports whether the attempt goes to the backend of a session or of an affinity. It does until the
+// request itself has failed there. A failure on a reused connection is first repeated on a new one.
 func (x *Exchange) keepsAffinity() bool {
-	return x.Session.Attempt <= 1 || x.Session.Attempt == 2 && x.history.needsNewConnection
+	return x.history.retries == 0 || x.history.retries == 1 && x.history.needsNewConnection
 }
 
 // followsKey reports whether a hash or a session has selected the backend, although another one could serve the request.
@@ -101,11 +101,19 @@ func (x *Exchange) followsKey() bool {
 	return x.pickedByBalancer && !x.load.isFree && (c.Hashes() || c.Sticky != nil)
 }
 
-// pickMatching selects the first backend of the pool that matches and is not drained, or returns nil.
+// pickMatching selects the first backend of the pool that matches and is not drained, or returns nil. The request needs
+// that very backend, so by default an ejection does not exclude it.
 func (x *Exchange) pickMatching(matches func(*Backend) bool) *Backend {
-	for i, b := range x.View.PoolViews[x.Pool().Index].Backends {
+	c := &x.View.PoolViews[x.Pool().Index]
+	for i, b := range c.Backends {
 		if matches(b) && !b.Load.drained.Load() {
 			x.history.tried = append(x.history.tried, i)
+			return b
+		}
+	}
+	for k := c.backups; k < len(c.spare) && !ejectsForAll(x.Pool().Config); k++ {
+		if b := c.spare[k]; matches(b) && !b.Load.drained.Load() {
+			x.history.tried = append(x.history.tried, len(c.Backends)+k)
 			return b
 		}
 	}

@@ -7,7 +7,6 @@ import (
 	"github.com/cirque-lb/lb"
 	"github.com/cirque-lb/lb/config"
 	"github.com/cirque-lb/lb/l7"
-	"github.com/cirque-lb/lb/l7/fairshare"
 	"github.com/cirque-lb/lb/l7/internal/balance"
 	"github.com/cirque-lb/lb/l7/internal/loop"
 	"github.com/cirque-lb/lb/l7/internal/quota"
@@ -59,13 +58,6 @@ func (x *Exchange) endAttempt(e *l7.Error) {
 			x.observeFailure(balance.Unreachable, e.Reason)
 		case x.isRoutine(e) && !e.Sent:
 		default:
-			if e.Failure == l7.FailedNoResponse && !x.connectionReused {
-				var key uint64
-				if x.followsKey() {
-					key, _ = x.affinityKey()
-				}
-				b.Endpoint.connectionEnded(now, key)
-			}
 			x.observeFailure(balance.Failed, e.Reason)
 		}
 	case x.load.answeredAt > 0, x.load.hasHead && e == nil:
@@ -109,27 +101,9 @@ func (x *Exchange) observeFailure(result balance.Result, reason lb.Reason) {
 	default:
 		o.Latency = x.Thread.Loop.Now() - a.sentAt
 	}
-	if result >= balance.Failed && !a.isFree {
-		o.Key, o.Client = x.affinityKey()
-	}
+	o.IsBound = !a.isFree || x.history.hasSession
 	a.result, a.isObserved = result, true
 	x.Backend.observe(x.Thread, &o, reason)
-}
-
-// affinityKey returns the Key and the Client of a balance.Outcome.
-func (x *Exchange) affinityKey() (key, client uint64) {
-	if x.suspension.active { // another goroutine may use the session
-		return 1, 1
-	}
-	client = balance.HashAddress(fairshare.Network(x.Session.Client()))
-	if c := x.Backend.Pool.Config; c.Hashes() {
-		if key, ok := x.HashKey(c.Hash); ok {
-			return key, client
-		} else if c.Sticky == nil {
-			return 0, 0
-		}
-	}
-	return client, client
 }
 
 // observe passes the outcome of a request or a TCP connection to the counters, the balancer and ejection. Only a failure has a reason.
@@ -192,7 +166,6 @@ const checkStatusStep = 20 * time.Millisecond
 func (x *Exchange) noteHead(res *l7.Response, end bool) {
 	b, a, now := x.Backend, &x.load, x.Thread.Loop.Now()
 	a.hasHead, x.respondedAt = true, now
-	b.Endpoint.Reachability.responded()
 	x.Thread.backends.Response(&b.Load.Backend, b.Load.number, now-max(x.attemptedAt, x.uploadedAt))
 	if len(b.Pool.checkStatuses) > 0 && b.Pool.checkStatuses.Contains(res.Status) {
 		if last := time.Duration(b.Load.lastCheckStatus.Load()); last == 0 || now-last > checkStatusStep {

@@ -38,9 +38,11 @@ func (b *retryBuffer) drop(l *loop.Loop) {
 type attemptHistory struct {
 	tried              []int // indices of the balancer's candidates
 	unprocessed        int   // attempts that no backend processed; they do not count in retry.attempts
+	retries            int   // attempts that followed a failure, and not a change of the pool
 	maybeProcessed     bool  // a backend may have processed one of the failed attempts
 	needsNewConnection bool  // the next attempt uses no idle connection
 	blamesBackend      bool  // an attempt has failed in a way that healthy backends do not cause
+	hasSession         bool  // a cookie has named the backend of an attempt
 	isolated           bool  // the backend closed an HTTP/2 connection during this request: the next attempt shares no connection
 
 	// closedIdle is the backend whose idle connection ended at this request. If the request returns to it, as one with a
@@ -63,6 +65,7 @@ func (h *attemptHistory) failed(e *l7.Error) {
 
 // retried records that another attempt follows e. If a reused connection broke, the other idle ones may be broken too.
 func (h *attemptHistory) retried(e *l7.Error, reused bool) {
+	h.retries++
 	h.needsNewConnection = h.needsNewConnection || reused && e.Failure != l7.FailedTimeout && e.Failure != l7.FailedStatus
 }
 

@@ -106,6 +106,7 @@ func (t *Thread) ImportExchange(d Downstream, req *l7.Request, s *handover.Excha
 	x.namedHost, x.enteredFilters, x.private, x.BytesIn, x.bytesOut = p.host, x.turnaround, s.Private, s.BytesIn, s.BytesOut
 	x.RequestComplete, x.maxBody, x.interimSent = s.Request.Complete, s.Request.MaxBody, s.Request.HasInterim
 	x.Session.Attempt, x.history.unprocessed, x.history.maybeProcessed, x.ownHash = a.Number, a.Unprocessed, a.MaybeProcessed, a.HashKey
+	x.history.retries = max(0, a.Number-1)
 	x.requestHeadSent, x.pickedByBalancer, x.connectionReused = true, a.ByBalancer, a.Reused
 	if x.buffer.fromStart, x.trailers = a.CanReplay, a.Trailers.Header(); len(a.Body) > 0 {
 		x.buffer.data = t.Loop.Append(nil, a.Body)

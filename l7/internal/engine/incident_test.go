@@ -10,7 +10,6 @@ import (
 	"time"
 
 	"github.com/cirque-lb/lb/internal/testing/testenv"
-	"github.com/cirque-lb/lb/l7/internal/balance"
 )
 
 // measured returns the incident of bench/incident. Its requests are writes, so no retry hides a failed trial.
@@ -155,23 +154,5 @@ func TestMissingPagesDoNotHideAHungBackend(t *testing.T) {
 		if got := in.summary(t); got.shares[0] > 0.1 {
 			t.Errorf("%v missing: %v", missing, got)
 		}
-	}
-}
-
-func TestAKeyCountsAgainIfItsBackendServesNothing(t *testing.T) {
-	var m balance.Monitor
-	var good, bad balance.Stats
-	m.Configure(balance.Policy{Failures: 5, Eject: time.Hour, MaxEjected: 0.5}, []*balance.Stats{&good, &bad})
-	for now := time.Second; now < time.Minute; now += 100 * time.Millisecond {
-		m.Observe(&good, now, &balance.Outcome{})
-		m.Observe(&bad, now, &balance.Outcome{Result: balance.Failed, Key: 1})
-		if now < 50*time.Second && now%time.Second == 0 {
-			if m.Observe(&bad, now, &balance.Outcome{}); bad.IsSuspended() {
-				t.Fatal("one key suspends a backend that serves others")
-			}
-		}
-	}
-	if !bad.WasEjected() {
-		t.Error("the backend is not ejected")
 	}
 }

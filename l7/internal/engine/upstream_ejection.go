@@ -6,13 +6,27 @@ import (
 	"time"
 
 	"github.com/cirque-lb/lb"
+	"github.com/cirque-lb/lb/config"
 	"github.com/cirque-lb/lb/internal/stats"
 	"github.com/cirque-lb/lb/l7/internal/balance"
 )
 
 // A backend can pass its health check and still fail real requests. So each worker compares the backends of a pool by
 // their outcomes (passive health checks). balance.Monitor decides; the functions below take its ejections into the view,
-// so that sessions, backups, fallbacks and splits follow them.
+// so that backups, fallbacks and splits follow them.
+
+// ejectsForAll reports whether an ejection also moves sessions and hash keys. An operator asks for that with
+// max_ejected: 100%. By default it does not, because any client can cause failures.
+func ejectsForAll(c *config.Pool) bool { return c.Outlier.MaxEjected >= 1 }
+
+// monitorPolicy translates the settings of a pool for its monitor.
+func monitorPolicy(c *config.Pool) balance.Policy {
+	p := balance.Policy{Failures: c.Outlier.Consecutive5xx, Eject: c.Outlier.Eject, MaxEjected: float64(c.Outlier.MaxEjected)}
+	if c.Hashes() && !ejectsForAll(c) {
+		p.MaxEjected = 0 // an ejection would take the backend out of the hash table
+	}
+	return p
+}
 
 // configureMonitors gives the monitors and queues the backends of a new view. The caller holds mu.
 func (en *Engine) configureMonitors(v *View) {
@@ -28,8 +42,7 @@ func (en *Engine) configureMonitors(v *View) {
 		for _, b := range slices.Concat(c.Backends, c.spare[c.backups:]) {
 			members = append(members, &b.Load.Stats)
 		}
-		o := &p.Config.Outlier
-		if p.monitor.Configure(balance.Policy{Failures: o.Consecutive5xx, Eject: o.Eject, MaxEjected: float64(o.MaxEjected)}, members) {
+		if p.monitor.Configure(monitorPolicy(p.Config), members) {
 			go en.updateEjections()
 		}
 	}

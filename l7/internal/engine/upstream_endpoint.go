@@ -59,7 +59,6 @@ type Endpoint struct {
 	permits            atomic.Pointer[connpool.Permits] // mirrors Open, once a pool sets per_backend
 	pools              atomic.Pointer[[]*poolState]     // whose queues have waited for it
 	Prewarming         atomic.Int64                     // prewarmed connections that are being opened
-	silentKey          atomic.Uint64                    // of the last connectionEnded
 	lastGoawayRequests atomic.Int32                     // requests on the last HTTP/2 connection that the backend ended by GOAWAY
 	longestAccepted    headLimit                        // see h2_client_solo.go
 	requestLimit       atomic.Int32                     // requests after which the backend ends an HTTP/2 connection; 0: unknown or no limit

@@ -22,9 +22,11 @@ type Choice struct {
 func (v *View) Pick(t *Thread, p *Pool, client picker, tried *[]int) (*Backend, Choice) {
 	c := &v.PoolViews[p.Index]
 	o := balance.PickOptions{Random: t.random.Uint64(), Now: t.Loop.Now(), Excluded: *tried, Turns: &t.turns, IsConnection: client.IsConnection()}
-	if o.Key = o.Random; c.usesHash {
+	o.Key = o.Random
+	hasKey := false
+	if c.usesHash {
 		if key, ok := client.HashKey(p.Config.Hash); ok {
-			o.Key = key
+			o.Key, hasKey = key, true
 		}
 	} else if p.monitor.Reorders() {
 		o.OutOfTurn = t.random.Uint64()%2 == 0
@@ -45,7 +47,8 @@ func (v *View) Pick(t *Thread, p *Pool, client picker, tried *[]int) (*Backend, 
 	case b.isAvoided():
 		// After each avoidance, a connection tests the backend. If probe cannot open one, the request is the test.
 		isPassed = v.Candidates(p) == 1 || !b.Endpoint.Reachability.RetryDue(o.Now) || t.probe(b, client)
-	case !c.usesHash && !b.acceptsAtOnce():
+	case hasKey && !ejectsForAll(p.Config): // the failures of other requests move no key
+	case !hasKey && !b.acceptsAtOnce():
 		isPassed = true
 	case len(*tried) == 0 && p.monitor.BeginTrial(&b.Load.Stats, &b.Load.Active, o.Now): // a retry may be the last attempt
 		isTrial = true
@@ -53,17 +56,17 @@ func (v *View) Pick(t *Thread, p *Pool, client picker, tried *[]int) (*Backend, 
 		isPassed = !b.isSound() && !c.ignoresHealth && !p.monitor.Overflows(o.Random)
 	}
 	if isPassed {
-		i = c.alternative(o, i)
+		i = c.alternative(o, i, hasKey)
 		b = c.Backends[i]
 	}
-	if len(c.spare) > 0 && (isPassed && !b.isSound() || isExhausted && client.NeedsAnother()) {
+	if len(c.spare) > 0 && (isPassed && !b.serves(hasKey) || isExhausted && client.NeedsAnother()) {
 		if k := c.pickSpare(o.Key, *tried); k >= 0 && (k < c.backups || b.isAvoided()) {
 			*tried = append(*tried, len(c.Backends)+k)
 			return c.spare[k], Choice{}
 		}
 	}
 	*tried = append(*tried, i)
-	return b, Choice{IsFree: !c.usesHash, IsTrial: isTrial}
+	return b, Choice{IsFree: !hasKey, IsTrial: isTrial}
 }
 
 // Candidates returns the number of backends that Pick can return.
@@ -81,10 +84,27 @@ func (v *View) ReplacePick(tried *[]int, b *Backend) {
 	}
 }
 
-// isSound reports whether b is reachable, and gets more than trials.
+// isSound reports whether b is reachable, and gets more than trials of the requests that any backend could serve.
 func (b *Backend) isSound() bool {
-	s := &b.Load.Stats
-	return !b.isAvoided() && (!s.IsSuspended() || !s.WasEjected() && b.Pool.Config.Balance != "ewma")
+	switch s := &b.Load.Stats; {
+	case b.isAvoided():
+		return false
+	case !s.IsSuspended():
+		return true
+	case s.WasEjected():
+		return false
+	}
+	// Most balancers wait for the ejection. A hashing one has none by default, see monitorPolicy.
+	c := b.Pool.Config
+	return c.Balance != "ewma" && (!c.Hashes() || c.Outlier.MaxEjected == 0)
+}
+
+// serves is isSound for a request that may have a hash key. By default, a key leaves only a backend that accepts no connection.
+func (b *Backend) serves(hasKey bool) bool {
+	if hasKey && !ejectsForAll(b.Pool.Config) {
+		return !b.isAvoided()
+	}
+	return b.isSound()
 }
 
 // pickSpare returns the index of an untried spare backend, or -1. It prefers reachable ones, and then backups. Among these
@@ -140,10 +160,9 @@ func (x *Exchange) HashKey(c *config.HashKey) (uint64, bool) {
 
 // probe tries to connect to an avoided backend. No request waits for the connection, so
 // that a backend that drops packets delays none. probe returns false if a request has to
-// try instead: connections to the backend serve a single client or host, or it accepts
-// connections but does not respond.
+// try instead: connections to the backend serve a single client or host.
 func (t *Thread) probe(b *Backend, client picker) bool {
-	if _, isRequest := client.(*Exchange); !isRequest || b.Endpoint.isScoped() || b.Endpoint.Reachability.isUnresponsive() {
+	if _, isRequest := client.(*Exchange); !isRequest || b.Endpoint.isScoped() {
 		return false
 	}
 	for range b.Endpoint.Reachability.prewarmFailures.Swap(0) {
@@ -170,15 +189,15 @@ const maxSkipped = 4
 const maxScanned = 64
 
 // alternative returns a better backend than first, which is full or not sound, or else first.
-func (c *poolView) alternative(o balance.PickOptions, first int) int {
+func (c *poolView) alternative(o balance.PickOptions, first int, hasKey bool) int {
 	const unreachable, failing, full, ready = 0, 1, 2, 3
 	rank := func(i int) int {
 		switch b := c.Backends[i]; {
 		case b.isAvoided():
 			return unreachable
-		case !b.isSound():
+		case !b.serves(hasKey):
 			return failing
-		case !c.usesHash && !b.acceptsAtOnce():
+		case !hasKey && !b.acceptsAtOnce():
 			return full
 		}
 		return ready

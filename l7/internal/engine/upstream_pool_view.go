@@ -140,14 +140,15 @@ func (c *poolView) Contains(b *Backend) bool { return slices.Contains(c.Backends
 
 // sessionBackends returns the backends of a pool with sticky sessions that may continue them,
 // with their indices in candidates. The index is -1 for a backend that gets no new sessions:
-// a backup, or one that an operator drains.
+// a backup, an ejected one, or one that an operator drains.
 func (p *viewSource) sessionBackends(c *poolView, o *ViewInputs) map[*Backend]int {
 	if p.config.Sticky == nil {
 		return nil
 	}
 	all := make(map[*Backend]int, len(p.members))
 	for _, b := range p.members {
-		if !o.State.Health[b.ID()].Fails() && o.ejected[b.ID()] == nil && !o.State.Admin[b.ID()].EndsSessions() {
+		isEjected := o.ejected[b.ID()] != nil && ejectsForAll(p.config)
+		if !o.State.Health[b.ID()].Fails() && !isEjected && !o.State.Admin[b.ID()].EndsSessions() {
 			all[b] = -1
 		}
 	}

@@ -5,6 +5,7 @@ import (
 	"crypto/hmac"
 	"crypto/sha256"
 	"encoding/base64"
+	"slices"
 	"strings"
 	"time"
 
@@ -98,23 +99,41 @@ func (s *stickySessions) setCookie(session *l7.Session, b *Backend, inUse func(c
 	return httpmsg.SessionCookie(s.config, value, session.Scheme(), now)
 }
 
-// sessionBackend returns the backend of the client's session, or nil if it has none, or the
-// balancer must select another one. A second attempt uses the same backend only if the first
-// one failed because an idle connection ended.
+// sessionBackend selects the backend of the client's session. It returns nil if the balancer must select one.
+//
+// A move loses the session for good. So it happens only after a failed health check, by an operator's command, or when this
+// request has failed at the backend. What other clients have met there does not count.
 func (x *Exchange) sessionBackend() *Backend {
-	c := &x.View.PoolViews[x.Pool().Index]
-	if c.sticky == nil || !x.keepsAffinity() {
+	b, at := x.findSession()
+	if b == nil {
 		return nil
 	}
-	b := c.sticky.Find(c.sticky.cookie(x.Session.Request))
-	at, continues := c.sessions[b]
-	if !continues || b.Load.drained.Load() || b.Endpoint.Reachability.IsAvoided() {
-		return nil
-	}
-	if at >= 0 && x.Session.Attempt == 1 {
+	x.history.hasSession = true
+	if at >= 0 && !slices.Contains(x.history.tried, at) {
 		x.history.tried = append(x.history.tried, at)
 	}
 	return b
+}
+
+// findSession returns the backend at which the client's session continues, or nil. at is as in poolView.sessions.
+func (x *Exchange) findSession() (b *Backend, at int) {
+	c := &x.View.PoolViews[x.Pool().Index]
+	if c.sticky == nil || !x.keepsAffinity() {
+		return nil, 0
+	}
+	b = c.sticky.Find(c.sticky.cookie(x.Session.Request))
+	at, continues := c.sessions[b]
+	if !continues || b.Load.drained.Load() {
+		return nil, 0
+	}
+	return b, at
+}
+
+// hasEjectedSession reports whether the client's session continues at an ejected backend. It stays there even if the
+// rest of the pool is down, and other requests go to the fallback.
+func (x *Exchange) hasEjectedSession() bool {
+	b, _ := x.findSession()
+	return b != nil && b.Load.Stats.WasEjected() && !ejectsForAll(b.Pool.Config)
 }
 
 // sessionPool returns the pool of a split in which the client has a session, or nil. A
