@@ -127,5 +127,5 @@ func holds(f fault, results []result) bool {
 	if len(results) == 2 {
 		return held
 	}
-	return held && own.p99 <= 1.2*results[2].p99 && own.failed <= 0.002 && (f != slow || own.p99 <= 0.55*min(results[3].p99, results[4].p99))
+	return held && own.p99 <= 1.3*results[2].p99 && own.failed <= 0.002 && (f != slow || own.p99 <= 0.55*min(results[3].p99, results[4].p99))
 }

@@ -77,6 +77,31 @@ func TestConnectionsGoByTheCountsOfTheNode(t *testing.T) {
 	}
 }
 
+func TestLeastRequestGoesByTheCountsOfTheNode(t *testing.T) {
+	t.Parallel()
+	busy, asked, _ := startGatedOrigin(t)
+	workers := twoWorkers(t, poolWith("balance: least_request", busy, startOrigin(t, respondWith(ok))))
+	workers[0].dial().send(emptyPOST)
+	<-asked
+	for range 6 {
+		workers[1].dial().get("/").want(t, "200", "ok")
+	}
+}
+
+// Such a backend never has a tunnel, so it is always the one with the fewest.
+func TestABackendThatRespondsToUpgradesWithAPageDoesNotAttractThem(t *testing.T) {
+	t.Parallel()
+	l, pages := startLab(t, labOptions{}, pool(startOrigin(t, respondWith(ok)).addr, startEchoServer(t))), 0
+	for range 20 {
+		if strings.Contains(l.dial().send(upgradeToEcho).line(), "200") {
+			pages++
+		}
+	}
+	if pages != 10 {
+		t.Errorf("it got %d of 20 upgrades", pages)
+	}
+}
+
 func TestStreamsAndUploadsDoNotRepelRequests(t *testing.T) {
 	t.Parallel()
 	for _, long := range []string{"GET /events HTTP/1.1\r\nHost: a\r\n\r\n", "POST /upload HTTP/1.1\r\nHost: a\r\nContent-Length: 9\r\n\r\n1"} {
@@ -92,7 +117,7 @@ func TestStreamsAndUploadsDoNotRepelRequests(t *testing.T) {
 		}
 		l := startLab(t, labOptions{}, pool(startOrigin(t, serve).addr, startOrigin(t, serve).addr))
 		stream, busy := l.dial().send(long), l.member(0).Load
-		l.await(func() bool { return busy.Stats.Streams.Load() == 1 })
+		l.await(func() bool { return busy.Active.Load() == 1 && busy.Stats.Waiting() == 0 })
 		for range 10 {
 			l.dial().get("/").want(t, "200", "ok")
 		}
@@ -101,7 +126,7 @@ func TestStreamsAndUploadsDoNotRepelRequests(t *testing.T) {
 		}
 		stream.Conn.(*net.TCPConn).SetLinger(0)
 		stream.Close()
-		l.await(func() bool { return busy.Stats.Streams.Load() == 0 })
+		l.await(func() bool { return busy.Active.Load() == 0 })
 	}
 }
 
@@ -440,12 +465,8 @@ func TestAHeadWithoutABodyIsNoAnswer(t *testing.T) {
 	stalling := startOrigin(t, respondWith("HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n"))
 	l := startLab(t, labOptions{}, pool(stalling.addr, startOrigin(t, respondWith(ok)).addr))
 	l.dial().send(keptRequest).line()
-	hung := l.member(0).Load
-	l.await(func() bool { return hung.Stats.Streams.Load() == 1 }) // one may be an idle stream
-	l.dial().get("/").want(t, "200", "ok")
-	l.dial().send(keptRequest).line()
-	for range 4 {
-		l.dial().get("/").want(t, "200", "ok")
+	if waiting := l.member(0).Load.Stats.Waiting(); waiting != 1 {
+		t.Errorf("%d requests count as waiting, want 1", waiting)
 	}
 }
 

@@ -36,8 +36,9 @@ type Candidate struct {
 type Options struct {
 	Monitor *Monitor       // of the candidates, for ewma
 	Counter *atomic.Uint64 // of turns, if other balancers and processes continue them
-	// Connections returns the long-lived connections of a candidate, by its index. Default: Candidate.Active.
-	Connections func(i int) int
+	// InProgress returns what the whole node has in progress at a candidate, by its index: TCP connections and tunnels,
+	// and for least_request also all requests. Default: Candidate.Active.
+	InProgress func(i int) int
 	// MaxLoad bounds the requests in progress of a candidate of maglev or ring_hash, as a multiple of its share. 0: no bound.
 	MaxLoad float64
 }

@@ -9,6 +9,7 @@ import (
 	"sync"
 	"sync/atomic"
 	"testing"
+	"time"
 
 	"pgregory.net/rapid"
 )
@@ -189,7 +190,8 @@ func TestEquallyGoodBackendsAreUsedInTurns(t *testing.T) {
 	for _, name := range []string{"least_request", "ewma"} {
 		c := candidates(1, 1, 1, 1, 1)
 		for i := range c {
-			c[i].Active.Store(3)
+			c[i].Active.Store(1)
+			c[i].Stats.Begin(0)
 		}
 		b, random := build(t, name, c), rand.New(rand.NewPCG(1, 2))
 		last := b.Pick(randomOptions(random))
@@ -211,23 +213,61 @@ func TestLeastRequestAvoidsABusyBackend(t *testing.T) {
 	for range 64_000 {
 		got[b.Pick(randomOptions(random))]++
 	}
-	// 1/64 of the picks ignore the load, and a quarter of these, 250, get this backend.
-	if got[2] < 150 || got[2] > 400 {
-		t.Errorf("the busy backend got %d of 64000, want few but not none", got[2])
+	if got[2] != 0 {
+		t.Errorf("the busy backend got %d of 64000", got[2])
 	}
 }
 
-func TestLeastRequestAvoidsTheBusyBackendOfTwo(t *testing.T) {
-	c := candidates(1, 1)
-	c[0].Active.Store(1)
-	b, random := build(t, "least_request", c), rand.New(rand.NewPCG(1, 2))
-	got := make([]int, 2)
-	for range 64_000 {
-		got[b.Pick(randomOptions(random))]++
+func TestBeingIdleEarnsABoundedShare(t *testing.T) {
+	for _, weights := range [][]int{{1, 1}, {1, 1, 1}, {5, 95}, {1, 2, 3, 4}} {
+		c, total := candidates(weights...), weights[0]
+		for _, busy := range c[1:] {
+			total += busy.Weight
+			for range 100 {
+				busy.Stats.Begin(0)
+			}
+		}
+		b, random, got := build(t, "ewma", c), rand.New(rand.NewPCG(1, 2)), 0
+		for range 100 * total {
+			if b.Pick(randomOptions(random)) == 0 {
+				got++
+			}
+		}
+		if share := float64(got) / float64(100*weights[0]); share < 1.5 || share > 1.6 {
+			t.Errorf("weights %v: the idle backend got %.2f times its share", weights, share)
+		}
 	}
-	// All four draws are this backend (1 in 16), or the pick ignores the load (1 in 128).
-	if got[0] < 300 || got[0] > 6000 {
-		t.Errorf("the busy backend got %d of 64000, want few but not none", got[0])
+}
+
+func TestABackendIsSlowOnlyBesideItsPastOrAMajority(t *testing.T) {
+	for name, c := range map[string]struct {
+		before, after []time.Duration // latencies in ms
+		isSlow        bool            // the first backend
+	}{
+		"one of two becomes slow":   {[]time.Duration{80, 80}, []time.Duration{400, 80}, true},
+		"all become slow":           {[]time.Duration{80, 80}, []time.Duration{400, 400}, false},
+		"the other becomes fast":    {[]time.Duration{80, 80}, []time.Duration{80, 0}, false},
+		"most become fast":          {[]time.Duration{80, 80, 80}, []time.Duration{80, 0, 0}, false},
+		"one of three is fast":      {[]time.Duration{80, 80, 0}, []time.Duration{80, 80, 0}, false},
+		"one of three is slow":      {[]time.Duration{400, 80, 80}, []time.Duration{400, 80, 80}, true},
+		"a wrong page is corrected": {[]time.Duration{0, 80, 80}, []time.Duration{80, 80, 80}, false},
+	} {
+		var m Monitor
+		members, now := candidates(slices.Repeat([]int{1}, len(c.before))...), time.Duration(0)
+		m.Configure(Policy{}, members)
+		for round := range 330 {
+			latencies := c.before
+			if round >= 300 {
+				latencies = c.after
+			}
+			for i, ms := range latencies {
+				now += time.Second
+				m.Observe(members[i].Stats, now, &Outcome{Latency: ms * time.Millisecond})
+			}
+		}
+		if s := members[0].Stats; s.Slowness() > 0 != c.isSlow || s.penalty.Load() > 0 != c.isSlow {
+			t.Errorf("%s: slowness %d, penalty %d %%", name, s.Slowness(), s.penalty.Load())
+		}
 	}
 }
 

@@ -15,6 +15,7 @@ const (
 
 	backendSpan = 4   // samples in the average of a backend
 	poolSpan    = 64  // and in those of a pool
+	usualSpan   = 256 // and in the long-term average of a backend
 	maxStep     = 1.8 // a sample counts as at most e^1.8 = 6 times the average
 
 	// A backend is slow at twice the latency of the others, if that is also slowDeviations times the standard deviation
@@ -22,6 +23,10 @@ const (
 	slowDeviations = 1.2
 	maxSlowness    = 16
 	firstSlowTrial = 250 * time.Millisecond
+
+	// A new backend has cold caches and compilers, and only requests warm them. So it is not avoided for being slower than
+	// its pool until it has served for this time, and has usualSpan samples.
+	warmUp = time.Minute
 )
 
 func logOf(d time.Duration) float64 { return math.Log(float64(d + latencyFloor)) }
@@ -45,21 +50,43 @@ type poolLatency struct {
 	variance average // of a request from the average of its backend
 }
 
+// backendLatency describes one backend since it last joined the pool or restarted.
+type backendLatency struct {
+	recent average
+	usual  average       // stands still while the backend is avoided
+	since  time.Duration // the time of the first sample
+}
+
+func (s *Stats) forgetLatency() {
+	s.latency = backendLatency{}
+	s.usualLatency.Store(0)
+	s.slowness.Store(0)
+	s.penalty.Store(0)
+}
+
 // observeLatency updates the averages, and decides whether s is slow.
 func (m *Monitor) observeLatency(s *Stats, now time.Duration, o *Outcome) {
-	x, pool, wasSlow := logOf(o.Latency), &m.latency, s.slowness.Load() != 0
-	step := x - s.latency.value
-	if o.Result == Abandoned && step < 0 { // only a lower bound is known
+	x, own, pool, wasAvoided := logOf(o.Latency), &s.latency, &m.latency, s.penalty.Load() != 0
+	step := x - own.recent.value
+	switch {
+	case o.Result == Abandoned && step < 0: // only a lower bound is known
 		return
-	}
-	if !wasSlow && o.Result == Succeeded && s.latency.samples > 0 {
+	case o.IsOvertaken && step > maxStep: // a long poll or an expensive request, which says nothing about the backend
+		return
+	case own.recent.samples == 0:
+		own.since = now
+	case !wasAvoided && o.Result == Succeeded:
 		pool.mean.add(x, poolSpan)
 		pool.variance.add(step*step, poolSpan)
 	}
-	if s.latency.samples == backendSpan && !wasSlow {
+	if own.recent.samples == backendSpan && !wasAvoided {
 		step = min(max(step, -maxStep), maxStep)
 	}
-	s.latency.add(s.latency.value+step, backendSpan)
+	own.recent.add(own.recent.value+step, backendSpan)
+	if !wasAvoided && o.Result == Succeeded {
+		own.usual.add(x, usualSpan)
+		storeRoughly(&s.usualLatency, durationOf(own.usual.value))
+	}
 	if pool.variance.samples < poolSpan/4 {
 		if o.Result == Succeeded {
 			storeRoughly(&m.late, max(4*durationOf(max(x, pool.mean.value)), minGuessedLate))
@@ -70,28 +97,41 @@ func (m *Monitor) observeLatency(s *Stats, now time.Duration, o *Outcome) {
 	storeRoughly(&m.typical, durationOf(pool.mean.value))
 	storeRoughly(&m.late, max(durationOf(pool.mean.value+max(math.Ln2, 2*deviation)), minLate))
 
-	others, known := m.medianOfOthers(s)
-	excess, limit := s.latency.value-others, max(math.Ln2, slowDeviations*deviation)
-	if !known || s.latency.samples < backendSpan || excess < limit {
-		if wasSlow {
-			s.slowness.Store(0)
-		}
-		return
+	// A backend that is no slower than the others has nobody to give way to, even if it has become slower.
+	limit := max(math.Ln2, slowDeviations*deviation)
+	peers, majority := m.latencyOfOthers(s)
+	expected := max(peers, own.usual.value)
+	s.slowness.Store(own.slowness(min(expected, majority), limit))
+	if isWarm := own.usual.samples == usualSpan && now-own.since > warmUp+m.policy.SlowStart; isWarm {
+		expected = min(expected, majority)
 	}
-	s.slowness.Store(int32(100 * min(math.Exp(excess), maxSlowness)))
+	penalty := own.slowness(expected, limit)
+	storeRoughly(&s.recentLatency, durationOf(own.recent.value))
+	s.penalty.Store(penalty)
 	switch {
+	case penalty == 0:
 	case s.IsSuspended(): // its failures decide about trials
-	case !wasSlow:
+	case !wasAvoided:
 		s.backoff = 0
 		s.backOff(now, firstSlowTrial)
-	case x-others < limit:
+	case x-expected < limit:
 		s.nextTrial.Store(int64(now))
 	case o.Trial:
 		s.backOff(now, firstSlowTrial)
 	}
 }
 
-// Slowness returns the latency of a backend in multiples of that of its pool, up to 16; 0: it is about the same.
+// slowness returns the recent latency in percent of the expected one, or 0 if their logarithms differ by less than limit.
+func (l *backendLatency) slowness(expected, limit float64) int32 {
+	excess := l.recent.value - expected
+	if l.recent.samples < backendSpan || excess < limit {
+		return 0
+	}
+	return int32(100 * min(math.Exp(excess), maxSlowness))
+}
+
+// Slowness returns by which factor, up to 16, a backend is slower than it was or than the majority of its pool. It returns 0
+// if the backend is not slow.
 func (s *Stats) Slowness() int { return int(s.slowness.Load() / 100) }
 
 // storeRoughly ignores changes of less than an eighth, because all threads read the value.
@@ -101,21 +141,39 @@ func storeRoughly(to *atomic.Int64, d time.Duration) {
 	}
 }
 
-// medianOfOthers returns the lower median of the averages of up to eight other backends.
-func (m *Monitor) medianOfOthers(s *Stats) (median float64, known bool) {
-	others := make([]float64, 0, 8)
+// latencyOfOthers looks at up to eight backends, and returns two logarithms of latencies. peers is the lower median of the
+// others. majority is what more than half of the pool achieves, both by number and by weight. Each is infinite if too few
+// backends have samples; for example, one backend of two is never a majority.
+//
+// A backend counts as no faster than it usually is, because a sudden gain may mean that it has stopped doing its work.
+func (m *Monitor) latencyOfOthers(s *Stats) (peers, majority float64) {
+	latency := func(s *Stats) float64 { return max(s.latency.recent.value, s.latency.usual.value) }
+	others, number, weight := make([]*Stats, 0, maxChoices), 1, s.weight
 	m.random = next(m.random)
 	start := below(m.random, len(m.members))
-	for k := range min(len(m.members), cap(others)) {
-		if other := m.members[(start+k)%len(m.members)]; other != s && other.latency.samples == backendSpan && !other.IsSuspended() {
-			others = append(others, other.latency.value)
+	for k := range min(len(m.members), maxChoices) {
+		other := m.members[(start+k)%len(m.members)]
+		if other == s || other.IsSuspended() {
+			continue
+		}
+		number, weight = number+1, weight+other.weight
+		if other.latency.recent.samples == backendSpan {
+			others = append(others, other)
 		}
 	}
 	if len(others) == 0 {
-		return 0, false
+		return math.Inf(1), math.Inf(1)
 	}
-	slices.Sort(others)
-	return others[(len(others)-1)/2], true
+	slices.SortFunc(others, func(a, b *Stats) int { return cmp.Compare(latency(a), latency(b)) })
+	peers = latency(others[(len(others)-1)/2])
+	faster := 0
+	for i, other := range others {
+		faster += other.weight
+		if 2*(i+1) > number && 2*faster > weight {
+			return peers, latency(other)
+		}
+	}
+	return peers, math.Inf(1)
 }
 
 // minGuessedLate applies while the variation of requests is unknown.
@@ -123,6 +181,3 @@ const minLate, minGuessedLate = 50 * time.Millisecond, 500 * time.Millisecond
 
 // Late returns a time that few responses of the pool exceed: at least 50 ms, and 1 s before the first.
 func (m *Monitor) Late() time.Duration { return cmp.Or(time.Duration(m.late.Load()), time.Second) }
-
-// LongPoll returns the time after which a request is a stream if its backend responds to others.
-func (m *Monitor) LongPoll() time.Duration { return max(maxBackoff, m.Late()) }

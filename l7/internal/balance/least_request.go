@@ -1,56 +1,16 @@
 package balance
 
-// leastRequest picks the less loaded of two candidates, by requests per weight
-// (Mitzenmacher's power of two choices). That is nearly as even as comparing all of them, and
-// two threads that pick at the same moment rarely pick the same one.
-type leastRequest struct{ twoChoices }
-
-// twoChoices compares two candidates, which are selected by weight: the first one in turns
-// and the second one at random. If both are equally good, the first is picked. So idle
-// candidates get exactly their shares.
+// leastRequest picks the candidate with the fewest requests and connections in progress per weight, as HAProxy's
+// leastconn does. The candidates take turns, and one keeps its turn unless another is less busy. So idle candidates get
+// exactly their shares.
 //
 // Successive turns also use adjacent memory, of which the processor prefetches the next part.
 // If all picks of 10 000 candidates are random, nearly all memory of a backend is in no cache.
-type twoChoices struct {
+type leastRequest struct {
 	roundRobin
-	draw        alias
-	stats       []*Stats
-	connections func(i int) int
+	stats      []*Stats
+	inProgress func(i int) int
 }
-
-func (c *twoChoices) init(candidates []Candidate, o Options) {
-	c.roundRobin.init(candidates, o)
-	c.draw = newAlias(c.weight)
-	for _, i := range c.index {
-		c.stats = append(c.stats, candidates[i].Stats)
-	}
-	if c.connections = o.Connections; c.connections == nil {
-		c.connections = func(i int) int { return int(candidates[i].Active.Load()) }
-	}
-}
-
-// leastConnected returns the candidate with the fewest connections per weight, and prefers the one with the turn. A
-// connection stays for long, so two choices are too few: a backend that has restarted would not catch up.
-func (c *twoChoices) leastConnected(turn int, o *PickOptions) int {
-	n := len(c.index)
-	best, least := turn, float64(c.connections(c.index[turn]))/float64(c.weight[turn])
-	start := below(o.Random, n)
-	for k := 0; k < min(n, maxCompared) && least > 0; k++ {
-		i := (start + k) % n
-		if o.excludes(c.index[i]) || c.stats[i].Errors(o.Now) > c.stats[turn].Errors(o.Now) {
-			continue
-		}
-		if cost := (float64(c.connections(c.index[i])) + 1 - switchCredit) / float64(c.weight[i]); cost < least {
-			best, least = i, cost
-		}
-	}
-	return best
-}
-
-// exploreBits makes one pick in 64 ignore the load. A slow backend always has more requests
-// in progress than the others. Without these picks it would get no request when it has
-// recovered.
-const exploreBits = 6
 
 func newLeastRequest(candidates []Candidate, o Options) Balancer {
 	l := new(leastRequest)
@@ -58,71 +18,49 @@ func newLeastRequest(candidates []Candidate, o Options) Balancer {
 	return l
 }
 
-func (l *leastRequest) Pick(o PickOptions) int {
-	if !o.IsConnection {
-		return l.pickBetter(&o, l.busier)
+func (l *leastRequest) init(candidates []Candidate, o Options) {
+	l.roundRobin.init(candidates, o)
+	for _, i := range l.index {
+		l.stats = append(l.stats, candidates[i].Stats)
 	}
+	l.inProgress = o.InProgress
+	if l.inProgress == nil {
+		l.inProgress = func(i int) int { return int(candidates[i].Active.Load()) }
+	}
+}
+
+func (l *leastRequest) Pick(o PickOptions) int {
 	if turn := l.nextAllowed(&o); turn >= 0 {
-		return l.index[l.leastConnected(turn, &o)]
+		return l.index[l.leastBusy(turn, &o)]
 	}
 	return -1
 }
 
-// busier reports whether a has more requests per weight than b.
-func (l *leastRequest) busier(a, b int) bool {
-	return uint64(l.active[a].Load())*l.weight[b] > uint64(l.active[b].Load())*l.weight[a]
-}
+const (
+	// maxCompared bounds the candidates that leastBusy compares. Two would be too few: a backend that has restarted
+	// would not catch up with the long-lived connections of the others.
+	maxCompared = 64
+	// newRequest is how much the new request adds to the load of a candidate that does not have the turn. At equal
+	// weights, such a candidate needs one request less to win.
+	newRequest = 0.75
+)
 
-// pickBetter returns the better of two candidates, except for one pick in 64.
-func (c *twoChoices) pickBetter(o *PickOptions, worse func(i, j int) bool) int {
-	if len(c.index) == 0 {
-		return -1
-	}
-	i, ok := c.turn(o)
-	if !ok {
-		i = c.draw.pick(o.Random)
-	}
-	if len(c.index) == 1 && len(o.Excluded) == 0 {
-		return c.index[i]
-	}
-	random := next(o.Random)
-	j := c.draw.pick(random)
-	for draws := 0; i == j && draws < 3; draws++ {
-		random = next(random)
-		j = c.draw.pick(random)
-	}
-	if explore := random<<(64-exploreBits) == 0; !explore && worse(i, j) && c.stats[j].Errors(o.Now) <= c.stats[i].Errors(o.Now)+1 {
-		i, j = j, i
-	}
-	for _, k := range [...]int{i, j} {
-		if at := c.index[k]; !o.excludes(at) {
-			return at
-		}
-	}
-	return c.bestAllowed(below(next(random), len(c.index)), o, worse)
-}
-
-// maxCompared limits the candidates that bestAllowed and leastConnected compare.
-const maxCompared = 64
-
-// bestAllowed returns the best of the first candidates from start on that are not excluded.
-// pickBetter uses it when both choices are excluded.
-func (s *set) bestAllowed(start int, o *PickOptions, worse func(i, j int) bool) int {
-	best := -1
-	for k := range s.index {
-		i := (start + k) % len(s.index)
-		if o.excludes(s.index[i]) {
+// leastBusy returns the candidate with the least in progress per weight, and prefers the one with the turn.
+func (l *leastRequest) leastBusy(turn int, o *PickOptions) int {
+	n, errors := len(l.index), l.stats[turn].ErrorsOf(o.IsConnection).Count(o.Now)
+	best, least := turn, float64(l.inProgress(l.index[turn]))/float64(l.weight[turn])
+	start := below(o.Random, n)
+	for k := 0; k < min(n, maxCompared) && least > l.idleCost(); k++ {
+		i := (start + k) % n
+		if i == turn || o.excludes(l.index[i]) || l.stats[i].ErrorsOf(o.IsConnection).Count(o.Now) > errors {
 			continue
 		}
-		if best < 0 || worse(best, i) {
-			best = i
-		}
-		if k >= maxCompared {
-			break
+		if cost := (float64(l.inProgress(l.index[i])) + newRequest) / float64(l.weight[i]); cost < least {
+			best, least = i, cost
 		}
 	}
-	if best < 0 {
-		return -1
-	}
-	return s.index[best]
+	return best
 }
+
+// idleCost is the least that a candidate without the turn can cost.
+func (l *leastRequest) idleCost() float64 { return newRequest / float64(l.max) }

@@ -1,6 +1,7 @@
 package balance
 
 import (
+	"net/netip"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -19,6 +20,7 @@ type Monitor struct {
 
 	typical     atomic.Int64 // latency of the pool; 0: unknown
 	late        atomic.Int64 // few responses take longer; 0: unknown
+	pollsUntil  atomic.Int64 // the pool counts as having long polls until this time
 	episodes    atomic.Int32 // backends whose failures are being compared
 	overflow    atomic.Int32 // thousandths of their turns that suspended backends get
 	countsBound atomic.Bool  // the policy makes no comparison, so every request counts
@@ -40,21 +42,29 @@ type Monitor struct {
 
 // Stats is the recent behaviour of one backend. The zero value is a healthy one.
 type Stats struct {
-	// Streams is the part of Candidate.Active that waits for no response: uploads, downloads, tunnels and long polls.
-	// Their duration depends on the client.
-	Streams atomic.Int64
-
+	// Each request uses the first 56 bytes. load.go explains the counts.
+	lastTicket  atomic.Int64
+	lastServed  atomic.Int64 // the highest ticket that has a response
+	lastRequest atomic.Int64 // when Begin was last called
 	silentSince atomic.Int64 // the last response, or the first request after a time without any
-	errsUntil   atomic.Int64 // see Erred; 0: the last response was no error
-	nextTrial   atomic.Int64
-	errors      atomic.Int32 // in a row, up to maxErrors
-	slowness    atomic.Int32 // latency in percent of that of the pool; 0: about the same
+	waiting     atomic.Int32
+	debt        atomic.Int32 // see earnedPerTurn
+	penalty     atomic.Int32 // the slowness by which ewma avoids the backend; 0 while it warms up
 	standing    atomic.Int32
 
-	isMember bool
-	backoff  time.Duration // between trials
-	latency  average
-	episode  *episode // nil while it is healthy
+	requestErrors, connectionErrors Errors
+
+	nextTrial     atomic.Int64
+	recentLatency atomic.Int64 // latency.recent as a time
+	usualLatency  atomic.Int64 // latency.usual as a time; 0: unknown
+	slowness      atomic.Int32 // how many percent of the expected time its responses take; 0: it is not slow
+
+	weight  int           // 0: it is no member
+	backoff time.Duration // between trials
+	latency backendLatency
+	episode *episode // nil while it is healthy
+	// The backend has lately served others while one client failed. Until this time, one client alone cannot suspend it.
+	needsTwoClientsUntil time.Duration
 }
 
 // Result classifies the end of an attempt.
@@ -71,45 +81,48 @@ const (
 
 // Outcome is the end of an attempt.
 type Outcome struct {
-	Result  Result
-	Latency time.Duration // from the end of the request to the beginning of the response, or to the failure; negative: unknown
-	Queued  time.Duration // in the proxy, before the attempt
-	Active  *atomic.Int64 // Candidate.Active, with this attempt; may be nil
-	Trial   bool          // see Monitor.BeginTrial
+	Result      Result
+	Latency     time.Duration // from the end of the request to the beginning of the response, or to the failure; negative: unknown
+	Queued      time.Duration // in the proxy, before the attempt
+	IsOvertaken bool          // see Stats.IsOvertaken
+	Client      netip.Addr    // the network of the client; needed only for a failure, or while Stats.IsObserved
+	Trial       bool          // see Stats.BeginTrial
 	// IsBound is set if a session, a hash key or a filter has chosen the backend. The other backends never get such a
 	// request and might fail it as well, so it is no evidence against this one.
 	IsBound bool
 }
 
+// isLongPoll reports whether the response is so much later than newer ones that it tells nothing about the backend now.
+func (s *Stats) isLongPoll(o *Outcome) bool { return o.IsOvertaken && o.Latency > s.unusualWait() }
+
 const (
 	sampleEvery = 4 * time.Millisecond
-	// ClockStep is the resolution of the times that each request would otherwise write.
-	ClockStep = 10 * time.Millisecond
 	// maxBackoff bounds the time for which a recovery goes unnoticed.
 	maxBackoff = 10 * time.Second
 )
 
 // Configure sets the policy, and the backends that get requests or are ejected. It forgets the history of the others,
 // since a backend usually leaves for a repair. It reports whether Ejected has changed.
-func (m *Monitor) Configure(p Policy, members []*Stats) (changed bool) {
+func (m *Monitor) Configure(p Policy, members []Candidate) (changed bool) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	before := len(m.ejected)
 	for _, s := range m.members {
-		s.isMember = false
+		s.weight = 0
 	}
-	for _, s := range members {
-		s.isMember = true
+	all := make([]*Stats, len(members))
+	for i, c := range members {
+		all[i], c.Stats.weight = c.Stats, max(1, c.Weight)
 	}
 	for _, s := range m.members {
-		if !s.isMember || p.MaxEjected == 0 && m.policy.MaxEjected > 0 {
+		if s.weight == 0 || p.MaxEjected == 0 && m.policy.MaxEjected > 0 {
 			m.setStanding(s, healthy)
-			s.latency = average{}
-			s.slowness.Store(0)
-			s.Recovered()
+			s.forgetLatency()
+			s.requestErrors.Reset()
+			s.connectionErrors.Reset()
 		}
 	}
-	m.policy, m.members = p, members
+	m.policy, m.members = p, all
 	m.countsBound.Store(!p.compares())
 	return len(m.ejected) != before
 }
@@ -117,18 +130,19 @@ func (m *Monitor) Configure(p Policy, members []*Stats) (changed bool) {
 // Observe records the outcome of an attempt at s, and reports whether Ejected has changed.
 func (m *Monitor) Observe(s *Stats, now time.Duration, o *Outcome) (changed bool) {
 	if o.IsBound && !m.countsBound.Load() {
+		m.observeBound(s, now, o)
 		return false
 	}
 	result := o.Result
-	if result == Abandoned && o.Latency < m.Late() {
+	if result == Abandoned && (o.Latency < m.Late() || o.IsOvertaken) {
 		return false
 	} else if m.IsHung(s, now, o) {
 		result = Failed
 	}
 	if result != Succeeded {
-		s.Erred(now)
-	} else if o.Latency >= 0 { // an accepted connection is no useful work yet
-		s.Recovered()
+		s.requestErrors.Add(now)
+	} else if !s.isLongPoll(o) {
+		s.requestErrors.Reset()
 	}
 	isSample := o.Trial || int64(now) >= m.nextSample.Load()
 	if !isSample && result <= Rejected && s.standing.Load() == healthy {
@@ -140,7 +154,7 @@ func (m *Monitor) Observe(s *Stats, now time.Duration, o *Outcome) (changed bool
 
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	if !s.isMember {
+	if s.weight == 0 {
 		return false
 	}
 	if isSample {
@@ -152,6 +166,9 @@ func (m *Monitor) Observe(s *Stats, now time.Duration, o *Outcome) (changed bool
 			changed = m.observeLoad(s, now, o, result == Failed)
 		}
 	}
+	if result == Unreachable { // it probably restarts, and will be cold
+		s.forgetLatency()
+	}
 	switch result {
 	case Succeeded, Rejected:
 		m.succeeded(s, now, o)
@@ -161,64 +178,33 @@ func (m *Monitor) Observe(s *Stats, now time.Duration, o *Outcome) (changed bool
 	return changed
 }
 
+// observeBound samples the latency of a bound request, so that Slowness also works in a pool that hashes.
+func (m *Monitor) observeBound(s *Stats, now time.Duration, o *Outcome) {
+	if o.Result != Succeeded || o.Latency < 0 || int64(now) < m.nextSample.Load() {
+		return
+	}
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	m.nextSample.Store(int64(now + sampleEvery))
+	if s.weight != 0 {
+		m.observeLatency(s, now, o)
+	}
+}
+
 // IsHung reports whether a client has given up after an unusually long wait, in which s has answered no other request.
 func (m *Monitor) IsHung(s *Stats, now time.Duration, o *Outcome) bool {
 	return o.Result == Abandoned && o.Latency >= m.Late() && s.Silence(now) >= o.Latency
 }
 
-// Erred notes a quick end without useful work. Such a backend has nothing in progress, and so would attract the
-// requests of the others. So it gets no turn of a backend with fewer errors in a row. They count for maxBackoff.
-func (s *Stats) Erred(now time.Duration) {
-	if s.errors.Load() < maxErrors {
-		s.errors.Add(1)
-	}
-	if until := now + maxBackoff; until-time.Duration(s.errsUntil.Load()) > ClockStep {
-		s.errsUntil.Store(int64(until))
-	}
+// isTrialDue reports whether a backend that is slow or suspended should get a request nevertheless.
+func (s *Stats) isTrialDue(now time.Duration) bool {
+	return (s.penalty.Load() != 0 || s.IsSuspended()) && int64(now) >= s.nextTrial.Load()
 }
 
-// Recovered ends the effect of Erred.
-func (s *Stats) Recovered() {
-	if s.errsUntil.Load() != 0 {
-		s.errsUntil.Store(0)
-		s.errors.Store(0)
-	}
-}
-
-const maxErrors = 8
-
-// Errors returns the number of recent errors in a row, up to 8.
-func (s *Stats) Errors(now time.Duration) int32 {
-	if s.errsUntil.Load() <= int64(now) {
-		return 0
-	}
-	return min(s.errors.Load(), maxErrors)
-}
-
-// ResetSilence notes the beginning of a response, or a request to a backend that owes none.
-func (s *Stats) ResetSilence(now time.Duration) {
-	if s.Silence(now) > ClockStep {
-		s.silentSince.Store(int64(now))
-	}
-}
-
-// Silence returns for how long a backend with waiting requests has not responded. It can be too long by 10 ms.
-func (s *Stats) Silence(now time.Duration) time.Duration {
-	return now - time.Duration(s.silentSince.Load())
-}
-
-// isTrialDue reports whether a backend that is slow, suspended or silent should get a request nevertheless.
-func (m *Monitor) isTrialDue(s *Stats, active *atomic.Int64, now time.Duration) bool {
-	isAvoided := s.slowness.Load() != 0 || s.IsSuspended() || s.Silence(now) > m.LongPoll() && active.Load() > s.Streams.Load()
-	return isAvoided && int64(now) >= s.nextTrial.Load()
-}
-
-// BeginTrial reports whether the request that was just given to s is a trial. active is Candidate.Active,
-// without that request.
-func (m *Monitor) BeginTrial(s *Stats, active *atomic.Int64, now time.Duration) bool {
-	due := s.nextTrial.Load()
-	// The outcome usually sets an earlier time.
-	return m.isTrialDue(s, active, now) && s.nextTrial.CompareAndSwap(due, int64(now+maxBackoff))
+// BeginTrial reports whether the request that was just given to the backend is a trial.
+func (s *Stats) BeginTrial(now time.Duration) bool {
+	// The outcome usually sets an earlier time for the next one.
+	return s.isTrialDue(now) && s.nextTrial.Swap(int64(now+maxBackoff)) <= int64(now)
 }
 
 // backOff doubles the time between trials, which is at least first.

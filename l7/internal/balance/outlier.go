@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"maps"
 	"math"
+	"net/netip"
 	"time"
 )
 
@@ -38,8 +39,9 @@ const (
 
 // Policy is the outlier policy of a pool.
 type Policy struct {
-	Failures int           // before an ejection, at least
-	Eject    time.Duration // from an ejection to the trials
+	Failures  int           // before an ejection, at least
+	Eject     time.Duration // from an ejection to the trials
+	SlowStart time.Duration // prolongs the time in which a new backend warms up
 	// MaxEjected is the share of the backends that may be ejected at once, from 0 to 1. At 1 none may be left for a
 	// comparison, so Failures in a row eject a backend.
 	MaxEjected float64
@@ -68,8 +70,9 @@ func (t tally) likelihood() float64 {
 
 type episode struct {
 	own         tally
-	notOthers   tally // the part of the pool's counts that is older, or the backend's own
-	passed      int   // successes in a row
+	notOthers   tally      // the part of the pool's counts that is older, or the backend's own
+	onlyClient  netip.Addr // the client that has had all the failures; invalid if there are several
+	passed      int        // successes in a row
 	suspendedAt time.Duration
 	ejections   int
 }
@@ -103,7 +106,11 @@ func (m *Monitor) succeeded(s *Stats, now time.Duration, o *Outcome) {
 		return
 	}
 	e.own.successes++
-	switch e.passed++; {
+	e.passed++
+	switch {
+	case e.onlyClient.IsValid() && o.Client != e.onlyClient && m.policy.compares(): // that client's requests were the cause
+		s.needsTwoClientsUntil = now + maxBackoff
+		m.setStanding(s, healthy)
 	case standing == observed:
 		e.notOthers.successes++
 		if _, isAlike := m.compare(s); isAlike || !m.policy.compares() {
@@ -135,13 +142,18 @@ func (m *Monitor) failed(s *Stats, now time.Duration, o *Outcome) bool {
 	}
 	if s.episode == nil {
 		m.setStanding(s, observed)
+		s.episode.onlyClient = o.Client
+	} else if s.episode.onlyClient != o.Client {
+		s.episode.onlyClient = netip.Addr{}
 	}
 	e, standing := s.episode, s.standing.Load()
-	if e.passed = 0; !m.policy.compares() {
+	e.passed = 0
+	if !m.policy.compares() {
 		e.own.failures++
 		return (standing == halfOpen || e.own.failures >= int64(m.policy.Failures)) && m.eject(s, now)
 	}
-	if e.own.failures++; standing == observed {
+	e.own.failures++
+	if standing == observed {
 		m.failures++
 		e.notOthers.failures++
 	}
@@ -151,7 +163,7 @@ func (m *Monitor) failed(s *Stats, now time.Duration, o *Outcome) bool {
 	switch evidence, isAlike := m.compare(s); {
 	case isAlike:
 		m.setStanding(s, healthy)
-	case evidence < evidenceToSuspend:
+	case evidence < evidenceToSuspend, e.onlyClient.IsValid() && now < s.needsTwoClientsUntil:
 	case standing == halfOpen,
 		evidence >= evidenceToEject && e.own.failures >= int64(m.policy.Failures) && e.suspendedAt > 0 && now-e.suspendedAt >= confirmAfter:
 		if m.mayEject(now) {
@@ -223,6 +235,9 @@ func (m *Monitor) Ejected(now time.Duration) map[*Stats]Ejection {
 	return maps.Clone(m.ejected)
 }
 
+// IsObserved reports whether the backend has failed lately, and is being compared with its pool.
+func (s *Stats) IsObserved() bool { return s.standing.Load() != healthy }
+
 // IsSuspended reports whether the backend fails more often than its pool, and has not passed its trials.
 func (s *Stats) IsSuspended() bool { return s.standing.Load() >= suspended }
 
@@ -235,13 +250,12 @@ type overload struct {
 	recent, before   average // logarithms of the latency with the time in queues: now, and before any suspension
 	failing          float64 // share of the recent attempts
 	usualFailing     float64 // and over a longer time
-	fullSince        time.Duration
 	noEjectionBefore time.Duration
 }
 
 const (
 	// Overflow begins when the latency has grown by both of these, and is complete at twice that latency.
-	overloadFactor = 4
+	overloadFactor = 3
 	overloadDelay  = 250 * time.Millisecond
 	recentSpan     = 32
 )
@@ -250,24 +264,21 @@ const (
 func (m *Monitor) observeLoad(s *Stats, now time.Duration, o *Outcome, failed bool) (changed bool) {
 	l := &m.overload
 	l.usualFailing += (l.failing - l.usualFailing) / (4 * recentSpan)
-	if l.failing *= 1 - 1.0/recentSpan; failed {
+	l.failing *= 1 - 1.0/recentSpan
+	if failed {
 		l.failing += 1.0 / recentSpan
-	} else if o.Latency >= 0 && o.Result != Rejected {
+	} else if o.Latency >= 0 && o.Result != Rejected && !s.isLongPoll(o) {
 		x := logOf(o.Latency + o.Queued)
-		if l.recent.add(x, recentSpan); m.suspended == 0 || l.before.samples < recentSpan {
+		l.recent.add(x, recentSpan/4)
+		if m.suspended == 0 && s.slowness.Load() == 0 && !s.IsObserved() || l.before.samples < recentSpan {
 			l.before.add(x, 32*recentSpan)
 		}
 	}
 	share := 0.0
 	if m.suspended > 0 && m.policy.compares() {
-		isCrowded := o.Active != nil && o.Active.Load()-s.Streams.Load() > 1
+		isCrowded := s.Waiting() > 0
 		if before := durationOf(l.before.value); isCrowded || o.Queued > 0 {
 			share = float64(durationOf(l.recent.value))/float64(max(overloadFactor*before, before+overloadDelay)) - 1
-		}
-		if share < 1 {
-			l.fullSince = now
-		} else if now-l.fullSince > 3*maxBackoff { // the overflow does not help, so the delay has another cause
-			l.before.value = l.recent.value
 		}
 		share = min(max(share, 4*(l.failing-0.5), 0), 1)
 	}

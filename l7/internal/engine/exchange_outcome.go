@@ -14,17 +14,19 @@ import (
 
 // attemptLoad is the part of an attempt in the counts of its backend.
 type attemptLoad struct {
-	sentAt     time.Duration  // end of the request; 0: it is incomplete
-	answeredAt time.Duration  // see noteAnswer; 0: not yet
-	connection quota.Use      // of a tunnel, in the counts of the node
-	result     balance.Result // of the response so far
-	hasHead    bool
-	isLong     bool // the body may take as long as the client needs
-	keepsAlive bool // see watchConnection
-	isStream   bool // counted in balance.Stats.Streams
-	isTrial    bool // see balance.Monitor.BeginTrial
-	isFree     bool // any backend of the pool could serve it
-	isObserved bool // result has reached the monitor
+	sentAt      time.Duration  // end of the request; 0: it is incomplete
+	answeredAt  time.Duration  // see noteAnswer; 0: not yet
+	ticket      balance.Ticket // 0 until an unbound attempt waits for the backend
+	nodeCount   quota.Use      // see load.nodeCountKey
+	result      balance.Result // of the response so far
+	hasHead     bool
+	wantsTunnel bool // it asks for an upgrade, and has got no 101
+	isLong      bool // the body may take as long as the client needs
+	keepsAlive  bool // see watchConnection
+	isWaiting   bool // it is between balance.Stats.Begin and End
+	isTrial     bool // see balance.Stats.BeginTrial
+	isFree      bool // any backend of the pool could serve it
+	isObserved  bool // result has reached the monitor
 }
 
 // errAbandoned ends an attempt whose client has left, or has reached its deadline.
@@ -64,14 +66,14 @@ func (x *Exchange) endAttempt(e *l7.Error) {
 		x.load.isLong = false
 		x.noteAnswer()
 		x.observe(x.load.result)
-	case e == errAbandoned && !x.load.isStream:
+	case e == errAbandoned:
 		if x.requestPaused && x.load.sentAt == 0 { // the backend does not read
 			x.load.sentAt = max(x.progressAt, x.requestSentAt)
 		}
 		x.observeFailure(balance.Abandoned, lb.UpstreamTimeout) // a failure only if the backend hangs
 	}
-	x.countAsStream(false)
-	x.Thread.Engine.Limits.Release(x.load.connection)
+	x.endWait(false)
+	x.Thread.Engine.Limits.Release(x.load.nodeCount)
 	x.countedInLoad, x.load = false, attemptLoad{}
 	b.end()
 	if b.Multiplexes() || b.Pool.Config.Connections.Requests > 0 {
@@ -101,10 +103,23 @@ func (x *Exchange) observeFailure(result balance.Result, reason lb.Reason) {
 	default:
 		o.Latency = x.Thread.Loop.Now() - a.sentAt
 	}
-	o.IsBound = !a.isFree || x.history.hasSession
+	s, c := &x.Backend.Load.Stats, x.Backend.Pool.Config
+	o.IsBound, o.IsOvertaken = x.isBound(), s.IsOvertaken(a.ticket)
+	if o.IsBound && c.Balance == "ewma" && !ejectsForAll(c) { // it would steer the requests of others
+		o.Latency = -1
+	}
+	if (result >= balance.Failed || s.IsObserved()) && !x.suspension.active { // else another goroutine may use the session
+		o.Client = x.Session.ShareOwner().Network
+	}
+	if a.wantsTunnel && !o.IsBound {
+		s.ErrorsOf(true).Add(x.Thread.Loop.Now())
+	}
 	a.result, a.isObserved = result, true
 	x.Backend.observe(x.Thread, &o, reason)
 }
+
+// isBound reports whether a session, a hash key or a filter ties the request to a backend; see balance.Outcome.
+func (x *Exchange) isBound() bool { return !x.load.isFree || x.history.hasSession }
 
 // observe passes the outcome of a request or a TCP connection to the counters, the balancer and ejection. Only a failure has a reason.
 func (b *Backend) observe(t *Thread, o *balance.Outcome, reason lb.Reason) {
@@ -113,7 +128,6 @@ func (b *Backend) observe(t *Thread, o *balance.Outcome, reason lb.Reason) {
 	if o.Result == balance.Failed || o.Result == balance.Unreachable || isHung {
 		b.Load.Failures.Add(reason)
 	}
-	o.Active = &b.Load.Active
 	if b.Pool.monitor.Observe(&b.Load.Stats, t.Loop.Now(), o) {
 		go t.Engine.updateEjections()
 	}
@@ -122,41 +136,48 @@ func (b *Backend) observe(t *Thread, o *balance.Outcome, reason lb.Reason) {
 // beginLoad follows the increment of load.Active.
 func (x *Exchange) beginLoad() {
 	x.countedInLoad = true
-	l := x.Backend.Load
-	if now := x.Thread.Loop.Now(); l.Stats.Silence(now) > balance.ClockStep && l.waiting() <= 1 { // other threads write the count
-		l.Stats.ResetSilence(now)
+	x.load.wantsTunnel = x.IsConnection()
+	b := x.Backend
+	if x.isBound() && b.Load.Active.Load() == 1 {
+		b.Load.Stats.ResetSilence(x.Thread.Loop.Now())
 	}
-	if x.IsConnection() {
-		x.load.connection, _ = x.Thread.Engine.Limits.Acquire(l.connectionsKey, 0)
+	if x.RequestComplete {
+		x.beginWait()
+	}
+	if x.load.wantsTunnel || b.Pool.Config.Balance == "least_request" {
+		x.load.nodeCount, _ = x.Thread.Engine.Limits.Acquire(b.Load.nodeCountKey, 0)
 	}
 }
 
 // noteRequestProgress starts the latency at the end of the request. Until then the attempt waits for its client, unless
 // the backend does not read.
 func (x *Exchange) noteRequestProgress() {
-	a, now := &x.load, x.Thread.Loop.Now()
+	a := &x.load
 	if !x.countedInLoad || a.hasHead || a.sentAt > 0 {
 		return
 	}
 	if x.RequestComplete {
-		a.sentAt = now
+		a.sentAt = x.Thread.Loop.Now()
 	}
-	awaitsClient := !x.RequestComplete && !x.requestPaused
-	if a.isStream && !awaitsClient && x.Backend.Load.waiting() <= 0 {
-		x.Backend.Load.Stats.ResetSilence(now)
+	if x.RequestComplete || x.requestPaused {
+		x.beginWait()
+	} else {
+		x.endWait(false)
 	}
-	x.countAsStream(awaitsClient)
 }
 
-func (x *Exchange) countAsStream(is bool) {
-	switch streams := &x.Backend.Load.Stats.Streams; {
-	case is == x.load.isStream:
-	case is:
-		streams.Add(1)
-	default:
-		streams.Add(-1)
+// beginWait tells the balancer that an unbound attempt waits for its backend.
+func (x *Exchange) beginWait() {
+	if a := &x.load; !a.isWaiting && !x.isBound() {
+		a.ticket, a.isWaiting = x.Backend.Load.Stats.Begin(x.Thread.Loop.Now()), true
 	}
-	x.load.isStream = is
+}
+
+func (x *Exchange) endWait(hasResponded bool) {
+	if a := &x.load; a.isWaiting {
+		a.isWaiting = false
+		x.Backend.Load.Stats.End(a.ticket, hasResponded)
+	}
 }
 
 // checkStatusStep is the resolution of lastCheckStatus, whose cache line each request reads.
@@ -173,6 +194,9 @@ func (x *Exchange) noteHead(res *l7.Response, end bool) {
 		}
 	}
 	switch {
+	case res.Status == 101:
+		a.wantsTunnel = false
+		b.Load.Stats.ErrorsOf(true).Reset()
 	case res.Status >= 500:
 		a.result = balance.Failed
 	case res.Status >= 400:
@@ -195,10 +219,9 @@ func (x *Exchange) noteAnswer() {
 	}
 	a.answeredAt = x.Thread.Loop.Now()
 	x.Backend.Load.Stats.ResetSilence(a.answeredAt)
-	if a.isLong {
-		if x.countAsStream(true); x.Backend.Pool.Config.Protocol != config.GRPC { // the status of a call is in its trailers
-			x.observe(a.result)
-		}
+	x.endWait(true)
+	if a.isLong && x.Backend.Pool.Config.Protocol != config.GRPC { // the status of a call is in its trailers
+		x.observe(a.result)
 	}
 }
 
@@ -228,18 +251,11 @@ func (t *Thread) sweepAttempts() {
 		switch x.watchConnection(); {
 		case !x.countedInLoad:
 		case x.load.answeredAt > 0:
-			if x.load.isStream && now-x.load.answeredAt >= SweepEvery {
+			if x.load.isLong && now-x.load.answeredAt >= SweepEvery {
 				x.observe(x.load.result)
 			}
-		case x.load.sentAt > 0 && !x.load.isStream:
-			s, monitor, waited := &x.Backend.Load.Stats, &x.Backend.Pool.monitor, now-x.load.sentAt
-			mayBeIdle := x.load.isLong && waited > max(SweepEvery, monitor.Late())
-			if (mayBeIdle || waited > monitor.LongPoll()) && s.Silence(now) < waited/2 {
-				x.countAsStream(true)
-			} else if mayBeIdle && s.Errors(now) == 0 { // the next request shows whether the backend hangs
-				s.Erred(now)
-				x.countAsStream(true)
-			}
+		case x.load.isWaiting && x.load.sentAt > 0:
+			x.Backend.Pool.monitor.NoteWait(&x.Backend.Load.Stats, x.load.ticket, now, now-x.load.sentAt)
 		}
 	}
 }

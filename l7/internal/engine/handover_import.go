@@ -121,7 +121,7 @@ func (t *Thread) ImportExchange(d Downstream, req *l7.Request, s *handover.Excha
 	x.importTimes(&s.Times)
 	if x.beginLoad(); s.Response != nil {
 		x.load.hasHead, x.load.answeredAt = true, t.Loop.Now()
-		x.countAsStream(true)
+		x.load.isLong, x.load.wantsTunnel = true, false
 	}
 	x.noteRequestProgress()
 	if from := s.Trace; from != nil {

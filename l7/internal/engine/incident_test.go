@@ -102,9 +102,13 @@ func (s *simulation) violation() error {
 			return fmt.Errorf("the healthy backend %d was ejected", i)
 		}
 	}
+	mostWhileSick := 0.5
+	if s.fault == slow && (s.from == 0 || 3*s.sick > len(s.weights)) {
+		mostWhileSick = 0.75 // they count as cold, or the others would exceed the bound of their shares
+	}
 	for at := s.from + 2*window; at+window <= s.until && s.fault != pauses; at += window {
 		got := s.between(at, at+window)
-		if healthy := got.shares[s.sick:]; slices.Max(got.shares[:s.sick]) > 0.5 || slices.Min(healthy) < 0.7*slices.Max(healthy) {
+		if healthy := got.shares[s.sick:]; slices.Max(got.shares[:s.sick]) > mostWhileSick || slices.Min(healthy) < 0.7*slices.Max(healthy) {
 			return fmt.Errorf("the shares have not settled at %v: %v", at, got)
 		}
 	}

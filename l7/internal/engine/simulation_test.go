@@ -17,6 +17,7 @@ import (
 	"github.com/cirque-lb/lb"
 	"github.com/cirque-lb/lb/config"
 	"github.com/cirque-lb/lb/l7"
+	"github.com/cirque-lb/lb/l7/internal/freelist"
 	"github.com/cirque-lb/lb/l7/internal/loop"
 	"github.com/cirque-lb/lb/l7/internal/quota"
 )
@@ -34,6 +35,7 @@ const (
 	cold      fault = "cold"       // it joins the pool 5 times slower, and the excess halves with every 100 requests
 	pauses    fault = "pauses"     // it stops for 1 s of every 4
 	hangs     fault = "hangs"      // it stops until the incident ends
+	hangsHalf fault = "hangs half" // half of its requests wait until the incident ends, without a worker
 	fails     fault = "fails"      // it responds with 500 at once
 	failsHalf fault = "half"       // it responds to half of the requests with 500, after their work
 	stumbles  fault = "stumbles"   // it fails for 1 s of every 8, and then needs 2 s for each response
@@ -122,7 +124,7 @@ type simulation struct {
 	isTicking bool
 	threads   []*Thread
 	servers   map[string]*simulatedServer // by address
-	users     [60]simulatedUser
+	users     [250]simulatedUser
 	requests  []*simulatedRequest // without those of the hostile client
 
 	ejected        map[int]bool // the backends that were ejected at any time
@@ -137,6 +139,8 @@ func (in incident) run(t *testing.T) *simulation {
 	for i := range in.weights {
 		s.servers[serverAddress(i)] = &simulatedServer{simulation: s, index: i}
 	}
+	defer func(was bool) { freelist.Poison = was }(freelist.Poison)
+	freelist.Poison = false // it would take a third of the time
 	today := time.Now().Round(0)
 	synctest.Test(t, func(t *testing.T) {
 		time.Sleep(time.Until(today)) // the clock of a loop must not be negative
@@ -272,6 +276,7 @@ type simulatedRequest struct {
 }
 
 func (s *simulation) startClients() {
+	s.openSessions()
 	visitors := rand.New(rand.NewPCG(s.seed, 100))
 	s.repeat(visitors, s.rate(), s.end, func() {
 		if s.fault == cold && s.now < s.from && visitors.IntN(sum(s.weights)) < sum(s.weights[:s.sick]) {
@@ -304,6 +309,21 @@ func (s *simulation) startClients() {
 			r.send(oneOf(hostile, s.threads...), len(s.users))
 		})
 	})
+}
+
+// openSessions spreads the users over the backends by weight, so that twins begin with the same sessions.
+func (s *simulation) openSessions() {
+	c := &s.threads[0].Engine.View.Load().PoolViews[0]
+	if c.sticky == nil {
+		return
+	}
+	var homes []*Backend
+	for _, b := range c.Backends {
+		homes = append(homes, slices.Repeat([]*Backend{b}, b.Config.Weight)...)
+	}
+	for i := range s.users {
+		s.users[i].cookie = "edge=" + c.sticky.tokens[homes[i*len(homes)/len(s.users)]]
+	}
 }
 
 // repeat calls do at the times of a Poisson process.
@@ -384,9 +404,9 @@ func (r *simulatedRequest) Done() { r.exchange = nil }
 func (r *simulatedRequest) hasFailed() bool {
 	switch {
 	case r.kind == brokenPath:
-		return r.status != 500
+		return r.status != 500 && r.status != 200
 	case r.kind == missingPath:
-		return r.status != 404
+		return r.status != 404 && r.status != 200
 	case r.kind == longPoll && r.hold > 23*time.Second && r.status == 0:
 		return false
 	}
@@ -474,6 +494,8 @@ func (a *simulatedAttempt) SendHead(*l7.Request, bool) {
 		a.respond(roundTrip, 404)
 	case f == wrongPage:
 		a.respond(roundTrip, 200)
+	case f == hangsHalf && r.luck < 0.5:
+		a.respond(s.until-s.now, 200)
 	case r.kind == longPoll:
 		a.respond(max(r.hold, s.stopsFor()), 200)
 	default:

@@ -21,7 +21,7 @@ func TestARequestReadsFewCacheLinesOfABackend(t *testing.T) {
 		offset, want uintptr // of the last field that each request uses
 	}{
 		{"endpoint.key.sendsProxyHeader", unsafe.Offsetof(e.Key) + unsafe.Offsetof(e.Key.sendsProxyHeader), 3 * line},
-		{"load.FirstByteTimes, up to 2.5 ms", unsafe.Offsetof(l.FirstByteTimes) + unsafe.Offsetof(l.FirstByteTimes.Buckets) + 3*8, 2 * line},
+		{"the first 56 bytes of load.Stats", unsafe.Offsetof(l.Stats) + 55, 2 * line},
 		{"clientH1.maxRequests", unsafe.Offsetof(c.maxRequests), 4 * line},
 		{"the end of idleConnections", unsafe.Sizeof(idleConnections{}) - 1, line},
 	} {

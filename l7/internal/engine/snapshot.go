@@ -128,7 +128,7 @@ func (en *Engine) load(id lb.BackendID) *load {
 	defer en.mu.Unlock()
 	if en.Loads[id] == nil {
 		en.lastLoad++
-		en.Loads[id] = &load{number: en.lastLoad, connectionsKey: en.balancerKeys.Key(id.String())}
+		en.Loads[id] = &load{number: en.lastLoad, nodeCountKey: en.balancerKeys.Key(id.String())}
 	}
 	return en.Loads[id]
 }

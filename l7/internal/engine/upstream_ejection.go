@@ -21,7 +21,7 @@ func ejectsForAll(c *config.Pool) bool { return c.Outlier.MaxEjected >= 1 }
 
 // monitorPolicy translates the settings of a pool for its monitor.
 func monitorPolicy(c *config.Pool) balance.Policy {
-	p := balance.Policy{Failures: c.Outlier.Consecutive5xx, Eject: c.Outlier.Eject, MaxEjected: float64(c.Outlier.MaxEjected)}
+	p := balance.Policy{Failures: c.Outlier.Consecutive5xx, Eject: c.Outlier.Eject, MaxEjected: float64(c.Outlier.MaxEjected), SlowStart: c.SlowStart}
 	if c.Hashes() && !ejectsForAll(c) {
 		p.MaxEjected = 0 // an ejection would take the backend out of the hash table
 	}
@@ -38,9 +38,9 @@ func (en *Engine) configureMonitors(v *View) {
 		c.isMonitored = true
 		p.selected.Store(new(c.Backends))
 		p.current.Store(p)
-		members := make([]*balance.Stats, 0, len(p.Members))
-		for _, b := range slices.Concat(c.Backends, c.spare[c.backups:]) {
-			members = append(members, &b.Load.Stats)
+		members := slices.Clip(c.Candidates)
+		for _, b := range c.spare[c.backups:] {
+			members = append(members, b.candidate())
 		}
 		if p.monitor.Configure(monitorPolicy(p.Config), members) {
 			go en.updateEjections()

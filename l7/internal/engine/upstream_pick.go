@@ -1,6 +1,7 @@
 package engine
 
 import (
+	"math"
 	"slices"
 
 	"github.com/cirque-lb/lb"
@@ -13,7 +14,7 @@ import (
 // Choice describes the result of Pick.
 type Choice struct {
 	IsFree  bool // another backend of the pool would do as well
-	IsTrial bool // see balance.Monitor.BeginTrial
+	IsTrial bool // see balance.Stats.BeginTrial
 }
 
 // Pick selects a backend of the pool and adds it to tried, a list of candidate indices. It returns nil if the pool has no
@@ -50,7 +51,7 @@ func (v *View) Pick(t *Thread, p *Pool, client picker, tried *[]int) (*Backend, 
 	case hasKey && !ejectsForAll(p.Config): // the failures of other requests move no key
 	case !hasKey && !b.acceptsAtOnce():
 		isPassed = true
-	case len(*tried) == 0 && p.monitor.BeginTrial(&b.Load.Stats, &b.Load.Active, o.Now): // a retry may be the last attempt
+	case len(*tried) == 0 && b.Load.Stats.BeginTrial(o.Now): // a retry may be the last attempt
 		isTrial = true
 	default:
 		isPassed = !b.isSound() && !c.ignoresHealth && !p.monitor.Overflows(o.Random)
@@ -204,17 +205,29 @@ func (c *poolView) alternative(o balance.PickOptions, first int, hasKey bool) in
 	}
 	best, bestRank, n := first, rank(first), len(c.Backends)
 	o.Excluded = append(slices.Clone(o.Excluded), first)
-	for k := 0; k < maxSkipped+min(n, maxScanned) && bestRank < ready; k++ {
-		i := int((o.Key + uint64(k)) % uint64(n))
-		if k < maxSkipped {
-			if i = c.Balancer.Pick(o); i < 0 {
-				break
-			}
-			o.Excluded = append(o.Excluded, i)
-		} else if slices.Contains(o.Excluded, i) {
-			continue
+	for range maxSkipped {
+		i := c.Balancer.Pick(o)
+		if i < 0 {
+			return best
 		}
-		if r := rank(i); r > bestRank {
+		o.Excluded = append(o.Excluded, i)
+		if r := rank(i); r == ready {
+			return i
+		} else if r > bestRank {
+			best, bestRank = i, r
+		}
+	}
+	// The first ready backend of a scan would get the requests of all unusable ones before it, so they draw lots by weight.
+	least := math.Inf(1)
+	for k := range min(n, maxScanned) {
+		i := int((o.Key + uint64(k)) % uint64(n))
+		switch r := rank(i); {
+		case slices.Contains(o.Excluded, i):
+		case r == ready:
+			if cost := balance.RendezvousCost(o.Key, balance.Hash(c.Candidates[i].Name), float64(c.Candidates[i].Weight)); cost < least {
+				best, bestRank, least = i, r, cost
+			}
+		case r > bestRank:
 			best, bestRank = i, r
 		}
 	}

@@ -56,21 +56,16 @@ type load struct {
 	lastCheckStatus atomic.Int64      // loop time of the last status in Pool.checkStatuses; 0: none
 	permits         *connpool.Permits // mirrors Active; Engine.mu guards it
 	number          int               // for telemetry.Batch
-	connectionsKey  uint64            // of its TCP connections and tunnels in Engine.Limits
+	nodeCountKey    uint64            // under this key, Engine.Limits counts balance.Options.InProgress
 	Failures        telemetry.Reasons
 
 	Active atomic.Int64
+	Stats  balance.Stats
 	telemetry.Backend
-	_ [24]byte
-
-	Stats balance.Stats
-	_     [48]byte // a size that the allocator aligns to cache lines
+	_ [32]byte // a size that the allocator aligns to cache lines
 }
 
 func (l *load) Begin() { l.Active.Add(1); l.Requests.Add(1) }
-
-// waiting returns the number of requests that wait for the beginning of a response.
-func (l *load) waiting() int64 { return l.Active.Load() - l.Stats.Streams.Load() }
 
 // isAvoided reports whether the last connection failed.
 func (b *Backend) isAvoided() bool { return b.Endpoint.Reachability.IsAvoided() }

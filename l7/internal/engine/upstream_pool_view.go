@@ -83,7 +83,7 @@ func (p *viewSource) view(o *ViewInputs) (c poolView, reweighAfter time.Duration
 	}
 	counts, backends := o.counts, c.Backends
 	c.Balancer, err = balance.New(c.algorithm, c.Candidates, balance.Options{Monitor: &p.state.monitor, Counter: p.state.turns, MaxLoad: c.maxLoad,
-		Connections: func(i int) int { return counts.Uses(backends[i].Load.connectionsKey) }})
+		InProgress: func(i int) int { return counts.Uses(backends[i].Load.nodeCountKey) }})
 	return c, reweighAfter, err
 }
 

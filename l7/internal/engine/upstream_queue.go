@@ -297,7 +297,7 @@ func (t *Thread) sweepQueues() {
 				if b.Endpoint.Reachability.RetryDue(now) && !t.probe(b, p.waiter) && canRisk && p.waiter.TryBackend(b) {
 					return
 				}
-			case canRisk && pool.monitor.BeginTrial(&b.Load.Stats, &b.Load.Active, now) && p.waiter.TryBackend(b):
+			case canRisk && b.Load.Stats.BeginTrial(now) && p.waiter.TryBackend(b):
 				return
 			}
 		}

@@ -62,9 +62,10 @@ func (b *Backend) ObserveDial(t *Thread, failure lb.Reason) {
 	o := balance.Outcome{Latency: -1}
 	if failure != "" {
 		b.Endpoint.Reachability.ConnectFailed(t.Loop.Now())
+		b.Load.Stats.ErrorsOf(true).Add(t.Loop.Now())
 		o.Result = balance.Unreachable
 	} else if b.isAvoided() {
-		b.Load.Stats.Recovered()
+		b.Load.Stats.ErrorsOf(true).Reset()
 		b.Endpoint.Reachability.Connected()
 	}
 	b.observe(t, &o, failure)
@@ -87,15 +88,13 @@ func (b *Backend) StartStreamTLS(t *Thread, raw *loop.Conn, u loop.User, alpn st
 func (b *Backend) BeginDial(t *Thread) quota.Use {
 	b.Endpoint.LongLived.Add(1)
 	b.Endpoint.Open.Add(1)
-	b.Load.Stats.Streams.Add(1)
-	use, _ := t.Engine.Limits.Acquire(b.Load.connectionsKey, 0)
+	use, _ := t.Engine.Limits.Acquire(b.Load.nodeCountKey, 0)
 	return use
 }
 
 // EndDial counts the end of a connection.
 func (b *Backend) EndDial(t *Thread, use quota.Use) {
 	t.Engine.Limits.Release(use)
-	b.Load.Stats.Streams.Add(-1)
 	b.end()
 	b.Endpoint.LongLived.Add(-1)
 	b.Endpoint.connectionClosed(t)

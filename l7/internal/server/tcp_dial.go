@@ -234,7 +234,7 @@ func (d *tcpDial) NeedsAnother() bool { return true }
 // full database, has the fewest connections, and must not attract the others.
 func (d *tcpDial) backendClosed() {
 	if now := d.thread.Loop.Now(); d.backend != nil && now-d.dialedAt < time.Second {
-		d.backend.Load.Stats.Erred(now)
+		d.backend.Load.Stats.ErrorsOf(true).Add(now)
 	}
 }
 

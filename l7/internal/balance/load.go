@@ -1,0 +1,134 @@
+package balance
+
+import (
+	"sync/atomic"
+	"time"
+)
+
+// The requests that wait for a backend are the quickest sign of its load. But a long poll waits too, and costs the backend
+// nothing. The order of the responses tells the two apart: once a backend has responded to a later request, an earlier one is
+// not in its queue. We call that request overtaken. The backlog is the number of requests that are not overtaken.
+//
+// For example, a backend gets two polls and then three pages, and responds to the first page. Four requests wait, and the
+// backlog is two.
+
+// A Ticket is the place of a request in the order in which its backend got them, from 1 on.
+type Ticket int64
+
+// Begin counts a request that has begun to wait for the backend's response. End must follow.
+func (s *Stats) Begin(now time.Duration) Ticket {
+	if s.waiting.Add(1) == 1 {
+		s.ResetSilence(now)
+	}
+	storeCoarsely(&s.lastRequest, now)
+	return Ticket(s.lastTicket.Add(1))
+}
+
+// End counts the end of a wait. If two threads report responses at once, the backlog can be too high until the next one.
+func (s *Stats) End(t Ticket, hasResponded bool) {
+	s.waiting.Add(-1)
+	if hasResponded && !s.IsOvertaken(t) {
+		s.lastServed.Store(int64(t))
+	}
+}
+
+// IsOvertaken reports whether the backend has responded to a request that it got after t.
+func (s *Stats) IsOvertaken(t Ticket) bool { return t != 0 && int64(t) < s.lastServed.Load() }
+
+// Waiting returns the number of requests between Begin and End.
+func (s *Stats) Waiting() int { return int(s.waiting.Load()) }
+
+func (s *Stats) backlog() int {
+	served := s.lastServed.Load()
+	return min(s.Waiting(), int(s.lastTicket.Load()-served))
+}
+
+// ResetSilence notes the beginning of a response, or a request to a backend that owes none.
+func (s *Stats) ResetSilence(now time.Duration) { storeCoarsely(&s.silentSince, now) }
+
+// Silence returns for how long a backend with waiting requests has not responded. It can be too long by 10 ms.
+func (s *Stats) Silence(now time.Duration) time.Duration {
+	return now - time.Duration(s.silentSince.Load())
+}
+
+// clockStep is the resolution of the times that each request would otherwise write.
+const clockStep = 10 * time.Millisecond
+
+func storeCoarsely(to *atomic.Int64, t time.Duration) {
+	if t-time.Duration(to.Load()) > clockStep {
+		to.Store(int64(t))
+	}
+}
+
+// NoteWait takes a request that has waited for some time. If it is overtaken and unusually old, the pool has long polls.
+func (m *Monitor) NoteWait(s *Stats, t Ticket, now, waited time.Duration) {
+	if s.IsOvertaken(t) && waited > max(longWait, 4*time.Duration(m.typical.Load())) {
+		storeCoarsely(&m.pollsUntil, now+3*maxBackoff)
+	}
+}
+
+func (m *Monitor) hasPolls(now time.Duration) bool { return int64(now) < m.pollsUntil.Load() }
+
+// longWait is the least time after which a request may be a long poll, or its backend may have stopped.
+const longWait = time.Second
+
+// isOverlooked reports whether s should keep its turn whatever its load, because it has got no request for some time.
+// Only a further request shows whether the ones before it are long polls. While s is silent, that time doubles.
+func (m *Monitor) isOverlooked(s *Stats, now time.Duration) bool {
+	last, first := time.Duration(s.lastRequest.Load()), max(2*longWait, m.Late())
+	if m.hasPolls(now) {
+		first = time.Duration(m.typical.Load())
+	}
+	return now-last > max(first, min(s.Silence(last), maxBackoff))
+}
+
+// hasStopped reports whether several requests in a row have waited far longer than is usual at this backend. The speed of
+// the other backends plays no part in that.
+func (s *Stats) hasStopped(now time.Duration) bool {
+	return s.backlog() >= 4 && s.usualLatency.Load() > 0 && s.Silence(now) > s.unusualWait()
+}
+
+func (s *Stats) unusualWait() time.Duration {
+	return max(longWait, maxSlowness*time.Duration(s.usualLatency.Load()))
+}
+
+// Errors counts the attempts in a row that have ended quickly and without useful work. A backend with such attempts has
+// nothing in progress, and would attract the requests of the others. So it gets no turn of a backend with fewer errors.
+type Errors struct {
+	count atomic.Int32
+	until atomic.Int64
+}
+
+const maxErrors = 8
+
+// ErrorsOf returns the errors of the backend's TCP connections and tunnels, or those of its other requests. They are
+// separate because a backend that serves pages may still accept no WebSocket.
+func (s *Stats) ErrorsOf(connections bool) *Errors {
+	if connections {
+		return &s.connectionErrors
+	}
+	return &s.requestErrors
+}
+
+// Add counts an error. The errors expire 10 s after the last one.
+func (e *Errors) Add(now time.Duration) {
+	if e.count.Load() < maxErrors {
+		e.count.Add(1)
+	}
+	storeCoarsely(&e.until, now+maxBackoff)
+}
+
+// Reset follows a success.
+func (e *Errors) Reset() {
+	if e.count.Load() != 0 {
+		e.count.Store(0)
+	}
+}
+
+// Count returns the number of recent errors in a row, up to 8.
+func (e *Errors) Count(now time.Duration) int32 {
+	if n := e.count.Load(); n != 0 && int64(now) < e.until.Load() {
+		return min(n, maxErrors)
+	}
+	return 0
+}
