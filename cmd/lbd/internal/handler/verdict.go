@@ -103,7 +103,7 @@ func byName(all []stats.Series) map[string]stats.Series {
 // trafficProblems returns the errors, the slowness and the full queues of the two windows.
 func trafficProblems(short, long window, backends []admin.Backend) []api.Problem {
 	return slices.Concat(some(routeErrors(short, long)), some(backendErrors(short, long, backends)),
-		some(slowRoutes(short, long)), some(slowBackends(short, long, backends)), some(longQueues(short)), some(limitProblems(short, long)))
+		some(slowRoutes(short, long)), some(slowBackends(long, backends)), some(longQueues(short)), some(limitProblems(short, long)))
 }
 
 // some bounds the problems of one kind.
@@ -218,12 +218,12 @@ func quantile(counts []uint64, share float64) (low, high float64, samples uint64
 	return low, low, samples
 }
 
-// isSlow reports whether three quarters of the responses take longer than floor, and slowFactor times as long as three quarters of
+// isSlow reports whether three quarters of the responses take longer than slowRoute, and slowFactor times as long as three quarters of
 // the usual ones. Expensive requests among cheap ones thus raise no problem.
-func isSlow(counts, usual []uint64, floor float64) (text string, is bool) {
+func isSlow(counts, usual []uint64) (text string, is bool) {
 	low, _, samples := quantile(counts, 0.25)
 	_, high, usualSamples := quantile(usual, 0.75)
-	is = min(samples, usualSamples) >= minTimed && low >= max(floor, slowFactor*high)
+	is = min(samples, usualSamples) >= minTimed && low >= max(slowRoute, slowFactor*high)
 	return fmt.Sprintf("is slow: most responses begin after more than %s instead of %s", seconds(low), seconds(high)), is
 }
 
@@ -245,33 +245,24 @@ func slowRoutes(short, long window) (all []api.Problem) {
 		if usual.Requests() < minTimed { // the node has just started
 			usual = short.before[route]
 		}
-		if text, is := isSlow(s.Buckets[:], usual.Buckets[:], slowRoute); is {
+		if text, is := isSlow(s.Buckets[:], usual.Buckets[:]); is {
 			all = append(all, api.Problem{Subject: "route " + route, Kind: "slow", Text: text, Do: "lbctl top shows the latency of each backend"})
 		}
 	}
 	return all
 }
 
-// slowBackends compares each backend with the others of its pool. The balancer avoids a slow one, which then has too few
-// responses for that, so its estimate counts as well.
-func slowBackends(short, long window, backends []admin.Backend) (all []api.Problem) {
-	pools := map[*window]map[string]*stats.Timing{&short: {}, &long: {}}
-	for w, sums := range pools {
-		for id, l := range w.backends {
-			sums[id.Pool] = sums[id.Pool].Add(l.Latency)
-		}
-	}
+// slowBackends reports the backends that the balancer of a worker has found slow. It makes no comparison of its own, and
+// only omits differences that are too small to call for an operator.
+func slowBackends(w window, backends []admin.Backend) (all []api.Problem) {
 	for _, b := range backends {
-		w := judging(&short, &long, short.backends[idOf(b)].Latency.Total())
 		l := w.backends[idOf(b)]
-		if !isJudged(b) || l.Latency.Total() == 0 {
+		if !isJudged(b) || l.Slowness < slowFactor || l.Latency.Total() == 0 {
 			continue
 		}
-		text, is := isSlow(l.Latency.Counts, pools[w][b.Pool].Since(l.Latency).Counts, slowBackend)
-		if slowest, _, _ := quantile(l.Latency.Counts, 1); !is && l.Slowness >= slowFactor && slowest >= slowBackend {
-			text, is = fmt.Sprintf("is slow: its responses take at least %d times as long as those of its pool, and some more than %s", l.Slowness, seconds(slowest)), true
-		}
-		if is {
+		if slowest, _, _ := quantile(l.Latency.Counts, 1); slowest >= slowBackend {
+			text := fmt.Sprintf("is slow: its responses take at least %d times as long as they did, or as those of most of its pool; some took more than %s",
+				l.Slowness, seconds(slowest))
 			all = append(all, api.Problem{Subject: "backend " + b.ID, Kind: "slow", Text: text, Do: "lbctl top shows its latency; fix it, or drain it"})
 		}
 	}

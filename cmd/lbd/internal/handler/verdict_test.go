@@ -53,7 +53,7 @@ func TestTheVerdictFollowsTheTraffic(t *testing.T) {
 		{"errors at a low rate", nil, append(fast(5), batch{"a", 5, .002, true}), fast(1), []string{"route shop has errors: 5 of 17", "backend app/a has errors"}},
 		{"errors have ended", nil, append(fast(50), batch{"a", 50, .002, true}), fast(20), nil},
 		{"old errors", []batch{{"a", 50, .002, true}}, nil, nil, nil},
-		{"one slow backend", fast(100), fast(100), []batch{{"a", 6, .3, false}, {"b", 40, .002, false}}, []string{"backend app/a is slow: most responses begin after more than 250ms instead of 2.5ms"}},
+		{"one backend is far faster", fast(100), fast(100), []batch{{"a", 6, .3, false}, {"b", 40, .002, false}}, nil},
 		{"some expensive requests", fast(100), fast(100), append(fast(20), batch{"a", 10, 3, false}), nil},
 		{"all become slow", fast(100), fast(100), []batch{{"a", 6, 2, false}, {"b", 6, 2, false}}, []string{"route shop is slow: most responses begin after more than 1s instead of 2.5ms"}},
 		{"long polls", []batch{{"a", 9, 20, false}}, nil, []batch{{"a", 6, 20, false}, {"b", 6, 20, false}}, nil},
@@ -67,6 +67,21 @@ func TestTheVerdictFollowsTheTraffic(t *testing.T) {
 		}
 		if !same {
 			t.Errorf("%s: got %+v, want %q", c.name, got, c.want)
+		}
+	}
+}
+
+func TestABackendIsSlowIfTheBalancerHasFoundItSlow(t *testing.T) {
+	for _, c := range []struct {
+		slowness int
+		seconds  float64
+		problems int
+	}{{5, .3, 1}, {0, .3, 0}, {2, .3, 0}, {5, .04, 0}} {
+		now := readingAfter(time.Minute, []batch{{"a", 2, c.seconds, false}})
+		now.stats.Backends[0].Slowness = c.slowness
+		got := slowBackends(windowOf(now, readingAfter(0)), []admin.Backend{{ID: "app/a", Pool: "app", Address: "a"}})
+		if len(got) != c.problems {
+			t.Errorf("%+v: got %+v", c, got)
 		}
 	}
 }
