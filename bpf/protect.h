@@ -100,6 +100,7 @@ INLINE int is_listed(const struct address *src)
 /* Packets and SYNs per source and second; 0: no limit. */
 struct limits {
 	__u32 packets, syns;
+	struct address ipv6_mask;	/* IPv6 addresses that agree in these bits are one source */
 };
 
 #define SENDERS 65536	/* counted sources, on all CPUs */
@@ -116,7 +117,7 @@ _Static_assert(sizeof(struct sent_since) == 16, "struct sent_since");
 MAP_DEFINITION(BPF_MAP_TYPE_ARRAY, __u32, struct limits, 1, 0) limits SEC(".maps");
 MAP_DEFINITION(BPF_MAP_TYPE_LRU_HASH, struct address, struct sent_since, SENDERS, BPF_F_NO_COMMON_LRU) senders SEC(".maps");
 
-/* Counts a packet by IPv4 address or IPv6 /64; returns the result for one above the limit, or 0. */
+/* Counts a packet by IPv4 address or IPv6 network; returns the result for one above the limit, or 0. */
 INLINE int over_limit(const struct address *src, __u32 syn, const struct limits *l)
 {
 	const struct clock *clock = this_clock();
@@ -124,7 +125,8 @@ INLINE int over_limit(const struct address *src, __u32 syn, const struct limits 
 	struct address key = *src;
 
 	if (!is_ipv4(&key))
-		key.word[2] = key.word[3] = 0;
+		for (int i = 0; i < 4; i++)
+			key.word[i] &= l->ipv6_mask.word[i];
 	s = bpf_map_lookup_elem(&senders, &key);
 	if (!s) {
 		first.since = clock ? clock->now : 0;

@@ -41,7 +41,7 @@ struct query {
 	__u8 flags;		/* QUERY_* */
 	__u8 account;		/* that pays for the search */
 	__u16 step;		/* backends that were asked or skipped */
-	__u32 order;		/* digest of their order */
+	__u32 tag;		/* an answer repeats it; see search_tag */
 	struct segment segment;
 };
 _Static_assert(sizeof(struct query) == 64, "struct query");

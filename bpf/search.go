@@ -38,7 +38,7 @@ type Query struct {
 	Flags   uint8
 	Account uint8
 	Step    uint16
-	Order   uint32
+	Tag     uint32
 	Segment Segment
 }
 

@@ -15,6 +15,7 @@
 #include "selection.h"
 
 #define ORDER_LENGTH 2042
+#define TAG_DOMAIN 255	/* a reserved protocol number, so that a tag reveals the hash of no flow */
 #define RESET_STEPS 8	/* of the search for an RST, which clients often send after a connection has ended */
 
 /* The backends of a TCP service that keep their connections and answer queries. */
@@ -132,6 +133,25 @@ INLINE void charge(__u32 account)
 		*spent = (*spent > clock->now ? *spent : clock->now) + (account ? SHARES : 1) * QUERY_COST;
 }
 
+/*
+ * Anyone can forge the source address of a backend, so a query carries a tag that its answer must repeat. The tag
+ * depends on the secret seed and on the connection. It also depends on the order of the backends, because a search
+ * that continued in another order might skip one.
+ */
+__attribute__((noinline)) __u32 search_tag(struct segment *s, __u32 digest)
+{
+	const struct node *node = this_node();
+
+	return s && node ? digest ^ flow_hash_of(6, node, &s->src, &s->dst, s->tcp.source, s->tcp.dest, TAG_DOMAIN) : 0;
+}
+
+INLINE int answers_own_query(struct query *q, __u32 service)
+{
+	const struct order *order = bpf_map_lookup_elem(&orders, &service);
+
+	return order && q->tag == search_tag(&q->segment, order->digest);
+}
+
 INLINE __u32 begin_search(struct xdp_md *ctx, struct flow *f, struct query *q, __u32 selected)
 {
 	const __u32 service = f->service;
@@ -144,7 +164,7 @@ INLINE __u32 begin_search(struct xdp_md *ctx, struct flow *f, struct query *q, _
 			record_connection(f, order->here | FLOW_CONFIRMED);
 		return order->here;
 	}
-	q->order = order->digest;
+	q->tag = search_tag(&q->segment, order->digest);
 	q->step = 0;
 	q->account = has_credit(0) ? 0 : 1 + place_hash(f, SERVICE_BY_CLIENT) % SHARES;
 	return next_step(f, q, selected);
@@ -193,7 +213,7 @@ __attribute__((noinline)) __u32 next_step(struct flow *f, struct query *q, __u32
 		return 0;
 	service = f->service;
 	order = bpf_map_lookup_elem(&orders, &service);
-	if (!order || order->digest != q->order)	/* the search might skip a backend */
+	if (!order || q->tag != search_tag(&q->segment, order->digest))
 		return DROP_FOR(REASON_SEARCH_ENDED);
 	if (!q->step) {
 		q->step = 1;
@@ -286,13 +306,13 @@ __attribute__((noinline)) __u32 find_message(struct xdp_md *ctx, __u32 l3, struc
 
 /*
  * Whether a message has carried the whole segment that it describes. No other packet may leave,
- * because the sender could address any port or host. It sets f->length.
+ * because the sender could address any port or host, or pass the limit of SYNs. It sets f->length.
  */
 __attribute__((noinline)) int has_segment(struct xdp_md *ctx, struct flow *f)
 {
 	const struct ipv6hdr *ip6 = header_at(ctx, sizeof(struct ethhdr), sizeof(*ip6));
 	const struct iphdr *ip = (const void *)ip6;
-	const struct port_pair *ports;
+	const struct tcphdr *tcp;
 
 	if (!f || !ip6 || ip->version != f->version)
 		return 0;
@@ -301,8 +321,8 @@ __attribute__((noinline)) int has_segment(struct xdp_md *ctx, struct flow *f)
 			      ip6->nexthdr != IPPROTO_TCP || !is_address(&ip6->saddr, &f->src) || !is_address(&ip6->daddr, &f->dst))
 		return 0;
 	f->length = f->version == 4 ? be16(ip->tot_len) : be16(ip6->payload_len) + sizeof(*ip6);
-	ports = header_at(ctx, sizeof(struct ethhdr) + (f->version == 4 ? sizeof(*ip) : sizeof(*ip6)), sizeof(*ports));
-	return ports && ports->source == f->sport && ports->dest == f->dport && is_whole(ctx, f->l3 + f->length);
+	tcp = header_at(ctx, sizeof(struct ethhdr) + (f->version == 4 ? sizeof(*ip) : sizeof(*ip6)), sizeof(*tcp));
+	return tcp && tcp->source == f->sport && tcp->dest == f->dport && !(flags_of(tcp) & SYN) && is_whole(ctx, f->l3 + f->length);
 }
 
 /* Describes the segment of a message in f. Its service is 0 if it has none that can search. */
@@ -393,6 +413,8 @@ __attribute__((noinline)) int from_agent(struct xdp_md *ctx, __u32 l3)
 	} else if (q->gue.protocol == QUERY_MISSING) {
 		step = next_step(f, q, step);
 	} else if (q->gue.protocol == QUERY_FOUND) {
+		if (!answers_own_query(q, service))
+			return pass_or_drop(REASON_SEARCH_ENDED);
 		step = sender;
 		if (!(q->flags & QUERY_LAST))
 			record_connection(f, sender | FLOW_CONFIRMED);

@@ -52,7 +52,10 @@ const (
 type Source struct{ Flags uint32 }
 
 // Limits has the packets and SYNs per source and second; 0: no limit.
-type Limits struct{ Packets, SYNs uint32 }
+type Limits struct {
+	Packets, SYNs uint32
+	IPv6Mask      Address // IPv6 addresses that agree in these bits are one source
+}
 
 // NodeGuarded is a flag of a Node: check the source of packets.
 const NodeGuarded = 0x80

@@ -100,7 +100,7 @@ func TestExplainReportsTheBlockThatDropsAClient(t *testing.T) {
 func TestExplainUsesNoAllowanceOfAClient(t *testing.T) {
 	t.Parallel()
 	s := steeringOf(edge1, only(edge1))
-	s.Limits.SYNs = 1
+	s.Limits.SYNs, s.Limits.IPv6Prefix = 1, 64
 	r := newRig(t, edge1).apply(s)
 	explain, flow := r.explainer(s), clientFlow(vip6, 4000)
 	if e := explain(flow); e.Reason != lb.XDPLocal {

@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"maps"
 	"math"
+	"net"
 	"net/netip"
 	"slices"
 
@@ -74,6 +75,7 @@ func (p *planner) plan(s steering.Steering, have tables) (tables, error) {
 	p.planQUIC(s, have, &want)
 	planSources(s.Sources, &want)
 	want.limits = bpf.Limits{Packets: uint32(s.Limits.Packets), SYNs: uint32(s.Limits.SYNs)}
+	copy(want.limits.IPv6Mask[:], net.CIDRMask(s.Limits.IPv6Prefix, 128))
 	numbers, err := p.planServices(s, have, &want)
 	if err != nil {
 		return tables{}, err
@@ -124,7 +126,7 @@ func (p *planner) planNode(s steering.Steering, have, want tables) bpf.Node {
 			n.Flags |= bpf.NodeServes
 		}
 	}
-	if len(s.Sources)+len(s.Listed) > 0 || s.Limits != (steering.SourceLimits{}) {
+	if len(s.Sources)+len(s.Listed) > 0 || s.Limits.Packets > 0 || s.Limits.SYNs > 0 {
 		n.Flags |= bpf.NodeGuarded
 	}
 	return n

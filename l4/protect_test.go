@@ -85,7 +85,7 @@ func TestSourcesThatAreBlockedOrLimited(t *testing.T) {
 	}
 
 	// A new second may begin during the count, so a few packets may exceed the limit.
-	s.Limits = steering.SourceLimits{Packets: 40, SYNs: 10}
+	s.Limits = steering.SourceLimits{Packets: 40, SYNs: 10, IPv6Prefix: 64}
 	r.apply(s)
 	count := func(n int, f func(i int) []byte) map[lb.Reason]int {
 		frames := make([][]byte, n)
@@ -105,6 +105,16 @@ func TestSourcesThatAreBlockedOrLimited(t *testing.T) {
 	wide := count(100, func(i int) []byte { return from6(netip.AddrFrom16([16]byte{0x20, 1, 0xd, 0xb8, 15: byte(i)}).String()) })
 	if wide[lb.XDPRateLimited] < 20 {
 		t.Errorf("addresses of one IPv6 /64 count together: %v", wide)
+	}
+	for _, bits := range []int{64, 56} {
+		s.Limits.IPv6Prefix = bits
+		r.apply(s)
+		home := count(100, func(i int) []byte {
+			return from6(netip.AddrFrom16([16]byte{0x20, 1, 0xd, 0xb8, 6: 1, 7: byte(i)}).String())
+		})
+		if limited := home[lb.XDPRateLimited] > 0; limited != (bits == 56) {
+			t.Errorf("100 networks of one /56, with a /%d as a source: %v", bits, home)
+		}
 	}
 	exempt := count(100, func(int) []byte { return from("198.51.100.7", "S") })
 	if exempt[lb.XDPLocal] != 100 {

@@ -147,11 +147,17 @@ func frameOf(t steering.Tuple, flags byte) []byte {
 	return append(header, ipPacket(t.Src.Addr(), t.Dst.Addr(), byte(t.Protocol), outerTTL, transport)...)
 }
 
-// copyRates copies what a source has sent in this second. IPv6 counts by /64.
+// copyRates copies what a source has sent in this second.
 func (s *sandbox) copyRates(source netip.Addr) error {
 	key := bpf.AddressOf(source)
 	if source.Is6() {
-		clear(key[8:])
+		var limits bpf.Limits
+		if err := s.live.Limits.Lookup(uint32(0), &limits); err != nil {
+			return err
+		}
+		for i := range key {
+			key[i] &= limits.IPv6Mask[i]
+		}
 	}
 	w := write{key: key}
 	sent, err := s.live.Senders.LookupBytes(key)

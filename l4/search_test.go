@@ -241,7 +241,15 @@ func TestANodeAcceptsOnlyTheMessagesOfItsBackends(t *testing.T) {
 		{"another service", "ipip", func(m []byte) { m[query+12+32+3]++ }, lb.XDPBadTunnel},
 		{"a packet to another host", "ipip", func(m []byte) { m[packet+19] = 99 }, lb.XDPSearchEnded},
 		{"a packet to another port", "ipip", func(m []byte) { m[packet+23] = 22 }, lb.XDPSearchEnded},
-		{"another order", "ipip", func(m []byte) { m[query+8]++ }, lb.XDPSearchEnded},
+		{"an answer to no query", "ipip", func(m []byte) { m[query+1] = 19 }, lb.XDPSearchEnded},
+		{"an answer with the tag of another client", "ipip", func(m []byte) {
+			if m[query+1] == 19 {
+				m[query+12+15]++
+				m[packet+15]++
+			}
+		}, lb.XDPSearchEnded},
+		{"a SYN", "ipip", func(m []byte) { m[packet+20+13] = 2 }, lb.XDPSearchEnded},
+		{"another tag", "ipip", func(m []byte) { m[query+8]++ }, lb.XDPSearchEnded},
 		{"an answer without a sender", "l2", func(m []byte) { m[14+1] = 19 }, lb.XDPNotIP},
 	} {
 		f.forward, f.tamper = c.forward, c.tamper

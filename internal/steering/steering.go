@@ -189,7 +189,10 @@ func (h Handshakes) Plus(o Handshakes) Handshakes {
 
 // SourceLimits bounds the packets and SYNs that one source may send per second; 0:
 // no limit.
-type SourceLimits struct{ Packets, SYNs int }
+type SourceLimits struct {
+	Packets, SYNs int
+	IPv6Prefix    int // length of the IPv6 networks that count as one source
+}
 
 // SteeredSource has the properties of a client network. The longest matching prefix
 // applies.
