@@ -148,9 +148,12 @@ type ProtectSettings struct {
 	Allow []netip.Prefix `yaml:"allow" range:"0..30000"`
 	// Rules that ban clients on all nodes, by name. They never ban `allow`, trusted proxies, nodes or backends.
 	Ban []*BanRule `yaml:"ban" by:"Name" range:"0..16"`
-	// Packets per second that one IPv4 address or IPv6 /64 can send. For TCP it needs the fast path. 0: no limit.
+	// Prefix length of the IPv6 networks that count as one client. Many home connections have a /56, and can use all of its
+	// addresses. It applies to this section, to `limits.per_client` and to `rate_limit`. An IPv4 client is one address.
+	IPv6Prefix int `yaml:"ipv6_prefix" default:"64" range:"32..128"`
+	// Packets per second that one client can send. For TCP it needs the fast path. 0: no limit.
 	PacketsPerSecond int `yaml:"packets_per_second" range:"0..100000000"`
-	// New connections (TCP SYNs, QUIC handshakes) per second and IPv4 address or IPv6 /64. 0: no limit.
+	// New connections (TCP SYNs, QUIC handshakes) per second and client. 0: no limit.
 	SYNsPerSecond int `yaml:"syns_per_second" range:"0..100000000"`
 	// Packets of unknown flows that each CPU forwards to other nodes, per second. After nodes join or
 	// leave, a node forwards packets without a local connection to the previous owner of the flow.
@@ -249,7 +252,7 @@ type Limits struct {
 	// Maximum number of open client connections on this node.
 	Connections int `yaml:"connections" default:"100000" range:"1..10000000"`
 	// Maximum number of open connections per client on this node. A client is an IPv4 address or
-	// an IPv6 /64. Networks in `trusted` have no such limit.
+	// an IPv6 network of the size `protect.ipv6_prefix`. Networks in `trusted` have no such limit.
 	PerClient int `yaml:"per_client" default:"10000" words:"off=0" range:"0..10000000"`
 	// Maximum memory of each worker process. Close to the limit, keep-alive connections are closed; at
 	// the limit, the largest clients are rejected, and at 125 % of it all clients. `auto` divides 70 % of

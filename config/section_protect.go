@@ -18,6 +18,16 @@ func (p ProtectSettings) Blocks() (networks []netip.Prefix, files []string) {
 	return networks, files
 }
 
+// ClientNetwork returns the addresses that count as one client with a: an IPv4 address, or an IPv6 network.
+// The result is invalid if a is.
+func (p *ProtectSettings) ClientNetwork(a netip.Addr) netip.Prefix {
+	a = a.Unmap()
+	if !a.Is6() {
+		return netip.PrefixFrom(a, 32)
+	}
+	return netip.PrefixFrom(a, p.IPv6Prefix).Masked()
+}
+
 // protect checks the section, and returns its files.
 func (v *validator) protect(p *ProtectSettings) (files []fileGroup) {
 	v.networks(p.Block)
@@ -35,7 +45,7 @@ type BanRule struct {
 
 	// Statuses of the responses that count, such as 401 and 429.
 	Statuses Statuses `yaml:"statuses" need:"true"`
-	// Number of such responses to one IPv4 address or IPv6 /64 that causes a ban. Each node counts separately.
+	// Number of such responses to one client that causes a ban. Each node counts separately.
 	Responses int `yaml:"responses" need:"true" range:"1..1000000"`
 	// Time in which they count, from the first one.
 	Within time.Duration `yaml:"within" default:"1m" range:"1s..1h"`

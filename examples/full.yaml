@@ -47,12 +47,13 @@ protect: # Blocks and rate limits by source address, for all listeners and servi
   ban: # Rules that ban clients on all nodes, by name
     logins:
       statuses: "401,429" # Statuses of the responses that count, such as 401 and 429
-      responses: 20 # Number of such responses to one IPv4 address or IPv6 /64 that causes a ban
+      responses: 20 # Number of such responses to one client that causes a ban
       within: 1m # Time in which they count, from the first one
       for: 10m # Duration of the ban
       dry_run: true # Only list the clients in `lbctl ban list`, and continue to serve them
-  packets_per_second: 200000 # Packets per second that one IPv4 address or IPv6 /64 can send
-  syns_per_second: 1000 # New connections (TCP SYNs, QUIC handshakes) per second and IPv4 address or IPv6 /64
+  ipv6_prefix: 56 # Prefix length of the IPv6 networks that count as one client
+  packets_per_second: 200000 # Packets per second that one client can send
+  syns_per_second: 1000 # New connections (TCP SYNs, QUIC handshakes) per second and client
   unknown_flows_per_second: 1000000 # Packets of unknown flows that each CPU forwards to other nodes, per second
 
 cluster: # Membership of this node in a cluster

@@ -44,6 +44,7 @@ type Session struct {
 type sessionProxy interface {
 	Context() context.Context
 	NodeName() string
+	ClientNetwork(netip.Addr) netip.Addr
 	HasDefaultBody() bool
 	DiscardBody()
 	FromBackend() bool
@@ -82,6 +83,16 @@ func (s *Session) Context() context.Context {
 // socket.
 func (s *Session) Client() netip.Addr {
 	return s.trusted.Client(s.Request.Client.Addr(), s.Request.Header)
+}
+
+// ClientNetwork returns the address under which a limit counts Client. For IPv6 it is the first address of the client's
+// network, whose size protect.ipv6_prefix sets.
+func (s *Session) ClientNetwork() netip.Addr {
+	client := s.Client()
+	if s.proxy == nil || client.Is4() {
+		return fairshare.Network(client)
+	}
+	return s.proxy.ClientNetwork(client)
 }
 
 // ShareOwner returns the client whose share of a common bound the request uses: the network of

@@ -3,7 +3,6 @@ package filter
 import (
 	"fmt"
 	"math"
-	"net/netip"
 	"strings"
 	"time"
 
@@ -25,7 +24,7 @@ type rateLimitSettings struct {
 	Wait time.Duration `yaml:"wait" range:"0s..1m"`
 	// Maximum number of concurrent requests. Default: no limit.
 	InFlight int `yaml:"in_flight" range:"1..1000000"`
-	// Requests that share a limit. `client`: those of an IPv4 address or IPv6 /64.
+	// Requests that share a limit. `client`: those of an IPv4 address or IPv6 network (`protect.ipv6_prefix`).
 	// `header:NAME`: those with the same value of a header. `route`: all of the route. A text with placeholders, such as
 	// `{query.key|client}`: those for which it is the same.
 	// Spaces, separators and the scheme of credentials do not count in a value. A request that repeats
@@ -180,7 +179,7 @@ func limitKey(n config.Node, count *l7.Counts, by string) (keyFunc, error) {
 	name, isHeader := strings.CutPrefix(by, "header:")
 	switch {
 	case by == "client":
-		return func(s *l7.Session) (uint64, error) { return count.KeyOfAddress(network(s.Client())), nil }, nil
+		return func(s *l7.Session) (uint64, error) { return count.KeyOfAddress(s.ClientNetwork()), nil }, nil
 	case by == "route":
 		return func(*l7.Session) (uint64, error) { return count.Key(""), nil }, nil
 	case strings.Contains(by, "{"):
@@ -193,19 +192,6 @@ func limitKey(n config.Node, count *l7.Counts, by string) (keyFunc, error) {
 		return newFieldKey(count, name).of, nil
 	}
 	return nil, n.Key("by").Errorf("by is %q; it must be client, header:NAME, route or have placeholders", by)
-}
-
-// network returns the address under which a client is counted: an IPv4 address, or the
-// /64 of an IPv6 address, because a client can use all addresses of its /64.
-func network(a netip.Addr) netip.Addr {
-	if a = a.Unmap(); a.Is4() {
-		return a
-	}
-	p, err := a.Prefix(64)
-	if err != nil {
-		return a
-	}
-	return p.Addr()
 }
 
 // templateKey returns the function for a text with placeholders. Addresses and headers count as with `client` and
@@ -252,7 +238,7 @@ func newValueKey(count *l7.Counts, v placeholder.Value) valueKey {
 		case text == "":
 			return 0, false, err
 		case v.Kind == placeholder.Client:
-			return count.KeyOfAddress(network(s.Client())), true, nil
+			return count.KeyOfAddress(s.ClientNetwork()), true, nil
 		case v.Kind == placeholder.Header:
 			key, err := field.of(s)
 			return key, true, err

@@ -195,3 +195,18 @@ func TestALimitDelaysOrOnlyReports(t *testing.T) {
 		}
 	}
 }
+
+func TestOneKeySetsTheSizeOfAnIPv6Client(t *testing.T) {
+	t.Parallel()
+	backend := reflecting(t, 200)
+	for protect, want := range map[string][4]int{"": {200, 429, 200, 200}, "ipv6_prefix: 56": {200, 429, 429, 200}, "ipv6_prefix: 128": {200, 200, 200, 200}} {
+		for _, by := range []string{"client", `"{query.key|client}"`} {
+			p := l7test.Start(t, All, "trusted: [127.0.0.0/8]\nprotect: { "+protect+" }\n"+through("rate_limit: { per_second: 0.001, by: "+by+" }", backend))
+			for i, client := range []string{"2001:db8::1", "2001:db8::2", "2001:db8:0:ff::1", "2001:db8:0:100::1"} {
+				if got := getRaw(t, p, "/", "x-forwarded-for: "+client).StatusCode; got != want[i] {
+					t.Errorf("%q, by %s: %s gets %d, want %d", protect, by, client, got, want[i])
+				}
+			}
+		}
+	}
+}

@@ -162,3 +162,16 @@ func TestWorkersRejectTheNetworksOfAFileExceptThoseOfAllow(t *testing.T) {
 	knock(t, l, "127.0.0.2")
 	l.awaitBlocked(1)
 }
+
+func TestTheLimitOfConnectionsUsesTheConfiguredSizeOfAnIPv6Client(t *testing.T) {
+	t.Parallel()
+	doc := strings.Replace(routed("", startOrigin(t, respondWith(ok)).addr), `web: { `, `web: { proxy_protocol: { from: [127.0.0.0/8] }, `, 1)
+	l := startLab(t, labOptions{}, "limits: { per_client: 1 }\nprotect: { ipv6_prefix: 56 }\n"+doc)
+	from := func(client string) *peer { return l.dial().send("PROXY TCP6 " + client + " ::1 40000 80\r\n") }
+	from("2001:db8::1").get("/").want(t, "200", "ok")
+	from("2001:db8:0:100::1").get("/").want(t, "200", "ok")
+	from("2001:db8:0:ff::1")
+	l.await(func() bool {
+		return l.proxy.count("lbd_rejected_connections_total", "listener", "web", "reason", "client_limit") == 1
+	})
+}

@@ -11,7 +11,6 @@ import (
 	"github.com/cirque-lb/lb/internal/netlist"
 	"github.com/cirque-lb/lb/internal/stats"
 	"github.com/cirque-lb/lb/l7"
-	"github.com/cirque-lb/lb/l7/fairshare"
 	"github.com/cirque-lb/lb/l7/internal/quota"
 )
 
@@ -97,7 +96,7 @@ func errorBanned() *l7.Error {
 type banRule struct {
 	*config.BanRule
 	counts  *quota.Counts
-	allowed netlist.List // their responses would ban the other addresses of an IPv6 /64
+	allowed netlist.List // their responses would ban the other addresses of an IPv6 network
 }
 
 func (en *Engine) banRules(c *config.Config) (all []banRule) {
@@ -118,7 +117,7 @@ func (t *Thread) countOffence(x *Exchange) {
 		if x.View.Trusts(client) || r.allowed.Contains(client.Unmap().WithZone("")) {
 			continue
 		}
-		source := fairshare.Network(client)
+		source := x.View.ClientNetwork(client)
 		if r.counts.Table().Reaches(r.counts.KeyOfAddress(source), t.Loop.Time(), r.Within, r.Responses) {
 			t.Engine.Bans.report(stats.Offender{Address: source, Rule: r.Name})
 		}

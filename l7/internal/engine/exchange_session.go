@@ -3,6 +3,7 @@ package engine
 import (
 	"context"
 	"crypto/tls"
+	"net/netip"
 	"slices"
 	"time"
 
@@ -53,6 +54,8 @@ func (x *filterView) Context() context.Context {
 	}
 	return x.suspension.ctx
 }
+
+func (x *filterView) ClientNetwork(a netip.Addr) netip.Addr { return x.View.ClientNetwork(a) }
 
 func (x *filterView) NodeName() string { return x.View.Config.Node.Name }
 

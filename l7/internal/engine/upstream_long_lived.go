@@ -3,7 +3,6 @@ package engine
 import (
 	"github.com/cirque-lb/lb/config"
 	"github.com/cirque-lb/lb/l7"
-	"github.com/cirque-lb/lb/l7/fairshare"
 )
 
 // A request can wait for a connection that serves another request, but not for one that a client keeps
@@ -30,7 +29,7 @@ func (c *ClientH1) noteLongLived() {
 	if addr := x.Session.Request.Client.Addr(); x.Session.Request.Version >= l7.HTTP20 && addr.IsValid() {
 		counts := c.Thread.Engine.ClientCounts
 		var ok bool
-		if c.share, ok = counts.Table().Acquire(^counts.KeyOfAddress(fairshare.Network(addr)), x.View.ClientLimit(addr)); !ok {
+		if c.share, ok = counts.Table().Acquire(^counts.KeyOfAddress(x.View.ClientNetwork(addr)), x.View.ClientLimit(addr)); !ok {
 			return
 		}
 	}

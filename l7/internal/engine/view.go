@@ -88,6 +88,11 @@ func (v *View) ClientLimit(a netip.Addr) int {
 	return v.Config.Limits.PerClient
 }
 
+// ClientNetwork returns the address under which limits and bans count a client.
+func (v *View) ClientNetwork(a netip.Addr) netip.Addr {
+	return v.Config.Protect.ClientNetwork(a).Addr()
+}
+
 // ListenerDrains reports whether a listener drains.
 func (v *View) ListenerDrains(listener string) bool {
 	if len(v.drainingListeners) == 0 {

@@ -11,7 +11,6 @@ import (
 
 	"github.com/cirque-lb/lb"
 	"github.com/cirque-lb/lb/config"
-	"github.com/cirque-lb/lb/l7/fairshare"
 	"github.com/cirque-lb/lb/l7/h1"
 	"github.com/cirque-lb/lb/l7/internal/engine"
 	"github.com/cirque-lb/lb/l7/internal/handover"
@@ -50,7 +49,7 @@ func (a *acceptor) admit(v *engine.View, l *engine.Listener, fd int, peer netip.
 	if l.ForNodes() || expectsProxyHeader(l, peer.Addr()) {
 		allowed.client = 0 // each client behind the proxy counts separately
 	}
-	uses, reason := p.counts.acquire(a.key, peer.Addr(), allowed)
+	uses, reason := p.counts.acquire(a.key, v.ClientNetwork(peer.Addr()), allowed)
 	if reason != "" {
 		return uses, reason
 	}
@@ -209,16 +208,12 @@ func (c *connectionCounts) acquire(listener uint64, client netip.Addr, limits co
 	return u, ""
 }
 
-// acquireClient counts a connection of a client. One without an address has no limit.
+// acquireClient counts a connection of a client, which is a result of View.ClientNetwork. One without an address has no limit.
 func (c *connectionCounts) acquireClient(client netip.Addr, limit int) (quota.Use, bool) {
 	if !client.IsValid() {
 		return 0, true
 	}
-	return c.table.Acquire(c.clientKey(client), limit)
-}
-
-func (c *connectionCounts) clientKey(a netip.Addr) uint64 {
-	return c.clients.KeyOfAddress(fairshare.Network(a))
+	return c.table.Acquire(c.clients.KeyOfAddress(client), limit)
 }
 
 func (c *connectionCounts) release(u connectionUses) {
@@ -242,7 +237,7 @@ func (c *connectionCounts) takeOver(m handover.Counted, listener uint64, client 
 	u.total = c.table.TakeOver(c.total, m.Total, m.Process)
 	u.listener = c.table.TakeOver(listener, m.Listener, m.Process)
 	if client.IsValid() {
-		u.client = c.table.TakeOver(c.clientKey(client), m.Client, m.Process)
+		u.client = c.table.TakeOver(c.clients.KeyOfAddress(client), m.Client, m.Process)
 	}
 	return u
 }

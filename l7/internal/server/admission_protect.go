@@ -10,13 +10,13 @@ import (
 	"github.com/cirque-lb/lb"
 	"github.com/cirque-lb/lb/config"
 	"github.com/cirque-lb/lb/internal/netlist"
-	"github.com/cirque-lb/lb/l7/fairshare"
 	"github.com/cirque-lb/lb/l7/internal/quota"
 )
 
 // protection applies the section protect to connections and QUIC packets. The fast path drops most of
 // them earlier, but it may be off, and does not see every interface. A nil protection permits everything.
 type protection struct {
+	settings             config.ProtectSettings
 	blocked              map[netip.Prefix]bool // false: exempt
 	lengths              []int                 // of these prefixes, the longest first
 	inFiles              netlist.List          // blocked unless a prefix above contains the source
@@ -37,6 +37,7 @@ func (srv *Server) SetProtection(c config.ProtectSettings, inFiles netlist.List)
 	}
 	blocks, _ := c.Blocks()
 	p := &protection{
+		settings:    c,
 		inFiles:     inFiles,
 		blocked:     make(map[netip.Prefix]bool, len(c.Block)+len(c.Allow)),
 		connections: sourceRate{srv.Limits.Counts("protect connections", nil), c.SYNsPerSecond},
@@ -110,7 +111,7 @@ func (p *protection) rejects(source netip.Addr, r sourceRate) lb.Reason {
 		return ""
 	}
 	interval := time.Second / time.Duration(r.perSecond)
-	if r.counts.Table().Take(r.counts.KeyOfAddress(fairshare.Network(source)), time.Now(), interval, time.Second-interval) > 0 {
+	if r.counts.Table().Take(r.counts.KeyOfAddress(p.settings.ClientNetwork(source).Addr()), time.Now(), interval, time.Second-interval) > 0 {
 		return lb.SourceLimited
 	}
 	return ""

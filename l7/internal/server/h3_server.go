@@ -125,7 +125,8 @@ func (c *ServerH3) noteAddress() {
 	if peer.Addr() != c.client.addr {
 		// If the new address has reached limits.per_client, the connection still counts for the old one.
 		p := c.client.Server
-		if use, ok := p.counts.acquireClient(peer.Addr(), p.View.Load().ClientLimit(peer.Addr())); ok {
+		v := p.View.Load()
+		if use, ok := p.counts.acquireClient(v.ClientNetwork(peer.Addr()), v.ClientLimit(peer.Addr())); ok {
 			p.counts.table.Release(c.client.counted)
 			c.client.counted = use
 		}

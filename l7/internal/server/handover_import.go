@@ -177,7 +177,7 @@ func (t *Thread) adopt(g *handover.Group, o handover.Obstacle) {
 // adoptClient moves a connection into the counts of this process.
 func (t *Thread) adoptClient(s *handover.Client) *Client {
 	srv := t.Server
-	uses := srv.counts.takeOver(s.Counted, srv.counts.names.Key(s.Listener), s.Peer.Addr())
+	uses := srv.counts.takeOver(s.Counted, srv.counts.names.Key(s.Listener), srv.View.Load().ClientNetwork(s.Peer.Addr()))
 	c := describeClient(s, &ListenerInfo{Server: srv, OpenCount: srv.OpenCounter(s.Listener), total: uses.total, ofListener: uses.listener})
 	if t.adoptedInfo == nil || *t.adoptedInfo != *c.ListenerInfo {
 		t.adoptedInfo = c.ListenerInfo

@@ -169,7 +169,8 @@ func (c *Client) setAddresses(source, destination netip.AddrPort) (ok bool) {
 	counts := &c.Server.counts
 	counts.table.Release(c.counted)
 	c.ListenerInfo, c.addr, c.port = &d, source.Addr(), source.Port()
-	c.counted, ok = counts.acquireClient(c.addr, c.Server.View.Load().ClientLimit(c.addr))
+	v := c.Server.View.Load()
+	c.counted, ok = counts.acquireClient(v.ClientNetwork(c.addr), v.ClientLimit(c.addr))
 	return ok
 }
 

@@ -192,7 +192,7 @@ func (n *Node) runRules(ctx context.Context) {
 // offences omits exempt sources. A worker is not trusted, so it selects neither the size of a network nor the time.
 func (s *Snapshot) offences(offenders []stats.Offender) (all []ban.Offence) {
 	for _, o := range offenders {
-		rules, network := s.Config.Protect.Ban, stats.SourceOf(o.Address)
+		rules, network := s.Config.Protect.Ban, s.Config.Protect.ClientNetwork(o.Address)
 		i := slices.IndexFunc(rules, func(r *config.BanRule) bool { return r.Name == o.Rule })
 		if i >= 0 && network.IsValid() && s.banned.exemptions().conflict(network) == "" {
 			all = append(all, ban.Offence{Network: network, Rule: rules[i]})

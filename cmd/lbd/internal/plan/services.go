@@ -167,7 +167,7 @@ func protect(p config.ProtectSettings, banned []netip.Prefix) ([]steering.Steere
 	for _, prefix := range p.Allow {
 		sources = append(sources, steering.SteeredSource{Prefix: prefix, Exempt: true})
 	}
-	return sources, steering.SourceLimits{Packets: p.PacketsPerSecond, SYNs: p.SYNsPerSecond, IPv6Prefix: 64}
+	return sources, steering.SourceLimits{Packets: p.PacketsPerSecond, SYNs: p.SYNsPerSecond, IPv6Prefix: p.IPv6Prefix}
 }
 
 // protectedBinds returns the addresses of the listening sockets if protect limits any source, except the one
