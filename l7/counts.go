@@ -14,6 +14,7 @@ type Rate struct {
 	Tolerance time.Duration // how much earlier than that a request may come
 	Wait      time.Duration // how long a request that comes still earlier is delayed at most, instead of a 429
 	DryRun    bool          // requests are neither rejected nor delayed; see Enforce
+	Shared    bool          // several clients may have the key, so the rules of protect.ban do not count its 429
 	InFlight  int           // concurrent requests; 0: no limit
 	Err       error         // ends the request instead, as the error of a Request phase does
 }
@@ -31,12 +32,20 @@ func (r *Rate) Enforce(s *Session, filter string, delay time.Duration, rejection
 		s.Count(filter, event)
 		s.LogField(filter, event)
 	case rejection != nil:
+		r.noteLimit(s)
 		return rejection
 	default:
+		r.noteLimit(s) // the proxy may reject the delay
 		s.Count(filter, "delayed")
 		s.Delay(delay)
 	}
 	return nil
+}
+
+func (r *Rate) noteLimit(s *Session) {
+	if s.proxy != nil {
+		s.proxy.NoteLimit(r.Shared)
+	}
 }
 
 // Use is a request in progress that Acquire has counted.

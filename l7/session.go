@@ -56,6 +56,7 @@ type sessionProxy interface {
 	Result() Result
 	SetTimeout(time.Duration)
 	Delay(time.Duration)
+	NoteLimit(shared bool)
 	SetHashKey(string)
 	Backends(*Pool, func(*Backend, int) bool)
 	Body() ([]byte, bool)

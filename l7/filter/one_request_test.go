@@ -77,7 +77,8 @@ pools: { app: { backends: [%[3]q] }, private: { backends: ["127.0.0.1:2"] } }
 			"backend":     strings.Contains(text(t, getRaw(t, p, "/", line)), "forged"),
 			"explain":     explained.Route.Respond != nil,
 		} {
-			if saw != c.kept {
+			isUnreliable := reader == "rejection" && c.name == "x-cdn" // the client of a rejected head is its peer
+			if saw != (c.kept && !isUnreliable) {
 				t.Errorf("trusted %s, %s: %s saw it: %v", c.trusted, c.name, reader, saw)
 			}
 		}

@@ -59,6 +59,7 @@ func rateLimit(n config.Node) (l7.Filter, error) {
 		return l7.Filter{}, err
 	}
 	l := &limiter{counts: count, key: key, rate: l7.Rate{InFlight: c.InFlight, Wait: c.Wait, DryRun: c.DryRun}}
+	l.rate.Shared = c.By != "client" && !strings.Contains(c.By, "{client}")
 	switch {
 	case c.PerSecond == nil && c.InFlight == 0:
 		return l7.Filter{}, n.Errorf("rate_limit needs per_second, in_flight or both")

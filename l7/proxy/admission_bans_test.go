@@ -1,17 +1,20 @@
 package proxy
 
 import (
+	"fmt"
 	"net"
 	"net/netip"
 	"os"
 	"slices"
 	"strings"
+	"sync/atomic"
 	"testing"
 	"time"
 
 	"github.com/cirque-lb/lb/internal/state"
 	"github.com/cirque-lb/lb/internal/stats"
 	"github.com/cirque-lb/lb/internal/testing/poll"
+	"github.com/cirque-lb/lb/l7"
 )
 
 func (l *lab) ban(network string) {
@@ -174,4 +177,68 @@ func TestTheLimitOfConnectionsUsesTheConfiguredSizeOfAnIPv6Client(t *testing.T) 
 	l.await(func() bool {
 		return l.proxy.count("lbd_rejected_connections_total", "listener", "web", "reason", "client_limit") == 1
 	})
+}
+
+func TestARuleCountsOnlyWhatTheClientHasCaused(t *testing.T) {
+	t.Parallel()
+	const challenge = "HTTP/1.1 401 Unauthorized\r\nContent-Length: 0\r\nWWW-Authenticate: "
+	const password = "Authorization: Basic YTpi\r\n"
+	for name, c := range map[string]struct {
+		limit, fields, response, status string
+		counts                          bool
+	}{
+		"a challenge":                 {"", "", challenge + "Basic\r\n\r\n", "401", false},
+		"a wrong password":            {"", password, challenge + "Basic\r\n\r\n", "401", true},
+		"a step of NTLM":              {"", "Authorization: NTLM YQ==\r\n", challenge + "NTLM Yg==\r\n\r\n", "401", false},
+		"its own limit":               {"by: client", "", ok, "429", true},
+		"its own limit for a path":    {`by: "{client} {path}"`, "", ok, "429", true},
+		"the limit of a route":        {"by: route", "", ok, "429", false},
+		"the limit of a cluster":      {"by: route, over: cluster", "", ok, "429", false},
+		"the limit of a header":       {`by: "header:x-tenant"`, "", ok, "429", false},
+		"a head that is read in part": {"", "no colon\r\nX-Forwarded-For: 198.51.100.1\r\n", ok, "400", false},
+	} {
+		t.Run(name, func(t *testing.T) {
+			route := ""
+			if c.limit != "" {
+				route = "filters: [rate_limit: { per_second: 0.001, " + c.limit + " }],"
+			}
+			l := startLab(t, labOptions{stock: true}, fmt.Sprintf(`
+trusted: [127.0.0.0/8]
+protect: { ban: { errors: { statuses: 400-499, responses: 1 } } }
+listeners: { web: { bind: "127.0.0.1:1" } }
+routes: [{ %s pool: app }]
+pools: { app: { backends: [%q] } }
+`, route, startOrigin(t, respondWith(c.response)).addr))
+			fields := "X-Forwarded-For: 203.0.113.9\r\n" + c.fields
+			l.dial().getWith("/", fields)
+			if got := l.dial().getWith("/", fields).status; !strings.Contains(got, c.status) {
+				t.Fatalf("got %s, want %s", got, c.status)
+			}
+			l.waitForLoop()
+			if got := l.proxy.Offenders(); (got != nil) != c.counts {
+				t.Errorf("the offenders are %v", got)
+			}
+		})
+	}
+}
+
+func TestABanStopsARequestThatWasWaiting(t *testing.T) {
+	t.Parallel()
+	for target, delay := range map[string]time.Duration{"pool: app": 0, "respond: {}": time.Millisecond} {
+		var running atomic.Pointer[lab]
+		wait := l7.Filter{Blocking: true, Request: func(s *l7.Session) (*l7.Response, error) {
+			running.Load().ban("203.0.113.0/24")
+			running.Load().waitForLoop()
+			s.Delay(delay)
+			return nil, nil
+		}}
+		l := startLab(t, labOptions{filters: map[string]l7.Filter{"wait": wait}}, fmt.Sprintf(`
+trusted: [127.0.0.0/8]
+listeners: { web: { bind: "127.0.0.1:1" } }
+routes: [{ filters: [wait], %s }]
+pools: { app: { backends: [%q] } }
+`, target, startOrigin(t, respondWith(ok)).addr))
+		running.Store(l)
+		l.dial().getWith("/", "X-Forwarded-For: 203.0.113.9\r\n").want(t, "403", "403 Forbidden: source_blocked\n")
+	}
 }

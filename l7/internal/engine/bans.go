@@ -11,6 +11,7 @@ import (
 	"github.com/cirque-lb/lb/internal/netlist"
 	"github.com/cirque-lb/lb/internal/stats"
 	"github.com/cirque-lb/lb/l7"
+	"github.com/cirque-lb/lb/l7/internal/httpfield"
 	"github.com/cirque-lb/lb/l7/internal/quota"
 )
 
@@ -78,7 +79,7 @@ func (t *Thread) EndBanned() {
 }
 
 // endIfBanned skips a request that is in a queue or a filter, and cannot see one that moves between workers. So
-// sweepAttempts repeats it.
+// sendRequest and sweepAttempts repeat it.
 func (x *Exchange) endIfBanned() (ended bool) {
 	if x.Upstream == nil || x.Finished || x.suspension.active || !x.Thread.Engine.Bans.Contains(x.client) {
 		return false
@@ -106,12 +107,11 @@ func (en *Engine) banRules(c *config.Config) (all []banRule) {
 	return all
 }
 
-// countOffence applies the rules to a response. Early data does not count: a replay would ban the original sender.
-// The supervisor checks the other exemptions.
+// countOffence applies the rules to a response. The supervisor checks the other exemptions.
 func (t *Thread) countOffence(x *Exchange) {
 	client := x.client
 	for _, r := range x.View.banRules {
-		if !r.Statuses.Contains(x.status) || x.isEarly() || !client.IsValid() || t.Engine.Bans.Contains(client) {
+		if !r.Statuses.Contains(x.status) || x.isBlameless() || !client.IsValid() || t.Engine.Bans.Contains(client) {
 			continue
 		}
 		if x.View.Trusts(client) || r.allowed.Contains(client.Unmap().WithZone("")) {
@@ -123,6 +123,20 @@ func (t *Thread) countOffence(x *Exchange) {
 		}
 	}
 }
+
+// isBlameless reports whether the status says nothing against the client. Anyone can replay early data, and another
+// client may have used up a shared limit.
+func (x *Exchange) isBlameless() bool {
+	return x.challenged || x.atSharedLimit && x.generated && x.status == 429 || x.isEarly()
+}
+
+// isChallenge reports whether a 401 asks for credentials, or for the next step of NTLM, and does not reject any.
+// Many clients send their password only after a challenge, for each request.
+func isChallenge(req *l7.Request, res *l7.Response) bool {
+	return res.Header.Has("www-authenticate") && !req.Header.Has("authorization") || httpfield.ContinuesAuthentication(res.Status, res.Header)
+}
+
+func (x *filterView) NoteLimit(shared bool) { x.atSharedLimit = shared }
 
 func (x *Exchange) isEarly() bool {
 	stream, may := x.Downstream.(interface{ Early() bool })

@@ -196,6 +196,8 @@ type Exchange struct {
 	generated        bool           // the proxy or a filter made the response
 	GeneratedError   bool           // the proxy made it from an error
 	private          bool           // see Session.KeepPrivate
+	challenged       bool           // it is a 401 that only asks for credentials
+	atSharedLimit    bool           // other clients also use the last limit that delayed or rejected the request
 
 	suspension suspension    // while a phase runs off the loop
 	delay      time.Duration // of Session.Delay, until BeginDelay
@@ -307,7 +309,7 @@ func (x *Exchange) useChain(c *Chain) {
 // logged as others are.
 func (x *Exchange) Reject(req *l7.Request, e *l7.Error) {
 	if x.Session.Request == nil {
-		x.receive(req)
+		x.receiveRejected(req)
 		x.failUnrouted(e)
 		return
 	}
@@ -320,7 +322,7 @@ func (x *Exchange) Reject(req *l7.Request, e *l7.Error) {
 
 // RejectSilently counts and logs a malformed request and sends no response.
 func (x *Exchange) RejectSilently(req *l7.Request, e *l7.Error) {
-	x.receive(req)
+	x.receiveRejected(req)
 	x.Finish(e)
 }
 

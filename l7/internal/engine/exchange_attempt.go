@@ -257,6 +257,9 @@ func (x *Exchange) connected() {
 // sendRequest follows the Upstream phases. It sends the head, and the part of the body
 // that was received so far.
 func (x *Exchange) sendRequest() {
+	if hasWaited := x.Thread.Loop.Now() != x.StartedAt; hasWaited && x.endIfBanned() {
+		return
+	}
 	if x.chain.changesIn && !httpmsg.ValidRequestLine(&x.UpstreamRequest) {
 		x.abortAttempt()
 		x.Fail(&l7.Error{Status: 500, Reason: lb.FilterError, Err: httpmsg.ErrRequestLine})

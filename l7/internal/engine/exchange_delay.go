@@ -53,7 +53,13 @@ func (x *Exchange) endDelay() {
 	x.wait = waitNothing
 	x.Thread.Engine.Delayed.Release(x.Session.ShareOwner())
 	x.useState(x.Thread.Engine.View.Load())
-	x.resume(nil, nil, func(*l7.Response, error) { x.Continue() })
+	x.resume(nil, nil, func(*l7.Response, error) {
+		if x.Thread.Engine.Bans.Contains(x.client) {
+			x.Fail(errorBanned())
+			return
+		}
+		x.Continue()
+	})
 }
 
 func (x *filterView) Delay(d time.Duration) { x.delay = d }

@@ -49,6 +49,7 @@ func (x *Exchange) sendResponseHead() {
 	}
 	x.responseHeadSent = true
 	x.status = res.Status
+	x.challenged = res.Status == 401 && isChallenge(x.Session.Request, res)
 	trailers := len(res.Trailer) > 0 && x.generated
 	x.Downstream.SendHead(res, end && !trailers)
 	switch {

@@ -19,6 +19,16 @@ func (x *Exchange) receive(req *l7.Request) {
 	}
 }
 
+// receiveRejected is receive for a head that may be incomplete. Its client is the peer: the parser may have stopped
+// after an address that the client wrote, and before the one that a trusted proxy appended.
+func (x *Exchange) receiveRejected(req *l7.Request) {
+	req.Header.Del("x-forwarded-for")
+	if trusted := x.Thread.Engine.View.Load().trusted; trusted.HasHeader() {
+		req.Header.Del(trusted.Header)
+	}
+	x.receive(req)
+}
+
 // cleanTrailers removes the fields that the client cannot set in the head, in place. Some backends merge both.
 func (x *Exchange) cleanTrailers(h l7.Header) l7.Header {
 	filters := x.configuredChain().Filters
