@@ -51,6 +51,9 @@ type BanRule struct {
 	Within time.Duration `yaml:"within" default:"1m" range:"1s..1h"`
 	// Duration of the ban.
 	For time.Duration `yaml:"for" default:"10m" range:"1s..720h"`
+	// Largest share of the active clients that the rule may ban. Above it the site is probably at fault, so the rule lifts
+	// its recent bans and stops for 10 minutes. Fewer than 5 clients never stop it. With 100% it never stops.
+	MaxBanned Share `yaml:"max_banned" default:"25%"`
 	// Only list the clients in `lbctl ban list`, and continue to serve them.
 	DryRun bool `yaml:"dry_run"`
 }

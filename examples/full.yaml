@@ -50,6 +50,7 @@ protect: # Blocks and rate limits by source address, for all listeners and servi
       responses: 20 # Number of such responses to one client that causes a ban
       within: 1m # Time in which they count, from the first one
       for: 10m # Duration of the ban
+      max_banned: 25% # Largest share of the active clients that the rule may ban
       dry_run: true # Only list the clients in `lbctl ban list`, and continue to serve them
   ipv6_prefix: 56 # Prefix length of the IPv6 networks that count as one client
   packets_per_second: 200000 # Packets per second that one client can send

@@ -22,7 +22,7 @@ type Ban struct {
 	Reason  string       `json:"reason,omitempty"`
 	By      string       `json:"by"`             // the user or the rule, and the node
 	Rule    string       `json:"rule,omitempty"` // of protect.ban; "": an operator added it
-	// Inactive is why this node does not enforce the ban: a dry run, or an exempt network in it; "": it does.
+	// Inactive is why this node does not enforce the ban: a dry run, a rule that it lacks, or an exempt network in it; "": it does.
 	Inactive string `json:"inactive,omitempty"`
 }
 

@@ -10,3 +10,22 @@ type Offender struct {
 
 // MaxOffenders bounds those that a worker reports at once, about twice a second. It reports others after their next offence.
 const MaxOffenders = 64
+
+// A BanReport has what a worker has seen for the rules of protect.ban since its last report.
+type BanReport struct {
+	Offenders []Offender      `json:"offenders,omitempty"`
+	Active    []SampledClient `json:"active,omitempty"` // at most SampleSize
+}
+
+// SampleSize is the number of buckets in a sample of the active clients.
+const SampleSize = 256
+
+// A SampledClient is a candidate for that sample. Each bucket keeps the client with the highest rank, so all clients have
+// the same chance, however many requests they send and however many workers serve them.
+type SampledClient struct {
+	Address netip.Addr `json:"address"`
+	Rank    uint32     `json:"rank"` // a hash of the address, with a secret that the workers of a node share
+}
+
+// Bucket returns the index of the bucket for which the client competes.
+func (c SampledClient) Bucket() uint32 { return c.Rank % SampleSize }

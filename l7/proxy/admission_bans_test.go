@@ -144,7 +144,7 @@ func TestARuleReportsAClientAtItsLastPermittedResponse(t *testing.T) {
 			proxy.getWith("/", "X-Forwarded-For: "+c+"\r\n").want(t, "401", "")
 		}
 		l.waitForLoop()
-		return l.proxy.Offenders()
+		return l.proxy.BanReport().Offenders
 	}
 	if got := fail("2001:db8::1", "2001:db8::2", "2001:db8:0:1::1", "127.0.0.9", "127.0.0.9", "127.0.0.9"); got != nil {
 		t.Errorf("too early: %v", got)
@@ -215,7 +215,7 @@ pools: { app: { backends: [%q] } }
 				t.Fatalf("got %s, want %s", got, c.status)
 			}
 			l.waitForLoop()
-			if got := l.proxy.Offenders(); (got != nil) != c.counts {
+			if got := l.proxy.BanReport().Offenders; (got != nil) != c.counts {
 				t.Errorf("the offenders are %v", got)
 			}
 		})

@@ -189,9 +189,9 @@ func (p *Proxy) Clients() stats.Clients {
 	return stats.SumClients(all...)
 }
 
-// Offenders returns the clients that have exceeded a rule of protect.ban since the last call. The caller decides on
-// their bans, and passes those to SetState.
-func (p *Proxy) Offenders() []stats.Offender { return p.engine.Bans.TakeOffenders() }
+// BanReport returns the clients that have exceeded a rule of protect.ban since the last call, and a sample of all clients.
+// The caller decides on their bans, and passes those to SetState.
+func (p *Proxy) BanReport() stats.BanReport { return p.engine.Bans.TakeReport(time.Now()) }
 
 // Done returns a channel that is closed at the end of a drain.
 func (p *Proxy) Done() <-chan struct{} { return p.server.Done() }

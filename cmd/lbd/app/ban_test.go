@@ -3,6 +3,7 @@ package app
 import (
 	"fmt"
 	"net"
+	"net/http"
 	"os"
 	"path/filepath"
 	"slices"
@@ -12,6 +13,7 @@ import (
 
 	"github.com/cirque-lb/lb/internal/admin"
 	"github.com/cirque-lb/lb/internal/api"
+	"github.com/cirque-lb/lb/internal/testing/porttest"
 )
 
 // newBanningField starts a node with XDP, whose listeners are a VIP and an address of its own.
@@ -169,4 +171,35 @@ func TestTheKernelFollowsAFileOfBlockedNetworks(t *testing.T) {
 	_, err := admin.Dial(f.socket()).Reload(t.Context(), api.ChangeOptions{})
 	f.check(err)
 	f.until("the client is served", func() bool { return isServed(f.client, "192.0.2.1:80") })
+}
+
+func TestABadDeployBansNoUserAndIsAProblem(t *testing.T) {
+	t.Parallel()
+	s := newSite(t)
+	s.configure("  - { match: { path: /picture }, respond: { status: 404 } }")
+	s.show(fmt.Sprint("127.0.0.1:", porttest.Free(t)), "trusted: [127.0.0.0/8]\nprotect: { ipv6_prefix: 56, ban: { scanners: { statuses: 404, responses: 2 } } }\n")
+	s.start()
+	status := func(user, subnet int, path string) int {
+		r, _ := http.NewRequestWithContext(t.Context(), "GET", fmt.Sprintf("http://127.0.0.1:%d%s", s.port, path), nil)
+		r.Header.Set("X-Forwarded-For", fmt.Sprintf("2001:db8:%x:%x::1", user, subnet))
+		res, err := http.DefaultClient.Do(r)
+		if err != nil {
+			t.Fatal(err)
+		}
+		res.Body.Close()
+		return res.StatusCode
+	}
+	for user := range 30 {
+		status(user, 1, "/picture")
+		status(user, 2, "/picture")
+		if user == 0 {
+			s.until("the first user looks like a scanner", func() bool { return status(0, 3, "/") == 403 })
+		}
+	}
+	s.until("the status has a problem", func() bool {
+		return strings.Contains(s.read("unix", filepath.Join(s.dir, "run", "ro.sock"), "/v1/status"), "the ban rule scanners has stopped")
+	})
+	for user := range 30 {
+		s.until("each user is served", func() bool { return status(user, 1, "/") == 200 })
+	}
 }

@@ -254,7 +254,7 @@ func (d *daemon) nodeOptions(pathless error) node.Options {
 		State: d.state, Supervisor: d.supervisor, Monitor: monitor{d.monitor, d.supervisor, d.log},
 		Discovery: d.discovery, Certificates: d.acme, Speaker: d.speaker, DatapathError: pathless, CheckKeys: checkKeys, Version: thisVersion(), Log: d.log,
 		Events: filepath.Join(d.config.Node.RunDir, "events"), Now: wallClock,
-		VIPHistory: filepath.Join(d.config.Node.RunDir, "vips.json"), AddressesChanged: d.interfaces.Changed(), Offenders: d.supervisor.Offenders(),
+		VIPHistory: filepath.Join(d.config.Node.RunDir, "vips.json"), AddressesChanged: d.interfaces.Changed(), BanReports: d.supervisor.BanReports(),
 	}
 	if d.datapath != nil {
 		o.Datapath = d.datapath

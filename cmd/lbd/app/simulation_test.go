@@ -157,7 +157,7 @@ func (s *simulation) start(dir string, i int) *simulatedNode {
 	s.must(os.WriteFile(file, []byte(text), 0o644))
 	loaded, err := node.Load(file, nil)
 	s.must(err)
-	one := &simulatedNode{port: s.fabric.Plug(at), workers: &modelWorkers{changed: make(chan struct{}, 1), offenders: make(chan []stats.Offender)}}
+	one := &simulatedNode{port: s.fabric.Plug(at), workers: &modelWorkers{changed: make(chan struct{}, 1), banReports: make(chan stats.BanReport)}}
 	one.workers.slots.Store(2)
 	one.cluster, err = cluster.Open(cluster.Options{
 		Name: "simulated", Self: steering.Member{Name: name, Address: at.Addr(), Weight: 2}, Bind: at, Keys: []cluster.Key{{1}},
@@ -170,7 +170,7 @@ func (s *simulation) start(dir string, i int) *simulatedNode {
 	})
 	s.must(err)
 	d := &daemon{config: loaded.Config(), cluster: one.cluster, log: log, monitor: health.New(health.Options{Dial: s.dial})}
-	n, err := node.New(node.Options{State: loaded, Supervisor: one.workers, Monitor: modelMonitor{d.monitor}, Cluster: one.cluster, Log: log, Offenders: one.workers.offenders,
+	n, err := node.New(node.Options{State: loaded, Supervisor: one.workers, Monitor: modelMonitor{d.monitor}, Cluster: one.cluster, Log: log, BanReports: one.workers.banReports,
 		Addresses: func() ([]netip.Addr, error) { return []netip.Addr{at.Addr()}, nil }})
 	s.must(err)
 	ctx, cancel := context.WithCancel(s.ctx)
@@ -253,7 +253,7 @@ func (s *simulation) change(weight int32) (delays []time.Duration) {
 
 // ban lets a worker report a client, and returns when the last node bans it. Only gossip carries such a ban.
 func (s *simulation) ban() time.Duration {
-	s.nodes[len(s.nodes)/2].workers.offenders <- []stats.Offender{{Address: netip.MustParseAddr("203.0.113.9"), Rule: "logins"}}
+	s.nodes[len(s.nodes)/2].workers.banReports <- stats.BanReport{Offenders: []stats.Offender{{Address: netip.MustParseAddr("203.0.113.9"), Rule: "logins"}}}
 	return slices.Max(s.arrivals(func(one *simulatedNode) bool { return one.workers.banned.Load() == 1 }))
 }
 
@@ -287,8 +287,8 @@ type modelWorkers struct {
 	slots   atomic.Int32
 	changed chan struct{}
 
-	offenders chan []stats.Offender
-	banned    atomic.Int32 // networks
+	banReports chan stats.BanReport
+	banned     atomic.Int32 // networks
 }
 
 func (w *modelWorkers) Apply(_ context.Context, u node.Update) error { return u.Persist() }

@@ -1,10 +1,12 @@
 package engine
 
 import (
+	"maps"
 	"net/netip"
 	"slices"
 	"sync"
 	"sync/atomic"
+	"time"
 
 	"github.com/cirque-lb/lb"
 	"github.com/cirque-lb/lb/config"
@@ -17,12 +19,15 @@ import (
 
 // Bans has the banned networks, and the clients that have exceeded a rule. Its methods may be called concurrently.
 type Bans struct {
-	lists atomic.Pointer[banLists] // nil: no network is banned
+	lists atomic.Pointer[banLists]        // nil: no network is banned
+	ranks [stats.SampleSize]atomic.Uint32 // the highest in each bucket since sampleBegan; written under mu
 
-	mu        sync.Mutex // guards the fields below
-	banned    []netip.Prefix
-	allowed   []netip.Prefix
-	offenders []stats.Offender
+	mu          sync.Mutex // guards the fields below
+	banned      []netip.Prefix
+	allowed     []netip.Prefix
+	offenders   []stats.Offender
+	sampled     map[uint32]stats.SampledClient // by bucket: the clients that the next report contains
+	sampleBegan time.Time
 }
 
 type banLists struct{ banned, allowed netlist.List }
@@ -52,12 +57,37 @@ func (b *Bans) Contains(client netip.Addr) bool {
 	return l.banned.Contains(client) && !l.allowed.Contains(client)
 }
 
-// TakeOffenders returns the clients that have exceeded a rule since the last call.
-func (b *Bans) TakeOffenders() (all []stats.Offender) {
+// sampleTime is the time after which a client that is still active is reported again.
+const sampleTime = 10 * time.Second
+
+// TakeReport returns the clients that have exceeded a rule or entered the sample since the last call.
+func (b *Bans) TakeReport(now time.Time) stats.BanReport {
 	b.mu.Lock()
 	defer b.mu.Unlock()
-	all, b.offenders = b.offenders, nil
-	return all
+	r := stats.BanReport{Offenders: b.offenders, Active: slices.Collect(maps.Values(b.sampled))}
+	b.offenders, b.sampled = nil, nil
+	if now.Sub(b.sampleBegan) >= sampleTime {
+		b.sampleBegan = now
+		for i := range b.ranks {
+			b.ranks[i].Store(0)
+		}
+	}
+	return r
+}
+
+// outranks reports whether a client would enter the sample. For nearly all requests it does not.
+func (b *Bans) outranks(c stats.SampledClient) bool { return c.Rank > b.ranks[c.Bucket()].Load() }
+
+func (b *Bans) sample(c stats.SampledClient) {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	if b.sampled == nil {
+		b.sampled = map[uint32]stats.SampledClient{}
+	}
+	if b.outranks(c) {
+		b.ranks[c.Bucket()].Store(c.Rank)
+		b.sampled[c.Bucket()] = c
+	}
 }
 
 func (b *Bans) report(o stats.Offender) {
@@ -107,21 +137,26 @@ func (en *Engine) banRules(c *config.Config) (all []banRule) {
 	return all
 }
 
-// countOffence applies the rules to a response. The supervisor checks the other exemptions.
-func (t *Thread) countOffence(x *Exchange) {
-	client := x.client
+// applyBanRules counts a response for the rules, and offers its client to the sample of active clients.
+func (t *Thread) applyBanRules(x *Exchange) {
+	bans, source := &t.Engine.Bans, x.View.ClientNetwork(x.client)
+	candidate := stats.SampledClient{Address: source, Rank: uint32(t.Engine.ClientCounts.KeyOfAddress(source))}
+	if bans.outranks(candidate) && x.canBeBanned() {
+		bans.sample(candidate)
+	}
 	for _, r := range x.View.banRules {
-		if !r.Statuses.Contains(x.status) || x.isBlameless() || !client.IsValid() || t.Engine.Bans.Contains(client) {
+		if !r.Statuses.Contains(x.status) || x.isBlameless() || !x.canBeBanned() || r.allowed.Contains(x.client.Unmap().WithZone("")) {
 			continue
 		}
-		if x.View.Trusts(client) || r.allowed.Contains(client.Unmap().WithZone("")) {
-			continue
-		}
-		source := x.View.ClientNetwork(client)
 		if r.counts.Table().Reaches(r.counts.KeyOfAddress(source), t.Loop.Time(), r.Within, r.Responses) {
-			t.Engine.Bans.report(stats.Offender{Address: source, Rule: r.Name})
+			bans.report(stats.Offender{Address: source, Rule: r.Name})
 		}
 	}
+}
+
+// canBeBanned reports whether the client has an address, is no proxy and is not banned yet. The supervisor checks the other exemptions.
+func (x *Exchange) canBeBanned() bool {
+	return x.client.IsValid() && !x.View.Trusts(x.client) && !x.Thread.Engine.Bans.Contains(x.client)
 }
 
 // isBlameless reports whether the status says nothing against the client. Anyone can replay early data, and another

@@ -32,7 +32,9 @@ func (t *Thread) record(x *Exchange) {
 	}
 	t.Tally.Routed(route, x.namedHost, o)
 	t.TopClients.Count(x.client, o, t.Loop.Time())
-	t.countOffence(x)
+	if x.View.banRules != nil {
+		t.applyBanRules(x)
+	}
 	if (o.Status >= 500 || o.Status == 0 || o.GRPCStatus != "") && o.Failed() {
 		x.describeAttempts(o)
 		t.Tally.Failed(route, o)

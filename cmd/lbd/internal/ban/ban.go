@@ -4,7 +4,7 @@
 // Every node saves a table with the last command for each network, and merges the entries that it receives by gossip.
 // Entries expire by the wall clock. The package enforces nothing: a node reads State, and adds it to protect.block.
 //
-// The methods of Controller may be called concurrently. Start at Controller.Add, then read table.go and gossip.go.
+// The methods of Controller may be called concurrently. Start at Controller.Add, then read table.go, gossip.go and rules.go.
 //
 //	change, err := c.Add(network, until, "scraper", user)
 //	err = other.Accept(change) // optional: sooner than gossip, and with a confirmation
@@ -26,7 +26,6 @@ import (
 
 	"github.com/cirque-lb/lb/cluster/gossip"
 	"github.com/cirque-lb/lb/cmd/lbd/internal/datadir"
-	"github.com/cirque-lb/lb/config"
 	"github.com/cirque-lb/lb/internal/api"
 	"github.com/cirque-lb/lb/internal/pace"
 )
@@ -68,6 +67,7 @@ type Controller struct {
 	mu     sync.Mutex // guards the fields below, and is locked while current is replaced; never during I/O
 	table  table
 	recent map[key]time.Time // when this process changed an entry
+	rules  rules
 }
 
 // State is the immutable state of a Controller.
@@ -80,7 +80,7 @@ type State struct {
 
 // New reads the saved bans, and returns a warning if they are damaged.
 func New(o Options) (c *Controller, warning string) {
-	c = &Controller{o: o, shares: defaultShares, wake: make(chan struct{}, 1), table: table{}, recent: map[key]time.Time{}}
+	c = &Controller{o: o, shares: defaultShares, wake: make(chan struct{}, 1), table: table{}, recent: map[key]time.Time{}, rules: rules{active: sample{}}}
 	var saved []entry
 	if warning = o.DataDir.Load(savedFile, &saved); warning != "" {
 		saved, warning = nil, warning+"; the bans are lost, unless another node has them"
@@ -135,33 +135,6 @@ func (c *Controller) command(decide func(now int64) ([]entry, error)) (Change, e
 	}
 	c.save()
 	return json.Marshal(entries)
-}
-
-// An Offence is a source that has exceeded a rule.
-type Offence struct {
-	Network netip.Prefix
-	Rule    *config.BanRule
-}
-
-// Punish bans the sources that have no such ban yet, and returns the new bans. In a full table they displace the
-// automatic bans that end first.
-func (c *Controller) Punish(all []Offence) (added []api.Ban) {
-	entries, _ := c.create(func(now int64) (entries []entry, _ error) {
-		for _, o := range all {
-			e := entry{key: key{o.Network, automatic}, Until: now + o.Rule.For.Milliseconds(), Reason: o.Rule.Reason(), By: o.Rule.Name}
-			if o.Rule.DryRun {
-				e.Kind = dryRun
-			}
-			if c.table[e.key].Until <= now && !slices.ContainsFunc(entries, func(other entry) bool { return other.key == e.key }) {
-				entries = append(entries, e)
-			}
-		}
-		return entries, nil
-	})
-	for _, e := range entries {
-		added = append(added, e.public())
-	}
-	return added
 }
 
 // create adds the entries that decide returns, which runs under the lock.
@@ -225,9 +198,15 @@ func (c *Controller) derive(now int64) *State {
 	c.table.trim(c.shares, now)
 	s := &State{Bans: []api.Ban{}, entries: c.table.sorted(), next: math.MaxInt64}
 	for _, e := range s.entries {
-		if s.next = min(s.next, e.Kept); e.Until > now {
-			s.Bans, s.next = append(s.Bans, e.public()), min(s.next, e.Until)
+		s.next = min(s.next, e.Kept)
+		if e.Until <= now {
+			continue
 		}
+		b := e.public()
+		if c.rules.disowns(e) {
+			b.Inactive = "this node does not have that rule"
+		}
+		s.Bans, s.next = append(s.Bans, b), min(s.next, e.Until)
 	}
 	return s
 }
@@ -250,8 +229,10 @@ func (c *Controller) Run(ctx context.Context) {
 	saver.Go(func() { c.runSave(ctx) }) // a slow disk must not delay a ban
 	for {
 		var again <-chan time.Time
-		if c.exchange(); len(c.State().entries) > 0 {
-			again = pace.After(time.Second) // for the ends of bans and of recentTime
+		c.exchange()
+		anyStopped := c.resumeRules()
+		if anyStopped || len(c.State().entries) > 0 {
+			again = pace.After(time.Second) // for the ends of bans, of stops and of recentTime
 		}
 		select {
 		case <-ctx.Done():
@@ -292,11 +273,12 @@ func (c *Controller) save() {
 	}
 }
 
-// Problems returns the error of the last save.
+// Problems returns the rules that have stopped, and the error of the last save.
 func (c *Controller) Problems() []api.Problem {
+	all := c.stoppedRules()
 	err := c.unsaved.Load()
 	if err == nil || *err == nil {
-		return nil
+		return all
 	}
-	return []api.Problem{{Subject: "data_dir", Text: "the bans are in force, but cannot be saved: " + (*err).Error(), Do: datadir.WriteHint}}
+	return append(all, api.Problem{Subject: "data_dir", Text: "the bans are in force, but cannot be saved: " + (*err).Error(), Do: datadir.WriteHint})
 }

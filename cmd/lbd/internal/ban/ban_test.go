@@ -16,7 +16,6 @@ import (
 	"github.com/cirque-lb/lb/cluster/gossip"
 	"github.com/cirque-lb/lb/cluster/gossip/gossiptest"
 	"github.com/cirque-lb/lb/cmd/lbd/internal/datadir"
-	"github.com/cirque-lb/lb/config"
 	"github.com/cirque-lb/lb/internal/api"
 	"github.com/cirque-lb/lb/internal/testing/testenv"
 )
@@ -55,6 +54,7 @@ func (n *node) start() {
 	n.Controller, _ = New(Options{Node: n.name, Cluster: n, DataDir: n.dir, Log: slog.New(slog.DiscardHandler),
 		Now: func() time.Time { return n.cluster.now }, Changed: func() {}})
 	n.shares = n.cluster.shares
+	n.SetRules(oneRule())
 }
 
 func (n *node) Roster() (all []api.Peer) {
@@ -126,7 +126,7 @@ func simulate(t *testing.T, seed uint64, plant func(*node)) error {
 		case 2:
 			run(n, func() { n.Remove(p) })
 		case 3:
-			run(n, func() { n.Punish([]Offence{{p, &config.BanRule{Name: "logins", For: lasts}}}) })
+			run(n, func() { n.punish(p, lasts) })
 		case 4:
 			n.side = r.IntN(2)
 		case 5:
@@ -216,7 +216,7 @@ func TestFullTablesAgreeAndRulesDisplaceNoBanOfAnOperator(t *testing.T) {
 			t.Fatal(err)
 		}
 		for j := range 20 {
-			n.Punish([]Offence{{network(100 + 3*j + i), &config.BanRule{For: time.Hour + time.Duration(3*j+i)*time.Second}}})
+			n.punish(network(100+3*j+i), time.Hour+time.Duration(3*j+i)*time.Second)
 		}
 	}
 	for _, n := range c.nodes {

@@ -115,7 +115,7 @@ type Pong struct {
 	LoopAges     []int64                    `json:"loop_ages"`                      // ms since each event loop last ran
 	Idle         int64                      `json:"idle,omitempty"`                 // ms since the last event of any loop; 0: one is not idle
 	Certificates []stats.CertificateRequest `json:"certificate_requests,omitempty"` // see worker.Server.CertificateRequests
-	Offenders    []stats.Offender           `json:"offenders,omitempty"`            // since the last ping
+	stats.BanReport
 }
 
 // LogsRequest comes with the descriptors of stderr and, with Access, of the access log.

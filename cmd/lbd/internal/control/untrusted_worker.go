@@ -51,6 +51,7 @@ func checkReply(reply any) error {
 		r.LoopAges = r.LoopAges[:min(len(r.LoopAges), maxThreads)]
 		r.Certificates = slices.DeleteFunc(r.Certificates, func(c stats.CertificateRequest) bool { return !isDomain(c.Domain) })
 		r.Offenders = r.Offenders[:min(len(r.Offenders), stats.MaxOffenders)]
+		r.Active = r.Active[:min(len(r.Active), stats.SampleSize)]
 	case *stats.Clients:
 		for _, l := range []*[]stats.ClientLoad{&r.Addresses, &r.Networks} {
 			*l = slices.DeleteFunc((*l)[:min(len(*l), len(stats.ClientOrders)*stats.TopClients)], func(c stats.ClientLoad) bool { return !c.Network.IsValid() })

@@ -14,9 +14,7 @@ import (
 	"github.com/cirque-lb/lb"
 	"github.com/cirque-lb/lb/cmd/internal/words"
 	"github.com/cirque-lb/lb/cmd/lbd/internal/ban"
-	"github.com/cirque-lb/lb/config"
 	"github.com/cirque-lb/lb/internal/api"
-	"github.com/cirque-lb/lb/internal/stats"
 )
 
 const (
@@ -179,26 +177,15 @@ func (n *Node) runRules(ctx context.Context) {
 		select {
 		case <-ctx.Done():
 			return
-		case offenders := <-n.o.Offenders:
-			added := n.bans.Punish(n.Snapshot().offences(offenders))
+		case report := <-n.o.BanReports:
+			exempt := n.Snapshot().banned.exemptions
+			added := n.bans.Judge(report, func(network netip.Prefix) bool { return exempt().conflict(network) != "" })
 			if now := n.o.Now(); len(added) > 0 && now.Sub(lastEvent) >= banEventEvery {
 				lastEvent = now
 				n.event(automaticBanEvent(added[0]))
 			}
 		}
 	}
-}
-
-// offences omits exempt sources. A worker is not trusted, so it selects neither the size of a network nor the time.
-func (s *Snapshot) offences(offenders []stats.Offender) (all []ban.Offence) {
-	for _, o := range offenders {
-		rules, network := s.Config.Protect.Ban, s.Config.Protect.ClientNetwork(o.Address)
-		i := slices.IndexFunc(rules, func(r *config.BanRule) bool { return r.Name == o.Rule })
-		if i >= 0 && network.IsValid() && s.banned.exemptions().conflict(network) == "" {
-			all = append(all, ban.Offence{Network: network, Rule: rules[i]})
-		}
-	}
-	return all
 }
 
 func automaticBanEvent(b api.Ban) lb.Event {

@@ -86,6 +86,7 @@ func (n *Node) followBans() {
 	v, r := &n.banned, &n.running
 	if v.config != r.config || v.files != r.files || !slices.Equal(v.nodes, nodes) {
 		c, files := r.config, r.contents
+		n.bans.SetRules(&c.Protect)
 		*v = banView{config: c, files: r.files, nodes: nodes, exemptions: sync.OnceValue(func() *exemptions { return newExemptions(c, files, nodes) })}
 	}
 	if s := n.bans.State(); s != v.state {

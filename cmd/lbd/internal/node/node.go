@@ -61,8 +61,8 @@ type Options struct {
 	Discovery Discovery
 	// Certificates is nil if no certificate can come from a CA.
 	Certificates Certificates
-	// Offenders has the clients that exceed a rule of protect.ban; nil: no rule bans.
-	Offenders <-chan []stats.Offender
+	// BanReports has what the workers report for the rules of protect.ban; nil: no rule bans.
+	BanReports <-chan stats.BanReport
 	// DatapathError is why there is no Datapath. With fastpath.required, New returns it.
 	DatapathError error
 	// CheckKeys returns an error if the content of cluster.key_file is invalid; nil: no check.

@@ -188,7 +188,7 @@ func (e *echo) Rejected() []stats.Rejection { return nil }
 
 func (e *echo) Clients() stats.Clients { return stats.Clients{} }
 
-func (e *echo) Offenders() []stats.Offender { return nil }
+func (e *echo) BanReport() stats.BanReport { return stats.BanReport{} }
 
 // CertificateRequests returns the name of the worker each time.
 func (e *echo) CertificateRequests() []stats.CertificateRequest {

@@ -109,7 +109,7 @@ type Supervisor struct {
 	assignRequests chan chan struct{} // the same; the channel is closed after the assignment
 	changed        chan struct{}
 	requested      chan struct{} // see CertificateRequested
-	offenders      chan []stats.Offender
+	banReports     chan stats.BanReport
 	events         chan lb.Event
 
 	datagrams []*datagramBind // used by runAssign; before that, by the adoption
@@ -188,7 +188,7 @@ func newSupervisor(o Options) (*Supervisor, error) {
 	sv := &Supervisor{
 		options: o, lock: lock, stderr: o.Stderr,
 		changing: make(chan struct{}, 1), reassign: make(chan struct{}, 1), assignRequests: make(chan chan struct{}),
-		changed: make(chan struct{}, 1), requested: make(chan struct{}, 1), events: make(chan lb.Event, 256), offenders: make(chan []stats.Offender, 64),
+		changed: make(chan struct{}, 1), requested: make(chan struct{}, 1), events: make(chan lb.Event, 256), banReports: make(chan stats.BanReport, 64),
 		notes: map[string]string{}, state: versionedState{progress: make(chan struct{})},
 	}
 	sv.ctx, sv.end = context.WithCancel(context.Background())
@@ -338,8 +338,8 @@ func (sv *Supervisor) Changed() <-chan struct{} { return sv.changed }
 // workers.evict, workers.upgrade, workers.upgrade-failed. A full queue drops events.
 func (sv *Supervisor) Events() <-chan lb.Event { return sv.events }
 
-// Offenders returns the clients that exceed a rule of protect.ban. If the reader is slow, some are missing.
-func (sv *Supervisor) Offenders() <-chan []stats.Offender { return sv.offenders }
+// BanReports returns what the workers report for the rules of protect.ban. If the reader is slow, some are missing.
+func (sv *Supervisor) BanReports() <-chan stats.BanReport { return sv.banReports }
 
 func (sv *Supervisor) event(kind string, w *worker, detail string) {
 	subject := "workers"

@@ -297,9 +297,9 @@ func (sv *Supervisor) ping(w *worker) (idle time.Duration) {
 		}
 		return 0
 	}
-	if len(p.Offenders) > 0 {
+	if len(p.Offenders)+len(p.Active) > 0 {
 		select {
-		case sv.offenders <- p.Offenders:
+		case sv.banReports <- p.BanReport:
 		default: // the worker reports them again after their next offence
 		}
 	}

@@ -189,7 +189,7 @@ func with[T any](m control.Message, do func(T) error) error {
 }
 
 func (p *process) pong() control.Pong {
-	out := control.Pong{Certificates: p.server.CertificateRequests(), Offenders: p.server.Offenders()}
+	out := control.Pong{Certificates: p.server.CertificateRequests(), BanReport: p.server.BanReport()}
 	if s, ok := p.server.(interface{ Idle() time.Duration }); ok {
 		out.Idle = s.Idle().Milliseconds()
 	}

@@ -56,7 +56,7 @@ type Server interface {
 	Rejected() []stats.Rejection // the last malformed requests and failed handshakes
 	Connections(context.Context, stats.ConnectionQuery) (stats.Connections, error)
 	Clients() stats.Clients
-	Offenders() []stats.Offender
+	BanReport() stats.BanReport
 	CertificateRequests() []stats.CertificateRequest
 	Served(id lb.BackendID, within time.Duration) bool
 	PurgeCache(context.Context, api.CachePurge) error

@@ -1,0 +1,220 @@
+package ban
+
+import (
+	"fmt"
+	"maps"
+	"net/netip"
+	"reflect"
+	"slices"
+	"time"
+
+	"github.com/cirque-lb/lb/config"
+	"github.com/cirque-lb/lb/internal/api"
+	"github.com/cirque-lb/lb/internal/stats"
+)
+
+// A rule guesses that a client with many errors is an abuser. After a bad deploy every user looks the same. So a rule
+// that hits a large share of the active clients lifts its recent bans, and stops.
+const (
+	stopTime = sampleMinutes * time.Minute
+	// minCrowd is the least number of clients that stop a rule. At night, one scanner may be all active clients.
+	minCrowd = 5
+	// recentMinutes is a second, shorter period in which the share counts. Where visitors come and go, a new fault
+	// would need minutes to outweigh all those of sampleMinutes.
+	recentMinutes = 2
+)
+
+// rules has the state of this file. Controller.mu guards it.
+type rules struct {
+	settings *config.ProtectSettings
+	byName   map[string]*rule
+	active   sample
+}
+
+type rule struct {
+	*config.BanRule
+	reason       string                 // the result of Reason
+	offenders    map[netip.Prefix]int64 // when clients of the sample exceeded the rule, since it last stopped
+	stoppedUntil int64                  // Unix milliseconds; 0: the rule is in force
+	percent      int                    // the share of the clients that stopped it
+}
+
+func (r *rule) kind() kind {
+	if r.DryRun {
+		return dryRun
+	}
+	return automatic
+}
+
+// disowns reports whether an entry comes from a rule that this node does not have in that form.
+func (rs *rules) disowns(e entry) bool {
+	if e.Kind == manual {
+		return false
+	}
+	r := rs.byName[e.By]
+	return r == nil || e.Kind != r.kind() || e.Reason != r.reason || e.Network != rs.settings.ClientNetwork(e.Network.Addr())
+}
+
+// SetRules applies a configuration. A ban ends with its rule: the node removes such bans that it has created itself.
+// It only ignores those of other nodes, which may have a newer configuration.
+func (c *Controller) SetRules(settings *config.ProtectSettings) {
+	_, _ = c.create(func(now int64) ([]entry, error) {
+		byName := map[string]*rule{}
+		for _, r := range settings.Ban {
+			byName[r.Name] = &rule{BanRule: r, reason: r.Reason()}
+			if old := c.rules.byName[r.Name]; old != nil && reflect.DeepEqual(old.BanRule, r) {
+				byName[r.Name] = old
+			}
+		}
+		c.rules.settings, c.rules.byName = settings, byName
+		if s := c.derive(now); !slices.Equal(s.Bans, c.State().Bans) {
+			c.current.Store(s)
+		}
+		return c.removals(now, func(e entry) bool { return e.Node == c.o.Node && c.rules.disowns(e) }), nil
+	})
+}
+
+// removals returns the entries that end the selected bans.
+func (c *Controller) removals(now int64, selects func(entry) bool) (all []entry) {
+	for _, e := range c.table {
+		if e.Until > now && selects(e) {
+			all = append(all, entry{key: e.key})
+		}
+	}
+	return all
+}
+
+// Judge applies the rules to the report of a worker, and returns the new bans. In a full table they displace the automatic
+// bans that end first. A worker is not trusted, so it selects neither the size of a network nor the time.
+func (c *Controller) Judge(report stats.BanReport, isExempt func(netip.Prefix) bool) (added []api.Ban) {
+	entries, _ := c.create(func(now int64) (entries []entry, _ error) {
+		if len(c.rules.byName) == 0 {
+			return nil, nil
+		}
+		minute, settings := now/time.Minute.Milliseconds(), c.rules.settings
+		for _, a := range report.Active {
+			if network := settings.ClientNetwork(a.Address); network.IsValid() && !isExempt(network) {
+				c.rules.active.add(minute, a, network)
+			}
+		}
+		offenders := map[string][]netip.Prefix{}
+		for _, o := range report.Offenders {
+			if network := settings.ClientNetwork(o.Address); network.IsValid() && !isExempt(network) {
+				offenders[o.Rule] = append(offenders[o.Rule], network)
+			}
+		}
+		samples := [][]netip.Prefix{c.rules.active.clients(minute, recentMinutes), c.rules.active.clients(minute, sampleMinutes)}
+		for _, configured := range settings.Ban {
+			r := c.rules.byName[configured.Name]
+			r.remember(offenders[r.Name], samples, now)
+			if share := c.shareHit(r, samples, now); share > float64(r.MaxBanned) && !r.DryRun {
+				c.stop(r, share, now)
+			}
+			if r.stoppedUntil <= now {
+				entries = c.appendBans(entries, r, offenders[r.Name], now)
+			} else {
+				entries = append(entries, c.liftRecent(r, now)...)
+			}
+		}
+		return entries, nil
+	})
+	for _, e := range entries {
+		if e.Until != 0 {
+			added = append(added, e.public())
+		}
+	}
+	return added
+}
+
+// remember adds offenders to those of the rule, and forgets the ones that are old or in no sample.
+func (r *rule) remember(offenders []netip.Prefix, samples [][]netip.Prefix, now int64) {
+	kept := map[netip.Prefix]int64{}
+	for _, clients := range samples {
+		for _, network := range clients {
+			if slices.Contains(offenders, network) {
+				kept[network] = now
+			} else if at := r.offenders[network]; now-at < stopTime.Milliseconds() {
+				kept[network] = at
+			}
+		}
+	}
+	r.offenders = kept
+}
+
+// shareHit returns the largest share of a sample that has exceeded a rule, here or on another node.
+func (c *Controller) shareHit(r *rule, samples [][]netip.Prefix, now int64) (share float64) {
+	for _, clients := range samples {
+		hit := 0
+		for _, network := range clients {
+			if e := c.table[key{network, automatic}]; r.offenders[network] != 0 || e.Until > now && e.By == r.Name {
+				hit++
+			}
+		}
+		if hit >= minCrowd {
+			share = max(share, float64(hit)/float64(len(clients)))
+		}
+	}
+	return share
+}
+
+// stop stops a rule, or prolongs its stop.
+func (c *Controller) stop(r *rule, share float64, now int64) {
+	if r.stoppedUntil <= now {
+		r.percent = int(100 * share)
+		c.o.Changed()
+		c.Wake()
+	}
+	r.stoppedUntil, r.offenders = now+stopTime.Milliseconds(), nil
+}
+
+// liftRecent returns the removals of the recent bans of a stopped rule. They include those of other nodes, which may
+// see too few of the clients to stop by themselves.
+func (c *Controller) liftRecent(r *rule, now int64) []entry {
+	return c.removals(now, func(e entry) bool {
+		began := e.Until - r.For.Milliseconds()
+		return e.Kind == automatic && e.By == r.Name && now-began <= stopTime.Milliseconds()
+	})
+}
+
+// appendBans appends a ban for each network that has none of that kind yet.
+func (c *Controller) appendBans(entries []entry, r *rule, networks []netip.Prefix, now int64) []entry {
+	for _, network := range networks {
+		e := entry{key: key{network, r.kind()}, Until: now + r.For.Milliseconds(), Reason: r.reason, By: r.Name}
+		old := c.table[e.key]
+		isBanned := old.Until > now && !c.rules.disowns(old)
+		if !isBanned && !slices.ContainsFunc(entries, func(other entry) bool { return other.key == e.key }) {
+			entries = append(entries, e)
+		}
+	}
+	return entries
+}
+
+// resumeRules ends the stops whose time is over, and reports whether others remain.
+func (c *Controller) resumeRules() (anyStopped bool) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	for _, r := range c.rules.byName {
+		if r.stoppedUntil > c.o.Now().UnixMilli() {
+			anyStopped = true
+		} else if r.stoppedUntil != 0 {
+			r.stoppedUntil = 0
+			c.o.Changed()
+		}
+	}
+	return anyStopped
+}
+
+func (c *Controller) stoppedRules() (all []api.Problem) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	for _, name := range slices.Sorted(maps.Keys(c.rules.byName)) {
+		if r := c.rules.byName[name]; r.stoppedUntil > c.o.Now().UnixMilli() {
+			all = append(all, api.Problem{
+				Subject: "protect",
+				Text:    fmt.Sprintf("the ban rule %s has stopped and lifted its recent bans, because %d %% of the active clients got %s", name, r.percent, r.reason),
+				Do:      fmt.Sprintf("look for a fault of the site; the rule resumes %d minutes after it. If these clients are attackers, raise protect.ban.%s.max_banned", sampleMinutes, name),
+			})
+		}
+	}
+	return all
+}

@@ -1,0 +1,52 @@
+package ban
+
+import (
+	"maps"
+	"net/netip"
+
+	"github.com/cirque-lb/lb/internal/stats"
+)
+
+// sampleMinutes is how long a client counts as active.
+const sampleMinutes = 10
+
+// A sample has up to stats.SampleSize random clients of each recent minute. On a small site these are nearly all clients.
+type sample map[int64]*buckets // by the minute since 1970
+
+type buckets [stats.SampleSize]sampledClient
+
+type sampledClient struct {
+	network netip.Prefix
+	rank    uint32 // 0: the bucket is empty
+}
+
+func (s sample) add(minute int64, c stats.SampledClient, network netip.Prefix) {
+	if s[minute] == nil {
+		maps.DeleteFunc(s, func(m int64, _ *buckets) bool { return m <= minute-sampleMinutes || m > minute })
+		s[minute] = new(buckets)
+	}
+	if b := &s[minute][c.Bucket()]; c.Rank > b.rank {
+		*b = sampledClient{network, c.Rank}
+	}
+}
+
+// clients returns a sample of the clients that were active in n minutes, which end with the given one.
+func (s sample) clients(minute, n int64) (all []netip.Prefix) {
+	var merged buckets
+	for m, of := range s {
+		if m <= minute-n {
+			continue
+		}
+		for i, c := range of {
+			if c.rank > merged[i].rank {
+				merged[i] = c
+			}
+		}
+	}
+	for _, c := range merged {
+		if c.rank > 0 {
+			all = append(all, c.network)
+		}
+	}
+	return all
+}
