@@ -89,7 +89,7 @@ func (p Priority) Updated(signal Priority) Priority {
 // urgency now, and must not overtake the responses that the client wanted before it, so none is less urgent.
 func (p Priority) BesideExpired() Priority {
 	if p.Urgency() > defaultUrgency {
-		return p.Updated(Priority{})
+		return Priority{}
 	}
 	return p
 }
@@ -192,13 +192,13 @@ func (c *Conn) SetPriority(s *Stream, p Priority) {
 	}
 }
 
-// ExpirePriorities drops the signals of the client for the streams that were opened before a time, and have more than
+// ExpirePriorities drops the priorities, also those that a backend has set, of the streams that were opened before a time, and have more than
 // ShortOutput queued. Streams of events delay no other, so they keep theirs.
 func (c *Conn) ExpirePriorities(before Now) {
 	c.hasExpired = false
 	for _, s := range c.streams {
 		if s.openedAt < before && s.queue.size > ShortOutput {
-			s.priority, c.hasExpired = s.priority.Updated(Priority{}), true
+			s.priority, c.hasExpired = Priority{}, true
 		}
 	}
 	if c.hasExpired {

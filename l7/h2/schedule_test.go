@@ -297,3 +297,16 @@ func TestAnOldDownloadOvertakesNoNewResponse(t *testing.T) {
 		}
 	}
 }
+
+func TestThePriorityOfABackendExpires(t *testing.T) {
+	t.Parallel()
+	c, _ := twoRequests(t, "u=5", "u=4")
+	download := c.Stream(1)
+	c.SetPriority(download, download.Priority().Overridden("u=0, i=?0"))
+	c.Allow(0)
+	c.Write(download, bodyPattern[:2000], false)
+	c.ExpirePriorities(1)
+	if got, other := download.Priority(), c.Stream(3).Priority(); got != other {
+		t.Errorf("the download has %+v, and the other response %+v", got, other)
+	}
+}

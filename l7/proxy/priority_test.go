@@ -114,6 +114,20 @@ func TestOtherStreamsWaitWhileAnUrgentOneReadsFromItsBackend(t *testing.T) {
 	}
 }
 
+func TestALinkedDownloadYieldsToTheRequestsOfThePage(t *testing.T) {
+	t.Parallel()
+	r := startLab(t, labOptions{}, pool(startSizedOrigin(t))).raw()
+	r.fr.WriteSettings(http2.Setting{ID: http2.SettingInitialWindowSize})
+	r.head(1, true, request("GET", endlessPath, "priority", "u=0, i")...)
+	r.next()
+	r.head(3, true, request("GET", "/1", "priority", "u=4")...)
+	r.next()
+	r.fr.WriteSettings(http2.Setting{ID: http2.SettingInitialWindowSize, Val: 1000})
+	if n := len(r.body(3)); n != 1 {
+		t.Errorf("%d bytes of the download precede the response", n-1)
+	}
+}
+
 // awaitLines waits until n more exchanges have ended. Their responses may still be queued.
 func (l *logLines) awaitLines(t *testing.T, n int) {
 	t.Helper()

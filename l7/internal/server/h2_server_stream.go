@@ -59,7 +59,7 @@ func (st *StreamH2) SendHead(res *l7.Response, end bool) {
 		return
 	}
 	conn := st.C.conn
-	conn.SetPriority(st.stream, responsePriority(st.stream.Priority(), res.Header))
+	conn.SetPriority(st.stream, responsePriority(st.stream.Priority(), res))
 	if st.tunnel == httpmsg.TunnelRequested {
 		st.sendTunnelHead(res, end)
 		return

@@ -398,7 +398,7 @@ func (st *streamH3) SendHead(res *l7.Response, end bool) {
 		return
 	}
 	encoder := st.c.thread.H3.encoder
-	st.setPriority(responsePriority(st.priority, res.Header))
+	st.setPriority(responsePriority(st.priority, res))
 	status := res.Status
 	if st.tunnel == httpmsg.TunnelRequested {
 		status = st.openTunnel(res)
