@@ -10,17 +10,17 @@ import (
 
 // This file renders the conditions of a route in one line, for operators and as the label of its metrics.
 
-// MatchText returns the conditions with all their values.
-func MatchText(m Match) string {
+// MatchKey identifies a route in another process. It has all values of the conditions, so it must not be displayed.
+func MatchKey(m Match) string {
 	return renderMatch(m, func(name, value string) string { return name + "=" + value })
 }
 
-// PublicMatchText omits the values of headers, query parameters and cookies, which can be secrets.
-func PublicMatchText(m Match) string {
+// MatchText returns the conditions without the values of headers, query parameters and cookies, which can be secrets.
+func MatchText(m Match) string {
 	return renderMatch(m, func(name, _ string) string { return name })
 }
 
-// ConditionsText returns the when and unless of a filter with all their values.
+// ConditionsText returns the when and unless of a filter, as MatchText does.
 func ConditionsText(c *FilterConditions) string {
 	var parts []string
 	add := func(key string, list []Match) {
@@ -44,7 +44,7 @@ func (r *Route) LogName() string {
 	return "route:" + LineIn(r.File, r.Line)
 }
 
-// MatchLabel names a route in metrics. It does not depend on the place of the route in the configuration. If Public omits
+// MatchLabel names a route in metrics. It does not depend on the place of the route in the configuration. If MatchText omits
 // values, the pool tells routes apart. A long label ends in a checksum of the whole text.
 func MatchLabel(r *Route) string {
 	if r.Name != "" {

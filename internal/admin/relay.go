@@ -85,10 +85,10 @@ func (r relayedResponse) err() error {
 	return cmp.Or(json.Unmarshal(r.Body, e), error(e))
 }
 
-// Relay returns the handler for the requests of other nodes. It uses readOnly for those from read-only addresses.
-func Relay(ctx context.Context, full, readOnly Control, o Options) func(request []byte) ([]byte, error) {
+// Relay returns the handler for the requests of other nodes. Those from read-only addresses keep their limited rights.
+func Relay(ctx context.Context, c Control, o Options) func(request []byte) ([]byte, error) {
 	o.Cluster = nil // a request travels once
-	servers := map[bool]*endpointServer{false: newAPI(full, o, modifies), true: newAPI(readOnly, o, everyUser)}
+	servers := map[bool]*endpointServer{false: newAPI(c, o, modifies), true: newAPI(c, o, everyUser)}
 	return func(request []byte) ([]byte, error) {
 		var r relayedRequest
 		if err := json.Unmarshal(request, &r); err != nil {

@@ -24,12 +24,11 @@ type member struct {
 	*fake
 	name     string
 	n        int
-	secret   string
 	problems []api.Problem
 }
 
 func (m member) Status(context.Context) (Status, error) {
-	return Status{Node: m.name, Connections: m.n, Problems: append([]api.Problem{}, m.problems...), Routes: []Route{{Match: m.secret}}, Pools: []Pool{}, Services: []Service{}, Workers: []api.Worker{{Name: "1.0"}},
+	return Status{Node: m.name, Connections: m.n, Problems: append([]api.Problem{}, m.problems...), Routes: []Route{}, Pools: []Pool{}, Services: []Service{}, Workers: []api.Worker{{Name: "1.0"}},
 		Listeners: []Listener{{Name: "web", Requests: float64(10 * m.n)}},
 		Nodes:     []Node{{Name: "a"}, {Name: "b"}, {Name: "c"}, {Name: "d", State: "dead"}}}, nil
 }
@@ -67,12 +66,10 @@ func startMembers(t *testing.T) (m *members, full, readOnly *Client) {
 	o := Options{Log: slog.New(slog.DiscardHandler), Cluster: m}
 	for i, name := range []string{"a", "b", "c"} {
 		m.fakes[name] = newFake()
-		public := member{m.fakes[name], name, i + 1, "", []api.Problem{{Subject: "backend x", Kind: "errors", Text: fmt.Sprint(i, " %")}, {Subject: "disk of " + name}}}
-		private := public
-		private.secret = "token"
-		m.handlers[name] = Relay(t.Context(), private, public, o)
+		node := member{m.fakes[name], name, i + 1, []api.Problem{{Subject: "backend x", Kind: "errors", Text: fmt.Sprint(i, " %")}, {Subject: "disk of " + name}}}
+		m.handlers[name] = Relay(t.Context(), node, o)
 		if name == "a" {
-			full, readOnly = dialHandler(t, Handler(private, o)), dialHandler(t, ReadOnlyHandler(public, o))
+			full, readOnly = dialHandler(t, Handler(node, o)), dialHandler(t, ReadOnlyHandler(node, o))
 		}
 	}
 	return m, full, readOnly
@@ -125,9 +122,9 @@ func TestASilentNodeIsAProblem(t *testing.T) {
 
 func TestARequestReachesOneNode(t *testing.T) {
 	m, c, readOnly := startMembers(t)
-	for client, want := range map[*Client]string{c: "token", readOnly: ""} {
-		if s, err := client.On("b", nil).Status(t.Context()); err != nil || s.Node != "b" || s.Routes[0].Match != want {
-			t.Errorf("got %+v, %v; want node b with the condition %q", s, err, want)
+	for _, client := range []*Client{c, readOnly} {
+		if s, err := client.On("b", nil).Status(t.Context()); err != nil || s.Node != "b" {
+			t.Errorf("got %+v, %v; want node b", s, err)
 		}
 	}
 	if err := c.On("b", nil).DrainNode(t.Context(), DrainRequest{Drain: true}, api.ChangeOptions{Match: "4@b"}); err != nil {

@@ -13,6 +13,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/cirque-lb/lb/internal/admin"
 	"github.com/cirque-lb/lb/internal/testing/porttest"
 )
 
@@ -111,5 +112,24 @@ func TestReadOnlySurfacesAndTheLogShowNoSecret(t *testing.T) {
 	}
 	if at := strings.Index(s.out.String(), secret); at >= 0 {
 		t.Errorf("the log has %q", s.out.String()[max(0, at-200):at+10])
+	}
+}
+
+func TestNoViewPrintsTheValueOfACondition(t *testing.T) {
+	t.Parallel()
+	s := newSite(t)
+	s.configure(`  - { match: { path: /a, header: { x-cdn: s3cr3t-1 } }, pool: app }
+  - match: { not: { cookie: { pass: s3cr3t-2 } } }
+    filters: [{ access: { allow: [127.0.0.0/8] }, unless: [{ path: =/ping }, { header: { x-pass: s3cr3t-3 } }, { query: { pass: s3cr3t-4 } }] }]
+    pool: app`)
+	s.show(fmt.Sprint("127.0.0.1:", porttest.Free(t)), "")
+	s.start()
+	for _, name := range []string{"lbd.sock", "ro.sock"} {
+		socket := filepath.Join(s.dir, "run", name)
+		e, err := admin.Dial(socket).Explain(t.Context(), admin.ExplainRequest{URL: fmt.Sprintf("http://a:%d/ping", s.port)})
+		got := fmt.Sprint(e, err, s.read("unix", socket, "/v1/status"), s.read("unix", socket, "/v1/events"))
+		if strings.Contains(got, "s3cr3t") || !strings.Contains(got, "or header x-pass;") {
+			t.Errorf("%s shows %s", name, got)
+		}
 	}
 }

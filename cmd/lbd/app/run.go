@@ -229,7 +229,7 @@ func (d *daemon) awaitParts() {
 
 // runAdmin serves the admin API on its addresses.
 func (d *daemon) runAdmin(ctx context.Context) {
-	full, readOnly := handler.New(d.withStore(handler.Parts{
+	served := handler.New(d.withStore(handler.Parts{
 		Node: d.node, Workers: d.supervisor, Certificates: d.acme, Keys: d.keyring(), Packets: d.capturer(), Lookups: d.watchVIPs(ctx),
 		Reload: d.reload, Upgrade: d.upgrade, RequestExit: d.requestExit, Now: wallClock, Timeline: d.runTimeline(ctx),
 		Problems: d.handover.problems(),
@@ -237,17 +237,17 @@ func (d *daemon) runAdmin(ctx context.Context) {
 	o := admin.Options{Log: d.log, Audit: d.audit}
 	if d.cluster != nil {
 		o.Cluster = d.cluster
-		d.cluster.Handle(admin.RelayTopic, admin.Relay(ctx, full, readOnly, o))
+		d.cluster.Handle(admin.RelayTopic, admin.Relay(ctx, served, o))
 	}
-	d.run("admin socket", func() error { return admin.Serve(ctx, d.socket, full, o) })
+	d.run("admin socket", func() error { return admin.Serve(ctx, d.socket, served, o) })
 	if d.readOnly != nil {
-		d.run("admin.read_only_socket", func() error { return admin.ServeReadOnly(ctx, d.readOnly, readOnly, o) })
+		d.run("admin.read_only_socket", func() error { return admin.ServeReadOnly(ctx, d.readOnly, served, o) })
 	}
 	if d.deploy != nil {
-		d.run("deploy socket", func() error { return admin.ServeDeploy(ctx, d.deploy, readOnly, o) })
+		d.run("deploy socket", func() error { return admin.ServeDeploy(ctx, d.deploy, served, o) })
 	}
 	if d.http != nil {
-		d.run("admin.http", func() error { return admin.ServeHTTP(ctx, d.http, readOnly, o) })
+		d.run("admin.http", func() error { return admin.ServeHTTP(ctx, d.http, served, o) })
 	}
 }
 

@@ -154,7 +154,7 @@ func (x *Exchange) StateBytes() int {
 
 // exportRoute returns the fields by which View.Place finds the objects of a configuration.
 func (x *Exchange) exportRoute() handover.Exchange {
-	s := handover.Exchange{Route: handover.Route{Match: config.MatchText(x.Route.Config.Match)}, Pool: x.Session.Pool.Name(),
+	s := handover.Exchange{Route: handover.Route{Match: config.MatchKey(x.Route.Config.Match)}, Pool: x.Session.Pool.Name(),
 		Backend: handover.BackendID(x.Backend.ID()), Filters: x.continuingFilters()}
 	if x.Route.rule != nil {
 		s.Route.Position = x.Route.rule.Position

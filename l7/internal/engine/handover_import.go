@@ -44,7 +44,7 @@ func (v *View) Place(s *handover.Exchange, req *l7.Request) (Place, error) {
 	}
 	r, _ := probe.selectRoute(l) // filters may have changed the request since it was routed, and a reload the routes
 	isSame := func(r *Route) bool {
-		return r != nil && r.rule != nil && r.rule.IsOn(req.Listener) && config.MatchText(r.Config.Match) == s.Route.Match
+		return r != nil && r.rule != nil && r.rule.IsOn(req.Listener) && config.MatchKey(r.Config.Match) == s.Route.Match
 	}
 	if at := s.Route.Position; 0 <= at && at < len(v.Config.Routes) && isSame(v.Routes[at]) {
 		r = v.Routes[at]

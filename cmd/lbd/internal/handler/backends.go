@@ -292,3 +292,12 @@ func probeProblems(reports []api.HealthReport) []api.Problem {
 	}
 	return nil
 }
+
+// withoutQuery removes the query of a path, because the path of a health check can have a
+// token there.
+func withoutQuery(path string) string {
+	if before, _, has := strings.Cut(path, "?"); has {
+		return before + "?..."
+	}
+	return path
+}

@@ -51,25 +51,16 @@ type Workers interface {
 	ExplainCache(context.Context, api.CacheQuery) (api.CacheExplanation, error)
 }
 
-// New returns the API for the admin socket, and the one for read-only addresses, which hides secrets.
-func New(p Parts) (full, readOnly admin.Control) {
-	c := adminHandler{p}
-	return c, public{c}
-}
+// New returns the API. Its views contain no secrets, so all sockets share it.
+func New(p Parts) admin.Control { return adminHandler{p} }
 
 // adminHandler implements admin.Control.
 type adminHandler struct{ parts Parts }
 
 func (c adminHandler) Status(ctx context.Context) (admin.Status, error) {
-	s, _ := c.status(ctx)
-	return s, nil
-}
-
-// status returns the state of the node with the configuration that it describes.
-func (c adminHandler) status(ctx context.Context) (admin.Status, *config.Config) {
 	s := *c.parts.Node.Snapshot()
 	s.ConfigStatuses = c.parts.Node.ConfigStatuses(ctx, &s)
-	return c.statusOf(s), s.Config
+	return c.statusOf(s), nil
 }
 
 // statusOf sends no request to the store, so that scrapes do not depend on it.

@@ -97,7 +97,7 @@ func TestStatusReportsExposuresAndFaults(t *testing.T) {
 		routes = append(routes, r.Match+" > "+r.Target)
 	}
 	wantRoutes := []string{
-		"host *.shop.example, path /api/, method GET, header x-canary=1 > pool app",
+		"host *.shop.example, path /api/, method GET, header x-canary > pool app",
 		"listener own > respond 200",
 		"host split.example > split app:90 spare:10",
 		"path =/old > redirect 301",
