@@ -105,8 +105,8 @@ node; its other settings take effect with the next reload.
 
 lbctl reads the certificates, lists and pages that the file names, with your rights,
 and sends them to all nodes. It looks for a relative name beside FILE, then beside the
-file of the node. The shared configuration keeps its content of a file that is
-missing here, or older.
+file of the node, except over ssh. The shared configuration keeps its content of a file
+that is missing here, or older.
 
 With --confirm 60s, lbd reverts the change after that time unless you run lbctl
 config confirm. A change that cuts off your access is therefore undone, even if

@@ -8,9 +8,11 @@ import (
 	"os"
 	"path/filepath"
 	"strings"
+	"sync"
 
 	"github.com/spf13/cobra"
 
+	"github.com/cirque-lb/lb/config"
 	"github.com/cirque-lb/lb/internal/admin"
 	"github.com/cirque-lb/lb/internal/api"
 	"github.com/cirque-lb/lb/internal/certfile"
@@ -49,6 +51,7 @@ certificate together with its key. After an error, no file has changed.`,
 }
 
 // readDraft reads a configuration with the files that it names. lbd lists them, because they depend on its filters.
+// The node may be compromised, so each name must also stand in the text, and another host cannot select a directory.
 // For a file that is missing or forbidden here, lbd keeps the content that it has.
 func (c *ctl) readDraft(cmd *cobra.Command, file string) (d api.Draft, err error) {
 	if d.Text, err = c.readDocument(file); err != nil {
@@ -61,8 +64,19 @@ func (c *ctl) readDraft(cmd *cobra.Command, file string) (d api.Draft, err error
 	if err != nil {
 		return d, err
 	}
+	if c.remote != nil {
+		named.Directory = filepath.Dir(file)
+	}
+	written := sync.OnceValue(func() map[string]bool {
+		expanded, _ := config.Expand(file, d.Text, os.LookupEnv) // some variables may be set only on the node
+		return config.WrittenFiles(expanded)
+	})
 	r := fileReader{files: map[string]api.File{}}
 	for _, name := range named.Names {
+		if !written()[name] {
+			c.printError("lbctl: the node asks for %q, which %s does not name, so it is not sent; if a variable has that name, set it here too", name, file)
+			continue
+		}
 		switch err := r.read(name, locate(name, filepath.Dir(file), named.Directory)); {
 		case errors.Is(err, errTooLarge):
 			c.printError("lbctl: %v, so none is sent", err)
