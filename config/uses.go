@@ -1,8 +1,10 @@
 package config
 
 import (
+	"maps"
 	"net/url"
 	"reflect"
+	"slices"
 	"strings"
 
 	"github.com/goccy/go-yaml/ast"
@@ -122,6 +124,7 @@ type ReservedFields struct {
 	FromProxy []string // only trusted proxies may
 	Discards  []string // patterns; they apply only if the filter is on a listener, and only there
 	Copies    []string // exceptions to Discards
+	Sets      []string // they count as Identity if they are marks; see FilterConditions.Marks
 }
 
 // Reserve declares the reserved headers of the filter to which the node belongs.
@@ -144,9 +147,36 @@ func (f *FilterSpec) Reserved() ReservedFields {
 func (c *Config) Reserved() (all ReservedFields) {
 	for f := range c.allFilters {
 		all.Identity = append(all.Identity, f.reserved.Identity...)
+		all.Identity = append(all.Identity, f.Marks(f.reserved.Sets, &c.Trusted)...)
 		all.FromProxy = append(all.FromProxy, f.reserved.FromProxy...)
 	}
 	return all
+}
+
+// Marks returns those of the headers that a filter sets which tell the backend who the client is: the filter applies only
+// to some addresses, or to requests with some header, cookie or parameter. Others must not be able to send such a header
+// themselves. One that the conditions read, or that has the address of the client, is no mark.
+func (c *FilterConditions) Marks(sets []string, trusted *TrustedProxies) []string {
+	if len(sets) == 0 || !c.IsConditional() {
+		return nil
+	}
+	var required, excluded []Conditions
+	for _, m := range c.When {
+		required, excluded = append(required, m.Conditions), append(excluded, m.Not...)
+	}
+	for _, m := range c.Unless {
+		required, excluded = append(required, m.Not...), append(excluded, m.Conditions)
+	}
+	if !slices.ContainsFunc(required, func(m Conditions) bool { return len(m.Client)+len(m.Header)+len(m.Cookie)+len(m.Query) > 0 }) {
+		return nil
+	}
+	read := []string{trusted.Header}
+	for _, m := range slices.Concat(required, excluded) {
+		read = slices.AppendSeq(read, maps.Keys(m.Header))
+	}
+	return slices.DeleteFunc(slices.Clone(sets), func(name string) bool {
+		return slices.ContainsFunc(read, func(other string) bool { return strings.EqualFold(name, other) })
+	})
 }
 
 func isCache(f FilterSpec) bool { return f.role.Has(Caches) }

@@ -49,6 +49,10 @@ type Filter struct {
 	// a trusted proxy, and those that clients send on their own behalf (see Identity).
 	Discards []string
 
+	// Sets names request fields that this filter sets or adds for the backend. If its conditions select some clients, by
+	// address or by a header, cookie or parameter, the proxy removes these fields from all requests, as those of Identity.
+	Sets []string
+
 	// Copies names the request fields whose values this filter puts into other fields.
 	Copies []string
 
@@ -243,7 +247,7 @@ func Check(filters map[string]Builder) map[string]func(config.Node) error {
 			f, err := build(n)
 			n.Declare(f.Role())
 			identity := slices.DeleteFunc(slices.Clone(f.Identity), httpfield.BelongsToClient)
-			n.Reserve(config.ReservedFields{Identity: identity, FromProxy: f.ProxyFields, Discards: f.Discards, Copies: f.Copies})
+			n.Reserve(config.ReservedFields{Identity: identity, FromProxy: f.ProxyFields, Discards: f.Discards, Copies: f.Copies, Sets: f.Sets})
 			return err
 		}
 	}

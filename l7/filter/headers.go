@@ -53,6 +53,7 @@ func headers(n config.Node) (l7.Filter, error) {
 	if request.host != nil || !request.empty() {
 		f.EditHeader, f.Overwrites, f.ProxyFields = request.apply, overwritten(&c.Request).Matches, request.proxyFields()
 		f.Discards, f.Copies = slices.AppendSeq(slices.Clone(c.Request.Remove), maps.Keys(c.Request.Set)), request.copied()
+		f.Sets = request.ownFields()
 		f.Upstream = func(s *l7.Session, r *l7.Request) (err error) {
 			if request.host != nil {
 				if r.Host, err = s.Expand(request.host); err != nil {
@@ -155,6 +156,18 @@ func (c *editList) proxyFields() (names []string) {
 		}
 		if describes && !copies && !httpfield.BelongsToClient(t.Use.Field) {
 			names = append(names, t.Use.Field)
+		}
+	}
+	return names
+}
+
+// ownFields returns the fields that are set or added, except those that clients or proxies have a reason to send.
+func (c *editList) ownFields() (names []string) {
+	accepted := httpfield.NewGlobs(slices.Concat(c.copied(), c.proxyFields()))
+	for _, t := range slices.Concat(c.set, c.add) {
+		name := t.Use.Field
+		if !accepted.Matches(name) && !httpfield.BelongsToClient(name) && !httpfield.IsForwarded(name) && !httpfield.IsFromProxy(name) {
+			names = append(names, name)
 		}
 	}
 	return names

@@ -224,3 +224,27 @@ func TestAConditionOnAHeaderThatAFilterChangesIsReported(t *testing.T) {
 		}
 	}
 }
+
+func TestAClientCannotSendTheHeaderThatMarksOthers(t *testing.T) {
+	t.Parallel()
+	backend := origin(t, func(w http.ResponseWriter, r *http.Request) { fmt.Fprint(w, r.Header["X-Staff"]) })
+	for condition, want := range map[string]string{
+		`when: { client: 127.0.0.0/8 }`:           "[yes]",
+		`when: { client: 10.0.0.0/8 }`:            "[]",
+		`when: { cookie: { pass: secret } }`:      "[]",
+		`unless: { not: { client: 10.0.0.0/8 } }`: "[]",
+		`when: { header: { x-staff: false } }`:    "[own]", // a default value
+		`when: { path: /old }`:                    "[own]",
+		`unless: { client: 127.0.0.0/8 }`:         "[own]",
+	} {
+		for _, edit := range []string{"set", "add"} {
+			filters := "filters: [{ headers: { request: { " + edit + `: { x-staff: "yes" } } }, ` + condition + " }]"
+			for _, document := range []string{twoListeners(filters, "{ pool: app }", backend), twoListeners("", "{ pool: app, "+filters+" }", backend)} {
+				p := l7test.Start(t, All, "trusted: [127.0.0.0/8]\n"+document) // a CDN passes on the headers of its clients
+				if got := text(t, getRaw(t, p, "/", "X-Staff: own")); got != want {
+					t.Errorf("%s with %s: the backend gets %s, want %s", edit, condition, got, want)
+				}
+			}
+		}
+	}
+}

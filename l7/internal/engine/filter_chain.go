@@ -17,6 +17,7 @@ type Filter struct {
 	Background *l7.Filter // identifies a filter with Run or Gauges in all copies of this struct; nil for others
 
 	Condition *route.Condition // nil: the filter applies to all requests
+	marks     []string         // see config.FilterConditions.Marks
 	Skipped   bool             // it only keeps the place of a filter that does not apply to the request
 }
 

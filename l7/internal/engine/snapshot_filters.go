@@ -84,6 +84,7 @@ func (b *filterBuilder) chain(r *Route, match string) (err error) {
 		if err != nil {
 			return fmt.Errorf("filters[%d]: %w", i, err)
 		}
+		filters[i].marks = spec.Marks(filters[i].Sets, &b.config.Trusted)
 	}
 	if err = b.addStages(r.Config, filters); err != nil {
 		return err
@@ -203,6 +204,7 @@ func newCleaner(s *Snapshot) clientip.Cleaner {
 	reserve := func(filters []Filter) {
 		for i := range filters {
 			c.Reserve(filters[i].Identity, filters[i].ProxyFields)
+			c.Reserve(filters[i].marks, nil)
 		}
 	}
 	for _, l := range withCommon(s) {
