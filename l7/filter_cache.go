@@ -28,6 +28,9 @@ type CacheSettings struct {
 	WithoutQuery []string
 	// Headers and Cookies are names whose values are in the key, in lower case.
 	Headers, Cookies []string
+	// DropsCookies reports whether the Upstream phase removes the other cookies from a request. Its response then
+	// cannot replace them. It may be nil.
+	DropsCookies func(*Request) bool
 }
 
 // CacheReload is a kind of clients.

@@ -27,7 +27,8 @@ type cacheSettings struct {
 	// Parts of requests that select the response, besides scheme, host, path and query.
 	Key keySettings `yaml:"key"`
 	// Treatment of the cookies that are not in `key`. With `drop`, backends do not get them with GET and HEAD, so `ttl`
-	// applies to these requests too. Other methods and WebSockets keep them.
+	// applies to these requests too, and their responses cannot replace these cookies. Other methods and WebSockets keep them.
+	// Exempt users who are signed in with `unless`.
 	Cookies string `yaml:"cookies" default:"keep" one:"keep|drop"`
 	// Add the response header Cache-Status (RFC 9211), which shows the decision of the cache.
 	Status bool `yaml:"status" default:"true"`
@@ -78,8 +79,9 @@ func cache(n config.Node) (l7.Filter, error) {
 	f := l7.Filter{Name: "cache", Cache: s}
 	if c.Cookies == "drop" {
 		f.Movable = l7.Always
+		s.DropsCookies = func(r *l7.Request) bool { return (r.Method == "GET" || r.Method == "HEAD") && r.Upgrade == "" }
 		f.Upstream = func(_ *l7.Session, r *l7.Request) error {
-			if (r.Method == "GET" || r.Method == "HEAD") && r.Upgrade == "" {
+			if s.DropsCookies(r) {
 				keepCookies(&r.Header, s.Cookies)
 			}
 			return nil

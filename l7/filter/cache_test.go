@@ -168,3 +168,24 @@ func TestACachedRouteSendsTheAddressAndThePortOfTheClient(t *testing.T) {
 	expect(getRaw(t, p, "/", https, "x-forwarded-for: 192.0.2.2"), "[192.0.2.1] [443]") // stored
 	expect(getRaw(t, p, "/", https, "x-forwarded-for: 192.0.2.2", "x-forwarded-port: 8443"), "[192.0.2.2] [8443]")
 }
+
+func TestAResponseDoesNotReplaceADroppedCookie(t *testing.T) {
+	p := l7test.Start(t, All, "cache: { memory: 64MiB }\n"+through(`cache: { ttl: 1h, cookies: drop, key: { cookie: [lang] } }`,
+		origin(t, func(w http.ResponseWriter, r *http.Request) {
+			w.Header()["Set-Cookie"] = []string{"session=new", "lang=en"}
+			if r.URL.Path == "/stored" {
+				w.Header().Set("Cache-Control", `max-age=60, no-cache="set-cookie"`)
+			}
+		})))
+	for _, c := range [][3]string{
+		{"GET /", "session=a; lang=de", "[lang=en]"},
+		{"GET /", "session=a; lang=de", "[lang=en]"}, // this one passes the cache
+		{"GET /stored", "session=a", "[lang=en]"},
+		{"GET /", "ga=1", "[session=new lang=en]"},
+		{"DELETE /", "session=a", "[session=new lang=en]"},
+	} {
+		if got := fmt.Sprint(sendHead(t, p.Addr, c[0]+" HTTP/1.1\r\nHost: a\r\nCookie: "+c[1]).Header["Set-Cookie"]); got != c[2] {
+			t.Errorf("%s with %s sets %s, want %s", c[0], c[1], got, c[2])
+		}
+	}
+}

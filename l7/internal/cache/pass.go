@@ -3,16 +3,19 @@ package cache
 import (
 	"math/rand/v2"
 	"slices"
+	"strings"
 
 	"github.com/cirque-lb/lb/l7"
 	"github.com/cirque-lb/lb/l7/internal/engine"
 	"github.com/cirque-lb/lb/l7/internal/httpcache"
+	"github.com/cirque-lb/lb/l7/internal/httpfield"
 	"github.com/cirque-lb/lb/l7/internal/telemetry"
 )
 
 // Response is the Response phase of the filter cache for requests that pass: the cache has no stored response for
 // them, and does not store the new one. It takes a response that waits until other nodes have its invalidations.
 func (c *RouteCache) Response(x *engine.Exchange) (taken bool) {
+	c.protectDroppedCookies(x.Session.Request, x.Session.Response)
 	r, _ := x.Responder.(*Reader)
 	if r == nil || r.result != telemetry.CachePass {
 		return false
@@ -28,6 +31,26 @@ func (c *RouteCache) Response(x *engine.Exchange) (taken bool) {
 		res.Header.Add("Cache-Status", passStatus[r.reason])
 	}
 	return r.awaitsInvalidation()
+}
+
+// protectDroppedCookies removes each Set-Cookie that would replace a cookie which the backend has not seen. Many
+// frameworks start a new session for a request without one, and that would sign the user out.
+func (c *RouteCache) protectDroppedCookies(req *l7.Request, res *l7.Response) {
+	if drops := c.settings.DropsCookies; drops == nil || !drops(req) {
+		return
+	}
+	res.Header = slices.DeleteFunc(res.Header, func(f l7.Field) bool {
+		if !httpfield.EqualFold(f.Name, "set-cookie") {
+			return false
+		}
+		name, _, _ := strings.Cut(f.Value, "=")
+		for sent := range httpfield.Cookies(req.Header) {
+			if sent.Name == strings.TrimSpace(name) {
+				return !slices.Contains(c.settings.Cookies, sent.Name)
+			}
+		}
+		return false
+	})
 }
 
 // endRefusal lets the next request fetch and store the response of a key, although an earlier

@@ -194,6 +194,7 @@ func (r *Reader) buildHead(a *httpcache.Answer, length int64, now time.Time) {
 		h.Add("Cache-Status", r.status(&httpcache.CacheStatus{HasTTL: true, TTL: r.stored.TTL(now), Stored: r.result == telemetry.CacheMiss}))
 	}
 	r.response.Header = h
+	r.cache.protectDroppedCookies(r.x.Session.Request, &r.response)
 }
 
 // startMultipart chooses the boundary of a multipart response and returns its length.
@@ -451,5 +452,6 @@ func (r *Reader) relay(res *l7.Response, answer *httpcache.Answer, reason httpca
 		h.Add("Cache-Status", r.status(&httpcache.CacheStatus{}))
 	}
 	r.response = l7.Response{Status: answer.Status, Version: res.Version, Header: h, Length: length}
+	r.cache.protectDroppedCookies(r.x.Session.Request, &r.response)
 	r.x.UpstreamHead(&r.response, end)
 }
