@@ -20,38 +20,30 @@ type attack struct {
 	// hold opens one connection, waits until the proxy ends it or until the deadline, and
 	// returns how it ended.
 	hold func(r *rig.Running, until time.Time, sent *atomic.Int64) string
-	few  bool // a tenth of the connections, with 100 streams each
-	// elsewhere runs the attack against another server, to measure how much the attackers
-	// alone delay the bystanders; nil if that is negligible.
-	elsewhere func(a *attack, o options, origin string)
 }
 
-// heldMemory is the memory that a proxy may use for a stream or connection whose client
-// reads nothing.
+// heldMemory is the memory that a proxy may use for a slow connection.
 const heldMemory = 64 << 10
 
 // result is the outcome of an attack.
 type result struct {
 	ends           ends
-	held           int64 // connections or streams whose client reads nothing
+	held           int64 // slow connections
 	sent           int64
 	grew, stays    int64
 	calm, attacked impact
-	beside         impact // during the same attack on another server
+	beside         impact // during the same attack on a sink
 }
 
 // late reports that the attack delayed the bystanders, beyond the delay that the attackers
 // cause by their use of the shared cores. The comparison is the same attack on a server
-// that reads and closes at the same pace, and for slow readers on the origin.
+// that reads and closes at the same pace.
 func (r *result) late() string {
 	fair := 3 * max(r.calm.p99, r.beside.p99)
-	switch {
-	case r.attacked.p99 <= fair:
+	if r.attacked.p99 <= fair {
 		return ""
-	case r.beside.requests == 0:
-		return fmt.Sprintf("bystanders wait %s, over three times %s", ms(r.attacked.p99), ms(r.calm.p99))
 	}
-	return fmt.Sprintf("bystanders wait %s, over three times %s during an attack on another server", ms(r.attacked.p99), ms(r.beside.p99))
+	return fmt.Sprintf("bystanders wait %s, over three times %s during an attack on a sink", ms(r.attacked.p99), ms(r.beside.p99))
 }
 
 // wrong lists the expectations that the proxy did not meet.
@@ -75,7 +67,7 @@ func (r *result) wrong() string {
 // breath is the growth of a collected heap between two collections.
 const breath = 32 << 20
 
-// mayGrow is the permitted growth: twice the bytes sent, or heldMemory for each stream.
+// mayGrow is the permitted growth: twice the bytes sent, or heldMemory for each slow connection.
 func (r *result) mayGrow() int64 { return max(2*r.sent, breath, r.held*heldMemory) }
 
 // ends counts how connections ended.
@@ -106,7 +98,7 @@ func (e *ends) String() string {
 }
 
 // run attacks r and measures the effect.
-func (a *attack) run(o options, r *rig.Running, origin string) *result {
+func (a *attack) run(o options, r *rig.Running) *result {
 	res := &result{}
 	others := newBystanders(r)
 	defer others.close()
@@ -122,9 +114,8 @@ func (a *attack) run(o options, r *rig.Running, origin string) *result {
 		var bytes atomic.Int64
 		res.beside = others.watch(func() { a.floodFor(o, elsewhere, &ignored, &bytes) })
 		t.Close()
-	}
-	if a.elsewhere != nil {
-		res.beside = others.watch(func() { a.elsewhere(a, o, origin) })
+	} else {
+		res.beside = others.watch(func() { a.atSilence(o) })
 		time.Sleep(time.Second) // until its connections are closed
 	}
 	before := r.Memory()
@@ -132,7 +123,8 @@ func (a *attack) run(o options, r *rig.Running, origin string) *result {
 	var sent atomic.Int64
 	res.attacked = others.watch(func() {
 		if a.hold != nil {
-			a.holdMany(o, r, res, &sent)
+			res.held = int64(o.connections)
+			a.holdAll(r, o.connections, time.Now().Add(o.hold), &res.ends, &sent)
 		} else {
 			a.floodFor(o, r, &res.ends, &sent)
 		}
@@ -149,31 +141,21 @@ func (a *attack) run(o options, r *rig.Running, origin string) *result {
 	return res
 }
 
-func (a *attack) holdMany(o options, r *rig.Running, res *result, sent *atomic.Int64) {
-	n := o.connections
-	res.held = int64(n)
-	if a.few {
-		n = max(1, n/10)
-		res.held = int64(n) * 100
-	}
-	a.holdAll(r, n, 5*time.Millisecond, time.Now().Add(o.hold), &res.ends, sent)
-}
-
-// holdAll keeps n connections open. It opens 50 of them per interval, so that the accept
+// holdAll keeps n connections open. It opens 50 of them at a time, so that the accept
 // queue does not overflow.
-func (a *attack) holdAll(r *rig.Running, n int, each time.Duration, until time.Time, ends *ends, sent *atomic.Int64) {
+func (a *attack) holdAll(r *rig.Running, n int, until time.Time, ends *ends, sent *atomic.Int64) {
 	var all sync.WaitGroup
 	for i := range n {
 		all.Go(func() { ends.add(a.hold(r, until, sent)) })
 		if i%50 == 49 {
-			time.Sleep(each)
+			time.Sleep(5 * time.Millisecond)
 		}
 	}
 	all.Wait()
 }
 
 // atSilence runs the attack against a server that reads and never responds.
-func atSilence(a *attack, o options, _ string) {
+func (a *attack) atSilence(o options) {
 	t, err := rig.TCPOrigin(serveSilence)
 	if err != nil {
 		panic(err) // no port is free
@@ -181,18 +163,7 @@ func atSilence(a *attack, o options, _ string) {
 	defer t.Close()
 	var ignored ends
 	var sent atomic.Int64
-	a.holdAll(&rig.Running{Addr: t.Addr}, o.connections, 5*time.Millisecond, time.Now().Add(3*patience), &ignored, &sent)
-}
-
-// atOrigin runs the attack against the origin, in groups of 250 connections that end after
-// 250 ms, before the kernel has allocated all buffers for them.
-func atOrigin(a *attack, o options, origin string) {
-	var ignored ends
-	var sent atomic.Int64
-	r := &rig.Running{Addr: origin}
-	for range (o.connections + 249) / 250 {
-		a.holdAll(r, 250, 0, time.Now().Add(250*time.Millisecond), &ignored, &sent)
-	}
+	a.holdAll(&rig.Running{Addr: t.Addr}, o.connections, time.Now().Add(3*patience), &ignored, &sent)
 }
 
 func (a *attack) floodFor(o options, r *rig.Running, ends *ends, sent *atomic.Int64) {

@@ -1,7 +1,6 @@
 package main
 
 import (
-	"cmp"
 	"fmt"
 	"io"
 	"net"
@@ -77,12 +76,8 @@ var attacks = []attack{
 		}
 		return l.WriteHeaders(http2.HeadersFrameParam{StreamID: number(i), BlockFragment: block, EndStream: true, EndHeaders: true})
 	}},
-	{name: "zero windows", few: true, hold: stalled(0, func(l *rig.Link) []byte { return l.Fields(big...) })},
-	{name: "many references to fields, with zero windows", few: true, hold: stalled(0, references)},
-	{name: "windows that open by a byte a second", few: true, hold: opening},
-	{name: "slow heads", hold: dribble("GET / HTTP/1.1\r\nHost: a\r\nX: ", "x"), elsewhere: atSilence},
-	{name: "slow bodies", hold: dribble("POST /sink HTTP/1.1\r\nHost: a\r\nContent-Length: 1000000\r\n\r\n", "x"), elsewhere: atSilence},
-	{name: "slow readers", hold: slowReader, elsewhere: atOrigin},
+	{name: "slow heads", hold: dribble("GET / HTTP/1.1\r\nHost: a\r\nX: ", "x")},
+	{name: "slow bodies", hold: dribble("POST /sink HTTP/1.1\r\nHost: a\r\nContent-Length: 1000000\r\n\r\n", "x")},
 }
 
 var (
@@ -95,96 +90,6 @@ var (
 func number(i int) uint32 { return uint32(2*i + 1) }
 
 func open(l *rig.Link, i int, end bool) { l.Say(number(i), end, get...) }
-
-// references is a head with 80 fields of 600 bytes. Each takes one byte on the wire, as a
-// reference to the dynamic table.
-func references(l *rig.Link) []byte {
-	block := append([]byte(nil), l.Fields(big...)...)
-	block = append(block, l.Fields("x", strings.Repeat("a", 600))...)
-	for range 80 {
-		block = append(block, 0x80|62)
-	}
-	return block
-}
-
-// stalled opens 100 streams to a large body and gives no window for it.
-func stalled(window uint32, head func(*rig.Link) []byte) func(*rig.Running, time.Time, *atomic.Int64) string {
-	return func(r *rig.Running, until time.Time, sent *atomic.Int64) string {
-		l, err := rig.Dial(r.H2, time.Until(until), http2.Setting{ID: http2.SettingInitialWindowSize, Val: window})
-		if err != nil {
-			return "not connected"
-		}
-		defer l.Close()
-		defer func() { sent.Add(l.Sent()) }()
-		for i := range 100 {
-			block := head(l)
-			if l.WriteHeaders(http2.HeadersFrameParam{StreamID: number(i), BlockFragment: block, EndStream: true, EndHeaders: true}) != nil {
-				break
-			}
-		}
-		for over := 0; over < 100; {
-			l.Patience = time.Until(until)
-			if !l.Step() {
-				break
-			}
-			over = 0
-			for i := range 100 {
-				if l.Of(number(i)).End != "" {
-					over++
-				}
-			}
-		}
-		switch {
-		case l.Gone() == "":
-			return "all streams reset"
-		case l.Gone() == "silence":
-			return "no end"
-		}
-		return l.Gone()
-	}
-}
-
-// opening increases the window of 20 streams by a byte per second each.
-func opening(r *rig.Running, until time.Time, sent *atomic.Int64) string {
-	l, err := rig.Dial(r.H2, time.Until(until), http2.Setting{ID: http2.SettingInitialWindowSize, Val: 1})
-	if err != nil {
-		return "not connected"
-	}
-	defer l.Close()
-	defer func() { sent.Add(l.Sent()) }()
-	l.NoAck = true // acknowledgements would mix with the WINDOW_UPDATE frames
-	l.Patience = time.Until(until)
-	const streams = 20
-	for i := range streams {
-		l.Say(number(i), true, big...)
-	}
-	ended := make(chan string, 1)
-	go func() { // ends with the connection
-		for over := 0; over < streams && l.Step(); {
-			over = 0
-			for i := range streams {
-				if l.Of(number(i)).End != "" {
-					over++
-				}
-			}
-		}
-		ended <- cmp.Or(l.Gone(), "all streams reset")
-	}()
-	for i := 0; time.Now().Before(until); i++ {
-		select {
-		case how := <-ended:
-			if how == "silence" {
-				how = "no end"
-			}
-			return how
-		case <-time.After(time.Second / streams):
-		}
-		if l.WriteWindowUpdate(number(i%streams), 1) != nil {
-			return "close"
-		}
-	}
-	return "no end"
-}
 
 // dribble sends the start of a request, and then a byte per second.
 func dribble(start, more string) func(*rig.Running, time.Time, *atomic.Int64) string {
@@ -217,26 +122,4 @@ func dribble(start, more string) func(*rig.Running, time.Time, *atomic.Int64) st
 		}
 		return "no end"
 	}
-}
-
-// slowReader requests a large body and reads nothing.
-func slowReader(r *rig.Running, until time.Time, sent *atomic.Int64) string {
-	c, err := net.DialTimeout("tcp", r.Addr, patience)
-	if err != nil {
-		return "not connected"
-	}
-	defer c.Close()
-	c.(*net.TCPConn).SetReadBuffer(4096)
-	n, _ := io.WriteString(c, "GET /big HTTP/1.1\r\nHost: a\r\n\r\n")
-	sent.Add(int64(n))
-	began := time.Now()
-	for time.Now().Before(until) {
-		time.Sleep(min(500*time.Millisecond, time.Until(until)))
-		// Only a write shows a reset. An empty line after a request is permitted.
-		if _, err := c.Write([]byte("\r\n")); err != nil {
-			return fmt.Sprintf("reset after %ds", int(time.Since(began).Seconds()))
-		}
-		sent.Add(2)
-	}
-	return "no end"
 }

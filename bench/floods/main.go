@@ -1,12 +1,12 @@
-// Command floods attacks lbd, nginx and HAProxy with floods of frames and slow clients,
+// Command floods tests the guards of lbd. It starts an lbd on loopback, sends it floods of frames and slow requests,
 // and measures the effect on other clients, the bystanders.
 //
-//	go run ./bench/floods [-peer lbd] [-only PING] [-connections 1000]
+//	go run ./bench/floods [-only PING] [-connections 1000]
 //
 // Each row has the ends of the attackers' connections, the bytes that they sent, the growth
 // of the proxy's memory, and the failures and the 99th percentile of the bystanders: without
-// an attack, during an attack on a server beside the proxy, and during the attack on the
-// proxy. A proxy fails a row if an attack is not ended, if its memory grows out of proportion
+// an attack, during an attack on a sink beside the proxy, and during the attack on the
+// proxy. A row fails if an attack is not ended, if the memory grows out of proportion
 // or is not released, if a bystander gets no response, or if the 99th percentile is three
 // times that of the other two measurements. The exit status is 1 if lbd fails a row.
 //
@@ -17,7 +17,6 @@ import (
 	"cmp"
 	"flag"
 	"fmt"
-	"log"
 	"strings"
 	"time"
 
@@ -39,71 +38,50 @@ func main() {
 	flag.DurationVar(&o.length, "length", 3*round, "duration of a flood of frames")
 	flag.IntVar(&o.connections, "connections", 5000, "number of slow connections, at most 5000")
 	flag.DurationVar(&o.hold, "hold", 50*time.Second, "timeout of a slow connection")
-	peer := flag.String("peer", "", "attack only this one: lbd, nginx or haproxy")
 	only := driver.OnlyFlag()
-	driver.Main(func() error { return run(o, *peer, only) })
+	driver.Main(func() error { return run(o, only) })
 }
 
-func run(o options, peer string, only func(string) bool) error {
+func run(o options, only func(string) bool) error {
 	o.connections = min(o.connections, 5000)
 	origin, err := startOrigin()
 	if err != nil {
 		return fmt.Errorf("serve the origin: %w", err)
 	}
 	defer origin.Close()
-	attacked := driver.NewTable("attack", "proxy", "connections and their end", "sent", "memory grew", "came back to",
-		"bystanders failed", "their p99 (no attack, attack on another server)", "")
-	err = forEach(proxies, peer, attacks, func(p *rig.Proxy, a attack) error {
+	attacked := driver.NewTable("attack", "connections and their end", "sent", "memory grew", "came back to",
+		"bystanders failed", "their p99 (no attack, attack on a sink)", "")
+	for _, a := range attacks {
 		if !only(a.name) {
-			return nil
+			continue
 		}
-		return a.visit(attacked, o, p, origin.Addr)
-	})
-	if err != nil {
-		return err
+		if err := a.visit(attacked, o, origin.Addr); err != nil {
+			return err
+		}
 	}
 	fmt.Println()
-	overloaded := driver.NewTable("overload", "proxy", "offered", "successful/s", "rejected", "no response", "p99", "earlier clients: failed, p99", "")
-	err = forEach(limited, peer, overloads, func(p *rig.Proxy, o overload) error {
-		if !only("overload: "+o.name) || o.pairs(p) == nil {
-			return nil
+	overloaded := driver.NewTable("overload", "offered", "successful/s", "rejected", "no response", "p99", "earlier clients: failed, p99", "")
+	for _, load := range overloads {
+		if !only("overload: " + load.name) {
+			continue
 		}
-		return o.visit(overloaded, p, origin.Addr)
-	})
-	if err != nil {
-		return err
+		if err := load.visit(overloaded, origin.Addr); err != nil {
+			return err
+		}
 	}
 	return driver.Verdict(attacked, overloaded)
 }
 
-// forEach visits all rows with each selected proxy. It skips nginx or HAProxy if they cannot run, but never lbd.
-func forEach[Row any](proxies []rig.Proxy, peer string, rows []Row, visit func(*rig.Proxy, Row) error) error {
-	for _, p := range proxies {
-		if peer != "" && p.Name != peer {
-			continue
-		}
-		for _, row := range rows {
-			if err := visit(&p, row); err != nil && p.Name == "lbd" {
-				return err
-			} else if err != nil {
-				log.Printf("skip %s: %v", p.Name, err)
-				break
-			}
-		}
-	}
-	return nil
-}
-
-// visit attacks a new process of a proxy, and adds the row.
-func (a *attack) visit(table *driver.Table, o options, p *rig.Proxy, origin string) error {
-	r, err := p.Start(origin)
+// visit attacks a new process of lbd, and adds the row.
+func (a *attack) visit(table *driver.Table, o options, origin string) error {
+	r, err := lbd("", "").Start(origin)
 	if err != nil {
 		return err
 	}
 	defer r.Stop()
-	res := a.run(o, r, origin)
+	res := a.run(o, r)
 	wrong := strings.Trim(res.wrong()+"; "+res.late(), "; ")
-	table.Row(wrong == "" || p.Name != "lbd", a.name, p.Name, res.ends.String(), size(res.sent), size(res.grew), size(res.stays),
+	table.Row(wrong == "", a.name, res.ends.String(), size(res.sent), size(res.grew), size(res.stays),
 		fmt.Sprintf("%d of %d", res.attacked.failed, res.attacked.requests),
 		fmt.Sprintf("%v (%v, %v)", ms(res.attacked.p99), ms(res.calm.p99), ms(res.beside.p99)), cmp.Or(wrong, "held"))
 	return nil
@@ -119,22 +97,12 @@ func size(n int64) string {
 	return fmt.Sprintf("%.0f KiB", float64(n)/(1<<10))
 }
 
-var proxies = []rig.Proxy{
-	rig.LBD(`
-listeners: { web: { bind: "127.0.0.1:{port}" } }
+// lbd returns the proxy with settings of the section limits, and further ones of its listener.
+func lbd(limits, listener string) *rig.Proxy {
+	return new(rig.LBD(fmt.Sprintf(`
+limits: { %s }
+listeners: { web: { bind: "127.0.0.1:{port}", %s } }
 routes: [ { pool: app } ]
 pools: { app: { backends: ["{origin}"], connections: { per_backend: 20000 } } }
-`),
-	rig.Nginx("18000", `
-  server {
-    listen 127.0.0.1:{port} backlog=4096;
-    listen 127.0.0.1:{h2} http2 backlog=4096;
-    location / { proxy_pass http://app; proxy_http_version 1.1; proxy_set_header Connection ""; proxy_request_buffering off; }
-  }`),
-	rig.HAProxy("maxconn 8192", "", `
-frontend web
-  bind 127.0.0.1:{port}
-  bind 127.0.0.1:{h2} proto h2
-  default_backend app
-`),
+`, limits, listener)))
 }

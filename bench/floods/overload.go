@@ -22,7 +22,7 @@ const (
 	earlierPace = 50 * time.Millisecond                               // interval of their requests
 )
 
-// An overload offers a proxy one, two and four times the connections that a limit permits.
+// An overload offers lbd one, two and four times the connections that a limit permits.
 //
 // Each client opens a connection, sends one request and closes. The origin responds after
 // 200 ms, so a limit of 50 connections is a capacity of 250 requests per second, which keeps
@@ -36,12 +36,12 @@ const (
 // process, fails an earlier client (a memory limit may), loses more than 20 % of the
 // successful responses, rejects without a reason, or does not recover.
 type overload struct {
-	name    string
-	pairs   func(*rig.Proxy) []string // replacements in a proxy's configuration; nil if it has no such limit
-	request string
-	from    func(i int) string // address of client i
-	rate    float64            // clients per second at 1x
-	files   int                // limit of open files of the processes; 0: none
+	name             string
+	limits, listener string // the arguments of lbd
+	request          string
+	from             func(i int) string // address of client i
+	rate             float64            // clients per second at 1x
+	files            int                // limit of open files of the processes; 0: none
 }
 
 // steps are multiples of the capacity.
@@ -49,8 +49,9 @@ var steps = []float64{1, 2, 4, 1, calm}
 
 const calm = 0.25
 
-// visit offers a proxy the load in steps, and adds a row for each.
-func (o *overload) visit(table *driver.Table, p *rig.Proxy, origin string) error {
+// visit offers lbd the load in steps, and adds a row for each.
+func (o *overload) visit(table *driver.Table, origin string) error {
+	p := lbd(o.limits, o.listener)
 	one := *p
 	if o.files > 0 {
 		one.Command = func(dir, config string) *exec.Cmd {
@@ -58,7 +59,7 @@ func (o *overload) visit(table *driver.Table, p *rig.Proxy, origin string) error
 			return exec.Command("sh", append([]string{"-c", fmt.Sprintf(`ulimit -n %d; exec "$@"`, o.files), "sh"}, c.Args...)...)
 		}
 	}
-	r, err := one.Start(origin, o.pairs(p)...)
+	r, err := one.Start(origin)
 	if err != nil {
 		return err
 	}
@@ -82,7 +83,7 @@ func (o *overload) visit(table *driver.Table, p *rig.Proxy, origin string) error
 		if c.earlierRejected > 0 {
 			before = fmt.Sprintf("%d rejected, ", c.earlierRejected) + before
 		}
-		table.Row(len(bad) == 0 || p.Name != "lbd", o.name, p.Name, fmt.Sprintf("%gx", steps[i]), fmt.Sprintf("%.0f", c.goodput()),
+		table.Row(len(bad) == 0, o.name, fmt.Sprintf("%gx", steps[i]), fmt.Sprintf("%.0f", c.goodput()),
 			c.list(true), c.list(false), ms(c.p99()).String(), before, cmp.Or(strings.Join(bad, "; "), "held"))
 	}
 	return nil

@@ -37,7 +37,7 @@ func startOrigin() (*rig.Origin, error) {
 	})})
 }
 
-// The servers below run beside the proxy and do nothing but read. An attack on them shows
+// The sinks below run beside the proxy and do nothing but read. An attack on them shows
 // how much the attackers alone delay the bystanders on this machine.
 
 // goawayAfter is the number of bytes that serveGoaway reads before it sends GOAWAY: as much
