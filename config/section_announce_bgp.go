@@ -5,6 +5,7 @@ import (
 	"slices"
 	"strconv"
 	"strings"
+	"time"
 )
 
 // BGPSettings announces VIPs to routers.
@@ -26,9 +27,14 @@ type BGPPeer struct {
 	AS uint32 `yaml:"as" need:"true" range:"1..4294967294"`
 	// File with the password of the session (TCP MD5, RFC 2385), which the router has as well.
 	PasswordFile string `yaml:"password_file"`
-	// Detect failures within a second by BFD, which the router must support. Without it, a router
+	// Detect failures within 1.5 s by BFD, which the router must support. Without it, a router
 	// sends traffic to a dead node for up to 90 s.
 	BFD bool `yaml:"bfd"`
+	// Time between two BFD packets. The router may ask for a longer one.
+	BFDInterval time.Duration `yaml:"bfd_interval" default:"300ms" range:"50ms..5s"`
+	// Intervals without a BFD packet after which the router removes the routes. They survive a pause of the
+	// supervisor that is one interval shorter.
+	BFDMultiplier int `yaml:"bfd_multiplier" default:"5" range:"2..255"`
 	// Communities of the routes, such as `65000:100` or `65000:1:2`.
 	Communities []string `yaml:"communities" range:"0..32"`
 	// Set this if the router is more than one hop away.

@@ -31,7 +31,9 @@ announce: # How the network delivers packets to VIPs
       - address: 10.0.0.1 # IP address of the router
         as: 65000 # AS number of the router
         password_file: /etc/lbd/tor.key # File with the password of the session (TCP MD5, RFC 2385), which the router has as well
-        bfd: true # Detect failures within a second by BFD, which the router must support
+        bfd: true # Detect failures within 1.5 s by BFD, which the router must support
+        bfd_interval: 300ms # Time between two BFD packets
+        bfd_multiplier: 5 # Intervals without a BFD packet after which the router removes the routes
         communities: ["65000:100"] # Communities of the routes, such as `65000:100` or `65000:1:2`
         multihop: false # Set this if the router is more than one hop away
         source: 10.0.0.11 # Address of this node for the session

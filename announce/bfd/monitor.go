@@ -10,6 +10,8 @@ import (
 	"time"
 
 	"golang.org/x/sys/unix"
+
+	"github.com/cirque-lb/lb/internal/netdev"
 )
 
 // UDP ports of control packets (RFC 5881, section 4; RFC 5883, section 5).
@@ -32,6 +34,7 @@ type Monitor struct {
 // Options configures a session.
 type Options struct {
 	Peer     netip.Addr
+	Timers   Timers
 	Source   netip.Addr // the local address; if it is zero, the route to the peer decides
 	Multihop bool       // the peer is not in a network of this node
 	Changed  func()     // called after each change of the status; it must not block
@@ -61,11 +64,11 @@ type Link struct {
 
 // Start begins a session with a peer that has none yet.
 func (m *Monitor) Start(o Options) *Link {
-	l := &Link{monitor: m, o: o, session: New(), port: firstSource + uint16(rand.IntN(1<<16-firstSource)),
+	l := &Link{monitor: m, o: o, session: New(o.Timers), port: firstSource + uint16(rand.IntN(1<<16-firstSource)),
 		wake: make(chan struct{}, 1), packets: make(chan Packet, 16), stop: make(chan struct{}), done: make(chan struct{})}
 	if h := o.Previous; h != nil && h.Session != nil {
 		l.session, l.port = h.Session, h.Port
-		l.session.Resume(time.Now())
+		l.session.Resume(o.Timers, time.Now())
 	}
 	m.mu.Lock()
 	if m.links == nil {
@@ -245,8 +248,7 @@ func (l *Link) open() (*net.UDPConn, error) {
 	_ = raw.Control(func(fd uintptr) { // the peer drops other packets (RFC 5881, section 5)
 		_ = unix.SetsockoptInt(int(fd), unix.IPPROTO_IP, unix.IP_TTL, 255)
 		_ = unix.SetsockoptInt(int(fd), unix.IPPROTO_IPV6, unix.IPV6_UNICAST_HOPS, 255)
-		_ = unix.SetsockoptInt(int(fd), unix.IPPROTO_IP, unix.IP_TOS, 0xc0) // network control
-		_ = unix.SetsockoptInt(int(fd), unix.IPPROTO_IPV6, unix.IPV6_TCLASS, 0xc0)
+		netdev.MarkAsControl(fd)
 	})
 	return conn, nil
 }

@@ -1,4 +1,4 @@
-// Package bfd lets a router detect within a second that this node has failed, and the other way round. With BGP
+// Package bfd lets a router detect within seconds that this node has failed, and the other way round. With BGP
 // alone, it would send packets to a dead node until the hold time ends (RFC 5880, asynchronous mode without echo
 // and authentication).
 //
@@ -13,11 +13,15 @@ import (
 	"time"
 )
 
-// Intervals of control packets. A router declares this node down after Multiplier intervals
-// without a packet.
+// Timers are the settings of a session that is up. A router declares this node down after Multiplier
+// intervals without a packet.
+type Timers struct {
+	Interval   time.Duration
+	Multiplier uint8
+}
+
+// Intervals of control packets in the other states.
 const (
-	Multiplier   = 3
-	fastInterval = 200 * time.Millisecond
 	slowInterval = time.Second     // while a session is not up, RFC 5880 permits no less
 	idleInterval = 5 * time.Second // while a successor starts
 	pollTimeout  = 10 * slowInterval
@@ -36,21 +40,22 @@ type Session struct {
 
 	Peer Packet // the last packet of the peer
 
+	timers    Timers
 	heard     time.Time // arrival of that packet
 	next      time.Time // time of the next packet
 	pollSince time.Time
 }
 
 // New returns a session that is down, with a random discriminator.
-func New() *Session {
-	return &Session{Local: 1 + rand.Uint32N(1<<32-1), State: Down, Interval: slowInterval, Wanted: slowInterval}
+func New(t Timers) *Session {
+	return &Session{Local: 1 + rand.Uint32N(1<<32-1), State: Down, Interval: slowInterval, Wanted: slowInterval, timers: t}
 }
 
 // Resume continues a session of a previous process. The detection time begins again.
-func (s *Session) Resume(now time.Time) {
-	s.heard, s.next = now, now
+func (s *Session) Resume(t Timers, now time.Time) {
+	s.timers, s.heard, s.next = t, now, now
 	if s.State == Up {
-		s.want(fastInterval, now)
+		s.want(t.Interval, now)
 	}
 }
 
@@ -107,7 +112,7 @@ func (s *Session) follow(peer State, now time.Time) {
 		s.State, s.next = Init, now
 	case s.State == Down && peer == Init, s.State == Init && peer >= Init:
 		s.State, s.Diagnostic = Up, 0
-		s.want(fastInterval, now)
+		s.want(s.timers.Interval, now)
 	case s.State == Up && peer == Down:
 		s.fall(peerReported, now)
 	}
@@ -125,6 +130,10 @@ func (s *Session) Disabled() bool {
 
 // Advance handles the time, and returns the packet that is due, or nil.
 func (s *Session) Advance(now time.Time) *Packet {
+	// While this process does not run, the packets of the peer wait in the socket. So that time is no silence.
+	if due := s.Next(); s.State >= Init && s.heard.Before(due) && now.Sub(due) > s.timers.Interval/2 {
+		s.heard = s.heard.Add(now.Sub(due))
+	}
 	if s.State >= Init && now.Sub(s.heard) >= s.detectionTime() {
 		s.fall(expired, now)
 		s.Remote = 0
@@ -158,13 +167,13 @@ func (s *Session) Next() time.Time {
 
 // detectionTime is the silence after which the peer counts as down.
 func (s *Session) detectionTime() time.Duration {
-	return time.Duration(s.Peer.Multiplier) * max(fastInterval, s.Peer.DesiredMinTx)
+	return time.Duration(s.Peer.Multiplier) * max(s.timers.Interval, s.Peer.DesiredMinTx)
 }
 
 func (s *Session) packet() Packet {
 	return Packet{
-		Diagnostic: s.Diagnostic, State: s.State, Poll: s.Polling, Multiplier: Multiplier, Sender: s.Local, Receiver: s.Remote,
-		DesiredMinTx: s.Wanted, RequiredMinRx: fastInterval,
+		Diagnostic: s.Diagnostic, State: s.State, Poll: s.Polling, Multiplier: s.timers.Multiplier, Sender: s.Local, Receiver: s.Remote,
+		DesiredMinTx: s.Wanted, RequiredMinRx: s.timers.Interval,
 	}
 }
 

@@ -6,6 +6,8 @@ import (
 	"time"
 )
 
+var timers = Timers{Interval: 300 * time.Millisecond, Multiplier: 5}
+
 // pair runs two sessions with a simulated clock and link.
 type pair struct {
 	now   time.Time
@@ -15,7 +17,7 @@ type pair struct {
 	downs []time.Time
 }
 
-func newPair() *pair { return &pair{now: time.Unix(1000, 0), a: New(), b: New()} }
+func newPair() *pair { return &pair{now: time.Unix(1000, 0), a: New(timers), b: New(timers)} }
 
 // run advances the clock in steps of a millisecond, which is also the delay of the link.
 func (p *pair) run(d time.Duration) {
@@ -52,10 +54,10 @@ func (p *pair) deliver(from, to *Session, out Packet) {
 	}
 }
 
-func TestARouterDetectsADeadNodeWithinASecond(t *testing.T) {
+func TestARouterDetectsADeadNodeAfterTheConfiguredIntervals(t *testing.T) {
 	p := newPair()
 	p.run(4 * time.Second)
-	if p.a.State != Up || p.b.State != Up || p.a.Interval != fastInterval {
+	if p.a.State != Up || p.b.State != Up || p.a.Interval != timers.Interval {
 		t.Fatalf("after 4 s: %v with %v, %v", p.a.State, p.a.Interval, p.b.State)
 	}
 	p.cut = true
@@ -64,8 +66,8 @@ func TestARouterDetectsADeadNodeWithinASecond(t *testing.T) {
 	if len(p.downs) != 1 {
 		t.Fatalf("the router saw %d failures, want 1", len(p.downs))
 	}
-	if took := p.downs[0].Sub(begin); took < 2*fastInterval || took > Multiplier*fastInterval {
-		t.Errorf("detected after %v, want 2 to 3 intervals of %v", took, fastInterval)
+	if took := p.downs[0].Sub(begin); took < 4*timers.Interval || took > 5*timers.Interval {
+		t.Errorf("detected after %v, want 4 to 5 intervals of %v", took, timers.Interval)
 	}
 	if p.a.State == Up || p.a.Diagnostic != peerReported {
 		t.Errorf("the node is %v with diagnostic %d, want a failure that the peer reported", p.a.State, p.a.Diagnostic)
@@ -96,14 +98,14 @@ func TestASuccessorContinuesASession(t *testing.T) {
 	if err := json.Unmarshal(text, p.a); err != nil {
 		t.Fatal(err)
 	}
-	p.a.Resume(p.now)
+	p.a.Resume(timers, p.now)
 	p.sent = 0
 	p.run(2 * time.Second)
-	if p.b.State != Up || p.a.State != Up || p.a.Interval != fastInterval || len(p.downs) > 0 {
+	if p.b.State != Up || p.a.State != Up || p.a.Interval != timers.Interval || len(p.downs) > 0 {
 		t.Errorf("after a silence of 10 s: node %v with %v, router %v", p.a.State, p.a.Interval, p.b.State)
 	}
-	if p.sent < 10 {
-		t.Errorf("%d packets in 2 s, want one in at most %v", p.sent, fastInterval)
+	if p.sent < 7 {
+		t.Errorf("%d packets in 2 s, want one in at most %v", p.sent, timers.Interval)
 	}
 }
 
@@ -138,9 +140,26 @@ func TestInvalidPacketsAreDropped(t *testing.T) {
 			t.Errorf("%s: accepted as %+v", name, p)
 		}
 	}
-	s := New()
+	s := New(timers)
 	s.Receive(Packet{State: Down, Multiplier: 3, Sender: 9, Receiver: s.Local + 1}, time.Now())
 	if s.State != Down || s.Remote != 0 {
 		t.Error("a packet for another session was accepted")
+	}
+}
+
+// The router's own timers let the node wait for only 900 ms, and the node may see its timer before the waiting packets.
+func TestASessionSurvivesAPauseOfASecond(t *testing.T) {
+	for phase := range 30 {
+		p := newPair()
+		p.b = New(Timers{Interval: 100 * time.Millisecond, Multiplier: 3})
+		p.run(4*time.Second + time.Duration(phase)*10*time.Millisecond)
+		for end := p.now.Add(time.Second); p.now.Before(end); p.now = p.now.Add(time.Millisecond) {
+			p.b.Advance(p.now)
+		}
+		survived := p.b.State == Up
+		p.run(2 * time.Second)
+		if !survived || len(p.downs) > 0 {
+			t.Fatalf("the router has survived the pause: %t; it saw later failures at %v", survived, p.downs)
+		}
 	}
 }

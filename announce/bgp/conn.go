@@ -14,6 +14,8 @@ import (
 	"time"
 
 	"golang.org/x/sys/unix"
+
+	"github.com/cirque-lb/lb/internal/netdev"
 )
 
 const (
@@ -99,11 +101,10 @@ func prepare(fd int, peer netip.Addr, password []byte) error {
 	// A router with TTL security accepts only the maximum (RFC 5082), and others any value.
 	if peer.Is4() {
 		_ = unix.SetsockoptInt(fd, unix.IPPROTO_IP, unix.IP_TTL, 255)
-		_ = unix.SetsockoptInt(fd, unix.IPPROTO_IP, unix.IP_TOS, 0xc0) // network control
 	} else {
 		_ = unix.SetsockoptInt(fd, unix.IPPROTO_IPV6, unix.IPV6_UNICAST_HOPS, 255)
-		_ = unix.SetsockoptInt(fd, unix.IPPROTO_IPV6, unix.IPV6_TCLASS, 0xc0)
 	}
+	netdev.MarkAsControl(uintptr(fd))
 	if password == nil {
 		return nil
 	}

@@ -170,6 +170,7 @@ func (p *peer) startBFD(h *Handover) {
 		return
 	}
 	o := bfd.Options{Peer: p.address(), Source: p.config.Source, Multihop: p.config.Multihop, Changed: p.notify}
+	o.Timers = bfd.Timers{Interval: p.config.BFDInterval, Multiplier: uint8(p.config.BFDMultiplier)}
 	if h != nil {
 		o.Previous = h.BFD
 	}

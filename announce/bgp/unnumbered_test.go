@@ -101,7 +101,7 @@ func TestARouterAtAnInterfaceGetsTheSelectedRoutesOfBothFamilies(t *testing.T) {
 			if !inNamespaces(t) {
 				return
 			}
-			c := &config.BGPSettings{AS: 65011, Peers: []config.BGPPeer{{Interface: "eth0", AS: 65000, BFD: name == "BIRD"}}}
+			c := &config.BGPSettings{AS: 65011, Peers: []config.BGPPeer{{Interface: "eth0", AS: 65000, BFDInterval: 200 * time.Millisecond, BFDMultiplier: 3, BFD: name == "BIRD"}}}
 			vips := []netip.Addr{vip4.Addr(), vip6.Addr(), netip.MustParseAddr("198.51.100.1")}
 			s := NewSpeaker(func(lb.Event) {})
 			s.Announce(c, vips)
@@ -160,7 +160,7 @@ func TestASessionAndItsBFDReturnAtARecreatedInterface(t *testing.T) {
 				}
 			})
 			defer s.Close()
-			s.Announce(&config.BGPSettings{AS: 65011, Peers: []config.BGPPeer{{Interface: "eth0", AS: 65000, BFD: withBFD}}}, nil)
+			s.Announce(&config.BGPSettings{AS: 65011, Peers: []config.BGPPeer{{Interface: "eth0", AS: 65000, BFDInterval: 200 * time.Millisecond, BFDMultiplier: 3, BFD: withBFD}}}, nil)
 			after := func(script string, up bool) {
 				t.Helper()
 				if out, err := exec.Command("sh", "-ec", script).CombinedOutput(); err != nil {

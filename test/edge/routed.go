@@ -16,7 +16,7 @@ import (
 const (
 	deaths       = 3
 	repeats      = 20 // upgrades, and kills of a supervisor
-	trafficLimit = time.Second
+	trafficLimit = 2 * time.Second
 	restartPause = 200 * time.Millisecond // RestartSec of the unit
 )
 
