@@ -34,6 +34,7 @@ func Start(cmd *exec.Cmd, trusted bool, as *User, prepare func()) error {
 		cmd.SysProcAttr.Credential = &syscall.Credential{Uid: as.UID, Gid: as.GID}
 	}
 	return onDisposableThread(func() error {
+		lowerPriority()
 		if prepare != nil {
 			prepare()
 		}

@@ -18,6 +18,7 @@ import (
 	"github.com/cirque-lb/lb/announce/bgp"
 	"github.com/cirque-lb/lb/announce/l2"
 	"github.com/cirque-lb/lb/cluster"
+	"github.com/cirque-lb/lb/cmd/internal/privilege"
 	"github.com/cirque-lb/lb/cmd/lbd/internal/acme"
 	"github.com/cirque-lb/lb/cmd/lbd/internal/discover"
 	"github.com/cirque-lb/lb/cmd/lbd/internal/etcdmember"
@@ -108,6 +109,7 @@ type daemon struct {
 func run(file string) error {
 	signals := make(chan os.Signal, 16)
 	signal.Notify(signals, supervisorSignals...)
+	privilege.RaisePriority()
 	signal.Ignore(unix.SIGPIPE) // a closed log must not end the supervisor
 	previous, err := inherited()
 	if err != nil {

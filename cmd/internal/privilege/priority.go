@@ -1,0 +1,51 @@
+package privilege
+
+import (
+	"os"
+	"strconv"
+
+	"golang.org/x/sys/unix"
+)
+
+// raisedNice gives a thread three times the CPU time of an ordinary one. With much more, a supervisor that parses a
+// large configuration would stall the worker on its CPU.
+const raisedNice = -5
+
+// RaisePriority lets this process run before the processes of Start. It needs CAP_SYS_NICE or RLIMIT_NICE, and does
+// nothing without them, or if the operator has chosen a nice value.
+func RaisePriority() {
+	if niceOf(0) != 0 {
+		return
+	}
+	// Each thread has its own value, and passes it to those that it creates. So repeat until no thread is new.
+	for raised := true; raised; {
+		raised = false
+		threads, _ := os.ReadDir("/proc/self/task")
+		for _, t := range threads {
+			if id, err := strconv.Atoi(t.Name()); err == nil && niceOf(id) == 0 {
+				_ = unix.Setpriority(unix.PRIO_PROCESS, id, raisedNice)
+				raised = raised || niceOf(id) == raisedNice
+			}
+		}
+	}
+	// With autogroups, the kernel first divides the time between sessions, and each worker has its own (sched(7)).
+	if session, _ := unix.Getsid(0); session == os.Getpid() {
+		_ = os.WriteFile("/proc/self/autogroup", []byte(strconv.Itoa(raisedNice)), 0)
+	}
+}
+
+// lowerPriority puts the calling thread behind the rest of a process with a raised priority. That needs no privilege.
+func lowerPriority() {
+	if nice := niceOf(0); nice < 0 {
+		_ = unix.Setpriority(unix.PRIO_PROCESS, 0, min(nice-raisedNice, 0))
+	}
+}
+
+// niceOf returns the nice value of a thread, or of the calling one for 0. It returns 0 for a thread that has ended.
+func niceOf(thread int) int {
+	priority, err := unix.Getpriority(unix.PRIO_PROCESS, thread)
+	if err != nil {
+		return 0
+	}
+	return 20 - priority // the system call avoids negative results
+}
