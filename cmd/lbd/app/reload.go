@@ -99,6 +99,9 @@ func (d *daemon) reload(ctx context.Context, a api.ChangeOptions) (api.ChangeRes
 		d.setLogLevel(d.node.Snapshot().Config)
 		return done, nil
 	}
+	if err := d.node.CheckDisk(); err != nil {
+		return api.ChangeResult{}, err
+	}
 	program, err := runningProgram()
 	if err != nil {
 		return api.ChangeResult{}, err

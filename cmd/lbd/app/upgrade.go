@@ -124,6 +124,9 @@ func (d *daemon) upgrade(ctx context.Context, binary string, a api.ChangeOptions
 	if err := d.awaitHandover(ctx); err != nil {
 		return err
 	}
+	if err := d.node.CheckDisk(); err != nil {
+		return err
+	}
 	path := cmp.Or(binary, d.binary)
 	program, err := privilege.OpenBinary(path)
 	if err == nil {

@@ -121,8 +121,7 @@ func (n *Node) record(r running, e edit) datadir.Record {
 	}
 }
 
-// apply sends a configuration to the workers. The caller holds n.sockets, so that run uses
-// no socket meanwhile. Without persist, the workers only build it.
+// apply sends a configuration to the workers. Without persist, the workers only build it.
 func (n *Node) apply(ctx context.Context, r running, drained []string, persist func() error) ([]api.BuildResult, error) {
 	// A change is completed or undone even if the client disconnects.
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), applyTime+2*config.BuildTime(r.workerText, r.contents))
@@ -336,20 +335,26 @@ func (n *Node) build(ctx context.Context, now running, e edit) (then running, er
 func (n *Node) switchTo(ctx context.Context, then running, e edit) ([]api.BuildResult, error) {
 	now := n.snapshot.Load().running
 	var unsaved error
-	// The lock lasts until run uses the new configuration, because the new sockets must not
-	// be steered by the VIPs of the old one.
-	n.sockets.Lock()
-	release := sync.OnceFunc(n.sockets.Unlock)
+	release := func() {}
 	defer n.Wake() // steering may have waited for the lock
-	defer release()
+	defer func() { release() }()
 	built, err := n.apply(ctx, then, n.snapshot.Load().Overrides.Drained(), func() error {
-		if err := n.commit(e); err != nil {
-			return err
+		if e.commit != nil {
+			if err := e.commit(); err != nil {
+				return err
+			}
 		}
 		if then.generation != now.generation {
 			unsaved = n.dataDir.Commit(n.record(then, e), then.trial)
 		}
-		return unsaved
+		if unsaved != nil {
+			return unsaved
+		}
+		// The supervisor changes its sockets only from here on, so a failover waits for no build, store or disk. The lock
+		// lasts until run uses the new configuration, because the new sockets must not be steered by the VIPs of the old one.
+		n.sockets.Lock()
+		release = sync.OnceFunc(n.sockets.Unlock)
+		return nil
 	})
 	switch {
 	case unsaved != nil:
@@ -387,18 +392,6 @@ func (n *Node) switchTo(ctx context.Context, then running, e edit) ([]api.BuildR
 func unbuilt(err error, now running, built []api.BuildResult) error {
 	text := fmt.Sprintf("the configuration cannot be applied: %v. %s", strings.TrimRight(err.Error(), "."), unchanged(now.name()))
 	return &Error{Kind: Unbuilt, Text: text, Err: err, Workers: built}
-}
-
-// commit calls e.commit without n.sockets, because a fail-over must not wait for the store. The supervisor closes no
-// socket during Update.Persist.
-func (n *Node) commit(e edit) error {
-	if e.commit == nil {
-		return nil
-	}
-	n.sockets.Unlock()
-	defer n.sockets.Lock()
-	n.Wake()
-	return e.commit()
 }
 
 func (e edit) event(then running) lb.Event {

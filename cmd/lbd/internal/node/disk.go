@@ -70,3 +70,29 @@ func (s *State) writable() error {
 	}
 	return s.dir.Try()
 }
+
+// diskPatience is how long a test write may take before the disk counts as hanging.
+const diskPatience = 10 * time.Second
+
+// CheckDisk returns an error if data_dir hangs. A supervisor must not be replaced then, because it stops steering
+// before it waits for its last writes. A write that fails delays nothing.
+func (n *Node) CheckDisk() error {
+	hangs := fail(NotReady, "check the disk, then repeat the command", "a write to %s has not ended after %v, so nothing was changed", n.dataDir.Path, diskPatience)
+	for end := time.Now().Add(diskPatience); !n.diskTests.TryLock(); time.Sleep(diskPatience / 100) {
+		if time.Now().After(end) {
+			return hangs
+		}
+	}
+	written := make(chan struct{})
+	go func() {
+		defer n.diskTests.Unlock()
+		_ = n.dataDir.Try() // only the time matters
+		close(written)
+	}()
+	select {
+	case <-written:
+		return nil
+	case <-time.After(diskPatience):
+		return hangs
+	}
+}

@@ -208,9 +208,6 @@ func (n *Node) fetch(ctx context.Context, p proposal, own *sharedfiles.Set) (tex
 
 // rehearse lets the workers build a configuration and binds its addresses, without listening on them.
 func (n *Node) rehearse(ctx context.Context, now, then running) error {
-	n.sockets.Lock()
-	defer n.Wake() // steering may have waited for the lock
-	defer n.sockets.Unlock()
 	then.generation = n.next(now.generation)
 	if built, err := n.apply(ctx, then, n.snapshot.Load().Overrides.Drained(), nil); err != nil {
 		return unbuilt(err, now, built)

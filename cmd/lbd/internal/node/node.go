@@ -114,6 +114,7 @@ type Node struct {
 	// supervisor may close some.
 	sockets sync.Mutex
 
+	diskTests   sync.Mutex // locked during the write of CheckDisk, so that at most one hangs
 	dryRuns     dryRuns
 	fileReloads fileReloads   // counters
 	purges      *purge.Purger // of the HTTP cache

@@ -208,7 +208,7 @@ func (n *Node) informPeers(d plan.Desired, first bool) {
 	n.announce(d)
 }
 
-// steer applies the steering. While the supervisor applies an update, it may close sockets.
+// steer applies the steering. While the workers switch to an update, the supervisor may close sockets.
 // Then steering waits for the end of the change, which reconciles again.
 func (n *Node) steer(s steering.Steering) {
 	if n.o.Datapath == nil {
