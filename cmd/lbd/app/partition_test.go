@@ -398,6 +398,7 @@ func (f *idleSupervisor) Sockets() []steering.SteeredBind {
 }
 
 func (f *idleSupervisor) Adopted() map[string][]byte                          { return nil }
+func (*idleSupervisor) Hold(bool)                                             {}
 func (f *idleSupervisor) SetState(state.State)                                {}
 func (f *idleSupervisor) AwaitState(context.Context) []string                 { return nil }
 func (f *idleSupervisor) Upgrade(context.Context, string) error               { return nil }

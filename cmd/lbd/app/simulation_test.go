@@ -293,6 +293,7 @@ type modelWorkers struct {
 
 func (w *modelWorkers) Apply(_ context.Context, u node.Update) error { return u.Persist() }
 func (w *modelWorkers) Adopted() map[string][]byte                   { return nil }
+func (*modelWorkers) Hold(bool)                                      {}
 func (w *modelWorkers) SetState(s state.State)                       { w.banned.Store(int32(len(s.Banned))) }
 func (w *modelWorkers) AwaitState(context.Context) []string          { return nil }
 func (w *modelWorkers) Stats() stats.Stats                           { return stats.Stats{} }

@@ -10,6 +10,7 @@ import (
 	"slices"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/cirque-lb/lb"
@@ -52,6 +53,7 @@ type fakeSupervisor struct {
 	diary   *diary
 	changed chan struct{}
 	events  chan lb.Event
+	held    atomic.Bool
 
 	mu      sync.Mutex // guards the fields below
 	refuse  string     // error of the next Apply or Upgrade
@@ -86,7 +88,10 @@ func (f *fakeSupervisor) Apply(ctx context.Context, u Update) error {
 		return err
 	}
 	u.Built("1.0", 4711, time.Millisecond, nil)
-	if err := u.Persist(); err != nil {
+	f.mu.Unlock()
+	err := u.Persist()
+	f.mu.Lock()
+	if err != nil {
 		return err
 	}
 	before := f.sockets
@@ -114,6 +119,8 @@ func (f *fakeSupervisor) Apply(ctx context.Context, u Update) error {
 	f.token()
 	return nil
 }
+
+func (f *fakeSupervisor) Hold(held bool) { f.held.Store(held) }
 
 func pools(c *config.Config) string {
 	var all []string

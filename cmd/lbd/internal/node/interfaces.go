@@ -25,6 +25,8 @@ type Supervisor interface {
 	Apply(context.Context, Update) error
 	Adopted() map[string][]byte // files of the configuration that adopted workers serve
 	SetState(state.State)       // does not wait for the workers
+	// Hold keeps the workers from accepting connections, or ends that. It does not wait.
+	Hold(bool)
 	// AwaitState returns when every worker has the last state, or at the end of the context
 	// with the workers that lack it.
 	AwaitState(context.Context) (lacking []string)

@@ -298,6 +298,7 @@ func (n *Node) Run(ctx context.Context) error {
 		n.o.Calls.Handle(banTopic, n.replyBan)
 	}
 	n.catchUp(ctx)
+	n.o.Supervisor.Hold(n.replica != nil && !n.hasAdopted())
 	if err := n.boot(ctx); err != nil {
 		return err
 	}

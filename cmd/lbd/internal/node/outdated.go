@@ -11,11 +11,13 @@ import (
 )
 
 // A node that lacks the shared configuration of its cluster takes no traffic while another node serves it. A node that
-// starts does not become ready (holdVIPs); package readiness withdraws one that is in service.
+// starts accepts no connections and does not become ready (holdVIPs);
+// package readiness withdraws one that is in service.
 
 const (
-	holdTime = 3 * time.Second // how long a node that starts waits to learn whether it lacks the shared configuration
-	lagTime  = 5 * time.Second // how long a node in service may lack it without an error, as it does after an adoption
+	holdTime  = 3 * time.Second // how long a node that starts waits to learn whether it lacks the shared configuration
+	storeTime = 7 * time.Second // how much longer it waits for a store that its peers can read
+	lagTime   = 5 * time.Second // how long a node in service may lack it without an error, as it does after an adoption
 )
 
 // currency is the result of comparing this node with its cluster. Owned by run.
@@ -26,9 +28,9 @@ type currency struct {
 }
 
 // holdVIPs lets a node that was down wait for the edits that it missed and for its first checks, before it becomes ready.
-// Its workers serve already. Adopted workers have traffic, so their node does not wait.
+// Adopted workers have traffic, so their node does not wait.
 func (n *Node) holdVIPs() {
-	if n.o.Cluster == nil || slices.ContainsFunc(n.o.Supervisor.Workers(), func(w api.Worker) bool { return w.Adopted }) {
+	if n.o.Cluster == nil || n.hasAdopted() {
 		return
 	}
 	n.firstChecks.pending = true
@@ -36,6 +38,10 @@ func (n *Node) holdVIPs() {
 		n.currency.holdUntil = n.o.Now().Add(holdTime)
 		n.compareWithPeers(n.peerStatuses())
 	}
+}
+
+func (n *Node) hasAdopted() bool {
+	return slices.ContainsFunc(n.o.Supervisor.Workers(), func(w api.Worker) bool { return w.Adopted })
 }
 
 // peerStatuses returns the ConfigStatus of the other live nodes, by name.
@@ -64,9 +70,14 @@ func (n *Node) compareWithPeers(peers map[string]ConfigStatus) {
 		s := peers[p.Name]
 		return p.Ready && p.Weight > 0 && s.Owner == datadir.OwnedDocument && s.Drift == nil
 	}
-	waits := unsure && now.Before(c.holdUntil) || c.outdated != "" && slices.ContainsFunc(n.o.Cluster.Peers(), serves)
+	until := c.holdUntil
+	if slices.ContainsFunc(n.o.Cluster.Peers(), func(p api.Peer) bool { return serves(p) && peers[p.Name].Runs.IsZero() }) {
+		until = until.Add(storeTime) // such a peer reports its revision only in the store
+	}
+	waits := unsure && now.Before(until) || c.outdated != "" && slices.ContainsFunc(n.o.Cluster.Peers(), serves)
 	if !waits {
 		c.holdUntil = time.Time{}
+		n.o.Supervisor.Hold(false)
 	}
 }
 

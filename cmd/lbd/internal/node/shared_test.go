@@ -10,6 +10,7 @@ import (
 	"strings"
 	"sync"
 	"sync/atomic"
+	"syscall"
 	"testing"
 	"time"
 
@@ -67,13 +68,20 @@ func TestANodeWithoutAQuorumServesItsSavedRevision(t *testing.T) {
 	var passed atomic.Int64
 	n := startWithoutQuorum(t, &passed)
 	if s := n.Snapshot(); !s.Serving || s.Ready || s.Generation.String() != "7@edge-2" {
-		t.Errorf("serving %v, ready %v, generation %s; want 7@edge-2 to be served, and not announced yet", s.Serving, s.Ready, s.Generation)
+		t.Errorf("serving %v, ready %v, generation %s; want 7@edge-2 to be loaded, and not announced yet", s.Serving, s.Ready, s.Generation)
+	}
+	held := &n.o.Supervisor.(*fakeSupervisor).held
+	if !held.Load() {
+		t.Error("the workers accept connections before the node has asked the store")
 	}
 	passed.Store(int64(holdTime))
 	outdated := func(p api.Problem) bool {
 		return strings.Contains(p.Text, "7@edge-2 stays in use, and may be outdated")
 	}
-	reported := func() bool { s := n.Snapshot(); return s.Ready && slices.ContainsFunc(s.Problems, outdated) }
+	reported := func() bool {
+		s := n.Snapshot()
+		return s.Ready && !held.Load() && slices.ContainsFunc(s.Problems, outdated)
+	}
 	if !poll.Until(time.Minute, 10*time.Millisecond, reported) {
 		t.Fatalf("ready %v, problems %v", n.Snapshot().Ready, n.Snapshot().Problems)
 	}
@@ -124,6 +132,43 @@ func TestANodeThatCannotReadTheStoreStaysOutWhileAPeerServesANewerRevision(t *te
 	}
 	if s := after(t, n, &passed, 0); !s.Ready {
 		t.Error("no node has the shared configuration, and this one takes no traffic")
+	}
+}
+
+// A named pipe stands for the disk: a write to it hangs until the test closes it.
+func TestAHangingDiskLeavesTheSocketsToTheFastPath(t *testing.T) {
+	t.Parallel()
+	n := startWithoutQuorum(t, new(atomic.Int64))
+	then := n.Snapshot().running
+	then.generation, then.settings = n.next(then.generation), make([]byte, 1<<20)
+	path := fmt.Sprintf("%s/generations/%012d@edge-1.json.new", n.dataDir.Path, then.generation.Counter)
+	if err := syscall.Mkfifo(path, 0o600); err != nil {
+		t.Fatal(err)
+	}
+	var change sync.WaitGroup
+	defer change.Wait()
+	change.Go(func() { _, _ = n.switchTo(t.Context(), then, edit{}) })
+	disk, err := os.Open(path) // returns when the write has begun
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer disk.Close()
+	if !n.sockets.TryLock() {
+		t.Fatal("a failover would wait for the disk")
+	}
+	n.sockets.Unlock()
+}
+
+func TestANodeWaitsLongerForAStoreThatItsPeersCanRead(t *testing.T) {
+	t.Parallel()
+	var passed atomic.Int64
+	n := startBeside(t, &passed, &ConfigStatus{Owner: datadir.OwnedDocument})
+	held := &n.o.Supervisor.(*fakeSupervisor).held
+	if s := after(t, n, &passed, holdTime); s.Ready || !held.Load() {
+		t.Error("the node serves a configuration that may be outdated")
+	}
+	if s := after(t, n, &passed, storeTime); !s.Ready || held.Load() {
+		t.Error("the wait has no end")
 	}
 }
 

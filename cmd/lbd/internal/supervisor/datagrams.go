@@ -69,7 +69,7 @@ const datagramRetry = time.Second
 func (sv *Supervisor) assignDatagrams() {
 	sv.mu.Lock()
 	u, secret := sv.update, sv.state.value.QUICSecret
-	if u == nil || u.Config == nil || sv.current == nil {
+	if u == nil || u.Config == nil || sv.current == nil || sv.held.Load() {
 		sv.mu.Unlock()
 		return
 	}

@@ -31,6 +31,13 @@ func (sv *Supervisor) runAssign() {
 	}
 }
 
+// Hold keeps the workers from accepting connections, which wait in the queues of the sockets, or ends that.
+func (sv *Supervisor) Hold(held bool) {
+	if sv.held.Swap(held) != held {
+		wake(sv.reassign)
+	}
+}
+
 // assignNow assigns the slots, and returns when that is done.
 func (sv *Supervisor) assignNow(ctx context.Context) {
 	done := make(chan struct{})
@@ -75,6 +82,9 @@ func (sv *Supervisor) slotChanges() ([]slotChange, []bool) {
 		return nil, nil
 	}
 	d := assign(sv.slots, sv.current.threads, sv.current.readiness())
+	if sv.held.Load() {
+		clear(d.byWorker)
+	}
 	var changes []slotChange
 	for i, s := range sv.current.positions {
 		if s.worker != nil && s.worker.phase == ready && !s.worker.unresponsive {

@@ -21,6 +21,7 @@ import (
 	"runtime"
 	"slices"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/cirque-lb/lb"
@@ -105,6 +106,7 @@ type Supervisor struct {
 	work    sync.WaitGroup
 
 	changing       chan struct{}      // locked by a change of workers, sockets or configuration
+	held           atomic.Bool        // see Hold
 	reassign       chan struct{}      // slots may need another assignment
 	assignRequests chan chan struct{} // the same; the channel is closed after the assignment
 	changed        chan struct{}
