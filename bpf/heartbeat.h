@@ -5,13 +5,15 @@
 #include "flow_owner.h"
 #include "links.h"
 
+#define NETWORK_CONTROL 0xc0	/* the traffic class CS6 (RFC 4594) */
+
 /*
  * Replies to the heartbeat of a peer: returns the packet with the view of this node and
  * the time since its event loops last ran. The supervisor of the peer receives it at the source
  * port of the request. Padding stays, so the reply tests the MTU of its path. Other control messages are dropped.
  *
  * A request with another view lets the rows converge. Without a supervisor, that is the only sign that peers
- * have removed this node, and take connections in the rows that it still regards as its own.
+ * have changed the members, and take connections in the rows that this node still regards as its own.
  */
 INLINE int reply_heartbeat(struct xdp_md *ctx, struct node *node, const struct packet *p,
 			const __u32 *index)
@@ -58,11 +60,14 @@ INLINE int reply_heartbeat(struct xdp_md *ctx, struct node *node, const struct p
 		if (!ip)
 			return pass_or_drop(REASON_BAD_TUNNEL);
 		write_outer_ip(ip, node->address.word[3], p->src.word[3], IPPROTO_UDP, length);
+		ip->tos = NETWORK_CONTROL;
+		ip->check = ~halves((__u16)~ip->check + be16(NETWORK_CONTROL));	/* RFC 1624 */
 	} else {
 		ip6 = take(&c, sizeof(*ip6));
 		if (!ip6)
 			return pass_or_drop(REASON_BAD_TUNNEL);
 		write_outer_ip6(ip6, &node->address, &p->src, length);
+		*(__be32 *)ip6 |= be32(NETWORK_CONTROL << 20);
 	}
 	return send_back(ctx, peer->flags & PEER_BOUNCE && peer->ifindex == ctx->ingress_ifindex, REASON_HEARTBEAT);
 }

@@ -6,9 +6,10 @@
 // same rules, so nodes that have received the same epochs have equal lists. All methods may be called
 // concurrently.
 //
-// Start at Cluster.Run, then read view.go for the rules. memberlist.go opens memberlist, send.go sends messages,
+// Start at Cluster.Run, then read view.go for the rules of epochs, and liveness.go for when a peer is dead.
+// memberlist.go opens memberlist, send.go sends messages,
 // receive.go dispatches received ones by kind, and memberlist_delegate.go has the callbacks of memberlist. No
-// other file uses memberlist, except cut.go, which drops messages in tests, and Options.
+// other file uses memberlist, except transport.go, which has its sockets, cut.go, which drops messages in tests, and Options.
 //
 // A daemon runs one Cluster, reports its own state with SetReady and SetWeight, and reads Epochs and Peers after
 // each token from Changed. Features share further state through package gossip, for which a Cluster is the
@@ -43,13 +44,16 @@ type Options struct {
 	Advertise netip.AddrPort  // the address that peers dial; default: Bind, or Self.Address if Bind is unspecified
 	Join      []string        // host:port of seeds, which are dialled until they respond
 	Keys      []Key           // the first one encrypts; none is allowed only on a loopback Bind
-	// StateFile keeps the epochs while this process restarts. It belongs in run_dir, which
+	// StateFile keeps the epochs and the peers while this process restarts. It belongs in run_dir, which
 	// lives as long as the datapath. "": only the peers keep them.
 	StateFile string
 	// IdentityFile keeps the key with which this node signs records, and the keys of other
 	// nodes. It belongs in data_dir, like the name of the node. "": the node has a new key
 	// after every start.
 	IdentityFile string
+	// Heartbeats reports by address whether the kernel of a peer replies and its event loops run. If it is nil,
+	// memberlist alone decides which peers are dead.
+	Heartbeats func() map[netip.Addr]bool
 	// Reaches reports whether a peer's address is reachable, for tests of partitions; nil:
 	// all are.
 	Reaches func(netip.AddrPort) bool
@@ -86,6 +90,8 @@ type Cluster struct {
 	wake    chan struct{} // wakes runRules after a change
 	events  chan lb.Event
 	calls   calls
+
+	stateUnsaved, identityUnsaved chan struct{} // a token lets runSave write the file
 
 	changeDue atomic.Bool // a timer will signal changed
 
@@ -136,6 +142,10 @@ func open(o Options, t timing, wrap wrapTransport) (*Cluster, error) {
 		requests:   map[[2]string]inquiry{},
 		departures: map[string]uint64{},
 		challenges: map[string]int{},
+
+		stateUnsaved:    make(chan struct{}, 1),
+		identityUnsaved: make(chan struct{}, 1),
+		sentMetadata:    metadata{Boot: o.Self.Boot, Address: o.Self.Address, Weight: o.Self.Weight},
 	}
 	var err error
 	if c.identity, err = newIdentity(o.IdentityFile); err != nil {
@@ -143,13 +153,15 @@ func open(o Options, t timing, wrap wrapTransport) (*Cluster, error) {
 	}
 	c.pinsChanged = true // the start counter rose
 	c.view.seed = o.seed()
-	c.load(c.view)
+	records := c.load()
 	c.seeds = newSeeds(c, o.Join, t.redial)
 	if err := c.openGossip(t, wrap); err != nil {
 		return nil, fmt.Errorf("open gossip of cluster %s on %s: %w", o.Name, o.Bind, err)
 	}
 	c.mu.Lock()
 	defer c.mu.Unlock()
+	c.restoreRecords(records)
+	c.Handle(seenTopic, c.replySeen)
 	if err := c.publishKeys(); err != nil {
 		return nil, err
 	}
@@ -177,6 +189,9 @@ func (o Options) check() error {
 func (c *Cluster) Run(ctx context.Context) error {
 	var running sync.WaitGroup
 	running.Go(func() { c.runRules(ctx) })
+	running.Go(func() { c.runLiveness(ctx) })
+	running.Go(func() { runSave(ctx, c.stateUnsaved, c.saveState) })
+	running.Go(func() { runSave(ctx, c.identityUnsaved, c.saveIdentity) })
 	running.Go(func() { c.runEvents(ctx) })
 	running.Go(func() { c.runCalls(ctx) })
 	running.Go(func() { c.gossip.runMetadata(ctx) })
@@ -184,11 +199,12 @@ func (c *Cluster) Run(ctx context.Context) error {
 	running.Go(func() { c.gossip.runCompare(ctx) })
 	running.Go(func() { c.seeds.run(ctx) })
 	running.Wait()
+	c.saveState()
 	c.saveIdentity() // a member may just have left
 	return nil
 }
 
-// runRules creates epochs when the rules require it, and saves changes.
+// runRules creates epochs when the rules require it. It never waits for a disk.
 func (c *Cluster) runRules(ctx context.Context) {
 	timer := time.NewTimer(0)
 	defer timer.Stop()
@@ -196,10 +212,10 @@ func (c *Cluster) runRules(ctx context.Context) {
 	for {
 		again := c.createEpochs()
 		if l := c.list(); l.SeedAgreed && !l.equal(saved) {
-			c.save(l)
+			signal(c.stateUnsaved)
 			saved = l
 		}
-		c.saveIdentity()
+		signal(c.identityUnsaved)
 		timer.Stop()
 		if !again.IsZero() {
 			timer.Reset(time.Until(again))
@@ -307,17 +323,10 @@ func (l list) equal(o list) bool {
 // updatePeer applies what gossip reports about another node.
 func (c *Cluster) updatePeer(p peer) {
 	c.update(func(v *view) {
-		before := v.peers[p.Name].state
-		c.enrol(p.Name, p.state)
-		if v.updatePeer(p) {
-			signal(c.changed)
-		}
-		if before != p.state {
-			c.event("member."+string(p.state), p.Name, p.gossip.String())
-		}
-		if before == api.PeerDead && p.alive() {
-			c.gossip.welcomeBack(p, v.current())
-		}
+		c.enrol(p)
+		p.evidence = v.peers[p.Name].afterReport(p.state)
+		c.setPeerLocked(p)
+		signal(c.changed)
 	})
 }
 

@@ -9,6 +9,7 @@ import (
 	"errors"
 	"fmt"
 	"io/fs"
+	"net/netip"
 	"os"
 	"path/filepath"
 	"slices"
@@ -44,6 +45,8 @@ type pin struct {
 	Member bool      `json:"member,omitempty"`
 	Missed time.Time `json:"missed,omitzero"`
 	Life   uint64    `json:"life,omitempty"` // number of its starts, at their last contact
+	// Gossip is where this node dials the member after a reboot, even if Options.Join does not name it.
+	Gossip netip.AddrPort `json:"gossip,omitzero"`
 
 	verified [sha256.Size]byte // hash of that metadata, with its context
 }

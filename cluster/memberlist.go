@@ -24,10 +24,10 @@ type timing struct {
 	probe, probeTimeout, gossip, pushPull, stream, redial, reclaim time.Duration
 }
 
-// production detects a dead node among three within 1 to 1.75 s: the next probe begins within
-// three intervals and fails after one, and the node has three to refute the suspicion. A wrong
-// result costs little, because a live node keeps its connections. A probe timeout below half
-// the interval lets the peers that probe for this node respond in time.
+// production detects a dead supervisor among three within about 2 s: the next probe begins within three intervals
+// and fails after one, and the node has three to refute the suspicion. It has six times as long unless a second node
+// confirms the suspicion, so a slow node cannot declare healthy ones dead. A probe timeout below half the interval
+// lets the peers that probe for this node respond in time.
 var production = timing{
 	suspicion: 3, probe: 250 * time.Millisecond, probeTimeout: 100 * time.Millisecond,
 	gossip: 100 * time.Millisecond, pushPull: 10 * time.Second,
@@ -48,6 +48,7 @@ type gossiper struct {
 	address netip.AddrPort
 	opened  time.Time
 
+	started chan struct{} // closed when list is set
 	dirty   chan struct{} // the metadata of this node has changed
 	telling sync.Mutex
 	send    chan letter
@@ -62,13 +63,13 @@ type gossiper struct {
 func (c *Cluster) openGossip(t timing, wrap wrapTransport) error {
 	o := c.options
 	g := &gossiper{
-		cluster: c, name: o.Self.Name, opened: time.Now(),
+		cluster: c, name: o.Self.Name, opened: time.Now(), started: make(chan struct{}),
 		dirty: make(chan struct{}, 1), send: make(chan letter, sendQueue), sendTimeout: max(10*t.gossip, time.Second), compareEvery: 10 * t.gossip,
 	}
 	g.nodes.Store(1)
 	g.queue = &memberlist.TransmitLimitedQueue{RetransmitMult: 4, NumNodes: func() int { return int(g.nodes.Load()) }}
 	logger := log.New(&refusals{cluster: c}, "", 0)
-	transport, port, err := o.open(logger)
+	transport, port, err := o.open()
 	if err != nil {
 		return err
 	}
@@ -86,21 +87,16 @@ func (c *Cluster) openGossip(t timing, wrap wrapTransport) error {
 	if g.list, err = memberlist.Create(config); err != nil {
 		return errors.Join(err, transport.Shutdown())
 	}
+	close(g.started)
 	return nil
 }
 
 // open binds the sockets, or returns the transport of a test.
-func (o Options) open(logger *log.Logger) (memberlist.NodeAwareTransport, int, error) {
+func (o Options) open() (memberlist.NodeAwareTransport, int, error) {
 	if o.Transport != nil {
 		return o.Transport, int(o.Bind.Port()), nil
 	}
-	sockets, err := memberlist.NewNetTransport(&memberlist.NetTransportConfig{
-		BindAddrs: []string{o.Bind.Addr().String()}, BindPort: int(o.Bind.Port()), Logger: logger,
-	})
-	if err != nil {
-		return nil, 0, err
-	}
-	return sockets, sockets.GetAutoBindPort(), nil
+	return listen(o.Bind)
 }
 
 // advertised returns the address that peers dial if the node listens on port.
@@ -128,7 +124,6 @@ func (g *gossiper) config(o Options, t timing) *memberlist.Config {
 	m.DeadNodeReclaimTime = t.reclaim
 	if t.suspicion > 0 {
 		m.SuspicionMult = t.suspicion
-		m.SuspicionMaxTimeoutMult = 1 // a node that is cut off alone has no peer to confirm a suspicion
 	}
 	m.EnableCompression = false // the messages are small, and uncompressed ones cannot be decompression bombs
 	m.Delegate, m.Events, m.Conflict, m.Alive = g, g, g, g

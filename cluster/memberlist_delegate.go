@@ -7,7 +7,6 @@ import (
 	"errors"
 	"fmt"
 	"net/netip"
-	"time"
 
 	"github.com/hashicorp/memberlist"
 
@@ -162,7 +161,7 @@ func (g *gossiper) hear(n *memberlist.Node, state api.PeerState) {
 	g.cluster.updatePeer(peer{
 		Member: steering.Member{Name: n.Name, Boot: a.Boot, Address: a.Address, Weight: min(max(a.Weight, 0), maxWeight)},
 		state:  state, ready: a.Ready && !a.Leaving && a.Address.IsValid(), view: a.View,
-		gossip: addrPort(n), since: time.Now(),
+		gossip: addrPort(n),
 	})
 }
 

@@ -39,6 +39,8 @@ func (g *gossiper) NotifyMsg(message []byte) {
 		err = g.receiveGoodBye(body)
 	case kindCall, kindReply:
 		err = g.cluster.receiveCall(message[0], body)
+	case kindDoubt, kindObjection:
+		err = g.cluster.receiveDoubt(message[0], body)
 	case kindDepartures:
 		err = g.receiveDepartures(body)
 	default:

@@ -189,6 +189,9 @@ func (c *Cluster) keep(s record) {
 	s.hash, s.bucket, s.received = h.Sum64(), int(crc32.ChecksumIEEE([]byte(s.Name))%buckets), time.Now()
 	c.records[s.Member][s.Name] = s
 	c.recordsChanged()
+	if slices.Contains(savedTopics, s.Name) {
+		signal(c.stateUnsaved)
+	}
 }
 
 // parseRecord reads a signed record without verifying it.
@@ -247,6 +250,7 @@ func (c *Cluster) republishAll(theirs record) {
 	c.identity.beyond(theirs.Seq)
 	c.pinsChanged = true
 	signal(c.wake)
+	signal(c.gossip.dirty) // peers learn the new life from the metadata
 	self := c.view.self.Name
 	if _, ours := c.records[self][theirs.Name]; !ours {
 		c.keep(record{Member: self, Name: theirs.Name}) // an empty record replaces the peer's

@@ -36,11 +36,12 @@ func (c *Cluster) Roster() []api.Peer {
 func byName(a, b api.Peer) int { return strings.Compare(a.Name, b.Name) }
 
 // enrol notes the state of a peer for the next process. A death changes nothing, so it waits for no disk. The caller holds mu.
-func (c *Cluster) enrol(name string, state api.PeerState) {
-	p, pinned := c.identity.pins[name]
-	if member, life := state != api.PeerLeft, p.Seq>>lifeBits; pinned && (p.Member != member || !p.Missed.IsZero() || life > p.Life) {
-		p.Member, p.Missed, p.Life = member, time.Time{}, max(p.Life, life)
-		c.identity.pins[name], c.pinsChanged = p, true
+func (c *Cluster) enrol(met peer) {
+	p, pinned := c.identity.pins[met.Name]
+	member, life := met.state != api.PeerLeft, p.Seq>>lifeBits
+	if pinned && (p.Member != member || !p.Missed.IsZero() || life > p.Life || p.Gossip != met.gossip) {
+		p.Member, p.Missed, p.Life, p.Gossip = member, time.Time{}, max(p.Life, life), met.gossip
+		c.identity.pins[met.Name], c.pinsChanged = p, true
 	}
 }
 
@@ -72,7 +73,8 @@ func (c *Cluster) learnDepartures(all []departure) {
 			p.Member, p.Missed, p.Life = false, time.Time{}, max(p.Life, 1)
 			c.identity.pins[d.Member], c.pinsChanged = p, true
 			if known, met := v.peers[d.Member]; met {
-				known.state = api.PeerLeft
+				known.state, known.reported = api.PeerLeft, api.PeerLeft
+				signal(c.stateUnsaved)
 				v.updatePeer(known)
 			}
 			c.event("member."+string(api.PeerLeft), d.Member, "reported by an operator or by another node")

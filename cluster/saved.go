@@ -1,62 +1,167 @@
 package cluster
 
 import (
+	"context"
 	"encoding/json"
 	"errors"
 	"fmt"
 	"io/fs"
+	"net/netip"
 	"os"
+	"time"
 
 	"github.com/google/renameio/v2"
+
+	"github.com/cirque-lb/lb/cluster/gossip"
+	"github.com/cirque-lb/lb/internal/api"
+	"github.com/cirque-lb/lb/internal/steering"
 )
 
-// saved is the content of the state file. Without it, nodes that restart together would
-// lose the previous epochs that their connections depend on.
+// saved is the content of the state file. Without the epochs, nodes that restart together would lose those that their
+// connections depend on. Without the peers, a new supervisor would tell its workers that they are alone, and they
+// would not invalidate the caches of the others.
 type saved struct {
 	Cluster string `json:"cluster"`
 	list
+	Peers  []savedPeer `json:"peers,omitempty"`
+	Signed []string    `json:"signed,omitempty"` // the records of savedTopics
 }
 
-// load reads the state file. An unusable file is logged and ignored, because peers have the
-// list as well.
-func (c *Cluster) load(v *view) {
+// savedTopics decide where traffic goes. They are small, and change rarely.
+var savedTopics = []string{gossip.VIPs.Name, gossip.Neighbours.Name, gossip.PeerAddress.Name}
+
+// savedPeer is a peer that serves.
+type savedPeer struct {
+	Member  steering.Member `json:"member"`
+	Gossip  netip.AddrPort  `json:"gossip"`
+	State   api.PeerState   `json:"state"`
+	Ready   bool            `json:"ready"`
+	Watched bool            `json:"watched"`
+}
+
+func (p peer) saved() savedPeer { return savedPeer{p.Member, p.gossip, p.state, p.ready, p.watched} }
+
+// load reads the state file, and returns its records. An unusable file is logged and ignored, because peers have
+// its content as well.
+func (c *Cluster) load() (records []string) {
 	if c.options.StateFile == "" {
-		return
+		return nil
 	}
-	l, err := readSaved(c.options.StateFile, c.options.Name)
-	switch {
-	case err == nil:
-		v.seed, v.seedAgreed = [16]byte(l.Seed), true
-		v.merge(l.Epochs)
-	case !errors.Is(err, fs.ErrNotExist):
-		c.options.Log.Warn("ignoring the saved epochs", "file", c.options.StateFile, "error", err)
+	s, err := readSaved(c.options.StateFile, c.options.Name)
+	if err != nil {
+		if !errors.Is(err, fs.ErrNotExist) {
+			c.options.Log.Warn("ignoring the saved epochs", "file", c.options.StateFile, "error", err)
+		}
+		return nil
 	}
+	v := c.view
+	v.seed, v.seedAgreed = [16]byte(s.Seed), true
+	v.merge(s.Epochs)
+	for _, p := range s.Peers {
+		e := evidence{reported: api.PeerAlive, watched: p.Watched && c.options.Heartbeats != nil}
+		if p.State != api.PeerAlive {
+			e.reported = api.PeerDead
+		}
+		if p.Member.Name != v.self.Name {
+			v.updatePeer(peer{Member: p.Member, gossip: p.Gossip, ready: p.Ready, state: e.verdict(), since: c.opened, evidence: e, recalled: true})
+		}
+	}
+	return s.Signed
 }
 
-func readSaved(file, cluster string) (list, error) {
+func readSaved(file, cluster string) (s saved, err error) {
 	text, err := os.ReadFile(file)
 	if err != nil {
-		return list{}, err
+		return s, err
 	}
-	var s saved
 	if err := json.Unmarshal(text, &s); err != nil {
-		return list{}, err
+		return s, err
 	}
 	if s.Cluster != cluster {
-		return list{}, fmt.Errorf("they belong to cluster %q", s.Cluster)
+		return s, fmt.Errorf("they belong to cluster %q", s.Cluster)
 	}
-	return decodeList(text)
+	s.list, err = decodeList(text)
+	return s, err
 }
 
-func (c *Cluster) save(l list) {
+// restoreRecords also publishes those of this node again, so that peers see no gap. The caller holds mu.
+func (c *Cluster) restoreRecords(records []string) {
+	for _, text := range records {
+		r, err := parseRecord([]byte(text))
+		switch {
+		case err != nil:
+			c.options.Log.Warn("ignoring a saved record", "file", c.options.StateFile, "error", err)
+		case r.Member == c.view.self.Name:
+			c.sign(r)
+		case r.Seq > c.records[r.Member][r.Name].Seq:
+			c.keep(r)
+		}
+	}
+}
+
+// reportUnmet speaks for memberlist about the saved peers that the first dials have not found, because it never
+// reports a node that it has not met.
+func (c *Cluster) reportUnmet() {
+	c.update(func(v *view) {
+		for _, p := range v.peers {
+			if p.recalled && p.reported == api.PeerAlive {
+				p.evidence = p.afterReport(api.PeerDead)
+				c.setPeerLocked(p)
+			}
+		}
+	})
+}
+
+// state returns the content of the state file. A node that leaves has no workers that need its peers.
+func (c *Cluster) state() saved {
+	s := saved{Cluster: c.options.Name, list: c.list()}
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if c.view.leaving {
+		return s
+	}
+	names := []string{c.view.self.Name}
+	for name, p := range c.view.peers {
+		if p.state.Serves() {
+			s.Peers, names = append(s.Peers, p.saved()), append(names, name)
+		}
+	}
+	for _, name := range names {
+		for _, topic := range savedTopics {
+			if r := c.records[name][topic]; r.Body != nil {
+				s.Signed = append(s.Signed, string(r.raw))
+			}
+		}
+	}
+	return s
+}
+
+func (c *Cluster) saveState() {
 	if c.options.StateFile == "" {
 		return
 	}
-	text, err := json.Marshal(saved{c.options.Name, l})
-	if err == nil {
-		err = renameio.WriteFile(c.options.StateFile, text, 0o600) // the seed is a secret
+	s := c.state()
+	if !s.SeedAgreed {
+		return
 	}
-	if err != nil {
+	if err := renameio.WriteFile(c.options.StateFile, plainJSON(s), 0o600); err != nil { // the seed is a secret
 		c.options.Log.Error("cannot save the epochs", "file", c.options.StateFile, "error", err)
+	}
+}
+
+// savePause lets the changes of many peers share one write.
+const savePause = 20 * time.Millisecond
+
+// runSave calls save after each token, until ctx ends. Each file has a goroutine of its own, so that a
+// hanging disk delays nothing else.
+func runSave(ctx context.Context, unsaved <-chan struct{}, save func()) {
+	for {
+		select {
+		case <-ctx.Done():
+			return
+		case <-unsaved:
+			save()
+			time.Sleep(savePause)
+		}
 	}
 }

@@ -14,10 +14,12 @@ import (
 )
 
 const (
-	dialsAtOnce = 8
-	slowest     = 2 * time.Second // between two dials of one target, which bounds the time to heal a partition
-	maxTargets  = 256
-	resolveTime = 2 * time.Second
+	dialsAtOnce   = 8
+	slowest       = 2 * time.Second       // between two dials of one target, which bounds the time to heal a partition
+	spreadPerNode = 75 * time.Millisecond // see seeds.spread
+	maxSpread     = 5 * time.Second
+	maxTargets    = 256
+	resolveTime   = 2 * time.Second
 )
 
 // seeds dials the configured seeds and the members that died until they are part of the
@@ -50,8 +52,9 @@ func newSeeds(c *Cluster, join []string, base time.Duration) *seeds {
 // missing members.
 func (s *seeds) run(ctx context.Context) {
 	for first := true; ctx.Err() == nil; first = false {
-		s.dialDue(ctx)
+		s.dialDue(ctx, first)
 		if first && ctx.Err() == nil {
+			s.cluster.reportUnmet()
 			s.cluster.setSynced() // no seed responds: this node is the first one, or cut off
 		}
 		select {
@@ -62,10 +65,10 @@ func (s *seeds) run(ctx context.Context) {
 }
 
 // dialDue dials the targets that are due, with a bound on concurrent dials.
-func (s *seeds) dialDue(ctx context.Context) {
+func (s *seeds) dialDue(ctx context.Context, first bool) {
 	var dials sync.WaitGroup
 	slots := make(chan struct{}, dialsAtOnce)
-	missing := s.missing()
+	missing := s.missing(first)
 	now := time.Now()
 	for _, address := range missing {
 		t := s.targets[address]
@@ -85,9 +88,14 @@ func (s *seeds) dialDue(ctx context.Context) {
 
 // missing returns the targets that are not part of the cluster, and resets the back-off of
 // the others.
-func (s *seeds) missing() (addresses []string) {
+func (s *seeds) missing(first bool) (addresses []string) {
 	alive, dead := s.cluster.reach()
-	s.spread = graceOf(len(alive)) / 2
+	s.spread = 0
+	if first {
+		dead = dead[:min(len(dead), dialsAtOnce)] // one reply is enough, and the start waits for these dials
+	} else if len(alive) > promptMembers {
+		s.spread = min(time.Duration(len(alive))*spreadPerNode, maxSpread)
+	}
 	wanted := map[string]bool{}
 	for _, a := range append(slices.Clone(s.join), dead...) {
 		if !alive[a] && len(wanted) < maxTargets {
@@ -148,18 +156,22 @@ func resolve(ctx context.Context, address string) []string {
 	return found[:min(len(found), 16)]
 }
 
-// reach returns the gossip addresses of live members, this node included, and of dead
-// ones.
+// reach returns the gossip addresses of live members, this node included, and of those
+// that memberlist has lost or has not met yet.
 func (c *Cluster) reach() (alive map[string]bool, dead []string) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	alive = map[string]bool{c.gossip.address.String(): true}
 	for _, p := range c.view.peers {
-		switch p.state {
-		case api.PeerAlive:
+		if p.reported == api.PeerAlive && !p.recalled {
 			alive[p.gossip.String()] = true
-		case api.PeerDead:
+		} else if p.reported != api.PeerLeft {
 			dead = append(dead, p.gossip.String())
+		}
+	}
+	for name, p := range c.identity.pins {
+		if _, met := c.view.peers[name]; !met && p.Member && p.Gossip.IsValid() && time.Since(p.Missed) < missedFor {
+			dead = append(dead, p.Gossip.String())
 		}
 	}
 	return alive, dead

@@ -18,7 +18,7 @@ const (
 	pushPeers      = 16   // peers that receive a new epoch at once; the others request it after the announcement
 )
 
-// letter is a message to one peer by TCP.
+// letter is a message to one peer. It travels by TCP, except with sendDatagram.
 type letter struct {
 	to   string // name of the peer
 	at   netip.AddrPort
@@ -38,7 +38,7 @@ func (g *gossiper) publishEpoch(e steering.Epoch, peers map[string]peer) {
 }
 
 // welcomeBack announces the current epoch to a peer that was dead. UDP gossip can revive it without an exchange of
-// epochs, and each side would continue with its own. A large cluster omits a peer that has returned within its grace.
+// epochs, and each side would continue with its own. A large cluster omits a peer that is still a member.
 func (g *gossiper) welcomeBack(p peer, current steering.Epoch) {
 	if _, listed := find(current.Members, p.Name); current.Counter > 0 && !(listed && g.isLarge()) {
 		g.post(letter{p.Name, p.gossip, encode(kindAnnounce, announce(current, g.name))})
@@ -157,10 +157,19 @@ func (g *gossiper) runCompare(ctx context.Context) {
 			g.post(l)
 		}
 		if s, p, ok := g.cluster.digestNow(); ok {
-			to := &memberlist.Node{Name: p.Name, Addr: p.gossip.Addr().AsSlice(), Port: p.gossip.Port()}
-			if err := g.list.SendBestEffort(to, encode(kindDigest, s)); err != nil {
-				g.cluster.options.Log.Debug("digest not sent", "to", p.Name, "error", err)
-			}
+			g.sendDatagram(letter{p.Name, p.gossip, encode(kindDigest, s)})
 		}
+	}
+}
+
+// sendDatagram sends a small letter by UDP, which does not wait for the peer.
+func (g *gossiper) sendDatagram(l letter) {
+	select {
+	case <-g.started:
+	default:
+		return // memberlist delivers messages before Create returns, and their senders repeat them
+	}
+	if err := g.list.SendToAddress(memberlist.Address{Name: l.to, Addr: l.at.String()}, l.body); err != nil {
+		g.cluster.options.Log.Debug("datagram not sent", "to", l.to, "error", err)
 	}
 }

@@ -7,8 +7,8 @@ import (
 	"github.com/cirque-lb/lb/internal/steering"
 )
 
-// In a small cluster all state travels at once, and a dead member loses its rows at once. In a large one, that would cost each
-// node work for every other node after each event, and this work causes further false deaths. The rules for large clusters are here.
+// In a small cluster all state travels at once. In a large one, that would cost each node work for every other node
+// after each event. The rules for large clusters are here.
 const (
 	// smallCluster is the number of nodes up to which UDP gossip carries lazy records and changes of the view.
 	smallCluster = 16
@@ -18,29 +18,19 @@ const (
 	// changedEvery limits how often a large cluster wakes the reader of Changed for records.
 	changedEvery = 100 * time.Millisecond
 
-	promptMembers  = 5 // up to which there is no grace
-	gracePerMember = 150 * time.Millisecond
-	maxGrace       = 10 * time.Second
-	maxJoinRank    = 10
+	// promptMembers is the size up to which nodes act at once, even if several of them then do the same.
+	promptMembers = 5
+	maxJoinRank   = 10
 )
 
 // isLarge reports whether gossip has more than smallCluster live nodes.
 func (g *gossiper) isLarge() bool { return g.nodes.Load() > smallCluster }
 
-// graceOf returns how long a dead member stays in the epoch, so that a slow one can refute its death. Meanwhile the new
-// connections of one member fail, so the grace grows as the share of a member shrinks.
-func graceOf(members int) time.Duration {
-	if members <= promptMembers {
-		return 0
-	}
-	return min(time.Duration(members)*gracePerMember, maxGrace)
-}
-
-// originOf returns the origin of the next epoch. One that only removes a member after its grace is named after that member, so
+// originOf returns the origin of the next epoch. One that only removes a member is named after that member, so
 // that nodes which create it at the same time create the same epoch.
 func (v *view) originOf(members []steering.Member) string {
 	before := v.current().Members
-	if graceOf(len(before)) == 0 {
+	if len(before) <= promptMembers {
 		return v.self.Name
 	}
 	for name := range v.absent {
@@ -57,6 +47,9 @@ func (v *view) joinDue(now time.Time) time.Time {
 	if v.unlisted.IsZero() {
 		v.unlisted = now
 	}
+	if v.hasUnresponsiveMember() {
+		return v.unlisted.Add(joinWait)
+	}
 	if len(v.peers) < promptMembers {
 		return now
 	}
@@ -67,6 +60,18 @@ func (v *view) joinDue(now time.Time) time.Time {
 		}
 	}
 	return v.unlisted.Add(time.Duration(min(rank, maxJoinRank)) * removalStep)
+}
+
+// hasUnresponsiveMember reports whether the live members keep one that gossip does not reach. It would not learn of a
+// new node, and would drop the packets that this node forwards. If it is dead instead, they remove it within seconds.
+func (v *view) hasUnresponsiveMember() bool {
+	members, alive := v.current().Members, 0
+	for _, m := range members {
+		if v.peers[m.Name].alive() {
+			alive++
+		}
+	}
+	return alive > 0 && alive < len(members)
 }
 
 // recordsChanged wakes the reader of Changed. The caller holds mu.

@@ -20,6 +20,7 @@ const (
 	retained    = 32                     // epochs kept
 	removalStep = 300 * time.Millisecond // the k-th live member waits k times as long before it removes a dead one
 	patience    = 10 * time.Second       // time for a member to appear that a new epoch lists
+	joinWait    = 90 * time.Second       // for an unresponsive member; the watchdog of systemd restarts a supervisor after 60 s
 	burst       = 8                      // epochs that a node may create in a row
 	refill      = time.Second            // time per further epoch
 	maxMember   = 4096                   // members of an epoch
@@ -64,9 +65,15 @@ type peer struct {
 	view   uint16 // digest of its epochs (lb.View)
 	gossip netip.AddrPort
 	since  time.Time
+
+	evidence      // from which state follows
+	recalled bool // only the previous process of this node has met it
 }
 
 func (p peer) alive() bool { return p.state == api.PeerAlive }
+
+// unmet reports whether this process has no knowledge of its own about a peer from the state file.
+func (p peer) unmet() bool { return p.recalled && !p.lost() }
 
 func newView(self steering.Member) *view {
 	return &view{self: self, peers: map[string]peer{}, absent: map[string]time.Time{}}
@@ -197,12 +204,12 @@ func (v *view) wanted(now time.Time) (members []steering.Member, again time.Time
 	return v.withoutDead(members, now)
 }
 
-// joined returns the members with this node and every ready peer, without dead ones that have
-// no grace. Live members keep their entries, because only the member itself changes its entry.
+// joined returns the members with this node and every ready peer, without dead ones.
+// Live members keep their entries, because only the member itself changes its entry.
 func (v *view) joined(members []steering.Member) []steering.Member {
 	set := map[string]steering.Member{v.self.Name: v.self}
 	for _, m := range members {
-		if p, known := v.peers[m.Name]; !known || p.alive() || graceOf(len(members)) > 0 {
+		if p, known := v.peers[m.Name]; !known || p.state.Serves() || p.unmet() {
 			set[m.Name] = m
 		}
 	}
@@ -245,9 +252,8 @@ func (v *view) rank(members []steering.Member) (rank int) {
 	return rank
 }
 
-// updatePeer applies what gossip reports about another node, and returns whether that
-// changed anything. It keeps at most maxMember peers.
-func (v *view) updatePeer(p peer) (changed bool) {
+// updatePeer stores another node. It keeps at most maxMember peers.
+func (v *view) updatePeer(p peer) {
 	old, known := v.peers[p.Name]
 	if known && old.state == p.state {
 		p.since = old.since
@@ -256,7 +262,6 @@ func (v *view) updatePeer(p peer) (changed bool) {
 	if len(v.peers) > maxMember {
 		v.forgetOldest()
 	}
-	return !known || old != p
 }
 
 func (v *view) forgetOldest() {
@@ -270,7 +275,7 @@ func (v *view) forgetOldest() {
 }
 
 // noteAbsent updates absent after a change of the current epoch or of the peers. The removal
-// of a member that dies is due after its grace. If a new epoch lists a member that this node considers
+// of a member that dies is due at once. If a new epoch lists a member that this node considers
 // dead or has never seen, its removal is due after patience, because the creator of the epoch
 // may have newer information.
 func (v *view) noteAbsent(now time.Time) {
@@ -283,11 +288,11 @@ func (v *view) noteAbsent(now time.Time) {
 		due, already := v.absent[m.Name]
 		_, before := find(v.noted.Members, m.Name)
 		switch {
-		case m.Name == v.self.Name || v.peers[m.Name].alive():
+		case m.Name == v.self.Name || v.peers[m.Name].state.Serves():
 		case already:
 			absent[m.Name] = due
-		case before:
-			absent[m.Name] = now.Add(graceOf(len(current.Members)))
+		case before && !v.peers[m.Name].unmet():
+			absent[m.Name] = now
 		default:
 			absent[m.Name] = now.Add(patience)
 		}

@@ -214,21 +214,16 @@ func (w *world) converge(names []string) {
 	}
 }
 
-func TestALargerClusterRemovesAMemberAfterItsGraceByOneEpoch(t *testing.T) {
+func TestALargerClusterRemovesADeadMemberAtOnceAndByOneEpoch(t *testing.T) {
 	w, names := newWorld(), strings.Fields("a b c d e f g h")
 	for _, name := range names {
 		w.views[name] = newView(self(name))
 	}
 	w.converge(names)
-	before := w.views["a"].current()
-	for _, after := range []time.Duration{0, graceOf(len(names)) - time.Millisecond, 2 * removalStep} {
-		if !equalEpochs(w.views["a"].current(), before) {
-			t.Fatalf("within the grace, a has created %s", describe(w.views["a"].current()))
-		}
-		w.now = w.now.Add(after)
-		w.find("a", "h", api.PeerDead)
-		w.find("b", "h", api.PeerDead)
-	}
+	w.find("a", "h", api.PeerDead)
+	w.find("b", "h", api.PeerDead)
+	w.now = w.now.Add(removalStep)
+	w.createEpochs("b")
 	if a, b := w.views["a"].current(), w.views["b"].current(); !equalEpochs(a, b) || len(a.Members) != len(names)-1 {
 		t.Errorf("a has %s, and b has %s", describe(a), describe(b))
 	}
@@ -255,7 +250,7 @@ func (w *world) step(t *rapid.T, name *rapid.Generator[string]) {
 		w.views[a].merge(v.epochs)
 	case 5:
 		if a != b {
-			w.find(a, b, api.PeerDead)
+			w.find(a, b, rapid.SampledFrom([]api.PeerState{api.PeerDead, api.PeerUnresponsive}).Draw(t, "state"))
 		}
 	case 6:
 		w.now = w.now.Add(time.Duration(rapid.IntRange(0, 12000).Draw(t, "ms")) * time.Millisecond)

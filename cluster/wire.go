@@ -26,6 +26,9 @@ const (
 	kindGoodBye       byte = 'b' // goodBye
 	kindDepartures    byte = 'L' // []departure
 
+	kindDoubt     byte = 'd' // doubt: do these nodes live?
+	kindObjection byte = 'D' // doubt: these nodes live
+
 	kindCall  byte = 'r' // callMessage: a request
 	kindReply byte = 'R' // callMessage
 )

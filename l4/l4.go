@@ -197,7 +197,9 @@ func (d *Datapath) startHeartbeats() {
 		d.done.Go(d.prober.runReplies)
 	}
 	d.beacons = openBeaconSockets()
-	d.done.Go(d.runHeartbeats)
+	sent := make(chan struct{}, 1)
+	d.done.Go(func() { d.prober.runRequests(d.stop, sent) })
+	d.done.Go(func() { d.runLiveness(sent) })
 	if d.diag, err = newDiag(); err != nil {
 		d.options.Log.Debug("the node cannot count connections per epoch", "err", err)
 	}

@@ -16,16 +16,19 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/cirque-lb/lb/bpf"
+	"github.com/cirque-lb/lb/internal/netdev"
 	"github.com/cirque-lb/lb/internal/steering"
 )
 
 // Intervals and limits of heartbeats to peers.
 const (
 	heartbeatEvery = 500 * time.Millisecond
-	suspectAfter   = 2  // missed heartbeats: the membership may be about to change
-	downAfter      = 3  // a SYN no longer goes to this peer first while its former rows are in transition
-	silentAfter    = 6  // if gossip also reports the peer as failed, it counts as dead
-	deadAfter      = 28 // 14 s without a reply or a beacon: the peer is dead
+	repeatEvery    = 50 * time.Millisecond // for a heartbeat without a reply
+	overdueAfter   = 3                     // repetitions without a reply, after which the cluster asks whether the peer is dead
+	suspectAfter   = 2                     // missed heartbeats: the membership may be about to change
+	downAfter      = 3                     // a SYN no longer goes to this peer first while its former rows are in transition
+	silentAfter    = 6                     // if gossip also reports the peer as failed, it counts as dead
+	deadAfter      = 28                    // 14 s without a reply or a beacon: the peer is dead
 
 	// maxHeld bounds the heartbeats in a row for which a live peer holds back resets: 15 minutes, after which Linux
 	// gives up a connection (tcp_retries2).
@@ -53,8 +56,10 @@ type prober struct {
 type liveness struct {
 	requests  uint32 // number of the last request
 	missed    int    // requests in a row without a reply
+	repeated  int    // repetitions since the last reply
 	vouched   int    // further requests during which it may be alive without a reply, see vouchFor
 	differed  int    // requests in a row after which it replied with another view
+	joining   bool   // this node has joined, and the peer has not replied since
 	replied   bool   // a reply has arrived
 	view      uint16
 	loopAge   time.Duration // the time since its event loops last ran; it is negative if unknown
@@ -78,6 +83,7 @@ func newProber(from netip.Addr, early bool) (*prober, error) {
 	}
 	config := net.ListenConfig{Control: func(_, _ string, raw syscall.RawConn) error {
 		return raw.Control(func(fd uintptr) {
+			netdev.MarkAsControl(fd)
 			if early {
 				_ = unix.SetsockoptInt(int(fd), unix.IPPROTO_IP, unix.IP_FREEBIND, 1) // also for IPv6; bind reports a failure
 			}
@@ -129,13 +135,14 @@ func (p *prober) setPeers(peers []netip.Addr, tags []uint32, view uint16) {
 	maps.DeleteFunc(p.peers, func(a netip.Addr, _ *liveness) bool { return !slices.Contains(peers, a) })
 }
 
+func isMember(s steering.Steering) bool {
+	return len(s.Epochs) > 0 && slices.ContainsFunc(s.Epochs[0].Members, func(m steering.Member) bool { return m.Name == s.Self })
+}
+
 // restartIfJoined forgets the missed heartbeats to the members if this node has just become one,
 // and reports whether it has. They drop the heartbeats of a node that they do not list. If they
 // counted as down, datagrams would skip them and open their NAT flows a second time.
 func (p *prober) restartIfJoined(before, now steering.Steering) bool {
-	isMember := func(s steering.Steering) bool {
-		return len(s.Epochs) > 0 && slices.ContainsFunc(s.Epochs[0].Members, func(m steering.Member) bool { return m.Name == s.Self })
-	}
 	if p == nil || isMember(before) || !isMember(now) {
 		return false
 	}
@@ -143,7 +150,7 @@ func (p *prober) restartIfJoined(before, now steering.Steering) bool {
 	defer p.mu.Unlock()
 	for _, m := range now.Epochs[0].Members {
 		if l := p.peers[m.Address.Unmap()]; l != nil {
-			l.missed = 0
+			l.missed, l.joining = 0, true
 		}
 	}
 	return true
@@ -152,9 +159,6 @@ func (p *prober) restartIfJoined(before, now steering.Steering) bool {
 // sendRequests sends the next heartbeat to each peer. Without a cluster key there is no tag,
 // and peers reject packets without one.
 func (p *prober) sendRequests() {
-	if p == nil {
-		return
-	}
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	if len(p.tags) == 0 {
@@ -173,6 +177,49 @@ func (p *prober) sendRequests() {
 		for _, size := range sizes {
 			padding := make([]byte, max(0, size-outerHeaders(a)-heartbeatSize))
 			_, _ = p.conn.WriteToUDPAddrPort(slices.Concat(request, padding), to)
+		}
+	}
+}
+
+// repeatRequests repeats the heartbeats that have no reply yet, so that loss does not look like silence. It
+// reports whether there were any.
+func (p *prober) repeatRequests() (repeated bool) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	for a, l := range p.peers {
+		if l.missed > 0 && !l.silent() && len(p.tags) > 0 {
+			l.repeated++
+			repeated = true
+			_, _ = p.conn.WriteToUDPAddrPort(p.request(l.requests), netip.AddrPortFrom(a, bpf.TunnelPort))
+		}
+	}
+	return repeated
+}
+
+// runRequests sends heartbeats until stop is closed, and reports each round to sent.
+// It takes no lock of the Datapath, so a long Apply does not delay it.
+func (p *prober) runRequests(stop <-chan struct{}, sent chan<- struct{}) {
+	defer close(sent)
+	ticker := time.NewTicker(heartbeatEvery)
+	defer ticker.Stop()
+	var again <-chan time.Time
+	for {
+		select {
+		case <-stop:
+			return
+		case <-ticker.C:
+			if p != nil {
+				p.sendRequests()
+				again = time.After(repeatEvery)
+			}
+			select {
+			case sent <- struct{}{}:
+			default:
+			}
+		case <-again:
+			if p.repeatRequests() {
+				again = time.After(repeatEvery)
+			}
 		}
 	}
 }
@@ -219,11 +266,14 @@ func (p *prober) receive(from netip.Addr, b []byte) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	l := p.peers[from]
-	if l == nil || len(b) < heartbeatSize || b[1] != heartbeatReply || binary.BigEndian.Uint32(b[12:]) != l.requests ||
-		!slices.Contains(p.tags, binary.BigEndian.Uint32(b[8:])) {
+	if l == nil || len(b) < heartbeatSize || b[1] != heartbeatReply || !slices.Contains(p.tags, binary.BigEndian.Uint32(b[8:])) {
 		return
 	}
-	l.missed, l.replied, l.repliedAt = 0, true, time.Now()
+	if l.requests-binary.BigEndian.Uint32(b[12:]) >= downAfter { // a full queue may delay a reply beyond the next request
+		return
+	}
+	l.missed, l.repeated, l.joining = 0, 0, false
+	l.replied, l.repliedAt = true, time.Now()
 	l.size.receive(outerHeaders(from) + len(b))
 	l.view = binary.BigEndian.Uint16(b[6:])
 	l.loopAge = -1
@@ -247,7 +297,7 @@ func (p *prober) state() (differing bool, down, silent []netip.Addr) {
 		if l.suspected() && !l.dead() || l.cutOff() || l.replied && l.missed <= 1 && l.view != p.view && l.differed < maxHeld {
 			differing = true
 		}
-		if l.down() {
+		if l.down() && (!l.joining || l.dead()) { // a busy peer replies only when it has applied the join
 			down = append(down, a)
 		}
 		if l.silent() {
@@ -266,18 +316,10 @@ func (p *prober) close() error {
 	return p.conn.Close()
 }
 
-// runHeartbeats sends heartbeats and beacons, and updates the node's times (transition_until,
+// runLiveness sends beacons after each round of heartbeats, and updates the node's times (transition_until,
 // converging_until) and the peers that are down.
-func (d *Datapath) runHeartbeats() {
-	ticker := time.NewTicker(heartbeatEvery)
-	defer ticker.Stop()
-	for {
-		select {
-		case <-d.stop:
-			return
-		case <-ticker.C:
-		}
-		d.prober.sendRequests()
+func (d *Datapath) runLiveness(sent <-chan struct{}) {
+	for range sent {
 		d.mu.Lock()
 		d.prober.vouchFor(d.receiveBeacons())
 		if d.isUnplugged() {
@@ -328,13 +370,27 @@ func beginTransition(n *bpf.Node, now uint64) {
 	extendConvergence(n, true, now)
 }
 
-// servingWithin is how recently the event loops of a serving node ran.
-const servingWithin = 5 * time.Second
+// servingWithin is how recently the event loops of a serving node ran. Workers record that every 250 ms.
+const servingWithin = 500 * time.Millisecond
 
-// ServingPeers lists the peers whose event loops run, according to heartbeats. It includes
-// peers that gossip has lost.
-func (d *Datapath) ServingPeers() []netip.Addr {
-	return d.prober.peersWith(func(l *liveness) bool { return l.replied && !l.silent() && l.loopAge >= 0 && l.loopAge < servingWithin })
+func (l *liveness) serving() bool {
+	return l.replied && l.repeated < overdueAfter && l.loopAge >= 0 && l.loopAge < servingWithin
+}
+
+// Heartbeats reports for each peer that has been sent a heartbeat whether its kernel replies and its event loops run.
+func (d *Datapath) Heartbeats() map[netip.Addr]bool {
+	if d.prober == nil {
+		return nil
+	}
+	d.prober.mu.Lock()
+	defer d.prober.mu.Unlock()
+	serving := make(map[netip.Addr]bool, len(d.prober.peers))
+	for a, l := range d.prober.peers {
+		if l.requests > 0 {
+			serving[a] = l.serving()
+		}
+	}
+	return serving
 }
 
 // CutOffPeers lists the peers that do not reply, but may be alive: their beacons arrive, or this node has lost its link.
@@ -379,10 +435,7 @@ func (d *Datapath) SilentPeers() []netip.Addr {
 
 // DownPeers lists the peers that have missed the last three heartbeats, or all so far. Unless
 // they are dead, the tunnel to them is broken.
-func (d *Datapath) DownPeers() []netip.Addr {
-	_, down, _ := d.prober.state()
-	return down
-}
+func (d *Datapath) DownPeers() []netip.Addr { return d.prober.peersWith((*liveness).down) }
 
 // otherPeers returns all peers except this node.
 func (d *Datapath) otherPeers() (peers []netip.Addr) {

@@ -138,3 +138,54 @@ func TestPaddedHeartbeatsFindTheSizeThatPasses(t *testing.T) {
 		}
 	}
 }
+
+func TestUnansweredHeartbeatsAreRepeated(t *testing.T) {
+	at := netip.MustParseAddr("127.0.0.1")
+	p, err := newProber(at, false)
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer p.close()
+	d := &Datapath{prober: p}
+	p.setPeers([]netip.Addr{at}, []uint32{1}, 7)
+	for _, c := range []struct {
+		sentence string
+		lost     int    // repetitions before the reply
+		late     uint32 // requests since the one that the reply belongs to
+		age      uint32 // of the event loops, in ms
+		serving  bool
+	}{
+		{"a prompt reply", 0, 0, 250, true},
+		{"a reply to the last repetition", 9, 0, 0, true},
+		{"a reply from a long queue", 9, 1, 0, true},
+		{"a replayed reply", overdueAfter, downAfter, 0, false},
+		{"stopped event loops", 0, 0, 2000, false},
+		{"no workers", 0, 0, noHeartbeat, false},
+	} {
+		p.sendRequests()
+		for range c.lost {
+			if !p.repeatRequests() {
+				t.Fatalf("%s: the request is not repeated", c.sentence)
+			}
+		}
+		reply := p.request(p.peers[at].requests - c.late)
+		reply[1] = heartbeatReply
+		binary.BigEndian.PutUint32(reply[16:], c.age)
+		p.receive(at, reply)
+		if got := d.Heartbeats()[at]; got != c.serving || got && p.repeatRequests() {
+			t.Errorf("%s: serving is %t, with %+v", c.sentence, got, p.peers[at])
+		}
+	}
+}
+
+func TestAMemberThatIsSlowToApplyAJoinKeepsItsDatagrams(t *testing.T) {
+	l := &liveness{}
+	p := &prober{peers: map[netip.Addr]*liveness{edge2.Address: l}}
+	p.restartIfJoined(steeringOf(edge1, []steering.Member{edge2}), steeringOf(edge1, []steering.Member{edge1, edge2}))
+	for missed := 1; missed <= deadAfter; missed++ {
+		l.countRequest(0)
+		if _, down, _ := p.state(); (len(down) > 0) != (missed == deadAfter) {
+			t.Fatalf("after %d heartbeats, the peers %v are down", missed, down)
+		}
+	}
+}

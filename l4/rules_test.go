@@ -361,7 +361,7 @@ func TestHeartbeatsAreAnsweredInXDP(t *testing.T) {
 		p := gopacket.NewPacket(out, layers.LayerTypeEthernet, gopacket.Default)
 		ip, u := p.Layer(layers.LayerTypeIPv4).(*layers.IPv4), p.Layer(layers.LayerTypeUDP).(*layers.UDP)
 		if ip == nil || u == nil || headerSum(out[14:34]) != 0 || !ip.SrcIP.Equal(edge2.Address.AsSlice()) || !ip.DstIP.Equal(edge1.Address.AsSlice()) ||
-			u.SrcPort != bpf.TunnelPort || u.DstPort != 45678 || u.Checksum != 0 {
+			ip.TOS != 0xc0 || u.SrcPort != bpf.TunnelPort || u.DstPort != 45678 || u.Checksum != 0 {
 			t.Fatalf("answered by % x", out)
 		}
 		if q := question(edge1.Address, 7); !bytes.Equal(out[:6], q[6:12]) || !bytes.Equal(out[6:12], q[:6]) {

@@ -165,7 +165,7 @@ func sumStatus(all []answer[Status], unanswered []string) Status {
 	}
 	sum.Problems = sumProblems(partOf(all, func(s Status) []api.Problem { return s.Problems }))
 	for _, n := range sum.Nodes {
-		if n.State != string(api.PeerDead) && slices.Contains(unanswered, n.Name) { // a dead node has its problem already
+		if !api.PeerState(n.State).Unreachable() && slices.Contains(unanswered, n.Name) { // an unreachable node has its problem already
 			sum.Problems = append(sum.Problems, api.Problem{Subject: "node " + n.Name, Text: "did not respond, so its problems and counters are missing",
 				Do: "run `lbctl status` there, and permit TCP between the nodes at the port of cluster.bind"})
 		}

@@ -119,16 +119,22 @@ type Peer struct {
 	Self   bool      // it is this node
 }
 
-// PeerState is the state of a node according to gossip.
+// PeerState is the state of a node according to gossip and heartbeats.
 type PeerState string
 
-// The states of a peer. A node that stops responding is alive until its peers agree, within
-// seconds, that it is dead.
+// The states of a peer.
 const (
-	PeerAlive PeerState = "alive"
-	PeerDead  PeerState = "dead" // did not respond in time
-	PeerLeft  PeerState = "left" // announced that it leaves
+	PeerAlive        PeerState = "alive"
+	PeerUnresponsive PeerState = "unresponsive" // it serves traffic, but its supervisor does not answer gossip
+	PeerDead         PeerState = "dead"         // did not respond in time
+	PeerLeft         PeerState = "left"         // announced that it leaves
 )
+
+// Serves reports whether a peer in this state can take traffic.
+func (s PeerState) Serves() bool { return s == PeerAlive || s == PeerUnresponsive }
+
+// Unreachable reports whether a peer in this state belongs to the cluster, but receives no commands.
+func (s PeerState) Unreachable() bool { return s == PeerDead || s == PeerUnresponsive }
 
 // GossipRecord is what a member publishes about itself in one part.
 type GossipRecord struct {

@@ -1,6 +1,7 @@
 package main
 
 import (
+	"cmp"
 	"context"
 	"encoding/json"
 	"errors"
@@ -88,6 +89,7 @@ func (c *cluster) start(nodes int, backends []string) error {
 		membership := ""
 		if nodes > 1 {
 			bind := rig.FreeAddr()
+			join = cmp.Or(join, fmt.Sprintf("%q", bind)) // the first node names only itself, so it must remember its peers
 			membership = fmt.Sprintf(`cluster: { bind: %q, join: [%s], key_file: "%s/cluster.key" }`, bind, join, c.dir)
 			join = fmt.Sprintf("%q", bind)
 		}

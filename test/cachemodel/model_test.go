@@ -26,3 +26,19 @@ func TestTheCacheFollowsTheModel(t *testing.T) {
 		})
 	}
 }
+
+// The first node is upgraded twice, and its configuration names no peer.
+func TestASharedCacheFollowsTheModelThroughUpgrades(t *testing.T) {
+	dir := *programs
+	if dir == "" {
+		dir = testenv.Install(t, "lbd", "lbctl")
+	}
+	p := plan{programs: dir, seed: 1, operations: testenv.Amount[int64](20000, 4000), nodes: 2, clients: 24, upgrades: 3,
+		scripts: scripts, scriptEvery: 2000}
+	var out strings.Builder
+	violations, err := p.execute(&out)
+	t.Log("\n" + out.String())
+	if err != nil || violations > 0 {
+		t.Errorf("%d violations, error %v", violations, err)
+	}
+}

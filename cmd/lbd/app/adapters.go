@@ -165,13 +165,18 @@ func ticketSecrets(keys []cluster.Key) [][]byte {
 
 // openCluster prepares the membership. The node joins when the cluster runs. note receives
 // events about members and epochs.
-func openCluster(c *config.Config, keys []cluster.Key, boot steering.BootID, log *slog.Logger, note func(lb.Event)) (*cluster.Cluster, error) {
-	return cluster.Open(cluster.Options{
+func (d *daemon) openCluster(keys []cluster.Key, note func(lb.Event)) (*cluster.Cluster, error) {
+	c := d.config
+	o := cluster.Options{
 		Name: c.Cluster.Name,
-		Self: steering.Member{Name: c.Node.Name, Boot: boot, Address: c.Node.Address, Weight: supervisor.Slots(c.Workers)},
+		Self: steering.Member{Name: c.Node.Name, Boot: d.identity, Address: c.Node.Address, Weight: supervisor.Slots(c.Workers)},
 		Bind: c.Cluster.Bind, Join: c.Cluster.Join, Keys: keys,
-		StateFile: filepath.Join(c.Node.RunDir, "epochs.json"), IdentityFile: filepath.Join(c.Node.DataDir, "identity.json"), Log: log, Notify: note,
-	})
+		StateFile: filepath.Join(c.Node.RunDir, "epochs.json"), IdentityFile: filepath.Join(c.Node.DataDir, "identity.json"), Log: d.log, Notify: note,
+	}
+	if d.datapath != nil {
+		o.Heartbeats = d.datapath.Heartbeats
+	}
+	return cluster.Open(o)
 }
 
 // datapath adapts an l4.Datapath to package node.

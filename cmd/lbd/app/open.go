@@ -131,7 +131,7 @@ func (d *daemon) open() error {
 	d.handshakes = readiness.NewHandshakes((&handshakeCounter{daemon: d}).take, func() { d.node.Wake() })
 	if c.Cluster != nil {
 		d.identity = d.bootID()
-		if d.cluster, err = openCluster(c, keys, d.identity, d.log, note); err != nil {
+		if d.cluster, err = d.openCluster(keys, note); err != nil {
 			return err
 		}
 		if err := d.openReadiness(note); err != nil {

@@ -82,5 +82,8 @@ func (d *daemon) downPeers() []netip.Addr {
 	if d.datapath == nil || !d.node.Snapshot().Fastpath.Forwards() {
 		return nil
 	}
+	if s := d.node.Snapshot(); plan.AwaitsJoin(s.Epochs, s.Name) { // members answer only the heartbeats of members
+		return nil
+	}
 	return d.datapath.DownPeers()
 }

@@ -112,6 +112,7 @@ type simulation struct {
 	fabric  *fabric.Fabric
 	nodes   []*simulatedNode
 	probes  atomic.Int64
+	powered sync.Map // bool by the address of a node
 	created sync.Map // descriptions of epochs
 }
 
@@ -162,6 +163,7 @@ func (s *simulation) start(dir string, i int) *simulatedNode {
 	one.cluster, err = cluster.Open(cluster.Options{
 		Name: "simulated", Self: steering.Member{Name: name, Address: at.Addr(), Weight: 2}, Bind: at, Keys: []cluster.Key{{1}},
 		Join: []string{simulatedAddress(0).String(), simulatedAddress(1).String(), simulatedAddress(2).String()}, Transport: one.port,
+		Heartbeats: s.heartbeats,
 		Notify: func(e lb.Event) {
 			if e.Kind == "epoch.created" {
 				s.created.Store(e.Detail, true)
@@ -174,7 +176,9 @@ func (s *simulation) start(dir string, i int) *simulatedNode {
 		Addresses: func() ([]netip.Addr, error) { return []netip.Addr{at.Addr()}, nil }})
 	s.must(err)
 	ctx, cancel := context.WithCancel(s.ctx)
+	s.powered.Store(at.Addr(), true)
 	one.stop = func() {
+		s.powered.Store(at.Addr(), false)
 		cancel()
 		s.must(one.cluster.Close())
 	}
@@ -186,6 +190,15 @@ func (s *simulation) start(dir string, i int) *simulatedNode {
 		})
 	}
 	return one
+}
+
+// heartbeats stands for the fast path: the kernel of a node replies while its supervisor pauses.
+func (s *simulation) heartbeats() map[netip.Addr]bool {
+	all := map[netip.Addr]bool{}
+	for address, powered := range s.powered.Range {
+		all[address.(netip.Addr)] = powered.(bool)
+	}
+	return all
 }
 
 func (s *simulation) must(err error) {

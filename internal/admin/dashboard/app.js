@@ -56,7 +56,7 @@ function ago(time, now) {
 function clockTime(d) { return [d.getHours(), d.getMinutes(), d.getSeconds()].map((n) => String(n).padStart(2, "0")).join(":"); }
 
 const good = ["up", "serving", "witness", "ready", "native", "in sync"];
-const bad = ["down", "dead", "ejected", "stuck", "withdrawn", "out of sync"];
+const bad = ["down", "dead", "unresponsive", "ejected", "stuck", "withdrawn", "out of sync"];
 function tone(state) {
   if (good.includes(state)) return "good";
   return bad.includes(state) ? "bad" : "warn";

@@ -124,7 +124,7 @@ func (r *Keyring) nodesWhere(so func([]string) bool) (names []string) {
 		case len(one.Names) == 0 || !so(one.Names):
 		case state == api.PeerAlive:
 			names = append(names, one.Member)
-		case state == api.PeerDead:
+		case state.Unreachable():
 			names = append(names, one.Member+" (unreachable)")
 		}
 	}

@@ -38,7 +38,7 @@ func (e *explanation) quicID(q admin.ExplainRequest) error {
 	switch p := nodes[at]; {
 	case at == 0:
 		e.quicWorkers(target.Socket, q.Listener)
-	case p.State == api.PeerAlive:
+	case p.State.Serves():
 		e.out.Verdict = fmt.Sprintf("the connection belongs to node %s; the same command there shows its worker", p.Name)
 	default:
 		e.out.Verdict = fmt.Sprintf("the connection belongs to node %s, which does not answer gossip; if its fast path is silent as well, the client gets a stateless reset", p.Name)

@@ -15,6 +15,7 @@ import (
 	"github.com/cirque-lb/lb"
 	"github.com/cirque-lb/lb/cmd/lbd/internal/acme"
 	"github.com/cirque-lb/lb/cmd/lbd/internal/node"
+	"github.com/cirque-lb/lb/cmd/lbd/internal/plan"
 	"github.com/cirque-lb/lb/config"
 	"github.com/cirque-lb/lb/internal/admin"
 	"github.com/cirque-lb/lb/internal/api"
@@ -180,6 +181,8 @@ func readiness(s *node.Snapshot) error {
 		return errors.New("all listeners are draining")
 	case !s.Ready:
 		return errors.New("no listening socket accepts connections")
+	case plan.AwaitsJoin(s.Epochs, s.Name):
+		return errors.New("waiting to join until all members answer gossip")
 	}
 	return nil
 }

@@ -60,7 +60,7 @@ func (n *Node) Unreachable() (names []string) {
 		return nil
 	}
 	for _, p := range n.o.Cluster.Roster() {
-		if p.State == api.PeerDead {
+		if p.State.Unreachable() {
 			names = append(names, p.Name)
 		}
 	}

@@ -445,8 +445,6 @@ func (d *fakeDatapath) CutOffPeers() []netip.Addr { return nil }
 
 func (d *fakeDatapath) DeadPeers() []netip.Addr { return nil }
 
-func (d *fakeDatapath) ServingPeers() []netip.Addr { return nil }
-
 func (d *fakeDatapath) PinnedFlows() ([]steering.PinnedFlow, error) { return nil, nil }
 func (d *fakeDatapath) NATFlows() map[lb.BackendID]int              { return nil }
 func (d *fakeDatapath) EndNATFlows() (int, error)                   { return 0, nil }
@@ -470,6 +468,9 @@ func newFakeCluster(d *diary) *fakeCluster {
 var digestsOfParts = regexp.MustCompile(`,"parts":{[^}]*}`)
 
 func (c *fakeCluster) Publish(part string, body []byte, lazy bool) error {
+	if body == nil && len(c.Records(part)) == 0 {
+		return nil // there is nothing to withdraw
+	}
 	covered := func(prefix string) bool { return strings.HasPrefix(part, prefix) } // by other tests
 	if !slices.ContainsFunc([]string{"flows/", vipsTopic.Name, "needs", "purge", "canar", "overrides"}, covered) {
 		c.diary.add("cluster: %s %s", part, digestsOfParts.ReplaceAll(body, nil))

@@ -88,10 +88,9 @@ type Datapath interface {
 	Apply(steering.Steering) error // the same Steering twice writes nothing the second time
 	Fastpath() Fastpath
 	Explain(steering.Tuple) Path
-	SilentPeers() []netip.Addr  // peers whose datapath sends no heartbeat replies
-	CutOffPeers() []netip.Addr  // those of them that may be alive
-	DeadPeers() []netip.Addr    // those of them without a sign of life for 14 s
-	ServingPeers() []netip.Addr // peers whose event loops run, according to heartbeats
+	SilentPeers() []netip.Addr // peers whose datapath sends no heartbeat replies
+	CutOffPeers() []netip.Addr // those of them that may be alive
+	DeadPeers() []netip.Addr   // those of them without a sign of life for 14 s
 	// PinnedFlows lists the connections of this node outside its rows. EndNATFlows removes all flows
 	// of NAT services, and returns their number.
 	PinnedFlows() ([]steering.PinnedFlow, error)

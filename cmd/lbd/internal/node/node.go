@@ -151,7 +151,6 @@ type Node struct {
 	reversion             reversion
 	vipHistory            vipHistory
 	lastSilent            []netip.Addr // peers without heartbeat replies at the last tick
-	lastServing           []netip.Addr // peers with running event loops at the last tick
 	routes                routes       // what the speaker has
 	observed              observed
 	pinned                pinnedFlows
@@ -426,9 +425,6 @@ func (n *Node) tick() bool {
 	changed = n.tickPinnedFlows() || changed
 	if s := n.silentPeers(); !slices.Equal(s, n.lastSilent) {
 		n.lastSilent, changed = s, true
-	}
-	if s := n.servingPeers(); !slices.Equal(s, n.lastServing) {
-		n.lastServing, changed = s, true
 	}
 	changed = !n.currency.holdUntil.IsZero() || n.currency.outdated != "" || !n.firstChecks.until.IsZero() || changed
 	changed = n.disagreement.due(n.o.Now()) || changed

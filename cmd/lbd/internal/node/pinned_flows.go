@@ -90,7 +90,7 @@ func goneMembers(peers []api.Peer, probed []steering.Epoch, dead []netip.Addr) f
 	}
 	return func(m steering.Member) bool {
 		state := states[m.Name]
-		return state == api.PeerLeft || state != api.PeerAlive && (slices.Contains(dead, m.Address) || !plan.ListedEver(probed, m.Name))
+		return state == api.PeerLeft || !state.Serves() && (slices.Contains(dead, m.Address) || !plan.ListedEver(probed, m.Name))
 	}
 }
 

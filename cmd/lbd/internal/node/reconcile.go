@@ -99,7 +99,7 @@ func (n *Node) observe() plan.Observed {
 		f.Clustered, f.Epochs = true, c.Epochs()
 		f.Tags = c.Tags()
 		f.Peers, f.Served, f.Silent = c.Peers(), gossip.ByMember(vipsTopic.ReadCached(c, &n.observed.vips)), n.silentPeers()
-		f.Serving, f.CutOff = n.servingPeers(), n.cutOffPeers()
+		f.Stale, f.CutOff = n.stalePeers(f.Peers, f.Epochs), n.cutOffPeers()
 		f.Moved = n.pinned.moved
 		f.Published, f.AwaitsFlows = n.observeFlows(f.Epochs)
 		f.CacheAddresses, f.CacheSecrets = n.cacheAddresses(f.Config), c.CacheSecrets()
@@ -196,7 +196,7 @@ func (n *Node) informPeers(d plan.Desired, first bool) {
 			!slices.Equal(d.Steering.VIPs, n.applied.Steering.VIPs) || !slices.Equal(d.Withdrawn, n.applied.Withdrawn) {
 			n.publishVIPs(d)
 		}
-		if shares := d.SharesCache(); shares != n.applied.SharesCache() {
+		if shares := d.SharesCache(); first || shares != n.applied.SharesCache() {
 			n.publishCache(shares)
 		}
 		n.reportLocalOnly(d.Steering.LocalOnly)

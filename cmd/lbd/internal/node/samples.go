@@ -143,7 +143,7 @@ func clusterSamples(s *Snapshot) []stats.Sample {
 	if len(s.Epochs) > 0 {
 		all = append(all, gauge("lbd_cluster_epoch_counter", float64(s.Epochs[0].Counter), "cluster", s.Config.Cluster.Name))
 	}
-	states := map[api.PeerState]int{api.PeerAlive: 0, api.PeerDead: 0, api.PeerLeft: 0}
+	states := map[api.PeerState]int{api.PeerAlive: 0, api.PeerUnresponsive: 0, api.PeerDead: 0, api.PeerLeft: 0}
 	for _, p := range s.Peers {
 		states[p.State]++
 	}

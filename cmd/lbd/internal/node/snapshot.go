@@ -186,7 +186,11 @@ func clusterProblems(s *Snapshot) []api.Problem {
 	met := false // another member was seen
 	for _, p := range s.Peers {
 		if !p.Self {
-			met = met || p.State == api.PeerAlive || p.State == api.PeerLeft
+			met = met || p.State != api.PeerDead
+		}
+		if p.State == api.PeerUnresponsive {
+			all = append(all, api.Problem{Subject: "node " + p.Name, Text: "does not answer gossip; it serves traffic, but applies no changes",
+				Do: "check that lbd runs on that host, and that the port of cluster.bind is open"})
 		}
 		if p.State == api.PeerDead {
 			all = append(all, api.Problem{Subject: "node " + p.Name, Text: "does not answer gossip", Do: "check that host, the network between the nodes, and its cluster.key_file"})

@@ -9,6 +9,7 @@ import (
 	"github.com/cirque-lb/lb"
 	"github.com/cirque-lb/lb/cluster/gossip"
 	"github.com/cirque-lb/lb/cmd/lbd/internal/plan"
+	"github.com/cirque-lb/lb/internal/api"
 	"github.com/cirque-lb/lb/internal/steering"
 )
 
@@ -88,13 +89,19 @@ func (n *Node) reportLocalOnly(vips []steering.VIP) {
 	}
 }
 
-// servingPeers returns the peers whose event loops run. The status shows it, but no
-// decision depends on it, because a worker with a hanging loop still has connections.
-func (n *Node) servingPeers() []netip.Addr {
-	if n.o.Datapath == nil {
-		return nil
+// stalePeers returns the unresponsive peers that lack the current epoch.
+func (n *Node) stalePeers(peers []api.Peer, epochs []steering.Epoch) (names []string) {
+	for _, p := range peers {
+		if p.State != api.PeerUnresponsive || len(epochs) == 0 {
+			continue
+		}
+		// A supervisor that starts has published no epoch yet. Then only an earlier epoch hints at a change.
+		theirs := n.configStatuses()[p.Name].Epoch
+		if theirs != epochs[0].Digest() && (theirs != 0 || len(epochs) > 1) {
+			names = append(names, p.Name)
+		}
 	}
-	return n.o.Datapath.ServingPeers()
+	return names
 }
 
 // silentPeers returns the peers that send no heartbeat replies.

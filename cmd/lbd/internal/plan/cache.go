@@ -1,12 +1,12 @@
 package plan
 
 import (
-	"github.com/cirque-lb/lb/internal/api"
 	"github.com/cirque-lb/lb/internal/state"
 )
 
 // cacheSharing returns the nodes that share the HTTP cache or limits; nil: this node shares
-// neither. Members with the weight 0 drain, and own no responses, but get invalidations.
+// neither. Members with the weight 0 drain, and own no responses, but get invalidations. So does a member that
+// seems dead, until an epoch removes it.
 func cacheSharing(f Observed) *state.CacheSharing {
 	if !f.Clustered || !f.Config.ConnectsNodes() || f.Config.Cluster == nil {
 		return nil
@@ -15,8 +15,8 @@ func cacheSharing(f Observed) *state.CacheSharing {
 	for _, p := range f.Peers {
 		address, shares := f.CacheAddresses[p.Name]
 		switch {
-		case !shares || p.State != api.PeerAlive:
-		case p.Listed && p.Weight > 0:
+		case !shares || !p.State.Serves() && !p.Listed:
+		case p.State.Serves() && p.Listed && p.Weight > 0:
 			s.Nodes = append(s.Nodes, state.CacheNode{Name: p.Name, Address: address, Weight: p.Weight})
 		default:
 			s.Others = append(s.Others, state.CacheNode{Name: p.Name, Address: address})

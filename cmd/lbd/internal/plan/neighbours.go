@@ -111,10 +111,11 @@ func replyingNode(f Observed, vip netip.Addr) string {
 	}).Name
 }
 
-// isLost reports whether a peer does not respond. The epoch lists it until the members agree
-// that it is dead.
+// isLost reports whether a peer must not attract the packets of a VIP: it is dead, although the epoch may still
+// list it, or it would forward them by outdated rows.
 func isLost(f Observed, name string) bool {
-	return slices.ContainsFunc(f.Peers, func(p api.Peer) bool { return p.Name == name && !p.Self && p.State != api.PeerAlive })
+	return slices.Contains(f.Stale, name) ||
+		slices.ContainsFunc(f.Peers, func(p api.Peer) bool { return p.Name == name && !p.Self && !p.State.Serves() })
 }
 
 func rendezvous(name string, vip netip.Addr) uint64 {

@@ -2,6 +2,7 @@ package plan
 
 import (
 	"fmt"
+	"maps"
 	"net/netip"
 	"testing"
 
@@ -65,6 +66,7 @@ func TestANodeThatLeavesMovesOnlyItsOwnVIPs(t *testing.T) {
 		"a drained node":              func(f *Observed) { f.Epochs[0].Members[1].Weight = 0 },
 		"a node without workers":      func(f *Observed) { f.Epochs[0].Members[1].Weight = 0 },
 		"a node that does not answer": func(f *Observed) { f.Peers[1].State = api.PeerDead },
+		"a node with outdated rows":   func(f *Observed) { f.Peers[1].State, f.Stale = api.PeerUnresponsive, []string{"edge-2"} },
 		"a node that is no member":    func(f *Observed) { f.Epochs[0].Members[1].Name = "edge-9" },
 		"a node without a link":       func(f *Observed) { f.Neighbours["edge-2"] = Neighbour{} },
 	} {
@@ -75,6 +77,15 @@ func TestANodeThatLeavesMovesOnlyItsOwnVIPs(t *testing.T) {
 				t.Errorf("%s: %s moved from %s to %q", name, vip, before[vip], owner)
 			}
 		}
+	}
+}
+
+func TestANodeWithoutASupervisorKeepsItsVIPs(t *testing.T) {
+	f := lanOf("edge-1")
+	before := owners(f)
+	f.Peers[1].State = api.PeerUnresponsive
+	if !maps.Equal(owners(f), before) {
+		t.Error("VIPs have moved")
 	}
 }
 

@@ -60,7 +60,7 @@ type Observed struct {
 	Peers             []api.Peer
 	Silent            []netip.Addr              // peers that send no heartbeat replies
 	CutOff            []netip.Addr              // those of them that may be alive
-	Serving           []netip.Addr              // peers whose event loops run, according to heartbeats
+	Stale             []string                  // unresponsive peers that lack the current epoch
 	Served            map[string][]steering.VIP // VIPs that each node serves, by node
 	AddedVIPs         []steering.VIP            // VIPs that the first node added in the last seconds
 	RecentlyLocalOnly []steering.VIP            // VIPs that some member lacked recently

@@ -54,7 +54,7 @@ func planFailover(f Observed, withdrawn []steering.VIP, s *steering.Steering) (n
 func failoverNodes(f Observed, v steering.VIP) (names []string) {
 	for _, p := range f.Peers {
 		served, published := f.Served[p.Name]
-		if !p.Self && p.Listed && p.State == api.PeerAlive && p.Weight > 0 && (!published || slices.Contains(served, v)) {
+		if !p.Self && p.Listed && p.State.Serves() && p.Weight > 0 && (!published || slices.Contains(served, v)) {
 			names = append(names, p.Name)
 		}
 	}

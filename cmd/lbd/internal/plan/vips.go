@@ -40,7 +40,7 @@ func missingAt(f Observed, vips []steering.VIP) map[steering.VIP][]string {
 	found := map[steering.VIP][]string{}
 	for _, p := range f.Peers {
 		served, published := f.Served[p.Name]
-		if p.Self || !p.Listed || p.State != api.PeerAlive || !published {
+		if p.Self || !p.Listed || !p.State.Serves() || !published {
 			continue
 		}
 		for _, v := range vips {
@@ -56,7 +56,7 @@ func missingAt(f Observed, vips []steering.VIP) map[steering.VIP][]string {
 // drains, as for /readyz. A withdrawn node keeps those that no other node serves.
 func announced(f Observed, d Desired) []netip.Addr {
 	switch {
-	case !d.Ready || d.State.Draining:
+	case !d.Ready || d.State.Draining || AwaitsJoin(f.Epochs, f.Config.Node.Name):
 		return nil
 	case f.Withdrawal.Withdrawn:
 		return slices.DeleteFunc(slices.Clone(d.Servable), func(a netip.Addr) bool { return !slices.Contains(f.Withdrawal.Kept, a) })
@@ -81,12 +81,11 @@ func servable(f Observed) (all []netip.Addr) {
 	return slices.Compact(all)
 }
 
-// DeadPeers returns the members that are dead according to gossip and send no heartbeat
-// replies, so that no connection is left there. Gossip alone only removes their new
-// connections, because a restarting supervisor is no dead node.
+// DeadPeers returns the dead members whose kernels send no heartbeat replies either, so that no connection is
+// left there.
 func DeadPeers(f Observed) (names, notes []string) {
 	for _, p := range f.Peers {
-		if p.Self || p.State == api.PeerAlive {
+		if p.Self || p.State.Serves() {
 			continue
 		}
 		if slices.Contains(f.Silent, p.Address) {
@@ -95,14 +94,16 @@ func DeadPeers(f Observed) (names, notes []string) {
 				notes = append(notes, fmt.Sprintf("node %s is cut off and may be alive, so segments of unknown connections are dropped, not reset", p.Name))
 			}
 		} else if f.Clustered && ListedEver(f.Epochs, p.Name) && f.Fastpath != "off" && p.State == api.PeerDead {
-			workers := "its workers do not respond"
-			if slices.Contains(f.Serving, p.Address) {
-				workers = "its workers serve"
-			}
-			notes = append(notes, fmt.Sprintf("node %s does not answer gossip, but its fast path responds and %s, so it keeps its open connections", p.Name, workers))
+			notes = append(notes, fmt.Sprintf("node %s does not answer gossip, but its fast path responds, so it keeps its open connections", p.Name))
 		}
 	}
 	return names, notes
+}
+
+// AwaitsJoin reports whether a node knows a cluster that it has not joined yet. The members would drop the packets
+// that it forwards.
+func AwaitsJoin(epochs []steering.Epoch, name string) bool {
+	return len(epochs) > 0 && !ListedEver(epochs, name)
 }
 
 // ListedEver reports whether one of the epochs has a member with this name.

@@ -1,0 +1,199 @@
+package cluster
+
+import (
+	"context"
+	"encoding/json"
+	"fmt"
+	"net/netip"
+	"slices"
+	"time"
+
+	"github.com/cirque-lb/lb/internal/api"
+)
+
+// A peer is alive while its kernel answers heartbeats and its event loops run, whatever memberlist reports about
+// its supervisor. When the heartbeats fail, the fault may be in the path from this node alone. So this node sends its
+// doubt to the peer and to a few witnesses, and the peer is dead only if none of them objects.
+const (
+	judgeEvery = 100 * time.Millisecond
+	deadAfter  = 8 // rounds of doubt without an objection; a node that pauses counts none
+	witnesses  = 3 // per round
+	maxDoubted = 8 // names in a message, which must fit into a datagram
+)
+
+// evidence is what this node knows about the life of a peer.
+type evidence struct {
+	reported api.PeerState // by memberlist
+	watched  bool          // heartbeats decide about the peer; if it is false, memberlist does
+	doubts   int           // rounds since the last good heartbeat or objection
+	beating  bool          // the heartbeats of this node succeeded in the last round
+}
+
+func (e evidence) lost() bool { return e.doubts >= deadAfter }
+
+func (e evidence) verdict() api.PeerState {
+	switch {
+	case e.reported == api.PeerLeft:
+		return api.PeerLeft
+	case e.lost():
+		return api.PeerDead
+	case e.watched && e.reported == api.PeerDead:
+		return api.PeerUnresponsive
+	}
+	return e.reported
+}
+
+// afterRound adds the result of the heartbeats.
+func (e evidence) afterRound(beating bool) evidence {
+	e.beating = beating
+	if beating {
+		e.watched, e.doubts = true, 0
+	} else if e.watched && !e.lost() {
+		e.doubts++
+	}
+	return e
+}
+
+// afterObjection ends a doubt. If the peer itself objects, its supervisor runs and can withdraw the node, so
+// memberlist decides until the heartbeats return.
+func (e evidence) afterObjection(byPeer bool) evidence {
+	e.doubts = 0
+	if byPeer && !e.beating {
+		e.watched = false
+	}
+	return e
+}
+
+// afterReport adds the state according to memberlist. A peer that returns there has spoken for itself.
+func (e evidence) afterReport(state api.PeerState) evidence {
+	if state == api.PeerAlive && e.reported != api.PeerAlive {
+		e = e.afterObjection(true)
+	}
+	e.reported = state
+	return e
+}
+
+// doubted reports whether to ask about the peer. The questions end when memberlist agrees that it is dead.
+func (e evidence) doubted() bool {
+	return e.doubts > 0 && (e.reported == api.PeerAlive || e.verdict().Serves())
+}
+
+// doubt names the peers whose heartbeats the sender misses. An objection has the same form, and names those that live.
+type doubt struct {
+	From  string   `json:"f"`
+	Names []string `json:"n"`
+}
+
+func (c *Cluster) runLiveness(ctx context.Context) {
+	if c.options.Heartbeats == nil {
+		return
+	}
+	for {
+		select {
+		case <-ctx.Done():
+			return
+		case <-time.After(judgeEvery):
+		}
+		for _, l := range c.judge(c.options.Heartbeats()) {
+			c.gossip.sendDatagram(l)
+		}
+	}
+}
+
+// judge applies one round of heartbeats, and returns the doubts to send.
+func (c *Cluster) judge(heartbeats map[netip.Addr]bool) []letter {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	// A heartbeat names no node. If a host returns under another name, it must not keep the old name alive.
+	taken := map[netip.Addr]bool{}
+	for _, p := range c.view.peers {
+		if p.reported == api.PeerAlive {
+			taken[p.Address] = true
+		}
+	}
+	for _, p := range c.view.peers {
+		beating, probed := heartbeats[p.Address.Unmap()]
+		if !probed && time.Since(c.opened) < patience {
+			continue // a new supervisor sends heartbeats only when it has written its rows
+		}
+		p.evidence = p.afterRound(beating && (p.reported == api.PeerAlive || !taken[p.Address]))
+		c.setPeerLocked(p)
+	}
+	return c.view.doubts()
+}
+
+// doubts returns the questions of one round. The order of the map selects other witnesses each time.
+func (v *view) doubts() (letters []letter) {
+	var names []string
+	var asked []peer
+	ask := func(p peer, about ...string) {
+		letters = append(letters, letter{p.Name, p.gossip, encode(kindDoubt, doubt{v.self.Name, about})})
+	}
+	for _, p := range v.peers {
+		if p.doubted() {
+			names = append(names, p.Name)
+			ask(p, p.Name)
+		} else if p.alive() && len(asked) < witnesses {
+			asked = append(asked, p)
+		}
+	}
+	for some := range slices.Chunk(names, maxDoubted) {
+		for _, p := range asked {
+			ask(p, some...)
+		}
+	}
+	return letters
+}
+
+// receiveDoubt handles a doubt or an objection.
+func (c *Cluster) receiveDoubt(kind byte, body []byte) error {
+	var d doubt
+	if err := json.Unmarshal(body, &d); err != nil {
+		return fmt.Errorf("read a doubt: %w", err)
+	}
+	if len(d.Names) > maxDoubted {
+		return fmt.Errorf("a doubt about %d nodes: %w", len(d.Names), errOversized)
+	}
+	if kind == kindObjection {
+		c.acceptObjection(d)
+	} else if to, living := c.peer(d.From), c.objectTo(d); len(living.Names) > 0 && to.gossip.IsValid() {
+		c.gossip.sendDatagram(letter{to.Name, to.gossip, encode(kindObjection, living)})
+	}
+	return nil
+}
+
+// objectTo uses only the heartbeats of this node, so that two nodes cannot keep a dead one alive for each other.
+func (c *Cluster) objectTo(d doubt) doubt {
+	self := c.gossip.name
+	return doubt{self, slices.DeleteFunc(d.Names, func(name string) bool { return name != self && !c.peer(name).beating })}
+}
+
+func (c *Cluster) acceptObjection(d doubt) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	for _, name := range d.Names {
+		if p, known := c.view.peers[name]; known {
+			p.evidence = p.afterObjection(name == d.From)
+			c.setPeerLocked(p)
+		}
+	}
+}
+
+// setPeerLocked stores a peer with the state that follows from its evidence.
+func (c *Cluster) setPeerLocked(p peer) {
+	old := c.view.peers[p.Name]
+	p.state, p.since = p.verdict(), time.Now()
+	c.view.updatePeer(p)
+	if p.saved() != old.saved() {
+		signal(c.stateUnsaved)
+	}
+	if p.state == old.state {
+		return
+	}
+	c.event("member."+string(p.state), p.Name, p.gossip.String())
+	if old.state.Unreachable() && p.alive() {
+		c.gossip.welcomeBack(p, c.view.current())
+	}
+	signal(c.changed)
+	signal(c.wake)
+}
