@@ -1,6 +1,7 @@
 package main
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
 	"path/filepath"
@@ -25,6 +26,9 @@ move to the new workers where possible. The others stay in the old workers until
 end, for drain.linger at most. If the new workers are not ready in time, the old ones
 keep serving and the command reports the reason.
 
+The command returns when the new supervisor runs and the other nodes of its cluster see
+the node serve, so that you can upgrade the next one.
+
 With --wait, the command ends with the numbers of connections that moved, linger or
 ended. It does not wait for the end of those that linger.
 
@@ -34,7 +38,7 @@ have write permission.`,
 	}
 	cmd.Flags().StringVar(&o.Binary, "binary", "", "path of the new lbd (default: the path of the running lbd)")
 	cmd.Flags().BoolVar(&wait, "wait", false, "wait until no more connections are about to move; exit with code 4 after --timeout")
-	cmd.Flags().DurationVar(&limit, "timeout", 2*time.Minute, "time limit of --wait")
+	cmd.Flags().DurationVar(&limit, "timeout", 2*time.Minute, "time limit for the new supervisor, and for --wait")
 	cmd.MarkFlagFilename("binary")
 	ifMatchFlag(cmd, &a)
 	cmd.RunE = func(cmd *cobra.Command, _ []string) error {
@@ -68,6 +72,9 @@ func (c *ctl) runUpgrade(cmd *cobra.Command, o admin.UpgradeRequest, a api.Chang
 	if err := c.withProgress("starting the new workers", func() error { return c.client().Upgrade(ctx, o, a) }); err != nil {
 		return err
 	}
+	if err := c.awaitSupervisor(cmd, limit); err != nil {
+		return err
+	}
 	if !wait {
 		return c.printResult(upgraded{UpgradeRequest: o}, o.Binary, "the new workers are serving; the old workers are draining")
 	}
@@ -82,20 +89,33 @@ func (c *ctl) runUpgrade(cmd *cobra.Command, o admin.UpgradeRequest, a api.Chang
 	return c.printResult(upgraded{o, h}, o.Binary, "the new workers are serving; the old workers %s%s", state, h.summary())
 }
 
-func (c *ctl) awaitOldWorkers(cmd *cobra.Command, before admin.Status, limit time.Duration) (h handover, err error) {
-	err = c.wait(cmd, limit, func() (string, bool, error) {
+// awaitSupervisor returns when the node serves again in the view of its peers. It repeats a request that fails, because
+// no process listens at the socket while the old supervisor replaces a new one that has crashed.
+func (c *ctl) awaitSupervisor(cmd *cobra.Command, limit time.Duration) error {
+	return c.wait(cmd, limit, func() (string, bool, error) {
 		ctx, cancel := withTimeout(cmd)
 		defer cancel()
 		s, err := c.client().Status(ctx)
+		if err != nil {
+			return "the new supervisor does not respond: " + err.Error(), false, nil
+		}
 		for _, p := range s.Problems {
 			if p.Kind == api.KindReverted {
 				return "", false, fmt.Errorf("the %s %s", p.Subject, p.Text)
 			}
 		}
+		return cmp.Or(s.UpgradeAwaits, "the new supervisor is starting"), s.UpgradeAwaits == "" && s.State != "starting", nil
+	})
+}
+
+func (c *ctl) awaitOldWorkers(cmd *cobra.Command, before admin.Status, limit time.Duration) (h handover, err error) {
+	err = c.wait(cmd, limit, func() (string, bool, error) {
+		ctx, cancel := withTimeout(cmd)
+		defer cancel()
+		s, err := c.client().Status(ctx)
 		h = handoverOf(drainsSince(before, s), s.Workers)
 		h.Earlier = runningOf(before, s)
-		complete := s.State != "starting" // a starting supervisor does not list the old workers yet
-		return h.progress(words.Plural(h.draining, "old worker") + " draining"), complete && h.draining == 0, err
+		return h.progress(words.Plural(h.draining, "old worker") + " draining"), h.draining == 0, err
 	})
 	if late := (timeout{}); errors.As(err, &late) {
 		return h, timeout{fmt.Errorf("%w; the new workers are serving, and the old ones exit after drain.linger at most", late.error)}

@@ -42,6 +42,9 @@ type Status struct {
 	Problems    []api.Problem       `json:"problems"` // problems that an operator can fix; any of them makes the node degraded
 	Notes       []string            `json:"notes"`    // chosen modes, and limitations of this host
 
+	// UpgradeAwaits says what an upgrade of this node still waits for. It is empty once the peers see the node serve.
+	UpgradeAwaits string `json:"upgrade_awaits,omitempty"`
+
 	Summed     []string `json:"summed,omitempty"`     // the nodes whose counters, workers and problems it has; nil: only Node
 	Unanswered []string `json:"unanswered,omitempty"` // nodes that are missing from that sum
 }

@@ -9,6 +9,7 @@ import (
 	"os"
 	"os/signal"
 	"sync"
+	"sync/atomic"
 	"syscall"
 	"time"
 
@@ -95,6 +96,7 @@ type daemon struct {
 	handover      *handover                         // from the previous binary; nil: an ordinary start
 	successor     chan *successor                   // receives the program that replaces this one
 	handedOver    chan struct{}                     // closed when the previous binary can no longer return
+	awaits        atomic.Pointer[string]            // see upgradeAwaits
 	adminClosed   chan struct{}                     // closed when this program accepts no more commands
 	keptListeners struct{ admin, http, deploy int } // descriptors for a successor
 
@@ -185,7 +187,10 @@ func (d *daemon) serve() (next *successor, err error) {
 	d.work.Go(func() { ended <- d.node.Run(owner) })
 	d.work.Go(func() { d.ready(ctx) })
 	if d.handover != nil {
-		d.work.Go(func() { d.awaitServing(ctx) })
+		d.work.Go(func() {
+			d.awaitServing(ctx)
+			d.awaitPeers(ctx)
+		})
 	} else {
 		close(d.handedOver)
 	}
@@ -234,7 +239,7 @@ func (d *daemon) runAdmin(ctx context.Context) {
 	served := handler.New(d.withStore(handler.Parts{
 		Node: d.node, Workers: d.supervisor, Certificates: d.acme, Keys: d.keyring(), Packets: d.capturer(), Lookups: d.watchVIPs(ctx),
 		Reload: d.reload, Upgrade: d.upgrade, RequestExit: d.requestExit, Now: wallClock, Timeline: d.runTimeline(ctx),
-		Problems: d.handover.problems(),
+		Problems: d.handover.problems(), UpgradeAwaits: d.upgradeAwaits,
 	}))
 	o := admin.Options{Log: d.log, Audit: d.audit}
 	if d.cluster != nil {

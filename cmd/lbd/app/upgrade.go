@@ -17,6 +17,7 @@ import (
 
 	"github.com/cirque-lb/lb"
 	"github.com/cirque-lb/lb/cmd/internal/privilege"
+	"github.com/cirque-lb/lb/cmd/internal/words"
 	"github.com/cirque-lb/lb/cmd/lbd/internal/control"
 	"github.com/cirque-lb/lb/cmd/lbd/internal/node"
 	"github.com/cirque-lb/lb/internal/api"
@@ -143,6 +144,37 @@ func (d *daemon) upgrade(ctx context.Context, binary string, a api.ChangeOptions
 	}
 	d.replaceBy(&successor{program: program})
 	return nil
+}
+
+// upgradeAwaits returns what the upgrade that has started this supervisor still waits for, or "".
+func (d *daemon) upgradeAwaits() string {
+	if what := d.awaits.Load(); what != nil {
+		return *what
+	}
+	if d.handover != nil {
+		return "the new supervisor is starting"
+	}
+	return ""
+}
+
+// awaitPeers asks the peers, less and less often, until they see this node serve. Only then is it safe to upgrade the next one.
+func (d *daemon) awaitPeers(ctx context.Context) {
+	const firstPause, maxPause = 50 * time.Millisecond, 2 * time.Second
+	for pause := firstPause; d.cluster != nil; pause = min(2*pause, maxPause) {
+		unaware := d.cluster.UnawarePeers(ctx)
+		if len(unaware) == 0 {
+			break
+		}
+		d.awaits.Store(new("the node does not serve yet in the view of " + words.SomeOf(unaware)))
+		select {
+		case <-ctx.Done():
+			return
+		case <-time.After(pause):
+		}
+	}
+	if ctx.Err() == nil {
+		d.awaits.Store(new(""))
+	}
 }
 
 // successor is the program that replaces this supervisor.

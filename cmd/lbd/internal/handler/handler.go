@@ -25,16 +25,17 @@ import (
 
 // Parts are the parts of a daemon that the admin API reads and changes.
 type Parts struct {
-	Node         *node.Node
-	Workers      Workers
-	Certificates *acme.Manager
-	Timeline     *Timeline
-	Keys         *Keyring               // nil: standalone node
-	Packets      Capturer               // nil: no fast path
-	Lookups      *l4.NeighbourCheck     // nil: netlink is not available
-	Voters       Voters                 // nil: standalone node, or an external store
-	Store        func() api.StoreStatus // nil: standalone node
-	Problems     []api.Problem          // that last as long as this supervisor
+	Node          *node.Node
+	Workers       Workers
+	Certificates  *acme.Manager
+	Timeline      *Timeline
+	Keys          *Keyring               // nil: standalone node
+	Packets       Capturer               // nil: no fast path
+	Lookups       *l4.NeighbourCheck     // nil: netlink is not available
+	Voters        Voters                 // nil: standalone node, or an external store
+	Store         func() api.StoreStatus // nil: standalone node
+	Problems      []api.Problem          // that last as long as this supervisor
+	UpgradeAwaits func() string          // see admin.Status; it may be nil
 
 	Reload      func(context.Context, api.ChangeOptions) (api.ChangeResult, error)  // with an upgrade, if the file needs one
 	Upgrade     func(ctx context.Context, binary string, a api.ChangeOptions) error // replaces workers and supervisor
@@ -80,6 +81,9 @@ func (c adminHandler) statusOf(s node.Snapshot) admin.Status {
 	out.Problems = append(out.Problems, c.parts.Problems...)
 	out.Problems = append(out.Problems, c.parts.Node.FullDisk()...)
 	out.Problems = append(out.Problems, c.parts.Certificates.Problems()...)
+	if c.parts.UpgradeAwaits != nil {
+		out.UpgradeAwaits = c.parts.UpgradeAwaits()
+	}
 	addStore(&out, c.store())
 	out.Canaries, out.Unreachable = c.parts.Node.Canaries(), c.parts.Node.Unreachable()
 	out.Routers = c.parts.Node.Routers()
