@@ -3,12 +3,12 @@ package cluster
 import (
 	"bytes"
 	"cmp"
+	"crypto/sha256"
 	"encoding/binary"
 	"encoding/json"
 	"errors"
 	"fmt"
 	"hash/crc32"
-	"hash/fnv"
 	"net/netip"
 	"slices"
 	"strings"
@@ -103,7 +103,7 @@ func (c *Cluster) digestLocked() digest {
 	for _, parts := range c.records {
 		for _, s := range parts {
 			d.Digest += s.hash
-			sums[s.bucket] += uint32(s.hash * 0x9e3779b97f4a7c15 >> 32) // FNV's last bytes change only a few bits
+			sums[s.bucket] += uint32(s.hash)
 		}
 	}
 	for _, sum := range sums {
@@ -184,9 +184,9 @@ func (c *Cluster) keep(s record) {
 	if c.records[s.Member] == nil {
 		c.records[s.Member] = map[string]record{}
 	}
-	h := fnv.New64a()
-	fmt.Fprintf(h, "%s\x00%s\x00%d", s.Member, s.Name, s.Seq)
-	s.hash, s.bucket, s.received = h.Sum64(), int(crc32.ChecksumIEEE([]byte(s.Name))%buckets), time.Now()
+	// The digest adds these hashes. With a weak one, such as FNV, the changes of two numbers often cancel each other.
+	sum := sha256.Sum256(fmt.Appendf(nil, "%s\x00%s\x00%d", s.Member, s.Name, s.Seq))
+	s.hash, s.bucket, s.received = binary.BigEndian.Uint64(sum[:]), int(crc32.ChecksumIEEE([]byte(s.Name))%buckets), time.Now()
 	c.records[s.Member][s.Name] = s
 	c.recordsChanged()
 	if slices.Contains(savedTopics, s.Name) {

@@ -305,3 +305,17 @@ func TestKeysRotateWhileTheClusterRuns(t *testing.T) {
 	n.start("d", func(o *Options) { o.Join = []string{n.nodes["a"].Address().String()} })
 	n.eventually("refusals of the old key", func(c *Cluster) bool { return c.Counters().WrongKey > 0 }, "a")
 }
+
+// In a large cluster, only the digest reveals a lost record. So two lost records must not cancel each other in it.
+func TestDifferentRecordsHaveDifferentDigests(t *testing.T) {
+	c := &Cluster{view: newView(self("a")), gossip: &gossiper{}, records: map[string]map[string]record{}}
+	digests := map[uint64]bool{}
+	for i := range uint64(100) {
+		c.keep(record{Member: "b", Name: "needs", Seq: 10 + i/10})
+		c.keep(record{Member: "c", Name: "needs", Seq: 10 + i%10})
+		digests[c.digestLocked().Digest] = true
+	}
+	if len(digests) != 100 {
+		t.Errorf("100 states have %d digests", len(digests))
+	}
+}
