@@ -65,6 +65,7 @@ type relayedRequest struct {
 
 // relayedResponse travels as gzip. It implements http.ResponseWriter.
 type relayedResponse struct {
+	Clock  time.Time       `json:"clock,omitzero"` // of the node that responds
 	Status int             `json:"status"`
 	Body   json.RawMessage `json:"body"`
 }
@@ -105,7 +106,7 @@ func Relay(ctx context.Context, c Control, o Options) func(request []byte) ([]by
 
 // execute serves a relayed request on this node.
 func (a *endpointServer) execute(ctx context.Context, relayed relayedRequest) relayedResponse {
-	w := relayedResponse{Status: http.StatusOK}
+	w := relayedResponse{Clock: time.Now(), Status: http.StatusOK}
 	r, err := http.NewRequestWithContext(context.WithValue(ctx, peerKey{}, client{name: relayed.By}), relayed.Method, relayed.URI, bytes.NewReader(relayed.Body))
 	if err != nil {
 		writeError(&w, badRequest("%v", err))
@@ -213,9 +214,16 @@ func (a *endpointServer) gather(ctx context.Context, path string, query url.Valu
 func (a *endpointServer) askAll(ctx context.Context, path string, r relayedRequest) (sum any, unanswered []string, err error) {
 	self, others := a.nodes()
 	responses := make([]relayedResponse, len(others))
+	clocks := make([]clockOffset, len(others))
 	var asking sync.WaitGroup
 	for i, node := range others {
-		asking.Go(func() { responses[i], _ = a.ask(ctx, node, r) }) // the sum names the node, and its own status the cause
+		asking.Go(func() {
+			askedAt := time.Now()
+			responses[i], _ = a.ask(ctx, node, r) // the sum names the node, and its own status the cause
+			if clock := responses[i].Clock; !clock.IsZero() {
+				clocks[i] = clockOffset{node, time.Until(clock), clock.Sub(askedAt)}
+			}
+		})
 	}
 	own := a.execute(ctx, r)
 	if asking.Wait(); own.err() != nil {
@@ -230,6 +238,10 @@ func (a *endpointServer) askAll(ctx context.Context, path string, r relayedReque
 		}
 	}
 	sum, err = sums[path](answers, unanswered)
+	if status, is := sum.(Status); is {
+		status.Problems = append(status.Problems, clockProblems(self, clocks)...)
+		sum = status
+	}
 	return sum, unanswered, err
 }
 

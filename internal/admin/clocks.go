@@ -1,0 +1,39 @@
+package admin
+
+import (
+	"cmp"
+	"fmt"
+	"slices"
+	"time"
+
+	"github.com/cirque-lb/lb/internal/api"
+)
+
+// clockTolerance is far more than NTP leaves, and less than what matters to bans, tokens and cached responses.
+const clockTolerance = 2 * time.Second
+
+// clockOffset bounds how far the clock of a node is ahead of this node's. The node read its clock at some time between the
+// request and the response, so a slow response widens the range and never looks like a wrong clock.
+type clockOffset struct {
+	node        string // "": it has not responded
+	least, most time.Duration
+}
+
+// clockProblems names the nodes whose clocks differ from the median one, which may include this node.
+func clockProblems(self string, others []clockOffset) (problems []api.Problem) {
+	all := slices.DeleteFunc(append([]clockOffset{{node: self}}, others...), func(c clockOffset) bool { return c.node == "" })
+	slices.SortFunc(all, func(a, b clockOffset) int { return cmp.Compare(a.least, b.least) })
+	for _, c := range all {
+		median := all[len(all)/2]
+		by, direction := c.least-median.most, "ahead of"
+		if by < 0 {
+			by, direction = median.least-c.most, "behind"
+		}
+		if by > clockTolerance {
+			problems = append(problems, api.Problem{Subject: "clock of " + c.node,
+				Text: fmt.Sprintf("is %s %s the clock of %s", by.Round(time.Second), direction, median.node),
+				Do:   "synchronize the clocks, because bans and certificates expire by them: timedatectl set-ntp true"})
+		}
+	}
+	return problems
+}
