@@ -37,6 +37,8 @@ type Worker struct {
 	Restarts    int       `json:"restarts"`          // of this position
 	Adopted     bool      `json:"adopted,omitempty"` // an earlier supervisor started it
 	Detail      string    `json:"detail,omitempty"`
+	// Lagging is set if its event loops have mostly been more than 100 ms late in the last seconds.
+	Lagging bool `json:"lagging,omitempty"`
 	// QUICSockets has the numbers of its UDP sockets in connection IDs, by listener and thread.
 	QUICSockets map[string][]uint16 `json:"-"`
 }

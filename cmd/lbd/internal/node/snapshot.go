@@ -163,6 +163,10 @@ func workerProblems(s *Snapshot) []api.Problem {
 		return nil
 	}
 	var all []api.Problem
+	if slices.ContainsFunc(s.Workers, func(w api.Worker) bool { return w.Lagging }) {
+		all = append(all, api.Problem{Subject: "node " + s.Name, Text: "is slow: its event loops lag by more than 100 ms",
+			Do: "look for what takes its CPU time (top; steal time; a CPU quota), or give it fewer connections with node.weight"})
+	}
 	for _, w := range s.Workers {
 		if w.State == "down" || w.State == "stuck" {
 			text := "is " + w.State

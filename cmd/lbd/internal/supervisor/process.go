@@ -66,9 +66,10 @@ type worker struct {
 	datagrams    map[netip.AddrPort]control.DatagramSockets // by the configured address
 	lastReply    time.Time                                  // time of the last reply to a ping
 	unresponsive bool                                       // the last ping failed
-	stuck        []bool                                     // by thread: its event loop does not run
-	state        uint64                                     // version of the last state that it received
-	tickets      int64                                      // hour of its ticket keys
+	lag          lag
+	stuck        []bool // by thread: its event loop does not run
+	state        uint64 // version of the last state that it received
+	tickets      int64  // hour of its ticket keys
 	stats        stats.Stats
 	finalStats   bool // stats is from its last message
 	detail       string
@@ -207,7 +208,7 @@ func (w *worker) readiness() readiness {
 func (w *worker) info() api.Worker {
 	i := api.Worker{
 		Name: w.name(), PID: w.pid, State: string(w.phase), Generation: w.generation, Connections: w.stats.Connections, Slots: []int{},
-		Version: w.version, Since: w.started, Adopted: w.adopted, Detail: w.detail,
+		Version: w.version, Since: w.started, Adopted: w.adopted, Detail: w.detail, Lagging: w.lag.isLagging && w.phase == ready,
 	}
 	for _, g := range w.assigned {
 		i.Slots = append(i.Slots, g.Slot)

@@ -287,10 +287,12 @@ func (sv *Supervisor) ping(w *worker) (idle time.Duration) {
 	ctx, cancel := context.WithTimeout(sv.ctx, pingTimeout)
 	defer cancel()
 	var p control.Pong
+	sentAt := time.Now()
 	_, err := w.conn.Call(ctx, control.OpPing, nil, nil, &p)
 	if sv.ctx.Err() != nil || w.gone() {
 		return 0
 	}
+	sv.noteLag(w, time.Since(sentAt), p.LoopAges)
 	if err != nil {
 		if w.conn.Failure() == nil || !w.exitsSoon() {
 			sv.noteUnresponsive(w, err)

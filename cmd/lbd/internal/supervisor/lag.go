@@ -1,0 +1,41 @@
+package supervisor
+
+import (
+	"math/bits"
+	"slices"
+	"time"
+)
+
+// A worker that gets too little CPU time still answers its pings, so it never counts as stuck, but all its clients wait.
+const (
+	lateAfter = 100 * time.Millisecond
+	// A worker begins to lag when lagBegins of its last 16 pings were late, and stops when only lagEnds were.
+	lagBegins, lagEnds = 10, 4
+)
+
+// lag records which of a worker's last pings found it late.
+type lag struct {
+	late      uint16 // a bit for each ping
+	isLagging bool
+}
+
+// add records a ping, and reports whether isLagging has changed. A ping is late if its reply took long, which shows that the
+// whole process waits, or if an event loop is behind. loopAges is in ms.
+func (l *lag) add(took time.Duration, loopAges []int64) (changed bool) {
+	l.late <<= 1
+	if took > lateAfter || len(loopAges) > 0 && slices.Max(loopAges) > lateAfter.Milliseconds() {
+		l.late |= 1
+	}
+	was, count := l.isLagging, bits.OnesCount16(l.late)
+	l.isLagging = count >= lagBegins || was && count > lagEnds
+	return l.isLagging != was
+}
+
+func (sv *Supervisor) noteLag(w *worker, took time.Duration, loopAges []int64) {
+	sv.mu.Lock()
+	defer sv.mu.Unlock()
+	changed := w.lag.add(took, loopAges)
+	if changed {
+		wake(sv.changed)
+	}
+}
