@@ -62,6 +62,10 @@ type BackendLoad struct {
 	Waiting  int                  `json:"waiting,omitempty"`  // requests in a queue that have selected it
 	Slowness int                  `json:"slowness,omitempty"` // the balancer's estimate of its latency, in multiples of the pool's; 0: alike
 
+	// Together with the responses in Latency, these show whether the node can reach the backend.
+	Connected   uint64 `json:"connected,omitempty"`   // connections of TCP listeners that it has accepted
+	Unconnected uint64 `json:"unconnected,omitempty"` // attempts that got no connection
+
 	// In a sum of several workers' loads.
 	Workers  int `json:"workers,omitempty"`  // workers that have the backend now
 	Ejecting int `json:"ejecting,omitempty"` // of these, workers that ejected it
@@ -70,6 +74,7 @@ type BackendLoad struct {
 // Add adds the load of another worker, without the fields that count workers.
 func (l *BackendLoad) Add(o BackendLoad) {
 	l.Active, l.Connections, l.Requests, l.Failures = l.Active+o.Active, l.Connections+o.Connections, l.Requests+o.Requests, l.Failures+o.Failures
+	l.Connected, l.Unconnected = l.Connected+o.Connected, l.Unconnected+o.Unconnected
 	l.Latency, l.Waiting, l.Slowness = l.Latency.Add(o.Latency), l.Waiting+o.Waiting, max(l.Slowness, o.Slowness)
 	if o.Ejected != nil && (l.Ejected == nil || o.Ejected.Until.After(l.Ejected.Until)) {
 		l.Ejected = o.Ejected

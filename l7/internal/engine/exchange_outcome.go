@@ -32,6 +32,10 @@ type attemptLoad struct {
 // errAbandoned ends an attempt whose client has left, or has reached its deadline.
 var errAbandoned = &l7.Error{Source: l7.FromClient, Reason: lb.ClientAbort}
 
+// overdueConnect is the wait after which a connection counts as failed if its client leaves. Otherwise clients with less
+// patience than connect_timeout would hide that a backend is unreachable.
+const overdueConnect = 500 * time.Millisecond
+
 // endAttempt is the end of every attempt. It aborts the upstream if that is still attached, frees the permit or the place
 // in a queue, and reports the outcome. e is the failure, errAbandoned, or nil. Without a response, nil and the errors of
 // the proxy are no outcome of the backend.
@@ -45,6 +49,9 @@ func (x *Exchange) endAttempt(e *l7.Error) {
 		}
 		x.Upstream.Abort()
 	}
+	if e == errAbandoned && x.countedInLoad && x.wait == waitConnection && x.Thread.Loop.Now()-x.attemptedAt >= overdueConnect {
+		x.Backend.Load.unconnected.Add(1)
+	}
 	x.Upstream, x.wait, x.requestHeadSent = nil, waitNothing, false
 	if !x.countedInLoad {
 		return
@@ -57,6 +64,7 @@ func (x *Exchange) endAttempt(e *l7.Error) {
 			b.Load.Failures.Add(e.Reason)
 		case e.Failure == l7.FailedConnect:
 			b.Endpoint.Reachability.ConnectFailed(now)
+			b.Load.unconnected.Add(1)
 			x.observeFailure(balance.Unreachable, e.Reason)
 		case x.isRoutine(e) && !e.Sent:
 		default:

@@ -26,6 +26,7 @@ func CollectMetrics(en *Engine) stats.Stats {
 		s.Backends = append(s.Backends, stats.BackendLoad{ID: id, Active: int(l.Active.Load()),
 			Connections: open[id.Address], Requests: l.Requests.Load(), Failures: l.Failures.Total(), Reasons: l.Failures.Counts(),
 			Waiting: int(l.Pending.Load()), Slowness: l.Stats.Slowness(),
+			Connected: l.connected.Load(), Unconnected: l.unconnected.Load(),
 			Latency: l.FirstByteTimes.Timing(), Ejected: en.ejected[id], Serves: serving[id]})
 	}
 	slices.SortFunc(s.Backends, func(a, b stats.BackendLoad) int { return compareIDs(a.ID, b.ID) })

@@ -62,7 +62,8 @@ type load struct {
 	Active atomic.Int64
 	Stats  balance.Stats
 	telemetry.Backend
-	_ [32]byte // a size that the allocator aligns to cache lines
+	connected, unconnected atomic.Uint64 // see stats.BackendLoad
+	_                      [16]byte      // a size that the allocator aligns to cache lines
 }
 
 func (l *load) Begin() { l.Active.Add(1); l.Requests.Add(1) }

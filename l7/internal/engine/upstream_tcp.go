@@ -63,10 +63,14 @@ func (b *Backend) ObserveDial(t *Thread, failure lb.Reason) {
 	if failure != "" {
 		b.Endpoint.Reachability.ConnectFailed(t.Loop.Now())
 		b.Load.Stats.ErrorsOf(true).Add(t.Loop.Now())
+		b.Load.unconnected.Add(1)
 		o.Result = balance.Unreachable
-	} else if b.isAvoided() {
-		b.Load.Stats.ErrorsOf(true).Reset()
-		b.Endpoint.Reachability.Connected()
+	} else {
+		b.Load.connected.Add(1)
+		if b.isAvoided() {
+			b.Load.Stats.ErrorsOf(true).Reset()
+			b.Endpoint.Reachability.Connected()
+		}
 	}
 	b.observe(t, &o, failure)
 }
