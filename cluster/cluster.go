@@ -371,7 +371,12 @@ func (c *Cluster) SetReady(ready bool) { c.update(func(v *view) { v.ready = read
 // SetWeight sets the weight of this node in the next epoch. The weight is the configured
 // number of slots, or 0 while the node drains.
 func (c *Cluster) SetWeight(weight int) {
-	c.update(func(v *view) { v.self.Weight = min(max(weight, 0), maxWeight) })
+	c.update(func(v *view) { v.self.Weight, v.self.Trial = min(max(weight, 0), maxWeight), 0 })
+}
+
+// SetTrial sets steering.Member.Trial for this node, until the next call of SetWeight.
+func (c *Cluster) SetTrial(trial int) {
+	c.update(func(v *view) { v.self.Trial = min(max(trial, 0), maxWeight) })
 }
 
 // Synced reports whether this node has received the epochs of the cluster, or no peer
@@ -472,6 +477,9 @@ func describe(e steering.Epoch) string {
 	fmt.Fprintf(&b, "%d by %s:", e.Counter, e.Origin)
 	for _, m := range e.Members {
 		fmt.Fprintf(&b, " %s=%d", m.Name, m.Weight)
+		if m.Trial > 0 {
+			fmt.Fprintf(&b, "+%d/%d", m.Trial, steering.TrialScale)
+		}
 	}
 	return b.String()
 }

@@ -334,6 +334,8 @@ func valid(e steering.Epoch) error {
 			return fmt.Errorf("member %q is out of order", m.Name)
 		case m.Weight < 0 || m.Weight > maxWeight:
 			return fmt.Errorf("member %s has weight %d", m.Name, m.Weight)
+		case m.Trial < 0 || m.Trial > maxWeight:
+			return fmt.Errorf("member %s has the trial weight %d", m.Name, m.Trial)
 		case !m.Address.IsValid():
 			return fmt.Errorf("member %s has no address", m.Name)
 		}

@@ -21,7 +21,7 @@ func (p *planner) withFailoverOwners(s steering.Steering, d *derivation) []uint6
 	newest := slices.Clone(s.Epochs[0].Members)
 	for i, m := range newest {
 		if m.Name == s.Self || p.otherVersion(m) || !slices.Contains(s.FailoverTo, m.Name) {
-			newest[i].Weight = 0
+			newest[i].Weight, newest[i].Trial = 0, 0
 		}
 	}
 	a := &failoverRows{of: d, to: slices.Clone(s.FailoverTo), rows: slices.Clone(d.rows)}

@@ -265,7 +265,7 @@ func (p *planner) ownersOf(e steering.Epoch) []int16 {
 		members := slices.Clone(e.Members)
 		for i, m := range members {
 			if p.otherVersion(m) {
-				members[i].Weight = 0
+				members[i].Weight, members[i].Trial = 0, 0
 			}
 		}
 		p.owners[digest] = Owners(members)

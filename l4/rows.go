@@ -39,12 +39,12 @@ func keysOf(members []steering.Member) []uint64 {
 func winner(members []steering.Member, keys []uint64, row uint64, log *logTable) int {
 	best, bestHash, bestCost := -1, uint64(0), uint64(0)
 	for i, key := range keys {
-		weight := members[i].Weight
+		weight := members[i].Share()
 		if weight <= 0 {
 			continue
 		}
 		hash := mix(key ^ row)
-		if best >= 0 && weight == members[best].Weight {
+		if best >= 0 && weight == members[best].Share() {
 			// The common case needs no logarithm: -log(u) falls as the hash rises.
 			if hash > bestHash {
 				best, bestHash, bestCost = i, hash, 0
@@ -55,7 +55,7 @@ func winner(members []steering.Member, keys []uint64, row uint64, log *logTable)
 		if best >= 0 && bestCost == 0 {
 			bestCost = log.minus(bestHash)
 		}
-		if best < 0 || cost*uint64(members[best].Weight) < bestCost*uint64(weight) {
+		if best < 0 || cost*uint64(members[best].Share()) < bestCost*uint64(weight) {
 			best, bestHash, bestCost = i, hash, cost
 		}
 	}

@@ -267,3 +267,16 @@ func TestRowsOfThreeThirtyAndThreeHundredNodes(t *testing.T) {
 		}
 	}
 }
+
+func TestAMemberOnTrialGetsAFewOfTheRowsThatItHadBefore(t *testing.T) {
+	full, count := Owners([]steering.Member{{Name: "a", Weight: 1}, {Name: "b", Weight: 1}}), 0
+	for row, owner := range Owners([]steering.Member{{Name: "a", Weight: 1}, {Name: "b", Trial: 1}}) {
+		if owner == 1 && full[row] != 1 {
+			t.Fatalf("row %d would move twice", row)
+		}
+		count += int(owner)
+	}
+	if count < 200 || count > 310 {
+		t.Errorf("b has %d rows, want about 255", count)
+	}
+}

@@ -60,8 +60,16 @@ type Member struct {
 	Name    string     `json:"name"`
 	Boot    BootID     `json:"boot"`
 	Address netip.Addr `json:"address"` // receives tunnel packets
-	Weight  int        `json:"weight"`  // configured slots; 0: no new flows
+	Weight  int        `json:"weight"`  // node.weight, or the number of slots; 0: it is out of service
+	// Trial gives a few new flows to a member that is out of service. It is a weight in units of 1/TrialScale.
+	Trial int `json:"trial,omitempty"`
 }
+
+// TrialScale is the Member.Trial that gets as many rows as a weight of 1.
+const TrialScale = 256
+
+// Share returns the member's relative share of the rows.
+func (m Member) Share() int { return m.Weight*TrialScale + m.Trial }
 
 // Epoch is an agreed list of members. Epochs are ordered by (Counter, Origin), and the
 // greatest one is current. Members are sorted by name.
@@ -92,7 +100,7 @@ func (e Epoch) Digest() uint64 {
 		text(m.Name)
 		h.Write(m.Boot[:])
 		text(m.Address.String())
-		number(uint64(m.Weight))
+		number(uint64(m.Trial)<<32 | uint64(m.Weight))
 	}
 	return h.Sum64()
 }
