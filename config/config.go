@@ -93,6 +93,9 @@ type NodeSettings struct {
 	// IP address at which peers and backends reach this node. A cluster and VIPs need it.
 	// Default: the address of `cluster.bind`.
 	Address netip.Addr `yaml:"address"`
+	// Share of the cluster's new connections that this node gets, relative to the other nodes. Set it on all nodes or
+	// on none. Default: the number of its worker threads.
+	Weight int `yaml:"weight" range:"1..1000"`
 	// Directory for state that survives a reboot. Default: $LBD_DATA_DIR, else /var/lib/lbd; without root
 	// $XDG_STATE_HOME/lbd.
 	DataDir string `yaml:"data_dir"`

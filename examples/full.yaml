@@ -5,6 +5,7 @@
 node: # Name, address and directories of this node
   name: edge-1 # Name of this node, unique in the cluster
   address: 10.0.0.11 # IP address at which peers and backends reach this node
+  weight: 8 # Share of the cluster's new connections that this node gets, relative to the other nodes
   data_dir: /var/lib/lbd # Directory for state that survives a reboot
   run_dir: /run/lbd # Directory for sockets and locks, emptied by a reboot
 

@@ -398,6 +398,7 @@ func (m *Monitor) runProbe(ctx context.Context, t *target) {
 	result := api.CheckResult{Time: start, OK: err == nil, Took: time.Since(start), Detail: detail}
 	if err != nil {
 		result.Detail, result.Refusal = err.Error(), m.refusalOf(probed, err)
+		result.Reached = errors.As(err, new(connectedError)) || result.Refusal != 0 && result.Refusal != api.NotProbed
 	}
 	m.addResult(t, result)
 }

@@ -27,7 +27,7 @@ func (m *Monitor) counted(pool string) []*target {
 	return slices.DeleteFunc(slices.Clone(m.byPool[pool]), func(t *target) bool { return m.ignored[t.ID] })
 }
 
-// LostPools returns the pools whose backends are all down and have failed their last probes, each with the start of the oldest
+// LostPools returns the pools whose backends are all down and were unreachable in their last probes, each with the start of the oldest
 // of these probes. Without a probe of this process, that is the time of the last change.
 func (m *Monitor) LostPools() map[string]time.Time {
 	m.mu.Lock()
@@ -52,22 +52,26 @@ func (m *Monitor) LostPools() map[string]time.Time {
 }
 
 func allFail(targets []*target) bool {
-	return !slices.ContainsFunc(targets, func(t *target) bool { return !t.isLost() || t.state.ok })
+	return !slices.ContainsFunc(targets, func(t *target) bool { return !t.isLost() })
 }
 
-// isLost reports whether a fault of this node may explain the state. A busy backend that accepts connections is
-// reachable, and would be as busy for the other nodes.
+// isLost reports whether a fault of this node may explain why the backend is down. Any reply shows that the network works, even
+// a 503: an overloaded backend rejects the checks of all nodes at random, so a peer's success would prove nothing.
 func (t *target) isLost() bool {
-	return t.state.health == lb.Down || t.state.health == lb.Busy && len(t.results) > 0 && t.results[0].Refusal == api.Backlogged
+	recent := t.results[:min(len(t.results), max(t.Check.Fall, 1))]
+	return t.state.health == lb.Down && !slices.ContainsFunc(recent, hasReached)
 }
+
+func hasReached(r api.CheckResult) bool { return r.OK || r.Reached }
 
 // LastSuccess returns the start of the newest probe of this node that a backend of a pool has passed. It ignores backends
-// that are down or have failed since, and is zero without others.
+// that are down, or that any recent probe has failed to reach, and is zero without others.
 func (m *Monitor) LastSuccess(pool string) (newest time.Time) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	for _, t := range m.counted(pool) {
-		if t.passes() && t.results[0].Time.After(newest) {
+		missed := slices.ContainsFunc(t.results, func(r api.CheckResult) bool { return !hasReached(r) })
+		if t.passes() && !missed && t.results[0].Time.After(newest) {
 			newest = t.results[0].Time
 		}
 	}
@@ -106,7 +110,7 @@ func cutOffPools(targets iter.Seq[*target]) map[string]bool {
 	for t := range targets {
 		switch {
 		case !t.assigned:
-		case !t.isLost():
+		case t.state.health != lb.Down:
 			reached[t.ID.Pool] = true
 		case t.peers.up > 0:
 			disputed[t.ID.Pool] = true

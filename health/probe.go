@@ -52,6 +52,15 @@ func (p prober) probe(ctx context.Context, t Target) (detail string, err error) 
 		return "", err
 	}
 	defer conn.Close()
+	detail, err = probeConnection(ctx, conn, t)
+	if err != nil {
+		return "", connectedError{err}
+	}
+	return detail, nil
+}
+
+// probeConnection runs the check of a target on an open connection.
+func probeConnection(ctx context.Context, conn net.Conn, t Target) (detail string, err error) {
 	stop := context.AfterFunc(ctx, func() { conn.SetDeadline(time.Unix(1, 0)) })
 	defer stop()
 	if err := checkExpiry(conn, t.Check.Certificate); err != nil {
@@ -157,7 +166,7 @@ func (t Target) dialer(network string) *net.Dialer {
 		d.LocalAddr = net.TCPAddrFromAddrPort(netip.AddrPortFrom(t.Bind, 0))
 	}
 	if t.Check.TCP && len(t.steps()) == 0 && !t.usesTLS() && !t.Proxy {
-		d.Control = HalfOpen
+		d.Control = halfOpen
 	}
 	return d
 }

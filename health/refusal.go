@@ -22,6 +22,11 @@ type timeoutError struct {
 	connected bool
 }
 
+// connectedError is a failure after the backend has accepted the connection.
+type connectedError struct{ error }
+
+func (e connectedError) Unwrap() error { return e.error }
+
 // dialError describes a failure to open the connection of a probe.
 func dialError(err error, timeout time.Duration) error {
 	switch described := describeError("connect", err, timeout); {

@@ -456,3 +456,20 @@ func (m *Monitor) probeLoad() (probing int, perSecond float64) {
 	}
 	return probing, perSecond
 }
+
+func TestAPoolThatRepliesWithErrorsIsNotLost(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		targets := testTargets(1)
+		c := newTestCluster(t, 1, targets)
+		defer c.stop()
+		for _, n := range c.nodes {
+			for _, status := range []int{503, 500, 429, 0} {
+				n.backends.set(targets[0].ID.Address, status)
+				c.run(20 * time.Second)
+				if lost := len(n.LostPools()) > 0; lost != (status == 0) {
+					t.Errorf("with status %d, the pool is lost: %t", status, lost)
+				}
+			}
+		}
+	})
+}

@@ -93,6 +93,8 @@ type CheckResult struct {
 	Detail string        `json:"detail"` // such as "status 200" or "connect: connection refused"
 
 	Refusal Refusal `json:"-"`
+	// Reached is set if the check has failed although the network works, because the backend accepted the connection or replied.
+	Reached bool `json:"-"`
 }
 
 // SourceStatus is the state of a source of discovered backends.

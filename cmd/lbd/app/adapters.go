@@ -169,7 +169,7 @@ func (d *daemon) openCluster(keys []cluster.Key, note func(lb.Event)) (*cluster.
 	c := d.config
 	o := cluster.Options{
 		Name: c.Cluster.Name,
-		Self: steering.Member{Name: c.Node.Name, Boot: d.identity, Address: c.Node.Address, Weight: supervisor.Slots(c.Workers)},
+		Self: steering.Member{Name: c.Node.Name, Boot: d.identity, Address: c.Node.Address, Weight: cmp.Or(c.Node.Weight, supervisor.Slots(c.Workers))},
 		Bind: c.Cluster.Bind, Join: c.Cluster.Join, Keys: keys,
 		StateFile: filepath.Join(c.Node.RunDir, "epochs.json"), IdentityFile: filepath.Join(c.Node.DataDir, "identity.json"), Log: d.log, Notify: note,
 	}

@@ -128,7 +128,7 @@ func (d *daemon) open() error {
 	d.monitor = health.New(health.Options{Changed: d.healthChanged, Served: workers.Served, Excluded: d.isExcluded, ProbePath: d.probePath, DialPath: d.dialPath})
 	d.loadHealthFile()
 	d.discovery = discover.New(discover.Options{Note: note})
-	d.handshakes = readiness.NewHandshakes((&handshakeCounter{daemon: d}).take, func() { d.node.Wake() })
+	d.traffic = readiness.NewTraffic((&trafficCounter{daemon: d}).take, func() { d.node.Wake() })
 	if c.Cluster != nil {
 		d.identity = d.bootID()
 		if d.cluster, err = d.openCluster(keys, note); err != nil {
@@ -259,7 +259,7 @@ func (d *daemon) nodeOptions(pathless error) node.Options {
 	if d.datapath != nil {
 		o.Datapath = d.datapath
 	}
-	o.Readiness = d.handshakes
+	o.Readiness = d.traffic
 	if d.cluster != nil {
 		o.Cluster, o.Calls, o.Readiness = d.cluster, d.cluster, d.readiness
 		if d.handover == nil { // the previous binary was up to date

@@ -13,7 +13,7 @@ import (
 	"github.com/cirque-lb/lb/cmd/lbd/internal/plan"
 	"github.com/cirque-lb/lb/cmd/lbd/internal/readiness"
 	"github.com/cirque-lb/lb/config"
-	"github.com/cirque-lb/lb/internal/stats"
+	"github.com/cirque-lb/lb/internal/api"
 )
 
 // openReadiness prepares the measurements by which a node of a cluster withdraws.
@@ -23,9 +23,8 @@ func (d *daemon) openReadiness(note func(lb.Event)) (err error) {
 	}
 	d.readiness = readiness.New(readiness.Options{
 		Node: d.config.Node.Name, Cluster: d.cluster, Health: d.monitor, Network: d.uplink, View: d.readinessView, Down: d.downPeers,
-		Handshakes: d.handshakes,
-		Loads:      func() []stats.BackendLoad { return d.supervisor.Stats().Backends },
-		Note:       note, Changed: func() { d.node.Wake() }, Marker: filepath.Join(d.config.Node.RunDir, "withdrawn"), Log: d.log,
+		Traffic: d.traffic,
+		Note:    note, Changed: func() { d.node.Wake() }, Marker: filepath.Join(d.config.Node.RunDir, "withdrawn"), Log: d.log,
 		Suspect: d.datapath != nil && d.supervisor.Supervisor.Adopted() == nil && d.detached(d.datapath.Fastpath()) != "",
 	})
 	return nil
@@ -44,9 +43,10 @@ func (d *daemon) runReadiness(ctx context.Context) (err error) {
 func (d *daemon) readinessView() readiness.View {
 	s := d.node.Snapshot()
 	v := readiness.View{
-		Config: s.Config, Standby: !s.Ready || s.Drain.Draining, VIPs: s.Servable, Members: plan.CurrentMembers(s.Epochs),
+		Config: s.Config, Standby: !s.Ready && !s.Stalled || s.Drain.Draining, VIPs: s.Servable, Members: plan.CurrentMembers(s.Epochs),
 		Undiscovered: map[string]bool{}, Unresolved: map[string]bool{}, Overrides: s.State.Admin,
 	}
+	v.Stalled, v.Accepting = s.Stalled, hasReadyWorker(s)
 	v.Outdated, v.Current = s.Outdated, s.Outdated == "" && s.Owner == datadir.OwnedDocument
 	for _, vip := range s.VIPs {
 		v.Replying = append(v.Replying, vip.Addr.Unmap())
@@ -67,6 +67,10 @@ func (d *daemon) readinessView() readiness.View {
 		}
 	}
 	return v
+}
+
+func hasReadyWorker(s *node.Snapshot) bool {
+	return slices.ContainsFunc(s.Workers, func(w api.Worker) bool { return w.State == "ready" })
 }
 
 // detached returns why an interface lacks the XDP program although the configuration wants it there; "": none does.

@@ -76,7 +76,7 @@ type daemon struct {
 	readiness  *readiness.Controller  // nil: standalone node
 	quorum     *etcdmember.Manager    // nil: standalone node
 	uplink     *readiness.Prober      // of readiness
-	handshakes *readiness.Handshakes
+	traffic    *readiness.Traffic
 	speaker    *bgp.Speaker
 	node       *node.Node
 	audit      *admin.AuditLog
@@ -179,7 +179,7 @@ func (d *daemon) serve() (next *successor, err error) {
 	ended := make(chan error, 1)
 	d.run("monitor", func() error { return errors.Join(d.monitor.Run(ctx), d.paths.Close()) })
 	d.run("health file", func() error { return d.runHealthFile(ctx) })
-	d.run("handshakes", func() error { return d.runHandshakes(ctx) })
+	d.run("traffic", func() error { return d.runTraffic(ctx) })
 	d.runAdmin(ctx)
 	d.runShared(ctx)
 	owner, stopNode := context.WithCancel(ctx)

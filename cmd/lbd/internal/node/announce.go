@@ -35,6 +35,7 @@ func (n *Node) neighbours(vips []netip.Addr) map[string]plan.Neighbour {
 			own.VIPs = append(own.VIPs, vips...)
 		}
 		own.Claims, own.Down = append(own.Claims, r.Claims...), r.Down
+		own.Unlinked = n.observed.readiness.Unlinked
 	}
 	all[n.running.config.Node.Name] = own
 	return all

@@ -479,6 +479,7 @@ func (c *fakeCluster) Publish(part string, body []byte, lazy bool) error {
 }
 
 func (c *fakeCluster) SetReady(r bool)          { c.diary.add("cluster: ready %v", r) }
+func (c *fakeCluster) SetTrial(w int)           { c.diary.add("cluster: trial %d", w) }
 func (c *fakeCluster) SetWeight(w int)          { c.diary.add("cluster: weight %d", w) }
 func (c *fakeCluster) Dismiss(string)           {}
 func (c *fakeCluster) Forget([]uint64)          {}

@@ -180,6 +180,7 @@ type Speaker interface {
 // Node.Note.
 type Cluster interface {
 	SetReady(bool)            // whether this node can serve
+	SetTrial(int)             // see steering.Member.Trial
 	SetWeight(int)            // weight in the next epoch; 0 drains
 	Epochs() []steering.Epoch // newest first; do not modify them
 	Peers() []api.Peer        // by name, this node included

@@ -87,7 +87,7 @@ func (n *Node) observe() plan.Observed {
 	f.PartlyAttached = f.Fastpath == "off" && n.observed.fastpath.Forwards()
 	if n.o.Readiness != nil {
 		r := n.o.Readiness.State()
-		n.observed.readiness, f.Withdrawal = r, plan.Withdrawal{Withdrawn: r.Withdrawn, Kept: r.Kept, LocalOnly: r.LocalOnly}
+		n.observed.readiness, f.Withdrawal = r, plan.Withdrawal{Withdrawn: r.Withdrawn, Trial: r.Trial, Kept: r.Kept, LocalOnly: r.LocalOnly}
 	}
 	if n.o.Monitor != nil {
 		f.Health = n.o.Monitor.Failing()
@@ -109,6 +109,7 @@ func (n *Node) observe() plan.Observed {
 	f.Neighbours = n.neighbours(plan.AnswerableVIPs(f))
 	n.live.observe(f.Sockets, n.o.Now())
 	f.SlotsGone, f.AwaitsDocument = n.live.gone, !n.currency.holdUntil.IsZero()
+	f.WasReady = n.applied != nil && n.applied.Ready
 	f.Starting = n.firstChecks.mayWait(n.o.Now())
 	return f
 }
@@ -191,6 +192,9 @@ func (n *Node) informPeers(d plan.Desired, first bool) {
 	if c := n.o.Cluster; c != nil {
 		if first || d.Weight != n.applied.Weight {
 			c.SetWeight(d.Weight)
+		}
+		if d.Trial != n.applied.Trial {
+			c.SetTrial(d.Trial)
 		}
 		if first || d.Ready != n.applied.Ready || isMember(d.Steering) != isMember(n.applied.Steering) ||
 			!slices.Equal(d.Steering.VIPs, n.applied.Steering.VIPs) || !slices.Equal(d.Withdrawn, n.applied.Withdrawn) {

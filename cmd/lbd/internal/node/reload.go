@@ -104,9 +104,10 @@ func restartKeys(booted, c *config.Config) []string {
 
 // upgradeKeys returns the keys whose values only new processes can apply.
 func (n *Node) upgradeKeys(c *config.Config) []string {
-	b := n.booted
+	b, node := n.booted, c.Node
+	node.Weight = b.Node.Weight // a new weight needs only a new epoch
 	return append(changedKeys(
-		setting{"node", b.Node, c.Node},
+		setting{"node", b.Node, node},
 		setting{"fastpath", b.Fastpath, c.Fastpath},
 		setting{"announce.l2", b.Announce.L2, c.Announce.L2},
 		setting{"cluster", b.Cluster, c.Cluster},

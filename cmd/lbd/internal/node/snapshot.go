@@ -35,6 +35,7 @@ type Snapshot struct {
 	Overrides  datadir.Overrides
 	State      state.State // the input of the workers
 	Ready      bool
+	Stalled    bool // see plan.Desired
 	Weight     int
 	Drain      DrainStatus
 	Readiness  readiness.State
@@ -84,7 +85,7 @@ func (n *Node) publish(d plan.Desired) {
 		running: n.running, banned: n.banned, Version: n.o.Version, Started: n.started, Serving: n.applied != nil,
 		Name: n.booted.Node.Name, Generation: n.running.name(), Since: n.running.since,
 		Owner: n.running.owner, File: n.running.file, Config: c,
-		Overrides: n.overrides, State: d.State, Ready: d.Ready, Weight: d.Weight, Reload: n.reload, Trial: n.running.shownTrial(),
+		Overrides: n.overrides, State: d.State, Ready: d.Ready && !d.Stalled, Stalled: d.Stalled, Weight: d.Weight, Reload: n.reload, Trial: n.running.shownTrial(),
 		Drain:          DrainStatus{n.nodeDrain.done != nil, n.nodeDrain.empty, n.nodeDrain.overdue, n.nodeDrain.since, c.Drain.Timeout},
 		EmptyListeners: drainsThat(n.listenerDrains, (*listenerDrain).isEmpty), ClosedListeners: drainsThat(n.listenerDrains, (*listenerDrain).isClosed),
 		VIPs: d.Steering.VIPs, Reach: d.Reach, Sockets: d.Steering.Binds, Fastpath: n.fastpath(),

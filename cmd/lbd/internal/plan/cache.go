@@ -27,4 +27,4 @@ func cacheSharing(f Observed) *state.CacheSharing {
 
 // SharesCache reports whether other nodes can use the cache and the limits. The record about it waits until the
 // node is ready, because gossip does not repeat an earlier one soon.
-func (d *Desired) SharesCache() bool { return d.Ready && d.State.Cache != nil }
+func (d *Desired) SharesCache() bool { return d.Ready && !d.Stalled && d.State.Cache != nil }

@@ -23,6 +23,16 @@ type Neighbour struct {
 	VIPs   []netip.Addr     `json:"vips"` // for which the node can reply
 	Claims []steering.Claim `json:"claims"`
 	Down   int              `json:"down,omitempty"` // number of its interfaces without a link
+	// Unlinked is set if the node cannot reach the clients, although its interfaces may have a link.
+	Unlinked bool `json:"unlinked,omitempty"`
+}
+
+// failedLinks ranks a node in the election.
+func (n Neighbour) failedLinks() int {
+	if n.Unlinked {
+		return max(n.Down, 1)
+	}
+	return n.Down
 }
 
 // VIPAddresses returns the addresses of the VIPs of listeners and services.
@@ -105,7 +115,7 @@ func replyingNode(f Observed, vip netip.Addr) string {
 	}
 	return slices.MaxFunc(able, func(a, b steering.Member) int {
 		return cmp.Or(
-			cmp.Compare(f.Neighbours[b.Name].Down, f.Neighbours[a.Name].Down),
+			cmp.Compare(f.Neighbours[b.Name].failedLinks(), f.Neighbours[a.Name].failedLinks()),
 			cmp.Compare(min(a.Weight, 1), min(b.Weight, 1)),
 			cmp.Compare(rendezvous(a.Name, vip), rendezvous(b.Name, vip)))
 	}).Name

@@ -140,6 +140,10 @@ func TestANodeWithAFailedLinkRepliesLast(t *testing.T) {
 		if got := replyingNode(f, web.Addr); got != other {
 			t.Errorf("a link of %s failed, and %q replies", failed, got)
 		}
+		f.Neighbours[failed] = Neighbour{VIPs: vips, Unlinked: true}
+		if got := replyingNode(f, web.Addr); got != other {
+			t.Errorf("the gateway of %s is silent, and %q replies", failed, got)
+		}
 		delete(f.Neighbours, other)
 		if got := replyingNode(f, web.Addr); got != failed {
 			t.Errorf("only %s can reply, but %q does", failed, got)

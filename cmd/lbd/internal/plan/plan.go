@@ -6,6 +6,7 @@
 package plan
 
 import (
+	"cmp"
 	"crypto/hkdf"
 	"crypto/sha256"
 	"fmt"
@@ -44,6 +45,7 @@ type Observed struct {
 	Disputes  Disputes
 	Sockets   []steering.SteeredBind
 	SlotsGone bool // no slot has been live for some time
+	WasReady  bool // the previous result of Derive was ready
 	// AwaitsDocument is set for a moment after a start, while the cluster may have a newer document.
 	AwaitsDocument bool
 	Starting       bool // the node has never been ready, and may still wait for the results of checks
@@ -79,6 +81,7 @@ type Observed struct {
 // Withdrawal is the result of the measurements on the path of the traffic; see readiness.State.
 type Withdrawal struct {
 	Withdrawn bool
+	Trial     int
 	Kept      []netip.Addr // sorted
 	LocalOnly bool
 }
@@ -89,6 +92,8 @@ type Desired struct {
 	State        state.State
 	Ready        bool           // the node can serve
 	AwaitsChecks bool           // it is not ready only because it lacks the first results of checks
+	Stalled      bool           // its workers have stopped accepting connections, but it is still ready in the view of its peers
+	Trial        int            // see steering.Member
 	Weight       int            // of the node in the next epoch
 	Withdrawn    []steering.VIP // VIPs of drained listeners; peers forward no new connections for them to this node
 	Notes        []string
@@ -109,15 +114,19 @@ func Derive(f Observed) Desired {
 	d.Steering, d.Notes = planSteering(f, d.Withdrawn)
 	slots, _ := CountSlots(f.Sockets)
 	d.Ready = slots > 0 && !f.SlotsGone || onlyServices(f) || slots == 0 && everyListenerDrains(f)
-	d.Ready = d.Ready && !f.AwaitsDocument
+	// The workers of the other nodes may have stopped as well. Then it is better to keep the rows and the routes: connections wait
+	// in the queues, and services need no worker. So a member leaves this decision to package readiness, which asks the peers.
+	d.Stalled = !d.Ready && slots > 0 && f.Clustered && f.WasReady
+	d.Ready = (d.Ready || d.Stalled) && !f.AwaitsDocument
 	if d.Ready && f.Starting && awaitsChecks(f.Config, &d.State) {
 		d.Ready, d.AwaitsChecks = false, true
 	}
-	if d.Ready && !d.State.Draining && !f.Withdrawal.Withdrawn {
-		d.Weight = slots // all configured slots, so that a crash of a worker moves no row
-		if slots == 0 && d.Steering.Services != nil {
-			d.Weight = 1 // NAT flows need an owner, and only a member with weight takes over the VIPs of others
-		}
+	switch {
+	case !d.Ready || d.State.Draining:
+	case f.Withdrawal.Withdrawn:
+		d.Trial = f.Withdrawal.Trial * fullWeight(f, slots, d.Steering)
+	default:
+		d.Weight = fullWeight(f, slots, d.Steering)
 	}
 	d.Assignment, d.Neighbour = assignment(f), f.Neighbours[f.Config.Node.Name]
 	d.Servable = servable(f)
@@ -126,6 +135,15 @@ func Derive(f Observed) Desired {
 	d.Notes = append(d.Notes, configNotes(f.Config)...)
 	d.Notes = append(d.Notes, overrideNotes(f.Config, f.Overrides)...)
 	return d
+}
+
+// fullWeight returns the weight of a node that is in service. By default that is the number of all configured slots, so that
+// the crash of a worker moves no row. A node with only services has no slots, but its NAT flows need an owner.
+func fullWeight(f Observed, slots int, s steering.Steering) int {
+	if slots == 0 && s.Services == nil {
+		return 0
+	}
+	return cmp.Or(f.Config.Node.Weight, slots, 1)
 }
 
 // withdrawn returns the addresses of drained listeners.

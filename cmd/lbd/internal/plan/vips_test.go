@@ -187,7 +187,7 @@ services: { dns: { bind: "192.0.2.53:53", protocol: udp, forward: ipip, pool: a 
 		{"services need XDP", func(f *Observed) { f.Fastpath = "off" }, "[192.0.2.10 192.0.2.11]"},
 		{"one interface of two has it", func(f *Observed) { f.Fastpath, f.PartlyAttached = "off", true }, "[192.0.2.10 192.0.2.11 192.0.2.53]"},
 		{"a withdrawn node", func(f *Observed) { f.Withdrawal.Withdrawn = true }, "[]"},
-		{"no other node has a VIP", func(f *Observed) { f.Withdrawal = Withdrawal{true, []netip.Addr{mail.Addr}, false} }, "[192.0.2.11]"},
+		{"no other node has a VIP", func(f *Observed) { f.Withdrawal = Withdrawal{true, 0, []netip.Addr{mail.Addr}, false} }, "[192.0.2.11]"},
 		{"lbd stops", func(f *Observed) { f.Leaving = true }, "[]"},
 		{"one of two listeners of an address drains", func(f *Observed) { f.Overrides.Listeners = map[string]time.Time{"web": {}} }, "[192.0.2.10 192.0.2.11 192.0.2.53]"},
 		{"the only listener of an address drains", func(f *Observed) { f.Overrides.Listeners = map[string]time.Time{"mail": {}} }, "[192.0.2.10 192.0.2.53]"},

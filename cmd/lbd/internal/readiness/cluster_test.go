@@ -19,13 +19,14 @@ import (
 	"github.com/cirque-lb/lb/internal/steering"
 )
 
-// pair is a cluster of the nodes a and b. Their checks of the pool always pass, so only next hops show a fault.
+// pair is a cluster of the nodes a and b.
 type pair struct {
 	network gossiptest.Network
 
 	mu     sync.Mutex      // guards the fields below
-	silent map[string]bool // by node: the next hop to its backends
-	routed string          // the node that has a gateway to the backends
+	silent map[string]bool // by node: its check reaches no backend
+	states map[string]func() State
+	failed int // connections of clients
 	events []string
 	load   load
 	random *rand.Rand
@@ -38,19 +39,35 @@ type host struct {
 	name string
 }
 
-func (h host) Peers() []api.Peer                               { return nil }
-func (h host) Routable(_, _ netip.Addr) bool                   { return true }
-func (host) Ignore(map[lb.BackendID]bool)                      {}
-func (h host) Up(string) []lb.BackendID                        { return nil }
-func (h host) LostPools() map[string]time.Time                 { return nil }
-func (h host) LastSuccess(string) time.Time                    { return time.Now() }
-func (h host) Recheck(string)                                  {}
-func (h host) Probe(UplinkTargets, time.Time) (s UplinkStatus) { return s }
+func (h host) Peers() []api.Peer             { return nil }
+func (h host) Routable(_, _ netip.Addr) bool { return true }
+func (host) Ignore(map[lb.BackendID]bool)    {}
+func (h host) Up(string) []lb.BackendID      { return nil }
+func (h host) LastSuccess(string) time.Time  { return time.Now() }
+func (h host) Recheck(string)                {}
 
-func (h host) Respond([]netip.Addr, netip.Addr) ProbeResponse {
+func (h host) Probe(UplinkTargets, time.Time) UplinkStatus {
 	h.mu.Lock()
 	defer h.mu.Unlock()
-	return ProbeResponse{passed: time.Now(), silent: h.silent[h.name], adjacent: h.name != h.routed}
+	return UplinkStatus{lossy: h.load.lossy}
+}
+
+func (h host) LostPools() map[string]time.Time {
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	if h.silent[h.name] {
+		return map[string]time.Time{"app": time.Now()}
+	}
+	return nil
+}
+
+// withWorkers adds the state of the workers to a view.
+func (h host) withWorkers(v View) View {
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	v.Stalled = slices.Contains(h.load.stalled, h.name)
+	v.Accepting = !v.Stalled && !slices.Contains(h.load.stuck, h.name)
+	return v
 }
 
 func (h host) note(e lb.Event) {
@@ -59,7 +76,7 @@ func (h host) note(e lb.Event) {
 	h.events = append(h.events, e.Kind+" "+e.Subject)
 }
 
-// run lets some time pass with silent next hops at some nodes, and returns the events.
+// run lets some time pass with failing checks at some nodes, and returns the events.
 func (p *pair) run(d time.Duration, silent map[string]bool) []string {
 	p.mu.Lock()
 	p.silent, p.events = silent, nil
@@ -78,31 +95,58 @@ func (p *pair) start(t *testing.T, name, dir string) (c *Controller, stop func()
 	}
 	p.mu.Lock()
 	p.random = rand.New(rand.NewPCG(1, 2))
-	p.mu.Unlock()
-	handshakes := NewHandshakes(h.take, func() {})
+	defer p.mu.Unlock()
+	traffic := NewTraffic(h.take, func() {})
 	c = New(Options{
-		Node: name, Cluster: h, Health: h, Network: h, View: func() View { return view }, Down: func() []netip.Addr { return nil },
-		Handshakes: handshakes, Note: h.note, Changed: func() {}, Marker: filepath.Join(dir, name), Log: slog.New(slog.DiscardHandler),
+		Node: name, Cluster: h, Health: h, Network: h, View: func() View { return h.withWorkers(view) }, Down: func() []netip.Addr { return nil },
+		Traffic: traffic, Note: h.note, Changed: func() {}, Marker: filepath.Join(dir, name), Log: slog.New(slog.DiscardHandler),
 	})
+	if p.states == nil {
+		p.states = map[string]func() State{}
+	}
+	p.states[name] = c.State
 	ctx, cancel := context.WithCancel(t.Context())
 	var running sync.WaitGroup
 	running.Go(func() { c.Run(ctx) })
-	running.Go(func() { handshakes.Run(ctx) })
+	running.Go(func() { traffic.Run(ctx) })
 	return c, func() { cancel(); running.Wait() }
 }
 
-func TestAGatewayDoesNotShowThatTheBackendsInAnotherNetworkLive(t *testing.T) {
+// withPair runs a test on two healthy nodes, in simulated time.
+func withPair(t *testing.T, test func(*pair)) {
 	synctest.Test(t, func(t *testing.T) {
-		p, dir := &pair{routed: "a"}, t.TempDir()
+		p, dir := &pair{}, t.TempDir()
 		for _, name := range []string{"a", "b"} {
 			_, stop := p.start(t, name, dir)
 			defer stop()
 		}
-		if got := p.run(time.Minute, map[string]bool{"b": true}); got != nil {
-			t.Errorf("the neighbours of b are switched off: events %q", got)
+		p.run(10*time.Second, nil)
+		test(p)
+	})
+}
+
+func TestFailedChecksWithdrawNoNodeWhoseRequestsSucceedOrWhoseLinkIsFull(t *testing.T) {
+	for _, l := range []load{{clients: 1}, {lossy: true}} {
+		withPair(t, func(p *pair) {
+			p.runWith(l, 2*time.Second)
+			if got := p.run(time.Minute, map[string]bool{"b": true}); got != nil {
+				t.Errorf("%+v: events %q", l, got)
+			}
+		})
+	}
+}
+
+func TestStalledWorkersWithdrawANodeOnlyIfThoseOfAPeerRun(t *testing.T) {
+	withPair(t, func(p *pair) {
+		a, b := []string{"a"}, []string{"b"}
+		// All workers pause. b is the first to notice that, and the last to notice the end.
+		for _, l := range []load{{stalled: b, stuck: a}, {stalled: []string{"a", "b"}}, {stalled: b}, {}} {
+			if got := p.runWith(l, 3*time.Second); got != nil {
+				t.Errorf("%+v: events %q", l, got)
+			}
 		}
-		if got := p.run(time.Minute, map[string]bool{"a": true}); !slices.Equal(got, []string{"node.withdrawn a"}) {
-			t.Errorf("the gateway of a is silent: events %q", got)
+		if got := p.runWith(load{stalled: b}, 3*time.Second); !slices.Equal(got, []string{"node.withdrawn b"}) {
+			t.Errorf("the workers of b alone: events %q", got)
 		}
 	})
 }

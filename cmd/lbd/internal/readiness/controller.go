@@ -17,7 +17,6 @@ import (
 	"github.com/cirque-lb/lb/config"
 	"github.com/cirque-lb/lb/internal/api"
 	"github.com/cirque-lb/lb/internal/state"
-	"github.com/cirque-lb/lb/internal/stats"
 	"github.com/cirque-lb/lb/internal/steering"
 )
 
@@ -32,17 +31,16 @@ var reportTopic = gossip.Topic[report]{Spec: gossip.Readiness}
 
 // Options are the parts that a Controller uses. All are required.
 type Options struct {
-	Node       string
-	Cluster    Cluster
-	Health     Health
-	Network    Network
-	Handshakes *Handshakes // its caller runs it
-	View       func() View
-	Loads      func() []stats.BackendLoad // the counters of the workers
-	Down       func() []netip.Addr        // peers that do not reply to heartbeats; none if this node has no XDP program
-	Note       func(lb.Event)             // receives an event after each change of State.Withdrawn
-	Changed    func()                     // is called after each change of State
-	Marker     string                     // path of the file that exists while the node is withdrawn, for the next process
+	Node    string
+	Cluster Cluster
+	Health  Health
+	Network Network
+	Traffic *Traffic // its caller runs it
+	View    func() View
+	Down    func() []netip.Addr // peers that do not reply to heartbeats; none if this node has no XDP program
+	Note    func(lb.Event)      // receives an event after each change of State.Withdrawn
+	Changed func()              // is called after each change of State
+	Marker  string              // path of the file that exists while the node is withdrawn, for the next process
 	// Suspect: the node joins with a known fault. It starts as withdrawn, so that it gets no rows before a peer has confirmed that.
 	Suspect bool
 	Log     *slog.Logger
@@ -51,7 +49,9 @@ type Options struct {
 // View is the state of the node.
 type View struct {
 	Config       *config.Config
-	Standby      bool              // it drains, or has no workers
+	Standby      bool              // it drains, or has not begun to serve
+	Accepting    bool              // a worker responds, with all its threads
+	Stalled      bool              // no thread has accepted connections for some seconds
 	VIPs         []netip.Addr      // that it can serve, sorted
 	Replying     []netip.Addr      // the VIPs from which it sends replies: not those of direct server return
 	Detached     string            // why an interface of the fast path lacks its program; "": none does
@@ -123,14 +123,15 @@ type Controller struct {
 	tracker  *tracker
 	measurer measurer
 	reports  gossip.Cache[report]
+	marked   Check  // the content of Options.Marker: the suspicion for which the node is withdrawn
 	failure  string // of the last publication
 }
 
 // New returns a Controller with the state that the previous process had.
 func New(o Options) *Controller {
-	_, err := os.Stat(o.Marker)
-	c := &Controller{o: o, wake: make(chan struct{}, 1)}
-	c.measurer = measurer{network: o.Network, health: o.Health, ports: newPortProber(c.Wake), handshakes: o.Handshakes}
+	marked, err := os.ReadFile(o.Marker)
+	c := &Controller{o: o, marked: Check(marked), wake: make(chan struct{}, 1)}
+	c.measurer = measurer{network: o.Network, health: o.Health, traffic: o.Traffic}
 	c.state.Store(&State{Withdrawn: err == nil || o.Suspect})
 	return c
 }
@@ -149,10 +150,8 @@ func (c *Controller) Wake() {
 // Run measures and decides until ctx ends.
 func (c *Controller) Run(ctx context.Context) error {
 	c.tracker = newTracker(c.o.Node, c.State().Withdrawn, time.Now())
+	c.tracker.suspicion = c.marked
 	c.mark(c.State().Withdrawn)
-	ports := c.measurer.ports
-	defer ports.work.Wait()
-	ports.work.Go(func() { ports.watch(ctx, c.o.Loads, c.hasUncheckedPools) })
 	timer := time.NewTimer(0)
 	defer timer.Stop()
 	for quick := 0; ; {
@@ -169,17 +168,12 @@ func (c *Controller) Run(ctx context.Context) error {
 		case fresh && quick == 0:
 			quick = quickMeasurements
 			timer.Reset(0)
-		case measure && quick > 0:
+		case measure && (quick > 0 || c.measurer.repeatSoon):
 			timer.Reset(quickEvery)
 		case measure:
 			timer.Reset(measureEvery)
 		}
 	}
-}
-
-func (c *Controller) hasUncheckedPools() bool {
-	v := c.o.View()
-	return v.hasVIPs() && slices.ContainsFunc(v.Config.Pools, needsPortProbe)
 }
 
 // step decides once, and reports whether a peer has a new fault.
@@ -190,17 +184,17 @@ func (c *Controller) step(ctx context.Context, measure bool) bool {
 	if measure {
 		c.measurer.measure(view, in.peers, time.Now())
 	}
-	if view.hasVIPs() && c.measurer.results != nil {
-		c.measurer.ports.measure(ctx, portTargets(view.Config.Pools, c.o.Health), c.measurer.results)
-	}
-	in.results, in.probeTargets = c.measurer.results, c.measurer.probeTargets
+	in.results, in.probeTargets, in.strained = c.measurer.results, c.measurer.probeTargets, c.measurer.strained
 	own, result, fresh := c.tracker.step(in, time.Now())
 	c.measurer.repeat(fresh)
 	if !result.Withdrawn {
-		result.Problems = append(result.Problems, c.o.Handshakes.State().Problems...)
+		result.Problems = append(result.Problems, c.o.Traffic.State().Problems...)
 	}
 	c.store(result)
 	c.publish(own)
+	if own.Suspicion != c.marked {
+		c.mark(own.Withdrawn)
+	}
 	return len(fresh) > 0
 }
 
@@ -210,7 +204,7 @@ func (c *Controller) peers(view View) map[string]peer {
 	reports := gossip.ByMember(reportTopic.ReadCached(c.o.Cluster, &c.reports))
 	lost := map[string]bool{c.o.Node: true}
 	for _, p := range c.o.Cluster.Peers() {
-		lost[p.Name] = p.Self || p.State != api.PeerAlive
+		lost[p.Name] = p.Self || !p.State.Serves()
 	}
 	down, peers := c.o.Down(), map[string]peer{}
 	if !view.hasVIPs() { // no packet needs the tunnel
@@ -253,9 +247,10 @@ func (c *Controller) store(s State) {
 
 // mark creates or removes Options.Marker.
 func (c *Controller) mark(withdrawn bool) {
+	c.marked = c.tracker.suspicion
 	var err error
 	if withdrawn {
-		err = os.WriteFile(c.o.Marker, nil, 0o600)
+		err = os.WriteFile(c.o.Marker, []byte(c.marked), 0o600)
 	} else {
 		err = os.Remove(c.o.Marker)
 	}

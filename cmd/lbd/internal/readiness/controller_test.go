@@ -14,7 +14,7 @@ import (
 	"github.com/cirque-lb/lb/internal/steering"
 )
 
-// silentHost has links and routes, but no neighbour responds, and gossip has no reports.
+// silentHost has links, but no route to backends, and gossip has no reports.
 type silentHost struct {
 	Cluster
 	Health
@@ -23,10 +23,7 @@ type silentHost struct {
 func (silentHost) Probe(UplinkTargets, time.Time) UplinkStatus {
 	return UplinkStatus{}
 }
-func (silentHost) Routable(_, _ netip.Addr) bool { return true }
-func (silentHost) Respond([]netip.Addr, netip.Addr) ProbeResponse {
-	return ProbeResponse{silent: true}
-}
+func (silentHost) Routable(_, _ netip.Addr) bool     { return false }
 func (silentHost) LostPools() map[string]time.Time   { return nil }
 func (silentHost) Peers() []api.Peer                 { return nil }
 func (silentHost) Records(string) []api.GossipRecord { return nil }
@@ -35,7 +32,7 @@ func TestOnlyANodeWithVIPsReportsFaults(t *testing.T) {
 	pools := []*config.Pool{{Name: "app", Backends: []*config.Backend{{Address: "10.0.0.21:80"}}}}
 	b := steering.Member{Name: "b", Address: netip.MustParseAddr("10.0.0.12")}
 	for _, vips := range [][]netip.Addr{nil, {netip.MustParseAddr("192.0.2.10")}} {
-		c := New(Options{Node: "a", Cluster: silentHost{}, Health: silentHost{}, Network: silentHost{}, Handshakes: NewHandshakes(nil, nil),
+		c := New(Options{Node: "a", Cluster: silentHost{}, Health: silentHost{}, Network: silentHost{}, Traffic: NewTraffic(nil, nil),
 			Down: func() []netip.Addr { return []netip.Addr{b.Address} }})
 		view := View{Config: &config.Config{Pools: pools}, VIPs: vips, Detached: "eth0: busy", Members: []steering.Member{b}}
 		peers := c.peers(view)
@@ -72,7 +69,7 @@ func TestOnlyBackendsThatGetRequestsAreMeasured(t *testing.T) {
 }
 
 func TestAReportThatArrivesBeforeItsPoolIsProbedOnceThePoolExists(t *testing.T) {
-	c, now := portCheck+"app", time.Unix(1, 0)
+	c, now := poolCheck+"app", time.Unix(1, 0)
 	tr := newTracker("a", false, now)
 	in := input{peers: map[string]peer{"b": {report: report{Faults: map[Check]string{c: ""}}}}}
 	tr.step(in, now)
@@ -82,6 +79,14 @@ func TestAReportThatArrivesBeforeItsPoolIsProbedOnceThePoolExists(t *testing.T) 
 	}
 }
 
+// upHealth has one backend that is up.
+type upHealth struct {
+	silentHost
+	up string
+}
+
+func (h upHealth) Up(pool string) []lb.BackendID { return []lb.BackendID{{Pool: pool, Address: h.up}} }
+
 func TestANodeThatAloneLacksANameOfAFirstPoolWithdraws(t *testing.T) {
 	const primary = "10.0.0.21:80"
 	backup, named := &config.Backend{Address: "10.0.0.22:80", Backup: true}, &config.Backend{Address: primary, Name: "db1:80"}
@@ -90,7 +95,7 @@ func TestANodeThatAloneLacksANameOfAFirstPoolWithdraws(t *testing.T) {
 		if resolves {
 			p.Backends = append(p.Backends, named)
 		}
-		m := measurer{network: silentHost{}, health: upHealth{up: up}, handshakes: NewHandshakes(nil, nil)}
+		m := measurer{network: silentHost{}, health: upHealth{up: up}, traffic: NewTraffic(nil, nil)}
 		m.measure(View{Config: &config.Config{Pools: []*config.Pool{p}}, VIPs: []netip.Addr{netip.MustParseAddr("192.0.2.10")},
 			Unresolved: map[string]bool{named.Name: !resolves}}, nil, now)
 		return m.results

@@ -9,7 +9,11 @@
 // whatever order the nodes detect it; and neither does a crash or a partition, because these prevent the
 // confirmation.
 //
-// Start at decide, which has the rules. tracker.go adds time, and Controller measures. handshakes.go judges the traffic itself.
+// Evidence is direct if the node knows its fault, such as a missing carrier or route. It is indirect if something has not
+// replied, which overload causes as well. Since a withdrawal adds to the load of the other nodes, at most a third withdraw
+// on indirect evidence.
+//
+// Start at decide, which has the rules. tracker.go adds time, and Controller measures. traffic.go judges the traffic itself.
 //
 // The daemon calls New and Controller.Run, and the node reads Controller.State after each Options.Changed.
 package readiness
@@ -31,13 +35,14 @@ const (
 	pathCheck      Check = "link "  // a part of linkCheck, see UplinkStatus
 	route4Check    Check = "route4" // replies from IPv4 VIPs have a default route
 	route6Check    Check = "route6"
-	xdpCheck       Check = "xdp"    // every interface of the fast path has its program
-	configCheck    Check = "config" // it has the shared configuration
-	poolCheck      Check = "pool "  // at least one backend is reachable
-	portCheck      Check = "port "  // at least one backend accepts connections at a port that no check covers
-	nameCheck      Check = "name "  // a host name in a pool with balance: first has an address
-	handshakeCheck Check = "tcp "   // a listener, or the NAT services of a VIP, complete handshakes
-	tunnelCheck    Check = "tunnel" // in Report.Confirms only: the node has read that it is unreachable
+	xdpCheck       Check = "xdp"      // every interface of the fast path has its program
+	configCheck    Check = "config"   // it has the shared configuration
+	poolCheck      Check = "pool "    // at least one backend is reachable
+	workersCheck   Check = "workers"  // a thread accepts connections
+	connectCheck   Check = "traffic " // the requests and connections of clients reach a backend of the pool
+	nameCheck      Check = "name "    // a host name in a pool with balance: first has an address
+	handshakeCheck Check = "tcp "     // a listener, or the NAT services of a VIP, complete handshakes
+	tunnelCheck    Check = "tunnel"   // in Report.Confirms only: the node has read that it is unreachable
 )
 
 // pool returns the pool of a check, if the check is of a kind.
@@ -45,6 +50,11 @@ func (c Check) pool(kind Check) (name string, is bool) {
 	rest, is := strings.CutPrefix(string(c), string(kind))
 	name, _, _ = strings.Cut(rest, " ")
 	return name, is
+}
+
+// needsTraffic reports whether only the traffic of clients can show that the fault has ended.
+func (c Check) needsTraffic() bool {
+	return strings.HasPrefix(string(c), string(handshakeCheck)) || strings.HasPrefix(string(c), string(connectCheck))
 }
 
 // severity orders faults by the share of the traffic that they affect.
@@ -55,6 +65,7 @@ const (
 	lostPool
 	lostXDP
 	lostConfig
+	lostWorkers
 	lostRoute
 	lostLink
 )
@@ -65,12 +76,13 @@ func (c Check) severity() severity {
 		return lostLink
 	case c == route4Check, c == route6Check:
 		return lostRoute
+	case c == workersCheck:
+		return lostWorkers
 	case c == configCheck:
 		return lostConfig
 	case c == xdpCheck:
 		return lostXDP
-	case strings.HasPrefix(string(c), string(poolCheck)), strings.HasPrefix(string(c), string(portCheck)),
-		strings.HasPrefix(string(c), string(nameCheck)), strings.HasPrefix(string(c), string(handshakeCheck)):
+	case strings.HasPrefix(string(c), string(poolCheck)), strings.HasPrefix(string(c), string(nameCheck)), c.needsTraffic():
 		return lostPool
 	}
 	return healthy // of a newer version
@@ -78,9 +90,11 @@ func (c Check) severity() severity {
 
 // report is the gossip record of a node. A node without one counts as healthy, and confirms nothing.
 type report struct {
-	Standby      bool               `json:"standby,omitempty"` // it drains or has no workers, so it cannot take over
+	Standby      bool               `json:"standby,omitempty"` // it drains or starts, so it cannot take over
 	Withdrawn    bool               `json:"withdrawn,omitempty"`
 	Faults       map[Check]string   `json:"faults,omitempty"`        // the failing checks, with what each has found
+	Indirect     []Check            `json:"indirect,omitempty"`      // the faults for which it has only indirect evidence
+	Suspicion    Check              `json:"suspicion,omitempty"`     // why it is withdrawn, if the evidence was indirect
 	Unreachable  []string           `json:"unreachable,omitempty"`   // members that reply to gossip, but not to its heartbeats
 	Confirms     map[string][]Check `json:"confirms,omitempty"`      // by member: its faults that this node does not have
 	VIPs         []netip.Addr       `json:"vips"`                    // that it can serve, sorted
@@ -90,14 +104,19 @@ type report struct {
 // reports has the reports of the live members that are not on standby, by name.
 type reports map[string]report
 
-// decision has the members that should take no traffic, with their reasons. At least one member is not in it.
+// decision has the members that should take no traffic, with their reasons. A member whose list is empty has no
+// confirmed fault now, but may stay withdrawn for its suspicion.
 type decision map[string][]Check
 
 // decide applies the rules. It is a function of the reports alone, so nodes with equal reports agree.
 func decide(all reports) decision {
 	out, severities := decision{}, map[string]severity{}
-	for name := range all {
-		out[name] = all.confirmed(name)
+	suspects := all.suspects()
+	for name, r := range all {
+		out[name] = all.causes(name)
+		if !slices.Contains(suspects, name) {
+			out[name] = slices.DeleteFunc(out[name], r.isIndirect)
+		}
 		severities[name] = healthy
 		if len(out[name]) > 0 {
 			severities[name] = out[name][0].severity()
@@ -112,9 +131,60 @@ func decide(all reports) decision {
 		}
 	}
 	for _, name := range rest.isolated() {
+		if !slices.Contains(suspects, name) {
+			if len(suspects) == all.maxSuspects() {
+				continue
+			}
+			suspects = append(suspects, name)
+		}
 		out[name] = []Check{tunnelCheck}
 	}
+	for _, name := range suspects {
+		if out[name] == nil && all[name].Suspicion != "" {
+			out[name] = []Check{}
+		}
+	}
 	return out
+}
+
+func (r report) isIndirect(c Check) bool { return c == tunnelCheck || slices.Contains(r.Indirect, c) }
+
+// maxSuspects returns how many members may be withdrawn on indirect evidence: a third, or one of two.
+func (all reports) maxSuspects() int { return max(1, len(all)/3) }
+
+// suspects returns the members that may be withdrawn on indirect evidence. If there are too many, the more severe fault
+// comes first, and then the member that is withdrawn already, so that they do not take turns.
+func (all reports) suspects() []string {
+	ranks := map[string]severity{}
+	for name, r := range all {
+		cause := r.Suspicion
+		if faults := all.causes(name); len(faults) > 0 {
+			cause = faults[0]
+			if !r.isIndirect(cause) {
+				continue
+			}
+		}
+		if cause == "" || all.isCommon(cause) {
+			continue
+		}
+		ranks[name] = 2 * cause.severity()
+		if r.Withdrawn {
+			ranks[name]++
+		}
+	}
+	names := slices.SortedFunc(maps.Keys(ranks), func(a, b string) int { return cmp.Or(cmp.Compare(ranks[b], ranks[a]), cmp.Compare(a, b)) })
+	return names[:min(len(names), all.maxSuspects())]
+}
+
+// isCommon reports whether most members have a fault. Its cause is then outside the nodes, even if one of them is spared.
+func (all reports) isCommon(c Check) bool {
+	count := 0
+	for _, r := range all {
+		if slices.Contains(r.Indirect, c) {
+			count++
+		}
+	}
+	return 2*count > len(all)
 }
 
 // confirmed returns the faults of a member that another one has confirmed, the most severe one first.
@@ -133,12 +203,17 @@ func (all reports) confirmed(name string) (faults []Check) {
 	return slices.Compact(faults)
 }
 
+// causes returns the confirmed faults of a member, except the indirect ones that most members have.
+func (all reports) causes(name string) []Check {
+	return slices.DeleteFunc(all.confirmed(name), func(c Check) bool { return all[name].isIndirect(c) && all.isCommon(c) })
+}
+
 func bySeverity(a, b Check) int {
 	return cmp.Or(cmp.Compare(b.severity(), a.severity()), cmp.Compare(a, b))
 }
 
 // toleratedSeverity returns the worst severity with which members stay in service, given all in ascending order. A third of
-// the members with a link stay: the checks of an overloaded pool fail at random, and must not move all traffic to one node.
+// the members with a link stay, so that a missing route to one pool does not move all traffic to one node.
 // Members with an old configuration stay only if no other one can serve.
 func toleratedSeverity(sorted []severity) severity {
 	linked, _ := slices.BinarySearch(sorted, lostLink)

@@ -8,26 +8,25 @@ import (
 
 	"github.com/cirque-lb/lb"
 	"github.com/cirque-lb/lb/config"
+	"github.com/cirque-lb/lb/internal/steering"
 )
 
 // Bounds of a measurement.
 const (
 	poolsAtOnce     = 32              // whose routes are looked up; the others follow in later measurements
 	backendsPerPool = 16              // whose routes are looked up, if none has one
-	maxProbedPools  = 8               // with a check, and as many without, whose next hops get probes
-	probedBackends  = 8               // per such pool
 	linkSettle      = 3 * time.Second // see result.settle
+	pathSettle      = 4 * time.Second // covers the default interval and timeout of the probes of paths
+	workersSettle   = 5 * time.Second
+	// A measurement that follows the last one by more than pausedAfter shows that this process did not run, so that its probes
+	// may have timed out for that reason alone.
+	pausedAfter = 1400 * time.Millisecond
 )
-
-// silentBackends is the detail of a pool whose backends are neighbours of the node and do not reply. They may be switched off,
-// so a node that has only a reply of its gateway cannot confirm this fault. Nodes compare the text.
-const silentBackends = "silent backends"
 
 // Network measures the links and routes of the host. *Prober implements it.
 type Network interface {
 	Probe(UplinkTargets, time.Time) UplinkStatus
 	Routable(to, from netip.Addr) bool
-	Respond(backends []netip.Addr, from netip.Addr) ProbeResponse
 }
 
 // Health has the results of the checks of backends. *health.Monitor implements it.
@@ -41,21 +40,27 @@ type Health interface {
 
 // measurer runs the checks of a node.
 type measurer struct {
-	network    Network
-	health     Health
-	ports      *portProber
-	handshakes *Handshakes
+	network Network
+	health  Health
+	traffic *Traffic
 
-	results      map[Check]result
-	probeTargets []netip.Addr
-	routes       map[string]result // by pool: whether a backend has a route
-	next         int               // index of the pool whose routes are looked up next
+	results              map[Check]result
+	probeTargets         []netip.Addr
+	strained             bool // see input
+	repeatSoon           bool // see UplinkStatus.repeat
+	measuredAt, pausedAt time.Time
+	routes               map[string]result // by pool: whether a backend has a route
+	next                 int               // index of the pool whose routes are looked up next
 }
 
 // measure replaces the results. A node without VIPs attracts no traffic that others could serve, so it only has
 // that of its configuration.
 func (m *measurer) measure(v View, peers map[string]peer, now time.Time) {
-	m.results, m.probeTargets = map[Check]result{}, nil
+	m.results, m.probeTargets, m.repeatSoon = map[Check]result{}, nil, false
+	if !m.measuredAt.IsZero() && now.Sub(m.measuredAt) > pausedAfter {
+		m.pausedAt = now
+	}
+	m.measuredAt = now
 	if v.Current || v.Outdated != "" {
 		m.results[configCheck] = result{failed: !v.Current, detail: v.Outdated, passed: now}
 	}
@@ -71,10 +76,12 @@ func (m *measurer) measure(v View, peers map[string]peer, now time.Time) {
 		}
 	}
 	s := m.network.Probe(targets, now)
-	m.probeTargets = s.probeTargets
-	m.results[linkCheck] = result{failed: s.fault != "", detail: s.fault, passed: s.passed, settle: linkSettle}
+	m.probeTargets, m.repeatSoon = s.probeTargets, s.repeat
+	m.strained = s.lossy || now.Sub(m.pausedAt) < lossMemory
+	m.results[workersCheck] = result{failed: v.Stalled, doubtful: !v.Accepting, passed: now, settle: workersSettle}
+	m.results[linkCheck] = result{failed: s.fault != "", indirect: s.silent, detail: s.fault, passed: s.passed, settle: linkSettle}
 	for name, r := range s.paths { // a path that is broken for all nodes must not hide the fault of another one
-		m.results[pathCheck+Check(name)] = result{failed: r.fault != "", detail: r.fault, passed: r.passed, settle: linkSettle}
+		m.results[pathCheck+Check(name)] = result{failed: r.fault != "", indirect: r.silent, detail: r.fault, passed: r.passed, settle: linkSettle}
 	}
 	for vip, routed := range s.routed {
 		c := route4Check
@@ -86,10 +93,11 @@ func (m *measurer) measure(v View, peers map[string]peer, now time.Time) {
 	if v.Attached || v.Detached != "" {
 		m.results[xdpCheck] = result{failed: !v.Attached, detail: v.Detached, passed: now}
 	}
-	m.measurePools(v, wanted, now)
-	m.measurePaths(v, wanted)
+	m.traffic.measure(wanted, m.results)
+	lost := m.health.LostPools()
+	m.measurePools(v, wanted, lost, now)
+	m.measurePaths(v, wanted, lost)
 	m.measureNames(v, now)
-	m.handshakes.measure(wanted, m.results)
 }
 
 // measureNames adds the results of the host names in pools with balance: first. A node that lacks one would write to another
@@ -99,12 +107,13 @@ func (m *measurer) measureNames(v View, now time.Time) {
 		if !p.OneAtATime() || p.Names == nil {
 			continue
 		}
-		backends := usable(p, m.health)
+		up := m.health.Up(p.Name)
+		isUsable := func(b *config.Backend) bool { return p.Check == nil || slices.Contains(up, b.ID(p.Name)) }
 		for _, name := range p.Names {
 			r := result{settle: linkSettle}
 			if v.Unresolved[name] {
 				r.failed, r.detail = true, name+" of the pool "+p.Name
-			} else if slices.ContainsFunc(backends, func(b *config.Backend) bool { return b.Name == name }) {
+			} else if slices.ContainsFunc(p.Backends, func(b *config.Backend) bool { return b.Name == name && isUsable(b) }) {
 				r.passed = now
 			}
 			m.results[nameCheck+Check(p.Name+" "+name)] = r
@@ -130,17 +139,13 @@ func targetsOf(v View) UplinkTargets {
 }
 
 // measurePools finds the pools that this node cannot reach. If its link to the backends fails, the node still attracts
-// clients and answers them with errors, so it must notice that early. Any of three signals shows a lost pool:
-//
-//   - no backend has a route, which shows a failed link at once;
-//   - no next hop replies, which shows a silent link within 2 s;
-//   - all backends are down, for which a default check needs up to 5 s.
+// clients and answers them with errors, so it must notice that early. A pool is lost if no backend has a route, which shows
+// a failed link at once, or if its check reaches no backend and no real traffic does either.
 //
 // To bound the work, one call looks up the routes of poolsAtOnce pools, in rotation. wanted has the faults of the peers:
 // only for those does it look up the last successful check, which confirms that the pool itself works.
-func (m *measurer) measurePools(v View, wanted map[Check]bool, now time.Time) {
-	pools, lost, routes := v.Config.Pools, m.health.LostPools(), map[string]result{}
-	probed := map[bool]int{} // by whether they have a check
+func (m *measurer) measurePools(v View, wanted map[Check]bool, lost map[string]time.Time, now time.Time) {
+	pools, routes := v.Config.Pools, map[string]result{}
 	for i, p := range pools {
 		c := poolCheck + Check(p.Name)
 		if len(p.Backends) == 0 {
@@ -154,46 +159,44 @@ func (m *measurer) measurePools(v View, wanted map[Check]bool, now time.Time) {
 			r = result{failed: !m.routable(p), passed: now, settle: linkSettle}
 		}
 		routes[p.Name] = r
-		checked := p.Check != nil
-		if probed[checked]++; probed[checked] <= maxProbedPools {
-			r = m.probe(p, r)
-		} else if checked {
-			r.passed = now // its check is fresher than its routes
-		}
-		if checked {
-			if !r.failed {
-				r.stale = lost[p.Name]
-			}
-			r.failed, r.settle = r.failed || !r.stale.IsZero(), max(r.settle, settleOf(p.Check))
-			if !lost[p.Name].IsZero() {
-				r.detail = "" // the check of any node can confirm this
-			}
-			var success time.Time
+		if p.Check != nil && !r.failed {
+			r = result{indirect: true, stale: lost[p.Name], settle: max(linkSettle, settleOf(p.Check))}
+			r.failed = !r.stale.IsZero() && now.Sub(m.results[connectCheck+Check(p.Name)].succeeded) > successMemory
 			if wanted[c] {
-				success = m.health.LastSuccess(p.Name)
+				r.passed = m.health.LastSuccess(p.Name)
 			}
-			r.passed = slices.MinFunc([]time.Time{r.passed, success}, time.Time.Compare)
 		}
 		m.results[c] = r
 	}
 	m.routes, m.next = routes, (m.next+poolsAtOnce)%max(1, len(pools))
 }
 
+// measurePaths treats the paths from a service to its backends as a pool. A node alone loses them if
+// the agents do not accept its tunnel packets.
+func (m *measurer) measurePaths(v View, wanted map[Check]bool, lost map[string]time.Time) {
+	for _, s := range v.Config.Services {
+		p, paths := v.Config.Pool(s.Pool), steering.PathPool(s.Name)
+		if p == nil || s.IsNAT() {
+			continue
+		}
+		c, r := poolCheck+Check(paths), result{failed: !lost[paths].IsZero(), indirect: true, stale: lost[paths], settle: pathSettle}
+		if p.Check != nil {
+			r.settle = settleOf(p.Check)
+		}
+		if wanted[c] {
+			r.passed = m.health.LastSuccess(paths)
+		}
+		m.results[c] = r
+	}
+}
+
 // settleOf returns result.settle for a check.
 func settleOf(c *config.Check) time.Duration { return c.Interval + c.Timeout + time.Second }
 
-// sample returns at most n evenly spaced backends of a pool.
-func sample(p *config.Pool, n int) (some []*config.Backend) {
-	for i := 0; i < len(p.Backends); i += (len(p.Backends) + n - 1) / n {
-		some = append(some, p.Backends[i])
-	}
-	return some
-}
-
-// routable reports whether a backend of a sample has a route.
+// routable reports whether one of some evenly spaced backends has a route.
 func (m *measurer) routable(p *config.Pool) bool {
-	for _, b := range sample(p, backendsPerPool) {
-		at, err := netip.ParseAddrPort(b.Address)
+	for i := 0; i < len(p.Backends); i += (len(p.Backends) + backendsPerPool - 1) / backendsPerPool {
+		at, err := netip.ParseAddrPort(p.Backends[i].Address)
 		if err != nil || m.network.Routable(at.Addr(), p.Bind) { // a Unix socket needs none
 			return true
 		}
@@ -201,32 +204,11 @@ func (m *measurer) routable(p *config.Pool) bool {
 	return false
 }
 
-// probe adds the replies of the next hops to the result of the routes of a pool. All nodes take the same sample, so backends
-// that are dead are silent for all of them.
-func (m *measurer) probe(p *config.Pool, routes result) result {
-	var backends []netip.Addr
-	for _, b := range sample(p, probedBackends) {
-		at, err := netip.ParseAddrPort(b.Address)
-		if err != nil { // a Unix socket
-			return routes
-		}
-		backends = append(backends, at.Addr())
-	}
-	hops := m.network.Respond(backends, p.Bind)
-	r := result{failed: routes.failed || hops.silent, passed: hops.passed, settle: linkSettle, adjacent: hops.adjacent}
-	if hops.silent && hops.adjacent && !routes.failed {
-		r.detail = silentBackends
-	}
-	return r
-}
-
 // repeat starts probes for the first few of some checks.
 func (m *measurer) repeat(checks []Check) {
 	for _, c := range checks[:min(len(checks), poolsAtOnce)] {
 		if pool, is := c.pool(poolCheck); is {
 			m.health.Recheck(pool)
-		} else if pool, is := c.pool(portCheck); is {
-			m.ports.recheck(pool)
 		}
 	}
 }

@@ -27,7 +27,7 @@ const (
 var modelSeeds = flag.Uint64("seeds", testenv.Amount[uint64](40, 4), "random histories of the model")
 
 // planted is a wrong measurement that the model must detect.
-type planted struct{ staleSuccess, staleFailure, ignoresLocalOnly bool }
+type planted struct{ staleSuccess, staleFailure, ignoresLocalOnly, trustsProbes bool }
 
 type modelNode struct {
 	name    string
@@ -126,7 +126,7 @@ func (m *model) poolResult(n *modelNode) result {
 	case !m.now.Before(n.poolDue):
 		n.poolLost = lost
 	}
-	r := result{failed: n.poolLost, settle: maxPoolDelay + time.Second}
+	r := result{failed: n.poolLost, indirect: !m.planted.trustsProbes, settle: maxPoolDelay + time.Second}
 	if !lost || m.planted.staleSuccess {
 		r.passed = m.now
 	}
@@ -185,6 +185,10 @@ func (m *model) settled() error {
 	serving := slices.DeleteFunc(slices.Clone(candidates), func(n *modelNode) bool { return n.state.Withdrawn })
 	if len(candidates) > 0 && len(serving) == 0 {
 		return errors.New("all nodes have withdrawn")
+	}
+	suspects := slices.DeleteFunc(slices.Clone(candidates), func(n *modelNode) bool { return !n.state.Withdrawn || n.unlinked || n.detached })
+	if len(suspects) > max(1, len(candidates)/3) {
+		return fmt.Errorf("%d of %d nodes are withdrawn on indirect evidence", len(suspects), len(candidates))
 	}
 	linked := slices.ContainsFunc(candidates, func(n *modelNode) bool { return !n.unlinked })
 	for _, n := range candidates {
@@ -296,7 +300,7 @@ func TestAClusterWithBrokenNodesMatchesTheModel(t *testing.T) {
 
 func TestTheModelFindsPlantedFaults(t *testing.T) {
 	for p, scenario := range map[planted]func(*model) error{
-		{staleSuccess: true}: commonFaults, {staleFailure: true}: commonFaults, {ignoresLocalOnly: true}: anyFaults,
+		{staleSuccess: true}: commonFaults, {staleFailure: true}: commonFaults, {ignoresLocalOnly: true}: anyFaults, {trustsProbes: true}: anyFaults,
 	} {
 		if explore(p, 100, scenario) == nil {
 			t.Errorf("%+v is not found", p)

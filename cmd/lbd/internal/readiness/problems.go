@@ -2,7 +2,6 @@ package readiness
 
 import (
 	"fmt"
-	"maps"
 	"slices"
 	"strings"
 
@@ -18,28 +17,23 @@ func (t *tracker) problems(all reports, out decision, s State) (problems []api.P
 	if s.Withdrawn {
 		names = append([]string{t.self}, names...)
 	}
-	stalled := map[string]string{}
 	for _, name := range names {
 		text, do := "no other node confirms a fault now", "wait: it returns after 5 s without one, or after up to 80 s if it has relapsed"
-		if out[name] != nil {
+		r := all[name]
+		if _, lasts := r.Faults[r.Suspicion]; lasts {
+			text, do = all.explain(name, append([]Check{r.Suspicion}, out[name]...))
+		} else if len(out[name]) > 0 {
 			text, do = all.explain(name, out[name])
-			if c := out[name][0]; strings.HasPrefix(string(c), string(handshakeCheck)) {
-				stalled[name] = all[name].Faults[c]
-			}
-		} else if at := t.stalled[name]; at != "" { // without SYNs, the end of the fault shows nothing
-			text, do, stalled[name] = "it completed no handshake at "+at+", and returns on trial within 80 s", handshakeFix, at
+		}
+		if r.Suspicion.needsTraffic() {
+			text += "; it returns when a trial connection succeeds"
 		}
 		problems = append(problems, api.Problem{Subject: "node " + name, Text: "is withdrawn and gets no new connections: " + text, Do: do})
 	}
-	t.stalled = stalled
 	own := all[t.self]
 	if _, fails := own.Faults[linkCheck]; fails && !s.Withdrawn {
 		text, do := all.explain(t.self, []Check{linkCheck})
-		problems = append(problems, api.Problem{Subject: "node " + t.self, Text: text + "; no other node can take over", Do: do})
-	}
-	if pools := poolsOf(slices.Collect(maps.Keys(own.Faults)), portCheck); pools != nil && !s.Withdrawn {
-		problems = append(problems, api.Problem{Subject: "pool " + words.SomeOf(pools), Text: "no probed backend accepts connections",
-			Do: "start the backends, or permit their port in the firewall; a `check` at that port shows the state of each one"})
+		problems = append(problems, api.Problem{Subject: "node " + t.self, Text: text + "; it stays in service, because too few other nodes could take over", Do: do})
 	}
 	if names := all.unreachableFrom(t.self); s.LocalOnly && !s.Withdrawn && names != nil {
 		problems = append(problems, api.Problem{Subject: "tunnel", Do: tunnelFix,
@@ -57,12 +51,14 @@ func (all reports) explain(name string, causes []Check) (text, do string) {
 	if _, is := causes[0].pool(nameCheck); is {
 		return "it has no address for " + detail + ", and other nodes have one", "compare /etc/hosts and /etc/resolv.conf of the nodes"
 	}
-	if _, is := causes[0].pool(handshakeCheck); is {
-		return "it completes no handshake at " + detail + ", and other nodes do", handshakeFix
+	if at, is := strings.CutPrefix(string(causes[0]), string(handshakeCheck)); is {
+		return "it completes no handshake at " + at + ", and other nodes do", handshakeFix
 	}
 	switch causes[0] {
 	case route4Check, route6Check:
 		return "it cannot reply to clients, because " + detail, "add a default route, as other nodes have one (ip route; ip -6 route)"
+	case workersCheck:
+		return "its workers accept no connections, and those of other nodes do", "run `lbctl events` on that node, and check its CPU time and memory"
 	case configCheck:
 		return detail, "`lbctl status` on that node shows the cause; the node returns when it has the configuration"
 	case xdpCheck:
@@ -73,15 +69,15 @@ func (all reports) explain(name string, causes []Check) (text, do string) {
 		}
 		return "its tunnels are broken: it gets no replies to heartbeats from " + words.SomeOf(all[name].Unreachable), tunnelFix
 	}
-	pools := poolsOf(causes, poolCheck, portCheck)
+	pools := poolsOf(causes)
 	return fmt.Sprintf("it reaches no backend of the pool %s, and other nodes do", words.SomeOf(pools)),
 		"check the network and the firewalls between that node and the backends; `ip neigh` and `lbctl backend list` there show more"
 }
 
-// poolsOf returns the pools of the checks that are of some kinds, sorted.
-func poolsOf(checks []Check, kinds ...Check) (pools []string) {
+// poolsOf returns the pools that some checks have found unreachable, sorted.
+func poolsOf(checks []Check) (pools []string) {
 	for _, c := range checks {
-		for _, kind := range kinds {
+		for _, kind := range []Check{poolCheck, connectCheck} {
 			if pool, is := c.pool(kind); is {
 				pools = append(pools, pool)
 			}

@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/cirque-lb/lb/internal/api"
+	"github.com/cirque-lb/lb/internal/steering"
 )
 
 // Times and bounds of the tracker.
@@ -15,6 +16,11 @@ const (
 	firstHoldDown = 5 * time.Second // without a fault, before a withdrawn node returns; it doubles if a cause repeats
 	maxHoldDown   = 80 * time.Second
 	forgetFlaps   = 10 * time.Minute // in service, after which the hold-down time is the first one again
+
+	// A trial begins with 1/256 of the node's weight. While no client arrives, the share grows by trialGrowth after each
+	// trialStep, so that a quiet site needs about as many connections for the verdict as a busy one.
+	trialStep, trialGrowth = 4 * time.Second, 4
+	trialFailures          = 2
 
 	joinTime    = 2 * time.Second        // in which a new member may not reply to heartbeats yet
 	reportAfter = 400 * time.Millisecond // for which a peer must be down: one more heartbeat
@@ -26,6 +32,10 @@ const (
 // State is the result for the node. It is immutable.
 type State struct {
 	Withdrawn bool
+	// Trial is the part of its weight, in units of 1/steering.TrialScale, with which a withdrawn node tests whether it works again.
+	Trial int
+	// Unlinked is set if a peer reaches the clients and this node does not, even if too many have that fault for all to withdraw.
+	Unlinked bool
 	// Kept lists the VIPs that a withdrawn node still announces, because no node in service has them.
 	Kept []netip.Addr
 	// LocalOnly: new connections stay on this node, because a member that has rows cannot take them.
@@ -37,9 +47,10 @@ type State struct {
 // input is what a node observes at one time.
 type input struct {
 	standby      bool
+	strained     bool // its link has dropped probes or this process has paused, which explains other lost probes
 	vips         []netip.Addr
 	probeTargets []netip.Addr
-	peers        map[string]peer // the other members that gossip has not lost
+	peers        map[string]peer // the other members that are not dead
 	results      map[Check]result
 }
 
@@ -52,15 +63,19 @@ type peer struct {
 
 // result is the state of a check on this node.
 type result struct {
-	failed bool
-	detail string // what a failed check has found
+	failed   bool
+	indirect bool   // a failure only means that something has not replied
+	doubtful bool   // the check has not failed, but goes too badly to confirm the fault of a peer
+	detail   string // what a failed check has found
 	// stale: the last failed probe of a pool began at this time, so the fault may have ended; zero: the result is current.
 	stale  time.Time
 	passed time.Time // start of the last measurement, if it has passed
 	// settle bounds how much later than this node another one can detect the end of a fault that both have.
 	settle time.Duration
-	// adjacent: the backends of a pool got the probes themselves, see silentBackends.
-	adjacent bool
+
+	// The rest is for checks that need traffic.
+	succeeded  time.Time // the last success
+	unanswered int       // recent attempts since then, except those that may still succeed
 }
 
 // peerFault is a fault in the report of a member.
@@ -80,13 +95,15 @@ type tracker struct {
 	confirmed map[Check]time.Time     // since when each fault of this node is a reason to withdraw
 	listed    map[string]time.Time    // since when each peer is a live member
 	down      map[string]time.Time    // since when each does not reply to heartbeats
-	stalled   map[string]string       // by withdrawn member: where it completed no handshake, if that was its last cause
 
-	withdrawn bool
-	lastCause time.Time      // of the withdrawal
-	returned  time.Time      // end of the last withdrawal
-	holdDown  time.Duration  // of the current or last withdrawal
-	causes    map[Check]bool // of the withdrawals since the hold-down time was the first one, at most maxFaults
+	withdrawn              bool
+	suspicion              Check // see report
+	trial                  int   // see State
+	trialBegan, trialGrown time.Time
+	lastCause              time.Time      // of the withdrawal
+	returned               time.Time      // end of the last withdrawal
+	holdDown               time.Duration  // of the current or last withdrawal
+	causes                 map[Check]bool // of the withdrawals since the hold-down time was the first one, at most maxFaults
 }
 
 // newTracker returns the tracker of a node. withdrawn is the state of the previous process, which lasts for the hold-down
@@ -97,8 +114,13 @@ func newTracker(self string, withdrawn bool, now time.Time) *tracker {
 
 // step applies an input. fresh lists the checks that a peer has just reported or confirmed, which this node should repeat soon.
 func (t *tracker) step(in input, now time.Time) (own report, s State, fresh []Check) {
-	own = report{Standby: in.standby, Withdrawn: t.withdrawn, VIPs: in.vips, ProbeTargets: in.probeTargets}
+	own = report{Standby: in.standby, Withdrawn: t.withdrawn, Suspicion: t.suspicion, VIPs: in.vips, ProbeTargets: in.probeTargets}
 	own.Faults, own.Unreachable = t.faults(in, now), t.unreachable(in, now)
+	for _, c := range slices.Sorted(maps.Keys(own.Faults)) {
+		if in.results[c].indirect || c.needsTraffic() {
+			own.Indirect = append(own.Indirect, c)
+		}
+	}
 	own.Confirms, fresh = t.confirmations(in, now)
 
 	candidates := reports{t.self: own} // also on standby, so that a broken node starts as withdrawn
@@ -112,6 +134,12 @@ func (t *tracker) step(in input, now time.Time) (own report, s State, fresh []Ch
 	if slices.Contains(causes, tunnelCheck) && len(unreachable)+len(candidates.notReaching(t.self)) == 0 {
 		causes = nil // the peers may be dead, or beyond a partition
 	}
+	if in.strained && !t.withdrawn {
+		causes = slices.DeleteFunc(slices.Clone(causes), func(c Check) bool {
+			_, isHandshake := c.pool(handshakeCheck)
+			return own.isIndirect(c) && c.severity() < lostLink && !isHandshake
+		})
+	}
 	lasts, again := t.outlasts(causes, in, now)
 	var serving []string
 	for name := range candidates {
@@ -119,11 +147,24 @@ func (t *tracker) step(in input, now time.Time) (own report, s State, fresh []Ch
 			serving = append(serving, name)
 		}
 	}
-	t.transition(causes, lasts, serving != nil, now)
+	// A node withdraws only while another one has rows, and returns at once if it is the last or if too many are suspected.
+	switch {
+	case serving == nil, t.suspicion != "" && out[t.self] == nil:
+		t.restore(now)
+	case lasts && causes[0] != t.suspicion:
+		t.withdraw(causes[0], own.isIndirect(causes[0]), now)
+	case t.suspicion.needsTraffic():
+		t.advanceTrial(in.results[t.suspicion], now)
+	case lasts, in.results[t.suspicion].failed:
+		t.lastCause = now
+	case now.Sub(t.lastCause) >= t.holdDown:
+		t.restore(now)
+	}
 
-	own.Withdrawn = t.withdrawn
+	own.Withdrawn, own.Suspicion = t.withdrawn, t.suspicion
 	candidates[t.self] = own
-	s = State{Withdrawn: t.withdrawn, LocalOnly: keepsConnections(own, in, serving, unreachable)}
+	s = State{Withdrawn: t.withdrawn, Trial: t.trial, LocalOnly: keepsConnections(own, in, serving, unreachable)}
+	s.Unlinked = slices.ContainsFunc(candidates.confirmed(t.self), func(c Check) bool { return c.severity() == lostLink })
 	if t.withdrawn {
 		s.Kept = lackedBy(in, serving)
 	}
@@ -152,35 +193,65 @@ func (t *tracker) outlasts(causes []Check, in input, now time.Time) (lasts bool,
 	return lasts, again
 }
 
-// transition withdraws the node or returns it to service. A node withdraws only after another one has rows, and returns at
-// once if it is the last.
-func (t *tracker) transition(causes []Check, caused, othersServe bool, now time.Time) {
-	if caused {
-		t.lastCause = now
+// withdraw takes the node out of service, or records another cause if it is out already.
+func (t *tracker) withdraw(cause Check, indirect bool, now time.Time) {
+	t.lastCause, t.suspicion, t.trial = now, "", 0
+	if indirect {
+		t.suspicion = cause
 	}
+	if t.withdrawn {
+		return
+	}
+	t.withdrawn = true
+	if t.returned.IsZero() || now.Sub(t.returned) >= forgetFlaps {
+		t.holdDown, t.causes = firstHoldDown, map[Check]bool{}
+	} else if t.causes[cause] || len(t.causes) >= maxFaults {
+		t.holdDown = min(2*t.holdDown, maxHoldDown)
+	}
+	if len(t.causes) < maxFaults {
+		t.causes[cause] = true
+	}
+}
+
+// restore returns a withdrawn node to service.
+func (t *tracker) restore(now time.Time) {
+	if t.withdrawn {
+		t.withdrawn, t.returned, t.suspicion, t.trial = false, now, "", 0
+	}
+}
+
+// advanceTrial decides about a node whose fault only clients can reveal. The node withdrew because no attempt succeeded, so
+// one success returns it. It also returns if no client has arrived by the time that its share is full.
+func (t *tracker) advanceTrial(r result, now time.Time) {
 	switch {
-	case !t.withdrawn && caused && othersServe:
-		t.withdrawn = true
-		if t.returned.IsZero() || now.Sub(t.returned) >= forgetFlaps {
-			t.holdDown, t.causes = firstHoldDown, map[Check]bool{}
-		} else if t.causes[causes[0]] || len(t.causes) >= maxFaults {
-			t.holdDown = min(2*t.holdDown, maxHoldDown)
+	case t.trial == 0 && r.unanswered > 0: // earlier failures must not count against the trial
+		t.lastCause = now
+	case t.trial == 0:
+		if now.Sub(t.lastCause) >= t.holdDown {
+			t.trial, t.trialBegan, t.trialGrown = 1, now, now
 		}
-		if len(t.causes) < maxFaults {
-			t.causes[causes[0]] = true
+	case r.succeeded.After(t.trialBegan):
+		t.restore(now)
+	case r.unanswered >= trialFailures:
+		t.trial, t.lastCause, t.holdDown = 0, now, min(2*t.holdDown, maxHoldDown)
+	case r.unanswered == 0 && now.Sub(t.trialGrown) >= trialStep:
+		t.trial, t.trialGrown = trialGrowth*t.trial, now
+		if t.trial >= steering.TrialScale {
+			t.restore(now)
 		}
-	case t.withdrawn && (!othersServe || now.Sub(t.lastCause) >= t.holdDown):
-		t.withdrawn, t.returned = false, now
 	}
 }
 
 // faults returns the failing checks. Beyond maxFaults it keeps the newest, because old ones may be those of pools that are
-// dead for all nodes.
+// dead for all nodes. A withdrawn node has no traffic to judge, so it keeps the verdict for which it withdrew.
 func (t *tracker) faults(in input, now time.Time) map[Check]string {
 	failing, failed := map[Check]time.Time{}, map[Check]time.Time{}
 	for c, r := range in.results {
-		if r.failed {
-			failing[c], failed[c] = cmp.Or(t.failing[c], now), now
+		if r.failed && !(t.withdrawn && c.needsTraffic()) {
+			failing[c] = cmp.Or(t.failing[c], now)
+		}
+		if r.failed || r.doubtful {
+			failed[c] = now
 		} else if at, has := t.failed[c]; has {
 			failed[c] = at
 		}
@@ -193,15 +264,19 @@ func (t *tracker) faults(in input, now time.Time) map[Check]string {
 	for _, c := range checks[:min(len(checks), maxFaults)] {
 		faults[c] = in.results[c].detail
 	}
+	if t.suspicion.needsTraffic() {
+		faults[t.suspicion] = ""
+	}
 	return faults
 }
 
-// unreachable returns the members that have not replied to heartbeats for some time, sorted.
+// unreachable returns the members that have not replied to heartbeats for some time, sorted. A strained node accuses
+// no further member, because its own link may have dropped the replies.
 func (t *tracker) unreachable(in input, now time.Time) (names []string) {
 	listed, down := map[string]time.Time{}, map[string]time.Time{}
 	for name, p := range in.peers {
 		listed[name] = cmp.Or(t.listed[name], now)
-		if !p.down {
+		if !p.down || in.strained && t.down[name].IsZero() {
 			continue
 		}
 		down[name] = cmp.Or(t.down[name], now)
@@ -222,14 +297,14 @@ func (t *tracker) confirmations(in input, now time.Time) (confirms map[string][]
 	received := map[peerFault]time.Time{}
 	for name, p := range in.peers {
 		var checks []Check
-		for c, detail := range p.report.Faults {
+		for c := range p.report.Faults {
 			f := peerFault{name, c}
 			r, measured := in.results[c]
 			if !measured {
 				continue // it counts as fresh when this node has the check, so that a probe follows
 			}
 			received[f] = cmp.Or(t.received[f], now)
-			if r.failed || detail == silentBackends && !r.adjacent {
+			if r.failed {
 				continue
 			}
 			if t.received[f].IsZero() {

@@ -22,6 +22,16 @@ func confirmedBy(faults ...Check) reports {
 	return all
 }
 
+// suspected is confirmedBy with indirect evidence.
+func suspected(faults ...Check) reports {
+	all := confirmedBy(faults...)
+	for name, r := range all {
+		r.Indirect = slices.Collect(maps.Keys(r.Faults))
+		all[name] = r
+	}
+	return all
+}
+
 func TestTheRulesSelectTheNodesThatWithdraw(t *testing.T) {
 	unreachable := func(tunnels string) reports {
 		all := reports{"a": {}, "b": {}, "c": {}}
@@ -40,7 +50,10 @@ func TestTheRulesSelectTheNodesThatWithdraw(t *testing.T) {
 		{"a check of a newer version counts for nothing", confirmedBy("future"), ""},
 		{"one of three nodes can take over", confirmedBy(modelPool, xdpCheck), "bc"},
 		{"a pool moves no traffic to less than a third", confirmedBy(modelPool, modelPool, modelPool, route4Check), "e"},
-		{"links do", confirmedBy(linkCheck, linkCheck, linkCheck, linkCheck), "bcde"},
+		{"one of two withdraws on indirect evidence", suspected(modelPool), "b"},
+		{"a third does, the worst faults first", suspected(modelPool, modelPool, linkCheck, "", ""), "bd"},
+		{"a fault of most nodes withdraws none", suspected(modelPool, modelPool), ""},
+		{"missing links move any amount of traffic", confirmedBy(linkCheck, linkCheck, linkCheck, linkCheck), "bcde"},
 		{"a gateway that is dead for all hides no other path", reports{
 			"a": {Faults: map[Check]string{linkCheck: ""}, Confirms: map[string][]Check{"b": {pathCheck + "lan0"}}},
 			"b": {Faults: map[Check]string{linkCheck: "", pathCheck + "lan0": ""}},
@@ -84,9 +97,9 @@ func TestAnotherFaultIsNoRelapse(t *testing.T) {
 	tr := newTracker("a", false, now)
 	var got []time.Duration
 	for _, c := range []Check{linkCheck, xdpCheck, modelPool, xdpCheck, linkCheck, route4Check} {
-		tr.transition([]Check{c}, true, true, now)
+		tr.withdraw(c, false, now)
 		now, got = now.Add(tr.holdDown), append(got, tr.holdDown)
-		tr.transition(nil, false, true, now)
+		tr.restore(now)
 	}
 	if got := fmt.Sprint(got); got != "[5s 5s 5s 10s 20s 20s]" {
 		t.Errorf("the node returns after %s", got)

@@ -17,7 +17,8 @@ import (
 )
 
 // A Prober measures whether a host can send replies to clients: it reads links and routes from the kernel, and probes
-// gateways by ARP and neighbour discovery, because a switch port can fail without losing its carrier.
+// gateways by ARP and neighbour discovery, because a switch port can fail without losing its carrier. Traffic cannot replace these probes:
+// if that happens to the node that replies to ARP for a VIP, no node receives any.
 //
 // Start at Prober.Probe. uplink_neighbours.go has the probes.
 
@@ -46,6 +47,7 @@ type UplinkTargets struct {
 // ProbeResult is the state of some links and gateways.
 type ProbeResult struct {
 	fault  string    // a clause, such as "eth0 has no link"; "": none
+	silent bool      // the fault rests on lost probes alone
 	passed time.Time // all worked at this time or later; zero: unknown
 }
 
@@ -59,6 +61,8 @@ type UplinkStatus struct {
 	routed map[netip.Addr]bool
 	// probeTargets are addresses in the networks of UplinkTargets.Announce for other nodes to probe: those of this host, and of neighbours.
 	probeTargets []netip.Addr
+	lossy        bool // a neighbour that replies has recently missed a probe, so a link may be full
+	repeat       bool // a probe is overdue, so the next call should follow soon
 }
 
 // Prober measures the network namespace in which it was opened. Its methods must not be called concurrently.
@@ -91,7 +95,7 @@ func (p *Prober) Close() error {
 }
 
 // Probe reads the replies to the last probes, sends the next ones, and returns the result. It does not wait. Call it about
-// twice a second: a neighbour is silent after three probes and 1.4 s without a reply.
+// twice a second: a neighbour is silent after 1.4 s and 12 probes without a reply, see UplinkStatus.repeat.
 func (p *Prober) Probe(t UplinkTargets, now time.Time) UplinkStatus {
 	clear(p.links)
 	maps.DeleteFunc(p.adjacent, func(a netip.Addr, _ string) bool { return !slices.Contains(t.routers, a) })
@@ -109,6 +113,7 @@ func (p *Prober) Probe(t UplinkTargets, now time.Time) UplinkStatus {
 	} else if len(t.announce) == 0 {
 		p.path("static")(p.checkStatic(t.fastpath, gateways))
 	}
+	p.status.lossy, p.status.repeat = p.probes.losses()
 	return p.status
 }
 
@@ -123,8 +128,12 @@ func (p *Prober) path(name string) func(passed time.Time, fault error) {
 	}
 }
 
+// silenceError is a fault that rests on lost probes.
+type silenceError struct{ error }
+
 func (r ProbeResult) with(passed time.Time, fault error) ProbeResult {
 	if fault != nil {
+		r.silent = errors.As(fault, new(silenceError)) && (r.fault == "" || r.silent)
 		r.fault, passed = cmp.Or(r.fault, fault.Error()), time.Time{}
 	}
 	if passed.Before(r.passed) {
@@ -254,7 +263,7 @@ func (p *Prober) checkHop(h hop) (passed time.Time, fault error) {
 		return []netip.Addr{h.address}, p.prefixes(h.link)
 	})
 	if g.silent {
-		return passed, fmt.Errorf("the gateway %s does not respond on %s", h.address, name)
+		return passed, silenceError{fmt.Errorf("the gateway %s does not respond on %s", h.address, name)}
 	}
 	return g.passed, nil
 }
@@ -342,7 +351,7 @@ func (p *Prober) checkLAN(name string, gateways []hop, probeTargets []netip.Addr
 		// The only neighbour that another node knows may be this one, and then it could not confirm the fault.
 		known := slices.DeleteFunc(p.neighbours(link, resolved), netip.Addr.IsLinkLocalUnicast)
 		p.status.probeTargets = append(p.status.probeTargets, known[:min(len(known), maxHosts/2)]...)
-		return passed, fmt.Errorf("no host responds on %s", name)
+		return passed, silenceError{fmt.Errorf("no host responds on %s", name)}
 	}
 	return g.passed, nil
 }
@@ -391,36 +400,4 @@ func (p *Prober) neighbours(link netlink.Link, states int) (all []netip.Addr) {
 func addressOf(ip net.IP) netip.Addr {
 	a, _ := netip.AddrFromSlice(ip) // it is invalid for nil
 	return a.Unmap()
-}
-
-// ProbeResponse is the state of the next hops to some backends.
-type ProbeResponse struct {
-	passed   time.Time // as in Result
-	silent   bool      // none replies
-	adjacent bool      // the result is that of the backends themselves, not of a gateway
-}
-
-// Respond probes the next hops to some backends like a gateway. from is the source address; invalid: any. Backends that cannot
-// be probed pass, as do those on several interfaces. Call it after each Probe.
-func (p *Prober) Respond(backends []netip.Addr, from netip.Addr) ProbeResponse {
-	first, err := p.route(backends[0], from)
-	if err != nil || first.local {
-		return ProbeResponse{passed: p.probes.now, adjacent: first.local}
-	}
-	g := p.probes.probe(first.link, first.address, func() (hops []netip.Addr, own []netip.Prefix) {
-		for _, b := range backends {
-			h, err := p.route(b, from)
-			if err != nil || h.link != first.link {
-				return nil, nil
-			}
-			hops = append(hops, h.address)
-		}
-		static := p.neighbours(first.link, unix.NUD_PERMANENT|unix.NUD_NOARP)
-		if slices.ContainsFunc(hops, func(a netip.Addr) bool { return slices.Contains(static, a) }) {
-			return nil, nil // they may not reply to ARP at all
-		}
-		return hops, p.prefixes(first.link)
-	})
-	gateway := slices.ContainsFunc(g.hosts, func(a netip.Addr) bool { return !slices.Contains(backends, a) })
-	return ProbeResponse{passed: g.passed, silent: g.silent, adjacent: len(g.hosts) > 0 && !gateway}
 }

@@ -16,11 +16,16 @@ import (
 // Times and bounds of probes.
 const (
 	silentAfter  = 1400 * time.Millisecond
-	silentProbes = 3 // in a row without a reply, within silentAfter or more
+	silentProbes = 12                     // in a row without a reply, within silentAfter or more
+	lostAfter    = 400 * time.Millisecond // a probe without a reply is then repeated quickly
+	lossMemory   = 15 * time.Second       // how long a lost probe marks its link as lossy
 
-	// doubtFor is the time for which replies do not count as passed after two lost probes. Another node may have lost three in the
-	// same pause, and must not get a confirmation before its next measurement.
-	doubtFor = time.Second
+	// An interface that receives this many unicast packets per second works, whatever happens to the probes.
+	workingRate = 100
+
+	// doubtFor is the time for which replies do not count as passed after doubtProbes in a row were needed. Another node may have
+	// lost more in the same pause, and must not get a confirmation before its next measurement.
+	doubtFor, doubtProbes = time.Second, 3
 
 	slowAfter = 10 * time.Second // of silence, after which probes are sent every slowEvery, because they are broadcasts
 	slowEvery = 2 * time.Second
@@ -70,6 +75,10 @@ type group struct {
 	unanswered  int       // probes in a row
 	first, last time.Time // of these
 	resumed     time.Time // when a reply last ended a pause, see doubtFor
+	lostAt      time.Time // when a host last replied that had missed the probe before
+	received    uint64    // unicast packets that the interface had received at countedAt
+	countedAt   time.Time
+	isBusy      bool      // it received them at workingRate or more
 	used        time.Time // time of the last measurement with this group
 }
 
@@ -161,12 +170,15 @@ func (p *probes) probe(link netlink.Link, gateway netip.Addr, find func() ([]net
 		return g // a router is also the default gateway
 	}
 	g.used = p.now
+	if s := link.Attrs().Statistics; s != nil {
+		g.count(s.RxPackets-min(s.RxPackets, s.Multicast), p.now)
+	}
 	if g.evaluate(key.link, p.replies, p.now) {
 		p.send(link, g.probeTarget, g.mac, g.own)
 		g.sent([]netip.Addr{g.probeTarget}, p.now)
 		return g
 	}
-	if g.silent && p.now.Sub(g.first) > slowAfter && p.now.Sub(g.last) < slowEvery {
+	if g.unanswered >= silentProbes && p.now.Sub(g.first) > slowAfter && p.now.Sub(g.last) < slowEvery {
 		return g
 	}
 	var hosts, probed []netip.Addr
@@ -184,11 +196,34 @@ func (p *probes) probe(link netlink.Link, gateway netip.Addr, find func() ([]net
 	return g
 }
 
+// count updates isBusy from the counter of the interface. Some drivers refresh theirs only every 2 s, so an interface
+// whose counter stands still stays busy for that long.
+func (g *group) count(received uint64, now time.Time) {
+	elapsed := now.Sub(g.countedAt)
+	if elapsed < lostAfter || received == g.received && elapsed < 2*time.Second {
+		return
+	}
+	g.isBusy = received > g.received && float64(received-g.received) >= workingRate*elapsed.Seconds()
+	g.received, g.countedAt = received, now
+}
+
+// losses returns the fields lossy and repeat of UplinkStatus.
+func (p *probes) losses() (lossy, repeat bool) {
+	for _, g := range p.groups {
+		lossy = lossy || p.now.Sub(g.lostAt) < lossMemory
+		repeat = repeat || g.unanswered > 1 && g.unanswered <= silentProbes && p.now.Sub(g.first) >= lostAfter
+	}
+	return lossy, repeat
+}
+
 // evaluate reports whether a host has replied.
 func (g *group) evaluate(link int, replies map[probedHost][6]byte, now time.Time) bool {
 	for _, h := range g.hosts {
 		if mac, replied := replies[hostOn(link, h)]; replied {
-			if g.unanswered >= silentProbes {
+			if h == g.probeTarget && g.unanswered > 1 && g.last.Sub(g.first) >= lostAfter && !g.silent {
+				g.lostAt = now
+			}
+			if g.unanswered >= doubtProbes {
 				g.resumed = now
 			}
 			if now.Sub(g.resumed) >= doubtFor {
@@ -198,7 +233,7 @@ func (g *group) evaluate(link int, replies map[probedHost][6]byte, now time.Time
 			return true
 		}
 	}
-	g.silent = g.unanswered >= silentProbes && now.Sub(g.first) >= silentAfter
+	g.silent = g.unanswered >= silentProbes && now.Sub(g.first) >= silentAfter && !g.isBusy
 	return false
 }
 

@@ -181,49 +181,6 @@ func TestALANWithoutAGatewayNeedsAProbeTarget(t *testing.T) {
 	s.await(UplinkTargets{announce: []string{"eth9"}}, "eth9 does not exist")
 }
 
-func TestBackendsAreSilentIfNoneResponds(t *testing.T) {
-	for _, network := range []string{"10.1.0.", "fd01::"} {
-		t.Run(network, func(t *testing.T) {
-			s, backends := newSite(t), []netip.Addr{netip.MustParseAddr(network + "2"), netip.MustParseAddr(network + "1")}
-			await := func(want bool) {
-				t.Helper()
-				began := s.now
-				for deadline := time.Now().Add(time.Minute); time.Now().Before(deadline); {
-					s.await(UplinkTargets{}, "")
-					var r ProbeResponse
-					s.must(s.node.Do(func() error { r = s.prober.Respond(backends, netip.Addr{}); return nil }))
-					if r.silent == want && (want || r.passed.After(began)) {
-						if own := len(backends) > 2; !own && !r.adjacent {
-							t.Errorf("%s are not adjacent", backends)
-						}
-						return
-					}
-					time.Sleep(10 * time.Millisecond)
-				}
-				t.Fatalf("%s: silent is not %t", backends, want)
-			}
-			await(false)
-			s.ip(s.router, "addr flush dev eth1")
-			await(true)
-			backends = append(backends, netip.MustParseAddr(network+"11")) // this host
-			s.now = s.now.Add(slowEvery)
-			await(false)
-		})
-	}
-}
-
-func TestABackendBehindAGatewayIsNotAdjacent(t *testing.T) {
-	s := newSite(t)
-	s.ip(s.node, "route add default via 10.0.0.1")
-	s.await(UplinkTargets{}, "")
-	s.must(s.node.Do(func() error {
-		if r := s.prober.Respond([]netip.Addr{netip.MustParseAddr("10.2.0.21")}, netip.Addr{}); r.adjacent {
-			t.Errorf("%+v", r)
-		}
-		return nil
-	}))
-}
-
 func TestEachPathHasAResultOfItsOwn(t *testing.T) {
 	s, targets := newSite(t), UplinkTargets{vips: []netip.Addr{vip4}, announce: []string{"eth0"}}
 	s.ip(s.node, "route add default via 10.1.0.2")
@@ -287,5 +244,39 @@ func TestRepliesAfterAPauseDoNotPassAtOnce(t *testing.T) {
 	}
 	if want := "+-+----+"; string(got) != want {
 		t.Errorf("the probes pass as %s, want %s", got, want)
+	}
+}
+
+func TestLostProbesAreNoFaultWhileTheInterfaceCarriesTraffic(t *testing.T) {
+	for perSecond, want := range map[uint64]bool{0: true, 20: true, 200: false} {
+		g, now := group{}, time.Now()
+		for i := range uint64(2 * silentProbes) {
+			g.sent([]netip.Addr{netip.MustParseAddr("10.0.0.1")}, now)
+			now = now.Add(time.Second)
+			g.count(i*perSecond, now)
+			g.evaluate(1, nil, now)
+		}
+		if g.silent != want {
+			t.Errorf("at %d packets per second, the gateway is silent: %t", perSecond, g.silent)
+		}
+	}
+}
+
+func TestALostProbeIsRepeatedAndMarksTheLinkAsLossy(t *testing.T) {
+	gateway := netip.MustParseAddr("10.0.0.1")
+	g := &group{probeTarget: gateway}
+	p := probes{groups: map[groupKey]*group{{}: g}, now: time.Now()}
+	reply := map[probedHost][6]byte{hostOn(1, gateway): {}}
+	for i, step := range []struct {
+		after         time.Duration
+		replies       map[probedHost][6]byte
+		lossy, repeat bool
+	}{{0, nil, false, false}, {measureEvery, reply, false, false}, {measureEvery, nil, false, true}, {quickEvery, reply, true, false}, {lossMemory, reply, false, false}} {
+		p.now = p.now.Add(step.after)
+		g.evaluate(1, step.replies, p.now)
+		g.sent([]netip.Addr{gateway}, p.now)
+		if lossy, repeat := p.losses(); lossy != step.lossy || repeat != step.repeat {
+			t.Errorf("step %d: lossy %t, repeat %t", i, lossy, repeat)
+		}
 	}
 }

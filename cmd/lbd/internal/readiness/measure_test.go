@@ -7,12 +7,9 @@ import (
 	"github.com/cirque-lb/lb/config"
 )
 
-// pathHealth has lost the paths of the service a, and reaches those of all others.
+// pathHealth reaches the paths of all services.
 type pathHealth struct{ Health }
 
-func (pathHealth) LostPools() map[string]time.Time {
-	return map[string]time.Time{"service:a": time.Now()}
-}
 func (pathHealth) LastSuccess(string) time.Time { return time.Unix(1, 0) }
 
 func TestThePathsOfAServiceAreMeasuredLikeAPool(t *testing.T) {
@@ -25,7 +22,7 @@ pools: { p: { backends: ["10.0.0.1:1"] } }
 		t.Fatal(err)
 	}
 	m := measurer{health: pathHealth{}, results: map[Check]result{}}
-	m.measurePaths(View{Config: c}, map[Check]bool{"pool service:b": true})
+	m.measurePaths(View{Config: c}, map[Check]bool{"pool service:b": true}, map[string]time.Time{"service:a": time.Now()})
 	if a, b := m.results["pool service:a"], m.results["pool service:b"]; !a.failed || b.failed || b.passed.IsZero() {
 		t.Errorf("got %+v, want a fault for a and a confirmation for b", m.results)
 	}

@@ -2,7 +2,6 @@ package readiness
 
 import (
 	"math"
-	"math/rand/v2"
 	"net/netip"
 	"slices"
 	"strings"
@@ -17,51 +16,58 @@ var web = netip.MustParseAddrPort("192.0.2.10:443")
 
 // load is the traffic to a VIP in each interval.
 type load struct {
-	clients   float64  // probability of each of 20 clients
-	flood     int      // flows that send a SYN, and complete no handshake
-	oneFlow   int      // SYNs of a single flow, whose row is that of b
-	broken    []string // nodes that complete no handshake
-	withdrawn bool     // b gets no SYNs
+	clients  float64  // the mean number of clients, in units of 20
+	flood    int      // flows that send a SYN, and complete no handshake
+	oneFlow  int      // SYNs of a single flow, whose row is that of b
+	broken   []string // nodes that complete no handshake
+	cutOff   []string // nodes that cannot connect to the pool
+	stranger bool     // at a quiet listener, completes its handshakes with a and none with b
+
+	lossy          bool     // see UplinkStatus
+	stuck, stalled []string // nodes whose workers have just stopped, and those that have none since 3 s
 }
 
-// at returns the half of the traffic that the rows give to a node.
-func (l load) at(node string, random *rand.Rand) (h steering.Handshakes) {
-	if node == "b" && l.withdrawn {
-		return h
-	}
-	open := func(completes bool) {
-		if random.IntN(2) == 0 {
-			return
-		}
-		c := steering.Handshakes{Flows: 1 << random.IntN(64), SYNs: 1}
-		if completes {
-			c.Completed = 1
-		}
-		h = h.Plus(c)
-	}
-	for range 20 {
-		if random.Float64() < l.clients {
-			open(!slices.Contains(l.broken, node))
-		}
-	}
-	for range l.flood {
-		open(false)
-	}
-	if node == "b" && l.oneFlow > 0 {
-		h = h.Plus(steering.Handshakes{Flows: 1, SYNs: uint64(l.oneFlow)})
-	}
-	return h
-}
-
-func (h host) take(bool) map[netip.AddrPort]steering.Handshakes {
+// take returns the part of the traffic that the rows give to a node.
+func (h host) take(bool) Counts {
 	h.mu.Lock()
 	defer h.mu.Unlock()
-	return map[netip.AddrPort]steering.Handshakes{web: h.load.at(h.name, h.random)}
+	l, share := h.load, 0.5
+	if s := h.states[h.name](); s.Withdrawn {
+		share = float64(s.Trial) / float64(s.Trial+steering.TrialScale)
+	}
+	var clients, quiet steering.Handshakes
+	var pool PoolCounts
+	for i := range l.flood + int(20*max(1, l.clients)) {
+		isClient := i >= l.flood
+		if h.random.Float64() >= share || isClient && h.random.Float64() >= l.clients {
+			continue
+		}
+		clients = clients.Plus(steering.Handshakes{Flows: 1 << h.random.IntN(64), SYNs: 1})
+		switch {
+		case !isClient:
+		case slices.Contains(l.broken, h.name):
+			h.failed++
+		case slices.Contains(l.cutOff, h.name):
+			h.failed++
+			clients.Completed++
+			pool.Unconnected++
+		default:
+			clients.Completed++
+			pool.Reached++
+		}
+	}
+	if h.name == "b" && l.oneFlow > 0 {
+		clients = clients.Plus(steering.Handshakes{Flows: 1, SYNs: uint64(l.oneFlow)})
+	}
+	if l.stranger {
+		quiet = steering.Handshakes{Flows: 0xfff, SYNs: 12, Completed: map[string]uint64{"a": 12}[h.name]}
+	}
+	return Counts{map[netip.AddrPort]steering.Handshakes{web: clients, netip.AddrPortFrom(web.Addr(), 80): quiet}, map[string]PoolCounts{"app": pool}}
 }
 
 func (p *pair) runWith(l load, d time.Duration) []string {
 	p.mu.Lock()
-	p.load = l
+	p.load, p.failed = l, 0
 	p.mu.Unlock()
 	return p.run(d, nil)
 }
@@ -84,8 +90,8 @@ func TestANodeThatAloneCompletesNoHandshakeWithdraws(t *testing.T) {
 			{"a common fault", load{clients: 1, broken: []string{"a", "b"}}, time.Minute, nil, "receives SYNs on this node"},
 			{"its end", load{clients: 1}, 10 * time.Second, nil, ""},
 			{"a fault of b", load{clients: 1, broken: []string{"b"}}, 8 * time.Second, []string{"node.withdrawn b"}, "completes no handshake at " + web.String()},
-			{"the time without SYNs", load{clients: 1, withdrawn: true}, 13 * time.Second, nil, "returns on trial"},
-			{"the end of the hold-down time", load{clients: 1, withdrawn: true}, 10 * time.Second, []string{"node.returned b"}, ""},
+			{"failed trials", load{clients: 1, broken: []string{"b"}}, 5 * time.Minute, nil, "when a trial connection succeeds"},
+			{"a site without clients", load{}, 2 * time.Minute, []string{"node.returned b"}, ""},
 		} {
 			got, problems := p.runWith(c.load, c.time), a.State().Problems
 			if !slices.Equal(got, c.events) || (problems == nil) != (c.problem == "") || problems != nil && !strings.Contains(problems[0].Text, c.problem) {
@@ -93,6 +99,27 @@ func TestANodeThatAloneCompletesNoHandshakeWithdraws(t *testing.T) {
 			}
 		}
 	})
+}
+
+func TestABrokenNodeFailsOnlyAFewTrialConnectionsUntilItsRepair(t *testing.T) {
+	for _, clients := range []float64{0.2, 1, 10} {
+		for _, l := range []load{{clients: clients, broken: []string{"b"}}, {clients: clients, cutOff: []string{"b"}}} {
+			withPair(t, func(p *pair) {
+				if got := p.runWith(l, 12*time.Second); !slices.Equal(got, []string{"node.withdrawn b"}) {
+					t.Errorf("%+v: events %q", l, got)
+				}
+				got := p.runWith(l, 3*time.Minute) // up to five trials
+				p.mu.Lock()
+				if got != nil || p.failed == 0 || p.failed > 40 {
+					t.Errorf("%+v: the trials failed %d connections, events %q", l, p.failed, got)
+				}
+				p.mu.Unlock()
+				if got := p.runWith(load{clients: clients}, 2*time.Minute); !slices.Equal(got, []string{"node.returned b"}) {
+					t.Errorf("%+v, after the repair: events %q", l, got)
+				}
+			})
+		}
+	}
 }
 
 func TestAFloodOfSYNsWithdrawsNoNode(t *testing.T) {
@@ -103,6 +130,7 @@ func TestAFloodOfSYNsWithdrawsNoNode(t *testing.T) {
 			defer stop()
 		}
 		for _, l := range []load{
+			{stranger: true, clients: 0.5},
 			{flood: 100},
 			{flood: 100, clients: 1},
 			{flood: 100, clients: 0.02},
@@ -118,10 +146,10 @@ func TestAFloodOfSYNsWithdrawsNoNode(t *testing.T) {
 }
 
 func TestAQuietSiteHasAProblemUntilAHandshakeCompletes(t *testing.T) {
-	h, now := NewHandshakes(nil, func() {}), time.Unix(1, 0)
+	h, now := NewTraffic(nil, func() {}), time.Unix(1, 0)
 	hasProblemAfter := func(counts steering.Handshakes) bool {
 		now = now.Add(15 * time.Second)
-		h.add(map[netip.AddrPort]steering.Handshakes{web: counts}, now.Add(-measureEvery), now)
+		h.add(Counts{Clients: map[netip.AddrPort]steering.Handshakes{web: counts}}, now.Add(-measureEvery), now)
 		return h.State().Problems != nil
 	}
 	for client := range 10 {
@@ -155,9 +183,9 @@ func TestAFaultNeedsManyFlowsAndAPeerWithoutAFlood(t *testing.T) {
 		{"clients on the host a", steering.Handshakes{Completed: 10}, steering.Handshakes{Flows: many, SYNs: 10}, false},
 	} {
 		resultOf := func(counts steering.Handshakes) result {
-			h, now := NewHandshakes(nil, func() {}), time.Unix(1, 0)
+			h, now := NewTraffic(nil, func() {}), time.Unix(1, 0)
 			for range 10 {
-				h.add(map[netip.AddrPort]steering.Handshakes{web: counts}, now, now.Add(measureEvery))
+				h.add(Counts{Clients: map[netip.AddrPort]steering.Handshakes{web: counts}}, now, now.Add(measureEvery))
 				now = now.Add(measureEvery)
 			}
 			return h.latest.Load().checks[handshakeCheck+Check(web.String())]

@@ -1,0 +1,36 @@
+package health
+
+import (
+	"errors"
+	"net"
+	"testing"
+	"time"
+
+	"golang.org/x/sys/unix"
+
+	"github.com/cirque-lb/lb"
+	"github.com/cirque-lb/lb/config"
+	"github.com/cirque-lb/lb/internal/testing/poll"
+)
+
+func TestTheServerSeesNoConnectionOfATCPCheck(t *testing.T) {
+	// The kernel completes the handshake if the test stalls for 200 ms, so it may take several attempts.
+	unseen := func() bool {
+		l, err := net.ListenTCP("tcp", &net.TCPAddr{IP: net.IPv4(127, 0, 0, 1)})
+		if err != nil {
+			t.Fatal(err)
+		}
+		defer l.Close()
+		_, failed := prober{}.probe(t.Context(), Target{ID: lb.BackendID{Address: l.Addr().String()}, Check: config.Check{TCP: true, Timeout: time.Minute}})
+		raw, err := l.SyscallConn()
+		if err := errors.Join(err, failed); err != nil {
+			t.Fatal(err)
+		}
+		queued := 1
+		_ = raw.Control(func(fd uintptr) { queued, _ = unix.Poll([]unix.PollFd{{Fd: int32(fd), Events: unix.POLLIN}}, 50) })
+		return queued == 0
+	}
+	if !poll.Until(time.Minute, 10*time.Millisecond, unseen) {
+		t.Error("each probe leaves a connection to accept")
+	}
+}
