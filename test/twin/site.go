@@ -1,0 +1,243 @@
+package main
+
+import (
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"math/rand/v2"
+	"net"
+	"net/http"
+	"net/netip"
+	"os"
+	"path/filepath"
+	"strings"
+	"sync/atomic"
+	"syscall"
+	"time"
+
+	"github.com/cirque-lb/lb"
+	"github.com/cirque-lb/lb/internal/testing/lan"
+	"github.com/cirque-lb/lb/internal/testing/rig"
+	"github.com/cirque-lb/lb/l4/l4test"
+)
+
+const (
+	lanVIP, routedVIP  = "10.88.0.50", "192.0.2.10"
+	gateway            = "10.88.0.254"
+	echoPort, sidePort = 82, 9000
+
+	objects = `
+log: { access: "off" }
+announce: { %[2]s }
+listeners: { proxy: { bind: "%[1]s:80", protocol: tcp, pool: app }, web: { bind: "%[1]s:8080" } }
+routes: [{ pool: side }]
+services:
+  nat: { bind: "%[1]s:81", forward: nat, pool: app }
+  dsr: { bind: "%[1]s:82", forward: gue, pool: app }
+  udp: { bind: "%[1]s:83", protocol: udp, forward: nat, pool: app }
+pools:
+  app: { backends: ["10.88.0.100:82"] }
+  side: { check: { http: /healthz }, backends: ["10.88.0.100:9000"] }
+`
+
+	// These are the settings of docs/guides/bgp.md.
+	birdConfig = `
+log stderr all;
+router id 10.88.0.254;
+protocol device { }
+protocol bfd { }
+protocol kernel { merge paths on; ipv4 { export all; }; }
+protocol bgp nodes {
+  debug { states };
+  local 10.88.0.254 as 65000;
+  neighbor range 10.88.0.0/24 as 65011;
+  bfd %s;
+  error wait time 1, 3;
+  ipv4 { import all; export none; };
+}
+`
+)
+
+var nodes = []string{"edge-1", "edge-2", "edge-3", "edge-4", "edge-5"}
+
+// site has the nodes and a backend on one switch, and a client behind a router.
+type site struct {
+	*lan.LAN
+	mode   string // see the flag -announce
+	isTwin bool
+
+	client, router       *l4test.Namespace
+	supervisors, workers map[string]int // process IDs by node
+	stopServers          []func()
+	rejected             atomic.Int32 // percentage of the side pool's requests
+	outcome              outcome      // of the last fault
+}
+
+func (s *site) vip() string {
+	if s.mode == "arp" {
+		return lanVIP
+	}
+	return routedVIP
+}
+
+// build returns when the site serves. The caller closes it, also after an error.
+func (s *site) build(ctx context.Context) (err error) {
+	prefix := "cirque-live"
+	if s.isTwin {
+		prefix = "cirque-twin"
+	}
+	s.supervisors, s.workers = map[string]int{}, map[string]int{}
+	s.LAN, err = lan.New(prefix, *lbd, *lbctl)
+	if err != nil {
+		return err
+	}
+	for _, add := range []func() error{s.addRouter, s.addBackend, s.addNodes} {
+		if err := add(); err != nil {
+			return err
+		}
+	}
+	if err := rig.Until(ctx, patience, s.ready); err != nil {
+		return err
+	}
+	sleep(ctx, 12*time.Second) // the rows settle
+	if s.isTwin {
+		return send(syscall.SIGSTOP, s.supervisors, nodes)
+	}
+	return nil
+}
+
+func (s *site) addRouter() (err error) {
+	s.router, err = s.Join("router", 254)
+	if err != nil {
+		return err
+	}
+	s.client, err = s.Network.Namespace("client")
+	if err != nil {
+		return err
+	}
+	end := func(in *l4test.Namespace, name, address string) l4test.End {
+		return l4test.End{In: in, Name: name, Address: []netip.Prefix{netip.MustParsePrefix(address)}}
+	}
+	err = errors.Join(s.router.Router(), s.Network.Connect(end(s.router, "client", "10.91.0.254/24"), end(s.client, "eth0", "10.91.0.100/24"), 1500),
+		lan.Command(s.client, "ip", "route add default via 10.91.0.254"))
+	switch {
+	case err != nil, s.mode == "arp":
+		return err
+	case s.isTwin: // BIRD would react to the stopped supervisors, so the twin has static routes
+		var hops []netip.Addr
+		for i := range nodes {
+			hops = append(hops, netip.AddrFrom4([4]byte{10, 88, 0, byte(i + 1)}))
+		}
+		return s.router.Route(netip.MustParsePrefix(routedVIP+"/32"), hops...)
+	}
+	bfd, known := map[string]string{"bgp": "off", "bfd": "on"}[s.mode]
+	if !known {
+		return errors.New("-announce takes arp, bgp and bfd")
+	}
+	path := filepath.Join(s.Dir, "bird")
+	if err := os.WriteFile(path+".conf", fmt.Appendf(nil, birdConfig, bfd), 0o644); err != nil {
+		return err
+	}
+	_, err = rig.StartDaemon(s.router.Command("bird", "-f", "-c", path+".conf", "-s", path+".ctl"), path+".log")
+	return err
+}
+
+func (s *site) addBackend() error {
+	host, err := s.Join("backend", 100)
+	if err != nil {
+		return err
+	}
+	stop, err := host.ServeEcho(netip.AddrPortFrom(netip.IPv4Unspecified(), echoPort))
+	if err != nil {
+		return err
+	}
+	side := &http.Server{Handler: http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
+		if rand.Int32N(100) < s.rejected.Load() {
+			w.WriteHeader(http.StatusServiceUnavailable)
+		}
+	})}
+	s.stopServers = []func(){stop, func() { side.Close() }}
+	return errors.Join(lan.Command(host, "ip", "route add default via "+gateway),
+		lan.Command(host, s.Binary(), "agent -i eth0 --vip %s --from 10.88.0.0/24 --pins %s/agent --run-dir %s/agent", s.vip(), s.Pins(), s.Dir),
+		host.Do(func() error {
+			l, err := net.Listen("tcp4", fmt.Sprint(":", sidePort))
+			if err == nil {
+				go side.Serve(l) // ends with Close
+			}
+			return err
+		}))
+}
+
+func (s *site) addNodes() error {
+	announce := "l2: { interfaces: [eth0] }"
+	if s.mode != "arp" {
+		announce = fmt.Sprintf("bgp: { as: 65011, peers: [{ address: %s, as: 65000, bfd: %t }] }", gateway, s.mode == "bfd")
+	}
+	for i, name := range nodes {
+		host, err := s.Join(name, i+1)
+		if err != nil {
+			return err
+		}
+		err = errors.Join(lan.Command(host, "ip", "route add default via "+gateway),
+			s.Install(name, i+1, fmt.Sprintf(objects, s.vip(), announce)), s.PowerOn(name))
+		if err != nil {
+			return err
+		}
+		s.supervisors[name] = s.Node(name).Supervisor.Process.Pid
+	}
+	return nil
+}
+
+// ready returns nil when all nodes serve in the view of each one and of the router. It notes their workers.
+func (s *site) ready() error {
+	for _, name := range nodes {
+		now, err := s.Node(name).Status()
+		if err != nil {
+			return err
+		}
+		if !now.AllServe(len(nodes)) || len(now.ReadyPIDs()) != 1 {
+			return fmt.Errorf("%s has the nodes %+v and the problems %+v", name, now.Nodes, now.Problems)
+		}
+		if err := s.Node(name).HasOneEpoch(); err != nil {
+			return err
+		}
+		s.workers[name] = now.ReadyPIDs()[0]
+	}
+	route, err := s.router.Command("ip", "route", "show", routedVIP).Output()
+	if s.mode != "arp" && strings.Count(string(route), "via") != len(nodes) {
+		return errors.Join(fmt.Errorf("the router has the route %q", route), err)
+	}
+	return nil
+}
+
+// countEvents adds the reactions of the supervisors to the outcome.
+func (s *site) countEvents(since time.Time) error {
+	if s.isTwin {
+		return nil
+	}
+	for _, name := range nodes {
+		var events []lb.Event
+		body, err := s.Node(name).Request(http.MethodGet, "/v1/events", "")
+		if err := errors.Join(err, json.Unmarshal(body, &events)); err != nil {
+			return err
+		}
+		for _, e := range events {
+			switch {
+			case e.Time.Before(since):
+			case e.Kind == "epoch.created":
+				s.outcome.epochs++
+			case e.Kind == "node.withdrawn":
+				s.outcome.withdrawn = append(s.outcome.withdrawn, name)
+			}
+		}
+	}
+	return nil
+}
+
+func (s *site) close() error {
+	for _, stop := range s.stopServers {
+		stop()
+	}
+	return s.Close()
+}
