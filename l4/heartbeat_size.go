@@ -14,6 +14,9 @@ import (
 const (
 	paddedEvery = 4 // heartbeats; among more than 16 peers, about 4 peers get a padded one per heartbeat
 	narrowAfter = 6 // padded heartbeats in a row without a reply, while the small ones got one
+	// searchAfter is the number of such heartbeats after which smaller sizes are tried too. A full link also loses some, and
+	// six more large packets after each loss would fill it further.
+	searchAfter = 4
 )
 
 // plateaus are the sizes to try after the full one: the MTUs that the guides ask for, that of Ethernet, those of common
@@ -32,13 +35,14 @@ func (s *pathSize) next(due bool) (sizes []int) {
 	if pending := s.missed > 0 && s.missed <= narrowAfter; s.full == 0 || !due && !pending {
 		return nil
 	}
+	sizes = []int{s.full} // first, because a full queue drops the end of a burst
 	for i, size := range plateaus {
-		if s.missed > 0 && size < s.full {
+		if s.missed >= searchAfter && size < s.full {
 			sizes, s.passes[i] = append(sizes, size), max(0, s.passes[i]-1)
 		}
 	}
 	s.missed++ // the reply resets it
-	return append(sizes, s.full)
+	return sizes
 }
 
 func (s *pathSize) receive(size int) {
