@@ -153,6 +153,11 @@ func (n *Node) closeListener(name string, d *listenerDrain) {
 func (n *Node) closeDrained(name string, started time.Time) (closed bool, err error) {
 	ctx, cancel := context.WithTimeout(context.Background(), applyTime)
 	defer cancel()
+	// A change locks the supervisor and then sockets. This function needs the opposite order, so the two must not overlap.
+	if err := n.changes.acquire(ctx); err != nil {
+		return false, err
+	}
+	defer n.changes.release()
 	if err := n.overrideChanges.acquire(ctx); err != nil {
 		return false, err
 	}
