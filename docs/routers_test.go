@@ -9,8 +9,8 @@ import (
 )
 
 // routerSteps runs the configurations of guides/bgp.md: lbd on edge-1 announces the VIPs to BIRD or
-// FRR on the router. Both get a password and IPv6 as well, and BFD every 800 ms, because a busy host can pause for the
-// 600 ms of the guide; the suite edge-bgp has that interval. Each step prints ok or FAIL.
+// FRR on the router. Both get a password and IPv6 as well, and BFD every 800 ms, because a busy host can pause for longer
+// than the guide's timers allow; the suite edge-bgp has those. Each step prints ok or FAIL.
 const routerSteps = `
 for n in tor:1 edge-1:11; do ip -n ${n%%:*} addr add 2001:db8::${n#*:}/64 dev eth0 nodad; done
 ip -n tor route del 192.0.2.10/32
