@@ -233,7 +233,9 @@ func (g *group) evaluate(link int, replies map[probedHost][6]byte, now time.Time
 			return true
 		}
 	}
-	g.silent = g.unanswered >= silentProbes && now.Sub(g.first) >= silentAfter && !g.isBusy
+	// A full link drops some probes, but not all of them for long. And its traffic may come from the LAN alone.
+	isExcused := g.isBusy && now.Sub(g.first) < slowAfter
+	g.silent = g.unanswered >= silentProbes && now.Sub(g.first) >= silentAfter && !isExcused
 	return false
 }
 

@@ -252,12 +252,16 @@ func TestLostProbesAreNoFaultWhileTheInterfaceCarriesTraffic(t *testing.T) {
 		g, now := group{}, time.Now()
 		for i := range uint64(2 * silentProbes) {
 			g.sent([]netip.Addr{netip.MustParseAddr("10.0.0.1")}, now)
-			now = now.Add(time.Second)
-			g.count(i*perSecond, now)
+			now = now.Add(time.Second / 4)
+			g.count(i*perSecond/4, now)
 			g.evaluate(1, nil, now)
 		}
 		if g.silent != want {
 			t.Errorf("at %d packets per second, the gateway is silent: %t", perSecond, g.silent)
+		}
+		g.evaluate(1, nil, now.Add(slowAfter))
+		if !g.silent {
+			t.Errorf("%d packets per second excuse a silent gateway for ever", perSecond)
 		}
 	}
 }
