@@ -86,7 +86,7 @@ func (e *ewma) serves(i int, o *PickOptions) bool {
 	if s.IsSuspended() {
 		return s.isTrialDue(o.Now) || e.monitor.Overflows(o.Random)
 	}
-	return !s.hasStopped(o.Now) || e.monitor.isOverlooked(s, o.Now)
+	return !s.hasStopped(o.Now) || e.monitor.isOverlooked(s, o.Now) || e.monitor.hasFarFasterPeer(s)
 }
 
 // cheapest compares the candidate that has the turn with a few others.

@@ -55,6 +55,8 @@ type backendLatency struct {
 	recent average
 	usual  average       // stands still while the backend is avoided
 	since  time.Duration // the time of the first sample
+
+	lastSuccess time.Duration
 }
 
 func (s *Stats) forgetLatency() {
@@ -83,6 +85,9 @@ func (m *Monitor) observeLatency(s *Stats, now time.Duration, o *Outcome) {
 		step = min(max(step, -maxStep), maxStep)
 	}
 	own.recent.add(own.recent.value+step, backendSpan)
+	if o.Result == Succeeded {
+		own.lastSuccess = now
+	}
 	if !wasAvoided && o.Result == Succeeded {
 		own.usual.add(x, usualSpan)
 		storeRoughly(&s.usualLatency, durationOf(own.usual.value))
@@ -99,7 +104,8 @@ func (m *Monitor) observeLatency(s *Stats, now time.Duration, o *Outcome) {
 
 	// A backend that is no slower than the others has nobody to give way to, even if it has become slower.
 	limit := max(math.Ln2, slowDeviations*deviation)
-	peers, majority := m.latencyOfOthers(s)
+	peers, majority, fastest := m.latencyOfOthers(s)
+	storeRoughly(&m.farSlower, durationOf(fastest+max(math.Log(3), 2*deviation)))
 	expected := max(peers, own.usual.value)
 	s.slowness.Store(own.slowness(min(expected, majority), limit))
 	if isWarm := own.usual.samples == usualSpan && now-own.since > warmUp+m.policy.SlowStart; isWarm {
@@ -141,12 +147,14 @@ func storeRoughly(to *atomic.Int64, d time.Duration) {
 	}
 }
 
-// latencyOfOthers looks at up to eight backends, and returns two logarithms of latencies. peers is the lower median of the
+// latencyOfOthers looks at up to eight backends, and returns three logarithms of latencies. peers is the lower median of the
 // others. majority is what more than half of the pool achieves, both by number and by weight. Each is infinite if too few
 // backends have samples; for example, one backend of two is never a majority.
 //
-// A backend counts as no faster than it usually is, because a sudden gain may mean that it has stopped doing its work.
-func (m *Monitor) latencyOfOthers(s *Stats) (peers, majority float64) {
+// For those two, a backend counts as no faster than it usually is, because a sudden gain may mean that it has stopped doing
+// its work. fastest is the lowest recent latency, also of s.
+func (m *Monitor) latencyOfOthers(s *Stats) (peers, majority, fastest float64) {
+	fastest = s.latency.recent.value
 	latency := func(s *Stats) float64 { return max(s.latency.recent.value, s.latency.usual.value) }
 	others, number, weight := make([]*Stats, 0, maxChoices), 1, s.weight
 	m.random = next(m.random)
@@ -159,10 +167,11 @@ func (m *Monitor) latencyOfOthers(s *Stats) (peers, majority float64) {
 		number, weight = number+1, weight+other.weight
 		if other.latency.recent.samples == backendSpan {
 			others = append(others, other)
+			fastest = min(fastest, other.latency.recent.value)
 		}
 	}
 	if len(others) == 0 {
-		return math.Inf(1), math.Inf(1)
+		return math.Inf(1), math.Inf(1), math.Inf(1)
 	}
 	slices.SortFunc(others, func(a, b *Stats) int { return cmp.Compare(latency(a), latency(b)) })
 	peers = latency(others[(len(others)-1)/2])
@@ -170,10 +179,17 @@ func (m *Monitor) latencyOfOthers(s *Stats) (peers, majority float64) {
 	for i, other := range others {
 		faster += other.weight
 		if 2*(i+1) > number && 2*faster > weight {
-			return peers, latency(other)
+			return peers, latency(other), fastest
 		}
 	}
-	return peers, math.Inf(1)
+	return peers, math.Inf(1), fastest
+}
+
+// hasFarFasterPeer reports whether some backend responds in under a third of the time that s usually needs. That one may
+// send the same page for every URL. Beside it, each long poll and each broken URL would look like a fault of s.
+func (m *Monitor) hasFarFasterPeer(s *Stats) bool {
+	limit := m.farSlower.Load()
+	return limit > 0 && s.usualLatency.Load() > limit
 }
 
 // minGuessedLate applies while the variation of requests is unknown.

@@ -82,8 +82,7 @@ func (m *Monitor) isOverlooked(s *Stats, now time.Duration) bool {
 	return now-last > max(first, min(s.Silence(last), maxBackoff))
 }
 
-// hasStopped reports whether several requests in a row have waited far longer than is usual at this backend. The speed of
-// the other backends plays no part in that.
+// hasStopped reports whether several requests in a row have waited far longer than is usual at this backend.
 func (s *Stats) hasStopped(now time.Duration) bool {
 	return s.backlog() >= 4 && s.usualLatency.Load() > 0 && s.Silence(now) > s.unusualWait()
 }

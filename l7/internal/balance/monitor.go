@@ -20,6 +20,7 @@ type Monitor struct {
 
 	typical     atomic.Int64 // latency of the pool; 0: unknown
 	late        atomic.Int64 // few responses take longer; 0: unknown
+	farSlower   atomic.Int64 // see hasFarFasterPeer; 0: unknown
 	pollsUntil  atomic.Int64 // the pool counts as having long polls until this time
 	episodes    atomic.Int32 // backends whose failures are being compared
 	overflow    atomic.Int32 // thousandths of their turns that suspended backends get

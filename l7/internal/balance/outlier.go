@@ -164,6 +164,7 @@ func (m *Monitor) failed(s *Stats, now time.Duration, o *Outcome) bool {
 	case isAlike:
 		m.setStanding(s, healthy)
 	case evidence < evidenceToSuspend, e.onlyClient.IsValid() && now < s.needsTwoClientsUntil:
+	case m.hasFarFasterPeer(s) && now-s.latency.lastSuccess < maxBackoff:
 	case standing == halfOpen,
 		evidence >= evidenceToEject && e.own.failures >= int64(m.policy.Failures) && e.suspendedAt > 0 && now-e.suspendedAt >= confirmAfter:
 		if m.mayEject(now) {

@@ -147,12 +147,14 @@ func TestTheDefaultsDoNoMoreHarmThanAPlainProxy(t *testing.T) {
 // Each of these was once an outage that the defaults caused.
 func TestOrdinarySituationsDoNotMisleadTheDefaults(t *testing.T) {
 	for name, in := range map[string]incident{
-		"a fast welcome page":      {load: 0.15, fault: wrongPage},
-		"a cold backend":           {load: 0.017, workers: 16, work: 20 * time.Millisecond, fault: cold},
-		"pages beside long polls":  {load: 0.6, work: 100 * time.Millisecond, polls: 0.4},
-		"a stranger's closed path": {load: 0.1, sessions: 1, hostile: closingPath},
-		"a user's broken path":     {load: 0.002, sessions: 1, hostile: brokenPath, hasSession: true},
-		"writes after errors":      {load: 0.15, writes: 1, fault: stumbles},
+		"a fast welcome page":           {load: 0.15, fault: wrongPage},
+		"that page beside a broken URL": {load: 0.15, fault: wrongPage, broken: 0.4},
+		"that page beside many polls":   {load: 0.005, fault: wrongPage, polls: 0.85},
+		"a cold backend":                {load: 0.017, workers: 16, work: 20 * time.Millisecond, fault: cold},
+		"pages beside long polls":       {load: 0.6, work: 100 * time.Millisecond, polls: 0.4},
+		"a stranger's closed path":      {load: 0.1, sessions: 1, hostile: closingPath},
+		"a user's broken path":          {load: 0.002, sessions: 1, hostile: brokenPath, hasSession: true},
+		"writes after errors":           {load: 0.15, writes: 1, fault: stumbles},
 	} {
 		in.weights, in.sick, in.from, in.until, in.end = equal(3), 1, 10*time.Second, 70*time.Second, 70*time.Second
 		c := compare(t, in)
