@@ -131,7 +131,6 @@ func (m *Monitor) Configure(p Policy, members []Candidate) (changed bool) {
 // Observe records the outcome of an attempt at s, and reports whether Ejected has changed.
 func (m *Monitor) Observe(s *Stats, now time.Duration, o *Outcome) (changed bool) {
 	if o.IsBound && !m.countsBound.Load() {
-		m.observeBound(s, now, o)
 		return false
 	}
 	result := o.Result
@@ -179,8 +178,8 @@ func (m *Monitor) Observe(s *Stats, now time.Duration, o *Outcome) (changed bool
 	return changed
 }
 
-// observeBound samples the latency of a bound request, so that Slowness also works in a pool that hashes.
-func (m *Monitor) observeBound(s *Stats, now time.Duration, o *Outcome) {
+// SampleLatency is Observe for a monitor that only reports Stats.Slowness.
+func (m *Monitor) SampleLatency(s *Stats, now time.Duration, o *Outcome) {
 	if o.Result != Succeeded || o.Latency < 0 || int64(now) < m.nextSample.Load() {
 		return
 	}

@@ -111,10 +111,10 @@ func (x *Exchange) observeFailure(result balance.Result, reason lb.Reason) {
 	default:
 		o.Latency = x.Thread.Loop.Now() - a.sentAt
 	}
-	s, c := &x.Backend.Load.Stats, x.Backend.Pool.Config
+	s := &x.Backend.Load.Stats
 	o.IsBound, o.IsOvertaken = x.isBound(), s.IsOvertaken(a.ticket)
-	if o.IsBound && c.Balance == "ewma" && !ejectsForAll(c) { // it would steer the requests of others
-		o.Latency = -1
+	if o.IsBound {
+		x.Backend.Pool.boundMonitor.SampleLatency(&x.Backend.Load.boundStats, x.Thread.Loop.Now(), &o)
 	}
 	if (result >= balance.Failed || s.IsObserved()) && !x.suspension.active { // else another goroutine may use the session
 		o.Client = x.Session.ShareOwner().Network

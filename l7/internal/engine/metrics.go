@@ -25,7 +25,7 @@ func CollectMetrics(en *Engine) stats.Stats {
 	for id, l := range en.Loads {
 		s.Backends = append(s.Backends, stats.BackendLoad{ID: id, Active: int(l.Active.Load()),
 			Connections: open[id.Address], Requests: l.Requests.Load(), Failures: l.Failures.Total(), Reasons: l.Failures.Counts(),
-			Waiting: int(l.Pending.Load()), Slowness: l.Stats.Slowness(),
+			Waiting: int(l.Pending.Load()), Slowness: max(l.Stats.Slowness(), l.boundStats.Slowness()),
 			Connected: l.connected.Load(), Unconnected: l.unconnected.Load(),
 			Latency: l.FirstByteTimes.Timing(), Ejected: en.ejected[id], Serves: serving[id]})
 	}

@@ -30,6 +30,9 @@ type Pool struct {
 // poolState is the part of a pool that survives reloads.
 type poolState struct {
 	monitor balance.Monitor
+	// boundMonitor compares the latencies of requests with a session or a key. It steers nothing, and only informs the operator.
+	boundMonitor balance.Monitor
+
 	budget  RetryBudget
 	queue   connpool.Queue       // of the waiters that any backend can serve
 	turns   *atomic.Uint64       // of the node; may be nil
@@ -63,7 +66,8 @@ type load struct {
 	Stats  balance.Stats
 	telemetry.Backend
 	connected, unconnected atomic.Uint64 // see stats.BackendLoad
-	_                      [16]byte      // a size that the allocator aligns to cache lines
+	boundStats             balance.Stats // see poolState.boundMonitor
+	_                      [8]byte       // a size that the allocator aligns to cache lines
 }
 
 func (l *load) Begin() { l.Active.Add(1); l.Requests.Add(1) }
