@@ -43,6 +43,7 @@ type attemptHistory struct {
 	needsNewConnection bool  // the next attempt uses no idle connection
 	blamesBackend      bool  // an attempt has failed in a way that healthy backends do not cause
 	hasSession         bool  // a cookie has named the backend of an attempt
+	sessionResponded   bool  // that backend has sent a status after which the request was retried
 	isolated           bool  // the backend closed an HTTP/2 connection during this request: the next attempt shares no connection
 
 	// closedIdle is the backend whose idle connection ended at this request. If the request returns to it, as one with a
@@ -192,7 +193,11 @@ func (x *Exchange) retryStatus(res *l7.Response, end bool) bool {
 	if x.pastDeadline() || !x.mayRetry(e) {
 		return false
 	}
-	if x.history.maybeProcessed = true; end {
+	x.history.maybeProcessed = true
+	if own, _ := x.findSession(); own == x.Backend {
+		x.history.sessionResponded = true
+	}
+	if end {
 		x.Upstream = nil
 	}
 	x.endAttempt(nil)

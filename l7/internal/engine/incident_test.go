@@ -169,3 +169,11 @@ func TestSessionsRevealASlowBackendButSteerNothing(t *testing.T) {
 		t.Errorf("its slowness is %d for the operator, and %d for the balancer", l.boundStats.Slowness(), l.Stats.Slowness())
 	}
 }
+
+func TestARetryAfterAnErrorStatusMovesNoSession(t *testing.T) {
+	in := measured(fails)
+	in.sessions, in.load, in.routeKeys = 1, 0.1, "retry: { status: 500 },"
+	if s := in.run(t); s.repeatedWrites == 0 || s.movedSessions > 0 {
+		t.Errorf("%d retries moved %d sessions", s.repeatedWrites, s.movedSessions)
+	}
+}

@@ -117,10 +117,11 @@ func (x *Exchange) sessionBackend() *Backend {
 
 // findSession returns the backend at which the client's session continues, or nil. at is as in poolView.sessions.
 func (x *Exchange) findSession() (b *Backend, at int) {
-	c := &x.View.PoolViews[x.Pool().Index]
-	if c.sticky == nil || !x.keepsAffinity() {
+	p := x.Pool()
+	if p == nil || p.Config.Sticky == nil || !x.keepsAffinity() {
 		return nil, 0
 	}
+	c := &x.View.PoolViews[p.Index]
 	b = c.sticky.Find(c.sticky.cookie(x.Session.Request))
 	at, continues := c.sessions[b]
 	if !continues || b.Load.drained.Load() {
@@ -182,6 +183,10 @@ func (x *Exchange) setSessionCookie(res *l7.Response) {
 		return
 	}
 	if x.kind == KindFetch || httpmsg.IsShareable(res.Header) {
+		return
+	}
+	// A fetch of the cache, or a retry after an error status, may have used another backend. That moves no session.
+	if own, _ := x.findSession(); x.Backend == nil && own != nil && own != b || x.history.sessionResponded {
 		return
 	}
 	if field := v.PoolViews[p.Index].sticky.setCookie(&x.Session, b, v.hasSession); field != "" {
