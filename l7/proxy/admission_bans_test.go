@@ -189,6 +189,7 @@ func TestARuleCountsOnlyWhatTheClientHasCaused(t *testing.T) {
 	}{
 		"a challenge":                 {"", "", challenge + "Basic\r\n\r\n", "401", false},
 		"a wrong password":            {"", password, challenge + "Basic\r\n\r\n", "401", true},
+		"a challenge for a token":     {"", "", challenge + "Bearer\r\n\r\n", "401", false},
 		"a step of NTLM":              {"", "Authorization: NTLM YQ==\r\n", challenge + "NTLM Yg==\r\n\r\n", "401", false},
 		"its own limit":               {"by: client", "", ok, "429", true},
 		"its own limit for a path":    {`by: "{client} {path}"`, "", ok, "429", true},

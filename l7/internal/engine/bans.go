@@ -4,6 +4,7 @@ import (
 	"maps"
 	"net/netip"
 	"slices"
+	"strings"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -166,9 +167,16 @@ func (x *Exchange) isBlameless() bool {
 }
 
 // isChallenge reports whether a 401 asks for credentials, or for the next step of NTLM, and does not reject any.
-// Many clients send their password only after a challenge, for each request.
+// Many clients send their password only after a challenge, for each request. So do the clients of a container
+// registry with their token. But a login API sends the challenge for a token after a wrong password in the body.
 func isChallenge(req *l7.Request, res *l7.Response) bool {
-	return res.Header.Has("www-authenticate") && !req.Header.Has("authorization") || httpfield.ContinuesAuthentication(res.Status, res.Header)
+	asksForPassword := slices.ContainsFunc(res.Header, func(f l7.Field) bool {
+		scheme, _, _ := strings.Cut(f.Value, " ")
+		return httpfield.EqualFold(f.Name, "www-authenticate") &&
+			slices.Contains([]string{"basic", "digest", "ntlm", "negotiate"}, strings.ToLower(strings.TrimSuffix(scheme, ",")))
+	})
+	asks := asksForPassword || req.Length == 0 && res.Header.Has("www-authenticate")
+	return asks && !req.Header.Has("authorization") || httpfield.ContinuesAuthentication(res.Status, res.Header)
 }
 
 func (x *filterView) NoteLimit(shared bool) { x.atSharedLimit = shared }
