@@ -186,8 +186,13 @@ func (x *Exchange) setSessionCookie(res *l7.Response) {
 		return
 	}
 	// A fetch of the cache, or a retry after an error status, may have used another backend. That moves no session.
-	if own, _ := x.findSession(); x.Backend == nil && own != nil && own != b || x.history.sessionResponded {
+	if x.history.sessionResponded {
 		return
+	}
+	if x.Backend == nil {
+		if own, _ := x.findSession(); own != nil && own != b {
+			return
+		}
 	}
 	if field := v.PoolViews[p.Index].sticky.setCookie(&x.Session, b, v.hasSession); field != "" {
 		res.Header.Add("Set-Cookie", field)
