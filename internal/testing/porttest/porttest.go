@@ -8,6 +8,7 @@ import (
 	"math/rand/v2"
 	"net"
 	"sync"
+	"syscall"
 	"testing"
 )
 
@@ -56,7 +57,11 @@ func Select() (int, error) {
 	return 0, errors.New("no free port")
 }
 
+// isFree binds the port and releases it again. A child that another test forks meanwhile would hold a copy of the
+// socket until it has executed its program, and the port would seem taken, so forks wait.
 func isFree(port int) bool {
+	syscall.ForkLock.RLock()
+	defer syscall.ForkLock.RUnlock()
 	address := fmt.Sprintf("127.0.0.1:%d", port)
 	l, err := net.Listen("tcp", address)
 	if err != nil {

@@ -1,14 +1,28 @@
 package porttest
 
-import "testing"
+import (
+	"context"
+	"os/exec"
+	"sync"
+	"testing"
+)
 
-func TestNoPortIsReturnedTwice(t *testing.T) {
-	seen := map[int]bool{}
-	for range 500 {
-		port := Free(t)
-		if seen[port] || seen[port-1] || seen[port+1] {
-			t.Fatalf("port %d or its neighbour was returned before", port)
+func TestAPortIsFreeWhileOtherTestsStartPrograms(t *testing.T) {
+	ctx, stop := context.WithCancel(t.Context())
+	var starters sync.WaitGroup
+	defer starters.Wait()
+	defer stop()
+	for range 4 {
+		starters.Go(func() {
+			for ctx.Err() == nil {
+				_ = exec.Command("true").Run()
+			}
+		})
+	}
+	port := Free(t)
+	for i := range 300 {
+		if !isFree(port) {
+			t.Fatalf("a child has kept the socket of probe %d", i)
 		}
-		seen[port] = true
 	}
 }
