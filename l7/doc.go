@@ -11,13 +11,13 @@
 //
 //	import (
 //		"github.com/cirque-lb/lb"
-//		"github.com/cirque-lb/lb/cmd/lbd/app"
+//		"github.com/cirque-lb/lb/daemon"
 //		"github.com/cirque-lb/lb/config"
 //		"github.com/cirque-lb/lb/l7"
 //		"github.com/cirque-lb/lb/l7/filter"
 //	)
 //
-//	func main() { app.Main("1.0", filter.With("require", require)) }
+//	func main() { daemon.Main("1.0", filter.With("require", require)) }
 //
 //	func require(n config.Node) (l7.Filter, error) {
 //		var settings struct {

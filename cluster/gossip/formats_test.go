@@ -32,7 +32,7 @@ func encoding(name string, s Spec) golden.Format {
 
 func TestEveryTopicHasAGoldenFile(t *testing.T) {
 	found := map[string]bool{}
-	for _, packages := range []string{"*", "internal/*", "cmd/lbd/internal/*"} {
+	for _, packages := range []string{"*", "internal/*", "daemon/internal/*"} {
 		for _, path := range golden.Must(filepath.Glob(filepath.Join("../..", packages, golden.Dir, "*", "topic-*.json"))) {
 			found[filepath.Base(path)] = true
 		}

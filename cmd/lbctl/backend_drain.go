@@ -8,8 +8,8 @@ import (
 
 	"github.com/spf13/cobra"
 
-	"github.com/cirque-lb/lb/cmd/internal/words"
 	"github.com/cirque-lb/lb/internal/api"
+	"github.com/cirque-lb/lb/internal/words"
 )
 
 const backendDrainHelp = `Stop new requests to a backend, on all nodes. When the command returns, every worker of

@@ -18,8 +18,8 @@ import (
 
 	"github.com/spf13/cobra"
 
-	"github.com/cirque-lb/lb/cmd/internal/words"
 	"github.com/cirque-lb/lb/internal/admin"
+	"github.com/cirque-lb/lb/internal/words"
 )
 
 // maxWarmed is the largest number of URLs of one run.

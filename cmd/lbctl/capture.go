@@ -10,8 +10,8 @@ import (
 	"github.com/spf13/cobra"
 	"golang.org/x/sys/unix"
 
-	"github.com/cirque-lb/lb/cmd/internal/words"
 	"github.com/cirque-lb/lb/internal/admin"
+	"github.com/cirque-lb/lb/internal/words"
 )
 
 func (c *ctl) capture() *cobra.Command {

@@ -5,8 +5,8 @@ import (
 
 	"github.com/spf13/cobra"
 
-	"github.com/cirque-lb/lb/cmd/internal/words"
 	"github.com/cirque-lb/lb/cmd/lbctl/internal/doctor"
+	"github.com/cirque-lb/lb/internal/words"
 )
 
 func (c *ctl) doctor() *cobra.Command {

@@ -8,10 +8,10 @@ import (
 	"strings"
 	"time"
 
-	"github.com/cirque-lb/lb/cmd/internal/words"
 	"github.com/cirque-lb/lb/internal/admin"
 	"github.com/cirque-lb/lb/internal/api"
 	"github.com/cirque-lb/lb/internal/stats"
+	"github.com/cirque-lb/lb/internal/words"
 )
 
 // handover sums up the drains of old workers, for an upgrade or the drain of a worker.

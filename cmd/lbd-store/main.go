@@ -1,6 +1,6 @@
 // Lbd-store is one member of the etcd cluster that orders the edits of a shared configuration.
 //
-// Only lbd starts it (package cmd/lbd/internal/etcdmember). It is a process of its own, because etcd
+// Only lbd starts it (package daemon/internal/etcdmember). It is a process of its own, because etcd
 // ends its process on a fatal error, and because it must keep its vote while lbd is replaced.
 // The flags and descriptors are an interface between versions of the two binaries.
 package main
@@ -22,7 +22,7 @@ import (
 	"go.etcd.io/etcd/server/v3/storage/wal"
 	"golang.org/x/sys/unix"
 
-	"github.com/cirque-lb/lb/cmd/internal/privilege"
+	"github.com/cirque-lb/lb/internal/privilege"
 )
 
 // Descriptors from lbd; 3 is this binary. The user of the process can reach none of them by a path.

@@ -3,11 +3,11 @@
 package main
 
 import (
-	"github.com/cirque-lb/lb/cmd/lbd/app"
+	"github.com/cirque-lb/lb/daemon"
 	"github.com/cirque-lb/lb/l7/filter"
 )
 
 // version is set by the linker.
 var version = ""
 
-func main() { app.Main(version, filter.All) }
+func main() { daemon.Main(version, filter.All) }

@@ -5,13 +5,13 @@ import (
 	"math/rand/v2"
 	"strings"
 
-	"github.com/cirque-lb/lb/cmd/lbd/app"
 	"github.com/cirque-lb/lb/config"
+	"github.com/cirque-lb/lb/daemon"
 	"github.com/cirque-lb/lb/l7"
 	"github.com/cirque-lb/lb/l7/filter"
 )
 
-func main() { app.Main("experiment", filter.With("experiment", experiment)) }
+func main() { daemon.Main("experiment", filter.With("experiment", experiment)) }
 
 func experiment(n config.Node) (l7.Filter, error) {
 	var c struct {

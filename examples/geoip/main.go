@@ -14,13 +14,13 @@ import (
 	"github.com/oschwald/maxminddb-golang/v2"
 
 	"github.com/cirque-lb/lb"
-	"github.com/cirque-lb/lb/cmd/lbd/app"
 	"github.com/cirque-lb/lb/config"
+	"github.com/cirque-lb/lb/daemon"
 	"github.com/cirque-lb/lb/l7"
 	"github.com/cirque-lb/lb/l7/filter"
 )
 
-func main() { app.Main("geoip", filter.With("geoip", geoip)) }
+func main() { daemon.Main("geoip", filter.With("geoip", geoip)) }
 
 type countries struct {
 	Database config.File   `yaml:"database" need:"true"`

@@ -6,13 +6,13 @@ import (
 	"encoding/json"
 	"fmt"
 
-	"github.com/cirque-lb/lb/cmd/lbd/app"
 	"github.com/cirque-lb/lb/config"
+	"github.com/cirque-lb/lb/daemon"
 	"github.com/cirque-lb/lb/l7"
 	"github.com/cirque-lb/lb/l7/filter"
 )
 
-func main() { app.Main("models", filter.With("models", models)) }
+func main() { daemon.Main("models", filter.With("models", models)) }
 
 func models(n config.Node) (l7.Filter, error) {
 	var c struct {

@@ -6,13 +6,13 @@ import (
 	"sync"
 
 	"github.com/cirque-lb/lb"
-	"github.com/cirque-lb/lb/cmd/lbd/app"
 	"github.com/cirque-lb/lb/config"
+	"github.com/cirque-lb/lb/daemon"
 	"github.com/cirque-lb/lb/l7"
 	"github.com/cirque-lb/lb/l7/filter"
 )
 
-func main() { app.Main("quota", filter.With("quota", quota)) }
+func main() { daemon.Main("quota", filter.With("quota", quota)) }
 
 func quota(n config.Node) (l7.Filter, error) {
 	var c struct {

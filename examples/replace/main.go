@@ -5,13 +5,13 @@ import (
 	"bytes"
 	"strings"
 
-	"github.com/cirque-lb/lb/cmd/lbd/app"
 	"github.com/cirque-lb/lb/config"
+	"github.com/cirque-lb/lb/daemon"
 	"github.com/cirque-lb/lb/l7"
 	"github.com/cirque-lb/lb/l7/filter"
 )
 
-func main() { app.Main("replace", filter.With("replace", replace)) }
+func main() { daemon.Main("replace", filter.With("replace", replace)) }
 
 func replace(n config.Node) (l7.Filter, error) {
 	var c struct {

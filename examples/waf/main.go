@@ -14,13 +14,13 @@ import (
 	"github.com/corazawaf/coraza/v3/types"
 
 	"github.com/cirque-lb/lb"
-	"github.com/cirque-lb/lb/cmd/lbd/app"
 	"github.com/cirque-lb/lb/config"
+	"github.com/cirque-lb/lb/daemon"
 	"github.com/cirque-lb/lb/l7"
 	"github.com/cirque-lb/lb/l7/filter"
 )
 
-func main() { app.Main("waf", filter.With("waf", waf)) }
+func main() { daemon.Main("waf", filter.With("waf", waf)) }
 
 const coreRules = `Include @coraza.conf-recommended
 Include @crs-setup.conf.example

@@ -23,7 +23,7 @@ var forbiddenImports = []struct {
 		[]string{"l7/internal/cache", "l7/internal/cachestore", "l7/internal/clusterlimit", "l7/internal/peers", "l7/internal/server"},
 		"features call the engine as a Stage, so that the life of a request can be read without them",
 	}, {
-		[]string{"cmd/lbd/internal/worker"}, []string{"cmd/lbd/internal/supervisor", "cmd/lbd/internal/listen"},
+		[]string{"daemon/internal/worker"}, []string{"daemon/internal/supervisor", "daemon/internal/listen"},
 		"a worker has no privileges, and gets its sockets and files by the messages of package control",
 	}, {
 		[]string{"l7/h1", "l7/h2", "l7/h3"}, []string{"l7/internal/loop"},

@@ -8,7 +8,7 @@ import (
 	"runtime/pprof"
 	"time"
 
-	"github.com/cirque-lb/lb/cmd/lbd/app"
+	"github.com/cirque-lb/lb/daemon"
 	"github.com/cirque-lb/lb/l7/filter"
 )
 
@@ -19,7 +19,7 @@ func main() {
 			fmt.Fprintln(os.Stderr, "profile:", err)
 		}
 	}
-	app.Main("", filter.All)
+	daemon.Main("", filter.All)
 }
 
 func start(file, length string) error {

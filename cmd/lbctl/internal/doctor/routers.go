@@ -10,9 +10,9 @@ import (
 	"os"
 	"syscall"
 
-	"github.com/cirque-lb/lb/cmd/internal/words"
 	"github.com/cirque-lb/lb/config"
 	"github.com/cirque-lb/lb/internal/api"
+	"github.com/cirque-lb/lb/internal/words"
 )
 
 // Ports of other routing daemons on this host.

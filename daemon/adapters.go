@@ -1,0 +1,247 @@
+package daemon
+
+import (
+	"cmp"
+	"context"
+	"crypto/tls"
+	"crypto/x509"
+	"errors"
+	"fmt"
+	"log/slog"
+	"net/url"
+	"path/filepath"
+	"strings"
+	"sync"
+
+	"github.com/cirque-lb/lb"
+	"github.com/cirque-lb/lb/cluster"
+	"github.com/cirque-lb/lb/config"
+	"github.com/cirque-lb/lb/daemon/internal/node"
+	"github.com/cirque-lb/lb/daemon/internal/plan"
+	"github.com/cirque-lb/lb/daemon/internal/supervisor"
+	"github.com/cirque-lb/lb/health"
+	"github.com/cirque-lb/lb/internal/steering"
+	"github.com/cirque-lb/lb/l4"
+)
+
+// supervisorAdapter adapts a supervisor.Supervisor to package node. It keeps the last applied update
+// for the monitor.
+type supervisorAdapter struct {
+	*supervisor.Supervisor
+
+	mu      sync.Mutex // guards the fields below
+	applied node.Update
+}
+
+func (f *supervisorAdapter) Apply(ctx context.Context, u node.Update) error {
+	if err := f.Supervisor.Apply(ctx, supervisor.Update{
+		Generation: u.Generation, File: u.File, Document: u.Document, Files: u.Files, Config: u.Config, Drained: u.Drained, State: u.State, Persist: u.Persist, Built: u.Built,
+		BeforeAccept: u.BeforeAccept, Rehearsal: u.Rehearsal,
+	}); err != nil || u.Rehearsal {
+		return err
+	}
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	f.applied = u
+	return nil
+}
+
+func (f *supervisorAdapter) Adopted() map[string][]byte {
+	if u := f.Supervisor.Adopted(); u != nil {
+		return u.Files
+	}
+	return nil
+}
+
+func (f *supervisorAdapter) DrainWorker(ctx context.Context, name string, drain bool) error {
+	err := f.Supervisor.DrainWorker(ctx, name, drain)
+	switch {
+	case errors.Is(err, supervisor.ErrNoWorker):
+		return node.ErrNoWorker
+	case errors.Is(err, supervisor.ErrLastWorker):
+		return node.ErrLastWorker
+	}
+	return err
+}
+
+func (f *supervisorAdapter) last() node.Update {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	return f.applied
+}
+
+// monitor adapts a health.Monitor to package node.
+type monitor struct {
+	*health.Monitor
+	supervisor *supervisorAdapter
+	log        *slog.Logger
+}
+
+// Update replaces the targets of changed pools. Their protocol and TLS settings come from the last
+// configuration that the workers applied.
+func (m monitor) Update(targets []plan.Target, unchanged map[string]bool) {
+	u := m.supervisor.last()
+	pools := map[string]health.Target{}
+	out := make([]health.Target, len(targets))
+	for i, t := range targets {
+		to, known := pools[t.ID.Pool]
+		if !known {
+			to = m.reach(t.ID.Pool, u)
+			pools[t.ID.Pool] = to
+		}
+		to.ID, to.Check, to.Path, to.Name, to.IPv6 = t.ID, t.Check, t.Path, t.Name, t.IPv6
+		out[i] = to
+	}
+	m.Monitor.UpdateExcept(out, unchanged)
+}
+
+// reach returns the common settings of a pool's targets, so that probes use the same
+// connections as requests.
+func (m monitor) reach(pool string, u node.Update) health.Target {
+	if u.Config == nil || u.Config.Pool(pool) == nil {
+		return health.Target{}
+	}
+	p := u.Config.Pool(pool)
+	t := health.Target{Protocol: p.Protocol, Proxy: p.ProxyProtocol != "", Bind: p.Bind, Limits: u.Config.Limits}
+	t.ProxyV1, t.ByRole = p.ProxyProtocol == "v1", p.AwaitsCheck()
+	if p.TLS != nil {
+		var err error
+		if t.TLS, err = clientTLS(p.TLS, u.Files); err != nil { // the workers have built the same settings
+			m.log.Error("probe over TLS", "pool", pool, "err", err)
+		}
+	}
+	if p.TLS.NamedByHost() {
+		t.TLS.ServerName = ""
+		if p.Check != nil {
+			t.TLS.ServerName = (&url.URL{Host: p.Check.Host}).Hostname()
+		}
+	}
+	return t
+}
+
+// clientTLS returns the TLS settings for probes of a pool, which are equal to those for
+// requests. A probe adds the server name if the pool has none.
+func clientTLS(t *config.ClientTLS, files map[string][]byte) (*tls.Config, error) {
+	c := &tls.Config{ServerName: t.ServerName, InsecureSkipVerify: t.Insecure}
+	if !t.Insecure {
+		c.RootCAs = x509.NewCertPool()
+		if !c.RootCAs.AppendCertsFromPEM(files[cmp.Or(t.CA, config.SystemCAs)]) {
+			return c, fmt.Errorf("%s holds no certificate", cmp.Or(t.CA, "the file of the system's CAs"))
+		}
+	}
+	if t.Cert != "" {
+		pair, err := tls.X509KeyPair(files[t.Cert], files[t.Key])
+		if err != nil {
+			return c, fmt.Errorf("%s: %w", t.Cert, err)
+		}
+		c.Certificates = []tls.Certificate{pair}
+	}
+	return c, nil
+}
+
+// clusterKeys reads cluster.key_file; nil: the configuration names none.
+func clusterKeys(c *config.Config, file string) (keys []cluster.Key, err error) {
+	err = c.CheckKeyFile(node.Reader(file), func(text []byte) (err error) {
+		keys, err = cluster.ParseKeys(text)
+		return err
+	})
+	return keys, err
+}
+
+func checkKeys(text []byte) error {
+	_, err := cluster.ParseKeys(text)
+	return err
+}
+
+// ticketSecrets derives the secrets for session tickets, which are equal on all nodes of a
+// cluster.
+func ticketSecrets(keys []cluster.Key) [][]byte {
+	var secrets [][]byte
+	for _, k := range keys {
+		secrets = append(secrets, k.TicketSecret())
+	}
+	return secrets
+}
+
+// openCluster prepares the membership. The node joins when the cluster runs. note receives
+// events about members and epochs.
+func (d *daemon) openCluster(keys []cluster.Key, note func(lb.Event)) (*cluster.Cluster, error) {
+	c := d.config
+	o := cluster.Options{
+		Name: c.Cluster.Name,
+		Self: steering.Member{Name: c.Node.Name, Boot: d.identity, Address: c.Node.Address, Weight: cmp.Or(c.Node.Weight, supervisor.Slots(c.Workers))},
+		Bind: c.Cluster.Bind, Join: c.Cluster.Join, Keys: keys,
+		StateFile: filepath.Join(c.Node.RunDir, "epochs.json"), IdentityFile: filepath.Join(c.Node.DataDir, "identity.json"), Log: d.log, Notify: note,
+	}
+	if d.datapath != nil {
+		o.Heartbeats = d.datapath.Heartbeats
+	}
+	return cluster.Open(o)
+}
+
+// datapath adapts an l4.Datapath to package node.
+type datapath struct {
+	*l4.Datapath
+
+	mu   sync.Mutex // guards last
+	last steering.Steering
+}
+
+func (d *datapath) Apply(s steering.Steering) error {
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	d.last = s
+	return d.Datapath.Apply(s)
+}
+
+// release removes the listening sockets from the datapath, which stays in the kernel after
+// lbd has exited. Programs that bind the same ports later must get their connections from
+// the kernel.
+func (d *datapath) release() error {
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	d.last.Binds = nil
+	return d.Datapath.Apply(d.last)
+}
+
+func pathOptions(c *config.Config) l4.Options {
+	o := l4.Options{
+		Mode: c.Fastpath.Mode, Required: c.Fastpath.Required, Interfaces: c.Fastpath.Interfaces,
+		Pins: c.Fastpath.Pins, Address: c.Node.Address, Clustered: c.Cluster != nil, RunDir: c.Node.RunDir, NATFlows: c.Fastpath.NATFlows,
+	}
+	if c.Announce.L2 != nil {
+		o.Announce = c.Announce.L2.Interfaces
+	}
+	return o
+}
+
+// Fastpath returns the mode of the fast path, with the reason for a limitation.
+func (d *datapath) Fastpath() node.Fastpath {
+	r := d.Report()
+	f := node.Fastpath{Mode: string(r.Mode()), Interfaces: map[string]string{}, Problems: r.Problems}
+	f.Loaded, f.Notes = r.Loaded, r.Notes
+	var reasons []string
+	for _, i := range r.Interfaces {
+		f.Interfaces[i.Name] = string(i.Mode)
+		if i.Why != "" {
+			reasons = append(reasons, i.Name+": "+i.Why)
+		}
+	}
+	switch {
+	case len(r.Interfaces) == 0 && r.Sockets.Steered:
+		f.Mode = "sk_lookup"
+		reasons = append(reasons, "fastpath.interfaces is empty")
+	case r.Sockets.Why != "":
+		reasons = append(reasons, r.Sockets.Why)
+	}
+	f.Reason = strings.Join(reasons, "; ")
+	return f
+}
+
+func (d *datapath) Explain(t steering.Tuple) node.Path {
+	e, err := d.Datapath.Explain(t)
+	return node.Path{
+		Err: err, Reason: e.Reason, Dropped: e.Dropped, VIP: e.VIP, Row: e.Row, Chain: e.Chain, Node: e.Node, Slot: e.Slot,
+		Why: e.Why, Service: e.Service, Backend: e.BackendName(),
+	}
+}

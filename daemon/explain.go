@@ -1,0 +1,41 @@
+package daemon
+
+import (
+	"encoding/json"
+	"errors"
+	"fmt"
+
+	"github.com/spf13/cobra"
+
+	"github.com/cirque-lb/lb/config"
+	"github.com/cirque-lb/lb/daemon/internal/handler"
+	"github.com/cirque-lb/lb/daemon/internal/node"
+	"github.com/cirque-lb/lb/internal/admin"
+	"github.com/cirque-lb/lb/l7"
+)
+
+// newExplain returns the command that `lbctl explain -c` runs. Its input and output are those of the admin API.
+func newExplain() *cobra.Command {
+	c := &cobra.Command{Use: "explain", Hidden: true, Args: usage(cobra.NoArgs)}
+	file := configFlag(c)
+	c.RunE = func(c *cobra.Command, _ []string) error {
+		var q admin.ExplainRequest
+		if err := json.NewDecoder(c.InOrStdin()).Decode(&q); err != nil {
+			return codedError{exitUsage, fmt.Errorf("read the request of lbctl explain -c: %w", err)}
+		}
+		cfg, err := parseFile(*file, nil)
+		if err != nil {
+			return err
+		}
+		// The user may lack the keys and passwords. Routes need only lists of networks, and the explanation fails without them.
+		files, _ := cfg.ReadFiles(config.FileOptions{Read: node.Reader(*file), Filters: l7.Check(filters)})
+		e, err := handler.ExplainFile(cfg, files, q)
+		if errors.As(err, new(*admin.Error)) {
+			return codedError{exitUsage, err}
+		} else if err != nil {
+			return codedError{exitConfig, err}
+		}
+		return json.NewEncoder(c.OutOrStdout()).Encode(e)
+	}
+	return c
+}

@@ -1,0 +1,183 @@
+package daemon
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"io/fs"
+	"os"
+	"path/filepath"
+	"slices"
+	"time"
+
+	"github.com/google/renameio/v2"
+
+	"github.com/cirque-lb/lb"
+	"github.com/cirque-lb/lb/config"
+	"github.com/cirque-lb/lb/health"
+	"github.com/cirque-lb/lb/internal/pace"
+	"github.com/cirque-lb/lb/internal/stats"
+	"github.com/cirque-lb/lb/internal/words"
+)
+
+// Intervals at which health results are published and saved.
+const (
+	shareEvery      = 500 * time.Millisecond
+	healthFileEvery = 2 * time.Second
+)
+
+func (d *daemon) runHealthSharing(ctx context.Context) error {
+	var failed error
+	every := time.NewTicker(shareEvery)
+	defer every.Stop()
+	for {
+		if err := d.monitor.Share(d.config.Node.Name, d.cluster); err != nil && (failed == nil || failed.Error() != err.Error()) {
+			d.log.Warn("the node does not share its health results with the cluster", "err", err)
+			failed = err
+		}
+		select {
+		case <-ctx.Done():
+			return nil
+		case <-every.C:
+		}
+	}
+}
+
+// healthFile returns the path of the saved health results. Like the sockets of the workers,
+// they survive this process, but not a reboot.
+func healthFile(c *config.Config) string { return filepath.Join(c.Node.RunDir, "health.json") }
+
+func (d *daemon) loadHealthFile() {
+	text, err := os.ReadFile(healthFile(d.config))
+	if err == nil {
+		err = d.monitor.Restore(text, d.handover != nil) // the previous binary has probed until now
+	}
+	if err != nil && !errors.Is(err, fs.ErrNotExist) {
+		d.log.Warn("the saved health results are unusable, so all backends are checked again", "err", err)
+	}
+}
+
+// healthChanged reports a change. That of a writer is saved at once: after a crash, the next supervisor would
+// otherwise find the new writer down, and close its connections.
+func (d *daemon) healthChanged(c health.Change) {
+	if c.To.Fails() {
+		d.node.RefreshNames(c.ID.Pool)
+	}
+	if c.ByRole {
+		select {
+		case d.roleChanged <- struct{}{}:
+		default:
+		}
+	}
+	d.node.Note(c.Event())
+}
+
+// isExcluded implements health.Options.Excluded.
+func (d *daemon) isExcluded(id lb.BackendID) bool {
+	s := d.node.Snapshot()
+	p := s.Config.Pool(id.Pool)
+	return p == nil || !slices.ContainsFunc(p.Backends, func(b *config.Backend) bool {
+		return b.Address == id.Address && !s.State.Backend(id, b.Weight, b.Backup).Verdict().IsExcluded()
+	})
+}
+
+// runHealthFile saves changed health results, and lets the monitor check ejected backends
+// more often.
+func (d *daemon) runHealthFile(ctx context.Context) error {
+	ejected, failures := ejections{}, map[string]uint64{}
+	var kept string
+	keep := func() {
+		text := string(d.monitor.Save())
+		if text == kept {
+			return
+		}
+		if err := renameio.WriteFile(healthFile(d.config), []byte(text), 0o600); err != nil {
+			d.log.Warn("health results will not survive a restart", "err", err)
+		}
+		kept = text
+	}
+	for {
+		select {
+		case <-ctx.Done():
+			keep()
+			return nil
+		case <-d.roleChanged:
+			keep()
+		case <-pace.After(healthFileEvery):
+			keep()
+			ejected = d.reportEjections(ejected)
+			failures = d.refreshFailingNames(failures)
+		}
+	}
+}
+
+// refreshFailingNames looks up the host names of the pools in which requests have failed since the last call. It returns
+// the failures of each pool with names.
+func (d *daemon) refreshFailingNames(before map[string]uint64) map[string]uint64 {
+	now := map[string]uint64{}
+	for _, p := range d.node.Snapshot().Config.Pools {
+		if p.Names != nil {
+			now[p.Name] = 0
+		}
+	}
+	if len(now) == 0 {
+		return nil
+	}
+	for _, b := range d.supervisor.LastStats().Backends {
+		if _, hasNames := now[b.ID.Pool]; hasNames {
+			now[b.ID.Pool] += b.Failures
+		}
+	}
+	for pool, n := range now {
+		if n > before[pool] {
+			d.node.RefreshNames(pool)
+		}
+	}
+	return now
+}
+
+// reportEjections reports backends that workers ejected as events. It also requests checks
+// for them, which may find that they are up.
+func (d *daemon) reportEjections(was ejections) ejections {
+	judged := slices.ContainsFunc(d.node.Snapshot().Config.Pools, func(p *config.Pool) bool {
+		return p.Outlier.MaxEjected == 1 || p.Outlier.MaxEjected > 0 && len(p.Backends) > 1
+	})
+	if !judged && len(was) == 0 {
+		return was
+	}
+	loads := d.supervisor.LastStats().Backends
+	for _, b := range loads {
+		if b.Ejected != nil {
+			d.monitor.Suspect(b.ID)
+		}
+	}
+	now, events := was.changes(loads)
+	for _, e := range events {
+		d.node.Note(e)
+	}
+	return now
+}
+
+// ejections has the number of workers that ejected each backend.
+type ejections map[lb.BackendID]int
+
+// changes returns the new ejections with events for the differences: the first worker has
+// ejected a backend, all workers have, or none has any longer.
+func (was ejections) changes(loads []stats.BackendLoad) (ejections, []lb.Event) {
+	now, events := ejections{}, []lb.Event(nil)
+	for _, b := range loads {
+		e := lb.Event{Kind: "backend.ejected", Subject: b.ID.String(), Reason: lb.Outlier}
+		switch before := was[b.ID]; {
+		case b.Ejecting > before && (before == 0 || b.Ejecting == b.Workers):
+			e.Detail = fmt.Sprintf("by %d of %s until %s", b.Ejecting, words.Plural(b.Workers, "worker"), b.Ejected.Until.UTC().Format(time.RFC3339))
+			events = append(events, e)
+		case b.Ejecting == 0 && before > 0:
+			e.Kind = "backend.returned"
+			events = append(events, e)
+		}
+		if b.Ejecting > 0 {
+			now[b.ID] = b.Ejecting
+		}
+	}
+	return now, events
+}

@@ -1,0 +1,193 @@
+package discover
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"maps"
+	"net"
+	"net/http"
+	"net/url"
+	"os"
+	"slices"
+	"strconv"
+	"strings"
+
+	"github.com/cirque-lb/lb/config"
+	"github.com/cirque-lb/lb/daemon/internal/datadir"
+)
+
+// podFiles has the token, the CA and the namespace of a pod.
+const podFiles = "/var/run/secrets/kubernetes.io/serviceaccount/"
+
+// kubernetes is a source for the endpoints of a service in Kubernetes.
+type kubernetes struct {
+	api     *registry
+	path    string // of the endpoint slices, with a selector
+	port    string // name or number; "": the only one
+	udp     bool   // the default port is one of UDP
+	version string // of slices
+	slices  map[string]endpointSlice
+}
+
+func newKubernetes(d config.Discovery) *kubernetes {
+	var presets []string
+	namespace := cmp.Or(d.Kubernetes.Namespace, "default")
+	if host := os.Getenv("KUBERNETES_SERVICE_HOST"); host != "" && len(d.URL) == 0 { // lbd runs in a pod
+		presets = []string{"https://" + net.JoinHostPort(host, cmp.Or(os.Getenv("KUBERNETES_SERVICE_PORT"), "443"))}
+		d.TokenFile, d.CA = cmp.Or(d.TokenFile, podFiles+"token"), cmp.Or(d.CA, podFiles+"ca.crt")
+		if own, err := datadir.ReadBounded(podFiles+"namespace", maxFile); err == nil && d.Kubernetes.Namespace == "" {
+			namespace = strings.TrimSpace(string(own))
+		}
+	}
+	path := "/apis/discovery.k8s.io/v1/namespaces/" + url.PathEscape(namespace) + "/endpointslices?labelSelector=" +
+		url.QueryEscape("kubernetes.io/service-name="+d.Kubernetes.Service)
+	return &kubernetes{api: newRegistry(d, presets...), path: path, port: d.Kubernetes.Port, udp: d.UDP}
+}
+
+// The objects of the API group discovery.k8s.io/v1.
+type (
+	objectMeta struct {
+		Name            string `json:"name"`
+		ResourceVersion string `json:"resourceVersion"`
+	}
+	endpointSlice struct {
+		Metadata  objectMeta     `json:"metadata"`
+		Endpoints []endpoint     `json:"endpoints"`
+		Ports     []endpointPort `json:"ports"`
+	}
+	endpointPort struct {
+		Name     string `json:"name"`
+		Port     int    `json:"port"`
+		Protocol string `json:"protocol"` // "": TCP
+	}
+	endpoint struct {
+		Addresses  []string `json:"addresses"`
+		Conditions struct {
+			Ready   *bool `json:"ready"` // nil: true
+			Serving *bool `json:"serving"`
+		} `json:"conditions"`
+	}
+	sliceChange struct {
+		Type   string `json:"type"`
+		Object struct {
+			endpointSlice
+			// Of the type Status, for errors.
+			Code    int    `json:"code"`
+			Message string `json:"message"`
+		} `json:"object"`
+	}
+)
+
+// Find lists the endpoint slices of the service.
+func (k *kubernetes) Find(ctx context.Context) (Answer, error) {
+	if len(k.api.urls) == 0 {
+		return Answer{}, errors.New("lbd does not run in a pod; set discover.url to that of the API server")
+	}
+	if err := k.api.load(); err != nil {
+		return Answer{}, err
+	}
+	var list struct {
+		Metadata objectMeta      `json:"metadata"`
+		Items    []endpointSlice `json:"items"`
+	}
+	if _, err := k.api.get(ctx, k.path, &list); err != nil {
+		return Answer{}, err
+	}
+	k.version, k.slices = list.Metadata.ResourceVersion, make(map[string]endpointSlice, len(list.Items))
+	for _, s := range list.Items {
+		k.slices[s.Metadata.Name] = s
+	}
+	return k.all(), nil
+}
+
+// Watch follows the changes after the last Find.
+func (k *kubernetes) Watch(ctx context.Context, report func(Answer)) error {
+	res, err := k.api.do(ctx, http.MethodGet, k.path+"&watch=1&resourceVersion="+url.QueryEscape(k.version), nil)
+	if err != nil {
+		return err
+	}
+	defer res.Body.Close()
+	report(k.all())
+	return follow(ctx, res.Body, k.apply, func() (bool, error) {
+		report(k.all())
+		return false, nil
+	})
+}
+
+func (k *kubernetes) apply(c sliceChange) (changed bool, err error) {
+	switch name := c.Object.Metadata.Name; c.Type {
+	case "ADDED", "MODIFIED":
+		k.slices[name] = c.Object.endpointSlice
+	case "DELETED":
+		delete(k.slices, name)
+	case "ERROR":
+		if c.Object.Code == http.StatusGone {
+			return false, errFindAgain
+		}
+		return false, errors.New(c.Object.Message)
+	default:
+		return false, nil
+	}
+	return true, nil
+}
+
+// all returns the endpoints that are ready. Those that terminate and still serve are backups, as
+// for the proxy of Kubernetes.
+func (k *kubernetes) all() Answer {
+	found := Answer{Good: pollEvery}
+	var spare []config.Backend
+	for _, name := range slices.Sorted(maps.Keys(k.slices)) {
+		s := k.slices[name]
+		port, err := s.port(k.port, k.udp)
+		if err != nil && len(s.Endpoints) > 0 {
+			found.skip("endpoint slice "+name, err)
+		}
+		for _, e := range s.Endpoints {
+			ready := e.Conditions.Ready == nil || *e.Conditions.Ready
+			if port == 0 || len(e.Addresses) == 0 || !ready && (e.Conditions.Serving == nil || !*e.Conditions.Serving) {
+				continue
+			}
+			b, err := backend(e.Addresses[0], port) // all addresses are the same endpoint
+			if b.Backup = !ready; ready || err != nil {
+				found.add("endpoint slice "+name, b, err)
+			} else {
+				spare = append(spare, b)
+			}
+		}
+	}
+	found.Backends = append(found.Backends, spare...) // an address can be in two slices for a moment; the first one counts
+	return found
+}
+
+// port returns the TCP or UDP port with a name or number, or without one the only port of a protocol.
+// It is 0 if the slice has no ports, because its pods have none with the name in the service.
+func (s endpointSlice) port(want string, udp bool) (int, error) {
+	protocol := "TCP"
+	if udp && slices.ContainsFunc(s.Ports, func(p endpointPort) bool { return p.Protocol == "UDP" }) {
+		protocol = "UDP"
+	}
+	var all, names []string
+	found := 0
+	for _, p := range s.Ports {
+		if p.Port == 0 {
+			continue
+		}
+		number, has := strconv.Itoa(p.Port), cmp.Or(p.Protocol, "TCP")
+		all = append(all, fmt.Sprintf("%s (%s)", cmp.Or(p.Name, number), has))
+		matches := want == "" && has == protocol || want != "" && (want == p.Name || want == number) && has != "SCTP"
+		if matches && p.Port != found { // a number can have several names and protocols
+			found, names = p.Port, append(names, cmp.Or(p.Name, number))
+		}
+	}
+	switch {
+	case len(all) == 0 || len(names) == 1:
+		return found, nil
+	case len(names) > 1:
+		return 0, fmt.Errorf("the service has the ports %s; set port to one of them", strings.Join(names, ", "))
+	case want == "":
+		return 0, fmt.Errorf("the service has no %s port; it has %s", protocol, strings.Join(all, ", "))
+	}
+	return 0, fmt.Errorf("the service has no TCP or UDP port %s; it has %s", want, strings.Join(all, ", "))
+}

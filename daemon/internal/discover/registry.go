@@ -1,0 +1,217 @@
+package discover
+
+import (
+	"bytes"
+	"cmp"
+	"context"
+	"crypto/tls"
+	"crypto/x509"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"io"
+	"maps"
+	"net"
+	"net/http"
+	"net/netip"
+	"net/url"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/cirque-lb/lb/config"
+	"github.com/cirque-lb/lb/daemon/internal/datadir"
+)
+
+// Limits of requests to registries.
+const (
+	dialTime = 3 * time.Second
+	// maxReply has room for 10 000 instances of Consul, which describes each in up to 4 KiB.
+	maxReply = 64 << 20
+)
+
+// registry sends requests to the HTTP servers of a registry.
+type registry struct {
+	urls   []string // the first one is in use; a failure moves it to the end
+	socket string   // path of the Unix socket that all URLs mean; "": none
+	header http.Header
+	token  string   // file with the token; "": none
+	files  []string // CAs, client certificate and key; "": none
+
+	secret        string   // content of token
+	authorization string   // header with the token
+	texts         [][]byte // contents of files, for which client was made
+	client        *http.Client
+}
+
+func newRegistry(d config.Discovery, presets ...string) *registry {
+	a := &registry{urls: slices.Clone(presets), token: d.TokenFile, files: []string{d.CA, d.Cert, d.Key}}
+	if len(d.URL) > 0 {
+		a.urls = slices.Clone(d.URL)
+	}
+	for i, u := range a.urls {
+		a.urls[i] = strings.TrimSuffix(u, "/")
+	}
+	if socket, ok := strings.CutPrefix(strings.Join(a.urls, " "), "unix:"); ok {
+		a.urls, a.socket = []string{"http://localhost"}, socket
+	}
+	return a
+}
+
+// load reads the files again, because programs renew tokens and certificates.
+func (a *registry) load() error {
+	texts := make([][]byte, len(a.files))
+	for i, name := range append([]string{a.token}, a.files...) {
+		var text []byte
+		var err error
+		if name != "" {
+			text, err = datadir.ReadBounded(name, maxFile)
+		}
+		switch {
+		case err != nil:
+			return err
+		case i == 0:
+			a.secret = string(bytes.TrimSpace(text))
+		default:
+			texts[i-1] = text
+		}
+	}
+	a.authorization = ""
+	if a.secret != "" {
+		a.authorization = "Bearer " + a.secret
+	}
+	same := func(i int) bool { return bytes.Equal(texts[i], a.texts[i]) }
+	if a.client != nil && same(0) && same(1) && same(2) {
+		return nil
+	}
+	secure, err := a.secure(texts)
+	if err != nil {
+		return err
+	}
+	if a.client != nil {
+		a.client.CloseIdleConnections()
+	}
+	a.client, a.texts = a.newClient(secure), texts
+	return nil
+}
+
+func (a *registry) secure(texts [][]byte) (*tls.Config, error) {
+	c := &tls.Config{}
+	if texts[0] != nil {
+		c.RootCAs = x509.NewCertPool()
+		if !c.RootCAs.AppendCertsFromPEM(texts[0]) {
+			return nil, fmt.Errorf("%s holds no certificate", a.files[0])
+		}
+	}
+	if texts[1] != nil {
+		pair, err := tls.X509KeyPair(texts[1], texts[2])
+		if err != nil {
+			return nil, fmt.Errorf("%s and %s: %w", a.files[1], a.files[2], err)
+		}
+		c.Certificates = []tls.Certificate{pair}
+	}
+	return c, nil
+}
+
+// newClient returns a client that detects a dead server within a minute, also while it waits for
+// changes.
+func (a *registry) newClient(secure *tls.Config) *http.Client {
+	dialer := net.Dialer{Timeout: dialTime, KeepAliveConfig: net.KeepAliveConfig{Enable: true, Idle: 15 * time.Second, Interval: 10 * time.Second, Count: 3}}
+	return &http.Client{Transport: &http.Transport{
+		Proxy: http.ProxyFromEnvironment,
+		DialContext: func(ctx context.Context, network, address string) (net.Conn, error) {
+			if a.socket != "" {
+				network, address = "unix", a.socket
+			}
+			return dialer.DialContext(ctx, network, address)
+		},
+		TLSClientConfig: secure, TLSHandshakeTimeout: dialTime, ForceAttemptHTTP2: true,
+		HTTP2:           &http.HTTP2Config{SendPingTimeout: 30 * time.Second, PingTimeout: 15 * time.Second},
+		IdleConnTimeout: time.Minute, MaxIdleConnsPerHost: 2,
+	}}
+}
+
+// request returns a request with the headers of the API.
+func (a *registry) request(ctx context.Context, method, url string, body []byte) (*http.Request, error) {
+	req, err := http.NewRequestWithContext(ctx, method, url, bytes.NewReader(body))
+	if err != nil {
+		return nil, err
+	}
+	maps.Copy(req.Header, a.header)
+	if a.authorization != "" {
+		req.Header.Set("Authorization", a.authorization)
+	}
+	return req, nil
+}
+
+// do sends a request, and returns the response if its status is 200.
+func (a *registry) do(ctx context.Context, method, path string, body []byte) (*http.Response, error) {
+	req, err := a.request(ctx, method, a.urls[0]+path, body)
+	if err != nil {
+		return nil, err
+	}
+	res, err := a.client.Do(req)
+	if err == nil && res.StatusCode == http.StatusOK {
+		return res, nil
+	}
+	server := a.urls[0]
+	if a.socket != "" {
+		server = "unix:" + a.socket
+	}
+	if !errors.Is(ctx.Err(), context.Canceled) {
+		a.urls = append(a.urls[1:], a.urls[0])
+	}
+	if e := (*url.Error)(nil); errors.As(err, &e) {
+		return nil, fmt.Errorf("%s: %w", server, e.Err)
+	}
+	defer res.Body.Close()
+	text, _ := io.ReadAll(io.LimitReader(res.Body, 300))
+	return nil, fmt.Errorf("%s responded %s: %s", server, res.Status, cmp.Or(strings.TrimSpace(string(text)), "no text"))
+}
+
+// post sends v as JSON, and decodes the response.
+func (a *registry) post(ctx context.Context, path string, v, response any) error {
+	text, err := json.Marshal(v)
+	if err != nil {
+		return err
+	}
+	res, err := a.do(ctx, http.MethodPost, path, text)
+	if err != nil {
+		return err
+	}
+	_, err = a.decode(res, response)
+	return err
+}
+
+// get decodes the response to a GET request.
+func (a *registry) get(ctx context.Context, path string, response any) (http.Header, error) {
+	res, err := a.do(ctx, http.MethodGet, path, nil)
+	if err != nil {
+		return nil, err
+	}
+	return a.decode(res, response)
+}
+
+func (a *registry) decode(res *http.Response, v any) (http.Header, error) {
+	defer res.Body.Close()
+	limited := &io.LimitedReader{R: &valueLimit{Reader: res.Body}, N: maxReply}
+	if err := json.NewDecoder(limited).Decode(v); err != nil {
+		if limited.N <= 0 {
+			err = fmt.Errorf("it has more than %d bytes", maxReply)
+		}
+		return nil, fmt.Errorf("read the response of %s: %w", a.urls[0], err)
+	}
+	return res.Header, nil
+}
+
+// backend returns the backend of an address and a port that a registry has.
+func backend(address string, port int) (config.Backend, error) {
+	a, err := netip.ParseAddr(address)
+	if err != nil || a.Unmap().IsUnspecified() || a.IsMulticast() {
+		return config.Backend{}, fmt.Errorf("%.100q is not the IP address of a backend", address)
+	}
+	if port < 1 || port > 65535 {
+		return config.Backend{}, fmt.Errorf("%s has no port", address)
+	}
+	return config.Backend{Address: netip.AddrPortFrom(a.Unmap(), uint16(port)).String(), Weight: 1}, nil
+}

@@ -1,0 +1,521 @@
+// Package etcdmember runs etcd, so that operators need not. Edits of the shared configuration need a store with a
+// quorum, whose members must be chosen, started, and replaced when hosts fail. Here they are lbd-store processes
+// on some of the nodes.
+//
+// Each node has a Manager. Gossip tells it which store exists (records.go). It runs the local member, if the node
+// has one (member.go), and the Manager beside the leader changes the members (lead.go) as a pure function decides
+// (voters.go). found.go starts a store, and upkeep.go keeps it small and backs it up.
+//
+// All methods may be called concurrently, and only Create, Recover and Release wait for the store. Start at
+// Manager.round.
+//
+// Package daemon runs the Manager, and passes it to package sharedconfig as its store.
+package etcdmember
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"log/slog"
+	"net/netip"
+	"reflect"
+	"slices"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	clientv3 "go.etcd.io/etcd/client/v3"
+
+	"github.com/cirque-lb/lb"
+	"github.com/cirque-lb/lb/cluster/gossip"
+	"github.com/cirque-lb/lb/daemon/internal/datadir"
+	"github.com/cirque-lb/lb/internal/api"
+)
+
+// Intervals and time limits.
+const (
+	restEvery    = time.Second            // between rounds
+	hurryEvery   = 100 * time.Millisecond // between rounds while the members change
+	probeTimeout = 2 * time.Second
+	// A node without a member probes less often, because a site can have hundreds of them.
+	clientProbeEvery = 5 * time.Second
+	releaseTimeout   = 20 * time.Second
+)
+
+// Cluster is the gossip of the node.
+type Cluster interface {
+	Address() netip.AddrPort
+	Synced() bool
+	Peers() []api.Peer
+	gossip.Transport
+	StoreSecrets() [][]byte
+}
+
+// Options configures a Manager. All fields are required.
+type Options struct {
+	ClusterName, Node string
+	DataDir, RunDir   string
+	BinaryDirs        []string // are searched for lbd-store before PATH
+	Cluster           Cluster
+	Draining          func() bool // reports whether the node is prepared for maintenance
+	Note              func(lb.Event)
+	Log               *slog.Logger
+}
+
+// Manager connects a node to the embedded store, and runs its member.
+type Manager struct {
+	o        Options
+	address  netip.AddrPort // of gossip
+	opened   time.Time
+	changed  chan struct{}
+	requests chan func(context.Context) // to Run
+	ended    chan struct{}              // closed when Run returns
+	stopping atomic.Bool
+	view     atomic.Pointer[view] // written by Run
+
+	// Owned by Run.
+	saved    saved
+	unsaved  error // of the last save
+	claim    identity
+	stopped  bool // by Stop: no member starts again
+	peers    map[string]peer
+	received gossip.Cache[record]
+	failures map[string]string // the last logged error of each operation
+	connection
+	local
+
+	complete      time.Time // when the voters were last enough for the live nodes
+	runningVoters int
+	started       time.Time // when that number last rose, or the clients were new
+
+	lastWorked map[member]time.Time // when it last worked as a voter, or got its present role
+	barred     map[string]time.Time // by node: until when it is not added
+}
+
+// connection has the clients of the store, and the result of the last probe.
+type connection struct {
+	secrets     [][]byte
+	credentials credentials
+	shared      *clientv3.Client // of the voters
+	own         *clientv3.Client // of the local member; nil: the node has none
+
+	hadQuorum       time.Time // the last successful probe
+	probing, probed time.Time // the start and the end of the last probe
+	noQuorum        error     // nil: the probe succeeded
+	serving, leader bool      // the local member
+	leaderID        uint64    // according to the local voter
+}
+
+// A view is what other goroutines read. It is immutable.
+type view struct {
+	shared, own     *clientv3.Client
+	voter           bool  // own has a vote and reaches a quorum
+	err             error // why shared is nil
+	status          api.StoreStatus
+	opened, started time.Time // see Manager
+}
+
+var errNotProbed = errors.New("no voter has responded yet")
+
+// Open reads the saved state. Client works when it returns, and Run does the rest.
+func Open(o Options) *Manager {
+	m := &Manager{
+		o: o, address: o.Cluster.Address(), opened: time.Now(), changed: make(chan struct{}, 1),
+		requests: make(chan func(context.Context)), ended: make(chan struct{}),
+		failures: map[string]string{}, barred: map[string]time.Time{},
+	}
+	if warning := (datadir.Dir{Path: o.DataDir}).Load(savedFile, &m.saved); warning != "" {
+		o.Log.Warn(warning)
+		m.saved = saved{}
+	}
+	m.noteMove()
+	m.noQuorum = errNotProbed
+	m.connect()
+	m.show()
+	return m
+}
+
+// Client returns a client of the store and the store's incarnation, without waiting for a quorum.
+// The caller does not close it, and calls again after Changed. The error is api.ErrNoStore if the
+// node knows of no store.
+func (m *Manager) Client() (c *clientv3.Client, incarnation uint64, err error) {
+	v := m.view.Load()
+	return v.shared, v.status.Incarnation, v.err
+}
+
+// Changed receives a token when the result of Client, or the quorum, has changed.
+func (m *Manager) Changed() <-chan struct{} { return m.changed }
+
+// Status returns the result of the last round. Its incarnation is 0 if there is no store.
+func (m *Manager) Status() api.StoreStatus {
+	v := m.view.Load()
+	s := v.status
+	if !s.Quorum && len(s.Members) > 0 {
+		s.Lost = v.lostQuorum(m.o.Cluster.Peers(), time.Now())
+	}
+	return s
+}
+
+// lostQuorum reports whether no quorum is to be expected soon: gossip does not reach most voters either, or a probe has
+// failed and no voter has started or returned within deferFor. A round without a quorum takes seconds, so the peers
+// are newer than the view.
+func (v *view) lostQuorum(peers []api.Peer, now time.Time) bool {
+	margin, started := 0, v.started
+	for _, b := range filter(v.status.Members, func(b api.StoreMember) bool { return !b.Learner }) {
+		i := slices.IndexFunc(peers, func(p api.Peer) bool { return p.Name == b.Node && p.State == api.PeerAlive })
+		if i < 0 {
+			margin--
+			continue
+		}
+		if margin++; peers[i].Since.After(started) {
+			started = peers[i].Since
+		}
+	}
+	if now.Sub(v.opened) < listenFor { // gossip has not met the peers yet
+		return false
+	}
+	return margin <= 0 || now.Sub(started) > deferFor
+}
+
+// Run takes part in the store until ctx ends. The local member keeps running for the next lbd,
+// unless Stop was called.
+func (m *Manager) Run(ctx context.Context) error {
+	var upkeep sync.WaitGroup
+	upkeep.Go(func() { m.runUpkeep(ctx) })
+	defer close(m.ended)
+	defer m.close()
+	defer upkeep.Wait()
+	for {
+		pause := restEvery
+		if m.round(ctx) {
+			pause = hurryEvery
+		}
+		var exited <-chan struct{}
+		if m.process != nil {
+			exited = m.process.life.Done()
+		}
+		select {
+		case <-ctx.Done():
+			return nil
+		case request := <-m.requests:
+			request(ctx)
+		case <-exited:
+		case <-time.After(pause):
+		}
+	}
+}
+
+// round reconciles once, and reports whether a change is in progress.
+func (m *Manager) round(ctx context.Context) (hurry bool) {
+	m.learn()
+	m.connect()
+	m.tend()
+	m.publish()
+	m.show()
+	if m.shared == nil {
+		return false
+	}
+	if m.probe(ctx); m.noQuorum == nil {
+		m.hadQuorum = m.probed
+	}
+	m.join()
+	m.publish()
+	hurry = m.lead(ctx)
+	m.connect()
+	m.show()
+	return hurry || m.process != nil && !m.serving && time.Since(m.process.since) < 10*time.Second
+}
+
+// learn follows the store and the roster that gossip reports.
+func (m *Manager) learn() {
+	m.receive()
+	known := m.saved.Store
+	for _, p := range m.peers {
+		known = m.choose(known, p.Store)
+	}
+	if old := m.saved.Store; known != old {
+		if known.ID != old.ID {
+			m.stopProcess()
+			m.saved, m.local = saved{}, local{}
+			m.retire(old)
+		}
+		if old.exists() && known.Origin != old.Origin {
+			m.retireBackups()
+		}
+		m.saved.Store = known
+		m.note("store.found", "incarnation %d", known.Incarnation)
+		_ = m.save() // see below
+	}
+	var newest roster
+	for _, p := range m.peers {
+		if p.Store.ID == known.ID && p.Roster.Version > newest.Version {
+			newest = p.Roster
+		}
+	}
+	m.accept(newest)
+	if m.unsaved != nil || known.exists() && !slices.Equal(m.saved.Keys, m.fingerprints()) {
+		m.report("save the state of the store", m.save())
+	}
+}
+
+// connect keeps the clients in line with the store, the cluster keys and the voters.
+func (m *Manager) connect() {
+	if !m.saved.Store.exists() {
+		return
+	}
+	var err error
+	secrets, endpoints := m.o.Cluster.StoreSecrets(), m.endpoints()
+	if m.credentials.name != m.saved.Store.name() || !reflect.DeepEqual(secrets, m.secrets) {
+		m.connection = connection{secrets: secrets, noQuorum: errNotProbed} // show closes the old clients
+		m.credentials, err = newCredentials(m.saved.Store, secrets)
+	}
+	switch {
+	case err != nil, len(endpoints) == 0:
+	case m.shared == nil:
+		m.shared, err = m.credentials.dial(endpoints...)
+	case !slices.Equal(endpoints, m.shared.Endpoints()):
+		m.shared.SetEndpoints(endpoints...)
+	}
+	if m.process == nil {
+		m.own = nil
+	} else if m.own == nil && err == nil {
+		m.own, err = m.credentials.dial(clientURL(m.address))
+	}
+	m.report("create a client of the store", err)
+}
+
+// endpoints returns the local voter if it works, else those that work, else all.
+func (m *Manager) endpoints() []string {
+	if m.serving {
+		return []string{clientURL(m.address)}
+	}
+	var working, all []string
+	for _, v := range m.saved.Roster.voters() {
+		r := m.nodeOf(v)
+		all = append(all, clientURL(cmp.Or(r.Address, v.Address)))
+		if r.Serving && v.Node != m.o.Node {
+			working = append(working, clientURL(r.Address))
+		}
+	}
+	if working == nil {
+		return all
+	}
+	return working
+}
+
+// probe reads the roster linearizably, through the local voter if possible.
+func (m *Manager) probe(ctx context.Context) {
+	m.serving, m.leader, m.probing = false, false, time.Now()
+	if m.own != nil && m.saved.Roster.votes(m.saved.Member) {
+		if m.noQuorum = m.probeOwn(ctx); m.noQuorum == nil {
+			m.serving, m.probed = true, time.Now()
+			return
+		}
+		m.connect()
+	}
+	_, invited := m.invitation()
+	if m.saved.Member == 0 && !invited && m.noQuorum == nil && time.Since(m.probed) < clientProbeEvery && m.votersWork() {
+		return
+	}
+	r, err := readRoster(ctx, m.shared)
+	m.noQuorum, m.probed = err, time.Now()
+	m.accept(r)
+}
+
+func (m *Manager) probeOwn(ctx context.Context) error {
+	ctx, cancel := context.WithCancel(ctx)
+	defer cancel()
+	defer context.AfterFunc(m.process.life, cancel)()
+	r, err := readRoster(ctx, m.own)
+	if err != nil {
+		return err
+	}
+	s, err := statusOf(ctx, m.own)
+	if err != nil {
+		return err
+	}
+	m.leader, m.leaderID = s.Leader == s.Header.MemberId, s.Leader
+	if m.accept(r); m.process == nil {
+		m.leader = false
+		return errNotProbed
+	}
+	return nil
+}
+
+// votersWork reports whether gossip shows a majority of the voters at work.
+func (m *Manager) votersWork() bool {
+	voters := m.saved.Roster.voters()
+	return len(filter(voters, func(v member) bool { return m.nodeOf(v).Serving })) > len(voters)/2
+}
+
+// show publishes the view for other goroutines, and closes the clients that it replaces.
+func (m *Manager) show() {
+	v := &view{shared: m.shared, own: m.own, voter: m.serving && m.own != nil, status: m.status(), opened: m.opened}
+	running, _ := v.status.Voters()
+	if running > m.runningVoters || m.noQuorum == errNotProbed {
+		m.started = time.Now()
+	}
+	m.runningVoters, v.started = running, m.started
+	if !m.saved.Store.exists() {
+		v.err = api.ErrNoStore
+	} else if m.shared == nil {
+		v.err = errors.New("the cluster has a store, but none of its voters is known: start them, or run `lbctl cluster recover`")
+	}
+	old := m.view.Swap(v)
+	if old == nil {
+		return
+	}
+	if old.shared != v.shared || old.status.Incarnation != v.status.Incarnation || old.status.Quorum != v.status.Quorum {
+		select {
+		case m.changed <- struct{}{}:
+		default:
+		}
+	}
+	for _, c := range []*clientv3.Client{old.shared, old.own} {
+		if c != nil && c != v.shared && c != v.own {
+			_ = c.Close() // the error is that its context has ended
+		}
+	}
+}
+
+func (m *Manager) status() api.StoreStatus {
+	if !m.saved.Store.exists() {
+		return api.StoreStatus{}
+	}
+	s := api.StoreStatus{Incarnation: m.saved.Store.Incarnation, Quorum: m.noQuorum == nil, Probed: m.probing}
+	if m.noQuorum != nil {
+		s.Error = m.noQuorum.Error()
+	}
+	s.Missing = m.missingVoters()
+	if err := m.localFault(); err != nil {
+		s.Local = err.Error()
+	}
+	for _, b := range m.saved.Roster.Members {
+		r := m.nodeOf(b)
+		s.Members = append(s.Members, api.StoreMember{Node: b.Node, Learner: b.Learner, Leader: r.Leader && s.Quorum, Alive: r.Running})
+	}
+	return s
+}
+
+// missingVoters returns how many voters a store with a quorum has lacked for longer than a learner may take.
+func (m *Manager) missingVoters() int {
+	nodes := 0
+	for _, p := range m.peers {
+		if p.alive && !p.Leaving {
+			nodes++
+		}
+	}
+	missing := min(nodes, 3) - len(m.saved.Roster.voters())
+	if missing <= 0 || m.noQuorum != nil {
+		m.complete = time.Now()
+	}
+	if time.Since(m.complete) < replaceAfter {
+		return 0
+	}
+	return missing
+}
+
+// Release waits until the store keeps its quorum without this node, which drains or stops. It
+// returns at once if no change of the members can achieve that.
+func (m *Manager) Release(ctx context.Context) error {
+	ctx, cancel := context.WithTimeout(ctx, releaseTimeout)
+	defer cancel()
+	if m.view.Load().own == nil {
+		return nil
+	}
+	err := m.do(ctx, func(ctx context.Context) error {
+		for {
+			m.round(ctx)
+			if m.released() {
+				return nil
+			}
+			if err := sleep(ctx, hurryEvery); err != nil {
+				return err
+			}
+		}
+	})
+	if err != nil {
+		return fmt.Errorf("hand over the vote in the store: %w", err)
+	}
+	return nil
+}
+
+// released reports whether the members stay as they are.
+func (m *Manager) released() bool {
+	if m.saved.Member == 0 || !m.leaving() {
+		return true
+	}
+	voters := m.saved.Roster.voters()
+	if m.noQuorum != nil { // an election may be in progress, and a busy node may look dead
+		return time.Since(m.hadQuorum) > suspectAfter && len(filter(voters, func(v member) bool { return m.nodeOf(v).Running })) <= len(voters)/2
+	}
+	return next(m.seats(), m.spares()).verb == rest
+}
+
+// Stop calls Release and ends the local member, before lbd exits. If ctx ends first, Run ends the
+// member when it returns.
+func (m *Manager) Stop(ctx context.Context) error {
+	m.stopping.Store(true)
+	return errors.Join(m.Release(ctx), m.do(ctx, func(context.Context) error {
+		m.stopped = true
+		m.stopProcess()
+		m.publish()
+		return nil
+	}))
+}
+
+func (m *Manager) close() {
+	if m.stopping.Load() {
+		m.stopProcess()
+	} else if m.process != nil {
+		m.process.release()
+	}
+	for _, c := range []*clientv3.Client{m.shared, m.own} {
+		if c != nil {
+			_ = c.Close() // the error is that its context has ended
+		}
+	}
+}
+
+// do executes f in Run, with a context that also ends with that of Run.
+func (m *Manager) do(ctx context.Context, f func(context.Context) error) error {
+	done := make(chan error, 1)
+	request := func(running context.Context) {
+		ctx, cancel := context.WithCancel(ctx)
+		defer cancel()
+		defer context.AfterFunc(running, cancel)()
+		done <- f(ctx)
+	}
+	select {
+	case m.requests <- request:
+		return <-done
+	case <-m.ended:
+		return errors.New("lbd is stopping")
+	case <-ctx.Done():
+		return ctx.Err()
+	}
+}
+
+func (m *Manager) note(kind, format string, args ...any) {
+	m.o.Note(lb.Event{Time: time.Now(), Kind: kind, Subject: m.o.Node, Detail: fmt.Sprintf(format, args...)})
+}
+
+// report logs the error of an operation that each round repeats, when it changes.
+func (m *Manager) report(operation string, err error) {
+	if err == nil {
+		delete(m.failures, operation)
+	} else if m.failures[operation] != err.Error() {
+		m.failures[operation] = err.Error()
+		m.o.Log.Warn(operation, "err", err)
+	}
+}
+
+func sleep(ctx context.Context, d time.Duration) error {
+	select {
+	case <-ctx.Done():
+		return ctx.Err()
+	case <-time.After(d):
+		return nil
+	}
+}

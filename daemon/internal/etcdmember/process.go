@@ -1,0 +1,256 @@
+package etcdmember
+
+import (
+	"bytes"
+	"context"
+	"crypto/sha256"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"io"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"strings"
+	"syscall"
+	"time"
+
+	"golang.org/x/sys/unix"
+
+	"github.com/cirque-lb/lb/internal/privilege"
+)
+
+const (
+	binaryName  = "lbd-store"
+	stopTimeout = 5 * time.Second
+	maxLog      = 1 << 20 // bytes
+)
+
+// A process is a running lbd-store, which this lbd or an earlier one has started.
+type process struct {
+	pidfd   *os.File
+	tag     string // see Manager.tag
+	since   time.Time
+	life    context.Context // ends with the process
+	crashed bool            // it exited by itself; read after life has ended
+}
+
+// A launch has the inputs of a process.
+type launch struct {
+	program, runDir, dataDir, tag string
+	credentials                   credentials
+	args                          []string
+}
+
+// findBinary returns the path of lbd-store: the first one in dirs, else that in PATH.
+func findBinary(dirs []string) (string, error) {
+	for _, dir := range dirs {
+		if path, err := exec.LookPath(filepath.Join(dir, binaryName)); err == nil {
+			return path, nil
+		}
+	}
+	path, err := exec.LookPath(binaryName)
+	if err != nil {
+		return "", fmt.Errorf("%s is neither in %s nor in PATH: install it beside lbd (the packages have it, and `make build` builds it)",
+			binaryName, strings.Join(dirs, ", "))
+	}
+	return path, nil
+}
+
+// digestOf identifies the content of a binary; "": it is unreadable.
+func digestOf(path string) string {
+	f, err := os.Open(path)
+	if err != nil {
+		return ""
+	}
+	defer f.Close()
+	h := sha256.New()
+	if _, err := io.Copy(h, f); err != nil {
+		return ""
+	}
+	return fmt.Sprintf("%x", h.Sum(nil))
+}
+
+// start starts lbd-store, without privileges if lbd can drop them. Like a worker, it has a session
+// of its own and outlives lbd. It gets descriptors, because its user cannot enter data_dir.
+func (l launch) start() (*process, error) {
+	// The store starts as root only if no other user can replace it: it may be anywhere in PATH.
+	trusted, _ := privilege.OpenBinary(l.program)
+	files, err := l.open(trusted)
+	defer func() {
+		for _, f := range files {
+			f.Close()
+		}
+	}()
+	if err != nil {
+		return nil, err
+	}
+	as, err := l.assignData()
+	if err != nil {
+		return nil, err
+	}
+	pidfd := -1
+	cmd := &exec.Cmd{
+		Path: "/proc/self/fd/3", Args: append([]string{binaryName, "-tag", l.tag, "-store", l.credentials.name}, l.args...),
+		Env: []string{}, Dir: "/", Stderr: files[0], ExtraFiles: files[1:],
+		SysProcAttr: &syscall.SysProcAttr{Setsid: true, PidFD: &pidfd},
+	}
+	if err := privilege.Start(cmd, trusted != nil, as, nil); err != nil {
+		return nil, fmt.Errorf("start %s: %w", l.program, err)
+	}
+	_ = cmd.Process.Release() // watch waits for it
+	return watch(pidfd, l.tag), nil
+}
+
+// assignData gives the data to the user of the process, and returns that user; nil: that of lbd.
+// Only the directory itself decides between the two, because an earlier store controlled its content.
+func (l launch) assignData() (*privilege.User, error) {
+	as := account()
+	if as == nil || errors.Is(os.Chown(l.dataDir, int(as.UID), int(as.GID)), unix.EPERM) { // as in some containers
+		return nil, nil
+	}
+	if err := chownAll(l.dataDir, int(as.UID), int(as.GID)); err != nil {
+		return nil, fmt.Errorf("change the owner of the files in %s to %v: %w", l.dataDir, as, err)
+	}
+	return as, nil
+}
+
+// open returns the standard error of the process, and then its descriptors from 3 on. It opens
+// the binary if that is nil.
+func (l launch) open(program *os.File) (files []*os.File, err error) {
+	keep := func(f *os.File, failed error) {
+		files, err = append(files, f), errors.Join(err, failed)
+	}
+	_ = os.Rename(logPath(l.runDir), logPath(l.runDir)+".1") // the first process has no predecessor
+	keep(os.OpenFile(logPath(l.runDir), os.O_WRONLY|os.O_CREATE|os.O_APPEND, 0o600))
+	if program != nil {
+		keep(program, nil)
+	} else {
+		keep(os.Open(l.program))
+	}
+	keep(os.Open(l.dataDir))
+	keep(memoryFile(l.credentials.own))
+	keep(memoryFile(l.credentials.trusted))
+	keep(os.OpenFile(lockPath(l.runDir), os.O_RDWR|os.O_CREATE, 0o600))
+	return files, err
+}
+
+func logPath(runDir string) string  { return filepath.Join(runDir, "store.log") }
+func lockPath(runDir string) string { return filepath.Join(runDir, "store.lock") }
+
+// memoryFile keeps a secret off the disk.
+func memoryFile(content []byte) (*os.File, error) {
+	fd, err := unix.MemfdCreate(binaryName, unix.MFD_CLOEXEC)
+	if err != nil {
+		return nil, fmt.Errorf("memfd_create: %w", err)
+	}
+	f := os.NewFile(uintptr(fd), binaryName)
+	_, err = f.Write(content)
+	return f, err
+}
+
+// account returns the user of the process; nil: that of lbd.
+func account() *privilege.User {
+	if u := privilege.StoreUser(); os.Geteuid() == 0 && privilege.CanBecome(u) {
+		return &u
+	}
+	return nil
+}
+
+// adopt returns the process that holds the lock in a run directory; nil: none does.
+func adopt(runDir string) *process {
+	f, err := os.Open(lockPath(runDir))
+	if err != nil {
+		return nil
+	}
+	defer f.Close()
+	pid := holder(f)
+	pidfd, err := unix.PidfdOpen(pid, 0)
+	if err != nil {
+		return nil
+	}
+	if holder(f) != pid { // the pid may belong to a later process
+		unix.Close(pidfd)
+		return nil
+	}
+	tag, _ := io.ReadAll(io.LimitReader(f, 1024)) // a process with a wrong tag is restarted
+	return watch(pidfd, string(tag))
+}
+
+// holder returns the pid of the process that has locked a file; 0: none has.
+func holder(f *os.File) int {
+	lock := unix.Flock_t{Type: unix.F_WRLCK}
+	if unix.FcntlFlock(f.Fd(), unix.F_GETLK, &lock) != nil || lock.Type == unix.F_UNLCK {
+		return 0
+	}
+	return int(lock.Pid)
+}
+
+// watch waits for the end of a process. After an upgrade of lbd, an adopted one is still a child.
+func watch(pidfd int, tag string) *process {
+	_ = unix.SetNonblock(pidfd, true) // for the poller of the runtime
+	life, end := context.WithCancel(context.Background())
+	p := &process{pidfd: os.NewFile(uintptr(pidfd), binaryName), tag: tag, since: time.Now(), life: life}
+	raw, _ := p.pidfd.SyscallConn() // it fails only for a nil file
+	go func() {
+		defer end()
+		_ = raw.Read(func(fd uintptr) bool { // it fails after release
+			if n, _ := unix.Poll([]unix.PollFd{{Fd: int32(fd), Events: unix.POLLIN}}, 0); n <= 0 {
+				return false
+			}
+			const exitedByItself = 1 // CLD_EXITED
+			var info unix.Siginfo
+			p.crashed = unix.Waitid(unix.P_PIDFD, int(fd), &info, unix.WEXITED, nil) == nil && info.Code == exitedByItself
+			return true
+		})
+	}()
+	return p
+}
+
+func (p *process) gone() bool { return p.life.Err() != nil }
+
+// stop ends the process. A leader transfers its leadership first.
+func (p *process) stop() {
+	defer p.release()
+	raw, _ := p.pidfd.SyscallConn()
+	for _, s := range []unix.Signal{unix.SIGTERM, unix.SIGKILL} {
+		_ = raw.Control(func(fd uintptr) { _ = unix.PidfdSendSignal(int(fd), s, nil, 0) }) // it may have ended
+		select {
+		case <-p.life.Done():
+			return
+		case <-time.After(stopTimeout):
+		}
+	}
+}
+
+// release stops watching the process.
+func (p *process) release() {
+	p.pidfd.Close()
+	<-p.life.Done()
+}
+
+// lastWords returns the line of the log that explains the end of a process.
+func lastWords(runDir string) string {
+	text, _ := os.ReadFile(logPath(runDir))
+	last := "no message"
+	for line := range bytes.Lines(text) {
+		var entry struct{ Level, Msg, Error string }
+		if json.Unmarshal(line, &entry) == nil && (entry.Level == "fatal" || entry.Level == "panic") {
+			last = strings.TrimSuffix(entry.Msg+": "+entry.Error, ": ")
+			break
+		}
+		for _, prefix := range []string{binaryName + ": ", "panic: ", "fatal error: "} {
+			if rest, found := bytes.CutPrefix(line, []byte(prefix)); found {
+				last = string(bytes.TrimSpace(rest))
+			}
+		}
+	}
+	return fmt.Sprintf("%.300s (see %s)", last, logPath(runDir))
+}
+
+// trimLog bounds the log. The process appends, so it continues at the beginning.
+func trimLog(runDir string) {
+	if st, err := os.Stat(logPath(runDir)); err == nil && st.Size() > maxLog {
+		_ = os.Truncate(logPath(runDir), 0) // the next call tries again
+	}
+}

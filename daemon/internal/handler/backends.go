@@ -1,0 +1,303 @@
+package handler
+
+import (
+	"fmt"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/cirque-lb/lb"
+	"github.com/cirque-lb/lb/config"
+	"github.com/cirque-lb/lb/daemon/internal/node"
+	"github.com/cirque-lb/lb/internal/admin"
+	"github.com/cirque-lb/lb/internal/api"
+	"github.com/cirque-lb/lb/internal/state"
+	"github.com/cirque-lb/lb/internal/stats"
+	"github.com/cirque-lb/lb/internal/words"
+)
+
+// backendsOf lists every backend of every pool with its configuration, health, overrides
+// and load.
+func backendsOf(s *node.Snapshot, stats stats.Stats, reports []api.HealthReport) []admin.Backend {
+	loads := loadsOf(stats)
+	probed := map[lb.BackendID]api.HealthReport{}
+	for _, r := range reports {
+		probed[r.ID] = r
+	}
+	all, standbys := []admin.Backend{}, node.Standbys(s.Config, reports)
+	for _, p := range s.Config.Pools {
+		for _, b := range p.Backends {
+			id := b.ID(p.Name)
+			override := s.Overrides.Backends[id]
+			override.KeepSessions = s.State.Admin[id].KeepSessions
+			health := s.State.Health[id] // omits those that are up for a moment after a start
+			if health == lb.Unknown && (p.Check == nil || probed[id].Health == lb.Up) {
+				health = lb.Up
+			}
+			all = append(all, backendOf(b, id, health, override, loads[id], probed[id]))
+			all[len(all)-1].Standby = standbys[id]
+			all[len(all)-1].Primary = s.State.Primaries[p.Name] == b.Address
+		}
+	}
+	markPaths(all, s, probed)
+	markLastResort(all)
+	return all
+}
+
+// markLastResort marks ejected backends that still get requests, because their pool has no
+// other usable backend.
+func markLastResort(all []admin.Backend) {
+	left := map[string]bool{}
+	for _, b := range all {
+		left[b.Pool] = left[b.Pool] || factsOf(b).Verdict() == state.Usable
+	}
+	for _, b := range all {
+		if b.Ejected != nil {
+			b.Ejected.Serves = !left[b.Pool] && factsOf(b).Verdict() == state.Ejected
+		}
+	}
+}
+
+// backendsIn lists the backends of one pool.
+func backendsIn(pool string, s *node.Snapshot, stats stats.Stats, reports []api.HealthReport) []admin.Backend {
+	return slices.DeleteFunc(backendsOf(s, stats, reports), func(b admin.Backend) bool { return b.Pool != pool })
+}
+
+// loadsOf adds up the load of each backend over all workers.
+func loadsOf(all stats.Stats) map[lb.BackendID]stats.BackendLoad {
+	loads := map[lb.BackendID]stats.BackendLoad{}
+	for _, l := range all.Backends {
+		sum := loads[l.ID]
+		sum.Add(l)
+		sum.ID, sum.Serves = l.ID, sum.Serves || l.Serves
+		sum.Workers, sum.Ejecting = sum.Workers+l.Workers, sum.Ejecting+l.Ejecting
+		loads[l.ID] = sum
+	}
+	return loads
+}
+
+func backendOf(b *config.Backend, id lb.BackendID, h lb.Health, a state.Admin, l stats.BackendLoad, r api.HealthReport) admin.Backend {
+	out := admin.Backend{
+		ID: id.String(), Pool: id.Pool, Address: id.Address, Name: b.Name, Health: h.String(), State: backendState(h, a, l),
+		Weight: a.WeightOr(b.Weight), Configured: b.Weight, Backup: b.Backup, Discovered: b.Found, Drain: a.Drain, Disable: a.Disable,
+		Active: l.Active, Connections: l.Connections, Requests: l.Requests, Failures: l.Failures, Reasons: l.Reasons,
+		Check: r.Detail(), Since: r.Since, Disputed: r.Disputed,
+	}
+	if len(r.Last) > 0 {
+		out.Took = r.Last[0].Took
+	}
+	if e := l.Ejected; e != nil {
+		out.Ejected = &admin.Ejection{Since: e.Since, Until: e.Until, Reason: string(e.Reason), Times: e.Times, Workers: l.Ejecting, Of: l.Workers}
+	}
+	return out
+}
+
+func backendState(h lb.Health, a state.Admin, l stats.BackendLoad) string {
+	switch {
+	case a.Disable:
+		return "disabled"
+	case a.Drain && (l.Active > 0 || a.KeepSessions):
+		return "draining"
+	case a.Drain:
+		return "drained"
+	case !h.Fails() && l.Ejected != nil && l.Ejecting == l.Workers:
+		return "ejected"
+	}
+	return h.String()
+}
+
+// usable reports whether a backend may get new requests. A busy one does if no other is up.
+func usable(b admin.Backend) bool {
+	v := factsOf(b).Verdict()
+	return v == state.Usable || v == state.Busy || b.Ejected != nil && b.Ejected.Serves
+}
+
+// factsOf returns a backend for state.Select. It counts as ejected if no worker uses it.
+func factsOf(b admin.Backend) state.Backend {
+	facts := state.Backend{Weight: b.Weight, Backup: b.Backup, Primary: b.Primary, Admin: state.Admin{Drain: b.Drain, Disable: b.Disable},
+		Ejected: b.Ejected != nil && b.Ejected.Workers >= b.Ejected.Of}
+	switch b.Health {
+	case lb.Up.String():
+		facts.Health = lb.Up
+	case lb.Down.String():
+		facts.Health = lb.Down
+	case lb.Busy.String():
+		facts.Health = lb.Busy
+	}
+	return facts
+}
+
+func poolsOf(s *node.Snapshot, backends []admin.Backend) []admin.Pool {
+	all := make([]admin.Pool, len(s.Config.Pools))
+	at := map[string]*admin.Pool{}
+	for i, p := range s.Config.Pools {
+		all[i] = admin.Pool{Name: p.Name, Protocol: string(p.Protocol), Balance: p.Balance, Check: checkText(p.Check)}
+		var sources []string
+		for _, d := range p.Sources() {
+			sources = append(sources, d.String())
+		}
+		all[i].Discover = strings.Join(sources, ", ")
+		at[p.Name] = &all[i]
+	}
+	for _, b := range backends {
+		p := at[b.Pool]
+		p.Backends++
+		p.Active += b.Active
+		if usable(b) {
+			p.Usable++
+		}
+	}
+	return all
+}
+
+func checkText(c *config.Check) string {
+	if c == nil {
+		return ""
+	}
+	what := "tcp"
+	switch {
+	case c.HTTP != "":
+		what = "http " + withoutQuery(c.HTTP)
+	case c.UDP:
+		what = "udp"
+	case c.DNS != "":
+		what = "dns " + c.DNS
+	case c.GRPC != nil:
+		what = strings.TrimSpace("grpc " + *c.GRPC)
+	case c.MySQL != nil:
+		what = strings.TrimSuffix("mysql "+string(c.MySQL.Role), " any")
+	case c.Postgres != nil:
+		what = strings.TrimSuffix("postgres "+string(c.Postgres.Role), " any")
+	case c.Redis != nil:
+		what = strings.TrimSuffix("redis "+string(c.Redis.Role), " any")
+	}
+	if c.Address.IsValid() {
+		what += " at " + c.Address.String()
+	}
+	if c.Port != 0 {
+		what += fmt.Sprint(" on port ", c.Port)
+	}
+	return fmt.Sprintf("%s every %s", what, c.Interval)
+}
+
+// backendProblems lists pools that cannot serve and backends that are down or busy. Drained and
+// disabled backends are no problems, nor are standbys.
+func backendProblems(c *config.Config, pools []admin.Pool, backends []admin.Backend) []api.Problem {
+	var all []api.Problem
+	byRole := map[string]bool{}
+	for _, p := range c.Pools {
+		if p.AwaitsCheck() {
+			byRole[p.Name] = true
+		}
+	}
+	for _, p := range pools {
+		switch {
+		case p.Backends == 0 && p.Discover != "":
+			all = append(all, api.Problem{Subject: "pool " + p.Name, Text: "is empty: " + p.Discover + " has no usable backend",
+				Do: "start or register a backend, or correct `discover` of the pool"})
+		case p.Backends == 0:
+			all = append(all, api.Problem{Subject: "pool " + p.Name, Text: "is empty: it lists no backend", Do: "add a backend, or remove the pool"})
+		case p.Usable == 0:
+			all = append(all, api.Problem{Subject: "pool " + p.Name,
+				Text: "none of " + words.Plural(p.Backends, "backend") + " is usable", Do: "lbctl backend list --pool " + p.Name})
+		}
+	}
+	for _, b := range backends {
+		if b.DownFor != nil && !b.Drain && !b.Disable {
+			all = append(all, pathProblem(b))
+			continue
+		}
+		if b.Health == lb.Busy.String() && !b.Drain && !b.Disable {
+			all = append(all, api.Problem{Subject: "backend " + b.ID, Text: strings.TrimSuffix("is busy: "+b.Check, ": "),
+				Do: "check whether it is overloaded or hangs; add capacity, or raise its limit or check.timeout"})
+			continue
+		}
+		if b.Disputed && !b.Drain && !b.Disable {
+			all = append(all, api.Problem{Subject: "backend " + b.ID, Text: "is down, but only for this node: " + b.Check,
+				Do: "check the network between this node and the backend; the other nodes reach it"})
+			continue
+		}
+		if b.Health == lb.Down.String() && !b.Drain && !b.Disable && !b.Standby {
+			do := "fix the backend, or run lbctl backend drain " + b.ID
+			if byRole[b.Pool] {
+				do = "fix the backend, unless it is a standby; do not drain it, or it cannot take over"
+			}
+			all = append(all, api.Problem{Subject: "backend " + b.ID, Text: strings.TrimSuffix("is down: "+b.Check, ": "), Do: do})
+		}
+	}
+	return all
+}
+
+// returnTime is how long a backend may stay down after the end of its drain, beside the time that its checks need.
+const returnTime = 10 * time.Second
+
+// awaitChecks turns the problems of backends that have just been undrained into notes. A deploy restarts a drained server and
+// undrains it at once, and then the result of the check is still that of the restart.
+func awaitChecks(s *admin.Status, c *config.Config, events []lb.Event, now time.Time) {
+	undrained := map[string]time.Time{}
+	for _, e := range events {
+		if e.Kind == "backend.undrain" {
+			undrained[e.Subject] = e.Time
+		}
+	}
+	s.Problems = slices.DeleteFunc(s.Problems, func(p api.Problem) bool {
+		id, isBackend := strings.CutPrefix(p.Subject, "backend ")
+		name, _, _ := strings.Cut(id, "/")
+		end := undrained[id].Add(returnTime)
+		if pool := c.Pool(name); pool != nil && pool.Check != nil {
+			end = end.Add(time.Duration(pool.Check.Rise) * pool.Check.Interval)
+		}
+		returns := isBackend && now.Before(end)
+		if returns {
+			s.Notes = append(slices.Clip(s.Notes), p.Subject+" was just undrained, and gets requests when it passes its check")
+		}
+		return returns
+	})
+}
+
+// primaryProblems lists the pools in which several backends claim to be the primary, unless an operator has excluded all but one.
+func primaryProblems(c *config.Config, backends []admin.Backend) (all []api.Problem) {
+	claims, primary := map[string][]string{}, map[string]string{}
+	for _, b := range backends {
+		if b.Primary {
+			primary[b.Pool] = b.Address
+		}
+		if b.Primary || b.Health == lb.Up.String() && !factsOf(b).Verdict().IsExcluded() {
+			claims[b.Pool] = append(claims[b.Pool], b.Address)
+		}
+	}
+	for _, p := range c.Pools {
+		if p.Check.Role() != config.Primary || len(claims[p.Name]) < 2 {
+			continue
+		}
+		text := "has more than one primary: " + strings.Join(claims[p.Name], ", ")
+		do := "demote or drain the wrong one"
+		if address := primary[p.Name]; address != "" {
+			text += "; only " + address + " gets connections"
+		} else if !p.OneAtATime() {
+			do += ", and set balance: first"
+		}
+		all = append(all, api.Problem{Subject: "pool " + p.Name, Text: text, Do: do + "; if all accept writes by design, remove the role from the check"})
+	}
+	return all
+}
+
+// probeProblems reports that this node cannot send probes, so that the health of backends may be outdated.
+func probeProblems(reports []api.HealthReport) []api.Problem {
+	for _, r := range reports {
+		if !r.ByPeers && len(r.Last) > 0 && r.Last[0].Refusal == api.NotProbed {
+			return []api.Problem{{Subject: "host", Text: fmt.Sprintf("cannot check %s, which keeps its state: %s", r.ID, r.Detail()),
+				Do: "check the free ports (ss -s), file descriptors and memory of this node"}}
+		}
+	}
+	return nil
+}
+
+// withoutQuery removes the query of a path, because the path of a health check can have a
+// token there.
+func withoutQuery(path string) string {
+	if before, _, has := strings.Cut(path, "?"); has {
+		return before + "?..."
+	}
+	return path
+}

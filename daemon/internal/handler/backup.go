@@ -1,0 +1,122 @@
+package handler
+
+import (
+	"context"
+	"encoding/json"
+	"fmt"
+	"net/http"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/cirque-lb/lb/daemon/internal/acme"
+	"github.com/cirque-lb/lb/daemon/internal/node"
+	"github.com/cirque-lb/lb/internal/admin"
+	"github.com/cirque-lb/lb/internal/api"
+)
+
+// backupPart is one kind of state in a backup. restore only checks the state if DryRun is set.
+type backupPart struct {
+	name    string
+	save    func() any
+	restore func(ctx context.Context, state json.RawMessage, a api.ChangeOptions) (api.ChangeResult, error)
+}
+
+// backupParts lists the parts in the order of a restore: the document needs the certificates and the files, and
+// the overrides need the backends of the document. objects has the document for a backup, and receives that of a restore.
+func (c adminHandler) backupParts(objects api.Draft) []backupPart {
+	return []backupPart{
+		{"certificates", func() any { return c.parts.Certificates.Store().List() }, restorePart(func(ctx context.Context, all []acme.Record, a api.ChangeOptions) (api.ChangeResult, error) {
+			return api.ChangeResult{}, c.parts.Certificates.Restore(ctx, all, a.DryRun)
+		})},
+		{"files", func() any { return objects.Files }, restorePart(func(_ context.Context, all map[string]api.File, _ api.ChangeOptions) (api.ChangeResult, error) {
+			objects.Files = all
+			return api.ChangeResult{}, nil
+		})},
+		{"document", func() any { return string(objects.Text) }, restorePart(func(ctx context.Context, text string, a api.ChangeOptions) (api.ChangeResult, error) {
+			objects.Text = []byte(text)
+			return c.parts.Node.RestoreObjects(ctx, objects, a)
+		})},
+		{"overrides", func() any { return c.parts.Node.BackupOverrides() }, restorePart(func(ctx context.Context, o node.BackupOverrides, a api.ChangeOptions) (api.ChangeResult, error) {
+			return api.ChangeResult{}, c.parts.Node.RestoreOverrides(ctx, o, a)
+		})},
+	}
+}
+
+// restorePart decodes the state of a part.
+func restorePart[State any](do func(context.Context, State, api.ChangeOptions) (api.ChangeResult, error)) func(context.Context, json.RawMessage, api.ChangeOptions) (api.ChangeResult, error) {
+	return func(ctx context.Context, text json.RawMessage, a api.ChangeOptions) (api.ChangeResult, error) {
+		var s State
+		if err := json.Unmarshal(text, &s); err != nil {
+			return api.ChangeResult{}, &admin.Error{Status: http.StatusBadRequest, Code: admin.CodeRequest, Detail: err.Error()}
+		}
+		done, err := do(ctx, s, a)
+		return done, apiError(err)
+	}
+}
+
+func (c adminHandler) Backup(context.Context) (admin.Backup, error) {
+	if err := c.parts.Node.CheckBackup(); err != nil {
+		return admin.Backup{}, apiError(err)
+	}
+	b := admin.Backup{Version: admin.BackupVersion, Time: time.Now().UTC(), Node: c.parts.Node.Snapshot().Config.Node.Name, Parts: map[string]json.RawMessage{}}
+	for _, p := range c.backupParts(c.parts.Node.BackupObjects()) {
+		text, err := json.Marshal(p.save())
+		if err != nil {
+			return b, fmt.Errorf("back up the %s: %w", p.name, err)
+		}
+		b.Parts[p.name] = text
+	}
+	return b, nil
+}
+
+// Restore checks all parts of a backup before it changes anything.
+func (c adminHandler) Restore(ctx context.Context, b admin.Backup, a api.ChangeOptions) (done api.ChangeResult, err error) {
+	parts := c.backupParts(api.Draft{})
+	if err := checkBackup(b, parts); err != nil {
+		return done, err
+	}
+	check := a
+	check.DryRun = true
+	for _, how := range []api.ChangeOptions{check, a} {
+		for _, p := range parts {
+			text, there := b.Parts[p.name]
+			if !there {
+				continue
+			}
+			result, err := p.restore(ctx, text, how)
+			if err != nil {
+				return done, err
+			}
+			if p.name == "document" {
+				done = result
+				how.Match = "" // it was the generation before this change
+			}
+		}
+		if a.DryRun {
+			break
+		}
+	}
+	return done, nil
+}
+
+func checkBackup(b admin.Backup, parts []backupPart) error {
+	var unknown []string
+	for name := range b.Parts {
+		if !slices.ContainsFunc(parts, func(p backupPart) bool { return p.name == name }) {
+			unknown = append(unknown, name)
+		}
+	}
+	slices.Sort(unknown)
+	switch {
+	case b.Version != admin.BackupVersion:
+		return &admin.Error{Status: http.StatusBadRequest, Code: admin.CodeRequest, Hint: "restore it with the version of lbd that made it, then upgrade",
+			Detail: fmt.Sprintf("the backup has format %d, this lbd reads format %d", b.Version, admin.BackupVersion)}
+	case unknown != nil:
+		return &admin.Error{Status: http.StatusBadRequest, Code: admin.CodeRequest, Hint: "restore it with the version of lbd that made it",
+			Detail: "the backup has state that this lbd does not know: " + strings.Join(unknown, ", ")}
+	case b.Parts["document"] == nil:
+		return &admin.Error{Status: http.StatusBadRequest, Code: admin.CodeRequest, Detail: "the backup has no shared configuration"}
+	}
+	return nil
+}

@@ -1,0 +1,340 @@
+// Package handler answers the questions of operators, such as why a request goes to a backend, for which no single
+// part of the daemon has all facts. It combines those of node, workers and fast path into status, explanations,
+// traffic, captures, backups and keys.
+//
+// It passes changes to package node, and converts its errors. Package admin has the HTTP side. Start at New.
+package handler
+
+import (
+	"context"
+	"errors"
+	"net/http"
+	"slices"
+	"time"
+
+	"github.com/cirque-lb/lb"
+	"github.com/cirque-lb/lb/config"
+	"github.com/cirque-lb/lb/daemon/internal/acme"
+	"github.com/cirque-lb/lb/daemon/internal/node"
+	"github.com/cirque-lb/lb/daemon/internal/plan"
+	"github.com/cirque-lb/lb/internal/admin"
+	"github.com/cirque-lb/lb/internal/api"
+	"github.com/cirque-lb/lb/internal/stats"
+	"github.com/cirque-lb/lb/l4"
+)
+
+// Parts are the parts of a daemon that the admin API reads and changes.
+type Parts struct {
+	Node          *node.Node
+	Workers       Workers
+	Certificates  *acme.Manager
+	Timeline      *Timeline
+	Keys          *Keyring               // nil: standalone node
+	Packets       Capturer               // nil: no fast path
+	Lookups       *l4.NeighbourCheck     // nil: netlink is not available
+	Voters        Voters                 // nil: standalone node, or an external store
+	Store         func() api.StoreStatus // nil: standalone node
+	Problems      []api.Problem          // that last as long as this supervisor
+	UpgradeAwaits func() string          // see admin.Status; it may be nil
+
+	Reload      func(context.Context, api.ChangeOptions) (api.ChangeResult, error)  // with an upgrade, if the file needs one
+	Upgrade     func(ctx context.Context, binary string, a api.ChangeOptions) error // replaces workers and supervisor
+	RequestExit func()                                                              // drains the node and ends lbd
+	Now         func() time.Time                                                    // the displayed time
+}
+
+// Workers queries the worker processes, like supervisor.Supervisor.
+type Workers interface {
+	Workers() []api.Worker
+	Crashes() []stats.Crash
+	Rejected() []stats.Rejection
+	Connections(stats.ConnectionQuery) stats.Connections
+	Clients() stats.Clients
+	ExplainCache(context.Context, api.CacheQuery) (api.CacheExplanation, error)
+}
+
+// New returns the API. Its views contain no secrets, so all sockets share it.
+func New(p Parts) admin.Control { return adminHandler{p} }
+
+// adminHandler implements admin.Control.
+type adminHandler struct{ parts Parts }
+
+func (c adminHandler) Status(ctx context.Context) (admin.Status, error) {
+	s := *c.parts.Node.Snapshot()
+	s.ConfigStatuses = c.parts.Node.ConfigStatuses(ctx, &s)
+	return c.statusOf(s), nil
+}
+
+// statusOf sends no request to the store, so that scrapes do not depend on it.
+func (c adminHandler) statusOf(s node.Snapshot) admin.Status {
+	stats := c.parts.Node.Stats() // queries the workers
+	if s.Serving {
+		s.Workers = c.parts.Workers.Workers()
+	}
+	reports := c.parts.Node.Reports()
+	out := statusOf(&s, stats, reports, c.parts.Node.Packets())
+	events, _ := c.parts.Node.Events(0)
+	awaitChecks(&out, s.Config, events, c.parts.Now())
+	if short, long, ok := c.parts.Timeline.windows(stats); ok {
+		out.Problems = append(out.Problems, trafficProblems(short, long, backendsOf(&s, stats, reports))...)
+	}
+	out.Problems = append(out.Problems, c.parts.Problems...)
+	out.Problems = append(out.Problems, c.parts.Node.FullDisk()...)
+	out.Problems = append(out.Problems, c.parts.Certificates.Problems()...)
+	if c.parts.UpgradeAwaits != nil {
+		out.UpgradeAwaits = c.parts.UpgradeAwaits()
+	}
+	addStore(&out, c.store())
+	out.Canaries, out.Unreachable = c.parts.Node.Canaries(), c.parts.Node.Unreachable()
+	out.Routers = c.parts.Node.Routers()
+	for _, r := range out.Routers {
+		out.Problems = append(out.Problems, r.Problems...)
+	}
+	out.Problems = append(out.Problems, unselectedVIPs(s.Config.Announce.BGP, s.Reach)...)
+	if c.parts.Lookups != nil {
+		out.Problems = append(out.Problems, lookupProblems(c.parts.Lookups.Unanswered())...)
+	}
+	return out
+}
+
+func (c adminHandler) Backends(context.Context) ([]admin.Backend, error) {
+	return backendsOf(c.parts.Node.Snapshot(), c.parts.Node.Stats(), c.parts.Node.Reports()), nil
+}
+
+func (c adminHandler) Samples() []stats.Sample {
+	s := c.statusOf(*c.parts.Node.Snapshot())
+	return slices.Concat(c.parts.Node.Samples(), storeSamples(s.Store), problemSamples(s.Problems))
+}
+
+// Certificates lists the certificates of this node, in the order of the document.
+func (c adminHandler) Certificates(context.Context) ([]api.Certificate, error) {
+	all := append([]api.Certificate{}, c.parts.Node.Snapshot().Certificates()...)
+	renewals := c.parts.Certificates.Renewals()
+	for i := range all {
+		if r, ok := renewals[all[i].File]; ok {
+			all[i].Renewal = &r
+		}
+	}
+	return all, nil
+}
+
+func (c adminHandler) CommandCanary(ctx context.Context, o api.CanaryCommand, a api.ChangeOptions) error {
+	return apiError(c.parts.Node.CommandCanary(ctx, o, a))
+}
+
+// RenewCertificate orders a new certificate, and returns at once.
+func (c adminHandler) RenewCertificate(ctx context.Context, o admin.CertificateRequest, _ api.ChangeOptions) error {
+	if err := c.parts.Node.AwaitServing(ctx); err != nil { // a command may follow an upgrade at once
+		return apiError(err)
+	}
+	found, err := c.parts.Certificates.Renew(o.Name)
+	switch {
+	case err != nil:
+		return &admin.Error{Status: http.StatusInsufficientStorage, Code: admin.CodeState, Detail: err.Error(), Hint: "free disk space, or give lbd write permission"}
+	case !found:
+		return &admin.Error{Status: http.StatusNotFound, Code: admin.CodeNotFound, Detail: "no certificate from a CA has the name " + o.Name, Hint: "`lbctl cert list` lists the certificates"}
+	}
+	return nil
+}
+
+// Connections lists or closes client connections.
+func (c adminHandler) Connections(_ context.Context, q stats.ConnectionQuery) (stats.Connections, error) {
+	return c.parts.Workers.Connections(q), nil
+}
+
+// Rejected lists the last malformed requests and failed handshakes, newest first.
+func (c adminHandler) Rejected(context.Context) ([]stats.Rejection, error) {
+	return append([]stats.Rejection{}, c.parts.Workers.Rejected()...), nil
+}
+
+func (c adminHandler) Clients(context.Context) (stats.Clients, error) {
+	return c.parts.Workers.Clients(), nil
+}
+
+func (c adminHandler) Bans(ctx context.Context) ([]api.Ban, error) {
+	if err := c.parts.Node.AwaitServing(ctx); err != nil {
+		return nil, apiError(err)
+	}
+	return c.parts.Node.Snapshot().Bans(), nil
+}
+
+func (c adminHandler) Ban(ctx context.Context, b api.BanCommand, a api.ChangeOptions) (api.BanResult, error) {
+	done, err := c.parts.Node.Ban(ctx, b, a)
+	return done, apiError(err)
+}
+
+// Crashes lists the last workers that exited unexpectedly, newest first.
+func (c adminHandler) Crashes(context.Context) ([]stats.Crash, error) {
+	return append([]stats.Crash{}, c.parts.Workers.Crashes()...), nil
+}
+
+// Ready returns the reason why this node should get no new traffic, or nil.
+func (c adminHandler) Ready() error { return readiness(c.parts.Node.Snapshot()) }
+
+func readiness(s *node.Snapshot) error {
+	switch {
+	case !s.Serving:
+		return errors.New("the first configuration is not applied yet")
+	case s.Drain.Draining:
+		return errors.New("draining")
+	case s.AwaitsDocument:
+		return errors.New("waiting for the shared configuration of the cluster")
+	case s.Readiness.Withdrawn:
+		return errors.New("withdrawn because of a fault that other nodes do not have")
+	case s.Ready && s.Weight == 0 && len(s.Overrides.Listeners) > 0 && len(s.Sockets) == 0:
+		return errors.New("all listeners are draining")
+	case !s.Ready:
+		return errors.New("no listening socket accepts connections")
+	case plan.AwaitsJoin(s.Epochs, s.Name):
+		return errors.New("waiting to join until all members answer gossip")
+	}
+	return nil
+}
+
+func (c adminHandler) Events(after uint64) ([]lb.Event, <-chan struct{}) {
+	return c.parts.Node.Events(after)
+}
+
+func (c adminHandler) Document(ctx context.Context, generation string) (admin.Document, error) {
+	t, err := c.parts.Node.Document(ctx, generation)
+	return admin.Document{Generation: t.Generation.String(), Text: t.Text, Stale: t.Stale}, apiError(err)
+}
+
+func (c adminHandler) History(ctx context.Context) ([]api.HistoryEntry, error) {
+	return append([]api.HistoryEntry{}, c.parts.Node.History(ctx)...), nil
+}
+
+func (c adminHandler) NamedFiles(_ context.Context, d api.Draft) (api.NamedFiles, error) {
+	return c.parts.Node.NamedFiles(d), nil
+}
+
+func (c adminHandler) Diff(ctx context.Context, d api.Draft) (api.ChangeResult, error) {
+	done, err := c.parts.Node.Diff(ctx, d)
+	return done, apiError(err)
+}
+
+func (c adminHandler) Apply(ctx context.Context, d api.Draft, a api.ChangeOptions) (api.ChangeResult, error) {
+	done, err := c.parts.Node.Apply(ctx, d, a)
+	return done, apiError(err)
+}
+
+func (c adminHandler) PutFiles(ctx context.Context, files map[string]api.File, a api.ChangeOptions) (api.ChangeResult, error) {
+	done, err := c.parts.Node.PutFiles(ctx, files, a)
+	return done, apiError(err)
+}
+
+func (c adminHandler) Confirm(ctx context.Context, a api.ChangeOptions) (api.ChangeResult, error) {
+	done, err := c.parts.Node.Confirm(ctx, a)
+	return done, apiError(err)
+}
+
+func (c adminHandler) Adopt(ctx context.Context, a api.ChangeOptions) (api.ChangeResult, error) {
+	done, err := c.parts.Node.Adopt(ctx, a)
+	return done, apiError(err)
+}
+
+func (c adminHandler) Release(ctx context.Context, o admin.ReleaseRequest, a api.ChangeOptions) (api.ChangeResult, error) {
+	done, err := c.parts.Node.Release(ctx, o.Discard, a)
+	return done, apiError(err)
+}
+
+func (c adminHandler) Rollback(ctx context.Context, o admin.RollbackRequest, a api.ChangeOptions) (api.ChangeResult, error) {
+	done, err := c.parts.Node.Rollback(ctx, o.Generation, a)
+	return done, apiError(err)
+}
+
+func (c adminHandler) Reload(ctx context.Context, a api.ChangeOptions) (api.ChangeResult, error) {
+	done, err := c.parts.Reload(ctx, a)
+	return done, apiError(err)
+}
+
+func (c adminHandler) EditBackend(ctx context.Context, e api.BackendEdit, a api.ChangeOptions) (api.ChangeResult, error) {
+	done, err := c.parts.Node.EditBackend(ctx, e, a)
+	return done, apiError(err)
+}
+
+func (c adminHandler) SetBackendOverride(ctx context.Context, o api.BackendOverride, a api.ChangeOptions) error {
+	return apiError(c.parts.Node.SetBackendOverride(ctx, o, a))
+}
+
+func (c adminHandler) BackendDrain(ctx context.Context, id lb.BackendID) ([]api.DrainProgress, error) {
+	all, err := c.parts.Node.BackendDrain(ctx, id)
+	return all, apiError(err)
+}
+
+func (c adminHandler) DrainListener(ctx context.Context, o admin.DrainRequest, a api.ChangeOptions) error {
+	return apiError(c.parts.Node.DrainListener(ctx, o.Name, o.Drain, a))
+}
+
+func (c adminHandler) DrainWorker(ctx context.Context, o admin.DrainRequest, a api.ChangeOptions) error {
+	return apiError(c.parts.Node.DrainWorker(ctx, o.Name, o.Drain, a))
+}
+
+func (c adminHandler) DrainNode(ctx context.Context, o admin.DrainRequest, a api.ChangeOptions) error {
+	if err := c.parts.Node.DrainNode(ctx, o.Name, o.Drain, a); err != nil || !o.Drain {
+		return apiError(err)
+	}
+	return c.releaseVote(ctx)
+}
+
+func (c adminHandler) Leave(ctx context.Context, o admin.LeaveRequest, a api.ChangeOptions) error {
+	leave := c.parts.Node.MayLeave
+	if o.Dead {
+		leave = c.parts.Node.Dismiss
+	}
+	if err := leave(o.Name, a); err != nil {
+		return apiError(err)
+	}
+	c.parts.Node.NoteRemoval(ctx, o.Name)
+	if !o.Dead {
+		c.parts.RequestExit()
+	}
+	return nil
+}
+
+// PurgeCache removes stored responses from the caches of all nodes.
+func (c adminHandler) PurgeCache(ctx context.Context, p api.CachePurge, _ api.ChangeOptions) (api.CachePurged, error) {
+	nodes, err := c.parts.Node.PurgeCache(ctx, p)
+	return api.CachePurged{CachePurge: p, Nodes: nodes}, apiError(err)
+}
+
+func (c adminHandler) Upgrade(ctx context.Context, o admin.UpgradeRequest, a api.ChangeOptions) error {
+	return apiError(c.parts.Upgrade(ctx, o.Binary, a))
+}
+
+// errorKinds maps the kinds of node errors to a status and a code.
+var errorKinds = map[node.Kind]struct {
+	status int
+	code   string
+}{
+	node.Internal:    {http.StatusInternalServerError, admin.CodeInternal},
+	node.OwnedByFile: {http.StatusConflict, admin.CodeOwnedByFile},
+	node.NotFound:    {http.StatusNotFound, admin.CodeNotFound},
+	node.Conflict:    {http.StatusPreconditionFailed, admin.CodeConflict},
+	node.OtherNode:   {http.StatusConflict, admin.CodeOtherNode},
+	node.Busy:        {http.StatusServiceUnavailable, admin.CodeBusy},
+	node.Unwritable:  {http.StatusInsufficientStorage, admin.CodeState},
+	node.Rejected:    {http.StatusUnprocessableEntity, admin.CodeRejected},
+	node.Unbuilt:     {http.StatusUnprocessableEntity, admin.CodeWorkers},
+	node.NotReady:    {http.StatusBadGateway, admin.CodeUpgrade},
+	node.Invalid:     {http.StatusBadRequest, admin.CodeRequest},
+	node.Late:        {http.StatusGatewayTimeout, admin.CodeLate},
+	node.NoQuorum:    {http.StatusServiceUnavailable, admin.CodeNoQuorum},
+	node.Unknown:     {http.StatusGatewayTimeout, admin.CodeUnknown},
+	node.Restart:     {http.StatusServiceUnavailable, admin.CodeRestart},
+}
+
+// apiError converts an error of the node to an error of the admin API.
+func apiError(err error) error {
+	var e *node.Error
+	if !errors.As(err, &e) {
+		return err
+	}
+	as := errorKinds[e.Kind]
+	out := &admin.Error{Status: as.status, Code: as.code, Detail: e.Text, Hint: e.Hint, Workers: e.Workers, Brief: e.Public()}
+	var errs config.Errors
+	if errors.As(err, &errs) {
+		out.Errors = errs
+	}
+	return out
+}

@@ -1,0 +1,121 @@
+package handler
+
+import (
+	"cmp"
+	"fmt"
+	"net/netip"
+	"slices"
+	"strings"
+
+	"github.com/cirque-lb/lb"
+	"github.com/cirque-lb/lb/config"
+	"github.com/cirque-lb/lb/daemon/internal/node"
+	"github.com/cirque-lb/lb/internal/admin"
+	"github.com/cirque-lb/lb/internal/api"
+	"github.com/cirque-lb/lb/internal/steering"
+	"github.com/cirque-lb/lb/l4"
+)
+
+// markPaths adds the services whose path to a backend is down. If the pool has no other use, the
+// backend is down.
+func markPaths(all []admin.Backend, s *node.Snapshot, probed map[lb.BackendID]api.HealthReport) {
+	if len(s.Config.Services) == 0 {
+		return
+	}
+	proxied, services := s.Config.ProxiedPools(), map[string][]*config.Service{}
+	for _, v := range s.Config.Services {
+		services[v.Pool] = append(services[v.Pool], v)
+	}
+	for i := range all {
+		b := &all[i]
+		if b.Health == lb.Down.String() {
+			continue // the check of the pool has the better reason
+		}
+		var first api.HealthReport
+		for _, v := range services[b.Pool] {
+			id := steering.PathID(v.Name, b.Address)
+			if s.State.Health[id] != lb.Down {
+				continue
+			}
+			if b.DownFor = append(b.DownFor, v.Name); len(b.DownFor) == 1 {
+				first = probed[id]
+				b.Check = fmt.Sprintf("service %s: %s", v.Name, lastFailure(first))
+			}
+		}
+		if b.DownFor != nil && len(b.DownFor) == len(services[b.Pool]) && !proxied[b.Pool] {
+			if !b.Drain && !b.Disable {
+				b.State = lb.Down.String()
+			}
+			b.Health, b.Since = lb.Down.String(), first.Since
+		}
+	}
+}
+
+// lastFailure returns the reason why a target is down, also while its probes begin to succeed.
+func lastFailure(r api.HealthReport) string {
+	if i := slices.IndexFunc(r.Last, func(c api.CheckResult) bool { return !c.OK }); i >= 0 {
+		return r.Last[i].Detail
+	}
+	return cmp.Or(r.Reason, "its probes fail")
+}
+
+// pathProblem describes a backend that services cannot reach.
+func pathProblem(b admin.Backend) api.Problem {
+	text := "is down for " + b.Check
+	if len(b.DownFor) > 1 {
+		text += " (also for " + strings.Join(b.DownFor[1:], ", ") + ")"
+	}
+	return api.Problem{Subject: "backend " + b.ID, Text: text,
+		Do: "on the backend, check /etc/lbd/agent.conf, `systemctl status lbd-agent`, the server and the firewall"}
+}
+
+// addPaths corrects the usable backends of services, and reports those whose probes do not decide.
+func addPaths(out *admin.Status, backends []admin.Backend, reports []api.HealthReport) {
+	for i := range out.Services {
+		v := &out.Services[i]
+		unreachable := 0
+		for _, b := range backends {
+			if b.Pool != v.Pool || !slices.Contains(b.DownFor, v.Name) {
+				continue
+			}
+			if unreachable++; usable(b) {
+				v.Usable--
+			}
+		}
+		if unreachable > 0 && v.Usable == 0 {
+			out.Problems = append(out.Problems, api.Problem{Subject: "service " + v.Name,
+				Text: "no backend replies to probes by " + v.Forward + ", so the service ignores them",
+				Do:   "start lbd agent on the backends; if clients are served, permit packets from the VIP to this node"})
+		}
+	}
+	for _, r := range reports {
+		if !steering.IsPath(r.ID) || !strings.HasPrefix(r.Detail(), l4.ErrNotProbed.Error()) {
+			continue
+		}
+		if note := r.ID.Pool + ": backends are " + r.Detail(); !slices.Contains(out.Notes, note) {
+			out.Notes = append(slices.Clip(out.Notes), note)
+		}
+	}
+}
+
+// localClients explains why a service does not get the packets of programs on the node.
+const localClients = "programs on a node cannot reach its services: the VIP is a local address, so their packets pass no " +
+	"network interface and XDP does not see them; connect from another host, to a backend, or to a listener with protocol tcp"
+
+// fromThisNode reports whether a program on this node may send packets with the source address.
+func (e *explanation) fromThisNode(source netip.Addr) bool {
+	local, _ := l4.Local(source) // without the list of addresses, the source counts as remote
+	return local || source == e.s.Config.Node.Address ||
+		slices.ContainsFunc(e.s.Config.Services, func(v *config.Service) bool { return v.Bind.Addr() == source })
+}
+
+// serviceAt returns the TCP service at the address of a URL, or nil.
+func (e *explanation) serviceAt(host string, port uint16) (found *config.Service) {
+	address, _ := netip.ParseAddr(host) // a name matches no service
+	for _, v := range e.s.Config.Services {
+		if v.Bind.Addr() == address.Unmap() && v.Bind.HasPort(port) && v.Transport() == lb.TCP && (found == nil || v.Bind.Port() != 0) {
+			found = v
+		}
+	}
+	return found
+}

@@ -1,0 +1,114 @@
+package handler
+
+import (
+	"context"
+	"time"
+
+	"github.com/cirque-lb/lb"
+	"github.com/cirque-lb/lb/daemon/internal/node"
+	"github.com/cirque-lb/lb/internal/admin"
+	"github.com/cirque-lb/lb/internal/api"
+	"github.com/cirque-lb/lb/internal/stats"
+)
+
+// Traffic returns the cumulative counters of listeners and backends.
+func (c adminHandler) Traffic(context.Context) (admin.Traffic, error) {
+	s, stats := c.parts.Node.Snapshot(), c.parts.Node.Stats()
+	return trafficOf(s, stats, c.parts.Node.Reports(), c.parts.Node.Packets(), c.parts.Now()), nil
+}
+
+// Points returns the rates of the last hour.
+func (c adminHandler) Points(after int) ([]admin.Point, int) { return c.parts.Timeline.Points(after) }
+
+// Earlier returns the counters of some seconds ago.
+func (c adminHandler) Earlier() (admin.Counters, bool) {
+	r, ok := c.parts.Timeline.Earlier()
+	return admin.Counters{Traffic: trafficOf(c.parts.Node.Snapshot(), r.stats, nil, r.packets, r.time), Cache: cacheOf(r.stats.Samples)}, ok
+}
+
+func trafficOf(s *node.Snapshot, stats stats.Stats, reports []api.HealthReport, packets []stats.Sample, now time.Time) admin.Traffic {
+	out := admin.Traffic{Time: now, Node: s.Name, State: stateOf(s), Listeners: listenerFlows(s, stats.Samples),
+		Backends: []admin.TrafficCounters{}, Packets: []admin.PacketCounter{}}
+	out.Routes, out.Hosts = countersOf(stats.Routes), countersOf(stats.Hosts)
+	loads := loadsOf(stats)
+	for _, b := range backendsOf(s, stats, reports) {
+		l := loads[lb.BackendID{Pool: b.Pool, Address: b.Address}]
+		out.Backends = append(out.Backends, admin.TrafficCounters{
+			Name: b.ID, State: b.State, Connections: b.Connections, Active: b.Active,
+			Requests: float64(b.Requests), Errors: float64(b.Failures), Latency: latencyOf(l.Latency),
+		})
+	}
+	for _, p := range packets {
+		if p.Name == "lbd_xdp_packets_total" {
+			out.Packets = append(out.Packets, admin.PacketCounter{Reason: p.Label("reason"), Verdict: p.Label("verdict"), Count: p.Value})
+		}
+	}
+	return out
+}
+
+// listenerFlows adds up the metrics of each listener.
+func listenerFlows(s *node.Snapshot, samples []stats.Sample) []admin.TrafficCounters {
+	all := make([]admin.TrafficCounters, len(s.Config.Listeners))
+	at := map[string]*admin.TrafficCounters{}
+	for i, l := range s.Config.Listeners {
+		all[i] = admin.TrafficCounters{Name: l.Name}
+		at[l.Name] = &all[i]
+	}
+	for _, x := range samples {
+		f := at[x.Label("listener")]
+		if f == nil {
+			continue
+		}
+		switch x.Name {
+		case "lbd_connections":
+			f.Connections += int(x.Value)
+		case "lbd_requests_total":
+			f.Requests += x.Value
+			if stats.IsError(x.Label("code_class")) {
+				f.Errors += x.Value
+			}
+		case "lbd_request_body_bytes_total":
+			f.BytesIn += x.Value
+		case "lbd_response_body_bytes_total":
+			f.BytesOut += x.Value
+		case "lbd_cache_requests_total":
+			f.Cacheable += x.Value
+			if stats.SavesRequest(x.Label("result")) {
+				f.Cached += x.Value
+			}
+		case "lbd_request_duration_seconds":
+			f.Latency = f.Latency.Add(&admin.Latency{Buckets: x.Buckets, Count: x.Count, Sum: x.Value})
+		}
+	}
+	return all
+}
+
+// countersOf converts the series of routes or hosts.
+func countersOf(b stats.Breakdown) (all []admin.TrafficCounters) {
+	for _, s := range b.Series {
+		c := admin.TrafficCounters{Name: s.Name, Requests: float64(s.Requests())}
+		c.Latency = latencyOf(&stats.Timing{Counts: s.Buckets[:], Sum: s.Seconds})
+		for i, n := range s.Classes {
+			if stats.IsError(stats.CodeClasses[i]) {
+				c.Errors += float64(n)
+			}
+		}
+		all = append(all, c)
+	}
+	return all
+}
+
+// latencyOf converts the response times of a backend; nil: it has sent no response.
+func latencyOf(t *stats.Timing) *admin.Latency {
+	if t == nil || len(t.Counts) != len(stats.TimingBounds)+1 {
+		return nil
+	}
+	out := &admin.Latency{Sum: t.Sum}
+	for i, n := range t.Counts {
+		out.Count += n
+		if i < len(stats.TimingBounds) {
+			out.Buckets = append(out.Buckets, stats.Bucket{Le: stats.TimingBounds[i], N: out.Count})
+		}
+	}
+	return out
+}

@@ -1,0 +1,101 @@
+package node
+
+import (
+	"fmt"
+	"net/netip"
+	"reflect"
+	"slices"
+
+	"github.com/cirque-lb/lb/cluster/gossip"
+	"github.com/cirque-lb/lb/config"
+	"github.com/cirque-lb/lb/daemon/internal/plan"
+	"github.com/cirque-lb/lb/internal/api"
+	"github.com/cirque-lb/lb/internal/stats"
+	"github.com/cirque-lb/lb/internal/steering"
+)
+
+// neighboursTopic has the VIPs that a node replies for.
+var neighboursTopic = gossip.Topic[plan.Neighbour]{Spec: gossip.Neighbours}
+
+// neighbours returns what the nodes published about their replies, with the current state of
+// this one.
+func (n *Node) neighbours(vips []netip.Addr) map[string]plan.Neighbour {
+	all := map[string]plan.Neighbour{}
+	if n.o.Cluster != nil {
+		all = gossip.ByMember(neighboursTopic.ReadCached(n.o.Cluster, &n.observed.neighbours))
+	}
+	own := plan.Neighbour{MACs: []string{}, VIPs: []netip.Addr{}, Claims: []steering.Claim{}}
+	if n.o.Announcer != nil {
+		r := n.o.Announcer.Report()
+		for _, mac := range r.MACs {
+			own.MACs = append(own.MACs, mac)
+		}
+		slices.Sort(own.MACs)
+		if len(own.MACs) > 0 {
+			own.VIPs = append(own.VIPs, vips...)
+		}
+		own.Claims, own.Down = append(own.Claims, r.Claims...), r.Down
+		own.Unlinked = n.observed.readiness.Unlinked
+	}
+	all[n.running.config.Node.Name] = own
+	return all
+}
+
+// announce applies an assignment, and publishes the state of this node's replies.
+func (n *Node) announce(d plan.Desired) {
+	if n.o.Cluster != nil && !reflect.DeepEqual(d.Neighbour, n.applied.Neighbour) {
+		if err := neighboursTopic.Publish(n.o.Cluster, d.Neighbour); err != nil {
+			n.log.Warn("publish the VIPs that this node replies for", "err", err)
+		}
+	}
+	if n.o.Announcer != nil && !reflect.DeepEqual(d.Assignment, n.applied.Assignment) {
+		n.o.Announcer.Assign(d.Assignment)
+	}
+}
+
+// tickLinks reports whether a link of the Announcer failed or recovered.
+func (n *Node) tickLinks() bool {
+	return n.o.Announcer != nil && n.o.Announcer.Report().Down != n.applied.Neighbour.Down
+}
+
+// reachProblems reports the VIPs whose address a host outside the cluster has.
+func reachProblems(all []steering.Reach) (problems []api.Problem) {
+	for _, r := range all {
+		if r.Foreign == "" {
+			continue
+		}
+		text := fmt.Sprintf("the host %s has the address, so no node replies to ARP or neighbour discovery for it", r.Foreign)
+		if len(r.Nodes) > 0 {
+			text = fmt.Sprintf("the host %s has the address as well, so some clients reach that host", r.Foreign)
+		}
+		problems = append(problems, api.Problem{Subject: "VIP " + r.VIP.String(), Text: text,
+			Do: "remove the address from that host (stop keepalived there, for example); lbd then claims it within seconds"})
+	}
+	return problems
+}
+
+// replyNotes reports interfaces without XDP. There the supervisor replies to lookups of VIPs.
+func replyNotes(c *config.Config, f Fastpath) (notes []string) {
+	if c.Announce.L2 == nil {
+		return nil
+	}
+	for _, name := range c.Announce.L2.Interfaces {
+		if mode := f.Interfaces[name]; mode == "" || mode == "off" {
+			notes = append(notes, fmt.Sprintf("announce.l2: %s has no XDP program, so a crash or restart of lbd interrupts the replies to ARP and neighbour discovery", name))
+		}
+	}
+	return notes
+}
+
+func announceSamples(a Announcer) []stats.Sample {
+	r := a.Report()
+	states := map[steering.ClaimState]int{steering.ClaimProbing: 0, steering.ClaimReplying: 0, steering.ClaimYielding: 0, steering.ClaimConflict: 0}
+	for _, c := range r.Claims {
+		states[c.State]++
+	}
+	all := []stats.Sample{{Name: "lbd_announce_conflicts_total", Value: float64(r.Conflicts)}}
+	for state, count := range states {
+		all = append(all, gauge("lbd_announce_vips", float64(count), "state", string(state)))
+	}
+	return all
+}

@@ -1,0 +1,152 @@
+package node
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+
+	"github.com/cirque-lb/lb"
+	"github.com/cirque-lb/lb/daemon/internal/datadir"
+	"github.com/cirque-lb/lb/daemon/internal/override"
+	"github.com/cirque-lb/lb/internal/api"
+	"github.com/cirque-lb/lb/internal/words"
+)
+
+// SetBackendOverride changes the operator override of a backend on all nodes, or on o.Node. It saves the
+// override before it applies it, and returns when every live node has applied it.
+func (n *Node) SetBackendOverride(ctx context.Context, o api.BackendOverride, a api.ChangeOptions) error {
+	if o.Weight != nil && (*o.Weight < 0 || *o.Weight > api.MaxWeight) {
+		return fail(Invalid, "", "the weight must be between 0 and %d, not %d", api.MaxWeight, *o.Weight)
+	}
+	if err := n.AwaitServing(ctx); err != nil {
+		return err
+	}
+	now := n.Snapshot()
+	if err := checkMatch(a, now.Generation); err != nil {
+		return err
+	}
+	if !configures(now.Config, o.ID) && !n.backends.State().Has(o.ID) {
+		return noBackend(o.ID)
+	}
+	if err := n.checkOverriddenByName(now.Config, o.ID, o.ClearWeight || o.Drain != nil && !*o.Drain); err != nil {
+		return err
+	}
+	named := func(p api.Peer) bool { return p.Name == o.Node && p.State != api.PeerLeft }
+	if o.Node != "" && o.Node != now.Name && !slices.ContainsFunc(now.Peers, named) {
+		return fail(NotFound, "`lbctl node list` lists the nodes", "there is no node %q", o.Node)
+	}
+	if a.DryRun {
+		return nil
+	}
+	receipt, err := n.backends.Command(o, a.By)
+	if err != nil {
+		return n.unsavedOverride(err)
+	}
+	n.event(overrideEvent(o, a.By))
+	return n.awaitNodes(ctx, receipt, o.Node)
+}
+
+func (n *Node) unsavedOverride(err error) error {
+	if errors.Is(err, override.ErrFull) {
+		return fail(Busy, "cancel some of them", "%v", err)
+	}
+	n.unwritten(err)
+	return because(err, Unwritable, datadir.WriteHint, "the override cannot be saved, so it was not applied")
+}
+
+func overrideEvent(o api.BackendOverride, by string) lb.Event {
+	if o.Node != "" {
+		by += ", only on " + o.Node
+	}
+	e := lb.Event{Kind: "backend.undrain", Subject: o.ID.String(), Detail: "by " + by}
+	switch {
+	case o.Disable != nil && *o.Disable:
+		e.Kind = "backend.disable"
+	case o.Drain != nil && *o.Drain:
+		e.Kind = "backend.drain"
+	case o.Weight != nil:
+		e.Kind, e.Detail = "backend.weight", fmt.Sprintf("%d by %s", *o.Weight, by)
+	case o.ClearWeight:
+		e.Kind, e.Detail = "backend.weight", "as configured, by "+by
+	}
+	return e
+}
+
+// awaitNodes returns when a command is in force on this node and all other live ones. If it is limited
+// to a node, that one must confirm it in any case.
+func (n *Node) awaitNodes(ctx context.Context, r override.Receipt, only string) error {
+	if err := n.Turn(); err != nil {
+		return fail(Late, "repeat the command", "the override is saved, but lbd stopped before every worker had it")
+	}
+	if err := n.awaitOverrides(ctx); err != nil {
+		return err
+	}
+	var pending []string
+	n.await(ctx, func() ([]api.NodeResult, bool) {
+		var unreachable []string
+		if pending, unreachable = n.backends.Confirmations(r); only != "" { // the other nodes only keep a copy
+			pending = slices.DeleteFunc(append(pending, unreachable...), func(name string) bool { return name != only })
+		}
+		return nil, len(pending) > 0
+	})
+	if len(pending) > 0 {
+		return fail(Late, "repeat the command to wait again, or check `lbctl status` there",
+			"the override is saved, but not confirmed by node %s", words.SomeOf(pending))
+	}
+	return nil
+}
+
+// BackendDrain returns the state of a backend's drain on every node; none if the backend was removed.
+func (n *Node) BackendDrain(ctx context.Context, id lb.BackendID) ([]api.DrainProgress, error) {
+	if err := n.AwaitServing(ctx); err != nil {
+		return nil, err
+	}
+	if !configures(n.Snapshot().Config, id) && !n.backends.State().Has(id) {
+		return []api.DrainProgress{}, nil
+	}
+	all, uncounted := n.backends.Progress(ctx, id), hasUncountedFlows(n.Snapshot().Config, id)
+	for i := range all {
+		all[i].Uncounted = uncounted && all[i].State == api.DrainBusy
+	}
+	return all, nil
+}
+
+// followBackendOverrides passes the configuration to the overrides, and takes their state. Called by run.
+func (n *Node) followBackendOverrides() {
+	if n.running.trial == nil { // a removal that lbd reverts does not end an override
+		n.backends.Configure(n.running.config, n.running.owner == datadir.OwnedDocument)
+	}
+	n.overrides.Backends = n.overridesInForce()
+	n.updateBackendDrains()
+}
+
+// countDrained implements override.Options.Count.
+func (n *Node) countDrained(ctx context.Context) (map[lb.BackendID]int, error) {
+	if err := n.Turn(); err != nil {
+		return nil, err
+	}
+	now := n.Snapshot()
+	overrides := now.State.Admin
+	if err := n.awaitOverrides(ctx); err != nil || len(overrides) == 0 {
+		return nil, err
+	}
+	busy := map[lb.BackendID]int{}
+	for id, a := range overrides {
+		forwards := a.Drain && !a.Cut && !a.Since.IsZero() && hasUncountedFlows(now.Config, id)
+		if (a.KeepSessions || forwards) && !a.Disable {
+			busy[id] = 0
+		}
+	}
+	for _, b := range n.Stats().Backends {
+		if a := overrides[b.ID]; b.Active > 0 && (a.Drain || a.Disable) {
+			busy[b.ID] += b.Active
+		}
+	}
+	for id, name := range namedBackends(now.Config) {
+		if active, isBusy := busy[id]; isBusy {
+			busy[name] += active
+		}
+	}
+	return busy, nil
+}

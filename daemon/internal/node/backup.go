@@ -1,0 +1,75 @@
+package node
+
+import (
+	"context"
+	"maps"
+	"time"
+
+	"github.com/cirque-lb/lb"
+	"github.com/cirque-lb/lb/config"
+	"github.com/cirque-lb/lb/daemon/internal/canary"
+	"github.com/cirque-lb/lb/daemon/internal/datadir"
+	"github.com/cirque-lb/lb/internal/api"
+	"github.com/cirque-lb/lb/internal/state"
+)
+
+// BackupOverrides are the operator overrides that a backup has. The drain of a node and the overrides of
+// backends for one node are not among them, because a new host does not need them.
+type BackupOverrides struct {
+	Backends  map[lb.BackendID]state.Admin `json:"backends,omitempty"`
+	Listeners map[string]time.Time         `json:"listeners,omitempty"` // start of the drain
+	Canaries  map[string]canary.Decision   `json:"canaries,omitempty"`
+}
+
+// CheckBackup rejects a backup of a witness, whose restore would close the listeners of all nodes.
+func (n *Node) CheckBackup() error {
+	if n.replica != nil && n.snapshot.Load().running.isWitness() {
+		return onWitness(Conflict)
+	}
+	return nil
+}
+
+// BackupObjects returns the text and the files of the running objects, whether the file or a shared configuration owns them.
+func (n *Node) BackupObjects() api.Draft {
+	now := n.snapshot.Load().running
+	d := api.Draft{Text: now.objects, Files: now.shareable()}
+	if now.owner == datadir.OwnedFile {
+		d.Text = config.Objects(now.settings)
+	}
+	return d
+}
+
+// RestoreObjects makes a result of BackupObjects the shared configuration, also if the file has objects.
+func (n *Node) RestoreObjects(ctx context.Context, d api.Draft, a api.ChangeOptions) (api.ChangeResult, error) {
+	d.Name = "the backup"
+	return n.change(ctx, edit{action: "restore", command: commandWith("restore "+string(d.Text), d.Files), ChangeOptions: a, adopts: true, replaces: true,
+		next: func(now running) (source, error) { return now.source.withDraft(d), nil }})
+}
+
+// BackupOverrides returns the overrides of this node.
+func (n *Node) BackupOverrides() BackupOverrides {
+	o := n.snapshot.Load().Overrides
+	return BackupOverrides{n.backends.State().Shared(), maps.Clone(o.Listeners), n.canaries.State().Decisions}
+}
+
+// RestoreOverrides replaces the drains of this node's listeners, and the overrides of backends on all nodes.
+// Canaries keep decisions that are newer than the backup.
+func (n *Node) RestoreOverrides(ctx context.Context, from BackupOverrides, a api.ChangeOptions) error {
+	for id, o := range from.Backends {
+		if o.Weight != nil && (*o.Weight < 0 || *o.Weight > api.MaxWeight) {
+			return fail(Invalid, "", "the backup has the weight %d for %s, at most %d is possible", *o.Weight, id, api.MaxWeight)
+		}
+	}
+	err := n.saveOverrides(ctx, a, func(now *Snapshot) (datadir.Overrides, error) {
+		return datadir.Overrides{Listeners: from.Listeners, DrainSince: now.Overrides.DrainSince}, nil
+	}, lb.Event{Kind: "node.restore", Subject: n.booted.Node.Name, Detail: "overrides of a backup, by " + a.By})
+	if err != nil || a.DryRun {
+		return err
+	}
+	n.canaries.Update(func(set *canary.Set) { set.Merge(from.Canaries, n.o.Now()) })
+	receipt, err := n.backends.Restore(from.Backends, a.By)
+	if err != nil {
+		return n.unsavedOverride(err)
+	}
+	return n.awaitNodes(ctx, receipt, "")
+}

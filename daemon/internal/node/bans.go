@@ -1,0 +1,197 @@
+package node
+
+import (
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"net/netip"
+	"slices"
+	"strings"
+	"sync"
+	"time"
+
+	"github.com/cirque-lb/lb"
+	"github.com/cirque-lb/lb/daemon/internal/ban"
+	"github.com/cirque-lb/lb/internal/api"
+	"github.com/cirque-lb/lb/internal/words"
+)
+
+const (
+	banTopic       = "ban" // of calls
+	banCallsAtOnce = 32
+	banEventEvery  = time.Minute // for automatic bans, which would displace all other events
+
+	widestBan4, widestBan6 = 8, 16 // bits; no operator of a network has more, so a shorter prefix is a typing error
+)
+
+// Ban adds or removes a ban on all nodes. It returns when each live node enforces the change or has failed to, with
+// the result of every node.
+func (n *Node) Ban(ctx context.Context, c api.BanCommand, a api.ChangeOptions) (api.BanResult, error) {
+	network, lasts, err := c.Parse()
+	if err != nil {
+		return api.BanResult{}, fail(Invalid, "", "%v", err)
+	}
+	if err := n.AwaitServing(ctx); err != nil {
+		return api.BanResult{}, err
+	}
+	if err := checkMatch(a, n.Snapshot().Generation); err != nil {
+		return api.BanResult{}, err
+	}
+	result := api.BanResult{Network: network}
+	var change ban.Change
+	if c.Remove {
+		change, err = n.removeBan(network, a.By)
+	} else {
+		result.Until = n.o.Now().Add(lasts).UTC().Truncate(time.Millisecond)
+		change, err = n.addBan(&result, c.Reason, a.By)
+	}
+	if err != nil {
+		return api.BanResult{}, err
+	}
+	result.Nodes = n.confirmBan(ctx, banRequest{network, c.Remove, change})
+	if why := n.Snapshot().WhyBlocked(network.Addr()); c.Remove && why != "" {
+		result.Notes = []string{fmt.Sprintf("%s stays blocked: %s", network.Addr(), why)}
+	}
+	return result, nil
+}
+
+// addBan sets r.Except.
+func (n *Node) addBan(r *api.BanResult, reason, by string) (ban.Change, error) {
+	s := n.Snapshot()
+	if why := s.banned.exemptions().conflict(r.Network); why != "" {
+		return nil, fail(Conflict, "ban other or smaller networks; the client behind a proxy has its own address in `lbctl top clients`", "%s cannot be banned: %s", r.Network, why)
+	}
+	if bits := r.Network.Bits(); bits < widestBan4 || r.Network.Addr().Is6() && bits < widestBan6 {
+		return nil, fail(Conflict, "ban smaller networks, or add it to protect.block", "%s cannot be banned: a ban covers at most a /%d of IPv4, or a /%d of IPv6",
+			r.Network, widestBan4, widestBan6)
+	}
+	change, err := n.bans.Add(r.Network, r.Until, reason, by)
+	if err != nil {
+		return nil, fail(Busy, "ban networks instead of single addresses, or put long lists into a file of protect.block", "%v", err)
+	}
+	r.Except = slices.DeleteFunc(slices.Clone(s.Config.Protect.Allow), func(p netip.Prefix) bool { return !p.Overlaps(r.Network) })
+	detail := fmt.Sprintf("until %s by %s", clock(r.Until), by)
+	if reason != "" {
+		detail += ": " + reason
+	}
+	n.event(lb.Event{Kind: "ban.added", Subject: r.Network.String(), Detail: detail})
+	return change, nil
+}
+
+func (n *Node) removeBan(network netip.Prefix, by string) (ban.Change, error) {
+	change, err := n.bans.Remove(network)
+	if err != nil {
+		hint := "`lbctl ban list` lists the bans"
+		if why := n.Snapshot().WhyBlocked(network.Addr()); why != "" {
+			hint = why
+		}
+		return nil, fail(NotFound, hint, "there is no ban of exactly %s", network)
+	}
+	n.event(lb.Event{Kind: "ban.removed", Subject: network.String(), Detail: "by " + by})
+	return change, nil
+}
+
+// banRequest lets a node confirm a command.
+type banRequest struct {
+	Network netip.Prefix `json:"network"`
+	Remove  bool         `json:"remove,omitempty"`
+	Change  ban.Change   `json:"change"`
+}
+
+// confirmBan returns the result of a command on every node, this one first. It uses calls, because a confirmation
+// by gossip would travel from each node to all others.
+func (n *Node) confirmBan(ctx context.Context, r banRequest) []api.NodeResult {
+	peers := []api.Peer{{Self: true, State: api.PeerAlive}}
+	peers[0].Name = n.booted.Node.Name
+	if n.o.Calls != nil {
+		peers = append(peers, slices.DeleteFunc(n.o.Cluster.Roster(), func(p api.Peer) bool { return p.Self || p.State == api.PeerLeft })...)
+	}
+	ctx, cancel := context.WithTimeout(ctx, 2*overrideTimeout)
+	defer cancel()
+	request, _ := json.Marshal(r) // it has no field that can fail
+	all, turns := make([]api.NodeResult, len(peers)), make(chan struct{}, banCallsAtOnce)
+	var calls sync.WaitGroup
+	for i, p := range peers {
+		if all[i] = (api.NodeResult{Node: p.Name, State: api.BanDone}); p.State != api.PeerAlive {
+			all[i].State, all[i].Detail = api.BanUnreachable, "the node follows when it is reachable again"
+			continue
+		}
+		turns <- struct{}{}
+		calls.Go(func() {
+			defer func() { <-turns }()
+			var err error
+			if p.Self {
+				err = n.enforceBan(ctx, r)
+			} else {
+				_, err = n.o.Calls.Call(ctx, p.Name, banTopic, request)
+			}
+			if err != nil {
+				all[i].State, all[i].Detail = api.BanFailed, strings.TrimPrefix(err.Error(), "node "+p.Name+": ")
+			}
+		})
+	}
+	calls.Wait()
+	return all
+}
+
+// replyBan handles banTopic.
+func (n *Node) replyBan(request []byte) ([]byte, error) {
+	var r banRequest
+	if err := json.Unmarshal(request, &r); err != nil {
+		return nil, fmt.Errorf("read the ban: %w", err)
+	}
+	return nil, n.enforceBan(context.Background(), r)
+}
+
+// enforceBan returns when the workers and the fast path have a change.
+func (n *Node) enforceBan(ctx context.Context, r banRequest) error {
+	if err := n.bans.Accept(r.Change); err != nil {
+		return err
+	}
+	ctx, cancel := context.WithTimeout(ctx, overrideTimeout)
+	defer cancel()
+	if err := n.AwaitServing(ctx); err != nil {
+		return err
+	}
+	if err := n.Turn(); err != nil {
+		return err
+	}
+	if why := n.Snapshot().banned.exemptions().conflict(r.Network); why != "" && !r.Remove {
+		return errors.New("the ban is inactive there: " + why)
+	}
+	lacking := n.o.Supervisor.AwaitState(ctx)
+	if !n.awaitSteering(ctx) {
+		lacking = append(lacking, "the fast path")
+	}
+	if lacking != nil {
+		return fmt.Errorf("not yet in force in %s", words.SomeOf(lacking))
+	}
+	return nil
+}
+
+// runRules bans the sources that the workers report.
+func (n *Node) runRules(ctx context.Context) {
+	var lastEvent time.Time
+	for {
+		select {
+		case <-ctx.Done():
+			return
+		case report := <-n.o.BanReports:
+			exempt := n.Snapshot().banned.exemptions
+			added := n.bans.Judge(report, func(network netip.Prefix) bool { return exempt().conflict(network) != "" })
+			if now := n.o.Now(); len(added) > 0 && now.Sub(lastEvent) >= banEventEvery {
+				lastEvent = now
+				n.event(automaticBanEvent(added[0]))
+			}
+		}
+	}
+}
+
+func automaticBanEvent(b api.Ban) lb.Event {
+	e := lb.Event{Kind: "ban.added", Subject: b.Network.String(), Detail: fmt.Sprintf("until %s by rule %s: %s", clock(b.Until), b.Rule, b.Reason)}
+	if b.Inactive != "" {
+		e.Kind = "ban.dry-run"
+	}
+	return e
+}

@@ -1,0 +1,109 @@
+package node
+
+import (
+	"fmt"
+	"net/netip"
+	"slices"
+	"sync"
+
+	"github.com/cirque-lb/lb/config"
+	"github.com/cirque-lb/lb/daemon/internal/ban"
+	"github.com/cirque-lb/lb/internal/api"
+	"github.com/cirque-lb/lb/internal/netlist"
+)
+
+// exemptions has the sources that a ban must not block.
+type exemptions struct {
+	allowed                  netlist.List
+	nodes, backends, proxies netlist.List
+}
+
+func newExemptions(c *config.Config, files map[string][]byte, nodes []netip.Addr) *exemptions {
+	e := &exemptions{allowed: netlist.Of(slices.Clone(c.Protect.Allow))}
+	host := func(a netip.Addr) netip.Prefix { return netip.PrefixFrom(a.Unmap(), a.Unmap().BitLen()) }
+	for _, a := range append([]netip.Addr{netip.AddrFrom4([4]byte{127, 0, 0, 1}), netip.IPv6Loopback()}, nodes...) {
+		e.nodes = append(e.nodes, host(a))
+	}
+	for _, p := range c.Pools {
+		for _, b := range p.Backends {
+			if a, err := netip.ParseAddrPort(b.Address); err == nil {
+				e.backends = append(e.backends, host(a.Addr()))
+			} else if a, err := netip.ParseAddr(b.Address); err == nil { // of a service
+				e.backends = append(e.backends, host(a))
+			}
+		}
+	}
+	e.proxies, _ = c.Trusted.Networks(files) // the files have passed their checks
+	for _, l := range c.Listeners {
+		if l.ProxyProtocol != nil {
+			e.proxies = append(e.proxies, l.ProxyProtocol.From...)
+		}
+	}
+	e.nodes, e.backends, e.proxies = netlist.Of(e.nodes), netlist.Of(e.backends), netlist.Of(e.proxies)
+	return e
+}
+
+// conflict returns why a network cannot be banned, or "". It may contain networks of protect.allow, because
+// their longer prefixes decide.
+func (e *exemptions) conflict(network netip.Prefix) string {
+	if p, ok := e.allowed.Overlapping(network); ok && p.Bits() <= network.Bits() {
+		return fmt.Sprintf("protect.allow has %s", p)
+	}
+	if p, ok := e.nodes.Overlapping(network); ok {
+		return fmt.Sprintf("%s is the address of a node", p.Addr())
+	}
+	if p, ok := e.backends.Overlapping(network); ok {
+		return fmt.Sprintf("%s is the address of a backend", p.Addr())
+	}
+	if p, ok := e.proxies.Overlapping(network); ok {
+		return fmt.Sprintf("%s has trusted proxies", p)
+	}
+	return ""
+}
+
+// banView is the result of the bans on this node, with its inputs. Each node applies its exemptions whenever they
+// change, so a ban that is older than a backend does not block it either.
+type banView struct {
+	state  *ban.State
+	config *config.Config
+	files  string // digest
+	nodes  []netip.Addr
+
+	exemptions func() *exemptions // computed at the first use
+	all        []api.Ban
+	active     []netip.Prefix
+}
+
+// followBans updates n.banned. Called by run.
+func (n *Node) followBans() {
+	nodes := append(slices.Clone(n.addresses.list), n.booted.Node.Address)
+	if n.o.Cluster != nil {
+		for _, p := range n.o.Cluster.Peers() {
+			nodes = append(nodes, p.Address)
+		}
+	}
+	nodes = slices.DeleteFunc(nodes, func(a netip.Addr) bool { return !a.IsValid() })
+	v, r := &n.banned, &n.running
+	if v.config != r.config || v.files != r.files || !slices.Equal(v.nodes, nodes) {
+		c, files := r.config, r.contents
+		n.bans.SetRules(&c.Protect)
+		*v = banView{config: c, files: r.files, nodes: nodes, exemptions: sync.OnceValue(func() *exemptions { return newExemptions(c, files, nodes) })}
+	}
+	if s := n.bans.State(); s != v.state {
+		v.state = s
+		v.all, v.active = activeBans(s.Bans, v.exemptions)
+	}
+}
+
+// activeBans returns the bans with Inactive, and the networks of the others.
+func activeBans(bans []api.Ban, exempt func() *exemptions) (all []api.Ban, active []netip.Prefix) {
+	all = slices.Clone(bans)
+	for i := range all {
+		if b := &all[i]; b.Inactive == "" {
+			if b.Inactive = exempt().conflict(b.Network); b.Inactive == "" {
+				active = append(active, b.Network)
+			}
+		}
+	}
+	return all, slices.Compact(active)
+}

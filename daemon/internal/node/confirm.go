@@ -1,0 +1,191 @@
+package node
+
+import (
+	"context"
+	"fmt"
+	"time"
+
+	"github.com/cirque-lb/lb"
+	"github.com/cirque-lb/lb/config"
+	"github.com/cirque-lb/lb/daemon/internal/datadir"
+	"github.com/cirque-lb/lb/daemon/internal/sharedconfig"
+	"github.com/cirque-lb/lb/internal/api"
+)
+
+// Bounds of a trial.
+const (
+	minTrial   = time.Second
+	maxTrial   = 24 * time.Hour
+	revertTime = 5 * time.Second // between attempts to revert
+)
+
+// trialOver reports whether the time to confirm a change has passed.
+func trialOver(t *api.Trial, now time.Time) bool { return t != nil && !now.Before(t.Until) }
+
+// newTrial returns the trial of an edit, or rejects the edit.
+func (e edit) newTrial(now running, at time.Time) (*api.Trial, error) {
+	switch {
+	case now.trial == nil && e.Confirm == 0, e.endsTrial:
+		return nil, nil
+	case e.action == reloadAction && e.Confirm == 0: // a reload changes settings only, and the objects stay on trial
+		return now.trial, nil
+	case now.trial != nil:
+		return nil, fail(Conflict, fmt.Sprintf("run `lbctl config confirm` to keep the change, or `lbctl config rollback %s` to revert it", now.shownTrial().Back),
+			"generation %s is waiting for confirmation until %s, and blocks other changes", now.name(), clock(now.trial.Until))
+	case !e.confirmable:
+		return nil, fail(Invalid, "", "--confirm works only with changes of the shared configuration, not with %s", e.action)
+	case e.Confirm < minTrial || e.Confirm > maxTrial:
+		return nil, fail(Invalid, "such as 60s", "the time for --confirm must be between %s and %s, not %s", minTrial, maxTrial, e.Confirm)
+	}
+	return &api.Trial{Back: now.generation, Until: at.Add(e.Confirm), By: e.By}, nil
+}
+
+func clock(t time.Time) string { return t.UTC().Format(time.RFC3339) }
+
+// Confirm keeps a change that waits for confirmation.
+func (n *Node) Confirm(ctx context.Context, a api.ChangeOptions) (api.ChangeResult, error) {
+	if err := n.AwaitServing(ctx); err != nil {
+		return api.ChangeResult{}, err
+	}
+	if n.replica != nil && !n.snapshot.Load().running.revision.Generation.IsZero() {
+		return n.confirmShared(ctx, a)
+	}
+	if err := n.changes.acquire(ctx); err != nil {
+		return api.ChangeResult{}, err
+	}
+	defer n.changes.release()
+	now := n.snapshot.Load().running
+	if err := checkConfirmation(a, now); err != nil {
+		return api.ChangeResult{}, err
+	}
+	if a.DryRun {
+		return api.ChangeResult{Generation: now.generation, DryRun: true}, nil
+	}
+	if err := n.dataDir.Point(now.generation, nil); err != nil {
+		return api.ChangeResult{}, because(err, Unwritable, datadir.WriteHint, "the confirmation cannot be saved, so generation %s is still unconfirmed", now.generation)
+	}
+	n.doUnlessStopped(func() {
+		n.running.trial, n.reversion.err = nil, nil
+		n.event(lb.Event{Kind: "config.confirmed", Subject: now.generation.String(), Detail: "by " + a.By})
+	})
+	return api.ChangeResult{Generation: now.generation}, nil
+}
+
+func checkConfirmation(a api.ChangeOptions, now running) error {
+	if err := checkMatch(a, now.name()); err != nil || now.trial != nil {
+		return err
+	}
+	return fail(NotFound, "", "no change is waiting for confirmation; generation %s stays in use", now.name())
+}
+
+// confirmShared commits the change that only this node runs. The node then applies the revision like every other
+// node, which ends the trial.
+func (n *Node) confirmShared(ctx context.Context, a api.ChangeOptions) (api.ChangeResult, error) {
+	now := n.snapshot.Load().running
+	q := sharedconfig.Request{ID: a.Request, By: a.By, Action: "confirm", Command: "confirm", DryRun: a.DryRun}
+	if r, err := n.dataDir.Read(now.generation); err == nil && now.trial != nil {
+		q.Action = r.Action + " (confirmed)"
+	}
+	result, err := n.replica.Edit(ctx, q, func(try *sharedconfig.Attempt) error {
+		now = n.snapshot.Load().running
+		if err := checkConfirmation(a, now); err != nil || a.DryRun {
+			return err
+		}
+		if try.Head.Revision != now.revision {
+			return fail(Conflict, "repeat the change", "the lock of the change has expired, and %s replaces it", try.Head.Generation)
+		}
+		try.Files = now.shared
+		return try.Commit(ctx, now.objects)
+	})
+	if err != nil || a.DryRun {
+		return api.ChangeResult{Generation: now.name(), DryRun: a.DryRun}, n.storeError(err)
+	}
+	n.event(lb.Event{Kind: "config.confirmed", Subject: result.Revision.Generation.String(), Detail: "by " + a.By})
+	return api.ChangeResult{Generation: result.Revision.Generation, Nodes: n.awaitRevision(ctx, result.Revision, 0)}, nil
+}
+
+// reversion paces the attempts to revert an unconfirmed change: one at a time, and revertTime apart.
+type reversion struct {
+	running bool
+	next    time.Time // earliest start of the next attempt
+	err     error     // of the last one
+}
+
+// begin reports whether an attempt may start. If so, the caller must call end.
+func (r *reversion) begin(now time.Time) bool {
+	if r.running || now.Before(r.next) {
+		return false
+	}
+	r.running = true
+	return true
+}
+
+func (r *reversion) end(now time.Time, err error) {
+	*r = reversion{next: now.Add(revertTime), err: err}
+}
+
+// tickTrial reverts an unconfirmed change, outside the loop, when its time is over.
+func (n *Node) tickTrial() {
+	now := n.o.Now()
+	if !trialOver(n.running.trial, now) || !n.reversion.begin(now) {
+		return
+	}
+	n.group.Go(func() {
+		err := n.revert(context.Background())
+		n.doUnlessStopped(func() { n.reversion.end(n.o.Now(), err) })
+	})
+}
+
+// revert creates a new generation with the objects from before the trial.
+func (n *Node) revert(ctx context.Context) error {
+	t := n.snapshot.Load().running.shownTrial()
+	if t == nil {
+		return nil
+	}
+	_, err := n.changeHere(ctx, edit{action: revertAction(t.Back), ChangeOptions: api.ChangeOptions{By: "lbd"}, endsTrial: true, next: func(now running) (source, error) {
+		if !trialOver(now.trial, n.o.Now()) {
+			return source{}, fail(Conflict, "", "the change was confirmed in the meantime")
+		}
+		return n.before(now, now.trial.Back)
+	}})
+	return err
+}
+
+func revertAction(back Generation) string {
+	return fmt.Sprintf("revert to %s: not confirmed", back)
+}
+
+// before returns the running source with the objects and the revision of an earlier
+// generation.
+func (n *Node) before(now running, g Generation) (source, error) {
+	s, err := n.objectsOf(now, g)
+	if err == nil {
+		if r, err := n.dataDir.Read(g); err == nil {
+			s.revision = sourceOf(r).revision
+		}
+	}
+	return s, err
+}
+
+// objectsOf returns the running source with the objects of an earlier generation.
+func (n *Node) objectsOf(now running, g Generation) (source, error) {
+	r, err := n.dataDir.Read(g)
+	if err != nil {
+		return source{}, because(err, NotFound, "`lbctl config history` lists them", "generation %s cannot be read", g)
+	}
+	s := now.source.with(r)
+	if s.shared, err = savedFiles(n.dataDir, r); err != nil {
+		return source{}, because(err, NotFound, "`lbctl config history` lists them", "generation %s is incomplete", g)
+	}
+	return s, nil
+}
+
+// with returns the source with the objects of a record.
+func (s source) with(r datadir.Record) source {
+	s.owner, s.objects = datadir.OwnedDocument, []byte(r.Objects)
+	if r.Owner == datadir.OwnedFile {
+		s.objects = config.Objects([]byte(r.Settings))
+	}
+	s.edited = "generation " + r.Generation.String()
+	return s
+}

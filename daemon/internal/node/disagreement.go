@@ -1,0 +1,153 @@
+package node
+
+import (
+	"crypto/sha256"
+	"crypto/subtle"
+	"encoding/hex"
+	"fmt"
+	"maps"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/cirque-lb/lb/daemon/internal/datadir"
+	"github.com/cirque-lb/lb/internal/api"
+	"github.com/cirque-lb/lb/internal/certfile"
+	"github.com/cirque-lb/lb/internal/words"
+)
+
+// Nodes compare what they read from their own disks by digests in their ConfigStatus. The status names a difference at once,
+// as a note. It becomes a problem when no node has changed for deployTime, so that a rolling deploy raises none.
+const (
+	deployTime    = 2 * time.Minute
+	maxNamedParts = 16 // of one kind, such as pools; more have one digest together
+)
+
+// Names of parts. Those of objects are their paths.
+const (
+	sourcePart = "source" // its value is a datadir.Owner
+	filePart   = "files"  // files.NAME
+)
+
+// disagreement has the differences between this node and its peers. Owned by run.
+type disagreement struct {
+	lines   []string
+	digests string    // of the nodes in lines, and of this one
+	since   time.Time // of digests
+	lasting bool      // since deployTime
+}
+
+// ownParts returns the digests of all that r has from the disk of its node, or nil if it serves nothing.
+func (r *running) ownParts(last running) map[string]string {
+	if r.listed.Cluster == nil || !r.listens() {
+		return nil
+	}
+	all, files := map[string][sha256.Size]byte{}, slices.Values(r.onDisk)
+	if r.owner == datadir.OwnedFile {
+		if r.digests = last.digests; r.digests == nil || last.listed != r.listed {
+			r.digests = r.listed.Digests()
+		}
+		all, files = maps.Clone(r.digests), r.listed.SharedFiles(r.contents)
+	} else if r.fileProtects && !r.sharedProtects {
+		all["protect"] = r.listed.ProtectDigest()
+	}
+	for name := range files {
+		if f := r.known[name]; f != nil && !certfile.IsName(name) {
+			all[filePart+"."+name] = f.digest
+		}
+	}
+	for _, p := range r.listed.Pools {
+		if p.TLS != nil { // each node may have its own identity towards backends
+			delete(all, filePart+"."+p.TLS.Cert)
+			delete(all, filePart+"."+p.TLS.Key)
+		}
+	}
+	parts := abridged(all)
+	parts[sourcePart] = string(r.owner)
+	return parts
+}
+
+// abridged bounds the number and the size of digests, for gossip.
+func abridged(all map[string][sha256.Size]byte) map[string]string {
+	counts, sums := map[string]int{}, map[string][sha256.Size]byte{}
+	for path := range all {
+		counts[kindOf(path)]++
+	}
+	for path, digest := range all {
+		if kind := kindOf(path); counts[kind] > maxNamedParts {
+			digest, path = sha256.Sum256(append(digest[:], path...)), kind
+		}
+		sum := sums[path]
+		subtle.XORBytes(sum[:], sum[:], digest[:])
+		sums[path] = sum
+	}
+	parts := make(map[string]string, len(sums)+1)
+	for path, sum := range sums {
+		parts[path] = hex.EncodeToString(sum[:4])
+	}
+	return parts
+}
+
+func kindOf(path string) string {
+	kind, _, _ := strings.Cut(path, ".")
+	return kind
+}
+
+// DiffersFrom returns the parts of the configuration that two nodes read from their disks, and that differ.
+func (s ConfigStatus) DiffersFrom(o ConfigStatus) (paths []string) {
+	switch {
+	case s.Parts == nil || o.Parts == nil:
+		return nil
+	case s.Owner != o.Owner:
+		return []string{sourcePart}
+	}
+	sameText := s.Owner == datadir.OwnedFile && s.Objects == o.Objects // two versions of lbd may have other defaults
+	for _, parts := range []map[string]string{s.Parts, o.Parts} {
+		for path := range parts {
+			if s.Parts[path] != o.Parts[path] && (!sameText || kindOf(path) == filePart) {
+				paths = append(paths, path)
+			}
+		}
+	}
+	slices.Sort(paths)
+	return slices.Compact(paths)
+}
+
+// follow compares the status of this node with those of its live peers.
+func (d *disagreement) follow(own ConfigStatus, peers map[string]ConfigStatus, now time.Time) {
+	nodes, digests := map[string][]string{}, ""
+	for _, name := range slices.Sorted(maps.Keys(peers)) {
+		paths := own.DiffersFrom(peers[name])
+		if paths == nil {
+			continue
+		}
+		what := words.SomeOf(paths)
+		if paths[0] == sourcePart {
+			what = "its source: one side uses a file, and the other the shared configuration"
+		}
+		nodes[what], digests = append(nodes[what], name), digests+fmt.Sprint(name, peers[name].Parts, own.Parts)
+	}
+	if digests != d.digests {
+		d.digests, d.since = digests, now
+	}
+	d.lines, d.lasting = nil, now.Sub(d.since) >= deployTime
+	for _, what := range slices.Sorted(maps.Keys(nodes))[:min(len(nodes), words.MaxNamed)] {
+		d.lines = append(d.lines, fmt.Sprintf("the configuration of %s differs from that of this node in %s", words.SomeOf(nodes[what]), what))
+	}
+}
+
+// due reports whether the differences have just become problems.
+func (d *disagreement) due(now time.Time) bool {
+	return d.lines != nil && !d.lasting && now.Sub(d.since) >= deployTime
+}
+
+func (d *disagreement) addTo(s *Snapshot) {
+	for _, line := range d.lines {
+		if d.lasting {
+			s.Problems = append(s.Problems, api.Problem{Subject: "config", Text: line,
+				Do: "deploy the same files to all nodes and reload them, or share the configuration with `lbctl config adopt` and `lbctl config apply`"})
+		} else {
+			s.Notes = append(s.Notes, line+"; that is a problem unless a deploy is in progress")
+		}
+	}
+}

@@ -1,0 +1,303 @@
+package node
+
+import (
+	"bytes"
+	"context"
+	"fmt"
+	"maps"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/cirque-lb/lb"
+	"github.com/cirque-lb/lb/config"
+	"github.com/cirque-lb/lb/internal/api"
+	"github.com/cirque-lb/lb/internal/discovered"
+	"github.com/cirque-lb/lb/internal/words"
+)
+
+// Parameters for the use of discovered backends.
+const (
+	firstAnswer = 2 * time.Second // for a new source to respond, before a change proceeds without it
+	refindEvery = time.Second     // minimum between two updates
+	refindAgain = 5 * time.Second // after the workers rejected an update
+)
+
+// discoveryState is the state of the update with discovered backends. Owned by run.
+type discoveryState struct {
+	due   bool // a source may have new results
+	busy  bool // an update is in progress
+	after time.Time
+	err   error // error of the last update
+
+	upcoming *config.Config // that the update sends to the workers; nil: none, or there are no overrides
+}
+
+// sources returns the sources of a configuration, each once.
+func sources(c *config.Config) []config.Discovery {
+	var all []config.Discovery
+	seen := map[string]bool{}
+	for _, p := range c.Pools {
+		for _, d := range p.Sources() {
+			if name := d.String(); !seen[name] {
+				seen[name], all = true, append(all, d)
+			}
+		}
+	}
+	return all
+}
+
+// follow sets the sources of the discovery.
+func (n *Node) follow(c *config.Config) {
+	if n.o.Discovery != nil {
+		n.o.Discovery.Follow(sources(c))
+	}
+}
+
+// find adds the discovered backends to a configuration. A new source gets a moment to
+// respond, because its pool would otherwise reject the first requests. Without a response,
+// the pool has only the listed backends.
+func (n *Node) find(ctx context.Context, r *running) {
+	r.config, r.found = r.listed, nil
+	if n.o.Discovery == nil {
+		return
+	}
+	all := sources(r.listed)
+	fresh := slices.DeleteFunc(slices.Clone(all), func(d config.Discovery) bool { return n.o.Discovery.Found(d) != nil })
+	if len(fresh) > 0 {
+		ctx, cancel := context.WithTimeout(ctx, firstAnswer)
+		defer cancel()
+		n.o.Discovery.Await(ctx, fresh)
+	}
+	n.merge(r)
+}
+
+// merge adds the last good results of the sources to the configuration.
+func (n *Node) merge(r *running) {
+	found := map[string][]config.Backend{}
+	sources := n.o.Discovery.Sources() // before the results, so that a name that resolves meanwhile is not passed over
+	for _, p := range r.listed.Pools {
+		backends := withoutGoneNames(p, discovered.Collect(p, n.o.Discovery.Found), sources)
+		for _, name := range unansweredNames(p, sources) {
+			if !slices.ContainsFunc(backends, func(b config.Backend) bool { return b.Name == name }) { // it may have a saved result
+				backends = append(backends, discovered.Unanswered(name))
+			}
+		}
+		if len(backends) > 0 {
+			found[p.Name] = backends
+		}
+	}
+	r.config, r.found = n.foundByPool.Merge(r.listed, found), nil
+	if len(found) > 0 {
+		r.found = n.foundByPool.Encode(found)
+	}
+}
+
+// RefreshNames looks up the names of a pool again, because one of its backends has failed. It does not wait.
+func (n *Node) RefreshNames(pool string) {
+	if c := n.Snapshot().Config; c != nil && c.Pool(pool) != nil && n.o.Discovery != nil {
+		n.o.Discovery.Refresh(c.Pool(pool).Sources())
+	}
+}
+
+// withoutGoneNames removes the addresses of host names that no longer exist, since another application may get them.
+// A fault of DNS must neither empty a pool nor replace a writer, so they stay in these cases.
+func withoutGoneNames(p *config.Pool, found []config.Backend, sources []api.SourceStatus) []config.Backend {
+	if p.Names == nil || p.OneAtATime() {
+		return found
+	}
+	rest := slices.DeleteFunc(slices.Clone(found), func(b config.Backend) bool { return b.Name != "" && statusOfName(b.Name, sources).Gone })
+	if len(rest) == 0 && len(p.Backends) == len(p.Names) {
+		return found
+	}
+	return rest
+}
+
+// statusOfName returns the state of the lookups of a host name, or zero. sources is sorted by name.
+func statusOfName(name string, sources []api.SourceStatus) api.SourceStatus {
+	i, known := slices.BinarySearchFunc(sources, config.Discovery{DNS: name}.String(),
+		func(s api.SourceStatus, name string) int { return strings.Compare(s.Name, name) })
+	if !known {
+		return api.SourceStatus{}
+	}
+	return sources[i]
+}
+
+// unansweredNames returns the host names of a pool with balance: first that have never had an address, and of which no server
+// has said that they have none. sources is sorted by name.
+func unansweredNames(p *config.Pool, sources []api.SourceStatus) (names []string) {
+	if !p.OneAtATime() {
+		return nil
+	}
+	for _, name := range p.Names {
+		if s := statusOfName(name, sources); s.Backends == 0 && !s.Missing {
+			names = append(names, name)
+		}
+	}
+	return names
+}
+
+// unansweredProblems reports the pools that omit backends because of unansweredNames.
+func unansweredProblems(s *Snapshot) (all []api.Problem) {
+	for _, p := range s.Config.Pools {
+		if names := unansweredNames(p, s.Sources); names != nil && s.Serving && len(all) < words.MaxNamed {
+			all = append(all, api.Problem{Subject: "pool " + p.Name,
+				Text: "uses no backend after " + words.SomeOf(names) + ", whose lookup gets no answer, because that may be the one to write to",
+				Do:   "repair DNS, add the name to /etc/hosts, or remove it from the pool"})
+		}
+	}
+	return all
+}
+
+// discovered returns the channel of changes; nil without a discovery.
+func (n *Node) discovered() <-chan struct{} {
+	if n.o.Discovery == nil {
+		return nil
+	}
+	return n.o.Discovery.Changed()
+}
+
+// tickDiscovery starts an update with new results, outside the loop, one at a time and at
+// most every refindEvery.
+func (n *Node) tickDiscovery() {
+	f := &n.discovery
+	now := n.o.Now()
+	if !f.due || f.busy || n.applied == nil || now.Before(f.after) {
+		return
+	}
+	f.due, f.busy, f.after = false, true, now.Add(refindEvery)
+	n.group.Go(func() {
+		err := n.applyDiscovered()
+		n.doUnlessStopped(func() {
+			f.busy, f.err, f.upcoming = false, err, nil
+			if err != nil {
+				f.due, f.after = true, n.o.Now().Add(refindAgain)
+			}
+		})
+	})
+}
+
+// applyDiscovered sends the running configuration with the newest results to the workers.
+// Its document and generation do not change.
+func (n *Node) applyDiscovered() error {
+	ctx, cancel := context.WithTimeout(context.Background(), applyTime)
+	defer cancel()
+	if err := n.changes.acquire(ctx); err != nil {
+		return err
+	}
+	defer n.changes.release()
+	now := n.snapshot.Load().running
+	then := now
+	n.merge(&then)
+	defer n.saveDiscovered(then.listed)
+	if bytes.Equal(then.found, now.found) {
+		return nil
+	}
+	n.overrideUpcoming(ctx, then.config)
+	if _, err := n.switchTo(ctx, then, edit{action: "discover", ChangeOptions: api.ChangeOptions{By: "lbd"}}); err != nil {
+		return err
+	}
+	for _, e := range foundEvents(now.config, then.config) {
+		n.event(e)
+	}
+	return nil
+}
+
+// saveDiscovered saves the results for the next start. It only logs an error, because this
+// process has the results in memory.
+func (n *Node) saveDiscovered(c *config.Config) {
+	all := map[string][]config.Backend{}
+	for _, d := range sources(c) {
+		if found := n.o.Discovery.Found(d); found != nil {
+			all[d.String()] = found
+		}
+	}
+	if maps.EqualFunc(all, n.keptFound, slices.Equal[[]config.Backend]) {
+		return
+	}
+	if err := n.dataDir.WriteFound(n.foundBySource.Encode(all)); err != nil {
+		n.log.Warn("save the discovered backends", "err", err)
+		return
+	}
+	n.keptFound = all
+}
+
+// maxFoundEvents bounds the events of one update.
+const maxFoundEvents = 20
+
+// foundEvents returns an event for each added or removed backend.
+func foundEvents(old, then *config.Config) []lb.Event {
+	var all []lb.Event
+	for _, p := range then.Pools {
+		was := old.Pool(p.Name)
+		if p.Discover == nil && p.Names == nil || was == nil || was == p || len(all) == maxFoundEvents {
+			continue
+		}
+		came, went := missingFrom(was, p), missingFrom(p, was)
+		if len(came)+len(went) == 0 {
+			continue
+		}
+		var parts []string
+		if came != nil {
+			parts = append(parts, "+ "+words.SomeOf(came))
+		}
+		if went != nil {
+			parts = append(parts, "- "+words.SomeOf(went))
+		}
+		if p.Discover != nil {
+			parts = append(parts, "by "+p.Discover.String())
+		}
+		all = append(all, lb.Event{Kind: "pool.discovered", Subject: p.Name, Detail: strings.Join(parts, " ")})
+	}
+	return all
+}
+
+// missingFrom returns the backends of b that a lacks.
+func missingFrom(a, b *config.Pool) []string {
+	has := map[string]bool{}
+	for _, x := range a.Backends {
+		has[x.Address] = true
+	}
+	var all []string
+	for _, x := range b.Backends {
+		switch {
+		case has[x.Address]:
+		case x.Name != "":
+			all = append(all, x.Address+" ("+x.Name+")")
+		default:
+			all = append(all, x.Address)
+		}
+	}
+	return all
+}
+
+// sourceProblems reports the failing sources, the backends that are used instead, and skipped entries.
+func sourceProblems(all []api.SourceStatus, f discoveryState) []api.Problem {
+	var out []api.Problem
+	for _, s := range all {
+		if s.Err == nil && s.Skipped == 0 {
+			continue
+		}
+		if len(out) == words.MaxNamed {
+			return append(out, api.Problem{Subject: "discovery", Text: "more sources are failing", Do: "`lbctl pool list` lists the pools and their sources"})
+		}
+		if s.Err == nil {
+			out = append(out, api.Problem{Subject: "discovery " + s.Name, Do: "correct or remove this in the source; lbd follows all other entries",
+				Text: fmt.Sprintf("skips %s: %s", words.Plural(s.Skipped, "unusable record"), firstLine(s.Reasons))})
+			continue
+		}
+		kept := "it has never responded, so its pools have only the configured backends"
+		if s.Backends > 0 {
+			kept = fmt.Sprintf("lbd keeps using the last result: %s", words.Plural(s.Backends, "backend"))
+			if s.Gone {
+				kept += ", but not in pools that list the name and balance among other backends"
+			}
+		}
+		out = append(out, api.Problem{Subject: "discovery " + s.Name,
+			Text: fmt.Sprintf("has been failing since %s: %s; %s", s.Failing.UTC().Format(time.RFC3339), firstLine(api.Public(s.Err)), kept), Do: "fix the source; lbd retries automatically"})
+	}
+	if f.err != nil {
+		out = append(out, api.Problem{Subject: "discovery", Text: "the newest result cannot be used: " + firstLine(api.Public(f.err)), Do: "check the log; lbd retries automatically"})
+	}
+	return out
+}

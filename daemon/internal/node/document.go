@@ -1,0 +1,299 @@
+package node
+
+import (
+	"bytes"
+	"cmp"
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"os"
+	"slices"
+	"strings"
+
+	"github.com/cirque-lb/lb"
+	"github.com/cirque-lb/lb/config"
+	"github.com/cirque-lb/lb/daemon/internal/datadir"
+	"github.com/cirque-lb/lb/daemon/internal/sharedconfig"
+	"github.com/cirque-lb/lb/internal/api"
+)
+
+// Actions on the configuration file.
+const (
+	reloadAction = "reload"
+	adoptAction  = "adopt"
+	diffAction   = "diff"
+)
+
+// ownedByFile is the error of every edit of objects while the file owns them.
+func ownedByFile(file string) error {
+	return fail(OwnedByFile, "", "listeners, routes, pools and services are configured in %s; edit the file and run `lbctl config reload`, or run `lbctl config adopt` to change them with lbctl", file)
+}
+
+// readSettings reads the file for a configuration whose objects will have this owner.
+func readSettings(now running, owner datadir.Owner) ([]byte, error) {
+	text, err := readFileFor(now.file, owner)
+	if err != nil {
+		return nil, &Error{Kind: Rejected, Text: fmt.Sprintf("%v. %s", strings.TrimRight(err.Error(), "\n"), unchanged(now.name())), Err: err}
+	}
+	if err := NotBlank(now.file, text); err != nil && !bytes.Equal(text, now.settings) {
+		return nil, &Error{Kind: Rejected, Text: fmt.Sprintf("%v. %s", err, unchanged(now.name()))}
+	}
+	return text, nil
+}
+
+// ReadSettings reads a configuration file, with its included files and the variables of the
+// environment. All other code, also that of the workers, gets the result, because their environments
+// can differ. An error of a variable or of an included file is a config.Errors, and the text still has
+// the other settings.
+func ReadSettings(file string) ([]byte, error) { return readFileFor(file, datadir.OwnedFile) }
+
+// WithOtherErrors adds to an error of ReadSettings those of its text, except on the lines whose variable is not set.
+func WithOtherErrors(unread error, text []byte, o config.Options) error {
+	var all, more config.Errors
+	if !errors.As(unread, &all) || slices.ContainsFunc(all, func(e *config.Error) bool { return e.Code != config.CodeVariable }) {
+		return unread
+	}
+	byLine := func(a, b *config.Error) int { return cmp.Or(strings.Compare(a.File, b.File), a.Line-b.Line) }
+	if _, err := config.Parse(text, o); errors.As(err, &more) {
+		more = slices.DeleteFunc(more, func(e *config.Error) bool {
+			return slices.ContainsFunc(all, func(known *config.Error) bool { return byLine(known, e) == 0 })
+		})
+	}
+	return config.Errors(slices.SortedStableFunc(slices.Values(slices.Concat(all, more)), byLine))
+}
+
+// readFileFor ignores included files that cannot be read if a document owns the objects.
+func readFileFor(file string, owner datadir.Owner) ([]byte, error) {
+	text, err := datadir.ReadBounded(file, maxDocument)
+	if err != nil {
+		return nil, err
+	}
+	text, missing := config.Include(file, text, os.LookupEnv)
+	text, err = config.Expand(file, text, os.LookupEnv)
+	if missing != nil && owner == datadir.OwnedFile {
+		return text, missing
+	}
+	return text, err
+}
+
+// NotBlank rejects an empty file, because a failed write is more likely than intent.
+func NotBlank(file string, text []byte) error {
+	if len(bytes.TrimSpace(text)) > 0 {
+		return nil
+	}
+	return fmt.Errorf("%s is empty; write `listeners: {}` if that is intended", file)
+}
+
+// Silent reports whether a configuration has neither listeners nor services, not even an
+// explicit empty list. A truncated file looks like that.
+func Silent(c *config.Config) bool { return c.Listeners == nil && c.Services == nil }
+
+// checkComplete rejects a file that would silently close all listeners.
+func (r running) checkComplete(now running) error {
+	serving := len(now.listed.Listeners) + len(now.listed.Services)
+	if r.owner != datadir.OwnedFile || !Silent(r.listed) || serving == 0 {
+		return nil
+	}
+	return fail(Rejected, "check that the file is complete, or write `listeners: {}` if that is intended",
+		"%s has neither listeners nor services, but %d are running. %s", r.file, serving, unchanged(now.name()))
+}
+
+// Apply replaces the objects of the document.
+func (n *Node) Apply(ctx context.Context, d api.Draft, a api.ChangeOptions) (api.ChangeResult, error) {
+	d, _, err := n.splitOwnFile(d)
+	if err != nil {
+		return api.ChangeResult{}, err
+	}
+	return n.change(ctx, edit{action: "apply", command: commandWith("apply "+string(d.Text), d.Files), ChangeOptions: a, confirmable: true, replaces: true,
+		next: func(now running) (source, error) {
+			if now.owner == datadir.OwnedFile {
+				return source{}, ownedByFile(now.file)
+			}
+			next := now.source.withDraft(d)
+			next.onlySent = true
+			return next, nil
+		}})
+}
+
+// withDraft returns the source with another document.
+func (s source) withDraft(d api.Draft) source {
+	s.owner, s.objects, s.edited = datadir.OwnedDocument, d.Text, d.Name
+	return s.withSent(d.Files)
+}
+
+// Diff returns the changes that Apply, or a reload of this text, would make.
+func (n *Node) Diff(ctx context.Context, d api.Draft) (api.ChangeResult, error) {
+	done, err := n.changeHere(ctx, edit{action: diffAction, endsTrial: true, ChangeOptions: api.ChangeOptions{DryRun: true}, next: func(now running) (source, error) {
+		next := now.source
+		if now.owner == datadir.OwnedFile {
+			var err error
+			next.file = d.Name
+			next.settings, err = config.Expand(d.Name, d.Text, os.LookupEnv)
+			return next, err
+		}
+		objects, whole, err := n.splitOwnFile(d)
+		if whole != nil {
+			next.settings = whole
+		}
+		next = next.withDraft(objects)
+		next.onlySent = true
+		return next, err
+	}})
+	return api.ChangeResult{Generation: n.Snapshot().Generation, Changed: len(done.Changes) > 0, DryRun: true, Changes: done.Changes, Notes: done.Notes, Upgrade: done.Upgrade}, err
+}
+
+// Adopt moves the objects from the file to the shared configuration in data_dir, on all nodes of a cluster. If
+// the cluster has a document, they use that one instead.
+func (n *Node) Adopt(ctx context.Context, a api.ChangeOptions) (api.ChangeResult, error) {
+	if err := n.checkAdoption(); err != nil { // before it creates a store
+		return api.ChangeResult{}, err
+	}
+	return n.change(ctx, edit{action: adoptAction, ChangeOptions: a, adopts: true, next: func(now running) (source, error) {
+		if now.owner == datadir.OwnedDocument {
+			return now.source, nil
+		}
+		return now.source.withDraft(api.Draft{Text: config.Objects(now.settings), Name: now.edited, Files: now.shareable()}), n.checkAdoption()
+	}})
+}
+
+// checkAdoption rejects the file of a witness or of a new node as the document, because that would close the
+// listeners of all other nodes.
+func (n *Node) checkAdoption() error {
+	s := n.snapshot.Load()
+	if s.running.owner != datadir.OwnedFile || s.running.listens() || n.peerHoldsDocument() {
+		return nil
+	}
+	for _, p := range s.Peers {
+		if p.State != api.PeerLeft && s.ConfigStatuses[p.Name].Listens {
+			return fail(Conflict, "run `lbctl config adopt` on "+p.Name,
+				"%s has neither listeners nor services, so its adoption would remove those of %s", s.running.file, p.Name)
+		}
+	}
+	return nil
+}
+
+func (r running) listens() bool { return len(r.listed.Listeners)+len(r.listed.Services) > 0 }
+
+func (n *Node) peerHoldsDocument() bool {
+	return slices.ContainsFunc(n.documentPeers(), func(p sharedconfig.Peer) bool { return p.Holds })
+}
+
+// Release returns the objects to the file, with its current text. Unless discard is set,
+// the file must match the running configuration, because changes that only the document has
+// would be lost.
+func (n *Node) Release(ctx context.Context, discard bool, a api.ChangeOptions) (api.ChangeResult, error) {
+	return n.changeHere(ctx, edit{action: "release", ChangeOptions: a, mustMatch: !discard, next: func(now running) (source, error) {
+		if now.owner == datadir.OwnedFile {
+			return now.source, nil
+		}
+		next := source{owner: datadir.OwnedFile, file: now.file, released: now.revision.Generation.Counter}
+		var err error
+		next.settings, err = readSettings(now, datadir.OwnedFile)
+		return next, err
+	}})
+}
+
+// EditBackend changes one backend in the text of the document, and keeps the rest of the
+// text.
+func (n *Node) EditBackend(ctx context.Context, b api.BackendEdit, a api.ChangeOptions) (api.ChangeResult, error) {
+	action := fmt.Sprintf("backend %s %s", b.Action, b.ID)
+	command, _ := json.Marshal(b) // it has no field that can fail
+	return n.change(ctx, edit{action: action, command: string(command), ChangeOptions: a, confirmable: true,
+		next: func(now running) (source, error) {
+			if now.owner == datadir.OwnedFile {
+				return source{}, ownedByFile(now.file)
+			}
+			if !n.isAlone() && inEffect(now, b) { // a command without a result can be repeated
+				return now.source, nil
+			}
+			text, err := editedDocument(now, b)
+			if err != nil {
+				return source{}, err
+			}
+			next := now.source
+			next.objects = text
+			return next, nil
+		}})
+}
+
+// inEffect reports whether the document already has the backend that b adds, or lacks the one that b removes.
+func inEffect(now running, b api.BackendEdit) bool {
+	pool := now.config.Pool(b.ID.Pool)
+	if pool == nil {
+		return false
+	}
+	old := entry(now, b.ID)
+	if old == nil {
+		return b.Action == "remove"
+	}
+	return b.Action == "add" && isListed(old) && (b.Weight == nil || *b.Weight == old.Weight) && (b.Backup == nil || *b.Backup == old.Backup)
+}
+
+func editedDocument(now running, b api.BackendEdit) ([]byte, error) {
+	pool := now.config.Pool(b.ID.Pool)
+	if pool == nil {
+		return nil, fail(NotFound, "`lbctl pool list` lists the pools", "there is no pool %q", b.ID.Pool)
+	}
+	old := entry(now, b.ID)
+	switch {
+	case b.Action == "add" && old != nil && isListed(old):
+		return nil, fail(Conflict, "change it with `lbctl backend set`", "pool %s already has the backend %s", b.ID.Pool, b.ID.Address)
+	case b.Action != "add" && old == nil:
+		return nil, noBackend(b.ID)
+	case b.Action != "add" && old.Name != "":
+		return nil, fail(Conflict, "repeat the command with "+b.ID.Pool+"/"+old.Name, "backend %s is configured by its name", b.ID)
+	case b.Action != "add" && old.Found:
+		return nil, fail(Conflict, "change it at its source, or use `lbctl backend drain` or `lbctl backend set --override-weight`", "backend %s is not configured; it was discovered by %s", b.ID, pool.Discover)
+	}
+	then := config.Backend{Address: b.ID.Address, Weight: 1}
+	if old != nil && isListed(old) {
+		then = *old
+	}
+	if b.Weight != nil {
+		then.Weight = *b.Weight
+	}
+	if b.Backup != nil {
+		then.Backup = *b.Backup
+	}
+	var text []byte
+	var err error
+	switch b.Action {
+	case "add":
+		text, err = config.AddBackend(now.objects, b.ID.Pool, then)
+	case "set":
+		text, err = config.SetBackend(now.objects, b.ID.Pool, then)
+	case "remove":
+		text, err = config.RemoveBackend(now.objects, b.ID.Pool, b.ID.Address)
+	default:
+		return nil, fail(Invalid, "use add, set or remove", "unknown action %q for a backend", b.Action)
+	}
+	if err != nil {
+		return nil, because(err, Invalid, "edit the text: `lbctl config show > f`, then `lbctl config apply -f f`", "%s backend %s", b.Action, b.ID)
+	}
+	return text, nil
+}
+
+// entry returns a backend of a pool that exists, by its address or by the name in the document, or nil.
+func entry(now running, id lb.BackendID) *config.Backend {
+	if listsName(now.config, id) {
+		return backend(now.listed.Pool(id.Pool), id.Address)
+	}
+	return backend(now.config.Pool(id.Pool), id.Address)
+}
+
+// isListed reports whether the document has the address of a backend.
+func isListed(b *config.Backend) bool { return !b.Found && b.Name == "" }
+
+func backend(p *config.Pool, address string) *config.Backend {
+	for _, b := range p.Backends {
+		if b.Address == address {
+			return b
+		}
+	}
+	return nil
+}
+
+func noBackend(id lb.BackendID) error {
+	return fail(NotFound, "`lbctl backend list` lists the backends as POOL/ADDRESS", "there is no backend %s", id)
+}

@@ -1,0 +1,100 @@
+package node
+
+import (
+	"slices"
+	"time"
+
+	"github.com/cirque-lb/lb"
+	"github.com/cirque-lb/lb/config"
+	"github.com/cirque-lb/lb/daemon/internal/plan"
+	"github.com/cirque-lb/lb/internal/state"
+	"github.com/cirque-lb/lb/internal/stats"
+)
+
+// tickBackendDrains updates the drains of backends, and reports whether anything changed.
+func (n *Node) tickBackendDrains() bool {
+	if len(n.overrides.Backends) == 0 && len(n.backendDrains) == 0 {
+		return false
+	}
+	changed := n.updateBackendDrains()
+	for id, d := range n.backendDrains {
+		d.sessionTime = sessionTime(n.running.config, id)
+		changed = n.endSessions(d) || changed
+		changed = n.expire(d) || changed
+	}
+	return changed
+}
+
+// updateBackendDrains starts and ends drains of configured backends according to the
+// overrides, and reports whether one ended.
+func (n *Node) updateBackendDrains() bool {
+	starts := map[lb.BackendID]time.Time{}
+	for id, a := range n.overrides.Backends {
+		if a.Drain && (n.backendDrains[id] != nil || configures(n.running.config, id)) {
+			starts[id] = a.Since
+		}
+	}
+	return updateDrains(n.backendDrains, starts, func(id lb.BackendID, started time.Time) *drain {
+		d := n.newDrain("backend", id.String(), started)
+		d.keepsSessions = n.o.Now().Sub(d.since) < sessionTime(n.running.config, id)
+		return &d
+	})
+}
+
+// sessionTime returns how long a draining backend gets the requests of its sticky sessions.
+func sessionTime(c *config.Config, id lb.BackendID) time.Duration {
+	if p := c.Pool(id.Pool); p != nil && p.Sticky != nil {
+		return p.Sticky.DrainTimeout
+	}
+	return 0
+}
+
+// firstState returns the state of new workers, which serve before the first reconciliation. One
+// request without the phase of a drain would move its session to another backend.
+func (n *Node) firstState(c *config.Config) state.State {
+	f := plan.Observed{
+		Config: c, Overrides: n.snapshot.Load().Overrides, Seed: n.flowSeed(),
+		Canaries: n.canaries.State().Shares, SessionBackends: map[lb.BackendID]bool{},
+	}
+	f.Overrides.Backends = byAddress(n.backends.State().Backends, c)
+	for id, a := range f.Overrides.Backends {
+		f.SessionBackends[id] = a.Drain && max(0, n.o.Now().Sub(a.Since)) < sessionTime(c, id)
+	}
+	f.Banned = n.snapshot.Load().banned.active
+	return plan.WorkerState(f)
+}
+
+// endSessions ends the sticky sessions of a drained backend after sticky.drain_timeout. It reports
+// whether they ended now.
+func (n *Node) endSessions(d *drain) bool {
+	if !d.keepsSessions || n.o.Now().Sub(d.since) < d.sessionTime {
+		return false
+	}
+	d.keepsSessions = false
+	return true
+}
+
+func configures(c *config.Config, id lb.BackendID) bool {
+	p := c.Pool(id.Pool)
+	return p != nil && backend(p, id.Address) != nil || listsName(c, id)
+}
+
+func (n *Node) countBackendRequests(drains map[lb.BackendID]*drain, s stats.Stats) {
+	left := map[lb.BackendID]int{}
+	for _, b := range s.Backends {
+		left[b.ID] += b.Active
+	}
+	for id, d := range drains {
+		if n.backendDrains[id] == d && !d.keepsSessions { // the drain has not ended meanwhile
+			n.setEmpty(d, left[id] == 0 && (d.overdue || !hasUncountedFlows(n.running.config, id)))
+		}
+	}
+}
+
+// hasUncountedFlows reports whether a draining backend may have flows of a service with direct replies. Nodes
+// do not count them, so only drain.timeout proves that they have ended.
+func hasUncountedFlows(c *config.Config, id lb.BackendID) bool {
+	return slices.ContainsFunc(c.Services, func(s *config.Service) bool {
+		return s.Pool == id.Pool && !s.IsNAT()
+	}) && configures(c, id)
+}

@@ -1,0 +1,201 @@
+package node
+
+import (
+	"context"
+	"maps"
+	"time"
+
+	"github.com/cirque-lb/lb"
+	"github.com/cirque-lb/lb/daemon/internal/datadir"
+	"github.com/cirque-lb/lb/daemon/internal/plan"
+	"github.com/cirque-lb/lb/internal/api"
+	"github.com/cirque-lb/lb/internal/stats"
+)
+
+// The drain of a listener has three steps. First its VIP is withdrawn: peers stop forwarding
+// new connections to this node, and this node forwards new connections to its peers. Until
+// all peers have the withdrawal, the listener serves connections that still arrive. Then it
+// rejects new connections, and closes open HTTP connections after their current requests.
+// When none is left, or after drain.timeout, the sockets are closed.
+
+// withdrawTime bounds how long peers take to receive a withdrawal.
+const withdrawTime = 3 * time.Second
+
+// listenerDrain is the drain of a listener.
+type listenerDrain struct {
+	drain
+	withdrawing bool // some peers may not have the withdrawal yet
+	closing     bool
+	closed      bool // its sockets are closed
+}
+
+func (d *listenerDrain) isClosed() bool { return d.closed }
+
+// DrainListener starts or ends the drain of a listener. Before the end of a drain it opens
+// the sockets; if that fails, the listener stays drained.
+func (n *Node) DrainListener(ctx context.Context, name string, drain bool, a api.ChangeOptions) error {
+	if !drain { // a concurrent configuration change would still treat the listener as drained
+		if err := n.AwaitServing(ctx); err != nil {
+			return err
+		}
+		if err := n.changes.acquire(ctx); err != nil {
+			return err
+		}
+		defer n.changes.release()
+	}
+	return n.changeOverrides(ctx, a, func(now *Snapshot) (datadir.Overrides, error) {
+		since, drains := now.Overrides.Listeners[name]
+		if !drains && now.Config.Listener(name) == nil {
+			return datadir.Overrides{}, fail(NotFound, "`lbctl listener list` lists the listeners", "there is no listener %q", name)
+		}
+		o := now.Overrides
+		o.Listeners = maps.Clone(o.Listeners)
+		switch {
+		case !drain:
+			delete(o.Listeners, name)
+			if !a.DryRun {
+				return o, n.openListener(ctx, name)
+			}
+		case drains:
+			o.Listeners[name] = since
+		default:
+			if o.Listeners == nil {
+				o.Listeners = map[string]time.Time{}
+			}
+			o.Listeners[name] = n.o.Now().UTC()
+		}
+		return o, nil
+	}, lb.Event{Kind: "listener." + verb(drain), Subject: name, Detail: "by " + a.By})
+}
+
+func (n *Node) openListener(ctx context.Context, name string) error {
+	if err := n.o.Supervisor.OpenListener(context.WithoutCancel(ctx), name); err != nil {
+		return because(err, Conflict, "free the address and try again; until then the listener stays drained", "listener %s cannot be opened", name)
+	}
+	return n.do(func() {
+		n.datapath.force = true
+		if d := n.listenerDrains[name]; d != nil {
+			d.closed = false // if the override cannot be saved, the listener is closed again
+		}
+	})
+}
+
+// withdrawing reports whether some peers may not have the withdrawal of a listener's VIP
+// yet.
+func (n *Node) withdrawing(name string) bool {
+	l := n.running.config.Listener(name)
+	began := monotonicStart(n.overrides.Listeners[name], n.o.Now())
+	if d := n.listenerDrains[name]; d != nil {
+		began = d.since
+	}
+	return n.o.Cluster != nil && l != nil && !plan.IsLocal(l.Bind.Addr(), n.addresses.list) && n.o.Now().Sub(began) < withdrawTime
+}
+
+// withdrawingListeners returns the listeners in that state.
+func (n *Node) withdrawingListeners() map[string]bool {
+	out := map[string]bool{}
+	for name := range n.overrides.Listeners {
+		if n.withdrawing(name) {
+			out[name] = true
+		}
+	}
+	return out
+}
+
+// tickListenerDrains updates the drains of listeners, and reports whether anything changed.
+func (n *Node) tickListenerDrains() bool {
+	if len(n.overrides.Listeners) == 0 && len(n.listenerDrains) == 0 {
+		return false
+	}
+	changed := n.updateListenerDrains()
+	for name, d := range n.listenerDrains {
+		if w := n.withdrawing(name); w != d.withdrawing {
+			d.withdrawing, changed = w, true
+		}
+		if !d.withdrawing && (d.empty || d.overdue) && !d.closed && !d.closing {
+			n.closeListener(name, d)
+		}
+		changed = n.expire(&d.drain) || changed // the workers close the rest before the next tick closes the sockets
+	}
+	return changed
+}
+
+// updateListenerDrains starts and ends drains according to the overrides, and reports
+// whether one ended.
+func (n *Node) updateListenerDrains() bool {
+	return updateDrains(n.listenerDrains, n.overrides.Listeners, func(name string, started time.Time) *listenerDrain {
+		return &listenerDrain{drain: n.newDrain("listener", name, started), withdrawing: n.withdrawing(name)}
+	})
+}
+
+// closeListener closes the sockets of a listener, outside the loop. It holds the semaphore
+// overrideChanges. So if an operator ends the drain at the same time, the sockets either stay
+// open or are opened again.
+func (n *Node) closeListener(name string, d *listenerDrain) {
+	d.closing = true
+	n.group.Go(func() {
+		closed, err := n.closeDrained(name, d.started)
+		n.doUnlessStopped(func() {
+			d.closing = false
+			switch {
+			case err != nil:
+				n.log.Warn("close a drained listener", "listener", name, "err", err)
+				return
+			case closed:
+				n.event(lb.Event{Kind: "listener.closed", Subject: name, Reason: lb.Draining, Detail: "new connections are rejected"})
+			}
+			d.closed = true
+			n.datapath.force = true
+		})
+	})
+}
+
+func (n *Node) closeDrained(name string, started time.Time) (closed bool, err error) {
+	ctx, cancel := context.WithTimeout(context.Background(), applyTime)
+	defer cancel()
+	// A change locks the supervisor and then sockets. This function needs the opposite order, so the two must not overlap.
+	if err := n.changes.acquire(ctx); err != nil {
+		return false, err
+	}
+	defer n.changes.release()
+	if err := n.overrideChanges.acquire(ctx); err != nil {
+		return false, err
+	}
+	defer n.overrideChanges.release()
+	if now, drains := n.snapshot.Load().Overrides.Listeners[name]; !drains || !now.Equal(started) {
+		return false, nil
+	}
+	n.sockets.Lock()
+	defer n.sockets.Unlock()
+	return n.o.Supervisor.CloseListener(ctx, name)
+}
+
+func (n *Node) countListenerConnections(drains map[string]*listenerDrain, s stats.Stats) {
+	left := map[string]float64{}
+	for _, x := range s.Samples {
+		if x.Name == "lbd_connections" && len(x.Labels) == 2 {
+			left[x.Labels[1]] += x.Value
+		}
+	}
+	for name, d := range drains {
+		if n.listenerDrains[name] == d { // the drain has not ended meanwhile
+			n.setEmpty(&d.drain, left[name] == 0)
+		}
+	}
+}
+
+// ListenerDrain returns the start and the state of a listener's drain: draining, empty or
+// closed.
+func (s *Snapshot) ListenerDrain(name string) (since time.Time, state string) {
+	since, drains := s.Overrides.Listeners[name]
+	switch {
+	case !drains:
+	case s.ClosedListeners[name] && s.EmptyListeners[name]:
+		state = "closed"
+	case s.EmptyListeners[name]:
+		state = "empty"
+	default:
+		state = "draining"
+	}
+	return since, state
+}

@@ -1,0 +1,216 @@
+package node
+
+import (
+	"bytes"
+	"context"
+	"crypto/rand"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"slices"
+	"sync"
+	"time"
+
+	"github.com/cirque-lb/lb/daemon/internal/sharedconfig"
+	"github.com/cirque-lb/lb/daemon/internal/sharedfiles"
+	"github.com/cirque-lb/lb/internal/api"
+	"github.com/cirque-lb/lb/internal/state"
+)
+
+// The dry run of an edit lets the workers of every node build its result, because nodes differ in their settings, filters
+// and free ports. The editing node polls each peer, which fetches the text and the files in pieces. Nothing goes through
+// the store, which does not exist before an adoption.
+
+// The topics of calls.
+const (
+	rehearseTopic = "config-rehearse"
+	pieceTopic    = "config-piece"
+)
+
+// Bounds of dry runs.
+const (
+	maxRehearsals = 16 // that a node has accepted from others
+	rehearsalKept = 2 * time.Minute
+	pollEvery     = 100 * time.Millisecond
+	pieceBytes    = 512 << 10
+)
+
+// Calls sends requests to single nodes, like cluster.Cluster.
+type Calls interface {
+	Call(ctx context.Context, peer, topic string, request []byte) ([]byte, error)
+	Handle(topic string, reply func(request []byte) ([]byte, error))
+}
+
+// proposal describes the result of an edit. Its data is the text, followed by the bytes of the files.
+type proposal struct {
+	ID         string `json:"id"`
+	From       string `json:"from"`
+	Name       string `json:"name"`     // of the text in errors
+	Adoption   uint64 `json:"adoption"` // of the revision that it would be
+	Files      string `json:"files"`    // ID of the set
+	TextBytes  int    `json:"text_bytes"`
+	TotalBytes int    `json:"total_bytes"`
+}
+
+type pieceRequest struct {
+	ID   string `json:"id"`
+	From int    `json:"from"` // offset
+}
+
+// dryRuns has the dry runs in progress.
+type dryRuns struct {
+	data    sync.Map // []byte by the ID of a proposal of this node
+	results sync.Map // api.NodeResult by the ID of a proposal of a peer
+	queue   chan proposal
+}
+
+// askPeers returns the result of a configuration on each of the other nodes; took is the time that this node needed.
+func (n *Node) askPeers(ctx context.Context, then running, adoption uint64, took time.Duration) []api.NodeResult {
+	if n.o.Calls == nil {
+		return nil
+	}
+	ctx, cancel := context.WithTimeout(ctx, revisionTime+4*took)
+	defer cancel()
+	data := slices.Concat(then.objects, then.shared.Bytes())
+	p := proposal{ID: rand.Text(), From: n.booted.Node.Name, Name: then.edited, Adoption: adoption,
+		Files: then.shared.ID(), TextBytes: len(then.objects), TotalBytes: len(data)}
+	n.dryRuns.data.Store(p.ID, data)
+	defer n.dryRuns.data.Delete(p.ID)
+	request, _ := json.Marshal(p) // it has no field that can fail
+	peers := n.documentPeers()
+	all := make([]api.NodeResult, len(peers))
+	var polls sync.WaitGroup
+	for i, peer := range peers {
+		polls.Go(func() { all[i] = n.poll(ctx, peer, request) })
+	}
+	polls.Wait()
+	return all
+}
+
+func (n *Node) poll(ctx context.Context, peer sharedconfig.Peer, request []byte) api.NodeResult {
+	if !peer.Alive {
+		return api.NodeResult{Node: peer.Name, State: api.EditUnreachable, Detail: "the node cannot check the configuration"}
+	}
+	for {
+		var result api.NodeResult
+		reply, err := n.o.Calls.Call(ctx, peer.Name, rehearseTopic, request)
+		if err == nil {
+			err = json.Unmarshal(reply, &result)
+		}
+		if err != nil {
+			return api.NodeResult{Node: peer.Name, State: api.EditPending, Detail: "no result: " + err.Error()}
+		}
+		if result.Node = peer.Name; result.State != api.EditPending {
+			return result
+		}
+		select {
+		case <-time.After(pollEvery):
+		case <-ctx.Done():
+			return result
+		}
+	}
+}
+
+// runRehearsals checks the proposals of other nodes, one at a time.
+func (n *Node) runRehearsals(ctx context.Context) {
+	n.dryRuns.queue = make(chan proposal, maxRehearsals)
+	n.o.Calls.Handle(pieceTopic, n.dryRuns.replyPiece)
+	n.o.Calls.Handle(rehearseTopic, n.dryRuns.replyResult)
+	for {
+		select {
+		case <-ctx.Done():
+			return
+		case p := <-n.dryRuns.queue:
+			n.dryRuns.results.Store(p.ID, n.judge(ctx, p))
+			time.AfterFunc(rehearsalKept, func() { n.dryRuns.results.Delete(p.ID) })
+		}
+	}
+}
+
+func (d *dryRuns) replyPiece(request []byte) ([]byte, error) {
+	var q pieceRequest
+	if err := json.Unmarshal(request, &q); err != nil {
+		return nil, err
+	}
+	found, _ := d.data.Load(q.ID)
+	data, _ := found.([]byte)
+	if q.From < 0 || q.From >= len(data) {
+		return nil, errors.New("the dry run has ended")
+	}
+	return data[q.From:min(len(data), q.From+pieceBytes)], nil
+}
+
+// replyResult queues a new proposal, because a handler must not wait.
+func (d *dryRuns) replyResult(request []byte) ([]byte, error) {
+	var p proposal
+	if err := json.Unmarshal(request, &p); err != nil {
+		return nil, err
+	}
+	if p.TextBytes < 0 || p.TextBytes > min(p.TotalBytes, maxDocument) || p.TotalBytes > maxDocument+2*api.MaxSharedBytes {
+		return nil, errors.New("the configuration is too large")
+	}
+	result, known := d.results.LoadOrStore(p.ID, api.NodeResult{State: api.EditPending, Detail: "no result yet"})
+	if !known {
+		select {
+		case d.queue <- p:
+		default:
+			d.results.Delete(p.ID) // the next poll tries again
+		}
+	}
+	return json.Marshal(result)
+}
+
+// judge returns the result of a proposal on this node.
+func (n *Node) judge(ctx context.Context, p proposal) api.NodeResult {
+	own := n.snapshot.Load().running
+	if !own.local().Follows(state.Revision{Adoption: p.Adoption}) {
+		return api.NodeResult{State: api.EditIndependent, Detail: "the node uses its own configuration file"}
+	}
+	text, files, err := n.fetch(ctx, p, own.shared)
+	if err != nil {
+		return api.NodeResult{State: api.EditPending, Detail: "fetch the configuration: " + err.Error()}
+	}
+	_, err = n.changeHere(ctx, edit{action: "dry run", ChangeOptions: api.ChangeOptions{DryRun: true}, follows: true, endsTrial: true,
+		next: func(now running) (source, error) {
+			next := now.at(sharedconfig.Document{Text: text}, files)
+			next.edited = p.Name
+			return next, nil
+		}})
+	if err != nil {
+		return api.NodeResult{State: api.EditRejected, Detail: rejection(err)}
+	}
+	return api.NodeResult{State: api.EditAccepted}
+}
+
+// fetch returns the text and the files of a proposal. It skips the files if they are those that the node has.
+func (n *Node) fetch(ctx context.Context, p proposal, own *sharedfiles.Set) (text []byte, files *sharedfiles.Set, err error) {
+	want := p.TotalBytes
+	if p.Files == own.ID() {
+		want, files = p.TextBytes, own
+	}
+	var data []byte
+	for len(data) < want {
+		request, _ := json.Marshal(pieceRequest{p.ID, len(data)}) // it has no field that can fail
+		piece, err := n.o.Calls.Call(ctx, p.From, pieceTopic, request)
+		if err != nil {
+			return nil, nil, err
+		}
+		if len(piece) == 0 {
+			return nil, nil, fmt.Errorf("node %s sent an empty piece", p.From)
+		}
+		data = append(data, piece...)
+	}
+	if want > p.TextBytes {
+		files, err = sharedfiles.Open(data[p.TextBytes:])
+	}
+	return bytes.Clone(data[:p.TextBytes]), files, err
+}
+
+// rehearse lets the workers build a configuration and binds its addresses, without listening on them.
+func (n *Node) rehearse(ctx context.Context, now, then running) error {
+	then.generation = n.next(now.generation)
+	if built, err := n.apply(ctx, then, n.snapshot.Load().Overrides.Drained(), nil); err != nil {
+		return unbuilt(err, now, built)
+	}
+	return nil
+}

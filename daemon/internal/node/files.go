@@ -1,0 +1,286 @@
+package node
+
+import (
+	"bytes"
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"maps"
+	"os"
+	"path/filepath"
+	"slices"
+	"strings"
+	"sync/atomic"
+	"time"
+
+	"golang.org/x/sys/unix"
+
+	"github.com/cirque-lb/lb"
+	"github.com/cirque-lb/lb/config"
+	"github.com/cirque-lb/lb/daemon/internal/datadir"
+	"github.com/cirque-lb/lb/daemon/internal/sharedfiles"
+	"github.com/cirque-lb/lb/internal/api"
+	"github.com/cirque-lb/lb/internal/certfile"
+	"github.com/cirque-lb/lb/internal/pace"
+	"github.com/cirque-lb/lb/internal/words"
+)
+
+// Reader returns the function that reads the files of a configuration. Relative names are
+// relative to the directory of the configuration file.
+func Reader(config string) func(name string) ([]byte, error) {
+	return func(name string) ([]byte, error) {
+		if certfile.IsName(name) {
+			return certfile.List(PathOf(config, name))
+		}
+		return datadir.ReadBounded(PathOf(config, name), maxFile)
+	}
+}
+
+// PathOf returns the path of a file that the configuration at cfg names.
+func PathOf(cfg, name string) string {
+	switch {
+	case name == config.SystemCAs:
+		return systemCAs()
+	case filepath.IsAbs(name):
+		return name
+	}
+	return filepath.Join(filepath.Dir(cfg), name)
+}
+
+// bundles lists where systems keep their certificate authorities; crypto/x509 has the same
+// list.
+var bundles = []string{
+	"/etc/ssl/certs/ca-certificates.crt",                // Debian, Alpine, Arch
+	"/etc/pki/tls/certs/ca-bundle.crt",                  // Fedora, RHEL
+	"/etc/pki/ca-trust/extracted/pem/tls-ca-bundle.pem", // newer ones
+	"/etc/ssl/ca-bundle.pem",                            // openSUSE
+	"/etc/ssl/cert.pem",
+}
+
+func systemCAs() string {
+	for _, path := range bundles {
+		if _, err := os.Stat(path); err == nil {
+			return cmp.Or(os.Getenv("SSL_CERT_FILE"), path)
+		}
+	}
+	return cmp.Or(os.Getenv("SSL_CERT_FILE"), bundles[0])
+}
+
+// Intervals of the checks for changed files. inotify would report a change at once, but
+// behind a symbolic link (certbot, Kubernetes) only if every directory on the way is
+// watched. A check costs 1 to 2 µs per file, and all checks together use at most
+// 1/checkShare of a CPU.
+const (
+	filesEvery = 2 * time.Second
+	checkShare = 50
+	againAfter = 30 * time.Second // after the workers rejected the files
+	maxChecks  = 5                // checks after which a file is read although it still changes
+)
+
+// stamp identifies the state of a file. Two writes within one tick of the file system's
+// clock look equal, but that does no harm, because a file is read only when it has not
+// changed between two checks.
+type stamp struct {
+	device, inode     uint64
+	size              int64
+	modified, changed unix.Timespec
+}
+
+// watcher detects files that have changed, and are stable again.
+type watcher struct {
+	read, seen map[string]stamp
+	checks     int // since the first change
+}
+
+// due reports whether the files should be read.
+func (w *watcher) due(paths []string) bool {
+	now := stamps(paths)
+	settled := maps.Equal(now, w.seen)
+	w.seen = now
+	if maps.Equal(now, w.read) {
+		w.checks = 0
+		return false
+	}
+	if w.checks++; !settled && w.checks < maxChecks {
+		return false
+	}
+	w.read, w.checks = now, 0
+	return true
+}
+
+// stamps returns the stamps of files; a missing file has the zero stamp.
+func stamps(paths []string) map[string]stamp {
+	all := make(map[string]stamp, len(paths))
+	for _, path := range paths {
+		all[path] = stampOf(path)
+	}
+	return all
+}
+
+func stampOf(path string) stamp {
+	var s unix.Stat_t
+	if err := unix.Stat(path, &s); err != nil {
+		return stamp{}
+	}
+	return stamp{s.Dev, s.Ino, s.Size, s.Mtim, s.Ctim}
+}
+
+// runFiles reads the files of the configuration again after they change.
+func (n *Node) runFiles(ctx context.Context) {
+	var w watcher
+	pause := filesEvery
+	var again time.Time // zero: the workers accepted the last files
+	var issued <-chan struct{}
+	var shared *sharedfiles.Set // at the last check
+	if n.o.Certificates != nil {
+		issued = n.o.Certificates.Changed()
+	}
+	for {
+		late := false
+		select {
+		case <-pace.After(pause):
+		case <-issued:
+			late = true
+		case <-ctx.Done():
+			return
+		}
+		began := time.Now()
+		late = late || !again.IsZero() && began.After(again)
+		if now := n.snapshot.Load().running.shared; now != shared {
+			shared, late = now, true
+		}
+		if w.due(n.namedPaths()) || late {
+			again = time.Time{}
+			if err := n.reloadFiles(ctx); err != nil {
+				again = began.Add(againAfter)
+			}
+		}
+		pause = max(filesEvery, checkShare*time.Since(began))
+	}
+}
+
+// reloadFiles sends the current files to the workers, with the same document and
+// generation. Connections and requests continue.
+func (n *Node) reloadFiles(ctx context.Context) error {
+	if err := n.changes.acquire(ctx); err != nil {
+		return err
+	}
+	defer n.changes.release()
+	now := n.snapshot.Load().running
+	then, wrong := n.withFiles(now, now)
+	newer := now.newerOnDisk()
+	n.doUnlessStopped(func() { n.newerOnDisk = newer })
+	renewed := differing(now.contents, then.contents)
+	if len(renewed) == 0 {
+		return n.do(func() { n.noteFiles(wrong) })
+	}
+	if _, err := n.switchTo(ctx, then, edit{action: "renew", ChangeOptions: api.ChangeOptions{By: "lbd"}}); err != nil {
+		failure := fmt.Errorf("the new content of %s is invalid: %s", someFiles(renewed), api.Public(err))
+		n.doUnlessStopped(func() { n.noteFiles(failure) })
+		return err
+	}
+	n.fileReloads.applied.Add(1)
+	n.event(lb.Event{Kind: "files.renewed", Subject: someFiles(renewed), Detail: "generation " + then.name().String()})
+	return n.do(func() { n.noteFiles(wrong) })
+}
+
+// reportApplied reports what the workers serve to the part that obtains certificates.
+func (n *Node) reportApplied(r running) {
+	if n.o.Certificates != nil {
+		n.o.Certificates.Applied(r.listed, r.contents)
+	}
+}
+
+// fileReloads counts the results of file reloads.
+type fileReloads struct{ applied, rejected atomic.Uint64 }
+
+// noteFiles records errors of files for the status, and reports new ones as events. Called
+// by run.
+func (n *Node) noteFiles(err error) {
+	lines := fileTroubles(err)
+	if slices.Equal(lines, n.openProblems.files) {
+		return
+	}
+	n.openProblems.files = lines
+	if lines == nil {
+		n.event(lb.Event{Kind: "files.recovered", Subject: n.running.file})
+		return
+	}
+	n.fileReloads.rejected.Add(1)
+	n.event(lb.Event{Kind: "files.rejected", Subject: n.running.file, Detail: strings.Join(lines, "; ")})
+}
+
+// maxFileTroubles bounds the lines about files in the status.
+const maxFileTroubles = 10
+
+func fileTroubles(err error) []string {
+	var many config.Errors
+	switch {
+	case err == nil:
+		return nil
+	case !errors.As(err, &many):
+		return []string{firstLine(api.Public(err))}
+	}
+	var lines []string
+	for i, e := range many {
+		if i == maxFileTroubles {
+			return append(lines, fmt.Sprintf("and %d more", len(many)-i))
+		}
+		text := firstLine(e.Error()) // the error has the name of the file and the cause
+		if strings.HasPrefix(e.Message, "filter ") {
+			text = e.Public() // a filter may quote the file, which may contain passwords
+		}
+		lines = append(lines, text+"; lbd keeps using the previous content")
+	}
+	return lines
+}
+
+// differing returns the names of files with different contents, and of those in only one of the maps.
+func differing(old, now map[string][]byte) []string {
+	var names []string
+	for name, text := range now {
+		if had, ok := old[name]; !ok || !bytes.Equal(had, text) {
+			names = append(names, name)
+		}
+	}
+	for name := range old {
+		if _, ok := now[name]; !ok {
+			names = append(names, name)
+		}
+	}
+	slices.Sort(names)
+	return names
+}
+
+// someFiles returns a few of many names.
+func someFiles(names []string) string {
+	titles := make([]string, len(names))
+	for i, name := range names {
+		titles[i] = config.FileTitle(name)
+	}
+	return words.SomeOf(titles)
+}
+
+// namedPaths returns the paths of the files that the running configuration names.
+func (n *Node) namedPaths() []string {
+	now := n.snapshot.Load().running
+	paths := make([]string, 0, len(now.contents))
+	for name, content := range now.contents {
+		if !config.IsObtained(name) {
+			paths = append(paths, PathOf(now.file, name))
+		}
+		if !certfile.IsName(name) {
+			continue
+		}
+		for _, sub := range certfile.Vacant(name, content) {
+			paths = append(paths, PathOf(now.file, sub))
+		}
+		for cert, key := range certfile.Pairs(name, content) {
+			if now.contents[cert] == nil || now.contents[key] == nil { // it is invalid, and may be corrected
+				paths = append(paths, PathOf(now.file, cert), PathOf(now.file, key))
+			}
+		}
+	}
+	return paths
+}

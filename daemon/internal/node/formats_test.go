@@ -1,0 +1,28 @@
+package node
+
+import (
+	"testing"
+
+	"github.com/cirque-lb/lb"
+	"github.com/cirque-lb/lb/cluster/gossip/gossiptest"
+	"github.com/cirque-lb/lb/daemon/internal/plan"
+	"github.com/cirque-lb/lb/internal/api"
+	"github.com/cirque-lb/lb/internal/testing/golden"
+)
+
+func TestReleasedFormatsKeepTheirMeaning(t *testing.T) {
+	golden.Check(t,
+		gossiptest.Format(statusTopic),
+		gossiptest.Format(neighboursTopic),
+		gossiptest.Format(cacheTopic),
+		gossiptest.Format(vipsTopic),
+		gossiptest.Format(primariesTopic),
+		golden.JSON[plan.Primaries]("data-"+primariesFile),
+		golden.JSON[[]lb.Event]("data-"+eventsCopy),
+		golden.JSON[savedVIPHistory]("run-vips.json"),
+		golden.JSON[banRequest]("call-"+banTopic+".json"),
+		golden.JSON[pieceRequest]("call-"+pieceTopic+".json"),
+		golden.JSON[proposal]("call-"+rehearseTopic+".json"),
+		golden.JSON[api.NodeResult]("reply-"+rehearseTopic+".json"),
+	)
+}

@@ -1,0 +1,156 @@
+package node
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"slices"
+	"strings"
+
+	"github.com/cirque-lb/lb/daemon/internal/datadir"
+	"github.com/cirque-lb/lb/daemon/internal/sharedconfig"
+	"github.com/cirque-lb/lb/internal/api"
+)
+
+const historyHint = "`lbctl config history` lists the generations"
+
+// Text is the text that contains the objects of a generation.
+type Text struct {
+	Generation Generation
+	Text       string
+	Stale      bool // the store of the cluster cannot be read, and may have a newer generation
+}
+
+// Document returns the text of a generation; "": of the newest one. In a cluster that is the one in the store, even
+// if this node lags, because an edit of an older text would undo changes.
+func (n *Node) Document(ctx context.Context, generation string) (Text, error) {
+	now := n.snapshot.Load().running
+	own := Text{Generation: now.name(), Text: string(now.holder())}
+	switch {
+	case generation == own.Generation.String():
+		return own, nil
+	case generation != "":
+		return n.earlierText(ctx, generation)
+	case n.isAlone() || now.trial != nil:
+		return own, nil
+	}
+	head, err := n.replica.Head(ctx)
+	if err == nil && now.local().ContinuesIn(head) {
+		return Text{Generation: head.Generation, Text: string(head.Text)}, nil
+	}
+	own.Stale = now.owner == datadir.OwnedDocument && !head.Unrelated(now.revision) || err != nil && !errors.Is(err, api.ErrNoStore)
+	return own, nil
+}
+
+func (n *Node) earlierText(ctx context.Context, generation string) (Text, error) {
+	all := n.sharedHistory(ctx)
+	if i := slices.IndexFunc(all, func(e sharedconfig.Entry) bool { return names(generation, e.Generation) }); i >= 0 {
+		text, err := n.replica.Text(ctx, all[i])
+		return Text{Generation: all[i].Generation, Text: string(text)}, n.storeError(err)
+	}
+	if n.isShared() { // the store cannot be read, or has lost the revision in a recovery
+		for _, r := range n.savedRevisions() {
+			if names(generation, r.Revision.Generation) {
+				return Text{Generation: r.Revision.Generation, Text: r.Objects}, nil
+			}
+		}
+		return Text{}, fail(NotFound, historyHint, "there is no generation %q in the history", generation)
+	}
+	g, err := n.named(generation)
+	if err != nil {
+		return Text{}, err
+	}
+	r, err := n.dataDir.Read(g)
+	if err != nil {
+		return Text{}, because(err, NotFound, historyHint, "generation %s cannot be read", g)
+	}
+	return Text{Generation: g, Text: string(sourceOf(r).holder())}, nil
+}
+
+// names reports whether a text is "42@edge-1" or "42" for that generation.
+func names(text string, g Generation) bool {
+	return g.String() == text || strings.HasPrefix(g.String(), text+"@")
+}
+
+// named parses "42@edge-1", or "42" if only one node created a generation 42.
+func (n *Node) named(text string) (Generation, error) {
+	found := slices.DeleteFunc(n.dataDir.List(), func(g Generation) bool { return !names(text, g) })
+	switch len(found) {
+	case 1:
+		return found[0], nil
+	case 0:
+		return Generation{}, fail(NotFound, historyHint, "there is no generation %q in the history", text)
+	}
+	return Generation{}, fail(Invalid, "use the full name, such as "+found[0].String(), "several nodes created a generation %s", text)
+}
+
+// History returns the saved generations, newest first. In a cluster they come from the store; without a quorum they
+// are those that this node has run.
+func (n *Node) History(ctx context.Context) []api.HistoryEntry {
+	now := n.snapshot.Load().running
+	var all []api.HistoryEntry
+	for _, e := range n.sharedHistory(ctx) {
+		all = append(all, api.HistoryEntry{Generation: e.Generation, Time: e.Time, By: e.By, Action: e.Action,
+			Owner: string(datadir.OwnedDocument), Bytes: e.Bytes, Current: e.Generation == now.name()})
+	}
+	entry := func(r datadir.Record) api.HistoryEntry {
+		g := r.Generation
+		if n.isShared() {
+			g = cmp.Or(r.Revision.Generation, g)
+		}
+		return api.HistoryEntry{Generation: g, Time: r.Time, By: r.By, Action: r.Action,
+			Owner: string(r.Owner), Bytes: len(sourceOf(r).holder()), Current: g == now.name()}
+	}
+	switch {
+	case all != nil:
+	case n.isShared():
+		for _, r := range n.savedRevisions() {
+			all = append(all, entry(r))
+		}
+	default:
+		for _, g := range slices.Backward(n.dataDir.List()) {
+			if r, err := n.dataDir.Read(g); err != nil {
+				all = append(all, api.HistoryEntry{Generation: g, Current: g == now.generation, Error: err.Error()})
+			} else {
+				all = append(all, entry(r))
+			}
+		}
+	}
+	return all
+}
+
+// BackendEdits returns the edits of a backend on all nodes of a cluster, newest first.
+func (n *Node) BackendEdits(ctx context.Context, id string) []sharedconfig.Entry {
+	return slices.DeleteFunc(n.sharedHistory(ctx), func(e sharedconfig.Entry) bool {
+		words := strings.Fields(e.Action)
+		return len(words) < 3 || words[0] != "backend" || words[2] != id
+	})
+}
+
+// isShared reports whether the node runs a revision of its cluster's store.
+func (n *Node) isShared() bool {
+	return n.replica != nil && !n.snapshot.Load().running.revision.Generation.IsZero()
+}
+
+// sharedHistory returns the history in the store; nil: it cannot be read, or this node does not use it.
+func (n *Node) sharedHistory(ctx context.Context) []sharedconfig.Entry {
+	if !n.isShared() {
+		return nil
+	}
+	all, _ := n.replica.History(ctx) // the status has the error
+	return all
+}
+
+// savedRevisions returns the first record of each revision in data_dir, newest first. Later records of a revision
+// are reloads and trials.
+func (n *Node) savedRevisions() []datadir.Record {
+	var all []datadir.Record
+	for _, g := range n.dataDir.List() {
+		r, err := n.dataDir.Read(g)
+		if err == nil && !r.Revision.Generation.IsZero() && (all == nil || all[len(all)-1].Revision != r.Revision) {
+			all = append(all, r)
+		}
+	}
+	slices.Reverse(all)
+	return all
+}

@@ -1,0 +1,472 @@
+// Package node keeps the parts of one lbd consistent while reloads, commands of operators and failures of
+// backends, workers and peers arrive in any order. It has the state that they all change: the running
+// configuration, the overrides and the observed health.
+//
+// One loop, Node.Run, owns this state. Requests of the admin API, signals, and changes of health, cluster and
+// workers reach the loop through channels. After each of them the loop reconciles: the pure function plan.Derive
+// computes the desired state from the observed one, and the loop applies the differences to the workers, the
+// datapath, the monitor and the cluster. Readers get an immutable Snapshot. All methods of Node may be called
+// concurrently. Start at Load, New and Run.
+//
+//	state, err := node.Load(file, filters)
+//	n, err := node.New(node.Options{State: state, Supervisor: workers})
+//	err = n.Run(ctx)
+package node
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"log/slog"
+	"net/netip"
+	"reflect"
+	"slices"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"github.com/cirque-lb/lb"
+	"github.com/cirque-lb/lb/cluster/gossip"
+	"github.com/cirque-lb/lb/config"
+	"github.com/cirque-lb/lb/daemon/internal/ban"
+	"github.com/cirque-lb/lb/daemon/internal/canary"
+	"github.com/cirque-lb/lb/daemon/internal/datadir"
+	"github.com/cirque-lb/lb/daemon/internal/override"
+	"github.com/cirque-lb/lb/daemon/internal/plan"
+	"github.com/cirque-lb/lb/daemon/internal/purge"
+	"github.com/cirque-lb/lb/daemon/internal/readiness"
+	"github.com/cirque-lb/lb/daemon/internal/sharedconfig"
+	"github.com/cirque-lb/lb/internal/discovered"
+	"github.com/cirque-lb/lb/internal/pace"
+	"github.com/cirque-lb/lb/internal/retention"
+	"github.com/cirque-lb/lb/internal/stats"
+	"github.com/cirque-lb/lb/internal/steering"
+)
+
+// Options are the parts of a node.
+type Options struct {
+	State      *State             // from Load
+	Supervisor Supervisor         // required
+	Monitor    Monitor            // nil: every backend is unknown, which counts as up
+	Cluster    Cluster            // nil: a standalone node
+	Store      sharedconfig.Store // orders the edits of the cluster; nil: a standalone node
+	Calls      Calls              // nil: a dry run checks only this node
+	Datapath   Datapath           // nil: no fast path, for the reason in DatapathError
+	Announcer  Announcer          // nil: VIPs are routed
+	Speaker    Speaker            // nil: this node announces no routes
+	Readiness  Readiness          // nil: the node never withdraws
+	// CatchUp returns when the records of the other nodes have arrived; nil: the start does not wait.
+	CatchUp func(context.Context)
+	// Discovery is nil if pools have only the listed backends.
+	Discovery Discovery
+	// Certificates is nil if no certificate can come from a CA.
+	Certificates Certificates
+	// BanReports has what the workers report for the rules of protect.ban; nil: no rule bans.
+	BanReports <-chan stats.BanReport
+	// DatapathError is why there is no Datapath. With fastpath.required, New returns it.
+	DatapathError error
+	// CheckKeys returns an error if the content of cluster.key_file is invalid; nil: no check.
+	CheckKeys func([]byte) error
+	Version   string
+	Events    string                       // path of the file that preserves events; "": none
+	Log       *slog.Logger                 // nil: slog.Default()
+	Addresses func() ([]netip.Addr, error) // of the interfaces other than lo; nil: those of the host
+	// AddressesChanged has a token after they may have changed; nil: the node reads them regularly.
+	AddressesChanged <-chan struct{}
+	Now              func() time.Time // nil: time.Now
+	// VIPHistory is the path of the file that preserves the recent states of VIPs; "": none.
+	VIPHistory string
+}
+
+// Parameters of the loop.
+const (
+	tick           = time.Second
+	addressesEvery = 5 * time.Second
+	retryEvery     = 5 * time.Second // after an error of the datapath
+	slotsGoneAfter = 3 * time.Second // time without a live slot after which the weight is 0
+	catchUpTime    = 2 * time.Second // for the records of other nodes, before the first workers start
+	purgesTime     = 5 * time.Second // for missed purges, before the first workers accept connections
+	maxWaiting     = 16              // changes that may wait for the current one
+)
+
+// Node owns the state of one lbd.
+type Node struct {
+	o       Options
+	log     *slog.Logger
+	dataDir datadir.Dir
+	seed    [16]byte
+	booted  *config.Config // the configuration at the start, which opened all parts
+
+	started time.Time
+
+	requests        chan request  // received by run
+	noted           chan struct{} // a token lets run reconcile
+	serving         chan struct{} // closed once the first configuration serves
+	stopped         chan struct{} // closed when run has ended
+	changes         semaphore     // one configuration change or upgrade at a time
+	overrideChanges semaphore     // one change of the overrides at a time
+	events          ring
+	stats           statsCache
+	snapshot        atomic.Pointer[Snapshot] // written by run, read by all; immutable
+	group           sync.WaitGroup           // goroutines that run started
+
+	// sockets is locked while descriptors of the supervisor are in use, and while the
+	// supervisor may close some.
+	sockets sync.Mutex
+
+	diskTests   sync.Mutex // locked during the write of CheckDisk, so that at most one hangs
+	dryRuns     dryRuns
+	fileReloads fileReloads   // counters
+	purges      *purge.Purger // of the HTTP cache
+	canaries    *canary.Controller
+	backends    *override.Controller
+	bans        *ban.Controller
+	replica     *sharedconfig.Replica // nil: a standalone node
+
+	// Owned by run.
+	running               running
+	overrides             datadir.Overrides
+	banned                banView
+	reload                Reload
+	awaitsWorkers         bool // the reload that started this supervisor has not replaced the workers yet
+	nodeDrain             nodeDrain
+	listenerDrains        map[string]*listenerDrain
+	backendDrains         map[lb.BackendID]*drain
+	counting              bool // countDrains is in progress
+	discovery             discoveryState
+	sharing               sharing
+	newerOnDisk           newerOnDisk
+	disagreement          disagreement
+	currency              currency
+	applied               *plan.Desired  // desired state that was applied last; nil: none yet
+	probing               *config.Config // configuration whose targets the monitor has
+	datapath              datapathState
+	live                  liveness
+	firstChecks           firstChecks
+	newChecks             expiringSet[string] // pools; see firstProbesTime
+	primaries             primaries
+	addresses             addressWatch
+	certificatesCheckedAt time.Time // time of the last check of expiry dates
+	spread                vipSpread
+	reversion             reversion
+	vipHistory            vipHistory
+	lastSilent            []netip.Addr // peers without heartbeat replies at the last tick
+	routes                routes       // what the speaker has
+	observed              observed
+	pinned                pinnedFlows
+	openProblems
+	disk diskState
+
+	// Discovered backends in data_dir; used by the holder of the semaphore changes.
+	keptFound map[string][]config.Backend
+	// Their forms for the workers and for data_dir; used by the same.
+	foundByPool, foundBySource discovered.Cache
+}
+
+// Reload is the result of the last attempt to read the file.
+type Reload struct {
+	Time time.Time
+	OK   bool
+	Text string // the error
+	fix  string // "": the error is in the text of the file
+}
+
+// datapathState is the state of the datapath as the loop knows it.
+type datapathState struct {
+	force bool      // descriptors may have changed although their numbers did not
+	err   error     // of the last Apply
+	retry time.Time // earliest time of the next attempt
+}
+
+// observed has the states of parts on which the last plan is based.
+type observed struct {
+	fastpath  Fastpath
+	readiness readiness.State
+	disputes  plan.Disputes
+
+	vips       gossip.Cache[[]steering.VIP]
+	neighbours gossip.Cache[plan.Neighbour]
+	addresses  gossip.Cache[netip.AddrPort]
+	statuses   gossip.Cache[ConfigStatus]
+}
+
+// openProblems are lines for the status that stay until their cause is fixed.
+type openProblems struct {
+	loading []string // problems of data_dir at the start
+	saving  error    // error of the last save
+	files   []string // errors of the files that the configuration names
+}
+
+// New creates a node; Run starts it.
+func New(o Options) (*Node, error) {
+	c := o.State.config
+	if o.Datapath == nil && c.Fastpath.Required {
+		return nil, fmt.Errorf("fastpath.required is set, but the fast path is unavailable: %w", cause(o.DatapathError, c))
+	}
+	if o.Datapath != nil && c.Fastpath.Required && o.Datapath.Fastpath().Mode == "off" {
+		return nil, fmt.Errorf("fastpath.required is set, but the fast path is off: %s", o.Datapath.Fastpath().Reason)
+	}
+	if o.Now == nil {
+		o.Now = time.Now
+	}
+	if o.Log == nil {
+		o.Log = slog.Default()
+	}
+	if o.Addresses == nil {
+		o.Addresses = hostAddresses
+	}
+	n := &Node{
+		o: o, log: o.Log, dataDir: o.State.dir, seed: o.State.seed, booted: c, started: o.Now(),
+		requests: make(chan request), noted: make(chan struct{}, 1),
+		serving: make(chan struct{}), stopped: make(chan struct{}),
+		changes: newSemaphore(), overrideChanges: newSemaphore(),
+		overrides: o.State.overrides, datapath: datapathState{force: true}, live: liveness{gone: true}, openProblems: openProblems{loading: o.State.warnings},
+		listenerDrains: map[string]*listenerDrain{}, backendDrains: map[lb.BackendID]*drain{},
+		disk: diskState{err: o.State.unlocked}, awaitsWorkers: o.State.reloadedBy != "",
+	}
+	if t := o.State.trial; t != nil { // the remaining time counts on the monotonic clock of this process
+		t.Until = o.Now().Add(min(t.Until.Sub(o.Now()), maxTrial))
+	}
+	n.running = running{source: o.State.source, summary: o.State.source.summarize(), generation: o.State.current.Generation, listed: c, config: c, trial: o.State.trial}
+	n.openParts()
+	n.pinned.ledger = retention.New(c.Node.Name)
+	n.loadVIPHistory()
+	if o.Events != "" {
+		if err := n.events.keepIn(o.Events); err != nil {
+			n.log.Warn("events will not survive a restart", "err", err)
+		}
+		n.recallEvents()
+	}
+	if o.Discovery != nil {
+		n.keptFound = o.State.found
+		o.Discovery.Recall(n.keptFound)
+	}
+	n.publish(plan.Desired{})
+	return n, nil
+}
+
+// openParts creates the parts that run beside the loop, from their files in data_dir.
+func (n *Node) openParts() {
+	o, name := n.o, n.booted.Node.Name
+	var warnings [5]string
+	n.purges, warnings[0] = purge.New(purge.Options{Node: name, Cluster: o.Cluster, Workers: o.Supervisor, DataDir: n.dataDir, Log: n.log, Await: n.await})
+	n.canaries, warnings[1] = canary.NewController(n.booted, canary.Options{
+		Node: name, Cluster: o.Cluster, DataDir: n.dataDir, Log: n.log, Now: o.Now, Event: n.event, Changed: n.Wake,
+		Outcomes: func() map[string]stats.CanaryOutcomes { return o.Supervisor.Stats().Canaries },
+		View: func() canary.View {
+			s := n.Snapshot()
+			return canary.View{Config: s.Config, State: s.State, Nodes: len(s.Peers), Shared: s.Owner == datadir.OwnedDocument}
+		},
+	})
+	n.backends, warnings[2] = override.New(override.Options{
+		Node: name, Cluster: o.Cluster, DataDir: n.dataDir, Log: n.log, Now: o.Now, Count: n.countDrained, Event: n.event, Changed: n.Wake,
+	})
+	warnings[3] = n.loadPrimaries()
+	n.bans, warnings[4] = ban.New(ban.Options{Node: name, Cluster: o.Cluster, DataDir: n.dataDir, Log: n.log, Now: o.Now, Changed: n.Wake})
+	n.overrides.Backends = n.backends.State().Backends
+	n.openReplica()
+	for _, w := range warnings {
+		if w != "" {
+			n.loading = append(n.loading, w)
+		}
+	}
+}
+
+func cause(err error, c *config.Config) error {
+	switch {
+	case err != nil:
+		return err
+	case c.Fastpath.Mode == lb.FastpathOff:
+		return errors.New("fastpath.mode is off")
+	}
+	return errors.New("the fast path was not opened")
+}
+
+// Serving returns a channel that is closed once the first configuration serves.
+func (n *Node) Serving() <-chan struct{} { return n.serving }
+
+// Run applies the loaded configuration, then serves requests until ctx ends. Workers
+// continue to serve after that. It returns an error only if the first configuration cannot
+// be applied.
+func (n *Node) Run(ctx context.Context) error {
+	defer n.events.close()
+	defer n.group.Wait()
+	defer close(n.stopped)
+	n.addresses.refresh(n.o)
+	if n.o.Calls != nil {
+		n.o.Calls.Handle(banTopic, n.replyBan)
+	}
+	n.catchUp(ctx)
+	n.o.Supervisor.Hold(n.replica != nil && !n.hasAdopted())
+	if err := n.boot(ctx); err != nil {
+		return err
+	}
+	n.updateNodeDrain() // drains may have started before this process
+	n.holdVIPs()
+	n.reconcile()
+	close(n.serving)
+	n.group.Go(func() { n.runFiles(ctx) })
+	n.group.Go(func() { n.runSavePrimaries(ctx) })
+	if n.o.Events != "" {
+		n.group.Go(func() { n.runCopyEvents(ctx) })
+	}
+	n.group.Go(func() { n.canaries.Run(ctx) })
+	n.group.Go(func() { n.backends.Run(ctx) })
+	n.group.Go(func() { n.bans.Run(ctx) })
+	n.group.Go(func() { n.runRules(ctx) })
+	if n.o.Cluster != nil {
+		n.group.Go(func() { n.purges.Run(ctx) })
+	}
+	if n.replica != nil {
+		n.group.Go(func() { n.replica.Run(ctx) })
+	}
+	if n.o.Calls != nil {
+		n.group.Go(func() { n.runRehearsals(ctx) })
+	}
+	next := pace.After(tick)
+	for {
+		var answer chan<- struct{}
+		select {
+		case <-ctx.Done():
+			return nil
+		case r := <-n.requests:
+			r.do()
+			answer = r.done
+		case e := <-n.o.Supervisor.Events():
+			n.event(e)
+		case <-n.o.Supervisor.Changed():
+			n.datapath.force = true
+		case <-n.clusterChanged():
+			n.wakeParts()
+		case <-n.discovered():
+			n.discovery.due = true
+		case <-n.noted:
+		case <-next:
+			next = pace.After(tick)
+			if !n.tick() {
+				continue
+			}
+		}
+		n.tickDiscovery()
+		n.share()
+		n.reconcile()
+		if answer != nil {
+			close(answer)
+		}
+	}
+}
+
+// catchUp waits a moment for the other nodes, so that the first workers send no request to a backend that
+// was drained, or to a canary that was rolled back, while this node was down.
+func (n *Node) catchUp(ctx context.Context) {
+	if n.o.CatchUp == nil {
+		return
+	}
+	ctx, cancel := context.WithTimeout(ctx, catchUpTime)
+	defer cancel()
+	n.o.CatchUp(ctx)
+	n.canaries.CatchUp()
+	n.backends.CatchUp()
+	n.bans.CatchUp()
+	n.overrides.Backends = n.overridesInForce()
+	n.publish(plan.Desired{})
+}
+
+// catchUpPurges executes the purges that this node has missed, because the disks of its cache still have the responses.
+func (n *Node) catchUpPurges(ctx context.Context, c *config.Config) {
+	if n.o.CatchUp == nil || len(c.Cache.Disk) == 0 {
+		return
+	}
+	ctx, cancel := context.WithTimeout(ctx, purgesTime)
+	defer cancel()
+	n.purges.CatchUp(ctx)
+}
+
+// wakeParts lets the parts beside the loop read the records of the other nodes.
+func (n *Node) wakeParts() {
+	n.purges.Wake()
+	n.backends.Wake()
+	n.bans.Wake()
+	if n.o.Certificates != nil {
+		n.o.Certificates.Wake()
+	}
+}
+
+// request is a function that run executes.
+type request struct {
+	do   func()
+	done chan<- struct{} // closed when the function is done and the snapshot has its effect
+}
+
+func (n *Node) clusterChanged() <-chan struct{} {
+	if n.o.Cluster == nil {
+		return nil
+	}
+	return n.o.Cluster.Changed()
+}
+
+// tick checks everything that sends no notification, and reports whether anything changed.
+func (n *Node) tick() bool {
+	changed := n.addresses.refresh(n.o)
+	n.countDrains()
+	changed = n.tickNodeDrain() || changed
+	changed = n.tickListenerDrains() || changed
+	changed = n.tickBackendDrains() || changed
+	n.tickDiscovery()
+	n.tickDisk()
+	n.tickTrial()
+	changed = n.tickCertificates() || changed
+	changed = n.tickLinks() || changed
+	changed = n.tickRoutes() || changed
+	changed = !reflect.DeepEqual(disputes(n.o, n.running.config, n.applied.State.Health), n.observed.disputes) || changed
+	changed = !reflect.DeepEqual(n.fastpath(), n.observed.fastpath) || changed // a program was attached or lost
+	changed = n.spread.added.expire(n.o.Now()) || changed
+	changed = n.updateVIPHistory(n.applied.Steering) || changed
+	changed = n.tickPinnedFlows() || changed
+	if s := n.silentPeers(); !slices.Equal(s, n.lastSilent) {
+		n.lastSilent, changed = s, true
+	}
+	changed = !n.currency.holdUntil.IsZero() || n.currency.outdated != "" || !n.firstChecks.until.IsZero() || changed
+	changed = n.disagreement.due(n.o.Now()) || changed
+	changed = n.newChecks.expire(n.o.Now()) || changed
+	changed = n.live.expire(n.o.Now()) || changed
+	return changed || n.datapath.err != nil && !n.o.Now().Before(n.datapath.retry)
+}
+
+// do lets run execute f, which must not block. It returns when the snapshot has the effect,
+// so that a client sees its own changes.
+func (n *Node) do(f func()) error {
+	done := make(chan struct{})
+	select {
+	case n.requests <- request{f, done}:
+		<-done
+		return nil
+	case <-n.stopped:
+		return fail(Busy, "", "lbd is stopping")
+	}
+}
+
+// doUnlessStopped is do for the result of background work, which a stopped node does not need.
+func (n *Node) doUnlessStopped(f func()) { _ = n.do(f) }
+
+// Turn returns after one iteration of the loop. A watchdog uses it to detect a hanging
+// loop.
+func (n *Node) Turn() error { return n.do(func() {}) }
+
+// Note records an event of the monitor, the cluster or the datapath, and lets the loop
+// reconcile. It never blocks.
+func (n *Node) Note(e lb.Event) {
+	n.event(e)
+	n.Wake()
+}
+
+// Wake lets the loop reconcile. It never blocks.
+func (n *Node) Wake() { notify(n.noted) }
+
+// notify wakes the reader of a channel with room for one token.
+func notify(c chan<- struct{}) {
+	select {
+	case c <- struct{}{}:
+	default: // a token is already there
+	}
+}

@@ -1,0 +1,201 @@
+package node
+
+import (
+	"fmt"
+	"math/rand/v2"
+	"net/netip"
+	"slices"
+	"time"
+
+	"github.com/cirque-lb/lb"
+	"github.com/cirque-lb/lb/daemon/internal/plan"
+	"github.com/cirque-lb/lb/internal/api"
+	"github.com/cirque-lb/lb/internal/retention"
+	"github.com/cirque-lb/lb/internal/stats"
+	"github.com/cirque-lb/lb/internal/steering"
+)
+
+// A connection whose row has moved stays on this node for as long as it lasts. The node examines
+// its connections, and package retention publishes them and selects the epochs to forget. Clients
+// of HTTP are asked to reconnect between two requests, so that their load moves with the rows.
+
+const (
+	examineEvery   = 5 * time.Second
+	rebalanceAfter = 7500 * time.Millisecond // a row that returns earlier costs no client a new connection
+	movedAtOnce    = 8192                    // connections that begin to drain after one examination
+)
+
+// pinnedFlows is the state of the connections outside the rows of this node. Owned by run.
+type pinnedFlows struct {
+	ledger    *retention.Ledger
+	examining bool             // connections are being examined, outside the loop
+	due       bool             // one more examination is necessary, even without pinned flows
+	next      time.Time        // earliest time of the next examination
+	moved     []netip.AddrPort // clients of the connections that drain
+}
+
+// PinnedFlows counts the connections of this node whose rows belong to other nodes.
+type PinnedFlows struct {
+	Published int // other nodes find them by their flows
+	Excess    int // beyond the limit of pinned flows: they depend on earlier epochs
+}
+
+// observeFlows returns the pinned flows of all nodes, and whether some may be missing.
+func (n *Node) observeFlows(epochs []steering.Epoch) (published map[string][]uint64, awaits bool) {
+	s, now := &n.pinned, n.o.Now()
+	if s.ledger.Note(epochs, now) {
+		s.examineSoon()
+	}
+	s.ledger.Receive(n.o.Cluster)
+	return s.ledger.Flows(), n.awaitsFlows(now)
+}
+
+// awaitsFlows includes those of a peer that is cut off. Its beacons may reach only this node, whose view
+// then keeps the others from resetting its connections.
+func (n *Node) awaitsFlows(now time.Time) bool {
+	return n.pinned.ledger.Awaits(now) || len(n.cutOffPeers()) > 0
+}
+
+func (s *pinnedFlows) examineSoon() { s.due, s.next = true, time.Time{} }
+
+// tickPinnedFlows examines the connections while some may be outside the rows of this node, and
+// removes epochs that none depends on. It reports whether the Steering changed.
+func (n *Node) tickPinnedFlows() (changed bool) {
+	if n.o.Cluster == nil {
+		return false
+	}
+	s, applied, now := &n.pinned, n.applied.Steering, n.o.Now()
+	possible := len(applied.Epochs) > 1 || n.countPinnedFlows() != PinnedFlows{} || len(n.vipHistory.localOnly) > 0
+	if (s.due || possible) && len(applied.Epochs) > 0 && !n.datapath.force && !s.examining && !now.Before(s.next) {
+		n.examine(applied.Epochs)
+	}
+	var probed []steering.Epoch
+	var dead []netip.Addr
+	if n.steers() {
+		probed, dead = applied.Epochs, n.o.Datapath.DeadPeers()
+	}
+	n.o.Cluster.Forget(s.ledger.Forget(goneMembers(n.o.Cluster.Peers(), probed, dead), now))
+	return n.awaitsFlows(now) != applied.AwaitsFlows
+}
+
+// steers reports whether this node sends and receives packets in tunnels.
+func (n *Node) steers() bool { return n.fastpath().Forwards() }
+
+// goneMembers returns a function that reports whether a member has lost its connections: it has
+// left, or neither gossip nor its fast path shows that it lives. Only the members of probed get heartbeats.
+func goneMembers(peers []api.Peer, probed []steering.Epoch, dead []netip.Addr) func(steering.Member) bool {
+	states := map[string]api.PeerState{}
+	for _, p := range peers {
+		states[p.Name] = p.State
+	}
+	return func(m steering.Member) bool {
+		state := states[m.Name]
+		return state == api.PeerLeft || !state.Serves() && (slices.Contains(dead, m.Address) || !plan.ListedEver(probed, m.Name))
+	}
+}
+
+// examine lists the pinned flows outside the loop, and publishes them. After drain.timeout it ends
+// the NAT flows of a drained node, as its workers close their connections.
+func (n *Node) examine(epochs []steering.Epoch) {
+	s, began, steers, overdue := &n.pinned, n.o.Now(), n.steers(), n.nodeDrain.overdue
+	s.examining, s.due = true, false
+	n.group.Go(func() {
+		var found []steering.PinnedFlow
+		var err error
+		if steers && overdue {
+			n.endNATFlows()
+		}
+		start := time.Now()
+		if steers {
+			found, err = n.o.Datapath.PinnedFlows()
+		}
+		took := time.Since(start)
+		n.doUnlessStopped(func() {
+			s.examining = false
+			if !s.due {
+				s.next = n.o.Now().Add(max(examineEvery, 100*took)) // 1 % of the time
+			}
+			if err != nil {
+				s.due = true
+				n.log.Debug("list connections", "err", err)
+				return // without a record, other nodes keep the epochs
+			}
+			n.publishPinnedFlows(epochs, found, began)
+			s.rebalance(epochs, found, began)
+		})
+	})
+}
+
+func (n *Node) endNATFlows() {
+	ended, err := n.o.Datapath.EndNATFlows()
+	if err != nil {
+		n.log.Warn("end the NAT flows of a drained node", "err", err)
+	}
+	if ended > 0 {
+		n.event(lb.Event{Kind: "node.flows-ended", Subject: n.booted.Node.Name, Reason: lb.Draining,
+			Detail: fmt.Sprintf("%d flows of NAT services were left after drain.timeout", ended)})
+	}
+}
+
+func (n *Node) publishPinnedFlows(epochs []steering.Epoch, found []steering.PinnedFlow, began time.Time) {
+	before := n.countPinnedFlows()
+	if err := n.pinned.ledger.Publish(n.o.Cluster, epochs, found, began); err != nil {
+		n.pinned.due = true
+		n.log.Warn("publish the connections whose rows have moved", "err", err)
+	}
+	switch now := n.countPinnedFlows(); {
+	case now.Excess > 0 && before.Excess == 0:
+		n.event(lb.Event{Kind: "flows.exceeded", Subject: n.booted.Node.Name, Detail: now.excessText()})
+	case now.Excess == 0 && before.Excess > 0:
+		n.event(lb.Event{Kind: "flows.recovered", Subject: n.booted.Node.Name})
+	}
+}
+
+// rebalance selects the connections that drain: those whose epoch was replaced rebalanceAfter ago,
+// or is forgotten. Of more than movedAtOnce it takes a random choice, because tunnels stay in the list.
+// The next examination is in time for the others, and for the end of retention.FreshFor.
+func (s *pinnedFlows) rebalance(epochs []steering.Epoch, found []steering.PinnedFlow, now time.Time) {
+	s.moved = nil
+	for _, f := range found {
+		since := s.ledger.Replaced(f.Epoch)
+		if f.Client.IsValid() && (f.Epoch == 0 || !since.IsZero() && now.Sub(since) >= rebalanceAfter) {
+			s.moved = append(s.moved, f.Client)
+		}
+	}
+	if len(s.moved) > movedAtOnce {
+		rand.Shuffle(len(s.moved), func(i, j int) { s.moved[i], s.moved[j] = s.moved[j], s.moved[i] })
+		s.moved = slices.Clone(s.moved[:movedAtOnce])
+	}
+	slices.SortFunc(s.moved, netip.AddrPort.Compare) // an unchanged list is not sent again
+	for _, e := range epochs {
+		for _, age := range []time.Duration{rebalanceAfter, retention.FreshFor} {
+			if at := s.ledger.Replaced(e.Digest()).Add(age); at.After(now) && at.Before(s.next) {
+				s.next = at
+			}
+		}
+	}
+}
+
+func (n *Node) countPinnedFlows() (m PinnedFlows) {
+	m.Published, m.Excess = n.pinned.ledger.Count(n.booted.Node.Name)
+	return m
+}
+
+func (m PinnedFlows) excessText() string {
+	return fmt.Sprintf("%d connections whose rows have moved exceed the limit of published flows; "+
+		"each of them is lost if two more nodes take over its row", m.Excess)
+}
+
+func (m PinnedFlows) problems() []api.Problem {
+	if m.Excess == 0 {
+		return nil
+	}
+	return []api.Problem{{Subject: "cluster", Text: m.excessText(), Do: "let them end before you add or drain more than one node"}}
+}
+
+func (m PinnedFlows) samples() []stats.Sample {
+	return []stats.Sample{
+		gauge("lbd_moved_connections", float64(m.Published), "state", "published"),
+		gauge("lbd_moved_connections", float64(m.Excess), "state", "excess"),
+	}
+}

@@ -1,0 +1,83 @@
+package node
+
+import (
+	"context"
+	"maps"
+
+	"github.com/cirque-lb/lb"
+	"github.com/cirque-lb/lb/cluster/gossip"
+	"github.com/cirque-lb/lb/daemon/internal/plan"
+)
+
+const primariesFile = "primaries.json" // in data_dir
+
+var primariesTopic = gossip.Topic[plan.Primaries]{Spec: gossip.Primaries}
+
+// primaries carries the results of plan.NextPrimaries to the other nodes, and to the next process. Owned by run.
+type primaries struct {
+	current   plan.Primaries
+	published plan.Primaries
+	peers     gossip.Cache[plan.Primaries]
+	unsaved   chan plan.Primaries // has the newest value, if runSavePrimaries has not taken it yet
+}
+
+func (n *Node) loadPrimaries() (warning string) {
+	n.primaries.unsaved = make(chan plan.Primaries, 1)
+	if warning = n.dataDir.Load(primariesFile, &n.primaries.current); warning != "" {
+		warning += "; if two databases claim to be the primary, the first one of the list may serve"
+	}
+	return warning
+}
+
+// updatePrimaries selects the primaries for the observed health, and returns them.
+func (n *Node) updatePrimaries(f plan.Observed) plan.Primaries {
+	p := &n.primaries
+	f.Primaries = p.current
+	next := plan.NextPrimaries(f, n.primariesOfPeers())
+	if n.o.Cluster != nil && !maps.Equal(next, p.published) {
+		p.published = next
+		if err := primariesTopic.Publish(n.o.Cluster, next); err != nil {
+			n.log.Warn("other nodes may select other primaries", "err", err)
+		}
+	}
+	if maps.Equal(next, p.current) {
+		return p.current
+	}
+	for pool, primary := range next {
+		if primary.Address != p.current[pool].Address {
+			n.event(lb.Event{Kind: "pool.primary", Subject: pool, Detail: primary.Address})
+		}
+	}
+	select {
+	case <-p.unsaved:
+	default:
+	}
+	p.unsaved <- next
+	p.current = next
+	return next
+}
+
+func (n *Node) primariesOfPeers() (all []plan.Primaries) {
+	if n.o.Cluster == nil {
+		return nil
+	}
+	for _, m := range primariesTopic.ReadCached(n.o.Cluster, &n.primaries.peers) {
+		if m.Alive && m.Member != n.booted.Node.Name {
+			all = append(all, m.Value)
+		}
+	}
+	return all
+}
+
+// runSavePrimaries writes the file beside the loop, so that a slow disk delays no failover.
+func (n *Node) runSavePrimaries(ctx context.Context) {
+	for ctx.Err() == nil || len(n.primaries.unsaved) > 0 {
+		select {
+		case <-ctx.Done():
+		case all := <-n.primaries.unsaved:
+			if err := n.dataDir.Save(primariesFile, all); err != nil {
+				n.log.Warn("after a restart, a previous primary may get writes if it still claims that role", "err", err)
+			}
+		}
+	}
+}

@@ -1,0 +1,263 @@
+package node
+
+import (
+	"errors"
+	"maps"
+	"reflect"
+	"slices"
+	"time"
+
+	"github.com/cirque-lb/lb"
+	"github.com/cirque-lb/lb/cluster/gossip"
+	"github.com/cirque-lb/lb/config"
+	"github.com/cirque-lb/lb/daemon/internal/plan"
+	"github.com/cirque-lb/lb/internal/api"
+	"github.com/cirque-lb/lb/internal/state"
+	"github.com/cirque-lb/lb/internal/steering"
+)
+
+// reconcile compares the desired state with the applied one, applies the differences, and
+// publishes a snapshot. Called by run after every request and event.
+func (n *Node) reconcile() {
+	n.followBackendOverrides()
+	n.followBans()
+	n.updateTargets()
+	f := n.observe()
+	f.Primaries = n.updatePrimaries(f)
+	d := plan.Derive(f)
+	if n.spread.note(n.o.Now(), d.Steering.VIPs, f.Served) {
+		f.AddedVIPs = n.spread.added.list()
+		d = plan.Derive(f)
+	}
+	n.firstChecks.follow(d, n.o.Now())
+	n.applyDesired(d)
+	n.publish(d)
+	n.canaries.Wake()
+	if errors.Is(n.sharing.Err, api.ErrNoStore) && !n.running.revision.IsZero() {
+		n.replica.Wake()
+	}
+	if n.o.Readiness != nil {
+		n.o.Readiness.Wake()
+	}
+}
+
+// updateTargets sends the targets of a new configuration to the monitor. It comes before
+// the workers receive health, because the monitor reports saved results only for current
+// targets.
+func (n *Node) updateTargets() {
+	c := n.running.config
+	if n.o.Monitor == nil || n.probing == c {
+		return
+	}
+	unchanged := map[string]bool{}
+	for i, p := range c.Pools {
+		if n.probing != nil && i < len(n.probing.Pools) && n.probing.Pools[i] == p {
+			unchanged[p.Name] = true
+		} else if hasNewCheck(p, n.probing) && !p.AwaitsCheck() {
+			n.newChecks.keep(n.o.Now().Add(firstProbesTime), p.Name)
+		}
+	}
+	n.probing = c
+	n.o.Monitor.Update(append(plan.Targets(c, unchanged), plan.PathTargets(c, n.addresses.list)...), unchanged)
+}
+
+// flowSeed returns the secret seed of the row hash, from which other secrets are derived.
+func (n *Node) flowSeed() [16]byte {
+	if c := n.o.Cluster; c != nil {
+		return c.Seed()
+	}
+	return n.seed
+}
+
+func (n *Node) observe() plan.Observed {
+	f := plan.Observed{
+		Config: n.running.config, Overrides: n.overrides,
+		Leaving: n.nodeDrain.leaving, Overdue: n.nodeDrain.overdue, WithdrawingListeners: n.withdrawingListeners(),
+		OverdueListeners: drainsThat(n.listenerDrains, (*listenerDrain).isOverdue), OverdueBackends: drainsThat(n.backendDrains, (*drain).isOverdue),
+		SessionBackends: drainsThat(n.backendDrains, (*drain).hasSessions),
+		Sockets:         n.o.Supervisor.Sockets(), Seed: n.flowSeed(),
+		Addresses: n.addresses.list, Canaries: n.canaries.State().Shares, Banned: n.banned.active, Listed: n.running.blocked.List,
+	}
+	now := n.fastpath()
+	if now.Forwards() != n.observed.fastpath.Forwards() {
+		n.datapath.force = true // protect moves between XDP and the sockets
+	}
+	n.observed.fastpath = now
+	f.Fastpath = n.observed.fastpath.Mode
+	f.PartlyAttached = f.Fastpath == "off" && n.observed.fastpath.Forwards()
+	if n.o.Readiness != nil {
+		r := n.o.Readiness.State()
+		n.observed.readiness, f.Withdrawal = r, plan.Withdrawal{Withdrawn: r.Withdrawn, Trial: r.Trial, Kept: r.Kept, LocalOnly: r.LocalOnly}
+	}
+	if n.o.Monitor != nil {
+		f.Health = n.o.Monitor.Failing()
+		f.Disputes = disputes(n.o, f.Config, f.Health)
+		n.observed.disputes = f.Disputes
+		f.Health = n.withUp(f.Health)
+	}
+	if c := n.o.Cluster; c != nil {
+		f.Clustered, f.Epochs = true, c.Epochs()
+		f.Tags = c.Tags()
+		f.Peers, f.Served, f.Silent = c.Peers(), gossip.ByMember(vipsTopic.ReadCached(c, &n.observed.vips)), n.silentPeers()
+		f.Stale, f.CutOff = n.stalePeers(f.Peers, f.Epochs), n.cutOffPeers()
+		f.Moved = n.pinned.moved
+		f.Published, f.AwaitsFlows = n.observeFlows(f.Epochs)
+		f.CacheAddresses, f.CacheSecrets = n.cacheAddresses(f.Config), c.CacheSecrets()
+		f.AddedVIPs = n.spread.added.list()
+		f.RecentlyLocalOnly, f.RecentlyWithdrawn = n.vipHistory.localOnly.list(), n.vipHistory.withdrawn.list()
+	}
+	f.Neighbours = n.neighbours(plan.AnswerableVIPs(f))
+	n.live.observe(f.Sockets, n.o.Now())
+	f.SlotsGone, f.AwaitsDocument = n.live.gone, !n.currency.holdUntil.IsZero()
+	f.WasReady = n.applied != nil && n.applied.Ready
+	f.Starting = n.firstChecks.mayWait(n.o.Now())
+	return f
+}
+
+// firstProbesTime is how long a pool with a new check waits for the first results of all backends before it prefers those
+// that have passed. Otherwise the fastest one would get all traffic for a moment, and the keys of a hash would move.
+const firstProbesTime = 250 * time.Millisecond
+
+// hasNewCheck reports whether all backends of a pool begin without a result. before may be nil.
+func hasNewCheck(p *config.Pool, before *config.Config) bool {
+	if p.Check == nil || before == nil {
+		return p.Check != nil
+	}
+	old := before.Pool(p.Name)
+	return old == nil || len(old.Backends) == 0 || !reflect.DeepEqual(old.Check, p.Check)
+}
+
+// withUp adds the backends that are up to those that fail their check.
+func (n *Node) withUp(health map[lb.BackendID]lb.Health) map[lb.BackendID]lb.Health {
+	n.newChecks.expire(n.o.Now())
+	for _, p := range n.running.config.Pools {
+		if p.Check == nil {
+			continue
+		}
+		up := n.o.Monitor.Up(p.Name)
+		isBusy := func(b *config.Backend) bool { return health[b.ID(p.Name)] == lb.Busy } // it would outrank the omitted ones
+		if _, isNew := n.newChecks[p.Name]; isNew && len(up) < len(p.Backends) && !slices.ContainsFunc(p.Backends, isBusy) {
+			continue
+		}
+		for _, id := range up {
+			health[id] = lb.Up
+		}
+	}
+	return health
+}
+
+// disputes returns the backends that fail their check only on this node, if it has services.
+func disputes(o Options, c *config.Config, health map[lb.BackendID]lb.Health) plan.Disputes {
+	if len(c.Services) == 0 {
+		return plan.Disputes{}
+	}
+	for _, h := range health {
+		if h.Fails() {
+			return plan.DisputesOf(c, o.Monitor.Reports())
+		}
+	}
+	return plan.Disputes{}
+}
+
+// applyDesired sends each part of the node what changed. Workers receive health before the
+// datapath moves flows.
+func (n *Node) applyDesired(d plan.Desired) {
+	first := n.applied == nil
+	if first {
+		n.applied = &plan.Desired{}
+	}
+	attracts := d.AttractsMoreThan(n.applied)
+	if !attracts {
+		n.announceRoutes(d) // first, so that routers remove their routes before connections drain
+	}
+	if first || !sameState(d.State, n.applied.State) {
+		n.o.Supervisor.SetState(d.State)
+	}
+	if attracts {
+		n.steer(d.Steering)
+		n.announceRoutes(d)
+		n.informPeers(d, first)
+	} else {
+		n.informPeers(d, first)
+		n.steer(d.Steering)
+	}
+	if n.datapath.err != nil || n.datapath.force {
+		d.Steering = n.applied.Steering // the datapath still has the previous state
+	}
+	n.applied = &d
+}
+
+// informPeers sends what changed to the cluster and to the hosts of the LAN.
+func (n *Node) informPeers(d plan.Desired, first bool) {
+	if c := n.o.Cluster; c != nil {
+		if first || d.Weight != n.applied.Weight {
+			c.SetWeight(d.Weight)
+		}
+		if d.Trial != n.applied.Trial {
+			c.SetTrial(d.Trial)
+		}
+		if first || d.Ready != n.applied.Ready || isMember(d.Steering) != isMember(n.applied.Steering) ||
+			!slices.Equal(d.Steering.VIPs, n.applied.Steering.VIPs) || !slices.Equal(d.Withdrawn, n.applied.Withdrawn) {
+			n.publishVIPs(d)
+		}
+		if shares := d.SharesCache(); first || shares != n.applied.SharesCache() {
+			n.publishCache(shares)
+		}
+		n.reportLocalOnly(d.Steering.LocalOnly)
+		n.updateVIPHistory(d.Steering)
+		if first || d.Ready != n.applied.Ready {
+			c.SetReady(d.Ready)
+		}
+	}
+	n.announce(d)
+}
+
+// steer applies the steering. While the workers switch to an update, the supervisor may close sockets.
+// Then steering waits for the end of the change, which reconciles again.
+func (n *Node) steer(s steering.Steering) {
+	if n.o.Datapath == nil {
+		n.datapath.force = false
+		return
+	}
+	if !n.datapath.force && n.datapath.err == nil && reflect.DeepEqual(s, n.applied.Steering) {
+		return
+	}
+	if n.datapath.err != nil && n.o.Now().Before(n.datapath.retry) {
+		return
+	}
+	if !n.sockets.TryLock() {
+		n.datapath.force = true
+		return
+	}
+	defer n.sockets.Unlock()
+	before := n.datapath.err
+	n.datapath = datapathState{err: n.o.Datapath.Apply(s)}
+	switch {
+	case n.datapath.err != nil:
+		n.datapath.retry = n.o.Now().Add(retryEvery)
+		if before == nil || before.Error() != n.datapath.err.Error() {
+			n.event(lb.Event{Kind: "fastpath.error", Subject: n.running.config.Node.Name, Detail: n.datapath.err.Error()})
+		}
+	case before != nil:
+		n.event(lb.Event{Kind: "fastpath.recovered", Subject: n.running.config.Node.Name})
+	}
+}
+
+// sameState is faster than reflect.DeepEqual for many backends.
+func sameState(a, b state.State) bool {
+	return a.Draining == b.Draining && a.Cut == b.Cut && maps.Equal(a.Health, b.Health) && maps.Equal(a.Listeners, b.Listeners) &&
+		reflect.DeepEqual(a.Cache, b.Cache) && reflect.DeepEqual(a.Admin, b.Admin) && maps.Equal(a.Canaries, b.Canaries) &&
+		slices.Equal(a.SessionKey, b.SessionKey) && slices.Equal(a.QUICSecret, b.QUICSecret) && slices.Equal(a.Moved, b.Moved) &&
+		maps.EqualFunc(a.Writers, b.Writers, slices.Equal) && maps.Equal(a.Primaries, b.Primaries) && slices.Equal(a.Banned, b.Banned)
+}
+
+// fastpath returns the current state of the fast path.
+func (n *Node) fastpath() Fastpath {
+	switch {
+	case n.o.Datapath != nil:
+		return n.o.Datapath.Fastpath()
+	case n.o.DatapathError != nil:
+		return Fastpath{Mode: "off", Reason: n.o.DatapathError.Error()}
+	}
+	return Fastpath{Mode: "off", Reason: "fastpath.mode is off"}
+}

@@ -1,0 +1,196 @@
+package node
+
+import (
+	"bytes"
+	"context"
+	"errors"
+	"fmt"
+	"os"
+	"reflect"
+	"slices"
+	"strings"
+
+	"github.com/cirque-lb/lb/config"
+	"github.com/cirque-lb/lb/daemon/internal/datadir"
+	"github.com/cirque-lb/lb/internal/api"
+	"github.com/cirque-lb/lb/internal/words"
+)
+
+// After a reload the file is in force, or the reload has failed and changed nothing (docs/decisions/0088).
+
+// Reload reads the file again, for SIGHUP and `lbctl config reload`. If the result has Upgrade, the file is only checked.
+// The caller then starts another supervisor, whose State gets ReloadedBy, or Revoke after a failure.
+func (n *Node) Reload(ctx context.Context, a api.ChangeOptions) (api.ChangeResult, error) {
+	return n.changeHere(ctx, edit{action: reloadAction, ChangeOptions: a, entire: true, next: func(now running) (next source, err error) {
+		next = now.source
+		next.settings, err = readSettings(now, datadir.OwnedFile) // checkEntire needs the included files
+		return next, err
+	}})
+}
+
+// ReloadBeforeRestart applies those parts of the file that need no new supervisor.
+func (n *Node) ReloadBeforeRestart(ctx context.Context, a api.ChangeOptions) error {
+	_, err := n.changeHere(ctx, edit{action: reloadAction, ChangeOptions: a, next: func(now running) (next source, err error) {
+		next = now.source
+		next.settings, err = readSettings(now, now.owner)
+		return next, err
+	}})
+	return err
+}
+
+// checkEntire returns an error if a part of the file would have no effect, even in new processes.
+func (n *Node) checkEntire(then running, inUse Generation) error {
+	if keys := restartKeys(n.booted, then.listed); keys != nil {
+		return fail(Rejected, "restart lbd, or undo that change", "%s cannot change while lbd runs. %s", strings.Join(keys, ", "), unchanged(inUse))
+	}
+	if then.owner != datadir.OwnedDocument {
+		return nil
+	}
+	changes, err := then.ignoredChanges(n.o.State.filters)
+	if err != nil {
+		return &Error{Kind: Rejected, Text: refusal(err, inUse), Err: err}
+	}
+	if changes != nil {
+		return fail(Rejected, "run `lbctl config apply -f "+then.file+"` to use it on all nodes, or remove its listeners, routes, pools and services",
+			"%s differs from the shared configuration in %s. %s", then.file, words.SomeOf(changes), unchanged(inUse))
+	}
+	if names := then.newerOnDisk().names; names != nil {
+		return fail(Rejected, "run `lbctl config put FILE...` to use the files of this node on all nodes, or remove them",
+			"the shared configuration has an older content of %s than the disk of this node. %s", someFiles(names), unchanged(inUse))
+	}
+	return nil
+}
+
+// ignoredChanges returns the paths at which the objects that the file still has differ from the shared configuration. It omits
+// their values, because `lbd reload` writes to a log.
+func (r running) ignoredChanges(filters map[string]func(config.Node) error) (all []string, err error) {
+	if !r.fileHasObjects && !r.fileProtects {
+		return nil, nil
+	}
+	inFile, err := config.Parse(r.settings, config.Options{File: r.file, Filters: filters, Previous: r.listed})
+	if err != nil {
+		return nil, err
+	}
+	for _, c := range append(config.Diff(r.listed, inFile), reorderings(r.listed, inFile)...) {
+		if protect := kindOf(c.Path) == "protect"; protect && r.fileProtects || !protect && r.fileHasObjects {
+			all = append(all, c.Path)
+		}
+	}
+	return all, nil
+}
+
+// setting is a key with two values.
+type setting struct {
+	key         string
+	booted, now any
+}
+
+func changedKeys(all ...setting) (keys []string) {
+	for _, s := range all {
+		if !reflect.DeepEqual(s.booted, s.now) {
+			keys = append(keys, s.key)
+		}
+	}
+	return keys
+}
+
+// restartKeys returns the changed keys by which a new supervisor would find the state of this one, or lbctl the new supervisor.
+func restartKeys(booted, c *config.Config) []string {
+	if booted.Node.RunDir != c.Node.RunDir {
+		return []string{"node.run_dir"} // the default of admin.socket follows
+	}
+	return changedKeys(setting{"fastpath.pins", booted.Fastpath.Pins, c.Fastpath.Pins}, setting{"admin.socket", booted.Admin.Socket, c.Admin.Socket})
+}
+
+// upgradeKeys returns the keys whose values only new processes can apply.
+func (n *Node) upgradeKeys(c *config.Config) []string {
+	b, node := n.booted, c.Node
+	node.Weight = b.Node.Weight // a new weight needs only a new epoch
+	return append(changedKeys(
+		setting{"node", b.Node, node},
+		setting{"fastpath", b.Fastpath, c.Fastpath},
+		setting{"announce.l2", b.Announce.L2, c.Announce.L2},
+		setting{"cluster", b.Cluster, c.Cluster},
+		setting{"admin", b.Admin, c.Admin},
+		setting{"workers.user", b.Workers.User, c.Workers.User},
+		setting{"workers.locality", b.Workers.Locality, c.Workers.Locality},
+		setting{"cache.memory", b.Cache.Memory, c.Cache.Memory},
+		setting{"cache.disk", b.Cache.Disk, c.Cache.Disk},
+	), n.o.Supervisor.Unapplied(c)...)
+}
+
+// checkUpgrade finds most reasons for which new processes would fail, before lbd starts any.
+func (n *Node) checkUpgrade(ctx context.Context, now, then running) error {
+	if _, err := n.dataDir.Read(now.generation); err != nil {
+		return because(err, Unwritable, datadir.WriteHint, "the reload needs new processes, and could not return to generation %s if they fail", now.name())
+	}
+	return n.rehearse(ctx, now, then)
+}
+
+// SavedGeneration returns the argument of State.Revoke that restores the running settings.
+func (n *Node) SavedGeneration() Generation { return n.snapshot.Load().running.generation }
+
+// ReloadedBy records that this supervisor starts to complete the reload of a user. The caller replaces the workers.
+func (s *State) ReloadedBy(user string) { s.reloadedBy = user }
+
+// Revoke replaces the settings of the file by those of a saved generation, because new processes have failed with them.
+func (s *State) Revoke(back Generation, why error) error {
+	r, err := s.dir.Read(back)
+	if err != nil {
+		return errors.Join(why, err)
+	}
+	s.source.settings, s.rejected = []byte(r.Settings), why
+	s.config, err = s.source.parse(s.filters, nil)
+	return err
+}
+
+// reloadProblems reports a file that is not in force.
+func (n *Node) reloadProblems() []api.Problem {
+	file := n.running.file
+	switch r := n.reload; {
+	case !r.OK && r.fix != "":
+		return []api.Problem{{Subject: "config", Text: "the last reload failed: " + firstLine(r.Text), Do: r.fix + "; then run `lbctl config reload`"}}
+	case !r.OK && r.Text != "":
+		return []api.Problem{{Subject: "config", Text: fmt.Sprintf("%s has errors, so generation %s stays in use: %s", file, n.running.name(), firstLine(r.Text)),
+			Do: "correct the file (`lbd validate -c " + file + "` shows the lines), then run `lbctl config reload`"}}
+	case n.applied == nil || n.awaitsWorkers:
+		return nil
+	}
+	if keys := n.upgradeKeys(n.running.listed); keys != nil { // lbd has read the file without a reload, as after a crash
+		return []api.Problem{{Subject: "config", Text: fmt.Sprintf("the running processes do not apply %s of %s", strings.Join(keys, ", "), file),
+			Do: "run `lbctl config reload`"}}
+	}
+	return nil
+}
+
+// failedReload returns the record of an error of the file.
+func (n *Node) failedReload(err error) Reload {
+	r := Reload{Time: n.o.Now(), Text: api.Public(err)}
+	if e, ok := errors.AsType[*Error](err); ok {
+		r.fix = e.Hint
+	}
+	return r
+}
+
+// splitOwnFile returns a draft with only the objects if it has the settings of this node, as they run or as its file has them.
+// Other settings stay in it, so that the parser rejects them. whole is nil in that case.
+func (n *Node) splitOwnFile(d api.Draft) (objects api.Draft, whole []byte, err error) {
+	if len(config.Settings(d.Text)) == 0 {
+		return d, nil, nil
+	}
+	now := n.snapshot.Load().running
+	whole, err = config.Expand(d.Name, d.Text, os.LookupEnv)
+	onDisk, _ := readFileFor(now.file, datadir.OwnedDocument) // the next reload reports an error
+	settings := config.Settings(whole)
+	if !slices.ContainsFunc([][]byte{now.settings, onDisk}, func(own []byte) bool { return bytes.Equal(config.Settings(own), settings) }) {
+		return d, nil, nil
+	}
+	if err == nil { // errors get the lines of the whole file
+		_, err = config.Parse(whole, config.Options{File: d.Name, Filters: n.o.State.filters, Previous: now.listed})
+	}
+	if err != nil {
+		return d, nil, &Error{Kind: Rejected, Text: refusal(err, now.name()), Err: err}
+	}
+	d.Text = config.Objects(whole)
+	return d, whole, nil
+}

@@ -1,0 +1,233 @@
+package node
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"maps"
+	"math"
+	"reflect"
+	"time"
+
+	"github.com/cirque-lb/lb"
+	"github.com/cirque-lb/lb/cluster/gossip"
+	"github.com/cirque-lb/lb/daemon/internal/datadir"
+	"github.com/cirque-lb/lb/daemon/internal/sharedconfig"
+	"github.com/cirque-lb/lb/internal/api"
+	"github.com/cirque-lb/lb/internal/state"
+	"github.com/cirque-lb/lb/internal/words"
+)
+
+// verdictTime is how long a command that gossip carries waits for the results of other nodes.
+const verdictTime = 5 * time.Second
+
+var statusTopic = gossip.Topic[ConfigStatus]{Spec: gossip.Config}
+
+// ConfigStatus is what a node publishes about its configuration, for the status of the others. While the node reports
+// its revision in the store, Runs, Document, Revision and Objects are zero, so that an edit causes no gossip.
+type ConfigStatus struct {
+	Runs     Generation        `json:"runs,omitzero"`
+	Owner    datadir.Owner     `json:"owner"`
+	Document Generation        `json:"document,omitzero"` // zero if the file owns the objects
+	Revision state.Revision    `json:"revision,omitzero"`
+	Objects  string            `json:"objects,omitempty"` // digest of their text
+	Drift    *api.Drift        `json:"drift,omitempty"`
+	Epoch    uint64            `json:"epoch,omitempty"`   // digest of the current epoch
+	Listens  bool              `json:"listens,omitempty"` // its file owns listeners or services
+	Witness  bool              `json:"witness,omitempty"`
+	Store    string            `json:"store,omitempty"`    // result of storeKind, if a shared configuration owns the objects
+	Adoption uint64            `json:"adoption,omitempty"` // of its revision
+	Newest   state.Revision    `json:"newest,omitzero"`    // its revision, while a node that cannot read the store has an older one
+	Parts    map[string]string `json:"parts,omitempty"`    // see DiffersFrom
+
+	Alive bool `json:"-"`
+}
+
+// sharing is the state of the cluster's shared configuration on this node. Owned by run.
+type sharing struct {
+	sharedconfig.State
+	published ConfigStatus
+}
+
+func (s *sharing) connected() bool { return s.Compared && s.Err == nil }
+
+// openReplica connects the node to the store of its cluster.
+func (n *Node) openReplica() {
+	if n.o.Store == nil {
+		return
+	}
+	c := n.booted.Cluster
+	n.replica = sharedconfig.New(sharedconfig.Options{
+		Cluster: c.Name, Node: n.booted.Node.Name, Store: n.o.Store, Seeds: len(otherSeeds(c)), Log: n.log,
+		Local: func() sharedconfig.Local { return n.snapshot.Load().running.local() },
+		Peers: n.documentPeers, Apply: n.applyRevision, Changed: n.Wake, Secrets: func() [][]byte { return n.o.Cluster.FileSecrets() },
+	})
+}
+
+// StoreStatus returns the state of Options.Store, which must be set.
+func (n *Node) StoreStatus() api.StoreStatus { return n.replica.Status() }
+
+func (r running) local() sharedconfig.Local {
+	l := sharedconfig.Local{Revision: r.revision, Text: r.objects, Files: r.shared, Trial: r.trial != nil, Released: r.released}
+	l.Independent = r.owner == datadir.OwnedFile && r.fileHasObjects
+	if r.isWitness() {
+		l.Released = math.MaxUint64 // no adoption on another node switches it
+	}
+	return l
+}
+
+// isWitness reports whether the file has `listeners: {}` and no other objects.
+func (r running) isWitness() bool {
+	c := r.listed
+	return r.owner == datadir.OwnedFile && r.fileHasObjects && len(c.Listeners)+len(c.Routes)+len(c.Pools)+len(c.Services) == 0
+}
+
+func (n *Node) documentPeers() []sharedconfig.Peer {
+	s := n.snapshot.Load()
+	var all []sharedconfig.Peer
+	for _, p := range s.Peers {
+		if status, published := s.ConfigStatuses[p.Name]; !p.Self && p.State != api.PeerLeft {
+			all = append(all, sharedconfig.Peer{Name: p.Name, Alive: p.State == api.PeerAlive, Starting: !published,
+				Holds: status.Owner == datadir.OwnedDocument, Runs: status.Revision,
+				Apart: status.Store != "" && status.Store != n.storeKind()})
+		}
+	}
+	return all
+}
+
+func (n *Node) storeKind() string {
+	if n.booted.Cluster.Store != nil {
+		return "external"
+	}
+	return "embedded"
+}
+
+// share takes the state of the replica, and publishes the ConfigStatus after a change. Called by run.
+func (n *Node) share() {
+	if n.o.Cluster == nil {
+		return
+	}
+	s := &n.sharing
+	if n.replica != nil {
+		before := s.Drift
+		if s.State = n.replica.State(); s.Drift != nil && (before == nil || before.Document != s.Drift.Document) {
+			n.event(lb.Event{Kind: "config.drift", Subject: s.Drift.Document.String(),
+				Detail: fmt.Sprintf("this node cannot apply the shared configuration, so generation %s stays in use: %s",
+					n.running.name(), firstLine(s.Drift.Text))})
+		}
+	}
+	peers := n.peerStatuses()
+	n.compareWithPeers(peers)
+	status := ConfigStatus{Owner: n.running.owner, Drift: s.Drift, Witness: n.running.isWitness(), Parts: n.running.parts,
+		Listens: n.running.owner == datadir.OwnedFile && n.running.listens()}
+	if n.replica != nil && n.running.owner == datadir.OwnedDocument {
+		status.Store, status.Adoption = n.storeKind(), n.running.revision.Adoption
+	}
+	for _, p := range peers {
+		if lags(p.Revision, n.running.revision) {
+			status.Newest = n.running.revision
+		}
+	}
+	if !s.connected() || n.running.revision.Generation.IsZero() {
+		status = n.running.status(status)
+	}
+	n.disagreement.follow(status, peers, n.o.Now())
+	if epochs := n.o.Cluster.Epochs(); len(epochs) > 0 {
+		status.Epoch = epochs[0].Digest()
+	}
+	if reflect.DeepEqual(status, s.published) {
+		return
+	}
+	if err := statusTopic.Publish(n.o.Cluster, status); err != nil {
+		n.log.Error("publish the state of this node", "err", err)
+		return
+	}
+	s.published = status
+}
+
+// status adds the fields that change with each edit.
+func (r running) status(s ConfigStatus) ConfigStatus {
+	s.Runs, s.Revision, s.Objects = r.name(), r.revision, r.objectsDigest
+	s.Document = cmp.Or(r.revision.Generation, r.revision.Inherited)
+	return s
+}
+
+// configStatuses returns the ConfigStatus of every node, by name.
+func (n *Node) configStatuses() map[string]ConfigStatus {
+	all := map[string]ConfigStatus{}
+	for _, m := range statusTopic.ReadCached(n.o.Cluster, &n.observed.statuses) {
+		m.Value.Alive = m.Alive
+		all[m.Member] = m.Value
+	}
+	return all
+}
+
+// ConfigStatuses returns those of a snapshot, with the revisions that the nodes report in the store.
+func (n *Node) ConfigStatuses(ctx context.Context, s *Snapshot) map[string]ConfigStatus {
+	if n.replica == nil || s.ConfigStatuses == nil {
+		return s.ConfigStatuses
+	}
+	all := maps.Clone(s.ConfigStatuses)
+	all[s.Name] = s.running.status(all[s.Name])
+	if n.replica.State().Err != nil {
+		return all
+	}
+	reports, _ := n.replica.Reports(ctx) // without them, the revisions are unknown
+	for name, r := range reports {
+		if one, ok := all[name]; ok && one.Runs.IsZero() {
+			one.Runs, one.Document, one.Revision = r.Runs.Generation, r.Runs.Generation, r.Runs
+			if r.Runs == s.running.revision {
+				one.Objects = s.running.objectsDigest
+			}
+			all[name] = one
+		}
+	}
+	return all
+}
+
+// documentProblems returns the nodes that may lack the newest revision.
+func (n *Node) documentProblems(s *Snapshot) []api.Problem {
+	all := outdatedProblems(s)
+	settled := s.Owner == datadir.OwnedDocument && !s.AwaitsDocument || s.Outdated != ""
+	if err := n.sharing.Err; settled && err != nil && !errors.Is(err, api.ErrNoStore) {
+		all = append(all, api.Problem{Subject: "document", Text: fmt.Sprintf("%s stays in use, and may be outdated: %v", s.Generation, err),
+			Do: n.quorumHint()})
+	}
+	if d := s.Drift; d != nil {
+		all = append(all, api.Problem{Subject: "document", Text: fmt.Sprintf("this node cannot apply %s, so %s stays in use: %s",
+			d.Document, s.Generation, firstLine(d.Text)),
+			Do: "fix the cause on this node, or edit the shared configuration; lbd retries automatically"})
+	}
+	for _, p := range s.Peers {
+		if one := s.ConfigStatuses[p.Name]; !p.Self && one.Alive && one.Drift != nil && len(all) < words.MaxNamed {
+			all = append(all, api.Problem{Subject: "node " + p.Name,
+				Text: fmt.Sprintf("cannot apply document %s, so an older one stays in use there: %s",
+					one.Drift.Document, firstLine(one.Drift.Text)),
+				Do: "fix the cause on that node, or edit the shared configuration"})
+		}
+	}
+	return all
+}
+
+// await returns the results of the other nodes when none of them may still change, or after
+// verdictTime.
+func (n *Node) await(ctx context.Context, results func() (all []api.NodeResult, waits bool)) []api.NodeResult {
+	ctx, cancel := context.WithTimeout(ctx, verdictTime)
+	defer cancel()
+	again := time.NewTicker(20 * time.Millisecond)
+	defer again.Stop()
+	for {
+		all, waits := results()
+		if !waits {
+			return all
+		}
+		select {
+		case <-ctx.Done():
+			return all
+		case <-n.stopped:
+			return all
+		case <-again.C:
+		}
+	}
+}

@@ -1,0 +1,171 @@
+package node
+
+import (
+	"cmp"
+	"slices"
+
+	"github.com/cirque-lb/lb/daemon/internal/plan"
+	"github.com/cirque-lb/lb/internal/api"
+	"github.com/cirque-lb/lb/internal/stats"
+)
+
+// Samples returns all metrics of this node: those of the workers, the datapath and the node
+// itself.
+func (n *Node) Samples() []stats.Sample {
+	s := n.Snapshot()
+	workers := n.Stats()
+	all := slices.Concat(workers.Samples,
+		workers.Routes.Samples("lbd_route_requests_total", "lbd_route_request_duration_seconds", "route"),
+		workers.Hosts.Samples("lbd_host_requests_total", "lbd_host_request_duration_seconds", "host"))
+	all = append(all, n.Packets()...)
+	if n.o.Cluster != nil {
+		all = append(all, n.o.Cluster.Samples()...)
+		all = append(all, s.Moved.samples()...)
+	}
+	all = append(all, configSamples(s)...)
+	all = append(all, n.fileSamples(s)...)
+	all = append(all, n.purges.Samples()...)
+	all = append(all, canarySamples(n.Canaries())...)
+	if n.o.Certificates != nil {
+		all = append(all, n.o.Certificates.Samples()...)
+	}
+	all = slices.Concat(all, backendSamples(s, n.Reports()), loadSamples(workers.Backends))
+	if n.o.Discovery != nil {
+		all = append(all, sourceSamples(n.o.Discovery.Sources())...)
+	}
+	all = append(all, routerSamples(n.Routers())...)
+	if n.o.Announcer != nil {
+		all = append(all, announceSamples(n.o.Announcer)...)
+	}
+	all = append(all, clusterSamples(s)...)
+	return append(all, modeSamples(s)...)
+}
+
+func gauge(name string, v float64, labels ...string) stats.Sample {
+	return stats.Sample{Name: name, Labels: labels, Gauge: true, Value: v}
+}
+
+func truth(b bool) float64 {
+	if b {
+		return 1
+	}
+	return 0
+}
+
+func configSamples(s *Snapshot) []stats.Sample {
+	all := []stats.Sample{
+		gauge("lbd_build_info", 1, "version", s.Version),
+		gauge("lbd_config_generation", float64(s.Generation.Counter)),
+		gauge("lbd_config_last_reload_successful", truth(s.Reload.OK)),
+		gauge("lbd_config_unconfirmed", truth(s.Trial != nil)),
+		gauge("lbd_node_draining", truth(s.Drain.Draining)),
+		gauge("lbd_node_withdrawn", truth(s.Readiness.Withdrawn)),
+	}
+	if !s.Reload.Time.IsZero() {
+		all = append(all, gauge("lbd_config_last_reload_timestamp_seconds", float64(s.Reload.Time.UnixMilli())/1000))
+	}
+	states := map[string]int{"ready": 0}
+	for _, w := range s.Workers {
+		states[w.State]++
+	}
+	for state, count := range states {
+		all = append(all, gauge("lbd_workers", float64(count), "state", string(state)))
+	}
+	return all
+}
+
+// backendSamples returns the availability of backends, and the results of their checks.
+func backendSamples(s *Snapshot, reports []api.HealthReport) []stats.Sample {
+	var all []stats.Sample
+	for _, p := range s.Config.Pools {
+		for _, b := range p.Backends {
+			id := b.ID(p.Name)
+			a := s.State.Admin[id]
+			all = append(all,
+				gauge("lbd_backend_up", truth(!s.State.Health[id].Fails()), "pool", p.Name, "backend", b.Address),
+				gauge("lbd_backend_draining", truth(a.Drain || a.Disable), "pool", p.Name, "backend", b.Address))
+		}
+	}
+	standbys := Standbys(s.Config, reports)
+	for _, r := range reports {
+		if standbys[r.ID] {
+			all = append(all, gauge("lbd_backend_standby", 1, "pool", r.ID.Pool, "backend", r.ID.Address))
+		}
+		for result, count := range map[string]uint64{"pass": r.Checks - r.Fails, "fail": r.Fails} {
+			all = append(all, stats.Sample{Name: "lbd_backend_checks_total", Value: float64(count),
+				Labels: []string{"pool", r.ID.Pool, "backend", r.ID.Address, "result", result}})
+		}
+	}
+	return all
+}
+
+// maxLoadSamples bounds the backends with metrics of their requests. Each has about 25 series.
+const maxLoadSamples = 500
+
+// loadSamples returns the requests of the backends that workers use. Of too many, it selects those with the most failures, then with the most requests.
+func loadSamples(loads []stats.BackendLoad) (all []stats.Sample) {
+	loads = slices.DeleteFunc(slices.Clone(loads), func(l stats.BackendLoad) bool { return l.Workers == 0 })
+	slices.SortStableFunc(loads, func(a, b stats.BackendLoad) int {
+		return cmp.Or(cmp.Compare(b.Failures, a.Failures), cmp.Compare(b.Requests, a.Requests))
+	})
+	for _, l := range loads[:min(len(loads), maxLoadSamples)] {
+		labels := []string{"pool", l.ID.Pool, "backend", l.ID.Address}
+		all = append(all, stats.Sample{Name: "lbd_backend_requests_total", Labels: labels, Value: float64(l.Requests)})
+		for reason, n := range l.Reasons {
+			all = append(all, stats.Sample{Name: "lbd_backend_failures_total", Labels: slices.Concat(labels, []string{"reason", string(reason)}), Value: float64(n)})
+		}
+		if l.Latency != nil {
+			all = append(all, l.Latency.Sample("lbd_backend_first_byte_seconds", labels...))
+		}
+	}
+	return all
+}
+
+// sourceSamples returns the state of discovery.
+func sourceSamples(sources []api.SourceStatus) []stats.Sample {
+	var all []stats.Sample
+	for _, src := range sources {
+		all = append(all,
+			gauge("lbd_discovery_backends", float64(src.Backends), "source", src.Name),
+			gauge("lbd_discovery_failing", truth(src.Err != nil), "source", src.Name))
+		for result, count := range map[string]uint64{"answer": src.Lookups - src.Failures, "failure": src.Failures} {
+			all = append(all, stats.Sample{Name: "lbd_discovery_lookups_total", Value: float64(count), Labels: []string{"source", src.Name, "result", result}})
+		}
+	}
+	return all
+}
+
+func clusterSamples(s *Snapshot) []stats.Sample {
+	if !s.Clustered {
+		return nil
+	}
+	all := []stats.Sample{gauge("lbd_cluster_epochs", float64(len(s.Epochs)))}
+	if len(s.Epochs) > 0 {
+		all = append(all, gauge("lbd_cluster_epoch_counter", float64(s.Epochs[0].Counter), "cluster", s.Config.Cluster.Name))
+	}
+	states := map[api.PeerState]int{api.PeerAlive: 0, api.PeerUnresponsive: 0, api.PeerDead: 0, api.PeerLeft: 0}
+	for _, p := range s.Peers {
+		states[p.State]++
+	}
+	for state, count := range states {
+		all = append(all, gauge("lbd_cluster_members", float64(count), "state", string(state)))
+	}
+	return all
+}
+
+// modeSamples returns 1 for the current mode of the fast path.
+func modeSamples(s *Snapshot) []stats.Sample {
+	var all []stats.Sample
+	for _, mode := range []string{"native", "generic", "sk_lookup", "off"} {
+		all = append(all, gauge("lbd_steering_mode", truth(s.Fastpath.Mode == mode), "mode", mode))
+	}
+	for _, v := range []struct {
+		what  string
+		count int
+	}{{"vips", len(s.VIPs)}, {"binds", len(s.Sockets)}} {
+		all = append(all, gauge("lbd_steered_"+v.what, float64(v.count)))
+	}
+	slots, live := plan.CountSlots(s.Sockets)
+	return append(all, gauge("lbd_slots", float64(slots-live), "state", "dead"), gauge("lbd_slots", float64(live), "state", "live"),
+		gauge("lbd_cluster_weight", float64(s.Weight), "node", s.Name))
+}

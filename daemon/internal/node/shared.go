@@ -1,0 +1,271 @@
+package node
+
+import (
+	"bytes"
+	"cmp"
+	"context"
+	"errors"
+	"time"
+
+	"github.com/cirque-lb/lb/daemon/internal/datadir"
+	"github.com/cirque-lb/lb/daemon/internal/sharedconfig"
+	"github.com/cirque-lb/lb/daemon/internal/sharedfiles"
+	"github.com/cirque-lb/lb/internal/api"
+	"github.com/cirque-lb/lb/internal/state"
+)
+
+// revisionTime is how long an edit waits for the other nodes, in addition to four times its own duration.
+const revisionTime = 20 * time.Second
+
+// changeShared executes an edit of the cluster's shared configuration, and waits for its result on all nodes.
+func (n *Node) changeShared(ctx context.Context, e edit) (done api.ChangeResult, err error) {
+	if err := n.AwaitServing(ctx); err != nil {
+		return done, n.storeError(err)
+	}
+	var took time.Duration
+	q := sharedconfig.Request{ID: e.Request, By: e.By, Action: e.action, Command: cmp.Or(e.command, e.action),
+		Adopts: e.adopts, DryRun: e.DryRun}
+	if e.Match != "" {
+		q.Outdated = func(head sharedconfig.Entry) bool { return e.Match != head.Generation.String() }
+	}
+	var askPeers func() []api.NodeResult // after Edit, so that other edits need not wait
+	e.rehearsed = func(then running, adoption uint64) {
+		askPeers = func() []api.NodeResult { return n.askPeers(ctx, then, adoption, took) }
+	}
+	result, err := n.replica.Edit(ctx, q, func(a *sharedconfig.Attempt) (err error) {
+		began := time.Now()
+		// Usually the workers build only the result, which contains the head. A trial needs the head to revert to.
+		if now := n.snapshot.Load().running; e.Confirm > 0 || now.trial != nil || now.owner == datadir.OwnedFile {
+			_ = n.applyRevision(ctx, a.Head) // the edit may be the fix for an error
+		}
+		done, err = n.attempt(ctx, e, a)
+		took = time.Since(began)
+		return err
+	})
+	if e, ok := errors.AsType[*Error](err); ok && e.Kind == OwnedByFile && n.snapshot.Load().running.isWitness() {
+		return api.ChangeResult{}, onWitness(OwnedByFile)
+	}
+	if err != nil {
+		return api.ChangeResult{}, n.storeError(err)
+	}
+	if result.Committed { // also if the response of the store was lost, or this node could not save the revision
+		done.Generation, done.Changed, done.DryRun = result.Revision.Generation, true, e.DryRun
+	}
+	if !e.DryRun && done.Trial == nil {
+		done.Nodes = n.awaitRevision(ctx, result.Revision, took)
+	} else if askPeers != nil {
+		done.Nodes = askPeers()
+	}
+	return done, nil
+}
+
+func onWitness(k Kind) error {
+	return fail(k, "use a node that serves", "this node is a witness, because its file has `listeners: {}`")
+}
+
+// attempt applies an edit to the newest revision, lets the workers build the result, and commits it. A change that
+// needs a confirmation takes the lock instead, and stays on this node.
+func (n *Node) attempt(ctx context.Context, e edit, a *sharedconfig.Attempt) (api.ChangeResult, error) {
+	if err := n.changes.acquire(ctx); err != nil {
+		return api.ChangeResult{}, err
+	}
+	defer n.changes.release()
+	defer n.followRunning()
+	now := n.snapshot.Load().running
+	if now.revision.Compare(a.Head.Revision) > 0 {
+		return api.ChangeResult{}, a.Retry()
+	}
+	base, err := n.baseOf(ctx, e, now, a.Head)
+	if err != nil {
+		return api.ChangeResult{}, err
+	}
+	then, done, err := n.preview(ctx, base, e)
+	if err != nil {
+		return done, err
+	}
+	adoption := e.adopts && (!a.Head.Exists() || !now.local().Follows(a.Head.Revision))
+	done.Changed = adoption || now.trial != nil || !bytes.Equal(then.objects, a.Head.Text) || then.shared.ID() != a.Head.Files
+	if !done.Changed {
+		return done, nil
+	}
+	if adoption {
+		a.Next.Adoption = max(a.Next.Generation.Counter, 1) // a dry run may have no store
+	}
+	if e.DryRun {
+		e.rehearsed(then, a.Next.Adoption)
+		return done, n.rehearse(ctx, now, then)
+	}
+	then.generation, e.commit = n.next(now.generation), func() error { return a.Lock(ctx, e.Confirm) }
+	if then.trial == nil {
+		a.Files = then.shared
+		then.revision, e.commit = a.Next, func() error { return a.Commit(ctx, then.objects) }
+	}
+	finished, err := n.finish(ctx, then, e, done)
+	if err == nil {
+		return finished, nil
+	}
+	if !a.Failed() {
+		n.rejected(e, err)
+	}
+	return done, err
+}
+
+// baseOf returns the configuration that an edit changes. It differs from the running one if the node has not applied
+// the head, or adopts it.
+func (n *Node) baseOf(ctx context.Context, e edit, now running, head sharedconfig.Document) (base running, err error) {
+	base = now
+	if !now.local().Needs(head) {
+		if e.adopts && now.owner == datadir.OwnedFile && head.Exists() && !n.abandoned(ctx, now, head) {
+			if base, err = n.baseAt(ctx, e, now, head); err != nil {
+				return base, err
+			}
+		}
+		return base, checkMatch(e.ChangeOptions, now.name())
+	}
+	if e.Confirm > 0 {
+		return base, fail(Conflict, "`lbctl status` shows the cause; use another node",
+			"this node cannot apply %s, so it could not revert to it", head.Generation)
+	}
+	if err := checkMatch(e.ChangeOptions, head.Generation); err != nil {
+		return base, err
+	}
+	if base, err = n.baseAt(ctx, e, now, head); err != nil {
+		return base, err
+	}
+	base.trial = nil
+	if c, err := base.parse(n.o.State.filters, now.listed); err == nil {
+		base.listed = c
+		n.find(ctx, &base)
+	}
+	return base, nil
+}
+
+// baseAt returns the running configuration with the source of the head. If the files of that are lost, only an edit that
+// brings its own can follow.
+func (n *Node) baseAt(ctx context.Context, e edit, now running, head sharedconfig.Document) (running, error) {
+	files, err := n.replica.Files(ctx, head.Entry)
+	if e.replaces && (errors.Is(err, sharedfiles.ErrKey) || errors.Is(err, sharedconfig.ErrNotKept)) {
+		err = nil
+	}
+	now.source = now.at(head, files)
+	return now, err
+}
+
+// abandoned reports whether all nodes have returned from the shared configuration to their files, which are therefore newer.
+func (n *Node) abandoned(ctx context.Context, now running, head sharedconfig.Document) bool {
+	if now.released == 0 || n.peerHoldsDocument() {
+		return false
+	}
+	reports, err := n.replica.Reports(ctx) // they include the nodes that are stopped
+	for name, r := range reports {
+		gone := r.Removed && now.released == head.Generation.Counter // else the shared configuration has edits that this node never ran
+		if name != n.booted.Node.Name && r.Runs == head.Revision && !gone {
+			return false
+		}
+	}
+	return err == nil
+}
+
+// NoteRemoval records that an operator takes a node out of the cluster, so that its shared configuration no longer counts as in
+// use; "": this node.
+func (n *Node) NoteRemoval(ctx context.Context, name string) {
+	if n.replica != nil {
+		n.replica.Remove(ctx, cmp.Or(name, n.booted.Node.Name))
+	}
+}
+
+// at returns the source with the objects of a revision. Without files, it keeps those that the revision names, because an
+// edit by an earlier version of lbd drops them.
+func (s source) at(d sharedconfig.Document, files *sharedfiles.Set) source {
+	if files == nil {
+		s = s.withSent(nil)
+	} else {
+		s.shared = files
+	}
+	s.owner, s.objects, s.revision, s.edited = datadir.OwnedDocument, d.Text, d.Revision, "document "+d.Generation.String()
+	return s
+}
+
+// applyRevision switches to a revision of the cluster, unless the node runs it or a newer one.
+func (n *Node) applyRevision(ctx context.Context, d sharedconfig.Document) error {
+	if !n.snapshot.Load().running.local().Needs(d) {
+		return nil
+	}
+	files, err := n.replica.Files(ctx, d.Entry)
+	if err != nil {
+		return err
+	}
+	unneeded := errors.New("the node has changed in the meantime")
+	_, err = n.changeHere(ctx, edit{action: d.Action + " on " + d.Generation.Node, ChangeOptions: api.ChangeOptions{By: d.By},
+		follows: true, endsTrial: true, next: func(now running) (source, error) {
+			if !now.local().Needs(d) {
+				return source{}, unneeded
+			}
+			return now.at(d, files), nil
+		}})
+	if err == nil || errors.Is(err, unneeded) {
+		return nil
+	}
+	return errors.New(rejection(err))
+}
+
+// joinDocument switches a node whose file owns the objects to the shared configuration of its cluster, if it follows one.
+func (n *Node) joinDocument(ctx context.Context) error {
+	if n.isAlone() || n.snapshot.Load().running.owner != datadir.OwnedFile {
+		return nil
+	}
+	_, err := n.replica.Edit(ctx, sharedconfig.Request{DryRun: true}, func(a *sharedconfig.Attempt) error { return n.applyRevision(ctx, a.Head) })
+	return n.storeError(err)
+}
+
+// awaitRevision returns the results of the nodes; took is the time that this node needed.
+func (n *Node) awaitRevision(ctx context.Context, r state.Revision, took time.Duration) []api.NodeResult {
+	ctx, cancel := context.WithTimeout(ctx, revisionTime+4*took)
+	defer cancel()
+	return n.replica.Await(ctx, r)
+}
+
+// storeError adds the kind and the fix to an error of package sharedconfig.
+func (n *Node) storeError(err error) error {
+	var unknown *sharedconfig.UnknownError
+	now := n.snapshot.Load().running
+	wrap := func(k Kind, hint string) error { return &Error{Kind: k, Text: err.Error(), Hint: hint, Err: err} }
+	switch locked, isLocked := errors.AsType[*sharedconfig.LockedError](err); {
+	case errors.As(err, &unknown):
+		return wrap(Unknown, "repeat the command with --request-id "+unknown.Request+", on any node; it takes effect at most once")
+	case errors.Is(err, context.Canceled):
+		return &Error{Kind: Restart, Text: "lbd stopped or was upgraded during the command; nothing was changed", Hint: "repeat the command", Err: err}
+	case isLocked:
+		return wrap(Conflict, "wait, or run `lbctl config confirm` or `lbctl config rollback` on "+locked.Node)
+	case errors.Is(err, api.ErrNoStore) && now.owner == datadir.OwnedFile:
+		return ownedByFile(now.file)
+	case errors.Is(err, api.ErrNoStore):
+		return wrap(NoQuorum, "lbd creates it by itself when most nodes are up; nothing was changed")
+	case errors.Is(err, sharedconfig.ErrJoining):
+		return wrap(NoQuorum, "use another node, or repeat the command when `lbctl status` lists the store; nothing was changed")
+	case errors.Is(err, sharedconfig.ErrMinority):
+		return wrap(NoQuorum, "start the nodes of cluster.join, or remove those that are gone from it; nothing was changed")
+	case errors.Is(err, sharedconfig.ErrNoQuorum):
+		return &Error{Kind: NoQuorum, Text: err.Error() + "; nothing was changed", Hint: n.quorumHint(), Err: err}
+	case errors.Is(err, sharedconfig.ErrRejected):
+		return wrap(Unwritable, "check the disks of the store's members, and the permissions of lbd in an external store")
+	case errors.Is(err, sharedconfig.ErrBusy):
+		return wrap(Busy, "nothing was changed")
+	case errors.Is(err, sharedconfig.ErrUnrelated):
+		return wrap(Conflict, "nothing was changed")
+	case errors.Is(err, sharedconfig.ErrReused):
+		return wrap(Conflict, "use a new --request-id for each change")
+	case errors.Is(err, sharedconfig.ErrNotKept):
+		return wrap(NotFound, "the store keeps the last 50 generations, and fewer if they are large")
+	case errors.Is(err, sharedfiles.ErrKey):
+		return wrap(Conflict, "start a node that has run this generation, or send the files again with `lbctl config apply`")
+	}
+	return err
+}
+
+func (n *Node) quorumHint() string {
+	if n.o.Store.Status().External {
+		return "check the etcd of cluster.store, and the network to it"
+	}
+	return "use a node that reaches most voters, or start them; if they are lost for good, run `lbctl cluster recover`"
+}

@@ -1,0 +1,259 @@
+package node
+
+import (
+	"cmp"
+	"errors"
+	"fmt"
+	"net/netip"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/cirque-lb/lb/config"
+	"github.com/cirque-lb/lb/daemon/internal/datadir"
+	"github.com/cirque-lb/lb/daemon/internal/plan"
+	"github.com/cirque-lb/lb/daemon/internal/readiness"
+	"github.com/cirque-lb/lb/internal/api"
+	"github.com/cirque-lb/lb/internal/state"
+	"github.com/cirque-lb/lb/internal/steering"
+)
+
+// Snapshot is the state of a node at one moment. It is immutable.
+type Snapshot struct {
+	running running
+	banned  banView
+
+	Version    string
+	Started    time.Time
+	Serving    bool // the first configuration is applied
+	Name       string
+	Generation Generation
+	Since      time.Time // of the generation
+	Owner      datadir.Owner
+	File       string
+	Config     *config.Config
+	Overrides  datadir.Overrides
+	State      state.State // the input of the workers
+	Ready      bool
+	Stalled    bool // see plan.Desired
+	Weight     int
+	Drain      DrainStatus
+	Readiness  readiness.State
+	Servable   []netip.Addr // see plan.Desired
+
+	EmptyListeners  map[string]bool // drained listeners without connections
+	ClosedListeners map[string]bool // drained listeners without sockets
+	Reload          Reload
+	Trial           *api.Trial         // of the generation; nil: no confirmation is pending
+	Sources         []api.SourceStatus // of discovered backends
+
+	Workers        []api.Worker
+	Sockets        []steering.SteeredBind
+	VIPs           []steering.VIP
+	Reach          []steering.Reach // by VIP address
+	Document       Generation       // the edit that created the shared configuration; zero: the file owns the objects
+	Drift          *api.Drift       // the cluster's shared configuration, if it cannot be built here
+	Outdated       string           // why the node must take no traffic while another one has the shared configuration; "": it may
+	AwaitsDocument bool             // it has not been ready yet, because it may lack the shared configuration
+	ConfigStatuses map[string]ConfigStatus
+	Epochs         []steering.Epoch
+	Peers          []api.Peer
+	Moved          PinnedFlows
+	Clustered      bool
+	Fastpath       Fastpath
+
+	Problems []api.Problem // problems that an operator can fix, except those of backends
+	Notes    []string      // chosen modes, and limitations of this host
+}
+
+// DrainStatus is the state of this node's drain.
+type DrainStatus struct {
+	Draining bool
+	Empty    bool
+	Overdue  bool
+	Since    time.Time
+	Timeout  time.Duration
+}
+
+// Snapshot returns the newest state.
+func (n *Node) Snapshot() *Snapshot { return n.snapshot.Load() }
+
+// publish stores a snapshot. Called by run, and once by New.
+func (n *Node) publish(d plan.Desired) {
+	c := n.running.config
+	s := &Snapshot{
+		running: n.running, banned: n.banned, Version: n.o.Version, Started: n.started, Serving: n.applied != nil,
+		Name: n.booted.Node.Name, Generation: n.running.name(), Since: n.running.since,
+		Owner: n.running.owner, File: n.running.file, Config: c,
+		Overrides: n.overrides, State: d.State, Ready: d.Ready && !d.Stalled, Stalled: d.Stalled, Weight: d.Weight, Reload: n.reload, Trial: n.running.shownTrial(),
+		Drain:          DrainStatus{n.nodeDrain.done != nil, n.nodeDrain.empty, n.nodeDrain.overdue, n.nodeDrain.since, c.Drain.Timeout},
+		EmptyListeners: drainsThat(n.listenerDrains, (*listenerDrain).isEmpty), ClosedListeners: drainsThat(n.listenerDrains, (*listenerDrain).isClosed),
+		VIPs: d.Steering.VIPs, Reach: d.Reach, Sockets: d.Steering.Binds, Fastpath: n.fastpath(),
+		Readiness: n.observed.readiness, Servable: d.Servable,
+	}
+	s.Document = cmp.Or(n.running.revision.Generation, n.running.revision.Inherited)
+	if s.Serving {
+		s.Workers = n.o.Supervisor.Workers()
+	}
+	if n.o.Cluster != nil {
+		s.Clustered, s.Epochs, s.Peers = true, n.o.Cluster.Epochs(), n.o.Cluster.Peers()
+		s.Drift, s.ConfigStatuses = n.sharing.Drift, n.configStatuses()
+		s.Outdated, s.AwaitsDocument = n.outdatedFor(), !n.currency.holdUntil.IsZero()
+		s.Moved = n.countPinnedFlows()
+	}
+	if n.o.Discovery != nil {
+		s.Sources = n.o.Discovery.Sources()
+	}
+	ended, ending := expiryWarnings(n.running.pairs, n.o.Now())
+	s.Problems = slices.Concat(n.ownProblems(), ended, sourceProblems(s.Sources, n.discovery), workerProblems(s), reachProblems(d.Reach), clusterProblems(s), n.documentProblems(s), n.canaries.State().Problems())
+	s.Problems = slices.Concat(s.Readiness.Problems, unansweredProblems(s), plan.NATProblems(c), s.Problems, s.Moved.problems(), n.backends.State().Problems(), n.bans.Problems())
+	s.Notes = append(n.notes(d, s), ending...)
+	s.Problems, s.Notes = append(s.Problems, protectProblems(s)...), append(s.Notes, protectNotes(s)...)
+	s.Problems, s.Notes = append(s.Problems, n.sharedFileProblems()...), append(s.Notes, sharedFileNotes(s)...)
+	n.disagreement.addTo(s)
+	n.snapshot.Store(s)
+}
+
+// ownProblems returns the problems of configuration, disk and datapath.
+func (n *Node) ownProblems() []api.Problem {
+	all := n.reloadProblems()
+	add := func(subject, text, do string) { all = append(all, api.Problem{Subject: subject, Text: text, Do: do}) }
+	for _, line := range n.loading {
+		add("data_dir", line, "check "+n.dataDir.Path)
+	}
+	for _, line := range n.openProblems.files {
+		add("files", line, "fix the file; lbd reads it again when it changes")
+	}
+	if n.saving != nil {
+		add("data_dir", "the running configuration cannot be saved: "+n.saving.Error(), datadir.WriteHint)
+	}
+	if n.disk.err != nil {
+		add("data_dir", "changes and operator overrides are rejected: "+n.disk.err.Error(), datadir.WriteHint)
+	}
+	if n.reversion.err != nil {
+		add("config", fmt.Sprintf("generation %s was not confirmed, but lbd cannot revert it: %s", n.running.name(), firstLine(api.Public(n.reversion.err))),
+			"fix the cause, and lbd retries automatically; or run `lbctl config confirm`")
+	}
+	if n.addresses.err != nil {
+		add("host", n.addresses.err.Error(), "")
+	}
+	if n.datapath.err != nil {
+		add("fastpath", "configure the fast path: "+n.datapath.err.Error(), "run `lbctl doctor`; lbd retries every few seconds")
+	}
+	if f := n.fastpath(); len(n.running.config.Services) > 0 && !f.Forwards() {
+		add("services", "XDP is off, so no packets are forwarded, and their VIPs are not announced: "+f.Reason, "run `lbctl doctor`")
+	}
+	for _, line := range n.fastpath().Problems {
+		add("fastpath", line, "run `lbctl doctor`")
+	}
+	if n.o.Announcer != nil {
+		for _, line := range n.o.Announcer.Report().Problems {
+			add("announce.l2", line, "check the interface with ip -br link, and that lbd has CAP_NET_RAW")
+		}
+	}
+	return all
+}
+
+func firstLine(s string) string {
+	line, _, _ := strings.Cut(s, "\n")
+	return line
+}
+
+func workerProblems(s *Snapshot) []api.Problem {
+	if !s.Serving {
+		return nil
+	}
+	var all []api.Problem
+	if slices.ContainsFunc(s.Workers, func(w api.Worker) bool { return w.Lagging }) {
+		all = append(all, api.Problem{Subject: "node " + s.Name, Text: "is slow: its event loops lag by more than 100 ms",
+			Do: "look for what takes its CPU time (top; steal time; a CPU quota), or give it fewer connections with node.weight"})
+	}
+	for _, w := range s.Workers {
+		if w.State == "down" || w.State == "stuck" {
+			text := "is " + w.State
+			if w.Detail != "" {
+				text += ": " + w.Detail
+			}
+			all = append(all, api.Problem{Subject: "worker " + w.Name, Text: text, Do: "check the log; lbd restarts the worker automatically"})
+		}
+	}
+	if slots, live := plan.CountSlots(s.Sockets); slots > 0 && live == 0 {
+		all = append(all, api.Problem{Subject: "workers", Text: "no listening socket accepts connections", Do: "check the log"})
+	}
+	return all
+}
+
+func clusterProblems(s *Snapshot) []api.Problem {
+	if !s.Clustered {
+		return nil
+	}
+	var all []api.Problem
+	met := false // another member was seen
+	for _, p := range s.Peers {
+		if !p.Self {
+			met = met || p.State != api.PeerDead
+		}
+		if p.State == api.PeerUnresponsive {
+			all = append(all, api.Problem{Subject: "node " + p.Name, Text: "does not answer gossip; it serves traffic, but applies no changes",
+				Do: "check that lbd runs on that host, and that the port of cluster.bind is open"})
+		}
+		if p.State == api.PeerDead {
+			all = append(all, api.Problem{Subject: "node " + p.Name, Text: "does not answer gossip", Do: "check that host, the network between the nodes, and its cluster.key_file"})
+		}
+	}
+	if seeds := otherSeeds(s.Config.Cluster); !met && len(seeds) > 0 {
+		all = append(all, api.Problem{Subject: "cluster", Text: "cannot reach any of " + strings.Join(seeds, ", "),
+			Do: "check that these nodes run and each has its own node.name, the network and cluster.key_file; lbd keeps trying"})
+	}
+	return all
+}
+
+// otherSeeds returns the addresses in cluster.join that do not belong to this node, because
+// every node may have the same list.
+func otherSeeds(c *config.ClusterSettings) []string {
+	if c == nil {
+		return nil
+	}
+	return slices.DeleteFunc(slices.Clone(c.Join), func(s string) bool { return s == c.Bind.String() })
+}
+
+// fastpathNotes bounds the notes of the fast path, which may have one for each peer and backend.
+func fastpathNotes(f Fastpath) []string {
+	const most = 5
+	if len(f.Notes) <= most {
+		return f.Notes
+	}
+	return append(f.Notes[:most:most], fmt.Sprintf("the fast path has %d more notes", len(f.Notes)-most))
+}
+
+// notes returns lines for the status that are no problems.
+func (n *Node) notes(d plan.Desired, s *Snapshot) []string {
+	notes := slices.Clone(d.Notes)
+	if s.Fastpath.Reason != "" {
+		notes = append(notes, fmt.Sprintf("fast path %s: %s", s.Fastpath.Mode, s.Fastpath.Reason))
+	}
+	notes = slices.Concat(notes, fastpathNotes(s.Fastpath), replyNotes(n.booted, s.Fastpath))
+	if s.Owner == datadir.OwnedDocument && n.running.fileHasObjects {
+		notes = append(notes, fmt.Sprintf("listeners, routes, pools and services in %s are ignored, because they are configured with lbctl", s.File))
+	}
+	if s.Owner == datadir.OwnedDocument && errors.Is(n.sharing.Err, api.ErrNoStore) && len(s.Peers) > 1 {
+		notes = append(notes, "the configuration cannot be edited yet: lbd creates its store when most nodes are up")
+	}
+	if t := s.Trial; t != nil {
+		notes = append(notes, fmt.Sprintf("generation %s is waiting for confirmation: lbd reverts to %s at %s unless you run `lbctl config confirm`", s.Generation, t.Back, clock(t.Until)))
+	}
+	if s.Serving {
+		notes = append(notes, n.o.Supervisor.Notes()...)
+	}
+	return notes
+}
+
+// Files returns the contents of the files that Config names. The caller must not change them.
+func (s *Snapshot) Files() map[string][]byte { return s.running.contents }
+
+// SnapshotOf returns a snapshot that has only a configuration and the contents of its files.
+func SnapshotOf(c *config.Config, files map[string][]byte) *Snapshot {
+	s := &Snapshot{Config: c}
+	s.running.contents = files
+	return s
+}

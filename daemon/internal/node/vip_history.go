@@ -1,0 +1,107 @@
+package node
+
+import (
+	"encoding/json"
+	"errors"
+	"io/fs"
+	"maps"
+	"slices"
+	"time"
+
+	"github.com/google/renameio/v2"
+
+	"github.com/cirque-lb/lb/daemon/internal/datadir"
+	"github.com/cirque-lb/lb/internal/steering"
+)
+
+// A connection that begins while its VIP is partially deployed or withdrawn is not on the owner
+// of its row. The fast path finds it by a mark of the VIP until its node has published it. A file
+// keeps the marks for the next supervisor.
+
+// markFor is how long a mark outlasts its cause, and the last connection that a node could not publish.
+const markFor = 30 * time.Second
+
+// vipHistory has the VIPs that are in one of these states, or were recently. Owned by run.
+type vipHistory struct {
+	localOnly, withdrawn expiringSet[steering.VIP]
+}
+
+// savedVIPHistory is the content of Options.VIPHistory. It has no times, because wall clocks
+// jump: the next supervisor keeps the marks for a whole markFor.
+type savedVIPHistory struct {
+	LocalOnly []steering.VIP `json:"local_only"`
+	Withdrawn []steering.VIP `json:"withdrawn"`
+}
+
+// updateVIPHistory marks the VIPs that are partially deployed or withdrawn in s, and removes
+// expired marks. It reports whether the set of marks changed.
+func (n *Node) updateVIPHistory(s steering.Steering) (changed bool) {
+	h, now := &n.vipHistory, n.o.Now()
+	until := now.Add(markFor)
+	if n.pinned.ledger.HasExcess() || n.pinned.due {
+		h.localOnly.keep(until, h.localOnly.list()...)
+		h.withdrawn.keep(until, h.withdrawn.list()...)
+	}
+	if n.applied != nil && !slices.Equal(s.LocalOnly, n.applied.Steering.LocalOnly) {
+		n.pinned.examineSoon()
+	}
+	changed = h.localOnly.keep(until, s.LocalOnly...)
+	changed = h.withdrawn.keep(until, s.Withdrawn...) || changed
+	changed = h.localOnly.expire(now) || changed
+	changed = h.withdrawn.expire(now) || changed
+	if !changed {
+		return false
+	}
+	if err := h.save(n.o.VIPHistory); err != nil {
+		n.log.Warn("an upgrade may reset connections that began while a node lacked their VIP", "err", err)
+	}
+	return true
+}
+
+// save replaces the file of the marks; "": there is none.
+func (h *vipHistory) save(file string) error {
+	text, err := json.Marshal(savedVIPHistory{h.localOnly.list(), h.withdrawn.list()})
+	if err != nil || file == "" {
+		return err
+	}
+	return renameio.WriteFile(file, text, 0o600)
+}
+
+func (n *Node) loadVIPHistory() {
+	if n.o.VIPHistory == "" {
+		return
+	}
+	var saved savedVIPHistory
+	text, err := datadir.ReadBounded(n.o.VIPHistory, maxFile)
+	if err == nil {
+		err = json.Unmarshal(text, &saved)
+	}
+	if err != nil && !errors.Is(err, fs.ErrNotExist) {
+		n.log.Warn("connections that began while a node lacked their VIP may be reset", "file", n.o.VIPHistory, "err", err)
+	}
+	n.updateVIPHistory(steering.Steering{LocalOnly: saved.LocalOnly, Withdrawn: saved.Withdrawn})
+}
+
+// expiringSet is a set whose elements each have an expiry time. The zero value is empty.
+type expiringSet[T comparable] map[T]time.Time
+
+// keep adds elements or replaces their expiry time, and reports whether any is new.
+func (e *expiringSet[T]) keep(until time.Time, elements ...T) (added bool) {
+	if *e == nil {
+		*e = expiringSet[T]{}
+	}
+	before := len(*e)
+	for _, element := range elements {
+		(*e)[element] = until
+	}
+	return len(*e) > before
+}
+
+// expire removes the expired elements, and reports whether there were any.
+func (e expiringSet[T]) expire(now time.Time) (removed bool) {
+	before := len(e)
+	maps.DeleteFunc(e, func(_ T, until time.Time) bool { return now.After(until) })
+	return len(e) < before
+}
+
+func (e expiringSet[T]) list() []T { return slices.Collect(maps.Keys(e)) }

@@ -1,0 +1,320 @@
+// Package override lets an operator take a backend out of service on all nodes with one command. That is most
+// urgent during an outage, so drains, disables and weights need no quorum, and a node that was down learns them
+// when it returns.
+//
+// Every node saves a table of all overrides, and merges the tables that it receives by gossip. Two live nodes
+// publish each table, and others take over if they die. Every node also publishes a report: the commands that its
+// workers have applied, and the requests that are left on drained backends.
+//
+// The methods of Controller may be called concurrently. Start at Controller.Command, then read table.go.
+//
+//	receipt, err := c.Command(api.BackendOverride{ID: id, Drain: new(true)}, user)
+//	pending, unreachable := c.Confirmations(receipt)
+package override
+
+import (
+	"context"
+	"crypto/rand"
+	"errors"
+	"fmt"
+	"log/slog"
+	"slices"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"github.com/cirque-lb/lb"
+	"github.com/cirque-lb/lb/cluster/gossip"
+	"github.com/cirque-lb/lb/config"
+	"github.com/cirque-lb/lb/daemon/internal/datadir"
+	"github.com/cirque-lb/lb/internal/api"
+	"github.com/cirque-lb/lb/internal/state"
+)
+
+const (
+	savedFile  = "backends.json" // in data_dir
+	maxMarks   = 20_000
+	saveAgain  = 5 * time.Second        // after an error of the disk
+	countAgain = 500 * time.Millisecond // while a drained backend has requests
+)
+
+// ErrFull is the error of a command that would exceed the limit of overrides.
+var ErrFull = fmt.Errorf("the cluster has %d overrides of backends", maxMarks)
+
+// Options are the parts of a node that a Controller uses.
+type Options struct {
+	Node    string         // name of this node
+	Cluster gossip.Cluster // nil: a standalone node
+	DataDir datadir.Dir
+	Log     *slog.Logger
+	Now     func() time.Time
+
+	// Count waits until the workers and the fast path have the last State, within its own time limit. It returns
+	// the requests in progress of each drained or disabled backend that has some, or may have sessions or uncounted flows.
+	Count   func(context.Context) (map[lb.BackendID]int, error)
+	Event   func(lb.Event) // receives the changes that no command on this node made; it must not block
+	Changed func()         // after a change of State; it must not block
+}
+
+// Controller connects the overrides with the disk and the cluster.
+type Controller struct {
+	o        Options
+	writer   string
+	current  atomic.Pointer[State]
+	received chan struct{} // wakes runExchange
+	changed  chan struct{} // wakes runReport
+
+	saving sync.Mutex // one command or write at a time; guards saved; locked before mu
+	saved  *replica   // content of the file; nil: it needs a write
+
+	mu      sync.Mutex // guards the fields below, and is locked while current is replaced; never during I/O
+	config  *config.Config
+	shared  bool // see Configure
+	serving bool
+
+	exchanging sync.Mutex // guards the fields below; locked before mu
+	decoded    gossip.Cache[table]
+	tables     map[string]table // the last one of each live node
+	published  *table           // nil: none
+}
+
+// State is the immutable state of a Controller.
+type State struct {
+	Backends map[lb.BackendID]state.Admin // the overrides of this node
+	Unsaved  error                        // of the last attempt to save a change that is in force
+
+	replica replica
+}
+
+// New reads the saved overrides, and returns a warning if they are damaged.
+func New(o Options) (c *Controller, warning string) {
+	c = &Controller{o: o, writer: rand.Text()[:10], received: make(chan struct{}, 1), changed: make(chan struct{}, 1)}
+	var r replica
+	if warning = o.DataDir.Load(savedFile, &r); warning != "" {
+		r, warning = replica{}, warning+"; the drains, disables and weights of backends are lost, unless another node has them"
+	} else {
+		c.saved = new(r)
+	}
+	backends := r.inForce(o.Node, o.Now(), true)
+	c.current.Store(&State{Backends: backends, replica: r})
+	return c, warning
+}
+
+// State returns the current state.
+func (c *Controller) State() *State { return c.current.Load() }
+
+// Receipt identifies a command for Controller.Confirmations.
+type Receipt struct{ dot dot }
+
+// Command saves a change and then applies it. After an error, which is ErrFull or that of the disk,
+// nothing has changed.
+func (c *Controller) Command(o api.BackendOverride, by string) (Receipt, error) {
+	return c.execute(func(t table) (table, dot) { return t.commanded(o, c.writer, c.origin(by)) })
+}
+
+// Restore replaces all overrides by those of a backup, like Command.
+func (c *Controller) Restore(overrides map[lb.BackendID]state.Admin, by string) (Receipt, error) {
+	return c.execute(func(t table) (table, dot) {
+		return t.without(func(mark) bool { return true }).with(c.writer, marksOf(overrides, c.origin(by)))
+	})
+}
+
+// Shared returns the overrides that are not limited to a node.
+func (s *State) Shared() map[lb.BackendID]state.Admin { return s.replica.Table.overrides("") }
+
+// Has reports whether a backend has an override on any node.
+func (s *State) Has(id lb.BackendID) bool {
+	return slices.ContainsFunc(s.replica.Table.Marks, func(m mark) bool { return m.ID == id })
+}
+
+func (c *Controller) origin(by string) mark {
+	return mark{Time: c.o.Now().Unix(), By: by + " on " + c.o.Node}
+}
+
+func (c *Controller) execute(command func(table) (table, dot)) (Receipt, error) {
+	c.exchange() // the command replaces every override that has arrived
+	c.saving.Lock()
+	defer c.saving.Unlock()
+	next := c.State().replica
+	before := len(next.Table.Marks)
+	var d dot
+	if next.Table, d = command(next.Table); len(next.Table.Marks) > max(before, maxMarks) {
+		return Receipt{}, ErrFull
+	}
+	now := c.o.Now()
+	next.inForce(c.o.Node, now, false)
+	c.mu.Lock()
+	find := finder(c.config)
+	c.mu.Unlock()
+	if find != nil {
+		next.observe(find)
+	}
+	if err := c.o.DataDir.Save(savedFile, next); err != nil {
+		return Receipt{}, err
+	}
+	c.saved = &next
+	c.update(now, func(r *replica) { r.Table = r.Table.merge(next.Table) })
+	return Receipt{d}, nil
+}
+
+// Configure reports the running configuration. It does not wait for the disk, and the caller must not skip one.
+// shared means that all nodes get the same edits of it.
+func (c *Controller) Configure(now *config.Config, shared bool) {
+	c.mu.Lock()
+	same := c.config == now
+	c.config, c.shared = now, shared
+	c.mu.Unlock()
+	if !same {
+		c.report(c.update(c.o.Now(), func(*replica) {}))
+	}
+}
+
+// finder returns a function that looks up backends, or nil without a configuration.
+func finder(c *config.Config) func(lb.BackendID) presence {
+	if c == nil {
+		return nil
+	}
+	pools := map[string]map[string]presence{}
+	return func(id lb.BackendID) presence {
+		if p := c.Pool(id.Pool); p != nil && pools[id.Pool] == nil {
+			pools[id.Pool] = map[string]presence{}
+			for _, b := range p.Backends {
+				if pools[id.Pool][b.Address] = listed; b.Found || b.Name != "" {
+					pools[id.Pool][b.Address] = discovered
+				}
+			}
+			for _, name := range p.Names {
+				pools[id.Pool][name] = listed
+			}
+		}
+		return pools[id.Pool][id.Address]
+	}
+}
+
+// update changes the replica, and returns the states before and after.
+func (c *Controller) update(now time.Time, change func(*replica)) (old, next *State) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	old = c.State()
+	r := old.replica
+	change(&r)
+	if find := finder(c.config); find != nil {
+		r.observe(find)
+	}
+	backends := r.inForce(c.o.Node, now, !c.serving)
+	if r.equal(old.replica) {
+		return old, old
+	}
+	next = &State{backends, old.Unsaved, r}
+	c.current.Store(next)
+	c.o.Changed()
+	notify(c.changed)
+	notify(c.received)
+	return old, next
+}
+
+// report sends an event for each backend whose overrides differ between two states.
+func (c *Controller) report(old, next *State) {
+	if old == next {
+		return
+	}
+	for _, m := range next.replica.Table.on(c.o.Node) {
+		if !old.replica.Table.received(m.dot) {
+			e := lb.Event{Kind: "backend." + string(m.Kind), Subject: m.ID.String(), Detail: "by " + m.By}
+			if m.Kind == weight {
+				e.Detail = fmt.Sprint(m.Weight, " ", e.Detail)
+			}
+			c.o.Event(e)
+		}
+	}
+	for id, was := range old.Backends {
+		cause := "cancelled on another node"
+		if old.replica.Backends[id].Absent {
+			cause = "the backend was removed"
+		}
+		if is := next.Backends[id]; (was.Drain || was.Disable) && !is.Drain && !is.Disable {
+			c.o.Event(lb.Event{Kind: "backend.undrain", Subject: id.String(), Detail: cause})
+		} else if was.Weight != nil && is.Weight == nil {
+			c.o.Event(lb.Event{Kind: "backend.weight", Subject: id.String(), Detail: "as configured, " + cause})
+		}
+	}
+}
+
+// CatchUp merges the tables that have arrived, so that the first workers have their overrides.
+func (c *Controller) CatchUp() { c.exchange() }
+
+// Wake lets Run read the records of the other nodes. It never blocks.
+func (c *Controller) Wake() { notify(c.received) }
+
+// Run exchanges, saves and confirms changes until ctx ends. Call it when the node serves.
+func (c *Controller) Run(ctx context.Context) {
+	c.mu.Lock()
+	c.serving = true
+	c.mu.Unlock()
+	var running sync.WaitGroup
+	defer running.Wait()
+	running.Go(func() { c.runReport(ctx) }) // a slow disk or worker must not delay a drain
+	for {
+		c.exchange()
+		select {
+		case <-ctx.Done():
+			return
+		case <-c.received:
+		}
+	}
+}
+
+// runReport saves each state and then confirms it, so that a confirmed command outlives the disk of its node.
+func (c *Controller) runReport(ctx context.Context) {
+	for {
+		var again <-chan time.Time
+		s, err := c.save()
+		if err != nil {
+			again = time.After(saveAgain)
+		}
+		if c.o.Cluster != nil && !c.publishReport(ctx, s) {
+			again = time.After(countAgain)
+		}
+		select {
+		case <-ctx.Done():
+			_, _ = c.save() // the peers have the changes as well
+			return
+		case <-c.changed:
+		case <-again:
+		}
+	}
+}
+
+// save writes the current state if the file has another one, and returns it.
+func (c *Controller) save() (s *State, err error) {
+	c.saving.Lock()
+	defer c.saving.Unlock()
+	if s = c.State(); c.saved == nil || !c.saved.equal(s.replica) {
+		if err = c.o.DataDir.Save(savedFile, s.replica); err == nil {
+			c.saved = &s.replica
+		}
+	}
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if now := *c.State(); !errors.Is(err, now.Unsaved) {
+		now.Unsaved = err
+		c.current.Store(&now)
+		c.o.Changed()
+	}
+	return s, err
+}
+
+// Problems returns the error of the last save.
+func (s *State) Problems() []api.Problem {
+	if s.Unsaved == nil {
+		return nil
+	}
+	return []api.Problem{{Subject: "data_dir", Text: "the overrides of backends cannot be saved: " + s.Unsaved.Error(), Do: datadir.WriteHint}}
+}
+
+func notify(c chan<- struct{}) {
+	select {
+	case c <- struct{}{}:
+	default: // a token is already there
+	}
+}

@@ -1,0 +1,420 @@
+// Package plan decides what workers, fast path, cluster and routers should do, given all that a node has observed.
+// Drains, failures and reloads combine in too many ways for a handler per event, so one function computes the
+// whole desired state each time.
+//
+// It has no I/O and no clock; package node observes, and applies the result. Start at Derive.
+package plan
+
+import (
+	"cmp"
+	"crypto/hkdf"
+	"crypto/sha256"
+	"fmt"
+	"maps"
+	"net/netip"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/cirque-lb/lb"
+	"github.com/cirque-lb/lb/config"
+	"github.com/cirque-lb/lb/daemon/internal/datadir"
+	"github.com/cirque-lb/lb/internal/api"
+	"github.com/cirque-lb/lb/internal/state"
+	"github.com/cirque-lb/lb/internal/steering"
+	"github.com/cirque-lb/lb/internal/words"
+)
+
+// Observed is the complete input of Derive.
+type Observed struct {
+	Config    *config.Config
+	Overrides datadir.Overrides
+	Canaries  map[string]float64 // see state.State
+	Banned    []netip.Prefix     // the same
+	Listed    []netip.Prefix     // see steering.Steering
+	Leaving   bool               // SIGTERM: drain, but not after the next start
+	Overdue   bool               // the drain has exceeded drain.timeout
+
+	OverdueListeners     map[string]bool // listeners whose drain has exceeded drain.timeout
+	WithdrawingListeners map[string]bool // drained listeners whose withdrawal may not have reached all peers
+	OverdueBackends      map[lb.BackendID]bool
+	SessionBackends      map[lb.BackendID]bool // drained backends that keep their sticky sessions
+
+	Health    map[lb.BackendID]lb.Health
+	Primaries Primaries
+	Disputes  Disputes
+	Sockets   []steering.SteeredBind
+	SlotsGone bool // no slot has been live for some time
+	WasReady  bool // the previous result of Derive was ready
+	// AwaitsDocument is set for a moment after a start, while the cluster may have a newer document.
+	AwaitsDocument bool
+	Starting       bool // the node has never been ready, and may still wait for the results of checks
+	Clustered      bool
+	Epochs         []steering.Epoch
+	Seed           [16]byte
+	Tags           []uint32
+	Addresses      []netip.Addr // of the interfaces other than lo
+	Fastpath       string       // mode of the datapath
+
+	PartlyAttached bool // the mode is off, but some interfaces have the XDP program
+	Withdrawal     Withdrawal
+
+	Peers             []api.Peer
+	Silent            []netip.Addr              // peers that send no heartbeat replies
+	CutOff            []netip.Addr              // those of them that may be alive
+	Stale             []string                  // unresponsive peers that lack the current epoch
+	Served            map[string][]steering.VIP // VIPs that each node serves, by node
+	AddedVIPs         []steering.VIP            // VIPs that the first node added in the last seconds
+	RecentlyLocalOnly []steering.VIP            // VIPs that some member lacked recently
+	RecentlyWithdrawn []steering.VIP            // VIPs that were withdrawn recently
+
+	Neighbours map[string]Neighbour // for which VIPs each node replies to ARP and neighbour discovery, by node
+
+	CacheAddresses map[string]netip.AddrPort // where nodes serve the shared HTTP cache, by node
+	CacheSecrets   [][]byte
+
+	Moved       []netip.AddrPort    // clients whose connections drain, because their rows have moved
+	Published   map[string][]uint64 // see steering.Steering
+	AwaitsFlows bool
+}
+
+// Withdrawal is the result of the measurements on the path of the traffic; see readiness.State.
+type Withdrawal struct {
+	Withdrawn bool
+	Trial     int
+	Kept      []netip.Addr // sorted
+	LocalOnly bool
+}
+
+// Desired is the state that the parts of a node should have.
+type Desired struct {
+	Steering     steering.Steering
+	State        state.State
+	Ready        bool           // the node can serve
+	AwaitsChecks bool           // it is not ready only because it lacks the first results of checks
+	Stalled      bool           // its workers have stopped accepting connections, but it is still ready in the view of its peers
+	Trial        int            // see steering.Member
+	Weight       int            // of the node in the next epoch
+	Withdrawn    []steering.VIP // VIPs of drained listeners; peers forward no new connections for them to this node
+	Notes        []string
+
+	Assignment steering.Assignment // VIPs for which this node replies to ARP and neighbour discovery
+	Neighbour  Neighbour           // what peers get to know about these replies
+	Routers    *config.BGPSettings // nil: none
+	Announced  []netip.Addr        // VIPs to which the routers get a route
+	Servable   []netip.Addr        // VIPs that the node can serve, sorted, whether or not it is withdrawn
+	Reach      []steering.Reach    // by VIP
+}
+
+// Derive computes the desired state from the observed one. It uses no clock and no I/O, so
+// equal inputs give equal results.
+func Derive(f Observed) Desired {
+	d := Desired{State: WorkerState(f)}
+	d.Withdrawn = withdrawn(f)
+	d.Steering, d.Notes = planSteering(f, d.Withdrawn)
+	slots, _ := CountSlots(f.Sockets)
+	d.Ready = slots > 0 && !f.SlotsGone || onlyServices(f) || slots == 0 && everyListenerDrains(f)
+	// The workers of the other nodes may have stopped as well. Then it is better to keep the rows and the routes: connections wait
+	// in the queues, and services need no worker. So a member leaves this decision to package readiness, which asks the peers.
+	d.Stalled = !d.Ready && slots > 0 && f.Clustered && f.WasReady
+	d.Ready = (d.Ready || d.Stalled) && !f.AwaitsDocument
+	if d.Ready && f.Starting && awaitsChecks(f.Config, &d.State) {
+		d.Ready, d.AwaitsChecks = false, true
+	}
+	switch {
+	case !d.Ready || d.State.Draining:
+	case f.Withdrawal.Withdrawn:
+		d.Trial = f.Withdrawal.Trial * fullWeight(f, slots, d.Steering)
+	default:
+		d.Weight = fullWeight(f, slots, d.Steering)
+	}
+	d.Assignment, d.Neighbour = assignment(f), f.Neighbours[f.Config.Node.Name]
+	d.Servable = servable(f)
+	d.Routers, d.Announced = f.Config.Announce.BGP, announced(f, d)
+	d.Reach = reach(f, d)
+	d.Notes = append(d.Notes, configNotes(f.Config)...)
+	d.Notes = append(d.Notes, overrideNotes(f.Config, f.Overrides)...)
+	return d
+}
+
+// fullWeight returns the weight of a node that is in service. By default that is the number of all configured slots, so that
+// the crash of a worker moves no row. A node with only services has no slots, but its NAT flows need an owner.
+func fullWeight(f Observed, slots int, s steering.Steering) int {
+	if slots == 0 && s.Services == nil {
+		return 0
+	}
+	return cmp.Or(f.Config.Node.Weight, slots, 1)
+}
+
+// withdrawn returns the addresses of drained listeners.
+func withdrawn(f Observed) (vips []steering.VIP) {
+	for _, l := range f.Config.Listeners {
+		if _, drains := f.Overrides.Listeners[l.Name]; drains {
+			vips = append(vips, vipsOf(l)...)
+		}
+	}
+	return vips
+}
+
+// vipsOf returns the address of a listener for each transport protocol.
+func vipsOf(l *config.Listener) []steering.VIP {
+	vips := []steering.VIP{{Addr: l.Bind.Addr(), Port: l.Bind.Port(), Protocol: lb.TCP}}
+	if l.HTTP3 {
+		vips = append(vips, steering.VIP{Addr: l.Bind.Addr(), Port: l.Bind.Port(), Protocol: lb.UDP})
+	}
+	return vips
+}
+
+// WorkerState returns the part of the desired state that the workers get.
+func WorkerState(f Observed) state.State {
+	draining := f.Leaving || !f.Overrides.DrainSince.IsZero()
+	s := state.State{
+		Health:   f.Health,
+		Admin:    f.backendOverrides(),
+		Canaries: f.Canaries,
+		Banned:   f.Banned,
+		Draining: draining,
+		Cut:      draining && f.Overdue,
+
+		SessionKey: sessionKey(f),
+		QUICSecret: quicSecret(f),
+		Moved:      f.Moved,
+		Listeners:  drainingListeners(f),
+		Cache:      cacheSharing(f),
+	}
+	s.Primaries = f.Primaries.addresses()
+	s.Writers = writers(f.Config, &s)
+	return s
+}
+
+// sessionKey returns the key of the cookies of sticky sessions; nil: no pool has any. It is
+// derived from the seed, which all nodes have, and which survives restarts and the rotation of
+// the cluster's key.
+func sessionKey(f Observed) []byte {
+	if !slices.ContainsFunc(f.Config.Pools, func(p *config.Pool) bool { return p.Sticky != nil }) {
+		return nil
+	}
+	return secretFrom(f, "lb sticky sessions")
+}
+
+// quicSecret returns the secret of the connection IDs of HTTP/3; nil: no listener has it.
+func quicSecret(f Observed) []byte {
+	if !slices.ContainsFunc(f.Config.Listeners, func(l *config.Listener) bool { return l.HTTP3 }) {
+		return nil
+	}
+	return secretFrom(f, "lb quic")
+}
+
+func secretFrom(f Observed, purpose string) []byte {
+	key, err := hkdf.Key(sha256.New, f.Seed[:], nil, purpose, 32)
+	if err != nil {
+		panic("plan: derive a secret from the seed: " + err.Error()) // the lengths are constant
+	}
+	return key
+}
+
+// drainingListeners returns the configured listeners that drain, once peers have their
+// withdrawal. Overrides of other listeners stay for the time when they are configured
+// again.
+func drainingListeners(f Observed) map[string]bool {
+	var out map[string]bool
+	for _, l := range f.Config.Listeners {
+		if _, drains := f.Overrides.Listeners[l.Name]; drains && !f.WithdrawingListeners[l.Name] {
+			if out == nil {
+				out = map[string]bool{}
+			}
+			out[l.Name] = f.OverdueListeners[l.Name]
+		}
+	}
+	return out
+}
+
+// Targets returns the backends that have a check, except those of some pools.
+func Targets(c *config.Config, except map[string]bool) (all []Target) {
+	for _, p := range c.Pools {
+		if p.Check == nil || except[p.Name] {
+			continue
+		}
+		all = slices.Grow(all, len(p.Backends))
+		for _, b := range p.Backends {
+			all = append(all, Target{ID: b.ID(p.Name), Check: p.Check.For(b), Name: b.Name, IPv6: b.IPv6})
+		}
+	}
+	return all
+}
+
+func planSteering(f Observed, withdrawn []steering.VIP) (steering.Steering, []string) {
+	s := steering.Steering{Seed: f.Seed, Tags: f.Tags, Binds: f.Sockets, QUICSecret: quicSecret(f)}
+	var notes []string
+	if f.Clustered {
+		s.Self, s.Epochs = f.Config.Node.Name, f.Epochs
+		s.Published, s.AwaitsFlows = f.Published, f.AwaitsFlows
+		s.Gone, notes = DeadPeers(f)
+	}
+	notes = append(notes, serviceNotes(f)...)
+	s.Services = services(f)
+	s.VIPs = NATVIPs(s.Services)
+	s.Sources, s.Limits = protect(f.Config.Protect, f.Banned)
+	s.Listed, s.Protected = f.Listed, protectedBinds(f)
+	s.ForwardLimit, s.Fragments = f.Config.Protect.UnknownFlowsPerSecond, fragments(f)
+	for _, l := range f.Config.Listeners {
+		if IsLocal(l.Bind.Addr(), f.Addresses) {
+			continue
+		}
+		for _, v := range vipsOf(l) {
+			if !slices.Contains(s.VIPs, v) {
+				s.VIPs = append(s.VIPs, v)
+			}
+			if v.Protocol == lb.UDP {
+				s.Self, s.QUIC = f.Config.Node.Name, append(s.QUIC, v) // IDs also name a node without a cluster
+			}
+		}
+		if f.Fastpath == "off" {
+			notes = append(notes, fmt.Sprintf("listener %s: %s is a VIP, but the fast path is off: this node serves every packet that the network delivers to it", l.Name, l.Bind))
+		}
+	}
+	if f.Clustered {
+		notes = append(notes, MarkVIPs(f, withdrawn, &s)...)
+	}
+	return s, notes
+}
+
+// IsLocal reports whether a listener's address belongs to this node alone: a wildcard, a
+// loopback address, or one of an interface other than lo. Any other address is a VIP, which
+// the nodes of a cluster share.
+func IsLocal(a netip.Addr, addresses []netip.Addr) bool {
+	a = a.Unmap().WithZone("")
+	return a.IsUnspecified() || a.IsLoopback() || slices.Contains(addresses, a)
+}
+
+// CountSlots returns the number of slots, and of those that take new connections at every
+// address.
+func CountSlots(binds []steering.SteeredBind) (all, live int) {
+	if len(binds) == 0 {
+		return 0, 0
+	}
+	all = len(binds[0].Live)
+	for i := range all {
+		everywhere := true
+		for _, b := range binds {
+			everywhere = everywhere && i < len(b.Live) && b.Live[i]
+		}
+		if everywhere {
+			live++
+		}
+	}
+	return all, live
+}
+
+// configNotes returns notes about risky settings.
+func configNotes(c *config.Config) []string {
+	var notes []string
+	for _, p := range c.Pools {
+		if p.TLS != nil && p.TLS.Insecure {
+			notes = append(notes, fmt.Sprintf("pool %s: tls.insecure is set, so lbd does not verify the identity of its backends", p.Name))
+		}
+	}
+	return notes
+}
+
+// overrideNotes returns notes about the operator overrides. Those of backends that are not
+// configured stay while another node has the backend.
+func overrideNotes(c *config.Config, o datadir.Overrides) []string {
+	var notes []string
+	if !o.DrainSince.IsZero() {
+		notes = append(notes, "an operator has been draining this node since "+o.DrainSince.Format(time.RFC3339)+"; `lbctl node undrain` cancels the drain")
+	}
+	var listeners []string
+	for name, since := range o.Listeners {
+		listeners = append(listeners, name+" since "+since.Format(time.RFC3339))
+	}
+	if listeners != nil {
+		notes = append(notes, "listeners drained by an operator: "+words.SomeOf(listeners)+"; `lbctl listener undrain` cancels the drain")
+	}
+	if len(o.Backends) == 0 {
+		return notes
+	}
+	configured := map[lb.BackendID]bool{}
+	for _, p := range c.Pools {
+		for _, b := range p.Backends {
+			configured[b.ID(p.Name)] = true
+		}
+		for _, name := range p.Names {
+			configured[lb.BackendID{Pool: p.Name, Address: name}] = true
+		}
+	}
+	var here, gone []string
+	for id, a := range o.Backends {
+		if configured[id] {
+			here = append(here, id.String()+" "+overrideText(a))
+		} else {
+			gone = append(gone, id.String())
+		}
+	}
+	if here != nil {
+		notes = append(notes, "operator overrides: "+words.SomeOf(here))
+	}
+	if gone != nil {
+		notes = append(notes, "operator overrides for backends that do not exist: "+words.SomeOf(gone))
+	}
+	return notes
+}
+
+func overrideText(a state.Admin) string {
+	var parts []string
+	if a.Drain {
+		parts = append(parts, "drain")
+	}
+	if a.Disable {
+		parts = append(parts, "disable")
+	}
+	if a.Weight != nil {
+		parts = append(parts, fmt.Sprintf("weight %d", *a.Weight))
+	}
+	return strings.Join(parts, " ")
+}
+
+// Target is a backend with a check.
+type Target struct {
+	ID    lb.BackendID
+	Check config.Check
+	Name  string               // host name and port that resolved to the address; "": none
+	IPv6  netip.Addr           // see config.Backend
+	Path  steering.BackendPath // zero, except in PathTargets
+}
+
+// AttractsMoreThan reports whether the node becomes ready or gains an address. Routers and peers
+// must then wait for the fast path, whose old sockets and rows would reset their connections.
+func (d Desired) AttractsMoreThan(old *Desired) bool {
+	return d.Ready && !old.Ready || slices.ContainsFunc(d.Announced, func(a netip.Addr) bool {
+		_, had := slices.BinarySearchFunc(old.Announced, a, netip.Addr.Compare)
+		return !had
+	})
+}
+
+// backendOverrides returns the overrides of backends, with the phase of each drain.
+func (f *Observed) backendOverrides() map[lb.BackendID]state.Admin {
+	overrides := f.Overrides.Backends
+	if len(f.OverdueBackends)+len(f.SessionBackends) == 0 {
+		return overrides
+	}
+	overrides = maps.Clone(overrides)
+	for id, a := range overrides {
+		if a.Drain {
+			a.Cut, a.KeepSessions = f.OverdueBackends[id], f.SessionBackends[id]
+			overrides[id] = a
+		}
+	}
+	return overrides
+}
+
+// everyListenerDrains reports whether operators drain all listeners, so that the node
+// serves nothing on purpose.
+func everyListenerDrains(f Observed) bool {
+	for _, l := range f.Config.Listeners {
+		if _, drains := f.Overrides.Listeners[l.Name]; !drains {
+			return false
+		}
+	}
+	return len(f.Config.Listeners) > 0
+}

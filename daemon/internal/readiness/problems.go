@@ -1,0 +1,88 @@
+package readiness
+
+import (
+	"fmt"
+	"slices"
+	"strings"
+
+	"github.com/cirque-lb/lb/internal/api"
+	"github.com/cirque-lb/lb/internal/words"
+)
+
+const tunnelFix = "permit UDP port 6080 between the nodes, requests and replies, and check that `lbctl status` shows XDP on both"
+
+// problems explains each withdrawal in the cluster, and the faults of this node that cause none.
+func (t *tracker) problems(all reports, out decision, s State) (problems []api.Problem) {
+	names := s.WithdrawnPeers
+	if s.Withdrawn {
+		names = append([]string{t.self}, names...)
+	}
+	for _, name := range names {
+		text, do := "no other node confirms a fault now", "wait: it returns after 5 s without one, or after up to 80 s if it has relapsed"
+		r := all[name]
+		if _, lasts := r.Faults[r.Suspicion]; lasts {
+			text, do = all.explain(name, append([]Check{r.Suspicion}, out[name]...))
+		} else if len(out[name]) > 0 {
+			text, do = all.explain(name, out[name])
+		}
+		if r.Suspicion.needsTraffic() {
+			text += "; it returns when a trial connection succeeds"
+		}
+		problems = append(problems, api.Problem{Subject: "node " + name, Text: "is withdrawn and gets no new connections: " + text, Do: do})
+	}
+	own := all[t.self]
+	if _, fails := own.Faults[linkCheck]; fails && !s.Withdrawn {
+		text, do := all.explain(t.self, []Check{linkCheck})
+		problems = append(problems, api.Problem{Subject: "node " + t.self, Text: text + "; it stays in service, because too few other nodes could take over", Do: do})
+	}
+	if names := all.unreachableFrom(t.self); s.LocalOnly && !s.Withdrawn && names != nil {
+		problems = append(problems, api.Problem{Subject: "tunnel", Do: tunnelFix,
+			Text: "no replies to heartbeats from " + words.SomeOf(names) + ", so this node serves all new connections that it receives"})
+	}
+	return problems
+}
+
+// explain returns the first cause of a withdrawal, and its fix.
+func (all reports) explain(name string, causes []Check) (text, do string) {
+	detail := all[name].Faults[causes[0]]
+	if causes[0].severity() == lostLink {
+		return "it cannot reply to clients, because " + detail, "check the cable, the switch port, its VLAN and the address (ip -br address; ip neigh)"
+	}
+	if _, is := causes[0].pool(nameCheck); is {
+		return "it has no address for " + detail + ", and other nodes have one", "compare /etc/hosts and /etc/resolv.conf of the nodes"
+	}
+	if at, is := strings.CutPrefix(string(causes[0]), string(handshakeCheck)); is {
+		return "it completes no handshake at " + at + ", and other nodes do", handshakeFix
+	}
+	switch causes[0] {
+	case route4Check, route6Check:
+		return "it cannot reply to clients, because " + detail, "add a default route, as other nodes have one (ip route; ip -6 route)"
+	case workersCheck:
+		return "its workers accept no connections, and those of other nodes do", "run `lbctl events` on that node, and check its CPU time and memory"
+	case configCheck:
+		return detail, "`lbctl status` on that node shows the cause; the node returns when it has the configuration"
+	case xdpCheck:
+		return "XDP is not attached: " + detail, "run `lbctl doctor` on that node; lbd attaches the program as soon as it can"
+	case tunnelCheck:
+		if from := all.notReaching(name); from != nil {
+			return "the tunnel to it is broken: it does not reply to the heartbeats of " + words.SomeOf(from), tunnelFix
+		}
+		return "its tunnels are broken: it gets no replies to heartbeats from " + words.SomeOf(all[name].Unreachable), tunnelFix
+	}
+	pools := poolsOf(causes)
+	return fmt.Sprintf("it reaches no backend of the pool %s, and other nodes do", words.SomeOf(pools)),
+		"check the network and the firewalls between that node and the backends; `ip neigh` and `lbctl backend list` there show more"
+}
+
+// poolsOf returns the pools that some checks have found unreachable, sorted.
+func poolsOf(checks []Check) (pools []string) {
+	for _, c := range checks {
+		for _, kind := range []Check{poolCheck, connectCheck} {
+			if pool, is := c.pool(kind); is {
+				pools = append(pools, pool)
+			}
+		}
+	}
+	slices.Sort(pools)
+	return slices.Compact(pools)
+}

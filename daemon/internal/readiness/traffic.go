@@ -1,0 +1,286 @@
+package readiness
+
+import (
+	"context"
+	"maps"
+	"math"
+	"math/bits"
+	"net/netip"
+	"slices"
+	"strings"
+	"sync/atomic"
+	"time"
+
+	"github.com/cirque-lb/lb/internal/api"
+	"github.com/cirque-lb/lb/internal/steering"
+	"github.com/cirque-lb/lb/internal/words"
+)
+
+// No list of probes covers all firewalls, filters and routes between a client and a worker. But all of them have one result:
+// SYNs arrive, and no handshake completes. Likewise, every fault between a worker and a pool makes its connections fail.
+//
+// A flood of SYNs has that result as well, if no real client connects. The secret hash spreads its flows over all nodes, so a
+// peer confirms the fault only if most of its own SYNs complete. A flood of a few flows may miss that peer, so a fault needs
+// several flows. And all handshakes of one flow reach one peer, so those that confirm must be of different flows. A stranger can
+// still imitate all that at a listener without clients, so a node that completes a handshake at any VIP has no fault.
+const (
+	stallMemory   = 10 * time.Second // how long an attempt counts
+	stallAfter    = 2 * time.Second  // from the first SYN without a handshake
+	faultFlows    = 8
+	faultConnects = 3 // no stranger can make these fail, so fewer are enough
+	// successMemory is how long a success of real traffic outweighs the failed checks of a pool.
+	successMemory = 3 * time.Second
+	// The status has a problem with fewer flows if their clients repeat the SYNs, as scanners do not. These count
+	// for passMemory, because a quiet site has no three clients within stallMemory.
+	problemFlows, synsPerFlow = 3, 2
+
+	// A check passes with this many handshakes, if they are passShare of the SYNs, and of that share of different flows.
+	passHandshakes = 8
+	passShare      = 0.75
+	passMemory     = time.Minute
+	trafficSettle  = 3 * time.Second
+
+	// loadShare is the inverse of the share of the time that reading the counts may take, in large configurations.
+	loadShare = 20
+	maxPause  = 2 * time.Second // so that one slow reading does not blind the node
+)
+
+const handshakeFix = "permit the port in the firewall of the host, check the route of replies (ip route get CLIENT from VIP; rp_filter), " +
+	"and let the switch port send from the VIP; for NAT, also check the backends"
+
+// Counts has the traffic of a node in an interval.
+type Counts struct {
+	// Clients has the handshakes by listener, and with the port 0 those of the NAT services of a VIP.
+	Clients map[netip.AddrPort]steering.Handshakes
+	Pools   map[string]PoolCounts
+}
+
+// PoolCounts has the attempts that have reached a backend, whatever it replied, and those that got no connection.
+type PoolCounts struct{ Reached, Unconnected uint64 }
+
+// Traffic compares the attempts of real clients with their successes. A node without a cluster uses it
+// in place of a Controller. All methods may be called concurrently.
+type Traffic struct {
+	take    func(pending bool) Counts
+	changed func()
+
+	history map[Check]intervals // owned by Run
+	latest  atomic.Pointer[trafficResults]
+}
+
+// interval has the attempts (SYNs) and the successes (Completed) between two readings. Those of a pool have no Flows.
+type interval struct {
+	steering.Handshakes
+	began, ended time.Time
+}
+
+// intervals lists the recent intervals with traffic, oldest first.
+type intervals []interval
+
+// trafficResults is immutable.
+type trafficResults struct {
+	checks  map[Check]result
+	stalled []string // sorted
+}
+
+// NewTraffic returns a Traffic. take returns the counts since its last call. Unless pending is set, it may omit handshakes
+// while no SYN arrives. changed is called after each change of State.
+func NewTraffic(take func(pending bool) Counts, changed func()) *Traffic {
+	t := &Traffic{take: take, changed: changed, history: map[Check]intervals{}}
+	t.latest.Store(&trafficResults{})
+	return t
+}
+
+// Run reads the counts until ctx ends.
+func (t *Traffic) Run(ctx context.Context) error {
+	t.take(true) // these are from before the start
+	last := time.Now()
+	for pause := measureEvery; ; {
+		select {
+		case <-ctx.Done():
+			return nil
+		case <-time.After(pause):
+		}
+		now := time.Now()
+		t.add(t.take(t.isPending(now)), last, now)
+		last, pause = now, min(max(measureEvery, loadShare*time.Since(now)), maxPause)
+	}
+}
+
+// isPending reports whether an attempt may still succeed.
+func (t *Traffic) isPending(now time.Time) bool {
+	for _, all := range t.history {
+		if len(all.after(all.lastSuccess()).after(now.Add(-stallMemory))) > 0 {
+			return true
+		}
+	}
+	return false
+}
+
+// add records the counts of an interval, and replaces the results.
+func (t *Traffic) add(counts Counts, began, now time.Time) {
+	record := func(c Check, h steering.Handshakes) {
+		if h != (steering.Handshakes{}) {
+			t.history[c] = append(t.history[c], interval{h, began, now})
+		}
+	}
+	for at, h := range counts.Clients {
+		record(handshakeCheck+Check(targetName(at)), h)
+	}
+	for pool, c := range counts.Pools {
+		record(connectCheck+Check(pool), steering.Handshakes{SYNs: c.Reached + c.Unconnected, Completed: c.Reached})
+	}
+	next, served := &trafficResults{checks: map[Check]result{}}, t.lastHandshake()
+	for c, all := range t.history {
+		at, isListener := strings.CutPrefix(string(c), string(handshakeCheck))
+		memory := stallMemory
+		if isListener {
+			memory = passMemory
+		}
+		all = all.after(now.Add(-memory))
+		t.history[c] = all
+		switch {
+		case len(all) == 0:
+			delete(t.history, c)
+		case isListener:
+			next.checks[c] = all.judgeHandshakes(served, now)
+			if all.judgeHandshakes(all.lastSuccess(), now).failed || all.clientsRepeat(now) {
+				next.stalled = append(next.stalled, at)
+			}
+		default:
+			next.checks[c] = all.judgePool(now)
+		}
+	}
+	slices.Sort(next.stalled)
+	before := t.latest.Swap(next)
+	if !slices.Equal(before.stalled, next.stalled) {
+		t.changed()
+	}
+}
+
+// lastHandshake returns when a client last connected to any VIP. Handshakes without SYNs do not count, because they come from
+// this host or go to its own addresses.
+func (t *Traffic) lastHandshake() (last time.Time) {
+	for _, all := range t.history {
+		if at := all.lastSuccess(); at.After(last) && all.sum().Flows != 0 {
+			last = at
+		}
+	}
+	return last
+}
+
+// judgeHandshakes returns the result of a listener. Only the SYNs after the last success count against it.
+func (all intervals) judgeHandshakes(succeeded, now time.Time) result {
+	failing := all.after(succeeded).after(now.Add(-stallMemory))
+	r := failing.judge(bits.OnesCount64(failing.sum().Flows) >= faultFlows, now)
+	overdue := failing[:len(failing)-len(failing.after(now.Add(-measureEvery)))]
+	r.succeeded, r.unanswered = succeeded, bits.OnesCount64(overdue.sum().Flows)
+	// Without SYNs, the clients are on this host, or the node has no XDP program.
+	if sum, began := all.lastSuccesses(passHandshakes); sum.SYNs >= passHandshakes/2 && mostlySucceed(sum) && isSpread(sum) {
+		r.passed = began
+	}
+	return r
+}
+
+// judgePool returns the result of a pool. An overloaded one drops the connections of all nodes at random, so a node that loses
+// many itself confirms nothing.
+func (all intervals) judgePool(now time.Time) result {
+	failing := all.after(all.lastSuccess())
+	r := failing.judge(failing.sum().SYNs >= faultConnects, now)
+	r.succeeded, r.unanswered, r.doubtful = all.lastSuccess(), int(failing.sum().SYNs), !mostlySucceed(all.sum())
+	if sum, began := all.lastSuccesses(faultConnects); sum.Completed == sum.SYNs {
+		r.passed = began
+	}
+	return r
+}
+
+// judge returns the result of intervals without a success. It is a failure if they have enough attempts and began long enough ago.
+func (all intervals) judge(enough bool, now time.Time) result {
+	r := result{settle: trafficSettle}
+	if enough && now.Sub(all[0].ended) >= stallAfter {
+		r.failed, r.stale = true, all[len(all)-1].ended
+	}
+	return r
+}
+
+// clientsRepeat reports whether several clients have repeated their SYNs since the last handshake.
+func (all intervals) clientsRepeat(now time.Time) bool {
+	failing := all.after(all.lastSuccess())
+	flows := bits.OnesCount64(failing.sum().Flows)
+	return failing.judge(flows >= problemFlows && failing.sum().SYNs >= uint64(synsPerFlow*flows), now).failed
+}
+
+// after returns the intervals that ended after a time.
+func (all intervals) after(at time.Time) intervals {
+	for len(all) > 0 && !all[0].ended.After(at) {
+		all = all[1:]
+	}
+	return all
+}
+
+func (all intervals) sum() (sum steering.Handshakes) {
+	for _, i := range all {
+		sum = sum.Plus(i.Handshakes)
+	}
+	return sum
+}
+
+func (all intervals) lastSuccess() time.Time {
+	for _, i := range slices.Backward(all) {
+		if i.Completed > 0 {
+			return i.ended
+		}
+	}
+	return time.Time{}
+}
+
+// lastSuccesses returns the sum and the start of the newest intervals with n successes. The time is zero if there are fewer.
+func (all intervals) lastSuccesses(n uint64) (sum steering.Handshakes, began time.Time) {
+	for _, i := range slices.Backward(all) {
+		sum = sum.Plus(i.Handshakes)
+		if sum.Completed >= n {
+			return sum, i.began
+		}
+	}
+	return sum, time.Time{}
+}
+
+func mostlySucceed(sum steering.Handshakes) bool {
+	return float64(sum.Completed) >= passShare*float64(sum.SYNs)
+}
+
+// isSpread reports whether the flows have set about as many of the 64 bits as different ones would.
+func isSpread(sum steering.Handshakes) bool {
+	expected := 64 * (1 - math.Pow(63.0/64, float64(max(sum.SYNs, sum.Completed))))
+	return float64(bits.OnesCount64(sum.Flows)) >= passShare*expected
+}
+
+func targetName(at netip.AddrPort) string {
+	if at.Port() == 0 {
+		return at.Addr().String() + " (NAT)"
+	}
+	return at.String()
+}
+
+// measure adds the last results. With wanted checks, it also adds those without traffic, so that the traffic
+// after the report of a peer counts.
+func (t *Traffic) measure(wanted map[Check]bool, results map[Check]result) {
+	for c := range wanted {
+		if c.needsTraffic() {
+			results[c] = result{settle: trafficSettle}
+		}
+	}
+	maps.Copy(results, t.latest.Load().checks)
+}
+
+// State has the problem, if any.
+func (t *Traffic) State() (s State) {
+	if stalled := t.latest.Load().stalled; stalled != nil {
+		s.Problems = []api.Problem{{Subject: "VIP " + words.SomeOf(stalled), Text: "receives SYNs on this node, but completes no handshake",
+			Do: "unless this is a flood without real clients, " + handshakeFix}}
+	}
+	return s
+}
+
+// Wake does nothing, because the results depend on the traffic alone.
+func (t *Traffic) Wake() {}

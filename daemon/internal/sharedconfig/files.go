@@ -1,0 +1,143 @@
+package sharedconfig
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"strings"
+	"time"
+
+	clientv3 "go.etcd.io/etcd/client/v3"
+
+	"github.com/cirque-lb/lb/daemon/internal/sharedfiles"
+	"github.com/cirque-lb/lb/internal/api"
+)
+
+// wrapEvery is the interval at which a node checks that each of its keys opens the files in the store.
+const wrapEvery = time.Minute
+
+func (k keys) fileKey(id string) string { return string(k) + "filekey/" + id }
+func (k keys) files(id string) string   { return string(k) + "files/" + id + "/" }
+
+// Files returns the files of a revision. The error is ErrNotKept or sharedfiles.ErrKey if they are lost.
+func (r *Replica) Files(ctx context.Context, e Entry) (*sharedfiles.Set, error) {
+	if own := r.o.Local().Files; own.ID() == e.Files {
+		return own, nil
+	} else if e.Files == "" {
+		return nil, nil
+	}
+	c, _, err := r.o.Store.Client()
+	if err != nil {
+		return nil, noQuorum(err)
+	}
+	ctx, cancel := context.WithTimeout(clientv3.WithRequireLeader(ctx), textTime)
+	defer cancel()
+	res, err := c.Txn(ctx).Then(clientv3.OpGet(r.keys.fileKey(e.Files)), clientv3.OpGet(r.keys.files(e.Files), clientv3.WithPrefix())).Commit()
+	if err != nil {
+		return nil, noQuorum(err)
+	}
+	wrapped := res.Responses[0].GetResponseRange().Kvs
+	if len(wrapped) == 0 {
+		return nil, fmt.Errorf("read the files of %s: %w", e.Generation, ErrNotKept)
+	}
+	data, err := sharedfiles.Unwrap(wrapped[0].Value, r.o.Secrets())
+	if err != nil {
+		return nil, fmt.Errorf("read %s: %w", e.Generation, err)
+	}
+	for _, piece := range res.Responses[1].GetResponseRange().Kvs {
+		data = append(data, piece.Value...)
+	}
+	set, err := sharedfiles.Open(data)
+	if err != nil || set.ID() != e.Files {
+		return nil, fmt.Errorf("read the files of %s, which are damaged: %w", e.Generation, ErrNotKept)
+	}
+	return set, nil
+}
+
+// writeFiles stores the files of the revision after v, unless the head has the same. It returns the deletions of old sets,
+// for the commit.
+func (r *Replica) writeFiles(ctx context.Context, v view, set *sharedfiles.Set) (prune []clientv3.Op, err error) {
+	id := set.ID()
+	if id == "" || id == v.head.Files {
+		return nil, nil
+	}
+	_, found, err := r.get(ctx, clientv3.OpGet(r.keys.fileKey(""), clientv3.WithPrefix(), clientv3.WithKeysOnly(),
+		clientv3.WithSort(clientv3.SortByCreateRevision, clientv3.SortDescend)))
+	if err != nil {
+		return nil, err
+	}
+	earlier := min(max(keptBytes/len(set.Sealed()), 2), keptTexts) - 1
+	for _, kv := range found[0] {
+		switch old := strings.TrimPrefix(string(kv.Key), r.keys.fileKey("")); {
+		case old == id, old == v.head.Files:
+		case earlier > 1: // that of the head is the last one
+			earlier--
+		case len(prune) < keptTexts: // etcd permits 128 operations; the next commit deletes the others
+			prune = append(prune, clientv3.OpDelete(string(kv.Key)), clientv3.OpDelete(r.keys.files(old), clientv3.WithPrefix()))
+		}
+	}
+	key := clientv3.OpPut(r.keys.fileKey(id), string(sharedfiles.Wrap(set.Key(), r.o.Secrets())))
+	for i, piece := range slices.Collect(slices.Chunk(set.Sealed(), pieceBytes)) {
+		if err := r.swap(ctx, v, key, clientv3.OpPut(fmt.Sprintf("%s%04d", r.keys.files(id), i), string(piece))); err != nil {
+			return nil, err
+		}
+	}
+	return prune, nil
+}
+
+// KeysChanged lets exactly the present keys of the cluster open the files in the store. It only logs a failure, because
+// keys can change without a quorum; Run catches up later.
+func (r *Replica) KeysChanged(ctx context.Context) {
+	ctx, cancel := context.WithTimeout(ctx, requestTime)
+	defer cancel()
+	err := r.checkQuorum(ctx)
+	if err == nil {
+		err = r.rewrap(ctx, true)
+	}
+	if err != nil && !errors.Is(err, api.ErrNoStore) {
+		r.o.Log.Warn("encrypt the shared files with the new keys", "err", err)
+		r.rewrapped.Store(nil)
+	}
+}
+
+// tendFileKeys repairs what KeysChanged has missed, also after an operator has replaced cluster.key_file.
+func (r *Replica) tendFileKeys(ctx context.Context, v view) {
+	if last := r.rewrapped.Load(); v.head.Files == "" || last != nil && time.Since(*last) < wrapEvery {
+		return
+	}
+	ctx, cancel := context.WithTimeout(ctx, requestTime)
+	defer cancel()
+	if r.rewrap(ctx, false) == nil { // else the next comparison tries again
+		r.rewrapped.Store(new(time.Now()))
+	}
+}
+
+// rewrap wraps the keys of the sets with the secrets of this node: all keys, or those that one of the secrets does not open.
+// The node needs no earlier secret for the set that it runs.
+func (r *Replica) rewrap(ctx context.Context, all bool) error {
+	to, found, err := r.get(ctx, clientv3.OpGet(r.keys.fileKey(""), clientv3.WithPrefix()))
+	if err != nil {
+		return err
+	}
+	secrets, own := r.o.Secrets(), r.o.Local().Files
+	var puts []clientv3.Op
+	for _, kv := range found[0] {
+		name := string(kv.Key)
+		key, _ := sharedfiles.Unwrap(kv.Value, secrets) // nil: another node may have the key
+		if own != nil && name == r.keys.fileKey(own.ID()) {
+			key = own.Key()
+		}
+		fails := func(secret []byte) bool { _, err := sharedfiles.Unwrap(kv.Value, [][]byte{secret}); return err != nil }
+		if key != nil && (all || slices.ContainsFunc(secrets, fails)) {
+			puts = append(puts, clientv3.OpTxn([]clientv3.Cmp{clientv3.Compare(clientv3.ModRevision(name), "=", kv.ModRevision)},
+				[]clientv3.Op{clientv3.OpPut(name, string(sharedfiles.Wrap(key, secrets)))}, nil))
+		}
+	}
+	for some := range slices.Chunk(puts, keptTexts) {
+		if _, err := to.client.Txn(clientv3.WithRequireLeader(ctx)).Then(some...).Commit(); err != nil {
+			return noQuorum(err)
+		}
+	}
+	return nil
+}

@@ -1,0 +1,343 @@
+package sharedconfig
+
+import (
+	"bytes"
+	"cmp"
+	"compress/gzip"
+	"context"
+	"crypto/rand"
+	"crypto/sha256"
+	"encoding/hex"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"io"
+	"slices"
+	"time"
+
+	"go.etcd.io/etcd/api/v3/mvccpb"
+	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
+	clientv3 "go.etcd.io/etcd/client/v3"
+
+	"github.com/cirque-lb/lb/daemon/internal/sharedfiles"
+	"github.com/cirque-lb/lb/internal/api"
+)
+
+// keys is the prefix of a cluster in the store. Below it are:
+//
+//	head                   the headValue of the newest revision; every write of a revision compares and sets it
+//	text/NUMBER/SUM/PIECE  the compressed text of a revision
+//	files/ID/PIECE         the encrypted files of one or more revisions
+//	filekey/ID             their key, wrapped by each key of the cluster
+//	log/NUMBER             the Entry of a revision
+//	request/GROUP/ID       the receipt of a request; GROUP is NUMBER / keptEntries
+//	lock                   a LockedError, with a lease, while a change waits for confirmation
+//	node/NAME              the Report of a node
+//	queue/LEASE-NUMBER     the ticket of an edit that waits for its turn; one watch covers node/ and queue/
+type keys string
+
+func (k keys) head() string            { return string(k) + "head" }
+func (k keys) lock() string            { return string(k) + "lock" }
+func (k keys) queue() string           { return string(k) + "queue/" }
+func (k keys) node(name string) string { return string(k) + "node/" + name }
+
+func (k keys) numbered(kind string, n uint64) string  { return fmt.Sprintf("%s%s/%020d", k, kind, n) }
+func (k keys) request(group uint64, id string) string { return k.numbered("request", group) + "/" + id }
+func (k keys) text(e Entry) string {
+	return k.numbered("text", e.Generation.Counter) + "/" + e.Sum + "/"
+}
+
+func (k keys) getQueue() clientv3.Op {
+	return clientv3.OpGet(k.queue(), clientv3.WithPrefix(), clientv3.WithSort(clientv3.SortByCreateRevision, clientv3.SortAscend))
+}
+
+func ticketsOf(queue []*mvccpb.KeyValue) (all []string) {
+	for _, kv := range queue {
+		if kv.Lease != 0 { // a backup of the store can restore keys without their leases
+			all = append(all, string(kv.Key))
+		}
+	}
+	return all
+}
+
+// headValue is the value of the key head.
+type headValue struct {
+	Entry
+	More bool `json:"more,omitempty"` // further edits were waiting for their turn
+}
+
+// Bounds of the store.
+const (
+	pieceBytes  = 512 << 10 // etcd rejects requests beyond 1.5 MiB by default
+	keptEntries = 1000
+	keptTexts   = 50
+	keptBytes   = 64 << 20 // of compressed texts; fewer than keptTexts stay if they are large
+	maxDeparted = 32       // reports of former nodes
+	maxText     = 256 << 20
+
+	quickTry    = 200 * time.Millisecond // a read that is expected to fail
+	firstTry    = time.Second            // of a read
+	requestTime = 5 * time.Second
+	textTime    = 30 * time.Second
+)
+
+// connection is a result of Store.Client.
+type connection struct {
+	client      *clientv3.Client
+	incarnation uint64
+}
+
+// view is the content of the store at one moment.
+type view struct {
+	connection
+	head             Document
+	headRev, lockRev int64 // etcd's revisions of the last changes; 0: there is no such key
+	lock             *LockedError
+	lease            clientv3.LeaseID // of the lock
+	queue            []string         // tickets, in the order of arrival
+	report           []byte           // of this node
+}
+
+// nextOrigin returns the origin of a revision that continues the shared configuration, or begins it.
+func (v view) nextOrigin() string { return cmp.Or(v.head.Origin, rand.Text()[:12]) }
+
+// read returns a view that has every write that was acknowledged before the call.
+func (r *Replica) read(ctx context.Context) (view, error) {
+	v, err := r.readKeys(ctx)
+	if err == nil {
+		err = r.addText(ctx, &v)
+	}
+	return v, err
+}
+
+// readKeys is read without the text of the head.
+func (r *Replica) readKeys(ctx context.Context) (v view, err error) {
+	var found [][]*mvccpb.KeyValue
+	v.connection, found, err = r.get(ctx, clientv3.OpGet(r.keys.head()), clientv3.OpGet(r.keys.lock()),
+		clientv3.OpGet(r.keys.node(r.o.Node)), r.keys.getQueue())
+	if err != nil {
+		return v, err
+	}
+	head, lock, report := found[0], found[1], found[2]
+	v.queue = ticketsOf(found[3])
+	if len(report) > 0 {
+		v.report = report[0].Value
+	}
+	if len(lock) > 0 {
+		v.lockRev, v.lease = lock[0].ModRevision, clientv3.LeaseID(lock[0].Lease)
+	}
+	if v.lease != 0 {
+		if err := decode(lock[0], &v.lock); err != nil {
+			return v, err
+		}
+	}
+	if len(head) == 0 {
+		return v, nil
+	}
+	v.headRev = head[0].ModRevision
+	err = decode(head[0], &v.head.Entry)
+	return v, err
+}
+
+func (r *Replica) addText(ctx context.Context, v *view) (err error) {
+	if v.headRev == 0 {
+		return nil
+	}
+	if v.head.Text, err = r.text(ctx, v.client, v.head.Entry); err == nil {
+		r.newest.Store(&Document{v.head.Entry, v.head.Text})
+	}
+	return err
+}
+
+// get reads ranges linearizably. It repeats the request, because a member may lack a leader for a moment, and the
+// Store may replace its client.
+func (r *Replica) get(ctx context.Context, ranges ...clientv3.Op) (to connection, found [][]*mvccpb.KeyValue, err error) {
+	// A try that hangs is repeated on another connection. All tries together outlast an election on a busy host.
+	for i, limit := range []time.Duration{firstTry, firstTry, 2 * firstTry, 2 * firstTry, 4 * firstTry} {
+		limited, cancel := context.WithTimeout(clientv3.WithRequireLeader(ctx), limit)
+		to, found, err = r.getOnce(limited, ranges)
+		for err != nil && !errors.Is(err, api.ErrNoStore) && sleep(limited, firstTry/10) == nil {
+			to, found, err = r.getOnce(limited, ranges)
+		}
+		cancel()
+		switch {
+		case err == nil:
+			return to, found, nil
+		case errors.Is(ctx.Err(), context.Canceled):
+			return to, nil, ctx.Err()
+		case i == 2 && ctx.Err() == nil:
+			r.failing.Store(true)
+		}
+		if errors.Is(err, api.ErrNoStore) || ctx.Err() != nil || r.hopeless() {
+			break
+		}
+	}
+	return to, nil, noQuorum(err)
+}
+
+// checkQuorum fails at once if the store is known to lack a quorum. It still sends one request, because that
+// knowledge is some seconds old.
+func (r *Replica) checkQuorum(ctx context.Context) error {
+	if !r.hopeless() {
+		return nil
+	}
+	ctx, cancel := context.WithTimeout(clientv3.WithRequireLeader(ctx), quickTry)
+	defer cancel()
+	if _, _, err := r.getOnce(ctx, []clientv3.Op{clientv3.OpGet(r.keys.head())}); err != nil {
+		return noQuorum(err)
+	}
+	return nil
+}
+
+func (r *Replica) getOnce(ctx context.Context, ranges []clientv3.Op) (to connection, found [][]*mvccpb.KeyValue, err error) {
+	if to.client, to.incarnation, err = r.o.Store.Client(); err != nil {
+		return to, nil, err
+	}
+	res, err := to.client.Txn(ctx).Then(ranges...).Commit()
+	if err != nil {
+		return to, nil, err
+	}
+	r.failing.Store(false)
+	r.reached.Store(new(time.Now()))
+	for _, one := range res.Responses {
+		found = append(found, one.GetResponseRange().Kvs)
+	}
+	return to, found, nil
+}
+
+// hopeless reports whether the store lacks a quorum for longer than an election.
+func (r *Replica) hopeless() bool {
+	status := r.Status()
+	return status.Lost || status.External && r.failing.Load()
+}
+
+func noQuorum(err error) error {
+	switch {
+	case errors.Is(err, api.ErrNoStore):
+		return err
+	case errors.Is(err, context.DeadlineExceeded), errors.Is(err, rpctypes.ErrNoLeader):
+		return ErrNoQuorum
+	}
+	return fmt.Errorf("%w: %w", ErrNoQuorum, err)
+}
+
+func decode(kv *mvccpb.KeyValue, v any) error {
+	if err := json.Unmarshal(kv.Value, v); err != nil {
+		return fmt.Errorf("read the key %s of the store: %w", kv.Key, err)
+	}
+	return nil
+}
+
+func encode(v any) string {
+	text, _ := json.Marshal(v) // the types of this package have no field that can fail
+	return string(text)
+}
+
+// text returns the text of a revision.
+func (r *Replica) text(ctx context.Context, c *clientv3.Client, e Entry) ([]byte, error) {
+	if d := r.newest.Load(); d != nil && d.Sum == e.Sum {
+		return d.Text, nil
+	}
+	ctx, cancel := context.WithTimeout(clientv3.WithRequireLeader(ctx), textTime)
+	defer cancel()
+	packed, err := r.pieces(ctx, c, e, clientv3.WithSerializable())
+	if err == nil && sum(packed) != e.Sum { // that member may lag
+		packed, err = r.pieces(ctx, c, e)
+	}
+	if err != nil {
+		return nil, noQuorum(err)
+	}
+	if sum(packed) != e.Sum {
+		return nil, fmt.Errorf("read %s: %w", e.Generation, ErrNotKept)
+	}
+	unpacked, err := gzip.NewReader(bytes.NewReader(packed))
+	if err != nil {
+		return nil, fmt.Errorf("read %s: %w", e.Generation, err)
+	}
+	return io.ReadAll(io.LimitReader(unpacked, maxText))
+}
+
+func (r *Replica) pieces(ctx context.Context, c *clientv3.Client, e Entry, o ...clientv3.OpOption) (packed []byte, err error) {
+	res, err := c.Get(ctx, r.keys.text(e), append(o, clientv3.WithPrefix())...)
+	if err != nil {
+		return nil, err
+	}
+	for _, kv := range res.Kvs {
+		packed = append(packed, kv.Value...)
+	}
+	return packed, nil
+}
+
+func sum(packed []byte) string {
+	s := sha256.Sum256(packed)
+	return hex.EncodeToString(s[:16])
+}
+
+func pack(text []byte) []byte {
+	var packed bytes.Buffer
+	w, _ := gzip.NewWriterLevel(&packed, gzip.BestSpeed) // the level is valid, and a buffer accepts every write
+	_, _ = w.Write(text)
+	_ = w.Close()
+	return packed.Bytes()
+}
+
+// errConflict reports that the store has changed since a view was read.
+var errConflict = errors.New("another edit came first")
+
+// write makes d the newest revision, unless the head or the lock has changed since v. Only the last request changes
+// the head; it has the last piece, so that most documents need one request.
+func (r *Replica) write(ctx context.Context, v view, d Document, files *sharedfiles.Set, more ...clientv3.Op) error {
+	oldFiles, err := r.writeFiles(ctx, v, files)
+	if err != nil {
+		return err
+	}
+	packed := pack(d.Text)
+	d.Time, d.Bytes, d.Sum, d.Files = time.Now().UTC(), len(d.Text), sum(packed), files.ID()
+	var pieces []clientv3.Op
+	for piece := range slices.Chunk(packed, pieceBytes) {
+		pieces = append(pieces, clientv3.OpPut(fmt.Sprintf("%s%04d", r.keys.text(d.Entry), len(pieces)), string(piece)))
+	}
+	for _, piece := range pieces[:len(pieces)-1] {
+		if err := r.swap(ctx, v, piece); err != nil {
+			return err
+		}
+	}
+	ops := append(r.keys.prune(d.Entry, len(packed)), pieces[len(pieces)-1],
+		clientv3.OpPut(r.keys.head(), encode(headValue{d.Entry, len(v.queue) > 1 || r.waiting.Load() > 0})),
+		clientv3.OpPut(r.keys.numbered("log", d.Generation.Counter), encode(d.Entry)))
+	r.newest.Store(&d) // before the watch reports the revision
+	return r.swap(ctx, v, slices.Concat(ops, oldFiles, more)...)
+}
+
+// swap executes ops if the head and the lock are still those of v.
+func (r *Replica) swap(ctx context.Context, v view, ops ...clientv3.Op) error {
+	ctx, cancel := context.WithTimeout(clientv3.WithRequireLeader(ctx), requestTime)
+	defer cancel()
+	res, err := v.client.Txn(ctx).If(
+		clientv3.Compare(clientv3.ModRevision(r.keys.head()), "=", v.headRev),
+		clientv3.Compare(clientv3.ModRevision(r.keys.lock()), "=", v.lockRev),
+	).Then(ops...).Commit()
+	if err == nil && !res.Succeeded {
+		return errConflict
+	}
+	return err
+}
+
+// prune returns the deletions that bound the store when e becomes the head. They include the pieces of edits that
+// lost against e, and higher numbers of an earlier incarnation.
+func (k keys) prune(e Entry, packedBytes int) []clientv3.Op {
+	n := e.Generation.Counter
+	between := func(from, to string) clientv3.Op { return clientv3.OpDelete(from, clientv3.WithRange(to)) }
+	end := func(kind string) string { return clientv3.GetPrefixRangeEnd(string(k) + kind + "/") }
+	older := func(kind string, newest, kept uint64) clientv3.Op {
+		return between(string(k)+kind+"/", k.numbered(kind, max(newest+1, kept)-kept))
+	}
+	return []clientv3.Op{
+		older("text", n, uint64(min(max(keptBytes/packedBytes, 2), keptTexts))),
+		older("log", n, keptEntries),
+		older("request", n/keptEntries, 2),
+		between(k.numbered("text", n), k.text(e)),
+		between(clientv3.GetPrefixRangeEnd(k.text(e)), end("text")),
+		between(k.numbered("log", n+1), end("log")),
+	}
+}

@@ -1,0 +1,215 @@
+// Package sharedconfig lets operators edit one configuration for the whole cluster, on any node, without losing a
+// concurrent edit. It keeps this shared configuration of listeners, routes, pools and services in etcd.
+//
+// An edit reads the newest revision linearizably, and commits the next one only if no other edit came first. So
+// the revisions form one sequence, and each contains all edits before it. Every node watches the newest revision,
+// applies it, and reports the result in the store. No request of a client depends on this package.
+//
+// All methods of Replica may be called concurrently. Start at Replica.Edit, then read Replica.Run; keys.go has the
+// layout of the store.
+package sharedconfig
+
+import (
+	"bytes"
+	"context"
+	"errors"
+	"fmt"
+	"log/slog"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	clientv3 "go.etcd.io/etcd/client/v3"
+
+	"github.com/cirque-lb/lb/daemon/internal/sharedfiles"
+	"github.com/cirque-lb/lb/internal/api"
+	"github.com/cirque-lb/lb/internal/state"
+)
+
+// Store is the etcd cluster that orders the edits.
+type Store interface {
+	// Client returns a client and the incarnation of the store, without waiting for a quorum. The caller does not
+	// close it, and calls Client again after Changed. The error is api.ErrNoStore if no node has a store.
+	Client() (c *clientv3.Client, incarnation uint64, err error)
+	// Create starts the store with this node as its first voter. It fails if a peer has a store.
+	Create(ctx context.Context) error
+	Changed() <-chan struct{} // a token after a change of Client or the quorum; the Replica is the only reader
+	Status() api.StoreStatus  // does not block
+}
+
+// Entry describes a revision in the history.
+type Entry struct {
+	state.Revision
+	Time    time.Time `json:"time"` // by the author's clock; displayed, never compared
+	By      string    `json:"by"`
+	Action  string    `json:"action"`
+	Bytes   int       `json:"bytes"`
+	Sum     string    `json:"sum"`               // digest of the compressed text
+	Files   string    `json:"files,omitempty"`   // ID of its sharedfiles.Set; "": it has none
+	Offered bool      `json:"offered,omitempty"` // it comes from the disk of a node, not from an edit
+}
+
+// Document is a revision with its text.
+type Document struct {
+	Entry
+	Text []byte
+}
+
+// Exists reports whether d is a revision. It is none before the first adoption.
+func (d Document) Exists() bool { return !d.Generation.IsZero() }
+
+// Local is the configuration that this node runs.
+type Local struct {
+	Revision state.Revision // zero: the file owns the objects
+	Text     []byte
+	Files    *sharedfiles.Set
+	Trial    bool // Text is an unconfirmed change of Revision
+	// Independent is set if the file of the node has objects. They stay in use until an adoption after revision
+	// number Released.
+	Independent bool
+	Released    uint64
+}
+
+// Follows reports whether the node applies a revision of the cluster.
+func (l Local) Follows(r state.Revision) bool { return !l.Independent || r.Adoption > l.Released }
+
+// ContinuesIn reports whether d is the revision of the node, or a later one that it would apply.
+func (l Local) ContinuesIn(d Document) bool {
+	return d.Exists() && l.Follows(d.Revision) && !d.Unrelated(l.Revision) && d.Compare(l.Revision) >= 0
+}
+
+// Needs reports whether the node should switch to d. Two revisions can have one number if the store was restored
+// from a backup; that of the store counts.
+func (l Local) Needs(d Document) bool {
+	if !l.ContinuesIn(d) {
+		return false
+	}
+	return d.Revision != l.Revision || !l.Trial && (!bytes.Equal(d.Text, l.Text) || d.Files != "" && d.Files != l.Files.ID())
+}
+
+// Peer is another node of the cluster, according to gossip.
+type Peer struct {
+	Name     string
+	Alive    bool
+	Starting bool           // it has not published the fields below yet
+	Holds    bool           // its objects are in a shared configuration
+	Apart    bool           // it uses an external store and this node the embedded one, or the reverse
+	Runs     state.Revision // zero while it is connected to the store
+}
+
+// Options connect a Replica to its node.
+type Options struct {
+	Cluster, Node string
+	Store         Store
+	Seeds         int                                   // other nodes that cluster.join lists
+	Local         func() Local                          // does not block
+	Peers         func() []Peer                         // without those that left; does not block
+	Apply         func(context.Context, Document) error // switches the node to a revision, if it still needs it
+	Changed       func()                                // after a change of State; does not block
+	Secrets       func() [][]byte                       // protect the files; several during a rotation of the cluster key
+	Log           *slog.Logger
+}
+
+// State is the result of the last comparison of this node with the store.
+type State struct {
+	Compared bool       // false until the first comparison has ended
+	Err      error      // why the store cannot be read; api.ErrNoStore if there is none
+	Drift    *api.Drift // the newest revision, if this node cannot apply it
+}
+
+// Replica edits and follows the shared configuration for one node.
+type Replica struct {
+	o         Options
+	keys      keys
+	began     time.Time
+	wake      chan struct{}
+	editing   chan struct{}             // holds a token during an edit of this node
+	waiting   atomic.Int32              // edits, for that token
+	failing   atomic.Bool               // reads have failed for longer than an election
+	removed   atomic.Bool               // see Remove
+	reached   atomic.Pointer[time.Time] // the end of the last linearizable read
+	newest    atomic.Pointer[Document]  // the last one that was read or written, so that its text is fetched once
+	rewrapped atomic.Pointer[time.Time] // see tendFileKeys; nil: it is due
+
+	mu      sync.Mutex // guards the two below
+	state   State
+	session *session // the last one; nil: none yet
+}
+
+// New returns a Replica; Run lets it follow the store.
+func New(o Options) *Replica {
+	return &Replica{o: o, keys: keys("/cirque/" + o.Cluster + "/"), began: time.Now(),
+		wake: make(chan struct{}, 1), editing: make(chan struct{}, 1)}
+}
+
+// State returns the result of the last comparison with the store.
+func (r *Replica) State() State {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	return r.state
+}
+
+// Alone reports whether the node is a cluster of one that has never had a store. It orders its edits by itself, and Run
+// creates the store when a second node joins.
+func (r *Replica) Alone() bool {
+	return r.o.Seeds == 0 && len(r.o.Peers()) == 0 && !r.hasStore() && r.o.Local().Revision.Generation.IsZero()
+}
+
+// Status returns the state of the store. Only the replica sends requests to an external one, so it has the result.
+func (r *Replica) Status() api.StoreStatus {
+	status := r.o.Store.Status()
+	if s := r.State(); status.External {
+		if status.Quorum = s.Compared && s.Err == nil; s.Err != nil {
+			status.Error = s.Err.Error()
+		}
+	} else if at := r.reached.Load(); at != nil && !status.Probed.IsZero() && at.After(status.Probed) {
+		status.Quorum, status.Lost, status.Error = true, false, "" // a probe that fails takes seconds
+	}
+	return status
+}
+
+// Errors that leave the shared configuration unchanged.
+var (
+	ErrNoQuorum = errors.New("this node reaches no quorum of the store")
+	ErrMinority = errors.New("this node does not see most nodes of the cluster, which may have a store already")
+	ErrJoining  = errors.New("this node has not received the configuration of its cluster yet")
+	ErrRejected = errors.New("the store rejects the change")
+	ErrBusy     = errors.New("the configuration cannot be edited now")
+	ErrReused   = errors.New("the request ID belongs to another command")
+	ErrNotKept  = errors.New("the history no longer has the content of this revision")
+
+	ErrUnrelated = errors.New("the node has the configuration of another cluster; " +
+		"save it by `lbctl config show`, then run `lbctl config release --discard` and `lbctl config adopt` on it to use that of the store")
+)
+
+// UnknownError reports that the store did not respond to a commit, which may still take effect.
+type UnknownError struct {
+	Request string // an edit with this ID takes effect at most once
+	Err     error
+}
+
+func (e *UnknownError) Error() string {
+	return fmt.Sprintf("the store did not confirm the change, so it may or may not take effect: %v", e.Err)
+}
+
+// LockedError reports that a change waits for confirmation on another node.
+type LockedError struct {
+	Node  string    `json:"node"`
+	By    string    `json:"by"`
+	Until time.Time `json:"until"`
+}
+
+func (e *LockedError) Error() string {
+	return fmt.Sprintf("a change by %s is waiting for confirmation on %s until %s, and blocks other changes",
+		e.By, e.Node, e.Until.UTC().Format(time.RFC3339))
+}
+
+// sleep returns early with the error of ctx.
+func sleep(ctx context.Context, d time.Duration) error {
+	select {
+	case <-time.After(d):
+		return nil
+	case <-ctx.Done():
+		return ctx.Err()
+	}
+}

@@ -1,0 +1,494 @@
+package supervisor
+
+import (
+	"bytes"
+	"context"
+	"crypto/sha256"
+	"encoding/hex"
+	"errors"
+	"fmt"
+	"maps"
+	"net/netip"
+	"os"
+	"slices"
+	"sync"
+	"time"
+
+	"golang.org/x/sys/unix"
+
+	"github.com/cirque-lb/lb/config"
+	"github.com/cirque-lb/lb/daemon/internal/control"
+	"github.com/cirque-lb/lb/daemon/internal/listen"
+)
+
+// Apply switches every worker to the update, or none. It binds the sockets, lets every
+// worker build the configuration, calls Persist, and then lets every worker switch. The
+// first Apply starts the workers. An error leaves the running configuration unchanged.
+func (sv *Supervisor) Apply(ctx context.Context, u Update) error {
+	if err := sv.beginChange(ctx); err != nil {
+		return err
+	}
+	defer sv.endChange()
+	sv.mu.Lock()
+	last := sv.update
+	sv.mu.Unlock()
+	if err := u.pack(last); err != nil {
+		return err
+	}
+	undo, err := sv.adjust(u.Config)
+	if err != nil {
+		return err
+	}
+	sv.note("files", filesNote(u.Config.Limits.Connections))
+	sv.mu.Lock()
+	first := sv.current == nil
+	sv.mu.Unlock()
+	if first {
+		err = sv.applyFirst(ctx, u)
+	} else {
+		u.BeforeAccept = nil
+		err = sv.applyNext(ctx, u)
+	}
+	if err != nil || u.Rehearsal {
+		undo()
+	}
+	return err
+}
+
+// adjust applies the settings for workers that start from now on. undo restores the
+// previous ones.
+func (sv *Supervisor) adjust(c *config.Config) (undo func(), err error) {
+	access := c.Log.Access
+	if c.Log.Syslog.Network != "" {
+		access = os.DevNull // each worker connects to the server, also while no supervisor runs
+	}
+	restore, err := sv.openAccess(access)
+	if err != nil {
+		return nil, err
+	}
+	sv.mu.Lock()
+	defer sv.mu.Unlock()
+	user, locality := sv.user, sv.locality
+	sv.user, sv.locality = c.Workers.User, c.Workers.Locality
+	return func() {
+		restore()
+		sv.mu.Lock()
+		defer sv.mu.Unlock()
+		sv.user, sv.locality = user, locality
+	}, nil
+}
+
+// applyFirst starts the first worker set.
+func (sv *Supervisor) applyFirst(ctx context.Context, u Update) error {
+	_ = os.Remove(sv.drainsPath()) // from an earlier set with this number
+	sv.mu.Lock()
+	if sv.state.version == 0 {
+		sv.state.set(u.State)
+	}
+	sv.mu.Unlock()
+	set, err := sv.newSet(sv.options.Binary, u.Config.Workers, u.Config)
+	if err != nil {
+		return err
+	}
+	opened, err := sv.open(u.listeners(), set.slots())
+	if err != nil {
+		set.binary.Close()
+		return err
+	}
+	ready, cancel := context.WithTimeout(ctx, sv.readyTimeout(&u))
+	defer cancel()
+	err = sv.start(ready, set, func(w *worker) error {
+		if err := sendSockets(ready, w.conn, opened); err != nil {
+			return err
+		}
+		return u.prepare(ready, w)
+	})
+	if err == nil {
+		if err = sv.persist(opened, u); err != nil {
+			sv.killSet(set)
+		}
+	}
+	if err != nil {
+		closeGroups(opened)
+		return err
+	}
+	sv.mu.Lock()
+	sv.current, sv.slots = set, set.slots()
+	sv.mu.Unlock()
+	sv.commitAll(ctx, u, opened)
+	return nil
+}
+
+// readyTimeout bounds the time from the start of a worker until it has built u.
+func (sv *Supervisor) readyTimeout(u *Update) time.Duration {
+	return sv.options.ReadyTimeout + u.buildTime()
+}
+
+func (u *Update) buildTime() time.Duration { return config.BuildTime(u.Document, u.Files) }
+
+// BuildTime returns config.BuildTime of the running configuration.
+func (sv *Supervisor) BuildTime() time.Duration {
+	sv.mu.Lock()
+	defer sv.mu.Unlock()
+	if sv.update == nil {
+		return 0
+	}
+	return sv.update.buildTime()
+}
+
+// applyNext gives running workers another configuration.
+func (sv *Supervisor) applyNext(ctx context.Context, u Update) error {
+	sv.mu.Lock()
+	set, slots := sv.current, sv.slots
+	sv.mu.Unlock()
+	opened, err := sv.open(u.listeners(), slots)
+	if err != nil {
+		return err
+	}
+	if err := sv.prepareAll(ctx, set, opened, u); err != nil || u.Rehearsal {
+		sv.abort(set, opened)
+		return err
+	}
+	if err := sv.persist(opened, u); err != nil {
+		sv.abort(set, opened)
+		return err
+	}
+	sv.commitAll(ctx, u, opened)
+	if err := sv.sendLogs(); err != nil {
+		sv.options.Log.Warn("pass the log files to the workers", "err", err)
+	}
+	return nil
+}
+
+// listeners returns the listeners that need open sockets.
+func (u Update) listeners() []*config.Listener {
+	return slices.DeleteFunc(slices.Clone(u.Config.Listeners), func(l *config.Listener) bool { return slices.Contains(u.Drained, l.Name) })
+}
+
+// open binds the addresses that have no sockets yet.
+func (sv *Supervisor) open(listeners []*config.Listener, slots int) ([]*listen.Group, error) {
+	sv.mu.Lock()
+	defer sv.mu.Unlock()
+	ours := map[uint64]bool{}
+	for _, g := range sv.groups {
+		for _, fd := range g.FDs {
+			ours[listen.Inode(fd)] = true
+		}
+	}
+	var opened []*listen.Group
+	var errs []error
+	for _, l := range listeners {
+		if err := sv.checkDatagrams(l); err != nil {
+			errs = append(errs, fmt.Errorf("http3 of listener %s: %w", l.Name, err))
+		}
+		if l.CongestionControl != "" && l.CongestionControl != "auto" {
+			if _, err := listen.CongestionControl(l.CongestionControl); err != nil {
+				errs = append(errs, fmt.Errorf("listener %s: %w", l.Name, err))
+				continue
+			}
+		}
+		if sv.group(l.Bind) != nil || slices.ContainsFunc(opened, func(g *listen.Group) bool { return g.Name == l.Bind }) {
+			continue
+		}
+		g, err := listen.Open(l.Bind, slots, ours)
+		if err != nil {
+			errs = append(errs, fmt.Errorf("listener %s: %w", l.Name, err))
+			continue
+		}
+		opened = append(opened, g)
+		sv.setCongestionControl(g, l)
+		for _, fd := range g.FDs {
+			ours[listen.Inode(fd)] = true
+		}
+	}
+	if err := errors.Join(errs...); err != nil {
+		closeGroups(opened)
+		return nil, err
+	}
+	return opened, nil
+}
+
+// setCongestionControl follows the check of open, so an error is unlikely.
+func (sv *Supervisor) setCongestionControl(g *listen.Group, l *config.Listener) {
+	if err := g.SetCongestionControl(l.CongestionControl); err != nil {
+		sv.options.Log.Warn("set the congestion control", "listener", l.Name, "err", err)
+	}
+}
+
+func closeGroups(groups []*listen.Group) {
+	for _, g := range groups {
+		g.Close()
+	}
+}
+
+// prepareAll lets every worker build u. If a worker exits in the meantime, u is not
+// necessarily the cause, so the remaining workers try once more.
+func (sv *Supervisor) prepareAll(ctx context.Context, set *workerSet, opened []*listen.Group, u Update) error {
+	for again := false; ; again = true {
+		workers := slices.DeleteFunc(sv.workers(set), broken)
+		if len(workers) == 0 {
+			return sv.restartSet(ctx, set, opened, u)
+		}
+		built := make([]bool, len(workers))
+		err := each(workers, func(w *worker) error {
+			if err := sendSockets(ctx, w.conn, opened); err != nil {
+				return fmt.Errorf("worker %s (pid %d): %w", w.name(), w.pid, err)
+			}
+			err := u.prepare(ctx, w)
+			built[slices.Index(workers, w)] = err == nil
+			if err == nil || isConfigError(err) {
+				return err
+			}
+			return fmt.Errorf("worker %s (pid %d) rejected the configuration: %w", w.name(), w.pid, err)
+		})
+		if err != nil && sv.killDissenters(workers, built) {
+			return nil
+		}
+		if err == nil || isConfigError(err) || again || !slices.ContainsFunc(workers, broken) {
+			return err
+		}
+	}
+}
+
+// killDissenters kills the adopted workers that reject the first configuration of this supervisor
+// although another one has built it, and reports whether it did. Otherwise lbd could not start.
+func (sv *Supervisor) killDissenters(workers []*worker, built []bool) bool {
+	sv.mu.Lock()
+	first := sv.update == sv.adopted
+	sv.mu.Unlock()
+	if !first || !slices.Contains(built, true) {
+		return false
+	}
+	for i, w := range workers {
+		if !built[i] {
+			sv.options.Log.Error("killing a worker that rejects a valid configuration", "worker", w.name(), "pid", w.pid)
+			w.signal(unix.SIGKILL)
+		}
+	}
+	return true
+}
+
+// broken reports whether a worker has exited or is about to be replaced.
+func broken(w *worker) bool { return w.conn.Failure() != nil }
+
+// prepare lets one worker build the update, and reports the result.
+func (u Update) prepare(ctx context.Context, w *worker) error {
+	began := time.Now()
+	err := prepareConfig(ctx, w.conn, &u)
+	if u.Built != nil {
+		u.Built(w.name(), w.pid, time.Since(began), err)
+	}
+	return err
+}
+
+// restartSet starts the workers of a set without any running one. The current configuration
+// may be the cause, and only a worker can test the new one.
+func (sv *Supervisor) restartSet(ctx context.Context, set *workerSet, opened []*listen.Group, u Update) error {
+	sv.mu.Lock()
+	groups := append(slices.Clone(sv.groups), opened...)
+	sv.mu.Unlock()
+	ready, cancel := context.WithTimeout(ctx, sv.readyTimeout(&u))
+	defer cancel()
+	w, err := sv.launch(ready, set, 0)
+	if err != nil {
+		return err
+	}
+	if err = sendSockets(ready, w.conn, groups); err == nil {
+		err = u.prepare(ready, w)
+	}
+	if err == nil {
+		return nil
+	}
+	if !isConfigError(err) {
+		err = w.failedStart(err)
+	}
+	w.signal(unix.SIGKILL) // its position needs a worker with the current configuration
+	return err
+}
+
+// each calls do for all workers at once, and returns the most informative error.
+func each(workers []*worker, do func(*worker) error) error {
+	var all sync.WaitGroup
+	errs := make([]error, len(workers))
+	for i, w := range workers {
+		all.Go(func() { errs[i] = do(w) })
+	}
+	all.Wait()
+	return firstOf(errs)
+}
+
+// persist executes the last steps that can fail: it starts to listen on new sockets, and
+// calls Update.Persist.
+func (sv *Supervisor) persist(opened []*listen.Group, u Update) error {
+	for _, g := range opened {
+		if err := g.Listen(0); err != nil {
+			return err
+		}
+	}
+	if u.Persist != nil {
+		return u.Persist()
+	}
+	return nil
+}
+
+// abort lets the workers discard what they built.
+func (sv *Supervisor) abort(set *workerSet, opened []*listen.Group) {
+	names, _ := sockets(opened)
+	_ = each(sv.workers(set), func(w *worker) error {
+		_, _ = w.conn.Quick(sv.ctx, control.OpAbort, nil, nil, nil) // the next prepare discards it as well
+		if len(names) > 0 {
+			_ = closeSockets(sv.ctx, w.conn, names)
+		}
+		return nil
+	})
+	closeGroups(opened)
+}
+
+// commitAll switches all workers. It cannot be undone, so a worker that fails tries again,
+// or is replaced.
+func (sv *Supervisor) commitAll(ctx context.Context, u Update, opened []*listen.Group) {
+	sv.recordConfig(&u)
+	sv.mu.Lock()
+	set := sv.current
+	sv.groups = append(sv.groups, opened...)
+	sv.update = &u
+	for _, w := range sv.draining {
+		wake(w.updated)
+	}
+	closed := sv.takeUnused(u.Config)
+	for _, l := range u.Config.Listeners {
+		if g := sv.group(l.Bind); g != nil {
+			sv.setCongestionControl(g, l)
+		}
+	}
+	sv.mu.Unlock()
+
+	if u.BeforeAccept != nil { // a worker gets slots only after the repeated commit below, which also handles errors
+		_ = each(sv.workers(set), func(w *worker) error { return commitConfig(sv.ctx, w.conn, u.Generation) })
+		u.BeforeAccept()
+	}
+	_ = each(sv.workers(set), func(w *worker) error {
+		if err := commitConfig(sv.ctx, w.conn, u.Generation); err != nil {
+			sv.startCatchUp(w, err)
+			return nil
+		}
+		sv.committed(w, u.Generation)
+		return nil
+	})
+	sv.closeUnused(closed)
+	sv.assignNow(ctx)
+	sv.restartMissing(set)
+	wake(sv.changed)
+}
+
+func (sv *Supervisor) committed(w *worker, generation uint64) {
+	sv.mu.Lock()
+	w.generation = generation
+	fresh := w.phase == starting
+	sv.mu.Unlock()
+	if fresh {
+		sv.register(sv.ctx, w, generation)
+	}
+}
+
+// takeUnused removes the groups without a listener from the list, and returns them. The
+// caller holds mu.
+func (sv *Supervisor) takeUnused(c *config.Config) []*listen.Group {
+	used := map[netip.AddrPort]bool{}
+	for _, b := range binds(c) {
+		used[b] = true
+	}
+	var closed []*listen.Group
+	sv.groups = slices.DeleteFunc(sv.groups, func(g *listen.Group) bool {
+		if !used[g.Name] {
+			closed = append(closed, g)
+			return true
+		}
+		return false
+	})
+	return closed
+}
+
+// closeUnused closes sockets in all processes. The kernel keeps a socket until its last
+// duplicate is closed.
+func (sv *Supervisor) closeUnused(closed []*listen.Group) {
+	names, _ := sockets(closed)
+	if len(names) == 0 {
+		return
+	}
+	for len(names) > 0 {
+		n := min(len(names), 1000)
+		_ = each(sv.connected(), func(w *worker) error { return closeSockets(sv.ctx, w.conn, names[:n]) })
+		names = names[n:]
+	}
+	closeGroups(closed)
+}
+
+// connected returns all workers with a control connection, draining ones included.
+func (sv *Supervisor) connected() []*worker {
+	sv.mu.Lock()
+	set := sv.current
+	sv.mu.Unlock()
+	out := sv.workers(set)
+	sv.mu.Lock()
+	defer sv.mu.Unlock()
+	for _, w := range sv.draining {
+		if w.conn != nil {
+			out = append(out, w)
+		}
+	}
+	return out
+}
+
+// Unapplied returns the keys of a configuration that need another worker set than the running one.
+func (sv *Supervisor) Unapplied(c *config.Config) (keys []string) {
+	sv.mu.Lock()
+	defer sv.mu.Unlock()
+	set := sv.current
+	if set == nil {
+		return nil
+	}
+	if want := max(1, c.Workers.Processes); want != set.processes {
+		keys = append(keys, "workers.processes")
+	} else if threads(c.Workers.Threads, want) != set.threads {
+		keys = append(keys, "workers.threads")
+	}
+	silent := func(p *position) bool { return p.worker != nil && p.worker.conn != nil && !p.worker.access }
+	if c.Log.Access != "off" && slices.ContainsFunc(set.positions, silent) {
+		keys = append(keys, "log.access")
+	}
+	return keys
+}
+
+// binds returns the addresses of a configuration, each once.
+func binds(c *config.Config) []netip.AddrPort {
+	var out []netip.AddrPort
+	seen := map[netip.AddrPort]bool{}
+	for _, l := range c.Listeners {
+		if !seen[l.Bind] {
+			seen[l.Bind] = true
+			out = append(out, l.Bind)
+		}
+	}
+	return out
+}
+
+// pack encodes the update for control messages, and computes its digest. It shares unchanged files with last, which
+// may be nil.
+func (u *Update) pack(last *Update) error {
+	u.packed = control.PackedConfig{Generation: u.Generation, File: u.File, Text: u.Document}
+	if last != nil && maps.EqualFunc(last.Files, u.Files, bytes.Equal) {
+		u.packed.ShareFiles(&last.packed)
+	} else if err := u.packed.Pack(u.Files); err != nil {
+		return err
+	}
+	sum := sha256.New()
+	fmt.Fprintf(sum, "%d %q %d %d\n", u.Generation, u.File, len(u.Document), len(u.Files))
+	sum.Write(u.Document)
+	for _, f := range u.packed.Files {
+		fmt.Fprintf(sum, "%q %d\n", f.Name, f.Size)
+		sum.Write(u.Files[f.Name])
+	}
+	u.digest = hex.EncodeToString(sum.Sum(nil))
+	return nil
+}

@@ -1,0 +1,68 @@
+package supervisor
+
+import (
+	"cmp"
+	"slices"
+
+	"github.com/cirque-lb/lb/daemon/internal/control"
+)
+
+// readiness describes the event loops of one worker.
+type readiness struct {
+	ready bool   // configured and responsive
+	stuck []bool // by thread: its event loop does not run; nil: all run
+}
+
+func (p readiness) serves(thread int) bool {
+	return p.ready && (thread >= len(p.stuck) || !p.stuck[thread])
+}
+
+// assignment is the result of assign.
+type assignment struct {
+	byWorker [][]control.SlotThread // by worker of the set: the slots that it accepts on
+	live     []bool                 // by slot: whether it takes new connections
+}
+
+// assign gives every slot a thread that accepts on it. Slot i belongs to thread i%threads
+// of worker i/threads. If that thread does not serve, or the set is too small to have it,
+// the threads with the fewest extra slots take over. Such a slot is not live: its queue is
+// served, but new connections go to others. If no thread serves at all, every slot stays
+// with its own thread and live, for the first one that recovers.
+func assign(slots, threads int, set []readiness) assignment {
+	d := assignment{make([][]control.SlotThread, len(set)), make([]bool, slots)}
+	load := servingThreads(threads, set)
+	var orphans []int
+	for slot := range slots {
+		w, t := slot/threads, slot%threads
+		if w >= len(set) || (len(load) > 0 && !set[w].serves(t)) {
+			orphans = append(orphans, slot)
+			continue
+		}
+		d.byWorker[w] = append(d.byWorker[w], control.SlotThread{Slot: slot, Thread: t})
+		d.live[slot] = true
+	}
+	for _, slot := range orphans {
+		if len(load) == 0 {
+			continue
+		}
+		least := slices.MinFunc(load, func(a, b *threadLoad) int { return cmp.Compare(a.adopted, b.adopted) })
+		least.adopted++
+		d.byWorker[least.worker] = append(d.byWorker[least.worker], control.SlotThread{Slot: slot, Thread: least.thread})
+	}
+	return d
+}
+
+// threadLoad is a serving thread, and the number of its extra slots.
+type threadLoad struct{ worker, thread, adopted int }
+
+func servingThreads(threads int, set []readiness) []*threadLoad {
+	var out []*threadLoad
+	for t := range threads { // one thread of every worker before the second of any
+		for w, p := range set {
+			if p.serves(t) {
+				out = append(out, &threadLoad{worker: w, thread: t})
+			}
+		}
+	}
+	return out
+}

@@ -1,0 +1,70 @@
+package supervisor
+
+import (
+	"math/rand/v2"
+	"slices"
+
+	"golang.org/x/sys/unix"
+
+	"github.com/cirque-lb/lb/daemon/internal/control"
+	"github.com/cirque-lb/lb/internal/stats"
+)
+
+// startHandover connects each old worker to a new one, to which it then transfers its
+// connections. The connections of a worker that does not support this drain.
+func (sv *Supervisor) startHandover(old, fresh []*worker) {
+	if len(fresh) == 0 {
+		return
+	}
+	_ = each(old, func(w *worker) error { // concurrently, so that a stuck worker delays no other one
+		sv.mu.Lock()
+		from, to := w.conn, fresh[slices.Index(old, w)%len(fresh)].conn
+		sv.mu.Unlock()
+		if from == nil || to == nil {
+			return nil
+		}
+		if err := sv.pair(from, to); err != nil {
+			sv.options.Log.Info("open connections stay with the old worker until they end", "worker", w.name(), "why", err)
+		}
+		return nil
+	})
+}
+
+// repeatHandover connects the old workers again, because a worker that received connections
+// may have exited.
+func (sv *Supervisor) repeatHandover() {
+	sv.mu.Lock()
+	leaving := slices.Clone(sv.draining)
+	current := sv.current
+	sv.mu.Unlock()
+	sv.startHandover(leaving, sv.workers(current))
+}
+
+// pairIfAlone connects an old worker again if it reports connections without a receiver. The last one may have been too slow
+// to reply, and these connections would otherwise end with drain.linger.
+func (sv *Supervisor) pairIfAlone(w *worker) {
+	sv.mu.Lock()
+	h, current := w.stats.Handover, sv.current
+	isAlone := w.phase == draining && h != nil && h.Lingering[stats.NoWorker] > 0
+	sv.mu.Unlock()
+	if !isAlone {
+		return
+	}
+	if fresh := sv.workers(current); len(fresh) > 0 {
+		sv.startHandover([]*worker{w}, fresh[rand.N(len(fresh)):]) // another one than a stalled one, sooner or later
+	}
+}
+
+// pair connects a sending worker with a receiving one.
+func (sv *Supervisor) pair(from, to *control.Conn) error {
+	ends, err := unix.Socketpair(unix.AF_UNIX, unix.SOCK_STREAM|unix.SOCK_CLOEXEC, 0)
+	if err != nil {
+		return err
+	}
+	defer control.CloseAll(ends[:])
+	if _, err := to.Quick(sv.ctx, control.OpTake, nil, ends[:1], nil); err != nil {
+		return err
+	}
+	_, err = from.Quick(sv.ctx, control.OpGive, nil, ends[1:], nil)
+	return err
+}

@@ -1,0 +1,30 @@
+package supervisor
+
+import (
+	"context"
+
+	"github.com/cirque-lb/lb/daemon/internal/control"
+)
+
+// SetHeartbeat lets all workers, current and future ones, write heartbeats into the array
+// of this descriptor, which must stay open.
+func (sv *Supervisor) SetHeartbeat(array int) {
+	sv.mu.Lock()
+	sv.heartbeatFD = array
+	sv.mu.Unlock()
+	_ = each(sv.connected(), func(w *worker) error { sv.sendHeartbeatArray(sv.ctx, w, w.conn); return nil })
+}
+
+// sendHeartbeatArray sends the descriptor of the array to a worker. It does not repeat a
+// failed request.
+func (sv *Supervisor) sendHeartbeatArray(ctx context.Context, w *worker, c *control.Conn) {
+	sv.mu.Lock()
+	array := sv.heartbeatFD
+	sv.mu.Unlock()
+	if array <= 0 {
+		return
+	}
+	if _, err := c.Quick(ctx, control.OpHeartbeat, nil, []int{array}, nil); err != nil {
+		sv.options.Log.Debug("a worker runs without a heartbeat page", "worker", w.socket, "err", err)
+	}
+}

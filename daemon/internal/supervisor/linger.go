@@ -1,0 +1,259 @@
+package supervisor
+
+import (
+	"cmp"
+	"errors"
+	"fmt"
+	"slices"
+	"strings"
+	"time"
+
+	"golang.org/x/sys/unix"
+
+	"github.com/cirque-lb/lb/daemon/internal/control"
+	"github.com/cirque-lb/lb/internal/stats"
+)
+
+// After an upgrade or the drain of a worker, the connections that cannot move stay in their worker for up to
+// drain.linger. That worker receives all that a serving one does, except sockets. The end of a drain only ever moves to an
+// earlier time, and run_dir records it for the next supervisor.
+
+const (
+	maxLingeringSets = 3
+	maxDrainingSets  = 16              // including those whose connections are still moving
+	maxQUICSockets   = 1024            // of an address: the lower limit of the two ways in which packets find their socket
+	evictionTime     = 3 * time.Second // in which an evicted worker moves what it can
+	endGrace         = 3 * time.Second // by which a worker may exceed its drain
+)
+
+// retire lets workers that accept no connections hand theirs over, and linger with the rest. It pairs the workers of
+// earlier drains again, because their receivers may be among these.
+func (sv *Supervisor) retire(leaving []*worker) {
+	sv.mu.Lock()
+	earlier := slices.DeleteFunc(slices.Clone(sv.draining), func(w *worker) bool { return slices.Contains(leaving, w) || w.unresponsive })
+	current := sv.current
+	sv.mu.Unlock()
+	sv.startHandover(leaving, sv.workers(current))
+	sv.linger(leaving)
+	sv.startHandover(earlier, sv.workers(current))
+	sv.boundLingering()
+}
+
+// linger drains workers for drain.linger. An adopted worker that drains already keeps its end.
+func (sv *Supervisor) linger(workers []*worker) {
+	settings := sv.drainSettings()
+	_ = each(workers, func(w *worker) error {
+		sv.mu.Lock()
+		left, u := max(settings.Timeout, settings.Linger), sv.update
+		if !w.drain.End.IsZero() {
+			left = max(0, time.Until(w.drain.End))
+		}
+		if u != nil && u.Generation != w.generation {
+			u = nil
+		}
+		w.updated = make(chan struct{}, 1)
+		sv.mu.Unlock()
+		sv.drain([]*worker{w}, min(settings.Timeout, left), left)
+		sv.run(func() { sv.runFollow(w, u) })
+		return nil
+	})
+}
+
+// drain lets workers finish and exit after timeout or linger, whichever is longer, unless their drain ends earlier.
+func (sv *Supervisor) drain(workers []*worker, timeout, linger time.Duration) {
+	request := control.DrainRequest{Milliseconds: timeout.Milliseconds(), Linger: linger.Milliseconds()}
+	_ = each(workers, func(w *worker) error {
+		sv.limitDrain(w, timeout, linger)
+		sv.mu.Lock()
+		c := w.conn
+		sv.mu.Unlock()
+		err := errors.New("not connected yet")
+		if c != nil {
+			_, err = c.Quick(sv.ctx, control.OpDrain, request, nil, nil)
+		}
+		// The signal drains without lingering, so a worker that is merely late does not get it.
+		if err != nil && sv.ctx.Err() == nil && (c == nil || c.Failure() != nil || linger <= timeout) {
+			w.signal(unix.SIGTERM)
+		}
+		return nil
+	})
+}
+
+// limitDrain records the end of a drain, and kills the worker if it exceeds that.
+func (sv *Supervisor) limitDrain(w *worker, timeout, linger time.Duration) {
+	now := time.Now()
+	end := now.Add(max(timeout, linger))
+	sv.mu.Lock()
+	if w.drain.End.IsZero() || end.Before(w.drain.End) {
+		w.drain.End = end
+	}
+	if w.drain.LingerFrom.IsZero() {
+		w.drain.LingerFrom = now.Add(timeout)
+	}
+	sv.mu.Unlock()
+	sv.recordDrain(w)
+	sv.run(func() { sv.runEnd(w, end.Add(endGrace)) })
+}
+
+// runEnd kills a worker that exceeds its drain.
+func (sv *Supervisor) runEnd(w *worker, end time.Time) {
+	select {
+	case <-w.exited:
+	case <-time.After(time.Until(end)):
+		sv.options.Log.Error("killing a worker that did not exit after its drain", "worker", w.name(), "pid", w.pid)
+		w.signal(unix.SIGKILL)
+	case <-sv.ctx.Done():
+	}
+}
+
+// runFollow sends each new configuration to a lingering worker, so that revocation lists and removed listeners apply to
+// its connections. No change waits for this worker or fails because of it. has is its configuration; nil: another one.
+func (sv *Supervisor) runFollow(w *worker, has *Update) {
+	for {
+		sv.mu.Lock()
+		// drain.timeout may cover all of drain.linger. Then only its counts tell the worker from one of a version that cannot linger.
+		u, follows := sv.update, w.conn != nil && (w.drain.End.After(w.drain.LingerFrom) || w.stats.Handover != nil)
+		sv.mu.Unlock()
+		if follows && u != nil && u.Config != nil && (has == nil || has.digest != u.digest) {
+			sv.follow(w, has, u)
+			has = u
+		}
+		select {
+		case <-w.updated:
+		case <-w.exited:
+			return
+		case <-sv.ctx.Done():
+			return
+		}
+	}
+}
+
+// follow switches a lingering worker from one configuration to the next. If that fails, the worker stops lingering.
+func (sv *Supervisor) follow(w *worker, last, u *Update) {
+	settings := u.Config.Drain
+	if last != nil && last.Config != nil && settings.Linger < last.Config.Drain.Linger {
+		sv.evict([]*worker{w}, max(settings.Timeout, settings.Linger), "drain.linger was reduced")
+	}
+	err := prepareConfig(sv.ctx, w.conn, u)
+	if err == nil {
+		err = commitConfig(sv.ctx, w.conn, u.Generation)
+	}
+	if err == nil {
+		sv.committed(w, u.Generation)
+	} else if sv.ctx.Err() == nil && !w.exitsSoon() {
+		sv.options.Log.Warn("an old worker did not apply the running configuration", "worker", w.name(), "pid", w.pid, "err", err)
+		sv.evict([]*worker{w}, settings.Timeout, "it cannot apply the running configuration")
+	}
+}
+
+// evict lets draining workers end within a time, unless they do so anyway.
+func (sv *Supervisor) evict(workers []*worker, within time.Duration, why string) {
+	end := time.Now().Add(within)
+	var evicted []*worker
+	var names []string
+	connections := 0
+	sv.mu.Lock()
+	for _, w := range workers {
+		if w.drain.End.After(end) && !w.gone() && !sv.closed {
+			w.drain.End, w.drain.Evicted = end, true
+			evicted, names = append(evicted, w), append(names, w.name())
+			connections += w.stats.Connections
+		}
+	}
+	sv.mu.Unlock()
+	if evicted == nil {
+		return
+	}
+	subject := "workers " + strings.Join(names, ", ")
+	sv.options.Log.Warn("old workers end early", "workers", names, "connections", connections, "within", within, "why", why)
+	sv.sendEvent(eventOf("workers.evict", subject, fmt.Sprintf("%s; the remaining connections are closed in %v", why, within)))
+	sv.drain(evicted, within, 0)
+}
+
+// boundLingering evicts the oldest set while there are too many, or while memory is short.
+func (sv *Supervisor) boundLingering() {
+	for range maxDrainingSets {
+		sv.mu.Lock()
+		oldest, why := nextToEvict(sv.draining, sv.current, time.Now())
+		sv.mu.Unlock()
+		if oldest == nil {
+			return
+		}
+		sv.evict(oldest, evictionTime, why)
+	}
+}
+
+// nextToEvict returns the workers that must end, with the reason; nil: the bounds hold. A lack of memory ends no worker
+// before drain.timeout, because a handover needs the old and the new heap for a moment. The caller holds Supervisor.mu.
+func nextToEvict(leaving []*worker, current *workerSet, now time.Time) (oldest []*worker, why string) {
+	endsSoon := func(w *worker) bool { return w.gone() || !w.drain.End.After(now.Add(evictionTime)) }
+	leaving = slices.DeleteFunc(slices.Clone(leaving), endsSoon)
+	slices.SortStableFunc(leaving, func(a, b *worker) int {
+		return cmp.Or(cmp.Compare(a.set.number, b.set.number), a.drain.LingerFrom.Compare(b.drain.LingerFrom))
+	})
+	isLate := func(w *worker) bool { return now.After(w.drain.LingerFrom) }
+	lingers := func(w *worker) bool {
+		h := w.stats.Handover
+		return isLate(w) || h != nil && stats.Total(h.Lingering) > 0
+	}
+	if sets := setsOf(leaving, lingers); len(sets) > maxLingeringSets {
+		return sets[0], fmt.Sprintf("more than %d sets of old workers linger", maxLingeringSets)
+	}
+	if sets := setsOf(leaving, func(*worker) bool { return true }); len(sets) > maxDrainingSets {
+		return sets[0], fmt.Sprintf("more than %d sets of old workers drain", maxDrainingSets)
+	}
+	if sets := setsOf(leaving, func(w *worker) bool { return len(w.datagrams) > 0 }); len(sets) > 1 && lacksQUICSockets(sets, current) {
+		return sets[0], "the next upgrade needs their sockets for HTTP/3"
+	}
+	if sets := setsOf(leaving, isLate); len(sets) > 0 && exceedsMemory(leaving, current) {
+		return sets[0], "all workers together exceed limits.memory times workers.processes"
+	}
+	return nil, ""
+}
+
+// setsOf groups the workers that match by their set. Each further process of a position belongs to a further group, so
+// that repeated drains of one position have the same bound as upgrades.
+func setsOf(workers []*worker, match func(*worker) bool) (sets [][]*worker) {
+	for _, w := range workers {
+		if !match(w) {
+			continue
+		}
+		at := slices.IndexFunc(sets, func(set []*worker) bool {
+			return set[0].set.number == w.set.number && !slices.ContainsFunc(set, func(o *worker) bool { return o.index == w.index })
+		})
+		if at < 0 {
+			at, sets = len(sets), append(sets, nil)
+		}
+		sets[at] = append(sets[at], w)
+	}
+	return sets
+}
+
+// lacksQUICSockets reports whether the old and the current workers leave too few sockets for another set.
+func lacksQUICSockets(old [][]*worker, current *workerSet) bool {
+	if current == nil {
+		return false
+	}
+	sockets := 2 * current.slots()
+	for _, w := range slices.Concat(old...) {
+		sockets += w.set.threads
+	}
+	return sockets > maxQUICSockets
+}
+
+// exceedsMemory reports whether the old and the current workers use more than the current set alone may.
+func exceedsMemory(leaving []*worker, current *workerSet) bool {
+	if current == nil {
+		return false
+	}
+	var used, limit int64
+	for _, w := range leaving {
+		used += w.stats.Memory
+	}
+	for _, s := range current.positions {
+		if s.worker != nil {
+			used, limit = used+s.worker.stats.Memory, max(limit, s.worker.stats.MemoryLimit)
+		}
+	}
+	return limit > 0 && used > limit*int64(current.processes)
+}

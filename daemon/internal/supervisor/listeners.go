@@ -1,0 +1,126 @@
+package supervisor
+
+import (
+	"context"
+	"fmt"
+	"time"
+
+	"github.com/cirque-lb/lb/config"
+	"github.com/cirque-lb/lb/daemon/internal/listen"
+	"github.com/cirque-lb/lb/internal/pace"
+)
+
+// A drained listener has no sockets, so the kernel rejects new connections. This package
+// does not record which listeners are drained: Update.Drained lists those that stay closed,
+// and restarts, upgrades and adoption keep the socket groups as they are.
+
+// CloseListener closes the sockets of a listener in all processes, and keeps its
+// connections. It reports whether there were any sockets.
+func (sv *Supervisor) CloseListener(ctx context.Context, name string) (closed bool, err error) {
+	if err := sv.beginChange(ctx); err != nil {
+		return false, err
+	}
+	defer sv.endChange()
+	sv.mu.Lock()
+	l := sv.listener(name)
+	var g *listen.Group
+	if l != nil {
+		g = sv.group(l.Bind)
+	}
+	if g != nil {
+		sv.dropGroup(g)
+	}
+	sv.mu.Unlock()
+	if g == nil {
+		return false, nil
+	}
+	sv.closeUnused([]*listen.Group{g})
+	wake(sv.changed)
+	return true, nil
+}
+
+// OpenListener opens the sockets of a listener that has none. After an error, for example
+// because another program has the port now, it still has none.
+func (sv *Supervisor) OpenListener(ctx context.Context, name string) error {
+	if err := sv.beginChange(ctx); err != nil {
+		return err
+	}
+	defer sv.endChange()
+	sv.mu.Lock()
+	l, set, slots := sv.listener(name), sv.current, sv.slots
+	there := l == nil || sv.group(l.Bind) != nil
+	sv.mu.Unlock()
+	if there {
+		sv.acceptAgain(ctx, name)
+		return nil
+	}
+	opened, err := sv.open([]*config.Listener{l}, slots)
+	if err != nil {
+		return err
+	}
+	sv.acceptAgain(ctx, name)
+	for _, g := range opened {
+		if err := g.Listen(0); err != nil { // before a worker has it, because a worker accepts at once
+			closeGroups(opened)
+			return fmt.Errorf("listener %s: %w", name, err)
+		}
+	}
+	sv.mu.Lock()
+	sv.groups = append(sv.groups, opened...)
+	sv.mu.Unlock()
+	_ = each(sv.workers(set), func(w *worker) error {
+		if err := sendSockets(ctx, w.conn, opened); err != nil {
+			sv.startCatchUp(w, err)
+		}
+		return nil
+	})
+	sv.assignNow(ctx)
+	wake(sv.changed)
+	return nil
+}
+
+const repairInterval = time.Second
+
+// runRepair restarts listening sockets that a worker has stopped. Seccomp cannot prevent that,
+// because it cannot distinguish them from connections, and the kernel does not report which worker
+// it was.
+func (sv *Supervisor) runRepair() {
+	for {
+		select {
+		case <-pace.After(repairInterval):
+		case <-sv.ctx.Done():
+			return
+		}
+		if line := sv.repairSockets(); line != "" {
+			sv.note("stopped", line)
+			wake(sv.reassign)
+		}
+	}
+}
+
+// repairSockets returns a line for the status; "": no socket had stopped.
+func (sv *Supervisor) repairSockets() (line string) {
+	sv.mu.Lock()
+	defer sv.mu.Unlock()
+	for _, g := range sv.groups {
+		stopped, err := g.Repair(sv.slots)
+		if stopped {
+			delete(sv.notes, "steer") // Steer fails on a stopped socket, and follows the repair
+		}
+		switch {
+		case err != nil:
+			line = fmt.Sprintf("the sockets of %s have stopped, and cannot listen again: %v", g.Actual, err)
+		case stopped && line == "":
+			line = fmt.Sprintf("lbd restarted the sockets of %s, which another process had stopped; a worker may be compromised: replace all with lbctl upgrade", g.Actual)
+		}
+	}
+	return line
+}
+
+// listener returns a listener of the current configuration; the caller holds mu.
+func (sv *Supervisor) listener(name string) *config.Listener {
+	if sv.update == nil || sv.update.Config == nil {
+		return nil
+	}
+	return sv.update.Config.Listener(name)
+}

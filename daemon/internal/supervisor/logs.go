@@ -1,0 +1,102 @@
+package supervisor
+
+import (
+	"errors"
+	"fmt"
+	"os"
+
+	"github.com/cirque-lb/lb/daemon/internal/control"
+)
+
+// openAccess opens the configured access log, unless it is open. Workers receive its
+// descriptor, so they open no path. undo restores the previous log.
+func (sv *Supervisor) openAccess(name string) (undo func(), err error) {
+	sv.mu.Lock()
+	before, was := sv.access, sv.accessName
+	sv.mu.Unlock()
+	if before != nil && was == name {
+		return func() {}, nil
+	}
+	file, err := sv.accessFile(name)
+	if err != nil {
+		return nil, err
+	}
+	set := func(file *os.File, name string) {
+		sv.mu.Lock()
+		defer sv.mu.Unlock()
+		sv.access, sv.accessName = file, name
+	}
+	set(file, name)
+	return func() {
+		set(before, was)
+		sv.closeLog(file)
+	}, nil
+}
+
+// closeLog closes a log, unless it is stdout.
+func (sv *Supervisor) closeLog(file *os.File) {
+	if file != nil && file != sv.options.Stdout {
+		file.Close()
+	}
+}
+
+func (sv *Supervisor) accessFile(name string) (*os.File, error) {
+	switch name {
+	case "off", "":
+		return nil, nil
+	case "stdout":
+		return sv.options.Stdout, nil
+	}
+	file, err := os.OpenFile(name, os.O_WRONLY|os.O_CREATE|os.O_APPEND, 0o640)
+	if err != nil {
+		return nil, fmt.Errorf("log.access: %w", err)
+	}
+	return file, nil
+}
+
+// ReopenLogs opens the file of the access log again, after logrotate has moved it, and
+// sends it to the workers.
+func (sv *Supervisor) ReopenLogs() error {
+	sv.mu.Lock()
+	name, old := sv.accessName, sv.access
+	sv.mu.Unlock()
+	file, err := sv.accessFile(name)
+	if err != nil {
+		return err
+	}
+	sv.mu.Lock()
+	sv.access = file
+	sv.mu.Unlock()
+	err = sv.sendLogs()
+	if old != file {
+		sv.closeLog(old)
+	}
+	return err
+}
+
+// sendLogs sends the current logs to all workers. A worker started without an access log
+// never writes one, which saves work per request.
+func (sv *Supervisor) sendLogs() error {
+	sv.mu.Lock()
+	access := sv.access
+	sv.mu.Unlock()
+	if access == nil {
+		null, err := os.OpenFile(os.DevNull, os.O_WRONLY, 0)
+		if err != nil {
+			return err
+		}
+		defer null.Close()
+		access = null
+	}
+	var errs []error
+	for _, w := range sv.connected() {
+		fds := []int{int(sv.stderr.Fd())}
+		if w.access {
+			fds = append(fds, int(access.Fd()))
+		}
+		if _, err := w.conn.Quick(sv.ctx, control.OpLogs, control.LogsRequest{Access: w.access}, fds, nil); err != nil {
+			errs = append(errs, fmt.Errorf("worker %s: %w", w.name(), err))
+		}
+	}
+	return errors.Join(errs...)
+}

@@ -1,0 +1,233 @@
+package supervisor
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"net"
+	"net/netip"
+	"os"
+	"os/exec"
+	"slices"
+	"syscall"
+	"time"
+
+	"golang.org/x/sys/unix"
+
+	"github.com/cirque-lb/lb/daemon/internal/control"
+	"github.com/cirque-lb/lb/internal/api"
+	"github.com/cirque-lb/lb/internal/stats"
+)
+
+// phase is the stage in the life of a worker process.
+type phase string
+
+const (
+	starting phase = "starting" // without a configuration
+	ready    phase = "ready"    // may accept connections
+	draining phase = "draining" // finishes its connections
+)
+
+// prepareTimeout bounds how long a worker may build a small configuration.
+const prepareTimeout = 20 * time.Second
+
+// worker is a worker process from the supervisor's point of view.
+type worker struct {
+	set     *workerSet
+	index   int
+	pid     int
+	socket  string
+	started time.Time
+	adopted bool
+	record  workerRecord
+
+	cmd   *exec.Cmd // nil: an adopted worker, which is no child of this process
+	pidfd *os.File  // nil: a child of this process
+
+	flight   []byte   // memory of its flight recorder; nil: none. Guarded by Supervisor.mu until exited
+	startLog *os.File // its stderr until it is ready; nil: not available
+
+	exited      chan struct{} // closed when the process has ended
+	exitStatus  string        // exit status; read after exited
+	startOutput string        // output before it was ready; read after exited
+	handled     chan struct{} // closed when its end has been handled
+
+	stateChanged chan struct{} // a token lets runState send the state
+
+	// Guarded by Supervisor.mu.
+	conn         *control.Conn
+	version      string
+	access       bool // it writes an access log
+	phase        phase
+	drain        drainRecord
+	updated      chan struct{} // a token lets runFollow send the configuration; nil: it does not linger
+	generation   uint64
+	assigned     []control.SlotThread
+	datagrams    map[netip.AddrPort]control.DatagramSockets // by the configured address
+	lastReply    time.Time                                  // time of the last reply to a ping
+	unresponsive bool                                       // the last ping failed
+	lag          lag
+	stuck        []bool // by thread: its event loop does not run
+	state        uint64 // version of the last state that it received
+	tickets      int64  // hour of its ticket keys
+	stats        stats.Stats
+	finalStats   bool // stats is from its last message
+	detail       string
+}
+
+// connect dials the control socket of a worker, and exchanges hello messages. The
+// connection ends when the supervisor does.
+func (sv *Supervisor) connect(ctx context.Context, w *worker) (*control.Conn, control.HelloReply, error) {
+	ctx, cancel := context.WithTimeout(ctx, control.HelloTimeout)
+	defer cancel()
+	var d net.Dialer
+	u, err := d.DialContext(ctx, "unix", w.socket)
+	if err != nil {
+		return nil, control.HelloReply{}, err
+	}
+	c := control.NewConn(u.(*net.UnixConn))
+	stop := context.AfterFunc(sv.ctx, c.Close)
+	sv.run(func() {
+		defer stop()
+		c.RunReplies(func(msg control.Message) { sv.receiveFinalStats(w, msg) })
+	})
+	var h control.HelloReply
+	if _, err := c.Call(ctx, control.OpHello, control.HelloRequest{Protocol: control.Protocol, Version: sv.options.Version}, nil, &h); err != nil {
+		c.Close()
+		return nil, h, err
+	}
+	if !control.Supports(h.Protocol) {
+		c.Close()
+		return nil, h, fmt.Errorf("the worker %w %d of the control protocol (lbd %s), but this lbd uses %d", errForeign, h.Protocol, h.Version, control.Protocol)
+	}
+	if err := sv.sendTickets(ctx, w, c); err != nil {
+		c.Close()
+		return nil, h, err
+	}
+	sv.sendHeartbeatArray(ctx, w, c)
+	if h.Unconfined != "" {
+		sv.note("confinement", fmt.Sprintf("workers are not fully confined (%.200q): enable Landlock in the kernel (lsm=), "+
+			"and permit the calls seccomp and landlock_*, in a unit by SystemCallFilter=", h.Unconfined))
+	}
+	return c, h, nil
+}
+
+// errForeign: the worker uses another version of the protocol.
+var errForeign = errors.New("uses version")
+
+// prepareConfig lets the worker build a configuration.
+func prepareConfig(ctx context.Context, c *control.Conn, u *Update) error {
+	ctx, cancel := context.WithTimeout(ctx, prepareTimeout+u.buildTime())
+	defer cancel()
+	_, err := c.Call(ctx, control.OpPrepare, u.packed, u.packed.FDs(), nil)
+	return err
+}
+
+func commitConfig(ctx context.Context, c *control.Conn, generation uint64) error {
+	_, err := c.Quick(ctx, control.OpCommit, control.CommitRequest{Generation: generation}, nil, nil)
+	return err
+}
+
+// signal sends a signal to exactly this process, never to a later one with the same pid.
+func (w *worker) signal(s syscall.Signal) {
+	if w.cmd != nil {
+		_ = w.cmd.Process.Signal(s) // an error means that the process has ended
+		return
+	}
+	if raw, err := w.pidfd.SyscallConn(); err == nil {
+		_ = raw.Control(func(fd uintptr) { _ = unix.PidfdSendSignal(int(fd), s, nil, 0) })
+	}
+}
+
+// wait returns the exit status after the process has ended.
+func (w *worker) wait() string {
+	if w.cmd != nil {
+		_ = w.cmd.Wait()
+		return w.cmd.ProcessState.String()
+	}
+	for {
+		fds := []unix.PollFd{{Fd: int32(w.pidfd.Fd()), Events: unix.POLLIN}}
+		if n, err := unix.Poll(fds, -1); n > 0 || (err != nil && err != unix.EINTR) {
+			return reap(w.pid)
+		}
+	}
+}
+
+// reap returns the exit status of an adopted worker. It may be a child of this process,
+// started by the binary that ran in it before.
+func reap(pid int) string {
+	var status unix.WaitStatus
+	if n, err := unix.Wait4(pid, &status, unix.WNOHANG, nil); err != nil || n != pid {
+		return "exited"
+	}
+	if status.Signaled() {
+		return "signal: " + status.Signal().String()
+	}
+	return fmt.Sprintf("exit status %d", status.ExitStatus())
+}
+
+func (w *worker) gone() bool {
+	select {
+	case <-w.exited:
+		return true
+	default:
+		return false
+	}
+}
+
+// failedStart explains why a new worker did not become ready. Its exit status and its
+// output are more useful than the error of the connection.
+func (w *worker) failedStart(err error) error {
+	if errors.Is(err, errForeign) { // it exits because the supervisor disconnects
+		return fmt.Errorf("worker %s: %w", w.name(), err)
+	}
+	select {
+	case <-w.exited:
+		if w.startOutput == "" {
+			return fmt.Errorf("worker %s exited during its start (%s) without a message", w.name(), w.exitStatus)
+		}
+		return fmt.Errorf("worker %s exited during its start (%s): %s", w.name(), w.exitStatus, lastLines(w.startOutput))
+	case <-time.After(200 * time.Millisecond): // a connection ends before its process does
+	}
+	if text := startOutput(w.startLog); text != "" {
+		return fmt.Errorf("worker %s (pid %d): %w; its last output: %s", w.name(), w.pid, err, lastLines(text))
+	}
+	return fmt.Errorf("worker %s (pid %d): %w", w.name(), w.pid, err)
+}
+
+func (w *worker) name() string { return fmt.Sprintf("%d.%d", w.set.number, w.index) }
+
+// readiness returns the input of assign; the caller holds Supervisor.mu.
+func (w *worker) readiness() readiness {
+	if w == nil || w.phase != ready || w.unresponsive || w.gone() {
+		return readiness{}
+	}
+	return readiness{true, w.stuck}
+}
+
+func (w *worker) info() api.Worker {
+	i := api.Worker{
+		Name: w.name(), PID: w.pid, State: string(w.phase), Generation: w.generation, Connections: w.stats.Connections, Slots: []int{},
+		Version: w.version, Since: w.started, Adopted: w.adopted, Detail: w.detail, Lagging: w.lag.isLagging && w.phase == ready,
+	}
+	for _, g := range w.assigned {
+		i.Slots = append(i.Slots, g.Slot)
+	}
+	slices.Sort(i.Slots)
+	for _, s := range w.datagrams {
+		if i.QUICSockets == nil {
+			i.QUICSockets = map[string][]uint16{}
+		}
+		i.QUICSockets[s.Listener] = s.Numbers
+	}
+	switch {
+	case w.phase == draining && w.stats.Handover.OnlyLingers():
+		i.State, i.Detail = "lingering", "until "+w.drain.End.UTC().Format(time.RFC3339)
+	case w.phase != ready:
+	case w.gone():
+		i.State = "down"
+	case w.unresponsive || slices.Contains(w.stuck, true):
+		i.State = "stuck"
+	}
+	return i
+}

@@ -1,0 +1,224 @@
+package supervisor
+
+import (
+	"bytes"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"os"
+	"path/filepath"
+	"slices"
+	"strconv"
+	"strings"
+	"time"
+
+	"github.com/cirque-lb/lb/daemon/internal/control"
+)
+
+// Workers parse all traffic, so a supervisor treats them as untrusted. It records in run_dir,
+// to which they cannot write, what it gave them. The next supervisor accepts from a worker only
+// the binary, the descriptors and the configuration that these records identify.
+
+// workerRecord describes a worker process. Its file is beside the control socket.
+type workerRecord struct {
+	Socket    fileID       `json:"socket"`   // a later socket may have the same name
+	PID       int          `json:"pid"`      // 0: the worker has no file
+	Start     string       `json:"start"`    // see startOf; "": unknown
+	Protocol  int          `json:"protocol"` // of the supervisor that started it
+	Set       int          `json:"set"`
+	Index     int          `json:"index"`
+	Processes int          `json:"processes"`
+	Threads   int          `json:"threads"`
+	Program   fileID       `json:"program"`
+	Cache     fileID       `json:"cache"`
+	Limits    fileID       `json:"limits"`
+	Disks     []diskRecord `json:"disks,omitempty"`
+	drainRecord
+}
+
+// drainRecord describes the drain of a worker.
+type drainRecord struct {
+	End        time.Time `json:"drain_end,omitzero"`   // zero: no supervisor has begun its drain
+	LingerFrom time.Time `json:"linger_from,omitzero"` // drain.timeout is over then
+	Evicted    bool      `json:"evicted,omitempty"`    // End is earlier than planned
+}
+
+// diskRecord describes a disk of the cache.
+type diskRecord struct {
+	File    fileID        `json:"file"`
+	Timeout time.Duration `json:"timeout"` // ns
+}
+
+// recordFiles matches the records of all workers in a run directory.
+const recordFiles = "worker-*-*.json"
+
+func recordPath(socket string) string { return strings.TrimSuffix(socket, ".sock") + ".json" }
+
+// newRecord describes a worker that this supervisor has started.
+func newRecord(w *worker) workerRecord {
+	set := w.set
+	r := workerRecord{
+		Socket: idOfPath(w.socket), PID: w.pid, Start: startOf(w.pid), Protocol: control.Protocol,
+		Set: set.number, Index: w.index, Processes: set.processes, Threads: set.threads,
+		Program: idOf(set.binary), Cache: idOf(set.cache), Limits: idOf(set.limits),
+	}
+	for _, d := range set.disks {
+		r.Disks = append(r.Disks, diskRecord{idOf(d.File), d.Timeout})
+	}
+	return r
+}
+
+// startOf returns the boot and the start time of a process. They distinguish it from later ones
+// with its pid, and it cannot change them. "": there is no such process, or /proc hides it.
+func startOf(pid int) string {
+	const startField = 19 // of proc_pid_stat(5), counted from the state
+	stat, _ := os.ReadFile("/proc/" + strconv.Itoa(pid) + "/stat")
+	fields := bytes.Fields(stat[bytes.LastIndexByte(stat, ')')+1:]) // the name may have any byte
+	if len(fields) <= startField {
+		return ""
+	}
+	boot, _ := os.ReadFile("/proc/sys/kernel/random/boot_id")
+	return fmt.Sprintf("%s %s", bytes.TrimSpace(boot), fields[startField])
+}
+
+// recordOf returns the record of a control socket; its PID is 0 if there is none.
+func recordOf(socket string) (workerRecord, error) {
+	var r workerRecord
+	if found, err := readRecord(recordPath(socket), &r); !found || r.Socket != idOfPath(socket) {
+		return workerRecord{}, err
+	}
+	return r, nil
+}
+
+// recordsOurProtocol reports whether the worker of a control socket started with a version of the
+// protocol that this binary supports.
+func recordsOurProtocol(socket string) bool {
+	r, _ := recordOf(socket)
+	return r.PID != 0 && control.Supports(r.Protocol)
+}
+
+// loadRecord returns the record of the worker that sent h on a control socket. ErrInvalid: the
+// sender is another process than the recorded one.
+func (sv *Supervisor) loadRecord(socket string, h control.HelloReply) (workerRecord, error) {
+	r, err := recordOf(socket)
+	switch {
+	case err != nil:
+		return r, err
+	case r.PID == 0:
+		return sv.deriveRecord(socket, h)
+	case r.PID != h.PID:
+		return r, fmt.Errorf("%w: pid %d serves the socket of pid %d", control.ErrInvalid, h.PID, r.PID)
+	}
+	return r, nil
+}
+
+// deriveRecord describes a worker whose record is lost.
+// The name of the socket has its position, and data_dir its disks. The record identifies no
+// binary, so the supervisor restarts this set with its own.
+func (sv *Supervisor) deriveRecord(socket string, h control.HelloReply) (workerRecord, error) {
+	r := workerRecord{Processes: h.Processes, Threads: h.Threads}
+	if _, err := fmt.Sscanf(filepath.Base(socket), "worker-%d-%d", &r.Set, &r.Index); err != nil || r.Index < 0 || r.Index >= r.Processes {
+		return r, fmt.Errorf("%w: a set of %d processes has no position for this socket", control.ErrInvalid, r.Processes)
+	}
+	timeouts := strings.Fields(h.Disks)
+	for i, path := range sv.listedDisks() {
+		if i < len(timeouts) {
+			timeout, _ := time.ParseDuration(timeouts[i]) // checked with the message
+			r.Disks = append(r.Disks, diskRecord{idOfPath(path), timeout})
+		}
+	}
+	return r, nil
+}
+
+// correct replaces the claims of a worker by the recorded values.
+func (r workerRecord) correct(h *control.HelloReply) {
+	h.Set, h.Index, h.Processes, h.Threads = r.Set, r.Index, r.Processes, r.Threads
+	if r.PID == 0 {
+		return
+	}
+	h.Draining = h.Draining || !r.End.IsZero()
+	h.Drain = max(0, time.Until(r.End).Milliseconds())
+}
+
+// recordDrain records the end of a worker's drain, so that the worker cannot extend it at an adoption.
+func (sv *Supervisor) recordDrain(w *worker) {
+	r := w.record
+	if r.PID == 0 {
+		return
+	}
+	sv.saving.Lock() // so that no earlier state replaces a later one
+	defer sv.saving.Unlock()
+	sv.mu.Lock()
+	r.drainRecord = w.drain
+	sv.mu.Unlock()
+	sv.saveRecord(recordPath(w.socket), r)
+	if w.gone() { // handleExit may have removed the file already
+		_ = os.Remove(recordPath(w.socket))
+	}
+}
+
+// removeSocket removes the control socket and the record of a worker. The record comes first,
+// because a new worker may use the name as soon as the socket is gone.
+func removeSocket(socket string) {
+	_ = os.Remove(recordPath(socket))
+	_ = os.Remove(socket)
+}
+
+// configsFile has the digests of the configurations that workers may serve. The configuration
+// names the user of the workers, and files that the supervisor opens.
+const configsFile = "configs.json"
+
+// recordConfig records an update before any worker switches to it. Some may still serve the
+// previous one when the supervisor ends.
+func (sv *Supervisor) recordConfig(u *Update) {
+	digests := []string{u.digest}
+	sv.mu.Lock()
+	if sv.update != nil {
+		digests = append(digests, sv.update.digest)
+	}
+	sv.mu.Unlock()
+	sv.saveRecord(filepath.Join(sv.options.RunDir, configsFile), digests)
+}
+
+// errUnrecorded: no supervisor has recorded the configuration that a worker returned.
+var errUnrecorded = errors.New("run_dir has no record of the configuration")
+
+// checkRecorded returns errUnrecorded unless a supervisor sent this update to its workers.
+func (sv *Supervisor) checkRecorded(u *Update) error {
+	var digests []string
+	if _, err := readRecord(filepath.Join(sv.options.RunDir, configsFile), &digests); err != nil {
+		return err
+	}
+	if !slices.Contains(digests, u.digest) {
+		return errUnrecorded
+	}
+	return nil
+}
+
+// saveRecord replaces a file atomically. It does not wait for the disk, because no worker
+// survives a reboot. A failure stops no change: without the record, the next supervisor only
+// accepts less from the workers.
+func (sv *Supervisor) saveRecord(path string, record any) {
+	f, err := os.CreateTemp(filepath.Dir(path), "."+filepath.Base(path))
+	if err == nil {
+		if err = errors.Join(json.NewEncoder(f).Encode(record), f.Close()); err == nil {
+			err = os.Rename(f.Name(), path)
+		}
+		if err != nil {
+			_ = os.Remove(f.Name())
+		}
+	}
+	if err != nil {
+		sv.options.Log.Warn("save a record for the next supervisor", "err", err)
+	}
+}
+
+// readRecord reads a file of saveRecord. A crash of the host may have truncated it; then it
+// counts as missing.
+func readRecord(path string, record any) (found bool, err error) {
+	text, err := os.ReadFile(path)
+	if errors.Is(err, os.ErrNotExist) {
+		return false, nil
+	}
+	return err == nil && json.Unmarshal(text, record) == nil, err
+}

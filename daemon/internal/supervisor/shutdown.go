@@ -1,0 +1,126 @@
+package supervisor
+
+import (
+	"context"
+	"errors"
+	"os"
+	"slices"
+	"time"
+
+	"golang.org/x/sys/unix"
+
+	"github.com/cirque-lb/lb/daemon/internal/control"
+)
+
+// Shutdown drains all workers, until ctx ends or the configured drain timeout is over, then
+// ends them and closes all sockets. If ctx has already ended, it does not even wait for a
+// change in progress.
+func (sv *Supervisor) Shutdown(ctx context.Context) error {
+	err := sv.beginChange(ctx)
+	if errors.Is(err, ErrClosed) {
+		return err
+	}
+	if err == nil {
+		defer sv.endChange()
+	}
+	sv.mu.Lock()
+	sv.closed = true
+	if sv.current != nil {
+		sv.markDraining(sv.current)
+	}
+	leaving := slices.Clone(sv.draining)
+	sv.mu.Unlock()
+
+	timeout := sv.drainTimeout()
+	if end, ok := ctx.Deadline(); ok {
+		timeout = max(0, min(timeout, time.Until(end)))
+	}
+	// Workers accept the connections in their queues and close their duplicates. Then the
+	// supervisor has the last ones, and closing them rejects new connections.
+	sv.drain(leaving, timeout, 0)
+	sv.closeSockets()
+	sv.await(ctx, leaving, timeout+endGrace)
+	sv.releaseAll()
+	_ = os.Remove(sv.totalsPath())
+	return nil
+}
+
+// await waits for all workers to end, and kills the remaining ones after the timeout.
+func (sv *Supervisor) await(ctx context.Context, workers []*worker, timeout time.Duration) {
+	over := time.After(timeout)
+	for _, w := range workers {
+		select {
+		case <-w.handled:
+			continue
+		case <-over:
+		case <-ctx.Done():
+		}
+		for _, w := range workers {
+			w.signal(unix.SIGKILL)
+		}
+		break
+	}
+	for _, w := range workers {
+		<-w.handled // a killed process ends soon, even a stopped one
+	}
+}
+
+func (sv *Supervisor) closeSockets() {
+	sv.mu.Lock()
+	defer sv.mu.Unlock()
+	closeGroups(sv.groups)
+	sv.groups = nil
+}
+
+// Close disconnects from the workers, which continue to serve. It waits for a change in
+// progress, because otherwise only some workers would have it. After Shutdown it has no
+// effect.
+func (sv *Supervisor) Close() error {
+	sv.mu.Lock()
+	over := sv.closed
+	sv.closed = true // prevents further changes
+	sv.mu.Unlock()
+	if over {
+		return nil
+	}
+	sv.changing <- struct{}{}
+	defer sv.endChange()
+	sv.announceDetach() // from now on, a worker keeps its final counters for the next supervisor
+	sv.Stats()          // but it may crash before that one starts
+	sv.saveStats()
+	sv.releaseAll()
+	sv.closeSockets()
+	return nil
+}
+
+// detachTimeout bounds the time by which a slow worker delays the next supervisor.
+const detachTimeout = time.Second
+
+// announceDetach keeps the workers from logging the end of their control connections as a fault. A
+// worker that misses the request, or whose version lacks it, only logs a warning.
+func (sv *Supervisor) announceDetach() {
+	ctx, cancel := context.WithTimeout(sv.ctx, detachTimeout)
+	defer cancel()
+	_ = each(sv.connected(), func(w *worker) error {
+		if !sv.isUnresponsive(w) {
+			_, _ = w.conn.Call(ctx, control.OpDetach, nil, nil, nil)
+		}
+		return nil
+	})
+}
+
+// releaseAll ends what belongs to the supervisor: goroutines, control connections and the
+// lock.
+func (sv *Supervisor) releaseAll() {
+	sv.mu.Lock()
+	sv.end()
+	sv.mu.Unlock()
+	sv.work.Wait()
+	for _, b := range sv.datagrams {
+		if b.steering != nil {
+			b.steering.Close()
+		}
+	}
+	sv.datagrams = nil
+	sv.lock.Close()
+}

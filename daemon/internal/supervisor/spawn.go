@@ -1,0 +1,251 @@
+package supervisor
+
+import (
+	"bytes"
+	"cmp"
+	"errors"
+	"fmt"
+	"net"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"slices"
+	"strconv"
+	"strings"
+	"syscall"
+	"time"
+
+	"golang.org/x/sys/unix"
+
+	"github.com/cirque-lb/lb/daemon/internal/control"
+	"github.com/cirque-lb/lb/internal/privilege"
+)
+
+// fallbackUID is the uid and gid of workers if the user lbd does not exist.
+const fallbackUID = 65534
+
+// defaultUser runs the workers if the configuration names no user.
+const defaultUser = "lbd"
+
+// workerUser returns the user of the workers, and a line for the status if it is an unexpected one.
+// nil: the user of the supervisor. If root cannot change users, as in some containers, workers stay
+// root, unless the configuration names a user.
+func workerUser(name string, store privilege.User) (as *privilege.User, note string, err error) {
+	if uid := os.Geteuid(); uid != 0 {
+		return nil, fmt.Sprintf("workers run as uid %d, like lbd: without root, lbd cannot isolate them", uid), nil
+	}
+	name = cmp.Or(name, defaultUser)
+	u, found := privilege.Lookup(name)
+	if !found {
+		if name != defaultUser {
+			return nil, "", fmt.Errorf("workers.user: the user %s does not exist", name)
+		}
+		u = privilege.User{UID: fallbackUID, GID: fallbackUID}
+		note = fmt.Sprintf("workers run as uid %d, because the user %s does not exist", fallbackUID, defaultUser)
+	}
+	switch {
+	case u.UID == store.UID:
+		return nil, "", fmt.Errorf("workers.user: %s has uid %d, like lbd-store, whose data workers must not reach; name another user", name, u.UID)
+	case name == defaultUser && !privilege.CanBecome(u):
+		return nil, "workers run as root, because lbd lacks the permission to change the user", nil
+	}
+	return &u, note, nil
+}
+
+// spawn starts the process of one position, without connecting to it.
+func (sv *Supervisor) spawn(set *workerSet, index int, as *privilege.User) (*worker, error) {
+	path := socketPath(sv.options.RunDir, set.number, index)
+	socket, err := listenControl(path)
+	if err != nil {
+		return nil, err
+	}
+	defer socket.Close()
+	early, err := newStartLog()
+	if err != nil {
+		return nil, err
+	}
+	sv.mu.Lock()
+	access := sv.access
+	sv.mu.Unlock()
+
+	cmd, cpus := command(set, index, early, socket, access), sv.cpusOf(set, index)
+	if err := privilege.Start(cmd, true, as, func() { bindThread(cpus) }); err != nil {
+		early.Close()
+		os.Remove(path)
+		return nil, fmt.Errorf("start a worker: %w", err)
+	}
+	w := &worker{
+		set: set, index: index, pid: cmd.Process.Pid, cmd: cmd, socket: path,
+		started: time.Now(), exited: make(chan struct{}), handled: make(chan struct{}),
+		stateChanged: make(chan struct{}, 1), startLog: early, phase: starting,
+	}
+	w.record = newRecord(w)
+	sv.saveRecord(recordPath(path), w.record)
+	go sv.runWatch(w) // ends with the process that it watches, not with the supervisor
+	return w, nil
+}
+
+// command returns the command that runs a worker. It executes the binary by descriptor, so
+// that a set runs the same binary after the file was replaced, and the user of the workers
+// needs no access to its directory.
+func command(set *workerSet, index int, early, socket, access *os.File) *exec.Cmd {
+	args := []string{
+		set.name, "worker",
+		"--set", strconv.Itoa(set.number), "--index", strconv.Itoa(index),
+		"--processes", strconv.Itoa(set.processes), "--threads", strconv.Itoa(set.threads),
+		"--owner", strconv.Itoa(os.Geteuid()),
+	}
+	if access != nil {
+		args = append(args, "--access")
+	}
+	env := environment()
+	if set.cache != nil {
+		env = append(env, control.CacheVariable+"=1")
+	}
+	files := []*os.File{socket, set.binary, access, set.cache} // nil: closed
+	if len(set.disks) > 0 {
+		env = append(env, control.DisksVariable+"="+describeDisks(set.disks))
+		for _, d := range set.disks {
+			files = append(files, d.File)
+		}
+	}
+	if set.limits != nil {
+		env = append(env, control.LimitsVariable+"="+strconv.Itoa(control.FDControl+len(files)))
+		files = append(files, set.limits)
+	}
+	return &exec.Cmd{
+		Path: "/proc/self/fd/" + strconv.Itoa(control.FDBinary), Args: args, Env: env, Dir: "/",
+		Stdout: early, Stderr: early, ExtraFiles: files,
+		// A session of its own keeps Ctrl-C in a terminal from reaching workers. There is
+		// no parent-death signal, because workers outlive their supervisor.
+		SysProcAttr: &syscall.SysProcAttr{Setsid: true},
+	}
+}
+
+// Variables that workers inherit: those of the Go runtime, the libraries and the log, and those
+// that the operator sets for filters. The others may have secrets, such as the tokens of ACME hooks.
+var (
+	inheritedVariables = []string{
+		"GOGC", "GOMEMLIMIT", "GODEBUG", "GOTRACEBACK", "GORACE", "GOCOVERDIR", "TZ", "SSL_CERT_FILE", "SSL_CERT_DIR", "JOURNAL_STREAM",
+	}
+	inheritedPrefixes = []string{"QUIC_GO_", "LBD_WORKER_"}
+)
+
+// environment returns the variables that a worker inherits. It is never nil, for which os/exec
+// would pass all.
+func environment() []string {
+	out := []string{}
+	for _, v := range os.Environ() {
+		name, _, _ := strings.Cut(v, "=")
+		hasPrefix := func(prefix string) bool { return strings.HasPrefix(name, prefix) }
+		if slices.Contains(inheritedVariables, name) || slices.ContainsFunc(inheritedPrefixes, hasPrefix) {
+			out = append(out, v)
+		}
+	}
+	return out
+}
+
+// controlSockets matches the control sockets of all workers in a run directory.
+const controlSockets = "worker-*-*.sock"
+
+// socketPath returns an unused path. An earlier worker of the position may still use its
+// socket, and later supervisors find it only by that.
+func socketPath(dir string, set, index int) string {
+	path := filepath.Join(dir, fmt.Sprintf("worker-%d-%d.sock", set, index))
+	for n := 1; ; n++ {
+		if _, err := os.Lstat(path); err != nil {
+			return path
+		}
+		path = filepath.Join(dir, fmt.Sprintf("worker-%d-%d-%d.sock", set, index, n))
+	}
+}
+
+// listenControl opens the control socket of a worker, by which later supervisors find it.
+// The worker inherits the descriptor, because it may have no access to the path.
+func listenControl(path string) (*os.File, error) {
+	l, err := net.ListenUnix("unix", &net.UnixAddr{Name: path, Net: "unix"})
+	if errors.Is(err, unix.EINVAL) && len(path) > 107 {
+		err = fmt.Errorf("%s is longer than 107 characters, the limit for the path of a socket; set a shorter node.run_dir", path)
+	}
+	if err != nil {
+		return nil, fmt.Errorf("listen on a worker's control socket: %w", err)
+	}
+	defer l.Close()
+	l.SetUnlinkOnClose(false)
+	if err := os.Chmod(path, 0o600); err != nil {
+		return nil, err
+	}
+	return l.File()
+}
+
+// startLogSize bounds the start log.
+const startLogSize = 64 << 10
+
+// newStartLog returns the stderr of a starting worker: memory of a fixed size that the
+// supervisor reads if the start fails. With a pipe, the worker would die with its reader.
+func newStartLog() (*os.File, error) {
+	fd, err := unix.MemfdCreate("lbd-worker-start", unix.MFD_CLOEXEC|unix.MFD_ALLOW_SEALING)
+	if err != nil {
+		return nil, fmt.Errorf("create a worker's startup log: %w", err)
+	}
+	f := os.NewFile(uintptr(fd), "lbd-worker-start")
+	if err := f.Truncate(startLogSize); err != nil {
+		f.Close()
+		return nil, err
+	}
+	seals := unix.F_SEAL_GROW | unix.F_SEAL_SHRINK | unix.F_SEAL_SEAL
+	if _, err := unix.FcntlInt(f.Fd(), unix.F_ADD_SEALS, seals); err != nil {
+		f.Close()
+		return nil, err
+	}
+	return f, nil
+}
+
+// startOutput returns what a worker wrote before it was ready.
+func startOutput(early *os.File) string {
+	text := make([]byte, startLogSize)
+	n, _ := early.ReadAt(text, 0)
+	return strings.TrimSpace(string(bytes.TrimRight(text[:n], "\x00")))
+}
+
+// lastLines shortens a text for an error message.
+func lastLines(text string) string {
+	const most = 600
+	lines := strings.Split(text, "\n")
+	lines = lines[max(0, len(lines)-6):]
+	text = strings.Join(lines, "; ")
+	return text[max(0, len(text)-most):]
+}
+
+// raiseFiles raises the limit of open files as far as possible. Workers inherit it.
+func raiseFiles() {
+	const want = 1 << 20
+	have := openFiles()
+	if have.Cur >= want {
+		return
+	}
+	// golang.org/x/sys/unix would restore the old limit in child processes.
+	if syscall.Setrlimit(syscall.RLIMIT_NOFILE, &syscall.Rlimit{Cur: want, Max: max(want, have.Max)}) != nil {
+		_ = syscall.Setrlimit(syscall.RLIMIT_NOFILE, &syscall.Rlimit{Cur: have.Max, Max: have.Max})
+	}
+}
+
+func openFiles() syscall.Rlimit {
+	var limit syscall.Rlimit
+	_ = syscall.Getrlimit(syscall.RLIMIT_NOFILE, &limit) // it cannot fail
+	return limit
+}
+
+// spareFiles is the number of descriptors that a worker needs besides connections.
+const spareFiles = 1024
+
+// filesNote warns if descriptors run out before the connection limit. A connection may need
+// a second one, to a backend.
+func filesNote(connections int) string {
+	have := openFiles().Cur
+	if need := uint64(2*connections + spareFiles); have < need {
+		return fmt.Sprintf("a worker can open %d files, but limits.connections %d may need %d: raise the limit of open files (LimitNOFILE= in the unit, ulimit -n in a shell)",
+			have, connections, need)
+	}
+	return ""
+}

@@ -1,0 +1,413 @@
+// Package supervisor keeps a node serving through crashes and upgrades. Requests run in worker processes, which it
+// starts, watches and replaces while the listening sockets stay open.
+//
+// It runs with the privileges of lbd, and treats every worker as untrusted: records.go, descriptors.go and
+// sockets.go check what a worker offers at its adoption, and package control checks its messages.
+//
+// A Supervisor owns every listening socket. It sends the workers duplicates of all sockets, and one configuration
+// at a time. Workers continue without their supervisor, and the next Open adopts them.
+//
+// All methods of a Supervisor may be called concurrently; Apply, Upgrade and Shutdown wait for each other. Start
+// at Open, then Supervisor.Apply.
+package supervisor
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"log/slog"
+	"net/netip"
+	"os"
+	"runtime"
+	"slices"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"github.com/cirque-lb/lb"
+	"github.com/cirque-lb/lb/config"
+	"github.com/cirque-lb/lb/daemon/internal/control"
+	"github.com/cirque-lb/lb/daemon/internal/listen"
+	"github.com/cirque-lb/lb/internal/api"
+	"github.com/cirque-lb/lb/internal/state"
+	"github.com/cirque-lb/lb/internal/stats"
+	"github.com/cirque-lb/lb/internal/steering"
+	"github.com/cirque-lb/lb/l7/fairshare"
+)
+
+// Options configures a Supervisor.
+type Options struct {
+	RunDir string // directory for sockets and the lock; created if missing
+
+	// DataDir is the directory for the list of the cache's disks. "": a disk is used even if it
+	// missed purges.
+	DataDir string
+
+	// Binary is the binary whose "worker" command runs a worker: the path of lbd, resolved
+	// at its start.
+	Binary  string
+	Version string // of this binary, for the log of the workers
+
+	// Parse parses a configuration as the caller does. It reads the configuration of
+	// adopted workers.
+	Parse func(file string, document []byte) (*config.Config, error)
+
+	// Tickets are the secrets for the keys of TLS session tickets; the first one encrypts.
+	// Clusters share them. None: a secret in the run directory.
+	Tickets [][]byte
+
+	Log    *slog.Logger
+	Stderr *os.File // of the workers; nil: that of this process
+	Stdout *os.File // receives the access log "stdout"; nil: that of this process
+
+	// ReadyTimeout bounds how long a new worker set may take to become ready, besides config.BuildTime; 0: 15 s.
+	ReadyTimeout time.Duration
+
+	Host func() listen.Host // nil: listen.ReadHost
+}
+
+// Update is a configuration for all workers.
+type Update struct {
+	Generation uint64
+	File       string            // name of the document in messages
+	Document   []byte            // every worker parses it with its own filters
+	Files      map[string][]byte // contents of the files that the document names
+	Config     *config.Config    // the parsed document
+	Drained    []string          // listeners that stay closed; open sockets stay open
+	State      state.State       // of the first workers, until SetState
+
+	// Persist, if set, is called after every worker has built the configuration, and before
+	// any worker switches to it. An error leaves everything unchanged.
+	Persist func() error
+	// Rehearsal discards the configuration when the workers have built it. New addresses are bound, but get no connections.
+	Rehearsal bool
+	// Built, if set, receives the result of each worker. Calls may be concurrent.
+	Built func(worker string, pid int, took time.Duration, err error)
+	// BeforeAccept, if set, is called when the first workers run the configuration, and before they accept
+	// connections. Adopted workers already do, so they cause no call.
+	BeforeAccept func()
+
+	packed control.PackedConfig
+	digest string // identifies it in configsFile
+}
+
+// ErrClosed is returned by calls after Close or Shutdown.
+var ErrClosed = errors.New("the workers are shutting down")
+
+const defaultReady = 15 * time.Second
+
+// Supervisor runs the workers of this node.
+type Supervisor struct {
+	options Options
+	lock    *os.File
+	stderr  *os.File
+	ctx     context.Context // ends with Close and Shutdown
+	end     context.CancelFunc
+	work    sync.WaitGroup
+
+	changing       chan struct{}      // locked by a change of workers, sockets or configuration
+	held           atomic.Bool        // see Hold
+	reassign       chan struct{}      // slots may need another assignment
+	assignRequests chan chan struct{} // the same; the channel is closed after the assignment
+	changed        chan struct{}
+	requested      chan struct{} // see CertificateRequested
+	banReports     chan stats.BanReport
+	events         chan lb.Event
+
+	datagrams []*datagramBind // used by runAssign; before that, by the adoption
+	host      hostCache       // used by runAssign
+
+	saving sync.Mutex // locked while the file of counters or the record of a drain is written
+
+	mu           sync.Mutex // guards the fields below and those of workers
+	closed       bool
+	groups       []*listen.Group
+	slots        int // of every group
+	heartbeatFD  int // descriptor of the heartbeat array; 0: none
+	update       *Update
+	adopted      *Update
+	current      *workerSet
+	draining     []*worker // they drain, or are about to
+	state        versionedState
+	counters     nodeCounters
+	notes        map[string]string
+	access       *os.File // nil: no access log
+	accessName   string
+	cache        *os.File // memory of the cache, for new workers; nil: none yet
+	limits       *os.File // memory of the limits, for new workers; nil: none yet
+	lastSet      int
+	dropped      uint64 // events that found a full queue
+	user         string
+	locality     bool                    // workers.locality
+	certificates fairshare.Queue[string] // see CertificateRequests
+}
+
+// Open locks the run directory, and adopts the workers that an earlier supervisor
+// left in it.
+func Open(ctx context.Context, o Options) (*Supervisor, error) {
+	sv, err := newSupervisor(o)
+	if err != nil {
+		return nil, err
+	}
+	sv.changing <- struct{}{} // delays restarts of workers until the adoption is complete
+	err = sv.adopt(ctx)
+	sv.endChange()
+	if err != nil {
+		sv.releaseAll()
+		return nil, err
+	}
+	sv.runAll()
+	return sv, nil
+}
+
+// newSupervisor locks the run directory.
+func newSupervisor(o Options) (*Supervisor, error) {
+	if o.Stderr == nil {
+		o.Stderr = os.Stderr
+	}
+	if o.Stdout == nil {
+		o.Stdout = os.Stdout
+	}
+	if o.ReadyTimeout == 0 {
+		o.ReadyTimeout = defaultReady
+	}
+	if o.Host == nil {
+		o.Host = listen.ReadHost
+	}
+	lock, err := Lock(o.RunDir)
+	if err != nil {
+		return nil, err
+	}
+	raiseFiles()
+	if len(o.Tickets) == 0 {
+		secret, err := ownSecret(o.RunDir)
+		if err != nil {
+			lock.Close()
+			return nil, err
+		}
+		o.Tickets = [][]byte{secret}
+	}
+	sv := &Supervisor{
+		options: o, lock: lock, stderr: o.Stderr,
+		changing: make(chan struct{}, 1), reassign: make(chan struct{}, 1), assignRequests: make(chan chan struct{}),
+		changed: make(chan struct{}, 1), requested: make(chan struct{}, 1), events: make(chan lb.Event, 256), banReports: make(chan stats.BanReport, 64),
+		notes: map[string]string{}, state: versionedState{progress: make(chan struct{})},
+	}
+	sv.ctx, sv.end = context.WithCancel(context.Background())
+	return sv, nil
+}
+
+// runAll starts the goroutines of the supervisor.
+func (sv *Supervisor) runAll() {
+	sv.run(sv.runAssign)
+	sv.run(sv.runRepair)
+	sv.run(sv.runSave)
+	sv.run(sv.runTickets)
+	wake(sv.reassign)
+}
+
+// run starts a goroutine that ends with sv.ctx, and for which Close waits. The caller must
+// not hold mu.
+func (sv *Supervisor) run(what func()) {
+	sv.mu.Lock()
+	defer sv.mu.Unlock()
+	if sv.ctx.Err() == nil {
+		sv.work.Go(what)
+	}
+}
+
+// wake sends a token without blocking. Its receiver checks everything, so one token is
+// enough.
+func wake(c chan struct{}) {
+	select {
+	case c <- struct{}{}:
+	default:
+	}
+}
+
+// beginChange waits until no other change is in progress.
+func (sv *Supervisor) beginChange(ctx context.Context) error {
+	select {
+	case sv.changing <- struct{}{}:
+	case <-ctx.Done():
+		return fmt.Errorf("another change is in progress: %w", ctx.Err())
+	case <-sv.ctx.Done():
+		return ErrClosed
+	}
+	sv.mu.Lock()
+	defer sv.mu.Unlock()
+	if sv.closed {
+		<-sv.changing
+		return ErrClosed
+	}
+	return nil
+}
+
+func (sv *Supervisor) endChange() { <-sv.changing }
+
+// Adopted returns the configuration of the adopted workers; nil: there were none, or run_dir
+// has no record of it. Its Config is nil if this binary cannot parse it.
+func (sv *Supervisor) Adopted() *Update {
+	sv.mu.Lock()
+	defer sv.mu.Unlock()
+	return sv.adopted
+}
+
+// Workers returns the worker processes: those of the current set by position, then those
+// that drain.
+func (sv *Supervisor) Workers() []api.Worker {
+	sv.mu.Lock()
+	defer sv.mu.Unlock()
+	var out []api.Worker
+	if sv.current != nil {
+		for i, s := range sv.current.positions {
+			info := api.Worker{Name: workerName(sv.current, i), State: "down", Detail: s.detail}
+			switch {
+			case s.worker != nil:
+				info = s.worker.info()
+			case sv.isDraining(sv.current, i):
+				continue // listed below with the draining workers
+			case !s.drained.IsZero():
+				info.State, info.Detail = "drained", "since "+s.drained.UTC().Format(time.RFC3339)
+			}
+			info.Restarts = s.restarts
+			out = append(out, info)
+		}
+	}
+	for _, w := range sv.draining {
+		out = append(out, w.info())
+	}
+	return out
+}
+
+// isDraining reports whether the worker of a drained position still runs; the caller holds
+// mu.
+func (sv *Supervisor) isDraining(set *workerSet, index int) bool {
+	return !set.positions[index].drained.IsZero() && slices.ContainsFunc(sv.draining, func(w *worker) bool { return w.set.number == set.number && w.index == index })
+}
+
+// Sockets returns the bound addresses with the listening socket of each slot. The
+// descriptors belong to the Supervisor, and are valid until the next Apply, Upgrade,
+// Shutdown or Close.
+func (sv *Supervisor) Sockets() []steering.SteeredBind {
+	sv.mu.Lock()
+	defer sv.mu.Unlock()
+	var out []steering.SteeredBind
+	unattended := sv.current != nil && len(servingThreads(sv.current.threads, sv.current.readiness())) == 0
+	for _, g := range sv.groups {
+		live := g.Live
+		if live == nil {
+			live = slices.Repeat([]bool{true}, len(g.FDs))
+		}
+		out = append(out, steering.SteeredBind{Bind: g.Actual, Sockets: slices.Clone(g.FDs), Live: slices.Clone(live), Unattended: unattended, Congestion: g.Congestion,
+			ByQueue: g.ByQueue})
+	}
+	return out
+}
+
+// Notes returns lines for the status, about workers that run in an unexpected way.
+func (sv *Supervisor) Notes() []string {
+	sv.mu.Lock()
+	defer sv.mu.Unlock()
+	var out []string
+	for _, line := range sv.notes {
+		out = append(out, line)
+	}
+	slices.Sort(out)
+	return out
+}
+
+// note sets the status line of a subject; "" removes it.
+func (sv *Supervisor) note(about, line string) {
+	sv.mu.Lock()
+	defer sv.mu.Unlock()
+	if line == "" {
+		delete(sv.notes, about)
+		return
+	}
+	if sv.notes[about] != line {
+		sv.notes[about] = line
+		sv.options.Log.Info(line)
+	}
+}
+
+// Changed receives a token after a change of Sockets or Workers. Several changes may share
+// a token.
+func (sv *Supervisor) Changed() <-chan struct{} { return sv.changed }
+
+// Events returns events about workers: worker.start, worker.adopt, worker.exit,
+// worker.stuck, worker.recover, worker.drain-overdue, worker.empty, slots.change,
+// workers.evict, workers.upgrade, workers.upgrade-failed. A full queue drops events.
+func (sv *Supervisor) Events() <-chan lb.Event { return sv.events }
+
+// BanReports returns what the workers report for the rules of protect.ban. If the reader is slow, some are missing.
+func (sv *Supervisor) BanReports() <-chan stats.BanReport { return sv.banReports }
+
+func (sv *Supervisor) event(kind string, w *worker, detail string) {
+	subject := "workers"
+	if w != nil {
+		subject = fmt.Sprintf("worker %s (pid %d)", w.name(), w.pid)
+	}
+	sv.sendEvent(eventOf(kind, subject, detail))
+}
+
+func eventOf(kind, subject, detail string) lb.Event {
+	return lb.Event{Time: time.Now(), Kind: kind, Subject: subject, Detail: detail}
+}
+
+func (sv *Supervisor) sendEvent(e lb.Event) {
+	select {
+	case sv.events <- e:
+	default: // readers learn the current state from Changed
+		sv.mu.Lock()
+		sv.dropped++
+		sv.mu.Unlock()
+	}
+}
+
+func (sv *Supervisor) userName() string {
+	sv.mu.Lock()
+	defer sv.mu.Unlock()
+	return sv.user
+}
+
+func (sv *Supervisor) drainTimeout() time.Duration { return sv.drainSettings().Timeout }
+
+// drainSettings lets no worker linger if the configuration is unknown.
+func (sv *Supervisor) drainSettings() config.DrainSettings {
+	sv.mu.Lock()
+	defer sv.mu.Unlock()
+	if sv.update != nil && sv.update.Config != nil {
+		return sv.update.Config.Drain
+	}
+	return config.DrainSettings{Timeout: 30 * time.Second}
+}
+
+// threads resolves "auto": the CPUs are divided among the processes.
+func threads(configured, processes int) int {
+	if configured > 0 {
+		return configured
+	}
+	return max(1, runtime.NumCPU()/processes)
+}
+
+// Slots returns the number of listening sockets per address under these settings.
+func Slots(w config.WorkerSettings) int {
+	processes := max(1, w.Processes)
+	return processes * threads(w.Threads, processes)
+}
+
+// dropGroup removes a group from the list; the caller holds mu.
+func (sv *Supervisor) dropGroup(g *listen.Group) {
+	sv.groups = slices.DeleteFunc(sv.groups, func(have *listen.Group) bool { return have == g })
+}
+
+// group returns the group of an address; the caller holds mu.
+func (sv *Supervisor) group(name netip.AddrPort) *listen.Group {
+	for _, g := range sv.groups {
+		if g.Name == name {
+			return g
+		}
+	}
+	return nil
+}

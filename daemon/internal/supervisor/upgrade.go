@@ -1,0 +1,216 @@
+package supervisor
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"os"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/cirque-lb/lb/daemon/internal/control"
+	"github.com/cirque-lb/lb/daemon/internal/listen"
+	"github.com/cirque-lb/lb/internal/api"
+)
+
+// Upgrade starts a new worker set from binary ("" is Options.Binary), switches all sockets
+// to it, and drains the old set. If the new set is not ready in time, it is killed, the old
+// set continues, and the error has the reason.
+func (sv *Supervisor) Upgrade(ctx context.Context, binary string) error {
+	if err := sv.beginChange(ctx); err != nil {
+		return err
+	}
+	defer sv.endChange()
+	if binary == "" {
+		binary = sv.options.Binary
+	}
+	title := binaryName(binary)
+	if err := sv.upgrade(ctx, binary); err != nil {
+		sv.sendEvent(eventOf("workers.upgrade-failed", title, api.Public(err)))
+		return fmt.Errorf("upgrade to %s: %w", title, err)
+	}
+	sv.sendEvent(eventOf("workers.upgrade", title, ""))
+	return nil
+}
+
+// binaryName returns the path of a binary, even if binary names a descriptor of this
+// process.
+func binaryName(binary string) string {
+	if strings.HasPrefix(binary, "/proc/self/fd/") {
+		if path, err := os.Readlink(binary); err == nil {
+			return path
+		}
+	}
+	return binary
+}
+
+func (sv *Supervisor) upgrade(ctx context.Context, binary string) error {
+	sv.mu.Lock()
+	old, u := sv.current, sv.update
+	sv.mu.Unlock()
+	if old == nil || u == nil {
+		return errors.New("the workers are not running yet")
+	}
+	size := sizeOf(old)
+	if u.Config != nil {
+		size = u.Config.Workers
+	}
+	set, err := sv.newSet(binary, size, u.Config)
+	if err != nil {
+		return err
+	}
+	groups, err := sv.addSlots(set.slots())
+	if err != nil {
+		set.binary.Close()
+		return err
+	}
+	ready, cancel := context.WithTimeoutCause(ctx, sv.readyTimeout(u), fmt.Errorf("not ready within %v", sv.readyTimeout(u)))
+	defer cancel()
+	if err := sv.start(ready, set, func(w *worker) error { return sv.configure(ready, w, groups, u) }); err != nil {
+		sv.removeSlots()
+		return err
+	}
+	return sv.handOver(ctx, old, set, u)
+}
+
+// nextSetNumber returns the number of the next set. The names of control sockets keep it
+// beyond the life of this process.
+func (sv *Supervisor) nextSetNumber() int {
+	sv.mu.Lock()
+	defer sv.mu.Unlock()
+	sv.lastSet++
+	return sv.lastSet
+}
+
+// handOver switches the sets: the new one accepts, then the old one stops and drains. Every
+// slot has a thread at any time.
+func (sv *Supervisor) handOver(ctx context.Context, old, set *workerSet, u *Update) error {
+	sv.mu.Lock()
+	slots := sv.slots
+	groups := slices.Clone(sv.groups)
+	sv.mu.Unlock()
+	for _, g := range groups {
+		if err := g.Listen(slots); err != nil {
+			sv.killSet(set)
+			sv.removeSlots()
+			return err
+		}
+	}
+	sv.mu.Lock()
+	sv.current = set
+	sv.slots = max(slots, set.slots())
+	leaving := sv.markDraining(old)
+	sv.mu.Unlock()
+
+	for _, w := range sv.workers(set) {
+		sv.register(ctx, w, u.Generation)
+	}
+	sv.assignNow(ctx)
+	sv.restartMissing(set)
+	sv.retire(leaving)
+	old.binary.Close()
+	if set.slots() < slots {
+		sv.run(func() { sv.runRemoveSlots(set) })
+	}
+	sv.note("drained", "")
+	sv.note("stopped", "")
+	wake(sv.changed)
+	return nil
+}
+
+// markDraining moves the workers of a set to the draining ones; the caller holds mu.
+func (sv *Supervisor) markDraining(set *workerSet) []*worker {
+	var out []*worker
+	for _, s := range set.positions {
+		if s.worker != nil {
+			s.worker.phase = draining
+			out = append(out, s.worker)
+			s.worker = nil
+		}
+	}
+	sv.draining = append(sv.draining, out...)
+	return out
+}
+
+// addSlots binds sockets for a larger set, without listening.
+func (sv *Supervisor) addSlots(slots int) ([]*listen.Group, error) {
+	sv.mu.Lock()
+	defer sv.mu.Unlock()
+	for _, g := range sv.groups {
+		if err := g.Grow(slots); err != nil {
+			for _, g := range sv.groups {
+				g.Shrink(sv.slots)
+			}
+			return nil, err
+		}
+	}
+	return slices.Clone(sv.groups), nil
+}
+
+// removeSlots closes the sockets beyond the current number of slots.
+func (sv *Supervisor) removeSlots() {
+	sv.mu.Lock()
+	defer sv.mu.Unlock()
+	for _, g := range sv.groups {
+		g.Shrink(sv.slots)
+	}
+}
+
+// After an upgrade to a smaller set, the extra slots are served until their queues are
+// empty, within this limit.
+const (
+	removeSlotsTick    = 100 * time.Millisecond
+	removeSlotsTimeout = 10 * time.Second
+)
+
+// runRemoveSlots closes the slots that a smaller set has no thread for. New connections
+// avoid them already, and other threads accept what waits there.
+func (sv *Supervisor) runRemoveSlots(set *workerSet) {
+	for end := time.Now().Add(removeSlotsTimeout); time.Now().Before(end); {
+		select {
+		case <-time.After(removeSlotsTick):
+		case <-sv.ctx.Done():
+			return
+		}
+		if sv.queuesEmpty(set.slots()) {
+			break
+		}
+	}
+	if sv.beginChange(sv.ctx) != nil {
+		return
+	}
+	defer sv.endChange()
+	sv.mu.Lock()
+	if sv.current != set || sv.slots <= set.slots() {
+		sv.mu.Unlock()
+		return
+	}
+	sv.slots = set.slots()
+	var names []control.SocketName
+	for _, g := range sv.groups {
+		for slot := len(g.FDs) - 1; slot >= set.slots(); slot-- {
+			names = append(names, control.SocketName{Bind: g.Name, Slot: slot})
+		}
+	}
+	sv.mu.Unlock()
+	sv.assignNow(sv.ctx)
+	_ = each(sv.connected(), func(w *worker) error { return closeSockets(sv.ctx, w.conn, names) })
+	sv.removeSlots()
+	sv.assignNow(sv.ctx)
+	wake(sv.changed)
+}
+
+// queuesEmpty reports whether no connection waits in the slots from one on.
+func (sv *Supervisor) queuesEmpty(from int) bool {
+	sv.mu.Lock()
+	defer sv.mu.Unlock()
+	for _, g := range sv.groups {
+		for _, fd := range g.FDs[min(from, len(g.FDs)):] {
+			if listen.Waiting(fd) > 0 {
+				return false
+			}
+		}
+	}
+	return true
+}

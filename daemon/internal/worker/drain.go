@@ -1,0 +1,100 @@
+package worker
+
+import (
+	"time"
+
+	"github.com/cirque-lb/lb/daemon/internal/control"
+)
+
+// drainOn executes OpDrain. A supervisor also sends it to each draining worker that it adopts.
+func (p *process) drainOn(r control.DrainRequest) error {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	p.markAttended()
+	p.beginDrain(time.Duration(r.Milliseconds)*time.Millisecond, time.Duration(r.Linger)*time.Millisecond)
+	return nil
+}
+
+// terminate handles SIGTERM: the process ends within drain.timeout. A supervisor may repeat the signal.
+func (p *process) terminate() {
+	timeout := p.drainTimeout()
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	p.terminated = true
+	p.markAttended()
+	p.beginDrain(timeout, 0)
+}
+
+// beginDrain stops accepting connections, and lets open ones finish. A further call can only shorten the drain. The
+// caller holds mu.
+func (p *process) beginDrain(timeout, linger time.Duration) {
+	now, left := time.Now(), max(timeout, linger)
+	if p.draining && !now.Add(left).Before(p.end) {
+		return
+	}
+	p.end = now.Add(left)
+	p.server.Drain(now.Add(timeout), p.end) // accepts the connections that already wait
+	if p.draining {
+		p.overdue.Reset(left + exitGrace)
+		return
+	}
+	p.draining, p.drain, p.overdue = true, timeout, time.NewTimer(left+exitGrace)
+	p.sockets.closeAll()
+	go p.runDrain(p.overdue.C)
+}
+
+// runDrain ends the process after its drain. Its final counters would be lost between two supervisors, as in the middle of
+// an upgrade, so it waits for the next one.
+func (p *process) runDrain(overdue <-chan time.Time) {
+	select {
+	case <-p.server.Done():
+	case <-overdue:
+	}
+	p.flush()
+	defer p.quit(0)
+	for late := time.After(byeTimeout); ; {
+		adopted := p.sendBye()
+		if adopted == nil {
+			return
+		}
+		select {
+		case <-adopted:
+		case <-late:
+			return
+		}
+	}
+}
+
+// sendBye sends the final counters, or returns a channel that is closed when a supervisor can receive them.
+func (p *process) sendBye() <-chan struct{} {
+	p.executing.Lock() // the message precedes the reply to OpDetach, after which the supervisor saves the counters
+	defer p.executing.Unlock()
+	p.mu.Lock()
+	c, adopted := p.supervisor, p.unattended
+	p.mu.Unlock()
+	if adopted != nil || c == nil {
+		return adopted
+	}
+	if err := c.Send(control.Message{Op: control.OpBye}, p.server.Stats(), nil); err == nil || c.Failure() == nil {
+		return nil
+	}
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	p.markUnattended() // the supervisor has gone, and serve has not read the end of its connection yet
+	return p.unattended
+}
+
+// markUnattended records that the supervisor of a serving worker leaves. The caller holds mu.
+func (p *process) markUnattended() {
+	if p.unattended == nil && p.active && !p.terminated {
+		p.unattended = make(chan struct{})
+	}
+}
+
+// markAttended records that a supervisor has adopted the worker. The caller holds mu.
+func (p *process) markAttended() {
+	if p.unattended != nil {
+		close(p.unattended)
+		p.unattended = nil
+	}
+}

@@ -1,0 +1,231 @@
+package worker
+
+import (
+	"errors"
+	"fmt"
+	"io"
+	"slices"
+	"sync"
+	"time"
+
+	"github.com/cirque-lb/lb/daemon/internal/control"
+	"github.com/cirque-lb/lb/l7/proxy"
+)
+
+const (
+	maxBatchBytes = 4 << 20 // before its last group, which proxy.Handover.Encode bounds
+	replyTimeout  = 10 * time.Second
+	// peerTimeout bounds the wait for another receiver. A running supervisor detects the death of one at once.
+	peerTimeout = 3 * time.Second
+)
+
+// connSender hands over the connections of a worker. The event loops fill its queue, up to the bound of proxy.Proxy.Export.
+type connSender struct {
+	process *process
+	server  handoverServer
+	wake    chan struct{}
+	peers   chan *control.Conn // the newest receiver, which replaces the current one; process.mu guards its writes
+
+	mu     sync.Mutex // guards the fields below
+	queue  []*proxy.Handover
+	isOpen bool // a receiver waits for the queue
+}
+
+// sendConnections starts to hand over all connections that can move, or replaces the receiver.
+func (p *process) sendConnections(m control.Message) error {
+	server, ok := p.server.(handoverServer)
+	if !ok {
+		return errNoHandover
+	}
+	c, err := peerConn(m)
+	if err == nil {
+		p.sendTo(server, c)
+	}
+	return err
+}
+
+func (p *process) sendTo(server handoverServer, c *control.Conn) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	if p.sender == nil {
+		p.sender = &connSender{process: p, server: server, wake: make(chan struct{}, 1), peers: make(chan *control.Conn, 1)}
+		server.Export(0, p.sender.enqueue) // before the drain begins
+		go p.sender.run()
+	}
+	select {
+	case unused := <-p.sender.peers:
+		unused.Close()
+	default:
+	}
+	p.sender.peers <- c
+}
+
+// run serves one receiver after the other, until there is none.
+func (g *connSender) run() {
+	for peer := g.nextPeer(); peer != nil; {
+		next, err := g.serve(peer)
+		peer.Close()
+		g.server.Export(0, g.enqueue)
+		g.setOpen(false)
+		if err != nil {
+			g.process.log.Warn("stopped transferring connections to a worker", "err", err)
+			next = g.nextPeer()
+		}
+		peer = next
+	}
+}
+
+// nextPeer waits for a receiver, or ends the handover and returns nil.
+func (g *connSender) nextPeer() *control.Conn {
+	select {
+	case c := <-g.peers:
+		return c
+	case <-time.After(peerTimeout):
+	}
+	p := g.process
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	if len(g.peers) > 0 {
+		return <-g.peers
+	}
+	p.sender = nil
+	g.server.EndExport()
+	return nil
+}
+
+// serve sends batches to a receiver, until that fails or there is a newer one.
+func (g *connSender) serve(peer *control.Conn) (newer *control.Conn, err error) {
+	hello, err := exchange(peer, batch{}, nil, replyTimeout)
+	if err != nil {
+		return nil, err
+	}
+	reads := proxy.ParseFormats(hello.Reads)
+	if reads == 0 {
+		return nil, fmt.Errorf("the new worker reads the formats %q, but this one writes %q", hello.Reads, proxy.SupportedFormats.Names())
+	}
+	g.setOpen(true)
+	g.server.Export(reads, g.enqueue)
+	for {
+		select {
+		case newer = <-g.peers:
+			return newer, nil
+		case <-g.wake:
+		}
+		if all, b := g.nextBatch(reads); len(all) > 0 {
+			if err := g.send(peer, all, b, replyTimeout); err != nil {
+				return nil, err
+			}
+		}
+	}
+}
+
+// enqueue is called by the event loops.
+func (g *connSender) enqueue(h *proxy.Handover) {
+	g.mu.Lock()
+	defer g.mu.Unlock()
+	if !g.isOpen {
+		g.server.Reclaim(h, false)
+		return
+	}
+	g.queue = append(g.queue, h)
+	g.signal()
+}
+
+func (g *connSender) signal() {
+	select {
+	case g.wake <- struct{}{}:
+	default: // serve has a token already
+	}
+}
+
+// setOpen opens or closes the queue. Its connections return to the server, so that they do not wait for a receiver.
+func (g *connSender) setOpen(open bool) {
+	g.mu.Lock()
+	defer g.mu.Unlock()
+	for _, h := range g.queue {
+		g.server.Reclaim(h, false)
+	}
+	g.queue, g.isOpen = nil, open
+}
+
+// nextBatch removes a message's worth of groups from the queue, and encodes them.
+func (g *connSender) nextBatch(reads proxy.Formats) (all []*proxy.Handover, b batch) {
+	g.mu.Lock()
+	waiting := g.queue
+	g.queue = nil
+	g.mu.Unlock()
+	for size := 0; len(waiting) > 0 && size < maxBatchBytes; waiting = waiting[1:] {
+		h := waiting[0]
+		text, err := h.Encode(reads)
+		if err != nil { // it is too large, or was detached for the previous receiver
+			g.process.log.Warn("cannot encode a group of connections, which stays in the old worker", "clients", len(h.Clients), "err", err)
+			g.server.Reclaim(h, true)
+			continue
+		}
+		all, b.Connections, size = append(all, h), append(b.Connections, text), size+len(text)
+	}
+	if len(waiting) > 0 {
+		g.mu.Lock()
+		defer g.mu.Unlock()
+		g.queue = append(waiting, g.queue...)
+		g.signal()
+	}
+	return all, b
+}
+
+// errInDoubt: the receiver may serve the batch.
+var errInDoubt = errors.New("the new worker did not confirm a batch, so this worker has given it up")
+
+// send hands over one batch, and tells the server the result for each group.
+func (g *connSender) send(peer *control.Conn, all []*proxy.Handover, b batch, timeout time.Duration) error {
+	var fds []int
+	for _, h := range all {
+		fds = append(fds, h.FDs()...)
+	}
+	reply, err := exchange(peer, b, fds, timeout)
+	for i, h := range all {
+		switch {
+		case err != nil && !errors.Is(err, errInDoubt):
+			g.server.Reclaim(h, false)
+		case err == nil && slices.Contains(reply.Rejected, i):
+			g.server.Reclaim(h, true)
+		default:
+			h.Close()
+			g.server.Transferred(h, err == nil)
+		}
+	}
+	if err == nil && len(reply.Rejected) > 0 {
+		g.process.log.Info("the new worker rejected connections, which stay in the old worker", "rejected", len(reply.Rejected),
+			"of", len(all), "why", reply.Why)
+	}
+	return err
+}
+
+// exchange sends a batch and returns its reply. After any error but errInDoubt, the receiver does not serve the batch.
+func exchange(peer *control.Conn, b batch, fds []int, timeout time.Duration) (reply batchReply, err error) {
+	for ; len(fds) > control.MaxFDs; fds = fds[control.MaxFDs:] {
+		if err := peer.Send(control.Message{ID: 1, Op: opSockets}, nil, fds[:control.MaxFDs]); err != nil {
+			return reply, err
+		}
+	}
+	if err := peer.Send(control.Message{ID: 1, Op: opBatch}, b, fds); err != nil {
+		return reply, err
+	}
+	var m control.Message
+	if err = peer.Unix.SetReadDeadline(time.Now().Add(timeout)); err == nil {
+		m, err = peer.Receive()
+	}
+	if err == nil {
+		control.CloseAll(m.Fds)
+		err = m.Into(&reply)
+	}
+	switch {
+	case err == nil:
+		return reply, nil
+	case errors.Is(err, io.EOF), isClosedByPeer(err):
+		return reply, fmt.Errorf("the new worker has exited: %w", err)
+	case len(b.Connections) == 0:
+		return reply, err
+	}
+	return reply, fmt.Errorf("%w: %w", errInDoubt, err)
+}

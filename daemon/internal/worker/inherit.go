@@ -1,0 +1,69 @@
+package worker
+
+import (
+	"fmt"
+	"net"
+	"os"
+	"strconv"
+	"strings"
+	"time"
+
+	"golang.org/x/sys/unix"
+
+	"github.com/cirque-lb/lb/daemon/internal/control"
+	"github.com/cirque-lb/lb/l7/proxy"
+)
+
+// controlListener opens the listening socket that the supervisor passed. listen(2) is
+// called again, because the kernel reports the last caller as the peer.
+func controlListener() (*net.UnixListener, error) {
+	unix.CloseOnExec(control.FDControl)
+	if err := unix.Listen(control.FDControl, 16); err != nil {
+		return nil, fmt.Errorf("serve the control socket: %w", err)
+	}
+	f := os.NewFile(control.FDControl, "control")
+	defer f.Close()
+	l, err := net.FileListener(f)
+	if err != nil {
+		return nil, fmt.Errorf("serve the control socket: %w", err)
+	}
+	return l.(*net.UnixListener), nil
+}
+
+// inheritedCache returns the memory that the supervisor passed to this process; nil: none.
+func inheritedCache() *os.File {
+	if os.Getenv(control.CacheVariable) == "" {
+		return nil
+	}
+	os.Unsetenv(control.CacheVariable)
+	unix.CloseOnExec(control.FDCache)
+	return os.NewFile(control.FDCache, "cache")
+}
+
+// inheritedDisks returns the disks that the supervisor passed to this process, and the value of
+// DisksVariable.
+func inheritedDisks() (disks []proxy.CacheDisk, description string) {
+	description = os.Getenv(control.DisksVariable)
+	os.Unsetenv(control.DisksVariable)
+	for i, text := range strings.Fields(description) {
+		fd := control.FDDisks + i
+		unix.CloseOnExec(fd)
+		name, _ := os.Readlink("/proc/self/fd/" + strconv.Itoa(fd))
+		if timeout, err := time.ParseDuration(text); err == nil {
+			disks = append(disks, proxy.CacheDisk{File: os.NewFile(uintptr(fd), name), Timeout: timeout})
+		}
+	}
+	return disks, description
+}
+
+// inheritedLimits returns the memory that the supervisor passed to this process, and its
+// descriptor; nil: none.
+func inheritedLimits() (*os.File, int) {
+	fd, err := strconv.Atoi(os.Getenv(control.LimitsVariable))
+	os.Unsetenv(control.LimitsVariable)
+	if err != nil {
+		return nil, 0
+	}
+	unix.CloseOnExec(fd)
+	return os.NewFile(uintptr(fd), "limits"), fd
+}

@@ -1,0 +1,120 @@
+package worker
+
+import (
+	"errors"
+	"fmt"
+	"net/netip"
+	"slices"
+
+	"golang.org/x/sys/unix"
+
+	"github.com/cirque-lb/lb/daemon/internal/control"
+)
+
+// socketStore has the listening sockets of a worker process: duplicates of all sockets of
+// the node, and a second duplicate of those that a loop accepts on.
+type socketStore struct {
+	stored    map[control.SocketName]int
+	running   map[control.SocketName]accepting
+	listeners map[netip.AddrPort]string // name of the listener by its address
+}
+
+// accepting is a socket that an event loop accepts on.
+type accepting struct {
+	thread   int
+	listener string
+	fd       int // belongs to the proxy
+}
+
+func newSocketStore() socketStore {
+	return socketStore{map[control.SocketName]int{}, map[control.SocketName]accepting{}, map[netip.AddrPort]string{}}
+}
+
+// add stores a socket. It closes a second duplicate of the same one.
+func (s *socketStore) add(name control.SocketName, fd int) {
+	if _, twice := s.stored[name]; twice {
+		unix.Close(fd)
+		return
+	}
+	s.stored[name] = fd
+}
+
+func (s *socketStore) drop(server Server, name control.SocketName) {
+	if a, ok := s.running[name]; ok {
+		server.StopAccept(a.listener, a.fd)
+		delete(s.running, name)
+	}
+	if fd, ok := s.stored[name]; ok {
+		unix.Close(fd)
+		delete(s.stored, name)
+	}
+}
+
+// closeAll closes the stored sockets. The proxy closes those that loops accept on.
+func (s *socketStore) closeAll() {
+	clear(s.running)
+	for name, fd := range s.stored {
+		unix.Close(fd)
+		delete(s.stored, name)
+	}
+}
+
+// list returns all sockets in a stable order.
+func (s *socketStore) list() (names []control.SocketName, fds []int) {
+	for name := range s.stored {
+		names = append(names, name)
+	}
+	slices.SortFunc(names, func(a, b control.SocketName) int {
+		if c := a.Bind.Compare(b.Bind); c != 0 {
+			return c
+		}
+		return a.Slot - b.Slot
+	})
+	for _, name := range names {
+		fds = append(fds, s.stored[name])
+	}
+	return names, fds
+}
+
+// wanted returns the sockets to accept on, for a thread per slot.
+func (s *socketStore) wanted(threads map[int]int) map[control.SocketName]accepting {
+	out := map[control.SocketName]accepting{}
+	for name := range s.stored {
+		listener, configured := s.listeners[name.Bind]
+		if thread, ours := threads[name.Slot]; ours && configured {
+			out[name] = accepting{thread: thread, listener: listener}
+		}
+	}
+	return out
+}
+
+// acceptOn starts to accept on new sockets, then stops on those that want lacks.
+func (s *socketStore) acceptOn(server Server, want map[control.SocketName]accepting) error {
+	var errs []error
+	var stop []accepting
+	for name, now := range s.running {
+		if w, ok := want[name]; !ok || w.thread != now.thread || w.listener != now.listener {
+			stop = append(stop, now)
+			delete(s.running, name)
+		}
+	}
+	for name, w := range want {
+		if _, ok := s.running[name]; ok {
+			continue
+		}
+		fd, err := unix.FcntlInt(uintptr(s.stored[name]), unix.F_DUPFD_CLOEXEC, 10)
+		if err == nil {
+			w.fd = fd
+			err = server.Accept(w.thread, w.listener, fd)
+		}
+		if err != nil {
+			errs = append(errs, fmt.Errorf("accept on slot %d of %s: %w", name.Slot, name.Bind, err))
+			continue
+		}
+		s.running[name] = w
+	}
+	for _, a := range stop {
+		server.StopAccept(a.listener, a.fd)
+	}
+	return errors.Join(errs...)
+}

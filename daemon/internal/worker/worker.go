@@ -1,0 +1,430 @@
+// Package worker serves clients in a process of its own, so that a crash or an exploit in the proxy does not take
+// the node with it. It runs the proxy, and executes the requests of a supervisor (requests.go).
+//
+// It parses all traffic, so it has no privileges, binds no listening socket, and restricts its files and system
+// calls before it reads a byte (confine.go). It shares only packages control and privilege with the supervisor.
+// Start at Program.Main.
+package worker
+
+import (
+	"context"
+	"encoding/json"
+	"flag"
+	"fmt"
+	"log/slog"
+	"net"
+	"net/netip"
+	"os"
+	"os/signal"
+	"runtime"
+	"runtime/debug"
+	"slices"
+	"strings"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"golang.org/x/sys/unix"
+
+	"github.com/cirque-lb/lb"
+	"github.com/cirque-lb/lb/config"
+	"github.com/cirque-lb/lb/daemon/internal/control"
+	"github.com/cirque-lb/lb/daemon/internal/journal"
+	"github.com/cirque-lb/lb/internal/api"
+	"github.com/cirque-lb/lb/internal/privilege"
+	"github.com/cirque-lb/lb/internal/state"
+	"github.com/cirque-lb/lb/internal/stats"
+	"github.com/cirque-lb/lb/l7/proxy"
+)
+
+// Server is the proxy that a worker process runs. proxy.Proxy has these methods, and documents
+// them.
+type Server interface {
+	// Prepare builds a configuration; commit switches to it.
+	Prepare(generation uint64, c *config.Config, files map[string][]byte) (commit func(), err error)
+	SetState(state.State)
+	SetTicketKeys([][32]byte) error
+	Accept(thread int, listener string, fd int) error
+	AcceptDatagrams(thread int, listener string, fd int, ids proxy.ConnectionIDs) error
+	StopAccept(listener string, fd int)
+	Run(context.Context) error
+	Drain(deadline, end time.Time)
+	Done() <-chan struct{}
+	Flush()                      // is called once, after the drain
+	LastIterations() []time.Time // of each event loop
+	Stats() stats.Stats
+	Rejected() []stats.Rejection // the last malformed requests and failed handshakes
+	Connections(context.Context, stats.ConnectionQuery) (stats.Connections, error)
+	Clients() stats.Clients
+	BanReport() stats.BanReport
+	CertificateRequests() []stats.CertificateRequest
+	Served(id lb.BackendID, within time.Duration) bool
+	PurgeCache(context.Context, api.CachePurge) error
+	PurgesRecorded() bool // by the disks of the cache
+	ExplainCache(context.Context, api.CacheQuery) (api.CacheExplanation, error)
+}
+
+// Start is the input of a new worker process, before it has a configuration.
+type Start struct {
+	Name    string // "set.index"
+	Threads int
+	Access  *os.File          // nil: no access log
+	Flight  []byte            // memory of the flight recorder, which outlives the process
+	Cache   *os.File          // memory of the cache, which all workers share; nil: none
+	Disks   []proxy.CacheDisk // that extend this memory
+	Limits  *os.File          // memory for limits, which all workers share; nil: none
+	Log     *slog.Logger
+}
+
+// Program configures a worker process. Its Main is the command "lbd worker".
+type Program struct {
+	Version string
+	Parse   func(file string, document []byte, previous *config.Config) (*config.Config, error)
+	New     func(Start) (Server, error)
+}
+
+// Timeouts of a worker process.
+const (
+	orphanTimeout = 30 * time.Second // without a supervisor, before the worker serves anything
+	exitGrace     = 2 * time.Second  // after the end of a drain
+	byeTimeout    = 10 * time.Second // for the next supervisor, which receives the final counters
+	flushTimeout  = time.Second      // for the last log lines and spans
+)
+
+// arguments are those of the command line, and the descriptors that the process opens
+// itself.
+type arguments struct {
+	set, index, processes, threads, owner int
+	user                                  privilege.User
+	access                                bool
+	crash                                 int    // descriptor of the start log, which receives crashes
+	flight                                int    // descriptor of the flight recorder
+	cache                                 int    // descriptor of the cache's memory
+	disks                                 string // timeouts of its disks
+	limits                                int    // descriptor of the memory for limits
+	unconfined                            string // error of confine
+}
+
+// keeps reports whether the process keeps a descriptor for supervisors.
+func (i arguments) keeps(fd int) bool {
+	isDisk := fd >= control.FDDisks && fd < control.FDDisks+len(strings.Fields(i.disks))
+	return isDisk || fd > 0 && slices.Contains([]int{control.FDBinary, i.crash, i.flight, i.cache, i.limits}, fd)
+}
+
+func (i arguments) name() string { return fmt.Sprintf("%d.%d", i.set, i.index) }
+
+// process is a running worker process.
+type process struct {
+	program Program
+	id      arguments
+	server  Server
+	log     *slog.Logger
+	level   *slog.LevelVar // of log, from the configuration
+	started time.Time
+	exit    chan int // exit code; the first one counts
+
+	preparing sync.Mutex // one configuration is built at a time
+	executing sync.Mutex // one request is executed at a time, and none of a replaced supervisor
+
+	heartbeat atomic.Pointer[heartbeat] // where to record that the event loops run
+
+	mu         sync.Mutex    // guards the fields below
+	supervisor *control.Conn // nil: none is connected
+	detaching  bool          // the supervisor has announced that it disconnects
+	orphaned   bool          // the supervisor has gone, and no other one has connected yet
+	active     bool          // a supervisor has assigned slots to the worker
+	draining   bool          // the worker drains
+	sender     *connSender   // sends live connections to a new worker; nil: none
+	drain      time.Duration
+	end        time.Time     // of the drain
+	overdue    *time.Timer   // expires exitGrace after it
+	unattended chan struct{} // closed when the next supervisor has adopted the worker; nil: it has a supervisor
+	terminated bool          // it has received SIGTERM
+	sockets    socketStore
+	assigned   []control.SlotThread
+	datagrams  map[netip.AddrPort]datagramGroup // by the configured address
+	serving    *control.PackedConfig
+	config     *config.Config // parsed text of serving
+	built      *built
+}
+
+// built is a configuration that waits for its commit.
+type built struct {
+	document control.PackedConfig
+	config   *config.Config
+	commit   func()
+}
+
+// Main runs a worker process, and returns its exit code. args follow the command's name.
+func (pr Program) Main(args []string) int {
+	id, err := parseArguments(args)
+	if err != nil {
+		fmt.Fprintln(os.Stderr, "lbd worker is started by lbd run:", err)
+		return 2
+	}
+	signal.Ignore(unix.SIGINT, unix.SIGHUP, unix.SIGUSR1, unix.SIGUSR2, unix.SIGPIPE)
+	term := make(chan os.Signal, 2)
+	signal.Notify(term, unix.SIGTERM)
+	unix.CloseOnExec(control.FDBinary)
+	// The process was executed by descriptor, so the kernel calls it "4". Give ps and top a
+	// better name.
+	_ = os.WriteFile("/proc/self/comm", []byte("lbd-worker"), 0)
+	if err := privilege.Drop(id.user); err != nil {
+		fmt.Fprintln(os.Stderr, "lbd worker:", err)
+		return 1
+	}
+	if err := confine(); err != nil { // an old unit or a kernel may lack a mechanism; the status shows it
+		id.unconfined = err.Error()
+	}
+	id.crash = openCrashLog()
+	runtime.GOMAXPROCS(id.threads + 2) // a loop that returns from epoll_wait finds an idle P
+	if os.Getenv("GOGC") == "" {
+		debug.SetGCPercent(basePercent)
+	}
+
+	p, err := pr.newProcess(id)
+	if err != nil {
+		fmt.Fprintln(os.Stderr, "lbd worker:", err)
+		return 1
+	}
+	socket, err := controlListener()
+	if err != nil {
+		fmt.Fprintln(os.Stderr, "lbd worker:", err)
+		return 1
+	}
+	return p.run(socket, term)
+}
+
+func parseArguments(args []string) (arguments, error) {
+	var id arguments
+	set := flag.NewFlagSet("worker", flag.ContinueOnError)
+	privilege.UserFlag(set, &id.user)
+	set.IntVar(&id.set, "set", 0, "")
+	set.IntVar(&id.index, "index", 0, "")
+	set.IntVar(&id.processes, "processes", 1, "")
+	set.IntVar(&id.threads, "threads", 1, "")
+	set.IntVar(&id.owner, "owner", 0, "")
+	set.BoolVar(&id.access, "access", false, "")
+	if err := set.Parse(args); err != nil {
+		return id, err
+	}
+	if id.set < 1 || id.threads < 1 {
+		return id, fmt.Errorf("set %d, threads %d", id.set, id.threads)
+	}
+	return id, nil
+}
+
+func (pr Program) newProcess(id arguments) (*process, error) {
+	level := new(slog.LevelVar)
+	log := journal.New(os.Stderr, level).With("worker", id.name(), "pid", os.Getpid())
+	p := &process{
+		program: pr, id: id, log: log, level: level, started: time.Now(), exit: make(chan int, 4),
+		drain: 30 * time.Second, sockets: newSocketStore(),
+	}
+	start := Start{Name: id.name(), Threads: id.threads, Log: log}
+	start.Flight, p.id.flight = newFlightRecorder(id.threads)
+	if start.Cache = inheritedCache(); start.Cache != nil {
+		p.id.cache = control.FDCache
+		start.Disks, p.id.disks = inheritedDisks()
+	}
+	start.Limits, p.id.limits = inheritedLimits()
+	if id.access {
+		unix.CloseOnExec(control.FDAccess)
+		start.Access = os.NewFile(control.FDAccess, "access log")
+	}
+	server, err := pr.New(start)
+	if err != nil {
+		return nil, err
+	}
+	p.server = server
+	return p, nil
+}
+
+// run serves until the process has to exit.
+func (p *process) run(socket *net.UnixListener, term <-chan os.Signal) int {
+	ctx, cancel := context.WithCancel(context.Background())
+	defer cancel()
+	go func() {
+		if s, ok := p.server.(memoryUser); ok {
+			go paceCollector(ctx, s)
+		}
+		if err := p.server.Run(ctx); err != nil {
+			p.log.Error("the proxy ended", "err", err)
+			p.quit(1)
+		}
+	}()
+	go p.runControl(socket)
+	unclaimed := time.NewTimer(orphanTimeout)
+	defer unclaimed.Stop()
+	for {
+		select {
+		case code := <-p.exit:
+			return code
+		case <-term:
+			p.terminate()
+		case <-unclaimed.C:
+			if p.isOrphan() {
+				p.log.Error("exiting: no supervisor connected")
+				return 1
+			}
+			unclaimed.Reset(orphanTimeout)
+		}
+	}
+}
+
+func (p *process) quit(code int) {
+	select {
+	case p.exit <- code:
+	default:
+	}
+}
+
+// isOrphan reports whether the worker neither serves nor has a supervisor.
+func (p *process) isOrphan() bool {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	return !p.active && p.supervisor == nil
+}
+
+func (p *process) drainTimeout() time.Duration {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	return p.drain
+}
+
+// flush lets the server write the output that it has buffered. A blocked disk or collector does
+// not prevent the exit.
+func (p *process) flush() {
+	flushed := make(chan struct{})
+	go func() {
+		defer close(flushed)
+		p.server.Flush()
+	}()
+	select {
+	case <-flushed:
+	case <-time.After(flushTimeout):
+	}
+}
+
+// runControl accepts control connections of supervisors.
+func (p *process) runControl(l *net.UnixListener) {
+	waiting := make(chan struct{}, 4) // bounds the connections without a hello
+	for {
+		u, err := l.AcceptUnix()
+		if err != nil {
+			p.log.Error("accept on the control socket", "err", err)
+			time.Sleep(100 * time.Millisecond) // probably out of descriptors
+			continue
+		}
+		cred, err := control.PeerProcess(u)
+		if err != nil || (int(cred.Uid) != p.id.owner && cred.Uid != 0 && int(cred.Uid) != os.Geteuid()) {
+			p.log.Warn("rejected a control connection", "err", err)
+			u.Close()
+			continue
+		}
+		select {
+		case waiting <- struct{}{}:
+			go p.serve(control.NewConn(u), func() { <-waiting })
+		default:
+			u.Close()
+		}
+	}
+}
+
+// serve executes the requests of one supervisor until it disconnects.
+func (p *process) serve(c *control.Conn, greeted func()) {
+	err := p.handshake(c)
+	greeted()
+	for err == nil {
+		var m control.Message
+		if m, err = c.Receive(); err == nil {
+			p.handle(c, m)
+			err = c.Failure()
+		}
+	}
+	p.supervisorLost(c)
+	c.Close()
+}
+
+// handshake waits for hello. The newest supervisor replaces the previous one.
+func (p *process) handshake(c *control.Conn) error {
+	if err := c.Unix.SetReadDeadline(time.Now().Add(control.HelloTimeout)); err != nil {
+		return err
+	}
+	m, err := c.Receive()
+	if err != nil {
+		return err
+	}
+	var request control.HelloRequest
+	if m.Op != control.OpHello || json.Unmarshal(m.Body, &request) != nil {
+		return fmt.Errorf("%q instead of hello", m.Op)
+	}
+	if err := c.Unix.SetReadDeadline(time.Time{}); err != nil {
+		return err
+	}
+	p.executing.Lock()
+	p.mu.Lock()
+	old := p.supervisor
+	p.supervisor, p.detaching = c, false
+	reply := p.hello()
+	p.mu.Unlock()
+	p.executing.Unlock()
+	if old != nil {
+		old.Close()
+	}
+	if control.Supports(request.Protocol) {
+		reply.Protocol = request.Protocol
+	}
+	return c.Send(control.Message{ID: m.ID}, reply, nil)
+}
+
+func (p *process) hello() control.HelloReply {
+	h := control.HelloReply{
+		Protocol: control.Protocol, Version: p.program.Version, Set: p.id.set, Index: p.id.index,
+		Processes: p.id.processes, Threads: p.id.threads, PID: os.Getpid(), Started: p.started.UnixMilli(),
+		Active: p.active, Draining: p.draining, Drain: p.drain.Milliseconds(), Held: len(p.sockets.stored), Access: p.id.access,
+		Crash: p.id.crash, Flight: p.id.flight, Cache: p.id.cache, Disks: p.id.disks, Limits: p.id.limits, Unconfined: p.id.unconfined,
+	}
+	for _, g := range p.datagrams {
+		h.Datagrams = append(h.Datagrams, g.DatagramSockets)
+	}
+	if p.serving != nil {
+		h.Generation, h.ConfigSize = p.serving.Generation, p.serving.Size()
+	}
+	return h
+}
+
+// expectDetach marks the coming end of the control connection as planned.
+func (p *process) expectDetach() {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	p.detaching = true
+	p.markUnattended()
+}
+
+// supervisorLost handles the end of a control connection. A worker that serves then accepts
+// on all slots, because no other worker may be left. A worker that serves nothing yet exits,
+// because its listening sockets would keep their addresses in use.
+func (p *process) supervisorLost(c *control.Conn) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	if p.supervisor != c {
+		return
+	}
+	p.supervisor = nil
+	p.orphaned = true
+	p.markUnattended()
+	switch {
+	case p.draining:
+	case p.active && p.detaching:
+		p.log.Info("the supervisor has detached; still serving")
+	case p.active:
+		p.log.Warn("lost the supervisor; still serving")
+	default:
+		p.log.Warn("exiting: lost the supervisor before a configuration was applied")
+		p.quit(1)
+	}
+	if err := p.updateAccepting(); err != nil {
+		p.log.Error("cannot accept connections on all listeners", "err", err)
+	}
+}

@@ -1,0 +1,206 @@
+// Package daemon is lbd, the daemon of the load balancer, as a library: filters are compiled in, so an operator with
+// own filters must be able to build the whole daemon from a short main function.
+//
+// A supervisor owns the listening sockets, the state of the node and the fast path, and starts workers that serve
+// requests.
+//
+// Programs outside this repository call Main to add filters of their own. Start at newRun, which connects the
+// packages, and continue with package node.
+package daemon
+
+import (
+	"bytes"
+	"errors"
+	"fmt"
+	"io/fs"
+	"log/slog"
+	"os"
+	"runtime/debug"
+	"strings"
+
+	"github.com/spf13/cobra"
+	"golang.org/x/sys/unix"
+
+	"github.com/cirque-lb/lb/config"
+	"github.com/cirque-lb/lb/daemon/internal/journal"
+	"github.com/cirque-lb/lb/daemon/internal/node"
+	"github.com/cirque-lb/lb/daemon/internal/supervisor"
+	"github.com/cirque-lb/lb/internal/manual"
+	"github.com/cirque-lb/lb/internal/words"
+	"github.com/cirque-lb/lb/l7"
+)
+
+// Arguments of Main. Nothing reads them before Main has written them.
+var (
+	version string
+	filters map[string]l7.Builder
+)
+
+// Exit codes of lbd. lbctl has more.
+const (
+	exitError    = 1
+	exitUsage    = 2
+	exitConfig   = 3 // invalid configuration
+	exitConflict = 5 // another lbd is running
+	exitMissing  = 6 // missing privilege or kernel feature
+)
+
+// codedError is an error with an exit code.
+type codedError struct {
+	code int
+	error
+}
+
+func (c codedError) Unwrap() error { return c.error }
+
+// Main runs lbd: it parses the command line and exits the process. binary is the version to
+// report; "": the revision of the build. offered are the filters that configurations may
+// use.
+func Main(binary string, offered map[string]l7.Builder) {
+	version, filters = binary, offered
+	acceptNegativeSerials()
+	root := newRoot()
+	manual.Completion(root)
+	if c, err := root.ExecuteC(); err != nil {
+		text, code := describeError(err, c.Name())
+		journal.Print(os.Stderr, slog.LevelError, text)
+		os.Exit(code)
+	}
+}
+
+// documentAdvice follows the errors of a saved document, which lbd validate does not read.
+const documentAdvice = "This version rejects the shared configuration in data_dir, so a change of the configuration file does not help. " +
+	"Start the previous version of lbd, correct the text of `lbctl config show` with `lbctl config apply`, and upgrade again."
+
+// fileAdvice takes its place if the fault is in a file that the document names. No version would start.
+const fileAdvice = "The shared configuration in data_dir names a file that is missing or invalid. Restore that file, and start lbd again. " +
+	"The newest file in data_dir/generations has that configuration."
+
+// describeDocument returns the message for the errors of a saved document.
+func describeDocument(es config.Errors) string {
+	text, advice := "lbd: "+strings.ReplaceAll(es.Public(), "; ", "\n")+"\n", fileAdvice
+	for _, e := range es {
+		switch e.Code {
+		case config.CodeFileRead:
+			text += e.Message + "\n" // has only a path that was readable before, so no secret
+		case config.CodeFileContent, config.CodeFilePair:
+		default:
+			advice = documentAdvice
+		}
+	}
+	return text + advice
+}
+
+// describeError returns the message and the exit code for the error of a command. Only validate and run
+// quote the configuration, because the errors of other commands reach a log.
+func describeError(err error, command string) (string, int) {
+	var es config.Errors
+	var c codedError
+	var locked *supervisor.LockedError
+	switch {
+	case errors.As(err, &es) && node.InDocument(es):
+		return describeDocument(es), exitConfig
+	case errors.As(err, &es) && (command == "validate" || command == "run" && mayQuote(es)):
+		return es.Error() + "\n" + words.Plural(len(es), "error") + ".", exitConfig
+	case errors.As(err, &es):
+		return "lbd: " + strings.ReplaceAll(es.Public(), "; ", "\n") + "\n`lbd validate -c FILE` shows the lines and how to correct them.", exitConfig
+	case errors.As(err, &c):
+		return "lbd: " + err.Error(), c.code
+	case errors.As(err, &locked):
+		return "lbd: " + err.Error(), exitConflict
+	case errors.Is(err, fs.ErrPermission):
+		return "lbd: " + err.Error(), exitMissing
+	}
+	return "lbd: " + err.Error(), exitError
+}
+
+// mayQuote reports whether the standard error output may get the lines that errors are about. A terminal may. A pipe or
+// file may be a log, so it gets only what each user of the host can read anyway. The journal gets none.
+func mayQuote(es config.Errors) bool {
+	if _, err := unix.IoctlGetTermios(int(os.Stderr.Fd()), unix.TCGETS); err == nil {
+		return true
+	}
+	public := map[string]bool{}
+	for _, e := range es {
+		if !public[e.File] && !isPublic(e.File) {
+			return false
+		}
+		public[e.File] = true
+	}
+	return os.Getenv("JOURNAL_STREAM") == ""
+}
+
+// isPublic reports whether all users may read a file, and it takes no values from the environment.
+func isPublic(file string) bool {
+	info, err := os.Stat(file)
+	if err != nil || !info.Mode().IsRegular() || info.Mode()&0o004 == 0 {
+		return false
+	}
+	text, err := os.ReadFile(file)
+	return err == nil && !bytes.Contains(text, []byte("${"))
+}
+
+func newRoot() *cobra.Command {
+	root := &cobra.Command{
+		Use:           "lbd",
+		Short:         "An L4/L7 load balancer for bare-metal Linux edge hosts",
+		SilenceErrors: true,
+		SilenceUsage:  true,
+		// An unknown word is an error, not an argument.
+		Args: usage(cobra.NoArgs),
+		RunE: func(c *cobra.Command, _ []string) error { return c.Help() },
+	}
+	root.SetFlagErrorFunc(func(c *cobra.Command, err error) error {
+		return codedError{exitUsage, fmt.Errorf("%w\nsee %s --help", err, c.CommandPath())}
+	})
+	root.AddCommand(newRun(), newValidate(), newExplain(), newReload(), newDetach(), newAgent(), newVersion(), newWorker(), newPreflight(), newGuard())
+	return root
+}
+
+// usage adds the exit code to errors about arguments.
+func usage(check cobra.PositionalArgs) cobra.PositionalArgs {
+	return func(c *cobra.Command, args []string) error {
+		if err := check(c, args); err != nil {
+			return codedError{exitUsage, fmt.Errorf("%w\nsee %s --help", err, c.CommandPath())}
+		}
+		return nil
+	}
+}
+
+// configFlag adds the flag -c.
+func configFlag(c *cobra.Command) *string {
+	return c.Flags().StringP("config", "c", "/etc/lbd/lbd.yaml", "path of the configuration `file`")
+}
+
+func newVersion() *cobra.Command {
+	return &cobra.Command{
+		Use: "version", Short: "Print the version", Args: usage(cobra.NoArgs),
+		RunE: func(c *cobra.Command, _ []string) error {
+			_, err := fmt.Fprintln(c.OutOrStdout(), "lbd", thisVersion())
+			return err
+		},
+	}
+}
+
+// thisVersion returns the version from the linker, or the revision of the build.
+func thisVersion() string {
+	if version != "" {
+		return version
+	}
+	if info, ok := debug.ReadBuildInfo(); ok {
+		for _, s := range info.Settings {
+			if s.Key == "vcs.revision" && len(s.Value) >= 12 {
+				return s.Value[:12]
+			}
+		}
+	}
+	return "dev"
+}
+
+// newGuard returns the command of the guard process; see startGuard.
+func newGuard() *cobra.Command {
+	return &cobra.Command{
+		Use: "guard", Hidden: true, DisableFlagParsing: true,
+		Run: func(_ *cobra.Command, args []string) { os.Exit(guard(args)) },
+	}
+}

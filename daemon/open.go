@@ -1,0 +1,330 @@
+package daemon
+
+import (
+	"context"
+	"crypto/rand"
+	"errors"
+	"fmt"
+	"net"
+	"net/netip"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"time"
+
+	"golang.org/x/sys/unix"
+
+	"github.com/cirque-lb/lb"
+	"github.com/cirque-lb/lb/announce/bgp"
+	"github.com/cirque-lb/lb/cluster"
+	"github.com/cirque-lb/lb/config"
+	"github.com/cirque-lb/lb/daemon/internal/acme"
+	"github.com/cirque-lb/lb/daemon/internal/discover"
+	"github.com/cirque-lb/lb/daemon/internal/handler"
+	"github.com/cirque-lb/lb/daemon/internal/listen"
+	"github.com/cirque-lb/lb/daemon/internal/node"
+	"github.com/cirque-lb/lb/daemon/internal/readiness"
+	"github.com/cirque-lb/lb/daemon/internal/sharedconfig"
+	"github.com/cirque-lb/lb/daemon/internal/supervisor"
+	"github.com/cirque-lb/lb/health"
+	"github.com/cirque-lb/lb/internal/admin"
+	"github.com/cirque-lb/lb/internal/netdev"
+	"github.com/cirque-lb/lb/internal/steering"
+	"github.com/cirque-lb/lb/l4"
+	"github.com/cirque-lb/lb/l7"
+)
+
+// loadState reads the configuration file and the state in data_dir. If another lbd uses the
+// same file, the error names that process.
+func loadState(file string) (*node.State, error) {
+	load := func() (*node.State, error) { return node.Load(file, l7.Check(filters)) }
+	state, err := load()
+	if !errors.Is(err, node.ErrLocked) {
+		return state, err
+	}
+	text, unread := node.ReadSettings(file)
+	if c, rejected := parse(file, text); unread == nil && rejected == nil {
+		lock, taken := supervisor.Lock(c.Node.RunDir)
+		if taken != nil {
+			return nil, taken
+		}
+		lock.Close()
+	}
+	return retryOpen(load, node.ErrLocked)
+}
+
+// If a supervisor is killed while it starts a program, the child keeps all descriptors,
+// such as locks and listeners, until it executes the program. The kernel closes them in no
+// particular order, so a free lock of run_dir does not imply that the others are free.
+const (
+	openAttempts = 50
+	openPause    = 20 * time.Millisecond
+)
+
+// retryOpen repeats open for up to a second while it fails with the error taken.
+func retryOpen[T any](open func() (T, error), taken error) (T, error) {
+	for range openAttempts {
+		if v, err := open(); !errors.Is(err, taken) {
+			return v, err
+		}
+		time.Sleep(openPause)
+	}
+	return open()
+}
+
+// ownBinary returns the path for the next upgrade: the one that lbd was started with,
+// whatever file it names by then. After an upgrade, the handover has the path.
+func ownBinary() (string, error) {
+	running, err := os.Executable() // without symbolic links
+	if err != nil {
+		return "", err
+	}
+	called, err := exec.LookPath(os.Args[0])
+	if err != nil {
+		return running, nil
+	}
+	a, errA := os.Stat(called)
+	b, errB := os.Stat("/proc/self/exe")
+	if errA != nil || errB != nil || !os.SameFile(a, b) {
+		return running, nil
+	}
+	return filepath.Abs(called)
+}
+
+func (d *daemon) setLogLevel(c *config.Config) {
+	_ = d.level.UnmarshalText([]byte(c.Log.Level)) // it is valid
+}
+
+// open creates all parts. Only adopted workers serve yet.
+func (d *daemon) open() error {
+	c := d.config
+	keys, err := clusterKeys(c, d.file)
+	if err != nil {
+		return err
+	}
+	workers, err := supervisor.Open(context.Background(), supervisor.Options{
+		RunDir: c.Node.RunDir, DataDir: c.Node.DataDir, Binary: d.binary, Version: thisVersion(), Parse: parse, Log: d.log, Tickets: ticketSecrets(keys),
+	})
+	if err != nil {
+		return err
+	}
+	d.supervisor = &supervisorAdapter{Supervisor: workers}
+	d.audit = admin.OpenAuditLog(filepath.Join(c.Node.DataDir, "audit.log"))
+	if err := d.listen(); err != nil {
+		return err
+	}
+	// The Report has missing features; Open returns an error only with fastpath.required, or in an upgrade.
+	var pathless error
+	if d.datapath, pathless = d.openDatapath(); pathless != nil && c.Fastpath.Required || errors.Is(pathless, l4.ErrNoTakeover) {
+		return codedError{exitMissing, pathless}
+	}
+	if d.datapath != nil && (c.Cluster != nil || len(c.Fastpath.Interfaces) > 0) { // only XDP programs read it
+		d.supervisor.SetHeartbeat(d.datapath.LoopHeartbeatFD())
+	}
+	d.announcer = d.openAnnouncer()
+	note := func(e lb.Event) { d.node.Note(e) } // the node exists before the first event
+	d.speaker = bgp.NewSpeaker(note)
+	d.roleChanged = make(chan struct{}, 1)
+	d.monitor = health.New(health.Options{Changed: d.healthChanged, Served: workers.Served, Excluded: d.isExcluded, ProbePath: d.probePath, DialPath: d.dialPath})
+	d.loadHealthFile()
+	d.discovery = discover.New(discover.Options{Note: note})
+	d.traffic = readiness.NewTraffic((&trafficCounter{daemon: d}).take, func() { d.node.Wake() })
+	if c.Cluster != nil {
+		d.identity = d.bootID()
+		if d.cluster, err = d.openCluster(keys, note); err != nil {
+			return err
+		}
+		if err := d.openReadiness(note); err != nil {
+			return err
+		}
+		if c.Cluster.Store == nil {
+			d.quorum = d.openQuorum(note)
+		} else if d.external, err = sharedconfig.OpenExternal(c.Cluster.Store); err != nil {
+			return err
+		}
+	}
+	d.interfaces, _ = netdev.Watch(netdev.Interfaces) // without netlink, the node reports that it cannot read the addresses
+	d.acme = acme.New(d.acmeOptions(note))
+	if d.node, err = node.New(d.nodeOptions(pathless)); err != nil {
+		return err
+	}
+	d.resumeSessions()
+	return nil
+}
+
+func (d *daemon) acmeOptions(note func(lb.Event)) acme.Options {
+	o := acme.Options{
+		Node: d.config.Node.Name, Dir: filepath.Join(d.config.Node.DataDir, "acme"), Read: node.Reader(d.file), Programs: filepath.Dir(d.file),
+		Requests: d.supervisor.CertificateRequests, Requested: d.supervisor.CertificateRequested(),
+		Note: note, Log: d.log, Version: thisVersion(), Now: wallClock,
+	}
+	if d.cluster != nil {
+		o.Cluster = d.cluster
+	}
+	return o
+}
+
+// listen opens the admin API, or continues with the listeners of the previous supervisor,
+// so that waiting clients get a reply.
+func (d *daemon) listen() (err error) {
+	c := d.config.Admin
+	if d.handover != nil {
+		d.socket = inheritListener(d.handover.Admin, d.handover.Socket, c.Socket)
+		d.http = inheritListener(d.handover.HTTP, d.handover.Address, c.HTTP)
+		d.deploy = inheritListener(d.handover.Deploy, d.handover.Group+":"+d.handover.Socket, c.DeployGroup+":"+c.Socket)
+		if d.deploy == nil && d.handover.Deploy > 0 {
+			_ = os.Remove(admin.DeploySocket(d.handover.Socket)) // it has the previous group
+			unix.Close(d.handover.Deploy)
+			d.handover.Deploy = 0
+		}
+		if d.http == nil && d.handover.HTTP > 0 { // the new address may overlap it; a previous binary that returns listens again
+			unix.Close(d.handover.HTTP)
+			d.handover.HTTP = 0
+		}
+	}
+	if d.socket == nil {
+		d.socket = d.storedSockets.take("admin", c.Socket)
+	}
+	if d.http == nil {
+		d.http = d.storedSockets.take("http", c.HTTP)
+	}
+	d.storedSessions = d.takeSessions()
+	d.storedSockets.drop()
+	if d.socket == nil {
+		if d.socket, err = retryOpen(func() (net.Listener, error) { return admin.Listen(c.Socket) }, admin.ErrServed); err != nil {
+			return err
+		}
+	}
+	if c.ReadOnlySocket != "" {
+		if d.readOnly, err = retryOpen(func() (net.Listener, error) { return admin.ListenReadOnly(c.ReadOnlySocket) }, admin.ErrServed); err != nil {
+			return err
+		}
+	}
+	if d.deploy == nil {
+		listenDeploy := func() (net.Listener, error) { return admin.ListenDeploy(admin.DeploySocket(c.Socket), c.DeployGroup) }
+		if d.deploy, err = retryOpen(listenDeploy, admin.ErrServed); err != nil { // without root, only members of the group can use it
+			d.log.Warn("there is no socket for admin.deploy_group", "err", err)
+			err = nil
+		}
+	}
+	if d.http == nil && c.HTTP != "" {
+		d.http, err = listenHTTP(c.HTTP)
+	}
+	return err
+}
+
+// Keyring returns the keys of the cluster; nil: standalone node.
+func (d *daemon) keyring() *handler.Keyring {
+	if d.cluster == nil {
+		return nil
+	}
+	file := d.config.Cluster.KeyFile
+	if file != "" {
+		file = node.PathOf(d.file, file)
+	}
+	return &handler.Keyring{
+		File: file, Cluster: d.cluster, Note: d.node.Note,
+		Changed: func(keys []cluster.Key) {
+			d.supervisor.SetTickets(ticketSecrets(keys))
+			d.node.KeysChanged(context.Background())
+		},
+	}
+}
+
+func (d *daemon) openDatapath() (*datapath, error) {
+	o := pathOptions(d.config)
+	o.Log, o.Note = d.log, func(e lb.Event) { d.node.Note(e) }
+	o.Replaces = d.handover.revocable() // the previous binary returns, rather than leave its programs without updates
+	began := time.Now()
+	p, err := l4.Open(o)
+	d.datapathTime = time.Since(began)
+	if err != nil {
+		return nil, err
+	}
+	if err := p.CountDriverDrops(); err != nil {
+		d.log.Info("the node cannot count the frames that drivers drop after XDP", "err", err)
+	}
+	return &datapath{Datapath: p}, nil
+}
+
+// nodeOptions returns the parts of the node. It omits missing ones, because an interface
+// must not contain a nil pointer.
+func (d *daemon) nodeOptions(pathless error) node.Options {
+	o := node.Options{
+		State: d.state, Supervisor: d.supervisor, Monitor: monitor{d.monitor, d.supervisor, d.log},
+		Discovery: d.discovery, Certificates: d.acme, Speaker: d.speaker, DatapathError: pathless, CheckKeys: checkKeys, Version: thisVersion(), Log: d.log,
+		Events: filepath.Join(d.config.Node.RunDir, "events"), Now: wallClock,
+		VIPHistory: filepath.Join(d.config.Node.RunDir, "vips.json"), AddressesChanged: d.interfaces.Changed(), BanReports: d.supervisor.BanReports(),
+	}
+	if d.datapath != nil {
+		o.Datapath = d.datapath
+	}
+	o.Readiness = d.traffic
+	if d.cluster != nil {
+		o.Cluster, o.Calls, o.Readiness = d.cluster, d.cluster, d.readiness
+		if d.handover == nil { // the previous binary was up to date
+			o.CatchUp = d.cluster.CatchUp
+		}
+	}
+	if d.quorum != nil {
+		o.Store = d.quorum
+	} else if d.external != nil {
+		o.Store = d.external
+	}
+	if d.announcer != nil {
+		o.Announcer = d.announcer
+	}
+	return o
+}
+
+// wallClock returns the displayed time. Tests replace it.
+var wallClock = time.Now
+
+// bootID returns the boot id of the datapath. Without a datapath, each start has a new id,
+// except after a handover.
+func (d *daemon) bootID() steering.BootID {
+	if d.datapath != nil {
+		return d.datapath.Boot()
+	}
+	if d.handover != nil && d.handover.Boot != (steering.BootID{}) {
+		return d.handover.Boot
+	}
+	var id steering.BootID
+	_, _ = rand.Read(id[:]) // it never fails
+	return id
+}
+
+func listenHTTP(address string) (net.Listener, error) {
+	l, err := retryOpen(func() (net.Listener, error) { return net.Listen("tcp", address) }, unix.EADDRINUSE)
+	if err == nil {
+		return l, nil
+	}
+	if a, parsed := netip.ParseAddrPort(address); parsed == nil {
+		err = listen.ExplainBind(listen.Endpoint{Bind: a}, err)
+	}
+	return nil, fmt.Errorf("admin.http: %w", err)
+}
+
+// watchVIPs checks until ctx ends whether hosts answer ARP and neighbour discovery for the
+// VIPs. It returns nil if netlink is not available.
+func (d *daemon) watchVIPs(ctx context.Context) *l4.NeighbourCheck {
+	l, err := l4.NewNeighbourCheck(func() []netip.Addr { return vipsOf(d.node.Snapshot()) })
+	if err != nil {
+		d.log.Warn("lbd does not check whether hosts answer ARP for the VIPs", "err", err)
+		return nil
+	}
+	d.run("check whether hosts answer ARP for the VIPs", func() error { return l.Run(ctx) })
+	return l
+}
+
+// vipsOf returns the addresses of the VIPs for which no node of the cluster replies. The kernel
+// of this node would not get the replies of its own programs.
+func vipsOf(s *node.Snapshot) []netip.Addr {
+	var all []netip.Addr
+	for _, r := range s.Reach {
+		if len(r.Nodes) == 0 {
+			all = append(all, r.VIP)
+		}
+	}
+	return all
+}

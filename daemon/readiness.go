@@ -1,0 +1,93 @@
+package daemon
+
+import (
+	"context"
+	"errors"
+	"net/netip"
+	"path/filepath"
+	"slices"
+
+	"github.com/cirque-lb/lb"
+	"github.com/cirque-lb/lb/config"
+	"github.com/cirque-lb/lb/daemon/internal/datadir"
+	"github.com/cirque-lb/lb/daemon/internal/node"
+	"github.com/cirque-lb/lb/daemon/internal/plan"
+	"github.com/cirque-lb/lb/daemon/internal/readiness"
+	"github.com/cirque-lb/lb/internal/api"
+)
+
+// openReadiness prepares the measurements by which a node of a cluster withdraws.
+func (d *daemon) openReadiness(note func(lb.Event)) (err error) {
+	if d.uplink, err = readiness.OpenProber(); err != nil {
+		return err
+	}
+	d.readiness = readiness.New(readiness.Options{
+		Node: d.config.Node.Name, Cluster: d.cluster, Health: d.monitor, Network: d.uplink, View: d.readinessView, Down: d.downPeers,
+		Traffic: d.traffic,
+		Note:    note, Changed: func() { d.node.Wake() }, Marker: filepath.Join(d.config.Node.RunDir, "withdrawn"), Log: d.log,
+		Suspect: d.datapath != nil && d.supervisor.Supervisor.Adopted() == nil && d.detached(d.datapath.Fastpath()) != "",
+	})
+	return nil
+}
+
+// runReadiness measures from the first configuration on, whose VIPs have their local routes.
+func (d *daemon) runReadiness(ctx context.Context) (err error) {
+	select {
+	case <-d.node.Serving():
+		err = d.readiness.Run(ctx)
+	case <-ctx.Done():
+	}
+	return errors.Join(err, d.uplink.Close())
+}
+
+func (d *daemon) readinessView() readiness.View {
+	s := d.node.Snapshot()
+	v := readiness.View{
+		Config: s.Config, Standby: !s.Ready && !s.Stalled || s.Drain.Draining, VIPs: s.Servable, Members: plan.CurrentMembers(s.Epochs),
+		Undiscovered: map[string]bool{}, Unresolved: map[string]bool{}, Overrides: s.State.Admin,
+	}
+	v.Stalled, v.Accepting = s.Stalled, hasReadyWorker(s)
+	v.Outdated, v.Current = s.Outdated, s.Outdated == "" && s.Owner == datadir.OwnedDocument
+	for _, vip := range s.VIPs {
+		v.Replying = append(v.Replying, vip.Addr.Unmap())
+	}
+	slices.SortFunc(v.Replying, netip.Addr.Compare)
+	v.Replying = slices.Compact(v.Replying)
+	v.Detached = d.detached(s.Fastpath)
+	v.Attached = v.Detached == "" && s.Fastpath.Forwards()
+	for _, p := range s.Config.Pools {
+		unanswered := func(source config.Discovery) bool { return d.discovery.Found(source) == nil }
+		if len(p.Backends) == 0 && slices.ContainsFunc(p.Sources(), unanswered) {
+			v.Undiscovered[p.Name] = true
+		}
+		for _, name := range p.Names {
+			if p.OneAtATime() && unanswered(config.Discovery{DNS: name}) {
+				v.Unresolved[name] = true
+			}
+		}
+	}
+	return v
+}
+
+func hasReadyWorker(s *node.Snapshot) bool {
+	return slices.ContainsFunc(s.Workers, func(w api.Worker) bool { return w.State == "ready" })
+}
+
+// detached returns why an interface lacks the XDP program although the configuration wants it there; "": none does.
+func (d *daemon) detached(f node.Fastpath) string {
+	if d.config.Fastpath.Mode == lb.FastpathOff || len(f.Interfaces) == 0 || f.Mode != string(lb.FastpathOff) {
+		return ""
+	}
+	return f.Reason
+}
+
+// downPeers returns the peers to which the fast path cannot forward packets. A node without XDP forwards none.
+func (d *daemon) downPeers() []netip.Addr {
+	if d.datapath == nil || !d.node.Snapshot().Fastpath.Forwards() {
+		return nil
+	}
+	if s := d.node.Snapshot(); plan.AwaitsJoin(s.Epochs, s.Name) { // members answer only the heartbeats of members
+		return nil
+	}
+	return d.datapath.DownPeers()
+}

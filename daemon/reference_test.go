@@ -1,0 +1,283 @@
+package daemon_test
+
+import (
+	"encoding/json"
+	"fmt"
+	"maps"
+	"os"
+	"regexp"
+	"slices"
+	"strings"
+	"testing"
+
+	"github.com/cirque-lb/lb/config"
+	"github.com/cirque-lb/lb/internal/manual"
+	"github.com/cirque-lb/lb/l7/filter"
+)
+
+// property is as much of JSON Schema as the reference shows.
+type property struct {
+	Ref         string              `json:"$ref"`
+	Title       string              `json:"title"`
+	Default     json.RawMessage     `json:"default"`
+	Description string              `json:"description"`
+	Enum        []any               `json:"enum"`
+	Required    []string            `json:"required"`
+	Properties  map[string]property `json:"properties"`
+	Items       *property           `json:"items"`
+	More        json.RawMessage     `json:"additionalProperties"`
+	AnyOf       []property          `json:"anyOf"`
+	Defs        map[string]property `json:"$defs"`
+}
+
+// row is one key of the document.
+type row struct {
+	path, kind, preset, text, example string
+	choices                           bool // kind lists the possible values
+}
+
+// meaning is the first sentence of the description, with the possible values.
+func (w *row) meaning() string {
+	first, _, _ := strings.Cut(w.text, ". ")
+	first = strings.TrimSuffix(first, ".")
+	if w.choices {
+		return first + ": " + w.kind
+	}
+	return first
+}
+
+// reference lists every key of the document with its description in the schema.
+type reference struct {
+	defs map[string]property
+	rows []*row
+}
+
+func newReference(t *testing.T) *reference {
+	t.Helper()
+	var schema property
+	if err := json.Unmarshal(config.Schema(filter.Check()), &schema); err != nil {
+		t.Fatal(err)
+	}
+	r := &reference{defs: schema.Defs}
+	r.walk("", schema)
+	if len(r.rows) < 190 {
+		t.Fatalf("the schema has %d keys", len(r.rows))
+	}
+	return r
+}
+
+// repeatedKeys have the keys of routes[].filters or of routes[].match.
+var repeatedKeys = []string{"listeners.NAME.filters", "routes[].filters[].when", "routes[].filters[].unless"}
+
+// walk adds the keys of p, which is at path, and all keys below them.
+func (r *reference) walk(path string, p property) {
+	if p.Ref != "" {
+		p = r.defs[strings.TrimPrefix(p.Ref, "#/$defs/")]
+	}
+	for _, key := range slices.Sorted(maps.Keys(p.Properties)) {
+		child := p.Properties[key]
+		at := strings.TrimPrefix(path+"."+key, ".")
+		r.rows = append(r.rows, newRow(at, child, slices.Contains(p.Required, key)))
+		if !slices.Contains(repeatedKeys, at) {
+			r.walk(at, child)
+		}
+	}
+	var more property
+	if json.Unmarshal(p.More, &more) == nil {
+		r.walk(path+".NAME", more)
+	}
+	if p.Items != nil {
+		r.walk(path+"[]", *p.Items)
+	}
+	if isList(p) {
+		p.AnyOf = p.AnyOf[:1]
+	} else if len(p.AnyOf) == 2 && isList(p.AnyOf[0]) { // the short form of trusted
+		p.AnyOf = p.AnyOf[1:]
+	}
+	for _, choice := range p.AnyOf {
+		r.walk(path, choice)
+	}
+}
+
+// isList reports whether a property is a list in whose place one element may stand.
+func isList(p property) bool { return len(p.AnyOf) == 2 && p.AnyOf[0].Items != nil }
+
+func newRow(path string, p property, required bool) *row {
+	text, preset, _ := strings.Cut(p.Description, " Default: ")
+	out := &row{path: path, kind: p.Title, text: text, preset: strings.TrimSuffix(preset, "."), choices: len(p.Enum) > 1}
+	switch {
+	case required:
+		out.preset = "required"
+	case preset == "" && p.Default != nil:
+		out.preset = strings.NewReplacer(`"`, "", ",", ", ").Replace(indentation.ReplaceAllString(string(p.Default), ""))
+	}
+	return out
+}
+
+// indentation matches the line breaks of the schema, which would end a row of a table.
+var indentation = regexp.MustCompile(`\n *`)
+
+func TestEveryKeyHasADescription(t *testing.T) {
+	for _, w := range newReference(t).rows {
+		switch {
+		case w.text == "" || !strings.HasSuffix(w.text, ".") && !strings.HasSuffix(w.text, ".)"):
+			t.Errorf("%s: the field needs a comment of whole sentences, not %q", w.path, w.text)
+		case len(w.meaning()) > 110:
+			t.Errorf("%s: the first sentence has %d bytes; examples/full.yaml has room for 110", w.path, len(w.meaning()))
+		}
+		if strings.Contains(w.kind+w.preset+w.text, "\n") {
+			t.Errorf("%s: a line break would end its row of the table", w.path)
+		}
+		if w.kind == "" {
+			t.Errorf("%s: the schema does not name the kind of the value", w.path)
+		}
+	}
+}
+
+// section is a part of the reference: the keys below one prefix.
+type section struct {
+	prefix string // "pools.NAME."
+	head   *row
+	rows   []*row
+}
+
+// prefixes begin the sections that are longer than a first key.
+var prefixes = []string{"routes[].filters[].", "routes[].", "listeners.NAME.", "pools.NAME.", "services.NAME."}
+
+// sections groups the keys, in the order of the first key of each section.
+func (r *reference) sections() []*section {
+	var out []*section
+	byPrefix, byPath := map[string]*section{}, map[string]*row{}
+	for _, w := range r.rows {
+		byPath[w.path] = w
+		prefix := ""
+		if i := slices.IndexFunc(prefixes, func(p string) bool { return strings.HasPrefix(w.path, p) }); i >= 0 {
+			prefix = prefixes[i]
+		} else if first, _, nested := strings.Cut(w.path, "."); nested {
+			prefix = first + "."
+		}
+		s := byPrefix[prefix]
+		if s == nil {
+			s = &section{prefix: prefix, head: byPath[strings.TrimSuffix(strings.TrimSuffix(strings.TrimSuffix(prefix, "."), ".NAME"), "[]")]}
+			byPrefix[prefix] = s
+			out = append(out, s)
+		}
+		s.rows = append(s.rows, w)
+	}
+	return out
+}
+
+const madeFrom = "Made from the comments of the fields (config.go): go test ./config -run Descriptions -update && UPDATE=1 go test ./daemon -run 'Example|Reference'"
+
+func TestTheReferenceIsThatOfTheSchema(t *testing.T) {
+	text, err := os.ReadFile(fullExample)
+	if err != nil {
+		t.Fatal(err)
+	}
+	r := newReference(t)
+	for path, value := range readExample(t, r, text).values {
+		r.row(path).example = value
+	}
+	for _, w := range r.rows {
+		hasKeys := slices.ContainsFunc(r.rows, func(other *row) bool {
+			return strings.HasPrefix(other.path, w.path+".") || strings.HasPrefix(other.path, w.path+"[]")
+		})
+		// grpc_web has no settings, and the description of include has its example.
+		if !hasKeys && w.example == "" && w.path != "routes[].filters[].grpc_web" && w.path != "include" {
+			t.Errorf("%s needs a short value in %s, as its example", w.path, fullExample)
+		}
+	}
+	manual.Check(t, "../docs/reference/config.md", []byte(referencePage(r)))
+	manual.Check(t, "../packaging/man/lbd.yaml.5", []byte(referenceManual(t, r)))
+}
+
+func (r *reference) row(path string) *row {
+	return r.rows[slices.IndexFunc(r.rows, func(w *row) bool { return w.path == path })]
+}
+
+func referencePage(r *reference) string {
+	var page strings.Builder
+	page.WriteString("# The configuration file\n\n<!-- " + madeFrom + " -->\n\n" +
+		"[examples/full.yaml](../../examples/full.yaml) has every key in its place. `lbd validate -c FILE` reports all errors of a file, " +
+		"and `lbd validate --schema` prints a JSON Schema, with which editors complete and describe keys.\n\n" + notation + "\n")
+	for _, s := range r.sections() {
+		if s.head == nil {
+			page.WriteString("\n## Top level\n")
+		} else {
+			fmt.Fprintf(&page, "\n## `%s`\n\n%s\n", strings.TrimSuffix(s.prefix, "."), s.head.text)
+			if guide := guides[strings.TrimSuffix(s.prefix, ".")]; guide != "" {
+				fmt.Fprintf(&page, "\nThe [guide](../guides/%s) shows its use.\n", guide)
+			}
+		}
+		page.WriteString("\n| key | value | default | meaning |\n|---|---|---|---|\n")
+		for _, w := range s.rows {
+			text := w.text
+			if w.example != "" {
+				text += " Example: `" + w.example + "`"
+			}
+			fmt.Fprintf(&page, "| `%s` | %s | %s | %s |\n", strings.TrimPrefix(w.path, s.prefix), w.kind, w.preset, strings.ReplaceAll(text, "|", "\\|"))
+		}
+	}
+	return page.String()
+}
+
+const notation = "`NAME` stands for a name that you choose, and `[]` for each item of a list. A list with one item can be written without brackets. " +
+	"Durations have a unit (`500ms`, `30s`, `5m`, `1h`, `7d`), and so have sizes (`64KiB`, `1MiB`)."
+
+func referenceManual(t *testing.T, r *reference) string {
+	small, err := os.ReadFile("../examples/quickstart.yaml")
+	if err != nil {
+		t.Fatal(err)
+	}
+	var man strings.Builder
+	man.WriteString(".\\\" " + madeFrom + "\n.TH LBD.YAML 5 \"\" Cirque \"Cirque's manual\"\n" +
+		".SH NAME\nlbd.yaml \\- configuration of the Cirque load balancer\n.SH DESCRIPTION\nlbd(8) reads this YAML file. lbd validate reports all errors in it.\n.PP\n" +
+		roffProse(notation) + "\n.SH EXAMPLE\n.nf\n" + roff(string(small)) + ".fi\n.SH KEYS\n")
+	for _, w := range r.rows {
+		about := w.kind
+		if w.preset != "" {
+			about += "; default: " + w.preset
+		}
+		if w.preset == "required" {
+			about = w.kind + "; required"
+		}
+		fmt.Fprintf(&man, ".TP\n.B %s\n%s\n.br\n%s.", roff(w.path), roffProse(w.text), roffProse(about))
+		if w.example != "" {
+			man.WriteString(" Example: " + roff(w.example))
+		}
+		man.WriteString("\n")
+	}
+	man.WriteString(".SH SEE ALSO\nlbd(8), lbctl(1)\n")
+	return man.String()
+}
+
+var quoted = regexp.MustCompile("`([^`]+)`")
+
+// roffProse sets quoted text in bold.
+func roffProse(s string) string { return quoted.ReplaceAllString(roff(s), `\fB$1\fR`) }
+
+func roff(s string) string {
+	return strings.ReplaceAll(strings.ReplaceAll(strings.ReplaceAll(s, `\`, `\e`), "-", `\-`), "\n.", "\n\\&.")
+}
+
+// guides has the page of docs/guides that teaches a section of the reference.
+var guides = map[string]string{
+	"acme":               "tls.md",
+	"admin":              "monitoring.md",
+	"announce":           "bgp.md",
+	"cache":              "cache.md",
+	"cluster":            "cluster.md",
+	"drain":              "drain.md",
+	"fastpath":           "cluster.md",
+	"listeners.NAME":     "sites.md",
+	"log":                "monitoring.md",
+	"node":               "cluster.md",
+	"pools.NAME":         "backends.md",
+	"protect":            "protect.md",
+	"proxy_headers":      "headers.md",
+	"routes[]":           "routing.md",
+	"routes[].filters[]": "routing.md",
+	"services.NAME":      "services.md",
+	"trace":              "monitoring.md",
+	"trusted":            "headers.md",
+}

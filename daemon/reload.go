@@ -1,0 +1,154 @@
+package daemon
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"io/fs"
+	"os"
+	"strings"
+	"time"
+
+	"github.com/spf13/cobra"
+
+	"github.com/cirque-lb/lb/config"
+	"github.com/cirque-lb/lb/daemon/internal/node"
+	"github.com/cirque-lb/lb/internal/admin"
+	"github.com/cirque-lb/lb/internal/api"
+)
+
+// reloadTimeout bounds a reload. It is longer than the time in which the workers must build
+// a configuration, and shorter than the time limit of systemd for ExecReload.
+const reloadTimeout = 100 * time.Second
+
+func newReload() *cobra.Command {
+	c := &cobra.Command{
+		Use: "reload", Short: "Reload the configuration file of the running lbd", Args: usage(cobra.NoArgs),
+		Long: `Reload the configuration file of the running lbd, and wait until it is in force. If a
+key needs new processes, lbd replaces its own and the workers, as in an upgrade. If the
+file has errors, or a part of it cannot take effect, lbd keeps its running
+configuration, and the exit code is 3. systemctl reload lbd runs this command, and
+therefore fails in that case.`,
+	}
+	file := configFlag(c)
+	c.RunE = func(c *cobra.Command, _ []string) error {
+		ctx, cancel := context.WithTimeout(c.Context(), reloadTimeout)
+		defer cancel()
+		socket, rejected := adminSocket(*file)
+		done, err := admin.Dial(socket).Reload(ctx, api.ChangeOptions{})
+		var verdict *admin.Error
+		switch {
+		case errors.As(err, &verdict) && len(verdict.Errors) > 0:
+			return config.Errors(verdict.Errors)
+		case verdict != nil && verdict.Status < 500:
+			return codedError{exitConfig, errors.New(strings.TrimSpace(verdict.Detail + "\n" + verdict.Hint))}
+		case verdict != nil:
+			return err
+		case err != nil && rejected != nil:
+			return rejected
+		case errors.Is(err, fs.ErrNotExist):
+			return fmt.Errorf("%w; start lbd, or restart it if node.run_dir or admin.socket has changed", err)
+		case err != nil:
+			return err
+		}
+		_, err = fmt.Fprintf(c.OutOrStdout(), "generation %s is running\n", done.Generation)
+		return err
+	}
+	return c
+}
+
+// adminSocket returns the path of the admin API of the lbd that runs with a file, and the
+// error of the file. An invalid file may still have valid settings with the path.
+func adminSocket(file string) (socket string, rejected error) {
+	text, rejected := node.ReadSettings(file)
+	if rejected == nil {
+		_, rejected = parse(file, text)
+	}
+	for _, settings := range [][]byte{text, config.Settings(text), nil} { // the defaults
+		if c, err := parse(file, settings); err == nil {
+			return c.Admin.Socket, rejected
+		}
+	}
+	return "", rejected
+}
+
+// pendingReload is a reload that needs new processes. The next supervisor reads the file and replaces the workers. If either
+// fails, the previous supervisor returns with its settings.
+type pendingReload struct {
+	Request string          `json:"request,omitempty"` // ID of the request, whose repetition gets the result
+	By      string          `json:"by"`
+	Back    node.Generation `json:"back"` // it has the previous settings
+}
+
+// reload puts the file in force. If the result has Upgrade, the next supervisor completes it.
+func (d *daemon) reload(ctx context.Context, a api.ChangeOptions) (api.ChangeResult, error) {
+	if err := d.awaitHandover(ctx); err != nil {
+		return api.ChangeResult{}, err
+	}
+	if h := d.handover; h != nil && h.Reload != nil && a.Request != "" && a.Request == h.Reload.Request {
+		if !h.confirmed.Load() {
+			return api.ChangeResult{}, &node.Error{Kind: node.Restart, Text: "lbd is stopping"}
+		}
+		return api.ChangeResult{Generation: d.node.Snapshot().Generation, Changed: true}, h.reloadError()
+	}
+	done, err := d.node.Reload(ctx, a)
+	switch {
+	case err != nil || a.DryRun:
+		return done, err
+	case done.Upgrade == nil:
+		d.setLogLevel(d.node.Snapshot().Config)
+		return done, nil
+	}
+	if err := d.node.CheckDisk(); err != nil {
+		return api.ChangeResult{}, err
+	}
+	program, err := runningProgram()
+	if err != nil {
+		return api.ChangeResult{}, err
+	}
+	d.log.Info("the reload needs new processes", "keys", strings.Join(done.Upgrade, ", "), "by", a.By)
+	d.replaceBy(&successor{program, &pendingReload{Request: a.Request, By: a.By, Back: d.node.SavedGeneration()}})
+	return done, nil
+}
+
+// runningProgram opens the binary of this process. A reload must not start another version that is at its path by now.
+func runningProgram() (*os.File, error) { return os.Open("/proc/self/exe") }
+
+// continueReload prepares the state of a supervisor that a reload has started, or that returns after its failure.
+func (h *handover) continueReload(state *node.State) error {
+	switch {
+	case h == nil || h.Reload == nil:
+		return nil
+	case h.Failure != "":
+		return state.Revoke(h.Reload.Back, h.reloadError())
+	}
+	state.ReloadedBy(h.Reload.By)
+	if err := state.Rejected(); err != nil { // it has changed since its check
+		return errors.New(api.Public(err))
+	}
+	return nil
+}
+
+// completeReload replaces the workers if a reload has started this supervisor.
+func (d *daemon) completeReload(ctx context.Context) error {
+	if !d.handover.revocable() || d.handover.Reload == nil {
+		return nil
+	}
+	program, err := runningProgram()
+	if err != nil {
+		return err
+	}
+	defer program.Close()
+	if err := d.node.Upgrade(ctx, byDescriptor(program), api.ChangeOptions{By: d.handover.Reload.By}); err != nil {
+		return errors.New(api.Public(err))
+	}
+	return nil
+}
+
+func (h *handover) reloadError() error {
+	if h.Failure == "" {
+		return nil
+	}
+	return &node.Error{Kind: node.Rejected, Text: "new processes cannot run with the file, so the previous settings stay in use: " + h.Failure,
+		Hint: "correct the file before lbd restarts"}
+}

@@ -1,0 +1,354 @@
+package daemon
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"log/slog"
+	"net"
+	"os"
+	"os/signal"
+	"sync"
+	"sync/atomic"
+	"syscall"
+	"time"
+
+	"github.com/spf13/cobra"
+	"golang.org/x/sys/unix"
+
+	"github.com/cirque-lb/lb/announce/bgp"
+	"github.com/cirque-lb/lb/announce/l2"
+	"github.com/cirque-lb/lb/cluster"
+	"github.com/cirque-lb/lb/config"
+	"github.com/cirque-lb/lb/daemon/internal/acme"
+	"github.com/cirque-lb/lb/daemon/internal/discover"
+	"github.com/cirque-lb/lb/daemon/internal/etcdmember"
+	"github.com/cirque-lb/lb/daemon/internal/handler"
+	"github.com/cirque-lb/lb/daemon/internal/journal"
+	"github.com/cirque-lb/lb/daemon/internal/node"
+	"github.com/cirque-lb/lb/daemon/internal/readiness"
+	"github.com/cirque-lb/lb/daemon/internal/sharedconfig"
+	"github.com/cirque-lb/lb/health"
+	"github.com/cirque-lb/lb/internal/admin"
+	"github.com/cirque-lb/lb/internal/api"
+	"github.com/cirque-lb/lb/internal/netdev"
+	"github.com/cirque-lb/lb/internal/privilege"
+	"github.com/cirque-lb/lb/internal/steering"
+	"github.com/cirque-lb/lb/l4"
+)
+
+func newRun() *cobra.Command {
+	c := &cobra.Command{
+		Use: "run", Short: "Run the load balancer", Args: usage(cobra.NoArgs),
+		Long: `Run the load balancer in the foreground. lbd takes over workers that a previous lbd
+left running.
+
+Signals:
+
+    HUP         reload the configuration file
+    TERM, INT   drain and exit; the second signal exits at once
+    USR1        reopen the log files
+    USR2        replace the workers and lbd with the binary at lbd's path`,
+	}
+	file := configFlag(c)
+	c.RunE = func(*cobra.Command, []string) error { return run(*file) }
+	return c
+}
+
+// daemon has all parts of the supervisor.
+type daemon struct {
+	config     *config.Config
+	file       string // path from the command line
+	binary     string // path of the program for the next upgrade
+	log        *slog.Logger
+	level      slog.LevelVar // of log
+	state      *node.State
+	supervisor *supervisorAdapter
+	datapath   *datapath     // nil: it cannot be opened
+	announcer  *l2.Announcer // nil: VIPs are routed
+	monitor    *health.Monitor
+	paths      l4.PathProber // of the monitor
+	discovery  *discover.Set
+	interfaces *netdev.Monitor // nil: the node polls the addresses
+	acme       *acme.Manager
+	cluster    *cluster.Cluster       // nil: standalone node
+	external   *sharedconfig.External // of cluster.store; nil: none
+	readiness  *readiness.Controller  // nil: standalone node
+	quorum     *etcdmember.Manager    // nil: standalone node
+	uplink     *readiness.Prober      // of readiness
+	traffic    *readiness.Traffic
+	speaker    *bgp.Speaker
+	node       *node.Node
+	audit      *admin.AuditLog
+	socket     net.Listener // admin.socket
+	http       net.Listener // admin.http; nil: none
+
+	roleChanged chan struct{} // the health file lacks the new result of a backend whose role matters
+
+	readOnly net.Listener // admin.read_only_socket; nil: none
+	deploy   net.Listener // for admin.deploy_group; nil: none
+
+	storedSockets storedSockets // from systemd, after a supervisor died
+
+	storedSessions []bgp.Handover // with routers, after a restart by systemd
+
+	identity      steering.BootID                   // of this node in gossip
+	handover      *handover                         // from the previous binary; nil: an ordinary start
+	successor     chan *successor                   // receives the program that replaces this one
+	handedOver    chan struct{}                     // closed when the previous binary can no longer return
+	awaits        atomic.Pointer[string]            // see upgradeAwaits
+	adminClosed   chan struct{}                     // closed when this program accepts no more commands
+	keptListeners struct{ admin, http, deploy int } // descriptors for a successor
+
+	datapathTime time.Duration // that it took to open the datapath, mostly in the kernel's verifier
+
+	workersStay bool // workers and admin listeners stay open for the next supervisor
+
+	signals chan os.Signal
+	work    sync.WaitGroup
+}
+
+func run(file string) error {
+	signals := make(chan os.Signal, 16)
+	signal.Notify(signals, supervisorSignals...)
+	privilege.RaisePriority()
+	signal.Ignore(unix.SIGPIPE) // a closed log must not end the supervisor
+	previous, err := inherited()
+	if err != nil {
+		return previous.revert(err, signals)
+	}
+	if previous != nil {
+		for _, n := range previous.Signals {
+			select {
+			case signals <- syscall.Signal(n):
+			default: // the queue is full
+			}
+		}
+		previous.Signals = nil // revert adds those that are still queued
+	}
+	return previous.revert(start(file, previous, signals), signals)
+}
+
+// start opens all parts and serves. If it fails before the node serves, the caller restores
+// the previous binary.
+func start(file string, previous *handover, signals chan os.Signal) error {
+	binary, err := ownBinary()
+	if err != nil {
+		return err
+	}
+	if previous != nil {
+		binary = previous.Path
+	}
+	state, err := loadState(file)
+	if err != nil {
+		return err
+	}
+	defer state.Close()
+	if err := previous.continueReload(state); err != nil {
+		return err
+	}
+	if es := (config.Errors)(nil); errors.As(state.Rejected(), &es) && previous == nil && mayQuote(es) {
+		fmt.Fprintf(os.Stderr, "%s\nlbd starts with the configuration that ran last.\n", es)
+	}
+	d := &daemon{
+		config: state.Config(), file: file, binary: binary, state: state,
+		handover: previous, successor: make(chan *successor, 1), signals: signals, storedSockets: findStoredSockets(),
+		adminClosed: make(chan struct{}), handedOver: make(chan struct{}),
+	}
+	d.setLogLevel(d.config)
+	d.log = journal.New(os.Stderr, &d.level)
+	if err := d.open(); err != nil {
+		d.close()
+		d.endSessions()
+		return err
+	}
+	next, err := d.serve()
+	if next == nil {
+		d.endSessions()
+		return err
+	}
+	d.state.Close() // the successor needs its lock
+	return d.handOver(next)
+}
+
+// serve runs until a signal or an error of the first configuration ends it, or until an
+// upgrade replaces this program by next.
+func (d *daemon) serve() (next *successor, err error) {
+	ctx, cancel := context.WithCancel(context.Background())
+	defer cancel()
+	ended := make(chan error, 1)
+	d.run("monitor", func() error { return errors.Join(d.monitor.Run(ctx), d.paths.Close()) })
+	d.run("health file", func() error { return d.runHealthFile(ctx) })
+	d.run("traffic", func() error { return d.runTraffic(ctx) })
+	d.runAdmin(ctx)
+	d.runShared(ctx)
+	owner, stopNode := context.WithCancel(ctx)
+	defer stopNode()
+	d.work.Go(func() { ended <- d.node.Run(owner) })
+	d.work.Go(func() { d.ready(ctx) })
+	if d.handover != nil {
+		d.work.Go(func() {
+			d.awaitServing(ctx)
+			d.awaitPeers(ctx)
+		})
+	} else {
+		close(d.handedOver)
+	}
+	next, signalled, err := d.await(ctx, ended)
+	if signalled {
+		if d.handover != nil {
+			d.handover.terminating.Store(true) // if the drain hangs, a previous binary that returns must exit as well
+		}
+		d.workersStay = d.prepareRestart(ctx)
+	}
+	if !d.workersStay {
+		d.removeStoredSockets()
+	}
+	if next != nil {
+		if err := d.keepListeners(); err != nil {
+			d.log.Warn("the admin API is unreachable during the upgrade", "err", err)
+		}
+	}
+	if signalled && !d.workersStay {
+		err = d.drainAndStop(func() {
+			stopNode()
+			if err := <-ended; err != nil { // the signal came during the start
+				d.log.Debug("stop the node", "err", err)
+			}
+			d.handover.confirm() // from here on, the previous binary must not return
+		})
+	}
+	cancel()
+	d.awaitParts()
+	if signalled && !d.workersStay {
+		_ = d.replyFor(nil) // no worker is left; the next start would remove them as well
+	}
+	d.close()
+	return next, err
+}
+
+// awaitParts stops accepting commands, and waits for the parts, whose context has ended.
+func (d *daemon) awaitParts() {
+	_ = d.socket.Close() // its server closes it as well, but later
+	close(d.adminClosed)
+	d.work.Wait()
+}
+
+// runAdmin serves the admin API on its addresses.
+func (d *daemon) runAdmin(ctx context.Context) {
+	served := handler.New(d.withStore(handler.Parts{
+		Node: d.node, Workers: d.supervisor, Certificates: d.acme, Keys: d.keyring(), Packets: d.capturer(), Lookups: d.watchVIPs(ctx),
+		Reload: d.reload, Upgrade: d.upgrade, RequestExit: d.requestExit, Now: wallClock, Timeline: d.runTimeline(ctx),
+		Problems: d.handover.problems(), UpgradeAwaits: d.upgradeAwaits,
+	}))
+	o := admin.Options{Log: d.log, Audit: d.audit}
+	if d.cluster != nil {
+		o.Cluster = d.cluster
+		d.cluster.Handle(admin.RelayTopic, admin.Relay(ctx, served, o))
+	}
+	d.run("admin socket", func() error { return admin.Serve(ctx, d.socket, served, o) })
+	if d.readOnly != nil {
+		d.run("admin.read_only_socket", func() error { return admin.ServeReadOnly(ctx, d.readOnly, served, o) })
+	}
+	if d.deploy != nil {
+		d.run("deploy socket", func() error { return admin.ServeDeploy(ctx, d.deploy, served, o) })
+	}
+	if d.http != nil {
+		d.run("admin.http", func() error { return admin.ServeHTTP(ctx, d.http, served, o) })
+	}
+}
+
+// runShared starts the parts that cooperate with other nodes.
+func (d *daemon) runShared(ctx context.Context) {
+	if d.cluster != nil {
+		d.run("cluster", func() error { return d.cluster.Run(ctx) })
+		d.run("health of the cluster", func() error { return d.runHealthSharing(ctx) })
+		d.run("readiness", func() error { return d.runReadiness(ctx) })
+	}
+	if d.quorum != nil {
+		d.run("store", func() error { return d.quorum.Run(ctx) })
+	}
+	if d.announcer != nil {
+		d.run("announce.l2", func() error { return d.announcer.Run(ctx) })
+	}
+	d.run("certificates", func() error { return d.acme.Run(ctx) })
+}
+
+// run starts a part that ends with its context. The other parts continue after an error of
+// this part.
+func (d *daemon) run(what string, f func() error) {
+	d.work.Go(func() {
+		if err := f(); err != nil {
+			d.log.Error(what+" ended", "err", err)
+		}
+	})
+}
+
+// A start that lasts gets more time from systemd, because the limits of lbd grow with the configuration.
+const (
+	extendEvery   = 30 * time.Second
+	maxExtensions = 60
+)
+
+func (d *daemon) ready(ctx context.Context) {
+	for serving, extensions := false, 0; !serving; extensions++ {
+		select {
+		case <-d.node.Serving():
+			serving = true
+		case <-time.After(extendEvery):
+			if extensions < maxExtensions {
+				_ = notify(fmt.Sprint("EXTEND_TIMEOUT_USEC=", 3*extendEvery.Microseconds())) // the next one may arrive
+			}
+		case <-ctx.Done():
+			return
+		}
+	}
+	for _, l := range d.config.Listeners {
+		d.log.Info("listening", "listener", l.Name, "bind", l.Bind)
+	}
+	notifyUntilSent(ctx, "READY=1")
+	d.storeSockets()
+	d.runWatchdog(ctx)
+}
+
+// await handles signals until lbd exits, fails or is replaced.
+func (d *daemon) await(ctx context.Context, ended <-chan error) (next *successor, signalled bool, err error) {
+	for {
+		select {
+		case err := <-ended:
+			return nil, false, err
+		case next := <-d.successor:
+			d.log.Info("replacing the supervisor", "program", next.program.Name())
+			return next, false, nil
+		case s := <-d.signals:
+			if s == unix.SIGTERM || s == unix.SIGINT {
+				d.log.Info("draining; send the signal again to exit at once", "signal", s)
+				return nil, true, nil
+			}
+			d.work.Go(func() { d.handleSignal(ctx, s) })
+		}
+	}
+}
+
+// handleSignal handles a signal that does not end lbd. The node executes one change at a
+// time.
+func (d *daemon) handleSignal(ctx context.Context, s os.Signal) {
+	var err error
+	switch s {
+	case unix.SIGHUP:
+		_, err = d.reload(ctx, api.ChangeOptions{By: "SIGHUP"})
+	case unix.SIGUSR1:
+		err = d.supervisor.ReopenLogs()
+	case unix.SIGUSR2:
+		err = d.upgrade(ctx, "", api.ChangeOptions{By: "SIGUSR2"})
+	}
+	switch {
+	case err != nil && ctx.Err() != nil: // the successor handles the signal
+		select {
+		case d.signals <- s:
+		default:
+		}
+	case err != nil:
+		d.log.Error("signal", "signal", s, "err", err)
+	}
+}

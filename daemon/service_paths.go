@@ -1,0 +1,48 @@
+package daemon
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"net/netip"
+	"slices"
+
+	"github.com/cirque-lb/lb/daemon/internal/plan"
+	"github.com/cirque-lb/lb/internal/api"
+	"github.com/cirque-lb/lb/internal/steering"
+	"github.com/cirque-lb/lb/l4"
+)
+
+// probePath probes the path from a service to a backend. A path that cannot be probed counts as up.
+func (d *daemon) probePath(ctx context.Context, path steering.BackendPath) (detail string, err error) {
+	s := d.node.Snapshot()
+	if !s.Fastpath.Forwards() {
+		return "XDP is off", nil
+	}
+	if endsAtXDP(path, s.Peers) {
+		return "the backend is a node", nil
+	}
+	if detail, err = d.paths.Probe(ctx, path); errors.Is(err, l4.ErrNotProbed) {
+		return err.Error(), nil
+	}
+	return detail, err
+}
+
+// endsAtXDP reports whether the backend is a node whose XDP program would send a probe on to any backend.
+func endsAtXDP(path steering.BackendPath, peers []api.Peer) bool {
+	return path.Forward == "l2" && slices.ContainsFunc(peers, func(p api.Peer) bool { return p.Address == path.Backend.Addr() })
+}
+
+// dialPath is health.Options.DialPath.
+func (d *daemon) dialPath(ctx context.Context, pool string, backend netip.AddrPort) (conn io.ReadWriteCloser, via string, err error) {
+	s := d.node.Snapshot()
+	path, found := plan.CheckPath(s.Config, pool, backend)
+	if !found || !s.Fastpath.Forwards() || endsAtXDP(path, s.Peers) {
+		return nil, "", nil
+	}
+	if conn, err = d.paths.DialUDP(ctx, path); errors.Is(err, l4.ErrNotProbed) {
+		return nil, "", nil
+	}
+	return conn, fmt.Sprintf("%s by %s", netip.AddrPortFrom(path.VIP.Addr, path.VIP.Port), path.Forward), err
+}

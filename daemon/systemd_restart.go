@@ -1,0 +1,100 @@
+package daemon
+
+import (
+	"bytes"
+	"context"
+	"errors"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"strings"
+	"time"
+
+	"github.com/cirque-lb/lb/internal/api"
+)
+
+// During `systemctl restart`, the old lbd gets the same signal as during `systemctl stop`.
+// The job list of systemd has the difference. If another lbd starts right away, no client
+// needs to notice: this lbd replaces the workers by those of the binary on disk, and
+// leaves them serving for the next supervisor.
+
+// Time limits; after them, the restart continues as a stop and a start.
+const (
+	jobTimeout     = 3 * time.Second  // for the job list of systemd
+	restartTimeout = 60 * time.Second // for the replacement of the workers
+)
+
+// isSystemdRestart reports whether systemd stops lbd to start it again.
+func isSystemdRestart(ctx context.Context) bool {
+	if os.Getenv("NOTIFY_SOCKET") == "" {
+		return false // systemd did not start lbd
+	}
+	ctx, cancel := context.WithTimeout(ctx, jobTimeout)
+	defer cancel()
+	c := exec.CommandContext(ctx, "systemctl", "list-jobs", "--no-legend", "--full", "--plain", ownUnit())
+	c.WaitDelay = time.Second
+	out, err := c.Output()
+	if err != nil {
+		return false
+	}
+	for line := range bytes.Lines(out) {
+		if words := strings.Fields(string(line)); len(words) > 2 && words[1] == ownUnit() {
+			return words[2] == "restart" // the columns are job, unit, type and state
+		}
+	}
+	return false
+}
+
+// ownUnit returns the name of the systemd unit, which is the name of the control group.
+func ownUnit() string {
+	text, _ := os.ReadFile("/proc/self/cgroup")
+	for line := range strings.Lines(string(text)) {
+		if name := filepath.Base(strings.TrimSpace(line)); strings.HasSuffix(name, ".service") {
+			return name
+		}
+	}
+	return "lbd.service"
+}
+
+// prepareRestart reloads the file and replaces the workers for the next supervisor, if
+// systemd starts one at once. After an error, the current workers continue, and the next
+// supervisor reports the same error.
+func (d *daemon) prepareRestart(ctx context.Context) bool {
+	if !isSystemdRestart(ctx) {
+		return false
+	}
+	ctx, cancel := context.WithTimeout(ctx, restartTimeout+2*d.supervisor.BuildTime())
+	defer cancel()
+	program, err := os.Open(d.binary)
+	if err == nil {
+		err = d.preflight(ctx, program)
+		program.Close()
+	}
+	if errors.Is(err, errVersions) || d.directoriesChange() {
+		d.log.Warn("restart: stopping the workers, because the next lbd cannot take them over", "err", err)
+		return false
+	}
+	options := api.ChangeOptions{By: "systemctl restart"}
+	if err == nil {
+		err = d.node.ReloadBeforeRestart(ctx, options)
+	}
+	if err == nil {
+		err = d.node.Upgrade(ctx, "", options)
+	}
+	if err != nil {
+		d.log.Error("restart: taking over the workers of the previous lbd", "err", err)
+	}
+	d.log.Info("the workers continue and wait for the next supervisor")
+	return true
+}
+
+// directoriesChange reports whether the file on disk has other directories for workers or
+// maps, so that the next supervisor would not find them.
+func (d *daemon) directoriesChange() bool {
+	text, err := os.ReadFile(d.file)
+	if err != nil {
+		return false
+	}
+	c, err := parse(d.file, text)
+	return err == nil && (c.Node.RunDir != d.config.Node.RunDir || c.Fastpath.Pins != d.config.Fastpath.Pins)
+}

@@ -1,0 +1,29 @@
+package daemon
+
+import (
+	"context"
+	"path/filepath"
+
+	"github.com/cirque-lb/lb/daemon/internal/handler"
+	"github.com/cirque-lb/lb/internal/stats"
+)
+
+// runTimeline records the rates for the dashboard from the time at which the node serves.
+func (d *daemon) runTimeline(ctx context.Context) *handler.Timeline {
+	o := handler.TimelineOptions{
+		Workers: d.supervisor, Packets: func() []stats.Sample { return nil },
+		File: filepath.Join(d.config.Node.RunDir, "timeline.json"), Now: wallClock, Log: d.log,
+	}
+	if d.datapath != nil {
+		o.Packets = d.datapath.PacketSamples
+	}
+	r := handler.NewTimeline(o)
+	d.work.Go(func() {
+		select {
+		case <-d.node.Serving():
+			r.Run(ctx)
+		case <-ctx.Done():
+		}
+	})
+	return r
+}

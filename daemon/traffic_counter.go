@@ -1,0 +1,122 @@
+package daemon
+
+import (
+	"context"
+	"net/netip"
+	"time"
+
+	"github.com/cirque-lb/lb/daemon/internal/node"
+	"github.com/cirque-lb/lb/daemon/internal/readiness"
+	"github.com/cirque-lb/lb/internal/stats"
+	"github.com/cirque-lb/lb/internal/steering"
+)
+
+// runTraffic judges the traffic from the first configuration on.
+func (d *daemon) runTraffic(ctx context.Context) error {
+	select {
+	case <-d.node.Serving():
+		return d.traffic.Run(ctx)
+	case <-ctx.Done():
+		return nil
+	}
+}
+
+// idlePoolsEvery is how often a node that receives no SYNs adds up the counters that its workers have last reported.
+const idlePoolsEvery = 2 * time.Second
+
+// trafficCounter joins the SYNs that the fast path counts with the counters of the workers.
+type trafficCounter struct {
+	daemon *daemon
+
+	// The totals at the last reading.
+	accepted map[string]float64 // by listener
+	pools    map[string]readiness.PoolCounts
+	poolsAt  time.Time
+}
+
+// take implements the argument of readiness.NewTraffic. It sends no request to the workers of an idle node.
+func (c *trafficCounter) take(pending bool) (counts readiness.Counts) {
+	d, s := c.daemon, c.daemon.node.Snapshot()
+	if d.datapath != nil {
+		var err error
+		counts.Clients, err = d.datapath.TakeHandshakes()
+		if err != nil {
+			d.log.Debug("count handshakes", "err", err)
+		}
+	}
+	mayWithdraw := s.Clustered && len(s.Servable) > 0
+	switch {
+	case len(counts.Clients) > 0, counts.Clients != nil && pending:
+		now := d.supervisor.Stats()
+		c.addAccepted(counts.Clients, now.Samples, d.node.Snapshot())
+		if mayWithdraw {
+			counts.Pools = c.takePools(now.Backends)
+			addNATFlows(counts, s)
+		}
+	case mayWithdraw && time.Since(c.poolsAt) >= idlePoolsEvery:
+		counts.Pools = c.takePools(d.supervisor.LastStats().Backends)
+	}
+	return counts
+}
+
+// takePools returns by how much the counters of each pool have grown. They shrink when a backend is removed.
+func (c *trafficCounter) takePools(loads []stats.BackendLoad) map[string]readiness.PoolCounts {
+	totals, grown := map[string]readiness.PoolCounts{}, map[string]readiness.PoolCounts{}
+	for _, l := range loads {
+		t := totals[l.ID.Pool]
+		totals[l.ID.Pool] = readiness.PoolCounts{Reached: t.Reached + l.Connected + l.Latency.Total(), Unconnected: t.Unconnected + l.Unconnected}
+	}
+	for pool, t := range totals {
+		if b := c.pools[pool]; t != b && t.Reached >= b.Reached && t.Unconnected >= b.Unconnected {
+			grown[pool] = readiness.PoolCounts{Reached: t.Reached - b.Reached, Unconnected: t.Unconnected - b.Unconnected}
+		}
+	}
+	c.pools, c.poolsAt = totals, time.Now()
+	return grown
+}
+
+// addNATFlows counts the handshakes of NAT services as successes of their pool. The fast path counts them by VIP, so
+// that is possible only if all NAT services of the VIP have the same pool.
+func addNATFlows(counts readiness.Counts, s *node.Snapshot) {
+	pools, mixed := map[netip.Addr]string{}, map[netip.Addr]bool{}
+	for _, service := range s.Config.Services {
+		if vip := service.Bind.Addr().Unmap(); service.IsNAT() {
+			mixed[vip] = mixed[vip] || pools[vip] != "" && pools[vip] != service.Pool
+			pools[vip] = service.Pool
+		}
+	}
+	for vip, pool := range pools {
+		if !mixed[vip] {
+			sum := counts.Pools[pool]
+			sum.Reached += counts.Clients[netip.AddrPortFrom(vip, 0)].Completed
+			counts.Pools[pool] = sum
+		}
+	}
+}
+
+// addAccepted adds the connections that the workers have accepted. It removes the listeners at which none is expected. While
+// no worker responds, the kernel still completes handshakes, but nobody counts them.
+func (c *trafficCounter) addAccepted(counts map[netip.AddrPort]steering.Handshakes, samples []stats.Sample, s *node.Snapshot) {
+	before := c.accepted
+	c.accepted = acceptedByListener(samples)
+	isPaused := s.Drain.Draining || !hasReadyWorker(s)
+	for _, l := range s.Config.Listeners {
+		at := netip.AddrPortFrom(l.Bind.Addr().Unmap(), l.Bind.Port())
+		accepted, counted := c.accepted[l.Name]
+		if _, drains := s.State.Listeners[l.Name]; drains || isPaused || !counted {
+			delete(counts, at)
+		} else if n := accepted - before[l.Name]; n > 0 {
+			counts[at] = counts[at].Plus(steering.Handshakes{Completed: uint64(n)})
+		}
+	}
+}
+
+func acceptedByListener(samples []stats.Sample) map[string]float64 {
+	accepted := map[string]float64{}
+	for _, s := range samples {
+		if s.Name == "lbd_tcp_handshakes_total" {
+			accepted[s.Label("listener")] += s.Value
+		}
+	}
+	return accepted
+}

@@ -1,0 +1,538 @@
+package daemon
+
+import (
+	"bufio"
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"log/slog"
+	"net"
+	"os"
+	"os/exec"
+	"os/signal"
+	"runtime"
+	"slices"
+	"strconv"
+	"sync"
+	"sync/atomic"
+	"syscall"
+	"time"
+	"unsafe"
+
+	"golang.org/x/sys/unix"
+
+	"github.com/cirque-lb/lb"
+	"github.com/cirque-lb/lb/announce/bgp"
+	"github.com/cirque-lb/lb/daemon/internal/journal"
+	"github.com/cirque-lb/lb/daemon/internal/node"
+	"github.com/cirque-lb/lb/daemon/internal/supervisor"
+	"github.com/cirque-lb/lb/internal/api"
+	"github.com/cirque-lb/lb/internal/steering"
+)
+
+// An upgrade of the supervisor executes the next binary in its place. The process keeps
+// its PID, so systemd notices nothing. The new supervisor finds workers, sockets and
+// configuration as after a crash. A handover passes the remaining state, which exists only
+// in a running supervisor.
+//
+// Four safeguards cover a binary that fails, from the cheapest to the most expensive. A
+// preflight checks that the binary starts, reads the file and supports the same protocol
+// versions. The workers are replaced first, which shows that the binary can serve. A
+// successor that fails, or does not serve in time, executes the old binary again. And a
+// guard, a process of the old binary, becomes the supervisor if the successor dies.
+
+// handoverVersion is the version of the JSON form of a handover.
+const handoverVersion = 2
+
+// handoverEnv names the environment variable with the handover.
+const handoverEnv = "LBD_HANDOVER"
+
+// Time limits of a successor. The first two grow by handover.Extra.
+const (
+	serveTimeout   = 20 * time.Second // until the node serves
+	guardTimeout   = serveTimeout + 10*time.Second
+	workersTimeout = 30 * time.Second // more for a reload, whose successor replaces the workers
+	mainTimeout    = 5 * time.Second  // for the message to systemd about the new PID
+)
+
+// handover is the state that a supervisor passes to the binary that replaces it. Listeners,
+// binaries and pipes are file descriptors.
+type handover struct {
+	Version int             `json:"version"`
+	From    string          `json:"from"`              // version of the previous lbd
+	Path    string          `json:"path"`              // path of the binary for the next upgrade
+	Tried   string          `json:"tried,omitempty"`   // path of the executed binary
+	PID     int             `json:"pid"`               // of the supervisor
+	RunDir  string          `json:"run_dir"`           // directory of the supervisor's lock
+	Boot    steering.BootID `json:"boot"`              // identifies the node in gossip
+	Admin   int             `json:"admin"`             // listener of the admin API
+	Socket  string          `json:"socket"`            // path of the admin API
+	HTTP    int             `json:"http,omitempty"`    // listener of admin.http; 0: none
+	Address string          `json:"address,omitempty"` // address of admin.http
+	Deploy  int             `json:"deploy,omitempty"`  // listener of the deploy socket; 0: none
+	Group   string          `json:"group,omitempty"`   // its admin.deploy_group
+	Old     int             `json:"old"`               // the previous binary
+	Guard   int             `json:"guard,omitempty"`   // pipe to the guard; a byte confirms that the successor serves
+	Watch   int             `json:"watch,omitempty"`   // PID of the guard
+	Program int             `json:"program,omitempty"` // the executed file, which the interpreter of a script reads
+	Signals []int           `json:"signals,omitempty"` // received and not handled yet
+	Extra   time.Duration   `json:"extra,omitempty"`   // ns that the successor gets for the size of the configuration and the speed of the host
+	Failure string          `json:"failure,omitempty"` // error of the successor, for the previous binary
+
+	Reload   *pendingReload `json:"reload,omitempty"`   // nil: an upgrade
+	Sessions []bgp.Handover `json:"sessions,omitempty"` // with routers, until a process resumes them
+
+	once        sync.Once // guards the end of the handover: confirmed or reverted
+	confirmed   atomic.Bool
+	terminating atomic.Bool // a signal to exit is received, and not handled yet
+}
+
+// inherited returns the handover from the environment; nil: an ordinary start.
+func inherited() (*handover, error) {
+	text := os.Getenv(handoverEnv)
+	if text == "" {
+		return nil, nil
+	}
+	os.Unsetenv(handoverEnv)
+	h := &handover{}
+	if err := json.Unmarshal([]byte(text), h); err != nil {
+		return nil, fmt.Errorf("read the handover: %w", err)
+	}
+	for _, fd := range slices.Concat(h.descriptors(), h.connections()) {
+		unix.CloseOnExec(fd)
+	}
+	// After an execution by descriptor, the kernel shows the number of the descriptor as
+	// the name.
+	_ = os.WriteFile("/proc/self/comm", []byte("lbd"), 0)
+	if h.Version != handoverVersion {
+		return h, fmt.Errorf("the handover has version %d, but this lbd supports version %d", h.Version, handoverVersion)
+	}
+	return h, nil
+}
+
+func (h *handover) descriptors() []int {
+	var fds []int
+	for _, fd := range []int{h.Admin, h.HTTP, h.Deploy, h.Old, h.Guard, h.Program} {
+		if fd > 0 {
+			fds = append(fds, fd)
+		}
+	}
+	return fds
+}
+
+// inheritListener returns an inherited listener if the configuration still has its address,
+// else nil.
+func inheritListener(fd int, was, want string) net.Listener {
+	if fd <= 0 || was != want {
+		return nil
+	}
+	dup, err := unix.FcntlInt(uintptr(fd), unix.F_DUPFD_CLOEXEC, 3)
+	if err != nil {
+		return nil
+	}
+	f := os.NewFile(uintptr(dup), was)
+	defer f.Close()
+	l, err := net.FileListener(f)
+	if err != nil {
+		return nil
+	}
+	return l
+}
+
+// confirm ends the handover, because this binary serves or exits as requested. The
+// previous binary cannot return after it.
+func (h *handover) confirm() {
+	if h == nil {
+		return
+	}
+	h.once.Do(func() {
+		h.confirmed.Store(true)
+		if h.Guard > 0 {
+			_, _ = unix.Write(h.Guard, []byte{'+'})
+		}
+		for _, fd := range h.descriptors() {
+			unix.Close(fd)
+		}
+		if h.Watch > 0 {
+			reap(h.Watch)
+		}
+	})
+}
+
+// reap waits for a child that the previous binary started.
+func reap(pid int) {
+	for {
+		if _, err := unix.Wait4(pid, nil, 0, nil); err != unix.EINTR {
+			return
+		}
+	}
+}
+
+// revocable reports whether the previous binary can still be restored.
+func (h *handover) revocable() bool {
+	return h != nil && h.Old > 0 && h.Failure == "" && !h.confirmed.Load()
+}
+
+// revert executes the previous binary again, and passes it the signals that were not
+// handled. It returns only if there is no previous binary, or if the execution fails. The
+// error includes why.
+func (h *handover) revert(why error, missed chan os.Signal) error {
+	if why == nil || !h.revocable() {
+		return why
+	}
+	h.once.Do(func() {
+		n := &handover{
+			Version: handoverVersion, From: h.From, Path: h.Path, Tried: h.Tried, Boot: h.Boot, RunDir: h.RunDir,
+			Admin: h.Admin, Socket: h.Socket, HTTP: h.HTTP, Address: h.Address, Old: h.Old, Guard: h.Guard, Watch: h.Watch,
+			Deploy: h.Deploy, Group: h.Group, Signals: h.Signals, Failure: why.Error(), Sessions: h.Sessions, Extra: h.Extra, Reload: h.Reload,
+		}
+		if h.terminating.Load() {
+			n.Signals = append(n.Signals, int(unix.SIGTERM))
+		}
+		why = errors.Join(why, n.execute("/proc/self/fd/"+strconv.Itoa(h.Old), missed))
+	})
+	return why
+}
+
+// execute replaces this process. The successor gets the signals that were not handled.
+//
+// Until it has installed its handlers, SIGUSR1 and SIGUSR2 stay blocked. The Go runtime unblocks the
+// other three, and they would end the process. So SIGHUP and SIGINT are ignored meanwhile, which
+// loses no reload, because the successor reads the file later. SIGTERM is left to the guard.
+func (h *handover) execute(path string, missed chan os.Signal) error {
+	for _, fd := range slices.Concat(h.descriptors(), h.connections()) {
+		if _, err := unix.FcntlInt(uintptr(fd), unix.F_SETFD, 0); err != nil {
+			return fmt.Errorf("hand descriptor %d over: %w", fd, err)
+		}
+	}
+	runtime.LockOSThread() // signal masks belong to a thread, and only this one survives the execution
+	defer runtime.UnlockOSThread()
+	blockSignals()
+	h.Signals = append(h.Signals, pendingSignals(missed)...)
+	defer ignoreSignal(unix.SIGHUP)()
+	defer ignoreSignal(unix.SIGINT)()
+	text, err := json.Marshal(h)
+	if err != nil {
+		return err
+	}
+	err = syscall.Exec(path, os.Args, append(os.Environ(), handoverEnv+"="+string(text)))
+	return fmt.Errorf("execute %s: %w", path, err)
+}
+
+// ignoreSignal lets the kernel discard a signal, also after an execution, and returns the function that restores its handler.
+// signal.Ignore is no substitute: the Go runtime ends the process if another thread is entering the handler at that moment.
+func ignoreSignal(s syscall.Signal) (restore func()) {
+	const sigIgn, maskBytes = 1, 8
+	type action struct{ handler, flags, restorer, mask uint64 } // of rt_sigaction(2) on amd64 and arm64
+	swap := func(to action) (old action) {
+		// It fails only for an invalid signal or address.
+		_, _, _ = unix.RawSyscall6(unix.SYS_RT_SIGACTION, uintptr(s), uintptr(unsafe.Pointer(&to)), uintptr(unsafe.Pointer(&old)), maskBytes, 0, 0)
+		return old
+	}
+	old := swap(action{handler: sigIgn})
+	return func() { swap(old) }
+}
+
+// supervisorSignals are the signals that a supervisor handles. Without a handler, each of
+// them would end the process.
+var supervisorSignals = []os.Signal{unix.SIGHUP, unix.SIGTERM, unix.SIGINT, unix.SIGUSR1, unix.SIGUSR2}
+
+// blockSignals blocks supervisorSignals on this thread, the only one that survives an
+// execution.
+func blockSignals() {
+	var set unix.Sigset_t
+	for _, s := range supervisorSignals {
+		n := uint(s.(syscall.Signal)) - 1
+		set.Val[n/64] |= 1 << (n % 64)
+	}
+	_ = unix.PthreadSigmask(unix.SIG_BLOCK, &set, nil)
+}
+
+// signalTimeout bounds the wait for signals that have arrived and are not in the channel yet.
+const signalTimeout = time.Second
+
+// pendingSignals returns the signals that this process has received and not handled. The Go
+// runtime delivers signals in batches, and on a busy host with a delay. A signal of its own
+// that returns shows that all earlier batches are delivered, and a second one that the batch
+// of the first is complete.
+func pendingSignals(missed <-chan os.Signal) (all []int) {
+	if missed == nil {
+		return nil
+	}
+	own := make(chan os.Signal, 1)
+	signal.Notify(own, unix.SIGWINCH)
+	defer signal.Stop(own)
+	for range 2 {
+		_ = unix.Kill(os.Getpid(), unix.SIGWINCH)
+		select {
+		case <-own:
+		case <-time.After(signalTimeout):
+		}
+	}
+	for {
+		select {
+		case s := <-missed:
+			all = append(all, int(s.(syscall.Signal)))
+		default:
+			return all
+		}
+	}
+}
+
+// awaitServing confirms the handover when the node serves, or reverts it after
+// serveTimeout.
+func (d *daemon) awaitServing(ctx context.Context) {
+	defer close(d.handedOver)
+	var err error
+	limit := serveTimeout + d.handover.Extra
+	select {
+	case <-d.node.Serving():
+		if err = d.completeReload(ctx); err == nil {
+			d.reportHandover()
+		}
+	case <-time.After(limit):
+		err = fmt.Errorf("it was not ready within %v", limit)
+	case <-ctx.Done():
+	}
+	if err != nil && ctx.Err() == nil {
+		d.endSessions()
+		d.log.Error("upgrade of the supervisor", "err", d.handover.revert(err, d.signals))
+	}
+}
+
+// awaitHandover returns when the node serves, and the previous binary can no longer return.
+func (d *daemon) awaitHandover(ctx context.Context) error {
+	if err := d.node.AwaitServing(ctx); err != nil {
+		return err
+	}
+	select {
+	case <-d.handedOver:
+		return nil
+	case <-ctx.Done():
+		return &node.Error{Kind: node.Restart, Text: "lbd is replacing its processes; nothing was changed", Hint: "repeat the command"}
+	}
+}
+
+// reportHandover confirms the handover and reports its result as an event.
+func (d *daemon) reportHandover() {
+	h := d.handover
+	h.confirm()
+	e := lb.Event{Time: time.Now(), Kind: "node.supervisor", Subject: d.config.Node.Name,
+		Detail: fmt.Sprintf("lbd %s took over from %s", thisVersion(), h.From)}
+	if h.Failure != "" {
+		e.Kind, e.Detail = "node.upgrade-failed", h.upgradeFailure()
+	}
+	if h.Failure != "" && h.Reload != nil {
+		e.Kind, e.Detail = "config.rejected", h.reloadError().Error()
+	}
+	d.log.Info(e.Detail)
+	d.node.Note(e)
+}
+
+func (h *handover) upgradeFailure() string {
+	return fmt.Sprintf("the supervisor of %s was not ready, so the old one continues: %s", h.Tried, h.Failure)
+}
+
+// problems reports a reverted upgrade. Its request has succeeded, because the response precedes the start of the successor.
+func (h *handover) problems() []api.Problem {
+	if h == nil || h.Failure == "" || h.Reload != nil {
+		return nil
+	}
+	return []api.Problem{{Subject: "upgrade", Kind: api.KindReverted, Text: "has replaced only the workers: " + h.upgradeFailure(),
+		Do: "fix the cause, then run lbctl upgrade"}}
+}
+
+// handOver executes the successor. It returns only if neither the successor nor the
+// previous binary can be executed.
+func (d *daemon) handOver(to *successor) error {
+	next := to.program
+	old, err := os.Open("/proc/self/exe")
+	if err != nil {
+		return fmt.Errorf("hand over: %w", err)
+	}
+	h := &handover{
+		Version: handoverVersion, From: thisVersion(), Path: d.binary, Tried: next.Name(), Boot: d.identity, RunDir: d.config.Node.RunDir,
+		Admin: d.keptListeners.admin, Socket: d.config.Admin.Socket, HTTP: d.keptListeners.http, Address: d.config.Admin.HTTP, Old: int(old.Fd()), Program: int(next.Fd()),
+		Deploy: d.keptListeners.deploy, Group: d.config.Admin.DeployGroup,
+		// The successor loads the BPF programs, parses the file and the text of the workers, and they build it.
+		Extra: 3 * (d.datapathTime + d.supervisor.BuildTime()),
+	}
+	if h.Reload = to.reload; h.Reload != nil {
+		h.Extra += workersTimeout
+	}
+	// A successor sends no keep-alive before it serves, and the watchdog of systemd must not end it before its guard would.
+	_ = notify(fmt.Sprint("EXTEND_TIMEOUT_USEC=", (guardTimeout + h.Extra + watchdogInterval()).Microseconds()))
+	if err := h.startGuard(); err != nil {
+		d.log.Warn("the upgrade runs without a guard process", "err", err)
+	}
+	h.Sessions = d.speaker.HandOver() // last, so that the routers notice only a short silence
+	why := h.execute(byDescriptor(next), d.signals)
+	next.Close()
+	defer runtime.KeepAlive(old) // h has its descriptor
+	return h.revert(why, d.signals)
+}
+
+// keepListeners duplicates the admin listeners, so that they stay open when their servers
+// end.
+func (d *daemon) keepListeners() (err error) {
+	if d.keptListeners.admin, err = duplicate(d.socket); err != nil {
+		return err
+	}
+	if d.http != nil {
+		d.keptListeners.http, err = duplicate(d.http)
+	}
+	if d.deploy != nil && err == nil {
+		d.keptListeners.deploy, err = duplicate(d.deploy)
+	}
+	return err
+}
+
+func duplicate(l net.Listener) (int, error) {
+	c, ok := l.(syscall.Conn)
+	if !ok {
+		return 0, fmt.Errorf("keep %s: not a socket", l.Addr())
+	}
+	raw, err := c.SyscallConn()
+	if err != nil {
+		return 0, err
+	}
+	fd := 0
+	var inner error
+	err = raw.Control(func(from uintptr) { fd, inner = unix.FcntlInt(from, unix.F_DUPFD_CLOEXEC, 10) })
+	return fd, errors.Join(err, inner)
+}
+
+// Descriptors of the guard.
+const (
+	guardPair   = 3
+	guardBinary = 4
+	guardParent = 5 // pidfd of the supervisor, which may exit before the guard runs
+)
+
+// startGuard starts the guard process.
+func (h *handover) startGuard() error {
+	pair, err := unix.Socketpair(unix.AF_UNIX, unix.SOCK_STREAM|unix.SOCK_CLOEXEC, 0)
+	if err != nil {
+		return err
+	}
+	// The descriptors have the numbers of the guard, which follow standard error. The guard
+	// gets no listener: while no supervisor serves the admin API, connections must be
+	// refused.
+	g := &handover{Version: h.Version, From: h.From, Path: h.Path, Tried: h.Tried, Boot: h.Boot, RunDir: h.RunDir, PID: os.Getpid(), Old: guardBinary}
+	g.Extra, g.Reload = h.Extra, h.Reload
+	program, err := unix.FcntlInt(uintptr(h.Old), unix.F_DUPFD_CLOEXEC, 10)
+	if err != nil {
+		return err
+	}
+	self, err := unix.PidfdOpen(os.Getpid(), 0)
+	if err != nil {
+		return err
+	}
+	files := []*os.File{os.NewFile(uintptr(pair[1]), "guard"), os.NewFile(uintptr(program), "program"), os.NewFile(uintptr(self), "pidfd")}
+	text, err := json.Marshal(g)
+	if err != nil {
+		return err
+	}
+	c := &exec.Cmd{
+		Path: "/proc/self/exe", Args: append([]string{os.Args[0], "guard"}, os.Args[1:]...), Stdout: os.Stdout, Stderr: os.Stderr,
+		Env: append(os.Environ(), handoverEnv+"="+string(text)), ExtraFiles: files,
+		SysProcAttr: &syscall.SysProcAttr{Setsid: true},
+	}
+	err = c.Start()
+	for _, f := range files {
+		f.Close()
+	}
+	if err != nil {
+		unix.Close(pair[0])
+		return fmt.Errorf("start the guard: %w", err)
+	}
+	h.Guard, h.Watch = pair[0], c.Process.Pid
+	return nil
+}
+
+// guard waits until the successor serves. If the successor exits or hangs, the guard
+// becomes the supervisor. args are the arguments of the supervisor.
+func guard(args []string) int {
+	log := journal.New(os.Stderr, slog.LevelInfo)
+	signal.Ignore(supervisorSignals...)
+	h, err := inherited()
+	if h == nil || err != nil {
+		fmt.Fprintln(os.Stderr, "lbd guard is started by lbd run:", err)
+		return exitUsage
+	}
+	unix.CloseOnExec(guardParent)
+	unix.CloseOnExec(guardPair)
+	pair := os.NewFile(guardPair, "pair")
+	failure := "it exited before it was ready"
+	switch awaitConfirmation(pair, guardTimeout+h.Extra) {
+	case nil:
+		return 0
+	case os.ErrDeadlineExceeded:
+		failure = fmt.Sprintf("it was not ready within %v", guardTimeout+h.Extra)
+		_ = unix.PidfdSendSignal(guardParent, unix.SIGKILL, nil, 0)
+		_, _ = unix.Poll([]unix.PollFd{{Fd: guardParent, Events: unix.POLLIN}}, 5000)
+	}
+	if otherSupervisorStarted(h.RunDir, h.PID) {
+		return 0
+	}
+	log.Error("the old supervisor replaces the new one", "program", h.Tried, "why", failure)
+	h.Failure = failure
+	if terminated(guardParent) {
+		h.Signals = []int{int(unix.SIGTERM)}
+	}
+	os.Args = append([]string{os.Args[0]}, args...)
+	hurry, cancel := context.WithTimeout(context.Background(), mainTimeout)
+	notifyUntilSent(hurry, "MAINPID="+strconv.Itoa(os.Getpid()))
+	cancel()
+	err = h.execute("/proc/self/fd/"+strconv.Itoa(h.Old), nil)
+	log.Error("guard", "err", err)
+	return exitError
+}
+
+// terminated reports whether SIGTERM has ended a process. Linux reports this since 6.15, once the
+// parent has waited for the process.
+func terminated(pidfd int) bool {
+	info := unix.PidfdInfo{Mask: unix.PIDFD_INFO_EXIT}
+	if unix.IoctlPidfdInfo(pidfd, &info) != nil || info.Mask&unix.PIDFD_INFO_EXIT == 0 {
+		return false
+	}
+	return unix.WaitStatus(info.Exit_code).Signal() == unix.SIGTERM
+}
+
+// restartGrace is the time that the guard leaves to systemd for a restart of lbd. The
+// workers serve meanwhile.
+const restartGrace = 1500 * time.Millisecond
+
+// otherSupervisorStarted reports whether another supervisor than the process was has
+// started. It tries the lock only at the end, because a starting supervisor needs the lock.
+func otherSupervisorStarted(dir string, was int) bool {
+	for end := time.Now().Add(restartGrace); time.Now().Before(end); time.Sleep(restartGrace / 30) {
+		if pid := supervisor.LockedBy(dir); pid != 0 && pid != was {
+			return true
+		}
+	}
+	lock, err := supervisor.Lock(dir)
+	if err != nil {
+		return true
+	}
+	lock.Close()
+	return false
+}
+
+// awaitConfirmation waits for the byte that confirms the handover. It returns io.EOF if the
+// successor exits first.
+func awaitConfirmation(from *os.File, limit time.Duration) error {
+	fds := []unix.PollFd{{Fd: int32(from.Fd()), Events: unix.POLLIN}}
+	for end := time.Now().Add(limit); ; {
+		n, err := unix.Poll(fds, int(max(0, time.Until(end).Milliseconds())))
+		switch {
+		case err == unix.EINTR:
+			continue
+		case n == 0:
+			return os.ErrDeadlineExceeded
+		}
+		_, err = bufio.NewReader(from).ReadByte()
+		return err
+	}
+}

@@ -1,0 +1,116 @@
+package daemon
+
+import (
+	"errors"
+	"fmt"
+	"io/fs"
+	"maps"
+	"slices"
+	"strings"
+
+	"github.com/spf13/cobra"
+
+	"github.com/cirque-lb/lb/config"
+	"github.com/cirque-lb/lb/daemon/internal/node"
+	"github.com/cirque-lb/lb/internal/words"
+	"github.com/cirque-lb/lb/l7"
+	"github.com/cirque-lb/lb/l7/proxy"
+)
+
+func newValidate() *cobra.Command {
+	c := &cobra.Command{
+		Use: "validate", Short: "Check a configuration file", Args: usage(cobra.NoArgs),
+		Long: "Check a configuration file without applying it, and print all errors. The exit code is 3 if there are any. " +
+			"Notes point out valid settings that are probably mistakes, such as routes that no request can reach, or requests that get around a password; they do not change the exit code.",
+	}
+	file := configFlag(c)
+	schema := c.Flags().Bool("schema", false, "print the JSON Schema of configuration files and exit")
+	skipMissing := c.Flags().Bool("skip-missing", false, "accept that certificates, keys and other named files do not exist, as in a pipeline")
+	c.RunE = func(c *cobra.Command, _ []string) error {
+		if *schema {
+			_, err := fmt.Fprintf(c.OutOrStdout(), "%s\n", config.Schema(l7.Check(filters)))
+			return err
+		}
+		var notes config.Errors
+		cfg, err := parseFile(*file, &notes)
+		if err != nil {
+			return err
+		}
+		files, missing, err := checkFiles(cfg, *file, *skipMissing)
+		if err != nil {
+			return err
+		}
+		bypasses, err := proxy.Bypasses(cfg, files, filters)
+		if err != nil {
+			return err
+		}
+		notes = append(bypasses, notes...)
+		_, err = fmt.Fprintf(c.OutOrStdout(), "%s: ok (%s)\n", *file, contentsOf(cfg))
+		if missing != nil {
+			fmt.Fprintln(c.ErrOrStderr(), "note: not checked, because they are missing: "+words.SomeOf(missing))
+		}
+		if len(notes) > 0 {
+			fmt.Fprintln(c.ErrOrStderr(), notes)
+		}
+		if node.Silent(cfg) {
+			fmt.Fprintln(c.ErrOrStderr(), "note: the file has neither listeners nor services; a reload rejects it while some are running, unless it contains `listeners: {}`")
+		}
+		return err
+	}
+	return c
+}
+
+// parseFile reads and parses a file with those that it includes. notes may be nil.
+func parseFile(file string, notes *config.Errors) (*config.Config, error) {
+	text, err := node.ReadSettings(file)
+	if err != nil {
+		return nil, node.WithOtherErrors(err, text, config.Options{File: file, Filters: l7.Check(filters)})
+	}
+	if err := node.NotBlank(file, text); err != nil {
+		return nil, codedError{exitConfig, err}
+	}
+	return config.Parse(text, config.Options{File: file, Filters: l7.Check(filters), Notes: notes})
+}
+
+// checkFiles reads and checks the files that a configuration names. With skipMissing, those that do not exist are empty, and
+// it returns their names.
+func checkFiles(c *config.Config, file string, skipMissing bool) (files map[string][]byte, missing []string, err error) {
+	skipped := map[string][]byte{}
+	read := func(name string) ([]byte, error) {
+		content, err := node.Reader(file)(name)
+		if skipMissing && errors.Is(err, fs.ErrNotExist) {
+			missing, skipped[name] = append(missing, config.FileTitle(name)), nil
+			return nil, config.ErrSkipped
+		}
+		return content, err
+	}
+	if files, err = c.ReadFiles(config.FileOptions{Read: read, Filters: l7.Check(filters)}); err != nil {
+		return nil, nil, err
+	}
+	maps.Copy(files, skipped)
+	err = c.CheckKeyFile(read, checkKeys)
+	slices.Sort(missing)
+	return files, missing, err
+}
+
+// contentsOf counts the objects of a configuration. It omits the layer that a file does not use.
+func contentsOf(c *config.Config) string {
+	var parts []string
+	if len(c.Services) == 0 || len(c.Listeners)+len(c.Routes) > 0 {
+		parts = append(parts, words.Plural(len(c.Listeners), "listener"), words.Plural(len(c.Routes), "route"))
+	}
+	if len(c.Services) > 0 {
+		parts = append(parts, words.Plural(len(c.Services), "service"))
+	}
+	return strings.Join(append(parts, words.Plural(len(c.Pools), "pool")), ", ")
+}
+
+// parse parses a document with the filters of this program, like the workers do.
+func parse(file string, text []byte) (*config.Config, error) {
+	return parseAfter(file, text, nil)
+}
+
+// parseAfter is parse for a text that may share routes with the previous configuration.
+func parseAfter(file string, text []byte, previous *config.Config) (*config.Config, error) {
+	return config.Parse(text, config.Options{File: file, Filters: l7.Check(filters), Previous: previous})
+}

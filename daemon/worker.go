@@ -1,0 +1,73 @@
+package daemon
+
+import (
+	"context"
+	"os"
+
+	"github.com/spf13/cobra"
+
+	"github.com/cirque-lb/lb/config"
+	"github.com/cirque-lb/lb/daemon/internal/otlp"
+	"github.com/cirque-lb/lb/daemon/internal/worker"
+	"github.com/cirque-lb/lb/internal/discovered"
+	"github.com/cirque-lb/lb/internal/stats"
+	"github.com/cirque-lb/lb/l7/proxy"
+)
+
+// newWorker returns the command that runs a worker. The supervisor executes it.
+func newWorker() *cobra.Command {
+	return &cobra.Command{
+		Use: "worker", Hidden: true, DisableFlagParsing: true,
+		Run: func(_ *cobra.Command, args []string) {
+			program := worker.Program{Version: thisVersion(), Parse: parseAfter, New: newProxy}
+			os.Exit(program.Main(args))
+		},
+	}
+}
+
+func newProxy(s worker.Start) (worker.Server, error) {
+	spans := otlp.New(s.Log)
+	p, err := proxy.New(proxy.Options{Threads: s.Threads, Filters: filters, Access: s.Access, Log: s.Log, Flight: s.Flight, Cache: s.Cache, Disks: s.Disks, Limits: s.Limits, Span: spans.Add})
+	return workerProxy{p, spans, new(discovered.Cache)}, err
+}
+
+// workerProxy adapts an proxy.Proxy and the exporter of its spans to package worker.
+type workerProxy struct {
+	*proxy.Proxy
+	spans *otlp.Exporter
+	found *discovered.Cache // the worker prepares one configuration at a time
+}
+
+// Prepare builds a configuration, and returns the function that switches to it. Discovered
+// backends are in one of the files.
+func (p workerProxy) Prepare(generation uint64, c *config.Config, files map[string][]byte) (func(), error) {
+	found, err := p.found.Decode(files[config.FoundFile])
+	if err != nil {
+		return nil, err
+	}
+	s, err := p.Proxy.Prepare(generation, p.found.Merge(c, found), files)
+	if err != nil {
+		return nil, err
+	}
+	collector, err := p.spans.Prepare(c, files, thisVersion())
+	if err != nil {
+		return nil, err
+	}
+	return func() { p.spans.Use(collector); p.Commit(s) }, nil
+}
+
+func (p workerProxy) Run(ctx context.Context) error {
+	go p.spans.Run(ctx)
+	return p.Proxy.Run(ctx)
+}
+
+func (p workerProxy) Flush() {
+	p.Proxy.Flush()
+	p.spans.Close()
+}
+
+func (p workerProxy) Stats() stats.Stats {
+	s := p.Proxy.Stats()
+	s.Samples = append(s.Samples, p.spans.Samples()...)
+	return s
+}
