@@ -26,7 +26,7 @@ run: ## the quickstart: lbd with three demo backends; no root
 # The thorough tests compute more, so fewer of them run at once: otherwise they starve the tests that have time-outs.
 # RAPID_CHECKS is the number of cases per property test. make check runs vet, and compiles the packages without tests.
 # go test does not notice a variable that is read before the first test, so the thorough run must not use its cache.
-SLOWEST = ./daemon ./l7/proxy ./l4 ./cmd/lbctl ./daemon/internal/acme ./cluster ./test/conformance/behave
+SLOWEST = ./daemon ./internal/l7/proxy ./l4 ./cmd/lbctl ./daemon/internal/acme ./cluster ./test/conformance/behave
 TESTED  = $$($(GO) list -f '{{if or .TestGoFiles .XTestGoFiles}}{{.ImportPath}}{{end}}' ./...)
 test: export RAPID_CHECKS ?= $(if $(LBD_TEST_THOROUGH),100,10)
 test: export LBD_TEST_BIN = $(CURDIR)/bin
@@ -79,7 +79,7 @@ fuzz: ## every fuzz target for 30 s (FUZZTIME)
 # The tests that compare a derived file with its source also write it.
 generate: ## all derived files; after a change in bpf/ it needs clang-19 and llvm-19
 	$(GO) test -vet=off ./bpf -run BuiltFromTheseSources >/dev/null || $(GO) generate ./bpf
-	$(GO) test -vet=off ./config -run Descriptions -update
+	$(GO) test -vet=off ./internal/config -run Descriptions -update
 	UPDATE=1 $(GO) test -vet=off -count=1 ./daemon ./cmd/lbctl ./internal/admin -run 'TheManualIs|TheReferenceIs|TheFullExample|ThePageOfMetrics'
 	$(GO) run ./test/lab vagrantfile >vagrant/Vagrantfile
 

@@ -11,7 +11,7 @@ import (
 	"fmt"
 	"slices"
 
-	"github.com/cirque-lb/lb/cluster/gossip"
+	"github.com/cirque-lb/lb/internal/gossip"
 )
 
 // Key is the secret of a cluster. It encrypts gossip, and the seed of the flow hash, the

@@ -14,8 +14,8 @@ import (
 	"strings"
 	"time"
 
-	"github.com/cirque-lb/lb/cluster/gossip"
 	"github.com/cirque-lb/lb/internal/api"
+	"github.com/cirque-lb/lb/internal/gossip"
 )
 
 // The metadata of a memberlist node has at most 512 bytes. Members publish larger state in

@@ -3,8 +3,8 @@ package daemon
 import (
 	"testing"
 
-	"github.com/cirque-lb/lb/config"
 	"github.com/cirque-lb/lb/daemon/internal/node"
+	"github.com/cirque-lb/lb/internal/config"
 )
 
 func TestChecksOfAPoolNamedByHostSendTheirOwnHost(t *testing.T) {

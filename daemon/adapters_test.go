@@ -10,10 +10,10 @@ import (
 	"testing"
 
 	"github.com/cirque-lb/lb"
-	"github.com/cirque-lb/lb/config"
 	"github.com/cirque-lb/lb/daemon/internal/node"
 	"github.com/cirque-lb/lb/daemon/internal/plan"
 	"github.com/cirque-lb/lb/health"
+	"github.com/cirque-lb/lb/internal/config"
 )
 
 func TestAProbeComesFromThePoolsBind(t *testing.T) {

@@ -4,7 +4,7 @@ import (
 	"net/netip"
 
 	"github.com/cirque-lb/lb"
-	"github.com/cirque-lb/lb/announce/l2"
+	"github.com/cirque-lb/lb/internal/announce/l2"
 )
 
 // openAnnouncer prepares the replies to ARP and neighbour discovery for VIPs; nil: VIPs are

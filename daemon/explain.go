@@ -7,11 +7,11 @@ import (
 
 	"github.com/spf13/cobra"
 
-	"github.com/cirque-lb/lb/config"
 	"github.com/cirque-lb/lb/daemon/internal/handler"
 	"github.com/cirque-lb/lb/daemon/internal/node"
 	"github.com/cirque-lb/lb/internal/admin"
-	"github.com/cirque-lb/lb/l7"
+	"github.com/cirque-lb/lb/internal/config"
+	"github.com/cirque-lb/lb/internal/l7/stock"
 )
 
 // newExplain returns the command that `lbctl explain -c` runs. Its input and output are those of the admin API.
@@ -28,7 +28,7 @@ func newExplain() *cobra.Command {
 			return err
 		}
 		// The user may lack the keys and passwords. Routes need only lists of networks, and the explanation fails without them.
-		files, _ := cfg.ReadFiles(config.FileOptions{Read: node.Reader(*file), Filters: l7.Check(filters)})
+		files, _ := cfg.ReadFiles(config.FileOptions{Read: node.Reader(*file), Filters: stock.Check(filters)})
 		e, err := handler.ExplainFile(cfg, files, q)
 		if errors.As(err, new(*admin.Error)) {
 			return codedError{exitUsage, err}

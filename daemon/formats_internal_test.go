@@ -1,7 +1,7 @@
 package daemon
 
 import (
-	"github.com/cirque-lb/lb/announce/bgp"
+	"github.com/cirque-lb/lb/internal/announce/bgp"
 	"github.com/cirque-lb/lb/internal/manual"
 	"github.com/cirque-lb/lb/internal/testing/golden"
 )

@@ -5,10 +5,10 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/cirque-lb/lb/config"
 	"github.com/cirque-lb/lb/daemon"
+	"github.com/cirque-lb/lb/internal/config"
+	"github.com/cirque-lb/lb/internal/l7/filter"
 	"github.com/cirque-lb/lb/internal/testing/golden"
-	"github.com/cirque-lb/lb/l7/filter"
 )
 
 func TestReleasedFormatsKeepTheirMeaning(t *testing.T) {

@@ -9,9 +9,9 @@ import (
 	"github.com/goccy/go-yaml/ast"
 	"github.com/goccy/go-yaml/parser"
 
-	"github.com/cirque-lb/lb/config"
+	"github.com/cirque-lb/lb/internal/config"
+	"github.com/cirque-lb/lb/internal/l7/filter"
 	"github.com/cirque-lb/lb/internal/manual"
-	"github.com/cirque-lb/lb/l7/filter"
 )
 
 const fullExample = "../examples/full.yaml"

@@ -21,19 +21,20 @@ import (
 	"github.com/spf13/cobra"
 	"golang.org/x/sys/unix"
 
-	"github.com/cirque-lb/lb/config"
 	"github.com/cirque-lb/lb/daemon/internal/journal"
 	"github.com/cirque-lb/lb/daemon/internal/node"
 	"github.com/cirque-lb/lb/daemon/internal/supervisor"
+	"github.com/cirque-lb/lb/internal/config"
+	"github.com/cirque-lb/lb/internal/l7/filter"
+	"github.com/cirque-lb/lb/internal/l7/stock"
 	"github.com/cirque-lb/lb/internal/manual"
 	"github.com/cirque-lb/lb/internal/words"
-	"github.com/cirque-lb/lb/l7"
 )
 
 // Arguments of Main. Nothing reads them before Main has written them.
 var (
 	version string
-	filters map[string]l7.Builder
+	filters map[string]stock.Builder
 )
 
 // Exit codes of lbd. lbctl has more.
@@ -53,11 +54,9 @@ type codedError struct {
 
 func (c codedError) Unwrap() error { return c.error }
 
-// Main runs lbd: it parses the command line and exits the process. binary is the version to
-// report; "": the revision of the build. offered are the filters that configurations may
-// use.
-func Main(binary string, offered map[string]l7.Builder) {
-	version, filters = binary, offered
+// Main parses the command line, runs the program, and exits the process.
+func Main(p Program) {
+	version, filters = p.Version, filter.With(p.Filters)
 	acceptNegativeSerials()
 	root := newRoot()
 	manual.Completion(root)

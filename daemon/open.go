@@ -15,9 +15,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/cirque-lb/lb"
-	"github.com/cirque-lb/lb/announce/bgp"
 	"github.com/cirque-lb/lb/cluster"
-	"github.com/cirque-lb/lb/config"
 	"github.com/cirque-lb/lb/daemon/internal/acme"
 	"github.com/cirque-lb/lb/daemon/internal/discover"
 	"github.com/cirque-lb/lb/daemon/internal/handler"
@@ -28,16 +26,18 @@ import (
 	"github.com/cirque-lb/lb/daemon/internal/supervisor"
 	"github.com/cirque-lb/lb/health"
 	"github.com/cirque-lb/lb/internal/admin"
+	"github.com/cirque-lb/lb/internal/announce/bgp"
+	"github.com/cirque-lb/lb/internal/config"
+	"github.com/cirque-lb/lb/internal/l7/stock"
 	"github.com/cirque-lb/lb/internal/netdev"
 	"github.com/cirque-lb/lb/internal/steering"
 	"github.com/cirque-lb/lb/l4"
-	"github.com/cirque-lb/lb/l7"
 )
 
 // loadState reads the configuration file and the state in data_dir. If another lbd uses the
 // same file, the error names that process.
 func loadState(file string) (*node.State, error) {
-	load := func() (*node.State, error) { return node.Load(file, l7.Check(filters)) }
+	load := func() (*node.State, error) { return node.Load(file, stock.Check(filters)) }
 	state, err := load()
 	if !errors.Is(err, node.ErrLocked) {
 		return state, err

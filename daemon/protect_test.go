@@ -10,7 +10,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/cirque-lb/lb/l4/l4test"
+	"github.com/cirque-lb/lb/internal/testing/l4test"
 )
 
 // newProtectedField starts a node without XDP, whose listeners are no VIPs. It blocks the client.

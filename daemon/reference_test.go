@@ -10,9 +10,9 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/cirque-lb/lb/config"
+	"github.com/cirque-lb/lb/internal/config"
+	"github.com/cirque-lb/lb/internal/l7/filter"
 	"github.com/cirque-lb/lb/internal/manual"
-	"github.com/cirque-lb/lb/l7/filter"
 )
 
 // property is as much of JSON Schema as the reference shows.
@@ -167,7 +167,7 @@ func (r *reference) sections() []*section {
 	return out
 }
 
-const madeFrom = "Made from the comments of the fields (config.go): go test ./config -run Descriptions -update && UPDATE=1 go test ./daemon -run 'Example|Reference'"
+const madeFrom = "Made from the comments of the fields (config.go): go test ./internal/config -run Descriptions -update && UPDATE=1 go test ./daemon -run 'Example|Reference'"
 
 func TestTheReferenceIsThatOfTheSchema(t *testing.T) {
 	text, err := os.ReadFile(fullExample)

@@ -13,7 +13,7 @@ import (
 	"testing"
 
 	"github.com/cirque-lb/lb/cluster"
-	"github.com/cirque-lb/lb/config"
+	"github.com/cirque-lb/lb/internal/config"
 	"github.com/cirque-lb/lb/internal/testing/porttest"
 	"github.com/cirque-lb/lb/internal/testing/testenv"
 )

@@ -7,7 +7,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
-	"github.com/cirque-lb/lb/announce/bgp"
+	"github.com/cirque-lb/lb/internal/announce/bgp"
 )
 
 // An upgrade or a restart of the supervisor must not end the sessions with routers, because these

@@ -9,7 +9,6 @@ import (
 	"flag"
 	"fmt"
 	"io"
-	"maps"
 	"net"
 	"net/http"
 	"net/http/httptest"
@@ -26,13 +25,11 @@ import (
 
 	"golang.org/x/sys/unix"
 
-	"github.com/cirque-lb/lb/config"
 	"github.com/cirque-lb/lb/internal/admin"
 	"github.com/cirque-lb/lb/internal/testing/poll"
 	"github.com/cirque-lb/lb/internal/testing/porttest"
 	"github.com/cirque-lb/lb/internal/testing/testenv"
 	"github.com/cirque-lb/lb/l7"
-	"github.com/cirque-lb/lb/l7/filter"
 )
 
 // The test binary is also lbd: it runs as supervisor and, from there, as worker.
@@ -43,7 +40,7 @@ func TestMain(m *testing.M) {
 	if len(os.Args) > 1 && slices.Contains([]string{"run", "worker", "preflight", "guard", "validate", "reload", "version", "detach", "agent", "bogus"}, os.Args[1]) {
 		failSyncs()
 		skewClock()
-		Main("", offered())
+		Main(Program{Filters: offered()})
 		return
 	}
 	if os.Getenv(tracerEnv) != "" {
@@ -80,12 +77,12 @@ func runTests(m *testing.M) error {
 // panicEnv makes lbd offer a filter that has a goroutine panic.
 const panicEnv = "LBD_WORKER_TEST_PANIC"
 
-// offered returns the stock filters and, on request, one with a goroutine that panics
+// offered returns on request a filter with a goroutine that panics
 // without a recover.
 func offered() map[string]l7.Builder {
-	all := maps.Clone(filter.All)
+	all := map[string]l7.Builder{}
 	if os.Getenv(panicEnv) != "" {
-		all["burst"] = func(config.Node) (l7.Filter, error) {
+		all["burst"] = func(l7.Settings) (l7.Filter, error) {
 			return l7.Filter{Name: "burst", Request: func(*l7.Session) (*l7.Response, error) { go burst(); return nil, nil }}, nil
 		}
 	}

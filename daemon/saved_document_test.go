@@ -6,9 +6,9 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/cirque-lb/lb/config"
 	"github.com/cirque-lb/lb/daemon/internal/datadir"
 	"github.com/cirque-lb/lb/daemon/internal/node"
+	"github.com/cirque-lb/lb/internal/config"
 )
 
 func TestAnInvalidSavedDocumentIsNotBlamedOnTheFile(t *testing.T) {

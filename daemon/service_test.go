@@ -19,8 +19,8 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/cirque-lb/lb/internal/admin"
+	"github.com/cirque-lb/lb/internal/testing/l4test"
 	"github.com/cirque-lb/lb/internal/testing/testenv"
-	"github.com/cirque-lb/lb/l4/l4test"
 )
 
 // A field is a client, a router, a node with lbd and two backends with

@@ -19,9 +19,9 @@ import (
 	"github.com/cirque-lb/lb/daemon/internal/control"
 	"github.com/cirque-lb/lb/daemon/internal/node"
 	"github.com/cirque-lb/lb/internal/api"
+	"github.com/cirque-lb/lb/internal/l7/proxy"
 	"github.com/cirque-lb/lb/internal/privilege"
 	"github.com/cirque-lb/lb/internal/words"
-	"github.com/cirque-lb/lb/l7/proxy"
 )
 
 // preflightTimeout bounds how long a binary may take to describe itself.

@@ -10,11 +10,11 @@ import (
 
 	"github.com/spf13/cobra"
 
-	"github.com/cirque-lb/lb/config"
 	"github.com/cirque-lb/lb/daemon/internal/node"
+	"github.com/cirque-lb/lb/internal/config"
+	"github.com/cirque-lb/lb/internal/l7/proxy"
+	"github.com/cirque-lb/lb/internal/l7/stock"
 	"github.com/cirque-lb/lb/internal/words"
-	"github.com/cirque-lb/lb/l7"
-	"github.com/cirque-lb/lb/l7/proxy"
 )
 
 func newValidate() *cobra.Command {
@@ -28,7 +28,7 @@ func newValidate() *cobra.Command {
 	skipMissing := c.Flags().Bool("skip-missing", false, "accept that certificates, keys and other named files do not exist, as in a pipeline")
 	c.RunE = func(c *cobra.Command, _ []string) error {
 		if *schema {
-			_, err := fmt.Fprintf(c.OutOrStdout(), "%s\n", config.Schema(l7.Check(filters)))
+			_, err := fmt.Fprintf(c.OutOrStdout(), "%s\n", config.Schema(stock.Check(filters)))
 			return err
 		}
 		var notes config.Errors
@@ -64,12 +64,12 @@ func newValidate() *cobra.Command {
 func parseFile(file string, notes *config.Errors) (*config.Config, error) {
 	text, err := node.ReadSettings(file)
 	if err != nil {
-		return nil, node.WithOtherErrors(err, text, config.Options{File: file, Filters: l7.Check(filters)})
+		return nil, node.WithOtherErrors(err, text, config.Options{File: file, Filters: stock.Check(filters)})
 	}
 	if err := node.NotBlank(file, text); err != nil {
 		return nil, codedError{exitConfig, err}
 	}
-	return config.Parse(text, config.Options{File: file, Filters: l7.Check(filters), Notes: notes})
+	return config.Parse(text, config.Options{File: file, Filters: stock.Check(filters), Notes: notes})
 }
 
 // checkFiles reads and checks the files that a configuration names. With skipMissing, those that do not exist are empty, and
@@ -84,7 +84,7 @@ func checkFiles(c *config.Config, file string, skipMissing bool) (files map[stri
 		}
 		return content, err
 	}
-	if files, err = c.ReadFiles(config.FileOptions{Read: read, Filters: l7.Check(filters)}); err != nil {
+	if files, err = c.ReadFiles(config.FileOptions{Read: read, Filters: stock.Check(filters)}); err != nil {
 		return nil, nil, err
 	}
 	maps.Copy(files, skipped)
@@ -112,5 +112,5 @@ func parse(file string, text []byte) (*config.Config, error) {
 
 // parseAfter is parse for a text that may share routes with the previous configuration.
 func parseAfter(file string, text []byte, previous *config.Config) (*config.Config, error) {
-	return config.Parse(text, config.Options{File: file, Filters: l7.Check(filters), Previous: previous})
+	return config.Parse(text, config.Options{File: file, Filters: stock.Check(filters), Previous: previous})
 }

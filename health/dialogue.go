@@ -7,9 +7,9 @@ import (
 	"io"
 	"net"
 
-	"github.com/cirque-lb/lb/config"
 	"github.com/cirque-lb/lb/health/internal/database"
 	"github.com/cirque-lb/lb/internal/api"
+	"github.com/cirque-lb/lb/internal/config"
 )
 
 // steps returns the dialogue of a tcp check, which is empty if the check only connects.

@@ -10,7 +10,7 @@ import (
 	"net/netip"
 	"testing"
 
-	"github.com/cirque-lb/lb/config"
+	"github.com/cirque-lb/lb/internal/config"
 )
 
 func TestACheckOfAnotherPortDoesNotUseTheTransportOfThePool(t *testing.T) {

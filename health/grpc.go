@@ -7,7 +7,7 @@ import (
 	"net"
 
 	"github.com/cirque-lb/lb/internal/api"
-	"github.com/cirque-lb/lb/l7/h2"
+	"github.com/cirque-lb/lb/internal/l7/h2"
 )
 
 // probeGRPC calls grpc.health.v1.Health/Check. The two messages have one field each, so

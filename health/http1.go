@@ -7,8 +7,8 @@ import (
 	"net"
 	"slices"
 
-	"github.com/cirque-lb/lb/l7/h1"
-	"github.com/cirque-lb/lb/l7/h2"
+	"github.com/cirque-lb/lb/internal/l7/h1"
+	"github.com/cirque-lb/lb/internal/l7/h2"
 )
 
 // response is the response of a backend to a check. Package l7 reads responses with the

@@ -8,7 +8,7 @@ import (
 	"strings"
 	"time"
 
-	"github.com/cirque-lb/lb/l7/h2"
+	"github.com/cirque-lb/lb/internal/l7/h2"
 )
 
 // call is an HTTP/2 connection with a single request. It implements h2.Handler.

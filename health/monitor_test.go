@@ -21,7 +21,7 @@ import (
 	"go.uber.org/goleak"
 
 	"github.com/cirque-lb/lb"
-	"github.com/cirque-lb/lb/config"
+	"github.com/cirque-lb/lb/internal/config"
 	"github.com/cirque-lb/lb/internal/testing/testenv"
 )
 

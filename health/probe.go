@@ -18,11 +18,11 @@ import (
 	"syscall"
 	"time"
 
-	"github.com/cirque-lb/lb/config"
 	"github.com/cirque-lb/lb/internal/api"
+	"github.com/cirque-lb/lb/internal/config"
+	"github.com/cirque-lb/lb/internal/l7/h2"
 	"github.com/cirque-lb/lb/internal/proxyproto"
 	"github.com/cirque-lb/lb/internal/steering"
-	"github.com/cirque-lb/lb/l7/h2"
 )
 
 // maxBody is the part of a response's body that a probe reads, in bytes.

@@ -5,7 +5,7 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/cirque-lb/lb/config"
+	"github.com/cirque-lb/lb/internal/config"
 )
 
 func TestTLSChecksOfferTheProtocolOfThePoolOrNone(t *testing.T) {

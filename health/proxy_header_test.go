@@ -8,7 +8,7 @@ import (
 	"time"
 
 	"github.com/cirque-lb/lb"
-	"github.com/cirque-lb/lb/config"
+	"github.com/cirque-lb/lb/internal/config"
 )
 
 func TestAProbeSendsItsOwnAddressesInVersion1(t *testing.T) {

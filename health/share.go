@@ -13,7 +13,7 @@ import (
 	"time"
 
 	"github.com/cirque-lb/lb"
-	"github.com/cirque-lb/lb/cluster/gossip"
+	"github.com/cirque-lb/lb/internal/gossip"
 )
 
 // The nodes of a cluster share their results by gossip.

@@ -8,10 +8,10 @@ import (
 	"time"
 
 	"github.com/cirque-lb/lb"
+	"github.com/cirque-lb/lb/internal/testing/l4test"
 	"github.com/cirque-lb/lb/internal/testing/poll"
 	"github.com/cirque-lb/lb/internal/testing/testenv"
 	"github.com/cirque-lb/lb/l4"
-	"github.com/cirque-lb/lb/l4/l4test"
 )
 
 // ip runs commands of ip(8) in a namespace.

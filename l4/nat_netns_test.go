@@ -14,10 +14,10 @@ import (
 
 	"github.com/cirque-lb/lb"
 	"github.com/cirque-lb/lb/internal/steering"
+	"github.com/cirque-lb/lb/internal/testing/l4test"
 	"github.com/cirque-lb/lb/internal/testing/poll"
 	"github.com/cirque-lb/lb/internal/testing/testenv"
 	"github.com/cirque-lb/lb/l4"
-	"github.com/cirque-lb/lb/l4/l4test"
 )
 
 // A natSite has NAT services for TCP and UDP at port 7 of both VIPs. Each has two backends, at

@@ -10,9 +10,9 @@ import (
 	"testing"
 	"time"
 
+	"github.com/cirque-lb/lb/internal/testing/l4test"
 	"github.com/cirque-lb/lb/internal/testing/testenv"
 	"github.com/cirque-lb/lb/l4"
-	"github.com/cirque-lb/lb/l4/l4test"
 )
 
 // VIPs are local on the node, as the datapath makes them, and only some have another

@@ -8,9 +8,9 @@ import (
 
 	"github.com/cirque-lb/lb"
 	"github.com/cirque-lb/lb/internal/steering"
+	"github.com/cirque-lb/lb/internal/testing/l4test"
 	"github.com/cirque-lb/lb/internal/testing/poll"
 	"github.com/cirque-lb/lb/l4"
-	"github.com/cirque-lb/lb/l4/l4test"
 )
 
 // The hosts are a backend with the agent and both nodes. Each of them takes the new connections in turn, and all connections

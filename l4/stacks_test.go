@@ -14,9 +14,9 @@ import (
 	"github.com/cirque-lb/lb"
 	"github.com/cirque-lb/lb/internal/netdev"
 	"github.com/cirque-lb/lb/internal/steering"
+	"github.com/cirque-lb/lb/internal/testing/l4test"
 	"github.com/cirque-lb/lb/internal/testing/poll"
 	"github.com/cirque-lb/lb/l4"
-	"github.com/cirque-lb/lb/l4/l4test"
 )
 
 // A lanSite has two nodes and a backend with the agent in one LAN, whose switch is a bridge of the router.

@@ -12,14 +12,12 @@
 //	import (
 //		"github.com/cirque-lb/lb"
 //		"github.com/cirque-lb/lb/daemon"
-//		"github.com/cirque-lb/lb/config"
 //		"github.com/cirque-lb/lb/l7"
-//		"github.com/cirque-lb/lb/l7/filter"
 //	)
 //
-//	func main() { daemon.Main("1.0", filter.With("require", require)) }
+//	func main() { daemon.Main(daemon.Program{Filters: map[string]l7.Builder{"require": require}}) }
 //
-//	func require(n config.Node) (l7.Filter, error) {
+//	func require(n l7.Settings) (l7.Filter, error) {
 //		var settings struct {
 //			Header string `yaml:"header" need:"true"`
 //		}
@@ -64,7 +62,7 @@
 //   - Declare what the filter does, by fields such as Authorizes, Identity and RewritesPath. The proxy derives its
 //     guards from these, and never from the name of a filter.
 //   - A filter runs in a worker, which has no privileges and cannot start programs or open files, except for DNS,
-//     time zones and the CAs of the system. The supervisor reads the files of settings with the type config.File for it.
+//     time zones and the CAs of the system. The supervisor reads the files of settings with the type setting.File for it.
 //   - filter.With returns a map. Add further filters to it by their names.
 //
 // Package l7test runs a filter in a real proxy for its tests, and package filter has the stock filters.

@@ -2,11 +2,8 @@ package l7
 
 import (
 	"context"
+	"crypto/tls"
 	"net/netip"
-	"slices"
-
-	"github.com/cirque-lb/lb/config"
-	"github.com/cirque-lb/lb/l7/internal/httpfield"
 )
 
 // Filter reads or changes the requests and responses of a listener or a route. It has one function per
@@ -29,6 +26,15 @@ type Filter struct {
 	// more, up to 512. Other requests get a 503.
 	Blocking bool
 
+	// MaxBlocking gives the filter its own bound on phases in progress, in place of those 256. Raise it for a filter
+	// that holds requests, for example until a backend has started. Each waiting phase costs a goroutine.
+	MaxBlocking int
+
+	// Borrows saves a copy of each head. The strings of a request and its response then point into memory that the next
+	// request overwrites, so the filter must not keep one, as the key of a map for example, without strings.Clone.
+	// It must also return a new Response each time, because other filters change it.
+	Borrows bool
+
 	// Inline reports whether the Request phase of a Blocking filter can run on the loop for
 	// this request, because it will not block.
 	Inline func(*Session) bool
@@ -39,30 +45,13 @@ type Filter struct {
 	// Cookie, are removed only on this filter's route, and from other requests to its backends. docs/reference/headers.md lists them.
 	Identity []string
 
-	// ProxyFields names request fields in which this filter describes the client's connection. The proxy treats them
-	// as X-Real-IP: it removes them as those of Identity, except from the heads that trusted proxies send.
-	ProxyFields []string
+	// Cacheable permits the filter after `cache`, where it runs only when the cache fetches a response. Set it if its
+	// Request and Pick phases treat all clients of a URL alike. Without it, these phases count as guards, and the
+	// configuration is rejected, because strangers would get stored responses without passing them.
+	Cacheable bool
 
-	// Discards has patterns, such as x-debug-*, of the request fields that this filter removes or sets for the backend.
-	// If the filter is on a listener and has no condition, the proxy removes the client's values before routing, so that no
-	// condition or limit depends on them. It keeps the fields that a filter of the listener names in Copies, those that it accepts from
-	// a trusted proxy, and those that clients send on their own behalf (see Identity).
-	Discards []string
-
-	// Sets names request fields that this filter sets or adds for the backend. If its conditions select some clients, by
-	// address or by a header, cookie or parameter, the proxy removes these fields from all requests, as those of Identity.
-	Sets []string
-
-	// Copies names the request fields whose values this filter puts into other fields.
-	Copies []string
-
-	// ChecksAuthorization declares that the filter passes a request only after it has verified or
-	// replaced its Authorization field. So the field reaches the filter even if Identity names it.
-	ChecksAuthorization bool
-
-	// Authorizes declares that the filter rejects clients by their address or credentials. A
-	// configuration with such a filter after `cache` is refused: clients would get stored
-	// responses without passing it.
+	// Authorizes declares that the filter rejects clients by their address or credentials. The command validate then
+	// warns about routes by which a request reaches the same backends without it.
 	Authorizes bool
 
 	// Authenticates declares that the backend can tell the users of this filter apart, although
@@ -80,16 +69,6 @@ type Filter struct {
 	// ReadOnly declares that the filter changes neither the requests nor the responses that pass it.
 	// The proxy then does not check their headers again.
 	ReadOnly bool
-
-	// Cache makes the filter the HTTP cache of its route. Such a filter has no phase but Upstream, which must not block and
-	// runs before the key is built.
-	Cache *CacheSettings
-
-	// Share gets the counts that this filter has in common with the other workers of the node. It
-	// runs once, before the first request.
-	Share func(*Counts)
-	// ShareName gives the same counts to all filters of this Builder that have it, on any listener or route.
-	ShareName string
 
 	// Run does work in the background, such as refreshing a list. Each worker calls it on a goroutine when it commits
 	// the configuration, never for a validation; requests do not wait for it. It continues across reloads that keep the
@@ -110,9 +89,10 @@ type Filter struct {
 	// also in a Blocking filter. A reload does not repeat it for open connections.
 	Connect func(*Conn) error
 
-	// Rate replaces Request in a filter that limits requests over all nodes of the cluster. Requests
-	// above a limit get a 429. While another node counts, the loop serves other requests.
-	Rate func(*Session) Rate
+	// Certificate is tls.Config.GetCertificate for a listener that has the filter, which then needs no certificate
+	// files. It runs for each full handshake, off the loop, and may block until the context of its argument ends. If it
+	// returns nil and no error, the listener's own certificates apply. An error or a panic fails the handshake.
+	Certificate func(*tls.ClientHelloInfo) (*tls.Certificate, error)
 
 	// MaxBody is the longest body of a request, in bytes; 0: no limit. A longer Content-Length gets a 413 before
 	// ReadBody and Request. A body of unknown length gets it at the first byte too many, and a backend never receives
@@ -130,34 +110,22 @@ type Filter struct {
 	// no backend gets it.
 	Request func(*Session) (*Response, error)
 
-	// Subrequest replaces Request in a filter that needs the response of a pool to decide about
-	// a request. It returns nil if it needs none. The loop serves other requests until Answer gets the
-	// response, which can have any status. If the pool does not respond, the client gets an
-	// error. A response that Answer returns is sent as one of Request.
-	Subrequest func(*Session) (*Subrequest, error)
-	Answer     func(*Session, *Response) (*Response, error)
-
 	// RequestBody receives the body in pieces and returns what the backend gets instead.
 	// The bool marks the last piece, which may be empty. The argument is valid during the
 	// call only; the result must stay unchanged until the next one.
 	RequestBody func(*Session, []byte, bool) ([]byte, error)
 
-	// Pick selects the backend of an attempt. If it returns nil, the next filter or the
-	// pool's balancer selects it. The balancer also replaces a backend that an operator
-	// drains.
+	// Pick selects the backend of an attempt: one of Session.Backends, or any other address, such as
+	// &l7.Backend{Address: "10.0.3.7:8080"}. A route with such a filter needs no pool. If Pick returns nil, the next
+	// filter or the pool's balancer selects the backend.
+	//
+	// No other backend ever replaces the choice. If it was drained or removed a moment ago, Pick runs once more. If the
+	// proxy cannot follow that choice either, the client gets a 503.
 	Pick func(*Session) (*Backend, error)
 
 	// Upstream edits the head that the backend of an attempt gets. Hop-by-hop fields are
 	// removed already, and the proxy's own fields are set.
 	Upstream func(*Session, *Request) error
-
-	// EditHeader makes the changes of the Upstream phase to a copy of the request's fields, for Session.EditedHeader.
-	// No backend is selected then. It must not block.
-	EditHeader func(*Session, *Header) error
-
-	// Overwrites reports whether the filter sets, edits or removes a request field with this name. The proxy removes
-	// such fields from the trailers, which some backends merge with the head. It runs on the loop.
-	Overwrites func(name string) bool
 
 	// Retry runs after a failed attempt if a retry is possible, and can prevent it.
 	Retry func(*Session, error) bool
@@ -190,35 +158,12 @@ type Filter struct {
 	// head of the response, unless the filter has no phases but Request and Log. It never moves while a filter reads a
 	// body. Movable runs on the loop, at any time after the head was sent to the backend. See Always.
 	Movable func(*Session) bool
+
+	extras any // a *stock.Extras, or nil
 }
 
 // Always is the Movable function of a filter that stores nothing in a request.
 func Always(*Session) bool { return true }
-
-// Role returns the properties of the filter that concern other filters and routes.
-func (f *Filter) Role() (all config.Role) {
-	add := func(role config.Role, has bool) {
-		if has {
-			all |= role
-		}
-	}
-	add(config.Authorizes, f.Authorizes)
-	add(config.Identifies, f.Authenticates || len(f.Identity) > 0)
-	add(config.Caches, f.Cache != nil)
-	add(config.CountsInCluster, f.Rate != nil)
-	add(config.RewritesPath, f.RewritesPath)
-	add(config.AddsNoRights, f.AddsNoRights)
-	add(config.Connects, f.Connect != nil)
-	add(config.OnlyConnects, f.Connect != nil && !f.seesRequests())
-	return all
-}
-
-// seesRequests reports whether the filter has any effect on a route.
-func (f *Filter) seesRequests() bool {
-	return f.Cache != nil || f.MaxBody > 0 || f.ReadBody > 0 || f.Rate != nil || f.Request != nil || f.Subrequest != nil ||
-		f.RequestBody != nil || f.Pick != nil || f.Upstream != nil || f.Retry != nil || f.RetryStatus != nil ||
-		f.Response != nil || f.ResponseBody != nil || f.Fail != nil || f.Log != nil
-}
 
 // Conn is a new connection of a client, for a Connect phase.
 type Conn struct {
@@ -232,24 +177,28 @@ type Conn struct {
 	HasRequests bool
 }
 
-// Builder builds a filter from its settings, and returns an error if they are wrong. A new
-// configuration keeps the filter of the old one if its settings, the files that they name
-// and the match of its route, or the name of its listener, are the same. A builder also runs to
-// validate settings, so it must start no goroutine: see Filter.Run.
-type Builder func(config.Node) (Filter, error)
+// Builder builds a filter that a configuration file names, and returns an error if its settings are wrong. A program
+// whose configuration is in Go needs none.
+//
+// It runs for each route or listener that names the filter, and also to validate a configuration. So it must neither
+// start goroutines nor open connections: see Filter.Start and Filter.Run. A reload keeps the filter if its settings, the
+// files that they name, and the match of its route or the name of its listener are the same.
+type Builder func(Settings) (Filter, error)
 
-// Check returns config.Options.Filters for these builders: functions that check the
-// settings of a filter.
-func Check(filters map[string]Builder) map[string]func(config.Node) error {
-	checks := map[string]func(config.Node) error{}
-	for name, build := range filters {
-		checks[name] = func(n config.Node) error {
-			f, err := build(n)
-			n.Declare(f.Role())
-			identity := slices.DeleteFunc(slices.Clone(f.Identity), httpfield.BelongsToClient)
-			n.Reserve(config.ReservedFields{Identity: identity, FromProxy: f.ProxyFields, Discards: f.Discards, Copies: f.Copies, Sets: f.Sets})
-			return err
-		}
-	}
-	return checks
+// Settings is the value under a filter's name in a configuration file.
+type Settings interface {
+	// Decode reads the settings into the struct to which v points. Unknown keys are errors, and each error has its line
+	// and column. Fields can be strings, numbers, booleans, durations, addresses of net/netip, the types of package
+	// setting, any encoding.TextUnmarshaler, and structs, slices and maps of those. Their tags are:
+	//
+	//	yaml:"key"      the key; a field without this tag is not read
+	//	need:"true"     the key is required
+	//	default:"2s"    the value if the key is absent
+	//	range:"1..64"   the bounds of a number, or of the length of a list or text
+	//	one:"a|b"       the permitted values
+	Decode(v any) error
+	// Key returns the value of a key, so that an error can point at it. If the key is absent, it returns the receiver.
+	Key(name string) Settings
+	// Errorf returns an error with the line and column of the value.
+	Errorf(format string, args ...any) error
 }

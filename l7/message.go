@@ -6,12 +6,11 @@ import (
 	"net/netip"
 	"strings"
 
-	"github.com/cirque-lb/lb/l7/h1"
-	"github.com/cirque-lb/lb/l7/internal/httpfield"
+	"github.com/cirque-lb/lb/internal/l7/httpfield"
 )
 
-// Field is a header field: struct{ Name, Value string }.
-type Field = h1.Field
+// Field is a header field. Name has the spelling of the peer, so compare it without regard to case.
+type Field = struct{ Name, Value string }
 
 // Header has the fields of a message in their order. Names are compared without case.
 type Header []Field
@@ -107,9 +106,8 @@ func (v Version) String() string {
 	return "HTTP/?"
 }
 
-// Request is the head of a request. Its memory, with the Header and all strings, is
-// reused after the Log phases. Copy values that you keep longer with Header.Clone or
-// strings.Clone.
+// Request is the head of a request. The proxy reuses it and its Header after the Log phases; Header.Clone makes a copy
+// for a goroutine that runs longer. Single strings stay valid, unless the filter sets Borrows.
 type Request struct {
 	Method  string
 	Scheme  string // http or https, of the connection
@@ -175,10 +173,4 @@ type Response struct {
 	Trailer Header
 	// Upgrade is the protocol to which a 101 switches, or the one that a 426 requires.
 	Upgrade string
-}
-
-// ContinuesAuthentication reports whether the response is a 401 with a token of NTLM or Negotiate (RFC 4559,
-// section 4.1). The client answers it on the same backend connection, which DiscardBody would close.
-func (r *Response) ContinuesAuthentication() bool {
-	return httpfield.ContinuesAuthentication(r.Status, r.Header)
 }

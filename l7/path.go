@@ -4,7 +4,7 @@ import (
 	"slices"
 	"strings"
 
-	"github.com/cirque-lb/lb/l7/internal/urlpath"
+	"github.com/cirque-lb/lb/internal/l7/urlpath"
 )
 
 // Normal returns a target with a normalized path (RFC 3986, section 6.2.2): unreserved

@@ -1,38 +1,34 @@
 package l7
 
-import (
-	"regexp"
-
-	"github.com/cirque-lb/lb"
-	"github.com/cirque-lb/lb/config"
-)
-
-// Route is a route of a configuration. For a request that matches none, the filters of its listener get one without a name.
+// Route is a route of the configuration. For a request that matches none, the filters of its listener get one without a name.
 type Route struct {
-	Config *config.Route
-	Name   string // in logs: its key name, or else "route:LINE" or "route:FILE:LINE"
-
-	Patterns []*regexp.Regexp // those among its paths
+	Name string // as in logs: the configured name, or else "route:LINE" or "route:FILE:LINE"
 }
 
-// Pool is a pool of a configuration, with its backends. Filters must not change it.
+// Pool is a pool of the configuration. Filters must not change it.
 type Pool struct {
-	Config   *config.Pool
-	Backends []*Backend
+	Name     string
+	Backends []*Backend // all of them, also those that are down; Session.Backends has the usable ones
 }
 
-// Name returns the pool's name.
-func (p *Pool) Name() string { return p.Config.Name }
-
-// Backend is one server of a pool. Filters must not change it.
+// Backend is a server to which the proxy sends requests. Filters must not change one that they got from the proxy, but a
+// Pick phase can return a new one with any address:
+//
+//	return &l7.Backend{Address: "10.0.3.7:443", ServerName: "shop.internal"}, nil
+//
+// Such a backend has the protocol, TLS settings and connection limits of the route's pool, or the defaults if the route
+// has none. Its connections are reused. It has no health check, and appears in metrics under the address "(other)".
+// A worker remembers the 32768 addresses that it used last. If the pool lists the address, and ServerName is empty,
+// the request goes to that member of the pool, so that a drain applies.
 type Backend struct {
-	Config   *config.Backend
+	// Address is IP:PORT, NAME:PORT or unix:PATH. The worker resolves a name off the loop, and keeps the result for 10 s.
+	// The proxy connects to any address, so never take one from a client without a check.
+	Address string
+	// ServerName turns TLS on, and is the name that the backend's certificate must have. If it is empty, the pool's
+	// settings decide.
+	ServerName string
+
+	// The proxy sets these fields for the members of a pool.
 	PoolName string
-	Index    int // in Pool.Backends
+	Weight   int
 }
-
-// Address returns the address as in the configuration: host:port or unix:PATH.
-func (b *Backend) Address() string { return b.Config.Address }
-
-// ID returns the pool and address.
-func (b *Backend) ID() lb.BackendID { return lb.BackendID{Pool: b.PoolName, Address: b.Address()} }

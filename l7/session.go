@@ -5,21 +5,21 @@ import (
 	"crypto/tls"
 	"iter"
 	"net/netip"
-	"slices"
 	"strconv"
 	"strings"
 	"time"
 
-	"github.com/cirque-lb/lb/internal/poison"
-	"github.com/cirque-lb/lb/l7/fairshare"
-	"github.com/cirque-lb/lb/l7/h1"
-	"github.com/cirque-lb/lb/l7/internal/clientip"
-	"github.com/cirque-lb/lb/l7/internal/httpfield"
-	"github.com/cirque-lb/lb/l7/internal/urlpath"
+	"github.com/cirque-lb/lb/internal/l7/clientip"
+	"github.com/cirque-lb/lb/internal/l7/fairshare"
+	"github.com/cirque-lb/lb/internal/l7/h1"
+	"github.com/cirque-lb/lb/internal/l7/httpfield"
+	"github.com/cirque-lb/lb/internal/l7/private"
+	"github.com/cirque-lb/lb/internal/l7/urlpath"
 )
 
 // Session is the state of one request for its filters. Only the current phase may use it.
-// Its memory is reused after the Log phases.
+// The Session, its Request, its Response and their Header slices are reused after the Log phases. Their strings stay
+// valid, as in any Go program, unless the filter sets Borrows.
 type Session struct {
 	Request  *Request  // from the client
 	Response *Response // nil until the response's head was received or generated
@@ -32,10 +32,8 @@ type Session struct {
 	// them.
 	Trailer Header
 
-	locals  []localEntry `recycle:"keep"` // Reset zeroes the values
-	text    []byte       // memory of the results of Expand
-	encoded []byte       // memory of certificates for Expand
-	match   pathMatch
+	locals  []localEntry `recycle:"keep"` // reset zeroes the values
+	stock   any          `recycle:"keep"` // a *stock.Session, or nil
 	trusted *clientip.Proxies
 	proxy   sessionProxy // nil if the request is not proxied, as in a test of one phase
 }
@@ -43,10 +41,7 @@ type Session struct {
 // sessionProxy implements the methods of a Session that need the state of the proxy.
 type sessionProxy interface {
 	Context() context.Context
-	NodeName() string
 	ClientNetwork(netip.Addr) netip.Addr
-	HasDefaultBody() bool
-	DiscardBody()
 	FromBackend() bool
 	PoolNamed(name string) *Pool
 	Count(filter, event string)
@@ -56,19 +51,12 @@ type sessionProxy interface {
 	Result() Result
 	SetTimeout(time.Duration)
 	Delay(time.Duration)
-	NoteLimit(shared bool)
 	SetHashKey(string)
 	Backends(*Pool, func(*Backend, int) bool)
 	Body() ([]byte, bool)
 	SkipBody()
-	EditedHeader() (Header, error)
 	KeepPrivate()
-	Mirror(*Pool)
-	Fetch(*Subrequest, time.Duration, func(*Response, error) error)
 }
-
-// Attach connects a session to the proxy that serves its request. The proxy calls it; filters must not.
-func (s *Session) Attach(p sessionProxy, trusted *clientip.Proxies) { s.proxy, s.trusted = p, trusted }
 
 // Context returns the context of a phase of a Blocking filter. It ends when the client
 // closes the connection, and after timeout.request. In other phases it never ends.
@@ -96,12 +84,6 @@ func (s *Session) ClientNetwork() netip.Addr {
 	return s.proxy.ClientNetwork(client)
 }
 
-// ShareOwner returns the client whose share of a common bound the request uses: the network of
-// Client, and the connection. A filter with a queue or a limit passes it to package fairshare.
-func (s *Session) ShareOwner() fairshare.Client {
-	return fairshare.Client{Network: fairshare.Network(s.Client()), Connection: s.Request.Client}
-}
-
 // Scheme returns the scheme that the client used, http or https. Behind a trusted proxy
 // it is that of X-Forwarded-Proto.
 func (s *Session) Scheme() string {
@@ -125,24 +107,6 @@ func (s *Session) Host() string {
 // Trusted reports whether the request came from a trusted proxy.
 func (s *Session) Trusted() bool {
 	return s.trusted.Contains(s.Request.Client.Addr())
-}
-
-// HasDefaultBody reports whether the proxy chose the body of the response: it is the text for
-// an error, or it is empty because `respond` of the route has no body.
-func (s *Session) HasDefaultBody() bool {
-	return s.proxy != nil && s.proxy.HasDefaultBody()
-}
-
-// DiscardBody discards the body of a backend's response, in a Response phase that runs on the loop. It
-// returns the response that replaces it, without the fields about that body. Set its Body.
-func (s *Session) DiscardBody() *Response {
-	h := httpfield.WithoutDigests(s.Response.Header.Clone())
-	for _, name := range [...]string{"content-type", "content-encoding", "content-language", "content-range", "content-disposition", "etag", "last-modified", "accept-ranges", "trailer"} {
-		h = httpfield.Without(h, name)
-	}
-	s.Response = &Response{Status: s.Response.Status, Header: h}
-	s.proxy.DiscardBody()
-	return s.Response
 }
 
 // FromBackend reports whether a backend or the cache supplied the response.
@@ -236,17 +200,6 @@ func (s *Session) Body() (body []byte, complete bool) {
 	return s.proxy.Body()
 }
 
-// EditedHeader returns a copy of the request's fields with the changes that the filters before this one make for the
-// backend, see Filter.EditHeader. Use it in a Request or Subrequest phase that lets another server judge the request.
-// Authorization, Cookie and the fields that report the client's address, scheme and host are unchanged, because that
-// server must judge the client and not the proxy. The error is that of a filter.
-func (s *Session) EditedHeader() (Header, error) {
-	if s.proxy == nil {
-		return slices.Clone(s.Request.Header), nil
-	}
-	return s.proxy.EditedHeader()
-}
-
 // SkipBody excludes the filter from the body of this message. After a call in the Request
 // phase its RequestBody does not run, and after one in the Response phase its
 // ResponseBody. A body that no filter reads keeps its Content-Length.
@@ -264,25 +217,6 @@ func (s *Session) KeepPrivate() {
 	if s.proxy != nil {
 		s.proxy.KeepPrivate()
 	}
-}
-
-// Mirror sends a copy of the request, as the backend gets it, to another pool. The copy has
-// no filters, and its response is discarded. Call it in a Request phase; a later call
-// replaces the pool. Requests with an Upgrade are not mirrored.
-func (s *Session) Mirror(pool *Pool) {
-	if s.proxy != nil && pool != nil && s.Request.Upgrade == "" {
-		s.proxy.Mirror(pool)
-	}
-}
-
-// Fetch sends a request to a pool and returns at once. The client's request continues, and the
-// fetch does not end with it, so r must share no memory with it. The function then gets the
-// response, or an error, within the time limit. It runs on the loop after Fetch has returned,
-// and must not use s. The error that it returns is logged.
-//
-// Call Fetch in a phase that runs on the loop, such as Inline.
-func (s *Session) Fetch(r *Subrequest, limit time.Duration, then func(*Response, error) error) {
-	s.proxy.Fetch(r, limit, then)
 }
 
 type localEntry struct {
@@ -311,15 +245,11 @@ func (l *Local[T]) Of(s *Session) *T {
 	return &value.v
 }
 
-// Reset prepares a session for another request. It zeroes the values of all Locals and keeps their memory, unless
-// there are many, from several routes. The proxy calls it; filters must not.
-func (s *Session) Reset() {
-	const keep, keepText = 16, 4 << 10
-	locals, text, encoded := s.locals, s.text, s.encoded
-	if cap(text) > keepText {
-		text, encoded = nil, nil
-	}
-	poison.Bytes(text)
+// reset prepares a session for another request. It zeroes the values of all Locals and keeps their memory, unless
+// there are many, from several routes.
+func (s *Session) reset() {
+	const keep = 16
+	locals, stock := s.locals, s.stock
 	if len(locals) > keep {
 		locals = nil
 	}
@@ -327,5 +257,17 @@ func (s *Session) Reset() {
 		locals[i].value.Reset()
 	}
 	*s = Session{}
-	s.locals, s.text, s.encoded = locals, text[:0], encoded[:0]
+	s.locals, s.stock = locals, stock
+}
+
+func init() {
+	private.ResetSession = (*Session).reset
+	private.AttachSession = func(s *Session, proxy any, trusted *clientip.Proxies) {
+		if proxy != nil {
+			s.proxy = proxy.(sessionProxy)
+		}
+		s.trusted = trusted
+	}
+	private.StockSession = func(s *Session) *any { return &s.stock }
+	private.FilterExtras = func(f *Filter) *any { return &f.extras }
 }

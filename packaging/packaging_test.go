@@ -11,9 +11,9 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/cirque-lb/lb/config"
+	"github.com/cirque-lb/lb/internal/config"
+	"github.com/cirque-lb/lb/internal/l7/filter"
 	"github.com/cirque-lb/lb/internal/testing/testenv"
-	"github.com/cirque-lb/lb/l7/filter"
 )
 
 // program skips a test when a program is not there.

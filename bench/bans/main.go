@@ -19,9 +19,9 @@ import (
 	"time"
 
 	"github.com/cirque-lb/lb/bench/internal/driver"
+	"github.com/cirque-lb/lb/internal/testing/l4test"
 	"github.com/cirque-lb/lb/internal/testing/lan"
 	"github.com/cirque-lb/lb/internal/testing/rig"
-	"github.com/cirque-lb/lb/l4/l4test"
 )
 
 const (

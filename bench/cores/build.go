@@ -38,8 +38,8 @@ var patches = []patch{
 	{"runtime/chan.go", `chansend`, "if !block && c != nil && full(c) {" + note("c", read) + "} else {" + note("c", lock) + "}"},
 	{"runtime/chan.go", `chanrecv`, "if !block && c != nil && empty(c) {" + note("c", read) + "} else {" + note("c", lock) + "}"},
 	{"runtime/proc.go", `goready`, note("gp", wake)},
-	{"./l7/internal/loop/loop.go", `\(l \*Loop\) signal`, note("l", wake)},
-	{"./l7/internal/engine/exchange.go", `\(x \*Exchange\) Begin`, "if runtime.CoresPlant { planted.Add(1) }"},
+	{"./internal/l7/loop/loop.go", `\(l \*Loop\) signal`, note("l", wake)},
+	{"./internal/l7/engine/exchange.go", `\(x \*Exchange\) Begin`, "if runtime.CoresPlant { planted.Add(1) }"},
 }
 
 // build builds an lbd in dir whose workers record their atomic operations, locks and wake-ups. It changes no file of
@@ -78,7 +78,7 @@ func patched(goSource, source string) (map[string]string, error) {
 	texts := map[string]string{
 		filepath.Join(goSource, "runtime/cores.go"):          runtimeFile,
 		filepath.Join(source, "cmd/lbd/cores.go"):            workerFile,
-		filepath.Join(source, "l7/internal/engine/cores.go"): "package engine\nimport \"sync/atomic\"\nvar planted atomic.Int64\n",
+		filepath.Join(source, "internal/l7/engine/cores.go"): "package engine\nimport \"sync/atomic\"\nvar planted atomic.Int64\n",
 	}
 	for _, p := range patches {
 		path := filepath.Join(goSource, p.file)

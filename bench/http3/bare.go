@@ -14,7 +14,7 @@ import (
 	"github.com/quic-go/quic-go/qlogwriter"
 	"github.com/quic-go/quic-go/quicvarint"
 
-	"github.com/cirque-lb/lb/l7/h3"
+	"github.com/cirque-lb/lb/internal/l7/h3"
 )
 
 // serveBare is the limit of a proxy that uses quic-go: it responds from memory, and has no backend,

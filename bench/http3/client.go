@@ -14,7 +14,7 @@ import (
 	"github.com/quic-go/quic-go"
 	"github.com/quic-go/quic-go/quicvarint"
 
-	"github.com/cirque-lb/lb/l7/h3"
+	"github.com/cirque-lb/lb/internal/l7/h3"
 )
 
 // This client sends a GET and the end of its stream together, as browsers do. Package http3 of

@@ -14,7 +14,7 @@ import (
 
 	"github.com/cirque-lb/lb/cmd/lbctl/internal/tty"
 
-	"github.com/cirque-lb/lb/config"
+	"github.com/cirque-lb/lb/internal/config"
 )
 
 // maxPassword is the number of bytes that bcrypt hashes; it ignores the rest.

@@ -14,8 +14,8 @@ import (
 	"github.com/spf13/pflag"
 	"golang.org/x/sys/unix"
 
-	"github.com/cirque-lb/lb/config"
 	"github.com/cirque-lb/lb/internal/admin"
+	"github.com/cirque-lb/lb/internal/config"
 )
 
 // A request ends when the daemon has not responded for requestTimeout, neither to it nor to a probe.

@@ -4,10 +4,9 @@ package main
 
 import (
 	"github.com/cirque-lb/lb/daemon"
-	"github.com/cirque-lb/lb/l7/filter"
 )
 
 // version is set by the linker.
 var version = ""
 
-func main() { daemon.Main(version, filter.All) }
+func main() { daemon.Main(daemon.Program{Version: version}) }

@@ -7,15 +7,13 @@ import (
 	"time"
 
 	"github.com/cirque-lb/lb"
-	"github.com/cirque-lb/lb/config"
 	"github.com/cirque-lb/lb/daemon"
 	"github.com/cirque-lb/lb/l7"
-	"github.com/cirque-lb/lb/l7/filter"
 )
 
-func main() { daemon.Main("authorize", filter.With("authorize", authorize)) }
+func main() { daemon.Main(daemon.Program{Filters: map[string]l7.Builder{"authorize": authorize}}) }
 
-func authorize(n config.Node) (l7.Filter, error) {
+func authorize(n l7.Settings) (l7.Filter, error) {
 	var c struct {
 		URL string `yaml:"url" need:"true"`
 	}

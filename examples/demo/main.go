@@ -17,7 +17,7 @@ import (
 	"syscall"
 	"time"
 
-	"github.com/cirque-lb/lb/config"
+	"github.com/cirque-lb/lb/internal/config"
 )
 
 // readyTime is how long lbd may take to serve.

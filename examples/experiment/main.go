@@ -5,18 +5,17 @@ import (
 	"math/rand/v2"
 	"strings"
 
-	"github.com/cirque-lb/lb/config"
 	"github.com/cirque-lb/lb/daemon"
 	"github.com/cirque-lb/lb/l7"
-	"github.com/cirque-lb/lb/l7/filter"
+	"github.com/cirque-lb/lb/l7/setting"
 )
 
-func main() { daemon.Main("experiment", filter.With("experiment", experiment)) }
+func main() { daemon.Main(daemon.Program{Filters: map[string]l7.Builder{"experiment": experiment}}) }
 
-func experiment(n config.Node) (l7.Filter, error) {
+func experiment(n l7.Settings) (l7.Filter, error) {
 	var c struct {
-		Pool  config.PoolRef `yaml:"pool" need:"true"`
-		Share config.Share   `yaml:"share" need:"true"`
+		Pool  setting.Pool  `yaml:"pool" need:"true"`
+		Share setting.Share `yaml:"share" need:"true"`
 	}
 	var cookie l7.Local[string] // for a new visitor
 	return l7.Filter{Request: func(s *l7.Session) (*l7.Response, error) {

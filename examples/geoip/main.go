@@ -14,16 +14,15 @@ import (
 	"github.com/oschwald/maxminddb-golang/v2"
 
 	"github.com/cirque-lb/lb"
-	"github.com/cirque-lb/lb/config"
 	"github.com/cirque-lb/lb/daemon"
 	"github.com/cirque-lb/lb/l7"
-	"github.com/cirque-lb/lb/l7/filter"
+	"github.com/cirque-lb/lb/l7/setting"
 )
 
-func main() { daemon.Main("geoip", filter.With("geoip", geoip)) }
+func main() { daemon.Main(daemon.Program{Filters: map[string]l7.Builder{"geoip": geoip}}) }
 
 type countries struct {
-	Database config.File   `yaml:"database" need:"true"`
+	Database setting.File  `yaml:"database" need:"true"`
 	URL      string        `yaml:"url" need:"true"`
 	Refresh  time.Duration `yaml:"refresh" default:"6h" range:"10ms..720h"`
 	Deny     []string      `yaml:"deny"` // codes of ISO 3166
@@ -31,7 +30,7 @@ type countries struct {
 
 type database = atomic.Pointer[maxminddb.Reader]
 
-func geoip(n config.Node) (l7.Filter, error) {
+func geoip(n l7.Settings) (l7.Filter, error) {
 	var c countries
 	if err := n.Decode(&c); err != nil {
 		return l7.Filter{}, err

@@ -6,18 +6,17 @@ import (
 	"encoding/json"
 	"fmt"
 
-	"github.com/cirque-lb/lb/config"
 	"github.com/cirque-lb/lb/daemon"
 	"github.com/cirque-lb/lb/l7"
-	"github.com/cirque-lb/lb/l7/filter"
+	"github.com/cirque-lb/lb/l7/setting"
 )
 
-func main() { daemon.Main("models", filter.With("models", models)) }
+func main() { daemon.Main(daemon.Program{Filters: map[string]l7.Builder{"models": models}}) }
 
-func models(n config.Node) (l7.Filter, error) {
+func models(n l7.Settings) (l7.Filter, error) {
 	var c struct {
-		Pools   map[string]config.PoolRef `yaml:"pools" need:"true"` // by model
-		MaxBody config.Bytes              `yaml:"max_body" default:"4MiB" range:"1B..64MiB"`
+		Pools   map[string]setting.Pool `yaml:"pools" need:"true"` // by model
+		MaxBody setting.Bytes           `yaml:"max_body" default:"4MiB" range:"1B..64MiB"`
 	}
 	if err := n.Decode(&c); err != nil {
 		return l7.Filter{}, err

@@ -6,15 +6,13 @@ import (
 	"sync"
 
 	"github.com/cirque-lb/lb"
-	"github.com/cirque-lb/lb/config"
 	"github.com/cirque-lb/lb/daemon"
 	"github.com/cirque-lb/lb/l7"
-	"github.com/cirque-lb/lb/l7/filter"
 )
 
-func main() { daemon.Main("quota", filter.With("quota", quota)) }
+func main() { daemon.Main(daemon.Program{Filters: map[string]l7.Builder{"quota": quota}}) }
 
-func quota(n config.Node) (l7.Filter, error) {
+func quota(n l7.Settings) (l7.Filter, error) {
 	var c struct {
 		PerMinute int `yaml:"per_minute" need:"true" range:"1..1000000"`
 	}

@@ -5,15 +5,13 @@ import (
 	"bytes"
 	"strings"
 
-	"github.com/cirque-lb/lb/config"
 	"github.com/cirque-lb/lb/daemon"
 	"github.com/cirque-lb/lb/l7"
-	"github.com/cirque-lb/lb/l7/filter"
 )
 
-func main() { daemon.Main("replace", filter.With("replace", replace)) }
+func main() { daemon.Main(daemon.Program{Filters: map[string]l7.Builder{"replace": replace}}) }
 
-func replace(n config.Node) (l7.Filter, error) {
+func replace(n l7.Settings) (l7.Filter, error) {
 	var c struct {
 		From string `yaml:"from" need:"true" range:"1..1000"`
 		To   string `yaml:"to"`

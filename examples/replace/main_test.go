@@ -10,7 +10,8 @@ import (
 
 	"pgregory.net/rapid"
 
-	"github.com/cirque-lb/lb/config"
+	"github.com/cirque-lb/lb/internal/config"
+	"github.com/cirque-lb/lb/internal/l7/stock"
 	"github.com/cirque-lb/lb/l7"
 	"github.com/cirque-lb/lb/l7/l7test"
 )
@@ -53,7 +54,7 @@ func TestReplaceAcrossPieces(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		f, err := replace(n)
+		f, err := stock.Adapt(replace)(n)
 		if err != nil {
 			t.Fatal(err)
 		}

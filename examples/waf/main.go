@@ -14,13 +14,12 @@ import (
 	"github.com/corazawaf/coraza/v3/types"
 
 	"github.com/cirque-lb/lb"
-	"github.com/cirque-lb/lb/config"
 	"github.com/cirque-lb/lb/daemon"
 	"github.com/cirque-lb/lb/l7"
-	"github.com/cirque-lb/lb/l7/filter"
+	"github.com/cirque-lb/lb/l7/setting"
 )
 
-func main() { daemon.Main("waf", filter.With("waf", waf)) }
+func main() { daemon.Main(daemon.Program{Filters: map[string]l7.Builder{"waf": waf}}) }
 
 const coreRules = `Include @coraza.conf-recommended
 Include @crs-setup.conf.example
@@ -29,10 +28,10 @@ SecRuleEngine On
 SecAuditEngine Off
 `
 
-func waf(n config.Node) (l7.Filter, error) {
+func waf(n l7.Settings) (l7.Filter, error) {
 	var c struct {
-		MaxBody config.Bytes `yaml:"max_body" default:"1MiB" range:"1B..64MiB"`
-		Rules   string       `yaml:"rules"` // directives after those of the rule set
+		MaxBody setting.Bytes `yaml:"max_body" default:"1MiB" range:"1B..64MiB"`
+		Rules   string        `yaml:"rules"` // directives after those of the rule set
 	}
 	if err := n.Decode(&c); err != nil {
 		return l7.Filter{}, err

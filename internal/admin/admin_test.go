@@ -24,7 +24,7 @@ import (
 	"time"
 
 	"github.com/cirque-lb/lb"
-	"github.com/cirque-lb/lb/config"
+	"github.com/cirque-lb/lb/internal/config"
 	"github.com/prometheus/client_golang/prometheus/testutil/promlint"
 
 	"github.com/cirque-lb/lb/internal/api"

@@ -3,8 +3,8 @@ package admin
 import (
 	"cmp"
 
-	"github.com/cirque-lb/lb/config"
 	"github.com/cirque-lb/lb/internal/api"
+	"github.com/cirque-lb/lb/internal/config"
 )
 
 // Codes of errors of the admin API. Package config has those of configurations.

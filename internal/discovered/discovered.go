@@ -15,7 +15,7 @@ import (
 	"slices"
 	"strings"
 
-	"github.com/cirque-lb/lb/config"
+	"github.com/cirque-lb/lb/internal/config"
 )
 
 // Cache converts lists of discovered backends. Each method reuses the results of its last call

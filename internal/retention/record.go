@@ -8,7 +8,7 @@ import (
 	"slices"
 	"time"
 
-	"github.com/cirque-lb/lb/cluster/gossip"
+	"github.com/cirque-lb/lb/internal/gossip"
 	"github.com/cirque-lb/lb/internal/steering"
 )
 

@@ -20,7 +20,7 @@ import (
 	"slices"
 	"time"
 
-	"github.com/cirque-lb/lb/cluster/gossip"
+	"github.com/cirque-lb/lb/internal/gossip"
 	"github.com/cirque-lb/lb/internal/steering"
 )
 

@@ -6,7 +6,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/cirque-lb/lb/cluster/gossip/gossiptest"
+	"github.com/cirque-lb/lb/internal/gossip/gossiptest"
 	"github.com/cirque-lb/lb/internal/steering"
 )
 

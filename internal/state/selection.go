@@ -4,7 +4,7 @@ import (
 	"slices"
 
 	"github.com/cirque-lb/lb"
-	"github.com/cirque-lb/lb/config"
+	"github.com/cirque-lb/lb/internal/config"
 )
 
 // Select decides which backends of a pool may get new traffic, and gives a reason for each one. The proxy, the L4

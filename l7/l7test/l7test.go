@@ -1,5 +1,4 @@
-// Package l7test runs a real proxy in a test, on a loopback port and with the same event
-// loop as in a worker. Use it to test a filter:
+// Package l7test runs a real proxy in a test, on a loopback port and with the same event loop as in a worker:
 //
 //	func TestGreet(t *testing.T) {
 //		p := l7test.Start(t, map[string]l7.Builder{"greet": greet.New},
@@ -8,39 +7,28 @@
 //		...
 //	}
 //
-// The proxy overwrites the memory of each request at its end. So a test fails if a filter
-// keeps that memory without a copy.
+// The proxy overwrites the memory of each request at its end. So a test fails if a filter with Borrows keeps a string
+// without a copy.
 package l7test
 
 import (
-	"context"
-	"log/slog"
-	"net"
-	"strings"
-	"sync"
 	"testing"
 
-	"golang.org/x/sys/unix"
-
-	"github.com/cirque-lb/lb/config"
+	"github.com/cirque-lb/lb/internal/l7/filter"
+	"github.com/cirque-lb/lb/internal/testing/proxytest"
 	"github.com/cirque-lb/lb/l7"
-	"github.com/cirque-lb/lb/l7/proxy"
 )
 
 // Proxy is a proxy that serves until the test ends.
 type Proxy struct {
-	*proxy.Proxy
 	Addr string // address of the first listener
 	URL  string // http:// and Addr
 
-	t       testing.TB
-	filters map[string]l7.Builder
-	files   map[string][]byte
+	running *proxytest.Proxy
 }
 
-// Start runs a proxy with a configuration and these filters. A configuration without
-// listeners gets one with the name web. The proxy binds free loopback ports instead of
-// the configured addresses. Errors end the test.
+// Start runs a proxy with a configuration, the stock filters and these ones. A configuration without listeners gets one
+// with the name web. The proxy binds free loopback ports instead of the configured addresses. Errors end the test.
 func Start(t testing.TB, filters map[string]l7.Builder, text string) *Proxy {
 	t.Helper()
 	return StartWithFiles(t, filters, nil, text)
@@ -49,65 +37,9 @@ func Start(t testing.TB, filters map[string]l7.Builder, text string) *Proxy {
 // StartWithFiles is Start with the contents of the files that the configuration names.
 func StartWithFiles(t testing.TB, filters map[string]l7.Builder, files map[string][]byte, text string) *Proxy {
 	t.Helper()
-	running, err := proxy.New(proxy.Options{Threads: 1, Filters: filters, Log: slog.New(slog.DiscardHandler), Spoil: true})
-	if err != nil {
-		t.Fatal(err)
-	}
-	p := &Proxy{Proxy: running, t: t, filters: filters, files: files}
-	config := p.Configure(text)
-	ctx, cancel := context.WithCancel(context.Background())
-	var loops sync.WaitGroup
-	loops.Go(func() {
-		if err := p.Run(ctx); err != nil {
-			t.Error(err)
-		}
-	})
-	t.Cleanup(func() { cancel(); loops.Wait() })
-	for i, l := range config.Listeners {
-		if addr := p.listen(l.Name); i == 0 {
-			p.Addr, p.URL = addr, "http://"+addr
-		}
-	}
-	return p
+	p := proxytest.StartWithFiles(t, filter.With(filters), files, text)
+	return &Proxy{Addr: p.Addr, URL: p.URL, running: p}
 }
 
-// Configure replaces the configuration. The listeners must have the same names. It
-// returns the parsed configuration.
-func (p *Proxy) Configure(text string) *config.Config {
-	p.t.Helper()
-	if !strings.Contains("\n"+text, "\nlisteners:") {
-		text = "listeners: { web: { bind: \"127.0.0.1:1\" } }\n" + strings.TrimLeft(text, "\n")
-	}
-	cfg, err := config.Parse([]byte(text), config.Options{Filters: l7.Check(p.filters)})
-	if err != nil {
-		p.t.Fatalf("%v\n%s", err, text)
-	}
-	s, err := p.Prepare(1, cfg, p.files)
-	if err != nil {
-		p.t.Fatal(err)
-	}
-	p.Commit(s)
-	return cfg
-}
-
-// listen accepts connections for a listener on a free port, and returns its address.
-func (p *Proxy) listen(listener string) (addr string) {
-	p.t.Helper()
-	ln, err := net.Listen("tcp", "127.0.0.1:0")
-	if err != nil {
-		p.t.Fatal(err)
-	}
-	defer ln.Close()
-	raw, err := ln.(*net.TCPListener).SyscallConn()
-	if err != nil {
-		p.t.Fatal(err)
-	}
-	fd := -1
-	if e := raw.Control(func(from uintptr) { fd, err = unix.FcntlInt(from, unix.F_DUPFD_CLOEXEC, 0) }); e != nil || err != nil {
-		p.t.Fatal(e, err)
-	}
-	if err := p.Accept(0, listener, fd); err != nil {
-		p.t.Fatal(err)
-	}
-	return ln.Addr().String()
-}
+// Configure replaces the configuration, as a reload does. The listeners must have the same names.
+func (p *Proxy) Configure(text string) { p.running.Configure(text) }

@@ -6,16 +6,16 @@ import (
 	"slices"
 	"testing"
 
-	"github.com/cirque-lb/lb/config"
 	"github.com/cirque-lb/lb/l7"
 	"github.com/cirque-lb/lb/l7/l7test"
 )
 
 // keeper is a filter that responds with a field of the previous request.
 func keeper(keep func(l7.Header) l7.Header) l7.Builder {
-	return func(config.Node) (l7.Filter, error) {
+	return func(l7.Settings) (l7.Filter, error) {
 		var last l7.Header
 		return l7.Filter{
+			Borrows: true,
 			Request: func(s *l7.Session) (*l7.Response, error) {
 				previous := last.Get("x-number")
 				last = keep(s.Request.Header)

@@ -14,9 +14,9 @@ import (
 	"github.com/vishvananda/netns"
 	"golang.org/x/sys/unix"
 
+	"github.com/cirque-lb/lb/internal/testing/l4test"
 	"github.com/cirque-lb/lb/internal/testing/lan"
 	"github.com/cirque-lb/lb/internal/testing/rig"
-	"github.com/cirque-lb/lb/l4/l4test"
 )
 
 // world is a topology made of namespaces, with the processes in them.

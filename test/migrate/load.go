@@ -13,7 +13,7 @@ import (
 	"syscall"
 	"time"
 
-	"github.com/cirque-lb/lb/l4/l4test"
+	"github.com/cirque-lb/lb/internal/testing/l4test"
 )
 
 const (

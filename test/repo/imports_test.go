@@ -19,22 +19,22 @@ var forbiddenImports = []struct {
 	reason              string
 }{
 	{
-		[]string{"l7/internal/engine"},
-		[]string{"l7/internal/cache", "l7/internal/cachestore", "l7/internal/clusterlimit", "l7/internal/peers", "l7/internal/server"},
+		[]string{"internal/l7/engine"},
+		[]string{"internal/l7/cache", "internal/l7/cachestore", "internal/l7/clusterlimit", "internal/l7/peers", "internal/l7/server"},
 		"features call the engine as a Stage, so that the life of a request can be read without them",
 	}, {
 		[]string{"daemon/internal/worker"}, []string{"daemon/internal/supervisor", "daemon/internal/listen"},
 		"a worker has no privileges, and gets its sockets and files by the messages of package control",
 	}, {
-		[]string{"l7/h1", "l7/h2", "l7/h3"}, []string{"l7/internal/loop"},
+		[]string{"internal/l7/h1", "internal/l7/h2", "internal/l7/h3"}, []string{"internal/l7/loop"},
 		"codecs do no I/O, so that fuzzers and health checks can drive them",
 	}, {
-		[]string{"l7"}, []string{"net/http"},
+		[]string{"internal/l7"}, []string{"net/http"},
 		"it would bring a goroutine per connection, and its own rules for framing and timeouts",
 	}, {
-		[]string{"l7"}, []string{"l4"}, "the proxy must work without root and without eBPF",
+		[]string{"l7", "internal/l7"}, []string{"l4"}, "the proxy must work without root and without eBPF",
 	}, {
-		[]string{"l4"}, []string{"l7"}, "the fast path also runs on hosts without a proxy",
+		[]string{"l4"}, []string{"l7", "internal/l7"}, "the fast path also runs on hosts without a proxy",
 	},
 }
 

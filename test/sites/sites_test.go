@@ -12,12 +12,12 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/cirque-lb/lb/config"
 	"github.com/cirque-lb/lb/internal/certfile"
+	"github.com/cirque-lb/lb/internal/config"
+	"github.com/cirque-lb/lb/internal/l7/filter"
+	l7proxy "github.com/cirque-lb/lb/internal/l7/proxy"
+	"github.com/cirque-lb/lb/internal/l7/stock"
 	"github.com/cirque-lb/lb/internal/testing/certtest"
-	"github.com/cirque-lb/lb/l7"
-	"github.com/cirque-lb/lb/l7/filter"
-	l7proxy "github.com/cirque-lb/lb/l7/proxy"
 )
 
 const examples = "../../examples/sites/"
@@ -47,7 +47,7 @@ func TestEachSiteIsValidWithoutNotes(t *testing.T) {
 	if err := writeFiles(dir, certtest.New("sites")); err != nil {
 		t.Fatal(err)
 	}
-	files := config.FileOptions{Filters: l7.Check(filter.All), Read: func(name string) ([]byte, error) {
+	files := config.FileOptions{Filters: stock.Check(filter.All), Read: func(name string) ([]byte, error) {
 		switch {
 		case certfile.IsName(name):
 			return certfile.List(name)

@@ -10,7 +10,7 @@ import (
 	"sync/atomic"
 	"time"
 
-	"github.com/cirque-lb/lb/l4/l4test"
+	"github.com/cirque-lb/lb/internal/testing/l4test"
 )
 
 const (

@@ -9,7 +9,6 @@ import (
 	"time"
 
 	"github.com/cirque-lb/lb/daemon"
-	"github.com/cirque-lb/lb/l7/filter"
 )
 
 func main() {
@@ -19,7 +18,7 @@ func main() {
 			fmt.Fprintln(os.Stderr, "profile:", err)
 		}
 	}
-	daemon.Main("", filter.All)
+	daemon.Main(daemon.Program{})
 }
 
 func start(file, length string) error {

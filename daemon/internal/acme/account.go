@@ -6,7 +6,7 @@ import (
 
 	"github.com/mholt/acmez/v3/acme"
 
-	"github.com/cirque-lb/lb/config"
+	"github.com/cirque-lb/lb/internal/config"
 )
 
 // account is the record of an account at a CA. All nodes use the same one.

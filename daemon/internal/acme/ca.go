@@ -15,7 +15,7 @@ import (
 
 	"github.com/mholt/acmez/v3/acme"
 
-	"github.com/cirque-lb/lb/config"
+	"github.com/cirque-lb/lb/internal/config"
 	"github.com/cirque-lb/lb/internal/stats"
 )
 

@@ -9,7 +9,7 @@ import (
 
 	"github.com/mholt/acmez/v3/acme"
 
-	"github.com/cirque-lb/lb/config"
+	"github.com/cirque-lb/lb/internal/config"
 )
 
 // proof is the challenge that was chosen for one domain or IP address.

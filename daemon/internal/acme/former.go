@@ -4,7 +4,7 @@ import (
 	"slices"
 	"strings"
 
-	"github.com/cirque-lb/lb/config"
+	"github.com/cirque-lb/lb/internal/config"
 )
 
 // former returns the valid certificates that have one of the domains, and that the configuration

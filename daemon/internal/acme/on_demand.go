@@ -11,8 +11,8 @@ import (
 	"time"
 
 	"github.com/cirque-lb/lb"
-	"github.com/cirque-lb/lb/config"
-	"github.com/cirque-lb/lb/l7/fairshare"
+	"github.com/cirque-lb/lb/internal/config"
+	"github.com/cirque-lb/lb/internal/l7/fairshare"
 )
 
 // Bounds of certificates on demand.

@@ -13,7 +13,7 @@ import (
 	"net"
 	"time"
 
-	"github.com/cirque-lb/lb/config"
+	"github.com/cirque-lb/lb/internal/config"
 )
 
 // temporaryLife is the lifetime of a self-signed certificate.

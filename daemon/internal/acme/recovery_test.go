@@ -17,7 +17,7 @@ import (
 
 	"github.com/mholt/acmez/v3/acme"
 
-	"github.com/cirque-lb/lb/config"
+	"github.com/cirque-lb/lb/internal/config"
 )
 
 // intercept configures a proxy in front of the CA. It forwards the requests for which respond

@@ -10,8 +10,8 @@ import (
 	"slices"
 	"time"
 
-	"github.com/cirque-lb/lb/cluster/gossip"
 	"github.com/cirque-lb/lb/internal/api"
+	"github.com/cirque-lb/lb/internal/gossip"
 )
 
 // Cluster is the part of a cluster that the records need.

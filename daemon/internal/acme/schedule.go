@@ -9,7 +9,7 @@ import (
 
 	"github.com/mholt/acmez/v3/acme"
 
-	"github.com/cirque-lb/lb/config"
+	"github.com/cirque-lb/lb/internal/config"
 )
 
 // pauses are the times between attempts after errors. CAs permit about five failed validations

@@ -13,10 +13,10 @@ import (
 	"testing"
 	"time"
 
-	"github.com/cirque-lb/lb/cluster/gossip"
-	"github.com/cirque-lb/lb/cluster/gossip/gossiptest"
 	"github.com/cirque-lb/lb/daemon/internal/datadir"
 	"github.com/cirque-lb/lb/internal/api"
+	"github.com/cirque-lb/lb/internal/gossip"
+	"github.com/cirque-lb/lb/internal/gossip/gossiptest"
 	"github.com/cirque-lb/lb/internal/testing/testenv"
 )
 

@@ -6,8 +6,8 @@ import (
 	"slices"
 	"time"
 
-	"github.com/cirque-lb/lb/cluster/gossip"
 	"github.com/cirque-lb/lb/internal/api"
+	"github.com/cirque-lb/lb/internal/gossip"
 )
 
 // A table may have a megabyte, so a ban must not make every node send its own. Each node publishes only its recent

@@ -7,8 +7,8 @@ import (
 	"slices"
 	"time"
 
-	"github.com/cirque-lb/lb/config"
 	"github.com/cirque-lb/lb/internal/api"
+	"github.com/cirque-lb/lb/internal/config"
 )
 
 // Decision is the state of a canary that all nodes share.

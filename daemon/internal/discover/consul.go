@@ -8,7 +8,7 @@ import (
 	"strconv"
 	"time"
 
-	"github.com/cirque-lb/lb/config"
+	"github.com/cirque-lb/lb/internal/config"
 )
 
 // consulWait is the time after which Consul answers a query without a change. It adds up to a

@@ -6,7 +6,7 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/cirque-lb/lb/config"
+	"github.com/cirque-lb/lb/internal/config"
 )
 
 // instances is a response of Consul 1.22 without fields that lbd does not read.

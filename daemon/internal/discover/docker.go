@@ -11,7 +11,7 @@ import (
 	"slices"
 	"strings"
 
-	"github.com/cirque-lb/lb/config"
+	"github.com/cirque-lb/lb/internal/config"
 )
 
 // docker is a source for running containers with a label.

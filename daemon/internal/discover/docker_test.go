@@ -6,7 +6,7 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/cirque-lb/lb/config"
+	"github.com/cirque-lb/lb/internal/config"
 )
 
 // twoContainers is a response of Docker 28 without fields that lbd does not read.

@@ -11,8 +11,8 @@ import (
 	"slices"
 	"strings"
 
-	"github.com/cirque-lb/lb/config"
 	"github.com/cirque-lb/lb/internal/api"
+	"github.com/cirque-lb/lb/internal/config"
 )
 
 // etcd is a source for the keys with a prefix in etcd. The value of each key has backends.

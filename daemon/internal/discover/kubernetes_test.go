@@ -7,7 +7,7 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/cirque-lb/lb/config"
+	"github.com/cirque-lb/lb/internal/config"
 )
 
 // shopSlice has the form in which API servers send an endpoint slice (discovery.k8s.io/v1), without

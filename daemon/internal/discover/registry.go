@@ -19,8 +19,8 @@ import (
 	"strings"
 	"time"
 
-	"github.com/cirque-lb/lb/config"
 	"github.com/cirque-lb/lb/daemon/internal/datadir"
+	"github.com/cirque-lb/lb/internal/config"
 )
 
 // Limits of requests to registries.

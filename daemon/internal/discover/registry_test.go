@@ -11,7 +11,7 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/cirque-lb/lb/config"
+	"github.com/cirque-lb/lb/internal/config"
 )
 
 // fakeRegistry is an HTTP server with responses from the test. Each request takes the next response

@@ -10,7 +10,7 @@ import (
 	"sync"
 	"time"
 
-	"github.com/cirque-lb/lb/config"
+	"github.com/cirque-lb/lb/internal/config"
 	"github.com/miekg/dns"
 )
 

@@ -9,7 +9,7 @@ import (
 	"testing/synctest"
 	"time"
 
-	"github.com/cirque-lb/lb/config"
+	"github.com/cirque-lb/lb/internal/config"
 )
 
 // watched is a fakeSource with a watch that reports what the test sends. An error ends it.

@@ -9,7 +9,7 @@ import (
 
 	clientv3 "go.etcd.io/etcd/client/v3"
 
-	"github.com/cirque-lb/lb/cluster/gossip/gossiptest"
+	"github.com/cirque-lb/lb/internal/gossip/gossiptest"
 	"github.com/cirque-lb/lb/internal/testing/etcdtest"
 	"github.com/cirque-lb/lb/internal/testing/golden"
 )

@@ -28,9 +28,9 @@ import (
 	clientv3 "go.etcd.io/etcd/client/v3"
 
 	"github.com/cirque-lb/lb"
-	"github.com/cirque-lb/lb/cluster/gossip"
 	"github.com/cirque-lb/lb/daemon/internal/datadir"
 	"github.com/cirque-lb/lb/internal/api"
+	"github.com/cirque-lb/lb/internal/gossip"
 )
 
 // Intervals and time limits.

@@ -6,7 +6,7 @@ import (
 	"net/netip"
 	"slices"
 
-	"github.com/cirque-lb/lb/cluster/gossip"
+	"github.com/cirque-lb/lb/internal/gossip"
 )
 
 var topic = gossip.Topic[record]{Spec: gossip.Store}

@@ -14,7 +14,7 @@ import (
 	"github.com/cirque-lb/lb/internal/admin"
 	"github.com/cirque-lb/lb/internal/state"
 	"github.com/cirque-lb/lb/internal/stats"
-	"github.com/cirque-lb/lb/l7/l7test"
+	"github.com/cirque-lb/lb/internal/testing/proxytest"
 )
 
 // One proxy passes through all configurations and states, because balance: first depends on the earlier ones.
@@ -32,7 +32,7 @@ func TestExplainMarksTheBackendsThatTheProxyUses(t *testing.T) {
 	defer client.CloseIdleConnections()
 	seed := rand.Uint64()
 	r := rand.New(rand.NewPCG(seed, 0))
-	p := l7test.Start(t, nil, randomPools(r, addresses))
+	p := proxytest.Start(t, nil, randomPools(r, addresses))
 	for range 60 {
 		text := randomPools(r, addresses)
 		s := &node.Snapshot{Config: p.Configure(text)}
@@ -70,7 +70,7 @@ func TestExplainMarksTheBackendsThatTheProxyUses(t *testing.T) {
 
 type proxySource struct {
 	quiet
-	proxy *l7test.Proxy
+	proxy *proxytest.Proxy
 }
 
 func (s proxySource) Stats() stats.Stats { return s.proxy.Stats() }

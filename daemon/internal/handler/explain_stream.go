@@ -4,7 +4,7 @@ import (
 	"fmt"
 
 	"github.com/cirque-lb/lb"
-	"github.com/cirque-lb/lb/config"
+	"github.com/cirque-lb/lb/internal/config"
 )
 
 // stream explains a connection to a listener without routes. serverName is the name that the

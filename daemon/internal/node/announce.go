@@ -6,10 +6,10 @@ import (
 	"reflect"
 	"slices"
 
-	"github.com/cirque-lb/lb/cluster/gossip"
-	"github.com/cirque-lb/lb/config"
 	"github.com/cirque-lb/lb/daemon/internal/plan"
 	"github.com/cirque-lb/lb/internal/api"
+	"github.com/cirque-lb/lb/internal/config"
+	"github.com/cirque-lb/lb/internal/gossip"
 	"github.com/cirque-lb/lb/internal/stats"
 	"github.com/cirque-lb/lb/internal/steering"
 )

@@ -7,7 +7,7 @@ import (
 	"slices"
 
 	"github.com/cirque-lb/lb"
-	"github.com/cirque-lb/lb/config"
+	"github.com/cirque-lb/lb/internal/config"
 	"github.com/cirque-lb/lb/internal/state"
 )
 

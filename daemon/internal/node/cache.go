@@ -5,9 +5,9 @@ import (
 	"maps"
 	"net/netip"
 
-	"github.com/cirque-lb/lb/cluster/gossip"
-	"github.com/cirque-lb/lb/config"
 	"github.com/cirque-lb/lb/internal/api"
+	"github.com/cirque-lb/lb/internal/config"
+	"github.com/cirque-lb/lb/internal/gossip"
 )
 
 // cacheTopic has the address at which a node serves the shared HTTP

@@ -9,9 +9,9 @@ import (
 	"maps"
 	"time"
 
-	"github.com/cirque-lb/lb/config"
 	"github.com/cirque-lb/lb/internal/api"
 	"github.com/cirque-lb/lb/internal/certfile"
+	"github.com/cirque-lb/lb/internal/config"
 )
 
 // knownFile has what the next configuration need not compute again while a file is unchanged.

@@ -4,9 +4,9 @@ import (
 	"testing"
 
 	"github.com/cirque-lb/lb"
-	"github.com/cirque-lb/lb/cluster/gossip/gossiptest"
 	"github.com/cirque-lb/lb/daemon/internal/plan"
 	"github.com/cirque-lb/lb/internal/api"
+	"github.com/cirque-lb/lb/internal/gossip/gossiptest"
 	"github.com/cirque-lb/lb/internal/testing/golden"
 )
 

@@ -5,8 +5,8 @@ import (
 	"maps"
 
 	"github.com/cirque-lb/lb"
-	"github.com/cirque-lb/lb/cluster/gossip"
 	"github.com/cirque-lb/lb/daemon/internal/plan"
+	"github.com/cirque-lb/lb/internal/gossip"
 )
 
 const primariesFile = "primaries.json" // in data_dir

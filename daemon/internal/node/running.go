@@ -4,8 +4,8 @@ import (
 	"crypto/sha256"
 	"time"
 
-	"github.com/cirque-lb/lb/config"
 	"github.com/cirque-lb/lb/internal/api"
+	"github.com/cirque-lb/lb/internal/config"
 	"github.com/cirque-lb/lb/internal/netlist"
 )
 

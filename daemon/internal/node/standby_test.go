@@ -5,8 +5,8 @@ import (
 	"time"
 
 	"github.com/cirque-lb/lb"
-	"github.com/cirque-lb/lb/config"
 	"github.com/cirque-lb/lb/internal/api"
+	"github.com/cirque-lb/lb/internal/config"
 )
 
 func TestAServerThatPassedBesideTheWriterIsNoStandby(t *testing.T) {

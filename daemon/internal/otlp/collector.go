@@ -14,7 +14,7 @@ import (
 	"strconv"
 	"time"
 
-	"github.com/cirque-lb/lb/config"
+	"github.com/cirque-lb/lb/internal/config"
 )
 
 const (

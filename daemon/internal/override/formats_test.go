@@ -3,7 +3,7 @@ package override
 import (
 	"testing"
 
-	"github.com/cirque-lb/lb/cluster/gossip/gossiptest"
+	"github.com/cirque-lb/lb/internal/gossip/gossiptest"
 	"github.com/cirque-lb/lb/internal/testing/golden"
 )
 

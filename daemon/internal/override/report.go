@@ -7,8 +7,8 @@ import (
 	"slices"
 
 	"github.com/cirque-lb/lb"
-	"github.com/cirque-lb/lb/cluster/gossip"
 	"github.com/cirque-lb/lb/internal/api"
+	"github.com/cirque-lb/lb/internal/gossip"
 )
 
 const listSize = 16 << 10 // bytes of each list of backends in a report

@@ -3,7 +3,7 @@ package plan
 import (
 	"testing"
 
-	"github.com/cirque-lb/lb/config"
+	"github.com/cirque-lb/lb/internal/config"
 	"github.com/cirque-lb/lb/internal/testing/golden"
 )
 

@@ -7,7 +7,7 @@ import (
 	"testing"
 
 	"github.com/cirque-lb/lb"
-	"github.com/cirque-lb/lb/config"
+	"github.com/cirque-lb/lb/internal/config"
 )
 
 func TestANodeWithOnlyANATServiceOwnsRowsAndSkipsItsOwnBackends(t *testing.T) {

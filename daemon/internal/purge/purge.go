@@ -20,9 +20,9 @@ import (
 	"sync"
 	"time"
 
-	"github.com/cirque-lb/lb/cluster/gossip"
 	"github.com/cirque-lb/lb/daemon/internal/datadir"
 	"github.com/cirque-lb/lb/internal/api"
+	"github.com/cirque-lb/lb/internal/gossip"
 	"github.com/cirque-lb/lb/internal/stats"
 )
 

@@ -6,9 +6,9 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/cirque-lb/lb/cluster/gossip/gossiptest"
 	"github.com/cirque-lb/lb/daemon/internal/datadir"
 	"github.com/cirque-lb/lb/internal/api"
+	"github.com/cirque-lb/lb/internal/gossip/gossiptest"
 )
 
 func TestThePurgeLogIsBoundedAndLeavesNoPurgeOut(t *testing.T) {

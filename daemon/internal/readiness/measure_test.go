@@ -4,7 +4,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/cirque-lb/lb/config"
+	"github.com/cirque-lb/lb/internal/config"
 )
 
 // pathHealth reaches the paths of all services.

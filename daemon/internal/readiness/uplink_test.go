@@ -10,8 +10,8 @@ import (
 	"testing"
 	"time"
 
+	"github.com/cirque-lb/lb/internal/testing/l4test"
 	"github.com/cirque-lb/lb/internal/testing/testenv"
-	"github.com/cirque-lb/lb/l4/l4test"
 )
 
 var (

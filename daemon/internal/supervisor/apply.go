@@ -16,9 +16,9 @@ import (
 
 	"golang.org/x/sys/unix"
 
-	"github.com/cirque-lb/lb/config"
 	"github.com/cirque-lb/lb/daemon/internal/control"
 	"github.com/cirque-lb/lb/daemon/internal/listen"
+	"github.com/cirque-lb/lb/internal/config"
 )
 
 // Apply switches every worker to the update, or none. It binds the sockets, lets every

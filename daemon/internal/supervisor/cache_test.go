@@ -11,8 +11,8 @@ import (
 
 	"github.com/cirque-lb/lb/daemon/internal/control"
 	"github.com/cirque-lb/lb/internal/api"
+	"github.com/cirque-lb/lb/internal/l7/proxy"
 	"github.com/cirque-lb/lb/internal/testing/porttest"
-	"github.com/cirque-lb/lb/l7/proxy"
 )
 
 // cacheOf identifies the memory of a worker's cache.

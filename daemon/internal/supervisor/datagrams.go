@@ -10,13 +10,13 @@ import (
 
 	"golang.org/x/sys/unix"
 
-	"github.com/cirque-lb/lb/config"
 	"github.com/cirque-lb/lb/daemon/internal/control"
 	"github.com/cirque-lb/lb/daemon/internal/listen"
+	"github.com/cirque-lb/lb/daemon/internal/reuseport"
 	"github.com/cirque-lb/lb/internal/api"
+	"github.com/cirque-lb/lb/internal/config"
+	"github.com/cirque-lb/lb/internal/l7/proxy"
 	"github.com/cirque-lb/lb/internal/quicid"
-	"github.com/cirque-lb/lb/l4/reuseport"
-	"github.com/cirque-lb/lb/l7/proxy"
 )
 
 // HTTP/3 needs UDP sockets. Each thread of each worker has its own one per address, and reads it

@@ -8,7 +8,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/cirque-lb/lb/daemon/internal/control"
-	"github.com/cirque-lb/lb/l7/proxy"
+	"github.com/cirque-lb/lb/internal/l7/proxy"
 )
 
 // The binary of a set and its shared memories may have no path, so only workers keep them across

@@ -1,7 +1,7 @@
 package supervisor
 
 import (
-	"github.com/cirque-lb/lb/l7/proxy"
+	"github.com/cirque-lb/lb/internal/l7/proxy"
 )
 
 // setLimits gives a new set the memory of the previous one.

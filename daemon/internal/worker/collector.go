@@ -7,8 +7,8 @@ import (
 	"runtime/metrics"
 	"time"
 
+	"github.com/cirque-lb/lb/internal/l7/proxy"
 	"github.com/cirque-lb/lb/internal/pace"
-	"github.com/cirque-lb/lb/l7/proxy"
 )
 
 // basePercent is the GOGC of a worker. Requests allocate nothing, and the garbage of TLS handshakes should not double

@@ -9,7 +9,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/cirque-lb/lb/daemon/internal/control"
-	"github.com/cirque-lb/lb/l7/proxy"
+	"github.com/cirque-lb/lb/internal/l7/proxy"
 )
 
 // datagramGroup has the UDP sockets that the proxy reads for one address.

@@ -11,7 +11,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/cirque-lb/lb/daemon/internal/control"
-	"github.com/cirque-lb/lb/l7/proxy"
+	"github.com/cirque-lb/lb/internal/l7/proxy"
 )
 
 // An old worker sends its connections directly to a new one. The supervisor connects them by a socket pair, so the handover

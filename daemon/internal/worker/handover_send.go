@@ -9,7 +9,7 @@ import (
 	"time"
 
 	"github.com/cirque-lb/lb/daemon/internal/control"
-	"github.com/cirque-lb/lb/l7/proxy"
+	"github.com/cirque-lb/lb/internal/l7/proxy"
 )
 
 const (

@@ -15,8 +15,8 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/cirque-lb/lb/daemon/internal/control"
+	"github.com/cirque-lb/lb/internal/l7/proxy"
 	"github.com/cirque-lb/lb/internal/testing/poll"
-	"github.com/cirque-lb/lb/l7/proxy"
 )
 
 // fakeHandoverServer is a handoverServer that records the numbers of its connections.

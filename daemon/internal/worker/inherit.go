@@ -11,7 +11,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/cirque-lb/lb/daemon/internal/control"
-	"github.com/cirque-lb/lb/l7/proxy"
+	"github.com/cirque-lb/lb/internal/l7/proxy"
 )
 
 // controlListener opens the listening socket that the supervisor passed. listen(2) is

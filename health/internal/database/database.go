@@ -16,7 +16,7 @@ import (
 	"net"
 	"slices"
 
-	"github.com/cirque-lb/lb/config"
+	"github.com/cirque-lb/lb/internal/config"
 )
 
 // StartTLS performs the TLS handshake on the connection of a check. Nil: the check does not use TLS.

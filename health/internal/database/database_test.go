@@ -9,7 +9,7 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/cirque-lb/lb/config"
+	"github.com/cirque-lb/lb/internal/config"
 )
 
 // script is a server that sends its bytes one at a time, and records those of the check.

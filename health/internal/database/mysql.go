@@ -15,7 +15,7 @@ import (
 	"net"
 	"slices"
 
-	"github.com/cirque-lb/lb/config"
+	"github.com/cirque-lb/lb/internal/config"
 )
 
 // MySQL checks a server of MySQL or MariaDB.

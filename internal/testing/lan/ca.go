@@ -19,8 +19,8 @@ import (
 	"time"
 
 	"github.com/cirque-lb/lb/internal/testing/certtest"
+	"github.com/cirque-lb/lb/internal/testing/l4test"
 	"github.com/cirque-lb/lb/internal/testing/rig"
-	"github.com/cirque-lb/lb/l4/l4test"
 )
 
 // CAAddress is the address of host 100, on which the CA runs.

@@ -6,7 +6,7 @@ import (
 	"net/netip"
 	"slices"
 
-	"github.com/cirque-lb/lb/l4/l4test"
+	"github.com/cirque-lb/lb/internal/testing/l4test"
 )
 
 // Hosts is the way in which nodes are connected. It is a flag.Value; the zero value is Plain.

@@ -19,9 +19,9 @@ import (
 	"time"
 
 	"github.com/cirque-lb/lb/cluster"
+	"github.com/cirque-lb/lb/internal/testing/l4test"
 	"github.com/cirque-lb/lb/internal/testing/poll"
 	"github.com/cirque-lb/lb/internal/testing/rig"
-	"github.com/cirque-lb/lb/l4/l4test"
 )
 
 const mtu = 1600 // 1500 and the tunnel headers

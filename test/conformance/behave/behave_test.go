@@ -12,10 +12,10 @@ import (
 
 	"golang.org/x/sys/unix"
 
-	"github.com/cirque-lb/lb/config"
+	"github.com/cirque-lb/lb/internal/config"
+	"github.com/cirque-lb/lb/internal/l7/filter"
+	"github.com/cirque-lb/lb/internal/l7/proxy"
 	"github.com/cirque-lb/lb/internal/testing/rig"
-	"github.com/cirque-lb/lb/l7/filter"
-	"github.com/cirque-lb/lb/l7/proxy"
 )
 
 // TestBehaviours requires the first outcome of each behaviour from the proxy of this repository.

@@ -9,9 +9,9 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/cirque-lb/lb/config"
 	"github.com/cirque-lb/lb/internal/admin"
 	"github.com/cirque-lb/lb/internal/api"
+	"github.com/cirque-lb/lb/internal/config"
 )
 
 func TestDoctorShowsWhyARouterHasNoRoutes(t *testing.T) {

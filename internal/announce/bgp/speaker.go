@@ -1,0 +1,223 @@
+package bgp
+
+import (
+	"cmp"
+	"context"
+	"net/netip"
+	"reflect"
+	"slices"
+	"sync"
+	"time"
+
+	"github.com/osrg/gobgp/v4/pkg/packet/bgp"
+
+	"github.com/cirque-lb/lb"
+	"github.com/cirque-lb/lb/internal/announce/bfd"
+	"github.com/cirque-lb/lb/internal/api"
+	"github.com/cirque-lb/lb/internal/config"
+)
+
+// Speaker runs a session with each configured router. Its methods may be called
+// concurrently.
+type Speaker struct {
+	note func(lb.Event)
+	bfd  bfd.Monitor
+	// nextHops returns the addresses of both families that belong to the local address of a session.
+	nextHops func(local netip.Addr) (ipv4, ipv6 netip.Addr)
+
+	mu        sync.Mutex       // guards the fields below
+	peers     map[string]*peer // by config.BGPPeer.Name
+	withdrawn bool             // this node stops, and announces nothing any more
+	closed    bool
+}
+
+// NewSpeaker returns a speaker without routers. It reports the beginning and the end of
+// sessions to note.
+func NewSpeaker(note func(lb.Event)) *Speaker {
+	return &Speaker{note: note, nextHops: nextHops, peers: map[string]*peer{}}
+}
+
+// Handover is a session that another process continues.
+type Handover struct {
+	Peer    netip.Addr    `json:"peer"`              // zero: the router at an interface is not found yet
+	Socket  int           `json:"socket,omitempty"`  // descriptor of the connection
+	Session *Session      `json:"session,omitempty"` // is nil if there is no connection
+	BFD     *bfd.Handover `json:"bfd,omitempty"`
+	// The session began with these settings. The field is nil if they are unknown.
+	AS     uint32          `json:"as,omitempty"`
+	Config *config.BGPPeer `json:"config,omitempty"`
+}
+
+// Resume continues the sessions of a previous process, and owns the sockets. Their routes stay
+// until the first call of Announce, which also ends the sessions whose settings have changed.
+func (s *Speaker) Resume(c *config.BGPSettings, previous []Handover) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	for _, h := range previous {
+		if h.Config != nil {
+			s.peers[h.Config.Name()] = s.start(h.AS, *h.Config, &h, nil)
+			continue
+		}
+		at := -1
+		if c != nil {
+			at = slices.IndexFunc(c.Peers, func(p config.BGPPeer) bool { return p.Address == h.Peer })
+		}
+		if at < 0 {
+			h.drop()
+			continue
+		}
+		s.peers[h.Peer.String()] = s.start(c.AS, c.Peers[at], &h, nil)
+	}
+}
+
+// Announce changes the routers and the announced addresses. It does not wait for the
+// routers.
+func (s *Speaker) Announce(c *config.BGPSettings, addresses []netip.Addr) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if s.closed {
+		return
+	}
+	if s.withdrawn {
+		addresses = nil
+	}
+	wanted := map[string]bool{}
+	if c != nil {
+		for _, p := range c.Peers {
+			wanted[p.Name()] = true
+			routes := routesFor(p, addresses)
+			p.VIPs = nil // another choice of VIPs does not end the session
+			old := s.peers[p.Name()]
+			if old != nil && old.as == c.AS && reflect.DeepEqual(old.config, p) {
+				old.announce(routes)
+				continue
+			}
+			var after <-chan struct{}
+			if old != nil {
+				old.end(bgp.BGP_ERROR_SUB_OTHER_CONFIGURATION_CHANGE)
+				after = old.done
+			}
+			s.peers[p.Name()] = s.start(c.AS, p, nil, after)
+			s.peers[p.Name()].announce(routes)
+		}
+	}
+	for name, p := range s.peers {
+		if !wanted[name] {
+			p.end(bgp.BGP_ERROR_SUB_PEER_DECONFIGURED)
+			delete(s.peers, name)
+		}
+	}
+}
+
+// routesFor returns the routes to the addresses that a router selects.
+func routesFor(router config.BGPPeer, addresses []netip.Addr) (routes []netip.Prefix) {
+	for _, a := range addresses {
+		if router.Selects(a) {
+			routes = append(routes, netip.PrefixFrom(a, a.BitLen()))
+		}
+	}
+	return routes
+}
+
+// Peers returns the state of the sessions, by interface and address.
+func (s *Speaker) Peers() []api.BGPPeer {
+	all := []api.BGPPeer{}
+	for _, p := range s.all() {
+		all = append(all, p.status())
+	}
+	slices.SortFunc(all, func(a, b api.BGPPeer) int {
+		return cmp.Or(cmp.Compare(a.Interface, b.Interface), a.Address.Compare(b.Address))
+	})
+	return all
+}
+
+func (s *Speaker) all() (all []*peer) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	for _, p := range s.peers {
+		all = append(all, p)
+	}
+	return all
+}
+
+// Bounds of the waits for routers.
+const (
+	withdrawTimeout = 2 * time.Second
+	withdrawGrace   = time.Second // for the router to change its forwarding table
+	pauseTimeout    = time.Second
+	pollEvery       = 10 * time.Millisecond
+)
+
+// Withdraw removes all routes for good, and returns when the routers no longer send
+// traffic, or after a few seconds. Without a session it returns at once.
+func (s *Speaker) Withdraw(ctx context.Context) {
+	s.mu.Lock()
+	s.withdrawn = true
+	s.mu.Unlock()
+	had := false
+	for _, p := range s.all() {
+		had = had || len(p.status().VIPs) > 0
+		p.announce([]netip.Prefix{})
+	}
+	if !had {
+		return
+	}
+	s.await(ctx, withdrawTimeout, func(p *peer) bool { return len(p.status().VIPs) == 0 })
+	select {
+	case <-time.After(withdrawGrace):
+	case <-ctx.Done():
+	}
+}
+
+// await returns when a condition holds for all peers, or after a limit.
+func (s *Speaker) await(ctx context.Context, limit time.Duration, holds func(*peer) bool) {
+	ctx, cancel := context.WithTimeout(ctx, limit)
+	defer cancel()
+	for _, p := range s.all() {
+		for !holds(p) {
+			select {
+			case <-time.After(pollEvery):
+			case <-ctx.Done():
+				return
+			}
+		}
+	}
+}
+
+// HandOver ends all sessions on this process without a message to the routers, and returns
+// them for the next process. The caller owns the sockets.
+func (s *Speaker) HandOver() []Handover {
+	s.mu.Lock()
+	s.closed = true
+	s.mu.Unlock()
+	peers := s.all()
+	for _, p := range peers {
+		if link := p.bfd(); link != nil {
+			link.Pause()
+		}
+	}
+	s.await(context.Background(), pauseTimeout, func(p *peer) bool { return p.bfd() == nil || p.bfd().IsPaused() })
+	var all []Handover
+	for _, p := range peers {
+		p.end(handOver)
+	}
+	for _, p := range peers {
+		<-p.done
+		all = append(all, p.handover)
+	}
+	return all
+}
+
+// Close ends all sessions, and the routers remove the routes at once.
+func (s *Speaker) Close() {
+	s.mu.Lock()
+	s.closed = true
+	s.mu.Unlock()
+	peers := s.all()
+	for _, p := range peers {
+		p.end(bgp.BGP_ERROR_SUB_ADMINISTRATIVE_SHUTDOWN)
+	}
+	for _, p := range peers {
+		<-p.done
+	}
+}

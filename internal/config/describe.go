@@ -1,0 +1,47 @@
+package config
+
+import (
+	_ "embed"
+	"encoding/json"
+	"errors"
+	"reflect"
+	"sync"
+)
+
+// descriptionsText has the comments of the fields that documents set, and of the types of
+// filters' settings: a JSON object by "package.Type.Field". `go test ./internal/config -run Descriptions
+// -update` makes it from the source.
+//
+//go:embed descriptions.json
+var descriptionsText []byte
+
+var descriptions = sync.OnceValue(func() map[string]string {
+	var texts map[string]string
+	if err := json.Unmarshal(descriptionsText, &texts); err != nil {
+		panic("config: descriptions.json: " + err.Error())
+	}
+	return texts
+})
+
+// describe returns the comment of a struct's field, or of the type itself if field is "".
+func describe(t reflect.Type, field string) string {
+	if field != "" {
+		f, _ := t.FieldByName(field)
+		if outer := f.Index[:len(f.Index)-1]; len(outer) > 0 {
+			t = t.FieldByIndex(outer).Type // an embedded struct
+		}
+		field = "." + field
+	}
+	return descriptions()[t.String()+field]
+}
+
+var errOnlyType = errors.New("only the type of the settings is needed")
+
+// settingsOf returns the type into which a filter decodes its settings, or nil if the
+// filter decodes none.
+func settingsOf(check func(Node) error) reflect.Type {
+	var settings reflect.Type
+	u := uses{settings: &settings}
+	_ = check(Node{doc: &document{uses: &u}}) // Decode notes the type and returns errOnlyType
+	return settings
+}

@@ -1,0 +1,304 @@
+package config
+
+import (
+	"net"
+	"net/netip"
+	"regexp"
+	"strings"
+	"time"
+
+	"github.com/cirque-lb/lb/internal/config/placeholder"
+)
+
+// PoolProtocol is the protocol that a pool's backends speak.
+type PoolProtocol string
+
+// The pool protocols. GRPC is HTTP/2 with gRPC's error mapping.
+const (
+	HTTP1 PoolProtocol = "http1"
+	HTTP2 PoolProtocol = "http2"
+	GRPC  PoolProtocol = "grpc"
+)
+
+// Pool is a group of backends with a balancer and a health check.
+type Pool struct {
+	Name string `yaml:"-"`
+
+	// Protocol of requests to the backends. `grpc` is HTTP/2 with gRPC status codes for errors.
+	Protocol PoolProtocol `yaml:"protocol" default:"http1" one:"http1|http2|grpc"`
+	// TLS to the backends; `{}` uses the defaults. Default: no TLS.
+	TLS *ClientTLS `yaml:"tls"`
+	// Load-balancing algorithm. `ewma` uses the backends in turn, and avoids busy, slow and failing ones. `maglev` and `ring_hash`
+	// are consistent hashing by `hash`. `first` uses one backend at a time, for a single writer: the
+	// first healthy one of the list, with backups last. When that changes, the connections to the others close.
+	// With a check of the role `primary`, the serving backend stays while it passes.
+	Balance string `yaml:"balance" default:"ewma" one:"ewma|round_robin|least_request|random|maglev|ring_hash|first"`
+	// Key of consistent hashing, for `maglev` and `ring_hash`. Default: the client's address.
+	Hash *HashKey `yaml:"hash"`
+	// Load at which `maglev` and `ring_hash` send a key to another backend. It is a multiple of a backend's share of the
+	// requests in progress, such as `1.25x`. Default: a key always keeps its backend.
+	BoundedLoad Factor `yaml:"bounded_load" range:"1x..1000x"`
+	// Cookie that keeps each client on the same backend. Its name alone is enough:
+	// `sticky: edge`. Default: no sticky sessions.
+	Sticky *Sticky `yaml:"sticky"`
+	// Connections to the backends.
+	Connections PoolLimits `yaml:"connections"`
+	// Time over which a recovered backend's share of requests rises from 10 % to its full weight.
+	SlowStart time.Duration `yaml:"slow_start" range:"0s..1h"`
+	// Minimum share of healthy backends; below it, others get requests as well. Backups come first;
+	// without backups, all backends get requests. This protects the healthy ones from overload.
+	Panic Share `yaml:"panic" words:"off=0%"`
+	// Active health check. Default: none, and every backend counts as healthy.
+	Check *Check `yaml:"check"`
+	// Ejection of backends that fail more requests than the others (passive health checks). `outlier: off` ejects none.
+	Outlier OutlierPolicy `yaml:"outlier"`
+	// Backends of the pool. An address or host name alone is enough for each: `["10.0.1.1:8080", "app2:8080"]`.
+	Backends []*Backend `yaml:"backends" range:"0..10000"`
+	// Discovery of further backends by DNS, from a file, an HTTP server or a registry.
+	Discover *Discovery `yaml:"discover"`
+	// Pool that gets the requests and connections while this one has no healthy backend. Default: none.
+	Fallback string `yaml:"fallback"`
+	// Send a PROXY header, as text (`v1`) or binary (`v2`), with the client's address on each connection. Requests of
+	// different clients then never share a connection. Default: no PROXY header.
+	ProxyProtocol string `yaml:"proxy_protocol" one:"v1|v2"`
+	// Source address of connections and checks to the backends. Default: selected by the kernel.
+	Bind netip.Addr `yaml:"bind"`
+
+	Names []string `yaml:"-"` // the addresses under backends that have a host name
+
+	hasProxyKeys bool // it sets a key that services ignore
+}
+
+// ClientTLS configures TLS to backends.
+type ClientTLS struct {
+	// PEM file with the CAs that sign the backends' certificates. Default: the system's CAs.
+	CA string `yaml:"ca"`
+	// Name that the backends' certificates must contain, which lbd also sends (SNI). `"{host}"` is the host of each
+	// request. Default: the host of the backend.
+	ServerName string `yaml:"server_name"`
+	// PEM file with the client certificate that the proxy presents.
+	Cert string `yaml:"cert"`
+	// PEM file with the private key of the client certificate.
+	Key string `yaml:"key"`
+	// Accept every certificate without verification. `lbctl status` shows a warning.
+	Insecure bool `yaml:"insecure"`
+}
+
+// hostPlaceholder is the only placeholder of ClientTLS.ServerName.
+const hostPlaceholder = "{host}"
+
+// NamedByHost reports whether the server name is the host of each request. t may be nil.
+func (t *ClientTLS) NamedByHost() bool { return t != nil && t.ServerName == hostPlaceholder }
+
+// HashKey selects the part of a request that consistent hashing uses.
+type HashKey struct {
+	// Request header whose value selects the backend.
+	Header string `yaml:"header"`
+	// Cookie whose value selects the backend. The first request of a client lacks it, so the second
+	// one may go to another backend; `sticky` prevents this.
+	Cookie string `yaml:"cookie"`
+	// Select the backend by the client's address.
+	Client bool `yaml:"client"`
+	// Text with placeholders that selects the backend, such as `{path}` or `{query.token|header.authorization}`.
+	// Requests without any of its values are spread at random.
+	Key string `yaml:"key"`
+	// Regular expression (RE2) with one group, which selects the part of the value that counts. A value
+	// in which it does not match counts as a whole.
+	Regex string `yaml:"regex"`
+
+	Template *placeholder.Template `yaml:"-" json:"-"` // of Key
+	Pattern  *regexp.Regexp        `yaml:"-" json:"-"` // of Regex
+}
+
+// Sticky configures sticky sessions.
+type Sticky struct {
+	// Name of the cookie. The proxy sets it in responses, and its value identifies the backend
+	// without revealing the address.
+	Cookie string `yaml:"cookie" need:"true" short:"true"`
+	// Time without a request after which a session ends. Default: until the browser closes.
+	MaxAge time.Duration `yaml:"max_age" range:"1m..720h"`
+	// Time for which a draining backend keeps its sessions. Then their clients get other backends,
+	// and `drain.timeout` begins for the requests in progress.
+	DrainTimeout time.Duration `yaml:"drain_timeout" default:"15s" range:"0s..24h"`
+}
+
+// PoolLimits bounds a pool's connections.
+type PoolLimits struct {
+	// Maximum number of open connections per backend, from all worker processes of a node. With `http2` and `grpc`,
+	// each thread can open at least one. If the key is omitted, the default applies to each process, and tunnels, TCP
+	// connections and responses of unknown length, such as event streams, do not count.
+	PerBackend int `yaml:"per_backend" default:"1024" range:"1..1000000"`
+	// Time that a request waits when `per_backend` or `requests` is reached. Then it gets a 503.
+	Wait time.Duration `yaml:"wait" default:"10s" range:"0s..5m"`
+	// Maximum number of concurrent requests per backend, from all worker processes of a node. 0: no limit.
+	Requests int `yaml:"requests" range:"0..1000000"`
+	// Maximum number of idle connections per backend and worker process.
+	Idle int `yaml:"idle" default:"1024" range:"0..100000"`
+	// Idle connections per backend and worker process that are opened in advance.
+	MinIdle int `yaml:"min_idle" range:"0..1000"`
+	// Time after which an idle connection is closed. A shorter time that a backend announces
+	// (Keep-Alive header) takes precedence.
+	IdleTimeout time.Duration `yaml:"idle_timeout" default:"60s" range:"1s..24h"`
+	// Age after which a connection gets no new requests, shortened at random by up to 10 %.
+	MaxAge time.Duration `yaml:"max_age" default:"5m" range:"1s..24h"`
+	// Time to open a connection, with the TLS handshake.
+	ConnectTimeout time.Duration `yaml:"connect_timeout" default:"2s" range:"1ms..5m"`
+
+	DefaultPerBackend bool `yaml:"-"` // the document omits per_backend
+}
+
+// Check is an active health check.
+type Check struct {
+	// Path of an HTTP check. A check has exactly one of http, tcp, udp, dns, grpc, mysql, postgres and redis.
+	HTTP string `yaml:"http"`
+	// Check that the backend accepts a TCP connection.
+	TCP bool `yaml:"tcp"`
+	// Send a datagram, which is empty without `send`. "Port unreachable" fails the check; no reply fails it only with `receive`.
+	UDP bool `yaml:"udp" json:",omitzero"`
+	// Name for a DNS query by UDP, which must get the response code NOERROR.
+	DNS string `yaml:"dns" json:",omitzero"`
+	// Service name of a gRPC health check; "" is the whole server.
+	GRPC *string `yaml:"grpc"`
+	// Sign in to MySQL or MariaDB. The user alone is enough: `mysql: lbd_check`.
+	MySQL *MySQLCheck `yaml:"mysql"`
+	// Sign in to PostgreSQL. The user alone is enough: `postgres: lbd_check`.
+	Postgres *PostgresCheck `yaml:"postgres"`
+	// Send PING to Redis or Valkey. The role alone is enough: `redis: primary`.
+	Redis *RedisCheck `yaml:"redis"`
+	// Status codes of a healthy backend, for `http`.
+	Expect Statuses `yaml:"expect" default:"200-299"`
+	// Request method, for `http`.
+	Method string `yaml:"method" default:"GET" one:"GET|HEAD|OPTIONS|POST"`
+	// Text that the first 64 KiB of the response body must contain, for `http`.
+	Body string `yaml:"body" range:"1..4096"`
+	// Host header of the request, for `http` and `grpc`. In a pool with `tls.server_name: "{host}"` it is also the
+	// server name, for all checks with TLS. Default: the backend's name or address.
+	Host string `yaml:"host"`
+	// Further headers of the request, for `http` and `grpc`. Diffs and reports do not show their values.
+	Headers map[string]string `yaml:"headers" range:"0..32"`
+	// Text to send after the connection is open, for `tcp`; or as the datagram of `udp`.
+	Send string `yaml:"send" range:"1..4096"`
+	// Text that the first 64 KiB of the reply must contain, for `tcp`; or its first 1200 bytes, for `udp`.
+	Receive string `yaml:"receive" range:"1..4096"`
+	// Dialogue in place of `send` and `receive`, for `tcp`. Each step sends first, and then receives. `udp` can have one step.
+	Steps []CheckStep `yaml:"steps" range:"1..16"`
+	// Port that is checked. At another port than that of the backend, the pool's `protocol`, `tls`
+	// and `proxy_protocol` do not apply. Default: the port of the backend.
+	Port int `yaml:"port" range:"1..65535"`
+	// IP address that is checked. Default: the address of the backend.
+	Address netip.Addr `yaml:"address"`
+	// Use TLS for the check of a pool without `tls`, or of another port. The certificate is verified only
+	// if the pool has `tls`. A `tcp` check offers no application protocol (ALPN), unless the pool uses HTTP/2.
+	TLS bool `yaml:"tls"`
+	// Fail the check if the backend's certificate expires within this time.
+	Certificate time.Duration `yaml:"certificate" range:"1m..720h"`
+	// Time between two checks of a backend, with 10 % jitter.
+	Interval time.Duration `yaml:"interval" default:"2s" range:"100ms..1h"`
+	// Time between two checks while the results contradict the backend's state. Default: a
+	// quarter of `interval`, at least 100ms.
+	Fast time.Duration `yaml:"fast" range:"100ms..1h"`
+	// Time after which a check without a result fails. A backend that has accepted the connection then counts as busy.
+	Timeout time.Duration `yaml:"timeout" default:"1s" range:"10ms..1m"`
+	// Successful checks in a row after which a backend is healthy.
+	Rise int `yaml:"rise" default:"2" range:"1..100"`
+	// Failed checks in a row after which a backend is unhealthy.
+	Fall int `yaml:"fall" default:"3" range:"1..100"`
+	// Treatment of the open connections and requests of a backend that is down; a busy one keeps them.
+	// `keep`: they continue. `close`: the proxy or the service ends them, so that clients connect to another backend.
+	Down string `yaml:"down" default:"keep" one:"keep|close"`
+}
+
+// CheckStep is one step of a dialogue with a backend.
+type CheckStep struct {
+	// Text to send.
+	Send string `yaml:"send" range:"1..4096"`
+	// Bytes to send, as pairs of hexadecimal digits. Spaces are ignored.
+	SendHex string `yaml:"send_hex" range:"2..16384"`
+	// Text that must follow within 64 KiB after the previous match.
+	Receive string `yaml:"receive" range:"1..4096"`
+	// Bytes that must follow, written like `send_hex`.
+	ReceiveHex string `yaml:"receive_hex" range:"2..16384"`
+}
+
+// DatabaseRole is the role that a check requires of a database.
+type DatabaseRole string
+
+// The roles other than "any".
+const Primary, Replica DatabaseRole = "primary", "replica"
+
+// MySQLCheck is a check of MySQL or MariaDB.
+type MySQLCheck struct {
+	// User that signs in. It needs no privileges.
+	User string `yaml:"user" need:"true" short:"true"`
+	// Password of the user. Default: none.
+	Password string `yaml:"password"`
+	// Role of a healthy backend. A replica has `read_only` on.
+	Role DatabaseRole `yaml:"role" default:"any" one:"any|primary|replica"`
+}
+
+// PostgresCheck is a check of PostgreSQL.
+type PostgresCheck struct {
+	// User that signs in. It needs no privileges.
+	User string `yaml:"user" need:"true" short:"true"`
+	// Password of the user. Default: none; with the role `any`, a server that requests one is healthy.
+	Password string `yaml:"password"`
+	// Database to connect to.
+	Database string `yaml:"database" default:"postgres"`
+	// Role of a healthy backend. A replica is in recovery.
+	Role DatabaseRole `yaml:"role" default:"any" one:"any|primary|replica"`
+}
+
+// RedisCheck is a check of Redis or Valkey.
+type RedisCheck struct {
+	// Role of a healthy backend, as INFO reports it.
+	Role DatabaseRole `yaml:"role" default:"any" one:"any|primary|replica" short:"true"`
+	// User that signs in with `password`. Default: the default user.
+	User string `yaml:"user"`
+	// Password for AUTH. Default: none.
+	Password string `yaml:"password"`
+}
+
+// Statuses are ranges of HTTP statuses, "200-299,404".
+type Statuses []StatusRange
+
+// StatusRange is an inclusive range of HTTP statuses, "200-299" or "200".
+type StatusRange struct{ From, To int }
+
+// OutlierPolicy ejects backends by the results of requests.
+type OutlierPolicy struct {
+	// Failed requests (5xx, resets and timeouts) before an ejection, at least. With `max_ejected: 100%`, that many
+	// in a row eject a backend, and failed connections count too.
+	Consecutive5xx int `yaml:"consecutive_5xx" default:"5" range:"1..10000"`
+	// Time after which an ejected backend gets trial requests. It returns when three in a row succeed.
+	Eject time.Duration `yaml:"eject" default:"15s" range:"1s..24h"`
+	// Maximum share of backends that are ejected at the same time, but at least one of several. With `100%`, a backend
+	// is not compared with the others, so a whole pool can give way to its backups, its fallback or another pool of a split.
+	MaxEjected Share `yaml:"max_ejected" default:"50%" words:"off=0%" short:"true"`
+}
+
+// Backend is one server of a pool; in the document also just its address.
+type Backend struct {
+	// Address with a port, such as `192.0.2.1:80` or `[2001:db8::1]:80`, or `unix:/PATH`. A host name
+	// with a port, such as `db1:5432`, is resolved as the host resolves it, every 5 s.
+	Address string `yaml:"address" need:"true" short:"true"`
+	// Share of requests, relative to the other backends. 0: no new requests.
+	Weight int `yaml:"weight" default:"1" range:"0..1000"`
+	// Send requests to this backend only if no other is healthy. Backups share the requests, except
+	// with `balance: first`.
+	Backup bool `yaml:"backup"`
+	// Port at which this backend is checked. Default: `check.port` of the pool.
+	CheckPort int `yaml:"check_port" range:"1..65535" json:",omitzero"`
+	// IP address at which this backend is checked. Default: `check.address` of the pool.
+	CheckAddress netip.Addr `yaml:"check_address" json:",omitzero"`
+
+	Found bool   `yaml:"-" json:"-"`          // discovered, not listed
+	Name  string `yaml:"-" json:",omitempty"` // the entry of Pool.Names that resolved to Address
+	// IPv6 is the second address of that name, for connections that Address refuses.
+	IPv6 netip.Addr `yaml:"-" json:",omitzero"`
+}
+
+// Host returns the host name that resolved to the backend's address, or "".
+func (b *Backend) Host() string {
+	host, _, _ := net.SplitHostPort(b.Name)
+	return strings.TrimSuffix(host, ".")
+}

@@ -1,0 +1,280 @@
+package config
+
+import (
+	"maps"
+	"net/url"
+	"reflect"
+	"slices"
+	"strings"
+
+	"github.com/goccy/go-yaml/ast"
+
+	"github.com/cirque-lb/lb/l7/setting"
+)
+
+// File is the type of a setting that names a file. Config.Files lists the file, so the
+// supervisor reads it and passes the content to the workers, which open no files.
+type File = setting.File
+
+// Source is the type of a setting that has the URL of an HTTP server or names a file.
+type Source struct {
+	URL  *url.URL // nil: File is set
+	File File
+}
+
+// PoolRef is the type of a setting that names a pool. A document without this pool is
+// refused.
+type PoolRef = setting.Pool
+
+// Files returns the names of the files in the filter's settings. They are known only after
+// the check by Options.Filters.
+func (f *FilterSpec) Files() (names []string, known bool) {
+	for _, file := range f.files {
+		names = append(names, file.name)
+	}
+	return names, f.checked
+}
+
+// Destinations returns the names of the pools to which the filter may send the client's request: those in its settings,
+// unless it authorizes requests with their help. There are none if Options.Filters was nil.
+func (f *FilterSpec) Destinations() []string {
+	if f.role.Has(Authorizes) {
+		return nil
+	}
+	return f.pools
+}
+
+// uses collects the references of one filter's settings. The settings are read through a
+// copy of the document that points here.
+type uses struct {
+	path     string // filters.NAME, where suggestions for its settings are
+	files    []fileName
+	pools    []Node
+	fields   []fieldUse
+	role     Role
+	reserved ReservedFields
+	shared   sharedState
+	texts
+	contents map[string][]byte // nil: not read yet
+	settings *reflect.Type     // not nil: Decode only notes the type here
+}
+
+// fieldUse is the place of a header name in a filter's settings.
+type fieldUse struct {
+	at   Node
+	name string
+}
+
+// GoesBy declares that a filter depends on a request header, which the node names. A
+// document that removes the header from all requests is refused.
+func (n Node) GoesBy(field string) {
+	if n.doc != nil && n.doc.uses != nil {
+		n.doc.uses.fields = append(n.doc.uses.fields, fieldUse{n, field})
+	}
+}
+
+// sharedState is the argument of Shares.
+type sharedState struct {
+	at          Node
+	name, terms string
+}
+
+// Shares declares that the filter has state in common with those of its kind that declare the same name, which the node
+// has. A document is refused if their terms differ. These are settings, written as in a document.
+func (n Node) Shares(name, terms string) {
+	if n.doc != nil && n.doc.uses != nil {
+		n.doc.uses.shared = sharedState{n, name, terms}
+	}
+}
+
+// Role is a set of properties of a filter that concern other filters and routes. Each filter declares its own, so
+// neither this package nor the proxy depends on the name under which a program registers it.
+type Role uint16
+
+// The roles. A filter that authorizes or identifies must precede one that caches.
+const (
+	Authorizes      Role = 1 << iota // it rejects clients
+	Identifies                       // the backend can tell its users apart
+	Caches                           // it responds instead of the filters after it
+	CountsInCluster                  // it needs the other nodes
+	RewritesPath                     // the backend gets another path than the one that selected the route
+	AddsNoRights                     // a request has no more rights at the backend after it than before
+	Connects                         // it decides about connections, so it also works on a listener without requests
+	OnlyConnects                     // it does nothing else
+	MayGuard                         // it may treat clients differently, and has not declared that a cache can respond in its place
+	Picks                            // it selects backends, so its route needs no pool
+	Certifies                        // it supplies certificates, so its listener needs no files
+)
+
+// Has reports whether r includes one of the roles in other.
+func (r Role) Has(other Role) bool { return r&other != 0 }
+
+// Declare declares the roles of the filter to which the node belongs.
+func (n Node) Declare(r Role) {
+	if n.doc != nil && n.doc.uses != nil {
+		n.doc.uses.role = r
+	}
+}
+
+// Role returns the roles that the filter has declared. It has none if Options.Filters was nil.
+func (f *FilterSpec) Role() Role { return f.role }
+
+// ReservedFields names the request headers that filters set, and that the proxy therefore removes before routing.
+type ReservedFields struct {
+	Identity  []string // no peer may send them
+	FromProxy []string // only trusted proxies may
+	Discards  []string // patterns; they apply only if the filter is on a listener, and only there
+	Copies    []string // exceptions to Discards
+	Sets      []string // they count as Identity if they are marks; see FilterConditions.Marks
+}
+
+// Reserve declares the reserved headers of the filter to which the node belongs.
+func (n Node) Reserve(r ReservedFields) {
+	if n.doc != nil && n.doc.uses != nil {
+		n.doc.uses.reserved = r
+	}
+}
+
+// Reserved returns the headers that the filter has declared. There are none if Options.Filters was nil.
+func (f *FilterSpec) Reserved() ReservedFields {
+	r := f.reserved
+	if f.IsConditional() { // it may not apply, which is unknown before routing
+		r.Discards = nil
+	}
+	return r
+}
+
+// Reserved returns Identity and FromProxy of all filters, some names more than once. There are none if Options.Filters was nil.
+func (c *Config) Reserved() (all ReservedFields) {
+	for f := range c.allFilters {
+		all.Identity = append(all.Identity, f.reserved.Identity...)
+		all.Identity = append(all.Identity, f.Marks(f.reserved.Sets, &c.Trusted)...)
+		all.FromProxy = append(all.FromProxy, f.reserved.FromProxy...)
+	}
+	return all
+}
+
+// Marks returns those of the headers that a filter sets which tell the backend who the client is: the filter applies only
+// to some addresses, or to requests with some header, cookie or parameter. Others must not be able to send such a header
+// themselves. One that the conditions read, or that has the address of the client, is no mark.
+func (c *FilterConditions) Marks(sets []string, trusted *TrustedProxies) []string {
+	if len(sets) == 0 || !c.IsConditional() {
+		return nil
+	}
+	var required, excluded []Conditions
+	for _, m := range c.When {
+		required, excluded = append(required, m.Conditions), append(excluded, m.Not...)
+	}
+	for _, m := range c.Unless {
+		required, excluded = append(required, m.Not...), append(excluded, m.Conditions)
+	}
+	if !slices.ContainsFunc(required, func(m Conditions) bool { return len(m.Client)+len(m.Header)+len(m.Cookie)+len(m.Query) > 0 }) {
+		return nil
+	}
+	read := []string{trusted.Header}
+	for _, m := range slices.Concat(required, excluded) {
+		read = slices.AppendSeq(read, maps.Keys(m.Header))
+	}
+	return slices.DeleteFunc(slices.Clone(sets), func(name string) bool {
+		return slices.ContainsFunc(read, func(other string) bool { return strings.EqualFold(name, other) })
+	})
+}
+
+func isCache(f FilterSpec) bool { return f.role.Has(Caches) }
+
+// allFilters returns the filters of all listeners and routes.
+func (c *Config) allFilters(yield func(*FilterSpec) bool) {
+	for _, l := range c.Listeners {
+		for i := range l.Filters {
+			if !yield(&l.Filters[i]) {
+				return
+			}
+		}
+	}
+	for _, r := range c.Routes {
+		for i := range r.Filters {
+			if !yield(&r.Filters[i]) {
+				return
+			}
+		}
+	}
+}
+
+// through returns the node with a collector for its references.
+func (n Node) through(u *uses) Node {
+	if n.doc == nil {
+		return n
+	}
+	doc := *n.doc
+	doc.uses = u
+	return Node{&doc, n.node}
+}
+
+// WithFiles returns the node with the contents of the files in its settings, by name.
+// Filters are built from it.
+func (n Node) WithFiles(contents map[string][]byte) Node {
+	if contents == nil {
+		contents = map[string][]byte{}
+	}
+	return n.through(&uses{contents: contents})
+}
+
+func (d *decoder) file(n ast.Node, f *File) {
+	name, ok := scalarText(n)
+	if !ok || name == "" {
+		d.errorf(n, CodeType, "", "this is %s; it must be the name of a file", kindOf(n))
+		return
+	}
+	f.Name = name
+	u := d.doc.uses
+	if u == nil {
+		return
+	}
+	u.files = append(u.files, fileName{name, *d.doc.errorNode(n, "", "", "")})
+	if u.contents == nil {
+		return
+	}
+	if f.Content, f.Read = u.contents[name]; !f.Read {
+		d.errorf(n, CodePath, "", "file %q was not read", name)
+	}
+}
+
+// httpURL parses the URL of an HTTP server. One with a password is refused, because URLs appear in
+// logs and in the status.
+func httpURL(text string) (u *url.URL, ok bool) {
+	u, err := url.Parse(text)
+	return u, err == nil && (u.Scheme == "http" || u.Scheme == "https") && u.Hostname() != "" && u.User == nil
+}
+
+func (s *Source) decodeNode(d *decoder, n ast.Node) {
+	text, _ := scalarText(n)
+	if !strings.Contains(text, "://") {
+		d.file(n, &s.File)
+		return
+	}
+	u, ok := httpURL(text)
+	if !ok {
+		d.errorf(n, CodeText, "write https://HOST/PATH or the name of a file", "%s is not the URL of an HTTP server", quote(text))
+		return
+	}
+	s.URL = u
+}
+
+func (d *decoder) poolRef(n ast.Node, p *PoolRef) {
+	name, ok := scalarText(n)
+	if !ok {
+		d.errorf(n, CodeType, "", "this is %s; it must be the name of a pool", kindOf(n))
+		return
+	}
+	*p = PoolRef(name)
+	if u := d.doc.uses; u != nil {
+		u.pools = append(u.pools, Node{d.doc, n})
+	}
+}
+
+// The costs of bcrypt hashes: lbctl makes none below MinPasswordCost, about 50 ms
+// of a core, and basic_auth accepts none above MaxPasswordCost, about a second.
+const (
+	MinPasswordCost = 10
+	MaxPasswordCost = 14
+)

@@ -1,0 +1,202 @@
+package config
+
+import (
+	"cmp"
+	"slices"
+	"strings"
+
+	"github.com/cirque-lb/lb/internal/config/placeholder"
+)
+
+// For returns the check of one backend of its pool.
+func (c Check) For(b *Backend) Check {
+	c.Port, c.Address = cmp.Or(b.CheckPort, c.Port), cmp.Or(b.CheckAddress, c.Address)
+	return c
+}
+
+// Bytes returns the data that a valid step sends and expects.
+func (s CheckStep) Bytes() (send, receive []byte) {
+	send, _ = parseHex(s.SendHex)
+	receive, _ = parseHex(s.ReceiveHex)
+	return append(send, s.Send...), append(receive, s.Receive...)
+}
+
+// Equal reports whether two backends have the same settings.
+func (b Backend) Equal(other Backend) bool { return b == other }
+
+func (v *validator) check(p *Pool) {
+	for _, b := range p.Backends {
+		v.checkEndpoint(p, b)
+	}
+	c := p.Check
+	if c == nil {
+		return
+	}
+	if count(v.has(&c.HTTP), v.has(&c.TCP), v.has(&c.UDP), v.has(&c.DNS), v.has(&c.GRPC), v.has(&c.MySQL), v.has(&c.Postgres), v.has(&c.Redis)) != 1 {
+		v.errorf(c, CodeCheckKind, "write http: /PATH, tcp: true, udp: true, dns: NAME, grpc: SERVICE, mysql: USER, postgres: USER or redis: any",
+			"a check is exactly one of http, tcp, udp, dns, grpc, mysql, postgres, redis")
+		return
+	}
+	if v.has(&c.TCP) && !c.TCP {
+		v.errorf(&c.TCP, CodeCheckKind, "remove the check to have none", "tcp: false is no check")
+	}
+	v.checkDatagram(c)
+	if v.has(&c.HTTP) && !validTarget(c.HTTP) {
+		v.errorf(&c.HTTP, CodeCheckKind, hintForValue("pools.*.check.http", c.HTTP, "begin it with /"), "%q is not a valid request path", c.HTTP)
+	}
+	if v.has(&c.Host) && !validField(c.Host) {
+		v.errorf(&c.Host, CodeText, "", "%q cannot be a Host", c.Host)
+	}
+	if c.Redis != nil && c.Redis.User != "" && c.Redis.Password == "" {
+		v.errorf(&c.Redis.User, CodeCheckKind, "add password; for a user with nopass, any text will do", "AUTH needs a password")
+	}
+	v.checkHeaders(c)
+	v.checkSteps(c)
+	v.checkTexts(c)
+	otherPort := c.Port != 0 || slices.ContainsFunc(p.Backends, func(b *Backend) bool { return b.CheckPort != 0 })
+	secure := p.TLS != nil && !otherPort && !c.IsUDP()
+	needsName := p.TLS.NamedByHost() && (secure || c.TLS)
+	if needsName && !p.TLS.Insecure && !v.has(&c.Host) {
+		v.errorf(c, CodeServerName, "add host, with a site that all backends serve", "the server name of pool %q is the host of a request, and its check has none", p.Name)
+	}
+	v.checkParts(c, secure, needsName)
+}
+
+// IsUDP reports whether there is a check, and it sends a datagram.
+func (c *Check) IsUDP() bool { return c != nil && (c.UDP || c.DNS != "") }
+
+// maxCheckDatagram, in bytes, fits into a tunnel on any usual link.
+const maxCheckDatagram = 1200
+
+func (v *validator) checkDatagram(c *Check) {
+	send := []byte(c.Send)
+	if len(c.Steps) > 0 {
+		send, _ = c.Steps[0].Bytes()
+	}
+	switch {
+	case v.has(&c.UDP) && !c.UDP:
+		v.errorf(&c.UDP, CodeCheckKind, "remove the check to have none", "udp: false is no check")
+	case v.has(&c.DNS) && !validQueryName(c.DNS):
+		v.errorf(&c.DNS, CodeCheckKind, `write a name that the servers resolve, such as example.com, or "." for the root`, "%q is no name for a DNS query", c.DNS)
+	case c.IsUDP() && c.TLS:
+		v.errorf(&c.TLS, CodeCheckKind, "remove it", "a check by UDP cannot use TLS")
+	case c.UDP && (len(c.Steps) > 1 || len(send) > maxCheckDatagram):
+		v.errorf(&c.UDP, CodeCheckKind, "", "a udp check sends one datagram of at most %d bytes", maxCheckDatagram)
+	}
+}
+
+// validQueryName rejects true as well, which is the value of the checks beside dns.
+func validQueryName(name string) bool {
+	labels := strings.Split(strings.TrimSuffix(name, "."), ".")
+	invalid := func(label string) bool { return len(label) > 63 || !validToken(label) }
+	return name == "." || name != "true" && len(name) <= 253 && !slices.ContainsFunc(labels, invalid)
+}
+
+// checkParts reports settings that a check of this kind does not have.
+func (v *validator) checkParts(c *Check, secure, needsName bool) {
+	requests, dialogue := v.has(&c.HTTP) || v.has(&c.GRPC), v.has(&c.TCP) || v.has(&c.UDP)
+	for _, part := range []struct {
+		name string
+		at   any
+		of   string
+		fits bool
+	}{
+		{"method", &c.Method, "http", v.has(&c.HTTP)}, {"body", &c.Body, "http", v.has(&c.HTTP)},
+		{"expect", &c.Expect, "http", v.has(&c.HTTP)}, {"steps", &c.Steps, "tcp and udp", dialogue},
+		{"host", &c.Host, "http and grpc", requests || needsName}, {"headers", &c.Headers, "http and grpc", requests},
+		{"send", &c.Send, "tcp and udp", dialogue}, {"receive", &c.Receive, "tcp and udp", dialogue},
+	} {
+		if v.has(part.at) && !part.fits {
+			v.errorf(part.at, CodeCheckKind, "", "%s is for %s checks", part.name, part.of)
+		}
+	}
+	if v.has(&c.Body) && c.Method == "HEAD" {
+		v.errorf(&c.Body, CodeCheckKind, "use GET", "an answer to HEAD has no body")
+	}
+	if v.has(&c.Certificate) && !secure && !c.TLS {
+		v.errorf(&c.Certificate, CodeCheckKind, "set tls: true in the check", "this check does not use TLS, so there is no certificate")
+	}
+	if v.has(&c.Fast) && c.Fast > c.Interval {
+		v.errorf(&c.Fast, CodeCheckKind, "", "fast is longer than the interval, %s", c.Interval)
+	}
+}
+
+// checkEndpoint reports a port or address at which a backend cannot be checked.
+func (v *validator) checkEndpoint(p *Pool, b *Backend) {
+	if p.Check == nil {
+		if b.CheckPort != 0 || b.CheckAddress.IsValid() {
+			v.errorf(b, CodeCheckKind, "add check to the pool", "backend %s has a port or address for checks, but its pool has none", b.Address)
+		}
+		return
+	}
+	switch c := p.Check.For(b); {
+	case strings.HasPrefix(b.Address, "unix:") && (c.Port != 0) != c.Address.IsValid():
+		v.errorf(b, CodeCheckKind, "set check_address and check_port", "backend %s has no IP address and no port to check", b.Address)
+	case c.Address.IsUnspecified() || c.Address.IsMulticast(), c.Address.IsValid() && p.Bind.IsValid() && c.Address.Is4() != p.Bind.Is4():
+		v.errorf(b, CodeAddress, "write the address of a host, in the IP version of bind", "%s cannot be checked at %s", b.Address, c.Address)
+	}
+}
+
+func (v *validator) checkHeaders(c *Check) {
+	for _, name := range keys(c.Headers) {
+		switch at := v.keyAt(&c.Headers, name); {
+		case strings.EqualFold(name, "host"):
+			v.errorNode(at, CodeCheckKind, "write host beside headers", "header %q has a key of its own", name)
+		case isFraming(name):
+			v.errorNode(at, CodeCheckKind, "remove it", "header %q is set by the check itself", name)
+		case !validToken(name) || !validField(c.Headers[name]):
+			v.errorNode(at, CodeCheckKind, "", "%q is not the name of a header, or its value has a control character or outer space", name)
+		}
+	}
+}
+
+func (v *validator) checkSteps(c *Check) {
+	if len(c.Steps) > 0 && c.Send+c.Receive != "" {
+		v.errorf(&c.Steps, CodeCheckKind, "move them into a step", "a check with steps has no send or receive of its own")
+	}
+	for i := range c.Steps {
+		s := &c.Steps[i]
+		if *s == (CheckStep{}) || s.Send != "" && s.SendHex != "" || s.Receive != "" && s.ReceiveHex != "" {
+			v.errorf(s, CodeCheckKind, "", "a step needs one of send and send_hex, one of receive and receive_hex, or both")
+		}
+		for _, digits := range []*string{&s.SendHex, &s.ReceiveHex} {
+			if _, ok := parseHex(*digits); !ok && v.has(digits) {
+				v.errorf(digits, CodeText, `such as "0a 00 ff"`, "these are not pairs of hexadecimal digits")
+			}
+		}
+	}
+}
+
+// checkTexts reports texts that look like patterns, escapes or placeholders. With them, all backends would be down.
+func (v *validator) checkTexts(c *Check) {
+	sent, expected := []*string{&c.Send}, []*string{&c.Body, &c.Receive}
+	for i := range c.Steps {
+		sent, expected = append(sent, &c.Steps[i].Send), append(expected, &c.Steps[i].Receive)
+	}
+	for _, text := range expected {
+		if strings.HasPrefix(*text, "~") || strings.HasPrefix(*text, "^") {
+			v.errorf(text, CodeText, "write a part of the response, without ~ or ^ in front", "a check searches for plain text, not for a pattern")
+		}
+	}
+	for _, text := range slices.Concat(sent, expected) {
+		if strings.HasSuffix(*text, `\n`) {
+			v.errorf(text, CodeText, "put the text in double quotes", `this \n is two characters, not the end of a line`)
+		}
+	}
+	for _, text := range []*string{&c.HTTP, &c.Host} {
+		if placeholder.IsIn(*text) {
+			v.errorf(text, CodeText, "write the value itself", "a placeholder is plain text in a check")
+		}
+	}
+}
+
+// noteCheck reports a check that leaves the handshake of MySQL incomplete.
+func (v *validator) noteCheck(p *Pool) {
+	c := p.Check
+	if c == nil || !c.TCP || len(c.Steps) > 0 {
+		return
+	}
+	if slices.ContainsFunc(p.Backends, func(b *Backend) bool { return isMySQL(p.Name, b.Address, c.For(b).Port) }) {
+		v.note(&c.TCP, "write check: { mysql: USER }", "MySQL and MariaDB block a node after 100 incomplete handshakes, which tcp checks can cause")
+	}
+}

@@ -1,0 +1,341 @@
+package config
+
+import (
+	"net/netip"
+	"reflect"
+	"slices"
+	"strconv"
+	"strings"
+
+	"github.com/goccy/go-yaml/ast"
+
+	"github.com/cirque-lb/lb/internal/config/placeholder"
+	"github.com/cirque-lb/lb/internal/netlist"
+)
+
+func (v *validator) match(m *Match) {
+	for i := range m.Listener {
+		v.routeListener(&m.Listener[i])
+	}
+	v.conditions(&m.Conditions)
+	for i := range m.Not {
+		if v.conditions(&m.Not[i]); m.Not[i].matchesAll() {
+			v.errorf(&m.Not[i], CodeMatch, "remove not", "not has no conditions, so no request matches")
+		}
+	}
+}
+
+// filterConditions checks when and unless.
+func (v *validator) filterConditions(f *FilterSpec) {
+	for m := range f.matches {
+		if v.match(m); m.matchesAll() && len(m.Listener)+len(m.Not) == 0 {
+			v.errorf(m, CodeMatch, "write a condition, such as { path: /admin }", "every request meets this condition of %s", f.Name)
+		}
+	}
+}
+
+// conditionsOnIdentity rejects a when or unless with a header that only filters set. No request has it when conditions
+// are evaluated, so a guard or a limit for some users would apply to none.
+func (v *validator) conditionsOnIdentity() {
+	identity := map[string]bool{}
+	for _, name := range v.config.Reserved().Identity {
+		identity[strings.ToLower(name)] = true
+	}
+	for f := range v.config.allFilters {
+		for m := range f.matches {
+			for _, name := range m.headers() {
+				if identity[name] {
+					v.errorNode(f.place, CodeMatch, "compare the path, the client or a header that clients send",
+						"the condition of %s never finds header %q: only a filter can set it, and conditions precede all filters", f.Name, name)
+				}
+			}
+		}
+	}
+}
+
+// headers returns the names of the headers that m compares, in lower case.
+func (m *Match) headers() (all []string) {
+	for _, c := range append([]Conditions{m.Conditions}, m.Not...) {
+		for _, name := range keys(c.Header) {
+			all = append(all, strings.ToLower(name))
+		}
+	}
+	return all
+}
+
+// matches returns the entries of when and unless.
+func (c *FilterConditions) matches(yield func(*Match) bool) {
+	for _, list := range [...][]Match{c.When, c.Unless} {
+		for i := range list {
+			if !yield(&list[i]) {
+				return
+			}
+		}
+	}
+}
+
+// NeedsRequest reports whether there is a condition that a connection alone cannot meet.
+func (m *Match) NeedsRequest() bool {
+	needs := func(c Conditions) bool { c.Client = nil; return !c.matchesAll() }
+	return needs(m.Conditions) || slices.ContainsFunc(m.Not, needs)
+}
+
+// matchesAll reports whether there is no condition.
+func (c *Conditions) matchesAll() bool {
+	return slices.Contains(c.Paths(), "/") && len(c.Client)+len(c.Host)+len(c.SNI)+len(c.Method)+len(c.Header)+len(c.Query)+len(c.Cookie) == 0
+}
+
+// Paths returns Path, or the prefix of all paths if that is empty.
+func (c *Conditions) Paths() []string {
+	if len(c.Path) == 0 {
+		return []string{"/"}
+	}
+	return c.Path
+}
+
+// MatchesByFile reports whether a condition of the route or of its filters names a file.
+func (r *Route) MatchesByFile() bool { return len(r.listFiles()) > 0 }
+
+// listFiles returns the files that the conditions of a route and of its filters name.
+func (r *Route) listFiles() []fileName { return append(r.Match.listFiles(), listFilesOf(r.Filters)...) }
+
+func listFilesOf(filters []FilterSpec) (all []fileName) {
+	for i := range filters {
+		for m := range filters[i].matches {
+			all = append(all, m.listFiles()...)
+		}
+	}
+	return all
+}
+
+func (m *Match) listFiles() (all []fileName) {
+	networks := m.Client
+	for i := range m.Not {
+		networks = slices.Concat(networks, m.Not[i].Client)
+	}
+	for _, n := range networks {
+		if n.named != nil {
+			all = append(all, *n.named)
+		}
+	}
+	return all
+}
+
+func (v *validator) conditions(m *Conditions) {
+	for i := range m.Host {
+		v.host(&m.Host[i])
+	}
+	for i := range m.SNI {
+		v.host(&m.SNI[i])
+	}
+	for i := range m.Method {
+		v.method(&m.Method[i])
+	}
+	for i := range m.Path {
+		v.matchPath(&m.Path[i])
+	}
+	if v.has(&m.Path) && len(m.Path) == 0 {
+		v.errorf(&m.Path, CodeMatch, "leave path out to match all", "path is an empty list")
+	}
+	v.networks(m.Client)
+	v.values(&m.Header, "header", v.matchHeader)
+	v.values(&m.Query, "query parameter", v.matchQuery)
+	v.values(&m.Cookie, "cookie", v.matchCookie)
+}
+
+// values checks the conditions on headers, parameters or cookies. check gets each name with its exact values.
+func (v *validator) values(m *map[string]Values, what string, check func(at Node, name string, exact []string)) {
+	for _, name := range keys(*m) {
+		at := v.keyAt(m, name)
+		if strings.Contains(name, "*") && what != "header" { // see arrives
+			v.errorNode(at, CodeMatch, "write the whole name", "%s %q: a * is no wildcard in a name", what, name)
+		}
+		for _, value := range (*m)[name] {
+			if problem, hint := valueProblem(value); problem != "" {
+				v.errorNode(v.places[m].Key(name), CodeMatch, hint, "%s %q: %s %s", what, name, quote(value), problem)
+			} else if !strings.HasPrefix(value, "~") && placeholder.IsIn(value) {
+				v.errorNode(v.places[m].Key(name), CodeMatch, "write the values in a list", "%s %q: a placeholder is plain text here", what, name)
+			}
+		}
+		check(at, name, slices.DeleteFunc(slices.Clone((*m)[name]), func(value string) bool { return strings.HasPrefix(value, "~") }))
+	}
+}
+
+func (l *Values) decodeNode(d *decoder, n ast.Node) {
+	if b, ok := n.(*ast.BoolNode); !ok {
+		if d.value(n, reflect.ValueOf((*[]string)(l)).Elem(), field{key: "a value"}); len(*l) == 0 && !d.failed[n] {
+			d.errorf(n, CodeEmpty, "write false for a name that must be absent", "this list has no value")
+		}
+	} else if b.Value {
+		*l = Values{anyValue}
+	}
+}
+
+// MarshalText writes the values as a document does.
+func (l Values) MarshalText() ([]byte, error) { return []byte(valuesText(l)), nil }
+
+// MarshalText writes the network or the name of the file.
+func (n Network) MarshalText() ([]byte, error) {
+	if n.File != "" {
+		return []byte("file " + n.File), nil
+	}
+	return n.Prefix.MarshalText()
+}
+
+// networks checks a list of networks, and records the places of its files.
+func (v *validator) networks(all []Network) {
+	for i := range all {
+		if n := &all[i]; v.has(&n.File) == v.has(&n.Prefix) {
+			v.errorf(n, CodeMatch, "write 10.0.0.0/8 or { file: FILE }", "a client needs exactly one of network and file")
+		} else if v.has(&n.File) {
+			named := v.fileAt(n.File, &n.File)
+			n.named = &named
+		}
+	}
+}
+
+// checkNetworks checks a file of networks.
+func checkNetworks(contents [][]byte) (at int, code, message string) {
+	if _, err := netlist.Parse(contents[0]); err != nil {
+		return 0, CodeFileContent, "is no list of networks: " + err.Error()
+	}
+	return 0, "", ""
+}
+
+// keyAt is the place of a key in the mapping that was decoded into at.
+func (v *validator) keyAt(at any, key string) Node { return v.places[at].key(key) }
+
+func (v *validator) matchHeader(at Node, name string, exact []string) {
+	switch {
+	case !validToken(name):
+		v.errorNode(at, CodeMatch, hintForValue("routes.*.match.header", name, ""), "%q is not the name of a header", name)
+	case slices.ContainsFunc(exact, func(value string) bool { return !validField(value) }):
+		v.errorNode(at, CodeMatch, "write the value without them", "header %q: no value has a control character or outer space", name)
+	case !strings.EqualFold(name, "upgrade"): // which the proxy keeps apart from the other headers
+		v.arrives(at, CodeMatch, name)
+	}
+}
+
+func (v *validator) matchCookie(at Node, name string, exact []string) {
+	impossible := func(value string) bool { return !validField(value) || strings.Contains(value, ";") }
+	if !validToken(name) || slices.ContainsFunc(exact, impossible) {
+		v.errorNode(at, CodeMatch, "write cookie: { NAME: VALUE }", "no request has a cookie %q with such a value", name)
+	}
+}
+
+// matchQuery refuses what a decoded query never holds.
+func (v *validator) matchQuery(at Node, name string, exact []string) {
+	if strings.HasPrefix(name, "?") {
+		v.errorNode(at, CodeMatch, "write "+name[1:], "query parameter %q: the ? is no part of the name", name)
+	}
+	if escaped := percentEscape.FindString(name + " " + strings.Join(exact, " ")); escaped != "" {
+		v.errorNode(at, CodeMatch, "write the character itself", "query parameter %q: queries are compared without escapes such as %s", name, escaped)
+	}
+}
+
+// arrives refuses to go by a field that requests never have.
+func (v *validator) arrives(at Node, code, name string) {
+	plain := strings.ReplaceAll(name, "_", "-")
+	switch {
+	case !validToken(name): // which was said
+	case strings.Contains(name, "*"):
+		v.errorNode(at, code, "write the whole name", "header %q: a * is no wildcard in a name", name)
+	case strings.EqualFold(name, "host"):
+		v.errorNode(at, code, "", "header %q is not compared as a header; match: { host: NAME } compares it", name)
+	case isHopByHop(name):
+		v.errorNode(at, code, "", "header %q ends at this proxy and is never compared", name)
+	case v.config.ProxyHeaders.Keeps(name):
+	case readsLikeOwned(name):
+		v.errorNode(at, code, "write "+plain, "header %q is always dropped from requests: some backends would read it as %s", name, plain)
+	default:
+		v.errorNode(at, code, "set proxy_headers: { underscores: true }", "header %q is dropped from requests for its underscore: some backends would read it as %s", name, plain)
+	}
+}
+
+// isHopByHop reports whether a field is removed before a request is routed (RFC
+// 9110 section 7.6.1).
+func isHopByHop(name string) bool {
+	return slices.Contains([]string{"connection", "http2-settings", "keep-alive", "proxy-connection", "te", "transfer-encoding", "upgrade"}, strings.ToLower(name))
+}
+
+func (v *validator) routeListener(name *string) {
+	switch l := v.listenerOf[*name]; {
+	case v.failed[v.places[&v.config.Listeners].node]: // none of them is known
+	case l == nil:
+		v.errorf(name, CodeRouteListener, nearest(*name, keys(v.listenerOf)), "route matches listener %q, which does not exist", *name)
+	case !l.Protocol.HasRoutes():
+		v.errorf(name, CodeRouteListener, "set pool in the listener instead", "listener %q has protocol %s, which has no routes", *name, l.Protocol)
+	}
+}
+
+// host requires an exact name, *.suffix, prefix.* or a pattern. It brings the first three into the form in which hosts
+// are compared: lower case, without a dot at its end.
+func (v *validator) host(host *string) {
+	if pattern, ok := strings.CutPrefix(*host, "~"); ok {
+		if problem, hint := hostPatternProblem(pattern); problem != "" {
+			v.errorf(host, CodeMatch, hint, "host %s %s", quote(*host), problem)
+		}
+		return
+	}
+	if prefix, ok := strings.CutSuffix(strings.ToLower(*host), ".*"); ok && isHostPattern(prefix+".x") {
+		*host = prefix + ".*"
+		return
+	}
+	name, wildcard := strings.CutPrefix(*host, "*.")
+	name = strings.ToLower(strings.TrimSuffix(name, "."))
+	if inner, ok := strings.CutPrefix(name, "["); ok && !wildcard {
+		if a, err := netip.ParseAddr(strings.TrimSuffix(inner, "]")); err == nil && a.Is6() && a.Zone() == "" && strings.HasSuffix(inner, "]") {
+			*host = "[" + a.String() + "]"
+			return
+		}
+	}
+	if !isHostPattern(name) {
+		v.errorf(host, CodeMatch, hintForValue("routes.*.match.host.*", *host, hostPatternHint(name)), "%q is not a host to match", *host)
+		return
+	}
+	if wildcard {
+		name = "*." + name
+	}
+	*host = name
+}
+
+func (v *validator) method(method *string) {
+	upper := strings.ToUpper(*method)
+	hint := hintForValue("routes.*.match.method.*", *method, "")
+	switch {
+	case !validToken(*method) || len(*method) > 64 || hint != "":
+		v.errorf(method, CodeMatch, hint, "%q is not a method", *method)
+	case *method != upper:
+		v.errorf(method, CodeMatch, "write "+upper, "%q is never sent: methods are in capitals", *method)
+	}
+}
+
+func (v *validator) matchPath(p *string) {
+	if !v.has(p) {
+		return
+	}
+	problem, hint := "", ""
+	if pattern, ok := strings.CutPrefix(*p, "~"); ok {
+		problem, hint = patternProblem(pattern)
+	} else {
+		problem, hint = PathProblem(strings.TrimPrefix(*p, "="))
+	}
+	if problem != "" {
+		v.errorf(p, CodeMatch, hintForValue("routes.*.match.path", *p, hint), "path %s %s", quote(*p), problem)
+	}
+}
+
+// quote is %q without doubled backslashes, of which regular expressions have many.
+func quote(s string) string {
+	if strings.Contains(s, `"`) || !strconv.CanBackquote(s) {
+		return strconv.Quote(s)
+	}
+	return `"` + s + `"`
+}
+
+// PathPatternProblem is PathProblem for a regular expression.
+func PathPatternProblem(pattern string) (problem, hint string) { return patternProblem(pattern) }
+
+// PathProblem says why a prefix or exact path of a configuration matches no request,
+// and what to write instead; "" when it may match some.
+func PathProblem(path string) (problem, hint string) { return problemOfPath(path) }

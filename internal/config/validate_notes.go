@@ -1,0 +1,226 @@
+package config
+
+import (
+	"cmp"
+	"fmt"
+	"path"
+	"slices"
+	"strings"
+
+	"github.com/goccy/go-yaml/ast"
+
+	"github.com/cirque-lb/lb/internal/config/placeholder"
+)
+
+// noteCode replaces the error code in notes.
+const noteCode = "note:"
+
+// notes reports valid settings that are probably mistakes.
+func (v *validator) notes() {
+	if v.options.Notes == nil || len(v.errs) > 0 {
+		return
+	}
+	v.noteListeners()
+	v.noteRouted()
+	v.noteTrace()
+	v.noteShadowed()
+	v.noteChangedHeaders()
+	v.config.places = map[any]Node{}
+	for _, r := range v.config.Routes {
+		v.noteRoute(r)
+		v.config.places[r] = v.places[r]
+	}
+	v.notePools()
+	slices.SortStableFunc(*v.options.Notes, func(a, b *Error) int { return cmp.Or(cmp.Compare(a.File, b.File), a.Line-b.Line, a.Column-b.Column) })
+}
+
+// NoteAt returns a note about a route, for checks that need more than this package. It quotes the line only if the
+// configuration was parsed with Options.Notes.
+func (c *Config) NoteAt(r *Route, message, hint string) *Error {
+	if place := c.places[r]; place.doc != nil {
+		return place.doc.errorNode(place.node, noteCode, message, hint)
+	}
+	return &Error{Code: noteCode, File: r.File, Line: r.Line, Column: 1, Message: message, Hint: hint}
+}
+
+// Note is NoteAt for a filter.
+func (f *FilterSpec) Note(message, hint string) *Error {
+	return f.place.doc.errorNode(f.place.node, noteCode, message, hint)
+}
+
+func (v *validator) note(at any, hint, format string, args ...any) {
+	v.noteNode(v.places[at], hint, format, args...)
+}
+
+func (v *validator) noteNode(place Node, hint, format string, args ...any) {
+	if place.doc != nil && len(*v.options.Notes) < maxErrors {
+		*v.options.Notes = append(*v.options.Notes, place.doc.errorNode(place.node, noteCode, fmt.Sprintf(format, args...), hint))
+	}
+}
+
+func (v *validator) noteListeners() {
+	for _, l := range v.config.Listeners {
+		served := func(r *Route) bool { return r.Match.takes(l) }
+		if l.Protocol.HasRoutes() && !slices.ContainsFunc(v.config.Routes, served) {
+			v.note(&l.Name, "add a route: - pool: NAME", "listener %q has no route: it answers every request with 404", l.Name)
+		}
+		if p := v.poolOf[l.Pool]; p != nil && (p.Sticky != nil || p.Hash != nil && !p.Hash.Client) {
+			v.note(&l.Pool, "write balance: maglev without hash, to keep each client on one backend",
+				"the connections of listener %q have no requests, so sticky and hash of pool %q do not apply to them", l.Name, p.Name)
+		}
+		if l.Protocol == ListenTLS && l.Bind.Port() == 5432 && !l.ServesPostgres() {
+			v.note(&l.Name, "write alpn: postgresql in tls, without passthrough; or protocol: tcp, if the servers have the certificates",
+				"listener %q rejects the default negotiation of PostgreSQL clients", l.Name)
+		}
+	}
+}
+
+// noteRouted reports a node without the programs that forward the packets of its connections
+// after the routers have chosen another node.
+func (v *validator) noteRouted() {
+	if c := v.config; c.Announce.BGP != nil && len(c.Fastpath.Interfaces) == 0 {
+		v.note(&c.Announce.BGP.AS, "write fastpath: { interfaces: [eth0] }, with the interface towards the routers",
+			"without fastpath.interfaces, connections break when the routes change, such as during a drain")
+	}
+}
+
+// takes reports whether requests of a listener can match.
+func (m *Match) takes(l *Listener) bool {
+	return l.Protocol.HasRoutes() && (len(m.Listener) == 0 || slices.Contains(m.Listener, l.Name))
+}
+
+func (v *validator) noteRoute(r *Route) {
+	for _, path := range r.Match.Path {
+		if rest, ok := strings.CutPrefix(path, "~/"); ok && rest != "" {
+			v.note(&r.Match.Path, "write ~^/"+rest+" for the beginning only, or ~.*/"+rest+" if that is intended",
+				"this expression matches anywhere in a path, such as /x/%s", rest)
+		}
+	}
+	for name, values := range r.Match.Header {
+		if strings.EqualFold(name, "cookie") && len(values) > 0 && !strings.HasPrefix(values[0], "~") {
+			v.noteNode(v.keyAt(&r.Match.Header, name), "write cookie: { NAME: VALUE }",
+				"this matches only requests that have no other cookie")
+		}
+	}
+	v.noteNot(r)
+	if r.Respond != nil && placeholder.IsIn(r.Respond.Body) {
+		v.note(&r.Respond.Body, "write text in place of body", "a placeholder is plain text in body")
+	}
+	if v.has(&r.Timeout.Total) && r.Timeout.Request > r.Timeout.Total {
+		v.note(&r.Timeout.Total, "", "total ends requests before request, which is %s", r.Timeout.Request)
+	}
+}
+
+// noteChangedHeaders reports conditions on a header that an earlier filter sets or removes. The rules of HAProxy run in
+// their order, so there a client could not meet such a condition with a value of its own.
+func (v *validator) noteChangedHeaders() {
+	for _, l := range v.config.Listeners {
+		v.noteChangedFor(l.Filters, nil)
+	}
+	for _, r := range v.config.Routes {
+		var before []FilterSpec
+		for _, l := range v.config.Listeners {
+			for i := range l.Filters {
+				if f := &l.Filters[i]; f.IsConditional() && r.Match.takes(l) { // others remove the headers before routing
+					before = append(before, *f)
+				}
+			}
+		}
+		v.noteChanged(v.places[&r.Match], &r.Match, before)
+		v.noteChangedFor(r.Filters, before)
+	}
+}
+
+func (v *validator) noteChangedFor(filters, before []FilterSpec) {
+	for i := range filters {
+		for m := range filters[i].matches {
+			v.noteChanged(filters[i].place, m, slices.Concat(before, filters[:i]))
+		}
+	}
+}
+
+func (v *validator) noteChanged(at Node, m *Match, before []FilterSpec) {
+	if len(before) == 0 || len(m.Client) > 0 {
+		return
+	}
+	for _, name := range m.headers() {
+		if name == "x-forwarded-for" || name == "x-forwarded-proto" || name == "x-forwarded-host" {
+			continue // only a trusted proxy can send them
+		}
+		matches := func(pattern string) bool { ok, _ := path.Match(strings.ToLower(pattern), name); return ok }
+		if i := slices.IndexFunc(before, func(f FilterSpec) bool { return slices.ContainsFunc(f.reserved.Discards, matches) }); i >= 0 {
+			v.noteNode(at, "add client to the condition, or move "+before[i].Name+" after it if any client may send the header",
+				"this condition compares header %q before %s changes it", name, before[i].Name)
+		}
+	}
+}
+
+// noteNot reports a not that reads like "neither a nor b" where that mistake forwards more requests. An entry of a list
+// states that its keys belong together.
+func (v *validator) noteNot(r *Route) {
+	not := &r.Match.Not
+	if len(*not) != 1 || r.Pool == "" && len(r.Split) == 0 {
+		return
+	}
+	_, isList := v.places[not].node.(*ast.SequenceNode)
+	if conditions := conditionTexts(&(*not)[0], func(name, _ string) string { return name }); !isList && len(conditions) > 1 {
+		v.note(not, "write not: [{ A }, { B }] to exclude each; or not: [{ A, B }] if that is intended",
+			"this route forwards a request that meets only some of these conditions: %s", strings.Join(conditions, ", "))
+	}
+}
+
+func (v *validator) notePools() {
+	used := v.usedPools()
+	for _, p := range v.config.Pools {
+		if p.Backends != nil && len(p.Backends) == 0 && p.Discover == nil && p.Fallback == "" && used[p.Name] {
+			v.note(&p.Backends, "write backends: [ADDRESS]", "pool %q has no backends: its requests get 503", p.Name)
+		}
+		if !used[p.Name] {
+			v.note(&p.Name, "", "no route, listener or service uses pool %q", p.Name)
+		}
+		v.noteFailover(p)
+		v.noteCheck(p)
+		weighs := func(b *Backend) bool { return b.Weight > 0 }
+		if len(p.Backends) > 0 && p.Discover == nil && !slices.ContainsFunc(p.Backends, weighs) {
+			v.note(&p.Backends, "", "every backend of pool %q has weight 0: none gets requests", p.Name)
+		}
+	}
+}
+
+func (v *validator) usedPools() map[string]bool {
+	used := v.config.ProxiedPools()
+	for _, s := range v.config.Services {
+		used[s.Pool] = true
+	}
+	return used
+}
+
+// ProxiedPools returns the names of the pools that routes, filters, listeners and fallbacks use.
+func (c *Config) ProxiedPools() map[string]bool {
+	used := map[string]bool{}
+	for _, r := range c.Routes {
+		used[r.Pool] = true
+		for _, s := range r.Split {
+			used[s.Pool] = true
+		}
+	}
+	for f := range c.allFilters {
+		for _, name := range f.pools {
+			used[name] = true
+		}
+	}
+	for _, l := range c.Listeners {
+		used[l.Pool] = true
+		for _, pools := range []map[string]string{l.ServerNames, l.Passthrough} {
+			for _, pool := range pools {
+				used[pool] = true
+			}
+		}
+	}
+	for _, p := range c.Pools {
+		if p.Fallback != "" {
+			used[p.Fallback] = true
+		}
+	}
+	return used
+}

@@ -1,0 +1,200 @@
+package config
+
+import (
+	"regexp"
+	"slices"
+	"strings"
+
+	"github.com/cirque-lb/lb/internal/config/placeholder"
+)
+
+// texts has what a filter declares about placeholders.
+type texts struct {
+	templates []templateUse
+	keyed     []string // see KeysBy
+	otherHost *Node    // the setting that gives the backend another host than the requested one; may be nil
+}
+
+// templateUse is the place of a text with placeholders.
+type templateUse struct {
+	at Node
+	*placeholder.Template
+}
+
+// Template compiles a setting of a filter, whose place is the node. A document is refused if a name in it is neither a
+// placeholder nor a group of the route's pattern, or if a value would vary a stored response outside its key.
+func (n Node) Template(text string, use placeholder.Use) (*placeholder.Template, error) {
+	t, err := placeholder.Parse(text, use)
+	if err != nil {
+		return nil, n.Errorf("%v", err)
+	}
+	if t.Varies() && n.doc != nil && n.doc.uses != nil {
+		n.doc.uses.templates = append(n.doc.uses.templates, templateUse{n, t})
+	}
+	name, _, _ := strings.Cut(text, ":")
+	if use.Into == placeholder.BackendHost && name != "" && name != hostPlaceholder && n.doc != nil && n.doc.uses != nil {
+		n.doc.uses.otherHost = &n
+	}
+	return t, nil
+}
+
+// KeysBy declares the request headers that the filter, a cache, has in its keys.
+func (n Node) KeysBy(fields []string) {
+	if n.doc != nil && n.doc.uses != nil {
+		n.doc.uses.keyed = fields
+	}
+}
+
+// filterTemplates checks the placeholders of filters against the paths and the cache of their route.
+func (v *validator) filterTemplates(filters []FilterSpec, paths []string) {
+	cache := slices.IndexFunc(filters, isCache)
+	for i, f := range filters {
+		for _, t := range f.templates {
+			if !v.names(t, CodeFilter, placeholder.Groups(paths)) || cache < 0 {
+				continue
+			}
+			if problem, hint := t.CacheProblem(filters[cache].keyed, i > cache); problem != "" {
+				v.errorNode(t.at, CodeFilterOrder, hint, "%s", problem)
+			}
+		}
+	}
+}
+
+// names reports whether the placeholders of a text exist.
+func (v *validator) names(t templateUse, code string, groups []string) bool {
+	for _, value := range t.Values() {
+		switch {
+		case value.Kind != placeholder.Header:
+		case strings.EqualFold(value.Name, "host"):
+			v.errorNode(t.at, code, "write {authority}, or {host} without the port", "%s is always empty", value)
+		default:
+			v.arrives(t.at, code, value.Name)
+		}
+	}
+	problem, hint := t.Problem(groups, nearest)
+	if problem != "" {
+		v.errorNode(t.at, code, hint, "%s", problem)
+	}
+	return problem == ""
+}
+
+// template compiles a decoded field. It returns nil if the field is absent or invalid.
+func (v *validator) template(text *string, into placeholder.Destination, code string, groups []string) *placeholder.Template {
+	if !v.has(text) {
+		return nil
+	}
+	t, err := placeholder.Parse(*text, placeholder.Use{Into: into})
+	if err != nil {
+		v.errorf(text, code, "", "%v", err)
+	}
+	if err != nil || !v.names(templateUse{v.places[text], t}, code, groups) {
+		return nil
+	}
+	return t
+}
+
+// hashKey compiles the key of a pool. It may have the groups of any route of the pool, so such a pool is checked again
+// in each document.
+func (v *validator) hashKey(p *Pool) {
+	if p.Hash == nil || !v.has(&p.Hash.Key) {
+		return
+	}
+	var groups []string
+	for _, r := range v.config.Routes {
+		if r.Pool == p.Name || slices.ContainsFunc(r.Split, func(s WeightedRef) bool { return s.Pool == p.Name }) {
+			groups = append(groups, placeholder.Groups(r.Match.Path)...)
+		}
+	}
+	h := p.Hash
+	if h.Template = v.template(&h.Key, placeholder.Key, CodeHash, groups); h.Template != nil && !h.Template.Varies() {
+		v.errorf(&h.Key, CodeHash, `write a placeholder, such as "{path}"`, "this key is the same for all requests")
+	}
+	h.Client = h.Client || h.Key == "{client}" // which TCP connections have as well
+}
+
+// serverName checks the placeholder in the server name of a pool.
+func (v *validator) serverName(p *Pool) {
+	switch {
+	case p.TLS == nil:
+	case p.TLS.NamedByHost() && p.Connections.MinIdle > 0:
+		v.errorf(&p.Connections.MinIdle, CodeServerName, "leave min_idle out", "each connection of pool %q belongs to one host; the proxy cannot open it in advance", p.Name)
+	case !p.TLS.NamedByHost() && strings.ContainsAny(p.TLS.ServerName, "{}$"):
+		v.errorf(&p.TLS.ServerName, CodeServerName, `write a name, or "{host}" alone for the host of each request`, "%q is no server name", p.TLS.ServerName)
+	}
+}
+
+// routesNamedByHost rejects a Host that differs from the server name. Filters set it after the handshake.
+func (v *validator) routesNamedByHost() {
+	if !slices.ContainsFunc(v.config.Pools, func(p *Pool) bool { return p.TLS.NamedByHost() }) {
+		return
+	}
+	for _, r := range v.config.Routes {
+		p := v.poolNamedByHost(r)
+		if p == nil {
+			continue
+		}
+		filters := slices.Clone(r.Filters)
+		for _, l := range v.config.Listeners {
+			if r.Match.takes(l) {
+				filters = append(filters, l.Filters...)
+			}
+		}
+		if i := slices.IndexFunc(filters, func(f FilterSpec) bool { return f.otherHost != nil }); i >= 0 {
+			v.errorNode(*filters[i].otherHost, CodeServerName, "use a pool with this host as its tls.server_name",
+				"the backend would get this Host, but pool %q sends the requested host as the server name", p.Name)
+		}
+	}
+}
+
+// poolNamedByHost returns a pool of a route, or a fallback, whose server name is the host of the request, or nil.
+func (v *validator) poolNamedByHost(r *Route) *Pool {
+	names := []string{r.Pool}
+	for _, s := range r.Split {
+		names = append(names, s.Pool)
+	}
+	for _, name := range names {
+		for p := range v.withFallbacks(name) {
+			if p.TLS.NamedByHost() {
+				return p
+			}
+		}
+	}
+	return nil
+}
+
+func (v *validator) hashRegex(h *HashKey) {
+	if !v.has(&h.Regex) {
+		return
+	}
+	var err error
+	switch h.Pattern, err = regexp.Compile(h.Regex); {
+	case err != nil:
+		v.errorf(&h.Regex, CodeHash, "", "%v", err)
+	case h.Client:
+		v.errorf(&h.Regex, CodeHash, "remove regex", "the address of the client is hashed as a whole")
+	case h.Pattern.NumSubexp() != 1:
+		v.errorf(&h.Regex, CodeHash, "put (...) around the part that counts, and write other groups as (?:...)",
+			"the expression has %d groups instead of one", h.Pattern.NumSubexp())
+	}
+}
+
+func (v *validator) logFields(l *LogSettings) {
+	for i, name := range l.Redact {
+		if name == "" || name[0] == '~' || strings.ContainsAny(name, "=&?^$|(, ") || name == "off" || name == "none" || name == "false" {
+			v.errorf(&l.Redact[i], CodeText, `write a list such as [default, pin, "*_id"], or [] to mask nothing`,
+				"%q is not the name of a parameter", name)
+		}
+	}
+	if len(l.Fields) > 0 && l.Format != "json" {
+		v.errorf(&l.Fields, CodeText, "write format: json", "format %s has no further fields", l.Format)
+	}
+	for _, name := range keys(l.Fields) {
+		at := v.places[&l.Fields].Key(name)
+		t, err := placeholder.Parse(l.Fields[name], placeholder.Use{Into: placeholder.LogField, Field: name})
+		if err != nil {
+			v.errorNode(at, CodeText, "", "%v", err)
+		} else if v.names(templateUse{at, t}, CodeText, nil) {
+			l.Templates = append(l.Templates, t)
+		}
+	}
+}

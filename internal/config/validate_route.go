@@ -1,0 +1,249 @@
+package config
+
+import (
+	"errors"
+	"reflect"
+	"slices"
+	"strings"
+	"sync"
+
+	"github.com/cirque-lb/lb/internal/config/placeholder"
+)
+
+func (v *validator) route(r *Route) {
+	if at := v.places[r]; at.node != nil {
+		r.Line = firstToken(at.node).Position.Line
+	}
+	if v.has(&r.Name) && !validName(r.Name) {
+		v.errorf(&r.Name, CodeName, "a letter or digit, then letters, digits and . _ -; at most 63", "%q is not a name", r.Name)
+	}
+	v.match(&r.Match)
+	v.filters(r.Filters, r.Match.Path)
+	for _, f := range r.Filters {
+		if f.role.Has(OnlyConnects) {
+			v.errorNode(f.place, CodeFilterOrder, "move it to the filters of a listener",
+				"%s decides about connections, which have no route", f.Name)
+		}
+	}
+	v.action(r)
+	v.poolExists(&r.Pool, r.Pool, "route")
+	v.split(r.Split)
+	v.redirect(r.Redirect, r.Match.Path)
+	v.respond(r)
+	v.retry(r)
+	v.timeout(&r.Timeout)
+}
+
+// timeout records the omitted keys, and requires that an attempt ends before its request.
+func (v *validator) timeout(t *RouteTimeout) {
+	t.DefaultRequest, t.DefaultIdle = !v.has(&t.Request), !v.has(&t.Idle)
+	t.DefaultTunnel, t.DefaultTotal = !v.has(&t.Tunnel), !v.has(&t.Total)
+	if v.has(&t.Attempt) && t.Attempt >= t.Request {
+		v.errorf(&t.Attempt, CodeRetry, "leave it out, or write a longer request beside it",
+			"attempt must be shorter than request, which is %s", t.Request)
+	}
+}
+
+// DefaultRetry is shared by all routes without the key.
+var DefaultRetry = sync.OnceValue(func() *Retry {
+	r := new(Retry)
+	shapeOf(reflect.TypeFor[Retry]()).setDefaults(reflect.ValueOf(r).Elem())
+	return r
+})
+
+// retry requires methods, and a time for an attempt only where another may follow.
+func (v *validator) retry(r *Route) {
+	if r.Retry == nil {
+		r.Retry = DefaultRetry()
+	} else if v.has(&r.Retry.Methods) {
+		for i := range r.Retry.Methods {
+			v.method(&r.Retry.Methods[i])
+		}
+	}
+	switch at := &r.Retry.Status; {
+	case slices.ContainsFunc(*at, func(s StatusRange) bool { return s.From < 400 }):
+		v.errorf(at, CodeRetry, `such as "502-504"`, "only responses with a status from 400 on can be retried")
+	case len(*at) > 0 && r.Retry.Attempts < 2:
+		v.errorf(at, CodeRetry, "two attempts at least", "no other attempt follows a response with this status")
+	}
+	if at := &r.Timeout.Attempt; v.has(at) && (r.Retry.Attempts < 2 || !slices.Contains(r.Retry.On, "timeout")) {
+		v.errorf(at, CodeRetry, "two attempts at least, and timeout in retry.on", "no other attempt follows one that takes longer than this")
+	}
+}
+
+// action requires exactly one of the four things a route can do.
+func (v *validator) action(r *Route) {
+	switch n := count(v.has(&r.Pool), v.has(&r.Split), v.has(&r.Redirect), v.has(&r.Respond)); n {
+	case 1:
+	case 0:
+		v.errorf(r, CodeRouteAction, "add one of pool, split, redirect, respond", "this route does nothing")
+	default:
+		v.errorf(r, CodeRouteAction, "keep one of pool, split, redirect, respond", "this route does %d things", n)
+	}
+}
+
+// filters hands each filter its configuration.
+func (v *validator) filters(filters []FilterSpec, paths []string) {
+	conditional := 0
+	for i := range filters {
+		f := &filters[i]
+		v.filterConditions(f)
+		if conditional += count(f.IsConditional()); f.IsConditional() && conditional == MaxConditional+1 {
+			v.errorNode(f.place, CodeRange, "divide the requests among several routes", "at most %d filters of a list can have conditions", MaxConditional)
+		}
+	}
+	if v.options.Filters == nil {
+		return
+	}
+	for i := range filters {
+		v.filter(&filters[i])
+	}
+	v.filterOrder(filters)
+	v.filterTemplates(filters, paths)
+}
+
+// MaxConditional bounds the filters with conditions of a listener, and those of a route.
+const MaxConditional = 32
+
+// filterOrder requires that clients pass every filter that can reject them before the cache
+// responds.
+func (v *validator) filterOrder(filters []FilterSpec) {
+	cache := slices.IndexFunc(filters, isCache)
+	if cache < 0 {
+		return
+	}
+	for _, f := range filters[cache+1:] {
+		switch {
+		case f.role.Has(Authorizes | Identifies):
+			v.errorNode(f.place, CodeFilterOrder, "move "+f.Name+" before "+filters[cache].Name,
+				"clients would get stored responses without passing %s", f.Name)
+		case f.role.Has(Caches):
+			v.errorNode(f.place, CodeFilterOrder, "remove one", "this route has a second %s", f.Name)
+		case f.IsConditional():
+			v.errorNode(f.place, CodeFilterOrder, "move "+f.Name+" before "+filters[cache].Name,
+				"the condition of %s would decide by one request about the response that cache stores for all", f.Name)
+		}
+	}
+}
+
+func (v *validator) filter(f *FilterSpec) {
+	if f.Name == "" {
+		return // reported
+	}
+	check, known := v.options.Filters[f.Name]
+	if !known {
+		v.errorNode(f.place, CodeFilterUnknown, hintForValue("filter", f.Name, nearest(f.Name, keys(v.options.Filters))), "no filter %q", f.Name)
+		return
+	}
+	used := &uses{path: "filters." + f.Name}
+	err := check(f.Node.through(used))
+	f.checked, f.files, f.role, f.reserved, f.texts = true, used.files, used.role, used.reserved, used.texts
+	f.shared = used.shared
+	v.clusterLimit(f)
+	v.filterPools(f, used.pools)
+	for _, n := range used.pools {
+		if name, ok := scalarText(n.node); ok {
+			f.pools = append(f.pools, name)
+		}
+	}
+	for _, field := range used.fields {
+		v.arrives(field.at, CodeFilter, field.name)
+	}
+	var many Errors
+	switch {
+	case err == nil:
+	case errors.As(err, &many) && many.placed():
+		v.errs = append(v.errs, many...)
+	default:
+		v.errorNode(f.place, CodeFilter, "", "filter %s: %s", f.Name, plainMessage(err))
+	}
+}
+
+// sharedStates checks that filters with common state agree about it, also those from Options.Previous.
+func (v *validator) sharedStates() {
+	first := map[[2]string]string{}
+	for f := range v.config.allFilters {
+		s, key := &f.shared, [2]string{f.Name, f.shared.name}
+		switch terms, known := first[key]; {
+		case s.name == "":
+		case !known:
+			first[key] = s.terms
+		case terms != s.terms:
+			v.errorNode(s.at, CodeFilter, "write the same here, or choose another name", "an earlier %s with the name %q has { %s }", f.Name, s.name, terms)
+		}
+	}
+}
+
+// filterPools reports pools that a filter refers to and that are none.
+func (v *validator) filterPools(f *FilterSpec, refs []Node) {
+	for _, ref := range refs {
+		name, _ := scalarText(ref.node)
+		f.pools = append(f.pools, name)
+		if v.poolOf[name] == nil {
+			v.errorNode(ref, CodeRoutePool, nearest(name, keys(v.poolOf)), "filter %s uses pool %q, which does not exist", f.Name, name)
+		}
+	}
+}
+
+// placed reports whether every error knows its line.
+func (es Errors) placed() bool {
+	for _, e := range es {
+		if e.Line == 0 {
+			return false
+		}
+	}
+	return true
+}
+
+// plainMessage is an error's text without code and place.
+func plainMessage(err error) string {
+	var one *Error
+	if errors.As(err, &one) {
+		return one.Message
+	}
+	return err.Error()
+}
+
+func (v *validator) split(refs []WeightedRef) {
+	total := 0
+	for i := range refs {
+		v.poolExists(&refs[i].Pool, refs[i].Pool, "route")
+		total += refs[i].Weight
+	}
+	if len(refs) > 0 && total == 0 {
+		v.errorf(&refs[0].Weight, CodeWeights, "", "every pool of this split has weight 0")
+	}
+}
+
+func (v *validator) redirect(r *Redirect, paths []string) {
+	if r == nil {
+		return
+	}
+	if count(v.has(&r.Scheme), v.has(&r.Host), v.has(&r.Path), r.Query == "drop", r.MergeSlashes) == 0 {
+		v.errorf(r, CodeRouteAnswer, "add scheme, host or path", "this redirect changes nothing: it would loop")
+	}
+	if r.MergeSlashes && v.has(&r.Path) {
+		v.errorf(&r.MergeSlashes, CodeRouteAnswer, "remove one of them", "merge_slashes is for the path of the request, and path replaces that")
+	}
+	r.HostTemplate = v.template(&r.Host, placeholder.RedirectHost, CodeRouteAnswer, nil)
+	r.PathTemplate = v.template(&r.Path, placeholder.Target, CodeRouteAnswer, placeholder.Groups(paths))
+	if r.PathTemplate != nil {
+		if hint := LocationHint(r.PathTemplate.Sample()); hint != "" {
+			v.errorf(&r.Path, CodeRouteAnswer, hintForValue("routes.*.redirect.path", r.Path, hint), "%q is not a path to redirect to", r.Path)
+		}
+	}
+	if r.HostTemplate != nil && (r.Host == "" || strings.ContainsAny(r.Host, "/ \t@?#") || !validField(r.Host)) {
+		v.errorf(&r.Host, CodeRouteAnswer, hintForValue("routes.*.redirect.host", r.Host, ""), "%q is not a host to redirect to", r.Host)
+	}
+}
+
+// LocationHint returns the fix for the part of a Location after its host, or "" if that is valid.
+func LocationHint(target string) string {
+	switch {
+	case !strings.HasPrefix(target, "/"):
+		return "begin it with /"
+	case !validTarget(strings.Replace(target, "#", "", 1)):
+		return "percent-encode spaces, a second # and characters beyond ASCII"
+	}
+	return ""
+}

@@ -1,0 +1,197 @@
+// Package bypass finds requests that get around a password or a closed route. The first matching route wins, and a prefix
+// ends at a slash. So a file can look as if it protected /admin, while /admin.json or /admin/x.png reaches the same backends
+// by another route.
+//
+//	notes, err := bypass.Find(configuration, files, builders)
+//
+// The package only guesses requests. The proxy's own route selection and filters decide where each one goes, so a note is never
+// wrong about its request, but some ways remain unfound. docs/decisions/0096-ways-around-guards.md
+// has the rules that separate mistakes from exceptions.
+package bypass
+
+import (
+	"fmt"
+	"slices"
+	"strings"
+
+	"github.com/cirque-lb/lb/internal/config"
+	"github.com/cirque-lb/lb/internal/l7/engine"
+	"github.com/cirque-lb/lb/internal/l7/h1"
+	"github.com/cirque-lb/lb/internal/l7/route"
+	"github.com/cirque-lb/lb/internal/l7/stock"
+	"github.com/cirque-lb/lb/l7"
+)
+
+// Bounds of a search. A step is about the work of one route selection.
+const (
+	baseSteps     = 100_000
+	stepsPerRoute = 50
+	maxNotes      = 100
+	maxHosts      = 4 // that each guard is tried with
+)
+
+// Find returns a note for each way around a guard. files has the contents of the files that conditions name.
+func Find(c *config.Config, files map[string][]byte, builders map[string]stock.Builder) (config.Errors, error) {
+	router, err := route.NewRouter(c, files)
+	if err != nil {
+		return nil, err
+	}
+	s := &search{config: c, router: router, builders: builders, limits: engine.LimitsOf(c), steps: baseSteps + stepsPerRoute*len(c.Routes)}
+	s.indexRoutes()
+	for l := range writtenListeners(c) {
+		s.futileDenials(l.Filters)
+	}
+	for _, r := range c.Routes {
+		s.futileDenials(r.Filters)
+	}
+	s.otherPaths()
+	guards := guardsOf(c)
+	// The first pass takes a few steps for each guard. The second one compares it with other routes.
+	for _, pass := range [][]func(*guard){{s.similarPaths, s.otherMethods, s.otherHost, s.otherListeners, s.futileCondition}, {s.earlierRoutes, s.rewrites}} {
+		for _, g := range guards {
+			for _, try := range pass {
+				try(g)
+			}
+			if s.err != nil || len(s.notes) >= maxNotes {
+				return s.notes, s.err
+			}
+			if s.steps < 0 {
+				s.note(g, "test the later guards with lbctl explain -c FILE URL", "the search for ways around guards ends here, because too many routes overlap")
+				return s.notes, nil
+			}
+		}
+	}
+	return s.notes, nil
+}
+
+type search struct {
+	config   *config.Config
+	router   *route.Router
+	builders map[string]stock.Builder
+	limits   h1.Limits
+	index
+	steps int // that remain
+	notes config.Errors
+	err   error
+}
+
+// outcome is the treatment of a request by the proxy.
+type outcome struct {
+	request
+	session   *l7.Session
+	authority h1.Authority
+	rule      *route.Rule // nil: the proxy responds with 400 or 404
+	checks    []check     // that apply to the request
+}
+
+// receive returns the outcome of a request without its route.
+func (s *search) receive(r request) outcome {
+	s.steps--
+	host, _ := h1.ParseAuthority(r.host)
+	return outcome{request: r, session: s.router.Receive(r.build()), authority: host}
+}
+
+func (s *search) send(r request) outcome {
+	o := s.receive(r)
+	if _, err := h1.CheckHost(r.host); err != nil || h1.CheckTarget(r.method, r.path+r.query, &s.limits) != nil {
+		return o
+	}
+	if !s.indexed[r.listener] {
+		s.indexed[r.listener] = true
+		s.steps -= len(s.router.Rules)
+	}
+	table, err := s.router.Table(r.listener)
+	if err != nil {
+		s.err = err
+	} else if rule, err := table.Select(o.session, o.authority, r.listener.Normalize, new(route.Host)); err == nil {
+		o.rule = rule
+	}
+	if o.rule != nil {
+		o.checks = slices.Concat(s.checksFor(o, r.listener.Filters), s.checksFor(o, o.rule.Config.Filters))
+	}
+	return o
+}
+
+func (s *search) checksFor(o outcome, filters []config.FilterSpec) (all []check) {
+	for i := range filters {
+		if f := &filters[i]; isCheck(*f) && s.applies(f, o) {
+			if _, known := s.checks[f]; !known { // the text of 10 000 users takes milliseconds
+				s.checks[f] = checkOf(f)
+			}
+			all = append(all, s.checks[f])
+		}
+	}
+	return all
+}
+
+// applies reports whether a request meets the when and unless of a filter.
+func (s *search) applies(f *config.FilterSpec, o outcome) bool {
+	if !f.IsConditional() {
+		return true
+	}
+	if s.conditions[f] == nil {
+		c, err := route.NewCondition(f, f.Role(), s.router.Networks)
+		if err != nil {
+			s.err = err
+			return true
+		}
+		s.conditions[f] = c
+	}
+	readings := route.ReadingsOf(o.session, o.authority, o.listener.Normalize)
+	applies, err := s.conditions[f].Applies(&readings)
+	return applies || err != nil
+}
+
+// covers reports whether a request meets all conditions of a guard, whichever route it gets.
+func (s *search) covers(g *guard, o outcome) bool {
+	return (g.route == nil || o.matches(s.router.Rules[g.position])) && (g.filter == nil || s.applies(g.filter, o))
+}
+
+// matches reports whether the request meets the conditions of a route, whichever route it gets.
+func (o outcome) matches(r *route.Rule) bool {
+	return r.IsOn(o.listener.Name) && r.Mismatch(o.session, o.authority) == ""
+}
+
+// missedBy returns the pool that a request reaches although the guard should protect it, or "".
+func (s *search) missedBy(g *guard, o outcome) string {
+	if o.rule == nil || g.stops(o) || g.exceptions != nil && !s.applies(g.exceptions, o) {
+		return ""
+	}
+	pools := poolsOf(o.rule.Config)
+	if g.kind != refuses {
+		pools = slices.DeleteFunc(pools, func(p string) bool { return !slices.Contains(g.pools, p) })
+	}
+	if len(pools) == 0 || g.kind == authorizes && len(g.lacking(o)) == 0 {
+		return ""
+	}
+	return pools[0]
+}
+
+// report adds the note for a request that the guard misses. as is the path that the backend receives, if it differs.
+func (s *search) report(g *guard, o outcome, as, hint string) {
+	without := "although this route refuses similar requests"
+	switch {
+	case g.kind == authorizes:
+		without = "without this " + strings.Join(g.lacking(o), ", ")
+	case g.kind == selects:
+		without = "like the requests that match here"
+	case as != "" || s.covers(g, o):
+		without = "although this route refuses it"
+	}
+	if as != "" {
+		as = " as " + as
+	}
+	if g.route != nil && !s.router.Rules[g.position].IsOn(o.listener.Name) {
+		as += fmt.Sprintf(" through listener %q and", o.listener.Name)
+	}
+	by := o.rule.Config
+	s.note(g, hint, fmt.Sprintf("%s reaches pool %q%s by the route on line %s, %s", o.request, s.missedBy(g, o), as, config.LineIn(by.File, by.Line), without))
+}
+
+func (s *search) note(g *guard, hint, message string) {
+	if g.filter != nil {
+		s.notes = append(s.notes, g.filter.Note(message, hint))
+	} else {
+		s.notes = append(s.notes, s.config.NoteAt(g.route, message, hint))
+	}
+}

@@ -1,0 +1,171 @@
+package bypass
+
+import (
+	"iter"
+	"slices"
+
+	"github.com/cirque-lb/lb/internal/config"
+)
+
+// guard is a part of the configuration that keeps some requests from backends.
+type guard struct {
+	kind     kind
+	route    *config.Route // nil: the guard is a filter of a listener
+	position int           // of route
+	match    *config.Match // the requests that it is about
+	pools    []string      // that it protects; search.stopped finds those of a listener
+	checks   []check       // those that kind authorizes requires
+
+	filter     *config.FilterSpec // the only check, if that has conditions
+	exceptions *config.FilterSpec // filter without its when
+}
+
+type kind int
+
+const (
+	authorizes kind = iota // filters that reject clients
+	refuses                // a route that responds with 4xx
+	selects                // a route that forwards only some methods or clients of a path
+)
+
+func guardsOf(c *config.Config) (all []*guard) {
+	for l := range writtenListeners(c) {
+		for _, g := range conditionalGuards(guard{match: &config.Match{Listener: []string{l.Name}}}, l.Filters) {
+			if len(g.filter.When) > 0 { // or else it applies to all routes
+				all = append(all, g)
+			}
+		}
+	}
+	for i, r := range c.Routes {
+		g := guard{route: r, position: i, match: &r.Match, pools: poolsOf(r)}
+		if len(g.pools) > 0 {
+			all = append(all, conditionalGuards(g, r.Filters)...)
+		}
+		for j := range r.Filters {
+			if f := &r.Filters[j]; isCheck(*f) && !f.IsConditional() {
+				g.checks = append(g.checks, checkOf(f))
+			}
+		}
+		switch {
+		case r.Respond != nil && r.Respond.Status/100 == 4:
+			g.kind, g.checks = refuses, nil
+		case len(g.pools) == 0:
+			continue
+		case len(g.checks) > 0:
+			g.kind = authorizes
+		case len(r.Match.Path) > 0 && len(r.Match.Method)+len(r.Match.Client) > 0:
+			g.kind = selects
+		default:
+			continue
+		}
+		all = append(all, &g)
+	}
+	return all
+}
+
+// writtenListeners omits the listeners that stand for the further addresses of another one.
+func writtenListeners(c *config.Config) iter.Seq[*config.Listener] {
+	return func(yield func(*config.Listener) bool) {
+		for i, l := range c.Listeners {
+			if (i == 0 || l.WrittenName() != c.Listeners[i-1].WrittenName()) && !yield(l) {
+				return
+			}
+		}
+	}
+}
+
+// conditionalGuards returns a guard for each entry in the when of each check that has conditions.
+func conditionalGuards(owner guard, filters []config.FilterSpec) (all []*guard) {
+	for i := range filters {
+		f := &filters[i]
+		if !isCheck(*f) || !f.IsConditional() {
+			continue
+		}
+		exceptions, entries := *f, f.When
+		if exceptions.When = nil; len(entries) == 0 {
+			entries = []config.Match{{}}
+		}
+		for _, when := range entries {
+			g := owner
+			g.match, g.checks, g.filter, g.exceptions = narrowed(*owner.match, when), []check{checkOf(f)}, f, &exceptions
+			all = append(all, &g)
+		}
+	}
+	return all
+}
+
+// narrowed returns m with the keys of when. That is not their intersection, but a source of guesses.
+func narrowed(m, when config.Match) *config.Match {
+	m.Listener, m.Host, m.SNI = either(m.Listener, when.Listener), either(when.Host, m.Host), either(when.SNI, m.SNI)
+	m.Path, m.Method, m.Client = either(when.Path, m.Path), either(when.Method, m.Method), either(when.Client, m.Client)
+	if len(when.Header)+len(when.Query)+len(when.Cookie) > 0 {
+		m.Header, m.Query, m.Cookie = when.Header, when.Query, when.Cookie
+	}
+	return &m
+}
+
+func either[T any](first, second []T) []T {
+	if len(first) > 0 {
+		return first
+	}
+	return second
+}
+
+// isAbsolute reports whether the guard refuses every request for its hosts and paths.
+func (g *guard) isAbsolute() bool {
+	m := g.match
+	return g.kind == refuses && len(m.Not)+len(m.Method)+len(m.Client)+len(m.Header)+len(m.Query)+len(m.Cookie) == 0
+}
+
+// isNotFound reports whether the guard may only state that a resource does not exist.
+func (g *guard) isNotFound() bool {
+	return g.isAbsolute() && (g.route.Respond.Status == 404 || g.route.Respond.Status == 410)
+}
+
+// stops reports whether the guard gets the request.
+func (g *guard) stops(o outcome) bool {
+	skipped := func(c check) bool { return !slices.Contains(o.checks, c) }
+	return o.rule != nil && (g.route == nil || o.rule.Config == g.route) && !slices.ContainsFunc(g.checks, skipped)
+}
+
+// lacking returns the names of the guard's checks that a request does not pass. There are none if its route has another kind of
+// authentication, such as a sign-on for the pages beside a token for the API.
+func (g *guard) lacking(o outcome) (names []string) {
+	for _, c := range o.checks {
+		if !c.byAddress && !slices.ContainsFunc(g.checks, func(own check) bool { return own.name == c.name }) {
+			return nil
+		}
+	}
+	for _, c := range g.checks {
+		if !slices.Contains(o.checks, c) {
+			names = append(names, c.name)
+		}
+	}
+	return names
+}
+
+// check is a filter that rejects clients.
+type check struct {
+	name, settings string
+	byAddress      bool
+}
+
+func isCheck(f config.FilterSpec) bool { return f.Role().Has(config.Authorizes) }
+
+func checkOf(f *config.FilterSpec) check {
+	c := check{name: f.Name, byAddress: f.Role().Has(config.Connects)}
+	if !f.Node.IsEmpty() {
+		c.settings = f.Node.String()
+	}
+	return c
+}
+
+func poolsOf(r *config.Route) (names []string) {
+	if r.Pool != "" {
+		return []string{r.Pool}
+	}
+	for _, w := range r.Split {
+		names = append(names, w.Pool)
+	}
+	return names
+}

@@ -1,0 +1,150 @@
+package bypass
+
+import (
+	"regexp"
+	"slices"
+	"strings"
+
+	"github.com/cirque-lb/lb/internal/config"
+	"github.com/cirque-lb/lb/internal/l7/route"
+	"github.com/cirque-lb/lb/l7"
+)
+
+// index finds the routes that concern a guard, so that 10 000 routes need no 50 million comparisons.
+type index struct {
+	listeners  []*config.Listener // with routes
+	forwarding map[place][]*route.Rule
+	rewriting  map[place][]*route.Rule // by pool, and by host for all pools
+	hosts      map[string][]string     // the first ones of each pool
+
+	indexed    map[*config.Listener]bool // the router has built its table
+	rewriters  map[*config.FilterSpec]l7.Filter
+	checks     map[*config.FilterSpec]check
+	conditions map[*config.FilterSpec]*route.Condition
+	sampled    map[string][]string // by path condition
+}
+
+// place is a pool, a host and the first segment of a path.
+type place struct{ pool, host, segment string }
+
+// Values of the fields of a place.
+const (
+	several = "*" // the routes that match more than one value
+	every   = ""  // all routes
+)
+
+func (s *search) indexRoutes() {
+	s.index = index{forwarding: map[place][]*route.Rule{}, rewriting: map[place][]*route.Rule{}, hosts: map[string][]string{},
+		indexed: map[*config.Listener]bool{}, rewriters: map[*config.FilterSpec]l7.Filter{}, sampled: map[string][]string{},
+		checks: map[*config.FilterSpec]check{}, conditions: map[*config.FilterSpec]*route.Condition{}}
+	for _, l := range s.config.Listeners {
+		if l.Protocol.HasRoutes() {
+			s.listeners = append(s.listeners, l)
+		}
+	}
+	for _, r := range s.router.Rules {
+		pools, m := poolsOf(r.Config), &r.Config.Match
+		if len(pools) == 0 {
+			continue
+		}
+		for _, pool := range append(pools, every) {
+			for _, host := range append(hostKeys(m), every) {
+				for _, segment := range append(segmentKeys(m), every) {
+					at := place{pool, host, segment}
+					s.forwarding[at] = append(s.forwarding[at], r)
+				}
+				if at := (place{pool: pool, host: host}); slices.ContainsFunc(r.Config.Filters, isRewrite) {
+					s.rewriting[at] = append(s.rewriting[at], r)
+				}
+			}
+			if known := s.hosts[pool]; len(m.Host) > 0 && len(known) < maxHosts && !slices.Contains(known, m.Host[0]) {
+				s.hosts[pool] = append(known, m.Host[0])
+			}
+		}
+	}
+}
+
+func hostKeys(m *config.Match) []string {
+	if len(m.Host) == 0 || slices.ContainsFunc(m.Host, isHostPattern) {
+		return []string{several}
+	}
+	return slices.Clip(m.Host)
+}
+
+// firstSegment finds it in a prefix, an exact path, or a pattern that begins with it.
+var firstSegment = regexp.MustCompile(`^(?:=?/([^/%]+)(?:/.*)?|~\^/([\w-]+)(?:\(/\|\$\)|/(?:[^|?*{][^|]*)?))$`)
+
+func segmentKeys(m *config.Match) (keys []string) {
+	for _, path := range m.Paths() {
+		found := firstSegment.FindStringSubmatch(path)
+		if found == nil {
+			return []string{several}
+		}
+		keys = append(keys, found[1]+found[2])
+	}
+	return slices.Compact(keys)
+}
+
+// overlapping returns the routes before a guard that may forward some of its requests.
+func (s *search) overlapping(g *guard) (all []*route.Rule) {
+	widen := func(keys []string) []string {
+		if keys[0] == several {
+			return []string{every}
+		}
+		return append(keys, several)
+	}
+	segments := widen(segmentKeys(g.match))
+	for _, pool := range g.poolKeys() {
+		for _, host := range widen(hostKeys(g.match)) {
+			for _, segment := range segments {
+				rules := s.forwarding[place{pool, host, segment}]
+				before, _ := slices.BinarySearchFunc(rules, g.position, func(r *route.Rule, at int) int { return r.Position - at })
+				all = append(all, rules[:before]...)
+			}
+		}
+	}
+	s.steps -= len(all)
+	slices.SortFunc(all, func(a, b *route.Rule) int { return a.Position - b.Position })
+	return slices.Compact(all)
+}
+
+// rewritingFor returns the routes with a rewrite that may lead to the backends of a guard.
+func (s *search) rewritingFor(g *guard, host string) (all []*route.Rule) {
+	hosts := []string{every}
+	if g.kind == refuses { // it has no pool
+		hosts = []string{host, several}
+	}
+	for _, pool := range g.poolKeys() {
+		for _, host := range hosts {
+			all = append(all, s.rewriting[place{pool: pool, host: host}]...)
+		}
+	}
+	s.steps -= len(all)
+	return all
+}
+
+func (g *guard) poolKeys() []string {
+	if g.kind == refuses || g.route == nil {
+		return []string{every}
+	}
+	return slices.Clip(g.pools)
+}
+
+// servesAnyHost reports whether a route without a host has the pool of this one.
+func (s *search) servesAnyHost(r *config.Route) bool {
+	return slices.ContainsFunc(poolsOf(r), func(pool string) bool { return len(s.forwarding[place{pool, several, every}]) > 0 })
+}
+
+// hostsFor returns the hosts to try a guard with: its own, or else those by which its backends can be reached.
+func (s *search) hostsFor(g *guard) (names []string) {
+	hosts := g.match.Host
+	if len(hosts) == 0 {
+		hosts = append([]string{unknownHost}, s.hosts[g.poolKeys()[0]]...)
+	}
+	for _, host := range hosts[:min(len(hosts), maxHosts)] {
+		names = append(names, sampleHost(host))
+	}
+	return names
+}
+
+func isHostPattern(host string) bool { return strings.ContainsAny(host, "*~") }

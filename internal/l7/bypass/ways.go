@@ -1,0 +1,351 @@
+package bypass
+
+import (
+	"fmt"
+	"reflect"
+	"regexp"
+	"slices"
+	"strings"
+
+	"github.com/cirque-lb/lb/internal/config"
+	"github.com/cirque-lb/lb/internal/l7/route"
+	"github.com/cirque-lb/lb/internal/l7/stock"
+	"github.com/cirque-lb/lb/l7"
+)
+
+// Each method of this file tries one way around a guard, and reports at most one request for it.
+
+// similarPaths tries the names beside a prefix. Rails serves /admin.json for /admin, Django /admin for /admin/, and Express
+// and IIS ignore the case. A pattern or an exact path states where it ends.
+func (s *search) similarPaths(g *guard) {
+	if g.kind == selects {
+		return
+	}
+	for _, prefix := range g.match.Path {
+		name, slash := strings.CutSuffix(prefix, "/")
+		if !strings.HasPrefix(name, "/") || slash && g.isNotFound() {
+			continue
+		}
+		quoted := regexp.QuoteMeta(l7.CanonicalPath(name))
+		similar, closed, open := []string{name + ".json", name + "2"}, quoted, quoted+"(/|$)"
+		if slash {
+			similar, closed, open = []string{name}, open, quoted+"/"
+		}
+		similar = append(similar, strings.ToUpper(prefix), strings.ToLower(prefix))
+		for _, r := range s.stopped(g, []string{prefix}) {
+			for _, r.path = range similar {
+				if o := s.send(r); s.missedBy(g, o) != "" && !names(o.rule.Config, r.path) {
+					s.report(g, o, "", fmt.Sprintf("write path: '~(?i)^%s'; or '~^%s' if that request may pass", closed, open))
+					return
+				}
+			}
+		}
+	}
+}
+
+// names reports whether a route is written for exactly this path.
+func names(r *config.Route, path string) bool {
+	return slices.Contains(r.Match.Path, path) || slices.Contains(r.Match.Path, "="+path)
+}
+
+var writes = []string{"DELETE", "POST", "PUT", "PATCH"}
+
+// otherMethods tries the methods that a guard omits. Reading may be public where writing is not, and a list of refused
+// methods is complete, except that HEAD is a GET.
+func (s *search) otherMethods(g *guard) {
+	if g.kind == selects || len(g.match.Method) == 0 {
+		return
+	}
+	var methods []string
+	if g.kind == authorizes {
+		methods = slices.Clone(writes)
+	}
+	if slices.Contains(g.match.Method, "GET") {
+		methods = append(methods, "HEAD")
+	}
+	for _, r := range s.stopped(g, g.match.Paths()) {
+		for _, r.method = range methods {
+			if o := s.send(r); s.missedBy(g, o) != "" && len(o.rule.Config.Match.Method) == 0 {
+				s.report(g, o, "", fmt.Sprintf("add %s to method; or list the public methods in that route", r.method))
+				return
+			}
+		}
+	}
+}
+
+// otherHost tries a host that no route names. Most backends serve their site for each Host.
+func (s *search) otherHost(g *guard) {
+	hosts := either(g.match.Host, g.match.SNI)
+	if g.kind == selects || len(hosts) == 0 || g.isNotFound() || g.isAbsolute() && len(g.match.Path) == 0 {
+		return
+	}
+	for _, r := range s.stopped(g, g.match.Paths()) {
+		r.host, r.serverName = unknownHost, ""
+		if o := s.send(r); s.missedBy(g, o) != "" && !namesHosts(&o.rule.Config.Match) {
+			s.report(g, o, "", fmt.Sprintf("give that route its hosts; or not: { host: %q } if the backends separate the hosts", hosts[0]))
+			return
+		}
+	}
+}
+
+func namesHosts(m *config.Match) bool {
+	named := func(c config.Conditions) bool { return len(c.Host)+len(c.SNI) > 0 }
+	return named(m.Conditions) || slices.ContainsFunc(m.Not, named)
+}
+
+// otherPaths tries a path that no route names, for each host that has pools for some paths. A server of nginx responds with 404,
+// while here the request continues to the default of all hosts.
+func (s *search) otherPaths() {
+	tried := map[string]bool{}
+	for _, own := range s.config.Routes {
+		if len(own.Match.Path) == 0 || len(poolsOf(own)) == 0 {
+			continue
+		}
+		r, ok := s.requestFor(&config.Match{Listener: own.Match.Listener})
+		for _, host := range own.Match.Host {
+			if !ok || tried[host] || len(s.notes) >= maxNotes {
+				continue
+			}
+			tried[host], r.host, r.path = true, sampleHost(host), "/other"
+			o := s.send(r)
+			if o.rule == nil || namesHosts(&o.rule.Config.Match) {
+				continue
+			}
+			by := o.rule.Config
+			known := func(pool string) bool {
+				return slices.Contains(poolsOf(own), pool) || len(s.forwarding[place{pool, host, every}]) > 0
+			}
+			if pools := poolsOf(by); len(pools) > 0 && !slices.ContainsFunc(pools, known) {
+				s.notes = append(s.notes, s.config.NoteAt(own,
+					fmt.Sprintf("%s reaches pool %q by the route on line %s, because this host has no route for its other paths", r, pools[0], config.LineIn(by.File, by.Line)),
+					fmt.Sprintf("add a last route for host %q with respond: { status: 404 }; or with that pool", host)))
+				break
+			}
+		}
+	}
+}
+
+// otherListeners tries the listeners that a guard omits.
+func (s *search) otherListeners(g *guard) {
+	if g.kind != authorizes || g.route == nil || len(g.route.Match.Listener) == 0 {
+		return
+	}
+	for _, r := range s.stopped(g, g.match.Paths()) {
+		for _, r.listener = range s.listeners {
+			if o := s.send(r); s.missedBy(g, o) != "" && len(o.rule.Config.Match.Listener) == 0 && !slices.ContainsFunc(r.listener.Filters, isCheck) {
+				s.report(g, o, "", "remove listener here; or give that route its listeners")
+				return
+			}
+		}
+	}
+}
+
+// futileCondition finds a route that is meant to admit only some methods or clients, while a later route treats the
+// others in the same way.
+func (s *search) futileCondition(g *guard) {
+	if g.kind != selects {
+		return
+	}
+	for _, r := range s.stopped(g, g.match.Path) {
+		others := []request{r}
+		others[0].client = stranger
+		for _, r.method = range writes {
+			others = append(others, r)
+		}
+		for _, other := range others {
+			if o := s.send(other); s.missedBy(g, o) != "" && o.rule.Position > g.position && treatAlike(g.route, o.rule.Config) {
+				s.report(g, o, "", "add a route for this path with respond: { status: 403 } after this one; or remove this one")
+				return
+			}
+		}
+	}
+}
+
+func treatAlike(a, b *config.Route) bool {
+	same := func(x, y config.FilterSpec) bool { return x.String() == y.String() }
+	return len(b.Match.Method)+len(b.Match.Client) == 0 && a.Name == b.Name && a.Timeout == b.Timeout && reflect.DeepEqual(a.Retry, b.Retry) &&
+		slices.Equal(a.Split, b.Split) && slices.EqualFunc(a.Filters, b.Filters, same)
+}
+
+// earlierRoutes tries requests that match both the guard and a route before it.
+func (s *search) earlierRoutes(g *guard) {
+	if g.kind == selects || g.route == nil {
+		return
+	}
+	var scope *route.Rule
+	for _, earlier := range s.overlapping(g) {
+		if s.steps < 0 {
+			return
+		}
+		// The routes without a host are often those of a default server, which do not concern the other servers.
+		if g.isAbsolute() && len(g.match.Host) == 0 && len(earlier.Config.Match.Host) > 0 && !s.servesAnyHost(earlier.Config) {
+			continue
+		}
+		if scope == nil {
+			if scope, s.err = route.NewRule(&config.Route{Match: config.Match{Conditions: g.match.Conditions}}, 0, nil, s.router.Networks); s.err != nil {
+				return
+			}
+		}
+		if o, found := s.crossing(g, scope, earlier); found {
+			s.report(g, o, "", "write this route before that one; or exclude such requests here with not")
+			return
+		}
+	}
+}
+
+// crossing returns a request for the guard that an earlier route takes. There is none if that route lies within the scope
+// of the guard, as /admin/login does in /admin: that is the usual way to write an exception.
+func (s *search) crossing(g *guard, scope, earlier *route.Rule) (_ outcome, found bool) {
+	m := &earlier.Config.Match
+	both, ok := s.requestFor(g.match, m)
+	if !ok || len(m.Client) > 0 {
+		return outcome{}, false
+	}
+	own, _ := s.requestFor(m)
+	if len(m.Host) == 0 && len(m.Path) > 0 {
+		own.host = both.host
+	}
+	theirs := s.samples(m.Paths())
+	for _, own.path = range theirs {
+		if s.receive(own).matches(scope) {
+			return outcome{}, false
+		}
+	}
+	for _, a := range s.samples(g.match.Paths()) {
+		for _, b := range theirs {
+			for _, both.path = range combinations(a, b) {
+				if o := s.send(both); o.rule == earlier && s.missedBy(g, o) != "" && s.covers(g, o) {
+					return o, true
+				}
+			}
+		}
+	}
+	return outcome{}, false
+}
+
+// rewrites tries requests that another route turns into those of the guard. A path that responds with 404 is
+// often meant to be reached only in this way, like an internal location of nginx.
+func (s *search) rewrites(g *guard) {
+	if g.kind == selects || g.isNotFound() || len(s.rewriting) == 0 {
+		return
+	}
+	for _, target := range s.stopped(g, g.match.Paths()) {
+		for _, rule := range s.rewritingFor(g, target.host) {
+			if s.steps < 0 {
+				return
+			}
+			if o, as := s.rewriteInto(g, target, rule); as != "" {
+				s.report(g, o, as, "guard that request too; or exclude its target here with not")
+				return
+			}
+		}
+	}
+}
+
+// rewriteInto returns a request that a route turns into one like target, and what the backend receives.
+func (s *search) rewriteInto(g *guard, target request, rule *route.Rule) (_ outcome, as string) {
+	r, ok := s.requestFor(&rule.Config.Match)
+	if !ok || len(rule.Config.Match.Client) > 0 {
+		return outcome{}, ""
+	}
+	if r.method, r.client = target.method, target.client; len(rule.Config.Match.Host) == 0 {
+		r.host = target.host
+	}
+	for _, source := range s.samples(slices.Concat(rule.Config.Match.Paths(), rewrittenPaths(rule.Config))) {
+		for _, r.path = range withTails(source, target.path) {
+			o := s.send(r)
+			if o.rule != rule || s.missedBy(g, o) == "" {
+				continue
+			}
+			direct, ok := s.upstream(o)
+			if !ok {
+				continue
+			}
+			if guarded := s.send(direct); !g.stops(guarded) || s.isElsewhere(guarded, rule) {
+				continue
+			}
+			// Without a path, the guard is about a host, and the route is an exception unless it leads there from another one.
+			if direct.host != r.host {
+				return o, direct.host + direct.path
+			} else if len(g.match.Path) > 0 && !s.covers(g, o) {
+				return o, direct.path
+			}
+		}
+	}
+	return outcome{}, ""
+}
+
+// isElsewhere reports whether a guarded request is for another resource than the one that the route open sends its path to.
+// The guard for /app/admin protects /admin of the backends if /app is stripped, and a refusal protects the pool behind it.
+func (s *search) isElsewhere(guarded outcome, open *route.Rule) bool {
+	for _, r := range s.router.Rules[guarded.rule.Position:] {
+		s.steps--
+		if pools := poolsOf(r.Config); len(pools) > 0 && guarded.matches(r) {
+			guarded.rule = r
+			sent, ok := s.upstream(guarded)
+			shared := slices.ContainsFunc(poolsOf(open.Config), func(p string) bool { return slices.Contains(pools, p) })
+			return !shared || ok && len(sent.path) < len(guarded.path)
+		}
+	}
+	return false
+}
+
+// upstream runs the filters of a route that change paths, and returns the request as the backend receives it.
+func (s *search) upstream(o outcome) (_ request, ok bool) {
+	stock.Of(o.session).Route = &stock.Route{Patterns: o.rule.Patterns()}
+	sent := *o.session.Request
+	for i := range o.rule.Config.Filters {
+		spec := &o.rule.Config.Filters[i]
+		if f := s.rewriter(spec); f.Upstream != nil && s.applies(spec, o) && f.Upstream(o.session, &sent) != nil {
+			return request{}, false
+		}
+	}
+	o.host, o.path = sent.Host, sent.Path()
+	return o.request, true
+}
+
+// rewriter builds a filter if it is the stock one for paths. Others may need a running proxy.
+func (s *search) rewriter(spec *config.FilterSpec) l7.Filter {
+	f, built := s.rewriters[spec]
+	if !built && isRewrite(*spec) {
+		f, _ = s.builders[spec.Name](spec.Node) // the parser has reported its errors
+		s.rewriters[spec] = f
+	}
+	return f
+}
+
+func isRewrite(f config.FilterSpec) bool {
+	return f.Name == "rewrite" && f.Role().Has(config.RewritesPath)
+}
+
+// rewrittenPaths returns the paths that the filters of a route replace, in the syntax of match.path.
+func rewrittenPaths(r *config.Route) (paths []string) {
+	for _, f := range r.Filters {
+		for _, key := range [][2]string{{"prefix", ""}, {"regex", "~"}} {
+			var text string
+			if isRewrite(f) && f.Node.Key(key[0]).Decode(&text) == nil && text != "" {
+				paths = append(paths, key[1]+text)
+			}
+		}
+	}
+	return paths
+}
+
+// stopped returns some requests for these paths that the guard gets.
+func (s *search) stopped(g *guard, paths []string) (all []request) {
+	r, ok := s.requestFor(g.match)
+	if !ok || s.steps < 0 {
+		return nil
+	}
+	for _, r.host = range s.hostsFor(g) {
+		for _, r.path = range s.samples(paths) {
+			if o := s.send(r); g.stops(o) {
+				all = append(all, r)
+				if g.route == nil {
+					g.pools = append(g.pools, poolsOf(o.rule.Config)...)
+				}
+			}
+		}
+	}
+	return all
+}

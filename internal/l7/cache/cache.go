@@ -1,0 +1,126 @@
+package cache
+
+import (
+	"os"
+	"sync/atomic"
+	"time"
+
+	"github.com/cirque-lb/lb/internal/l7/cachestore"
+	"github.com/cirque-lb/lb/internal/l7/engine"
+	"github.com/cirque-lb/lb/internal/l7/freelist"
+	"github.com/cirque-lb/lb/internal/l7/peers"
+	"github.com/cirque-lb/lb/l7"
+)
+
+// Cache is the HTTP cache of a worker. Its methods may be called concurrently.
+type Cache struct {
+	OwnerWait time.Duration // see DefaultOwnerWait
+
+	engine  *engine.Engine
+	peers   *peers.Channel
+	Threads []*thread
+	Memory  sharedMemory
+	index   atomic.Pointer[index]
+}
+
+// New adds a cache to an engine that does not run yet. shared is from OpenMemory and disks from OpenDisks.
+// If shared is nil, the cache creates its own memory when a route needs it.
+func New(en *engine.Engine, channel *peers.Channel, shared *os.File, disks []Disk) *Cache {
+	c := &Cache{OwnerWait: DefaultOwnerWait, engine: en, peers: channel, Memory: sharedMemory{shared: shared, disks: disks, log: en.Log}}
+	c.Memory.threads = len(en.Threads)
+	for _, t := range en.Threads {
+		c.Threads = append(c.Threads, &thread{Thread: t, cache: c, fromOwners: map[*fetch]struct{}{}})
+	}
+	en.Threads[0].OnSweep(c.Threads[0].resendInvalidations)
+	channel.Handle("GET", c.serveNode)
+	channel.Handle(methodInvalidate, c.invalidateForNode)
+
+	return c
+}
+
+// Close unmaps the store. Call it after the loops have ended.
+func (ca *Cache) Close() { ca.Memory.close() }
+
+// owners returns the nodes that share the cache, or nil if this node has its own.
+func (ca *Cache) owners() *peers.Set {
+	if v := ca.engine.View.Load(); v == nil || !v.Config.Cache.Share {
+		return nil
+	}
+	return ca.peers.Nodes()
+}
+
+// OwnersChanged makes fetches give up the nodes that no longer own their response.
+func (ca *Cache) OwnersChanged() {
+	for _, t := range ca.Threads {
+		t.Loop.Post(t.leaveFormerOwners)
+	}
+}
+
+// index has the caches of one configuration.
+type index struct {
+	snapshot   *engine.Snapshot
+	caches     map[*engine.Route]*RouteCache
+	KeyEnds    []string                   // see cacheKeyEnds
+	NodeRoutes map[nodeRouteKey]nodeRoute // for requests of the nodes that share the cache
+}
+
+// IndexOf returns the index of a configuration. It keeps the last one.
+func (ca *Cache) IndexOf(s *engine.Snapshot) *index {
+	if last := ca.index.Load(); last != nil && last.snapshot == s {
+		return last
+	}
+	x := &index{snapshot: s, caches: map[*engine.Route]*RouteCache{}}
+	for _, r := range s.Routes {
+		for i := range r.Chain.Filters {
+			if c, ok := r.Chain.Filters[i].Stage.(*RouteCache); ok {
+				x.caches[r] = c
+			}
+		}
+	}
+	if x.KeyEnds = x.cacheKeyEnds(); s.Config.Cluster != nil && s.Config.Cache.Share {
+		x.NodeRoutes = x.routesForNodes()
+	}
+	ca.index.Store(x)
+	return x
+}
+
+// all returns the routes that have a cache, in the order of the configuration.
+func (x *index) all(yield func(*engine.Route, *RouteCache) bool) {
+	for _, r := range x.snapshot.Routes {
+		if c := x.caches[r]; c != nil && !yield(r, c) {
+			return
+		}
+	}
+}
+
+// thread is the cache state of one thread.
+type thread struct {
+	*engine.Thread
+	cache *Cache
+
+	store      *cachestore.Store // of writer
+	writer     *cachestore.Writer
+	Flights    map[string]*flight
+	unused     freelist.List[flight, *flight]
+	readers    freelist.List[Reader, *Reader]
+	fetches    freelist.List[fetch, *fetch]
+	fields     []l7.Field // memory for the fields of one message, see keep
+	Counts     cacheCounts
+	sender     invalidationSender
+	fromOwners map[*fetch]struct{} // fetches that have an exchange with another node
+}
+
+// keep makes the memory of fields usable for others. It clears them, because their strings would
+// keep other memory alive.
+func (t *thread) keep(fields []l7.Field) {
+	clear(fields)
+	t.fields = fields[:0]
+}
+
+// cacheWriter returns the thread's writer.
+func (t *thread) cacheWriter(s *cachestore.Store) *cachestore.Writer {
+	if t.store != s {
+		t.store, t.writer = s, s.NewWriter()
+	}
+	return t.writer
+}

@@ -1,0 +1,162 @@
+package cache
+
+import (
+	"github.com/cirque-lb/lb/internal/l7/httpcache"
+	"github.com/cirque-lb/lb/l7"
+)
+
+// The rest of a response that has begun may not be storable: the memory is full, or the backend marks a
+// slice as private. The request then gets it directly from a fetch, at the speed of its client.
+
+// directBody is the part of a body that a request gets without the store.
+type directBody struct {
+	on     bool
+	from   int64  // offset at which it begins
+	buffer []byte // received and not sent; the fetch pauses above HighWater
+	ended  bool   // buffer has the last byte
+	tried  bool   // the request has started a fetch for it
+}
+
+// bodyWindow selects the bytes of a fetched body that its request gets.
+type bodyWindow struct {
+	skip, left int64
+	limited    bool // left applies
+}
+
+// trim returns the selected part of the next piece, and whether that is the last one.
+func (w *bodyWindow) trim(p []byte, end bool) ([]byte, bool) {
+	n := min(w.skip, int64(len(p)))
+	w.skip, p = w.skip-n, p[n:]
+	if w.limited && int64(len(p)) >= w.left {
+		p, end = p[:w.left], true
+	}
+	w.left -= int64(len(p))
+	return p, end
+}
+
+// fetchDirectly starts a fetch for the rest of the body, or of the current range. It reports false if
+// nothing can prove that its bytes continue those of the client.
+func (r *Reader) fetchDirectly() bool {
+	b := &r.Body
+	if b.direct.tried || !r.combinable() && !b.canCompare() {
+		return false
+	}
+	if b.length < 0 {
+		b.end = -1 // a copy that begins with the same bytes may have another length
+	}
+	f := r.newPartFetch()
+	f.direct, f.owner.done = true, true
+	f.window = bodyWindow{skip: b.offset, left: b.end - b.offset, limited: b.end >= 0}
+	fields := httpcache.AppendFetch(nil, &f.query, nil)
+	if r.resumable() {
+		f.part = httpcache.ByteRange{Offset: b.offset, Length: b.end - b.offset}
+		fields = f.object.AppendFetchPart(nil, &f.query, f.stored, f.part)
+	}
+	f.copyRequest(r.request, fields)
+	f.query.Fields = f.requestFields
+	if !r.combinable() {
+		b.sent.startComparison()
+	}
+	b.held.Release()
+	b.held.done, b.held.gaps = true, true
+	b.direct = directBody{on: true, from: b.offset, tried: true}
+	return true
+}
+
+// takeDirect checks that the response continues the one that the client has.
+func (f *fetch) takeDirect(res *l7.Response) {
+	now := f.thread.Loop.Time()
+	response := httpcache.Response{Status: res.Status, Fields: res.Header, Length: res.Length, Asked: now, Received: now}
+	object, _ := f.cache.policy.Store(&f.query, &response)
+	fields := httpcache.AppendStored(nil, res.Header, now)
+	switch r := f.requester(); {
+	case r == nil || f.x.GeneratedError:
+	case f.part.Length > 0 && f.object.HasPart(f.stored, f.total, &response, f.part):
+		f.window.skip = 0
+		f.count(fetchUncacheable)
+		return
+	case f.total >= 0 && res.Length != f.total:
+	case r.Body.sent.compares && f.object.SameDescription(f.stored, &object, fields),
+		!r.Body.sent.compares && f.object.SameBody(f.stored, &object, fields):
+		f.count(fetchUncacheable)
+		return
+	}
+	f.count(fetchFailed)
+	f.endDirect()
+}
+
+// stopStoring ends a body for which the store has no memory. The request that caused the fetch gets the
+// rest directly. Other requests fetch theirs (resume.go).
+func (f *fetch) stopStoring() {
+	r, stored := f.requester(), f.size-int64(len(f.pending))
+	if r == nil || !r.Body.active || r.Body.lost || !r.readsOwnFetch() || r.Body.held.done || r.Body.held.at < stored || r.Body.sent.compares {
+		f.breakOff()
+		return
+	}
+	b := &r.Body
+	b.held.done, b.held.gaps = true, true
+	b.direct = directBody{on: true, from: max(stored, b.offset)}
+	f.direct, f.window = true, bodyWindow{skip: b.direct.from - stored, left: b.end - b.direct.from, limited: b.end >= 0}
+	f.fill.Break()
+	f.fill = nil
+	f.flight.progress()
+	f.sendDirect(r, f.pending, f.bodyEnded)
+	if f.pending = f.pending[:0]; f.x == nil {
+		f.close()
+		return
+	}
+	f.resume()
+}
+
+// sendDirect passes a piece of the body to the request.
+func (f *fetch) sendDirect(r *Reader, p []byte, end bool) {
+	d, s := &r.Body.direct, &r.Body.sent
+	if s.compares {
+		s.add(s.size, p[:min(f.window.skip, int64(len(p)))])
+		if s.size == d.from && !s.endComparison() {
+			f.endDirect()
+			return
+		}
+	}
+	p, last := f.window.trim(p, end)
+	d.buffer, d.ended = append(d.buffer, p...), last && f.window.skip == 0
+	r.x.RestartTimer()
+	r.schedule()
+	if last {
+		f.endDirect()
+	}
+}
+
+// endDirect ends the fetch. Its request notices whether it has all bytes.
+func (f *fetch) endDirect() {
+	if r := f.unlink(); r != nil {
+		r.schedule()
+	}
+	f.cancel()
+}
+
+// sendBuffered sends the bytes that the fetch has passed. It reports false if the response ends or waits.
+func (r *Reader) sendBuffered() bool {
+	b, d := &r.Body, &r.Body.direct
+	p, f := d.buffer, r.ownFetch()
+	b.sent.add(b.offset, p)
+	b.offset, d.buffer = b.offset+int64(len(p)), p[:0]
+	complete := b.offset == b.end || b.end < 0 && d.ended
+	switch {
+	case complete && b.boundary == "":
+		r.letGo()
+		r.x.UpstreamBody(p, true)
+		return false
+	case complete:
+		*d = directBody{}
+	case len(p) == 0:
+		if f == nil && !r.fetchDirectly() {
+			r.cutOff()
+		}
+		return false
+	case f != nil:
+		f.resume()
+	}
+	r.x.UpstreamBody(p, false)
+	return true
+}

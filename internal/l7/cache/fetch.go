@@ -1,0 +1,403 @@
+package cache
+
+import (
+	"bytes"
+	"errors"
+	"time"
+	"unsafe"
+
+	"github.com/cirque-lb/lb/internal/l7/balance"
+	"github.com/cirque-lb/lb/internal/l7/cachestore"
+	"github.com/cirque-lb/lb/internal/l7/engine"
+	"github.com/cirque-lb/lb/internal/l7/httpcache"
+	"github.com/cirque-lb/lb/internal/l7/loop"
+	"github.com/cirque-lb/lb/l7"
+)
+
+// fetch is a request of the cache to a backend, and the downstream of its exchange. The
+// response goes to the store, from which all requests read it, the one that caused the
+// fetch included. So no slow client holds it up. A response that may not be stored goes
+// directly to the request that caused the fetch.
+type fetch struct {
+	engine.Discard
+
+	serial uint64 `recycle:"keep"` // number of the fetches that used this memory before
+	thread *thread
+	x      *engine.Exchange // nil before it begins and after it ended
+	cache  *RouteCache
+	route  *engine.Route
+	pool   *engine.Pool
+	mirror *engine.MirrorCopy
+	parent engine.Parent // the request that caused the fetch
+
+	request       l7.Request
+	text          []byte     // memory that the strings of request and stored point into
+	parsed        []byte     // text, if the parser of HTTP/1 has checked the fields in it
+	requestFields []l7.Field // of the request, before the filters after the cache edit them
+	query         httpcache.Request
+	since         time.Time
+
+	key        []byte // of claim; see key.go
+	urlEnd     int
+	baseEnd    int
+	vary       varyRecord
+	claim      *cachestore.Fill // permits only this fetch to store a response for key; nil after the response's head
+	fill       *cachestore.Fill // that gets the body; nil if the response is not stored
+	flight     *flight
+	client     readerRef // the request that caused the fetch
+	responded  bool      // the head of the response, or an error, has arrived
+	background bool      // no request waits
+	refreshes  bool      // it revalidates the stored object
+	owner      ownerFetch
+	opens      bool                // it fetches only the slice in which a requested range begins, see slice.go
+	part       httpcache.ByteRange // of a stored response, which is fetched; empty: the whole is
+	total      int64               // length of that response
+	object     httpcache.Object
+	stored     []l7.Field // of the object
+
+	version  uint64 // of the object that fill stores
+	replaces uint64 // version of the stored response whose slice is fetched
+	backend  uint64 // that sends the response, or has sent its other parts; as in fetchRecord
+
+	waitsForStore bool // the backend is paused, and timer is set
+
+	direct bool       // the request gets the rest of its body without the store, see direct.go
+	window bodyWindow // of a body that is not stored
+
+	// A fetch without its request, see shares.go.
+	network  networkIndex  // of the client that caused it
+	counted  *clientCounts // nil if the fetch is in no share
+	forAll   bool          // it replaces a failed fetch, so requests on other threads may wait for its head
+	reviewer loop.Timer
+	readAt   time.Duration // loop time at which it last had a reader
+	reviews  bool          // RunLater reviews the fetch
+
+	pending   []byte // of the body, for which the store has no room now
+	timer     loop.Timer
+	fullSince time.Duration // loop time since which pending waits
+	size      int64         // of the body so far
+	openEnded bool          // the length of the body is unknown
+	bodyEnded bool          // the body is complete
+	begins    bool          // RunLater begins the exchange
+	cancelled bool          // RunLater ends the exchange
+	scheduled bool          `recycle:"keep"` // in the loop's list; outlives the fetch
+}
+
+// Reset clears the fetch in place, as Reader.Reset does.
+func (f *fetch) Reset() {
+	clear(f.requestFields)
+	clear(f.stored)
+	clear(f.request.Header)
+	serial, scheduled, key, text := f.serial, f.scheduled, f.key[:0], f.text[:0]
+	fields, stored, header := f.requestFields[:0], f.stored[:0], f.request.Header[:0]
+	*f = fetch{}
+	f.serial, f.scheduled, f.key, f.text = serial+1, scheduled, key, text
+	f.requestFields, f.stored, f.request.Header = fields, stored, header
+}
+
+const (
+	// uncacheableFor is how long the requests for a key pass after a response that may not
+	// be stored.
+	uncacheableFor = 2 * time.Minute
+	// brokenFor is the same time after a 5xx response, or if the store had no free memory.
+	brokenFor = time.Second
+	// retryStaleAfter is how long a stale response is served without another refresh after
+	// one that failed.
+	retryStaleAfter = 2 * time.Second
+	// storeWait is how long a body waits for memory in the store, and sharedStoreWait the same for a
+	// body with several readers, which would need a fetch each.
+	storeWait       = 250 * time.Millisecond
+	sharedStoreWait = 5 * time.Second
+	storeTick       = 5 * time.Millisecond
+)
+
+// start fetches the response for r. While claim is open, no other request fetches the same
+// key. The exchange begins later in this turn of the loop, because it may fail at once and
+// must not call r back before start returns.
+func (r *Reader) start(claim *cachestore.Fill, refreshes bool) *fetch {
+	f := r.newWholeFetch(claim, refreshes)
+	f.link(r)
+	return f
+}
+
+// newWholeFetch is start without the link to the request.
+func (r *Reader) newWholeFetch(claim *cachestore.Fill, refreshes bool) *fetch {
+	x, t, f := r.x, r.thread, r.newFetch()
+	f.claim, f.refreshes = claim, refreshes
+	f.mirror, x.PendingMirror = x.PendingMirror, nil
+	f.key, f.urlEnd, f.baseEnd = append(f.key, r.key...), r.urlEnd, r.baseEnd
+	f.vary = varyRecord{names: bytes.Clone(r.vary.names), hashes: append([]uint64(nil), r.vary.hashes...), composed: r.vary.composed}
+	conditions := []l7.Field(nil)
+	if refreshes {
+		f.object, f.stored = r.stored, f.copyFields(f.stored, r.fields)
+		f.backend = r.backend
+		if !r.replaced {
+			conditions = f.stored
+		}
+	}
+	fields := httpcache.AppendFetch(t.fields[:0], &f.query, conditions)
+	if f.opens = r.opensPart(refreshes); f.opens {
+		fields = append(fields, l7.Field{Name: "Range", Value: r.firstSlice()})
+	}
+	f.copyRequest(r.request, fields)
+	t.keep(fields)
+	if x.CheckedRequest() != nil && !refreshes {
+		f.parsed = f.text // the parser has checked what was copied
+	}
+	f.query.Fields = f.requestFields
+	t.flightOf(r.cache.Store, f.key).attach(f)
+	f.begins = true
+	f.schedule()
+	return f
+}
+
+// newFetch returns a fetch with the place and the fields of the request.
+func (r *Reader) newFetch() *fetch {
+	x, t := r.x, r.thread
+	f := t.fetches.Get()
+	f.thread, f.cache, f.route, f.pool = t, r.cache, x.Route, x.Pool()
+	f.since, f.parent = t.Loop.Time(), x.AsParent()
+	r.compose()
+	f.query = r.query
+	f.query.Method, f.query.Fields = "GET", r.request.Header
+	return f
+}
+
+// copyRequest copies the client's request, which may end before the fetch does.
+func (f *fetch) copyRequest(in *l7.Request, fields []l7.Field) {
+	header := f.request.Header[:0]
+	f.request = *in
+	f.request.Method, f.parsed = "GET", nil
+	f.request.Host, f.request.Target = f.copyText(in.Host), f.copyText(in.Target)
+
+	f.request.Header = f.copyFields(header, fields)
+	f.requestFields = append(f.requestFields, f.request.Header...)
+}
+
+func (f *fetch) copyFields(dst, fields []l7.Field) []l7.Field {
+	for i := range fields {
+		dst = append(dst, l7.Field{Name: f.copyText(fields[i].Name), Value: f.copyText(fields[i].Value)})
+	}
+	return dst
+}
+
+func (f *fetch) copyText(s string) string {
+	from := len(f.text)
+	f.text = append(f.text, s...)
+	return unsafe.String(unsafe.SliceData(f.text[from:]), len(s))
+}
+
+func (f *fetch) schedule() {
+	if !f.scheduled {
+		f.scheduled = true
+		f.thread.Loop.Later(f)
+	}
+}
+
+var errNotWanted = errors.New("no request waits for the response, and it is not stored")
+
+// RunLater begins the exchange, or ends it if no request wants the response.
+func (f *fetch) RunLater() {
+	f.scheduled = false
+	if f.begins {
+		f.begins = false
+		f.begin()
+	}
+	if f.reviews && !f.cancelled {
+		f.reviews = false
+		f.review()
+	}
+	if f.cancelled && f.x != nil {
+		f.cancelled = false
+		f.x.ClientGone(errNotWanted)
+	}
+}
+
+func (f *fetch) begin() {
+	t := f.thread
+	r := engine.Internal{Kind: engine.KindFetch, Request: &f.request, Parent: f.parent, Deadline: t.Loop.Now() + f.route.Config.Timeout.Total}
+	if f.owner.node = f.selectOwner(); f.owner.node != nil {
+		f.addressOwner(&r)
+	} else {
+		r.Route, r.Pool, r.Filters, r.Mirror, r.Parsed = f.route, f.pool, &f.cache.inner, f.mirror, f.parsed
+	}
+	if !f.refreshes {
+		r.Affinity = f.backend // other backends may have other validators
+	}
+	t.Start(f, &r)
+}
+
+// cancel ends the exchange early, because no request needs its response any more.
+func (f *fetch) cancel() {
+	f.cancelled = true
+	f.schedule()
+}
+
+// The methods of engine.InternalClient.
+
+func (f *fetch) Started(x *engine.Exchange) { f.x = x }
+
+func (f *fetch) HasClient() bool {
+	r := f.requester()
+	return r != nil && r.relays
+}
+
+func (f *fetch) SendInterim(status int, h l7.Header) {
+	if f.owner.node != nil {
+		f.ownerWorks()
+	} else if r := f.waiting(); r != nil {
+		r.x.UpstreamInterim(status, h)
+	}
+}
+
+func (f *fetch) SendHead(res *l7.Response, end bool) {
+	if f.owner.node != nil && !f.takesFromOwner(res) {
+		return
+	}
+	f.responded = true
+	now := f.thread.Loop.Time()
+	if r := f.waiting(); r != nil {
+		r.fetched = f.x.Summary()
+	}
+	if b := f.x.Backend; b != nil && f.owner.node == nil && !f.x.GeneratedError && !httpcache.IsError(res.Status) {
+		f.backend = balance.Hash(b.Address)
+	}
+	switch {
+	case f.direct:
+		if f.takeDirect(res); end {
+			f.SendBody(nil, true)
+		}
+	case f.owner.rest:
+		f.takeRest(res)
+	case f.part.Length > 0:
+		f.takeSlice(res, now)
+	case f.x.GeneratedError:
+		f.failed(f.x.Failure, now)
+	case f.refreshes && res.Status == 304:
+		f.confirm(res, now)
+	case f.refreshes && httpcache.IsError(res.Status) && f.object.UseOnError(now):
+		f.failed(nil, now)
+	case f.opens && (res.Status == 206 || res.Status == 416):
+		f.open(res, now)
+	default:
+		f.take(res, end, now)
+	}
+}
+
+func (f *fetch) SendBody(p []byte, end bool) {
+	switch r := f.requester(); {
+	case f.owner.failed: // the text of an error
+	case f.fill != nil && f.owner.repeated < f.owner.repeats:
+		f.sendRepeated(p, end)
+	case f.fill != nil:
+		f.append(p, end)
+	case r != nil && f.direct:
+		f.sendDirect(r, p, end)
+	case r != nil && r.relays:
+		f.relayBody(r, p, end)
+	case !end:
+		f.cancel()
+	}
+}
+
+// relayBody passes a piece of a response that is not stored to the request.
+func (f *fetch) relayBody(r *Reader, p []byte, end bool) {
+	p, last := f.window.trim(p, end)
+	if last {
+		f.unlink()
+	}
+	if last && !end {
+		f.cancel()
+	}
+	r.x.UpstreamBody(p, last)
+}
+
+func (f *fetch) SendTrailers(h l7.Header) {
+	if r := f.requester(); f.fill == nil && r != nil && r.relays {
+		f.unlink()
+		r.x.UpstreamTrailers(h)
+		return
+	}
+	f.SendBody(nil, true) // the store has no trailers
+}
+
+func (f *fetch) Abort(e *l7.Error) {
+	if f.continues() {
+		f.leaveAfter(ownerFailed)
+		return
+	}
+	if f.fill != nil {
+		f.fill.Break()
+		f.fill = nil
+	}
+	if r := f.requester(); r != nil && r.relays {
+		f.unlink()
+		r.x.UpstreamFailed(e)
+	}
+}
+
+func (f *fetch) Done() {
+	f.x = nil
+	if f.owner.node != nil {
+		delete(f.thread.fromOwners, f)
+	}
+	if f.owner.failed {
+		f.leaveOwner()
+		return
+	}
+	if f.bodyEnded && f.fill != nil {
+		return // the rest of the body waits for memory
+	}
+	f.close()
+}
+
+// close ends the fetch. Requests that still wait look the key up once more.
+func (f *fetch) close() {
+	if f.claim != nil {
+		f.claim.Break()
+	}
+	if f.fill != nil {
+		f.fill.Break()
+	}
+	if r := f.unlink(); r != nil && f.direct {
+		r.schedule()
+	}
+	f.countIn(nil)
+	f.thread.Loop.Stop(&f.reviewer)
+	if f.flight != nil {
+		f.flight.detach(f)
+	}
+	f.thread.Loop.Stop(&f.timer)
+	f.thread.Loop.Recycle(f.pending)
+	f.thread.fetches.Put(f)
+}
+
+func (f *fetch) ServedBefore() bool {
+	return f.requester() == nil || f.requester().x.Downstream.ServedBefore()
+}
+
+func (f *fetch) Room() int {
+	if r := f.requester(); r != nil && r.relays {
+		return r.x.Downstream.Room()
+	}
+	return loop.MaxIO
+}
+
+// Buffered pauses the backend. For a relayed response it follows the exchange of the client, and not
+// the buffer of its connection: only that exchange resumes the fetch.
+func (f *fetch) Buffered() int {
+	switch r := f.requester(); {
+	case f.fill != nil && f.waitsForStore && f.timer.Armed(), r != nil && r.relays && r.Body.paused:
+		return engine.HighWater + 1
+	case r != nil && f.direct:
+		return len(r.Body.direct.buffer)
+	}
+	return 0
+}
+
+// resume lets the backend send more.
+func (f *fetch) resume() {
+	if f.x != nil && f.Buffered() <= engine.HighWater {
+		f.x.ClientWritable()
+	}
+}

@@ -1,0 +1,126 @@
+package cache
+
+import (
+	"crypto/sha256"
+	"encoding/hex"
+	"slices"
+	"strconv"
+	"strings"
+
+	"github.com/cirque-lb/lb/internal/l7/httpfield"
+	"github.com/cirque-lb/lb/internal/l7/httpmsg"
+	"github.com/cirque-lb/lb/internal/l7/urlpath"
+	"github.com/cirque-lb/lb/l7"
+)
+
+// Backends build links and redirects from forwarding fields such as X-Forwarded-Port and
+// X-Forwarded-Prefix, and do not list them in Vary. A trusted proxy forwards those that it does not
+// set itself, so any client can choose their values. Therefore they are in the key. The exception is
+// the address of the client, with which no two clients would share a response.
+
+// appendForwarding appends the digest of the forwarding fields that the backend gets. It appends
+// nothing if the client has sent none that selects the response.
+func (r *Reader) appendForwarding(key []byte) []byte {
+	trusted := r.x.Session.Trusted()
+	if !slices.ContainsFunc(r.x.Session.Request.Header, func(f l7.Field) bool {
+		return isURLField(f.Name) || trusted && len(r.appendSelecting(key, f)) > len(key)
+	}) {
+		return key
+	}
+	r.compose()
+	end := len(key)
+	for _, f := range r.request.Header {
+		if httpfield.EqualFold(f.Name, "forwarded") && r.x.View.Config.ProxyHeaders.Forwarded { // the last element is that of this proxy
+			f.Value = f.Value[:max(strings.LastIndexByte(f.Value, ','), 0)]
+		}
+		key = r.appendSelecting(key, f)
+	}
+	if len(key) == end {
+		return key
+	}
+	sum := sha256.Sum256(key[end:])
+	return hex.AppendEncode(append(key[:end], "\x00forwarded="...), sum[:])
+}
+
+// appendPort appends the port of proxy_headers, unless it is that of the client's URL. A client can send any Host to any
+// port of a listener.
+func (r *Reader) appendPort(key []byte) []byte {
+	s := &r.x.Session
+	port := httpmsg.ClientPort(s)
+	if port == urlpath.PortOf(r.x.Authority, s.Scheme()) && !r.cache.edits { // a filter may change the host
+		return key
+	}
+	return strconv.AppendUint(append(key, "\x00port="...), uint64(port), 10)
+}
+
+// appendSelecting appends the parts of a forwarding field that select the response, and that no other
+// part of the key has. It appends nothing for other fields.
+func (r *Reader) appendSelecting(dst []byte, f l7.Field) []byte {
+	switch s := &r.x.Session; {
+	case !httpfield.IsForwarded(f.Name) && !httpfield.IsFromProxy(f.Name) && !isURLField(f.Name):
+	case r.x.View.Cleaner.IsIdentity(f.Name): // the rules for identified users apply
+	case httpfield.EqualFold(f.Name, "x-forwarded-host"): // see forwardedHost
+	case httpfield.EqualFold(f.Name, "x-forwarded-proto") && f.Value == s.Scheme():
+	case isAddressField(f.Name):
+		for item := range strings.SplitSeq(f.Value, ",") {
+			dst = appendWithoutAddress(dst, f.Name, item)
+		}
+	default:
+		dst = append(appendKeyName(dst, f.Name), f.Value...)
+	}
+	return dst
+}
+
+// appendWithoutAddress appends an item of an address field, unless it is only an IP address. An item of
+// Forwarded has several pairs (RFC 7239 section 4).
+func appendWithoutAddress(dst []byte, name, item string) []byte {
+	pairs := httpfield.EqualFold(name, "forwarded")
+	if item = strings.Trim(item, " \t"); item == "" || !pairs && isAddress(item) {
+		return dst
+	}
+	if !pairs {
+		return append(appendKeyName(dst, name), item...)
+	}
+	end := len(dst)
+	for pair := range strings.SplitSeq(item, ";") {
+		parameter, value, _ := strings.Cut(pair, "=")
+		if len(value) > 2 && value[0] == '"' && value[len(value)-1] == '"' {
+			value = value[1 : len(value)-1]
+		}
+		if !httpfield.EqualFold(parameter, "for") && !httpfield.EqualFold(parameter, "by") || !isAddress(value) {
+			dst = append(appendKeyName(dst, name), pair...)
+		}
+	}
+	if len(dst) > end {
+		dst = append(dst, ',')
+	}
+	return dst
+}
+
+// isAddress reports whether a text is an IP address, with or without a port.
+func isAddress(text string) bool {
+	if !strings.ContainsAny(text, ".:") { // such as "unknown"; the error of the parser would be allocated
+		return false
+	}
+	_, ok := httpfield.ForwardedAddr(text)
+	return ok && !strings.Contains(text, "%")
+}
+
+// isAddressField reports whether a forwarding field has the address of the client. In others, such as
+// X-Forwarded-Server, an address may become the host of a link.
+func isAddressField(name string) bool {
+	for _, end := range [...]string{"-for", "ip", "ipv6", "-addr", "forwarded"} {
+		if len(name) >= len(end) && httpfield.EqualFold(name[len(name)-len(end):], end) {
+			return true
+		}
+	}
+	return false
+}
+
+// urlFields are fields from which frameworks read the scheme or the path of the client's URL. Unlike
+// those of httpfield.IsFromProxy, the proxy forwards them from all clients.
+var urlFields = httpfield.ByLength("x-scheme", "x-url-scheme", "front-end-https", "x-script-name", "x-original-uri")
+
+func isURLField(name string) bool {
+	return len(name) < len(urlFields) && slices.ContainsFunc(urlFields[len(name)], func(field string) bool { return httpfield.MatchesCGI(name, field) })
+}

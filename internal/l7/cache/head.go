@@ -1,0 +1,114 @@
+package cache
+
+import (
+	"encoding/binary"
+	"slices"
+	"time"
+	"unsafe"
+
+	"github.com/cirque-lb/lb/internal/l7/cachestore"
+	"github.com/cirque-lb/lb/internal/l7/httpcache"
+	"github.com/cirque-lb/lb/l7"
+)
+
+// The head of a stored response: its kind, the encoded httpcache.Object, its fetchRecord,
+// the variant with its length, and the fields.
+const (
+	retryAt    = 1 + httpcache.ObjectSize
+	receivedAt = retryAt + 8
+	backendAt  = receivedAt + 8
+	lengthAt   = backendAt + 8
+	variantAt  = lengthAt + 2
+	maxVariant = 2 << 10
+)
+
+// fetchRecord describes the last fetch of a stored response.
+type fetchRecord struct {
+	retry    int64  // Unix time in milliseconds until which no refresh follows a failed one
+	received int64  // Unix time in nanoseconds at which the head or a 304 arrived; 0: the refresh failed
+	backend  uint64 // hash of the address of the backend that sent it
+}
+
+// appendHead encodes a head. The variant has the names and values by which requests select the
+// response, as varyRecord.appendValues writes them. Operators can read it; lookups compare its
+// hash.
+func appendHead(dst []byte, o *httpcache.Object, last fetchRecord, variant []byte, fields []l7.Field) []byte {
+	dst = o.Append(append(dst, headResponse))
+	dst = binary.LittleEndian.AppendUint64(dst, uint64(last.retry))
+	dst = binary.LittleEndian.AppendUint64(dst, uint64(last.received))
+	dst = binary.LittleEndian.AppendUint64(dst, last.backend)
+	variant = variant[:min(len(variant), maxVariant)]
+	dst = append(binary.LittleEndian.AppendUint16(dst, uint16(len(variant))), variant...)
+	for i := range fields {
+		dst = binary.LittleEndian.AppendUint16(dst, uint16(len(fields[i].Name)))
+		dst = binary.LittleEndian.AppendUint32(dst, uint32(len(fields[i].Value)))
+		dst = append(append(dst, fields[i].Name...), fields[i].Value...)
+	}
+	return dst
+}
+
+// roomForStatus is the space behind a copied head for the values of Age, Cache-Status and
+// Content-Range.
+const roomForStatus = 256
+
+// load copies the head of a response out of the store. It reports false if the head is
+// damaged.
+func (r *Reader) load(o cachestore.Object) bool {
+	head := o.Head()
+	fields, ok := encodedFields(head)
+	if !ok {
+		return false
+	}
+	r.stored, _ = httpcache.ReadObject(head[1:])
+	r.length = o.Length()
+	r.received, r.backend = int64(binary.LittleEndian.Uint64(head[receivedAt:])), binary.LittleEndian.Uint64(head[backendAt:])
+	if end := o.Expires(); end.Before(expiry(&r.stored)) { // a soft purge
+		r.stored.Expire(end)
+		r.received = 0
+	}
+	r.retry = time.UnixMilli(int64(binary.LittleEndian.Uint64(head[retryAt:])))
+	r.text = append(slices.Grow(r.text[:0], len(fields)+roomForStatus), fields...)
+	r.fields, ok = readFields(r.fields[:0], r.text)
+	return ok
+}
+
+// expiry returns the end of the freshness of a response.
+func expiry(o *httpcache.Object) time.Time {
+	return time.UnixMilli(o.Born + int64(o.Lifetime)*1000)
+}
+
+// encodedFields returns the fields at the end of a head. It reports false if the head is damaged.
+func encodedFields(head []byte) ([]byte, bool) {
+	if len(head) < variantAt || head[0] != headResponse {
+		return nil, false
+	}
+	at := variantAt + int(binary.LittleEndian.Uint16(head[lengthAt:]))
+	if len(head) < at {
+		return nil, false
+	}
+	return head[at:], true
+}
+
+// readFields appends the fields in text, into which their strings point.
+func readFields(fields []l7.Field, text []byte) ([]l7.Field, bool) {
+	for len(text) > 0 {
+		if len(text) < 6 {
+			return fields, false
+		}
+		name, value := int(binary.LittleEndian.Uint16(text)), int(binary.LittleEndian.Uint32(text[2:]))
+		if text = text[6:]; len(text) < name+value {
+			return fields, false
+		}
+		fields = append(fields, l7.Field{
+			Name:  unsafe.String(unsafe.SliceData(text), name),
+			Value: unsafe.String(unsafe.SliceData(text[name:]), value)})
+		text = text[name+value:]
+	}
+	return fields, true
+}
+
+// The kinds of heads in the store.
+const (
+	headResponse = 1
+	headVary     = 2
+)

@@ -1,0 +1,310 @@
+package cache
+
+import (
+	"math"
+	"time"
+
+	"github.com/cirque-lb/lb/internal/l7/cachestore"
+	"github.com/cirque-lb/lb/internal/l7/httpcache"
+	"github.com/cirque-lb/lb/internal/l7/httpfield"
+	"github.com/cirque-lb/lb/internal/l7/telemetry"
+	"github.com/cirque-lb/lb/l7"
+)
+
+// A response that has begun must not depend on eviction, because the backend may not send the same
+// bytes again. So a request pins all slices that it needs before it sends the head, and those of a
+// running fetch as they arrive. It releases each one when the client has it. If slices are missing,
+// the request loads them first, fetches the whole response again, or passes.
+//
+// Only two kinds of responses load slices after their head, because their first byte would take too
+// long otherwise: long ranges, and large files on a disk. Both need a strong validator.
+//
+// A fetch follows its fastest reader, so the pins of a slower one need a bound of their own (pinsEnough).
+// Beyond it, that reader gets the slices that are still stored, and fetches the rest for itself.
+
+const (
+	// maxPreload and maxDiskPreload are how many slices a request loads before its head: from the
+	// backend, and from a disk.
+	maxPreload     = 8
+	maxDiskPreload = 64
+
+	// renewEvery is how often the readers of a running fetch renew their leases.
+	renewEvery = cachestore.LeaseTime / 8
+)
+
+// heldBody has the pinned pieces of a body, in the order in which the client gets them.
+type heldBody struct {
+	pieces []heldPiece
+	first  int // earlier pieces are released
+
+	at, end int64 // of the range that is being pinned
+	ranges  int   // ranges of the response that were begun
+	done    bool  // no further piece is pinned
+	gaps    bool  // some pieces are not pinned
+
+	counts  *pinCounts // nil if nothing was charged
+	network networkIndex
+	head    int   // segment of the object
+	charged int32 // segments
+	adds    bool  // one of them was not pinned before
+}
+
+type heldPiece struct {
+	start, end int64
+	part       cachestore.Slice
+	charged    bool // it is the last one of several pieces in a segment
+}
+
+// secure begins the response when its bytes are pinned. It returns false if the request passes.
+func (r *Reader) secure(now time.Time) bool {
+	b := &r.Body
+	state := b.Object.State()
+	if state == cachestore.Filling && !r.readsOwnFetch() && !b.Object.MarkRead(now) {
+		return r.pass(httpcache.Full)
+	}
+	missing := r.hold()
+	switch {
+	case b.held.adds && r.pinsTooMuch(b.held.charged), missing && state != cachestore.Whole:
+		return r.pass(httpcache.Full)
+	case missing:
+		return r.preload(now)
+	}
+	r.begin(now)
+	return true
+}
+
+// hold pins further pieces. It reports whether it has stopped at one that is not stored.
+func (r *Reader) hold() (missing bool) {
+	b, h := &r.Body, &r.Body.held
+	if h.counts == nil && !h.done {
+		h.counts, h.network, h.head = &r.thread.cache.Memory.Pinned, r.network(), b.Object.Segment()
+		h.charge(h.head)
+	}
+	for !h.done {
+		if h.at == h.end || b.Object.State() == cachestore.Whole && h.at >= b.Object.Size() {
+			h.at, h.end = b.wanted(h.ranges)
+			h.done = h.at == h.end
+			h.ranges++
+			continue
+		}
+		if b.active && r.pinsEnough() {
+			break
+		}
+		part, found := b.Object.Body(h.at)
+		if len(part.Bytes()) == 0 {
+			return !found
+		}
+		h.add(part)
+	}
+	return false
+}
+
+// pinsEnough reports whether a request that is behind another reader pins no further piece for now: its
+// client has its share of the memory, or a validator lets it resume a body that has outgrown the limit.
+func (r *Reader) pinsEnough() bool {
+	b := &r.Body
+	pinned := b.held.at - b.offset
+	if pinned <= cachestore.SliceSize || !b.isBehind() {
+		return false
+	}
+	return r.pinsTooMuch(0) || pinned > max(maxLead, r.cache.limit) && r.combinable()
+}
+
+// isBehind reports whether another reader of the fetch has got more than a slice further.
+func (b *cacheBody) isBehind() bool { return b.Object.Lead()-b.offset > cachestore.SliceSize }
+
+// add appends the piece that begins at h.at.
+func (h *heldBody) add(part cachestore.Slice) {
+	start := h.at
+	h.at = min(start+int64(len(part.Bytes())), h.end)
+	switch n := len(h.pieces); {
+	case n == h.first || h.pieces[n-1].part.Segment() != part.Segment():
+		h.charge(part.Segment())
+	case h.pieces[n-1].end == start && h.pieces[n-1].part.Extend(part):
+		h.pieces[n-1].end = h.at
+		return
+	default:
+		h.pieces[n-1].charged = false
+	}
+	h.pieces = append(h.pieces, heldPiece{start, h.at, part, true})
+}
+
+// holdMore pins the pieces that a fetch has brought since the response began.
+func (r *Reader) holdMore() {
+	if b := &r.Body; !b.lost && r.hold() {
+		b.held.done, b.held.gaps = true, true
+		if r.readsOwnFetch() {
+			r.leaveFetch() // the request pauses it no more, so it must end with its other readers
+		}
+	}
+}
+
+// wanted returns the bounds of the i-th range of the response. They are equal behind the last one.
+func (b *cacheBody) wanted(i int) (start, end int64) {
+	switch ranges := b.answer.Ranges(); {
+	case i < len(ranges):
+		return ranges[i].Offset, ranges[i].Offset + ranges[i].Length
+	case i == 0:
+		return 0, math.MaxInt64
+	}
+	return 0, 0
+}
+
+// charge counts a pinned segment in the share of the client.
+func (h *heldBody) charge(segment int) {
+	h.charged++
+	h.adds = h.counts.pin(h.network, segment) || h.adds
+}
+
+func (h *heldBody) releasePiece(p *heldPiece) {
+	if p.charged {
+		h.charged--
+		h.counts.unpin(h.network, p.part.Segment())
+	}
+	p.part.Release()
+}
+
+// preload waits for the next missing slice before the response begins. It returns false if the request
+// passes.
+func (r *Reader) preload(now time.Time) bool {
+	b := &r.Body
+	if !b.preloading && !r.planPreload() || r.replaced {
+		return r.refetch(now)
+	}
+	b.preloading = true
+	if start, _ := b.Object.Bounds(b.held.at); !b.slice.is(start) {
+		if b.preloads--; b.preloads < 0 && r.resumable() {
+			b.held.done, b.held.gaps = true, true
+			r.begin(now)
+			return true
+		}
+	}
+	key := r.loadSlice(b.held.at)
+	if key == nil {
+		return r.pass(httpcache.Full)
+	}
+	r.waitFor(key)
+	return true
+}
+
+// planPreload decides how many slices the request loads before its head. It reports false if the
+// whole response has to be fetched again.
+func (r *Reader) planPreload() bool {
+	b := &r.Body
+	onDisk, absent := r.countMissing()
+	if absent > 0 && (!r.resumable() || !r.wantsPart() && absent > min(maxPreload, int(b.length/cachestore.SliceSize)/4)) {
+		return false
+	}
+	r.replaced = false
+	b.preloads = 1 // it proves that the backend still has this version
+	if absent <= maxPreload && onDisk <= maxDiskPreload {
+		b.preloads = absent + onDisk + maxPreload // further slices may be evicted meanwhile
+	}
+	return true
+}
+
+// countMissing counts the slices that the response needs and the memory lacks.
+func (r *Reader) countMissing() (onDisk, absent int) {
+	b := &r.Body
+	for i, at, end := b.held.ranges, b.held.at, b.held.end; at != end; i++ {
+		for ; at < min(end, b.length); _, at = b.Object.Bounds(at) {
+			part, found := b.Object.Body(at)
+			part.Release()
+			switch {
+			case found:
+			case r.cache.Store.OnDisk(b.Object.SliceKey(at)):
+				onDisk++
+			default:
+				absent++
+			}
+		}
+		at, end = b.wanted(i)
+	}
+	return onDisk, absent
+}
+
+// refetch removes the response that the request has found, and fetches it again.
+func (r *Reader) refetch(now time.Time) bool {
+	if r.incomplete {
+		return r.pass(httpcache.Full)
+	}
+	version := r.Body.Object.Version()
+	r.letGo()
+	r.incomplete, r.result, r.confirmed, r.updated = true, telemetry.CacheNone, false, nil
+	r.cache.Forget(r.thread, r.key, version, now, httpcache.None)
+	return r.lookUp()
+}
+
+// combinable reports whether a validator proves that another response has the same bytes. A server that
+// compresses while it sends may keep a strong ETag for different bytes.
+func (r *Reader) combinable() bool {
+	return r.stored.Combinable(r.fields) && (r.length >= 0 || !l7.Header(r.fields).Has("content-encoding"))
+}
+
+// resumable reports whether the backend sends a part of the response again.
+func (r *Reader) resumable() bool {
+	return r.Body.length >= 0 && r.combinable() && httpfield.EqualFold(l7.Header(r.fields).Get("accept-ranges"), "bytes")
+}
+
+// signalFetch renews the leases by which the request keeps the fetch of its body running, or pauses it.
+// It pauses a fetch that is ahead of all readers, if the pinned bytes would have no bound otherwise: the
+// body has outgrown the limit, or the client has its share of the memory.
+func (r *Reader) signalFetch() {
+	b, l := &r.Body, r.thread.Loop
+	if !b.active || b.lost || b.held.done || b.Object.State() != cachestore.Filling {
+		return
+	}
+	o, now := b.Object, l.Time()
+	o.Reach(b.offset)
+	follows, outgrown, unread := !r.readsOwnFetch(), o.Size() > r.cache.limit, o.Size()-o.Lead()
+	if follows {
+		o.MarkRead(now)
+	}
+	paused := b.pausesFetch
+	b.pausesFetch = outgrown && unread > maxLead || unread > cachestore.SliceSize && !b.isBehind() && r.pinsTooMuch(0)
+	if b.pausesFetch {
+		o.Pause(now)
+	} else if paused {
+		o.Resume()
+	}
+	if w := r.flight; w != nil && (follows || outgrown || b.pausesFetch) && !w.renewal.Armed() {
+		l.Set(&w.renewal, renewEvery, w)
+	}
+}
+
+// piece returns the stored bytes at the offset, as cachestore.Object.Body does.
+func (b *cacheBody) piece() (part cachestore.Slice, found bool) {
+	if h := &b.held; h.first < len(h.pieces) {
+		if p := &h.pieces[h.first]; p.start <= b.offset && b.offset < p.end {
+			return p.part.From(b.offset - p.start), true
+		}
+	}
+	return b.Object.Body(b.offset)
+}
+
+// sent releases the first piece if it ends at this offset.
+func (h *heldBody) sent(offset int64) {
+	if h.first == len(h.pieces) || h.pieces[h.first].end != offset {
+		return
+	}
+	h.releasePiece(&h.pieces[h.first])
+	if h.first++; h.first*2 > len(h.pieces) { // the list of an endless body must not grow
+		h.pieces, h.first = append(h.pieces[:0], h.pieces[h.first:]...), 0
+	}
+}
+
+// maxKeptPieces is the capacity of the longest list of pieces that is reused.
+const maxKeptPieces = 64
+
+// Release releases all pieces.
+func (h *heldBody) Release() {
+	for i := h.first; i < len(h.pieces); i++ {
+		h.releasePiece(&h.pieces[i])
+	}
+	if h.counts != nil {
+		h.counts.unpin(h.network, h.head)
+	}
+	if *h = (heldBody{pieces: h.pieces[:0]}); cap(h.pieces) > maxKeptPieces {
+		h.pieces = nil
+	}
+}

@@ -1,0 +1,140 @@
+package cache
+
+import (
+	"github.com/cirque-lb/lb/internal/api"
+	"github.com/cirque-lb/lb/internal/l7/cachestore"
+	"github.com/cirque-lb/lb/internal/l7/httpcache"
+	"github.com/cirque-lb/lb/internal/l7/httpfield"
+	"github.com/cirque-lb/lb/internal/l7/telemetry"
+	"github.com/cirque-lb/lb/l7"
+)
+
+// A successful request with an unsafe method invalidates stored responses (RFC 9111 section 4.4). The
+// loop writes that into the store when the head of the response arrives, whether or not something is
+// stored. invalidate_nodes.go sends it to the other nodes.
+
+// invalidationState is what a request knows about invalidations.
+type invalidationState struct {
+	done      bool   // the request has invalidated its own URL
+	announced uint64 // the number that other nodes have to confirm for it; 0: none
+
+	seen  uint64 // Store.InvalidatedAt when the request last began to wait for a fetch
+	looks int    // how many different values of it the request has seen
+}
+
+// Observe removes the stored responses that the response to the request makes unusable.
+func (r *Reader) Observe(res *l7.Response) {
+	x := r.x
+	if r.result != telemetry.CachePass || !httpcache.Invalidates(x.Session.Request.Method, res.Status) {
+		return
+	}
+	r.invalidateOwnURLs()
+	if res.Header.Has("location") || res.Header.Has("content-location") {
+		r.invalidateLocations(res.Header)
+	}
+	if res.Header.Has("cache-group-invalidation") {
+		for _, tag := range httpcache.AppendInvalidatedGroups(nil, string(r.appendURL(nil, "")), res.Header) {
+			r.invalidate(cachestore.TagName([]byte(tag)))
+		}
+	}
+}
+
+// Unanswered treats a complete request as successful if its exchange ends before the backend
+// has responded. The backend may have executed it, although the client has left or got a 504.
+func (r *Reader) Unanswered() {
+
+	if r.result == telemetry.CachePass && httpcache.Invalidates(r.x.Session.Request.Method, 200) {
+		r.invalidateOwnURLs()
+	}
+}
+
+// invalidateOwnURLs invalidates the URLs that the request names: its target and its Destination.
+func (r *Reader) invalidateOwnURLs() {
+	if r.invalidation.done {
+		return
+	}
+	r.invalidation.done = true
+	if r.cache.edits {
+		_ = r.edit() // the same phases have succeeded for the backend
+	}
+	r.invalidateTarget(r.target())
+	req := r.x.Session.Request
+	for _, target := range httpcache.Destination(req.Target, req.Header) {
+		r.invalidateRouted(target)
+	}
+	// The route of the destination may depend on headers, which invalidateRouted lacks.
+	for _, target := range httpcache.Destination(r.target(), r.request.Header) {
+		r.invalidateTarget(target)
+	}
+}
+
+// invalidateRouted invalidates the URL that a backend gets if the client requests a target, by whichever route.
+func (r *Reader) invalidateRouted(target string) {
+	req := r.x.Session.Request
+	q := api.CacheQuery{Listener: req.Listener, Client: req.Client, Method: "GET", Scheme: r.x.Session.Scheme(), Host: req.HostOrLocal(), Target: target}
+	if url := r.thread.inquire(&q).out.URL; url != "" {
+		r.invalidate(cachestore.URLName([]byte(url)))
+	}
+}
+
+// invalidateLocations invalidates the URLs in Location and Content-Location. If filters edit requests, a
+// backend may write the URL that it gets or the one that clients request, so both readings count.
+func (r *Reader) invalidateLocations(h l7.Header) {
+	x, req := r.x, r.x.Session.Request
+	scheme := x.Session.Scheme()
+	targets := httpcache.AppendInvalidated(nil, scheme, req.HostOrLocal(), r.target(), h)
+	if r.cache.edits {
+		for _, target := range targets {
+			r.invalidateRouted(target)
+		}
+		targets = httpfield.Union(targets, httpcache.AppendInvalidated(nil, scheme, r.request.HostOrLocal(), r.target(), h))
+	}
+	l := r.thread.ListenerOf(x.View.Snapshot, req.Listener)
+	for _, target := range targets {
+		if l != nil && l.Config.Normalize {
+			target = l7.Normal(target)
+		}
+		r.invalidateTarget(target)
+	}
+}
+
+func (r *Reader) invalidateTarget(target string) {
+	r.key = r.appendURL(r.key[:0], target)
+	r.invalidate(cachestore.URLName(r.key))
+}
+
+func (r *Reader) invalidate(name cachestore.Name) {
+	store := r.cache.Store
+	store.Invalidate(name)
+	if r.x.View.Config.Cache.Share {
+		r.invalidation.announced = store.Announce(name)
+		r.thread.sender.schedule(r.thread, store)
+	}
+}
+
+// awaitsInvalidation reports whether the response waits for other nodes and continues later.
+func (r *Reader) awaitsInvalidation() bool {
+	number, sender := r.invalidation.announced, &r.thread.sender
+	if number == 0 || sender.confirmed() >= number {
+		return false
+	}
+	r.invalidation.announced = 0
+	x := r.x
+	resume := x.Suspend()
+	sender.wait(number, func() { resume(x.Continue) })
+	return true
+}
+
+// MaxInvalidatedWaits is how many fetches of other requests are invalidated before a request stops waiting.
+const MaxInvalidatedWaits = 2
+
+// waitsInVain reports whether invalidations keep removing the responses that the request waits for.
+// Each fetch then serves only the request that caused it, so the others would take turns.
+func (r *Reader) waitsInVain() bool {
+	s := &r.invalidation
+	if at := r.cache.Store.InvalidatedAt(r.key); s.looks == 0 || at != s.seen {
+		s.seen = at
+		s.looks++
+	}
+	return s.looks > MaxInvalidatedWaits && r.ownFetch() == nil
+}

@@ -1,0 +1,197 @@
+package cache
+
+import (
+	"encoding/base64"
+	"encoding/binary"
+	"errors"
+	"math"
+	"slices"
+	"time"
+
+	"github.com/cirque-lb/lb"
+	"github.com/cirque-lb/lb/internal/l7/cachestore"
+	"github.com/cirque-lb/lb/internal/l7/engine"
+	"github.com/cirque-lb/lb/internal/l7/loop"
+	"github.com/cirque-lb/lb/internal/l7/peers"
+	"github.com/cirque-lb/lb/l7"
+)
+
+// With cache.share, all live members get the invalidations of a node, also those that drain. The
+// outbox of the store keeps the names until each node has confirmed them, so a node that was unreachable
+// catches up. A copy from an owner that lags is rejected, see cachestore.Store.PurgedSince.
+
+const (
+	methodInvalidate = "INVALIDATE"
+
+	// MaxNames is how many names one message has: 4 KiB in base64.
+	MaxNames = 384
+	// allNames replaces the names for a node that has missed more than the outbox has.
+	allNames = "*"
+
+	// After a failed message, a thread pauses before the next one. No response waits for a node that is down.
+	retryPause = 10 * time.Millisecond
+	downPause  = 100 * time.Millisecond
+)
+
+// invalidationSender sends the outbox to the other nodes, with one message per node at a time. Each
+// thread has one.
+type invalidationSender struct {
+	thread    *thread
+	store     *cachestore.Store
+	scheduled bool
+	busyUntil map[string]time.Duration // by node: the loop time before which it gets no further message
+	waiters   []invalidationWaiter     // the oldest first
+	timer     loop.Timer               // while there are waiters: ends pauses, and the wait of the oldest
+	overdue   uint64                   // Store.Announced at the last sweep
+}
+
+// invalidationWaiter is a response that waits until the nodes have confirmed a number.
+type invalidationWaiter struct {
+	number  uint64
+	until   time.Duration
+	proceed func()
+}
+
+// schedule sends the new names at the end of this turn of the loop.
+func (s *invalidationSender) schedule(t *thread, store *cachestore.Store) {
+	s.thread, s.store = t, store
+	if !s.scheduled {
+		s.scheduled = true
+		t.Loop.Later(s)
+	}
+}
+
+func (s *invalidationSender) peers() []*peers.Node {
+	if c := s.thread.cache.owners(); c != nil {
+		return c.Peers
+	}
+	return nil
+}
+
+// confirmed returns the number that all responsive nodes have confirmed.
+func (s *invalidationSender) confirmed() uint64 {
+	least := uint64(math.MaxUint64)
+	for _, n := range s.peers() {
+		if cursor := s.store.Confirmed(n.Name); !n.Delivery.IsDown(cursor) && n.IsPeer(s.thread.Loop.Now()) {
+			least = min(least, cursor)
+		}
+	}
+	return least
+}
+
+// wait calls proceed when the responsive nodes have confirmed a number, or after NodeCallWait. The limit
+// on requests bounds the number of waiters.
+func (s *invalidationSender) wait(number uint64, proceed func()) {
+	s.waiters = append(s.waiters, invalidationWaiter{number, s.thread.Loop.Now() + peers.CallWait, proceed})
+	s.schedule(s.thread, s.store)
+}
+
+// Expired implements loop.Expirer.
+func (s *invalidationSender) Expired(*loop.Timer) { s.schedule(s.thread, s.store) }
+
+// RunLater implements loop.Runner: it sends what the nodes lack, and continues the responses that have
+// waited enough.
+func (s *invalidationSender) RunLater() {
+	s.scheduled = false
+	l, announced := s.thread.Loop, s.store.Announced()
+	for _, n := range s.peers() {
+		if n.IsPeer(l.Now()) && l.Now() >= s.busyUntil[n.Name] && s.store.Confirmed(n.Name) < announced {
+			s.send(n)
+		}
+	}
+	for confirmed := s.confirmed(); len(s.waiters) > 0; {
+		w := s.waiters[0]
+		if w.number > confirmed && w.until > l.Now() {
+			l.Set(&s.timer, min(w.until-l.Now(), retryPause), s)
+			return
+		}
+		s.waiters[0] = invalidationWaiter{}
+		s.waiters = s.waiters[1:]
+		w.proceed()
+	}
+	l.Stop(&s.timer)
+}
+
+// send sends a node the next names that it has not confirmed.
+func (s *invalidationSender) send(n *peers.Node) {
+	cursor := s.store.Confirmed(n.Name)
+	names, upTo, lost := s.store.Unconfirmed(n.Name, MaxNames)
+	if len(names) == 0 && !lost {
+		return // another thread has just got their confirmation, so none would end a failure of this message
+	}
+	text := allNames
+	if !lost {
+		raw := make([]byte, 0, len(names)*8)
+		for _, name := range names {
+			raw = binary.BigEndian.AppendUint64(raw, uint64(name))
+		}
+		text = base64.RawURLEncoding.EncodeToString(raw)
+	}
+	if s.busyUntil == nil {
+		s.busyUntil = map[string]time.Duration{}
+	}
+	s.busyUntil[n.Name] = math.MaxInt64
+	t := s.thread
+	n.Call(t.Thread, methodInvalidate, text, func(_ string, executed bool) {
+		delete(s.busyUntil, n.Name)
+		if executed {
+			s.store.Confirm(n.Name, upTo)
+		} else if n.Delivery.Failed(cursor, t.Loop.Now()); n.Delivery.IsDown(cursor) {
+			s.busyUntil[n.Name] = t.Loop.Now() + downPause
+		} else {
+			s.busyUntil[n.Name] = t.Loop.Now() + retryPause
+		}
+		s.schedule(t, s.store)
+	})
+}
+
+// resendInvalidations lets the nodes catch up that lack a name since the previous sweep. Newer names are
+// left to the thread that has announced them.
+func (t *thread) resendInvalidations() {
+	c := t.cache.owners()
+	if c == nil {
+		return
+	}
+	store, _ := t.cache.Memory.Existing() // without a store, nothing was announced
+	if store == nil {
+		return
+	}
+	s := &t.sender
+	if slices.ContainsFunc(c.Peers, func(n *peers.Node) bool { return store.Confirmed(n.Name) < s.overdue }) {
+		s.schedule(t, store)
+	}
+	s.overdue = store.Announced()
+}
+
+var errNames = errors.New("the invalidation of another node is no list of names")
+
+// invalidateForNode executes the invalidations of another node.
+func (ca *Cache) invalidateForNode(x *engine.Exchange, text string) {
+	reply := func(_ *l7.Response, err error) {
+		if err != nil {
+			x.Fail(&l7.Error{Status: 500, Reason: lb.InternalError, Err: err})
+			return
+		}
+		peers.Answer(x, "")
+	}
+	store, err := ca.Memory.Existing()
+	if store == nil || err != nil {
+		reply(nil, err)
+		return
+	}
+	if text == allNames {
+		x.Offload(func() (*l7.Response, error) {
+			return nil, ca.Memory.purge(x.Session.Context(), cachestore.Purge{Scope: cachestore.ScopeAll}, false)
+		}, reply)
+		return
+	}
+	raw, err := base64.RawURLEncoding.DecodeString(text)
+	if err != nil || len(raw)%8 != 0 || len(raw) > MaxNames*8 {
+		x.Fail(&l7.Error{Status: 400, Source: l7.FromClient, Reason: lb.BadRequest, Err: errNames})
+		return
+	}
+	for name := range slices.Chunk(raw, 8) {
+		store.Invalidate(cachestore.Name(binary.BigEndian.Uint64(name)))
+	}
+	reply(nil, nil)
+}

@@ -1,0 +1,303 @@
+package cache
+
+import (
+	"crypto/sha256"
+	"encoding/hex"
+	"fmt"
+	"slices"
+	"strconv"
+	"strings"
+	"time"
+	"unsafe"
+
+	"github.com/cirque-lb/lb/internal/config"
+	"github.com/cirque-lb/lb/internal/l7/cachestore"
+	"github.com/cirque-lb/lb/internal/l7/certs"
+	"github.com/cirque-lb/lb/internal/l7/h1"
+	"github.com/cirque-lb/lb/internal/l7/httpfield"
+	"github.com/cirque-lb/lb/internal/l7/stock"
+	"github.com/cirque-lb/lb/internal/l7/urlpath"
+	"github.com/cirque-lb/lb/internal/urlquery"
+	"github.com/cirque-lb/lb/l7"
+)
+
+// A key has these parts, separated by zero bytes:
+//
+//	the URL as the backend gets it: scheme, host without the default port, path, query
+//	the pool, and the digest of the key's settings, the filters after the cache and those that edit requests
+//	the filters that the request has skipped, see selectsResponse
+//	X-Forwarded-Host and -Port if they differ from the URL, and a digest of other forwarding fields, see forwarding.go
+//	the fields and cookies that the settings add
+//	if responses of the URL vary: a hash of the request's fields by which they do
+//	of identified users: a mark, see Reader.find
+//
+// A response that varies is stored under the key with the hash. Under the key without it
+// is a varyRecord, which lists the names of the fields.
+
+// makeKey builds the part of the key that does not depend on Vary.
+func (r *Reader) makeKey() {
+	r.key = r.appendURL(r.key[:0], r.target())
+	r.key = append(append(r.key, 0), r.x.Pool().Name...)
+	r.key = append(append(r.key, 0), r.cache.shape...)
+	for n, i := range r.cache.selecting {
+		if r.x.Filters()[i].Skipped {
+			r.key = strconv.AppendInt(append(r.key, "\x00skipped="...), int64(n), 10)
+		}
+	}
+	if host := r.forwardedHost(); host != "" {
+		r.key = append(append(r.key, "\x00host="...), host...)
+	}
+	if r.x.View.Config.ProxyHeaders.Port {
+		r.key = r.appendPort(r.key)
+	}
+	r.key = r.appendForwarding(r.key)
+	if slices.ContainsFunc(r.cache.settings.Headers, isComposedField) {
+		r.compose()
+	}
+	fields := r.request.Header
+	for _, name := range r.cache.settings.Headers {
+		for i := range fields {
+			if httpfield.SameName(fields[i].Name, name) {
+				r.key = append(appendKeyName(r.key, fields[i].Name), fields[i].Value...)
+			}
+		}
+	}
+	for _, name := range r.cache.settings.Cookies {
+		r.key = appendCookie(r.key, fields, name)
+	}
+	r.urlEnd = len(r.key)
+}
+
+// appendKeyName begins the part of a key for a field. The punctuation of the name stays, because only
+// some backends read X_Tenant as X-Tenant.
+func appendKeyName(dst []byte, name string) []byte {
+	dst = append(dst, 0)
+	for i := range len(name) {
+		dst = append(dst, httpfield.LowerByte(name[i]))
+	}
+	return append(dst, ':')
+}
+
+// forwardedHost returns the X-Forwarded-Host that the backend gets, if that is not its Host: a trusted
+// proxy in front has set it, or a filter has changed the host.
+func (r *Reader) forwardedHost() string {
+	if r.x.Session.Trusted() && r.request.Header.Has("x-forwarded-host") {
+		r.compose()
+	}
+	if r.request == r.x.Session.Request {
+		return ""
+	}
+	if host := r.request.Header.Get("x-forwarded-host"); host != r.request.Host {
+		return host
+	}
+	return ""
+}
+
+// isComposedField reports whether the backend may get another value of a field than the client sent.
+func isComposedField(name string) bool {
+	return httpfield.IsForwarded(name) || httpfield.IsFromProxy(name) || name == "via"
+}
+
+// appendCookie appends all values of a cookie. If a request has several, backends differ in
+// which one they use. If they may even differ in the values that they find, it appends the whole field.
+func appendCookie(dst []byte, fields []l7.Field, name string) []byte {
+	from := len(dst)
+	for c := range httpfield.Cookies(fields) {
+		if isAmbiguousCookie(c.Text, name) {
+			return appendCookieFields(dst[:from], fields)
+		}
+		if c.Name == name {
+			dst = append(append(dst, 0), c.Text...)
+		}
+	}
+	return dst
+}
+
+func appendCookieFields(dst []byte, fields []l7.Field) []byte {
+	for i := range fields {
+		if httpfield.EqualFold(fields[i].Name, "cookie") {
+			dst = append(appendKeyName(dst, "cookie"), fields[i].Value...)
+		}
+	}
+	return dst
+}
+
+// isAmbiguousCookie reports whether a pair may set or hide the cookie with a name for some backends only.
+// Parsers differ in the case, spaces and escapes of names, in separators, and in quotes around a semicolon.
+func isAmbiguousCookie(pair, name string) bool {
+	k, value, _ := strings.Cut(pair, "=")
+	if k != name && resemblesCookieName(k, name) || strings.Count(pair, `"`)%2 != 0 || strings.HasSuffix(value, `\"`) {
+		return true
+	}
+	for rest := pair; ; {
+		at := strings.IndexAny(rest, ", \t")
+		if at < 0 {
+			return false
+		}
+		rest = rest[at+1:]
+		if len(rest) > len(name) && httpfield.SameName(rest[:len(name)], name) && strings.IndexByte("= \t", rest[len(name)]) >= 0 {
+			return true
+		}
+	}
+}
+
+func resemblesCookieName(text, name string) bool {
+	text, _, _ = strings.Cut(urlquery.Decode(text), "[") // an array, for PHP
+	return httpfield.SameName(strings.Trim(text, " \t"), name)
+}
+
+// appendURL appends the URL of a target on the request's host.
+func (r *Reader) appendURL(dst []byte, target string) []byte {
+	scheme := r.x.Session.Scheme()
+	dst = appendHost(append(append(dst, scheme...), "://"...), r.request.HostOrLocal(), scheme) // a filter may have changed it
+	return appendWithout(dst, target, r.cache.settings.WithoutQuery)
+}
+
+// appendHost appends a host in lower case, without a final dot and the default port.
+func appendHost(dst []byte, text, scheme string) []byte {
+	host, _ := h1.ParseAuthority(text)
+	dst = append(dst, host.Name...)
+	if host.Port != 0 && host.Port != urlpath.DefaultPort(scheme) {
+		dst = strconv.AppendUint(append(dst, ':'), uint64(host.Port), 10)
+	}
+	return dst
+}
+
+// normalHost returns the client's host as keys spell it.
+func (r *Reader) normalHost() string {
+	var memory [128]byte
+	host := r.x.Session.Request.Host
+	if normal := appendHost(memory[:0], host, r.x.Session.Scheme()); string(normal) != host {
+		return string(normal)
+	}
+	return host
+}
+
+// target is the target that the backend gets.
+func (r *Reader) target() string {
+	x := r.x
+	if r.request != x.Session.Request {
+		return r.request.Target
+	}
+	if l := r.thread.ListenerOf(x.View.Snapshot, r.request.Listener); l != nil && l.Config.Normalize {
+		return l7.Normal(r.request.Target)
+	}
+	return r.request.Target
+}
+
+// removeIgnored removes the parameters that are not in the key from the composed request. A request
+// that passes is composed again, and keeps them.
+func (r *Reader) removeIgnored() {
+	without := r.cache.settings.WithoutQuery
+	if len(without) == 0 || r.fromNode != nil { // the other node has removed them
+		return
+	}
+	from := len(r.queryText)
+	r.queryText = appendWithout(r.queryText, r.request.Target, without)
+	r.request.Target = unsafe.String(unsafe.SliceData(r.queryText[from:]), len(r.queryText)-from)
+}
+
+// appendWithout appends a target without some parameters of its query. A parameter with a
+// semicolon stays: for some backends another parameter begins there.
+func appendWithout(dst []byte, target string, without []string) []byte {
+	path, query, found := strings.Cut(target, "?")
+	if len(without) == 0 || !found {
+		return append(dst, target...)
+	}
+	dst = append(dst, path...)
+	separator := byte('?')
+	var memory [64]byte
+	for p := range urlquery.Parameters(query, false) {
+		name := urlquery.DecodeIn(memory[:], p.Name)
+		if strings.Contains(p.Text, ";") || !slices.ContainsFunc(without, func(pattern string) bool { return fitsName(name, pattern) }) {
+			dst = append(append(dst, separator), p.Text...)
+			separator = '&'
+		}
+	}
+	return dst
+}
+
+func fitsName(name, pattern string) bool {
+	prefix, wildcard := strings.CutSuffix(pattern, "*")
+	return name == pattern || wildcard && strings.HasPrefix(name, prefix)
+}
+
+// shapeOf is the digest of the settings of the key, and of filters by their settings and the files that
+// these name. Stored responses stay valid while it stays the same.
+func shapeOf(s *stock.CacheSettings, specs []config.FilterSpec, files *certs.Files) string {
+	h := sha256.New()
+	fmt.Fprintf(h, "%d %q %q %q\n", rulesVersion, s.WithoutQuery, s.Headers, s.Cookies)
+	for i := range specs {
+		h.Write([]byte(specs[i].String() + "\n"))
+		names, _ := specs[i].Files()
+		digest := files.Digest(names...)
+		h.Write(digest[:])
+	}
+	return hex.EncodeToString(h.Sum(nil)[:8])
+}
+
+// userMark ends the key under which identified users wait for each other.
+const userMark = "\x00user"
+
+// find looks the request up. It returns a pinned object with the states Filling and Whole.
+//
+// The backend may refuse to share the response to an identified user although the same
+// response to others is shared. Then the refusal must not concern the others, and they must
+// not wait for it. So identified users read what all read, but have a key of their own for
+// fetches and refusals. The same holds for personal requests if the policy has a lifetime, which
+// applies only to the others.
+func (r *Reader) find(now time.Time) (cachestore.Object, cachestore.State) {
+	r.key, r.vary = r.key[:r.urlEnd], varyRecord{names: r.vary.names[:0], hashes: r.vary.hashes[:0]}
+	o, state := r.look(now)
+	if isStored(state) && r.vary.read(o.Head()) {
+		o.Release()
+		r.key = r.appendVariant(r.key)
+		o, state = r.look(now)
+	}
+	r.baseEnd = len(r.key)
+	if !isStored(state) && (r.identified() || r.cache.policy.HasLifetime() && r.cache.policy.IsPersonal(&r.query)) {
+		r.key = append(r.key, userMark...)
+		o, state = r.look(now)
+	}
+	return o, state
+}
+
+// adoptKey sets the key to that of the object that the request reads. A fetch may store its response
+// under another key than the request has looked up, see fetch.place.
+func (r *Reader) adoptKey(o cachestore.Object) {
+	r.key = append(r.key[:0], o.Key()...)
+	r.baseEnd = len(r.key)
+}
+
+// look looks r.key up.
+func (r *Reader) look(now time.Time) (cachestore.Object, cachestore.State) {
+	if r.explains {
+		return r.cache.Store.Peek(r.key, now)
+	}
+	return r.cache.Store.FindFor(r.thread.Index, r.key, now)
+}
+
+func isStored(s cachestore.State) bool { return s == cachestore.Filling || s == cachestore.Whole }
+
+// identified reports whether the response may belong to one user (RFC 9111 section 3.5).
+func (r *Reader) identified() bool {
+	return r.query.Identified || r.request.Header.Has("authorization")
+}
+
+// hasCertificate reports whether the client has presented a certificate, to this proxy or to a trusted
+// one in front. Such proxies have many names for the field: Client-Cert (RFC 9440),
+// X-Forwarded-Client-Cert, X-SSL-Client-DN and others.
+func hasCertificate(s *l7.Session) bool {
+	return s.Request.HasCertificate || s.Trusted() && slices.ContainsFunc(s.Request.Header, func(f l7.Field) bool {
+		return f.Value != "" && (containsFold(f.Name, "cert") || containsFold(f.Name, "ssl-client"))
+	})
+}
+
+func containsFold(s, part string) bool {
+	for ; len(s) >= len(part); s = s[1:] {
+		if httpfield.EqualFold(s[:len(part)], part) {
+			return true
+		}
+	}
+	return false
+}

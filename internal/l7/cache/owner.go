@@ -1,0 +1,312 @@
+package cache
+
+import (
+	"bytes"
+	"encoding/base64"
+	"errors"
+	"slices"
+	"strconv"
+	"strings"
+	"time"
+
+	"github.com/cirque-lb/lb/internal/config"
+	"github.com/cirque-lb/lb/internal/l7/engine"
+	"github.com/cirque-lb/lb/internal/l7/httpcache"
+	"github.com/cirque-lb/lb/internal/l7/httpfield"
+	"github.com/cirque-lb/lb/internal/l7/peers"
+	"github.com/cirque-lb/lb/internal/l7/stock"
+	"github.com/cirque-lb/lb/l7"
+)
+
+// ownerFetch is the state of a fetch from the owner of the key. After a failure, the fetch
+// continues at the backend.
+type ownerFetch struct {
+	node      *peers.Node // nil if the fetch uses the backend
+	silent    bool        // the head of the response has not arrived
+	failed    bool        // the fetch continues at the backend when this exchange has ended
+	done      bool        // no owner is requested again
+	fetchedAt time.Time   // start of the owner's fetch; zero: the response is not from an owner
+	status    string      // Cache-Status of the owner
+
+	rest     bool  // the backend completes a body of which the owner has sent a part
+	repeats  int64 // bytes of this part that the backend sends again
+	repeated int64 // of these, so far
+}
+
+const (
+	// DefaultOwnerWait is how long the owner may take for a connection or a first sign of life: the
+	// response, or a 102 while it fetches the response itself.
+	DefaultOwnerWait = 100 * time.Millisecond
+	// workEvery is how often the owner repeats the 102. After maxSilence times OwnerWait
+	// without one, the node gives up the owner.
+	workEvery  = 250 * time.Millisecond
+	maxSilence = 10
+	// ownerIdle is the longest pause in a body.
+	ownerIdle = 5 * time.Second
+	// maxNodeKey is the size of the longest key in a request to another node.
+	maxNodeKey = 8 << 10
+)
+
+// newOwnerRoute returns the settings of exchanges with owners: no retries, and half of the
+// time, so that the rest is left for the backend.
+func newOwnerRoute(c *config.Route) *engine.Route {
+	settings := *c
+	settings.Retry = new(config.Retry)
+	t := &settings.Timeout
+	t.Attempt, t.Request, t.Idle = 0, t.Request/2, min(t.Idle/2, ownerIdle)
+	return &engine.Route{Route: stock.Route{Route: l7.Route{Name: c.LogName()}, Config: &settings}, Chain: new(engine.Chain)}
+}
+
+// selectOwner returns the node from which the response is requested, or nil for the backend.
+func (f *fetch) selectOwner() *peers.Node {
+	c := f.thread.cache.owners()
+	if c == nil || f.cache.forNodes || f.owner.done || f.mirror != nil || f.urlEnd > maxNodeKey {
+		return nil
+	}
+	n := c.OwnerOf(f.key[:f.urlEnd])
+	if n == nil || n.Backend == nil {
+		return nil
+	}
+	if r := n.Reachability(); r.IsAvoided() && !r.RetryDue(f.thread.Loop.Now()) {
+		f.countOwner(ownerFailed)
+		return nil
+	}
+	return n
+}
+
+// addressOwner directs the request of the fetch to the owner.
+func (f *fetch) addressOwner(r *engine.Internal) {
+	b := f.owner.node.Backend
+	r.Route, r.Pool, r.Backend = f.cache.ownerRoute, b.Pool, b
+	f.request.Header.Del(peers.Field) // a client may have sent one
+	f.request.Header.Add(peers.Field, NodeQuery{Key: f.key[:f.urlEnd], rules: f.cache.rules, identified: f.query.Identified, reload: f.query.Reload}.Encode())
+	f.parsed = nil
+	f.owner.silent = true
+	f.thread.Loop.Set(&f.timer, f.thread.cache.OwnerWait, f)
+	f.thread.fromOwners[f] = struct{}{}
+}
+
+// ownerWorks is called for each 102 of the owner.
+func (f *fetch) ownerWorks() {
+	f.owner.node.Reachability().Connected()
+	if f.owner.silent {
+		f.thread.Loop.Set(&f.timer, maxSilence*f.thread.cache.OwnerWait, f)
+	}
+}
+
+var (
+	errOwnerSilent  = errors.New("the owner of the response is silent")
+	errOwnerChanged = errors.New("the response has another owner now")
+)
+
+// ownerIsLate gives up the owner, and for some time does not use it for other requests.
+func (f *fetch) ownerIsLate() {
+	f.owner.silent = false
+	f.leaveAfter(ownerLate)
+	f.owner.node.Reachability().ConnectFailed(f.thread.Loop.Now())
+	f.x.ClientGone(errOwnerSilent)
+}
+
+// leaveFormerOwners gives up the nodes that no longer own the response for which a fetch waits.
+// Two nodes that each were the owner in the view of the other may wait for each other.
+func (t *thread) leaveFormerOwners() {
+	c := t.cache.peers.Nodes()
+	var waiting []*fetch
+	for f := range t.fromOwners {
+		if !f.owner.silent {
+			continue
+		}
+		if c != nil {
+			if n := c.OwnerOf(f.key[:f.urlEnd]); n != nil && n.Name == f.owner.node.Name {
+				continue
+			}
+		}
+		waiting = append(waiting, f)
+	}
+	for _, f := range waiting {
+		f.owner.silent = false
+		f.leaveAfter(ownerFailed)
+		f.x.ClientGone(errOwnerChanged)
+	}
+}
+
+// takesFromOwner reads the fields that the owner added. It reports false if the owner has no
+// response.
+func (f *fetch) takesFromOwner(res *l7.Response) bool {
+	f.owner.silent = false
+	f.thread.Loop.Disarm(&f.timer)
+	reach := f.owner.node.Reachability()
+	ageText, backend, _ := strings.Cut(res.Header.Get(peers.Field), ":")
+	age, err := strconv.ParseInt(ageText, 10, 64)
+	switch e := f.x.Failure; {
+	case f.x.GeneratedError && e != nil && e.Failure == l7.FailedRefused:
+		reach.Connected()
+		f.leaveAfter(ownerRejected)
+		return false
+	case f.x.GeneratedError:
+		f.leaveAfter(ownerFailed)
+		return false
+	case err != nil: // another version of lbd
+		f.leaveAfter(ownerFailed)
+		f.cancel()
+		return false
+	}
+	reach.Connected()
+	fetchedAt := f.since.Add(-time.Duration(age) * time.Millisecond)
+	if f.part.Length == 0 && f.cache.Store.PurgedSince(fetchedAt, f.key, f.tags(res.Header)) { // the owner may have missed the purge
+		f.leaveAfter(ownerRejected)
+		f.cancel()
+		return false
+	}
+	if f.part.Length > 0 && !f.hasPart(res) { // the owner has another version, but the backend may have this one
+		f.leaveAfter(ownerRejected)
+		f.cancel()
+		return false
+	}
+	f.countOwner(ownerServed)
+	f.backend, _ = strconv.ParseUint(backend, 16, 64)
+	f.owner.fetchedAt = fetchedAt
+	res.Header.Del(peers.Field)
+	for i := len(res.Header) - 1; i >= 0; i-- {
+		if field := res.Header[i]; httpfield.EqualFold(field.Name, "cache-status") && strings.HasPrefix(field.Value, ownerName+";") {
+			f.owner.status = f.copyText(field.Value)
+			res.Header = slices.Delete(res.Header, i, i+1)
+			break
+		}
+	}
+	return true
+}
+
+// leaveAfter makes the fetch continue at the backend when the exchange with the owner has ended.
+func (f *fetch) leaveAfter(r ownerResult) {
+	f.owner.failed = true
+	f.countOwner(r)
+}
+
+// leaveOwner continues a fetch at the backend, because the owner has not completed it.
+func (f *fetch) leaveOwner() {
+	f.owner = ownerFetch{done: true, fetchedAt: f.owner.fetchedAt}
+	f.cancelled = false // the exchange with the owner may have ended before it was canceled
+	f.reviews = f.requester() == nil
+	f.request.Header = append(f.request.Header[:0], f.requestFields...)
+	if f.fill != nil {
+		f.requestRest()
+	}
+	f.begins = true
+	f.schedule()
+}
+
+// requestRest requests the part of a body that the owner did not send. If the backend does
+// not send parts, it sends the whole body again, and sendRepeated compares it.
+func (f *fetch) requestRest() {
+	switch {
+	case f.part.Length > 0: // of a slice
+		f.part = httpcache.ByteRange{Offset: f.part.Offset + f.size, Length: f.part.Length - f.size}
+	case f.total > f.size && f.size > 0 && f.object.Combinable(f.stored):
+		f.part = httpcache.ByteRange{Offset: f.size, Length: f.total - f.size}
+		f.owner.rest, f.owner.repeats = true, f.size
+	default:
+		f.owner.rest, f.owner.repeats = true, f.size
+		return
+	}
+	f.request.Header = f.object.AppendFetchPart(f.request.Header[:0], &f.query, f.stored, f.part)
+}
+
+// continues reports whether the backend can complete a body of which the owner has sent a
+// part.
+func (f *fetch) continues() bool {
+	return f.owner.node != nil && f.fill != nil && !f.bodyEnded && len(f.pending) == 0 && (f.part.Length == 0 || f.size < f.part.Length)
+}
+
+// takeRest checks the backend's response to requestRest. A whole body must fit the head of the owner,
+// because another version may begin with the same bytes.
+func (f *fetch) takeRest(res *l7.Response) {
+	now := f.thread.Loop.Time()
+	response := httpcache.Response{Status: res.Status, Fields: res.Header, Length: res.Length, Asked: now, Received: now}
+	object, reason := f.cache.policy.Store(&f.query, &response)
+	same := reason == httpcache.None && f.object.SameDescription(f.stored, &object, httpcache.AppendStored(nil, res.Header, now))
+	switch {
+	case f.x.GeneratedError:
+	case f.part.Length > 0 && f.hasPart(res) && f.mayStorePart(res, now):
+		f.owner.repeats = 0
+		f.count(FetchStored)
+		return
+	case same && (f.total < 0 || res.Length < 0 || f.total == res.Length):
+		f.count(FetchStored)
+		return
+	}
+	f.count(fetchFailed)
+	f.breakOff()
+}
+
+// sendRepeated compares what the backend sends again with the stored bytes, and appends the
+// rest. If the bytes differ, the backend has another version, and the readers are cut off.
+func (f *fetch) sendRepeated(p []byte, end bool) {
+	o := f.fill.Object()
+	defer o.Release()
+	for len(p) > 0 && f.owner.repeated < f.owner.repeats {
+		part, _ := o.Body(f.owner.repeated)
+		n := min(int64(len(p)), int64(len(part.Bytes())), f.owner.repeats-f.owner.repeated)
+		same := n > 0 && bytes.Equal(part.Bytes()[:n], p[:n])
+		part.Release()
+		if !same {
+			f.breakOff()
+			return
+		}
+		p = p[n:]
+		f.owner.repeated += n
+	}
+	switch {
+	case f.owner.repeated == f.owner.repeats:
+		f.append(p, end)
+	case end:
+		f.breakOff()
+	}
+}
+
+// ownerResult is the result of a request to the owner of a response.
+type ownerResult uint8
+
+const (
+	ownerServed   ownerResult = iota
+	ownerRejected             // it does not store the response, is no owner in its own view, or sent a purged response
+	ownerFailed               // no connection, or one that ended
+	ownerLate                 // no first sign within OwnerWait
+	ownerResults
+)
+
+var ownerResultNames = [ownerResults]string{"served", "rejected", "failed", "late"}
+
+func (f *fetch) countOwner(r ownerResult) { f.thread.Counts.owners[r].Add(1) }
+
+// NodeQuery is what a node sends with a request to the owner of a response.
+type NodeQuery struct {
+	Key        []byte // without the part that depends on Vary
+	rules      string // of the client's route, see RouteCache
+	identified bool   // the client's user is known, see httpcache.Request
+	reload     bool   // the client's Cache-Control counts
+	owned      bool   // the receiving node is the owner in its own view; not sent
+}
+
+// Encode returns the value of NodeField: flags, a colon, the rules, a dot and the key in base64.
+func (q NodeQuery) Encode() string {
+	text := make([]byte, 0, 4+len(q.rules)+base64.RawURLEncoding.EncodedLen(len(q.Key)))
+	if q.identified {
+		text = append(text, 'u')
+	}
+	if q.reload {
+		text = append(text, 'r')
+	}
+	text = append(append(text, ':'), q.rules...)
+	return string(base64.RawURLEncoding.AppendEncode(append(text, '.'), q.Key))
+}
+
+func readNodeQuery(text string) (*NodeQuery, error) {
+	flags, encoded, _ := strings.Cut(text, ".")
+	flags, rules, _ := strings.Cut(flags, ":")
+	key, err := base64.RawURLEncoding.DecodeString(encoded)
+	if err == nil && len(key) == 0 {
+		err = errors.New("no key")
+	}
+	return &NodeQuery{Key: key, rules: rules, identified: strings.Contains(flags, "u"), reload: strings.Contains(flags, "r")}, err
+}

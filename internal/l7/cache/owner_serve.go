@@ -1,0 +1,93 @@
+package cache
+
+import (
+	"bytes"
+	"strconv"
+	"time"
+
+	"github.com/cirque-lb/lb"
+	"github.com/cirque-lb/lb/internal/l7/cachestore"
+	"github.com/cirque-lb/lb/internal/l7/engine"
+	"github.com/cirque-lb/lb/internal/l7/peers"
+	"github.com/cirque-lb/lb/l7"
+)
+
+// ownerName is the name of the owner's cache in the field Cache-Status.
+const ownerName = "owner"
+
+// serveNode responds to a request of another node from the cache. The filters before the cache
+// ran on that node. An owner sends only what it stores: for everything else it refuses the
+// stream, and the other node uses the backend. So neither the error of an owner nor the
+// response to one user reaches another node.
+func (ca *Cache) serveNode(x *engine.Exchange, text string) {
+	x.Session.Request.Header.Del(peers.Field)
+	q, err := readNodeQuery(text)
+	to, known := ca.IndexOf(x.View.Snapshot).NodeRoutes[nodeRouteKey{q.keySpace(), q.rules}]
+	if err != nil || !x.RequestComplete || !known { // the nodes have different versions or configurations for a moment
+		x.Fail(errNotStored)
+		return
+	}
+	if c := ca.owners(); c != nil {
+		n := c.OwnerOf(q.Key)
+		q.owned = n != nil && n.Backend == nil
+	}
+	x.Assign(to.route, to.pool)
+	r := to.cache.newReader(x)
+	r.fromNode = q
+	r.handle()
+}
+
+// describeToNode adds NodeField to the response for another node: the milliseconds from the start of the
+// fetch to the request, a colon, and the backend as in fetchRecord.
+func (r *Reader) describeToNode() {
+	from, age := len(r.text), r.x.Session.Start.Sub(r.Body.Object.Fetched())
+	r.text = append(strconv.AppendInt(r.text, max((age+time.Millisecond-1).Milliseconds(), 0), 10), ':')
+	r.text = strconv.AppendUint(r.text, r.backend, 16)
+	r.response.Header.Add(peers.Field, r.textFrom(from))
+}
+
+// keySpace returns the part of the key as in RouteCache.keySpace.
+func (q *NodeQuery) keySpace() string {
+	parts := bytes.SplitN(q.Key, []byte{0}, 4) // the URL, the pool, the shape, and what else selects the response
+	if len(parts) < 3 {
+		return ""
+	}
+	return string(parts[1]) + "\x00" + string(parts[2])
+}
+
+// errNotStored refuses a request of another node.
+var errNotStored = &l7.Error{Status: 503, Reason: lb.NotCached}
+
+// refusesNode reports whether another node must use the backend itself, because this node is
+// not the owner of the response in its own view. It must not wait for a fetch: while nodes
+// disagree about the owner, that fetch may wait for the other node.
+func (r *Reader) refusesNode(state cachestore.State) bool {
+	q := r.fromNode
+	return q != nil && !q.owned && !isStored(state)
+}
+
+// longestWait returns how long a request waits for a fetch until TimedOut. For another node,
+// it sends a 102 now and after each workEvery, so that the node notices the end of this one.
+func (r *Reader) longestWait() time.Duration {
+	x := r.x
+	longest := x.Timeout.Request
+	if r.fromNode == nil {
+		if r.stale != 0 && r.stored.UseOnError(r.thread.Loop.Time()) {
+			return min(longest, (x.Deadline-r.thread.Loop.Now())/4*3) // the stale response needs the rest of timeout.total
+		}
+		return longest
+	}
+	x.Downstream.SendInterim(102, nil)
+	return min(workEvery, longest)
+}
+
+// reportsWork continues the wait of another node. It reports false at the end of
+// timeout.request.
+func (r *Reader) reportsWork() bool {
+	x := r.x
+	if r.fromNode == nil || r.thread.Loop.Now()-x.StartedAt >= x.Timeout.Request {
+		return false
+	}
+	x.Await(r.longestWait())
+	return true
+}

@@ -1,0 +1,471 @@
+package cache
+
+import (
+	"slices"
+	"time"
+
+	"github.com/cirque-lb/lb"
+	"github.com/cirque-lb/lb/internal/l7/cachestore"
+	"github.com/cirque-lb/lb/internal/l7/engine"
+	"github.com/cirque-lb/lb/internal/l7/grpc"
+	"github.com/cirque-lb/lb/internal/l7/httpcache"
+	"github.com/cirque-lb/lb/internal/l7/httpmsg"
+	"github.com/cirque-lb/lb/internal/l7/stock"
+	"github.com/cirque-lb/lb/internal/l7/telemetry"
+	"github.com/cirque-lb/lb/internal/poison"
+	"github.com/cirque-lb/lb/l7"
+)
+
+// The filter `cache` divides the filters of its route. Those before it belong to the
+// client's exchange and shape what is served. Those after it belong to the fetch, an
+// exchange of its own whose client is the cache, and shape what is stored:
+//
+//	client ── filters before ── Reader ◀── store ◀── fetch ── filters after ── backend
+//
+// A request begins at RouteCache.Request. Reader.lookUp finds the stored response
+// (serve.go sends it), waits for the fetch of another request (flight.go),
+// starts one (fetch.go), or lets the request pass: then the client's exchange runs
+// all filters and has its own backend, as without a cache.
+
+// Reader handles one request in the cache. It is the upstream of the request's
+// exchange while the cache responds.
+type Reader struct {
+	serial   uint64 `recycle:"keep"` // number of the requests that used this reader before
+	x        *engine.Exchange
+	cache    *RouteCache
+	thread   *thread
+	fromNode *NodeQuery  // nil for the request of a client
+	request  *l7.Request // as the filters before the cache leave it
+	query    httpcache.Request
+
+	key       []byte // that was looked up last, see key.go
+	queryText []byte // memory of the target without ignored parameters
+	urlEnd    int    // length of the part of the key that does not depend on Vary
+	baseEnd   int    // length of the part without the mark of identified users
+	vary      varyRecord
+	starts    int // fetches that it caused, or tried to
+
+	invalidation invalidationState
+
+	restores int // reads of a disk that it caused
+
+	result  telemetry.CacheResult
+	reason  httpcache.Reason
+	forward httpcache.Forward
+	fetched engine.AttemptSummary
+
+	flight     *flight // of the fetch that the request waits for, or whose body it reads
+	waited     bool
+	fetch      fetchRef          // that the request caused
+	relays     bool              // its response is not stored, so the request gets it directly
+	given      cachestore.Object // the response of this fetch; pinned if isGiven is set
+	isGiven    bool
+	failures   int       // fetches that it waited for and that failed
+	failure    *l7.Error // of the last one
+	stale      uint64    // version of the stored response that has to be confirmed for the request
+	accepts    uint64    // version that the request gets even if it is stale, because it was fetched or confirmed for it
+	replaced   bool      // the backend has another version: ask without conditions
+	incomplete bool      // the stored response lacked slices and was removed
+	noParts    bool      // a range of this response can't be stored without the rest
+
+	stored    httpcache.Object // freshness data of the object that is served
+	retry     time.Time        // when the object may be refreshed again after a failed refresh
+	length    int64            // of the object's body
+	received  int64            // as in fetchRecord
+	backend   uint64           // as in fetchRecord
+	updated   l7.Header        // replaces the stored fields after a 304 that may not be stored
+	confirmed bool             // by a 304, for this request
+	Body      cacheBody
+	text      []byte // memory that the strings of response point into
+	fields    []l7.Field
+	unshared  l7.Header // of the fetch that the request caused, not stored for others
+	response  l7.Response
+	scheduled bool `recycle:"keep"` // in the loop's list; outlives the request
+	explains  bool // for an operator: its lookups count as no hits
+}
+
+// Reset clears the reader in place, because a literal with fields would be built and then copied.
+func (r *Reader) Reset() {
+	clear(r.fields)
+	b := &r.Body
+	if b.sent.hash != nil {
+		b.sent.hash.Reset()
+	}
+	serial, scheduled, key, text, fields, header := r.serial, r.scheduled, r.key[:0], r.text[:0], r.fields[:0], r.response.Header[:0]
+	copied, separator, pieces, hash := b.copied[:0], b.text[:0], b.held.pieces[:0], b.sent.hash
+	query := r.queryText[:0]
+	*r = Reader{}
+	r.queryText = query
+	r.serial, r.scheduled, r.key, r.text, r.fields, r.response.Header = serial+1, scheduled, key, text, fields, header
+	b.copied, b.text, b.held.pieces, b.sent.hash = copied, separator, pieces, hash
+}
+
+// Request is the Request phase of the filter cache. It takes the request unless that passes.
+func (c *RouteCache) Request(x *engine.Exchange) (taken bool) { return c.newReader(x).handle() }
+
+// newReader returns the reader of a request, which ends with it.
+func (c *RouteCache) newReader(x *engine.Exchange) *Reader {
+	t := c.service.Threads[x.Thread.Index]
+	r := t.readers.Get()
+	r.x, r.thread, r.cache = x, t, c
+	x.Responder = r
+	x.Attach(r)
+	return r
+}
+
+// Release counts the request and returns the reader to its free list.
+func (r *Reader) Release() {
+	t := r.thread
+	if r.reason != httpcache.None {
+		t.Counts.reasons[r.reason].Add(1)
+	}
+	if t.Spoils() {
+		httpmsg.SpoilFields(r.response.Header)
+		poison.Fill(r.text)
+	}
+	r.letGo()
+	t.readers.Put(r)
+}
+
+// handle reports whether the cache responds. Otherwise the exchange continues with the next filter.
+func (r *Reader) handle() bool {
+	if reason := r.bypassReason(); reason != httpcache.None {
+		return r.pass(reason)
+	}
+
+	if err := r.prepare(); err != nil {
+		r.x.Fail(err)
+		return true
+	}
+	return r.lookUp()
+}
+
+// bypassReason returns why a request bypasses the cache, or httpcache.None.
+func (r *Reader) bypassReason() httpcache.Reason {
+	x, req := r.x, r.x.Session.Request
+	r.request = req
+	r.query = httpcache.NewRequest(req.Method, req.Header)
+	if reason := r.query.Bypass(); reason != httpcache.None {
+		return reason
+	}
+	if !x.RequestComplete || req.Upgrade != "" || grpc.IsNative(req) || len(x.Route.Splits) == 0 && x.Pool() == nil {
+		return httpcache.Method
+	}
+	if x.ConnectionAuthenticated() {
+		return httpcache.Authorization
+	}
+	if httpcache.IsSignedTarget(req.Target) {
+		return httpcache.Signed
+	}
+	return httpcache.None
+}
+
+// prepare applies the edits of the filters before the cache, chooses the pool and makes
+// the key.
+func (r *Reader) prepare() *l7.Error {
+	x := r.x
+	if q := r.fromNode; q != nil {
+		r.query.Identified, r.query.Reload = q.identified, q.reload
+		r.key = append(r.key[:0], q.Key...)
+		r.urlEnd = len(r.key)
+		return nil
+	}
+	if x.SetPool(x.ChoosePool()); x.Pool() == nil {
+		return &l7.Error{Status: 503, Reason: lb.NoHealthyBackend}
+	}
+	if r.cache.edits {
+		if err := r.edit(); err != nil {
+			return err
+		}
+		r.query = httpcache.NewRequest(r.request.Method, r.request.Header)
+	}
+	r.query.Identified = slices.ContainsFunc(r.cache.identifies, func(i int) bool { return !x.Filters()[i].Skipped }) ||
+		hasCertificate(&x.Session)
+	switch r.cache.settings.Reload {
+	case stock.ReloadAll:
+		r.query.Reload = true
+	case stock.ReloadTrusted:
+		r.query.Reload = x.View.Trusts(x.Session.Client())
+	}
+	r.makeKey()
+	return nil
+}
+
+// edit runs the Upstream phases of the cache and of the filters before it on r.request.
+func (r *Reader) edit() *l7.Error {
+	r.compose()
+	if err := r.x.EditUpstreamRequest(r.cache.place + 1); err != nil {
+		return err
+	}
+	r.removeIgnored() // a filter may have changed the query
+	return nil
+}
+
+// compose points r.request to the head that a backend would get. All spellings of a host have the same
+// key, so the backend gets that of the key. Otherwise a client could have a 404 or a redirect for
+// "Shop.example." stored for all. For the same reason, the backend gets the query of the key.
+func (r *Reader) compose() {
+	if r.request == &r.x.UpstreamRequest {
+		return
+	}
+	in := r.x.Session.Request
+	spelled := in.Host
+	in.Host = r.normalHost()
+	r.x.BuildUpstreamRequest()
+	in.Host, r.request = spelled, &r.x.UpstreamRequest
+	r.removeIgnored()
+}
+
+// maxStarts bounds how many fetches a request causes, if their responses are not for it.
+const maxStarts = 4
+
+// lookUp serves the request, waits or starts a fetch. It returns false if the request
+// continues without the cache.
+func (r *Reader) lookUp() bool {
+	now := r.thread.Loop.Time()
+	if r.isGiven {
+		r.isGiven = false
+		r.adoptKey(r.given)
+		return r.use(r.given, r.given.State(), now)
+	}
+	o, state := r.find(now)
+	if state == cachestore.Missing && r.restore(now) || state == cachestore.Fetching && r.cache.Store.OnDisk(r.key) {
+		r.wait()
+		r.waited = false // for no other request
+		return true
+	}
+	if r.refusesNode(state) {
+		r.failWith(errNotStored)
+		return true
+	}
+	if state != cachestore.Filling && state != cachestore.Whole && r.query.OnlyIfCached() {
+		return r.failNotCached()
+	}
+	switch state {
+	case cachestore.Filling, cachestore.Whole:
+		return r.use(o, state, now)
+	case cachestore.Refused:
+		return r.pass(httpcache.UncacheableBefore)
+	case cachestore.Fetching:
+		if r.waitsInVain() {
+			return r.pass(httpcache.Purged)
+		}
+		return r.wait()
+	}
+	return r.miss(now)
+}
+
+// miss starts the fetch of a response that is not stored.
+func (r *Reader) miss(now time.Time) bool {
+	if reason := r.unfetchedReason(now); reason != httpcache.None {
+		return r.pass(reason)
+	}
+	switch {
+	case r.failures > 1:
+		r.failWith(r.failure)
+		return true
+	case r.starts == maxStarts, r.cache.expectsNoObject():
+		return r.pass(httpcache.UncacheableBefore)
+	case r.pinsTooMuch(0):
+		return r.pass(httpcache.Full)
+	}
+	r.starts++
+	fill, state := r.thread.cacheWriter(r.cache.Store).Begin(r.key, now)
+	switch {
+	case fill != nil:
+		r.forward = httpcache.ForwardURIMiss
+		if len(r.vary.names) > 0 {
+			r.forward = httpcache.ForwardVaryMiss
+		}
+		r.start(fill, false)
+		return r.wait()
+	case state == cachestore.Fetching:
+		return r.wait()
+	case state == cachestore.Refused:
+		return r.pass(httpcache.Full)
+	}
+	return r.lookUp()
+}
+
+// unfetchedReason returns why the cache does not fetch the response to the request itself, or
+// httpcache.None.
+func (r *Reader) unfetchedReason(now time.Time) httpcache.Reason {
+	switch {
+	case r.request.Method != "GET":
+		return httpcache.Method
+	case r.wantsPart() && r.refusesParts(now):
+		return httpcache.Range
+	}
+	return httpcache.None
+}
+
+// use serves a stored response if the rules allow it. Otherwise the backend has to confirm
+// or replace it.
+func (r *Reader) use(o cachestore.Object, state cachestore.State, now time.Time) bool {
+	if !r.load(o) {
+		o.Release()
+		return r.pass(httpcache.UncacheableBefore)
+	}
+	if r.isForOthers() {
+		o.Release()
+		return r.passStored()
+	}
+	use := r.stored.Use(&r.query, now)
+	switch {
+	case use == httpcache.Fresh || r.accepts == o.Version() || r.waitedForIt():
+		return r.serve(o, state, now)
+	case use == httpcache.Stale:
+		r.result = telemetry.CacheStale
+		if now.After(r.retry) {
+			r.Refresh(o.Version(), now)
+		}
+		return r.serve(o, state, now)
+	case r.mayUseOnError(now):
+		r.result = telemetry.CacheStale
+		return r.serve(o, state, now)
+	case r.query.OnlyIfCached():
+		o.Release()
+		return r.failNotCached()
+	case state == cachestore.Filling:
+		o.Release()
+		return r.pass(httpcache.NoLifetime)
+	}
+	return r.validate(o, now)
+}
+
+// waitedForIt reports whether the stored response arrived while the request waited, and had a lifetime.
+// Otherwise the requests for a response that takes longer than its lifetime would fetch it in turn.
+func (r *Reader) waitedForIt() bool {
+	return r.waited && r.received > r.x.Session.Start.UnixNano() && r.stored.FreshAtOrigin(&r.query)
+}
+
+// isForOthers reports whether the loaded response is for anonymous requests, and this is none.
+func (r *Reader) isForOthers() bool {
+	return r.stored.Anonymous && r.cache.policy.IsPersonal(&r.query)
+}
+
+// passStored continues a request that must not get the stored response. It returns the result for lookUp.
+func (r *Reader) passStored() bool {
+	if r.query.OnlyIfCached() {
+		return r.failNotCached()
+	}
+	return r.pass(httpcache.Credentials)
+}
+
+// mayUseOnError reports whether the stale response is served because the last refresh
+// failed, for this request or for one a moment ago.
+func (r *Reader) mayUseOnError(now time.Time) bool {
+	return (r.failures > 0 || now.Before(r.retry)) && r.stored.UseOnError(now)
+}
+
+// validate revalidates a stale response, or waits for another request that does. If the
+// response has no lifetime, requests do not wait for each other, but pass.
+func (r *Reader) validate(o cachestore.Object, now time.Time) bool {
+	if r.refusesNode(cachestore.Missing) {
+		o.Release()
+		r.failWith(errNotStored)
+		return true
+	}
+	if r.failures > 1 {
+		o.Release()
+		r.failWith(r.failure)
+		return true
+	}
+	if now.Before(r.retry) { // the backend responded with an error a moment ago
+		o.Release()
+		return r.pass(httpcache.UncacheableBefore)
+	}
+	r.stale = o.Version()
+	if r.starts < maxStarts {
+		if fill := r.thread.cacheWriter(r.cache.Store).Refresh(o, now); fill != nil {
+			r.starts++
+			r.forward = httpcache.ForwardStale
+			r.start(fill, true)
+			return r.wait()
+		}
+	}
+	o.Release()
+	if r.stored.Lifetime == 0 || r.starts == maxStarts || r.query.Reload || r.identified() {
+		return r.pass(httpcache.NoLifetime)
+	}
+	return r.wait()
+}
+
+// Refresh fetches the response again while the stale one is served. Another thread may have replaced
+// this version by now, and the head that the request has loaded does not fit the new body.
+func (r *Reader) Refresh(version uint64, now time.Time) {
+	o, state := r.cache.Store.Find(r.key, now)
+	if state == cachestore.Whole && o.Version() == version {
+		if fill := r.thread.cacheWriter(r.cache.Store).Refresh(o, now); fill != nil {
+			r.startInBackground(fill)
+			return
+		}
+	}
+	if isStored(state) {
+		o.Release()
+	}
+}
+
+// pass continues the request without the cache. It returns false, the result for lookUp. A
+// request of another node ends instead.
+func (r *Reader) pass(reason httpcache.Reason) bool {
+	r.letGo()
+	r.result, r.reason = telemetry.CachePass, reason
+	if r.fromNode != nil {
+		r.failWith(errNotStored)
+		return true
+	}
+
+	return false
+}
+
+// proceed continues a request that waited.
+func (r *Reader) proceed() {
+	x := r.x
+	switch {
+	case r.Body.active:
+		r.continueBody()
+	case r.awaitsOwnFetch():
+	case !r.retryLookUp():
+		x.Continue()
+	}
+}
+
+// retryLookUp is lookUp for a request that waited, perhaps for slices of the response that it has found.
+func (r *Reader) retryLookUp() bool {
+	if r.Body.preloading {
+		return r.secure(r.thread.Loop.Time())
+	}
+	return r.lookUp()
+}
+
+// failNotCached ends a request with only-if-cached for which no response is stored (RFC 9111 section
+// 5.2.1.7). It returns true, the result for lookUp.
+func (r *Reader) failNotCached() bool {
+	r.failWith(&l7.Error{Status: 504, Source: l7.FromClient, Reason: lb.NotCached})
+	return true
+}
+
+// failWith ends a request that the cache can't serve. e is nil if the backend responded, but
+// with a 5xx.
+func (r *Reader) failWith(e *l7.Error) {
+	if e == nil {
+		e = &l7.Error{Status: 502, Source: l7.FromUpstream, Reason: lb.UpstreamReset, Sent: true}
+	}
+	r.letGo()
+	r.x.DetachUpstream()
+	r.x.Fail(e)
+}
+
+// letGo leaves the flight, detaches the fetch and releases the pinned objects.
+func (r *Reader) letGo() {
+	if r.flight != nil {
+		r.flight.leave(r)
+	}
+	r.leaveFetch()
+	if r.isGiven {
+		r.isGiven = false
+		r.given.Release()
+	}
+	r.Body.Release()
+}

@@ -1,0 +1,176 @@
+package cache
+
+import (
+	"hash/maphash"
+	"time"
+
+	"github.com/cirque-lb/lb/internal/l7/cachestore"
+	"github.com/cirque-lb/lb/internal/l7/httpcache"
+)
+
+// A client may have a part of a response when its object is lost: the backend closes the connection,
+// or the worker process that runs the fetch dies. The client then gets the rest from another copy,
+// which is fetched if none is stored. A strong validator proves that the copy has the same bytes.
+// Without one, a hash of the bytes that the client has read from a fetch is compared with the beginning
+// of the copy: if they are equal, the client gets exactly the body of the copy. If no copy can be
+// stored, the request fetches the rest for itself (direct.go). In all other cases the client is
+// cut off.
+
+// sentBytes is the hash of the beginning of a body.
+type sentBytes struct {
+	hash     *maphash.Hash `recycle:"keep"` // outlives the request
+	size     int64         // of the hashed bytes
+	on       bool          // bytes are hashed
+	compares bool          // the hash is that of a copy, and has to become want
+	want     uint64
+}
+
+// start begins the hash of a response that is being fetched.
+func (s *sentBytes) start() {
+	if s.hash == nil {
+		s.hash = new(maphash.Hash)
+	}
+	s.hash.Reset()
+	s.size, s.on = 0, true
+}
+
+// add hashes the bytes at an offset of the body, if they are the next ones.
+func (s *sentBytes) add(offset int64, p []byte) {
+	if s.on && s.size == offset {
+		s.hash.Write(p)
+		s.size += int64(len(p))
+	}
+}
+
+// startComparison begins the hash of a copy.
+func (s *sentBytes) startComparison() {
+	if !s.compares {
+		s.compares, s.want = true, s.hash.Sum64()
+	}
+	s.start()
+}
+
+// endComparison reports whether the copy has begun with the bytes that the client has.
+func (s *sentBytes) endComparison() bool {
+	s.compares = s.hash.Sum64() != s.want
+	return !s.compares
+}
+
+// loseObject releases an object whose fetch has failed. send looks a copy up.
+func (r *Reader) loseObject() {
+	b := &r.Body
+	r.adoptKey(b.Object)
+	b.held.Release()
+	b.Object.Release()
+	b.Object, b.lost = cachestore.Object{}, true
+}
+
+// canCompare reports whether the hash covers all bytes that the client has.
+func (b *cacheBody) canCompare() bool {
+	return b.sent.on && (b.sent.compares || b.sent.size == b.offset)
+}
+
+// compareCopy hashes the beginning of a copy. It reports false if the client waits or is cut off.
+func (r *Reader) compareCopy() bool {
+	b, s := &r.Body, &r.Body.sent
+	for range chunksAtOnce {
+		state := b.Object.State()
+		part, found := b.Object.Body(s.size)
+		p := part.Bytes()
+		s.add(s.size, p[:min(int64(len(p)), b.offset-s.size)])
+		part.Release()
+		switch {
+		case s.size == b.offset && s.endComparison():
+			return true
+		case s.size < b.offset && len(p) > 0:
+			continue
+		case s.size < b.offset && (state == cachestore.Filling || !found || b.Object.State() == cachestore.Broken):
+			r.awaitBody(state, found)
+		default:
+			r.cutOff()
+		}
+		return false
+	}
+	r.schedule()
+	return false
+}
+
+// findCopy looks up a copy of the lost object. It reports false if the client waits for a copy or is
+// cut off.
+func (r *Reader) findCopy() bool {
+	b, now := &r.Body, r.thread.Loop.Time()
+	o, state := r.cache.Store.Find(r.key, now)
+	switch {
+	case isStored(state) && r.takesCopy(o):
+		b.Object, b.lost, b.awaitsCopy = o, false, false
+		_, b.held.end = b.wanted(0)
+		b.held.at, b.held.ranges = b.offset, 1
+		r.join(r.key)
+		r.holdMore()
+		r.signalFetch()
+		return true
+	case isStored(state):
+		o.Release()
+		r.cutOff()
+	case r.fetchCopy(now):
+	case state != cachestore.Refused || !r.lacksMemory() || !r.fetchDirectly():
+		r.cutOff()
+	}
+	return false
+}
+
+// lacksMemory reports whether the store has rejected the last response of the key for its size.
+func (r *Reader) lacksMemory() bool {
+	reason, _, _ := r.cache.Store.Refusal(r.key)
+	return httpcache.Reason(reason) == httpcache.Full || httpcache.Reason(reason) == httpcache.TooLarge
+}
+
+// takesCopy reports whether another object has the bytes of the response, or may have them. In the
+// second case it starts the comparison.
+func (r *Reader) takesCopy(o cachestore.Object) bool {
+	b := &r.Body
+	head, want := o.Head(), b.length
+	text, ok := encodedFields(head)
+	if length := o.Length(); !ok || length >= 0 && want >= 0 && length != want {
+		return false
+	}
+	other, _ := httpcache.ReadObject(head[1:])
+	fields, ok := readFields(nil, text)
+	if !ok || !b.canCompare() {
+		return ok && r.combinable() && r.stored.SameBody(r.fields, &other, fields)
+	}
+	// A stale copy may be the response to another user, which only begins in the same way.
+	if o.Length() != want || other.TTL(r.thread.Loop.Time()) <= 0 || !r.stored.SameDescription(r.fields, &other, fields) {
+		return false
+	}
+	b.sent.startComparison()
+	return true
+}
+
+// fetchCopy gets the response once more, or waits for another request that does. It reports false if
+// no copy will be stored.
+func (r *Reader) fetchCopy(now time.Time) bool {
+	b := &r.Body
+	if !r.combinable() && !b.canCompare() {
+		return false
+	}
+	b.waits = true
+	if !r.awaitsOwnFetch() && !r.restore(now) {
+		fill, state := r.thread.cacheWriter(r.cache.Store).Begin(r.key, now)
+		switch {
+		case fill != nil && (r.failures > 1 || b.awaitsCopy):
+			fill.Break()
+			return false
+		case fill != nil:
+			f := r.start(fill, false)
+			f.backend, f.forAll = r.backend, true
+		case state == cachestore.Refused:
+			return false
+		case isStored(state): // since unpark looked
+			r.schedule()
+		}
+		b.awaitsCopy = true
+	}
+	r.join(r.key)
+	return true
+}

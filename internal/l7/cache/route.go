@@ -1,0 +1,104 @@
+package cache
+
+import (
+	"fmt"
+	"sync/atomic"
+
+	"github.com/cirque-lb/lb/internal/config"
+	"github.com/cirque-lb/lb/internal/l7/cachestore"
+	"github.com/cirque-lb/lb/internal/l7/certs"
+	"github.com/cirque-lb/lb/internal/l7/engine"
+	"github.com/cirque-lb/lb/internal/l7/httpcache"
+	"github.com/cirque-lb/lb/internal/l7/stock"
+)
+
+// RouteCache is the filter cache of a route, as it is built into a snapshot.
+type RouteCache struct {
+	service  *Cache
+	settings *stock.CacheSettings
+	policy   httpcache.Policy
+	partial  httpcache.Policy // of responses whose slices are fetched one by one, see slice.go
+	Store    *cachestore.Store
+	limit    int64  // on the size of a stored body, by the settings and the size of the store
+	shape    string // digest of the filters that shape what is stored, which is part of the keys
+	rules    string // digest of the settings that decide what is stored, see nodeRouteKey
+
+	place      int          // of the filter in the route's chain
+	edits      bool         // it, or a filter before it, has an Upstream phase
+	identifies []int        // places of the filters before it that identify the user
+	selecting  []int        // places of the filters before it that are in the key if a request skips them
+	inner      engine.Chain // the filters after it
+
+	ownerRoute *engine.Route // of requests to the owner of a response, see owner.go
+	forNodes   bool          // it serves the requests of other nodes
+
+	streak atomic.Int32  // fetches in a row whose responses could not be stored
+	last   atomic.Uint32 // httpcache.Reason of the last one that was counted
+}
+
+// minBodies is how many of the largest bodies fit into the store.
+const minBodies = 8
+
+// newRouteCache divides the filters of a route at the cache.
+func newRouteCache(c *config.Route, filters []engine.Filter, at int, store *cachestore.Store, files *certs.Files) *RouteCache {
+	s := filters[at].Cache
+	r := &RouteCache{settings: s, place: at, Store: store, inner: engine.NewChain(filters[at+1:]), ownerRoute: newOwnerRoute(c)}
+	r.limit = s.MaxObject
+	if size := store.Stats().Size / minBodies; r.limit == 0 || size < r.limit {
+		r.limit = size
+	}
+	r.policy = httpcache.Policy{TTL: s.TTL, Heuristic: s.Heuristic, StaleRevalidate: s.StaleRevalidate, StaleError: s.StaleError, MaxObject: r.limit,
+		KeyFields: s.Headers, KeyCookies: s.Cookies}
+	r.partial = r.policy
+	r.partial.MaxObject = s.MaxObject
+	r.rules = rulesOf(s)
+	r.edits = filters[at].Upstream != nil
+	var shaping []config.FilterSpec // filters that edit what the backend gets, or what is stored
+	for i := range filters {
+		if i < at {
+			r.edits = r.edits || filters[i].Upstream != nil
+			if filters[i].Role().Has(config.Identifies) {
+				r.identifies = append(r.identifies, i)
+			}
+			if selectsResponse(&filters[i]) {
+				r.selecting = append(r.selecting, i)
+			}
+		}
+		if i > at || i < at && (filters[i].Upstream != nil || selectsResponse(&filters[i])) {
+			shaping = append(shaping, c.Filters[i])
+		}
+	}
+	r.shape = shapeOf(s, shaping, files)
+	return r
+}
+
+// selectsResponse reports whether requests that skip a filter must not share responses with the others: the filter
+// protects the response, or may change the request.
+func selectsResponse(f *engine.Filter) bool {
+	return f.Condition != nil && (f.Role().Has(config.Authorizes|config.Identifies) ||
+		!f.ReadOnly && (f.Request != nil || f.Subrequest != nil || f.Upstream != nil))
+}
+
+// BuildStage returns the cache of a route for its filter cache.
+func (ca *Cache) BuildStage(cfg *config.Config, c *config.Route, filters []engine.Filter, at int, files *certs.Files) (engine.Stage, error) {
+	if filters[at].Cache == nil {
+		return nil, nil
+	}
+	for i := range at {
+		if filters[i].Blocking && filters[i].Upstream != nil {
+			return nil, fmt.Errorf("filters[%d]: the function Upstream of %s may block, so the filter must be after cache", i, filters[i].Name)
+		}
+	}
+	for i := at + 1; i < len(filters); i++ {
+		if filters[i].Role().Has(config.Authorizes|config.Identifies|config.Caches) || filters[i].Condition != nil {
+			return nil, fmt.Errorf("filters[%d]: %s must not be after cache", i, filters[i].Name)
+		}
+	}
+	store, err := ca.Memory.open(OwnCacheSize(cfg))
+	if err != nil {
+		return nil, err
+	}
+	r := newRouteCache(c, filters, at, store, files)
+	r.service = ca
+	return r, nil
+}

@@ -1,0 +1,406 @@
+package cache
+
+import (
+	"bytes"
+	"errors"
+	"slices"
+	"strings"
+	"time"
+	"unsafe"
+
+	"github.com/cirque-lb/lb/internal/l7/cachestore"
+	"github.com/cirque-lb/lb/internal/l7/httpcache"
+	"github.com/cirque-lb/lb/internal/l7/httpfield"
+	"github.com/cirque-lb/lb/l7"
+)
+
+// take decides whether the response is stored. Otherwise the request that caused the fetch
+// gets it directly, and all that wait are released at once.
+func (f *fetch) take(res *l7.Response, end bool, now time.Time) {
+	response := httpcache.Response{Status: res.Status, Fields: res.Header, Length: res.Length, Asked: f.since, Received: now}
+	if end {
+		response.Length = 0
+	}
+	object, reason := f.cache.policy.Store(&f.query, &response)
+	if reason == httpcache.None {
+		reason = f.store(&object, &response)
+	}
+	if reason != httpcache.None {
+		f.refuse(reason, res.Status, now)
+		f.count(fetchUncacheable)
+		f.cache.observe(reason)
+		f.relay(res, &response, reason, end)
+		return
+	}
+	f.count(FetchStored)
+	f.cache.observe(httpcache.None)
+	if f.owner.node != nil && !end { // the backend may have to send the rest
+		f.object, f.total = object, res.Length
+		f.stored = f.copyFields(f.stored[:0], httpcache.AppendStored(nil, res.Header, now))
+	}
+	f.giveUnshared(res.Header)
+	o := f.fill.Object()
+	f.version = o.Version()
+	f.give(o)
+	if end {
+		f.append(nil, true)
+	}
+	f.flight.progress()
+}
+
+// give passes the stored object to the request that caused the fetch. This request gets it
+// even if it is stale at once, or purged already.
+func (f *fetch) give(o cachestore.Object) {
+	r := f.waiting()
+	if r == nil {
+		o.Release()
+		return
+	}
+	r.given, r.isGiven, r.accepts = o, true, o.Version()
+}
+
+// giveUnshared passes the fields that no-cache="..." or private="..." lists, such as a
+// Set-Cookie, to the request that caused the fetch. No other request gets them.
+func (f *fetch) giveUnshared(fields []l7.Field) {
+	r := f.waiting()
+	if r == nil {
+		return
+	}
+	if unshared := httpcache.AppendUnshared(nil, fields); unshared != nil {
+		r.unshared = l7.Header(unshared).Clone()
+	}
+	if f.owner.status != "" {
+		r.unshared.Add("Cache-Status", strings.Clone(f.owner.status))
+	}
+}
+
+// relay passes a response directly to the request that caused the fetch. The backend has not got the
+// conditions and the range of that request, so relay applies them, or lets the request pass.
+func (f *fetch) relay(res *l7.Response, response *httpcache.Response, reason httpcache.Reason, end bool) {
+	r := f.waiting()
+	if r == nil {
+		f.unlink()
+		f.cancel()
+		return
+	}
+	answer := httpcache.AnswerUnstored(&r.query, response)
+	switch ranges := answer.Ranges(); {
+	case len(ranges) == 1 && ranges[0].Offset <= maxLead && !end:
+		f.window = bodyWindow{skip: ranges[0].Offset, left: ranges[0].Length, limited: true}
+	case answer.Status == res.Status || answer.Status == 304:
+	case f.opens: // the backend sends no ranges
+		answer = httpcache.Answer{Status: res.Status}
+	default:
+		r.starts = maxStarts
+		f.unlink()
+		f.cancel()
+		return
+	}
+	r.relays = !end && r.request.Method != "HEAD" && answer.Status != 304
+	if r.relays {
+		f.x.RestartTimer() // the response may be a stream now
+	} else {
+		f.unlink()
+	}
+	if !r.relays && !end {
+		f.cancel()
+	}
+	r.relay(res, &answer, reason, !r.relays)
+}
+
+// refuse records that responses of the key are not stored for some time.
+func (f *fetch) refuse(reason httpcache.Reason, status int, now time.Time) {
+	if f.claim != nil && f.refreshes && httpcache.IsError(status) {
+		f.keepStale(now.Add(brokenFor)) // it may be confirmed later
+	}
+	claim := f.claim
+	f.claim = nil
+	switch {
+	case claim == nil:
+	case reason == httpcache.Authorization && len(f.key) == f.baseEnd:
+		claim.Break() // others share the key, and may get a response that is stored
+	case reason == httpcache.Full, status >= 500:
+		claim.Refuse(now.Add(brokenFor), uint8(reason))
+	default:
+		claim.Refuse(now.Add(uncacheableFor), uint8(reason))
+	}
+	f.flight.progress()
+}
+
+// failed ends a fetch without a usable response. e is nil if the backend responded, but with
+// a 5xx. The requests that wait get the stale object if the rules allow it. Otherwise one of
+// them tries once more, and a second failure is the response to all.
+func (f *fetch) failed(e *l7.Error, now time.Time) {
+	f.count(fetchFailed)
+	if f.refreshes && f.object.UseOnError(now) {
+		f.keepStale(now.Add(retryStaleAfter))
+	}
+	for _, r := range f.flight.Readers {
+		r.failures++
+		r.failure = e
+	}
+	if r := f.requester(); r != nil {
+		r.failures++ // it had its try
+	}
+	if f.claim == nil {
+		f.flight.progress()
+	}
+}
+
+// keepStale ends a refresh that failed. The response keeps the time of its fetch, which other nodes
+// compare with their purges.
+func (f *fetch) keepStale(retry time.Time) {
+	f.claim.Unconfirmed()
+	kept, _ := f.keep(&f.object, f.stored, fetchRecord{retry: retry.UnixMilli(), backend: f.backend})
+	kept.Release()
+}
+
+// keep ends a refresh: the stored body stays, and gets a new head. The caller releases the object.
+func (f *fetch) keep(o *httpcache.Object, fields []l7.Field, last fetchRecord) (cachestore.Object, error) {
+	t, claim := f.thread, f.claim
+	t.Scratch = appendHead(t.Scratch[:0], o, last, f.variant(), fields)
+	f.markCopy(claim)
+	f.claim = nil
+	return claim.Keep(t.Scratch, f.meta(o, fields, 0))
+}
+
+// lastFetch describes a fetch whose head is stored now. The time of the loop may precede the start of
+// requests that wait on other threads.
+func (f *fetch) lastFetch() fetchRecord {
+	return fetchRecord{received: time.Now().UnixNano(), backend: f.backend}
+}
+
+// confirm takes a 304: the old object is fresh again.
+func (f *fetch) confirm(res *l7.Response, now time.Time) {
+	if !httpcache.Updates(f.stored, res.Header) {
+		for _, r := range f.flight.Readers {
+			r.replaced = true
+		}
+		return
+	}
+	if f.addsVary(res.Header) { // the next fetch stores the response under the key of a variant
+		f.claim.Refuse(now, uint8(httpcache.None))
+		f.claim = nil
+		return
+	}
+	f.count(fetchConfirmed)
+	updated := httpcache.Response{Status: int(f.object.Status), Fields: httpcache.AppendUpdated(nil, f.stored, res.Header), Asked: f.since, Received: now}
+	object, reason := f.cache.policy.Store(&f.query, &updated)
+	old := f.claim.Old()
+	if reason != httpcache.None {
+		f.giveUpdated(old, updated.Fields, res.Header.Has("set-cookie"))
+		f.refuse(reason, res.Status, now)
+		return
+	}
+	f.giveUnshared(updated.Fields)
+	kept, err := f.keep(&object, httpcache.AppendStored(nil, updated.Fields, now), f.lastFetch())
+	for _, r := range f.flight.Readers {
+		r.confirmed = true
+		if err != nil && r.stale == old.Version() && object.Lifetime > 0 {
+			r.accepts = r.stale
+		}
+	}
+	if err != nil {
+		kept, old = old, kept
+	}
+	old.Release()
+	f.give(kept)
+}
+
+// giveUpdated handles a 304 that may not be stored. If it sets a cookie, which a second request might not
+// get again, the request gets the stored body with the new fields. Otherwise it passes.
+func (f *fetch) giveUpdated(o cachestore.Object, fields l7.Header, setsCookie bool) {
+	r := f.waiting()
+	if r != nil && setsCookie && r.fromNode == nil {
+		r.updated, r.confirmed = httpfield.Without(fields.Clone(), "age"), true
+		f.give(o)
+		return
+	}
+	if o.Release(); r != nil {
+		r.starts = maxStarts // another validation would have the same result
+	}
+}
+
+// addsVary reports whether a 304 varies by a field that is not in the key of the stored response.
+// Accept-Encoding does not count: compressors add it to each 304, and a compressed body has it in its key.
+func (f *fetch) addsVary(fields []l7.Field) bool {
+	names, ok := varyNames(fields)
+	known, _ := httpcache.MergeVary(string(f.vary.names), "accept-encoding")
+	all, _ := httpcache.MergeVary(known, names)
+	return ok && all != known
+}
+
+// store writes the head of the response to the store; append writes the body. It returns the
+// reason if the response can't be stored.
+func (f *fetch) store(o *httpcache.Object, res *httpcache.Response) httpcache.Reason {
+	fill, reason := f.place(res)
+	if reason != httpcache.None {
+		return reason
+	}
+	t := f.thread
+	fields := httpcache.AppendStored(t.fields[:0], res.Fields, res.Received)
+	defer t.keep(fields)
+	t.Scratch = appendHead(t.Scratch[:0], o, f.lastFetch(), f.variant(), fields)
+	if err := fill.Head(t.Scratch, f.meta(o, fields, res.Length)); err != nil {
+		if fill != f.claim {
+			fill.Break()
+		}
+		if errors.Is(err, cachestore.ErrTooLarge) {
+			return httpcache.TooLarge
+		}
+		return httpcache.Full
+	}
+	f.fill, f.openEnded = fill, res.Length < 0
+	if fill == f.claim {
+		f.claim = nil
+	}
+	return httpcache.None
+}
+
+// variant returns the values by which the response is selected, or nil if it does not vary.
+func (f *fetch) variant() []byte {
+	if len(f.vary.names) == 0 {
+		return nil
+	}
+	return f.vary.appendValues(nil, f.requestFields)
+}
+
+func (f *fetch) meta(o *httpcache.Object, fields []l7.Field, length int64) cachestore.Meta {
+	return cachestore.Meta{Length: length, Expires: expiry(o), Tags: f.tags(fields)}
+}
+
+// tags returns the tags of a response as the store has them.
+func (f *fetch) tags(fields []l7.Field) (tags []uint64) {
+	for _, tag := range httpcache.AppendTags(nil, originOf(f.key), fields) {
+		tags = append(tags, f.cache.Store.Tag([]byte(tag)))
+	}
+	return tags
+}
+
+// originOf returns the scheme and the host of a key, as a part of it.
+func originOf(key []byte) string {
+	_, host, _ := bytes.Cut(key, []byte("://"))
+	end := len(key)
+	if n := bytes.IndexAny(host, "/?\x00"); n >= 0 {
+		end -= len(host) - n
+	}
+	return unsafe.String(unsafe.SliceData(key), end)
+}
+
+// place returns the Fill that stores the response. Usually that is the claim. The response
+// needs another key in two cases: its Vary has other names than those of earlier responses,
+// or an identified user requested it, but all users may get it.
+func (f *fetch) place(res *httpcache.Response) (*cachestore.Fill, httpcache.Reason) {
+	names, ok := varyNames(res.Fields)
+	if !ok || !f.vary.setNames(names) {
+		return nil, httpcache.Vary
+	}
+	key := f.key[:f.urlEnd]
+	varies := len(f.vary.names) > 0
+	if varies {
+		f.vary.hash = f.cache.Store.Tag(f.vary.appendValues(nil, f.requestFields))
+		key = variantKey(key, f.vary.hash)
+	}
+	fill := f.claim
+	if !bytes.Equal(key, f.key) {
+		if fill = f.replace(key); fill == nil {
+			return nil, httpcache.Full // another request fetches the same
+		}
+		fill.Continues(f.claim)
+	}
+	if varies && !slices.Contains(f.vary.hashes, f.vary.hash) {
+		f.addVariant()
+	}
+	if fill != f.claim {
+		f.move(key)
+	}
+	f.markCopy(fill)
+	return fill, httpcache.None
+}
+
+// markCopy marks a response that another node stores as well.
+func (f *fetch) markCopy(fill *cachestore.Fill) {
+	if !f.owner.fetchedAt.IsZero() {
+		fill.Copied(f.owner.fetchedAt)
+	}
+}
+
+// move lets the requests that wait for the claimed key look it up again, and makes the
+// fetch one of another key.
+func (f *fetch) move(key []byte) {
+	if f.claim != nil {
+		f.claim.Break()
+		f.claim = nil
+	}
+	f.flight.detach(f)
+	f.key = append(f.key[:0], key...)
+	f.thread.flightOf(f.cache.Store, f.key).attach(f)
+}
+
+// addVariant adds the variant to the record under the URL.
+func (f *fetch) addVariant() {
+	v, url := &f.vary, f.key[:f.urlEnd]
+	if len(v.hashes) >= MaxVariants {
+		f.removeVariant(url)
+	}
+	v.hashes = append(v.hashes, v.hash)
+	fill := f.recordFill(url)
+	if fill == nil {
+		return // another response is being recorded, and this one with the next fetch
+	}
+	if fill.Head(v.encode(), cachestore.Meta{Expires: f.since.AddDate(10, 0, 0)}) != nil {
+		fill.Break()
+		return
+	}
+	fill.End()
+}
+
+// removeVariant makes room in the record. It removes a variant that is missing or stale, or else the
+// oldest one with the fewest hits, so that a client with ever new values replaces only its own.
+func (f *fetch) removeVariant(url []byte) {
+	v, victim, fewest := &f.vary, 0, cachestore.MaxHits+1
+	for i, hash := range v.hashes {
+		o, state := f.cache.Store.Peek(variantKey(url, hash), f.since)
+		hits := -1
+		if isStored(state) && o.Expires().After(f.since) {
+			hits = o.Hits()
+		}
+		if o.Release(); hits < fewest {
+			victim, fewest = i, hits
+		}
+	}
+	if fewest >= 0 {
+		f.thread.Tally.Event("lbd_cache_variants_replaced_total", "route", f.route.Name, "", "")
+	}
+	f.cache.Forget(f.thread, variantKey(url, v.hashes[victim]), 0, f.since, httpcache.None)
+	v.hashes = slices.Delete(v.hashes, victim, victim+1)
+}
+
+// recordFill returns the Fill for the record of a URL: the claim, if the fetch has claimed
+// the URL itself.
+func (f *fetch) recordFill(url []byte) *cachestore.Fill {
+	if len(f.key) == f.urlEnd {
+		fill := f.claim
+		f.claim = nil
+		return fill
+	}
+	return f.replace(url)
+}
+
+// replace returns a Fill for another key than the claimed one, whether or not that has an object. It
+// returns nil if another fetch has this key.
+func (f *fetch) replace(key []byte) *cachestore.Fill {
+	w := f.thread.cacheWriter(f.cache.Store)
+	o, state := f.cache.Store.Find(key, f.since)
+	if state == cachestore.Whole {
+		if fill := w.Refresh(o, f.since); fill != nil {
+			return fill
+		}
+	}
+	if isStored(state) {
+		o.Release()
+		return nil
+	}
+	fill, _ := w.Begin(key, f.since)
+	return fill
+}

@@ -1,0 +1,127 @@
+package cache
+
+import (
+	"errors"
+
+	"github.com/cirque-lb/lb/internal/l7/cachestore"
+	"github.com/cirque-lb/lb/internal/l7/httpcache"
+	"github.com/cirque-lb/lb/internal/l7/loop"
+)
+
+// append stores a piece of the body. If the store is full, the rest waits in pending, and
+// the backend is paused.
+func (f *fetch) append(p []byte, end bool) {
+	l := f.thread.Loop
+	f.size += int64(len(p))
+	f.bodyEnded = end
+	if len(f.pending) == 0 {
+		var ok bool
+		if p, ok = f.write(p); !ok {
+			return
+		}
+		f.fullSince = l.Now()
+	}
+	if len(p) > 0 {
+		f.pending = l.Append(f.pending, p)
+	}
+	f.flight.progress()
+	if !f.pauseForStore() && end {
+		f.complete()
+	}
+}
+
+// write stores the beginning of p, and returns the rest, for which no memory is free. It reports false
+// if it has ended the fetch. The request pins each slice before the next one begins, because the store
+// may evict it from then on.
+func (f *fetch) write(p []byte) (rest []byte, ok bool) {
+	for len(p) > 0 {
+		space, err := f.fill.Space()
+		if errors.Is(err, cachestore.ErrFull) {
+			break
+		}
+		if err != nil {
+			f.breakOff()
+			return nil, false
+		}
+		n := copy(space, p)
+		f.fill.Advance(n)
+		if r := f.requester(); r != nil && r.Body.active {
+			r.holdMore()
+		}
+		p = p[n:]
+	}
+	return p, true
+}
+
+// pauseForStore pauses the backend until the next tick if the store is full, or if all readers are too far behind, and
+// reports whether it has. A reader in another worker may ask for a pause at any instruction, so only this function
+// reads that request: a pause without the timer would never end.
+func (f *fetch) pauseForStore() bool {
+	l := f.thread.Loop
+	f.waitsForStore = len(f.pending) > 0 || !f.bodyEnded && f.fill.Paused(l.Time())
+	if f.waitsForStore {
+		l.Set(&f.timer, storeTick, f)
+	}
+	return f.waitsForStore
+}
+
+// Expired handles the timers of the fetch.
+func (f *fetch) Expired(timer *loop.Timer) {
+	switch {
+	case timer == &f.reviewer:
+		f.review()
+	case f.owner.silent:
+		f.ownerIsLate()
+	case f.fill != nil:
+		f.storePending()
+	}
+}
+
+// storePending continues a body that waits for the store.
+func (f *fetch) storePending() {
+	l := f.thread.Loop
+	rest, ok := f.write(f.pending)
+	if !ok {
+		return
+	}
+	if len(rest) < len(f.pending) {
+		f.pending, f.fullSince = append(f.pending[:0], rest...), l.Now()
+		f.flight.progress()
+	}
+	switch waited := l.Now() - f.fullSince; {
+	case len(f.pending) > 0 && (waited > sharedStoreWait || waited > storeWait && !f.fill.Read(l.Time())):
+		f.stopStoring()
+	case f.pauseForStore():
+	case f.bodyEnded:
+		f.complete()
+		if f.x == nil {
+			f.close()
+		}
+	default:
+		f.resume()
+	}
+}
+
+// breakOff ends a body that can't be stored. Its readers look for a copy.
+func (f *fetch) breakOff() {
+	f.fill.Break()
+	f.fill, f.pending = nil, f.pending[:0]
+	f.flight.progress()
+	if f.x == nil {
+		f.close()
+		return
+	}
+	f.cancel()
+}
+
+// complete ends the body. A body of unknown length may have become larger than the limit:
+// then its readers get it, but no other request does.
+func (f *fetch) complete() {
+	f.fill.End()
+	f.fill = nil
+	if f.size > f.cache.limit {
+		now := f.thread.Loop.Time()
+		f.cache.Forget(f.thread, f.key, f.version, now.Add(uncacheableFor), httpcache.TooLarge)
+	}
+	f.flight.progress()
+}

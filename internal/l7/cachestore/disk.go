@@ -1,0 +1,289 @@
+package cachestore
+
+import (
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"github.com/cirque-lb/lb/internal/l7/cachedisk"
+	"github.com/cirque-lb/lb/internal/siphash"
+)
+
+// # Disks
+//
+// A disk has copies of the records that were requested again. The index refers to them in
+// places that no record in memory needs, so a disk costs no further memory, and a lookup finds
+// both. A fetch first tries Fill.Restore, which puts the copy into the memory again.
+//
+// The copy of a record never has another content than the memory:
+//
+//	new response                            copy
+//	P1 publish the record                   C1 put the place on the disk into the index
+//	P2 remove copies from the index         C2 does the memory have another response?
+//	                                        C3 then remove the copy from the index
+//
+// If C1 comes before P2, P2 removes the copy. Otherwise P1 comes before C2, which notices it.
+//
+// A memory that is created takes the seed of its hashes and the purges from a disk, so that the
+// records there stay valid (disk_purge.go). The index is read from the tables of the disk.
+
+// MaxDisks is how many disks a store uses.
+const MaxDisks = 8
+
+// Disk is a device that extends the memory.
+type Disk struct {
+	Name    string         // for DiskStats
+	File    cachedisk.File // from cachedisk.Preallocate
+	Size    int64
+	Timeout time.Duration // after which a read counts as a miss
+	Report  func(error)   // gets the error that takes the disk out of use, and nil when it is used again
+}
+
+// diskState is what all processes know about a disk.
+type diskState struct {
+	file     atomic.Uint64 // whose records the index has; 0: none
+	sequence atomic.Uint64 // of the segment that was taken last
+	recorded atomic.Uint64 // the disk has the purge orders up to this one
+	dirty    pageSet       // the pages of the table of invalidations that the disk lacks
+	aged     atomic.Uint64 // the sequence at which the current generation of the Bloom filter began
+}
+
+// disk is the handle of this process.
+type disk struct {
+	*cachedisk.Disk
+	name    string
+	timeout time.Duration // for a read, and again for free memory
+	s       *Store
+	number  uint64
+	shared  *diskState
+	seed    siphash.Key
+	memory  uint64 // identifies the memory
+
+	joined    atomic.Bool // the file belongs to the memory, so that purges are recorded there
+	ready     atomic.Bool // the index has its records, so that others may be written
+	recording atomic.Bool
+}
+
+// openDisks starts the use of the disks. It does not wait for them.
+func (s *Store) openDisks(disks []Disk) {
+	for i, o := range disks[:min(len(disks), MaxDisks)] {
+		d := &disk{name: o.Name, timeout: o.Timeout, s: s, number: uint64(i), shared: &s.header.disks[i], seed: s.header.seed, memory: s.header.first}
+		d.Disk = cachedisk.Open(o.File, cachedisk.Options{
+			Size: o.Size, Timeout: o.Timeout, Next: d.next, Replaced: d.replaced, Report: o.Report})
+		s.disks = append(s.disks, d)
+	}
+	for _, d := range s.disks {
+		go d.join() // may wait for a broken device longer than Close
+	}
+}
+
+// closeDisks ends the use of the memory by goroutines that wait for a device.
+func (s *Store) closeDisks() {
+	var closing sync.WaitGroup
+	for _, d := range s.disks {
+		closing.Go(func() {
+			if d.lags() {
+				d.Queue(func() { d.writeOrders() })
+			}
+			_ = d.Close()
+		})
+	}
+	closing.Wait()
+	s.mapped.Lock()
+	defer s.mapped.Unlock()
+	s.closed = true
+}
+
+// use calls f, which may access the memory, but not a device. It reports false if the store is
+// closed. Goroutines that wait for a device may outlive it.
+func (s *Store) use(f func()) bool {
+	s.mapped.RLock()
+	defer s.mapped.RUnlock()
+	if !s.closed {
+		f()
+	}
+	return !s.closed
+}
+
+func (d *disk) next() (n uint64) {
+	d.s.use(func() { n = d.shared.sequence.Add(1) })
+	return n
+}
+
+// joinPeriod is how often a process looks whether it can use a disk.
+const joinPeriod = 100 * time.Millisecond
+
+// join puts the records of the disk into the index, unless another process has done so.
+func (d *disk) join() {
+	for {
+		locked := false
+		if !d.Out() && !d.s.use(func() { locked = d.s.lock(lockDisks + int(d.number)) }) {
+			return
+		}
+		if locked {
+			err := d.load()
+			d.s.use(func() { d.s.unlock(lockDisks + int(d.number)) })
+			if err == nil {
+				d.ready.Store(true)
+				d.s.wakeMaintenance()
+				return
+			}
+		}
+		select {
+		case <-d.s.stop:
+			return
+		case <-time.After(joinPeriod):
+		}
+	}
+}
+
+func (d *disk) load() error {
+	file, err := d.adopt()
+	if err != nil {
+		return err
+	}
+	d.Own(file)
+	d.s.use(d.shared.dirty.fill) // the disk may be new, or a process was killed while it wrote pages
+	d.joined.Store(true)
+	loaded := false
+	d.s.use(func() { loaded = d.shared.file.Load() == file })
+	if loaded {
+		return nil
+	}
+	last, sequences := uint64(0), map[uint64]uint64{} // by segment
+	for r, err := range d.Tables() {
+		if err != nil {
+			return err
+		}
+		last = max(last, r.Sequence)
+		sequences[cachedisk.SegmentOf(r.Place)] = r.Sequence
+		older := func(place uint64) bool { return sequences[cachedisk.SegmentOf(place)] <= r.Sequence }
+		if !d.s.use(func() { d.s.noteCopy(r.Label); d.insert(r.Hash, r.Place, 0, older) }) {
+			return nil // the process ends
+		}
+	}
+	d.s.use(func() {
+		d.shared.sequence.Store(last)
+		d.shared.aged.Store(last)
+		d.shared.recorded.Store(0)
+		d.shared.file.Store(file)
+	})
+	return nil
+}
+
+// The place of an entry of kindDisk.
+const diskShift = 32
+
+func (e entry) disk() uint64      { return e.place() >> diskShift }
+func (e entry) diskPlace() uint64 { return e.place() & (1<<diskShift - 1) }
+
+// onDisk returns the entry of a record on a disk and its place in the index, or nil.
+func (s *Store) onDisk(hash uint64) (*atomic.Uint64, entry) {
+	if len(s.disks) == 0 {
+		return nil, 0
+	}
+	b := s.bucket(hash)
+	for i := range b {
+		if e := entry(b[i].Load()); e.kind() == kindDisk && e.hasTag(hash) && e.disk() < uint64(len(s.disks)) {
+			return &b[i], e
+		}
+	}
+	return nil, 0
+}
+
+// forget removes the record on a disk from the index.
+func (s *Store) forget(hash uint64) {
+	for at, e := s.onDisk(hash); at != nil; at, e = s.onDisk(hash) {
+		at.CompareAndSwap(uint64(e), 0)
+	}
+}
+
+// insert makes the index refer to a record on the disk: steps C1 to C3. The record was fetched at
+// this time; 0: unknown. It replaces an earlier one if that is older.
+func (d *disk) insert(hash, place uint64, fetched int64, older func(place uint64) bool) {
+	e := makeEntry(kindDisk, 0, hash, d.number<<diskShift|place)
+	at, old := diskVacancy(d.s.bucket(hash), hash, place)
+	if at == nil || old.kind() == kindDisk && old.hasTag(hash) && old.disk() == d.number && !older(old.diskPlace()) {
+		return
+	}
+	if at.CompareAndSwap(uint64(old), uint64(e)) && d.s.hasOther(hash, fetched) {
+		at.CompareAndSwap(uint64(e), 0)
+	}
+}
+
+// diskVacancy selects the place for a record on a disk: that of the same key, a free one, or that
+// of another record on a disk.
+func diskVacancy(b *bucket, hash, start uint64) (at *atomic.Uint64, old entry) {
+	best := 3
+	for i := range b {
+		place := &b[(uint64(i)+start)%uint64(len(b))]
+		e := entry(place.Load())
+		cost := 3
+		switch {
+		case e.kind() == kindDisk && e.hasTag(hash):
+			return place, e
+		case e.kind() == kindDisk:
+			cost = 2
+		case e.kind() == kindGhost:
+			cost = 1
+		case e.kind() == kindEmpty:
+			cost = 0
+		}
+		if cost < best {
+			at, old, best = place, e, cost
+		}
+	}
+	return at, old
+}
+
+// hasOther reports whether the memory has another response for a key than the one that was
+// fetched at this time, or fetches or refuses it.
+func (s *Store) hasOther(hash uint64, fetched int64) bool {
+	b := s.bucket(hash)
+	for i := range b {
+		e := entry(b[i].Load())
+		if !e.matches(hash) {
+			continue
+		}
+		if e.kind() != kindStored {
+			return true
+		}
+		o, valid, changed := s.pin(0, &b[i], e)
+		if changed {
+			return true
+		}
+		if valid {
+			other := o.r.hash == hash && o.r.fetched != fetched
+			o.Release()
+			if other {
+				return true
+			}
+		}
+	}
+	return false
+}
+
+// replaced removes a record that the disk replaces by another one.
+func (d *disk) replaced(hash, place uint64) {
+	d.s.use(func() {
+		if at, e := d.s.onDisk(hash); at != nil && e.disk() == d.number && e.diskPlace() == place {
+			at.CompareAndSwap(uint64(e), uint64(makeEntry(kindGhost, 0, hash, 0)))
+		}
+	})
+}
+
+// DiskStats has the numbers of a disk, as this process counts them.
+type DiskStats struct {
+	Name  string
+	Ready bool // the index has its records
+	Out   bool // out of use after errors
+	Count func(cachedisk.Event) uint64
+}
+
+// Disks returns the numbers of the disks, in the sequence of Open.
+func (s *Store) Disks() (out []DiskStats) {
+	for _, d := range s.disks {
+		out = append(out, DiskStats{d.name, d.ready.Load(), d.Out(), d.Count})
+	}
+	return out
+}

@@ -1,0 +1,229 @@
+package cachestore
+
+import (
+	"bytes"
+	"encoding/binary"
+	"errors"
+	"slices"
+	"time"
+
+	"github.com/cirque-lb/lb/internal/l7/cachedisk"
+)
+
+// minLifetime is how long an object must stay fresh to be copied to a disk. Otherwise, frequent
+// short-lived objects would be written again and again.
+const minLifetime = 30 * time.Second
+
+// maintainDisks records purges, and copies a part of the memory. The caller holds
+// lockMaintenance. Records are also copied when they leave the memory, but this would be too late
+// for the most frequent ones if the host restarts.
+func (s *Store) maintainDisks() {
+	if len(s.disks) == 0 {
+		return
+	}
+	for _, d := range s.disks {
+		d.record()
+	}
+	ready := slices.ContainsFunc(s.disks, func(d *disk) bool { return d.ready.Load() })
+	if !ready || time.Since(s.saved) < maintenancePeriod {
+		return
+	}
+	s.saved = time.Now()
+	s.ageFilter()
+	for range s.segments {
+		segment := uint32(s.header.saved.Add(1) % uint64(len(s.segments)))
+		if s.hasRecords(segment) {
+			s.save(segment)
+			return
+		}
+	}
+}
+
+func (s *Store) hasRecords(segment uint32) bool {
+	switch stateOf(s.segments[segment].Load()) {
+	case stateOpen, stateNewcomer, stateMain:
+		return true
+	}
+	return false
+}
+
+// save copies the records of a segment that were requested again and that no disk has. Each key
+// has its disk, so that no two disks have different responses for it.
+func (s *Store) save(segment uint32) {
+	if len(s.disks) == 0 {
+		return
+	}
+	requested, now := stateOf(s.segments[segment].Load()) == stateMain, time.Now()
+	var batches [MaxDisks]copies
+	for o := range s.records(segment) {
+		if s.wantsCopy(o, requested, now) {
+			n := o.r.hash % uint64(len(s.disks))
+			batches[n].add(s.disks[n], o)
+		}
+	}
+	for i, d := range s.disks {
+		batches[i].write(d)
+	}
+}
+
+func (s *Store) wantsCopy(o Object, requested bool, now time.Time) bool {
+	at := s.placeOf(o)
+	if at == nil || !requested && entry(at.Load()).hits() == 0 || o.State() != Whole || s.purged(o) {
+		return false
+	}
+	if isSlice := len(urlOf(o.Key())) == 0; !isSlice && o.Expires().Sub(now) < minLifetime {
+		return false
+	}
+	copied, _ := s.onDisk(o.r.hash)
+	return copied == nil
+}
+
+// copies are records for one disk.
+type copies struct {
+	batch   *cachedisk.Batch
+	fetched []int64
+}
+
+func (c *copies) add(d *disk, o Object) {
+	if c.batch == nil && d.ready.Load() {
+		c.batch = d.Batch()
+	}
+	if c.batch == nil {
+		return
+	}
+	label := d.s.labelOf(o.Key())
+	d.s.noteCopy(label) // before the check, see disk_invalidate.go
+	if !d.s.invalidated(o) && pack(c.batch, o) {
+		c.batch.Label(label)
+		c.fetched = append(c.fetched, o.r.fetched)
+	}
+}
+
+func (c *copies) write(d *disk) {
+	if c.batch == nil {
+		return
+	}
+	fetched := c.fetched
+	// The disk first gets all purge orders that the copies were checked against. Otherwise, others
+	// would have their numbers if the host stops in between.
+	c.batch.Write(d.writeOrders, func(n int, hash, place uint64) {
+		d.s.use(func() { d.insert(hash, place, fetched[n], func(uint64) bool { return true }) })
+	})
+}
+
+// A copy begins with packedWords words. Behind them is what follows the header of the record in
+// memory: the key, the tags, the head and the body.
+const packedWords = 8
+
+func pack(batch *cachedisk.Batch, o Object) bool {
+	rest := o.part(uint32(recordSize), o.shape.body+uint32(len(o.body())))
+	p := batch.Add(o.r.hash, packedWords*8+len(rest))
+	if p == nil {
+		return false
+	}
+	checked := o.r.checked.Load() // before the expiry, as in copyOn
+	words := [packedWords]uint64{o.shape.lengths(), o.r.version, uint64(o.r.fetched), uint64(o.r.length), uint64(o.r.size.Load()), checked, uint64(o.r.expires.Load()), o.s.diskMark(o)}
+	for i, word := range words {
+		binary.LittleEndian.PutUint64(p[i*8:], word)
+	}
+	copy(p[packedWords*8:], rest)
+	return true
+}
+
+// unpacked is a copy that a disk returned.
+type unpacked struct {
+	blank
+	meta       Meta
+	head, body []byte
+}
+
+// unpack checks a copy. It reports false if that is of another key, purged or invalidated.
+func (s *Store) unpack(p, key []byte, hash uint64) (c unpacked, ok bool) {
+	var words [packedWords]uint64
+	if len(p) < packedWords*8 {
+		return c, false
+	}
+	for i := range words {
+		words[i] = binary.LittleEndian.Uint64(p[i*8:])
+	}
+	rest, lengths := p[packedWords*8:], words[0]
+	if lengths>>32 > maxHead {
+		return c, false
+	}
+	shape := shapeOf(int(lengths&0xffff), int(lengths>>16&0xffff), int(lengths>>32))
+	if int(shape.body)-int(recordSize) > len(rest) || !bytes.Equal(rest[:shape.key], key) {
+		return c, false
+	}
+	part := func(from, to uint32) []byte { return rest[int64(from)-recordSize : int64(to)-recordSize] }
+	tags := part(shape.tags, shape.head)
+	checked, expires, purged := s.review(words[5], key, tags)
+	mark := s.header.invalidClock.Load() // before the table
+	purged = purged || s.lastInvalidation(s.diskSince, (*sinceBucket).latest, key, tags) > words[7]
+	c.head, c.body = part(shape.head, shape.body), rest[int64(shape.body)-recordSize:]
+	c.blank = blank{key: key, hash: hash, version: words[1], born: checked, mark: mark, started: time.Unix(0, int64(words[2])),
+		length: int64(words[3]), inline: int64(len(c.body)), size: int64(words[4]), state: Whole}
+	c.meta.Expires = time.Unix(0, min(int64(words[6]), expires))
+	for ; len(tags) > 0; tags = tags[8:] {
+		c.meta.Tags = append(c.meta.Tags, binary.NativeEndian.Uint64(tags))
+	}
+	return c, !purged
+}
+
+// HasDisks reports whether disks extend the memory.
+func (s *Store) HasDisks() bool { return len(s.disks) > 0 }
+
+// OnDisk reports whether a disk may have the object of a key, for Fill.Restore.
+func (s *Store) OnDisk(key []byte) bool {
+	if len(s.disks) == 0 {
+		return false
+	}
+	at, e := s.onDisk(s.header.seed.Sum(key))
+	return at != nil && !s.disks[e.disk()].Out()
+}
+
+// Restore fetches the object from a disk instead of a backend, and ends the Fill: then Find
+// returns the object, or Missing if the disk did not return it in time. Restore does not wait for
+// the disk. It calls post with the rest of the work, which belongs to the writer's goroutine. It
+// reports false, and has ended the Fill, if no disk can be asked.
+func (f *Fill) Restore(post func(func())) bool {
+	s, key, hash := f.w.s, f.key, f.hash
+	at, e := s.onDisk(hash)
+	if at == nil || !s.disks[e.disk()].Read(hash, e.diskPlace(), func(p []byte, err error) {
+		var c unpacked
+		ok := false
+		s.use(func() {
+			if err == nil {
+				c, ok = s.unpack(p, key, hash)
+			}
+			if !ok {
+				at.CompareAndSwap(uint64(e), 0)
+			}
+		})
+		giveUp := time.Now().Add(s.disks[e.disk()].timeout)
+		post(func() { f.restore(c, ok, post, giveUp) })
+	}) {
+		f.Break()
+		return false
+	}
+	return true
+}
+
+// restoreTick is how often a copy from a disk looks for free memory.
+const restoreTick = 2 * time.Millisecond
+
+// restore puts a copy into the memory. A disk can be faster than the eviction, so it tries until giveUp.
+func (f *Fill) restore(c unpacked, ok bool, post func(func()), giveUp time.Time) {
+	if !ok {
+		f.Break()
+		return
+	}
+	f.restores = true
+	switch err := f.store(c.blank, c.head, c.meta, c.body); {
+	case err == nil:
+		f.close(Whole)
+	case errors.Is(err, ErrFull) && time.Now().Before(giveUp):
+		time.AfterFunc(restoreTick, func() { post(func() { f.restore(c, ok, post, giveUp) }) })
+	default:
+		f.Break()
+	}
+}

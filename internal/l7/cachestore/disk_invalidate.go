@@ -1,0 +1,210 @@
+package cachestore
+
+import (
+	"encoding/binary"
+	"math/bits"
+	"sync/atomic"
+	"time"
+	"unsafe"
+
+	"github.com/cirque-lb/lb/internal/l7/cachedisk"
+	"github.com/cirque-lb/lb/internal/siphash"
+)
+
+// Nothing advances the marks of the copies on disks, so the floors of the memory's table would remove
+// them all in the end. They are compared with a second table instead. It gets only the invalidations of
+// tags, and of URLs that a Bloom filter of the copies has. Each disk has this table in its header.
+//
+// The maintenance sets the bits of a URL before it checks the object, and an invalidation reads them
+// after it has swapped the clock. So the check fails, or the invalidation finds the bits.
+
+const (
+	diskSinceBuckets = 1 << 14
+	diskSinceSize    = diskSinceBuckets * int64(unsafe.Sizeof(sinceBucket{})) // 1 MiB
+	diskSincePlace   = ordersPlace + ringSize*orderSize
+	diskSincePages   = diskSinceSize / pageSize
+	bucketsPerPage   = diskSinceBuckets / diskSincePages
+)
+
+// label returns what the tables of a disk have about the URL of a record, so that a new memory can
+// rebuild the filter. It is never 0, the label of later slices.
+func label(place uint64) uint32 { return uint32(place>>16) | 1 }
+
+// filterWords has a word of each of the two generations of the Bloom filter, see ageFilter.
+type filterWords [2]atomic.Uint64
+
+// filterBits returns the words of the Bloom filter for a label, and four bits in them.
+func (s *Store) filterBits(label uint32) (*filterWords, uint64) {
+	h := uint64(label) * 0x9e3779b97f4a7c15
+	return &s.copiedURLs[uint64(label>>1)%uint64(len(s.copiedURLs))], 1<<(h>>58) | 1<<(h>>52&63) | 1<<(h>>46&63) | 1<<(h>>40&63)
+}
+
+// noteCopy adds a label to the filter.
+func (s *Store) noteCopy(label uint32) {
+	if label != 0 {
+		words, mask := s.filterBits(label)
+		words[s.header.generation.Load()%2].Or(mask)
+	}
+}
+
+// ageFilter replaces the older generation of the filter by an empty one when the disks no longer have
+// its records. It waits until each disk was overwritten twice, because a killed process can skip a
+// segment. The caller holds lockMaintenance.
+func (s *Store) ageFilter() {
+	for _, d := range s.disks {
+		if d.shared.file.Load() == 0 || d.shared.sequence.Load() < d.shared.aged.Load()+2*d.Segments() {
+			return
+		}
+	}
+	for _, d := range s.disks {
+		d.shared.aged.Store(d.shared.sequence.Load())
+	}
+	next := s.header.generation.Load() + 1
+	for i := range s.copiedURLs {
+		s.copiedURLs[i][next%2].Store(0)
+	}
+	s.header.generation.Store(next)
+}
+
+func (s *Store) labelOf(key []byte) uint32 {
+	if len(urlOf(key)) == 0 {
+		return 0
+	}
+	return label(s.place(URLName(key)))
+}
+
+// mayHaveCopy reports whether a disk may have a record of the URL with this place.
+func (s *Store) mayHaveCopy(place uint64) bool {
+	for _, d := range s.disks {
+		if d.shared.file.Load() == 0 { // the filter lacks its records
+			return true
+		}
+	}
+	words, mask := s.filterBits(label(place))
+	return words[0].Load()&mask == mask || words[1].Load()&mask == mask
+}
+
+func (s *Store) invalidateOnDisks(n Name, place, since uint64) {
+	if !s.HasDisks() || !n.isTag() && !s.mayHaveCopy(place) {
+		return
+	}
+	s.diskSince.bucket(place).raise(place, since)
+	page := place % diskSinceBuckets / uint64(bucketsPerPage)
+	for _, d := range s.disks {
+		d.shared.dirty[page/64].Or(1 << (page % 64))
+	}
+	raiseWord(&s.header.diskClock, since)
+}
+
+// diskMark returns the mark for the copy of a valid object. It is not after the last time in the table of
+// the disks, at which the clock of a new memory begins.
+func (s *Store) diskMark(o Object) uint64 { return min(o.r.mark.Load(), s.header.diskClock.Load()) }
+
+// pageSet has a bit for each page of the table of the disks.
+type pageSet [diskSincePages / 64]atomic.Uint64
+
+func (p *pageSet) fill() {
+	for i := range p {
+		p[i].Store(^uint64(0))
+	}
+}
+
+func (p *pageSet) empty() bool {
+	for i := range p {
+		if p[i].Load() != 0 {
+			return false
+		}
+	}
+	return true
+}
+
+// writeInvalidations writes the changed pages of the table, and reports whether the disk has them all. A
+// lock prevents that a process replaces a page by an older version.
+func (d *disk) writeInvalidations() bool {
+	lock := lockDiskTables + int(d.number)
+	if !d.awaitLock(lock) {
+		return false
+	}
+	defer d.s.use(func() { d.s.unlock(lock) })
+	var pages []cachedisk.Part
+	d.s.use(func() { pages = d.takeDirty() })
+	if len(pages) > 0 && d.WriteHeaderParts(pages) != nil {
+		d.s.use(d.shared.dirty.fill)
+		return false
+	}
+	return true
+}
+
+// awaitLock reports false if another process holds a lock for longer than recordWait.
+func (d *disk) awaitLock(lock int) (locked bool) {
+	for end := time.Now().Add(recordWait); time.Now().Before(end); time.Sleep(time.Millisecond) {
+		if !d.s.use(func() { locked = d.s.lock(lock) }) || locked {
+			break
+		}
+	}
+	return locked
+}
+
+// takeDirty returns copies of the pages that the disk lacks.
+func (d *disk) takeDirty() (pages []cachedisk.Part) {
+	for i := range d.shared.dirty {
+		for set := d.shared.dirty[i].Swap(0); set != 0; set &= set - 1 {
+			page := int64(i*64 + bits.TrailingZeros64(set))
+			data := make([]byte, 0, pageSize)
+			for n := range bucketsPerPage {
+				b := &d.s.diskSince[page*bucketsPerPage+n]
+				for e := range b.entries {
+					data = binary.NativeEndian.AppendUint64(data, b.entries[e].Load())
+				}
+				data = binary.NativeEndian.AppendUint64(data, b.floor.Load())
+			}
+			pages = append(pages, cachedisk.Part{Data: data, Offset: diskSincePlace + page*pageSize})
+		}
+	}
+	return pages
+}
+
+func (t sinceTable) bytes() []byte {
+	return unsafe.Slice((*byte)(unsafe.Pointer(&t[0])), len(t)*int(unsafe.Sizeof(t[0])))
+}
+
+// merge adds the times of another table of the same size.
+func (t sinceTable) merge(other sinceTable) {
+	for i := range t {
+		raiseWord(&t[i].floor, other[i].floor.Load())
+		for j := range other[i].entries {
+			if e := other[i].entries[j].Load(); e != 0 {
+				t[i].raise(e, e&timeMask)
+			}
+		}
+	}
+}
+
+// last returns the latest time in the table.
+func (t sinceTable) last() (since uint64) {
+	for i := range t {
+		since = max(since, t[i].floor.Load())
+		for j := range t[i].entries {
+			since = max(since, t[i].entries[j].Load()&timeMask)
+		}
+	}
+	return since
+}
+
+// inheritInvalidations gives a new memory the tables of the disks with this seed.
+func (s *Store) inheritInvalidations(all []*inherited, seed siphash.Key) error {
+	merged := make(sinceTable, diskSinceBuckets)
+	for _, in := range all {
+		if in != nil && in.seed == seed {
+			merged.merge(in.since)
+		}
+	}
+	_, err := s.file.WriteAt(merged.bytes(), s.parts.diskSince)
+	last := binary.NativeEndian.AppendUint64(nil, merged.last())
+	for _, word := range []uintptr{unsafe.Offsetof(header{}.invalidClock), unsafe.Offsetof(header{}.diskClock)} {
+		if err == nil {
+			_, err = s.file.WriteAt(last, int64(word))
+		}
+	}
+	return err
+}

@@ -1,0 +1,121 @@
+package cachestore
+
+import (
+	"encoding/binary"
+	"unsafe"
+
+	"github.com/cirque-lb/lb/internal/l7/cachedisk"
+	"github.com/cirque-lb/lb/internal/siphash"
+)
+
+// A node that is down keeps its copies on disks, so the names that it lacks have to outlive the memory of
+// this node too. Each process writes the outbox to the disks when it exits, and a new memory takes it
+// from there. An older one, after a crash, only repeats invalidations.
+
+const (
+	// The saved outbox has a checksum, the number of names, the peers, and the last savedNames names.
+	outboxPlace = diskSincePlace + diskSinceSize
+	savedNames  = 1 << 16
+	savedPeers  = 16
+	savedRing   = savedPeers + maxPeers*int64(unsafe.Sizeof(peer{}))
+
+	_ = uint(cachedisk.HeaderSize - cachedisk.Unit - outboxPlace - savedRing - savedNames*8) // it fits into the header
+)
+
+// savedOutbox is an outbox as a disk has it. It is nil if there is none.
+type savedOutbox []byte
+
+func (o savedOutbox) announced() uint64 {
+	if o == nil {
+		return 0
+	}
+	return binary.NativeEndian.Uint64(o[8:])
+}
+
+// copyOutbox returns nil if no name was announced.
+func (s *Store) copyOutbox() savedOutbox {
+	if s.Announced() == 0 {
+		return nil
+	}
+	o := make([]byte, savedPeers)
+	for i := range s.peers { // first, so that no node has confirmed more than the copy has
+		o = binary.NativeEndian.AppendUint64(o, s.peers[i].id.Load())
+		o = binary.NativeEndian.AppendUint64(o, s.peers[i].confirmed.Load())
+	}
+	announced := s.Announced()
+	for number := announced - min(announced, savedNames); number < announced; number++ {
+		o = binary.NativeEndian.AppendUint64(o, s.outbox[number%outboxSize].Load())
+	}
+	binary.NativeEndian.PutUint64(o[8:], announced)
+	binary.NativeEndian.PutUint64(o, s.header.seed.Sum(o[8:]))
+	return o
+}
+
+// writeAtExit writes all that a new memory needs. The lock keeps other processes from replacing the outbox
+// by an older one.
+func (d *disk) writeAtExit() {
+	lock := lockDiskTables + int(d.number)
+	if !d.writeOrders() || !d.awaitLock(lock) {
+		return
+	}
+	defer d.s.use(func() { d.s.unlock(lock) })
+	var o savedOutbox
+	if d.s.use(func() { o = d.s.copyOutbox() }); o != nil {
+		_ = d.WriteHeader(o, outboxPlace) // the disk reports its errors
+	}
+}
+
+// readOutbox returns nil if the file has no complete outbox for this seed.
+func readOutbox(f cachedisk.File, seed siphash.Key) savedOutbox {
+	o := make(savedOutbox, savedPeers)
+	if _, err := f.ReadAt(o, outboxPlace); err != nil || o.announced() == 0 {
+		return nil
+	}
+	o = make(savedOutbox, savedRing+int64(min(o.announced(), savedNames))*8)
+	if _, err := f.ReadAt(o, outboxPlace); err != nil || binary.NativeEndian.Uint64(o) != siphash.Key(seed).Sum(o[8:]) {
+		return nil
+	}
+	return o
+}
+
+// inheritOutbox gives a new memory the latest outbox of the disks with this seed.
+func (s *Store) inheritOutbox(all []*inherited, seed siphash.Key) error {
+	var o savedOutbox
+	for _, in := range all {
+		if in != nil && in.seed == seed && in.outbox.announced() > o.announced() {
+			o = in.outbox
+		}
+	}
+	if o == nil {
+		return nil
+	}
+	ring := o.restore()
+	for at, part := range map[int64][]byte{
+		int64(unsafe.Offsetof(header{}.announced)): o[8:savedPeers],
+		s.parts.peers:  o[savedPeers:savedRing],
+		s.parts.outbox: ring,
+	} {
+		if _, err := s.file.WriteAt(part, at); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// restore returns the ring with the saved names. If older ones are missing, it advances the numbers in o by
+// a lap, except those of the nodes that lack such names. Unconfirmed then reports them as lost.
+func (o savedOutbox) restore() (ring []byte) {
+	ring, names := make([]byte, outboxSize*8), o[savedRing:]
+	first := o.announced() - uint64(len(names)/8)
+	at := first % outboxSize * 8
+	copy(ring, names[copy(ring[at:], names):])
+	if first == 0 {
+		return ring
+	}
+	for at := int64(savedPeers - 8); at < savedRing; at += int64(unsafe.Sizeof(peer{})) { // announced, then each confirmed
+		if number := binary.NativeEndian.Uint64(o[at:]); number >= first {
+			binary.NativeEndian.PutUint64(o[at:], number+outboxSize)
+		}
+	}
+	return ring
+}

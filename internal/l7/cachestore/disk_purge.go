@@ -1,0 +1,262 @@
+package cachestore
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"sync"
+	"time"
+	"unsafe"
+
+	"github.com/cirque-lb/lb/internal/l7/cachedisk"
+	"github.com/cirque-lb/lb/internal/siphash"
+)
+
+// Each disk has a copy of the ring of purge orders, because its records outlive the memory. A
+// record there has the number of the last order that it was checked against, and is compared with
+// newer ones when it is read. If more than ringSize orders are newer, it counts as purged.
+
+// diskHeader is at the beginning of the file. The ring follows at ordersPlace, and the table of
+// invalidations at diskSincePlace, and the outbox at outboxPlace.
+type diskHeader struct {
+	magic  uint64
+	layout uint64
+	seed   siphash.Key // of the hashes
+	file   uint64      // random
+	memory uint64      // format.first of the memory that writes here
+}
+
+const (
+	diskLayout  = 2 // of diskHeader, the ring and the copies
+	ordersPlace = 4096
+	orderSize   = int64(unsafe.Sizeof(order{}))
+)
+
+// startWait bounds how long a process waits for the disks if it creates the memory. The supervisor has
+// just opened them, so the kernel has the headers in memory. A disk that is later begins empty. Tests
+// wait longer.
+var startWait = 2 * time.Second
+
+func (h *diskHeader) bytes() []byte {
+	return unsafe.Slice((*byte)(unsafe.Pointer(h)), unsafe.Sizeof(*h))
+}
+
+func (h *diskHeader) valid() bool { return h.magic == magic && h.layout == diskLayout }
+
+// inherited is what a new memory takes from a disk.
+type inherited struct {
+	seed   siphash.Key
+	last   uint64 // order
+	orders []order
+	since  sinceTable
+	outbox savedOutbox
+}
+
+// inherit makes a new memory accept the records of the disks: it gets their seed and their purge
+// orders. Disks with another seed than the first one begin empty.
+func (s *Store) inherit(have *format, disks []Disk) error {
+	var best *inherited
+	all := readAllInherited(disks)
+	for _, in := range all {
+		if in != nil && (best == nil || in.seed == best.seed && in.last > best.last) {
+			best = in
+		}
+	}
+	if best == nil {
+		return nil
+	}
+	have.seed = best.seed
+	if err := errors.Join(s.inheritInvalidations(all, best.seed), s.inheritOutbox(all, best.seed)); err != nil {
+		return err
+	}
+	ring := unsafe.Slice((*byte)(unsafe.Pointer(&best.orders[0])), ringSize*orderSize)
+	_, err := s.file.WriteAt(ring, s.parts.orders)
+	last := unsafe.Slice((*byte)(unsafe.Pointer(&best.last)), 8)
+	for _, word := range []uintptr{unsafe.Offsetof(header{}.clock), unsafe.Offsetof(header{}.swept)} {
+		if err == nil {
+			_, err = s.file.WriteAt(last, int64(word))
+		}
+	}
+	return err
+}
+
+// readAllInherited returns nil for the disks that do not respond in time.
+func readAllInherited(disks []Disk) []*inherited {
+	type result struct {
+		disk int
+		*inherited
+	}
+	results := make(chan result, len(disks))
+	for i, d := range disks {
+		go func() { results <- result{i, readInherited(d.File)} }()
+	}
+	all := make([]*inherited, len(disks))
+	timeout := time.After(startWait)
+	for range disks {
+		select {
+		case r := <-results:
+			all[r.disk] = r.inherited
+		case <-timeout:
+			return all
+		}
+	}
+	return all
+}
+
+// readInherited returns nil if the file has no valid header.
+func readInherited(f cachedisk.File) *inherited {
+	var h diskHeader
+	if _, err := f.ReadAt(h.bytes(), 0); err != nil || !h.valid() {
+		return nil
+	}
+	in := &inherited{seed: h.seed, orders: make([]order, ringSize), since: make(sinceTable, diskSinceBuckets), outbox: readOutbox(f, h.seed)}
+	if _, err := f.ReadAt(in.since.bytes(), diskSincePlace); err != nil || in.since.last() > timeMask-timeMask/16 {
+		return nil // a damaged time would let the clock overflow
+	}
+	ring := unsafe.Slice((*byte)(unsafe.Pointer(&in.orders[0])), ringSize*orderSize)
+	if _, err := f.ReadAt(ring, ordersPlace); err != nil {
+		return nil
+	}
+	for i := range in.orders {
+		if n := in.orders[i].number.Load(); n%ringSize == uint64(i) {
+			in.last = max(in.last, n)
+		}
+	}
+	// An order that was lost may have concerned any object.
+	for n := in.last; n > 0 && in.last-n < ringSize; n-- {
+		if o := &in.orders[n%ringSize]; o.number.Load() != n {
+			o.kind.Store(uint64(ScopeAll))
+			o.number.Store(n)
+		}
+	}
+	return in
+}
+
+// adopt makes the file belong to this memory and returns its number. A file with another seed
+// begins empty: it gets a new number, and its tables have the old one.
+func (d *disk) adopt() (file uint64, err error) {
+	var h diskHeader
+	if err := d.ReadHeader(h.bytes(), 0); err != nil {
+		return 0, err
+	}
+	if h.valid() && h.seed == d.seed && h.memory == d.memory {
+		return h.file, nil
+	}
+	if !h.valid() || h.seed != d.seed {
+		if err := d.WriteHeader(make([]byte, ringSize*orderSize+diskSinceSize), ordersPlace); err != nil {
+			return 0, err
+		}
+		h = diskHeader{magic: magic, layout: diskLayout, seed: d.seed, file: newSeed()[0] | 1}
+	}
+	h.memory = d.memory
+	return h.file, d.WriteHeader(h.bytes(), 0)
+}
+
+// lags reports whether the disk is in use and lacks purge orders or invalidations.
+func (d *disk) lags() bool {
+	return d.joined.Load() && !d.Out() && (d.shared.recorded.Load() != d.s.header.clock.Load() || !d.shared.dirty.empty())
+}
+
+// record starts to write new purge orders and invalidations to the disk.
+func (d *disk) record() {
+	if !d.lags() || d.recording.Swap(true) {
+		return
+	}
+	if !d.Queue(func() { d.writeOrders(); d.recording.Store(false) }) {
+		d.recording.Store(false)
+	}
+}
+
+// writeOrders reports whether the disk has all orders and invalidations.
+func (d *disk) writeOrders() bool {
+	// After an upgrade with another size of the memory, draining workers have the old one.
+	var h diskHeader
+	if d.ReadHeader(h.bytes(), 0) != nil {
+		return false
+	}
+	if h.memory != d.memory {
+		d.joined.Store(false)
+		d.ready.Store(false)
+		return false
+	}
+	for {
+		from, last, orders := d.unrecorded()
+		if from == last {
+			return d.writeInvalidations()
+		}
+		if d.WriteHeader(orders, ordersPlace+int64((from+1)%ringSize)*orderSize) != nil {
+			return false
+		}
+		d.s.use(func() { d.shared.recorded.Store(last) })
+	}
+}
+
+// unrecorded returns a copy of the orders from+1 to last, which the disk lacks. They end with the
+// ring, so there may be more.
+func (d *disk) unrecorded() (from, last uint64, orders []byte) {
+	d.s.use(func() {
+		from, last = d.shared.recorded.Load(), d.s.header.clock.Load()
+		if last-from > ringSize {
+			from = last - ringSize
+		}
+		last = min(last, (from+ringSize+1)/ringSize*ringSize-1)
+		at := d.s.parts.orders + int64((from+1)%ringSize)*orderSize
+		orders = append(orders, d.s.memory[at:at+int64(last-from)*orderSize]...)
+	})
+	return from, last, orders
+}
+
+// recordWait bounds how long AwaitRecord waits for the disks.
+const recordWait = 2 * time.Second
+
+// AwaitRecord returns when the disks have recorded the purges so far, so that these are effective
+// after a restart of the host. Disks that are out of use record them when they are used again.
+func (s *Store) AwaitRecord(ctx context.Context) error {
+	ctx, cancel := context.WithTimeout(ctx, recordWait)
+	defer cancel()
+	clock := s.header.clock.Load()
+	for _, d := range s.disks {
+		for d.joined.Load() && !d.Out() && d.shared.recorded.Load() < clock {
+			s.wakeMaintenance()
+			if err := pause(ctx); err != nil {
+				return fmt.Errorf("disk %d has not recorded the purge: %w", d.number+1, errors.Join(cachedisk.ErrSlow, err))
+			}
+		}
+	}
+	return nil
+}
+
+// Flush returns when the disks in use have recorded the purges, the invalidations and the outbox, or after
+// 2 s. A process that exits without Close calls it, because a new memory knows only the disks.
+func (s *Store) Flush() {
+	ctx, cancel := context.WithTimeout(context.Background(), recordWait)
+	defer cancel()
+	var flushing sync.WaitGroup
+	for _, d := range s.disks {
+		if d.joined.Load() && !d.Out() {
+			flushing.Go(func() { d.flush(ctx) })
+		}
+	}
+	flushing.Wait()
+}
+
+// flush does not depend on lags, which is false while the last pages are being written.
+func (d *disk) flush(ctx context.Context) {
+	written := make(chan struct{})
+	for !d.Queue(func() { d.writeAtExit(); close(written) }) {
+		if pause(ctx) != nil {
+			return
+		}
+	}
+	select {
+	case <-written:
+	case <-ctx.Done():
+	}
+}
+
+// Recorded reports, after AwaitRecord, whether a new memory would find the purges so far on a disk. It
+// is true without disks.
+func (s *Store) Recorded() bool {
+	return len(s.disks) == 0 || slices.ContainsFunc(s.disks, func(d *disk) bool { return d.joined.Load() && !d.Out() })
+}

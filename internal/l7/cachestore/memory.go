@@ -1,0 +1,385 @@
+// Package cachestore lets all worker processes of a node share one HTTP cache, and keeps it when they crash or are
+// upgraded. The cache is one sealed memfd of a fixed size that all of them map. Any worker reads it without a lock
+// and writes it by compare-and-swap, so a worker that is killed at any instruction leaves nothing locked and no wrong
+// byte. The memory lives as long as one process has it open.
+//
+// The package knows keys, heads and bodies as bytes. HTTP is the caller's part.
+//
+// A reader begins at Store.Find, a fetch at Writer.Begin, the eviction at Store.maintain. Disks
+// extend the memory, see disk.go.
+// The proof that a reader never sees the bytes of another object is at the top of index.go.
+package cachestore
+
+import (
+	"errors"
+	"fmt"
+	"os"
+	"strconv"
+	"sync"
+	"sync/atomic"
+	"time"
+	"unsafe"
+
+	"golang.org/x/sys/unix"
+
+	"github.com/cirque-lb/lb/internal/l7/cachedisk"
+	"github.com/cirque-lb/lb/internal/siphash"
+)
+
+const (
+	// SliceSize is how many bytes of a body one record stores at most: 256 KiB less the
+	// header, so that eight fill a segment. A longer body continues in records of its own, so
+	// that a slow reader needs only one of them.
+	SliceSize = segmentSize/8 - 192
+
+	// MinSize is the smallest memory that Create accepts.
+	MinSize = 32 << 20
+
+	// segmentSize is the unit of eviction. It is a huge page, because the kernel zeroes a
+	// hole in a part of a huge page in place, and a socket may still refer to that page.
+	segmentSize = 2 << 20
+
+	magic = cachedisk.Magic
+
+	// Layout increases with each change of the structures below. Processes with different
+	// layouts cannot share a memory. The heads of the caller count as well.
+	Layout = 5
+
+	maxProcesses  = 1024
+	maxSegments   = 1 << 20
+	readySegments = 64
+	ringSize      = 1 << 16 // purge orders
+	pageSize      = 4096
+)
+
+// format identifies a memory. The first process that opens it writes the format, and nothing
+// changes it later.
+type format struct {
+	magic   uint64 // written last; 0: the memory is new
+	layout  uint64
+	seed    siphash.Key // of all hashes
+	created int64       // Unix time in seconds
+	first   uint64      // the versions of objects begin here, because disks have those of earlier memories
+}
+
+// header is the first page of the memory.
+type header struct {
+	format
+	_ [80]byte
+
+	versions atomic.Uint64 // the last version that an object got
+	ages     atomic.Uint64 // the last age that a segment got, see segment.go
+	clock    atomic.Uint64 // the number of the last purge order
+	swept    atomic.Uint64 // all records are checked against the orders up to this one
+
+	invalidClock       atomic.Uint64 // the time of the last invalidation, see invalidate.go
+	invalidations      atomic.Uint64 // their number
+	sweptInvalidations atomic.Uint64 // their number when the last sweep began
+	diskClock          atomic.Uint64 // the latest time in the table of the disks
+	generation         atomic.Uint64 // of the Bloom filter of the URLs on disks
+	announced          atomic.Uint64 // the number of names that the outbox got
+
+	maintained atomic.Int64 // the end of the last maintenance, Unix time in nanoseconds
+
+	sweepTarget atomic.Uint64 // the order at which the running sweep began, plus one; 0: none runs
+	sweepNext   atomic.Uint64 // the next segment of the running sweep
+
+	evictedObjects atomic.Uint64
+	evictedBytes   atomic.Uint64
+	copiedBytes    atomic.Uint64
+	refused        atomic.Uint64 // responses without a free segment
+
+	ready [readySegments]atomic.Uint64 // segments that are probably ready, plus one; 0: none
+
+	disks [MaxDisks]diskState
+	saved atomic.Uint64 // selects the segment whose records are copied to a disk next
+}
+
+// parts are the offsets of the memory's tables. They follow from the sealed size of the file,
+// so no offset is ever read from the memory.
+type parts struct {
+	segmentCount, bucketCount int64
+
+	processes, orders, segments, sent, kept, index, pins, pinsOf, data, size int64
+
+	since, diskSince, outbox, peers, copiedURLs, filterSize int64
+}
+
+// arrange returns the parts of a memory that stores up to size bytes.
+func arrange(size int64) parts {
+	var p parts
+	p.bucketCount = size / 2048 // an index entry per 256 bytes costs a 32nd of the memory
+	p.segmentCount = min((size-p.bucketCount*int64(unsafe.Sizeof(bucket{})))/segmentSize, maxSegments)
+	p.processes = pageSize
+	p.orders = p.processes + maxProcesses*int64(unsafe.Sizeof(process{}))
+	p.since = p.orders + ringSize*int64(unsafe.Sizeof(order{}))
+	p.diskSince = p.since + sinceBuckets*int64(unsafe.Sizeof(sinceBucket{}))
+	p.outbox = p.diskSince + diskSinceSize
+	p.peers = p.outbox + outboxSize*8
+	p.copiedURLs = p.peers + maxPeers*int64(unsafe.Sizeof(peer{}))
+	p.filterSize = p.bucketCount * 2 // in each generation, 16 bits for each index entry
+	p.segments = p.copiedURLs + p.filterSize*int64(unsafe.Sizeof(filterWords{}))
+	p.sent = p.segments + p.segmentCount*8
+	p.kept = p.sent + p.segmentCount*4
+	p.index = roundUp(p.kept+p.segmentCount*4, pageSize)
+	p.pins = roundUp(p.index+p.bucketCount*int64(unsafe.Sizeof(bucket{})), pageSize)
+	p.pinsOf = roundUp(p.segmentCount*4, pageSize)
+	p.data = roundUp(p.pins+maxProcesses*p.pinsOf, segmentSize)
+	p.size = p.data + p.segmentCount*segmentSize
+	return p
+}
+
+func roundUp(n, unit int64) int64 { return (n + unit - 1) / unit * unit }
+
+// Store is the handle of one process. Its methods may be called from any goroutine. Find and
+// the methods of Object never block, lock or enter the kernel.
+type Store struct {
+	file    *os.File // has its own open file description, because locks belong to that
+	fd      int
+	mapping unsafe.Pointer // including the bytes that align the memory
+	length  uintptr        // of mapping
+
+	memory    []byte
+	parts     parts
+	header    *header
+	processes []process
+	orders    []order
+	segments  []atomic.Uint64 // see segment.go
+	sent      []atomic.Uint32 // 1: sockets may refer to pages of the segment
+	kept      []lease         // during which the segment is not evicted, see readers.go
+	index     []bucket
+
+	since      sinceTable      // see invalidate.go
+	diskSince  sinceTable      // see disk_invalidate.go
+	copiedURLs []filterWords   // a Bloom filter of the URLs on disks
+	outbox     []atomic.Uint64 // see outbox.go
+	peers      []peer
+
+	process int    // this process's entry in processes
+	owner   uint64 // marks what belongs to this process, see process.go
+	lanes   []lane // the first one is the entry of this process
+
+	claims  atomic.Uint64 // see claimNumber
+	copier  *Writer       // of the maintenance
+	wake    chan struct{}
+	stop    chan struct{}
+	stopped sync.WaitGroup
+	purging sync.Mutex
+
+	fetches fetches
+
+	disks  []*disk
+	mapped sync.RWMutex // read-locked while a goroutine of a disk uses the memory
+	closed bool         // guarded by mapped
+	saved  time.Time    // of the maintenance: when it copied records to disks
+
+	noHugePage time.Time // of the maintenance: when the kernel last had no huge page
+}
+
+// Create returns a new memory that stores up to size bytes, index included. Processes share it
+// by its descriptor. Pages are allocated when they are first used. The first Open decides the
+// layout, so a process can create a memory for programs of another version.
+func Create(size int64) (*os.File, error) {
+	if size < MinSize {
+		return nil, fmt.Errorf("create cache memory: %d bytes are less than the minimum of %d", size, int64(MinSize))
+	}
+	fd, err := unix.MemfdCreate("lbd-cache", unix.MFD_CLOEXEC|unix.MFD_ALLOW_SEALING)
+	if err != nil {
+		return nil, fmt.Errorf("create cache memory: %w", err)
+	}
+	f := os.NewFile(uintptr(fd), "lbd-cache")
+	if err := f.Truncate(fileSize(size)); err != nil {
+		f.Close()
+		return nil, fmt.Errorf("create cache memory of %d bytes: %w", size, err)
+	}
+	// Readers map the memory and must never access a truncated part.
+	if _, err := unix.FcntlInt(f.Fd(), unix.F_ADD_SEALS, unix.F_SEAL_GROW|unix.F_SEAL_SHRINK|unix.F_SEAL_SEAL); err != nil {
+		f.Close()
+		return nil, fmt.Errorf("seal the cache memory: %w", err)
+	}
+	return f, nil
+}
+
+// fileSize is the same in all layouts. One half is for records and index. The other half is for
+// the sparse tables of any layout, and stays mostly without pages.
+func fileSize(size int64) int64 { return 2 * roundUp(size, segmentSize) }
+
+// Fits reports whether a memory has the size that Create would give it, and Open accepts it.
+func Fits(f *os.File, size int64) bool {
+	info, err := f.Stat()
+	if err != nil || info.Size() != fileSize(size) {
+		return false
+	}
+	have, err := readFormat(f)
+	return err == nil && (have.magic == 0 || have.magic == magic && have.layout == Layout)
+}
+
+// ErrLayout reports a memory that another version of the program created.
+var ErrLayout = errors.New("the cache memory has another layout")
+
+// Open maps the memory behind f for this process and starts its maintenance. The caller keeps
+// f, and may close it. ErrLayout means that the caller has to create a new memory. All processes
+// pass the same disks.
+func Open(f *os.File, disks ...Disk) (*Store, error) { return OpenFor(1, f, disks...) }
+
+// OpenFor is Open for a process with several threads that call FindFor.
+func OpenFor(threads int, f *os.File, disks ...Disk) (*Store, error) {
+	s, err := attach(f, disks...)
+	if err != nil {
+		return nil, err
+	}
+	s.addLanes(threads)
+	s.openDisks(disks)
+	s.maintain()
+	s.stopped.Go(s.runMaintenance)
+	return s, nil
+}
+
+// attach is Open without maintenance and without the use of the disks.
+func attach(f *os.File, disks ...Disk) (*Store, error) {
+	own, err := os.OpenFile("/proc/self/fd/"+strconv.Itoa(int(f.Fd())), os.O_RDWR, 0)
+	if err != nil {
+		return nil, fmt.Errorf("open the cache memory: %w", err)
+	}
+	s := &Store{file: own, fd: int(own.Fd()), wake: make(chan struct{}, 1), stop: make(chan struct{})}
+	if err := s.mapMemory(disks); err != nil {
+		own.Close()
+		return nil, err
+	}
+	if err := s.join(); err != nil {
+		_ = s.unmap()
+		return nil, err
+	}
+	s.copier = &Writer{s: s, queue: stateMain}
+	return s, nil
+}
+
+// mapMemory maps the file at an address that is a multiple of segmentSize, so that the kernel
+// can use huge pages.
+func (s *Store) mapMemory(disks []Disk) error {
+	if err := s.checkFormat(disks); err != nil {
+		return err
+	}
+	size := s.parts.size
+	s.length = uintptr(size + segmentSize)
+	reserved, err := unix.MmapPtr(-1, 0, nil, s.length, unix.PROT_NONE, unix.MAP_PRIVATE|unix.MAP_ANONYMOUS|unix.MAP_NORESERVE)
+	if err != nil {
+		return fmt.Errorf("reserve %d bytes of addresses for the cache: %w", s.length, err)
+	}
+	s.mapping = reserved
+	address := int64(uintptr(reserved))
+	base := unsafe.Add(reserved, roundUp(address, segmentSize)-address)
+	if _, err := unix.MmapPtr(s.fd, 0, base, uintptr(size), unix.PROT_READ|unix.PROT_WRITE, unix.MAP_SHARED|unix.MAP_FIXED); err != nil {
+		_ = unix.MunmapPtr(reserved, s.length)
+		return fmt.Errorf("map %d bytes of cache memory: %w", size, err)
+	}
+	s.memory = unsafe.Slice((*byte)(base), size)
+	advice := unix.MADV_HUGEPAGE
+	if os.Getpagesize() > pageSize {
+		// A huge page would have several segments. The kernel then writes zeros instead of
+		// replacing the pages of one segment, also into what sendfile has not sent yet.
+		advice = unix.MADV_NOHUGEPAGE
+	}
+	_ = unix.Madvise(s.memory, advice) // fails in a kernel without huge pages
+
+	s.header = (*header)(base)
+	s.processes = table[process](s, s.parts.processes, maxProcesses)
+	s.orders = table[order](s, s.parts.orders, ringSize)
+	s.segments = table[atomic.Uint64](s, s.parts.segments, s.parts.segmentCount)
+	s.sent = table[atomic.Uint32](s, s.parts.sent, s.parts.segmentCount)
+	s.kept = table[lease](s, s.parts.kept, s.parts.segmentCount)
+	s.index = table[bucket](s, s.parts.index, s.parts.bucketCount)
+	s.since = table[sinceBucket](s, s.parts.since, sinceBuckets)
+	s.diskSince = table[sinceBucket](s, s.parts.diskSince, diskSinceBuckets)
+	s.copiedURLs = table[filterWords](s, s.parts.copiedURLs, s.parts.filterSize)
+	s.outbox = table[atomic.Uint64](s, s.parts.outbox, outboxSize)
+	s.peers = table[peer](s, s.parts.peers, maxPeers)
+	return nil
+}
+
+// checkFormat compares the format with that of this program. It writes that of a new memory,
+// under a lock, because several processes may open it at once.
+func (s *Store) checkFormat(disks []Disk) error {
+	info, err := s.file.Stat()
+	if err != nil {
+		return fmt.Errorf("read the size of the cache memory: %w", err)
+	}
+	if info.Size() < fileSize(MinSize) {
+		return fmt.Errorf("%w: it has %d bytes only", ErrLayout, info.Size())
+	}
+	s.parts = arrange(info.Size() / 2)
+	for range formatTries {
+		have, err := readFormat(s.file)
+		switch {
+		case err != nil:
+			return err
+		case have.magic == magic && have.layout == Layout:
+			return nil
+		case have.magic != 0:
+			return fmt.Errorf("%w: found %#x version %d, want %#x version %d", ErrLayout, have.magic, have.layout, uint64(magic), Layout)
+		case !s.lock(lockFormat):
+			time.Sleep(time.Millisecond)
+			continue
+		}
+		err = s.writeFormat(disks)
+		s.unlock(lockFormat)
+		if err != nil {
+			return err
+		}
+	}
+	return errors.New("another process does not finish the format of the cache memory")
+}
+
+const formatTries = 1000
+
+func readFormat(f *os.File) (have format, err error) {
+	if _, err := f.ReadAt(have.bytes(), 0); err != nil {
+		return have, fmt.Errorf("read the format of the cache memory: %w", err)
+	}
+	return have, nil
+}
+
+// writeFormat writes the magic last, so that a killed process leaves a new memory.
+func (s *Store) writeFormat(disks []Disk) error {
+	f := s.file
+	have, err := readFormat(f)
+	if err != nil || have.magic != 0 { // another process was first
+		return err
+	}
+	random := newSeed()
+	have = format{layout: Layout, seed: newSeed(), created: time.Now().Unix(), first: random[0] >> 1}
+	if err = s.inherit(&have, disks); err == nil {
+		_, err = f.WriteAt(have.bytes(), 0)
+	}
+	if err == nil {
+		have.magic = magic
+		_, err = f.WriteAt(have.bytes(), 0)
+	}
+	if err != nil {
+		return fmt.Errorf("write the format of the cache memory: %w", err)
+	}
+	return nil
+}
+
+func (f *format) bytes() []byte {
+	return unsafe.Slice((*byte)(unsafe.Pointer(f)), unsafe.Sizeof(*f))
+}
+
+func table[T any](s *Store, at, n int64) []T {
+	return unsafe.Slice((*T)(unsafe.Pointer(&s.memory[at])), n)
+}
+
+// Close ends the use of the memory by this process. No Object, Slice, Writer or Fill of the
+// store may be used after it.
+func (s *Store) Close() error {
+	close(s.stop)
+	s.stopped.Wait()
+	s.closeDisks()
+	s.leave()
+	return s.unmap()
+}
+
+func (s *Store) unmap() error {
+	err := unix.MunmapPtr(s.mapping, s.length)
+	return errors.Join(err, s.file.Close())
+}

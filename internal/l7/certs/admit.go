@@ -1,0 +1,102 @@
+package certs
+
+import (
+	"crypto/tls"
+	"crypto/x509"
+	"errors"
+	"fmt"
+	"slices"
+	"time"
+
+	"github.com/cirque-lb/lb/internal/config"
+	"github.com/cirque-lb/lb/internal/l7/tlsconn"
+)
+
+// Errors of Admits.
+var (
+	ErrRevoked       = errors.New("tls: the client certificate is revoked")
+	ErrNoCertificate = errors.New("tls: the listener requires a client certificate")
+	// ErrNoCA: filters and backends trust the subject of the certificate, but no revocation could reach it.
+	ErrNoCA = errors.New("tls: the listener no longer verifies client certificates")
+)
+
+// Admits returns nil if the listener accepts a client now. It is the only rule: for full and resumed handshakes, for open
+// connections after a change, and for those of another process. A client that has a certificate needs a valid one even if
+// none is required. s is nil for a listener without TLS, and client for a connection without TLS.
+func (s *Server) Admits(client *tlsconn.Security) error {
+	hasCertificate := client != nil && client.Peer != nil
+	switch {
+	case s != nil && client != nil && client.Version < s.config.MinVersion:
+		return fmt.Errorf("tls: the listener no longer accepts %s", tls.VersionName(client.Version))
+	case !hasCertificate && s != nil && s.config.ClientAuth == tls.RequireAndVerifyClientCert:
+		return ErrNoCertificate
+	case !hasCertificate:
+		return nil
+	case s == nil || s.config.ClientCAs == nil:
+		return ErrNoCA
+	}
+	chains, err := s.validChains(client.Peer)
+	if err != nil {
+		return &tls.CertificateVerificationError{Err: err}
+	}
+	if s.revoked.Revokes(chains) {
+		return ErrRevoked
+	}
+	return nil
+}
+
+// validChains returns the chains from a certificate to the CAs of s, given those that a handshake has verified. It checks
+// signatures again only if one of these is no longer valid: its CA may have been renewed with the same key.
+func (s *Server) validChains(peer *tlsconn.Peer) ([][]*x509.Certificate, error) {
+	verified := peer.Chains
+	if len(verified) == 0 {
+		return nil, errors.New("no CA has issued the client certificate")
+	}
+	now, options := time.Now(), s.verifyOptions()
+	isStale := func(chain []*x509.Certificate) bool {
+		toRoot, err := chain[len(chain)-1].Verify(options) // for a member of the pool, this is a look-up
+		return err != nil || len(toRoot[0]) > 1 || slices.ContainsFunc(chain, func(c *x509.Certificate) bool { return now.After(c.NotAfter) })
+	}
+	if !slices.ContainsFunc(verified, isStale) {
+		return verified, nil
+	}
+	return s.verify(peer.Sent) // the chains may lack some of these, and have others from the earlier client_ca
+}
+
+// verify returns the chains for the certificates that a client has sent, as a handshake does.
+func (s *Server) verify(sent []*x509.Certificate) ([][]*x509.Certificate, error) {
+	options := s.verifyOptions()
+	options.Intermediates = x509.NewCertPool()
+	for _, c := range sent[1:] {
+		options.Intermediates.AddCert(c)
+	}
+	return sent[0].Verify(options)
+}
+
+func (s *Server) verifyOptions() x509.VerifyOptions {
+	return x509.VerifyOptions{Roots: s.config.ClientCAs, KeyUsages: []x509.ExtKeyUsage{x509.ExtKeyUsageClientAuth}}
+}
+
+// AdmitsSame reports whether Admits has the same settings and file contents in both listeners. Either may be nil.
+func (s *Server) AdmitsSame(other *Server) bool {
+	if s == nil || other == nil {
+		return s == other
+	}
+	return s.clientFiles == other.clientFiles && s.config.ClientAuth == other.config.ClientAuth && s.config.MinVersion == other.config.MinVersion
+}
+
+// verifyClients makes the listener request client certificates.
+func (s *Server) verifyClients(c *config.ServerTLS, r *Files) (err error) {
+	if s.config.ClientAuth = tls.RequireAndVerifyClientCert; c.ClientAuth == "optional" {
+		s.config.ClientAuth = tls.VerifyClientCertIfGiven
+	}
+	// Unlike VerifyPeerCertificate, it also runs for resumed sessions.
+	s.config.VerifyConnection = func(state tls.ConnectionState) error { return s.Admits(tlsconn.SecurityOf(state)) }
+	s.config.WrapSession, s.config.UnwrapSession = s.wrapSession, s.unwrapSession
+	s.clientFiles = r.Digest(c.ClientCA, c.ClientCRL)
+	if s.config.ClientCAs, err = r.pool(c.ClientCA); err != nil || c.ClientCRL == "" {
+		return err
+	}
+	s.revoked, err = r.revoked(c.ClientCRL, c.ClientCA)
+	return err
+}

@@ -1,0 +1,72 @@
+package certs
+
+import (
+	"crypto/tls"
+	"net/netip"
+	"strings"
+
+	"github.com/cirque-lb/lb/internal/config"
+)
+
+// sessionCacheSize is how many sessions an endpoint keeps for resumption.
+const sessionCacheSize = 64
+
+// caFile returns the name of the CA file for a pool; "": certificates are not verified. The
+// supervisor also reads the CA file of the system, because workers open no files.
+func caFile(c *config.ClientTLS) string {
+	if c.CA == "" && !c.Insecure {
+		return config.SystemCAs
+	}
+	return c.CA
+}
+
+// backendHost returns the name to verify if the pool has no server_name: the backend's IP
+// address.
+func backendHost(address string) string {
+	if strings.HasPrefix(address, "unix:") {
+		return ""
+	}
+	a, err := netip.ParseAddrPort(address)
+	if err != nil {
+		return ""
+	}
+	return a.Addr().WithZone("").String()
+}
+
+// ClientConfig builds the TLS configuration for connections to a backend.
+func (r *Files) ClientConfig(c *config.ClientTLS, protocol config.PoolProtocol, address string) (*tls.Config, error) {
+	cfg := &tls.Config{
+		ServerName:                  c.ServerName,
+		InsecureSkipVerify:          c.Insecure,
+		MinVersion:                  tls.VersionTLS12,
+		NextProtos:                  []string{"http/1.1"},
+		Renegotiation:               tls.RenegotiateFreelyAsClient,
+		ClientSessionCache:          tls.NewLRUClientSessionCache(sessionCacheSize),
+		DynamicRecordSizingDisabled: true,
+	}
+	if protocol != config.HTTP1 {
+		cfg.NextProtos, cfg.Renegotiation = []string{"h2"}, tls.RenegotiateNever // RFC 9113, section 9.2.1
+	}
+	if cfg.ServerName == "" {
+		cfg.ServerName = backendHost(address)
+	}
+	var err error
+	if name := caFile(c); name != "" {
+		if cfg.RootCAs, err = r.pool(name); err != nil {
+			return nil, err
+		}
+	}
+	if c.Cert != "" {
+		certificate, err := r.pair(config.CertificateFiles{Cert: c.Cert, Key: c.Key})
+		if err != nil {
+			return nil, err
+		}
+		cfg.Certificates = []tls.Certificate{*withLeaf(&certificate.Certificate)}
+	}
+	return cfg, nil
+}
+
+// ClientDigest returns a digest of the files that a pool names for TLS.
+func (r *Files) ClientDigest(c *config.ClientTLS) [32]byte {
+	return r.Digest(caFile(c), c.Cert, c.Key)
+}

@@ -1,0 +1,159 @@
+package certs
+
+import (
+	"crypto/sha256"
+	"crypto/tls"
+	"crypto/x509"
+	"fmt"
+	"hash/maphash"
+	"strings"
+
+	"github.com/cirque-lb/lb/internal/certfile"
+	"github.com/cirque-lb/lb/internal/config"
+)
+
+// secrets are parsed certificates, keys and CA files, by the digest of their contents. A
+// reload parses only changed files, and backends with the same CA share a pool. The entries
+// never change.
+type secrets struct {
+	pairs map[pairID]*namedPair
+	pools map[[32]byte]*x509.CertPool
+	lists map[[32]byte]certfile.CRLs
+}
+
+// pairID identifies the contents of a certificate and its key within this process. Each change of the
+// configuration computes it for all certificates, and SHA-256 would take most of that time.
+type pairID [2][2]uint64
+
+var seeds = [2]maphash.Seed{maphash.MakeSeed(), maphash.MakeSeed()}
+
+func fingerprint(content []byte) [2]uint64 {
+	return [2]uint64{maphash.Bytes(seeds[0], content), maphash.Bytes(seeds[1], content)}
+}
+
+// namedPair is a certificate with its chain, its key and its names. It does not keep the
+// Leaf, which is rarely needed and twice as large as everything else.
+type namedPair struct {
+	tls.Certificate
+	names     []string // lower case; a wildcard begins with *; IP addresses are last
+	temporary bool     // self-signed, until a CA has issued one
+}
+
+func newNamedPair(c tls.Certificate) *namedPair {
+	p := &namedPair{Certificate: c, temporary: c.Leaf.Subject.CommonName == config.NotIssued}
+	for _, name := range c.Leaf.DNSNames {
+		p.names = append(p.names, strings.ToLower(name))
+	}
+	if len(p.names) == 0 && c.Leaf.Subject.CommonName != "" {
+		p.names = []string{strings.ToLower(c.Leaf.Subject.CommonName)}
+	}
+	for _, ip := range c.Leaf.IPAddresses {
+		p.names = append(p.names, ip.String())
+	}
+	p.Leaf = nil
+	return p
+}
+
+// withLeaf returns a copy of c with its Leaf.
+func withLeaf(c *tls.Certificate) *tls.Certificate {
+	copied := *c
+	if copied.Leaf == nil {
+		copied.Leaf, _ = x509.ParseCertificate(copied.Certificate[0]) // cannot fail: it was parsed before
+	}
+	return &copied
+}
+
+// Files reads the secrets of one configuration.
+type Files struct {
+	Files        map[string][]byte
+	digests      map[string][32]byte // by file name
+	old, current secrets
+}
+
+// NewFiles returns a reader that reuses what the last configuration has parsed.
+func (st *Store) NewFiles(files map[string][]byte) *Files {
+	st.mu.Lock()
+	defer st.mu.Unlock()
+	current := secrets{make(map[pairID]*namedPair, len(st.secrets.pairs)), map[[32]byte]*x509.CertPool{}, map[[32]byte]certfile.CRLs{}}
+	return &Files{files, map[string][32]byte{}, st.secrets, current}
+}
+
+// Keep keeps the secrets of r for the next configuration.
+func (st *Store) Keep(r *Files) {
+	st.mu.Lock()
+	defer st.mu.Unlock()
+	st.secrets = r.current
+}
+
+// pair returns a certificate with its chain and key.
+func (r *Files) pair(f config.CertificateFiles) (*namedPair, error) {
+	cert, key := f.Files()
+	for _, name := range []string{cert, key} {
+		if len(r.Files[name]) == 0 {
+			return nil, fmt.Errorf("certificate file %s is empty or missing", config.FileTitle(name))
+		}
+	}
+	id := pairID{fingerprint(r.Files[cert]), fingerprint(r.Files[key])}
+	found := r.current.pairs[id]
+	if found == nil {
+		found = r.old.pairs[id]
+	}
+	if found == nil {
+		parsed, err := tls.X509KeyPair(r.Files[cert], r.Files[key])
+		if err != nil {
+			return nil, fmt.Errorf("certificate %s with key %s: %w", config.FileTitle(cert), config.FileTitle(key), err)
+		}
+		found = newNamedPair(parsed)
+	}
+	r.current.pairs[id] = found
+	return found, nil
+}
+
+// pool returns the CA certificates of a file.
+func (r *Files) pool(name string) (*x509.CertPool, error) {
+	id := r.Digest(name)
+	found := r.current.pools[id]
+	if found == nil {
+		found = r.old.pools[id]
+	}
+	if found == nil {
+		found = x509.NewCertPool()
+		if !found.AppendCertsFromPEM(r.Files[name]) {
+			if name == config.SystemCAs {
+				name = "of the system"
+			}
+			return nil, fmt.Errorf("CA file %s holds no certificate", name)
+		}
+	}
+	r.current.pools[id] = found
+	return found, nil
+}
+
+// revoked returns the certificates in a file of revocation lists, which the CAs of another file have signed.
+func (r *Files) revoked(name, cas string) (found certfile.CRLs, err error) {
+	id := r.Digest(name, cas)
+	if found = r.current.lists[id]; found == nil {
+		found = r.old.lists[id]
+	}
+	if found == nil {
+		if found, err = certfile.ParseCRLs(r.Files[name], r.Files[cas]); err != nil {
+			return nil, fmt.Errorf("%s %w", name, err)
+		}
+	}
+	r.current.lists[id] = found
+	return found, nil
+}
+
+// Digest returns a digest of the contents of the named files.
+func (r *Files) Digest(names ...string) [32]byte {
+	h := sha256.New()
+	for _, name := range names {
+		digest, known := r.digests[name]
+		if !known {
+			digest = sha256.Sum256(r.Files[name])
+			r.digests[name] = digest
+		}
+		h.Write(digest[:])
+	}
+	return [32]byte(h.Sum(nil))
+}

@@ -1,0 +1,167 @@
+package certs
+
+import (
+	"strings"
+	"sync"
+	"time"
+
+	"github.com/cirque-lb/lb/internal/config"
+	"github.com/cirque-lb/lb/internal/l7/fairshare"
+	"github.com/cirque-lb/lb/internal/l7/tlsconn"
+	"github.com/cirque-lb/lb/internal/stats"
+)
+
+// Bounds of handshakes that wait for a certificate on demand. At the first two, the client with the
+// most entries loses its newest one.
+const (
+	maxRequested        = 1000        // domains that this process remembers
+	maxCertificateWaits = 200         // handshakes that wait at the same time
+	requestAgain        = time.Minute // for a domain without a certificate
+)
+
+// requestedNames has the domains of certificates that clients need and no listener lists. The
+// supervisor collects them. Handshakes wait once for a certificate; within requestAgain, further ones
+// for the same domain get the default certificate at once. The zero value is ready to use.
+type requestedNames struct {
+	mu      sync.Mutex // guards the fields below
+	names   map[string]*requestedName
+	entries fairshare.Queue[string]        // the keys of names
+	new     fairshare.Queue[string]        // not collected yet
+	waiting fairshare.Queue[chan struct{}] // closed if the handshake loses its place
+	changed chan struct{}                  // closed with the next configuration
+}
+
+// requestedName is a domain that a client has requested within requestAgain.
+type requestedName struct {
+	since    time.Time
+	entry    *fairshare.Entry[string]
+	repeated bool // a second network has requested it
+}
+
+// CertificateRequests implements proxy.Proxy.CertificateRequests.
+func (st *Store) CertificateRequests() (all []stats.CertificateRequest) {
+	r := &st.requested
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	for e := r.new.Pop(0); e != nil; e = r.new.Pop(0) {
+		all = append(all, stats.CertificateRequest{Domain: e.Value, Network: e.Client().Network})
+	}
+	return all
+}
+
+// begin records a request, and returns the entry of its handshake, or nil if it may not wait. After wait, a
+// domain without a certificate probably gets none.
+func (r *requestedNames) begin(name string, c fairshare.Client, now time.Time, wait time.Duration) *fairshare.Entry[chan struct{}] {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	known := r.names[name]
+	switch {
+	case known == nil || now.Sub(known.since) >= requestAgain:
+		if known = r.remember(name, c, now); known == nil {
+			return nil
+		}
+		r.new.Add(name, c, maxRequested)
+	case !known.repeated && known.entry.Client().Network != c.Network:
+		known.repeated = true // the request of the first network may wait behind its many others
+		r.new.Add(name, c, maxRequested)
+	}
+	if now.Sub(known.since) >= wait {
+		return nil
+	}
+	entry, dropped := r.waiting.Add(make(chan struct{}), c, maxCertificateWaits)
+	if dropped != nil {
+		close(dropped.Value)
+	}
+	return entry
+}
+
+// remember adds a name. It returns nil if the client has used its share. The caller holds mu.
+func (r *requestedNames) remember(name string, c fairshare.Client, now time.Time) *requestedName {
+	if r.names == nil {
+		r.names = map[string]*requestedName{}
+	}
+	for old, n := range r.names {
+		if now.Sub(n.since) >= requestAgain {
+			r.entries.Remove(n.entry)
+			delete(r.names, old)
+		}
+	}
+	entry, dropped := r.entries.Add(name, c, maxRequested)
+	r.names[name] = &requestedName{since: now, entry: entry}
+	if dropped != nil {
+		delete(r.names, dropped.Value)
+	}
+	return r.names[name]
+}
+
+func (r *requestedNames) end(entry *fairshare.Entry[chan struct{}]) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	r.waiting.Remove(entry)
+}
+
+// next returns a channel that closes with the next configuration.
+func (r *requestedNames) next() <-chan struct{} {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	if r.changed == nil {
+		r.changed = make(chan struct{})
+	}
+	return r.changed
+}
+
+// wake lets handshakes look for their certificates again.
+func (r *requestedNames) wake() {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	if r.changed != nil {
+		close(r.changed)
+		r.changed = nil
+	}
+}
+
+// serverFor returns the TLS configuration for the server name of a client. If certificates are
+// obtained on demand, it waits for that of an unknown domain.
+func (s *Server) serverFor(w *tlsconn.Wire, serverName string) (*Server, error) {
+	name := strings.ToLower(strings.TrimSuffix(serverName, "."))
+
+	if !s.onDemand || s.Names.find(name) != nil || !config.IsDomain(name) {
+		return s, nil
+	}
+	p := s.store
+	cfg, _ := p.current(s.listener)
+	if d := cfg.ACME.OnDemand; d == nil || d.Ask == "" && !d.Lists(name) {
+		return s, nil
+	}
+
+	entry := p.requested.begin(name, w.Owner, time.Now(), p.MaxWait)
+	if entry == nil {
+		return s, nil
+	}
+	defer p.requested.end(entry)
+	w.ReleaseSlot()
+	late := time.NewTimer(p.MaxWait)
+	defer late.Stop()
+	for waits := true; waits; {
+		changed := p.requested.next()
+		if _, now := p.current(s.listener); now != nil && now.Names.find(name) != nil {
+			s = now
+			break
+		}
+		select {
+		case <-changed:
+		case <-entry.Value:
+			waits = false
+		case <-late.C:
+			waits = false
+		}
+	}
+	return s, w.AcquireSlot()
+}
+
+// current returns the running configuration and the TLS configuration of a listener in it, or nil.
+func (st *Store) current(listener string) (*config.Config, *Server) {
+	st.mu.Lock()
+	defer st.mu.Unlock()
+	return st.config, st.listeners[listener]
+}

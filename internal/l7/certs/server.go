@@ -1,0 +1,384 @@
+package certs
+
+import (
+	"cmp"
+	"crypto/hkdf"
+	"crypto/sha256"
+	"crypto/tls"
+	"errors"
+	"fmt"
+	"maps"
+	"slices"
+	"strings"
+	"sync"
+	"time"
+
+	"github.com/cirque-lb/lb/internal/certfile"
+	"github.com/cirque-lb/lb/internal/config"
+	"github.com/cirque-lb/lb/internal/l7/fairshare"
+	"github.com/cirque-lb/lb/internal/l7/loop"
+	"github.com/cirque-lb/lb/internal/l7/tlsconn"
+)
+
+// Store has the state of certificates that survives a new configuration. The zero value is ready to use
+// once MaxWait is set. Its methods may be called concurrently.
+type Store struct {
+	MaxWait time.Duration // of a handshake for a certificate on demand
+
+	tickets   ticketKeys
+	requested requestedNames
+
+	mu        sync.Mutex // guards the fields below
+	secrets   secrets    // of the configuration that was prepared last
+	config    *config.Config
+	listeners map[string]*Server
+}
+
+// BuildListeners returns the TLS configurations of the listeners that have one, by name, and the answers to ACME
+// challenges. It fails if a certificate, key or CA file is invalid.
+func (st *Store) BuildListeners(cfg *config.Config, r *Files) (map[string]*Server, *Challenges, error) {
+	challenges, err := newChallenges(cfg, r.Files)
+	if err != nil {
+		return nil, nil, err
+	}
+	all, onDemand := map[string]*Server{}, cfg.OnDemandCertificates(r.Files)
+	for _, c := range cfg.Listeners {
+		if c.TLS == nil {
+			continue
+		}
+		protocols, more := httpProtocols, onDemand
+		if c.Protocol == config.ListenTLS {
+			protocols, more = c.TLS.ALPN, nil
+		} else if !c.HTTP2 {
+			protocols = httpProtocols[1:]
+		}
+		s, err := st.buildServerTLS(c.TLS, protocols, more, r)
+		if err != nil {
+			return nil, nil, fmt.Errorf("listener %s: %w", c.Name, err)
+		}
+		s.listener, s.challenges = c.Name, challenges
+		s.onDemand = cfg.ACME.OnDemand != nil && c.Protocol == config.ListenHTTPS
+		all[c.Name] = s
+	}
+	return all, challenges, nil
+}
+
+// Commit lets the handshakes that wait for a certificate look for it in the result of BuildListeners.
+func (st *Store) Commit(cfg *config.Config, listeners map[string]*Server) {
+	st.mu.Lock()
+	st.config, st.listeners = cfg, listeners
+	st.mu.Unlock()
+	st.requested.wake()
+}
+
+// Fixed returns a configuration for a listener without certificate files.
+func Fixed(c *tls.Config) *Server { return &Server{config: c, ticketConfig: c} }
+
+// Accept starts a handshake, as tlsconn.Accept describes.
+func (s *Server) Accept(l *loop.Loop, gate *fairshare.Gate, raw *loop.Conn, takeOver bool, owner fairshare.Client, done func(error)) *tlsconn.Conn {
+	var value any = s
+	if s.Names.hasAddresses {
+		local, _ := loop.LocalAddr(raw.FD()) // without it, the client gets the default certificate
+		value = addressed{s, local.Addr()}
+	}
+	return tlsconn.Accept(l, gate, raw, s.ticketConfig, takeOver, owner, value, done)
+}
+
+// ConfigForQUIC returns a copy of the configuration for one handshake of HTTP/3.
+func (s *Server) ConfigForQUIC() *tls.Config {
+	c := s.config.Clone()
+	c.NextProtos = []string{"h3"}
+	if keys := s.store.tickets.keysFor(s.domain); keys != nil {
+		c.SetSessionTicketKeys(keys)
+	}
+	return c
+}
+
+// Server is the TLS configuration of a listener. It belongs to a snapshot.
+type Server struct {
+	store        *Store
+	config       *tls.Config
+	ticketConfig *tls.Config // holds the session ticket keys, and returns config for each client
+	domain       [32]byte    // identifies the client CA, for which session tickets are valid
+	Names        certificateNames
+	clientFiles  [32]byte      // digest of client_ca and client_crl
+	revoked      certfile.CRLs // certificates of clients
+	challenges   *Challenges   // of the CA; nil if no certificate comes from ACME
+	listener     string        // its name
+	onDemand     bool          // certificates are obtained for unknown domains
+}
+
+// certificateNames finds the certificate for the server name (SNI) of a client. A name may
+// have several certificates with different types of keys.
+type certificateNames struct {
+	exact        map[string][]*tls.Certificate
+	wildcard     map[string][]*tls.Certificate // by the part after the *, which begins with a dot
+	defaultNames []string                      // names of the default certificate: the first one, stored under ""
+
+	strict        bool   // unknown names get no certificate
+	hasAddresses  bool   // exact has IP addresses
+	publicAddress string // the first IP address whose certificate comes from ACME; "": none
+}
+
+// httpProtocols are the application protocols (ALPN) of an HTTPS listener. curl --http1.0
+// offers only the last one.
+var httpProtocols = []string{"h2", "http/1.1", "http/1.0"}
+
+// buildServerTLS builds the TLS configuration of a listener with these application protocols.
+// onDemand are certificates that it does not list.
+func (st *Store) buildServerTLS(c *config.ServerTLS, protocols []string, onDemand []config.CertificateFiles, r *Files) (*Server, error) {
+	names, err := r.index(append(c.Expanded(r.Files), onDemand...))
+	if err != nil {
+		return nil, err
+	}
+	if names.exact[""] == nil {
+		return nil, errors.New("its directory holds no valid certificate")
+	}
+	names.strict = c.StrictSNI
+	names.noteAddresses(c.Certificates)
+	s := &Server{store: st, Names: names}
+	s.config = &tls.Config{
+		GetCertificate:              s.Names.GetCertificate,
+		NextProtos:                  protocols,
+		MinVersion:                  tls.VersionTLS12,
+		DynamicRecordSizingDisabled: true, // each write is one record
+	}
+	if c.MinVersion == "1.3" {
+		s.config.MinVersion = tls.VersionTLS13
+	}
+	if c.ClientCA != "" {
+		if err := s.verifyClients(c, r); err != nil {
+			return nil, err
+		}
+	}
+	s.domain = sha256.Sum256(r.Files[c.ClientCA])
+	s.ticketConfig = st.tickets.configFor(s.domain)
+	return s, nil
+}
+
+func newCertificateNames() certificateNames {
+	return certificateNames{exact: map[string][]*tls.Certificate{}, wildcard: map[string][]*tls.Certificate{}}
+}
+
+// index returns the certificates of a listener by name. A temporary one serves only the names that
+// no other certificate has, so that a change of the names interrupts none of the others.
+func (r *Files) index(files []config.CertificateFiles) (certificateNames, error) {
+	n := newCertificateNames()
+	var temporary []*namedPair
+	defaultName := "" // of a default certificate that is temporary
+	for i, f := range files {
+		p, err := r.pair(f)
+		switch {
+		case err != nil:
+			return n, err
+		case !p.temporary:
+			n.add(p)
+			continue
+		case i == 0:
+			defaultName = p.names[0]
+		}
+		temporary = append(temporary, p)
+	}
+	if temporary == nil {
+		return n, nil
+	}
+	issued := r.issued()
+	for _, p := range temporary {
+		for _, name := range p.names {
+			n.fill(name, &p.Certificate, &issued)
+		}
+	}
+	if defaultName != "" {
+		n.exact[""] = n.find(defaultName)
+	}
+	return n, nil
+}
+
+// issued returns all certificates that a CA has issued, also former ones and those of other listeners.
+func (r *Files) issued() certificateNames {
+	n := newCertificateNames()
+	for _, name := range slices.Sorted(maps.Keys(r.Files)) {
+		if !config.IsObtained(name) || name == config.ACMEFile {
+			continue
+		}
+		if p, err := r.pair(config.CertificateFiles{Cert: name, Key: name}); err == nil && !p.temporary {
+			n.add(p)
+		}
+	}
+	return n
+}
+
+// fill registers an issued certificate for a name without any, or else a temporary one.
+func (n *certificateNames) fill(name string, temporary *tls.Certificate, issued *certificateNames) {
+	if n.find(name) != nil {
+		return
+	}
+	found := issued.find(name)
+	if found == nil {
+		found = []*tls.Certificate{temporary}
+	}
+	suffix, wild := strings.CutPrefix(name, "*")
+	if !wild {
+		n.exact[name] = found
+		return
+	}
+	n.wildcard[suffix] = found
+	for host, list := range issued.exact {
+		if _, parent, _ := strings.Cut(host, "."); "."+parent == suffix && n.exact[host] == nil {
+			n.exact[host] = list
+		}
+	}
+}
+
+// add registers a certificate under each of its names.
+func (n *certificateNames) add(p *namedPair) {
+	c := &p.Certificate
+	if n.exact[""] == nil {
+		n.defaultNames = p.names
+		n.exact[""] = []*tls.Certificate{c}
+	} else if slices.ContainsFunc(p.names, func(name string) bool { return slices.Contains(n.defaultNames, name) }) {
+		n.exact[""] = appendCertificate(n.exact[""], c)
+	}
+	for _, name := range p.names {
+		if suffix, wild := strings.CutPrefix(name, "*"); wild {
+			n.wildcard[suffix] = appendCertificate(n.wildcard[suffix], c)
+		} else {
+			n.exact[name] = appendCertificate(n.exact[name], c)
+		}
+	}
+}
+
+// appendCertificate adds a certificate to those of a name. If there are several, crypto/tls
+// compares their leaves, and would parse them in every handshake if they were missing.
+func appendCertificate(list []*tls.Certificate, c *tls.Certificate) []*tls.Certificate {
+	if len(list) == 1 {
+		list[0] = withLeaf(list[0])
+	}
+	if len(list) > 0 {
+		c = withLeaf(c)
+	}
+	return append(list, c)
+}
+
+// GetCertificate implements tls.Config.GetCertificate. It looks for the exact name, then
+// for a wildcard, and then returns the default certificate. Without a name, it looks for the address.
+// With strict_sni there is no default: for nil, crypto/tls sends the alert unrecognized_name.
+func (n *certificateNames) GetCertificate(hello *tls.ClientHelloInfo) (*tls.Certificate, error) {
+	found := n.find(strings.ToLower(strings.TrimSuffix(hello.ServerName, ".")))
+	if hello.ServerName == "" && (n.hasAddresses || n.strict) {
+		found = n.findByAddress(hello.Conn)
+	}
+	if found == nil && n.strict {
+		return nil, nil
+	}
+	if found == nil {
+		found = n.exact[""]
+	}
+	if len(found) == 1 {
+		return found[0], nil // if it does not fit, crypto/tls reports why
+	}
+	return bestFor(hello, found), nil
+}
+
+// bestFor returns the first certificate that the client supports, and an expired one only if there is no other. A
+// directory often keeps it beside its successor.
+func bestFor(hello *tls.ClientHelloInfo, all []*tls.Certificate) *tls.Certificate {
+	var expired *tls.Certificate
+	for _, c := range all {
+		if hello.SupportsCertificate(c) != nil {
+			continue
+		}
+		if c.Leaf == nil || time.Now().Before(c.Leaf.NotAfter) {
+			return c
+		}
+		expired = cmp.Or(expired, c)
+	}
+	return cmp.Or(expired, all[0])
+}
+
+// find returns the certificates for a name in lower case, or nil.
+func (n *certificateNames) find(name string) []*tls.Certificate {
+	found := n.exact[name]
+	if found == nil {
+		if dot := strings.IndexByte(name, '.'); dot > 0 {
+			found = n.wildcard[name[dot:]]
+		}
+	}
+	return found
+}
+
+// ticketKeys are the keys of session tickets. The zero value is ready to use.
+type ticketKeys struct {
+	mu      sync.Mutex // guards the fields below
+	keys    [][32]byte // empty: each configuration creates its own keys and changes them daily
+	configs map[[32]byte]*tls.Config
+}
+
+// SetTicketKeys implements proxy.Proxy.SetTicketKeys.
+func (st *Store) SetTicketKeys(keys [][32]byte) error {
+	if len(keys) == 0 {
+		return errors.New("set ticket keys: no keys given")
+	}
+	st.tickets.mu.Lock()
+	defer st.tickets.mu.Unlock()
+	st.tickets.keys = keys
+	for domain, base := range st.tickets.configs {
+		base.SetSessionTicketKeys(deriveKeys(keys, domain))
+	}
+	return nil
+}
+
+// maxTicketDomains bounds the configurations of client CAs, removed ones included. When it
+// is reached, all are dropped, and every client needs one full handshake.
+const maxTicketDomains = 1024
+
+// configFor returns the configuration with the ticket keys for a client CA. It survives
+// reloads.
+func (t *ticketKeys) configFor(domain [32]byte) *tls.Config {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	if b := t.configs[domain]; b != nil {
+		return b
+	}
+	if t.configs == nil || len(t.configs) >= maxTicketDomains {
+		t.configs = map[[32]byte]*tls.Config{}
+	}
+	b := &tls.Config{GetConfigForClient: func(h *tls.ClientHelloInfo) (*tls.Config, error) {
+		w := h.Conn.(*tlsconn.Wire)
+		w.NoteServerName(h.ServerName)
+		s := serverOf(w)
+		if c := s.challenges.configFor(h); c != nil {
+			return c, nil
+		}
+		s, err := s.serverFor(w, h.ServerName)
+		return s.config, err
+	}}
+	if len(t.keys) > 0 {
+		b.SetSessionTicketKeys(deriveKeys(t.keys, domain))
+	}
+	t.configs[domain] = b
+	return b
+}
+
+// deriveKeys derives the keys for one client CA.
+func deriveKeys(keys [][32]byte, domain [32]byte) [][32]byte {
+	out := make([][32]byte, len(keys))
+	for i, key := range keys {
+		k, err := hkdf.Key(sha256.New, key[:], domain[:], "cirque session tickets", 32)
+		if err != nil {
+			panic("l7: derive a ticket key: " + err.Error()) // impossible: the lengths are fixed
+		}
+		out[i] = [32]byte(k)
+	}
+	return out
+}
+
+// keysFor returns the keys of session tickets for a client CA, or nil if none were set.
+func (t *ticketKeys) keysFor(domain [sha256.Size]byte) [][32]byte {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	if len(t.keys) == 0 {
+		return nil
+	}
+	return deriveKeys(t.keys, domain)
+}

@@ -1,0 +1,141 @@
+package clientip
+
+import (
+	"net/netip"
+	"slices"
+	"strings"
+
+	"github.com/cirque-lb/lb/internal/l7/h1"
+	"github.com/cirque-lb/lb/internal/l7/httpfield"
+)
+
+// Cleaner removes the fields that backends trust because only a proxy or a filter should set them. It runs once for a
+// request, before routing, so no later reader has to decide whether a field is forged. Its rules are the same on all
+// routes: fallbacks, mirrors and filters can lead from any route to any backend.
+type Cleaner struct {
+	Proxies *Proxies
+
+	identity, fromProxy nameSet
+	guarded             nameSet // identity fields that belong to the client; the engine withholds them from some backends
+	listeners           map[string]discarded
+}
+
+// discarded has the fields that the filters of a listener overwrite.
+type discarded struct {
+	names, except nameSet
+	patterns      httpfield.Globs
+}
+
+func (d *discarded) has(name string) bool {
+	return (d.names.has(name) || d.patterns != nil && d.patterns.Matches(name)) && !d.except.has(name)
+}
+
+// Discard adds patterns of the fields that a filter of a listener overwrites, and the names of those that it needs.
+func (c *Cleaner) Discard(listener string, patterns, except []string) {
+	if len(patterns)+len(except) == 0 {
+		return
+	}
+	d := c.listeners[listener]
+	for _, p := range patterns {
+		if strings.Contains(p, "*") {
+			d.patterns = append(d.patterns, httpfield.NewGlobs([]string{p})...)
+		} else {
+			d.names.add(p)
+		}
+	}
+	for _, name := range except {
+		d.except.add(name)
+	}
+	if c.listeners == nil {
+		c.listeners = map[string]discarded{}
+	}
+	c.listeners[listener] = d
+}
+
+// Reserve adds the fields that a filter sets. No peer may send those in identity, and only proxies those in fromProxy.
+// Head keeps the identity fields that belong to the client, such as Authorization.
+func (c *Cleaner) Reserve(identity, fromProxy []string) {
+	for _, name := range identity {
+		if httpfield.BelongsToClient(name) {
+			c.guarded.add(name)
+		} else {
+			c.identity.add(name)
+		}
+	}
+	for _, name := range fromProxy {
+		c.fromProxy.add(name)
+	}
+}
+
+// Head removes the fields that a peer must not send to a listener from the head of a request, in place.
+func (c *Cleaner) Head(listener string, peer netip.Addr, h []h1.Field) []h1.Field {
+	if d, ok := c.listeners[listener]; ok {
+		h = slices.DeleteFunc(h, func(f h1.Field) bool {
+			return d.has(f.Name) && !c.isReserved(f.Name) && !httpfield.BelongsToClient(f.Name)
+		})
+	}
+	for i := range h {
+		if !c.isReserved(h[i].Name) {
+			continue
+		}
+		trusted := c.Proxies.Contains(peer)
+		rest := slices.DeleteFunc(h[i:], func(f h1.Field) bool { return c.isReserved(f.Name) && !(trusted && c.proxyMaySend(f.Name)) })
+		// These are no lists. A proxy that appends its value leaves that of its client before it.
+		return h[:i+len(keepLast(keepLast(rest, "x-forwarded-proto"), "x-forwarded-host"))]
+	}
+	return h
+}
+
+// Trailers removes all reserved fields from the trailers of a request, in place. Some backends merge them with the head,
+// and proxies pass on those of their clients.
+func (c *Cleaner) Trailers(h []h1.Field) []h1.Field {
+	return slices.DeleteFunc(h, func(f h1.Field) bool { return c.isReserved(f.Name) || c.guarded.has(f.Name) })
+}
+
+// IsIdentity reports whether only a filter can have set this field of a cleaned request.
+func (c *Cleaner) IsIdentity(name string) bool { return c.identity.has(name) }
+
+func (c *Cleaner) isReserved(name string) bool {
+	return httpfield.IsForwarded(name) || httpfield.IsFromProxy(name) || c.identity.has(name) || c.fromProxy.has(name) ||
+		c.Proxies.HasHeader() && httpfield.SameName(name, c.Proxies.Header)
+}
+
+// proxyMaySend reports whether a reserved field can be a proxy's own. A proxy passes on other spellings from its
+// clients, and also their lists of addresses if it reports the client in another field.
+func (c *Cleaner) proxyMaySend(name string) bool {
+	switch p := c.Proxies; {
+	case c.identity.has(name):
+		return false
+	case httpfield.SameName(name, p.Header):
+		return httpfield.EqualFold(name, p.Header)
+	case p.HasHeader() && (httpfield.EqualFold(name, forwardedFor) || httpfield.EqualFold(name, "forwarded")):
+		return false
+	}
+	return httpfield.IsPlainName(name)
+}
+
+// keepLast removes all fields with a name except the last one, in place.
+func keepLast(h []h1.Field, name string) []h1.Field {
+	for i := len(h) - 1; i > 0; i-- {
+		if httpfield.EqualFold(h[i].Name, name) {
+			return append(httpfield.Without(h[:i], name), h[i:]...)
+		}
+	}
+	return h
+}
+
+// nameSet has names of fields by their length. It finds them in all spellings.
+type nameSet [][]string
+
+func (s *nameSet) add(name string) {
+	for len(*s) <= len(name) {
+		*s = append(*s, nil)
+	}
+	if !s.has(name) {
+		(*s)[len(name)] = append((*s)[len(name)], name)
+	}
+}
+
+func (s nameSet) has(name string) bool {
+	return len(name) < len(s) && slices.ContainsFunc(s[len(name)], func(one string) bool { return httpfield.SameName(name, one) })
+}

@@ -1,0 +1,74 @@
+// Package clientip finds the real client behind a CDN or another proxy. Such a proxy reports it in a field like
+// X-Forwarded-For, but any client can forge that field. So the package reads it only from trusted peers, and removes
+// the fields that a peer must not send:
+//
+//	proxies, err := clientip.New(&cfg.Trusted, files)
+//	client := proxies.Client(peer, header)
+//
+// A Proxies and a complete Cleaner never change, and may be used concurrently. Start at Cleaner.Head.
+package clientip
+
+import (
+	"net/netip"
+	"strings"
+
+	"github.com/cirque-lb/lb/internal/config"
+	"github.com/cirque-lb/lb/internal/l7/h1"
+	"github.com/cirque-lb/lb/internal/l7/httpfield"
+	"github.com/cirque-lb/lb/internal/netlist"
+)
+
+// Proxies is the setting trusted. A nil one trusts no peer.
+type Proxies struct {
+	Networks netlist.List
+	Header   string // that has the address of the client; "": X-Forwarded-For
+}
+
+// New returns the proxies of a configuration, or nil. files has the contents of those that it names.
+func New(c *config.TrustedProxies, files map[string][]byte) (*Proxies, error) {
+	networks, err := c.Networks(files)
+	if err != nil || len(networks) == 0 && c.Header == "" {
+		return nil, err
+	}
+	if httpfield.EqualFold(c.Header, forwardedFor) {
+		return &Proxies{Networks: networks}, nil
+	}
+	return &Proxies{networks, c.Header}, nil
+}
+
+const forwardedFor = "x-forwarded-for"
+
+// Contains reports whether an address is that of a proxy.
+func (p *Proxies) Contains(a netip.Addr) bool { return p != nil && p.Networks.Contains(a.Unmap()) }
+
+// HasHeader reports whether the proxies report the client in another field than X-Forwarded-For.
+func (p *Proxies) HasHeader() bool { return p != nil && p.Header != "" }
+
+// Client returns the client of a request from a peer. It reads the addresses that proxies report from the end, and
+// returns the first that is no proxy. Values before an invalid address are ignored.
+func (p *Proxies) Client(peer netip.Addr, h []h1.Field) netip.Addr {
+	addr := peer.Unmap()
+	if !p.Contains(addr) {
+		return addr
+	}
+	name := forwardedFor
+	if p.Header != "" {
+		name = p.Header
+	}
+	for i := len(h) - 1; i >= 0; i-- {
+		if !httpfield.EqualFold(h[i].Name, name) {
+			continue
+		}
+		for list := h[i].Value; list != ""; {
+			comma := strings.LastIndexByte(list, ',')
+			next, ok := httpfield.ForwardedAddr(strings.TrimSpace(list[comma+1:]))
+			if !ok {
+				return addr
+			}
+			if addr, list = next, list[:max(comma, 0)]; !p.Contains(addr) {
+				return addr
+			}
+		}
+	}
+	return addr
+}

@@ -1,0 +1,164 @@
+package clusterlimit
+
+import (
+	"math/rand/v2"
+	"slices"
+	"sync"
+	"time"
+
+	"github.com/cirque-lb/lb/internal/l7/engine"
+	"github.com/cirque-lb/lb/internal/l7/peers"
+	"github.com/cirque-lb/lb/internal/l7/quota"
+	"github.com/cirque-lb/lb/internal/l7/stock"
+)
+
+// With Rate.InFlight, a request has a lease at the owners of its key. It gets the lease as it passes
+// a rate (rates.go), and releases it at its end. Each sweep renews the lease at the current
+// owners. So a new owner soon counts the requests that began before it, and the requests of a dead
+// node stop counting.
+
+const (
+	// leaseTime is how long an owner counts a request without a renewal.
+	leaseTime = 3 * engine.SweepEvery
+	// maxLeases is how many requests of other nodes a process counts. It permits further ones.
+	maxLeases = 1 << 18
+)
+
+// methodLease is the method of requests by which a node acquires, renews and releases leases. Each
+// has a key, an ID, and the limit for a new lease or one of the values below.
+const methodLease = "LEASE"
+
+const renewLease, releaseLease = 0, -1
+
+// leaseRejected is the wait for a request above the limit. The end of another request is unknown.
+const leaseRejected = time.Nanosecond
+
+// lease is a request in progress that a filter limits.
+type lease struct {
+	key, id uint64
+	owners  []*peers.Node // other nodes that may count it
+	owned   stock.Use     // if this node is an owner
+	shared  stock.Use     // in the share of this node
+	granted bool          // by all owners
+	thread  *thread
+}
+
+func (t *thread) newLease(key uint64) *lease {
+	l := &lease{key: key, id: rand.Uint64(), thread: t}
+	t.leases[l] = struct{}{}
+	return l
+}
+
+// Release ends the lease of a finished request.
+func (l *lease) Release() {
+	t := l.thread
+	delete(t.leases, l)
+	t.limiter.table.Release(l.owned)
+	t.limiter.table.Release(l.shared)
+	for _, n := range l.owners {
+		t.notify(n, l.record(releaseLease))
+	}
+}
+
+// acquireOnce counts a use unless it is counted already, and returns 0 or leaseRejected. The limit 0 is none.
+func acquireOnce(t *quota.Table, use *stock.Use, key uint64, limit int) time.Duration {
+	ok := true
+	if *use == 0 {
+		*use, ok = t.Acquire(key, limit)
+	}
+	if !ok {
+		return leaseRejected
+	}
+	return 0
+}
+
+func (l *lease) record(limit int) limitRecord { return limitRecord{l.key, l.id, uint64(limit)} }
+
+// renewLeases renews the leases of all requests of the thread.
+func (t *thread) renewLeases() {
+	for l := range t.leases {
+		if l.granted {
+			t.renew(l)
+		}
+	}
+}
+
+// renew renews a lease at the owners of its key, and releases it at other nodes.
+func (t *thread) renew(l *lease) {
+	q := rateCheck{rate: stock.Rate{Key: l.key}}
+	q.findOwners(t.limiter.peers.Nodes(), t.Loop.Now())
+	owners := q.owners[:q.count]
+	for _, old := range l.owners {
+		if !slices.ContainsFunc(owners, func(n *peers.Node) bool { return n.Name == old.Name }) {
+			t.notify(old, l.record(releaseLease))
+		}
+	}
+	l.owners = l.owners[:0]
+	for _, n := range owners {
+		if n.Backend != nil {
+			l.owners = append(l.owners, n)
+			t.notify(n, l.record(renewLease))
+		}
+	}
+	if len(l.owners) < len(owners) {
+		acquireOnce(t.limiter.table, &l.owned, l.key, 0)
+	} else {
+		t.limiter.table.Release(l.owned)
+		l.owned = 0
+	}
+}
+
+// notify sends a record for which no request waits.
+func (t *thread) notify(n *peers.Node, r limitRecord) {
+	if n.IsWorthAsking(t.Loop.Now()) {
+		t.batchFor(n, methodLease).add(r, nil)
+	}
+}
+
+// grantedLeases are the requests of other nodes that this process counts. Its methods may be called
+// concurrently.
+type grantedLeases struct {
+	Mu  sync.Mutex
+	All map[uint64]GrantedLease // by ID
+}
+
+// GrantedLease is a request of another node that this node counts, until its release or the end of the lease.
+type GrantedLease struct {
+	Use   stock.Use
+	Until time.Duration // loop time
+}
+
+// apply executes a record of another node, and returns 0 or leaseRejected.
+func (g *grantedLeases) apply(t *quota.Table, r limitRecord, now time.Duration) time.Duration {
+	key, id, limit := r[0], r[1], int(r[2])
+	g.Mu.Lock()
+	defer g.Mu.Unlock()
+	l, known := g.All[id]
+	switch {
+	case limit <= releaseLease:
+		t.Release(l.Use)
+		delete(g.All, id)
+		return 0
+	case !known && len(g.All) >= maxLeases:
+		return 0
+	case acquireOnce(t, &l.Use, key, limit) != 0:
+		return leaseRejected
+	case g.All == nil:
+		g.All = map[uint64]GrantedLease{}
+	}
+	g.All[id] = GrantedLease{l.Use, now + leaseTime}
+	return 0
+}
+
+// expire ends the leases without a renewal. A proxy that drains ends all, because its successor gets
+// their renewals and releases.
+func (g *grantedLeases) expire(t *quota.Table, now time.Duration, drains bool) {
+	g.Mu.Lock()
+	defer g.Mu.Unlock()
+	for id, l := range g.All {
+		if drains || l.Until <= now {
+			t.Release(l.Use)
+			delete(g.All, id)
+		}
+	}
+}

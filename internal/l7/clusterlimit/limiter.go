@@ -1,0 +1,129 @@
+package clusterlimit
+
+import (
+	"context"
+	"sync/atomic"
+	"time"
+
+	"github.com/cirque-lb/lb"
+	"github.com/cirque-lb/lb/internal/config"
+	"github.com/cirque-lb/lb/internal/l7/certs"
+	"github.com/cirque-lb/lb/internal/l7/engine"
+	"github.com/cirque-lb/lb/internal/l7/peers"
+	"github.com/cirque-lb/lb/internal/l7/quota"
+	"github.com/cirque-lb/lb/internal/l7/stock"
+	"github.com/cirque-lb/lb/l7"
+)
+
+// Limiter applies the limits of filters with the function Rate to all nodes together.
+type Limiter struct {
+	RateWait     time.Duration // see DefaultRateWait
+	OwnerSilence time.Duration // see defaultOwnerSilence
+
+	table    *quota.Table
+	peers    *peers.Channel
+	threads  []*thread
+	Leases   grantedLeases
+	draining atomic.Bool
+}
+
+// thread is the state of a limiter in one thread.
+type thread struct {
+	*engine.Thread
+	limiter     *Limiter
+	rateBatches []*rateBatch        // to be sent at the end of this turn
+	rateChecks  int                 // requests that wait for the owners of their keys
+	leases      map[*lease]struct{} // of the requests in progress
+}
+
+// New adds a limiter to an engine that does not run yet.
+func New(en *engine.Engine, channel *peers.Channel) *Limiter {
+	l := &Limiter{RateWait: DefaultRateWait, OwnerSilence: defaultOwnerSilence, table: en.Limits, peers: channel}
+	for _, t := range en.Threads {
+		own := &thread{Thread: t, limiter: l, leases: map[*lease]struct{}{}}
+		l.threads = append(l.threads, own)
+		t.OnSweep(own.renewLeases)
+	}
+	channel.Handle(MethodCount, l.countForNode)
+	channel.Handle(methodLease, l.countForNode)
+
+	return l
+}
+
+// Run ends the leases of dead nodes until ctx ends.
+func (l *Limiter) Run(ctx context.Context) {
+	for pause := l.threads[0].Engine.NewPacer(); pause.Wait(ctx, engine.SweepEvery, false); {
+		l.expireLeases()
+	}
+}
+
+// Drain ends the leases of other nodes, because the next worker gets their renewals.
+func (l *Limiter) Drain() {
+	l.draining.Store(true)
+	l.expireLeases()
+}
+
+func (l *Limiter) expireLeases() {
+	l.Leases.expire(l.table, l.threads[0].Loop.Clock(), l.draining.Load())
+}
+
+// BuildStage returns the stage for a filter with the function Rate, and nil for others.
+func (l *Limiter) BuildStage(_ *config.Config, _ *config.Route, filters []engine.Filter, at int, _ *certs.Files) (engine.Stage, error) {
+	if f := &filters[at]; f.Rate != nil && f.Subrequest == nil {
+		return &rateStage{limiter: l, name: f.Name, rate: f.Rate}, nil
+	}
+	return nil, nil
+}
+
+// rateStage is the stage of a filter with the function Rate.
+type rateStage struct {
+	limiter *Limiter
+	name    string
+	rate    func(*l7.Session) stock.Rate
+}
+
+// Request counts the request. It takes one that is above the limit or waits for another node.
+func (s *rateStage) Request(x *engine.Exchange) (taken bool) {
+	t := s.limiter.threads[x.Thread.Index]
+	q := rateCheck{x: x, thread: t, filter: s.name}
+	if err := x.Call("Rate", func() error { q.rate = s.rate(&x.Session); return q.rate.Err }); err != nil {
+		return q.enforce(err)
+	}
+	q.findOwners(s.limiter.peers.Nodes(), t.Loop.Now())
+	if q.rate.InFlight > 0 {
+		q.lease = t.newLease(q.rate.Key)
+		x.Attach(q.lease)
+	}
+	wait, decided := q.take()
+	if decided {
+		return q.enforce(rateError(wait))
+	}
+	waiting := q // q itself would escape to the heap for every request
+	waiting.resume = x.Suspend()
+	t.askOwner(&waiting)
+	return true
+}
+
+// enforce reports whether it has rejected or delayed the request. rejection may be nil.
+func (q *rateCheck) enforce(rejection *l7.Error) (taken bool) {
+	if rejection == nil {
+		_ = q.rate.Enforce(&q.x.Session, q.filter, q.delay, nil) // it returns only the rejection
+		return q.x.BeginDelay()
+	}
+	if q.rate.Enforce(&q.x.Session, q.filter, 0, rejection) == nil {
+		return false
+	}
+	q.x.Fail(rejection)
+	return true
+}
+
+// Response takes no response.
+func (s *rateStage) Response(*engine.Exchange) (taken bool) { return false }
+
+// rateError returns nil for a request that the owners have allowed.
+func rateError(wait time.Duration) *l7.Error {
+	if wait == 0 {
+		return nil
+	}
+	return &l7.Error{Status: 429, Source: l7.FromClient, Reason: lb.RateLimited, RetryAfter: wait}
+}

@@ -1,0 +1,343 @@
+package clusterlimit
+
+import (
+	"encoding/base64"
+	"encoding/binary"
+	"errors"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/cirque-lb/lb"
+	"github.com/cirque-lb/lb/internal/l7/engine"
+	"github.com/cirque-lb/lb/internal/l7/peers"
+	"github.com/cirque-lb/lb/internal/l7/stock"
+	"github.com/cirque-lb/lb/l7"
+)
+
+// A filter with the function Rate limits the requests to all nodes of the cluster together. As in
+// the shared cache, the key of a request selects its owner among the nodes. Only the owner counts:
+//
+//	client ── rateStage ── rateBatch ══ TLS ══ countForNode ── quota.Table of the owner
+//
+// If the owner does not answer within RateWait, the node counts the request in its own share of the
+// rate. A busy owner is late as well, and it may have given the whole rate to others. So until
+// OwnerSilence, only a request that finds the share unused continues, and the others wait. A late owner
+// then causes no wrong rejection, and at most one further request of a burst on each node.
+//
+// The nodes notice a change of the members at different times. So for some time after it, the
+// former and the new owner of a key must both allow a request. They are asked in the order of their
+// names: one of them counts the requests of all nodes, and no request uses up the count of one owner
+// while another request does so at the other.
+
+const (
+	// DefaultRateWait is the time after which an owner is late.
+	DefaultRateWait = 5 * time.Millisecond
+	// defaultOwnerSilence is the further time after which no request waits for its answer.
+	defaultOwnerSilence = 200 * time.Millisecond
+	// MaxRateBatch is the number of requests that one message to an owner counts.
+	MaxRateBatch = 128
+	// maxRateChecks is how many requests of a thread wait for owners. Others use the share.
+	maxRateChecks = 8192
+	// settleTime is how long the nodes may disagree about the members.
+	settleTime = 3 * time.Second
+)
+
+// rateCheck is the way of a request through the owners of its key.
+type rateCheck struct {
+	x       *engine.Exchange
+	thread  *thread
+	filter  string            // its name
+	resume  func(then func()) // of the exchange, while it waits
+	rate    stock.Rate
+	delay   time.Duration // the longest that an owner has set so far
+	lease   *lease        // that the owners have to grant before they count the rate; nil if they count the rate
+	nodes   int           // in the cluster
+	current *peers.Node
+	owners  [peers.MaxFormerNodes + 1]*peers.Node // by name
+	next    int
+	count   int // of owners
+}
+
+// findOwners sets the owners of the key. Those before a change count as long as requests from
+// before it matter. A node without others owns all keys.
+func (q *rateCheck) findOwners(c *peers.Set, now time.Duration) {
+	if c != nil {
+		q.addOwners(c, now)
+	}
+	if q.count == 0 {
+		q.addOwner(onlyNode)
+	}
+}
+
+var onlyNode = new(peers.Node)
+
+func (q *rateCheck) addOwners(c *peers.Set, now time.Duration) {
+	q.nodes = len(c.Nodes)
+	if i := c.Owners.Pick(q.rate.Key); i >= 0 {
+		q.current = c.Nodes[i]
+		q.addOwner(q.current)
+	}
+	for i := range c.Former {
+		f := &c.Former[i]
+		if now-f.EndedAt > q.rate.Interval+q.rate.Tolerance+q.rate.Wait+settleTime {
+			return
+		}
+		if i := f.Owners.Pick(q.rate.Key); i >= 0 {
+			q.addOwner(f.Nodes[i])
+		}
+	}
+}
+
+func (q *rateCheck) addOwner(n *peers.Node) {
+	i, known := slices.BinarySearchFunc(q.owners[:q.count], n.Name, func(o *peers.Node, name string) int { return strings.Compare(o.Name, name) })
+	if !known {
+		copy(q.owners[i+1:], q.owners[i:q.count])
+		q.owners[i] = n
+		q.count++
+	}
+}
+
+// takeHere counts the request on this node.
+func (q *rateCheck) takeHere(r stock.Rate) time.Duration {
+	return q.noteDelay(r, q.reserve(r))
+}
+
+func (q *rateCheck) reserve(r stock.Rate) time.Duration {
+	return q.thread.limiter.table.Reserve(r.Key, q.thread.Loop.Time(), r.Interval, r.Tolerance+r.Wait)
+}
+
+// noteDelay reads a result of quota.Table.Reserve for r, and returns how long a rejected client has to wait, or 0.
+func (q *rateCheck) noteDelay(r stock.Rate, result time.Duration) (wait time.Duration) {
+	q.delay = max(q.delay, min(-result-r.Tolerance, r.Wait))
+	return max(0, result)
+}
+
+// rateAtOwner returns the rate that the next owner applies. Requests reach a second owner in another
+// order. With half an interval more, it allows all of a burst that the first one has allowed.
+func (q *rateCheck) rateAtOwner() stock.Rate {
+	r := q.rate
+	if q.next > 0 {
+		r.Tolerance += r.Interval / 2
+	}
+	return r
+}
+
+// take counts the request at its owners until one rejects it. decided is false if the next owner is
+// another node, which has to be asked.
+func (q *rateCheck) take() (wait time.Duration, decided bool) {
+	for ; q.next < q.count && wait == 0 && (q.lease != nil || q.rate.Interval > 0); q.next++ {
+		switch n := q.owners[q.next]; {
+		case n.Backend == nil && q.lease != nil:
+			wait = acquireOnce(q.thread.limiter.table, &q.lease.owned, q.rate.Key, q.rate.InFlight)
+		case n.Backend == nil:
+			wait = q.takeHere(q.rateAtOwner())
+		case q.thread.rateChecks < maxRateChecks && n.IsWorthAsking(q.thread.Loop.Now()):
+			return 0, false
+		default:
+			wait = q.withoutAnswer(n)
+		}
+	}
+	if wait > 0 || q.lease == nil {
+		return wait, true
+	}
+	acquireOnce(q.thread.limiter.table, &q.lease.shared, ^q.rate.Key, 0)
+	q.lease.granted = true
+	q.lease, q.next = nil, 0
+	return q.take()
+}
+
+// withoutAnswer counts the request in the share of this node if the owner of its key is silent. A
+// former owner is not necessary.
+func (q *rateCheck) withoutAnswer(n *peers.Node) time.Duration {
+	if n != q.current {
+		return 0
+	}
+	q.report("owner_silent")
+	if q.lease != nil {
+		return acquireOnce(q.thread.limiter.table, &q.lease.shared, ^q.rate.Key, (q.rate.InFlight+q.nodes-1)/q.nodes)
+	}
+	return q.takeHere(shareOf(q.rate, q.nodes))
+}
+
+func (q *rateCheck) report(event string) { q.x.Session.Count(q.filter, event) }
+
+// takeUnusedShare counts the request in the share of this node, if that has no other recent request.
+func (q *rateCheck) takeUnusedShare() bool {
+	if q.lease != nil {
+		return acquireOnce(q.thread.limiter.table, &q.lease.shared, ^q.rate.Key, 1) == 0
+	}
+	r := shareOf(q.rate, q.nodes)
+	r.Tolerance, r.Wait = 0, 0
+	return q.takeHere(r) == 0
+}
+
+// answered continues the request after the answer of another node; ok is false if there was none.
+func (q *rateCheck) answered(wait time.Duration, ok bool) {
+	wait = q.noteDelay(q.rateAtOwner(), wait)
+	switch n := q.owners[q.next]; {
+	case !ok:
+		wait = q.withoutAnswer(n)
+	case q.lease != nil && wait > 0:
+		q.lease.owners = q.lease.owners[:len(q.lease.owners)-1] // this owner needs no release
+	case q.lease == nil && n == q.current:
+		q.reserve(shareOf(q.rate, q.nodes)) // so that the share is used up if the owner is late or dies now
+	}
+	q.proceed(wait)
+}
+
+// proceed continues a waiting request with the result for its next owner.
+func (q *rateCheck) proceed(wait time.Duration) {
+	q.thread.rateChecks--
+	q.next++
+	if wait == 0 {
+		decided := false
+		if wait, decided = q.take(); !decided {
+			q.thread.askOwner(q)
+			return
+		}
+	}
+	q.resume(func() {
+		if !q.enforce(rateError(wait)) {
+			q.x.Continue()
+		}
+	})
+}
+
+// rateBatch has the requests of one turn of the loop that the same node counts.
+type rateBatch struct {
+	thread *thread
+	node   *peers.Node
+	method string
+	raw    []byte       // the records
+	checks []*rateCheck // for each record; nil if no request waits for it
+	waits  []byte       // the answer; nil if there is none
+	timer  *time.Timer  // nil if the batch has ended
+}
+
+// askOwner adds a request to the batch for its next owner.
+func (t *thread) askOwner(q *rateCheck) {
+	t.rateChecks++
+	n := q.owners[q.next]
+	if l := q.lease; l != nil {
+		l.owners = append(l.owners, n)
+		t.batchFor(n, methodLease).add(l.record(q.rate.InFlight), q)
+		return
+	}
+	r := q.rateAtOwner()
+	t.batchFor(n, MethodCount).add(limitRecord{r.Key, uint64(r.Interval), uint64(r.Tolerance + r.Wait)}, q)
+}
+
+// batchFor returns a batch with room for another record.
+func (t *thread) batchFor(n *peers.Node, method string) *rateBatch {
+	for _, b := range slices.Backward(t.rateBatches) {
+		if b.node == n && b.method == method && len(b.checks) < MaxRateBatch {
+			return b
+		}
+	}
+	b := &rateBatch{thread: t, node: n, method: method}
+	t.rateBatches = append(t.rateBatches, b)
+	t.Loop.Later(b)
+	return b
+}
+
+// limitRecord is a key with two values, whose meaning depends on the method of the message.
+type limitRecord [3]uint64
+
+// RateSize is the encoded size of a limitRecord, and waitSize that of the answer.
+const RateSize, waitSize = 24, 8
+
+func (b *rateBatch) add(r limitRecord, q *rateCheck) {
+	b.checks = append(b.checks, q)
+	for _, n := range r {
+		b.raw = binary.BigEndian.AppendUint64(b.raw, n)
+	}
+}
+
+// RunLater implements loop.Runner: it sends the batch at the end of the turn.
+func (b *rateBatch) RunLater() {
+	t := b.thread
+	t.rateBatches = slices.DeleteFunc(t.rateBatches, func(o *rateBatch) bool { return o == b })
+	// The timers of the loop are too coarse.
+	b.timer = time.AfterFunc(t.limiter.RateWait, func() { t.Loop.Post(b.late) })
+	b.node.Call(t.Thread, b.method, base64.RawURLEncoding.EncodeToString(b.raw), b.receive)
+}
+
+func (b *rateBatch) receive(answer string, ok bool) {
+	raw, err := base64.RawURLEncoding.DecodeString(answer)
+	if ok && err == nil && len(raw) == waitSize*len(b.checks) {
+		b.waits = raw
+	}
+	b.thread.Loop.Post(b.finish)
+}
+
+// late continues the requests that need no answer after RateWait.
+func (b *rateBatch) late() {
+	t := b.thread
+	if b.timer == nil || b.waits != nil {
+		return
+	}
+	b.timer = time.AfterFunc(t.limiter.OwnerSilence, func() { t.Loop.Post(b.finish) })
+	for i, q := range b.checks {
+		if q != nil && q.takeUnusedShare() {
+			b.checks[i] = nil
+			q.report("owner_late")
+			q.proceed(0)
+		}
+	}
+}
+
+// finish continues the requests with the answer, or without one after OwnerSilence.
+func (b *rateBatch) finish() {
+	if b.timer == nil {
+		return
+	}
+	b.timer.Stop()
+	b.timer = nil
+	b.node.NoteAnswer(b.waits != nil, b.thread.Loop.Now())
+	for i, q := range b.checks {
+		switch {
+		case q == nil:
+		case b.waits == nil:
+			q.answered(0, false)
+		default:
+			q.answered(time.Duration(binary.BigEndian.Uint64(b.waits[i*waitSize:])), true)
+		}
+	}
+}
+
+// MethodCount is the method of requests by which a node asks the owner of keys to count.
+const MethodCount = "COUNT"
+
+var errRates = errors.New("the rates of another node are malformed")
+
+// countForNode counts the requests of another node, and responds with the result of quota.Table.Reserve for each.
+func (l *Limiter) countForNode(x *engine.Exchange, text string) {
+	raw, err := base64.RawURLEncoding.DecodeString(text)
+	if err != nil || len(raw)%RateSize != 0 || len(raw) > MaxRateBatch*RateSize {
+		x.Fail(&l7.Error{Status: 400, Source: l7.FromClient, Reason: lb.BadRequest, Err: errRates})
+		return
+	}
+	waits := make([]byte, 0, len(raw)/RateSize*waitSize)
+	for q := range slices.Chunk(raw, RateSize) {
+		r := limitRecord{binary.BigEndian.Uint64(q), binary.BigEndian.Uint64(q[8:]), binary.BigEndian.Uint64(q[16:])}
+		waits = binary.BigEndian.AppendUint64(waits, uint64(l.countRecord(x, r)))
+	}
+	peers.Answer(x, base64.RawURLEncoding.EncodeToString(waits))
+}
+
+// shareOf returns the part of the rate that each of n nodes may use without the owner. The number of
+// requests at once is rounded up.
+func shareOf(r stock.Rate, n int) stock.Rate {
+	nodes := time.Duration(max(1, n))
+	burst := r.Tolerance/r.Interval + 1
+	interval := r.Interval * nodes
+	return stock.Rate{Key: ^r.Key, Interval: interval, Tolerance: ((burst+nodes-1)/nodes - 1) * interval, Wait: r.Wait}
+}
+
+func (l *Limiter) countRecord(x *engine.Exchange, r limitRecord) (wait time.Duration) {
+	if x.Session.Request.Method == methodLease {
+		return l.Leases.apply(l.table, r, x.StartedAt)
+	}
+	return l.table.Reserve(r[0], x.Session.Start, max(time.Duration(r[1]), 1), max(time.Duration(r[2]), 0))
+}

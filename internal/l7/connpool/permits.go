@@ -1,0 +1,270 @@
+package connpool
+
+import (
+	"context"
+	"maps"
+	"slices"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"github.com/cirque-lb/lb/internal/l7/quota"
+)
+
+// This file applies a limit of a backend to all worker processes of a node together.
+//
+// Permits mirrors a counter of this process, such as its requests at a backend, in the memory that the workers share.
+// A process may use all permits. No process can wake another, so one with waiting clients polls for a free permit. It
+// also marks itself as starved while it has less than an equal share, and the others then leave the permits that they
+// free to it. The permits of a killed process end with quota.Table.Collect.
+//
+// All methods may be called concurrently. A nil Permits has no limit. Start at Permits.Reserve.
+
+const (
+	pollEvery   = 2 * time.Millisecond // while clients wait
+	yieldTime   = 3 * pollEvery        // for which a free permit is left to a starved process
+	settleEvery = time.Second          // for changes of a counter that its owner does not report
+)
+
+// Node has the counts of a process.
+type Node struct {
+	keys *quota.Counts
+	wake chan struct{}
+
+	mu   sync.Mutex // guards busy; locked after Count.mu
+	busy map[*Permits]bool
+}
+
+// NewNode returns the counts in a table that other processes use as well.
+func NewNode(t *quota.Table) *Node {
+	return &Node{keys: t.Counts("backends", nil), wake: make(chan struct{}, 1), busy: map[*Permits]bool{}}
+}
+
+// Permits is the part of this process in a count of the node.
+type Permits struct {
+	node  *Node
+	table *quota.Table
+	key   uint64
+	local *atomic.Int64
+
+	mu         sync.Mutex // guards the fields below
+	held       []quota.Use
+	reserved   int // permits that local does not include yet
+	isBusy     bool
+	yieldUntil time.Time
+	wasFull    bool     // at the last poll
+	waiters    *Waiters // nil: none
+	waiting    flag
+	starved    flag
+}
+
+// Count returns the count that mirrors local. Counts with the same name add up. It returns nil if n is nil.
+func (n *Node) Count(name string, local *atomic.Int64) *Permits {
+	if n == nil {
+		return nil
+	}
+	return &Permits{node: n, table: n.keys.Table(), key: n.keys.Key(name), local: local,
+		waiting: flag{key: n.keys.Key("waiting " + name)}, starved: flag{key: n.keys.Key("starved " + name)}}
+}
+
+// Reserve takes a permit unless the node has limit of them. If it succeeds, the caller may increment its counter, and
+// must then call Done.
+func (c *Permits) Reserve(limit int) bool { return c == nil || c.reserve(limit) }
+
+func (c *Permits) reserve(limit int) bool {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if c.yields() || !c.acquire(int(c.local.Load())+c.reserved+1, limit) {
+		return false
+	}
+	c.reserved++
+	return true
+}
+
+// Done ends a reservation.
+func (c *Permits) Done() {
+	if c != nil {
+		c.settle(1)
+	}
+}
+
+// Settle follows a change of the counter.
+func (c *Permits) Settle() {
+	if c != nil {
+		c.settle(0)
+	}
+}
+
+func (c *Permits) settle(done int) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	c.reserved -= done
+	local := max(0, int(c.local.Load()))
+	c.acquire(local, 0)
+	if len(c.held) > local+c.reserved && c.starved.others(c.table) > 0 {
+		c.yieldUntil = time.Now().Add(yieldTime)
+	}
+	for n := len(c.held); n > local+c.reserved; n-- {
+		c.table.Release(c.held[n-1])
+		c.held = c.held[:n-1]
+	}
+}
+
+// acquire takes permits until this process has n, and reports whether it does.
+func (c *Permits) acquire(n, limit int) bool {
+	for len(c.held) < n {
+		use, ok := c.table.Acquire(c.key, limit)
+		if !ok {
+			return false
+		}
+		c.held = append(c.held, use)
+		c.setBusy(true)
+	}
+	return true
+}
+
+func (c *Permits) yields() bool {
+	return c.starved.others(c.table) > 0 && time.Now().Before(c.yieldUntil)
+}
+
+// HasRoom reports whether Reserve would probably succeed.
+func (c *Permits) HasRoom(limit int) bool { return c == nil || c.hasRoom(limit) }
+
+func (c *Permits) hasRoom(limit int) bool {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	return c.table.Uses(c.key) < limit && !c.yields()
+}
+
+// IsWanted reports whether another process is starved, so that this one should free the permits that it does not use.
+func (c *Permits) IsWanted() bool {
+	if c == nil {
+		return false
+	}
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	return c.starved.others(c.table) > 0
+}
+
+// Waiters are the clients of a process that wait for a permit.
+type Waiters struct {
+	Number func() int64
+	Limit  int
+	Wake   func() // is called while there is room; it must not block
+}
+
+// Await polls for a permit until no client waits. It replaces the waiters of an earlier call.
+func (c *Permits) Await(w Waiters) {
+	if c == nil {
+		return
+	}
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if c.setBusy(true); c.waiters == nil {
+		c.node.signal()
+	}
+	c.waiters = new(w)
+}
+
+// poll updates the marks of this process, wakes its waiters if there is room, and reports whether there are any.
+func (c *Permits) poll() bool {
+	c.Settle()
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if c.waiters != nil && c.waiters.Number() == 0 {
+		c.waiters = nil
+	}
+	w := c.waiters
+	if c.waiting.set(c.table, w != nil); w == nil {
+		c.starved.set(c.table, false)
+		c.setBusy(len(c.held) > 0)
+		return false
+	}
+	full, share := c.table.Uses(c.key) >= w.Limit, max(1, w.Limit/(c.waiting.others(c.table)+1))
+	// The mark outlasts the poll that finds room, or the others would take the permit before the waiter does.
+	c.starved.set(c.table, len(c.held) < share && (full || c.starved.isSet && c.wasFull))
+	if c.wasFull = full; !full {
+		w.Wake()
+	}
+	return true
+}
+
+// setBusy adds c to the counts that Run polls, or removes it.
+func (c *Permits) setBusy(busy bool) {
+	if c.isBusy == busy {
+		return
+	}
+	c.isBusy = busy
+	c.node.mu.Lock()
+	defer c.node.mu.Unlock()
+	if !busy {
+		delete(c.node.busy, c)
+	} else if c.node.busy[c] = true; len(c.node.busy) == 1 {
+		c.node.signal()
+	}
+}
+
+func (n *Node) signal() {
+	select {
+	case n.wake <- struct{}{}:
+	default:
+	}
+}
+
+// Run polls until ctx ends. It sleeps while the process has no permit and no waiter. n may be nil.
+func (n *Node) Run(ctx context.Context) {
+	if n == nil {
+		return
+	}
+	var waiting []*Permits
+	var poll, settle <-chan time.Time
+	for {
+		all := true
+		select {
+		case <-ctx.Done():
+			return
+		case <-poll:
+			all = false
+		case <-settle:
+		case <-n.wake:
+			time.Sleep(pollEvery) // bounds the rate of passes over all counts
+		}
+		if poll = nil; all {
+			n.mu.Lock()
+			waiting, settle = slices.AppendSeq(waiting[:0], maps.Keys(n.busy)), nil
+			n.mu.Unlock()
+			if len(waiting) > 0 {
+				settle = time.After(settleEvery)
+			}
+		}
+		if waiting = slices.DeleteFunc(waiting, func(c *Permits) bool { return !c.poll() }); len(waiting) > 0 {
+			poll = time.After(pollEvery)
+		}
+	}
+}
+
+// flag is a mark of a process that the others can count.
+type flag struct {
+	key   uint64
+	isSet bool
+	use   quota.Use
+}
+
+func (f *flag) set(t *quota.Table, on bool) {
+	switch {
+	case on && !f.isSet:
+		f.use, _ = t.Acquire(f.key, 0)
+	case !on && f.isSet:
+		t.Release(f.use)
+		f.use = 0
+	}
+	f.isSet = on
+}
+
+// others returns the number of other processes with the mark.
+func (f *flag) others(t *quota.Table) int {
+	if f.use != 0 {
+		return max(0, t.Uses(f.key)-1)
+	}
+	return t.Uses(f.key)
+}

@@ -1,0 +1,359 @@
+package connpool
+
+import (
+	"slices"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"github.com/cirque-lb/lb/internal/l7/fairshare"
+	"github.com/cirque-lb/lb/internal/l7/loop"
+)
+
+// This file orders the requests and TCP connections that wait because their backend has
+// reached its limit of connections or requests, and wakes them on their event loops.
+
+// Queue has the waiters of one pool, or those that need one address. It uses fair queueing, see fairshare.Queue, over all threads and all
+// pools of the address, except for OtherThreadDelay. So the order is first come, first served
+// while each has one request. The time of each operation does not depend on the number of entries.
+//
+// When a connection or request ends, Wake wakes the first entry, and its thread
+// tries to connect. No wake-up is lost: a waiter adds its entry before it checks for room
+// a last time, and room is made before the entries are counted.
+type Queue struct {
+	Count     atomic.Int64 // entries, including the woken ones
+	mu        sync.Mutex   // guards the fields below, and the links of entries
+	subqueues []*subqueue
+	wakeLists []*wakeList
+}
+
+// Waiter waits for room at a backend.
+type Waiter interface {
+	// TryConnect connects to the backend, and removes the entry. It returns false if the backend is
+	// still full, and handles all other errors.
+	TryConnect() bool
+}
+
+// Backend is an address as one pool sees it, or any backend of a pool. Any thread may call its methods.
+type Backend interface {
+	HasRoom() bool       // it is below the pool's limit of requests
+	HasConnection() bool // it has an idle connection, or may get another one
+	Multiplexes() bool   // each thread has connections of its own, which carry many requests
+}
+
+// Ticket describes a waiter.
+type Ticket struct {
+	Waiter  Waiter
+	Backend Backend
+	Pool    any // equal for the waiters that share the limit of Backend.HasRoom
+	Client  fairshare.Client
+	Loop    *loop.Loop // of the waiter
+}
+
+// QueueEntry is the position of a waiter. Its memory is the caller's, so that waiting allocates nothing.
+type QueueEntry struct {
+	Ticket
+	Since time.Duration // loop time at which it was added
+
+	position   fairshare.Entry[*QueueEntry] // among those of its client
+	subqueue   *subqueue                    // that has position
+	list       *entryList                   // that contains it, or nil
+	next, prev *QueueEntry
+	woken      bool // in the wake list, or trying to connect
+	promoted   bool // a request of another client was preempted for it
+}
+
+// Reset prepares an entry that was removed for reuse.
+func (p *QueueEntry) Reset() { *p = QueueEntry{} }
+
+// Add adds a waiter, in its loop. p must be zero. The caller then checks for room, and calls WakeNext if there is some.
+func (q *Queue) Add(p *QueueEntry, t Ticket) (wasEmpty bool) {
+	p.Ticket, p.Since = t, t.Loop.Now()
+	wasEmpty = q.Count.Add(1) == 1
+	q.mu.Lock()
+	defer q.mu.Unlock()
+	p.position.Value, p.subqueue = p, q.subqueue(p)
+	p.subqueue.waiting.Push(&p.position, t.Client, p.Since)
+	return wasEmpty
+}
+
+// HasWokenBefore reports whether an entry that was added before a time is about to connect. The waiters of another
+// queue for the same backend leave the room to it.
+func (q *Queue) HasWokenBefore(since time.Duration) bool {
+	if q.Count.Load() == 0 {
+		return false
+	}
+	q.mu.Lock()
+	defer q.mu.Unlock()
+	return slices.ContainsFunc(q.wakeLists, func(d *wakeList) bool { return d.entries.first != nil && d.entries.first.Since < since })
+}
+
+// Remove removes an entry, in its loop. A caller whose entry was woken and does not use the room must call WakeNext.
+func (q *Queue) Remove(p *QueueEntry) (woken bool) {
+	defer q.Count.Add(-1)
+	q.mu.Lock()
+	defer q.mu.Unlock()
+	p.unlink()
+	p.subqueue.waiting.Remove(&p.position)
+	return p.woken
+}
+
+// Promote gives an entry the next free permit. It returns false if the entry is woken already.
+func (q *Queue) Promote(p *QueueEntry) bool {
+	q.mu.Lock()
+	defer q.mu.Unlock()
+	if p.woken {
+		return false
+	}
+	p.promoted = true
+	p.unlink()
+	p.subqueue.waiting.Remove(&p.position)
+	q.subqueue(p).restored.insert(p, nil)
+	return true
+}
+
+// subqueue has the entries of one pool on one thread.
+type subqueue struct {
+	waiting  fairshare.Queue[*QueueEntry]
+	restored entryList // were woken and found no room; they are first
+	pool     any
+	thread   *loop.Loop
+	blocked  bool // the HTTP/2 connections of the thread were full at the last wake-up
+}
+
+// first returns the next entry, or nil.
+func (l *subqueue) first() *QueueEntry {
+	if l.restored.first != nil || l.waiting.Len() == 0 {
+		return l.restored.first
+	}
+	return l.waiting.First().Value
+}
+
+// take removes the first entry.
+func (l *subqueue) take(now time.Duration) *QueueEntry {
+	if p := l.restored.first; p != nil {
+		p.unlink()
+		return p
+	}
+	return l.waiting.Pop(now).Value
+}
+
+// turn returns since when the network and the connection of the first entry wait for their turn.
+func (l *subqueue) turn() (network, connection time.Duration) {
+	if p := l.restored.first; p != nil {
+		return p.Since, p.Since
+	}
+	return l.waiting.Turn()
+}
+
+// lead returns by how much the first entry of l is ahead of that of another subqueue.
+func (l *subqueue) lead(other *subqueue) time.Duration {
+	network, connection := l.turn()
+	otherNetwork, otherConnection := other.turn()
+	if l.waiting.Networks() <= 1 && other.waiting.Networks() <= 1 && l.first().Client.Network == other.first().Client.Network {
+		return otherConnection - connection
+	}
+	return otherNetwork - network
+}
+
+// wakeList has the woken entries of one thread, which tries to connect them.
+type wakeList struct {
+	queue     *Queue
+	thread    *loop.Loop
+	entries   entryList
+	scheduled bool
+	runLater  func() // RunLater
+}
+
+// subqueue returns the subqueue for p. It reuses an empty one. The caller holds mu.
+func (q *Queue) subqueue(p *QueueEntry) *subqueue {
+	var empty *subqueue
+	for _, l := range q.subqueues {
+		if l.pool == p.Pool && l.thread == p.Loop {
+			return l
+		}
+		if l.first() == nil {
+			empty = l
+		}
+	}
+	if empty == nil {
+		empty = new(subqueue)
+		q.subqueues = append(q.subqueues, empty)
+	}
+	empty.pool, empty.thread, empty.blocked = p.Pool, p.Loop, false
+	return empty
+}
+
+// Wake wakes the next waiter, because t has ended a connection or request.
+func (q *Queue) Wake(t *loop.Loop) {
+	if q.Count.Load() == 0 {
+		return
+	}
+	q.mu.Lock()
+	for _, l := range q.subqueues {
+		l.blocked = false
+	}
+	q.mu.Unlock()
+	q.WakeNext(t)
+}
+
+// WakeNext wakes the next entry. It prefers entries of t, the thread that found room.
+func (q *Queue) WakeNext(t *loop.Loop) {
+	q.mu.Lock()
+	defer q.mu.Unlock()
+	l := q.nextSubqueue(t)
+	if l == nil {
+		return
+	}
+	p := l.take(t.Now())
+	p.woken = true
+	d := q.wakeList(p.Loop)
+	d.entries.add(p)
+	switch {
+	case d.scheduled:
+		return
+	case p.Loop == t:
+		t.Later(d) // the caller has not completed its event yet
+	default:
+		p.Loop.Post(d.runLater)
+	}
+	d.scheduled = true
+}
+
+// OtherThreadDelay is the advantage of requests on the thread with the room. A request of
+// another thread is only served first if it waits longer by this time, because moving a
+// connection between threads costs system calls.
+const OtherThreadDelay = 10 * time.Millisecond
+
+// nextSubqueue returns the subqueue whose first entry is next, or nil.
+// Requests that wait for a limit of their pool do not block those of other pools. The
+// caller holds mu.
+func (q *Queue) nextSubqueue(t *loop.Loop) *subqueue {
+	var oldest, own *subqueue
+	for _, l := range q.subqueues {
+		if p := l.first(); p == nil || l.blocked || !p.Backend.HasRoom() {
+			continue
+		}
+		if l.first().promoted {
+			return l
+		}
+		if oldest == nil || l.lead(oldest) > 0 {
+			oldest = l
+		}
+		if l.thread == t && (own == nil || l.lead(own) > 0) {
+			own = l
+		}
+	}
+	if own != nil && oldest.lead(own) < OtherThreadDelay {
+		return own
+	}
+	return oldest
+}
+
+// wakeList returns the wake list of a thread. The caller holds mu.
+func (q *Queue) wakeList(t *loop.Loop) *wakeList {
+	for _, d := range q.wakeLists {
+		if d.thread == t {
+			return d
+		}
+	}
+	d := &wakeList{queue: q, thread: t}
+	d.runLater = d.RunLater
+	q.wakeLists = append(q.wakeLists, d)
+	return d
+}
+
+// take removes the first entry. It returns nil if the list is empty.
+func (d *wakeList) take() *QueueEntry {
+	d.queue.mu.Lock()
+	defer d.queue.mu.Unlock()
+	p := d.entries.first
+	if p == nil {
+		d.scheduled = false
+		return nil
+	}
+	p.unlink()
+	return p
+}
+
+// RunLater connects the woken entries, and wakes further ones while there is room.
+func (d *wakeList) RunLater() {
+	for p := d.take(); p != nil; p = d.take() {
+		b := p.Backend
+		if !p.Waiter.TryConnect() {
+			d.putBack(p)
+		} else if b.HasRoom() && b.HasConnection() {
+			d.queue.WakeNext(d.thread)
+		}
+	}
+}
+
+// putBack returns an entry that found no room to its subqueue. With HTTP/2 another thread
+// may have a connection with room for a stream, so the next subqueue is tried. With
+// HTTP/1 all threads share the room. If there is some now, it is new, and another attempt
+// follows in the next loop iteration.
+func (d *wakeList) putBack(p *QueueEntry) {
+	q, b := d.queue, p.Backend
+	q.mu.Lock()
+	p.woken = false
+	l := q.subqueue(p)
+	l.restored.restore(p)
+	l.blocked = b.Multiplexes() && b.HasRoom()
+	blocked := l.blocked
+	q.mu.Unlock()
+	if blocked {
+		q.WakeNext(d.thread)
+	} else if b.HasRoom() && b.HasConnection() {
+		d.thread.Post(func() { q.WakeNext(d.thread) })
+	}
+}
+
+// entryList is a doubly linked list of entries.
+type entryList struct{ first, last *QueueEntry }
+
+// add appends p.
+func (l *entryList) add(p *QueueEntry) { l.insert(p, l.last) }
+
+// restore returns a woken entry to its position. The list has only restored entries, so the
+// search is short.
+func (l *entryList) restore(p *QueueEntry) {
+	var after *QueueEntry
+	for next := l.first; next != nil && next.Since < p.Since; next = next.next {
+		after = next
+	}
+	l.insert(p, after)
+}
+
+// insert inserts p after another entry, or at the beginning if that is nil.
+func (l *entryList) insert(p, after *QueueEntry) {
+	p.list, p.prev = l, after
+	if after != nil {
+		p.next, after.next = after.next, p
+	} else {
+		p.next, l.first = l.first, p
+	}
+	if p.next != nil {
+		p.next.prev = p
+	} else {
+		l.last = p
+	}
+}
+
+// unlink removes p from its list, if it is in one.
+func (p *QueueEntry) unlink() {
+	l := p.list
+	if l == nil {
+		return
+	}
+	if p.prev != nil {
+		p.prev.next = p.next
+	} else {
+		l.first = p.next
+	}
+	if p.next != nil {
+		p.next.prev = p.prev
+	} else {
+		l.last = p.prev
+	}
+	p.list, p.next, p.prev = nil, nil, nil
+}

@@ -1,0 +1,187 @@
+package engine
+
+import (
+	"maps"
+	"net/netip"
+	"slices"
+	"strings"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"github.com/cirque-lb/lb"
+	"github.com/cirque-lb/lb/internal/config"
+	"github.com/cirque-lb/lb/internal/l7/httpfield"
+	"github.com/cirque-lb/lb/internal/l7/quota"
+	"github.com/cirque-lb/lb/internal/netlist"
+	"github.com/cirque-lb/lb/internal/stats"
+	"github.com/cirque-lb/lb/l7"
+)
+
+// Bans has the banned networks, and the clients that have exceeded a rule. Its methods may be called concurrently.
+type Bans struct {
+	lists atomic.Pointer[banLists]        // nil: no network is banned
+	ranks [stats.SampleSize]atomic.Uint32 // the highest in each bucket since sampleBegan; written under mu
+
+	mu          sync.Mutex // guards the fields below
+	banned      []netip.Prefix
+	allowed     []netip.Prefix
+	offenders   []stats.Offender
+	sampled     map[uint32]stats.SampledClient // by bucket: the clients that the next report contains
+	sampleBegan time.Time
+}
+
+type banLists struct{ banned, allowed netlist.List }
+
+// Set replaces the networks, and reports whether connections may have to be closed.
+func (b *Bans) Set(banned, allowed []netip.Prefix) (changed bool) {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	if slices.Equal(banned, b.banned) && slices.Equal(allowed, b.allowed) {
+		return false
+	}
+	if b.banned, b.allowed = banned, allowed; len(banned) == 0 {
+		b.lists.Store(nil)
+		return false
+	}
+	b.lists.Store(&banLists{netlist.Of(slices.Clone(banned)), netlist.Of(slices.Clone(allowed))})
+	return true
+}
+
+// Contains reports whether a client is banned.
+func (b *Bans) Contains(client netip.Addr) bool {
+	l := b.lists.Load()
+	if l == nil {
+		return false
+	}
+	client = client.Unmap().WithZone("")
+	return l.banned.Contains(client) && !l.allowed.Contains(client)
+}
+
+// sampleTime is the time after which a client that is still active is reported again.
+const sampleTime = 10 * time.Second
+
+// TakeReport returns the clients that have exceeded a rule or entered the sample since the last call.
+func (b *Bans) TakeReport(now time.Time) stats.BanReport {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	r := stats.BanReport{Offenders: b.offenders, Active: slices.Collect(maps.Values(b.sampled))}
+	b.offenders, b.sampled = nil, nil
+	if now.Sub(b.sampleBegan) >= sampleTime {
+		b.sampleBegan = now
+		for i := range b.ranks {
+			b.ranks[i].Store(0)
+		}
+	}
+	return r
+}
+
+// outranks reports whether a client would enter the sample. For nearly all requests it does not.
+func (b *Bans) outranks(c stats.SampledClient) bool { return c.Rank > b.ranks[c.Bucket()].Load() }
+
+func (b *Bans) sample(c stats.SampledClient) {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	if b.sampled == nil {
+		b.sampled = map[uint32]stats.SampledClient{}
+	}
+	if b.outranks(c) {
+		b.ranks[c.Bucket()].Store(c.Rank)
+		b.sampled[c.Bucket()] = c
+	}
+}
+
+func (b *Bans) report(o stats.Offender) {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	if len(b.offenders) < stats.MaxOffenders && !slices.Contains(b.offenders, o) {
+		b.offenders = append(b.offenders, o)
+	}
+}
+
+// EndBanned ends the tunnels and requests that banned clients have at backends. Behind a trusted proxy the connection
+// may also have the requests of other clients.
+func (t *Thread) EndBanned() {
+	for i := len(t.Active) - 1; i >= 0; i-- {
+		if i < len(t.Active) {
+			t.Active[i].endIfBanned()
+		}
+	}
+}
+
+// endIfBanned skips a request that is in a queue or a filter, and cannot see one that moves between workers. So
+// sendRequest and sweepAttempts repeat it.
+func (x *Exchange) endIfBanned() (ended bool) {
+	if x.Upstream == nil || x.Finished || x.suspension.active || !x.Thread.Engine.Bans.Contains(x.client) {
+		return false
+	}
+	x.abortAttempt()
+	x.Fail(errorBanned())
+	return true
+}
+
+func errorBanned() *l7.Error {
+	return &l7.Error{Status: 403, Source: l7.FromClient, Reason: lb.SourceBlocked}
+}
+
+// banRule is a rule with the keys of its counts, which all workers share.
+type banRule struct {
+	*config.BanRule
+	counts  *quota.Counts
+	allowed netlist.List // their responses would ban the other addresses of an IPv6 network
+}
+
+func (en *Engine) banRules(c *config.Config) (all []banRule) {
+	for _, r := range c.Protect.Ban {
+		all = append(all, banRule{r, en.Limits.Counts("protect ban "+r.Name+" "+r.Within.String(), nil), netlist.Of(slices.Clone(c.Protect.Allow))})
+	}
+	return all
+}
+
+// applyBanRules counts a response for the rules, and offers its client to the sample of active clients.
+func (t *Thread) applyBanRules(x *Exchange) {
+	bans, source := &t.Engine.Bans, x.View.ClientNetwork(x.client)
+	candidate := stats.SampledClient{Address: source, Rank: uint32(t.Engine.ClientCounts.KeyOfAddress(source))}
+	if bans.outranks(candidate) && x.canBeBanned() {
+		bans.sample(candidate)
+	}
+	for _, r := range x.View.banRules {
+		if !r.Statuses.Contains(x.status) || x.isBlameless() || !x.canBeBanned() || r.allowed.Contains(x.client.Unmap().WithZone("")) {
+			continue
+		}
+		if r.counts.Table().Reaches(r.counts.KeyOfAddress(source), t.Loop.Time(), r.Within, r.Responses) {
+			bans.report(stats.Offender{Address: source, Rule: r.Name})
+		}
+	}
+}
+
+// canBeBanned reports whether the client has an address, is no proxy and is not banned yet. The supervisor checks the other exemptions.
+func (x *Exchange) canBeBanned() bool {
+	return x.client.IsValid() && !x.View.Trusts(x.client) && !x.Thread.Engine.Bans.Contains(x.client)
+}
+
+// isBlameless reports whether the status says nothing against the client. Anyone can replay early data, and another
+// client may have used up a shared limit.
+func (x *Exchange) isBlameless() bool {
+	return x.challenged || x.atSharedLimit && x.generated && x.status == 429 || x.isEarly()
+}
+
+// isChallenge reports whether a 401 asks for credentials, or for the next step of NTLM, and does not reject any.
+// Many clients send their password only after a challenge, for each request. So do the clients of a container
+// registry with their token. But a login API sends the challenge for a token after a wrong password in the body.
+func isChallenge(req *l7.Request, res *l7.Response) bool {
+	asksForPassword := slices.ContainsFunc(res.Header, func(f l7.Field) bool {
+		scheme, _, _ := strings.Cut(f.Value, " ")
+		return httpfield.EqualFold(f.Name, "www-authenticate") &&
+			slices.Contains([]string{"basic", "digest", "ntlm", "negotiate"}, strings.ToLower(strings.TrimSuffix(scheme, ",")))
+	})
+	asks := asksForPassword || req.Length == 0 && res.Header.Has("www-authenticate")
+	return asks && !req.Header.Has("authorization") || httpfield.ContinuesAuthentication(res.Status, res.Header)
+}
+
+func (x *filterView) NoteLimit(shared bool) { x.atSharedLimit = shared }
+
+func (x *Exchange) isEarly() bool {
+	stream, may := x.Downstream.(interface{ Early() bool })
+	return may && stream.Early()
+}

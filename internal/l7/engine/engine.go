@@ -1,0 +1,337 @@
+package engine
+
+import (
+	"context"
+	"crypto/rand"
+	"errors"
+	"fmt"
+	"log/slog"
+	"maps"
+	"os"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"github.com/cirque-lb/lb"
+	"github.com/cirque-lb/lb/internal/l7/certs"
+	"github.com/cirque-lb/lb/internal/l7/connpool"
+	"github.com/cirque-lb/lb/internal/l7/fairshare"
+	"github.com/cirque-lb/lb/internal/l7/loop"
+	"github.com/cirque-lb/lb/internal/l7/memlimit"
+	"github.com/cirque-lb/lb/internal/l7/quota"
+	"github.com/cirque-lb/lb/internal/l7/telemetry"
+	"github.com/cirque-lb/lb/internal/l7/tlsconn"
+	"github.com/cirque-lb/lb/internal/state"
+	"github.com/cirque-lb/lb/internal/stats"
+)
+
+// Options configures New. proxy.Options describes the fields.
+type Options struct {
+	Threads int
+	Access  *os.File
+	Log     *slog.Logger
+	Flight  []byte
+	Limits  *os.File
+	Span    func([]byte)
+	Spoil   bool
+}
+
+// Engine has the threads of a worker, its configuration and its connections to backends. Its methods may be called
+// concurrently.
+type Engine struct {
+	options Options
+	Log     *slog.Logger
+	Threads []*Thread
+
+	View         atomic.Pointer[View]
+	EndpointList atomic.Pointer[[]*Endpoint] // the values of endpoints, for threads
+	Limits       *quota.Table
+	permits      *connpool.Node // of backends; nil: no other process shares Limits
+	ClientCounts *quota.Counts  // keys of client networks
+	balancerKeys *quota.Counts  // of turns and connections
+	poolWaiters  atomic.Int64   // in the queues of all pools
+	Memory       memlimit.Watcher
+	Bans         Bans
+	Handshakes   *fairshare.Gate
+	Certificates certs.Store
+	Blocking     fairshare.Counter    // phases of filters that run off the loops
+	Delayed      fairshare.Counter    // requests that wait for Session.Delay
+	Access       *telemetry.AccessLog // nil if none is written
+	breakdowns   telemetry.Breakdowns
+	attempts     attemptBatches // for the budgets of retries
+
+	mu             sync.Mutex // guards the fields below
+	Snapshot       *Snapshot
+	state          state.State
+	endpoints      map[endpointKey]*Endpoint
+	peerBackends   []*Backend
+	lingering      map[string]bool // pools with a load of a removed backend that still had requests
+	listings       uint32          // calls of retireEndpoints
+	Loads          map[lb.BackendID]*load
+	lastLoad       int                        // number of the newest load
+	fenced         map[lb.BackendID]lb.Reason // see upstream_fence.go; replaced, never changed
+	pools          map[string]*poolState
+	filterTimes    map[string]*telemetry.PhaseTimes
+	ejected        map[lb.BackendID]*stats.Ejection // replaced, never changed
+	ejectionTimer  *time.Timer                      // end of the next ejection; nil before the first
+	slowStarts     slowStarts
+	slowStartTimer *time.Timer // next step of a slow start; nil before the first
+}
+
+// New returns an engine without a configuration. It fails if the kernel has no resources
+// for an event loop.
+func New(o Options) (*Engine, error) {
+	o.Threads = max(1, o.Threads)
+	if o.Log == nil {
+		o.Log = slog.New(slog.DiscardHandler)
+	}
+	p := &Engine{
+		options: o, Log: o.Log,
+		endpoints: map[endpointKey]*Endpoint{}, Loads: map[lb.BackendID]*load{}, pools: map[string]*poolState{}, filterTimes: map[string]*telemetry.PhaseTimes{},
+		slowStarts: slowStarts{}, Handshakes: tlsconn.NewHandshakeGate(), attempts: make(attemptBatches, o.Threads),
+	}
+	if err := p.openLimits(o.Limits); err != nil {
+		return nil, err
+	}
+	p.ClientCounts = p.Limits.Counts("clients", nil)
+	p.balancerKeys = p.Limits.Counts("balancers", nil)
+	p.state.SessionKey = make([]byte, 32)
+	rand.Read(p.state.SessionKey) // it never returns an error
+	p.EndpointList.Store(new([]*Endpoint))
+
+	recorders := telemetry.NewRecorders(o.Flight, o.Threads)
+	for i := range o.Threads {
+		t, err := newThread(p, i)
+		if err != nil {
+			return nil, errors.Join(fmt.Errorf("make thread %d: %w", i, err), p.CloseLoops())
+		}
+		t.recorder = recorders[i]
+		p.Threads = append(p.Threads, t)
+	}
+	if o.Access != nil {
+		p.Access = telemetry.NewAccessLog(o.Access, o.Threads, p.Log)
+	}
+	return p, nil
+}
+
+// CloseLoops closes the loops and the table of limits. The loops must not run.
+func (en *Engine) CloseLoops() error {
+	en.Limits.Close()
+	for _, t := range en.Threads {
+		t.Loop.Close()
+	}
+	return nil
+}
+
+// Commit makes s the running configuration. Requests in progress keep theirs.
+func (en *Engine) Commit(s *Snapshot) {
+	en.mu.Lock()
+	defer en.mu.Unlock()
+	unchanged := map[string]bool{}
+	for _, pool := range s.Pools {
+		unchanged[pool.Name] = en.Snapshot.has(pool)
+		if en.Snapshot != nil && en.Snapshot.ByName[pool.Name] != nil { // all backends of a new pool start equally
+			en.slowStarts.addNew(en.Snapshot.ByName[pool.Name].Config, pool.Config, time.Now())
+		}
+	}
+	en.Snapshot = s
+	en.Certificates.Commit(s.Config, s.serverTLS)
+
+	en.retireEndpoints()
+	en.retireLoads(unchanged)
+	en.markDrained(unchanged)
+	en.replaceView(true)
+
+	rate := int64(s.Config.Limits.BodyRate)
+	en.onEachThread(func(t *Thread) { t.Loop.SetMinRate(rate) })
+	if en.Access != nil {
+		en.Access.Configure(s.Config)
+	}
+}
+
+// retireEndpoints removes the endpoints that the configuration no longer contains. The
+// threads close their idle connections. The list of the others has the order in which they
+// were created, because sweeps read adjacent memory faster.
+func (en *Engine) retireEndpoints() {
+	en.listings++
+	list := make([]*Endpoint, 0, len(en.endpoints))
+	add := func(e *Endpoint) {
+		if e.listing != en.listings {
+			e.listing = en.listings
+			if e.Retired.Load() { // avoids a write to a cache line that threads share
+				e.Retired.Store(false)
+			}
+			list = append(list, e)
+		}
+	}
+	for _, pool := range en.Snapshot.Pools {
+		for _, b := range pool.Members {
+			add(b.Endpoint)
+		}
+	}
+	for _, b := range en.peerBackends {
+		add(b.Endpoint)
+	}
+	for key, e := range en.endpoints {
+		if e.listing == en.listings {
+			continue
+		}
+		e.Retired.Store(true)
+		if e.Open.Load() == 0 {
+			delete(en.endpoints, key)
+			continue
+		}
+		list = append(list, e)
+	}
+	en.EndpointList.Store(&list)
+}
+
+// retireLoads removes the counters of backends and pools that no longer exist.
+func (en *Engine) retireLoads(unchanged map[string]bool) {
+	backends := map[lb.BackendID]bool{}
+	for _, pool := range en.Snapshot.Pools {
+		if unchanged[pool.Name] && !en.lingering[pool.Name] {
+			continue
+		}
+		for _, b := range pool.Members {
+			backends[b.ID()] = true
+		}
+	}
+	lingering := map[string]bool{}
+	for id, l := range en.Loads {
+		switch {
+		case unchanged[id.Pool] && !en.lingering[id.Pool], backends[id]:
+		case l.Active.Load() > 0:
+			lingering[id.Pool] = true
+		default:
+			delete(en.Loads, id)
+		}
+	}
+	en.lingering = lingering
+	for name, p := range en.pools {
+		if en.Snapshot.ByName[name] == nil {
+			p.retired.Store(true)
+			delete(en.pools, name)
+		}
+	}
+}
+
+// SetState sets the health of the backends and the operator overrides. It closes
+// connections that these no longer allow.
+func (en *Engine) SetState(s state.State) {
+	en.mu.Lock()
+	defer en.mu.Unlock()
+	if s.SessionKey == nil {
+		s.SessionKey = en.state.SessionKey
+	}
+	en.slowStarts.addRestored(&en.state, &s, time.Now())
+	was := en.state.Disabled()
+	en.closeUnused(&en.state, &s)
+	down := newlyDown(&en.state, &s)
+	en.state = s
+	en.markDrained(nil)
+
+	en.switchView()
+	if len(down) > 0 {
+		en.onEachThread(func(t *Thread) { t.retryUnanswered(down) })
+	}
+
+	if disabled := s.Disabled(); len(disabled) > 0 {
+		newly := maps.Clone(disabled)
+		maps.DeleteFunc(newly, func(id lb.BackendID, _ bool) bool { return was[id] })
+		en.onEachThread(func(t *Thread) {
+			t.closeBackendRequests(disabled)
+			t.closeDials(newly)
+		})
+	}
+}
+
+// switchView replaces the view after a change of the state. The caller holds mu.
+func (en *Engine) switchView() { en.replaceView(false) }
+
+// replaceView builds the view. With sameState, only the snapshot has changed.
+func (en *Engine) replaceView(sameState bool) {
+	if en.Snapshot == nil {
+		return
+	}
+	inputs := ViewInputs{State: en.state, ejected: en.ejected, counts: en.Limits, slowStarts: en.slowStarts, Now: time.Now(),
+		Old: en.View.Load(), unchanged: sameState}
+	v, err := NewView(en.Snapshot, inputs)
+	if err != nil { // Prepare has built it once
+		en.Log.Error("cannot build the view", "err", err)
+		return
+	}
+	en.configureMonitors(v)
+	en.storeAndFence(v)
+	en.reselectQueued(v)
+	en.scheduleSlowStart(v)
+}
+
+// onEachThread runs f on the loop of every thread, without waiting for it.
+func (en *Engine) onEachThread(f func(*Thread)) {
+	for _, t := range en.Threads {
+		t.Loop.Post(func() { f(t) })
+	}
+}
+
+// Run runs the event loops until ctx ends or one of them fails. Each task runs on a goroutine meanwhile, and must
+// return when its context ends.
+func (en *Engine) Run(ctx context.Context, tasks ...func(context.Context)) error {
+	ctx, cancel := context.WithCancel(ctx)
+	defer cancel()
+	errs := make([]error, len(en.Threads))
+	var running sync.WaitGroup
+	for i, t := range en.Threads {
+		running.Go(func() {
+			errs[i] = t.Loop.Run(ctx)
+			cancel() // the connections of this loop would hang, so the process must end
+		})
+	}
+
+	for _, task := range tasks {
+		running.Go(func() { task(ctx) })
+	}
+
+	running.Go(func() { en.collectLimits(ctx) })
+	running.Go(func() { en.permits.Run(ctx) })
+	running.Wait()
+	if en.Access != nil {
+		en.Access.Close()
+	}
+
+	en.Limits.Close()
+	return errors.Join(errs...)
+}
+
+// openLimits opens the shared memory. The proxy gets one of its own if there is none, or if the
+// supervisor belongs to a version with another layout.
+func (en *Engine) openLimits(shared *os.File) (err error) {
+	if shared != nil {
+		if en.Limits, err = quota.Open(shared); err == nil {
+			en.permits = connpool.NewNode(en.Limits)
+			return nil
+		}
+		en.Log.Warn("limits apply to each worker separately until the next upgrade", "err", err)
+	}
+	en.Limits, err = quota.Private()
+	return err
+}
+
+// collectEvery is how soon the uses of a killed process end.
+const collectEvery = time.Second
+
+// collectLimits ends the uses of killed processes  until ctx ends.
+func (en *Engine) collectLimits(ctx context.Context) {
+	for pause := en.NewPacer(); pause.Wait(ctx, collectEvery, false); {
+		en.Limits.Collect()
+	}
+}
+
+// NewPacer returns a pacer for a task that follows the loops.
+func (en *Engine) NewPacer() *loop.Pacer {
+	var loops []*loop.Loop
+	for _, t := range en.Threads {
+		loops = append(loops, t.Loop)
+	}
+	return loop.NewPacer(loops)
+}

@@ -1,0 +1,415 @@
+package engine
+
+import (
+	"math/rand/v2"
+
+	"github.com/cirque-lb/lb"
+	"github.com/cirque-lb/lb/internal/config"
+	"github.com/cirque-lb/lb/internal/l7/httpmsg"
+	"github.com/cirque-lb/lb/internal/l7/stock"
+	"github.com/cirque-lb/lb/l7"
+)
+
+// ReplayLimit is the longest request body, in bytes, that a retry can send again, unless Filter.ReadBody is longer.
+const ReplayLimit = 64 << 10
+
+// HighWater is the number of unsent bytes at which the exchange stops reading from the
+// other side.
+const HighWater = 64 << 10
+
+// dispatch follows the Request phases. It sends the route's own response, or selects a
+// pool and starts the first attempt.
+func (x *Exchange) dispatch() {
+	route := x.Route
+	switch {
+	case route.Config.Redirect != nil:
+		if res, err := httpmsg.RedirectResponse(&x.Session, route.Config.Redirect); err != nil {
+			x.Fail(err)
+		} else {
+			x.Respond(res)
+		}
+		return
+	case route.Config.Respond != nil && route.Config.Respond.Status == config.NoResponse:
+		x.Failure = &l7.Error{Status: config.NoResponse, Reason: lb.AccessDenied}
+		x.Downstream.Abort(x.Failure)
+		x.Finish(x.Failure)
+		return
+	case route.Config.Respond != nil:
+		if res, err := httpmsg.FixedResponse(&x.Session, route.Config.Respond, route.file); err != nil {
+			x.Fail(err)
+		} else {
+			x.Respond(res)
+		}
+		return
+	case route.rule == nil:
+		x.Fail(&l7.Error{Status: 404, Reason: lb.NoRoute})
+		return
+	}
+	pool := x.ChoosePool()
+	if pool == nil {
+		x.Fail(&l7.Error{Status: 503, Reason: lb.NoHealthyBackend})
+		return
+	}
+	x.dispatchTo(pool)
+}
+
+func (x *Exchange) dispatchTo(pool *Pool) {
+	x.SetPool(pool)
+	x.dispatchedAt = x.Thread.Loop.Now()
+	x.Thread.Engine.attempts.Request(x.Thread.Index, &pool.budget, pool.Index, x.dispatchedAt)
+	x.attempt()
+}
+
+// ChoosePool returns the pool that a filter selected, or that of the client's session, or one by weight.
+// It returns nil if all weights are 0.
+func (x *Exchange) ChoosePool() *Pool {
+	if p := x.Pool(); p != nil {
+		return p
+	}
+	if p := x.boundPool(); p != nil {
+		return p
+	}
+	if p := x.sessionPool(x.Route); p != nil {
+		return p
+	}
+	return x.View.selectPool(x.Route, rand.Uint64())
+}
+
+// attempt selects a backend and connects to it. The next event is connected,
+// UpstreamFailed or the timer.
+func (x *Exchange) attempt() {
+	x.Session.Attempt++
+	x.setBackend(nil)
+	x.pickedByBalancer, x.load = false, attemptLoad{}
+	if p := x.Pool(); p != nil && p.Config.Fallback != "" && !x.hasEjectedSession() {
+		if to := x.View.FallBack(x.Thread, p, &x.history.tried); to != p {
+			x.SetPool(to)
+			x.Thread.Engine.attempts.Request(x.Thread.Index, &to.budget, to.Index, x.Thread.Loop.Now())
+		}
+	}
+	x.pickPhases(0)
+}
+
+// keepsAffinity reports whether the attempt goes to the backend of a session or of an affinity. It does until the
+// request itself has failed there. A failure on a reused connection is first repeated on a new one.
+func (x *Exchange) keepsAffinity() bool {
+	return x.history.retries == 0 || x.history.retries == 1 && x.history.needsNewConnection
+}
+
+// followsKey reports whether a hash or a session has selected the backend, although another one could serve the request.
+func (x *Exchange) followsKey() bool {
+	c := x.Backend.Pool.Config
+	return x.pickedByBalancer && !x.load.isFree && (c.Hashes() || c.Sticky != nil)
+}
+
+// pickMatching selects the first backend of the pool that matches and is not drained, or returns nil. The request needs
+// that very backend, so by default an ejection does not exclude it.
+func (x *Exchange) pickMatching(matches func(*Backend) bool) *Backend {
+	c := &x.View.PoolViews[x.Pool().Index]
+	for i, b := range c.Backends {
+		if matches(b) && !b.Load.drained.Load() {
+			x.history.tried = append(x.history.tried, i)
+			return b
+		}
+	}
+	for k := c.backups; k < len(c.spare) && !ejectsForAll(x.Pool().Config); k++ {
+		if b := c.spare[k]; matches(b) && !b.Load.drained.Load() {
+			x.history.tried = append(x.history.tried, len(c.Backends)+k)
+			return b
+		}
+	}
+	return nil
+}
+
+// pickByBalancer selects the backend if no filter did.
+func (x *Exchange) pickByBalancer() {
+	x.pickedByBalancer = true
+	b := x.boundBackend()
+	if b == nil {
+		b = x.preferredBackend()
+	}
+	if b == nil {
+		b = x.sessionBackend()
+	}
+	if b == nil {
+		b = x.pickUndrained()
+	}
+	switch {
+	case b != nil:
+		x.connect(b)
+	case x.View.serving(x.Pool()) != x.Pool(): // the last backend has gone since the attempt began
+		x.history.unprocessed++
+		x.attempt()
+	default:
+		x.Fail(&l7.Error{Status: 503, Reason: lb.NoHealthyBackend})
+	}
+}
+
+// connect gets a connection to b, or waits in a queue if b is full. If an operator
+// drains b, the balancer selects another backend.
+func (x *Exchange) connect(b *Backend) {
+	x.setBackend(b)
+	x.attemptedAt = x.Thread.Loop.Now()
+	if b == x.history.closedIdle && x.followsKey() && x.hasUntriedBackend() {
+		x.history.retriedSameBackend = true
+	}
+	reserved := (!b.HasWaitersBefore(x.load.isFree) || x.boundTo(b.Pool) != nil) && b.reserve()
+	if !reserved && b.Load.drained.Load() {
+		x.pickByBalancer()
+		return
+	}
+	if x.trace != nil {
+		x.beginAttemptSpan(b)
+	}
+	if reserved {
+		if x.connectReserved(b) {
+			return
+		}
+		b.Endpoint.wakeQueue(x.Thread)
+	}
+	x.enqueue(b)
+}
+
+// connectReserved takes an idle connection to b or opens one. The
+// request is counted in the backend's load already. If the backend has no connection for
+// it, connectReserved takes it out of the load and returns false.
+func (x *Exchange) connectReserved(b *Backend) bool {
+	up, reused, err := x.Thread.connect(x, b, x.history.needsNewConnection)
+	if err != nil && isFull(err) {
+		b.end()
+		return false
+	}
+	if x.QueueEntry.Queue != nil {
+		x.queueTime += x.QueueEntry.Leave(OutcomeServed)
+		x.load.isTrial = x.load.isFree && b.Load.Stats.IsSuspended() && !b.isSound()
+	}
+	x.attemptedAt = x.Thread.Loop.Now()
+	if b != x.Backend { // it was free first
+		x.setBackend(b)
+		if x.trace != nil {
+			x.trace.attempt.backend = b
+		}
+	}
+	x.Thread.backends.Request(&b.Load.Backend, b.Load.number)
+	x.beginLoad()
+	if err != nil {
+		x.UpstreamFailed(err)
+		return true
+	}
+	x.Upstream, x.connectionReused = up, reused
+	if reused {
+		x.connected()
+	} else {
+		x.setTimer(waitConnection, b.Pool.Config.Connections.ConnectTimeout)
+	}
+	return true
+}
+
+// enqueue waits until b has room, or another backend that can serve the request. All attempts together wait for connections.wait at
+// most.
+func (x *Exchange) enqueue(b *Backend) {
+	left := b.Pool.Config.Connections.Wait - x.queueTime
+	if left <= 0 {
+		x.Thread.Tally.Event("lbd_upstream_queued_requests_total", "pool", b.Pool.Name, "outcome", "full")
+		x.attemptFailed(ErrorFull())
+		return
+	}
+	x.setTimer(waitQueue, left)
+	x.Thread.Enqueue(x, stock.Of(&x.Session).ShareOwner(), &x.QueueEntry, b, x.load.isFree && !x.chain.blockingIn) // a phase off the loop may read Session.Backend
+}
+
+// TryBackend implements waiter.
+func (x *Exchange) TryBackend(b *Backend) bool {
+	if b != x.Backend {
+		x.useState(x.Thread.Engine.View.Load())
+		x.View.ReplacePick(&x.history.tried, b)
+	}
+	return b.reserve() && x.connectReserved(b)
+}
+
+// CanRiskTrial implements waiter.
+func (x *Exchange) CanRiskTrial() bool {
+	return !x.suspension.active && x.RequestComplete && x.Session.Attempt == 1 && x.attemptsLeft() && x.onlyReads()
+}
+
+// Reselect implements waiter.
+func (x *Exchange) Reselect(current *View) {
+	x.endAttempt(nil)
+	x.useState(current)
+	x.history.unprocessed++
+	if !x.suspension.deferEvent(deferredEvent{kind: eventReselect}) {
+		x.attempt()
+	}
+}
+
+// connected continues the attempt on its connection, which is ready for a request.
+func (x *Exchange) connected() {
+	x.wait = waitNothing // a Blocking phase may take longer than connect_timeout
+	if x.suspension.deferEvent(deferredEvent{kind: eventConnected}) {
+		return
+	}
+	x.BuildUpstreamRequest()
+	if x.trace != nil {
+		x.propagateTrace()
+	}
+	x.upstreamPhases(0)
+}
+
+// sendRequest follows the Upstream phases. It sends the head, and the part of the body
+// that was received so far.
+func (x *Exchange) sendRequest() {
+	if hasWaited := x.Thread.Loop.Now() != x.StartedAt; hasWaited && x.endIfBanned() {
+		return
+	}
+	if x.chain.changesIn && !httpmsg.ValidRequestLine(&x.UpstreamRequest) {
+		x.abortAttempt()
+		x.Fail(&l7.Error{Status: 500, Reason: lb.FilterError, Err: httpmsg.ErrRequestLine})
+		return
+	}
+	if x.PendingMirror != nil {
+		x.mirrorHead()
+	}
+	x.requestSentAt = x.Thread.Loop.Now()
+	x.requestHeadSent = true
+	bodyless := x.RequestComplete && len(x.buffer.data) == 0 && len(x.trailers) == 0
+	x.Upstream.SendHead(&x.UpstreamRequest, bodyless)
+	x.waitForResponse()
+	if bodyless {
+		return
+	}
+	x.sendUpstream(x.buffer.data)
+	if !x.needsReplayBuffer() {
+		x.buffer.drop(x.Thread.Loop)
+	}
+	if x.requestPaused && x.Upstream.Buffered() < HighWater {
+		x.resumeRequestBody()
+	}
+}
+
+// CheckedRequest returns the memory of the request's head if its fields need no further check, or nil: the encoder
+// must check the strings of filters.
+func (x *Exchange) CheckedRequest() []byte {
+	if x.chain.changesIn {
+		return nil
+	}
+	return x.Parsed
+}
+
+// sendUpstream sends p, and after the last piece of the body the trailers.
+func (x *Exchange) sendUpstream(p []byte) {
+	trailers := x.RequestComplete && len(x.trailers) > 0
+	x.Upstream.SendBody(p, x.RequestComplete && !trailers)
+	if trailers {
+		x.Upstream.SendTrailers(x.trailers)
+	}
+}
+
+// filterRequestBody runs the RequestBody phases on a piece of the body. end and trailers
+// are those of the client; forwardRequestBody follows.
+func (x *Exchange) filterRequestBody(p []byte, end bool, trailers l7.Header) {
+	var e *l7.Error
+	switch {
+	case x.HasUnsentBody(): // as after the end of the exchange, no filter or mirror gets the piece
+		return
+	case x.maxBody > 0 && x.BytesIn > x.maxBody && !x.responseComplete:
+		e = errorBodyTooLarge()
+	case x.body.holds():
+		x.holdBody(p, end, trailers)
+		return
+	case x.chain.blockingIn && x.filtersRequestBody():
+		x.offloadRequestBody(p, end, trailers)
+		return
+	case len(x.chain.requestBody) > 0:
+		p, e = x.requestBodyPhases(p, end)
+	}
+	x.forwardRequestBody(p, end, trailers, e)
+}
+
+// forwardRequestBody sends a filtered piece of the body to the backend. It buffers the
+// piece while there is no connection or a retry may need it. e is the error of a filter.
+func (x *Exchange) forwardRequestBody(p []byte, end bool, trailers l7.Header, e *l7.Error) {
+	if e != nil {
+		x.abortAttempt()
+		x.Fail(e)
+		return
+	}
+	x.RequestComplete, x.trailers = end, trailers
+	if x.PendingMirror != nil {
+		x.mirrorBody(p)
+	}
+	if x.responseComplete {
+		return // the backend needs no more of the request
+	}
+	if x.buffer.fromStart && (!x.requestHeadSent || x.needsReplayBuffer() && x.buffer.fits(len(p), x.replayLimit())) {
+		x.buffer.add(x.Thread.Loop, p)
+	} else {
+		x.buffer.drop(x.Thread.Loop)
+	}
+	if !x.requestHeadSent {
+		if len(x.buffer.data) >= HighWater {
+			x.pauseRequestBody()
+		}
+		return
+	}
+	x.sendUpstream(p)
+	if x.Upstream.Buffered() > HighWater {
+		x.pauseRequestBody()
+	}
+	x.progressAt = x.Thread.Loop.Now()
+	x.extendBodyDeadline(len(p))
+	x.waitForResponse()
+}
+
+func (x *Exchange) pauseRequestBody() {
+	if !x.requestPaused && !x.RequestComplete {
+		x.requestPaused = true
+		x.Downstream.PauseBody()
+	}
+}
+
+func (x *Exchange) resumeRequestBody() {
+	x.requestPaused = false
+	x.bodyDeadline = 0
+	if x.requestHeadSent {
+		x.noteRequestProgress()
+	}
+	x.Downstream.ResumeBody()
+}
+
+// RoomForFields is the initial capacity of a list of header fields. It includes room for
+// the fields that filters add.
+const RoomForFields = 32
+
+// newResponseH1 returns the memory for the response of an HTTP/1 backend. It replaces
+// that of the previous attempt.
+func (x *Exchange) newResponseH1() *responseState {
+	if x.responseH1 != nil {
+		x.Thread.responseStates.Put(x.responseH1)
+	}
+	x.responseH1 = x.Thread.responseStates.Get()
+	if cap(x.responseH1.parser.Fields) < RoomForFields {
+		x.responseH1.parser.Fields = make([]l7.Field, 0, RoomForFields)
+	}
+	return x.responseH1
+}
+
+// DetachUpstream ends an attempt whose upstream has dropped its reference to the exchange.
+func (x *Exchange) DetachUpstream() {
+	x.Upstream = nil
+	x.endAttempt(nil)
+}
+
+// upstreamDone ends the attempt after a complete response. The rest of the request is not
+// sent.
+func (x *Exchange) upstreamDone() {
+	x.DetachUpstream()
+	x.Thread.Loop.Disarm(&x.Timer)
+	x.buffer.drop(x.Thread.Loop)
+	x.responseComplete = true
+}
+
+// abortAttempt ends the attempt early, if there is one, and drops the buffered body.
+func (x *Exchange) abortAttempt() {
+	x.endAttempt(errAbandoned)
+	x.buffer.drop(x.Thread.Loop)
+}

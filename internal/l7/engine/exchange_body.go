@@ -1,0 +1,158 @@
+package engine
+
+import (
+	"cmp"
+	"slices"
+
+	"github.com/cirque-lb/lb"
+	"github.com/cirque-lb/lb/internal/config"
+	"github.com/cirque-lb/lb/internal/l7/fairshare"
+	"github.com/cirque-lb/lb/internal/l7/grpc"
+	"github.com/cirque-lb/lb/internal/l7/loop"
+	"github.com/cirque-lb/lb/l7"
+)
+
+// A filter may decide by the body of a request, see l7.Filter.ReadBody. No backend may get a byte before that decision,
+// so the exchange holds the beginning of the body until the Request phases have run.
+
+// heldBody has the bytes as the client sent them. They stay unfiltered until all Request phases have run, because each of
+// these may call SkipBody. A nil heldBody is that of a request for which no filter has waited.
+type heldBody struct {
+	// owner is the client in whose share of the memory the bytes count. A usage scan cannot ask the session while a phase
+	// runs off the loop.
+	owner fairshare.Client
+
+	data     []byte // a buffer of the loop
+	trailers l7.Header
+	end      bool
+	released bool
+	size     int // of data when it was released
+}
+
+// holds reports whether the next piece belongs to b.
+func (b *heldBody) holds() bool { return b != nil && !b.released }
+
+// Add stores a piece. end and trailers are those of the client.
+func (b *heldBody) Add(l *loop.Loop, p []byte, end bool, trailers l7.Header) {
+	b.data, b.end, b.trailers = l.Append(b.data, p), end, trailers
+}
+
+// has reports whether a filter that reads n bytes need not wait. length is that of the request, or -1. A body of unknown
+// length may end after exactly n bytes and is then complete, so it needs one more.
+func (b *heldBody) has(n, length int64) bool {
+	if b == nil {
+		return n <= 0
+	}
+	have := int64(len(b.data))
+	return n <= 0 || b.end || have > n || have == n && length > n
+}
+
+// prefix returns at most n bytes, and whether they are the whole body.
+func (b *heldBody) prefix(n int64) (p []byte, complete bool) {
+	size := int(min(int64(len(b.data)), max(0, n)))
+	return b.data[:size:size], b.end && size == len(b.data)
+}
+
+// Release passes the bytes to next, which must not keep them. Later pieces do not belong to b.
+func (b *heldBody) Release(l *loop.Loop, next func(p []byte, end bool, trailers l7.Header)) {
+	data := b.data
+	b.data, b.released, b.size = nil, true, len(data)
+	next(data, b.end, b.trailers)
+	l.Recycle(data[:0])
+}
+
+// Released returns how many bytes Release has passed on.
+func (b *heldBody) Released() int {
+	if b == nil {
+		return 0
+	}
+	return b.size
+}
+
+// memory returns the bytes that b occupies.
+func (b *heldBody) memory() int { return cap(b.data) }
+
+// errorBodyTooLarge returns the error for a body above l7.Filter.MaxBody.
+func errorBodyTooLarge() *l7.Error {
+	return &l7.Error{Status: 413, Source: l7.FromClient, Reason: lb.BodyTooLarge}
+}
+
+// awaitBody applies MaxBody and ReadBody of the filter at place k of the Request phases. It reports whether the
+// request has failed, or waits for its body.
+func (x *Exchange) awaitBody(f *Filter, k int) bool {
+	req := x.Session.Request
+	if x.RequestComplete || x.isCallTo(config.GRPC) {
+		return false
+	}
+	if f.MaxBody > 0 {
+		x.maxBody = min(f.MaxBody, cmp.Or(x.maxBody, f.MaxBody))
+	}
+	if x.maxBody > 0 && max(req.Length, x.BytesIn) > x.maxBody {
+		return !x.afterRequestPhase(x.currentFilter, nil, errorBodyTooLarge())
+	}
+	if onlyBuffers := f.Request == nil && f.Subrequest == nil && f.Stage == nil; x.body.has(f.ReadBody, req.Length) ||
+		onlyBuffers && x.isCallTo(config.HTTP2, config.GRPC) { // a client that lies evades no check
+		return false
+	}
+	if x.body == nil {
+		x.body = &heldBody{owner: x.usageClient()}
+		if x.acceptsInterim(100) {
+			x.Downstream.SendInterim(100, nil)
+		}
+		req.Header.Del("expect") // RFC 9110, section 10.1.1: the client gets one 100
+	}
+	x.step, x.turnaround = k, x.currentFilter
+	x.waitForResponse()
+	return true
+}
+
+// isCallTo reports whether the request may be a gRPC stream, whose client waits for responses and sends without end, and
+// goes to a pool with one of these protocols. As in allowsSilence, the Content-Type alone is no proof.
+func (x *Exchange) isCallTo(protocols ...config.PoolProtocol) bool {
+	req, isOther := x.Session.Request, func(s Split) bool { return !slices.Contains(protocols, s.Pool.Config.Protocol) }
+	if req.Length >= 0 || req.Version < l7.HTTP20 || !grpc.IsNative(req) {
+		return false
+	}
+	if p := x.Pool(); p != nil {
+		return !isOther(Split{Pool: p})
+	}
+	return len(x.Route.Splits) > 0 && !slices.ContainsFunc(x.Route.Splits, isOther)
+}
+
+// holdBody stores a piece of the body. The Request phases continue if one of them waits for it.
+func (x *Exchange) holdBody(p []byte, end bool, trailers l7.Header) {
+	if x.body.Add(x.Thread.Loop, p, end, trailers); end && len(trailers) == 0 {
+		x.Session.Request.Length = x.BytesIn
+	}
+	switch {
+	case x.wait != waitRequestBody:
+	case x.Thread.Engine.Memory.Rejects(x.Session.Client()):
+		x.preempt(lb.MemoryLimit)
+	default:
+		x.extendBodyDeadline(len(p))
+		x.Thread.Loop.Disarm(&x.Timer)
+		x.wait, x.turnaround = waitNothing, len(x.chain.Filters)
+		x.requestPhases(x.step)
+	}
+}
+
+// releaseBody follows the Request phases. It passes the held bytes through the RequestBody phases. dispatch follows.
+func (x *Exchange) releaseBody() {
+	serial := x.Serial
+	x.bodyDeadline = 0
+	x.body.Release(x.Thread.Loop, x.filterRequestBody)
+	if x.Serial == serial && x.Failure == nil && !x.suspension.deferEvent(deferredEvent{kind: eventDispatch}) {
+		x.dispatch()
+	}
+}
+
+// replayLimit returns the longest body that a retry can send again, in bytes.
+func (x *Exchange) replayLimit() int { return max(ReplayLimit, x.body.Released()) }
+
+// Body implements Session.Body.
+func (x *filterView) Body() ([]byte, bool) {
+	if !x.body.holds() {
+		return nil, x.RequestComplete && x.BytesIn == 0
+	}
+	return x.body.prefix(x.chain.Filters[x.currentFilter].ReadBody)
+}

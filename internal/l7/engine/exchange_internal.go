@@ -1,0 +1,130 @@
+package engine
+
+import (
+	"cmp"
+	"net/netip"
+	"time"
+
+	"github.com/cirque-lb/lb"
+	"github.com/cirque-lb/lb/internal/config"
+	"github.com/cirque-lb/lb/internal/l7/balance"
+	"github.com/cirque-lb/lb/internal/l7/telemetry"
+	"github.com/cirque-lb/lb/l7"
+)
+
+// Kind is the origin of a request. It decides about the log line, canaries, session cookies and forwarding fields.
+type Kind uint8
+
+// The kinds. The proxy itself makes those from KindMirror on, see Thread.Start.
+const (
+	KindClient     Kind = iota
+	KindPeer            // from another node, which has applied the filters and writes the log line
+	KindMirror          // a copy whose response is discarded
+	KindSubrequest      // of a filter
+	KindFetch           // of a responder, which may send the response to several clients
+	KindPeerCall        // a message to another node
+)
+
+// Internal describes a request that the proxy itself makes.
+type Internal struct {
+	Kind     Kind
+	Request  *l7.Request // must stay valid until the exchange is done
+	Parsed   []byte      // see Exchange.CheckedRequest
+	Route    *Route      // has the timeouts and retries
+	Pool     *Pool
+	Backend  *Backend      // of the only attempt, without filters; if nil, the balancer selects one
+	Affinity uint64        // balance.Hash of the address of a preferred backend, or 0
+	Filters  *Chain        // may be nil
+	Parent   Parent        // zero if no request caused this one
+	Mirror   *MirrorCopy   // taken from the parent, or nil
+	Deadline time.Duration // loop time
+
+	timeout  *config.RouteTimeout // replaces that of the route; may be nil
+	body     []byte
+	trailers l7.Header
+}
+
+// Parent is what an internal request keeps of the request that caused it. It outlives that request.
+type Parent struct {
+	view   *View
+	trace  telemetry.TraceContext
+	client netip.Addr
+}
+
+// AsParent returns the configuration, the span and the client of the request.
+func (x *Exchange) AsParent() Parent { return Parent{x.View, x.traceContext(), x.Session.Client()} }
+
+// InternalClient is the downstream of an internal request.
+type InternalClient interface {
+	Downstream
+	// Started is the first call. The exchange is valid until Done.
+	Started(*Exchange)
+	// Ended precedes Done, in place of the log line.
+	Ended(*Exchange)
+	// HasClient reports whether the response goes to a client as it arrives.
+	HasClient() bool
+}
+
+// Start begins a request that the proxy itself makes. It is the only way to do so. The request can fail at once, so d
+// may get all its calls before Start returns.
+func (t *Thread) Start(d InternalClient, r *Internal) {
+	x := t.NewExchange(d)
+	x.register(r.Request, cmp.Or(r.Parent.view, t.Engine.View.Load()))
+	x.joinTrace(r.Parent.trace)
+	if x.setRoute(r.Route); r.timeout != nil {
+		x.Timeout = *r.timeout
+	}
+	x.SetPool(r.Pool)
+	x.kind, x.internal, x.Deadline, x.causedBy = r.Kind, d, r.Deadline, r.Parent.client
+	x.Parsed, x.affinity, x.PendingMirror = r.Parsed, r.Affinity, r.Mirror
+	x.RequestComplete, x.buffer.fromStart, x.trailers = true, true, r.trailers
+	if len(r.body) > 0 {
+		x.buffer.data, x.BytesIn = t.Loop.Append(nil, r.body), int64(len(r.body))
+	}
+	d.Started(x)
+	switch {
+	case r.Pool == nil: // a filter has kept a pool that the configuration no longer has
+		x.Fail(&l7.Error{Status: 503, Reason: lb.NoHealthyBackend})
+	case r.Backend != nil:
+		x.Session.Attempt = 1
+		x.connect(r.Backend)
+	case r.Filters != nil:
+		x.useChain(r.Filters)
+		x.requestPhases(0)
+	default:
+		x.dispatchTo(r.Pool)
+	}
+}
+
+// preferredBackend returns the backend that Internal.Affinity names, or nil if the balancer selects one.
+func (x *Exchange) preferredBackend() *Backend {
+	if x.affinity == 0 || !x.keepsAffinity() {
+		return nil
+	}
+	return x.pickMatching(func(b *Backend) bool {
+		return balance.Hash(b.Address) == x.affinity && !b.Endpoint.Reachability.IsAvoided()
+	})
+}
+
+// Discard is an InternalClient that discards the response. Others embed it.
+type Discard struct{}
+
+func (Discard) Started(*Exchange)                    {}
+func (Discard) Ended(*Exchange)                      {}
+func (Discard) HasClient() bool                      { return false }
+func (Discard) SendInterim(int, l7.Header)           {}
+func (Discard) SendHead(*l7.Response, bool)          {}
+func (Discard) SendBody([]byte, bool)                {}
+func (Discard) SendTrailers(l7.Header)               {}
+func (Discard) CanSendFile(int) bool                 { return false }
+func (Discard) SendFile(int, int64, int) (int, bool) { return 0, false }
+func (Discard) PauseBody()                           {}
+func (Discard) ResumeBody()                          {}
+func (Discard) Buffered() int                        { return 0 }
+func (Discard) Room() int                            { return LargeRead }
+func (Discard) ServedBefore() bool                   { return false }
+func (Discard) CountAsReset()                        {}
+func (Discard) Abort(*l7.Error)                      {}
+func (Discard) RefuseStream() bool                   { return false }
+func (Discard) RequireHTTP1() bool                   { return false }
+func (Discard) Done()                                {}

@@ -1,0 +1,292 @@
+package engine
+
+import (
+	"context"
+	"slices"
+	"time"
+
+	"github.com/cirque-lb/lb"
+	"github.com/cirque-lb/lb/internal/l7/fairshare"
+	"github.com/cirque-lb/lb/internal/l7/stock"
+	"github.com/cirque-lb/lb/l7"
+)
+
+// MaxBlocking is how many phases of Blocking filters run at once in a proxy before only the clients
+// with few of them get more, see fairshare.Counter.
+const MaxBlocking = 256
+
+// suspension is the state of an exchange that waits for a Blocking phase, a subrequest, a stage or its pacer. Another
+// goroutine may use the session meanwhile, so the events of client and backend wait here, in their order.
+type suspension struct {
+	active bool
+	events []deferredEvent
+	ctx    context.Context // of a Blocking phase; nil if none runs
+	cancel context.CancelFunc
+}
+
+// begin starts to defer events. cancel is called if the client leaves, and at the end.
+func (s *suspension) begin(cancel func()) { s.active, s.cancel = true, cancel }
+
+// beginWithTimeout is begin for a Blocking phase, which gets a context.
+func (s *suspension) beginWithTimeout(d time.Duration) {
+	s.ctx, s.cancel = context.WithTimeout(context.Background(), d)
+	s.active = true
+}
+
+// deferEvent stores an event, and returns true, while a phase runs off the loop. The number
+// of events is bounded: both sides are paused, so they come from bytes read before.
+func (s *suspension) deferEvent(e deferredEvent) bool {
+	if !s.active {
+		return false
+	}
+	if e.kind == eventClientGone {
+		s.cancel()
+	}
+	if n := len(s.events); n > 0 && e.kind == eventRequestBody && s.events[n-1].kind == e.kind {
+		last := &s.events[n-1] // an event for each small piece would take far more memory than the window
+		last.data, last.end = append(last.data, e.data...), e.end
+		return true
+	}
+	e.data = slices.Clone(e.data)
+	e.header = slices.Clone(e.header)
+	s.events = append(s.events, e)
+	return true
+}
+
+// end returns the deferred events.
+func (s *suspension) end() []deferredEvent {
+	cancel, events := s.cancel, s.events
+	*s = suspension{}
+	cancel()
+	return events
+}
+
+// deferredEvent is an event that reached an exchange while a phase ran off the loop.
+type deferredEvent struct {
+	kind     eventKind
+	data     []byte
+	header   l7.Header
+	response *l7.Response // in the memory of the exchange
+	end      bool
+	err      *l7.Error
+}
+
+type eventKind uint8
+
+const (
+	eventRequestBody eventKind = iota
+	eventRequestTrailers
+	eventReject
+	eventClientGone
+	eventUpstreamHead // this and all later ones belong to an attempt
+	eventUpstreamBody
+	eventUpstreamTrailers
+	eventUpstreamFailed
+	eventConnected
+	eventReselect
+	eventDispatch
+)
+
+// Offload runs phase on a goroutine, and afterwards the callback then on the loop.
+// Meanwhile the loop does not touch the session: client and backend are paused, and events
+// of bytes that were read before are deferred. If the client has used its share of
+// MaxBlocking, the callback gets an error at once.
+func (x *Exchange) Offload(phase func() (*l7.Response, error), then func(*l7.Response, error)) {
+	owner := stock.Of(&x.Session).ShareOwner()
+	if !x.Thread.Engine.Blocking.Acquire(owner, MaxBlocking) {
+		then(nil, &l7.Error{Status: 503, Reason: lb.Overload})
+		return
+	}
+	x.startPhase(owner, phase, then)
+}
+
+// startPhase is Offload without the limit. The caller has counted the phase in
+// Engine.Blocking.
+func (x *Exchange) startPhase(owner fairshare.Client, phase func() (*l7.Response, error), then func(*l7.Response, error)) {
+	x.suspension.beginWithTimeout(x.Timeout.Request)
+	if !x.Finished {
+		x.pauseBothSides()
+	}
+	go x.runPhase(owner, phase, then)
+}
+
+func (x *Exchange) pauseBothSides() {
+	x.pauseRequestBody()
+	if x.Upstream != nil {
+		x.Upstream.PauseBody()
+		x.responsePaused = true
+	}
+}
+
+// The functions below run one phase off the loop and continue with the next filter. In the
+// loops over the filters, their closures would allocate even if no filter blocks.
+
+func (x *Exchange) offloadRequest(i, k int) {
+	f := &x.chain.Filters[i]
+	x.Offload(func() (*l7.Response, error) { return x.callRequest(f) }, func(res *l7.Response, err error) {
+		if x.afterRequestPhase(i, res, err) {
+			x.requestPhases(k + 1)
+		}
+	})
+}
+
+func (x *Exchange) offloadPick(i, k int) {
+	f := &x.chain.Filters[i]
+	var b *l7.Backend
+	x.Offload(func() (_ *l7.Response, err error) { b, err = x.callPick(f); return nil, err }, func(_ *l7.Response, err error) {
+		if x.afterPickPhase(i, b, err) {
+			x.pickPhases(k + 1)
+		}
+	})
+}
+
+func (x *Exchange) offloadUpstream(i, k int) {
+	f := &x.chain.Filters[i]
+	x.Offload(func() (*l7.Response, error) { return nil, x.callUpstream(f) }, func(_ *l7.Response, err error) {
+		if x.afterUpstreamPhase(i, err) {
+			x.upstreamPhases(k + 1)
+		}
+	})
+}
+
+func (x *Exchange) offloadResponse(i, k int) {
+	f := &x.chain.Filters[i]
+	x.Offload(func() (*l7.Response, error) { return nil, x.callResponse(f) }, func(_ *l7.Response, err error) {
+		if x.afterResponsePhase(i, err) {
+			x.responsePhases(k + 1)
+		}
+	})
+}
+
+func (x *Exchange) offloadRetry(f *Filter, k int, e *l7.Error) {
+	allowed := false
+	x.Offload(func() (*l7.Response, error) { allowed = x.callRetry(f, e); return nil, nil }, func(_ *l7.Response, err error) {
+		if !allowed {
+			x.Fail(e)
+			return
+		}
+		x.retryPhases(k+1, e)
+	})
+}
+
+func (x *Exchange) offloadFail(i, k int) {
+	f, e := &x.chain.Filters[i], x.Failure
+	x.Offload(func() (*l7.Response, error) { return x.callFail(f, e), nil }, func(res *l7.Response, _ error) {
+		if x.afterFailPhase(i, res) {
+			x.failPhases(k + 1)
+		}
+	})
+}
+
+// offloadLog ignores MaxBlocking, because the Log phase may release something that the
+// Request phase acquired. The limit on requests bounds the number of Log phases.
+func (x *Exchange) offloadLog(f *Filter, k int) {
+	owner := stock.Of(&x.Session).ShareOwner()
+	x.Thread.Engine.Blocking.Add(owner)
+	x.startPhase(owner, func() (*l7.Response, error) { x.callLog(f); return nil, nil }, func(*l7.Response, error) { x.logPhases(k + 1) })
+}
+
+// If one body phase blocks, all body phases of that direction run off the loop together.
+
+func (x *Exchange) offloadRequestBody(p []byte, end bool, trailers l7.Header) {
+	p = slices.Clone(p)
+	var out []byte
+	var e *l7.Error
+	x.Offload(func() (*l7.Response, error) { out, e = x.requestBodyPhases(p, end); return nil, nil }, func(_ *l7.Response, err error) {
+		if err != nil { // from Offload
+			e = err.(*l7.Error)
+		}
+		x.forwardRequestBody(out, end, trailers, e)
+	})
+}
+
+func (x *Exchange) offloadResponseBody(p []byte, end bool) {
+	p = slices.Clone(p)
+	var out []byte
+	var e *l7.Error
+	x.Offload(func() (*l7.Response, error) { out, e = x.responseBodyPhases(p, end); return nil, nil }, func(_ *l7.Response, err error) {
+		if err != nil { // from Offload
+			e = err.(*l7.Error)
+		}
+		x.forwardResponseBody(out, end, e)
+	})
+}
+
+// runPhase runs on the goroutine.
+func (x *Exchange) runPhase(owner fairshare.Client, phase func() (*l7.Response, error), then func(*l7.Response, error)) {
+	res, err := phase()
+	x.Thread.Engine.Blocking.Release(owner)
+	x.Thread.Loop.Post(func() { x.resume(res, err, then) })
+}
+
+// resume continues on the loop after a phase, and then replays the deferred events. If the
+// client is gone, the exchange ends instead.
+func (x *Exchange) resume(res *l7.Response, err error, then func(*l7.Response, error)) {
+	events := x.suspension.end()
+	if i := slices.IndexFunc(events, func(e deferredEvent) bool { return e.kind == eventClientGone }); i >= 0 && !x.Finished {
+		x.Finish(events[i].err)
+		return
+	}
+	serial := x.Serial
+	then(res, err)
+	x.replayEvents(serial, events)
+}
+
+// replayEvents handles the deferred events of the request with that serial, and then
+// resumes client and backend. If another phase leaves the loop meanwhile, the remaining
+// events are deferred again.
+func (x *Exchange) replayEvents(serial uint64, events []deferredEvent) {
+	for i, e := range events {
+		if x.Serial != serial || x.Finished {
+			return
+		}
+		if x.suspension.active {
+			x.suspension.events = append(x.suspension.events, events[i:]...)
+			return
+		}
+		x.replay(e)
+	}
+	if x.Serial != serial || x.Finished || x.suspension.active {
+		return
+	}
+	if x.responsePaused && x.Downstream.Buffered() <= HighWater {
+		x.ClientWritable()
+	}
+	if x.requestPaused && (x.requestHeadSent && x.Upstream.Buffered() < HighWater || !x.requestHeadSent && len(x.buffer.data) < HighWater) {
+		x.resumeRequestBody()
+	}
+}
+
+func (x *Exchange) replay(e deferredEvent) {
+	if x.HasUnsentBody() && e.kind >= eventUpstreamHead {
+		return // a generated response has replaced the attempt
+	}
+	switch e.kind {
+	case eventRequestBody:
+		x.RequestBody(e.data, e.end)
+	case eventRequestTrailers:
+		x.RequestTrailers(e.header)
+	case eventReject:
+		x.Reject(x.Session.Request, e.err)
+	case eventUpstreamHead:
+		if !x.generated { // the phase did not respond itself
+			x.UpstreamHead(e.response, e.end)
+		}
+	case eventUpstreamBody:
+		x.UpstreamBody(e.data, e.end)
+	case eventUpstreamTrailers:
+		x.UpstreamTrailers(e.header)
+	case eventUpstreamFailed:
+		x.attemptFailed(e.err)
+	case eventConnected:
+		if x.Upstream != nil { // the attempt was not aborted meanwhile
+			x.connected()
+		}
+	case eventReselect:
+		x.attempt()
+	case eventDispatch:
+		if x.Failure == nil { // else a RequestBody phase has failed
+			x.dispatch()
+		}
+	}
+}

@@ -1,0 +1,307 @@
+package engine
+
+import (
+	"strings"
+	"time"
+
+	"github.com/cirque-lb/lb"
+	"github.com/cirque-lb/lb/internal/config"
+	"github.com/cirque-lb/lb/internal/l7/balance"
+	"github.com/cirque-lb/lb/internal/l7/loop"
+	"github.com/cirque-lb/lb/internal/l7/quota"
+	"github.com/cirque-lb/lb/internal/l7/stock"
+	"github.com/cirque-lb/lb/l7"
+)
+
+// attemptLoad is the part of an attempt in the counts of its backend.
+type attemptLoad struct {
+	sentAt      time.Duration  // end of the request; 0: it is incomplete
+	answeredAt  time.Duration  // see noteAnswer; 0: not yet
+	ticket      balance.Ticket // 0 until an unbound attempt waits for the backend
+	nodeCount   quota.Use      // see load.nodeCountKey
+	result      balance.Result // of the response so far
+	hasHead     bool
+	wantsTunnel bool // it asks for an upgrade, and has got no 101
+	isLong      bool // the body may take as long as the client needs
+	keepsAlive  bool // see watchConnection
+	isWaiting   bool // it is between balance.Stats.Begin and End
+	isTrial     bool // see balance.Stats.BeginTrial
+	isFree      bool // any backend of the pool could serve it
+	isObserved  bool // result has reached the monitor
+}
+
+// errAbandoned ends an attempt whose client has left, or has reached its deadline.
+var errAbandoned = &l7.Error{Source: l7.FromClient, Reason: lb.ClientAbort}
+
+// overdueConnect is the wait after which a connection counts as failed if its client leaves. Otherwise clients with less
+// patience than connect_timeout would hide that a backend is unreachable.
+const overdueConnect = 500 * time.Millisecond
+
+// endAttempt is the end of every attempt. It aborts the upstream if that is still attached, frees the permit or the place
+// in a queue, and reports the outcome. e is the failure, errAbandoned, or nil. Without a response, nil and the errors of
+// the proxy are no outcome of the backend.
+func (x *Exchange) endAttempt(e *l7.Error) {
+	if x.QueueEntry.Queue != nil {
+		x.queueTime += x.QueueEntry.Leave("gone")
+	}
+	if x.Upstream != nil {
+		if r, ok := x.Upstream.(*RequestH2); ok && e != nil && x.requestHeadSent && !x.load.hasHead {
+			r.C.probe(x.requestSentAt)
+		}
+		x.Upstream.Abort()
+	}
+	if e == errAbandoned && x.countedInLoad && x.wait == waitConnection && x.Thread.Loop.Now()-x.attemptedAt >= overdueConnect {
+		x.Backend.Load.unconnected.Add(1)
+	}
+	x.Upstream, x.wait, x.requestHeadSent = nil, waitNothing, false
+	if !x.countedInLoad {
+		return
+	}
+	b, now := x.Backend, x.Thread.Loop.Now()
+	switch {
+	case e != nil && e.Source == l7.FromUpstream:
+		switch {
+		case e.Reason == lb.UpstreamTLS && b.Endpoint.Key.namedByHost: // any client could eject the backend with an unknown host
+			b.Load.Failures.Add(e.Reason)
+		case e.Failure == l7.FailedConnect:
+			b.Endpoint.Reachability.ConnectFailed(now)
+			b.Load.unconnected.Add(1)
+			x.observeFailure(balance.Unreachable, e.Reason)
+		case x.isRoutine(e) && !e.Sent:
+		default:
+			x.observeFailure(balance.Failed, e.Reason)
+		}
+	case x.load.answeredAt > 0, x.load.hasHead && e == nil:
+		x.load.isLong = false
+		x.noteAnswer()
+		x.observe(x.load.result)
+	case e == errAbandoned:
+		if x.requestPaused && x.load.sentAt == 0 { // the backend does not read
+			x.load.sentAt = max(x.progressAt, x.requestSentAt)
+		}
+		x.observeFailure(balance.Abandoned, lb.UpstreamTimeout) // a failure only if the backend hangs
+	}
+	x.endWait(false)
+	x.Thread.Engine.Limits.Release(x.load.nodeCount)
+	x.countedInLoad, x.load = false, attemptLoad{}
+	b.end()
+	if b.Multiplexes() || b.Pool.Config.Connections.Requests > 0 {
+		b.Endpoint.wakeQueue(x.Thread)
+	}
+}
+
+// isRoutine reports whether healthy backends cause e too: they close connections that are idle, or have served many requests.
+func (x *Exchange) isRoutine(e *l7.Error) bool {
+	return e.Failure == l7.FailedGoaway || e.Failure == l7.FailedNoResponse && x.connectionReused
+}
+
+// observe reports the result that the status of the response gives.
+func (x *Exchange) observe(result balance.Result) { x.observeFailure(result, lb.UpstreamStatus) }
+
+// observeFailure reports the result of the attempt, unless it has done so. A stream can fail after its success.
+func (x *Exchange) observeFailure(result balance.Result, reason lb.Reason) {
+	a := &x.load
+	if a.isObserved && (result != balance.Failed || a.result == balance.Failed || x.tunnel) {
+		return
+	}
+	o := balance.Outcome{Result: result, Latency: -1, Queued: x.queueTime, Trial: a.isTrial}
+	switch {
+	case a.sentAt == 0:
+	case a.answeredAt > 0:
+		o.Latency = a.answeredAt - a.sentAt
+	default:
+		o.Latency = x.Thread.Loop.Now() - a.sentAt
+	}
+	s := &x.Backend.Load.Stats
+	o.IsBound, o.IsOvertaken = x.isBound(), s.IsOvertaken(a.ticket)
+	if o.IsBound {
+		x.Backend.Pool.boundMonitor.SampleLatency(&x.Backend.Load.boundStats, x.Thread.Loop.Now(), &o)
+	}
+	if (result >= balance.Failed || s.IsObserved()) && !x.suspension.active { // else another goroutine may use the session
+		o.Client = stock.Of(&x.Session).ShareOwner().Network
+	}
+	if a.wantsTunnel && !o.IsBound {
+		s.ErrorsOf(true).Add(x.Thread.Loop.Now())
+	}
+	a.result, a.isObserved = result, true
+	x.Backend.observe(x.Thread, &o, reason)
+}
+
+// isBound reports whether a session, a hash key or a filter ties the request to a backend; see balance.Outcome.
+func (x *Exchange) isBound() bool { return !x.load.isFree || x.history.hasSession }
+
+// observe passes the outcome of a request or a TCP connection to the counters, the balancer and ejection. Only a failure has a reason.
+func (b *Backend) observe(t *Thread, o *balance.Outcome, reason lb.Reason) {
+	// An abandoned long poll looks like a hang. Only the comparison with the rest of the pool distinguishes them.
+	isHung := b.Pool.monitor.IsHung(&b.Load.Stats, t.Loop.Now(), o) && b.Load.Stats.IsSuspended()
+	if o.Result == balance.Failed || o.Result == balance.Unreachable || isHung {
+		b.Load.Failures.Add(reason)
+	}
+	if b.Pool.monitor.Observe(&b.Load.Stats, t.Loop.Now(), o) {
+		go t.Engine.updateEjections()
+	}
+}
+
+// beginLoad follows the increment of load.Active.
+func (x *Exchange) beginLoad() {
+	x.countedInLoad = true
+	x.load.wantsTunnel = x.IsConnection()
+	b := x.Backend
+	if x.isBound() && b.Load.Active.Load() == 1 {
+		b.Load.Stats.ResetSilence(x.Thread.Loop.Now())
+	}
+	if x.RequestComplete {
+		x.beginWait()
+	}
+	if x.load.wantsTunnel || b.Pool.Config.Balance == "least_request" {
+		x.load.nodeCount, _ = x.Thread.Engine.Limits.Acquire(b.Load.nodeCountKey, 0)
+	}
+}
+
+// noteRequestProgress starts the latency at the end of the request. Until then the attempt waits for its client, unless
+// the backend does not read.
+func (x *Exchange) noteRequestProgress() {
+	a := &x.load
+	if !x.countedInLoad || a.hasHead || a.sentAt > 0 {
+		return
+	}
+	if x.RequestComplete {
+		a.sentAt = x.Thread.Loop.Now()
+	}
+	if x.RequestComplete || x.requestPaused {
+		x.beginWait()
+	} else {
+		x.endWait(false)
+	}
+}
+
+// beginWait tells the balancer that an unbound attempt waits for its backend.
+func (x *Exchange) beginWait() {
+	if a := &x.load; !a.isWaiting && !x.isBound() {
+		a.ticket, a.isWaiting = x.Backend.Load.Stats.Begin(x.Thread.Loop.Now()), true
+	}
+}
+
+func (x *Exchange) endWait(hasResponded bool) {
+	if a := &x.load; a.isWaiting {
+		a.isWaiting = false
+		x.Backend.Load.Stats.End(a.ticket, hasResponded)
+	}
+}
+
+// checkStatusStep is the resolution of lastCheckStatus, whose cache line each request reads.
+const checkStatusStep = 20 * time.Millisecond
+
+// noteHead records the head of the backend's response. end: it has no body.
+func (x *Exchange) noteHead(res *l7.Response, end bool) {
+	b, a, now := x.Backend, &x.load, x.Thread.Loop.Now()
+	a.hasHead, x.respondedAt = true, now
+	x.Thread.backends.Response(&b.Load.Backend, b.Load.number, now-max(x.attemptedAt, x.uploadedAt))
+	if len(b.Pool.checkStatuses) > 0 && b.Pool.checkStatuses.Contains(res.Status) {
+		if last := time.Duration(b.Load.lastCheckStatus.Load()); last == 0 || now-last > checkStatusStep {
+			b.Load.lastCheckStatus.Store(int64(now))
+		}
+	}
+	switch {
+	case res.Status == 101:
+		a.wantsTunnel = false
+		b.Load.Stats.ErrorsOf(true).Reset()
+	case res.Status >= 500:
+		a.result = balance.Failed
+	case res.Status >= 400:
+		a.result = balance.Rejected
+	case end && b.Multiplexes():
+		x.noteCallStatus(res.Header)
+	}
+	a.isLong = res.Status == 101 || !end && (res.Length < 0 || res.Length > HighWater)
+	if res.Status == 101 || res.Status >= 400 || res.Length < 0 && strings.HasPrefix(res.Header.Get("content-type"), eventStream) {
+		x.noteAnswer()
+	}
+}
+
+// noteAnswer ends the wait for the backend. A head alone seldom does, since many servers send it before their work: a
+// backend that hangs after it would be the fastest.
+func (x *Exchange) noteAnswer() {
+	a := &x.load
+	if !a.hasHead || a.answeredAt > 0 {
+		return
+	}
+	a.answeredAt = x.Thread.Loop.Now()
+	x.Backend.Load.Stats.ResetSilence(a.answeredAt)
+	x.endWait(true)
+	if a.isLong && x.Backend.Pool.Config.Protocol != config.GRPC { // the status of a call is in its trailers
+		x.observe(a.result)
+	}
+}
+
+// noteCallStatus records the grpc-status in h, if there is one. The failures are the codes that google.rpc.Code maps to
+// a 5xx.
+func (x *Exchange) noteCallStatus(h l7.Header) {
+	switch h.Get("grpc-status") {
+	case "", "0":
+	case "2", "4", "12", "13", "14", "15":
+		x.observe(balance.Failed)
+	default:
+		x.load.result = max(x.load.result, balance.Rejected)
+	}
+}
+
+// sweepAttempts finds the streams that no head reveals: gRPC calls that continue after it, and long polls. It checks up to
+// sweepAtOnce requests.
+func (t *Thread) sweepAttempts() {
+	now := t.Loop.Now()
+	for left := min(len(t.Active), sweepAtOnce); left > 0 && len(t.Active) > 0; left-- {
+		t.nextAttempt = (t.nextAttempt + 1) % len(t.Active)
+		x := t.Active[t.nextAttempt]
+		if x.endIfBanned() {
+			continue
+		}
+		x.followUpload()
+		switch x.watchConnection(); {
+		case !x.countedInLoad:
+		case x.load.answeredAt > 0:
+			if x.load.isLong && now-x.load.answeredAt >= SweepEvery {
+				x.observe(x.load.result)
+			}
+		case x.load.isWaiting && x.load.sentAt > 0:
+			x.Backend.Pool.monitor.NoteWait(&x.Backend.Load.Stats, x.load.ticket, now, now-x.load.sentAt)
+		}
+	}
+}
+
+// watchConnection lets the kernel find a dead peer of an HTTP/1 attempt that takes long. Short ones, which are nearly all,
+// thus need no system call.
+func (x *Exchange) watchConnection() {
+	c, isH1 := x.Upstream.(*ClientH1)
+	if !isH1 || !x.requestHeadSent || x.suspension.active || x.Thread.Loop.Now()-x.attemptedAt < SweepEvery {
+		return
+	}
+	if !x.load.keepsAlive {
+		x.load.keepsAlive = true
+		loop.KeepAlive(c.Conn.FD())
+	}
+	if !x.load.hasHead && x.pickedByBalancer && x.isIdempotent() && x.canReplayBody() && x.hasUntriedBackend() {
+		c.Conn.LimitUnacked(retriedUnackedLimit)
+		return
+	}
+	c.Conn.LimitUnacked(loop.UnackedLimit)
+	if d, ok := x.Downstream.(spliceDownstream); ok {
+		if client, _ := d.ResponseTarget(); client != nil {
+			client.LimitUnacked(loop.UnackedLimit)
+		}
+	}
+}
+
+// retriedUnackedLimit replaces loop.UnackedLimit for a request that another backend can serve.
+const retriedUnackedLimit = 10 * time.Second
+
+// sweepDials checks up to sweepAtOnce TCP connections. The order of a map is random, so each has its turn.
+func (t *Thread) sweepDials() {
+	left := sweepAtOnce
+	for d := range t.Dials {
+		d.LimitUnacked()
+		if left--; left == 0 {
+			return
+		}
+	}
+}

@@ -1,0 +1,438 @@
+package engine
+
+import (
+	"errors"
+	"fmt"
+	"runtime/debug"
+	"slices"
+	"time"
+
+	"github.com/cirque-lb/lb"
+	"github.com/cirque-lb/lb/internal/l7/telemetry"
+	"github.com/cirque-lb/lb/l7"
+)
+
+// The functions of this file run one phase of all filters. k is the position in the
+// chain's list for that phase at which to start: 0, or the position after a Blocking filter,
+// whose phase ran on a goroutine. i is the index of a filter.
+
+// requestPhases runs the Request phases, from the route's first filter to the last.
+// dispatch follows.
+func (x *Exchange) requestPhases(k int) {
+	for ; k < len(x.chain.request); k++ {
+		i := x.chain.request[k]
+		f := &x.chain.Filters[i]
+		x.currentFilter = i
+		if f.MaxBody|f.ReadBody != 0 && x.awaitBody(f, k) {
+			return
+		}
+		x.enteredFilters = i + 1
+		if f.Stage != nil {
+			if x.step, x.turnaround = k, i; f.Stage.Request(x) {
+				return
+			}
+			x.turnaround = len(x.chain.Filters)
+			continue
+		}
+		if f.Subrequest != nil {
+			if x.ask(i, k) {
+				return
+			}
+			continue
+		}
+		if f.Request == nil {
+			continue
+		}
+		if f.Blocking && !x.callInline(f) {
+			x.offloadRequest(i, k)
+			return
+		}
+		if res, err := x.callRequest(f); !x.afterRequestPhase(i, res, err) {
+			return
+		}
+	}
+	x.enteredFilters = len(x.chain.Filters)
+	if x.body != nil {
+		x.releaseBody()
+		return
+	}
+	x.dispatch()
+}
+
+// afterRequestPhase reports whether the next filter's phase follows. If filter i responded
+// or failed, it starts the response instead, for which the filters before i run.
+func (x *Exchange) afterRequestPhase(i int, res *l7.Response, err error) bool {
+	switch {
+	case err != nil:
+		x.turnaround = i
+		x.Fail(x.filterError(i, err))
+	case res != nil:
+		x.turnaround = i
+		x.Respond(res)
+	case x.delay > 0 && x.chain.Filters[i].Subrequest == nil:
+		x.step, x.turnaround = slices.Index(x.chain.request, i), i
+		x.BeginDelay()
+	default:
+		return true
+	}
+	return false
+}
+
+// pickPhases runs the Pick phases until a filter selects a backend. If none does, the
+// pool's balancer selects it.
+func (x *Exchange) pickPhases(k int) {
+	for ; k < len(x.chain.pick); k++ {
+		i := x.chain.pick[k]
+		f := &x.chain.Filters[i]
+		if f.Blocking {
+			x.offloadPick(i, k)
+			return
+		}
+		if b, err := x.callPick(f); !x.afterPickPhase(i, b, err) {
+			return
+		}
+	}
+	x.pickByBalancer()
+}
+
+// afterPickPhase reports whether the next filter's phase follows: filter i neither selected
+// a backend nor failed.
+func (x *Exchange) afterPickPhase(i int, b *l7.Backend, err error) bool {
+	switch {
+	case err != nil:
+		x.Fail(x.filterError(i, err))
+	case b == nil:
+		return true
+	default:
+		member := x.View.member(b)
+		if member == nil {
+			return true
+		}
+		x.connect(member)
+	}
+	return false
+}
+
+// upstreamPhases runs the Upstream phases, which edit the backend's copy of the head.
+// sendRequest follows.
+func (x *Exchange) upstreamPhases(k int) {
+	for ; k < len(x.chain.upstream); k++ {
+		i := x.chain.upstream[k]
+		f := &x.chain.Filters[i]
+		if f.Blocking {
+			x.offloadUpstream(i, k)
+			return
+		}
+		if !x.afterUpstreamPhase(i, x.callUpstream(f)) {
+			return
+		}
+	}
+	x.sendRequest()
+}
+
+// afterUpstreamPhase reports whether the next filter's phase follows.
+func (x *Exchange) afterUpstreamPhase(i int, err error) bool {
+	if err != nil {
+		x.abortAttempt()
+		x.Fail(x.filterError(i, err))
+		return false
+	}
+	return x.Upstream != nil // the attempt may have ended while the phase ran off the loop
+}
+
+// retryPhases runs the Retry phases. Each filter can prevent the retry, and then the client
+// gets the error e.
+func (x *Exchange) retryPhases(k int, e *l7.Error) {
+	for ; k < len(x.chain.retry); k++ {
+		f := &x.chain.Filters[x.chain.retry[k]]
+		if f.Blocking {
+			x.offloadRetry(f, k, e)
+			return
+		}
+		if !x.callRetry(f, e) {
+			x.Fail(e)
+			return
+		}
+	}
+	x.retry(e)
+}
+
+// responsePhases runs the Response phases, from the last filter to the first. Filters from
+// turnaround on are skipped. sendResponseHead follows.
+func (x *Exchange) responsePhases(k int) {
+	for ; k < len(x.chain.Response); k++ {
+		i := x.chain.Response[k]
+		if i >= x.turnaround {
+			continue
+		}
+		f := &x.chain.Filters[i]
+		x.currentFilter = i
+		if f.Response == nil {
+			if x.step = k; f.Stage.Response(x) {
+				return
+			}
+			continue
+		}
+		if f.Blocking {
+			x.offloadResponse(i, k)
+			return
+		}
+		if !x.afterResponsePhase(i, x.callResponse(f)) {
+			return
+		}
+	}
+	x.sendResponseHead()
+}
+
+// afterResponsePhase reports whether the next filter's phase follows. If filter i failed,
+// an error replaces the response, and the filters before i run for it.
+func (x *Exchange) afterResponsePhase(i int, err error) bool {
+	if err == nil {
+		return true
+	}
+	x.turnaround = i
+	x.abortAttempt()
+	x.Fail(x.filterError(i, err))
+	return false
+}
+
+// requestBodyPhases passes a piece of the body through the filters, first to last, and
+// returns the result. end: it is the last piece.
+func (x *Exchange) requestBodyPhases(p []byte, end bool) ([]byte, *l7.Error) {
+	for _, i := range x.chain.requestBody {
+		if i >= x.turnaround {
+			break
+		}
+		if x.skipRequestBody>>i&1 != 0 {
+			continue
+		}
+		var err error
+		if p, err = x.callBody(i, telemetry.PhaseRequestBody, x.chain.Filters[i].RequestBody, p, end); err != nil {
+			return nil, x.filterError(i, err)
+		}
+	}
+	return p, nil
+}
+
+// responseBodyPhases passes a piece of the response's body through the filters, last to
+// first.
+func (x *Exchange) responseBodyPhases(p []byte, end bool) ([]byte, *l7.Error) {
+	for _, i := range x.chain.responseBody {
+		if i >= x.turnaround || x.skipResponseBody>>i&1 != 0 {
+			continue
+		}
+		var err error
+		if p, err = x.callBody(i, telemetry.PhaseResponseBody, x.chain.Filters[i].ResponseBody, p, end); err != nil {
+			return nil, x.filterError(i, err)
+		}
+	}
+	return p, nil
+}
+
+// FiltersResponseBody reports whether a filter may change the response's body.
+func (x *Exchange) FiltersResponseBody() bool {
+	for _, i := range x.chain.responseBody {
+		if i < x.turnaround && x.skipResponseBody>>i&1 == 0 {
+			return true
+		}
+	}
+	return false
+}
+
+// filtersRequestBody reports whether a filter may change the request's body.
+func (x *Exchange) filtersRequestBody() bool {
+	for _, i := range x.chain.requestBody {
+		if i < x.turnaround && x.skipRequestBody>>i&1 == 0 {
+			return true
+		}
+	}
+	return false
+}
+
+// failPhases runs the Fail phases, from the last filter to the first, until one returns a
+// response for x.failure. If none does, the proxy responds itself.
+func (x *Exchange) failPhases(k int) {
+	for ; k < len(x.chain.fail); k++ {
+		i := x.chain.fail[k]
+		if i >= x.turnaround {
+			continue
+		}
+		f := &x.chain.Filters[i]
+		if f.Blocking {
+			x.offloadFail(i, k)
+			return
+		}
+		if !x.afterFailPhase(i, x.callFail(f, x.Failure)) {
+			return
+		}
+	}
+	x.respondWithError()
+}
+
+// afterFailPhase reports whether the next filter's phase follows: filter i returned no
+// response.
+func (x *Exchange) afterFailPhase(i int, res *l7.Response) bool {
+	if res == nil {
+		return true
+	}
+	x.turnaround = i
+	x.Respond(res)
+	return false
+}
+
+// logPhases runs the Log phases of the filters that the request has reached, last to first.
+// Release follows.
+func (x *Exchange) logPhases(k int) {
+	for ; k < len(x.chain.log); k++ {
+		i := x.chain.log[k]
+		if i >= x.enteredFilters {
+			continue
+		}
+		f := &x.chain.Filters[i]
+		if f.Blocking {
+			x.offloadLog(f, k)
+			return
+		}
+		x.callLog(f)
+	}
+	x.Release()
+}
+
+// The functions below call one phase of one filter. They turn a panic into an error that
+// names filter and phase.
+
+func (x *Exchange) callRequest(f *Filter) (res *l7.Response, err error) {
+	defer x.recoverPanic(f, "Request", &err)
+	defer x.checkRequestPath(x.Session.Request.Target, &err)
+	if x.timesPhases {
+		defer f.times.Record(telemetry.PhaseRequest, time.Now())
+	}
+	return f.Request(&x.Session)
+}
+
+// callInline reports whether the Request phase of a Blocking filter runs on the loop, because
+// it will not block for this request.
+func (x *Exchange) callInline(f *Filter) (inline bool) {
+	if f.Inline == nil {
+		return false
+	}
+	var err error
+	defer x.recoverPanic(f, "Inline", &err)
+	return f.Inline(&x.Session)
+}
+
+func (x *Exchange) callPick(f *Filter) (b *l7.Backend, err error) {
+	defer x.recoverPanic(f, "Pick", &err)
+	defer x.checkRequestPath(x.Session.Request.Target, &err)
+	if x.timesPhases {
+		defer f.times.Record(telemetry.PhasePick, time.Now())
+	}
+	return f.Pick(&x.Session)
+}
+
+func (x *Exchange) callUpstream(f *Filter) (err error) {
+	defer x.recoverPanic(f, "Upstream", &err)
+	defer checkPath(&x.UpstreamRequest, x.UpstreamRequest.Target, &err)
+	defer x.checkRequestPath(x.Session.Request.Target, &err)
+	if x.timesPhases {
+		defer f.times.Record(telemetry.PhaseUpstream, time.Now())
+	}
+	return f.Upstream(&x.Session, &x.UpstreamRequest)
+}
+
+func (x *Exchange) callRetry(f *Filter, e *l7.Error) (allowed bool) {
+	var err error
+	defer x.recoverPanic(f, "Retry", &err) // a panic prevents the retry
+	if x.timesPhases {
+		defer f.times.Record(telemetry.PhaseRetry, time.Now())
+	}
+	target := x.Session.Request.Target
+	allowed = f.Retry(&x.Session, e)
+	x.checkRequestPath(target, &err)
+	return allowed && err == nil
+}
+
+func (x *Exchange) callRetryStatus(f *Filter, res *l7.Response) (again bool) {
+	var err error
+	defer x.recoverPanic(f, "RetryStatus", &err) // the client then gets the response
+	target := x.Session.Request.Target
+	again = f.RetryStatus(&x.Session, res)
+	x.checkRequestPath(target, &err)
+	return again && err == nil
+}
+
+func (x *Exchange) callResponse(f *Filter) (err error) {
+	defer x.recoverPanic(f, "Response", &err)
+	if x.timesPhases {
+		defer f.times.Record(telemetry.PhaseResponse, time.Now())
+	}
+	return f.Response(&x.Session, x.Session.Response)
+}
+
+func (x *Exchange) callBody(i int, which telemetry.Phase, body func(*l7.Session, []byte, bool) ([]byte, error), p []byte, end bool) (out []byte, err error) {
+	f, name := &x.chain.Filters[i], "RequestBody"
+	if which == telemetry.PhaseResponseBody {
+		name = "ResponseBody"
+	}
+	defer x.recoverPanic(f, name, &err)
+	defer x.checkRequestPath(x.Session.Request.Target, &err)
+	if x.timesPhases {
+		defer f.times.Record(which, time.Now())
+	}
+	return body(&x.Session, p, end)
+}
+
+func (x *Exchange) callFail(f *Filter, e *l7.Error) (res *l7.Response) {
+	var err error
+	defer x.recoverPanic(f, "Fail", &err)
+	if x.timesPhases {
+		defer f.times.Record(telemetry.PhaseFail, time.Now())
+	}
+	return f.Fail(&x.Session, e)
+}
+
+func (x *Exchange) callLog(f *Filter) {
+	var err error
+	defer x.recoverPanic(f, "Log", &err)
+	if x.timesPhases {
+		defer f.times.Record(telemetry.PhaseLog, time.Now())
+	}
+	f.Log(&x.Session, x.logError())
+}
+
+// logError returns the failure for the Log phases. A nil *Error becomes a nil error.
+func (x *Exchange) logError() error {
+	if x.Failure == nil {
+		return nil
+	}
+	return x.Failure
+}
+
+// recoverPanic logs a panic of f and stores it in err. Call it with defer.
+func (x *Exchange) recoverPanic(f *Filter, phase string, err *error) {
+	if r := recover(); r != nil {
+		e := x.Thread.ReportPanic(f.Name, phase, r)
+		e.Status, *err = 500, e
+	}
+}
+
+// ReportPanic counts and logs the panic of a filter, and returns it as an error without a status. Call it in the
+// deferred function that has recovered it, on any goroutine.
+func (t *Thread) ReportPanic(filter, phase string, value any) *l7.Error {
+	t.Tally.FilterPanic(filter)
+	t.Engine.Log.Error("filter panicked", "filter", filter, "phase", phase, "panic", fmt.Sprint(value), "stack", string(debug.Stack()))
+	return &l7.Error{Reason: lb.FilterPanic, Err: fmt.Errorf("filter %s panicked in %s: %v", filter, phase, value)}
+}
+
+// filterError converts the error of filter i. An error that is not an *Error, or has no
+// status, becomes a 500.
+func (x *Exchange) filterError(i int, err error) *l7.Error {
+	var e *l7.Error
+	if errors.As(err, &e) {
+		if e.Status == 0 {
+			e = &l7.Error{Status: 500, Source: e.Source, Reason: e.Reason, Err: e.Err}
+		}
+		return e
+	}
+	return &l7.Error{Status: 500, Reason: lb.FilterError, Err: fmt.Errorf("filter %s: %w", x.chain.Filters[i].Name, err)}
+}

@@ -1,0 +1,285 @@
+package engine
+
+import (
+	"cmp"
+	"slices"
+	"strconv"
+	"strings"
+
+	"github.com/cirque-lb/lb/internal/config"
+	"github.com/cirque-lb/lb/internal/l7/grpc"
+	"github.com/cirque-lb/lb/internal/l7/httpfield"
+	"github.com/cirque-lb/lb/internal/l7/httpmsg"
+	"github.com/cirque-lb/lb/l7"
+)
+
+// sendResponseHead follows the Response phases. It sends the head, and the body if the
+// response was generated; UpstreamBody sends that of a backend.
+func (x *Exchange) sendResponseHead() {
+	res := x.Session.Response
+	if x.tunnel && (x.generated || res.Status != 101) {
+		x.cancelTunnel(res)
+	}
+	if !x.generated {
+		x.setSessionCookie(res)
+	}
+
+	if x.tunnel {
+		x.startTunnel(res)
+		return
+	}
+	end := x.headOnly
+	if x.generated {
+		end = len(res.Body) == 0
+		if res.Length = int64(len(res.Body)); res.Status == 304 {
+			res.Length = -1 // it would be that of a 200 (RFC 9110, section 8.6)
+		}
+		if x.Session.Request.Method == "HEAD" {
+			end = true
+		}
+	}
+	if len(x.chain.responseBody) > 0 {
+		x.describeBody(res, end)
+	}
+	if x.private {
+		httpmsg.MakePrivate(&res.Header)
+	}
+	if x.GeneratedError && res.Header.Has("cache-control") {
+		res.Header.Set("Cache-Control", "no-store") // caches must not store an error, even if a filter allows it for the route
+	}
+	x.responseHeadSent = true
+	x.status = res.Status
+	x.challenged = res.Status == 401 && isChallenge(x.Session.Request, res)
+	trailers := len(res.Trailer) > 0 && x.generated
+	x.Downstream.SendHead(res, end && !trailers)
+	switch {
+	case end && !trailers:
+		x.Finish(x.Failure)
+	case x.generated:
+		x.sendGeneratedBody(res)
+	}
+}
+
+// CheckedResponse is CheckedRequest for a response.
+func (x *Exchange) CheckedResponse(res *l7.Response) []byte {
+	if r := x.responseH1; r != nil && res == &r.response && !x.chain.changesOut {
+		return r.head
+	}
+	return nil
+}
+
+// sendGeneratedBody sends body and trailers of a generated response.
+func (x *Exchange) sendGeneratedBody(res *l7.Response) {
+	trailers := res.Trailer
+	if len(res.Body) > HighWater && len(trailers) == 0 && x.maySendInPieces() {
+		x.Thread.Loop.Disarm(&x.Timer) // the connection has its own timeout for a client that does not read
+		x.wait = waitNothing
+		if x.requestPaused { // many clients read only after their upload
+			x.resumeRequestBody()
+		}
+		x.sendInPieces(res.Body)
+		return
+	}
+	if len(trailers) == 0 {
+		x.filterResponseBody(res.Body, true)
+		return
+	}
+	if serial := x.Serial; len(res.Body) > 0 {
+		if x.filterResponseBody(res.Body, false); x.Serial != serial || x.Finished {
+			return // a filter failed
+		}
+	}
+	x.UpstreamTrailers(trailers)
+}
+
+// maySendInPieces reports whether the exchange may last until the client has read a generated body. That of an incomplete
+// or malformed HTTP/1 request must end, because only then the connection discards its input, and many clients read only after
+// their upload. Such a connection closes after the response, so it holds one copy at most.
+func (x *Exchange) maySendInPieces() bool {
+	return x.kind == KindClient && !x.chain.blockingOut && (x.RequestComplete || x.Session.Request.Version >= l7.HTTP20)
+}
+
+// sendInPieces sends a long generated body as fast as the client reads it; ClientWritable continues. Otherwise each
+// stream of a client that does not read would hold its own copy.
+func (x *Exchange) sendInPieces(body []byte) {
+	const piece = HighWater / 2
+	x.unsentBody = nil
+	for serial := x.Serial; len(body) > piece; {
+		if x.filterResponseBody(body[:piece], false); x.Serial != serial || x.Finished {
+			return // a filter failed
+		}
+		if body = body[piece:]; x.Downstream.Buffered() > HighWater {
+			x.unsentBody, x.responsePaused, x.progressAt = body, true, x.Thread.Loop.Now()
+			return
+		}
+	}
+	x.filterResponseBody(body, true)
+}
+
+// HasUnsentBody reports whether the rest of a generated response waits for the client to read.
+func (x *Exchange) HasUnsentBody() bool { return x.unsentBody != nil }
+
+// filterResponseBody runs the ResponseBody phases on a piece of the body.
+// forwardResponseBody follows.
+func (x *Exchange) filterResponseBody(p []byte, end bool) {
+	if x.chain.blockingOut && x.FiltersResponseBody() {
+		x.offloadResponseBody(p, end)
+		return
+	}
+	var e *l7.Error
+	if len(x.chain.responseBody) > 0 {
+		p, e = x.responseBodyPhases(p, end)
+	}
+	x.forwardResponseBody(p, end, e)
+}
+
+// sendResponseTrailers ends the body with trailers. Filters can change them in the last
+// ResponseBody phase.
+func (x *Exchange) sendResponseTrailers(h l7.Header) {
+	if x.FiltersResponseBody() {
+		h = httpfield.WithoutDigests(h)
+	}
+	x.Session.Trailer = h
+	x.filterResponseBody(nil, true)
+}
+
+// forwardResponseBody sends a filtered piece of the body to the client. e is the error of a
+// filter.
+func (x *Exchange) forwardResponseBody(p []byte, end bool, e *l7.Error) {
+	if e != nil {
+		x.abortAttempt()
+		x.abort(e)
+		return
+	}
+	x.bytesOut += int64(len(p))
+	if end && len(x.Session.Trailer) > 0 {
+		if len(p) > 0 {
+			x.Downstream.SendBody(p, false)
+		}
+		x.Downstream.SendTrailers(x.Session.Trailer)
+	} else {
+		x.Downstream.SendBody(p, end)
+	}
+	if end {
+		x.Finish(x.Failure)
+		return
+	}
+	x.applyBackpressure()
+}
+
+// applyBackpressure stops reading from the backend while the client does not read.
+func (x *Exchange) applyBackpressure() {
+	if !x.responsePaused && x.Upstream != nil && x.Downstream.Buffered() > HighWater {
+		x.responsePaused, x.progressAt = true, x.Thread.Loop.Now()
+		x.Upstream.PauseBody()
+	}
+}
+
+// Respond sends a response that a filter or the proxy generated. It passes the Response
+// phases first.
+func (x *Exchange) Respond(res *l7.Response) {
+	if grpc.ExpectsStatus(x.Session.Request) {
+		res = x.asGRPC(res)
+	}
+	x.generated = true
+	x.responseComplete = true
+	x.Session.Response = res
+	x.responsePhases(0)
+}
+
+// Fail responds with an error. A filter can supply the response in its Fail phase. If a
+// response has begun, fail aborts it.
+func (x *Exchange) Fail(e *l7.Error) {
+	x.Failure = e
+	if x.responseHeadSent {
+		x.abort(e)
+		return
+	}
+	if x.kind == KindPeer {
+		x.Downstream.RefuseStream()
+		x.Finish(e)
+		return
+	}
+	x.Thread.Loop.Disarm(&x.Timer)
+	x.failPhases(0)
+}
+
+// respondWithError responds with x.failure if no filter did. The response passes the
+// Response phases because scripts in a browser cannot read an error without CORS fields.
+func (x *Exchange) respondWithError() {
+	x.GeneratedError = true
+	x.Respond(httpmsg.ErrorResponse(x.Session.Request, x.Failure))
+}
+
+// abort ends a response that has begun, so that the client recognizes it as incomplete.
+func (x *Exchange) abort(e *l7.Error) {
+	if !x.endCall(e) {
+		x.Downstream.Abort(e)
+	}
+	x.Finish(e)
+}
+
+// acceptsInterim reports whether the client gets an interim response (1xx).
+//
+// A 100 is sent only to clients that sent Expect. Others may discard it (RFC 9110,
+// section 15.2.1), but undici reports it as an error. For all other interim responses the
+// listener's early_hints decides, because some HTTP/1 clients mistake them for the final
+// response: Python's http.client and Java's HttpURLConnection skip only a 100.
+func (x *Exchange) acceptsInterim(status int) bool {
+	req := x.Session.Request
+	if req.Version == l7.HTTP10 {
+		return false
+	}
+	if status == 100 {
+		return req.Header.Has("expect") && (x.Session.Attempt <= 1 || x.BytesIn == 0) // a retry has the body already
+	}
+	l := x.Thread.ListenerOf(x.View.Snapshot, req.Listener)
+	switch l.Config.EarlyHints {
+	case config.EarlyHintsAll:
+		return true
+	case config.EarlyHintsOff:
+		return false
+	}
+	return req.Version >= l7.HTTP20
+}
+
+// callStatus returns the grpc-status of a call, or "" if there is none.
+func (x *Exchange) callStatus() string {
+	if v, ok := x.Session.Trailer.Lookup("grpc-status"); ok {
+		return v
+	}
+	if x.Session.Response == nil {
+		return ""
+	}
+	return x.Session.Response.Header.Get("grpc-status")
+}
+
+// endCall ends a gRPC response that has begun with the status of e in its trailers, and reports
+// whether that was possible. A reset of the stream would be INTERNAL for the client, whatever the
+// cause. A response that a filter transforms, or whose client does not read, is reset.
+func (x *Exchange) endCall(e *l7.Error) bool {
+	req, res := x.Session.Request, x.Session.Response
+	if !grpc.IsCall(req) || !grpc.IsNative(req) || res.Status != 200 || res.Length >= 0 || x.tunnel || x.responsePaused ||
+		!strings.HasPrefix(res.Header.Get("content-type"), "application/grpc") || x.FiltersResponseBody() {
+		return false
+	}
+	x.Session.Trailer = l7.Header{{Name: "grpc-status", Value: strconv.Itoa(grpc.Status(e))}, {Name: "grpc-message", Value: string(e.Reason)}}
+	x.Downstream.SendTrailers(x.Session.Trailer)
+	return true
+}
+
+// asGRPC converts a response of a filter or a route for a client that expects a grpc-status.
+func (x *Exchange) asGRPC(res *l7.Response) *l7.Response {
+	if res.Status == 200 && strings.HasPrefix(res.Header.Get("content-type"), "application/grpc") {
+		return res
+	}
+	status := grpc.Status(&l7.Error{Status: res.Status})
+	if res.Status/100 == 3 && x.turnaround < len(x.chain.Filters) && x.chain.Filters[x.turnaround].Authorizes {
+		status = grpc.Status(&l7.Error{Status: 401}) // the redirect leads to an authentication page
+	}
+	message, h := "HTTP status "+strconv.Itoa(res.Status), slices.Clone(res.Header)
+	if own, err := strconv.Atoi(h.Get("grpc-status")); err == nil && own > 0 {
+		status, message = own, cmp.Or(h.Get("grpc-message"), message)
+	}
+	return grpc.Response(x.Session.Request, status, message, httpfield.Without(httpfield.Without(h, "grpc-status"), "grpc-message"))
+}

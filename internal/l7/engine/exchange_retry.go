@@ -1,0 +1,343 @@
+package engine
+
+import (
+	"slices"
+	"time"
+
+	"github.com/cirque-lb/lb"
+	"github.com/cirque-lb/lb/internal/config"
+	"github.com/cirque-lb/lb/internal/l7/httpmsg"
+	"github.com/cirque-lb/lb/internal/l7/loop"
+	"github.com/cirque-lb/lb/internal/l7/stock"
+	"github.com/cirque-lb/lb/internal/state"
+	"github.com/cirque-lb/lb/l7"
+)
+
+// retryBuffer has the bytes of a request's body that are not sent yet, or that a retry sends again. A part of a body is
+// useless for a retry, so a buffer that was dropped once stays empty.
+type retryBuffer struct {
+	data      []byte // a buffer of the loop
+	fromStart bool   // data begins with the first byte of the body
+}
+
+// fits reports whether the body so far and n more bytes can be kept within limit bytes.
+func (b *retryBuffer) fits(n, limit int) bool { return b.fromStart && len(b.data)+n <= limit }
+
+func (b *retryBuffer) add(l *loop.Loop, p []byte) { b.data = l.Append(b.data, p) }
+
+// drop frees the bytes. Later attempts cannot send the body.
+func (b *retryBuffer) drop(l *loop.Loop) {
+	if b.data != nil {
+		l.Recycle(b.data[:0])
+		b.data = nil
+	}
+	b.fromStart = false
+}
+
+// attemptHistory has the results of the earlier attempts of a request, so that the next one does not fail in the same
+// way. A later attempt never clears a flag.
+type attemptHistory struct {
+	tried              []int // indices of the balancer's candidates
+	unprocessed        int   // attempts that no backend processed; they do not count in retry.attempts
+	retries            int   // attempts that followed a failure, and not a change of the pool
+	maybeProcessed     bool  // a backend may have processed one of the failed attempts
+	needsNewConnection bool  // the next attempt uses no idle connection
+	blamesBackend      bool  // an attempt has failed in a way that healthy backends do not cause
+	hasSession         bool  // a cookie has named the backend of an attempt
+	sessionResponded   bool  // that backend has sent a status after which the request was retried
+	isolated           bool  // the backend closed an HTTP/2 connection during this request: the next attempt shares no connection
+
+	// closedIdle is the backend whose idle connection ended at this request. If the request returns to it, as one with a
+	// hash or a session does, retriedSameBackend leaves it its retry at another backend.
+	closedIdle         *Backend
+	retriedSameBackend bool
+}
+
+// counted returns how many of the first n attempts count in retry.attempts.
+func (h *attemptHistory) counted(n int) int {
+	if h.retriedSameBackend {
+		n--
+	}
+	return n - h.unprocessed
+}
+
+func (h *attemptHistory) failed(e *l7.Error) {
+	h.maybeProcessed = h.maybeProcessed || !httpmsg.IsUnprocessed(e)
+}
+
+// retried records that another attempt follows e. If a reused connection broke, the other idle ones may be broken too.
+func (h *attemptHistory) retried(e *l7.Error, reused bool) {
+	h.retries++
+	h.needsNewConnection = h.needsNewConnection || reused && e.Failure != l7.FailedTimeout && e.Failure != l7.FailedStatus
+}
+
+// isIdempotent reports whether the request may be processed twice: its method is in
+// retry.methods.
+func (x *Exchange) isIdempotent() bool {
+	return slices.Contains(x.Route.retry.methods, x.Session.Request.Method)
+}
+
+// needsReplayBuffer reports whether a retry may have to send the body again. That does not
+// depend on the method if no backend processed the request: an HTTP/2 backend can refuse
+// any stream, and an idle connection can end before the backend reads a byte.
+func (x *Exchange) needsReplayBuffer() bool {
+	on := &x.Route.retry
+	switch {
+	case !x.buffer.fits(0, x.replayLimit()):
+		return false
+	case x.Pool().Config.Protocol != config.HTTP1 && on.refused, x.connectionReused && on.reset:
+		return true
+	}
+	return ((on.timeout || on.reset || len(x.Route.Config.Retry.Status) > 0) && x.isIdempotent() || len(x.chain.retryStatus) > 0) && x.attemptsLeft()
+}
+
+// attemptsLeft reports whether retry.attempts allows one more attempt. Attempts that
+// no backend processed do not count.
+func (x *Exchange) attemptsLeft() bool {
+	return x.history.counted(x.Session.Attempt) < x.Route.Config.Retry.Attempts
+}
+
+// attemptFailed starts another attempt if the route allows it, and responds with e if not.
+// A gRPC backend knows the client's deadline and may end the call just before the proxy's
+// own timer does, so the deadline is checked first.
+func (x *Exchange) attemptFailed(e *l7.Error) {
+	if x.pastDeadline() && !x.responseHeadSent {
+		x.deadlineExceeded()
+		return
+	}
+	x.history.failed(e)
+	switch {
+	case x.responseHeadSent:
+		x.abort(e)
+	case x.mayRetry(e):
+		x.retryPhases(0, e)
+	case !x.history.maybeProcessed && !x.canReplayBody() && x.Downstream.RefuseStream():
+		x.Finish(e)
+	default:
+		x.Fail(e)
+	}
+}
+
+// canReplayBody reports whether another attempt can send the body from its beginning.
+func (x *Exchange) canReplayBody() bool {
+	return x.buffer.fromStart || x.RequestComplete && x.BytesIn == 0
+}
+
+// mayRetry reports whether another attempt may follow the failure e, and counts it in the
+// retry budget. No attempt follows once a response has begun.
+func (x *Exchange) mayRetry(e *l7.Error) bool {
+	if x.Session.Response != nil || !x.canReplayBody() || !x.retriesAfter(e) {
+		return false
+	}
+	if httpmsg.IsUnprocessed(e) && x.retryIsFree(e) {
+		x.history.unprocessed++ // counts neither in retry.attempts nor in the budget
+		return true
+	}
+	t, share := x.Thread, float64(x.Route.Config.Retry.Budget)
+	return x.attemptsLeft() && t.Engine.attempts.retry(t.Index, &x.Pool().budget, t.Loop.Now(), stock.Of(&x.Session).ShareOwner().Network, share)
+}
+
+// maxUnprocessed limits the free retries of a request, see retryIsFree.
+const maxUnprocessed = 8
+
+// retryIsFree reports whether the retry of a request that no backend processed counts
+// neither in retry.attempts nor in the retry budget. It counts if it would probably fail
+// again: the backend accepts no connection, or closes new ones, and no other one is left.
+func (x *Exchange) retryIsFree(e *l7.Error) bool {
+	if x.history.unprocessed >= maxUnprocessed || x.Thread.Loop.Now()-x.dispatchedAt >= x.Timeout.Request {
+		return false
+	}
+	if e.Failure != l7.FailedConnect && (x.connectionReused || e.Failure != l7.FailedNoResponse) {
+		return true
+	}
+	return x.pickedByBalancer && x.View.Candidates(x.Pool()) > len(x.history.tried)
+}
+
+// hasUntriedBackend reports whether the balancer has a backend that this request did not
+// try.
+func (x *Exchange) hasUntriedBackend() bool {
+	c := &x.View.PoolViews[x.Pool().Index]
+	return len(c.Backends)+c.backups > len(x.history.tried)
+}
+
+// retriesAfter reports whether the route's retry.on includes the failure e.
+func (x *Exchange) retriesAfter(e *l7.Error) bool {
+	on := &x.Route.retry
+	switch e.Failure {
+	case l7.FailedConnect:
+		return on.connect
+	case l7.FailedRefused, l7.FailedGoaway:
+		return on.refused
+	case l7.FailedNoResponse:
+		// If an idle connection ends at its next request, the backend was probably
+		// closing it. After the reset of a new one, only another backend can help.
+		return on.reset && (!e.Sent || x.isIdempotent() && (x.connectionReused || !x.interimSent && x.hasUntriedBackend()))
+	case l7.FailedTimeout:
+		return on.timeout && x.mayRetryTimeout()
+	case l7.FailedStatus:
+		return true // retryStatus has decided
+	}
+	return false
+}
+
+// retryStatus discards a response whose status is in retry.status, or that a filter rejects, and starts another
+// attempt, if that is possible. It is not after a deferred head, because events of this attempt may follow that.
+func (x *Exchange) retryStatus(res *l7.Response, end bool) bool {
+	if x.Backend == nil || x.suspension.active || x.headDeferred {
+		return false
+	}
+	listed := (x.Route.Config.Retry.Status.Contains(res.Status) || res.Status >= 500 && x.expectsFailure()) && x.hasUntriedBackend() && x.isIdempotent()
+	if !listed && !slices.ContainsFunc(x.chain.retryStatus, func(i int) bool { return x.callRetryStatus(&x.chain.Filters[i], res) }) {
+		return false
+	}
+	e := &l7.Error{Status: res.Status, Source: l7.FromUpstream, Reason: lb.UpstreamStatus, Sent: true, Failure: l7.FailedStatus}
+	if x.pastDeadline() || !x.mayRetry(e) {
+		return false
+	}
+	x.history.maybeProcessed = true
+	if own, _ := x.findSession(); own == x.Backend {
+		x.history.sessionResponded = true
+	}
+	if end {
+		x.Upstream = nil
+	}
+	x.endAttempt(nil)
+	x.retryPhases(0, e)
+	return true
+}
+
+// expectsFailure reports whether the attempt is a trial of a failing backend, and only reads. Its client should not pay
+// for the trial, so an error status or a late response is followed by a retry.
+func (x *Exchange) expectsFailure() bool {
+	return x.load.isTrial && x.Backend.Load.Stats.IsSuspended() && x.onlyReads()
+}
+
+// onlyReads reports whether the proxy may repeat the request on a guess of its own. Being idempotent is not enough: a
+// PUT that the proxy has abandoned can still complete, and overwrite the client's next one. So only the failures that
+// the route's retry settings name repeat a write.
+func (x *Exchange) onlyReads() bool {
+	method := x.Session.Request.Method
+	return (method == "GET" || method == "HEAD") && x.isIdempotent()
+}
+
+// minTrialTimeout is the least time that a failing backend has to respond to a trial.
+const minTrialTimeout = time.Second
+
+// newlyDown returns the backends whose check has begun to fail.
+func newlyDown(before, now *state.State) map[lb.BackendID]bool {
+	down := map[lb.BackendID]bool{}
+	for id, h := range now.Health {
+		if h == lb.Down && before.Health[id] != lb.Down {
+			down[id] = true
+		}
+	}
+	return down
+}
+
+// retryUnanswered repeats the reads that wait for a backend that is down and silent. One that fails its check on
+// purpose, before it stops, keeps its requests while it responds to some.
+func (t *Thread) retryUnanswered(down map[lb.BackendID]bool) {
+	for _, x := range slices.Clone(t.Active) {
+		b := x.Backend
+		if !x.countedInLoad || !down[b.ID()] || x.suspension.active || !x.onlyReads() {
+			continue
+		}
+		if b.Load.Stats.Silence(t.Loop.Now()) > max(time.Second, b.Pool.monitor.Late()) {
+			x.retryElsewhere()
+		}
+	}
+}
+
+// retryElsewhere replaces an attempt without a response, whose backend is down. If that is not safe, or no backend is
+// up, it returns false and the attempt continues.
+func (x *Exchange) retryElsewhere() bool {
+	if x.wait != waitResponseHead || x.suspension.active || x.interimSent || x.kind == KindPeerCall || !x.isIdempotent() {
+		return false
+	}
+	x.useState(x.Thread.Engine.View.Load())
+	e := &l7.Error{Status: 502, Source: l7.FromUpstream, Reason: lb.BackendDown, Sent: true, Failure: l7.FailedNoResponse}
+	if x.View.PoolViews[x.View.serving(x.Pool()).Index].availability != state.Available || !x.mayRetry(e) {
+		return false
+	}
+	x.replaceAttempt(e)
+	return true
+}
+
+// replaceAttempt aborts an attempt that a backend may be processing, after mayRetry has permitted another one.
+func (x *Exchange) replaceAttempt(e *l7.Error) {
+	x.endAttempt(e)
+	x.history.maybeProcessed = true
+	x.retryPhases(0, e)
+}
+
+// mayRetryTimeout reports whether the request can be repeated because its response is late.
+// The retry needs another backend, because the same one would not be faster.
+func (x *Exchange) mayRetryTimeout() bool {
+	return x.hasUntriedBackend() && !x.interimSent && x.isIdempotent()
+}
+
+// responseTimeouts returns how long to wait for the response's head, and how much longer if
+// no retry is possible at that time.
+func (x *Exchange) responseTimeouts() (wait, extra time.Duration) {
+	t, attempt := &x.Timeout, x.Timeout.Attempt
+	if attempt == 0 && x.expectsFailure() {
+		attempt = min(max(minTrialTimeout, 4*x.Backend.Pool.monitor.Late()), t.Request)
+	}
+	if attempt == 0 || !x.attemptsLeft() || !x.mayRetryTimeout() {
+		return t.Request, 0
+	}
+	return attempt, t.Request - attempt
+}
+
+// responseTimedOut follows timeout.attempt or timeout.request. After timeout.attempt
+// another attempt follows. If that is not possible, the current one has until
+// timeout.request.
+func (x *Exchange) responseTimedOut() {
+	e := &l7.Error{Status: 504, Source: l7.FromUpstream, Reason: lb.UpstreamTimeout, Sent: true, Failure: l7.FailedTimeout}
+	extra := x.extraWait
+	x.extraWait = 0
+	switch {
+	case extra == 0 && x.streamWait() > 0:
+		x.setTimer(waitResponseHead, x.streamWait())
+	case extra == 0:
+		x.failAttempt(e)
+	case !x.mayRetry(e):
+		x.setTimer(waitResponseHead, extra)
+	default:
+		x.replaceAttempt(e)
+	}
+}
+
+// retry starts another attempt after the failure e.
+func (x *Exchange) retry(e *l7.Error) {
+	x.Thread.Tally.Retry(e.Reason)
+	if x.trace != nil {
+		x.endAttemptSpan(e)
+	}
+	if !x.pickedByBalancer && x.Backend != nil && len(x.chain.pick) > 0 {
+		x.pickMatching(func(b *Backend) bool { return b == x.Backend }) // counts it as tried
+	}
+	x.requestHeadSent = false
+	if h := &x.history; !x.isRoutine(e) || e.Reason == lb.BackendDown {
+		h.blamesBackend = true
+	} else if x.Pool().Config.Hashes() && len(h.tried) > 0 { // the key keeps its backend
+		h.tried = h.tried[:len(h.tried)-1]
+	}
+	if x.isRoutine(e) && !httpmsg.IsUnprocessed(e) && !x.history.needsNewConnection {
+		x.history.closedIdle = x.Backend
+	}
+	x.history.retried(e, x.connectionReused)
+	x.attempt()
+}
+
+// retryOn is a route's retry.on and retry.methods.
+type retryOn struct {
+	connect, reset, refused, timeout bool
+	methods                          []string // repeated even if a backend may have processed the request
+}
+
+// newRetryOn returns the failures and methods that the settings permit to retry.
+func newRetryOn(c *config.Retry) retryOn {
+	on := func(name string) bool { return slices.Contains(c.On, name) }
+	return retryOn{on("connect"), on("reset"), on("refused"), on("timeout"), c.Methods}
+}

@@ -1,0 +1,157 @@
+package engine
+
+import (
+	"context"
+	"crypto/tls"
+	"net/netip"
+	"slices"
+	"time"
+
+	"github.com/cirque-lb/lb/internal/config"
+	"github.com/cirque-lb/lb/internal/l7/balance"
+	"github.com/cirque-lb/lb/internal/l7/stock"
+	"github.com/cirque-lb/lb/internal/l7/telemetry"
+	"github.com/cirque-lb/lb/l7"
+)
+
+// filterView is an exchange as its Session uses it. The methods are those that l7.Session documents.
+type filterView Exchange
+
+func (x *Exchange) setRoute(r *Route) {
+	x.Route, x.Session.Route, x.Timeout = r, &r.Route.Route, r.Config.Timeout
+	stock.Of(&x.Session).Route = &r.Route
+}
+
+// SetPool sets the pool of the request, also for its filters. p may be nil.
+func (x *Exchange) SetPool(p *Pool) {
+	if x.lastPool, x.Session.Pool = p, nil; p != nil {
+		x.Session.Pool = &p.Pool
+	}
+}
+
+func (x *Exchange) setBackend(b *Backend) {
+	if x.Backend, x.Session.Backend = b, nil; b != nil {
+		x.Session.Backend = &b.Backend
+	}
+}
+
+// Pool returns the pool of the session, which a filter may have selected, or nil.
+func (x *Exchange) Pool() *Pool {
+	if p := x.lastPool; p != nil && x.Session.Pool == &p.Pool {
+		return p
+	}
+	return x.View.poolOf(x.Session.Pool)
+}
+
+// poolOf returns the pool of this configuration for one that a filter selected, or nil.
+func (s *Snapshot) poolOf(p *l7.Pool) *Pool {
+	if p == nil {
+		return nil
+	}
+	return s.ByName[p.Name]
+}
+
+func (x *filterView) Context() context.Context {
+	if x.suspension.ctx == nil {
+		return context.Background()
+	}
+	return x.suspension.ctx
+}
+
+func (x *filterView) ClientNetwork(a netip.Addr) netip.Addr { return x.View.ClientNetwork(a) }
+
+func (x *filterView) NodeName() string { return x.View.Config.Node.Name }
+
+func (x *filterView) HasDefaultBody() bool {
+	if !x.generated {
+		return false
+	}
+	respond := x.Route.Config.Respond
+	return x.GeneratedError || respond != nil && !respond.HasBody() && x.turnaround == len(x.chain.Filters)
+}
+
+func (x *filterView) DiscardBody() {
+	(*Exchange)(x).abortAttempt()
+	x.Thread.Loop.Disarm(&x.Timer)
+	x.generated, x.responseComplete, x.turnaround = true, true, x.currentFilter
+}
+
+func (x *filterView) FromBackend() bool { return !x.generated }
+
+func (x *filterView) PoolNamed(name string) *l7.Pool {
+	if p := x.View.ByName[name]; p != nil {
+		return &p.Pool
+	}
+	return nil
+}
+
+func (x *filterView) ConfigOf(pool *l7.Pool) *config.Pool {
+	if p := x.View.poolOf(pool); p != nil {
+		return p.Config
+	}
+	return nil
+}
+
+func (x *filterView) Count(filter, event string) {
+	x.Thread.Tally.Event("lbd_filter_events_total", "filter", filter, "event", event)
+}
+
+func (x *filterView) Observe(name string, v float64) bool { return x.Thread.Tally.Observe(name, v) }
+func (x *filterView) LogField(name, text string) bool     { return x.ownFields.Set(name, text) }
+
+func (x *filterView) TLS() *tls.ConnectionState {
+	if d, ok := x.Downstream.(interface{ TLS() *tls.ConnectionState }); ok {
+		return d.TLS()
+	}
+	return nil
+}
+
+// Result may run off the loop, so it uses neither the record nor the time of the thread.
+func (x *filterView) Result() l7.Result {
+	if !x.Finished {
+		return l7.Result{}
+	}
+	o := (*Exchange)(x).describe(new(telemetry.Record), x.Thread.Loop.Clock())
+	(*Exchange)(x).describeAttempts(o)
+	return o.Result()
+}
+
+func (x *filterView) SetTimeout(d time.Duration) {
+	x.Timeout.Request, x.Timeout.DefaultRequest = min(d, x.Timeout.Total), false
+	if x.Timeout.Attempt >= x.Timeout.Request {
+		x.Timeout.Attempt = 0
+	}
+}
+
+func (x *filterView) SetHashKey(key string) { x.ownHash = balance.Hash(key) }
+
+func (x *filterView) Backends(pool *l7.Pool, yield func(*l7.Backend, int) bool) {
+	p, now := x.View.poolOf(pool), x.Thread.Loop.Clock()
+	if p == nil {
+		return
+	}
+	for i, b := range x.View.PoolViews[p.Index].Backends {
+		failed := b.Endpoint.Reachability.avoidedUntil.Load() > int64(now) || p == x.lastPool && slices.Contains(x.history.tried, i)
+		if !failed && !b.Load.drained.Load() && !yield(&b.Backend, int(b.Load.Active.Load())) {
+			return
+		}
+	}
+}
+
+func (x *filterView) KeepPrivate() { x.private = true }
+
+func (x *filterView) Mirror(pool *l7.Pool) {
+	if p := x.View.poolOf(pool); p != nil {
+		x.PendingMirror = &MirrorCopy{pool: p}
+	}
+}
+
+// SkipBody applies to the current filter. The bit sets have room for
+// the first 64 filters of a route. Later filters receive every body.
+func (x *filterView) SkipBody() {
+	if x.Session.Response == nil {
+		x.skipRequestBody |= 1 << x.currentFilter
+	} else {
+		x.skipResponseBody |= 1 << x.currentFilter
+	}
+}

@@ -1,0 +1,150 @@
+package engine
+
+import (
+	"errors"
+	"time"
+
+	"github.com/cirque-lb/lb"
+	"github.com/cirque-lb/lb/internal/l7/loop"
+	"github.com/cirque-lb/lb/internal/l7/stock"
+	"github.com/cirque-lb/lb/l7"
+)
+
+// maxAnswer is the longest body of a response to a subrequest, in bytes.
+const maxAnswer = 1 << 20
+
+var (
+	errLongAnswer = errors.New("the response to the request of a filter is longer than 1 MiB")
+	errUnneeded   = errors.New("no filter needs the response any more")
+)
+
+// ask runs the Subrequest phase of filter i. It reports whether the client's request waits for
+// the response, or has ended.
+func (x *Exchange) ask(i, k int) bool {
+	f := &x.chain.Filters[i]
+	s, err := x.callSubrequest(f)
+	if err != nil {
+		x.afterRequestPhase(i, nil, err)
+		return true
+	}
+	if s == nil {
+		return false
+	}
+	x.sendSubrequest(s, func(res *l7.Response, err error) {
+		if err == nil {
+			res, err = x.callAnswer(f, res)
+		}
+		if x.afterRequestPhase(i, res, err) && (!s.More || !x.ask(i, k)) {
+			x.requestPhases(k + 1)
+		}
+	})
+	return true
+}
+
+// sendSubrequest sends s, and calls then with the response or an error. Until then, x is
+// suspended as by Offload, but no goroutine waits.
+func (x *Exchange) sendSubrequest(s *stock.Subrequest, then func(*l7.Response, error)) {
+	a := &answer{loop: x.Thread.Loop, then: func(res *l7.Response, err error) { x.resume(res, err, then) }}
+	x.suspension.begin(a.cancel)
+	x.pauseBothSides()
+	x.startSubrequest(s, x.Deadline, a)
+}
+
+// callFetched calls the function of a filter that gets the result of Fetch.
+func (t *Thread) callFetched(f *Filter, then func(*l7.Response, error) error, res *l7.Response, failure error) (err error) {
+	x := Exchange{Thread: t} // that of the client may serve another request now
+	defer x.recoverPanic(f, "Fetch", &err)
+	return then(res, failure)
+}
+
+// startSubrequest sends s without filters. a gets the result in a later turn of the loop.
+func (x *Exchange) startSubrequest(s *stock.Subrequest, deadline time.Duration, a *answer) {
+	x.Thread.Start(a, &Internal{
+		Kind: KindSubrequest, Request: s.Request, Route: x.Route, Pool: x.View.poolOf(s.Pool), Parent: x.AsParent(),
+		Deadline: deadline, timeout: &x.Timeout,
+	})
+}
+
+// answer is the downstream of a subrequest. It collects the response.
+type answer struct {
+	Discard
+	y        *Exchange // of the subrequest; nil after its end
+	loop     *loop.Loop
+	then     func(*l7.Response, error)
+	response *l7.Response
+	complete bool
+	err      *l7.Error
+}
+
+func (a *answer) Started(y *Exchange) { a.y = y }
+
+func (a *answer) SendHead(res *l7.Response, end bool) {
+	if a.y.generated {
+		a.err = a.y.Failure
+		return
+	}
+	a.response = &l7.Response{Status: res.Status, Header: res.Header.Clone(), Length: -1}
+	a.complete = end
+}
+
+func (a *answer) SendBody(p []byte, end bool) {
+	if a.response == nil || a.err != nil {
+		return
+	}
+	if len(a.response.Body)+len(p) > maxAnswer {
+		a.err = &l7.Error{Status: 502, Source: l7.FromUpstream, Reason: lb.UpstreamProtocol, Err: errLongAnswer}
+		a.loop.Post(a.cancel)
+		return
+	}
+	a.response.Body = append(a.response.Body, p...)
+	a.complete = end
+}
+
+func (a *answer) SendTrailers(l7.Header) { a.complete = true }
+
+func (a *answer) Abort(e *l7.Error) { a.err = e }
+
+// cancel ends the subrequest early: the client is gone, or the response is too long.
+func (a *answer) cancel() {
+	if a.y != nil {
+		a.y.ClientGone(errUnneeded)
+	}
+}
+
+func (a *answer) Done() {
+	a.y = nil
+	var err error
+	switch {
+	case a.err != nil:
+		err = a.err
+	case !a.complete:
+		err = &l7.Error{Status: 502, Source: l7.FromUpstream, Reason: lb.UpstreamReset}
+	}
+	a.loop.Post(func() { a.then(a.response, err) })
+}
+
+func (x *Exchange) callSubrequest(f *Filter) (s *stock.Subrequest, err error) {
+	defer x.recoverPanic(f, "Subrequest", &err)
+	defer x.checkRequestPath(x.Session.Request.Target, &err)
+	if s, err = f.Subrequest(&x.Session); s != nil {
+		checkPath(s.Request, x.Session.Request.Target, &err)
+	}
+	return s, err
+}
+
+func (x *Exchange) callAnswer(f *Filter, res *l7.Response) (own *l7.Response, err error) {
+	defer x.recoverPanic(f, "Answer", &err)
+	defer x.checkRequestPath(x.Session.Request.Target, &err)
+	return f.Answer(&x.Session, res)
+}
+
+// Fetch implements Session.Fetch.
+func (v *filterView) Fetch(r *stock.Subrequest, limit time.Duration, then func(*l7.Response, error) error) {
+	x := (*Exchange)(v)
+	f, t := &x.chain.Filters[x.currentFilter], x.Thread
+	x.startSubrequest(r, t.Loop.Now()+limit, &answer{loop: t.Loop, then: func(res *l7.Response, err error) {
+		if err := t.callFetched(f, then, res, err); err != nil {
+			t.Engine.Log.Warn("fetch of a filter failed", "filter", f.Name, "pool", r.Pool.Name, "error", err)
+		}
+	}})
+}

@@ -1,0 +1,94 @@
+package engine
+
+import (
+	"time"
+
+	"github.com/cirque-lb/lb"
+	"github.com/cirque-lb/lb/internal/l7/loop"
+	"github.com/cirque-lb/lb/l7"
+)
+
+// upstreamSwitched runs the Response phases for a 101. startTunnel follows, unless a filter
+// fails or replaces the response.
+func (x *Exchange) upstreamSwitched() {
+	if x.Session.Request.Upgrade == "" || !x.RequestComplete { // the client cannot expect a tunnel
+		x.abortAttempt()
+		x.Fail(&l7.Error{Status: 502, Source: l7.FromUpstream, Reason: lb.UpstreamProtocol, Sent: true})
+		return
+	}
+	x.tunnel = true
+	x.buffer.drop(x.Thread.Loop)
+	x.responsePhases(0)
+}
+
+// startTunnel sends a 101 to the client. From then on bytes flow both ways without phases.
+func (x *Exchange) startTunnel(res *l7.Response) {
+	x.responseHeadSent = true
+	x.status = res.Status
+	x.RequestComplete = false
+	x.Deadline = 0
+	x.Downstream.SendHead(res, false)
+	x.setTimer(waitTunnel, x.Timeout.Tunnel)
+}
+
+// cancelTunnel closes the connection of a backend whose 101 a filter has replaced by res.
+func (x *Exchange) cancelTunnel(res *l7.Response) {
+	x.tunnel = false
+	x.abortAttempt()
+	x.generated, x.responseComplete = true, true
+	res.Upgrade = ""
+	if res.Status == 101 { // the filter has discarded the body
+		res.Status = 502
+	}
+}
+
+// tunnelToUpstream sends bytes of the client to the backend. end: the client has sent a
+// FIN.
+func (x *Exchange) tunnelToUpstream(p []byte, end bool) {
+	if x.Upstream == nil || x.RequestComplete { // after a handover, the socket repeats its FIN
+		return
+	}
+	x.RestartTimer()
+	x.RequestComplete = end
+	x.Upstream.SendBody(p, end)
+	if end && x.responseComplete {
+		x.Finish(nil)
+		return
+	}
+	if x.Upstream.Buffered() > HighWater {
+		x.pauseRequestBody()
+	}
+}
+
+// tunnelToClient sends bytes of the backend to the client. end: the backend has sent a FIN.
+func (x *Exchange) tunnelToClient(p []byte, end bool) {
+	if x.responseComplete {
+		return
+	}
+	x.RestartTimer()
+	x.bytesOut += int64(len(p))
+	x.responseComplete = end
+	x.Downstream.SendBody(p, end)
+	if end && x.RequestComplete {
+		x.Finish(nil)
+		return
+	}
+	x.applyBackpressure()
+}
+
+// tunnelTimedOut ends a tunnel, unless its client still reads earlier bytes. Other timeouts end a client that reads too slowly.
+func (x *Exchange) tunnelTimedOut() {
+	var left time.Duration
+	if x.responsePaused {
+		left = x.Timeout.Tunnel
+	} else if d, ok := x.Downstream.(spliceDownstream); ok {
+		if transport, _ := d.ResponseTarget(); transport != nil {
+			left = loop.IdleLeft(transport, x.Timeout.Tunnel)
+		}
+	}
+	if left == 0 {
+		x.Finish(nil)
+		return
+	}
+	x.setTimer(waitTunnel, left)
+}

@@ -1,0 +1,111 @@
+package engine
+
+import (
+	"strings"
+
+	"github.com/cirque-lb/lb/internal/l7/httpfield"
+	"github.com/cirque-lb/lb/internal/l7/route"
+	"github.com/cirque-lb/lb/internal/l7/stock"
+	"github.com/cirque-lb/lb/internal/l7/telemetry"
+	"github.com/cirque-lb/lb/l7"
+)
+
+// Filter is a filter with the state that the engine has for it.
+type Filter struct {
+	stock.Filter
+	times      *telemetry.PhaseTimes
+	Stage      Stage      // nil for most filters
+	Background *l7.Filter // identifies a filter with Run or Gauges in all copies of this struct; nil for others
+
+	Condition *route.Condition // nil: the filter applies to all requests
+	marks     []string         // see config.FilterConditions.Marks
+	Skipped   bool             // it only keeps the place of a filter that does not apply to the request
+}
+
+// Chain holds the filters of a route and, for each phase, the list of filters that have it.
+// A phase that no filter has costs one length check.
+type Chain struct {
+	Filters []Filter
+
+	request, pick, upstream, retry []int // indices into filters, first to last
+	retryStatus                    []int
+	requestBody                    []int
+	Response, responseBody, fail   []int // last to first
+	log                            []int
+
+	blockingIn, blockingOut bool // a RequestBody or ResponseBody phase blocks
+	changesIn, changesOut   bool // a phase may change the head of the request or response
+	checksAuthorization     bool // see l7.Filter
+
+	guarded []string // the names in Identity that belong to the client, in lower case; see Guards
+
+	variants *variants // nil if no filter has a condition
+}
+
+// Filters returns the filters of the request.
+func (x *Exchange) Filters() []Filter { return x.chain.Filters }
+
+// NewChain lists the filters of each phase. The chain keeps the slice.
+func NewChain(filters []Filter) Chain {
+	c := Chain{Filters: filters, variants: newVariants(filters)}
+	for i := range filters {
+		f := &filters[i]
+		if !f.ReadOnly {
+			c.changesIn = c.changesIn || f.Request != nil || f.Subrequest != nil || f.Rate != nil || f.RequestBody != nil ||
+				f.Pick != nil || f.Upstream != nil || f.Retry != nil || f.RetryStatus != nil
+			c.changesOut = c.changesOut || f.Response != nil || f.ResponseBody != nil || f.RetryStatus != nil
+		}
+		c.checksAuthorization = c.checksAuthorization || f.ChecksAuthorization
+		for _, name := range f.Identity {
+			if httpfield.BelongsToClient(name) {
+				c.guarded = append(c.guarded, strings.ToLower(name))
+			}
+		}
+		c.blockingIn = c.blockingIn || f.Blocking && f.RequestBody != nil
+		c.blockingOut = c.blockingOut || f.Blocking && f.ResponseBody != nil
+		c.request = addIf(c.request, i, f.Request != nil || f.Subrequest != nil || f.Stage != nil || f.MaxBody > 0 || f.ReadBody > 0)
+		c.requestBody = addIf(c.requestBody, i, f.RequestBody != nil)
+		c.pick = addIf(c.pick, i, f.Pick != nil)
+		c.upstream = addIf(c.upstream, i, f.Upstream != nil)
+		c.retry = addIf(c.retry, i, f.Retry != nil)
+		c.retryStatus = addIf(c.retryStatus, i, f.RetryStatus != nil)
+	}
+	for i := len(filters) - 1; i >= 0; i-- {
+		f := &filters[i]
+		c.Response = addIf(c.Response, i, f.Response != nil || f.Stage != nil)
+		c.responseBody = addIf(c.responseBody, i, f.ResponseBody != nil)
+		c.fail = addIf(c.fail, i, f.Fail != nil)
+		c.log = addIf(c.log, i, f.Log != nil)
+	}
+	return c
+}
+
+func addIf(list []int, i int, has bool) []int {
+	if has {
+		return append(list, i)
+	}
+	return list
+}
+
+// filterKey identifies a filter across configurations. A filter with the same key is kept,
+// with its state: a rate limit that started again with each change would allow every client
+// another burst.
+type filterKey struct {
+	match string   // the listener's name, or the route's match as JSON; the route's default name changes when lines are added above it
+	text  string   // name and settings as the configuration has them, without conditions
+	files [32]byte // digest of the files that the settings name
+	nth   int      // position among equal filters
+}
+
+// phaseTimes returns the counters for a filter's name.
+func (en *Engine) phaseTimes(filter string) *telemetry.PhaseTimes {
+	en.mu.Lock()
+	defer en.mu.Unlock()
+	return telemetry.Entry(en.filterTimes, filter)
+}
+
+// sampled reports whether the phases of the next request are timed.
+func (t *Thread) sampled() bool {
+	t.sample++
+	return t.sample%telemetry.TimeEvery == 0
+}

@@ -1,0 +1,59 @@
+package engine
+
+import (
+	"time"
+
+	"github.com/cirque-lb/lb/internal/l7/httpmsg"
+	"github.com/cirque-lb/lb/l7"
+)
+
+// A backend's response head describes the body that the backend sent. When a
+// ResponseBody phase changes that body, the fields below would be wrong, and GET,
+// HEAD and 304 must agree on what replaces them (RFC 9110 sections 8.6, 9.3.2 and
+// 15.4.5).
+
+// describeBody corrects the head of a response if a filter changes its body.
+func (x *Exchange) describeBody(res *l7.Response, end bool) {
+	if x.changesBody(res, end) || res.Status == 304 && httpmsg.HasWeakCopy(x.Session.Request, res) {
+		httpmsg.DescribeChanged(res)
+	}
+}
+
+// emptyWait is how long a head without a length is delayed until the first byte or the end
+// of its body arrives. Backends that write them separately do it within microseconds.
+const emptyWait = 20 * time.Millisecond
+
+// mayBeEmpty reports whether the Response phases must wait until it is known whether res
+// has a body. Filters describe the body in the head, and an empty one has no
+// Content-Encoding.
+func (x *Exchange) mayBeEmpty(res *l7.Response) bool {
+	return len(x.chain.responseBody) > 0 && res.Length < 0 && x.Session.Request.Method != "HEAD"
+}
+
+// sendDelayedHead runs the Response phases of a delayed head. It reports whether the body
+// follows, which it does not if it is empty or a filter failed.
+func (x *Exchange) sendDelayedHead(empty bool) bool {
+	x.headDelayed = false
+	if empty {
+		x.headOnly, x.Session.Response.Length = true, 0
+	} else if x.Upstream != nil {
+		x.waitForBody()
+	}
+	serial := x.Serial
+	x.responsePhases(0)
+	return !empty && x.Serial == serial && !x.Finished && !x.generated
+}
+
+// changesBody reports whether a filter changes the body of this response, or for a HEAD
+// or a 304 the body that a GET would get. Filters receive no empty bodies.
+func (x *Exchange) changesBody(res *l7.Response, end bool) bool {
+	switch {
+	case !x.FiltersResponseBody():
+		return false
+	case res.Status == 304:
+		return true
+	case x.Session.Request.Method == "HEAD":
+		return res.Length != 0 && res.Status != 204
+	}
+	return !end
+}

@@ -1,0 +1,37 @@
+package engine
+
+import (
+	"errors"
+	"strings"
+
+	"github.com/cirque-lb/lb"
+	"github.com/cirque-lb/lb/internal/l7/httpmsg"
+	"github.com/cirque-lb/lb/l7"
+)
+
+// checkPath follows a phase of a filter, and sets *err if that has changed the path of r to an unsafe one. Filters build
+// paths from the client's text, so "/b../x" can become "/public/../x". A single check after the last filter would not
+// suffice: another filter, or normalize, may have resolved the dots by then.
+func checkPath(r *l7.Request, targetBefore string, err *error) {
+	if r.Target == targetBefore || *err != nil {
+		return
+	}
+	before, _, _ := strings.Cut(targetBefore, "?")
+	switch path := r.Path(); {
+	case path == before || l7.IsResolved(path):
+	case !httpmsg.ValidRequestLine(r):
+		*err = &l7.Error{Status: 500, Reason: lb.FilterError, Err: httpmsg.ErrRequestLine}
+	default:
+		*err = &l7.Error{Status: 400, Source: l7.FromClient, Reason: lb.BadRequest, Err: errChangedPath}
+	}
+}
+
+// checkRequestPath is checkPath for the client's request, which the filter may have replaced. It restores the
+// target after an error, because another filter can still cause a retry.
+func (x *Exchange) checkRequestPath(targetBefore string, err *error) {
+	if checkPath(x.Session.Request, targetBefore, err); *err != nil {
+		x.Session.Request.Target = targetBefore
+	}
+}
+
+var errChangedPath = errors.New("the path that a filter has set has a dot segment or a fragment, or does not begin with one slash")

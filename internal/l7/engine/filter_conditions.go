@@ -1,0 +1,87 @@
+package engine
+
+import (
+	"maps"
+	"slices"
+	"sync/atomic"
+
+	"github.com/cirque-lb/lb/internal/l7/h1"
+	"github.com/cirque-lb/lb/internal/l7/route"
+	"github.com/cirque-lb/lb/internal/l7/stock"
+	"github.com/cirque-lb/lb/l7"
+)
+
+// A request that skips filters gets a chain in which empty ones have their places. So no phase tests a condition, and all
+// phases of a filter agree. See docs/decisions/0092-conditions-of-filters.md.
+
+// selectFilters returns the chain without the filters that the request skips. After an error the request must be
+// rejected, and the chain has only filters that can see it.
+func (x *Exchange) selectFilters(c *Chain) (_ *Chain, err error) {
+	if c.variants == nil {
+		return c, nil
+	}
+	req := x.Session.Request
+	if x.Authority.Name == "" {
+		x.Authority, _ = h1.ParseAuthority(req.HostOrLocal())
+	}
+	l := x.Thread.ListenerOf(x.View.Snapshot, req.Listener)
+	readings := route.ReadingsOf(&x.Session, x.Authority, l.Config.Normalize)
+	x.skipped = 0
+	for bit, i := range c.variants.conditional {
+		applies, unclear := c.Filters[i].Condition.Applies(&readings)
+		if !applies {
+			x.skipped |= 1 << bit
+		}
+		if unclear != nil {
+			err = unclear
+		}
+	}
+	return c.without(x.skipped), err
+}
+
+// variants has the chains that requests have needed so far.
+type variants struct {
+	conditional []int // indices of the filters with a condition; at most twice config.MaxConditional
+	known       atomic.Pointer[map[uint64]*Chain]
+}
+
+// maxVariants bounds variants.known. A further variant is built for each of its requests.
+const maxVariants = 64
+
+// newVariants returns nil if no filter has a condition.
+func newVariants(filters []Filter) *variants {
+	var conditional []int
+	for i := range filters {
+		conditional = addIf(conditional, i, filters[i].Condition != nil)
+	}
+	if conditional == nil {
+		return nil
+	}
+	v := &variants{conditional: conditional}
+	v.known.Store(&map[uint64]*Chain{})
+	return v
+}
+
+// without returns the chain without some filters. Bit n of skipped stands for the nth filter with a condition.
+func (c *Chain) without(skipped uint64) *Chain {
+	if skipped == 0 || c.variants == nil {
+		return c
+	}
+	known := c.variants.known.Load()
+	if variant := (*known)[skipped]; variant != nil {
+		return variant
+	}
+	filters := slices.Clone(c.Filters)
+	for bit, i := range c.variants.conditional {
+		if filters[i].Condition = nil; skipped>>bit&1 != 0 {
+			filters[i] = Filter{Filter: stock.Filter{Filter: l7.Filter{Name: filters[i].Name}}, Skipped: true}
+		}
+	}
+	variant := new(NewChain(filters))
+	if len(*known) < maxVariants {
+		more := maps.Clone(*known)
+		more[skipped] = variant
+		c.variants.known.CompareAndSwap(known, &more) // if another thread was faster, a later request adds it
+	}
+	return variant
+}

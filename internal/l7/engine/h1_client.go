@@ -1,0 +1,633 @@
+package engine
+
+import (
+	"bytes"
+	"errors"
+	"io"
+	"math/rand/v2"
+	"strings"
+	"time"
+
+	"github.com/cirque-lb/lb"
+	"github.com/cirque-lb/lb/internal/config"
+	"github.com/cirque-lb/lb/internal/l7/h1"
+	"github.com/cirque-lb/lb/internal/l7/httpmsg"
+	"github.com/cirque-lb/lb/internal/l7/loop"
+	"github.com/cirque-lb/lb/internal/l7/quota"
+	"github.com/cirque-lb/lb/internal/l7/tlsconn"
+	"github.com/cirque-lb/lb/internal/proxyproto"
+	"github.com/cirque-lb/lb/l7"
+)
+
+// ClientH1 is an HTTP/1 connection to a backend. It is the upstream of an exchange while it
+// serves a request. Between requests it is in the idle list of its endpoint.
+type ClientH1 struct {
+	Conn      loop.Conn
+	Transport loop.Transport // &conn, or TLS over it
+	Thread    *Thread
+	Endpoint  *Endpoint
+	Limits    *config.PoolLimits
+
+	x     *Exchange      // nil while idle
+	res   *responseState // nil while idle
+	State clientState
+
+	afterHEAD    bool // the last request was HEAD: some backends send a body after that response
+	idleAfterTLS bool // return to the pool as soon as TLS has nothing left to do
+	use          connectionUse
+	longLived    bool      // it counts in Endpoint.LongLived
+	share        quota.Use // among the long-lived connections of its client
+
+	OpenedAt, idleSince time.Duration // loop time
+	MaxAge              time.Duration
+	requestCount        int
+	keepAliveTimeout    time.Duration // idle timeout that the backend announced; 0: none
+	maxRequests         int           // requests per connection that the backend announced; 0: no limit
+	scope               connectionScope
+}
+
+type clientState uint8
+
+const (
+	clientConnecting clientState = iota
+	ClientIdle
+	clientHead    // waits for a response head
+	clientDelayed // has a response head, see delayChallenge
+	clientBody
+	clientTunnel
+	clientClosed
+)
+
+// responseState is what a ClientH1 needs while it serves a request. The exchange owns it,
+// because the response points into its buffers.
+type responseState struct {
+	head     []byte // the strings of parser point into it
+	parser   h1.Response
+	body     h1.Body
+	response l7.Response
+	responseProgress
+}
+
+// responseProgress is the part of a responseState that has no memory to reuse.
+type responseProgress struct {
+	method           string
+	chunkedRequest   bool   // the request body is chunked
+	requestSent      bool   // the whole request was written
+	upgradeRequested bool   // the request asks for an upgrade
+	started          bool   // bytes arrived, other than whole interim responses
+	requestOffset    uint64 // bytes that the kernel had accepted before the request
+	interimBytes     int    // size of the interim heads so far
+	delayed          []byte // bytes behind a delayed head; nil if the head was not delayed
+}
+
+// maxInterimBytes bounds the interim (1xx) heads before one response.
+const maxInterimBytes = 64 << 10
+
+var errInterim = errors.New("too many interim responses")
+
+// DialH1 starts a connection for x.
+func (t *Thread) DialH1(x *Exchange, b *Backend) (*ClientH1, error) {
+	limits := &b.Pool.Config.Connections
+	c := &ClientH1{Thread: t, Endpoint: b.Endpoint, Limits: limits, x: x, OpenedAt: t.Loop.Now(), scope: b.Endpoint.scopeOf(x.Session.Request)}
+	c.MaxAge, c.scope.serverName = withJitter(limits.MaxAge), strings.Clone(c.scope.serverName)
+	if err := c.dial(); err != nil {
+		return nil, err
+	}
+	return c, nil
+}
+
+func (c *ClientH1) dial() error {
+	e := c.Endpoint
+	to := e.Remote
+	to.Priority = c.x != nil && c.x.Downstream.ServedBefore()
+	if err := c.Conn.Dial(c.Thread.Loop, to, c); err != nil {
+		e.dialFailed(err, c.OpenedAt, c.OpenedAt)
+		return err
+	}
+	c.Transport = &c.Conn
+	e.Open.Add(1)
+	e.permits.Load().Settle()
+	c.Thread.Counts.Dials.Add(1)
+	return nil
+}
+
+// withJitter shortens age by up to a tenth, so that connections opened at the same time do
+// not all close at the same time.
+func withJitter(age time.Duration) time.Duration {
+	return age - time.Duration(rand.Int64N(int64(age/10)+1))
+}
+
+// Connected implements loop.Dialer.
+func (c *ClientH1) Connected(err error) {
+	x := c.x
+	if err != nil {
+		c.x, c.State = nil, clientClosed
+		c.Endpoint.dialFailed(err, c.OpenedAt, c.Thread.Loop.Now())
+		c.Endpoint.connectionClosed(c.Thread)
+		if x == nil {
+			c.Endpoint.Reachability.prewarmFailures.Add(1)
+			c.Endpoint.Prewarming.Add(-1)
+			return
+		}
+		x.UpstreamFailed(httpmsg.DialError(err))
+		return
+	}
+	if c.Endpoint.Key.proxyHeaderV1 {
+		c.Conn.Write(proxyproto.AppendV1(nil, c.scope.source, c.scope.destination))
+	} else if c.Endpoint.Key.sendsProxyHeader {
+		c.Conn.Write(proxyproto.Append(nil, c.scope.source, c.scope.destination, nil))
+	}
+	if c.Endpoint.secure != nil {
+		c.startTLS()
+		return
+	}
+	c.finishConnect(x)
+}
+
+// finishConnect passes the new connection to x, or to the pool if x is nil (a prewarmed
+// connection).
+func (c *ClientH1) finishConnect(x *Exchange) {
+	c.Endpoint.Reachability.Connected()
+	if x == nil {
+		c.Endpoint.Prewarming.Add(-1)
+		c.State = ClientIdle
+		c.returnToPool()
+		return
+	}
+	c.attach(x)
+	x.connected()
+}
+
+// attach assigns an open connection to x.
+func (c *ClientH1) attach(x *Exchange) {
+	c.x = x
+	c.Conn.SetReadSize(0)
+	c.res = x.newResponseH1()
+	c.res.requestOffset = c.Conn.Written()
+	c.State = clientHead
+	c.requestCount++
+}
+
+// SendHead implements Upstream, as do the methods below up to Abort.
+func (c *ClientH1) SendHead(req *l7.Request, end bool) {
+	if c.use == useShared && httpmsg.HasConnectionCredentials(req.Header) {
+		c.bind()
+	}
+	res := c.res
+	res.method, res.upgradeRequested, res.requestSent = req.Method, req.Upgrade != "", end
+	out := h1.EncodeOptions{Length: -1, Upgrade: req.Upgrade, Parsed: c.x.CheckedRequest()}
+	out.KeepAlive = c.requestCount == 1 // Apache and Tomcat send Keep-Alive only in response to this
+	switch {
+	case end:
+		if httpmsg.NeedsContentLength(req.Method) {
+			out.Framing, out.Length = h1.Length, 0
+		}
+	case req.Length >= 0:
+		out.Framing, out.Length = h1.Length, req.Length
+	case !end:
+		out.Framing = h1.Chunked
+	}
+	res.chunkedRequest = out.Framing == h1.Chunked
+	head := h1.AppendRequest(c.Thread.Scratch[:0], req.Method, req.Target, req.Host, req.Header, out)
+	c.Thread.Scratch = head
+	c.Transport.Write(head)
+}
+
+func (c *ClientH1) SendBody(p []byte, end bool) {
+	res := c.res
+	switch {
+	case c.State == clientTunnel:
+		c.Transport.Write(p)
+		if end {
+			c.Transport.CloseWrite()
+		}
+		return
+	case res.chunkedRequest:
+		c.writeChunk(p)
+		if end {
+			c.Transport.Write([]byte("0\r\n\r\n"))
+		}
+	default:
+		c.Transport.Write(p)
+	}
+	if end {
+		c.requestEnded()
+	}
+}
+
+func (c *ClientH1) writeChunk(p []byte) { c.Thread.WriteChunk(c.Transport, p) }
+
+func (c *ClientH1) SendTrailers(h l7.Header) {
+	if c.res.chunkedRequest {
+		c.Thread.Scratch = h1.AppendLastChunk(c.Thread.Scratch[:0], h)
+		c.Transport.Write(c.Thread.Scratch)
+	}
+	c.requestEnded()
+}
+
+func (c *ClientH1) PauseBody()    { c.Transport.Pause() }
+func (c *ClientH1) ResumeBody()   { c.Transport.Resume() }
+func (c *ClientH1) Buffered() int { return c.Transport.Buffered() }
+
+// Abort ends the attempt and closes the connection, because the rest of its response would
+// be read as the next response. A tunnel whose two directions have ended first writes what
+// it has buffered.
+func (c *ClientH1) Abort() {
+	ended := c.State == clientTunnel && c.x.RequestComplete && c.x.responseComplete
+	c.detach()
+	if ended {
+		c.State = clientClosed
+		c.Endpoint.connectionClosed(c.Thread)
+		c.Transport.Finish()
+		return
+	}
+	c.Close()
+}
+
+// detach ends the association with the exchange.
+func (c *ClientH1) detach() {
+	c.x, c.res = nil, nil
+	c.endLongLived()
+}
+
+func (c *ClientH1) Close() {
+	if c.State != clientClosed {
+		c.State = clientClosed
+		c.endLongLived()
+		c.Endpoint.connectionClosed(c.Thread)
+		c.Transport.Close()
+	}
+}
+
+// LargeRead is the read size from which the next read is limited to what the client can
+// take.
+const LargeRead = 16 << 10
+
+// Received implements loop.User.
+func (c *ClientH1) Received(p []byte) {
+	c.receive(p)
+	c.afterInput(len(p))
+}
+
+// afterInput follows n bytes of input.
+func (c *ClientH1) afterInput(n int) {
+	if c.x == nil {
+		return
+	}
+	c.noteLongLived()
+	if n >= LargeRead {
+		c.Transport.SetReadSize(c.x.Downstream.Room())
+	}
+}
+
+func (c *ClientH1) receive(p []byte) {
+	if len(p) > 0 && c.res != nil {
+		c.res.started = true
+	}
+	for len(p) > 0 {
+		switch c.State {
+		case clientHead:
+			if c.res.method == "" {
+				c.fail(httpmsg.ResponseError(errors.New("backend sent a response before the request")))
+				return
+			}
+			if c.requestCount > 1 && c.Conn.Written() == c.res.requestOffset {
+				c.failUnsolicited()
+				return
+			}
+			p = c.readHead(p)
+		case clientDelayed:
+			if c.res.delayed = append(c.res.delayed, p...); len(c.res.delayed) > maxDelayedBytes {
+				c.RunLater()
+			}
+			return
+		case clientBody:
+			p = c.readBody(p)
+		case clientTunnel:
+			c.x.UpstreamBody(p, false)
+			return
+		default: // bytes without a request
+			c.Close()
+			return
+		}
+	}
+}
+
+// FirstHeadCopy is how many bytes readHead copies at first. Copying everything would also
+// copy a body behind the head.
+const FirstHeadCopy = 512
+
+// readHead parses bytes of the response head and returns the bytes behind it.
+func (c *ClientH1) readHead(p []byte) []byte {
+	res := c.res
+	for len(p) > 0 {
+		before, size := len(res.head), min(len(p), FirstHeadCopy+len(res.head))
+		res.head = append(res.head, p[:size]...)
+		n, err := res.parser.Parse(res.head, res.method, &c.x.View.Limits)
+		if err != nil {
+			c.fail(httpmsg.ResponseError(err))
+			return nil
+		}
+		if n > 0 {
+			res.head = res.head[:n]
+			return c.finishHead(p[n-before:])
+		}
+		p = p[size:]
+	}
+	return nil
+}
+
+// finishHead handles a whole head and returns what remains of rest, the bytes behind it.
+func (c *ClientH1) finishHead(rest []byte) []byte {
+	res := c.res
+	r := &res.parser
+	if r.Interim() {
+		// Flow control does not apply to interim responses.
+		if res.interimBytes += len(res.head); res.interimBytes > maxInterimBytes {
+			c.fail(httpmsg.ResponseError(errInterim))
+			return nil
+		}
+		c.x.UpstreamInterim(r.Status, r.Fields)
+		res.head, res.started = res.head[:0], len(rest) > 0
+		return rest
+	}
+	if c.delayChallenge(rest) {
+		return nil
+	}
+	res.response = l7.Response{Status: r.Status, Version: httpmsg.VersionOf(r.Minor), Header: r.Fields, Length: r.Length}
+	switch r.Status {
+	case 101:
+		return c.startTunnel(rest)
+	case 426:
+		res.response.Upgrade = r.Upgrade
+	}
+	res.body.ResetResponse(r.Framing, r.Length, &c.x.View.Limits)
+	if r.Framing == h1.Chunked && bytes.Equal(rest, LastChunk) { // an empty body: filters need to know that when they see the head
+		_, _, _ = res.body.Next(rest) // LastChunk is valid
+		rest = nil
+	}
+	if r.Framing == h1.None || res.body.Done() {
+		if r.Framing == h1.Length {
+			res.response.Length = 0
+		}
+		c.finishResponse(len(rest) > 0, func(x *Exchange) { x.UpstreamHead(&res.response, true) })
+		return nil
+	}
+	c.State = clientBody
+	if r.Framing != h1.Length {
+		res.response.Length = -1
+	}
+	c.x.UpstreamHead(&res.response, false)
+	return rest
+}
+
+// startTunnel turns the connection into a tunnel after a 101.
+func (c *ClientH1) startTunnel(rest []byte) []byte {
+	res := c.res
+	if !res.upgradeRequested {
+		c.fail(httpmsg.ResponseError(errors.New("backend switched protocols without a request")))
+		return nil
+	}
+	res.response.Upgrade = res.parser.Upgrade
+	c.State = clientTunnel
+	c.x.UpstreamHead(&res.response, false)
+	return rest
+}
+
+// readBody parses bytes of the response body and returns the bytes behind it.
+func (c *ClientH1) readBody(p []byte) []byte {
+	res := c.res
+	data, n, err := res.body.Next(p)
+	if err != nil {
+		c.fail(httpmsg.ResponseError(err))
+		return nil
+	}
+	p = p[n:]
+	switch {
+	case !res.body.Done():
+		if len(data) > 0 {
+			c.x.UpstreamBody(data, false)
+		}
+		return p
+	case len(res.body.Trailers()) > 0:
+		if len(data) > 0 {
+			c.x.UpstreamBody(data, false)
+		}
+		if c.x != nil {
+			c.finishResponse(len(p) > 0, func(x *Exchange) { x.UpstreamTrailers(res.body.Trailers()) })
+		}
+		return nil
+	}
+	c.finishResponse(len(p) > 0, func(x *Exchange) { x.UpstreamBody(data, true) })
+	return nil
+}
+
+// finishResponse ends a whole response. It returns the connection to the pool before it
+// calls deliver, so that the next request can use it. surplus: input follows the response.
+func (c *ClientH1) finishResponse(surplus bool, deliver func(*Exchange)) {
+	x, res := c.x, c.res
+	c.afterHEAD = res.method == "HEAD" && res.parser.Length != 0
+	c.noteKeepAlive(&res.parser)
+	c.detach()
+	c.State = ClientIdle
+	switch {
+	case surplus, !res.requestSent, res.parser.Close, res.parser.Framing == h1.UntilClose,
+		c.pastMaxAge(c.Thread.Loop.Now()), c.requestCount == c.maxRequests, c.use == useOnce:
+		c.Close()
+	case c.use == useBound:
+		c.awaitOwner()
+	default:
+		c.Transport.Resume()
+		c.returnToPool()
+	}
+	deliver(x)
+}
+
+// noteKeepAlive stores the limits that a backend announces in Keep-Alive. Some backends
+// announce the total number of requests, others the remaining number. The lower
+// interpretation applies.
+func (c *ClientH1) noteKeepAlive(r *h1.Response) {
+	if r.IdleTimeout > 0 {
+		c.keepAliveTimeout = time.Duration(r.IdleTimeout) * time.Second
+	}
+	if maxRequests := c.requestCount - 1 + r.MaxRequests; r.MaxRequests > 0 && (c.maxRequests == 0 || maxRequests < c.maxRequests) {
+		c.maxRequests = max(maxRequests, c.requestCount)
+	}
+}
+
+// pastMaxAge reports whether the connection has reached its maximum age.
+func (c *ClientH1) pastMaxAge(now time.Duration) bool { return now-c.OpenedAt > c.MaxAge }
+
+// expiry returns the loop time until which an idle connection may be kept: its maximum age or
+// an idle timeout ends then.
+func (c *ClientH1) expiry() time.Duration {
+	idle := c.Limits.IdleTimeout
+	if c.keepAliveTimeout > 0 {
+		idle = min(idle, c.surelyOpenFor())
+	}
+	return min(c.OpenedAt+c.MaxAge, c.idleSince+idle)
+}
+
+// surelyOpen reports whether the backend still keeps an idle connection open.
+func (c *ClientH1) surelyOpen(now time.Duration) bool {
+	return c.keepAliveTimeout == 0 || now-c.idleSince < c.surelyOpenFor()
+}
+
+// surelyOpenFor returns how long an idle connection can be used if the backend announced a
+// timeout. The margin of a second covers the time that a request needs to arrive there.
+func (c *ClientH1) surelyOpenFor() time.Duration {
+	return max(c.keepAliveTimeout-time.Second, c.keepAliveTimeout/2)
+}
+
+// fail ends the attempt with an error.
+func (c *ClientH1) fail(e *l7.Error) {
+	x := c.x
+	c.detach()
+	c.Close()
+	x.UpstreamFailed(e)
+}
+
+// Writable implements loop.User.
+func (c *ClientH1) Writable() {
+	if c.x != nil && c.State != clientConnecting {
+		c.x.upstreamWritable()
+	}
+}
+
+var LastChunk = []byte("0\r\n\r\n")
+
+// The functions below handle the end of a backend's connection: it is an error, or the end of the
+// response.
+
+// Ended implements loop.User.
+func (c *ClientH1) Ended(err error) {
+	switch c.State {
+	case clientConnecting:
+		c.Connected(err)
+	case clientHead:
+		c.fail(c.closeError(err))
+	case clientDelayed:
+		c.RunLater()
+		c.Ended(err)
+	case clientBody:
+		c.bodyEnded(err)
+	case clientTunnel:
+		c.tunnelEnded(err)
+	default:
+		c.Close()
+	}
+}
+
+// bodyEnded ends the response body with the connection, or reports a truncation. An attacker
+// can forge a FIN, so a TLS connection without close_notify ends no response that has
+// neither a length nor chunks.
+func (c *ClientH1) bodyEnded(err error) {
+	res := c.res
+	ended := err == io.EOF || err == tlsconn.ErrTruncated && res.parser.Framing != h1.UntilClose
+	if ended && res.body.EOF() == nil {
+		c.finishResponse(false, func(x *Exchange) { x.UpstreamBody(nil, true) })
+		return
+	}
+	c.fail(&l7.Error{Status: 502, Source: l7.FromUpstream, Reason: lb.UpstreamReset, Sent: true, Err: err})
+}
+
+func (c *ClientH1) tunnelEnded(err error) {
+	if err == io.EOF {
+		c.x.UpstreamBody(nil, true)
+		return
+	}
+	c.fail(&l7.Error{Status: 502, Source: l7.FromUpstream, Reason: lb.UpstreamReset, Sent: true, Err: err})
+}
+
+// closeError returns the error of an attempt whose connection closed before the response
+// began.
+func (c *ClientH1) closeError(err error) *l7.Error {
+	e := &l7.Error{Status: 502, Source: l7.FromUpstream, Reason: lb.UpstreamReset, Sent: true, Err: err}
+	if errors.Is(err, loop.ErrStalled) || errors.Is(err, loop.ErrSlow) {
+		e.Status, e.Reason, e.Failure = 504, lb.UpstreamTimeout, l7.FailedTimeout
+	} else if !c.res.started {
+		e.Failure = l7.FailedNoResponse
+		e.Sent = c.res.interimBytes > 0 || c.Endpoint.bytesReadByBackend(&c.Conn, err) > c.res.requestOffset
+	}
+	return e
+}
+
+// failUnsolicited handles bytes that arrived before the request was sent. They belong to an
+// earlier request, or announce that the backend closes the connection.
+func (c *ClientH1) failUnsolicited() {
+	c.Thread.Counts.Stale.Add(1)
+	e := httpmsg.ResponseError(errors.New("backend sent a response before the request"))
+	e.Failure, e.Sent = l7.FailedNoResponse, false
+	c.fail(e)
+}
+
+// The functions below handle a ClientH1 between two requests, when any thread may take it from the
+// pool.
+
+// Watched implements loop.Watcher: an idle connection was closed, or received unexpected
+// bytes. Another thread may have taken it in the meantime.
+func (c *ClientH1) Watched() {
+	if c.Endpoint.IdleByThread[c.Thread.Index].Remove(&c.Endpoint.Idle, func(other *ClientH1) bool { return other == c }) == nil {
+		return
+	}
+	if c.Endpoint.secure != nil {
+		c.unwatch() // read it first: it may only be a session ticket
+		c.returnToPool()
+		return
+	}
+	c.Thread.Counts.Stale.Add(1)
+	c.Endpoint.idleTimeout.Observe(c.Thread.Loop.Now() - c.idleSince)
+	c.Close()
+}
+
+// startTLS begins the TLS handshake with the backend.
+func (c *ClientH1) startTLS() {
+	c.Transport = c.Endpoint.secure.start(c.Thread, &c.Conn, c, c.scope.serverName, func(err error) {
+		x := c.x
+		if err != nil {
+			c.detach()
+			c.Close()
+			if x == nil {
+				c.Endpoint.Reachability.prewarmFailures.Add(1)
+				c.Endpoint.Prewarming.Add(-1)
+				return
+			}
+			x.UpstreamFailed(httpmsg.TLSError(err))
+			return
+		}
+		c.finishConnect(x)
+	})
+}
+
+// watchIdle stops reading from an idle connection. The loop only reports events, because
+// another thread may take the connection.
+func (c *ClientH1) watchIdle() {
+	c.Conn.SetUser(c)
+	c.Conn.Watch(true)
+}
+
+// unwatch resumes reading.
+func (c *ClientH1) unwatch() {
+	c.Conn.Watch(false)
+	if secure, ok := c.Transport.(*tlsconn.Conn); ok {
+		c.Conn.SetUser(secure)
+	}
+}
+
+// returnToPool makes the connection available to all threads. A TLS connection first has to
+// process the records that it has received.
+func (c *ClientH1) returnToPool() {
+	if c.Endpoint.secure != nil {
+		c.idleAfterTLS = true
+		return
+	}
+	c.Endpoint.AddIdle(c, c.Limits)
+}
+
+// TransportIdle implements the idleUser of package tlsconn.
+func (c *ClientH1) TransportIdle() {
+	if c.idleAfterTLS && c.State == ClientIdle {
+		c.idleAfterTLS = false
+		c.Endpoint.AddIdle(c, c.Limits)
+	}
+}

@@ -1,0 +1,571 @@
+package engine
+
+import (
+	"errors"
+	"slices"
+	"strings"
+	"sync/atomic"
+	"time"
+
+	"github.com/cirque-lb/lb"
+	"github.com/cirque-lb/lb/internal/config"
+	"github.com/cirque-lb/lb/internal/l7/h1"
+	"github.com/cirque-lb/lb/internal/l7/h2"
+	"github.com/cirque-lb/lb/internal/l7/httpmsg"
+	"github.com/cirque-lb/lb/internal/l7/loop"
+	"github.com/cirque-lb/lb/l7"
+)
+
+// clientH2 is an HTTP/2 connection to a backend. It belongs to one loop, which sends as
+// many concurrent requests over it as the backend allows. More requests open another
+// connection.
+type clientH2 struct {
+	socket    loop.Conn
+	transport loop.Transport // &socket, or TLS over it
+	thread    *Thread
+	endpoint  *Endpoint
+	group     *groupH2
+	limits    *config.PoolLimits
+
+	serverName string // see connectionScope
+
+	conn             *h2.Conn     // nil until connected
+	settingsReceived bool         // the backend's SETTINGS arrived
+	pending          []pendingH2  // wait for the SETTINGS
+	reserved         int          // requests that will open a stream soon
+	failures         []*RequestH2 // RunLater reports them to their exchanges
+
+	timer          loop.Timer
+	openedAt       time.Duration
+	rtt            time.Duration
+	maxAge         time.Duration
+	idleSince      time.Duration // start of the time without streams
+	busySince      time.Duration // start of the time with streams
+	lastReceived   time.Duration // time of the last input
+	pingSentAt     time.Duration // time of the last PING; 0: none
+	pings          pingBudget
+	Solo           bool // carries only one request
+	flushScheduled bool
+	closed         bool
+	readPaused     bool
+	goawayNoted    bool   // learnRequestLimit has counted the GOAWAY
+	readByPeer     uint64 // after the connection closed: bytes that the backend may have read; 0: unknown
+}
+
+// clientWindow is the receive window of the connection. It is large enough not to limit
+// anything, as in Go's transport: each stream has its own window, and a client that does
+// not read must not stop the other streams.
+const clientWindow = 1 << 30
+
+// maxPendingH2 is how many requests may wait for a new connection.
+const maxPendingH2 = 100
+
+// maxSharedStreams is how many requests share a connection while another one may be opened. All their clients move together
+// in an upgrade, and pause for longer the more they are.
+const maxSharedStreams = 100
+
+// groupH2 holds the connections of one thread to one backend.
+type groupH2 struct {
+	conns      []*clientH2
+	maxStreams int // concurrent streams that the newest connection allowed
+}
+
+// connectH2 is Thread.connect for HTTP/2 backends.
+func (t *Thread) connectH2(x *Exchange, b *Backend) (Upstream, bool, *l7.Error) {
+	find := t.connectionH2
+	// Other nodes accept the long heads of messages, and a handshake would delay each larger one.
+	if x.history.isolated || !b.Endpoint.mayShareH2(x.Session.Request.Header) ||
+		httpmsg.HeadWeight(x.Session.Request) > b.Endpoint.longestAccepted.maxShared() && x.kind != KindPeerCall {
+		find = t.dialSoloH2
+	}
+	c, err := find(b.Endpoint, &b.Pool.Config.Connections, b.Endpoint.serverNameOf(x.Session.Request))
+	if err != nil {
+		return nil, false, err
+	}
+	r := c.newRequest(x)
+	if c.settingsReceived {
+		t.Counts.Reuses.Add(1)
+		r.reserve()
+	} else {
+		r.enqueue()
+	}
+	return r, c.settingsReceived, nil
+}
+
+// connectionH2 returns a connection to e with room for one more request. It opens one if
+// there is none. serverName is that of connectionScope.
+func (t *Thread) connectionH2(e *Endpoint, limits *config.PoolLimits, serverName string) (*clientH2, *l7.Error) {
+	g := t.groupH2(e)
+	var full *clientH2 // the backend does not read its uploads, so a new request would wait
+	for _, c := range g.conns {
+		switch {
+		case c.serverName != serverName, c.freeStreams() <= 0:
+		case c.settingsReceived && (c.conn.Blocked() || c.conn.Streams() >= maxSharedStreams):
+			full = c
+		default:
+			return c, nil
+		}
+	}
+	switch t.evictH2(e, limits, serverName); {
+	case !e.atLimit(limits), len(g.conns) == 0: // each thread needs a connection, because streams cannot move to another one
+	case full != nil:
+		return full, nil
+	default:
+		return nil, &l7.Error{Status: 503, Reason: lb.Overload, Failure: l7.FailedConnect}
+	}
+	c, err := t.dialH2(e, limits, serverName)
+	if err != nil {
+		return nil, httpmsg.DialError(err)
+	}
+	return c, nil
+}
+
+// evictH2 precedes a new connection for a server name. If e is at its limit, or the thread has its share of idle
+// connections, it closes the one of another name that has been idle longest. So clients cannot fill e with names.
+func (t *Thread) evictH2(e *Endpoint, limits *config.PoolLimits, serverName string) {
+	g := t.H2.groups[e]
+	if serverName == "" || g == nil {
+		return
+	}
+	var oldest *clientH2
+	idle := 0
+	for _, c := range g.conns {
+		if c.serverName == serverName || !c.settingsReceived || c.conn.Streams()+c.reserved > 0 {
+			continue
+		}
+		if idle++; oldest == nil || c.idleSince < oldest.idleSince {
+			oldest = c
+		}
+	}
+	if oldest != nil && (idle >= limits.Idle/len(t.Engine.Threads) || e.atLimit(limits)) {
+		oldest.finish()
+	}
+}
+
+func (t *Thread) groupH2(e *Endpoint) *groupH2 {
+	g := t.H2.groups[e]
+	if g == nil {
+		g = &groupH2{maxStreams: maxPendingH2}
+		t.H2.groups[e] = g
+	}
+	return g
+}
+
+func (t *Thread) dialH2(e *Endpoint, limits *config.PoolLimits, serverName string) (*clientH2, error) {
+	g, now := t.groupH2(e), t.Loop.Now()
+	c := &clientH2{thread: t, endpoint: e, group: g, limits: limits, openedAt: now, lastReceived: now, idleSince: now}
+	c.maxAge, c.serverName = withJitter(limits.MaxAge), strings.Clone(serverName)
+	to := e.Remote
+	to.Priority, to.KeepAlive = true, true // many requests share the connection
+	if err := c.socket.Dial(t.Loop, to, c); err != nil {
+		e.dialFailed(err, now, now)
+		return nil, err
+	}
+	c.transport = &c.socket
+	e.Open.Add(1)
+	e.permits.Load().Settle()
+	t.Counts.Dials.Add(1)
+	g.conns = append(g.conns, c)
+	t.Loop.Set(&c.timer, limits.ConnectTimeout, c)
+	return c, nil
+}
+
+// freeStreams returns how many more requests the connection can take.
+func (c *clientH2) freeStreams() int {
+	if c.endpoint.isStale(c.openedAt) || c.awaitsPong() && c.thread.Loop.Now()-c.pingSentAt > c.limits.ConnectTimeout {
+		return 0
+	}
+	if c.Solo {
+		return 1 - len(c.pending) - c.reserved - c.requestCount()
+	}
+	free, opened := min(maxPendingH2, c.group.maxStreams)-len(c.pending), len(c.pending)
+	if c.settingsReceived {
+		free, opened = c.conn.Available()-c.reserved, c.conn.Opened()+c.reserved
+	}
+	if limit := int(c.endpoint.requestLimit.Load()); limit > 0 {
+		free = min(free, limit-opened)
+	}
+	return free
+}
+
+// learnRequestLimit learns after how many requests the backend closes connections. nginx
+// does that (keepalive_requests), and refuses all streams after the last one. Two
+// connections that end after the same number set the limit. A connection that exceeds the
+// number removes it.
+func (c *clientH2) learnRequestLimit() {
+	e, taken := c.endpoint, int32(c.conn.Processed())
+	switch {
+	case taken < 0 && c.conn.Streams() == 0 && int32(c.conn.Opened()) >= e.requestLimit.Load():
+		if e.requestLimit.Load() > 0 {
+			e.requestLimit.Store(0)
+		}
+	case taken > 0 && !c.goawayNoted:
+		c.goawayNoted = true
+		if e.lastGoawayRequests.Swap(taken) != taken {
+			taken = 0
+		}
+		e.requestLimit.Store(taken)
+	}
+}
+
+// Connected implements loop.Dialer.
+func (c *clientH2) Connected(err error) {
+	switch {
+	case err != nil:
+		c.endpoint.dialFailed(err, c.openedAt, c.thread.Loop.Now())
+		c.failConnect(httpmsg.DialError(err))
+	case c.endpoint.secure != nil:
+		c.startTLS()
+	default:
+		c.startH2()
+	}
+}
+
+// startH2 begins HTTP/2 on a connected transport. Requests wait for the backend's SETTINGS,
+// which limit the number of streams: one round trip per connection avoids refused streams.
+func (c *clientH2) startH2() {
+	limits := &c.thread.Engine.View.Load().Config.Limits
+	c.conn = h2.New(&h2.Config{Client: true, ConnWindow: clientWindow, HeaderList: uint32(limits.Head), Fields: max(limits.Fields, h1.ResponseFields)}, c)
+	c.conn.UseSpares(&c.thread.SparesH2)
+	c.scheduleFlush()
+}
+
+// startPending starts the requests that wait for the SETTINGS. Requests beyond the
+// backend's limit move to another connection.
+func (c *clientH2) startPending() {
+	if c.conn.Available() == 0 { // another connection would have the same limit
+		c.failConnect(&l7.Error{Status: 503, Source: l7.FromUpstream, Reason: lb.Overload, Err: h2.ErrNoStream, Failure: l7.FailedConnect})
+		return
+	}
+	c.settingsReceived, c.rtt = true, c.transport.RTT()
+	c.endpoint.Reachability.Connected()
+	c.idleSince = c.thread.Loop.Now()
+	c.group.maxStreams = c.conn.Available()
+	waiting := c.pending
+	c.pending = nil
+	taken := min(len(waiting), c.freeStreams())
+	for _, p := range waiting[:taken] {
+		p.request.reserve()
+	}
+	for _, p := range waiting[taken:] {
+		if p.waits() {
+			p.request.reassign()
+		}
+	}
+	for _, p := range waiting[:taken] {
+		if r := p.request; p.waits() {
+			r.awaitsConn = false
+			r.x.connected()
+		}
+	}
+	c.endpoint.wakeQueue(c.thread) // the backend may allow more streams than assumed
+	c.setTimer()
+}
+
+// startTLS begins the TLS handshake with the backend.
+func (c *clientH2) startTLS() {
+	c.transport = c.endpoint.secure.start(c.thread, &c.socket, c, c.serverName, func(err error) {
+		if err != nil {
+			c.failConnect(httpmsg.TLSError(err))
+			return
+		}
+		c.startH2()
+	})
+}
+
+// failConnect ends a connection that was not established, with all requests that wait for
+// it.
+func (c *clientH2) failConnect(e *l7.Error) {
+	if len(c.pending) == 0 && e.Source == l7.FromUpstream {
+		c.endpoint.Reachability.prewarmFailures.Add(1)
+	}
+	waiting := c.pending
+	c.pending = nil
+	c.close()
+	for _, p := range waiting {
+		if p.waits() {
+			p.request.detach().UpstreamFailed(e)
+		}
+	}
+}
+
+// streamEnded updates the connection after a stream has ended.
+func (c *clientH2) streamEnded() {
+	if c.conn.Streams() == 0 {
+		if c.Solo {
+			c.conn.Drain()
+			c.scheduleFlush()
+		}
+		c.idleSince = c.thread.Loop.Now()
+		c.setTimer()
+	}
+}
+
+// Received implements loop.User.
+func (c *clientH2) Received(p []byte) {
+	if c.closed || c.conn == nil {
+		return
+	}
+	c.lastReceived = c.thread.Loop.Now()
+	err := c.conn.Receive(p, c.lastReceived)
+	switch {
+	case c.settingsReceived:
+		c.learnRequestLimit()
+	case err != nil:
+		c.failConnect(&l7.Error{Status: 502, Source: l7.FromUpstream, Reason: lb.UpstreamProtocol, Err: err, Failure: l7.FailedConnect})
+		return
+	case c.conn.SettingsReceived():
+		c.startPending()
+	}
+	c.scheduleFlush() // flush closes the connection if it is Done
+}
+
+// Writable implements loop.User.
+func (c *clientH2) Writable() { c.flush() }
+
+// Ended implements loop.User.
+func (c *clientH2) Ended(err error) {
+	if !c.settingsReceived {
+		c.failConnect(&l7.Error{Status: 502, Source: l7.FromUpstream, Reason: lb.ConnectFailed, Err: err, Failure: l7.FailedConnect})
+		return
+	}
+	c.readByPeer = c.endpoint.bytesReadByBackend(&c.socket, err)
+	c.close()
+	c.conn.Fail(err)
+}
+
+// scheduleFlush makes RunLater run at the end of the turn.
+func (c *clientH2) scheduleFlush() {
+	if !c.flushScheduled {
+		c.flushScheduled = true
+		c.thread.Loop.Later(c)
+	}
+}
+
+// RunLater implements loop.Runner. It reports failed requests, whose exchanges could not be
+// called back before, and writes the output.
+func (c *clientH2) RunLater() {
+	c.flushScheduled = false
+	failed := c.failures
+	c.failures = nil
+	for _, r := range failed {
+		e := r.failure
+		r.failure = nil
+		if x := r.detach(); x != nil {
+			x.UpstreamFailed(e)
+		}
+		r.recycle()
+	}
+	c.flush()
+}
+
+// flush passes output to the transport as long as the kernel accepts it.
+func (c *clientH2) flush() {
+	if c.closed || c.conn == nil {
+		return
+	}
+	for c.transport.Buffered() < WriteAheadH2 {
+		out := c.conn.Output()
+		if len(out) == 0 {
+			break
+		}
+		c.transport.WriteMutable(out)
+		c.conn.Advance(len(out))
+	}
+	if c.conn.Done() && c.reserved == 0 {
+		c.finish()
+		return
+	}
+	if full := c.conn.Congested(); full != c.readPaused {
+		c.readPaused = full
+		if full {
+			c.transport.Pause()
+		} else {
+			c.transport.Resume()
+		}
+	}
+}
+
+// setTimer sets the timer to the next check.
+func (c *clientH2) setTimer() {
+	if c.closed {
+		return
+	}
+	d := c.thread.H2.Timeouts.Check
+	if c.conn.Streams() == 0 && !c.awaitsPong() {
+		now := c.thread.Loop.Now()
+		d = max(0, min(c.idleSince+c.limits.IdleTimeout, c.openedAt+c.maxAge)-now)
+	}
+	c.thread.Loop.Set(&c.timer, d, c)
+}
+
+// errPingTimeout ends a connection whose backend does not respond to a PING.
+var errPingTimeout = errors.New("backend does not respond to PING")
+
+// Expired implements loop.Expirer. It closes a connection that was not established in time,
+// because all new requests would wait for it. On an established one it enforces the
+// timeouts.
+func (c *clientH2) Expired(*loop.Timer) {
+	if !c.settingsReceived {
+		c.failConnect(&l7.Error{Status: 504, Source: l7.FromUpstream, Reason: lb.ConnectTimeout, Failure: l7.FailedConnect})
+		return
+	}
+	now := c.thread.Loop.Now()
+	if now-c.openedAt >= c.maxAge || c.conn.Streams() == 0 && now-c.idleSince >= c.limits.IdleTimeout {
+		c.conn.Drain() // no new requests; Done after the last response
+	}
+	c.dropStalled(now)
+	if !c.checkAlive(now) {
+		c.close()
+		c.conn.Fail(errPingTimeout)
+		return
+	}
+	c.scheduleFlush()
+	c.setTimer()
+}
+
+// checkAlive sends a PING to a backend whose streams are silent, and reports false if the last PING was not
+// answered in time.
+func (c *clientH2) checkAlive(now time.Duration) bool {
+	limit := c.thread.H2.Timeouts.PingAfter
+	if c.awaitsPong() {
+		return now-c.pingSentAt < limit
+	}
+	if c.conn.Streams() > 0 && now-max(c.lastReceived, c.busySince) >= limit {
+		c.ping(now)
+	}
+	return true
+}
+
+// probe sends a PING after a request that was sent at a time and ends without a response, if nothing else has arrived
+// either. With short deadlines, checkAlive may never find an open stream on a connection that a firewall has forgotten.
+func (c *clientH2) probe(sentAt time.Duration) {
+	if now := c.thread.Loop.Now(); !c.closed && c.lastReceived <= sentAt && now-c.lastReceived >= minProbeSilence && !c.awaitsPong() {
+		c.ping(now)
+	}
+}
+
+// minProbeSilence keeps clients that cancel at once from causing many PINGs.
+const minProbeSilence = 500 * time.Millisecond
+
+func (c *clientH2) ping(now time.Duration) {
+	if c.pings.spend(now, c.conn.Opened()) {
+		c.pingSentAt = now
+		c.conn.Ping()
+		c.scheduleFlush()
+	}
+}
+
+// awaitsPong reports whether nothing has arrived since the last PING.
+func (c *clientH2) awaitsPong() bool { return c.pingSentAt > c.lastReceived }
+
+// dropStalled ends the requests whose bodies the backend does not read.
+func (c *clientH2) dropStalled(now time.Duration) {
+	c.conn.Each(func(s *h2.Stream) {
+		r := s.Owner.(*RequestH2)
+		if s.Buffered() == 0 || s.Sent() != r.lastSent {
+			r.lastSent, r.stalledSince = s.Sent(), now
+			return
+		}
+		if now-r.stalledSince < c.thread.H2.Timeouts.Stall {
+			return
+		}
+		x := r.detach()
+		r.resetStream(h2.Cancel)
+		if x != nil {
+			x.UpstreamFailed(r.closeError(loop.ErrStalled))
+		}
+		r.recycle()
+	})
+}
+
+// finish closes the connection after everything is written.
+func (c *clientH2) finish() {
+	if c.unregister() {
+		c.transport.Finish()
+	}
+}
+
+// close closes the connection at once. conn.Fail informs the streams.
+func (c *clientH2) close() {
+	if c.unregister() {
+		c.transport.Close()
+	}
+}
+
+// unregister removes the connection from the counters and lists. It reports false if that
+// was done before.
+func (c *clientH2) unregister() bool {
+	if c.closed {
+		return false
+	}
+	c.closed = true
+	c.thread.Loop.Stop(&c.timer)
+	c.endpoint.connectionClosed(c.thread)
+	g := c.group
+	if i := slices.Index(g.conns, c); i >= 0 {
+		g.conns = slices.Delete(g.conns, i, i+1)
+	}
+	if len(g.conns) == 0 && c.thread.H2.groups[c.endpoint] == g {
+		delete(c.thread.H2.groups, c.endpoint)
+	}
+	return true
+}
+
+// gRPC servers close a connection at the fourth PING without a response frame in between, unless
+// the PINGs are 5 minutes apart (gRFC A8).
+const (
+	maxQuickPings    = 3
+	slowPingInterval = 310 * time.Second
+)
+
+// pingBudget limits the PINGs to a backend whose streams are silent.
+type pingBudget struct {
+	spent  int           // PINGs since the last HEADERS or DATA frame
+	lastAt time.Duration // loop time of the last PING
+	opened int           // streams that the connection had opened by then
+}
+
+// spend counts a PING, or reports false if it has to wait. After the first PING, only a new request
+// justifies an early one.
+func (b *pingBudget) spend(now time.Duration, opened int) bool {
+	quick := b.spent == 0 || b.spent < maxQuickPings && opened > b.opened
+	if !quick && now-b.lastAt < slowPingInterval {
+		return false
+	}
+	b.spent, b.lastAt, b.opened = b.spent+1, now, opened
+	return true
+}
+
+// refill follows a HEADERS or DATA frame of the backend.
+func (b *pingBudget) refill() { b.spent = 0 }
+
+// headLimit learns the weight (httpmsg.HeadWeight) of the heaviest request head that a backend accepts
+// without closing its HTTP/2 connection. All threads may use it.
+type headLimit struct {
+	longest atomic.Int64 // a negative value is a negated loop time: until then, accepted heads are not recorded
+}
+
+// minSharedHead is the weight up to which heads always share connections.
+const minSharedHead = 4 << 10
+
+// soloPeriod is how long heavier heads get connections of their own after a backend has
+// closed a connection.
+const soloPeriod = time.Minute
+
+// maxShared returns the weight of the heaviest head that may share a connection.
+func (l *headLimit) maxShared() int { return max(minSharedHead, int(l.longest.Load())) }
+
+// Accepted records that the backend has responded to a head.
+func (l *headLimit) Accepted(weight int, now time.Duration) {
+	if longest := l.longest.Load(); int64(weight) > longest && -longest <= int64(now) {
+		l.longest.Store(int64(weight))
+	}
+}
+
+// suspect records a head that may have made the backend close a connection.
+func (l *headLimit) suspect(weight int, now time.Duration) {
+	if weight > minSharedHead {
+		l.longest.Store(-int64(now + soloPeriod))
+	}
+}

@@ -1,0 +1,446 @@
+package engine
+
+import (
+	"errors"
+	"slices"
+	"strconv"
+	"time"
+
+	"github.com/cirque-lb/lb"
+	"github.com/cirque-lb/lb/internal/l7/grpc"
+	"github.com/cirque-lb/lb/internal/l7/h2"
+	"github.com/cirque-lb/lb/internal/l7/httpfield"
+	"github.com/cirque-lb/lb/internal/l7/httpmsg"
+	"github.com/cirque-lb/lb/internal/l7/loop"
+	"github.com/cirque-lb/lb/l7"
+)
+
+// RequestH2 is a request on a clientH2. It implements Upstream.
+type RequestH2 struct {
+	C            *clientH2
+	serial       uint64     `recycle:"keep"` // number of the attempts that used this object before
+	x            *Exchange  // nil after the exchange has ended
+	stream       *h2.Stream // nil before SendHead and after the stream has ended
+	awaitsConn   bool       // waits for the connection's SETTINGS
+	reserved     bool
+	headReceived bool      // the response head arrived
+	failure      *l7.Error // to be reported to x later in the turn
+
+	requestOffset uint64 // bytes written to the socket before the head
+	lastSent      int64  // bytes of s sent at the last check
+	stalledSince  time.Duration
+	interimBytes  int // size of the interim heads so far
+	tunnel        httpmsg.TunnelH2
+	webSocketKey  string // of a client that speaks HTTP/1
+}
+
+// newRequest returns the upstream of an attempt.
+func (c *clientH2) newRequest(x *Exchange) *RequestH2 {
+	r := c.thread.H2.requests.Get()
+	r.C = c
+	r.x = x
+	return r
+}
+
+// enqueue makes the request wait for the connection.
+func (r *RequestH2) enqueue() {
+	r.awaitsConn = true
+	r.C.pending = append(r.C.pending, pendingH2{r, r.serial})
+}
+
+// reassign moves a waiting request to another connection.
+func (r *RequestH2) reassign() {
+	to, err := r.C.thread.connectionH2(r.C.endpoint, r.C.limits, r.C.serverName)
+	switch {
+	case err != nil:
+		r.awaitsConn = false
+		r.failLater(err)
+	case to.settingsReceived:
+		r.C = to
+		r.awaitsConn = false
+		r.reserve()
+		r.x.connected()
+	default:
+		r.C = to
+		r.enqueue()
+	}
+}
+
+func (r *RequestH2) reserve() {
+	r.reserved = true
+	r.C.reserved++
+}
+
+func (r *RequestH2) unreserve() {
+	if r.reserved {
+		r.reserved = false
+		r.C.reserved--
+	}
+}
+
+// detach clears both ends of the link to the exchange, and returns that, or nil if there was none.
+func (r *RequestH2) detach() *Exchange {
+	x := r.x
+	if x != nil {
+		x.Upstream = nil
+	}
+	r.x, r.awaitsConn = nil, false
+	r.unreserve()
+	return x
+}
+
+// recycle returns the request to the free list if nothing refers to it.
+func (r *RequestH2) recycle() {
+	if r.x != nil || r.stream != nil || r.failure != nil {
+		return
+	}
+	r.C.thread.H2.requests.Put(r)
+}
+
+func (r *RequestH2) Reset() { *r = RequestH2{serial: r.serial + 1} }
+
+// unlink follows the end of the codec's stream. Both objects are recycled, at different times.
+func (r *RequestH2) unlink() {
+	r.stream.Owner, r.stream = nil, nil
+	r.C.streamEnded()
+}
+
+// pendingH2 refers to a request that waits for a connection. The start of one such request can
+// end others, whose objects then serve new requests.
+type pendingH2 struct {
+	request *RequestH2
+	serial  uint64
+}
+
+// waits reports whether the object still is that request, and the request still waits.
+func (p pendingH2) waits() bool { return p.request.serial == p.serial && p.request.awaitsConn }
+
+var errHeadOverPeerLimit = errors.New("the head is longer than the backend's SETTINGS_MAX_HEADER_LIST_SIZE")
+
+// SendHead implements Upstream, as do the methods below up to Abort.
+func (r *RequestH2) SendHead(req *l7.Request, end bool) {
+	c := r.C
+	r.unreserve()
+	if n := httpmsg.HeaderListSize(req); n > c.conn.PeerHeaderList() {
+		r.failLater(&l7.Error{Status: 431, Source: l7.FromClient, Reason: lb.HeadTooLarge, Err: errHeadOverPeerLimit})
+		return
+	}
+	if !c.Solo && !c.endpoint.mayShareH2(req.Header) { // a filter has added the credentials
+		r.x.history.isolated = true
+		r.failLater(&l7.Error{Status: 502, Reason: lb.UpstreamProtocol, Err: errSharedConnection, Failure: l7.FailedRefused})
+		return
+	}
+	s, err := c.open(r, req.Method == "HEAD")
+	if err != nil {
+		r.failLater(&l7.Error{Status: 502, Source: l7.FromUpstream, Reason: lb.UpstreamReset, Err: err, Failure: l7.FailedRefused})
+		return
+	}
+	r.stream = s
+	r.requestOffset = c.socket.Written() + uint64(c.socket.Buffered())
+	r.stalledSince = c.thread.Loop.Now()
+	conn := c.conn
+	if req.Upgrade != "" && conn.ExtendedConnect() && httpfield.EqualFold(req.Upgrade, "websocket") {
+		r.writeConnect(req)
+		return
+	}
+	conn.BeginHead(s)
+	conn.Field(":method", req.Method)
+	conn.Field(":scheme", c.scheme())
+	if req.Host != "" {
+		conn.Field(":authority", req.Host)
+	}
+	conn.Field(":path", req.Target)
+	httpmsg.WriteFields(conn, req.Header)
+	if req.Length > 0 || req.Length == 0 && httpmsg.NeedsContentLength(req.Method) {
+		conn.Field("content-length", strconv.FormatInt(req.Length, 10))
+	}
+	if grpc.IsNative(req) {
+		conn.Field("te", "trailers")
+	}
+	conn.EndHead(end)
+	c.scheduleFlush()
+}
+
+// open opens a stream for r if the backend accepts one.
+func (c *clientH2) open(r *RequestH2, noBody bool) (*h2.Stream, error) {
+	if c.closed {
+		return nil, h2.ErrNoStream
+	}
+	if c.conn.Streams() == 0 {
+		c.busySince = c.thread.Loop.Now()
+		defer c.setTimer()
+	}
+	return c.conn.Open(r, noBody)
+}
+
+func (c *clientH2) scheme() string {
+	if c.endpoint.secure != nil {
+		return "https"
+	}
+	return "http"
+}
+
+// failLater reports a failure to the exchange after its current call has returned.
+func (r *RequestH2) failLater(e *l7.Error) {
+	r.failure = e
+	r.C.failures = append(r.C.failures, r)
+	r.C.scheduleFlush()
+}
+
+func (r *RequestH2) SendBody(p []byte, end bool) {
+	if r.stream != nil {
+		r.C.thread.WriteH2(r.C.transport, r.C.conn, r.stream, p, end)
+		r.C.scheduleFlush()
+	}
+}
+
+func (r *RequestH2) SendTrailers(h l7.Header) {
+	if r.stream == nil {
+		return
+	}
+	conn := r.C.conn
+	conn.BeginHead(r.stream)
+	httpmsg.WriteFields(conn, h)
+	conn.EndHead(true)
+	r.C.scheduleFlush()
+}
+
+func (r *RequestH2) PauseBody() {
+	if r.stream != nil {
+		r.C.conn.Pause(r.stream)
+	}
+}
+
+func (r *RequestH2) ResumeBody() {
+	if r.stream != nil {
+		r.C.conn.Resume(r.stream)
+		r.C.scheduleFlush()
+	}
+}
+
+func (r *RequestH2) Buffered() int {
+	if r.stream == nil {
+		return 0
+	}
+	return r.stream.Buffered()
+}
+
+func (r *RequestH2) Abort() {
+	c, x := r.C, r.detach()
+	if !c.settingsReceived {
+		c.removePending(r)
+		return
+	}
+	if r.tunnel != httpmsg.TunnelOpen || r.stream == nil || !r.stream.Finished() || !x.responseComplete {
+		r.resetStream(h2.Cancel) // otherwise both directions have ended, and queued bytes are still sent
+	}
+	r.recycle()
+}
+
+// removePending removes r from the requests that wait for the connection. After the last
+// one it gives up the connection.
+func (c *clientH2) removePending(r *RequestH2) {
+	if i := slices.Index(c.pending, pendingH2{r, r.serial}); i >= 0 {
+		c.pending = slices.Delete(c.pending, i, i+1)
+	}
+	if len(c.pending) == 0 && c.endpoint.Key.node == "" { // requests to other nodes do not wait long enough for a slow handshake
+		c.close()
+	}
+}
+
+// resetStream sends RST_STREAM if the stream is open.
+func (r *RequestH2) resetStream(code h2.ErrCode) {
+	if r.stream != nil {
+		r.C.conn.Reset(r.stream, code)
+		r.unlink()
+		r.C.scheduleFlush()
+	}
+}
+
+// rejectResponse ends the attempt because of an invalid response.
+func (r *RequestH2) rejectResponse(err error) {
+	x := r.detach()
+	r.resetStream(h2.Cancel)
+	x.UpstreamFailed(httpmsg.ResponseError(err))
+	r.recycle()
+}
+
+// finishResponse ends a whole response. It cancels the rest of the request.
+func (r *RequestH2) finishResponse(deliver func(*Exchange)) {
+	if r.stream != nil && !r.stream.Finished() {
+		r.resetStream(h2.Cancel)
+	}
+	deliver(r.detach())
+	r.recycle()
+}
+
+// closeError returns the error of a stream that ended before its response did.
+func (r *RequestH2) closeError(err error) *l7.Error {
+	e := &l7.Error{Status: 502, Source: l7.FromUpstream, Reason: lb.UpstreamReset, Sent: true, Err: err}
+	var stream *h2.StreamError
+	var conn *h2.ConnError
+	switch {
+	case err == nil:
+		e.Err = errors.New("stream closed without a response")
+	case errors.As(err, &stream):
+		switch {
+		case stream.Unprocessed:
+			if e.Failure, e.Sent = l7.FailedRefused, false; stream.Goaway {
+				e.Failure = l7.FailedGoaway
+			}
+		case !stream.Remote:
+			e.Reason = lb.UpstreamProtocol
+		case !r.headReceived && stream.Code == h2.InternalError: // as a reset of HTTP/1
+			e.Failure = l7.FailedNoResponse
+		}
+	case errors.As(err, &conn):
+		e.Reason = lb.UpstreamProtocol
+	case errors.Is(err, loop.ErrStalled), errors.Is(err, loop.ErrSlow), errors.Is(err, errPingTimeout):
+		e.Status, e.Reason = 504, lb.UpstreamTimeout
+		if !r.headReceived {
+			e.Failure = l7.FailedTimeout
+		}
+	case !r.headReceived:
+		e.Failure = l7.FailedNoResponse
+		e.Sent = r.C.readByPeer == 0 || r.C.readByPeer > r.requestOffset
+	}
+	return e
+}
+
+// WebSockets over HTTP/2 use an extended CONNECT (RFC 8441), which needs neither
+// Sec-WebSocket-Key nor Sec-WebSocket-Accept. The exchange supports Upgrade only, so this
+// file translates on both sides, and adds the key of RFC 6455 where the peer needs one.
+// Some clients, undici among them, send a key over HTTP/2 and check the response to it.
+
+// writeConnect writes the head of an extended CONNECT.
+func (r *RequestH2) writeConnect(req *l7.Request) {
+	r.tunnel = httpmsg.TunnelRequested
+	r.webSocketKey = req.Header.Get("sec-websocket-key")
+	conn := r.C.conn
+	conn.BeginHead(r.stream)
+	conn.Field(":method", "CONNECT")
+	conn.Field(":protocol", "websocket")
+	conn.Field(":scheme", r.C.scheme())
+	conn.Field(":authority", req.Host)
+	conn.Field(":path", req.Target)
+	header := slices.Clone(req.Header)
+	header.Del("sec-websocket-key")
+	httpmsg.WriteFields(conn, header)
+	conn.EndHead(false)
+	r.C.scheduleFlush()
+}
+
+// openTunnel converts the backend's 2xx into a 101.
+func (r *RequestH2) openTunnel() {
+	r.tunnel = httpmsg.TunnelOpen
+	res := &r.x.responseH2
+	res.Status, res.Length, res.Upgrade = 101, -1, "websocket"
+	if r.webSocketKey != "" {
+		res.Header.Set("Sec-WebSocket-Accept", httpmsg.WebSocketAccept(r.webSocketKey))
+	}
+}
+
+// The functions below implement h2.Handler for clientH2: they pass responses to their exchanges.
+
+// Head implements h2.Handler.
+func (c *clientH2) Head(s *h2.Stream, h *h2.Head, end bool) {
+	r := s.Owner.(*RequestH2)
+	c.pings.refill()
+	if r.x == nil {
+		return
+	}
+	if h.TooLarge {
+		r.rejectResponse(errors.New("response headers exceed the limit"))
+		return
+	}
+	res := &r.x.responseH2
+	header := res.Header[:0]
+	for _, f := range h.Fields {
+		if f.Name != "content-length" {
+			header = append(header, l7.Field(f))
+		}
+	}
+	if h.Status < 200 {
+		if r.interimBytes += httpfield.Size(header); r.interimBytes > maxInterimBytes {
+			r.rejectResponse(errInterim)
+			return
+		}
+		r.x.UpstreamInterim(h.Status, header)
+		res.Header = header
+		return
+	}
+	r.headReceived = true
+	if c.Solo {
+		c.endpoint.longestAccepted.Accepted(httpmsg.HeadWeight(&r.x.UpstreamRequest), c.thread.Loop.Now())
+	}
+	*res = l7.Response{Status: h.Status, Version: l7.HTTP20, Header: header, Length: h.Length}
+	if r.tunnel == httpmsg.TunnelRequested && h.Status < 300 {
+		r.openTunnel()
+		serial := r.serial
+		r.x.UpstreamHead(res, false)
+		if end && r.serial == serial && r.x != nil {
+			r.x.UpstreamBody(nil, true)
+		}
+		return
+	}
+	if !end {
+		r.x.UpstreamHead(res, false)
+		return
+	}
+	r.finishResponse(func(x *Exchange) { x.UpstreamHead(res, true) })
+}
+
+// Data implements h2.Handler.
+func (c *clientH2) Data(s *h2.Stream, p []byte, end bool) {
+	r := s.Owner.(*RequestH2)
+	if c.pings.refill(); r.x != nil {
+		r.x.sizeResponseWindow(c, s)
+	}
+	switch {
+	case r.x == nil:
+	case r.tunnel == httpmsg.TunnelOpen:
+		r.x.UpstreamBody(p, end) // of this direction only
+	case end:
+		r.finishResponse(func(x *Exchange) { x.UpstreamBody(p, true) })
+	default:
+		r.x.UpstreamBody(p, false)
+	}
+}
+
+// Trailers implements h2.Handler.
+func (c *clientH2) Trailers(s *h2.Stream, fields []h2.Field) {
+	r := s.Owner.(*RequestH2)
+	if r.x == nil {
+		return
+	}
+	h := make(l7.Header, len(fields))
+	for i, f := range fields {
+		h[i] = l7.Field(f)
+	}
+	r.finishResponse(func(x *Exchange) { x.UpstreamTrailers(h) })
+}
+
+// StreamWritable implements h2.Handler.
+func (c *clientH2) StreamWritable(s *h2.Stream) {
+	if r := s.Owner.(*RequestH2); r.x != nil {
+		r.x.upstreamWritable()
+	}
+}
+
+// Closed implements h2.Handler.
+func (c *clientH2) Closed(s *h2.Stream, err error) {
+	r := s.Owner.(*RequestH2)
+	r.unlink()
+	if x := r.detach(); x != nil {
+		e := r.closeError(err)
+		closedIdle := e.Failure == l7.FailedNoResponse && !e.Sent // the backend had read no byte of the request
+		if !r.headReceived && !closedIdle && closedByFault(err) {
+			c.isolate(x, e)
+		}
+		x.UpstreamFailed(e)
+	}
+	r.recycle()
+}
+
+// Refused implements h2.Handler. Only servers get it.
+func (c *clientH2) Refused(uint32, *h2.Head, *h2.StreamError) {}

@@ -1,0 +1,58 @@
+package engine
+
+import (
+	"errors"
+
+	"github.com/cirque-lb/lb/internal/config"
+	"github.com/cirque-lb/lb/internal/l7/h2"
+	"github.com/cirque-lb/lb/internal/l7/httpmsg"
+	"github.com/cirque-lb/lb/l7"
+)
+
+// Some backends close an HTTP/2 connection, with all requests on it, if the head of one
+// request is longer than they accept. So a request with a long head gets a connection of
+// its own, until the backend has responded to a head of that length. If a connection ends
+// with a request on it, the next attempt of that request uses a connection of its own. If
+// that one ends as well, no attempt follows, because it would end the connections of the
+// next backend.
+
+// dialSoloH2 opens a connection to e for one request.
+func (t *Thread) dialSoloH2(e *Endpoint, limits *config.PoolLimits, serverName string) (*clientH2, *l7.Error) {
+	if t.evictH2(e, limits, serverName); e.atLimit(limits) {
+		return nil, ErrorFull()
+	}
+	c, err := t.dialH2(e, limits, serverName)
+	if err != nil {
+		return nil, httpmsg.DialError(err)
+	}
+	c.Solo = true
+	return c, nil
+}
+
+// requestCount returns how many requests the connection has carried.
+func (c *clientH2) requestCount() int {
+	if c.conn == nil {
+		return 0
+	}
+	return c.conn.Opened()
+}
+
+// closedByFault reports whether a stream ended because the backend closed the connection,
+// other than by a GOAWAY without an error.
+func closedByFault(err error) bool {
+	var stream *h2.StreamError
+	if errors.As(err, &stream) {
+		return stream.ConnectionFault
+	}
+	return err != nil
+}
+
+// isolate gives the next attempt of a request that may have ended its connection a
+// connection of its own.
+func (c *clientH2) isolate(x *Exchange, e *l7.Error) {
+	c.endpoint.longestAccepted.suspect(httpmsg.HeadWeight(&x.UpstreamRequest), c.thread.Loop.Now())
+	if c.Solo {
+		e.Failure = l7.FailedOther
+	}
+	x.history.isolated, x.connectionReused = true, true // the other requests on the connection are repeated as if it had closed idle
+}

@@ -1,0 +1,296 @@
+package engine
+
+import (
+	"slices"
+	"time"
+
+	"github.com/cirque-lb/lb"
+	"github.com/cirque-lb/lb/internal/config"
+	"github.com/cirque-lb/lb/internal/l7/h1"
+	"github.com/cirque-lb/lb/internal/l7/h2"
+	"github.com/cirque-lb/lb/internal/l7/handover"
+	"github.com/cirque-lb/lb/internal/l7/httpmsg"
+)
+
+// An exchange leaves this process in three steps, in one turn of the loop: Export reads it, BackendConn.Export detaches its
+// connection, and Leave ends it here. Only the last step frees places at backends, so the caller completes each step for
+// the whole group: a waiting request must not start on a connection that is about to move.
+
+// BackendConn is a connection to a backend that carries exchanges.
+type BackendConn interface {
+	// Obstacle returns what prevents Export now, the formats that the result needs, and its size without the exchanges.
+	Obstacle() (handover.Obstacle, handover.Formats, int)
+	// Exchanges calls f for each exchange on the connection.
+	Exchanges(f func(*Exchange))
+	// Retire keeps new requests away from the connection, if they can have another one.
+	Retire()
+	// Export removes the connection from the loop. Exported must follow.
+	Export() handover.Backend
+	// Exported counts the end of the connection in this process.
+	Exported()
+}
+
+// Obstacle returns what prevents the exchange of a client from moving now, or its connection to the backend. listener is
+// that of the client's connection, which a reload may have changed since the request began.
+func (x *Exchange) Obstacle(listener string) (handover.Obstacle, BackendConn) {
+	switch {
+	case x.suspension.active:
+		return handover.Filter, nil
+	case x.Finished:
+		return handover.Busy, nil
+	case x.Responder != nil && (!x.responseHeadSent || x.Upstream == Upstream(x.Responder)):
+		return handover.Cache, nil
+	case x.Upstream == nil || !x.requestHeadSent || x.Session.Response != nil && !x.responseHeadSent:
+		return handover.Busy, nil
+	case x.needsFilters():
+		return handover.Filter, nil
+	case !x.Thread.Engine.View.Load().Has(x.Backend):
+		return handover.Removed, nil
+	case !x.fitsConfiguration(listener):
+		if x.responseHeadSent {
+			return handover.Removed, nil
+		}
+		return handover.Filter, nil
+	}
+	switch up := x.Upstream.(type) {
+	case *ClientH1:
+		return handover.None, up
+	case *RequestH2:
+		if up.stream != nil {
+			return handover.None, up.C
+		}
+	}
+	return handover.Busy, nil
+}
+
+// fitsConfiguration reports whether a receiver with the current configuration has the route and the filters that the
+// exchange needs. Otherwise it would reject the whole group, which would then stay even after the end of this request.
+func (x *Exchange) fitsConfiguration(listener string) bool {
+	v := x.Thread.Engine.View.Load()
+	if v.Snapshot == x.View.Snapshot && listener == x.Session.Request.Listener {
+		return true
+	}
+	s := x.exportRoute()
+	if x.responseHeadSent {
+		s.Response = new(handover.Response)
+	}
+	req := *x.Session.Request
+	req.Listener = listener
+	_, err := v.Place(&s, &req)
+	return err == nil
+}
+
+// needsFilters reports whether a filter has state that a later phase needs.
+func (x *Exchange) needsFilters() bool {
+	if x.PendingMirror != nil || !x.tunnel && !x.RequestComplete && x.filtersRequestBody() {
+		return true
+	}
+	if x.responseHeadSent {
+		return !x.tunnel && x.FiltersResponseBody()
+	}
+	for i := range x.chain.Filters {
+		if f := &x.chain.Filters[i]; f.hasLaterPhases() && !x.callMovable(f) {
+			return true
+		}
+	}
+	return false
+}
+
+// hasLaterPhases reports whether f can run between the head of the request and the Log phases, also in a retry.
+func (f *Filter) hasLaterPhases() bool {
+	return f.Pick != nil || f.Upstream != nil || f.Retry != nil || f.RetryStatus != nil || f.Response != nil || f.ResponseBody != nil ||
+		f.Fail != nil
+}
+
+func (x *Exchange) callMovable(f *Filter) bool {
+	var err error
+	defer x.recoverPanic(f, "Movable", &err)
+	return f.Movable != nil && (!f.Blocking || f.Upstream == nil) && f.Movable(&x.Session)
+}
+
+// Cut ends an exchange that holds other connections in a worker that is about to exit.
+func (x *Exchange) Cut() {
+	if !x.Finished && !x.suspension.active {
+		x.preempt(lb.Draining)
+	}
+}
+
+// Export returns the state of an exchange without an obstacle, and its place in this process. The caller sets the fields
+// about the client and the index of the connection.
+func (x *Exchange) Export() (handover.Exchange, Place) {
+	s, req, t := &x.Session, x.Session.Request, &x.Timeout
+	out := x.exportRoute()
+	out.Request = handover.Request{Method: []byte(req.Method), Host: []byte(req.Host), Target: []byte(req.Target),
+		Upgrade: []byte(req.Upgrade), Version: req.Version, Header: handover.FieldsOf(req.Header), Length: req.Length,
+		MaxBody: x.maxBody, Complete: x.RequestComplete, Paused: x.requestPaused, HasInterim: x.interimSent}
+	out.Attempt, out.Times = x.exportAttempt(), x.exportTimes()
+	out.Timeout = handover.Timeout{Request: t.Request, Attempt: t.Attempt, Idle: t.Idle, Tunnel: t.Tunnel, Total: t.Total,
+		DefaultRequest: t.DefaultRequest, DefaultIdle: t.DefaultIdle}
+	out.BytesIn, out.BytesOut, out.LogFields, out.Private = x.BytesIn, x.bytesOut, handover.FieldsOf(x.ownFields), x.private
+	if res := s.Response; res != nil {
+		out.Response = &handover.Response{Status: x.status, Version: res.Version, Header: handover.FieldsOf(res.Header), Length: res.Length,
+			Complete: x.responseComplete, Paused: x.responsePaused}
+	}
+	if r, ok := x.Upstream.(*RequestH2); ok {
+		out.BackendStream = r.stream.ID()
+	}
+	if t := x.trace; t != nil {
+		out.Trace = &handover.Trace{ID: t.Trace, Span: t.Span, Parent: t.parent, Attempt: t.attempt.id, Sampled: t.Sampled}
+	}
+	chain, _ := x.chain.continuing(out.Filters, x.responseHeadSent)
+	return out, Place{view: x.View, route: x.Route, chain: chain, pool: x.Pool(), Backend: x.Backend}
+}
+
+// StateBytes estimates the size of the result of Export.
+func (x *Exchange) StateBytes() int {
+	req := x.Session.Request
+	n := handover.ExchangeBytes + len(req.Method) + len(req.Host) + len(req.Target) + len(req.Upgrade) + len(x.buffer.data) +
+		handover.FieldBytes(req.Header) + handover.FieldBytes(x.trailers) + handover.FieldBytes(x.ownFields)
+	if res := x.Session.Response; res != nil {
+		n += handover.FieldBytes(res.Header)
+	}
+	return n
+}
+
+// exportRoute returns the fields by which View.Place finds the objects of a configuration.
+func (x *Exchange) exportRoute() handover.Exchange {
+	s := handover.Exchange{Route: handover.Route{Match: config.MatchKey(x.Route.Config.Match)}, Pool: x.Session.Pool.Name,
+		Backend: handover.BackendID(x.Backend.ID()), Filters: x.continuingFilters()}
+	if x.Route.rule != nil {
+		s.Route.Position = x.Route.rule.Position
+	}
+	return s
+}
+
+// continuingFilters returns handover.Exchange.Filters.
+func (x *Exchange) continuingFilters() (names []string) {
+	for i := range x.chain.Filters {
+		if f := &x.chain.Filters[i]; (f.Log != nil || !x.responseHeadSent && f.hasLaterPhases()) && x.callMovable(f) {
+			if names == nil {
+				names = make([]string, len(x.chain.Filters))
+			}
+			names[i] = f.Name
+		}
+	}
+	return names
+}
+
+func (x *Exchange) exportAttempt() handover.Attempt {
+	a := handover.Attempt{Number: x.Session.Attempt, Unprocessed: x.history.unprocessed, MaybeProcessed: x.history.maybeProcessed,
+		ByBalancer: x.pickedByBalancer, Reused: x.connectionReused, HashKey: x.ownHash}
+	if !x.responseHeadSent && x.buffer.fromStart && !x.filtersRequestBody() {
+		a.CanReplay, a.Body, a.Trailers = true, slices.Clone(x.buffer.data), handover.FieldsOf(x.trailers)
+	}
+	switch up := x.Upstream.(type) {
+	case *ClientH1:
+		a.Offset, a.InterimBytes = up.res.requestOffset, up.res.interimBytes
+	case *RequestH2:
+		a.Offset, a.InterimBytes = up.requestOffset, up.interimBytes
+		a.Connect, a.WebSocketKey = up.tunnel != httpmsg.NoTunnel, []byte(up.webSocketKey)
+	}
+	return a
+}
+
+func (x *Exchange) exportTimes() handover.Times {
+	l, start := x.Thread.Loop, x.StartedAt
+	t := handover.Times{Start: x.Session.Start, Age: l.Now() - start, Dispatched: x.dispatchedAt - start, Attempted: x.attemptedAt - start,
+		Sent: x.requestSentAt - start, Responded: x.respondedAt - start, Wait: l.Left(&x.Timer), Extra: x.extraWait}
+	if x.Deadline > 0 {
+		t.Deadline = max(time.Nanosecond, x.Deadline-l.Now())
+	}
+	return t
+}
+
+// Leave ends an exported exchange in this process, and calls BeginTransit. It runs the Log phases of the filters that do
+// not continue. It writes a log line only if logs is set, because the receiver will not. The downstream gets no more calls.
+func (x *Exchange) Leave(continuing []string, logs bool) {
+	t := x.Thread
+	if logs {
+		t.record(x)
+	}
+	t.recorder.End(x.recordID, x.status, t.Loop.Now()-x.StartedAt)
+	if x.trace != nil {
+		t.traces.Put(x.trace)
+	}
+	ending := slices.Clone(x.chain.Filters)
+	for i, name := range continuing {
+		if name != "" {
+			ending[i].Log = nil
+		}
+	}
+	x.chain = new(NewChain(ending))
+	x.Session.Request, x.Parsed = httpmsg.CloneRequest(x.Session.Request), nil // a Blocking phase outlasts the downstream
+	x.Downstream, x.internal, x.Owner, x.Pacer, x.trace, x.dispatchedAt = Discard{}, Discard{}, nil, nil, nil, 0
+	x.Backend.BeginTransit()
+	x.load.isObserved = true // by the next process
+	x.DetachUpstream()
+	x.Finish(nil)
+}
+
+// Obstacle implements BackendConn, as do the four methods below.
+func (c *ClientH1) Obstacle() (handover.Obstacle, handover.Formats, int) {
+	switch {
+	case c.use == useBound:
+		return handover.Shared, 0, 0
+	case c.State == clientHead && len(c.res.head) > 0, c.State == clientDelayed:
+		return handover.Busy, 0, 0
+	}
+	o, needs := handover.CheckTransport(c.Transport)
+	return o, needs, handover.SocketBytes(c.Transport) + c.res.body.StateBytes()
+}
+
+func (c *ClientH1) Exchanges(f func(*Exchange)) { f(c.x) }
+
+func (c *ClientH1) Retire() {}
+
+func (c *ClientH1) Export() handover.Backend {
+	res := c.res
+	s := &handover.BackendH1{Chunked: res.chunkedRequest, Method: []byte(res.method), Upgrade: res.upgradeRequested}
+	if c.State == clientBody {
+		s.Body, s.UntilClose = new(res.body.Export()), res.parser.Framing == h1.UntilClose
+	}
+	c.State = clientClosed
+	socket := handover.Detach(c.Transport)
+	return handover.Backend{Socket: socket, Written: c.Conn.Written(), H1: s}
+}
+
+func (c *ClientH1) Exported() {
+	c.detach()
+	c.Endpoint.connectionClosed(c.Thread)
+}
+
+// Obstacle implements BackendConn, as do the four methods below.
+func (c *clientH2) Obstacle() (handover.Obstacle, handover.Formats, int) {
+	busy := c.closed || c.reserved > 0 || len(c.failures) > 0 || !c.conn.CanExport()
+	c.conn.Each(func(s *h2.Stream) { busy = busy || s.Owner.(*RequestH2).x == nil })
+	if busy {
+		return handover.Busy, 0, 0
+	}
+	o, needs := handover.CheckTransport(c.transport)
+	return o, needs | handover.H21, c.conn.Size() + handover.SocketBytes(c.transport)
+}
+
+func (c *clientH2) Exchanges(f func(*Exchange)) {
+	c.conn.Each(func(s *h2.Stream) {
+		if x := s.Owner.(*RequestH2).x; x != nil {
+			f(x)
+		}
+	})
+}
+
+func (c *clientH2) Retire() {
+	if !c.endpoint.atLimit(c.limits) && c.reserved == 0 {
+		c.conn.Drain()
+	}
+}
+
+func (c *clientH2) Export() handover.Backend {
+	now := c.thread.Loop.Now()
+	c.conn.Each(func(s *h2.Stream) { s.Owner.(*RequestH2).stream = nil }) // the collector frees the requests
+	s := &handover.BackendH2{Conn: c.conn.Export(now), SilentFor: now - max(c.lastReceived, c.busySince), Pings: c.pings.spent, PingAge: now - c.pings.lastAt,
+		PingOpened: c.pings.opened}
+	socket := handover.Detach(c.transport)
+	return handover.Backend{Socket: socket, Written: c.socket.Written(), H2: s}
+}
+
+func (c *clientH2) Exported() { c.unregister() }

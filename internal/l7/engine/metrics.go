@@ -1,0 +1,83 @@
+package engine
+
+import (
+	"cmp"
+	"runtime"
+	"slices"
+	"time"
+
+	"github.com/cirque-lb/lb"
+	"github.com/cirque-lb/lb/internal/l7/telemetry"
+	"github.com/cirque-lb/lb/internal/stats"
+)
+
+// CollectMetrics returns the metrics of the proxy since its start, and the load of each backend.
+func CollectMetrics(en *Engine) stats.Stats {
+	s := requestStats(en)
+	for _, t := range en.Threads {
+		s.Requests += t.Requests()
+		t.Tally.AddCanaries(&s)
+		t.backends.Flush()
+	}
+	en.mu.Lock()
+	defer en.mu.Unlock()
+	open, serving := en.openConnections(), en.View.Load().servingBackends()
+	for id, l := range en.Loads {
+		s.Backends = append(s.Backends, stats.BackendLoad{ID: id, Active: int(l.Active.Load()),
+			Connections: open[id.Address], Requests: l.Requests.Load(), Failures: l.Failures.Total(), Reasons: l.Failures.Counts(),
+			Waiting: int(l.Pending.Load()), Slowness: max(l.Stats.Slowness(), l.boundStats.Slowness()),
+			Connected: l.connected.Load(), Unconnected: l.unconnected.Load(),
+			Latency: l.FirstByteTimes.Timing(), Ejected: en.ejected[id], Serves: serving[id]})
+	}
+	slices.SortFunc(s.Backends, func(a, b stats.BackendLoad) int { return compareIDs(a.ID, b.ID) })
+	return s
+}
+
+// requestStats returns all metrics of the engine except those of backends.
+func requestStats(en *Engine) (s stats.Stats) {
+	var tallies []*telemetry.Tally
+	var dials, reuses, takeovers, stale, slow, dropped uint64
+	for _, t := range en.Threads {
+		tallies = append(tallies, &t.Tally)
+		dials += t.Counts.Dials.Load()
+		reuses += t.Counts.Reuses.Load()
+		takeovers += t.Counts.Takeovers.Load()
+		stale += t.Counts.Stale.Load()
+		slow += t.Loop.SlowTurns()
+	}
+	en.mu.Lock()
+	phases := telemetry.PhaseSamples(en.filterTimes)
+	en.mu.Unlock()
+	if en.Access != nil {
+		dropped = en.Access.Dropped()
+	}
+	s.Failures = telemetry.Failures(tallies, time.Now())
+	s.Routes, s.Hosts = en.breakdowns.Collect(tallies)
+	s.Samples = append(slices.Concat(telemetry.Samples(tallies), phases, telemetry.CachedSamples(tallies)),
+		stats.Sample{Name: "lbd_worker_memory_bytes", Gauge: true, Value: float64(en.Memory.Used.Load())},
+		stats.Sample{Name: "lbd_worker_memory_pressure", Gauge: true, Value: float64(en.Memory.Level.Load())},
+		telemetry.Counter("lbd_upstream_connections_opened_total", dials),
+		telemetry.Counter("lbd_upstream_connections_reused_total", reuses),
+		telemetry.Counter("lbd_upstream_connections_taken_over_total", takeovers),
+		telemetry.Counter("lbd_upstream_connections_stale_total", stale),
+		telemetry.Counter("lbd_worker_slow_iterations_total", slow),
+		stats.Sample{Name: "lbd_worker_goroutines", Gauge: true, Value: float64(runtime.NumGoroutine())},
+		telemetry.Counter("lbd_access_log_dropped_lines_total", dropped))
+	return s
+}
+
+func compareIDs(a, b lb.BackendID) int {
+	return cmp.Or(cmp.Compare(a.Pool, b.Pool), cmp.Compare(a.Address, b.Address))
+}
+
+// Served reports whether a backend has recently responded with a status that the check of its pool expects.
+func Served(en *Engine, id lb.BackendID, within time.Duration) bool {
+	en.mu.Lock()
+	l := en.Loads[id]
+	en.mu.Unlock()
+	if l == nil {
+		return false
+	}
+	at := time.Duration(l.lastCheckStatus.Load())
+	return at > 0 && en.Threads[0].Loop.Clock()-at < within
+}

@@ -1,0 +1,86 @@
+package engine
+
+import (
+	"github.com/cirque-lb/lb/internal/l7/freelist"
+	"github.com/cirque-lb/lb/internal/l7/httpmsg"
+	"github.com/cirque-lb/lb/internal/l7/stock"
+	"github.com/cirque-lb/lb/internal/poison"
+)
+
+// A thread reuses the objects of requests. A pointer that outlived its object would pass data to
+// the request of another client, so each holder follows one of three rules:
+//
+//   - It is one end of a link, and one function clears both ends before the object is recycled.
+//   - It keeps the serial number of the object, and compares it before each use.
+//   - It has suspended the exchange, which then cannot end before resume.
+//
+// docs/internals/proxy.md lists the holders of each object.
+
+// NewExchange returns an exchange for the next request of d.
+func (t *Thread) NewExchange(d Downstream) *Exchange {
+	x := t.exchanges.Get()
+	x.Thread, x.Downstream = t, d
+	return x
+}
+
+// recycle returns an exchange and its parts to their free lists.
+func (t *Thread) recycle(x *Exchange) {
+	if t.Spoils() {
+		x.spoil()
+	}
+	if x.responseH1 != nil {
+		t.responseStates.Put(x.responseH1)
+	}
+	for _, a := range x.attachments {
+		a.Release()
+	}
+	t.Loop.Disarm(&x.Timer)
+	if t.exchanges.IsFull() { // the list drops x
+		t.Loop.Stop(&x.Timer)
+	}
+	t.exchanges.Put(x)
+}
+
+// Spoils reports whether the memory of each request is overwritten at its end.
+func (t *Thread) Spoils() bool { return freelist.Poison || t.Engine.options.Spoil }
+
+// maxKeptForwarded is the largest Exchange.forwardedText that is reused, in bytes.
+const maxKeptForwarded = 4 << 10
+
+// Reset keeps the memory that the exchange has allocated, but no references.
+func (x *Exchange) Reset() {
+	stock.Reset(&x.Session)
+	serial, session, header, text, tried, timer := x.Serial, x.Session, x.UpstreamRequest.Header[:0], x.forwardedText[:0], x.history.tried[:0], x.Timer
+	if cap(text) > maxKeptForwarded || cap(x.Parsed) > MaxKeptHead {
+		header, text = nil, nil
+	}
+	clear(x.responseH2.Header) // the strings would keep other memory alive
+	fields := x.responseH2.Header[:0]
+	clear(x.attachments)
+	t, attachments := x.Thread, x.attachments[:0]
+	*x = Exchange{}
+	x.attachments = attachments
+	if !freelist.Poison { // without its thread, most methods panic
+		x.Thread = t
+	}
+	x.Serial, x.Timer = serial+1, timer // the disarmed timer may still be linked in the timer wheel
+	x.Session, x.UpstreamRequest.Header, x.responseH2.Header, x.forwardedText, x.history.tried = session, header, fields, text, tried
+}
+
+// spoil overwrites the memory that x lent to filters and to the proxy, so that tests find code that
+// keeps it.
+func (x *Exchange) spoil() {
+	httpmsg.SpoilFields(x.UpstreamRequest.Header)
+	httpmsg.SpoilFields(x.responseH2.Header)
+	poison.Fill(x.forwardedText[:cap(x.forwardedText)])
+	if x.responseH1 != nil {
+		httpmsg.SpoilFields(x.responseH1.response.Header)
+		poison.Fill(x.responseH1.head)
+	}
+	if x.Session.Request != nil {
+		httpmsg.SpoilFields(x.Session.Request.Header)
+	}
+	if x.internal == nil {
+		poison.Fill(x.Parsed)
+	}
+}

@@ -1,0 +1,121 @@
+package engine
+
+import (
+	"net/netip"
+	"slices"
+
+	"github.com/cirque-lb/lb/internal/l7/httpfield"
+	"github.com/cirque-lb/lb/internal/l7/httpmsg"
+	"github.com/cirque-lb/lb/l7"
+)
+
+// receive registers and cleans a request from a connection. Conditions, filters, placeholders, the cache, the log and
+// backends all read the result. The parsers have removed the hop-by-hop fields.
+func (x *Exchange) receive(req *l7.Request) {
+	x.register(req, x.Thread.Engine.View.Load())
+	if x.kind != KindPeer { // the other node has cleaned it, and its filters have set their fields
+		req.Header = x.View.Cleaner.Head(req.Listener, req.Client.Addr(), req.Header)
+		x.client = x.Session.Client()
+	}
+}
+
+// receiveRejected is receive for a head that may be incomplete. Its client is the peer: the parser may have stopped
+// after an address that the client wrote, and before the one that a trusted proxy appended.
+func (x *Exchange) receiveRejected(req *l7.Request) {
+	req.Header.Del("x-forwarded-for")
+	if trusted := x.Thread.Engine.View.Load().trusted; trusted.HasHeader() {
+		req.Header.Del(trusted.Header)
+	}
+	x.receive(req)
+}
+
+// cleanTrailers removes the fields that the client cannot set in the head, in place. Some backends merge both.
+func (x *Exchange) cleanTrailers(h l7.Header) l7.Header {
+	filters := x.configuredChain().Filters
+	for i := range filters {
+		if f := &filters[i]; f.Overwrites != nil {
+			h = x.withoutOverwritten(f, h)
+		}
+	}
+	return x.View.Cleaner.Trailers(h)
+}
+
+func (x *Exchange) withoutOverwritten(f *Filter, h l7.Header) l7.Header {
+	var err error
+	defer x.recoverPanic(f, "Overwrites", &err) // a panic removes all trailers
+	return slices.DeleteFunc(h, func(field l7.Field) bool { return f.Overwrites(field.Name) })
+}
+
+// configuredChain returns all filters of the listener and the route. After a handover, x.chain lacks some of them.
+func (x *Exchange) configuredChain() *Chain {
+	if x.Route == nil || x.kind != KindClient {
+		return &noChain
+	}
+	if l := x.View.Listeners[x.Session.Request.Listener]; l != nil && l.Common != nil && len(x.Route.Chain.Filters) == 0 {
+		return l.Common.Unrouted.Chain
+	}
+	return x.Route.Chain
+}
+
+// BuildUpstreamRequest sets the head that the backend gets. It rebuilds the fields that
+// describe the client and its connection.
+func (x *Exchange) BuildUpstreamRequest() {
+	in, out := x.Session.Request, &x.UpstreamRequest
+	header := out.Header[:0]
+	*out = *in
+	if x.kind == KindFetch || x.kind == KindMirror || x.kind == KindPeer { // its head is complete
+		out.Header = append(header, in.Header...)
+		return
+	}
+	if l := x.Thread.ListenerOf(x.View.Snapshot, in.Listener); l != nil && l.Config.Normalize {
+		out.Target = l7.Normal(in.Target)
+	}
+	out.Host = in.HostOrLocal()
+	if x.filtersRequestBody() && !(x.RequestComplete && in.Length == 0) {
+		out.Length = -1
+	}
+	f := httpmsg.ForwardedFields{By: x.View.Config.ProxyHeaders.ForwardedBy}
+	header = f.Separate(header, &x.Session, &x.View.Cleaner)
+	if x.View.guards != nil && x.kind == KindClient {
+		header = x.withoutGuarded(header)
+	}
+	header, x.forwardedText = f.AppendTo(header, x.forwardedText, in, x.View.Config.ProxyHeaders.Forwarded)
+	if x.View.Config.ProxyHeaders.RealIP {
+		header, x.forwardedText = httpmsg.SetRealIP(header, x.forwardedText, &x.Session)
+	}
+	if x.View.Config.ProxyHeaders.Port {
+		header, x.forwardedText = httpmsg.AddPort(header, x.forwardedText, &x.Session)
+	}
+	if x.View.via != nil {
+		header = append(header, l7.Field{Name: "Via", Value: x.View.via.Of(in.Version)})
+	}
+	out.Header = header
+}
+
+// Trusts reports whether addr is a trusted proxy.
+func (v *View) Trusts(addr netip.Addr) bool { return v.trusted.Contains(addr) }
+
+// EditedHeader implements Session.EditedHeader.
+func (v *filterView) EditedHeader() (l7.Header, error) {
+	h := slices.Clone(v.Session.Request.Header)
+	for i := range v.currentFilter {
+		if edit := v.chain.Filters[i].EditHeader; edit != nil {
+			if err := edit(&v.Session, &h); err != nil {
+				return nil, err
+			}
+		}
+	}
+	h = slices.DeleteFunc(h, v.View.identifiesClient)
+	for _, f := range v.Session.Request.Header {
+		if v.View.identifiesClient(f) {
+			h = append(h, f)
+		}
+	}
+	return h, nil
+}
+
+// identifiesClient reports whether a field has the client's credentials, or is a source of the forwarding fields.
+func (v *View) identifiesClient(f l7.Field) bool {
+	return httpfield.IsCredential(f.Name) || httpmsg.IsRebuiltField(f.Name) ||
+		v.trusted.HasHeader() && httpfield.EqualFold(f.Name, v.trusted.Header)
+}

@@ -1,0 +1,620 @@
+package engine
+
+import (
+	"cmp"
+	"container/heap"
+	"fmt"
+	"io"
+	"math"
+	"math/rand/v2"
+	"net/netip"
+	"slices"
+	"strings"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/cirque-lb/lb"
+	"github.com/cirque-lb/lb/internal/config"
+	"github.com/cirque-lb/lb/internal/l7/freelist"
+	"github.com/cirque-lb/lb/internal/l7/loop"
+	"github.com/cirque-lb/lb/internal/l7/quota"
+	"github.com/cirque-lb/lb/l7"
+)
+
+// The simulation sends requests through real engines, one for each worker process of a node. Exchanges, balancers, queues,
+// sessions, retries and timers are those of the product. Clients, connections, backends and the clock are simulated.
+
+// A fault is the way in which a sick backend misbehaves.
+type fault string
+
+const (
+	noFault   fault = "none"
+	slow      fault = "slow"       // its work takes 5 times as long
+	distant   fault = "distant"    // its responses take 3 times the mean work longer, which occupies no worker
+	cold      fault = "cold"       // it joins the pool 5 times slower, and the excess halves with every 100 requests
+	pauses    fault = "pauses"     // it stops for 1 s of every 4
+	hangs     fault = "hangs"      // it stops until the incident ends
+	hangsHalf fault = "hangs half" // half of its requests wait until the incident ends, without a worker
+	fails     fault = "fails"      // it responds with 500 at once
+	failsHalf fault = "half"       // it responds to half of the requests with 500, after their work
+	stumbles  fault = "stumbles"   // it fails for 1 s of every 8, and then needs 2 s for each response
+	closes    fault = "closes"     // it closes the connection after reading the request
+	refuses   fault = "refuses"    // it accepts no connection
+	notFound  fault = "not found"  // it responds with 404 at once
+	wrongPage fault = "wrong page" // it responds with 200 at once, without doing the work
+)
+
+// A requestKind is what a request makes a healthy backend do.
+type requestKind string
+
+const (
+	page        requestKind = "page"
+	write       requestKind = "write"   // a PUT
+	longPoll    requestKind = "poll"    // the response comes after 1 to 25 s, and needs no worker
+	stream      requestKind = "stream"  // the response begins like a page, and ends after 1 to 25 s
+	brokenPath  requestKind = "broken"  // every backend responds with 500
+	missingPath requestKind = "missing" // every backend responds with 404
+	closingPath requestKind = "closing" // every backend closes the connection
+)
+
+// incident describes a pool, its traffic, and a fault that its first backends have for some time.
+type incident struct {
+	seed      uint64
+	weights   []int
+	keys      string        // further settings of the pool
+	routeKeys string        // further settings of the route
+	processes int           // default: 2
+	workers   int           // how many requests a backend of weight 1 serves at once; default: 4
+	work      time.Duration // the mean time for which a page occupies a worker; default: 40 ms
+
+	load    float64 // the share of the pool's capacity that the visitors use
+	isMixed bool    // one request in ten costs 20 times as much as the others
+	// These are shares of the requests. Broken paths are requested only during the incident; -1 means every second request.
+	polls, streams, writes, missing, broken float64
+	sessions                                float64 // the share of the requests that come from users who keep cookies
+
+	hostile    requestKind // what one further client requests during the incident, at a fifth of the others' rate
+	hasSession bool        // that client keeps its cookie
+
+	fault            fault
+	sick             int           // how many backends have the fault
+	from, until, end time.Duration // the incident lasts from "from" until "until", and requests arrive until "end"
+}
+
+func equal(n int) []int { return slices.Repeat([]int{1}, n) }
+
+func sum(values []int) (total int) {
+	for _, v := range values {
+		total += v
+	}
+	return total
+}
+
+// rate returns how many requests the visitors send per second.
+func (in incident) rate() float64 {
+	return in.load * float64(sum(in.weights)*in.workers) / in.work.Seconds() / (1 - in.polls)
+}
+
+// patience returns how long a client waits for a page: 3 s with the default work.
+func (in incident) patience() time.Duration {
+	return min(max(3*time.Second, 75*in.work), 30*time.Second)
+}
+
+type event struct {
+	at time.Duration
+	do func()
+}
+
+type events []event
+
+func (e events) Len() int           { return len(e) }
+func (e events) Less(i, j int) bool { return e[i].at < e[j].at }
+func (e events) Swap(i, j int)      { e[i], e[j] = e[j], e[i] }
+func (e *events) Push(x any)        { *e = append(*e, x.(event)) }
+func (e *events) Pop() (last any) {
+	last, *e = (*e)[len(*e)-1], (*e)[:len(*e)-1]
+	return last
+}
+
+type simulation struct {
+	incident
+	now       time.Duration
+	events    events
+	isTicking bool
+	threads   []*Thread
+	servers   map[string]*simulatedServer // by address
+	users     [250]simulatedUser
+	requests  []*simulatedRequest // without those of the hostile client
+
+	ejected        map[int]bool // the backends that were ejected at any time
+	waitedIdly     bool         // a request has waited beside a free backend
+	movedSessions  int          // how often a session changed its backend, although its connection had not failed
+	repeatedWrites int          // how often a write reached a second backend, although its connection had not failed
+}
+
+func (in incident) run(t *testing.T) *simulation {
+	in.processes, in.workers, in.work = cmp.Or(in.processes, 2), cmp.Or(in.workers, 4), cmp.Or(in.work, 40*time.Millisecond)
+	s := &simulation{incident: in, servers: map[string]*simulatedServer{}, ejected: map[int]bool{}}
+	for i := range in.weights {
+		s.servers[serverAddress(i)] = &simulatedServer{simulation: s, index: i}
+	}
+	defer func(was bool) { freelist.Poison = was }(freelist.Poison)
+	freelist.Poison = false // it would take a third of the time
+	today := time.Now().Round(0)
+	synctest.Test(t, func(t *testing.T) {
+		time.Sleep(time.Until(today)) // the clock of a loop must not be negative
+		s.startEngines(t)
+		if in.fault == cold && in.sick < len(in.weights) {
+			s.configure(t, in.sick)
+			s.after(in.from, func() { s.configure(t, 0) })
+		} else {
+			s.configure(t, 0)
+		}
+		s.startClients()
+		for len(s.events) > 0 {
+			e := heap.Pop(&s.events).(event)
+			s.now = e.at
+			s.runLoops()
+			e.do()
+			s.runLoops()
+		}
+	})
+	return s
+}
+
+func (s *simulation) startEngines(t *testing.T) {
+	var o Options
+	if !strings.Contains(s.keys, "connections") { // permits move between processes in real time
+		limits, err := quota.Create()
+		if err != nil {
+			t.Fatal(err)
+		}
+		defer limits.Close()
+		o.Limits = limits
+	}
+	for i := range s.processes {
+		en, err := New(o)
+		if err != nil {
+			t.Fatal(err)
+		}
+		t.Cleanup(func() { en.CloseLoops() })
+		en.state.SessionKey = []byte("the same in all processes")
+		thread := en.Threads[0]
+		thread.random.Seed(s.seed, uint64(i))
+		thread.simulatedConnect = s.connect
+		s.threads = append(s.threads, thread)
+	}
+	s.advanceClock()
+}
+
+// startOfRun is the time on the loops' clock at which every run begins, so that a seed repeats its result.
+const startOfRun = 24 * time.Hour
+
+// advanceClock lets the goroutines of the engines catch up with the simulation. Doing that at every event would nearly double its cost.
+func (s *simulation) advanceClock() {
+	synctest.Wait()
+	time.Sleep(startOfRun + s.now - s.threads[0].Loop.Clock())
+	synctest.Wait()
+	s.runLoops()
+}
+
+func serverAddress(i int) string { return fmt.Sprintf("10.0.0.1:%d", i+1) }
+
+// configure gives the pool the backends from the index first on.
+func (s *simulation) configure(t *testing.T, first int) {
+	// With a PROXY header, a request tests an unreachable backend. Otherwise the engine would open a real connection.
+	keys, backends := s.keys+" proxy_protocol: v2,", ""
+	if s.sessions > 0 {
+		keys += " sticky: edge,"
+	}
+	for i := first; i < len(s.weights); i++ {
+		backends += fmt.Sprintf(`{ address: %q, weight: %d },`, serverAddress(i), s.weights[i])
+	}
+	text := `{ listeners: { web: { bind: ":1" } }, routes: [{ ` + s.routeKeys + ` pool: a }], pools: { a: { ` + keys + ` backends: [` + backends + `] } } }`
+	cfg, err := config.Parse([]byte(text), config.Options{})
+	if err != nil {
+		t.Fatal(err)
+	}
+	for _, thread := range s.threads {
+		snapshot, err := (&SnapshotBuilder{Engine: thread.Engine}).Prepare(1, cfg, nil)
+		if err != nil {
+			t.Fatal(err)
+		}
+		thread.Engine.Commit(snapshot)
+	}
+}
+
+func (s *simulation) after(d time.Duration, do func()) { heap.Push(&s.events, event{s.now + d, do}) }
+
+func (s *simulation) isIncident() bool { return s.from <= s.now && s.now < s.until }
+
+func (s *simulation) runLoops() {
+	for _, t := range s.threads {
+		t.Loop.Simulate(startOfRun + s.now)
+	}
+}
+
+// tick lets the timers of the loops expire and inspects the engines, for as long as requests are in progress.
+func (s *simulation) tick() {
+	s.advanceClock()
+	s.isTicking = false
+	for _, t := range s.threads {
+		c := &t.Engine.View.Load().PoolViews[0]
+		for _, b := range c.spare {
+			s.ejected[s.servers[b.Address].index] = true
+		}
+		if slices.ContainsFunc(c.Backends, func(b *Backend) bool { return b.Load.Pending.Load() > 0 }) {
+			s.waitedIdly = s.waitedIdly || slices.ContainsFunc(c.Backends, func(b *Backend) bool { return b.HasRoom() && b.isSound() })
+		}
+		s.isTicking = s.isTicking || t.Requests() > 0
+	}
+	if s.isTicking {
+		s.after(4*loop.Tick, s.tick)
+	}
+}
+
+// The clients.
+
+type simulatedUser struct{ cookie string }
+
+// simulatedRequest is the Downstream of an exchange.
+type simulatedRequest struct {
+	Discard
+	*simulation
+	kind       requestKind
+	user       *simulatedUser // nil if the client keeps no cookies
+	cookie     string
+	work, hold time.Duration // hold is how long a poll or a stream lasts
+	luck       float64
+
+	exchange         *Exchange        // nil after its end
+	server           *simulatedServer // the last one that received it
+	arrived, took    time.Duration    // took ends at the head of the response
+	status           int
+	connectionFailed bool
+}
+
+func (s *simulation) startClients() {
+	s.openSessions()
+	visitors := rand.New(rand.NewPCG(s.seed, 100))
+	s.repeat(visitors, s.rate(), s.end, func() {
+		if s.fault == cold && s.now < s.from && visitors.IntN(sum(s.weights)) < sum(s.weights[:s.sick]) {
+			return // the load grows when the cold backends join
+		}
+		r, client, thread := s.newRequest(visitors), visitors.IntN(len(s.users)), oneOf(visitors, s.threads...)
+		if visitors.Float64() < s.sessions {
+			r.user = &s.users[client]
+		}
+		if s.broken < 0 {
+			thread = s.threads[0]
+		}
+		s.requests = append(s.requests, r)
+		r.send(thread, client)
+	})
+	if s.hostile == "" {
+		return
+	}
+	hostile, user := rand.New(rand.NewPCG(s.seed, 101)), new(simulatedUser)
+	s.after(s.from, func() {
+		s.repeat(hostile, s.rate()/5, s.until, func() {
+			r := s.newRequest(hostile)
+			r.kind, r.work = s.hostile, r.work/100
+			if s.hasSession {
+				r.user = user
+			}
+			if s.hasSession && user.cookie == "" {
+				r.kind = page
+			}
+			r.send(oneOf(hostile, s.threads...), len(s.users))
+		})
+	})
+}
+
+// openSessions spreads the users over the backends by weight, so that twins begin with the same sessions.
+func (s *simulation) openSessions() {
+	c := &s.threads[0].Engine.View.Load().PoolViews[0]
+	if c.sticky == nil {
+		return
+	}
+	var homes []*Backend
+	for _, b := range c.Backends {
+		homes = append(homes, slices.Repeat([]*Backend{b}, b.Config.Weight)...)
+	}
+	for i := range s.users {
+		s.users[i].cookie = "edge=" + c.sticky.tokens[homes[i*len(homes)/len(s.users)]]
+	}
+}
+
+// repeat calls do at the times of a Poisson process.
+func (s *simulation) repeat(random *rand.Rand, perSecond float64, until time.Duration, do func()) {
+	s.after(time.Duration(random.ExpFloat64()/perSecond*float64(time.Second)), func() {
+		if s.now < until {
+			do()
+			s.repeat(random, perSecond, until, do)
+		}
+	})
+}
+
+func (s *simulation) newRequest(random *rand.Rand) *simulatedRequest {
+	work := float64(s.work) * math.Exp(0.5*random.NormFloat64()-0.125)
+	if s.isMixed {
+		work /= 2.9
+		if random.IntN(10) == 0 {
+			work *= 20
+		}
+	}
+	r := &simulatedRequest{simulation: s, kind: page, arrived: s.now, work: time.Duration(work), luck: random.Float64(),
+		hold: time.Second + time.Duration(random.Int64N(int64(24*time.Second)))}
+	switch {
+	case random.Float64() < s.polls:
+		r.kind = longPoll
+	case s.isIncident() && random.Float64() < s.broken, s.broken < 0 && len(s.requests)%2 == 0:
+		r.kind = brokenPath
+	case random.Float64() < s.missing:
+		r.kind = missingPath
+	case random.Float64() < s.streams:
+		r.kind = stream
+	case random.Float64() < s.writes:
+		r.kind = write
+	}
+	return r
+}
+
+func (r *simulatedRequest) send(t *Thread, client int) {
+	head := &l7.Request{Method: "GET", Scheme: "http", Host: "a", Target: "/", Version: l7.HTTP11, Listener: "web",
+		Client: netip.AddrPortFrom(netip.AddrFrom4([4]byte{192, 0, 2, byte(client)}), 1)}
+	if r.kind == write {
+		head.Method = "PUT"
+	}
+	if r.user != nil && r.user.cookie != "" {
+		r.cookie = r.user.cookie
+		head.Header.Add("Cookie", r.cookie)
+	}
+	r.exchange = t.NewExchange(r)
+	r.exchange.Begin(head, true)
+	wait := r.patience()
+	if r.kind == longPoll {
+		wait = min(wait+r.hold, 24*time.Second) // clients abandon the longest polls
+	}
+	r.after(wait, func() {
+		if r.exchange != nil && r.status == 0 {
+			r.exchange.ClientGone(io.EOF)
+		}
+	})
+	if !r.isTicking {
+		r.tick()
+	}
+}
+
+func (r *simulatedRequest) SendHead(res *l7.Response, _ bool) {
+	r.status, r.took = res.Status, r.now-r.arrived
+	if cookie, _, _ := strings.Cut(res.Header.Get("set-cookie"), ";"); cookie != "" && r.user != nil {
+		token, _, _ := strings.Cut(cookie, ".")
+		if r.cookie != "" && !strings.HasPrefix(r.cookie, token) && !r.connectionFailed {
+			r.movedSessions++
+		}
+		r.user.cookie = cookie
+	}
+}
+
+func (r *simulatedRequest) Done() { r.exchange = nil }
+
+// hasFailed reports whether the client got less than a healthy backend would have sent.
+func (r *simulatedRequest) hasFailed() bool {
+	switch {
+	case r.kind == brokenPath:
+		return r.status != 500 && r.status != 200
+	case r.kind == missingPath:
+		return r.status != 404 && r.status != 200
+	case r.kind == longPoll && r.hold > 23*time.Second && r.status == 0:
+		return false
+	}
+	return r.status != 200
+}
+
+// The backends.
+
+// simulatedServer has a fixed number of workers and a queue. Like gunicorn, it also works for clients that have left.
+type simulatedServer struct {
+	*simulation
+	index           int
+	busy, served    int
+	idleConnections int
+	queue           []*simulatedAttempt
+}
+
+// currentFault returns the fault that the server has now.
+func (s *simulatedServer) currentFault() fault {
+	switch {
+	case s.index >= s.sick || !s.isIncident():
+		return noFault
+	case s.fault == stumbles && (s.now-s.from)%(8*time.Second) < time.Second:
+		return fails
+	}
+	return s.fault
+}
+
+// simulatedAttempt is the Upstream of an exchange.
+type simulatedAttempt struct {
+	request  *simulatedRequest
+	server   *simulatedServer
+	exchange *Exchange // nil after the end of the attempt
+}
+
+const roundTrip = 300 * time.Microsecond
+
+func (s *simulation) connect(x *Exchange, b *Backend, newConnection bool) (Upstream, bool, *l7.Error) {
+	server := s.servers[b.Address]
+	a := &simulatedAttempt{request: x.Downstream.(*simulatedRequest), server: server, exchange: x}
+	switch {
+	case server.currentFault() == refuses:
+		server.idleConnections = 0
+		a.after(roundTrip, func() { a.fail(&l7.Error{Reason: lb.ConnectFailed, Failure: l7.FailedConnect}) })
+	case server.idleConnections > 0 && !newConnection:
+		server.idleConnections--
+		return a, true, nil
+	default:
+		a.after(roundTrip, func() {
+			b.Endpoint.Reachability.Connected()
+			x.connected()
+		})
+	}
+	return a, false, nil
+}
+
+// after calls do later, unless the attempt has ended by then.
+func (a *simulatedAttempt) after(d time.Duration, do func()) {
+	a.server.after(d, func() {
+		if a.exchange != nil {
+			do()
+		}
+	})
+}
+
+func (a *simulatedAttempt) SendBody([]byte, bool)  {}
+func (a *simulatedAttempt) SendTrailers(l7.Header) {}
+func (a *simulatedAttempt) PauseBody()             {}
+func (a *simulatedAttempt) ResumeBody()            {}
+func (a *simulatedAttempt) Buffered() int          { return 0 }
+func (a *simulatedAttempt) Abort()                 { a.exchange = nil }
+
+func (a *simulatedAttempt) SendHead(*l7.Request, bool) {
+	r, s := a.request, a.server
+	if r.kind == write && r.server != nil && !r.connectionFailed {
+		s.repeatedWrites++
+	}
+	r.server = s
+	switch f := s.currentFault(); {
+	case f == closes, r.kind == closingPath:
+		a.after(roundTrip, func() { a.fail(&l7.Error{Reason: lb.UpstreamReset, Sent: true, Failure: l7.FailedNoResponse}) })
+	case f == fails:
+		a.respond(roundTrip, 500)
+	case f == notFound:
+		a.respond(roundTrip, 404)
+	case f == wrongPage:
+		a.respond(roundTrip, 200)
+	case f == hangsHalf && r.luck < 0.5:
+		a.respond(s.until-s.now, 200)
+	case r.kind == longPoll:
+		a.respond(max(r.hold, s.stopsFor()), 200)
+	default:
+		s.queue = append(s.queue, a)
+		s.serve()
+	}
+}
+
+// stopsFor returns the time until a server that pauses or hangs continues.
+func (s *simulatedServer) stopsFor() time.Duration {
+	switch s.currentFault() {
+	case pauses:
+		return max(0, time.Second-(s.now-s.from)%(4*time.Second))
+	case hangs:
+		return s.until - s.now
+	}
+	return 0
+}
+
+// serve gives the next request to a free worker.
+func (s *simulatedServer) serve() {
+	if len(s.queue) == 0 || s.busy == s.workers*s.weights[s.index] {
+		return
+	}
+	a := s.queue[0]
+	s.queue = s.queue[1:]
+	s.busy++
+	s.served++
+	work, delay, status := a.request.work+s.stopsFor(), roundTrip, 200
+	switch a.request.kind {
+	case brokenPath:
+		status = 500
+	case missingPath:
+		status = 404
+	}
+	switch f := s.currentFault(); {
+	case f == slow:
+		work *= 5
+	case f == cold:
+		work += time.Duration(4 * float64(work) * math.Exp2(-float64(s.served)/100))
+	case f == distant:
+		delay = 3 * s.work
+	case f == stumbles:
+		delay = 2 * time.Second
+	case f == failsHalf && a.request.luck < 0.5:
+		status = 500
+	}
+	a.respond(work+delay, status)
+	s.after(work, func() {
+		s.busy--
+		s.serve()
+	})
+}
+
+func (a *simulatedAttempt) respond(delay time.Duration, status int) {
+	a.after(delay, func() {
+		res := &l7.Response{Status: status, Version: l7.HTTP11}
+		if a.request.kind != stream || status != 200 {
+			a.server.idleConnections++
+			a.exchange.UpstreamHead(res, true)
+			return
+		}
+		res.Length = -1
+		res.Header.Add("Content-Type", eventStream)
+		a.exchange.UpstreamHead(res, false)
+		a.exchange.UpstreamBody([]byte(":\n\n"), false)
+		a.after(a.request.hold, func() { a.exchange.UpstreamBody(nil, true) })
+	})
+}
+
+func (a *simulatedAttempt) fail(e *l7.Error) {
+	e.Status, e.Source = 502, l7.FromUpstream
+	a.request.connectionFailed = true
+	a.exchange.UpstreamFailed(e)
+}
+
+// The results.
+
+// summary describes the visitors' requests that arrived in a period.
+type summary struct {
+	p95, p99 time.Duration // without long polls; a failed request counts with the client's whole patience
+	failures int
+	failed   float64   // failures, as a share of the requests
+	unbound  int       // how many requests had no session
+	shares   []float64 // how many of those each backend got, as a multiple of its share by weight
+}
+
+func (s *simulation) between(from, until time.Duration) summary {
+	out, requests, times := summary{shares: make([]float64, len(s.weights))}, 0, []time.Duration{0}
+	for _, r := range s.requests {
+		if r.arrived < from || r.arrived >= until {
+			continue
+		}
+		requests++
+		took := r.took
+		if r.hasFailed() {
+			out.failures++
+			took = s.patience()
+		}
+		if r.kind != longPoll {
+			times = append(times, took)
+		}
+		if r.server != nil && r.cookie == "" {
+			out.unbound++
+			out.shares[r.server.index]++
+		}
+	}
+	slices.Sort(times)
+	out.p95, out.p99 = times[len(times)*95/100], times[len(times)*99/100]
+	out.failed = float64(out.failures) / float64(requests)
+	for i, w := range s.weights {
+		out.shares[i] *= float64(sum(s.weights)) / float64(w*out.unbound)
+	}
+	return out
+}
+
+func (s summary) String() string {
+	return fmt.Sprintf("p95 %v, p99 %v, %d failed (%.2f %%), shares %.2f", s.p95.Round(time.Millisecond), s.p99.Round(time.Millisecond),
+		s.failures, 100*s.failed, s.shares[:min(len(s.shares), 8)])
+}
+
+func oneOf[T any](random *rand.Rand, all ...T) T { return all[random.IntN(len(all))] }

@@ -1,0 +1,150 @@
+package engine
+
+import (
+	"cmp"
+	"slices"
+
+	"github.com/cirque-lb/lb"
+	"github.com/cirque-lb/lb/internal/config"
+	"github.com/cirque-lb/lb/internal/l7/certs"
+	"github.com/cirque-lb/lb/internal/l7/clientip"
+	"github.com/cirque-lb/lb/internal/l7/h1"
+	"github.com/cirque-lb/lb/internal/l7/httpmsg"
+	"github.com/cirque-lb/lb/internal/l7/route"
+	"github.com/cirque-lb/lb/internal/l7/telemetry"
+	"github.com/cirque-lb/lb/internal/netlist"
+	"github.com/cirque-lb/lb/l7"
+)
+
+// Snapshot is a complete configuration in the form that requests use. It never changes.
+type Snapshot struct {
+	generation  uint64
+	Config      *config.Config
+	Limits      h1.Limits
+	via         httpmsg.ViaTexts
+	trusted     *clientip.Proxies
+	banRules    []banRule
+	Blocked     netlist.Union // of the files of protect.block
+	Cleaner     clientip.Cleaner
+	guards      *guards // nil if no filter sets a field that belongs to the client
+	Redact      telemetry.Redactor
+	Listeners   map[string]*Listener
+	formerBinds []*config.Listener // listeners of the configuration before, whose open connections may use this one
+	Routes      []*Route           // those of Config, and then those of Common.Joined that have a cache
+	Pools       []*Pool
+	ByName      map[string]*Pool
+	filters     map[filterKey]Filter     // that the next snapshot can reuse
+	Background  []*l7.Filter             // the filters with Run or Gauges, some more than once
+	serverTLS   map[string]*certs.Server // by listener
+	challenges  *certs.Challenges        // of the CA; nil if no certificate comes from ACME
+}
+
+// Listener is a listener of a configuration, with its routes.
+type Listener struct {
+	Config *config.Listener
+	Index  *route.Table  // of its routes; nil if the protocol has none
+	Common *Common       // nil without filters and timeouts
+	Secure *certs.Server // nil without TLS
+	Pool   *Pool         // of protocols tcp and tls, without a server name
+
+	// Serve handles the requests of other nodes in place of routes. It is nil on listeners for clients.
+	Serve func(*Exchange)
+}
+
+// PeerListener is the name of the listener for other nodes, and of the pool that they are, in metrics. It can't be the
+// name of a listener or pool in a configuration.
+const PeerListener = "(cache)"
+
+// ForNodes reports whether the listener serves other nodes of the cluster.
+func (l *Listener) ForNodes() bool { return l.Serve != nil }
+
+// has reports whether s, which may be nil, shares a pool with another snapshot.
+func (s *Snapshot) has(p *Pool) bool {
+	return s != nil && p.Index < len(s.Pools) && s.Pools[p.Index] == p
+}
+
+// LimitsOf returns the limits of a configuration for the parser of HTTP/1.
+func LimitsOf(c *config.Config) h1.Limits {
+	return h1.Limits{Head: int(c.Limits.Head), URI: int(c.Limits.URI), Fields: c.Limits.Fields, Keep: c.ProxyHeaders.Keeps}
+}
+
+// buildPool returns the running pool if neither its configuration nor its files have changed.
+func (en *Engine) buildPool(c *config.Pool, index int, r *certs.Files) (*Pool, error) {
+	pool := &Pool{Pool: l7.Pool{Name: c.Name}, Config: c, Index: index, poolState: en.poolState(c)}
+	if c.Protocol != config.GRPC && c.Check != nil && c.Check.HTTP != "" {
+		pool.checkStatuses = c.Check.Expect
+	}
+	key := endpointKey{Protocol: c.Protocol, noTLS: c.TLS == nil, sendsProxyHeader: c.ProxyProtocol != "", bind: c.Bind}
+	key.proxyHeaderV1 = c.ProxyProtocol == "v1"
+	if c.TLS != nil {
+		key.tls, key.secrets, key.namedByHost = *c.TLS, r.ClientDigest(c.TLS), c.TLS.NamedByHost()
+	}
+	pool.secrets = key.secrets
+	if v := en.View.Load(); v != nil && index < len(v.Pools) {
+		if old := v.Pools[index]; old.Config == c && old.secrets == pool.secrets {
+			return old, nil
+		}
+	}
+	for _, b := range c.Backends {
+		if slices.Contains(c.Names, b.Address) { // only the supervisor resolves names
+			continue
+		}
+		key.Address, key.ipv6 = b.Address, b.IPv6
+		if c.TLS != nil {
+			key.tls.ServerName = cmp.Or(c.TLS.ServerName, b.Host())
+		}
+		e, err := en.endpoint(key, r)
+		if err != nil {
+			return nil, err
+		}
+		en.shareLimits(pool.add(b, e, en.load(b.ID(c.Name))))
+	}
+	return pool, nil
+}
+
+// endpoint returns the endpoint with this key, which an older generation may have created.
+func (en *Engine) endpoint(key endpointKey, r *certs.Files) (*Endpoint, error) {
+	en.mu.Lock()
+	defer en.mu.Unlock()
+	if e := en.endpoints[key]; e != nil {
+		return e, nil
+	}
+	e, err := newEndpoint(key, len(en.Threads))
+	if err != nil {
+		return nil, err
+	}
+	if !key.noTLS {
+		e.secure = new(clientTLS)
+		if e.secure.config, err = r.ClientConfig(&key.tls, key.Protocol, key.Address); err != nil {
+			return nil, err
+		}
+	}
+	en.endpoints[key] = e
+	return e, nil
+}
+
+func (en *Engine) load(id lb.BackendID) *load {
+	en.mu.Lock()
+	defer en.mu.Unlock()
+	if en.Loads[id] == nil {
+		en.lastLoad++
+		en.Loads[id] = &load{number: en.lastLoad, nodeCountKey: en.balancerKeys.Key(id.String())}
+	}
+	return en.Loads[id]
+}
+
+func (en *Engine) poolState(c *config.Pool) *poolState {
+	en.mu.Lock()
+	defer en.mu.Unlock()
+	if en.pools[c.Name] == nil {
+		en.pools[c.Name] = &poolState{turns: en.Limits.Counter(en.balancerKeys.Key(c.Name))}
+	}
+	return en.pools[c.Name]
+}
+
+// isMisdirected reports whether the request is for a host whose connections are forwarded without
+// decryption. A browser sends it on a connection for another host if the certificate of that one
+// is valid for both (RFC 9113, section 9.1.1). After a 421 it opens a new connection.
+func (l *Listener) isMisdirected(host string) bool {
+	return l != nil && l.Config.Passthrough != nil && l.Config.PassthroughFor(host) != ""
+}

@@ -1,0 +1,168 @@
+package engine
+
+import (
+	"fmt"
+	"slices"
+
+	"github.com/cirque-lb/lb/internal/config"
+	"github.com/cirque-lb/lb/internal/l7/certs"
+	"github.com/cirque-lb/lb/internal/l7/clientip"
+	"github.com/cirque-lb/lb/internal/l7/httpmsg"
+	"github.com/cirque-lb/lb/internal/l7/route"
+	"github.com/cirque-lb/lb/internal/l7/stock"
+	"github.com/cirque-lb/lb/internal/l7/telemetry"
+)
+
+// SnapshotBuilder builds the configurations of an engine.
+type SnapshotBuilder struct {
+	Engine  *Engine
+	Filters map[string]stock.Builder // by their name in the configuration
+	Stages  []StageBuilder
+	// ClusterSecret makes the keys of filters with Rate the same on all nodes, see quota.Table.Counts.
+	ClusterSecret func() *[32]byte
+}
+
+// StageBuilder returns the stage for filters[at] of a route, or nil if that filter needs none of this kind. The filters
+// after it have their stages already.
+type StageBuilder func(c *config.Config, r *config.Route, filters []Filter, at int, files *certs.Files) (Stage, error)
+
+// Prepare builds a configuration for Commit. files has the contents of all files that cfg
+// names, and gen is the number of the generation. Prepare fails if a filter or file is
+// invalid, and never changes the running configuration.
+func (sb *SnapshotBuilder) Prepare(gen uint64, cfg *config.Config, files map[string][]byte) (*Snapshot, error) {
+	s := &Snapshot{
+		generation: gen,
+		Config:     cfg,
+		Limits:     LimitsOf(cfg),
+		via:        httpmsg.NewViaTexts(cfg.ProxyHeaders.Via),
+		Redact:     telemetry.NewRedactor(cfg.Log.Redact),
+		Listeners:  map[string]*Listener{},
+		ByName:     map[string]*Pool{},
+	}
+	secrets := sb.Engine.Certificates.NewFiles(files)
+	pools := s.ByName
+	for _, c := range cfg.Pools {
+		pool, err := sb.Engine.buildPool(c, len(s.Pools), secrets)
+		if err != nil {
+			return nil, fmt.Errorf("pool %s: %w", c.Name, err)
+		}
+		s.Pools = append(s.Pools, pool)
+		pools[c.Name] = pool
+	}
+	if err := sb.buildListeners(s, secrets); err != nil {
+		return nil, err
+	}
+	filters := sb.newFilterBuilder(cfg, secrets)
+	s.filters = filters.new
+	if err := filters.listeners(s); err != nil {
+		return nil, err
+	}
+	routes := make([]*Route, len(cfg.Routes))
+	for i, c := range cfg.Routes {
+		var err error
+		if routes[i], err = buildRoute(c, i, pools, filters); err != nil {
+			return nil, fmt.Errorf("routes[%d]: %w", i, err)
+		}
+	}
+	if err := indexRoutes(s, routes); err != nil {
+		return nil, err
+	}
+	s.Routes = routes
+	if v := sb.Engine.View.Load(); v != nil {
+		s.formerBinds = formerBinds(v.Snapshot, s)
+	}
+	s.banRules = sb.Engine.banRules(s.Config)
+	s.Background = filters.background()
+	s.Cleaner, s.guards = newCleaner(s), newGuards(s)
+	if err := filters.joinRoutes(s); err != nil {
+		return nil, err
+	}
+	if err := sb.Engine.Check(s); err != nil {
+		return nil, err
+	}
+	sb.Engine.Certificates.Keep(secrets)
+	return s, nil
+}
+
+func (sb *SnapshotBuilder) buildListeners(s *Snapshot, secrets *certs.Files) (err error) {
+	if s.trusted, err = clientip.New(&s.Config.Trusted, secrets.Files); err != nil {
+		return fmt.Errorf("trusted: %w", err)
+	}
+	if v := sb.Engine.View.Load(); v != nil {
+		s.Blocked = v.Blocked
+	}
+	_, lists := s.Config.Protect.Blocks()
+	if s.Blocked, err = s.Blocked.Of(lists, secrets.Files); err != nil {
+		return fmt.Errorf("protect.block: %w", err)
+	}
+	if s.serverTLS, s.challenges, err = sb.Engine.Certificates.BuildListeners(s.Config, secrets); err != nil {
+		return err
+	}
+	for _, c := range s.Config.Listeners {
+		s.Listeners[c.Name] = &Listener{Config: c, Pool: s.ByName[c.Pool], Secure: s.serverTLS[c.Name]}
+	}
+	return nil
+}
+
+// indexRoutes builds the route index of each listener. Listeners with the same routes
+// share one, which in most configurations is the only one.
+func indexRoutes(s *Snapshot, all []*Route) error {
+	var built []*route.Table
+	for _, c := range s.Config.Listeners {
+		if !c.Protocol.HasRoutes() {
+			continue
+		}
+		var routes []*route.Rule
+		for _, r := range all {
+			if r.rule.IsOn(c.Name) {
+				routes = append(routes, r.rule)
+			}
+		}
+		common := s.Listeners[c.Name].Common
+		rewrites := common != nil && common.role.Has(config.RewritesPath)
+		same := slices.IndexFunc(built, func(x *route.Table) bool { return x.RewritesPath == rewrites && slices.Equal(x.Routes, routes) })
+		if same < 0 {
+			x, err := route.NewTable(routes)
+			if err != nil {
+				return fmt.Errorf("listener %s: %w", c.Name, err)
+			}
+			x.RewritesPath = rewrites
+			same, built = len(built), append(built, x)
+		}
+		s.Listeners[c.Name].Index = built[same]
+	}
+	return nil
+}
+
+func buildRoute(c *config.Route, index int, pools map[string]*Pool, m *filterBuilder) (*Route, error) {
+	r, err := m.route(c, index)
+	if err != nil {
+		return nil, err
+	}
+	r.Patterns = r.rule.Patterns()
+	if c.Respond != nil && c.Respond.File != "" {
+		content, ok := m.files.Files[c.Respond.File]
+		if !ok {
+			return nil, fmt.Errorf("file %s was not read", c.Respond.File)
+		}
+		r.file = httpmsg.NewFile(content, m.files.Digest(c.Respond.File))
+	}
+	if r.Splits = m.onePool[c.Pool]; r.Splits != nil {
+		return r, nil
+	}
+	refs := c.Split
+	if c.Pool != "" {
+		refs = []config.WeightedRef{{Pool: c.Pool, Weight: 1}}
+	}
+	for _, ref := range refs {
+		pool := pools[ref.Pool]
+		if pool == nil {
+			return nil, fmt.Errorf("no pool %q", ref.Pool)
+		}
+		r.Splits = append(r.Splits, Split{Pool: pool, weight: ref.Weight})
+	}
+	if c.Pool != "" {
+		m.onePool[c.Pool] = r.Splits
+	}
+	return r, nil
+}

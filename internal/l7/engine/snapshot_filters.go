@@ -1,0 +1,227 @@
+package engine
+
+import (
+	"encoding/json"
+	"fmt"
+	"slices"
+
+	"github.com/cirque-lb/lb/internal/config"
+	"github.com/cirque-lb/lb/internal/l7/certs"
+	"github.com/cirque-lb/lb/internal/l7/clientip"
+	"github.com/cirque-lb/lb/internal/l7/route"
+	"github.com/cirque-lb/lb/internal/l7/stock"
+	"github.com/cirque-lb/lb/internal/netlist"
+	"github.com/cirque-lb/lb/l7"
+)
+
+// filterBuilder builds the filters of one configuration, or takes them from the running
+// one.
+type filterBuilder struct {
+	*SnapshotBuilder
+	files        *certs.Files
+	networks     netlist.Files
+	old, new     map[filterKey]Filter
+	built        []*l7.Filter // new ones with Run or Gauges, also those without a key
+	oldRoutes    []*Route
+	oldListeners map[string]*Listener
+	onePool      map[string][]Split // that the routes of a pool share
+
+	config *config.Config
+}
+
+func (sb *SnapshotBuilder) newFilterBuilder(c *config.Config, files *certs.Files) *filterBuilder {
+	b := &filterBuilder{SnapshotBuilder: sb, files: files, config: c, new: map[filterKey]Filter{}}
+	b.onePool, b.networks.Contents = map[string][]Split{}, files.Files
+	if v := sb.Engine.View.Load(); v != nil {
+		b.old, b.oldRoutes, b.new = v.filters, v.Routes[:len(v.Config.Routes)], make(map[filterKey]Filter, len(v.filters))
+		b.oldListeners = v.Listeners
+	}
+	return b
+}
+
+// noFilters is the chain that all routes without filters share.
+var noFilters Chain
+
+// route returns a route with its conditions and filters, but without pools.
+func (b *filterBuilder) route(c *config.Route, index int) (*Route, error) {
+	if index < len(b.oldRoutes) && b.isUnchanged(b.oldRoutes[index], c) {
+		r := *b.oldRoutes[index]
+		r.Splits = nil
+		for _, key := range r.filterKeys {
+			b.new[key] = b.old[key]
+		}
+		return &r, nil
+	}
+	r := &Route{Route: stock.Route{Route: l7.Route{Name: c.LogName()}, Config: c}, retry: newRetryOn(c.Retry)}
+	if len(c.Filters) == 0 {
+		var err error
+		r.rule, err = route.NewRule(c, index, nil, &b.networks)
+		r.Chain = &noFilters
+		return r, err
+	}
+	match, err := json.Marshal(c.Match)
+	if err != nil {
+		return nil, err
+	}
+	if err = b.chain(r, string(match)); err != nil {
+		return nil, err
+	}
+	roles := make([]config.Role, len(c.Filters))
+	for i := range roles {
+		roles[i] = r.Chain.Filters[i].Role()
+	}
+	r.rule, err = route.NewRule(c, index, roles, &b.networks)
+	return r, err
+}
+
+// chain sets the filters of a route. match is that of their keys.
+func (b *filterBuilder) chain(r *Route, match string) (err error) {
+	filters := make([]Filter, len(r.Config.Filters))
+	for i := range filters {
+		spec := &r.Config.Filters[i]
+		if filters[i], err = b.filter(r, match, spec); err == nil {
+			filters[i].Condition, err = route.NewCondition(spec, filters[i].Role(), &b.networks)
+		}
+		if err != nil {
+			return fmt.Errorf("filters[%d]: %w", i, err)
+		}
+		filters[i].marks = spec.Marks(filters[i].Sets, &b.config.Trusted)
+	}
+	if err = b.addStages(r.Config, filters); err != nil {
+		return err
+	}
+	r.Chain = new(NewChain(filters))
+	return nil
+}
+
+// addStages sets the stage of each filter that needs one.
+func (b *filterBuilder) addStages(c *config.Route, filters []Filter) error {
+	for at := range slices.Backward(filters) {
+		for _, build := range b.Stages {
+			s, err := build(b.config, c, filters, at, b.files)
+			if err != nil {
+				return err
+			}
+			if s != nil {
+				filters[at].Stage = s
+			}
+		}
+	}
+	return nil
+}
+
+// isUnchanged reports whether r was built from c itself and from the same files. This is usual after
+// a change of discovered backends or of certificates.
+func (b *filterBuilder) isUnchanged(r *Route, c *config.Route) bool {
+	if r.Config != c || c.MatchesByFile() || len(r.filterKeys) != len(c.Filters) {
+		return false
+	}
+	for i, key := range r.filterKeys {
+		if files, _ := c.Filters[i].Files(); len(files) > 0 && b.files.Digest(files...) != key.files {
+			return false
+		}
+	}
+	return true
+}
+
+// filter returns the filter of the running configuration if it has the same key, and builds
+// one otherwise.
+func (b *filterBuilder) filter(r *Route, match string, spec *config.FilterSpec) (Filter, error) {
+	files, known := spec.Files()
+	if !known { // the digest could miss a changed file
+		return b.build(spec, filterKey{match: match, text: spec.Settings()})
+	}
+	key := filterKey{match: match, text: spec.Settings(), files: b.files.Digest(files...)}
+	for _, taken := b.new[key]; taken; _, taken = b.new[key] {
+		key.nth++
+	}
+	f, same := b.old[key]
+	if !same {
+		var err error
+		if f, err = b.build(spec, key); err != nil {
+			return f, err
+		}
+	}
+	b.new[key], r.filterKeys = f, append(r.filterKeys, key)
+	return f, nil
+}
+
+func (b *filterBuilder) build(spec *config.FilterSpec, key filterKey) (Filter, error) {
+	build := b.Filters[spec.Name]
+	if build == nil {
+		return Filter{}, fmt.Errorf("no filter %q", spec.Name)
+	}
+	made, err := build(spec.Node.WithFiles(b.files.Files))
+	if err != nil {
+		return Filter{}, fmt.Errorf("%s: %w", spec.Name, err)
+	}
+	if !made.Borrows {
+		made = stock.WithOwnStrings(made)
+	}
+	f := Filter{Filter: stock.Unpack(made)}
+	if f.Name == "" {
+		f.Name = spec.Name
+	}
+	if f.Share != nil {
+		var secret func() *[32]byte
+		if f.Rate != nil {
+			secret = b.ClusterSecret
+		}
+		name := fmt.Sprint(key.match, "\x00", key.text, "\x00", key.nth)
+		if f.ShareName != "" {
+			name = "\x00" + spec.Name + "\x00" + f.ShareName
+		}
+		f.Share((*stock.Counts)(b.Engine.Limits.Counts(name, secret)))
+	}
+	if f.Run != nil || f.Gauges != nil {
+		f.Background = new(f.Filter.Filter)
+		b.built = append(b.built, f.Background)
+	}
+	f.times = b.Engine.phaseTimes(f.Name)
+	return f, nil
+}
+
+// background returns the filters with Run or Gauges, after all filters are built.
+func (b *filterBuilder) background() []*l7.Filter {
+	all := b.built
+	for _, f := range b.new {
+		if f.Background != nil {
+			all = append(all, f.Background)
+		}
+	}
+	return all
+}
+
+// HasFilter reports whether a filter of any listener or route has this role.
+func HasFilter(s *Snapshot, role config.Role) bool {
+	for _, l := range s.Listeners {
+		if l.Common != nil && l.Common.role.Has(role) {
+			return true
+		}
+	}
+	return slices.ContainsFunc(s.Routes, func(r *Route) bool { return r.rule.Role.Has(role) })
+}
+
+// newCleaner reserves the fields that the filters of any listener or route set.
+func newCleaner(s *Snapshot) clientip.Cleaner {
+	c := clientip.Cleaner{Proxies: s.trusted}
+	reserve := func(filters []Filter) {
+		for i := range filters {
+			c.Reserve(filters[i].Identity, filters[i].ProxyFields)
+			c.Reserve(filters[i].marks, nil)
+		}
+	}
+	for _, l := range withCommon(s) {
+		filters := l.Common.Unrouted.Chain.Filters
+		reserve(filters)
+		for i := range filters {
+			if c.Discard(l.Config.Name, nil, filters[i].Copies); filters[i].Condition == nil {
+				c.Discard(l.Config.Name, filters[i].Discards, nil)
+			}
+		}
+	}
+	for _, r := range s.Routes {
+		reserve(r.Chain.Filters)
+	}
+	return c
+}

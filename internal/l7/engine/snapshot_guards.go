@@ -1,0 +1,71 @@
+package engine
+
+import (
+	"iter"
+
+	"github.com/cirque-lb/lb/internal/l7/httpfield"
+)
+
+// newGuards finds the backends behind the filters that set a field of the client. It returns nil if there are none.
+func newGuards(s *Snapshot) *guards {
+	guarded := guardedPools(s)
+	if len(guarded) == 0 {
+		return nil
+	}
+	g := &guards{byAddress: map[string][]string{}, byPool: map[string][]string{}}
+	for pool, names := range guarded {
+		for address := range addressesOf(s, pool) {
+			g.byAddress[address] = httpfield.Union(g.byAddress[address], names)
+		}
+	}
+	for pool := range s.ByName {
+		for address := range addressesOf(s, pool) {
+			g.byPool[pool] = httpfield.Union(g.byPool[pool], g.byAddress[address])
+		}
+	}
+	return g
+}
+
+// guardedPools returns Chain.Guarded of all routes and listeners, by the names of the pools that get their requests.
+func guardedPools(s *Snapshot) map[string][]string {
+	all := map[string][]string{}
+	add := func(r *Route, names []string) {
+		if len(names) == 0 {
+			return
+		}
+		for _, split := range r.Splits {
+			all[split.Pool.Name] = httpfield.Union(all[split.Pool.Name], names)
+		}
+		for i := range r.Config.Filters {
+			for _, pool := range r.Config.Filters[i].Destinations() {
+				all[pool] = httpfield.Union(all[pool], names)
+			}
+		}
+	}
+	for _, r := range s.Routes {
+		add(r, r.Chain.guarded)
+	}
+	for _, l := range withCommon(s) {
+		common := l.Common.Unrouted
+		add(common, common.Chain.guarded)
+		for _, rule := range l.Index.Routes {
+			r := s.Routes[rule.Position]
+			add(r, common.Chain.guarded)
+			add(common, r.Chain.guarded)
+		}
+	}
+	return all
+}
+
+// addressesOf returns the addresses of the backends of a pool and of its fallbacks, which form no cycle.
+func addressesOf(s *Snapshot, pool string) iter.Seq[string] {
+	return func(yield func(string) bool) {
+		for p := s.ByName[pool]; p != nil; p = s.ByName[p.Config.Fallback] {
+			for _, b := range p.Members {
+				if !yield(b.Address) {
+					return
+				}
+			}
+		}
+	}
+}

@@ -1,0 +1,79 @@
+package engine
+
+import (
+	"math"
+
+	"github.com/cirque-lb/lb/internal/l7/loop"
+)
+
+// Between two HTTP/1 connections, the loop can splice tunnels and bodies with Content-Length. The
+// exchange counts such bytes, and then handles an empty piece of the body. So timeouts,
+// back-pressure and the end of a body have one implementation.
+
+// spliceDownstream is a Downstream that can send pieces of a response without seeing them.
+type spliceDownstream interface {
+	// ResponseTarget is loop.Splicer.SpliceTarget for the body of the response.
+	ResponseTarget() (to loop.Transport, limit int64)
+	// ResponseSpliced counts bytes that were written to the target.
+	ResponseSpliced(n int)
+}
+
+// SpliceTarget implements loop.Splicer, as does Spliced.
+func (c *ClientH1) SpliceTarget() (loop.Transport, int64) {
+	if c.State != clientBody && c.State != clientTunnel {
+		return nil, 0
+	}
+	x := c.x
+	client, ok := x.Downstream.(spliceDownstream)
+	if !ok || x.Finished || x.suspension.active || x.headDelayed || !x.responseHeadSent || x.responseComplete {
+		return nil, 0
+	}
+	to, limit := client.ResponseTarget()
+	switch {
+	case c.State == clientTunnel:
+		return to, limit
+	case x.FiltersResponseBody():
+		return nil, 0
+	}
+	return to, min(limit, c.res.body.Skippable())
+}
+
+func (c *ClientH1) Spliced(n int) {
+	x := c.x
+	x.bytesOut += int64(n)
+	x.Downstream.(spliceDownstream).ResponseSpliced(n)
+	if c.State == clientBody {
+		if c.res.body.Skip(n); c.res.body.Done() {
+			// The splice has stopped at the end of the body. The next request must not get the bytes behind it.
+			c.finishResponse(c.Conn.HasInput(), func(x *Exchange) { x.UpstreamBody(nil, true) })
+			return
+		}
+	}
+	x.UpstreamBody(nil, false)
+	c.afterInput(n)
+}
+
+// RequestTarget is loop.Splicer.SpliceTarget for the body of the request.
+func (x *Exchange) RequestTarget() (to loop.Transport, limit int64) {
+	c, ok := x.Upstream.(*ClientH1)
+	switch {
+	case !ok || x.Finished || x.suspension.active || x.RequestComplete || !x.requestHeadSent:
+		return nil, 0
+	case x.tunnel:
+		return c.Transport, math.MaxInt64
+	case x.responseComplete || x.buffer.fromStart || x.PendingMirror != nil || x.body.holds() || x.filtersRequestBody() || c.res.chunkedRequest:
+		return nil, 0
+	case x.maxBody > 0:
+		return c.Transport, x.maxBody - x.BytesIn
+	}
+	return c.Transport, math.MaxInt64
+}
+
+// RequestSpliced is RequestBody for n bytes that were written to the target.
+func (x *Exchange) RequestSpliced(n int, end bool) {
+	x.BytesIn += int64(n)
+	if !x.tunnel {
+		x.extendBodyDeadline(n)
+	}
+	x.RequestBody(nil, end)
+}

@@ -1,0 +1,147 @@
+package engine
+
+import (
+	"net/netip"
+	"time"
+
+	"github.com/cirque-lb/lb"
+	"github.com/cirque-lb/lb/internal/l7/grpc"
+	"github.com/cirque-lb/lb/internal/l7/stock"
+	"github.com/cirque-lb/lb/internal/l7/telemetry"
+)
+
+// record counts a request and writes its log line. It is called once per request, at its
+// end.
+func (t *Thread) record(x *Exchange) {
+	if r := x.Route; r != nil && r.Config.Promote != nil && x.kind != KindMirror {
+		t.recordCanary(x)
+	}
+	if x.internal != nil { // the request that caused it has the log line
+		x.internal.Ended(x)
+		return
+	}
+	o := x.outcome()
+	x.Thread.recorder.End(x.recordID, o.Status, o.Total)
+	x.recordID = 0
+	if x.kind == KindPeer { // the log of the other node has the client's request
+		t.Tally.Request(o)
+		return
+	}
+	var route *stock.Route
+	if x.Route != nil && x.Route.rule != nil { // see Common.Unrouted
+		route = &x.Route.Route
+	}
+	t.Tally.Routed(route, x.namedHost, o)
+	t.TopClients.Count(x.client, o, t.Loop.Time())
+	if x.View.banRules != nil {
+		t.applyBanRules(x)
+	}
+	if (o.Status >= 500 || o.Status == 0 || o.GRPCStatus != "") && o.Failed() {
+		x.describeAttempts(o)
+		t.Tally.Failed(route, o)
+	}
+	if t.Engine.Access != nil {
+		x.fillLogFields(o)
+	}
+	t.WriteRecord(o)
+}
+
+// WriteRecord counts an outcome and writes its log line.
+func (t *Thread) WriteRecord(o *telemetry.Record) {
+	t.Tally.Request(o)
+	if log := t.Engine.Access; log != nil {
+		log.Write(t.Index, o)
+	}
+}
+
+// WriteLog writes a log line for an internal request, after edit has changed it.
+func (x *Exchange) WriteLog(edit func(*telemetry.Record)) {
+	if log := x.Thread.Engine.Access; log != nil {
+		o := x.outcome()
+		x.fillLogFields(o)
+		edit(o)
+		log.Write(x.Thread.Index, o)
+	}
+}
+
+// AttemptSummary describes the last attempt of a request for a log line.
+type AttemptSummary struct {
+	Backend            *Backend
+	Attempts           int
+	Connect, FirstByte time.Duration
+}
+
+// Summary returns the number of attempts, and the backend and times of the last one.
+func (x *Exchange) Summary() AttemptSummary {
+	n := AttemptSummary{Backend: x.Backend, Attempts: x.Session.Attempt}
+	if x.requestSentAt > x.attemptedAt && !x.connectionReused {
+		n.Connect = x.requestSentAt - x.attemptedAt
+	}
+	n.FirstByte = max(0, x.respondedAt-x.requestSentAt)
+	return n
+}
+
+// outcome returns the record of the thread with the fields that the metrics need. It is valid until the next call.
+func (x *Exchange) outcome() *telemetry.Record {
+	return x.describe(&x.Thread.scratchRecord, x.Thread.Loop.Now())
+}
+
+func (x *Exchange) describe(o *telemetry.Record, now time.Duration) *telemetry.Record {
+	s := &x.Session
+	*o = telemetry.Record{}
+	o.Listener, o.Status, o.Generated = s.Request.Listener, x.status, x.generated
+	o.BytesIn, o.BytesOut, o.Total = x.BytesIn, x.bytesOut, now-x.StartedAt
+	if x.respondedAt > 0 && x.responseHeadSent && !x.generated {
+		now = x.respondedAt
+	}
+	o.Latency = max(0, now-max(x.StartedAt, x.uploadedAt))
+	if s.Pool != nil {
+		o.Pool = s.Pool.Name
+	}
+	if s.Backend != nil {
+		o.FirstByte = x.Summary().FirstByte
+	}
+	if grpc.IsCall(s.Request) {
+		o.GRPCStatus = x.callStatus()
+	}
+	if x.Responder != nil {
+		x.Responder.Describe(o)
+	}
+	switch e := x.Failure; {
+	case e != nil:
+		o.Reason, o.Source, o.Err = e.Reason, e.Source, e.Err
+	case x.generated && !(x.Route != nil && (x.Route.Config.Redirect != nil || x.Route.Config.Respond != nil)):
+		o.Reason = lb.FilterAnswer
+	}
+	return o
+}
+
+// fillLogFields sets the other fields, which only the access log needs.
+func (x *Exchange) fillLogFields(o *telemetry.Record) {
+	s, req := &x.Session, x.Session.Request
+	if o.Client = req.Client; s.Trusted() {
+		if client := s.Client(); client != req.Client.Addr().Unmap() {
+			o.Client, o.Proxy = netip.AddrPortFrom(client, 0), req.Client
+		}
+	}
+	o.Start, o.Method, o.Host, o.Target, o.Version = s.Start, req.Method, req.Host, req.Target, req.Version
+	o.RequestID = req.Header.Get("x-request-id")
+	o.Fields, o.Session, o.Redact, o.Own = x.View.Config.Log.Templates, s, x.View.Redact, x.ownFields
+	if x.trace != nil {
+		o.Trace = &x.trace.TraceContext
+	}
+	if x.Thread.Engine.Access.Combined.Load() {
+		o.Referer, o.UserAgent = req.Header.Get("referer"), req.Header.Get("user-agent")
+	}
+	if s.Route != nil {
+		o.Route = s.Route.Name
+	}
+	x.describeAttempts(o)
+}
+
+func (x *Exchange) describeAttempts(o *telemetry.Record) {
+	if o.Attempts = max(o.Attempts, x.Session.Attempt); x.Session.Backend != nil {
+		n := x.Summary()
+		o.Backend, o.Attempts, o.Connect = x.Session.Backend.Address, n.Attempts, n.Connect
+	}
+}

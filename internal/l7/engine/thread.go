@@ -1,0 +1,225 @@
+package engine
+
+import (
+	"cmp"
+	"math/rand/v2"
+	"strings"
+	"sync/atomic"
+	"time"
+
+	"github.com/cirque-lb/lb/internal/config"
+	"github.com/cirque-lb/lb/internal/l7/balance"
+	"github.com/cirque-lb/lb/internal/l7/connpool"
+	"github.com/cirque-lb/lb/internal/l7/fairshare"
+	"github.com/cirque-lb/lb/internal/l7/freelist"
+	"github.com/cirque-lb/lb/internal/l7/h1"
+	"github.com/cirque-lb/lb/internal/l7/h2"
+	"github.com/cirque-lb/lb/internal/l7/httpmsg"
+	"github.com/cirque-lb/lb/internal/l7/loop"
+	"github.com/cirque-lb/lb/internal/l7/telemetry"
+	"github.com/cirque-lb/lb/l7"
+)
+
+// Thread is one event loop with everything that belongs to it. Only the loop may use the
+// fields. Any goroutine may read the atomic counters.
+type Thread struct {
+	Engine *Engine
+	Index  int
+	Loop   *loop.Loop
+
+	Scratch        []byte // buffer in which heads are encoded
+	exchanges      freelist.List[Exchange, *Exchange]
+	responseStates freelist.List[responseState, *responseState]
+	H2             threadH2
+	SparesH2       h2.Spares
+	queuePositions freelist.List[connpool.QueueEntry, *connpool.QueueEntry]
+	Active         []*Exchange                            // exchanges in progress
+	Copies         fairshare.Counter                      // mirrored requests among them
+	Dials          map[Dial]struct{}                      // TCP connections
+	prewarming     []*ClientH1                            // prewarmed connections that are being opened
+	bound          map[*ConnectionOwner][]boundConnection // by owner
+	sweeper        loop.Timer
+	sweepNext      int      // index of the next endpoint to sweep
+	nextAttempt    int      // index in Active, for sweepAttempts
+	sweepers       []func() // see OnSweep
+	date           httpmsg.DateCache
+	Draining       bool          // the proxy drains
+	OperatorCloses bool          // set while ForceClose runs on behalf of an operator
+	EmptyWait      time.Duration // see emptyWait; a test on a busy host needs longer
+
+	listenerCache listenerCache
+	sample        uint         // counts requests with filters
+	requests      atomic.Int64 // in progress
+	Counts        telemetry.Connections
+	Tally         telemetry.Tally
+	TopClients    telemetry.Clients
+	backends      telemetry.Batch
+	turns         balance.Turns
+	random        rand.PCG         // for picks
+	scratchRecord telemetry.Record // memory for Exchange.outcome
+	recorder      telemetry.Recorder
+	traces        freelist.List[requestTrace, *requestTrace]
+	spanText      []byte // buffer in which spans are encoded
+
+	// simulatedConnect replaces connect in the simulation of the tests, which has no sockets. It is nil otherwise.
+	simulatedConnect func(x *Exchange, b *Backend, newConnection bool) (Upstream, bool, *l7.Error)
+}
+
+func newThread(p *Engine, index int) (*Thread, error) {
+	l, err := loop.New()
+	if err != nil {
+		return nil, err
+	}
+	t := &Thread{Engine: p, Index: index, Loop: l, H2: newThreadH2(), Scratch: make([]byte, 0, 4<<10), Dials: map[Dial]struct{}{},
+		EmptyWait: emptyWait, bound: map[*ConnectionOwner][]boundConnection{}}
+	t.random.Seed(rand.Uint64(), rand.Uint64())
+	l.Set(&t.sweeper, SweepEvery, t)
+	return t, nil
+}
+
+// sweepAtOnce is how many endpoints one turn of the loop sweeps, so that requests are not
+// delayed.
+const sweepAtOnce = 1024
+
+// Expired implements loop.Expirer: it sweeps the next endpoints, each one once in
+// SweepEvery.
+func (t *Thread) Expired(*loop.Timer) {
+	all := *t.Engine.EndpointList.Load()
+	from := min(t.sweepNext, len(all)) // the list may be shorter now
+	t.sweepNext = min(from+sweepAtOnce, len(all))
+	for _, e := range all[from:t.sweepNext] {
+		e.sweep(t)
+	}
+	if t.sweepNext == len(all) {
+		t.sweepNext = 0
+		t.Loop.ForgetStolen()
+		t.backends.Reset()
+		t.SparesH2.Trim()
+		t.sweepBound()
+		t.sweepAttempts()
+		t.sweepDials()
+		t.sweepQueues()
+		t.prewarm()
+		for _, f := range t.sweepers {
+			f()
+		}
+	}
+	t.Loop.SetPeriodic(&t.sweeper, SweepEvery/time.Duration(max(1, (len(all)+sweepAtOnce-1)/sweepAtOnce)), t)
+}
+
+// Requests returns the number of requests in progress.
+func (t *Thread) Requests() int { return int(t.requests.Load()) }
+
+// OnSweep makes the loop call f once in SweepEvery. Call it before the engine runs.
+func (t *Thread) OnSweep(f func()) { t.sweepers = append(t.sweepers, f) }
+
+// listenerCache is the result of the last lookup. The next request usually has the same
+// listener.
+type listenerCache struct {
+	snapshot *Snapshot
+	name     string
+	listener *Listener
+}
+
+// ListenerOf returns the listener of s with this name, or nil. It caches the last result.
+// The connections of an address that was removed from bind get the listener's first address.
+func (t *Thread) ListenerOf(s *Snapshot, name string) *Listener {
+	if l := &t.listenerCache; l.snapshot != s || l.name != name {
+		written, _, _ := strings.Cut(name, ":")
+		*l = listenerCache{s, name, cmp.Or(s.Listeners[name], s.Listeners[written])}
+	}
+	return t.listenerCache.listener
+}
+
+// connect returns a connection to b for x: an idle one (true), or a new one (false). For a
+// new one connected or UpstreamFailed follows.
+func (t *Thread) connect(x *Exchange, b *Backend, newConnection bool) (Upstream, bool, *l7.Error) {
+	if t.simulatedConnect != nil {
+		return t.simulatedConnect(x, b, newConnection)
+	}
+	e := b.Endpoint
+	if e.Key.Protocol != config.HTTP1 {
+		return t.connectH2(x, b)
+	}
+	if c := x.takeBound(b); c != nil {
+		return c, true, nil
+	}
+	newConnection = newConnection || httpmsg.HasConnectionCredentials(x.Session.Request.Header) // the backend may close a used one during the authentication
+	for !newConnection {
+		c := e.takeIdle(t, &b.Pool.Config.Connections, e.scopeOf(x.Session.Request))
+		if c == nil {
+			break
+		}
+		if (c.afterHEAD || !x.isIdempotent()) && c.Transport == &c.Conn && !IsSilent(c.Conn.FD()) {
+			t.Counts.Stale.Add(1) // the request could not be repeated, so look for a FIN first
+			c.Close()
+			continue
+		}
+		t.Counts.Reuses.Add(1)
+		c.Limits = &b.Pool.Config.Connections
+		c.attach(x)
+		return c, true, nil
+	}
+	if e.atLimit(&b.Pool.Config.Connections) && e.Idle.Load() > 0 {
+		e.evict(t) // an idle connection that x cannot use counts against the limit
+	}
+	if e.atLimit(&b.Pool.Config.Connections) || !b.connections.Reserve(b.Pool.Config.Connections.PerBackend) {
+		return nil, false, ErrorFull()
+	}
+	defer b.connections.Done()
+	c, err := t.DialH1(x, b)
+	if err != nil && t.freeDescriptor() {
+		c, err = t.DialH1(x, b)
+	}
+	if err != nil {
+		return nil, false, httpmsg.DialError(err)
+	}
+	return c, false, nil
+}
+
+// WriteChunk writes p as one chunk.
+func (t *Thread) WriteChunk(to loop.Transport, p []byte) {
+	if len(p) == 0 {
+		return
+	}
+	t.Scratch = h1.AppendChunkHeader(t.Scratch[:0], len(p))
+	to.Write(t.Scratch)
+	to.Write(p)
+	to.Write(crlf)
+}
+
+var crlf = []byte("\r\n")
+
+// DateText returns the time of the loop as a value of Date.
+func (t *Thread) DateText() string { return t.date.Text(t.Loop.Time()) }
+
+// Larger buffers and field lists of a response head are not kept for reuse.
+const (
+	MaxKeptHead   = 8 << 10
+	maxKeptFields = 256
+)
+
+// Reset clears the response, and keeps its buffers unless they are large.
+func (res *responseState) Reset() {
+	if cap(res.head) > MaxKeptHead || cap(res.parser.Fields) > maxKeptFields {
+		*res = responseState{} // the spare fields of parser point into the buffer
+		return
+	}
+	res.parser.Reset()
+	res.body.Clear()
+	res.head, res.response, res.responseProgress = res.head[:0], l7.Response{}, responseProgress{}
+}
+
+// addActive and removeActive maintain the list of exchanges in progress.
+func (t *Thread) addActive(x *Exchange) {
+	x.activeIndex = len(t.Active)
+	t.Active = append(t.Active, x)
+}
+
+func (t *Thread) removeActive(x *Exchange) {
+	last := len(t.Active) - 1
+	moved := t.Active[last]
+	t.Active[x.activeIndex], moved.activeIndex = moved, x.activeIndex
+	t.Active[last] = nil
+	t.Active = t.Active[:last]
+}

@@ -1,0 +1,230 @@
+package engine
+
+import (
+	"errors"
+	"math"
+	"slices"
+	"time"
+
+	"github.com/cirque-lb/lb"
+	"github.com/cirque-lb/lb/internal/l7/httpfield"
+	"github.com/cirque-lb/lb/internal/l7/httpmsg"
+	"github.com/cirque-lb/lb/l7"
+)
+
+// NTLM and Negotiate (RFC 4559) authenticate a connection: the backend serves all its later requests as
+// the user. So a connection that has carried such credentials never returns to the pool. It is bound to
+// the HTTP/1 connection of its client, and ends with it. Other requests have no connection of their own
+// (HTTP/2, HTTP/3, mirrors, subrequests), so their backend connection ends with the response.
+//
+// If a bound connection ends first, the next request gets a 401, and the client signs in again.
+
+// connectionUse selects the requests that may use a ClientH1.
+type connectionUse uint8
+
+const (
+	useShared connectionUse = iota
+	useBound                // those of one client connection
+	useOnce                 // only the current one
+)
+
+// boundConnection is the connection of a client to a pool. Both survive reloads.
+type boundConnection struct {
+	pool string
+	conn *ClientH1
+}
+
+// maxBound is how many bound connections a client connection has. A further one replaces the oldest.
+const maxBound = 8
+
+// ConnectionAuthenticated reports whether the backend may take the request for that of a user whom
+// only the connection identifies: the request has NTLM or Negotiate credentials, or its client
+// connection owns a bound connection.
+func (x *Exchange) ConnectionAuthenticated() bool {
+	return httpmsg.HasConnectionCredentials(x.Session.Request.Header) || len(x.boundConnections()) > 0
+}
+
+// ConnectionOwner is the part of a client connection to which backend connections are bound. The zero value has none.
+type ConnectionOwner struct{ HasBound bool } // Thread.bound has an entry for it
+
+// boundConnections returns the open connections that the client connection owns.
+func (x *Exchange) boundConnections() []boundConnection { return x.Thread.ownedBy(x.Owner) }
+
+func (t *Thread) ownedBy(o *ConnectionOwner) []boundConnection {
+	if o == nil || !o.HasBound {
+		return nil
+	}
+	all := slices.DeleteFunc(t.bound[o], func(b boundConnection) bool { return b.conn.State == clientClosed })
+	t.bound[o] = all
+	return all
+}
+
+// OwnsConnections reports whether a client connection has an open backend connection.
+func (t *Thread) OwnsConnections(o *ConnectionOwner) bool { return len(t.ownedBy(o)) > 0 }
+
+// CloseBound closes the backend connections of a client connection that ends.
+func (t *Thread) CloseBound(o *ConnectionOwner) {
+	if !o.HasBound {
+		return
+	}
+	for _, b := range t.ownedBy(o) {
+		b.conn.Close()
+	}
+	delete(t.bound, o)
+	o.HasBound = false
+}
+
+// boundTo returns the idle connection that the client owns in a pool, or nil.
+func (x *Exchange) boundTo(p *Pool) *ClientH1 {
+	for _, b := range x.boundConnections() {
+		if b.pool == p.Name && b.conn.State == ClientIdle {
+			return b.conn
+		}
+	}
+	return nil
+}
+
+// boundPool returns the pool of a split in which the client has signed in, or nil.
+func (x *Exchange) boundPool() *Pool {
+	if len(x.boundConnections()) == 0 {
+		return nil
+	}
+	for _, s := range x.View.splitsOf(x.Route) {
+		if s.weight > 0 && x.boundTo(s.Pool) != nil {
+			return s.Pool
+		}
+	}
+	return nil
+}
+
+// boundBackend returns the backend at which the client has signed in, or nil if there is none, or it gets
+// no requests any more.
+func (x *Exchange) boundBackend() *Backend {
+	c := x.boundTo(x.Pool())
+	if c == nil {
+		return nil
+	}
+	return x.pickMatching(func(b *Backend) bool { return b.Endpoint == c.Endpoint })
+}
+
+// takeBound attaches the client's own connection to b, and returns it, or nil if it has no usable one.
+func (x *Exchange) takeBound(b *Backend) *ClientH1 {
+	c := x.boundTo(b.Pool)
+	if c == nil || c.Endpoint != b.Endpoint || c.scope.serverName != b.Endpoint.serverNameOf(x.Session.Request) {
+		return nil
+	}
+	if !c.surelyOpen(x.Thread.Loop.Now()) || c.Endpoint.isStale(c.OpenedAt) || c.Transport == &c.Conn && !IsSilent(c.Conn.FD()) {
+		c.Close()
+		return nil
+	}
+	x.Thread.Counts.Reuses.Add(1)
+	c.endLongLived()
+	c.Limits = &b.Pool.Config.Connections
+	c.attach(x)
+	return c
+}
+
+// bind takes the connection out of the pool for good, before it carries credentials.
+func (c *ClientH1) bind() {
+	o := c.x.Owner
+	if o == nil {
+		c.use = useOnce
+		return
+	}
+	c.use, c.MaxAge = useBound, math.MaxInt64/2 // max_age could interrupt an authentication
+	if old := c.x.boundTo(c.x.Pool()); old != nil {
+		old.Close()
+	}
+	if all := c.x.boundConnections(); len(all) == maxBound {
+		all[0].conn.Close()
+	}
+	c.Thread.bound[o] = append(c.x.boundConnections(), boundConnection{c.x.Pool().Name, c})
+	o.HasBound = true
+}
+
+// awaitOwner keeps a bound connection until the next request of its client. The loop reads from it
+// meanwhile, because no other thread takes it.
+func (c *ClientH1) awaitOwner() {
+	c.idleSince = c.Thread.Loop.Now()
+	c.Transport.Resume()
+	c.beginLongLived()
+}
+
+// boundGrace is how long an idle bound connection stays while requests wait for its permit. An authentication
+// needs less between its steps.
+const boundGrace = time.Second
+
+// sweepBound closes idle bound connections as endpoint.sweep closes the shared ones, and those that
+// keep other clients from a full backend.
+func (t *Thread) sweepBound() {
+	now := t.Loop.Now()
+	for _, all := range t.bound {
+		for _, b := range all {
+			c, e := b.conn, b.conn.Endpoint
+			if c.State != ClientIdle {
+				continue
+			}
+			blocks := !c.Limits.DefaultPerBackend && e.Waiters() > 0 && e.atLimit(c.Limits) && now-c.idleSince > boundGrace
+			if blocks || now > c.expiry() || e.Retired.Load() || e.isStale(c.OpenedAt) {
+				c.Close()
+			}
+		}
+	}
+}
+
+// The functions below keep the steps of an authentication by NTLM or Negotiate on one connection.
+
+var (
+	errNeedsHTTP1       = errors.New("an authentication with several steps needs HTTP/1.1")
+	errSharedConnection = errors.New("NTLM and Negotiate credentials need a connection of their own")
+)
+
+// requireHTTP1 ends a request of HTTP/2 or HTTP/3 whose authentication needs a second step, and reports
+// whether it did. The client repeats it over HTTP/1.1 (RFC 9113, section 7; RFC 9114, section 8.1).
+func (x *Exchange) requireHTTP1(res *l7.Response) bool {
+	if !httpfield.ContinuesAuthentication(res.Status, res.Header) || res.Version >= l7.HTTP20 ||
+		!httpmsg.HasConnectionCredentials(x.Session.Request.Header) {
+		return false
+	}
+	if !x.Downstream.RequireHTTP1() {
+		return false
+	}
+	x.Finish(&l7.Error{Status: 505, Source: l7.FromClient, Reason: lb.VersionRejected, Err: errNeedsHTTP1})
+	return true
+}
+
+// mayShareH2 reports whether a request with this head may share an HTTP/2 connection to e.
+func (e *Endpoint) mayShareH2(h l7.Header) bool {
+	return e.Key.node != "" || !httpmsg.HasConnectionCredentials(h)
+}
+
+// maxDelayedBytes bounds the part of a delayed response behind its head.
+const maxDelayedBytes = 64 << 10
+
+// delayChallenge delays a challenge that precedes the end of the request, and reports whether it did.
+// An early response would close both connections, and the authentication could never complete.
+func (c *ClientH1) delayChallenge(rest []byte) bool {
+	res := c.res
+	if c.use != useBound || res.requestSent || res.delayed != nil || res.parser.Close ||
+		!httpfield.ContinuesAuthentication(res.parser.Status, res.parser.Fields) {
+		return false
+	}
+	c.State, res.delayed = clientDelayed, append([]byte{}, rest...)
+	return true
+}
+
+// requestEnded notes that the whole request was written.
+func (c *ClientH1) requestEnded() {
+	c.res.requestSent = true
+	if c.State == clientDelayed {
+		c.Thread.Loop.Later(c)
+	}
+}
+
+// RunLater implements loop.Runner: it delivers a delayed challenge.
+func (c *ClientH1) RunLater() {
+	if c.State == clientDelayed {
+		c.State = clientHead
+		c.receive(c.finishHead(c.res.delayed))
+	}
+}

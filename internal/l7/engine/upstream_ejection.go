@@ -1,0 +1,95 @@
+package engine
+
+import (
+	"math"
+	"slices"
+	"time"
+
+	"github.com/cirque-lb/lb"
+	"github.com/cirque-lb/lb/internal/config"
+	"github.com/cirque-lb/lb/internal/l7/balance"
+	"github.com/cirque-lb/lb/internal/stats"
+)
+
+// A backend can pass its health check and still fail real requests. So each worker compares the backends of a pool by
+// their outcomes (passive health checks). balance.Monitor decides; the functions below take its ejections into the view,
+// so that backups, fallbacks and splits follow them.
+
+// ejectsForAll reports whether an ejection also moves sessions and hash keys. An operator asks for that with
+// max_ejected: 100%. By default it does not, because any client can cause failures.
+func ejectsForAll(c *config.Pool) bool { return c.Outlier.MaxEjected >= 1 }
+
+// monitorPolicy translates the settings of a pool for its monitor.
+func monitorPolicy(c *config.Pool) balance.Policy {
+	p := balance.Policy{Failures: c.Outlier.Consecutive5xx, Eject: c.Outlier.Eject, MaxEjected: float64(c.Outlier.MaxEjected), SlowStart: c.SlowStart}
+	if c.Hashes() && !ejectsForAll(c) {
+		p.MaxEjected = 0 // an ejection would take the backend out of the hash table
+	}
+	return p
+}
+
+// configureMonitors gives the monitors and queues the backends of a new view. The caller holds mu.
+func (en *Engine) configureMonitors(v *View) {
+	for _, p := range v.Pools {
+		c := &v.PoolViews[p.Index]
+		if c.isMonitored {
+			continue
+		}
+		c.isMonitored = true
+		p.selected.Store(new(c.Backends))
+		p.current.Store(p)
+		bound := make([]balance.Candidate, len(c.Backends))
+		for i, b := range c.Backends {
+			bound[i] = balance.Candidate{Weight: c.Candidates[i].Weight, Stats: &b.Load.boundStats}
+		}
+		p.boundMonitor.Configure(balance.Policy{}, bound)
+		members := slices.Clip(c.Candidates)
+		for _, b := range c.spare[c.backups:] {
+			members = append(members, b.candidate())
+		}
+		if p.monitor.Configure(monitorPolicy(p.Config), members) {
+			go en.updateEjections()
+		}
+	}
+}
+
+// updateEjections builds a view with the current ejections, and runs again when the first of them ends. It takes mu, so
+// a loop calls it on another goroutine.
+func (en *Engine) updateEjections() {
+	en.mu.Lock()
+	defer en.mu.Unlock()
+	now, date := en.Threads[0].Loop.Clock(), time.Now()
+	ejected, next := map[lb.BackendID]*stats.Ejection{}, time.Duration(math.MaxInt64)
+	for _, p := range en.Snapshot.Pools {
+		all := p.monitor.Ejected(now)
+		if len(all) == 0 {
+			continue
+		}
+		for _, b := range p.Members {
+			e, ok := all[&b.Load.Stats]
+			if !ok {
+				continue
+			}
+			next = min(next, e.Until)
+			ejected[b.ID()] = &stats.Ejection{Reason: lb.Outlier, Since: date.Add(e.Since - now), Until: date.Add(e.Until - now), Times: e.Times}
+			if en.ejected[b.ID()] == nil {
+				en.Threads[0].Tally.Event("lbd_ejections_total", "pool", p.Name, "reason", string(lb.Outlier))
+				if e.Times == 1 {
+					en.Log.Warn("backend ejected", "backend", b.ID().String(), "reason", lb.Outlier)
+				}
+			}
+		}
+	}
+	for id := range en.ejected {
+		if ejected[id] == nil {
+			en.slowStarts[id] = date
+		}
+	}
+	if en.ejectionTimer != nil {
+		en.ejectionTimer.Stop()
+	}
+	if en.ejected = ejected; len(ejected) > 0 {
+		en.ejectionTimer = time.AfterFunc(next-now, en.updateEjections)
+	}
+	en.switchView()
+}

@@ -1,0 +1,347 @@
+package engine
+
+import (
+	"crypto/tls"
+	"fmt"
+	"io"
+	"math"
+	"net/netip"
+	"strings"
+	"sync/atomic"
+	"time"
+
+	"golang.org/x/sys/unix"
+
+	"github.com/cirque-lb/lb/internal/config"
+	"github.com/cirque-lb/lb/internal/l7/connpool"
+	"github.com/cirque-lb/lb/internal/l7/h1"
+	"github.com/cirque-lb/lb/internal/l7/loop"
+	"github.com/cirque-lb/lb/internal/l7/tlsconn"
+	"github.com/cirque-lb/lb/l7"
+)
+
+// endpointKey has all settings of a connection. Backends of several pools with the same
+// key share their connections.
+type endpointKey struct {
+	Protocol         config.PoolProtocol
+	sendsProxyHeader bool // connections begin with a PROXY header
+	proxyHeaderV1    bool // of version 1
+	namedByHost      bool // the server name of TLS is the host of the request
+	noTLS            bool
+	Address          string
+	ipv6             netip.Addr // see config.Backend
+	tls              config.ClientTLS
+	bind             netip.Addr // source address; invalid: the kernel chooses it
+	secrets          [32]byte   // digest of the files that tls names
+	node             string     // name of the node that shares its cache; "": a backend
+}
+
+// Endpoint is the server behind an address, with its idle connections. The threads of a
+// proxy share it, and it survives reloads.
+//
+// The fields that each request reads come first. With many backends each cache line of an
+// endpoint is a cache miss.
+type Endpoint struct {
+	IdleByThread []idleConnections
+	Open         atomic.Int64 // connections, including the idle ones
+	// staleBefore is a loop time. Connections that were opened before it serve no further
+	// request. 0: there are none.
+	staleBefore  atomic.Int64
+	secure       *clientTLS  // nil without TLS
+	Retired      atomic.Bool // the configuration no longer contains it
+	Reachability Reachability
+	idleTimeout  idleTimeoutEstimate
+	Queue        connpool.Queue
+	LongLived    atomic.Int64 // open connections that atLimit ignores by default
+	Key          endpointKey
+
+	Remote             loop.Remote
+	permits            atomic.Pointer[connpool.Permits] // mirrors Open, once a pool sets per_backend
+	pools              atomic.Pointer[[]*poolState]     // whose queues have waited for it
+	Prewarming         atomic.Int64                     // prewarmed connections that are being opened
+	lastGoawayRequests atomic.Int32                     // requests on the last HTTP/2 connection that the backend ended by GOAWAY
+	longestAccepted    headLimit                        // see h2_client_solo.go
+	requestLimit       atomic.Int32                     // requests after which the backend ends an HTTP/2 connection; 0: unknown or no limit
+	listing            uint32                           // Engine.listings when a configuration last contained it; Engine.mu guards it
+
+	Idle connpool.IdleCount // permits in the stacks; the number of idle connections unless the endpoint isRoomy
+}
+
+// idleConnections is the stack of the idle connections of a thread. It fills a cache line.
+type idleConnections struct {
+	connpool.IdleStack[*ClientH1]
+	// No connection expires before nextExpiry, and none was opened before sweptStale (see
+	// Endpoint.staleBefore). Only the thread uses these two.
+	nextExpiry time.Duration
+	sweptStale int64
+}
+
+func newEndpoint(key endpointKey, threads int) (*Endpoint, error) {
+	e := &Endpoint{Key: key, IdleByThread: make([]idleConnections, threads)}
+	if path, ok := strings.CutPrefix(key.Address, "unix:"); ok {
+		e.Remote.Path = path
+		return e, nil
+	}
+	addr, err := netip.ParseAddrPort(key.Address)
+	if err != nil {
+		return nil, fmt.Errorf("backend address %q: %w", key.Address, err)
+	}
+	e.Remote = loop.Remote{Addr: addr, Second: key.ipv6, From: key.bind}
+	return e, nil
+}
+
+// connectionScope has what a connection sends only once, at its start. It serves only requests with the same values.
+// Zero: it serves all.
+type connectionScope struct {
+	source, destination netip.AddrPort // of the PROXY header
+	serverName          string         // of TLS, if that is the host of the request
+}
+
+// isScoped reports whether connections have a scope, so that none can be opened without a request.
+func (e *Endpoint) isScoped() bool { return e.Key.sendsProxyHeader || e.Key.namedByHost }
+
+// scopeOf returns the scope that a connection for this request must have. It points into the request.
+func (e *Endpoint) scopeOf(r *l7.Request) (s connectionScope) {
+	if e.Key.sendsProxyHeader {
+		s.source, s.destination = r.Client, r.Local
+	}
+	s.serverName = e.serverNameOf(r)
+	return s
+}
+
+// serverNameOf returns connectionScope.serverName.
+func (e *Endpoint) serverNameOf(r *l7.Request) string {
+	if !e.Key.namedByHost {
+		return ""
+	}
+	if a, ok := h1.ParseAuthority(r.HostOrLocal()); ok {
+		return a.Name
+	}
+	return "invalid" // RFC 6761, section 6.4; "" would match each connection
+}
+
+// AddIdle makes c available to all threads, or closes it if there are too many.
+func (e *Endpoint) AddIdle(c *ClientH1, limits *config.PoolLimits) {
+	if e.isScoped() && e.Idle.Load() >= int64(limits.Idle) {
+		e.evict(c.Thread) // the scope of the oldest one may get no further request
+	}
+	if e.Retired.Load() || e.isStale(c.OpenedAt) || c.Transport.Buffered() > 0 ||
+		!limits.DefaultPerBackend && e.yieldsPermit(c.Thread, limits) {
+		c.Close()
+		return
+	}
+	c.idleSince = c.Thread.Loop.Now()
+	c.watchIdle()
+	s := &e.IdleByThread[c.Thread.Index]
+	s.nextExpiry = min(s.nextExpiry, c.expiry())
+	if !s.Push(&e.Idle, c.Thread.Index, c, limits.Idle, e.isRoomy(limits)) {
+		c.unwatch()
+		c.Close()
+		return
+	}
+	e.wakeQueue(c.Thread)
+}
+
+// isRoomy reports whether e is so far from its limits that no decision needs the exact number of idle connections.
+func (e *Endpoint) isRoomy(limits *config.PoolLimits) bool {
+	return limits.DefaultPerBackend && !e.isScoped() &&
+		e.Open.Load()-e.LongLived.Load() <= int64(min(limits.Idle, limits.PerBackend)/2)
+}
+
+// yieldsPermit reports whether a connection must close for other processes, which cannot use it or close it.
+func (e *Endpoint) yieldsPermit(t *Thread, limits *config.PoolLimits) bool {
+	count := e.permits.Load()
+	if count == nil {
+		return false
+	}
+	share := max(limits.MinIdle, limits.PerBackend/t.Engine.View.Load().Config.Workers.Processes)
+	return e.Idle.Load() >= int64(share)+e.Waiters() || count.IsWanted()
+}
+
+// evict closes the oldest idle connection of t, or one of another thread. It reports
+// whether there was one.
+func (e *Endpoint) evict(t *Thread) bool {
+	if c := e.IdleByThread[t.Index].Evict(&e.Idle, nil); c != nil {
+		c.Close()
+		return true
+	}
+	for from := range e.Idle.Holders(t.Index, len(e.IdleByThread)) {
+		fd := -1
+		if c := e.IdleByThread[from].Evict(&e.Idle, func(c *ClientH1) { fd = c.Conn.Steal() }); c != nil {
+			c.Conn.ForgetLater()
+			unix.Close(fd)
+			e.connectionClosed(t)
+			return true
+		}
+	}
+	return false
+}
+
+// takeIdle returns an idle connection, which is then on the loop of t. It prefers the thread's own ones. It returns nil
+// only if no thread has a suitable one: a further connection might wait in the accept queue of a backend with few slots.
+func (e *Endpoint) takeIdle(t *Thread, limits *config.PoolLimits, scope connectionScope) *ClientH1 {
+	own, now := &e.IdleByThread[t.Index], t.Loop.Now()
+	usable := func(c *ClientH1) bool { return c.isUsable(scope, now) }
+	roomy := e.isRoomy(limits) // otherwise a kept permit would wake a waiter for which there is no connection
+	if c := own.Take(&e.Idle, roomy && limits.MinIdle == 0, usable); c != nil {
+		c.unwatch()
+		return c
+	}
+	for from := range e.Idle.Holders(t.Index, len(e.IdleByThread)) {
+		if c := e.steal(from, t, roomy, usable); c != nil {
+			return c
+		}
+	}
+	return nil
+}
+
+// isUsable reports whether an idle connection can serve a request with this scope now.
+func (c *ClientH1) isUsable(scope connectionScope, now time.Duration) bool {
+	return (scope == connectionScope{} || c.scope == scope) && !(c.afterHEAD && now-c.idleSince < unexpectedBodyWait) &&
+		c.surelyOpen(now) && !c.Endpoint.idleTimeout.expiresSoon(now-c.idleSince) && !c.Endpoint.isStale(c.OpenedAt)
+}
+
+// unexpectedBodyWait is how long a connection is unused after a response to HEAD. Some
+// backends send a body then, which would be taken for the next response.
+const unexpectedBodyWait = 50 * time.Millisecond
+
+// steal moves an idle connection of another thread to the loop of t. The other loop gets
+// no more events of the file descriptor, and removes its connection object later.
+func (e *Endpoint) steal(from int, t *Thread, roomy bool, usable func(*ClientH1) bool) *ClientH1 {
+	for {
+		fd := -1
+		c := e.IdleByThread[from].Steal(&e.Idle, from, roomy, usable, func(c *ClientH1) { fd = c.Conn.Steal() })
+		if c == nil {
+			return nil
+		}
+		c.Conn.ForgetLater()
+		if !IsSilent(fd) { // the backend closed it or sent something meanwhile
+			unix.Close(fd)
+			e.connectionClosed(t)
+			t.Counts.Stale.Add(1)
+			continue
+		}
+		t.Counts.Takeovers.Add(1)
+		moved := &ClientH1{Thread: t, Endpoint: e, OpenedAt: c.OpenedAt, MaxAge: c.MaxAge, Limits: c.Limits, requestCount: c.requestCount, keepAliveTimeout: c.keepAliveTimeout, maxRequests: c.maxRequests, scope: c.scope}
+		if err := moved.Conn.Init(t.Loop, fd, moved); err != nil {
+			e.connectionClosed(t)
+			return nil
+		}
+		moved.Transport = &moved.Conn
+		if secure, ok := c.Transport.(*tlsconn.Conn); ok {
+			secure.MoveTo(t.Loop, &moved.Conn, moved)
+			moved.Transport = secure
+		}
+		return moved
+	}
+}
+
+// connectionClosed updates the count of open connections, and serves the queue.
+func (e *Endpoint) connectionClosed(t *Thread) {
+	e.Open.Add(-1)
+	e.permits.Load().Settle()
+	e.wakeQueue(t)
+}
+
+// bytesReadByBackend returns how many bytes of c the backend can have read when the
+// connection ended with err. If a backend closes an idle connection just before it
+// receives a request, it has read no byte of that. A Unix socket does not show the
+// difference.
+func (e *Endpoint) bytesReadByBackend(c *loop.Conn, err error) uint64 {
+	switch {
+	case e.Remote.Path != "":
+		return c.Written()
+	case err == tlsconn.ErrTruncated: // a FIN without close_notify
+		err = io.EOF
+	}
+	return c.ReadByPeer(err)
+}
+
+// IsSilent reports whether an idle connection is open and has received nothing.
+func IsSilent(fd int) bool {
+	var b [1]byte
+	_, _, err := unix.Recvfrom(fd, b[:], unix.MSG_PEEK|unix.MSG_DONTWAIT)
+	return err == unix.EAGAIN
+}
+
+// sweep closes the idle connections of t that have reached a timeout. It reads the
+// connections only if there may be one, because those of 10 000 backends are in no cache.
+func (e *Endpoint) sweep(t *Thread) {
+	e.drainStale(t)
+	s, now, staleBefore, retired := &e.IdleByThread[t.Index], t.Loop.Now(), e.staleBefore.Load(), e.Retired.Load()
+	if e.Idle.Load() > e.Open.Load()-e.LongLived.Load() { // a thread keeps the permit of a closed connection
+		s.ReturnPermits(&e.Idle)
+	}
+	retired = retired || e.Idle.Load() > 0 && e.permits.Load().IsWanted()
+	if now <= s.nextExpiry && staleBefore == s.sweptStale && !retired {
+		return
+	}
+	s.nextExpiry, s.sweptStale = math.MaxInt64, staleBefore
+	old := s.Remove(&e.Idle, func(c *ClientH1) bool {
+		if expiry := c.expiry(); !retired && int64(c.OpenedAt) >= staleBefore && now <= expiry {
+			s.nextExpiry = min(s.nextExpiry, expiry)
+			return false
+		}
+		return true
+	})
+	for _, c := range old {
+		c.Close()
+	}
+}
+
+// SweepEvery is the interval at which a thread checks its idle connections.
+const SweepEvery = time.Second
+
+// freeDescriptor closes an idle connection to any backend, and reports whether there was
+// one.
+func (t *Thread) freeDescriptor() bool {
+	for _, e := range *t.Engine.EndpointList.Load() {
+		if e.Idle.Load() > 0 && e.evict(t) {
+			return true
+		}
+	}
+	return false
+}
+
+// clientTLS is the TLS configuration of an endpoint.
+type clientTLS struct{ config *tls.Config }
+
+// start begins a handshake on a connected raw. done runs on the loop afterwards, with an
+// error if the backend selected another protocol. serverName is that of the connection's scope.
+func (c *clientTLS) start(t *Thread, raw *loop.Conn, u loop.User, serverName string, done func(err error)) *tlsconn.Conn {
+	config := c.config
+	if serverName != "" {
+		config = config.Clone() // shares the cache of sessions, which is bounded and has the name as its key
+		config.ServerName = serverName
+	}
+	var secure *tlsconn.Conn
+	secure = t.dialTLS(raw, config, u, func(err error) {
+		if err == nil {
+			err = c.checkProtocol(secure.Protocol())
+		}
+		done(err)
+	})
+	return secure
+}
+
+// dialTLS is tlsconn.Dial with the settings of the engine.
+func (t *Thread) dialTLS(raw *loop.Conn, c *tls.Config, u loop.User, done func(err error)) *tlsconn.Conn {
+	var secure *tlsconn.Conn
+	secure = tlsconn.Dial(t.Loop, t.Engine.Handshakes, raw, c, t.Engine.View.Load().Config.Workers.RecordLayer, func(err error) {
+		if why := secure.Fallback(); why != "" {
+			t.Tally.Event("lbd_tls_fallbacks_total", "peer", "backend", "reason", why)
+		}
+		done(err)
+	})
+	secure.SetUser(u)
+	return secure
+}
+
+// checkProtocol compares the protocol that the backend selected by ALPN with the pool's. A
+// backend without ALPN uses HTTP/1.
+func (c *clientTLS) checkProtocol(protocol string) error {
+	if want := c.config.NextProtos[0]; want != "http/1.1" && protocol != want {
+		return fmt.Errorf("backend negotiated the protocol %q instead of %s", protocol, want)
+	}
+	return nil
+}

@@ -1,0 +1,53 @@
+package engine
+
+import (
+	"github.com/cirque-lb/lb/internal/config"
+	"github.com/cirque-lb/lb/l7"
+)
+
+// A request can wait for a connection that serves another request, but not for one that a client keeps
+// for hours: a tunnel, a TCP connection, a stream, or an idle bound connection. So the default of
+// connections.per_backend ignores long-lived connections. The limits of clients bound them instead.
+
+// atLimit reports whether e has reached connections.per_backend.
+func (e *Endpoint) atLimit(limits *config.PoolLimits) bool {
+	open, limit := e.Open.Load(), int64(limits.PerBackend)
+	if limits.DefaultPerBackend {
+		return open >= limit && open-e.LongLived.Load() >= limit
+	}
+	return open >= limit || !e.permits.Load().HasRoom(limits.PerBackend)
+}
+
+// noteLongLived marks the connection if it carries a tunnel or a stream. A connection of HTTP/2 or
+// HTTP/3 can have many of those, so each client has a share of limits.per_client. Further ones count
+// as requests.
+func (c *ClientH1) noteLongLived() {
+	x := c.x
+	if c.longLived || c.State != clientTunnel && (c.State != clientBody || !x.isStream()) {
+		return
+	}
+	if addr := x.Session.Request.Client.Addr(); x.Session.Request.Version >= l7.HTTP20 && addr.IsValid() {
+		counts := c.Thread.Engine.ClientCounts
+		var ok bool
+		if c.share, ok = counts.Table().Acquire(^counts.KeyOfAddress(x.View.ClientNetwork(addr)), x.View.ClientLimit(addr)); !ok {
+			return
+		}
+	}
+	c.beginLongLived()
+}
+
+func (c *ClientH1) beginLongLived() {
+	c.longLived = true
+	c.Endpoint.LongLived.Add(1)
+	c.Endpoint.wakeQueue(c.Thread)
+}
+
+// endLongLived counts the connection as an ordinary one again.
+func (c *ClientH1) endLongLived() {
+	if c.longLived {
+		c.longLived = false
+		c.Endpoint.LongLived.Add(-1)
+		c.Thread.Engine.Limits.Release(c.share)
+		c.share = 0
+	}
+}

@@ -1,0 +1,235 @@
+package engine
+
+import (
+	"math"
+	"slices"
+
+	"github.com/cirque-lb/lb"
+	"github.com/cirque-lb/lb/internal/config"
+	"github.com/cirque-lb/lb/internal/l7/balance"
+	"github.com/cirque-lb/lb/internal/l7/httpmsg"
+	"github.com/cirque-lb/lb/l7"
+)
+
+// Choice describes the result of Pick.
+type Choice struct {
+	IsFree  bool // another backend of the pool would do as well
+	IsTrial bool // see balance.Stats.BeginTrial
+}
+
+// Pick selects a backend of the pool and adds it to tried, a list of candidate indices. It returns nil if the pool has no
+// backend. It prefers, in this order: a sound backend with room; a sound one; a backup; a reachable one that fails; one
+// that was tried or is unreachable.
+func (v *View) Pick(t *Thread, p *Pool, client picker, tried *[]int) (*Backend, Choice) {
+	c := &v.PoolViews[p.Index]
+	o := balance.PickOptions{Random: t.random.Uint64(), Now: t.Loop.Now(), Excluded: *tried, Turns: &t.turns, IsConnection: client.IsConnection()}
+	o.Key = o.Random
+	hasKey := false
+	if c.usesHash {
+		if key, ok := client.HashKey(p.Config.Hash); ok {
+			o.Key, hasKey = key, true
+		}
+	} else if p.monitor.Reorders() {
+		o.OutOfTurn = t.random.Uint64()%2 == 0
+	}
+	if c.ignoresHealth {
+		t.Tally.Event("lbd_pool_panic_requests_total", "pool", p.Name, "reason", string(lb.PoolPanic))
+	}
+	i := c.Balancer.Pick(o)
+	isExhausted := i < 0
+	if isExhausted {
+		o.Excluded = nil
+		if i = c.Balancer.Pick(o); i < 0 {
+			return nil, Choice{}
+		}
+	}
+	b, isTrial, isPassed := c.Backends[i], false, false
+	switch {
+	case b.isAvoided():
+		// After each avoidance, a connection tests the backend. If probe cannot open one, the request is the test.
+		isPassed = v.Candidates(p) == 1 || !b.Endpoint.Reachability.RetryDue(o.Now) || t.probe(b, client)
+	case hasKey && !ejectsForAll(p.Config): // the failures of other requests move no key
+	case !hasKey && !b.acceptsAtOnce():
+		isPassed = true
+	case len(*tried) == 0 && b.Load.Stats.BeginTrial(o.Now): // a retry may be the last attempt
+		isTrial = true
+	default:
+		isPassed = !b.isSound() && !c.ignoresHealth && !p.monitor.Overflows(o.Random)
+	}
+	if isPassed {
+		i = c.alternative(o, i, hasKey)
+		b = c.Backends[i]
+	}
+	if len(c.spare) > 0 && (isPassed && !b.serves(hasKey) || isExhausted && client.NeedsAnother()) {
+		if k := c.pickSpare(o.Key, *tried); k >= 0 && (k < c.backups || b.isAvoided()) {
+			*tried = append(*tried, len(c.Backends)+k)
+			return c.spare[k], Choice{}
+		}
+	}
+	*tried = append(*tried, i)
+	return b, Choice{IsFree: !hasKey, IsTrial: isTrial}
+}
+
+// Candidates returns the number of backends that Pick can return.
+func (v *View) Candidates(p *Pool) int {
+	return len(v.PoolViews[p.Index].Backends) + len(v.PoolViews[p.Index].spare)
+}
+
+// ReplacePick replaces the last entry of tried, because the queue of the pool has given b to the client.
+func (v *View) ReplacePick(tried *[]int, b *Backend) {
+	if !v.has(b.Pool) {
+		return
+	}
+	if i := slices.Index(v.PoolViews[b.Pool.Index].Backends, b); i >= 0 {
+		*tried = append((*tried)[:max(0, len(*tried)-1)], i)
+	}
+}
+
+// isSound reports whether b is reachable, and gets more than trials of the requests that any backend could serve.
+func (b *Backend) isSound() bool {
+	switch s := &b.Load.Stats; {
+	case b.isAvoided():
+		return false
+	case !s.IsSuspended():
+		return true
+	case s.WasEjected():
+		return false
+	}
+	// Most balancers wait for the ejection. A hashing one has none by default, see monitorPolicy.
+	c := b.Pool.Config
+	return c.Balance != "ewma" && (!c.Hashes() || c.Outlier.MaxEjected == 0)
+}
+
+// serves is isSound for a request that may have a hash key. By default, a key leaves only a backend that accepts no connection.
+func (b *Backend) serves(hasKey bool) bool {
+	if hasKey && !ejectsForAll(b.Pool.Config) {
+		return !b.isAvoided()
+	}
+	return b.isSound()
+}
+
+// pickSpare returns the index of an untried spare backend, or -1. It prefers reachable ones, and then backups. Among these
+// it uses rendezvous hashing, which follows keys and weights without a table.
+func (c *poolView) pickSpare(key uint64, tried []int) int {
+	best, bestRank, bestCost := -1, 0, 0.0
+	for k, b := range c.spare {
+		if slices.Contains(tried, len(c.Backends)+k) {
+			continue
+		}
+		rank, cost := 1, balance.RendezvousCost(key, balance.Hash(b.Address), float64(b.Config.Weight))
+		if !b.isAvoided() {
+			rank += 2
+		}
+		if k < c.backups {
+			rank++
+		}
+		if rank > bestRank || rank == bestRank && cost < bestCost {
+			best, bestRank, bestCost = k, rank, cost
+		}
+	}
+	return best
+}
+
+// picker is a client for which a backend is picked: a request, or a TCP connection.
+type picker interface {
+	// HashKey returns the key for consistent hashing; false: the client has none.
+	HashKey(c *config.HashKey) (uint64, bool)
+	// IsConnection reports whether the client will keep its backend for long.
+	IsConnection() bool
+	// NeedsAnother reports whether a backup is better than a backend that was tried.
+	NeedsAnother() bool
+}
+
+// IsConnection reports whether the request asks for a tunnel.
+func (x *Exchange) IsConnection() bool { return x.Session.Request.Upgrade != "" }
+
+// NeedsAnother implements picker.
+func (x *Exchange) NeedsAnother() bool { return x.history.blamesBackend }
+
+// HashKey returns the hash of the text that the pool names, or by default of the client's address. It returns false if
+// the request lacks it.
+func (x *Exchange) HashKey(c *config.HashKey) (uint64, bool) {
+	if x.ownHash != 0 {
+		return x.ownHash, true
+	}
+	if c == nil || c.Client {
+		return balance.HashAddress(x.Session.Client()), true
+	}
+	value := httpmsg.HashText(&x.Session, c)
+	return balance.Hash(value), value != ""
+}
+
+// probe tries to connect to an avoided backend. No request waits for the connection, so
+// that a backend that drops packets delays none. probe returns false if a request has to
+// try instead: connections to the backend serve a single client or host.
+func (t *Thread) probe(b *Backend, client picker) bool {
+	if _, isRequest := client.(*Exchange); !isRequest || b.Endpoint.isScoped() {
+		return false
+	}
+	for range b.Endpoint.Reachability.prewarmFailures.Swap(0) {
+		b.observe(t, &balance.Outcome{Result: balance.Unreachable}, lb.ConnectFailed)
+	}
+	limits := &b.Pool.Config.Connections
+	var err *l7.Error
+	switch {
+	case b.Endpoint.Key.Protocol != config.HTTP1:
+		_, err = t.connectionH2(b.Endpoint, limits, "")
+	case !b.Endpoint.atLimit(limits):
+		err = t.dialIdle(b.Endpoint, limits)
+	}
+	if err != nil && err.Source == l7.FromUpstream {
+		b.Endpoint.Reachability.prewarmFailures.Add(1)
+	}
+	return true
+}
+
+// maxSkipped limits the further picks if the picked backend is full or avoided.
+const maxSkipped = 4
+
+// maxScanned limits the backends that a pick checks after that. With half of them down, 64 in a row are down once in 10^19.
+const maxScanned = 64
+
+// alternative returns a better backend than first, which is full or not sound, or else first.
+func (c *poolView) alternative(o balance.PickOptions, first int, hasKey bool) int {
+	const unreachable, failing, full, ready = 0, 1, 2, 3
+	rank := func(i int) int {
+		switch b := c.Backends[i]; {
+		case b.isAvoided():
+			return unreachable
+		case !b.serves(hasKey):
+			return failing
+		case !hasKey && !b.acceptsAtOnce():
+			return full
+		}
+		return ready
+	}
+	best, bestRank, n := first, rank(first), len(c.Backends)
+	o.Excluded = append(slices.Clone(o.Excluded), first)
+	for range maxSkipped {
+		i := c.Balancer.Pick(o)
+		if i < 0 {
+			return best
+		}
+		o.Excluded = append(o.Excluded, i)
+		if r := rank(i); r == ready {
+			return i
+		} else if r > bestRank {
+			best, bestRank = i, r
+		}
+	}
+	// The first ready backend of a scan would get the requests of all unusable ones before it, so they draw lots by weight.
+	least := math.Inf(1)
+	for k := range min(n, maxScanned) {
+		i := int((o.Key + uint64(k)) % uint64(n))
+		switch r := rank(i); {
+		case slices.Contains(o.Excluded, i):
+		case r == ready:
+			if cost := balance.RendezvousCost(o.Key, balance.Hash(c.Candidates[i].Name), float64(c.Candidates[i].Weight)); cost < least {
+				best, bestRank, least = i, r, cost
+			}
+		case r > bestRank:
+			best, bestRank = i, r
+		}
+	}
+	return best
+}

@@ -1,0 +1,179 @@
+package engine
+
+import (
+	"slices"
+	"time"
+
+	"github.com/cirque-lb/lb"
+	"github.com/cirque-lb/lb/internal/config"
+	"github.com/cirque-lb/lb/internal/l7/balance"
+	"github.com/cirque-lb/lb/internal/l7/quota"
+	"github.com/cirque-lb/lb/internal/state"
+	"github.com/cirque-lb/lb/internal/stats"
+)
+
+// Deciding for each request which backends are usable would need a lock. So each change of the configuration, of health
+// or of an override builds a poolView, which never changes and which all threads read. state.Select has the rule.
+
+// viewSource is a pool of a configuration.
+type viewSource struct {
+	config  *config.Pool
+	members []*Backend
+	state   *poolState
+	old     *poolView // the previous view of a pool with this name, or nil
+	kept    bool      // Old has the same Config and Members
+}
+
+// ViewInputs are the state of all backends. They change without a reload.
+type ViewInputs struct {
+	State      state.State
+	ejected    map[lb.BackendID]*stats.Ejection
+	counts     *quota.Table // of the node
+	slowStarts slowStarts
+	Now        time.Time
+	Old        *View // its balancers are reused if their candidates are the same; nil if there is none
+	unchanged  bool  // State and Ejected are those of Old
+}
+
+// poolView has the backends of a pool that requests may go to now.
+type poolView struct {
+	Backends      []*Backend
+	Candidates    []balance.Candidate
+	Balancer      balance.Balancer
+	spare         []*Backend // for requests that no backend above can serve: idle backups, and then ejected backends
+	backups       int        // in spare
+	isMonitored   bool       // the monitor of the pool has these backends
+	maxLoad       float64
+	algorithm     string
+	usesHash      bool // the balancer picks by a hash of the request
+	availability  state.Availability
+	ignoresHealth bool             // too few backends are up: panic mode
+	starting      bool             // a slow start changes the weights
+	sticky        *stickySessions  // nil if the pool has no sticky sessions
+	sessions      map[*Backend]int // see sessionBackends
+}
+
+// view builds the view of the pool. reweighAfter is the time until a slow start changes weights; 0: there is none.
+func (p *viewSource) view(o *ViewInputs) (c poolView, reweighAfter time.Duration, err error) {
+	s := p.selectBackends(o)
+	c = poolView{Backends: make([]*Backend, len(s.Selected)), availability: s.Availability(), ignoresHealth: s.IgnoresHealth,
+		algorithm: p.config.Balance, usesHash: p.config.Hashes(), maxLoad: float64(p.config.BoundedLoad)}
+	for i, member := range s.Selected {
+		c.Backends[i] = p.members[member]
+	}
+	for i, verdict := range s.Verdicts {
+		switch verdict {
+		case state.IdleBackup:
+			c.spare = slices.Insert(c.spare, c.backups, p.members[i])
+			c.backups++
+		case state.Ejected:
+			c.spare = append(c.spare, p.members[i])
+		}
+	}
+	c.sticky, c.sessions = p.stickySessions(o), p.sessionBackends(&c, o)
+	shares, reweighAfter := o.slowStarts.shares(p.config, o.Now)
+	c.starting = shares != nil
+	c.Candidates = make([]balance.Candidate, len(c.Backends))
+	for i, b := range c.Backends {
+		c.Candidates[i] = b.candidate()
+		c.Candidates[i].Weight = shares.scale(b.Address, o.State.Admin[b.ID()].WeightOr(b.Config.Weight))
+	}
+	if c.Balancer = p.balancer(&c); c.Balancer != nil {
+		return c, reweighAfter, nil
+	}
+	counts, backends := o.counts, c.Backends
+	c.Balancer, err = balance.New(c.algorithm, c.Candidates, balance.Options{Monitor: &p.state.monitor, Counter: p.state.turns, MaxLoad: c.maxLoad,
+		InProgress: func(i int) int { return counts.Uses(backends[i].Load.nodeCountKey) }})
+	return c, reweighAfter, err
+}
+
+// balancer returns the balancer of the old view if the candidates are the same, or nil if they
+// differ. So a change elsewhere rebuilds no tables, and round_robin continues its turns.
+func (p *viewSource) balancer(c *poolView) balance.Balancer {
+	if was := p.old; was != nil && was.algorithm == c.algorithm && was.maxLoad == c.maxLoad && slices.Equal(was.Candidates, c.Candidates) {
+		return was.Balancer
+	}
+	return nil
+}
+
+// selectBackends calls state.Select, with the facts that only a worker has: its ejections and its previous selection.
+func (p *viewSource) selectBackends(o *ViewInputs) state.Selection {
+	policy := state.PolicyOf(p.config)
+	serving := p.selected()
+	if !policy.AwaitsCheck || policy.OneAtATime && len(serving) > 1 { // of several, none is known to be the writer
+		serving = nil
+	}
+	serves := func(b *Backend) bool { // Load identifies a backend across configurations
+		return slices.ContainsFunc(serving, func(old *Backend) bool { return old.Load == b.Load })
+	}
+	policy.RemovedServes = policy.OneAtATime && len(serving) == 1 && !slices.ContainsFunc(p.members, serves)
+	facts := make([]state.Backend, len(p.members))
+	for i, b := range p.members {
+		// The new address of a host name continues for the previous one, or a standby would serve until the first check.
+		succeeds := policy.RemovedServes && b.Config.Name != "" && b.Config.Name == serving[0].Config.Name
+		f := o.State.Backend(b.ID(), b.Config.Weight, b.Config.Backup)
+		f.Ejected, f.Serves, f.Superseded = o.ejected[b.ID()] != nil, serves(b) || succeeds, !o.State.MayWrite(b.ID())
+		facts[i] = f
+	}
+	return state.Select(policy, facts)
+}
+
+// servingBackends returns the selected backends of the pools whose selection depends on the previous one. The node needs
+// them to explain it. v may be nil.
+func (v *View) servingBackends() map[lb.BackendID]bool {
+	if v == nil {
+		return nil
+	}
+	serving := map[lb.BackendID]bool{}
+	for _, p := range v.Pools {
+		if p.Config.AwaitsCheck() {
+			for _, b := range v.PoolViews[p.Index].Backends {
+				serving[b.ID()] = true
+			}
+		}
+	}
+	return serving
+}
+
+// Contains reports whether b gets requests.
+func (c *poolView) Contains(b *Backend) bool { return slices.Contains(c.Backends, b) }
+
+// sessionBackends returns the backends of a pool with sticky sessions that may continue them,
+// with their indices in candidates. The index is -1 for a backend that gets no new sessions:
+// a backup, an ejected one, or one that an operator drains.
+func (p *viewSource) sessionBackends(c *poolView, o *ViewInputs) map[*Backend]int {
+	if p.config.Sticky == nil {
+		return nil
+	}
+	all := make(map[*Backend]int, len(p.members))
+	for _, b := range p.members {
+		isEjected := o.ejected[b.ID()] != nil && ejectsForAll(p.config)
+		if !o.State.Health[b.ID()].Fails() && !isEjected && !o.State.Admin[b.ID()].EndsSessions() {
+			all[b] = -1
+		}
+	}
+	for i, b := range c.Backends {
+		all[b] = i
+	}
+	return all
+}
+
+// selected returns the backends that get requests in the old view.
+func (p *viewSource) selected() []*Backend {
+	if p.old == nil {
+		return nil
+	}
+	return p.old.Backends
+}
+
+// stickySessions returns nil if the pool has no sticky sessions. It reuses the result in the
+// old view if the pool and the key are the same.
+func (p *viewSource) stickySessions(o *ViewInputs) *stickySessions {
+	if p.config.Sticky == nil {
+		return nil
+	}
+	if p.kept && p.old.sticky.hasKey(o.State.SessionKey) {
+		return p.old.sticky
+	}
+	return newStickySessions(p.config.Sticky, o.State.SessionKey, p.members)
+}

@@ -1,0 +1,333 @@
+package engine
+
+import (
+	"iter"
+	"slices"
+	"time"
+
+	"github.com/cirque-lb/lb"
+	"github.com/cirque-lb/lb/internal/config"
+	"github.com/cirque-lb/lb/internal/l7/connpool"
+	"github.com/cirque-lb/lb/internal/l7/fairshare"
+	"github.com/cirque-lb/lb/l7"
+)
+
+// A client that finds all backends full waits in the queue of its pool, from which the first free backend takes it. One
+// that needs a certain backend, by a hash, a session or a filter, waits in the queue of that address. If both have
+// waiters, the one that has waited longer gets the room.
+
+// waiter waits for room at a backend: the exchange of a request, or a TCP proxy.
+type waiter interface {
+	picker
+	// TryBackend connects to b, and leaves the queue. It returns false if b is still full, and handles all other errors.
+	TryBackend(b *Backend) bool
+	// CanRiskTrial reports whether a failure of its next attempt would be followed by a retry.
+	CanRiskTrial() bool
+	// Reselect selects another backend from the current view, because this one gets no
+	// more requests.
+	Reselect(current *View)
+}
+
+// QueueEntry is the entry of a waiter in a queue. Only the waiter's thread uses it.
+type QueueEntry struct {
+	Queue    *connpool.Queue // nil if the waiter does not wait
+	waiter   waiter
+	backend  *Backend // that it needs, or that the balancer has picked
+	thread   *Thread
+	position *connpool.QueueEntry // few waiters need one at a time
+}
+
+// ErrorFull is the error of a connection attempt to a backend that is at its limit.
+func ErrorFull() *l7.Error {
+	return &l7.Error{Status: 503, Reason: lb.Overload, Failure: l7.FailedConnect}
+}
+
+// isFull reports whether e is an ErrorFull.
+func isFull(e *l7.Error) bool { return e.Reason == lb.Overload && e.Failure == l7.FailedConnect }
+
+// HasRoom reports whether b is below connections.requests.
+func (b *Backend) HasRoom() bool {
+	limit := b.Pool.Config.Connections.Requests
+	return limit == 0 || b.Load.Active.Load() < int64(limit) && b.requests.HasRoom(limit)
+}
+
+// reserve counts one more request of b, unless b is drained or at connections.requests.
+// It increments the count first. If threads read it first, they could exceed the limit
+// together, or start a request after a drain has read the count.
+func (b *Backend) reserve() bool {
+	limit := b.Pool.Config.Connections.Requests
+	if !b.requests.Reserve(limit) {
+		return false
+	}
+	n := b.Load.Active.Add(1)
+	if b.requests.Done(); (limit == 0 || n <= int64(limit)) && !b.Load.drained.Load() {
+		return true
+	}
+	b.end()
+	return false
+}
+
+// HasConnection reports whether b has an idle connection or may get another one. For
+// HTTP/2 it returns true, because only the thread of a connection knows whether it has
+// room for a stream.
+func (b *Backend) HasConnection() bool {
+	e := b.Endpoint
+	return b.Multiplexes() || !e.atLimit(&b.Pool.Config.Connections) || e.Idle.Load() > 0
+}
+
+// Multiplexes reports whether b speaks HTTP/2.
+func (b *Backend) Multiplexes() bool { return b.Endpoint.Key.Protocol != config.HTTP1 }
+
+// acceptsAtOnce reports whether a request to b probably need not wait.
+func (b *Backend) acceptsAtOnce() bool {
+	return b.HasRoom() && b.Load.Pending.Load() == 0 && b.HasConnection()
+}
+
+// HasWaitersBefore reports whether a new client of b has to queue behind others. isFree is Choice.IsFree.
+func (b *Backend) HasWaitersBefore(isFree bool) bool {
+	return b.Load.Pending.Load() > 0 || isFree && b.Pool.queue.Count.Load() > 0 && b.isSound()
+}
+
+// Enqueue adds w to the queue of b, with p as its entry; with isFree, to that of its pool.
+func (t *Thread) Enqueue(w waiter, owner fairshare.Client, p *QueueEntry, b *Backend, isFree bool) {
+	q, ticket := &b.Endpoint.Queue, connpool.Ticket{Waiter: p, Backend: b, Pool: b.Load, Client: owner, Loop: t.Loop}
+	if isFree {
+		q, ticket.Backend, ticket.Pool = &b.Pool.queue, (*anyBackend)(b.Pool), b.Pool
+		t.Engine.poolWaiters.Add(1)
+	}
+	*p = QueueEntry{Queue: q, waiter: w, backend: b, thread: t, position: t.queuePositions.Get()}
+	b.Load.Pending.Add(1)
+	if wasEmpty := q.Add(p.position, ticket); !isFree {
+		t.awaitPermits(b)
+	} else if wasEmpty {
+		t.awaitPool(b.Pool.successor())
+	}
+	if b.Load.drained.Load() { // since w tried to connect
+		go t.Engine.reselectQueued(t.Engine.View.Load())
+	} else if ticket.Backend.HasRoom() && ticket.Backend.HasConnection() {
+		q.WakeNext(t.Loop)
+	}
+}
+
+// awaitPool makes all backends of p wake its queue.
+func (t *Thread) awaitPool(p *Pool) {
+	for _, b := range p.Members {
+		for {
+			old := b.Endpoint.pools.Load()
+			if old != nil && slices.Contains(*old, p.poolState) {
+				break
+			}
+			pools := slices.DeleteFunc(slices.Clone(b.Endpoint.queuedPools()), func(s *poolState) bool { return s.retired.Load() && s.queue.Count.Load() == 0 })
+			if b.Endpoint.pools.CompareAndSwap(old, new(append(pools, p.poolState))) {
+				break
+			}
+		}
+		t.awaitPermits(b)
+	}
+}
+
+// awaitPermits wakes the waiters for b when another process frees a permit.
+func (t *Thread) awaitPermits(b *Backend) {
+	if limits := &b.Pool.Config.Connections; b.requests != nil || b.connections != nil {
+		wake := func() { t.Loop.Post(func() { b.Endpoint.wakeQueue(t) }) }
+		ofPool := func() int64 { return b.Load.Pending.Load() + b.Pool.queue.Count.Load() }
+		b.requests.Await(connpool.Waiters{Number: ofPool, Limit: limits.Requests, Wake: wake})
+		b.connections.Await(connpool.Waiters{Number: b.Endpoint.Waiters, Limit: limits.PerBackend, Wake: wake})
+	}
+}
+
+func (p *QueueEntry) isInPoolQueue() bool { return p.Queue != nil && p.Queue == &p.backend.Pool.queue }
+
+// TryConnect implements connpool.Waiter.
+func (p *QueueEntry) TryConnect() bool {
+	try := func(b *Backend) bool { return !p.yields(b.Endpoint) && p.waiter.TryBackend(b) }
+	if !p.isInPoolQueue() {
+		return try(p.backend)
+	}
+	for b := range (*anyBackend)(p.backend.Pool).free(p.thread.random.Uint64()) {
+		if try(b) {
+			return true
+		}
+	}
+	return false
+}
+
+// yields reports whether an older waiter of another queue is about to connect to e.
+func (p *QueueEntry) yields(e *Endpoint) bool {
+	precedes := func(q *connpool.Queue) bool {
+		return q != p.Queue && q.HasWokenBefore(p.position.Since-connpool.OtherThreadDelay)
+	}
+	return precedes(&e.Queue) || slices.ContainsFunc(e.queuedPools(), func(s *poolState) bool { return precedes(&s.queue) })
+}
+
+// successor returns the pool whose backends serve the waiters of p. That is the current one of its name, since an operator
+// adds backends just when requests wait. A request cannot change its protocol, though, and has no key for a hash.
+func (p *Pool) successor() *Pool {
+	if next := p.current.Load(); next.Config.Protocol == p.Config.Protocol && !next.Config.Hashes() {
+		return next
+	}
+	return p
+}
+
+// anyBackend is a pool as a connpool.Backend.
+type anyBackend Pool
+
+// free yields the backends that can take a waiter, beginning at any index. A failing backend always has room, and would
+// empty the queue with errors. So it counts only if none is sound.
+func (p *anyBackend) free(start uint64) iter.Seq[*Backend] {
+	return func(yield func(*Backend) bool) {
+		all := *(*Pool)(p).successor().selected.Load()
+		hasSound := slices.ContainsFunc(all, (*Backend).isSound)
+		for k := range all {
+			b := all[(start>>1+uint64(k))%uint64(len(all))]
+			if b.HasRoom() && b.HasConnection() && !b.IsDrained() && (b.isSound() || !hasSound) && !yield(b) {
+				return
+			}
+		}
+	}
+}
+
+func (p *anyBackend) HasRoom() bool {
+	for range p.free(0) {
+		return true
+	}
+	return false
+}
+
+func (p *anyBackend) HasConnection() bool { return true } // HasRoom includes it
+func (p *anyBackend) Multiplexes() bool   { return p.Config.Protocol != config.HTTP1 }
+
+// Leave removes an entry and returns how long it waited. If it was woken and does not use
+// the room, the next entry is woken.
+func (p *QueueEntry) Leave(outcome string) time.Duration {
+	q := p.Queue
+	if p.isInPoolQueue() {
+		p.thread.Engine.poolWaiters.Add(-1)
+	}
+	p.Queue = nil
+	since, woken := p.position.Since, q.Remove(p.position)
+	p.thread.queuePositions.Put(p.position)
+	p.position = nil
+	p.backend.Load.Pending.Add(-1)
+	p.thread.Tally.Event("lbd_upstream_queued_requests_total", "pool", p.backend.Pool.Name, "outcome", outcome)
+	if woken && outcome != OutcomeServed {
+		q.WakeNext(p.thread.Loop)
+	}
+	return p.thread.Loop.Now() - since
+}
+
+// OutcomeServed is the outcome of an entry that got a connection.
+const OutcomeServed = "served"
+
+// wakeQueue wakes the next waiter of each queue for e, because t has ended a connection or request of e.
+func (e *Endpoint) wakeQueue(t *Thread) {
+	if e.Queue.Wake(t.Loop); t.Engine.poolWaiters.Load() > 0 {
+		for _, p := range e.queuedPools() {
+			p.queue.Wake(t.Loop)
+		}
+	}
+}
+
+func (e *Endpoint) queuedPools() []*poolState {
+	if all := e.pools.Load(); all != nil {
+		return *all
+	}
+	return nil
+}
+
+// Waiters returns the number of waiters that e could serve.
+func (e *Endpoint) Waiters() int64 {
+	n := e.Queue.Count.Load()
+	for _, p := range e.queuedPools() {
+		n += p.queue.Count.Load()
+	}
+	return n
+}
+
+// reselectQueued selects other backends for the waiters whose backends get no requests in
+// v, and offers the backends of v to the queues of the pools.
+func (en *Engine) reselectQueued(v *View) {
+	excluded := map[lb.BackendID]bool{}
+	for _, pool := range v.Pools {
+		if t := en.Threads[0]; pool.queue.Count.Load() > 0 {
+			t.Loop.Post(func() { t.awaitPool(pool); pool.queue.Wake(t.Loop) })
+		}
+		for _, b := range pool.Members {
+			if b.Load.Pending.Load() > 0 && !v.PoolViews[pool.Index].Contains(b) {
+				excluded[b.ID()] = true
+			}
+		}
+	}
+	if len(excluded) == 0 {
+		return
+	}
+	en.onEachThread(func(t *Thread) {
+		t.eachQueued(func(p *QueueEntry) {
+			// A new pick would use the configuration with which the waiter began.
+			old := p.backend.Pool
+			follows := p.isInPoolQueue() && old.successor() != old && len(*old.successor().selected.Load()) > 0
+			if excluded[p.backend.ID()] && !follows {
+				p.waiter.Reselect(v)
+			}
+		})
+	})
+}
+
+// sweepQueues tests the backends whose trial is due, by a probe or a waiter. Otherwise only a new request would find that they have
+// recovered.
+func (t *Thread) sweepQueues() {
+	if t.Engine.poolWaiters.Load() == 0 {
+		return
+	}
+	type offer struct {
+		pool    *poolState
+		canRisk bool
+	}
+	now, offered := t.Loop.Now(), map[offer]bool{}
+	t.eachQueued(func(p *QueueEntry) {
+		pool, canRisk := p.backend.Pool, p.waiter.CanRiskTrial()
+		if !p.isInPoolQueue() || offered[offer{pool.poolState, canRisk}] {
+			return
+		}
+		offered[offer{pool.poolState, canRisk}] = true
+		for _, b := range *pool.successor().selected.Load() {
+			switch {
+			case b.isSound(), !b.HasRoom():
+			case b.isAvoided():
+				if b.Endpoint.Reachability.RetryDue(now) && !t.probe(b, p.waiter) && canRisk && p.waiter.TryBackend(b) {
+					return
+				}
+			case canRisk && b.Load.Stats.BeginTrial(now) && p.waiter.TryBackend(b):
+				return
+			}
+		}
+	})
+}
+
+// eachQueued calls f for every queue entry of the thread. f may end the waiter.
+func (t *Thread) eachQueued(f func(*QueueEntry)) {
+	serials := make([]uint64, len(t.Active))
+	for i, x := range t.Active {
+		serials[i] = x.Serial
+	}
+	for i, x := range slices.Clone(t.Active) {
+		if x.Serial == serials[i] && x.QueueEntry.Queue != nil {
+			f(&x.QueueEntry)
+		}
+	}
+	for d := range t.Dials {
+		if d.Entry().Queue != nil {
+			f(d.Entry())
+		}
+	}
+}
+
+// RejectQueued rejects the requests of large clients that buffer part of their body while they
+// wait for a backend.
+func (t *Thread) RejectQueued() {
+	t.eachQueued(func(p *QueueEntry) {
+		if x, ok := p.waiter.(*Exchange); ok && len(x.buffer.data) > 0 && t.Engine.Memory.Rejects(p.position.Client.Network) {
+			x.UpstreamFailed(&l7.Error{Status: 503, Reason: lb.MemoryLimit})
+		}
+	})
+}

@@ -1,0 +1,211 @@
+package engine
+
+import (
+	"bytes"
+	"crypto/hmac"
+	"crypto/sha256"
+	"encoding/base64"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/cirque-lb/lb/internal/config"
+	"github.com/cirque-lb/lb/internal/l7/httpfield"
+	"github.com/cirque-lb/lb/internal/l7/httpmsg"
+	"github.com/cirque-lb/lb/l7"
+)
+
+// An application that keeps sessions in its memory needs all requests of a user at one backend. A cookie names that
+// backend, so the nodes need no table of sessions.
+//
+// The cookie has a token for each pool that the client uses, the newest first, and the minute in which it was sent:
+// "TOKEN.TOKEN.MINUTE". A token is an HMAC of the backend's address with a key that all nodes have. So every node
+// finds the backend, and clients do not learn its address. Pools that share backends share the tokens.
+
+// maxStickyPools is the maximum number of tokens in a cookie.
+const maxStickyPools = 8
+
+const (
+	tokenLength = 16 // characters
+	maxCookie   = maxStickyPools*(tokenLength+1) + 12
+)
+
+// stickySessions finds the backends of a pool by the tokens in cookies. It never changes.
+type stickySessions struct {
+	config   *config.Sticky
+	key      []byte
+	backends map[string]*Backend // by token
+	tokens   map[*Backend]string
+}
+
+// newStickySessions computes the tokens of a pool. Without a key, there are none: the caller only tests a configuration.
+func newStickySessions(c *config.Sticky, key []byte, backends []*Backend) *stickySessions {
+	s := &stickySessions{c, key, make(map[string]*Backend, len(backends)), make(map[*Backend]string, len(backends))}
+	if key == nil {
+		return s
+	}
+	h := hmac.New(sha256.New, key)
+	for _, b := range backends {
+		h.Reset()
+		h.Write([]byte(b.Address))
+		token := base64.RawURLEncoding.EncodeToString(h.Sum(nil))[:tokenLength]
+		s.backends[token], s.tokens[b] = b, token
+	}
+	return s
+}
+
+// hasKey reports whether the tokens are those of this key.
+func (s *stickySessions) hasKey(key []byte) bool { return bytes.Equal(s.key, key) }
+
+// has reports whether a token in a cookie with this name belongs to the pool.
+func (s *stickySessions) has(cookie, token string) bool {
+	_, found := s.backends[token]
+	return found && s.config.Cookie == cookie
+}
+
+// cookie returns the client's cookie, or "". No proxy of this cluster sends longer ones.
+func (s *stickySessions) cookie(r *l7.Request) string {
+	value := httpfield.FirstCookie(r.Header, s.config.Cookie)
+	if len(value) > maxCookie {
+		return ""
+	}
+	return value
+}
+
+// Find returns the backend of the first token that belongs to the pool, or nil.
+func (s *stickySessions) Find(cookie string) *Backend {
+	for token := range strings.SplitSeq(cookie, ".") {
+		if b, found := s.backends[token]; found {
+			return b
+		}
+	}
+	return nil
+}
+
+// setCookie returns the Set-Cookie field for a session on b, or "" if the client needs none. It keeps the tokens
+// that inUse reports for other pools with the same cookie.
+func (s *stickySessions) setCookie(session *l7.Session, b *Backend, inUse func(cookie, token string) bool) string {
+	had, now := s.cookie(session.Request), time.Now()
+	if s.Find(had) == b && !httpmsg.SessionCookieIsDue(s.config, had, now) {
+		return ""
+	}
+	value, kept := s.tokens[b], 1
+	for token := range strings.SplitSeq(had, ".") {
+		if _, own := s.backends[token]; kept < maxStickyPools && !own && inUse(s.config.Cookie, token) {
+			value += "." + token
+			kept++
+		}
+	}
+	return httpmsg.SessionCookie(s.config, value, session.Scheme(), now)
+}
+
+// sessionBackend selects the backend of the client's session. It returns nil if the balancer must select one.
+//
+// A move loses the session for good. So it happens only after a failed health check, by an operator's command, or when this
+// request has failed at the backend. What other clients have met there does not count.
+func (x *Exchange) sessionBackend() *Backend {
+	b, at := x.findSession()
+	if b == nil {
+		return nil
+	}
+	x.history.hasSession = true
+	if at >= 0 && !slices.Contains(x.history.tried, at) {
+		x.history.tried = append(x.history.tried, at)
+	}
+	return b
+}
+
+// findSession returns the backend at which the client's session continues, or nil. at is as in poolView.sessions.
+func (x *Exchange) findSession() (b *Backend, at int) {
+	p := x.Pool()
+	if p == nil || p.Config.Sticky == nil || !x.keepsAffinity() {
+		return nil, 0
+	}
+	c := &x.View.PoolViews[p.Index]
+	b = c.sticky.Find(c.sticky.cookie(x.Session.Request))
+	at, continues := c.sessions[b]
+	if !continues || b.Load.drained.Load() {
+		return nil, 0
+	}
+	return b, at
+}
+
+// hasEjectedSession reports whether the client's session continues at an ejected backend. It stays there even if the
+// rest of the pool is down, and other requests go to the fallback.
+func (x *Exchange) hasEjectedSession() bool {
+	b, _ := x.findSession()
+	return b != nil && b.Load.Stats.WasEjected() && !ejectsForAll(b.Pool.Config)
+}
+
+// sessionPool returns the pool of a split in which the client has a session, or nil. A
+// pool with weight 0 gets no requests, but the promotion of a canary ends no session.
+func (x *Exchange) sessionPool(r *Route) *Pool {
+	if len(r.Splits) < 2 {
+		return nil
+	}
+	var newest *Pool
+	first := maxStickyPools
+	for _, s := range x.View.splitsOf(r) {
+		c := &x.View.PoolViews[s.Pool.Index]
+		isStable := r.Config.Promote != nil && r.Config.Promote.Stable == s.Pool.Name
+		if c.sticky == nil || s.weight == 0 && !isStable {
+			continue
+		}
+		at := 0
+		for token := range strings.SplitSeq(c.sticky.cookie(x.Session.Request), ".") {
+			_, continues := c.sessions[c.sticky.Find(token)]
+			if continues && at < first {
+				newest, first = s.Pool, at
+			}
+			if at++; at >= first {
+				break
+			}
+		}
+	}
+	return newest
+}
+
+// setSessionCookie adds the cookie to the response of a backend, unless the client has it.
+// Caches may send a response to other clients, so those that allow it get no cookie, and a response
+// with the cookie is private.
+func (x *Exchange) setSessionCookie(res *l7.Response) {
+	p, b := x.Pool(), x.Backend
+	if b == nil && x.Responder != nil {
+		b = x.Responder.Source()
+	}
+	v := x.View
+	if b != nil && p != nil && b.Pool != p && b.Pool.poolState == p.poolState { // the request has waited through a reload
+		if current := x.Thread.Engine.View.Load(); current.has(b.Pool) {
+			v, p = current, b.Pool
+		}
+	}
+	if b == nil || p == nil || b.Pool != p || p.Config.Sticky == nil {
+		return
+	}
+	if x.kind == KindFetch || httpmsg.IsShareable(res.Header) {
+		return
+	}
+	// A fetch of the cache, or a retry after an error status, may have used another backend. That moves no session.
+	if x.history.sessionResponded {
+		return
+	}
+	if x.Backend == nil {
+		if own, _ := x.findSession(); own != nil && own != b {
+			return
+		}
+	}
+	if field := v.PoolViews[p.Index].sticky.setCookie(&x.Session, b, v.hasSession); field != "" {
+		res.Header.Add("Set-Cookie", field)
+		x.private = true
+	}
+}
+
+// hasSession reports whether a token belongs to a pool with this cookie.
+func (v *View) hasSession(cookie, token string) bool {
+	for i := range v.PoolViews {
+		if s := v.PoolViews[i].sticky; s != nil && s.has(cookie, token) {
+			return true
+		}
+	}
+	return false
+}

@@ -1,0 +1,123 @@
+package engine
+
+import (
+	"crypto/tls"
+
+	"github.com/cirque-lb/lb"
+	"github.com/cirque-lb/lb/internal/l7/balance"
+	"github.com/cirque-lb/lb/internal/l7/loop"
+	"github.com/cirque-lb/lb/internal/l7/quota"
+	"github.com/cirque-lb/lb/internal/l7/tlsconn"
+)
+
+// Dial is a TCP connection that waits for a backend or has one, see package tcpdial.
+type Dial interface {
+	Target() *Backend // nil between attempts
+	Entry() *QueueEntry
+	PermitHolder() PermitHolder
+	Abort(lb.Reason)
+	LimitUnacked() // see loop.Conn
+	// Fence selects another backend, or aborts the connection if it is established.
+	Fence(current *View, reason lb.Reason)
+}
+
+// closeDials ends the TCP connections and handed-over tunnels to backends that were just disabled.
+func (t *Thread) closeDials(disabled map[lb.BackendID]bool) {
+	if len(disabled) == 0 {
+		return
+	}
+	for d := range t.Dials {
+		if b := d.Target(); b != nil && !d.Entry().isInPoolQueue() && disabled[b.ID()] {
+			d.Abort(lb.Draining)
+		}
+	}
+}
+
+// ReserveDial reports whether the backend may have one more connection; EndReservation must then follow. If
+// necessary, it closes an idle HTTP connection to the same backend.
+func (b *Backend) ReserveDial(t *Thread) bool {
+	e, limits := b.Endpoint, &b.Pool.Config.Connections
+	hasRoom := b.HasRoom() && (limits.DefaultPerBackend || !e.atLimit(limits) || e.Idle.Load() > 0 && e.evict(t) && !e.atLimit(limits))
+	if !hasRoom || !b.requests.Reserve(limits.Requests) {
+		return false
+	}
+	if !b.connections.Reserve(limits.PerBackend) {
+		b.requests.Done()
+		return false
+	}
+	return true
+}
+
+// EndReservation follows ReserveDial, after the connection was counted or has failed.
+func (b *Backend) EndReservation() { b.connections.Done(); b.requests.Done() }
+
+// End reverts Load.Begin for a connection that was not opened.
+func (b *Backend) End() { b.end() }
+
+// IsDrained reports whether an operator or a fence keeps new connections away.
+func (b *Backend) IsDrained() bool { return b.Load.drained.Load() }
+
+// ObserveDial records the result of a connection attempt; failure is "" for a success.
+func (b *Backend) ObserveDial(t *Thread, failure lb.Reason) {
+	o := balance.Outcome{Latency: -1}
+	if failure != "" {
+		b.Endpoint.Reachability.ConnectFailed(t.Loop.Now())
+		b.Load.Stats.ErrorsOf(true).Add(t.Loop.Now())
+		b.Load.unconnected.Add(1)
+		o.Result = balance.Unreachable
+	} else {
+		b.Load.connected.Add(1)
+		if b.isAvoided() {
+			b.Load.Stats.ErrorsOf(true).Reset()
+			b.Endpoint.Reachability.Connected()
+		}
+	}
+	b.observe(t, &o, failure)
+}
+
+// StartStreamTLS begins the handshake of a TCP connection on a connected raw, for u. It offers the application protocol
+// alpn, or for "" that of a pool with HTTP/2, or none. done is as for tlsconn.Dial.
+func (b *Backend) StartStreamTLS(t *Thread, raw *loop.Conn, u loop.User, alpn string, done func(error)) *tlsconn.Conn {
+	c := b.Endpoint.secure.config.Clone()
+	c.Renegotiation = tls.RenegotiateNever // such a connection could not move at an upgrade
+	if alpn != "" {
+		c.NextProtos = []string{alpn}
+	} else if !b.Multiplexes() {
+		c.NextProtos = nil
+	}
+	return t.dialTLS(raw, c, u, done)
+}
+
+// BeginDial counts a connection that is in the load of b already. EndDial needs the result.
+func (b *Backend) BeginDial(t *Thread) quota.Use {
+	b.Endpoint.LongLived.Add(1)
+	b.Endpoint.Open.Add(1)
+	use, _ := t.Engine.Limits.Acquire(b.Load.nodeCountKey, 0)
+	return use
+}
+
+// EndDial counts the end of a connection.
+func (b *Backend) EndDial(t *Thread, use quota.Use) {
+	t.Engine.Limits.Release(use)
+	b.end()
+	b.Endpoint.LongLived.Add(-1)
+	b.Endpoint.connectionClosed(t)
+}
+
+// AdoptDial counts a connection that another process has handed over. It is in the load of b already, and the
+// process that opened it has counted the request.
+func (b *Backend) AdoptDial(t *Thread) quota.Use {
+	use := b.BeginDial(t)
+	b.requests.Settle()
+	b.connections.Settle()
+	return use
+}
+
+// A connection that is handed over counts in the load of its backend in both processes while it is between them, so
+// that a drained backend does not look empty.
+
+// BeginTransit counts a connection that this process has sent or reserved.
+func (b *Backend) BeginTransit() { b.Load.Active.Add(1) }
+
+// EndTransit ends the count of a connection that this process will not serve.
+func (b *Backend) EndTransit() { b.end() }

@@ -1,0 +1,109 @@
+package engine
+
+import (
+	"fmt"
+	"net/netip"
+	"time"
+
+	"github.com/cirque-lb/lb"
+	"github.com/cirque-lb/lb/internal/state"
+)
+
+// View is a configuration with the state of its backends. A request keeps its configuration
+// until it ends, but Exchange.useState can replace the state.
+type View struct {
+	*Snapshot
+	PoolViews         []poolView         // by Pool.Index
+	canarySplits      map[string][]Split // by config.Promote.ID
+	Draining          bool
+	drainingListeners map[string]bool // by name; the value is true after the drain time
+	createdAt         time.Time
+	fenced            map[lb.BackendID]lb.Reason // Engine.fenced when the view was stored
+	disabled          map[lb.BackendID]bool      // state.State.Disabled
+	reweighAfter      time.Duration              // time until a slow start changes weights; 0: there is none
+}
+
+// NewView combines a configuration with the state of its backends. It fails if the balancer of a pool cannot be built.
+func NewView(s *Snapshot, o ViewInputs) (*View, error) {
+	v := &View{Snapshot: s, Draining: o.State.Draining, drainingListeners: o.State.Listeners, createdAt: o.Now}
+	v.canarySplits, v.disabled = s.splitsFor(o.State.Canaries), o.State.Disabled()
+	for _, pool := range s.Pools {
+		p := viewSource{config: pool.Config, members: pool.Members, state: pool.poolState}
+		if o.Old != nil && o.Old.ByName[pool.Name] != nil {
+			p.old, p.kept = &o.Old.PoolViews[o.Old.ByName[pool.Name].Index], o.Old.has(pool)
+		}
+		if o.unchanged && p.kept && !p.old.starting {
+			v.PoolViews = append(v.PoolViews, *p.old)
+			continue
+		}
+		c, reweighAfter, err := p.view(&o)
+		if err != nil {
+			return nil, fmt.Errorf("pool %s: %w", pool.Name, err)
+		}
+		v.PoolViews = append(v.PoolViews, c)
+		if reweighAfter > 0 && (v.reweighAfter == 0 || reweighAfter < v.reweighAfter) {
+			v.reweighAfter = reweighAfter
+		}
+	}
+	return v, nil
+}
+
+// serving returns the first pool with a healthy backend in the chain of p and its fallbacks. Without one, it returns
+// the first that has any backend to try, or else p.
+func (v *View) serving(p *Pool) *Pool {
+	best := p
+	for p.Config.Fallback != "" && v.PoolViews[best.Index].availability != state.Available {
+		if p = v.ByName[p.Config.Fallback]; v.PoolViews[p.Index].availability > v.PoolViews[best.Index].availability {
+			best = p
+		}
+	}
+	return best
+}
+
+// FallBack returns the pool that serves in place of p, and counts a fallback. tried is then emptied.
+func (v *View) FallBack(t *Thread, p *Pool, tried *[]int) *Pool {
+	to := v.serving(p)
+	if to != p {
+		*tried = (*tried)[:0]
+		t.Tally.Event("lbd_pool_fallbacks_total", "pool", p.Name, "reason", string(lb.NoHealthyBackend))
+	}
+	return to
+}
+
+// openConnections returns the number of open connections by address. The caller holds mu.
+func (en *Engine) openConnections() map[string]int {
+	n := make(map[string]int, len(en.endpoints))
+	for key, e := range en.endpoints {
+		n[key.Address] += int(e.Open.Load())
+	}
+	return n
+}
+
+// ClientLimit returns how many connections an address may have; 0: no limit. Trusted
+// proxies have none, because they carry the connections of many clients.
+func (v *View) ClientLimit(a netip.Addr) int {
+	if v.Trusts(a) {
+		return 0
+	}
+	return v.Config.Limits.PerClient
+}
+
+// ClientNetwork returns the address under which limits and bans count a client.
+func (v *View) ClientNetwork(a netip.Addr) netip.Addr {
+	return v.Config.Protect.ClientNetwork(a).Addr()
+}
+
+// ListenerDrains reports whether a listener drains.
+func (v *View) ListenerDrains(listener string) bool {
+	if len(v.drainingListeners) == 0 {
+		return false
+	}
+	_, drains := v.drainingListeners[listener]
+	return drains
+}
+
+// Check returns the error that Commit would meet in the balancers of s.
+func (en *Engine) Check(s *Snapshot) error {
+	_, err := NewView(s, ViewInputs{Old: en.View.Load(), unchanged: true})
+	return err
+}

@@ -1,0 +1,39 @@
+// Package fairshare keeps one client from using up a resource that all clients need. With a plain limit of 100
+// password checks, one attacker takes all 100. With a fixed limit per client, most of the resource stays idle. Here a
+// client can use the whole bound while it is alone, and cannot take it from others:
+//
+//	gate := fairshare.NewGate(4, 128) // 4 at once, 128 may wait
+//	if err := gate.Acquire(ctx, stock.Of(session).ShareOwner()); err != nil {
+//		return err
+//	}
+//	defer gate.Release()
+//
+// A Queue has entries that can wait or be dropped. A Gate is a semaphore with such a queue. A Counter
+// counts uses that cannot be taken back. All divide first among networks, and then among the
+// connections of a network, because many users may have one address.
+package fairshare
+
+import "net/netip"
+
+// Client identifies the owner of a share. The zero value stands for the proxy itself, and for
+// clients without an address.
+type Client struct {
+	Network    netip.Addr     // result of Network
+	Connection netip.AddrPort // the peer, which may be a trusted proxy
+}
+
+// Of returns the client at the other end of a connection.
+func Of(peer netip.AddrPort) Client { return Client{Network(peer.Addr()), peer} }
+
+// Network returns what counts as one client: an IPv4 address, or the /64 network of an
+// IPv6 address, which a single host may own.
+func Network(a netip.Addr) netip.Addr {
+	a = a.Unmap()
+	if a.Is6() {
+		network, err := a.WithZone("").Prefix(64)
+		if err == nil {
+			return network.Addr()
+		}
+	}
+	return a
+}

@@ -1,0 +1,243 @@
+package filter
+
+import (
+	"bytes"
+	"crypto/rand"
+	"crypto/sha256"
+	"encoding/base64"
+	"fmt"
+	"strings"
+	"sync"
+
+	"github.com/cirque-lb/lb"
+	"github.com/cirque-lb/lb/internal/config"
+	"github.com/cirque-lb/lb/internal/l7/stock"
+	"github.com/cirque-lb/lb/l7"
+)
+
+// Require a user name and password (HTTP Basic authentication).
+type basicAuthSettings struct {
+	// Name of the protected area, which browsers show in the password dialog.
+	Realm string `yaml:"realm" default:"restricted" range:"1..128"`
+	// User names with hashes of their passwords, as `lbctl password` prints them. Beside bcrypt, lbd reads `$5$`, `$6$`,
+	// `$apr1$`, `$1$`, `{SHA}` and `{SSHA}`.
+	Users map[string]string `yaml:"users" range:"0..10000"`
+	// File with more users, one `name:hash` per line, as `htpasswd` writes it.
+	File config.File `yaml:"file"`
+	// Request header that carries the user name to the backend. Clients cannot set it on
+	// any route. Default: none.
+	Header string `yaml:"header"`
+}
+
+// basicAuth requires a user name and a password, and responds with 401 without them:
+//
+//	basic_auth:
+//	  realm: shop
+//	  users: { alice: "$2y$10$..." }   # bcrypt, as `lbctl password` prints it
+//	  file: /etc/lbd/shop.htpasswd     # more users, a line of name:hash each
+//	  header: x-user                   # carries the name to the backend
+//
+// Hashes are slow on purpose, so they run off the loop and on half of the cores at most. Their
+// results are cached by a keyed hash of name and password, until the settings or the file
+// change.
+func basicAuth(n config.Node) (l7.Filter, error) {
+	var c basicAuthSettings
+	if err := n.Decode(&c); err != nil {
+		return l7.Filter{}, err
+	}
+	if len(c.Users) == 0 && c.File.Name == "" {
+		return l7.Filter{}, n.Errorf("basic_auth needs users, file or both")
+	}
+	if err := checkValue(n.Key("realm"), "WWW-Authenticate", c.Realm); err != nil || strings.ContainsAny(c.Realm, `"\`) {
+		return l7.Filter{}, n.Key("realm").Errorf("realm %q has a quote, a backslash or a control character", c.Realm)
+	}
+	a := newAuthenticator(c.Realm)
+	for name, hash := range c.Users {
+		if err := a.add(name, hash); err != nil {
+			return l7.Filter{}, n.Key("users").Errorf("user %q: %v", name, err)
+		}
+	}
+	if err := a.addFile(c.File); err != nil {
+		return l7.Filter{}, n.Key("file").Errorf("%v", err)
+	}
+	f := stock.Extend(l7.Filter{Name: "basic_auth", AddsNoRights: true, Authorizes: true, Blocking: true, Inline: a.needsNoHash, Request: a.request}, stock.Extras{ChecksAuthorization: true})
+	if c.Header == "" {
+		return f, nil
+	}
+	if err := checkName(n.Key("header"), c.Header); err != nil {
+		return l7.Filter{}, err
+	}
+	f.Identity = []string{strings.ToLower(c.Header)}
+	f.Request = func(s *l7.Session) (*l7.Response, error) {
+		// The header is set in the client's request, because in an Upstream phase this
+		// Blocking filter would leave the loop again.
+		if res, err := a.request(s); res != nil || err != nil {
+			return res, err
+		}
+		s.Request.Header.Set(c.Header, a.credentials.Of(s).name)
+		return nil, nil
+	}
+	return f, nil
+}
+
+// authenticator verifies the credentials of requests.
+type authenticator struct {
+	challenge   *l7.Error               // the 401
+	hashes      map[string]passwordHash // by user name
+	dummy       passwordHash            // the slowest hash
+	credentials l7.Local[credentials]
+	key         [32]byte // secret of the digests
+	accepted    digestSet
+	rejected    digestSet
+}
+
+// credentials are the user name and password of a request.
+type credentials struct {
+	name, password string
+	digest         [32]byte // keyed hash of both
+	present        bool
+}
+
+func newAuthenticator(realm string) *authenticator {
+	a := &authenticator{hashes: map[string]passwordHash{}, challenge: &l7.Error{Status: 401, Source: l7.FromClient, Reason: lb.Unauthorized,
+		Header: l7.Header{{Name: "WWW-Authenticate", Value: `Basic realm="` + realm + `", charset="UTF-8"`}}}}
+	rand.Read(a.key[:]) // never fails (crypto/rand)
+	return a
+}
+
+func (a *authenticator) add(name, hash string) error {
+	if name == "" || strings.ContainsFunc(name, func(r rune) bool { return r < ' ' || r == 0x7f || r == ':' }) {
+		return fmt.Errorf("the name is empty, or has a colon or a control character")
+	}
+	h, err := parsePasswordHash(hash)
+	if err != nil {
+		return err
+	}
+	if _, twice := a.hashes[name]; twice {
+		return fmt.Errorf("the name is listed twice")
+	}
+	if a.hashes[name] = h; a.dummy.Cost <= h.Cost {
+		a.dummy = h
+	}
+	return nil
+}
+
+// addFile adds the users of a file. Lines that begin with # are comments.
+func (a *authenticator) addFile(f config.File) error {
+	if !f.Read {
+		return nil
+	}
+	for number, line := range bytes.Split(f.Content, []byte("\n")) {
+		text := strings.TrimSpace(string(line))
+		if text == "" || text[0] == '#' {
+			continue
+		}
+		name, hash, ok := strings.Cut(text, ":")
+		if !ok {
+			return fmt.Errorf("%s:%d: not name:hash", f.Name, number+1)
+		}
+		hash, _, _ = strings.Cut(hash, ":") // a comment may follow
+		if err := a.add(name, hash); err != nil {
+			return fmt.Errorf("%s:%d: user %q: %w", f.Name, number+1, name, err)
+		}
+	}
+	if len(a.hashes) == 0 {
+		return fmt.Errorf("%s lists no user", f.Name)
+	}
+	return nil
+}
+
+// needsNoHash parses the credentials and reports whether their result is known without
+// a hash.
+func (a *authenticator) needsNoHash(s *l7.Session) bool {
+	c := a.credentials.Of(s)
+	a.parse(c, s.Request.Header.Get("authorization"))
+	return !c.present || a.accepted.has(&c.digest) || a.rejected.has(&c.digest)
+}
+
+// maxCredentials is the longest accepted base64 text of credentials, in bytes.
+const maxCredentials = 1 << 10
+
+// parse decodes an Authorization field (RFC 7617).
+func (a *authenticator) parse(c *credentials, field string) {
+	*c = credentials{}
+	scheme, encoded, _ := strings.Cut(field, " ")
+	encoded = strings.TrimSpace(encoded)
+	if !strings.EqualFold(scheme, "basic") || len(encoded) > maxCredentials {
+		return
+	}
+	text, err := base64.StdEncoding.DecodeString(encoded)
+	if err != nil {
+		return
+	}
+	name, password, ok := strings.Cut(string(text), ":")
+	if !ok {
+		return
+	}
+	var buf [len(a.key) + maxCredentials]byte
+	c.name, c.password, c.present = name, password, true
+	c.digest = sha256.Sum256(append(append(buf[:0], a.key[:]...), text...))
+}
+
+func (a *authenticator) request(s *l7.Session) (*l7.Response, error) {
+	c := a.credentials.Of(s)
+	switch {
+	case !c.present || a.rejected.has(&c.digest):
+		return nil, a.challenge
+	case a.accepted.has(&c.digest):
+		return nil, nil
+	}
+	return nil, a.verify(s, c)
+}
+
+// verify compares the password with its hash. It runs off the loop.
+func (a *authenticator) verify(s *l7.Session, c *credentials) error {
+	if err := acquireSlowSlot(s); err != nil {
+		return err
+	}
+	defer slowSlots.Release()
+	if a.accepted.has(&c.digest) { // a request with the same credentials was faster
+		return nil
+	}
+	hash, exists := a.hashes[c.name]
+	if !exists || !hash.MatchesPassword(c.password) {
+		if !exists || hash.Cost < a.dummy.Cost {
+			a.dummy.MatchesPassword(c.password) // so that the time does not tell which names exist
+		}
+		a.rejected.add(&c.digest)
+		return a.challenge
+	}
+	a.accepted.add(&c.digest)
+	return nil
+}
+
+// digestSet is a set of at most maxDigests digests. A full set drops a random one for
+// each new one.
+type digestSet struct {
+	mu      sync.RWMutex
+	digests map[[32]byte]struct{}
+}
+
+const maxDigests = 4096
+
+func (s *digestSet) has(digest *[32]byte) bool {
+	s.mu.RLock()
+	defer s.mu.RUnlock()
+	_, ok := s.digests[*digest]
+	return ok
+}
+
+func (s *digestSet) add(digest *[32]byte) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if s.digests == nil {
+		s.digests = map[[32]byte]struct{}{}
+	}
+	if len(s.digests) >= maxDigests {
+		for any := range s.digests {
+			delete(s.digests, any)
+			break
+		}
+	}
+	s.digests[*digest] = struct{}{}
+}

@@ -1,0 +1,32 @@
+package filter
+
+import (
+	"github.com/cirque-lb/lb/internal/config"
+	"github.com/cirque-lb/lb/l7"
+)
+
+// Limit the size of request bodies, and read them before a backend is selected.
+type bodySettings struct {
+	// Largest body of a request; a longer one gets a 413. WebSockets and calls to `grpc` pools have no limit.
+	// Default: no limit.
+	Max config.Bytes `yaml:"max" range:"1B..1TiB"`
+	// Bytes of a body that are read before a backend is selected, so that slow uploads occupy none. They stay in
+	// memory, and the rest is streamed. Default: none.
+	Buffer config.Bytes `yaml:"buffer" range:"1B..64MiB"`
+}
+
+// body limits and buffers the bodies of requests:
+//
+//	body: { max: 50MiB, buffer: 1MiB }
+//
+// The proxy does both, see l7.Filter.MaxBody and l7.Filter.ReadBody.
+func body(n config.Node) (l7.Filter, error) {
+	var c bodySettings
+	if err := n.Decode(&c); err != nil {
+		return l7.Filter{}, err
+	}
+	if c.Max == 0 && c.Buffer == 0 {
+		return l7.Filter{}, n.Errorf("body needs max, buffer or both, such as body: { max: 50MiB }")
+	}
+	return l7.Filter{Name: "body", AddsNoRights: true, ReadOnly: true, MaxBody: int64(c.Max), ReadBody: int64(c.Buffer)}, nil
+}

@@ -1,0 +1,251 @@
+package filter
+
+import (
+	"strings"
+	"sync"
+
+	"github.com/cirque-lb/lb/internal/config"
+	"github.com/cirque-lb/lb/internal/l7/fairshare"
+	"github.com/cirque-lb/lb/internal/l7/stock"
+	"github.com/cirque-lb/lb/l7"
+)
+
+// Compress responses for clients that accept it.
+type compressSettings struct {
+	// Encodings in order of preference, if the client accepts several equally.
+	Encodings []string `yaml:"encodings" default:"zstd,br,gzip" one:"zstd|br|gzip" range:"1..3"`
+	// Minimum size of a response. Smaller ones are not compressed.
+	Min config.Bytes `yaml:"min" default:"1KiB" range:"0B..1GiB"`
+	// Media types of the responses, such as `text/*`. Default: text, JSON, JavaScript,
+	// XML, SVG, Wasm and uncompressed fonts.
+	Types []string `yaml:"types" range:"1..100"`
+}
+
+// compress compresses responses for clients that accept it:
+//
+//	compress: { encodings: [zstd, br, gzip], min: 1KiB, types: ["text/*", application/json] }
+//
+// The client's q-values select the encoding, and the order here decides between equal
+// ones. Responses without a Content-Length are flushed after each piece, so that streams
+// are not delayed. Responses that are small, encoded, partial, of other types or marked
+// no-transform are not compressed. A route compresses at most 256 responses at once,
+// because each takes 1 to 2 MiB. It sends further ones uncompressed, and counts them as
+// the event "busy".
+//
+// Responses to HEAD and with status 304 get the same fields as those to GET: the proxy
+// weakens the ETag and removes Accept-Ranges. In If-Match the backend gets its strong ETag
+// again. Do not compress pages that contain both secrets and text from the request (BREACH).
+func compress(n config.Node) (l7.Filter, error) {
+	var c compressSettings
+	if err := n.Decode(&c); err != nil {
+		return l7.Filter{}, err
+	}
+	z := &compressor{min: int64(c.Min), types: defaultTypes}
+	if c.Types != nil {
+		z.types = nil
+	}
+	for _, t := range c.Types {
+		media, sub, ok := strings.Cut(t, "/")
+		if !ok || media == "" || media == "*" || sub == "" || strings.ContainsAny(t, " ;,") {
+			return l7.Filter{}, n.Key("types").Errorf(`%q is not a media type: write "text/html" or "text/*"`, t)
+		}
+		z.types = append(z.types, strings.ToLower(t))
+	}
+	for i, name := range c.Encodings {
+		for _, before := range c.Encodings[:i] {
+			if before == name {
+				return l7.Filter{}, n.Key("encodings").Errorf("%s is listed twice", name)
+			}
+		}
+		z.codings = append(z.codings, newCoding(name))
+	}
+	return l7.Filter{Name: "compress", AddsNoRights: true, Request: z.tags.restore, Response: z.response, ResponseBody: z.body,
+		Log: z.release, Movable: func(s *l7.Session) bool { return s.Response == nil }}, nil
+}
+
+// defaultTypes are uncompressed formats that compress well.
+var defaultTypes = []string{"text/*", "application/json", "application/javascript", "application/xml", "application/wasm",
+	"application/ld+json", "application/manifest+json", "application/problem+json", "application/rss+xml", "application/atom+xml",
+	"application/xhtml+xml", "image/svg+xml", "font/ttf", "font/otf"}
+
+// maxStreams is how many responses a route compresses at once before only the clients with few of
+// them get more, see fairshare.Counter.
+const maxStreams = 256
+
+type compressor struct {
+	min     int64
+	types   []string
+	codings []*coding
+	streams l7.Local[*stream]
+	owners  l7.Local[fairshare.Client]
+	active  fairshare.Counter
+	tags    backendTags
+}
+
+// response decides whether the body is compressed, and sets the fields that describe it.
+func (z *compressor) response(s *l7.Session, r *l7.Response) error {
+	z.tags.observe(r.Header.Get("etag"))
+	if !z.isCompressible(s.Request, r) {
+		s.SkipBody()
+		return nil
+	}
+	addVary(&r.Header, "Accept-Encoding")
+	c := z.selectCoding(s.Request.Header)
+	switch {
+	case c == nil, r.Status == 206, r.Status == 304 && !r.Header.Has("content-type"):
+		s.SkipBody()
+		return nil
+	case r.Status == 304:
+		return nil
+	case s.Request.Method == "HEAD":
+		r.Header.Set("Content-Encoding", c.name)
+		return nil
+	}
+	owner := z.owners.Of(s)
+	if *owner = stock.Of(s).ShareOwner(); !z.active.Acquire(*owner, maxStreams) {
+		s.Count("compress", "busy")
+		s.SkipBody()
+		return nil
+	}
+	*z.streams.Of(s) = c.open(r.Length < 0 && r.Body == nil)
+	r.Header.Set("Content-Encoding", c.name)
+	return nil
+}
+
+// isCompressible reports whether the complete response would be compressed for a client
+// that accepts it. The type of a 304 may be missing, and the length of a 206 is that of a
+// part.
+func (z *compressor) isCompressible(req *l7.Request, r *l7.Response) bool {
+	length := r.Length
+	if r.Body != nil {
+		length = int64(len(r.Body)) // a generated response
+	}
+	switch {
+	case r.Status < 200 || r.Status == 204:
+		return false
+	case r.Status != 304 && r.Status != 206 && (length == 0 || length > 0 && length < z.min):
+		return false
+	case !z.hasType(r.Header.Get("content-type")) && (r.Status != 304 || r.Header.Has("content-type")):
+		return false
+	case noTransform(r.Header) || noTransform(req.Header):
+		return false
+	}
+	for _, f := range r.Header {
+		switch {
+		case strings.EqualFold(f.Name, "content-encoding") && !strings.EqualFold(f.Value, "identity"):
+			return false
+		case strings.EqualFold(f.Name, "content-digest"), strings.EqualFold(f.Name, "repr-digest"),
+			strings.EqualFold(f.Name, "digest"), strings.EqualFold(f.Name, "content-md5"):
+			return false // the checksum is that of the uncompressed body
+		}
+	}
+	return true
+}
+
+func (z *compressor) hasType(contentType string) bool {
+	media, _, _ := strings.Cut(contentType, ";")
+	media = strings.TrimSpace(media)
+	for _, t := range z.types {
+		if all, ok := strings.CutSuffix(t, "*"); ok && len(media) > len(all) && strings.EqualFold(media[:len(all)], all) ||
+			strings.EqualFold(media, t) {
+			return true
+		}
+	}
+	return false
+}
+
+// noTransform reports whether Cache-Control forbids to change the body (RFC 9111, sections
+// 5.2.1.6 and 5.2.2.6).
+func noTransform(h l7.Header) bool {
+	for _, f := range h {
+		if strings.EqualFold(f.Name, "cache-control") && hasToken(f.Value, "no-transform") {
+			return true
+		}
+	}
+	return false
+}
+
+// selectCoding returns the coding that the client prefers, or nil if the body stays
+// uncompressed.
+func (z *compressor) selectCoding(h l7.Header) *coding {
+	var best *coding
+	bestQ := max(1, quality(h, "identity")) // a client that does not list identity prefers any coding
+	for _, c := range z.codings {
+		if q := quality(h, c.name); q > 0 && (best == nil && q >= bestQ || q > bestQ) {
+			best, bestQ = c, q
+		}
+	}
+	return best
+}
+
+// quality returns the q-value of a coding in Accept-Encoding, in thousandths (RFC 9110,
+// section 12.5.3); -1: it is not listed.
+func quality(h l7.Header, name string) int {
+	q, other := -1, -1
+	for _, f := range h {
+		if !strings.EqualFold(f.Name, "accept-encoding") {
+			continue
+		}
+		for list := f.Value; list != ""; {
+			var item string
+			item, list, _ = strings.Cut(list, ",")
+			token, params, _ := strings.Cut(item, ";")
+			switch token = strings.TrimSpace(token); {
+			case strings.EqualFold(token, name), name == "gzip" && strings.EqualFold(token, "x-gzip"):
+				q = parseQuality(params)
+			case token == "*" && name != "identity":
+				other = parseQuality(params)
+			}
+		}
+	}
+	if q < 0 {
+		return other
+	}
+	return q
+}
+
+// parseQuality returns 500 for "q=0.5", 1000 for "", and 0 for an invalid q-value.
+func parseQuality(params string) int {
+	params = strings.TrimSpace(params)
+	if params == "" {
+		return 1000
+	}
+	if len(params) < 3 || params[0]|0x20 != 'q' || params[1] != '=' || params[2] != '0' && params[2] != '1' {
+		return 0
+	}
+	value := params[2:]
+	q, unit := int(value[0]-'0')*1000, 100
+	if len(value) > 1 && value[1] != '.' || len(value) > 5 {
+		return 0
+	}
+	for i := 2; i < len(value); i, unit = i+1, unit/10 {
+		if value[i] < '0' || value[i] > '9' {
+			return 0
+		}
+		q += int(value[i]-'0') * unit
+	}
+	return min(q, 1000)
+}
+
+func (z *compressor) body(s *l7.Session, p []byte, end bool) ([]byte, error) {
+	st := *z.streams.Of(s)
+	if st == nil {
+		return p, nil
+	}
+	return st.compress(p, end)
+}
+
+func (z *compressor) release(s *l7.Session, _ error) {
+	if st := z.streams.Of(s); *st != nil {
+		(*st).release()
+		*st = nil
+		z.active.Release(*z.owners.Of(s))
+	}
+}
+
+// coding is a content coding with its idle streams.
+type coding struct {
+	name       string
+	newEncoder func() encoder
+	streams    sync.Pool
+}

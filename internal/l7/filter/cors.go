@@ -1,0 +1,172 @@
+package filter
+
+import (
+	"slices"
+	"strconv"
+	"strings"
+	"time"
+
+	"github.com/cirque-lb/lb/internal/config"
+	"github.com/cirque-lb/lb/l7"
+)
+
+// Allow pages of other origins to send requests (CORS), and answer preflight requests.
+type corsSettings struct {
+	// Origins whose pages can read responses: `https://shop.example`,
+	// `https://*.shop.example` or `*`.
+	Origins []string `yaml:"origins" need:"true" range:"1..1000"`
+	// Request methods that these pages can use.
+	Methods []string `yaml:"methods" default:"GET,HEAD,POST"`
+	// Request headers that these pages can set, besides those that every page can.
+	Headers []string `yaml:"headers"`
+	// Response headers that these pages can read, besides those that every page can.
+	Expose []string `yaml:"expose"`
+	// Allow requests with cookies and other credentials.
+	Credentials bool `yaml:"credentials"`
+	// Time for which browsers cache the response to a preflight request.
+	MaxAge time.Duration `yaml:"max_age" default:"10m" range:"0s..24h"`
+}
+
+// cors allows pages of other origins to send requests (CORS, a part of the Fetch standard):
+//
+//	cors:
+//	  origins: ["https://shop.example", "https://*.shop.example"]   # or ["*"]
+//	  methods: [GET, POST, PUT]
+//	  headers: [content-type, x-token]      # request headers; "*": any
+//	  expose: [x-total]                     # response headers that pages can read
+//	  credentials: true
+//	  max_age: 10m
+//
+// The filter responds to preflight requests itself and replaces the CORS fields of
+// backends.
+func cors(n config.Node) (l7.Filter, error) {
+	var c corsSettings
+	if err := n.Decode(&c); err != nil {
+		return l7.Filter{}, err
+	}
+	p := &corsPolicy{credentials: c.Credentials, methods: strings.Join(c.Methods, ", "), headers: strings.Join(c.Headers, ", "),
+		expose: strings.Join(c.Expose, ", "), maxAge: strconv.Itoa(int(c.MaxAge.Seconds()))}
+	for _, method := range c.Methods {
+		if err := checkName(n.Key("methods"), method); err != nil && method != "*" {
+			return l7.Filter{}, n.Key("methods").Errorf("%q is not a method", method)
+		}
+	}
+	for key, names := range map[string][]string{"headers": c.Headers, "expose": c.Expose} {
+		for _, name := range names {
+			if err := checkName(n.Key(key), name); err != nil && name != "*" {
+				return l7.Filter{}, err
+			}
+		}
+	}
+	p.anyHeader = slices.Contains(c.Headers, "*")
+	if err := p.setOrigins(n, c.Origins); err != nil {
+		return l7.Filter{}, err
+	}
+	return l7.Filter{Name: "cors", Request: p.preflight, Response: p.editResponse, Movable: l7.Always}, nil
+}
+
+// corsPolicy holds the settings as the values of header fields.
+type corsPolicy struct {
+	any      bool
+	exact    []string
+	suffixes []wildcard
+
+	credentials              bool
+	anyHeader                bool
+	methods, headers, expose string
+	maxAge                   string
+}
+
+// wildcard matches the origins of all subdomains of a host.
+type wildcard struct{ scheme, suffix string }
+
+func (p *corsPolicy) setOrigins(n config.Node, origins []string) error {
+	for _, o := range origins {
+		scheme, host, ok := strings.Cut(strings.ToLower(o), "://")
+		switch rest, wild := strings.CutPrefix(host, "*."); {
+		case o == "*" && p.credentials:
+			return n.Key("origins").Errorf(`origins "*" with credentials would let every page act as its user; list them`)
+		case o == "*":
+			p.any = true
+		case o == "null":
+			p.exact = append(p.exact, o)
+		case !ok || host == "" || rest == "" || strings.ContainsAny(rest, "*/?# ") || scheme == "":
+			return n.Key("origins").Errorf("%q is not an origin: write scheme://host or scheme://host:port", o)
+		case wild:
+			p.suffixes = append(p.suffixes, wildcard{scheme + "://", "." + rest})
+		default:
+			p.exact = append(p.exact, scheme+"://"+host)
+		}
+	}
+	return nil
+}
+
+func (p *corsPolicy) allows(origin string) bool {
+	if p.any || slices.Contains(p.exact, origin) {
+		return true
+	}
+	for _, w := range p.suffixes {
+		if rest, ok := strings.CutPrefix(origin, w.scheme); ok && len(rest) > len(w.suffix) && strings.HasSuffix(rest, w.suffix) {
+			return true
+		}
+	}
+	return false
+}
+
+// preflight responds to a preflight request, with which a browser checks whether a page may
+// send another request.
+func (p *corsPolicy) preflight(s *l7.Session) (*l7.Response, error) {
+	r := s.Request
+	origin := r.Header.Get("origin")
+	if r.Method != "OPTIONS" || origin == "" || !r.Header.Has("access-control-request-method") {
+		return nil, nil
+	}
+	res := &l7.Response{Status: 204}
+	res.Header.Add("Vary", "Origin, Access-Control-Request-Method, Access-Control-Request-Headers")
+	if !p.allows(origin) {
+		return res, nil // without further fields the browser denies the request
+	}
+	p.setOrigin(&res.Header, origin)
+	res.Header.Add("Access-Control-Allow-Methods", p.methods)
+	headers := p.headers
+	if p.anyHeader {
+		headers = r.Header.Get("access-control-request-headers")
+	}
+	if headers != "" {
+		res.Header.Add("Access-Control-Allow-Headers", headers)
+	}
+	res.Header.Add("Access-Control-Max-Age", p.maxAge)
+	return res, nil
+}
+
+// editResponse sets the fields by which the browser decides whether the page can read the
+// response.
+func (p *corsPolicy) editResponse(s *l7.Session, r *l7.Response) error {
+	for _, name := range corsFields {
+		r.Header.Del(name)
+	}
+	if !p.any {
+		addVary(&r.Header, "Origin")
+	}
+	origin := s.Request.Header.Get("origin")
+	if !p.allows(origin) { // "*" also without Origin, because a cache may serve this response to pages
+		return nil
+	}
+	p.setOrigin(&r.Header, origin)
+	if p.expose != "" {
+		r.Header.Add("Access-Control-Expose-Headers", p.expose)
+	}
+	return nil
+}
+
+var corsFields = []string{"access-control-allow-origin", "access-control-allow-credentials", "access-control-expose-headers"}
+
+func (p *corsPolicy) setOrigin(h *l7.Header, origin string) {
+	if p.any {
+		origin = "*"
+	}
+	h.Add("Access-Control-Allow-Origin", origin)
+	if p.credentials {
+		h.Add("Access-Control-Allow-Credentials", "true")
+	}
+}

@@ -1,0 +1,60 @@
+// Package filter has the work that most sites need in front of their application: authentication, rate limits,
+// compression, and changes of headers and paths. A route names these stock filters in its configuration:
+//
+//	filters: [request_id: {}, compress: {}]
+//
+// [All] maps the names to their builders. request_id.go is a short model.
+package filter
+
+import (
+	"maps"
+
+	"github.com/cirque-lb/lb/internal/config"
+	"github.com/cirque-lb/lb/internal/l7/stock"
+	"github.com/cirque-lb/lb/l7"
+)
+
+// All has the stock filters by name. Pass it, or the result of With, as proxy.Options.Filters.
+var All = declareAll(map[string]stock.Builder{
+	"access":       access,
+	"basic_auth":   basicAuth,
+	"body":         body,
+	"cache":        cache,
+	"compress":     compress,
+	"cors":         cors,
+	"error_page":   errorPage,
+	"forward_auth": forwardAuth,
+	"grpc_web":     grpcWeb,
+	"headers":      headers,
+	"jwt":          verifyJWT,
+	"mirror":       mirror,
+	"rate_limit":   rateLimit,
+	"request_id":   requestID,
+	"rewrite":      rewrite,
+})
+
+// declareAll adds what is true for all stock filters: they keep no string of a request, and those that guard a route say
+// so by Authorizes.
+func declareAll(all map[string]stock.Builder) map[string]stock.Builder {
+	for name, build := range all {
+		all[name] = func(n config.Node) (l7.Filter, error) {
+			f, err := build(n)
+			f.Borrows, f.Cacheable = true, true
+			return f, err
+		}
+	}
+	return all
+}
+
+// Check returns config.Options.Filters for the stock filters: functions that check their
+// settings.
+func Check() map[string]func(config.Node) error { return stock.Check(All) }
+
+// With returns the stock filters and those of a program, which replace stock filters with the same name.
+func With(own map[string]l7.Builder) map[string]stock.Builder {
+	filters := maps.Clone(All)
+	for name, build := range own {
+		filters[name] = stock.Adapt(build)
+	}
+	return filters
+}

@@ -1,0 +1,381 @@
+package filter
+
+import (
+	"cmp"
+	"crypto/sha256"
+	"errors"
+	"maps"
+	"slices"
+	"strings"
+	"sync"
+	"time"
+
+	"github.com/cirque-lb/lb"
+	"github.com/cirque-lb/lb/internal/config"
+	"github.com/cirque-lb/lb/internal/config/placeholder"
+	"github.com/cirque-lb/lb/internal/l7/httpmsg"
+	"github.com/cirque-lb/lb/internal/l7/stock"
+	"github.com/cirque-lb/lb/l7"
+)
+
+// Ask a sign-on gateway, such as oauth2-proxy or Authelia, whether a request is allowed.
+type forwardAuthSettings struct {
+	// Pool of the gateway.
+	Pool config.PoolRef `yaml:"pool" need:"true"`
+	// Path of the gateway that verifies requests. With a status of 2xx the request continues. Any
+	// other response is sent to the client. It can have a query and placeholders: `/auth?scope={header.x-scope}`.
+	Path string `yaml:"path" need:"true"`
+	// Headers that only the gateway gets, such as `x-original-url: "{url}"`. They replace the client's headers of the same
+	// name. A value can have placeholders; if it is empty then, the header is removed.
+	Headers map[string]string `yaml:"headers" range:"0..64"`
+	// Page to which a client is redirected (302) if the gateway responds with 401. It is a path or a URL, such as
+	// `/oauth2/start?rd={url}`, and can have the placeholders of `redirect`. Default: the client gets the 401.
+	SignIn string `yaml:"sign_in"`
+	// Response headers of the gateway that the request gets, such as the name of the user. Clients
+	// cannot set them on any route. With `authorization`, the gateway gets the
+	// client's value and the backend the gateway's.
+	Copy []string `yaml:"copy" range:"0..64"`
+	// Time for which a 2xx also applies to equal requests. They have the same method, URL, client
+	// address and headers, except for those of tracing. Default: no caching.
+	Cache time.Duration `yaml:"cache" range:"0s..1h"`
+}
+
+// forwardAuth lets a gateway decide about each request:
+//
+//	forward_auth: { pool: sso, path: /, copy: [x-auth-request-user] }
+//
+// The gateway gets a GET with the headers of the request, and the method and the URL that selected
+// the route in X-Forwarded-Method, -Proto, -Host and -Uri. If it does not respond, the request is
+// rejected. Dot segments are resolved for the backend as well, because the gateway would otherwise
+// allow one resource and the backend serve another. For the same reason, it must allow each path
+// that some backend reads in the target, such as /admin/ in /admin;x/.
+func forwardAuth(n config.Node) (l7.Filter, error) {
+	var c forwardAuthSettings
+	if err := n.Decode(&c); err != nil {
+		return l7.Filter{}, err
+	}
+	path, err := n.Key("path").Template(c.Path, placeholder.Use{Into: placeholder.Target})
+	if err != nil {
+		return l7.Filter{}, err
+	}
+	if !strings.HasPrefix(path.Sample(), "/") ||
+		strings.ContainsFunc(c.Path, func(r rune) bool { return r <= ' ' || r >= 0x7f || r == '#' }) {
+		return l7.Filter{}, n.Key("path").Errorf("%q is not a path; it must begin with /", c.Path)
+	}
+	g := gateway{settings: c, path: path, named: namedValues(path), asked: &l7.Local[question]{}}
+	if err := cmp.Or(g.compileHeaders(n.Key("headers")), g.compileSignIn(n.Key("sign_in"))); err != nil {
+		return l7.Filter{}, err
+	}
+	for _, name := range c.Copy {
+		if err := checkName(n.Key("copy"), name); err != nil {
+			return l7.Filter{}, err
+		}
+		g.copied = append(g.copied, strings.ToLower(name))
+	}
+	return stock.Extend(l7.Filter{
+		Name: "forward_auth", Authorizes: true, Authenticates: true,
+		Identity: g.copied, Response: g.response,
+		Movable: func(s *l7.Session) bool { return len(g.asked.Of(s).cookies) == 0 },
+	}, stock.Extras{
+		ChecksAuthorization: slices.Contains(g.copied, "authorization"),
+		Subrequest:          g.subrequest, Answer: g.answer,
+	}), nil
+}
+
+func (g *gateway) compileHeaders(n config.Node) error {
+	for _, name := range slices.Sorted(maps.Keys(g.settings.Headers)) {
+		at, text := n.Key(name), g.settings.Headers[name]
+		t, err := at.Template(text, placeholder.Use{Into: placeholder.RequestField, Field: name, BeforeCache: true})
+		if err := cmp.Or(checkName(n, name), checkValue(at, name, text), err); err != nil {
+			return err
+		}
+		if strings.EqualFold(name, "host") || httpmsg.IsRebuiltField(name) {
+			return at.Errorf("the proxy writes %s from the client's request; remove it", name)
+		}
+		g.headers, g.named = append(g.headers, t), append(g.named, namedValues(t)...)
+	}
+	return nil
+}
+
+// compileSignIn compiles the host and the target apart, so that no value of a link can select the site.
+func (g *gateway) compileSignIn(n config.Node) (err error) {
+	text, p := g.settings.SignIn, &g.signIn
+	if text == "" {
+		return nil
+	}
+	url, ok := splitURL(text)
+	if !ok || url.scheme == "//" || strings.ContainsAny(url.host, "@\\") || !inTarget(url.host) {
+		return n.Errorf("%q is neither a path nor a URL; begin it with / or https://HOST/", text)
+	}
+	p.scheme = url.scheme
+	if p.host, err = n.Template(url.host, placeholder.Use{Into: placeholder.RedirectHost, BeforeCache: true}); err != nil {
+		return err
+	}
+	if p.target, err = n.Template(url.path+url.rest, placeholder.Use{Into: placeholder.Target}); err != nil {
+		return err
+	}
+	if hint := config.LocationHint(p.target.Sample()); hint != "" {
+		return n.Errorf("%q is not a page to redirect to; %s", text, hint)
+	}
+	return nil
+}
+
+// namedValues returns a key for each header, parameter and cookie in a text for the gateway. Such a key fails if a request repeats the
+// name with another value: the gateway would allow the first one, and the backend could use the last.
+func namedValues(text *placeholder.Template) (keys []*placeholder.Template) {
+	for _, v := range text.Values() {
+		if v.Kind == placeholder.Header || v.Kind == placeholder.Parameter || v.Kind == placeholder.Cookie {
+			keys = append(keys, keyTemplate(v))
+		}
+	}
+	return keys
+}
+
+// gateway decides about the requests of a route.
+type gateway struct {
+	settings forwardAuthSettings
+	path     *placeholder.Template
+	headers  []*placeholder.Template // Use.Field is the name
+	signIn   signInPage
+	named    []*placeholder.Template // see namedValues
+	copied   []string                // lower case
+	asked    *l7.Local[question]
+	allowed  allowances[[32]byte]
+}
+
+// signInPage is the setting sign_in.
+type signInPage struct {
+	scheme       string                // with "://"; "" for a path
+	host, target *placeholder.Template // nil without the setting
+}
+
+// question is the state of a request.
+type question struct {
+	key     [32]byte  // for the cache
+	header  l7.Header // that the gateway gets
+	cookies []string  // Set-Cookie fields of a gateway that allowed the request
+	paths   []string  // readings of the path, the canonical one first
+	allowed int       // how many of them the gateway has allowed
+	fields  l7.Header // that the request gets after the last one
+}
+
+// maxReadings is how many readings of one path the gateway gets. A path with more gets a 400.
+const maxReadings = 8
+
+// notForwarded lists fields of a request that do not apply to the one for the gateway. With
+// conditions or ranges, the gateway could answer 304 or 206.
+var notForwarded = []string{
+	"content-length", "content-type", "content-encoding", "content-range", "expect", "range", "te", "trailer",
+	"if-match", "if-none-match", "if-modified-since", "if-unmodified-since", "if-range",
+	"sec-websocket-key", "sec-websocket-version", "sec-websocket-extensions", "sec-websocket-protocol",
+}
+
+// otherURLs lists fields from which gateways read the method or a part of the URL. A trusted proxy
+// may pass those of its client, and they did not select the route.
+var otherURLs = []string{
+	"forwarded", "x-forwarded-method", "x-forwarded-host", "x-forwarded-uri", "x-forwarded-url", "x-forwarded-path", "x-forwarded-prefix",
+	"x-original-method", "x-original-host", "x-original-uri", "x-original-url", "x-rewrite-url",
+}
+
+var errUnclearPath = errors.New("backends read this path in different ways, so the gateway might allow another resource than the backend serves")
+
+func (g *gateway) subrequest(s *l7.Session) (*stock.Subrequest, error) {
+	q := g.asked.Of(s)
+	if q.allowed > 0 {
+		return g.nextReading(s, q)
+	}
+	target, ok := l7.Resolve(s.Request.Target)
+	paths, err := l7.Readings(target)
+	if !ok || err != nil || len(paths) > maxReadings {
+		return nil, &l7.Error{Status: 400, Source: l7.FromClient, Reason: lb.BadRequest, Err: errUnclearPath}
+	}
+	s.Request.Target, q.paths = target, paths
+	for _, key := range g.named {
+		if _, err := stock.Of(s).Expand(key); err != nil {
+			return nil, err
+		}
+	}
+	if q.header, err = stock.Of(s).EditedHeader(); err != nil {
+		return nil, err
+	}
+	q.header = slices.DeleteFunc(q.header, func(f l7.Field) bool { return isListed(notForwarded, f) })
+	if g.settings.Cache > 0 {
+		asked, own, err := g.expand(s)
+		if err != nil {
+			return nil, err
+		}
+		q.key = keyOf(s, asked, append(own, q.header...))
+		if known, ok := g.allowed.find(q.key, s.Start); ok {
+			replaceFields(&s.Request.Header, g.copied, known.fields)
+			return nil, nil
+		}
+	}
+	return g.nextReading(s, q)
+}
+
+// nextReading returns the request about the first reading that the gateway has not allowed yet.
+func (g *gateway) nextReading(s *l7.Session, q *question) (*stock.Subrequest, error) {
+	r := *s.Request
+	uri := q.paths[q.allowed] + r.Target[len(r.Path()):]
+	s.Request.Target = uri // {path} and {url} have this reading
+	asked, own, err := g.expand(s)
+	if s.Request.Target = r.Target; err != nil {
+		return nil, err
+	}
+	r.Method, r.Host, r.Target, r.Upgrade, r.Length = "GET", s.Host(), asked, "", 0
+	r.Header = slices.Clone(q.header) // the end of the subrequest invalidates it
+	replaceFields(&r.Header, otherURLs, l7.Header{{Name: "X-Forwarded-Method", Value: s.Request.Method}, {Name: "X-Forwarded-Uri", Value: uri}})
+	for _, f := range own {
+		if r.Header.Del(f.Name); f.Value != "" {
+			r.Header.Add(f.Name, f.Value)
+		}
+	}
+	return &stock.Subrequest{Pool: s.PoolNamed(string(g.settings.Pool)), Request: &r, More: q.allowed+1 < len(q.paths)}, nil
+}
+
+// expand returns the target of the request to the gateway, and the fields of the setting headers.
+func (g *gateway) expand(s *l7.Session) (target string, own l7.Header, err error) {
+	for _, t := range g.headers {
+		value, err := stock.Of(s).Expand(t)
+		if err != nil {
+			return "", nil, err
+		}
+		own.Add(t.Use.Field, value)
+	}
+	target, err = stock.Of(s).Expand(g.path)
+	return target, own, err
+}
+
+// redirect returns the response that replaces a 401. It keeps the cookies, with which a gateway ends a session.
+func (p *signInPage) redirect(s *l7.Session, rejection *l7.Response) (*l7.Response, error) {
+	host, hostErr := stock.Of(s).Expand(p.host)
+	target, err := stock.Of(s).Expand(p.target)
+	if err = cmp.Or(hostErr, err); err != nil {
+		return nil, err
+	}
+	res := &l7.Response{Status: 302, Header: l7.Header{{Name: "Location", Value: p.scheme + host + target}}}
+	for cookie := range rejection.Header.Values("set-cookie") {
+		res.Header.Add("Set-Cookie", cookie)
+	}
+	s.KeepPrivate() // a filter may give all responses of the route a lifetime
+	return res, nil
+}
+
+func (g *gateway) answer(s *l7.Session, res *l7.Response) (*l7.Response, error) {
+	if res.Status == 401 && g.signIn.target != nil {
+		return g.signIn.redirect(s, res)
+	}
+	if res.Status < 200 || res.Status > 299 {
+		if res.Header.Has("set-cookie") {
+			s.KeepPrivate()
+		}
+		return res, nil
+	}
+	q := g.asked.Of(s)
+	for _, f := range res.Header {
+		switch name := strings.ToLower(f.Name); {
+		case name == "set-cookie":
+			q.cookies = append(q.cookies, f.Value)
+		case q.allowed == 0 && slices.Contains(g.copied, name):
+			q.fields = append(q.fields, f)
+		}
+	}
+	if q.allowed++; q.allowed < len(q.paths) {
+		return nil, nil
+	}
+	replaceFields(&s.Request.Header, g.copied, q.fields)
+	if g.settings.Cache > 0 && len(q.cookies) == 0 {
+		g.allowed.add(q.key, allowance{fields: q.fields, until: s.Start.Add(g.settings.Cache)})
+	}
+	return nil, nil
+}
+
+// response adds the cookies of the gateway, which may have renewed the session.
+func (g *gateway) response(s *l7.Session, res *l7.Response) error {
+	for _, value := range g.asked.Of(s).cookies {
+		res.Header.Add("Set-Cookie", value)
+		s.KeepPrivate()
+	}
+	return nil
+}
+
+// traceFields differ in each request and carry no credentials.
+var traceFields = []string{"traceparent", "tracestate", "x-request-id"}
+
+func isListed(names []string, f l7.Field) bool {
+	return slices.ContainsFunc(names, func(name string) bool { return strings.EqualFold(f.Name, name) })
+}
+
+// keyOf returns the key of a request in the cache: a digest of the data that the gateway gets. Any
+// field can be a credential, such as X-Api-Key.
+func keyOf(s *l7.Session, asked string, header l7.Header) [32]byte {
+	h := sha256.New()
+	add := func(text string) {
+		h.Write([]byte(text))
+		h.Write([]byte{0})
+	}
+	for _, text := range []string{asked, s.Request.Method, s.Scheme(), s.Request.Host, s.Request.Target, s.Client().String()} {
+		add(text)
+	}
+	for _, f := range header {
+		if !isListed(traceFields, f) {
+			add(strings.ToLower(f.Name) + ":" + f.Value)
+		}
+	}
+	return [32]byte(h.Sum(nil))
+}
+
+// allowances are cached results of a gateway or of verified tokens, at most maxAllowances
+// with maxAllowanceBytes.
+type allowances[K comparable] struct {
+	mu    sync.Mutex
+	all   map[K]allowance
+	bytes int
+}
+
+const (
+	maxAllowances     = 4096
+	maxAllowanceBytes = 32 << 20
+)
+
+// allowance is a 2xx of the gateway, or a valid token.
+type allowance struct {
+	fields l7.Header // that requests get
+	until  time.Time
+	token  string // its text, because different tokens can have the same key
+}
+
+// size returns the length of its texts, in bytes.
+func (x allowance) size() int {
+	n := len(x.token)
+	for _, f := range x.fields {
+		n += len(f.Name) + len(f.Value)
+	}
+	return n
+}
+
+func (a *allowances[K]) find(key K, now time.Time) (allowance, bool) {
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	found, ok := a.all[key]
+	return found, ok && now.Before(found.until)
+}
+
+// add stores an allowance. A full cache drops random ones.
+func (a *allowances[K]) add(key K, x allowance) {
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	if a.all == nil {
+		a.all = map[K]allowance{}
+	}
+	a.bytes += x.size() - a.all[key].size()
+	delete(a.all, key)
+	for other, dropped := range a.all {
+		if len(a.all) < maxAllowances && a.bytes <= maxAllowanceBytes {
+			break
+		}
+		a.bytes -= dropped.size()
+		delete(a.all, other)
+	}
+	a.all[key] = x
+}

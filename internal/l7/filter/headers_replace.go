@@ -1,0 +1,85 @@
+package filter
+
+import (
+	"errors"
+	"maps"
+	"regexp"
+	"slices"
+	"strings"
+
+	"github.com/cirque-lb/lb/internal/config"
+	"github.com/cirque-lb/lb/internal/config/placeholder"
+	"github.com/cirque-lb/lb/l7"
+)
+
+// replacement is an edit of a header's value.
+type replacement struct {
+	// Regular expression (RE2); each match in the value is replaced by `to`.
+	Regex string `yaml:"regex" need:"true"`
+	// Replacement for each match, in which `$1` is the text of the first group. It has no placeholders.
+	To string `yaml:"to" need:"true"`
+}
+
+// replacer is a replacement for the fields with one name.
+type replacer struct {
+	name, to string
+	pattern  *regexp.Regexp
+	isURL    bool // and to does not begin with a host
+}
+
+func (r *replacer) apply(h *l7.Header) {
+	kept := (*h)[:0]
+	for _, f := range *h {
+		if isNamed(&f, r.name) && r.pattern.MatchString(f.Value) { // without an allocation; replacing copies
+			if f.Value = r.replace(f.Value); f.Value == "" {
+				continue
+			}
+		}
+		kept = append(kept, f)
+	}
+	*h = kept
+}
+
+// replace returns the new value. A URL that becomes a path stays on its host: a client may have chosen the path of
+// http://app//other.example.
+func (r *replacer) replace(old string) string {
+	value := strings.Trim(r.pattern.ReplaceAllString(old, r.to), " \t")
+	if r.isURL && strings.HasPrefix(value, "/") && !strings.HasPrefix(old, "//") {
+		return rooted(value)
+	}
+	return value
+}
+
+func compileReplacements(n config.Node, byName map[string][]replacement) (all []replacer, err error) {
+	for _, name := range slices.Sorted(maps.Keys(byName)) {
+		at := n.Key(name)
+		if err = errors.Join(err, checkName(n, name)); strings.EqualFold(name, "host") {
+			err = errors.Join(err, at.Errorf("host can only be set"))
+		}
+		for _, c := range byName[name] {
+			r, wrong := newReplacer(at, name, c)
+			all, err = append(all, r), errors.Join(err, wrong)
+		}
+	}
+	return all, err
+}
+
+func newReplacer(n config.Node, name string, c replacement) (r replacer, err error) {
+	r = replacer{name: name, to: c.To, isURL: strings.EqualFold(name, "location") && !strings.HasPrefix(c.To, "//")}
+	if r.pattern, err = compileRegex(n, c.Regex); err != nil {
+		return r, err
+	}
+	if err = checkGroups(n, r.pattern, c.To); err != nil {
+		return r, err
+	}
+	if found := otherReference.FindStringSubmatch(reference.ReplaceAllString(c.To, "")); found != nil {
+		return r, n.Errorf("%s is plain text in to; write $%s for a group of the regex", found[0], found[1]+found[2])
+	}
+	if placeholder.IsIn(c.To) {
+		return r, n.Errorf("a placeholder is plain text in to; set and add have placeholders")
+	}
+	return r, checkValue(n, name, c.To)
+}
+
+// otherReference finds references to groups as HAProxy and placeholders write them.
+var otherReference = regexp.MustCompile(`\\(\d)|\{(\d)\}`)

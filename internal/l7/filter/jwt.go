@@ -1,0 +1,235 @@
+package filter
+
+import (
+	"errors"
+	"hash/maphash"
+	"maps"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/golang-jwt/jwt/v5"
+
+	"github.com/cirque-lb/lb"
+	"github.com/cirque-lb/lb/internal/config"
+	"github.com/cirque-lb/lb/internal/l7/stock"
+	"github.com/cirque-lb/lb/l7"
+)
+
+// Require a signed token (JWT) in the header `Authorization: Bearer`, and verify it without a gateway.
+type jwtSettings struct {
+	// Issuer of the tokens, exactly as in their claim `iss`.
+	Issuer string `yaml:"issuer" need:"true" range:"1..1024"`
+	// Names of this API at the issuer. The claim `aud` of a token must have one of them.
+	Audience []string `yaml:"audience" need:"true" range:"1..16"`
+	// Public keys of the issuer (JWKS): a file, or a URL that `pool` serves. lbd fetches the URL
+	// again after 5 minutes, and at most once a minute for tokens with an unknown key. If that
+	// fails, it keeps the last keys.
+	Keys config.Source `yaml:"keys" need:"true"`
+	// Pool that serves the URL in `keys`. It needs `tls` if the URL begins with https.
+	Pool config.PoolRef `yaml:"pool"`
+	// Request headers that the backend gets, each with a claim of the token. Clients cannot set them
+	// on any route. `realm_access.roles` names a nested claim. A list has commas
+	// between its elements, and an object is JSON. Commas in an element, control characters and outer
+	// spaces are percent-encoded.
+	Claims map[string]string `yaml:"claims" range:"0..64"`
+	// Tolerated difference between the clocks of this node and of the issuer.
+	Leeway time.Duration `yaml:"leeway" default:"30s" range:"0s..5m"`
+}
+
+// verifyJWT requires a JSON Web Token (RFC 7519) as a bearer token (RFC 6750):
+//
+//	jwt: { issuer: "https://id.example", audience: api, keys: "https://id.example/jwks.json", pool: id, claims: { x-user: sub } }
+//
+// Tokens are verified on the loop, and the result is cached until the token expires. Requests
+// leave the loop only if their key is being fetched, or is so large that it would block others.
+func verifyJWT(n config.Node) (l7.Filter, error) {
+	v, err := newTokenVerifier(n)
+	if err != nil {
+		return l7.Filter{}, err
+	}
+	return v.filter(), nil
+}
+
+// tokenVerifier verifies the tokens of a route.
+type tokenVerifier struct {
+	challenge string // WWW-Authenticate without an error code
+	claims    []claimField
+	names     []string // of the fields in claims, in lower case
+	leeway    time.Duration
+	parser    *jwt.Parser
+	keys      *issuerKeys
+	tokens    l7.Local[bearerToken]
+}
+
+// claimField is a request field with the value of a claim.
+type claimField struct{ name, claim string }
+
+// bearerToken is the token of a request, and the result of its verification.
+type bearerToken struct {
+	text    string
+	valid   bool
+	fields  l7.Header       // for the backend
+	err     error           // why it is not valid
+	arrival <-chan struct{} // closed when the token can be verified off the loop; nil if the result is final
+}
+
+func newTokenVerifier(n config.Node) (*tokenVerifier, error) {
+	var c jwtSettings
+	if err := n.Decode(&c); err != nil {
+		return nil, err
+	}
+	v := &tokenVerifier{leeway: c.Leeway}
+	for _, name := range c.Audience {
+		if err := checkValue(n.Key("audience"), "aud", name); err != nil || name == "" || strings.ContainsAny(name, `"\`) {
+			return nil, n.Key("audience").Errorf("audience %q is empty, or has a quote, a backslash or a control character", name)
+		}
+	}
+	v.challenge = `Bearer realm="` + c.Audience[0] + `"`
+	for _, name := range slices.Sorted(maps.Keys(c.Claims)) {
+		lower := strings.ToLower(name)
+		if err := checkName(n.Key("claims"), name); err != nil {
+			return nil, err
+		}
+		if lower == "authorization" || lower == "host" || slices.Contains(v.names, lower) {
+			return nil, n.Key("claims").Errorf("%s cannot have the value of a claim, or is listed twice", name)
+		}
+		v.names, v.claims = append(v.names, lower), append(v.claims, claimField{name, c.Claims[name]})
+	}
+	var err error
+	if v.keys, err = newIssuerKeys(n, &c); err != nil {
+		return nil, err
+	}
+	v.parser = jwt.NewParser(jwt.WithValidMethods(slices.Concat(rsaAlgorithms, ecdsaAlgorithms, ed25519Algorithms)),
+		jwt.WithIssuer(c.Issuer), jwt.WithAudience(c.Audience...), jwt.WithExpirationRequired(), jwt.WithLeeway(c.Leeway),
+		jwt.WithJSONNumber(), jwt.WithTimeFunc(func() time.Time { return v.keys.now() }))
+	return v, nil
+}
+
+func (v *tokenVerifier) filter() l7.Filter {
+	return stock.Extend(l7.Filter{Name: "jwt", AddsNoRights: true, Authorizes: true, Identity: v.names, Blocking: true, Inline: v.verifyInline, Request: v.request}, stock.Extras{ChecksAuthorization: true})
+}
+
+// Errors of tokens. The client gets only the codes of RFC 6750, section 3.1.
+var (
+	errNoToken        = errors.New("the request has no bearer token")
+	errNotOneToken    = errors.New("the Authorization field does not have exactly one bearer token")
+	errCriticalHeader = errors.New("the token demands extensions (crit)")
+	errUnknownKey     = errors.New("no key of the issuer has this ID and algorithm")
+	errManyKeys       = errors.New("the token has no key ID, and several keys fit")
+	errSlowKey        = errors.New("the key is too slow for the loop")
+)
+
+// verifyInline verifies the token of a request on the loop, and reports whether the result is
+// final. Otherwise request verifies it off the loop.
+func (v *tokenVerifier) verifyInline(s *l7.Session) bool {
+	t := v.tokens.Of(s)
+	*t = bearerToken{}
+	if t.text, t.err = findToken(s.Request.Header.Get("authorization")); t.err != nil {
+		return true
+	}
+	set := v.keys.current(s)
+	v.verify(t, set, set.quickKeyOf)
+	switch {
+	case t.valid:
+	case errors.Is(t.err, errUnknownKey):
+		t.arrival = v.keys.fetch(s, set)
+	case errors.Is(t.err, errSlowKey):
+		t.arrival = arrived
+	}
+	return t.arrival == nil
+}
+
+func (v *tokenVerifier) request(s *l7.Session) (*l7.Response, error) {
+	t := v.tokens.Of(s)
+	if t.arrival != nil {
+		if err := v.verifyLater(s, t); err != nil {
+			return nil, err
+		}
+	}
+	if !t.valid {
+		return nil, v.refusal(t.err)
+	}
+	replaceFields(&s.Request.Header, v.names, t.fields)
+	return nil, nil
+}
+
+// verifyLater waits for the key of a token, and then verifies the token off the loop.
+func (v *tokenVerifier) verifyLater(s *l7.Session, t *bearerToken) error {
+	if err := v.keys.await(s, t.arrival); err != nil {
+		return err
+	}
+	if err := acquireSlowSlot(s); err != nil {
+		return err
+	}
+	defer slowSlots.Release()
+	set := v.keys.set.Load()
+	v.verify(t, set, set.keyOf)
+	return nil
+}
+
+// refusal returns the error for the client (RFC 6750, section 3). Requests without a token get
+// no error code.
+func (v *tokenVerifier) refusal(err error) error {
+	e := &l7.Error{Status: 401, Source: l7.FromClient, Reason: lb.Unauthorized, Err: err}
+	code := `, error="invalid_token"`
+	switch {
+	case errors.Is(err, errNoToken):
+		code = ""
+	case errors.Is(err, errNotOneToken):
+		e.Status, code = 400, `, error="invalid_request"`
+	case errors.Is(err, errUnknownKey):
+		if missing := v.keys.unavailable(); missing != nil {
+			return missing
+		}
+	}
+	e.Header = l7.Header{{Name: "WWW-Authenticate", Value: v.challenge + code}}
+	return e
+}
+
+// findToken returns the token of an Authorization field (RFC 6750, section 2.1).
+func findToken(field string) (string, error) {
+	scheme, token, _ := strings.Cut(field, " ")
+	token = strings.Trim(token, " ")
+	switch {
+	case !strings.EqualFold(scheme, "bearer"):
+		return "", errNoToken
+	case token == "" || strings.Contains(token, " ") || strings.Contains(token, "\t") || strings.Contains(token, ","): // faster than ContainsAny
+		return "", errNotOneToken
+	}
+	return token, nil
+}
+
+// verify sets the result for a token.
+func (v *tokenVerifier) verify(t *bearerToken, set *keySet, keyOf jwt.Keyfunc) {
+	t.fields, t.err = v.fieldsOf(t.text, set, keyOf)
+	t.valid = t.err == nil
+}
+
+// tokenSeed is the secret of the hashes of verified tokens. A token is compared only to one with the
+// same 64 bits, so a client cannot guess another's token by the time of comparisons.
+var tokenSeed = maphash.MakeSeed()
+
+// fieldsOf verifies a token and returns the fields that the backend gets.
+func (v *tokenVerifier) fieldsOf(token string, set *keySet, keyOf jwt.Keyfunc) (l7.Header, error) {
+	hash := maphash.String(tokenSeed, token)
+	if known, ok := set.verified.find(hash, v.keys.now()); ok && known.token == token {
+		return known.fields, nil
+	}
+	claims := jwt.MapClaims{}
+	if _, err := v.parser.ParseWithClaims(token, claims, keyOf); err != nil {
+		return nil, err
+	}
+	var fields l7.Header
+	for _, c := range v.claims {
+		if text := claimText(findClaim(claims, c.claim)); text != "" {
+			fields = append(fields, l7.Field{Name: c.name, Value: text})
+		}
+	}
+	expiry, err := claims.GetExpirationTime()
+	if err != nil {
+		return nil, err
+	}
+	set.verified.add(hash, allowance{fields, expiry.Add(v.leeway), strings.Clone(token)})
+	return fields, nil
+}

@@ -1,0 +1,260 @@
+package filter
+
+import (
+	"fmt"
+	"math"
+	"strings"
+	"time"
+
+	"github.com/cirque-lb/lb"
+	"github.com/cirque-lb/lb/internal/config"
+	"github.com/cirque-lb/lb/internal/config/placeholder"
+	"github.com/cirque-lb/lb/internal/l7/stock"
+	"github.com/cirque-lb/lb/l7"
+)
+
+// Limit the rate and the number of concurrent requests. Requests above it get a 429.
+type rateLimitSettings struct {
+	// Average number of requests per second. Default: no limit.
+	PerSecond *float64 `yaml:"per_second"`
+	// Number of requests that can arrive at once within the rate. Default: the requests
+	// of one second.
+	Burst int `yaml:"burst"`
+	// Longest delay of a request above rate and burst, which then continues at the rate. Only a request that would
+	// wait longer gets a 429.
+	Wait time.Duration `yaml:"wait" range:"0s..1m"`
+	// Maximum number of concurrent requests. Default: no limit.
+	InFlight int `yaml:"in_flight" range:"1..1000000"`
+	// Requests that share a limit. `client`: those of an IPv4 address or IPv6 network (`protect.ipv6_prefix`).
+	// `header:NAME`: those with the same value of a header. `route`: all of the route. A text with placeholders, such as
+	// `{query.key|client}`: those for which it is the same.
+	// Spaces, separators and the scheme of credentials do not count in a value. A request that repeats
+	// the header with another value gets a 400. All requests without a value share one limit; `when` can exempt them.
+	By string `yaml:"by" default:"client"`
+	// Nodes that count together. `node`: each node has the limit. `cluster`: all nodes
+	// together. The node that owns a key counts its requests. If it does not answer, each
+	// node applies its share of the limit: after 5 ms to one request of a key, and after 200 ms more to all.
+	// The nodes connect to the port of `cluster.bind` plus one.
+	Over string `yaml:"over" default:"node" one:"node|cluster"`
+	// Name under which limits of any listeners and routes count together. They need the same `per_second`, `by` and
+	// `over`. Default: the filter has its own counts.
+	Name string `yaml:"name" range:"1..63"`
+	// Reject and delay nothing, and report such requests in the access log and in `lbd_filter_events_total`.
+	DryRun bool `yaml:"dry_run"`
+}
+
+// rateLimit responds with 429 above a rate, or above a number of concurrent requests:
+//
+//	rate_limit: { per_second: 50, burst: 100, in_flight: 20, by: client }
+//
+// All workers of a node share the counts, also during an upgrade, and with over: cluster those of
+// all nodes. They start again when these settings or the match of the route change; with a name, only when its terms do.
+func rateLimit(n config.Node) (l7.Filter, error) {
+	var c rateLimitSettings
+	if err := n.Decode(&c); err != nil {
+		return l7.Filter{}, err
+	}
+	count := new(stock.Counts) // until Share
+	key, err := limitKey(n, count, c.By)
+	if err != nil {
+		return l7.Filter{}, err
+	}
+	l := &limiter{counts: count, key: key, rate: stock.Rate{InFlight: c.InFlight, Wait: c.Wait, DryRun: c.DryRun}}
+	l.rate.Shared = c.By != "client" && !strings.Contains(c.By, "{client}")
+	switch {
+	case c.PerSecond == nil && c.InFlight == 0:
+		return l7.Filter{}, n.Errorf("rate_limit needs per_second, in_flight or both")
+	case c.PerSecond == nil && c.Burst != 0:
+		return l7.Filter{}, n.Key("burst").Errorf("burst is for per_second")
+	case c.PerSecond == nil && c.Wait != 0:
+		return l7.Filter{}, n.Key("wait").Errorf("wait is for per_second; requests above in_flight get a 429 at once")
+	case c.PerSecond != nil:
+		if err := l.configure(n, *c.PerSecond, c.Burst); err != nil {
+			return l7.Filter{}, err
+		}
+	}
+	f := l7.Filter{Name: "rate_limit", AddsNoRights: true, ReadOnly: true}
+	extras := stock.Extras{Share: func(c *stock.Counts) { *count = *c }}
+	if c.Name != "" {
+		terms := c.terms()
+		n.Key("name").Shares(c.Name, terms)
+		extras.ShareName = c.Name + "\x00" + terms
+	}
+	switch {
+	case c.Over == "cluster":
+		extras.Rate = l.rateOf
+	case c.InFlight > 0:
+		f.Request, f.Log = l.request, l.release
+	default:
+		f.Request = l.request
+	}
+	return stock.Extend(f, extras), nil
+}
+
+// terms returns the settings that give the counts their meaning.
+func (c *rateLimitSettings) terms() string {
+	terms := fmt.Sprintf("by: %s, over: %s", c.By, c.Over)
+	if c.PerSecond != nil {
+		return fmt.Sprintf("per_second: %v, %s", *c.PerSecond, terms)
+	}
+	return terms
+}
+
+// limiter limits requests by key.
+type limiter struct {
+	counts *stock.Counts
+	key    keyFunc
+	rate   stock.Rate // without a key
+	uses   l7.Local[reservation]
+}
+
+// reservation is the permit of a request within in_flight.
+type reservation struct {
+	use    stock.Use
+	active bool
+}
+
+func (l *limiter) configure(n config.Node, perSecond float64, burst int) error {
+	if !(perSecond >= 0.001 && perSecond <= 1e6) {
+		return n.Key("per_second").Errorf("per_second is %v; it must be between 0.001 and 1000000", perSecond)
+	}
+	if burst == 0 {
+		burst = int(math.Ceil(perSecond))
+	}
+	if burst < 1 || burst > 1e6 {
+		return n.Key("burst").Errorf("burst is %d; it must be between 1 and 1000000", burst)
+	}
+	interval := time.Duration(float64(time.Second) / perSecond)
+	l.rate.Interval, l.rate.Tolerance = max(interval, 1), interval*time.Duration(burst-1)
+	return nil
+}
+
+func (l *limiter) rateOf(s *l7.Session) stock.Rate {
+	r := l.rate
+	r.Key, r.Err = l.key(s)
+	return r
+}
+
+func (l *limiter) request(s *l7.Session) (*l7.Response, error) {
+	r := l.rateOf(s)
+	delay, err := l.count(s, &r)
+	return nil, r.Enforce(s, "rate_limit", delay, err)
+}
+
+// count checks the concurrent requests before the rate, so that requests above them do not count in the rate.
+func (l *limiter) count(s *l7.Session, r *stock.Rate) (delay time.Duration, _ error) {
+	if r.Err != nil {
+		return 0, r.Err
+	}
+	if r.InFlight > 0 {
+		use, ok := l.counts.Acquire(r.Key, r.InFlight)
+		if !ok {
+			return 0, limited(0)
+		}
+		*l.uses.Of(s) = reservation{use, true}
+	}
+	if r.Interval == 0 {
+		return 0, nil
+	}
+	delay, retryAfter := l.counts.Reserve(r, s.Start)
+	if retryAfter > 0 {
+		return 0, limited(retryAfter)
+	}
+	return delay, nil
+}
+
+func (l *limiter) release(s *l7.Session, _ error) {
+	if r := l.uses.Of(s); r.active {
+		l.counts.Release(r.use)
+		r.active = false
+	}
+}
+
+func limited(wait time.Duration) *l7.Error {
+	return &l7.Error{Status: 429, Source: l7.FromClient, Reason: lb.RateLimited, RetryAfter: wait}
+}
+
+// keyFunc maps a request to a key, or rejects it. Requests with the same key share a limit.
+type keyFunc func(*l7.Session) (uint64, error)
+
+// limitKey returns the function for the setting by.
+func limitKey(n config.Node, count *stock.Counts, by string) (keyFunc, error) {
+	name, isHeader := strings.CutPrefix(by, "header:")
+	switch {
+	case by == "client":
+		return func(s *l7.Session) (uint64, error) { return count.KeyOfAddress(s.ClientNetwork()), nil }, nil
+	case by == "route":
+		return func(*l7.Session) (uint64, error) { return count.Key(""), nil }, nil
+	case strings.Contains(by, "{"):
+		return templateKey(n.Key("by"), count, by)
+	case isHeader:
+		if err := checkName(n.Key("by"), name); err != nil {
+			return nil, err
+		}
+		n.Key("by").GoesBy(name)
+		return newFieldKey(count, name).of, nil
+	}
+	return nil, n.Key("by").Errorf("by is %q; it must be client, header:NAME, route or have placeholders", by)
+}
+
+// templateKey returns the function for a text with placeholders. Addresses and headers count as with `client` and
+// `header:NAME`. Each alternative has its own keys, so that a parameter cannot use up the limit of an address.
+func templateKey(n config.Node, count *stock.Counts, by string) (keyFunc, error) {
+	t, err := n.Template(by, placeholder.Use{Into: placeholder.Key})
+	if err != nil {
+		return nil, err
+	}
+	if !t.Varies() {
+		return nil, n.Errorf("by is %q, which has no placeholder", by)
+	}
+	parts := make([][]valueKey, len(t.Parts))
+	for i, p := range t.Parts {
+		for _, v := range p.OneOf {
+			parts[i] = append(parts[i], newValueKey(count, v))
+		}
+	}
+	return func(s *l7.Session) (key uint64, _ error) {
+		for _, oneOf := range parts {
+			key *= keyFactor
+			for i, of := range oneOf {
+				k, found, err := of(s)
+				if err != nil {
+					return 0, err
+				}
+				if found {
+					key += k + uint64(i)
+					break
+				}
+			}
+		}
+		return key*keyFactor + count.Key(""), nil
+	}, nil
+}
+
+// valueKey returns the key of one value of a request, unless that is empty.
+type valueKey func(*l7.Session) (key uint64, found bool, err error)
+
+func newValueKey(count *stock.Counts, v placeholder.Value) valueKey {
+	alone, field := keyTemplate(v), newFieldKey(count, v.Name)
+	return func(s *l7.Session) (uint64, bool, error) {
+		switch text, err := stock.Of(s).Expand(alone); {
+		case text == "":
+			return 0, false, err
+		case v.Kind == placeholder.Client:
+			return count.KeyOfAddress(s.ClientNetwork()), true, nil
+		case v.Kind == placeholder.Header:
+			key, err := field.of(s)
+			return key, true, err
+		case v.Kind == placeholder.Parameter:
+			text, _, _ = strings.Cut(text, ";") // for some backends the value ends there
+			return field.ofToken(text), true, nil
+		default:
+			return field.ofToken(text), true, nil
+		}
+	}
+}
+
+// keyTemplate returns the template of a key that has only one value.
+func keyTemplate(v placeholder.Value) *placeholder.Template {
+	return &placeholder.Template{Use: placeholder.Use{Into: placeholder.Key}, Parts: []placeholder.Part{{OneOf: []placeholder.Value{v}}}}
+}

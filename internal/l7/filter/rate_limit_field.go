@@ -1,0 +1,129 @@
+package filter
+
+import (
+	"fmt"
+	"strings"
+
+	"github.com/cirque-lb/lb"
+	"github.com/cirque-lb/lb/internal/l7/stock"
+	"github.com/cirque-lb/lb/l7"
+)
+
+// fieldKey maps requests to keys by a field. Spellings that a backend reads as one value must have
+// one key, because a client would otherwise get a new limit with each spelling.
+type fieldKey struct {
+	counts      *stock.Counts
+	name        string
+	credentials bool // the value begins with a scheme (RFC 9110, section 11.4)
+	ambiguous   error
+}
+
+func newFieldKey(counts *stock.Counts, name string) *fieldKey {
+	return &fieldKey{counts, name, strings.EqualFold(name, "authorization"), &l7.Error{Status: 400, Source: l7.FromClient, Reason: lb.BadRequest,
+		Err: fmt.Errorf("the request has different values of %s: the limit and the backend could read different ones", name)}}
+}
+
+// of returns the key of a request. Some backends read the first of several fields and others the
+// last, so all must have the same key.
+func (f *fieldKey) of(s *l7.Session) (uint64, error) {
+	key, found := uint64(0), false
+	for value := range s.Request.Header.Values(f.name) {
+		next := f.ofValue(value)
+		if found && next != key {
+			return 0, f.ambiguous
+		}
+		key, found = next, true
+	}
+	if !found {
+		key = f.counts.Key("")
+	}
+	return key, nil
+}
+
+// ofValue hashes the words of a value, without a scheme and without repetitions of a word.
+func (f *fieldKey) ofValue(value string) uint64 {
+	word, rest := cutWord(value)
+	switch second, afterSecond := cutWord(rest); {
+	case second == "":
+		return f.ofToken(word)
+	case strings.EqualFold(word, "bearer"):
+		return f.ofToken(second) // many backends ignore text after the token
+	case strings.EqualFold(word, "basic"):
+		return f.ofBase64(0, second)
+	case f.credentials:
+		word, rest = second, afterSecond
+	}
+	key := f.ofToken(word)
+	for {
+		last := word
+		if word, rest = cutWord(rest); word == "" {
+			return key
+		}
+		if word != last {
+			key = f.extend(key, word)
+		}
+	}
+}
+
+// keyFactor combines keys. It is odd, and makes their order count.
+const keyFactor = 0x9e3779b97f4a7c15
+
+// extend returns the key of a text that continues with s.
+func (f *fieldKey) extend(key uint64, s string) uint64 {
+	return key*keyFactor + f.counts.Key(s)
+}
+
+// ofToken hashes a token. The signature of a JWT (RFC 7515, section 7.1) does not cover its own spelling.
+func (f *fieldKey) ofToken(token string) uint64 {
+	if !strings.HasPrefix(token, "eyJ") || strings.Count(token, ".") != 2 { // {" in base64
+		return f.counts.Key(token)
+	}
+	dot := strings.LastIndexByte(token, '.')
+	return f.ofBase64(f.counts.Key(token[:dot]), token[dot+1:])
+}
+
+// ofBase64 extends a key by the bytes that s encodes. Decoders ignore the unused bits of the last
+// character, and many ignore padding and other characters too (RFC 4648, sections 3.3 and 3.5).
+func (f *fieldKey) ofBase64(key uint64, s string) uint64 {
+	var chunk [32]byte // a longer string would be allocated
+	var pending uint
+	n, bits := 0, 0
+	for i := 0; i < len(s) && s[i] != '='; i++ {
+		digit := base64Digits[s[i]]
+		if digit == 0 {
+			continue
+		}
+		if pending, bits = pending<<6|uint(digit-1), bits+6; bits < 8 {
+			continue
+		}
+		bits -= 8
+		chunk[n] = byte(pending >> bits)
+		if n++; n == len(chunk) {
+			key, n = f.extend(key, string(chunk[:])), 0
+		}
+	}
+	return f.extend(key, string(chunk[:n]))
+}
+
+// base64Digits has 1 + the value of each character of both alphabets; 0: it is in neither.
+var base64Digits = func() (digits [256]byte) {
+	for i, c := range "ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789+/" {
+		digits[c] = byte(i + 1)
+	}
+	digits['-'], digits['_'] = digits['+'], digits['/']
+	return digits
+}()
+
+// cutWord returns the first word of s and the text after it; "": there is none.
+func cutWord(s string) (word, rest string) {
+	for s != "" && isSeparator(s[0]) {
+		s = s[1:]
+	}
+	end := 0
+	for end < len(s) && !isSeparator(s[end]) {
+		end++
+	}
+	return s[:end], s[end:]
+}
+
+func isSeparator(c byte) bool { return c <= ' ' || c == ',' || c == ';' }

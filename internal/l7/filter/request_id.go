@@ -1,0 +1,98 @@
+package filter
+
+import (
+	"encoding/binary"
+	"encoding/hex"
+	"math/rand/v2"
+	"unsafe"
+
+	"github.com/cirque-lb/lb/internal/config"
+	"github.com/cirque-lb/lb/internal/l7/httpfield"
+	"github.com/cirque-lb/lb/internal/l7/stock"
+	"github.com/cirque-lb/lb/l7"
+)
+
+// Give each request an ID, which backends, clients and the access log see.
+type requestIDSettings struct {
+	// Header with the ID, in the request to the backend and in the response.
+	Header string `yaml:"header" default:"x-request-id"`
+	// Requests that keep the ID they arrive with. `trusted`: those from trusted proxies.
+	Keep string `yaml:"keep" default:"trusted" one:"trusted|always|never"`
+}
+
+// requestID gives each request an ID, which the log lines of all services can share:
+//
+//	request_id: { header: x-request-id, keep: trusted }
+//
+// The access log has the ID if the header is the default one. An ID that arrives with the
+// request is replaced if it has over 128 bytes, or other characters than letters, digits
+// and . _ - + / = :
+func requestID(n config.Node) (l7.Filter, error) {
+	var c requestIDSettings
+	if err := n.Decode(&c); err != nil {
+		return l7.Filter{}, err
+	}
+	if err := checkName(n.Key("header"), c.Header); err != nil {
+		return l7.Filter{}, err
+	}
+	var ids l7.Local[idState]
+	return stock.Extend(l7.Filter{
+		Name:         "request_id",
+		AddsNoRights: true,
+		Request: func(s *l7.Session) (*l7.Response, error) {
+			id := ids.Of(s)
+			id.text = s.Request.Header.Get(c.Header)
+			if kept := c.Keep == "always" || c.Keep == "trusted" && s.Trusted(); !kept || !isValidID(id.text) {
+				id.generate()
+				s.Request.Header.Set(c.Header, id.text)
+			}
+			return nil, nil
+		},
+		Response: func(s *l7.Session, r *l7.Response) error {
+			text := ids.Of(s).text
+			if text == "" { // another worker ran the Request phase
+				text = s.Request.Header.Get(c.Header)
+			}
+			r.Header.Set(c.Header, text)
+			return nil
+		},
+		Movable: func(s *l7.Session) bool {
+			return ids.Of(s).text == "" || ids.Of(s).text == s.Request.Header.Get(c.Header)
+		},
+	}, stock.Extras{
+		Overwrites: func(name string) bool { return httpfield.SameName(name, c.Header) },
+	}), nil
+}
+
+// idState is the ID of a request, and the memory of a generated one.
+type idState struct {
+	text   string
+	memory [32]byte
+}
+
+// generate sets a random ID of 128 bits. It is unpredictable, because the source of
+// math/rand/v2 is a ChaCha8 generator with a seed of the system.
+func (id *idState) generate() {
+	var raw [16]byte
+	binary.BigEndian.PutUint64(raw[:8], rand.Uint64())
+	binary.BigEndian.PutUint64(raw[8:], rand.Uint64())
+	hex.Encode(id.memory[:], raw[:])
+	id.text = unsafe.String(&id.memory[0], len(id.memory))
+}
+
+// isValidID reports whether an ID of another system is safe to write into logs and shell
+// commands.
+func isValidID(s string) bool {
+	if s == "" || len(s) > 128 {
+		return false
+	}
+	for _, c := range []byte(s) {
+		switch {
+		case 'a' <= c|0x20 && c|0x20 <= 'z', '0' <= c && c <= '9':
+		case c == '.', c == '_', c == '-', c == '+', c == '/', c == '=', c == ':':
+		default:
+			return false
+		}
+	}
+	return true
+}

@@ -1,0 +1,272 @@
+package filter
+
+import (
+	"cmp"
+	"regexp"
+	"strings"
+
+	"github.com/cirque-lb/lb/internal/config"
+	"github.com/cirque-lb/lb/internal/config/placeholder"
+	"github.com/cirque-lb/lb/internal/l7/stock"
+	"github.com/cirque-lb/lb/l7"
+)
+
+// Change the path, the query and the Host header that the backend receives.
+type rewriteSettings struct {
+	// Path prefix to replace by `to`. It ends at a slash: `/api` does not match /apix.
+	Prefix string `yaml:"prefix"`
+	// Regular expression (RE2); each match in the path is replaced by `to`.
+	Regex string `yaml:"regex"`
+	// Replacement for the part of the path that matches. After `regex`, `$1` is the text
+	// of the first group. Without `prefix` and `regex` it replaces the whole path. It can have placeholders.
+	// A part after `?` replaces the query; `{query}` in it is that of the client.
+	To string `yaml:"to"`
+	// Changes to the parameters of the query. They follow `to`, and also apply if the path does not match.
+	Query queryEdits `yaml:"query"`
+	// Host header that the backend receives. It can have placeholders. Default: unchanged.
+	Host string `yaml:"host"`
+	// Leave the URLs in responses unchanged, because the backend writes them as clients see them. By
+	// default, lbd reverses the rewrite in `Location`, `Content-Location`, `Refresh` and `Link`.
+	KeepURLs bool `yaml:"keep_urls"`
+}
+
+// rewrite changes the path that the backend gets, and its Host:
+//
+//	rewrite: { prefix: /api, to: / }
+//	rewrite: { regex: "^/v([0-9]+)/(.*)$", to: "/$2/v$1" }
+//	rewrite: { to: "/index.php?page={path}&{query}" }
+//	rewrite: { host: origin.example, query: { remove: [debug] } }
+//
+// A prefix matches complete segments: /api matches /api and /api/x, not /apix. A regex
+// (RE2) is replaced wherever it matches in the path, and $1 or ${1} in the replacement is
+// the text of its first group. Both match the same paths as the path of a route, in every
+// spelling: /%61pi/x and //api/x are below /api. Paths without a match are
+// unchanged. Routes and other filters see the path that the client sent.
+//
+// The URLs in the fields of requests and responses follow, see rewrite_urls.go.
+func rewrite(n config.Node) (l7.Filter, error) {
+	var c rewriteSettings
+	if err := n.Decode(&c); err != nil {
+		return l7.Filter{}, err
+	}
+	toPath, _, _ := strings.Cut(c.To, "?")
+	if c.Prefix+c.Regex == "" && c.To != "" {
+		c.Regex = "^.*$"
+	}
+	to, toErr := compileTo(n.Key("to"), toPath, c.Prefix != "")
+	host, hostErr := n.Key("host").Template(c.Host, placeholder.Use{Into: placeholder.BackendHost})
+	if err := cmp.Or(toErr, hostErr); err != nil {
+		return l7.Filter{}, err
+	}
+	path, err := pathRewriter(n, &c, to.Sample())
+	if err != nil {
+		return l7.Filter{}, err
+	}
+	query, err := newQueryRewriter(n, &c, c.To[len(toPath):])
+	if err != nil {
+		return l7.Filter{}, err
+	}
+	if strings.ContainsAny(c.Host, "/?#@ \t\r\n") {
+		return l7.Filter{}, n.Key("host").Errorf("%q is not a host", c.Host)
+	}
+	if path == nil && query == nil && c.Host == "" {
+		return l7.Filter{}, n.Errorf("rewrite needs to, query or host")
+	}
+	w := &rewriter{settings: c, path: path, query: query, to: to, host: host}
+	f := l7.Filter{Name: "rewrite", RewritesPath: true, Upstream: w.upstream, Movable: l7.Always}
+	if !c.KeepURLs {
+		f.Response = w.response
+	}
+	return f, nil
+}
+
+// compileTo compiles the path in the setting to.
+func compileTo(n config.Node, path string, forPrefix bool) (*placeholder.Template, error) {
+	if forPrefix {
+		return n.Template(path, placeholder.Use{Into: placeholder.BackendPath})
+	}
+	// With braces, the text of a placeholder cannot continue the name of a group.
+	braced := reference.ReplaceAllStringFunc(path, func(ref string) string {
+		if ref == "$$" || ref[1] == '{' {
+			return ref
+		}
+		return "${" + ref[1:] + "}"
+	})
+	return n.Template(braced, placeholder.Use{Into: placeholder.Replacement})
+}
+
+// rewriter is the filter of one route.
+type rewriter struct {
+	settings rewriteSettings
+	path     func(path, to string) string // nil if paths are unchanged
+	query    *queryRewriter               // nil if queries are unchanged
+	to, host *placeholder.Template
+	requests l7.Local[rewritten]
+}
+
+// rewritten has the URL of a request before and after the filter.
+type rewritten struct {
+	scheme, publicHost string // as the backend gets them in X-Forwarded-Proto and X-Forwarded-Host
+	host, path         string
+	newHost, newPath   string
+	to                 string       // the setting, with the values of this request
+	pool               *config.Pool // known with the response
+}
+
+func (w *rewriter) upstream(s *l7.Session, r *l7.Request) (err error) {
+	u := w.requests.Of(s)
+	*u = rewritten{scheme: r.Header.Get("x-forwarded-proto"), publicHost: r.Header.Get("x-forwarded-host"), host: s.Request.Host, path: r.Path()}
+	if w.settings.Host != "" {
+		if r.Host, err = stock.Of(s).Expand(w.host); err != nil {
+			return err
+		}
+	}
+	if u.to, err = stock.Of(s).Expand(w.to); err != nil {
+		return err
+	}
+	if u.newHost, u.newPath = r.Host, w.forward(u, u.path); u.newPath != u.path {
+		r.Target = u.newPath + r.Target[len(u.path):]
+	}
+	if w.query != nil && strings.HasPrefix(u.path, "/") {
+		if r.Target, err = w.query.target(s, u, r.Query()); err != nil {
+			return err
+		}
+	}
+	return w.rewriteFields(u, r)
+}
+
+// forward returns the backend's path for that of a client.
+func (w *rewriter) forward(u *rewritten, path string) string {
+	if w.path != nil && strings.HasPrefix(path, "/") { // not the * of OPTIONS
+		if changed := w.path(path, u.to); changed != path {
+			return rooted(changed)
+		}
+	}
+	return path
+}
+
+// pathRewriter returns the function that rewrites paths, or nil if they are unchanged. to is a sample of the new path.
+func pathRewriter(n config.Node, c *rewriteSettings, to string) (func(path, to string) string, error) {
+	prefix, regex := c.Prefix, c.Regex
+	switch {
+	case prefix != "" && regex != "":
+		return nil, n.Errorf("rewrite takes prefix or regex, not both")
+	case prefix == "" && regex == "":
+		return nil, nil
+	case !strings.HasPrefix(to, "/") && (prefix != "" || !strings.HasPrefix(to, "$")):
+		return nil, n.Key("to").Errorf("to is %q; it begins with /", c.To)
+	case !inTarget(to):
+		return nil, n.Key("to").Errorf("to is %q; %s", c.To, notInTarget)
+	case prefix != "" && !strings.HasPrefix(prefix, "/"):
+		return nil, n.Key("prefix").Errorf("prefix is %q; it begins with /", prefix)
+	case prefix != "":
+		if problem, _ := config.PathProblem(prefix); problem != "" {
+			return nil, n.Key("prefix").Errorf("prefix %s %s", prefix, problem)
+		}
+		return func(path, to string) string { return replacePrefix(path, prefix, to) }, nil
+	}
+	re, err := compileRegex(n.Key("regex"), regex)
+	if err != nil {
+		return nil, err
+	}
+	if problem, hint := config.PathPatternProblem(regex); problem != "" {
+		return nil, n.Key("regex").Errorf("regex %s", strings.TrimSuffix(problem+"; "+hint, "; "))
+	}
+	if found := otherReference.FindStringSubmatch(to); found != nil && found[1] != "" {
+		return nil, n.Key("to").Errorf("%s is plain text in to; write $%s for a group of the regex", found[0], found[1])
+	}
+	if err := checkGroups(n.Key("to"), re, to); err != nil {
+		return nil, err
+	}
+	return func(path, to string) string { return replaceRegex(path, re, to) }, nil
+}
+
+// marked finds the ~ that marks a pattern in a condition, and in nginx.
+var marked = regexp.MustCompile(`^~(?:[ ^/]|\*[ ^/]|\(\?)`)
+
+// compileRegex compiles the setting regex of a filter.
+func compileRegex(n config.Node, regex string) (*regexp.Regexp, error) {
+	if marked.MatchString(regex) {
+		return nil, n.Errorf(`regex needs no ~ in front; remove it, or write \~ for this character`)
+	}
+	re, err := regexp.Compile(regex)
+	if err != nil {
+		problem := strings.TrimPrefix(err.Error(), "error parsing regexp: ")
+		if config.LookaroundHint(regex) != "" {
+			problem += "; there is no lookaround: match the text around it in a group, and repeat that in to as $1"
+		}
+		return nil, n.Errorf("regex does not compile: %s", problem)
+	}
+	return re, nil
+}
+
+// replacePrefix replaces prefix by to, with one slash between to and the rest of the path.
+func replacePrefix(path, prefix, to string) string {
+	rest, ok := l7.CutPrefix(path, prefix)
+	if !ok {
+		return path
+	}
+	if rest == "" {
+		return to
+	}
+	if rest[0] != '/' || prefix[len(prefix)-1] == '/' {
+		rest = "/" + rest
+	}
+	return strings.TrimSuffix(to, "/") + rest
+}
+
+// replaceRegex replaces the matches in the normal form of a path, or else in the
+// canonical one, which also has the escapes of reserved characters decoded.
+func replaceRegex(path string, re *regexp.Regexp, to string) string {
+	for _, spelling := range [2]string{l7.Normal(path), l7.CanonicalPath(path)} {
+		if re.MatchString(spelling) { // without an allocation; replacing copies
+			return re.ReplaceAllString(spelling, to)
+		}
+	}
+	return path
+}
+
+// rooted returns a path with exactly one slash at its beginning. Some backends parse
+// "//name" and `/\name` as a host (WHATWG URL), and serve the path after it. Browsers do so
+// with a Location, after they have removed its tabs.
+func rooted(path string) string {
+	if strings.HasPrefix(path, "/") && (len(path) == 1 || path[1] != '/' && path[1] != '\\' && path[1] != '\t') {
+		return path
+	}
+	return "/" + strings.TrimLeft(path, "/\\\t")
+}
+
+const notInTarget = "percent-encode spaces, # and characters beyond ASCII"
+
+// inTarget reports whether the target of a request may contain s.
+func inTarget(s string) bool {
+	return !strings.ContainsFunc(s, func(r rune) bool { return r <= ' ' || r >= 0x7f || r == '#' })
+}
+
+var reference = regexp.MustCompile(`\$(?:(\$)|\{(\w+)\}|(\w+))`)
+
+// checkGroups rejects a reference in to that the regex has no group for. It would
+// silently be replaced by nothing.
+func checkGroups(n config.Node, re *regexp.Regexp, to string) error {
+	for _, m := range reference.FindAllStringSubmatch(to, -1) {
+		name := m[2] + m[3]
+		if name == "" || hasGroup(re, name) { // $$ is a dollar
+			continue
+		}
+		rest := strings.TrimLeft(name, "0123456789")
+		if number := name[:len(name)-len(rest)]; number != "" && hasGroup(re, number) {
+			return n.Errorf("to uses $%s, which is one name; write $${%s}%s for group %[2]s and the text after it", name, number, rest)
+		}
+		return n.Errorf("to uses $%s; the regex has no such parentheses", name)
+	}
+	return nil
+}
+
+func hasGroup(re *regexp.Regexp, name string) bool {
+	number, digits := 0, true
+	for _, c := range []byte(name) {
+		digits = digits && '0' <= c && c <= '9'
+		number = min(number*10+int(c)-0x30, 1<<20)
+	}
+	return digits && number <= re.NumSubexp() || re.SubexpIndex(name) >= 0
+}

@@ -1,0 +1,196 @@
+package filter
+
+import (
+	"maps"
+	"net/url"
+	"regexp"
+	"slices"
+	"strconv"
+	"strings"
+
+	"github.com/cirque-lb/lb/internal/config"
+	"github.com/cirque-lb/lb/internal/config/placeholder"
+	"github.com/cirque-lb/lb/internal/l7/stock"
+	"github.com/cirque-lb/lb/internal/urlquery"
+	"github.com/cirque-lb/lb/l7"
+)
+
+// queryEdits are the changes to the parameters of a query.
+type queryEdits struct {
+	// Names of parameters to remove.
+	Remove []string `yaml:"remove" range:"0..64"`
+	// Parameters to set, without escapes. They replace parameters of the same name. A value can have placeholders; if it
+	// is empty then, the parameter is removed.
+	Set map[string]string `yaml:"set" range:"0..64"`
+}
+
+// queryRewriter changes the query that the backend gets.
+type queryRewriter struct {
+	to      []queryPiece // of the query in the setting to; nil: that has none
+	prefix  string
+	pattern *regexp.Regexp          // nil with a prefix
+	removed []string                // also the names in set
+	set     []*placeholder.Template // Use.Field is the name, with escapes
+}
+
+// queryPiece is a text, and the group of the filter's regex after it.
+type queryPiece struct {
+	text  *placeholder.Template
+	group int // -1: none
+}
+
+// target returns the backend's path with its new query.
+func (q *queryRewriter) target(s *l7.Session, u *rewritten, query string) (string, error) {
+	if path, groups, ok := q.match(u.path); ok {
+		var err error
+		if query, err = q.expand(s, path, groups); err != nil {
+			return "", err
+		}
+	}
+	var parts []string
+	for p := range urlquery.Parameters(query, false) {
+		if text := q.withoutRemoved(p.Text); text != "" {
+			parts = append(parts, text)
+		}
+	}
+	for _, t := range q.set {
+		switch value, err := stock.Of(s).Expand(t); {
+		case err != nil:
+			return "", err
+		case value != "" || !t.Varies():
+			parts = append(parts, t.Use.Field+"="+value)
+		}
+	}
+	if parts == nil {
+		return u.newPath, nil
+	}
+	return u.newPath + "?" + strings.Join(parts, "&"), nil
+}
+
+// match reports whether the query in the setting to applies to a path. It also returns the spelling that the regex
+// matches, as in replaceRegex, and the indices of its groups.
+func (q *queryRewriter) match(path string) (spelling string, groups []int, ok bool) {
+	switch {
+	case q.to == nil:
+		return "", nil, false
+	case q.pattern == nil:
+		return "", nil, isBelow(path, q.prefix)
+	}
+	for _, spelling := range [2]string{l7.Normal(path), l7.CanonicalPath(path)} {
+		if groups = q.pattern.FindStringSubmatchIndex(spelling); groups != nil {
+			return spelling, groups, true
+		}
+	}
+	return "", nil, false
+}
+
+// asValue escapes the characters that are plain in a path, and have a meaning in a query.
+var asValue = strings.NewReplacer("&", "%26", ";", "%3B", "=", "%3D", "+", "%2B", "#", "%23")
+
+// expand returns the query in the setting to, without its "?".
+func (q *queryRewriter) expand(s *l7.Session, path string, groups []int) (string, error) {
+	var b strings.Builder
+	for _, p := range q.to {
+		text, err := stock.Of(s).Expand(p.text)
+		if err != nil {
+			return "", err
+		}
+		b.WriteString(text)
+		if p.group >= 0 && groups[2*p.group] >= 0 {
+			b.WriteString(asValue.Replace(path[groups[2*p.group]:groups[2*p.group+1]]))
+		}
+	}
+	return b.String()[1:], nil
+}
+
+// withoutRemoved returns the text between two "&" without the removed parameters. Some backends also begin one after ";".
+func (q *queryRewriter) withoutRemoved(text string) string {
+	var kept []string
+	for p := range urlquery.Parameters(text, true) {
+		switch isRemoved := q.removes(p.Name); {
+		case isRemoved && kept == nil: // for the other backends, the rest is its value
+			return ""
+		case isRemoved:
+		case len(p.Text) == len(text):
+			return text
+		default:
+			kept = append(kept, p.Text)
+		}
+	}
+	return strings.Join(kept, ";")
+}
+
+// removes reports whether some backend reads the name of a parameter as a removed one. ASP.NET ignores the case, a[] is
+// a for PHP, Rails and Express, and PHP also ends a name at a zero byte and reads a.b as a_b.
+func (q *queryRewriter) removes(written string) bool {
+	var memory [64]byte
+	name, _, _ := strings.Cut(strings.TrimLeft(urlquery.DecodeIn(memory[:], written), " "), "\x00")
+	return slices.ContainsFunc(q.removed, func(removed string) bool {
+		n := len(removed)
+		return (len(name) == n || len(name) > n && name[n] == '[') && strings.EqualFold(asInPHP.Replace(name[:n]), asInPHP.Replace(removed))
+	})
+}
+
+var asInPHP = strings.NewReplacer(".", "_", " ", "_", "[", "_")
+
+// newQueryRewriter returns nil if queries are unchanged. to is the end of that setting from its "?" on.
+func newQueryRewriter(n config.Node, c *rewriteSettings, to string) (*queryRewriter, error) {
+	names := slices.Sorted(maps.Keys(c.Query.Set))
+	q := &queryRewriter{prefix: c.Prefix, removed: slices.Concat(c.Query.Remove, names)}
+	if to == "" && len(q.removed) == 0 {
+		return nil, nil
+	}
+	for _, name := range q.removed {
+		if name == "" || strings.ContainsAny(name, "*=&?") {
+			return nil, n.Key("query").Errorf("%q is not the name of a parameter; write each whole name", name)
+		}
+	}
+	for _, name := range names {
+		use := placeholder.Use{Into: placeholder.BackendQuery, Field: url.QueryEscape(name)}
+		t, err := n.Key("query").Key("set").Key(name).Template(c.Query.Set[name], use)
+		if err != nil {
+			return nil, err
+		}
+		for i := range t.Parts {
+			t.Parts[i].Before = url.QueryEscape(t.Parts[i].Before)
+		}
+		t.End = url.QueryEscape(t.End)
+		q.set = append(q.set, t)
+	}
+	if to == "" {
+		return q, nil
+	}
+	if !inTarget(to) {
+		return nil, n.Key("to").Errorf("to is %q; %s", c.To, notInTarget)
+	}
+	return q, q.compileTo(n.Key("to"), c.Regex, to)
+}
+
+// compileTo splits the query in the setting to at its references to groups, whose texts need other escapes than in a path.
+func (q *queryRewriter) compileTo(n config.Node, regex, to string) (err error) {
+	add := func(text string, group int) {
+		t, wrong := n.Template(text, placeholder.Use{Into: placeholder.BackendQuery})
+		if q.to = append(q.to, queryPiece{t, group}); err == nil {
+			err = wrong
+		}
+	}
+	end := 0
+	if regex != "" {
+		q.pattern = regexp.MustCompile(regex) // pathRewriter has compiled it
+		err = checkGroups(n, q.pattern, to)
+		for _, at := range reference.FindAllStringIndex(to, -1) {
+			name := strings.Trim(to[at[0]:at[1]], "${}")
+			switch group, notNumber := strconv.Atoi(name); {
+			case name == "": // $$ is a dollar
+				add(to[end:at[0]+1], -1)
+			case notNumber != nil:
+				add(to[end:at[0]], q.pattern.SubexpIndex(name))
+			default:
+				add(to[end:at[0]], group)
+			}
+			end = at[1]
+		}
+	}
+	add(to[end:], -1)
+	return err
+}

@@ -1,0 +1,229 @@
+package filter
+
+import (
+	"errors"
+	"slices"
+	"strings"
+
+	"github.com/cirque-lb/lb"
+	"github.com/cirque-lb/lb/internal/config"
+	"github.com/cirque-lb/lb/internal/l7/stock"
+	"github.com/cirque-lb/lb/l7"
+)
+
+// Clients and backends name the same resource by different URLs. So rewrite translates the URLs in
+// fields: those of a request like its target, and those of a response in reverse.
+
+// response translates the URLs of a backend's response to those of the client.
+func (w *rewriter) response(s *l7.Session, r *l7.Response) error {
+	u := w.requests.Of(s)
+	if !s.FromBackend() || u.path == "" {
+		return nil
+	}
+	u.pool = stock.Of(s).ConfigOf(s.Pool)
+	for i := range r.Header {
+		switch f := &r.Header[i]; {
+		case isNamed(f, "location"), isNamed(f, "content-location"):
+			f.Value = w.forClient(u, f.Value)
+		case isNamed(f, "link"):
+			f.Value = replaceBracketed(f.Value, func(url string) string { return w.forClient(u, url) })
+		case isNamed(f, "refresh"): // 5; url=/path
+			if at := strings.IndexByte(f.Value, '=') + 1; at > 0 {
+				f.Value = f.Value[:at] + w.forClient(u, f.Value[at:])
+			}
+		}
+	}
+	return nil
+}
+
+// forClient returns the client's URL for one of the backend. URLs of other hosts, relative paths,
+// and paths that no request of a client leads to are unchanged.
+func (w *rewriter) forClient(u *rewritten, text string) string {
+	url, ok := splitURL(text)
+	switch {
+	case !ok:
+		return text
+	case url.host == "" || u.isClientHost(url.host):
+	case u.host != "" && (u.newHost != u.host && isBackendHost(url.host, u.newHost) || u.newPath != u.path && u.namesBackend(url)):
+		url.scheme, url.host = "http://", u.host
+		if strings.EqualFold(u.scheme, "https") {
+			url.scheme = "https://"
+		}
+	default:
+		return text
+	}
+	if u.newPath != u.path {
+		if url.path, ok = w.reverse(u, url.path); !ok {
+			return text
+		}
+	}
+	return url.String()
+}
+
+// reverse returns the client's path that leads to a path of the backend.
+func (w *rewriter) reverse(u *rewritten, path string) (string, bool) {
+	prefix, to := strings.TrimSuffix(w.settings.Prefix, "/"), strings.TrimSuffix(u.to, "/")
+	if w.settings.Regex != "" {
+		prefix, to = withoutCommonEnd(u.path, u.newPath)
+	}
+	// A backend that is configured with its public prefix writes /app/login although it gets /login.
+	if isBelow(prefix, to) && isBelow(path, prefix) && !isBelow(u.newPath, prefix) {
+		return path, true
+	}
+	rest, ok := cutFolder(path, to)
+	switch {
+	case path == u.newPath && w.settings.Regex != "":
+		return u.path, true
+	case !ok:
+		return "", false
+	case rest == "" && w.settings.Regex == "":
+		return w.settings.Prefix, true
+	}
+	public := rooted(prefix + rest)
+	return public, w.settings.Regex == "" || w.forward(u, public) == path
+}
+
+// withoutCommonEnd removes the last segments that two paths share. A regex has no inverse, but most
+// replace the beginning of a path, and the result shows that for one request.
+func withoutCommonEnd(a, b string) (string, string) {
+	for {
+		i, j := strings.LastIndexByte(a, '/'), strings.LastIndexByte(b, '/')
+		if i < 0 || j < 0 || a[i:] != b[j:] {
+			return a, strings.TrimSuffix(b, "/")
+		}
+		a, b = a[:i], b[:j]
+	}
+}
+
+// cutFolder returns the part of a path after a folder, which has no final slash.
+func cutFolder(path, folder string) (rest string, ok bool) {
+	if folder == "" {
+		return path, true
+	}
+	return l7.CutPrefix(path, folder)
+}
+
+func isBelow(path, folder string) bool {
+	_, ok := cutFolder(path, folder)
+	return ok
+}
+
+// rewriteFields translates the URLs with which WebDAV names further resources (RFC 4918, sections
+// 10.3 and 10.4).
+func (w *rewriter) rewriteFields(u *rewritten, r *l7.Request) error {
+	for i := range r.Header {
+		switch f := &r.Header[i]; {
+		case isNamed(f, "destination") && (r.Method == "COPY" || r.Method == "MOVE"):
+			var ok bool
+			if f.Value, ok = w.forBackend(u, f.Value); !ok {
+				return errDestination
+			}
+		case isNamed(f, "if"):
+			f.Value = replaceBracketed(f.Value, func(url string) string { url, _ = w.forBackend(u, url); return url })
+		}
+	}
+	return nil
+}
+
+var errDestination = &l7.Error{Status: 403, Source: l7.FromClient, Reason: lb.AccessDenied,
+	Err: errors.New("the Destination is outside the paths that the rewrite filter maps to the backend")}
+
+// forBackend returns the backend's URL for one of the client. ok is false if the URL could name a
+// resource outside the folder that the filter sets. The path is translated for any host, because
+// some backends ignore the host.
+func (w *rewriter) forBackend(u *rewritten, text string) (_ string, ok bool) {
+	url, ok := splitURL(text)
+	if u.newPath == u.path && !ok {
+		return text, true
+	}
+	if u.newPath != u.path {
+		resolved, clear := l7.Resolve(url.path)
+		if url.path = w.forward(u, resolved); !ok || !clear || url.path == resolved || !l7.IsResolved(url.path) {
+			return text, false
+		}
+	}
+	if u.newHost != u.host && url.host != "" && u.isClientHost(url.host) {
+		url.host = u.newHost
+	}
+	return url.String(), true
+}
+
+// isClientHost reports whether the authority of a URL is the one that the client used.
+func (u *rewritten) isClientHost(host string) bool {
+	host = withoutDefaultPort(host)
+	return strings.EqualFold(host, withoutDefaultPort(u.host)) || strings.EqualFold(host, withoutDefaultPort(u.publicHost))
+}
+
+// isBackendHost reports whether the authority of a URL is the Host that the backend got. Servers add
+// the port on which they listen.
+func isBackendHost(host, sent string) bool {
+	sent = withoutDefaultPort(sent)
+	return len(host) >= len(sent) && strings.EqualFold(host[:len(sent)], sent) && (len(host) == len(sent) || host[len(sent)] == ':')
+}
+
+// namesBackend reports whether a URL has the port of a backend, and its address or the name in the
+// Host that it got. nginx builds its redirects so. Another port can be another service of the host.
+func (u *rewritten) namesBackend(url urlParts) bool {
+	name, port := cutPort(url.host)
+	if port == "" {
+		if port = "80"; strings.EqualFold(url.scheme, "https://") {
+			port = "443"
+		}
+	}
+	sentName, _ := cutPort(u.newHost)
+	return u.pool != nil && slices.ContainsFunc(u.pool.Backends, func(b *config.Backend) bool {
+		address, backendPort := cutPort(b.Address)
+		return port == backendPort && (name == address || name != "" && strings.EqualFold(name, b.Host()) || strings.EqualFold(name, sentName))
+	})
+}
+
+// cutPort splits an authority; port is "" if it has none.
+func cutPort(host string) (name, port string) {
+	if i := strings.LastIndexByte(host, ':'); i > strings.LastIndexByte(host, ']') {
+		return host[:i], host[i+1:]
+	}
+	return host, ""
+}
+
+func withoutDefaultPort(host string) string {
+	return strings.TrimSuffix(strings.TrimSuffix(host, ":80"), ":443")
+}
+
+// urlParts are the parts of a URL as they were written. net/url would change their escapes.
+type urlParts struct {
+	scheme string // "http://", "https://", "//" or ""
+	host   string
+	path   string
+	rest   string // query and fragment
+}
+
+func (u urlParts) String() string { return u.scheme + u.host + u.path + u.rest }
+
+// splitURL splits a URL of HTTP or an absolute path (RFC 3986, section 4.2).
+func splitURL(text string) (u urlParts, ok bool) {
+	if end := strings.IndexAny(text, "?#"); end >= 0 {
+		text, u.rest = text[:end], text[end:]
+	}
+	for _, scheme := range [...]string{"http://", "https://", "//"} {
+		if len(text) > len(scheme) && strings.EqualFold(text[:len(scheme)], scheme) {
+			host, path, _ := strings.Cut(text[len(scheme):], "/")
+			return urlParts{text[:len(scheme)], host, "/" + path, u.rest}, host != ""
+		}
+	}
+	u.path = text
+	return u, strings.HasPrefix(text, "/")
+}
+
+// replaceBracketed replaces each URL between "<" and ">".
+func replaceBracketed(value string, replace func(string) string) string {
+	var b strings.Builder
+	for {
+		before, rest, _ := strings.Cut(value, "<")
+		url, after, found := strings.Cut(rest, ">")
+		if !found {
+			return b.String() + value
+		}
+		b.WriteString(before + "<" + replace(url) + ">")
+		value = after
+	}
+}

@@ -1,0 +1,213 @@
+package h2
+
+import (
+	"encoding/binary"
+	"slices"
+	"strings"
+
+	"github.com/cirque-lb/lb/internal/l7/structured"
+)
+
+// Priority is the priority of a response of HTTP/2 or HTTP/3 (RFC 9218). The zero value is that of a request without any
+// signal: urgency 3, and incremental. The RFC would send such responses in sequence, but then one long call of gRPC
+// would delay all later ones.
+type Priority struct {
+	offset     int8 // of the urgency from defaultUrgency
+	sequential bool
+
+	// The response has set these parameters, so the client cannot change them.
+	fixedUrgency, fixedIncremental bool
+}
+
+const (
+	defaultUrgency = 3
+	maxUrgency     = 7
+)
+
+// Urgency returns 0 for the most urgent responses, and 7 for the least urgent ones.
+func (p Priority) Urgency() int8 { return defaultUrgency + p.offset }
+
+// Incremental reports whether the response alternates with others of its urgency.
+func (p Priority) Incremental() bool { return !p.sequential }
+
+// ParsePriority parses the signal of a client. Parameters that are missing or out of range get the defaults of the RFC.
+// It returns the zero value and false if the syntax is invalid.
+func ParsePriority(value string) (Priority, bool) {
+	p, valid := parseParameters(value)
+	return Priority{offset: p.offset, sequential: p.sequential}, valid
+}
+
+// parseParameters marks the parameters that value sets as fixed.
+func parseParameters(value string) (Priority, bool) {
+	p := Priority{sequential: true}
+	valid := structured.ParseDictionary(value, func(key string, v structured.Value) {
+		switch key {
+		case "u":
+			p.offset, p.fixedUrgency = 0, v.Kind == structured.Integer && 0 <= v.Number && v.Number <= maxUrgency
+			if p.fixedUrgency {
+				p.offset = int8(v.Number) - defaultUrgency
+			}
+		case "i":
+			p.fixedIncremental = v.Kind == structured.Boolean
+			p.sequential = !p.fixedIncremental || v.Number == 0
+		}
+	})
+	if !valid {
+		return Priority{}, false
+	}
+	return p, true
+}
+
+// Priority returns the priority that the fields of a request signal.
+func (h *Head) Priority() Priority {
+	var room [2]string
+	lines := room[:0]
+	for i := range h.Fields {
+		if f := &h.Fields[i]; f.Name == "priority" {
+			lines = append(lines, f.Value)
+		}
+	}
+	if len(lines) == 0 {
+		return Priority{}
+	}
+	p, _ := ParsePriority(strings.Join(lines, ","))
+	return p
+}
+
+// Updated returns p after another signal of the client.
+func (p Priority) Updated(signal Priority) Priority {
+	if !p.fixedUrgency {
+		p.offset = signal.offset
+	}
+	if !p.fixedIncremental {
+		p.sequential = signal.sequential
+	}
+	return p
+}
+
+// BesideExpired returns p for a connection on which a download has lost its priority by its age. That has the default
+// urgency now, and must not overtake the responses that the client wanted before it, so none is less urgent.
+func (p Priority) BesideExpired() Priority {
+	if p.Urgency() > defaultUrgency {
+		return Priority{}
+	}
+	return p
+}
+
+// Overridden returns p with the parameters in the Priority field of a response. The others stay (RFC 9218, section 8).
+func (p Priority) Overridden(value string) Priority {
+	set, _ := parseParameters(value)
+	set = set.Updated(p)
+	set.fixedUrgency = set.fixedUrgency || p.fixedUrgency
+	set.fixedIncremental = set.fixedIncremental || p.fixedIncremental
+	return set
+}
+
+// EarlyPriorities keeps the last 128 PRIORITY_UPDATE frames that have arrived before their requests. They replace the
+// Priority field (RFC 9218, section 7). The zero value is empty, and Take also accepts nil.
+type EarlyPriorities struct{ updates []earlyPriority }
+
+const maxEarlyPriorities = 128
+
+type earlyPriority struct {
+	id       uint64
+	priority Priority
+}
+
+// Put stores the priority of a stream.
+func (e *EarlyPriorities) Put(id uint64, p Priority) {
+	e.remove(id)
+	if len(e.updates) == maxEarlyPriorities {
+		e.remove(e.updates[0].id)
+	}
+	e.updates = append(e.updates, earlyPriority{id, p})
+}
+
+// Take returns the priority with which the request h begins on a stream.
+func (e *EarlyPriorities) Take(id uint64, h *Head) Priority {
+	if p, found := e.remove(id); found {
+		return p
+	}
+	return h.Priority()
+}
+
+func (e *EarlyPriorities) all() []earlyPriority {
+	if e == nil {
+		return nil
+	}
+	return e.updates
+}
+
+func (e *EarlyPriorities) remove(id uint64) (_ Priority, found bool) {
+	for i, u := range e.all() {
+		if u.id == id {
+			e.updates = slices.Delete(e.updates, i, i+1)
+			return u.priority, true
+		}
+	}
+	return Priority{}, false
+}
+
+// onPriorityUpdate handles the frame of RFC 9218, section 7.1.
+func (c *Conn) onPriorityUpdate(f frame, p []byte) {
+	switch {
+	case f.id != 0 || c.config.Client:
+		c.fail(ProtocolError, "PRIORITY_UPDATE on a stream or from a server")
+		return
+	case len(p) < 4:
+		c.fail(FrameSizeError, "PRIORITY_UPDATE under 4 bytes")
+		return
+	}
+	id := binary.BigEndian.Uint32(p) & maxWindow
+	signal, valid := ParsePriority(string(p[4:]))
+	switch s := c.streams[id]; {
+	case id&1 == 0:
+		c.fail(ProtocolError, "PRIORITY_UPDATE for an even stream")
+	case !valid:
+	case s != nil:
+		c.SetPriority(s, s.priority.Updated(signal))
+	case c.idle(id):
+		c.putEarlyPriority(id, signal)
+	}
+}
+
+func (c *Conn) putEarlyPriority(id uint32, p Priority) {
+	if c.earlyPriorities == nil {
+		c.earlyPriorities = new(EarlyPriorities)
+	}
+	c.earlyPriorities.Put(uint64(id), p)
+}
+
+// Priority returns the priority of the output of s.
+func (s *Stream) Priority() Priority { return s.priority }
+
+// SetPriority changes it, also for queued data. The Conn itself applies the signals of the client.
+func (c *Conn) SetPriority(s *Stream, p Priority) {
+	if c.hasExpired {
+		p = p.BesideExpired()
+	}
+	if !c.equalShares {
+		s.priority = p
+		c.prioritized = c.prioritized || p != Priority{}
+	}
+}
+
+// ExpirePriorities drops the priorities, also those that a backend has set, of the streams that were opened before a time, and have more than
+// ShortOutput queued. Streams of events delay no other, so they keep theirs.
+func (c *Conn) ExpirePriorities(before Now) {
+	c.hasExpired = false
+	for _, s := range c.streams {
+		if s.openedAt < before && s.queue.size > ShortOutput {
+			s.priority, c.hasExpired = Priority{}, true
+		}
+	}
+	if c.hasExpired {
+		for _, s := range c.streams {
+			s.priority = s.priority.BesideExpired()
+		}
+	}
+}
+
+// IgnorePriorities gives all later streams equal shares. That suits a peer that carries the requests of many clients
+// (RFC 9218, section 13.1).
+func (c *Conn) IgnorePriorities() { c.equalShares = true }

@@ -1,0 +1,224 @@
+// Package handover lets connections survive an upgrade. A WebSocket or a download may last for hours, so the old
+// worker passes its socket to the new one, with the state of TLS, HTTP and the requests in progress. This package
+// defines that state, its versions and its validation; docs/internals/handover.md explains the protocol.
+//
+//	text, err := group.Encode(reads)            // in the old worker
+//	group, n, err := handover.Decode(text, fds) // in the new one, followed by Group.Check
+//
+// The types are a wire format between two builds. A changed meaning needs a new version in format.go, and golden files
+// prove that the earlier ones are still read. Text of peers is []byte, because encoding/json replaces invalid UTF-8.
+// Times are durations, because the loops of two processes have different clocks.
+//
+// A Group has the keys of its TLS connections. It must reach no log, no file and no process but the receiver.
+package handover
+
+import (
+	"net/netip"
+	"time"
+
+	"golang.org/x/sys/unix"
+
+	"github.com/cirque-lb/lb"
+	"github.com/cirque-lb/lb/internal/l7/h1"
+	"github.com/cirque-lb/lb/internal/l7/h2"
+	"github.com/cirque-lb/lb/internal/l7/loop"
+	"github.com/cirque-lb/lb/internal/l7/quota"
+	"github.com/cirque-lb/lb/internal/l7/tlsconn"
+)
+
+// Group is the unit that moves: the connections of clients and to backends that exchanges join. It has several clients
+// only if they share HTTP/2 connections to backends.
+type Group struct {
+	Clients   []Client   `json:"clients"`
+	Backends  []Backend  `json:"backends,omitempty"`
+	Exchanges []Exchange `json:"exchanges,omitempty"`
+
+	// Binding has the objects of this process that serve the group. Only package server uses it.
+	Binding any `json:"-"`
+}
+
+// Socket is a connection below HTTP.
+type Socket struct {
+	FD     int            `json:"-"`
+	Unsent []byte         `json:"unsent,omitempty"` // ciphertext if TLS is set
+	TLS    *tlsconn.State `json:"tls,omitempty"`
+}
+
+// Client is the connection of a client. Exactly one of H1, H2 and Relay is set.
+type Client struct {
+	Socket   Socket         `json:"socket,omitzero"`
+	Listener string         `json:"listener"`
+	Peer     netip.AddrPort `json:"peer"`
+	Local    netip.AddrPort `json:"local"`
+	Bind     netip.AddrPort `json:"bind,omitzero"` // of the listener, when it last had the address of the connection
+	Counted  Counted        `json:"counted,omitzero"`
+	Drains   bool           `json:"drains,omitempty"` // its row has another owner, or its address another listener
+	Opened   int64          `json:"-"`                // Unix time in ns, see envelope; 0: unknown
+
+	H1    *ClientH1 `json:"h1,omitempty"`
+	H2    *ClientH2 `json:"h2,omitempty"`
+	Relay *Relay    `json:"relay,omitempty"`
+}
+
+// Counted is a connection in the limits of the node. The counts belong to the sender until the receiver serves it.
+type Counted struct {
+	Total    quota.Use `json:"total"`
+	Listener quota.Use `json:"listener"`
+	Client   quota.Use `json:"client"`
+	Process  int       `json:"process"`
+	Memory   uint64    `json:"memory"` // identifies the memory with the counts
+}
+
+// ClientH1 is the HTTP/1 side of a client.
+type ClientH1 struct {
+	Requests uint32        `json:"requests,omitempty"`  // so far, with the current one
+	Unread   []byte        `json:"unread,omitempty"`    // input that is not parsed yet
+	IdleLeft time.Duration `json:"idle_left,omitempty"` // until an idle connection closes; 0: the whole timeout
+	Current  *RequestH1    `json:"current,omitempty"`   // nil between requests
+}
+
+// RequestH1 is the framing of the current request and its response.
+type RequestH1 struct {
+	Body       h1.BodyState `json:"body"`
+	Chunked    bool         `json:"chunked,omitempty"` // at most one of these four is set, after the head of the response
+	HasLength  bool         `json:"has_length,omitempty"`
+	UntilClose bool         `json:"until_close,omitempty"`
+	NoBody     bool         `json:"no_body,omitempty"`
+	BodyLeft   int64        `json:"body_left,omitempty"` // with HasLength
+	IsLast     bool         `json:"last,omitempty"`      // the connection closes after the response
+}
+
+// ClientH2 is the HTTP/2 side of a client. Streams without an exchange only send or discard their rest.
+type ClientH2 struct {
+	Conn         *h2.State     `json:"conn"`
+	IdleFor      time.Duration `json:"idle_for,omitempty"`
+	GoawayFirst  bool          `json:"goaway_first,omitempty"` // GOAWAY must precede the ends of responses
+	ResponseRead bool          `json:"response_read,omitempty"`
+}
+
+// Relay is the backend connection to which all bytes of a client go.
+type Relay struct {
+	Socket      Socket        `json:"socket,omitzero"`
+	Backend     BackendID     `json:"backend"`
+	IdleTimeout time.Duration `json:"idle_timeout"`
+	IdleLeft    time.Duration `json:"idle_left,omitempty"` // 0: the whole timeout
+	Age         time.Duration `json:"age"`
+	BytesIn     int64         `json:"in,omitempty"` // from the client, so far
+	BytesOut    int64         `json:"out,omitempty"`
+}
+
+// BackendID is lb.BackendID.
+type BackendID struct {
+	Pool    string `json:"pool"`
+	Address string `json:"address"`
+}
+
+// ID converts b.
+func (b BackendID) ID() lb.BackendID { return lb.BackendID(b) }
+
+// Backend is an HTTP connection to a backend, with at least one exchange. It serves no further request. Exactly one of H1
+// and H2 is set.
+type Backend struct {
+	Socket  Socket     `json:"socket,omitzero"`
+	Written uint64     `json:"written"` // bytes that the kernel has accepted
+	H1      *BackendH1 `json:"h1,omitempty"`
+	H2      *BackendH2 `json:"h2,omitempty"`
+}
+
+// BackendH1 is the HTTP/1 side of a backend.
+type BackendH1 struct {
+	Body       *h1.BodyState `json:"body,omitempty"`        // of the response; nil before its head, and in a tunnel
+	UntilClose bool          `json:"until_close,omitempty"` // that body ends with the connection
+	Chunked    bool          `json:"chunked,omitempty"`     // the body of the request is
+	Method     []byte        `json:"method"`                // as the backend got it
+	Upgrade    bool          `json:"upgrade,omitempty"`     // the backend got such a field
+}
+
+// BackendH2 is the HTTP/2 side of a backend. gRPC servers count PINGs, so their numbers move too.
+type BackendH2 struct {
+	Conn       *h2.State     `json:"conn"`
+	SilentFor  time.Duration `json:"silent_for,omitempty"`
+	Pings      int           `json:"pings,omitempty"`       // since the last HEADERS or DATA frame
+	PingAge    time.Duration `json:"ping_age,omitempty"`    // of the last one
+	PingOpened int           `json:"ping_opened,omitempty"` // streams that were opened by then
+}
+
+// Sockets returns the sockets of the group, in the order in which their descriptors are sent.
+func (g *Group) Sockets() []*Socket {
+	all := make([]*Socket, 0, len(g.Clients)+len(g.Backends)+1)
+	for i := range g.Clients {
+		c := &g.Clients[i]
+		if all = append(all, &c.Socket); c.Relay != nil {
+			all = append(all, &c.Relay.Socket)
+		}
+	}
+	for i := range g.Backends {
+		all = append(all, &g.Backends[i].Socket)
+	}
+	return all
+}
+
+// FDs returns the descriptors of Sockets.
+func (g *Group) FDs() (all []int) {
+	for _, s := range g.Sockets() {
+		all = append(all, s.FD)
+	}
+	return all
+}
+
+// Close closes the descriptors of this process. The connections stay open if another process has them.
+func (g *Group) Close() {
+	for _, s := range g.Sockets() {
+		unix.Close(s.FD)
+	}
+}
+
+// CheckTransport returns what prevents Detach now, and the format that the result needs.
+func CheckTransport(t loop.Transport) (Obstacle, Formats) {
+	switch t := t.(type) {
+	case *loop.Conn:
+		if t.Movable() {
+			return None, 0
+		}
+	case *tlsconn.Conn:
+		if !t.HasRecordLayer() {
+			return TLS, 0
+		}
+		if t.CanDetach() {
+			return None, TLS1
+		}
+	}
+	return Busy, 0
+}
+
+// Detach removes a transport that has passed CheckTransport from its loop. From then on only the result has its keys.
+func Detach(t loop.Transport) (s Socket) {
+	if secure, ok := t.(*tlsconn.Conn); ok {
+		s.FD, s.Unsent, s.TLS = secure.Detach()
+		return s
+	}
+	s.FD, s.Unsent = t.(*loop.Conn).HandOver()
+	return s
+}
+
+// AttachClient continues the connection of a client on raw, for u. A socket must be attached at most once, in one
+// process: two holders of the same keys would reuse nonces. If the loop cannot watch the socket, u gets Ended later.
+func (s *Socket) AttachClient(l *loop.Loop, raw *loop.Conn, u loop.User) loop.Transport {
+	raw.Adopt(l, s.FD, u, false, 0, s.Unsent)
+	return s.transport(l, raw, u)
+}
+
+// AttachBackend is AttachClient for a connection to a backend. written is Backend.Written, or 0.
+func (s *Socket) AttachBackend(l *loop.Loop, raw *loop.Conn, u loop.User, written uint64) loop.Transport {
+	raw.Adopt(l, s.FD, u, true, written, s.Unsent)
+	return s.transport(l, raw, u)
+}
+
+func (s *Socket) transport(l *loop.Loop, raw *loop.Conn, u loop.User) loop.Transport {
+	if s.TLS == nil {
+		return raw
+	}
+	secure := tlsconn.Attach(l, raw, s.TLS)
+	secure.SetUser(u)
+	return secure
+}

@@ -1,0 +1,47 @@
+package handover
+
+import (
+	"github.com/cirque-lb/lb/internal/l7/loop"
+	"github.com/cirque-lb/lb/internal/l7/tlsconn"
+	"github.com/cirque-lb/lb/l7"
+)
+
+// The sender estimates the size of a group before it copies anything. The estimate must include each part whose length a peer
+// controls. HPACK lets a client repeat a field almost for free, so the state can be far larger than the memory that it had.
+
+// MaxGroupBytes returns the bound of that estimate in a worker with this limit and use of memory, all in bytes. On its way
+// into a message, a group takes up to ten times its size. It may take the memory up to 80 % of the limit, where no client is
+// affected yet: shared backend connections can join all gRPC streams of a thread into one group.
+func MaxGroupBytes(limit, used int64) int {
+	free := limit/100*80 - used
+	return int(min(max(free/10, limit/32, 4<<20), 32<<20))
+}
+
+// MaxEncodedBytes bounds the encoding of a group, which is a third longer than its state. With the groups before it in a
+// batch, it fits a message of 64 MiB.
+const MaxEncodedBytes = 48 << 20
+
+// The sizes of the parts with a fixed length, in bytes.
+const (
+	ExchangeBytes = 1024
+	socketBytes   = 512
+	fieldBytes    = 48 // two slices
+)
+
+// FieldBytes estimates the size of FieldsOf(h).
+func FieldBytes(h []l7.Field) int {
+	n := len(h) * fieldBytes
+	for _, f := range h {
+		n += len(f.Name) + len(f.Value)
+	}
+	return n
+}
+
+// SocketBytes estimates the size of Detach(t).
+func SocketBytes(t loop.Transport) int {
+	n := socketBytes + t.Buffered()
+	if secure, ok := t.(*tlsconn.Conn); ok {
+		n += secure.StateBytes()
+	}
+	return n
+}

@@ -1,0 +1,254 @@
+package httpcache
+
+import (
+	"slices"
+	"strconv"
+	"strings"
+	"time"
+
+	"github.com/cirque-lb/lb/internal/l7/h1"
+)
+
+// MaxRanges is the largest number of ranges that one response has. A request for more
+// gets the whole body, as RFC 9110 section 14.2 allows.
+const MaxRanges = 8
+
+// ByteRange is a part of a body.
+type ByteRange struct{ Offset, Length int64 }
+
+// Answer is how a stored response answers a request.
+type Answer struct {
+	// Status is that of the stored response, or 206, 304 or 416.
+	Status int
+	ranges [MaxRanges]ByteRange
+	count  int
+}
+
+// Ranges returns the parts to send in the order of the request: one, or several as
+// multipart/byteranges. It is empty unless Status is 206.
+func (a *Answer) Ranges() []ByteRange { return a.ranges[:a.count] }
+
+// Answer evaluates the conditions and the range of q for a stored response that may
+// serve it (RFC 9111 section 4.3.2, RFC 9110 section 13.2.2). Length is that of the
+// stored body, -1 if it is not known yet; then the range is ignored.
+func (o *Object) Answer(q *Request, stored []h1.Field, length int64) (a Answer) {
+	a.Status = int(o.Status)
+	if q.has&(hasIfNoneMatch|hasIfModifiedSince|hasRange) == 0 {
+		return a
+	}
+	if a.Status/100 == 2 && o.notModified(q, stored) {
+		a.Status = 304
+		return a
+	}
+	if a.Status != 200 || !q.HasRange() || length <= 0 || !o.rangeApplies(q, stored) {
+		return a
+	}
+	text, _ := lookup(q.Fields, "range")
+	count, ok := parseRanges(text, length, &a.ranges)
+	switch {
+	case !ok:
+	case count == 0:
+		a.Status = 416
+	default:
+		a.Status, a.count = 206, count
+	}
+	return a
+}
+
+// AnswerUnstored is Answer for a response that is not stored. The backend has not evaluated the
+// conditions and the range of q, because AppendFetch removed them.
+func AnswerUnstored(q *Request, r *Response) Answer {
+	if q.has&(hasIfNoneMatch|hasIfModifiedSince|hasRange) == 0 {
+		return Answer{Status: r.Status}
+	}
+	o, own := Object{Status: uint16(r.Status), Date: r.Received.Unix()}, *q
+	modified, _ := lookup(r.Fields, "last-modified")
+	if date, ok := parseDate(modified, r.Received); ok {
+		o.Modified = date
+	} else {
+		own.has &^= hasIfModifiedSince // RFC 9110 section 13.1.3
+	}
+	return o.Answer(&own, r.Fields, r.Length)
+}
+
+// notModified evaluates If-None-Match, or without it If-Modified-Since.
+func (o *Object) notModified(q *Request, stored []h1.Field) bool {
+	if q.has&hasIfNoneMatch != 0 {
+		etag, _ := lookup(stored, "etag")
+		return HasTag(q.Fields, etag)
+	}
+	if q.has&hasIfModifiedSince == 0 {
+		return false
+	}
+	text, _ := lookup(q.Fields, "if-modified-since")
+	since, ok := parseDate(text, time.Unix(o.Date, 0))
+	modified := o.Modified
+	if modified == 0 {
+		modified = o.Date
+	}
+	return ok && modified <= since
+}
+
+// HasTag reports whether the If-None-Match of a request matches an entity tag.
+func HasTag(request []h1.Field, etag string) bool {
+	for i := range request {
+		if equalFold(request[i].Name, "if-none-match") && matches(request[i].Value, etag) {
+			return true
+		}
+	}
+	return false
+}
+
+// matches evaluates If-None-Match by the weak comparison (RFC 9110 section 13.1.2).
+func matches(list, etag string) bool {
+	if list == "*" {
+		return true
+	}
+	for member := range members(list) {
+		if etag != "" && opaqueTag(member) == opaqueTag(etag) {
+			return true
+		}
+	}
+	return false
+}
+
+// opaqueTag returns an entity tag without the mark of weakness.
+func opaqueTag(etag string) string { return strings.TrimPrefix(etag, "W/") }
+
+// rangeApplies evaluates If-Range by the strong comparison (RFC 9110 section 13.1.5).
+// A date is a strong validator only if the response was sent a second later at least
+// (RFC 9110 section 8.8.2.2), and not for a compressed body, whose bytes may differ each time.
+func (o *Object) rangeApplies(q *Request, stored []h1.Field) bool {
+	if q.has&hasIfRange == 0 {
+		return true
+	}
+	condition, _ := lookup(q.Fields, "if-range")
+	if strings.HasPrefix(condition, `"`) {
+		etag, _ := lookup(stored, "etag")
+		return condition == etag
+	}
+	date, ok := parseDate(condition, time.Unix(o.Date, 0))
+	return ok && o.Modified != 0 && date == o.Modified && o.Modified < o.Date && !isEncoded(stored)
+}
+
+// parseRanges reads a Range field (RFC 9110 section 14.1.2) for a body of length
+// bytes. It reports false when the field is to be ignored: another unit, a malformed
+// range, more than MaxRanges, or more bytes in total than the whole body. If it reports
+// true, a count of 0 means that no range can be satisfied.
+func parseRanges(text string, length int64, ranges *[MaxRanges]ByteRange) (count int, ok bool) {
+	const unit = "bytes="
+	if len(text) < len(unit) || !equalFold(text[:len(unit)], unit) {
+		return 0, false
+	}
+	total, found := int64(0), false
+	for member := range members(text[len(unit):]) {
+		if member == "" {
+			continue
+		}
+		r, valid := parseRange(member, length)
+		if found = true; !valid {
+			return 0, false
+		}
+		if r.Length == 0 {
+			continue
+		}
+		if total += r.Length; count == MaxRanges || total > length {
+			return 0, false
+		}
+		ranges[count] = r
+		count++
+	}
+	return count, found
+}
+
+// parseRange reads one range. Its Length is 0 if it is behind the end of the body.
+func parseRange(s string, length int64) (r ByteRange, valid bool) {
+	from, to, found := strings.Cut(s, "-")
+	if !found {
+		return r, false
+	}
+	last, lastOK := parsePosition(to)
+	if from == "" {
+		n := min(last, length)
+		return ByteRange{Offset: length - n, Length: n}, lastOK
+	}
+	first, ok := parsePosition(from)
+	if !ok || to != "" && (!lastOK || last < first) {
+		return r, false
+	}
+	if first >= length {
+		return r, true
+	}
+	if to == "" || last >= length {
+		last = length - 1
+	}
+	return ByteRange{Offset: first, Length: last - first + 1}, true
+}
+
+// parsePosition reads digits. Larger values than any body has become 1<<59.
+func parsePosition(s string) (n int64, ok bool) {
+	for i := range len(s) {
+		if !isDigit(s[i]) {
+			return 0, false
+		}
+		n = min(10*n+int64(s[i]-'0'), 1<<59)
+	}
+	return n, s != ""
+}
+
+// AppendContentRange appends the value of Content-Range (RFC 9110 section 14.4) for a
+// part of a body of length bytes. A part without bytes is that of a 416.
+func AppendContentRange(dst []byte, r ByteRange, length int64) []byte {
+	dst = append(dst, "bytes "...)
+	if r.Length == 0 {
+		dst = append(dst, '*')
+	} else {
+		dst = append(strconv.AppendInt(dst, r.Offset, 10), '-')
+		dst = strconv.AppendInt(dst, r.Offset+r.Length-1, 10)
+	}
+	return strconv.AppendInt(append(dst, '/'), length, 10)
+}
+
+// AppendPart appends what precedes the bytes of one part of multipart/byteranges (RFC
+// 9110 section 14.6). ContentType is that of the stored response, perhaps "". The
+// boundary must not occur in the body: use 16 random bytes.
+func AppendPart(dst []byte, boundary, contentType string, r ByteRange, length int64) []byte {
+	dst = append(append(append(dst, "\r\n--"...), boundary...), "\r\n"...)
+	if contentType != "" {
+		dst = append(append(append(dst, "Content-Type: "...), contentType...), "\r\n"...)
+	}
+	dst = AppendContentRange(append(dst, "Content-Range: "...), r, length)
+	return append(dst, "\r\n\r\n"...)
+}
+
+// AppendPartsEnd appends what follows the last part.
+func AppendPartsEnd(dst []byte, boundary string) []byte {
+	return append(append(append(dst, "\r\n--"...), boundary...), "--\r\n"...)
+}
+
+// AppendUnsatisfied appends the stored fields that a 416 has: none that describe the
+// body, and none that let a cache in front store the 416 for requests without a range.
+func AppendUnsatisfied(dst, stored []h1.Field) []h1.Field {
+	from := len(dst)
+	dst = AppendNotModified(dst, stored)
+	kept := slices.DeleteFunc(dst[from:], func(f h1.Field) bool {
+		return slices.ContainsFunc(lifetimeFields, func(name string) bool { return equalFold(f.Name, name) })
+	})
+	return dst[:from+len(kept)]
+}
+
+var lifetimeFields = []string{"cache-control", "cdn-cache-control", "surrogate-control", "expires", "etag", "last-modified", "content-location"}
+
+// AppendNotModified appends the stored fields that a 304 has (RFC 9110 section
+// 15.4.5): all but those that describe the body.
+func AppendNotModified(dst, stored []h1.Field) []h1.Field {
+	for i := range stored {
+		switch name := stored[i].Name; {
+		case describesBody(name), equalFold(name, "content-type"), equalFold(name, "content-language"),
+			equalFold(name, "content-md5"), equalFold(name, "content-digest"), equalFold(name, "repr-digest"):
+		default:
+			dst = append(dst, stored[i])
+		}
+	}
+	return dst
+}

@@ -1,0 +1,90 @@
+package httpcache
+
+import (
+	"slices"
+	"strings"
+
+	"github.com/cirque-lb/lb/internal/l7/h1"
+	"github.com/cirque-lb/lb/internal/l7/httpfield"
+	"github.com/cirque-lb/lb/internal/urlquery"
+)
+
+// IsPersonal reports whether the backend may recognise a user by a part of the request that is not
+// in the key: a cookie, Authorization, Request.Identified, or a field whose name suggests a
+// credential, such as X-Api-Key. It reads all fields and allocates nothing.
+func (p *Policy) IsPersonal(q *Request) bool {
+	if q.identified() {
+		return true
+	}
+	for i := range q.Fields {
+		name := q.Fields[i].Name
+		personal := namesCredential(name) || equalFold(name, "cookie") && p.hasOtherCookie(q.Fields[i:i+1])
+		if personal && !slices.ContainsFunc(p.KeyFields, func(keyed string) bool { return httpfield.SameName(name, keyed) }) {
+			return true
+		}
+	}
+	return false
+}
+
+// hasOtherCookie reports whether the fields have a cookie that is not in the key.
+func (p *Policy) hasOtherCookie(fields []h1.Field) bool {
+	for c := range httpfield.Cookies(fields) {
+		if c.Text != "" && !slices.Contains(p.KeyCookies, c.Name) {
+			return true
+		}
+	}
+	return false
+}
+
+// credentialWords has the parts of field names that suggest a credential, by their first letter.
+var credentialWords = [256][]string{
+	'a': {"auth"}, 'c': {"credential"}, 'j': {"jwt"}, 'k': {"key"}, 'p': {"passw"},
+	's': {"session", "secret"}, 't': {"token"}, 'u': {"user"},
+}
+
+// namesCredential reports whether a field name contains one of credentialWords. Browsers send
+// User-Agent and Sec-Fetch-User for all users.
+func namesCredential(name string) bool {
+	if equalFold(name, "user-agent") || hasPrefixFold(name, "sec-") {
+		return false
+	}
+	for i := range len(name) {
+		for _, word := range credentialWords[lowerByte(name[i])] {
+			if hasPrefixFold(name[i:], word) {
+				return true
+			}
+		}
+	}
+	return false
+}
+
+// isSigningScheme reports whether the value of Authorization is a signature of the request. It may
+// cover the method, the target, Range and the conditions, all of which a fetch changes.
+func isSigningScheme(value string) bool {
+	scheme, _ := cutToken(value)
+	for _, family := range [...]string{"aws", "goog", "sharedkey", "oss"} {
+		if hasPrefixFold(scheme, family) {
+			return true
+		}
+	}
+	for i := range len(scheme) {
+		if hasPrefixFold(scheme[i:], "hmac") {
+			return true
+		}
+	}
+	return hasMember("digest,hawk,dpop,oauth,signature", scheme)
+}
+
+// IsSignedTarget reports whether the query of a target has a parameter whose name ends in
+// "Signature", as presigned URLs of object stores do. The cache takes no part in such a request
+// (Signed).
+func IsSignedTarget(target string) bool {
+	_, query, _ := strings.Cut(target, "?")
+	var memory [64]byte
+	for p := range urlquery.Parameters(query, false) {
+		if hasSuffixFold(urlquery.DecodeIn(memory[:], p.Name), "signature") {
+			return true
+		}
+	}
+	return false
+}

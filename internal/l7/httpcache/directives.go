@@ -1,0 +1,158 @@
+package httpcache
+
+import (
+	"github.com/cirque-lb/lb/internal/l7/h1"
+	"github.com/cirque-lb/lb/internal/l7/structured"
+)
+
+// directive is one member of a Cache-Control field (RFC 9111 section 5.2).
+type directive struct {
+	name  string // as received; names compare without case
+	value string // without the quotes of a quoted string, escapes as received
+	valid bool   // false: other bytes than the grammar allows follow the name or the value
+}
+
+// parseDirective reads a member of a list. A malformed one has the name that it begins
+// with, which may be empty.
+func parseDirective(member string) directive {
+	name, value := cutToken(member)
+	d := directive{name: name, valid: name != "" && value == ""}
+	if len(value) < 2 || value[0] != '=' {
+		return d
+	}
+	if value = value[1:]; value[0] == '"' {
+		if quotedEnd(value) == len(value) {
+			d.value, d.valid = value[1:len(value)-1], name != ""
+		}
+		return d
+	}
+	token, after := cutToken(value)
+	d.value, d.valid = token, name != "" && after == ""
+	return d
+}
+
+// seconds returns the value as delta-seconds (RFC 9111 section 1.2.2).
+func (d *directive) seconds() (int32, bool) {
+	if !d.valid {
+		return 0, false
+	}
+	return parseSeconds(d.value)
+}
+
+// control is what a response's Cache-Control or CDN-Cache-Control states. Absent
+// times are -1, malformed ones 0 (RFC 9111 section 4.2.1: stale).
+type control struct {
+	noStore, noCache, private, public, mustUnderstand, immutable bool
+	mustRevalidate, proxyRevalidate                              bool
+	shared                                                       bool // a valid s-maxage
+	fields                                                       bool // no-cache or private has a list of field names
+
+	maxAge, sharedMaxAge, staleRevalidate, staleError int32 // seconds
+}
+
+var noControl = control{maxAge: -1, sharedMaxAge: -1, staleRevalidate: -1, staleError: -1}
+
+// readControl reads all lines of Cache-Control. The first of equal directives counts
+// (RFC 9111 section 4.2.1).
+func readControl(fields []h1.Field) control {
+	c := noControl
+	for i := range fields {
+		if len(fields[i].Name) != len("cache-control") || !equalFold(fields[i].Name, "cache-control") {
+			continue
+		}
+		for member := range members(fields[i].Value) {
+			d := parseDirective(member)
+			if t := c.time(d.name); t != nil {
+				if *t < 0 {
+					var valid bool
+					*t, valid = d.seconds()
+					c.shared = c.shared || valid && t == &c.sharedMaxAge
+				}
+				continue
+			}
+			c.set(&d, true)
+		}
+	}
+	return c
+}
+
+// time returns the member that a directive with seconds sets, or nil.
+func (c *control) time(name string) *int32 {
+	switch {
+	case equalFold(name, "max-age"):
+		return &c.maxAge
+	case equalFold(name, "s-maxage"):
+		return &c.sharedMaxAge
+	case equalFold(name, "stale-while-revalidate"):
+		return &c.staleRevalidate
+	case equalFold(name, "stale-if-error"):
+		return &c.staleError
+	}
+	return nil
+}
+
+// set applies a directive without seconds. A malformed one restricts, but permits
+// nothing.
+func (c *control) set(d *directive, on bool) {
+	switch name := d.name; {
+	case equalFold(name, "no-store"):
+		c.noStore = on
+	case equalFold(name, "no-cache"):
+		c.qualify(&c.noCache, d, on)
+	case equalFold(name, "private"):
+		c.qualify(&c.private, d, on)
+	case equalFold(name, "must-revalidate"):
+		c.mustRevalidate = on
+	case equalFold(name, "proxy-revalidate"):
+		c.proxyRevalidate = on
+	case !d.valid:
+	case equalFold(name, "public"):
+		c.public = on
+	case equalFold(name, "must-understand"):
+		c.mustUnderstand = on
+	case equalFold(name, "immutable"):
+		c.immutable = on
+	}
+}
+
+// qualify sets a directive that concerns the fields in its value, or the whole
+// response when it has none (RFC 9111 sections 5.2.2.4 and 5.2.2.7).
+func (c *control) qualify(whole *bool, d *directive, on bool) {
+	if on && d.valid && isFieldList(d.value) {
+		c.fields = true
+		return
+	}
+	*whole = on
+}
+
+// isFieldList reports whether s has one field name at least and nothing else.
+func isFieldList(s string) bool {
+	found := false
+	for name := range members(s) {
+		token, after := cutToken(name)
+		if after != "" {
+			return false
+		}
+		found = found || token != ""
+	}
+	return found
+}
+
+// targetedControl reads CDN-Cache-Control (RFC 9213), which replaces Cache-Control and
+// Expires. It reports false when the field is absent, empty or no valid dictionary.
+func targetedControl(fields []h1.Field) (control, bool) {
+	c := noControl
+	empty, typed := true, true
+	ok := structured.ParseDictionary(joined(fields, "cdn-cache-control"), func(key string, v structured.Value) {
+		empty = false
+		if t := c.time(key); t != nil {
+			typed = typed && v.Kind == structured.Integer
+			*t = int32(min(max(v.Number, 0), maxSeconds))
+			c.shared = c.shared || v.Number >= 0 && t == &c.sharedMaxAge
+			return
+		}
+		on := v.Kind != structured.Boolean || v.Number != 0
+		c.set(&directive{name: key, value: v.Text, valid: true}, on)
+	})
+	return c, ok && typed && !empty
+}

@@ -1,0 +1,180 @@
+package httpcache
+
+import (
+	"strings"
+	"time"
+
+	"github.com/cirque-lb/lb/internal/l7/h1"
+	"github.com/cirque-lb/lb/internal/l7/httpfield"
+	"github.com/cirque-lb/lb/internal/l7/structured"
+)
+
+// AppendStored appends the fields of a response that a cache stores (RFC 9111 section
+// 3.1): not those of one connection or listed in Connection, nor those that no-cache
+// or private list, nor Set-Cookie, nor Content-Length and Age, which are computed for each
+// response. A response without Date gets the time of its receipt (RFC 9110 section
+// 6.6.1). The values are not copied.
+func AppendStored(dst, fields []h1.Field, received time.Time) []h1.Field {
+	h := readHead(fields)
+	for i := range fields {
+		if name := fields[i].Name; isEndToEnd(fields, name) && !h.isUnshared(fields, name) {
+			dst = append(dst, fields[i])
+		}
+	}
+	if h.date == "" {
+		dst = append(dst, h1.Field{Name: "Date", Value: received.UTC().Format(dateLayout)})
+	}
+	return dst
+}
+
+// AppendUnshared appends Set-Cookie and the fields that no-cache="..." or private="..." lists. They
+// are not stored: only the client whose request caused the fetch gets them.
+func AppendUnshared(dst, fields []h1.Field) []h1.Field {
+	h := readHead(fields)
+	for i := range fields {
+		if name := fields[i].Name; h.isUnshared(fields, name) && isEndToEnd(fields, name) {
+			dst = append(dst, fields[i])
+		}
+	}
+	return dst
+}
+
+func (h *head) isUnshared(fields []h1.Field, name string) bool {
+	return equalFold(name, "set-cookie") || h.forbids(fields, name)
+}
+
+// isEndToEnd reports whether a field of a response concerns all its recipients and does
+// not change on the way.
+func isEndToEnd(fields []h1.Field, name string) bool {
+	return !isHopByHop(name) && !equalFold(name, "content-length") && !equalFold(name, "age") && !isListed(fields, "connection", name)
+}
+
+// isHopByHop reports whether a field concerns one connection or one proxy.
+func isHopByHop(name string) bool {
+	var lower [32]byte
+	if len(name) > len(lower) || !beginsWithOneOf(name, "ckptu") {
+		return false
+	}
+	switch string(appendLower(lower[:0], name)) {
+	case "connection", "keep-alive", "te", "trailer", "transfer-encoding", "upgrade",
+		"proxy-connection", "proxy-authenticate", "proxy-authentication-info", "proxy-authorization":
+		return true
+	}
+	return false
+}
+
+// isListed reports whether the list in field contains name.
+func isListed(fields []h1.Field, field, name string) bool {
+	for i := range fields {
+		if equalFold(fields[i].Name, field) && hasMember(fields[i].Value, name) {
+			return true
+		}
+	}
+	return false
+}
+
+// forbids reports whether no-cache="..." or private="..." lists a field.
+func (h *head) forbids(fields []h1.Field, name string) bool {
+	if !h.fields {
+		return false
+	}
+	if h.targeted {
+		found := false
+		structured.ParseDictionary(joined(fields, "cdn-cache-control"), func(key string, v structured.Value) {
+			found = found || (key == "no-cache" || key == "private") && hasMember(v.Text, name)
+		})
+		return found
+	}
+	for i := range fields {
+		if !equalFold(fields[i].Name, "cache-control") {
+			continue
+		}
+		for member := range members(fields[i].Value) {
+			d := parseDirective(member)
+			if (equalFold(d.name, "no-cache") || equalFold(d.name, "private")) && hasMember(d.value, name) {
+				return true
+			}
+		}
+	}
+	return false
+}
+
+// Updates reports whether a 304 confirms the stored response (RFC 9111 section 4.3.4).
+// If it reports false, the 304 is about another version: fetch again without
+// conditions. Tags that differ only in weakness are equal here, since proxies that
+// compress weaken them.
+func Updates(stored, notModified []h1.Field) bool {
+	now, ok := lookup(notModified, "etag")
+	if !ok {
+		return true
+	}
+	before, ok := lookup(stored, "etag")
+	return !ok || opaqueTag(before) == opaqueTag(now)
+}
+
+// AppendUpdated appends the stored fields with those of a 304 in place of the stored
+// lines of the same name (RFC 9111 section 3.2). Fields that describe the stored body
+// stay: Content-Length, Content-Encoding and Content-Range, and a weak ETag, whose
+// strong form belongs to other bytes. The result is input for Policy.Store and AppendStored.
+func AppendUpdated(dst, stored, notModified []h1.Field) []h1.Field {
+	etag, _ := lookup(stored, "etag")
+	weak := strings.HasPrefix(etag, "W/")
+	stays := func(name string) bool { return describesBody(name) || weak && equalFold(name, "etag") }
+	for i := range stored {
+		name := stored[i].Name
+		if _, replaced := lookup(notModified, name); replaced && !stays(name) || equalFold(name, "date") {
+			continue
+		}
+		dst = append(dst, stored[i])
+	}
+	for i := range notModified {
+		if !stays(notModified[i].Name) {
+			dst = append(dst, notModified[i])
+		}
+	}
+	return dst
+}
+
+func describesBody(name string) bool {
+	return equalFold(name, "content-length") || equalFold(name, "content-encoding") || equalFold(name, "content-range")
+}
+
+// AppendFetch appends the fields of the backend's request for q. Stored are the fields
+// of the response to validate, nil if there is none. The client's conditions, Range
+// and Cache-Control are not forwarded: the cache evaluates them itself. Fields that
+// make some backends respond for another URL, host or method are not forwarded either:
+// they are not part of the key, so one client could choose the response of all.
+func AppendFetch(dst []h1.Field, q *Request, stored []h1.Field) []h1.Field {
+	for i := range q.Fields {
+		if !staysHere(q.Fields[i].Name, q.Reload) {
+			dst = append(dst, q.Fields[i])
+		}
+	}
+	if etag, ok := lookup(stored, "etag"); ok && etag != "" {
+		dst = append(dst, h1.Field{Name: "If-None-Match", Value: etag})
+	}
+	if modified, ok := lookup(stored, "last-modified"); ok && modified != "" {
+		dst = append(dst, h1.Field{Name: "If-Modified-Since", Value: modified})
+	}
+	return dst
+}
+
+func staysHere(name string, reload bool) bool {
+	var lower [32]byte
+	if len(name) > len(lower) || !beginsWithOneOf(name, "ciprx") {
+		return false
+	}
+	for i := range len(name) {
+		lower[i] = httpfield.NameByte(name[i])
+	}
+	switch string(lower[:len(name)]) {
+	case "if-none-match", "if-modified-since", "if-range", "range",
+		"x-original-url", "x-rewrite-url",
+		"x-host", "x-original-host", "x-http-host-override",
+		"x-http-method", "x-http-method-override", "x-method-override":
+		return true
+	case "cache-control", "pragma":
+		return !reload
+	}
+	return false
+}

@@ -1,0 +1,138 @@
+package httpcache
+
+import (
+	"net/url"
+	"strings"
+
+	"github.com/cirque-lb/lb/internal/l7/h1"
+	"github.com/cirque-lb/lb/internal/l7/structured"
+)
+
+// Invalidates reports whether a request changed its URL, so that stored responses are
+// unusable: an unsafe or unknown method succeeded (RFC 9111 section 4.4).
+func Invalidates(method string, status int) bool {
+	switch method {
+	case "GET", "HEAD", "OPTIONS", "TRACE", "QUERY", "SEARCH", "PROPFIND", "REPORT": // safe by the registry of methods
+		return false
+	}
+	return 200 <= status && status < 400
+}
+
+// AppendInvalidated appends the targets (path and query) of Location and
+// Content-Location in a response that Invalidates, if they are of the same origin as
+// the request. Scheme, host and target are those of the request.
+func AppendInvalidated(dst []string, scheme, host, target string, fields []h1.Field) []string {
+	base, err := url.Parse(scheme + "://" + host + target)
+	if err != nil {
+		return dst
+	}
+	for _, name := range [...]string{"location", "content-location"} {
+		text, ok := lookup(fields, name)
+		if !ok {
+			continue
+		}
+		u, err := base.Parse(text)
+		if err != nil || !sameOrigin(u, base) {
+			continue
+		}
+		for _, t := range spellings(u, text) {
+			if t != target {
+				dst = append(dst, t)
+			}
+		}
+	}
+	return dst
+}
+
+// Destination returns the spellings of the target in the Destination field of a request, which MOVE and COPY overwrite (RFC 4918
+// section 10.3). It counts as a target on the request's own host, because some backends ignore the one in the field.
+func Destination(target string, fields []h1.Field) []string {
+	text, ok := lookup(fields, "destination")
+	if !ok {
+		return nil
+	}
+	base, err := url.ParseRequestURI(target)
+	if err != nil {
+		return nil
+	}
+	u, err := base.Parse(text)
+	if err != nil || u.Opaque != "" {
+		return nil
+	}
+	return spellings(u, text)
+}
+
+// spellings returns the target of a resolved reference, and also the one in its text if net/url has escaped that.
+// Keys have a path as the client wrote it, and clients send characters such as "|" in both ways.
+func spellings(resolved *url.URL, text string) []string {
+	targets := []string{resolved.RequestURI()}
+	if u, err := url.Parse(text); err == nil && strings.HasPrefix(u.RawPath, "/") && u.RawPath != u.EscapedPath() {
+		targets = append(targets, u.RawPath+strings.TrimPrefix(u.RequestURI(), u.EscapedPath()))
+	}
+	return targets
+}
+
+func sameOrigin(a, b *url.URL) bool {
+	return equalFold(a.Scheme, b.Scheme) && equalFold(hostname(a), hostname(b)) && port(a) == port(b)
+}
+
+func hostname(u *url.URL) string { return strings.TrimSuffix(u.Hostname(), ".") }
+
+func port(u *url.URL) string {
+	switch p := u.Port(); {
+	case p != "":
+		return p
+	case equalFold(u.Scheme, "https"):
+		return "443"
+	}
+	return "80"
+}
+
+// AppendTags appends the tags of a response for later purges: the members of
+// Surrogate-Key and xkey (separated by spaces), Cache-Tag (by commas) and Cache-Groups
+// (RFC 9875). A group adds a second tag, GroupTag, since groups belong to one origin.
+func AppendTags(dst []string, origin string, fields []h1.Field) []string {
+	for i := range fields {
+		switch name, text := fields[i].Name, fields[i].Value; {
+		case equalFold(name, "surrogate-key"), equalFold(name, "xkey"):
+			dst = append(dst, strings.Fields(text)...)
+		case equalFold(name, "cache-tag"):
+			for tag := range members(text) {
+				if tag != "" {
+					dst = append(dst, tag)
+				}
+			}
+		}
+	}
+	for _, group := range groups(fields, "cache-groups") {
+		dst = append(dst, group, GroupTag(origin, group))
+	}
+	return dst
+}
+
+// GroupTag returns the tag of a cache group of one origin, such as
+// "https://example.com".
+func GroupTag(origin, group string) string { return origin + " " + group }
+
+// AppendInvalidatedGroups appends the tags that Cache-Group-Invalidation in a response
+// that Invalidates makes unusable (RFC 9875 section 3).
+func AppendInvalidatedGroups(dst []string, origin string, fields []h1.Field) []string {
+	for _, group := range groups(fields, "cache-group-invalidation") {
+		dst = append(dst, GroupTag(origin, group))
+	}
+	return dst
+}
+
+// groups returns the members of a list of strings, or nil if the field is no such list.
+func groups(fields []h1.Field, name string) []string {
+	var found []string
+	typed := true
+	ok := structured.ParseList(joined(fields, name), func(v structured.Value) {
+		typed = typed && v.Kind == structured.String
+		found = append(found, v.Text)
+	})
+	if !ok || !typed {
+		return nil
+	}
+	return found
+}

@@ -1,0 +1,170 @@
+package httpcache
+
+import (
+	"slices"
+	"strconv"
+	"strings"
+	"time"
+
+	"github.com/cirque-lb/lb/internal/l7/h1"
+)
+
+// Part is what a 206 has of a body.
+type Part struct {
+	ByteRange
+	Total int64 // bytes of the whole body
+}
+
+// StorePart decides about a 206 as Store does about other responses. The Object and the
+// fields of AppendStoredPart are those of the whole response, a 200, of which one part is
+// known. Parts are combined only if a strong validator proves that they are of the same
+// version (RFC 9111 section 3.4): without one, or without the total length, the reason is
+// Range.
+func (p *Policy) StorePart(q *Request, r *Response) (o Object, part Part, reason Reason) {
+	text, _ := lookup(r.Fields, "content-range")
+	part, ok := parseContentRange(text)
+	if r.Status != 206 || !ok || r.Length >= 0 && r.Length != part.Length {
+		return o, part, Range
+	}
+	// Some servers compress the range, instead of sending a range of the compressed body. Only
+	// the length shows the difference.
+	if _, encoded := lookup(r.Fields, "content-encoding"); encoded && r.Length < 0 {
+		return o, part, Range
+	}
+	whole := *r
+	whole.Status, whole.Length = 200, part.Total
+	if o, reason = p.Store(q, &whole); reason == None && o.validator(r.Fields) == "" {
+		reason = Range
+	}
+	return o, part, reason
+}
+
+// AppendStoredPart appends the fields that are stored with the head of a 206: those of
+// AppendStored without Content-Range, and Accept-Ranges, as the backend sends ranges.
+func AppendStoredPart(dst, fields []h1.Field, received time.Time) []h1.Field {
+	from := len(dst)
+	dst = AppendStored(dst, fields, received)
+	kept := dst[:from]
+	for _, f := range dst[from:] {
+		if !equalFold(f.Name, "content-range") && !equalFold(f.Name, "accept-ranges") {
+			kept = append(kept, f)
+		}
+	}
+	return append(kept, h1.Field{Name: "Accept-Ranges", Value: "bytes"})
+}
+
+// AppendFetchPart appends the fields of the backend's request for a part of a stored
+// response. If the backend has another version by now, it sends that one as a whole
+// (If-Range, RFC 9110 section 13.1.5). Stored is nil for the first part of a body.
+func (o *Object) AppendFetchPart(dst []h1.Field, q *Request, stored []h1.Field, part ByteRange) []h1.Field {
+	dst = AppendFetch(dst, q, nil)
+	text := append(strconv.AppendInt([]byte("bytes="), part.Offset, 10), '-')
+	text = strconv.AppendInt(text, part.Offset+part.Length-1, 10)
+	dst = append(dst, h1.Field{Name: "Range", Value: string(text)})
+	if v := o.validator(stored); v != "" {
+		dst = append(dst, h1.Field{Name: "If-Range", Value: v})
+	}
+	return dst
+}
+
+// HasPart reports whether a 206 is the wanted part of the stored response, and not one of
+// another version or length.
+func (o *Object) HasPart(stored []h1.Field, total int64, r *Response, want ByteRange) bool {
+	text, _ := lookup(r.Fields, "content-range")
+	part, ok := parseContentRange(text)
+	if r.Status != 206 || !ok || part != (Part{want, total}) || r.Length >= 0 && r.Length != want.Length {
+		return false
+	}
+	before, _ := lookup(stored, "content-encoding")
+	if now, _ := lookup(r.Fields, "content-encoding"); now != before {
+		return false
+	}
+	v := o.validator(stored)
+	if strings.HasPrefix(v, `"`) {
+		etag, _ := lookup(r.Fields, "etag")
+		return etag == v
+	}
+	modified, present := lookup(r.Fields, "last-modified") // optional after If-Range (RFC 9110 section 15.3.7)
+	return v != "" && (modified == v || !present)
+}
+
+// Combinable reports whether parts of the stored response can be fetched later: it has a
+// strong validator.
+func (o *Object) Combinable(stored []h1.Field) bool { return o.validator(stored) != "" }
+
+// SameBody reports whether strong validators prove that another response to the same request has the
+// same body as the stored one.
+func (o *Object) SameBody(stored []h1.Field, other *Object, fields []h1.Field) bool {
+	before, _ := lookup(stored, "content-encoding")
+	now, _ := lookup(fields, "content-encoding")
+	v := o.validator(stored)
+	return v != "" && v == other.validator(fields) && before == now && o.Status == other.Status
+}
+
+// SameDescription reports whether the head of the stored response is also right for the body of
+// another one: both have the same status, validators, digests and fields that begin with Content-.
+func (o *Object) SameDescription(stored []h1.Field, other *Object, fields []h1.Field) bool {
+	return o.Status == other.Status && slices.EqualFunc(description(stored), description(fields), func(a, b h1.Field) bool {
+		return equalFold(a.Name, b.Name) && a.Value == b.Value
+	})
+}
+
+func description(fields []h1.Field) []h1.Field {
+	return slices.DeleteFunc(slices.Clone(fields), func(f h1.Field) bool {
+		name := strings.ToLower(f.Name)
+		return name != "etag" && name != "last-modified" && !strings.HasSuffix(name, "digest") && !strings.HasPrefix(name, "content-")
+	})
+}
+
+// FirstByte returns the place in the body at which the first range of the request begins.
+// It is 0 for ranges that count from the end, since the length is not known yet.
+func (q *Request) FirstByte() int64 {
+	text, _ := lookup(q.Fields, "range")
+	_, text, _ = strings.Cut(text, "=")
+	first, _, _ := strings.Cut(text, "-")
+	offset, _ := parsePosition(trimSpace(first))
+	return offset
+}
+
+// validator returns the strong validator of a stored response: its entity tag, or without
+// one a Last-Modified at least a second before Date (RFC 9110 section 8.8.2.2). A weak tag
+// means that the bytes may differ, whatever their date is. The date is that of a file, so it
+// proves nothing about compressed or filtered bytes, of which servers send no ranges.
+func (o *Object) validator(stored []h1.Field) string {
+	if etag, ok := lookup(stored, "etag"); ok {
+		if strings.HasPrefix(etag, `"`) {
+			return etag
+		}
+		return ""
+	}
+	ranges, _ := lookup(stored, "accept-ranges")
+	_, part := lookup(stored, "content-range")
+	if o.Modified == 0 || o.Modified >= o.Date || isEncoded(stored) || !part && !equalFold(ranges, "bytes") {
+		return ""
+	}
+	modified, _ := lookup(stored, "last-modified")
+	return modified
+}
+
+// parseContentRange reads a Content-Range with a known total length.
+func parseContentRange(s string) (p Part, ok bool) {
+	const unit = "bytes "
+	if len(s) < len(unit) || !equalFold(s[:len(unit)], unit) {
+		return p, false
+	}
+	positions, total, _ := strings.Cut(s[len(unit):], "/")
+	from, to, _ := strings.Cut(positions, "-")
+	first, okFirst := parsePosition(from)
+	last, okLast := parsePosition(to)
+	length, okLength := parsePosition(total)
+	if !okFirst || !okLast || !okLength || last < first || last >= length {
+		return p, false
+	}
+	return Part{ByteRange{first, last - first + 1}, length}, true
+}
+
+// isEncoded reports whether a body has a content coding.
+func isEncoded(fields []h1.Field) bool {
+	coding, ok := lookup(fields, "content-encoding")
+	return ok && !equalFold(coding, "identity")
+}

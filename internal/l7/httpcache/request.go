@@ -1,0 +1,152 @@
+package httpcache
+
+import (
+	"strings"
+
+	"github.com/cirque-lb/lb/internal/l7/h1"
+)
+
+// Request is what the rules need of a client's request. NewRequest fills it.
+type Request struct {
+	Method string
+	Fields []h1.Field // end-to-end fields as the client sent them; not copied
+
+	// Identified states that a client certificate or a filter identified the user.
+	// The response then counts as one to a request with Authorization.
+	Identified bool
+	// Reload obeys the client's no-cache, no-store and max-age. Otherwise they are
+	// ignored (RFC 9111 section 5.2.1 makes them advisory), since each would cost the
+	// backend a request.
+	Reload bool
+
+	has    requestField
+	maxAge int32 // seconds; -1: none
+}
+
+// requestField is a set of the fields and directives that matter to a cache.
+type requestField uint16
+
+const (
+	hasAuthorization requestField = 1 << iota
+	hasRange
+	hasIfRange
+	hasIfNoneMatch
+	hasIfModifiedSince
+	hasOriginCondition // If-Match, If-Unmodified-Since
+	hasNoCache
+	hasNoStore
+	hasOnlyIfCached
+	hasSignature
+	acceptsEvents
+)
+
+// NewRequest reads the fields in one pass. It keeps references to its arguments and
+// allocates nothing.
+func NewRequest(method string, fields []h1.Field) Request {
+	q := Request{Method: method, Fields: fields, maxAge: -1}
+	control, pragma := false, false
+	for i := range fields {
+		switch name := fields[i].Name; len(name) {
+		case 5:
+			q.mark(hasRange, name, "range")
+		case 6:
+			pragma = pragma || equalFold(name, "pragma") && equalFold(fields[i].Value, "no-cache")
+			if equalFold(name, "accept") && strings.Contains(fields[i].Value, eventStreamType) {
+				q.has |= acceptsEvents
+			}
+		case 8:
+			q.mark(hasIfRange, name, "if-range")
+			q.mark(hasOriginCondition, name, "if-match")
+		case 9:
+			q.mark(hasSignature, name, "signature") // RFC 9421 section 4
+		case 13:
+			if equalFold(name, "authorization") {
+				q.readAuthorization(fields[i].Value)
+			}
+			q.mark(hasIfNoneMatch, name, "if-none-match")
+			if equalFold(name, "cache-control") {
+				control = true
+				q.readControl(fields[i].Value)
+			}
+		case 15:
+			q.mark(hasSignature, name, "signature-input")
+		case 17:
+			q.mark(hasIfModifiedSince, name, "if-modified-since")
+		case 19:
+			q.mark(hasOriginCondition, name, "if-unmodified-since")
+		}
+	}
+	if pragma && !control { // RFC 9111 section 5.4
+		q.has |= hasNoCache
+	}
+	return q
+}
+
+func (q *Request) mark(f requestField, name, want string) {
+	if equalFold(name, want) {
+		q.has |= f
+	}
+}
+
+func (q *Request) readAuthorization(value string) {
+	q.has |= hasAuthorization
+	if isSigningScheme(value) {
+		q.has |= hasSignature
+	}
+}
+
+func (q *Request) readControl(value string) {
+	for member := range members(value) {
+		switch d := parseDirective(member); {
+		case equalFold(d.name, "no-cache"):
+			q.has |= hasNoCache
+		case equalFold(d.name, "no-store"):
+			q.has |= hasNoStore
+		case equalFold(d.name, "only-if-cached"):
+			q.has |= hasOnlyIfCached
+		case equalFold(d.name, "max-age") && q.maxAge < 0:
+			if seconds, ok := d.seconds(); ok {
+				q.maxAge = seconds
+			}
+		}
+	}
+}
+
+// Bypass returns why the cache takes no part in a request: it is neither looked up
+// nor is its response stored. The caller checks bodies and upgrades itself.
+func (q *Request) Bypass() Reason {
+	switch {
+	case q.Method != "GET" && q.Method != "HEAD":
+		return Method
+	case q.has&hasOriginCondition != 0: // RFC 9111 section 4.3.2
+		return Condition
+	case q.has&hasSignature != 0:
+		return Signed
+	case q.has&acceptsEvents != 0:
+		return EventStream
+	case q.Reload && q.has&hasNoStore != 0:
+		return NoStore
+	}
+	return None
+}
+
+// OnlyIfCached reports whether the client wants a stored response or none. Without a
+// usable one it gets a 504 (RFC 9111 section 5.2.1.7).
+func (q *Request) OnlyIfCached() bool { return q.has&hasOnlyIfCached != 0 }
+
+// HasRange reports whether the request has a Range field that applies to it (RFC
+// 9110 section 14.2: only GET).
+func (q *Request) HasRange() bool { return q.has&hasRange != 0 && q.Method == "GET" }
+
+// identified reports whether RFC 9111 section 3.5 applies to the response.
+func (q *Request) identified() bool { return q.Identified || q.has&hasAuthorization != 0 }
+
+// wantsValidation reports whether an obeyed client rejects a fresh response of this
+// age in milliseconds. A reload (max-age=0) does not reach an immutable response
+// (RFC 8246 section 2), a forced reload (no-cache) does.
+func (q *Request) wantsValidation(age int64, immutable bool) bool {
+	if !q.Reload {
+		return false
+	}
+	return q.has&hasNoCache != 0 || q.maxAge >= 0 && !immutable && age >= int64(q.maxAge)*1000
+}

@@ -1,0 +1,185 @@
+package httpcache
+
+import (
+	"slices"
+	"strings"
+
+	"github.com/cirque-lb/lb/internal/l7/h1"
+	"github.com/cirque-lb/lb/internal/l7/httpfield"
+)
+
+// MaxVary is the largest number of field names on which a stored response may depend.
+const MaxVary = 16
+
+// VaryNames returns the names in a response's Vary fields: lower case, sorted, each
+// once, separated by commas. It reports false for "*", which matches no request (RFC
+// 9111 section 4.1), for malformed names, and for more than MaxVary names.
+func VaryNames(fields []h1.Field) (names string, ok bool) {
+	var found []string
+	for i := range fields {
+		if len(fields[i].Name) != len("vary") || !equalFold(fields[i].Name, "vary") {
+			continue
+		}
+		for name := range members(fields[i].Value) {
+			token, after := cutToken(name)
+			if after != "" || token == "*" {
+				return "", false
+			}
+			if token != "" {
+				found = append(found, strings.ToLower(token))
+			}
+		}
+	}
+	return joinNames(found)
+}
+
+func joinNames(found []string) (string, bool) {
+	slices.Sort(found)
+	found = slices.Compact(found)
+	return strings.Join(found, ","), len(found) <= MaxVary
+}
+
+// MergeVary returns the union of two results of VaryNames. Responses of one URL may
+// have different Vary fields; a key with the names of all keeps them apart. It reports
+// false if the union has more than MaxVary names.
+func MergeVary(a, b string) (names string, ok bool) {
+	switch {
+	case a == b || b == "":
+		return a, true
+	case a == "":
+		return b, true
+	}
+	return joinNames(append(strings.Split(a, ","), strings.Split(b, ",")...))
+}
+
+// AppendVariant appends the secondary key of a request: for each of names (a result of
+// VaryNames) the normalised value, in a form in which different lists of values never
+// look alike. Requests with equal keys get the same stored response.
+//
+// Accept-Encoding becomes the sorted set of codings that the client accepts,
+// Accept-Language is compared without case, and of all values the whitespace around
+// commas is removed. A field with the SameName in another spelling counts with this spelling,
+// since only some backends read it.
+func AppendVariant(dst []byte, names string, fields []h1.Field) []byte {
+	for names != "" {
+		var name string
+		name, names, _ = strings.Cut(names, ",")
+		if name == "accept-encoding" {
+			dst = appendCodings(dst, fields)
+		} else {
+			dst = appendValues(dst, name, fields, name == "accept-language")
+		}
+		dst = append(dst, '\n') // no field value contains it
+	}
+	return dst
+}
+
+// appendValues appends "=" and the members of all lines. An absent field appends
+// nothing, since it matches only absent fields (RFC 9111 section 4.1).
+func appendValues(dst []byte, name string, fields []h1.Field, fold bool) []byte {
+	separator := byte('=')
+	for i := range fields {
+		if !httpfield.SameName(fields[i].Name, name) {
+			continue
+		}
+		if !equalFold(fields[i].Name, name) { // no field value contains a carriage return
+			dst = append(appendLower(append(dst, '\r'), fields[i].Name), ':')
+			dst = append(append(dst, fields[i].Value...), '\r')
+			continue
+		}
+		for member := range members(fields[i].Value) {
+			dst = append(dst, separator)
+			separator = ','
+			if fold {
+				dst = appendWithoutSpace(dst, member)
+			} else {
+				dst = append(dst, member...)
+			}
+		}
+	}
+	return dst
+}
+
+// appendWithoutSpace appends a member whose spaces and case have no meaning.
+func appendWithoutSpace(dst []byte, member string) []byte {
+	for i := range len(member) {
+		if member[i] != ' ' && member[i] != '\t' {
+			dst = append(dst, lowerByte(member[i]))
+		}
+	}
+	return dst
+}
+
+// maxCodings is the largest number of codings that are compared as a set.
+const maxCodings = 12
+
+// appendCodings appends the codings that the client accepts (RFC 9110 section 12.5.3).
+// Weights apart from 0 are dropped: every response of the set is acceptable. So are
+// the dictionary codings, which are never stored (Encoding).
+func appendCodings(dst []byte, fields []h1.Field) []byte {
+	var set [maxCodings]string
+	n, present := 0, false
+	for i := range fields {
+		if !httpfield.SameName(fields[i].Name, "accept-encoding") {
+			continue
+		}
+		if fields[i].Name[len("accept")] != '-' {
+			return appendValues(dst, "accept-encoding", fields, true)
+		}
+		present = true
+		for member := range members(fields[i].Value) {
+			coding, weight := cutToken(member)
+			if coding == "" || equalFold(coding, "dcb") || equalFold(coding, "dcz") {
+				continue
+			}
+			refused := isZeroWeight(weight)
+			switch {
+			case coding == "*" && refused:
+				coding = "*;q=0"
+			case coding == "*":
+			case equalFold(coding, "identity") != refused: // accepted without being listed
+				continue
+			}
+			if n == maxCodings {
+				return appendValues(dst, "accept-encoding", fields, true)
+			}
+			set[n] = coding
+			n++
+		}
+	}
+	if !present {
+		return dst
+	}
+	return appendSet(append(dst, '='), set[:n])
+}
+
+// appendSet appends the members in lower case, sorted, each once.
+func appendSet(dst []byte, set []string) []byte {
+	slices.SortFunc(set, compareFold)
+	for i, s := range set {
+		if i > 0 && equalFold(s, set[i-1]) {
+			continue
+		}
+		dst = append(appendLower(dst, s), ',')
+	}
+	return dst
+}
+
+func compareFold(a, b string) int {
+	for i := range min(len(a), len(b)) {
+		if c, d := lowerByte(a[i]), lowerByte(b[i]); c != d {
+			return int(c) - int(d)
+		}
+	}
+	return len(a) - len(b)
+}
+
+// isZeroWeight reports whether the parameters of a member refuse it: ;q=0 with up to
+// three zeros behind a point (RFC 9110 section 12.4.2).
+func isZeroWeight(parameters string) bool {
+	if parameters == "" {
+		return false
+	}
+	_, weight, found := strings.Cut(parameters, "=")
+	return found && strings.Trim(weight, "0. \t") == ""
+}

@@ -1,0 +1,264 @@
+package httpfield
+
+import (
+	"net/netip"
+	"slices"
+	"strings"
+
+	"github.com/cirque-lb/lb/internal/l7/h1"
+)
+
+// EqualFold compares two names without the case of ASCII letters. It starts at the end,
+// because different names of the same length usually differ there.
+func EqualFold(a, b string) bool {
+	if len(a) != len(b) {
+		return false
+	}
+	for i := len(a) - 1; i >= 0; i-- {
+		if c, d := a[i], b[i]; c != d && (c^d != 0x20 || c|0x20 < 'a' || 'z' < c|0x20) {
+			return false
+		}
+	}
+	return true
+}
+
+// MatchesCGI reports whether some backends cannot distinguish field from name. CGI
+// variables have an underscore instead of a hyphen (RFC 3875, section 4.1.18), and with
+// lighttpd and PHP instead of other punctuation as well. So a client cannot send x_user
+// or x.user beside the x-user that a filter sets. If name has other punctuation than
+// hyphens, only the exact name matches.
+func MatchesCGI(field, name string) bool {
+	if len(field) != len(name) {
+		return false
+	}
+	for i := len(field) - 1; i >= 0; i-- {
+		if c, d := field[i], name[i]; c != d && (cgiByte[c] != cgiByte[d] || cgiByte[d] == '_' && d != '-') {
+			return false
+		}
+	}
+	return true
+}
+
+// SameName reports whether two names have the same CGI variable. Unlike MatchesCGI, it is symmetric.
+func SameName(a, b string) bool {
+	if len(a) != len(b) {
+		return false
+	}
+	for i := len(a) - 1; i >= 0; i-- {
+		if cgiByte[a[i]] != cgiByte[b[i]] {
+			return false
+		}
+	}
+	return true
+}
+
+// cgiByte maps a byte of a field name to its byte in a CGI variable.
+var cgiByte = func() (t [256]byte) {
+	for i := range t {
+		switch c := byte(i); {
+		case 'a' <= c && c <= 'z':
+			t[i] = c &^ 0x20
+		case 'A' <= c && c <= 'Z', '0' <= c && c <= '9':
+			t[i] = c
+		default:
+			t[i] = '_'
+		}
+	}
+	return t
+}()
+
+// NameByte returns the one spelling of a byte of a name: a letter in lower case, a digit, or a hyphen for all others.
+func NameByte(c byte) byte {
+	if cgiByte[c] == '_' {
+		return '-'
+	}
+	return LowerByte(c)
+}
+
+// LowerByte returns the lower case of an ASCII letter, and other bytes unchanged.
+func LowerByte(c byte) byte {
+	if 'A' <= c && c <= 'Z' {
+		return c | 0x20
+	}
+	return c
+}
+
+// IsForwarded reports whether a field is Forwarded or begins with X-Forwarded-.
+func IsForwarded(name string) bool {
+	const family = "x-forwarded-"
+	return len(name) == 9 && EqualFold(name, "forwarded") ||
+		len(name) > len(family) && LowerByte(name[0]) == 'x' && MatchesCGI(name[:len(family)], family)
+}
+
+// IsCredential reports whether a field is Authorization or Cookie.
+func IsCredential(name string) bool {
+	return EqualFold(name, "authorization") || EqualFold(name, "cookie")
+}
+
+// BelongsToClient reports whether clients commonly send a field on their own behalf. Other backends and the proxy itself
+// need it, so it is never removed before routing only because a filter overwrites it.
+func BelongsToClient(name string) bool {
+	for _, one := range clientFields {
+		if EqualFold(name, one) {
+			return true
+		}
+	}
+	for _, family := range clientFamilies {
+		if len(name) > len(family) && EqualFold(name[:len(family)], family) {
+			return true
+		}
+	}
+	return false
+}
+
+var (
+	clientFields = []string{
+		"authorization", "proxy-authorization", "cookie", "x-api-key", "user-agent", "origin", "referer", "via",
+		"accept", "range", "cache-control", "pragma", "expect", "early-data", "destination", "te", "trailer",
+		"x-request-id", "x-correlation-id", "traceparent", "tracestate", "baggage",
+	}
+	clientFamilies = []string{"accept-", "content-", "if-", "access-control-request-", "sec-fetch-", "sec-websocket-"}
+)
+
+// IsPlainName reports whether hyphens are the only punctuation in a name. A trusted proxy
+// sets only such fields, and may forward a client's X_Forwarded_For.
+func IsPlainName(name string) bool {
+	for i := range len(name) {
+		if c := name[i]; c != '-' && cgiByte[c] == '_' {
+			return false
+		}
+	}
+	return true
+}
+
+// proxyFields are fields from which common frameworks and servers read the address, the
+// certificate or the URL of a client, even without a configuration for it:
+//
+//   - address: gin, echo, chi (X-Real-IP, True-Client-IP), Rails (Client-IP), request-ip
+//     for Node, PHP applications, WebLogic (Proxy-Client-IP), and behind CDNs
+//   - certificate: RFC 9440 section 4 has proxies remove it; ASP.NET (X-ARR-ClientCert)
+//   - URL: Symfony, Laminas and IIS modules serve it instead of the request's path
+//   - Proxy: CGI programs take it for the variable HTTP_PROXY (CVE-2016-5385)
+var proxyFields = ByLength(
+	"x-real-ip", "true-client-ip", "client-ip", "x-client-ip", "x-cluster-client-ip", "cf-connecting-ip",
+	"cf-connecting-ipv6", "fastly-client-ip", "fly-client-ip", "x-azure-clientip", "x-appengine-user-ip",
+	"x-appengine-remote-addr", "proxy-client-ip", "wl-proxy-client-ip", "x-original-forwarded-for", "x-original-for",
+	"x-forwarded", "forwarded-for",
+	"client-cert", "client-cert-chain", "x-arr-clientcert", "wl-proxy-client-cert",
+	"x-original-url", "x-rewrite-url", "x-original-host", "x-original-proto",
+	"proxy",
+)
+
+// proxyInitials has a bit for the first letter of each of proxyFields, in either case. It excludes most names at once.
+var proxyInitials = func() (byLength [len(proxyFields)]uint32) {
+	for _, name := range slices.Concat(proxyFields[:]...) {
+		byLength[len(name)] |= 1 << (name[0] % 32)
+	}
+	return byLength
+}()
+
+// longestProxyField is the length of the longest name in proxyFields.
+const longestProxyField = 24
+
+// ByLength groups names by their length. It panics if one is longer than longestProxyField.
+func ByLength(names ...string) (lists [longestProxyField + 1][]string) {
+	for _, name := range names {
+		lists[len(name)] = append(lists[len(name)], name)
+	}
+	return lists
+}
+
+// IsFromProxy reports whether backends cannot distinguish name from one of proxyFields.
+func IsFromProxy(name string) bool {
+	if name == "" || len(name) > longestProxyField || proxyInitials[len(name)]>>(name[0]%32)&1 == 0 {
+		return false
+	}
+	for _, field := range proxyFields[len(name)] {
+		if MatchesCGI(name, field) {
+			return true
+		}
+	}
+	return false
+}
+
+// ForwardedAddr parses an address in X-Forwarded-For. Some proxies add the port.
+func ForwardedAddr(s string) (netip.Addr, bool) {
+	if strings.HasSuffix(s, "]") && s[0] == '[' {
+		s = s[1 : len(s)-1]
+	}
+	if strings.Count(s, ":") == 1 || strings.HasPrefix(s, "[") {
+		p, err := netip.ParseAddrPort(s)
+		return p.Addr().Unmap(), err == nil
+	}
+	a, err := netip.ParseAddr(s)
+	return a.Unmap(), err == nil && a.Zone() == ""
+}
+
+// Size returns the length of the fields in an HTTP/1 head, in bytes.
+func Size(h []h1.Field) (n int) {
+	for i := range h {
+		n += len(h[i].Name) + len(h[i].Value) + len(": \r\n")
+	}
+	return n
+}
+
+// Without removes the fields that backends cannot distinguish from name. It changes h in place and returns the shorter slice.
+func Without(h []h1.Field, name string) []h1.Field {
+	kept := h[:0]
+	for _, f := range h {
+		if !MatchesCGI(f.Name, name) {
+			kept = append(kept, f)
+		}
+	}
+	return kept
+}
+
+// WithoutDigests removes the checksums of a body (RFC 9530, RFC 3230 and RFC 1864) in
+// place.
+func WithoutDigests(h []h1.Field) []h1.Field {
+	for _, name := range [...]string{"content-digest", "repr-digest", "digest", "content-md5"} {
+		h = Without(h, name)
+	}
+	return h
+}
+
+// ContinuesAuthentication reports whether a response has a challenge with a token, which the client must
+// answer on the same connection.
+func ContinuesAuthentication(status int, h []h1.Field) bool {
+	if status != 401 {
+		return false
+	}
+	for i := range h {
+		if !EqualFold(h[i].Name, "www-authenticate") {
+			continue
+		}
+		for challenge := range strings.SplitSeq(h[i].Value, ",") {
+			if HasConnectionScheme(challenge) && strings.Contains(strings.TrimSpace(challenge), " ") {
+				return true
+			}
+		}
+	}
+	return false
+}
+
+// HasConnectionScheme reports whether credentials or a challenge begin with such a scheme. It accepts
+// any continuation, because backends differ in the separators that they accept.
+func HasConnectionScheme(s string) bool {
+	s = strings.TrimLeft(s, " \t")
+	for _, scheme := range [...]string{"ntlm", "nego", "kerberos", "credssp", "pku2u", "gss"} { // also Negotiate, Nego2 and GSS-Negotiate
+		if len(s) >= len(scheme) && EqualFold(s[:len(scheme)], scheme) {
+			return true
+		}
+	}
+	return false
+}
+
+// Union appends the elements of more that are not in names.
+func Union(names, more []string) []string {
+	for _, name := range more {
+		if !slices.Contains(names, name) {
+			names = append(names, name)
+		}
+	}
+	return names
+}

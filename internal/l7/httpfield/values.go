@@ -1,0 +1,92 @@
+package httpfield
+
+import (
+	"iter"
+	"net/textproto"
+	"strings"
+
+	"github.com/cirque-lb/lb/internal/l7/h1"
+	"github.com/cirque-lb/lb/internal/urlquery"
+)
+
+// Part is a part of a request that has named values.
+type Part uint8
+
+// The parts.
+const (
+	InHeader Part = iota
+	InCookie
+	InQuery
+	InQueryWithSemicolons // as backends read it that also split at ";"
+)
+
+// Values calls see with each value that some backend reads under a name, in the request with these fields and this target.
+// exact is false for a spelling of the name that only some backends accept. Parameters are not decoded.
+func (p Part) Values(h []h1.Field, target, name string, see func(value string, exact bool)) {
+	switch p {
+	case InHeader:
+		for i := range h {
+			if SameName(h[i].Name, name) {
+				see(h[i].Value, EqualFold(h[i].Name, name))
+			}
+		}
+	case InCookie:
+		for c := range Cookies(h) {
+			if c.Name == name {
+				see(c.Value, true)
+			}
+		}
+	default:
+		_, query, _ := strings.Cut(target, "?")
+		for parameter := range urlquery.Parameters(query, p == InQueryWithSemicolons) {
+			if some, all := parameter.HasName(name); some {
+				see(parameter.Value, all)
+			}
+		}
+	}
+}
+
+// Cookie is a cookie of a request.
+type Cookie struct {
+	Text        string // between two semicolons, without the spaces before it
+	Name, Value string // without outer spaces, and the value without the quotes around it
+}
+
+// Cookies returns the cookies in all Cookie fields of a request.
+func Cookies(h []h1.Field) iter.Seq[Cookie] {
+	return func(yield func(Cookie) bool) {
+		for i := range h {
+			if !EqualFold(h[i].Name, "cookie") {
+				continue
+			}
+			for list := h[i].Value; list != ""; {
+				var pair string
+				pair, list, _ = strings.Cut(list, ";")
+				if !yield(parseCookie(pair)) {
+					return
+				}
+			}
+		}
+	}
+}
+
+func parseCookie(pair string) Cookie {
+	for pair != "" && (pair[0] == ' ' || pair[0] == '\t') {
+		pair = pair[1:]
+	}
+	name, value, _ := strings.Cut(pair, "=")
+	if value = textproto.TrimString(value); len(value) > 1 && value[0] == '"' && value[len(value)-1] == '"' {
+		value = value[1 : len(value)-1]
+	}
+	return Cookie{pair, textproto.TrimString(name), value}
+}
+
+// FirstCookie returns the first value of a cookie, or "".
+func FirstCookie(h []h1.Field, name string) string {
+	for c := range Cookies(h) {
+		if c.Name == name {
+			return c.Value
+		}
+	}
+	return ""
+}

@@ -1,0 +1,84 @@
+package httpmsg
+
+import (
+	"errors"
+
+	"golang.org/x/sys/unix"
+
+	"github.com/cirque-lb/lb"
+	"github.com/cirque-lb/lb/internal/l7/h1"
+	"github.com/cirque-lb/lb/internal/l7/tlsconn"
+	"github.com/cirque-lb/lb/l7"
+)
+
+// RequestError translates an error of the codec into the error of the request.
+func RequestError(err error) *l7.Error {
+	e := &l7.Error{Status: 400, Source: l7.FromClient, Reason: lb.BadRequest, Err: err}
+	var codec *h1.Error
+	if !errors.As(err, &codec) {
+		return e
+	}
+	e.Status = codec.Kind.Status()
+	switch codec.Kind {
+	case h1.BadFraming, h1.Truncated:
+		e.Reason = lb.BadFraming
+	case h1.TooLarge:
+		e.Reason = lb.HeadTooLarge
+	case h1.URITooLong:
+		e.Reason = lb.URITooLong
+	case h1.MethodRejected:
+		e.Reason = lb.MethodRejected
+	case h1.VersionRejected:
+		e.Reason = lb.VersionRejected
+	case h1.NotImplemented:
+		e.Reason = lb.NotImplemented
+	case h1.ExpectRejected:
+		e.Reason = lb.ExpectRejected
+	}
+	return e
+}
+
+// ResponseError is the error of a backend that sent an invalid response.
+func ResponseError(err error) *l7.Error {
+	return &l7.Error{Status: 502, Source: l7.FromUpstream, Reason: lb.UpstreamProtocol, Sent: true, Err: err}
+}
+
+// VersionOf returns the version with this minor number of HTTP/1.
+func VersionOf(minor int) l7.Version {
+	if minor == 0 {
+		return l7.HTTP10
+	}
+	return l7.HTTP11
+}
+
+// IsUnprocessed reports whether the failure shows that no backend processed the request. Then
+// it can be repeated whatever its method.
+func IsUnprocessed(e *l7.Error) bool {
+	switch e.Failure {
+	case l7.FailedConnect, l7.FailedRefused, l7.FailedGoaway:
+		return true
+	case l7.FailedNoResponse:
+		return !e.Sent
+	}
+	return false
+}
+
+// DialError returns the error of a failed dial. If the proxy has no descriptors or memory
+// left, the backend is not at fault, and another backend would not help.
+func DialError(err error) *l7.Error {
+	for _, shortage := range []error{unix.EMFILE, unix.ENFILE, unix.ENOBUFS, unix.ENOMEM} {
+		if errors.Is(err, shortage) {
+			return &l7.Error{Status: 503, Reason: lb.NoDescriptors, Err: err}
+		}
+	}
+	return &l7.Error{Status: 502, Source: l7.FromUpstream, Reason: lb.ConnectFailed, Err: err, Failure: l7.FailedConnect}
+}
+
+// TLSError returns the error of an attempt whose handshake failed. If the proxy has too
+// many handshakes in progress, the backend is not at fault.
+func TLSError(err error) *l7.Error {
+	if errors.Is(err, tlsconn.ErrTooManyHandshakes) {
+		return &l7.Error{Status: 503, Reason: lb.Overload, Err: err}
+	}
+	return &l7.Error{Status: 502, Source: l7.FromUpstream, Reason: lb.UpstreamTLS, Err: err, Failure: l7.FailedConnect}
+}

@@ -1,0 +1,59 @@
+package httpmsg
+
+import (
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/cirque-lb/lb/internal/l7/httpcache"
+	"github.com/cirque-lb/lb/internal/l7/httpfield"
+	"github.com/cirque-lb/lb/l7"
+)
+
+// MakePrivate implements l7.Session.KeepPrivate.
+func MakePrivate(h *l7.Header) {
+	directives := []string{"private"}
+	for _, f := range *h {
+		if !httpfield.EqualFold(f.Name, "cache-control") {
+			continue
+		}
+		for rest := f.Value; rest != ""; {
+			var directive string
+			directive, rest = cutDirective(rest)
+			switch name, _, _ := strings.Cut(directive, "="); strings.ToLower(strings.TrimSpace(name)) {
+			case "", "public", "private", "s-maxage": // with a value, private permits storing
+			default:
+				directives = append(directives, directive)
+			}
+		}
+	}
+	*h = slices.DeleteFunc(*h, overridesCacheControl)
+	h.Set("Cache-Control", strings.Join(directives, ", "))
+}
+
+// cutDirective returns the first member of a list and the rest. A quoted value may have commas.
+func cutDirective(list string) (first, rest string) {
+	quoted := false
+	for i := range len(list) {
+		if quoted = quoted != (list[i] == '"'); list[i] == ',' && !quoted {
+			return strings.TrimSpace(list[:i]), list[i+1:]
+		}
+	}
+	return strings.TrimSpace(list), ""
+}
+
+// overridesCacheControl reports whether some shared caches obey a field instead of Cache-Control:
+// CDN-Cache-Control and the fields of single vendors (RFC 9213, section 2), and the older ones of
+// Fastly and Varnish, Akamai and nginx.
+func overridesCacheControl(f l7.Field) bool {
+	const targeted = "-cache-control"
+	return len(f.Name) > len(targeted) && httpfield.EqualFold(f.Name[len(f.Name)-len(targeted):], targeted) ||
+		httpfield.EqualFold(f.Name, "surrogate-control") || httpfield.EqualFold(f.Name, "edge-control") ||
+		httpfield.EqualFold(f.Name, "x-accel-expires")
+}
+
+// IsShareable reports whether a response allows shared caches to send it to other clients, and has
+// no cookies that show otherwise.
+func IsShareable(h l7.Header) bool {
+	return !h.Has("set-cookie") && httpcache.MayBeShared(h, time.Now())
+}

@@ -1,0 +1,36 @@
+package httpmsg
+
+import (
+	"strconv"
+	"strings"
+	"time"
+
+	"github.com/cirque-lb/lb/internal/config"
+)
+
+// SessionCookie returns the Set-Cookie value of a sticky session with these tokens, for a client that uses scheme.
+func SessionCookie(c *config.Sticky, tokens, scheme string, now time.Time) string {
+	age := ""
+	if c.MaxAge > 0 {
+		tokens += "." + strconv.FormatInt(now.Unix()/60, 36)
+		age = "; Max-Age=" + strconv.FormatInt(int64(c.MaxAge/time.Second), 10)
+	}
+	// The cookie selects a backend and authorizes nothing. With SameSite=None, browsers send it
+	// with all requests that have the cookies of the application. That requires Secure.
+	security := ""
+	if scheme == "https" {
+		security = "; Secure; SameSite=None"
+	}
+	return c.Cookie + "=" + tokens + age + "; Path=/; HttpOnly" + security
+}
+
+// SessionCookieIsDue reports whether more than a tenth of max_age has passed since the cookie was sent, so
+// that the client needs a new one.
+func SessionCookieIsDue(c *config.Sticky, cookie string, now time.Time) bool {
+	if c.MaxAge == 0 {
+		return false
+	}
+	minute, err := strconv.ParseInt(cookie[strings.LastIndexByte(cookie, '.')+1:], 36, 64)
+	age := time.Duration(now.Unix()/60-minute) * time.Minute
+	return err != nil || age < 0 || age > c.MaxAge/10
+}

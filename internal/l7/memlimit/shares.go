@@ -1,0 +1,114 @@
+package memlimit
+
+import (
+	"cmp"
+	"maps"
+	"net/netip"
+	"slices"
+
+	"github.com/cirque-lb/lb"
+	"github.com/cirque-lb/lb/internal/l7/fairshare"
+)
+
+// At limits.memory, the proxy rejects only the client networks that hold more than the average. Their
+// open connections can still grow, so above ClosePercent the largest networks lose connections. Above
+// CeilingPercent it rejects all clients.
+const (
+	ClosePercent   = 110
+	CeilingPercent = 125     // with `auto`, 88 % of the memory of the host
+	MinLargeClient = 1 << 20 // estimated bytes; a browser holds less
+	closeShare     = 64      // a network with less than 1/64 of all estimated bytes loses no connection
+)
+
+// Shares is the immutable result of a usage scan.
+type Shares struct {
+	Large   map[netip.Addr]bool
+	Ceiling bool // memory use is above CeilingPercent
+}
+
+// Rejects reports whether memory is too short for a new connection or request of a client.
+func (m *Watcher) Rejects(client netip.Addr) bool {
+	if m.Level.Load() < Exceeded {
+		return false
+	}
+	s := m.Shares.Load()
+	return s == nil || s.Ceiling || s.Large[fairshare.Network(client)]
+}
+
+// CloseReason returns the reason for the log if a connection of a client is closed by force.
+func (m *Watcher) CloseReason(client netip.Addr) lb.Reason {
+	if s := m.Shares.Load(); s != nil && s.Large[fairshare.Network(client)] {
+		return lb.MemoryLimit
+	}
+	return lb.Draining
+}
+
+// Holder is a client connection with its requests. On a connection of a trusted proxy, it is the
+// requests of one network.
+type Holder struct {
+	Client fairshare.Client
+	Bytes  int64 // estimated
+}
+
+// networkBytes has the estimated memory of each client network.
+type networkBytes map[netip.Addr]int64
+
+// HeldByNetwork adds up the bytes of the holders of each client network.
+func HeldByNetwork(holders []Holder) networkBytes {
+	held := networkBytes{}
+	for _, h := range holders {
+		held[h.Client.Network] += h.Bytes
+	}
+	return held
+}
+
+func (held networkBytes) total() (sum int64) {
+	for _, n := range held {
+		sum += n
+	}
+	return sum
+}
+
+// fairShare returns the bytes from which a network is large.
+func (held networkBytes) fairShare() int64 {
+	return max(MinLargeClient, held.total()/int64(max(1, len(held))))
+}
+
+func (held networkBytes) Large() map[netip.Addr]bool {
+	large, fair := map[netip.Addr]bool{}, held.fairShare()
+	for network, n := range held {
+		if n >= fair {
+			large[network] = true
+		}
+	}
+	return large
+}
+
+// Victims selects holders with a fraction of all bytes, as far as large networks have them. It cuts
+// these networks to a common size, and begins with their largest holders.
+func (held networkBytes) Victims(holders []Holder, fraction float64) map[fairshare.Client]bool {
+	total, fair := held.total(), held.fairShare()
+	keep := max(MinLargeClient, total/closeShare, held.sizeAfterCut(int64(float64(total)*fraction)))
+	slices.SortFunc(holders, func(a, b Holder) int { return cmp.Compare(b.Bytes, a.Bytes) })
+	victims, left := map[fairshare.Client]bool{}, maps.Clone(held)
+	for _, h := range holders {
+		if network := h.Client.Network; held[network] >= fair && left[network] > keep {
+			victims[h.Client] = true
+			left[network] -= h.Bytes
+		}
+	}
+	return victims
+}
+
+// sizeAfterCut returns the size above which the networks hold excess bytes together.
+func (held networkBytes) sizeAfterCut(excess int64) (size int64) {
+	var sum, count int64
+	for _, n := range slices.Backward(slices.Sorted(maps.Values(held))) {
+		if count > 0 && n <= size {
+			break
+		}
+		sum, count = sum+n, count+1
+		size = (sum - excess) / count
+	}
+	return size
+}

@@ -1,0 +1,88 @@
+package peers
+
+import (
+	"strings"
+	"sync/atomic"
+	"time"
+
+	"github.com/cirque-lb/lb/internal/config"
+	"github.com/cirque-lb/lb/internal/l7/engine"
+	"github.com/cirque-lb/lb/internal/l7/stock"
+	"github.com/cirque-lb/lb/l7"
+)
+
+// CallWait is how long a message waits for the response of another node.
+const CallWait = time.Second
+
+// nodesHost is the host in requests between nodes that are not for a URL.
+const nodesHost = "cache.invalid"
+
+// Field is the field of requests and responses between nodes that has their content.
+const Field = "cirque-cache"
+
+// nodeCallRoute has the timeouts of messages between nodes.
+var nodeCallRoute = &engine.Route{Route: stock.Route{Route: l7.Route{Name: "route:0"}, Config: &config.Route{
+	Timeout: config.RouteTimeout{Request: CallWait, Idle: CallWait / 2, Total: CallWait}, Retry: new(config.Retry),
+}}}
+
+// Call sends a message to another node, whose handler for the method gets text. done gets the text of the answer, or
+// ok false after a failure or CallWait. It may run before Call returns.
+func (n *Node) Call(t *engine.Thread, method, text string, done func(answer string, ok bool)) {
+	req := &l7.Request{Method: method, Scheme: "https", Host: nodesHost, Target: "/", Version: l7.HTTP20}
+	req.Header.Add(Field, text)
+	t.Start(&nodeCall{then: done}, &engine.Internal{
+		Kind: engine.KindPeerCall, Request: req, Route: nodeCallRoute, Pool: n.Backend.Pool, Backend: n.Backend,
+		Deadline: t.Loop.Now() + CallWait,
+	})
+}
+
+// Answer responds to a message with a text, which may be empty.
+func Answer(x *engine.Exchange, text string) {
+	res := &l7.Response{Status: 204}
+	if text != "" {
+		res.Header.Add(Field, text)
+	}
+	x.Respond(res)
+}
+
+// nodeCall is the downstream of a message to another node.
+type nodeCall struct {
+	engine.Discard
+	then   func(answer string, ok bool)
+	answer string
+	ok     bool
+}
+
+func (c *nodeCall) SendHead(res *l7.Response, _ bool) {
+	c.answer, c.ok = strings.Clone(res.Header.Get(Field)), res.Status == 204
+}
+
+func (c *nodeCall) Done() { c.then(c.answer, c.ok) }
+
+// maxFailingTime is how long messages to a node must fail before it counts as down. Their number would not do: when one
+// worker of the node crashes, the messages of several threads fail at once, while its other workers serve.
+const maxFailingTime = CallWait / 2
+
+// Delivery records the failures of messages to a node, for all threads. They belong to a cursor: the number of entries
+// that the node has confirmed. So a confirmation ends them, also one that another process has received.
+type Delivery struct{ failures atomic.Pointer[failures] }
+
+type failures struct {
+	cursor      uint64
+	first, last time.Duration // loop times
+}
+
+// Failed records that a message with the entries after a cursor has failed at a loop time.
+func (d *Delivery) Failed(cursor uint64, now time.Duration) {
+	f := &failures{cursor: cursor, first: now, last: now}
+	if before := d.failures.Load(); before != nil && before.cursor == cursor {
+		f.first = before.first
+	}
+	d.failures.Store(f)
+}
+
+// IsDown reports whether messages with the entries after a cursor have failed for at least 500 ms.
+func (d *Delivery) IsDown(cursor uint64) bool {
+	f := d.failures.Load()
+	return f != nil && f.cursor == cursor && f.last-f.first >= maxFailingTime
+}

@@ -1,0 +1,158 @@
+package peers
+
+import (
+	"cmp"
+	"slices"
+	"sync/atomic"
+	"time"
+
+	"github.com/cirque-lb/lb/internal/l7/balance"
+	"github.com/cirque-lb/lb/internal/l7/engine"
+	"github.com/cirque-lb/lb/internal/state"
+)
+
+// Set has the nodes at one time. It never changes.
+type Set struct {
+	sharing state.CacheSharing
+	Nodes   []*Node // the owners of keys, with this node
+	Peers   []*Node // the other nodes, also those that own nothing, and recent members
+	Owners  *balance.Rendezvous
+	tls     *nodeTLS
+	Former  []formerNodes // before the last changes, the latest first
+}
+
+// Node is a node of the cluster.
+type Node struct {
+	Name     string
+	Backend  *engine.Backend // nil for this node
+	Delivery *Delivery       // of the messages that every peer must get
+	late     atomic.Int32    // messages in a row without an answer, see NoteAnswer
+	until    time.Duration   // loop time until which a former member is a peer; 0 for a member
+}
+
+const (
+	// formerPeerTime is how long a node stays a peer after it has left the members. A supervisor that has restarted
+	// needs some seconds to find the others again, and they serve meanwhile.
+	formerPeerTime = 30 * time.Second
+	// MaxFormerNodes is how many changes of the members a set remembers.
+	MaxFormerNodes = 4
+	// maxLateAnswers in a row make the other nodes avoid a node, until it is tried again.
+	maxLateAnswers = 3
+)
+
+func newSet(en *engine.Engine, s *state.CacheSharing) (*Set, error) {
+	secure, err := NewNodeTLS(s.Secrets)
+	if err != nil {
+		return nil, err
+	}
+	c := &Set{sharing: *s, tls: secure}
+	pool := engine.NewPeerPool(&nodesPool)
+	var candidates []balance.Candidate
+	for i, n := range slices.Concat(s.Nodes, s.Others) {
+		node := &Node{Name: n.Name, Delivery: new(Delivery)}
+		if n.Name != s.Self {
+			if node.Backend, err = en.AddPeerBackend(pool, n, secure.Client, secure.digest); err != nil {
+				return nil, err
+			}
+			c.Peers = append(c.Peers, node)
+		}
+		if i < len(s.Nodes) {
+			c.Nodes = append(c.Nodes, node)
+			candidates = append(candidates, balance.Candidate{Name: n.Name, Weight: n.Weight})
+		}
+	}
+	c.Owners = balance.NewRendezvous(candidates)
+	return c, nil
+}
+
+// OwnerOf returns the owner of a key, or nil if there is none.
+func (c *Set) OwnerOf(key []byte) *Node {
+	if i := c.Owners.Pick(balance.Hash(key)); i >= 0 {
+		return c.Nodes[i]
+	}
+	return nil
+}
+
+// backends returns the other nodes, with the owners before the last changes. c may be nil.
+func (c *Set) backends() (all []*engine.Backend) {
+	if c == nil {
+		return nil
+	}
+	groups := [][]*Node{c.Peers}
+	for _, f := range c.Former {
+		groups = append(groups, f.Nodes)
+	}
+	for _, n := range slices.Concat(groups...) {
+		if n.Backend != nil {
+			all = append(all, n.Backend)
+		}
+	}
+	return all
+}
+
+// Reachability returns the record of the connections to another node.
+func (n *Node) Reachability() *engine.Reachability { return &n.Backend.Endpoint.Reachability }
+
+// keepFormerPeers adds the peers of old that are no members any more, for formerPeerTime.
+func (c *Set) keepFormerPeers(old *Set, now time.Duration) {
+	if old == nil {
+		return
+	}
+	for _, n := range old.Peers {
+		if n.IsPeer(now) && !slices.ContainsFunc(c.Peers, func(other *Node) bool { return other.Name == n.Name }) {
+			c.Peers = append(c.Peers, &Node{Name: n.Name, Backend: n.Backend, Delivery: n.Delivery, until: cmp.Or(n.until, now+formerPeerTime)})
+		}
+	}
+}
+
+func (n *Node) IsPeer(now time.Duration) bool { return n.until == 0 || now < n.until }
+
+// formerNodes are the nodes before a change.
+type formerNodes struct {
+	Nodes   []*Node
+	Owners  *balance.Rendezvous
+	EndedAt time.Duration // loop time of the change
+}
+
+// formerNodes returns the nodes before the changes from old to c.
+func (c *Set) formerNodes(old *Set, now time.Duration) []formerNodes {
+	if old == nil { // the worker has just started
+		return nil
+	}
+	former := []formerNodes{{old.Nodes, old.Owners, now}}
+	if len(old.Nodes) <= 1 { // this node joins the others, which have counted without it
+		former = append(former, c.others(now))
+	}
+	former = append(former, old.Former...)
+	return former[:min(len(former), MaxFormerNodes)]
+}
+
+func (c *Set) others(now time.Duration) formerNodes {
+	f := formerNodes{EndedAt: now}
+	var candidates []balance.Candidate
+	for i, n := range c.Nodes {
+		if n.Backend != nil {
+			f.Nodes = append(f.Nodes, n)
+			candidates = append(candidates, balance.Candidate{Name: n.Name, Weight: c.sharing.Nodes[i].Weight})
+		}
+	}
+	f.Owners = balance.NewRendezvous(candidates)
+	return f
+}
+
+// IsWorthAsking reports whether the node answers, or is due for another try.
+func (n *Node) IsWorthAsking(now time.Duration) bool {
+	r := n.Reachability()
+	return !r.IsAvoided() || r.RetryDue(now)
+}
+
+// NoteAnswer avoids a node that has not answered several times in a row.
+func (n *Node) NoteAnswer(ok bool, now time.Duration) {
+	switch r := n.Reachability(); {
+	case ok:
+		n.late.Store(0)
+		r.Connected()
+	case n.late.Add(1) >= maxLateAnswers:
+		r.ConnectFailed(now)
+	}
+}

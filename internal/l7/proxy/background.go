@@ -1,0 +1,176 @@
+package proxy
+
+import (
+	"context"
+	"fmt"
+	"slices"
+	"sync"
+	"time"
+
+	"github.com/cirque-lb/lb/internal/l7/engine"
+	"github.com/cirque-lb/lb/l7"
+)
+
+// This file runs the Run functions of filters: from the commit of their configuration until they are replaced
+// and their last request has ended. It also reads their gauges. All methods may be called concurrently.
+// Start at backgroundRunner.Commit.
+
+const (
+	usageScanInterval = 500 * time.Millisecond // while a replaced filter runs
+	minPause          = time.Second            // after a failure; it doubles with each further one
+	maxPause          = time.Minute
+	stopTimeout       = time.Second
+)
+
+// backgroundRunner has a goroutine for each filter with a Run function.
+type backgroundRunner struct {
+	engine    *engine.Engine
+	committed chan struct{}
+	tasks     sync.WaitGroup
+
+	mu      sync.Mutex // guards the fields below
+	running map[*l7.Filter]*task
+	commits int
+	stopped bool
+}
+
+type task struct {
+	cancel context.CancelFunc
+	commit int // number of the last one with the filter
+}
+
+// newBackgroundRunner returns a runner for the filters of an engine.
+func newBackgroundRunner(en *engine.Engine) *backgroundRunner {
+	return &backgroundRunner{engine: en, committed: make(chan struct{}, 1), running: map[*l7.Filter]*task{}}
+}
+
+// Commit starts the filters of s that do not run yet. Call it after the engine has committed s.
+func (r *backgroundRunner) Commit(s *engine.Snapshot) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	if r.stopped {
+		return
+	}
+	r.commits++
+	for _, f := range s.Background {
+		if r.running[f] == nil {
+			ctx, cancel := context.WithCancel(context.Background())
+			r.running[f] = &task{cancel: cancel}
+			if f.Run != nil {
+				r.tasks.Go(func() { r.runFilter(ctx, f) })
+			}
+		}
+		r.running[f].commit = r.commits
+	}
+	select {
+	case r.committed <- struct{}{}:
+	default:
+	}
+}
+
+// runFilter calls f.Run until it returns nil or ctx ends.
+func (r *backgroundRunner) runFilter(ctx context.Context, f *l7.Filter) {
+	for pause := minPause; ; pause = min(2*pause, maxPause) {
+		start := time.Now()
+		err := r.call(ctx, f)
+		if err == nil || ctx.Err() != nil {
+			return
+		}
+		if time.Since(start) > maxPause {
+			pause = minPause
+		}
+		r.engine.Threads[0].Tally.Event("lbd_filter_events_total", "filter", f.Name, "event", "run_failed")
+		r.engine.Log.Error("background work of a filter failed", "filter", f.Name, "error", err, "restart", pause)
+		select {
+		case <-ctx.Done():
+			return
+		case <-time.After(pause):
+		}
+	}
+}
+
+func (r *backgroundRunner) call(ctx context.Context, f *l7.Filter) (err error) {
+	defer func() {
+		if p := recover(); p != nil {
+			err = fmt.Errorf("panic: %v", p)
+			_ = r.engine.Threads[0].ReportPanic(f.Name, "Run", p)
+		}
+	}()
+	return f.Run(ctx)
+}
+
+// Run ends replaced filters after their last request, and all filters when ctx ends. It finds the requests by a usage scan,
+// so that these count nothing.
+func (r *backgroundRunner) Run(ctx context.Context) {
+	defer r.Stop()
+	var again <-chan time.Time
+	for {
+		select {
+		case <-ctx.Done():
+			return
+		case <-r.committed:
+		case <-again:
+		}
+		again = nil
+		if replaced := r.replaced(); len(replaced) > 0 {
+			r.end(replaced, engine.Gather(ctx, r.engine.Threads, inUse))
+			again = time.After(usageScanInterval)
+		}
+	}
+}
+
+// replaced returns the filters that run and get no new requests, each with the number of its last commit.
+func (r *backgroundRunner) replaced() map[*l7.Filter]int {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	all := map[*l7.Filter]int{}
+	for f, t := range r.running {
+		if t.commit != r.commits {
+			all[f] = t.commit
+		}
+	}
+	return all
+}
+
+// inUse returns the filters with a Run function that have a request in a thread.
+func inUse(t *engine.Thread) (all []*l7.Filter) {
+	for _, x := range t.Active {
+		filters := x.Filters()
+		for i := range filters {
+			if f := filters[i].Background; f != nil && !slices.Contains(all, f) {
+				all = append(all, f)
+			}
+		}
+	}
+	return all
+}
+
+// end ends the replaced filters that are not used, unless a later commit has them again.
+func (r *backgroundRunner) end(replaced map[*l7.Filter]int, used []*l7.Filter) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	for f, commit := range replaced {
+		if t := r.running[f]; t != nil && t.commit == commit && !slices.Contains(used, f) {
+			t.cancel()
+			delete(r.running, f)
+		}
+	}
+}
+
+// Stop ends all filters, and waits up to stopTimeout for them. Later commits start none.
+func (r *backgroundRunner) Stop() {
+	r.mu.Lock()
+	r.stopped = true
+	for _, t := range r.running {
+		t.cancel()
+	}
+	clear(r.running)
+	r.mu.Unlock()
+	ended := make(chan struct{})
+	go func() { r.tasks.Wait(); close(ended) }()
+	select {
+	case <-ended:
+	case <-time.After(stopTimeout):
+		r.engine.Log.Warn("background work of a filter continues although its context has ended")
+	}
+}

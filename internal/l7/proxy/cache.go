@@ -1,0 +1,55 @@
+package proxy
+
+import (
+	"context"
+	"os"
+
+	"github.com/cirque-lb/lb/internal/api"
+	"github.com/cirque-lb/lb/internal/config"
+	"github.com/cirque-lb/lb/internal/l7/cache"
+	"github.com/cirque-lb/lb/internal/l7/cachestore"
+	"github.com/cirque-lb/lb/internal/l7/quota"
+)
+
+// PurgeCache removes stored responses. When it returns, no process that shares the cache serves
+// them. It may block for up to 5 s, if thousands of purges are in progress.
+func (p *Proxy) PurgeCache(ctx context.Context, c api.CachePurge) error {
+	return p.cache.Purge(ctx, c)
+}
+
+// PurgesRecorded reports, after PurgeCache, whether the disks of the cache have recorded the purge. If
+// they are out of use, they would bring the removed responses back after a restart of the host.
+func (p *Proxy) PurgesRecorded() bool { return p.cache.PurgesRecorded() }
+
+// ExplainCache returns what a request would get from the cache at this moment, and the stored
+// responses of its URL. It runs the code of the request path up to the decision: the route, the
+// edits of the filters before the cache, the key and the rules. It sends no traffic.
+func (p *Proxy) ExplainCache(ctx context.Context, q api.CacheQuery) (api.CacheExplanation, error) {
+	return p.cache.Explain(ctx, q)
+}
+
+// LimitsMemory returns the memory for the limits that all workers of a node share. It returns kept
+// if this program can use it, and otherwise creates new memory.
+func LimitsMemory(kept *os.File) (*os.File, error) {
+	if kept != nil && quota.Fits(kept) {
+		return kept, nil
+	}
+	return quota.Create()
+}
+
+// CacheLayout is the version of the cache's memory. Workers with another one begin with an empty cache.
+const CacheLayout = cachestore.Layout
+
+// CacheMemory returns the memory that the caches of all workers of a node share. It returns kept if its size and layout
+// still fit, and otherwise creates new memory.
+func CacheMemory(c *config.Config, kept *os.File) (*os.File, error) {
+	return cache.OpenMemory(c, kept)
+}
+
+// CacheDisk is an open file of cache.disks.
+type CacheDisk = cache.Disk
+
+// CacheDisks opens the files of cache.disks. failed has the error of each disk that cannot be used, by its path.
+func CacheDisks(c *config.Config) (disks []CacheDisk, failed map[string]error) {
+	return cache.OpenDisks(c)
+}

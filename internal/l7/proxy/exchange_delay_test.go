@@ -1,0 +1,96 @@
+package proxy
+
+import (
+	"fmt"
+	"net"
+	"strings"
+	"sync/atomic"
+	"testing"
+	"time"
+
+	"github.com/cirque-lb/lb"
+	"github.com/cirque-lb/lb/internal/l7/engine"
+	"github.com/cirque-lb/lb/internal/l7/fairshare"
+	"github.com/cirque-lb/lb/internal/l7/stock"
+	"github.com/cirque-lb/lb/internal/state"
+	"github.com/cirque-lb/lb/internal/stats"
+	"github.com/cirque-lb/lb/internal/testing/poll"
+	"github.com/cirque-lb/lb/l7"
+)
+
+func startDelaying(t *testing.T, d time.Duration) *lab {
+	delay := l7.Filter{Request: func(s *l7.Session) (*l7.Response, error) { s.Delay(d); return nil, nil }}
+	return startLab(t, labOptions{filters: map[string]l7.Filter{"delay": delay}},
+		"listeners: { web: { bind: \"127.0.0.1:1\" } }\nroutes: [ { filters: [delay], respond: {} } ]\n")
+}
+
+func (l *lab) awaitDelayed(t *testing.T, want int) {
+	t.Helper()
+	if delayed := &l.proxy.engine.Delayed; !poll.Until(patience, time.Millisecond, func() bool { return delayed.Load() == want }) {
+		t.Fatalf("%d requests wait, want %d", delayed.Load(), want)
+	}
+}
+
+func TestAClientThatLeavesEndsItsDelay(t *testing.T) {
+	l := startDelaying(t, time.Hour)
+	c := l.dial().send("GET / HTTP/1.1\r\nHost: a\r\n\r\n")
+	l.awaitDelayed(t, 1)
+	if got := l.summary(stats.ConnectionSelector{}); got != "http/1 delayed" {
+		t.Errorf("the list of connections has %q", got)
+	}
+	c.Close()
+	l.awaitDelayed(t, 0)
+}
+
+func TestADelayedRequestAvoidsABackendThatWentDownMeanwhile(t *testing.T) {
+	t.Parallel()
+	first := startOrigin(t, respondWith("HTTP/1.1 500 Sick\r\nContent-Length: 0\r\n\r\n")).addr
+	var running atomic.Pointer[lab]
+	delay := l7.Filter{Blocking: true, Request: func(s *l7.Session) (*l7.Response, error) {
+		running.Load().proxy.SetState(state.State{Health: map[lb.BackendID]lb.Health{{Pool: "app", Address: first}: lb.Down}})
+		s.Delay(time.Millisecond)
+		return nil, nil
+	}}
+	l := startLab(t, labOptions{filters: map[string]l7.Filter{"delay": delay}}, fmt.Sprintf(`
+listeners: { web: { bind: "127.0.0.1:1" } }
+routes: [ { filters: [delay], pool: app } ]
+pools: { app: { backends: [%q, { address: %q, backup: true }] } }
+`, first, startOrigin(t, respondWith(ok)).addr))
+	running.Store(l)
+	l.dial().get("/").want(t, "200", "ok")
+}
+
+func TestDelaysAreBoundedInNumberAndByTheDeadline(t *testing.T) {
+	l := startDelaying(t, time.Hour)
+	c := l.dial()
+	owner := fairshare.Of(c.LocalAddr().(*net.TCPAddr).AddrPort())
+	for range engine.MaxDelayed {
+		l.proxy.engine.Delayed.Add(owner)
+	}
+	for _, c := range []*peer{c, startDelaying(t, 25*time.Hour).dial()} {
+		if r := c.get("/"); !strings.Contains(r.status, " 429") {
+			t.Errorf("got %s", r.status)
+		}
+	}
+	l.dial().send("GET / HTTP/1.1\r\nHost: a\r\n\r\n")
+	l.awaitDelayed(t, engine.MaxDelayed+1)
+}
+
+// Of the 80 requests, 10 are within the burst and 5 within the wait.
+func TestNodesDelayRequestsByTheCountOfTheOwner(t *testing.T) {
+	s := startLimiting(t, 3, stock.Rate{Interval: time.Hour, Tolerance: 9*time.Hour + 15*time.Minute, Wait: 5 * time.Hour, DryRun: true},
+		"routes: [ { filters: [limit], respond: {} } ]\n")
+	for i := range s.labs {
+		s.tell(i, s.nodes...)
+	}
+	passed := s.burst("a", 0, 1, 2)
+	events := func(event string) (sum int) {
+		for _, l := range s.labs {
+			sum += max(0, int(l.proxy.count("lbd_filter_events_total", "filter", "limit", "event", event)))
+		}
+		return sum
+	}
+	if got := fmt.Sprint(passed, events("would_delay"), events("would_reject")); got != "80 5 65" {
+		t.Errorf("passed, delayed and rejected: got %s, want 80 5 65", got)
+	}
+}

@@ -1,0 +1,110 @@
+package proxy
+
+import (
+	"fmt"
+	"slices"
+
+	"github.com/cirque-lb/lb/internal/config"
+	"github.com/cirque-lb/lb/internal/l7/bypass"
+	"github.com/cirque-lb/lb/internal/l7/engine"
+	"github.com/cirque-lb/lb/internal/l7/h1"
+	"github.com/cirque-lb/lb/internal/l7/httpmsg"
+	"github.com/cirque-lb/lb/internal/l7/route"
+	"github.com/cirque-lb/lb/internal/l7/stock"
+	"github.com/cirque-lb/lb/internal/netlist"
+	"github.com/cirque-lb/lb/l7"
+)
+
+// Explanation is the result of Explain.
+type Explanation struct {
+	Route   *config.Route // route of the request; nil if none matches
+	Refused *l7.Error     // the request is rejected with this error; nil if it is not
+	// Mismatches has an entry for each route of the configuration: the first condition
+	// that the request does not meet (listener, host, sni, path, method, client, not, or header, query or
+	// cookie with the name),
+	// "redirect" if the route would redirect the request to itself, or "" if it matches.
+	Mismatches []string
+	// The filters of the listener and the route, divided by the result of their conditions.
+	Applied, Skipped []*config.FilterSpec
+}
+
+// Explain selects the route of a request as a proxy with this configuration does. Parse the configuration with the
+// checks of its filters, because they declare their roles then. files has the contents of those that conditions name. It
+// fails if the listener does not exist or a route is invalid.
+func Explain(c *config.Config, files map[string][]byte, r *l7.Request) (Explanation, error) {
+	out := Explanation{Mismatches: make([]string, len(c.Routes))}
+	l := c.Listener(r.Listener)
+	if l == nil {
+		return out, fmt.Errorf("no listener %q", r.Listener)
+	}
+	var host h1.Authority
+	limits := engine.LimitsOf(c)
+	err := h1.CheckTarget(r.Method, r.Target, &limits)
+	if err == nil {
+		host, err = h1.CheckHost(r.HostOrLocal())
+	}
+	if err != nil {
+		out.Refused = httpmsg.RequestError(err)
+		return out, nil
+	}
+	router, err := route.NewRouter(c, files)
+	if err != nil {
+		return out, err
+	}
+	s := router.Receive(r)
+	for i, rule := range router.Rules {
+		if out.Mismatches[i] = "listener"; rule.IsOn(r.Listener) {
+			out.Mismatches[i] = rule.Mismatch(s, host)
+		}
+	}
+	table, err := router.Table(l)
+	if err != nil {
+		return out, err
+	}
+	switch rule, err := table.Select(s, host, l.Normalize, new(route.Host)); {
+	case err != nil:
+		out.Refused = httpmsg.RequestError(err)
+	case rule != nil:
+		out.Route = rule.Config
+		out.Mismatches[rule.Position] = "" // mismatch tests only the canonical path
+	}
+	if out.Refused == nil {
+		readings := route.ReadingsOf(s, host, l.Normalize)
+		err = out.selectFilters(l, &readings, router.Networks)
+	}
+	return out, err
+}
+
+// selectFilters sets Applied and Skipped, or Refused.
+func (e *Explanation) selectFilters(l *config.Listener, r *route.Readings, networks *netlist.Files) error {
+	filters := l.Filters
+	if e.Route != nil {
+		filters = slices.Concat(filters, e.Route.Filters)
+	}
+	for i := range filters {
+		f, applies := &filters[i], true
+		c, err := route.NewCondition(f, f.Role(), networks)
+		if err != nil {
+			return fmt.Errorf("filter %s: %w", f.Name, err)
+		}
+		if c != nil {
+			applies, err = c.Applies(r)
+		}
+		switch {
+		case err != nil:
+			e.Route, e.Applied, e.Skipped, e.Refused = nil, nil, nil, httpmsg.RequestError(err)
+			return nil
+		case applies:
+			e.Applied = append(e.Applied, f)
+		default:
+			e.Skipped = append(e.Skipped, f)
+		}
+	}
+	return nil
+}
+
+// Bypasses returns notes about requests that reach backends around a route that authorizes or refuses requests. The first two
+// arguments are those of Explain. The notes quote their lines if the configuration was parsed with Options.Notes.
+func Bypasses(c *config.Config, files map[string][]byte, filters map[string]stock.Builder) (config.Errors, error) {
+	return bypass.Find(c, files, filters)
+}

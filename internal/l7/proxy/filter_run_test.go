@@ -1,0 +1,117 @@
+package proxy
+
+import (
+	"context"
+	"errors"
+	"math"
+	"slices"
+	"strings"
+	"sync/atomic"
+	"testing"
+
+	"github.com/cirque-lb/lb/internal/config"
+	"github.com/cirque-lb/lb/internal/stats"
+	"github.com/cirque-lb/lb/l7"
+)
+
+func TestRunLastsFromTheCommitToTheLastRequestOfItsFilter(t *testing.T) {
+	t.Parallel()
+	type runs struct{ started, ended atomic.Int64 }
+	var busy, idle, kept runs
+	filterOf := func(r *runs) l7.Filter {
+		return l7.Filter{Run: func(ctx context.Context) error {
+			r.started.Add(1)
+			<-ctx.Done()
+			r.ended.Add(1)
+			return nil
+		}}
+	}
+	received, respond := make(chan bool), make(chan bool)
+	o := startOrigin(t, func(c *peer) {
+		received <- c.request() != ""
+		<-respond
+		c.send(ok)
+	})
+	filters := map[string]l7.Filter{"busy": filterOf(&busy), "idle": filterOf(&idle), "kept": filterOf(&kept)}
+	l := startLab(t, labOptions{threads: 2, filters: filters}, pool(o.addr))
+	commit := func(document string, really bool) {
+		accept := func(config.Node) error { return nil }
+		checks := map[string]func(config.Node) error{"busy": accept, "idle": accept, "kept": accept}
+		cfg, err := config.Parse([]byte(document), config.Options{Filters: checks})
+		if err != nil {
+			t.Fatal(err)
+		}
+		s, err := l.proxy.Prepare(1, cfg, nil)
+		if err != nil {
+			t.Fatal(err)
+		}
+		if really {
+			l.proxy.Commit(s)
+		}
+	}
+	all := strings.Replace(routeWithFilters([]string{"kept", "busy"}, o.addr),
+		"routes:\n", "routes:\n  - { match: { path: /idle }, filters: [idle: {}], pool: app }\n", 1)
+	commit(all, false)
+	commit(all, true)
+	c := l.dial().send("GET / HTTP/1.1\r\nHost: a\r\n\r\n")
+	<-received
+
+	commit(routeWithFilters([]string{"kept"}, o.addr), true)
+	l.await(func() bool { return idle.ended.Load() == 1 }) // so a usage scan has run
+	if busy.ended.Load() != 0 {
+		t.Error("Run ended during a request of its filter")
+	}
+	close(respond)
+	c.response().want(t, "200", "ok")
+	l.await(func() bool { return busy.ended.Load() == 1 && kept.started.Load() > 0 })
+	if busy.started.Load() != 1 || kept.started.Load() != 1 || kept.ended.Load() != 0 {
+		t.Errorf("%d and %d starts, %d ends of the kept filter; want 1, 1, 0", busy.started.Load(), kept.started.Load(), kept.ended.Load())
+	}
+	l.proxy.Flush()
+	l.await(func() bool { return kept.ended.Load() == 1 })
+}
+
+func TestRunStartsAgainAfterAPanicOrAnError(t *testing.T) {
+	t.Parallel()
+	var panics, fails atomic.Int64
+	l := startLab(t, labOptions{filters: map[string]l7.Filter{
+		"panics": {Run: func(context.Context) error {
+			if panics.Add(1) == 1 {
+				panic("once")
+			}
+			return nil
+		}},
+		"fails": {Run: func(context.Context) error { fails.Add(1); return errors.New("always") }},
+	}}, routeWithFilters([]string{"panics", "fails"}, startOrigin(t, respondWith(ok)).addr))
+	l.await(func() bool { return panics.Load() == 2 && fails.Load() >= 2 })
+	l.dial().get("/").want(t, "200", "ok")
+	if l.count("lbd_filter_panics_total") != 1 || l.proxy.count("lbd_filter_events_total", "filter", "fails", "event", "run_failed") < 1 {
+		t.Error("the panic or the error is not counted")
+	}
+}
+
+func TestGaugesAreThoseOfTheRunningFilters(t *testing.T) {
+	t.Parallel()
+	var length atomic.Int64
+	backend := closedPort(t)
+	l := startLab(t, labOptions{filters: map[string]l7.Filter{
+		"list": {Gauges: func(set func(string, float64)) {
+			set("entries", float64(length.Load()))
+			set("entries", math.NaN())
+			set("Not valid", 1)
+		}},
+		"other": {Gauges: func(set func(string, float64)) { set("entries", 10); panic("always") }},
+	}}, routeWithFilters([]string{"list", "other"}, backend))
+	want := func(v float64) {
+		t.Helper()
+		all := slices.DeleteFunc(l.proxy.Stats().Samples, func(s stats.Sample) bool { return s.Name != "lbd_filter_state" })
+		if len(all) != 1 || !all[0].Gauge || all[0].Value != v || all[0].Labels[1] != "entries" {
+			t.Errorf("got %+v, want entries with %v", all, v)
+		}
+	}
+	length.Store(3)
+	want(13)
+	length.Store(2)
+	l.configure(routeWithFilters([]string{"list"}, backend))
+	want(2)
+}

@@ -1,0 +1,213 @@
+package quic
+
+import (
+	"context"
+	"crypto/tls"
+	"errors"
+	"net"
+	"net/netip"
+	"sync"
+	"sync/atomic"
+
+	quicgo "github.com/quic-go/quic-go"
+
+	"github.com/cirque-lb/lb/internal/l7/fairshare"
+)
+
+// Limits of the unfinished handshakes of a socket.
+const (
+	// Above this number, clients must first prove their address by a Retry (RFC 9000, section 8.1.2),
+	// so that forged packets cause no handshake.
+	busyHandshakes = 512
+	// A busy socket permits this number per client, so that one client cannot lock others out.
+	clientHandshakes = 32
+	maxHandshakes    = 1024
+)
+
+// Policy is the treatment of a new client.
+type Policy struct {
+	Refuse    bool
+	Retry     bool       // it must prove its address even if the socket is not busy
+	EarlyData bool       // it may send requests before the end of the handshake (0-RTT)
+	Requests  int        // bidirectional streams that it may open at the same time; 0: 100
+	Client    netip.Addr // equal for addresses that share the limit of one client
+}
+
+// Result is the outcome of an attempt to connect.
+type Result string
+
+// The results. After ResultRetry the client makes another attempt.
+const (
+	ResultOK       Result = "ok"
+	ResultRetry    Result = "retry"
+	ResultRejected Result = "rejected"
+	ResultFailed   Result = "failed"
+	ResultTimeout  Result = "timeout"
+)
+
+// needsRetry implements quicgo.Transport.VerifySourceAddress, for clients without a valid token.
+func (s *Socket) needsRetry(peer net.Addr) bool {
+	if s.Handshakes() < busyHandshakes && !s.options.Admit(addrPort(peer)).Retry {
+		return false
+	}
+	s.options.Count(ResultRetry)
+	return true
+}
+
+// configFor implements quicgo.Config.GetConfigForClient.
+func (s *Socket) configFor(client *quicgo.ClientInfo) (*quicgo.Config, error) {
+	c, policy := s.config(), s.options.Admit(addrPort(client.RemoteAddr))
+	c.Allow0RTT, c.MaxIncomingStreams = policy.EarlyData, int64(policy.Requests)
+	if window := s.options.Budget.streamWindow(fairshare.Network(addrPort(client.RemoteAddr).Addr())); window > 2*streamWindow {
+		c.MaxStreamReceiveWindow = uint64(window)
+		c.InitialConnectionReceiveWindow, c.MaxConnectionReceiveWindow = uint64(pausedStreams*window), uint64(pausedStreams*window)
+	}
+	return c, nil
+}
+
+// Failure describes a handshake that TLS has ended.
+type Failure struct {
+	Peer       netip.AddrPort
+	ServerName string // see NoteServerName
+	Alert      uint8
+	Remote     bool // the client sent the alert
+	Err        error
+}
+
+// NoteServerName keeps the name in a ClientHello for the Failure of its handshake.
+func NoteServerName(hello *tls.ClientHelloInfo) {
+	if h, ok := hello.Context().Value(handshakeKey{}).(*handshake); ok {
+		h.serverName.Store(hello.ServerName)
+	}
+}
+
+var errRefused = errors.New("connection refused")
+
+// begin implements quicgo.Transport.ConnContext: a handshake begins.
+func (s *Socket) begin(ctx context.Context, client *quicgo.ClientInfo) (context.Context, error) {
+	policy := s.options.Admit(addrPort(client.RemoteAddr))
+	h := new(handshake)
+	if client.AddrVerified {
+		h.client = policy.Client
+	}
+	if policy.Refuse || s.refusing.Load() || !s.handshakes.add(h.client) {
+		s.options.Count(ResultRejected)
+		return nil, errRefused
+	}
+	h.network, h.unread = policy.Client, &unread{budget: s.options.Budget, streams: map[quicgo.StreamID]*unreadStream{}}
+	context.AfterFunc(ctx, h.unread.end)
+	h.stopWatch = context.AfterFunc(ctx, func() {
+		err := context.Cause(ctx)
+		if e, ok := errors.AsType[*quicgo.TransportError](err); ok && e.ErrorCode.IsCryptoError() {
+			name, _ := h.serverName.Load().(string)
+			s.options.Failed(Failure{addrPort(client.RemoteAddr), name, uint8(e.ErrorCode), e.Remote, err})
+		}
+		s.endHandshake(h, resultOf(err))
+	})
+	return context.WithValue(ctx, handshakeKey{}, h), nil
+}
+
+func resultOf(err error) Result {
+	var idle *quicgo.IdleTimeoutError
+	var handshake *quicgo.HandshakeTimeoutError
+	if errors.As(err, &idle) || errors.As(err, &handshake) {
+		return ResultTimeout
+	}
+	return ResultFailed
+}
+
+func (s *Socket) endHandshake(h *handshake, r Result) {
+	s.handshakes.remove(h.client)
+	s.options.Count(r)
+}
+
+// handshake is an unfinished handshake.
+type handshake struct {
+	serverName atomic.Value // string
+	client     netip.Addr   // invalid: the address may be forged
+	stopWatch  func() bool  // false: the handshake was counted as a failure
+	network    netip.Addr   // client after the handshake
+	unread     *unread
+}
+
+type handshakeKey struct{}
+
+func handshakeOf(ctx context.Context) *handshake { return ctx.Value(handshakeKey{}).(*handshake) }
+
+// runAccept receives connections after their ClientHello, until Close.
+func (s *Socket) runAccept(listener *quicgo.EarlyListener) {
+	for {
+		raw, err := listener.Accept(context.Background())
+		if err != nil {
+			return
+		}
+		go s.runHandshake(&Conn{socket: s, raw: raw})
+	}
+}
+
+// runHandshake passes a connection to the owner after its handshake. It does so at once for early
+// data, but only from a proven address, because filters and limits trust the address.
+func (s *Socket) runHandshake(c *Conn) {
+	h := handshakeOf(c.raw.Context())
+	c.unread = h.unread
+	c.unread.attach(c.raw, h.client)
+	early := h.client.IsValid() && c.raw.ConnectionState().Used0RTT
+	if early {
+		c.post(c.start)
+	}
+	select {
+	case <-c.raw.HandshakeComplete():
+	case <-c.raw.Context().Done():
+		return
+	}
+	c.unread.attach(c.raw, h.network)
+	if !h.stopWatch() {
+		return
+	}
+	c.post(func() {
+		if early {
+			c.deliverPostponed()
+		} else {
+			c.start()
+		}
+		s.endHandshake(h, ResultOK) // last, so that the owner always counts a handshake or a connection
+	})
+}
+
+// Handshakes returns the number of unfinished handshakes.
+func (s *Socket) Handshakes() int {
+	s.handshakes.mu.Lock()
+	defer s.handshakes.mu.Unlock()
+	return s.handshakes.total
+}
+
+// handshakeCounts counts unfinished handshakes. All unproven addresses count as one client.
+type handshakeCounts struct {
+	mu       sync.Mutex
+	total    int
+	byClient map[netip.Addr]int
+}
+
+// add counts a handshake if the limits permit it.
+func (c *handshakeCounts) add(client netip.Addr) bool {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if c.total >= maxHandshakes || c.total >= busyHandshakes && c.byClient[client] >= clientHandshakes {
+		return false
+	}
+	if c.byClient == nil {
+		c.byClient = map[netip.Addr]int{}
+	}
+	c.total++
+	c.byClient[client]++
+	return true
+}
+
+func (c *handshakeCounts) remove(client netip.Addr) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	c.total--
+	if c.byClient[client]--; c.byClient[client] == 0 {
+		delete(c.byClient, client)
+	}
+}

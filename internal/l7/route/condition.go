@@ -1,0 +1,160 @@
+package route
+
+import (
+	"errors"
+	"net/netip"
+	"slices"
+	"strings"
+
+	"github.com/cirque-lb/lb/internal/config"
+	"github.com/cirque-lb/lb/internal/l7/h1"
+	"github.com/cirque-lb/lb/internal/l7/urlpath"
+	"github.com/cirque-lb/lb/internal/netlist"
+	"github.com/cirque-lb/lb/l7"
+)
+
+// Condition is the when and unless of a filter. It never changes.
+type Condition struct {
+	when, unless []listenerMatcher
+	role         config.Role // of the filter
+}
+
+// listenerMatcher is a matcher with the listeners that a Table would select it by.
+type listenerMatcher struct {
+	matcher
+	config *config.Match
+}
+
+// Applies reports whether a filter runs for a request. If the readings of the request disagree, a guard runs and a cache
+// does not. Any other filter may add or remove rights, so the request then gets an error, as it would from Select.
+func (c *Condition) Applies(r *Readings) (bool, error) {
+	if method := r.session.Request.Method; c.role.Has(config.Caches) && method != "GET" && method != "HEAD" {
+		return true, nil // it stores nothing, and must invalidate the responses of other clients
+	}
+	switch applies := c.holds(&r.lookup); {
+	case r.agree(c, applies):
+		return applies, nil
+	case c.role.Has(config.Authorizes | config.AddsNoRights):
+		return true, nil
+	case c.role.Has(config.Caches):
+		return false, nil
+	}
+	return false, errUnclearCondition
+}
+
+var errUnclearCondition = errors.New("backends read this request in different ways, and only some of them meet the condition of a filter")
+
+func (c *Condition) holds(k *lookup) bool {
+	matches := func(m listenerMatcher) bool { return m.isOn(k.session.Request.Listener) && m.matches(k) }
+	return (c.when == nil || slices.ContainsFunc(c.when, matches)) && !slices.ContainsFunc(c.unless, matches)
+}
+
+// AppliesToConnection reports whether the Connect phase of a filter runs. It does if the filter could apply to a request
+// of this client.
+func (c *Condition) AppliesToConnection(listener string, client netip.AddrPort) bool {
+	k := &lookup{session: &l7.Session{Request: &l7.Request{Client: client}}}
+	may := func(m listenerMatcher) bool {
+		return m.isOn(listener) && m.matchClient(k.session) && (m.config.NeedsRequest() || m.matches(k))
+	}
+	must := func(m listenerMatcher) bool { return !m.config.NeedsRequest() && may(m) }
+	return (c.when == nil || slices.ContainsFunc(c.when, may)) && !slices.ContainsFunc(c.unless, must)
+}
+
+func (m *listenerMatcher) isOn(listener string) bool {
+	written, _, _ := strings.Cut(listener, ":") // see config.Listener.WrittenName
+	return len(m.config.Listener) == 0 || slices.Contains(m.config.Listener, written)
+}
+
+// NewCondition compiles the conditions of a filter with a role, or returns nil if it has none. files has those that they name.
+func NewCondition(f *config.FilterSpec, role config.Role, files *netlist.Files) (c *Condition, err error) {
+	if !f.IsConditional() {
+		return nil, nil
+	}
+	c = &Condition{role: role}
+	if c.when, err = newListenerMatchers(f.When, files); err == nil {
+		c.unless, err = newListenerMatchers(f.Unless, files)
+	}
+	return c, err
+}
+
+func newListenerMatchers(list []config.Match, files *netlist.Files) (all []listenerMatcher, _ error) {
+	for i := range list {
+		m, err := newMatcher(&list[i].Conditions, list[i].Not, i, files)
+		if err != nil {
+			return nil, err
+		}
+		all = append(all, listenerMatcher{m, &list[i]})
+	}
+	return all, nil
+}
+
+// Readings has the ways in which backends may read a request.
+type Readings struct {
+	lookup           // the canonical one
+	paths   []string // nil: all backends read the path alike
+	tooMany bool     // to list them
+}
+
+// ReadingsOf returns the readings of a request. The arguments are those of Select.
+func ReadingsOf(s *l7.Session, host h1.Authority, normalize bool) Readings {
+	path, unambiguous := urlpath.OfTarget(s.Request.Target)
+	r := Readings{lookup: lookup{session: s, host: host.Name, port: host.Port, path: path}}
+	if unambiguous || !strings.HasPrefix(path, "/") {
+		return r
+	}
+	if r.path = l7.CanonicalPath(path); normalize {
+		path = l7.Normal(path)
+	}
+	all, err := urlpath.Readings(path)
+	for i := range all {
+		all[i] = urlpath.DecodeEscapes(all[i], urlpath.Visible)
+	}
+	r.paths, r.tooMany = all, err != nil
+	return r
+}
+
+// agree reports whether a condition has the result of the canonical reading in all others. It must follow that one.
+func (r *Readings) agree(c *Condition, want bool) bool {
+	if r.tooMany && c.comparesPaths() {
+		return false
+	}
+	k, method := r.lookup, r.session.Request.Method
+	for _, k.unknownMethod = range [...]bool{false, true} {
+		if k.unknownMethod && method == strings.ToUpper(method) {
+			break
+		}
+		if k.path = r.path; k.unknownMethod && c.holds(&k) != want || !c.holdsForOtherValues(&k, want) {
+			return false
+		}
+		for _, k.path = range r.paths {
+			if c.holds(&k) != want || !c.holdsForOtherValues(&k, want) {
+				return false
+			}
+		}
+	}
+	return true
+}
+
+// holdsForOtherValues is Table.withValueReadings for a condition.
+func (c *Condition) holdsForOtherValues(k *lookup, want bool) bool {
+	semicolons := strings.Contains(k.session.Request.Query(), ";")
+	if !k.repeats && !k.spellings && !semicolons {
+		return true
+	}
+	other := *k
+	for _, other.values = range otherReadings {
+		if other.values.semicolons && !semicolons || other.values.spellings && !other.spellings {
+			continue
+		}
+		if c.holds(&other) != want {
+			return false
+		}
+	}
+	return true
+}
+
+func (c *Condition) comparesPaths() bool {
+	hasPaths := func(m matcher) bool { return m.paths != nil }
+	compares := func(m listenerMatcher) bool { return hasPaths(m.matcher) || slices.ContainsFunc(m.not, hasPaths) }
+	return slices.ContainsFunc(c.when, compares) || slices.ContainsFunc(c.unless, compares)
+}

@@ -1,0 +1,192 @@
+package route
+
+import (
+	"math"
+	"slices"
+	"strings"
+
+	"github.com/cirque-lb/lb/internal/l7/httpfield"
+	"github.com/cirque-lb/lb/internal/urlquery"
+)
+
+// routeGroup has the routes with the same host and path. They differ only in their
+// methods, header fields, query parameters and cookies.
+type routeGroup struct {
+	routes []int32 // indices, in the order of the configuration
+	// byCondition has the routes of a long group by one of their conditions. Routes
+	// without conditions have the zero value as their key. It is nil if the group is short.
+	byCondition  map[condition][]int32
+	fieldLengths uint64 // bit n: a header field in byCondition has a name with n bytes (modulo 64)
+	hasQueries   bool   // byCondition has query parameters
+	hasCookies   bool
+	hasNames     bool // byCondition has names without a value
+}
+
+// fewRoutes is the size up to which it is faster to compare all routes than to use a map.
+const fewRoutes = 8
+
+// condition is a method, or a header field, query parameter or cookie that a route requires. For a
+// pattern it has only the name. Names and methods are hashed without case.
+// A collision only adds routes to compare.
+type condition struct {
+	name     uint64
+	value    string
+	anyValue bool
+}
+
+// Kinds of conditions. The hash of a name begins with its kind.
+const (
+	byMethod uint64 = iota + 1
+	byField
+	byQuery
+	byCookie
+)
+
+func conditionOf(kind uint64, name, value string) condition {
+	hash := kind
+	for i := range len(name) {
+		hash = (hash ^ uint64(httpfield.NameByte(name[i]))) * 1099511628211 // as FNV-1a
+	}
+	return condition{name: hash, value: value}
+}
+
+func (g *routeGroup) add(i int) {
+	if n := len(g.routes); n == 0 || g.routes[n-1] != int32(i) { // a route may list a host twice
+		g.routes = append(g.routes, int32(i))
+	}
+}
+
+// index builds byCondition of a long group. The key of a route is its rarest condition in
+// the group.
+func (g *routeGroup) index(routes []*Rule) {
+	if len(g.routes) <= fewRoutes {
+		return
+	}
+	counts := map[condition]int{}
+	for _, i := range g.routes {
+		for _, any := range routes[i].match.conditions() {
+			for _, c := range any {
+				counts[c]++
+			}
+		}
+	}
+	g.byCondition = map[condition][]int32{}
+	for _, i := range g.routes {
+		m := &routes[i].match
+		rarest, least := []condition{{}}, math.MaxInt
+		for _, any := range m.conditions() {
+			sum := 0
+			for _, c := range any {
+				sum += counts[c]
+			}
+			if sum < least {
+				rarest, least = any, sum
+			}
+		}
+		for _, c := range rarest {
+			g.byCondition[c] = append(g.byCondition[c], i)
+		}
+		g.hasNames = g.hasNames || rarest[0].anyValue
+		for _, c := range m.values {
+			if c.source == fromHeader {
+				g.fieldLengths |= 1 << (len(c.name) % 64)
+			}
+			g.hasQueries, g.hasCookies = g.hasQueries || c.source == fromQuery, g.hasCookies || c.source == fromCookie
+		}
+	}
+}
+
+// conditions returns the conditions of a route. A request must meet one of each list.
+func (m *matcher) conditions() [][]condition {
+	var all [][]condition
+	if len(m.methods) > 0 {
+		var methods []condition
+		for _, method := range m.methods {
+			if c := conditionOf(byMethod, method, ""); !slices.Contains(methods, c) {
+				methods = append(methods, c)
+			}
+		}
+		all = append(all, methods)
+	}
+	for _, c := range m.values {
+		if c.absent || c.source == fromUpgrade {
+			continue
+		}
+		kind := [...]uint64{fromHeader: byField, fromQuery: byQuery, fromCookie: byCookie}[c.source]
+		oneOf := []condition{{name: conditionOf(kind, c.name, "").name, anyValue: true}}
+		if !c.anyValue && c.patterns == nil {
+			oneOf = nil
+			for _, value := range c.exact {
+				oneOf = append(oneOf, conditionOf(kind, c.name, value))
+			}
+		}
+		all = append(all, oneOf)
+	}
+	return all
+}
+
+// group searches the routes of a group.
+func (s *search) group(g *routeGroup) {
+	if g == nil {
+		return
+	}
+	if g.byCondition == nil {
+		s.list(g.routes)
+		return
+	}
+	// If a request repeats a field or a parameter, the same routes are compared again.
+	// The total must not exceed the number of routes in the group.
+	r, left := s.session.Request, len(g.routes)
+	left -= s.list(g.byCondition[condition{}])
+	left -= s.list(g.byCondition[conditionOf(byMethod, r.Method, "")])
+	for i := 0; i < len(r.Header) && left >= 0; i++ {
+		if f := &r.Header[i]; g.fieldLengths>>(len(f.Name)%64)&1 != 0 {
+			left -= s.named(g, conditionOf(byField, f.Name, f.Value))
+		}
+	}
+	if g.hasQueries {
+		for p := range urlquery.Parameters(r.Query(), s.values.semicolons) {
+			name := strings.TrimLeft(urlquery.Decode(p.Name), " ") // see Parameter.HasName
+			if left -= s.named(g, conditionOf(byQuery, name, urlquery.Decode(p.Value))); left < 0 {
+				break
+			}
+		}
+	}
+	if g.hasCookies {
+		for c := range httpfield.Cookies(r.Header) {
+			if left -= s.named(g, conditionOf(byCookie, c.Name, c.Value)); left < 0 {
+				break
+			}
+		}
+	}
+	if left < 0 {
+		s.list(g.routes)
+	}
+}
+
+// named searches the routes that require a value or only its name. It returns the number that it compared.
+func (s *search) named(g *routeGroup, c condition) (compared int) {
+	if compared = s.list(g.byCondition[c]); g.hasNames {
+		compared += s.list(g.byCondition[condition{name: c.name, anyValue: true}])
+	}
+	return compared
+}
+
+// list searches a list of routes, in order. It returns the number of routes that it
+// compared.
+func (s *search) list(routes []int32) (compared int) {
+	if s.from > 0 {
+		at, _ := slices.BinarySearch(routes, int32(s.from))
+		routes = routes[at:]
+	}
+	for n, i := range routes {
+		if int(i) >= s.best {
+			return n
+		}
+		if s.Routes[i].match.matchOthers(s.lookup) {
+			s.best = int(i)
+			return n
+		}
+	}
+	return len(routes)
+}

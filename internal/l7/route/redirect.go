@@ -1,0 +1,80 @@
+package route
+
+import (
+	"strings"
+
+	"github.com/cirque-lb/lb/internal/config"
+	"github.com/cirque-lb/lb/internal/config/placeholder"
+	"github.com/cirque-lb/lb/internal/l7/h1"
+	"github.com/cirque-lb/lb/internal/l7/stock"
+	"github.com/cirque-lb/lb/internal/l7/urlpath"
+	"github.com/cirque-lb/lb/l7"
+)
+
+// RedirectTo returns the host and the target to which a request is redirected; host is "" if it stays the same. The
+// errors are those of l7.Session.Expand.
+func RedirectTo(s *l7.Session, to *config.Redirect) (host, target string, err error) {
+	if host, err = expand(s, to.HostTemplate, to.Host); err != nil {
+		return "", "", err
+	}
+	if target, err = expand(s, to.PathTemplate, to.Path); err != nil {
+		return "", "", err
+	}
+	fragment := ""
+	if at := strings.IndexByte(target, '#'); at >= 0 {
+		target, fragment = target[:at], target[at:]
+	}
+	switch query := s.Request.Query(); {
+	case target == "" && to.Query == "drop":
+		target = s.Request.Path()
+	case target == "":
+		target = s.Request.Target
+	case to.Query != "keep" || query == "":
+	case strings.Contains(target, "?"):
+		target += "&" + query
+	default:
+		target += "?" + query
+	}
+	if path, _, _ := strings.Cut(target, "?"); to.MergeSlashes && strings.Contains(path, "//") {
+		target = urlpath.WithoutEmptySegments(path) + target[len(path):]
+	}
+	return host, target + fragment, nil
+}
+
+func expand(s *l7.Session, t *placeholder.Template, text string) (string, error) {
+	if t == nil {
+		return text, nil
+	}
+	return stock.Of(s).Expand(t)
+}
+
+// redirectsToItself reports whether a redirect has the URL of the request, so that the
+// client would repeat it without end. A redirect to https does that behind a proxy that
+// terminates TLS.
+func (r *Rule) redirectsToItself(k *lookup) bool {
+	to, s := r.Config.Redirect, k.session
+	if to == nil || to.MergeSlashes && strings.Contains(s.Request.Path(), "//") {
+		return false
+	}
+	scheme := s.Scheme()
+	if to.Scheme != "" && to.Scheme != scheme {
+		return false
+	}
+	rest := stock.Of(s)
+	selected := rest.Route
+	rest.Route = r.groups
+	host, target, err := RedirectTo(s, to)
+	rest.Route = selected
+	if err != nil {
+		return false
+	}
+	if host != "" {
+		a, _ := h1.ParseAuthority(host)
+		if a.Name != k.host || urlpath.PortOf(a, scheme) != urlpath.PortOf(h1.Authority{Port: k.port}, scheme) {
+			return false
+		}
+	}
+	target, _, _ = strings.Cut(target, "#") // clients do not send it
+	_, query, _ := strings.Cut(target, "?")
+	return (to.Path == "" || l7.CanonicalPath(target) == k.path) && query == s.Request.Query()
+}

@@ -1,0 +1,74 @@
+package route
+
+import (
+	"fmt"
+	"slices"
+
+	"github.com/cirque-lb/lb/internal/config"
+	"github.com/cirque-lb/lb/internal/l7/clientip"
+	"github.com/cirque-lb/lb/internal/l7/stock"
+	"github.com/cirque-lb/lb/internal/netlist"
+	"github.com/cirque-lb/lb/l7"
+)
+
+// Router selects routes for made-up requests, without a proxy. It is not safe for concurrent use.
+type Router struct {
+	Rules    []*Rule // of all routes
+	Networks *netlist.Files
+
+	trusted *clientip.Proxies
+	cleaner clientip.Cleaner
+	tables  map[*config.Listener]*Table
+}
+
+// NewRouter compiles the routes of a configuration whose filters have declared their roles. files has the contents
+// of those that conditions name.
+func NewRouter(c *config.Config, files map[string][]byte) (*Router, error) {
+	trusted, err := clientip.New(&c.Trusted, files)
+	if err != nil {
+		return nil, fmt.Errorf("trusted: %w", err)
+	}
+	x := &Router{Networks: &netlist.Files{Contents: files}, trusted: trusted, cleaner: clientip.Cleaner{Proxies: trusted}, tables: map[*config.Listener]*Table{}}
+	reserved := c.Reserved()
+	x.cleaner.Reserve(reserved.Identity, reserved.FromProxy)
+	for _, l := range c.Listeners {
+		for i := range l.Filters {
+			own := l.Filters[i].Reserved()
+			x.cleaner.Discard(l.Name, own.Discards, own.Copies)
+		}
+	}
+	for i, spec := range c.Routes {
+		var roles []config.Role
+		for j := range spec.Filters {
+			roles = append(roles, spec.Filters[j].Role())
+		}
+		rule, err := NewRule(spec, i, roles, x.Networks)
+		if err != nil {
+			return nil, fmt.Errorf("routes[%d]: %w", i, err)
+		}
+		x.Rules = append(x.Rules, rule)
+	}
+	return x, nil
+}
+
+// Receive removes the header fields that the peer of a request must not send, and returns its session.
+func (x *Router) Receive(r *l7.Request) *l7.Session {
+	s := &l7.Session{Request: r}
+	stock.Attach(s, nil, x.trusted)
+	r.Header = x.cleaner.Head(r.Listener, r.Client.Addr(), r.Header)
+	return s
+}
+
+// Table returns the routes of a listener. The first call builds it.
+func (x *Router) Table(l *config.Listener) (*Table, error) {
+	if t := x.tables[l]; t != nil {
+		return t, nil
+	}
+	t, err := NewTable(slices.DeleteFunc(slices.Clone(x.Rules), func(r *Rule) bool { return !r.IsOn(l.Name) }))
+	if err != nil {
+		return nil, err
+	}
+	t.RewritesPath = slices.ContainsFunc(l.Filters, func(f config.FilterSpec) bool { return f.Role().Has(config.RewritesPath) })
+	x.tables[l] = t
+	return t, nil
+}

@@ -1,0 +1,177 @@
+package route
+
+import (
+	"errors"
+	"fmt"
+	"slices"
+	"strings"
+
+	"github.com/cirque-lb/lb/internal/config"
+	"github.com/cirque-lb/lb/internal/l7/h1"
+	"github.com/cirque-lb/lb/internal/l7/urlpath"
+	"github.com/cirque-lb/lb/l7"
+)
+
+// lookup has the parts of a request that routes are compared with.
+type lookup struct {
+	session   *l7.Session
+	host      string // canonical: h1.Authority.Name
+	port      uint16 // 0 if the client sent none
+	path      string // canonical, or as some backend reads it
+	values    valueReading
+	repeats   bool // a condition has found its name several times
+	spellings bool // a condition has found its name in a spelling that only some backends accept
+	namedHost Host // set by firstMatch
+
+	unknownMethod bool // the backend does not read "get" as GET
+}
+
+// Host is the most specific host in the routes of a listener that matches a request, or zero if they name none. A
+// client can therefore select only among the hosts of the configuration.
+type Host struct {
+	ID   *HostID
+	Name string // ".suffix" or "prefix." for a wildcard, which point into the request; "~pattern"
+}
+
+// HostID stands for a host of a table by its address.
+type HostID hostRoutes
+
+// Requests with these errors get 400.
+var (
+	errUnclearPath   = errors.New("backends read this path in different ways, which lead to routes with different filters")
+	errUnclearValues = errors.New("backends read repeated fields or parameters in different ways, which lead to routes with different filters")
+	errUnclearDots   = errors.New("some backends resolve the dot segments of this path, and would then serve a path outside the one that a filter sets")
+)
+
+// Select returns the route of a request, or nil if none matches.
+//
+// The canonical path selects the route. But a backend may read the path or the query in
+// another way, and serve a resource that another route protects with its filters. So
+// Select also looks up the route of each other reading. If they differ, it returns the
+// one that has the filters of all of them. If there is none, the request gets an error. It
+// also gets one if a reading matches no route, or a route with redirect or respond.
+//
+// host is the parsed Host of the request. normalize is the key of its listener. Select sets named, also without a route.
+func (x *Table) Select(s *l7.Session, host h1.Authority, normalize bool, named *Host) (*Rule, error) {
+	path, unambiguous := urlpath.OfTarget(s.Request.Target)
+	k := lookup{session: s, host: host.Name, port: host.Port, path: path}
+	unambiguous = unambiguous || !strings.HasPrefix(path, "/") // OPTIONS *
+	if !unambiguous {
+		k.path = l7.CanonicalPath(path)
+	}
+	route := x.firstRule(&k)
+	*named = k.namedHost
+	if route == nil || route.respondsItself() {
+		return route, nil
+	}
+	if !x.sameFilters {
+		var err error
+		if route, err = x.strictest(route, k, unambiguous, normalize); err != nil {
+			return route, err
+		}
+	}
+	if !unambiguous && (x.RewritesPath || route.Role.Has(config.RewritesPath)) && urlpath.HasDotSegments(l7.Normal(path)) {
+		return route, errUnclearDots
+	}
+	return route, nil
+}
+
+// strictest compares the routes for all readings of a request and returns the one with
+// the filters of all others. first is the route for the canonical reading. unambiguous:
+// all backends read the path alike.
+func (x *Table) strictest(first *Rule, k lookup, unambiguous, normalize bool) (route *Rule, err error) {
+	if route = x.withValueReadings(first, &k); route == nil {
+		return first, errUnclearValues
+	}
+	if unambiguous {
+		return route, nil
+	}
+	path := k.session.Request.Path()
+	if normalize {
+		path = l7.Normal(path)
+	}
+	all, err := urlpath.Readings(path)
+	if err != nil {
+		return first, err
+	}
+	for _, reading := range all {
+		k.path = urlpath.DecodeEscapes(reading, urlpath.Visible)
+		if route = route.stricterOf(x.firstRule(&k)); route == nil {
+			return first, fmt.Errorf("%w: one is %s", errUnclearPath, k.path)
+		}
+		if route = x.withValueReadings(route, &k); route == nil {
+			return first, errUnclearValues
+		}
+	}
+	return route, nil
+}
+
+// withValueReadings returns the strictest of a route and those for the other readings of repeated values, or nil if there
+// is none. The path of k must have been looked up, which finds the repetitions.
+func (x *Table) withValueReadings(route *Rule, k *lookup) *Rule {
+	semicolons := strings.Contains(k.session.Request.Query(), ";")
+	if !x.matchesValues || !k.repeats && !k.spellings && !semicolons { // all readings agree
+		return route
+	}
+	for _, k.values = range otherReadings {
+		if k.values.semicolons && !semicolons || k.values.spellings && !k.spellings {
+			continue
+		}
+		if route = route.stricterOf(x.firstRule(k)); route == nil {
+			break
+		}
+	}
+	k.values = valueReading{}
+	return route
+}
+
+// stricterOf returns the route that covers the other one, or nil if neither does.
+func (r *Rule) stricterOf(other *Rule) *Rule {
+	switch {
+	case other == r || other != nil && r.covers(other):
+		return r
+	case other != nil && other.covers(r) && other.Config.Pool == r.Config.Pool && r.Config.Pool != "":
+		return other
+	}
+	return nil
+}
+
+// covers reports whether r has all filters of other, and no further ones except those that
+// add no rights. A headers filter, for example, may add a password to the request.
+func (r *Rule) covers(other *Rule) bool {
+	if r.respondsItself() || other.respondsItself() {
+		return false
+	}
+	for _, f := range other.appliedFilters {
+		if !slices.Contains(r.appliedFilters, f) {
+			return false
+		}
+	}
+	for _, f := range r.appliedFilters {
+		if !f.role.Has(config.AddsNoRights) && !slices.Contains(other.appliedFilters, f) {
+			return false
+		}
+	}
+	return true
+}
+
+// firstRule returns the first route that matches and does not redirect the request to
+// itself.
+func (x *Table) firstRule(k *lookup) *Rule {
+	for i := x.firstMatch(k, 0); i < len(x.Routes); i = x.firstMatch(k, i+1) {
+		if route := x.Routes[i]; !route.redirectsToItself(k) {
+			return route
+		}
+	}
+	return nil
+}
+
+// respondsItself reports whether the route has a redirect or a fixed response.
+func (r *Rule) respondsItself() bool { return r.Config.Redirect != nil || r.Config.Respond != nil }
+
+// appliedFilter is a filter of a route, with its settings as text. Routes with equal lists protect their pools in the
+// same way.
+type appliedFilter struct {
+	name, text string
+	role       config.Role
+}

@@ -1,0 +1,150 @@
+package route
+
+import (
+	"fmt"
+	"maps"
+	"slices"
+	"strings"
+
+	"github.com/cirque-lb/lb/internal/config"
+	"github.com/cirque-lb/lb/internal/l7/httpfield"
+	"github.com/cirque-lb/lb/internal/l7/patterns"
+	"github.com/cirque-lb/lb/internal/urlquery"
+)
+
+// valueReading describes how a backend reads header fields and query parameters that
+// occur several times.
+type valueReading struct {
+	uses       occurrence
+	semicolons bool // ";" separates parameters, as "&" does (HTML 4.01, appendix B.2.2)
+	spellings  bool // X.Role is the header X-Role, and " a" is not the parameter a; false: the opposite
+}
+
+// occurrence is the value that a backend uses if there are several with the same name.
+type occurrence uint8
+
+const (
+	anyValue   occurrence = iota // Express makes a list of them
+	firstValue                   // Java servlets and Go
+	lastValue                    // PHP, Rails and Django
+)
+
+// otherReadings has all readings but the zero value, which selects the route. Those with other spellings come last,
+// because any of the others can be the first to find such a spelling.
+var otherReadings = func() (all []valueReading) {
+	for _, spellings := range [...]bool{false, true} {
+		for _, uses := range [...]occurrence{anyValue, firstValue, lastValue} {
+			all = append(all, valueReading{uses, false, spellings}, valueReading{uses, true, spellings})
+		}
+	}
+	return all[1:]
+}()
+
+// source is the part of a request that has named values.
+type source uint8
+
+const (
+	fromHeader source = iota
+	fromQuery
+	fromCookie
+	fromUpgrade // a header that l7.Request keeps apart from the others
+)
+
+// valueMatch is a condition on a header, a parameter or a cookie.
+type valueMatch struct {
+	source   source
+	name     string
+	absent   bool
+	anyValue bool
+	exact    []string
+	patterns []*patterns.Matcher
+}
+
+func (c *valueMatch) String() string {
+	return [...]string{fromHeader: "header ", fromQuery: "query ", fromCookie: "cookie ", fromUpgrade: "header "}[c.source] + c.name
+}
+
+func newValueMatches(m *config.Conditions, position int) (all []valueMatch, _ error) {
+	for from, byName := range [...]map[string]config.Values{fromHeader: m.Header, fromQuery: m.Query, fromCookie: m.Cookie} {
+		for _, name := range slices.Sorted(maps.Keys(byName)) {
+			c := valueMatch{source: source(from), name: name, absent: len(byName[name]) == 0}
+			if c.source == fromHeader && httpfield.EqualFold(name, "upgrade") {
+				c.source = fromUpgrade
+			}
+			for _, text := range byName[name] {
+				switch pattern, ok := strings.CutPrefix(text, "~"); {
+				case !ok:
+					c.exact = append(c.exact, text)
+				case pattern == "":
+					c.anyValue = true
+				default:
+					re, err := patterns.Compile(pattern, position+len(c.patterns))
+					if err != nil {
+						return nil, fmt.Errorf("%s: %w", c.String(), err)
+					}
+					c.patterns = append(c.patterns, re)
+				}
+			}
+			all = append(all, c)
+		}
+	}
+	return all, nil
+}
+
+// unmetValue returns the first condition on a header, parameter or cookie that a request does not meet, or nil.
+func (m *matcher) unmetValue(k *lookup) *valueMatch {
+	for i := range m.values {
+		if !m.values[i].isMet(k) {
+			return &m.values[i]
+		}
+	}
+	return nil
+}
+
+// isMet reports whether a request meets the condition, and notes in k if that may depend on the reading.
+func (c *valueMatch) isMet(k *lookup) bool {
+	count, found := 0, false
+	lenient := k.values.spellings != (c.source == fromQuery)
+	see := func(value string, exact bool) {
+		if k.spellings = k.spellings || !exact; !exact && !lenient {
+			return
+		}
+		if count++; count == 1 || k.values.uses == lastValue || k.values.uses == anyValue && !found {
+			found = c.accepts(value)
+		}
+	}
+	switch r := k.session.Request; c.source {
+	case fromHeader:
+		httpfield.InHeader.Values(r.Header, r.Target, c.name, see)
+	case fromQuery:
+		part := httpfield.InQuery
+		if k.values.semicolons {
+			part = httpfield.InQueryWithSemicolons
+		}
+		part.Values(r.Header, r.Target, c.name, func(value string, exact bool) { see(urlquery.Decode(value), exact) })
+	case fromCookie:
+		httpfield.InCookie.Values(r.Header, r.Target, c.name, see)
+	case fromUpgrade:
+		if r.Upgrade != "" {
+			for protocol := range strings.SplitSeq(r.Upgrade, ",") { // the backend may choose any of them
+				see(strings.Trim(protocol, " \t"), true)
+			}
+		}
+	}
+	k.repeats = k.repeats || count > 1
+	return found || c.absent && count == 0
+}
+
+// accepts compares one value. The names of protocols have no case (RFC 9110, section 7.8).
+func (c *valueMatch) accepts(value string) bool {
+	return c.anyValue ||
+		slices.ContainsFunc(c.exact, func(one string) bool {
+			return one == value || c.source == fromUpgrade && httpfield.EqualFold(one, value)
+		}) ||
+		slices.ContainsFunc(c.patterns, func(re *patterns.Matcher) bool { return re.MatchString(value) })
+}
+
+// comparesValues reports whether there are conditions on fields, parameters or cookies.
+func (m *matcher) comparesValues() bool {
+	return len(m.values) > 0 || slices.ContainsFunc(m.not, func(not matcher) bool { return not.comparesValues() })
+}

@@ -1,0 +1,266 @@
+package server
+
+import (
+	"context"
+	"math"
+	"net/netip"
+	"strconv"
+	"time"
+
+	"golang.org/x/sys/unix"
+
+	"github.com/cirque-lb/lb"
+	"github.com/cirque-lb/lb/internal/config"
+	"github.com/cirque-lb/lb/internal/l7/engine"
+	"github.com/cirque-lb/lb/internal/l7/h1"
+	"github.com/cirque-lb/lb/internal/l7/handover"
+	"github.com/cirque-lb/lb/internal/l7/memlimit"
+	"github.com/cirque-lb/lb/internal/l7/quota"
+	"github.com/cirque-lb/lb/internal/l7/telemetry"
+)
+
+// This file enforces the limits on connections and memory. New clients are rejected above
+// limits.connections, the connection limit of a listener and limits.per_client, and when
+// only the file descriptors reserved for backends are left. Without a descriptor for a
+// backend connection a request gets a 503. When memory use approaches limits.memory, the
+// proxy first ends keep-alive, then rejects the requests of the largest clients.
+
+// admit counts a new client, or returns the reason to reject it.
+func (a *acceptor) admit(v *engine.View, l *engine.Listener, fd int, peer netip.AddrPort) (connectionUses, lb.Reason) {
+	p := a.thread.Server
+	limits := &v.Config.Limits
+	if !l.ForNodes() {
+		if p.Bans.Contains(peer.Addr()) {
+			return connectionUses{}, lb.SourceBlocked
+		}
+		if reason := p.protection.Load().rejectsConnection(peer.Addr()); reason != "" {
+			return connectionUses{}, reason
+		}
+	}
+	switch {
+	case v.ListenerDrains(a.listener):
+		return connectionUses{}, lb.Draining
+	case p.Memory.Level.Load() >= memlimit.Exceeded && p.Memory.Rejects(soleClient(v, l, peer.Addr())):
+		return connectionUses{}, lb.MemoryLimit
+	case int64(fd) >= p.BackendDescriptor.Load():
+		return connectionUses{}, lb.NoDescriptors
+	}
+	allowed := connectionLimits{limits.Connections, l.Config.Connections, v.ClientLimit(peer.Addr()), l.ForNodes()}
+	if l.ForNodes() || expectsProxyHeader(l, peer.Addr()) {
+		allowed.client = 0 // each client behind the proxy counts separately
+	}
+	uses, reason := p.counts.acquire(a.key, v.ClientNetwork(peer.Addr()), allowed)
+	if reason != "" {
+		return uses, reason
+	}
+	p.Connections.Add(1)
+	a.openCount.Add(1)
+	return uses, ""
+}
+
+// The last file descriptors are reserved for connections to backends, because a client
+// cannot be served without a backend.
+const (
+	reservedShare = 8 // one descriptor in 8 is reserved
+	minReserved   = 8
+	maxReserved   = 512
+)
+
+// BackendDescriptor returns the lowest descriptor number that is reserved. The kernel
+// assigns the lowest free number. So if a client gets this one or a higher one, all
+// descriptors for clients are in use.
+func BackendDescriptor() int64 {
+	var limit unix.Rlimit
+	if unix.Getrlimit(unix.RLIMIT_NOFILE, &limit) != nil || limit.Cur > math.MaxInt32 {
+		return math.MaxInt32
+	}
+	n := int64(limit.Cur)
+	return n - min(max(n/reservedShare, minReserved), maxReserved)
+}
+
+// rejectConnection closes a connection that exceeds a limit. A plain HTTP client gets a 503
+// if that needs no waiting.
+func (t *Thread) rejectConnection(fd int, l *engine.Listener, name string, peer netip.AddrPort, reason lb.Reason) {
+	if reason == lb.SourceBlocked || reason == lb.SourceLimited {
+		t.resetConnection(fd, name, reason)
+		return
+	}
+	entry := telemetry.Record{Start: t.Loop.Time(), Client: peer, Listener: name, Reason: reason}
+	if l.Config.Protocol == config.ListenHTTP {
+		entry.Status, entry.Generated = 503, true
+		_, _ = unix.Read(fd, t.Loop.Input()[:16<<10]) // a close with unread bytes would send a RST, and the client could lose the response
+		_, _ = unix.Write(fd, rejection(reason))
+	}
+	unix.Close(fd)
+	t.countRejected(name, reason)
+	t.WriteRecord(&entry)
+}
+
+// countRejected counts a client connection that was accepted from the kernel and closed.
+func (t *Thread) countRejected(listener string, reason lb.Reason) {
+	t.Tally.Event("lbd_rejected_connections_total", "listener", listener, "reason", string(reason))
+}
+
+// rejection returns a complete 503 response.
+func rejection(reason lb.Reason) []byte {
+	text := "503 " + h1.Reason(503) + ": " + string(reason) + "\n"
+	return []byte("HTTP/1.1 503 " + h1.Reason(503) + "\r\nContent-Type: text/plain; charset=utf-8\r\nContent-Length: " + strconv.Itoa(len(text)) +
+		"\r\nRetry-After: 1\r\nConnection: close\r\n\r\n" + text)
+}
+
+// WatchMemory updates the memory level until ctx ends.
+func (srv *Server) WatchMemory(ctx context.Context) {
+	m := &srv.Memory
+	m.Init()
+	for pause := srv.NewPacer(); pause.Wait(ctx, memlimit.Interval, m.Level.Load() > memlimit.Normal); {
+		srv.shareMemory(ctx)
+		srv.logMemoryPressure()
+
+		m.FreeUnused(m.Used.Load())
+	}
+}
+
+// SetMemoryLevel applies a level.
+func (srv *Server) SetMemoryLevel(level int32) {
+	m := &srv.Memory
+	previous := m.Level.Swap(level)
+	if previous == level {
+		return
+	}
+	if level > memlimit.Normal && time.Since(m.LastWarning) > time.Minute {
+		m.LastWarning = time.Now()
+		srv.Log.Warn("memory pressure", "used", m.Used.Load(), "limit", m.Limit.Load(), "rejecting", level == memlimit.Exceeded)
+	}
+	if level == memlimit.Exceeded {
+		srv.OnEachThread(func(t *Thread) { t.RejectQueued() })
+	}
+	if previous == memlimit.Normal {
+		srv.OnEachThread(func(t *Thread) { t.Clients.Each(ClientConn.Drain) })
+	}
+}
+
+// logMemoryPressure logs that connections of clients that do not read were closed.
+func (srv *Server) logMemoryPressure() {
+	m := &srv.Memory
+	var closed uint64
+	for _, t := range srv.Threads {
+		closed += t.Loop.PressureClosed()
+	}
+	if closed > m.PressureClosed && time.Since(m.LastPressureWarning) > time.Minute {
+		m.LastPressureWarning = time.Now()
+		srv.Log.Warn("kernel TCP memory is short: closing connections of clients that do not read", "clients", closed-m.PressureClosed)
+		m.PressureClosed = closed
+	}
+}
+
+// SetMemoryLimit applies limits.memory.
+func (srv *Server) SetMemoryLimit(c *config.Config) {
+	limit := int64(c.Limits.Memory)
+	if limit == 0 {
+		limit = memlimit.OfHost() / 100 * 70 / int64(max(1, c.Workers.Processes))
+	}
+	srv.Unread.SetLimit(limit / 4)
+	srv.Memory.Limit.Store(limit)
+}
+
+// connectionCounts has the numbers of open client connections on this node. All workers share them,
+// so limits.connections, the limit of a listener and limits.per_client apply to the node.
+type connectionCounts struct {
+	table   *quota.Table
+	names   *quota.Counts // of all connections, by "", and of each listener, by its name
+	clients *quota.Counts
+	total   uint64 // key of all connections
+}
+
+func newConnectionCounts(t *quota.Table, clients *quota.Counts) connectionCounts {
+	c := connectionCounts{table: t, names: t.Counts("connections", nil), clients: clients}
+	c.total = c.names.Key("")
+	return c
+}
+
+// connectionUses is a connection in these counts.
+type connectionUses struct{ total, listener, client quota.Use }
+
+// connectionLimits are the limits for a new connection; 0: none.
+type connectionLimits struct {
+	total, listener, client int
+
+	// ofNode: the connection counts only in its listener, so that clients cannot lock out other nodes.
+	ofNode bool
+}
+
+// acquire counts a new connection, or returns the limit that rejects it.
+func (c *connectionCounts) acquire(listener uint64, client netip.Addr, limits connectionLimits) (u connectionUses, reason lb.Reason) {
+	var ok bool
+	if !limits.ofNode {
+		if u.total, ok = c.table.Acquire(c.total, limits.total); !ok {
+			return u, lb.ConnectionLimit
+		}
+	}
+	if u.listener, ok = c.table.Acquire(listener, limits.listener); !ok {
+		c.release(u)
+		return u, lb.ConnectionLimit
+	}
+	if u.client, ok = c.acquireClient(client, limits.client); !ok {
+		c.release(u)
+		return u, lb.ClientLimit
+	}
+	return u, ""
+}
+
+// acquireClient counts a connection of a client, which is a result of View.ClientNetwork. One without an address has no limit.
+func (c *connectionCounts) acquireClient(client netip.Addr, limit int) (quota.Use, bool) {
+	if !client.IsValid() {
+		return 0, true
+	}
+	return c.table.Acquire(c.clients.KeyOfAddress(client), limit)
+}
+
+func (c *connectionCounts) release(u connectionUses) {
+	c.table.Release(u.client)
+	c.table.Release(u.listener)
+	c.table.Release(u.total)
+}
+
+// memoryID differs for each memory, because the keys do.
+func (c *connectionCounts) memoryID() uint64 { return c.names.Key("\x00memory") }
+
+func (c *connectionCounts) moving(u connectionUses) handover.Counted {
+	return handover.Counted{Total: u.total, Listener: u.listener, Client: u.client, Process: c.table.Process(), Memory: c.memoryID()}
+}
+
+// takeOver counts a connection that another process handed over, without a limit.
+func (c *connectionCounts) takeOver(m handover.Counted, listener uint64, client netip.Addr) (u connectionUses) {
+	if m.Memory != c.memoryID() { // the other process belongs to an older version
+		m = handover.Counted{Process: -1}
+	}
+	u.total = c.table.TakeOver(c.total, m.Total, m.Process)
+	u.listener = c.table.TakeOver(listener, m.Listener, m.Process)
+	if client.IsValid() {
+		u.client = c.table.TakeOver(c.clients.KeyOfAddress(client), m.Client, m.Process)
+	}
+	return u
+}
+
+// expectsProxyHeader reports whether a connection from this address begins with a PROXY
+// header. That depends on the configured networks only. If the proxy detected the header
+// instead, any client could forge its address.
+func expectsProxyHeader(l *engine.Listener, from netip.Addr) bool {
+	if l.Config.ProxyProtocol == nil {
+		return false
+	}
+	for _, network := range l.Config.ProxyProtocol.From {
+		if network.Contains(from) {
+			return true
+		}
+	}
+	return false
+}
+
+// soleClient returns the address of a peer, or the invalid one if the peer carries many clients.
+func soleClient(v *engine.View, l *engine.Listener, peer netip.Addr) netip.Addr {
+	if l.ForNodes() || expectsProxyHeader(l, peer) || v.Trusts(peer) {
+		return netip.Addr{}
+	}
+	return peer
+}

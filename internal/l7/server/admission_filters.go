@@ -1,0 +1,50 @@
+package server
+
+import (
+	"errors"
+	"fmt"
+
+	"github.com/cirque-lb/lb"
+	"github.com/cirque-lb/lb/internal/l7/engine"
+	"github.com/cirque-lb/lb/internal/l7/telemetry"
+	"github.com/cirque-lb/lb/l7"
+)
+
+// filtersReject runs the Connect phases of the client's listener. If one rejects the connection, it counts and logs that
+// and calls c.closed; the caller then closes the socket.
+func (t *Thread) filtersReject(c *Client, hasRequests bool) bool {
+	l := t.ListenerOf(t.Engine.View.Load().Snapshot, c.Listener) // not that of the accept: a replaced filter's Run may have ended
+	if l == nil || l.Common == nil {
+		return false
+	}
+	filters := l.Common.Unrouted.Chain.Filters
+	for i := range filters {
+		if f := &filters[i]; f.Connect == nil || f.Condition != nil && !f.Condition.AppliesToConnection(c.Listener, c.peer()) {
+			continue
+		}
+		err := t.callConnect(&filters[i], &l7.Conn{Client: c.peer(), Local: c.local, Listener: c.Listener, HasRequests: hasRequests})
+		if err == nil {
+			continue
+		}
+		o := telemetry.Record{Start: t.Loop.Time(), Client: c.peer(), Listener: c.Listener, Reason: lb.FilterError}
+		if e, ok := errors.AsType[*l7.Error](err); ok && e.Reason != "" {
+			o.Reason, o.Source, o.Err = e.Reason, e.Source, e.Err
+		} else {
+			o.Err = fmt.Errorf("filter %s: %w", filters[i].Name, err)
+		}
+		t.countRejected(c.Listener, o.Reason)
+		t.WriteRecord(&o)
+		c.closed()
+		return true
+	}
+	return false
+}
+
+func (t *Thread) callConnect(f *engine.Filter, c *l7.Conn) (err error) {
+	defer func() {
+		if r := recover(); r != nil {
+			err = t.ReportPanic(f.Name, "Connect", r)
+		}
+	}()
+	return f.Connect(c)
+}

@@ -1,0 +1,155 @@
+package server
+
+import (
+	"net/netip"
+	"slices"
+	"time"
+
+	"golang.org/x/sys/unix"
+
+	"github.com/cirque-lb/lb"
+	"github.com/cirque-lb/lb/internal/config"
+	"github.com/cirque-lb/lb/internal/l7/quota"
+	"github.com/cirque-lb/lb/internal/netlist"
+)
+
+// protection applies the section protect to connections and QUIC packets. The fast path drops most of
+// them earlier, but it may be off, and does not see every interface. A nil protection permits everything.
+type protection struct {
+	settings             config.ProtectSettings
+	blocked              map[netip.Prefix]bool // false: exempt
+	lengths              []int                 // of these prefixes, the longest first
+	inFiles              netlist.List          // blocked unless a prefix above contains the source
+	connections, packets sourceRate
+}
+
+// sourceRate limits events per second and source in all workers. Those of one second may come at once.
+type sourceRate struct {
+	counts    *quota.Counts
+	perSecond int // 0: no limit
+}
+
+// SetProtection applies the section protect, and closes the connections of blocked sources.
+func (srv *Server) SetProtection(c config.ProtectSettings, inFiles netlist.List) {
+	if !c.LimitsSources() {
+		srv.protection.Store(nil)
+		return
+	}
+	blocks, _ := c.Blocks()
+	p := &protection{
+		settings:    c,
+		inFiles:     inFiles,
+		blocked:     make(map[netip.Prefix]bool, len(c.Block)+len(c.Allow)),
+		connections: sourceRate{srv.Limits.Counts("protect connections", nil), c.SYNsPerSecond},
+		packets:     sourceRate{srv.Limits.Counts("protect packets", nil), c.PacketsPerSecond},
+	}
+	for i, prefix := range slices.Concat(blocks, c.Allow) {
+		p.blocked[prefix.Masked()] = i < len(blocks)
+		p.lengths = append(p.lengths, prefix.Bits())
+	}
+	slices.SortFunc(p.lengths, func(a, b int) int { return b - a })
+	p.lengths = slices.Clone(slices.Compact(p.lengths))
+	srv.protection.Store(p)
+	if len(c.Block) > 0 {
+		srv.OnEachThread((*Thread).closeBlocked)
+	}
+}
+
+// SetBans replaces the banned networks, and closes their connections.
+func (srv *Server) SetBans(banned []netip.Prefix) {
+	var allowed []netip.Prefix
+	if v := srv.View.Load(); v != nil {
+		allowed = v.Config.Protect.Allow
+	}
+	if srv.Bans.Set(banned, allowed) && srv.View.Load() != nil {
+		srv.OnEachThread((*Thread).closeBlocked)
+	}
+}
+
+// closeBlocked applies only bans to listeners with the PROXY protocol, whose clients have the address in the header.
+func (t *Thread) closeBlocked() {
+	p, v := t.Server.protection.Load(), t.Engine.View.Load()
+	t.Clients.Each(func(c ClientConn) {
+		client := c.clientInfo()
+		l := v.Listeners[client.Listener]
+		if l == nil || l.ForNodes() {
+			return
+		}
+		blocked := t.Engine.Bans.Contains(client.addr)
+		if !blocked && p != nil && l.Config.ProxyProtocol == nil {
+			blocked, _ = p.lookUp(client.addr)
+		}
+		if blocked {
+			c.ForceClose()
+		}
+	})
+	t.EndBanned()
+}
+
+// rejectsConnection counts a new connection, and returns the reason to reject it, or "".
+func (p *protection) rejectsConnection(source netip.Addr) lb.Reason {
+	if p == nil {
+		return ""
+	}
+	return p.rejects(source, p.connections)
+}
+
+// rejectsPacket is the same for a packet.
+func (p *protection) rejectsPacket(source netip.Addr) lb.Reason {
+	if p == nil {
+		return ""
+	}
+	return p.rejects(source, p.packets)
+}
+
+func (p *protection) rejects(source netip.Addr, r sourceRate) lb.Reason {
+	blocked, listed := p.lookUp(source)
+	if blocked {
+		return lb.SourceBlocked
+	}
+	if listed || r.perSecond == 0 || !source.IsValid() {
+		return ""
+	}
+	interval := time.Second / time.Duration(r.perSecond)
+	if r.counts.Table().Take(r.counts.KeyOfAddress(p.settings.ClientNetwork(source).Addr()), time.Now(), interval, time.Second-interval) > 0 {
+		return lb.SourceLimited
+	}
+	return ""
+}
+
+// lookUp finds the longest prefix that contains the source.
+func (p *protection) lookUp(source netip.Addr) (blocked, listed bool) {
+	source = source.Unmap()
+	for _, bits := range p.lengths {
+		prefix, _ := source.Prefix(bits) // invalid if it is too long for IPv4
+		if blocked, listed = p.blocked[prefix]; listed {
+			return blocked, true
+		}
+	}
+	blocked = p.inFiles.Contains(source.WithZone(""))
+	return blocked, blocked
+}
+
+// resetConnection rejects a connection without a response and without a log record, as the fast path would.
+func (t *Thread) resetConnection(fd int, listener string, reason lb.Reason) {
+	reset(fd)
+	t.countRejected(listener, reason)
+}
+
+// reset closes a socket with an RST instead of a FIN.
+func reset(fd int) {
+	_ = unix.SetsockoptLinger(fd, unix.SOL_SOCKET, unix.SO_LINGER, &unix.Linger{Onoff: 1})
+	unix.Close(fd)
+}
+
+// drops reports whether protect drops a QUIC packet. The goroutine that reads the socket calls it.
+func (a *listenerH3) drops(source netip.Addr) bool {
+	reason := lb.SourceBlocked
+	if !a.thread.Engine.Bans.Contains(source) {
+		reason = a.thread.Server.protection.Load().rejectsPacket(source)
+	}
+	if reason != "" {
+		a.thread.Tally.Event("lbd_quic_dropped_packets_total", "reason", string(reason), "", "")
+	}
+	return reason != ""
+}

@@ -1,0 +1,106 @@
+package server
+
+import (
+	"errors"
+	"time"
+
+	"github.com/cirque-lb/lb/internal/l7/certs"
+	"github.com/cirque-lb/lb/internal/l7/engine"
+	"github.com/cirque-lb/lb/internal/l7/tlsconn"
+)
+
+// admits applies certs.Server.Admits to a connection. l is nil if its listener was removed.
+func admits(l *engine.Listener, security *tlsconn.Security, isRelay bool) error {
+	var secure *certs.Server
+	switch {
+	case l == nil:
+	case l.ForNodes(): // the key of the cluster admits them
+		return nil
+	case security == nil && isRelay && l.Config.Passthrough != nil: // the backend performs the handshake
+		return nil
+	default:
+		secure = l.Secure
+	}
+	return secure.Admits(security)
+}
+
+// admitsAfterHandshake checks a client against the running configuration, because its handshake may have used an earlier one.
+func (t *Thread) admitsAfterHandshake(c *Client) error {
+	return admits(t.ListenerOf(t.Engine.View.Load().Snapshot, c.Listener), c.security, false)
+}
+
+// awaitsHandshake reports whether a connection has yet to pass admitsAfterHandshake.
+func awaitsHandshake(conn ClientConn) bool {
+	switch c := conn.(type) {
+	case *HandshakeConn, *helloConn:
+		return true
+	case *postgresConn:
+		return c.secure == nil
+	case *proxyHeaderConn:
+		return c.listener.Secure != nil
+	}
+	return false
+}
+
+// candidate is an open connection whose listener has changed. It has the Client, because the ClientConn is replaced when the
+// connection enters another protocol.
+type candidate struct {
+	client  *Client
+	isRelay bool
+	owner   *engine.Listener // of its address, or nil
+}
+
+// readmitAtOnce is the time that readmit takes of one turn of the loop. After the renewal of a CA, each connection costs the
+// check of a signature.
+const readmitAtOnce = 10 * time.Millisecond
+
+// readmit closes the connections that their listeners no longer admit. The removal of a listener or of its client_ca rejects
+// no client, so those with a certificate first drain for drain.timeout; isOverdue: that time is over.
+func (t *Thread) readmit(all []candidate, isOverdue bool) {
+	rejected := map[*Client]error{}
+	var draining []candidate
+	for i, began := 0, time.Now(); i < len(all); i++ {
+		switch err := t.admitsOpen(all[i]); {
+		case errors.Is(err, certs.ErrNoCA) && !isOverdue:
+			draining = append(draining, all[i])
+		case err != nil:
+			rejected[all[i].client] = err
+		}
+		if rest := all[i+1:]; i%16 == 15 && time.Since(began) > readmitAtOnce {
+			t.Loop.Post(func() { t.readmit(rest, isOverdue) })
+			break
+		}
+	}
+	if len(rejected) > 0 {
+		t.closeRejected(rejected)
+	}
+	if len(draining) > 0 {
+		time.AfterFunc(t.followed.Config.Drain.Timeout, func() { t.Loop.Post(func() { t.readmit(draining, true) }) })
+	}
+}
+
+// admitsOpen checks a connection against its listener, and against the new one of its address if that could not continue it.
+func (t *Thread) admitsOpen(c candidate) error {
+	if c.owner != nil && c.owner.Config.Name != c.client.Listener && verifiesClients(c.owner.Config) {
+		if err := admits(c.owner, c.client.security, c.isRelay); err != nil {
+			return err
+		}
+	}
+	return admits(t.ListenerOf(t.followed, c.client.Listener), c.client.security, c.isRelay)
+}
+
+func (t *Thread) closeRejected(rejected map[*Client]error) {
+	var last *Client
+	closed := 0
+	t.Clients.Each(func(conn ClientConn) {
+		if c := conn.clientInfo(); rejected[c] != nil {
+			conn.ForceClose()
+			last = c
+			closed++
+		}
+	})
+	if closed > 0 {
+		t.Engine.Log.Info("closed connections that their listener no longer admits", "connections", closed,
+			"listener", last.Listener, "client", last.peer(), "why", rejected[last])
+	}
+}

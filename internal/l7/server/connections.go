@@ -1,0 +1,152 @@
+package server
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/cirque-lb/lb/internal/l7/engine"
+	"github.com/cirque-lb/lb/internal/l7/h2"
+	"github.com/cirque-lb/lb/internal/stats"
+)
+
+// FindConnections implements proxy.Proxy.Connections. Requests record nothing for it: each loop goes through its connections.
+func (srv *Server) FindConnections(ctx context.Context, q stats.ConnectionQuery) (stats.Connections, error) {
+	all := stats.Connections{Limit: q.Limit}
+	parts := engine.Gather(ctx, srv.Engine.Threads, func(t *engine.Thread) []stats.Connections {
+		return []stats.Connections{srv.Threads[t.Index].findConnections(q)}
+	})
+	if parts == nil {
+		return all, fmt.Errorf("wait for the event loops: %w", ctx.Err())
+	}
+	for _, part := range parts {
+		all.Add(part)
+	}
+	return all, nil
+}
+
+// selected is a connection that a selector matches.
+type selected struct {
+	conn            ClientConn
+	request         *engine.Exchange // the oldest one that matches, or nil
+	requests        int
+	age, requestAge time.Duration // -1 without a request
+}
+
+func oldestFirst(a, b selected) int {
+	return cmp.Or(cmp.Compare(b.requestAge, a.requestAge), cmp.Compare(b.age, a.age))
+}
+
+func (t *Thread) findConnections(q stats.ConnectionQuery) (found stats.Connections) {
+	var first []selected // sorted, up to q.Limit
+	var closing []ClientConn
+	now := t.Loop.Time().UnixNano()
+	t.Clients.Each(func(c ClientConn) {
+		s, ok := t.match(c, &q.ConnectionSelector, now)
+		if !ok {
+			return
+		}
+		if found.Matched++; q.Close {
+			closing = append(closing, c)
+		}
+		if i, _ := slices.BinarySearchFunc(first, s, oldestFirst); i < q.Limit && (len(first) < q.Limit || oldestFirst(s, first[q.Limit-1]) < 0) {
+			first = slices.Insert(first[:min(len(first), q.Limit-1)], i, s)
+		}
+	})
+	for _, s := range first {
+		found.List = append(found.List, s.describe())
+	}
+	t.OperatorCloses = true
+	for _, c := range closing {
+		if i := *c.index(); i < t.Clients.Length && *t.Clients.At(i) == c { // the end of another one may have closed it
+			c.ForceClose()
+		}
+	}
+	t.OperatorCloses = false
+	return found
+}
+
+// match omits the connections of other nodes. now is the Unix time in ns.
+func (t *Thread) match(c ClientConn, by *stats.ConnectionSelector, now int64) (s selected, ok bool) {
+	client := c.clientInfo()
+	s = selected{conn: c, age: time.Duration(max(0, now-client.opened)), requestAge: -1}
+	if client.Listener == engine.PeerListener || s.age < by.Age || by.Client.IsValid() && !by.Client.Contains(client.addr.Unmap().WithZone("")) {
+		return s, false
+	}
+	if p, isTCP := c.(*tcpProxy); isTCP {
+		return s, by.Route == "" && by.RequestAge == 0 && isBackend(p.upstream.backend, by.Backend)
+	}
+	eachExchange(c, func(x *engine.Exchange) {
+		if x == nil {
+			return
+		}
+		s.requests++
+		age := t.Loop.Now() - x.StartedAt
+		if age > s.requestAge && age >= by.RequestAge && isBackend(x.Backend, by.Backend) && (by.Route == "" || x.Route != nil && x.Route.Name == by.Route) {
+			s.request, s.requestAge = x, age
+		}
+	})
+	return s, s.request != nil || by.Route == "" && by.Backend == "" && by.RequestAge == 0
+}
+
+// isBackend reports whether b has a name of stats.ConnectionSelector. b may be nil.
+func isBackend(b *engine.Backend, name string) bool {
+	if name == "" || b == nil {
+		return name == ""
+	}
+	pool, address, _ := strings.Cut(name, "/")
+	return b.ID().Address == name || b.ID().Pool == pool && b.ID().Address == address
+}
+
+// eachExchange calls f for each request of a connection; with nil for one that has no exchange.
+func eachExchange(conn ClientConn, f func(*engine.Exchange)) {
+	switch c := conn.(type) {
+	case *ServerH1:
+		if c.Req != nil {
+			f(c.Req.x)
+		}
+	case *ServerH2:
+		c.conn.Each(func(s *h2.Stream) { f(s.Owner.(*StreamH2).x) })
+	case *ServerH3:
+		for _, st := range c.Streams {
+			f(st.x)
+		}
+	}
+}
+
+func (s selected) describe() stats.Connection {
+	client := s.conn.clientInfo()
+	d := stats.Connection{Client: client.peer(), Listener: client.Listener, Age: s.age, State: "idle", Requests: s.requests}
+	var backend *engine.Backend
+	switch c := s.conn.(type) {
+	case *ServerH1:
+		if d.Protocol = "http/1"; c.Req != nil {
+			d.State = "request head"
+		} else if c.Transport.Buffered() > 0 {
+			d.State = "client reads"
+		}
+	case *ServerH2:
+		d.Protocol = "http/2"
+	case *ServerH3:
+		d.Protocol = "http/3"
+	case *tcpProxy:
+		if d.Protocol, d.State, backend = "tcp", "open", c.upstream.backend; c.upstream.isQueued() {
+			d.State = "queue"
+		} else if !c.upstream.connected {
+			d.State = "connect"
+		}
+	default:
+		d.State = "handshake"
+	}
+	if s.request != nil {
+		backend = s.request.Backend
+		d.Request, d.State = s.request.Describe()
+	}
+	if backend != nil {
+		d.Backend = backend.ID().String()
+	}
+	return d
+}

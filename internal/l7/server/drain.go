@@ -1,0 +1,214 @@
+package server
+
+import (
+	"cmp"
+	"math/rand/v2"
+	"slices"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"github.com/cirque-lb/lb/internal/l7/memlimit"
+	"github.com/cirque-lb/lb/internal/stats"
+)
+
+// idleGrace is how long a draining proxy keeps an idle connection at most. Closing it at
+// once could cross a request of the client.
+const idleGrace = 10 * time.Second
+
+// mustClose reports whether the connections of this client close after their next response:
+// because of a drain, or because memory is short.
+func (t *Thread) mustClose(c *Client) bool {
+	v := t.Engine.View.Load()
+	return c.moved || t.Draining && !t.awaitsHandover(c) || v.Draining || v.ListenerDrains(c.Listener) || t.Engine.Memory.Level.Load() > memlimit.Normal
+}
+
+// drainListeners drains the clients of listeners that are new in now, and closes the
+// connections of those whose drain time is over.
+func (srv *Server) drainListeners(before, now map[string]bool) {
+	toDrain, toClose := map[string]bool{}, map[string]bool{}
+	for name, expired := range now {
+		wasExpired, wasDraining := before[name]
+		toDrain[name] = !wasDraining
+		toClose[name] = expired && !wasExpired
+	}
+	if len(now) == 0 {
+		return
+	}
+	srv.OnEachThread(func(t *Thread) {
+		t.Clients.Each(func(c ClientConn) {
+			switch name := c.clientInfo().Listener; {
+			case toClose[name]:
+				c.ForceClose()
+			case toDrain[name]:
+				c.Drain()
+			}
+		})
+	})
+}
+
+// drainMoved drains a connection of state.State.Moved, or of a changed listener. A second drain would restart its timers.
+func drainMoved(c ClientConn) {
+	if info := c.clientInfo(); !info.moved {
+		info.moved = true
+		c.Drain()
+	}
+}
+
+// Drain accepts the connections in the accept queues, stops accepting and drains all
+// clients.
+func (t *Thread) Drain(half time.Duration) {
+	t.Draining, t.BusyGrace, t.IdleGrace = true, half, min(idleGrace, half)
+	for fd, a := range t.listeners {
+		a.ln.AcceptQueued()
+		t.unlisten(fd)
+	}
+	for _, a := range t.H3.Listeners {
+		a.Leave()
+	}
+	if t.drainBegan = t.Loop.Now(); t.scan.give == nil {
+		t.Clients.Each(t.release)
+	} else {
+		t.scan.Expired(nil)
+	}
+}
+
+// randomIdleGrace returns a random part of idleGrace, so that clients do not all reconnect
+// at the same time.
+func (t *Thread) randomIdleGrace() time.Duration {
+	half := t.idleGrace() / 2
+	return half + rand.N(half+1)
+}
+
+// idleGrace returns how long a drain keeps an idle connection: at most half of the drain's time, so that idle connections
+// never make it overdue.
+func (t *Thread) idleGrace() time.Duration {
+	if t.Draining {
+		return t.IdleGrace
+	}
+	return min(idleGrace, t.Engine.View.Load().Config.Drain.Timeout/2)
+}
+
+// Drain implements proxy.Proxy.Drain.
+func (srv *Server) Drain(deadline, end time.Time) {
+	srv.limitDrain(end)
+	if srv.drainStarted.Swap(true) {
+		return
+	}
+	half := max(0, time.Until(deadline)/2) // the deadline may have passed
+	var left atomic.Int64
+	left.Store(int64(len(srv.Threads)))
+	srv.OnEachThread(func(t *Thread) {
+		t.Drain(half)
+		if left.Add(-1) > 0 {
+			return
+		}
+		// Only now has every loop stopped accepting. Before, the process could end while
+		// a loop accepts another connection.
+		srv.acceptStopped.Store(true)
+		if srv.Connections.Load() == 0 {
+			go srv.finishAfterWrites()
+		}
+	})
+}
+
+// limitDrain sets the end of the drain, unless it has an earlier one.
+func (srv *Server) limitDrain(end time.Time) {
+	srv.mu.Lock()
+	defer srv.mu.Unlock()
+	if srv.deadline != nil && (end.UnixNano() >= srv.end.Load() || !srv.deadline.Stop()) {
+		return
+	}
+	srv.end.Store(end.UnixNano())
+	srv.deadline = time.AfterFunc(time.Until(end), srv.closeRemaining)
+}
+
+// closeGrace is the time in which the loops and QUIC send the last packets of closed connections.
+const closeGrace = 200 * time.Millisecond
+
+// closeRemaining ends a drain whose time is over. It closes the connections itself, because the exit of the process
+// would write no log lines, and would leave the clients of HTTP/3 to their timeouts.
+func (srv *Server) closeRemaining() {
+	srv.lastProgress.Store(new(srv.handoverProgress().EndRest(stats.EndedDeadline)))
+	var closing sync.WaitGroup
+	closing.Add(len(srv.Threads))
+	srv.OnEachThread(func(t *Thread) {
+		t.Clients.Each(ClientConn.ForceClose)
+		closing.Done()
+	})
+	closing.Wait()
+	time.Sleep(closeGrace)
+	srv.mu.Lock()
+	defer srv.mu.Unlock()
+	srv.finishDrain()
+}
+
+// DrainProgress returns handoverProgress, or the final counts after the end of the drain; nil: the server does not drain.
+func (srv *Server) DrainProgress() *stats.Handover {
+	if !srv.drainStarted.Load() {
+		return nil
+	}
+	now := srv.handoverProgress()
+	return cmp.Or(srv.lastProgress.Load(), &now) // in this order, now has none of the connections that closeRemaining closed
+}
+
+// unsentCheckInterval is the interval at which a drain checks whether all data was sent.
+const unsentCheckInterval = 20 * time.Millisecond
+
+// finishAfterWrites ends a drain after the last connection. It waits for the end of the
+// current iteration of every loop, which writes the last output, and until the kernel has
+// sent that. If another process hands over a connection meanwhile, the drain continues
+// until the end of that one.
+func (srv *Server) finishAfterWrites() {
+	srv.mu.Lock()
+	joined := srv.handedOver
+	srv.mu.Unlock()
+	if srv.Connections.Load() > 0 {
+		return
+	}
+	var left atomic.Int64
+	left.Store(int64(len(srv.Threads)))
+	srv.OnEachThread(func(t *Thread) {
+		t.Loop.Post(func() { // in the next iteration
+			if left.Add(-1) == 0 {
+				go srv.FinishAfterSends(joined)
+			}
+		})
+	})
+}
+
+// FinishAfterSends ends the drain when all loops have sent their output, unless another connection was handed over to
+// this process since their number was joined.
+func (srv *Server) FinishAfterSends(joined int) {
+	for slices.ContainsFunc(srv.Threads, func(t *Thread) bool { return t.Loop.Flushing() > 0 }) {
+		select {
+		case <-time.After(unsentCheckInterval):
+		case <-srv.done: // the time of the drain is over
+			return
+		}
+	}
+	srv.mu.Lock()
+	defer srv.mu.Unlock()
+	if srv.handedOver == joined {
+		srv.finishDrain()
+	}
+}
+
+// finishDrain ends a drain. The caller holds mu.
+func (srv *Server) finishDrain() {
+	if !srv.drainFinished {
+		srv.drainFinished = true
+		srv.deadline.Stop()
+		close(srv.done)
+	}
+}
+
+// clientGone counts the end of a client connection.
+func (srv *Server) clientGone() {
+	if srv.Connections.Add(-1) == 0 && srv.acceptStopped.Load() {
+		go srv.finishAfterWrites() // not on the loop, because it takes a lock
+	}
+}
+
+// Done implements proxy.Proxy.Done.
+func (srv *Server) Done() <-chan struct{} { return srv.done }

@@ -1,0 +1,177 @@
+package server
+
+import (
+	"io"
+
+	"github.com/cirque-lb/lb"
+	"github.com/cirque-lb/lb/internal/config"
+	"github.com/cirque-lb/lb/internal/l7/h1"
+	"github.com/cirque-lb/lb/internal/l7/loop"
+	"github.com/cirque-lb/lb/internal/l7/tlsconn"
+	"github.com/cirque-lb/lb/l7"
+)
+
+// A ServerH1 can close at once (closeNow), after its output (finish), or after it has
+// discarded the rest of the client's input (startLinger).
+
+// startLinger sends FIN and then discards what the client still sends.
+func (s *ServerH1) startLinger() {
+	s.state = serverLinger
+	s.lingerBudget = s.thread.newLingerBudget()
+	s.releasePipeline()
+	s.pipelineFull = false
+	s.Transport.Resume()
+	s.Transport.CloseWrite()
+	s.thread.Loop.Stop(&s.timer)
+	s.thread.Loop.Set(&s.timer, s.thread.Server.Timeouts.Linger, s)
+}
+
+// dropInput counts n discarded bytes.
+func (s *ServerH1) dropInput(n int) {
+	s.lingerRounds = 0
+	if s.lingerBudget.spend(s.thread, s.client, n) {
+		s.closeNow()
+		return
+	}
+	s.thread.Loop.Set(&s.timer, s.thread.Server.Timeouts.Linger, s)
+}
+
+func (s *ServerH1) releasePipeline() {
+	if s.pipeline != nil {
+		s.thread.Loop.Recycle((*s.pipeline)[:0])
+		s.pipeline = nil
+	}
+}
+
+// finish closes the connection after everything is written.
+func (s *ServerH1) finish() {
+	if s.markClosed() {
+		s.Transport.Finish()
+	}
+}
+
+// closeNow closes the connection and drops what is not written.
+func (s *ServerH1) closeNow() {
+	if s.markClosed() {
+		s.Transport.Close()
+	}
+}
+
+// Reset closes the connection with an RST, or over TLS without close_notify, so that the
+// client sees an error.
+func (s *ServerH1) Reset() {
+	if s.Transport == &s.conn {
+		s.conn.ResetOnClose()
+	}
+	s.closeNow()
+}
+
+// markClosed updates the counters and lists of open connections. It reports false if that
+// was done before.
+func (s *ServerH1) markClosed() bool {
+	if s.state == serverClosed {
+		return false
+	}
+	s.state = serverClosed
+	s.unregister()
+	s.client.closed()
+	return true
+}
+
+// unregister removes the connection from the list of its thread.
+func (s *ServerH1) unregister() {
+	s.thread.CloseBound(&s.owner)
+	s.releasePipeline()
+	s.thread.Loop.Stop(&s.timer)
+	if s.Req != nil {
+		s.thread.requestStates.Put(s.Req)
+		s.Req = nil
+	}
+	s.thread.Clients.remove(s)
+}
+
+// Ended implements loop.User. io.EOF is the client's FIN (close_notify over TLS): the
+// client may still read. Any other error means that the client is gone. It can also follow
+// an io.EOF, when the client resets the connection or a write fails.
+func (s *ServerH1) Ended(err error) {
+	if err == io.EOF || err == tlsconn.ErrTruncated && s.state == serverResponse && s.servesHalfClosed() {
+		s.finReceived = true
+		s.handleFIN()
+		return
+	}
+	if s.Req == nil || s.Req.x == nil {
+		s.closeNow()
+		return
+	}
+	s.unwritable = true
+	s.Req.x.ClientGone(err)
+}
+
+// handleFIN handles the client's FIN after all requests before it were read. With half_close:
+// abort, it does not wait for pipelined ones.
+func (s *ServerH1) handleFIN() {
+	if !s.finReceived || s.consuming || s.state == serverClosed {
+		return
+	}
+	if s.pipeline != nil && (s.state != serverResponse || s.servesHalfClosed()) {
+		return
+	}
+	switch {
+	case s.Req == nil || s.Req.x == nil: // no request, or an incomplete head
+		s.finish()
+	case s.state == serverTunnel:
+		s.finReceived = false
+		s.Req.x.RequestBody(nil, true)
+	case s.state == serverBody || s.Req.x.QueueEntry.Queue != nil || !s.servesHalfClosed():
+		s.truncated = true // responses to earlier requests are still sent
+		s.Req.x.ClientGone(io.EOF)
+	default:
+		s.Transport.Probe()
+	}
+}
+
+// servesHalfClosed reports whether a client that sends FIN after its request gets the
+// response. A client that has closed its socket sends the same FIN, and resets the
+// connection when it receives data. A request that waits in the queue of a backend is
+// dropped in any case, because most such clients have given up. A generated response has no backend's work to cancel.
+func (s *ServerH1) servesHalfClosed() bool {
+	if s.Req != nil && s.Req.x != nil && s.Req.x.HasUnsentBody() {
+		return true
+	}
+	l := s.thread.Engine.View.Load().Listeners[s.client.Listener]
+	return l == nil || l.Config.HalfClose != config.HalfCloseAbort
+}
+
+// Expired implements loop.Expirer for the head, idle and linger timeouts. During an
+// exchange only the timer of the exchange counts.
+func (s *ServerH1) Expired(*loop.Timer) {
+	switch {
+	case s.Req != nil && s.Req.x != nil:
+	case s.state == serverHead && s.Req != nil && s.Req.headTimed:
+		s.reject(&l7.Error{Status: 408, Source: l7.FromClient, Reason: lb.ClientTimeout})
+	case s.Transport.Buffered() > 0: // the client reads slowly: the loop closes the connection if it is too slow
+		s.thread.Loop.Set(&s.timer, s.thread.Server.Timeouts.Linger, s)
+	case s.state == serverLinger && s.thread.keepLingering(s.Transport, &s.lingerRounds):
+		s.thread.Loop.Set(&s.timer, s.thread.Server.Timeouts.Linger, s)
+	case s.state == serverHead && s.Transport.HasInput(): // the request arrived in time, but the loop is late
+		s.thread.Loop.Set(&s.timer, loop.Tick, s)
+	default:
+		s.closeNow()
+	}
+}
+
+// ForceClose implements ClientConn: it ends the current exchange and the connection.
+func (s *ServerH1) ForceClose() {
+	if req := s.Req; req != nil && req.x != nil {
+		s.unwritable = true
+		req.x.ForceClose()
+		return
+	}
+	s.closeNow()
+}
+
+// isOtherProtocol reports whether the bytes that were rejected belong to another protocol.
+func isOtherProtocol(e *l7.Error) bool {
+	codec, ok := e.Err.(*h1.Error)
+	return ok && codec.Kind == h1.NotHTTP
+}

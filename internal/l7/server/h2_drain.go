@@ -1,0 +1,131 @@
+package server
+
+import (
+	"time"
+
+	"github.com/cirque-lb/lb/internal/config"
+	"github.com/cirque-lb/lb/internal/l7/h2"
+	"github.com/cirque-lb/lb/l7"
+)
+
+// Some clients, httpx among them, fail every request in progress on a connection when
+// GOAWAY arrives, even if its response is arriving. So a draining connection waits for a
+// moment without streams, for at most half of the drain time. The GOAWAY then follows the
+// last response in the same write. A later GOAWAY could cross the next request, and those
+// clients would lose it.
+//
+// A client with many concurrent tasks may always have a stream open. After the first half
+// of the drain time, the connection therefore withholds the end of each response until all
+// responses are complete. The tasks wait for these ends and send no new requests. All ends
+// are then sent in the same write as the GOAWAY.
+//
+// The fetch of Node.js needs the opposite order. It begins the next request as soon as it has
+// read the end of a response, and fails that request if GOAWAY follows in the same read. Its
+// connection therefore withholds the ends at once and sends a PING. The acknowledgement shows
+// that the client has read all earlier ends. GOAWAY then precedes the withheld ones.
+
+// needsGoawayFirst applies the key goaway of the listener to the first request of a connection.
+func (c *Client) needsGoawayFirst(h l7.Header) bool {
+	l := c.Server.View.Load().Listeners[c.Listener]
+	if l == nil || l.Config.Goaway == config.GoawayAuto {
+		return isNodeFetch(h)
+	}
+	return l.Config.Goaway == config.GoawayFirst
+}
+
+// isNodeFetch reports whether a request has a default field of the fetch of Node.js. Libraries
+// often replace one of the two.
+func isNodeFetch(h l7.Header) bool {
+	return h.Get("user-agent") == "node" || h.Get("accept-language") == "*"
+}
+
+// Drain implements ClientConn.
+func (c *ServerH2) Drain() {
+	if c.conn.Streams() == 0 {
+		c.idleSince = c.thread.Loop.Now()
+	}
+	c.beginDrain()
+	c.setTimer()
+}
+
+// beginDrain sets the time by which GOAWAY is sent.
+func (c *ServerH2) beginDrain() {
+	if c.goawayBy == 0 {
+		c.goawayBy = c.thread.Loop.Now() + c.thread.goawayDelay()
+	}
+	if c.goawayFirst && c.EndsHeldUntil == 0 && c.state == serverOpen && !c.conn.GoingAway() {
+		c.holdEnds(c.thread.Loop.Now())
+		c.goawayBy = c.EndsHeldUntil
+		c.conn.Ping()
+		c.scheduleFlush()
+		c.setTimer()
+	}
+}
+
+// goawayDue returns the loop time at which GOAWAY is sent. An idle connection may first
+// bring another request; the GOAWAY then follows its response.
+func (c *ServerH2) goawayDue() time.Duration {
+	if c.conn.Streams() > 0 {
+		return max(c.goawayBy, c.EndsHeldUntil)
+	}
+	return min(c.goawayBy, c.idleSince+c.thread.idleGrace())
+}
+
+// drainBusy handles a connection that never was without streams. It withholds the ends of
+// responses, or sends GOAWAY at once if a response takes so long that withholding would
+// only delay the others.
+func (c *ServerH2) drainBusy(now time.Duration) {
+	maxDelay, delayed := c.thread.maxEndDelay(), c.EndsHeldUntil > 0
+	c.conn.Each(func(s *h2.Stream) {
+		st := s.Owner.(*StreamH2)
+		delayed = delayed || st.x != nil && now-st.x.StartedAt > maxDelay
+	})
+	if delayed || c.conn.Streams() == 0 {
+		c.sendGoaway()
+		return
+	}
+	c.holdEnds(now)
+}
+
+// holdEnds withholds the ends of responses until sendGoaway.
+func (c *ServerH2) holdEnds(now time.Duration) {
+	c.EndsHeldUntil = now + c.thread.maxEndDelay()
+	c.conn.HoldEnds(true)
+}
+
+// readyForGoaway reports whether the reason to withhold the ends of responses has passed: all
+// responses are complete, or with goawayFirst, the client has acknowledged the PING.
+func (c *ServerH2) readyForGoaway() bool {
+	if c.EndsHeldUntil == 0 || c.conn.GoingAway() {
+		return false
+	}
+	if c.goawayFirst {
+		return c.conn.Pongs() > 0
+	}
+	complete := true
+	c.conn.Each(func(s *h2.Stream) { complete = complete && s.Finished() && s.Buffered() == 0 })
+	return complete
+}
+
+// sendGoaway sends the withheld ends and GOAWAY, in the order that the client needs.
+func (c *ServerH2) sendGoaway() {
+	if c.goawayFirst {
+		c.conn.Drain()
+	}
+	c.conn.HoldEnds(false)
+	c.conn.Drain()
+}
+
+// maxEndDelay is how long a draining connection withholds the ends of responses.
+func (t *Thread) maxEndDelay() time.Duration {
+	return min(t.H2.Timeouts.EndDelay, t.goawayDelay()/2)
+}
+
+// goawayDelay is how long a drain waits before it sends GOAWAY to a busy client. The rest
+// of the drain time is left for the requests in progress.
+func (t *Thread) goawayDelay() time.Duration {
+	if t.Draining {
+		return t.BusyGrace
+	}
+	return t.Engine.View.Load().Config.Drain.Timeout / 2
+}

@@ -1,0 +1,56 @@
+package server
+
+import (
+	"time"
+
+	"github.com/cirque-lb/lb/internal/l7/h2"
+)
+
+// MaxLingeringStreams is how many streams of a connection may linger. The other streams are
+// free for new requests.
+const MaxLingeringStreams = 50
+
+// linger discards the rest of a request whose response is complete. The client gets flow
+// control credit for it, so that its other streams continue.
+//
+// RFC 9113 (section 8.1) allows a server to send RST_STREAM with NO_ERROR after such a
+// response. curl before version 8 loses the response if both arrive in one read. httpx
+// loses it if the reset arrives before the whole request is sent. So the reset follows only
+// after the client has been silent for a moment.
+func (st *StreamH2) linger() {
+	if st.C.lingeringStreams >= MaxLingeringStreams {
+		st.stopUpload()
+		return
+	}
+	st.lingerBudget = st.C.thread.newLingerBudget()
+	st.C.conn.Resume(st.stream)
+	st.C.lingeringStreams++
+	st.C.setTimer()
+}
+
+// dropInput counts n discarded bytes.
+func (st *StreamH2) dropInput(n int) {
+	if st.lingerBudget == nil {
+		return
+	}
+	st.stalledSince = st.C.thread.Loop.Now()
+	if st.lingerBudget.spend(st.C.thread, st.C.client, n) {
+		st.stopUpload()
+	}
+}
+
+// endLinger resets the stream if the response was sent and the client has been silent.
+func (st *StreamH2) endLinger(now time.Duration) {
+	switch {
+	case st.C.transport.Buffered() > 0:
+		st.stalledSince = now
+	case now-st.stalledSince >= st.C.thread.H2.Timeouts.LingerSilence:
+		st.stopUpload()
+	}
+}
+
+func (st *StreamH2) stopUpload() {
+	c := st.C
+	st.resetStream(h2.NoError)
+	c.recycle(st)
+}

@@ -1,0 +1,493 @@
+package server
+
+import (
+	"errors"
+	"net/netip"
+	"time"
+
+	"github.com/cirque-lb/lb"
+	"github.com/cirque-lb/lb/internal/l7/engine"
+	"github.com/cirque-lb/lb/internal/l7/h1"
+	"github.com/cirque-lb/lb/internal/l7/h2"
+	"github.com/cirque-lb/lb/internal/l7/httpmsg"
+	"github.com/cirque-lb/lb/internal/l7/loop"
+	"github.com/cirque-lb/lb/l7"
+)
+
+// ServerH2 is an HTTP/2 connection of a client. Its streams implement downstream. conn
+// collects their output, which is written once at the end of a turn.
+type ServerH2 struct {
+	transport loop.Transport
+	thread    *Thread
+	client    *Client
+	conn      *h2.Conn
+	timer     loop.Timer
+	pacer     engine.Pacer
+	listIndex int // in Thread.Clients
+
+	state            serverState // serverOpen, serverLinger or serverClosed
+	flushScheduled   bool        // RunLater is due
+	readPaused       bool
+	awaitsRefill     bool          // see StreamWritable
+	goawayFirst      bool          // GOAWAY must precede the ends of responses, see h2_drain.go
+	idleSince        time.Duration // start of the time without streams
+	goawayBy         time.Duration // when GOAWAY is due; 0: no drain
+	EndsHeldUntil    time.Duration // until when the ends of responses are withheld for a drain, see h2_drain.go; 0: they are not
+	partialSince     time.Duration // arrival of an incomplete frame, header section or preface; -1: none
+	droppedBytes     int32
+	unacked          int32  // bytes of the transport at the last call of newlyAcked
+	lingerRounds     uint16 // how often lingering was extended for unacknowledged bytes
+	dataRead         uint32 // bytes of bodies in the last read
+	sentByEnded      int64  // bytes since the last check, of streams that have ended
+	noWindowStreams  int    // streams that began without a window
+	stalledStreams   int    // streams that made no progress between the last two checks
+	reportedStalled  int    // what this connection adds to Thread.StalledStreams
+	lingeringStreams int    // streams that discard the rest of a request
+	responseRead     bool   // the client has received a whole response
+	activeRequests   int    // requests whose exchange has not ended, Log phases included
+	unreportedResets int    // cancelled requests that conn does not count yet
+}
+
+// maxActiveRequests bounds the exchanges of a connection, including those that have
+// responded and whose Log phases run. Open streams can exceed it, if at most half as many have ended.
+const maxActiveRequests = 200
+
+// maxReadH2 bounds a read, because parsing thousands of small frames would delay other
+// connections. After a read of body data, the next may be twice as long as that data.
+const maxReadH2 = 64 << 10
+
+// serveH2 serves HTTP/2 on a transport. seen are the bytes that were already read.
+func (t *Thread) serveH2(tr loop.Transport, cl *Client, seen []byte) {
+	c := &ServerH2{transport: tr, thread: t, client: cl, idleSince: t.Loop.Now(), partialSince: -1}
+	limits := &t.Engine.View.Load().Config.Limits
+	c.conn = h2.New(&h2.Config{Streams: uint32(cl.maxStreams()), HeaderList: uint32(limits.Head), Fields: limits.Fields, Connect: true}, c)
+	c.conn.UseSpares(&c.thread.SparesH2)
+	c.conn.Allow(loop.MinUnsent)
+	if cl.needsEqualShares() {
+		c.conn.IgnorePriorities()
+	}
+	tr.SetUser(c)
+	t.Clients.add(c)
+	c.setTimer()
+	c.Received(seen)
+}
+
+// Received implements loop.User.
+func (c *ServerH2) Received(p []byte) {
+	switch c.state {
+	case serverOpen:
+		// On an error conn has queued a GOAWAY. flush sends it and closes the connection.
+		c.dataRead = 0
+		_ = c.conn.Receive(p, c.thread.Loop.Now())
+		c.transport.SetReadSize(max(min(2*len(p), maxReadH2), 2*int(c.dataRead)))
+		c.notePartial()
+		c.scheduleFlush()
+	case serverLinger:
+		if c.droppedBytes += int32(len(p)); c.droppedBytes > maxGoawayInput {
+			c.closeNow()
+		}
+	}
+}
+
+// notePartial limits the time for an incomplete frame, header section or preface.
+func (c *ServerH2) notePartial() {
+	switch {
+	case !c.conn.Partial():
+		c.partialSince = -1
+	case c.partialSince < 0:
+		c.partialSince = c.thread.Loop.Now()
+		c.setTimer()
+	}
+}
+
+// scheduleFlush makes RunLater run at the end of the turn.
+func (c *ServerH2) scheduleFlush() {
+	if !c.flushScheduled && c.state == serverOpen {
+		c.flushScheduled = true
+		c.thread.Loop.Later(c)
+	}
+}
+
+// RunLater implements loop.Runner: it writes the output of this turn.
+func (c *ServerH2) RunLater() {
+	c.flushScheduled = false
+	for ; c.unreportedResets > 0; c.unreportedResets-- {
+		c.conn.CountReset()
+	}
+	c.flush()
+}
+
+// flush passes output to the transport as long as the kernel accepts it. It pauses reading
+// from a client that causes more output than it reads, and closes a finished connection.
+func (c *ServerH2) flush() {
+	if c.state != serverOpen {
+		return
+	}
+	for c.transport.Buffered() < engine.WriteAheadH2 {
+		if c.conn.HasSenders() {
+			c.pace(1)
+		}
+		out := c.conn.Output()
+		if len(out) == 0 {
+			if c.readyForGoaway() {
+				c.sendGoaway()
+				continue
+			}
+			break
+		}
+		c.transport.WriteMutable(out)
+		c.conn.Advance(len(out))
+		if c.awaitsRefill {
+			c.awaitsRefill = false
+			c.transport.AwaitWritable()
+		}
+	}
+	if c.conn.Done() {
+		c.startLinger()
+		return
+	}
+	if full := c.conn.Congested(); full != c.readPaused {
+		c.readPaused = full
+		if full {
+			c.transport.Pause()
+		} else {
+			c.transport.Resume()
+		}
+	}
+}
+
+// pace renews the codec's allowance if it does not cover n bytes. So only data that the kernel sends soon leaves the
+// streams, where more urgent data can overtake it.
+func (c *ServerH2) pace(n int) {
+	if !c.conn.Allows(n) && !c.awaitsRefill {
+		c.conn.Allow(c.transport.Pace())
+	}
+}
+
+// Writable implements loop.User. The rest of the turn may bring more urgent data.
+func (c *ServerH2) Writable() { c.scheduleFlush() }
+
+// Ended implements loop.User. After a FIN the client cannot extend the window, so its
+// responses end as well.
+func (c *ServerH2) Ended(err error) {
+	c.conn.Fail(err)
+	c.closeNow()
+}
+
+// Head implements h2.Handler: a request begins.
+func (c *ServerH2) Head(s *h2.Stream, h *h2.Head, end bool) {
+	st := c.newStream()
+	st.link(s)
+	st.stalledSince = c.thread.Loop.Now()
+	e := st.build(h, l7.HTTP20, c.client)
+	if s.ID() == 1 {
+		c.goawayFirst = c.client.needsGoawayFirst(st.request.Header)
+	}
+	if c.thread.mustClose(c.client) || c.goawayBy > 0 {
+		c.beginDrain()
+	}
+	if c.conn.Streams() == 1 {
+		c.setTimer()
+	}
+	if end && st.tunnel == httpmsg.TunnelRequested && e == nil {
+		e = &l7.Error{Status: 400, Source: l7.FromClient, Reason: lb.BadRequest, Err: errEndedTunnel}
+	}
+	if end && st.request.Length < 0 && st.tunnel == httpmsg.NoTunnel {
+		st.request.Length = 0
+	}
+	st.x = c.thread.NewExchange(st)
+	if e != nil {
+		st.recordMalformed(c.thread, e)
+		st.x.Reject(&st.request, e)
+		return
+	}
+	if c.activeRequests > max(maxActiveRequests, c.conn.Streams()+maxActiveRequests/2) {
+		st.x.Reject(&st.request, &l7.Error{Status: 503, Reason: lb.Overload})
+		return
+	}
+	if st.noteWindow(); c.overStalledLimit() {
+		st.refuseStalledClient()
+		return
+	}
+	st.x.Pacer, st.x.Authority, st.x.Bind = &c.pacer, st.authority, &c.client.bind
+	st.x.Begin(&st.request, end || st.tunnel != httpmsg.NoTunnel)
+}
+
+// Data implements h2.Handler.
+func (c *ServerH2) Data(s *h2.Stream, p []byte, end bool) {
+	st := s.Owner.(*StreamH2)
+	c.dataRead += uint32(len(p))
+	switch {
+	case st.x == nil:
+		st.dropInput(len(p))
+	case st.tunnel == httpmsg.TunnelRequested:
+		st.resetStream(h2.ProtocolError) // the tunnel is not open yet
+		c.conn.CountReset()
+		st.x.ClientFailed(&l7.Error{Status: 400, Source: l7.FromClient, Reason: lb.BadRequest, Err: errEarlyTunnel})
+	default:
+		st.x.SizeRequestWindow(c.transport, c.conn, s)
+		st.x.RequestBody(p, end)
+	}
+}
+
+// Trailers implements h2.Handler.
+func (c *ServerH2) Trailers(s *h2.Stream, fields []h2.Field) {
+	st := s.Owner.(*StreamH2)
+	if st.x == nil {
+		return
+	}
+	limits := &c.thread.Engine.View.Load().Limits
+	h := make(l7.Header, 0, len(fields))
+	for _, f := range fields {
+		if h1.CheckTrailer(f.Name, limits) {
+			h = append(h, l7.Field(f))
+		}
+	}
+	st.x.RequestTrailers(h)
+}
+
+// StreamWritable implements h2.Handler.
+func (c *ServerH2) StreamWritable(s *h2.Stream) {
+	if st := s.Owner.(*StreamH2); st.x != nil {
+		st.x.ClientWritable()
+	}
+	// A fast client takes more at once than a stream queues. Less urgent streams would fill the socket before the loop
+	// has read from the backend again, so they wait for one turn.
+	if st, open := s.Owner.(*StreamH2); open && st.backlogged && s.Buffered() == 0 {
+		st.backlogged = false
+		if c.conn.Precedes(s) {
+			c.awaitsRefill = true
+			c.conn.Allow(0)
+		}
+	}
+}
+
+// Closed implements h2.Handler.
+func (c *ServerH2) Closed(s *h2.Stream, err error) {
+	st := s.Owner.(*StreamH2)
+	st.unlink()
+	c.responseRead = c.responseRead || err == nil
+	if st.x == nil {
+		c.recycle(st)
+		return
+	}
+	st.x.ClientFailed(streamError(err))
+}
+
+// Refused implements h2.Handler: the codec has reset the request, which is logged like any
+// other.
+func (c *ServerH2) Refused(_ uint32, h *h2.Head, err *h2.StreamError) {
+	st := c.newStream()
+	_ = st.build(h, l7.HTTP20, c.client)
+	e := streamError(err)
+	if e.Reason == lb.BadFraming {
+		e.Reason = lb.BadRequest
+	}
+	st.recordMalformed(c.thread, e)
+	st.x = c.thread.NewExchange(st)
+	st.x.RejectSilently(&st.request, e)
+}
+
+func (c *ServerH2) newStream() *StreamH2 {
+	st := c.thread.streams.Get()
+	st.C = c
+	c.activeRequests++
+	return st
+}
+
+// recycle returns a stream to the free list when nothing refers to it.
+func (c *ServerH2) recycle(st *StreamH2) {
+	c.activeRequests--
+	c.thread.streams.Put(st)
+}
+
+// setTimer sets the timer to the next check.
+func (c *ServerH2) setTimer() {
+	if c.state != serverOpen {
+		return
+	}
+	l := c.thread.Loop
+	timeouts := &c.thread.H2.Timeouts
+	d := timeouts.Check
+	if c.conn.Streams() == 0 {
+		d = c.idleSince + c.thread.keepAliveTimeout(c.client, timeouts.Idle) - l.Now()
+	}
+	if c.partialSince >= 0 {
+		d = min(d, c.partialSince+c.thread.headTimeout(c.client)-l.Now())
+	}
+	if c.lingeringStreams > 0 {
+		d = min(d, timeouts.LingerSilence)
+	}
+	switch {
+	case c.conn.GoingAway():
+		d = min(d, timeouts.GoawayDelay)
+	case c.goawayBy > 0:
+		d = min(d, c.goawayDue()-l.Now())
+	}
+	l.Set(&c.timer, max(d, loop.Tick), c)
+}
+
+// Expired implements loop.Expirer. It enforces the timeouts of the connection and its
+// streams.
+func (c *ServerH2) Expired(*loop.Timer) {
+	now := c.thread.Loop.Now()
+	switch {
+	case c.state == serverLinger && c.transport.Buffered() > 0: // the client reads slowly: the loop closes the connection if it is too slow
+		c.thread.Loop.Set(&c.timer, c.thread.Server.Timeouts.Linger, c)
+		return
+	case c.state == serverLinger && (c.thread.keepLingering(c.transport, &c.lingerRounds) || c.awaitsClose() || c.stillReads()):
+		c.thread.Loop.Set(&c.timer, c.thread.Server.Timeouts.Linger, c)
+		return
+	case c.state == serverLinger:
+		c.closeNow()
+		return
+	case c.partialSince >= 0 && now-c.partialSince >= c.thread.headTimeout(c.client),
+		c.conn.Streams() == 0 && now-c.idleSince >= c.thread.keepAliveTimeout(c.client, c.thread.H2.Timeouts.Idle):
+		c.conn.Close(h2.NoError)
+	case c.conn.GoingAway():
+		c.conn.DrainNow()
+	case c.goawayBy > 0 && now >= c.goawayDue():
+		c.drainBusy(now)
+	}
+	c.dropStalled(now)
+	c.scheduleFlush()
+	c.setTimer()
+}
+
+// newlyAcked returns by how many bytes the unacknowledged output has shrunk since the last call. After a fast period the
+// kernel holds up to 1 MiB, and a slow client reads that for minutes before the socket accepts more.
+func (c *ServerH2) newlyAcked() int64 {
+	before := c.unacked
+	c.unacked = int32(c.transport.Unacked())
+	return int64(max(0, before-c.unacked))
+}
+
+// stillReads restarts the lingering if the client reads the last output at limits.body_rate. Its WINDOW_UPDATE frames would
+// reset a closed socket.
+func (c *ServerH2) stillReads() bool {
+	c.lingerRounds = 0
+	return c.newlyAcked() >= c.thread.Loop.MinBytes(lingerLongest) && c.unacked > 0
+}
+
+// shares divides the progress since the last check among the streams that wait to send: the bytes that all streams have
+// sent, and newlyAcked. It deducts the first from the second: beside a download, the buffer shrinks and grows by chance.
+func (c *ServerH2) shares() (sentShare, ackedShare int64) {
+	sent, waiting := c.sentByEnded, int64(0)
+	c.sentByEnded = 0
+	c.conn.Each(func(s *h2.Stream) {
+		sent += s.Sent() - s.Owner.(*StreamH2).lastSent
+		if s.Buffered() > 0 {
+			waiting++
+		}
+	})
+	if waiting == 0 {
+		return 0, 0
+	}
+	return sent / waiting, max(0, c.newlyAcked()-sent) / waiting
+}
+
+// dropStalled ends the streams whose clients read less than limits.body_rate.
+func (c *ServerH2) dropStalled(now time.Duration) {
+	stall := c.thread.H2.Timeouts.Stall
+	minProgress := c.thread.Loop.MinBytes(stall)
+	c.stalledStreams = 0
+	sentShare, ackedShare := c.shares()
+	c.conn.ExpirePriorities(now - c.thread.H2.Timeouts.Priority)
+	c.conn.Each(func(s *h2.Stream) {
+		st := s.Owner.(*StreamH2)
+		share := ackedShare
+		if s.HasWindow() { // it may wait behind more urgent streams
+			share += max(0, sentShare-(s.Sent()-st.lastSent))
+		}
+		st.progressMark -= share
+		progress := s.Sent() - st.progressMark
+		active := s.Sent() != st.lastSent || share > 0
+		st.lastSent = s.Sent()
+		if st.lingerBudget != nil && s.Buffered() == 0 {
+			st.endLinger(now)
+			return
+		}
+		if s.Buffered() == 0 || progress >= minProgress {
+			st.progressMark, st.stalledSince = s.Sent(), now
+			return
+		}
+		if !active && now-st.stalledSince >= c.thread.H2.Timeouts.Check {
+			c.stalledStreams++
+		}
+		if now-st.stalledSince < stall {
+			return
+		}
+		cause := loop.ErrStalled
+		if progress > 0 {
+			cause = loop.ErrSlow
+		}
+		st.resetStream(h2.Cancel)
+		if st.x == nil {
+			c.recycle(st)
+			return
+		}
+		st.x.ClientFailed(streamError(cause))
+	})
+	c.reportStalled()
+}
+
+func (c *ServerH2) clientAddr() netip.AddrPort { return c.client.peer() }
+
+// ForceClose implements ClientConn: it ends all exchanges and the connection.
+func (c *ServerH2) ForceClose() {
+	c.conn.Each(func(s *h2.Stream) {
+		st := s.Owner.(*StreamH2)
+		st.resetStream(h2.Cancel)
+		if st.x == nil {
+			c.recycle(st)
+			return
+		}
+		st.x.ForceClose()
+	})
+	c.closeNow()
+}
+
+// startLinger sends FIN and reads on for a while. A close with unread bytes would send a
+// RST, and the client could lose the last responses.
+func (c *ServerH2) startLinger() {
+	c.conn.Fail(errors.New("connection closed"))
+	c.state = serverLinger
+	c.transport.Resume()
+	c.transport.CloseWrite()
+	c.unacked = int32(c.transport.Unacked())
+	c.thread.Loop.Stop(&c.timer)
+	c.thread.Loop.Set(&c.timer, c.thread.Server.Timeouts.Linger, c)
+}
+
+// goawayTimeout is how long a client may take to react to the end of its connection.
+const goawayTimeout = 5 * time.Second
+
+// awaitsClose reports whether a draining connection stays open because the client has not
+// closed it. The client may be sending a request. A RST would make it lose the GOAWAY,
+// which says that the request was not processed.
+func (c *ServerH2) awaitsClose() bool {
+	return c.thread.Draining && time.Duration(c.lingerRounds)*c.thread.Server.Timeouts.Linger < goawayTimeout
+}
+
+// closeNow closes the connection and updates the counters and lists. Repeated calls have no
+// effect.
+func (c *ServerH2) closeNow() {
+	if c.state == serverClosed {
+		return
+	}
+	c.unregister()
+	c.transport.Close()
+	c.client.closed()
+}
+
+// unregister removes the connection from its thread.
+func (c *ServerH2) unregister() {
+	c.state = serverClosed
+	c.reportStalled()
+	c.thread.Loop.Stop(&c.timer)
+	c.thread.Clients.remove(c)
+}
+
+func (c *ServerH2) index() *int { return &c.listIndex }
+
+func (c *ServerH2) clientInfo() *Client { return c.client }

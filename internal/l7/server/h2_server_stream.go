@@ -1,0 +1,254 @@
+package server
+
+import (
+	"errors"
+	"strconv"
+	"time"
+
+	"github.com/cirque-lb/lb"
+	"github.com/cirque-lb/lb/internal/l7/engine"
+	"github.com/cirque-lb/lb/internal/l7/h2"
+	"github.com/cirque-lb/lb/internal/l7/httpmsg"
+	"github.com/cirque-lb/lb/internal/l7/loop"
+	"github.com/cirque-lb/lb/l7"
+)
+
+// StreamH2 is one request of a ServerH2. It implements engine.Downstream.
+type StreamH2 struct {
+	C      *ServerH2
+	stream *h2.Stream       // nil after the stream has closed
+	x      *engine.Exchange // nil after the exchange has ended
+	streamRequest
+
+	progressMark int64 // bytes of s sent when the stream last was fast enough
+	lastSent     int64 // bytes of s sent at the last check
+	stalledSince time.Duration
+	noWindow     bool // it began without a window
+	backlogged   bool // much was queued since the queue was last empty, so the backend probably has more
+
+	lingerBudget *lingerBudget // while the rest of the request is discarded, else nil
+}
+
+func (st *StreamH2) Reset() {
+	header := st.request.Header
+	clear(header)
+	*st = StreamH2{streamRequest: streamRequest{request: l7.Request{Header: header[:0]}}}
+}
+
+// link makes st the owner of a stream of the codec.
+func (st *StreamH2) link(s *h2.Stream) { st.stream, s.Owner = s, st }
+
+// unlink follows the end of that stream. Both objects are recycled, at different times.
+func (st *StreamH2) unlink() {
+	st.C.sentByEnded += st.stream.Sent() - st.lastSent
+	st.stream.Owner, st.stream = nil, nil
+	st.streamEnded()
+}
+
+// SendInterim implements engine.Downstream, as do the methods below up to Done.
+func (st *StreamH2) SendInterim(status int, h l7.Header) {
+	if st.stream != nil && status != 101 {
+		st.C.writeHead(st.stream, status, h)
+		st.C.conn.EndHead(false)
+		st.C.scheduleFlush()
+	}
+}
+
+func (st *StreamH2) SendHead(res *l7.Response, end bool) {
+	if st.stream == nil {
+		return
+	}
+	conn := st.C.conn
+	conn.SetPriority(st.stream, responsePriority(st.stream.Priority(), res))
+	if st.tunnel == httpmsg.TunnelRequested {
+		st.sendTunnelHead(res, end)
+		return
+	}
+	dated := st.C.writeHead(st.stream, res.Status, res.Header)
+	if !dated {
+		conn.Field("date", st.C.thread.DateText())
+	}
+	if text := st.C.thread.Server.alternatives.missing(st.C.client.Listener, res.Header); text != "" {
+		conn.Field("alt-svc", text)
+	}
+	if res.Length >= 0 && res.Status != 204 {
+		var digits [20]byte
+		conn.Field("content-length", string(strconv.AppendInt(digits[:0], res.Length, 10)))
+	}
+	conn.EndHead(end)
+	st.C.scheduleFlush()
+}
+
+// writeHead begins the header section of a response and reports whether it has a Date
+// field.
+func (c *ServerH2) writeHead(s *h2.Stream, status int, h l7.Header) (dated bool) {
+	c.conn.BeginHead(s)
+	c.conn.Field(":status", statusText(status))
+	return httpmsg.WriteFields(c.conn, h)
+}
+
+var statusTexts = func() (t [500]string) {
+	for i := range t {
+		t[i] = strconv.Itoa(100 + i)
+	}
+	return t
+}()
+
+func statusText(n int) string {
+	if n < 100 || n > 599 {
+		return strconv.Itoa(min(max(n, 100), 999))
+	}
+	return statusTexts[n-100]
+}
+
+func (st *StreamH2) SendBody(p []byte, end bool) {
+	c, s := st.C, st.stream
+	if s == nil {
+		return
+	}
+	if s.Buffered() == 0 && !c.conn.HasSenders() { // otherwise p is queued in any case
+		c.pace(len(p))
+	}
+	c.thread.WriteH2(c.transport, c.conn, s, p, end)
+	st.backlogged = st.backlogged || s.Buffered() >= loop.MinUnsent/2
+	c.scheduleFlush()
+}
+
+func (st *StreamH2) SendTrailers(h l7.Header) {
+	if st.stream == nil {
+		return
+	}
+	conn := st.C.conn
+	conn.BeginTrailers(st.stream)
+	httpmsg.WriteFields(conn, h)
+	conn.EndHead(true)
+	st.C.scheduleFlush()
+}
+
+func (st *StreamH2) PauseBody() {
+	if st.stream != nil {
+		st.C.conn.Pause(st.stream)
+	}
+}
+
+func (st *StreamH2) ResumeBody() {
+	if st.stream != nil {
+		st.C.conn.Resume(st.stream)
+		st.C.scheduleFlush()
+	}
+}
+
+// Buffered implements engine.Downstream. It counts a client as full as soon as its window is
+// exhausted, so that many streams of a client that does not read cost little memory.
+func (st *StreamH2) Buffered() int {
+	if st.stream == nil {
+		return 0
+	}
+	n := st.stream.Buffered()
+	if n > 0 && st.C.conn.StreamBlocked(st.stream) {
+		n += engine.HighWater
+	}
+	return n
+}
+
+func (st *StreamH2) ServedBefore() bool { return st.C.responseRead }
+
+func (st *StreamH2) Room() int {
+	if st.stream == nil {
+		return 0
+	}
+	return st.C.conn.Room(st.stream, st.C.transport.Room())
+}
+
+// CountAsReset counts a cancelled request against the limit of resets. It does so later in
+// the turn, because exceeding the limit ends all streams.
+func (st *StreamH2) CountAsReset() {
+	st.C.unreportedResets++
+	st.C.scheduleFlush()
+}
+
+// Abort implements engine.Downstream.
+func (st *StreamH2) Abort(*l7.Error) { st.resetStream(h2.InternalError) }
+
+// RefuseStream lets the client repeat the request with any method (RFC 9113, section 8.7).
+func (st *StreamH2) RefuseStream() bool {
+	st.resetStream(h2.RefusedStream)
+	return true
+}
+
+func (st *StreamH2) resetStream(code h2.ErrCode) {
+	if st.stream != nil {
+		st.C.conn.Reset(st.stream, code)
+		st.unlink()
+		st.C.scheduleFlush()
+	}
+}
+
+// Done implements engine.Downstream. Queued bytes are still sent; then Closed follows.
+func (st *StreamH2) Done() {
+	st.x = nil
+	st.stalledSince = st.C.thread.Loop.Now()
+	if st.stream != nil && !(st.stream.Finished() && (st.tunnel != httpmsg.TunnelOpen || st.stream.Ended())) {
+		st.resetStream(h2.Cancel)
+	}
+	if st.stream == nil {
+		st.C.recycle(st)
+		return
+	}
+	if !st.stream.Ended() {
+		st.linger()
+	}
+}
+
+// streamError returns the error of a request whose stream ended early. It distinguishes
+// clients that cancelled or disconnected from those that violated the protocol.
+func streamError(err error) *l7.Error {
+	e := &l7.Error{Status: 499, Source: l7.FromClient, Reason: lb.ClientAbort, Err: err}
+	var stream *h2.StreamError
+	var conn *h2.ConnError
+	switch {
+	case errors.As(err, &stream) && !stream.Remote:
+		e.Status, e.Reason = 400, lb.BadFraming
+		if stream.Code == h2.RefusedStream {
+			e.Status, e.Reason = 503, lb.StreamBudget
+		}
+	case errors.As(err, &conn):
+		e.Status, e.Reason = 400, lb.BadFraming
+		switch conn.Code {
+		case h2.EnhanceYourCalm:
+			e.Reason = lb.StreamBudget
+		case h2.NoError: // the proxy closed the connection after a timeout
+			e.Status, e.Reason = 408, lb.ClientTimeout
+		}
+	case errors.Is(err, loop.ErrSlow):
+		e.Status, e.Reason = 408, lb.SlowClient
+	case errors.Is(err, loop.ErrStalled):
+		e.Status, e.Reason = 408, lb.ClientTimeout
+	case errors.Is(err, loop.ErrMemoryPressure):
+		e.Status, e.Reason = 408, lb.MemoryLimit
+	}
+	return e
+}
+
+func (st *StreamH2) RequireHTTP1() bool {
+	st.resetStream(h2.HTTP11Required)
+	return true
+}
+
+var (
+	errEarlyTunnel = errors.New("data before the tunnel was open")
+	errEndedTunnel = errors.New("END_STREAM before the tunnel was open")
+)
+
+// sendTunnelHead sends the response to an extended CONNECT.
+func (st *StreamH2) sendTunnelHead(res *l7.Response, end bool) {
+	status := st.openTunnel(res)
+	if st.tunnel == httpmsg.TunnelOpen {
+		st.stream.Tunnel()
+	}
+	if !st.C.writeHead(st.stream, status, res.Header) {
+		st.C.conn.Field("date", st.C.thread.DateText())
+	}
+	st.C.conn.EndHead(end)
+	st.C.scheduleFlush()
+}

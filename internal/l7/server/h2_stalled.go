@@ -1,0 +1,77 @@
+package server
+
+import (
+	"errors"
+
+	"github.com/cirque-lb/lb"
+	"github.com/cirque-lb/lb/internal/l7/h2"
+	"github.com/cirque-lb/lb/l7"
+)
+
+// A stream is stalled if its client opened it without a window, or has read nothing of the
+// response since the last call of dropStalled. Until it ends, it occupies a connection to a
+// backend and up to 3 MiB of the kernel's memory for TCP, which all connections of the host
+// share (2 GiB). A hundred such streams cost the client one connection and a kilobyte. So
+// if a thread has many of them, clients that already have some get no new ones.
+const (
+	MaxStalledStreams   = 128 // per thread; above it MaxStalledPerClient applies
+	MaxStalledPerClient = 4
+)
+
+var errStalledStreams = errors.New("too many responses wait for the client")
+
+// reportStalled updates the thread's number of stalled streams.
+func (c *ServerH2) reportStalled() {
+	n := max(c.noWindowStreams, c.stalledStreams)
+	if c.state != serverOpen {
+		n = 0
+	}
+	c.thread.StalledStreams += n - c.reportedStalled
+	c.reportedStalled = n
+}
+
+// overStalledLimit reports whether the client has too many stalled streams for a new
+// request.
+func (c *ServerH2) overStalledLimit() bool { return c.thread.overStalledLimit(c.reportedStalled) }
+
+// overStalledLimit does that for a client of HTTP/2 or HTTP/3 with n stalled streams.
+func (t *Thread) overStalledLimit(n int) bool {
+	return n >= MaxStalledPerClient && t.StalledStreams >= MaxStalledStreams
+}
+
+// noteWindow counts a stream that begins without a window.
+func (st *StreamH2) noteWindow() {
+	if st.stream.SmallWindow() {
+		st.noWindow = true
+		st.C.noWindowStreams++
+		st.C.reportStalled()
+	}
+}
+
+// streamEnded updates the connection after a stream has ended.
+func (st *StreamH2) streamEnded() {
+	c := st.C
+	if st.lingerBudget != nil {
+		st.lingerBudget = nil
+		c.lingeringStreams--
+	}
+	if st.noWindow {
+		st.noWindow = false
+		c.noWindowStreams--
+		c.reportStalled()
+	}
+	if c.conn.Streams() == 0 {
+		c.idleSince = c.thread.Loop.Now()
+		if c.goawayBy > 0 && c.state == serverOpen {
+			c.sendGoaway()
+			c.scheduleFlush()
+		}
+		c.setTimer()
+	}
+}
+
+// refuseStalledClient refuses a new request. The client may repeat it.
+func (st *StreamH2) refuseStalledClient() {
+	st.resetStream(h2.RefusedStream)
+	st.x.RejectSilently(&st.request, &l7.Error{Status: 503, Source: l7.FromClient, Reason: lb.StreamBudget, Err: errStalledStreams})
+}

@@ -1,0 +1,469 @@
+package server
+
+import (
+	"errors"
+	"net/netip"
+	"time"
+
+	"github.com/cirque-lb/lb"
+	"github.com/cirque-lb/lb/internal/l7/engine"
+	"github.com/cirque-lb/lb/internal/l7/h2"
+	"github.com/cirque-lb/lb/internal/l7/h3"
+	"github.com/cirque-lb/lb/internal/l7/loop"
+	"github.com/cirque-lb/lb/internal/l7/quic"
+	"github.com/cirque-lb/lb/l7"
+)
+
+// ServerH3 is an HTTP/3 connection of a client. Its streams implement downstream. Package quic
+// delivers their data on the loop of the thread and sends their output.
+type ServerH3 struct {
+	Conn      *quic.Conn
+	listener  *listenerH3
+	thread    *Thread
+	client    *Client
+	control   *quic.Stream // of this side
+	timer     loop.Timer
+	listIndex int // in Thread.Clients
+
+	Streams          []*streamH3
+	nextID           uint64 // no request has this stream ID or a higher one
+	budget           h2.Budget
+	pacer            engine.Pacer
+	controls         uint8 // bit i: the client has opened its control stream of type i
+	State            stateH3
+	unreportedResets int           // cancelled requests that budget does not count yet
+	stalledStreams   int           // streams that made no progress between the last two checks
+	idleSince        time.Duration // start of the time without requests
+	Packets, content uint64        // of quic.Conn.Traffic at the last check
+	Sent             uint64        // of quic.Conn.Sent at the last call of stillSends
+	sentAtCheck      uint64        // of quic.Conn.Sent at the last call of keepAlive
+	quietChecks      int           // such calls in a row without output
+	responseRead     bool          // the client has received a whole response
+
+	equalShares     bool // priorities are ignored
+	hasExpired      bool // at the last expirePriorities
+	earlyPriorities h2.EarlyPriorities
+	sentByEnded     int64 // bytes since the last check, of streams that have ended
+}
+
+type stateH3 uint8
+
+const (
+	OpenH3      stateH3 = iota
+	announcedH3         // the first GOAWAY was sent
+	GoneAwayH3          // the final one was sent: further requests are rejected
+	ClosedH3
+)
+
+// Limits of a client, as those of HTTP/2.
+const (
+	MaxResetsH3  = 100  // malformed or rejected streams within 10 s
+	MaxControlH3 = 1000 // frames without content at once; a tenth of it more per second
+	// Each request permits further ones: browsers send its priority in such a frame, and change it.
+	controlPerRequestH3 = 4
+)
+
+// serveH3 serves HTTP/3 on a connection.
+func (t *Thread) serveH3(conn *quic.Conn, a *listenerH3, cl *Client) {
+	c := &ServerH3{Conn: conn, listener: a, thread: t, client: cl, idleSince: t.Loop.Now(), equalShares: cl.needsEqualShares()}
+	c.budget.Earn(MaxControlH3, MaxControlH3)
+	conn.SetUser(c)
+	t.Clients.add(c)
+	if c.control = conn.OpenControl(); c.control == nil {
+		c.close(h3.StreamCreationError, "no control stream permitted")
+		return
+	}
+	c.control.Write(h3.AppendControl(nil, uint64(t.Engine.View.Load().Config.Limits.Head), true))
+	c.control.Flush()
+	c.setTimer()
+	if a.leaves || t.mustClose(cl) {
+		c.Drain()
+	}
+}
+
+// Opened implements quic.ConnUser.
+func (c *ServerH3) Opened(s *quic.Stream) {
+	if s.Unidirectional() {
+		s.SetUser(&ControlH3{C: c, stream: s, parser: h3.Control{OnPriority: c.updatePriority}})
+		c.countResets(1) // a client needs three, and this side cancels the others
+		return
+	}
+	now := c.thread.Loop.Now()
+	c.budget.Open(now)
+	if c.State == GoneAwayH3 && s.ID() >= c.nextID {
+		s.Reset(uint64(h3.RequestRejected))
+		s.Release()
+		c.countResets(1)
+		return
+	}
+	if c.thread.mustClose(c.client) {
+		c.Drain()
+	}
+	c.nextID = max(c.nextID, s.ID()+4)
+	c.noteAddress()
+	st := &streamH3{c: c, stream: s, index: len(c.Streams), openedAt: now, checkedAt: now}
+	s.SetUser(st)
+	c.Streams = append(c.Streams, st)
+}
+
+// Replayable implements quic.ConnUser: safe methods are (RFC 8470, section 3).
+func (c *ServerH3) Replayable(p []byte) bool {
+	var parser h3.Request
+	decoder := c.thread.headDecoder()
+	defer decoder.Clear()
+	e, _, err := parser.Next(decoder, p, false)
+	return err == nil && e.Kind == h3.Head && (e.Head.Method == "GET" || e.Head.Method == "HEAD" || e.Head.Method == "OPTIONS")
+}
+
+// noteAddress updates the address of the client, which changes when a NAT forgets it or the client
+// changes its network.
+func (c *ServerH3) noteAddress() {
+	peer := c.Conn.Peer()
+	if peer == c.client.peer() {
+		return
+	}
+	if peer.Addr() != c.client.addr {
+		// If the new address has reached limits.per_client, the connection still counts for the old one.
+		p := c.client.Server
+		v := p.View.Load()
+		if use, ok := p.counts.acquireClient(v.ClientNetwork(peer.Addr()), v.ClientLimit(peer.Addr())); ok {
+			p.counts.table.Release(c.client.counted)
+			c.client.counted = use
+		}
+	}
+	c.client.addr, c.client.port = peer.Addr(), peer.Port()
+	c.thread.Tally.Event("lbd_quic_address_changes_total", "listener", c.client.Listener, "", "")
+}
+
+// remove removes a stream that has ended.
+func (c *ServerH3) remove(st *streamH3) {
+	last := len(c.Streams) - 1
+	moved := c.Streams[last]
+	c.Streams[st.index], moved.index = moved, st.index
+	c.Streams[last] = nil
+	c.Streams = c.Streams[:last]
+	c.sentByEnded += st.stream.Sent() - st.lastSent
+	st.setStalled(false)
+	st.stream.Retain(0)
+	if st.x == nil {
+		st.stream.Release()
+	}
+	if last == 0 && c.State < ClosedH3 {
+		c.idleSince = c.thread.Loop.Now()
+		if c.State == GoneAwayH3 {
+			c.quietChecks = 0
+			c.setTimer()
+		}
+	}
+}
+
+// countResets counts streams that this side had to reset, and closes the connection if they are too many.
+func (c *ServerH3) countResets(n int) {
+	if n > 0 && c.State < ClosedH3 && c.budget.Reset(c.thread.Loop.Now(), n, MaxResetsH3) {
+		c.close(h3.ExcessiveLoad, "too many reset requests")
+	}
+}
+
+// RunLater implements loop.Runner.
+func (c *ServerH3) RunLater() {
+	n := c.unreportedResets
+	c.unreportedResets = 0
+	c.countResets(n)
+}
+
+// countEmpty counts frames without content in the same way.
+func (c *ServerH3) countEmpty(n int) {
+	for ; n > 0 && c.State < ClosedH3; n-- {
+		if c.budget.Spend(c.thread.Loop.Now(), MaxControlH3) {
+			c.close(h3.ExcessiveLoad, "too many frames without content")
+		}
+	}
+}
+
+// setTimer sets the timer to the next check.
+func (c *ServerH3) setTimer() {
+	timeouts := &c.thread.H3.Timeouts
+	switch {
+	case c.State == announcedH3:
+		c.thread.Loop.Set(&c.timer, timeouts.GoawayDelay, c)
+	case c.State == GoneAwayH3 && len(c.Streams) == 0:
+		c.thread.Loop.Set(&c.timer, timeouts.Leave/QuietChecksH3, c)
+	default:
+		c.thread.Loop.Set(&c.timer, timeouts.Check, c)
+	}
+}
+
+// Expired implements loop.Expirer.
+func (c *ServerH3) Expired(*loop.Timer) {
+	switch {
+	case c.State == announcedH3:
+		c.State, c.idleSince = GoneAwayH3, c.thread.Loop.Now()
+		c.sendGoaway(c.nextID)
+	case c.State == GoneAwayH3 && len(c.Streams) == 0:
+		if !c.stillSends() {
+			c.close(h3.NoError, "")
+			return
+		}
+	case len(c.Streams) == 0 && c.thread.Loop.Now()-c.idleSince >= c.thread.keepAliveTimeout(c.client, c.thread.H3.Timeouts.Unused):
+		c.Drain()
+	}
+	c.expirePriorities()
+	c.dropStalled()
+	c.Conn.PromoteLeftovers()
+	c.keepAlive()
+	c.checkPackets()
+	if c.State < ClosedH3 {
+		c.setTimer()
+	}
+}
+
+// keepAlive sends a packet if requests are open and the connection was silent since the last check.
+// Otherwise the idle timeout of QUIC, at either side, would end a silent stream.
+func (c *ServerH3) keepAlive() {
+	if len(c.Streams) == 0 {
+		return
+	}
+	sent := c.Conn.Sent()
+	if sent == c.sentAtCheck {
+		c.control.Write(h3.AppendReserved(nil))
+		c.control.Flush()
+	}
+	c.sentAtCheck = sent
+}
+
+// A connection that drains ends after this number of checks in which it sent less than a full packet.
+const (
+	QuietChecksH3 = 5
+	FullPacketH3  = 1200 // bytes
+)
+
+// stillSends reports whether responses may be on their way, although their streams have ended. The
+// transport buffers up to 64 KiB of each, which a close would discard.
+func (c *ServerH3) stillSends() bool {
+	sent := c.Conn.Sent()
+	if c.quietChecks++; sent-c.Sent >= FullPacketH3 && c.Sent > 0 {
+		c.quietChecks = 0
+	}
+	c.Sent = sent
+	return c.quietChecks < QuietChecksH3 && c.thread.Loop.Now()-c.idleSince < c.thread.H3.Timeouts.flush
+}
+
+// A client may send this number of packets between two checks, which covers the content that
+// waits in buffers, and one more for each minContentH3 bytes of content.
+const (
+	MaxPacketsH3 = 10000
+	minContentH3 = 4
+)
+
+// checkPackets closes the connection during a flood of frames that only the transport sees, such as
+// PING and PATH_CHALLENGE.
+func (c *ServerH3) checkPackets() {
+	packets, content := c.Conn.Traffic()
+	if packets-c.Packets > MaxPacketsH3+(content-c.content)/minContentH3 {
+		c.close(h3.ExcessiveLoad, "too many packets without content")
+	}
+	c.Packets, c.content = packets, content
+}
+
+// dropStalled ends the streams whose clients read less than limits.body_rate, or do not complete the
+// head of their request.
+func (c *ServerH3) dropStalled() {
+	share := c.sentShare()
+	for i := len(c.Streams) - 1; i >= 0; i-- {
+		if i < len(c.Streams) {
+			c.Streams[i].check(c.thread.Loop.Now(), share)
+		}
+	}
+}
+
+// sentShare returns what each waiting stream would have sent since the last check, with equal shares.
+func (c *ServerH3) sentShare() int64 {
+	sent, waiting := c.sentByEnded, int64(0)
+	c.sentByEnded = 0
+	for _, st := range c.Streams {
+		sent += st.stream.Sent() - st.lastSent
+		if st.stream.Buffered() > 0 {
+			waiting++
+		}
+	}
+	return sent / max(1, waiting)
+}
+
+// Drain implements ClientConn. The first GOAWAY lets the client move to another connection while its
+// requests on the way are still served (RFC 9114, section 5.2).
+func (c *ServerH3) Drain() {
+	if c.State == OpenH3 {
+		c.State = announcedH3
+		c.sendGoaway(h3.MaxStreamID)
+		c.setTimer()
+	}
+}
+
+func (c *ServerH3) sendGoaway(id uint64) {
+	c.control.Write(h3.AppendGoaway(nil, id))
+	c.control.Flush()
+}
+
+// ForceClose implements ClientConn: it ends all requests and the connection.
+func (c *ServerH3) ForceClose() {
+	c.endStreams(func(st *streamH3) {
+		if st.x != nil {
+			st.x.ForceClose()
+			return
+		}
+		st.fail(&l7.Error{Status: 503, Reason: lb.Draining})
+	})
+	c.close(h3.NoError, "")
+}
+
+// endStreams calls end for all streams, which are gone then.
+func (c *ServerH3) endStreams(end func(*streamH3)) {
+	all := c.Streams
+	c.Streams = nil
+	for _, st := range all {
+		st.gone = true
+		st.setStalled(false)
+		end(st)
+	}
+}
+
+// fail closes the connection because the client violated the protocol.
+func (c *ServerH3) fail(err error) {
+	var e *h3.Error
+	errors.As(err, &e)
+	c.close(e.Code, e.Reason)
+}
+
+// close ends the connection after an error of the client, or after its drain. Closed follows.
+func (c *ServerH3) close(code h3.ErrCode, reason string) {
+	if c.State == ClosedH3 {
+		return
+	}
+	c.State = ClosedH3
+	c.thread.Loop.Stop(&c.timer)
+	c.Conn.Close(uint64(code), reason)
+	c.endStreams(func(st *streamH3) {
+		st.fail(&l7.Error{Status: 400, Source: l7.FromClient, Reason: reasonH3(code), Err: &h3.Error{Code: code, Reason: reason}})
+	})
+}
+
+// reasonH3 returns the reason of requests that end with their connection.
+func reasonH3(code h3.ErrCode) lb.Reason {
+	if code == h3.ExcessiveLoad {
+		return lb.StreamBudget
+	}
+	return lb.BadFraming
+}
+
+// abortH3 returns the error of a request whose stream or connection has ended with err.
+func abortH3(err error) *l7.Error {
+	if err == quic.ErrMemory {
+		return &l7.Error{Status: 408, Source: l7.FromClient, Reason: lb.MemoryLimit, Err: err}
+	}
+	return &l7.Error{Status: 499, Source: l7.FromClient, Reason: lb.ClientAbort, Err: err}
+}
+
+// Closed implements quic.ConnUser.
+func (c *ServerH3) Closed(err error) {
+	c.State = ClosedH3
+	c.thread.Loop.Stop(&c.timer)
+	c.endStreams(func(st *streamH3) { st.fail(abortH3(err)) })
+	if err == quic.ErrMemory {
+		c.thread.countRejected(c.client.Listener, lb.MemoryLimit)
+	}
+	c.thread.Clients.remove(c)
+	c.thread.H3.lost.Add(c.Conn.Lost())
+	c.thread.H3.open.Add(-1)
+	c.listener.open--
+	c.client.closed()
+}
+
+func (c *ServerH3) clientAddr() netip.AddrPort { return c.client.peer() }
+
+func (c *ServerH3) index() *int { return &c.listIndex }
+
+func (c *ServerH3) clientInfo() *Client { return c.client }
+
+// ControlH3 is a unidirectional stream of a client.
+type ControlH3 struct {
+	C      *ServerH3
+	stream *quic.Stream
+	kind   uint64
+	head   []byte // incomplete type
+	Typed  bool   // kind is known
+	parser h3.Control
+
+	cancellations h3.Cancellations
+}
+
+// Received implements quic.StreamUser.
+func (s *ControlH3) Received(p []byte, end bool) {
+	if !s.Typed {
+		if p = s.readType(p); !s.Typed {
+			if end { // RFC 9114, section 6.2, permits that
+				s.stream.Release()
+			}
+			return
+		}
+	}
+	var err error
+	switch s.kind {
+	case h3.ControlStream:
+		err = s.parser.Receive(p)
+		s.C.countEmpty(s.parser.Empty())
+	case h3.EncoderStream:
+		err = h3.CheckEncoderStream(p)
+		s.C.countEmpty(len(p))
+	case h3.DecoderStream:
+		var n int
+		n, err = s.cancellations.Receive(p)
+		s.C.countEmpty(n)
+	}
+	if err == nil && end && s.critical() {
+		err = &h3.Error{Code: h3.ClosedCriticalStream, Reason: "a control stream has ended"}
+	}
+	if err != nil {
+		s.C.fail(err)
+	}
+}
+
+// readType reads the type of the stream at the front of p, and returns the rest.
+func (s *ControlH3) readType(p []byte) []byte {
+	s.head = append(s.head, p[:min(len(p), 8)]...)
+	had := len(s.head) - min(len(p), 8)
+	kind, n := h3.ReadStreamType(s.head)
+	if n == 0 {
+		return nil
+	}
+	s.kind, s.Typed, s.head = kind, true, nil
+	if kind == h3.PushStream || s.critical() && s.C.controls&(1<<kind) != 0 {
+		s.C.fail(&h3.Error{Code: h3.StreamCreationError, Reason: "unexpected type of a unidirectional stream"})
+		return nil
+	}
+	if !s.critical() { // an extension
+		s.stream.StopReading(uint64(h3.StreamCreationError))
+		s.stream.Release()
+		return nil
+	}
+	s.C.controls |= 1 << kind
+	return p[n-had:]
+}
+
+// critical reports whether the connection needs the stream until its end.
+func (s *ControlH3) critical() bool {
+	return s.kind == h3.ControlStream || s.kind == h3.EncoderStream || s.kind == h3.DecoderStream
+}
+
+// Writable implements quic.StreamUser.
+func (s *ControlH3) Writable() {}
+
+// Ended implements quic.StreamUser.
+func (s *ControlH3) Ended(err error) {
+	switch _, reset := err.(*quic.ResetError); {
+	case !reset: // the connection has ended, and Closed follows
+	case s.Typed && s.critical():
+		s.C.fail(&h3.Error{Code: h3.ClosedCriticalStream, Reason: "a control stream was reset"})
+	default:
+		s.stream.Release()
+	}
+}

@@ -1,0 +1,511 @@
+package server
+
+import (
+	"errors"
+	"strconv"
+	"time"
+
+	"github.com/cirque-lb/lb"
+	"github.com/cirque-lb/lb/internal/l7/engine"
+	"github.com/cirque-lb/lb/internal/l7/grpc"
+	"github.com/cirque-lb/lb/internal/l7/h1"
+	"github.com/cirque-lb/lb/internal/l7/h2"
+	"github.com/cirque-lb/lb/internal/l7/h3"
+	"github.com/cirque-lb/lb/internal/l7/httpmsg"
+	"github.com/cirque-lb/lb/internal/l7/loop"
+	"github.com/cirque-lb/lb/internal/l7/quic"
+	"github.com/cirque-lb/lb/l7"
+)
+
+// streamH3 is one request of a ServerH3. It implements engine.Downstream.
+type streamH3 struct {
+	c        *ServerH3
+	stream   *quic.Stream
+	index    int              // in c.streams
+	x        *engine.Exchange // nil before the head and after the exchange has ended
+	parser   h3.Request
+	joiner   h3.DataJoiner
+	priority h2.Priority
+	streamRequest
+
+	gone           bool // the stream has ended
+	began          bool // the head was received
+	Delayed        bool // its exchange begins later, see mayEndSoon
+	inputEnded     bool
+	outputEnded    bool // the response is complete, but may not be sent yet
+	flushScheduled bool // RunLater is due
+	outputWaited   bool // at the last check
+	stalled        bool // it counts in c.stalledStreams
+
+	timer        loop.Timer // while delayed
+	openedAt     time.Duration
+	checkedAt    time.Duration // start of the current measurement of the client's rate, or its last input while lingering
+	progressMark int64         // bytes that were sent until then
+	lastSent     int64         // bytes that were sent at the last check
+
+	lingerBudget *lingerBudget // while the rest of the request is discarded, else nil
+}
+
+// Received implements quic.StreamUser.
+func (st *streamH3) Received(p []byte, end bool) {
+	st.inputEnded = end
+	if st.lingerBudget != nil {
+		st.dropInput(len(p))
+		return
+	}
+	decoder := st.c.thread.headDecoder()
+	defer decoder.Clear()
+	for !st.gone {
+		e, rest, err := st.parser.Next(decoder, p, end)
+		st.c.countEmpty(st.parser.Empty())
+		switch {
+		case st.gone:
+		case err != nil:
+			st.malformed(e.Head, err)
+		case e.Kind == h3.None:
+			st.stream.Retain(st.retained())
+			return
+		case e.Kind == h3.Head:
+			st.begin(e.Head, e.End)
+			st.c.countResets(decoder.Cost()) // decoding an oversized section is wasted work
+		case st.Delayed:
+			st.startDelayed(e)
+		case st.x == nil: // the response is complete, and the client stops sending soon
+		case e.Kind == h3.Data:
+			st.receiveBody(e.Data, e.End)
+		case e.Kind == h3.Trailers:
+			st.receiveTrailers(e.Head.Fields)
+		}
+		p = rest
+	}
+}
+
+// retained returns how many bytes of the request the proxy has read and still keeps.
+func (st *streamH3) retained() int {
+	n := st.parser.Buffered()
+	if x := st.x; x != nil {
+		n += x.HeldRequestBytes()
+	}
+	return n
+}
+
+// Early reports whether the request arrived before the end of the handshake.
+func (st *streamH3) Early() bool { return st.stream.Early() }
+
+// begin starts the exchange of a whole head.
+func (st *streamH3) begin(h *h2.Head, end bool) {
+	t := st.c.thread
+	st.began = true
+	st.c.budget.Earn(controlPerRequestH3, MaxControlH3)
+	st.setPriority(st.c.earlyPriorities.Take(st.stream.ID(), h))
+	e := st.build(h, l7.HTTP30, st.c.client)
+	if st.stream.Early() {
+		st.request.Header.Set("early-data", "1") // the backend may respond with 425 (RFC 8470, section 5.1)
+		t.Tally.Event("lbd_quic_early_requests_total", "listener", st.c.client.Listener, "", "")
+	}
+	if end && st.tunnel == httpmsg.TunnelRequested && e == nil {
+		e = &l7.Error{Status: 400, Source: l7.FromClient, Reason: lb.BadRequest, Err: errEndedTunnel}
+	}
+	switch {
+	case e != nil:
+		st.recordMalformed(t, e)
+		st.x = t.NewExchange(st)
+		st.x.Reject(&st.request, e)
+	case t.overStalledLimit(st.c.stalledStreams):
+		st.x = t.NewExchange(st)
+		st.reset(h3.RequestRejected)
+		st.x.RejectSilently(&st.request, &l7.Error{Status: 503, Source: l7.FromClient, Reason: lb.StreamBudget, Err: errStalledStreams})
+	case !end && st.mayEndSoon():
+		st.Delayed = true
+		t.Loop.Set(&st.timer, t.H3.Timeouts.LateEnd, st)
+	default:
+		st.start(end)
+	}
+}
+
+// mayEndSoon reports whether the request may have no body, although its stream has not ended.
+// Some clients send the end of the stream in another packet. Without the wait, the backend would get
+// a body of unknown length, which many reject. The first byte of a body ends the wait, so only clients that
+// may await a response before they send it are exempt.
+func (st *streamH3) mayEndSoon() bool {
+	r := &st.request
+	return r.Length < 0 && st.tunnel == httpmsg.NoTunnel && !r.Header.Has("expect") && !grpc.IsNative(r)
+}
+
+// startDelayed starts a delayed exchange, because e shows whether the request has a body.
+func (st *streamH3) startDelayed(e h3.Event) {
+	empty := e.Kind == h3.Data && e.End && len(e.Data) == 0
+	st.start(empty)
+	switch {
+	case empty || st.x == nil:
+	case e.Kind == h3.Data:
+		st.receiveBody(e.Data, e.End)
+	default:
+		st.receiveTrailers(e.Head.Fields)
+	}
+}
+
+// Expired implements loop.Expirer: the end of a delayed request has not arrived.
+func (st *streamH3) Expired(*loop.Timer) {
+	if st.Delayed {
+		st.start(false)
+	}
+}
+
+// start starts the exchange of a well-formed request. end: it has no body.
+func (st *streamH3) start(end bool) {
+	t := st.c.thread
+	if st.Delayed {
+		st.Delayed = false
+		t.Loop.Stop(&st.timer)
+	}
+	if end && st.request.Length < 0 && st.tunnel == httpmsg.NoTunnel {
+		st.request.Length = 0
+	}
+	st.x = t.NewExchange(st)
+	st.x.Pacer, st.x.Authority, st.x.Bind = &st.c.pacer, st.authority, &st.c.client.bind
+	st.x.Begin(&st.request, end || st.tunnel != httpmsg.NoTunnel)
+}
+
+// fail ends the exchange, which may not have begun, without a response.
+func (st *streamH3) fail(e *l7.Error) {
+	if st.Delayed {
+		st.Delayed = false
+		st.c.thread.Loop.Stop(&st.timer)
+		st.x = st.c.thread.NewExchange(st)
+		st.x.RejectSilently(&st.request, e)
+		return
+	}
+	if st.x != nil {
+		st.x.ClientFailed(e)
+	}
+}
+
+func (st *streamH3) receiveBody(p []byte, end bool) {
+	if st.tunnel == httpmsg.TunnelRequested {
+		st.reset(h3.MessageError) // the tunnel is not open yet
+		st.x.ClientFailed(&l7.Error{Status: 400, Source: l7.FromClient, Reason: lb.BadRequest, Err: errEarlyTunnel})
+		st.c.countResets(1)
+		return
+	}
+	if len(p) > 0 {
+		st.c.budget.Earn(1, MaxControlH3)
+	}
+	st.x.RequestBody(p, end)
+}
+
+func (st *streamH3) receiveTrailers(fields []h2.Field) {
+	limits := &st.c.thread.Engine.View.Load().Limits
+	h := make(l7.Header, 0, len(fields))
+	for _, f := range fields {
+		if h1.CheckTrailer(f.Name, limits) {
+			h = append(h, l7.Field(f))
+		}
+	}
+	st.x.RequestTrailers(h)
+}
+
+// malformed ends a request that violates the protocol, and the connection if its other streams are
+// affected. h is what was parsed of its head, or nil if the head was complete before, or is unreadable.
+func (st *streamH3) malformed(h *h2.Head, err error) {
+	c := st.c
+	e := &l7.Error{Status: 400, Source: l7.FromClient, Reason: lb.BadFraming, Err: err}
+	if !st.began {
+		if e.Reason = lb.BadRequest; h == nil {
+			h = &h2.Head{}
+		}
+		_ = st.build(h, l7.HTTP30, c.client)
+		st.recordMalformed(c.thread, e)
+	}
+	var violation *h3.Error
+	errors.As(err, &violation)
+	st.reset(violation.Code)
+	if !st.began {
+		st.x = c.thread.NewExchange(st)
+		st.x.RejectSilently(&st.request, e)
+	} else {
+		st.fail(e)
+	}
+	if !violation.Stream {
+		c.fail(violation)
+		return
+	}
+	c.countResets(1)
+}
+
+// Writable implements quic.StreamUser.
+func (st *streamH3) Writable() {
+	if st.x != nil {
+		st.x.ClientWritable()
+	}
+	st.scheduleFlush()
+}
+
+// Ended implements quic.StreamUser: the client has cancelled the request.
+func (st *streamH3) Ended(err error) {
+	if st.gone {
+		return
+	}
+	if st.lingerBudget != nil { // the client has stopped its upload because of the response
+		st.finish()
+		return
+	}
+	st.reset(h3.RequestCancelled)
+	st.fail(abortH3(err))
+	_, reset := err.(*quic.ResetError) // else the connection has ended
+	if reset && st.c.budget.Cancel(st.c.thread.Loop.Now(), st.openedAt) {
+		st.c.close(h3.ExcessiveLoad, "too many cancelled requests")
+	}
+}
+
+// scheduleFlush makes RunLater run at the end of the turn.
+func (st *streamH3) scheduleFlush() {
+	if !st.flushScheduled && !st.gone {
+		st.flushScheduled = true
+		st.c.thread.Loop.Later(st)
+	}
+}
+
+// RunLater implements loop.Runner: it sends the output of this turn, and ends a stream whose response
+// was sent.
+func (st *streamH3) RunLater() {
+	st.flushScheduled = false
+	if st.gone {
+		return
+	}
+	st.stream.Flush()
+	if st.x != nil || st.Delayed || st.lingerBudget != nil || !st.stream.Finished() {
+		return
+	}
+	st.c.responseRead = true
+	if st.inputEnded || !st.linger() {
+		st.finish()
+	}
+}
+
+// finish ends a stream whose response was sent.
+func (st *streamH3) finish() {
+	if !st.inputEnded {
+		// The client may stop sending. It keeps the response (RFC 9114, section 4.1).
+		st.stream.StopReading(uint64(h3.NoError))
+	}
+	st.gone = true
+	st.c.remove(st)
+}
+
+// linger begins to discard the rest of a request whose response is complete, and reports whether the
+// limits permit that. Chromium reads the response only after it has sent its whole request.
+func (st *streamH3) linger() bool {
+	lingering := 0
+	for _, other := range st.c.Streams {
+		if other.lingerBudget != nil {
+			lingering++
+		}
+	}
+	if st.tunnel != httpmsg.NoTunnel || lingering >= MaxLingeringStreams {
+		return false
+	}
+	st.lingerBudget, st.checkedAt = st.c.thread.newLingerBudget(), st.c.thread.Loop.Now()
+	return true
+}
+
+// dropInput counts n discarded bytes.
+func (st *streamH3) dropInput(n int) {
+	st.checkedAt = st.c.thread.Loop.Now()
+	if !st.gone && (st.inputEnded || st.lingerBudget.spend(st.c.thread, st.c.client, n)) {
+		st.finish()
+	}
+}
+
+// reset ends the stream at once.
+func (st *streamH3) reset(code h3.ErrCode) {
+	if !st.gone {
+		st.gone = true
+		st.stream.Reset(uint64(code))
+		st.c.remove(st)
+	}
+}
+
+// check ends the stream if the client does not complete the head, reads too slowly, or is silent
+// while the stream lingers. A stream that waits behind more urgent ones counts as having sent share bytes.
+func (st *streamH3) check(now time.Duration, share int64) {
+	sent := st.stream.Sent() - st.lastSent
+	st.lastSent += sent
+	if sent < share && st.stream.MayBeOvertaken() {
+		st.progressMark -= share - sent
+		sent = share
+	}
+	t := st.c.thread
+	waited := now - st.checkedAt
+	if st.lingerBudget != nil {
+		if waited >= t.Server.Timeouts.Linger {
+			st.finish()
+		}
+		return
+	}
+	if !st.began {
+		if waited >= t.headTimeout(st.c.client) {
+			st.malformed(nil, &h3.Error{Code: h3.RequestIncomplete, Stream: true, Reason: "incomplete head after the timeout"})
+		}
+		return
+	}
+	st.checkStalled(sent)
+	progress, stall := st.stream.Sent()-st.progressMark, t.H3.Timeouts.Stall
+	if st.stream.Buffered() == 0 || progress >= t.Loop.MinBytes(stall) {
+		st.checkedAt, st.progressMark = now, st.stream.Sent()
+		return
+	}
+	if waited < stall {
+		return
+	}
+	cause := loop.ErrStalled
+	if progress > 0 {
+		cause = loop.ErrSlow
+	}
+	st.reset(h3.RequestCancelled)
+	st.fail(streamError(cause))
+}
+
+// checkStalled counts a stream whose output has waited since the last check, see h2_stalled.go.
+func (st *streamH3) checkStalled(sent int64) {
+	waits := st.stream.Buffered() > 0
+	st.setStalled(st.outputWaited && waits && sent == 0)
+	st.outputWaited = waits
+}
+
+func (st *streamH3) setStalled(stalled bool) {
+	if stalled == st.stalled {
+		return
+	}
+	change := -1
+	if st.stalled = stalled; stalled {
+		change = 1
+	}
+	st.c.stalledStreams += change
+	st.c.thread.StalledStreams += change
+}
+
+// SendInterim implements engine.Downstream, as do the methods below.
+func (st *streamH3) SendInterim(status int, h l7.Header) {
+	if !st.gone && status != 101 {
+		st.writeHead(status, h)
+		st.endHead(false)
+	}
+}
+
+func (st *streamH3) SendHead(res *l7.Response, end bool) {
+	if st.gone {
+		return
+	}
+	encoder := st.c.thread.H3.encoder
+	st.setPriority(responsePriority(st.priority, res))
+	status := res.Status
+	if st.tunnel == httpmsg.TunnelRequested {
+		status = st.openTunnel(res)
+	}
+	if !st.writeHead(status, res.Header) {
+		encoder.Field("date", st.c.thread.DateText())
+	}
+	if res.Length >= 0 && res.Status != 204 && st.tunnel == httpmsg.NoTunnel {
+		var digits [20]byte
+		encoder.Field("content-length", string(strconv.AppendInt(digits[:0], res.Length, 10)))
+	}
+	st.endHead(end)
+}
+
+// writeHead begins the header section of a response and reports whether it has a Date field.
+func (st *streamH3) writeHead(status int, h l7.Header) (dated bool) {
+	encoder := st.c.thread.H3.encoder
+	encoder.Begin()
+	encoder.Field(":status", statusText(status))
+	return httpmsg.WriteFields(encoder, h)
+}
+
+// endHead sends the header or trailer section.
+func (st *streamH3) endHead(end bool) {
+	t := st.c.thread
+	t.Scratch = t.H3.encoder.AppendSection(t.Scratch[:0])
+	st.stream.Write(t.Scratch)
+	st.joiner = h3.DataJoiner{}
+	st.endOutput(end)
+}
+
+func (st *streamH3) endOutput(end bool) {
+	if end {
+		st.outputEnded = true
+		st.stream.CloseWrite()
+	}
+	st.scheduleFlush()
+}
+
+func (st *streamH3) SendBody(p []byte, end bool) {
+	if st.gone {
+		return
+	}
+	if len(p) > 0 {
+		t := st.c.thread
+		t.Scratch = st.joiner.AppendHeader(t.Scratch[:0], st.stream.Unflushed(), len(p))
+		st.stream.Write(t.Scratch)
+		st.stream.Write(p)
+	}
+	st.endOutput(end)
+}
+
+func (st *streamH3) SendTrailers(h l7.Header) {
+	if st.gone {
+		return
+	}
+	st.c.thread.H3.encoder.Begin()
+	httpmsg.WriteFields(st.c.thread.H3.encoder, h)
+	st.endHead(true)
+}
+
+func (st *streamH3) PauseBody() { st.stream.Pause() }
+
+func (st *streamH3) ResumeBody() { st.stream.Resume() }
+
+func (st *streamH3) Buffered() int { return st.stream.Buffered() }
+
+func (st *streamH3) Room() int {
+	if st.gone {
+		return 0
+	}
+	return st.stream.Room()
+}
+
+func (st *streamH3) ServedBefore() bool { return st.c.responseRead }
+
+// CountAsReset counts a cancelled request against the limit of resets. It does so later in the turn,
+// because exceeding the limit ends all streams.
+func (st *streamH3) CountAsReset() {
+	st.c.unreportedResets++
+	st.c.thread.Loop.Later(st.c)
+}
+
+func (st *streamH3) Abort(*l7.Error) { st.reset(h3.InternalError) }
+
+// RefuseStream lets the client repeat the request with any method (RFC 9114, section 4.1.1).
+func (st *streamH3) RefuseStream() bool {
+	st.reset(h3.RequestRejected)
+	return true
+}
+
+// Done implements engine.Downstream. Queued output is still sent.
+func (st *streamH3) Done() {
+	st.x = nil
+	if st.gone {
+		st.stream.Release()
+		return
+	}
+	st.stream.Resume()
+	if !st.outputEnded || st.tunnel == httpmsg.TunnelOpen && !st.inputEnded {
+		st.reset(h3.RequestCancelled)
+		return
+	}
+	st.scheduleFlush()
+}
+
+func (st *streamH3) RequireHTTP1() bool {
+	st.reset(h3.VersionFallback)
+	return true
+}

@@ -1,0 +1,44 @@
+package server
+
+import (
+	"context"
+	"crypto"
+	"crypto/tls"
+	"io"
+	"net"
+
+	"github.com/cirque-lb/lb/internal/l7/fairshare"
+)
+
+// limitSignatures makes the handshakes of a configuration compute their signatures while they hold a
+// place in slots. Hundreds of runnable handshakes would delay the loops. Engine.Handshakes is not used,
+// because forged packets could fill its queue, and lock out the clients of TCP. Package quic bounds
+// the handshakes that wait.
+func limitSignatures(c *tls.Config, slots *fairshare.Gate) {
+	find := c.GetCertificate
+	c.GetCertificate = func(hello *tls.ClientHelloInfo) (*tls.Certificate, error) {
+		found, err := find(hello)
+		if found == nil {
+			return nil, err
+		}
+		limited := *found
+		if signer, ok := found.PrivateKey.(crypto.Signer); ok {
+			limited.PrivateKey = limitedSigner{signer, slots, fairshare.Of(hello.Conn.RemoteAddr().(*net.UDPAddr).AddrPort())}
+		}
+		return &limited, nil
+	}
+}
+
+type limitedSigner struct {
+	crypto.Signer
+	slots *fairshare.Gate
+	owner fairshare.Client
+}
+
+func (s limitedSigner) Sign(random io.Reader, digest []byte, o crypto.SignerOpts) ([]byte, error) {
+	if err := s.slots.Acquire(context.Background(), s.owner); err != nil {
+		return nil, err
+	}
+	defer s.slots.Release()
+	return s.Signer.Sign(random, digest, o)
+}

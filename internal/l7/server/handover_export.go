@@ -1,0 +1,172 @@
+package server
+
+import (
+	"errors"
+	"fmt"
+	"slices"
+	"time"
+
+	"github.com/cirque-lb/lb/internal/l7/engine"
+	"github.com/cirque-lb/lb/internal/l7/h1"
+	"github.com/cirque-lb/lb/internal/l7/h2"
+	"github.com/cirque-lb/lb/internal/l7/handover"
+)
+
+// binding has the objects with which this process serves a group. Those of the sender let it take the group back, whatever
+// its configuration is by then. While a process has a binding, the clients count as connected, and in the loads of their
+// backends: so a drained backend does not look empty while its last connection moves.
+type binding struct {
+	view     *engine.View
+	followed *engine.Snapshot // whose names of listeners the clients have
+	thread   *Thread          // that has exported the group; nil in the receiver
+	clients  []boundClient
+	places   []engine.Place    // by exchange
+	backends []*engine.Backend // of all exchanges and relays
+	bytes    int64             // in Server.bytesInTransit of the sender
+}
+
+type boundClient struct {
+	relayTo  *engine.Backend
+	released bool
+}
+
+// move passes the group of a client to the receiver, unless the result has an obstacle. All steps that depend on a
+// configuration or a filter precede the first change, so the group is still intact if one of them panics.
+func (s *scan) move(conn ClientConn, findsAll bool) (g *group) {
+	t := s.thread
+	if t.followed != t.Engine.View.Load().Snapshot { // the clients may get other listeners in the next turn
+		return &group{obstacle: handover.Busy}
+	}
+	var out *handover.Group
+	err := t.Server.contain("export", func() error {
+		if g = t.explore(conn, s.reads, s.blocked, findsAll); g.obstacle == handover.None {
+			out = t.copyExchanges(g)
+		}
+		return nil
+	})
+	if err != nil {
+		return &group{obstacle: handover.Rejected}
+	}
+	if out != nil {
+		t.detach(g, out, s.reads)
+		s.give(out)
+	}
+	return g
+}
+
+// contain is handover.Contain, and logs the stack of a panic.
+func (srv *Server) contain(name string, step func() error) error {
+	err := handover.Contain(step)
+	if p, ok := errors.AsType[*handover.PanicError](err); ok {
+		srv.Log.Error("the handover of a group of connections panicked", "step", name, "panic", fmt.Sprint(p.Value), "stack", string(p.Stack))
+	}
+	return err
+}
+
+// copyExchanges begins the state of a group that has no obstacle. It changes nothing.
+func (t *Thread) copyExchanges(g *group) *handover.Group {
+	bound := &binding{view: t.Engine.View.Load(), followed: t.followed, thread: t, clients: make([]boundClient, len(g.clients)), bytes: int64(g.bytes)}
+	out := &handover.Group{Clients: make([]handover.Client, len(g.clients)), Binding: bound}
+	for _, l := range g.links {
+		x, place := l.x.Export()
+		x.Client, x.Connection = l.client, l.backend
+		if st, ok := l.x.Downstream.(*StreamH2); ok {
+			x.Stream, x.Request.GeneratedKey = st.stream.ID(), st.generatedKey
+		}
+		out.Exchanges, bound.places, bound.backends = append(out.Exchanges, x), append(bound.places, place), append(bound.backends, place.Backend)
+	}
+	return out
+}
+
+// detach moves the connections of a group from the thread into out.
+func (t *Thread) detach(g *group, out *handover.Group, reads handover.Formats) {
+	bound := out.Binding.(*binding)
+	t.Server.bytesInTransit.Add(bound.bytes)
+	for _, b := range g.backends {
+		out.Backends = append(out.Backends, b.Export())
+	}
+	for i, conn := range g.clients {
+		c := conn.clientInfo()
+		if p, ok := conn.(*tcpProxy); ok {
+			bound.clients[i].relayTo, bound.backends = p.upstream.backend, append(bound.backends, p.upstream.backend)
+		}
+		bound.clients[i].released = c.isReleased()
+		c.OpenCount.Add(-1)
+		out.Clients[i] = handover.Client{Listener: c.Listener, Peer: c.peer(), Local: c.local, Counted: c.Server.counts.moving(c.uses()),
+			Bind: c.bind, Drains: c.moved, Opened: c.opened}
+		conn.export(&out.Clients[i])
+	}
+	for i, l := range g.links {
+		l.x.Leave(out.Exchanges[i].Filters, !reads.Has(handover.Exchange1))
+	}
+	for _, b := range g.backends {
+		b.Exported()
+	}
+	t.Server.inTransit.Add(int64(len(out.Sockets())))
+}
+
+// Transferred implements proxy.Proxy.Transferred.
+func (srv *Server) Transferred(g *handover.Group, confirmed bool) {
+	if confirmed {
+		srv.progress.moved.Add(int64(len(g.Clients)))
+	} else {
+		srv.progress.lost.Add(int64(len(g.Clients)))
+	}
+	srv.unbind(g)
+	srv.landed(g)
+}
+
+// unbind ends the counts of a group that this process will not serve.
+func (srv *Server) unbind(g *handover.Group) {
+	for _, b := range g.Binding.(*binding).backends {
+		b.EndTransit()
+	}
+	for range g.Clients {
+		srv.clientGone()
+	}
+}
+
+func (s *ServerH1) export(c *handover.Client) {
+	h := &handover.ClientH1{Requests: s.RequestCount}
+	switch req := s.Req; {
+	case req != nil && req.x != nil:
+		h.Current = &handover.RequestH1{Body: req.body.Export(), IsLast: s.closeAfterResponse, NoBody: req.noBody}
+		if r := h.Current; !req.noBody {
+			r.Chunked, r.HasLength, r.UntilClose = req.framing == h1.Chunked, req.framing == h1.Length, req.framing == h1.UntilClose
+			r.BodyLeft = max(0, req.bodyLeft)
+		}
+	case req != nil:
+		h.Unread = slices.Clone(req.head)
+	case !s.client.isReleased(): // the drain has shortened its time
+		h.IdleLeft = max(time.Nanosecond, s.thread.Loop.Left(&s.timer))
+	}
+	if s.pipeline != nil {
+		h.Unread = append(h.Unread, *s.pipeline...)
+	}
+	c.H1, c.Socket = h, handover.Detach(s.Transport)
+	s.state = serverClosed
+	if h.Current != nil {
+		s.Req = nil // the exchange still points into it, so the collector frees it
+	}
+	s.unregister()
+}
+
+func (c *ServerH2) export(to *handover.Client) {
+	now := c.thread.Loop.Now()
+	c.conn.Each(func(s *h2.Stream) { s.Owner.(*StreamH2).stream = nil }) // the collector frees the streams
+	to.H2 = &handover.ClientH2{Conn: c.conn.Export(now), IdleFor: now - c.idleSince, GoawayFirst: c.goawayFirst, ResponseRead: c.responseRead}
+	to.Socket = handover.Detach(c.transport)
+	c.unregister()
+}
+
+func (p *tcpProxy) export(c *handover.Client) {
+	l, b := p.thread.Loop, p.upstream.backend
+	c.Relay = &handover.Relay{Backend: handover.BackendID(b.ID()), IdleTimeout: p.idleTimeout, IdleLeft: max(time.Nanosecond, l.Left(&p.timer)),
+		Age: l.Now() - p.startedAt, BytesIn: p.clientEnd.received, BytesOut: p.backendEnd.received}
+	c.Socket, c.Relay.Socket = handover.Detach(p.clientEnd.transport), handover.Detach(p.backendEnd.transport)
+	p.finished = true
+	l.Stop(&p.timer)
+	b.BeginTransit()
+	p.upstream.Close()
+	p.thread.Clients.remove(p)
+}

@@ -1,0 +1,73 @@
+package server
+
+import (
+	"time"
+
+	"github.com/cirque-lb/lb/internal/l7/loop"
+	"github.com/cirque-lb/lb/internal/l7/memlimit"
+)
+
+// lingerBudget limits how long the proxy reads the rest of a request after its response.
+// Many clients send their whole request before they read. A close with unread bytes would
+// send a RST, and the client could lose the response.
+//
+// Lingering ends after a silence of timeouts.linger, after limits.linger, if the client
+// sends less than limits.body_rate, and earlier while connections or memory are short.
+type lingerBudget struct {
+	startedAt time.Duration // loop time
+	spanStart time.Duration // start of the current measurement of the rate
+	spanBytes int64         // bytes received since then
+}
+
+const (
+	// shortLinger replaces limits.linger while connections or memory are short.
+	shortLinger = 2 * time.Second
+	// maxGoawayInput is how many bytes a client may send after the final GOAWAY.
+	maxGoawayInput = 1 << 20
+)
+
+func (t *Thread) newLingerBudget() *lingerBudget {
+	now := t.Loop.Now()
+	return &lingerBudget{startedAt: now, spanStart: now}
+}
+
+// spend counts n more bytes and reports whether lingering has to end.
+func (l *lingerBudget) spend(t *Thread, c *Client, n int) bool {
+	now := t.Loop.Now()
+	l.spanBytes += int64(n)
+	if span := now - l.spanStart; span >= t.Server.Timeouts.Linger {
+		if l.spanBytes < t.Loop.MinBytes(span) {
+			return true
+		}
+		l.spanStart, l.spanBytes = now, 0
+	}
+	limit := t.Engine.View.Load().Config.Limits.Linger
+	if c.nearLimit() {
+		limit = min(limit, shortLinger)
+	}
+	return now-l.startedAt >= limit
+}
+
+// nearLimit reports whether new clients may soon be rejected: seven eighths of all
+// connections, of the listener's connections or of the descriptors are in use, or memory is
+// short.
+func (c *Client) nearLimit() bool {
+	p := c.Server
+	v := p.View.Load()
+	descriptors, all := p.BackendDescriptor.Load(), v.Config.Limits.Connections
+	if p.Memory.Level.Load() > memlimit.Normal || p.Connections.Load() >= descriptors-descriptors/8 || p.Limits.Count(c.total) >= all-all/8 {
+		return true
+	}
+	l := v.Listeners[c.Listener]
+	if l == nil || l.Config.Connections == 0 {
+		return false
+	}
+	return p.Limits.Count(c.ofListener) >= l.Config.Connections-l.Config.Connections/8
+}
+
+// keepLingering reports whether a silent connection stays open because its peer has not
+// acknowledged all output yet. A close with unread bytes would discard that output.
+func (t *Thread) keepLingering(tr loop.Transport, rounds *uint16) bool {
+	*rounds++
+	return tr.Unacked() > 0 && time.Duration(*rounds)*t.Server.Timeouts.Linger <= lingerLongest
+}

@@ -1,0 +1,284 @@
+package server
+
+import (
+	"fmt"
+	"net/netip"
+	"sync/atomic"
+	"time"
+
+	"golang.org/x/sys/unix"
+
+	"github.com/cirque-lb/lb"
+	"github.com/cirque-lb/lb/internal/config"
+	"github.com/cirque-lb/lb/internal/l7/engine"
+	"github.com/cirque-lb/lb/internal/l7/loop"
+	"github.com/cirque-lb/lb/internal/l7/quota"
+	"github.com/cirque-lb/lb/internal/l7/tlsconn"
+	"github.com/cirque-lb/lb/l7"
+)
+
+// acceptor accepts the connections of one listener on one thread.
+type acceptor struct {
+	thread    *Thread
+	listener  string
+	bind      netip.AddrPort // of the listener, when it last had the address of the socket
+	ln        *loop.Listener
+	openCount *atomic.Int64  // open connections of the listener in this process
+	accepted  *atomic.Uint64 // all its connections, also rejected ones
+	key       uint64         // of the listener in Server.counts
+	info      *ListenerInfo  // of the last client, reused while it stays the same
+}
+
+// listen starts to accept connections on fd, and owns fd from then on.
+func (t *Thread) listen(listener string, fd int) error {
+	a := &acceptor{thread: t}
+	a.setListener(listener)
+	loop.KeepAlive(fd)
+	ln, err := t.Loop.Listen(fd, a)
+	if err != nil {
+		return fmt.Errorf("accept for listener %s: %w", listener, err)
+	}
+	_ = unix.SetsockoptInt(fd, unix.IPPROTO_TCP, unix.TCP_NODELAY, 1) // accepted sockets inherit it; it has no effect on a unix socket
+	loop.LimitUnsent(fd)
+	a.ln = ln
+	t.listeners[fd] = a
+	return nil
+}
+
+func (a *acceptor) setListener(name string) {
+	srv := a.thread.Server
+	a.listener, a.openCount, a.key = name, srv.OpenCounter(name), srv.counts.names.Key(name)
+	n, _ := srv.handshakes.LoadOrStore(name, new(atomic.Uint64))
+	a.accepted = n.(*atomic.Uint64)
+	if l := srv.View.Load().Listeners[name]; l != nil {
+		a.bind = l.Config.Bind
+	}
+}
+
+// unlisten stops accepting on fd and closes it.
+func (t *Thread) unlisten(fd int) {
+	if a := t.listeners[fd]; a != nil {
+		delete(t.listeners, fd)
+		a.ln.Close()
+	}
+	if a := t.H3.Listeners[fd]; a != nil {
+		a.Leave()
+	}
+}
+
+// Accepted implements loop.Acceptor.
+func (a *acceptor) Accepted(fd int, peer netip.AddrPort) {
+	a.accepted.Add(1)
+	t := a.thread
+	v := t.Engine.View.Load()
+	l := v.Listeners[a.listener]
+	if l == nil { // a new configuration has removed it
+		t.countRejected(a.listener, lb.Draining)
+		unix.Close(fd)
+		return
+	}
+	uses, reason := a.admit(v, l, fd, peer)
+	if reason != "" {
+		t.rejectConnection(fd, l, a.listener, peer, reason)
+		return
+	}
+	t.accepts.Add(1)
+	c := t.newClient(a.infoFor(l, fd, uses), peer, uses)
+	if expectsProxyHeader(l, peer.Addr()) {
+		t.readProxyHeader(fd, c, l)
+		return
+	}
+	t.serve(fd, c, l)
+}
+
+// serve starts the protocol of the listener on a socket.
+func (t *Thread) serve(fd int, c *Client, l *engine.Listener) {
+	protocol := l.Config.Protocol
+	dependsOnHello := protocol.HasRoutes() && l.Config.Passthrough != nil // whether the connection has requests
+	switch {
+	case !dependsOnHello && t.filtersReject(c, protocol.HasRoutes()):
+		reset(fd)
+	case protocol == config.ListenHTTP:
+		t.ServeH1(fd, c)
+	case protocol == config.ListenTCP:
+		t.serveTCP(fd, c)
+	case l.Config.ServesPostgres():
+		t.negotiatePostgres(fd, c, l)
+	case l.Config.Passthrough != nil:
+		t.readHello(fd, c, l)
+	default:
+		t.serveTLS(fd, c, l, nil)
+	}
+}
+
+// infoFor returns the ListenerInfo of a client that was accepted on fd.
+func (a *acceptor) infoFor(l *engine.Listener, fd int, uses connectionUses) *ListenerInfo {
+	info := ListenerInfo{Server: a.thread.Server, Listener: a.listener, OpenCount: a.openCount, total: uses.total, ofListener: uses.listener, Scheme: "http", local: a.bind, bind: a.bind}
+	if l.Config.Protocol == config.ListenHTTPS {
+		info.Scheme = "https"
+	}
+	if info.local.Addr().IsUnspecified() {
+		info.local, _ = loop.LocalAddr(fd)
+	}
+	if a.info == nil || *a.info != info {
+		shared := info // info itself would escape to the heap for every client
+		a.info = &shared
+	}
+	return a.info
+}
+
+// ListenerInfo is what the clients of a listener have in common. They share it, and it
+// never changes.
+type ListenerInfo struct {
+	Server    *Server
+	Listener  string
+	OpenCount *atomic.Int64 // open connections of the listener in this process
+	Scheme    string
+	local     netip.AddrPort
+	bind      netip.AddrPort // of the listener, when it last had the address of the connection
+
+	// The counts of the node. They have the same entries as long as any connection is open.
+	total, ofListener quota.Use
+}
+
+// Client describes the peer of a client connection.
+type Client struct {
+	*ListenerInfo
+	addr     netip.Addr
+	port     uint16
+	moved    bool              // its row has another owner or its address another listener, so it drains
+	standing standing          // in a handover
+	counted  quota.Use         // among the connections of the client
+	security *tlsconn.Security // nil without TLS
+	opened   int64             // Unix time in ns
+}
+
+func (t *Thread) newClient(info *ListenerInfo, peer netip.AddrPort, uses connectionUses) *Client {
+	return &Client{ListenerInfo: info, addr: peer.Addr(), port: peer.Port(), counted: uses.client, opened: t.Loop.Time().UnixNano()}
+}
+
+func (c *Client) peer() netip.AddrPort { return netip.AddrPortFrom(c.addr, c.port) }
+
+func (c *Client) uses() connectionUses { return connectionUses{c.total, c.ofListener, c.counted} }
+
+// setAddresses replaces the addresses of the connection by those of its PROXY header. It
+// reports false if the client that the header names has reached limits.per_client.
+func (c *Client) setAddresses(source, destination netip.AddrPort) (ok bool) {
+	d := *c.ListenerInfo
+	d.local = destination
+	counts := &c.Server.counts
+	counts.table.Release(c.counted)
+	c.ListenerInfo, c.addr, c.port = &d, source.Addr(), source.Port()
+	v := c.Server.View.Load()
+	c.counted, ok = counts.acquireClient(v.ClientNetwork(c.addr), v.ClientLimit(c.addr))
+	return ok
+}
+
+// describe copies what is known of the client into a request.
+func (c *Client) describe(r *l7.Request) {
+	r.Client, r.Local, r.Listener = c.peer(), c.local, c.Listener
+	if c.security != nil {
+		r.ServerName, r.Certificate, r.HasCertificate = c.security.ServerName, c.security.Subject, c.security.Peer != nil
+		r.TLSVersion, r.Chain = c.security.Version, nil
+		if p := c.security.Peer; p != nil && len(p.Chains) > 0 {
+			r.Chain = p.Chains[0]
+		}
+	}
+}
+
+// headTimeout returns the time in which a client must send the head of a request.
+func (t *Thread) headTimeout(c *Client) time.Duration {
+	if l := t.ListenerOf(t.Engine.View.Load().Snapshot, c.Listener); l != nil && l.Config.HeadTimeout > 0 {
+		return l.Config.HeadTimeout
+	}
+	return t.Server.Timeouts.Head
+}
+
+// keepAliveTimeout returns how long a connection may have no request. preset is the default of its protocol.
+func (t *Thread) keepAliveTimeout(c *Client, preset time.Duration) time.Duration {
+	if l := t.ListenerOf(t.Engine.View.Load().Snapshot, c.Listener); l != nil && l.Config.KeepaliveTimeout > 0 {
+		return l.Config.KeepaliveTimeout
+	}
+	return preset
+}
+
+// mayUseH2 reports whether the listener of the client serves HTTP/2.
+func (c *Client) mayUseH2() bool {
+	l := c.Server.View.Load().Listeners[c.Listener]
+	return l == nil || l.Config.HTTP2
+}
+
+// internalStreams is the limit of streams for listeners without a configuration: that for other
+// nodes, and removed ones.
+const internalStreams = 100
+
+// maxStreams returns how many concurrent requests a new connection of the client may carry.
+func (c *Client) maxStreams() int {
+	if l := c.Server.View.Load().Listeners[c.Listener]; l != nil && !l.ForNodes() {
+		return l.Config.Streams
+	}
+	return internalStreams
+}
+
+// closed updates the counters after the connection has closed.
+func (c *Client) closed() {
+	c.OpenCount.Add(-1)
+	c.Server.counts.release(c.uses())
+	c.Server.countClosed()
+	c.Server.clientGone()
+}
+
+// OpenCounter returns the counter of a listener's connections. It survives reloads.
+func (srv *Server) OpenCounter(listener string) *atomic.Int64 {
+	n, _ := srv.open.LoadOrStore(listener, new(atomic.Int64))
+	return n.(*atomic.Int64)
+}
+
+// ClientConn is a connection of a client, whatever its protocol.
+type ClientConn interface {
+	Drain()      // ask the client to leave; close the connection when it is idle
+	ForceClose() // end its requests and close it now
+	index() *int // position in Thread.Clients
+	clientAddr() netip.AddrPort
+	clientInfo() *Client
+}
+
+// clientList holds the client connections of a thread. Each connection stores its index.
+// The list consists of pages, so that it grows without copying.
+type clientList struct {
+	pages  []*[clientPage]ClientConn
+	Length int
+}
+
+const clientPage = 512
+
+func (l *clientList) At(i int) *ClientConn { return &l.pages[i/clientPage][i%clientPage] }
+
+func (l *clientList) add(c ClientConn) {
+	if l.Length == len(l.pages)*clientPage {
+		l.pages = append(l.pages, new([clientPage]ClientConn))
+	}
+	*c.index() = l.Length
+	*l.At(l.Length) = c
+	l.Length++
+}
+
+func (l *clientList) remove(c ClientConn) {
+	i, last := *c.index(), l.Length-1
+	if i > last || *l.At(i) != c {
+		return
+	}
+	lastConn := *l.At(last)
+	*l.At(i), *lastConn.index() = lastConn, i
+	*l.At(last) = nil
+	l.Length--
+}
+
+// Each calls f with every connection. f may remove the connection.
+func (l *clientList) Each(f func(ClientConn)) {
+	for i := l.Length - 1; i >= 0; i-- {
+		if i < l.Length {
+			f(*l.At(i))
+		}
+	}
+}

@@ -1,0 +1,197 @@
+package server
+
+import (
+	"cmp"
+	"fmt"
+	"net/netip"
+	"slices"
+
+	"github.com/cirque-lb/lb/internal/config"
+	"github.com/cirque-lb/lb/internal/l7/engine"
+	"github.com/cirque-lb/lb/internal/l7/handover"
+)
+
+// FollowListeners applies a new configuration to the open connections. It drains those whose address has left its listener or
+// has another protocol: a connection has its listener by name, so a busy one would keep routes that its address no longer has.
+// It closes those that their listener no longer admits. Call it for each configuration, before its listeners accept.
+func (srv *Server) FollowListeners(now *engine.Snapshot) {
+	srv.OnEachThread(func(t *Thread) {
+		changes := compareListeners(t.followed, now)
+		if t.followed = now; changes == nil {
+			return
+		}
+		for _, a := range t.listeners { // they accept until the worker replaces them
+			a.follow(changes)
+		}
+		for _, a := range t.H3.Listeners { // they complete their handshakes even then
+			a.follow(changes)
+		}
+		var affected []candidate
+		t.Clients.Each(func(conn ClientConn) { affected = followListener(conn, changes, affected) })
+		t.readmit(affected, false)
+	})
+}
+
+// listenerChange is the effect of a new configuration on a connection.
+type listenerChange struct {
+	successor string // serves its further requests
+	drains    bool
+	owner     *engine.Listener // of its address; nil: it is gone
+}
+
+// listenerChanges compares the listeners of two configurations.
+type listenerChanges struct {
+	before, now       *engine.Snapshot
+	oldOwners, owners addressOwners
+}
+
+// compareListeners returns nil if no connection is affected. before may be nil.
+func compareListeners(before, now *engine.Snapshot) *listenerChanges {
+	if before == nil || before == now || slices.EqualFunc(before.Config.Listeners, now.Config.Listeners, func(old, next *config.Listener) bool {
+		return isUnchanged(now.Listeners[next.Name], before.Listeners[old.Name])
+	}) {
+		return nil
+	}
+	return &listenerChanges{before, now, ownersIn(before), ownersIn(now)}
+}
+
+func isUnchanged(next, old *engine.Listener) bool {
+	return next.Config.Name == old.Config.Name && next.Config.Bind == old.Config.Bind &&
+		canContinue(next.Config, old.Config) && next.Secure.AdmitsSame(old.Secure)
+}
+
+// of returns the change for a connection, if it has one. The successor is the new listener of its address if that can
+// continue it, or else the old one. A further address that is gone leaves its connections to the first one, because an
+// upgrade hands over only those of a listener that exists.
+func (d *listenerChanges) of(conn ClientConn) (change listenerChange, ok bool) {
+	name := conn.clientInfo().Listener
+	old := d.before.Listeners[name]
+	if old == nil { // its listener was removed, and may be back
+		return listenerChange{successor: name}, d.now.Listeners[name] != nil
+	}
+	if old.ForNodes() {
+		return change, false
+	}
+	change = listenerChange{successor: name, drains: true, owner: d.ownerOfClient(conn, old)}
+	switch next := change.owner; {
+	case next == nil || !canContinue(next.Config, old.Config):
+		if d.now.Listeners[name] == nil {
+			change.successor = old.Config.WrittenName()
+		}
+	case isUnchanged(next, old):
+		return change, false
+	case next.Config.Name != name || next.Config.Bind != old.Config.Bind:
+		change.successor = next.Config.Name
+	default: // a client can present a certificate only on a new connection
+		change.drains = verifiesClients(next.Config) && !verifiesClients(old.Config)
+	}
+	return change, true
+}
+
+// ownerOfClient returns the listener that a client of old would reach now, or nil. The clients of a wildcard can have
+// different ones.
+func (d *listenerChanges) ownerOfClient(conn ClientConn, old *engine.Listener) *engine.Listener {
+	c := conn.clientInfo()
+	if old.Config.ProxyProtocol != nil { // the header has replaced the local address
+		return d.ownerOfSocket(old.Config)
+	}
+	if d.oldOwners.of(c.local) != old {
+		if l := d.now.Listeners[c.Listener]; l != nil && c.moved { // it has lost its address before, and stays with its listener
+			return l
+		}
+		return d.ownerOfSocket(old.Config) // the socket has another address than bind, as with port 0
+	}
+	owner := d.owners.of(c.local)
+	if _, isH3 := conn.(*ServerH3); isH3 && owner != nil && !owner.Config.HTTP3 { // it takes only TCP from a wildcard
+		return d.ownerOfSocket(old.Config)
+	}
+	return owner
+}
+
+// ownerOfSocket returns the listener that now has the address to which old was bound, or nil.
+func (d *listenerChanges) ownerOfSocket(old *config.Listener) *engine.Listener {
+	if l := d.now.Listeners[old.Name]; l != nil && l.Config.Bind == old.Bind { // also with port 0
+		return l
+	}
+	return d.owners.of(old.Bind)
+}
+
+// addressOwners has listeners by their addresses. It omits those with port 0, each of which has a port of its own.
+type addressOwners map[netip.AddrPort]*engine.Listener
+
+func ownersIn(s *engine.Snapshot) addressOwners {
+	owners := make(addressOwners, len(s.Listeners))
+	for _, l := range s.Config.Listeners {
+		if l.Bind.Port() != 0 {
+			owners[l.Bind] = s.Listeners[l.Name]
+		}
+	}
+	return owners
+}
+
+// of selects a listener as the kernel does: that of the address, or else a wildcard. It returns nil if there is none.
+func (o addressOwners) of(a netip.AddrPort) *engine.Listener {
+	l := o[a]
+	if l == nil && a.Addr().Is4() {
+		l = o[netip.AddrPortFrom(netip.IPv4Unspecified(), a.Port())]
+	}
+	return cmp.Or(l, o[netip.AddrPortFrom(netip.IPv6Unspecified(), a.Port())])
+}
+
+// canContinue reports whether next has the protocol of the connections of old, and can verify their certificates.
+func canContinue(next, old *config.Listener) bool {
+	return next.Protocol == old.Protocol && (next.ProxyProtocol != nil) == (old.ProxyProtocol != nil) &&
+		(verifiesClients(next) || !verifiesClients(old))
+}
+
+func verifiesClients(l *config.Listener) bool { return l.TLS != nil && l.TLS.ClientCA != "" }
+
+// followListener applies the change of its listener to a connection, and appends it to affected if it needs readmit.
+func followListener(conn ClientConn, changes *listenerChanges, affected []candidate) []candidate {
+	c := conn.clientInfo()
+	change, ok := changes.of(conn)
+	if !ok {
+		return affected
+	}
+	bind := c.bind
+	if o := change.owner; o != nil && o.Config.Name == change.successor && (!c.moved || o.Covers(bind)) {
+		bind = o.Config.Bind
+	}
+	if change.successor != c.Listener || bind != c.bind {
+		info := *c.ListenerInfo // it keeps the counts in which the connection is
+		info.Listener, info.bind = change.successor, bind
+		c.ListenerInfo = &info
+	}
+	if !awaitsHandshake(conn) {
+		_, isRelay := conn.(*tcpProxy)
+		affected = append(affected, candidate{c, isRelay, change.owner})
+	}
+	if change.drains {
+		drainMoved(conn)
+	}
+	return affected
+}
+
+// follow gives the further clients of a socket to the new listener of its address.
+func (a *acceptor) follow(changes *listenerChanges) {
+	old := changes.before.Listeners[a.listener]
+	if old == nil || old.ForNodes() {
+		return
+	}
+	if l := changes.ownerOfSocket(old.Config); l != nil {
+		a.setListener(l.Config.Name)
+	}
+}
+
+// checkAddress returns an error if v has given the address of a client of another process to another listener. Old workers get
+// a configuration after the new ones, so the connection would miss that change in both.
+func checkAddress(v *engine.View, c *handover.Client) error {
+	binds := func(l *config.Listener) bool {
+		return l.Bind == c.Local || l.Bind.Addr().IsUnspecified() && l.Bind.Port() == c.Local.Port()
+	}
+	own := v.Listeners[c.Listener].Config
+	if c.Drains || own.ProxyProtocol != nil || binds(own) || !slices.ContainsFunc(v.Config.Listeners, binds) { // a PROXY header replaces Local
+		return nil
+	}
+	return fmt.Errorf("listener %s no longer has the address %s", c.Listener, c.Local)
+}

@@ -1,0 +1,261 @@
+package server
+
+import (
+	"encoding/binary"
+	"errors"
+	"io"
+	"maps"
+	"net/netip"
+	"slices"
+
+	"golang.org/x/sys/unix"
+
+	"github.com/cirque-lb/lb"
+	"github.com/cirque-lb/lb/internal/l7/engine"
+	"github.com/cirque-lb/lb/internal/l7/loop"
+	"github.com/cirque-lb/lb/internal/l7/tlsconn"
+)
+
+// postgresConn is a client of PostgreSQL at a tls listener, until the kind of its first message is known. There is one
+// before the TLS handshake, which the client may negotiate, and one after it. Both may get a cancel request.
+type postgresConn struct {
+	transport loop.Transport // plain or secure
+	plain     loop.Conn
+	secure    *tlsconn.Conn // nil before the handshake
+	received  []byte
+	thread    *Thread
+	client    *Client
+	listener  *engine.Listener
+	timer     loop.Timer
+	listIndex int // in Thread.Clients
+	closed    bool
+
+	declinedGSS bool
+	cancels     []cancelConn
+	pending     int // open connections in cancels
+}
+
+// A first message begins with its length and one of these codes, or the version of the protocol.
+const (
+	postgresHead  = 8
+	cancelRequest = 1234<<16 | 5678
+	sslRequest    = 1234<<16 | 5679
+	gssRequest    = 1234<<16 | 5680
+
+	minCancel, maxCancel = 16, 12 + 256 // bytes; version 3.2 has keys of variable length
+	maxCancelBackends    = 64
+	tlsHandshakeRecord   = 22
+)
+
+// tlsRequired is an ErrorResponse.
+const tlsRequired = "E\x00\x00\x00\x2bSFATAL\x00C28000\x00Mthis port requires TLS\x00\x00"
+
+var errPostgresPlain = errors.New("the client of PostgreSQL does not request TLS")
+
+// negotiatePostgres serves a new connection.
+func (t *Thread) negotiatePostgres(fd int, c *Client, l *engine.Listener) {
+	p := &postgresConn{thread: t, client: c, listener: l}
+	if err := p.plain.Init(t.Loop, fd, p); err != nil {
+		c.closed()
+		return
+	}
+	p.register(&p.plain)
+}
+
+// readPostgresStartup serves a connection after its TLS handshake.
+func (t *Thread) readPostgresStartup(secure *tlsconn.Conn, c *Client, l *engine.Listener) {
+	p := &postgresConn{thread: t, client: c, listener: l, secure: secure}
+	secure.SetUser(p)
+	p.register(secure)
+}
+
+func (p *postgresConn) register(transport loop.Transport) {
+	p.transport = transport
+	p.thread.Clients.add(p)
+	p.thread.Loop.Set(&p.timer, p.thread.Server.Timeouts.Handshake, p)
+}
+
+// Received implements loop.User.
+func (p *postgresConn) Received(b []byte) {
+	if p.cancels != nil {
+		return
+	}
+	p.received = append(p.received, b...)
+	if len(p.received) < postgresHead {
+		return
+	}
+	length, code := binary.BigEndian.Uint32(p.received), binary.BigEndian.Uint32(p.received[4:])
+	alone := length == postgresHead && len(p.received) == postgresHead // further bytes would precede the encryption
+	switch {
+	case code == cancelRequest && minCancel <= length && length <= maxCancel:
+		if len(p.received) >= int(length) {
+			p.cancel(p.received[:length])
+		}
+	case p.secure != nil:
+		p.unregister()
+		p.thread.serveDecrypted(p.secure, p.client, p.received)
+	case p.received[0] == tlsHandshakeRecord:
+		p.unregister()
+		p.thread.serveTLS(p.plain.Release(), p.client, p.listener, p.received)
+	case code == sslRequest && alone:
+		p.unregister()
+		p.reply('S')
+		p.thread.serveTLS(p.plain.Release(), p.client, p.listener, nil)
+	case code == gssRequest && alone && !p.declinedGSS:
+		p.received, p.declinedGSS = nil, true
+		p.reply('N')
+	default:
+		p.thread.handshakeFailed(p.client, "", "not_tls", errPostgresPlain)
+		p.plain.Write([]byte(tlsRequired))
+		p.finish()
+	}
+}
+
+// reply bypasses the buffer of the connection, which Release would discard. The socket is new, so it has room.
+func (p *postgresConn) reply(b byte) {
+	_, _ = unix.Write(p.plain.FD(), []byte{b}) // the next read reports a broken connection
+}
+
+// cancel sends a cancel request to all backends that may have its session, which another worker or node may carry.
+// The others ignore its key. The client waits for the end of its connection, so that the request cannot hit its next query.
+func (p *postgresConn) cancel(request []byte) {
+	backends := p.candidates()
+	p.received, p.cancels = request, make([]cancelConn, len(backends))
+	p.transport.Pause()
+	for i, b := range backends {
+		c := &p.cancels[i]
+		c.owner, c.pool = p, b.Pool
+		if c.open = c.conn.Dial(p.thread.Loop, b.Endpoint.Remote, c) == nil; c.open {
+			p.pending++
+		}
+	}
+	if p.pending == 0 {
+		p.finish()
+		return
+	}
+	p.thread.Loop.Set(&p.timer, backends[0].Pool.Config.Connections.ConnectTimeout, p)
+}
+
+// candidates returns the backends of the pool that the server name selects. A request without TLS has no server name, so
+// it goes to all pools of the listener. Fallbacks, and backends that are down or drained, may have sessions too.
+func (p *postgresConn) candidates() (all []*engine.Backend) {
+	v := p.thread.Engine.View.Load()
+	l := v.Listeners[p.client.Listener]
+	if l == nil {
+		return nil
+	}
+	var pools []string
+	if p.secure != nil {
+		pools = []string{l.Config.PoolFor(p.client.security.ServerName)}
+	} else {
+		pools = append([]string{l.Config.Pool}, slices.Sorted(maps.Values(l.Config.ServerNames))...)
+	}
+	seen := map[loop.Remote]bool{}
+	for i := 0; i < len(pools); i++ {
+		pool := v.ByName[pools[i]]
+		if pool == nil {
+			continue
+		}
+		if next := pool.Config.Fallback; next != "" && !slices.Contains(pools, next) {
+			pools = append(pools, next)
+		}
+		for _, b := range pool.Members {
+			if len(all) == maxCancelBackends {
+				return all
+			}
+			if !seen[b.Endpoint.Remote] {
+				seen[b.Endpoint.Remote], all = true, append(all, b)
+			}
+		}
+	}
+	return all
+}
+
+// Ended implements loop.User. A cancel request is delivered even if its client leaves.
+func (p *postgresConn) Ended(err error) {
+	switch {
+	case p.cancels == nil && p.secure == nil:
+		p.thread.handshakeFailed(p.client, "", "client_abort", err)
+		p.ForceClose()
+	case p.cancels == nil:
+		p.ForceClose()
+	case err != io.EOF:
+		p.transport.Close()
+	}
+}
+
+// Expired implements loop.Expirer: the client or a backend takes too long.
+func (p *postgresConn) Expired(*loop.Timer) {
+	if p.cancels == nil {
+		p.thread.handshakeFailed(p.client, "", string(lb.ClientTimeout), errors.New("the client of PostgreSQL sent no complete message"))
+	}
+	p.finish()
+}
+
+// finish closes the connection after its output.
+func (p *postgresConn) finish() {
+	p.unregister()
+	if !p.transport.Closed() {
+		p.transport.Finish()
+	}
+	p.client.closed()
+}
+
+func (p *postgresConn) ForceClose() {
+	if !p.closed {
+		p.transport.Close()
+		p.finish()
+	}
+}
+
+func (p *postgresConn) unregister() {
+	p.closed = true
+	p.thread.Loop.Stop(&p.timer)
+	p.thread.Clients.remove(p)
+	for i := range p.cancels {
+		if c := &p.cancels[i]; c.open {
+			c.conn.Close()
+		}
+	}
+}
+
+func (p *postgresConn) Writable() {}
+
+func (p *postgresConn) Drain() {} // the connection is about to be forwarded or closed
+
+func (p *postgresConn) clientAddr() netip.AddrPort { return p.client.peer() }
+
+func (p *postgresConn) index() *int { return &p.listIndex }
+
+func (p *postgresConn) clientInfo() *Client { return p.client }
+
+// cancelConn delivers a cancel request to one backend, which then closes the connection.
+type cancelConn struct {
+	conn  loop.Conn
+	owner *postgresConn
+	pool  *engine.Pool
+	open  bool
+}
+
+// Connected implements loop.Dialer.
+func (c *cancelConn) Connected(err error) {
+	if err != nil {
+		c.Ended(err)
+		return
+	}
+	c.owner.client.sendProxyHeader(&c.conn, c.pool)
+	c.conn.Write(c.owner.received)
+}
+
+// Ended implements loop.User, as do Received and Writable.
+func (c *cancelConn) Ended(error) {
+	c.conn.Close()
+	c.open = false
+	if c.owner.pending--; c.owner.pending == 0 {
+		c.owner.finish()
+	}
+}
+
+func (c *cancelConn) Received([]byte) {}
+
+func (c *cancelConn) Writable() {}

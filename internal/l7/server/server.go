@@ -1,0 +1,216 @@
+package server
+
+import (
+	"fmt"
+	"net/netip"
+	"slices"
+	"strings"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"golang.org/x/sys/unix"
+
+	"github.com/cirque-lb/lb/internal/l7/engine"
+	"github.com/cirque-lb/lb/internal/l7/freelist"
+	"github.com/cirque-lb/lb/internal/l7/quic"
+	"github.com/cirque-lb/lb/internal/l7/telemetry"
+	"github.com/cirque-lb/lb/internal/state"
+	"github.com/cirque-lb/lb/internal/stats"
+)
+
+// Server has the client connections of a worker. Its methods may be called concurrently.
+type Server struct {
+	*engine.Engine
+	Threads  []*Thread
+	Timeouts ClientTimeouts
+
+	Connections       atomic.Int64 // open client connections of this process
+	open              sync.Map     // the same by listener: string -> *atomic.Int64
+	handshakes        sync.Map     // by listener: *atomic.Uint64
+	counts            connectionCounts
+	protection        atomic.Pointer[protection]
+	BackendDescriptor atomic.Int64 // file descriptors from this number on are reserved for backends
+	Unread            quic.Budget  // input of HTTP/3
+	alternatives      alternatives
+	socketsH3         atomic.Int32
+	failureLog        failureLog
+	imported          atomic.Uint64
+	inTransit         atomic.Int64 // exported sockets whose transfer has no result yet
+	bytesInTransit    atomic.Int64 // the estimated size of their state
+	drainStarted      atomic.Bool
+	acceptStopped     atomic.Bool // the server drains, and no loop accepts connections
+	done              chan struct{}
+
+	end          atomic.Int64                   // Unix time in ns at which a drain closes the remaining connections; 0: no drain
+	progress     handoverCounts                 // for handoverProgress
+	lastProgress atomic.Pointer[stats.Handover] // at that end
+
+	mu                sync.Mutex      // guards the fields below
+	drainingListeners map[string]bool // as in view
+	deadline          *time.Timer
+	drainFinished     bool
+	handedOver        int // connections that other processes handed over
+	nodeSockets       nodeSockets
+}
+
+// Thread is the state of a server in one thread of the engine. Only the loop may use the fields. Any goroutine
+// may read the atomic counters.
+type Thread struct {
+	*engine.Thread
+	Server *Server
+
+	Clients        clientList
+	followed       *engine.Snapshot  // whose names of listeners they have; it follows the view by up to one turn
+	listeners      map[int]*acceptor // by file descriptor
+	requestStates  freelist.List[requestState, *requestState]
+	streams        freelist.List[StreamH2, *StreamH2]
+	StalledStreams int // of all clients of HTTP/2 and HTTP/3
+	H3             threadH3
+
+	scan        scan
+	adoptedInfo *ListenerInfo // of the last client from another process, reused while it stays the same
+	drainBegan  time.Duration // loop time
+	IdleGrace   time.Duration // limit for idle connections during a drain
+	BusyGrace   time.Duration // limit for busy HTTP/2 connections until GOAWAY: half of the drain time
+
+	accepts   atomic.Uint64
+	malformed malformedRequests
+}
+
+// New returns a server without listeners for an engine that does not run yet.
+func New(en *engine.Engine) *Server {
+	p := &Server{Engine: en, counts: newConnectionCounts(en.Limits, en.ClientCounts), done: make(chan struct{})}
+	p.SetTimeouts(DefaultClientTimeouts)
+	p.BackendDescriptor.Store(BackendDescriptor())
+	for _, t := range en.Threads {
+		p.Threads = append(p.Threads, &Thread{Thread: t, Server: p, listeners: map[int]*acceptor{}, H3: newThreadH3()})
+	}
+	return p
+}
+
+// SetTimeouts replaces the timeouts. Call it while there are no clients.
+func (srv *Server) SetTimeouts(t ClientTimeouts) {
+	srv.Timeouts = t
+	srv.Certificates.MaxWait = t.Handshake * 4 / 5 // leaves time for the rest of the handshake
+}
+
+// ApplyState drains and closes the connections that s no longer allows. Call it after the engine has s.
+func (srv *Server) ApplyState(s *state.State) {
+	srv.mu.Lock()
+	defer srv.mu.Unlock()
+	srv.drainListeners(srv.drainingListeners, s.Listeners)
+	srv.drainingListeners = s.Listeners
+	if s.Cut {
+		srv.OnEachThread(func(t *Thread) { t.Clients.Each(ClientConn.ForceClose) })
+	}
+	srv.onClients(s.Moved, drainMoved)
+}
+
+// OnEachThread runs f on the loop of every thread, without waiting for it.
+func (srv *Server) OnEachThread(f func(*Thread)) {
+	for _, t := range srv.Threads {
+		t.Loop.Post(func() { f(t) })
+	}
+}
+
+// ServesHTTP3 reports whether a UDP socket is open.
+func (srv *Server) ServesHTTP3() bool { return srv.socketsH3.Load() > 0 }
+
+// AddStats adds the client connections and their metrics to s.
+func (srv *Server) AddStats(s *stats.Stats) {
+	var accepts, pauses, lost uint64
+	var open int64
+	for _, t := range srv.Threads {
+		accepts += t.accepts.Load()
+		pauses += t.Loop.AcceptPauses()
+		open += t.H3.open.Load()
+		lost += t.H3.lost.Load()
+	}
+	s.Connections, s.Handover = int(srv.Connections.Load()), srv.DrainProgress()
+	s.Memory, s.MemoryLimit = srv.Memory.Used.Load(), srv.Memory.Limit.Load()
+	s.Samples = append(append(s.Samples, srv.OpenSamples()...),
+		telemetry.Counter("lbd_accepted_connections_total", accepts),
+		telemetry.Counter("lbd_accept_pauses_total", pauses),
+		stats.Sample{Name: "lbd_quic_connections", Gauge: true, Value: float64(open)},
+		telemetry.Counter("lbd_quic_packets_lost_total", lost))
+	srv.handshakes.Range(func(name, n any) bool {
+		s.Samples = append(s.Samples, stats.Sample{
+			Name: "lbd_tcp_handshakes_total", Labels: []string{"listener", name.(string)}, Value: float64(n.(*atomic.Uint64).Load()),
+		})
+		return true
+	})
+}
+
+// Timeouts of client connections. A listener can replace the first two.
+const (
+	headTimeout      = 10 * time.Second // from the first byte of a request's head to its last
+	keepAliveTimeout = 75 * time.Second // between requests
+	lingerTimeout    = 5 * time.Second  // without a byte, while the proxy discards the rest of a request
+	lingerLongest    = 30 * time.Second // while the client acknowledges the end of a response slowly
+	HandshakeTimeout = 10 * time.Second // of TLS, and for a PROXY header
+)
+
+// ClientTimeouts are the timeouts of client connections. Tests use shorter ones.
+type ClientTimeouts struct{ Head, KeepAlive, Linger, Handshake time.Duration }
+
+var DefaultClientTimeouts = ClientTimeouts{headTimeout, keepAliveTimeout, lingerTimeout, HandshakeTimeout}
+
+// Accept implements proxy.Proxy.Accept.
+func (srv *Server) Accept(index int, listener string, fd int) error {
+	return srv.accept(index, listener, fd, func(t *Thread) error { return t.listen(listener, fd) })
+}
+
+// AcceptDatagrams implements proxy.Proxy.AcceptDatagrams.
+func (srv *Server) AcceptDatagrams(index int, listener string, fd int, ids ConnectionIDs) error {
+	return srv.accept(index, listener, fd, func(t *Thread) error { return t.listenH3(listener, fd, ids) })
+}
+
+func (srv *Server) accept(index int, listener string, fd int, listen func(*Thread) error) error {
+	v := srv.View.Load()
+	if index < 0 || index >= len(srv.Threads) || v == nil || v.Listeners[listener] == nil {
+		unix.Close(fd)
+		return fmt.Errorf("accept on thread %d for listener %q: no such thread or listener", index, listener)
+	}
+	t := srv.Threads[index]
+	t.Loop.Post(func() {
+		if err := listen(t); err != nil {
+			srv.Log.Error("cannot accept", "listener", listener, "err", err)
+		}
+	})
+	return nil
+}
+
+// StopAccept implements proxy.Proxy.StopAccept.
+func (srv *Server) StopAccept(listener string, fd int) {
+	srv.OnEachThread(func(t *Thread) { t.unlisten(fd) })
+}
+
+// onClients calls f for the connections of these clients, on their loops.
+func (srv *Server) onClients(clients []netip.AddrPort, f func(ClientConn)) {
+	if len(clients) == 0 {
+		return
+	}
+	set := map[netip.AddrPort]bool{}
+	for _, c := range clients {
+		set[c] = true
+	}
+	srv.OnEachThread(func(t *Thread) {
+		t.Clients.Each(func(c ClientConn) {
+			if set[c.clientAddr()] {
+				f(c)
+			}
+		})
+	})
+}
+
+// OpenSamples returns the numbers of open client connections by listener.
+func (srv *Server) OpenSamples() []stats.Sample {
+	var out []stats.Sample
+	srv.open.Range(func(name, n any) bool {
+		out = append(out, stats.Sample{Name: "lbd_connections", Labels: []string{"listener", name.(string)}, Gauge: true, Value: float64(n.(*atomic.Int64).Load())})
+		return true
+	})
+	slices.SortFunc(out, func(a, b stats.Sample) int { return strings.Compare(a.Labels[1], b.Labels[1]) })
+	return out
+}

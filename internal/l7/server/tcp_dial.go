@@ -1,0 +1,285 @@
+package server
+
+import (
+	"net/netip"
+	"time"
+
+	"github.com/cirque-lb/lb"
+	"github.com/cirque-lb/lb/internal/config"
+	"github.com/cirque-lb/lb/internal/l7/balance"
+	"github.com/cirque-lb/lb/internal/l7/engine"
+	"github.com/cirque-lb/lb/internal/l7/fairshare"
+	"github.com/cirque-lb/lb/internal/l7/httpmsg"
+	"github.com/cirque-lb/lb/internal/l7/loop"
+	"github.com/cirque-lb/lb/internal/l7/quota"
+	"github.com/cirque-lb/lb/l7"
+)
+
+// This file connects TCP clients to backends: it selects one, waits in its queue, and tries the next
+// one after a failure. All of it runs on the loop of the client.
+
+// maxDialAttempts bounds how many backends are tried for a client.
+const maxDialAttempts = 8
+
+// tcpDial selects the backend of a TCP client, waits in its queue if it is busy, and counts the connection in its load
+// and limits. The user owns the socket.
+type tcpDial struct {
+	thread  *engine.Thread
+	view    *engine.View
+	pool    *engine.Pool
+	backend *engine.Backend // nil unless it is dialed, connected or waited for
+	client  netip.AddrPort
+	user    dialUser
+	tried   []int
+	counted quota.Use // among the connections of the node to the backend
+
+	queueEntry engine.QueueEntry // position in the queue of a busy backend
+	timer      loop.Timer        // for the queue, and the connect with its TLS handshake
+	startedAt  time.Duration
+	dialedAt   time.Duration
+	connected  bool
+}
+
+// dialUser is the owner of a Dial.
+type dialUser interface {
+	// Dial starts to connect. The user then calls established or failed.
+	Dial(loop.Remote) error
+	// CancelDial closes a socket that is still connecting, or in its TLS handshake.
+	CancelDial()
+	// LimitUnacked calls that method of both sockets.
+	LimitUnacked()
+	// Finish ends the client's connection, and calls Dial.Close.
+	Finish(*l7.Error)
+}
+
+// init prepares d for a client of a pool of v. Start or Adopt follows.
+func (d *tcpDial) init(t *engine.Thread, v *engine.View, pool *engine.Pool, client netip.AddrPort, user dialUser) {
+	*d = tcpDial{thread: t, view: v, pool: pool, client: client, user: user, startedAt: t.Loop.Now()}
+}
+
+// start connects to a backend.
+func (d *tcpDial) start() {
+	d.thread.Dials[d] = struct{}{}
+	d.connect()
+}
+
+// Adopt takes a connection to b that another process has handed over. It is in the load of b already.
+func (d *tcpDial) Adopt(b *engine.Backend) {
+	d.thread.Dials[d], d.backend, d.connected = struct{}{}, b, true
+	d.counted = b.AdoptDial(d.thread)
+}
+
+// attempts returns how many backends were tried. Of an adopted connection, only the successful attempt is known.
+func (d *tcpDial) attempts() int {
+	if d.connected {
+		return max(1, len(d.tried))
+	}
+	return len(d.tried)
+}
+
+// isQueued reports whether the client waits for a busy backend.
+func (d *tcpDial) isQueued() bool { return d.queueEntry.Queue != nil }
+
+// established records the success of an attempt.
+func (d *tcpDial) established() {
+	d.thread.Loop.Stop(&d.timer)
+	d.connected = true
+	d.backend.ObserveDial(d.thread, "")
+}
+
+// failed ends an attempt whose socket is closed, and tries the next backend.
+func (d *tcpDial) failed(e *l7.Error) {
+	d.thread.Loop.Stop(&d.timer)
+	if e.Source != l7.FromUpstream { // the proxy lacks resources: another backend would not help
+		d.user.Finish(e)
+		return
+	}
+	d.backend.ObserveDial(d.thread, e.Reason)
+	d.releaseBackend()
+	d.connectOr(e)
+}
+
+func connectFailed() *l7.Error { return &l7.Error{Source: l7.FromUpstream, Reason: lb.ConnectFailed} }
+
+// Expired implements loop.Expirer for the timeouts of the queue and the connect.
+func (d *tcpDial) Expired(*loop.Timer) {
+	if d.isQueued() {
+		d.leaveQueue("timeout")
+		d.backend = nil
+		d.user.Finish(&l7.Error{Reason: lb.Overload})
+		return
+	}
+	d.user.CancelDial()
+	d.failed(connectFailed())
+}
+
+// Close leaves the queue, or counts the end of the connection.
+func (d *tcpDial) Close() {
+	delete(d.thread.Dials, d)
+	d.thread.Loop.Stop(&d.timer)
+	switch {
+	case d.isQueued():
+		d.leaveQueue("gone")
+		d.backend = nil
+	case d.backend != nil:
+		d.releaseBackend()
+	}
+}
+
+// connect dials the next backend or waits in the queue of a busy one.
+func (d *tcpDial) connect() { d.connectOr(connectFailed()) }
+
+// connectOr is connect, and ends the client's connection with e if no backend is left.
+func (d *tcpDial) connectOr(e *l7.Error) {
+	for len(d.tried) < min(maxDialAttempts, max(1, d.view.Candidates(d.pool))) {
+		d.pool = d.view.FallBack(d.thread, d.pool, &d.tried)
+		b, choice := d.view.Pick(d.thread, d.pool, d, &d.tried)
+		if b == nil {
+			d.user.Finish(&l7.Error{Reason: lb.NoHealthyBackend})
+			return
+		}
+		if b.IsDrained() {
+			d.useState(d.thread.Engine.View.Load())
+			continue
+		}
+		d.backend = b
+		if !b.HasWaitersBefore(choice.IsFree) && d.backend.ReserveDial(d.thread) {
+			if e = d.dial(); e == nil {
+				return
+			}
+			if e.Reason != lb.ConnectFailed { // the proxy lacks resources: another backend would not help
+				d.user.Finish(e)
+				return
+			}
+			continue
+		}
+		if wait := d.pool.Config.Connections.Wait; wait > 0 {
+			d.thread.Loop.Set(&d.timer, wait, d)
+			d.thread.Enqueue(d, fairshare.Of(d.client), &d.queueEntry, b, choice.IsFree)
+			return
+		}
+		d.backend, e = nil, &l7.Error{Reason: lb.Overload}
+	}
+	d.user.Finish(e)
+}
+
+// dial starts to connect to the selected backend.
+func (d *tcpDial) dial() *l7.Error {
+	b := d.backend
+	defer b.EndReservation()
+	if b.Load.Begin(); b.IsDrained() { // since it was selected
+		b.End()
+		d.backend = nil
+		d.useState(d.thread.Engine.View.Load())
+		return connectFailed()
+	}
+	d.dialedAt = d.thread.Loop.Now()
+	if err := d.user.Dial(b.Endpoint.Remote); err != nil {
+		e := httpmsg.DialError(err)
+		if e.Reason == lb.ConnectFailed {
+			d.backend.ObserveDial(d.thread, e.Reason)
+		}
+		b.End()
+		d.backend = nil
+		return e
+	}
+	d.counted = b.BeginDial(d.thread)
+	d.thread.Loop.Set(&d.timer, d.pool.Config.Connections.ConnectTimeout, d)
+	return nil
+}
+
+// TryBackend implements the waiter of Thread.Enqueue, as does Reselect.
+func (d *tcpDial) TryBackend(b *engine.Backend) bool {
+	if d.useState(d.thread.Engine.View.Load()); !b.ReserveDial(d.thread) {
+		return false
+	}
+	d.backend = b
+	d.view.ReplacePick(&d.tried, b)
+	d.leaveQueue(engine.OutcomeServed)
+	switch e := d.dial(); {
+	case e == nil:
+	case e.Reason == lb.ConnectFailed:
+		d.connect()
+	default:
+		d.user.Finish(e)
+	}
+	return true
+}
+
+func (d *tcpDial) leaveQueue(outcome string) {
+	d.queueEntry.Leave(outcome)
+	d.thread.Loop.Stop(&d.timer)
+}
+
+func (d *tcpDial) Reselect(current *engine.View) {
+	d.leaveQueue("gone")
+	d.backend = nil
+	d.useState(current)
+	d.connect()
+}
+
+// HashKey implements the key source of View.Pick. A TCP connection can only be hashed by its client address.
+func (d *tcpDial) HashKey(c *config.HashKey) (uint64, bool) {
+	if c != nil && !c.Client {
+		return 0, false
+	}
+	return balance.HashAddress(d.client.Addr()), true
+}
+
+func (d *tcpDial) IsConnection() bool { return true }
+func (d *tcpDial) CanRiskTrial() bool { return len(d.tried) <= 1 }
+func (d *tcpDial) NeedsAnother() bool { return true }
+
+// backendClosed notes that the backend has ended the connection before the client. One that does so at once, such as a
+// full database, has the fewest connections, and must not attract the others.
+func (d *tcpDial) backendClosed() {
+	if now := d.thread.Loop.Now(); d.backend != nil && now-d.dialedAt < time.Second {
+		d.backend.Load.Stats.ErrorsOf(true).Add(now)
+	}
+}
+
+// releaseBackend updates the counters after the backend connection has closed.
+func (d *tcpDial) releaseBackend() {
+	d.backend.EndDial(d.thread, d.counted)
+	d.backend = nil
+}
+
+// useState takes the current state of the pool, unless a reload has removed that. Unlike a request, a TCP client has
+// no route that would tie it to its configuration.
+func (d *tcpDial) useState(current *engine.View) {
+	if pool := current.ByName[d.pool.Name]; current != d.view && pool != nil {
+		d.view, d.pool, d.tried = current, pool, d.tried[:0]
+	}
+}
+
+// Target implements engine.Dial, as do the methods below.
+func (d *tcpDial) Target() *engine.Backend { return d.backend }
+
+func (d *tcpDial) Entry() *engine.QueueEntry { return &d.queueEntry }
+
+func (d *tcpDial) LimitUnacked() { d.user.LimitUnacked() }
+
+func (d *tcpDial) Abort(reason lb.Reason) { d.user.Finish(&l7.Error{Reason: reason}) }
+
+func (d *tcpDial) Fence(current *engine.View, reason lb.Reason) {
+	switch {
+	case d.isQueued():
+		d.Reselect(current)
+	case !d.connected:
+		d.thread.Loop.Stop(&d.timer)
+		d.user.CancelDial()
+		d.releaseBackend()
+		d.useState(current)
+		d.connect()
+	default:
+		d.Abort(reason)
+	}
+}
+
+func (d *tcpDial) PermitHolder() engine.PermitHolder {
+	h := engine.PermitHolder{Since: d.startedAt, Loss: engine.LossOfWork, Preempt: func() { d.Abort(lb.Overload) }}
+	if !d.view.Trusts(d.client.Addr().Unmap()) { // a trusted proxy carries the connections of many clients
+		h.Network = fairshare.Network(d.client.Addr())
+	}
+	return h
+}

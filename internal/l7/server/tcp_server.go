@@ -1,0 +1,343 @@
+package server
+
+import (
+	"io"
+	"math"
+	"net/netip"
+	"time"
+
+	"golang.org/x/sys/unix"
+
+	"github.com/cirque-lb/lb"
+	"github.com/cirque-lb/lb/internal/l7/engine"
+	"github.com/cirque-lb/lb/internal/l7/httpmsg"
+	"github.com/cirque-lb/lb/internal/l7/loop"
+	"github.com/cirque-lb/lb/internal/l7/telemetry"
+	"github.com/cirque-lb/lb/internal/l7/tlsconn"
+	"github.com/cirque-lb/lb/internal/proxyproto"
+	"github.com/cirque-lb/lb/l7"
+)
+
+// tcpProxy forwards bytes between a client and a backend, in both directions, and passes on
+// when either side closes its direction.
+type tcpProxy struct {
+	thread      *Thread
+	client      *Client
+	upstream    tcpDial
+	clientEnd   tcpEnd
+	backendEnd  tcpEnd
+	timer       loop.Timer
+	listIndex   int // in Thread.Clients
+	startedAt   time.Duration
+	received    []byte // bytes of the client that were read before the proxy was created
+	finished    bool
+	idleTimeout time.Duration // time without traffic until it closes
+}
+
+// tcpEnd is one of the two connections of a tcpProxy.
+type tcpEnd struct {
+	transport  loop.Transport // conn, TLS over it, or for a client TLS over the connection of its handshake
+	conn       loop.Conn
+	proxy      *tcpProxy
+	peer       *tcpEnd
+	received   int64 // bytes
+	readClosed bool  // this side has sent FIN, or failed
+
+	timer        loop.Timer // retries close
+	lingerRounds int
+}
+
+// serveTCP connects a client to a backend of the listener's pool. It loads the view again,
+// because pool and view must belong to the same configuration.
+func (t *Thread) serveTCP(fd int, c *Client) {
+	v := t.Engine.View.Load()
+	l := v.Listeners[c.Listener]
+	if l == nil || l.Pool == nil {
+		unix.Close(fd)
+		c.closed()
+		return
+	}
+	t.newTCPProxy(c, v, l.Pool, l.Config.IdleTimeout).serve(fd)
+}
+
+// serve connects the client of a plain connection to a backend.
+func (p *tcpProxy) serve(fd int) {
+	if err := p.clientEnd.conn.Init(p.thread.Loop, fd, &p.clientEnd); err != nil {
+		p.client.closed()
+		return
+	}
+	p.start()
+}
+
+// serveDecrypted connects a client to a backend after the TLS handshake. The server name
+// selects the pool. received has the decrypted bytes that were read already.
+func (t *Thread) serveDecrypted(secure *tlsconn.Conn, c *Client, received []byte) {
+	v := t.Engine.View.Load()
+	l := v.Listeners[c.Listener]
+	var pool *engine.Pool
+	if l != nil { // a new configuration may have removed it
+		pool = v.ByName[l.Config.PoolFor(c.security.ServerName)]
+	}
+	if pool == nil {
+		t.logNoPool(c)
+		secure.Finish()
+		c.closed()
+		return
+	}
+	if l.Config.ServesPostgres() && received == nil {
+		t.readPostgresStartup(secure, c, l)
+		return
+	}
+	p := t.newTCPProxy(c, v, pool, l.Config.IdleTimeout)
+	p.clientEnd.transport, p.received = secure, received
+	secure.SetUser(&p.clientEnd)
+	p.start()
+}
+
+func (t *Thread) newTCPProxy(c *Client, v *engine.View, pool *engine.Pool, idleTimeout time.Duration) *tcpProxy {
+	p := &tcpProxy{thread: t, client: c, startedAt: t.Loop.Now(), idleTimeout: idleTimeout}
+	p.upstream.init(t.Thread, v, pool, c.peer(), p)
+	p.clientEnd = tcpEnd{proxy: p, peer: &p.backendEnd}
+	p.backendEnd = tcpEnd{proxy: p, peer: &p.clientEnd}
+	p.clientEnd.transport, p.backendEnd.transport = &p.clientEnd.conn, &p.backendEnd.conn
+	return p
+}
+
+// start connects to a backend. Until then nothing is read from the client.
+func (p *tcpProxy) start() {
+	p.clientEnd.transport.Pause()
+	p.thread.Clients.add(p)
+	p.upstream.start()
+}
+
+// Dial implements dialUser, as do the next two methods.
+func (p *tcpProxy) Dial(to loop.Remote) error {
+	to.KeepAlive = true
+	return p.backendEnd.conn.Dial(p.thread.Loop, to, &p.backendEnd)
+}
+
+func (p *tcpProxy) LimitUnacked() {
+	for _, e := range [...]*tcpEnd{&p.clientEnd, &p.backendEnd} {
+		if e.transport != nil {
+			e.transport.LimitUnacked(loop.UnackedLimit)
+		}
+	}
+}
+
+func (p *tcpProxy) CancelDial() {
+	p.backendEnd.transport.Close()
+	p.backendEnd.transport = &p.backendEnd.conn
+}
+
+// Connected implements loop.Dialer.
+func (end *tcpEnd) Connected(err error) {
+	p := end.proxy
+	if err != nil {
+		p.upstream.failed(connectFailed())
+		return
+	}
+	b := p.upstream.backend
+	p.client.sendProxyHeader(&end.conn, b.Pool)
+	if b.Pool.Config.TLS == nil {
+		p.relay()
+		return
+	}
+	alpn := ""
+	if s := p.client.security; s != nil {
+		alpn = s.ALPN
+	}
+	end.transport = b.StartStreamTLS(p.thread.Thread, &end.conn, end, alpn, p.handshakeDone)
+}
+
+// handshakeDone follows the TLS handshake with the backend. No byte of the client was sent yet, so a retry is safe.
+func (p *tcpProxy) handshakeDone(err error) {
+	if err != nil {
+		p.CancelDial()
+		p.upstream.failed(httpmsg.TLSError(err))
+		return
+	}
+	p.relay()
+}
+
+// relay begins to forward bytes.
+func (p *tcpProxy) relay() {
+	p.upstream.established()
+	if len(p.received) > 0 {
+		p.clientEnd.Received(p.received)
+		p.received = nil
+	}
+	p.clientEnd.transport.Resume()
+	p.restartIdleTimer()
+}
+
+// restartIdleTimer restarts the idle timeout.
+func (p *tcpProxy) restartIdleTimer() { p.thread.Loop.Set(&p.timer, p.idleTimeout, p) }
+
+// Received implements loop.User: it forwards b, and pauses reading while the other side is
+// slow.
+func (e *tcpEnd) Received(b []byte) {
+	e.peer.transport.Write(b)
+	e.forwarded(len(b))
+}
+
+// SpliceTarget implements loop.Splicer, as does Spliced.
+func (e *tcpEnd) SpliceTarget() (loop.Transport, int64) { return e.peer.transport, math.MaxInt64 }
+
+func (e *tcpEnd) Spliced(n int) { e.forwarded(n) }
+
+// forwarded counts n bytes that were written to the other side.
+func (e *tcpEnd) forwarded(n int) {
+	e.received += int64(n)
+	if e.peer.isFull() {
+		e.transport.Pause()
+	}
+	if n >= engine.LargeRead {
+		e.transport.SetReadSize(e.peer.transport.Room())
+	}
+	e.proxy.restartIdleTimer()
+}
+
+// isFull reports whether the other side has to wait for Writable.
+func (e *tcpEnd) isFull() bool {
+	return e.transport.Blocked() || e.transport.Buffered() > engine.HighWater
+}
+
+// Writable implements loop.User.
+func (e *tcpEnd) Writable() {
+	if !e.peer.readClosed {
+		e.peer.transport.Resume()
+	}
+}
+
+// Ended implements loop.User: it passes on a FIN, and closes both sides after an error.
+func (e *tcpEnd) Ended(err error) {
+	e.readClosed = true
+	p := e.proxy
+	if e != &p.clientEnd && !e.peer.readClosed {
+		p.upstream.backendClosed()
+	}
+	switch {
+	case p.finished: // while the last bytes were written
+		e.transport.Close()
+	case err == tlsconn.ErrTruncated && e.peer.readClosed:
+		// Many programs send no close_notify after that of their peer, so this is no error. But a client that still
+		// reads must not take the backend's data for complete.
+		p.finish(nil, e == &p.backendEnd)
+	case err != io.EOF && e == &p.clientEnd:
+		p.Finish(&l7.Error{Source: l7.FromClient, Reason: lb.ClientAbort, Err: err})
+	case err != io.EOF:
+		p.Finish(&l7.Error{Source: l7.FromUpstream, Reason: lb.UpstreamReset, Err: err})
+	case e.peer.readClosed:
+		p.Finish(nil)
+	default:
+		e.peer.transport.CloseWrite()
+	}
+}
+
+// Expired implements loop.Expirer: it ends a connection that has been idle for too long.
+func (p *tcpProxy) Expired(*loop.Timer) {
+	if left := loop.IdleLeft(p.clientEnd.transport, p.idleTimeout); left > 0 {
+		p.thread.Loop.Set(&p.timer, left, p)
+		return
+	}
+	p.Finish(nil)
+}
+
+// Finish closes both sides and logs the connection. Without an error, buffered bytes are
+// still written. After an error the data must not look complete.
+func (p *tcpProxy) Finish(e *l7.Error) { p.finish(e, e != nil) }
+
+func (p *tcpProxy) finish(e *l7.Error, resetsClient bool) {
+	if p.finished {
+		return
+	}
+	p.finished = true
+	p.thread.Loop.Stop(&p.timer)
+	p.record(e)
+	if p.upstream.backend != nil && !p.upstream.isQueued() {
+		p.backendEnd.close(e != nil)
+	}
+	p.upstream.Close()
+	p.clientEnd.close(resetsClient)
+	p.thread.Clients.remove(p)
+	p.client.closed()
+}
+
+// close closes one side. After a failure it sends a RST, because a FIN would make partial
+// data look complete. A RST discards data that the peer has not received, so close first
+// waits until everything is acknowledged, for up to maxLingerRounds*tcpLinger.
+func (e *tcpEnd) close(failed bool) {
+	switch {
+	case !failed:
+		e.transport.Finish()
+	case e.peer.received == 0:
+		e.transport.Close()
+	case e.transport.Unacked() == 0 || e.lingerRounds == e.maxLingerRounds():
+		e.transport.ResetOnClose()
+		e.transport.Close()
+	default:
+		e.lingerRounds++
+		e.transport.Pause()
+		e.proxy.thread.Loop.Set(&e.timer, tcpLinger, e)
+	}
+}
+
+// Limits for a side that has to receive its data before a RST.
+const (
+	tcpLinger         = 100 * time.Millisecond
+	tcpLingers        = 50
+	tcpBackendLingers = 300 // clients that only write often close without close_notify, and cannot repeat their data
+)
+
+func (e *tcpEnd) maxLingerRounds() int {
+	if e == &e.proxy.backendEnd {
+		return tcpBackendLingers
+	}
+	return tcpLingers
+}
+
+// Expired implements loop.Expirer: it tries close again.
+func (e *tcpEnd) Expired(*loop.Timer) {
+	if !e.transport.Closed() {
+		e.close(true)
+	}
+}
+
+// record logs the connection like a request without a status.
+func (p *tcpProxy) record(e *l7.Error) {
+	l := p.thread.Loop
+	o := telemetry.Record{Start: l.At(p.startedAt), Client: p.client.peer(), Listener: p.client.Listener, Pool: p.upstream.pool.Name,
+		Attempts: p.upstream.attempts(), BytesIn: p.clientEnd.received, BytesOut: p.backendEnd.received, Total: l.Now() - p.startedAt}
+	if p.upstream.backend != nil {
+		o.Backend = p.upstream.backend.Address
+	}
+	if e != nil {
+		o.Reason, o.Source, o.Err = e.Reason, e.Source, e.Err
+	}
+	p.thread.TopClients.Count(o.Client.Addr(), &o, l.Time())
+	p.thread.WriteRecord(&o)
+}
+
+// Drain implements ClientConn. A TCP connection continues until the drain time is over,
+// because the proxy cannot know when its data is complete.
+func (p *tcpProxy) Drain() {}
+
+func (p *tcpProxy) clientAddr() netip.AddrPort { return p.client.peer() }
+
+func (p *tcpProxy) ForceClose() {
+	p.Finish(&l7.Error{Reason: p.thread.CloseReason(p.client.addr)})
+}
+
+func (p *tcpProxy) index() *int { return &p.listIndex }
+
+func (p *tcpProxy) clientInfo() *Client { return p.client }
+
+// sendProxyHeader writes the PROXY header of the client to a new connection, if the pool of its backend sends one.
+func (c *Client) sendProxyHeader(to *loop.Conn, pool *engine.Pool) {
+	switch pool.Config.ProxyProtocol {
+	case "v1":
+		to.Write(proxyproto.AppendV1(nil, c.peer(), c.local))
+	case "v2":
+		to.Write(proxyproto.Append(nil, c.peer(), c.local, c.proxyTLS()))
+	}
+}

@@ -1,0 +1,149 @@
+package server
+
+import (
+	"crypto/tls"
+	"errors"
+	"net"
+	"net/netip"
+	"strings"
+	"sync"
+	"time"
+
+	"golang.org/x/sys/unix"
+
+	"github.com/cirque-lb/lb"
+	"github.com/cirque-lb/lb/internal/l7/certs"
+	"github.com/cirque-lb/lb/internal/l7/fairshare"
+	"github.com/cirque-lb/lb/internal/l7/tlsconn"
+	"github.com/cirque-lb/lb/internal/stats"
+)
+
+// handshakeFailed counts a failed handshake, logs it and keeps it for operators. It only counts a client that has left without
+// a server name, such as a port scanner or a TCP check. One with a name may have rejected the certificate without an alert.
+func (t *Thread) handshakeFailed(c *Client, serverName, why string, err error) {
+	t.Tally.Event("lbd_tls_handshake_failures_total", "listener", c.Listener, "reason", why)
+	if serverName == "" && why == string(lb.ClientAbort) {
+		return
+	}
+	r := stats.Rejection{Time: t.Loop.Time(), Listener: strings.Clone(c.Listener), Client: c.peer(), ServerName: excerpt(serverName),
+		Version: "TLS", Reason: lb.TLSHandshake, Cause: why, Error: describeFailure(why, err)}
+	t.malformed.add(r)
+	if omitted, ok := t.Server.failureLog.admit(r); ok {
+		t.Engine.Log.Info("TLS handshake failed", "listener", r.Listener, "client", r.Client, "server_name", r.ServerName,
+			"reason", r.Cause, "err", r.Error, "omitted", omitted)
+	}
+}
+
+// failureReason returns the metric label for an error of a handshake.
+func failureReason(err error) string {
+	_, unverified := errors.AsType[*tls.CertificateVerificationError](err)
+	header, isHeader := errors.AsType[tls.RecordHeaderError](err)
+	switch op, isOp := errors.AsType[*net.OpError](err); {
+	case errors.Is(err, tlsconn.ErrTruncated), errors.Is(err, unix.ECONNRESET):
+		return string(lb.ClientAbort)
+	case errors.Is(err, tlsconn.ErrTooManyHandshakes):
+		return string(lb.Overload)
+	case unverified, errors.Is(err, certs.ErrRevoked), errors.Is(err, certs.ErrNoCertificate), errors.Is(err, certs.ErrNoCA):
+		return "certificate"
+	case isHeader && header.Conn != nil: // only the first record has it
+		return "not_tls"
+	case isOp && op.Op == "remote error":
+		alert, _ := errors.AsType[tls.AlertError](err)
+		return alertReason(alert)
+	}
+	for _, known := range untypedFailures {
+		if strings.Contains(err.Error(), known.text) {
+			return known.reason
+		}
+	}
+	return "protocol"
+}
+
+// untypedFailures are the errors of crypto/tls that have only a text.
+var untypedFailures = []struct{ text, reason string }{
+	{"didn't provide a certificate", "certificate"},
+	{"no certificates configured", "server_name"}, // strict_sni
+	{"unsupported versions", "version"},
+	{"unsupported SSLv2", "version"},
+	{"supported by both client and server", "cipher"}, // suite or key exchange
+	{"signature algorithms", "cipher"},
+	{"unsupported application protocols", "alpn"},
+}
+
+// alertReason returns the metric label for the alert of a client (RFC 8446, section 6.2).
+func alertReason(alert tls.AlertError) string {
+	switch alert {
+	case 48:
+		return "unknown_ca"
+	case 45:
+		return "expired"
+	case 42, 43, 44, 46: // bad, unsupported, revoked, unknown
+		return "distrusted"
+	}
+	return "alert"
+}
+
+var failureTexts = map[string]string{
+	"unknown_ca":           "the client does not trust the CA of the certificate, or lacks an intermediate certificate",
+	"expired":              "the certificate has expired, by the clock of the client",
+	"distrusted":           "the client does not trust the certificate: its CA, names or dates",
+	"server_name":          "no certificate has the server name",
+	"not_tls":              "the client uses another protocol than TLS",
+	string(lb.ClientAbort): "the client closed the connection, perhaps because it does not trust the certificate",
+}
+
+// maxFailureText bounds a server name, and an error, which may quote the client. It exceeds the longest domain.
+const maxFailureText = 300
+
+func excerpt(text string) string { return strings.Clone(text[:min(len(text), maxFailureText)]) }
+
+// describeFailure begins with the cause if the error does not name it.
+func describeFailure(why string, err error) string {
+	text := excerpt(err.Error())
+	if cause := failureTexts[why]; cause != "" {
+		return cause + " (" + text + ")"
+	}
+	return text
+}
+
+// In each failureLogPeriod, a worker logs one handshake per client network and cause, and MaxLoggedFailures in all.
+const (
+	failureLogPeriod  = time.Minute
+	MaxLoggedFailures = 60
+)
+
+// failureLog limits the log lines about failed handshakes.
+type failureLog struct {
+	mu      sync.Mutex // guards the fields below
+	since   time.Time
+	logged  map[rejectionKind]bool
+	omitted int // since the last line
+}
+
+// rejectionKind is the same for the repetitions of one fault of one client.
+type rejectionKind struct {
+	network netip.Addr
+	reason  lb.Reason
+	cause   string
+}
+
+func kindOf(r *stats.Rejection) rejectionKind {
+	return rejectionKind{fairshare.Network(r.Client.Addr()), r.Reason, r.Cause}
+}
+
+// admit reports whether a failure gets a line, and how many have got none since the last one.
+func (l *failureLog) admit(r stats.Rejection) (omitted int, ok bool) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	if r.Time.Sub(l.since).Abs() >= failureLogPeriod {
+		l.since, l.logged = r.Time, map[rejectionKind]bool{}
+	}
+	kind := kindOf(&r)
+	if l.logged[kind] || len(l.logged) == MaxLoggedFailures {
+		l.omitted++
+		return 0, false
+	}
+	l.logged[kind] = true
+	omitted, l.omitted = l.omitted, 0
+	return omitted, true
+}

@@ -1,0 +1,146 @@
+// Package stock has the part of the filter API that only the proxy and the stock filters use, such as placeholders,
+// subrequests and counts that workers share. It may change in any release, unlike package l7.
+package stock
+
+import (
+	"slices"
+
+	"github.com/cirque-lb/lb/internal/config"
+	"github.com/cirque-lb/lb/internal/l7/httpfield"
+	"github.com/cirque-lb/lb/internal/l7/private"
+	"github.com/cirque-lb/lb/l7"
+)
+
+// Extras are the further phases and declarations of a stock filter.
+type Extras struct {
+	// ProxyFields names request fields in which this filter describes the client's connection. The proxy treats them
+	// as X-Real-IP: it removes them as those of Identity, except from the heads that trusted proxies send.
+	ProxyFields []string
+
+	// Discards has patterns, such as x-debug-*, of the request fields that this filter removes or sets for the backend.
+	// If the filter is on a listener and has no condition, the proxy removes the client's values before routing, so that no
+	// condition or limit depends on them. It keeps the fields that a filter of the listener names in Copies, those that it accepts from
+	// a trusted proxy, and those that clients send on their own behalf (see Identity).
+	Discards []string
+
+	// Sets names request fields that this filter sets or adds for the backend. If its conditions select some clients, by
+	// address or by a header, cookie or parameter, the proxy removes these fields from all requests, as those of Identity.
+	Sets []string
+
+	// Copies names the request fields whose values this filter puts into other fields.
+	Copies []string
+
+	// ChecksAuthorization declares that the filter passes a request only after it has verified or
+	// replaced its Authorization field. So the field reaches the filter even if Identity names it.
+	ChecksAuthorization bool
+
+	// Cache makes the filter the HTTP cache of its route. Such a filter has no phase but Upstream, which must not block and
+	// runs before the key is built.
+	Cache *CacheSettings
+
+	// Share gets the counts that this filter has in common with the other workers of the node. It
+	// runs once, before the first request.
+	Share func(*Counts)
+	// ShareName gives the same counts to all filters of this Builder that have it, on any listener or route.
+	ShareName string
+
+	// Rate replaces Request in a filter that limits requests over all nodes of the cluster. Requests
+	// above a limit get a 429. While another node counts, the loop serves other requests.
+	Rate func(*l7.Session) Rate
+
+	// Subrequest replaces Request in a filter that needs the response of a pool to decide about
+	// a request. It returns nil if it needs none. The loop serves other requests until Answer gets the
+	// response, which can have any status. If the pool does not respond, the client gets an
+	// error. A response that Answer returns is sent as one of Request.
+	Subrequest func(*l7.Session) (*Subrequest, error)
+	Answer     func(*l7.Session, *l7.Response) (*l7.Response, error)
+
+	// EditHeader makes the changes of the Upstream phase to a copy of the request's fields, for Session.EditedHeader.
+	// No backend is selected then. It must not block.
+	EditHeader func(*l7.Session, *l7.Header) error
+
+	// Overwrites reports whether the filter sets, edits or removes a request field with this name. The proxy removes
+	// such fields from the trailers, which some backends merge with the head. It runs on the loop.
+	Overwrites func(name string) bool
+}
+
+var filterExtras = private.FilterExtras.(func(*l7.Filter) *any)
+
+// Extend returns the filter with these extras.
+func Extend(f l7.Filter, e Extras) l7.Filter {
+	*filterExtras(&f) = &e
+	return f
+}
+
+// Filter is a filter with its extras.
+type Filter struct {
+	l7.Filter
+	Extras
+}
+
+// Unpack returns a filter with the extras that Extend gave it, if any.
+func Unpack(f l7.Filter) Filter {
+	if e, ok := (*filterExtras(&f)).(*Extras); ok {
+		return Filter{f, *e}
+	}
+	return Filter{Filter: f}
+}
+
+// Role returns the properties of the filter that concern other filters and routes.
+func (f *Filter) Role() (all config.Role) {
+	add := func(role config.Role, has bool) {
+		if has {
+			all |= role
+		}
+	}
+	connects := f.Connect != nil || f.Certificate != nil
+	add(config.Authorizes, f.Authorizes)
+	add(config.Identifies, f.Authenticates || len(f.Identity) > 0)
+	add(config.MayGuard, (f.Request != nil || f.Pick != nil) && !f.Cacheable)
+	add(config.Caches, f.Cache != nil)
+	add(config.CountsInCluster, f.Rate != nil)
+	add(config.RewritesPath, f.RewritesPath)
+	add(config.AddsNoRights, f.AddsNoRights)
+	add(config.Connects, connects)
+	add(config.OnlyConnects, connects && !f.seesRequests())
+	add(config.Picks, f.Pick != nil)
+	add(config.Certifies, f.Certificate != nil)
+	return all
+}
+
+// seesRequests reports whether the filter has any effect on a route.
+func (f *Filter) seesRequests() bool {
+	return f.Cache != nil || f.MaxBody > 0 || f.ReadBody > 0 || f.Rate != nil || f.Request != nil || f.Subrequest != nil ||
+		f.RequestBody != nil || f.Pick != nil || f.Upstream != nil || f.Retry != nil || f.RetryStatus != nil ||
+		f.Response != nil || f.ResponseBody != nil || f.Fail != nil || f.Log != nil
+}
+
+// Builder is an l7.Builder that gets all methods of its settings.
+type Builder func(config.Node) (l7.Filter, error)
+
+// Adapt converts the builder of a program.
+func Adapt(build l7.Builder) Builder {
+	return func(n config.Node) (l7.Filter, error) { return build(settings{n}) }
+}
+
+// settings implements l7.Settings.
+type settings struct{ config.Node }
+
+func (s settings) Key(name string) l7.Settings { return settings{s.Node.Key(name)} }
+
+// Check returns config.Options.Filters for these builders: functions that check the
+// settings of a filter.
+func Check(filters map[string]Builder) map[string]func(config.Node) error {
+	checks := map[string]func(config.Node) error{}
+	for name, build := range filters {
+		checks[name] = func(n config.Node) error {
+			built, err := build(n)
+			f := Unpack(built)
+			n.Declare(f.Role())
+			identity := slices.DeleteFunc(slices.Clone(f.Identity), httpfield.BelongsToClient)
+			n.Reserve(config.ReservedFields{Identity: identity, FromProxy: f.ProxyFields, Discards: f.Discards, Copies: f.Copies, Sets: f.Sets})
+			return err
+		}
+	}
+	return checks
+}

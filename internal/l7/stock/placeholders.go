@@ -1,0 +1,254 @@
+package stock
+
+import (
+	"crypto/tls"
+	"crypto/x509"
+	"encoding/base64"
+	"errors"
+	"fmt"
+	"net/textproto"
+	"regexp"
+	"slices"
+	"strconv"
+	"strings"
+	"unsafe"
+
+	"github.com/cirque-lb/lb"
+	"github.com/cirque-lb/lb/internal/config/placeholder"
+	"github.com/cirque-lb/lb/internal/l7/h1"
+	"github.com/cirque-lb/lb/internal/l7/httpfield"
+	"github.com/cirque-lb/lb/internal/l7/urlpath"
+	"github.com/cirque-lb/lb/l7"
+)
+
+// Expand returns the text of a template for this request, see config.Node.Template. The text is valid until the Log
+// phases have ended. The error, a 400, reports values that no escape makes safe, such as ".." in a path.
+func (s *Session) Expand(t *placeholder.Template) (string, error) {
+	if t.Parts == nil {
+		return t.End, nil
+	}
+	from := len(s.text)
+	for i := range t.Parts {
+		if err := s.appendPart(t, &t.Parts[i]); err != nil {
+			return "", badValue(err)
+		}
+	}
+	s.text = append(s.text, t.End...)
+	text, err := finish(t.Use.Into, unsafe.String(unsafe.SliceData(s.text[from:]), len(s.text)-from))
+	if err != nil {
+		return "", badValue(err)
+	}
+	return text, nil
+}
+
+func badValue(err error) error {
+	return &l7.Error{Status: 400, Source: l7.FromClient, Reason: lb.BadRequest, Err: err}
+}
+
+// appendPart appends a part with the first of its values that is not empty.
+func (s *Session) appendPart(t *placeholder.Template, p *placeholder.Part) error {
+	s.text = append(s.text, p.Before...)
+	into := t.Use.Into
+	for _, v := range p.OneOf {
+		var memory [64]byte
+		text, err := s.value(v, into, memory[:0])
+		if err != nil {
+			return err
+		}
+		if text != "" {
+			s.text = t.Append(s.text, p, v.Kind, text)
+			return nil
+		}
+	}
+	// Many backends read /users//files as /users/files.
+	if last := p.OneOf[len(p.OneOf)-1]; into.IsPath() && !p.InQuery && last.Kind != placeholder.Group {
+		return fmt.Errorf("the request has no %s, which a path needs", last)
+	}
+	return nil
+}
+
+var (
+	errDotSegment = errors.New("a placeholder would put a dot segment into a path")
+	errNoHost     = errors.New("the placeholders of a host do not form a host name")
+	errNoGroup    = errors.New("backends read this path in different ways, and the pattern of the route does not match all of them")
+)
+
+// finish checks a complete text, because several parts together can form a dot segment.
+func finish(into placeholder.Destination, text string) (string, error) {
+	switch {
+	case into == placeholder.RequestField || into == placeholder.ResponseField:
+		return textproto.TrimString(text), nil
+	case into == placeholder.BackendHost || into == placeholder.RedirectHost:
+		if _, err := h1.CheckHost(text); err != nil || text == "" || text[0] == '.' || strings.Contains(text, "%") {
+			return "", errNoHost
+		}
+	case into.IsPath():
+		if into != placeholder.Replacement && (!strings.HasPrefix(text, "/") || strings.HasPrefix(text, "//")) { // "//name" is a host
+			text = "/" + strings.TrimLeft(text, "/")
+		}
+		target, _, _ := strings.Cut(text, "#")
+		if path, plain := urlpath.OfTarget(target); !plain && urlpath.HasDotSegments(urlpath.DecodeEscapes(path, urlpath.Unreserved)) {
+			return "", errDotSegment
+		}
+	}
+	return text, nil
+}
+
+// value returns a value without escapes for its destination. It formats numbers in memory.
+func (s *Session) value(v placeholder.Value, into placeholder.Destination, memory []byte) (string, error) {
+	switch r := s.Request; v.Kind {
+	case placeholder.Client:
+		memory = s.Client().WithZone("").AppendTo(memory)
+	case placeholder.ClientPort:
+		if r.Client.IsValid() && s.Client() == r.Client.Addr().Unmap() { // proxies do not report it
+			memory = strconv.AppendUint(memory, uint64(r.Client.Port()), 10)
+		}
+	case placeholder.Port:
+		if r.Local.IsValid() {
+			memory = strconv.AppendUint(memory, uint64(r.Local.Port()), 10)
+		}
+	case placeholder.TLSCert:
+		return s.certificates(r.Chain[:min(1, len(r.Chain))]), nil
+	case placeholder.TLSChain:
+		return s.certificates(r.Chain[min(1, len(r.Chain)):]), nil
+	case placeholder.Path:
+		return s.pathFor(into), nil
+	case placeholder.Group:
+		return s.group(v.Name, into)
+	case placeholder.Header, placeholder.Parameter, placeholder.Cookie:
+		return s.named(v, into == placeholder.Key)
+	case placeholder.Method:
+		if into == placeholder.Key {
+			return strings.ToUpper(r.Method), nil
+		}
+		return r.Method, nil
+	default:
+		return s.fact(v.Kind), nil
+	}
+	return unsafe.String(unsafe.SliceData(memory), len(memory)), nil
+}
+
+// certificates returns a list of byte sequences (RFC 9440, section 2), which is valid until the next call.
+func (s *Session) certificates(all []*x509.Certificate) string {
+	s.encoded = s.encoded[:0]
+	for i, c := range all {
+		if i > 0 {
+			s.encoded = append(s.encoded, ", "...)
+		}
+		s.encoded = append(base64.StdEncoding.AppendEncode(append(s.encoded, ':'), c.Raw), ':')
+	}
+	return unsafe.String(unsafe.SliceData(s.encoded), len(s.encoded))
+}
+
+// fact returns a value that is the same for all destinations.
+func (s *Session) fact(kind placeholder.Kind) string {
+	switch r := s.Request; {
+	case kind == placeholder.Scheme:
+		return s.Scheme()
+	case kind == placeholder.Host:
+		a, _ := h1.ParseAuthority(r.HostOrLocal())
+		return a.Name
+	case kind == placeholder.Authority:
+		return s.Host()
+	case kind == placeholder.URL:
+		return s.Scheme() + "://" + s.Host() + strings.TrimPrefix(r.Target, "*") // RFC 9112, section 3.3
+	case kind == placeholder.Query:
+		return r.Query()
+	case kind == placeholder.URI:
+		return r.Target
+	case kind == placeholder.TLSVersion && r.TLSVersion == tls.VersionTLS12:
+		return "TLSv1.2"
+	case kind == placeholder.TLSVersion && r.TLSVersion == tls.VersionTLS13:
+		return "TLSv1.3"
+	case kind == placeholder.TLSServerName:
+		return r.ServerName
+	case kind == placeholder.TLSSubject:
+		return r.Certificate
+	case kind == placeholder.Node && s.proxy != nil:
+		return s.proxy.NodeName()
+	case kind == placeholder.Backend && s.Backend != nil:
+		return s.Backend.Address
+	}
+	return ""
+}
+
+func (s *Session) pathFor(into placeholder.Destination) string {
+	path := s.Request.Path()
+	switch {
+	case into == placeholder.Key:
+		return l7.CanonicalPath(path)
+	case into.IsPath():
+		path, _ = l7.Resolve(path) // finish rejects the other dot segments
+	}
+	return path
+}
+
+// named returns the first value of a header, parameter or cookie. For a key, all backends must read that value: some read
+// the last one, or other spellings of the name, so a client could get a new limit with each first one.
+func (s *Session) named(v placeholder.Value, isKey bool) (first string, err error) {
+	r, part, found := s.Request, httpfield.InHeader, false
+	switch v.Kind {
+	case placeholder.Parameter:
+		part = httpfield.InQuery
+	case placeholder.Cookie:
+		part = httpfield.InCookie
+	}
+	count := 0
+	part.Values(r.Header, r.Target, v.Name, func(value string, exact bool) {
+		if count++; exact && !found {
+			first, found = value, true
+		}
+	})
+	if !isKey {
+		return first, nil
+	}
+	want, differs := first, count > 0 && !found
+	compare := func(value string, _ bool) { differs = differs || value != want }
+	if count > 1 {
+		part.Values(r.Header, r.Target, v.Name, compare)
+	}
+	if part == httpfield.InQuery && strings.Contains(r.Query(), ";") {
+		want, _, _ = strings.Cut(first, ";")
+		httpfield.InQueryWithSemicolons.Values(r.Header, r.Target, v.Name, compare)
+	}
+	if differs {
+		return "", fmt.Errorf("the request has different values of %s for different backends, so the key could have the wrong one", v)
+	}
+	return first, nil
+}
+
+// pathMatch is the last match of a pattern of the route. Package regexp allocates its indices, so all groups share it.
+type pathMatch struct {
+	pattern *regexp.Regexp
+	path    string
+	indices []int // nil: the pattern does not match
+}
+
+// group returns a group of the first pattern of the route that matches, or "" if no pattern has this group. Except in
+// keys, it keeps the escapes of reserved characters if the pattern matches them.
+func (s *Session) group(name string, into placeholder.Destination) (string, error) {
+	if s.Route == nil {
+		return "", nil
+	}
+	spellings := [2]string{l7.Normal(s.Request.Path()), l7.CanonicalPath(s.Request.Target)}
+	if into == placeholder.Key {
+		spellings[0] = spellings[1]
+	}
+	for _, path := range spellings {
+		for _, re := range s.Route.Patterns {
+			if m := &s.match; m.pattern != re || m.path != path {
+				*m = pathMatch{re, path, re.FindStringSubmatchIndex(path)}
+			}
+			if at := s.match.indices; at != nil {
+				if i := placeholder.GroupIndex(re, name); i > 0 && at[2*i] >= 0 {
+					return path[at[2*i]:at[2*i+1]], nil
+				}
+				return "", nil
+			}
+		}
+	}
+	if slices.ContainsFunc(s.Route.Patterns, func(re *regexp.Regexp) bool { return placeholder.GroupIndex(re, name) > 0 }) {
+		return "", errNoGroup
+	}
+	return "", nil
+}

@@ -1,0 +1,145 @@
+package stock
+
+import (
+	"regexp"
+	"slices"
+	"time"
+
+	"github.com/cirque-lb/lb/internal/config"
+	"github.com/cirque-lb/lb/internal/l7/clientip"
+	"github.com/cirque-lb/lb/internal/l7/fairshare"
+	"github.com/cirque-lb/lb/internal/l7/httpfield"
+	"github.com/cirque-lb/lb/internal/l7/private"
+	"github.com/cirque-lb/lb/internal/poison"
+	"github.com/cirque-lb/lb/l7"
+)
+
+var (
+	attachSession = private.AttachSession.(func(*l7.Session, any, *clientip.Proxies))
+	resetSession  = private.ResetSession.(func(*l7.Session))
+	stockSession  = private.StockSession.(func(*l7.Session) *any)
+)
+
+// Session adds to an l7.Session what only the proxy and the stock filters use.
+type Session struct {
+	*l7.Session
+	Route *Route // nil until one is selected
+
+	proxy   Proxy  // nil if the request is not proxied, as in a test of one phase
+	text    []byte // holds the results of Expand
+	encoded []byte // holds certificates for Expand
+	match   pathMatch
+	copies  []string // the blocks into which keep has copied strings
+}
+
+// Route adds the configuration to an l7.Route.
+type Route struct {
+	l7.Route
+	Config   *config.Route
+	Patterns []*regexp.Regexp // the regular expressions among its paths
+}
+
+// Proxy implements the methods of a Session that need the state of the proxy.
+type Proxy interface {
+	NodeName() string
+	ConfigOf(*l7.Pool) *config.Pool
+	HasDefaultBody() bool
+	DiscardBody()
+	NoteLimit(shared bool)
+	EditedHeader() (l7.Header, error)
+	Mirror(*l7.Pool)
+	Fetch(*Subrequest, time.Duration, func(*l7.Response, error) error)
+}
+
+// Of returns the rest of a session. It allocates only the first time.
+func Of(s *l7.Session) *Session {
+	place := stockSession(s)
+	rest, _ := (*place).(*Session)
+	if rest == nil || rest.Session != s {
+		rest = &Session{Session: s}
+		*place = rest
+	}
+	return rest
+}
+
+// Attach connects a session to the proxy that serves its request. p is nil, or also has the methods that l7.Session needs.
+func Attach(s *l7.Session, p Proxy, trusted *clientip.Proxies) {
+	attachSession(s, p, trusted)
+	Of(s).proxy = p
+}
+
+// Reset prepares a session for another request, and keeps its buffers unless they are large.
+func Reset(s *l7.Session) {
+	const maxKept = 4 << 10
+	rest := Of(s)
+	text, encoded, copies := rest.text, rest.encoded, rest.copies
+	if cap(text) > maxKept {
+		text, encoded = nil, nil
+	}
+	poison.Bytes(text)
+	clear(copies)
+	*rest = Session{Session: s, text: text[:0], encoded: encoded[:0], copies: copies[:0]}
+	resetSession(s)
+}
+
+// ConfigOf returns the configuration of a pool, or nil if there is no such pool.
+func (s *Session) ConfigOf(pool *l7.Pool) *config.Pool {
+	if s.proxy == nil {
+		return nil
+	}
+	return s.proxy.ConfigOf(pool)
+}
+
+// ShareOwner returns the client whose share of a common bound the request uses: the network of
+// Client, and the connection. A filter with a queue or a limit passes it to package fairshare.
+func (s *Session) ShareOwner() fairshare.Client {
+	return fairshare.Client{Network: fairshare.Network(s.Client()), Connection: s.Request.Client}
+}
+
+// HasDefaultBody reports whether the proxy chose the body of the response: it is the text for
+// an error, or it is empty because `respond` of the route has no body.
+func (s *Session) HasDefaultBody() bool {
+	return s.proxy != nil && s.proxy.HasDefaultBody()
+}
+
+// DiscardBody discards the body of a backend's response, in a Response phase that runs on the loop. It
+// returns the response that replaces it, without the fields about that body. Set its Body.
+func (s *Session) DiscardBody() *l7.Response {
+	h := httpfield.WithoutDigests(s.Response.Header.Clone())
+	for _, name := range [...]string{"content-type", "content-encoding", "content-language", "content-range", "content-disposition", "etag", "last-modified", "accept-ranges", "trailer"} {
+		h = httpfield.Without(h, name)
+	}
+	s.Response = &l7.Response{Status: s.Response.Status, Header: h}
+	s.proxy.DiscardBody()
+	return s.Response
+}
+
+// EditedHeader returns a copy of the request's fields with the changes that the filters before this one make for the
+// backend, see Extras.EditHeader. Use it in a Request or Subrequest phase that lets another server judge the request.
+// Authorization, Cookie and the fields that report the client's address, scheme and host are unchanged, because that
+// server must judge the client and not the proxy. The error is that of a filter.
+func (s *Session) EditedHeader() (l7.Header, error) {
+	if s.proxy == nil {
+		return slices.Clone(s.Request.Header), nil
+	}
+	return s.proxy.EditedHeader()
+}
+
+// Mirror sends a copy of the request, as the backend gets it, to another pool. The copy has
+// no filters, and its response is discarded. Call it in a Request phase; a later call
+// replaces the pool. Requests with an Upgrade are not mirrored.
+func (s *Session) Mirror(pool *l7.Pool) {
+	if s.proxy != nil && pool != nil && s.Request.Upgrade == "" {
+		s.proxy.Mirror(pool)
+	}
+}
+
+// Fetch sends a request to a pool and returns at once. The client's request continues, and the
+// fetch does not end with it, so r must share no memory with it. The function then gets the
+// response, or an error, within the time limit. It runs on the loop after Fetch has returned,
+// and must not use s. The error that it returns is logged.
+//
+// Call Fetch in a phase that runs on the loop, such as Inline.
+func (s *Session) Fetch(r *Subrequest, limit time.Duration, then func(*l7.Response, error) error) {
+	s.proxy.Fetch(r, limit, then)
+}

@@ -1,0 +1,166 @@
+package stock
+
+import (
+	"slices"
+	"strings"
+	"unsafe"
+
+	"github.com/cirque-lb/lb/l7"
+)
+
+// WithOwnStrings returns a filter whose phases see only strings that stay valid. The proxy parses heads in buffers that it
+// reuses, and so do stock filters for the fields that they add. So each phase begins by copying the strings that no earlier
+// phase has copied.
+func WithOwnStrings(f l7.Filter) l7.Filter {
+	out := f
+	if f.Inline != nil {
+		out.Inline = func(s *l7.Session) bool { return f.Inline(keep(s, nil, nil)) }
+	}
+	if f.Request != nil {
+		out.Request = func(s *l7.Session) (*l7.Response, error) {
+			res, err := f.Request(keep(s, nil, nil))
+			return unshared(res), err
+		}
+	}
+	if f.RequestBody != nil {
+		out.RequestBody = func(s *l7.Session, p []byte, end bool) ([]byte, error) {
+			return f.RequestBody(keep(s, nil, nil), p, end)
+		}
+	}
+	if f.Pick != nil {
+		out.Pick = func(s *l7.Session) (*l7.Backend, error) { return f.Pick(keep(s, nil, nil)) }
+	}
+	if f.Upstream != nil {
+		out.Upstream = func(s *l7.Session, r *l7.Request) error { return f.Upstream(keep(s, r, nil), r) }
+	}
+	if f.Retry != nil {
+		out.Retry = func(s *l7.Session, err error) bool { return f.Retry(keep(s, nil, nil), err) }
+	}
+	if f.RetryStatus != nil {
+		out.RetryStatus = func(s *l7.Session, r *l7.Response) bool { return f.RetryStatus(keep(s, nil, r), r) }
+	}
+	if f.Response != nil {
+		out.Response = func(s *l7.Session, r *l7.Response) error { return f.Response(keep(s, nil, r), r) }
+	}
+	if f.ResponseBody != nil {
+		out.ResponseBody = func(s *l7.Session, p []byte, end bool) ([]byte, error) {
+			return f.ResponseBody(keep(s, nil, nil), p, end)
+		}
+	}
+	if f.Fail != nil {
+		out.Fail = func(s *l7.Session, err error) *l7.Response { return unshared(f.Fail(keep(s, nil, nil), err)) }
+	}
+	if f.Log != nil {
+		out.Log = func(s *l7.Session, err error) { f.Log(keep(s, nil, nil), err) }
+	}
+	if f.Movable != nil {
+		out.Movable = func(s *l7.Session) bool { return f.Movable(keep(s, nil, nil)) }
+	}
+	return out
+}
+
+// unshared copies a response, which may be a global variable of the filter, before other filters add fields for one client.
+func unshared(res *l7.Response) *l7.Response {
+	if res == nil {
+		return nil
+	}
+	own := *res
+	own.Header, own.Trailer = slices.Clone(res.Header), slices.Clone(res.Trailer)
+	return &own
+}
+
+// maxBlock bounds the memory that one short string keeps alive, in bytes. Without it, each key of a filter's map could
+// hold a head of 64 KiB.
+const maxBlock = 1 << 10
+
+// keep copies the strings of a session, and those of two further heads, which may be nil. A usual head needs one allocation.
+func keep(s *l7.Session, req *l7.Request, res *l7.Response) *l7.Session {
+	c := copier{session: Of(s)}
+	c.request(s.Request)
+	c.request(req)
+	c.response(s.Response)
+	if res != s.Response {
+		c.response(res)
+	}
+	c.fields(s.Trailer)
+	c.flush()
+	return s
+}
+
+// copier collects strings until they fill a block.
+type copier struct {
+	session *Session
+	pending [48]*string
+	count   int // of pending strings
+	size    int // their bytes
+}
+
+func (c *copier) request(r *l7.Request) {
+	if r == nil {
+		return
+	}
+	c.add(&r.Method)
+	c.add(&r.Host)
+	c.add(&r.Target)
+	c.add(&r.Upgrade)
+	c.fields(r.Header)
+}
+
+func (c *copier) response(r *l7.Response) {
+	if r == nil {
+		return
+	}
+	c.add(&r.Upgrade)
+	c.fields(r.Header)
+	c.fields(r.Trailer)
+}
+
+func (c *copier) fields(h l7.Header) {
+	for i := range h {
+		c.add(&h[i].Name)
+		c.add(&h[i].Value)
+	}
+}
+
+func (c *copier) add(text *string) {
+	if *text == "" || c.session.hasCopied(*text) {
+		return
+	}
+	if c.count == len(c.pending) || c.size+len(*text) > maxBlock {
+		c.flush()
+	}
+	c.pending[c.count] = text
+	c.count++
+	c.size += len(*text)
+}
+
+func (c *copier) flush() {
+	if c.count == 0 {
+		return
+	}
+	var block strings.Builder
+	block.Grow(c.size)
+	for _, text := range c.pending[:c.count] {
+		from := block.Len()
+		block.WriteString(*text)
+		*text = block.String()[from:]
+	}
+	if len(c.session.copies) < maxKnownBlocks {
+		c.session.copies = append(c.session.copies, block.String())
+	}
+	c.count, c.size = 0, 0
+}
+
+// maxKnownBlocks bounds Session.copies. The strings in further blocks are copied again by each phase.
+const maxKnownBlocks = 128
+
+// hasCopied reports whether a string lies in one of the session's blocks.
+func (s *Session) hasCopied(text string) bool {
+	at := uintptr(unsafe.Pointer(unsafe.StringData(text)))
+	for _, block := range s.copies {
+		if at-uintptr(unsafe.Pointer(unsafe.StringData(block))) < uintptr(len(block)) {
+			return true
+		}
+	}
+	return false
+}

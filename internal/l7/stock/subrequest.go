@@ -1,0 +1,16 @@
+package stock
+
+import (
+	"github.com/cirque-lb/lb/l7"
+)
+
+// Subrequest is a request of a filter to another pool, for example to ask a gateway whether
+// the client's request is allowed.
+type Subrequest struct {
+	Pool *l7.Pool
+	// Request has no body. It may share memory with the client's request.
+	Request *l7.Request
+	// More repeats the Subrequest phase if the Answer phase lets the request continue. The filter
+	// bounds the number of repetitions.
+	More bool
+}

@@ -1,0 +1,413 @@
+package telemetry
+
+import (
+	"bytes"
+	"encoding/hex"
+	"io"
+	"log/slog"
+	"net/netip"
+	"os"
+	"slices"
+	"strconv"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"github.com/cirque-lb/lb"
+	"github.com/cirque-lb/lb/internal/config"
+	"github.com/cirque-lb/lb/internal/config/placeholder"
+	"github.com/cirque-lb/lb/internal/l7/httpcache"
+	"github.com/cirque-lb/lb/internal/l7/stock"
+	"github.com/cirque-lb/lb/internal/syslog"
+	"github.com/cirque-lb/lb/l7"
+)
+
+// Record describes a completed request for the access log and the metrics. Its strings
+// are valid until the exchange is released.
+type Record struct {
+	Start      time.Time
+	Client     netip.AddrPort // port 0: a trusted proxy named the address
+	Proxy      netip.AddrPort // the trusted proxy; invalid: there was none
+	Listener   string
+	Method     string // "" if the parser did not get so far
+	Host       string
+	Target     string
+	Version    l7.Version // 0: the line is for a connection, not a request
+	Status     int        // 0: no response was sent
+	Generated  bool       // the response is not from a backend
+	Reason     lb.Reason
+	Source     l7.Source
+	Route      string
+	Pool       string
+	Backend    string
+	Attempts   int
+	BytesIn    int64 // of the request's body
+	BytesOut   int64 // of the response's body
+	Total      time.Duration
+	Latency    time.Duration // from the end of an upload to the head of the response, so that neither uploads nor streams count as slow; 0 for a connection
+	Connect    time.Duration // time to open the connection of the last attempt; 0: it opened none
+	FirstByte  time.Duration // from the request's head to the response's head, at the backend; 0: no response
+	Cache      CacheResult
+	Uncached   httpcache.Reason // why the response is not stored
+	GRPCStatus string           // "" if the request is no gRPC call
+	RequestID  string
+	Trace      *TraceContext // nil without tracing
+	Referer    string        // only set for the combined format
+	UserAgent  string        // only set for the combined format
+	Err        error
+
+	Fields  []*placeholder.Template // of log.fields
+	Session *l7.Session             // has their values
+	Redact  Redactor                // parameters to mask in Target, Referer, Err, Fields and Own
+	Own     OwnFields
+}
+
+// Result returns the part of the record that filters get.
+func (o *Record) Result() l7.Result {
+	return l7.Result{Status: o.Status, Reason: o.Reason, Backend: o.Backend, Attempts: o.Attempts, BytesIn: o.BytesIn, BytesOut: o.BytesOut,
+		Duration: o.Total, Connect: o.Connect, FirstByte: o.FirstByte, Cache: CacheResultNames[o.Cache]}
+}
+
+// AccessLog writes one line per request, in JSON or in the combined format.
+//
+// An event loop only appends to the buffer of its thread. A goroutine swaps the buffers
+// and writes them. If it is too slow and a buffer is full, lines are dropped and counted,
+// so that a slow disk does not delay requests.
+type AccessLog struct {
+	buffers  []buffer      // one per thread
+	hasLines chan struct{} // a buffer is no longer empty
+	halfFull chan struct{} // a buffer is half full
+	quit     chan struct{}
+	done     chan struct{}
+	log      *slog.Logger
+	out      io.Writer
+	isPipe   bool // out is a pipe, socket or terminal
+
+	writing    sync.Mutex    // guards out, the spare buffers and the two fields below
+	sender     syslog.Sender // replaces out if it has a server
+	reportedAt time.Time     // when a failure was last logged
+
+	Combined atomic.Bool
+	syslog   atomic.Pointer[syslog.Options] // for sender
+}
+
+// buffer has the lines of one thread that are not written yet.
+type buffer struct {
+	mu           sync.Mutex // guards lines; never held while writing to a file
+	lines        []byte
+	spare        []byte // empty buffer for the next swap
+	dropped      atomic.Uint64
+	cachedSecond int64 // Unix time in cachedTime; only the thread uses both
+	cachedTime   [20]byte
+	masked       []byte // memory for the texts of one line without their secrets
+	_            [64]byte
+}
+
+const (
+	maxLogBuffer = 512 << 10             // bytes per thread before lines are dropped
+	gatherTime   = 20 * time.Millisecond // delay in which further lines join the same write
+)
+
+// NewAccessLog starts the goroutine that writes to out. Close ends it.
+func NewAccessLog(out io.Writer, threads int, log *slog.Logger) *AccessLog {
+	l := &AccessLog{
+		buffers:  make([]buffer, threads),
+		hasLines: make(chan struct{}, 1),
+		halfFull: make(chan struct{}, 1),
+		quit:     make(chan struct{}),
+		done:     make(chan struct{}),
+		log:      log,
+		out:      out,
+		isPipe:   isPipe(out),
+	}
+	go l.runWriter()
+	return l
+}
+
+// Configure sets the format and the syslog server. It does not wait for the writer.
+func (l *AccessLog) Configure(c *config.Config) {
+	l.Combined.Store(c.Log.Format == "combined")
+	l.syslog.Store(&syslog.Options{Server: c.Log.Syslog, Facility: c.Log.Facility, Host: c.Node.Name})
+}
+
+// Write appends the line for o to the buffer of the thread.
+func (l *AccessLog) Write(thread int, o *Record) {
+	b := &l.buffers[thread]
+	b.mu.Lock()
+	if len(b.lines) >= maxLogBuffer {
+		b.mu.Unlock()
+		b.dropped.Add(1)
+		return
+	}
+	before := len(b.lines)
+	b.masked = b.masked[:0]
+	if l.Combined.Load() {
+		b.lines = b.appendCombined(b.lines, o)
+	} else {
+		b.lines = b.appendLine(b.lines, o)
+	}
+	after := len(b.lines)
+	b.mu.Unlock()
+	if before == 0 {
+		signal(l.hasLines)
+	}
+	if before < maxLogBuffer/2 && after >= maxLogBuffer/2 {
+		signal(l.halfFull)
+	}
+}
+
+// signal sends without waiting. A signal that is still in the channel is sufficient.
+func signal(c chan struct{}) {
+	select {
+	case c <- struct{}{}:
+	default:
+	}
+}
+
+// Dropped returns the number of dropped lines.
+func (l *AccessLog) Dropped() (n uint64) {
+	for i := range l.buffers {
+		n += l.buffers[i].dropped.Load()
+	}
+	return n
+}
+
+// Close writes the remaining lines and ends the writer.
+func (l *AccessLog) Close() {
+	close(l.quit)
+	<-l.done
+	l.writing.Lock()
+	defer l.writing.Unlock()
+	l.sender.Close()
+}
+
+func (l *AccessLog) runWriter() {
+	defer close(l.done)
+	gather := time.NewTimer(time.Hour)
+	defer gather.Stop()
+	for {
+		select {
+		case <-l.hasLines:
+		case <-l.quit:
+			l.Flush()
+			return
+		}
+		gather.Reset(gatherTime)
+		select {
+		case <-gather.C:
+		case <-l.halfFull:
+		case <-l.quit:
+		}
+		l.Flush()
+	}
+}
+
+// Flush writes the lines of all threads.
+func (l *AccessLog) Flush() {
+	l.writing.Lock()
+	defer l.writing.Unlock()
+	if o := l.syslog.Load(); o != nil && *o != l.sender.Options {
+		l.sender.Close()
+		l.sender = syslog.Sender{Options: *o}
+	}
+	for i := range l.buffers {
+		b := &l.buffers[i]
+		b.mu.Lock()
+		lines := b.lines
+		b.lines = b.spare
+		b.mu.Unlock()
+		if len(lines) > 0 {
+			b.dropped.Add(uint64(l.write(lines)))
+		}
+		b.spare = lines[:0]
+	}
+}
+
+// write writes lines, and returns how many are lost.
+func (l *AccessLog) write(lines []byte) (lost int) {
+	var err error
+	if l.sender.Network != "" {
+		lost, err = l.sender.Send(lines)
+	} else {
+		lost, err = l.writeFile(lines)
+	}
+	if err != nil && time.Since(l.reportedAt) > time.Minute { // not for each write
+		l.log.Error("write access log", "error", err)
+		l.reportedAt = time.Now()
+	}
+	return lost
+}
+
+// writeFile writes to a pipe in pieces that the kernel does not mix with those of other processes.
+func (l *AccessLog) writeFile(lines []byte) (lost int, err error) {
+	for len(lines) > 0 && err == nil {
+		n := len(lines)
+		if l.isPipe {
+			n = lengthOfLines(lines)
+		}
+		n, err = l.out.Write(lines[:n])
+		lines = lines[n:]
+	}
+	return bytes.Count(lines, []byte("\n")), err
+}
+
+// pipeBuf is the longest atomic write to a pipe: PIPE_BUF in pipe(7).
+const pipeBuf = 4 << 10
+
+// lengthOfLines returns the length of the complete lines that fit into pipeBuf, and of
+// one line at least.
+func lengthOfLines(lines []byte) int {
+	if len(lines) <= pipeBuf {
+		return len(lines)
+	}
+	if n := bytes.LastIndexByte(lines[:pipeBuf], '\n'); n >= 0 {
+		return n + 1
+	}
+	return pipeBuf + bytes.IndexByte(lines[pipeBuf:], '\n') + 1
+}
+
+// isPipe reports whether the writes of several processes to out can mix. All workers
+// write to the same stdout, and only regular files append each write as a whole.
+func isPipe(out io.Writer) bool {
+	f, ok := out.(*os.File)
+	if !ok {
+		return false
+	}
+	info, err := f.Stat()
+	return err == nil && !info.Mode().IsRegular()
+}
+
+// appendLine appends a JSON line. Optional fields without a value are omitted.
+func (b *buffer) appendLine(dst []byte, o *Record) []byte {
+	dst = append(dst, `{"time":"`...)
+	dst = b.appendTime(dst, o.Start)
+	dst = append(dst, `","client":"`...)
+	switch {
+	case o.Client.Port() > 0:
+		dst = o.Client.AppendTo(dst)
+	case o.Client.IsValid():
+		dst = o.Client.Addr().AppendTo(dst)
+	}
+	dst = append(dst, '"')
+	if o.Proxy.IsValid() {
+		dst = append(o.Proxy.AppendTo(append(dst, `,"peer":"`...)), '"')
+	}
+	dst = appendMember(dst, `,"listener":`, o.Listener)
+	dst = appendMember(dst, `,"method":`, o.Method)
+	dst = appendMember(dst, `,"host":`, o.Host)
+	dst = appendMember(dst, `,"path":`, b.mask(o, o.Target))
+	if o.Version != 0 {
+		dst = append(append(append(dst, `,"protocol":"`...), o.Version.String()...), '"')
+	}
+	dst = append(dst, `,"status":`...)
+	dst = strconv.AppendInt(dst, int64(o.Status), 10)
+	dst = appendMember(dst, `,"grpc_status":`, o.GRPCStatus)
+	if o.Reason != "" {
+		dst = appendMember(dst, `,"reason":`, string(o.Reason))
+		dst = appendMember(dst, `,"source":`, o.Source.String())
+	}
+	dst = appendMember(dst, `,"route":`, o.Route)
+	dst = appendMember(dst, `,"pool":`, o.Pool)
+	dst = appendMember(dst, `,"backend":`, o.Backend)
+	dst = append(dst, `,"attempts":`...)
+	dst = strconv.AppendInt(dst, int64(o.Attempts), 10)
+	dst = append(dst, `,"bytes_in":`...)
+	dst = strconv.AppendInt(dst, o.BytesIn, 10)
+	dst = append(dst, `,"bytes_out":`...)
+	dst = strconv.AppendInt(dst, o.BytesOut, 10)
+	dst = appendSeconds(dst, `,"duration":`, o.Total)
+	if o.Connect > 0 {
+		dst = appendSeconds(dst, `,"upstream_connect":`, o.Connect)
+	}
+	if o.FirstByte > 0 {
+		dst = appendSeconds(dst, `,"upstream_first_byte":`, o.FirstByte)
+	}
+	dst = appendMember(dst, `,"cache":`, CacheResultNames[o.Cache])
+	dst = appendMember(dst, `,"cache_reason":`, o.Uncached.String())
+	dst = appendMember(dst, `,"request_id":`, o.RequestID)
+	dst = b.appendFields(appendTrace(dst, o.Trace), o)
+	if o.Err != nil {
+		dst = appendMember(dst, `,"error":`, cutText(b.mask(o, o.Err.Error()), maxMessage))
+	}
+	return append(dst, "}\n"...)
+}
+
+// mask returns the part of a text that a line has room for, without the secrets in its queries.
+func (b *buffer) mask(o *Record, text string) string {
+	return o.Redact.Text(&b.masked, cutText(text, maxText))
+}
+
+// appendFields appends the object with the fields of the configuration and of filters, or nothing if all are empty.
+func (b *buffer) appendFields(dst []byte, o *Record) []byte {
+	if len(o.Fields)+len(o.Own) == 0 {
+		return dst
+	}
+	req, target := o.Session.Request, o.Session.Request.Target
+	req.Target = o.Redact.Text(&b.masked, target) // for {query} and {query.NAME}, whose texts have no "?"
+	start, separator := len(dst), `,"fields":{"`
+	for _, t := range o.Fields {
+		if text, _ := stock.Of(o.Session).Expand(t); text != "" { // no value is unsafe in a log
+			dst = appendEscaped(append(dst, separator...), t.Use.Field)
+			dst, separator = appendMember(dst, `":`, b.mask(o, text)), `,"`
+		}
+	}
+	req.Target = target
+	for _, f := range o.Own {
+		if f.Value != "" && !slices.ContainsFunc(o.Fields, func(t *placeholder.Template) bool { return t.Use.Field == f.Name }) {
+			dst, separator = appendMember(append(append(dst, separator...), f.Name...), `":`, b.mask(o, f.Value)), `,"`
+		}
+	}
+	if len(dst) > start {
+		dst = append(dst, '}')
+	}
+	return dst
+}
+
+// appendTrace appends the fields of a trace, or nothing if t is nil.
+func appendTrace(dst []byte, t *TraceContext) []byte {
+	if t == nil {
+		return dst
+	}
+	dst = hex.AppendEncode(append(dst, `,"trace_id":"`...), t.Trace[:])
+	return strconv.AppendBool(append(dst, `","trace_sampled":`...), t.Sampled)
+}
+
+// appendTime appends a time in UTC, in the format of RFC 3339 with milliseconds. It
+// caches the text of the current second.
+func (b *buffer) appendTime(dst []byte, t time.Time) []byte {
+	if s := t.Unix(); s != b.cachedSecond || b.cachedTime[0] == 0 {
+		b.cachedSecond = s
+		t.UTC().AppendFormat(b.cachedTime[:0], "2006-01-02T15:04:05.")
+	}
+	dst = append(dst, b.cachedTime[:]...)
+	ms := t.Nanosecond() / 1e6
+	return append(dst, byte('0'+ms/100), byte('0'+ms/10%10), byte('0'+ms%10), 'Z')
+}
+
+// appendSeconds appends a duration in seconds with six decimals.
+func appendSeconds(dst []byte, key string, d time.Duration) []byte {
+	dst = append(dst, key...)
+	us := max(0, d.Microseconds())
+	dst = strconv.AppendInt(dst, us/1e6, 10)
+	dst = append(dst, '.')
+	for unit := int64(1e5); unit > 0; unit /= 10 {
+		dst = append(dst, byte('0'+us/unit%10))
+	}
+	return dst
+}
+
+// CacheResult is how the cache handled a request.
+type CacheResult uint8
+
+const (
+	CacheNone      CacheResult = iota // the route has no cache
+	CacheHit                          // a fresh response was stored
+	CacheStale                        // a stale one was served
+	CacheRefreshed                    // the backend confirmed the stored one
+	CacheMiss                         // the request caused a fetch
+	CacheJoined                       // the request waited for the fetch of another one
+	CachePass                         // the request went to the backend without the cache
+	CacheResults
+)
+
+var CacheResultNames = [CacheResults]string{"", "hit", "stale", "refreshed", "miss", "joined", "pass"}

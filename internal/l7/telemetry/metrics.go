@@ -1,0 +1,363 @@
+package telemetry
+
+import (
+	"maps"
+	"slices"
+	"strings"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"github.com/cirque-lb/lb"
+	"github.com/cirque-lb/lb/internal/config"
+	"github.com/cirque-lb/lb/internal/l7/grpc"
+	"github.com/cirque-lb/lb/internal/l7/route"
+	"github.com/cirque-lb/lb/internal/stats"
+)
+
+// Tally has the request metrics of a thread. Only its loop writes them, and any goroutine
+// may read them: the values are atomic. The loop holds mu to change the map series, and
+// reads it without mu.
+type Tally struct {
+	_          [64]byte // separates the cache lines of threads
+	mu         sync.Mutex
+	LastSeries *series // of the last request, which the next one nearly always needs as well
+	series     map[seriesKey]*series
+	events     map[eventKey]uint64              // guarded by mu
+	values     map[string]*values               // of filters; guarded by mu
+	canaries   map[string]*stats.CanaryOutcomes // by config.Promote.ID; guarded by mu
+	routes     slots[config.Route]
+	hosts      slots[route.HostID]
+	failures   failures
+	_          [64]byte
+}
+
+// seriesKey has the labels of a series.
+type seriesKey struct{ listener, pool string }
+
+// series counts the requests of one listener and pool.
+type series struct {
+	key       seriesKey
+	Classes   [len(stats.CodeClasses)]atomic.Uint64
+	bytesIn   atomic.Uint64
+	bytesOut  atomic.Uint64
+	total     Histogram
+	firstByte Histogram
+	cached    [CacheResults]struct{ requests, bytes atomic.Uint64 }
+}
+
+// maxSeries limits the series of a thread. Further ones, after many reloads with new
+// pools, count as the pool "other".
+const maxSeries = 4096
+
+// eventKey identifies an event counter with one or two labels.
+type eventKey struct{ name, label, value, label2, value2 string }
+
+// Request counts a request at its end.
+func (t *Tally) Request(o *Record) {
+	s := t.LastSeries
+	if s == nil || s.key.pool != o.Pool || s.key.listener != o.Listener {
+		s = t.seriesOf(seriesKey{o.Listener, o.Pool})
+		t.LastSeries = s
+	}
+	s.Classes[classOf(o)].Add(1)
+	if o.BytesIn > 0 {
+		s.bytesIn.Add(uint64(o.BytesIn))
+	}
+	s.bytesOut.Add(uint64(o.BytesOut))
+	if o.Cache != CacheNone {
+		s.cached[o.Cache].requests.Add(1)
+		s.cached[o.Cache].bytes.Add(uint64(o.BytesOut))
+	}
+	s.total.Observe(o.Latency)
+	if o.FirstByte > 0 {
+		s.firstByte.Observe(o.FirstByte)
+	}
+	if o.Reason == "" {
+		return
+	}
+	if o.Generated {
+		t.Event("lbd_generated_responses_total", "reason", string(o.Reason), "", "")
+	}
+	if o.Reason == lb.FilterAnswer {
+		return // not a failure
+	}
+	t.Event("lbd_request_failures_total", "reason", string(o.Reason), "source", o.Source.String())
+}
+
+// classOf returns the index of a request's class in stats.CodeClasses.
+func classOf(o *Record) int {
+	if grpc.IsServerFault(o.GRPCStatus) {
+		return 5
+	}
+	if o.Status == 0 && o.Version == 0 && o.Reason == "" { // a TCP connection that has not failed
+		return len(stats.CodeClasses) - 1
+	}
+	return min(max(o.Status, 0)/100, len(stats.CodeClasses)-1)
+}
+
+// Retry counts a retry by the reason of the failed attempt.
+func (t *Tally) Retry(reason lb.Reason) {
+	t.Event("lbd_retries_total", "reason", string(reason), "", "")
+}
+
+// FilterPanic counts a panic in a filter.
+func (t *Tally) FilterPanic(filter string) {
+	t.Event("lbd_filter_panics_total", "filter", filter, "", "")
+}
+
+// seriesOf returns the series with this key. It copies the strings of the key, because
+// they may belong to a request.
+func (t *Tally) seriesOf(key seriesKey) *series {
+	if s := t.series[key]; s != nil {
+		return s
+	}
+	if len(t.series) >= maxSeries {
+		key.pool = "other"
+		if s := t.series[key]; s != nil {
+			return s
+		}
+	}
+	key = seriesKey{strings.Clone(key.listener), strings.Clone(key.pool)}
+	s := &series{key: key}
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	if t.series == nil {
+		t.series = map[seriesKey]*series{}
+	}
+	t.series[key] = s
+	return s
+}
+
+// Event increments a counter of rare events. Unlike the other methods it may be called
+// off the loop, where Blocking filters run.
+func (t *Tally) Event(name, label, value, label2, value2 string) {
+	key := eventKey{name, label, value, label2, value2}
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	if t.events == nil {
+		t.events = map[eventKey]uint64{}
+	}
+	if len(t.events) >= maxSeries && t.events[key] == 0 {
+		return // a filter uses variable names
+	}
+	t.events[key]++
+}
+
+// histogramBounds are the upper bounds of the buckets, in seconds.
+var histogramBounds = stats.TimingBounds
+
+var boundDurations = func() (d [len(histogramBounds)]time.Duration) {
+	for i, b := range histogramBounds {
+		d[i] = time.Duration(b * float64(time.Second))
+	}
+	return d
+}()
+
+// Histogram counts durations by bucket. The last bucket has no upper bound.
+type Histogram struct {
+	sum     atomic.Uint64 // nanoseconds
+	Buckets [len(histogramBounds) + 1]atomic.Uint64
+}
+
+// Observe counts a duration.
+func (h *Histogram) Observe(d time.Duration) { h.add(bucketOf(d), d) }
+
+func (h *Histogram) add(bucket int, d time.Duration) {
+	h.Buckets[bucket].Add(1)
+	h.sum.Add(uint64(max(d, 0)))
+}
+
+func bucketOf(d time.Duration) int {
+	i := 0
+	for i < len(boundDurations) && d > boundDurations[i] {
+		i++
+	}
+	return i
+}
+
+// Timing returns the contents of the histogram, or nil if it is empty.
+func (h *Histogram) Timing() *stats.Timing {
+	t := stats.Timing{Counts: make([]uint64, len(h.Buckets)), Sum: float64(h.sum.Load()) / 1e9}
+	any := false
+	for i := range h.Buckets {
+		t.Counts[i] = h.Buckets[i].Load()
+		any = any || t.Counts[i] > 0
+	}
+	if !any {
+		return nil
+	}
+	return &t
+}
+
+// histogramSum is the sum of the histograms of several threads.
+type histogramSum struct {
+	buckets [len(histogramBounds) + 1]uint64
+	sum     uint64
+}
+
+func (s *histogramSum) add(h *Histogram) {
+	for i := range h.Buckets {
+		s.buckets[i] += h.Buckets[i].Load()
+	}
+	s.sum += h.sum.Load()
+}
+
+func (s *histogramSum) sample(name string, labels ...string) stats.Sample {
+	out := stats.Sample{Name: name, Labels: labels, Value: float64(s.sum) / 1e9, Buckets: make([]stats.Bucket, len(histogramBounds))}
+	for i := range s.buckets {
+		out.Count += s.buckets[i]
+		if i < len(histogramBounds) {
+			out.Buckets[i] = stats.Bucket{Le: histogramBounds[i], N: out.Count}
+		}
+	}
+	return out
+}
+
+// Samples returns the sums of the tallies of all threads, in a fixed order.
+func Samples(tallies []*Tally) []stats.Sample {
+	requests := map[seriesKey]*[len(stats.CodeClasses)]uint64{}
+	bytes := map[seriesKey]*[2]uint64{}
+	totals, firstBytes := map[seriesKey]*histogramSum{}, map[string]*histogramSum{}
+	events := map[eventKey]uint64{}
+	for _, t := range tallies {
+		t.mu.Lock()
+		for key, s := range t.series {
+			s.addTo(Entry(requests, key), Entry(bytes, key))
+			Entry(totals, key).add(&s.total)
+			Entry(firstBytes, key.pool).add(&s.firstByte)
+		}
+		for key, n := range t.events {
+			events[key] += n
+		}
+		t.mu.Unlock()
+	}
+	var out []stats.Sample
+	for _, key := range slices.SortedFunc(maps.Keys(requests), compareSeries) {
+		out = append(out, requestSamples(key, requests[key], bytes[key])...)
+	}
+	for _, key := range slices.SortedFunc(maps.Keys(totals), compareSeries) {
+		out = append(out, totals[key].sample("lbd_request_duration_seconds", "listener", key.listener, "pool", key.pool))
+	}
+	for _, pool := range slices.Sorted(maps.Keys(firstBytes)) {
+		if s := firstBytes[pool]; s.sum > 0 {
+			out = append(out, s.sample("lbd_upstream_first_byte_seconds", "pool", pool))
+		}
+	}
+	for _, key := range slices.SortedFunc(maps.Keys(events), compareEvents) {
+		out = append(out, key.sample(events[key]))
+	}
+	return append(out, valueSamples(tallies)...)
+}
+
+// Entry returns the value of a key, and creates it if it is missing.
+func Entry[K comparable, V any](m map[K]*V, k K) *V {
+	if m[k] == nil {
+		m[k] = new(V)
+	}
+	return m[k]
+}
+
+func (s *series) addTo(classes *[len(stats.CodeClasses)]uint64, bytes *[2]uint64) {
+	for i := range classes {
+		classes[i] += s.Classes[i].Load()
+	}
+	bytes[0] += s.bytesIn.Load()
+	bytes[1] += s.bytesOut.Load()
+}
+
+func requestSamples(key seriesKey, classes *[len(stats.CodeClasses)]uint64, bytes *[2]uint64) []stats.Sample {
+	labels := []string{"listener", key.listener, "pool", key.pool}
+	var out []stats.Sample
+	for i, n := range classes {
+		if n > 0 {
+			out = append(out, stats.Sample{Name: "lbd_requests_total", Value: float64(n),
+				Labels: append(slices.Clone(labels), "code_class", stats.CodeClasses[i])})
+		}
+	}
+	return append(out,
+		stats.Sample{Name: "lbd_request_body_bytes_total", Labels: labels, Value: float64(bytes[0])},
+		stats.Sample{Name: "lbd_response_body_bytes_total", Labels: labels, Value: float64(bytes[1])})
+}
+
+func (k eventKey) sample(n uint64) stats.Sample {
+	labels := []string{k.label, k.value}
+	if k.label2 != "" {
+		labels = append(labels, k.label2, k.value2)
+	}
+	return stats.Sample{Name: k.name, Labels: labels, Value: float64(n)}
+}
+
+func compareSeries(a, b seriesKey) int {
+	return strings.Compare(a.listener+"\x00"+a.pool, b.listener+"\x00"+b.pool)
+}
+
+func compareEvents(a, b eventKey) int {
+	return strings.Compare(strings.Join([]string{a.name, a.value, a.value2}, "\x00"), strings.Join([]string{b.name, b.value, b.value2}, "\x00"))
+}
+
+// Counter returns a sample without labels.
+func Counter(name string, n uint64) stats.Sample { return stats.Sample{Name: name, Value: float64(n)} }
+
+// CachedSamples counts the requests on routes with a cache.
+func CachedSamples(tallies []*Tally) []stats.Sample {
+	type sum [CacheResults]struct{ requests, bytes uint64 }
+	sums := map[seriesKey]*sum{}
+	for _, t := range tallies {
+		t.mu.Lock()
+		for key, s := range t.series {
+			for i := range s.cached {
+				if n := s.cached[i].requests.Load(); n > 0 {
+					one := &Entry(sums, key)[i]
+					one.requests += n
+					one.bytes += s.cached[i].bytes.Load()
+				}
+			}
+		}
+		t.mu.Unlock()
+	}
+	var requests, bytes []stats.Sample
+	for _, key := range slices.SortedFunc(maps.Keys(sums), compareSeries) {
+		for i, n := range sums[key] {
+			if n.requests == 0 {
+				continue
+			}
+			labels := []string{"listener", key.listener, "pool", key.pool, "result", CacheResultNames[i]}
+			requests = append(requests, stats.Sample{Name: "lbd_cache_requests_total", Labels: labels, Value: float64(n.requests)})
+			bytes = append(bytes, stats.Sample{Name: "lbd_cache_response_bytes_total", Labels: labels, Value: float64(n.bytes)})
+		}
+	}
+	return append(requests, bytes...)
+}
+
+// AddCanaries adds the outcomes of the thread to s.
+func (t *Tally) AddCanaries(s *stats.Stats) {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	for id, o := range t.canaries {
+		s.AddCanary(id, *o)
+	}
+}
+
+// Canary counts a request of the canary with this ID, or of its stable pool.
+func (t *Tally) Canary(id string, isCanary bool, took time.Duration, failed bool) {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	if t.canaries == nil || len(t.canaries) > stats.MaxCanaryOutcomes {
+		t.canaries = map[string]*stats.CanaryOutcomes{}
+	}
+	both := Entry(t.canaries, id)
+	outcomes := &both.Stable
+	if isCanary {
+		outcomes = &both.Canary
+	}
+	outcomes.Observe(took, failed)
+}
+
+// Connections counts how a thread gets its connections to backends.
+type Connections struct {
+	Dials     atomic.Uint64 // connections opened to backends
+	Reuses    atomic.Uint64 // requests sent on idle connections
+	Takeovers atomic.Uint64 // reused connections that came from another thread
+	Stale     atomic.Uint64 // idle connections that turned out to be closed
+}

@@ -1,0 +1,184 @@
+package telemetry
+
+import (
+	"maps"
+	"slices"
+	"strings"
+	"sync"
+	"sync/atomic"
+	"time"
+	"unsafe"
+
+	"github.com/cirque-lb/lb/internal/config"
+	"github.com/cirque-lb/lb/internal/l7/route"
+	"github.com/cirque-lb/lb/internal/l7/stock"
+	"github.com/cirque-lb/lb/internal/stats"
+)
+
+// Names of the series for requests without a route, and for hosts that no route names.
+const (
+	noRoute = "(none)"
+	anyHost = "*"
+)
+
+// Routed counts a request by its route, which may be nil, and by its host.
+func (t *Tally) Routed(r *stock.Route, host route.Host, o *Record) {
+	var key *config.Route // it outlasts changes of backends, and keeps no pool in memory
+	if r != nil {
+		key = r.Config
+	}
+	class, bucket := classOf(o), bucketOf(o.Latency)
+	t.routes.countsOf(key, "").add(class, bucket, o.Latency)
+	t.hosts.countsOf(host.ID, host.Name).add(class, bucket, o.Latency)
+}
+
+// A key is in one of the probes slots from its hash on.
+const (
+	slotBits  = 11
+	slotCount = 1 << slotBits
+	probes    = 16
+)
+
+// slots has the counts of a thread that Breakdowns.Collect has not taken yet, by the address of a part of the configuration.
+// Only keys with recent requests have a slot, so the memory does not depend on the number of routes.
+//
+// The loop alone fills a slot, and Collect alone frees it, so they need no lock. If Collect frees an idle slot between the
+// lookup and the count of a request, that request counts for the next key in the slot, which is usually the same one.
+type slots[K any] struct {
+	all [slotCount]struct {
+		key    atomic.Pointer[K] // nil: free
+		counts *counts           // allocated for the first key, and reused
+	}
+	noKey, noRoom counts
+}
+
+type counts struct {
+	name    []byte // written while the slot is free
+	classes [len(stats.CodeClasses)]atomic.Uint64
+	times   Histogram
+}
+
+// goldenRatio is 2^64 divided by the golden ratio, for multiplicative hashing (Knuth, TAOCP, section 6.4). No client chooses
+// the keys, and maphash would add 0.3 % to each request.
+const goldenRatio = 0x9e3779b97f4a7c15
+
+// countsOf returns the counts of a key. It copies the name if the key gets a slot.
+func (s *slots[K]) countsOf(key *K, name string) *counts {
+	if key == nil {
+		return &s.noKey
+	}
+	free, first := -1, int(uint64(uintptr(unsafe.Pointer(key)))*goldenRatio>>(64-slotBits))
+	for i := first; i < first+probes; i++ {
+		switch slot := &s.all[i%slotCount]; slot.key.Load() {
+		case key:
+			return slot.counts
+		case nil:
+			if free < 0 {
+				free = i % slotCount
+			}
+		}
+	}
+	if free < 0 {
+		return &s.noRoom
+	}
+	slot := &s.all[free]
+	if slot.counts == nil {
+		slot.counts = new(counts)
+	}
+	slot.counts.name = append(slot.counts.name[:0], name...)
+	slot.key.Store(key)
+	return slot.counts
+}
+
+func (c *counts) add(class, bucket int, took time.Duration) {
+	c.classes[class].Add(1)
+	c.times.add(bucket, took)
+}
+
+// take returns the counts and resets them. It returns false if all are zero.
+func (c *counts) take() (s stats.Series, ok bool) {
+	take := func(n *atomic.Uint64) uint64 {
+		if n.Load() == 0 { // leaves the cache line to the loop
+			return 0
+		}
+		ok = true
+		return n.Swap(0)
+	}
+	for i := range c.classes {
+		s.Classes[i] = take(&c.classes[i])
+	}
+	for i := range c.times.Buckets {
+		s.Buckets[i] = take(&c.times.Buckets[i])
+	}
+	s.Seconds = float64(take(&c.times.sum)) / 1e9
+	return s, ok
+}
+
+// moveTo moves all counts to sums by name, and frees the slots without any. nameOf also gets the nil key.
+func (s *slots[K]) moveTo(sums map[string]*stats.Series, nameOf func(*K, []byte) string) {
+	if more, ok := s.noKey.take(); ok {
+		Entry(sums, nameOf(nil, nil)).Add(&more)
+	}
+	if more, ok := s.noRoom.take(); ok {
+		Entry(sums, stats.Other).Add(&more)
+	}
+	for i := range s.all {
+		slot := &s.all[i]
+		if key := slot.key.Load(); key == nil {
+			continue
+		} else if more, ok := slot.counts.take(); ok {
+			Entry(sums, nameOf(key, slot.counts.name)).Add(&more)
+		} else {
+			slot.key.Store(nil)
+		}
+	}
+}
+
+// Breakdowns counts the requests of all threads of a worker by route and by host.
+type Breakdowns struct {
+	mu            sync.Mutex // guards the fields below, and admits one reader to the slots
+	routes, hosts stats.Breakdown
+}
+
+// Collect adds the new counts of the threads, and returns the totals.
+func (b *Breakdowns) Collect(tallies []*Tally) (routes, hosts stats.Breakdown) {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	byRoute, byHost := map[string]*stats.Series{}, map[string]*stats.Series{}
+	for _, t := range tallies {
+		t.routes.moveTo(byRoute, routeName)
+		t.hosts.moveTo(byHost, hostName)
+	}
+	b.routes, b.hosts = plus(b.routes, byRoute), plus(b.hosts, byHost)
+	return b.routes, b.hosts
+}
+
+func plus(b stats.Breakdown, sums map[string]*stats.Series) stats.Breakdown {
+	more := make([]stats.Series, 0, len(sums))
+	for _, name := range slices.Sorted(maps.Keys(sums)) {
+		sums[name].Name = name
+		more = append(more, *sums[name])
+	}
+	return b.Plus(more, stats.MaxWorkerSeries, time.Now())
+}
+
+func routeName(r *config.Route, _ []byte) string {
+	if r == nil {
+		return noRoute
+	}
+	return config.MatchLabel(r)
+}
+
+func hostName(id *route.HostID, name []byte) string {
+	if id == nil {
+		return anyHost
+	}
+	switch text := string(name); {
+	case strings.HasPrefix(text, "."):
+		return "*" + text
+	case strings.HasSuffix(text, ".") && text[0] != '~':
+		return text + "*"
+	default:
+		return text
+	}
+}

@@ -1,0 +1,527 @@
+package tlsconn
+
+import (
+	"cmp"
+	"crypto/tls"
+	"crypto/x509"
+	"errors"
+	"io"
+	"net"
+	"time"
+
+	"github.com/cirque-lb/lb/internal/l7/fairshare"
+	"github.com/cirque-lb/lb/internal/l7/loop"
+	"github.com/cirque-lb/lb/internal/l7/tlsrecord"
+)
+
+// Conn is a transport that runs TLS on top of a loop.Conn.
+//
+// The handshake runs on its own goroutine and blocks on the buffers of Wire. After
+// handshakeDone everything runs on the loop, and output is collected and encrypted at the end
+// of a turn. The record layer does that if it has taken over. Otherwise input from the socket
+// goes into Wire and is read until crypto/tls would block.
+type Conn struct {
+	raw         *loop.Conn
+	loop        *loop.Loop
+	user        loop.User
+	idleUser    idleUser  // user, if it implements idleUser
+	conn        *tls.Conn // nil, like Wire, once the record layer no longer needs it
+	Wire        *Wire
+	onHandshake func(err error) // called on the loop after the handshake
+
+	plaintext []byte // output that is not encrypted yet, in a buffer of the loop
+	state     tlsState
+
+	// Of the record layer.
+	layer         *tlsrecord.Layer // nil: crypto/tls has the connection
+	session       session
+	input         []byte     // records from inputAt on are not delivered yet; nil or a buffer of the loop
+	ticket        []byte     // see withholdTicket
+	readErr       error      // ends the input after the stored records
+	shrinker      loop.Timer // see useKeys
+	inputAt       uint32
+	keysUsed      bool // since shrinker was set
+	keysRebuilt   bool // firstShrink is over
+	closeReceived bool // close_notify
+	closeSent     bool
+	failed        bool // by a fatal alert in either direction
+
+	records       *recordScanner // nil unless the backend may renegotiate
+	renegotiation []byte         // input from the first record of a renegotiation on
+	readAhead     []byte         // data that a renegotiation has read, not delivered yet
+
+	paused       bool
+	inputPending bool // input may be buffered for which epoll reports no event
+	runScheduled bool // RunLater is due
+	reading      bool
+}
+
+type tlsState uint8
+
+const (
+	tlsHandshaking tlsState = iota
+	tlsOpen
+	tlsRenegotiating // see renegotiate
+	tlsEnded         // no more input
+	tlsClosed        // the user gets no more calls
+)
+
+// recordSize is the maximum plaintext of a TLS record. Smaller writes are collected.
+const recordSize = tlsrecord.MaxPlaintext
+
+var _ loop.Transport = (*Conn)(nil)
+
+// Accept starts the handshake of a server on a connected raw. It computes only while gate has a slot for owner.
+// The callbacks of config find value in the Wire that is their ClientHelloInfo.Conn. done runs on the loop, never from
+// within this call, and not if the connection is closed before. The caller sets the user.
+//
+// takeOver permits the record layer. Session tickets then use the keys in config, even if its
+// GetConfigForClient returns other keys.
+func Accept(l *loop.Loop, gate *fairshare.Gate, raw *loop.Conn, config *tls.Config, takeOver bool, owner fairshare.Client, value any,
+	done func(error)) *Conn {
+	c := newConn(l, gate, raw, done)
+	c.Wire.Owner, c.Wire.Value, c.Wire.isServer = owner, value, true
+	if takeOver {
+		c.Wire.capture, c.Wire.config, config = new(tlsrecord.Capture), config, capturing
+	}
+	c.conn = tls.Server(c.Wire, config)
+	go c.handshake()
+	return c
+}
+
+// capturing gives each client a copy of its configuration that reports to the Capture of its Wire.
+var capturing = &tls.Config{GetConfigForClient: func(hello *tls.ClientHelloInfo) (*tls.Config, error) {
+	w := hello.Conn.(*Wire)
+	if w.config.GetConfigForClient == nil {
+		return w.capture.Server(w.config, w.config), nil
+	}
+	config, err := w.config.GetConfigForClient(hello)
+	if err != nil {
+		return nil, err
+	}
+	return w.capture.Server(cmp.Or(config, w.config), w.config), nil
+}}
+
+// Dial is Accept for a client.
+func Dial(l *loop.Loop, gate *fairshare.Gate, raw *loop.Conn, config *tls.Config, takeOver bool, done func(error)) *Conn {
+	c := newConn(l, gate, raw, done)
+	if takeOver {
+		c.Wire.capture = new(tlsrecord.Capture)
+		config = c.Wire.capture.Client(config)
+	}
+	c.conn = tls.Client(c.Wire, config)
+	if config.Renegotiation != tls.RenegotiateNever {
+		c.records = new(recordScanner)
+	}
+	go c.handshake()
+	return c
+}
+
+func newConn(l *loop.Loop, gate *fairshare.Gate, raw *loop.Conn, done func(error)) *Conn {
+	c := &Conn{raw: raw, loop: l, Wire: new(Wire), onHandshake: done}
+	c.Wire.init(c)
+	c.Wire.limiter = gate
+	raw.SetUser(c)
+	return c
+}
+
+// Protocol returns the application protocol (ALPN) after the handshake, or "".
+func (c *Conn) Protocol() string { return c.State().NegotiatedProtocol }
+
+// handshake runs on its own goroutine until the handshake ends, fails or is interrupted by
+// a timeout or Close.
+func (c *Conn) handshake() {
+	err := c.Wire.AcquireSlot()
+	if err == nil {
+		err = c.conn.Handshake()
+	}
+	c.Wire.ReleaseSlot()
+	if err != nil {
+		err = c.Wire.trueCause(err)
+	}
+	c.loop.Post(func() { c.handshakeDone(err) })
+}
+
+// handshakeDone handles the end of the handshake. From here on only the loop uses the
+// connection.
+func (c *Conn) handshakeDone(err error) {
+	if c.state == tlsClosed {
+		return
+	}
+	c.Wire.flush()
+	c.Wire.open = true
+	done := c.onHandshake
+	c.onHandshake = nil
+	if err != nil {
+		c.state = tlsEnded
+		c.raw.Push() // the alert
+		done(err)
+		return
+	}
+	c.state = tlsOpen
+	s := c.conn.ConnectionState()
+	if s.Version != tls.VersionTLS12 {
+		c.records = nil
+	}
+	c.takeOver(s)
+	c.resumeRaw()
+	done(nil)
+	c.readLater() // the first records may already be buffered
+}
+
+// readLater calls readAvailable later in this turn.
+func (c *Conn) readLater() {
+	c.inputPending = true
+	c.schedule()
+}
+
+func (c *Conn) schedule() {
+	if !c.runScheduled && c.state != tlsClosed {
+		c.runScheduled = true
+		c.loop.Later(c)
+	}
+}
+
+// RunLater implements loop.Runner: it encrypts the collected output and reads buffered
+// input.
+func (c *Conn) RunLater() {
+	c.runScheduled = false
+	if c.state == tlsClosed || c.state == tlsRenegotiating {
+		return
+	}
+	c.flushPlaintext()
+	if c.inputPending && !c.paused && c.state == tlsOpen {
+		c.readAvailable()
+		return
+	}
+	c.notifyIdle()
+}
+
+// idleUser is a user that gives its idle connection to other threads. TransportIdle reports
+// that this thread has nothing left to do for the connection. It is the last call for it in
+// a turn.
+type idleUser interface{ TransportIdle() }
+
+func (c *Conn) notifyIdle() {
+	if c.idleUser != nil && c.state == tlsOpen && !c.runScheduled && !c.inputPending {
+		c.idleUser.TransportIdle()
+	}
+}
+
+// Received implements loop.User. p is ciphertext.
+func (c *Conn) Received(p []byte) {
+	switch c.state {
+	case tlsHandshaking, tlsRenegotiating:
+		c.feedHandshake(p)
+	case tlsOpen:
+		if c.layer != nil {
+			c.openRecords(p)
+			return
+		}
+		c.receive(p)
+	}
+}
+
+// readAvailable decrypts and delivers input until none is left or the user pauses.
+func (c *Conn) readAvailable() {
+	if c.layer != nil {
+		c.openRecords(nil)
+		return
+	}
+	if c.reading {
+		return
+	}
+	c.reading, c.inputPending = true, false
+	if early := c.readAhead; len(early) > 0 && !c.paused {
+		c.readAhead = nil
+		c.user.Received(early)
+	}
+	buffer := c.loop.Buffer(recordSize)
+	for !c.paused && c.state == tlsOpen {
+		n, err := c.conn.Read(buffer[:recordSize])
+		if n > 0 {
+			c.user.Received(buffer[:n])
+		}
+		if err == errWouldBlock {
+			break
+		}
+		if err != nil && c.state == tlsOpen {
+			c.endInput(err)
+		}
+	}
+	c.inputPending = c.state == tlsOpen && c.paused // there may be more input
+	c.loop.Recycle(buffer)
+	c.Wire.copyBorrowed()
+	c.reading = false
+	if c.renegotiation != nil && c.state == tlsOpen && !c.paused {
+		c.renegotiate()
+		return
+	}
+	c.notifyIdle()
+}
+
+// endInput reports the end of the input: io.EOF after close_notify, ErrTruncated after a
+// FIN alone, or else an error.
+func (c *Conn) endInput(err error) {
+	c.state = tlsEnded
+	if err != io.EOF {
+		c.raw.Push() // a fatal alert may wait, and the user closes the connection
+	}
+	c.user.Ended(err)
+}
+
+// Ended implements loop.User. Input before a FIN is still delivered.
+func (c *Conn) Ended(err error) {
+	switch {
+	case c.state == tlsHandshaking, c.state == tlsRenegotiating:
+		c.Wire.failReads(truncated(err))
+	case c.state == tlsClosed:
+	case err != io.EOF:
+		c.endInput(err) // neither direction works any more
+	case c.state == tlsOpen:
+		if c.layer == nil {
+			c.Wire.readErr = ErrTruncated
+		} else if c.readErr == nil {
+			c.readErr = ErrTruncated
+		}
+		if c.paused {
+			c.inputPending = true
+			return
+		}
+		c.readAvailable()
+	}
+}
+
+func truncated(err error) error {
+	if err == io.EOF {
+		return ErrTruncated
+	}
+	return err
+}
+
+// Writable implements loop.User.
+func (c *Conn) Writable() {
+	if c.state == tlsOpen || c.state == tlsEnded {
+		c.user.Writable()
+	}
+}
+
+// SetUser implements loop.Transport, as do the exported methods below.
+func (c *Conn) SetUser(u loop.User) {
+	c.user = u
+	c.idleUser, _ = u.(idleUser)
+	if c.idleUser != nil {
+		c.loop.Stop(&c.shrinker)
+	}
+}
+
+// Write collects small pieces, which are encrypted as one record at the end of the turn. If
+// the buffered output reaches the size of a record, Write encrypts it at once. Otherwise a
+// caller could stop because of Buffered and wait for a call of Writable that never comes:
+// the socket calls it only after output that the socket itself has buffered.
+func (c *Conn) Write(p []byte) {
+	switch {
+	case c.state == tlsRenegotiating:
+		c.plaintext = c.loop.Append(c.plaintext, p)
+		return
+	case c.state != tlsOpen && c.state != tlsEnded:
+		return
+	}
+	if c.Buffered()+len(p) >= recordSize {
+		c.flushWith(p, c.loop.IsInput(p))
+		return
+	}
+	c.plaintext = c.loop.Append(c.plaintext, p)
+	c.schedule()
+}
+
+func (c *Conn) WriteMutable(p []byte) {
+	if c.layer == nil || c.state != tlsOpen {
+		c.Write(p)
+		return
+	}
+	c.flushWith(p, true)
+}
+
+// flushPlaintext encrypts and writes the collected output.
+func (c *Conn) flushPlaintext() { c.flushWith(nil, false) }
+
+// flushWith is flushPlaintext with p behind the collected output. mutable: p is as for WriteMutable.
+func (c *Conn) flushWith(p []byte, mutable bool) {
+	if len(c.plaintext) > 0 {
+		plain := c.plaintext
+		c.plaintext = nil
+		if len(plain)+len(p) <= recordSize {
+			plain, p = c.loop.Append(plain, p), nil
+		}
+		c.writeRecords(plain, true)
+		c.loop.Recycle(plain)
+	}
+	if len(p) > 0 {
+		c.writeRecords(p, mutable)
+	}
+}
+
+// recordOverhead is how much a record adds to its plaintext at most: 22 bytes in TLS 1.3,
+// 49 with a KeyUpdate, 29 in TLS 1.2 with GCM, 69 with CBC.
+const recordOverhead = 80
+
+// maxSealed is how much plaintext is encrypted into one buffer of the loop: the largest read with its framing.
+const maxSealed = loop.MaxIO + 4<<10
+
+// writeRecords encrypts p. It writes several records with one system call. It only fails
+// after close_notify was sent, because wire accepts all output.
+func (c *Conn) writeRecords(p []byte, mutable bool) {
+	if c.layer != nil {
+		c.sealRecords(p, mutable)
+		return
+	}
+	for len(p) > recordSize {
+		n := min(len(p), maxSealed)
+		c.Wire.output = c.loop.Buffer(n + (n/recordSize+1)*recordOverhead)
+		c.Wire.gather = true
+		_, _ = c.conn.Write(p[:n])
+		c.Wire.gather = false
+		c.Wire.flush()
+		p = p[n:]
+	}
+	if len(p) > 0 {
+		_, _ = c.conn.Write(p)
+	}
+}
+
+func (c *Conn) Probe() { c.raw.Probe() }
+
+func (c *Conn) HasInput() bool { return c.raw.HasInput() }
+
+func (c *Conn) Unacked() int { return c.raw.Unacked() + len(c.plaintext) }
+
+// RTT implements loop.Transport.
+func (c *Conn) RTT() time.Duration { return c.raw.RTT() }
+
+// LimitUnacked implements loop.Transport.
+func (c *Conn) LimitUnacked(limit time.Duration) { c.raw.LimitUnacked(limit) }
+
+func (c *Conn) SinceSent() time.Duration { return c.raw.SinceSent() }
+
+func (c *Conn) Blocked() bool { return c.raw.Blocked() }
+
+func (c *Conn) Room() int { return max(0, c.raw.Room()-len(c.plaintext)) }
+
+func (c *Conn) Pace() int { return c.raw.Pace() }
+
+func (c *Conn) AwaitWritable() { c.raw.AwaitWritable() }
+
+func (c *Conn) SetReadSize(n int) { c.raw.SetReadSize(n) }
+
+func (c *Conn) Buffered() int { return c.raw.Buffered() + len(c.plaintext) }
+
+func (c *Conn) Pause() {
+	c.paused = true
+	c.raw.Pause()
+}
+
+func (c *Conn) Resume() {
+	c.paused = false
+	c.resumeRaw()
+	if c.inputPending {
+		c.readLater()
+	}
+}
+
+// resumeRaw resumes reading from the socket unless the user has paused it. After Close, raw may be another connection.
+func (c *Conn) resumeRaw() {
+	if !c.paused && c.state != tlsClosed {
+		c.raw.Resume()
+	}
+}
+
+// CloseWrite sends close_notify and FIN.
+func (c *Conn) CloseWrite() {
+	c.sendCloseNotify()
+	c.raw.CloseWrite()
+}
+
+// Finish closes the connection after all output and close_notify are written.
+func (c *Conn) Finish() {
+	c.sendCloseNotify()
+	c.Release()
+	c.raw.Finish()
+}
+
+func (c *Conn) sendCloseNotify() {
+	if c.state == tlsOpen || c.state == tlsEnded { // after the end of the input the client may still read
+		c.flushPlaintext()
+		if c.layer != nil {
+			c.sealCloseNotify()
+			return
+		}
+		_ = c.conn.CloseWrite() // fails only if it was sent before, or after a failed handshake
+		c.Wire.flush()
+	}
+}
+
+func (c *Conn) Close() {
+	c.Release()
+	c.raw.Close()
+}
+
+func (c *Conn) ResetOnClose() { c.raw.ResetOnClose() }
+
+func (c *Conn) Closed() bool { return c.raw.Closed() }
+
+// Release aborts a handshake in progress and returns the buffers.
+func (c *Conn) Release() {
+	if c.state == tlsHandshaking || c.state == tlsRenegotiating {
+		c.Wire.failReads(net.ErrClosed)
+	}
+	c.state = tlsClosed
+	c.loop.Stop(&c.shrinker)
+	c.dropInput()
+	if c.plaintext != nil {
+		c.loop.Recycle(c.plaintext)
+		c.plaintext = nil
+	}
+}
+
+// MoveTo moves an idle connection to another thread. raw is the connection on that thread's
+// loop.
+func (c *Conn) MoveTo(l *loop.Loop, raw *loop.Conn, u loop.User) {
+	c.loop, c.raw = l, raw
+	c.SetUser(u)
+	raw.SetUser(c)
+}
+
+// Security describes the TLS session.
+func (c *Conn) Security() *Security { return SecurityOf(c.State()) }
+
+// SecurityOf returns the results of a handshake.
+func SecurityOf(s tls.ConnectionState) *Security {
+	d := &Security{ALPN: s.NegotiatedProtocol, ServerName: s.ServerName, Version: s.Version}
+	if len(s.PeerCertificates) > 0 {
+		subject := &s.PeerCertificates[0].Subject
+		d.Subject, d.CommonName, d.Peer = subject.String(), subject.CommonName, &Peer{Sent: s.PeerCertificates, Chains: s.VerifiedChains}
+	}
+	return d
+}
+
+// Security describes the TLS session of a connection.
+type Security struct {
+	ALPN       string
+	ServerName string
+	Subject    string // of the verified client certificate; "": none
+	CommonName string // of the same certificate
+	Peer       *Peer  // nil without that certificate
+
+	Version uint16
+}
+
+// Peer has the certificates of a client.
+type Peer struct {
+	Sent   []*x509.Certificate   // in the handshake; the first is its own
+	Chains [][]*x509.Certificate // from that one to the CAs that the handshake trusted
+}
+
+// ErrTruncated reports that a TLS stream ended without close_notify, so data may be
+// missing.
+var ErrTruncated = errors.New("connection closed without close_notify")

@@ -1,0 +1,248 @@
+package tlsconn
+
+import (
+	"crypto/tls"
+	"io"
+	"time"
+
+	"github.com/cirque-lb/lb/internal/l7/loop"
+	"github.com/cirque-lb/lb/internal/l7/tlsrecord"
+)
+
+// takeOver replaces crypto/tls by the record layer after the handshake, or notes why it cannot.
+func (c *Conn) takeOver(s tls.ConnectionState) {
+	w := c.Wire
+	capture := w.capture
+	w.capture = nil
+	switch {
+	case capture == nil:
+		w.fallback = tlsrecord.Off
+	case c.records != nil:
+		w.fallback = tlsrecord.Renegotiation
+		capture.Discard()
+	default:
+		c.layer, w.fallback = capture.Take(s.Version, s.CipherSuite)
+	}
+	if c.layer == nil {
+		return
+	}
+	c.session = sessionOf(s)
+	c.input, c.ticket, c.readErr = c.loop.Append(nil, w.Input), w.ticket, w.readErr
+	w.Input, w.ticket, w.readErr, w.muted = nil, nil, nil, true
+	if w.isServer || s.Version != tls.VersionTLS13 {
+		c.conn, c.Wire = nil, nil
+	}
+	if c.idleUser == nil {
+		c.loop.Set(&c.shrinker, firstShrink, c)
+	}
+}
+
+// HasRecordLayer reports whether the record layer has taken the connection over. If it is false after the handshake, the
+// connection can never move.
+func (c *Conn) HasRecordLayer() bool { return c.layer != nil }
+
+// Fallback returns why the connection stays with crypto/tls after its handshake, or "".
+func (c *Conn) Fallback() string {
+	if c.Wire == nil {
+		return ""
+	}
+	return string(c.Wire.fallback)
+}
+
+// openRecords delivers the data of the stored input and then of p, and stores what is left. It does not change p.
+func (c *Conn) openRecords(p []byte) {
+	if c.readErr != nil {
+		p = nil // it follows close_notify
+	}
+	if c.reading { // the socket brings no input from within a call, so p is empty
+		return
+	}
+	c.reading, c.inputPending = true, false
+	if c.input != nil {
+		p = c.completeInput(p)
+	}
+	c.storeInput(c.deliver(p))
+	if c.readErr != nil && !c.paused && c.state == tlsOpen {
+		c.endInput(c.readErr)
+	}
+	if c.state != tlsOpen {
+		c.dropInput()
+	} else if c.layer.UpdateDue() && c.raw.Buffered() == 0 && c.beginOutput() { // a peer that does not read gets it with the next data
+		c.raw.Write(c.layer.AppendUpdate(nil))
+	}
+	c.inputPending = c.state == tlsOpen && c.paused && (c.input != nil || c.readErr != nil)
+	c.reading = false
+	c.notifyIdle()
+}
+
+// completeInput moves bytes from p to the stored input until that ends with a whole record, and returns the others.
+func (c *Conn) completeInput(p []byte) []byte {
+	if tlsrecord.Missing(c.input[c.inputAt:]) == 0 { // records wait since a pause
+		c.storeInput(p)
+		return nil
+	}
+	for {
+		n := min(len(p), tlsrecord.Missing(c.input[c.inputAt:]))
+		if n == 0 {
+			return p
+		}
+		c.storeInput(p[:n])
+		p = p[n:]
+	}
+}
+
+func (c *Conn) storeInput(p []byte) {
+	if len(p) == 0 || c.state != tlsOpen {
+		return
+	}
+	if c.inputAt > 0 {
+		c.input, c.inputAt = c.input[:copy(c.input, c.input[c.inputAt:])], 0
+	}
+	c.input = c.loop.Append(c.input, p)
+}
+
+func (c *Conn) dropInput() {
+	if c.input != nil {
+		c.loop.Recycle(c.input)
+		c.input, c.inputAt = nil, 0
+	}
+}
+
+// deliver passes the data of the whole records in the stored input and in p to the user until it pauses, and returns the rest
+// of p. The user gets the data of many records at once, so that it can forward them with one write. No plaintext is ever stored.
+func (c *Conn) deliver(p []byte) []byte {
+	for last := 0; !c.paused && c.state == tlsOpen; {
+		left := len(c.input[c.inputAt:]) + len(p)
+		if left == 0 || left == last {
+			break
+		}
+		last = left
+		data, err := c.decryptStored(c.loop.Buffer(min(left, loop.MaxIO)))
+		if err == nil && c.input == nil {
+			data, p, err = c.decrypt(data, p)
+		}
+		if len(data) > 0 {
+			c.user.Received(data)
+		}
+		c.loop.Recycle(data)
+		if err != nil && c.state == tlsOpen {
+			c.closeReceived, c.readErr = err == io.EOF, err
+			c.dropInput()
+			c.sendAlert(err)
+			return nil
+		}
+	}
+	return p
+}
+
+// decryptStored is decrypt for the stored input.
+func (c *Conn) decryptStored(data []byte) ([]byte, error) {
+	data, rest, err := c.decrypt(data, c.input[c.inputAt:])
+	if c.inputAt = uint32(len(c.input) - len(rest)); len(rest) == 0 {
+		c.dropInput()
+	}
+	return data, err
+}
+
+// decrypt appends the data of whole records in p to data, within its capacity, and returns the other records as rest.
+func (c *Conn) decrypt(data, p []byte) (_, rest []byte, err error) {
+	for {
+		size, err := c.layer.Size(p)
+		if size == 0 || size > cap(data)-len(data) {
+			return data, p, err
+		}
+		c.useKeys()
+		opened, err := c.layer.Open(data[len(data):], p[:size])
+		switch {
+		case err != nil:
+			return data, nil, err
+		case len(opened) > 0 && c.conn != nil:
+			c.conn, c.Wire = nil, nil
+		case c.conn != nil:
+			// Only crypto/tls can store the session tickets of a backend. Until the first data it reads a copy of each record.
+			c.Wire.borrow(p[:size])
+			_, _ = c.conn.Read(data[:1]) // a ticket that it rejects is only not stored
+			c.Wire.borrow(nil)
+		}
+		data, p = data[:len(data)+len(opened)], p[size:]
+	}
+}
+
+// sealRecords encrypts p into the output of the socket. mutable: p is as for WriteMutable.
+func (c *Conn) sealRecords(p []byte, mutable bool) {
+	for len(p) > 0 && c.beginOutput() {
+		n := min(len(p), maxSealed)
+		out := c.raw.Reserve(n + (n/c.layer.NextSize()+1)*recordOverhead)
+		for rest := p[:n]; len(rest) > 0; {
+			size := min(len(rest), c.layer.NextSize())
+			if out = c.layer.AppendUpdate(out); mutable {
+				out = c.layer.SealMutable(out, rest[:size])
+			} else {
+				out = c.layer.Seal(out, rest[:size])
+			}
+			rest = rest[size:]
+		}
+		c.raw.Commit(out)
+		p = p[n:]
+	}
+}
+
+// beginOutput reports whether a record may be sent. It sends the withheld ticket, which has the previous sequence number.
+func (c *Conn) beginOutput() bool {
+	if c.closeSent || c.failed {
+		return false
+	}
+	if c.ticket != nil {
+		c.raw.Write(c.ticket)
+		c.ticket = nil
+	}
+	c.useKeys()
+	return true
+}
+
+// sendAlert responds to an error of the input.
+func (c *Conn) sendAlert(err error) {
+	if err == io.EOF {
+		return
+	}
+	if c.beginOutput() {
+		c.raw.Write(c.layer.AppendAlert(nil, err))
+	}
+	c.failed = true
+}
+
+func (c *Conn) sealCloseNotify() {
+	if c.beginOutput() {
+		out := c.layer.AppendCloseNotify(c.loop.Buffer(recordOverhead))
+		c.raw.Write(out)
+		c.loop.Recycle(out)
+	}
+	c.closeSent = true
+}
+
+// The key schedules would be half of the memory of an idle connection. A timer drops them, and runs only while they exist.
+const (
+	// firstShrink is the time after the handshake at which they are dropped once, even if they are in use. Many connections
+	// are silent after one request, and a wave of them should not grow the heap.
+	firstShrink = 100 * time.Millisecond
+	// shrinkEvery is the period without a record after which they are dropped later on. All connections share its wake-ups.
+	shrinkEvery = 2 * time.Second
+)
+
+// useKeys precedes each record. A connection that other threads may take has no timer, which would belong to this loop.
+func (c *Conn) useKeys() {
+	if c.keysUsed = true; !c.shrinker.Armed() && c.idleUser == nil {
+		c.keysRebuilt = true
+		c.loop.SetPeriodic(&c.shrinker, shrinkEvery, c)
+	}
+}
+
+// Expired implements loop.Expirer.
+func (c *Conn) Expired(*loop.Timer) {
+	if c.keysUsed && c.keysRebuilt {
+		c.keysUsed = false
+		c.loop.SetPeriodic(&c.shrinker, shrinkEvery, c)
+		return
+	}
+	c.layer.Shrink()
+}

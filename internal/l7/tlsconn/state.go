@@ -1,0 +1,171 @@
+package tlsconn
+
+import (
+	"crypto/tls"
+	"crypto/x509"
+	"errors"
+	"fmt"
+	"io"
+	"log/slog"
+	"slices"
+
+	"github.com/cirque-lb/lb/internal/l7/loop"
+	"github.com/cirque-lb/lb/internal/l7/tlsrecord"
+)
+
+// State is a connection on its way to another process. It is secret, and fmt and slog print none of it.
+//
+// At most one process may ever attach a State: two would encrypt different records with the same nonce.
+type State struct {
+	Records tlsrecord.State `json:"records"` // version, suite, keys, sequence numbers and a pending KeyUpdate
+
+	Input         []byte `json:"input,omitempty"`  // records that the user has not received, the last one possibly incomplete
+	Ticket        []byte `json:"ticket,omitempty"` // a sealed record that precedes the next output
+	CloseReceived bool   `json:"close_received,omitempty"`
+	CloseSent     bool   `json:"close_sent,omitempty"`
+
+	ALPN         []byte     `json:"alpn,omitempty"`
+	ServerName   []byte     `json:"server_name,omitempty"`
+	Curve        uint16     `json:"curve,omitempty"`
+	Resumed      bool       `json:"resumed,omitempty"`
+	Retried      bool       `json:"retried,omitempty"`      // by a HelloRetryRequest
+	Certificates [][]byte   `json:"certificates,omitempty"` // DER, as the peer sent them
+	Chains       [][][]byte `json:"chains,omitempty"`       // DER, from the peer's certificate to a CA
+
+	peer *peerCertificates // Certificates and Chains, parsed
+}
+
+const redacted = "(TLS state)"
+
+func (State) Format(f fmt.State, _ rune) { _, _ = io.WriteString(f, redacted) }
+func (State) LogValue() slog.Value       { return slog.StringValue(redacted) }
+
+// CanDetach reports whether Detach may be called now. The connection may be paused or half-closed.
+func (c *Conn) CanDetach() bool {
+	return c.layer != nil && c.state != tlsClosed && !c.failed && !c.reading && c.raw.Movable() &&
+		(c.readErr == nil || c.readErr == io.EOF || c.readErr == ErrTruncated)
+}
+
+// Detach closes c, destroys its keys, and returns its socket, the ciphertext that is not sent yet, and its state.
+func (c *Conn) Detach() (fd int, unsent []byte, s *State) {
+	c.flushPlaintext()
+	d := &c.session
+	s = &State{
+		Records: c.layer.Detach(), Input: append([]byte(nil), c.input[c.inputAt:]...), Ticket: c.ticket,
+		CloseReceived: c.closeReceived, CloseSent: c.closeSent,
+		ALPN: []byte(d.alpn), ServerName: []byte(d.serverName), Curve: uint16(d.curve), Resumed: d.resumed, Retried: d.retried, peer: d.peer,
+	}
+	if d.peer != nil {
+		s.Certificates = encodeChain(d.peer.sent)
+		for _, chain := range d.peer.chains {
+			s.Chains = append(s.Chains, encodeChain(chain))
+		}
+	}
+	c.Release()
+	c.conn, c.Wire, c.ticket = nil, nil, nil
+	fd, unsent = c.raw.HandOver()
+	return fd, unsent, s
+}
+
+// StateBytes returns the size of the parts of a State whose length the peer controls.
+func (c *Conn) StateBytes() int {
+	n := len(c.input[c.inputAt:]) + len(c.ticket) + len(c.session.serverName)
+	if p := c.session.peer; p != nil {
+		for _, certificate := range append(slices.Concat(p.chains...), p.sent...) {
+			n += len(certificate.Raw)
+		}
+	}
+	return n
+}
+
+func encodeChain(chain []*x509.Certificate) [][]byte {
+	der := make([][]byte, len(chain))
+	for i, c := range chain {
+		der[i] = c.Raw
+	}
+	return der
+}
+
+// Attach continues a connection on raw, which is initialised and has the unsent output. s comes from Detach or has
+// passed Check. Attach wipes its keys, and panics if it gets the same State again. The caller sets the user at once.
+//
+// The carried input and a close_notify that was received before are delivered by Loop.Later. The socket repeats a FIN.
+func Attach(l *loop.Loop, raw *loop.Conn, s *State) *Conn {
+	layer, err := tlsrecord.Attach(&s.Records)
+	if err == nil {
+		err = s.parseCertificates()
+	}
+	if err != nil {
+		panic("tlsconn: attach a state that does not pass Check: " + err.Error())
+	}
+	c := &Conn{raw: raw, loop: l, state: tlsOpen, layer: layer, session: s.session(), input: l.Append(nil, s.Input),
+		ticket: append([]byte(nil), s.Ticket...), closeReceived: s.CloseReceived, closeSent: s.CloseSent}
+	raw.SetUser(c)
+	if s.CloseReceived {
+		c.readErr = io.EOF
+	}
+	if s.CloseSent {
+		raw.CloseWrite() // the FIN may have waited behind the unsent output
+	}
+	c.readLater()
+	return c
+}
+
+// Check validates a state from another process.
+func (s *State) Check() error {
+	if err := s.Records.Check(); err != nil {
+		return fmt.Errorf("TLS state: %w", err)
+	}
+	mayWithhold := s.Records.Version == tls.VersionTLS13 && !s.Records.Client && !s.CloseSent
+	switch {
+	case len(s.ALPN) > 255 || len(s.ServerName) > 65535:
+		return errors.New("TLS state: the protocol or the server name is too long")
+	case s.CloseReceived && len(s.Input) > 0:
+		return errors.New("TLS state: input follows close_notify")
+	case len(s.Ticket) > 0 && (!mayWithhold || tlsrecord.Missing(s.Ticket) > 0 || s.Ticket[0] != encryptedRecord):
+		return errors.New("TLS state: invalid session ticket")
+	}
+	if err := s.parseCertificates(); err != nil {
+		return fmt.Errorf("TLS state: certificates of the peer: %w", err)
+	}
+	return nil
+}
+
+// parseCertificates sets s.peer, once.
+func (s *State) parseCertificates() error {
+	if s.peer != nil || len(s.Certificates) == 0 && len(s.Chains) == 0 {
+		return nil
+	}
+	parsed := map[string]*x509.Certificate{} // the chains repeat certificates
+	var all [][]*x509.Certificate
+	for _, list := range slices.Concat([][][]byte{s.Certificates}, s.Chains) {
+		if len(list) == 0 || !slices.Equal(list[0], s.Certificates[0]) {
+			return errors.New("a chain does not begin with the peer's certificate")
+		}
+		chain := make([]*x509.Certificate, len(list))
+		for i, der := range list {
+			if chain[i] = parsed[string(der)]; chain[i] != nil {
+				continue
+			}
+			c, err := x509.ParseCertificate(der)
+			if err != nil {
+				return err
+			}
+			chain[i], parsed[string(der)] = c, c
+		}
+		all = append(all, chain)
+	}
+	s.peer = &peerCertificates{all[0], all[1:]}
+	return nil
+}
+
+func (s *State) session() session {
+	return session{alpn: string(s.ALPN), serverName: string(s.ServerName), peer: s.peer, version: s.Records.Version, suite: s.Records.Suite,
+		curve: tls.CurveID(s.Curve), resumed: s.Resumed, retried: s.Retried}
+}
+
+// Security describes the TLS session, after Check.
+func (s *State) Security() *Security {
+	d := s.session()
+	return SecurityOf(d.state())
+}

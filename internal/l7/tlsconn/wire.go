@@ -1,0 +1,295 @@
+package tlsconn
+
+import (
+	"context"
+	"crypto/tls"
+	"errors"
+	"net"
+	"runtime"
+	"sync"
+	"time"
+
+	"github.com/cirque-lb/lb/internal/l7/fairshare"
+	"github.com/cirque-lb/lb/internal/l7/tlsrecord"
+)
+
+// Wire is the net.Conn below a tls.Conn. It works on buffers in memory. During the
+// handshake its reads block. Afterwards only the loop calls them, and they return
+// errWouldBlock instead. Writes always accept all bytes, because crypto/tls does not
+// recover from an error of a write.
+type Wire struct {
+	conn     *Conn
+	limiter  *fairshare.Gate // used by the handshake's goroutine only, like hasSlot
+	hasSlot  bool
+	isServer bool
+	Value    any              // of Accept
+	Owner    fairshare.Client // zero for a backend
+
+	capture  *tlsrecord.Capture // nil after the handshake, and if the record layer is off
+	config   *tls.Config        // of Accept, see capturing
+	fallback tlsrecord.Fallback
+	muted    bool // the record layer has taken over: a write would repeat one of its nonces, and is dropped
+
+	lastRead   [alertLength]byte // by the handshake, see trueCause
+	serverName string            // guarded by Mu
+
+	open     bool   // the handshake is over: only the loop uses wire
+	gather   bool   // writes wait for flush
+	Input    []byte // received bytes in memory that the Wire owns
+	borrowed []byte // received bytes that are valid during the current call only
+	output   []byte // written bytes that wait for flush
+	ticket   []byte // record that precedes the next write, see withholdTicket
+	readErr  error  // result of reads after all input
+
+	Mu           sync.Mutex // guards input, output, readErr and socketPaused during the handshake
+	ready        sync.Cond  // input or readErr changed
+	socketPaused bool       // until input is read
+	renegotiated bool       // the backend has finished its part of a renegotiation: reads do not block
+	flushQueued  bool       // flushHandshake is posted to the loop
+}
+
+// maxHandshakeInput bounds the input that waits for the handshake.
+const maxHandshakeInput = 64 << 10
+
+// errWouldBlock is a temporary net.Error, so crypto/tls does not store it.
+var errWouldBlock error = wouldBlock{}
+
+type wouldBlock struct{}
+
+func (wouldBlock) Error() string   { return "not yet" }
+func (wouldBlock) Timeout() bool   { return false }
+func (wouldBlock) Temporary() bool { return true }
+
+func (w *Wire) init(c *Conn) {
+	w.conn = c
+	w.ready.L = &w.Mu
+}
+
+// Read implements net.Conn.
+func (w *Wire) Read(p []byte) (int, error) {
+	if !w.open {
+		return w.readHandshake(p)
+	}
+	if len(w.Input) > 0 {
+		n := copy(p, w.Input)
+		if w.Input = w.Input[n:]; len(w.Input) == 0 {
+			w.Input = nil
+		}
+		return n, nil
+	}
+	if len(w.borrowed) > 0 {
+		n := copy(p, w.borrowed)
+		w.borrowed = w.borrowed[n:]
+		return n, nil
+	}
+	if w.readErr != nil {
+		return 0, w.readErr
+	}
+	return 0, errWouldBlock
+}
+
+// readHandshake blocks until there is input. It releases its slot meanwhile, so that other
+// handshakes can compute.
+func (w *Wire) readHandshake(p []byte) (int, error) {
+	w.Mu.Lock()
+	defer w.Mu.Unlock()
+	if len(w.Input) == 0 && w.readErr == nil && !w.renegotiated {
+		w.queueFlush()
+		w.ReleaseSlot()
+		for len(w.Input) == 0 && w.readErr == nil && !w.renegotiated {
+			w.ready.Wait()
+		}
+		w.Mu.Unlock()
+		err := w.AcquireSlot()
+		w.Mu.Lock()
+		if err != nil {
+			return 0, err
+		}
+	}
+	if len(w.Input) == 0 {
+		if w.readErr == nil {
+			return 0, errWouldBlock
+		}
+		return 0, w.readErr
+	}
+	n := copy(p, w.Input)
+	if w.capture != nil {
+		n = w.capture.Received(p[:n])
+	}
+	w.noteRead(p[:n])
+	w.Input = w.Input[n:]
+	if len(w.Input) == 0 {
+		w.Input = nil
+		if w.socketPaused {
+			w.socketPaused = false
+			w.conn.loop.Post(w.conn.resumeRaw)
+		}
+	}
+	return n, nil
+}
+
+// AcquireSlot waits for a slot of the limiter. ReleaseSlot releases it if it is held.
+func (w *Wire) AcquireSlot() error {
+	if w.hasSlot = w.limiter.Acquire(context.Background(), w.Owner) == nil; !w.hasSlot {
+		return ErrTooManyHandshakes
+	}
+	return nil
+}
+
+func (w *Wire) ReleaseSlot() {
+	if w.hasSlot {
+		w.hasSlot = false
+		w.limiter.Release()
+	}
+}
+
+// queueFlush makes the loop send what the handshake wrote.
+func (w *Wire) queueFlush() {
+	if len(w.output) > 0 && !w.flushQueued {
+		w.flushQueued = true
+		w.conn.loop.Post(w.flushHandshake)
+	}
+}
+
+func (w *Wire) flushHandshake() {
+	if w.conn.state != tlsClosed {
+		w.flush()
+	}
+}
+
+// flush sends the output.
+func (w *Wire) flush() {
+	if w.open {
+		if w.output != nil {
+			w.conn.raw.Write(w.output)
+			w.conn.loop.Recycle(w.output[:0])
+			w.output = nil
+		}
+		return
+	}
+	w.Mu.Lock()
+	out := w.output
+	w.output, w.flushQueued = nil, false
+	w.Mu.Unlock()
+	w.conn.raw.Write(out)
+}
+
+// Write implements net.Conn.
+func (w *Wire) Write(p []byte) (int, error) {
+	if w.muted {
+		return len(p), nil
+	}
+	if w.capture != nil {
+		w.capture.Sent(p)
+	}
+	if w.ticket != nil {
+		w.write(w.ticket)
+		w.ticket = nil
+	}
+	if !w.open && w.isServer {
+		w.write(w.withholdTicket(p))
+	} else {
+		w.write(p)
+	}
+	return len(p), nil
+}
+
+func (w *Wire) write(p []byte) {
+	switch {
+	case !w.open:
+		w.Mu.Lock()
+		w.output = append(w.output, p...)
+		w.Mu.Unlock()
+	case w.gather:
+		w.output = w.conn.loop.Append(w.output, p)
+	default:
+		w.conn.raw.Write(p)
+	}
+}
+
+// addInput passes input to the handshake. It runs on the loop. renewed reports that the
+// backend's part of a renegotiation ends with p.
+func (w *Wire) addInput(p []byte, renewed bool) {
+	w.Mu.Lock()
+	defer w.Mu.Unlock()
+	w.renegotiated = w.renegotiated || renewed
+	w.Input = append(w.Input, p...)
+	if len(w.Input) > maxHandshakeInput && !w.socketPaused {
+		w.socketPaused = true
+		w.conn.raw.Pause()
+	}
+	w.ready.Signal()
+}
+
+// failReads makes reads return err, which ends the handshake.
+func (w *Wire) failReads(err error) {
+	w.Mu.Lock()
+	defer w.Mu.Unlock()
+	if w.readErr == nil {
+		w.readErr = err
+	}
+	w.ready.Signal()
+}
+
+// borrow makes p readable until copyBorrowed.
+func (w *Wire) borrow(p []byte) { w.borrowed = p }
+
+// copyBorrowed copies the part of the borrowed bytes that was not read.
+func (w *Wire) copyBorrowed() {
+	if len(w.borrowed) > 0 {
+		w.Input = append(w.Input, w.borrowed...)
+	}
+	w.borrowed = nil
+}
+
+// Close implements net.Conn, as do the methods below. They have no effect: the loop closes
+// the socket and enforces timeouts.
+func (w *Wire) Close() error                     { return nil }
+func (w *Wire) LocalAddr() net.Addr              { return memoryAddr{} }
+func (w *Wire) RemoteAddr() net.Addr             { return memoryAddr{} }
+func (w *Wire) SetDeadline(time.Time) error      { return nil }
+func (w *Wire) SetReadDeadline(time.Time) error  { return nil }
+func (w *Wire) SetWriteDeadline(time.Time) error { return nil }
+
+type memoryAddr struct{}
+
+func (memoryAddr) Network() string { return "memory" }
+func (memoryAddr) String() string  { return "memory" }
+
+// NewHandshakeGate returns the gate that bounds how many handshakes compute at the same time, and
+// how many wait for that. Handshakes that wait for their peer do not count.
+func NewHandshakeGate() *fairshare.Gate {
+	return fairshare.NewGate(2*runtime.NumCPU(), MaxWaitingHandshakes)
+}
+
+// MaxWaitingHandshakes is how many handshakes may wait for a slot. Then one of the client with the
+// most is rejected.
+const MaxWaitingHandshakes = 512
+
+var ErrTooManyHandshakes = errors.New("too many TLS handshakes at the same time")
+
+// crypto/tls sends the session ticket of TLS 1.3 with the handshake. A client that only writes, such
+// as a log shipper, never reads it. The kernel of that client then closes the socket with an RST, and
+// discards the data that it has not sent yet. So Wire withholds the ticket until its next write.
+
+const (
+	encryptedRecord = 23 // the type of all encrypted records of TLS 1.3
+	recordPrefix    = 5  // bytes before the content of a record
+	// Lengths of an encrypted Finished message with SHA-256 and SHA-384. Tickets are longer.
+	shortFinished, longFinished = 53, 69
+)
+
+// withholdTicket returns the records of a server's handshake without the session ticket, which it
+// stores. The ticket is the last record, and follows Finished or has a write of its own.
+func (w *Wire) withholdTicket(p []byte) []byte {
+	for at, mayFollow := 0, true; at+recordPrefix <= len(p); {
+		encrypted, length := p[at] == encryptedRecord, int(p[at+3])<<8|int(p[at+4])
+		end := at + recordPrefix + length
+		if end == len(p) && encrypted && mayFollow && length > longFinished {
+			w.ticket = append(w.ticket, p[at:]...)
+			return p[:at]
+		}
+		at, mayFollow = end, encrypted && (length == shortFinished || length == longFinished)
+	}
+	return p
+}

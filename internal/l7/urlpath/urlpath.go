@@ -1,0 +1,252 @@
+package urlpath
+
+import (
+	"bytes"
+	"cmp"
+	"errors"
+	"slices"
+	"strings"
+
+	"github.com/cirque-lb/lb/internal/l7/h1"
+)
+
+// readingSteps are changes that servers make to a path before they look up its resource.
+// Some make none, and others several, in different orders. A server behind another one
+// continues with the changed path. For example nginx decodes %2F before it resolves dot
+// segments, Apache may decode it afterwards, and servlet containers remove path
+// parameters first.
+var readingSteps = [...]func(path string) string{
+	func(p string) string { return strings.ReplaceAll(p, "%2F", "/") },
+	func(p string) string { return strings.ReplaceAll(p, "%5C", `\`) },
+	func(p string) string { return strings.ReplaceAll(p, "%3B", ";") },
+	func(p string) string { return strings.ReplaceAll(p, "%2E", ".") },
+	func(p string) string { return strings.ReplaceAll(p, `\`, "/") },
+	withoutParameters,
+	WithoutEmptySegments,
+	WithoutDotSegments,
+	withoutHost,
+	func(p string) string { p, _, _ = strings.Cut(p, "%00"); return p }, // a string of C ends there
+	func(p string) string { return strings.TrimSuffix(p, "%0A") },       // $ of PCRE also matches before it
+}
+
+// maxReadings limits the sum of the lengths of all readings of a path, plus readingCost
+// for each: about 50 readings of a short path, or two of 7 KiB.
+const (
+	maxReadings = 16 << 10
+	readingCost = 256
+)
+
+var errManyReadings = errors.New("the path has too many readings")
+
+// Readings returns all paths that some server may read in a path, which begins with
+// "/". It fails if there are too many.
+func Readings(path string) ([]string, error) {
+	all := []string{decodeUnambiguous(path)}
+	size := len(all[0])
+	for i := 0; i < len(all); i++ {
+		for _, step := range readingSteps {
+			next := step(all[i])
+			if next == all[i] || slices.Contains(all, next) {
+				continue
+			}
+			if size += len(next) + readingCost; size > maxReadings {
+				return nil, errManyReadings
+			}
+			all = append(all, next)
+		}
+	}
+	return all, nil
+}
+
+// decodeUnambiguous decodes a path except for the escapes that one of the readingSteps
+// decodes.
+func decodeUnambiguous(path string) string {
+	path = DecodeEscapes(path, func(c byte) bool { return Visible(c) && c != '\\' && c != ';' && c != '.' })
+	if plain := strings.ReplaceAll(path, "%2E", "."); !HasDotSegments(plain) {
+		return plain // in nearly all paths a dot is part of a name
+	}
+	return path
+}
+
+// separators has the texts at which one of the readingSteps ends a segment.
+var separators = strings.NewReplacer("%2F", "/", "%5C", "/", `\`, "/", "%3B", ";", "%00", "/", "%0A", "/")
+
+// HasDotSegments reports whether some server finds "." or ".." among the segments.
+func HasDotSegments(path string) bool {
+	path = withoutParameters(separators.Replace(path)) + "/"
+	return strings.Contains(path, "/./") || strings.Contains(path, "/../")
+}
+
+// withoutParameters removes the path parameters, which begin with a semicolon, from each
+// segment (RFC 3986, section 3.3).
+func withoutParameters(path string) string {
+	if !strings.Contains(path, ";") {
+		return path
+	}
+	b := make([]byte, 0, len(path))
+	for cut := false; path != ""; path = path[1:] {
+		cut = path[0] == ';' || cut && path[0] != '/'
+		if !cut {
+			b = append(b, path[0])
+		}
+	}
+	return string(b)
+}
+
+// WithoutEmptySegments replaces several slashes in a row by one.
+func WithoutEmptySegments(path string) string {
+	for strings.Contains(path, "//") {
+		path = strings.ReplaceAll(path, "//", "/")
+	}
+	return path
+}
+
+// WithoutDotSegments resolves "." and ".." (RFC 3986, section 5.2.4). If the last segment
+// is one of them, the result ends with a slash.
+func WithoutDotSegments(path string) string {
+	if !strings.Contains(path, "/.") {
+		return path
+	}
+	out := make([]byte, 0, len(path))
+	for rest, more := path[1:], true; more; {
+		var segment string
+		segment, rest, more = strings.Cut(rest, "/")
+		if segment == ".." {
+			out = out[:max(0, bytes.LastIndexByte(out, '/'))]
+		}
+		if segment != "." && segment != ".." {
+			out = append(append(out, '/'), segment...)
+		} else if !more {
+			out = append(out, '/')
+		}
+	}
+	return string(out)
+}
+
+// withoutHost removes a host: "//name/x" is a reference to another host (RFC 3986,
+// section 4.2), and `new URL(target, base)` of the WHATWG URL standard returns the path
+// /x for it.
+func withoutHost(path string) string {
+	if !strings.HasPrefix(path, "//") {
+		return path
+	}
+	path = strings.TrimLeft(path, "/")
+	return "/" + path[min(len(path), strings.IndexByte(path+"/", '/')+1):]
+}
+
+// UnderPrefix reports whether path equals prefix or is below it: /api matches /api and
+// /api/x, but not /apix.
+func UnderPrefix(path, prefix string) bool {
+	if !strings.HasPrefix(path, prefix) {
+		return false
+	}
+	return len(path) == len(prefix) || prefix[len(prefix)-1] == '/' || path[len(prefix)] == '/'
+}
+
+// FirstByte returns the first character of a path, decoded if it is escaped, and its
+// length in the path. It returns 0 for an empty path.
+func FirstByte(path string) (c byte, n int) {
+	if path == "" {
+		return 0, 0
+	}
+	if c, ok := escapedByte(path); ok && path[0] == '%' && Visible(c) {
+		return c, 3
+	}
+	return path[0], 1
+}
+
+// OfTarget returns the path of a target. unambiguous: the path is canonical, and all
+// backends read it alike, which is true for nearly all requests.
+func OfTarget(target string) (path string, unambiguous bool) {
+	unambiguous = true
+	for i := range len(target) {
+		switch c := target[i]; c {
+		case '?':
+			return target[:i], unambiguous
+		case '%', ';', '\\':
+			unambiguous = false
+		case '/':
+			unambiguous = unambiguous && (i == 0 || target[i-1] != '/')
+		case '.':
+			unambiguous = unambiguous && (i == 0 || target[i-1] != '/' || i+1 < len(target) && beginsName(target[i+1]))
+		}
+	}
+	return target, unambiguous
+}
+
+// beginsName reports whether a segment that begins with a dot and c is a name, not a dot
+// segment.
+func beginsName(c byte) bool { return c != '.' && Unreserved(c) }
+
+// DecodeEscapes decodes the escapes of the characters for which plain returns true, and
+// writes the other escapes with upper-case digits. A "%" that begins no escape becomes
+// %25. Otherwise it could form one with decoded characters after it.
+func DecodeEscapes(path string, plain func(byte) bool) string {
+	if !strings.Contains(path, "%") {
+		return path
+	}
+	b := make([]byte, 0, len(path)+2)
+	for i := 0; i < len(path); i++ {
+		if path[i] != '%' {
+			b = append(b, path[i])
+			continue
+		}
+		c, ok := escapedByte(path[i:])
+		switch {
+		case !ok:
+			b = append(b, "%25"...)
+			continue
+		case plain(c):
+			b = append(b, c)
+		default:
+			b = append(b, '%', upperHex[c>>4], upperHex[c&15])
+		}
+		i += 2
+	}
+	return string(b)
+}
+
+const upperHex = "0123456789ABCDEF"
+
+// escapedByte returns the character of the escape at the beginning of s.
+func escapedByte(s string) (c byte, ok bool) {
+	if len(s) < 3 {
+		return 0, false
+	}
+	high, low := hexDigit(s[1]), hexDigit(s[2])
+	return byte(high<<4 | low), high >= 0 && low >= 0
+}
+
+// hexDigit returns the value of a hexadecimal digit, or -1.
+func hexDigit(c byte) int {
+	switch {
+	case '0' <= c && c <= '9':
+		return int(c - '0')
+	case 'a' <= c|0x20 && c|0x20 <= 'f':
+		return int(c|0x20-'a') + 10
+	}
+	return -1
+}
+
+// Unreserved reports whether a character has the same meaning with and without an escape
+// (RFC 3986, section 2.3).
+func Unreserved(c byte) bool {
+	return 'a' <= c|0x20 && c|0x20 <= 'z' || '0' <= c && c <= '9' || c == '-' || c == '.' || c == '_' || c == '~'
+}
+
+// Visible reports whether backends find the same resource whether a character is escaped
+// or not.
+func Visible(c byte) bool {
+	return ' ' < c && c < 0x7f && c != '%' && c != '/' && c != '?' && c != '#'
+}
+
+// PortOf returns the port of an authority, or the default port of the scheme.
+func PortOf(a h1.Authority, scheme string) uint16 { return cmp.Or(a.Port, DefaultPort(scheme)) }
+
+// DefaultPort returns the port of the scheme http or https (RFC 9110, section 4.2).
+func DefaultPort(scheme string) uint16 {
+	if scheme == "https" {
+		return 443
+	}
+	return 80
+}

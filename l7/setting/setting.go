@@ -1,0 +1,45 @@
+// Package setting has the types with a special meaning for l7.Settings.Decode:
+//
+//	var c struct {
+//		Rules   setting.File  `yaml:"rules" need:"true"`
+//		MaxBody setting.Bytes `yaml:"max_body" default:"1MiB"`
+//	}
+//	err := settings.Decode(&c)
+//
+// This package is stable.
+package setting
+
+import "strconv"
+
+// File names a file. The supervisor reads it for the workers, shares it with the other nodes, and builds the filter
+// again when it changes.
+type File struct {
+	Name    string
+	Content []byte
+	Read    bool // false while only the text of the configuration is checked; Content is then nil
+}
+
+// Pool names a pool, for Session.PoolNamed. A configuration without that pool is rejected.
+type Pool string
+
+// Bytes is a size, which a file writes as 500, 64KiB or 1MiB.
+type Bytes int64
+
+// Share is a fraction between 0 and 1, which a file writes as 20%.
+type Share float64
+
+// String writes the size in its largest whole unit.
+func (b Bytes) String() string {
+	for _, u := range []struct {
+		name string
+		size Bytes
+	}{{"GiB", 1 << 30}, {"MiB", 1 << 20}, {"KiB", 1 << 10}} {
+		if b != 0 && b%u.size == 0 {
+			return strconv.FormatInt(int64(b/u.size), 10) + u.name
+		}
+	}
+	return strconv.FormatInt(int64(b), 10) + "B"
+}
+
+// String writes the share in percent.
+func (s Share) String() string { return strconv.FormatFloat(float64(s)*100, 'f', -1, 32) + "%" }
