@@ -90,7 +90,8 @@ type Filter struct {
 	Connect func(*Conn) error
 
 	// Certificate is tls.Config.GetCertificate for a listener that has the filter, which then needs no certificate
-	// files. It runs for each full handshake, off the loop, and may block until the context of its argument ends. If it
+	// files. It runs for each full handshake, off the loop, and may block until the context of its argument ends with
+	// the handshake. While 1024 calls of a worker do so, only clients with few of them get more. If it
 	// returns nil and no error, the listener's own certificates apply. An error or a panic fails the handshake.
 	Certificate func(*tls.ClientHelloInfo) (*tls.Certificate, error)
 

@@ -17,9 +17,9 @@ type Pool struct {
 //	return &l7.Backend{Address: "10.0.3.7:443", ServerName: "shop.internal"}, nil
 //
 // Such a backend has the protocol, TLS settings and connection limits of the route's pool, or the defaults if the route
-// has none. Its connections are reused. It has no health check, and appears in metrics under the address "(other)".
-// A worker remembers the 32768 addresses that it used last. If the pool lists the address, and ServerName is empty,
-// the request goes to that member of the pool, so that a drain applies.
+// has none. Its connections are reused. It has no health check, and no metrics besides those of its route and pool.
+// A worker remembers up to 32768 such backends, and forgets unused ones first. If the pool lists the address, a drain
+// of that backend applies.
 type Backend struct {
 	// Address is IP:PORT, NAME:PORT or unix:PATH. The worker resolves a name off the loop, and keeps the result for 10 s.
 	// The proxy connects to any address, so never take one from a client without a check.

@@ -162,8 +162,8 @@ func (s *Session) Backends(pool *Pool) iter.Seq2[*Backend, int] {
 	}
 }
 
-// Count counts an event in the metric lbd_filter_events_total. Use constant names,
-// because each one creates a time series.
+// Count counts an event in the metric lbd_filter_events_total. Each pair of names creates a time series, so prefer
+// constant ones. The proxy keeps 128 bytes of each name, and counts pairs beyond 4096 as event_dropped.
 func (s *Session) Count(filter, event string) {
 	if s.proxy != nil {
 		s.proxy.Count(filter, event)

@@ -2,7 +2,6 @@
 package main // filters: [ quota: { per_minute: 600 } ]
 
 import (
-	"strings"
 	"sync"
 
 	"github.com/cirque-lb/lb"
@@ -16,7 +15,7 @@ func quota(n l7.Settings) (l7.Filter, error) {
 	var c struct {
 		PerMinute int `yaml:"per_minute" need:"true" range:"1..1000000"`
 	}
-	var mu sync.Mutex // guards the two below
+	var mu sync.Mutex // guards the two below, which all requests of the route share: a program has one worker process
 	used, minute := map[string]int{}, int64(0)
 	return l7.Filter{Request: func(s *l7.Session) (*l7.Response, error) {
 		mu.Lock()
@@ -28,7 +27,7 @@ func quota(n l7.Settings) (l7.Filter, error) {
 		if used[key] >= c.PerMinute || key == "" || len(used) > 1e6 {
 			return nil, &l7.Error{Status: 429, Source: l7.FromClient, Reason: lb.RateLimited}
 		}
-		used[strings.Clone(key)]++ // a request's strings live as long as it does
+		used[key]++
 		return nil, nil
 	}}, n.Decode(&c)
 }

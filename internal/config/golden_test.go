@@ -52,10 +52,11 @@ var testFilters = map[string]func(Node) error{
 		n.Reserve(ReservedFields{Identity: []string{"X-User"}})
 		return nil
 	},
-	"ban":    func(n Node) error { n.Declare(Connects | OnlyConnects); return nil },
-	"shared": func(n Node) error { n.Declare(CountsInCluster); return nil },
-	"counts": func(n Node) error { n.Shares("site", "per_second: "+n.String()); return nil },
-	"sulky":  func(Node) error { return errors.New("not today") },
+	"tenants": func(n Node) error { n.Declare(Picks | Connects | Certifies); return nil },
+	"ban":     func(n Node) error { n.Declare(Connects | OnlyConnects); return nil },
+	"shared":  func(n Node) error { n.Declare(CountsInCluster); return nil },
+	"counts":  func(n Node) error { n.Shares("site", "per_second: "+n.String()); return nil },
+	"sulky":   func(Node) error { return errors.New("not today") },
 	"rehost": func(n Node) error {
 		text, _ := scalarText(n.node)
 		_, err := n.Template(text, placeholder.Use{Into: placeholder.BackendHost})

@@ -142,8 +142,9 @@ const (
 
 // ServerTLS is the TLS side of an https or tls listener.
 type ServerTLS struct {
-	// Certificates, selected by the server name (SNI). Clients without SNI get the first.
-	Certificates []CertificateFiles `yaml:"certificates" need:"true" range:"1..100000"`
+	// Certificates, selected by the server name (SNI). Clients without SNI get the first. They are
+	// required, unless a Go program supplies them.
+	Certificates []CertificateFiles `yaml:"certificates" range:"1..100000"`
 	// PEM file with CAs for client certificates. Clients must present a certificate that one of
 	// them signed.
 	ClientCA string `yaml:"client_ca"`

@@ -3,13 +3,16 @@ package config
 import (
 	"cmp"
 	"net/netip"
+	"reflect"
+	"slices"
+	"sync"
 	"time"
 
 	"github.com/cirque-lb/lb/internal/config/placeholder"
 )
 
 // Route selects requests and the response to them. It has exactly one of Pool, Split,
-// Redirect and Respond.
+// Redirect and Respond, unless a filter picks its backends.
 type Route struct {
 	// Name in logs, metrics and problems; routes may share one. Default: the line in logs, and the conditions elsewhere.
 	Name string `yaml:"name"`
@@ -37,6 +40,36 @@ type Route struct {
 
 	text textDigest // zero: other configurations do not share the route
 }
+
+// OnlyPicks reports whether the route has no action, because a filter picks its backends. It uses DefaultPool.
+func (r *Route) OnlyPicks() bool {
+	return r.Pool == "" && r.Split == nil && r.Redirect == nil && r.Respond == nil
+}
+
+// DefaultPool has the default settings and no backends. No configuration can use its name.
+var DefaultPool = sync.OnceValue(func() *Pool {
+	p := &Pool{Name: "(program)"}
+	shapeOf(reflect.TypeFor[Pool]()).setDefaults(reflect.ValueOf(p).Elem())
+	p.Connections.DefaultPerBackend = true
+	return p
+})
+
+// PickingPools returns the names of the pools in which a filter picks the backends, so that they need not list any.
+func (c *Config) PickingPools() map[string]bool {
+	all := map[string]bool{}
+	pickers := slices.DeleteFunc(slices.Clone(c.Listeners), func(l *Listener) bool { return !slices.ContainsFunc(l.Filters, mayPick) })
+	for _, r := range c.Routes {
+		if slices.ContainsFunc(r.Filters, mayPick) || slices.ContainsFunc(pickers, r.Match.takes) {
+			all[r.Pool] = true
+		}
+	}
+	return all
+}
+
+func picks(f FilterSpec) bool { return f.role.Has(Picks) }
+
+// mayPick also includes a filter whose roles are unknown, such as one of another build.
+func mayPick(f FilterSpec) bool { return picks(f) || !f.checked }
 
 // Match is a conjunction; an empty field matches all requests.
 type Match struct {

@@ -54,6 +54,7 @@ func (v *validator) all() {
 			v.pool(p)
 		}
 	}
+	v.missingBackends()
 	v.fallbacks()
 	v.routesNamedByHost()
 	v.canaries()

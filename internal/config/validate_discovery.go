@@ -6,17 +6,26 @@ import (
 	"path"
 	"strconv"
 	"strings"
+	"sync"
 
 	"github.com/cirque-lb/lb"
 )
+
+// missingBackends requires that each pool lists backends, discovers them, or leaves them to a filter.
+func (v *validator) missingBackends() {
+	picking := sync.OnceValue(v.config.PickingPools)
+	for _, p := range v.config.Pools {
+		if p.Backends == nil && p.Discover == nil && !v.has(&p.Backends) && !picking()[p.Name] {
+			v.needsAll = v.needsAll || v.isShared(p) // the error needs its place
+			v.errorf(p, CodeMissing, "", "backends is missing")
+		}
+	}
+}
 
 // discover checks the discovery settings of a pool.
 func (v *validator) discover(p *Pool) {
 	d := p.Discover
 	if d == nil {
-		if !v.has(&p.Backends) {
-			v.errorf(p, CodeMissing, "", "backends is missing")
-		}
 		return
 	}
 	if count(v.has(&d.DNS), v.has(&d.SRV), v.has(&d.File), v.has(&d.HTTP), v.has(&d.Consul), v.has(&d.Etcd), v.has(&d.Kubernetes), v.has(&d.Docker)) != 1 {

@@ -12,6 +12,7 @@ func (v *validator) listeners() {
 		v.listenerPools(l)
 		v.listenerSettings(l)
 		v.listenerFilters(l)
+		v.certificateSources(l)
 		v.timeout(&l.Timeout)
 	}
 }
@@ -64,6 +65,26 @@ func (v *validator) fitsCache(l *Listener, r *Route, keyed []string) bool {
 		}
 	}
 	return true
+}
+
+// certificateSources requires certificates or a filter that supplies them. It follows the check of the filters.
+func (v *validator) certificateSources(l *Listener) {
+	isSupplied := v.options.Filters == nil && len(l.Filters) > 0
+	for _, f := range l.Filters {
+		if !f.role.Has(Certifies) {
+			continue
+		}
+		isSupplied = true
+		switch {
+		case l.TLS == nil:
+			v.errorNode(f.place, CodeTLSNeeded, "write protocol: https and tls: {}", "%s supplies certificates, but listener %q has no tls", f.Name, l.Name)
+		case f.IsConditional():
+			v.errorNode(f.place, CodeOtherSetting, "remove when and unless", "%s supplies certificates before there is a request for its conditions", f.Name)
+		}
+	}
+	if l.TLS != nil && !v.has(&l.TLS.Certificates) && !isSupplied {
+		v.errorf(&l.TLS, CodeMissing, "", "certificates is missing")
+	}
 }
 
 func (v *validator) listenerTLS(l *Listener) {

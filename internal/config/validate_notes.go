@@ -170,9 +170,9 @@ func (v *validator) noteNot(r *Route) {
 }
 
 func (v *validator) notePools() {
-	used := v.usedPools()
+	used, picking := v.usedPools(), v.config.PickingPools()
 	for _, p := range v.config.Pools {
-		if p.Backends != nil && len(p.Backends) == 0 && p.Discover == nil && p.Fallback == "" && used[p.Name] {
+		if p.Backends != nil && len(p.Backends) == 0 && p.Discover == nil && p.Fallback == "" && used[p.Name] && !picking[p.Name] {
 			v.note(&p.Backends, "write backends: [ADDRESS]", "pool %q has no backends: its requests get 503", p.Name)
 		}
 		if !used[p.Name] {

@@ -20,7 +20,7 @@ func (v *validator) route(r *Route) {
 	v.match(&r.Match)
 	v.filters(r.Filters, r.Match.Path)
 	for _, f := range r.Filters {
-		if f.role.Has(OnlyConnects) {
+		if f.role.Has(OnlyConnects | Certifies) {
 			v.errorNode(f.place, CodeFilterOrder, "move it to the filters of a listener",
 				"%s decides about connections, which have no route", f.Name)
 		}
@@ -76,6 +76,9 @@ func (v *validator) action(r *Route) {
 	switch n := count(v.has(&r.Pool), v.has(&r.Split), v.has(&r.Redirect), v.has(&r.Respond)); n {
 	case 1:
 	case 0:
+		if slices.ContainsFunc(r.Filters, mayPick) {
+			return
+		}
 		v.errorf(r, CodeRouteAction, "add one of pool, split, redirect, respond", "this route does nothing")
 	default:
 		v.errorf(r, CodeRouteAction, "keep one of pool, split, redirect, respond", "this route does %d things", n)
@@ -112,10 +115,17 @@ func (v *validator) filterOrder(filters []FilterSpec) {
 	if cache < 0 {
 		return
 	}
+	if at := slices.IndexFunc(filters[:cache], picks); at >= 0 {
+		v.errorNode(filters[at].place, CodeFilterOrder, "move it after "+filters[cache].Name+", and set Cacheable in its l7.Filter",
+			"%s would not pick the backends from which the cache fetches", filters[at].Name)
+	}
 	for _, f := range filters[cache+1:] {
 		switch {
 		case f.role.Has(Authorizes | Identifies):
 			v.errorNode(f.place, CodeFilterOrder, "move "+f.Name+" before "+filters[cache].Name,
+				"clients would get stored responses without passing %s", f.Name)
+		case f.role.Has(MayGuard):
+			v.errorNode(f.place, CodeFilterOrder, "move it before "+filters[cache].Name+", or set Cacheable in its l7.Filter if it treats all clients alike",
 				"clients would get stored responses without passing %s", f.Name)
 		case f.role.Has(Caches):
 			v.errorNode(f.place, CodeFilterOrder, "remove one", "this route has a second %s", f.Name)

@@ -190,8 +190,10 @@ func backendProblems(c *config.Config, pools []admin.Pool, backends []admin.Back
 			byRole[p.Name] = true
 		}
 	}
+	picking := c.PickingPools()
 	for _, p := range pools {
 		switch {
+		case p.Backends == 0 && picking[p.Name]:
 		case p.Backends == 0 && p.Discover != "":
 			all = append(all, api.Problem{Subject: "pool " + p.Name, Text: "is empty: " + p.Discover + " has no usable backend",
 				Do: "start or register a backend, or correct `discover` of the pool"})

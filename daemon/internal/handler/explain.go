@@ -395,6 +395,9 @@ func (e *explanation) target(r *config.Route) {
 	case r.Redirect != nil || r.Respond != nil:
 		e.out.Verdict = fmt.Sprintf("%s responds without a backend: %s", at, e.out.Target)
 		return
+	case r.OnlyPicks():
+		e.out.Verdict = at + ": the program selects the backend"
+		return
 	case len(r.Split) > 0:
 		for _, w := range r.Split {
 			e.pool(w.Pool)

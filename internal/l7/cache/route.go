@@ -75,7 +75,7 @@ func newRouteCache(c *config.Route, filters []engine.Filter, at int, store *cach
 // selectsResponse reports whether requests that skip a filter must not share responses with the others: the filter
 // protects the response, or may change the request.
 func selectsResponse(f *engine.Filter) bool {
-	return f.Condition != nil && (f.Role().Has(config.Authorizes|config.Identifies) ||
+	return f.Condition != nil && (f.Role().Has(config.Authorizes|config.Identifies|config.MayGuard) ||
 		!f.ReadOnly && (f.Request != nil || f.Subrequest != nil || f.Upstream != nil))
 }
 
@@ -85,12 +85,15 @@ func (ca *Cache) BuildStage(cfg *config.Config, c *config.Route, filters []engin
 		return nil, nil
 	}
 	for i := range at {
+		if filters[i].Pick != nil {
+			return nil, fmt.Errorf("filters[%d]: %s picks backends, so it must be after cache", i, filters[i].Name)
+		}
 		if filters[i].Blocking && filters[i].Upstream != nil {
 			return nil, fmt.Errorf("filters[%d]: the function Upstream of %s may block, so the filter must be after cache", i, filters[i].Name)
 		}
 	}
 	for i := at + 1; i < len(filters); i++ {
-		if filters[i].Role().Has(config.Authorizes|config.Identifies|config.Caches) || filters[i].Condition != nil {
+		if filters[i].Role().Has(config.Authorizes|config.Identifies|config.MayGuard|config.Caches) || filters[i].Condition != nil {
 			return nil, fmt.Errorf("filters[%d]: %s must not be after cache", i, filters[i].Name)
 		}
 	}

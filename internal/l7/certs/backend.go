@@ -1,6 +1,7 @@
 package certs
 
 import (
+	"cmp"
 	"crypto/tls"
 	"net/netip"
 	"strings"
@@ -33,23 +34,25 @@ func backendHost(address string) string {
 	return a.Addr().WithZone("").String()
 }
 
-// ClientConfig builds the TLS configuration for connections to a backend.
-func (r *Files) ClientConfig(c *config.ClientTLS, protocol config.PoolProtocol, address string) (*tls.Config, error) {
+// DefaultClientConfig returns the TLS configuration for backends, without a server name, files and a cache of sessions.
+func DefaultClientConfig(protocol config.PoolProtocol) *tls.Config {
 	cfg := &tls.Config{
-		ServerName:                  c.ServerName,
-		InsecureSkipVerify:          c.Insecure,
 		MinVersion:                  tls.VersionTLS12,
 		NextProtos:                  []string{"http/1.1"},
 		Renegotiation:               tls.RenegotiateFreelyAsClient,
-		ClientSessionCache:          tls.NewLRUClientSessionCache(sessionCacheSize),
 		DynamicRecordSizingDisabled: true,
 	}
 	if protocol != config.HTTP1 {
 		cfg.NextProtos, cfg.Renegotiation = []string{"h2"}, tls.RenegotiateNever // RFC 9113, section 9.2.1
 	}
-	if cfg.ServerName == "" {
-		cfg.ServerName = backendHost(address)
-	}
+	return cfg
+}
+
+// ClientConfig builds the TLS configuration for connections to a backend.
+func (r *Files) ClientConfig(c *config.ClientTLS, protocol config.PoolProtocol, address string) (*tls.Config, error) {
+	cfg := DefaultClientConfig(protocol)
+	cfg.ServerName, cfg.InsecureSkipVerify = cmp.Or(c.ServerName, backendHost(address)), c.Insecure
+	cfg.ClientSessionCache = tls.NewLRUClientSessionCache(sessionCacheSize)
 	var err error
 	if name := caFile(c); name != "" {
 		if cfg.RootCAs, err = r.pool(name); err != nil {

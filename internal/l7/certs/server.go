@@ -27,6 +27,7 @@ type Store struct {
 
 	tickets   ticketKeys
 	requested requestedNames
+	callbacks fairshare.Counter // handshakes that wait for a program
 
 	mu        sync.Mutex // guards the fields below
 	secrets   secrets    // of the configuration that was prepared last
@@ -131,10 +132,10 @@ func (st *Store) buildServerTLS(c *config.ServerTLS, protocols []string, onDeman
 	if err != nil {
 		return nil, err
 	}
-	if names.exact[""] == nil {
+	if names.exact[""] == nil && len(c.Certificates) > 0 {
 		return nil, errors.New("its directory holds no valid certificate")
 	}
-	names.strict = c.StrictSNI
+	names.strict = c.StrictSNI || len(c.Certificates) == 0
 	names.noteAddresses(c.Certificates)
 	s := &Server{store: st, Names: names}
 	s.config = &tls.Config{

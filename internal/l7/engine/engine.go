@@ -57,25 +57,27 @@ type Engine struct {
 	Blocking     fairshare.Counter    // phases of filters that run off the loops
 	Delayed      fairshare.Counter    // requests that wait for Session.Delay
 	Access       *telemetry.AccessLog // nil if none is written
+	unlisted     unlistedTable
 	breakdowns   telemetry.Breakdowns
 	attempts     attemptBatches // for the budgets of retries
 
-	mu             sync.Mutex // guards the fields below
-	Snapshot       *Snapshot
-	state          state.State
-	endpoints      map[endpointKey]*Endpoint
-	peerBackends   []*Backend
-	lingering      map[string]bool // pools with a load of a removed backend that still had requests
-	listings       uint32          // calls of retireEndpoints
-	Loads          map[lb.BackendID]*load
-	lastLoad       int                        // number of the newest load
-	fenced         map[lb.BackendID]lb.Reason // see upstream_fence.go; replaced, never changed
-	pools          map[string]*poolState
-	filterTimes    map[string]*telemetry.PhaseTimes
-	ejected        map[lb.BackendID]*stats.Ejection // replaced, never changed
-	ejectionTimer  *time.Timer                      // end of the next ejection; nil before the first
-	slowStarts     slowStarts
-	slowStartTimer *time.Timer // next step of a slow start; nil before the first
+	mu              sync.Mutex // guards the fields below
+	Snapshot        *Snapshot
+	state           state.State
+	endpoints       map[endpointKey]*Endpoint
+	peerBackends    []*Backend
+	lingering       map[string]bool // pools with a load of a removed backend that still had requests
+	listedEndpoints int             // so many of EndpointList belong to pools; the rest are unlisted
+	listings        uint32          // calls of retireEndpoints
+	Loads           map[lb.BackendID]*load
+	lastLoad        int                        // number of the newest load
+	fenced          map[lb.BackendID]lb.Reason // see upstream_fence.go; replaced, never changed
+	pools           map[string]*poolState
+	filterTimes     map[string]*telemetry.PhaseTimes
+	ejected         map[lb.BackendID]*stats.Ejection // replaced, never changed
+	ejectionTimer   *time.Timer                      // end of the next ejection; nil before the first
+	slowStarts      slowStarts
+	slowStartTimer  *time.Timer // next step of a slow start; nil before the first
 }
 
 // New returns an engine without a configuration. It fails if the kernel has no resources
@@ -183,7 +185,9 @@ func (en *Engine) retireEndpoints() {
 		}
 		list = append(list, e)
 	}
-	en.EndpointList.Store(&list)
+	unlisted := (*en.EndpointList.Load())[en.listedEndpoints:]
+	en.listedEndpoints = len(list)
+	en.EndpointList.Store(new(append(list, unlisted...)))
 }
 
 // retireLoads removes the counters of backends and pools that no longer exist.
@@ -292,7 +296,7 @@ func (en *Engine) Run(ctx context.Context, tasks ...func(context.Context)) error
 		running.Go(func() { task(ctx) })
 	}
 
-	running.Go(func() { en.collectLimits(ctx) })
+	running.Go(func() { en.collect(ctx) })
 	running.Go(func() { en.permits.Run(ctx) })
 	running.Wait()
 	if en.Access != nil {
@@ -320,10 +324,11 @@ func (en *Engine) openLimits(shared *os.File) (err error) {
 // collectEvery is how soon the uses of a killed process end.
 const collectEvery = time.Second
 
-// collectLimits ends the uses of killed processes  until ctx ends.
-func (en *Engine) collectLimits(ctx context.Context) {
+// collect ends the uses of killed processes, and forgets unused backends, until ctx ends.
+func (en *Engine) collect(ctx context.Context) {
 	for pause := en.NewPacer(); pause.Wait(ctx, collectEvery, false); {
 		en.Limits.Collect()
+		en.collectUnlisted()
 	}
 }
 

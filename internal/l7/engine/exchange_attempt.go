@@ -1,6 +1,8 @@
 package engine
 
 import (
+	"cmp"
+	"fmt"
 	"math/rand/v2"
 
 	"github.com/cirque-lb/lb"
@@ -83,6 +85,7 @@ func (x *Exchange) attempt() {
 	x.pickedByBalancer, x.load = false, attemptLoad{}
 	if p := x.Pool(); p != nil && p.Config.Fallback != "" && !x.hasEjectedSession() {
 		if to := x.View.FallBack(x.Thread, p, &x.history.tried); to != p {
+			x.history.fellBackFrom = cmp.Or(x.history.fellBackFrom, p)
 			x.SetPool(to)
 			x.Thread.Engine.attempts.Request(x.Thread.Index, &to.budget, to.Index, x.Thread.Loop.Now())
 		}
@@ -146,7 +149,7 @@ func (x *Exchange) pickByBalancer() {
 }
 
 // connect gets a connection to b, or waits in a queue if b is full. If an operator
-// drains b, the balancer selects another backend.
+// drains b, whoever selected it selects again.
 func (x *Exchange) connect(b *Backend) {
 	x.setBackend(b)
 	x.attemptedAt = x.Thread.Loop.Now()
@@ -155,7 +158,11 @@ func (x *Exchange) connect(b *Backend) {
 	}
 	reserved := (!b.HasWaitersBefore(x.load.isFree) || x.boundTo(b.Pool) != nil) && b.reserve()
 	if !reserved && b.Load.drained.Load() {
-		x.pickByBalancer()
+		if x.pickedByBalancer {
+			x.pickByBalancer()
+		} else {
+			x.pickAgain(fmt.Errorf("%s is drained", b.ID()))
+		}
 		return
 	}
 	if x.trace != nil {

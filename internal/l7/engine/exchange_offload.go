@@ -1,6 +1,7 @@
 package engine
 
 import (
+	"cmp"
 	"context"
 	"slices"
 	"time"
@@ -92,22 +93,35 @@ const (
 // of bytes that were read before are deferred. If the client has used its share of
 // MaxBlocking, the callback gets an error at once.
 func (x *Exchange) Offload(phase func() (*l7.Response, error), then func(*l7.Response, error)) {
+	x.offloadWithin(&x.Thread.Engine.Blocking, MaxBlocking, phase, then)
+}
+
+// offloadFilter is Offload within the bound of a filter.
+func (x *Exchange) offloadFilter(f *Filter, phase func() (*l7.Response, error), then func(*l7.Response, error)) {
+	x.offloadWithin(cmp.Or(f.blocking, &x.Thread.Engine.Blocking), cmp.Or(f.MaxBlocking, MaxBlocking), phase, then)
+}
+
+// firstBlocking returns the first Blocking filter in the list of a phase, which must have one.
+func (c *Chain) firstBlocking(phase []int) *Filter {
+	return &c.Filters[phase[slices.IndexFunc(phase, func(i int) bool { return c.Filters[i].Blocking })]]
+}
+
+func (x *Exchange) offloadWithin(running *fairshare.Counter, limit int, phase func() (*l7.Response, error), then func(*l7.Response, error)) {
 	owner := stock.Of(&x.Session).ShareOwner()
-	if !x.Thread.Engine.Blocking.Acquire(owner, MaxBlocking) {
+	if !running.Acquire(owner, limit) {
 		then(nil, &l7.Error{Status: 503, Reason: lb.Overload})
 		return
 	}
-	x.startPhase(owner, phase, then)
+	x.startPhase(running, owner, phase, then)
 }
 
-// startPhase is Offload without the limit. The caller has counted the phase in
-// Engine.Blocking.
-func (x *Exchange) startPhase(owner fairshare.Client, phase func() (*l7.Response, error), then func(*l7.Response, error)) {
+// startPhase is Offload without the limit. The caller has counted the phase in running.
+func (x *Exchange) startPhase(running *fairshare.Counter, owner fairshare.Client, phase func() (*l7.Response, error), then func(*l7.Response, error)) {
 	x.suspension.beginWithTimeout(x.Timeout.Request)
 	if !x.Finished {
 		x.pauseBothSides()
 	}
-	go x.runPhase(owner, phase, then)
+	go x.runPhase(running, owner, phase, then)
 }
 
 func (x *Exchange) pauseBothSides() {
@@ -123,7 +137,7 @@ func (x *Exchange) pauseBothSides() {
 
 func (x *Exchange) offloadRequest(i, k int) {
 	f := &x.chain.Filters[i]
-	x.Offload(func() (*l7.Response, error) { return x.callRequest(f) }, func(res *l7.Response, err error) {
+	x.offloadFilter(f, func() (*l7.Response, error) { return x.callRequest(f) }, func(res *l7.Response, err error) {
 		if x.afterRequestPhase(i, res, err) {
 			x.requestPhases(k + 1)
 		}
@@ -133,7 +147,7 @@ func (x *Exchange) offloadRequest(i, k int) {
 func (x *Exchange) offloadPick(i, k int) {
 	f := &x.chain.Filters[i]
 	var b *l7.Backend
-	x.Offload(func() (_ *l7.Response, err error) { b, err = x.callPick(f); return nil, err }, func(_ *l7.Response, err error) {
+	x.offloadFilter(f, func() (_ *l7.Response, err error) { b, err = x.callPick(f); return nil, err }, func(_ *l7.Response, err error) {
 		if x.afterPickPhase(i, b, err) {
 			x.pickPhases(k + 1)
 		}
@@ -142,7 +156,7 @@ func (x *Exchange) offloadPick(i, k int) {
 
 func (x *Exchange) offloadUpstream(i, k int) {
 	f := &x.chain.Filters[i]
-	x.Offload(func() (*l7.Response, error) { return nil, x.callUpstream(f) }, func(_ *l7.Response, err error) {
+	x.offloadFilter(f, func() (*l7.Response, error) { return nil, x.callUpstream(f) }, func(_ *l7.Response, err error) {
 		if x.afterUpstreamPhase(i, err) {
 			x.upstreamPhases(k + 1)
 		}
@@ -151,7 +165,7 @@ func (x *Exchange) offloadUpstream(i, k int) {
 
 func (x *Exchange) offloadResponse(i, k int) {
 	f := &x.chain.Filters[i]
-	x.Offload(func() (*l7.Response, error) { return nil, x.callResponse(f) }, func(_ *l7.Response, err error) {
+	x.offloadFilter(f, func() (*l7.Response, error) { return nil, x.callResponse(f) }, func(_ *l7.Response, err error) {
 		if x.afterResponsePhase(i, err) {
 			x.responsePhases(k + 1)
 		}
@@ -160,7 +174,7 @@ func (x *Exchange) offloadResponse(i, k int) {
 
 func (x *Exchange) offloadRetry(f *Filter, k int, e *l7.Error) {
 	allowed := false
-	x.Offload(func() (*l7.Response, error) { allowed = x.callRetry(f, e); return nil, nil }, func(_ *l7.Response, err error) {
+	x.offloadFilter(f, func() (*l7.Response, error) { allowed = x.callRetry(f, e); return nil, nil }, func(_ *l7.Response, err error) {
 		if !allowed {
 			x.Fail(e)
 			return
@@ -171,7 +185,7 @@ func (x *Exchange) offloadRetry(f *Filter, k int, e *l7.Error) {
 
 func (x *Exchange) offloadFail(i, k int) {
 	f, e := &x.chain.Filters[i], x.Failure
-	x.Offload(func() (*l7.Response, error) { return x.callFail(f, e), nil }, func(res *l7.Response, _ error) {
+	x.offloadFilter(f, func() (*l7.Response, error) { return x.callFail(f, e), nil }, func(res *l7.Response, _ error) {
 		if x.afterFailPhase(i, res) {
 			x.failPhases(k + 1)
 		}
@@ -182,8 +196,9 @@ func (x *Exchange) offloadFail(i, k int) {
 // Request phase acquired. The limit on requests bounds the number of Log phases.
 func (x *Exchange) offloadLog(f *Filter, k int) {
 	owner := stock.Of(&x.Session).ShareOwner()
-	x.Thread.Engine.Blocking.Add(owner)
-	x.startPhase(owner, func() (*l7.Response, error) { x.callLog(f); return nil, nil }, func(*l7.Response, error) { x.logPhases(k + 1) })
+	running := cmp.Or(f.blocking, &x.Thread.Engine.Blocking)
+	running.Add(owner)
+	x.startPhase(running, owner, func() (*l7.Response, error) { x.callLog(f); return nil, nil }, func(*l7.Response, error) { x.logPhases(k + 1) })
 }
 
 // If one body phase blocks, all body phases of that direction run off the loop together.
@@ -192,7 +207,8 @@ func (x *Exchange) offloadRequestBody(p []byte, end bool, trailers l7.Header) {
 	p = slices.Clone(p)
 	var out []byte
 	var e *l7.Error
-	x.Offload(func() (*l7.Response, error) { out, e = x.requestBodyPhases(p, end); return nil, nil }, func(_ *l7.Response, err error) {
+	f := x.chain.firstBlocking(x.chain.requestBody)
+	x.offloadFilter(f, func() (*l7.Response, error) { out, e = x.requestBodyPhases(p, end); return nil, nil }, func(_ *l7.Response, err error) {
 		if err != nil { // from Offload
 			e = err.(*l7.Error)
 		}
@@ -204,7 +220,8 @@ func (x *Exchange) offloadResponseBody(p []byte, end bool) {
 	p = slices.Clone(p)
 	var out []byte
 	var e *l7.Error
-	x.Offload(func() (*l7.Response, error) { out, e = x.responseBodyPhases(p, end); return nil, nil }, func(_ *l7.Response, err error) {
+	f := x.chain.firstBlocking(x.chain.responseBody)
+	x.offloadFilter(f, func() (*l7.Response, error) { out, e = x.responseBodyPhases(p, end); return nil, nil }, func(_ *l7.Response, err error) {
 		if err != nil { // from Offload
 			e = err.(*l7.Error)
 		}
@@ -213,9 +230,9 @@ func (x *Exchange) offloadResponseBody(p []byte, end bool) {
 }
 
 // runPhase runs on the goroutine.
-func (x *Exchange) runPhase(owner fairshare.Client, phase func() (*l7.Response, error), then func(*l7.Response, error)) {
+func (x *Exchange) runPhase(running *fairshare.Counter, owner fairshare.Client, phase func() (*l7.Response, error), then func(*l7.Response, error)) {
 	res, err := phase()
-	x.Thread.Engine.Blocking.Release(owner)
+	running.Release(owner)
 	x.Thread.Loop.Post(func() { x.resume(res, err, then) })
 }
 

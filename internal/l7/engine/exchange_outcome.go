@@ -101,7 +101,7 @@ func (x *Exchange) observe(result balance.Result) { x.observeFailure(result, lb.
 // observeFailure reports the result of the attempt, unless it has done so. A stream can fail after its success.
 func (x *Exchange) observeFailure(result balance.Result, reason lb.Reason) {
 	a := &x.load
-	if a.isObserved && (result != balance.Failed || a.result == balance.Failed || x.tunnel) {
+	if x.Backend.isUnlisted() || a.isObserved && (result != balance.Failed || a.result == balance.Failed || x.tunnel) {
 		return
 	}
 	o := balance.Outcome{Result: result, Latency: -1, Queued: x.queueTime, Trial: a.isTrial}
@@ -153,7 +153,7 @@ func (x *Exchange) beginLoad() {
 	if x.RequestComplete {
 		x.beginWait()
 	}
-	if x.load.wantsTunnel || b.Pool.Config.Balance == "least_request" {
+	if (x.load.wantsTunnel || b.Pool.Config.Balance == "least_request") && !b.isUnlisted() {
 		x.load.nodeCount, _ = x.Thread.Engine.Limits.Acquire(b.Load.nodeCountKey, 0)
 	}
 }

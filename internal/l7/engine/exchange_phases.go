@@ -1,6 +1,7 @@
 package engine
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
 	"runtime/debug"
@@ -104,13 +105,46 @@ func (x *Exchange) afterPickPhase(i int, b *l7.Backend, err error) bool {
 	case b == nil:
 		return true
 	default:
-		member := x.View.member(b)
-		if member == nil {
-			return true
-		}
-		x.connect(member)
+		x.followPick(b)
 	}
 	return false
+}
+
+// followPick connects to the backend that a filter has selected, and to no other: it may be the only one with a tenant's data.
+func (x *Exchange) followPick(b *l7.Backend) {
+	if b.PoolName != "" {
+		if member := x.View.member(b); member != nil {
+			x.connect(member)
+		} else {
+			x.pickAgain(fmt.Errorf("pool %q has no backend %s", b.PoolName, b.Address))
+		}
+		return
+	}
+	pool := cmp.Or(x.history.fellBackFrom, x.Pool()) // the fallback may have other TLS settings
+	if pool == nil {
+		x.failPick(errors.New("the request has no pool"))
+		return
+	}
+	x.SetPool(pool)
+	switch member := pool.byAddress[b.Address]; {
+	case member != nil && (b.ServerName == "" || member.Load.drained.Load()):
+		x.connect(member)
+	default:
+		x.connectUnlisted(pool, b.Address, b.ServerName)
+	}
+}
+
+// pickAgain follows a choice that the proxy cannot follow. The backend may have been drained just after the filter saw it,
+// so the filter gets a second chance.
+func (x *Exchange) pickAgain(why error) {
+	x.setBackend(nil)
+	if x.history.pickedAgain {
+		x.failPick(why)
+		return
+	}
+	x.history.pickedAgain = true
+	x.useState(x.Thread.Engine.View.Load())
+	x.pickPhases(0)
 }
 
 // upstreamPhases runs the Upstream phases, which edit the backend's copy of the head.

@@ -46,6 +46,8 @@ type attemptHistory struct {
 	hasSession         bool  // a cookie has named the backend of an attempt
 	sessionResponded   bool  // that backend has sent a status after which the request was retried
 	isolated           bool  // the backend closed an HTTP/2 connection during this request: the next attempt shares no connection
+	pickedAgain        bool  // a filter has selected a backend that was drained or removed
+	fellBackFrom       *Pool // the first pool, if the request has gone to its fallback
 
 	// closedIdle is the backend whose idle connection ended at this request. If the request returns to it, as one with a
 	// hash or a session does, retriedSameBackend leaves it its retry at another backend.

@@ -93,7 +93,7 @@ func (x *filterView) ConfigOf(pool *l7.Pool) *config.Pool {
 }
 
 func (x *filterView) Count(filter, event string) {
-	x.Thread.Tally.Event("lbd_filter_events_total", "filter", filter, "event", event)
+	x.Thread.Tally.FilterEvent(filter, event)
 }
 
 func (x *filterView) Observe(name string, v float64) bool { return x.Thread.Tally.Observe(name, v) }

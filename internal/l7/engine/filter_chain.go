@@ -3,6 +3,7 @@ package engine
 import (
 	"strings"
 
+	"github.com/cirque-lb/lb/internal/l7/fairshare"
 	"github.com/cirque-lb/lb/internal/l7/httpfield"
 	"github.com/cirque-lb/lb/internal/l7/route"
 	"github.com/cirque-lb/lb/internal/l7/stock"
@@ -14,8 +15,9 @@ import (
 type Filter struct {
 	stock.Filter
 	times      *telemetry.PhaseTimes
-	Stage      Stage      // nil for most filters
-	Background *l7.Filter // identifies a filter with Run or Gauges in all copies of this struct; nil for others
+	blocking   *fairshare.Counter // its phases off the loop; nil without MaxBlocking
+	Stage      Stage              // nil for most filters
+	Background *l7.Filter         // identifies a filter with Run or Gauges in all copies of this struct; nil for others
 
 	Condition *route.Condition // nil: the filter applies to all requests
 	marks     []string         // see config.FilterConditions.Marks

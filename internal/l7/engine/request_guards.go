@@ -17,6 +17,9 @@ type guards struct {
 func (x *Exchange) withoutGuarded(h l7.Header) l7.Header {
 	guards := x.View.guards
 	if x.Backend != nil {
+		if x.Backend.isUnlisted() {
+			h = x.withoutUnverified(h, guards.byPool[x.Backend.Pool.Name])
+		}
 		return x.withoutUnverified(h, guards.byAddress[x.Backend.Address])
 	}
 	// The cache builds the head before a backend is selected, perhaps by another node.

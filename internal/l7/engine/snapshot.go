@@ -3,6 +3,7 @@ package engine
 import (
 	"cmp"
 	"slices"
+	"unique"
 
 	"github.com/cirque-lb/lb"
 	"github.com/cirque-lb/lb/internal/config"
@@ -85,6 +86,11 @@ func (en *Engine) buildPool(c *config.Pool, index int, r *certs.Files) (*Pool, e
 			return old, nil
 		}
 	}
+	unlistedTLS, err := newUnlistedTLS(c, r)
+	if err != nil {
+		return nil, err
+	}
+	pool.settings, pool.unlistedTLS = unique.Make(key), unlistedTLS
 	for _, b := range c.Backends {
 		if slices.Contains(c.Names, b.Address) { // only the supervisor resolves names
 			continue

@@ -41,7 +41,11 @@ func (sb *SnapshotBuilder) Prepare(gen uint64, cfg *config.Config, files map[str
 	}
 	secrets := sb.Engine.Certificates.NewFiles(files)
 	pools := s.ByName
-	for _, c := range cfg.Pools {
+	all := cfg.Pools
+	if slices.ContainsFunc(cfg.Routes, (*config.Route).OnlyPicks) {
+		all = append(slices.Clip(all), config.DefaultPool())
+	}
+	for _, c := range all {
 		pool, err := sb.Engine.buildPool(c, len(s.Pools), secrets)
 		if err != nil {
 			return nil, fmt.Errorf("pool %s: %w", c.Name, err)
@@ -153,6 +157,9 @@ func buildRoute(c *config.Route, index int, pools map[string]*Pool, m *filterBui
 	refs := c.Split
 	if c.Pool != "" {
 		refs = []config.WeightedRef{{Pool: c.Pool, Weight: 1}}
+	}
+	if c.OnlyPicks() {
+		refs = []config.WeightedRef{{Pool: config.DefaultPool().Name, Weight: 1}}
 	}
 	for _, ref := range refs {
 		pool := pools[ref.Pool]

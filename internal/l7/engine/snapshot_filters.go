@@ -8,6 +8,7 @@ import (
 	"github.com/cirque-lb/lb/internal/config"
 	"github.com/cirque-lb/lb/internal/l7/certs"
 	"github.com/cirque-lb/lb/internal/l7/clientip"
+	"github.com/cirque-lb/lb/internal/l7/fairshare"
 	"github.com/cirque-lb/lb/internal/l7/route"
 	"github.com/cirque-lb/lb/internal/l7/stock"
 	"github.com/cirque-lb/lb/internal/netlist"
@@ -161,6 +162,9 @@ func (b *filterBuilder) build(spec *config.FilterSpec, key filterKey) (Filter, e
 	f := Filter{Filter: stock.Unpack(made)}
 	if f.Name == "" {
 		f.Name = spec.Name
+	}
+	if f.MaxBlocking > 0 {
+		f.blocking = new(fairshare.Counter)
 	}
 	if f.Share != nil {
 		var secret func() *[32]byte

@@ -2,6 +2,7 @@ package engine
 
 import (
 	"iter"
+	"slices"
 
 	"github.com/cirque-lb/lb/internal/l7/httpfield"
 )
@@ -19,6 +20,7 @@ func newGuards(s *Snapshot) *guards {
 		}
 	}
 	for pool := range s.ByName {
+		g.byPool[pool] = slices.Clone(guarded[pool]) // a filter may pick backends that it does not list
 		for address := range addressesOf(s, pool) {
 			g.byPool[pool] = httpfield.Union(g.byPool[pool], g.byAddress[address])
 		}

@@ -1,6 +1,7 @@
 package engine
 
 import (
+	"crypto/tls"
 	"errors"
 	"fmt"
 	"net/netip"
@@ -28,8 +29,32 @@ func (b *filterBuilder) listeners(s *Snapshot) error {
 				return fmt.Errorf("listener %s: %w", c.Name, err)
 			}
 		}
+		if l.Common != nil && l.Secure != nil {
+			b.Engine.addCertificateSources(l)
+		}
 	}
 	return nil
+}
+
+// addCertificateSources lets the filters of a listener supply certificates, in their order.
+func (en *Engine) addCertificateSources(l *Listener) {
+	for _, f := range slices.Backward(l.Common.Unrouted.Chain.Filters) {
+		if f.Certificate == nil {
+			continue
+		}
+		l.Secure.AskFirst(func(hello *tls.ClientHelloInfo) (c *tls.Certificate, err error) {
+			defer func() {
+				if r := recover(); r != nil {
+					err = en.Threads[0].ReportPanic(f.Name, "Certificate", r)
+				}
+			}()
+			c, err = f.Certificate(hello)
+			if err == nil && c != nil && (len(c.Certificate) == 0 || c.PrivateKey == nil) {
+				err = fmt.Errorf("filter %s returned a certificate without a chain or a key", f.Name)
+			}
+			return c, err
+		})
+	}
 }
 
 func (b *filterBuilder) common(l *config.Listener) (*Common, error) {

@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"crypto/tls"
 	"sync/atomic"
+	"unique"
 
 	"github.com/cirque-lb/lb"
 	"github.com/cirque-lb/lb/internal/config"
@@ -26,6 +27,10 @@ type Pool struct {
 	selected      atomic.Pointer[[]*Backend] // poolView.Backends of the last view with this pool, for its queue
 	checkStatuses config.Statuses            // responses with these statuses show the health checks that a backend serves
 	secrets       [32]byte                   // digest of the files for TLS
+
+	// Unlisted backends have these settings.
+	settings    unique.Handle[endpointKey]
+	unlistedTLS func() *tls.Config
 }
 
 // poolState is the part of a pool that survives reloads.
@@ -46,7 +51,7 @@ type Backend struct {
 	l7.Backend
 
 	Config   *config.Backend
-	Index    int // in Pool.Members
+	Index    int // in Pool.Members; -1 if it is unlisted
 	Pool     *Pool
 	Endpoint *Endpoint
 	Load     *load

@@ -179,7 +179,7 @@ func (x *Exchange) setSessionCookie(res *l7.Response) {
 			v, p = current, b.Pool
 		}
 	}
-	if b == nil || p == nil || b.Pool != p || p.Config.Sticky == nil {
+	if b == nil || p == nil || b.Pool != p || p.Config.Sticky == nil || b.isUnlisted() {
 		return
 	}
 	if x.kind == KindFetch || httpmsg.IsShareable(res.Header) {

@@ -43,7 +43,7 @@ func TestHeadersEditsRequests(t *testing.T) {
 				t.Fatal(err)
 			}
 			req := &l7.Request{Header: l7.Header{{Name: "x-a", Value: "1"}, {Name: "B", Value: "2"}, {Name: "x-A", Value: "3"}}}
-			if err := f.Upstream(nil, req); err != nil {
+			if err := f.Upstream(new(l7.Session), req); err != nil {
 				t.Fatal(err)
 			}
 			if diff := cmp.Diff(c.want, req.Header); diff != "" {
@@ -71,7 +71,7 @@ func TestSettingAFieldReplacesItsCGITwins(t *testing.T) {
 			t.Fatal(err)
 		}
 		req := &l7.Request{Header: l7.Header{{Name: "X_User", Value: "1"}, {Name: "X-User", Value: "2"}, {Name: "x_user", Value: "3"}}}
-		if err := f.Upstream(nil, req); err != nil {
+		if err := f.Upstream(new(l7.Session), req); err != nil {
 			t.Fatal(err)
 		}
 		if diff := cmp.Diff(c.want, req.Header); diff != "" {
@@ -87,7 +87,7 @@ func TestHeadersEditsResponsesAndHost(t *testing.T) {
 	}
 	req := &l7.Request{Host: "a.example"}
 	res := &l7.Response{Header: l7.Header{{Name: "Server", Value: "x"}}}
-	if f.Upstream(nil, req) != nil || f.Response(nil, res) != nil {
+	if f.Upstream(new(l7.Session), req) != nil || f.Response(new(l7.Session), res) != nil {
 		t.Fatal("an error")
 	}
 	if req.Host != "b.example" || len(req.Header) != 0 {
@@ -161,10 +161,11 @@ func BenchmarkHeadersSet(b *testing.B) {
 		{Name: "Accept-Encoding", Value: "x"}, {Name: "Referer", Value: "x"}, {Name: "Cookie", Value: "x"}, {Name: "Sec-Fetch-Dest", Value: "x"},
 		{Name: "If-None-Match", Value: "x"}, {Name: "X-Forwarded-For", Value: "x"}, {Name: "X-Forwarded-Proto", Value: "x"}}
 	req := &l7.Request{Header: append(make(l7.Header, 0, 16), typical...)}
+	s := new(l7.Session)
 	b.ReportAllocs()
 	for b.Loop() {
 		req.Header = req.Header[:len(typical)]
-		f.Upstream(nil, req)
+		f.Upstream(s, req)
 	}
 }
 

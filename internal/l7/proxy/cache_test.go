@@ -165,8 +165,9 @@ func TestThePlaceOfTheCacheAmongTheFilters(t *testing.T) {
 	var outer, inner atomic.Int64
 	count := func(n *atomic.Int64, name string) l7.Filter {
 		return l7.Filter{
-			Request:  func(*l7.Session) (*l7.Response, error) { n.Add(1); return nil, nil },
-			Upstream: func(_ *l7.Session, r *l7.Request) error { r.Header.Add("X-Path", name); return nil },
+			Cacheable: true,
+			Request:   func(*l7.Session) (*l7.Response, error) { n.Add(1); return nil, nil },
+			Upstream:  func(_ *l7.Session, r *l7.Request) error { r.Header.Add("X-Path", name); return nil },
 			Response: func(_ *l7.Session, r *l7.Response) error {
 				r.Header.Add("X-Way", fmt.Sprint(name, n.Load()))
 				return nil

@@ -23,7 +23,7 @@ func TestTheMemoryOfAFinishedRequestIsPoisoned(t *testing.T) {
 	t.Parallel()
 	var target string
 	var buffer []byte
-	keep := l7.Filter{Request: func(s *l7.Session) (*l7.Response, error) {
+	keep := l7.Filter{Borrows: true, Request: func(s *l7.Session) (*l7.Response, error) {
 		target = s.Request.Target
 		return &l7.Response{Status: 204}, nil
 	}}

@@ -1,6 +1,7 @@
 package proxy
 
 import (
+	"errors"
 	"testing"
 
 	"github.com/cirque-lb/lb"
@@ -10,7 +11,17 @@ import (
 
 func TestARequestThatBeganBeforeADrainAvoidsTheBackend(t *testing.T) {
 	t.Parallel()
-	first := func(s *l7.Session) (*l7.Backend, error) { return s.Pool.Backends[0], nil }
+	var picked l7.Local[bool]
+	first := func(s *l7.Session) (*l7.Backend, error) {
+		if seen := picked.Of(s); !*seen { // as if the drain came just after the filter had looked
+			*seen = true
+			return s.Pool.Backends[0], nil
+		}
+		for b := range s.Backends(s.Pool) {
+			return b, nil
+		}
+		return nil, errors.New("no usable backend")
+	}
 	for name, c := range map[string]struct {
 		pick   func(*l7.Session) (*l7.Backend, error)
 		reload bool

@@ -19,17 +19,18 @@ import (
 // may read them: the values are atomic. The loop holds mu to change the map series, and
 // reads it without mu.
 type Tally struct {
-	_          [64]byte // separates the cache lines of threads
-	mu         sync.Mutex
-	LastSeries *series // of the last request, which the next one nearly always needs as well
-	series     map[seriesKey]*series
-	events     map[eventKey]uint64              // guarded by mu
-	values     map[string]*values               // of filters; guarded by mu
-	canaries   map[string]*stats.CanaryOutcomes // by config.Promote.ID; guarded by mu
-	routes     slots[config.Route]
-	hosts      slots[route.HostID]
-	failures   failures
-	_          [64]byte
+	_            [64]byte // separates the cache lines of threads
+	mu           sync.Mutex
+	LastSeries   *series // of the last request, which the next one nearly always needs as well
+	series       map[seriesKey]*series
+	events       map[eventKey]uint64              // guarded by mu
+	filterEvents map[[2]string]*uint64            // by filter and event; guarded by mu
+	values       map[string]*values               // of filters; guarded by mu
+	canaries     map[string]*stats.CanaryOutcomes // by config.Promote.ID; guarded by mu
+	routes       slots[config.Route]
+	hosts        slots[route.HostID]
+	failures     failures
+	_            [64]byte
 }
 
 // seriesKey has the labels of a series.
@@ -139,10 +140,33 @@ func (t *Tally) Event(name, label, value, label2, value2 string) {
 		t.events = map[eventKey]uint64{}
 	}
 	if len(t.events) >= maxSeries && t.events[key] == 0 {
-		return // a filter uses variable names
+		return
 	}
 	t.events[key]++
 }
+
+// FilterEvent implements l7.Session.Count. The names may point into a request, and a client may have chosen them. So it
+// copies them, and they have their own bound.
+func (t *Tally) FilterEvent(filter, event string) {
+	key := [2]string{asLabel(filter), asLabel(event)}
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	if t.filterEvents[key] == nil && len(t.filterEvents) >= maxSeries {
+		key = [2]string{"lbd", "event_dropped"}
+	}
+	count := t.filterEvents[key]
+	if count == nil {
+		if t.filterEvents == nil {
+			t.filterEvents = map[[2]string]*uint64{}
+		}
+		count = new(uint64)
+		t.filterEvents[[2]string{strings.Clone(key[0]), strings.Clone(key[1])}] = count
+	}
+	*count++
+}
+
+// asLabel returns the first 128 bytes of a text, as the valid UTF-8 that Prometheus requires.
+func asLabel(text string) string { return strings.ToValidUTF8(text[:min(len(text), 128)], "?") }
 
 // histogramBounds are the upper bounds of the buckets, in seconds.
 var histogramBounds = stats.TimingBounds
@@ -226,6 +250,9 @@ func Samples(tallies []*Tally) []stats.Sample {
 			s.addTo(Entry(requests, key), Entry(bytes, key))
 			Entry(totals, key).add(&s.total)
 			Entry(firstBytes, key.pool).add(&s.firstByte)
+		}
+		for key, n := range t.filterEvents {
+			events[eventKey{"lbd_filter_events_total", "filter", key[0], "event", key[1]}] += *n
 		}
 		for key, n := range t.events {
 			events[key] += n

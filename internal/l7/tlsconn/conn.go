@@ -2,6 +2,7 @@ package tlsconn
 
 import (
 	"cmp"
+	"context"
 	"crypto/tls"
 	"crypto/x509"
 	"errors"
@@ -85,7 +86,9 @@ func Accept(l *loop.Loop, gate *fairshare.Gate, raw *loop.Conn, config *tls.Conf
 		c.Wire.capture, c.Wire.config, config = new(tlsrecord.Capture), config, capturing
 	}
 	c.conn = tls.Server(c.Wire, config)
-	go c.handshake()
+	ctx, cancel := context.WithCancel(context.Background())
+	c.Wire.cancel = cancel
+	go c.handshake(ctx)
 	return c
 }
 
@@ -113,7 +116,7 @@ func Dial(l *loop.Loop, gate *fairshare.Gate, raw *loop.Conn, config *tls.Config
 	if config.Renegotiation != tls.RenegotiateNever {
 		c.records = new(recordScanner)
 	}
-	go c.handshake()
+	go c.handshake(context.Background())
 	return c
 }
 
@@ -130,10 +133,10 @@ func (c *Conn) Protocol() string { return c.State().NegotiatedProtocol }
 
 // handshake runs on its own goroutine until the handshake ends, fails or is interrupted by
 // a timeout or Close.
-func (c *Conn) handshake() {
+func (c *Conn) handshake(ctx context.Context) {
 	err := c.Wire.AcquireSlot()
 	if err == nil {
-		err = c.conn.Handshake()
+		err = c.conn.HandshakeContext(ctx)
 	}
 	c.Wire.ReleaseSlot()
 	if err != nil {
@@ -149,7 +152,7 @@ func (c *Conn) handshakeDone(err error) {
 		return
 	}
 	c.Wire.flush()
-	c.Wire.open = true
+	c.Wire.open, c.Wire.cancel = true, nil
 	done := c.onHandshake
 	c.onHandshake = nil
 	if err != nil {
@@ -472,6 +475,9 @@ func (c *Conn) Closed() bool { return c.raw.Closed() }
 
 // Release aborts a handshake in progress and returns the buffers.
 func (c *Conn) Release() {
+	if c.state == tlsHandshaking && c.Wire.cancel != nil {
+		c.Wire.cancel()
+	}
 	if c.state == tlsHandshaking || c.state == tlsRenegotiating {
 		c.Wire.failReads(net.ErrClosed)
 	}

@@ -22,8 +22,9 @@ type Wire struct {
 	limiter  *fairshare.Gate // used by the handshake's goroutine only, like hasSlot
 	hasSlot  bool
 	isServer bool
-	Value    any              // of Accept
-	Owner    fairshare.Client // zero for a backend
+	Value    any                // of Accept
+	Owner    fairshare.Client   // zero for a backend
+	cancel   context.CancelFunc // ends the context of a server's callbacks; nil after the handshake
 
 	capture  *tlsrecord.Capture // nil after the handshake, and if the record layer is off
 	config   *tls.Config        // of Accept, see capturing
@@ -246,7 +247,7 @@ func (w *Wire) copyBorrowed() {
 // the socket and enforces timeouts.
 func (w *Wire) Close() error                     { return nil }
 func (w *Wire) LocalAddr() net.Addr              { return memoryAddr{} }
-func (w *Wire) RemoteAddr() net.Addr             { return memoryAddr{} }
+func (w *Wire) RemoteAddr() net.Addr             { return net.TCPAddrFromAddrPort(w.Owner.Connection) }
 func (w *Wire) SetDeadline(time.Time) error      { return nil }
 func (w *Wire) SetReadDeadline(time.Time) error  { return nil }
 func (w *Wire) SetWriteDeadline(time.Time) error { return nil }

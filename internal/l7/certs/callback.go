@@ -1,0 +1,49 @@
+package certs
+
+import (
+	"crypto/tls"
+	"net"
+
+	"github.com/cirque-lb/lb/internal/l7/fairshare"
+	"github.com/cirque-lb/lb/internal/l7/tlsconn"
+)
+
+// maxCallbacks is how many handshakes of a worker wait for a program before only the clients with few of them get more.
+const maxCallbacks = 1024
+
+// AskFirst puts a program's source of certificates before the others; see l7.Filter.Certificate. Call it before the first
+// handshake.
+func (s *Server) AskFirst(get func(*tls.ClientHelloInfo) (*tls.Certificate, error)) {
+	next := s.config.GetCertificate
+	s.config.GetCertificate = func(hello *tls.ClientHelloInfo) (*tls.Certificate, error) {
+		c, err := s.store.ask(get, hello)
+		if c != nil || err != nil {
+			return c, err
+		}
+		return next(hello)
+	}
+}
+
+// ask calls a program. Meanwhile the handshake gives up its turn at the CPU, so that a slow database delays no other client.
+func (st *Store) ask(get func(*tls.ClientHelloInfo) (*tls.Certificate, error), hello *tls.ClientHelloInfo) (*tls.Certificate, error) {
+	var owner fairshare.Client
+	wire, isTCP := hello.Conn.(*tlsconn.Wire)
+	if isTCP {
+		owner = wire.Owner
+	} else {
+		owner = fairshare.Of(hello.Conn.RemoteAddr().(*net.UDPAddr).AddrPort())
+	}
+	if !st.callbacks.Acquire(owner, maxCallbacks) {
+		return nil, tlsconn.ErrTooManyHandshakes
+	}
+	defer st.callbacks.Release(owner)
+	if !isTCP { // QUIC takes its turn only for the signature
+		return get(hello)
+	}
+	wire.ReleaseSlot()
+	c, err := get(hello)
+	if err != nil {
+		return nil, err
+	}
+	return c, wire.AcquireSlot()
+}

@@ -1,0 +1,293 @@
+package engine
+
+import (
+	"cmp"
+	"context"
+	"crypto/tls"
+	"errors"
+	"fmt"
+	"math"
+	"net"
+	"net/netip"
+	"slices"
+	"strconv"
+	"strings"
+	"sync"
+	"sync/atomic"
+	"time"
+	"unique"
+
+	"github.com/cirque-lb/lb"
+	"github.com/cirque-lb/lb/internal/config"
+	"github.com/cirque-lb/lb/internal/l7/certs"
+	"github.com/cirque-lb/lb/internal/l7/fairshare"
+	"github.com/cirque-lb/lb/l7"
+)
+
+// A Pick phase may return an address that no pool lists. Such a backend borrows the settings of the request's pool, but is
+// no member: the balancer, ejection and the metrics of backends do not know it. The engine remembers it only to reuse its
+// connections, so it may forget one at any time.
+
+const (
+	maxUnlisted      = 32768            // backends that a worker remembers
+	unlistedLifetime = 10 * time.Second // without a request or a connection
+	evictionSample   = 8                // a full table forgets the least recently used of so many random entries
+	nameLifetime     = 10 * time.Second // after which a name is resolved again; package net does not report TTLs
+	maxLookups       = 4096             // requests that wait for a name
+)
+
+// unlistedTable has the unlisted backends of all pools. The zero value is ready to use, also concurrently.
+type unlistedTable struct {
+	lookups fairshare.Counter
+
+	mu      sync.RWMutex // guards the fields below
+	entries map[unlistedKey]*unlistedEntry
+	closing []*Endpoint // forgotten, but with connections that the threads must close
+}
+
+type unlistedKey struct {
+	pool                *poolState
+	settings            unique.Handle[endpointKey]
+	address, serverName string
+}
+
+type unlistedEntry struct {
+	backend    atomic.Pointer[Backend]
+	usedAt     atomic.Int64 // loop time, accurate to a second
+	resolvedAt atomic.Int64 // loop time
+	isName     bool
+}
+
+// connectUnlisted continues an attempt with a backend that a filter has described.
+func (x *Exchange) connectUnlisted(pool *Pool, address, serverName string) {
+	table, now := &x.Thread.Engine.unlisted, x.Thread.Loop.Now()
+	known := table.find(unlistedKey{pool.poolState, pool.settings, address, serverName}, now)
+	if known != nil && !known.claimLookup(now) {
+		x.connect(known.backendIn(pool))
+		return
+	}
+	key := unlistedKey{pool.poolState, pool.settings, strings.Clone(address), strings.Clone(serverName)}
+	_, notIP := netip.ParseAddrPort(address)
+	if notIP == nil || strings.HasPrefix(address, "unix:") {
+		x.connectNew(pool, key, config.Backend{Address: key.address})
+		return
+	}
+	x.resolveUnlisted(pool, key, known)
+}
+
+// resolveUnlisted looks a name up off the loop, and connects. known has the previous result, or is nil.
+func (x *Exchange) resolveUnlisted(pool *Pool, key unlistedKey, known *unlistedEntry) {
+	host, service, _ := net.SplitHostPort(key.address)
+	port, err := strconv.ParseUint(service, 10, 16)
+	if err != nil || host == "" {
+		x.failPick(fmt.Errorf("%q is neither HOST:PORT nor unix:PATH", key.address))
+		return
+	}
+	var found []netip.Addr
+	lookUp := func() (_ *l7.Response, err error) {
+		ctx, cancel := context.WithTimeout(x.Session.Context(), pool.Config.Connections.ConnectTimeout)
+		defer cancel()
+		found, err = net.DefaultResolver.LookupNetIP(ctx, "ip", host)
+		return nil, err
+	}
+	x.offloadWithin(&x.Thread.Engine.unlisted.lookups, maxLookups, lookUp, func(_ *l7.Response, err error) {
+		var previous *Endpoint
+		if known != nil {
+			previous = known.backend.Load().Endpoint
+		}
+		dns, isDNS := errors.AsType[*net.DNSError](err)
+		switch {
+		case err == nil:
+			x.connectNew(pool, key, selectAddress(found, uint16(port), previous))
+		case known != nil && !(isDNS && dns.IsNotFound): // an outage of DNS is none of the backend
+			x.connect(known.backendIn(pool))
+		default:
+			x.Thread.Engine.unlisted.forget(key, x.Thread.Loop.Now())
+			x.failPick(err)
+		}
+	})
+}
+
+// selectAddress returns one of the addresses of a name. It keeps the previous one, unless a connection to that has failed:
+// then it takes the next.
+func selectAddress(all []netip.Addr, port uint16, previous *Endpoint) config.Backend {
+	for i := range all {
+		all[i] = all[i].Unmap()
+	}
+	slices.SortFunc(all, netip.Addr.Compare) // IPv4 first; servers rotate their answers
+	at := 0
+	if previous != nil {
+		at = slices.Index(all, previous.Remote.Addr.Addr())
+		if at < 0 || previous.Reachability.IsAvoided() {
+			at = (at + 1) % len(all)
+		}
+	}
+	return config.Backend{Address: netip.AddrPortFrom(all[at], port).String()}
+}
+
+// connectNew remembers a backend whose IP address or path is that of c, and connects to it.
+func (x *Exchange) connectNew(pool *Pool, key unlistedKey, c config.Backend) {
+	settings := key.settings.Value()
+	settings.Address = c.Address
+	settings.namedByHost = settings.namedByHost && key.serverName == ""
+	settings.noTLS = settings.noTLS && key.serverName == ""
+	e, err := newEndpoint(settings, len(x.Thread.Engine.Threads))
+	if err != nil {
+		x.failPick(err)
+		return
+	}
+	if !settings.noTLS {
+		host, _, _ := net.SplitHostPort(key.address) // a path has none
+		e.secure = &clientTLS{pool.unlistedTLS().Clone()}
+		e.secure.config.ServerName = cmp.Or(key.serverName, settings.tls.ServerName, host)
+	}
+	entry := &unlistedEntry{isName: c.Address != key.address}
+	entry.backend.Store(&Backend{
+		Backend: l7.Backend{Address: key.address, ServerName: key.serverName},
+		Config:  &c, Index: -1, Pool: pool, Endpoint: e, Load: new(load),
+	})
+	x.connect(x.Thread.Engine.unlisted.add(key, entry, x.Thread.Loop.Now()).backendIn(pool))
+}
+
+// failPick ends a request whose backend a filter has selected in vain.
+func (x *Exchange) failPick(err error) {
+	x.Fail(&l7.Error{Status: 503, Reason: lb.NoHealthyBackend, Err: fmt.Errorf("the backend that a filter picked: %w", err)})
+}
+
+func (b *Backend) isUnlisted() bool { return b.Index < 0 }
+
+// unlistedSessions is how many TLS sessions the unlisted backends of a pool keep for resumption.
+const unlistedSessions = 4096
+
+// newUnlistedTLS returns a function that returns the TLS settings of a pool's unlisted backends, without a server name.
+// Most pools never need them.
+func newUnlistedTLS(c *config.Pool, files *certs.Files) (func() *tls.Config, error) {
+	var own *tls.Config
+	if c.TLS != nil {
+		var err error
+		own, err = files.ClientConfig(c.TLS, c.Protocol, "")
+		if err != nil {
+			return nil, err
+		}
+	}
+	return sync.OnceValue(func() *tls.Config {
+		settings := cmp.Or(own, certs.DefaultClientConfig(c.Protocol))
+		settings.ClientSessionCache = tls.NewLRUClientSessionCache(unlistedSessions)
+		return settings
+	}), nil
+}
+
+// claimLookup reports whether this request must resolve the name again. While the address works, only one request waits for that.
+func (e *unlistedEntry) claimLookup(now time.Duration) bool {
+	if !e.isName {
+		return false
+	}
+	last := e.resolvedAt.Load()
+	return e.backend.Load().isAvoided() || now-time.Duration(last) >= nameLifetime && e.resolvedAt.CompareAndSwap(last, int64(now))
+}
+
+// backendIn returns the backend with the limits of this version of its pool. Its connections survive a reload.
+func (e *unlistedEntry) backendIn(pool *Pool) *Backend {
+	b := e.backend.Load()
+	if b.Pool != pool {
+		b = new(*b)
+		b.Pool = pool
+		e.backend.Store(b)
+	}
+	return b
+}
+
+func (t *unlistedTable) find(key unlistedKey, now time.Duration) *unlistedEntry {
+	t.mu.RLock()
+	e := t.entries[key]
+	t.mu.RUnlock()
+	if e != nil && now-time.Duration(e.usedAt.Load()) > time.Second {
+		e.usedAt.Store(int64(now))
+	}
+	return e
+}
+
+// add stores an entry and returns it, or returns an earlier one that leads to the same address.
+func (t *unlistedTable) add(key unlistedKey, e *unlistedEntry, now time.Duration) *unlistedEntry {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	switch old := t.entries[key]; {
+	case old != nil && old.backend.Load().Endpoint.Key == e.backend.Load().Endpoint.Key:
+		return old
+	case old != nil:
+		t.remove(key, now)
+	case len(t.entries) >= maxUnlisted:
+		t.remove(t.victim(), now)
+	case t.entries == nil:
+		t.entries = map[unlistedKey]*unlistedEntry{}
+	}
+	e.usedAt.Store(int64(now))
+	e.resolvedAt.Store(int64(now))
+	t.entries[key] = e
+	return e
+}
+
+// victim approximates the least recently used entry, as Redis does. The order of a map is random. The caller holds mu.
+func (t *unlistedTable) victim() (oldest unlistedKey) {
+	left, least := evictionSample, int64(math.MaxInt64)
+	for key, e := range t.entries {
+		if at := e.usedAt.Load(); at < least {
+			oldest, least = key, at
+		}
+		left--
+		if left == 0 {
+			break
+		}
+	}
+	return oldest
+}
+
+func (t *unlistedTable) forget(key unlistedKey, now time.Duration) {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	if t.entries[key] != nil {
+		t.remove(key, now)
+	}
+}
+
+// remove forgets an entry. Its requests continue, and then their connections close. The caller holds mu.
+func (t *unlistedTable) remove(key unlistedKey, now time.Duration) {
+	e := t.entries[key].backend.Load().Endpoint
+	delete(t.entries, key)
+	e.Retired.Store(true)
+	e.staleBefore.Store(int64(now))
+	if e.Open.Load() > 0 {
+		t.closing = append(t.closing, e)
+	}
+}
+
+// collect forgets unused entries, and returns the endpoints that have connections.
+func (t *unlistedTable) collect(now time.Duration) (open []*Endpoint) {
+	var unused []unlistedKey
+	t.mu.RLock()
+	for key, entry := range t.entries {
+		if e := entry.backend.Load().Endpoint; e.Open.Load() > 0 {
+			open = append(open, e)
+		} else if now-time.Duration(entry.usedAt.Load()) > unlistedLifetime {
+			unused = append(unused, key)
+		}
+	}
+	t.mu.RUnlock()
+	for _, key := range unused {
+		t.forget(key, now)
+	}
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	t.closing = slices.DeleteFunc(t.closing, func(e *Endpoint) bool { return e.Open.Load() == 0 })
+	return append(open, t.closing...)
+}
+
+// collectUnlisted lets the threads sweep the idle connections to unlisted backends.
+func (en *Engine) collectUnlisted() {
+	open := en.unlisted.collect(en.Threads[0].Loop.Clock())
+	en.mu.Lock()
+	defer en.mu.Unlock()
+	if all := *en.EndpointList.Load(); len(open) > 0 || len(all) > en.listedEndpoints {
+		en.EndpointList.Store(new(slices.Concat(all[:en.listedEndpoints], open)))
+	}
+}
