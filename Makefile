@@ -80,6 +80,7 @@ fuzz: ## every fuzz target for 30 s (FUZZTIME)
 generate: ## all derived files; after a change in bpf/ it needs clang-19 and llvm-19
 	$(GO) test -vet=off ./bpf -run BuiltFromTheseSources >/dev/null || $(GO) generate ./bpf
 	$(GO) test -vet=off ./internal/config -run Descriptions -update
+	UPDATE=1 $(GO) test -vet=off -count=1 ./internal/config/generate
 	UPDATE=1 $(GO) test -vet=off -count=1 ./daemon ./cmd/lbctl ./internal/admin -run 'TheManualIs|TheReferenceIs|TheFullExample|ThePageOfMetrics'
 	$(GO) run ./test/lab vagrantfile >vagrant/Vagrantfile
 

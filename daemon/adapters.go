@@ -20,6 +20,7 @@ import (
 	"github.com/cirque-lb/lb/daemon/internal/supervisor"
 	"github.com/cirque-lb/lb/health"
 	"github.com/cirque-lb/lb/internal/config"
+	"github.com/cirque-lb/lb/internal/state"
 	"github.com/cirque-lb/lb/internal/steering"
 	"github.com/cirque-lb/lb/l4"
 )
@@ -37,13 +38,21 @@ func (f *supervisorAdapter) Apply(ctx context.Context, u node.Update) error {
 	if err := f.Supervisor.Apply(ctx, supervisor.Update{
 		Generation: u.Generation, File: u.File, Document: u.Document, Files: u.Files, Config: u.Config, Drained: u.Drained, State: u.State, Persist: u.Persist, Built: u.Built,
 		BeforeAccept: u.BeforeAccept, Rehearsal: u.Rehearsal,
+		FullState: func() state.State {
+			f.setLast(u) // the monitor reads it for its targets
+			return u.FullState()
+		},
 	}); err != nil || u.Rehearsal {
 		return err
 	}
+	f.setLast(u)
+	return nil
+}
+
+func (f *supervisorAdapter) setLast(u node.Update) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	f.applied = u
-	return nil
 }
 
 func (f *supervisorAdapter) Adopted() map[string][]byte {

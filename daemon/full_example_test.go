@@ -33,6 +33,8 @@ func TestTheFullExampleHasEveryKeyAndItsMeaning(t *testing.T) {
 	for _, w := range r.rows {
 		line, found := e.lines[w.path]
 		switch other := explained[line]; {
+		case needsProgram(w.path):
+			continue
 		case !found:
 			t.Errorf("%s: the example lacks %s", fullExample, w.path)
 			continue
@@ -45,6 +47,9 @@ func TestTheFullExampleHasEveryKeyAndItsMeaning(t *testing.T) {
 	}
 	manual.Check(t, fullExample, []byte(strings.Join(lines, "\n")))
 }
+
+// needsProgram reports whether stock lbd rejects each value of a key.
+func needsProgram(path string) bool { return strings.HasSuffix(path, ".func") }
 
 // example has the first line and value of each key in a document.
 type example struct {

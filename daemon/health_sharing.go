@@ -87,6 +87,11 @@ func (d *daemon) runHealthFile(ctx context.Context) error {
 	ejected, failures := ejections{}, map[string]uint64{}
 	var kept string
 	keep := func() {
+		select {
+		case <-d.node.Serving():
+		default: // the monitor has no targets yet, and after a failed start the next supervisor needs the saved results
+			return
+		}
 		text := string(d.monitor.Save())
 		if text == kept {
 			return

@@ -25,16 +25,8 @@ import (
 	"github.com/cirque-lb/lb/daemon/internal/node"
 	"github.com/cirque-lb/lb/daemon/internal/supervisor"
 	"github.com/cirque-lb/lb/internal/config"
-	"github.com/cirque-lb/lb/internal/l7/filter"
-	"github.com/cirque-lb/lb/internal/l7/stock"
 	"github.com/cirque-lb/lb/internal/manual"
 	"github.com/cirque-lb/lb/internal/words"
-)
-
-// Arguments of Main. Nothing reads them before Main has written them.
-var (
-	version string
-	filters map[string]stock.Builder
 )
 
 // Exit codes of lbd. lbctl has more.
@@ -54,17 +46,26 @@ type codedError struct {
 
 func (c codedError) Unwrap() error { return c.error }
 
-// Main parses the command line, runs the program, and exits the process.
+// Main runs the program, and exits the process when it ends. The command line has the subcommands of lbd, such as run and
+// validate.
+//
+// A program can have flags of its own: call flag.Parse before Main, and write them before the subcommand, if any. Other
+// parsers of the command line do not work, because the daemon starts its workers with further arguments.
 func Main(p Program) {
-	version, filters = p.Version, filter.With(p.Filters)
+	if err := setUp(p); err != nil {
+		journal.Print(os.Stderr, slog.LevelError, err.Error())
+		os.Exit(exitConfig)
+	}
 	acceptNegativeSerials()
 	root := newRoot()
+	root.SetArgs(commandLine())
 	manual.Completion(root)
 	if c, err := root.ExecuteC(); err != nil {
 		text, code := describeError(err, c.Name())
 		journal.Print(os.Stderr, slog.LevelError, text)
 		os.Exit(code)
 	}
+	os.Exit(0)
 }
 
 // documentAdvice follows the errors of a saved document, which lbd validate does not read.
@@ -97,6 +98,8 @@ func describeError(err error, command string) (string, int) {
 	var c codedError
 	var locked *supervisor.LockedError
 	switch {
+	case errors.As(err, &es) && compiled != nil:
+		return located(es).Error(), exitConfig
 	case errors.As(err, &es) && node.InDocument(es):
 		return describeDocument(es), exitConfig
 	case errors.As(err, &es) && (command == "validate" || command == "run" && mayQuote(es)):
@@ -168,6 +171,9 @@ func usage(check cobra.PositionalArgs) cobra.PositionalArgs {
 
 // configFlag adds the flag -c.
 func configFlag(c *cobra.Command) *string {
+	if compiled != nil {
+		return &compiledFile
+	}
 	return c.Flags().StringP("config", "c", "/etc/lbd/lbd.yaml", "path of the configuration `file`")
 }
 
@@ -183,8 +189,8 @@ func newVersion() *cobra.Command {
 
 // thisVersion returns the version from the linker, or the revision of the build.
 func thisVersion() string {
-	if version != "" {
-		return version
+	if thisProgram.Version != "" {
+		return thisProgram.Version
 	}
 	if info, ok := debug.ReadBuildInfo(); ok {
 		for _, s := range info.Settings {

@@ -37,12 +37,17 @@ import (
 // loadState reads the configuration file and the state in data_dir. If another lbd uses the
 // same file, the error names that process.
 func loadState(file string) (*node.State, error) {
-	load := func() (*node.State, error) { return node.Load(file, stock.Check(filters)) }
+	load := func() (*node.State, error) {
+		if compiled != nil {
+			return node.LoadCompiled(file, compiled.Text, stock.Check(filters))
+		}
+		return node.Load(file, stock.Check(filters))
+	}
 	state, err := load()
 	if !errors.Is(err, node.ErrLocked) {
 		return state, err
 	}
-	text, unread := node.ReadSettings(file)
+	text, unread := readSettings(file)
 	if c, rejected := parse(file, text); unread == nil && rejected == nil {
 		lock, taken := supervisor.Lock(c.Node.RunDir)
 		if taken != nil {
@@ -102,11 +107,16 @@ func (d *daemon) open() error {
 	if err != nil {
 		return err
 	}
+	restarted := os.Remove(d.renewalFile()) == nil
 	workers, err := supervisor.Open(context.Background(), supervisor.Options{
-		RunDir: c.Node.RunDir, DataDir: c.Node.DataDir, Binary: d.binary, Version: thisVersion(), Parse: parse, Log: d.log, Tickets: ticketSecrets(keys),
+		RunDir: c.Node.RunDir, DataDir: c.Node.DataDir, Binary: d.binary, Version: thisVersion(), Parse: parseAdopted, Log: d.log, Tickets: ticketSecrets(keys),
+		Flags: ownFlags, Launch: workerLaunch(), Compiled: compiled != nil, ReplaceAdopted: restarted || compiled != nil && d.handover.revocable(),
 	})
 	if err != nil {
 		return err
+	}
+	if d.handover != nil && d.handover.EmptyCache {
+		workers.EmptyCache()
 	}
 	d.supervisor = &supervisorAdapter{Supervisor: workers}
 	d.audit = admin.OpenAuditLog(filepath.Join(c.Node.DataDir, "audit.log"))
@@ -125,9 +135,11 @@ func (d *daemon) open() error {
 	note := func(e lb.Event) { d.node.Note(e) } // the node exists before the first event
 	d.speaker = bgp.NewSpeaker(note)
 	d.roleChanged = make(chan struct{}, 1)
-	d.monitor = health.New(health.Options{Changed: d.healthChanged, Served: workers.Served, Excluded: d.isExcluded, ProbePath: d.probePath, DialPath: d.dialPath})
+	d.monitor = health.New(health.Options{
+		Changed: d.healthChanged, Served: workers.Served, Excluded: d.isExcluded, ProbePath: d.probePath, DialPath: d.dialPath, Funcs: thisProgram.Checks,
+	})
 	d.loadHealthFile()
-	d.discovery = discover.New(discover.Options{Note: note})
+	d.discovery = discover.New(discover.Options{Note: note, Funcs: thisProgram.Discover})
 	d.traffic = readiness.NewTraffic((&trafficCounter{daemon: d}).take, func() { d.node.Wake() })
 	if c.Cluster != nil {
 		d.identity = d.bootID()

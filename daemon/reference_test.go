@@ -183,7 +183,7 @@ func TestTheReferenceIsThatOfTheSchema(t *testing.T) {
 			return strings.HasPrefix(other.path, w.path+".") || strings.HasPrefix(other.path, w.path+"[]")
 		})
 		// grpc_web has no settings, and the description of include has its example.
-		if !hasKeys && w.example == "" && w.path != "routes[].filters[].grpc_web" && w.path != "include" {
+		if !hasKeys && w.example == "" && w.path != "routes[].filters[].grpc_web" && w.path != "include" && !needsProgram(w.path) {
 			t.Errorf("%s needs a short value in %s, as its example", w.path, fullExample)
 		}
 	}

@@ -60,7 +60,7 @@ therefore fails in that case.`,
 // adminSocket returns the path of the admin API of the lbd that runs with a file, and the
 // error of the file. An invalid file may still have valid settings with the path.
 func adminSocket(file string) (socket string, rejected error) {
-	text, rejected := node.ReadSettings(file)
+	text, rejected := readSettings(file)
 	if rejected == nil {
 		_, rejected = parse(file, text)
 	}
@@ -107,7 +107,7 @@ func (d *daemon) reload(ctx context.Context, a api.ChangeOptions) (api.ChangeRes
 		return api.ChangeResult{}, err
 	}
 	d.log.Info("the reload needs new processes", "keys", strings.Join(done.Upgrade, ", "), "by", a.By)
-	d.replaceBy(&successor{program, &pendingReload{Request: a.Request, By: a.By, Back: d.node.SavedGeneration()}})
+	d.replaceBy(&successor{program: program, reload: &pendingReload{Request: a.Request, By: a.By, Back: d.node.SavedGeneration()}})
 	return done, nil
 }
 

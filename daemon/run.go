@@ -126,7 +126,7 @@ func run(file string) error {
 		}
 		previous.Signals = nil // revert adds those that are still queued
 	}
-	return previous.revert(start(file, previous, signals), signals)
+	return previous.revert(located(start(file, previous, signals)), signals)
 }
 
 // start opens all parts and serves. If it fails before the node serves, the caller restores

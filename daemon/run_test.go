@@ -37,10 +37,13 @@ func TestMain(m *testing.M) {
 	if len(os.Args) > 1 && os.Args[1] == "goback" {
 		goBack()
 	}
+	if len(os.Args) > 1 && os.Args[1] == "-site" {
+		mainOfProgram()
+	}
 	if len(os.Args) > 1 && slices.Contains([]string{"run", "worker", "preflight", "guard", "validate", "reload", "version", "detach", "agent", "bogus"}, os.Args[1]) {
 		failSyncs()
 		skewClock()
-		Main(Program{Filters: offered()})
+		Main(Program{Filters: offered(), Processes: 2, ClearEnv: true})
 		return
 	}
 	if os.Getenv(tracerEnv) != "" {

@@ -67,19 +67,15 @@ func (d *daemon) prepareRestart(ctx context.Context) bool {
 	defer cancel()
 	program, err := os.Open(d.binary)
 	if err == nil {
-		err = d.preflight(ctx, program)
+		err = d.preflight(ctx, program, new(preflightReply))
 		program.Close()
 	}
-	if errors.Is(err, errVersions) || d.directoriesChange() {
+	if errors.Is(err, errVersions) || errors.Is(err, errFixed) || d.directoriesChange() {
 		d.log.Warn("restart: stopping the workers, because the next lbd cannot take them over", "err", err)
 		return false
 	}
-	options := api.ChangeOptions{By: "systemctl restart"}
 	if err == nil {
-		err = d.node.ReloadBeforeRestart(ctx, options)
-	}
-	if err == nil {
-		err = d.node.Upgrade(ctx, "", options)
+		err = d.renewWorkers(ctx)
 	}
 	if err != nil {
 		d.log.Error("restart: taking over the workers of the previous lbd", "err", err)
@@ -88,10 +84,26 @@ func (d *daemon) prepareRestart(ctx context.Context) bool {
 	return true
 }
 
+// renewWorkers replaces the workers for a restart. It leaves that to the next supervisor if they need its configuration,
+// or its environment, which systemd reads again.
+func (d *daemon) renewWorkers(ctx context.Context) error {
+	if compiled != nil || !thisProgram.ClearEnv {
+		return os.WriteFile(d.renewalFile(), nil, 0o600)
+	}
+	options := api.ChangeOptions{By: "systemctl restart"}
+	if err := d.node.ReloadBeforeRestart(ctx, options); err != nil {
+		return err
+	}
+	return d.node.Upgrade(ctx, "", options)
+}
+
+// renewalFile exists while the next supervisor is to replace the workers.
+func (d *daemon) renewalFile() string { return filepath.Join(d.config.Node.RunDir, "replace-workers") }
+
 // directoriesChange reports whether the file on disk has other directories for workers or
 // maps, so that the next supervisor would not find them.
 func (d *daemon) directoriesChange() bool {
-	text, err := os.ReadFile(d.file)
+	text, err := readMainFile(d.file)
 	if err != nil {
 		return false
 	}

@@ -7,8 +7,11 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
+	"maps"
 	"os"
 	"os/exec"
+	"path/filepath"
+	"slices"
 	"strings"
 	"syscall"
 	"time"
@@ -18,7 +21,9 @@ import (
 	"github.com/cirque-lb/lb"
 	"github.com/cirque-lb/lb/daemon/internal/control"
 	"github.com/cirque-lb/lb/daemon/internal/node"
+	"github.com/cirque-lb/lb/daemon/internal/supervisor"
 	"github.com/cirque-lb/lb/internal/api"
+	"github.com/cirque-lb/lb/internal/config"
 	"github.com/cirque-lb/lb/internal/l7/proxy"
 	"github.com/cirque-lb/lb/internal/privilege"
 	"github.com/cirque-lb/lb/internal/words"
@@ -35,15 +40,36 @@ type preflightReply struct {
 	Control  int    `json:"control"`        // oldest version of the control protocol
 	Newest   int    `json:"control_newest"` // 0: the same
 	Cache    int    `json:"cache"`
+
+	Launch supervisor.Launch `json:"launch,omitzero"`
+	Fixed  map[string]string `json:"fixed,omitempty"` // see fixedSettings; only with a Program.Config
 }
+
+// fixedSettings returns the values by which a supervisor finds the workers and the state of the previous one.
+func fixedSettings(c *config.Config) map[string]string {
+	if compiled == nil {
+		return nil
+	}
+	return map[string]string{
+		"Node.Name": c.Node.Name, "Node.RunDir": c.Node.RunDir, "Node.DataDir": c.Node.DataDir, "Admin.Socket": c.Admin.Socket, "Fastpath.Pins": c.Fastpath.Pins,
+	}
+}
+
+var (
+	errOtherKind = errors.New("only one of the two programs has a Program.Config, so stop one and start the other")
+	errFixed     = errors.New("the change needs a restart")
+)
 
 // newPreflight returns the command that the running supervisor executes with the next
 // binary.
 func newPreflight() *cobra.Command {
 	c := &cobra.Command{Use: "preflight", Hidden: true, Args: usage(cobra.NoArgs)}
-	file := configFlag(c)
+	file := c.Flags().StringP("config", "c", "", "")
 	c.RunE = func(c *cobra.Command, _ []string) error {
-		text, err := os.ReadFile(*file)
+		if (compiled != nil) != (filepath.Base(*file) == compiledName) {
+			return errOtherKind
+		}
+		text, err := readMainFile(*file)
 		if err != nil {
 			return err
 		}
@@ -54,16 +80,19 @@ func newPreflight() *cobra.Command {
 		if _, err := clusterKeys(config, *file); err != nil {
 			return err
 		}
-		return json.NewEncoder(c.OutOrStdout()).Encode(preflightReply{thisVersion(), handoverVersion, control.OldestProtocol, control.Protocol, proxy.CacheLayout})
+		fmt.Fprintln(c.OutOrStdout()) // ends what the program's main may have printed
+		return json.NewEncoder(c.OutOrStdout()).Encode(preflightReply{
+			thisVersion(), handoverVersion, control.OldestProtocol, control.Protocol, proxy.CacheLayout, workerLaunch(), fixedSettings(config),
+		})
 	}
 	return c
 }
 
-// preflight returns the reason why a binary cannot replace this supervisor, or nil.
-func (d *daemon) preflight(ctx context.Context, program *os.File) error {
+// preflight fills in the reply of a binary, or returns the reason why it cannot replace this supervisor.
+func (d *daemon) preflight(ctx context.Context, program *os.File, reply *preflightReply) error {
 	ctx, cancel := context.WithTimeout(ctx, preflightTimeout)
 	defer cancel()
-	c := exec.CommandContext(ctx, "/proc/self/fd/3", "preflight", "-c", d.file)
+	c := exec.CommandContext(ctx, "/proc/self/fd/3", slices.Concat(ownFlags, []string{"preflight", "-c", d.file})...)
 	c.ExtraFiles = []*os.File{program} // descriptor 3 of the child; the interpreter of a script also reads it
 	// After the time limit, the child processes of the binary must end as well, because
 	// they can hold its output open.
@@ -81,14 +110,20 @@ func (d *daemon) preflight(ctx context.Context, program *os.File) error {
 	case err != nil:
 		return fmt.Errorf("the new lbd does not start: %w", err)
 	}
-	var reply preflightReply
-	if err := json.Unmarshal(out.Bytes(), &reply); err != nil {
+	text := bytes.TrimSpace(out.Bytes())
+	if err := json.Unmarshal(text[bytes.LastIndexByte(text, '\n')+1:], reply); err != nil {
 		return errors.New("the binary is not an lbd that supports upgrades")
 	}
 	newest := max(reply.Control, reply.Newest)
 	if reply.Handover != handoverVersion || control.Protocol < reply.Control || control.Protocol > newest {
 		return fmt.Errorf("lbd %s uses %w %d of the handover and %d of the control protocol; the running lbd uses %d and %d",
 			reply.Version, errVersions, reply.Handover, newest, handoverVersion, control.Protocol)
+	}
+	fixed := fixedSettings(d.config)
+	for _, field := range slices.Backward(slices.Sorted(maps.Keys(fixed))) { // the defaults of the others follow from Node
+		if reply.Fixed[field] != fixed[field] {
+			return fmt.Errorf("its Config.%s is %q instead of %q, so %w", field, reply.Fixed[field], fixed[field], errFixed)
+		}
 	}
 	if reply.Cache != proxy.CacheLayout {
 		d.log.Warn("the cache is empty after the upgrade, because the new lbd stores responses in another way", "version", reply.Version)
@@ -129,21 +164,36 @@ func (d *daemon) upgrade(ctx context.Context, binary string, a api.ChangeOptions
 		return err
 	}
 	path := cmp.Or(binary, d.binary)
+	var reply preflightReply
 	program, err := privilege.OpenBinary(path)
 	if err == nil {
-		err = d.preflight(ctx, program)
+		err = d.preflight(ctx, program, &reply)
 	}
 	if err != nil {
 		program.Close()
 		d.node.Note(lb.Event{Time: time.Now(), Kind: "node.upgrade-failed", Subject: d.config.Node.Name, Detail: fmt.Sprintf("%s cannot be used: %s", path, api.Public(err))})
 		return &node.Error{Kind: node.NotReady, Text: fmt.Sprintf("the upgrade failed and the old workers keep serving: %s cannot be used: %v", path, err), Err: err}
 	}
-	if err := d.node.Upgrade(ctx, byDescriptor(program), a); err != nil {
+	next := &successor{program: program, emptyCache: compiled != nil && reply.Cache != proxy.CacheLayout}
+	if err := d.upgradeWorkers(ctx, program, reply.Launch, a); err != nil {
 		program.Close()
 		return err
 	}
-	d.replaceBy(&successor{program: program})
+	d.replaceBy(next)
 	return nil
+}
+
+// upgradeWorkers replaces the workers, unless only the next supervisor has their configuration.
+func (d *daemon) upgradeWorkers(ctx context.Context, program *os.File, l supervisor.Launch, a api.ChangeOptions) error {
+	if compiled != nil {
+		return d.node.AnnounceUpgrade(ctx, a)
+	}
+	d.supervisor.SetLaunch(l)
+	err := d.node.Upgrade(ctx, byDescriptor(program), a)
+	if err != nil {
+		d.supervisor.SetLaunch(workerLaunch())
+	}
+	return err
 }
 
 // upgradeAwaits returns what the upgrade that has started this supervisor still waits for, or "".
@@ -181,6 +231,8 @@ func (d *daemon) awaitPeers(ctx context.Context) {
 type successor struct {
 	program *os.File
 	reload  *pendingReload // nil: an upgrade
+
+	emptyCache bool // see handover.EmptyCache
 }
 
 // replaceBy lets serve execute a successor, unless another one is about to be executed.

@@ -83,6 +83,8 @@ type handover struct {
 	Reload   *pendingReload `json:"reload,omitempty"`   // nil: an upgrade
 	Sessions []bgp.Handover `json:"sessions,omitempty"` // with routers, until a process resumes them
 
+	EmptyCache bool `json:"empty_cache,omitempty"` // the successor starts workers, which cannot read the cache of the old ones
+
 	once        sync.Once // guards the end of the handover: confirmed or reverted
 	confirmed   atomic.Bool
 	terminating atomic.Bool // a signal to exit is received, and not handled yet
@@ -339,7 +341,11 @@ func (h *handover) problems() []api.Problem {
 	if h == nil || h.Failure == "" || h.Reload != nil {
 		return nil
 	}
-	return []api.Problem{{Subject: "upgrade", Kind: api.KindReverted, Text: "has replaced only the workers: " + h.upgradeFailure(),
+	result := "has replaced only the workers: "
+	if compiled != nil {
+		result = "has failed: "
+	}
+	return []api.Problem{{Subject: "upgrade", Kind: api.KindReverted, Text: result + h.upgradeFailure(),
 		Do: "fix the cause, then run lbctl upgrade"}}
 }
 
@@ -358,8 +364,9 @@ func (d *daemon) handOver(to *successor) error {
 		// The successor loads the BPF programs, parses the file and the text of the workers, and they build it.
 		Extra: 3 * (d.datapathTime + d.supervisor.BuildTime()),
 	}
-	if h.Reload = to.reload; h.Reload != nil {
-		h.Extra += workersTimeout
+	h.Reload, h.EmptyCache = to.reload, to.emptyCache
+	if h.Reload != nil || compiled != nil { // the successor replaces the workers
+		h.Extra += workersTimeout + workerLaunch().StartTime
 	}
 	// A successor sends no keep-alive before it serves, and the watchdog of systemd must not end it before its guard would.
 	_ = notify(fmt.Sprint("EXTEND_TIMEOUT_USEC=", (guardTimeout + h.Extra + watchdogInterval()).Microseconds()))
@@ -435,7 +442,7 @@ func (h *handover) startGuard() error {
 		return err
 	}
 	c := &exec.Cmd{
-		Path: "/proc/self/exe", Args: append([]string{os.Args[0], "guard"}, os.Args[1:]...), Stdout: os.Stdout, Stderr: os.Stderr,
+		Path: "/proc/self/exe", Args: slices.Concat(os.Args[:1], ownFlags, []string{"guard"}, os.Args[1:]), Stdout: os.Stdout, Stderr: os.Stderr,
 		Env: append(os.Environ(), handoverEnv+"="+string(text)), ExtraFiles: files,
 		SysProcAttr: &syscall.SysProcAttr{Setsid: true},
 	}

@@ -50,7 +50,7 @@ func newValidate() *cobra.Command {
 			fmt.Fprintln(c.ErrOrStderr(), "note: not checked, because they are missing: "+words.SomeOf(missing))
 		}
 		if len(notes) > 0 {
-			fmt.Fprintln(c.ErrOrStderr(), notes)
+			fmt.Fprintln(c.ErrOrStderr(), located(notes))
 		}
 		if node.Silent(cfg) {
 			fmt.Fprintln(c.ErrOrStderr(), "note: the file has neither listeners nor services; a reload rejects it while some are running, unless it contains `listeners: {}`")
@@ -62,7 +62,7 @@ func newValidate() *cobra.Command {
 
 // parseFile reads and parses a file with those that it includes. notes may be nil.
 func parseFile(file string, notes *config.Errors) (*config.Config, error) {
-	text, err := node.ReadSettings(file)
+	text, err := readSettings(file)
 	if err != nil {
 		return nil, node.WithOtherErrors(err, text, config.Options{File: file, Filters: stock.Check(filters)})
 	}

@@ -19,7 +19,10 @@ func newWorker() *cobra.Command {
 	return &cobra.Command{
 		Use: "worker", Hidden: true, DisableFlagParsing: true,
 		Run: func(_ *cobra.Command, args []string) {
-			program := worker.Program{Version: thisVersion(), Parse: parseAfter, New: newProxy}
+			program := worker.Program{
+				Version: thisVersion(), Parse: parseInWorker, New: newProxy,
+				Grants: worker.Grants{Read: thisProgram.Read, Write: thisProgram.Write, Exec: thisProgram.Exec},
+			}
 			os.Exit(program.Main(args))
 		},
 	}
@@ -27,7 +30,10 @@ func newWorker() *cobra.Command {
 
 func newProxy(s worker.Start) (worker.Server, error) {
 	spans := otlp.New(s.Log)
-	p, err := proxy.New(proxy.Options{Threads: s.Threads, Filters: filters, Access: s.Access, Log: s.Log, Flight: s.Flight, Cache: s.Cache, Disks: s.Disks, Limits: s.Limits, Span: spans.Add})
+	p, err := proxy.New(proxy.Options{
+		Threads: s.Threads, Filters: filters, Access: s.Access, Log: s.Log, Flight: s.Flight, Cache: s.Cache, Disks: s.Disks, Limits: s.Limits,
+		Span: spans.Add, Start: thisProgram.Start,
+	})
 	return workerProxy{p, spans, new(discovered.Cache)}, err
 }
 

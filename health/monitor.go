@@ -99,6 +99,8 @@ type Options struct {
 	Served func(id lb.BackendID, within time.Duration) bool
 	// Excluded reports whether an operator keeps traffic away from a backend. It must not block, or call the Monitor. Nil: none is.
 	Excluded func(lb.BackendID) bool
+	// Funcs has a function for each name that a check has in Func.
+	Funcs map[string]func(ctx context.Context, address string) error
 	// Dial opens the connection of a probe. Nil: a socket of this host.
 	Dial func(ctx context.Context, network, address string) (net.Conn, error)
 	// ProbePath probes a Target.Path until ctx ends. It is required if a target has one.
@@ -217,7 +219,7 @@ func New(o Options) *Monitor {
 		changed:    o.Changed,
 		served:     o.Served,
 		excluded:   o.Excluded,
-		prober:     prober{dial: o.Dial, path: o.ProbePath, dialPath: o.DialPath},
+		prober:     prober{own: &ownChecks{byName: o.Funcs}, dial: o.Dial, path: o.ProbePath, dialPath: o.DialPath},
 		inProgress: make(chan struct{}, o.MaxProbes),
 		wake:       make(chan struct{}, 1),
 		hasChanges: make(chan struct{}, 1),

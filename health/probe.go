@@ -30,6 +30,7 @@ const maxBody = 64 << 10
 
 // prober sends probes.
 type prober struct {
+	own      *ownChecks
 	dial     func(ctx context.Context, network, address string) (net.Conn, error)
 	path     func(ctx context.Context, path steering.BackendPath) (detail string, err error)
 	dialPath func(ctx context.Context, pool string, backend netip.AddrPort) (conn io.ReadWriteCloser, via string, err error)
@@ -42,6 +43,9 @@ func (p prober) probe(ctx context.Context, t Target) (detail string, err error) 
 	defer cancel()
 	if t.isPath() {
 		return p.path(ctx, t.Path)
+	}
+	if t.Check.Func != "" {
+		return p.own.probe(ctx, t)
 	}
 	if t.Check.IsUDP() {
 		return p.probeUDP(ctx, t)

@@ -18,7 +18,8 @@ import (
 // An error that a phase returns ends the request, see Error. A panic ends it with a 500. A phase that changes
 // the path to one for which IsResolved is false ends it with a 400.
 type Filter struct {
-	// Name appears in logs and metrics. The default is the name in the configuration.
+	// Name appears in logs and metrics. The default is the name in the configuration file, or in a
+	// config.Config the name of one of its functions.
 	Name string
 
 	// Blocking filters may block: each of their phases runs on a goroutine, while the
@@ -69,6 +70,15 @@ type Filter struct {
 	// ReadOnly declares that the filter changes neither the requests nor the responses that pass it.
 	// The proxy then does not check their headers again.
 	ReadOnly bool
+
+	// Start does what must succeed before the filter gets a request, such as loading a list. Each worker calls it once for
+	// each filter that it builds: at its own start, and for a change of the configuration, even if that is not applied in
+	// the end. The command validate never calls it. An error or a panic fails the start, the upgrade or the reload with
+	// that message, and what served before keeps serving.
+	//
+	// A worker calls the Start functions one after the other, and they have 30 s together. The context ends only if
+	// that time passes or one of them fails, so a client may keep it.
+	Start func(context.Context) error
 
 	// Run does work in the background, such as refreshing a list. Each worker calls it on a goroutine when it commits
 	// the configuration, never for a validation; requests do not wait for it. It continues across reloads that keep the
@@ -162,6 +172,9 @@ type Filter struct {
 
 	extras any // a *stock.Extras, or nil
 }
+
+// FilterName returns Name. It makes a Filter an element of the Filters of package config.
+func (f Filter) FilterName() string { return f.Name }
 
 // Always is the Movable function of a filter that stores nothing in a request.
 func Always(*Session) bool { return true }

@@ -9,4 +9,4 @@ import (
 // version is set by the linker.
 var version = ""
 
-func main() { daemon.Main(daemon.Program{Version: version}) }
+func main() { daemon.Main(daemon.Program{Version: version, Processes: 2, ClearEnv: true}) }

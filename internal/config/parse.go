@@ -189,6 +189,7 @@ func (p *parse) finish() (*Config, error) {
 		host = thisHost()
 	}
 	host.fill(p.config)
+	p.setProgramDefaults()
 	if !p.partial {
 		newValidator(p).all()
 	}

@@ -31,6 +31,8 @@ type Discovery struct {
 	Kubernetes *KubernetesService `yaml:"kubernetes"`
 	// Containers of Docker with a label, while they run and are not unhealthy.
 	Docker *DockerContainers `yaml:"docker"`
+	// Name of a source that your own Go program has in `daemon.Program.Discover`.
+	Func string `yaml:"func" json:",omitzero"`
 	// DNS servers. Default: those of /etc/resolv.conf.
 	Servers []netip.AddrPort `yaml:"servers" range:"0..8"`
 	// URL of the API of `consul`, `etcd`, `kubernetes` or `docker`, also `unix:/PATH`. With several, the
@@ -99,6 +101,7 @@ func (d Discovery) String() string {
 	add("srv", d.SRV)
 	add("file", d.File)
 	add("http", d.HTTP)
+	add("func", d.Func)
 	if c := d.Consul; c != nil {
 		add("consul", c.Service)
 		add("tag", c.Tag...)

@@ -149,7 +149,7 @@ type PoolLimits struct {
 
 // Check is an active health check.
 type Check struct {
-	// Path of an HTTP check. A check has exactly one of http, tcp, udp, dns, grpc, mysql, postgres and redis.
+	// Path of an HTTP check. A check has exactly one of http, tcp, udp, dns, grpc, mysql, postgres, redis and func.
 	HTTP string `yaml:"http"`
 	// Check that the backend accepts a TCP connection.
 	TCP bool `yaml:"tcp"`
@@ -165,6 +165,8 @@ type Check struct {
 	Postgres *PostgresCheck `yaml:"postgres"`
 	// Send PING to Redis or Valkey. The role alone is enough: `redis: primary`.
 	Redis *RedisCheck `yaml:"redis"`
+	// Name of a check that your own Go program has in `daemon.Program.Checks`.
+	Func string `yaml:"func" json:",omitzero"`
 	// Status codes of a healthy backend, for `http`.
 	Expect Statuses `yaml:"expect" default:"200-299"`
 	// Request method, for `http`.

@@ -25,6 +25,7 @@ func (s CheckStep) Bytes() (send, receive []byte) {
 func (b Backend) Equal(other Backend) bool { return b == other }
 
 func (v *validator) check(p *Pool) {
+	v.functions(p)
 	for _, b := range p.Backends {
 		v.checkEndpoint(p, b)
 	}
@@ -32,13 +33,16 @@ func (v *validator) check(p *Pool) {
 	if c == nil {
 		return
 	}
-	if count(v.has(&c.HTTP), v.has(&c.TCP), v.has(&c.UDP), v.has(&c.DNS), v.has(&c.GRPC), v.has(&c.MySQL), v.has(&c.Postgres), v.has(&c.Redis)) != 1 {
+	if count(v.has(&c.HTTP), v.has(&c.TCP), v.has(&c.UDP), v.has(&c.DNS), v.has(&c.GRPC), v.has(&c.MySQL), v.has(&c.Postgres), v.has(&c.Redis), v.has(&c.Func)) != 1 {
 		v.errorf(c, CodeCheckKind, "write http: /PATH, tcp: true, udp: true, dns: NAME, grpc: SERVICE, mysql: USER, postgres: USER or redis: any",
-			"a check is exactly one of http, tcp, udp, dns, grpc, mysql, postgres, redis")
+			"a check is exactly one of http, tcp, udp, dns, grpc, mysql, postgres, redis, func")
 		return
 	}
 	if v.has(&c.TCP) && !c.TCP {
 		v.errorf(&c.TCP, CodeCheckKind, "remove the check to have none", "tcp: false is no check")
+	}
+	if v.has(&c.Func) && c.TLS {
+		v.errorf(&c.TLS, CodeCheckKind, "remove it", "a function opens its own connections, so tls has no effect")
 	}
 	v.checkDatagram(c)
 	if v.has(&c.HTTP) && !validTarget(c.HTTP) {
@@ -54,7 +58,7 @@ func (v *validator) check(p *Pool) {
 	v.checkSteps(c)
 	v.checkTexts(c)
 	otherPort := c.Port != 0 || slices.ContainsFunc(p.Backends, func(b *Backend) bool { return b.CheckPort != 0 })
-	secure := p.TLS != nil && !otherPort && !c.IsUDP()
+	secure := p.TLS != nil && !otherPort && !c.IsUDP() && c.Func == ""
 	needsName := p.TLS.NamedByHost() && (secure || c.TLS)
 	if needsName && !p.TLS.Insecure && !v.has(&c.Host) {
 		v.errorf(c, CodeServerName, "add host, with a site that all backends serve", "the server name of pool %q is the host of a request, and its check has none", p.Name)

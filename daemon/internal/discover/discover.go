@@ -21,6 +21,7 @@ import (
 	"time"
 
 	"github.com/cirque-lb/lb"
+	public "github.com/cirque-lb/lb/config"
 	"github.com/cirque-lb/lb/internal/api"
 	"github.com/cirque-lb/lb/internal/config"
 )
@@ -114,12 +115,15 @@ type Options struct {
 	// not block. It may be nil.
 	Note func(lb.Event)
 	Open func(config.Discovery) Source // nil: the sources of this package
+	// Funcs has a function for each name that a source has in Func.
+	Funcs map[string]public.DiscoverFunc
 }
 
 // Set watches sources. New makes one, and Close ends it.
 type Set struct {
 	note     func(lb.Event)
 	open     func(config.Discovery) Source
+	funcs    map[string]public.DiscoverFunc
 	ctx      context.Context
 	cancel   context.CancelFunc
 	running  sync.WaitGroup
@@ -164,7 +168,7 @@ func New(o Options) *Set {
 	if o.Open == nil {
 		o.Open = Open
 	}
-	s := &Set{note: o.Note, open: o.Open, changed: make(chan struct{}, 1), watches: map[string]*watch{}}
+	s := &Set{note: o.Note, open: o.Open, funcs: o.Funcs, changed: make(chan struct{}, 1), watches: map[string]*watch{}}
 	s.places, s.watching = make(chan struct{}, atOnce), make(chan struct{}, maxWatching)
 	s.ctx, s.cancel = context.WithCancel(context.Background())
 	return s
@@ -226,11 +230,16 @@ func (s *Set) watch(d config.Discovery) *watch {
 		return w
 	}
 	ctx, stop := context.WithCancel(s.ctx)
-	w := &watch{name: name, source: s.open(d), stop: stop, asked: make(chan struct{}), remote: d.File == "", last: s.recalledFor(d)}
+	w := &watch{name: name, stop: stop, asked: make(chan struct{}), remote: d.File == "", last: s.recalledFor(d)}
 	if d.DNS != "" || d.SRV != "" {
 		w.refresh = make(chan struct{}, 1)
 	}
 	s.watches[name] = w
+	if d.Func != "" {
+		s.running.Go(func() { s.runFunc(ctx, w, s.funcs[d.Func]) })
+		return w
+	}
+	w.source = s.open(d)
 	s.running.Go(func() { s.runWatch(ctx, w) })
 	return w
 }

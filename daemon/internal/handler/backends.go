@@ -158,6 +158,8 @@ func checkText(c *config.Check) string {
 	switch {
 	case c.HTTP != "":
 		what = "http " + withoutQuery(c.HTTP)
+	case c.Func != "":
+		what = "func " + c.Func
 	case c.UDP:
 		what = "udp"
 	case c.DNS != "":

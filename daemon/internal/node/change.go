@@ -139,7 +139,7 @@ func (n *Node) apply(ctx context.Context, r running, drained []string, persist f
 	err := n.o.Supervisor.Apply(ctx, Update{
 		Generation: r.generation.Counter, File: r.file, Document: r.workerText,
 		Files: files, Config: r.config, Drained: drained, Persist: persist, Rehearsal: persist == nil,
-		State: n.firstState(r.config), BeforeAccept: func() { n.catchUpPurges(ctx, r.config) },
+		State: n.firstState(r.config), FullState: n.fullState, BeforeAccept: func() { n.catchUpPurges(ctx, r.config) },
 		Built: func(worker string, pid int, took time.Duration, err error) {
 			mu.Lock()
 			defer mu.Unlock()
@@ -162,6 +162,9 @@ func buildResult(worker string, pid int, took time.Duration, err error) api.Buil
 
 // change executes an edit of the objects. In a cluster the store orders it.
 func (n *Node) change(ctx context.Context, e edit) (api.ChangeResult, error) {
+	if err := n.checkEditable(); err != nil {
+		return api.ChangeResult{}, err
+	}
 	if e.alone = n.isAlone(); !e.alone {
 		return n.changeShared(ctx, e)
 	}
@@ -175,6 +178,9 @@ func (n *Node) isAlone() bool { return n.replica == nil || n.replica.Alone() }
 // saves it and switches. An error before the switch leaves the running generation
 // unchanged.
 func (n *Node) changeHere(ctx context.Context, e edit) (api.ChangeResult, error) {
+	if err := n.checkEditable(); err != nil && e.action != reloadAction {
+		return api.ChangeResult{}, err
+	}
 	if err := n.AwaitServing(ctx); err != nil {
 		return api.ChangeResult{}, err
 	}

@@ -32,6 +32,9 @@ func ownedByFile(file string) error {
 
 // readSettings reads the file for a configuration whose objects will have this owner.
 func readSettings(now running, owner datadir.Owner) ([]byte, error) {
+	if now.compiled {
+		return now.settings, nil
+	}
 	text, err := readFileFor(now.file, owner)
 	if err != nil {
 		return nil, &Error{Kind: Rejected, Text: fmt.Sprintf("%v. %s", strings.TrimRight(err.Error(), "\n"), unchanged(now.name())), Err: err}

@@ -81,6 +81,8 @@ type Update struct {
 	// BeforeAccept, if set, is called when the first workers run the configuration, and before they accept
 	// connections. Adopted workers already do, so they cause no call.
 	BeforeAccept func()
+	// FullState replaces State for workers that take over from adopted ones. Only the first Apply may call it.
+	FullState func() state.State
 }
 
 // Datapath is the fast path in the kernel.

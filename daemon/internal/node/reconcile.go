@@ -19,11 +19,7 @@ import (
 // reconcile compares the desired state with the applied one, applies the differences, and
 // publishes a snapshot. Called by run after every request and event.
 func (n *Node) reconcile() {
-	n.followBackendOverrides()
-	n.followBans()
-	n.updateTargets()
-	f := n.observe()
-	f.Primaries = n.updatePrimaries(f)
+	f := n.observeAll()
 	d := plan.Derive(f)
 	if n.spread.note(n.o.Now(), d.Steering.VIPs, f.Served) {
 		f.AddedVIPs = n.spread.added.list()
@@ -39,6 +35,16 @@ func (n *Node) reconcile() {
 	if n.o.Readiness != nil {
 		n.o.Readiness.Wake()
 	}
+}
+
+// observeAll brings overrides, bans, checks and primaries up to date, and returns the input of plan.Derive.
+func (n *Node) observeAll() plan.Observed {
+	n.followBackendOverrides()
+	n.followBans()
+	n.updateTargets()
+	f := n.observe()
+	f.Primaries = n.updatePrimaries(f)
+	return f
 }
 
 // updateTargets sends the targets of a new configuration to the monitor. It comes before

@@ -16,6 +16,9 @@ import (
 // one. It also ends a pending confirmation, because the request proves that operators can
 // still reach the node.
 func (n *Node) Rollback(ctx context.Context, to string, a api.ChangeOptions) (api.ChangeResult, error) {
+	if err := n.checkEditable(); err != nil {
+		return api.ChangeResult{}, err
+	}
 	if err := n.joinDocument(ctx); err != nil {
 		return api.ChangeResult{}, err
 	}

@@ -28,6 +28,7 @@ type source struct {
 	owner    datadir.Owner
 	file     string           // path of the configuration file
 	settings []byte           // its complete text
+	compiled bool             // the text is part of the program, and no file has it
 	objects  []byte           // the document; nil if the file owns the objects
 	edited   string           // name of the document in errors
 	revision state.Revision   // of the document

@@ -41,11 +41,14 @@ func (sv *Supervisor) Apply(ctx context.Context, u Update) error {
 	}
 	sv.note("files", filesNote(u.Config.Limits.Connections))
 	sv.mu.Lock()
-	first := sv.current == nil
+	first, replaces := sv.current == nil, sv.mustReplace(&u)
 	sv.mu.Unlock()
-	if first {
+	switch {
+	case first:
 		err = sv.applyFirst(ctx, u)
-	} else {
+	case replaces:
+		err = sv.applyToNewSet(ctx, u)
+	default:
 		u.BeforeAccept = nil
 		err = sv.applyNext(ctx, u)
 	}
@@ -86,7 +89,7 @@ func (sv *Supervisor) applyFirst(ctx context.Context, u Update) error {
 		sv.state.set(u.State)
 	}
 	sv.mu.Unlock()
-	set, err := sv.newSet(sv.options.Binary, u.Config.Workers, u.Config)
+	set, err := sv.newOwnSet(u.Config)
 	if err != nil {
 		return err
 	}
@@ -101,7 +104,7 @@ func (sv *Supervisor) applyFirst(ctx context.Context, u Update) error {
 		if err := sendSockets(ready, w.conn, opened); err != nil {
 			return err
 		}
-		return u.prepare(ready, w)
+		return sv.prepare(ready, w, u)
 	})
 	if err == nil {
 		if err = sv.persist(opened, u); err != nil {
@@ -121,7 +124,7 @@ func (sv *Supervisor) applyFirst(ctx context.Context, u Update) error {
 
 // readyTimeout bounds the time from the start of a worker until it has built u.
 func (sv *Supervisor) readyTimeout(u *Update) time.Duration {
-	return sv.options.ReadyTimeout + u.buildTime()
+	return sv.options.ReadyTimeout + sv.launchSettings().StartTime + u.buildTime()
 }
 
 func (u *Update) buildTime() time.Duration { return config.BuildTime(u.Document, u.Files) }
@@ -234,7 +237,7 @@ func (sv *Supervisor) prepareAll(ctx context.Context, set *workerSet, opened []*
 			if err := sendSockets(ctx, w.conn, opened); err != nil {
 				return fmt.Errorf("worker %s (pid %d): %w", w.name(), w.pid, err)
 			}
-			err := u.prepare(ctx, w)
+			err := sv.prepare(ctx, w, u)
 			built[slices.Index(workers, w)] = err == nil
 			if err == nil || isConfigError(err) {
 				return err
@@ -272,9 +275,9 @@ func (sv *Supervisor) killDissenters(workers []*worker, built []bool) bool {
 func broken(w *worker) bool { return w.conn.Failure() != nil }
 
 // prepare lets one worker build the update, and reports the result.
-func (u Update) prepare(ctx context.Context, w *worker) error {
+func (sv *Supervisor) prepare(ctx context.Context, w *worker, u Update) error {
 	began := time.Now()
-	err := prepareConfig(ctx, w.conn, &u)
+	err := sv.prepareConfig(ctx, w.conn, &u)
 	if u.Built != nil {
 		u.Built(w.name(), w.pid, time.Since(began), err)
 	}
@@ -294,7 +297,7 @@ func (sv *Supervisor) restartSet(ctx context.Context, set *workerSet, opened []*
 		return err
 	}
 	if err = sendSockets(ready, w.conn, groups); err == nil {
-		err = u.prepare(ready, w)
+		err = sv.prepare(ready, w, u)
 	}
 	if err == nil {
 		return nil
@@ -350,17 +353,7 @@ func (sv *Supervisor) commitAll(ctx context.Context, u Update, opened []*listen.
 	sv.recordConfig(&u)
 	sv.mu.Lock()
 	set := sv.current
-	sv.groups = append(sv.groups, opened...)
-	sv.update = &u
-	for _, w := range sv.draining {
-		wake(w.updated)
-	}
-	closed := sv.takeUnused(u.Config)
-	for _, l := range u.Config.Listeners {
-		if g := sv.group(l.Bind); g != nil {
-			sv.setCongestionControl(g, l)
-		}
-	}
+	closed := sv.setUpdate(&u, opened)
 	sv.mu.Unlock()
 
 	if u.BeforeAccept != nil { // a worker gets slots only after the repeated commit below, which also handles errors
@@ -379,6 +372,21 @@ func (sv *Supervisor) commitAll(ctx context.Context, u Update, opened []*listen.
 	sv.assignNow(ctx)
 	sv.restartMissing(set)
 	wake(sv.changed)
+}
+
+// setUpdate makes u the running configuration, and returns the groups that it does not use. The caller holds mu.
+func (sv *Supervisor) setUpdate(u *Update, opened []*listen.Group) (unused []*listen.Group) {
+	sv.groups = append(sv.groups, opened...)
+	sv.update = u
+	for _, w := range sv.draining {
+		wake(w.updated)
+	}
+	for _, l := range u.Config.Listeners {
+		if g := sv.group(l.Bind); g != nil {
+			sv.setCongestionControl(g, l)
+		}
+	}
+	return sv.takeUnused(u.Config)
 }
 
 func (sv *Supervisor) committed(w *worker, generation uint64) {

@@ -113,6 +113,9 @@ func (sv *Supervisor) runFollow(w *worker, has *Update) {
 		sv.mu.Lock()
 		// drain.timeout may cover all of drain.linger. Then only its counts tell the worker from one of a version that cannot linger.
 		u, follows := sv.update, w.conn != nil && (w.drain.End.After(w.drain.LingerFrom) || w.stats.Handover != nil)
+		if sv.options.Compiled && w.set != sv.current { // it may be of another build
+			follows = false
+		}
 		sv.mu.Unlock()
 		if follows && u != nil && u.Config != nil && (has == nil || has.digest != u.digest) {
 			sv.follow(w, has, u)
@@ -134,7 +137,7 @@ func (sv *Supervisor) follow(w *worker, last, u *Update) {
 	if last != nil && last.Config != nil && settings.Linger < last.Config.Drain.Linger {
 		sv.evict([]*worker{w}, max(settings.Timeout, settings.Linger), "drain.linger was reduced")
 	}
-	err := prepareConfig(sv.ctx, w.conn, u)
+	err := sv.prepareConfig(sv.ctx, w.conn, u)
 	if err == nil {
 		err = commitConfig(sv.ctx, w.conn, u.Generation)
 	}

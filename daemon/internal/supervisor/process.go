@@ -116,8 +116,8 @@ func (sv *Supervisor) connect(ctx context.Context, w *worker) (*control.Conn, co
 var errForeign = errors.New("uses version")
 
 // prepareConfig lets the worker build a configuration.
-func prepareConfig(ctx context.Context, c *control.Conn, u *Update) error {
-	ctx, cancel := context.WithTimeout(ctx, prepareTimeout+u.buildTime())
+func (sv *Supervisor) prepareConfig(ctx context.Context, c *control.Conn, u *Update) error {
+	ctx, cancel := context.WithTimeout(ctx, prepareTimeout+sv.launchSettings().StartTime+u.buildTime())
 	defer cancel()
 	_, err := c.Call(ctx, control.OpPrepare, u.packed, u.packed.FDs(), nil)
 	return err

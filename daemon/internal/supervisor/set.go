@@ -188,7 +188,7 @@ func (sv *Supervisor) configure(ctx context.Context, w *worker, groups []*listen
 	if err := sendSockets(ctx, w.conn, groups); err != nil {
 		return err
 	}
-	if err := prepareConfig(ctx, w.conn, u); err != nil {
+	if err := sv.prepareConfig(ctx, w.conn, u); err != nil {
 		return err
 	}
 	return commitConfig(ctx, w.conn, u.Generation)

@@ -52,6 +52,19 @@ func workerUser(name string, store privilege.User) (as *privilege.User, note str
 	return &u, note, nil
 }
 
+// Launch is what the workers of a binary need.
+type Launch struct {
+	KeepEnv   bool          `json:"keep_env,omitempty"`   // they get the environment and the working directory of the supervisor
+	StartTime time.Duration `json:"start_time,omitempty"` // that the program's own code may take for a configuration
+}
+
+// SetLaunch prepares an Upgrade to a binary with other needs.
+func (sv *Supervisor) SetLaunch(l Launch) { sv.launching.Store(&l) }
+
+func (sv *Supervisor) launchSettings() *Launch {
+	return cmp.Or(sv.launching.Load(), &sv.options.Launch)
+}
+
 // spawn starts the process of one position, without connecting to it.
 func (sv *Supervisor) spawn(set *workerSet, index int, as *privilege.User) (*worker, error) {
 	path := socketPath(sv.options.RunDir, set.number, index)
@@ -68,7 +81,7 @@ func (sv *Supervisor) spawn(set *workerSet, index int, as *privilege.User) (*wor
 	access := sv.access
 	sv.mu.Unlock()
 
-	cmd, cpus := command(set, index, early, socket, access), sv.cpusOf(set, index)
+	cmd, cpus := sv.command(set, index, early, socket, access), sv.cpusOf(set, index)
 	if err := privilege.Start(cmd, true, as, func() { bindThread(cpus) }); err != nil {
 		early.Close()
 		os.Remove(path)
@@ -88,17 +101,20 @@ func (sv *Supervisor) spawn(set *workerSet, index int, as *privilege.User) (*wor
 // command returns the command that runs a worker. It executes the binary by descriptor, so
 // that a set runs the same binary after the file was replaced, and the user of the workers
 // needs no access to its directory.
-func command(set *workerSet, index int, early, socket, access *os.File) *exec.Cmd {
-	args := []string{
-		set.name, "worker",
+func (sv *Supervisor) command(set *workerSet, index int, early, socket, access *os.File) *exec.Cmd {
+	args := slices.Concat([]string{set.name}, sv.options.Flags, []string{
+		"worker",
 		"--set", strconv.Itoa(set.number), "--index", strconv.Itoa(index),
 		"--processes", strconv.Itoa(set.processes), "--threads", strconv.Itoa(set.threads),
 		"--owner", strconv.Itoa(os.Geteuid()),
-	}
+	})
 	if access != nil {
 		args = append(args, "--access")
 	}
-	env := environment()
+	env, dir := environment(), "/"
+	if sv.launchSettings().KeepEnv {
+		env, dir = slices.DeleteFunc(os.Environ(), isForSupervisor), ""
+	}
 	if set.cache != nil {
 		env = append(env, control.CacheVariable+"=1")
 	}
@@ -114,7 +130,7 @@ func command(set *workerSet, index int, early, socket, access *os.File) *exec.Cm
 		files = append(files, set.limits)
 	}
 	return &exec.Cmd{
-		Path: "/proc/self/fd/" + strconv.Itoa(control.FDBinary), Args: args, Env: env, Dir: "/",
+		Path: "/proc/self/fd/" + strconv.Itoa(control.FDBinary), Args: args, Env: env, Dir: dir,
 		Stdout: early, Stderr: early, ExtraFiles: files,
 		// A session of its own keeps Ctrl-C in a terminal from reaching workers. There is
 		// no parent-death signal, because workers outlive their supervisor.
@@ -122,7 +138,7 @@ func command(set *workerSet, index int, early, socket, access *os.File) *exec.Cm
 	}
 }
 
-// Variables that workers inherit: those of the Go runtime, the libraries and the log, and those
+// Variables that workers always inherit: those of the Go runtime, the libraries and the log, and those
 // that the operator sets for filters. The others may have secrets, such as the tokens of ACME hooks.
 var (
 	inheritedVariables = []string{
@@ -130,6 +146,12 @@ var (
 	}
 	inheritedPrefixes = []string{"QUIC_GO_", "LBD_WORKER_"}
 )
+
+// isForSupervisor reports whether a variable is one by which systemd talks to its main process.
+func isForSupervisor(variable string) bool {
+	name, _, _ := strings.Cut(variable, "=")
+	return slices.Contains([]string{"NOTIFY_SOCKET", "LISTEN_PID", "LISTEN_FDS", "LISTEN_FDNAMES", "WATCHDOG_PID", "WATCHDOG_USEC"}, name)
+}
 
 // environment returns the variables that a worker inherits. It is never nil, for which os/exec
 // would pass all.

@@ -48,6 +48,14 @@ type Options struct {
 	Binary  string
 	Version string // of this binary, for the log of the workers
 
+	Flags  []string // arguments of a worker before its command
+	Launch Launch   // until SetLaunch
+
+	// Compiled says that the configuration is part of this binary, see replace.go.
+	Compiled bool
+	// ReplaceAdopted lets the first Apply replace adopted workers even if they could run its configuration.
+	ReplaceAdopted bool
+
 	// Parse parses a configuration as the caller does. It reads the configuration of
 	// adopted workers.
 	Parse func(file string, document []byte) (*config.Config, error)
@@ -86,6 +94,8 @@ type Update struct {
 	// BeforeAccept, if set, is called when the first workers run the configuration, and before they accept
 	// connections. Adopted workers already do, so they cause no call.
 	BeforeAccept func()
+	// FullState, if set, replaces State for workers that take over from adopted ones. It is called after Persist.
+	FullState func() state.State
 
 	packed control.PackedConfig
 	digest string // identifies it in configsFile
@@ -105,10 +115,11 @@ type Supervisor struct {
 	end     context.CancelFunc
 	work    sync.WaitGroup
 
-	changing       chan struct{}      // locked by a change of workers, sockets or configuration
-	held           atomic.Bool        // see Hold
-	reassign       chan struct{}      // slots may need another assignment
-	assignRequests chan chan struct{} // the same; the channel is closed after the assignment
+	changing       chan struct{}          // locked by a change of workers, sockets or configuration
+	held           atomic.Bool            // see Hold
+	launching      atomic.Pointer[Launch] // nil: Options.Launch
+	reassign       chan struct{}          // slots may need another assignment
+	assignRequests chan chan struct{}     // the same; the channel is closed after the assignment
 	changed        chan struct{}
 	requested      chan struct{} // see CertificateRequested
 	banReports     chan stats.BanReport

@@ -65,13 +65,18 @@ func (sv *Supervisor) upgrade(ctx context.Context, binary string) error {
 		set.binary.Close()
 		return err
 	}
-	ready, cancel := context.WithTimeoutCause(ctx, sv.readyTimeout(u), fmt.Errorf("not ready within %v", sv.readyTimeout(u)))
-	defer cancel()
-	if err := sv.start(ready, set, func(w *worker) error { return sv.configure(ready, w, groups, u) }); err != nil {
+	if err := sv.startConfigured(ctx, set, groups, u); err != nil {
 		sv.removeSlots()
 		return err
 	}
-	return sv.handOver(ctx, old, set, u)
+	return sv.handOver(ctx, old, set, u, func() {})
+}
+
+// startConfigured starts the workers of a set with these sockets and this configuration. They accept nothing yet.
+func (sv *Supervisor) startConfigured(ctx context.Context, set *workerSet, groups []*listen.Group, u *Update) error {
+	ready, cancel := context.WithTimeoutCause(ctx, sv.readyTimeout(u), fmt.Errorf("not ready within %v", sv.readyTimeout(u)))
+	defer cancel()
+	return sv.start(ready, set, func(w *worker) error { return sv.configure(ready, w, groups, u) })
 }
 
 // nextSetNumber returns the number of the next set. The names of control sockets keep it
@@ -84,8 +89,8 @@ func (sv *Supervisor) nextSetNumber() int {
 }
 
 // handOver switches the sets: the new one accepts, then the old one stops and drains. Every
-// slot has a thread at any time.
-func (sv *Supervisor) handOver(ctx context.Context, old, set *workerSet, u *Update) error {
+// slot has a thread at any time. It calls switched with mu held, at the moment at which set becomes the current one.
+func (sv *Supervisor) handOver(ctx context.Context, old, set *workerSet, u *Update, switched func()) error {
 	sv.mu.Lock()
 	slots := sv.slots
 	groups := slices.Clone(sv.groups)
@@ -100,6 +105,7 @@ func (sv *Supervisor) handOver(ctx context.Context, old, set *workerSet, u *Upda
 	sv.mu.Lock()
 	sv.current = set
 	sv.slots = max(slots, set.slots())
+	switched()
 	leaving := sv.markDraining(old)
 	sv.mu.Unlock()
 

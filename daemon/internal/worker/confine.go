@@ -3,6 +3,7 @@ package worker
 import (
 	"errors"
 	"fmt"
+	"math"
 	"net"
 	"os"
 	"runtime"
@@ -14,27 +15,30 @@ import (
 
 // confine restricts the files and system calls of this process, before it reads any traffic. If the
 // host lacks one of the two mechanisms, the other one still applies.
-func confine() error {
+func confine(g Grants) error {
+	if len(g.Exec) > 0 { // lbd has marked its own descriptors, but not those that it has inherited from a shell
+		_ = unix.CloseRange(3, math.MaxUint32, unix.CLOSE_RANGE_CLOEXEC)
+	}
 	resolver := saveResolver(hostsFile, resolverFile)
 	abi, err := landlockABI()
 	if err == nil {
-		err = restrictFiles(abi)
+		err = restrictFiles(abi, g)
 	}
 	if err != nil {
 		err = fmt.Errorf("landlock: %w", err)
 	} else if r := net.DefaultResolver; r.Dial == nil {
 		r.PreferGo, r.Dial = true, resolver.dial // the resolver of the C library could not load its modules
 	}
-	return errors.Join(err, restrictCalls())
+	return errors.Join(err, restrictCalls(g))
 }
 
 // restrictCalls installs a seccomp filter. It lets the process use descriptors, sockets, memory and
-// threads, but neither start programs nor control other processes.
-func restrictCalls() error {
+// threads, but neither start programs nor control other processes, unless g has Exec.
+func restrictCalls(g Grants) error {
 	if auditArch == 0 {
 		return fmt.Errorf("lbd has no seccomp filter for %s", runtime.GOARCH)
 	}
-	program := seccompFilter(uint32(os.Getpid()))
+	program := seccompFilter(uint32(os.Getpid()), g)
 	filter := unix.SockFprog{Len: uint16(len(program)), Filter: &program[0]}
 	// The supervisor has set no_new_privs. Without SPEC_ALLOW, Linux before 5.16 turns off
 	// speculative stores, which slows all code of the process.
@@ -69,10 +73,14 @@ const (
 
 // seccompFilter returns the program for the process with this pid (seccomp(2)). Since Linux 5.11,
 // the kernel skips the program for calls that it permits with any arguments.
-func seccompFilter(pid uint32) []unix.SockFilter {
+func seccompFilter(pid uint32, g Grants) []unix.SockFilter {
 	p := []unix.SockFilter{load(seccompArch), jump(unix.BPF_JEQ, auditArch, 1, 0), result(rejectCall), load(seccompNumber)}
 	on := func(call uint32, then ...unix.SockFilter) {
 		p = append(append(p, jump(unix.BPF_JEQ, call, 0, len(then))), then...)
+	}
+	if len(g.Exec) > 0 { // programs inherit the filter, and no list of permitted calls fits them all
+		on(unix.SYS_SETSOCKOPT, socketOptions()...)
+		return append(p, result(allowCall))
 	}
 	for _, call := range slices.Concat(permittedCalls, permittedArchCalls) {
 		on(call, result(allowCall))
@@ -91,13 +99,23 @@ func seccompFilter(pid uint32) []unix.SockFilter {
 	on(unix.SYS_PRCTL, only(unix.PR_SET_VMA, unix.PR_SET_NAME, unix.PR_GET_NAME, unix.PR_GET_DUMPABLE)...)
 	on(unix.SYS_FCNTL, byArgument(seccompArg1, permittedFcntls, allowCall, rejectCall)...)
 	on(unix.SYS_IOCTL, byArgument(seccompArg1, permittedIoctls, allowCall, rejectCall)...)
-	options := []unix.SockFilter{load(seccompArg1)}
+	on(unix.SYS_SETSOCKOPT, socketOptions()...)
+	if len(g.Write) > 0 {
+		for _, call := range writeCalls {
+			on(call, result(allowCall))
+		}
+	}
+	return append(p, result(rejectCall))
+}
+
+// socketOptions returns the instructions for setsockopt(2).
+func socketOptions() []unix.SockFilter {
+	p := []unix.SockFilter{load(seccompArg1)}
 	for _, o := range rejectedOptions {
 		then := byArgument(seccompArg2, o.names, rejectCall, allowCall)
-		options = append(append(options, jump(unix.BPF_JEQ, o.level, 0, len(then))), then...)
+		p = append(append(p, jump(unix.BPF_JEQ, o.level, 0, len(then))), then...)
 	}
-	on(unix.SYS_SETSOCKOPT, append(options, result(allowCall))...)
-	return append(p, result(rejectCall))
+	return append(p, result(allowCall))
 }
 
 // The permitted commands of fcntl(2) and ioctl(2). Others make the kernel send signals to another

@@ -45,7 +45,7 @@ func TestAWorkerCannotSignalByDescriptorsOrFilterSharedSockets(t *testing.T) {
 	if inOwnProcess(t) == "" {
 		return
 	}
-	if err := restrictCalls(); err != nil {
+	if err := restrictCalls(Grants{}); err != nil {
 		t.Fatal(err)
 	}
 	const fioSetOwn = 0x8901

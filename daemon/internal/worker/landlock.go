@@ -32,6 +32,7 @@ var systemPaths = []string{
 const (
 	readRights  = unix.LANDLOCK_ACCESS_FS_READ_FILE | unix.LANDLOCK_ACCESS_FS_READ_DIR
 	firstRights = unix.LANDLOCK_ACCESS_FS_MAKE_SYM<<1 - 1 // all of version 1
+	referABI    = 2
 	truncateABI = 3
 	threadsABI  = 8
 )
@@ -45,11 +46,14 @@ func landlockABI() (int, error) {
 	return int(abi), nil
 }
 
-// restrictFiles lets this process open only systemPaths, for reading. Its descriptors and memory
-// files are not affected. Landlock also denies it the memory and descriptors of all other processes.
-func restrictFiles(abi int) error {
+// restrictFiles lets this process open only systemPaths, for reading, and the paths of g. Its descriptors and
+// memory files are not affected. Landlock also denies it the memory and descriptors of all other processes.
+func restrictFiles(abi int, g Grants) error {
 	_, _ = time.Now().Zone() // loads the local zone, which TZ may name by any path
 	rights := unix.LandlockRulesetAttr{Handled_access_fs: firstRights}
+	if abi >= referABI { // otherwise no file can move to another directory
+		rights.Handled_access_fs |= unix.LANDLOCK_ACCESS_FS_REFER
+	}
 	if abi >= truncateABI {
 		rights.Handled_access_fs |= unix.LANDLOCK_ACCESS_FS_TRUNCATE
 	}
@@ -61,6 +65,9 @@ func restrictFiles(abi int) error {
 	err := permit(rules, os.Getenv("GOCOVERDIR"), rights.Handled_access_fs) // a build with -cover writes there at its exit
 	for _, path := range slices.Concat(systemPaths, filepath.SplitList(os.Getenv("SSL_CERT_DIR")), []string{os.Getenv("SSL_CERT_FILE")}) {
 		err = errors.Join(err, permit(rules, path, readRights))
+	}
+	for path, granted := range g.rights() {
+		err = errors.Join(err, permit(rules, path, granted&rights.Handled_access_fs))
 	}
 	if err != nil {
 		return err
@@ -90,7 +97,7 @@ func permit(rules uintptr, path string, rights uint64) error {
 	}
 	var st unix.Stat_t
 	if unix.Fstat(fd, &st) != nil || st.Mode&unix.S_IFMT != unix.S_IFDIR {
-		rights = unix.LANDLOCK_ACCESS_FS_READ_FILE
+		rights &= fileRights
 	}
 	rule := unix.LandlockPathBeneathAttr{Allowed_access: rights, Parent_fd: int32(fd)}
 	_, _, errno := unix.Syscall6(unix.SYS_LANDLOCK_ADD_RULE, rules, unix.LANDLOCK_RULE_PATH_BENEATH, uintptr(unsafe.Pointer(&rule)), 0, 0, 0)

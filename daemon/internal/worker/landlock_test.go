@@ -34,7 +34,10 @@ func mustRestrict(t *testing.T, err error) {
 
 func TestAWorkerOpensOnlyPublicFilesOfTheSystem(t *testing.T) {
 	needLandlock(t)
-	for name, restrict := range map[string]func() error{"this kernel": confine, "the first ABI": func() error { return restrictFiles(1) }} {
+	for name, restrict := range map[string]func() error{
+		"this kernel":   func() error { return confine(Grants{}) },
+		"the first ABI": func() error { return restrictFiles(1, Grants{}) },
+	} {
 		t.Run(name, func(t *testing.T) {
 			if dir := inOwnProcess(t); dir != "" {
 				checkFileAccess(t, dir, restrict)
@@ -106,7 +109,7 @@ func TestAWorkerResolvesNamesAfterItHasLostTheFilesOfTheResolver(t *testing.T) {
 	}))
 	saved := saveResolver(hosts, config)
 	_, saved.config.Port, _ = net.SplitHostPort(socket.LocalAddr().String())
-	mustRestrict(t, restrictFiles(abi))
+	mustRestrict(t, restrictFiles(abi, Grants{}))
 
 	resolver := net.Resolver{PreferGo: true, Dial: saved.dial}
 	for name, want := range map[string][]string{"logs": {"192.0.2.1"}, "six": {"2001:db8::1"}, "collector": {"192.0.2.2"}, "unknown": nil} {

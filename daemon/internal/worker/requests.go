@@ -377,6 +377,9 @@ func (p *process) logs(r control.LogsRequest, fds []int) error {
 	if err := unix.Dup3(fds[0], int(os.Stderr.Fd()), 0); err != nil {
 		return fmt.Errorf("move stderr: %w", err)
 	}
+	if err := unix.Dup3(fds[0], unix.Stdout, 0); err != nil { // for fmt.Println in a filter
+		return fmt.Errorf("move stdout: %w", err)
+	}
 	if !r.Access || !p.id.access {
 		return nil
 	}

@@ -38,3 +38,9 @@ var permittedCalls = []uint32{
 	unix.SYS_GETEGID, unix.SYS_GETGROUPS, unix.SYS_GETRLIMIT, unix.SYS_SETRLIMIT, unix.SYS_GETRUSAGE, unix.SYS_GETRANDOM,
 	unix.SYS_SYSINFO, unix.SYS_UNAME,
 }
+
+// writeCalls are the further calls of a program that writes files.
+var writeCalls = []uint32{
+	unix.SYS_FCHMOD, unix.SYS_FCHMODAT, unix.SYS_FCHMODAT2, unix.SYS_FCHOWN, unix.SYS_UTIMENSAT, unix.SYS_LINKAT, unix.SYS_SYMLINKAT,
+	unix.SYS_TRUNCATE, unix.SYS_UMASK,
+}

@@ -5,4 +5,4 @@ package worker
 // auditArch is 0 on architectures without a seccomp filter.
 const auditArch = 0
 
-var permittedCalls, permittedArchCalls []uint32
+var permittedCalls, permittedArchCalls, writeCalls []uint32

@@ -81,6 +81,7 @@ type Program struct {
 	Version string
 	Parse   func(file string, document []byte, previous *config.Config) (*config.Config, error)
 	New     func(Start) (Server, error)
+	Grants  Grants
 }
 
 // Timeouts of a worker process.
@@ -162,7 +163,8 @@ func (pr Program) Main(args []string) int {
 		fmt.Fprintln(os.Stderr, "lbd worker is started by lbd run:", err)
 		return 2
 	}
-	signal.Ignore(unix.SIGINT, unix.SIGHUP, unix.SIGUSR1, unix.SIGUSR2, unix.SIGPIPE)
+	// Nothing reads these. With signal.Ignore, the programs that a worker starts would ignore them too.
+	signal.Notify(make(chan os.Signal, 1), unix.SIGINT, unix.SIGHUP, unix.SIGUSR1, unix.SIGUSR2, unix.SIGPIPE)
 	term := make(chan os.Signal, 2)
 	signal.Notify(term, unix.SIGTERM)
 	unix.CloseOnExec(control.FDBinary)
@@ -173,7 +175,11 @@ func (pr Program) Main(args []string) int {
 		fmt.Fprintln(os.Stderr, "lbd worker:", err)
 		return 1
 	}
-	if err := confine(); err != nil { // an old unit or a kernel may lack a mechanism; the status shows it
+	if err := pr.Grants.Check(); err != nil {
+		fmt.Fprintln(os.Stderr, "lbd worker:", err)
+		return 1
+	}
+	if err := confine(pr.Grants); err != nil { // an old unit or a kernel may lack a mechanism; the status shows it
 		id.unconfined = err.Error()
 	}
 	id.crash = openCrashLog()

@@ -36,6 +36,7 @@ type Snapshot struct {
 	ByName      map[string]*Pool
 	filters     map[filterKey]Filter     // that the next snapshot can reuse
 	Background  []*l7.Filter             // the filters with Run or Gauges, some more than once
+	Unstarted   []*l7.Filter             // the filters with Start that the running configuration lacks
 	serverTLS   map[string]*certs.Server // by listener
 	challenges  *certs.Challenges        // of the CA; nil if no certificate comes from ACME
 }

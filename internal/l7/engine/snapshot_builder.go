@@ -76,7 +76,7 @@ func (sb *SnapshotBuilder) Prepare(gen uint64, cfg *config.Config, files map[str
 		s.formerBinds = formerBinds(v.Snapshot, s)
 	}
 	s.banRules = sb.Engine.banRules(s.Config)
-	s.Background = filters.background()
+	s.Background, s.Unstarted = filters.background(), filters.unstarted
 	s.Cleaner, s.guards = newCleaner(s), newGuards(s)
 	if err := filters.joinRoutes(s); err != nil {
 		return nil, err

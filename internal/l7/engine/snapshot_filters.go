@@ -23,6 +23,7 @@ type filterBuilder struct {
 	networks     netlist.Files
 	old, new     map[filterKey]Filter
 	built        []*l7.Filter // new ones with Run or Gauges, also those without a key
+	unstarted    []*l7.Filter // new ones with Start
 	oldRoutes    []*Route
 	oldListeners map[string]*Listener
 	onePool      map[string][]Split // that the routes of a pool share
@@ -176,6 +177,9 @@ func (b *filterBuilder) build(spec *config.FilterSpec, key filterKey) (Filter, e
 			name = "\x00" + spec.Name + "\x00" + f.ShareName
 		}
 		f.Share((*stock.Counts)(b.Engine.Limits.Counts(name, secret)))
+	}
+	if f.Start != nil {
+		b.unstarted = append(b.unstarted, new(f.Filter.Filter))
 	}
 	if f.Run != nil || f.Gauges != nil {
 		f.Background = new(f.Filter.Filter)

@@ -43,6 +43,8 @@ type Options struct {
 	// Span receives each sampled span as a JSON object of OTLP, which is valid during the call. It
 	// runs on the loops and must not block. Nil: traces are only propagated.
 	Span func([]byte)
+	// Start runs in Prepare until a configuration is committed, before the Start functions of the filters. It may be nil.
+	Start func(context.Context) error
 	// Spoil overwrites the memory of each request at its end. Tests find filters that
 	// keep it without a copy that way.
 	Spoil bool
@@ -59,6 +61,8 @@ type Proxy struct {
 	cache   *cache.Cache
 	filters *backgroundRunner
 
+	startProgram func(context.Context) error
+
 	mu      sync.Mutex          // orders Commit, SetState and Reserve, and guards the fields below
 	sharing *state.CacheSharing // of the last state
 	banned  []netip.Prefix      // the same
@@ -74,7 +78,7 @@ func New(o Options) (*Proxy, error) {
 	}
 	channel := peers.New(en)
 	p := &Proxy{
-		engine: en, server: server.New(en), peers: channel, filters: newBackgroundRunner(en),
+		engine: en, server: server.New(en), peers: channel, filters: newBackgroundRunner(en), startProgram: o.Start,
 		limiter: clusterlimit.New(en, channel), cache: cache.New(en, channel, o.Cache, o.Disks),
 	}
 	p.builder = engine.SnapshotBuilder{
@@ -100,10 +104,13 @@ func (p *Proxy) watchLoops(ctx context.Context) {
 }
 
 // Prepare builds a configuration for Commit. files has the contents of all files that cfg names, and gen is the number
-// of the generation. Prepare fails if a filter or file is invalid, and never changes the running configuration.
+// of the generation. Prepare fails if a filter or file is invalid or a Start function fails. It never changes the running configuration.
 func (p *Proxy) Prepare(gen uint64, cfg *config.Config, files map[string][]byte) (*Snapshot, error) {
 	s, err := p.builder.Prepare(gen, cfg, files)
 	if err != nil {
+		return nil, err
+	}
+	if err := p.start(s); err != nil {
 		return nil, err
 	}
 	if cfg.Cluster != nil && (cfg.Cache.Share || engine.HasFilter(s, config.CountsInCluster)) {

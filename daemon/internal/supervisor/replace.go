@@ -1,0 +1,93 @@
+package supervisor
+
+import (
+	"bytes"
+	"context"
+	"path/filepath"
+	"slices"
+
+	"github.com/cirque-lb/lb/daemon/internal/listen"
+	"github.com/cirque-lb/lb/internal/config"
+)
+
+// A configuration that is compiled into a program refers to the functions of that build, so no other build can run it.
+// An upgrade of such a program therefore replaces the supervisor first. Whenever a supervisor has adopted workers with
+// another text, its first Apply starts its own workers beside them and hands over. That one rule covers an upgrade, the
+// return to the old binary after a failure, and the start of another binary after a crash.
+
+// mustReplace reports whether the running workers must not get u. The caller holds mu.
+func (sv *Supervisor) mustReplace(u *Update) bool {
+	switch old := sv.adopted; {
+	case sv.update != old: // this supervisor has configured them
+		return false
+	case sv.options.ReplaceAdopted:
+		return true
+	case old == nil:
+		return sv.options.Compiled
+	case bytes.Equal(old.Document, u.Document):
+		return false
+	default:
+		return sv.options.Compiled || bytes.HasPrefix(old.Document, []byte(config.SignaturePrefix))
+	}
+}
+
+// newOwnSet returns a set for the first configuration of this supervisor.
+func (sv *Supervisor) newOwnSet(c *config.Config) (*workerSet, error) {
+	binary := sv.options.Binary
+	if sv.options.Compiled {
+		binary = "/proc/self/exe" // another build may be at the path by now
+	}
+	set, err := sv.newSet(binary, c.Workers, c)
+	if err == nil {
+		set.name = filepath.Base(sv.options.Binary)
+	}
+	return set, err
+}
+
+// applyToNewSet changes the workers and the configuration in one step. After an error, the old workers serve as before.
+func (sv *Supervisor) applyToNewSet(ctx context.Context, u Update) (err error) {
+	set, err := sv.newOwnSet(u.Config)
+	if err != nil {
+		return err
+	}
+	sv.mu.Lock()
+	old, slots := sv.current, max(sv.slots, set.slots())
+	sv.mu.Unlock()
+	var opened []*listen.Group
+	defer func() {
+		if err != nil {
+			sv.killSet(set)
+			closeGroups(opened)
+			sv.removeSlots()
+		}
+	}()
+	groups, err := sv.addSlots(slots)
+	if err != nil {
+		return err
+	}
+	if opened, err = sv.open(u.listeners(), slots); err != nil {
+		return err
+	}
+	if err := sv.startConfigured(ctx, set, slices.Concat(groups, opened), &u); err != nil {
+		return err
+	}
+	if err := sv.persist(opened, u); err != nil {
+		return err
+	}
+	sv.recordConfig(&u)
+	if u.FullState != nil {
+		u.State = u.FullState()
+	}
+	var unused []*listen.Group
+	err = sv.handOver(ctx, old, set, &u, func() {
+		sv.state.set(u.State)
+		unused = sv.setUpdate(&u, opened)
+	})
+	if err != nil {
+		return err
+	}
+	sv.closeUnused(unused)
+	sv.note("adopted", "")
+	sv.sendEvent(eventOf("workers.upgrade", sv.options.Binary, ""))
+	return nil
+}

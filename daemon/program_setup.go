@@ -1,0 +1,132 @@
+package daemon
+
+import (
+	"cmp"
+	"errors"
+	"flag"
+	"fmt"
+	"maps"
+	"os"
+	"path/filepath"
+	"slices"
+
+	"golang.org/x/sys/unix"
+
+	"github.com/cirque-lb/lb/daemon/internal/node"
+	"github.com/cirque-lb/lb/daemon/internal/supervisor"
+	"github.com/cirque-lb/lb/internal/config"
+	"github.com/cirque-lb/lb/internal/config/render"
+	"github.com/cirque-lb/lb/internal/l7/filter"
+	"github.com/cirque-lb/lb/internal/l7/proxy"
+	"github.com/cirque-lb/lb/internal/l7/stock"
+)
+
+// What Main derives from its argument. Nothing reads these before setUp has written them.
+var (
+	thisProgram Program
+	filters     map[string]stock.Builder
+	ownFlags    []string // the arguments that the program has parsed itself; each of its processes gets them
+
+	compiled     *render.Document // of Program.Config; nil: a file has the configuration
+	compiledFile string           // its name in messages, whose directory is the base of relative paths
+)
+
+const compiledName = "Program.Config"
+
+func setUp(p Program) error {
+	if p.Processes < 0 || p.Processes > 64 {
+		return fmt.Errorf("daemon.Program.Processes is %d; it must be between 1 and 64", p.Processes)
+	}
+	if p.Config != nil {
+		if len(p.Filters)+len(p.Checks)+len(p.Discover) > 0 {
+			return errors.New("a Program with Config has no file that could name its Filters, Checks or Discover; put the functions into Config")
+		}
+		if err := compile(p); err != nil {
+			return err
+		}
+		p.Filters, p.Checks, p.Discover = compiled.Builders(), compiled.Checks, compiled.Discover
+	}
+	thisProgram, filters = p, filter.With(p.Filters)
+	config.SetProgram(config.Program{
+		Processes: cmp.Or(p.Processes, 1), Checks: slices.Collect(maps.Keys(p.Checks)), Discover: slices.Collect(maps.Keys(p.Discover)),
+	})
+	if flag.Parsed() {
+		ownFlags = slices.Clone(os.Args[1 : len(os.Args)-flag.NArg()])
+	}
+	return nil
+}
+
+// compile renders Program.Config. The inode identifies the build: while a process executes a file, the kernel neither
+// lets it change nor reuses its number.
+func compile(p Program) (err error) {
+	var exe unix.Stat_t
+	if err := unix.Stat("/proc/self/exe", &exe); err != nil {
+		return fmt.Errorf("find the executable in /proc: %w", err)
+	}
+	if compiledFile, err = filepath.Abs(compiledName); err != nil {
+		return err
+	}
+	compiled, err = render.Config(p.Config, fmt.Sprintf("%x-%x", exe.Dev, exe.Ino))
+	return err
+}
+
+// commandLine returns the arguments that are meant for the daemon.
+func commandLine() []string {
+	args := os.Args[1+len(ownFlags):]
+	if len(args) == 0 && compiled != nil {
+		return []string{"run"}
+	}
+	return args
+}
+
+// workerLaunch returns what the workers of this executable need.
+func workerLaunch() supervisor.Launch {
+	l := supervisor.Launch{KeepEnv: !thisProgram.ClearEnv}
+	if thisProgram.Start != nil || len(thisProgram.Filters) > 0 {
+		l.StartTime = proxy.StartTimeout
+	}
+	return l
+}
+
+// readSettings returns the text of the configuration, with its included files and variables.
+func readSettings(file string) ([]byte, error) {
+	if compiled != nil {
+		return compiled.Text, nil
+	}
+	return node.ReadSettings(file)
+}
+
+// readMainFile is readSettings without included files and variables.
+func readMainFile(file string) ([]byte, error) {
+	if compiled != nil {
+		return compiled.Text, nil
+	}
+	return os.ReadFile(file)
+}
+
+// located gives errors in Program.Config their places in Go.
+func located(err error) error {
+	if compiled == nil {
+		return err
+	}
+	return compiled.Locate(err, compiledFile)
+}
+
+// parseAdopted parses the configuration of running workers. Another build's references to filters mean nothing to this one.
+func parseAdopted(file string, text []byte) (*config.Config, error) {
+	if compiled != nil && !compiled.Owns(text) {
+		return config.Parse(text, config.Options{File: file})
+	}
+	return parse(file, text)
+}
+
+var errForeignConfig = errors.New("the worker has other filters in its Program.Config than the supervisor: " +
+	"main must build the same routes in each process, in the same order, which a range over a map does not")
+
+// parseInWorker never lets a text select functions for which it was not written.
+func parseInWorker(file string, text []byte, previous *config.Config) (*config.Config, error) {
+	if compiled != nil && !compiled.Owns(text) {
+		return nil, errForeignConfig
+	}
+	return parseAfter(file, text, previous)
+}

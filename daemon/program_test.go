@@ -1,0 +1,380 @@
+package daemon
+
+import (
+	"context"
+	"errors"
+	"flag"
+	"fmt"
+	"io"
+	"net/http"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"slices"
+	"strings"
+	"sync"
+	"sync/atomic"
+	"testing"
+	"time"
+
+	"github.com/prometheus/client_golang/prometheus"
+	"github.com/prometheus/client_golang/prometheus/promauto"
+
+	"github.com/cirque-lb/lb/config"
+	"github.com/cirque-lb/lb/internal/admin"
+	"github.com/cirque-lb/lb/internal/api"
+	"github.com/cirque-lb/lb/internal/testing/porttest"
+	"github.com/cirque-lb/lb/internal/testing/testenv"
+	"github.com/cirque-lb/lb/l7"
+)
+
+// mainOfProgram is a user's program with flags of its own. The name of its executable selects the build.
+func mainOfProgram() {
+	dir, bind, pool := flag.String("site", "", ""), flag.String("bind", "", ""), flag.String("pool", "", "")
+	flag.Parse()
+	fmt.Print("output of main")
+	exe, _ := os.Executable()
+	build, root := filepath.Base(exe), filepath.Dir(*dir)
+	p := testProgram(build, strings.Split(*pool, ","))
+	c := p.Config
+	c.Node = config.NodeSettings{Name: "test", RunDir: root + "/run", DataDir: root + "/data"}
+	c.Listeners = map[string]config.Listener{"web": {Bind: []string{*bind}}}
+	switch build {
+	case "reordered":
+		slices.Reverse(c.Routes[:len(c.Routes)-1])
+		c.Routes = slices.Insert(c.Routes, 0, answer("/added", func(*l7.Session) any { return "added" }))
+		c.Listeners["more"] = config.Listener{Bind: []string{os.Getenv("EDGE_MORE")}}
+		c.Workers.Threads = 3
+	case "invalid":
+		c.Pools["app"].Check.Interval = time.Millisecond
+	case "moved":
+		c.Node.RunDir += "2"
+	case "unstartable":
+		c.Routes = c.Routes[1:]
+		p.Start = func(context.Context) error { return errors.New("the database is away") }
+	case "panics":
+		c.Routes[0].Filters = []config.Filter{l7.Filter{Name: "list", Start: func(context.Context) error { panic("no list") }}}
+	case "unsteady":
+		c.Routes[0].Match.Path = []string{fmt.Sprint("/", os.Getpid())}
+	case "missing":
+		p.Read = []string{"nowhere"}
+	case "starts":
+		p.Exec = []string{"/bin/sleep"}
+	case "file":
+		p.Config, p.Filters = nil, map[string]l7.Builder{"list": func(l7.Settings) (l7.Filter, error) {
+			return l7.Filter{Start: func(context.Context) error { return errors.New("no list") }}, nil
+		}}
+		p.Checks = map[string]config.CheckFunc{"mine": c.Pools["app"].Check.Func}
+		p.Discover = map[string]config.DiscoverFunc{"mine": c.Pools["app"].Discover.Func}
+	}
+	Main(p)
+}
+
+// answer returns a route that responds with the result of a function.
+func answer(path string, result func(*l7.Session) any, before ...config.Filter) config.Route {
+	last := l7.Filter{Blocking: true, Request: func(s *l7.Session) (*l7.Response, error) {
+		return &l7.Response{Status: 200, Body: fmt.Append(nil, result(s))}, nil
+	}}
+	return config.Route{Match: config.Match{Path: []string{path}}, Filters: append(before, last), Respond: &config.Respond{Status: 500}}
+}
+
+func testProgram(build string, backends []string) Program {
+	var requests, starts atomic.Int32
+	slow := l7.Filter{Start: func(context.Context) error {
+		time.Sleep(300 * time.Millisecond)
+		starts.Add(1)
+		return nil
+	}}
+	sizes := promauto.NewHistogram(prometheus.HistogramOpts{Name: "edge_sizes", Help: "Sizes of things.", Buckets: []float64{1, 10}})
+	routes := []config.Route{
+		answer("/build", func(*l7.Session) any { return build }, slow),
+		answer("/starts", func(*l7.Session) any { return starts.Load() }, slow),
+		answer("/token", func(*l7.Session) any { return os.Getenv("EDGE_TOKEN") }, slow),
+		answer("/count", func(*l7.Session) any { sizes.Observe(5); return requests.Add(1) }),
+		answer("/read", func(*l7.Session) any { _, err := os.ReadDir("public"); return err }),
+		answer("/read-other", func(*l7.Session) any { _, err := os.ReadFile("/etc/passwd"); return err }),
+		answer("/write-other", func(*l7.Session) any { return os.WriteFile("public/a", nil, 0o600) }),
+		answer("/write", func(*l7.Session) any {
+			return errors.Join(os.Mkdir("state/d", 0o700), os.WriteFile("state/a", nil, 0o600), os.Chmod("state/a", 0o640),
+				os.Rename("state/a", "state/d/a"), os.Truncate("state/d/a", 1), os.RemoveAll("state/d"))
+		}),
+		answer("/exec-other", func(*l7.Session) any { return exec.Command("/bin/sh", "-c", ":").Run() }),
+		answer("/exec", func(*l7.Session) any {
+			c := exec.Command("/bin/sleep", "20")
+			if err := errors.Join(exec.Command("/bin/sleep", "0").Run(), c.Start()); err != nil {
+				return err
+			}
+			open, _ := os.ReadDir(fmt.Sprintf("/proc/%d/fd", c.Process.Pid))
+			if len(open) > 4 { // the dynamic linker may have one open
+				return fmt.Sprint("it has inherited ", open, c.Process.Kill())
+			}
+			return errors.Join(c.Process.Signal(os.Interrupt), c.Wait())
+		}),
+		{Pool: "app"},
+	}
+	check := func(_ context.Context, address string) error {
+		if address == backends[1] {
+			return errors.New("its replica lags")
+		}
+		return nil
+	}
+	discover := func(_ context.Context, set func([]config.Backend)) error {
+		set([]config.Backend{{Address: backends[0]}, {Address: backends[1]}})
+		return nil
+	}
+	return Program{Read: []string{"public"}, Write: []string{"state"}, Config: &config.Config{
+		Workers: config.WorkerSettings{Threads: 2}, Fastpath: config.FastpathSettings{Mode: "off"}, Log: config.LogSettings{Access: "off"},
+		Routes: routes,
+		Pools:  map[string]config.Pool{"app": {Check: &config.Check{Func: check, Fall: 1}, Discover: &config.Discovery{Func: discover}}},
+	}}
+}
+
+// programSite runs the builds of mainOfProgram.
+type programSite struct {
+	*site
+	more   string // address of the listener that one build adds
+	client *admin.Client
+}
+
+func newProgramSite(t *testing.T) programSite {
+	t.Parallel()
+	s := newSite(t)
+	for _, dir := range []string{"public", "state"} {
+		path := filepath.Join(s.dir, dir)
+		if err := errors.Join(os.Mkdir(path, 0o700), os.Chmod(path, 0o777), os.Chmod(s.dir, 0o755)); err != nil {
+			t.Fatal(err)
+		}
+	}
+	t.Cleanup(func() {
+		if t.Failed() {
+			t.Log(s.out.String())
+		}
+	})
+	return programSite{s, fmt.Sprint("127.0.0.1:", porttest.Free(t)), admin.Dial(s.socket())}
+}
+
+func (s programSite) binary(build string) string {
+	path := filepath.Join(s.dir, build)
+	if _, err := os.Stat(path); err != nil {
+		if err := testenv.CopyProgram(lbdPath, path); err != nil {
+			s.t.Fatal(err)
+		}
+	}
+	return path
+}
+
+func (s programSite) program(build string, args ...string) *exec.Cmd {
+	c := s.command(append([]string{"-site", s.file(), "-bind", fmt.Sprint("127.0.0.1:", s.port), "-pool", strings.Join(s.pool, ",")}, args...)...)
+	c.Path, c.Dir, c.Env = s.binary(build), s.dir, append(c.Env, "EDGE_TOKEN=secret", "EDGE_MORE="+s.more)
+	return c
+}
+
+// run starts a build, and returns the pid of its supervisor when that has found the unhealthy backend.
+func (s programSite) run(build string, args ...string) int {
+	s.t.Helper()
+	c := s.program(build, args...)
+	if err := c.Start(); err != nil {
+		s.t.Fatal(err)
+	}
+	go c.Wait()
+	s.until("ready", s.ready)
+	s.until("the own check has failed", func() bool {
+		return strings.Contains(fetchText(s.admin(), "http://lbd/v1/backends/explain?id=app/"+s.pool[1]), "its replica lags")
+	})
+	s.until("the worker knows that", func() bool {
+		inRow := 0
+		for inRow < 10 && s.text("") == "backend 0\n" {
+			inRow++
+		}
+		return inRow == 10
+	})
+	return c.Process.Pid
+}
+
+// upgradeTo returns the reason why an upgrade has failed, or "".
+func (s programSite) upgradeTo(build string) (failure string) {
+	if err := s.client.Upgrade(s.t.Context(), admin.UpgradeRequest{Binary: s.binary(build)}, api.ChangeOptions{}); err != nil {
+		return err.Error()
+	}
+	s.until("the upgrade has ended", func() bool {
+		status, err := s.client.Status(s.t.Context())
+		for _, p := range status.Problems {
+			if p.Kind == api.KindReverted {
+				failure = p.Text
+			}
+		}
+		return err == nil && status.UpgradeAwaits == ""
+	})
+	return failure
+}
+
+func fetchText(c *http.Client, url string) string {
+	r, err := c.Get(url)
+	if err != nil {
+		return err.Error()
+	}
+	defer r.Body.Close()
+	body, err := io.ReadAll(r.Body)
+	if err != nil {
+		return err.Error()
+	}
+	return string(body)
+}
+
+var newConnections = &http.Client{Transport: &http.Transport{DisableKeepAlives: true}, Timeout: time.Minute}
+
+func (s programSite) text(path string) string { return fetchText(newConnections, s.url()+path) }
+
+func (s programSite) expect(got, part string) {
+	s.t.Helper()
+	if !strings.Contains(got, part) || part == "" && got != "" {
+		s.t.Fatalf("got %q, want %q", got, part)
+	}
+}
+
+// keepLoading sends requests whose responses are the same in all builds, unless a route gets another route's function,
+// traffic comes before Start, or a worker forgets the health of a backend.
+func (s programSite) keepLoading() (stop func()) {
+	ctx, cancel := context.WithTimeout(s.t.Context(), 5*time.Minute)
+	var clients sync.WaitGroup
+	for path, want := range map[string]string{"token": "secret", "starts": "1", "": "backend 0\n"} {
+		for _, c := range []*http.Client{newConnections, {Transport: &http.Transport{}, Timeout: time.Minute}} {
+			clients.Go(func() {
+				defer c.CloseIdleConnections()
+				for ; ctx.Err() == nil; time.Sleep(2 * time.Millisecond) {
+					if got := fetchText(c, s.url()+path); got != want {
+						s.t.Errorf("/%s: got %q, want %q", path, got, want)
+						return
+					}
+				}
+			})
+		}
+	}
+	return func() { cancel(); clients.Wait() }
+}
+
+func TestAProgramKeepsItsEnvironmentAndSharesItsVariables(t *testing.T) {
+	s := newProgramSite(t)
+	if os.Geteuid() == 0 {
+		s.uid = 4711
+		if err := os.Chown(s.dir, 4711, 4711); err != nil {
+			t.Fatal(err)
+		}
+	}
+	s.run("first")
+	s.expect(s.text("token"), "secret")
+	for i := range 40 {
+		s.expect(s.text("count"), fmt.Sprint(i+1))
+	}
+}
+
+func TestAProgramUsesOnlyItsDeclaredPaths(t *testing.T) {
+	s := newProgramSite(t)
+	s.run("first")
+	if strings.Contains(s.out.String(), "not fully confined") {
+		t.Skip("the kernel lacks Landlock")
+	}
+	s.expect(s.text("read")+s.text("write"), "<nil><nil>")
+	s.expect(s.text("exec"), "permission denied")
+	s.expect(s.upgradeTo("starts"), "")
+	s.expect(s.text("exec"), "signal: interrupt")
+	for _, path := range []string{"read-other", "write-other", "exec-other"} {
+		s.expect(s.text(path), "permission denied")
+	}
+}
+
+func TestAProgramUpgradesToAnotherConfigUnderLoad(t *testing.T) {
+	s := newProgramSite(t)
+	s.run("first")
+	defer s.keepLoading()()
+	s.expect(s.upgradeTo("reordered"), "")
+	s.expect(s.text("build"), "reordered")
+	s.expect(fetchText(newConnections, "http://"+s.more+"/added"), "added")
+	for range 2 { // the same binary gets new workers too
+		s.expect(s.upgradeTo("first"), "")
+		s.expect(s.text("build")+s.text("count")+s.text("added"), "first1backend 0")
+	}
+	s.expect(fetchText(newConnections, "http://"+s.more), "refused")
+}
+
+func TestAProgramKeepsServingAfterAFailedUpgrade(t *testing.T) {
+	s := newProgramSite(t)
+	s.run("first")
+	defer s.keepLoading()()
+	worker := s.pids()
+	for build, why := range map[string]string{
+		"invalid": `Config.Pools["app"].Check.Interval: `, "moved": "Config.Node.RunDir", "file": errOtherKind.Error(),
+		"unstartable": "the database is away", "panics": "filter list failed: panic: no list", "missing": `Program.Read: "nowhere"`,
+		"unsteady": errForeignConfig.Error(),
+	} {
+		s.expect(s.upgradeTo(build), why)
+		s.expect(fmt.Sprint(s.pids()), fmt.Sprint(worker))
+		os.Remove(s.binary(build))
+	}
+}
+
+func TestAProgramRunsItsOwnFunctionsAfterCrashes(t *testing.T) {
+	s := newProgramSite(t)
+	supervisor := s.run("first")
+	s.expect(s.text("count"), "1")
+	killAndWait([]int{supervisor})
+	supervisor = s.run("first")
+	s.expect(s.text("count"), "2") // the same build keeps its worker
+
+	s.until("the health is saved", func() bool {
+		saved, _ := os.ReadFile(filepath.Join(s.dir, "run", "health.json"))
+		return strings.Contains(string(saved), "down")
+	})
+	stop := s.keepLoading()
+	defer stop()
+	killAndWait([]int{supervisor})
+	s.run("reordered")
+	stop()
+	s.expect(s.text("build"), "reordered")
+
+	killAndWait(s.pids())
+	s.until("another worker serves", func() bool { return s.text("build") == "reordered" })
+	s.expect(s.text("starts")+s.text("added"), "1added")
+}
+
+func TestAProgramReportsWhatItCannotDo(t *testing.T) {
+	s := newProgramSite(t)
+	s.expect(fmt.Sprint(s.program("invalid").Run()), "exit status 3")
+	s.expect(s.out.String(), `Config.Pools["app"].Check.Interval: `)
+	s.expect(fmt.Sprint(s.program("unstartable", "validate").Run()), "<nil>")
+	s.expect(fmt.Sprint(s.program("unstartable").Run()), "exit status 1")
+	s.expect(s.out.String(), "the database is away")
+	s.run("first")
+	_, err := s.client.Adopt(t.Context(), api.ChangeOptions{})
+	s.expect(fmt.Sprint(err), "compiled into this program")
+	_, err = s.client.Rollback(t.Context(), admin.RollbackRequest{}, api.ChangeOptions{})
+	s.expect(fmt.Sprint(err), "compiled into this program")
+	s.expect(fmt.Sprint(s.program("first", "reload").Run(), " ", s.text("starts")), "<nil> 1")
+}
+
+func TestAProgramWithAFileOffersItsFunctionsByName(t *testing.T) {
+	s := newProgramSite(t)
+	configure := func(filters, check string) {
+		text := fmt.Appendf(nil, `
+node: { name: test, run_dir: %[1]s/run, data_dir: %[1]s/data }
+fastpath: { mode: "off" }
+listeners: { web: { bind: "127.0.0.1:%d" } }
+routes: [ { filters: [%s], pool: app } ]
+pools: { app: { discover: { func: mine }, check: { func: %s, fall: 1 } } }
+`, s.dir, s.port, filters, check)
+		if err := os.WriteFile(s.file(), text, 0o644); err != nil {
+			t.Fatal(err)
+		}
+	}
+	configure("", "mine")
+	s.run("file", "run", "-c", s.file())
+	s.expect(fmt.Sprint(len(s.pids())), "1")
+	configure("", "other")
+	_, err := s.client.Reload(t.Context(), api.ChangeOptions{})
+	s.expect(fmt.Sprint(err), `no check "other"`)
+	configure("list", "mine")
+	s.expect(fmt.Sprint(s.program("file", "validate", "-c", s.file()).Run()), "<nil>")
+	_, err = s.client.Reload(t.Context(), api.ChangeOptions{})
+	s.expect(fmt.Sprint(err), "the Start of filter list failed: no list")
+	s.expect(s.text(""), "backend 0")
+}

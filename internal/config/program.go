@@ -1,0 +1,38 @@
+package config
+
+import "slices"
+
+// Program has the properties of an executable on which the meaning of a configuration depends.
+type Program struct {
+	Processes        int      // the default of workers.processes
+	Checks, Discover []string // the values that check.func and discover.func can have
+}
+
+// thisProgram is nil in tools such as lbctl, which accept the name of any function.
+var thisProgram *Program
+
+// SetProgram describes the executable of this process. daemon.Main calls it once, before anything is parsed.
+func SetProgram(p Program) { thisProgram = &p }
+
+// SignaturePrefix begins the first line of a configuration that a program has rendered from Go values. The rest of that
+// comment identifies the executable.
+const SignaturePrefix = "# Program.Config of build "
+
+func (p *parse) setProgramDefaults() {
+	if _, written := p.places[&p.config.Workers.Processes]; !written && thisProgram != nil {
+		p.config.Workers.Processes = thisProgram.Processes
+	}
+}
+
+// functions reports a check or discovery that the program lacks.
+func (v *validator) functions(p *Pool) {
+	if thisProgram == nil {
+		return
+	}
+	if c := p.Check; c != nil && v.has(&c.Func) && !slices.Contains(thisProgram.Checks, c.Func) {
+		v.errorf(&c.Func, CodeCheckKind, "add it to daemon.Program.Checks", "this program has no check %q", c.Func)
+	}
+	if d := p.Discover; d != nil && v.has(&d.Func) && !slices.Contains(thisProgram.Discover, d.Func) {
+		v.errorf(&d.Func, CodeDiscover, "add it to daemon.Program.Discover", "this program has no discovery %q", d.Func)
+	}
+}

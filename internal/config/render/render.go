@@ -1,0 +1,201 @@
+// Package render turns a program's config.Config into YAML, so that it takes the same path as a configuration file and
+// gets the same defaults and checks. Functions cannot be text: the text refers to them, and each process of the program
+// renders the Config itself to find them.
+package render
+
+import (
+	"bytes"
+	"crypto/sha256"
+	"errors"
+	"fmt"
+	"hash"
+	"reflect"
+	"slices"
+	"strconv"
+	"strings"
+	"time"
+	"unicode/utf8"
+
+	public "github.com/cirque-lb/lb/config"
+	"github.com/cirque-lb/lb/internal/config"
+	"github.com/cirque-lb/lb/l7"
+	"github.com/cirque-lb/lb/l7/setting"
+)
+
+// Document is a rendered configuration. Its text must not pass config.Expand.
+type Document struct {
+	Text     []byte
+	Checks   map[string]public.CheckFunc    // by the value of check.func, which is the name of the pool
+	Discover map[string]public.DiscoverFunc // likewise
+
+	filters []l7.Filter // by their number in the text
+	places  []string    // the Go expression for each line
+}
+
+// Config renders a configuration. build identifies the executable, see Owns. The error is a config.Errors with the
+// values that no text can express; the parser finds all others.
+func Config(c *public.Config, build string) (*Document, error) {
+	w := newWriter()
+	w.line("", "Config", "") // for the signature
+	w.line("", "Config", "") // keeps it out of the first section, which the nodes of a cluster compare
+	w.fields("", "Config", reflect.ValueOf(*c))
+	if w.errs != nil {
+		return nil, w.errs
+	}
+	w.Text = fmt.Appendf(nil, "%s%s %x%s\n", config.SignaturePrefix, build, w.layout.Sum(nil)[:8], w.Text[1:])
+	return &w.Document, nil
+}
+
+// Backends renders a list for config.ParseBackends.
+func Backends(all []public.Backend) *Document {
+	w := newWriter()
+	w.value("", "backends", reflect.ValueOf(all), "")
+	w.Text = bytes.TrimSpace(w.Text)
+	return &w.Document
+}
+
+// Owns reports whether the references in a text mean the filters of d: the same executable has rendered it, and had
+// its filters on the same listeners and routes.
+func (d *Document) Owns(text []byte) bool {
+	return bytes.HasPrefix(text, d.Text[:bytes.IndexByte(d.Text, '\n')+1])
+}
+
+// Locate gives the errors of the parser their places in Go, instead of lines that the programmer has never seen. file is
+// the name under which the text was parsed.
+func (d *Document) Locate(err error, file string) error {
+	es, ok := errors.AsType[config.Errors](err)
+	if !ok {
+		return err
+	}
+	es = slices.Clone(es)
+	for i, e := range es {
+		if e.File == file && e.Line > 0 && e.Line <= len(d.places) {
+			es[i] = &config.Error{Code: e.Code, File: d.places[e.Line-1], Message: e.Message, Hint: e.Hint}
+		}
+	}
+	return es
+}
+
+// writer writes block YAML with one value on each line.
+type writer struct {
+	Document
+	errs   config.Errors
+	layout hash.Hash // of the places of the program's filters
+	seen   map[sharedFunc]bool
+
+	pool      string       // the name of the pool that is written
+	match     public.Match // of the route that is written
+	afterDash bool         // the line has only the dash of a list's element so far
+}
+
+func newWriter() *writer {
+	d := Document{Checks: map[string]public.CheckFunc{}, Discover: map[string]public.DiscoverFunc{}}
+	return &writer{Document: d, layout: sha256.New(), seen: map[sharedFunc]bool{}}
+}
+
+func (w *writer) errorf(place, format string, args ...any) {
+	w.errs = append(w.errs, &config.Error{Code: config.CodeType, File: place, Message: fmt.Sprintf(format, args...)})
+}
+
+// line begins a line with a key or a dash. The first key of a list's element follows its dash.
+func (w *writer) line(indent, place, text string) {
+	if w.afterDash {
+		w.places[len(w.places)-1] = place
+		w.word(text)
+		return
+	}
+	w.Text, w.places = append(w.Text, "\n"+indent+text...), append(w.places, place)
+	w.afterDash = text == "-"
+}
+
+func (w *writer) word(text string) { w.Text, w.afterDash = append(w.Text, " "+text...), false }
+
+// quote writes only ASCII, so that no character of a value can end its line. YAML has all escapes that this yields.
+func (w *writer) quote(place, text string) string {
+	if !utf8.ValidString(text) {
+		w.errorf(place, "the text is not valid UTF-8")
+	}
+	return strconv.QuoteToASCII(text)
+}
+
+// fields writes the fields of a struct that are set, and reports whether there are any.
+func (w *writer) fields(indent, place string, v reflect.Value) (some bool) {
+	for f, value := range v.Fields() {
+		if key := f.Tag.Get("key"); key != "" && (!value.IsZero() || f.Tag.Get("zero") == "keep") {
+			w.line(indent, place+"."+f.Name, key+":")
+			w.value(indent+"  ", place+"."+f.Name, value, f.Tag.Get("unit"))
+			some = true
+		}
+	}
+	return some
+}
+
+// value writes what follows a key or a dash. Its further lines get the indentation.
+func (w *writer) value(indent, place string, v reflect.Value, unit string) {
+	if word, ok := w.scalar(place, v.Interface(), unit); ok {
+		w.word(word)
+		return
+	}
+	switch v.Kind() {
+	case reflect.Interface:
+		f, _ := v.Interface().(public.Filter)
+		w.filter(indent, place, f)
+	case reflect.Pointer:
+		w.value(indent, place, v.Elem(), unit)
+	case reflect.Struct:
+		if !w.fields(indent, place, reflect.ValueOf(w.withFilters(place, v.Interface()))) {
+			w.word("{}")
+		}
+	case reflect.Slice:
+		if v.Len() == 0 {
+			w.word("[]")
+		}
+		for i := range v.Len() {
+			at := fmt.Sprintf("%s[%d]", place, i)
+			w.line(indent, at, "-")
+			w.value(indent+"  ", at, v.Index(i), unit)
+		}
+	case reflect.Map:
+		w.mapping(indent, place, v)
+	default:
+		panic("render: no way to write " + v.Type().String())
+	}
+}
+
+func (w *writer) mapping(indent, place string, v reflect.Value) {
+	if v.Len() == 0 {
+		w.word("{}")
+	}
+	for _, key := range slices.SortedFunc(v.Seq(), func(a, b reflect.Value) int { return strings.Compare(a.String(), b.String()) }) {
+		at := fmt.Sprintf("%s[%q]", place, key)
+		if v.Type().Elem() == reflect.TypeFor[public.Pool]() {
+			w.pool = key.String()
+		}
+		w.line(indent, at, w.quote(at, key.String())+":")
+		w.value(indent+"  ", at, v.MapIndex(key), "")
+	}
+}
+
+// scalar returns the text of a value that needs no further line.
+func (w *writer) scalar(place string, v any, unit string) (string, bool) {
+	switch v := v.(type) {
+	case string:
+		return w.quote(place, v), true
+	case bool, int, uint32, time.Duration, setting.Bytes, setting.Share:
+		return fmt.Sprint(v), true
+	case float64:
+		return strconv.FormatFloat(v, 'f', -1, 64) + unit, true
+	case public.Values:
+		if slices.Contains(v, "~") {
+			return "true", true
+		}
+		return "false", len(v) == 0
+	case public.CheckFunc:
+		w.Checks[w.pool] = v
+		return w.quote(place, w.pool), true
+	case public.DiscoverFunc:
+		w.Discover[w.pool] = v
+		return w.quote(place, w.pool), true
+	}
+	return "", false
+}

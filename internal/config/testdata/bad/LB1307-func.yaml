@@ -1,0 +1,3 @@
+pools:
+  app:
+    discover: { func: mine }

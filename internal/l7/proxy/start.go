@@ -1,0 +1,54 @@
+package proxy
+
+import (
+	"context"
+	"fmt"
+	"time"
+)
+
+// StartTimeout bounds all Start functions of one configuration together.
+const StartTimeout = 30 * time.Second
+
+// start runs Options.Start before the first configuration, and then the Start functions of the new filters of s. Their
+// context stays valid after a success, because clients of databases and identity providers often keep it.
+func (p *Proxy) start(s *Snapshot) (err error) {
+	ctx, cancel := context.WithCancelCause(context.Background())
+	limit := time.AfterFunc(StartTimeout, func() { cancel(fmt.Errorf("it did not return within %v", StartTimeout)) })
+	defer func() {
+		limit.Stop()
+		if err != nil {
+			cancel(err)
+		}
+	}()
+	if p.startProgram != nil && p.engine.View.Load() == nil {
+		if err := p.callStart(ctx, "program", p.startProgram); err != nil {
+			return fmt.Errorf("the program's Start failed: %w", err)
+		}
+	}
+	for _, f := range s.Unstarted {
+		if err := p.callStart(ctx, f.Name, f.Start); err != nil {
+			return fmt.Errorf("the Start of filter %s failed: %w", f.Name, err)
+		}
+	}
+	return nil
+}
+
+// callStart returns when ctx ends, even if the function does not.
+func (p *Proxy) callStart(ctx context.Context, name string, start func(context.Context) error) error {
+	result := make(chan error, 1)
+	go func() {
+		defer func() {
+			if v := recover(); v != nil {
+				_ = p.engine.Threads[0].ReportPanic(name, "Start", v)
+				result <- fmt.Errorf("panic: %v", v)
+			}
+		}()
+		result <- start(ctx)
+	}()
+	select {
+	case err := <-result:
+		return err
+	case <-ctx.Done():
+		return context.Cause(ctx)
+	}
+}
