@@ -1,45 +1,172 @@
 // Package l7test runs a real proxy in a test, on a loopback port and with the same event loop as in a worker:
 //
 //	func TestGreet(t *testing.T) {
-//		p := l7test.Start(t, map[string]l7.Builder{"greet": greet.New},
-//			`routes: [ { filters: [ greet: { text: hello } ], respond: { body: ok } } ]`)
+//		p := l7test.StartConfig(t, &config.Config{
+//			Routes: []config.Route{{Filters: []config.Filter{greet}, Respond: &config.Respond{Body: "ok"}}},
+//		})
 //		res, err := http.Get(p.URL + "/path")
 //		...
 //	}
 //
-// The proxy overwrites the memory of each request at its end. So a test fails if a filter with Borrows keeps a string
-// without a copy.
+// The configuration and its files pass the same checks as in the daemon, and the Start of each filter must succeed. The
+// proxy overwrites the memory of each request at its end. So a test fails if a filter with Borrows keeps a string without a copy.
+//
+// # Differences from the daemon
+//
+// There is no supervisor. A configuration that needs one ends the test: health checks, discovery, host names of backends,
+// ACME, bans, promote, L4 services, HTTP/3, clusters and included files. The settings of the node, its workers, its logs and
+// its admin API have no effect, no traces are sent, and ${NAME} is plain text.
+//
+// Filters run in the process of the test, on one event loop, and nothing of a daemon.Program applies. So a test must call
+// Program.Start itself. It does not find a path that is missing in Program.Read, Write or Exec, or a variable that
+// several workers would not share. To test these, run the program.
+//
+// This package is stable. Like the daemon, it needs Linux.
 package l7test
 
 import (
+	"fmt"
+	"os"
+	"slices"
 	"testing"
 
+	"github.com/cirque-lb/lb/config"
+	"github.com/cirque-lb/lb/internal/certfile"
+	parser "github.com/cirque-lb/lb/internal/config"
+	"github.com/cirque-lb/lb/internal/config/render"
 	"github.com/cirque-lb/lb/internal/l7/filter"
+	"github.com/cirque-lb/lb/internal/l7/stock"
 	"github.com/cirque-lb/lb/internal/testing/proxytest"
 	"github.com/cirque-lb/lb/l7"
 )
 
 // Proxy is a proxy that serves until the test ends.
 type Proxy struct {
-	Addr string // address of the first listener
-	URL  string // http:// and Addr
+	Addr string // address of the first listener; in a config.Config, the first by name
+	URL  string // http:// or https://, and Addr
 
+	t       testing.TB
+	filters map[string]stock.Builder
+	read    func(name string) ([]byte, error)
 	running *proxytest.Proxy
 }
 
-// Start runs a proxy with a configuration, the stock filters and these ones. A configuration without listeners gets one
-// with the name web. The proxy binds free loopback ports instead of the configured addresses. Errors end the test.
+// StartConfig runs a proxy with the configuration of a program, and reads the files that it names. A configuration without
+// listeners gets one with the name web. The proxy binds free loopback ports instead of the configured addresses. Errors
+// end the test.
+func StartConfig(t testing.TB, c *config.Config) *Proxy {
+	t.Helper()
+	if c.Listeners == nil {
+		c = new(*c)
+		c.Listeners = map[string]config.Listener{"web": {Bind: []string{"127.0.0.1:1"}}}
+	}
+	doc, err := render.Config(c, "test")
+	if err != nil {
+		t.Fatal(err)
+	}
+	p := &Proxy{t: t, filters: filter.With(doc.Builders()), read: readFile}
+	if err := p.configure(string(doc.Text)); err != nil {
+		t.Fatal(doc.Locate(err, ""))
+	}
+	return p
+}
+
+// Start is StartConfig for the text of a configuration file, which can name the stock filters and these ones.
 func Start(t testing.TB, filters map[string]l7.Builder, text string) *Proxy {
 	t.Helper()
 	return StartWithFiles(t, filters, nil, text)
 }
 
-// StartWithFiles is Start with the contents of the files that the configuration names.
+// StartWithFiles is Start with contents that take the place of files on the disk.
 func StartWithFiles(t testing.TB, filters map[string]l7.Builder, files map[string][]byte, text string) *Proxy {
 	t.Helper()
-	p := proxytest.StartWithFiles(t, filter.With(filters), files, text)
-	return &Proxy{Addr: p.Addr, URL: p.URL, running: p}
+	p := &Proxy{t: t, filters: filter.With(filters), read: func(name string) ([]byte, error) {
+		if content, ok := files[name]; ok {
+			return content, nil
+		}
+		return readFile(name)
+	}}
+	p.Configure(text)
+	return p
 }
 
-// Configure replaces the configuration, as a reload does. The listeners must have the same names.
-func (p *Proxy) Configure(text string) { p.running.Configure(text) }
+// Configure replaces the configuration by a text, as a reload does. The listeners must have the same names.
+func (p *Proxy) Configure(text string) {
+	p.t.Helper()
+	if err := p.configure(text); err != nil {
+		p.t.Fatal(err)
+	}
+}
+
+func (p *Proxy) configure(text string) error {
+	p.t.Helper()
+	c, err := proxytest.Parse(p.filters, text)
+	if err != nil {
+		return err
+	}
+	if what := needsSupervisor(c); what != "" {
+		return fmt.Errorf("l7test has no supervisor, so it cannot run %s; remove that for this test, or run the program", what)
+	}
+	files, err := c.ReadFiles(parser.FileOptions{Read: p.read, Filters: stock.Check(p.filters)})
+	if err != nil {
+		return err
+	}
+	if p.running != nil {
+		p.running.Files = files
+		p.running.Configure(text)
+		return nil
+	}
+	p.running = proxytest.StartWithFiles(p.t, p.filters, files, text)
+	p.Addr, p.URL = p.running.Addr, p.running.URL
+	if len(c.Listeners) > 0 && c.Listeners[0].Protocol == parser.ListenHTTPS {
+		p.URL = "https://" + p.Addr
+	}
+	return nil
+}
+
+func readFile(name string) ([]byte, error) {
+	switch {
+	case name == parser.SystemCAs:
+		return os.ReadFile(certfile.SystemCAs())
+	case certfile.IsName(name):
+		return certfile.List(name)
+	}
+	return os.ReadFile(name)
+}
+
+// needsSupervisor names a part of the configuration that a proxy alone would ignore, or returns "".
+func needsSupervisor(c *parser.Config) string {
+	for _, p := range c.Pools {
+		switch {
+		case p.Check != nil:
+			return "the health check of pool " + p.Name
+		case p.Discover != nil:
+			return "the discovery of pool " + p.Name
+		case len(p.Names) > 0:
+			return "the lookup of the host name in " + p.Names[0]
+		}
+	}
+	for _, l := range c.Listeners {
+		switch {
+		case l.HTTP3:
+			return "HTTP/3 on listener " + l.Name
+		case l.TLS != nil && slices.ContainsFunc(l.TLS.Certificates, func(f parser.CertificateFiles) bool { return f.ACME != nil }):
+			return "ACME for listener " + l.Name
+		}
+	}
+	switch {
+	case c.ACME.OnDemand != nil:
+		return "acme.on_demand"
+	case len(c.Protect.Ban) > 0:
+		return "protect.ban"
+	case slices.ContainsFunc(c.Routes, func(r *parser.Route) bool { return r.Promote != nil }):
+		return "promote"
+	case len(c.Services) > 0:
+		return "services"
+	case c.Cluster != nil:
+		return "a cluster"
+	case len(c.Include) > 0:
+		return "include"
+	}
+	return ""
+}

@@ -2,12 +2,10 @@ package node
 
 import (
 	"bytes"
-	"cmp"
 	"context"
 	"errors"
 	"fmt"
 	"maps"
-	"os"
 	"path/filepath"
 	"slices"
 	"strings"
@@ -41,30 +39,11 @@ func Reader(config string) func(name string) ([]byte, error) {
 func PathOf(cfg, name string) string {
 	switch {
 	case name == config.SystemCAs:
-		return systemCAs()
+		return certfile.SystemCAs()
 	case filepath.IsAbs(name):
 		return name
 	}
 	return filepath.Join(filepath.Dir(cfg), name)
-}
-
-// bundles lists where systems keep their certificate authorities; crypto/x509 has the same
-// list.
-var bundles = []string{
-	"/etc/ssl/certs/ca-certificates.crt",                // Debian, Alpine, Arch
-	"/etc/pki/tls/certs/ca-bundle.crt",                  // Fedora, RHEL
-	"/etc/pki/ca-trust/extracted/pem/tls-ca-bundle.pem", // newer ones
-	"/etc/ssl/ca-bundle.pem",                            // openSUSE
-	"/etc/ssl/cert.pem",
-}
-
-func systemCAs() string {
-	for _, path := range bundles {
-		if _, err := os.Stat(path); err == nil {
-			return cmp.Or(os.Getenv("SSL_CERT_FILE"), path)
-		}
-	}
-	return cmp.Or(os.Getenv("SSL_CERT_FILE"), bundles[0])
 }
 
 // Intervals of the checks for changed files. inotify would report a change at once, but

@@ -20,12 +20,12 @@ import (
 // Proxy is a proxy that serves until the test ends.
 type Proxy struct {
 	*proxy.Proxy
-	Addr string // address of the first listener
-	URL  string // http:// and Addr
+	Addr  string            // address of the first listener
+	URL   string            // http:// and Addr
+	Files map[string][]byte // for the next Configure
 
 	t       testing.TB
 	filters map[string]stock.Builder
-	files   map[string][]byte
 }
 
 // Start runs a proxy with a configuration and these filters. A configuration without
@@ -43,7 +43,7 @@ func StartWithFiles(t testing.TB, filters map[string]stock.Builder, files map[st
 	if err != nil {
 		t.Fatal(err)
 	}
-	p := &Proxy{Proxy: running, t: t, filters: filters, files: files}
+	p := &Proxy{Proxy: running, t: t, filters: filters, Files: files}
 	config := p.Configure(text)
 	ctx, cancel := context.WithCancel(context.Background())
 	var loops sync.WaitGroup
@@ -65,19 +65,24 @@ func StartWithFiles(t testing.TB, filters map[string]stock.Builder, files map[st
 // returns the parsed configuration.
 func (p *Proxy) Configure(text string) *config.Config {
 	p.t.Helper()
-	if !strings.Contains("\n"+text, "\nlisteners:") {
-		text = "listeners: { web: { bind: \"127.0.0.1:1\" } }\n" + strings.TrimLeft(text, "\n")
-	}
-	cfg, err := config.Parse([]byte(text), config.Options{Filters: stock.Check(p.filters)})
+	cfg, err := Parse(p.filters, text)
 	if err != nil {
 		p.t.Fatalf("%v\n%s", err, text)
 	}
-	s, err := p.Prepare(1, cfg, p.files)
+	s, err := p.Prepare(1, cfg, p.Files)
 	if err != nil {
 		p.t.Fatal(err)
 	}
 	p.Commit(s)
 	return cfg
+}
+
+// Parse returns the configuration that Start would run.
+func Parse(filters map[string]stock.Builder, text string) (*config.Config, error) {
+	if !strings.Contains("\n"+text, "\nlisteners:") {
+		text = "listeners: { web: { bind: \"127.0.0.1:1\" } }\n" + strings.TrimLeft(text, "\n")
+	}
+	return config.Parse([]byte(text), config.Options{Filters: stock.Check(filters)})
 }
 
 // listen accepts connections for a listener on a free port, and returns its address.
