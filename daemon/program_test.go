@@ -85,7 +85,7 @@ func testProgram(build string, backends []string) Program {
 		starts.Add(1)
 		return nil
 	}}
-	sizes := promauto.NewHistogram(prometheus.HistogramOpts{Name: "edge_sizes", Help: "Sizes of things.", Buckets: []float64{1, 10}})
+	sizes := promauto.NewHistogram(prometheus.HistogramOpts{Name: "edge_sizes", Help: "Sizes of things.", Buckets: []float64{1, float64(2 * len(build))}})
 	routes := []config.Route{
 		answer("/build", func(*l7.Session) any { return build }, slow),
 		answer("/starts", func(*l7.Session) any { return starts.Load() }, slow),

@@ -4,9 +4,12 @@ import (
 	"context"
 	"os"
 
+	"github.com/prometheus/client_golang/prometheus"
+	"github.com/prometheus/client_golang/prometheus/collectors"
 	"github.com/spf13/cobra"
 
 	"github.com/cirque-lb/lb/daemon/internal/otlp"
+	"github.com/cirque-lb/lb/daemon/internal/ownmetrics"
 	"github.com/cirque-lb/lb/daemon/internal/worker"
 	"github.com/cirque-lb/lb/internal/config"
 	"github.com/cirque-lb/lb/internal/discovered"
@@ -34,7 +37,10 @@ func newProxy(s worker.Start) (worker.Server, error) {
 		Threads: s.Threads, Filters: filters, Access: s.Access, Log: s.Log, Flight: s.Flight, Cache: s.Cache, Disks: s.Disks, Limits: s.Limits,
 		Span: spans.Add, Start: thisProgram.Start,
 	})
-	return workerProxy{p, spans, new(discovered.Cache)}, err
+	// These two are costly, and /metrics has their names for the supervisor.
+	prometheus.Unregister(collectors.NewGoCollector())
+	prometheus.Unregister(collectors.NewProcessCollector(collectors.ProcessCollectorOpts{}))
+	return workerProxy{p, spans, new(discovered.Cache), &ownmetrics.Reader{From: prometheus.DefaultGatherer, Log: s.Log}}, err
 }
 
 // workerProxy adapts an proxy.Proxy and the exporter of its spans to package worker.
@@ -42,6 +48,7 @@ type workerProxy struct {
 	*proxy.Proxy
 	spans *otlp.Exporter
 	found *discovered.Cache // the worker prepares one configuration at a time
+	own   *ownmetrics.Reader
 }
 
 // Prepare builds a configuration, and returns the function that switches to it. Discovered
@@ -75,5 +82,6 @@ func (p workerProxy) Flush() {
 func (p workerProxy) Stats() stats.Stats {
 	s := p.Proxy.Stats()
 	s.Samples = append(s.Samples, p.spans.Samples()...)
+	s.Samples = append(s.Samples, p.own.Samples()...)
 	return s
 }

@@ -1,6 +1,7 @@
 package admin
 
 import (
+	"cmp"
 	"fmt"
 	"strings"
 
@@ -20,9 +21,14 @@ func (collector) Describe(chan<- *prometheus.Desc) {}
 // because the registry would otherwise reject the whole response.
 func (c collector) Collect(out chan<- prometheus.Metric) {
 	seen := map[string]bool{}
+	ownHelps := map[string]string{} // Prometheus requires one text for a name, and two builds of a program may differ
 	left := 0
 	for _, s := range c.control.Samples() {
 		key := s.Name + "\x00" + strings.Join(s.Labels, "\x00")
+		if _, known := ownHelps[s.Name]; !known && s.IsOwn() {
+			ownHelps[s.Name] = s.Help
+		}
+		s.Help = ownHelps[s.Name]
 		m, err := metric(s)
 		if err != nil || seen[key] {
 			left++
@@ -43,7 +49,7 @@ func metric(s stats.Sample) (prometheus.Metric, error) {
 	for i := 0; i < len(s.Labels); i += 2 {
 		names, values = append(names, s.Labels[i]), append(values, strings.ToValidUTF8(s.Labels[i+1], "?"))
 	}
-	d := prometheus.NewDesc(s.Name, help(s.Name), names, nil)
+	d := prometheus.NewDesc(s.Name, cmp.Or(s.Help, help(s.Name)), names, nil)
 	switch {
 	case s.Buckets != nil:
 		buckets := make(map[float64]uint64, len(s.Buckets))

@@ -13,6 +13,7 @@ import (
 type Sample struct {
 	Name    string   `json:"n"`
 	Labels  []string `json:"l,omitempty"`
+	Help    string   `json:"h,omitempty"` // only if IsOwn
 	Gauge   bool     `json:"g,omitempty"`
 	Shared  bool     `json:"s,omitempty"` // all workers report the same value, so it is not added up
 	Value   float64  `json:"v,omitempty"`

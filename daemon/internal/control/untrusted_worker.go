@@ -115,6 +115,7 @@ func correctStats(s *stats.Stats) {
 		h.Lingering, h.Ended = boundReasons(h.Lingering), boundReasons(h.Ended)
 	}
 	s.Samples = slices.DeleteFunc(s.Samples, func(x stats.Sample) bool { return len(x.Labels)%2 != 0 || math.Abs(x.Value) > maxSample })
+	s.Samples = stats.BoundOwn(s.Samples)
 	for _, b := range []*stats.Breakdown{&s.Routes, &s.Hosts} {
 		b.Series = slices.DeleteFunc(b.Series[:min(len(b.Series), stats.MaxWorkerSeries+1)], func(x stats.Series) bool {
 			return len(x.Name) > stats.MaxSeriesName || x.Seconds < 0 || x.Seconds > maxSample

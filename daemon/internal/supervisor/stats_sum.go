@@ -49,6 +49,12 @@ func (s *statsSum) sample(x stats.Sample) {
 		have.Value = max(have.Value, x.Value) // one of them may be older
 		return
 	}
+	sameBound := func(a, b stats.Bucket) bool { return a.Le == b.Le }
+	if x.IsOwn() && !slices.EqualFunc(have.Buckets, x.Buckets, sameBound) { // the program has changed, and newer workers come later
+		*have = x
+		have.Buckets = slices.Clone(x.Buckets)
+		return
+	}
 	have.Value += x.Value
 	have.Count += x.Count
 	have.Buckets = addBuckets(have.Buckets, x.Buckets)

@@ -1,0 +1,129 @@
+// Package ownmetrics turns the Prometheus collectors of a program into the samples that a worker reports. Only the
+// supervisor serves /metrics, and the program's code runs in the workers.
+package ownmetrics
+
+import (
+	"log/slog"
+	"math"
+	"os"
+	"slices"
+	"strconv"
+	"sync"
+	"time"
+
+	"github.com/prometheus/client_golang/prometheus"
+	dto "github.com/prometheus/client_model/go"
+
+	"github.com/cirque-lb/lb/internal/stats"
+)
+
+// timeout bounds the wait for collectors, because the worker answers no ping of its supervisor meanwhile.
+const timeout = 250 * time.Millisecond
+
+// Reader reads a registry. Its methods may be called concurrently.
+type Reader struct {
+	From prometheus.Gatherer
+	Log  *slog.Logger
+
+	mu        sync.Mutex // guards the fields below
+	last      []stats.Sample
+	gathering bool
+	warned    time.Time
+}
+
+// Samples returns the current values, or the last ones while a collector is slow.
+func (r *Reader) Samples() []stats.Sample {
+	r.mu.Lock()
+	busy := r.gathering
+	r.gathering = true
+	r.mu.Unlock()
+	if !busy {
+		done := make(chan struct{})
+		go r.gather(done)
+		select {
+		case <-done:
+		case <-time.After(timeout):
+			r.warn("a collector is slow, so its program's metrics are out of date", "limit", timeout)
+		}
+	}
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	return r.last
+}
+
+func (r *Reader) gather(done chan<- struct{}) {
+	defer close(done)
+	families, err := r.From.Gather() // it recovers from panics, and returns the other families too
+	if err != nil {
+		r.warn("a collector of the program has failed", "err", err)
+	}
+	var all []stats.Sample
+	for _, f := range families {
+		for _, m := range f.Metric {
+			all = append(all, samplesOf(f, m)...)
+		}
+	}
+	// JSON has no NaN, which a summary without observations reports.
+	all = slices.DeleteFunc(all, func(s stats.Sample) bool { return !s.IsOwn() || math.IsNaN(s.Value) || math.IsInf(s.Value, 0) })
+	kept := stats.BoundOwn(all)
+	if len(kept) < len(all) {
+		r.warn("metrics of the program are left out: they are too many or too long, or begin with go_ or process_",
+			"left_out", len(all)-len(kept), "max_series", stats.MaxOwnSeries)
+	}
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	r.last, r.gathering = kept, false
+}
+
+// warn logs at most one line in a minute.
+func (r *Reader) warn(message string, args ...any) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	if time.Since(r.warned) > time.Minute {
+		r.warned = time.Now()
+		r.Log.Warn(message, args...)
+	}
+}
+
+func samplesOf(f *dto.MetricFamily, m *dto.Metric) []stats.Sample {
+	sample := func(suffix string, value float64) stats.Sample {
+		s := stats.Sample{Name: f.GetName() + suffix, Help: f.GetHelp(), Value: value}
+		for _, l := range m.Label {
+			s.Labels = append(s.Labels, l.GetName(), l.GetValue())
+		}
+		return s
+	}
+	gauge := func(value float64, labels ...string) stats.Sample {
+		s := sample("", value)
+		s.Gauge, s.Labels = true, append(s.Labels, labels...)
+		if s.Label("pid") == "" { // only the reader knows whether the values of workers add up
+			s.Labels = append(s.Labels, "pid", strconv.Itoa(os.Getpid()))
+		}
+		return s
+	}
+	switch {
+	case m.Counter != nil:
+		return []stats.Sample{sample("", m.Counter.GetValue())}
+	case m.Gauge != nil:
+		return []stats.Sample{gauge(m.Gauge.GetValue())}
+	case m.Histogram != nil:
+		s := sample("", m.Histogram.GetSampleSum())
+		s.Count = m.Histogram.GetSampleCount()
+		for _, b := range m.Histogram.Bucket {
+			if le := b.GetUpperBound(); !math.IsInf(le, 0) && !math.IsNaN(le) {
+				s.Buckets = append(s.Buckets, stats.Bucket{Le: le, N: b.GetCumulativeCount()})
+			}
+		}
+		if s.Buckets == nil { // a native histogram
+			return []stats.Sample{sample("_sum", s.Value), sample("_count", float64(s.Count))}
+		}
+		return []stats.Sample{s}
+	case m.Summary != nil:
+		all := []stats.Sample{sample("_sum", m.Summary.GetSampleSum()), sample("_count", float64(m.Summary.GetSampleCount()))}
+		for _, q := range m.Summary.Quantile {
+			all = append(all, gauge(q.GetValue(), "quantile", strconv.FormatFloat(q.GetQuantile(), 'g', -1, 64)))
+		}
+		return all
+	}
+	return []stats.Sample{gauge(m.Untyped.GetValue())}
+}
