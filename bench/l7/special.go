@@ -13,6 +13,9 @@ import (
 	"strings"
 	"time"
 
+	"github.com/cirque-lb/lb/internal/admin"
+	"github.com/cirque-lb/lb/internal/api"
+
 	"github.com/cirque-lb/lb/internal/testing/rig"
 )
 
@@ -117,7 +120,7 @@ func (b *bench) originCounts() (connections, requests int, err error) {
 	return connections - b.asked, requests - b.asked, err
 }
 
-// takeProfile runs an lbd that profiles itself under the loads of short messages.
+// takeProfile records the CPU profile of a worker under the loads of short messages.
 func takeProfile(ctx context.Context, p plan, to string) error {
 	var loads []row
 	for _, r := range rows { // short messages: handshakes and long bodies mostly run other packages
@@ -134,24 +137,19 @@ func takeProfile(ctx context.Context, p plan, to string) error {
 	if err != nil {
 		return err
 	}
-	dir, err := os.MkdirTemp("", "lbd-profile-")
-	if err != nil {
-		return err
-	}
-	defer os.RemoveAll(dir)
-	if err := os.Chmod(dir, 0o777); err != nil { // for the worker without privileges
-		return err
-	}
-	out := filepath.Join(dir, "cpu")
-	os.Setenv("LBD_WORKER_PROFILE", out)
-	os.Setenv("LBD_WORKER_PROFILE_FOR", sum.String())
 	b, err := setUpWith(ctx, p.lbd)
 	defer b.close()
 	if err != nil {
 		return err
 	}
 	at := b.proxies["lbd"]
-	end := time.Now().Add(sum)
+	var recorded api.Profile
+	done := make(chan error, 1)
+	go func() {
+		var err error
+		recorded, err = admin.Dial(filepath.Join(b.dir, "lbd-run", "lbd.sock")).Profile(ctx, api.ProfileRequest{Kind: "cpu", Seconds: int(sum.Seconds())})
+		done <- err
+	}()
 	for i, r := range loads {
 		n, err := r.load(ctx, b, at.url(r.on)+r.path, weight(i)*p.length)
 		if err != nil {
@@ -159,10 +157,8 @@ func takeProfile(ctx context.Context, p plan, to string) error {
 		}
 		fmt.Printf("%s: %d requests\n", r.name, n)
 	}
-	time.Sleep(time.Until(end) + 2*time.Second)
-	text, err := os.ReadFile(out)
-	if err != nil {
+	if err := <-done; err != nil {
 		return err
 	}
-	return os.WriteFile(to, text, 0o644)
+	return os.WriteFile(to, recorded.Data, 0o644)
 }

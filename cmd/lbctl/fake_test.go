@@ -307,6 +307,10 @@ func (n *fakeNode) RenewCertificate(_ context.Context, o admin.CertificateReques
 	return nil
 }
 
+func (n *fakeNode) Profile(_ context.Context, r api.ProfileRequest) (api.Profile, error) {
+	return api.Profile{Worker: "1.0", Data: []byte(r.Kind)}, nil
+}
+
 func (n *fakeNode) Crashes(context.Context) ([]stats.Crash, error) {
 	return []stats.Crash{{Time: long, Worker: "1.0", PID: 4710, Version: "1.2.3", Started: long, How: "signal: aborted", Output: "SIGABRT: abort\ngoroutine 1 [running]:\nmain.main()\n",
 		Recording: stats.Recording{Begun: 7, Ended: 6, Failed: 1, Requests: []stats.RecordedRequest{

@@ -167,7 +167,7 @@ func results(cmd *cobra.Command) (names []string) {
 	for _, sub := range cmd.Commands() {
 		names = append(names, results(sub)...)
 	}
-	if name := strings.TrimPrefix(cmd.CommandPath(), "lbctl "); !cmd.HasSubCommands() && !cmd.Hidden && name != "schema" && name != "capture" { // packets
+	if name := strings.TrimPrefix(cmd.CommandPath(), "lbctl "); !cmd.HasSubCommands() && !cmd.Hidden && name != "schema" && name != "capture" && name != "worker profile" { // binary files
 		names = append(names, name)
 	}
 	return names

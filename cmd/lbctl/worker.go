@@ -18,7 +18,7 @@ import (
 func (c *ctl) worker() *cobra.Command {
 	return noun("worker", "List and drain worker processes, and show crashes",
 		list(c, "List workers with their connections", func(s admin.Status) (any, *table) { return s.Workers, workerTable(s.Workers) }),
-		c.drain(c.workerDrains()), c.undrain(c.workerDrains()), c.workerCrashes())
+		c.drain(c.workerDrains()), c.undrain(c.workerDrains()), c.workerCrashes(), c.workerProfile())
 }
 
 // drainedWorker is the result of worker drain --wait.

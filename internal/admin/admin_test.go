@@ -23,9 +23,10 @@ import (
 	"testing"
 	"time"
 
+	"github.com/prometheus/client_golang/prometheus/testutil/promlint"
+
 	"github.com/cirque-lb/lb"
 	"github.com/cirque-lb/lb/internal/config"
-	"github.com/prometheus/client_golang/prometheus/testutil/promlint"
 
 	"github.com/cirque-lb/lb/internal/api"
 	"github.com/cirque-lb/lb/internal/state"
@@ -128,6 +129,10 @@ func (f *fake) ExplainCache(_ context.Context, q ExplainRequest) (CacheExplanati
 }
 func (f *fake) Certificates(context.Context) ([]api.Certificate, error) {
 	return []api.Certificate{{Listener: "tls", Names: []string{"a.example"}}}, f.heard()
+}
+
+func (f *fake) Profile(_ context.Context, r api.ProfileRequest) (api.Profile, error) {
+	return api.Profile{Worker: "1.0", Data: []byte(r.Kind)}, f.err
 }
 
 func (f *fake) Crashes(context.Context) ([]stats.Crash, error) {

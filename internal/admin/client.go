@@ -96,6 +96,11 @@ func (c *Client) Certificates(ctx context.Context) (all []api.Certificate, err e
 	return all, c.get(ctx, "/v1/certificates", &all)
 }
 
+// Profile returns when a worker has recorded a profile.
+func (c *Client) Profile(ctx context.Context, r api.ProfileRequest) (p api.Profile, err error) {
+	return p, c.post(ctx, "/v1/workers/profile", "", r, &p)
+}
+
 // Crashes lists the last workers that exited unexpectedly, newest first.
 func (c *Client) Crashes(ctx context.Context) (all []stats.Crash, err error) {
 	return all, c.get(ctx, "/v1/crashes", &all)

@@ -82,6 +82,7 @@ func (a *endpointServer) endpoints() []endpoint {
 		{"POST", "/v1/cache/explain", operator, "Explanation of what a request would get from the HTTP cache, with the stored responses of its URL; sends no traffic", nil, ExplainRequest{}, CacheExplanation{}, order(c.ExplainCache)},
 		{"POST", "/v1/explain", everyUser, "Explanation of how a flow or a request is routed; sends no traffic", nil, ExplainRequest{}, Explanation{}, order(c.Explain)},
 		{"POST", "/v1/capture", operator, "Packets of the fast path with their verdicts, as pcapng, limited in number and time", nil, CaptureRequest{}, pcapng{}, a.capture},
+		{"POST", "/v1/workers/profile", operator, "Profile of a worker, for go tool pprof", nil, api.ProfileRequest{}, api.Profile{}, order(c.Profile)},
 		{"GET", "/v1/openapi.json", everyUser, "OpenAPI description of this API", nil, nil, map[string]any{}, a.openAPI},
 
 		{"GET", "/v1/config", operator, "Configuration of listeners, routes, pools and services; the ETag is the generation", []param{{"generation", "string", "such as 42@edge-1"}}, nil, document{}, a.document},

@@ -16,6 +16,7 @@ import (
 var bodies = map[string]string{
 	"POST /v1/explain":            `{"url":"http://shop.example/"}`,
 	"POST /v1/cache/explain":      `{"url":"http://shop.example/"}`,
+	"POST /v1/workers/profile":    `{"kind":"heap"}`,
 	"POST /v1/capture":            `{"flow":"192.0.2.10:80","packets":2}`,
 	"POST /v1/config/diff":        "pools: {}\n",
 	"PUT /v1/config":              "pools: {}\n",

@@ -38,6 +38,7 @@ type Control interface {
 	Clients(context.Context) (stats.Clients, error)
 	Bans(context.Context) ([]api.Ban, error)
 	Explain(context.Context, ExplainRequest) (Explanation, error)
+	Profile(context.Context, api.ProfileRequest) (api.Profile, error)
 	Capture(ctx context.Context, o CaptureRequest, to io.Writer) (CaptureResult, error) // writes pcapng
 	Samples() []stats.Sample                                                            // for /metrics
 	Ready() error                                                                       // the reason to send this node no traffic, or nil

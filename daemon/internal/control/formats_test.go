@@ -37,6 +37,7 @@ func TestReleasedFormatsKeepTheirMeaning(t *testing.T) {
 		operation[LogsRequest, none](OpLogs),
 		operation[DrainRequest, none](OpDrain),
 		operation[int, none](OpDescriptor),
+		operation[api.ProfileRequest, []byte](OpProfile),
 	}
 	withoutFormat := []string{OpAbort, OpHeartbeat, OpTake, OpGive, OpDetach, OpBye} // no body, or that of OpStats
 	operations := golden.Matches(`Op\w+ += "(.+?)"`, "messages.go")

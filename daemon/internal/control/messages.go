@@ -47,6 +47,7 @@ const (
 	OpDrain      = "drain"      // finish and exit                  DrainRequest
 	OpDetach     = "detach"     // the supervisor will disconnect as planned
 	OpDescriptor = "descriptor" // return a descriptor that hello names, or FDBinary   int -> + fd
+	OpProfile    = "profile"    // record a profile                 api.ProfileRequest -> []byte
 	OpBye        = "bye"        // sent by the worker before it exits stats.Stats
 )
 

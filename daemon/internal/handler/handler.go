@@ -47,6 +47,7 @@ type Parts struct {
 type Workers interface {
 	Workers() []api.Worker
 	Crashes() []stats.Crash
+	Profile(context.Context, api.ProfileRequest) ([]byte, error)
 	Rejected() []stats.Rejection
 	Connections(stats.ConnectionQuery) stats.Connections
 	Clients() stats.Clients

@@ -19,7 +19,7 @@ import (
 	"github.com/cirque-lb/lb/internal/stats"
 )
 
-// handle executes one request of the supervisor. A configuration is built in the
+// handle executes one request of the supervisor. Configurations and profiles are made in the
 // background, so that pings get their replies.
 func (p *process) handle(c *control.Conn, m control.Message) {
 	if m.Fault != nil { // the kernel dropped some of its descriptors
@@ -28,6 +28,10 @@ func (p *process) handle(c *control.Conn, m control.Message) {
 	}
 	if m.Op == control.OpPrepare {
 		go p.runPrepare(c, m)
+		return
+	}
+	if m.Op == control.OpProfile {
+		go p.runProfile(c, m)
 		return
 	}
 	p.executing.Lock()

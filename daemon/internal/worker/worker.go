@@ -125,6 +125,7 @@ type process struct {
 	exit    chan int // exit code; the first one counts
 
 	preparing sync.Mutex // one configuration is built at a time
+	profiling sync.Mutex // one profile is recorded at a time
 	executing sync.Mutex // one request is executed at a time, and none of a replaced supervisor
 
 	heartbeat atomic.Pointer[heartbeat] // where to record that the event loops run
