@@ -55,6 +55,7 @@ type sessionProxy interface {
 	Backends(*Pool, func(*Backend, int) bool)
 	Body() ([]byte, bool)
 	SkipBody()
+	KeepLength()
 	KeepPrivate()
 }
 
@@ -267,6 +268,11 @@ func init() {
 			s.proxy = proxy.(sessionProxy)
 		}
 		s.trusted = trusted
+	}
+	private.KeepLength = func(s *Session) {
+		if s.proxy != nil {
+			s.proxy.KeepLength()
+		}
 	}
 	private.StockSession = func(s *Session) *any { return &s.stock }
 	private.FilterExtras = func(f *Filter) *any { return &f.extras }

@@ -176,29 +176,32 @@ type Exchange struct {
 	attachments []Attachment
 
 	// The response.
-	timesPhases      bool   // this request's phases are measured, as a sample
-	turnaround       int    // only filters before this index run their response phases
-	step             int    // place of the stage that runs, or has taken the exchange, in the list of its phase
-	currentFilter    int    // index of the filter whose Request or Response phase runs
-	skipRequestBody  uint64 // bit i: filter i does not want the request's body
-	skipResponseBody uint64 // bit i: filter i does not want the response's body
-	enteredFilters   int    // filters before this index run their Log phase
-	interimSent      bool   // the client has a 1xx response
-	headDeferred     bool   // the head arrived while a phase was off the loop
-	headDelayed      bool   // until the first byte of the body, see mayBeEmpty
-	responseHeadSent bool   // the client has the head: errors can only abort
-	responseComplete bool   // the backend sent its last byte, or the response is generated
-	headOnly         bool   // the backend's response has no body
-	responsePaused   bool
-	tunnel           bool           // after a 101, bytes flow both ways without phases
-	responseH1       *responseState // memory of an HTTP/1 backend's response
-	responseH2       l7.Response    // response of an HTTP/2 backend
-	unsentBody       []byte         // of a generated response, while it is paused
-	generated        bool           // the proxy or a filter made the response
-	GeneratedError   bool           // the proxy made it from an error
-	private          bool           // see Session.KeepPrivate
-	challenged       bool           // it is a 401 that only asks for credentials
-	atSharedLimit    bool           // other clients also use the last limit that delayed or rejected the request
+	timesPhases        bool   // this request's phases are measured, as a sample
+	needsBody          bool   // the current Request phase has returned private.ErrNeedBody
+	turnaround         int    // only filters before this index run their response phases
+	step               int    // place of the stage that runs, or has taken the exchange, in the list of its phase
+	currentFilter      int    // index of the filter whose Request or Response phase runs
+	skipRequestBody    uint64 // bit i: filter i does not want the request's body
+	skipResponseBody   uint64 // bit i: filter i does not want the response's body
+	keepRequestLength  uint32 // bit i: filter i keeps the length of the request's body
+	keepResponseLength uint32 // bit i: filter i keeps the length of the response's body
+	enteredFilters     int    // filters before this index run their Log phase
+	interimSent        bool   // the client has a 1xx response
+	headDeferred       bool   // the head arrived while a phase was off the loop
+	headDelayed        bool   // until the first byte of the body, see mayBeEmpty
+	responseHeadSent   bool   // the client has the head: errors can only abort
+	responseComplete   bool   // the backend sent its last byte, or the response is generated
+	headOnly           bool   // the backend's response has no body
+	responsePaused     bool
+	tunnel             bool           // after a 101, bytes flow both ways without phases
+	responseH1         *responseState // memory of an HTTP/1 backend's response
+	responseH2         l7.Response    // response of an HTTP/2 backend
+	unsentBody         []byte         // of a generated response, while it is paused
+	generated          bool           // the proxy or a filter made the response
+	GeneratedError     bool           // the proxy made it from an error
+	private            bool           // see Session.KeepPrivate
+	challenged         bool           // it is a 401 that only asks for credentials
+	atSharedLimit      bool           // other clients also use the last limit that delayed or rejected the request
 
 	suspension suspension    // while a phase runs off the loop
 	delay      time.Duration // of Session.Delay, until BeginDelay

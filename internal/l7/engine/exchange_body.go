@@ -9,6 +9,7 @@ import (
 	"github.com/cirque-lb/lb/internal/l7/fairshare"
 	"github.com/cirque-lb/lb/internal/l7/grpc"
 	"github.com/cirque-lb/lb/internal/l7/loop"
+	"github.com/cirque-lb/lb/internal/l7/private"
 	"github.com/cirque-lb/lb/l7"
 )
 
@@ -90,7 +91,7 @@ func (x *Exchange) awaitBody(f *Filter, k int) bool {
 	if x.maxBody > 0 && max(req.Length, x.BytesIn) > x.maxBody {
 		return !x.afterRequestPhase(x.currentFilter, nil, errorBodyTooLarge())
 	}
-	if onlyBuffers := f.Request == nil && f.Subrequest == nil && f.Stage == nil; x.body.has(f.ReadBody, req.Length) ||
+	if onlyBuffers := f.Request == nil && f.Subrequest == nil && f.Stage == nil; x.body.has(x.readBody(f), req.Length) ||
 		onlyBuffers && x.isCallTo(config.HTTP2, config.GRPC) { // a client that lies evades no check
 		return false
 	}
@@ -104,6 +105,14 @@ func (x *Exchange) awaitBody(f *Filter, k int) bool {
 	x.step, x.turnaround = k, x.currentFilter
 	x.waitForResponse()
 	return true
+}
+
+// readBody returns how many bytes of the body the current filter gets in its Request phase.
+func (x *Exchange) readBody(f *Filter) int64 {
+	if x.needsBody {
+		return max(f.ReadBody, private.NeededBody)
+	}
+	return f.ReadBody
 }
 
 // isCallTo reports whether the request may be a gRPC stream, whose client waits for responses and sends without end, and
@@ -154,5 +163,5 @@ func (x *filterView) Body() ([]byte, bool) {
 	if !x.body.holds() {
 		return nil, x.RequestComplete && x.BytesIn == 0
 	}
-	return x.body.prefix(x.chain.Filters[x.currentFilter].ReadBody)
+	return x.body.prefix((*Exchange)(x).readBody(&x.chain.Filters[x.currentFilter]))
 }

@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/cirque-lb/lb"
+	"github.com/cirque-lb/lb/internal/l7/private"
 	"github.com/cirque-lb/lb/internal/l7/telemetry"
 	"github.com/cirque-lb/lb/l7"
 )
@@ -24,7 +25,7 @@ func (x *Exchange) requestPhases(k int) {
 		i := x.chain.request[k]
 		f := &x.chain.Filters[i]
 		x.currentFilter = i
-		if f.MaxBody|f.ReadBody != 0 && x.awaitBody(f, k) {
+		if (f.MaxBody|f.ReadBody != 0 || x.needsBody) && x.awaitBody(f, k) {
 			return
 		}
 		x.enteredFilters = i + 1
@@ -63,7 +64,10 @@ func (x *Exchange) requestPhases(k int) {
 // afterRequestPhase reports whether the next filter's phase follows. If filter i responded
 // or failed, it starts the response instead, for which the filters before i run.
 func (x *Exchange) afterRequestPhase(i int, res *l7.Response, err error) bool {
+	x.needsBody = err != nil && !x.needsBody && errors.Is(err, private.ErrNeedBody)
 	switch {
+	case x.needsBody:
+		x.requestPhases(slices.Index(x.chain.request, i))
 	case err != nil:
 		x.turnaround = i
 		x.Fail(x.filterError(i, err))
@@ -277,6 +281,16 @@ func (x *Exchange) FiltersResponseBody() bool {
 func (x *Exchange) filtersRequestBody() bool {
 	for _, i := range x.chain.requestBody {
 		if i < x.turnaround && x.skipRequestBody>>i&1 == 0 {
+			return true
+		}
+	}
+	return false
+}
+
+// changesLength reports whether one of these body phases runs and has not called KeepLength.
+func (x *Exchange) changesLength(phases []int, skip uint64, keep uint32) bool {
+	for _, i := range phases {
+		if i < x.turnaround && (skip|uint64(keep))>>i&1 == 0 {
 			return true
 		}
 	}

@@ -155,3 +155,12 @@ func (x *filterView) SkipBody() {
 		x.skipResponseBody |= 1 << x.currentFilter
 	}
 }
+
+// KeepLength implements private.KeepLength for the first 32 filters of a route. With later ones, a body loses its length.
+func (x *filterView) KeepLength() {
+	if x.Session.Response == nil {
+		x.keepRequestLength |= 1 << x.currentFilter
+	} else {
+		x.keepResponseLength |= 1 << x.currentFilter
+	}
+}

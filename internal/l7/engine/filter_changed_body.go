@@ -48,7 +48,7 @@ func (x *Exchange) sendDelayedHead(empty bool) bool {
 // or a 304 the body that a GET would get. Filters receive no empty bodies.
 func (x *Exchange) changesBody(res *l7.Response, end bool) bool {
 	switch {
-	case !x.FiltersResponseBody():
+	case !x.changesLength(x.chain.responseBody, x.skipResponseBody, x.keepResponseLength):
 		return false
 	case res.Status == 304:
 		return true

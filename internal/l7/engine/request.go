@@ -71,7 +71,7 @@ func (x *Exchange) BuildUpstreamRequest() {
 		out.Target = l7.Normal(in.Target)
 	}
 	out.Host = in.HostOrLocal()
-	if x.filtersRequestBody() && !(x.RequestComplete && in.Length == 0) {
+	if x.changesLength(x.chain.requestBody, x.skipRequestBody, x.keepRequestLength) && !(x.RequestComplete && in.Length == 0) {
 		out.Length = -1
 	}
 	f := httpmsg.ForwardedFields{By: x.View.Config.ProxyHeaders.ForwardedBy}
