@@ -1,0 +1,15 @@
+// Package nethttp runs code that was written for net/http in the proxy. [Handler] makes an http.Handler the target of a
+// route, in place of a pool. [Middleware] turns a func(http.Handler) http.Handler, such as that of rs/cors or otelhttp,
+// into a filter before a pool or a Handler:
+//
+//	[]l7.Filter{
+//		nethttp.Middleware(cors.Default().Handler),
+//		nethttp.Handler(mux),
+//	}
+//
+// The code runs on goroutines of a worker process. It may block, and it is confined like any filter: see package l7.
+// Both cost more than a filter with phases, so prefer one of those for a small change to a busy route. Panics and
+// misuse are logged by slog.Default.
+//
+// This package is stable.
+package nethttp

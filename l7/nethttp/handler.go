@@ -1,0 +1,231 @@
+package nethttp
+
+import (
+	"bufio"
+	"context"
+	"crypto/rand"
+	"io"
+	"log/slog"
+	"net"
+	"net/http"
+	"sync"
+	"sync/atomic"
+
+	"github.com/cirque-lb/lb/l7"
+)
+
+// Handler returns a filter that makes h the backend of its route. Put it last among the filters, and give the route no
+// pool. One value can serve any number of routes.
+//
+// A real http.Server in the worker calls h, at most once for each request. So h can read and write at the same time,
+// flush, use trailers, and hijack the connection of a request with an Upgrade field, such as a WebSocket. The context
+// of the request ends when the client leaves or a timeout of the route expires. A panic is logged and gives a 500, or
+// aborts a response that has begun.
+//
+// h gets the request as a backend would, with the changes of all filters and with X-Forwarded-For. Host, Proto and TLS
+// are those of the client. RemoteAddr is l7.Session.Client, with port 0 if a trusted proxy has named the address. The
+// context has the values that each [Middleware] of the request has added. After `cache`, a request that the cache
+// makes has neither these values nor TLS, because its response may serve many clients.
+//
+// The proxy reaches the server by Unix sockets that reject other processes. Each request in progress costs two file
+// descriptors. All handlers of a worker together serve up to 65536 requests at once, and further ones get a 503. A
+// reload does not disturb requests. In an upgrade they stay in the old worker, and must end before its drain does.
+func Handler(h http.Handler) l7.Filter {
+	if h == nil {
+		panic("nethttp: nil handler")
+	}
+	f := &handler{target: h}
+	return l7.Filter{
+		Borrows: true, Cacheable: true,
+		Run: sockets.keepOpen, Pick: f.pick, Upstream: f.upstream, Retry: f.retry, Response: f.response, Log: f.log,
+	}
+}
+
+// handler has the phases of a Handler. They all run on the loop.
+type handler struct {
+	target http.Handler
+	calls  l7.Local[*handlerCall] // nil if another filter has responded, or has picked the backend
+}
+
+// handlerCall is one request on its way to a handler.
+type handlerCall struct {
+	origin
+	target   http.Handler
+	route    string
+	cancel   context.CancelFunc
+	socket   *socket
+	ticket   string // of the current attempt; "": its head was not sent
+	panicked atomic.Pointer[l7.Error]
+}
+
+// ticketField carries a random key of tickets to the server. Nothing else about the client travels in a field, so
+// there is nothing that a client could forge.
+const ticketField = "Lbd-Handler-Ticket"
+
+// tickets has the handlerCalls that the server has not received yet. Whoever removes an entry decides whether the
+// handler runs.
+var tickets sync.Map
+
+func (f *handler) pick(s *l7.Session) (*l7.Backend, error) {
+	place := f.calls.Of(s)
+	if *place == nil {
+		socket, err := sockets.acquire()
+		if err != nil {
+			return nil, err
+		}
+		c := &handlerCall{origin: originOf(s), target: f.target, route: s.Route.Name, socket: socket}
+		c.ctx, c.cancel = context.WithCancel(c.ctx)
+		*place = c
+	}
+	return &(*place).socket.backend, nil
+}
+
+func (f *handler) upstream(s *l7.Session, r *l7.Request) error {
+	if c := *f.calls.Of(s); c != nil {
+		if c.ticket == "" {
+			c.ticket = rand.Text()
+			tickets.Store(c.ticket, c)
+		}
+		r.Header.Set(ticketField, c.ticket)
+	}
+	return nil
+}
+
+// retry permits another attempt only if the failed one has not reached the handler, and now never will.
+func (f *handler) retry(s *l7.Session, _ error) bool {
+	c := *f.calls.Of(s)
+	if c == nil || c.ticket == "" {
+		return true
+	}
+	_, unused := tickets.LoadAndDelete(c.ticket)
+	if unused {
+		c.ticket = ""
+	}
+	return unused
+}
+
+// response replaces the 502 for the connection that a panic has closed.
+func (f *handler) response(s *l7.Session, res *l7.Response) error {
+	if !s.FromBackend() && res.Status != http.StatusBadGateway {
+		return nil // the proxy has ended the request, which may have caused the panic
+	}
+	if c := *f.calls.Of(s); c != nil && c.panicked.Load() != nil {
+		return c.panicked.Load()
+	}
+	return nil
+}
+
+func (f *handler) log(s *l7.Session, err error) {
+	place := f.calls.Of(s)
+	c := *place
+	if c == nil {
+		return
+	}
+	*place = nil
+	tickets.Delete(c.ticket)
+	sockets.release(c.socket)
+	if err != nil { // net/http would notice the closed connection only after the handler has read the body
+		c.cancel()
+	}
+}
+
+// serveTicket is the handler of the private server.
+func serveTicket(w http.ResponseWriter, r *http.Request) {
+	ticket := r.Header.Get(ticketField)
+	found, ok := tickets.LoadAndDelete(ticket)
+	if !ok { // usually the client has left meanwhile
+		if ticket == "" {
+			slog.Error("a request for a handler lacks the field "+ticketField, "fix", "put nethttp.Handler last among the filters of its route")
+		}
+		w.WriteHeader(http.StatusInternalServerError)
+		return
+	}
+	delete(r.Header, ticketField)
+	found.(*handlerCall).serve(w, r)
+}
+
+func (c *handlerCall) serve(w http.ResponseWriter, r *http.Request) {
+	defer c.cancel()
+	stop := context.AfterFunc(r.Context(), c.cancel)
+	defer stop()
+	defer func() {
+		if value := recover(); value != nil {
+			c.panicked.Store(panicError("handler", c.route, value))
+			panic(http.ErrAbortHandler) // closes the connection, so that a partial response does not look complete
+		}
+	}()
+	if r.ContentLength < 0 && r.Trailer == nil {
+		r.Trailer = http.Header{} // net/http fills the map of the original request, which the copy must share
+	}
+	o := c.origin
+	o.ctx = context.WithValue(o.ctx, http.ServerContextKey, r.Context().Value(http.ServerContextKey))
+	r = o.apply(r)
+	defer removeUploads(r)
+	if r.ContentLength == 0 {
+		c.target.ServeHTTP(w, r)
+		return
+	}
+	_ = http.NewResponseController(w).EnableFullDuplex() // the writers of net/http support it
+	duplex := &duplexWriter{ResponseWriter: w, body: watchedBody{ReadCloser: r.Body}}
+	r.Body = &duplex.body
+	c.target.ServeHTTP(duplex, r)
+	duplex.beforeHead()
+}
+
+// removeUploads removes the temporary files of a form. net/http does so only for the request that it has made itself.
+func removeUploads(r *http.Request) {
+	if r.MultipartForm != nil {
+		_ = r.MultipartForm.RemoveAll() // the handler may have moved them
+	}
+}
+
+// duplexWriter ends the connection after a response that begins before the request has ended. In full duplex, net/http
+// may close such a connection without notice, and the proxy would send it the request of another client.
+type duplexWriter struct {
+	http.ResponseWriter
+	body  watchedBody
+	begun bool
+}
+
+func (w *duplexWriter) beforeHead() {
+	if !w.begun && !w.body.ended.Load() {
+		w.Header().Set("Connection", "close")
+	}
+	w.begun = true
+}
+
+func (w *duplexWriter) WriteHeader(status int) {
+	if status >= 200 {
+		w.beforeHead()
+	}
+	w.ResponseWriter.WriteHeader(status)
+}
+
+func (w *duplexWriter) Write(p []byte) (int, error) {
+	w.beforeHead()
+	return w.ResponseWriter.Write(p)
+}
+
+func (w *duplexWriter) Flush() {
+	w.beforeHead()
+	w.ResponseWriter.(http.Flusher).Flush()
+}
+
+func (w *duplexWriter) Hijack() (net.Conn, *bufio.ReadWriter, error) {
+	return http.NewResponseController(w.ResponseWriter).Hijack()
+}
+
+func (w *duplexWriter) Unwrap() http.ResponseWriter { return w.ResponseWriter }
+
+type watchedBody struct {
+	io.ReadCloser
+	ended atomic.Bool
+}
+
+func (b *watchedBody) Read(p []byte) (int, error) {
+	n, err := b.ReadCloser.Read(p)
+	if err == io.EOF {
+		b.ended.Store(true)
+	}
+	return n, err
+}

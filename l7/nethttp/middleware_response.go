@@ -1,0 +1,235 @@
+package nethttp
+
+import (
+	"bufio"
+	"maps"
+	"net"
+	"net/http"
+	"slices"
+	"strconv"
+	"strings"
+	"sync"
+
+	"github.com/cirque-lb/lb/l7"
+)
+
+// response writes the head to the writer that next got, and sends what arrives at the middleware's own writer.
+func (m *middleware) response(s *l7.Session, res *l7.Response) error {
+	c := *m.calls.Of(s)
+	if c == nil || c.next.w == nil || c.responded { // the proxy has failed the request before, or after its response
+		s.SkipBody()
+		return nil
+	}
+	if status, _ := c.writer.head(); status != 0 || c.err() != nil {
+		return c.fail(errWroteEarly) // or the earlier failure
+	}
+	length := res.Length
+	if !s.FromBackend() {
+		length = int64(len(res.Body))
+	}
+	sent := c.writeHead(res, length)
+	forbidsBody := s.Request.Method == http.MethodHead || hasNoBody(res.Status)
+	isEmpty := res.Status != http.StatusSwitchingProtocols && (forbidsBody || length == 0)
+	status, header, err := c.awaitHead(s, isEmpty)
+	if err != nil {
+		return err
+	}
+	if status != res.Status && (hasNoBody(status) || hasNoBody(res.Status)) {
+		return c.fail(errStatus)
+	}
+	changed := func(name string) bool { return !slices.Equal(header[name], sent[name]) }
+	switch {
+	case res.Status == http.StatusSwitchingProtocols:
+		s.SkipBody()
+	case isEmpty && !forbidsBody:
+		s.SkipBody()
+		if changed("Content-Encoding") { // what a compressor makes of no bytes is not needed
+			header["Content-Encoding"] = sent["Content-Encoding"]
+		} else if len(c.writer.take()) > 0 {
+			return c.fail(errAddsBody)
+		}
+	case c.next.w == http.ResponseWriter(&c.writer):
+		s.SkipBody()
+		c.writer.bypass()
+	case !changed("Content-Length") && !changed("Content-Encoding"):
+		c.download.keepLength(s, length, errResponseLength)
+	}
+	if changed("Set-Cookie") {
+		s.KeepPrivate()
+	}
+	res.Status = status
+	updateFields(&res.Header, header)
+	return nil
+}
+
+func hasNoBody(status int) bool {
+	return status < 200 || status == http.StatusNoContent || status == http.StatusNotModified
+}
+
+// writeHead adds the fields of a response to those that the middleware has set, as httputil.ReverseProxy does, and writes
+// the status. It returns the fields of the response.
+func (c *call) writeHead(res *l7.Response, length int64) http.Header {
+	sent, header := toHeader(res.Header), c.next.w.Header()
+	if length >= 0 && !hasNoBody(res.Status) {
+		sent.Set("Content-Length", strconv.FormatInt(length, 10))
+	}
+	for name, values := range sent {
+		if name == "Content-Type" || name == "Content-Length" { // a message has only one
+			delete(header, name)
+		}
+		header[name] = append(slices.Clip(header[name]), values...)
+	}
+	c.responded, c.flushes = true, length < 0
+	c.next.w.WriteHeader(res.Status)
+	return sent
+}
+
+// awaitHead returns the head that the middleware has made of the response. The proxy reads no body until it has that.
+func (c *call) awaitHead(s *l7.Session, isEmpty bool) (int, http.Header, error) {
+	if isEmpty {
+		if err := c.finish(s); err != nil {
+			return 0, nil, err
+		}
+	} else if status, _ := c.writer.head(); status == 0 {
+		c.flush()
+	}
+	status, header := c.writer.head()
+	if status == 0 {
+		return 0, nil, c.fail(errHoldsHead)
+	}
+	return status, header, c.err()
+}
+
+func (c *call) flush() {
+	_ = http.NewResponseController(c.next.w).Flush() // a wrapper without a buffer needs no Flush
+}
+
+func (m *middleware) responseBody(s *l7.Session, p []byte, end bool) ([]byte, error) {
+	c := *m.calls.Of(s)
+	if c == nil || c.next.w == nil {
+		return p, nil
+	}
+	if len(p) > 0 {
+		if _, err := c.next.w.Write(p); err != nil {
+			return nil, c.fail(err)
+		}
+	}
+	if end {
+		for name, values := range toHeader(s.Trailer) {
+			c.next.w.Header()[http.TrailerPrefix+name] = values
+		}
+		if err := c.finish(s); err != nil {
+			return nil, err
+		}
+		updateFields(&s.Trailer, c.writer.trailers())
+	} else if err := c.next.r.Context().Err(); err != nil && s.FromBackend() {
+		return nil, c.fail(err)
+	} else if c.flushes {
+		c.flush()
+	}
+	produced, err := c.download.pass(len(p), c.writer.take(), end)
+	if err != nil {
+		return nil, c.fail(err)
+	}
+	return produced, c.err()
+}
+
+// writer is the http.ResponseWriter of a middleware. It keeps what it gets until a phase takes that.
+type writer struct {
+	call   *call
+	header http.Header
+
+	mu       sync.Mutex  // guards the fields below
+	status   int         // 0 until the head is written
+	written  http.Header // the header at that moment
+	body     []byte
+	bypassed bool // the client gets the backend's body directly
+}
+
+func (w *writer) Header() http.Header { return w.header }
+
+func (w *writer) WriteHeader(status int) {
+	if status < 100 || status > 999 {
+		panic("invalid WriteHeader code " + strconv.Itoa(status)) // as in net/http
+	}
+	if status < 200 && (status != http.StatusSwitchingProtocols || !w.call.calledNext.Load()) {
+		_ = w.call.fail(errInterim)
+		return
+	}
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	if w.status == 0 {
+		w.status, w.written = status, w.header.Clone()
+		maps.DeleteFunc(w.written, func(name string, _ []string) bool { return strings.HasPrefix(name, http.TrailerPrefix) })
+	}
+}
+
+func (w *writer) Write(p []byte) (int, error) {
+	w.WriteHeader(http.StatusOK)
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	switch {
+	case hasNoBody(w.status):
+		return 0, http.ErrBodyNotAllowed
+	case w.bypassed && len(p) > 0:
+		return 0, w.call.fail(errAddsBody)
+	case len(w.body)+len(p) > maxBuffered:
+		return 0, w.call.fail(errTooMuch)
+	}
+	w.body = append(w.body, p...)
+	return len(p), nil
+}
+
+// Flush only ends the head, because each phase sends all that was written.
+func (w *writer) Flush() { w.WriteHeader(http.StatusOK) }
+
+func (w *writer) Hijack() (net.Conn, *bufio.ReadWriter, error) {
+	return nil, nil, w.call.fail(errHijack)
+}
+
+func (w *writer) head() (int, http.Header) {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	return w.status, w.written
+}
+
+func (w *writer) take() []byte {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	body := w.body
+	w.body = nil
+	return body
+}
+
+func (w *writer) bypass() {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	w.bypassed = true
+}
+
+// trailers returns those that were set in either way that net/http has. The middleware must have returned.
+func (w *writer) trailers() http.Header {
+	all := http.Header{}
+	for name := range strings.SplitSeq(strings.Join(w.header["Trailer"], ","), ",") {
+		name = http.CanonicalHeaderKey(strings.TrimSpace(name))
+		all[name] = w.header[name]
+	}
+	for name, values := range w.header {
+		if name, ok := strings.CutPrefix(name, http.TrailerPrefix); ok {
+			all[name] = values
+		}
+	}
+	return all
+}
+
+// ownResponse returns the response of a middleware that has returned without a call of next.
+func (w *writer) ownResponse() *l7.Response {
+	status, header := w.head()
+	res := &l7.Response{Status: status, Body: w.take()}
+	updateFields(&res.Header, header)
+	updateFields(&res.Trailer, w.trailers())
+	if _, typed := header["Content-Type"]; !typed && len(res.Body) > 0 && header.Get("Content-Encoding") == "" {
+		res.Header.Add("Content-Type", http.DetectContentType(res.Body))
+	}
+	return res
+}

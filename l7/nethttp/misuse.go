@@ -1,0 +1,36 @@
+package nethttp
+
+import "log/slog"
+
+// misuse is something that a middleware needs, and that the phases of a filter cannot give.
+type misuse struct{ problem, fix string }
+
+func (m *misuse) Error() string { return "the middleware " + m.problem + ": " + m.fix }
+
+func (m *misuse) log(attributes ...any) {
+	slog.Error("a middleware "+m.problem, append(attributes, "fix", m.fix)...)
+}
+
+const wrapHandler = "wrap a handler with it, as in nethttp.Handler(middleware(h))"
+
+var (
+	errHoldsHead      = &misuse{"holds the status back until it has seen the body", "use the filter compress or the route's timeout, or " + wrapHandler}
+	errNextTwice      = &misuse{"called next twice", "use the route's retry, or " + wrapHandler}
+	errLeftNext       = &misuse{"returned before next did", "use the route's timeout, or " + wrapHandler}
+	errLostContext    = &misuse{"gave next a context that is not derived from the request's", "derive it from r.Context()"}
+	errWroteEarly     = &misuse{"began a response and also called next", "return after the response, or " + wrapHandler}
+	errAddsBody       = &misuse{"wrote a body that the response has no place for", wrapHandler}
+	errStatus         = &misuse{"changed a status from or to 101, 204 or 304", wrapHandler}
+	errMethod         = &misuse{"changed a method from or to HEAD or CONNECT", wrapHandler}
+	errInterim        = &misuse{"wrote a status below 200", wrapHandler}
+	errHijack         = &misuse{"tried to hijack the connection", wrapHandler}
+	errTooMuch        = &misuse{"produced more than 8 MiB at once", wrapHandler}
+	errTooSlow        = &misuse{"did not continue within timeout.request", "raise that timeout; to stream a response of its own, " + wrapHandler}
+	errReadsTooMuch   = &misuse{"read more of the body than the proxy holds", "set MaxBody or a larger ReadBody in its filter, or " + wrapHandler}
+	errReadsLate      = &misuse{"read the body after it had given that to next", "read it before the call of next"}
+	errReadOtherBody  = &misuse{"read a body that an earlier filter changes", "put it first, or chain both in one call of nethttp.Middleware"}
+	errAddsUpload     = &misuse{"added a body to a request without one", wrapHandler}
+	errRequestLength  = &misuse{"changed the length of the request's body", "set r.ContentLength to -1"}
+	errResponseLength = &misuse{"changed the length of the response's body", "delete Content-Length in WriteHeader"}
+	errUsedTwice      = &misuse{"is twice among the filters of a request", "remove one, or call nethttp.Middleware for each"}
+)

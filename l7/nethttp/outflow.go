@@ -1,0 +1,48 @@
+package nethttp
+
+import (
+	"github.com/cirque-lb/lb/internal/l7/private"
+	"github.com/cirque-lb/lb/l7"
+)
+
+// maxBuffered bounds the bytes of a body that a middleware has produced and the proxy has not taken yet.
+const maxBuffered = 8 << 20
+
+var keepLength = private.KeepLength.(func(*l7.Session))
+
+// outflow is a body that leaves a middleware. If the message keeps its Content-Length, outflow enforces that as many
+// bytes leave as have entered, because the receiver would read further ones as the next message.
+type outflow struct {
+	length   int64   // the Content-Length; not positive: any length is right
+	mismatch *misuse // the error for another length
+	in, out  int64
+	pending  []byte
+}
+
+// keepLength keeps the Content-Length of the current message, if it has one.
+func (o *outflow) keepLength(s *l7.Session, length int64, mismatch *misuse) {
+	keepLength(s)
+	o.length, o.mismatch = length, mismatch
+}
+
+// pass returns the bytes to send after the middleware has made a piece of n bytes into produced.
+func (o *outflow) pass(n int, produced []byte, end bool) ([]byte, error) {
+	if o.length <= 0 {
+		return produced, nil
+	}
+	if len(o.pending) > 0 {
+		produced = append(o.pending, produced...)
+	}
+	o.in += int64(n)
+	size, room := int64(len(produced)), o.in-o.out
+	if end && size != room || size > room+maxBuffered {
+		return nil, o.mismatch
+	}
+	size = min(size, room)
+	if !end && size > 0 && o.out+size == o.length {
+		size-- // the middleware can still fail, and then the message must not look complete
+	}
+	o.out += size
+	o.pending = produced[size:]
+	return produced[:size], nil
+}

@@ -1,0 +1,114 @@
+package nethttp
+
+import (
+	"context"
+	"crypto/rand"
+	"fmt"
+	"log/slog"
+	"net"
+	"net/http"
+	"sync"
+
+	"github.com/cirque-lb/lb"
+	"github.com/cirque-lb/lb/l7"
+)
+
+// requestsPerSocket is far below the proxy's default limit of connections to one backend, and fits the backlog of a
+// listening socket. So a request never waits for the long requests of others: it gets a further socket.
+const requestsPerSocket = 128
+
+// sockets are shared by all handlers of the process. They open on demand, so that a validation opens none.
+var sockets socketSet
+
+type socketSet struct {
+	mu    sync.Mutex
+	open  []*socket
+	users int // requests and running filters; the last one closes the sockets
+}
+
+// socket is a private address of the server.
+type socket struct {
+	backend  l7.Backend
+	server   http.Server
+	requests int // guarded by socketSet.mu
+}
+
+// acquire returns a socket with room for a request. It prefers the first ones, whose connections then stay in use.
+func (set *socketSet) acquire() (*socket, error) {
+	set.mu.Lock()
+	defer set.mu.Unlock()
+	for i := range maxRequests / requestsPerSocket {
+		if i == len(set.open) {
+			s, err := openSocket()
+			if err != nil {
+				return nil, &l7.Error{Status: 503, Reason: lb.Overload, Err: err}
+			}
+			set.open = append(set.open, s)
+		}
+		if s := set.open[i]; s.requests < requestsPerSocket {
+			s.requests++
+			set.users++
+			return s, nil
+		}
+	}
+	return nil, &l7.Error{Status: 503, Reason: lb.Overload, Err: fmt.Errorf("handlers already serve %d requests", maxRequests)}
+}
+
+// release ends a request on s, or the use by a filter if s is nil.
+func (set *socketSet) release(s *socket) {
+	set.mu.Lock()
+	defer set.mu.Unlock()
+	if s != nil {
+		s.requests--
+	}
+	set.users--
+	if set.users == 0 {
+		for _, s := range set.open {
+			go s.server.Close() // it waits for Serve, which the loop must not do
+		}
+		set.open = nil
+	}
+}
+
+// keepOpen is the Run function of a Handler.
+func (set *socketSet) keepOpen(ctx context.Context) error {
+	set.mu.Lock()
+	set.users++
+	set.mu.Unlock()
+	<-ctx.Done()
+	set.release(nil)
+	return nil
+}
+
+// openSocket serves a new abstract socket, because a worker may create no files. The server needs no timeouts: its only
+// client is the proxy, which applies those of the route and closes idle connections.
+func openSocket() (*socket, error) {
+	name := "@lbd-handler-" + rand.Text()
+	listener, err := net.ListenUnix("unix", &net.UnixAddr{Name: name})
+	if err != nil {
+		return nil, err
+	}
+	s := &socket{backend: l7.Backend{Address: "unix:" + name}, server: http.Server{
+		Handler:                      http.HandlerFunc(serveTicket),
+		ErrorLog:                     slog.NewLogLogger(slog.Default().Handler(), slog.LevelWarn),
+		DisableGeneralOptionsHandler: true,
+	}}
+	go func() { _ = s.server.Serve(privateListener{listener}) }() // it retries temporary errors, and ends at Close
+	return s, nil
+}
+
+// privateListener closes the connections of other processes without reading from them.
+type privateListener struct{ *net.UnixListener }
+
+func (l privateListener) Accept() (net.Conn, error) {
+	for {
+		c, err := l.AcceptUnix()
+		if err != nil {
+			return nil, err
+		}
+		if isFromThisProcess(c) {
+			return c, nil
+		}
+		c.Close()
+	}
+}
