@@ -756,7 +756,7 @@ type Route struct {
 	Timeout RouteTimeout `key:"timeout"`
 	// Repetition of failed requests.
 	Retry *Retry `key:"retry"`
-	// Pool that receives the requests. A route has one of pool, split, redirect and respond.
+	// Pool that receives the requests. A route has one of pool, split, redirect, respond and files.
 	Pool string `key:"pool"`
 	// Pools that share the requests, each with its weight, such as `{ app: 90, canary: 10 }`.
 	Split map[string]int `key:"split"`
@@ -766,6 +766,8 @@ type Route struct {
 	Redirect *Redirect `key:"redirect"`
 	// Fixed response without a backend.
 	Respond *Respond `key:"respond"`
+	// Folder whose files the route serves.
+	Files *Folder `key:"files"`
 }
 
 // Pool is a group of backends with a balancer and a health check.
@@ -1210,6 +1212,19 @@ type Respond struct {
 	File string `key:"file"`
 	// Response headers.
 	Headers map[string]string `key:"headers"`
+}
+
+// Folder is the action of a route that serves files.
+type Folder struct {
+	// Absolute path of the folder. It stands for the prefix in `match.path`: with `/static`, a request for /static/a.css
+	// gets a.css in this folder. Each node needs its own copy, which `workers.user` can read.
+	// Required.
+	Root string `key:"root"`
+	// File that a request for a folder gets. lbd never lists a folder.
+	// Default: index.html.
+	Index string `key:"index"`
+	// File below `root` that replaces missing ones, for a single-page application. Default: they get a 404.
+	Fallback string `key:"fallback"`
 }
 
 // ClientTLS configures TLS to backends.

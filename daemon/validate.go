@@ -10,7 +10,9 @@ import (
 
 	"github.com/spf13/cobra"
 
+	"github.com/cirque-lb/lb/daemon/internal/folders"
 	"github.com/cirque-lb/lb/daemon/internal/node"
+	"github.com/cirque-lb/lb/daemon/internal/supervisor"
 	"github.com/cirque-lb/lb/internal/config"
 	"github.com/cirque-lb/lb/internal/l7/proxy"
 	"github.com/cirque-lb/lb/internal/l7/stock"
@@ -40,6 +42,11 @@ func newValidate() *cobra.Command {
 		if err != nil {
 			return err
 		}
+		absent, err := checkFolders(cfg, *file, *skipMissing)
+		if err != nil {
+			return err
+		}
+		missing = append(missing, absent...)
 		bypasses, err := proxy.Bypasses(cfg, files, filters)
 		if err != nil {
 			return err
@@ -91,6 +98,22 @@ func checkFiles(c *config.Config, file string, skipMissing bool) (files map[stri
 	err = c.CheckKeyFile(read, checkKeys)
 	slices.Sort(missing)
 	return files, missing, err
+}
+
+// checkFolders checks the folders that routes serve. With skipMissing, it returns those that do not exist.
+func checkFolders(c *config.Config, file string, skipMissing bool) (missing []string, err error) {
+	var errs config.Errors
+	for _, p := range supervisor.SurveyFolders(folders.NewPolicy(c, file), c.Workers.User).Problems {
+		if skipMissing && p.IsMissing {
+			missing = append(missing, p.Root)
+		} else {
+			errs = append(errs, p.Err)
+		}
+	}
+	if errs != nil {
+		return nil, errs
+	}
+	return missing, nil
 }
 
 // contentsOf counts the objects of a configuration. It omits the layer that a file does not use.

@@ -2,6 +2,7 @@ package daemon
 
 import (
 	"context"
+	"log/slog"
 	"os"
 
 	"github.com/prometheus/client_golang/prometheus"
@@ -32,6 +33,7 @@ func newWorker() *cobra.Command {
 }
 
 func newProxy(s worker.Start) (worker.Server, error) {
+	slog.SetDefault(s.Log) // for package nethttp, and for the code of a program
 	spans := otlp.New(s.Log)
 	p, err := proxy.New(proxy.Options{
 		Threads: s.Threads, Filters: filters, Access: s.Access, Log: s.Log, Flight: s.Flight, Cache: s.Cache, Disks: s.Disks, Limits: s.Limits,

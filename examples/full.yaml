@@ -389,6 +389,11 @@ routes: # Rules that assign HTTP requests to pools
   - match: { path: =/favicon.ico }
     respond:
       file: /etc/lbd/favicon.ico # File with the response body, of at most 1 MiB
+  - match: { path: /app }
+    files: # Folder whose files the route serves
+      root: /srv/www # Absolute path of the folder
+      index: index.html # File that a request for a folder gets
+      fallback: index.html # File below `root` that replaces missing ones, for a single-page application
   # Without this route, the last one would forward the requests for the API that the first one does not match.
   - { match: { path: "~(?i)^/api(/|$)" }, respond: { status: 403 } }
   - pool: shop

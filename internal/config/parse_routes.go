@@ -134,7 +134,7 @@ func digestOf(text string) textDigest {
 // isSelfContained reports whether another document can share a route. The ID of a canary depends on its
 // pool, and errors in files need the current line.
 func (r *Route) isSelfContained() bool {
-	return r.Promote == nil && !r.MatchesByFile() && !r.respondsWithFile() &&
+	return r.Promote == nil && r.Files == nil && !r.MatchesByFile() && !r.respondsWithFile() &&
 		!slices.ContainsFunc(r.Filters, func(f FilterSpec) bool { return len(f.files) > 0 })
 }
 

@@ -12,7 +12,7 @@ import (
 )
 
 // Route selects requests and the response to them. It has exactly one of Pool, Split,
-// Redirect and Respond, unless a filter picks its backends.
+// Redirect, Respond and Files, unless a filter picks its backends.
 type Route struct {
 	// Name in logs, metrics and problems; routes may share one. Default: the line in logs, and the conditions elsewhere.
 	Name string `yaml:"name"`
@@ -24,7 +24,7 @@ type Route struct {
 	Timeout RouteTimeout `yaml:"timeout"`
 	// Repetition of failed requests.
 	Retry *Retry `yaml:"retry"`
-	// Pool that receives the requests. A route has one of pool, split, redirect and respond.
+	// Pool that receives the requests. A route has one of pool, split, redirect, respond and files.
 	Pool string `yaml:"pool"`
 	// Pools that share the requests, each with its weight, such as `{ app: 90, canary: 10 }`.
 	Split []WeightedRef `yaml:"split" by:"Pool" range:"1..64"`
@@ -34,6 +34,8 @@ type Route struct {
 	Redirect *Redirect `yaml:"redirect"`
 	// Fixed response without a backend.
 	Respond *Respond `yaml:"respond"`
+	// Folder whose files the route serves. The path alone is enough: `files: /srv/www`.
+	Files *Folder `yaml:"files" json:",omitzero"`
 
 	Line int    `yaml:"-"` // where the route begins in the document; its default name in logs
 	File string `yaml:"-"` // the included file that Line refers to; "": the main one
@@ -41,7 +43,7 @@ type Route struct {
 	text textDigest // zero: other configurations do not share the route
 }
 
-// OnlyPicks reports whether the route has no action, because a filter picks its backends. It uses DefaultPool.
+// OnlyPicks reports whether the route leaves its backends to a filter, its own or that of Files. It uses DefaultPool.
 func (r *Route) OnlyPicks() bool {
 	return r.Pool == "" && r.Split == nil && r.Redirect == nil && r.Respond == nil
 }

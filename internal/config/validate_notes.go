@@ -24,6 +24,7 @@ func (v *validator) notes() {
 	v.noteRouted()
 	v.noteTrace()
 	v.noteShadowed()
+	v.noteOpenFolders()
 	v.noteChangedHeaders()
 	v.config.places = map[any]Node{}
 	for _, r := range v.config.Routes {

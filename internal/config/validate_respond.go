@@ -59,7 +59,7 @@ func (v *validator) respondFile(r *Respond) {
 	switch {
 	case !v.has(&r.File):
 	case r.File == "" || strings.HasSuffix(r.File, "/") || placeholder.IsIn(r.File):
-		v.errorf(&r.File, CodeRouteAnswer, "write a route for each file, or pass the requests to a web server", "%q is not the name of one file", r.File)
+		v.errorf(&r.File, CodeRouteAnswer, "for a folder, write files: /FOLDER in place of respond", "%q is not the name of one file", r.File)
 	case r.FileType() == "" && !r.hasType():
 		v.errorf(&r.File, CodeRouteAnswer, "add headers: { content-type: TYPE }", "the end of the name %q selects no type", r.File)
 	default:
@@ -101,7 +101,7 @@ func (r *Route) respondsWithFile() bool { return r.Respond != nil && r.Respond.n
 
 func checkResponseFile(contents [][]byte) (at int, code, message string) {
 	if n := len(contents[0]); n > maxResponseFile {
-		return 0, CodeFileContent, fmt.Sprintf("has %d bytes; respond sends at most %d, so pass the requests to a web server", n, maxResponseFile)
+		return 0, CodeFileContent, fmt.Sprintf("has %d bytes; respond sends at most %d, so serve its folder with files", n, maxResponseFile)
 	}
 	return 0, "", ""
 }

@@ -30,6 +30,7 @@ func (v *validator) route(r *Route) {
 	v.split(r.Split)
 	v.redirect(r.Redirect, r.Match.Path)
 	v.respond(r)
+	v.folder(r.Files)
 	v.retry(r)
 	v.timeout(&r.Timeout)
 }
@@ -71,17 +72,17 @@ func (v *validator) retry(r *Route) {
 	}
 }
 
-// action requires exactly one of the four things a route can do.
+// action requires exactly one of the five things a route can do.
 func (v *validator) action(r *Route) {
-	switch n := count(v.has(&r.Pool), v.has(&r.Split), v.has(&r.Redirect), v.has(&r.Respond)); n {
+	switch n := count(v.has(&r.Pool), v.has(&r.Split), v.has(&r.Redirect), v.has(&r.Respond), v.has(&r.Files)); n {
 	case 1:
 	case 0:
 		if slices.ContainsFunc(r.Filters, mayPick) {
 			return
 		}
-		v.errorf(r, CodeRouteAction, "add one of pool, split, redirect, respond", "this route does nothing")
+		v.errorf(r, CodeRouteAction, "add one of pool, split, redirect, respond, files", "this route does nothing")
 	default:
-		v.errorf(r, CodeRouteAction, "keep one of pool, split, redirect, respond", "this route does %d things", n)
+		v.errorf(r, CodeRouteAction, "keep one of pool, split, redirect, respond, files", "this route does %d things", n)
 	}
 }
 

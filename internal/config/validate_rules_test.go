@@ -50,19 +50,19 @@ func TestEveryRuleHasABadFile(t *testing.T) {
 // elsewhere are rules that no document of a daemon meets: what says so is
 // their test.
 var elsewhere = []string{
-	"file %q was not read",                          // a fault of lbd: the supervisor sends what Config.Files lists
-	"the document has more than %d words and marks", // TestLargeDocumentsEndSoon: half a million lines
-	"%s holds no valid keys: %v",                    // of cluster.key_file: TestTheKeyFileIsCheckedWithItsPlace
-	"holds an encrypted key",                        // TestErrorsAboutPEMFilesNameTheCause
-	"has its chain in the wrong order",              // the same
-	"has %d bytes; respond sends at most %d, so pass the requests to a web server", // TestTheFileOfAResponseIsSharedAndBounded
-	"cannot include %s: %s",                                  // TestErrorsNameTheIncludedFile
-	"all files together have more than %d routes",            // the same
-	"backend %q has a host name, which a source cannot list", // TestAFileOfBackendsReadsAsAPoolDoes
-	"the file lists nothing",                                 // of a pool that discovers from a file (discover/file_test.go)
-	"a key or value has more than %d bytes",                  // TestAListOfBackendsHasShortWordsAndLittleDepth
-	"the list has more than %d backends",                     // the same
-	"values nest deeper than in a list of backends",          // the same
+	"file %q was not read",                                                   // a fault of lbd: the supervisor sends what Config.Files lists
+	"the document has more than %d words and marks",                          // TestLargeDocumentsEndSoon: half a million lines
+	"%s holds no valid keys: %v",                                             // of cluster.key_file: TestTheKeyFileIsCheckedWithItsPlace
+	"holds an encrypted key",                                                 // TestErrorsAboutPEMFilesNameTheCause
+	"has its chain in the wrong order",                                       // the same
+	"has %d bytes; respond sends at most %d, so serve its folder with files", // TestTheFileOfAResponseIsSharedAndBounded
+	"cannot include %s: %s",                                                  // TestErrorsNameTheIncludedFile
+	"all files together have more than %d routes",                            // the same
+	"backend %q has a host name, which a source cannot list",                 // TestAFileOfBackendsReadsAsAPoolDoes
+	"the file lists nothing",                                                 // of a pool that discovers from a file (discover/file_test.go)
+	"a key or value has more than %d bytes",                                  // TestAListOfBackendsHasShortWordsAndLittleDepth
+	"the list has more than %d backends",                                     // the same
+	"values nest deeper than in a list of backends",                          // the same
 }
 
 // allRules reads the source: a rule is a code with the message that follows it.

@@ -21,6 +21,8 @@ func writeFiles(dir string, ca *certtest.Authority) (err error) {
 		"blocked.lst":      []byte("203.0.113.66\n10.7.0.66\n"),
 		"captcha.lst":      []byte("203.0.113.128/25\n"),
 		"office.lst":       []byte("10.7.0.0/16\n"),
+		"www/index.html":   []byte("<p>Home.</p>\n"),
+		"www/site.css":     []byte("p { color: red }\n"),
 		"sorry.html":       []byte("<p>Sorry.</p>\n"),
 		"users.htpasswd":   []byte("alice:$2a$10$lRdqiRf8FTzstQoi1HPwI.MB5HcDo8iKXl6/qB8z9HSi2YxaifSOa\n"),
 	} {

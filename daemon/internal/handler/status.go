@@ -146,6 +146,8 @@ func targetText(r *config.Route, canaries map[string]float64) string {
 		return fmt.Sprintf("redirect %d", r.Redirect.Status)
 	case r.Respond != nil:
 		return fmt.Sprintf("respond %d", r.Respond.Status)
+	case r.Files != nil:
+		return "files " + r.Files.Root
 	case r.OnlyPicks():
 		return "program"
 	case len(r.Split) > 0:

@@ -116,7 +116,7 @@ func (n *Node) publish(d plan.Desired) {
 
 // ownProblems returns the problems of configuration, disk and datapath.
 func (n *Node) ownProblems() []api.Problem {
-	all := n.reloadProblems()
+	all := append(n.reloadProblems(), n.o.Supervisor.FolderProblems()...)
 	add := func(subject, text, do string) { all = append(all, api.Problem{Subject: subject, Text: text, Do: do}) }
 	for _, line := range n.loading {
 		add("data_dir", line, "check "+n.dataDir.Path)

@@ -13,6 +13,7 @@ import (
 	"time"
 
 	"github.com/cirque-lb/lb/daemon/internal/control"
+	"github.com/cirque-lb/lb/daemon/internal/folders"
 )
 
 // Workers parse all traffic, so a supervisor treats them as untrusted. It records in run_dir,
@@ -21,18 +22,19 @@ import (
 
 // workerRecord describes a worker process. Its file is beside the control socket.
 type workerRecord struct {
-	Socket    fileID       `json:"socket"`   // a later socket may have the same name
-	PID       int          `json:"pid"`      // 0: the worker has no file
-	Start     string       `json:"start"`    // see startOf; "": unknown
-	Protocol  int          `json:"protocol"` // of the supervisor that started it
-	Set       int          `json:"set"`
-	Index     int          `json:"index"`
-	Processes int          `json:"processes"`
-	Threads   int          `json:"threads"`
-	Program   fileID       `json:"program"`
-	Cache     fileID       `json:"cache"`
-	Limits    fileID       `json:"limits"`
-	Disks     []diskRecord `json:"disks,omitempty"`
+	Socket    fileID          `json:"socket"`   // a later socket may have the same name
+	PID       int             `json:"pid"`      // 0: the worker has no file
+	Start     string          `json:"start"`    // see startOf; "": unknown
+	Protocol  int             `json:"protocol"` // of the supervisor that started it
+	Set       int             `json:"set"`
+	Index     int             `json:"index"`
+	Processes int             `json:"processes"`
+	Threads   int             `json:"threads"`
+	Program   fileID          `json:"program"`
+	Cache     fileID          `json:"cache"`
+	Limits    fileID          `json:"limits"`
+	Disks     []diskRecord    `json:"disks,omitempty"`
+	Folders   []folders.Grant `json:"folders,omitempty"`
 	drainRecord
 }
 

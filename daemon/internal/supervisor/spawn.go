@@ -18,6 +18,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/cirque-lb/lb/daemon/internal/control"
+	"github.com/cirque-lb/lb/daemon/internal/folders"
 	"github.com/cirque-lb/lb/internal/privilege"
 )
 
@@ -78,10 +79,14 @@ func (sv *Supervisor) spawn(set *workerSet, index int, as *privilege.User) (*wor
 		return nil, err
 	}
 	sv.mu.Lock()
-	access := sv.access
+	access, grants := sv.access, sv.folders.grants
 	sv.mu.Unlock()
 
 	cmd, cpus := sv.command(set, index, early, socket, access), sv.cpusOf(set, index)
+	grants = folders.Current(grants)
+	for _, g := range grants {
+		cmd.Args = append(cmd.Args, "--folder", g.Path)
+	}
 	if err := privilege.Start(cmd, true, as, func() { bindThread(cpus) }); err != nil {
 		early.Close()
 		os.Remove(path)
@@ -93,6 +98,7 @@ func (sv *Supervisor) spawn(set *workerSet, index int, as *privilege.User) (*wor
 		stateChanged: make(chan struct{}, 1), startLog: early, phase: starting,
 	}
 	w.record = newRecord(w)
+	w.record.Folders = grants
 	sv.saveRecord(recordPath(path), w.record)
 	go sv.runWatch(w) // ends with the process that it watches, not with the supervisor
 	return w, nil

@@ -26,6 +26,7 @@ import (
 
 	"github.com/cirque-lb/lb"
 	"github.com/cirque-lb/lb/daemon/internal/control"
+	"github.com/cirque-lb/lb/daemon/internal/folders"
 	"github.com/cirque-lb/lb/daemon/internal/listen"
 	"github.com/cirque-lb/lb/internal/api"
 	"github.com/cirque-lb/lb/internal/config"
@@ -97,8 +98,9 @@ type Update struct {
 	// FullState, if set, replaces State for workers that take over from adopted ones. It is called after Persist.
 	FullState func() state.State
 
-	packed control.PackedConfig
-	digest string // identifies it in configsFile
+	folders *folders.Policy
+	packed  control.PackedConfig
+	digest  string // identifies it in configsFile
 }
 
 // ErrClosed is returned by calls after Close or Shutdown.
@@ -146,6 +148,7 @@ type Supervisor struct {
 	accessName   string
 	cache        *os.File // memory of the cache, for new workers; nil: none yet
 	limits       *os.File // memory of the limits, for new workers; nil: none yet
+	folders      folderState
 	lastSet      int
 	dropped      uint64 // events that found a full queue
 	user         string
@@ -214,6 +217,7 @@ func (sv *Supervisor) runAll() {
 	sv.run(sv.runRepair)
 	sv.run(sv.runSave)
 	sv.run(sv.runTickets)
+	go sv.runFolders()
 	wake(sv.reassign)
 }
 

@@ -98,12 +98,13 @@ type arguments struct {
 	set, index, processes, threads, owner int
 	user                                  privilege.User
 	access                                bool
-	crash                                 int    // descriptor of the start log, which receives crashes
-	flight                                int    // descriptor of the flight recorder
-	cache                                 int    // descriptor of the cache's memory
-	disks                                 string // timeouts of its disks
-	limits                                int    // descriptor of the memory for limits
-	unconfined                            string // error of confine
+	crash                                 int      // descriptor of the start log, which receives crashes
+	flight                                int      // descriptor of the flight recorder
+	cache                                 int      // descriptor of the cache's memory
+	disks                                 string   // timeouts of its disks
+	limits                                int      // descriptor of the memory for limits
+	folders                               []string // directories that it may read, to serve their files
+	unconfined                            string   // error of confine
 }
 
 // keeps reports whether the process keeps a descriptor for supervisors.
@@ -180,7 +181,8 @@ func (pr Program) Main(args []string) int {
 		fmt.Fprintln(os.Stderr, "lbd worker:", err)
 		return 1
 	}
-	if err := confine(pr.Grants); err != nil { // an old unit or a kernel may lack a mechanism; the status shows it
+	pr.Grants.Read = slices.Concat(pr.Grants.Read, id.folders) // a missing folder must not prevent the start
+	if err := confine(pr.Grants); err != nil {                 // an old unit or a kernel may lack a mechanism; the status shows it
 		id.unconfined = err.Error()
 	}
 	id.crash = openCrashLog()
@@ -212,6 +214,10 @@ func parseArguments(args []string) (arguments, error) {
 	set.IntVar(&id.threads, "threads", 1, "")
 	set.IntVar(&id.owner, "owner", 0, "")
 	set.BoolVar(&id.access, "access", false, "")
+	set.Func("folder", "", func(dir string) error {
+		id.folders = append(id.folders, dir)
+		return nil
+	})
 	if err := set.Parse(args); err != nil {
 		return id, err
 	}

@@ -54,7 +54,7 @@ func newRouteCache(c *config.Route, filters []engine.Filter, at int, store *cach
 	r.rules = rulesOf(s)
 	r.edits = filters[at].Upstream != nil
 	var shaping []config.FilterSpec // filters that edit what the backend gets, or what is stored
-	for i := range filters {
+	for i := range c.Filters {
 		if i < at {
 			r.edits = r.edits || filters[i].Upstream != nil
 			if filters[i].Role().Has(config.Identifies) {
@@ -69,6 +69,9 @@ func newRouteCache(c *config.Route, filters []engine.Filter, at int, store *cach
 		}
 	}
 	r.shape = shapeOf(s, shaping, files)
+	if f := c.Files; f != nil { // all folders have the same pool
+		r.shape += fmt.Sprintf("%q %q %q %q", f.Root, f.Index, f.Fallback, c.FolderPrefixes())
+	}
 	return r
 }
 

@@ -2,6 +2,7 @@ package engine
 
 import (
 	"fmt"
+	"log/slog"
 	"slices"
 
 	"github.com/cirque-lb/lb/internal/config"
@@ -11,13 +12,16 @@ import (
 	"github.com/cirque-lb/lb/internal/l7/route"
 	"github.com/cirque-lb/lb/internal/l7/stock"
 	"github.com/cirque-lb/lb/internal/l7/telemetry"
+	"github.com/cirque-lb/lb/l7"
 )
 
 // SnapshotBuilder builds the configurations of an engine.
 type SnapshotBuilder struct {
 	Engine  *Engine
 	Filters map[string]stock.Builder // by their name in the configuration
-	Stages  []StageBuilder
+	// Folder returns the last filter of a route that serves files.
+	Folder func(*config.Route, *slog.Logger) l7.Filter
+	Stages []StageBuilder
 	// ClusterSecret makes the keys of filters with Rate the same on all nodes, see quota.Table.Counts.
 	ClusterSecret func() *[32]byte
 }

@@ -28,7 +28,8 @@ type filterBuilder struct {
 	oldListeners map[string]*Listener
 	onePool      map[string][]Split // that the routes of a pool share
 
-	config *config.Config
+	config    *config.Config
+	folderRun *l7.Filter // see folder
 }
 
 func (sb *SnapshotBuilder) newFilterBuilder(c *config.Config, files *certs.Files) *filterBuilder {
@@ -55,7 +56,7 @@ func (b *filterBuilder) route(c *config.Route, index int) (*Route, error) {
 		return &r, nil
 	}
 	r := &Route{Route: stock.Route{Route: l7.Route{Name: c.LogName()}, Config: c}, retry: newRetryOn(c.Retry)}
-	if len(c.Filters) == 0 {
+	if len(c.Filters) == 0 && c.Files == nil {
 		var err error
 		r.rule, err = route.NewRule(c, index, nil, &b.networks)
 		r.Chain = &noFilters
@@ -89,11 +90,26 @@ func (b *filterBuilder) chain(r *Route, match string) (err error) {
 		}
 		filters[i].marks = spec.Marks(filters[i].Sets, &b.config.Trusted)
 	}
+	if r.Config.Files != nil {
+		filters = append(filters, b.folder(r.Config))
+	}
 	if err = b.addStages(r.Config, filters); err != nil {
 		return err
 	}
 	r.Chain = new(NewChain(filters))
 	return nil
+}
+
+// folder returns the filter that serves the files of a route. All such filters share one Run, which keeps their common
+// server open.
+func (b *filterBuilder) folder(c *config.Route) Filter {
+	f := Filter{Filter: stock.Unpack(b.Folder(c, b.Engine.Log))}
+	if b.folderRun == nil {
+		b.folderRun = new(f.Filter.Filter)
+		b.built = append(b.built, b.folderRun)
+	}
+	f.Background, f.times = b.folderRun, b.Engine.phaseTimes(f.Name)
+	return f
 }
 
 // addStages sets the stage of each filter that needs one.
@@ -115,7 +131,7 @@ func (b *filterBuilder) addStages(c *config.Route, filters []Filter) error {
 // isUnchanged reports whether r was built from c itself and from the same files. This is usual after
 // a change of discovered backends or of certificates.
 func (b *filterBuilder) isUnchanged(r *Route, c *config.Route) bool {
-	if r.Config != c || c.MatchesByFile() || len(r.filterKeys) != len(c.Filters) {
+	if r.Config != c || c.Files != nil || c.MatchesByFile() || len(r.filterKeys) != len(c.Filters) {
 		return false
 	}
 	for i, key := range r.filterKeys {

@@ -19,6 +19,7 @@ import (
 	"github.com/cirque-lb/lb/internal/l7/server"
 	"github.com/cirque-lb/lb/internal/l7/stock"
 	"github.com/cirque-lb/lb/internal/state"
+	"github.com/cirque-lb/lb/internal/static"
 	"github.com/cirque-lb/lb/internal/stats"
 )
 
@@ -82,7 +83,8 @@ func New(o Options) (*Proxy, error) {
 		limiter: clusterlimit.New(en, channel), cache: cache.New(en, channel, o.Cache, o.Disks),
 	}
 	p.builder = engine.SnapshotBuilder{
-		Engine: en, Filters: o.Filters, Stages: []engine.StageBuilder{p.limiter.BuildStage, p.cache.BuildStage}, ClusterSecret: channel.KeySecret,
+		Engine: en, Filters: o.Filters, Folder: static.Filter,
+		Stages: []engine.StageBuilder{p.limiter.BuildStage, p.cache.BuildStage}, ClusterSecret: channel.KeySecret,
 	}
 	return p, nil
 }

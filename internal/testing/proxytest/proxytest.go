@@ -9,6 +9,7 @@ import (
 	"strings"
 	"sync"
 	"testing"
+	"time"
 
 	"golang.org/x/sys/unix"
 
@@ -52,7 +53,14 @@ func StartWithFiles(t testing.TB, filters map[string]stock.Builder, files map[st
 			t.Error(err)
 		}
 	})
-	t.Cleanup(func() { cancel(); loops.Wait() })
+	t.Cleanup(func() {
+		// A client has its response before the Log phases have run, and those may end goroutines.
+		for end := time.Now().Add(5 * time.Second); p.Stats().Requests > 0 && time.Now().Before(end); {
+			time.Sleep(time.Millisecond)
+		}
+		cancel()
+		loops.Wait()
+	})
 	for i, l := range config.Listeners {
 		if addr := p.listen(l.Name); i == 0 {
 			p.Addr, p.URL = addr, "http://"+addr

@@ -1,0 +1,111 @@
+package daemon
+
+import (
+	"net/http"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"slices"
+	"strings"
+	"testing"
+
+	"github.com/cirque-lb/lb/daemon/internal/folders"
+)
+
+// publicDir returns a directory that workers can read, and a function that runs a script in it.
+func publicDir(t *testing.T) (string, func(script string)) {
+	dir, err := os.MkdirTemp("", "www")
+	if err != nil {
+		t.Fatal(err)
+	}
+	t.Cleanup(func() { os.RemoveAll(dir) })
+	return dir, func(script string) {
+		t.Helper()
+		cmd := exec.Command("sh", "-ec", "umask 022; chmod 755 .; "+script)
+		cmd.Dir = dir
+		if out, err := cmd.CombinedOutput(); err != nil {
+			t.Fatalf("%s: %v: %s", script, err, out)
+		}
+	}
+}
+
+func TestFoldersFollowReloadsUpgradesAndDeploys(t *testing.T) {
+	t.Parallel()
+	s := newSite(t)
+	dir, sh := publicDir(t)
+	sh(`for r in app/1 app/2 far/3; do mkdir -p $r/public; printf "backend $r" >$r/public/a.txt; done; ln -s 1 app/current`)
+	get := func() string { return text(http.DefaultClient, s.url()+"static/a.txt") }
+	expect := func(want string) {
+		t.Helper()
+		if got := get(); got != want {
+			t.Fatalf("got %q, want %q\n%s", got, want, s.out)
+		}
+	}
+	c := s.start()
+	load := s.loadAt("static/a.txt")
+	s.configure("  - { match: { path: /static }, files: " + dir + "/app/current/public }")
+	if code, text := s.reload(); code != 0 {
+		t.Fatalf("exit %d, %s", code, text)
+	}
+	expect("backend app/1")
+	sh("ln -s 2 app/next; mv -T app/next app/current")
+	expect("backend app/2")
+	s.until("the old workers have ended", func() bool { return len(s.workers()) == 2 })
+	s.upgradeWorkers(c.Process)
+	s.until("the old workers have ended", func() bool { return len(s.workers()) == 2 })
+	workers := s.pids()
+	s.killSupervisors()
+	s.start()
+	if !slices.Equal(s.pids(), workers) {
+		t.Errorf("a new supervisor has replaced the workers %v by %v", workers, s.pids())
+	}
+	load.endUnfailed(t)
+
+	sh("rm -r app/2/public")
+	expect("Service Unavailable\n")
+	s.until("the status names the folder", func() bool { return s.hasProblem("cannot read the folder") })
+	sh("cp -r app/1/public app/2")
+	expect("backend app/1")
+	sh("ln -sfn ../far/3 app/current")
+	s.until("new workers serve the other place", func() bool { return get() == "backend far/3" && !s.hasProblem("folder") })
+	if out := text(s.admin(), "http://lbd/v1/status"); !strings.Contains(out, "files "+dir) {
+		t.Errorf("the status is %s", out)
+	}
+}
+
+func TestFoldersThatAreUnreadableOrSecretAreRejected(t *testing.T) {
+	t.Parallel()
+	s := newSite(t)
+	dir, sh := publicDir(t)
+	sh("mkdir -m 0 closed; touch file; ln -s " + s.dir + "/data link")
+	s.start()
+	for root, want := range map[string]string{
+		dir + "/missing": "create it", dir + "/closed": "chmod", dir + "/file": "not a directory", dir + "/link": "would expose",
+		s.dir: "would expose", s.dir + "/data/below": "would expose", "/": "would expose", "/proc/self": "would expose",
+	} {
+		s.configure("  - { match: { path: /static }, files: " + root + " }")
+		if code, text := s.lbd("validate"); code != exitConfig || !strings.Contains(text, want) {
+			t.Errorf("validate %s: exit %d, %s", root, code, text)
+		}
+		if code, text := s.reload(); code != exitConfig || s.generation() != "1@test" {
+			t.Errorf("reload %s: exit %d, %s", root, code, text)
+		}
+	}
+}
+
+func TestFoldersBesideKeysGrantOnlyThemselves(t *testing.T) {
+	dir, sh := publicDir(t)
+	sh("mkdir -p tls/www gossip/www")
+	c, err := parse("", []byte(strings.ReplaceAll(`
+node: { address: 10.0.0.1 }
+cluster: { bind: "10.0.0.1:7946", key_file: gossip/key }
+listeners: { web: { bind: ":443", protocol: https, tls: { certificates: [ cert: DIR/tls/with-key.pem ] } } }
+routes: [ files: DIR/tls/www, files: DIR/gossip/www, files: DIR/tls, files: DIR/gossip ]`, "DIR", dir)))
+	if err != nil {
+		t.Fatal(err)
+	}
+	s := folders.NewPolicy(c, filepath.Join(dir, "lbd.yaml")).Survey(nil)
+	if len(s.Problems) != 2 || len(s.Grants) != 2 || s.Grants[0].Path != dir+"/tls/www" || s.Grants[1].Path != dir+"/gossip/www" {
+		t.Errorf("grants %v, problems %v", s.Grants, s.Problems)
+	}
+}

@@ -1,0 +1,168 @@
+package supervisor
+
+import (
+	"context"
+	"fmt"
+	"slices"
+	"strconv"
+	"time"
+
+	"github.com/cirque-lb/lb/daemon/internal/folders"
+	"github.com/cirque-lb/lb/internal/api"
+	"github.com/cirque-lb/lb/internal/config"
+	"github.com/cirque-lb/lb/internal/pace"
+	"github.com/cirque-lb/lb/internal/privilege"
+)
+
+// A worker gets its permissions for folders when it starts. So the supervisor replaces the workers, as in an upgrade to
+// the same binary, when a configuration or a deploy brings a folder that they cannot read.
+
+const (
+	surveyEvery = 2 * time.Second
+	surveyShare = 50               // surveys take at most one part in so many of the time
+	renewEvery  = 30 * time.Second // at most, for deploys; old workers may still drain
+)
+
+// folderState is guarded by Supervisor.mu.
+type folderState struct {
+	grants   []folders.Grant // for workers that start from now on
+	problems []api.Problem
+}
+
+// SurveyFolders looks at the folders of a policy as workers with this setting of workers.user would.
+func SurveyFolders(p *folders.Policy, user string) folders.Survey {
+	var as *privilege.User
+	if p != nil {
+		as, _, _ = workerUser(user, privilege.StoreUser()) // the start of a worker reports an error
+	}
+	return p.Survey(as)
+}
+
+// admitFolders checks the folders of u, and lets the workers read them before they get u. Only a folder that u adds must
+// be readable: one that has vanished must prevent neither a start nor the renewal of a certificate.
+func (sv *Supervisor) admitFolders(ctx context.Context, u, last *Update) error {
+	u.folders = folders.NewPolicy(u.Config, u.File)
+	s := SurveyFolders(u.folders, u.Config.Workers.User)
+	var errs config.Errors
+	for _, p := range s.Problems {
+		serves := func(r *config.Route) bool { return r.Files != nil && r.Files.Root == p.Root }
+		isAdded := last != nil && last != sv.Adopted() && !slices.ContainsFunc(last.Config.Routes, serves)
+		if p.IsSecret || isAdded {
+			errs = append(errs, p.Err)
+		}
+	}
+	if errs != nil {
+		return errs
+	}
+	if u.Rehearsal {
+		return nil
+	}
+	sv.mu.Lock()
+	getsNewWorkers := sv.mustReplace(u)
+	sv.mu.Unlock()
+	fit := getsNewWorkers || sv.workersFit(s)
+	if !fit && last != nil && last.Config != nil { // the new workers serve last until the commit
+		before := SurveyFolders(folders.NewPolicy(last.Config, last.File), u.Config.Workers.User)
+		s.Grants = append(s.Grants, s.Safe(before.Grants)...)
+	}
+	sv.useSurvey(s)
+	if fit || last == nil { // runFolders replaces adopted workers whose configuration is unknown
+		return nil
+	}
+	return sv.renewWorkers(ctx)
+}
+
+func (sv *Supervisor) workersFit(s folders.Survey) bool {
+	sv.mu.Lock()
+	set := sv.current
+	sv.mu.Unlock()
+	return !slices.ContainsFunc(sv.workers(set), func(w *worker) bool { return !s.Fits(w.record.Folders) })
+}
+
+// renewWorkers replaces the workers by others of the same binary. The caller has called beginChange.
+func (sv *Supervisor) renewWorkers(ctx context.Context) error {
+	sv.mu.Lock()
+	binary := "/proc/self/fd/" + strconv.Itoa(int(sv.current.binary.Fd()))
+	sv.mu.Unlock()
+	title := binaryName(binary)
+	if err := sv.upgrade(ctx, binary); err != nil {
+		sv.sendEvent(eventOf("workers.upgrade-failed", title, api.Public(err)))
+		return fmt.Errorf("start workers that can read the folders: %w", err)
+	}
+	sv.sendEvent(eventOf("workers.upgrade", title, "the folders of the routes need other permissions"))
+	return nil
+}
+
+func (sv *Supervisor) useSurvey(s folders.Survey, problems ...api.Problem) {
+	const maxProblems = 10
+	for _, p := range s.Problems[:min(len(s.Problems), maxProblems)] {
+		problems = append(problems, api.Problem{Subject: "files", Text: p.Err.Message, Do: p.Err.Hint})
+	}
+	sv.mu.Lock()
+	before := sv.folders.problems
+	sv.folders = folderState{s.Grants, problems}
+	sv.mu.Unlock()
+	if slices.EqualFunc(problems, before, func(a, b api.Problem) bool { return a.Text == b.Text }) {
+		return
+	}
+	for _, p := range problems {
+		sv.options.Log.Error(p.Text, "fix", p.Do)
+	}
+	wake(sv.changed)
+}
+
+// FolderProblems returns the folders of routes that the workers cannot serve.
+func (sv *Supervisor) FolderProblems() []api.Problem {
+	sv.mu.Lock()
+	defer sv.mu.Unlock()
+	return sv.folders.problems
+}
+
+// runFolders follows deploys. Close does not wait for it, because a file system may hang.
+func (sv *Supervisor) runFolders() {
+	var renewed time.Time
+	for pause := surveyEvery; ; {
+		select {
+		case <-pace.After(pause):
+		case <-sv.ctx.Done():
+			return
+		}
+		sv.mu.Lock()
+		u, isIdle := sv.update, sv.folders.problems == nil && sv.folders.grants == nil
+		sv.mu.Unlock()
+		if u == nil || u.folders == nil && isIdle {
+			continue
+		}
+		began := time.Now()
+		s := SurveyFolders(u.folders, sv.userName())
+		pause = min(max(surveyEvery, surveyShare*time.Since(began)), time.Minute)
+		tried := sv.followSurvey(u, s, time.Since(renewed) > renewEvery)
+		if tried {
+			renewed = time.Now()
+		}
+	}
+}
+
+// followSurvey applies a survey of u, unless u was replaced meanwhile. It reports whether it has tried to renew the workers.
+func (sv *Supervisor) followSurvey(u *Update, s folders.Survey, mayRenew bool) bool {
+	if sv.beginChange(sv.ctx) != nil {
+		return false
+	}
+	defer sv.endChange()
+	sv.mu.Lock()
+	isCurrent := sv.update == u
+	sv.mu.Unlock()
+	switch {
+	case !isCurrent:
+	case sv.workersFit(s):
+		sv.useSurvey(s)
+	case mayRenew:
+		sv.useSurvey(s)
+		_ = sv.renewWorkers(sv.ctx) // a failure is an event, and a problem from the next survey on
+		return true
+	default:
+		sv.useSurvey(s, api.Problem{Subject: "files", Text: "a folder has moved to a place that the running workers may not read",
+			Do: fmt.Sprintf("run `lbctl upgrade`, or wait: lbd starts new workers within %s", renewEvery)})
+	}
+	return false
+}

@@ -1,0 +1,214 @@
+// Package static serves the folder of a route, so that a site needs no second server for its style sheets and images.
+// It only chooses the file: os.Root keeps names and links within the folder, and http.ServeContent handles ranges and
+// conditions. Package folders of the daemon decides what a worker may read.
+package static
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"io/fs"
+	"log/slog"
+	"mime"
+	"net/http"
+	"net/url"
+	"os"
+	"path"
+	"strings"
+	"sync/atomic"
+	"syscall"
+	"time"
+
+	"github.com/cirque-lb/lb/internal/config"
+	"github.com/cirque-lb/lb/l7"
+	"github.com/cirque-lb/lb/l7/nethttp"
+)
+
+// Filter returns the filter that ends the chain of a route with a folder.
+func Filter(r *config.Route, log *slog.Logger) l7.Filter {
+	f := nethttp.Handler(&folder{Folder: r.Files, prefixes: r.FolderPrefixes(), log: log})
+	f.Name = "files"
+	response := f.Response
+	f.Response = func(s *l7.Session, res *l7.Response) error {
+		if res.Status == http.StatusMovedPermanently && s.FromBackend() {
+			res.Header.Set("Location", withSlash(s.Request))
+		}
+		return response(s, res)
+	}
+	return f
+}
+
+// withSlash returns the client's URL with a final slash; the handler may have got a rewritten one. The result is relative,
+// so it is right behind any other proxy, and cannot name another host.
+func withSlash(r *l7.Request) string {
+	return "./" + path.Base(r.Path()) + "/" + r.Target[len(r.Path()):]
+}
+
+type folder struct {
+	*config.Folder
+	prefixes []string
+	log      *slog.Logger
+	logged   atomic.Int64 // the last period of logEvery with a line
+}
+
+// logEvery bounds the lines of one route about files that it cannot read.
+const logEvery = 10 * time.Second
+
+// diskCalls bounds the goroutines that wait for a disk. Each occupies a thread, and the runtime ends a process at 10 000.
+var diskCalls = make(chan struct{}, 256)
+
+func onDisk[T any](ctx context.Context, call func() (T, error)) (none T, err error) {
+	select {
+	case diskCalls <- struct{}{}:
+		defer func() { <-diskCalls }()
+		return call()
+	case <-ctx.Done():
+		return none, ctx.Err()
+	}
+}
+
+var (
+	errNeedsSlash = errors.New("the URL of a folder ends with a slash")
+	errNoRoot     = errors.New("the folder is not available")
+)
+
+func (f *folder) ServeHTTP(w http.ResponseWriter, r *http.Request) {
+	if r.Method != http.MethodGet && r.Method != http.MethodHead {
+		w.Header().Set("Allow", "GET, HEAD")
+		respond(w, http.StatusMethodNotAllowed)
+		return
+	}
+	name, ok := f.nameOf(r.URL)
+	if !ok {
+		respond(w, http.StatusNotFound)
+		return
+	}
+	file, err := onDisk(r.Context(), func() (*file, error) { return f.find(name, strings.HasSuffix(r.URL.Path, "/")) })
+	if err != nil {
+		f.fail(w, r, err)
+		return
+	}
+	defer file.Close()
+	h := w.Header()
+	h.Set("Content-Type", cmp.Or(mime.TypeByExtension(path.Ext(file.Name())), "application/octet-stream"))
+	h.Set("X-Content-Type-Options", "nosniff") // an upload without a known extension must not become a page
+	h.Set("Etag", fmt.Sprintf(`"%x-%x"`, file.info.ModTime().UnixNano(), file.info.Size()))
+	if file.isFallback {
+		h.Set("Cache-Control", "no-cache") // it names the scripts of a release, and the next one may have the missing file
+	}
+	http.ServeContent(w, r, "", file.info.ModTime(), io.NewSectionReader(reader{r.Context(), file.File}, 0, file.info.Size()))
+}
+
+// nameOf returns the name below the root that a URL stands for, and whether it may be served.
+func (f *folder) nameOf(u *url.URL) (string, bool) {
+	escaped := l7.CanonicalPath(cmp.Or(u.RawPath, u.EscapedPath()))
+	for _, prefix := range f.prefixes {
+		if rest, ok := l7.CutPrefix(escaped, prefix); ok {
+			escaped = rest
+			break
+		}
+	}
+	escaped = strings.Trim(escaped, "/")
+	if escaped == "" {
+		return ".", true
+	}
+	name, err := url.PathUnescape(escaped)
+	hidesSlash := strings.Count(name, "/") != strings.Count(escaped, "/") // routes do not divide a path at %2F
+	return name, err == nil && !hidesSlash && config.IsServable(name)
+}
+
+// file is an open regular file.
+type file struct {
+	*os.File
+	info       fs.FileInfo
+	isFallback bool
+}
+
+// find opens the file for a name. It opens the root each time, so that it follows a deploy at once.
+func (f *folder) find(name string, endsWithSlash bool) (*file, error) {
+	root, err := os.OpenRoot(f.Root + "/")
+	if err != nil {
+		return nil, fmt.Errorf("%w: %v", errNoRoot, err)
+	}
+	defer root.Close()
+	if endsWithSlash {
+		name = path.Join(name, f.Index)
+	}
+	found, err := open(root, name)
+	if errors.Is(err, syscall.EISDIR) && !endsWithSlash {
+		_, err = root.Stat(path.Join(name, f.Index))
+		err = cmp.Or(err, errNeedsSlash)
+	}
+	if isMissing(err) && f.Fallback != "" {
+		name = f.Fallback
+		found, err = open(root, name)
+	}
+	if err == nil {
+		found.isFallback = name == f.Fallback
+	}
+	return found, err
+}
+
+func open(root *os.Root, name string) (*file, error) {
+	f, err := root.OpenFile(name, os.O_RDONLY|syscall.O_NONBLOCK|syscall.O_NOCTTY, 0) // a FIFO would wait for a writer
+	if err != nil {
+		return nil, err
+	}
+	info, err := f.Stat()
+	switch {
+	case err != nil:
+	case info.Mode().IsRegular():
+		return &file{File: f, info: info}, nil
+	case info.IsDir():
+		err = syscall.EISDIR
+	default:
+		err = syscall.ENOENT
+	}
+	f.Close()
+	return nil, err
+}
+
+func isMissing(err error) bool {
+	errno, _ := errors.AsType[syscall.Errno](err)
+	return errno == syscall.ENOENT || errno == syscall.ENOTDIR || errno == syscall.EISDIR || errno == syscall.ENAMETOOLONG
+}
+
+func (f *folder) fail(w http.ResponseWriter, r *http.Request, err error) {
+	_, fromKernel := errors.AsType[syscall.Errno](err)
+	status, fix := http.StatusServiceUnavailable, "`lbctl status` shows the problems of folders"
+	switch {
+	case r.Context().Err() != nil:
+		respond(w, status)
+		return
+	case errors.Is(err, errNeedsSlash): // the Response phase adds the Location
+		w.WriteHeader(http.StatusMovedPermanently)
+		return
+	case isMissing(err):
+		respond(w, http.StatusNotFound)
+		return
+	case errors.Is(err, fs.ErrPermission):
+		status, fix = http.StatusForbidden, "let workers.user read the file and its folders"
+	case !fromKernel && !errors.Is(err, errNoRoot): // package os does not export its error for a link that leaves the root
+		status, fix = http.StatusForbidden, "a link must be relative and stay within the folder; copy its target, or give that a route"
+	}
+	period := time.Now().UnixNano() / int64(logEvery)
+	last := f.logged.Swap(period)
+	if last != period {
+		f.log.Error("cannot serve a file", "root", f.Root, "err", err, "fix", fix)
+	}
+	respond(w, status)
+}
+
+func respond(w http.ResponseWriter, status int) { http.Error(w, http.StatusText(status), status) }
+
+// reader reads a file within the bound of diskCalls.
+type reader struct {
+	ctx  context.Context
+	file *os.File
+}
+
+func (r reader) ReadAt(p []byte, offset int64) (int, error) {
+	return onDisk(r.ctx, func() (int, error) { return r.file.ReadAt(p, offset) })
+}
