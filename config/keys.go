@@ -4,6 +4,7 @@ package config
 
 import (
 	"crypto/tls"
+	"net/http"
 	"time"
 
 	"github.com/cirque-lb/lb/l7/setting"
@@ -768,6 +769,8 @@ type Route struct {
 	Respond *Respond `key:"respond"`
 	// Folder whose files the route serves.
 	Files *Folder `key:"files"`
+	// Handler serves the requests in the worker, in place of a Pool. It may block. nethttp.Handler has the details.
+	Handler http.Handler
 }
 
 // Pool is a group of backends with a balancer and a health check.

@@ -29,6 +29,7 @@ package config
 
 import (
 	"crypto/tls"
+	"net/http"
 	"time"
 
 	"github.com/cirque-lb/lb/l7/setting"
@@ -56,6 +57,9 @@ var ownFields = map[string]string{
 		"// Default: daemon.Program.Processes.\nProcesses int `key:\"processes\"`\n",
 	"Check.Func":     "// Func is your own check, in place of HTTP, TCP and the other kinds.\nFunc CheckFunc `key:\"func\"`\n",
 	"Discovery.Func": "// Func is your own source, in place of DNS, File and the others.\nFunc DiscoverFunc `key:\"func\"`\n",
+	"Route": `// Handler serves the requests in the worker, in place of a Pool. It may block. nethttp.Handler has the details.
+Handler http.Handler
+`,
 	"ServerTLS": `// GetCertificate supplies certificates as in tls.Config, so that the listener needs no Certificates. It runs in the
 // workers, and has the rules of l7.Filter.Certificate.
 GetCertificate func(*tls.ClientHelloInfo) (*tls.Certificate, error)

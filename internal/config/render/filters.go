@@ -11,6 +11,7 @@ import (
 
 	public "github.com/cirque-lb/lb/config"
 	"github.com/cirque-lb/lb/l7"
+	"github.com/cirque-lb/lb/l7/nethttp"
 )
 
 // ownFilter is the name in the text of all filters that are Go values.
@@ -50,6 +51,15 @@ func (w *writer) withFilters(place string, v any) any {
 		return v
 	case public.Route:
 		w.match = v.Match
+		if v.Handler == nil {
+			return v
+		}
+		if v.Pool != "" || v.Split != nil || v.Redirect != nil || v.Respond != nil {
+			w.errorf(place+".Handler", "the route also has another target; keep one of Handler, Pool, Split, Redirect and Respond")
+		}
+		f := nethttp.Handler(v.Handler)
+		f.Name = "Handler"
+		v.Filters = append(slices.Clip(v.Filters), fieldFilter{f, place + ".Handler"})
 		return v
 	}
 	return v
