@@ -56,13 +56,13 @@ dist: ## all packages, archives and images in dist/, with checksums; KEY=file si
 ## Develop
 
 # errcheck omits tests and suites: their clients and backends find a failed write by the missing response.
-check: ## go.mod, vet, staticcheck, errcheck, gofmt, and the build of lbctl for macOS
+check: ## go.mod, vet, staticcheck, errcheck, gofmt, and the build of lbctl and the filter API for macOS
 	$(GO) mod tidy -diff
 	$(GO) vet ./...
 	$(GO) tool staticcheck ./...
 	$(GO) tool errcheck -ignoretests -ignoregenerated -exclude test/repo/errcheck.txt $$($(GO) list ./... | grep -Ev '/(bench|test|testing)/')
 	@out=$$(gofmt -l $$(git ls-files '*.go')); [ -z "$$out" ] || { echo "gofmt wants to change:"; echo "$$out"; exit 1; }
-	GOOS=darwin GOARCH=arm64 $(GO) build -o /dev/null ./cmd/lbctl
+	GOOS=darwin GOARCH=arm64 $(GO) build ./cmd/lbctl ./config ./l7 ./l7/nethttp
 
 PACKAGES ?= ./...
 race: ## the tests of PACKAGES (all) with the race detector; needs gcc

@@ -1,11 +1,41 @@
-// Package lb lets all parts of the load balancer use the same words for what happens to traffic. An operator who
-// finds "no_route" in a log line must find it in a metric and in lbctl too, whether the kernel, the proxy or a
-// filter has decided. So the reason codes are here, with the ID and the health of a backend, and events:
+// Package lb is the root of Cirque, a load balancer for Linux and a framework for proxies in Go. This is a whole proxy:
 //
-//	return nil, &l7.Error{Status: 400, Reason: lb.BadRequest}
+//	package main
 //
-// Package config has the configuration, and package l7 the interface of filters.
+//	import (
+//		"github.com/cirque-lb/lb/config"
+//		"github.com/cirque-lb/lb/daemon"
+//		"github.com/cirque-lb/lb/l7"
+//	)
 //
-// It imports no other package of the project, so every package can import it. Values are plain data and never change
-// after they are built.
+//	func main() {
+//		noFrames := l7.Filter{Response: func(_ *l7.Session, r *l7.Response) error {
+//			r.Header.Set("X-Frame-Options", "DENY")
+//			return nil
+//		}}
+//		daemon.Main(daemon.Program{Config: &config.Config{
+//			Listeners: map[string]config.Listener{"web": {Bind: []string{":8080"}}},
+//			Routes:    []config.Route{{Filters: []config.Filter{noFrames}, Pool: "app"}},
+//			Pools: map[string]config.Pool{"app": {
+//				Backends: []config.Backend{{Address: "127.0.0.1:9001"}, {Address: "127.0.0.1:9002"}},
+//				Check:    &config.Check{HTTP: "/healthz"},
+//			}},
+//		}})
+//	}
+//
+// It needs no configuration file. It balances over the healthy backends, obeys lbctl, and can be upgraded under load.
+// Read on in these packages of the module:
+//
+//   - daemon runs a program. Its type Program explains which code runs in which process.
+//   - config has the listeners, routes and pools, and the stock filters.
+//   - l7 has the filters that you write: they inspect and change requests, and pick backends.
+//   - l7/nethttp runs handlers and middlewares of net/http.
+//   - l7/l7test runs filters in a test.
+//
+// This package itself has the terms that all of them share, above all the reason codes that appear in logs, in metrics
+// and in lbctl:
+//
+//	return nil, &l7.Error{Status: 403, Reason: lb.AccessDenied}
+//
+// This package is stable.
 package lb

@@ -8,6 +8,8 @@
 // little-endian objects are built.
 //
 // The types below mirror maps.h; a test compares sizes and offsets.
+//
+// This package is not stable: it is a part of the daemon, and may change in any release.
 package bpf
 
 import (

@@ -14,6 +14,8 @@
 // A daemon runs one Cluster, reports its own state with SetReady and SetWeight, and reads Epochs and Peers after
 // each token from Changed. Features share further state through package gossip, for which a Cluster is the
 // transport.
+//
+// This package is not stable: it is a part of the daemon, and may change in any release.
 package cluster
 
 import (

@@ -1,11 +1,11 @@
-// Package daemon is lbd, the daemon of the load balancer, as a library: filters are compiled in, so an operator with
-// own filters must be able to build the whole daemon from a short main function.
+// Package daemon runs a proxy that a Go program describes. The program's main function ends with one call:
 //
-// A supervisor owns the listening sockets, the state of the node and the fast path, and starts workers that serve
-// requests.
+//	daemon.Main(daemon.Program{Config: &config.Config{...}})
 //
-// Programs outside this repository call Main to add filters of their own. Start at newRun, which connects the
-// packages, and continue with package node.
+// The result is a whole Cirque node, with upgrades under load, the fast path, clusters, lbctl and the dashboard. lbd itself
+// is such a program. The page of package lb has a complete example, and [Program] explains which code runs in which process.
+//
+// This package is stable, and needs Linux.
 package daemon
 
 import (

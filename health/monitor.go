@@ -11,6 +11,8 @@
 //	m := health.New(health.Options{Changed: func(c health.Change) { ... }})
 //	m.Update(targets) // again after each reload
 //	go m.Run(ctx)
+//
+// This package is not stable: it is a part of the daemon, and may change in any release.
 package health
 
 import (

@@ -11,6 +11,8 @@
 // Datapath still opens; its Report has the reason.
 //
 // All methods may be called concurrently. Start at Open, then Apply.
+//
+// This package is not stable: it is a part of the daemon, and may change in any release.
 package l4
 
 import (

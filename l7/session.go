@@ -105,6 +105,12 @@ func (s *Session) Host() string {
 	return a.Name + ":" + strconv.Itoa(int(a.Port))
 }
 
+// Hostname is Host without the port, such as "shop.example".
+func (s *Session) Hostname() string {
+	a, _ := h1.ParseAuthority(s.Request.HostOrLocal())
+	return a.Name
+}
+
 // Trusted reports whether the request came from a trusted proxy.
 func (s *Session) Trusted() bool {
 	return s.trusted.Contains(s.Request.Client.Addr())

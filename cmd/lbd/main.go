@@ -1,5 +1,5 @@
-// Command lbd is the load balancer's daemon, with the stock filters. An lbd with
-// filters of one's own is a program like this one; examples/README.md shows how.
+// Command lbd is the load balancer's daemon, with the stock filters. A proxy of your own is a
+// program like this one: see package daemon.
 package main
 
 import (

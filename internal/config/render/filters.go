@@ -54,8 +54,8 @@ func (w *writer) withFilters(place string, v any) any {
 		if v.Handler == nil {
 			return v
 		}
-		if v.Pool != "" || v.Split != nil || v.Redirect != nil || v.Respond != nil {
-			w.errorf(place+".Handler", "the route also has another target; keep one of Handler, Pool, Split, Redirect and Respond")
+		if v.Pool != "" || v.Split != nil || v.Redirect != nil || v.Respond != nil || v.Files != nil {
+			w.errorf(place+".Handler", "the route also has another target; keep one of Handler, Pool, Split, Files, Redirect and Respond")
 		}
 		f := nethttp.Handler(v.Handler)
 		f.Name = "Handler"
