@@ -60,6 +60,7 @@ const (
 	datapathMapServices         = "services"
 	datapathMapSlots            = "slots"
 	datapathMapSources          = "sources"
+	datapathMapSupervisedAt     = "supervised_at"
 	datapathMapTraffic          = "traffic"
 	datapathMapViewMismatch     = "view_mismatch"
 	datapathMapVipTable         = "vip_table"
@@ -172,6 +173,7 @@ type datapathMapSpecs struct {
 	Services         *ebpf.MapSpec `ebpf:"services"`
 	Slots            *ebpf.MapSpec `ebpf:"slots"`
 	Sources          *ebpf.MapSpec `ebpf:"sources"`
+	SupervisedAt     *ebpf.MapSpec `ebpf:"supervised_at"`
 	Traffic          *ebpf.MapSpec `ebpf:"traffic"`
 	ViewMismatch     *ebpf.MapSpec `ebpf:"view_mismatch"`
 	VipTable         *ebpf.MapSpec `ebpf:"vip_table"`
@@ -248,6 +250,7 @@ type datapathMaps struct {
 	Services         *ebpf.Map `ebpf:"services"`
 	Slots            *ebpf.Map `ebpf:"slots"`
 	Sources          *ebpf.Map `ebpf:"sources"`
+	SupervisedAt     *ebpf.Map `ebpf:"supervised_at"`
 	Traffic          *ebpf.Map `ebpf:"traffic"`
 	ViewMismatch     *ebpf.Map `ebpf:"view_mismatch"`
 	VipTable         *ebpf.Map `ebpf:"vip_table"`
@@ -300,6 +303,7 @@ func (m *datapathMaps) Close() error {
 		m.Services,
 		m.Slots,
 		m.Sources,
+		m.SupervisedAt,
 		m.Traffic,
 		m.ViewMismatch,
 		m.VipTable,

@@ -48,12 +48,14 @@ _Static_assert(sizeof(struct tunnel) == 20, "struct tunnel");
 #define GUE_CONTROL 0x20	/* in gue.words */
 #define HEARTBEAT_REQUEST 1
 #define HEARTBEAT_REPLY 2
+#define HEARTBEAT_COMPATIBLE 3	/* a request whose view differs from the receiver's only by dead members */
 
 struct heartbeat_message {
 	__be32 sequence;	/* copied from the request */
-	__be32 age;		/* ms since an event loop of a worker last ran, or NEVER */
+	__be16 supervisor_age;	/* ms since the supervisor last sent heartbeats */
+	__be16 loop_age;	/* ms since an event loop of a worker last ran */
 };
-#define NEVER 0xffffffff
+#define LONG_AGO 0xffff		/* the greatest age, which also stands for never */
 #define HEARTBEAT_WORDS (PATH_WORDS + sizeof(struct heartbeat_message) / 4)
 
 #define PATH_WORDS (sizeof(struct path) / 4)

@@ -7,9 +7,16 @@
 
 #define NETWORK_CONTROL 0xc0	/* the traffic class CS6 (RFC 4594) */
 
+INLINE __be16 age_of(__u64 at, const struct clock *clock)
+{
+	__u64 ms = clock->now <= at ? 0 : (clock->now - at) / 1000000;
+
+	return be16(!at || ms > LONG_AGO ? LONG_AGO : ms);
+}
+
 /*
  * Replies to the heartbeat of a peer: returns the packet with the view of this node and
- * the time since its event loops last ran. The supervisor of the peer receives it at the source
+ * the times since its event loops and its supervisor last ran. The supervisor of the peer receives it at the source
  * port of the request. Padding stays, so the reply tests the MTU of its path. Other control messages are dropped.
  *
  * A request with another view lets the rows converge. Without a supervisor, that is the only sign that peers
@@ -22,6 +29,7 @@ INLINE int reply_heartbeat(struct xdp_md *ctx, struct node *node, const struct p
 	__u32 zero = 0, by = *index;
 	__u16 length = p->length;
 	struct loop_heartbeat *loops = bpf_map_lookup_elem(&loop_heartbeat, &zero);
+	const __u64 *supervised = bpf_map_lookup_elem(&supervised_at, &zero);
 	const struct peer *peer = bpf_map_lookup_elem(&peers, &by);
 	struct heartbeat_message *message;
 	struct cursor c = frame_of(ctx);
@@ -31,7 +39,7 @@ INLINE int reply_heartbeat(struct xdp_md *ctx, struct node *node, const struct p
 	struct iphdr *ip;
 	__be16 port;
 
-	if (!macs || !clock || !loops || !peer || !is_whole(ctx, p->l3 + length) ||
+	if (!macs || !clock || !loops || !supervised || !peer || !is_whole(ctx, p->l3 + length) ||
 	    length < node->outer_ip + sizeof(*tunnel) + sizeof(*message))
 		return pass_or_drop(REASON_BAD_TUNNEL);
 	swap_macs(macs);
@@ -39,12 +47,14 @@ INLINE int reply_heartbeat(struct xdp_md *ctx, struct node *node, const struct p
 	skip(&c, p->l3 + outer_size(node), 0x7f);
 	tunnel = take(&c, sizeof(*tunnel));
 	message = take(&c, sizeof(*message));
-	if (!tunnel || !message || tunnel->gue.protocol != HEARTBEAT_REQUEST)
+	if (!tunnel || !message ||
+	    (tunnel->gue.protocol != HEARTBEAT_REQUEST && tunnel->gue.protocol != HEARTBEAT_COMPATIBLE))
 		return pass_or_drop(REASON_BAD_TUNNEL);
-	if (tunnel->path.view != node->view && record_mismatch(node, clock) < CONVERGING_AT_MOST)
+	if (tunnel->path.view != node->view && record_mismatch(node, clock) < CONVERGING_AT_MOST &&
+	    tunnel->gue.protocol != HEARTBEAT_COMPATIBLE)
 		node->converging_until = clock->now + CONVERGING_FOR;
-	message->age = be32(!loops->at ? NEVER : clock->now <= loops->at ? 0 :
-			    (__u32)((clock->now - loops->at) / 1000000));
+	message->supervisor_age = age_of(*supervised, clock);
+	message->loop_age = age_of(loops->at, clock);
 	tunnel->gue.protocol = HEARTBEAT_REPLY;
 	tunnel->path.view = node->view;
 	tunnel->path.tag = node->tag[0];

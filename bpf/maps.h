@@ -199,6 +199,8 @@ MAP_DEFINITION(BPF_MAP_TYPE_ARRAY, __u32, struct node, 1, BPF_F_MMAPABLE) node S
 MAP_DEFINITION(BPF_MAP_TYPE_ARRAY, __u32, struct clock, 1, 0) clock SEC(".maps");
 
 MAP_DEFINITION(BPF_MAP_TYPE_ARRAY, __u32, struct loop_heartbeat, 1, BPF_F_MMAPABLE) loop_heartbeat SEC(".maps");
+/* When the supervisor last sent heartbeats (monotonic ns). */
+MAP_DEFINITION(BPF_MAP_TYPE_ARRAY, __u32, __u64, 1, 0) supervised_at SEC(".maps");
 MAP_DEFINITION(BPF_MAP_TYPE_ARRAY, __u32, struct view_mismatch, 1, 0) view_mismatch SEC(".maps");
 MAP_DEFINITION(BPF_MAP_TYPE_PERCPU_ARRAY, __u32, struct allowance, 1, 0) allowance SEC(".maps");
 

@@ -53,9 +53,9 @@ type Options struct {
 	// nodes. It belongs in data_dir, like the name of the node. "": the node has a new key
 	// after every start.
 	IdentityFile string
-	// Heartbeats reports by address whether the kernel of a peer replies and its event loops run. If it is nil,
+	// Heartbeats reports by address which parts of a peer run. If it is nil,
 	// memberlist alone decides which peers are dead.
-	Heartbeats func() map[netip.Addr]bool
+	Heartbeats func() map[netip.Addr]steering.Pulse
 	// Reaches reports whether a peer's address is reachable, for tests of partitions; nil:
 	// all are.
 	Reaches func(netip.AddrPort) bool

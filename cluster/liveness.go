@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/cirque-lb/lb/internal/api"
+	"github.com/cirque-lb/lb/internal/steering"
 )
 
 // A peer is alive while its kernel answers heartbeats and its event loops run, whatever memberlist reports about
@@ -23,13 +24,20 @@ const (
 
 // evidence is what this node knows about the life of a peer.
 type evidence struct {
-	reported api.PeerState // by memberlist
-	watched  bool          // heartbeats decide about the peer; if it is false, memberlist does
-	doubts   int           // rounds since the last good heartbeat or objection
-	beating  bool          // the heartbeats of this node succeeded in the last round
+	reported api.PeerState  // by memberlist
+	watched  bool           // its heartbeats have succeeded at some time; if not, memberlist decides alone
+	beating  bool           // they succeeded in the last round
+	pulse    steering.Pulse // of the last round
+	excused  bool           // its supervisor has spoken since the heartbeats failed, and can withdraw the node itself
+	doubts   int            // rounds since the last good heartbeat or objection
+	isolated int            // rounds in a row in which its supervisor ran, but did not answer gossip
 }
 
-func (e evidence) lost() bool { return e.doubts >= deadAfter }
+// lost reports whether the heartbeats show that the peer is dead. If its kernel still replies, the host may only be short of
+// CPU time, so memberlist must agree.
+func (e evidence) lost() bool {
+	return e.doubts >= deadAfter && (e.pulse.Silent || e.reported != api.PeerAlive)
+}
 
 func (e evidence) verdict() api.PeerState {
 	switch {
@@ -43,23 +51,29 @@ func (e evidence) verdict() api.PeerState {
 	return e.reported
 }
 
-// afterRound adds the result of the heartbeats.
-func (e evidence) afterRound(beating bool) evidence {
-	e.beating = beating
-	if beating {
-		e.watched, e.doubts = true, 0
-	} else if e.watched && !e.lost() {
-		e.doubts++
+// afterRound adds the result of the heartbeats. inMajority says that this node may remove an isolated peer.
+func (e evidence) afterRound(p steering.Pulse, inMajority bool) evidence {
+	gossips := e.reported == api.PeerAlive
+	if p.Supervised && !gossips {
+		e.isolated = min(e.isolated+1, isolatedAfter)
+	} else if !e.isIsolated() {
+		e.isolated = 0
+	}
+	e.pulse, e.beating = p, p.Serving && !(e.isIsolated() && inMajority)
+	if e.beating {
+		e.watched, e.excused, e.doubts = true, false, 0
+	} else if e.watched && !(e.excused && gossips) {
+		e.doubts = min(e.doubts+1, deadAfter)
 	}
 	return e
 }
 
-// afterObjection ends a doubt. If the peer itself objects, its supervisor runs and can withdraw the node, so
-// memberlist decides until the heartbeats return.
+// afterObjection ends a doubt. If the peer itself objects, the next doubt waits until its heartbeats have returned or
+// memberlist has lost it.
 func (e evidence) afterObjection(byPeer bool) evidence {
 	e.doubts = 0
-	if byPeer && !e.beating {
-		e.watched = false
+	if byPeer {
+		e.excused, e.isolated = !e.beating, 0
 	}
 	return e
 }
@@ -73,9 +87,10 @@ func (e evidence) afterReport(state api.PeerState) evidence {
 	return e
 }
 
-// doubted reports whether to ask about the peer. The questions end when memberlist agrees that it is dead.
+// doubted reports whether to ask about the peer. One that seems isolated is asked for some seconds, because a full link
+// can also keep memberlist from reaching it. The questions end when memberlist agrees that it is dead.
 func (e evidence) doubted() bool {
-	return e.doubts > 0 && (e.reported == api.PeerAlive || e.verdict().Serves())
+	return (e.doubts > 0 || e.isolated > isolatedAfter/2 && !e.isIsolated()) && (e.reported == api.PeerAlive || e.verdict().Serves())
 }
 
 // doubt names the peers whose heartbeats the sender misses. An objection has the same form, and names those that live.
@@ -101,7 +116,7 @@ func (c *Cluster) runLiveness(ctx context.Context) {
 }
 
 // judge applies one round of heartbeats, and returns the doubts to send.
-func (c *Cluster) judge(heartbeats map[netip.Addr]bool) []letter {
+func (c *Cluster) judge(heartbeats map[netip.Addr]steering.Pulse) []letter {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	// A heartbeat names no node. If a host returns under another name, it must not keep the old name alive.
@@ -111,14 +126,19 @@ func (c *Cluster) judge(heartbeats map[netip.Addr]bool) []letter {
 			taken[p.Address] = true
 		}
 	}
+	inMajority := c.view.isMajority(peer.alive, true)
 	for _, p := range c.view.peers {
-		beating, probed := heartbeats[p.Address.Unmap()]
+		pulse, probed := heartbeats[p.Address.Unmap()]
 		if !probed && time.Since(c.opened) < patience {
 			continue // a new supervisor sends heartbeats only when it has written its rows
 		}
-		p.evidence = p.afterRound(beating && (p.reported == api.PeerAlive || !taken[p.Address]))
+		if p.reported != api.PeerAlive && taken[p.Address] {
+			pulse = steering.Pulse{}
+		}
+		p.evidence = p.afterRound(pulse, inMajority)
 		c.setPeerLocked(p)
 	}
+	c.view.updateExcluded()
 	return c.view.doubts()
 }
 

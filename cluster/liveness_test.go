@@ -6,6 +6,7 @@ import (
 	"os"
 	"path/filepath"
 	"slices"
+	"strings"
 	"sync/atomic"
 	"syscall"
 	"testing"
@@ -16,6 +17,7 @@ import (
 
 	"github.com/cirque-lb/lb/internal/api"
 	"github.com/cirque-lb/lb/internal/gossip"
+	"github.com/cirque-lb/lb/internal/steering"
 )
 
 // host is a node in a model of heartbeats and doubts.
@@ -23,6 +25,7 @@ type host struct {
 	*Cluster
 	serves     bool // its kernel replies, and its event loops run
 	supervised bool // its supervisor runs
+	filtered   bool // it receives no gossip
 }
 
 // hosts has the nodes of that model. Only the link between a and b can be cut.
@@ -40,7 +43,7 @@ func newHosts(count int) *hosts {
 	for _, name := range all.names {
 		c := &Cluster{view: newView(self(name))}
 		c.gossip = &gossiper{cluster: c, name: name}
-		all.byName[name] = &host{c, true, true}
+		all.byName[name] = &host{Cluster: c, serves: true, supervised: true}
 		for _, other := range all.names {
 			if other != name {
 				c.setPeerLocked(peer{Member: self(other), evidence: evidence{reported: api.PeerAlive}})
@@ -58,17 +61,28 @@ func (all *hosts) round() {
 		if !h.supervised {
 			continue
 		}
-		heartbeats := map[netip.Addr]bool{}
+		heartbeats := map[netip.Addr]steering.Pulse{}
 		for other, o := range all.byName {
-			heartbeats[self(other).Address] = o.serves && all.linked(name, other)
+			replies := o.serves && all.linked(name, other)
+			heartbeats[self(other).Address] = steering.Pulse{Silent: !replies, Serving: replies, Supervised: replies && o.supervised, View: o.removed()}
 		}
 		for _, l := range h.judge(heartbeats) {
 			var d doubt
-			if to := all.byName[l.to]; to.supervised && all.linked(name, l.to) && json.Unmarshal(l.body[1:], &d) == nil {
+			if to := all.byName[l.to]; to.supervised && !to.filtered && !h.filtered && all.linked(name, l.to) && json.Unmarshal(l.body[1:], &d) == nil {
 				h.acceptObjection(to.objectTo(d))
 			}
 		}
 	}
+}
+
+// removed stands for the view of a node: it has a bit for each peer that the node finds dead.
+func (h *host) removed() (bits uint16) {
+	for name, p := range h.view.peers {
+		if !p.state.Serves() {
+			bits |= 1 << (name[0] - 'a')
+		}
+	}
+	return bits
 }
 
 func (h *host) hear(name string, state api.PeerState) {
@@ -77,7 +91,8 @@ func (h *host) hear(name string, state api.PeerState) {
 	h.setPeerLocked(p)
 }
 
-// Faults strike up to three of the nodes a, b and c, and memberlist notices them at any time, or never.
+// Faults strike up to three of the nodes a, b and c, and memberlist notices them at any time, or never. As on a full link, it
+// also reports nodes as dead whose supervisors run.
 func TestANodeIsDeadOnlyIfNeitherItsWorkersNorItsSupervisorRun(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		all := newHosts(rapid.IntRange(4, 20).Draw(t, "nodes"))
@@ -94,7 +109,7 @@ func TestANodeIsDeadOnlyIfNeitherItsWorkersNorItsSupervisorRun(t *testing.T) {
 			for round := range 2 * deadAfter {
 				all.round()
 				all.eachOpinion(func(judge, h *host, name string) {
-					if !h.supervised && noticed[name] == round {
+					if at, struck := noticed[name]; struck && at == round {
 						judge.hear(name, api.PeerDead)
 					}
 					lives, state := h.serves || h.supervised, judge.peer(name).state
@@ -126,6 +141,76 @@ func (all *hosts) heal() {
 	all.round()
 }
 
+func TestHeartbeatsExcuseOnlyASupervisorThatDoesNotRun(t *testing.T) {
+	for _, c := range []struct {
+		sentence             string
+		supervised, filtered bool
+		want                 api.PeerState
+	}{
+		{"a pause", false, false, api.PeerUnresponsive},
+		{"a mistake of memberlist", true, false, api.PeerUnresponsive},
+		{"a filtered port", true, true, api.PeerDead},
+	} {
+		all := newHosts(3)
+		all.round()
+		a, b := all.byName["a"], all.byName["b"]
+		b.supervised, b.filtered = c.supervised, c.filtered
+		a.hear("b", api.PeerDead)
+		all.byName["c"].hear("b", api.PeerDead)
+		for round := range 10 * isolatedAfter {
+			all.round()
+			if got := a.peer("b").state; round < isolatedAfter && !got.Serves() || round > isolatedAfter+deadAfter && got != c.want {
+				t.Fatalf("%s: the node is %s in round %d", c.sentence, got, round)
+			}
+		}
+		b.filtered = false
+		all.heal()
+		if p := a.peer("b"); !p.alive() || !p.beating {
+			t.Errorf("%s: after the repair, the evidence is %+v", c.sentence, p.evidence)
+		}
+	}
+}
+
+func TestFilteredNodesLeaveTheServiceOnlyIfAMajorityRemains(t *testing.T) {
+	for _, c := range []struct {
+		nodes             int
+		filtered, leaving string
+	}{{3, "a", "a"}, {5, "be", "be"}, {4, "cd", "cd"}, {2, "a", "b"}, {3, "abc", ""}, {5, "abc", ""}} {
+		all := newHosts(c.nodes)
+		all.round()
+		for _, phase := range [][2]string{{c.filtered, c.leaving}, {"", ""}} {
+			all.heal()
+			for name, h := range all.byName {
+				h.filtered = strings.Contains(phase[0], name)
+			}
+			all.eachOpinion(func(judge, h *host, name string) {
+				if judge.filtered || h.filtered {
+					judge.hear(name, api.PeerDead)
+				}
+			})
+			for range 2 * isolatedAfter {
+				all.round()
+			}
+			all.eachOpinion(func(judge, h *host, name string) {
+				leaves, state := strings.Contains(phase[1], name), judge.peer(name).state
+				if h.Excluded() != leaves || state.Serves() == (leaves && !judge.Excluded()) {
+					t.Errorf("%q of %d are filtered: %s finds %s %s, which is excluded: %t", phase[0], c.nodes, judge.gossip.name, name, state, h.Excluded())
+				}
+			})
+		}
+	}
+}
+
+func TestAHostWhoseKernelRepliesIsDeadOnlyWhenMemberlistAgrees(t *testing.T) {
+	e := evidence{reported: api.PeerAlive, watched: true}
+	for range 2 * deadAfter {
+		e = e.afterRound(steering.Pulse{}, true)
+	}
+	if before, after := e.verdict(), e.afterReport(api.PeerDead).verdict(); before != api.PeerAlive || after != api.PeerDead {
+		t.Errorf("the host is %s before the report, and %s after it", before, after)
+	}
+}
+
 func TestARenamedHostDoesNotKeepItsOldNameAlive(t *testing.T) {
 	all := newHosts(2)
 	all.round()
@@ -134,7 +219,7 @@ func TestARenamedHostDoesNotKeepItsOldNameAlive(t *testing.T) {
 	a.hear("b", api.PeerDead)
 	a.setPeerLocked(peer{Member: renamed, evidence: evidence{reported: api.PeerAlive}})
 	for range deadAfter {
-		a.judge(map[netip.Addr]bool{renamed.Address: true})
+		a.judge(map[netip.Addr]steering.Pulse{renamed.Address: {Serving: true}})
 	}
 	if got := a.peer("b").state; got != api.PeerDead {
 		t.Errorf("the old name is %s", got)
@@ -170,7 +255,9 @@ func TestAMemberStaysUntilItsHeartbeatsEnd(t *testing.T) {
 	n.pace = brisk
 	var off atomic.Bool
 	a := n.start("a", func(o *Options) {
-		o.Heartbeats = func() map[netip.Addr]bool { return map[netip.Addr]bool{self("b").Address: !off.Load()} }
+		o.Heartbeats = func() map[netip.Addr]steering.Pulse {
+			return map[netip.Addr]steering.Pulse{self("b").Address: {Serving: !off.Load()}}
+		}
 	})
 	n.start("b")
 	n.eventually("heartbeats", func(c *Cluster) bool { return memberCount(2)(c) && c.peer("b").watched }, "a")

@@ -4,6 +4,7 @@ import (
 	"slices"
 	"time"
 
+	"github.com/cirque-lb/lb/internal/api"
 	"github.com/cirque-lb/lb/internal/steering"
 )
 
@@ -21,10 +22,18 @@ const (
 	// promptMembers is the size up to which nodes act at once, even if several of them then do the same.
 	promptMembers = 5
 	maxJoinRank   = 10
+
+	refuteWithin = 3 * time.Second // see mayRefute
 )
 
 // isLarge reports whether gossip has more than smallCluster live nodes.
 func (g *gossiper) isLarge() bool { return g.nodes.Load() > smallCluster }
+
+// mayRefute reports whether a dead member keeps its rows for refuteWithin. That applies where memberlist decides alone:
+// among many nodes, one often pauses for long enough to look dead, and each such mistake would cost two epochs.
+func (v *view) mayRefute(p peer) bool {
+	return p.state == api.PeerDead && !p.watched && len(v.current().Members) > promptMembers
+}
 
 // originOf returns the origin of the next epoch. One that only removes a member is named after that member, so
 // that nodes which create it at the same time create the same epoch.

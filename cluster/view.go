@@ -34,10 +34,11 @@ const (
 //
 // Invariant: epochs are strictly descending, newest first, and at most retained.
 type view struct {
-	self    steering.Member // with the weight for the next epoch
-	ready   bool            // can serve
-	synced  bool            // has received the epochs of the cluster, or no peer responds
-	leaving bool
+	self     steering.Member // with the weight for the next epoch
+	ready    bool            // can serve
+	synced   bool            // has received the epochs of the cluster, or no peer responds
+	leaving  bool
+	excluded bool // see Cluster.Excluded
 
 	// seed is the key of the flow hash. Until seedAgreed is set, it is derived from the first key of
 	// this node, and the seed of a peer may replace it.
@@ -209,7 +210,7 @@ func (v *view) wanted(now time.Time) (members []steering.Member, again time.Time
 func (v *view) joined(members []steering.Member) []steering.Member {
 	set := map[string]steering.Member{v.self.Name: v.self}
 	for _, m := range members {
-		if p, known := v.peers[m.Name]; !known || p.state.Serves() || p.unmet() {
+		if p, known := v.peers[m.Name]; !known || p.state.Serves() || p.unmet() || v.mayRefute(p) {
 			set[m.Name] = m
 		}
 	}
@@ -275,7 +276,7 @@ func (v *view) forgetOldest() {
 }
 
 // noteAbsent updates absent after a change of the current epoch or of the peers. The removal
-// of a member that dies is due at once. If a new epoch lists a member that this node considers
+// of a member that dies is due at once, unless mayRefute applies. If a new epoch lists a member that this node considers
 // dead or has never seen, its removal is due after patience, because the creator of the epoch
 // may have newer information.
 func (v *view) noteAbsent(now time.Time) {
@@ -293,6 +294,9 @@ func (v *view) noteAbsent(now time.Time) {
 			absent[m.Name] = due
 		case before && !v.peers[m.Name].unmet():
 			absent[m.Name] = now
+			if v.mayRefute(v.peers[m.Name]) {
+				absent[m.Name] = now.Add(refuteWithin)
+			}
 		default:
 			absent[m.Name] = now.Add(patience)
 		}

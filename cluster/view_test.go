@@ -214,18 +214,26 @@ func (w *world) converge(names []string) {
 	}
 }
 
-func TestALargerClusterRemovesADeadMemberAtOnceAndByOneEpoch(t *testing.T) {
-	w, names := newWorld(), strings.Fields("a b c d e f g h")
-	for _, name := range names {
-		w.views[name] = newView(self(name))
-	}
-	w.converge(names)
-	w.find("a", "h", api.PeerDead)
-	w.find("b", "h", api.PeerDead)
-	w.now = w.now.Add(removalStep)
-	w.createEpochs("b")
-	if a, b := w.views["a"].current(), w.views["b"].current(); !equalEpochs(a, b) || len(a.Members) != len(names)-1 {
-		t.Errorf("a has %s, and b has %s", describe(a), describe(b))
+func TestALargerClusterRemovesADeadMemberByOneEpochAndWaitsOnlyWithoutHeartbeats(t *testing.T) {
+	for watched, wait := range map[bool]time.Duration{true: 0, false: refuteWithin} {
+		w, names := newWorld(), strings.Fields("a b c d e f g h")
+		for _, name := range names {
+			w.views[name] = newView(self(name))
+		}
+		w.converge(names)
+		for _, name := range names[:2] {
+			w.views[name].updatePeer(peer{Member: self("h"), state: api.PeerDead, evidence: evidence{watched: watched}})
+			w.createEpochs(name)
+		}
+		if _, listed := find(w.views["a"].current().Members, "h"); listed == watched {
+			t.Errorf("with heartbeats: %t; the dead member is still listed: %t", watched, listed)
+		}
+		w.now = w.now.Add(wait + removalStep)
+		w.createEpochs("a")
+		w.createEpochs("b")
+		if a, b := w.views["a"].current(), w.views["b"].current(); !equalEpochs(a, b) || len(a.Members) != len(names)-1 {
+			t.Errorf("a has %s, and b has %s", describe(a), describe(b))
+		}
 	}
 }
 

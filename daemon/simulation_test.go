@@ -37,11 +37,17 @@ var simulatedSizes = flag.String("nodes", testenv.Amount("20", "6"), "sizes of t
 
 // TestASimulatedClusterMakesOneEpochPerChange runs the packages cluster, node and health in simulated time, over a network
 // with 1 to 2 ms of delay and 1 % loss. Only the workers and the backends are models. All nodes start at once.
-func TestASimulatedClusterMakesOneEpochPerChange(t *testing.T) { withEachSize(t, simulate) }
+func TestASimulatedClusterMakesOneEpochPerChange(t *testing.T) {
+	withEachSize(t, func(t *testing.T, n int) { simulate(t, n, true) })
+}
+
+func TestASimulatedClusterWithoutHeartbeatsMakesOneEpochPerChange(t *testing.T) {
+	withEachSize(t, func(t *testing.T, n int) { simulate(t, n, false) })
+}
 
 func TestASimulatedClusterSpreadsABanWithinThreeSeconds(t *testing.T) {
 	withEachSize(t, func(t *testing.T, n int) {
-		s := startSimulation(t, n)
+		s := startSimulation(t, n, true)
 		s.awaitMembers(n)
 		time.Sleep(10 * time.Second)
 		everywhere := s.ban()
@@ -62,8 +68,8 @@ func withEachSize(t *testing.T, simulate func(t *testing.T, nodes int)) {
 	}
 }
 
-func simulate(t *testing.T, n int) {
-	s := startSimulation(t, n)
+func simulate(t *testing.T, n int, fastpath bool) {
+	s := startSimulation(t, n, fastpath)
 	t.Logf("%d nodes: agreed %v after the start, in %d epochs", n, s.awaitMembers(n), s.epochs())
 	time.Sleep(time.Minute)
 
@@ -114,6 +120,8 @@ type simulation struct {
 	probes  atomic.Int64
 	powered sync.Map // bool by the address of a node
 	created sync.Map // descriptions of epochs
+
+	fastpath bool // the nodes exchange heartbeats
 }
 
 type simulatedNode struct {
@@ -123,9 +131,9 @@ type simulatedNode struct {
 	stop    func()
 }
 
-func startSimulation(t *testing.T, n int) *simulation {
+func startSimulation(t *testing.T, n int, fastpath bool) *simulation {
 	ctx, cancel := context.WithCancel(context.Background())
-	s := &simulation{t: t, ctx: ctx, fabric: &fabric.Fabric{Delay: time.Millisecond, Loss: 0.01}}
+	s := &simulation{t: t, ctx: ctx, fastpath: fastpath, fabric: &fabric.Fabric{Delay: time.Millisecond, Loss: 0.01}}
 	dir := t.TempDir()
 	for i := range n {
 		s.nodes = append(s.nodes, s.start(dir, i))
@@ -193,10 +201,13 @@ func (s *simulation) start(dir string, i int) *simulatedNode {
 }
 
 // heartbeats stands for the fast path: the kernel of a node replies while its supervisor pauses.
-func (s *simulation) heartbeats() map[netip.Addr]bool {
-	all := map[netip.Addr]bool{}
+func (s *simulation) heartbeats() map[netip.Addr]steering.Pulse {
+	if !s.fastpath {
+		return nil
+	}
+	all := map[netip.Addr]steering.Pulse{}
 	for address, powered := range s.powered.Range {
-		all[address.(netip.Addr)] = powered.(bool)
+		all[address.(netip.Addr)] = steering.Pulse{Silent: !powered.(bool), Serving: powered.(bool)}
 	}
 	return all
 }

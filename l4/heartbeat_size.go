@@ -12,8 +12,9 @@ import (
 // If only smaller ones return, the node uses that size as the MTU of the path.
 
 const (
-	paddedEvery = 4 // heartbeats; among more than 16 peers, about 4 peers get a padded one per heartbeat
-	narrowAfter = 6 // padded heartbeats in a row without a reply, while the small ones got one
+	paddedEvery  = 4 // heartbeats; among more than 16 peers, about 4 peers get a padded one per heartbeat
+	paddedRarely = 8 // times less often while replies are slow, because the link may be full
+	narrowAfter  = 6 // padded heartbeats in a row without a reply, while the small ones got one
 	// searchAfter is the number of such heartbeats after which smaller sizes are tried too. A full link also loses some, and
 	// six more large packets after each loss would fill it further.
 	searchAfter = 4

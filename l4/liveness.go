@@ -35,6 +35,15 @@ const (
 	maxHeld = 1800
 )
 
+// A full link delays and drops heartbeats, and repeating them would fill it further. So each late reply adds to the strain
+// of its path, and each prompt one takes from it. Strain gives a peer slack: the node waits that many heartbeats before
+// it repeats a request, and then needs more lost ones for a verdict. A loss of power causes no late replies, and so no slack.
+const (
+	maxSlack        = 6
+	repeatsPerSlack = 5 // added to overdueAfter
+	missesPerSlack  = 3 // added to downAfter and silentAfter, which must stay below deadAfter
+)
+
 // Periods after a change of the members, see docs/internals/steering.md.
 const (
 	transitionFor = 8 * time.Second // a SYN goes to the previous owner of its row first; TCP retransmits it after 1, 3 and 7 s
@@ -44,33 +53,51 @@ const (
 // A prober sends heartbeats to the XDP programs of peers. A program replies without its
 // daemon, so a restarting lbd does not look dead.
 type prober struct {
-	conn *net.UDPConn
+	conn datagramConn
 
 	mu    sync.Mutex // guards the fields below
 	peers map[netip.Addr]*liveness
 	tags  []uint32 // requests carry the first one, replies may carry any
 	view  uint16
+
+	strain  int               // of all paths together, which rises first if the link of this node is full
+	members []steering.Member // of the current epoch
+	// earlier has the members in this node's earlier views, back to the last change that did more than remove members.
+	earlier map[uint16][]steering.Member
+	awaits  bool // see steering.Steering.AwaitsFlows
+}
+
+// datagramConn is a UDP socket, or a simulated link in tests.
+type datagramConn interface {
+	ReadFromUDPAddrPort([]byte) (int, netip.AddrPort, error)
+	WriteToUDPAddrPort([]byte, netip.AddrPort) (int, error)
+	Close() error
 }
 
 // liveness is the state of a peer according to its heartbeat replies.
 type liveness struct {
-	requests  uint32 // number of the last request
-	missed    int    // requests in a row without a reply
-	repeated  int    // repetitions since the last reply
-	vouched   int    // further requests during which it may be alive without a reply, see vouchFor
-	differed  int    // requests in a row after which it replied with another view
-	joining   bool   // this node has joined, and the peer has not replied since
-	replied   bool   // a reply has arrived
-	view      uint16
-	loopAge   time.Duration // the time since its event loops last ran; it is negative if unknown
-	repliedAt time.Time     // of the last reply
-	size      pathSize
+	requests      uint32 // number of the last request
+	missed        int    // requests in a row without a reply
+	repeated      int    // repetitions since the last reply
+	waited        int    // times that repeatEvery has passed since the first of these requests
+	strain, slack int    // see maxSlack
+	prompt        bool   // the last reply arrived within repeatEvery
+	vouched       int    // further requests during which it may be alive without a reply, see vouchFor
+	differed      int    // requests in a row after which it replied with another view
+	joining       bool   // this node has joined, and the peer has not replied since
+	replied       bool   // a reply has arrived
+	view          uint16
+	pulse         steering.Pulse // according to the last reply
+	size          pathSize
 }
 
 func (l *liveness) suspected() bool { return l.replied && l.missed >= suspectAfter }
-func (l *liveness) down() bool      { return l.missed >= downAfter }
-func (l *liveness) silent() bool    { return l.missed >= silentAfter }
-func (l *liveness) dead() bool      { return l.missed >= deadAfter }
+func (l *liveness) overdue() bool {
+	return l.repeated >= overdueAfter+repeatsPerSlack*l.slack || l.silent()
+}
+func (l *liveness) down() bool   { return l.missed >= downAfter+missesPerSlack*l.slack }
+func (l *liveness) silent() bool { return l.missed >= silentAfter+missesPerSlack*l.slack }
+func (l *liveness) dead() bool   { return l.missed >= deadAfter }
 
 // cutOff reports whether the peer does not reply, but may be alive.
 func (l *liveness) cutOff() bool { return l.down() && l.vouched > 0 && l.missed < maxHeld }
@@ -105,10 +132,11 @@ func newProber(from netip.Addr, early bool) (*prober, error) {
 
 // Format of a heartbeat (bpf/heartbeat.h), after the UDP header.
 const (
-	heartbeatSize    = 20
-	heartbeatRequest = 1
-	heartbeatReply   = 2
-	noHeartbeat      = 0xffffffff // age: no event loop of a worker has run
+	heartbeatSize       = 20
+	heartbeatRequest    = 1
+	heartbeatReply      = 2
+	heartbeatCompatible = 3          // a request to a peer for which lacksOnlyDeaths holds
+	noAges              = 0xffffffff // the reply fills in both ages
 )
 
 func (p *prober) request(n uint32) []byte {
@@ -116,7 +144,55 @@ func (p *prober) request(n uint32) []byte {
 	b = binary.BigEndian.AppendUint16(b, p.view)
 	b = binary.BigEndian.AppendUint32(b, p.tags[0])
 	b = binary.BigEndian.AppendUint32(b, n)
-	return binary.BigEndian.AppendUint32(b, noHeartbeat)
+	return binary.BigEndian.AppendUint32(b, noAges)
+}
+
+// requestTo returns the current request for a peer.
+func (p *prober) requestTo(l *liveness) []byte {
+	b := p.request(l.requests)
+	if p.lacksOnlyDeaths(l) {
+		b[1] = heartbeatCompatible
+	}
+	return b
+}
+
+// maxEarlier bounds prober.earlier.
+const maxEarlier = 64
+
+// rememberView records the view of s, for lacksOnlyDeaths.
+func (p *prober) rememberView(s steering.Steering) {
+	if p == nil || len(s.Epochs) == 0 {
+		return
+	}
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	members := s.Epochs[0].Members
+	if p.earlier == nil || len(p.earlier) == maxEarlier || len(without(members, p.members)) > 0 {
+		p.earlier = map[uint16][]steering.Member{}
+	}
+	p.members, p.awaits = members, s.AwaitsFlows
+	p.earlier[steering.View(s.Epochs)] = members
+}
+
+func without(members, others []steering.Member) []steering.Member {
+	if slices.Equal(members, others) {
+		return nil
+	}
+	return slices.DeleteFunc(slices.Clone(members), func(m steering.Member) bool { return slices.Contains(others, m) })
+}
+
+// lacksOnlyDeaths reports whether a peer's supervisor has stopped, and has since missed nothing but the removal of dead members.
+// A removal moves only the rows of that member, so both nodes still agree about every other row. Neither needs to
+// hold back resets, for which the clients of the dead members are waiting.
+func (p *prober) lacksOnlyDeaths(l *liveness) bool {
+	theirs, known := p.earlier[l.view]
+	if !known || l.view == p.view || l.pulse.Supervised || p.awaits {
+		return false
+	}
+	return !slices.ContainsFunc(without(theirs, p.members), func(m steering.Member) bool {
+		removed := p.peers[m.Address.Unmap()]
+		return removed == nil || !removed.dead() || removed.cutOff()
+	})
 }
 
 // setPeers replaces the peers that get heartbeats, and the tags and the view in them.
@@ -129,7 +205,7 @@ func (p *prober) setPeers(peers []netip.Addr, tags []uint32, view uint16) {
 	p.tags, p.view = slices.Clone(tags), view
 	for _, a := range peers {
 		if p.peers[a] == nil {
-			p.peers[a] = &liveness{loopAge: -1}
+			p.peers[a] = &liveness{}
 		}
 	}
 	maps.DeleteFunc(p.peers, func(a netip.Addr, _ *liveness) bool { return !slices.Contains(peers, a) })
@@ -150,7 +226,7 @@ func (p *prober) restartIfJoined(before, now steering.Steering) bool {
 	defer p.mu.Unlock()
 	for _, m := range now.Epochs[0].Members {
 		if l := p.peers[m.Address.Unmap()]; l != nil {
-			l.missed, l.joining = 0, true
+			l.missed, l.repeated, l.waited, l.joining = 0, 0, 0, true
 		}
 	}
 	return true
@@ -167,12 +243,14 @@ func (p *prober) sendRequests() {
 	every := uint32(max(paddedEvery, len(p.peers)/paddedEvery))
 	for a, l := range p.peers {
 		var sizes []int
-		if l.replied && l.missed == 0 {
-			sizes = l.size.next((l.requests+uint32(a.As16()[15]))%every == 0)
+		turn := l.requests + uint32(a.As16()[15])
+		if l.replied && l.missed == 0 && (l.prompt || turn%(every*paddedRarely) == 0) {
+			sizes = l.size.next(turn%every == 0)
 		}
+		p.updateSlack(l)
 		l.countRequest(p.view)
 		// A failed send counts as a missed heartbeat.
-		request, to := p.request(l.requests), netip.AddrPortFrom(a, bpf.TunnelPort)
+		request, to := p.requestTo(l), netip.AddrPortFrom(a, bpf.TunnelPort)
 		_, _ = p.conn.WriteToUDPAddrPort(request, to)
 		for _, size := range sizes {
 			padding := make([]byte, max(0, size-outerHeaders(a)-heartbeatSize))
@@ -183,17 +261,22 @@ func (p *prober) sendRequests() {
 
 // repeatRequests repeats the heartbeats that have no reply yet, so that loss does not look like silence. It
 // reports whether there were any.
-func (p *prober) repeatRequests() (repeated bool) {
+func (p *prober) repeatRequests() (waiting bool) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	for a, l := range p.peers {
-		if l.missed > 0 && !l.silent() && len(p.tags) > 0 {
+		if l.missed == 0 || l.silent() || len(p.tags) == 0 {
+			continue
+		}
+		waiting = true
+		l.waited++
+		p.updateSlack(l)
+		if l.missed > l.slack {
 			l.repeated++
-			repeated = true
-			_, _ = p.conn.WriteToUDPAddrPort(p.request(l.requests), netip.AddrPortFrom(a, bpf.TunnelPort))
+			_, _ = p.conn.WriteToUDPAddrPort(p.requestTo(l), netip.AddrPortFrom(a, bpf.TunnelPort))
 		}
 	}
-	return repeated
+	return waiting
 }
 
 // runRequests sends heartbeats until stop is closed, and reports each round to sent.
@@ -269,17 +352,37 @@ func (p *prober) receive(from netip.Addr, b []byte) {
 	if l == nil || len(b) < heartbeatSize || b[1] != heartbeatReply || !slices.Contains(p.tags, binary.BigEndian.Uint32(b[8:])) {
 		return
 	}
-	if l.requests-binary.BigEndian.Uint32(b[12:]) >= downAfter { // a full queue may delay a reply beyond the next request
+	behind := l.requests - binary.BigEndian.Uint32(b[12:])
+	if behind >= downAfter+maxSlack { // a full queue may delay a reply beyond the next requests
 		return
 	}
-	l.missed, l.repeated, l.joining = 0, 0, false
-	l.replied, l.repliedAt = true, time.Now()
+	if l.missed > 0 && l.replied && !l.joining && !l.silent() {
+		p.updateStrain(l, behind > 0)
+	}
+	l.missed, l.repeated, l.waited, l.joining = 0, 0, 0, false
+	l.replied = true
 	l.size.receive(outerHeaders(from) + len(b))
 	l.view = binary.BigEndian.Uint16(b[6:])
-	l.loopAge = -1
-	if ms := binary.BigEndian.Uint32(b[16:]); ms != noHeartbeat {
-		l.loopAge = time.Duration(ms) * time.Millisecond
+	age := func(at int) time.Duration { return time.Duration(binary.BigEndian.Uint16(b[at:])) * time.Millisecond }
+	l.pulse = steering.Pulse{View: l.view, Supervised: age(16) < supervisedWithin, Serving: age(18) < servingWithin}
+}
+
+// updateSlack follows the strain, but takes back no verdict.
+func (p *prober) updateSlack(l *liveness) {
+	if !l.down() {
+		l.slack = max(l.strain, p.strain, 1) - 1
 	}
+}
+
+// updateStrain accounts for a reply that ends a wait. overtaken says that it answers an earlier request than the last one.
+func (p *prober) updateStrain(l *liveness, overtaken bool) {
+	change := -1
+	if overtaken || l.waited >= overdueAfter {
+		change = l.missed
+	}
+	l.prompt = !overtaken && l.waited == 0
+	l.strain = min(max(l.strain+change, 0), maxSlack+1)
+	p.strain = min(max(p.strain+change, 0), maxSlack+1)
 }
 
 // state evaluates the replies. differing: a peer has another membership view, is cut off, or is
@@ -294,7 +397,8 @@ func (p *prober) state() (differing bool, down, silent []netip.Addr) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	for a, l := range p.peers {
-		if l.suspected() && !l.dead() || l.cutOff() || l.replied && l.missed <= 1 && l.view != p.view && l.differed < maxHeld {
+		disagrees := l.replied && l.missed <= 1 && l.view != p.view && l.differed < maxHeld && !p.lacksOnlyDeaths(l)
+		if disagrees || l.suspected() && !l.dead() || l.cutOff() {
 			differing = true
 		}
 		if l.down() && (!l.joining || l.dead()) { // a busy peer replies only when it has applied the join
@@ -321,6 +425,9 @@ func (p *prober) close() error {
 func (d *Datapath) runLiveness(sent <-chan struct{}) {
 	for range sent {
 		d.mu.Lock()
+		if len(d.steering.Epochs) > 0 {
+			_ = d.kernel.SupervisedAt.Put(uint32(0), monotonic()) // after an error, peers assume a pause
+		}
 		d.prober.vouchFor(d.receiveBeacons())
 		if d.isUnplugged() {
 			d.prober.vouchFor(d.down)
@@ -370,27 +477,28 @@ func beginTransition(n *bpf.Node, now uint64) {
 	extendConvergence(n, true, now)
 }
 
-// servingWithin is how recently the event loops of a serving node ran. Workers record that every 250 ms.
-const servingWithin = 500 * time.Millisecond
+// The ages in a reply up to which a part of the peer counts as running.
+const (
+	servingWithin    = 500 * time.Millisecond // workers record every 250 ms that their event loops run
+	supervisedWithin = 2 * heartbeatEvery
+)
 
-func (l *liveness) serving() bool {
-	return l.replied && l.repeated < overdueAfter && l.loopAge >= 0 && l.loopAge < servingWithin
-}
-
-// Heartbeats reports for each peer that has been sent a heartbeat whether its kernel replies and its event loops run.
-func (d *Datapath) Heartbeats() map[netip.Addr]bool {
+// Heartbeats returns the pulse of each peer that has answered a heartbeat, or should have by now.
+func (d *Datapath) Heartbeats() map[netip.Addr]steering.Pulse {
 	if d.prober == nil {
 		return nil
 	}
 	d.prober.mu.Lock()
 	defer d.prober.mu.Unlock()
-	serving := make(map[netip.Addr]bool, len(d.prober.peers))
+	pulses := make(map[netip.Addr]steering.Pulse, len(d.prober.peers))
 	for a, l := range d.prober.peers {
-		if l.requests > 0 {
-			serving[a] = l.serving()
+		if l.overdue() {
+			pulses[a] = steering.Pulse{Silent: true}
+		} else if l.replied {
+			pulses[a] = l.pulse
 		}
 	}
-	return serving
+	return pulses
 }
 
 // CutOffPeers lists the peers that do not reply, but may be alive: their beacons arrive, or this node has lost its link.
@@ -433,7 +541,7 @@ func (d *Datapath) SilentPeers() []netip.Addr {
 	return slices.Clone(d.silent)
 }
 
-// DownPeers lists the peers that have missed the last three heartbeats, or all so far. Unless
+// DownPeers lists the peers that have missed the last three heartbeats, or more on a full link. Unless
 // they are dead, the tunnel to them is broken.
 func (d *Datapath) DownPeers() []netip.Addr { return d.prober.peersWith((*liveness).down) }
 

@@ -2,6 +2,7 @@ package l4
 
 import (
 	"encoding/binary"
+	"math/rand/v2"
 	"net/netip"
 	"slices"
 	"testing"
@@ -158,10 +159,11 @@ func TestUnansweredHeartbeatsAreRepeated(t *testing.T) {
 		{"a prompt reply", 0, 0, 250, true},
 		{"a reply to the last repetition", 9, 0, 0, true},
 		{"a reply from a long queue", 9, 1, 0, true},
-		{"a replayed reply", overdueAfter, downAfter, 0, false},
+		{"a replayed reply", overdueAfter, downAfter + maxSlack, 0, false},
 		{"stopped event loops", 0, 0, 2000, false},
-		{"no workers", 0, 0, noHeartbeat, false},
+		{"no workers", 0, 0, noAges, false},
 	} {
+		p.strain, p.peers[at].strain = 0, 0
 		p.sendRequests()
 		for range c.lost {
 			if !p.repeatRequests() {
@@ -172,7 +174,7 @@ func TestUnansweredHeartbeatsAreRepeated(t *testing.T) {
 		reply[1] = heartbeatReply
 		binary.BigEndian.PutUint32(reply[16:], c.age)
 		p.receive(at, reply)
-		if got := d.Heartbeats()[at]; got != c.serving || got && p.repeatRequests() {
+		if got := d.Heartbeats()[at].Serving; got != c.serving || got && p.repeatRequests() {
 			t.Errorf("%s: serving is %t, with %+v", c.sentence, got, p.peers[at])
 		}
 	}
@@ -186,6 +188,114 @@ func TestAMemberThatIsSlowToApplyAJoinKeepsItsDatagrams(t *testing.T) {
 		l.countRequest(0)
 		if _, down, _ := p.state(); (len(down) > 0) != (missed == deadAfter) {
 			t.Fatalf("after %d heartbeats, the peers %v are down", missed, down)
+		}
+	}
+}
+
+// fullLink answers the heartbeats of four peers in simulated time, whose unit is repeatEvery.
+type fullLink struct {
+	datagramConn
+	*prober
+	random     *rand.Rand
+	loss       float64 // in each direction
+	delay, now int
+	replies    map[int][]func() // by the time of their arrival
+	bytes      int
+}
+
+func newFullLink(seed uint64) *fullLink {
+	f := &fullLink{random: rand.New(rand.NewPCG(seed, 0)), replies: map[int][]func(){}}
+	f.prober = &prober{conn: f, tags: []uint32{1}, peers: map[netip.Addr]*liveness{}}
+	for i := range byte(4) {
+		f.peers[netip.AddrFrom4([4]byte{10, 0, 0, i})] = &liveness{size: pathSize{full: 1560}}
+	}
+	return f
+}
+
+func (f *fullLink) WriteToUDPAddrPort(b []byte, to netip.AddrPort) (int, error) {
+	f.bytes += outerHeaders(to.Addr()) + len(b)
+	if f.random.Float64() >= f.loss && f.random.Float64() >= f.loss {
+		reply, due := slices.Clone(b), f.now+f.delay
+		reply[1] = heartbeatReply
+		f.replies[due] = append(f.replies[due], func() { f.receive(to.Addr(), reply) })
+	}
+	return len(b), nil
+}
+
+// run returns the longest time for which a peer was overdue.
+func (f *fullLink) run(d time.Duration) (longest time.Duration) {
+	overdue := map[*liveness]time.Duration{}
+	for range d / repeatEvery {
+		if f.now%int(heartbeatEvery/repeatEvery) == 0 {
+			f.sendRequests()
+		} else {
+			f.repeatRequests()
+		}
+		for _, arrive := range f.replies[f.now] {
+			arrive()
+		}
+		f.now++
+		for _, l := range f.peers {
+			overdue[l] += repeatEvery
+			if !l.overdue() {
+				overdue[l] = 0
+			}
+			longest = max(longest, overdue[l])
+		}
+	}
+	return longest
+}
+
+func TestHeartbeatsNeitherFillAFullLinkNorTakeItForADeath(t *testing.T) {
+	const fatal = 800 * time.Millisecond // package cluster declares a death after this time, unless a witness objects
+	for seed := range uint64(50) {
+		f := newFullLink(seed)
+		f.run(time.Minute)
+		atRest := f.bytes
+		f.bytes, f.loss, f.delay = 0, 0.1+0.3*f.random.Float64(), 2+f.random.IntN(9)
+		if longest := f.run(time.Minute); longest >= fatal || f.bytes > atRest {
+			t.Errorf("seed %d: a peer was overdue for %v, and heartbeats took %d bytes instead of %d", seed, longest, f.bytes, atRest)
+		}
+		limit := 6500 * time.Millisecond
+		if seed%2 == 0 {
+			f.loss, f.delay, limit = 0, 0, time.Second
+			f.run(5 * time.Second)
+		}
+		f.loss = 1
+		if f.run(limit) < fatal {
+			t.Errorf("seed %d: a loss of power is not found within %v", seed, limit)
+		}
+	}
+}
+
+func TestAStoppedSupervisorHoldsBackNoResetsIfItHasOnlyMissedADeath(t *testing.T) {
+	drained := edge1
+	drained.Weight = 0
+	rest, dead := []steering.Member{edge1, edge2}, liveness{missed: deadAfter}
+	for _, c := range []struct {
+		sentence          string
+		changes           [][]steering.Member
+		removed           liveness
+		supervised, holds bool
+	}{
+		{"a death", [][]steering.Member{rest}, dead, false, false},
+		{"a death that is not certain yet", [][]steering.Member{rest}, liveness{missed: silentAfter}, false, true},
+		{"a partition", [][]steering.Member{rest}, liveness{missed: deadAfter, vouched: 1}, false, true},
+		{"a supervisor that runs", [][]steering.Member{rest}, dead, true, true},
+		{"a death, and a drain that has ended", [][]steering.Member{rest, {drained, edge2}, rest}, dead, false, true},
+	} {
+		s := steeringOf(edge1, []steering.Member{edge1, edge2, edge3})
+		stopped := &liveness{replied: true, view: viewOf(s), pulse: steering.Pulse{Supervised: c.supervised}}
+		p := &prober{tags: []uint32{1}, peers: map[netip.Addr]*liveness{edge2.Address: stopped, edge3.Address: &c.removed}}
+		p.rememberView(s)
+		for _, members := range c.changes {
+			s.Epochs = slices.Insert(s.Epochs, 0, steering.Epoch{Counter: s.Epochs[0].Counter + 1, Members: members})
+			p.view = viewOf(s)
+			p.rememberView(s)
+		}
+		here, _, _ := p.state()
+		if there := p.requestTo(stopped)[1] == heartbeatRequest; here != c.holds || there != c.holds {
+			t.Errorf("%s: this node holds back resets: %t; the peer does: %t", c.sentence, here, there)
 		}
 	}
 }

@@ -189,7 +189,7 @@ func (k *kernel) maps() map[string]*ebpf.Map {
 		tableServices: k.Services, tableBackends: k.Objects.Backends, tableRings: k.Objects.Rings, tableSources: k.Sources, "listed": k.Listed, tableLimits: k.Limits, "senders": k.Senders, "icmp_sent": k.IcmpSent,
 		"links": k.Links, "flows": k.Flows, "traffic": k.Traffic,
 		tableHosts: k.Hosts, "backend_macs": k.BackendMacs, "orders": k.Orders, "accounts": k.Accounts, "message": k.Message, "agent": k.Agent,
-		"beacons": k.Beacons, "handshakes": k.Handshakes,
+		"beacons": k.Beacons, "supervised_at": k.SupervisedAt, "handshakes": k.Handshakes,
 		"path_mtus": k.PathMtus, "parts": k.Parts, "loop_heartbeat": k.LoopHeartbeat, "view_mismatch": k.ViewMismatch, "allowance": k.Allowance, "neighbour_replies": k.NeighbourReplies,
 		"nat_table": k.NatTable, "nat_key": k.NatKey, "backend_ports": k.BackendPorts,
 		"sample": k.Sample, "drops_sampled": k.DropsSampled, "filter": k.Filter, "drops": k.Drops, "captures": k.Captures,

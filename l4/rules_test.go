@@ -340,6 +340,7 @@ func TestANodeWithoutASupervisorResetsNothingWhilePeersHaveOtherRows(t *testing.
 		r.settled()
 	}
 	after(r.agreeing(question(edge1.Address, 7)), lb.XDPLocal)
+	after(edit(question(edge1.Address, 7), 42+1, heartbeatCompatible), lb.XDPLocal)
 	after(question(edge1.Address, 8), lb.XDPConverging)
 	if until := r.convergingUntil(); until == 0 || until > monotonic()+uint64(convergingFor) {
 		t.Errorf("the rows converge until %d, and now is %d", until, monotonic())
@@ -371,12 +372,18 @@ func TestHeartbeatsAreAnsweredInXDP(t *testing.T) {
 		p1.receive(edge2.Address, out[42:62])
 		return p1.peers[edge2.Address]
 	}
-	if l := answer(); !l.replied || l.missed != 0 || l.view != binary.BigEndian.Uint16(r.have.node.View[:]) || l.loopAge >= 0 {
+	if l := answer(); !l.replied || l.missed != 0 || l.view != binary.BigEndian.Uint16(r.have.node.View[:]) || l.pulse != (steering.Pulse{View: l.view}) {
 		t.Errorf("there was no heartbeat yet: %+v", l)
 	}
 	r.loopsRan(uint64(3 * time.Second))
-	if l := answer(); l.loopAge < 2*time.Second || l.loopAge > time.Minute {
-		t.Errorf("the event loops ran 3 s ago, the reply has %s", l.loopAge)
+	if err := r.SupervisedAt.Put(uint32(0), r.now()+uint64(time.Hour)); err != nil { // a time that stays recent
+		t.Fatal(err)
+	}
+	if l := answer(); l.pulse != (steering.Pulse{View: l.view, Supervised: true}) {
+		t.Errorf("the supervisor runs and the event loops ran 3 s ago, but the reply has %+v", l.pulse)
+	}
+	if err := r.LoopHeartbeat.Put(uint32(0), r.now()+uint64(time.Hour)); err != nil || !answer().pulse.Serving {
+		t.Errorf("the reply does not show that the event loops run (%v)", err)
 	}
 	for sentence, f := range map[string][]byte{
 		"an answer": edit(question(edge1.Address, 7), 42+1, 2), "another kind": edit(question(edge1.Address, 7), 42+1, 9),

@@ -121,6 +121,14 @@ func View(epochs []Epoch) uint16 {
 	return max(1, uint16(s^s>>16^s>>32^s>>48))
 }
 
+// Pulse is what heartbeats show about a peer.
+type Pulse struct {
+	Silent     bool   // its kernel does not reply, so the other fields are zero
+	Serving    bool   // the event loops of its workers run
+	Supervised bool   // its supervisor runs
+	View       uint16 // by which it steers
+}
+
 // Steering is the complete input of a datapath. Applying the same Steering twice writes
 // nothing the second time.
 type Steering struct {
