@@ -189,6 +189,7 @@ type target struct {
 	formerProbers []string // before the last change of the nodes
 	peers         peerResults
 	fastProbes    int // number of further probes at the short interval
+	extraProbes   int // that accompany the next probe, see lostProbes
 
 	passedEarlier bool      // it was up or busy before a restart, or with its previous check
 	refusedAt     time.Time // start of the last probe that found the port closed
@@ -384,13 +385,18 @@ func (m *Monitor) runProbe(ctx context.Context, t *target) {
 	// Requests do not replace the probes of a backend that is down, or that was reported to
 	// Suspect.
 	skip := probed.requestsReplaceCheck() && t.state.health != lb.Down && t.fastProbes == 0
+	extra := t.extraProbes
+	t.extraProbes = 0
 	m.mu.Unlock()
 	start := time.Now()
 	if skip && m.served(probed.ID, probed.Check.Interval) {
 		m.addResult(t, api.CheckResult{Time: start, OK: true, Took: time.Since(start), Detail: "requests succeed"})
 		return
 	}
+	anyReached := m.startExtraProbes(ctx, probed, extra)
 	detail, err := m.prober.probe(ctx, probed)
+	took := time.Since(start)
+	reached := anyReached()
 	if ctx.Err() != nil {
 		return // the monitor ends, and the probe has no result
 	}
@@ -399,10 +405,10 @@ func (m *Monitor) runProbe(ctx context.Context, t *target) {
 		t.refusedAt = start
 		m.mu.Unlock()
 	}
-	result := api.CheckResult{Time: start, OK: err == nil, Took: time.Since(start), Detail: detail}
+	result := api.CheckResult{Time: start, OK: err == nil, Took: took, Detail: detail}
 	if err != nil {
 		result.Detail, result.Refusal = err.Error(), m.refusalOf(probed, err)
-		result.Reached = errors.As(err, new(connectedError)) || result.Refusal != 0 && result.Refusal != api.NotProbed
+		result.Reached = reached || cameFromBackend(err, result.Refusal)
 	}
 	m.addResult(t, result)
 }

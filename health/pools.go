@@ -1,8 +1,12 @@
 package health
 
 import (
+	"context"
+	"errors"
 	"iter"
 	"slices"
+	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/cirque-lb/lb"
@@ -11,6 +15,10 @@ import (
 
 // Backends per call of Recheck: one success confirms a pool, but a lost one needs all failures.
 const maxRechecks, maxLostRechecks = 3, 32
+
+// Recheck tests a lost pool with about lostProbes probes, which begin extraEvery apart. If a pool or a link drops 60 % of
+// the SYNs, three probes in a row often fail, but 24 do so only once in 200 000 times.
+const lostProbes, extraEvery = 24, 10 * time.Millisecond
 
 // Ignore replaces the backends that LostPools, LastSuccess and Recheck disregard, because they get no requests. It keeps the map.
 func (m *Monitor) Ignore(backends map[lb.BackendID]bool) {
@@ -89,10 +97,40 @@ func (m *Monitor) Recheck(pool string) {
 	}
 	for _, t := range targets {
 		if left > 0 && (t.passes() || lost && t.probing) {
+			if lost && !t.passesBySilence() {
+				t.extraProbes = lostProbes / len(targets)
+			}
 			m.hasten(t)
 			left--
 		}
 	}
+}
+
+// startExtraProbes starts probes that do not count for the health of the backend. The returned function waits for them,
+// and reports whether one has reached it.
+func (m *Monitor) startExtraProbes(ctx context.Context, t Target, count int) (anyReached func() bool) {
+	var probes sync.WaitGroup
+	var reached atomic.Bool
+	for i := range count {
+		probes.Go(func() {
+			time.Sleep(time.Duration(i+1) * extraEvery)
+			if reached.Load() {
+				return
+			}
+			if _, err := m.prober.probe(ctx, t); err == nil || cameFromBackend(err, m.refusalOf(t, err)) {
+				reached.Store(true)
+			}
+		})
+	}
+	return func() bool {
+		probes.Wait()
+		return reached.Load()
+	}
+}
+
+// cameFromBackend reports whether a failed probe has nevertheless reached the backend.
+func cameFromBackend(err error, refusal api.Refusal) bool {
+	return errors.As(err, new(connectedError)) || refusal != 0 && refusal != api.NotProbed
 }
 
 // passes reports whether the last probe has reached the backend. A path that needs no probe is up, but proves nothing.

@@ -5,9 +5,11 @@ import (
 	"flag"
 	"fmt"
 	"maps"
+	"net"
 	"reflect"
 	"slices"
 	"sync"
+	"sync/atomic"
 	"syscall"
 	"testing"
 	"testing/synctest"
@@ -472,4 +474,34 @@ func TestAPoolThatRepliesWithErrorsIsNotLost(t *testing.T) {
 			}
 		}
 	})
+}
+
+// A node withdraws if its pool is still lost by a probe that began after Recheck.
+func TestARecheckTellsAPoolThatDropsMostSYNsFromALostOne(t *testing.T) {
+	for _, passes := range []int32{0, 5, 10, 20} { // one of this many SYNs; 0 stands for none
+		synctest.Test(t, func(t *testing.T) {
+			backends, targets := newFakeBackends(), testTargets(1)
+			backends.set(targets[0].ID.Address, 200)
+			var dials atomic.Int32
+			m := New(Options{Dial: func(ctx context.Context, network, address string) (net.Conn, error) {
+				if passes > 0 && dials.Add(1)%passes == 0 {
+					return backends.dial(ctx, network, address)
+				}
+				return nil, context.DeadlineExceeded
+			}})
+			m.Update(targets)
+			go m.Run(t.Context())
+			for range 20 {
+				for len(m.LostPools()) == 0 {
+					time.Sleep(100 * time.Millisecond)
+				}
+				asked := time.Now()
+				m.Recheck("app")
+				time.Sleep((lostProbes + 1) * extraEvery)
+				if lost := !m.LostPools()["app"].Before(asked); lost != (passes == 0) {
+					t.Fatalf("if 1 of %d SYNs passes, the pool is lost: %t", passes, lost)
+				}
+			}
+		})
+	}
 }
