@@ -46,6 +46,7 @@ func (d *daemon) readinessView() readiness.View {
 		Config: s.Config, Standby: !s.Ready && !s.Stalled || s.Drain.Draining, VIPs: s.Servable, Members: plan.CurrentMembers(s.Epochs),
 		Undiscovered: map[string]bool{}, Unresolved: map[string]bool{}, Overrides: s.State.Admin,
 	}
+	v.Excluded = d.cluster.Excluded()
 	v.Stalled, v.Accepting = s.Stalled, hasReadyWorker(s)
 	v.Outdated, v.Current = s.Outdated, s.Outdated == "" && s.Owner == datadir.OwnedDocument
 	for _, vip := range s.VIPs {

@@ -89,10 +89,10 @@ func (n *Node) reportLocalOnly(vips []steering.VIP) {
 	}
 }
 
-// stalePeers returns the unresponsive peers that lack the current epoch.
+// stalePeers returns the unresponsive peers that lack the current epoch. If they have excluded this node, it is the stale one.
 func (n *Node) stalePeers(peers []api.Peer, epochs []steering.Epoch) (names []string) {
 	for _, p := range peers {
-		if p.State != api.PeerUnresponsive || len(epochs) == 0 {
+		if p.State != api.PeerUnresponsive || len(epochs) == 0 || n.observed.readiness.Excluded {
 			continue
 		}
 		// A supervisor that starts has published no epoch yet. Then only an earlier epoch hints at a change.

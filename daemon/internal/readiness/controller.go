@@ -50,6 +50,7 @@ type Options struct {
 type View struct {
 	Config       *config.Config
 	Standby      bool              // it drains, or has not begun to serve
+	Excluded     bool              // see cluster.Cluster.Excluded
 	Accepting    bool              // a worker responds, with all its threads
 	Stalled      bool              // no thread has accepted connections for some seconds
 	VIPs         []netip.Addr      // that it can serve, sorted
@@ -140,9 +141,11 @@ func New(o Options) *Controller {
 func (c *Controller) State() State { return *c.state.Load() }
 
 // Wake makes Run read the view and the reports of the peers again. It does not block.
-func (c *Controller) Wake() {
+func (c *Controller) Wake() { signal(c.wake) }
+
+func signal(c chan struct{}) {
 	select {
-	case c.wake <- struct{}{}:
+	case c <- struct{}{}:
 	default: // a token is already there
 	}
 }
@@ -160,6 +163,8 @@ func (c *Controller) Run(ctx context.Context) error {
 		case <-ctx.Done():
 			return nil
 		case <-c.wake:
+		case <-c.o.Traffic.news:
+			measure = true
 		case <-timer.C:
 			measure, quick = true, max(0, quick-1)
 		}
@@ -180,11 +185,11 @@ func (c *Controller) Run(ctx context.Context) error {
 func (c *Controller) step(ctx context.Context, measure bool) bool {
 	view, unused := c.o.View().inUse()
 	c.o.Health.Ignore(unused)
-	in := input{standby: view.Standby, vips: append([]netip.Addr{}, view.VIPs...), peers: c.peers(view)}
+	in := input{standby: view.Standby, excluded: view.Excluded, vips: append([]netip.Addr{}, view.VIPs...), peers: c.peers(view)}
 	if measure {
 		c.measurer.measure(view, in.peers, time.Now())
 	}
-	in.results, in.probeTargets, in.strained = c.measurer.results, c.measurer.probeTargets, c.measurer.strained
+	in.results, in.probeTargets = c.measurer.results, c.measurer.probeTargets
 	own, result, fresh := c.tracker.step(in, time.Now())
 	c.measurer.repeat(fresh)
 	if !result.Withdrawn {

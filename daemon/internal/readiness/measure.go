@@ -18,9 +18,6 @@ const (
 	linkSettle      = 3 * time.Second // see result.settle
 	pathSettle      = 4 * time.Second // covers the default interval and timeout of the probes of paths
 	workersSettle   = 5 * time.Second
-	// A measurement that follows the last one by more than pausedAfter shows that this process did not run, so that its probes
-	// may have timed out for that reason alone.
-	pausedAfter = 1400 * time.Millisecond
 )
 
 // Network measures the links and routes of the host. *Prober implements it.
@@ -44,23 +41,17 @@ type measurer struct {
 	health  Health
 	traffic *Traffic
 
-	results              map[Check]result
-	probeTargets         []netip.Addr
-	strained             bool // see input
-	repeatSoon           bool // see UplinkStatus.repeat
-	measuredAt, pausedAt time.Time
-	routes               map[string]result // by pool: whether a backend has a route
-	next                 int               // index of the pool whose routes are looked up next
+	results      map[Check]result
+	probeTargets []netip.Addr
+	repeatSoon   bool              // see UplinkStatus.repeat
+	routes       map[string]result // by pool: whether a backend has a route
+	next         int               // index of the pool whose routes are looked up next
 }
 
 // measure replaces the results. A node without VIPs attracts no traffic that others could serve, so it only has
 // that of its configuration.
 func (m *measurer) measure(v View, peers map[string]peer, now time.Time) {
 	m.results, m.probeTargets, m.repeatSoon = map[Check]result{}, nil, false
-	if !m.measuredAt.IsZero() && now.Sub(m.measuredAt) > pausedAfter {
-		m.pausedAt = now
-	}
-	m.measuredAt = now
 	if v.Current || v.Outdated != "" {
 		m.results[configCheck] = result{failed: !v.Current, detail: v.Outdated, passed: now}
 	}
@@ -77,7 +68,6 @@ func (m *measurer) measure(v View, peers map[string]peer, now time.Time) {
 	}
 	s := m.network.Probe(targets, now)
 	m.probeTargets, m.repeatSoon = s.probeTargets, s.repeat
-	m.strained = s.lossy || now.Sub(m.pausedAt) < lossMemory
 	m.results[workersCheck] = result{failed: v.Stalled, doubtful: !v.Accepting, passed: now, settle: workersSettle}
 	m.results[linkCheck] = result{failed: s.fault != "", indirect: s.silent, detail: s.fault, passed: s.passed, settle: linkSettle}
 	for name, r := range s.paths { // a path that is broken for all nodes must not hide the fault of another one
@@ -161,7 +151,8 @@ func (m *measurer) measurePools(v View, wanted map[Check]bool, lost map[string]t
 		routes[p.Name] = r
 		if p.Check != nil && !r.failed {
 			r = result{indirect: true, stale: lost[p.Name], settle: max(linkSettle, settleOf(p.Check))}
-			r.failed = !r.stale.IsZero() && now.Sub(m.results[connectCheck+Check(p.Name)].succeeded) > successMemory
+			traffic := m.results[connectCheck+Check(p.Name)]
+			r.failed, r.doubtful = !r.stale.IsZero() && now.Sub(traffic.succeeded) > successMemory, traffic.doubtful
 			if wanted[c] {
 				r.passed = m.health.LastSuccess(p.Name)
 			}
@@ -209,6 +200,8 @@ func (m *measurer) repeat(checks []Check) {
 	for _, c := range checks[:min(len(checks), poolsAtOnce)] {
 		if pool, is := c.pool(poolCheck); is {
 			m.health.Recheck(pool)
+		} else if c.needsTraffic() {
+			m.traffic.hurry()
 		}
 	}
 }

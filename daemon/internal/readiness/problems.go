@@ -25,6 +25,9 @@ func (t *tracker) problems(all reports, out decision, s State) (problems []api.P
 		} else if len(out[name]) > 0 {
 			text, do = all.explain(name, out[name])
 		}
+		if name == t.self && s.Excluded {
+			text, do = "its gossip does not reach the other nodes, which serve without it", "permit the port of cluster.bind between the nodes, for TCP and UDP"
+		}
 		if r.Suspicion.needsTraffic() {
 			text += "; it returns when a trial connection succeeds"
 		}

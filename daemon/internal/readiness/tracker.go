@@ -32,6 +32,8 @@ const (
 // State is the result for the node. It is immutable.
 type State struct {
 	Withdrawn bool
+	// Excluded is set if the node is withdrawn because the others have gone on without it.
+	Excluded bool
 	// Trial is the part of its weight, in units of 1/steering.TrialScale, with which a withdrawn node tests whether it works again.
 	Trial int
 	// Unlinked is set if a peer reaches the clients and this node does not, even if too many have that fault for all to withdraw.
@@ -46,8 +48,8 @@ type State struct {
 
 // input is what a node observes at one time.
 type input struct {
+	excluded     bool // see View
 	standby      bool
-	strained     bool // its link has dropped probes or this process has paused, which explains other lost probes
 	vips         []netip.Addr
 	probeTargets []netip.Addr
 	peers        map[string]peer // the other members that are not dead
@@ -134,12 +136,6 @@ func (t *tracker) step(in input, now time.Time) (own report, s State, fresh []Ch
 	if slices.Contains(causes, tunnelCheck) && len(unreachable)+len(candidates.notReaching(t.self)) == 0 {
 		causes = nil // the peers may be dead, or beyond a partition
 	}
-	if in.strained && !t.withdrawn {
-		causes = slices.DeleteFunc(slices.Clone(causes), func(c Check) bool {
-			_, isHandshake := c.pool(handshakeCheck)
-			return own.isIndirect(c) && c.severity() < lostLink && !isHandshake
-		})
-	}
 	lasts, again := t.outlasts(causes, in, now)
 	var serving []string
 	for name := range candidates {
@@ -149,6 +145,8 @@ func (t *tracker) step(in input, now time.Time) (own report, s State, fresh []Ch
 	}
 	// A node withdraws only while another one has rows, and returns at once if it is the last or if too many are suspected.
 	switch {
+	case serving != nil && in.excluded: // no peer could confirm that
+		t.withdraw(configCheck, false, now)
 	case serving == nil, t.suspicion != "" && out[t.self] == nil:
 		t.restore(now)
 	case lasts && causes[0] != t.suspicion:
@@ -166,7 +164,7 @@ func (t *tracker) step(in input, now time.Time) (own report, s State, fresh []Ch
 	s = State{Withdrawn: t.withdrawn, Trial: t.trial, LocalOnly: keepsConnections(own, in, serving, unreachable)}
 	s.Unlinked = slices.ContainsFunc(candidates.confirmed(t.self), func(c Check) bool { return c.severity() == lostLink })
 	if t.withdrawn {
-		s.Kept = lackedBy(in, serving)
+		s.Kept, s.Excluded = lackedBy(in, serving), in.excluded
 	}
 	for _, name := range slices.Sorted(maps.Keys(in.peers)) {
 		if r := in.peers[name].report; r.Withdrawn && !r.Standby {
@@ -270,13 +268,12 @@ func (t *tracker) faults(in input, now time.Time) map[Check]string {
 	return faults
 }
 
-// unreachable returns the members that have not replied to heartbeats for some time, sorted. A strained node accuses
-// no further member, because its own link may have dropped the replies.
+// unreachable returns the members that have not replied to heartbeats for some time, sorted.
 func (t *tracker) unreachable(in input, now time.Time) (names []string) {
 	listed, down := map[string]time.Time{}, map[string]time.Time{}
 	for name, p := range in.peers {
 		listed[name] = cmp.Or(t.listed[name], now)
-		if !p.down || in.strained && t.down[name].IsZero() {
+		if !p.down {
 			continue
 		}
 		down[name] = cmp.Or(t.down[name], now)

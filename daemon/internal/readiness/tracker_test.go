@@ -142,3 +142,15 @@ func TestAReportHasTheNewestFaults(t *testing.T) {
 		t.Errorf("%d faults, with the newest one: %t", len(own.Faults), has)
 	}
 }
+
+func TestAnExcludedNodeWithdrawsWithoutAConfirmation(t *testing.T) {
+	now, in := time.Now(), input{excluded: true, peers: map[string]peer{"b": {weighted: true}}}
+	tracker := newTracker("a", false, now)
+	if _, s, _ := tracker.step(in, now); !s.Withdrawn || !strings.Contains(s.Problems[0].Text, "gossip") {
+		t.Errorf("while it is excluded: %+v", s)
+	}
+	in.excluded = false
+	if _, s, _ := tracker.step(in, now.Add(firstHoldDown)); s.Withdrawn {
+		t.Errorf("afterwards: %+v", s)
+	}
+}

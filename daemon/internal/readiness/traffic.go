@@ -28,6 +28,7 @@ const (
 	stallAfter    = 2 * time.Second  // from the first SYN without a handshake
 	faultFlows    = 8
 	faultConnects = 3 // no stranger can make these fail, so fewer are enough
+	manyConnects  = 8 // this many failures need not wait for stallAfter, but only for measureEvery
 	// successMemory is how long a success of real traffic outweighs the failed checks of a pool.
 	successMemory = 3 * time.Second
 	// The status has a problem with fewer flows if their clients repeat the SYNs, as scanners do not. These count
@@ -43,6 +44,10 @@ const (
 	// loadShare is the inverse of the share of the time that reading the counts may take, in large configurations.
 	loadShare = 20
 	maxPause  = 2 * time.Second // so that one slow reading does not blind the node
+
+	// A withdrawal needs three readings, one after the other: the fault, a peer's success, and the fault again. Clients
+	// fail meanwhile, so a new suspicion makes a few readings follow sooner.
+	hurriedEvery, hurriedReadings = 125 * time.Millisecond, 16
 )
 
 const handshakeFix = "permit the port in the firewall of the host, check the route of replies (ip route get CLIENT from VIP; rp_filter), " +
@@ -63,6 +68,8 @@ type PoolCounts struct{ Reached, Unconnected uint64 }
 type Traffic struct {
 	take    func(pending bool) Counts
 	changed func()
+	hurries chan struct{} // see hurry
+	news    chan struct{} // gets a token after each hurried reading
 
 	history map[Check]intervals // owned by Run
 	latest  atomic.Pointer[trafficResults]
@@ -86,7 +93,7 @@ type trafficResults struct {
 // NewTraffic returns a Traffic. take returns the counts since its last call. Unless pending is set, it may omit handshakes
 // while no SYN arrives. changed is called after each change of State.
 func NewTraffic(take func(pending bool) Counts, changed func()) *Traffic {
-	t := &Traffic{take: take, changed: changed, history: map[Check]intervals{}}
+	t := &Traffic{take: take, changed: changed, hurries: make(chan struct{}, 1), news: make(chan struct{}, 1), history: map[Check]intervals{}}
 	t.latest.Store(&trafficResults{})
 	return t
 }
@@ -94,18 +101,33 @@ func NewTraffic(take func(pending bool) Counts, changed func()) *Traffic {
 // Run reads the counts until ctx ends.
 func (t *Traffic) Run(ctx context.Context) error {
 	t.take(true) // these are from before the start
-	last := time.Now()
-	for pause := measureEvery; ; {
+	last, hurried := time.Now(), 0
+	var took time.Duration
+	for {
+		pause := measureEvery
+		if hurried > 0 {
+			pause = hurriedEvery
+		}
 		select {
 		case <-ctx.Done():
 			return nil
-		case <-time.After(pause):
+		case <-t.hurries:
+			hurried = hurriedReadings
+			continue
+		case <-time.After(min(max(pause, loadShare*took), maxPause) - time.Since(last)):
 		}
 		now := time.Now()
 		t.add(t.take(t.isPending(now)), last, now)
-		last, pause = now, min(max(measureEvery, loadShare*time.Since(now)), maxPause)
+		last, took = now, time.Since(now)
+		if hurried > 0 {
+			hurried--
+			signal(t.news)
+		}
 	}
 }
+
+// hurry makes the next readings follow sooner.
+func (t *Traffic) hurry() { signal(t.hurries) }
 
 // isPending reports whether an attempt may still succeed.
 func (t *Traffic) isPending(now time.Time) bool {
@@ -149,6 +171,9 @@ func (t *Traffic) add(counts Counts, began, now time.Time) {
 			}
 		default:
 			next.checks[c] = all.judgePool(now)
+			if next.checks[c].unanswered > 0 && t.latest.Load().checks[c].unanswered == 0 {
+				t.hurry()
+			}
 		}
 	}
 	slices.Sort(next.stalled)
@@ -172,7 +197,7 @@ func (t *Traffic) lastHandshake() (last time.Time) {
 // judgeHandshakes returns the result of a listener. Only the SYNs after the last success count against it.
 func (all intervals) judgeHandshakes(succeeded, now time.Time) result {
 	failing := all.after(succeeded).after(now.Add(-stallMemory))
-	r := failing.judge(bits.OnesCount64(failing.sum().Flows) >= faultFlows, now)
+	r := failing.judge(bits.OnesCount64(failing.sum().Flows) >= faultFlows, stallAfter, now)
 	overdue := failing[:len(failing)-len(failing.after(now.Add(-measureEvery)))]
 	r.succeeded, r.unanswered = succeeded, bits.OnesCount64(overdue.sum().Flows)
 	// Without SYNs, the clients are on this host, or the node has no XDP program.
@@ -186,8 +211,13 @@ func (all intervals) judgeHandshakes(succeeded, now time.Time) result {
 // many itself confirms nothing.
 func (all intervals) judgePool(now time.Time) result {
 	failing := all.after(all.lastSuccess())
-	r := failing.judge(failing.sum().SYNs >= faultConnects, now)
-	r.succeeded, r.unanswered, r.doubtful = all.lastSuccess(), int(failing.sum().SYNs), !mostlySucceed(all.sum())
+	count, wait := int(failing.sum().SYNs), stallAfter
+	if count >= manyConnects {
+		wait = measureEvery
+	}
+	r := failing.judge(count >= faultConnects, wait, now)
+	r.succeeded, r.unanswered = all.lastSuccess(), count
+	r.doubtful = !mostlySucceed(all.sum()) || !mostlySucceed(all.after(now.Add(-stallAfter)).sum())
 	if sum, began := all.lastSuccesses(faultConnects); sum.Completed == sum.SYNs {
 		r.passed = began
 	}
@@ -195,9 +225,9 @@ func (all intervals) judgePool(now time.Time) result {
 }
 
 // judge returns the result of intervals without a success. It is a failure if they have enough attempts and began long enough ago.
-func (all intervals) judge(enough bool, now time.Time) result {
+func (all intervals) judge(enough bool, wait time.Duration, now time.Time) result {
 	r := result{settle: trafficSettle}
-	if enough && now.Sub(all[0].ended) >= stallAfter {
+	if enough && now.Sub(all[0].ended) >= wait {
 		r.failed, r.stale = true, all[len(all)-1].ended
 	}
 	return r
@@ -207,7 +237,7 @@ func (all intervals) judge(enough bool, now time.Time) result {
 func (all intervals) clientsRepeat(now time.Time) bool {
 	failing := all.after(all.lastSuccess())
 	flows := bits.OnesCount64(failing.sum().Flows)
-	return failing.judge(flows >= problemFlows && failing.sum().SYNs >= uint64(synsPerFlow*flows), now).failed
+	return failing.judge(flows >= problemFlows && failing.sum().SYNs >= uint64(synsPerFlow*flows), stallAfter, now).failed
 }
 
 // after returns the intervals that ended after a time.

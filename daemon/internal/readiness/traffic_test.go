@@ -23,7 +23,6 @@ type load struct {
 	cutOff   []string // nodes that cannot connect to the pool
 	stranger bool     // at a quiet listener, completes its handshakes with a and none with b
 
-	lossy          bool     // see UplinkStatus
 	stuck, stalled []string // nodes whose workers have just stopped, and those that have none since 3 s
 }
 
@@ -119,6 +118,27 @@ func TestABrokenNodeFailsOnlyAFewTrialConnectionsUntilItsRepair(t *testing.T) {
 				}
 			})
 		}
+	}
+}
+
+func TestABusyNodeThatLosesItsPoolWithdrawsWithinTwoSeconds(t *testing.T) {
+	withPair(t, func(p *pair) {
+		if got := p.runWith(load{clients: 1, cutOff: []string{"b"}}, 2*time.Second); !slices.Equal(got, []string{"node.withdrawn b"}) {
+			t.Errorf("events %q", got)
+		}
+	})
+}
+
+// b notices the end of each outage later, because its connections time out later.
+func TestAShortOutageOfAPoolWithdrawsNoNode(t *testing.T) {
+	for outage := time.Second; outage < 4*time.Second; outage += 300 * time.Millisecond {
+		withPair(t, func(p *pair) {
+			got := slices.Concat(p.runWith(load{clients: 1}, 10*time.Second), p.runWith(load{clients: 1, cutOff: []string{"a", "b"}}, outage),
+				p.runWith(load{clients: 1, cutOff: []string{"b"}}, 2*time.Second), p.runWith(load{clients: 1}, 10*time.Second))
+			if len(got) > 0 {
+				t.Errorf("after an outage of %v: events %q", outage, got)
+			}
+		})
 	}
 }
 

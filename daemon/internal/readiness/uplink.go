@@ -61,7 +61,6 @@ type UplinkStatus struct {
 	routed map[netip.Addr]bool
 	// probeTargets are addresses in the networks of UplinkTargets.Announce for other nodes to probe: those of this host, and of neighbours.
 	probeTargets []netip.Addr
-	lossy        bool // a neighbour that replies has recently missed a probe, so a link may be full
 	repeat       bool // a probe is overdue, so the next call should follow soon
 }
 
@@ -113,7 +112,7 @@ func (p *Prober) Probe(t UplinkTargets, now time.Time) UplinkStatus {
 	} else if len(t.announce) == 0 {
 		p.path("static")(p.checkStatic(t.fastpath, gateways))
 	}
-	p.status.lossy, p.status.repeat = p.probes.losses()
+	p.status.repeat = p.probes.isOverdue()
 	return p.status
 }
 

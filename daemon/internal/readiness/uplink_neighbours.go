@@ -18,7 +18,6 @@ const (
 	silentAfter  = 1400 * time.Millisecond
 	silentProbes = 12                     // in a row without a reply, within silentAfter or more
 	lostAfter    = 400 * time.Millisecond // a probe without a reply is then repeated quickly
-	lossMemory   = 15 * time.Second       // how long a lost probe marks its link as lossy
 
 	// An interface that receives this many unicast packets per second works, whatever happens to the probes.
 	workingRate = 100
@@ -75,7 +74,6 @@ type group struct {
 	unanswered  int       // probes in a row
 	first, last time.Time // of these
 	resumed     time.Time // when a reply last ended a pause, see doubtFor
-	lostAt      time.Time // when a host last replied that had missed the probe before
 	received    uint64    // unicast packets that the interface had received at countedAt
 	countedAt   time.Time
 	isBusy      bool      // it received them at workingRate or more
@@ -207,22 +205,20 @@ func (g *group) count(received uint64, now time.Time) {
 	g.received, g.countedAt = received, now
 }
 
-// losses returns the fields lossy and repeat of UplinkStatus.
-func (p *probes) losses() (lossy, repeat bool) {
+// isOverdue returns UplinkStatus.repeat.
+func (p *probes) isOverdue() bool {
 	for _, g := range p.groups {
-		lossy = lossy || p.now.Sub(g.lostAt) < lossMemory
-		repeat = repeat || g.unanswered > 1 && g.unanswered <= silentProbes && p.now.Sub(g.first) >= lostAfter
+		if g.unanswered > 1 && g.unanswered <= silentProbes && p.now.Sub(g.first) >= lostAfter {
+			return true
+		}
 	}
-	return lossy, repeat
+	return false
 }
 
 // evaluate reports whether a host has replied.
 func (g *group) evaluate(link int, replies map[probedHost][6]byte, now time.Time) bool {
 	for _, h := range g.hosts {
 		if mac, replied := replies[hostOn(link, h)]; replied {
-			if h == g.probeTarget && g.unanswered > 1 && g.last.Sub(g.first) >= lostAfter && !g.silent {
-				g.lostAt = now
-			}
 			if g.unanswered >= doubtProbes {
 				g.resumed = now
 			}

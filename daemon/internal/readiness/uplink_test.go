@@ -266,21 +266,21 @@ func TestLostProbesAreNoFaultWhileTheInterfaceCarriesTraffic(t *testing.T) {
 	}
 }
 
-func TestALostProbeIsRepeatedAndMarksTheLinkAsLossy(t *testing.T) {
+func TestALostProbeIsRepeatedSoon(t *testing.T) {
 	gateway := netip.MustParseAddr("10.0.0.1")
 	g := &group{probeTarget: gateway}
 	p := probes{groups: map[groupKey]*group{{}: g}, now: time.Now()}
 	reply := map[probedHost][6]byte{hostOn(1, gateway): {}}
 	for i, step := range []struct {
-		after         time.Duration
-		replies       map[probedHost][6]byte
-		lossy, repeat bool
-	}{{0, nil, false, false}, {measureEvery, reply, false, false}, {measureEvery, nil, false, true}, {quickEvery, reply, true, false}, {lossMemory, reply, false, false}} {
+		after   time.Duration
+		replies map[probedHost][6]byte
+		repeat  bool
+	}{{0, nil, false}, {measureEvery, reply, false}, {measureEvery, nil, true}, {quickEvery, reply, false}} {
 		p.now = p.now.Add(step.after)
 		g.evaluate(1, step.replies, p.now)
 		g.sent([]netip.Addr{gateway}, p.now)
-		if lossy, repeat := p.losses(); lossy != step.lossy || repeat != step.repeat {
-			t.Errorf("step %d: lossy %t, repeat %t", i, lossy, repeat)
+		if repeat := p.isOverdue(); repeat != step.repeat {
+			t.Errorf("step %d: repeat %t", i, repeat)
 		}
 	}
 }
