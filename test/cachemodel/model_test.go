@@ -1,9 +1,14 @@
 package main
 
 import (
+	"errors"
+	"math/rand/v2"
 	"strings"
+	"syscall"
 	"testing"
+	"time"
 
+	"github.com/cirque-lb/lb/internal/testing/rig"
 	"github.com/cirque-lb/lb/internal/testing/testenv"
 )
 
@@ -40,5 +45,63 @@ func TestASharedCacheFollowsTheModelThroughUpgrades(t *testing.T) {
 	t.Log("\n" + out.String())
 	if err != nil || violations > 0 {
 		t.Errorf("%d violations, error %v", violations, err)
+	}
+}
+
+// The moment in which a new supervisor has not met its peer yet is usually too short for random traffic. Here it lasts,
+// because the supervisor of the peer is stopped.
+func TestAPostReachesAPeerThatTheNewSupervisorHasNotMet(t *testing.T) {
+	dir := *programs
+	if dir == "" {
+		dir = testenv.Install(t, "lbd", "lbctl")
+	}
+	must := func(err error) {
+		t.Helper()
+		if err != nil {
+			t.Fatal(err)
+		}
+	}
+	var out strings.Builder
+	r := &run{plan: plan{nodes: 2}, site: newSite(2), out: &out, violations: map[string]int{}}
+	backends, closeBackends, err := r.site.serve()
+	must(err)
+	defer closeBackends()
+	r.cluster, err = startCluster(dir, r.nodes, backends)
+	must(err)
+	defer r.cluster.stop()
+	c := &client{run: r, random: rand.New(rand.NewPCG(1, 1))}
+	visit := func(node int, send func(request)) {
+		for _, page := range r.site.small[:40] {
+			q := c.plain(page)
+			q.node, q.protocol = node, http1
+			if !page.faulty {
+				send(q)
+			}
+		}
+	}
+	get := func(q request) { c.do(q) }
+	first, peer := r.cluster.nodes[0].Node(), r.cluster.nodes[1]
+	must(rig.Until(t.Context(), patience, func() error { // the nodes share their cache once a POST reaches the peer
+		r.total = 0
+		visit(1, get)
+		visit(0, c.post)
+		visit(1, get)
+		if r.total > 0 {
+			return errors.New(out.String())
+		}
+		return nil
+	}))
+
+	must(syscall.Kill(peer.Pid, syscall.SIGSTOP))
+	first.Supervisor.Kill() // with its workers, so the next ones know only what their supervisor tells them, as in an upgrade
+	began := time.Now()
+	must(first.Start())
+	defer first.Supervisor.Kill()
+	must(first.AwaitReady(workers))
+	visit(0, c.post)
+	isMember := time.Since(began) < 10*time.Second // later, the new supervisor rightly gives up on a silent peer
+	visit(1, get)
+	if r.total > 0 && isMember {
+		t.Errorf("%d violations:\n%s", r.total, &out)
 	}
 }
