@@ -1,4 +1,4 @@
-// Command twin shows whether the reactions of a cluster do harm. It builds two equal sites of five nodes, and stops the
+// Command busycluster shows whether the reactions of a cluster do harm. It builds two equal sites of five nodes, and stops the
 // supervisors of the second one, the twin, whose kernels and workers go on serving. Then it applies the same random faults
 // to both at the same time.
 //
@@ -30,7 +30,7 @@ const (
 	patience  = 3 * time.Minute // until all nodes serve, which includes the longest hold-down time and a trial
 	aftermath = 8 * time.Second // after a fault, in which its effects still count
 	maxRatio  = 1.2
-	keptLogs  = "bin/twin-logs"
+	keptLogs  = "bin/busy-cluster-logs"
 )
 
 var (
@@ -48,7 +48,7 @@ func main() {
 	err := run(ctx)
 	stop()
 	if err != nil {
-		fmt.Fprintf(os.Stderr, "twin, seed %d: %v\n", *seed, err)
+		fmt.Fprintf(os.Stderr, "busy-cluster, seed %d: %v\n", *seed, err)
 		os.Exit(1)
 	}
 }

@@ -10,6 +10,7 @@ import (
 	"net/http"
 	"net/netip"
 	"os"
+	"os/exec"
 	"path/filepath"
 	"strings"
 	"sync/atomic"
@@ -26,6 +27,7 @@ const (
 	lanVIP, routedVIP  = "10.88.0.50", "192.0.2.10"
 	gateway            = "10.88.0.254"
 	echoPort, sidePort = 82, 9000
+	quietPort          = 8080
 
 	objects = `
 log: { access: "off" }
@@ -39,6 +41,7 @@ services:
 pools:
   app: { backends: ["10.88.0.100:82"] }
   side: { check: { http: /healthz }, backends: ["10.88.0.100:9000"] }
+  spare: { backends: ["10.88.0.100:%[3]d"] }
 `
 
 	// These are the settings of docs/guides/bgp.md.
@@ -69,8 +72,9 @@ type site struct {
 
 	client, router       *l4test.Namespace
 	supervisors, workers map[string]int // process IDs by node
-	stopServers          []func()
+	cleanups             []func()
 	rejected             atomic.Int32 // percentage of the side pool's requests
+	edits                int          // of the configuration
 	outcome              outcome      // of the last fault
 }
 
@@ -92,7 +96,7 @@ func (s *site) build(ctx context.Context) (err error) {
 	if err != nil {
 		return err
 	}
-	for _, add := range []func() error{s.addRouter, s.addBackend, s.addNodes} {
+	for _, add := range []func() error{s.addRouter, s.addBackend, s.addDisk, s.addNodes} {
 		if err := add(); err != nil {
 			return err
 		}
@@ -157,7 +161,7 @@ func (s *site) addBackend() error {
 			w.WriteHeader(http.StatusServiceUnavailable)
 		}
 	})}
-	s.stopServers = []func(){stop, func() { side.Close() }}
+	s.cleanups = append(s.cleanups, stop, func() { side.Close() })
 	return errors.Join(lan.Command(host, "ip", "route add default via "+gateway),
 		lan.Command(host, s.Binary(), "agent -i eth0 --vip %s --from 10.88.0.0/24 --pins %s/agent --run-dir %s/agent", s.vip(), s.Pins(), s.Dir),
 		host.Do(func() error {
@@ -169,23 +173,64 @@ func (s *site) addBackend() error {
 		}))
 }
 
-func (s *site) addNodes() error {
+func (s *site) disk() string { return filepath.Join(s.Dir, "disk") }
+
+// addDisk moves the data directories to a file system of their own, which a fault can freeze.
+func (s *site) addDisk() error {
+	image := s.disk() + ".img"
+	err := errors.Join(os.Mkdir(s.disk(), 0o755), onHost("mkfs.ext4", "-q", image, "2G"), onHost("mount", "-o", "loop", image, s.disk()))
+	if err != nil {
+		return err
+	}
+	s.cleanups = append(s.cleanups, func() { _ = syscall.Unmount(s.disk(), syscall.MNT_DETACH) }) // Close reports a directory that stays
+	for _, name := range nodes {
+		data, home := filepath.Join(s.disk(), name), filepath.Join(s.Dir, name)
+		err = errors.Join(err, os.Mkdir(data, 0o700), os.Mkdir(home, 0o755), os.Symlink(data, filepath.Join(home, "data")))
+	}
+	return err
+}
+
+func onHost(program string, args ...string) error {
+	if out, err := exec.Command(program, args...).CombinedOutput(); err != nil {
+		return fmt.Errorf("%s %v: %w: %s", program, args, err, out)
+	}
+	return nil
+}
+
+// configure writes the files of all nodes.
+func (s *site) configure() (err error) {
 	announce := "l2: { interfaces: [eth0] }"
 	if s.mode != "arp" {
 		announce = fmt.Sprintf("bgp: { as: 65011, peers: [{ address: %s, as: 65000, bfd: %t }] }", gateway, s.mode == "bfd")
 	}
 	for i, name := range nodes {
+		err = errors.Join(err, s.Install(name, i+1, fmt.Sprintf(objects, s.vip(), announce, 1+s.edits)))
+	}
+	return err
+}
+
+func (s *site) addNodes() error {
+	for i, name := range nodes {
 		host, err := s.Join(name, i+1)
 		if err != nil {
 			return err
 		}
-		err = errors.Join(lan.Command(host, "ip", "route add default via "+gateway),
-			s.Install(name, i+1, fmt.Sprintf(objects, s.vip(), announce)), s.PowerOn(name))
-		if err != nil {
+		if err := lan.Command(host, "ip", "route add default via "+gateway); err != nil {
 			return err
 		}
-		s.supervisors[name] = s.Node(name).Supervisor.Process.Pid
 	}
+	err := s.configure()
+	for _, name := range nodes {
+		err = errors.Join(err, s.start(name))
+	}
+	return err
+}
+
+func (s *site) start(name string) error {
+	if err := s.PowerOn(name); err != nil {
+		return err
+	}
+	s.supervisors[name] = s.Node(name).Supervisor.Process.Pid
 	return nil
 }
 
@@ -236,7 +281,7 @@ func (s *site) countEvents(since time.Time) error {
 }
 
 func (s *site) close() error {
-	for _, stop := range s.stopServers {
+	for _, stop := range s.cleanups {
 		stop()
 	}
 	return s.Close()

@@ -7,6 +7,7 @@ import (
 	"math/rand/v2"
 	"net"
 	"net/netip"
+	"sync"
 	"syscall"
 	"time"
 
@@ -48,6 +49,13 @@ func drawFaults(random *rand.Rand, mode string) []fault {
 			apply: drop(fmt.Sprintf("tcp dport %d tcp flags syn numgen random mod 100 < %d", sidePort, rejected))},
 		{name: fmt.Sprint("all workers pause for ", workersPause), length: workersPause, apply: pauseWorkers(nodes...)},
 		{name: fmt.Sprint("all supervisors pause for ", supervisorsPause), length: supervisorsPause, apply: pauseSupervisors(nodes...)},
+		{name: "all nodes are upgraded in turn", length: 10 * time.Second, apply: unlessTwin(upgrade)},
+		{name: "all disks hang during a reload", length: 10 * time.Second, apply: unlessTwin(hangDisks)},
+		{name: "a stranger completes no handshake with " + one, length: faultTime, // the switch stands for its choice of ports
+			apply: together(knock, drop(fmt.Sprintf("iifname %s tcp sport %d", one, quietPort)))},
+		{name: one + " loses power", victim: one, length: 20 * time.Second, needsReaction: true, apply: cutPower(one, 0)},
+		{name: one + " loses power while all disks hang", victim: one, length: 20 * time.Second, needsReaction: true,
+			apply: together(unlessTwin(hangDisks), cutPower(one, 2*time.Second))},
 		{name: "the supervisor of " + one + " pauses", victim: one, length: 10 * time.Second, apply: pauseSupervisors(one)},
 		{name: "the workers of " + one + " pause", victim: one, length: workersPause, apply: pauseWorkers(one)},
 		{name: "the port of " + one + " may not send from the VIP", victim: one, length: 2 * faultTime, needsReaction: true,
@@ -83,13 +91,75 @@ func pauseWorkers(names ...string) action {
 }
 
 func pauseSupervisors(names ...string) action {
-	return func(ctx context.Context, s *site) error {
-		if s.isTwin { // its supervisors must stay stopped
-			<-ctx.Done()
-			return nil
+	return unlessTwin(func(ctx context.Context, s *site) error { return pause(ctx, s.supervisors, names) })
+}
+
+// unlessTwin leaves the twin alone, because its supervisors must stay stopped.
+func unlessTwin(do action) action {
+	return func(ctx context.Context, s *site) (err error) {
+		if !s.isTwin {
+			err = do(ctx, s)
 		}
-		return pause(ctx, s.supervisors, names)
+		<-ctx.Done()
+		return err
 	}
+}
+
+func together(first, second action) action {
+	return func(ctx context.Context, s *site) error {
+		result := make(chan error)
+		go func() { result <- first(ctx, s) }()
+		return errors.Join(second(ctx, s), <-result)
+	}
+}
+
+func upgrade(_ context.Context, s *site) (err error) {
+	for _, name := range nodes {
+		err = errors.Join(err, s.Node(name).Ctl("upgrade"))
+	}
+	return err
+}
+
+// hangDisks freezes the file system of all data directories, and gives each node a new configuration to save there.
+func hangDisks(ctx context.Context, s *site) error {
+	s.edits++
+	err := errors.Join(s.configure(), onHost("fsfreeze", "-f", s.disk()), send(syscall.SIGHUP, s.supervisors, nodes))
+	<-ctx.Done()
+	return errors.Join(err, onHost("fsfreeze", "-u", s.disk()))
+}
+
+// cutPower takes a node off the network after a delay, and restarts it at the end. That of the twin only gets its link back.
+func cutPower(name string, after time.Duration) action {
+	return func(ctx context.Context, s *site) error {
+		sleep(ctx, after)
+		err := s.Hosts.SetLinks(s.Bridge, name, "down")
+		if s.isTwin {
+			<-ctx.Done()
+			return errors.Join(err, s.Hosts.SetLinks(s.Bridge, name, "up"))
+		}
+		err = errors.Join(err, s.PowerOff(name))
+		<-ctx.Done()
+		<-s.Node(name).Supervisor.Ended // a process that waits for a frozen disk ends only after the thaw
+		return errors.Join(err, s.start(name))
+	}
+}
+
+// knock connects to the listener that has no other clients.
+func knock(ctx context.Context, s *site) error {
+	var attempts sync.WaitGroup
+	for ; ctx.Err() == nil; sleep(ctx, 2*connectEvery) {
+		attempts.Go(func() {
+			_ = s.client.Do(func() error { // some attempts are meant to fail
+				conn, err := net.DialTimeout("tcp", fmt.Sprint(s.vip(), ":", quietPort), attemptTime)
+				if err != nil {
+					return err
+				}
+				return conn.Close()
+			})
+		})
+	}
+	attempts.Wait()
+	return nil
 }
 
 func pause(ctx context.Context, pids map[string]int, names []string) error {
