@@ -15,7 +15,9 @@
 //
 // A field with its zero value gets the default. Where zero is a valid value other than the default, the field is a
 // pointer: write HTTP2: new(false). An empty list that is not nil replaces a default list. Relative names of files refer
-// to the working directory, and ${NAME} is plain text.
+// to the working directory, except that a Folder needs an absolute one. ${NAME} is plain text.
+//
+// Take care with computed conditions: a nil Match.Host or Match.Client is no condition, and so matches every request.
 //
 // This package is stable. Releases may add fields, so name them in struct literals.
 package config

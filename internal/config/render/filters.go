@@ -2,6 +2,7 @@ package render
 
 import (
 	"cmp"
+	"crypto/sha256"
 	"fmt"
 	"path"
 	"reflect"
@@ -14,24 +15,28 @@ import (
 	"github.com/cirque-lb/lb/l7/nethttp"
 )
 
-// ownFilter is the name in the text of all filters that are Go values.
-const ownFilter = "func"
+// nameInText returns the name by which the text and lbctl call a filter that is a Go value. No stock filter has such a name.
+func nameInText(f l7.Filter) string { return f.Name + "()" }
 
 // Builders returns what the text needs besides the stock filters.
 func (d *Document) Builders() map[string]l7.Builder {
-	return map[string]l7.Builder{ownFilter: func(s l7.Settings) (l7.Filter, error) {
-		var ref struct {
-			Number uint32 `yaml:"number" need:"true"`
-			Name   string `yaml:"name"` // for readers of lbctl config show
-		}
-		if err := s.Decode(&ref); err != nil {
-			return l7.Filter{}, err
-		}
-		if int(ref.Number) >= len(d.filters) {
-			return l7.Filter{}, s.Errorf("this program has no filter %d", ref.Number)
-		}
-		return d.filters[ref.Number], nil
-	}}
+	all := map[string]l7.Builder{}
+	for _, f := range d.filters {
+		all[nameInText(f)] = d.build
+	}
+	return all
+}
+
+func (d *Document) build(s l7.Settings) (l7.Filter, error) {
+	var id string
+	if err := s.Decode(&id); err != nil {
+		return l7.Filter{}, err
+	}
+	f, ok := d.filters[id]
+	if !ok {
+		return f, s.Errorf("this program has no filter %s", id)
+	}
+	return f, nil
 }
 
 // fieldFilter stands for a function in a field other than Filters.
@@ -44,13 +49,14 @@ type fieldFilter struct {
 func (w *writer) withFilters(place string, v any) any {
 	switch v := v.(type) {
 	case public.Listener:
+		w.owner = place
 		if v.TLS != nil && v.TLS.GetCertificate != nil {
 			f := l7.Filter{Name: "GetCertificate", Certificate: v.TLS.GetCertificate, Borrows: true, ReadOnly: true}
 			v.Filters = append(slices.Clip(v.Filters), fieldFilter{f, place + ".TLS.GetCertificate"})
 		}
 		return v
 	case public.Route:
-		w.match = v.Match
+		w.owner = fmt.Sprintf("%#v", v.Match)
 		if v.Handler == nil {
 			return v
 		}
@@ -94,20 +100,24 @@ func (w *writer) filter(indent, place string, f public.Filter) {
 	}
 }
 
-// reference writes the number of a program's filter.
+// reference writes the name and the ID of a program's filter. The cache tells the responses of routes apart by that text,
+// and outlasts upgrades. So the ID depends on the conditions of the filter's route, and never on other routes.
 func (w *writer) reference(indent, place string, f l7.Filter) {
 	f.Name = cmp.Or(f.Name, functionName(f))
 	keepFirst(w.seen, "Start", &f.Start)
 	keepFirst(w.seen, "Run", &f.Run)
 	keepFirst(w.seen, "Gauges", &f.Gauges)
-	fmt.Fprintf(w.layout, "%q %q %#v\n", place, f.Name, w.match)
-	w.line(indent, place, fmt.Sprintf("%s: { number: %d, name: %s }", ownFilter, len(w.filters), w.quote(place, f.Name)))
-	w.filters = append(w.filters, f)
+	digest := sha256.Sum256([]byte(w.owner))
+	w.counts[digest]++
+	id := fmt.Sprintf("%x-%d", digest[:8], w.counts[digest])
+	fmt.Fprintf(w.layout, "%q %q %s\n", place, f.Name, id)
+	w.line(indent, place, fmt.Sprintf("%s: %q", w.quote(place, nameInText(f)), id))
+	w.filters[id] = f
 }
 
 // functionName returns the name of the last function of a filter, such as main.checkToken.
 func functionName(f l7.Filter) string {
-	name := ownFilter
+	name := "func"
 	for field, v := range reflect.ValueOf(f).Fields() {
 		if v.Kind() == reflect.Func && !v.IsNil() && field.Name != "Movable" {
 			name = path.Base(runtime.FuncForPC(v.Pointer()).Name())

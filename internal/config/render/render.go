@@ -28,8 +28,8 @@ type Document struct {
 	Checks   map[string]public.CheckFunc    // by the value of check.func, which is the name of the pool
 	Discover map[string]public.DiscoverFunc // likewise
 
-	filters []l7.Filter // by their number in the text
-	places  []string    // the Go expression for each line
+	filters map[string]l7.Filter // by their ID in the text
+	places  []string             // the Go expression for each line
 }
 
 // Config renders a configuration. build identifies the executable, see Owns. The error is a config.Errors with the
@@ -80,17 +80,18 @@ func (d *Document) Locate(err error, file string) error {
 type writer struct {
 	Document
 	errs   config.Errors
-	layout hash.Hash // of the places of the program's filters
+	layout hash.Hash                 // of the places of the program's filters
+	counts map[[sha256.Size]byte]int // filters so far, by the digest of their owner
 	seen   map[sharedFunc]bool
 
-	pool      string       // the name of the pool that is written
-	match     public.Match // of the route that is written
-	afterDash bool         // the line has only the dash of a list's element so far
+	pool      string // the name of the pool that is written
+	owner     string // identifies the route or listener that is written
+	afterDash bool   // the line has only the dash of a list's element so far
 }
 
 func newWriter() *writer {
-	d := Document{Checks: map[string]public.CheckFunc{}, Discover: map[string]public.DiscoverFunc{}}
-	return &writer{Document: d, layout: sha256.New(), seen: map[sharedFunc]bool{}}
+	d := Document{Checks: map[string]public.CheckFunc{}, Discover: map[string]public.DiscoverFunc{}, filters: map[string]l7.Filter{}}
+	return &writer{Document: d, layout: sha256.New(), seen: map[sharedFunc]bool{}, counts: map[[sha256.Size]byte]int{}}
 }
 
 func (w *writer) errorf(place, format string, args ...any) {
@@ -120,7 +121,11 @@ func (w *writer) quote(place, text string) string {
 
 // fields writes the fields of a struct that are set, and reports whether there are any.
 func (w *writer) fields(indent, place string, v reflect.Value) (some bool) {
+	isCondition := v.Type() == reflect.TypeFor[public.Match]() || v.Type() == reflect.TypeFor[public.Conditions]()
 	for f, value := range v.Fields() {
+		if isCondition && value.Kind() == reflect.Slice && !value.IsNil() && value.Len() == 0 {
+			w.errorf(place+"."+f.Name, "an empty list would match every request; write nil if that is intended, or leave the route out")
+		}
 		if key := f.Tag.Get("key"); key != "" && (!value.IsZero() || f.Tag.Get("zero") == "keep") {
 			w.line(indent, place+"."+f.Name, key+":")
 			w.value(indent+"  ", place+"."+f.Name, value, f.Tag.Get("unit"))

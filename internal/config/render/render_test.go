@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"math/rand/v2"
+	"net/http"
 	"reflect"
 	"slices"
 	"strings"
@@ -176,5 +177,30 @@ func TestTheLongestListOfBackendsParses(t *testing.T) {
 		if found, _, err := config.ParseBackends("", Backends(list).Text); err != nil || len(found) != len(list) {
 			t.Errorf("%d of %d backends: %v", len(found), len(list), err)
 		}
+	}
+}
+
+// The cache keeps responses across upgrades under the text of the filters that made them.
+func TestTheTextOfAFilterDependsOnlyOnItsOwnRoute(t *testing.T) {
+	route := func(m public.Match) public.Route { return public.Route{Match: m, Handler: http.NotFoundHandler()} }
+	staff, everybody := route(public.Match{Header: map[string]public.Values{"x-staff": {"1"}}}), route(public.Match{})
+	before, errBefore := parse(site(route(public.Match{Path: []string{"/other"}}), staff, everybody))
+	after, errAfter := parse(site(staff, everybody))
+	if errBefore != nil || errAfter != nil {
+		t.Fatal(errBefore, errAfter)
+	}
+	for i, old := range before.Routes {
+		for k, r := range after.Routes {
+			if isSame := old.Filters[0].String() == r.Filters[0].String(); isSame != (i == k+1) {
+				t.Errorf("route %d had %s, and route %d now has %s", i, old.Filters[0], k, r.Filters[0])
+			}
+		}
+	}
+}
+
+func TestAnEmptyAllowListIsAnError(t *testing.T) {
+	_, err := parse(site(public.Route{Match: public.Match{Client: []public.Network{}}, Handler: http.NotFoundHandler()}))
+	if !strings.Contains(fmt.Sprint(err), "Config.Routes[0].Match.Client") {
+		t.Errorf("got %v", err)
 	}
 }
