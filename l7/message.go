@@ -162,7 +162,7 @@ func (r *Request) Query() string {
 // Response is the head of a response. A filter that responds itself also sets the body.
 // The memory of a backend's response is reused as that of a Request.
 type Response struct {
-	Status  int
+	Status  int     // in a response that a filter returns, 0 means 200
 	Version Version // of a backend's response
 	Header  Header  // end-to-end fields, as in Request
 	// Length is the length of a backend's body in bytes; -1: it is not known in advance.

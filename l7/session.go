@@ -121,11 +121,11 @@ func (s *Session) FromBackend() bool {
 	return s.proxy != nil && s.Response != nil && s.proxy.FromBackend()
 }
 
-// PoolNamed returns a pool of the configuration, or nil if there is none with this name. A
-// Request phase can set it as the session's Pool.
+// PoolNamed returns a pool of the configuration, which a Request phase can set as the session's Pool. For an unknown name
+// it returns a pool without backends, so that the request gets a 503 instead of going to the pool of its route.
 func (s *Session) PoolNamed(name string) *Pool {
 	if s.proxy == nil {
-		return nil
+		return &Pool{Name: name}
 	}
 	return s.proxy.PoolNamed(name)
 }

@@ -206,6 +206,9 @@ func (c *call) passOn(s *l7.Session) error {
 	if r.Method != req.Method && (changesFraming(r.Method) || changesFraming(req.Method)) {
 		return c.fail(errMethod)
 	}
+	if r.URL.Host != "" && r.URL.Host != r.Host {
+		return c.fail(errPicks)
+	}
 	if err := c.upload.passOn(s, r); err != nil {
 		return err
 	}

@@ -22,6 +22,7 @@ var (
 	errAddsBody       = &misuse{"wrote a body that the response has no place for", wrapHandler}
 	errStatus         = &misuse{"changed a status from or to 101, 204 or 304", wrapHandler}
 	errMethod         = &misuse{"changed a method from or to HEAD or CONNECT", wrapHandler}
+	errPicks          = &misuse{"set URL.Host, which selects no backend", "use a filter with a Pick phase"}
 	errInterim        = &misuse{"wrote a status below 200", wrapHandler}
 	errHijack         = &misuse{"tried to hijack the connection", wrapHandler}
 	errTooMuch        = &misuse{"produced more than 8 MiB at once", wrapHandler}

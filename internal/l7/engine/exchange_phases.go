@@ -4,6 +4,8 @@ import (
 	"cmp"
 	"errors"
 	"fmt"
+	"io/fs"
+	"reflect"
 	"runtime/debug"
 	"slices"
 	"time"
@@ -74,6 +76,9 @@ func (x *Exchange) afterRequestPhase(i int, res *l7.Response, err error) bool {
 	case res != nil:
 		x.turnaround = i
 		x.Respond(res)
+	case x.Session.Response != nil || x.Session.Backend != nil:
+		x.Session.Response, x.Session.Backend = nil, nil
+		return x.afterRequestPhase(i, nil, errSetsResult)
 	case x.delay > 0 && x.chain.Filters[i].Subrequest == nil:
 		x.step, x.turnaround = slices.Index(x.chain.request, i), i
 		x.BeginDelay()
@@ -82,6 +87,8 @@ func (x *Exchange) afterRequestPhase(i int, res *l7.Response, err error) bool {
 	}
 	return false
 }
+
+var errSetsResult = errors.New("it has set Session.Response or Session.Backend; return the response, or select the backend in Pick")
 
 // pickPhases runs the Pick phases until a filter selects a backend. If none does, the
 // pool's balancer selects it.
@@ -125,10 +132,6 @@ func (x *Exchange) followPick(b *l7.Backend) {
 		return
 	}
 	pool := cmp.Or(x.history.fellBackFrom, x.Pool()) // the fallback may have other TLS settings
-	if pool == nil {
-		x.failPick(errors.New("the request has no pool"))
-		return
-	}
 	x.SetPool(pool)
 	switch member := pool.byAddress[b.Address]; {
 	case member != nil && (b.ServerName == "" || member.Load.drained.Load()):
@@ -456,13 +459,48 @@ func (x *Exchange) logError() error {
 	return x.Failure
 }
 
-// recoverPanic logs a panic of f and stores it in err. Call it with defer.
+// recoverPanic ends each phase. It logs a panic of f and stores it in err, and does the same for results on which the
+// engine would panic later. Call it with defer.
 func (x *Exchange) recoverPanic(f *Filter, phase string, err *error) {
 	if r := recover(); r != nil {
 		e := x.Thread.ReportPanic(f.Name, phase, r)
 		e.Status, *err = 500, e
+	} else if *err != nil {
+		*err = UsableError(*err)
+	}
+	if (x.Session.Pool != nil || x.lastPool != nil) && x.Pool() == nil {
+		x.restorePool(f, err)
 	}
 }
+
+// restorePool follows a phase that has selected a pool that does not exist. The rest of the engine relies on the pool.
+func (x *Exchange) restorePool(f *Filter, err *error) {
+	if *err == nil {
+		name := cmp.Or(x.Session.Pool, new(l7.Pool)).Name
+		*err = &l7.Error{Status: 503, Reason: lb.NoHealthyBackend, Err: fmt.Errorf("filter %s selected the unknown pool %q", f.Name, name)}
+	}
+	x.Session.Pool = nil
+	if x.lastPool != nil {
+		x.Session.Pool = &x.lastPool.Pool
+	}
+}
+
+// UsableError replaces a filter's error that is or wraps a nil pointer, on which its methods would panic in the event loop.
+// That happens after "return nil, check(s)" if check returns an *l7.Error.
+func UsableError(err error) (usable error) {
+	defer func() {
+		if recover() != nil {
+			usable = errNilPointer
+		}
+	}()
+	if v := reflect.ValueOf(err); v.Kind() == reflect.Pointer && v.IsNil() {
+		return errNilPointer
+	}
+	_ = errors.Is(err, errNilPointer) // calls each Unwrap
+	return err
+}
+
+var errNilPointer = errors.New("its error is a nil pointer, which Go does not count as nil; declare the result as error")
 
 // ReportPanic counts and logs the panic of a filter, and returns it as an error without a status. Call it in the
 // deferred function that has recovered it, on any goroutine.
@@ -477,10 +515,14 @@ func (t *Thread) ReportPanic(filter, phase string, value any) *l7.Error {
 func (x *Exchange) filterError(i int, err error) *l7.Error {
 	var e *l7.Error
 	if errors.As(err, &e) {
-		if e.Status == 0 {
-			e = &l7.Error{Status: 500, Source: e.Source, Reason: e.Reason, Err: e.Err}
+		if e.Status == 0 || e.Reason == "" {
+			e = new(*e)
+			e.Status, e.Reason = cmp.Or(e.Status, 500), cmp.Or(e.Reason, lb.FilterAnswer)
 		}
 		return e
+	}
+	if errors.Is(err, fs.ErrPermission) {
+		err = fmt.Errorf("%w (a worker may only use the paths in daemon.Program's Read, Write and Exec)", err)
 	}
 	return &l7.Error{Status: 500, Reason: lb.FilterError, Err: fmt.Errorf("filter %s: %w", x.chain.Filters[i].Name, err)}
 }

@@ -178,6 +178,9 @@ func (x *Exchange) applyBackpressure() {
 // Respond sends a response that a filter or the proxy generated. It passes the Response
 // phases first.
 func (x *Exchange) Respond(res *l7.Response) {
+	if res.Status == 0 {
+		res.Status = 200
+	}
 	if grpc.ExpectsStatus(x.Session.Request) {
 		res = x.asGRPC(res)
 	}

@@ -82,7 +82,7 @@ func (x *filterView) PoolNamed(name string) *l7.Pool {
 	if p := x.View.ByName[name]; p != nil {
 		return &p.Pool
 	}
-	return nil
+	return &l7.Pool{Name: name}
 }
 
 func (x *filterView) ConfigOf(pool *l7.Pool) *config.Pool {

@@ -52,7 +52,7 @@ func (en *Engine) addCertificateSources(l *Listener) {
 			if err == nil && c != nil && (len(c.Certificate) == 0 || c.PrivateKey == nil) {
 				err = fmt.Errorf("filter %s returned a certificate without a chain or a key", f.Name)
 			}
-			return c, err
+			return c, UsableError(err)
 		})
 	}
 }

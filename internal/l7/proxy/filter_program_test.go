@@ -255,3 +255,37 @@ routes: [ { respond: { body: ok } } ]`)
 		<-released
 	}
 }
+
+func TestMistakesInAPhaseAdmitNobody(t *testing.T) {
+	t.Parallel()
+	f := l7.Filter{Request: func(s *l7.Session) (*l7.Response, error) {
+		var none *l7.Error
+		switch s.Request.Query() {
+		case "nil-pointer":
+			return nil, none
+		case "wrapped-nil-pointer":
+			return nil, errors.Join(none)
+		case "unknown-pool":
+			s.Pool = s.PoolNamed("typo")
+		case "response":
+			s.Response = &l7.Response{Status: 403}
+		case "backend":
+			s.Backend = &l7.Backend{Address: "192.0.2.1:80"}
+		case "no-status":
+			return &l7.Response{}, nil
+		}
+		return nil, nil
+	}, Pick: func(s *l7.Session) (*l7.Backend, error) {
+		if s.Request.Query() == "late-unknown-pool" {
+			s.Pool = s.PoolNamed("typo")
+		}
+		return nil, nil
+	}}
+	l := startLab(t, withF(f), routed("filters: [f]", startNamedHTTP(t, "a", nil)))
+	for _, mistake := range []string{"nil-pointer", "wrapped-nil-pointer", "response", "backend"} {
+		l.dial().get("/?"+mistake).want(t, "500", "500 Internal Server Error: filter_error\n")
+	}
+	l.dial().get("/?unknown-pool").want(t, "503", notFollowed)
+	l.dial().get("/?late-unknown-pool").want(t, "503", notFollowed)
+	l.dial().get("/?no-status").want(t, "200", "")
+}

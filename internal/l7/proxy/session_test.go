@@ -48,10 +48,12 @@ func TestAFilterCanSelectThePool(t *testing.T) {
 	t.Parallel()
 	a, b := startOrigin(t, respondWith(ok)), startOrigin(t, respondWith(ok))
 	f := l7.Filter{Request: func(s *l7.Session) (*l7.Response, error) {
-		if s.PoolNamed("none") != nil {
+		if len(s.PoolNamed("none").Backends) > 0 {
 			t.Error("a pool that does not exist was found")
 		}
-		s.Pool = s.PoolNamed(s.Request.Header.Get("x-pool"))
+		if p := s.PoolNamed(s.Request.Header.Get("x-pool")); len(p.Backends) > 0 {
+			s.Pool = p
+		}
 		return nil, nil
 	}}
 	c := startLab(t, labOptions{filters: map[string]l7.Filter{"f": f}}, routeWithFilters([]string{"f"}, a.addr)+fmt.Sprintf("  other: { backends: [%q] }\n", b.addr)).dial()

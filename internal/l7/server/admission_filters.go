@@ -26,6 +26,7 @@ func (t *Thread) filtersReject(c *Client, hasRequests bool) bool {
 		if err == nil {
 			continue
 		}
+		err = engine.UsableError(err)
 		o := telemetry.Record{Start: t.Loop.Time(), Client: c.peer(), Listener: c.Listener, Reason: lb.FilterError}
 		if e, ok := errors.AsType[*l7.Error](err); ok && e.Reason != "" {
 			o.Reason, o.Source, o.Err = e.Reason, e.Source, e.Err
