@@ -29,6 +29,7 @@ type Filter struct {
 
 	// MaxBlocking gives the filter its own bound on phases in progress, in place of those 256. Raise it for a filter
 	// that holds requests, for example until a backend has started. Each waiting phase costs a goroutine.
+	// Hold them in Request, which runs once, and not in Pick. Each route that has the filter counts separately.
 	MaxBlocking int
 
 	// Borrows saves a copy of each head. The strings of a request and its response then point into memory that the next
@@ -47,7 +48,10 @@ type Filter struct {
 	Identity []string
 
 	// Cacheable permits the filter after `cache`, where it runs only when the cache fetches a response. Set it if its
-	// Request and Pick phases treat all clients of a URL alike. Without it, these phases count as guards, and the
+	// Request, Pick and Upstream phases depend only on the URL and on what the cache has in its key. They get a new
+	// Session, without the Locals of earlier filters.
+	//
+	// Without it, these phases count as guards, and the
 	// configuration is rejected, because strangers would get stored responses without passing them.
 	Cacheable bool
 
@@ -128,7 +132,8 @@ type Filter struct {
 
 	// Pick selects the backend of an attempt: one of Session.Backends, or any other address, such as
 	// &l7.Backend{Address: "10.0.3.7:8080"}. A route with such a filter needs no pool. If Pick returns nil, the next
-	// filter or the pool's balancer selects the backend.
+	// filter or the pool's balancer selects the backend. A handler and a folder count as the last filter of their route, so
+	// a Pick on a listener must return nil for their requests.
 	//
 	// No other backend ever replaces the choice. If it was drained or removed a moment ago, Pick runs once more. If the
 	// proxy cannot follow that choice either, the client gets a 503.

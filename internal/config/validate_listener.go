@@ -40,11 +40,11 @@ func (v *validator) listenerFilters(l *Listener) {
 	}
 }
 
-// listenerTemplates checks the placeholders in the filters of listeners against the caches of their routes, also of
+// listenerTemplates checks the placeholders and Pick phases in the filters of listeners against the caches of their routes, also of
 // those from Options.Previous. It reports one route for each listener.
 func (v *validator) listenerTemplates() {
 	for _, l := range v.config.Listeners {
-		if !slices.ContainsFunc(l.Filters, func(f FilterSpec) bool { return len(f.templates) > 0 }) {
+		if !slices.ContainsFunc(l.Filters, func(f FilterSpec) bool { return len(f.templates) > 0 || picks(f) }) {
 			continue
 		}
 		for _, r := range v.config.Routes {
@@ -57,6 +57,10 @@ func (v *validator) listenerTemplates() {
 
 func (v *validator) fitsCache(l *Listener, r *Route, keyed []string) bool {
 	for _, f := range l.Filters {
+		if picks(f) {
+			v.errorNode(f.place, CodeFilterOrder, pickBeforeCacheHint, "%s would not pick the backends from which the cache fetches", f.Name)
+			return false
+		}
 		for _, t := range f.templates {
 			if problem, hint := t.CacheProblem(keyed, false); problem != "" {
 				v.errorNode(t.at, CodeFilterOrder, hint, "the route in line %s has a cache: %s", LineIn(r.File, r.Line), problem)

@@ -76,6 +76,9 @@ func (v *validator) retry(r *Route) {
 func (v *validator) action(r *Route) {
 	switch n := count(v.has(&r.Pool), v.has(&r.Split), v.has(&r.Redirect), v.has(&r.Respond), v.has(&r.Files)); n {
 	case 1:
+		if at := slices.IndexFunc(r.Filters, picks); at >= 0 && (r.Redirect != nil || r.Respond != nil) {
+			v.errorNode(r.Filters[at].place, CodeRouteAction, "reject requests in a Request phase", "this route needs no backend, so %s would never pick one", r.Filters[at].Name)
+		}
 	case 0:
 		if slices.ContainsFunc(r.Filters, mayPick) {
 			return
@@ -109,6 +112,8 @@ func (v *validator) filters(filters []FilterSpec, paths []string) {
 // MaxConditional bounds the filters with conditions of a listener, and those of a route.
 const MaxConditional = 32
 
+const pickBeforeCacheHint = "if it picks only by the URL and the cache's key, move it after the cache and set Cacheable; otherwise remove the cache"
+
 // filterOrder requires that clients pass every filter that can reject them before the cache
 // responds.
 func (v *validator) filterOrder(filters []FilterSpec) {
@@ -117,7 +122,7 @@ func (v *validator) filterOrder(filters []FilterSpec) {
 		return
 	}
 	if at := slices.IndexFunc(filters[:cache], picks); at >= 0 {
-		v.errorNode(filters[at].place, CodeFilterOrder, "move it after "+filters[cache].Name+", and set Cacheable in its l7.Filter",
+		v.errorNode(filters[at].place, CodeFilterOrder, pickBeforeCacheHint,
 			"%s would not pick the backends from which the cache fetches", filters[at].Name)
 	}
 	for _, f := range filters[cache+1:] {
