@@ -14,6 +14,8 @@ import (
 //
 // The executable runs several times, each time from the beginning of main and with the same flags, environment and working
 // directory. So main should only build the Program, and do so in the same way each time. Open connections in Start.
+// If main builds routes from a file or a database, run lbctl upgrade after each change: until then, a worker that has
+// crashed cannot be replaced.
 //
 //   - The supervisor is the process that you start. It keeps its privileges, owns the listening sockets, and runs health
 //     checks and discovery.
@@ -60,7 +62,8 @@ type Program struct {
 	Write []string
 	// Exec is like Read, but workers may also start the programs there with os/exec, and signal them. A script needs its
 	// interpreter as well. Such a program has the worker's user and files, and the system's libraries. Nothing ends it when
-	// the worker exits. With Exec, workers lose most of their filter of system calls: see SECURITY.md.
+	// the worker exits, and in an upgrade two workers overlap. So check whether it runs already, or
+	// start it under a lock of flock(2) on a file in Write. With Exec, workers lose most of their filter of system calls: see SECURITY.md.
 	Exec []string
 
 	// Processes is the number of workers if the configuration has no workers.processes. The default is 1, whose threads

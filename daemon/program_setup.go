@@ -121,7 +121,8 @@ func parseAdopted(file string, text []byte) (*config.Config, error) {
 }
 
 var errForeignConfig = errors.New("the worker has other filters in its Program.Config than the supervisor: " +
-	"main must build the same routes in each process, in the same order, which a range over a map does not")
+	"main must build the same routes in each process, in the same order, which a range over a map does not; " +
+	"if main reads them from data that has changed, run `lbctl upgrade`")
 
 // parseInWorker never lets a text select functions for which it was not written.
 func parseInWorker(file string, text []byte, previous *config.Config) (*config.Config, error) {

@@ -20,6 +20,8 @@ type Pool struct {
 // has none. Its connections are reused. It has no health check, and no metrics besides those of its route and pool.
 // A worker remembers up to 32768 such backends, and forgets unused ones first. If the pool lists the address, a drain
 // of that backend applies.
+//
+// In an upgrade, requests and WebSockets to an unlisted backend stay in the old worker, which ends them after drain.linger.
 type Backend struct {
 	// Address is IP:PORT, NAME:PORT or unix:PATH. The worker resolves a name off the loop, and keeps the result for 10 s.
 	// The proxy connects to any address, so never take one from a client without a check.

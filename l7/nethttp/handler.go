@@ -27,6 +27,8 @@ import (
 // context has the values that each [Middleware] of the request has added. After `cache`, a request that the cache
 // makes has neither these values nor TLS, because its response may serve many clients.
 //
+// ParseMultipartForm keeps large uploads in os.TempDir, so a program that uses it needs that in daemon.Program.Write.
+//
 // The proxy reaches the server by Unix sockets that reject other processes. Each request in progress costs two file
 // descriptors. All handlers of a worker together serve up to 65536 requests at once, and further ones get a 503. A
 // reload does not disturb requests. In an upgrade they stay in the old worker, and must end before its drain does.

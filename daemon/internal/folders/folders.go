@@ -62,6 +62,8 @@ func NewPolicy(c *config.Config, file string) *Policy {
 	secrets := append(c.SecretFiles(), "/proc", "/sys", "/dev", "/etc/shadow", "/etc/ssl/private")
 	if info, err := os.Stat(file); err == nil && !info.IsDir() {
 		secrets = append(secrets, filepath.Base(file))
+	} else if program, err := os.Executable(); err == nil { // the configuration is compiled into it
+		secrets = append(secrets, program)
 	}
 	for _, name := range secrets {
 		if !filepath.IsAbs(name) {
