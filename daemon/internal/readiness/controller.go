@@ -207,9 +207,10 @@ func (c *Controller) step(ctx context.Context, measure bool) bool {
 // withdrawn while it contacts the cluster.
 func (c *Controller) peers(view View) map[string]peer {
 	reports := gossip.ByMember(reportTopic.ReadCached(c.o.Cluster, &c.reports))
-	lost := map[string]bool{c.o.Node: true}
+	lost, unresponsive := map[string]bool{c.o.Node: true}, map[string]bool{}
 	for _, p := range c.o.Cluster.Peers() {
 		lost[p.Name] = p.Self || !p.State.Serves()
+		unresponsive[p.Name] = p.State == api.PeerUnresponsive
 	}
 	down, peers := c.o.Down(), map[string]peer{}
 	if !view.hasVIPs() { // no packet needs the tunnel
@@ -217,7 +218,8 @@ func (c *Controller) peers(view View) map[string]peer {
 	}
 	for _, m := range view.Members {
 		if !lost[m.Name] {
-			peers[m.Name] = peer{report: reports[m.Name], weighted: m.Weight > 0, down: slices.Contains(down, m.Address.Unmap())}
+			peers[m.Name] = peer{report: reports[m.Name], weighted: m.Weight > 0, unresponsive: unresponsive[m.Name],
+				down: slices.Contains(down, m.Address.Unmap())}
 		}
 	}
 	return peers

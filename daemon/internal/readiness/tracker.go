@@ -38,7 +38,7 @@ type State struct {
 	Trial int
 	// Unlinked is set if a peer reaches the clients and this node does not, even if too many have that fault for all to withdraw.
 	Unlinked bool
-	// Kept lists the VIPs that a withdrawn node still announces, because no node in service has them.
+	// Kept lists the VIPs that a withdrawn node still announces, because no node in service is sure to announce them.
 	Kept []netip.Addr
 	// LocalOnly: new connections stay on this node, because a member that has rows cannot take them.
 	LocalOnly      bool
@@ -58,9 +58,10 @@ type input struct {
 
 // peer is another member.
 type peer struct {
-	report   report
-	weighted bool // it has rows in the current epoch
-	down     bool // it does not reply to the heartbeats of this node
+	report       report
+	weighted     bool // it has rows in the current epoch
+	unresponsive bool // it serves, but does not answer gossip
+	down         bool // it does not reply to the heartbeats of this node
 }
 
 // result is the state of a check on this node.
@@ -335,9 +336,14 @@ func keepsConnections(own report, in input, serving, unreachable []string) bool 
 }
 
 // lackedBy returns the VIPs of this node that none of some peers can serve. A peer without a report has all.
+// An unresponsive one has none, because routers drop the routes of a stopped supervisor. For an excluded node, all peers
+// look like that, but their supervisors run.
 func lackedBy(in input, names []string) (vips []netip.Addr) {
 	for _, vip := range in.vips {
 		served := slices.ContainsFunc(names, func(name string) bool {
+			if in.peers[name].unresponsive && !in.excluded {
+				return false
+			}
 			theirs := in.peers[name].report.VIPs
 			_, has := slices.BinarySearchFunc(theirs, vip, netip.Addr.Compare)
 			return has || theirs == nil
