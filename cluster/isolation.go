@@ -4,33 +4,29 @@ import "github.com/cirque-lb/lb/internal/steering"
 
 // Heartbeats excuse a supervisor that has paused. One that runs and still answers no gossip, for example behind a firewall,
 // is isolated: it could never tell its peers that it drains or is broken. To such a node, its peers look isolated in turn.
-// So only a majority removes the others, and these withdraw when heartbeats show that. If no node reaches any other, all keep their rows.
+// So only a majority removes the others, and these withdraw when heartbeats show that. Without a majority, all keep their rows.
 
 // isolatedAfter is the number of rounds after which a peer is isolated.
 const isolatedAfter = 100
 
 func (e evidence) isIsolated() bool { return e.isolated >= isolatedAfter }
 
-// isMajority reports whether some peers, with or without this node, are most of the nodes that serve. In a tie, the half
-// with the first name wins.
+// isMajority reports whether some peers, with or without this node, are more than half of the nodes that run. An isolated
+// peer runs for as long as its kernel replies, so removing it makes no majority.
 func (v *view) isMajority(includes func(peer) bool, withSelf bool) bool {
-	first, hasFirst, count, all := v.self.Name, withSelf, 0, 1
+	count, all := 0, 1
 	if withSelf {
 		count++
 	}
 	for _, p := range v.peers {
-		if !p.pulse.Serving {
-			continue
+		if p.state.Serves() || p.isIsolated() && !p.pulse.Silent {
+			all++
 		}
-		all++
-		if includes(p) {
+		if p.state.Serves() && includes(p) {
 			count++
 		}
-		if p.Name < first {
-			first, hasFirst = p.Name, includes(p)
-		}
 	}
-	return 2*count > all || 2*count == all && hasFirst
+	return 2*count > all
 }
 
 // updateExcluded excludes this node once an isolated majority agrees on another view. That lasts for as long as the

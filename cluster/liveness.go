@@ -16,26 +16,31 @@ import (
 // its supervisor. When the heartbeats fail, the fault may be in the path from this node alone. So this node sends its
 // doubt to the peer and to a few witnesses, and the peer is dead only if none of them objects.
 const (
-	judgeEvery = 100 * time.Millisecond
-	deadAfter  = 8 // rounds of doubt without an objection; a node that pauses counts none
-	witnesses  = 3 // per round
-	maxDoubted = 8 // names in a message, which must fit into a datagram
+	judgeEvery   = 100 * time.Millisecond
+	deadAfter    = 8  // rounds of doubt without an objection; a node that pauses counts none
+	stalledAfter = 25 // the same if the event loops of an unresponsive peer stop; its supervisor would also wait for 3 s
+	witnesses    = 3  // per round
+	maxDoubted   = 8  // names in a message, which must fit into a datagram
 )
 
 // evidence is what this node knows about the life of a peer.
 type evidence struct {
-	reported api.PeerState  // by memberlist
-	watched  bool           // its heartbeats have succeeded at some time; if not, memberlist decides alone
-	beating  bool           // they succeeded in the last round
-	pulse    steering.Pulse // of the last round
-	excused  bool           // its supervisor has spoken since the heartbeats failed, and can withdraw the node itself
-	doubts   int            // rounds since the last good heartbeat or objection
-	isolated int            // rounds in a row in which its supervisor ran, but did not answer gossip
+	reported   api.PeerState  // by memberlist
+	watched    bool           // its heartbeats have succeeded at some time; if not, memberlist decides alone
+	beating    bool           // they succeeded in the last round
+	pulse      steering.Pulse // of the last round
+	excused    bool           // its supervisor has spoken since the heartbeats failed, and can withdraw the node itself
+	unattended bool           // it was unresponsive at its last good heartbeat
+	doubts     int            // rounds since the last good heartbeat or objection
+	isolated   int            // rounds in a row in which its supervisor ran, but did not answer gossip
 }
 
 // lost reports whether the heartbeats show that the peer is dead. If its kernel still replies, the host may only be short of
-// CPU time, so memberlist must agree.
+// CPU time, so memberlist must agree. If memberlist had given up before, its verdict adds nothing, and more time must pass.
 func (e evidence) lost() bool {
+	if e.unattended && !e.pulse.Silent && e.doubts < stalledAfter {
+		return false
+	}
 	return e.doubts >= deadAfter && (e.pulse.Silent || e.reported != api.PeerAlive)
 }
 
@@ -59,11 +64,14 @@ func (e evidence) afterRound(p steering.Pulse, inMajority bool) evidence {
 	} else if !e.isIsolated() {
 		e.isolated = 0
 	}
+	if p.Silent && !e.pulse.Silent { // a host that has stalled may crash next
+		e.excused = false
+	}
 	e.pulse, e.beating = p, p.Serving && !(e.isIsolated() && inMajority)
 	if e.beating {
-		e.watched, e.excused, e.doubts = true, false, 0
+		e.watched, e.excused, e.unattended, e.doubts = true, false, !gossips, 0
 	} else if e.watched && !(e.excused && gossips) {
-		e.doubts = min(e.doubts+1, deadAfter)
+		e.doubts = min(e.doubts+1, stalledAfter)
 	}
 	return e
 }

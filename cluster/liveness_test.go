@@ -25,6 +25,7 @@ type host struct {
 	*Cluster
 	serves     bool // its kernel replies, and its event loops run
 	supervised bool // its supervisor runs
+	lags       bool // its event loops pause, but its kernel replies
 	filtered   bool // it receives no gossip
 }
 
@@ -64,7 +65,7 @@ func (all *hosts) round() {
 		heartbeats := map[netip.Addr]steering.Pulse{}
 		for other, o := range all.byName {
 			replies := o.serves && all.linked(name, other)
-			heartbeats[self(other).Address] = steering.Pulse{Silent: !replies, Serving: replies, Supervised: replies && o.supervised, View: o.removed()}
+			heartbeats[self(other).Address] = steering.Pulse{Silent: !replies, Serving: replies && !o.lags, Supervised: replies && o.supervised, View: o.removed()}
 		}
 		for _, l := range h.judge(heartbeats) {
 			var d doubt
@@ -159,7 +160,7 @@ func TestHeartbeatsExcuseOnlyASupervisorThatDoesNotRun(t *testing.T) {
 		all.byName["c"].hear("b", api.PeerDead)
 		for round := range 10 * isolatedAfter {
 			all.round()
-			if got := a.peer("b").state; round < isolatedAfter && !got.Serves() || round > isolatedAfter+deadAfter && got != c.want {
+			if got := a.peer("b").state; round < isolatedAfter && !got.Serves() || round > isolatedAfter+stalledAfter && got != c.want {
 				t.Fatalf("%s: the node is %s in round %d", c.sentence, got, round)
 			}
 		}
@@ -175,7 +176,7 @@ func TestFilteredNodesLeaveTheServiceOnlyIfAMajorityRemains(t *testing.T) {
 	for _, c := range []struct {
 		nodes             int
 		filtered, leaving string
-	}{{3, "a", "a"}, {5, "be", "be"}, {4, "cd", "cd"}, {2, "a", "b"}, {3, "abc", ""}, {5, "abc", ""}} {
+	}{{3, "a", "a"}, {5, "be", "be"}, {4, "cd", ""}, {2, "a", ""}, {3, "abc", ""}, {5, "abc", ""}} {
 		all := newHosts(c.nodes)
 		all.round()
 		for _, phase := range [][2]string{{c.filtered, c.leaving}, {"", ""}} {
@@ -188,7 +189,8 @@ func TestFilteredNodesLeaveTheServiceOnlyIfAMajorityRemains(t *testing.T) {
 					judge.hear(name, api.PeerDead)
 				}
 			})
-			for range 2 * isolatedAfter {
+			for round := range 3 * isolatedAfter {
+				all.byName["b"].lags = round > 2*isolatedAfter && round < 2*isolatedAfter+stalledAfter
 				all.round()
 			}
 			all.eachOpinion(func(judge, h *host, name string) {
@@ -208,6 +210,34 @@ func TestAHostWhoseKernelRepliesIsDeadOnlyWhenMemberlistAgrees(t *testing.T) {
 	}
 	if before, after := e.verdict(), e.afterReport(api.PeerDead).verdict(); before != api.PeerAlive || after != api.PeerDead {
 		t.Errorf("the host is %s before the report, and %s after it", before, after)
+	}
+}
+
+func TestAnObjectionDuringAStallDoesNotExcuseALaterCrash(t *testing.T) {
+	e := evidence{reported: api.PeerAlive, watched: true}.afterRound(steering.Pulse{}, true).afterObjection(true)
+	for range deadAfter {
+		e = e.afterRound(steering.Pulse{Silent: true}, true)
+	}
+	if e.verdict() != api.PeerDead {
+		t.Errorf("the evidence is %+v", e)
+	}
+}
+
+// The node a was cut off for a moment, and has removed both others.
+func TestARemovedMemberReturnsAtOnceAndBringsBackAPausedOne(t *testing.T) {
+	for _, removed := range []string{"c", "c b"} {
+		w := newWorld()
+		w.do(t, "start a b c")
+		w.converge([]string{"a", "b", "c"})
+		w.views["c"].updatePeer(peer{Member: self("b"), ready: true, state: api.PeerUnresponsive, evidence: evidence{beating: true}})
+		for name := range strings.FieldsSeq(removed) {
+			w.find("a", name, api.PeerDead)
+		}
+		w.views["c"].merge(w.views["a"].epochs)
+		w.createEpochs("c")
+		if removal, got := w.views["a"].current(), w.views["c"].current(); len(removal.Members) == 3 || len(got.Members) != 3 {
+			t.Errorf("%s is followed by %s", describe(removal), describe(got))
+		}
 	}
 }
 

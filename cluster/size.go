@@ -56,7 +56,7 @@ func (v *view) joinDue(now time.Time) time.Time {
 	if v.unlisted.IsZero() {
 		v.unlisted = now
 	}
-	if v.hasUnresponsiveMember() {
+	if v.hasUnresponsiveMember() && !v.wasMember() {
 		return v.unlisted.Add(joinWait)
 	}
 	if len(v.peers) < promptMembers {
@@ -69,6 +69,14 @@ func (v *view) joinDue(now time.Time) time.Time {
 		}
 	}
 	return v.unlisted.Add(time.Duration(min(rank, maxJoinRank)) * removalStep)
+}
+
+// wasMember reports whether an earlier epoch lists this node since its last boot. The other members then know it already.
+func (v *view) wasMember() bool {
+	return slices.ContainsFunc(v.epochs, func(e steering.Epoch) bool {
+		i, listed := find(e.Members, v.self.Name)
+		return listed && e.Members[i].Boot == v.self.Boot
+	})
 }
 
 // hasUnresponsiveMember reports whether the live members keep one that gossip does not reach. It would not learn of a

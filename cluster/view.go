@@ -73,6 +73,11 @@ type peer struct {
 
 func (p peer) alive() bool { return p.state == api.PeerAlive }
 
+// isPaused reports whether the peer serves while its supervisor does not run. It cannot undo a wrong removal itself.
+func (p peer) isPaused() bool {
+	return p.state == api.PeerUnresponsive && p.beating && !p.pulse.Supervised
+}
+
 // unmet reports whether this process has no knowledge of its own about a peer from the state file.
 func (p peer) unmet() bool { return p.recalled && !p.lost() }
 
@@ -215,7 +220,7 @@ func (v *view) joined(members []steering.Member) []steering.Member {
 		}
 	}
 	for name, p := range v.peers {
-		if _, listed := set[name]; !listed && p.alive() && p.ready {
+		if _, listed := set[name]; !listed && (p.alive() || p.isPaused()) && p.ready {
 			set[name] = p.Member
 		}
 	}
