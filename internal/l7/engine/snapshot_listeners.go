@@ -1,6 +1,7 @@
 package engine
 
 import (
+	"crypto"
 	"crypto/tls"
 	"errors"
 	"fmt"
@@ -45,14 +46,18 @@ func (en *Engine) addCertificateSources(l *Listener) {
 		l.Secure.AskFirst(func(hello *tls.ClientHelloInfo) (c *tls.Certificate, err error) {
 			defer func() {
 				if r := recover(); r != nil {
-					err = en.Threads[0].ReportPanic(f.Name, "Certificate", r)
+					c, err = nil, en.Threads[0].ReportPanic(f.Name, "Certificate", r)
 				}
 			}()
 			c, err = f.Certificate(hello)
-			if err == nil && c != nil && (len(c.Certificate) == 0 || c.PrivateKey == nil) {
-				err = fmt.Errorf("filter %s returned a certificate without a chain or a key", f.Name)
+			if c == nil || err != nil {
+				return nil, UsableError(err)
 			}
-			return c, UsableError(err)
+			key, ok := c.PrivateKey.(crypto.Signer)
+			if !ok || len(c.Certificate) == 0 || key.Public() == nil { // a key that is a nil pointer panics here, where that is recovered
+				return nil, fmt.Errorf("filter %s returned a certificate without a chain or a key", f.Name)
+			}
+			return c, nil
 		})
 	}
 }
