@@ -262,3 +262,29 @@ func TestWhatAMiddlewareCannotHaveFailsLoudly(t *testing.T) {
 	equal(t, res.StatusCode, 500)
 	logged.expect(t, "is twice among the filters of")
 }
+
+func TestABackendThatRespondsEarlyGetsNoTruncatedUpload(t *testing.T) {
+	received := make(chan error, 1)
+	backend := httptest.NewUnstartedServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		w.Header().Set("Content-Length", "0")
+		w.(http.Flusher).Flush()
+		_, err := io.ReadAll(r.Body)
+		received <- err
+	}))
+	backend.Config.Protocols = new(http.Protocols)
+	backend.Config.Protocols.SetUnencryptedHTTP2(true)
+	backend.Start()
+	t.Cleanup(backend.Close)
+	returned := make(chan bool, 1)
+	p := start(t, fmt.Sprintf("routes: [ { filters: [f0], pool: a } ]\npools: { a: { protocol: http2, backends: [%q] } }", backend.Listener.Addr()),
+		around(func(w http.ResponseWriter, r *http.Request, next http.Handler) {
+			http.MaxBytesHandler(next, 100).ServeHTTP(w, r)
+			returned <- true
+		}))
+	c, _ := dial(t, p, "POST / HTTP/1.1\r\nHost: a\r\nTransfer-Encoding: chunked\r\n\r\n1\r\na\r\n")
+	<-returned
+	io.WriteString(c, "1\r\nb\r\n0\r\n\r\n")
+	if err := <-received; err == nil {
+		t.Error("the backend got the end of a body whose last part passed no middleware")
+	}
+}

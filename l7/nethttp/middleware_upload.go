@@ -138,7 +138,7 @@ func (u *upload) readWrapper(body io.Reader) {
 
 func (m *middleware) requestBody(s *l7.Session, p []byte, end bool) ([]byte, error) {
 	c := *m.calls.Of(s)
-	if c == nil || c.next.r == nil || c.upload.rejected || isClosed(c.released) {
+	if c == nil || c.next.r == nil || c.upload.rejected || isClosed(c.released) && !s.FromBackend() {
 		return nil, nil // the response is decided, and no backend waits for the rest
 	}
 	u := &c.upload
@@ -149,6 +149,9 @@ func (m *middleware) requestBody(s *l7.Session, p []byte, end bool) ([]byte, err
 	u.prefix = u.prefix[known:]
 	if u.output == nil {
 		return p, c.err()
+	}
+	if isClosed(c.released) && !u.ended { // the backend must not take a part of the body for the whole
+		return nil, c.fail(errUploadOutlasts)
 	}
 	produced, err := u.transform(s, newPiece(p[known:], end))
 	if err != nil {

@@ -23,6 +23,7 @@ var (
 	errStatus         = &misuse{"changed a status from or to 101, 204 or 304", wrapHandler}
 	errMethod         = &misuse{"changed a method from or to HEAD or CONNECT", wrapHandler}
 	errPicks          = &misuse{"set URL.Host, which selects no backend", "use a filter with a Pick phase"}
+	errUploadOutlasts = &misuse{"wraps a body that the backend still reads after an empty response", "take it off this route; MaxBody of a filter also limits bodies"}
 	errInterim        = &misuse{"wrote a status below 200", wrapHandler}
 	errHijack         = &misuse{"tried to hijack the connection", wrapHandler}
 	errTooMuch        = &misuse{"produced more than 8 MiB at once", wrapHandler}
