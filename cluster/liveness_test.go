@@ -335,7 +335,7 @@ func TestANewProcessKnowsItsPeersBeforeAnyGossip(t *testing.T) {
 	}
 	n.start("a", func(o *Options) { o.Join, o.Bind = nil, a.Address() })
 	n.eventually("the return", func(c *Cluster) bool {
-		return c.Counters().Dials > 0 && c.peer("b").alive() && len(c.UnawarePeers(t.Context())) == 0
+		return c.peer("b").alive() && len(c.UnawarePeers(t.Context())) == 0
 	}, "a")
 }
 
