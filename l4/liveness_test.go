@@ -214,7 +214,8 @@ func newFullLink(seed uint64) *fullLink {
 
 func (f *fullLink) WriteToUDPAddrPort(b []byte, to netip.AddrPort) (int, error) {
 	f.bytes += outerHeaders(to.Addr()) + len(b)
-	if f.random.Float64() >= f.loss && f.random.Float64() >= f.loss {
+	requestArrives := f.random.Float64() >= f.loss
+	if requestArrives && f.random.Float64() >= f.loss {
 		reply, due := slices.Clone(b), f.now+f.delay
 		reply[1] = heartbeatReply
 		f.replies[due] = append(f.replies[due], func() { f.receive(to.Addr(), reply) })

@@ -66,7 +66,8 @@ type stage struct {
 }
 
 func TestTheRowsOfTheGuidesHoldBesideTheirPeers(t *testing.T) {
-	s := stage{lbd: filepath.Join(testenv.Install(t, "lbd"), "lbd"), dir: t.TempDir(), ca: certtest.New("guides")}
+	dir := testenv.Install(t, "lbd") // workers must be able to read its folders
+	s := stage{lbd: filepath.Join(dir, "lbd"), dir: dir, ca: certtest.New("guides")}
 	if err := writeFiles(s.dir, s.ca); err != nil {
 		t.Fatal(err)
 	}
