@@ -133,7 +133,7 @@ func (x *Exchange) followPick(b *l7.Backend) {
 	}
 	pool := cmp.Or(x.history.fellBackFrom, x.Pool()) // the fallback may have other TLS settings
 	x.SetPool(pool)
-	switch member := pool.byAddress[b.Address]; {
+	switch member := pool.memberAt(b.Address); {
 	case member != nil && (b.ServerName == "" || member.Load.drained.Load()):
 		x.connect(member)
 	default:
@@ -272,28 +272,23 @@ func (x *Exchange) responseBodyPhases(p []byte, end bool) ([]byte, *l7.Error) {
 
 // FiltersResponseBody reports whether a filter may change the response's body.
 func (x *Exchange) FiltersResponseBody() bool {
-	for _, i := range x.chain.responseBody {
-		if i < x.turnaround && x.skipResponseBody>>i&1 == 0 {
-			return true
-		}
-	}
-	return false
+	return x.runsAny(x.chain.responseBody, x.skipResponseBody)
 }
 
 // filtersRequestBody reports whether a filter may change the request's body.
 func (x *Exchange) filtersRequestBody() bool {
-	for _, i := range x.chain.requestBody {
-		if i < x.turnaround && x.skipRequestBody>>i&1 == 0 {
-			return true
-		}
-	}
-	return false
+	return x.runsAny(x.chain.requestBody, x.skipRequestBody)
 }
 
 // changesLength reports whether one of these body phases runs and has not called KeepLength.
 func (x *Exchange) changesLength(phases []int, skip uint64, keep uint32) bool {
-	for _, i := range phases {
-		if i < x.turnaround && (skip|uint64(keep))>>i&1 == 0 {
+	return x.runsAny(phases, skip|uint64(keep))
+}
+
+// runsAny reports whether the request passes one of these filters, not counting those whose bit is set in except.
+func (x *Exchange) runsAny(filters []int, except uint64) bool {
+	for _, i := range filters {
+		if i < x.turnaround && except>>i&1 == 0 {
 			return true
 		}
 	}

@@ -3,6 +3,7 @@ package engine
 import (
 	"cmp"
 	"crypto/tls"
+	"sync"
 	"sync/atomic"
 	"unique"
 
@@ -19,14 +20,16 @@ import (
 type Pool struct {
 	l7.Pool
 
-	Config    *config.Pool
-	byAddress map[string]*Backend
-	Members   []*Backend // in the order of Pool.Backends
-	Index     int        // in Snapshot.Pools
+	Config  *config.Pool
+	Members []*Backend // in the order of Pool.Backends
+	Index   int        // in Snapshot.Pools
 	*poolState
 	selected      atomic.Pointer[[]*Backend] // poolView.Backends of the last view with this pool, for its queue
 	checkStatuses config.Statuses            // responses with these statuses show the health checks that a backend serves
 	secrets       [32]byte                   // digest of the files for TLS
+
+	indexOnce sync.Once
+	byAddress map[string]*Backend // see memberAt
 
 	// Unlisted backends have these settings.
 	settings    unique.Handle[endpointKey]
@@ -51,7 +54,6 @@ type Backend struct {
 	l7.Backend
 
 	Config   *config.Backend
-	Index    int // in Pool.Members; -1 if it is unlisted
 	Pool     *Pool
 	Endpoint *Endpoint
 	Load     *load
@@ -110,13 +112,21 @@ func (en *Engine) shareLimits(b *Backend) {
 
 // add appends a backend whose connections are those of e.
 func (p *Pool) add(c *config.Backend, e *Endpoint, l *load) *Backend {
-	b := &Backend{Backend: l7.Backend{Address: c.Address, PoolName: p.Name, Weight: c.Weight}, Config: c, Index: len(p.Members), Pool: p, Endpoint: e, Load: l}
-	if p.byAddress == nil {
-		p.byAddress = make(map[string]*Backend, len(p.Config.Backends))
-	}
-	p.byAddress[c.Address] = b
+	b := &Backend{Backend: l7.Backend{Address: c.Address, PoolName: p.Name, Weight: c.Weight}, Config: c, Pool: p, Endpoint: e, Load: l}
 	p.Members, p.Backends = append(p.Members, b), append(p.Backends, &b.Backend)
 	return b
+}
+
+// memberAt returns the member with an address, or nil. The first call builds the index, because discovery replaces large
+// pools often, and only Pick phases and upgrades look members up.
+func (p *Pool) memberAt(address string) *Backend {
+	p.indexOnce.Do(func() {
+		p.byAddress = make(map[string]*Backend, len(p.Members))
+		for _, b := range p.Members {
+			p.byAddress[b.Address] = b
+		}
+	})
+	return p.byAddress[address]
 }
 
 // member returns the backend of this configuration for one that a filter selected, which may belong to an earlier
@@ -131,7 +141,7 @@ func (s *Snapshot) Has(b *Backend) bool { return s.member(&b.Backend) != nil }
 // Backend returns the backend with an ID, or nil.
 func (s *Snapshot) Backend(id lb.BackendID) *Backend {
 	if p := s.ByName[id.Pool]; p != nil {
-		return p.byAddress[id.Address]
+		return p.memberAt(id.Address)
 	}
 	return nil
 }

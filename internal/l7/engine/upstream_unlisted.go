@@ -144,7 +144,7 @@ func (x *Exchange) connectNew(pool *Pool, key unlistedKey, c config.Backend) {
 	entry := &unlistedEntry{isName: c.Address != key.address}
 	entry.backend.Store(&Backend{
 		Backend: l7.Backend{Address: key.address, ServerName: key.serverName},
-		Config:  &c, Index: -1, Pool: pool, Endpoint: e, Load: new(load),
+		Config:  &c, Pool: pool, Endpoint: e, Load: new(load),
 	})
 	x.connect(x.Thread.Engine.unlisted.add(key, entry, x.Thread.Loop.Now()).backendIn(pool))
 }
@@ -154,7 +154,7 @@ func (x *Exchange) failPick(err error) {
 	x.Fail(&l7.Error{Status: 503, Reason: lb.NoHealthyBackend, Err: fmt.Errorf("the backend that a filter picked: %w", err)})
 }
 
-func (b *Backend) isUnlisted() bool { return b.Index < 0 }
+func (b *Backend) isUnlisted() bool { return b.PoolName == "" }
 
 // unlistedSessions is how many TLS sessions the unlisted backends of a pool keep for resumption.
 const unlistedSessions = 4096
