@@ -4,6 +4,7 @@ import (
 	"fmt"
 	"slices"
 	"strings"
+	"sync"
 	"time"
 
 	"github.com/cirque-lb/lb"
@@ -192,10 +193,10 @@ func backendProblems(c *config.Config, pools []admin.Pool, backends []admin.Back
 			byRole[p.Name] = true
 		}
 	}
-	picking := c.PickingPools()
+	picking := sync.OnceValue(c.PickingPools) // it reads all routes, and only an empty pool needs it
 	for _, p := range pools {
 		switch {
-		case p.Backends == 0 && picking[p.Name]:
+		case p.Backends == 0 && picking()[p.Name]:
 		case p.Backends == 0 && p.Discover != "":
 			all = append(all, api.Problem{Subject: "pool " + p.Name, Text: "is empty: " + p.Discover + " has no usable backend",
 				Do: "start or register a backend, or correct `discover` of the pool"})
