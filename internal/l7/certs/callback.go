@@ -3,6 +3,7 @@ package certs
 import (
 	"crypto/tls"
 	"net"
+	"slices"
 
 	"github.com/cirque-lb/lb/internal/l7/fairshare"
 	"github.com/cirque-lb/lb/internal/l7/tlsconn"
@@ -14,14 +15,26 @@ const maxCallbacks = 1024
 // AskFirst puts a program's source of certificates before the others; see l7.Filter.Certificate. Call it before the first
 // handshake.
 func (s *Server) AskFirst(get func(*tls.ClientHelloInfo) (*tls.Certificate, error)) {
-	next := s.config.GetCertificate
-	s.config.GetCertificate = func(hello *tls.ClientHelloInfo) (*tls.Certificate, error) {
+	s.sources = slices.Insert(s.sources, 0, get)
+}
+
+// certificateFor implements tls.Config.GetCertificate.
+func (s *Server) certificateFor(hello *tls.ClientHelloInfo) (*tls.Certificate, error) {
+	c, err := s.findCertificate(hello)
+	if wire, isTCP := hello.Conn.(*tlsconn.Wire); isTCP && c != nil {
+		c = wire.LimitSignature(c)
+	}
+	return c, err
+}
+
+func (s *Server) findCertificate(hello *tls.ClientHelloInfo) (*tls.Certificate, error) {
+	for _, get := range s.sources {
 		c, err := s.store.ask(get, hello)
 		if c != nil || err != nil {
 			return c, err
 		}
-		return next(hello)
 	}
+	return s.Names.GetCertificate(hello)
 }
 
 // ask calls a program. Meanwhile the handshake gives up its turn at the CPU, so that a slow database delays no other client.
@@ -41,9 +54,6 @@ func (st *Store) ask(get func(*tls.ClientHelloInfo) (*tls.Certificate, error), h
 		return get(hello)
 	}
 	wire.ReleaseSlot()
-	c, err := get(hello)
-	if err != nil {
-		return nil, err
-	}
-	return c, wire.AcquireSlot()
+	defer wire.AcquireSlot()
+	return get(hello)
 }

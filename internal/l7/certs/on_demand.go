@@ -122,21 +122,21 @@ func (r *requestedNames) wake() {
 
 // serverFor returns the TLS configuration for the server name of a client. If certificates are
 // obtained on demand, it waits for that of an unknown domain.
-func (s *Server) serverFor(w *tlsconn.Wire, serverName string) (*Server, error) {
+func (s *Server) serverFor(w *tlsconn.Wire, serverName string) *Server {
 	name := strings.ToLower(strings.TrimSuffix(serverName, "."))
 
 	if !s.onDemand || s.Names.find(name) != nil || !config.IsDomain(name) {
-		return s, nil
+		return s
 	}
 	p := s.store
 	cfg, _ := p.current(s.listener)
 	if d := cfg.ACME.OnDemand; d == nil || d.Ask == "" && !d.Lists(name) {
-		return s, nil
+		return s
 	}
 
 	entry := p.requested.begin(name, w.Owner, time.Now(), p.MaxWait)
 	if entry == nil {
-		return s, nil
+		return s
 	}
 	defer p.requested.end(entry)
 	w.ReleaseSlot()
@@ -156,7 +156,8 @@ func (s *Server) serverFor(w *tlsconn.Wire, serverName string) (*Server, error) 
 			waits = false
 		}
 	}
-	return s, w.AcquireSlot()
+	w.AcquireSlot()
+	return s
 }
 
 // current returns the running configuration and the TLS configuration of a listener in it, or nil.

@@ -72,17 +72,25 @@ func (st *Store) Commit(cfg *config.Config, listeners map[string]*Server) {
 	st.requested.wake()
 }
 
-// Fixed returns a configuration for a listener without certificate files.
-func Fixed(c *tls.Config) *Server { return &Server{config: c, ticketConfig: c} }
+// Fixed returns a configuration for the listener at which other nodes connect. They do not wait behind new clients.
+// c must have a GetConfigForClient.
+func Fixed(c *tls.Config) *Server {
+	get := c.GetConfigForClient
+	c.GetConfigForClient = func(hello *tls.ClientHelloInfo) (*tls.Config, error) {
+		hello.Conn.(*tlsconn.Wire).AcquireSlot()
+		return get(hello)
+	}
+	return &Server{config: c, ticketConfig: c}
+}
 
 // Accept starts a handshake, as tlsconn.Accept describes.
-func (s *Server) Accept(l *loop.Loop, gate *fairshare.Gate, raw *loop.Conn, takeOver bool, owner fairshare.Client, done func(error)) *tlsconn.Conn {
+func (s *Server) Accept(l *loop.Loop, gates *tlsconn.Gates, raw *loop.Conn, takeOver bool, owner fairshare.Client, done func(error)) *tlsconn.Conn {
 	var value any = s
 	if s.Names.hasAddresses {
 		local, _ := loop.LocalAddr(raw.FD()) // without it, the client gets the default certificate
 		value = addressed{s, local.Addr()}
 	}
-	return tlsconn.Accept(l, gate, raw, s.ticketConfig, takeOver, owner, value, done)
+	return tlsconn.Accept(l, gates, raw, s.ticketConfig, takeOver, owner, value, done)
 }
 
 // ConfigForQUIC returns a copy of the configuration for one handshake of HTTP/3.
@@ -107,6 +115,8 @@ type Server struct {
 	challenges   *Challenges   // of the CA; nil if no certificate comes from ACME
 	listener     string        // its name
 	onDemand     bool          // certificates are obtained for unknown domains
+
+	sources []func(*tls.ClientHelloInfo) (*tls.Certificate, error) // see AskFirst
 }
 
 // certificateNames finds the certificate for the server name (SNI) of a client. A name may
@@ -139,7 +149,7 @@ func (st *Store) buildServerTLS(c *config.ServerTLS, protocols []string, onDeman
 	names.noteAddresses(c.Certificates)
 	s := &Server{store: st, Names: names}
 	s.config = &tls.Config{
-		GetCertificate:              s.Names.GetCertificate,
+		GetCertificate:              s.certificateFor,
 		NextProtos:                  protocols,
 		MinVersion:                  tls.VersionTLS12,
 		DynamicRecordSizingDisabled: true, // each write is one record
@@ -347,12 +357,14 @@ func (t *ticketKeys) configFor(domain [32]byte) *tls.Config {
 	b := &tls.Config{GetConfigForClient: func(h *tls.ClientHelloInfo) (*tls.Config, error) {
 		w := h.Conn.(*tlsconn.Wire)
 		w.NoteServerName(h.ServerName)
+		if err := w.Admit(h); err != nil {
+			return nil, err
+		}
 		s := serverOf(w)
 		if c := s.challenges.configFor(h); c != nil {
 			return c, nil
 		}
-		s, err := s.serverFor(w, h.ServerName)
-		return s.config, err
+		return s.serverFor(w, h.ServerName).config, nil
 	}}
 	if len(t.keys) > 0 {
 		b.SetSessionTicketKeys(deriveKeys(t.keys, domain))

@@ -52,7 +52,7 @@ type Engine struct {
 	poolWaiters  atomic.Int64   // in the queues of all pools
 	Memory       memlimit.Watcher
 	Bans         Bans
-	Handshakes   *fairshare.Gate
+	Handshakes   *tlsconn.Gates
 	Certificates certs.Store
 	Blocking     fairshare.Counter    // phases of filters that run off the loops
 	Delayed      fairshare.Counter    // requests that wait for Session.Delay
@@ -90,7 +90,7 @@ func New(o Options) (*Engine, error) {
 	p := &Engine{
 		options: o, Log: o.Log,
 		endpoints: map[endpointKey]*Endpoint{}, Loads: map[lb.BackendID]*load{}, pools: map[string]*poolState{}, filterTimes: map[string]*telemetry.PhaseTimes{},
-		slowStarts: slowStarts{}, Handshakes: tlsconn.NewHandshakeGate(), attempts: make(attemptBatches, o.Threads),
+		slowStarts: slowStarts{}, Handshakes: tlsconn.NewGates(o.Threads), attempts: make(attemptBatches, o.Threads),
 	}
 	if err := p.openLimits(o.Limits); err != nil {
 		return nil, err

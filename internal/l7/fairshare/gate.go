@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"sync"
+	"time"
 )
 
 // ErrFull reports that a Gate has too many waiters, and that no client has more of them.
@@ -15,8 +16,24 @@ type Gate struct {
 
 	mu      sync.Mutex
 	used    int
-	waiting Queue[chan error]
+	waiting Queue[waiter]
+
+	isStanding bool      // a waiter has needed standingAfter, and the queue has not been empty since
+	since      time.Time // when the current shortWait began
+	served     int       // waiters that have got a slot in that period
+	lastServed int       // the same for the period before
 }
+
+type waiter struct {
+	result chan error
+	since  time.Time
+}
+
+// As in CoDel (RFC 8289), a queue may absorb a burst, but one that stands only adds delay.
+const (
+	standingAfter = time.Second
+	shortWait     = 500 * time.Millisecond
+)
 
 // NewGate returns a gate with a number of slots, for which at most maxWaiting callers wait.
 func NewGate(slots, maxWaiting int) *Gate { return &Gate{slots: slots, maxWaiting: maxWaiting} }
@@ -30,13 +47,13 @@ func (g *Gate) Acquire(ctx context.Context, c Client) error {
 		g.mu.Unlock()
 		return nil
 	}
-	own, dropped := g.waiting.Add(make(chan error, 1), c, g.maxWaiting)
+	own, dropped := g.waiting.Add(waiter{make(chan error, 1), time.Now()}, c, g.maxWaiting)
 	if dropped != nil {
-		dropped.Value <- ErrFull
+		dropped.Value.result <- ErrFull
 	}
 	g.mu.Unlock()
 	select {
-	case err := <-own.Value:
+	case err := <-own.Value.result:
 		return err
 	case <-ctx.Done():
 	}
@@ -44,22 +61,49 @@ func (g *Gate) Acquire(ctx context.Context, c Client) error {
 	defer g.mu.Unlock()
 	g.waiting.Remove(own)
 	select {
-	case err := <-own.Value: // it arrived meanwhile
+	case err := <-own.Value.result: // it arrived meanwhile
 		return err
 	default:
 		return ctx.Err()
 	}
 }
 
+// TryAcquire takes a slot if one is free. If it returns true, call Release.
+func (g *Gate) TryAcquire() bool {
+	g.mu.Lock()
+	defer g.mu.Unlock()
+	if g.used == g.slots {
+		return false
+	}
+	g.used++
+	return true
+}
+
+// IsCongested reports whether c should give up instead of waiting: the gate has been overloaded for a second, and
+// c would wait for over half a second. The waiters of another client count as one, because clients take turns.
+func (g *Gate) IsCongested(c Client) bool {
+	g.mu.Lock()
+	defer g.mu.Unlock()
+	return g.isStanding && g.waiting.Networks()+g.waiting.LenOf(c.Network) > max(g.served, g.lastServed)
+}
+
 // Release passes a slot to the next waiter.
 func (g *Gate) Release() {
 	g.mu.Lock()
 	defer g.mu.Unlock()
-	if next := g.waiting.Pop(0); next != nil {
-		next.Value <- nil
-	} else {
+	next := g.waiting.Pop(0)
+	if next == nil {
 		g.used--
+		g.isStanding = false
+		return
 	}
+	now := time.Now()
+	if now.Sub(g.since) >= shortWait {
+		g.since, g.lastServed, g.served = now, g.served, 0
+	}
+	g.served++
+	g.isStanding = g.isStanding || now.Sub(next.Value.since) >= standingAfter
+	next.Value.result <- nil
 }
 
 // Load returns the number of slots in use, and that of waiters.

@@ -127,6 +127,14 @@ func (q *Queue[T]) Remove(e *Entry[T]) {
 // Len returns the number of entries.
 func (q *Queue[T]) Len() int { return q.root.entries }
 
+// LenOf returns the number of entries that a network has.
+func (q *Queue[T]) LenOf(network netip.Addr) int {
+	if n := q.networks[network]; n != nil {
+		return n.entries
+	}
+	return 0
+}
+
 // Networks returns the number of networks with entries.
 func (q *Queue[T]) Networks() int { return len(q.networks) }
 

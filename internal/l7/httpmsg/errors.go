@@ -7,7 +7,6 @@ import (
 
 	"github.com/cirque-lb/lb"
 	"github.com/cirque-lb/lb/internal/l7/h1"
-	"github.com/cirque-lb/lb/internal/l7/tlsconn"
 	"github.com/cirque-lb/lb/l7"
 )
 
@@ -74,11 +73,7 @@ func DialError(err error) *l7.Error {
 	return &l7.Error{Status: 502, Source: l7.FromUpstream, Reason: lb.ConnectFailed, Err: err, Failure: l7.FailedConnect}
 }
 
-// TLSError returns the error of an attempt whose handshake failed. If the proxy has too
-// many handshakes in progress, the backend is not at fault.
+// TLSError returns the error of an attempt whose handshake failed.
 func TLSError(err error) *l7.Error {
-	if errors.Is(err, tlsconn.ErrTooManyHandshakes) {
-		return &l7.Error{Status: 503, Reason: lb.Overload, Err: err}
-	}
 	return &l7.Error{Status: 502, Source: l7.FromUpstream, Reason: lb.UpstreamTLS, Err: err, Failure: l7.FailedConnect}
 }

@@ -2,85 +2,108 @@ package proxy
 
 import (
 	"crypto/tls"
-	"net"
-	"runtime"
+	"io"
+	"net/http"
+	"net/http/httptest"
+	"strings"
 	"testing"
 	"time"
 
 	"github.com/cirque-lb/lb/internal/l7/fairshare"
-	"github.com/cirque-lb/lb/internal/l7/server"
 	"github.com/cirque-lb/lb/internal/l7/tlsconn"
 	"github.com/cirque-lb/lb/internal/testing/poll"
 )
 
-// fillLimiter occupies every slot of the limiter and fills its queue, as one client.
-func fillLimiter(l *lab, c fairshare.Client) (waiting chan error) {
-	g := l.proxy.engine.Handshakes
-	for range 2 * runtime.NumCPU() {
-		g.Acquire(l.t.Context(), c)
+// holdGate takes every slot for new clients, until release is called.
+func holdGate(l *lab) (release func()) {
+	gate, held := l.proxy.engine.Handshakes.Full, 0
+	l.await(func() bool { return usedSlots(l) == 0 })
+	for gate.TryAcquire() {
+		held++
 	}
-	waiting = make(chan error, tlsconn.MaxWaitingHandshakes)
-	for range tlsconn.MaxWaitingHandshakes {
-		go func() { waiting <- g.Acquire(l.t.Context(), c) }()
+	return func() {
+		for range held {
+			gate.Release()
+		}
 	}
-	l.await(func() bool { _, n := g.Load(); return n == tlsconn.MaxWaitingHandshakes })
-	return waiting
 }
 
-func usedSlots(l *lab) int {
-	used, _ := l.proxy.engine.Handshakes.Load()
-	return used
+func usedSlots(l *lab) (sum int) {
+	g := l.proxy.engine.Handshakes
+	for _, gate := range []*fairshare.Gate{g.Full, g.Resumed, g.Begun} {
+		used, _ := gate.Load()
+		sum += used
+	}
+	return sum
+}
+
+func awaitWaitingHandshakes(l *lab, want int) {
+	l.await(func() bool { _, n := l.proxy.engine.Handshakes.Full.Load(); return n == want })
 }
 
 func TestTheHandshakesOfOneClientDoNotLockOthersOut(t *testing.T) {
 	t.Parallel()
 	a := newAuthority("ca")
 	l := startLabTLS(t, a, labOptions{}, listenerTLS("", startOrigin(t, respondWith(ok)).addr))
-	waiting := fillLimiter(l, fairshare.Client{})
-	go func() {
-		<-waiting // preempted
-		for range tlsconn.MaxWaitingHandshakes - 1 {
-			l.proxy.engine.Handshakes.Release()
-			<-waiting
-		}
-		l.proxy.engine.Handshakes.Release()
-	}()
+	gate, release := l.proxy.engine.Handshakes.Full, holdGate(l)
+	for range tlsconn.MaxWaitingHandshakes {
+		go func() {
+			if err := gate.Acquire(t.Context(), fairshare.Client{}); err == fairshare.ErrFull {
+				release() // two slots: one for each client
+			}
+		}()
+	}
+	awaitWaitingHandshakes(l, tlsconn.MaxWaitingHandshakes)
 	p, _ := l.dialTLS(&tls.Config{RootCAs: a.Pool(), ServerName: "a.example"})
 	p.get("/").want(t, "200", "ok")
 }
 
-// A handshake releases its slot while it waits for its peer. If it does not get another
-// one, it must not release a slot again: that one would belong to another handshake, which
-// would block forever.
-func TestRejectedHandshakesUseNoSlot(t *testing.T) {
+func TestOnlyNewClientsWaitBehindACrowd(t *testing.T) {
 	t.Parallel()
-	l := startLabTLS(t, newAuthority("ca"), labOptions{}, listenerTLS("", closedPort(t)))
-	c := l.dial().send("\x16")
-	for waits := false; !waits; { // until the handshake has read the first bytes
-		runOnLoop(l, func() {
-			l.proxy.server.Threads[0].Clients.Each(func(c server.ClientConn) {
-				if s, ok := c.(*server.HandshakeConn); ok && !s.Raw.HasInput() {
-					s.Transport.Wire.Mu.Lock()
-					defer s.Transport.Wire.Mu.Unlock()
-					waits = len(s.Transport.Wire.Input) == 0
-				}
-			})
+	for _, version := range []uint16{tls.VersionTLS12, tls.VersionTLS13} {
+		t.Run(tls.VersionName(version), func(t *testing.T) {
+			t.Parallel()
+			a := newAuthority("ca")
+			backend := httptest.NewTLSServer(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) { io.WriteString(w, "ok") }))
+			defer backend.Close()
+			text := strings.Replace(listenerTLS("", backend.Listener.Addr().String()), "backends:", "tls: { insecure: true }, backends:", 1)
+			l := startLabTLS(t, a, labOptions{}, text)
+			c := &tls.Config{RootCAs: a.Pool(), ServerName: "a.example", MaxVersion: version, ClientSessionCache: tls.NewLRUClientSessionCache(1)}
+
+			// The crowd arrives in the middle of this handshake. The backend's handshake follows it.
+			c.VerifyConnection = func(tls.ConnectionState) error { holdGate(l); return nil }
+			begun, _ := l.dialTLS(c)
+			begun.get("/").want(t, "200", "ok")
+
+			c.VerifyConnection = nil
+			resumed, _ := l.dialTLS(c)
+			resumed.get("/").want(t, "200", "ok")
+
+			// After a change of the keys, the ticket is useless and must not pass the queue.
+			if err := l.proxy.SetTicketKeys([][32]byte{{1}}); err != nil {
+				t.Fatal(err)
+			}
+			if err := tls.Client(l.dial().Conn, c).Handshake(); err == nil {
+				t.Error("a client got a signature without a slot")
+			}
+			l.await(func() bool { return handshakeFailures(l)["overload"] == 1 })
 		})
 	}
-	l.await(func() bool { return usedSlots(l) == 0 })
-	waiting := fillLimiter(l, fairshare.Of(c.LocalAddr().(*net.TCPAddr).AddrPort()))
-	c.send("\x03\x01\x00\x05")
-	for deadline := time.Now().Add(patience); handshakeFailures(l)["overload"] == 0; {
-		if time.Now().After(deadline) {
-			t.Fatalf("got %v", handshakeFailures(l))
-		}
-	}
-	for range tlsconn.MaxWaitingHandshakes {
-		l.proxy.engine.Handshakes.Release()
-		<-waiting
-	}
-	if used := usedSlots(l); used != 2*runtime.NumCPU() {
-		t.Errorf("%d places are taken, want %d", used, 2*runtime.NumCPU())
+}
+
+func TestAClientThatHasLeftCostsNoSignature(t *testing.T) {
+	t.Parallel()
+	l := startLabTLS(t, newAuthority("ca"), labOptions{}, listenerTLS("", closedPort(t)))
+	release := holdGate(l)
+	c := l.dial()
+	go tls.Client(c.Conn, &tls.Config{ServerName: "a.example"}).Handshake()
+	awaitWaitingHandshakes(l, 1)
+	c.Close()
+	l.await(func() bool { return handshakeFailures(l)["client_abort"] == 1 })
+	awaitWaitingHandshakes(l, 0)
+	release()
+	if used := usedSlots(l); used != 0 {
+		t.Errorf("%d slots are in use", used)
 	}
 }
 

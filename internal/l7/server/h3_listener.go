@@ -118,6 +118,9 @@ func (a *listenerH3) configFor(hello *tls.ClientHelloInfo) (*tls.Config, error) 
 	if l == nil || l.Secure == nil {
 		return nil, errListenerGone
 	}
+	if !tlsconn.MayResume(hello) && a.thread.H3.Signing.IsCongested(ownerOf(hello)) { // before the key exchange
+		return nil, tlsconn.ErrTooManyHandshakes
+	}
 	c := l.Secure.ConfigForQUIC()
 	limitSignatures(c, a.thread.H3.Signing)
 	return c, nil

@@ -8,6 +8,7 @@ import (
 	"net"
 
 	"github.com/cirque-lb/lb/internal/l7/fairshare"
+	"github.com/cirque-lb/lb/internal/l7/tlsconn"
 )
 
 // limitSignatures makes the handshakes of a configuration compute their signatures while they hold a
@@ -23,20 +24,25 @@ func limitSignatures(c *tls.Config, slots *fairshare.Gate) {
 		}
 		limited := *found
 		if signer, ok := found.PrivateKey.(crypto.Signer); ok {
-			limited.PrivateKey = limitedSigner{signer, slots, fairshare.Of(hello.Conn.RemoteAddr().(*net.UDPAddr).AddrPort())}
+			limited.PrivateKey = limitedSigner{signer, slots, ownerOf(hello), hello.Context()}
 		}
 		return &limited, nil
 	}
 }
 
+func ownerOf(hello *tls.ClientHelloInfo) fairshare.Client {
+	return fairshare.Of(hello.Conn.RemoteAddr().(*net.UDPAddr).AddrPort())
+}
+
 type limitedSigner struct {
 	crypto.Signer
-	slots *fairshare.Gate
-	owner fairshare.Client
+	slots     *fairshare.Gate
+	owner     fairshare.Client
+	handshake context.Context
 }
 
 func (s limitedSigner) Sign(random io.Reader, digest []byte, o crypto.SignerOpts) ([]byte, error) {
-	if err := s.slots.Acquire(context.Background(), s.owner); err != nil {
+	if err := tlsconn.AwaitSlot(s.handshake, s.slots, s.owner); err != nil {
 		return nil, err
 	}
 	defer s.slots.Release()

@@ -61,6 +61,7 @@ func failureReason(err error) string {
 
 // untypedFailures are the errors of crypto/tls that have only a text.
 var untypedFailures = []struct{ text, reason string }{
+	{tlsconn.ErrTooManyHandshakes.Error(), string(lb.Overload)}, // from a signer of QUIC
 	{"didn't provide a certificate", "certificate"},
 	{"no certificates configured", "server_name"}, // strict_sni
 	{"unsupported versions", "version"},

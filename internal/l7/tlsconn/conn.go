@@ -72,15 +72,15 @@ const recordSize = tlsrecord.MaxPlaintext
 
 var _ loop.Transport = (*Conn)(nil)
 
-// Accept starts the handshake of a server on a connected raw. It computes only while gate has a slot for owner.
-// The callbacks of config find value in the Wire that is their ClientHelloInfo.Conn. done runs on the loop, never from
+// Accept starts the handshake of a server on a connected raw. The callbacks of config must use Wire.Admit and Wire.LimitSignature.
+// They find value in the Wire that is their ClientHelloInfo.Conn. done runs on the loop, never from
 // within this call, and not if the connection is closed before. The caller sets the user.
 //
 // takeOver permits the record layer. Session tickets then use the keys in config, even if its
 // GetConfigForClient returns other keys.
-func Accept(l *loop.Loop, gate *fairshare.Gate, raw *loop.Conn, config *tls.Config, takeOver bool, owner fairshare.Client, value any,
+func Accept(l *loop.Loop, gates *Gates, raw *loop.Conn, config *tls.Config, takeOver bool, owner fairshare.Client, value any,
 	done func(error)) *Conn {
-	c := newConn(l, gate, raw, done)
+	c := newConn(l, gates, raw, done)
 	c.Wire.Owner, c.Wire.Value, c.Wire.isServer = owner, value, true
 	if takeOver {
 		c.Wire.capture, c.Wire.config, config = new(tlsrecord.Capture), config, capturing
@@ -106,8 +106,8 @@ var capturing = &tls.Config{GetConfigForClient: func(hello *tls.ClientHelloInfo)
 }}
 
 // Dial is Accept for a client.
-func Dial(l *loop.Loop, gate *fairshare.Gate, raw *loop.Conn, config *tls.Config, takeOver bool, done func(error)) *Conn {
-	c := newConn(l, gate, raw, done)
+func Dial(l *loop.Loop, gates *Gates, raw *loop.Conn, config *tls.Config, takeOver bool, done func(error)) *Conn {
+	c := newConn(l, gates, raw, done)
 	if takeOver {
 		c.Wire.capture = new(tlsrecord.Capture)
 		config = c.Wire.capture.Client(config)
@@ -120,10 +120,10 @@ func Dial(l *loop.Loop, gate *fairshare.Gate, raw *loop.Conn, config *tls.Config
 	return c
 }
 
-func newConn(l *loop.Loop, gate *fairshare.Gate, raw *loop.Conn, done func(error)) *Conn {
+func newConn(l *loop.Loop, gates *Gates, raw *loop.Conn, done func(error)) *Conn {
 	c := &Conn{raw: raw, loop: l, Wire: new(Wire), onHandshake: done}
 	c.Wire.init(c)
-	c.Wire.limiter = gate
+	c.Wire.gates = gates
 	raw.SetUser(c)
 	return c
 }
@@ -134,13 +134,13 @@ func (c *Conn) Protocol() string { return c.State().NegotiatedProtocol }
 // handshake runs on its own goroutine until the handshake ends, fails or is interrupted by
 // a timeout or Close.
 func (c *Conn) handshake(ctx context.Context) {
-	err := c.Wire.AcquireSlot()
-	if err == nil {
-		err = c.conn.HandshakeContext(ctx)
+	if !c.Wire.isServer {
+		c.Wire.AcquireSlot()
 	}
+	err := c.conn.HandshakeContext(ctx)
 	c.Wire.ReleaseSlot()
 	if err != nil {
-		err = c.Wire.trueCause(err)
+		err = cmp.Or(c.Wire.rejected, c.Wire.trueCause(err))
 	}
 	c.loop.Post(func() { c.handshakeDone(err) })
 }

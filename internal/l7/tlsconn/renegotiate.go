@@ -70,13 +70,11 @@ func (c *Conn) renegotiate() {
 	c.state, c.renegotiation, c.Wire.open, c.Wire.renegotiated = tlsRenegotiating, nil, false, false
 	c.feedHandshake(first)
 	go func() {
-		early, n := make([]byte, recordSize), 0
-		err := c.Wire.AcquireSlot()
-		if err == nil {
-			n, err = c.conn.Read(early)
-		}
+		early := make([]byte, recordSize)
+		c.Wire.AcquireSlot()
+		n, _ := c.conn.Read(early) // the next read repeats an error
 		c.Wire.ReleaseSlot()
-		c.loop.Post(func() { c.renegotiated(early[:n], err) })
+		c.loop.Post(func() { c.renegotiated(early[:n]) })
 	}()
 }
 
@@ -91,17 +89,13 @@ func (c *Conn) feedHandshake(p []byte) {
 
 // renegotiated handles the end of renegotiate on the loop. early is data that was read
 // after the handshake. An error of the handshake is reported by the next Read.
-func (c *Conn) renegotiated(early []byte, err error) {
+func (c *Conn) renegotiated(early []byte) {
 	if c.state == tlsClosed {
 		return
 	}
 	c.Wire.flush()
 	c.Wire.open = true
 	c.state = tlsOpen
-	if err == ErrTooManyHandshakes {
-		c.endInput(err)
-		return
-	}
 	c.readAhead = early
 	c.flushPlaintext()
 	c.resumeRaw()

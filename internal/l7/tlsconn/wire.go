@@ -3,9 +3,7 @@ package tlsconn
 import (
 	"context"
 	"crypto/tls"
-	"errors"
 	"net"
-	"runtime"
 	"sync"
 	"time"
 
@@ -19,12 +17,16 @@ import (
 // recover from an error of a write.
 type Wire struct {
 	conn     *Conn
-	limiter  *fairshare.Gate // used by the handshake's goroutine only, like hasSlot
-	hasSlot  bool
 	isServer bool
 	Value    any                // of Accept
 	Owner    fairshare.Client   // zero for a backend
 	cancel   context.CancelFunc // ends the context of a server's callbacks; nil after the handshake
+
+	// Only the handshake's goroutine uses these.
+	gates      *Gates
+	slot       *fairshare.Gate // the gate at which it holds a slot, or nil
+	admittedBy *fairshare.Gate // nil until Admit
+	rejected   error           // why a gate has ended it; crypto/tls keeps only the text of a signer's error
 
 	capture  *tlsrecord.Capture // nil after the handshake, and if the record layer is off
 	config   *tls.Config        // of Accept, see capturing
@@ -44,6 +46,7 @@ type Wire struct {
 
 	Mu           sync.Mutex // guards input, output, readErr and socketPaused during the handshake
 	ready        sync.Cond  // input or readErr changed
+	stopWaiting  func()     // ends the wait at a gate; may be nil
 	socketPaused bool       // until input is read
 	renegotiated bool       // the backend has finished its part of a renegotiation: reads do not block
 	flushQueued  bool       // flushHandshake is posted to the loop
@@ -101,11 +104,10 @@ func (w *Wire) readHandshake(p []byte) (int, error) {
 			w.ready.Wait()
 		}
 		w.Mu.Unlock()
-		err := w.AcquireSlot()
-		w.Mu.Lock()
-		if err != nil {
-			return 0, err
+		if !w.isServer || w.admittedBy != nil { // parsing a ClientHello needs no slot
+			w.AcquireSlot()
 		}
+		w.Mu.Lock()
 	}
 	if len(w.Input) == 0 {
 		if w.readErr == nil {
@@ -127,21 +129,6 @@ func (w *Wire) readHandshake(p []byte) (int, error) {
 		}
 	}
 	return n, nil
-}
-
-// AcquireSlot waits for a slot of the limiter. ReleaseSlot releases it if it is held.
-func (w *Wire) AcquireSlot() error {
-	if w.hasSlot = w.limiter.Acquire(context.Background(), w.Owner) == nil; !w.hasSlot {
-		return ErrTooManyHandshakes
-	}
-	return nil
-}
-
-func (w *Wire) ReleaseSlot() {
-	if w.hasSlot {
-		w.hasSlot = false
-		w.limiter.Release()
-	}
 }
 
 // queueFlush makes the loop send what the handshake wrote.
@@ -229,6 +216,9 @@ func (w *Wire) failReads(err error) {
 	if w.readErr == nil {
 		w.readErr = err
 	}
+	if w.stopWaiting != nil {
+		w.stopWaiting()
+	}
 	w.ready.Signal()
 }
 
@@ -256,18 +246,6 @@ type memoryAddr struct{}
 
 func (memoryAddr) Network() string { return "memory" }
 func (memoryAddr) String() string  { return "memory" }
-
-// NewHandshakeGate returns the gate that bounds how many handshakes compute at the same time, and
-// how many wait for that. Handshakes that wait for their peer do not count.
-func NewHandshakeGate() *fairshare.Gate {
-	return fairshare.NewGate(2*runtime.NumCPU(), MaxWaitingHandshakes)
-}
-
-// MaxWaitingHandshakes is how many handshakes may wait for a slot. Then one of the client with the
-// most is rejected.
-const MaxWaitingHandshakes = 512
-
-var ErrTooManyHandshakes = errors.New("too many TLS handshakes at the same time")
 
 // crypto/tls sends the session ticket of TLS 1.3 with the handshake. A client that only writes, such
 // as a log shipper, never reads it. The kernel of that client then closes the socket with an RST, and

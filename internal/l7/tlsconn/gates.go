@@ -1,0 +1,149 @@
+package tlsconn
+
+import (
+	"context"
+	"crypto"
+	"crypto/tls"
+	"errors"
+	"io"
+	"math"
+	"slices"
+	"time"
+
+	"github.com/cirque-lb/lb/internal/l7/fairshare"
+)
+
+// Gates bounds the handshakes of a worker that compute at the same time. A handshake holds a slot only while it computes,
+// and not while it waits for its peer.
+//
+// When more clients come than the CPUs can serve, the worker must reject them before it has worked for them. So each kind of
+// work has its own gate, and a crowd of new clients fills only the first one.
+type Gates struct {
+	Full    *fairshare.Gate // new clients, from their ClientHello to the signature
+	Resumed *fairshare.Gate // clients that may resume a session, until it turns out that they need a signature
+	Begun   *fairshare.Gate // later steps, and handshakes with backends; it rejects nobody
+}
+
+const (
+	// MaxWaitingHandshakes is how many new clients may wait at a gate. Beyond that, the client with the most loses one.
+	MaxWaitingHandshakes = 1024
+	// maxGateWait is how long they may wait.
+	maxGateWait = 3 * time.Second
+)
+
+// ErrTooManyHandshakes rejects a client for which the worker has no CPU time.
+var ErrTooManyHandshakes = errors.New("too many TLS handshakes at the same time")
+
+// NewGates returns the gates of a worker with this number of event loops.
+func NewGates(threads int) *Gates {
+	return &Gates{
+		Full:    fairshare.NewGate(threads+1, MaxWaitingHandshakes),
+		Resumed: fairshare.NewGate(threads+1, MaxWaitingHandshakes),
+		Begun:   fairshare.NewGate(threads+1, math.MaxInt), // the limits of connections bound it
+	}
+}
+
+// Extensions of a ClientHello (RFC 5077, section 3.2; RFC 8446, section 4.2.11).
+const sessionTicket, preSharedKey = 35, 41
+
+// MayResume reports whether a handshake might need no signature. With TLS 1.2, crypto/tls does not show whether
+// the extension has a ticket, but that version does little work before its signature.
+func MayResume(hello *tls.ClientHelloInfo) bool {
+	if slices.Contains(hello.SupportedVersions, tls.VersionTLS13) {
+		return slices.Contains(hello.Extensions, preSharedKey)
+	}
+	return slices.Contains(hello.Extensions, sessionTicket)
+}
+
+// AwaitSlot waits at a gate for up to 3 s, or until ctx ends. It returns nil or ErrTooManyHandshakes.
+func AwaitSlot(ctx context.Context, gate *fairshare.Gate, owner fairshare.Client) error {
+	ctx, cancel := context.WithTimeout(ctx, maxGateWait)
+	defer cancel()
+	if gate.Acquire(ctx, owner) != nil {
+		return ErrTooManyHandshakes
+	}
+	return nil
+}
+
+// Admit waits until the worker has time for a new client, or rejects it. The server's GetConfigForClient must call it,
+// because that is the last step before the key exchange.
+func (w *Wire) Admit(hello *tls.ClientHelloInfo) error {
+	if MayResume(hello) {
+		return w.enter(w.gates.Resumed)
+	}
+	return w.enter(w.gates.Full)
+}
+
+// enter takes a slot of the gate Full or Resumed. It fails if the client has left.
+func (w *Wire) enter(gate *fairshare.Gate) error {
+	if w.slot != gate {
+		w.ReleaseSlot()
+		w.rejected = w.queueAt(gate)
+	}
+	w.Mu.Lock()
+	defer w.Mu.Unlock()
+	if w.readErr != nil {
+		w.rejected = w.readErr
+	}
+	return w.rejected
+}
+
+func (w *Wire) queueAt(gate *fairshare.Gate) error {
+	if !gate.TryAcquire() {
+		if w.admittedBy != gate && gate.IsCongested(w.Owner) {
+			return ErrTooManyHandshakes
+		}
+		ctx, cancel := context.WithCancel(context.Background())
+		defer cancel()
+		w.Mu.Lock()
+		w.stopWaiting = cancel
+		if w.readErr != nil {
+			cancel()
+		}
+		w.Mu.Unlock()
+		if err := AwaitSlot(ctx, gate, w.Owner); err != nil {
+			return err
+		}
+	}
+	w.slot, w.admittedBy = gate, gate
+	return nil
+}
+
+// AcquireSlot waits until a handshake that has begun may continue.
+func (w *Wire) AcquireSlot() {
+	_ = w.gates.Begun.Acquire(context.Background(), w.Owner) // neither the queue nor the context has a bound
+	w.slot = w.gates.Begun
+}
+
+// ReleaseSlot lets another handshake compute, if this one holds a slot.
+func (w *Wire) ReleaseSlot() {
+	if w.slot != nil {
+		w.slot.Release()
+		w.slot = nil
+	}
+}
+
+// LimitSignature returns a copy of c that signs only with a slot of the gate Full, and only for a client that is still there.
+// So a client cannot pass the queue by offering an invalid ticket.
+func (w *Wire) LimitSignature(c *tls.Certificate) *tls.Certificate {
+	signer, ok := c.PrivateKey.(crypto.Signer)
+	if !ok {
+		return c // crypto/tls reports that
+	}
+	limited := *c
+	limited.PrivateKey = limitedSigner{signer, w}
+	return &limited
+}
+
+type limitedSigner struct {
+	crypto.Signer
+	wire *Wire
+}
+
+// SignMessage implements crypto.MessageSigner, which crypto/tls prefers to Sign.
+func (s limitedSigner) SignMessage(random io.Reader, message []byte, o crypto.SignerOpts) ([]byte, error) {
+	if err := s.wire.enter(s.wire.gates.Full); err != nil {
+		return nil, err
+	}
+	return crypto.SignMessage(s.Signer, random, message, o)
+}
