@@ -21,6 +21,7 @@ import (
 	"syscall"
 	"time"
 
+	"github.com/cirque-lb/lb/internal/privilege"
 	"github.com/cirque-lb/lb/internal/testing/lan"
 	"github.com/cirque-lb/lb/internal/testing/rig"
 )
@@ -107,6 +108,8 @@ func run(ctx context.Context, args []string) error {
 
 // mode runs the program as a part of the lab, inside a namespace.
 func mode(ctx context.Context, name string, args []string) error {
+	// Clients and backends stand for other machines. If a busy host starved them, they would miss their own time-outs.
+	privilege.RaisePriority()
 	switch {
 	case name == "origin" && len(args) == 2: // NAME ADDRESS
 		return serveOrigin(ctx, args[0], args[1])

@@ -18,9 +18,9 @@ type Daemon struct {
 }
 
 // StartDaemon starts a program whose output is appended to the file log. If that is "", its errors go to those of this process.
-// The program has its own process group, so that Ctrl-C reaches only the suite, which then cleans up.
+// The program has its own session, as under systemd, so that Ctrl-C reaches only the suite, which then cleans up.
 func StartDaemon(c *exec.Cmd, log string) (*Daemon, error) {
-	c.Stderr, c.SysProcAttr = os.Stderr, &syscall.SysProcAttr{Setpgid: true}
+	c.Stderr, c.SysProcAttr = os.Stderr, &syscall.SysProcAttr{Setsid: true}
 	if log != "" {
 		file, err := os.OpenFile(log, os.O_CREATE|os.O_APPEND|os.O_WRONLY, 0o644)
 		if err != nil {
