@@ -26,19 +26,21 @@ import (
 
 // The parts of the memory. Only pages that are used take memory. A change needs a new layout.
 const (
-	layout = 0x6c62_7175_6f74_0002
+	layout = 0x6c62_7175_6f74_0003
 
 	ways         = 8       // entries that a key can have
 	rateCount    = 1 << 18 // 4 MiB
 	useCount     = 1 << 19 // 4 MiB
-	counterCount = 1 << 14 // 1 MiB
+	counterCount = 1 << 15 // 2 MiB
+	visitCount   = 1 << 18 // 1 MiB
 	maxProcesses = 64      // with 2 MiB for each
 
 	processesAt = 4 << 10
 	ratesAt     = 8 << 10
 	usesAt      = ratesAt + rateCount*16
 	countersAt  = usesAt + useCount*8
-	ownAt       = countersAt + counterCount*64
+	visitsAt    = countersAt + counterCount*64
+	ownAt       = visitsAt + visitCount*4
 	size        = ownAt + maxProcesses*useCount*4
 )
 
@@ -59,6 +61,7 @@ type Table struct {
 	rates     []rate
 	uses      []atomic.Uint64
 	counters  []counter
+	visits    []atomic.Uint32
 	owns      []atomic.Uint32 // uses of each process, by index in uses
 	own       []atomic.Uint32 // those of this process
 	process   int             // -1: it has no place yet
@@ -128,6 +131,7 @@ func (t *Table) attach() error {
 	t.rates = unsafe.Slice((*rate)(unsafe.Add(base, ratesAt)), rateCount)
 	t.uses = unsafe.Slice((*atomic.Uint64)(unsafe.Add(base, usesAt)), useCount)
 	t.counters = unsafe.Slice((*counter)(unsafe.Add(base, countersAt)), counterCount)
+	t.visits = unsafe.Slice((*atomic.Uint32)(unsafe.Add(base, visitsAt)), visitCount)
 	if err := t.readClock(); err != nil {
 		return err
 	}
