@@ -128,10 +128,14 @@ type PoolLimits struct {
 	// each thread can open at least one. If the key is omitted, the default applies to each process, and tunnels, TCP
 	// connections and responses of unknown length, such as event streams, do not count.
 	PerBackend int `yaml:"per_backend" default:"1024" range:"1..1000000"`
-	// Time that a request waits when `per_backend` or `requests` is reached. Then it gets a 503.
+	// Time that a request waits when a limit is reached; then it gets a 503. Requests also wait for a backend to return
+	// during this much of an outage.
 	Wait time.Duration `yaml:"wait" default:"10s" range:"0s..5m"`
 	// Maximum number of concurrent requests per backend, from all worker processes of a node. 0: no limit.
 	Requests int `yaml:"requests" range:"0..1000000"`
+	// Find a limit of concurrent requests while the backends are overloaded, so that the rest wait in lbd and regular visitors
+	// go first. `requests` and `per_backend` replace it.
+	Adaptive bool `yaml:"adaptive" json:",omitzero"`
 	// Maximum number of idle connections per backend and worker process.
 	Idle int `yaml:"idle" default:"1024" range:"0..100000"`
 	// Idle connections per backend and worker process that are opened in advance.

@@ -52,6 +52,8 @@ type State struct {
 	// Cut: the drain has lasted longer than drain.timeout; client connections
 	// that are still open are closed.
 	Cut bool `json:"cut,omitempty"`
+	// Partitioned says that a peer is cut off and may be alive. Packets of clients that arrive there are then lost.
+	Partitioned bool `json:"partitioned,omitempty"`
 	// Moved are clients whose rows have another owner. Their connections drain, so that they end
 	// between two requests. Tunnels and requests in progress continue.
 	Moved []netip.AddrPort `json:"moved,omitempty"`

@@ -110,8 +110,8 @@ func (l *lab) consistency(ctx context.Context, f flags) error {
 				return ctx.Err()
 			}
 			fmt.Fprintf(os.Stderr, "round %d: %s\n", round+1, r)
-			for _, f := range r.failures[:min(len(r.failures), 10)] {
-				fmt.Fprintf(os.Stderr, "    %s\n", f)
+			for part := range slices.Chunk(r.failures, 1+len(r.failures)/20) { // a sample from the whole event
+				fmt.Fprintf(os.Stderr, "    %s\n", part[0])
 			}
 			r.failures = nil
 		}

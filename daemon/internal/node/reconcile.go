@@ -251,7 +251,8 @@ func (n *Node) steer(s steering.Steering) {
 
 // sameState is faster than reflect.DeepEqual for many backends.
 func sameState(a, b state.State) bool {
-	return a.Draining == b.Draining && a.Cut == b.Cut && maps.Equal(a.Health, b.Health) && maps.Equal(a.Listeners, b.Listeners) &&
+	return a.Draining == b.Draining && a.Cut == b.Cut && a.Partitioned == b.Partitioned &&
+		maps.Equal(a.Health, b.Health) && maps.Equal(a.Listeners, b.Listeners) &&
 		reflect.DeepEqual(a.Cache, b.Cache) && reflect.DeepEqual(a.Admin, b.Admin) && maps.Equal(a.Canaries, b.Canaries) &&
 		slices.Equal(a.SessionKey, b.SessionKey) && slices.Equal(a.QUICSecret, b.QUICSecret) && slices.Equal(a.Moved, b.Moved) &&
 		maps.EqualFunc(a.Writers, b.Writers, slices.Equal) && maps.Equal(a.Primaries, b.Primaries) && slices.Equal(a.Banned, b.Banned)

@@ -176,6 +176,8 @@ func WorkerState(f Observed) state.State {
 		Draining: draining,
 		Cut:      draining && f.Overdue,
 
+		Partitioned: len(f.CutOff) > 0,
+
 		SessionKey: sessionKey(f),
 		QUICSecret: quicSecret(f),
 		Moved:      f.Moved,

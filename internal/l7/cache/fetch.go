@@ -224,6 +224,7 @@ func (f *fetch) begin() {
 	if !f.refreshes {
 		r.Affinity = f.backend // other backends may have other validators
 	}
+	r.HasFallback = f.refreshes && f.object.UseOnError(t.Loop.Time())
 	t.Start(f, &r)
 }
 

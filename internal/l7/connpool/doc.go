@@ -9,4 +9,6 @@
 //
 // After the response, IdleStack.Push keeps the connection and Queue.Wake continues a waiter. The package opens no
 // socket itself.
+//
+// A pool without a configured limit has a Limit, which finds one while the backends are overloaded.
 package connpool

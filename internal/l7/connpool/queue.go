@@ -13,18 +13,23 @@ import (
 // This file orders the requests and TCP connections that wait because their backend has
 // reached its limit of connections or requests, and wakes them on their event loops.
 
-// Queue has the waiters of one pool, or those that need one address. It uses fair queueing, see fairshare.Queue, over all threads and all
-// pools of the address, except for OtherThreadDelay. So the order is first come, first served
-// while each has one request. The time of each operation does not depend on the number of entries.
+// Queue has the waiters of one pool, or those that need one address. They go by their Rank, and within a rank by fair queueing
+// (see fairshare.Queue) over all threads and all pools of the address, except for OtherThreadDelay. So the order is first come,
+// first served while each client has one request. The time of each operation does not depend on the number of entries.
+//
+// Once not all waiters can be served, the newest go first. Otherwise every request would wait until its client is about to
+// leave (Maurer, "Fail at Scale", ACM Queue 2015).
 //
 // When a connection or request ends, Wake wakes the first entry, and its thread
 // tries to connect. No wake-up is lost: a waiter adds its entry before it checks for room
 // a last time, and room is made before the entries are counted.
 type Queue struct {
-	Count     atomic.Int64 // entries, including the woken ones
-	mu        sync.Mutex   // guards the fields below, and the links of entries
-	subqueues []*subqueue
-	wakeLists []*wakeList
+	Count       atomic.Int64 // entries, including the woken ones
+	mu          sync.Mutex   // guards the fields below, and the links of entries
+	subqueues   []*subqueue
+	wakeLists   []*wakeList
+	sinceNew    int           // turns since one went to a new client
+	newestUntil time.Duration // until this loop time, the newest go first
 }
 
 // Waiter waits for room at a backend.
@@ -47,7 +52,9 @@ type Ticket struct {
 	Backend Backend
 	Pool    any // equal for the waiters that share the limit of Backend.HasRoom
 	Client  fairshare.Client
-	Loop    *loop.Loop // of the waiter
+	Rank    Rank
+	MaxWait time.Duration // after which it gives up
+	Loop    *loop.Loop    // of the waiter
 }
 
 // QueueEntry is the position of a waiter. Its memory is the caller's, so that waiting allocates nothing.
@@ -73,8 +80,24 @@ func (q *Queue) Add(p *QueueEntry, t Ticket) (wasEmpty bool) {
 	q.mu.Lock()
 	defer q.mu.Unlock()
 	p.position.Value, p.subqueue = p, q.subqueue(p)
-	p.subqueue.waiting.Push(&p.position, t.Client, p.Since)
+	for _, l := range q.subqueues {
+		if first := l.first(); first != nil && p.Since-first.Since > first.MaxWait*3/4 {
+			q.newestUntil = max(q.newestUntil, p.Since+first.MaxWait/3)
+		}
+	}
+	if p.Since < q.newestUntil {
+		p.subqueue.waiting.PushFront(&p.position, t.Client, p.Since)
+	} else {
+		p.subqueue.waiting.Push(&p.position, t.Client, p.Since)
+	}
 	return wasEmpty
+}
+
+// NoteLoss reports that a request has waited for long and in vain. For the next second, the newest go first.
+func (q *Queue) NoteLoss(now time.Duration) {
+	q.mu.Lock()
+	defer q.mu.Unlock()
+	q.newestUntil = max(q.newestUntil, now+time.Second)
 }
 
 // HasWokenBefore reports whether an entry that was added before a time is about to connect. The waiters of another
@@ -112,11 +135,12 @@ func (q *Queue) Promote(p *QueueEntry) bool {
 	return true
 }
 
-// subqueue has the entries of one pool on one thread.
+// subqueue has the entries of one pool and rank on one thread.
 type subqueue struct {
 	waiting  fairshare.Queue[*QueueEntry]
 	restored entryList // were woken and found no room; they are first
 	pool     any
+	rank     Rank
 	thread   *loop.Loop
 	blocked  bool // the HTTP/2 connections of the thread were full at the last wake-up
 }
@@ -147,7 +171,10 @@ func (l *subqueue) turn() (network, connection time.Duration) {
 }
 
 // lead returns by how much the first entry of l is ahead of that of another subqueue.
-func (l *subqueue) lead(other *subqueue) time.Duration {
+func (l *subqueue) lead(other *subqueue, newestFirst bool) time.Duration {
+	if newestFirst {
+		return l.first().Since - other.first().Since
+	}
 	network, connection := l.turn()
 	otherNetwork, otherConnection := other.turn()
 	if l.waiting.Networks() <= 1 && other.waiting.Networks() <= 1 && l.first().Client.Network == other.first().Client.Network {
@@ -169,7 +196,7 @@ type wakeList struct {
 func (q *Queue) subqueue(p *QueueEntry) *subqueue {
 	var empty *subqueue
 	for _, l := range q.subqueues {
-		if l.pool == p.Pool && l.thread == p.Loop {
+		if l.pool == p.Pool && l.rank == p.Rank && l.thread == p.Loop {
 			return l
 		}
 		if l.first() == nil {
@@ -180,7 +207,7 @@ func (q *Queue) subqueue(p *QueueEntry) *subqueue {
 		empty = new(subqueue)
 		q.subqueues = append(q.subqueues, empty)
 	}
-	empty.pool, empty.thread, empty.blocked = p.Pool, p.Loop, false
+	empty.pool, empty.rank, empty.thread, empty.blocked = p.Pool, p.Rank, p.Loop, false
 	return empty
 }
 
@@ -207,6 +234,10 @@ func (q *Queue) WakeNext(t *loop.Loop) {
 	}
 	p := l.take(t.Now())
 	p.woken = true
+	q.sinceNew++
+	if p.Rank == New {
+		q.sinceNew = 0
+	}
 	d := q.wakeList(p.Loop)
 	d.entries.add(p)
 	switch {
@@ -229,25 +260,38 @@ const OtherThreadDelay = 10 * time.Millisecond
 // Requests that wait for a limit of their pool do not block those of other pools. The
 // caller holds mu.
 func (q *Queue) nextSubqueue(t *loop.Loop) *subqueue {
-	var oldest, own *subqueue
+	var next, own *subqueue
+	newestFirst := t.Now() < q.newestUntil
 	for _, l := range q.subqueues {
 		if p := l.first(); p == nil || l.blocked || !p.Backend.HasRoom() {
 			continue
 		}
-		if l.first().promoted {
+		switch {
+		case l.first().promoted:
 			return l
+		case next == nil || q.precedes(l.rank, next.rank):
+			next, own = l, nil
+		case l.rank != next.rank:
+			continue
+		case l.lead(next, newestFirst) > 0:
+			next = l
 		}
-		if oldest == nil || l.lead(oldest) > 0 {
-			oldest = l
-		}
-		if l.thread == t && (own == nil || l.lead(own) > 0) {
+		if l.thread == t && (own == nil || l.lead(own, newestFirst) > 0) {
 			own = l
 		}
 	}
-	if own != nil && oldest.lead(own) < OtherThreadDelay {
+	if own != nil && next.lead(own, newestFirst) < OtherThreadDelay {
 		return own
 	}
-	return oldest
+	return next
+}
+
+// precedes compares two ranks. The caller holds mu.
+func (q *Queue) precedes(a, b Rank) bool {
+	if isTurnOfNew(q.sinceNew) && (a == New || b == New) {
+		return b != New
+	}
+	return a < b
 }
 
 // wakeList returns the wake list of a thread. The caller holds mu.

@@ -50,6 +50,7 @@ type Engine struct {
 	ClientCounts *quota.Counts  // keys of client networks
 	balancerKeys *quota.Counts  // of turns and connections
 	poolWaiters  atomic.Int64   // in the queues of all pools
+	graceUntil   atomic.Int64   // loop time; see Thread.ExcusesSilence
 	Memory       memlimit.Watcher
 	Bans         Bans
 	Handshakes   *tlsconn.Gates
@@ -232,6 +233,9 @@ func (en *Engine) SetState(s state.State) {
 	was := en.state.Disabled()
 	en.closeUnused(&en.state, &s)
 	down := newlyDown(&en.state, &s)
+	if s.Partitioned && !en.state.Partitioned {
+		en.graceUntil.Store(int64(en.Threads[0].Loop.Clock() + partitionGrace))
+	}
 	en.state = s
 	en.markDrained(nil)
 
@@ -266,6 +270,7 @@ func (en *Engine) replaceView(sameState bool) {
 		return
 	}
 	en.configureMonitors(v)
+	v.noteOutages(inputs.Old)
 	en.storeAndFence(v)
 	en.reselectQueued(v)
 	en.scheduleSlowStart(v)

@@ -134,7 +134,8 @@ type Exchange struct {
 	Pacer       *Pacer           // of the client's connection; nil if that has no streams
 	Owner       *ConnectionOwner // the client's connection, if backend connections can be bound to it
 	QueueEntry  QueueEntry       // while the attempt waits for a full backend
-	queueTime   time.Duration    // spent in queues by earlier attempts
+	admission   admissionState
+	queueTime   time.Duration // spent in queues by earlier attempts
 
 	Timeout   config.RouteTimeout // of the route and the listener
 	Timer     loop.Timer          `recycle:"keep"`

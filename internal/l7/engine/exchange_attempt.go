@@ -85,12 +85,16 @@ func (x *Exchange) attempt() {
 	x.pickedByBalancer, x.load = false, attemptLoad{}
 	if p := x.Pool(); p != nil && p.Config.Fallback != "" && !x.hasEjectedSession() {
 		if to := x.View.FallBack(x.Thread, p, &x.history.tried); to != p {
-			x.history.fellBackFrom = cmp.Or(x.history.fellBackFrom, p)
-			x.SetPool(to)
-			x.Thread.Engine.attempts.Request(x.Thread.Index, &to.budget, to.Index, x.Thread.Loop.Now())
+			x.fallBackTo(to)
 		}
 	}
 	x.pickPhases(0)
+}
+
+func (x *Exchange) fallBackTo(p *Pool) {
+	x.history.fellBackFrom = cmp.Or(x.history.fellBackFrom, x.Pool())
+	x.SetPool(p)
+	x.Thread.Engine.attempts.Request(x.Thread.Index, &p.budget, p.Index, x.Thread.Loop.Now())
 }
 
 // keepsAffinity reports whether the attempt goes to the backend of a session or of an affinity. It does until the
@@ -127,6 +131,9 @@ func (x *Exchange) pickMatching(matches func(*Backend) bool) *Backend {
 // pickByBalancer selects the backend if no filter did.
 func (x *Exchange) pickByBalancer() {
 	x.pickedByBalancer = true
+	if !x.admit(x.Pool()) {
+		return
+	}
 	b := x.boundBackend()
 	if b == nil {
 		b = x.preferredBackend()
@@ -143,6 +150,7 @@ func (x *Exchange) pickByBalancer() {
 	case x.View.serving(x.Pool()) != x.Pool(): // the last backend has gone since the attempt began
 		x.history.unprocessed++
 		x.attempt()
+	case x.surviveOutage():
 	default:
 		x.Fail(&l7.Error{Status: 503, Reason: lb.NoHealthyBackend})
 	}

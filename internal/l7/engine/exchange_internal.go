@@ -38,6 +38,8 @@ type Internal struct {
 	Parent   Parent        // zero if no request caused this one
 	Mirror   *MirrorCopy   // taken from the parent, or nil
 	Deadline time.Duration // loop time
+	// HasFallback says that a stale response can replace an error, so the request does not wait for a backend that restarts.
+	HasFallback bool
 
 	timeout  *config.RouteTimeout // replaces that of the route; may be nil
 	body     []byte
@@ -77,6 +79,7 @@ func (t *Thread) Start(d InternalClient, r *Internal) {
 	x.SetPool(r.Pool)
 	x.kind, x.internal, x.Deadline, x.causedBy = r.Kind, d, r.Deadline, r.Parent.client
 	x.Parsed, x.affinity, x.PendingMirror = r.Parsed, r.Affinity, r.Mirror
+	x.admission.hasFallback = r.HasFallback
 	x.RequestComplete, x.buffer.fromStart, x.trailers = true, true, r.trailers
 	if len(r.body) > 0 {
 		x.buffer.data, x.BytesIn = t.Loop.Append(nil, r.body), int64(len(r.body))

@@ -20,6 +20,7 @@ type attemptLoad struct {
 	ticket      balance.Ticket // 0 until an unbound attempt waits for the backend
 	nodeCount   quota.Use      // see load.nodeCountKey
 	result      balance.Result // of the response so far
+	ahead       int32          // the requests in progress at the backend when it began, including itself
 	hasHead     bool
 	wantsTunnel bool // it asks for an upgrade, and has got no 101
 	isLong      bool // the body may take as long as the client needs
@@ -81,6 +82,11 @@ func (x *Exchange) endAttempt(e *l7.Error) {
 		}
 		x.observeFailure(balance.Abandoned, lb.UpstreamTimeout) // a failure only if the backend hangs
 	}
+	if e != errAbandoned { // most backends continue to work for a client that has left, so its permit has to expire
+		x.releasePermit()
+	} else if x.queueTime >= longQueueTime && !x.load.hasHead {
+		b.Pool.noteLoss(b, now)
+	}
 	x.endWait(false)
 	x.Thread.Engine.Limits.Release(x.load.nodeCount)
 	x.countedInLoad, x.load = false, attemptLoad{}
@@ -106,7 +112,7 @@ func (x *Exchange) observeFailure(result balance.Result, reason lb.Reason) {
 	}
 	o := balance.Outcome{Result: result, Latency: -1, Queued: x.queueTime, Trial: a.isTrial}
 	switch {
-	case a.sentAt == 0:
+	case a.sentAt == 0, x.passesQueue():
 	case a.answeredAt > 0:
 		o.Latency = a.answeredAt - a.sentAt
 	default:
@@ -147,7 +153,9 @@ func (x *Exchange) beginLoad() {
 	x.countedInLoad = true
 	x.load.wantsTunnel = x.IsConnection()
 	b := x.Backend
-	if x.isBound() && b.Load.Active.Load() == 1 {
+	active := b.Load.Active.Load()
+	x.load.ahead = int32(max(1, active-b.Endpoint.LongLived.Load()))
+	if x.isBound() && active == 1 {
 		b.Load.Stats.ResetSilence(x.Thread.Loop.Now())
 	}
 	if x.RequestComplete {
@@ -177,7 +185,7 @@ func (x *Exchange) noteRequestProgress() {
 
 // beginWait tells the balancer that an unbound attempt waits for its backend.
 func (x *Exchange) beginWait() {
-	if a := &x.load; !a.isWaiting && !x.isBound() {
+	if a := &x.load; !a.isWaiting && !x.isBound() && !x.passesQueue() {
 		a.ticket, a.isWaiting = x.Backend.Load.Stats.Begin(x.Thread.Loop.Now()), true
 	}
 }
@@ -229,6 +237,7 @@ func (x *Exchange) noteAnswer() {
 	a.answeredAt = x.Thread.Loop.Now()
 	x.Backend.Load.Stats.ResetSilence(a.answeredAt)
 	x.endWait(true)
+	x.noteServed()
 	if a.isLong && x.Backend.Pool.Config.Protocol != config.GRPC { // the status of a call is in its trailers
 		x.observe(a.result)
 	}

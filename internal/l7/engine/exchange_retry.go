@@ -111,6 +111,7 @@ func (x *Exchange) attemptFailed(e *l7.Error) {
 	switch {
 	case x.responseHeadSent:
 		x.abort(e)
+	case x.foundNoListener(e) && x.surviveOutage():
 	case x.mayRetry(e):
 		x.retryPhases(0, e)
 	case !x.history.maybeProcessed && !x.canReplayBody() && x.Downstream.RefuseStream():

@@ -142,8 +142,7 @@ func (x *Exchange) Expired(*loop.Timer) {
 	case waitConnection:
 		x.failAttempt(&l7.Error{Status: 504, Source: l7.FromUpstream, Reason: lb.ConnectTimeout, Failure: l7.FailedConnect})
 	case waitQueue:
-		x.QueueEntry.Leave("timeout")
-		x.UpstreamFailed(&l7.Error{Status: 503, Reason: lb.Overload})
+		x.queueTimedOut()
 	case waitRequestBody:
 		x.requestBodyTimedOut()
 	case waitResponseHead:
@@ -157,6 +156,16 @@ func (x *Exchange) Expired(*loop.Timer) {
 	case waitResponder:
 		x.Responder.TimedOut()
 	}
+}
+
+func (x *Exchange) queueTimedOut() {
+	if x.QueueEntry.awaitsRestart() {
+		x.endAdmissionWait("timeout") // a last attempt gives the error of the outage
+		return
+	}
+	e := errorOverloaded(x.QueueEntry.pool)
+	x.QueueEntry.Leave("timeout")
+	x.UpstreamFailed(e)
 }
 
 // deadlineExceeded ends the exchange at its deadline. The error names the side that the
@@ -179,9 +188,16 @@ func (x *Exchange) deadlineExceeded() {
 // With many of them a client could keep backends busy at little cost.
 const shortDeadline = time.Second
 
+// partitionGrace covers a partition of 30 s, after which TCP may wait as long again before it retransmits.
+const partitionGrace = time.Minute
+
+// ExcusesSilence reports whether a client whose request is overdue gets more time. It does in the first minute of a partition,
+// because its packets may be arriving at a node that cannot forward them.
+func (t *Thread) ExcusesSilence() bool { return int64(t.Loop.Now()) < t.Engine.graceUntil.Load() }
+
 // requestBodyTimedOut responds with 408, unless the proxy itself has paused the client.
 func (x *Exchange) requestBodyTimedOut() {
-	if x.requestPaused {
+	if x.requestPaused || x.Thread.ExcusesSilence() {
 		x.bodyDeadline = 0
 		x.waitForResponse()
 		return

@@ -19,6 +19,7 @@ type Route struct {
 	stock.Route
 
 	rule       *route.Rule // nil for Common.Unrouted
+	index      int         // in the configuration
 	Chain      *Chain
 	filterKeys []filterKey // of the filters in Chain that another configuration can reuse
 	Splits     []Split     // pools that get the requests; empty: the route responds itself

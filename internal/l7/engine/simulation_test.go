@@ -42,6 +42,9 @@ const (
 	closes    fault = "closes"     // it closes the connection after reading the request
 	refuses   fault = "refuses"    // it accepts no connection
 	notFound  fault = "not found"  // it responds with 404 at once
+	remote    fault = "remote"     // each request waits 20 times the mean work for another service, without a worker
+	creeps    fault = "creeps"     // the same, but that time grows during the incident
+	slower    fault = "slower"     // its work takes 3 times as long
 	wrongPage fault = "wrong page" // it responds with 200 at once, without doing the work
 )
 
@@ -53,6 +56,7 @@ const (
 	write       requestKind = "write"   // a PUT
 	longPoll    requestKind = "poll"    // the response comes after 1 to 25 s, and needs no worker
 	stream      requestKind = "stream"  // the response begins like a page, and ends after 1 to 25 s
+	staticFile  requestKind = "static"  // the response comes at once, without a worker
 	brokenPath  requestKind = "broken"  // every backend responds with 500
 	missingPath requestKind = "missing" // every backend responds with 404
 	closingPath requestKind = "closing" // every backend closes the connection
@@ -77,6 +81,17 @@ type incident struct {
 	hostile    requestKind // what one further client requests during the incident, at a fifth of the others' rate
 	hasSession bool        // that client keeps its cookie
 
+	// These happen during the incident.
+	crowd   float64 // the further share of the capacity that new addresses ask for, with one page each
+	scraper int     // the requests that one client keeps open
+	burst   int     // the requests that 50 new clients send at its beginning
+
+	files    float64       // the share of the requests that are static files
+	visitors int           // default: 250
+	nodes    int           // the processes are divided among them; default: 1
+	timeout  time.Duration // replaces the patience of clients
+	isModel  bool          // work varies as much as that of a model server, and a stream keeps its worker until it ends
+
 	fault            fault
 	sick             int           // how many backends have the fault
 	from, until, end time.Duration // the incident lasts from "from" until "until", and requests arrive until "end"
@@ -91,14 +106,17 @@ func sum(values []int) (total int) {
 	return total
 }
 
+// capacity returns how many pages the healthy pool can serve per second.
+func (in incident) capacity() float64 { return float64(sum(in.weights)*in.workers) / in.work.Seconds() }
+
 // rate returns how many requests the visitors send per second.
 func (in incident) rate() float64 {
-	return in.load * float64(sum(in.weights)*in.workers) / in.work.Seconds() / (1 - in.polls)
+	return in.load * in.capacity() / (1 - in.polls) / (1 - in.files)
 }
 
 // patience returns how long a client waits for a page: 3 s with the default work.
 func (in incident) patience() time.Duration {
-	return min(max(3*time.Second, 75*in.work), 30*time.Second)
+	return cmp.Or(in.timeout, min(max(3*time.Second, 75*in.work), 30*time.Second))
 }
 
 type event struct {
@@ -119,13 +137,15 @@ func (e *events) Pop() (last any) {
 
 type simulation struct {
 	incident
-	now       time.Duration
-	events    events
-	isTicking bool
-	threads   []*Thread
-	servers   map[string]*simulatedServer // by address
-	users     [250]simulatedUser
-	requests  []*simulatedRequest // without those of the hostile client
+	now        time.Duration
+	events     events
+	isTicking  bool
+	threads    []*Thread
+	servers    map[string]*simulatedServer // by address
+	users      [250]simulatedUser
+	requests   []*simulatedRequest // without those of the hostile client
+	strangers  []*simulatedRequest // those of a crowd, a scraper or a burst
+	limitedFor time.Duration       // how long any process had a limit
 
 	ejected        map[int]bool // the backends that were ejected at any time
 	waitedIdly     bool         // a request has waited beside a free backend
@@ -135,6 +155,7 @@ type simulation struct {
 
 func (in incident) run(t *testing.T) *simulation {
 	in.processes, in.workers, in.work = cmp.Or(in.processes, 2), cmp.Or(in.workers, 4), cmp.Or(in.work, 40*time.Millisecond)
+	in.visitors = cmp.Or(in.visitors, len(simulation{}.users))
 	s := &simulation{incident: in, servers: map[string]*simulatedServer{}, ejected: map[int]bool{}}
 	for i := range in.weights {
 		s.servers[serverAddress(i)] = &simulatedServer{simulation: s, index: i}
@@ -164,17 +185,20 @@ func (in incident) run(t *testing.T) *simulation {
 }
 
 func (s *simulation) startEngines(t *testing.T) {
-	var o Options
-	if !strings.Contains(s.keys, "connections") { // permits move between processes in real time
+	nodes := make([]Options, max(1, s.nodes))
+	for i := range nodes {
+		if strings.Contains(s.keys, "requests") || strings.Contains(s.keys, "per_backend") { // permits move between processes in real time
+			break
+		}
 		limits, err := quota.Create()
 		if err != nil {
 			t.Fatal(err)
 		}
 		defer limits.Close()
-		o.Limits = limits
+		nodes[i].Limits = limits
 	}
 	for i := range s.processes {
-		en, err := New(o)
+		en, err := New(nodes[i%len(nodes)])
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -239,6 +263,10 @@ func (s *simulation) runLoops() {
 func (s *simulation) tick() {
 	s.advanceClock()
 	s.isTicking = false
+	step := 4 * loop.Tick
+	if s.isModel {
+		step = s.work / 4
+	}
 	for _, t := range s.threads {
 		c := &t.Engine.View.Load().PoolViews[0]
 		for _, b := range c.spare {
@@ -249,8 +277,11 @@ func (s *simulation) tick() {
 		}
 		s.isTicking = s.isTicking || t.Requests() > 0
 	}
+	if slices.ContainsFunc(s.threads, func(t *Thread) bool { return t.Engine.View.Load().Pools[0].limit.IsOn() }) {
+		s.limitedFor += step
+	}
 	if s.isTicking {
-		s.after(4*loop.Tick, s.tick)
+		s.after(step, s.tick)
 	}
 }
 
@@ -273,6 +304,7 @@ type simulatedRequest struct {
 	arrived, took    time.Duration    // took ends at the head of the response
 	status           int
 	connectionFailed bool
+	then             func(*simulatedRequest) // runs at its end; may be nil
 }
 
 func (s *simulation) startClients() {
@@ -282,7 +314,7 @@ func (s *simulation) startClients() {
 		if s.fault == cold && s.now < s.from && visitors.IntN(sum(s.weights)) < sum(s.weights[:s.sick]) {
 			return // the load grows when the cold backends join
 		}
-		r, client, thread := s.newRequest(visitors), visitors.IntN(len(s.users)), oneOf(visitors, s.threads...)
+		r, client, thread := s.newRequest(visitors), visitors.IntN(s.visitors), oneOf(visitors, s.threads...)
 		if visitors.Float64() < s.sessions {
 			r.user = &s.users[client]
 		}
@@ -292,6 +324,7 @@ func (s *simulation) startClients() {
 		s.requests = append(s.requests, r)
 		r.send(thread, client)
 	})
+	s.after(s.from, s.startSurge)
 	if s.hostile == "" {
 		return
 	}
@@ -311,6 +344,36 @@ func (s *simulation) startClients() {
 	})
 }
 
+func (s *simulation) startSurge() {
+	const firstStranger = 1000
+	random := rand.New(rand.NewPCG(s.seed, 102))
+	send := func(client int, then func(*simulatedRequest)) {
+		r := s.newRequest(random)
+		r.kind, r.then = page, then
+		s.strangers = append(s.strangers, r)
+		r.send(oneOf(random, s.threads...), firstStranger+client)
+	}
+	if s.crowd > 0 {
+		s.repeat(random, s.crowd*s.capacity(), s.until, func() { send(len(s.strangers), nil) })
+	}
+	for i := range s.burst {
+		send(i%50, nil)
+	}
+	var scrape func(*simulatedRequest)
+	scrape = func(last *simulatedRequest) {
+		pause := roundTrip
+		if last.status != 200 {
+			pause = time.Second
+		}
+		if s.isIncident() {
+			s.after(pause, func() { send(0, scrape) })
+		}
+	}
+	for range s.scraper {
+		send(0, scrape)
+	}
+}
+
 // openSessions spreads the users over the backends by weight, so that twins begin with the same sessions.
 func (s *simulation) openSessions() {
 	c := &s.threads[0].Engine.View.Load().PoolViews[0]
@@ -322,7 +385,7 @@ func (s *simulation) openSessions() {
 		homes = append(homes, slices.Repeat([]*Backend{b}, b.Config.Weight)...)
 	}
 	for i := range s.users {
-		s.users[i].cookie = "edge=" + c.sticky.tokens[homes[i*len(homes)/len(s.users)]]
+		s.users[i].cookie = "edge=" + c.sticky.tokens[homes[i*len(homes)/s.visitors%len(homes)]]
 	}
 }
 
@@ -338,6 +401,9 @@ func (s *simulation) repeat(random *rand.Rand, perSecond float64, until time.Dur
 
 func (s *simulation) newRequest(random *rand.Rand) *simulatedRequest {
 	work := float64(s.work) * math.Exp(0.5*random.NormFloat64()-0.125)
+	if s.isModel {
+		work *= math.Exp(random.NormFloat64() - 0.5)
+	}
 	if s.isMixed {
 		work /= 2.9
 		if random.IntN(10) == 0 {
@@ -347,6 +413,8 @@ func (s *simulation) newRequest(random *rand.Rand) *simulatedRequest {
 	r := &simulatedRequest{simulation: s, kind: page, arrived: s.now, work: time.Duration(work), luck: random.Float64(),
 		hold: time.Second + time.Duration(random.Int64N(int64(24*time.Second)))}
 	switch {
+	case s.files > 0 && random.Float64() < s.files:
+		r.kind = staticFile
 	case random.Float64() < s.polls:
 		r.kind = longPoll
 	case s.isIncident() && random.Float64() < s.broken, s.broken < 0 && len(s.requests)%2 == 0:
@@ -363,9 +431,15 @@ func (s *simulation) newRequest(random *rand.Rand) *simulatedRequest {
 
 func (r *simulatedRequest) send(t *Thread, client int) {
 	head := &l7.Request{Method: "GET", Scheme: "http", Host: "a", Target: "/", Version: l7.HTTP11, Listener: "web",
-		Client: netip.AddrPortFrom(netip.AddrFrom4([4]byte{192, 0, 2, byte(client)}), 1)}
+		Client: netip.AddrPortFrom(netip.AddrFrom4([4]byte{10, byte(1 + client>>16), byte(client >> 8), byte(client)}), 1)}
+	if r.kind == staticFile {
+		head.Target = "/static/a.css"
+	}
 	if r.kind == write {
 		head.Method = "PUT"
+	}
+	if r.isModel {
+		head.Method = "POST"
 	}
 	if r.user != nil && r.user.cookie != "" {
 		r.cookie = r.user.cookie
@@ -398,7 +472,12 @@ func (r *simulatedRequest) SendHead(res *l7.Response, _ bool) {
 	}
 }
 
-func (r *simulatedRequest) Done() { r.exchange = nil }
+func (r *simulatedRequest) Done() {
+	r.exchange = nil
+	if r.then != nil {
+		r.then(r)
+	}
+}
 
 // hasFailed reports whether the client got less than a healthy backend would have sent.
 func (r *simulatedRequest) hasFailed() bool {
@@ -492,7 +571,7 @@ func (a *simulatedAttempt) SendHead(*l7.Request, bool) {
 		a.respond(roundTrip, 500)
 	case f == notFound:
 		a.respond(roundTrip, 404)
-	case f == wrongPage:
+	case f == wrongPage, r.kind == staticFile:
 		a.respond(roundTrip, 200)
 	case f == hangsHalf && r.luck < 0.5:
 		a.respond(s.until-s.now, 200)
@@ -534,6 +613,12 @@ func (s *simulatedServer) serve() {
 	switch f := s.currentFault(); {
 	case f == slow:
 		work *= 5
+	case f == slower:
+		work *= 3
+	case f == remote:
+		delay = 20 * s.work
+	case f == creeps:
+		delay = time.Duration(20 * float64(s.work) * float64(s.now-s.from) / float64(s.until-s.from))
 	case f == cold:
 		work += time.Duration(4 * float64(work) * math.Exp2(-float64(s.served)/100))
 	case f == distant:
@@ -542,6 +627,10 @@ func (s *simulatedServer) serve() {
 		delay = 2 * time.Second
 	case f == failsHalf && a.request.luck < 0.5:
 		status = 500
+	}
+	if s.isModel && a.request.kind == stream { // the first token comes early
+		a.request.hold = work * 9 / 10
+		delay -= a.request.hold
 	}
 	a.respond(work+delay, status)
 	s.after(work, func() {

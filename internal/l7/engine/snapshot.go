@@ -144,7 +144,11 @@ func (en *Engine) poolState(c *config.Pool) *poolState {
 	en.mu.Lock()
 	defer en.mu.Unlock()
 	if en.pools[c.Name] == nil {
-		en.pools[c.Name] = &poolState{turns: en.Limits.Counter(en.balancerKeys.Key(c.Name))}
+		p := newPoolState()
+		p.key = en.balancerKeys.Key(c.Name)
+		p.turns = en.Limits.Counter(p.key)
+		p.outage.since = cmp.Or(en.Limits.Counter(^p.key), p.outage.since)
+		en.pools[c.Name] = p
 	}
 	return en.pools[c.Name]
 }

@@ -55,7 +55,7 @@ func (b *filterBuilder) route(c *config.Route, index int) (*Route, error) {
 		}
 		return &r, nil
 	}
-	r := &Route{Route: stock.Route{Route: l7.Route{Name: c.LogName()}, Config: c}, retry: newRetryOn(c.Retry)}
+	r := &Route{Route: stock.Route{Route: l7.Route{Name: c.LogName()}, Config: c}, index: index, retry: newRetryOn(c.Retry)}
 	if len(c.Filters) == 0 && c.Files == nil {
 		var err error
 		r.rule, err = route.NewRule(c, index, nil, &b.networks)

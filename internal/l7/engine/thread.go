@@ -38,6 +38,7 @@ type Thread struct {
 	Dials          map[Dial]struct{}                      // TCP connections
 	prewarming     []*ClientH1                            // prewarmed connections that are being opened
 	bound          map[*ConnectionOwner][]boundConnection // by owner
+	admissions     admissionTimer
 	sweeper        loop.Timer
 	sweepNext      int      // index of the next endpoint to sweep
 	nextAttempt    int      // index in Active, for sweepAttempts

@@ -16,10 +16,11 @@ import (
 // Every automatic reaction rests on a guess, and a wrong guess can do more harm than the fault. So these tests run each
 // incident with the defaults, and with a plain twin that guesses nothing.
 
-const plainKeys = "balance: round_robin, outlier: off,"
+const plainKeys = "balance: round_robin, outlier: off, connections: { wait: 0s },"
 
 var (
 	draws     = flag.Int("draws", testenv.Amount(200, 15), "the number of random incidents to compare with the plain twin")
+	drawKeys  = flag.String("draw-keys", "", "settings of their pools in place of the defaults, with a final comma")
 	firstDraw = flag.Int("first-draw", 0, "the seed of the first of them")
 )
 
@@ -27,7 +28,7 @@ var (
 func drawIncident(seed uint64) incident {
 	random := rand.New(rand.NewPCG(seed, 0))
 	n := oneOf(random, 1, 2, 2, 2, 3, 3, 3, 4, 6, 6, 12, 13+random.IntN(38))
-	in := incident{seed: seed, weights: equal(n), processes: oneOf(random, 1, 2, 2, 4), workers: oneOf(random, 1, 4, 4, 16),
+	in := incident{seed: seed, keys: *drawKeys, weights: equal(n), processes: oneOf(random, 1, 2, 2, 4), workers: oneOf(random, 1, 4, 4, 16),
 		work: oneOf[time.Duration](random, 10, 40, 200) * time.Millisecond, load: 0.05 + 0.8*random.Float64(), isMixed: random.IntN(4) == 0,
 		polls: oneOf(random, 0, 0, 0, 0.02, 0.1, 0.4), streams: oneOf(random, 0, 0, 0.2), writes: oneOf(random, 0, 0.2, 1),
 		missing: oneOf(random, 0, 0, 0.1), sessions: oneOf(random, 0, 0, 0, 0.5, 0.9),
@@ -43,12 +44,26 @@ func drawIncident(seed uint64) incident {
 	case 1: // the first backend is a canary
 		in.weights, in.workers = append([]int{1}, slices.Repeat([]int{1 + 36/n}, n-1)...), 1
 	}
+	if seed%10 == 9 {
+		in.isModel, in.isMixed, in.writes, in.workers = true, false, 1, 8
+		in.work, in.timeout = oneOf[time.Duration](random, 500, 3000)*time.Millisecond, 10*time.Minute
+	}
 	const maxRate, minRequests = 150, 2000 // they bound the cost of a draw, and the noise in its p95
 	in.work = time.Duration(float64(in.work) * max(1, in.rate()/maxRate)).Round(time.Millisecond)
 	length := time.Duration(max(30, minRequests/in.rate())) * time.Second
 	in.from = oneOf(random, 0, length/3, length/3)
 	in.until = in.from + length
 	in.end = in.until + length/3
+	if in.fault == noFault || random.IntN(10) == 0 {
+		switch random.IntN(4) {
+		case 0:
+			in.crowd = oneOf(random, 0.9, 1.1, 1.5, 2, 5) - in.load
+		case 1:
+			in.scraper = oneOf(random, 2, 10, 40) * sum(in.weights) * in.workers
+		case 2:
+			in.burst = int(oneOf(random, 0.1, 0.4, 2) * min(30, in.patience().Seconds()) * in.capacity())
+		}
+	}
 	return in
 }
 
@@ -117,9 +132,10 @@ func (c comparison) excessiveShare() float64 {
 func (c comparison) String() string {
 	in := c.incident
 	return fmt.Sprintf("draw %d: %d of %v %s from %v to %v; %d processes, %d workers, %v, load %.2f, mixed %t, polls %v, streams %v, "+
-		"writes %v, missing %v, sessions %v, hostile %q with session %t\n  own   %v\n  plain %v\n  plain %v",
+		"writes %v, missing %v, sessions %v, hostile %q with session %t, model %t, crowd %.1f, scraper %d, burst %d; limited for %v\n  own   %v\n  plain %v\n  plain %v",
 		in.seed, in.sick, in.weights, in.fault, in.from, in.until, in.processes, in.workers, in.work, in.load, in.isMixed, in.polls, in.streams,
-		in.writes, in.missing, in.sessions, in.hostile, in.hasSession, c.own, c.plain[0], c.plain[1])
+		in.writes, in.missing, in.sessions, in.hostile, in.hasSession, in.isModel, in.crowd, in.scraper, in.burst,
+		c.limitedFor, c.own, c.plain[0], c.plain[1])
 }
 
 func TestTheDefaultsDoNoMoreHarmThanAPlainProxy(t *testing.T) {

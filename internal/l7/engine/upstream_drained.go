@@ -49,7 +49,8 @@ func (en *Engine) isDrained(id lb.BackendID) bool {
 // pickUndrained selects a backend with the pool's balancer, or returns nil.
 func (x *Exchange) pickUndrained() *Backend {
 	for range maxScanned {
-		b, choice := x.View.Pick(x.Thread, x.Pool(), x, &x.history.tried)
+		v, p := x.backendsOf(x.Pool())
+		b, choice := v.Pick(x.Thread, p, x, &x.history.tried)
 		if b == nil || !b.Load.drained.Load() {
 			x.load.isFree, x.load.isTrial = choice.IsFree, choice.IsTrial
 			return b

@@ -51,8 +51,8 @@ type Endpoint struct {
 	Retired      atomic.Bool // the configuration no longer contains it
 	Reachability Reachability
 	idleTimeout  idleTimeoutEstimate
-	Queue        connpool.Queue
 	LongLived    atomic.Int64 // open connections that atLimit ignores by default
+	Queue        connpool.Queue
 	Key          endpointKey
 
 	Remote             loop.Remote

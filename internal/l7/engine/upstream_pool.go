@@ -38,6 +38,8 @@ type Pool struct {
 
 // poolState is the part of a pool that survives reloads.
 type poolState struct {
+	admission
+
 	monitor balance.Monitor
 	// boundMonitor compares the latencies of requests with a session or a key. It steers nothing, and only informs the operator.
 	boundMonitor balance.Monitor
@@ -47,6 +49,10 @@ type poolState struct {
 	turns   *atomic.Uint64       // of the node; may be nil
 	current atomic.Pointer[Pool] // of the last view
 	retired atomic.Bool          // the configuration no longer has the pool
+}
+
+func newPoolState() *poolState {
+	return &poolState{admission: admission{outage: outage{since: new(atomic.Uint64)}}}
 }
 
 // Backend is one server of a pool.
@@ -148,7 +154,7 @@ func (s *Snapshot) Backend(id lb.BackendID) *Backend {
 
 // NewPeerPool returns an empty pool for other nodes, which belongs to no configuration.
 func NewPeerPool(c *config.Pool) *Pool {
-	return &Pool{Pool: l7.Pool{Name: c.Name}, Config: c, poolState: new(poolState)}
+	return &Pool{Pool: l7.Pool{Name: c.Name}, Config: c, poolState: newPoolState()}
 }
 
 // AddPeerBackend adds another node to such a pool. Its connections stay while the node, its address and the digest of

@@ -42,6 +42,7 @@ type poolView struct {
 	Balancer      balance.Balancer
 	spare         []*Backend // for requests that no backend above can serve: idle backups, and then ejected backends
 	backups       int        // in spare
+	isWithheld    bool       // an operator has drained or disabled all backends
 	isMonitored   bool       // the monitor of the pool has these backends
 	maxLoad       float64
 	algorithm     string
@@ -61,7 +62,9 @@ func (p *viewSource) view(o *ViewInputs) (c poolView, reweighAfter time.Duration
 	for i, member := range s.Selected {
 		c.Backends[i] = p.members[member]
 	}
+	c.isWithheld = len(s.Verdicts) > 0
 	for i, verdict := range s.Verdicts {
+		c.isWithheld = c.isWithheld && verdict.IsExcluded()
 		switch verdict {
 		case state.IdleBackup:
 			c.spare = slices.Insert(c.spare, c.backups, p.members[i])

@@ -32,7 +32,8 @@ type waiter interface {
 type QueueEntry struct {
 	Queue    *connpool.Queue // nil if the waiter does not wait
 	waiter   waiter
-	backend  *Backend // that it needs, or that the balancer has picked
+	pool     *Pool
+	backend  *Backend // that it needs, or that the balancer has picked; nil before the pick, see awaitAdmission
 	thread   *Thread
 	position *connpool.QueueEntry // few waiters need one at a time
 }
@@ -91,11 +92,15 @@ func (b *Backend) HasWaitersBefore(isFree bool) bool {
 // Enqueue adds w to the queue of b, with p as its entry; with isFree, to that of its pool.
 func (t *Thread) Enqueue(w waiter, owner fairshare.Client, p *QueueEntry, b *Backend, isFree bool) {
 	q, ticket := &b.Endpoint.Queue, connpool.Ticket{Waiter: p, Backend: b, Pool: b.Load, Client: owner, Loop: t.Loop}
+	ticket.MaxWait = b.Pool.Config.Connections.Wait
+	if x, isRequest := w.(*Exchange); isRequest {
+		ticket.Rank = x.rankAt(b.Pool)
+	}
 	if isFree {
 		q, ticket.Backend, ticket.Pool = &b.Pool.queue, (*anyBackend)(b.Pool), b.Pool
 		t.Engine.poolWaiters.Add(1)
 	}
-	*p = QueueEntry{Queue: q, waiter: w, backend: b, thread: t, position: t.queuePositions.Get()}
+	*p = QueueEntry{Queue: q, waiter: w, pool: b.Pool, backend: b, thread: t, position: t.queuePositions.Get()}
 	b.Load.Pending.Add(1)
 	if wasEmpty := q.Add(p.position, ticket); !isFree {
 		t.awaitPermits(b)
@@ -136,7 +141,12 @@ func (t *Thread) awaitPermits(b *Backend) {
 	}
 }
 
-func (p *QueueEntry) isInPoolQueue() bool { return p.Queue != nil && p.Queue == &p.backend.Pool.queue }
+func (p *QueueEntry) isInPoolQueue() bool { return p.Queue != nil && p.Queue == &p.pool.queue }
+
+func (p *QueueEntry) awaitsRestart() bool {
+	room, _ := p.position.Backend.(poolRoom)
+	return room.forRestart
+}
 
 // TryConnect implements connpool.Waiter.
 func (p *QueueEntry) TryConnect() bool {
@@ -204,16 +214,37 @@ func (p *QueueEntry) Leave(outcome string) time.Duration {
 	if p.isInPoolQueue() {
 		p.thread.Engine.poolWaiters.Add(-1)
 	}
+	now := p.thread.Loop.Now()
+	switch {
+	case p.backend != nil:
+		p.backend.Load.Pending.Add(-1)
+	case !p.awaitsRestart():
+		p.pool.byRank[p.position.Rank].Add(-1)
+	}
+	if outcome != OutcomeServed && !p.awaitsRestart() && now-p.position.Since >= min(longQueueTime, p.position.MaxWait/2) {
+		p.pool.noteLoss(p.backend, now)
+	}
 	p.Queue = nil
 	since, woken := p.position.Since, q.Remove(p.position)
 	p.thread.queuePositions.Put(p.position)
 	p.position = nil
-	p.backend.Load.Pending.Add(-1)
-	p.thread.Tally.Event("lbd_upstream_queued_requests_total", "pool", p.backend.Pool.Name, "outcome", outcome)
+	p.thread.Tally.Event("lbd_upstream_queued_requests_total", "pool", p.pool.Name, "outcome", outcome)
 	if woken && outcome != OutcomeServed {
 		q.WakeNext(p.thread.Loop)
 	}
-	return p.thread.Loop.Now() - since
+	return now - since
+}
+
+// longQueueTime is the wait after which a client that leaves has probably lost its patience.
+const longQueueTime = time.Second
+
+// noteLoss records that not all requests can be served. b may be nil.
+func (p *poolState) noteLoss(b *Backend, now time.Duration) {
+	p.waiting.NoteLoss(now)
+	p.queue.NoteLoss(now)
+	if b != nil {
+		b.Endpoint.Queue.NoteLoss(now)
+	}
 }
 
 // OutcomeServed is the outcome of an entry that got a connection.
@@ -264,9 +295,9 @@ func (en *Engine) reselectQueued(v *View) {
 	en.onEachThread(func(t *Thread) {
 		t.eachQueued(func(p *QueueEntry) {
 			// A new pick would use the configuration with which the waiter began.
-			old := p.backend.Pool
+			old := p.pool
 			follows := p.isInPoolQueue() && old.successor() != old && len(*old.successor().selected.Load()) > 0
-			if excluded[p.backend.ID()] && !follows {
+			if p.backend != nil && excluded[p.backend.ID()] && !follows {
 				p.waiter.Reselect(v)
 			}
 		})
@@ -285,7 +316,7 @@ func (t *Thread) sweepQueues() {
 	}
 	now, offered := t.Loop.Now(), map[offer]bool{}
 	t.eachQueued(func(p *QueueEntry) {
-		pool, canRisk := p.backend.Pool, p.waiter.CanRiskTrial()
+		pool, canRisk := p.pool, p.waiter.CanRiskTrial()
 		if !p.isInPoolQueue() || offered[offer{pool.poolState, canRisk}] {
 			return
 		}

@@ -71,8 +71,8 @@ func hasWaiters(en *Engine) bool {
 // starvedWaiters returns the entries that have waited for a time, or for half of connections.wait.
 func starvedWaiters(t *Thread, after time.Duration) (all []starvedWaiter) {
 	t.eachQueued(func(p *QueueEntry) {
-		waited, wait := p.waited(), p.backend.Pool.Config.Connections.Wait
-		if waited >= min(after, wait/2) {
+		waited, wait := p.waited(), p.pool.Config.Connections.Wait
+		if p.backend != nil && waited >= min(after, wait/2) {
 			all = append(all, starvedWaiter{p, t, limitOf(p, t), p.position.Client.Network, p.position.Since, wait - waited})
 		}
 	})
@@ -83,7 +83,7 @@ func starvedWaiters(t *Thread, after time.Duration) (all []starvedWaiter) {
 // It returns false if the waiter needs none any more.
 func (w starvedWaiter) promote() bool {
 	p := w.entry
-	return p.Queue != nil && p.backend.Endpoint == w.limit.endpoint && p.position.Since == w.since && p.Queue.Promote(p.position)
+	return p.Queue != nil && p.backend != nil && p.backend.Endpoint == w.limit.endpoint && p.position.Since == w.since && p.Queue.Promote(p.position)
 }
 
 // scannedHolder is the holder of a permit.

@@ -59,6 +59,26 @@ func (q *Queue[T]) Push(e *Entry[T], c Client, now time.Duration) {
 	}
 }
 
+// PushFront is Push for a queue that serves the newest entries first. The entry precedes the others of its network.
+// The network precedes the others only while it has few entries, so a client gains nothing by adding many.
+func (q *Queue[T]) PushFront(e *Entry[T], c Client, now time.Duration) {
+	const few = 8
+	q.Push(e, c, now)
+	connection := e.node.parent
+	e.node.moveToFront(now)
+	connection.moveToFront(now)
+	if network := connection.parent; network.entries <= few {
+		network.moveToFront(now)
+	}
+}
+
+func (n *node[T]) moveToFront(now time.Duration) {
+	parent := n.parent
+	n.unlink()
+	parent.append(n, now)
+	parent.first = n
+}
+
 // Add adds a value. If the queue then has more than limit entries, Add drops the newest entry of the
 // client with the most, which may be the added one. Otherwise dropped is nil.
 func (q *Queue[T]) Add(value T, c Client, limit int) (added, dropped *Entry[T]) {

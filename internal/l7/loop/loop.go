@@ -204,9 +204,9 @@ func (l *Loop) turn() error {
 }
 
 // Simulate replaces Run in a simulation with testing/synctest. It sets Now, and runs the expired timers
-// and the work of Post and Later. Sockets get no events.
+// and the work of Post and Later. Sockets get no events, and Time is the same in every run.
 func (l *Loop) Simulate(now time.Duration) {
-	l.now = now
+	l.now, l.wall, l.wallAt = now, time.Unix(1<<31, 0), 0
 	l.wheel.advance(l.now)
 	for range maxRounds {
 		if l.runDeferred(); len(l.posted) == 0 {

@@ -147,6 +147,8 @@ func (s *ServerH1) servesHalfClosed() bool {
 func (s *ServerH1) Expired(*loop.Timer) {
 	switch {
 	case s.Req != nil && s.Req.x != nil:
+	case s.state == serverHead && !s.thread.Draining && s.thread.ExcusesSilence():
+		s.thread.Loop.Set(&s.timer, s.thread.headTimeout(s.client), s)
 	case s.state == serverHead && s.Req != nil && s.Req.headTimed:
 		s.reject(&l7.Error{Status: 408, Source: l7.FromClient, Reason: lb.ClientTimeout})
 	case s.Transport.Buffered() > 0: // the client reads slowly: the loop closes the connection if it is too slow

@@ -341,6 +341,8 @@ func (c *ServerH2) Expired(*loop.Timer) {
 	case c.state == serverLinger:
 		c.closeNow()
 		return
+	case c.partialSince >= 0 && now-c.partialSince >= c.thread.headTimeout(c.client) && c.thread.ExcusesSilence():
+		c.partialSince = now
 	case c.partialSince >= 0 && now-c.partialSince >= c.thread.headTimeout(c.client),
 		c.conn.Streams() == 0 && now-c.idleSince >= c.thread.keepAliveTimeout(c.client, c.thread.H2.Timeouts.Idle):
 		c.conn.Close(h2.NoError)

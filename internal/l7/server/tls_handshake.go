@@ -101,6 +101,10 @@ func (s *HandshakeConn) unregister() {
 
 // Expired implements loop.Expirer: the handshake takes too long.
 func (s *HandshakeConn) Expired(*loop.Timer) {
+	if s.thread.ExcusesSilence() {
+		s.thread.Loop.Set(&s.timer, s.thread.Server.Timeouts.Handshake, s)
+		return
+	}
 	s.thread.handshakeFailed(s.client, s.Transport.RequestedName(), string(lb.ClientTimeout), errSlowHandshake)
 	s.ForceClose()
 }

@@ -1,0 +1,168 @@
+package connpool
+
+import (
+	"strings"
+	"sync/atomic"
+	"time"
+)
+
+// This file finds a queue inside the backends of a pool. High latency alone proves nothing, since a request may just wait for
+// another service. In a queue, even the fastest responses are slow (the test of CoDel, RFC 8289), and their latency rises step
+// by step with the number of requests that were ahead of them.
+
+// A Class stands for similar requests. Each is judged by itself, so that static files, which pass the application's queue,
+// neither hide that queue nor wait for it.
+type Class uint8
+
+const classes = 16
+
+// ClassOf returns the class for the index of a route and the first folder of a request's target. For example, /static/a.css
+// and /static/b.js have the same class, and so do /about and /contact.
+func ClassOf(route int, target string) Class {
+	const longest = 24
+	hash := uint32(0)
+	target = strings.TrimPrefix(target, "/")
+	for i := 0; i < min(len(target), longest) && target[i] != '?'; i++ {
+		if target[i] == '/' {
+			return Class((uint32(route) + 1 + (hash>>16)%(classes-1)) % classes)
+		}
+		hash = (hash ^ uint32(target[i])) * 0x9e3779b1
+	}
+	return Class(route % classes)
+}
+
+const (
+	// slowResponse is the least latency that counts as evidence. A shorter queue does no harm.
+	slowResponse = 200 * time.Millisecond
+	// A group has at least so many responses, and lasts at least so long.
+	groupSize, groupTime = 5, 100 * time.Millisecond
+)
+
+// history has what the responses of a class have shown while it had no limit.
+type history struct {
+	lastFast  atomic.Int64  // loop time of the last response below slowResponse
+	usual     time.Duration // follows the median latency, by at most 10 % a second
+	sampledAt time.Duration
+	samples   int
+}
+
+// isDue reports whether add needs a further fast response. It is the only method that may run without Limit.mu.
+func (h *history) isDue(now time.Duration) bool {
+	return now-time.Duration(h.lastFast.Load()) > groupTime/4
+}
+
+func (h *history) add(latency, now time.Duration) {
+	if latency < slowResponse {
+		if !h.isDue(now) {
+			return
+		}
+		h.lastFast.Store(int64(now))
+	}
+	if now-h.sampledAt < 2*groupTime {
+		return
+	}
+	// The first samples take large steps, since the very first may be unusual.
+	h.sampledAt, h.samples = now, min(h.samples+1, 50)
+	if h.samples == 1 {
+		h.usual = latency
+	}
+	step := h.usual/time.Duration(h.samples) + time.Millisecond
+	h.usual = min(max(latency, h.usual-step), h.usual+step)
+}
+
+// evidence has a trend for each class. A further one has all responses, and is the first to notice when all classes queue.
+type evidence struct {
+	history *[classes]history
+	byClass [classes]trend
+	overall trend
+}
+
+// group summarises consecutive slow responses.
+type group struct {
+	began, ended    time.Duration
+	count           int
+	fastest, second time.Duration // the two lowest latencies
+	loads           float64       // the sum of Response.Load
+}
+
+func (g group) load() float64 { return g.loads / float64(g.count) }
+
+// trend follows the groups since the last fast response.
+type trend struct {
+	current     group
+	first, step group // where the rise began, and its last step
+	steps       int
+	usual       time.Duration // history.usual at the beginning
+	responses   int           // since the end of first
+}
+
+// add counts a slow response, and reports whether it completes the evidence.
+func (t *trend) add(r Response, now, lastFast, usual time.Duration) bool {
+	g := &t.current
+	if lastFast >= g.began {
+		*t = trend{current: group{began: now}}
+	}
+	switch {
+	case g.count == 0 || r.Latency < g.fastest:
+		g.fastest, g.second = r.Latency, g.fastest
+	case g.count == 1 || r.Latency < g.second:
+		g.second = r.Latency
+	}
+	g.count++
+	g.loads += float64(r.Load)
+	t.responses++
+	if g.count < groupSize || now-g.began < groupTime {
+		return false
+	}
+	last := *g
+	last.ended = now
+	t.current = group{began: now}
+	switch {
+	case t.first.count == 0, last.second < t.step.second*4/5, last.second < t.first.second, t.steps == 0 && now-t.first.ended > 10*last.second:
+		t.first, t.step, t.steps, t.responses, t.usual = last, last, 0, 0, usual
+	case last.second >= t.step.second*5/4 && last.load() > t.step.load():
+		t.step = last
+		t.steps++
+		return t.steps >= 2 && last.fastest >= 2*t.first.second && last.load() >= 1.1*t.first.load()+2
+	}
+	return false
+}
+
+// isGradual reports whether the latency has risen by less than 0.2 s per second. A load of 110 % does that, but so does a
+// service behind the backends that becomes slower.
+func (t *trend) isGradual() bool {
+	return t.step.second-t.first.second < (t.step.ended-t.first.ended)/5
+}
+
+// rate returns the responses per second during the rise.
+func (t *trend) rate() float64 {
+	return float64(t.responses) / (t.step.ended - t.first.ended).Seconds()
+}
+
+// noteSlow returns the trend that shows a queue, or nil.
+func (e *evidence) noteSlow(r Response, now time.Duration) *trend {
+	usual := e.history[r.Class].usual
+	var anyFast int64
+	for c := range classes {
+		anyFast = max(anyFast, e.history[c].lastFast.Load())
+	}
+	if e.overall.add(r, now, time.Duration(anyFast), usual) {
+		return &e.overall
+	}
+	if t := &e.byClass[r.Class]; t.add(r, now, time.Duration(e.history[r.Class].lastFast.Load()), usual) {
+		return t
+	}
+	return nil
+}
+
+// queueing returns a bit for each class, except those that have responded quickly during the rise of t.
+func (e *evidence) queueing(t *trend) (bits uint32) {
+	for c := range classes {
+		own := &e.byClass[c]
+		isSteady := own.first.count > 0 && own.current.began > t.step.began && own.step.second < t.step.second/2
+		if time.Duration(e.history[c].lastFast.Load()) < t.first.ended && !isSteady {
+			bits |= 1 << c
+		}
+	}
+	return bits
+}

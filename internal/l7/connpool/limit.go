@@ -1,0 +1,338 @@
+package connpool
+
+import (
+	"math"
+	"math/bits"
+	"slices"
+	"sync"
+	"sync/atomic"
+	"time"
+)
+
+// Limit finds how many requests one process may have in progress at an overloaded pool, so that the rest wait in the
+// proxy. It is off until responses show a queue in the backends, and goes off again when no request has needed to wait for
+// some seconds.
+//
+// Like the congestion window of FAST TCP (Wei et al., 2006), the limit is the throughput times a target latency. For example, a
+// pool that serves 120 requests a second gets a limit of 36 for a target of 300 ms. If latency is above the target, the limit
+// falls. If the throughput then falls too, and the latency does not, the requests are slow for another reason, and the target
+// doubles until it delays none.
+//
+// Processes and nodes exchange no messages. They all see the same queue, and their targets come from one short list. A process
+// with a lower target than the others loses throughput to them, and so moves up to theirs.
+//
+// The zero value is ready to use. All methods may be called concurrently, with the time of an event loop.
+type Limit struct {
+	limited atomic.Uint32 // a bit for each Class that needs a permit; 0 while the limit is off
+	queued  atomic.Uint32 // the same for the classes that have a long queue in the backends, although they need no permit
+	history [classes]history
+
+	mu       sync.Mutex // guards the fields below, and most of history
+	evidence *evidence  // nil until the first slow response
+	leases   leases
+	episode
+
+	queueEndsBelow time.Duration // a response that is faster clears its bit in queued
+	// refuted is a latency that has turned out to be no queue. Until refutedUntil, targets begin above it.
+	refuted, refutedUntil time.Duration
+}
+
+// episode is the state from the beginning of a limit to its end.
+type episode struct {
+	window         float64 // the limit for new clients
+	capacity       float64 // the responses per second that this process gets while the backends are busy
+	target, lowest time.Duration
+	round          round
+
+	isDraining bool          // the backends still work on requests from before the limit
+	doubted    time.Duration // the latency after a gradual rise, which the first round must undercut; otherwise 0
+	shortfall  float64       // the throughput that recent rounds have lacked, in rounds
+
+	lastLatency            time.Duration // measured by the previous round
+	lastMinute             int64         // when that ended, by the wall clock
+	lastFull, lastResponse time.Duration
+	sinceNew               int // permits since one went to a new client
+}
+
+// round collects the responses to the requests that were sent with the current window.
+type round struct {
+	began     time.Duration
+	first     uint64 // the number of its first permit
+	latencies []time.Duration
+	loads     int
+	responses int // also those to earlier requests
+}
+
+const (
+	// minTarget is short enough for a visitor, and gives a pool with 100 ms of work two waiting requests for each worker.
+	minTarget = 300 * time.Millisecond
+	// anchor is the part of the window that follows the capacity instead of the last round.
+	anchor             = 0.15
+	minRound, maxRound = 8, 1024 // responses
+	// The limit ends after unusedAfter without a full window, or after silentAfter without any response.
+	unusedAfter, silentAfter = 3 * time.Second, 30 * time.Second
+)
+
+// Permit lets a request pass the Limit. The zero value is none.
+type Permit struct {
+	number uint64
+	load   int // the permits in use when it was given, including itself
+}
+
+// Response describes a request that a backend has served.
+type Response struct {
+	Class   Class
+	Latency time.Duration // from the end of the request to the beginning of the response
+	Load    int           // the requests in progress at its backend when it was sent
+	Permit  Permit
+	Time    time.Time
+}
+
+// IsOn reports whether any request needs a permit.
+func (l *Limit) IsOn() bool { return l.limited.Load() != 0 }
+
+// SeesQueue reports whether requests without a limit wait in the backends for over a second.
+func (l *Limit) SeesQueue() bool { return l.queued.Load() != 0 }
+
+// AppliesTo reports whether the requests of a class need a permit.
+func (l *Limit) AppliesTo(c Class) bool { return l.limited.Load()>>c&1 != 0 }
+
+// IsOfUse reports whether Observe needs a response. While the limit is off, it needs few of the fast ones, so that threads
+// seldom write memory that they share.
+func (l *Limit) IsOfUse(c Class, latency, now time.Duration) bool {
+	return latency >= slowResponse || l.AppliesTo(c) || l.history[c].isDue(now)
+}
+
+// Observe takes a response. maxWait is how long a request may wait for a permit. There is no limit with a target above half
+// of that, because such a queue would hold less than those of the backends. With 0, the limit stays off and only SeesQueue works.
+func (l *Limit) Observe(r Response, now, maxWait time.Duration) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	if l.AppliesTo(r.Class) {
+		l.measure(r, now)
+	} else {
+		l.watch(r, now, maxWait)
+	}
+	if l.IsOn() && l.target > maxWait/2 {
+		l.limited.Store(0)
+	}
+}
+
+// watch begins the limit if the response completes the evidence of a queue.
+func (l *Limit) watch(r Response, now, maxWait time.Duration) {
+	h := &l.history[r.Class]
+	h.add(r.Latency, now)
+	if r.Latency < l.queueEndsBelow {
+		l.queued.And(^(1 << r.Class))
+	}
+	if r.Latency < slowResponse {
+		return
+	}
+	if l.evidence == nil {
+		l.evidence = &evidence{history: &l.history}
+	}
+	t := l.evidence.noteSlow(r, now)
+	if t == nil {
+		return
+	}
+	// The backends need a short queue, or their workers would often be idle.
+	lowest, latency := targetFor(2*t.usual), t.step.second
+	target := lowest
+	if now < l.refutedUntil {
+		target = max(target, targetFor(l.refuted))
+	}
+	if latency < target*3/2 {
+		return
+	}
+	if target > maxWait/2 {
+		if latency > time.Second && (!t.isGradual() || latency > 5*time.Second) {
+			l.queueEndsBelow = target
+			l.queued.Store(1 << r.Class)
+		}
+		return
+	}
+	l.queued.Store(0)
+	l.episode = episode{capacity: t.rate(), target: target, lowest: lowest, isDraining: true, lastFull: now, lastResponse: now}
+	if t.isGradual() {
+		l.doubted = latency
+	}
+	l.beginRound(l.capacity*l.target.Seconds(), now)
+	l.limited.Or(l.evidence.queueing(t) | 1<<r.Class)
+	l.evidence = nil
+}
+
+// targetFor rounds a latency up to the next target.
+func targetFor(latency time.Duration) time.Duration {
+	return minTarget << bits.Len64(uint64(latency/minTarget))
+}
+
+func (l *Limit) beginRound(window float64, now time.Duration) {
+	l.window = max(1, window)
+	l.round = round{began: now, first: l.leases.next(), latencies: l.round.latencies[:0]}
+}
+
+// measure adds a response to the round, and adjusts the window at the end of it.
+func (l *Limit) measure(r Response, now time.Duration) {
+	l.lastResponse = now
+	d := &l.round
+	d.responses++
+	if r.Permit.number < d.first {
+		return
+	}
+	if l.isDraining {
+		l.isDraining = false
+		l.beginRound(l.window, now)
+		return
+	}
+	if len(d.latencies) < maxRound {
+		d.latencies = append(d.latencies, r.Latency)
+		d.loads += r.Permit.load
+	}
+	// The fastest responses arrive first, so a round must also wait for the others.
+	if len(d.latencies) >= minRound && now-d.began >= 2*l.target {
+		l.beginRound(l.nextWindow(now, r.Time.Unix()/60), now)
+	}
+}
+
+// nextWindow judges a complete round.
+func (l *Limit) nextWindow(now time.Duration, minute int64) float64 {
+	d := &l.round
+	slices.Sort(d.latencies)
+	latency := max(d.latencies[len(d.latencies)*3/4], time.Microsecond) // the median would hide the queue of one backend
+	load := float64(d.loads) / float64(len(d.latencies))
+	rate := float64(d.responses) / (now - d.began).Seconds()
+
+	if l.doubted > 0 && latency > l.doubted {
+		l.refuted, l.refutedUntil = latency, now+time.Minute
+		l.limited.Store(0)
+	}
+	l.doubted = 0
+	// The reason for a higher target may have gone. All processes try a lower one at the same time, or the first would just lose.
+	if minute != l.lastMinute {
+		l.lastMinute, l.target = minute, max(l.lowest, l.target/2)
+	}
+	if l.costsThroughput(rate, latency) {
+		l.target, l.shortfall = max(2*l.target, targetFor(latency*2/3)), 0
+		l.capacity *= 0.8 // it may also have fallen
+		return l.capacity * l.target.Seconds()
+	}
+	if latency <= l.target || rate > l.capacity {
+		l.capacity += (rate - l.capacity) / 8
+	}
+	// The first term is the throughput by Little's law. The second keeps the shares of the processes from drifting apart.
+	window := ((1-anchor)*load/latency.Seconds() + anchor*min(l.capacity, 2*rate)) * l.target.Seconds()
+	return min(max(window, 0.7*l.window), 1.5*l.window)
+}
+
+// costsThroughput reports whether the limit has held the throughput down without lowering the latency. It sums what the
+// rounds lack (a CUSUM test), so it needs two rounds at a quarter of the capacity, or eight at 60 %.
+func (l *Limit) costsThroughput(rate float64, latency time.Duration) bool {
+	isFalling, wasFull := latency < l.lastLatency*3/4, l.lastFull >= l.round.began
+	l.lastLatency = latency
+	l.shortfall = max(0, l.shortfall+0.7-rate/l.capacity)
+	if latency <= l.target || isFalling || !wasFull {
+		l.shortfall = 0
+	}
+	return l.shortfall >= 0.8
+}
+
+// advance makes the changes that time alone causes.
+func (l *Limit) advance(now time.Duration) {
+	lease := 4 * l.target
+	if l.isDraining {
+		lease *= 2
+	}
+	l.leases.expire(now - lease)
+	if l.IsOn() && (now-l.lastFull > max(unusedAfter, 2*l.target) || now-l.lastResponse > silentAfter) {
+		l.limited.Store(0)
+	}
+}
+
+// hasRoom gives the clients that are being served a larger window. So they seldom wait, and when they need more of the pool,
+// the latency rises and all processes admit fewer new clients.
+func (l *Limit) hasRoom(rank Rank, now time.Duration) bool {
+	l.advance(now)
+	window := l.window
+	if l.doubted == 0 && (rank == Served || rank == New && isTurnOfNew(l.sinceNew)) {
+		window = 1.5*window + 2
+	}
+	if !l.IsOn() || float64(l.leases.held) < math.Round(window) {
+		return true
+	}
+	l.lastFull = now
+	return false
+}
+
+// HasRoom reports whether Acquire would succeed.
+func (l *Limit) HasRoom(rank Rank, now time.Duration) bool {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	return l.hasRoom(rank, now)
+}
+
+// Acquire returns a permit unless the limit is reached. The permit ends with Release, or after four times the target latency:
+// a request that takes longer is a long poll or an upload, or hangs, and must not keep others out.
+func (l *Limit) Acquire(rank Rank, now time.Duration) (Permit, bool) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	if !l.hasRoom(rank, now) {
+		return Permit{}, false
+	}
+	l.sinceNew++
+	if rank == New {
+		l.sinceNew = 0
+	}
+	return l.leases.add(now), true
+}
+
+// Release ends a permit, unless it has ended already.
+func (l *Limit) Release(p Permit) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	l.leases.end(p.number)
+}
+
+// Value returns the limit for new clients, or 0 while it is off.
+func (l *Limit) Value(now time.Duration) int {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	l.advance(now)
+	if !l.IsOn() {
+		return 0
+	}
+	return int(math.Round(l.window))
+}
+
+// leases has the permits in the order of their numbers, which begin at 1.
+type leases struct {
+	given   []time.Duration // when each was given, or hasEnded
+	removed uint64          // the number of permits before given[0]
+	held    int
+}
+
+const hasEnded = time.Duration(math.MinInt64)
+
+func (s *leases) next() uint64 { return s.removed + uint64(len(s.given)) + 1 }
+
+func (s *leases) add(now time.Duration) Permit {
+	s.held++
+	p := Permit{s.next(), s.held}
+	s.given = append(s.given, now)
+	return p
+}
+
+func (s *leases) end(number uint64) {
+	if number > s.removed && s.given[number-s.removed-1] != hasEnded {
+		s.given[number-s.removed-1] = hasEnded
+		s.held--
+	}
+}
+
+// expire ends the permits that were given before a time.
+func (s *leases) expire(before time.Duration) {
+	for len(s.given) > 0 && s.given[0] < before {
+		s.end(s.removed + 1)
+		s.given = s.given[1:]
+		s.removed++
+	}
+}

@@ -1,0 +1,60 @@
+package connpool
+
+import (
+	"maps"
+	"math/rand/v2"
+	"net/netip"
+	"testing"
+	"time"
+)
+
+// The simulation of package engine tests how the limit behaves in an overload.
+
+func TestEachPermitEndsOnce(t *testing.T) {
+	var s leases
+	model, random := map[uint64]time.Duration{}, rand.New(rand.NewPCG(1, 2))
+	for now := range time.Duration(10_000) {
+		switch random.IntN(3) {
+		case 0:
+			model[s.add(now).number] = now
+		case 1:
+			number := s.next() - 1 - random.Uint64N(min(s.next(), 30)) // it may have ended
+			s.end(number)
+			delete(model, number)
+		case 2:
+			s.expire(now - 50)
+			maps.DeleteFunc(model, func(_ uint64, given time.Duration) bool { return given < now-50 })
+		}
+		if s.held != len(model) || len(s.given) > 100 {
+			t.Fatalf("%d permits are held and %d are stored, want %d", s.held, len(s.given), len(model))
+		}
+	}
+}
+
+func TestTheFirstFolderSelectsTheClass(t *testing.T) {
+	if ClassOf(0, "/about") != ClassOf(0, "/?next=/a/") || ClassOf(0, "/static/a.css") != ClassOf(0, "/static/js/b.js") {
+		t.Error("similar requests have different classes")
+	}
+	if ClassOf(0, "/") == ClassOf(0, "/static/a.css") || ClassOf(0, "/") == ClassOf(1, "/") {
+		t.Error("different requests have the same class")
+	}
+}
+
+func TestACrowdDoesNotHideAHeavyClient(t *testing.T) {
+	var d Demand
+	scraper, isHeavy := netip.MustParseAddr("192.0.2.1"), false
+	for i := range 50_000 {
+		if d.Add(netip.AddrFrom4([4]byte{10, 0, byte(i >> 8), byte(i)}), 0) {
+			t.Fatal("one request makes a client heavy")
+		}
+		if i%100 == 0 {
+			isHeavy = d.Add(scraper, 0)
+		}
+	}
+	if !isHeavy || d.Heaviest(1, 0)[scraper] == 0 || len(d.requests) > maxNetworks {
+		t.Errorf("heavy: %t; the heaviest is %v of %d", isHeavy, d.Heaviest(1, 0), len(d.requests))
+	}
+	if d.Add(scraper, time.Minute) {
+		t.Error("it is still heavy a minute later")
+	}
+}

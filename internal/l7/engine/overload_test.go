@@ -1,0 +1,137 @@
+package engine
+
+import (
+	"cmp"
+	"flag"
+	"slices"
+	"testing"
+	"time"
+
+	"github.com/cirque-lb/lb/internal/testing/testenv"
+)
+
+var surgeRuns = flag.Int("surge-runs", 1, "how often each surge runs, with another seed")
+
+const adaptive = "connections: { adaptive: true },"
+
+// surge completes an incident with the pool of bench/surge: it serves 120 requests a second, and 100 visitors use 60 % of that.
+func surge(in incident, seed int) incident {
+	in.seed, in.weights, in.sick, in.work, in.load = uint64(seed), equal(3), 3, 100*time.Millisecond, 0.6
+	in.keys = adaptive
+	in.visitors, in.timeout = 100, 10*time.Second
+	in.from = time.Duration(30+seed%16) * time.Second
+	in.until = in.from + cmp.Or(in.until, 30*time.Second)
+	in.end = in.until + 20*time.Second
+	return in
+}
+
+// goodput returns the share of the pool's working time in a period that went into pages that reached their clients.
+func (s *simulation) goodput(from, until time.Duration) float64 {
+	var work time.Duration
+	for _, r := range slices.Concat(s.requests, s.strangers) {
+		if at := r.arrived + r.took; r.kind == page && r.status == 200 && from <= at && at < until {
+			work += r.work
+		}
+	}
+	if s.fault == slower {
+		work *= 3
+	}
+	return float64(work) / float64(until-from) / float64(sum(s.weights)*s.workers)
+}
+
+func TestAnOverloadedPoolServesItsRegularVisitors(t *testing.T) {
+	threeNodes := func(in incident) incident {
+		in.nodes, in.processes = 3, 6
+		return in
+	}
+	const ms = time.Millisecond
+	cases := []struct {
+		name   string
+		failed float64 // the largest share of the regulars' requests
+		p95    time.Duration
+		incident
+	}{
+		{"crowd", 0, 600 * ms, incident{crowd: 1.4}},
+		{"scraper", 0, 800 * ms, incident{scraper: 500}},
+		{"slow database", 0.5, time.Hour, incident{fault: slower}}, // the regulars alone are 180 %
+		{"crowd, three nodes", 0.01, 600 * ms, threeNodes(incident{crowd: 1.4})},
+		{"crowd, static files", 0, 600 * ms, incident{crowd: 1.4, files: 0.6}},
+		{"crowd, cheap and expensive", 0.01, 2000 * ms, incident{crowd: 1.4, isMixed: true}},
+		{"crowd, sessions", 0, 700 * ms, incident{crowd: 1.4, sessions: 1}},
+		{"crowd, polls", 0.1, time.Hour, incident{crowd: 1.4, polls: 0.4}},
+		{"110 %", 0, 1000 * ms, incident{crowd: 0.5, until: time.Minute}},
+		{"five times", 0, 600 * ms, incident{crowd: 4.4}},
+		{"five times, three nodes", 0.01, 1000 * ms, threeNodes(incident{crowd: 4.4})},
+		{"long crowd, three nodes", 0.01, 600 * ms, threeNodes(incident{crowd: 1.4, until: 2 * time.Minute})},
+	}
+	for _, c := range cases[:testenv.Amount(len(cases), 5)] {
+		for seed := range *surgeRuns {
+			s := surge(c.incident, seed).run(t)
+			late := s.from + 10*time.Second
+			got, goodput, after := s.between(late, s.until), s.goodput(late, s.until), s.between(s.until+3*time.Second, s.end)
+			if got.failed > c.failed || got.p95 > c.p95 || goodput < 0.95 || after.failed > 0.005 || after.p95 > 1500*ms {
+				t.Errorf("%s, seed %d: %v with a goodput of %.2f; afterwards %v", c.name, seed, got, goodput, after)
+			}
+			if s.limitedFor > s.end-s.from-time.Second {
+				t.Errorf("%s, seed %d: the limit has outlasted the overload", c.name, seed)
+			}
+		}
+	}
+}
+
+func TestWithoutTheLimitACrowdIsSeenButServesNobody(t *testing.T) {
+	in := surge(incident{crowd: 1.4}, 0)
+	in.keys, in.end = "", in.until
+	s := in.run(t)
+	limit := &s.threads[0].Engine.View.Load().Pools[0].limit
+	if got := s.between(s.until-10*time.Second, s.until); got.failed < 0.9 || s.limitedFor > 0 || !limit.SeesQueue() {
+		t.Errorf("got %v, a limit for %v, and SeesQueue is %t", got, s.limitedFor, limit.SeesQueue())
+	}
+}
+
+func TestNewClientsKeepAShareBesideTooManyRegulars(t *testing.T) {
+	s := surge(incident{fault: slower, crowd: 0.5}, 0).run(t)
+	served := 0
+	for _, r := range s.strangers {
+		if at := r.arrived + r.took; r.status == 200 && s.until-20*time.Second < at && at < s.until {
+			served++
+		}
+	}
+	if served < 30 || served > 80 { // a twentieth of 20 s at 40 a second
+		t.Errorf("%d new clients were served, want about 40", served)
+	}
+}
+
+func TestAnExplicitLimitServesRegularVisitorsFirst(t *testing.T) {
+	in := surge(incident{crowd: 1.4, processes: 1}, 0)
+	in.keys = "connections: { requests: 5, adaptive: true },"
+	s := in.run(t)
+	if got := s.between(s.from, s.until); got.failures > 0 || got.p95 > 400*time.Millisecond || s.limitedFor > 0 {
+		t.Errorf("got %v, and a limit of its own for %v", got, s.limitedFor)
+	}
+}
+
+func TestSlowRequestsAreNoOverload(t *testing.T) {
+	for _, in := range []incident{{fault: remote}, {fault: creeps}, {polls: 0.4}, {burst: 500}} {
+		for seed := range *surgeRuns {
+			if c := compare(t, surge(in, seed)); c.own.failures > 0 || c.slowdown() > 1.25 {
+				t.Error(c)
+			}
+		}
+	}
+}
+
+func TestRequestsWaitOnlyAtTheBeginningOfAnOutage(t *testing.T) {
+	in := incident{weights: equal(2), sick: 2, load: 0.1, writes: 0.5, fault: refuses, timeout: time.Minute,
+		from: 5 * time.Second, until: 7 * time.Second, end: 40 * time.Second}
+	if got := in.run(t).between(in.from, in.until); got.failures > 0 || got.p99 > 2500*time.Millisecond {
+		t.Errorf("a restart: %v", got)
+	}
+	in.until = 30 * time.Second
+	for _, r := range in.run(t).requests {
+		longest := max(0, in.from+10*time.Second-r.arrived) + 300*time.Millisecond
+		if isDuring := in.from < r.arrived && r.arrived < in.until; isDuring != (r.status == 502) || isDuring && r.took > longest {
+			t.Fatalf("a long outage: the request at %v got %d after %v", r.arrived, r.status, r.took)
+		}
+	}
+}

@@ -1,0 +1,124 @@
+package engine
+
+import (
+	"slices"
+	"sync/atomic"
+	"time"
+
+	"github.com/cirque-lb/lb"
+	"github.com/cirque-lb/lb/internal/l7/loop"
+	"github.com/cirque-lb/lb/l7"
+)
+
+// A small site deploys by restarting its only backend. So when a pool that has served loses its last backend, requests wait
+// for one to return. They do so only during the first connections.wait of the outage. After that it is no restart, and
+// clients are better off with an error at once.
+
+// outage records since when a pool has had no backend.
+type outage struct {
+	// since is neverServed, isServing or a Unix time in nanoseconds. The workers of a node share it, because on a quiet site
+	// one of them may not have had a request yet.
+	since   *atomic.Uint64
+	lastTry atomic.Int64 // loop time
+}
+
+const neverServed, isServing = 0, 1
+
+// tryEvery is how often one waiting request of a process tries to connect.
+const tryEvery = 100 * time.Millisecond
+
+// begin notes that the pool has no backend, and returns how much of longest is left.
+func (o *outage) begin(now time.Time, longest time.Duration) time.Duration {
+	o.since.CompareAndSwap(isServing, uint64(now.UnixNano()))
+	switch since := o.since.Load(); since {
+	case neverServed:
+		return 0
+	case isServing:
+		return longest
+	default:
+		return longest - time.Duration(now.UnixNano()-int64(since)).Abs()
+	}
+}
+
+func (o *outage) end() {
+	if o.since.Load() != isServing {
+		o.since.Store(isServing)
+	}
+}
+
+func (o *outage) noteTry(now time.Duration) { o.lastTry.Store(int64(now)) }
+
+func (o *outage) isTryDue(now time.Duration) bool {
+	return now-time.Duration(o.lastTry.Load()) >= tryEvery
+}
+
+// noteOutages lets checks and discovery begin and end an outage, since a quiet pool may get no request meanwhile.
+func (v *View) noteOutages(old *View) {
+	for _, p := range v.Pools {
+		if old == nil || old.ByName[p.Name] == nil {
+			continue
+		}
+		had, has := old.Candidates(old.ByName[p.Name]) > 0, v.Candidates(p) > 0
+		if had && !has {
+			p.outage.begin(v.createdAt, 0)
+		} else if has && !had && p.outage.since.Load() != neverServed {
+			p.outage.end()
+		}
+	}
+}
+
+// mayServe reports whether a request that waits for p should try again: p or its fallback has a backend that accepted its last
+// connection. p may belong to an earlier configuration.
+func (v *View) mayServe(p *Pool) bool {
+	p = p.successor()
+	return v.has(p) && v.isReachable(v.serving(p))
+}
+
+func (v *View) isReachable(p *Pool) bool {
+	c, isReachable := &v.PoolViews[p.Index], func(b *Backend) bool { return !b.isAvoided() }
+	return slices.ContainsFunc(c.Backends, isReachable) || slices.ContainsFunc(c.spare, isReachable)
+}
+
+// foundNoListener reports whether the attempt has failed with e because no backend of the pool accepts connections.
+func (x *Exchange) foundNoListener(e *l7.Error) bool {
+	if e.Failure != l7.FailedConnect || e.Source != l7.FromUpstream || e.Reason == lb.UpstreamTLS || !x.pickedByBalancer {
+		return false
+	}
+	v, p := x.backendsOf(x.Pool())
+	return x.Route.retry.connect && x.Session.Response == nil && x.canReplayBody() && !v.isReachable(p)
+}
+
+// backendsOf returns the view and the pool from which the request selects a backend. After a wait, those are the current
+// ones, because a backend may restart at another address.
+func (x *Exchange) backendsOf(p *Pool) (*View, *Pool) {
+	if x.admission.hasWaited {
+		if v, next := x.Thread.Engine.View.Load(), p.successor(); v.Snapshot != x.View.Snapshot && v.has(next) {
+			return v, v.serving(next)
+		}
+	}
+	return x.View, p
+}
+
+// surviveOutage sends a request whose pool has no backend to the fallback, or lets it wait. It returns false if the request
+// must fail instead.
+func (x *Exchange) surviveOutage() bool {
+	p := x.Pool()
+	if next := x.View.ByName[p.Config.Fallback]; next != nil && x.View.isReachable(x.View.serving(next)) {
+		x.Thread.Tally.Event("lbd_pool_fallbacks_total", "pool", p.Name, "reason", string(lb.NoHealthyBackend))
+		x.history.tried = x.history.tried[:0]
+		x.history.unprocessed++
+		x.fallBackTo(next)
+		x.attempt()
+		return true
+	}
+	longest := p.Config.Connections.Wait
+	left := min(p.outage.begin(x.Thread.Loop.Time(), longest), longest-x.queueTime)
+	if left < loop.Tick || x.admission.hasFallback || x.kind == KindMirror || x.View.PoolViews[p.Index].isWithheld {
+		return false
+	}
+	p.outage.noteTry(x.Thread.Loop.Now())
+	x.history.tried = x.history.tried[:0]
+	x.admission.pool = nil
+	x.awaitAdmission(p, left, true)
+	return true
+}

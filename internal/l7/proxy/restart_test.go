@@ -1,0 +1,103 @@
+package proxy
+
+import (
+	"io"
+	"net"
+	"net/http"
+	"strings"
+	"sync/atomic"
+	"testing"
+
+	"github.com/cirque-lb/lb"
+	"github.com/cirque-lb/lb/internal/state"
+)
+
+// restartable is a backend that echoes the request's body, and can close its port.
+type restartable struct {
+	addr     string
+	server   *http.Server
+	requests atomic.Int64
+}
+
+func startRestartable(t *testing.T) *restartable {
+	r := &restartable{addr: "unix:" + t.TempDir() + "/s"}
+	r.start(t)
+	return r
+}
+
+func (r *restartable) start(t *testing.T) {
+	ln, err := net.Listen("unix", strings.TrimPrefix(r.addr, "unix:"))
+	if err != nil {
+		t.Fatal(err)
+	}
+	r.server = &http.Server{Handler: http.HandlerFunc(func(w http.ResponseWriter, req *http.Request) {
+		r.requests.Add(1)
+		io.Copy(w, req.Body)
+	})}
+	r.server.SetKeepAlivesEnabled(false)
+	go r.server.Serve(ln)
+	t.Cleanup(func() { r.server.Close() })
+}
+
+const postOrder = "POST / HTTP/1.1\r\nHost: a\r\nContent-Length: 5\r\n\r\norder"
+
+func awaitQueued(l *lab, want int) {
+	l.await(func() bool {
+		queued := 0
+		runOnLoop(l, func() {
+			for _, x := range l.proxy.engine.Threads[0].Active {
+				if x.QueueEntry.Queue != nil {
+					queued++
+				}
+			}
+		})
+		return queued == want
+	})
+}
+
+func TestARequestWaitsForARestart(t *testing.T) {
+	t.Parallel()
+	app := startRestartable(t)
+	l := startLab(t, labOptions{}, poolWithLimits("wait: 5m", app.addr))
+	l.dial().get("/").want(t, "200", "")
+
+	app.server.Close()
+	stays, leaves := l.dial().send(postOrder), l.dial().send(postOrder)
+	awaitQueued(l, 2)
+	leaves.Close()
+	l.await(func() bool { return l.proxy.engine.Threads[0].Requests() == 1 })
+	app.start(t)
+	stays.response().want(t, "200", "order")
+	if n := app.requests.Load(); n != 2 {
+		t.Errorf("the backend got %d requests, want 2", n)
+	}
+
+	// A check finds the next outage.
+	l.proxy.SetState(state.State{Health: map[lb.BackendID]lb.Health{{Pool: "app", Address: app.addr}: lb.Down}})
+	stays.send(postOrder)
+	awaitQueued(l, 1)
+	l.proxy.SetState(state.State{})
+	stays.response().want(t, "200", "order")
+
+	// The backend returns at another address.
+	app.server.Close()
+	stays.send(postOrder)
+	awaitQueued(l, 1)
+	l.configure(poolWithLimits("wait: 5m", startRestartable(t).addr))
+	stays.response().want(t, "200", "order")
+}
+
+func TestAFallbackServesDuringARestart(t *testing.T) {
+	t.Parallel()
+	app := startRestartable(t)
+	l := startLab(t, labOptions{}, `
+listeners: { web: { bind: "127.0.0.1:1" } }
+routes: [{ pool: app }]
+pools:
+  app: { connections: { wait: 5m }, fallback: other, backends: ["`+app.addr+`"] }
+  other: { backends: ["`+startOrigin(t, respondWith(ok)).addr+`"] }
+`)
+	l.dial().get("/").want(t, "200", "")
+	app.server.Close()
+	l.dial().get("/").want(t, "200", "ok")
+}
