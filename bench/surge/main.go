@@ -25,7 +25,7 @@ import (
 var (
 	binary = flag.String("lbd", "bin/lbd", "the lbd binary")
 	plot   = flag.String("plot", "", "draw served against offered load into this SVG `file`, with gnuplot")
-	atOnce = flag.Int("parallel", 3, "how many rows run at the same time")
+	atOnce = flag.Int("parallel", 1, "how many rows run at the same time")
 	only   = driver.OnlyFlag()
 )
 

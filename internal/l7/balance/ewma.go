@@ -47,6 +47,7 @@ func (e *ewma) Pick(o PickOptions) int {
 	case len(e.index) == 1, s.IsSuspended(), s.isTrialDue(o.Now):
 	case o.IsConnection:
 		return e.index[e.leastBusy(turn, &o)]
+	case o.KeepsTurn:
 	case s.penalty.Load() != 0, s.Waiting() > 0 && !e.monitor.isOverlooked(s, o.Now):
 		best = e.cheapest(turn, &o)
 	}

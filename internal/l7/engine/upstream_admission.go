@@ -203,7 +203,7 @@ type poolRoom struct {
 func (r poolRoom) HasRoom() bool {
 	now := r.thread.Loop.Clock() // any thread may ask
 	if r.forRestart {
-		return r.thread.Engine.View.Load().mayServe(r.pool) || r.pool.outage.isTryDue(now)
+		return r.pool.outage.isTryDue(now)
 	}
 	return r.pool.limit.HasRoom(r.rank, now)
 }
@@ -217,10 +217,13 @@ type admissionWaiter Exchange
 func (w *admissionWaiter) TryConnect() bool {
 	x := (*Exchange)(w)
 	p := x.QueueEntry.pool
-	if x.admission.forRestart {
-		p.outage.noteTry(x.Thread.Loop.Now())
-	} else if !x.acquirePermit(p) {
-		return false
+	switch t := x.Thread; {
+	case !x.admission.forRestart:
+		if !x.acquirePermit(p) {
+			return false
+		}
+	case !t.Engine.View.Load().mayServe(p):
+		p.outage.noteTry(t.Loop.Clock()) // the others wait for the result of this one
 	}
 	x.endAdmissionWait(OutcomeServed)
 	return true

@@ -24,7 +24,8 @@ type outage struct {
 
 const neverServed, isServing = 0, 1
 
-// tryEvery is how often one waiting request of a process tries to connect.
+// tryEvery is how often one waiting request of a process tries to connect. Every failure begins that pause anew, so
+// waiters cannot keep a loop busy.
 const tryEvery = 100 * time.Millisecond
 
 // begin notes that the pool has no backend, and returns how much of longest is left.
@@ -67,7 +68,7 @@ func (v *View) noteOutages(old *View) {
 	}
 }
 
-// mayServe reports whether a request that waits for p should try again: p or its fallback has a backend that accepted its last
+// mayServe reports whether all requests that wait for p should try again: p or its fallback has a backend that accepted its last
 // connection. p may belong to an earlier configuration.
 func (v *View) mayServe(p *Pool) bool {
 	p = p.successor()
@@ -116,7 +117,7 @@ func (x *Exchange) surviveOutage() bool {
 	if left < loop.Tick || x.admission.hasFallback || x.kind == KindMirror || x.View.PoolViews[p.Index].isWithheld {
 		return false
 	}
-	p.outage.noteTry(x.Thread.Loop.Now())
+	p.outage.noteTry(x.Thread.Loop.Clock())
 	x.history.tried = x.history.tried[:0]
 	x.admission.pool = nil
 	x.awaitAdmission(p, left, true)

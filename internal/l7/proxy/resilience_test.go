@@ -105,7 +105,7 @@ func TestErrorResponsesHaveAReason(t *testing.T) {
 func TestBackendsThatAreDownGetNoRequests(t *testing.T) {
 	t.Parallel()
 	a, b := startOrigin(t, respondWith(ok)), startOrigin(t, respondWith(ok))
-	l := startLab(t, labOptions{}, pool(a.addr, b.addr))
+	l := startLab(t, labOptions{}, strings.Replace(pool(a.addr, b.addr), "backends:", "connections: { wait: 300ms }, backends:", 1))
 	down := func(addrs ...string) {
 		s := state.State{Health: map[lb.BackendID]lb.Health{}}
 		for _, addr := range addrs {

@@ -407,8 +407,7 @@ func BenchmarkQueue(b *testing.B) {
 	}
 }
 
-// If the backend of a queue goes down, its requests go to another backend, or get a 503
-// at once.
+// If the backend of a queue goes down, its requests go to another backend, or wait for one.
 func TestQueuedRequestsLeaveABackendThatGoesDown(t *testing.T) {
 	t.Parallel()
 	busy, asked, _ := startGatedOrigin(t)
@@ -435,7 +434,9 @@ func TestQueuedRequestsLeaveABackendThatGoesDown(t *testing.T) {
 	state(good.addr)
 	c = waits()
 	state(good.addr, busy.addr)
-	c.response().want(t, "503", "503 Service Unavailable: no_healthy_backend\n")
+	l.await(func() bool { return l.queued() == 0 })
+	state(busy.addr)
+	c.response().want(t, "200", "ok")
 }
 
 // Waiting requests must not occupy memory while it is short.
