@@ -30,7 +30,7 @@ func (d *daemon) withStore(p handler.Parts) handler.Parts {
 	if d.quorum != nil {
 		p.Voters, p.Store = d.quorum, d.quorum.Status
 	} else if d.external != nil {
-		p.Store = d.node.StoreStatus
+		p.Store = d.node.Config().StoreStatus
 	}
 	return p
 }

@@ -238,7 +238,7 @@ func (d *daemon) keyring() *handler.Keyring {
 		File: file, Cluster: d.cluster, Note: d.node.Note,
 		Changed: func(keys []cluster.Key) {
 			d.supervisor.SetTickets(ticketSecrets(keys))
-			d.node.KeysChanged(context.Background())
+			d.node.Config().KeysChanged(context.Background())
 		},
 	}
 }

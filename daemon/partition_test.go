@@ -229,7 +229,7 @@ func (w *world) reachable(a, b netip.AddrPort) bool {
 // begin has the first node adopt its objects, which the others then take.
 func (w *world) begin() {
 	w.t.Helper()
-	if _, err := w.nodes[0].node.Adopt(w.t.Context(), api.ChangeOptions{By: "test"}); err != nil {
+	if _, err := w.nodes[0].node.Config().Adopt(w.t.Context(), api.ChangeOptions{By: "test"}); err != nil {
 		w.t.Fatal(err)
 	}
 	w.agree()
@@ -262,7 +262,7 @@ func (w *world) edit() {
 	id := lb.BackendID{Pool: "app", Address: w.backends[0].Listener.Addr().String()}
 	w.edits.Go(func() {
 		set := api.BackendEdit{Action: "set", ID: id, Weight: &weight}
-		done, err := p.node.EditBackend(w.t.Context(), set, api.ChangeOptions{By: "test"})
+		done, err := p.node.Config().EditBackend(w.t.Context(), set, api.ChangeOptions{By: "test"})
 		if err != nil {
 			w.t.Logf("edit on %s: %v", p.name, err) // the store is late on a busy host
 			return
@@ -330,7 +330,7 @@ func (w *world) differs() string {
 	return ""
 }
 
-func (w *world) text(p *player) string { return string(p.node.BackupObjects().Text) }
+func (w *world) text(p *player) string { return string(p.node.Config().BackupObjects().Text) }
 
 // accountForEdits wants each of the last acknowledged edits in the history of the cluster.
 func (w *world) accountForEdits() {
@@ -340,7 +340,7 @@ func (w *world) accountForEdits() {
 	}
 	var lost []node.Generation
 	if !poll.Until(time.Minute, 100*time.Millisecond, func() bool {
-		lost = notIn(w.nodes[0].node.History(w.t.Context()), w.acked)
+		lost = notIn(w.nodes[0].node.Config().History(w.t.Context()), w.acked)
 		return len(lost) == 0
 	}) {
 		w.t.Errorf("%v were acknowledged, and are not in the history", lost)

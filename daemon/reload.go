@@ -91,7 +91,7 @@ func (d *daemon) reload(ctx context.Context, a api.ChangeOptions) (api.ChangeRes
 		}
 		return api.ChangeResult{Generation: d.node.Snapshot().Generation, Changed: true}, h.reloadError()
 	}
-	done, err := d.node.Reload(ctx, a)
+	done, err := d.node.Config().Reload(ctx, a)
 	switch {
 	case err != nil || a.DryRun:
 		return done, err
@@ -107,7 +107,7 @@ func (d *daemon) reload(ctx context.Context, a api.ChangeOptions) (api.ChangeRes
 		return api.ChangeResult{}, err
 	}
 	d.log.Info("the reload needs new processes", "keys", strings.Join(done.Upgrade, ", "), "by", a.By)
-	d.replaceBy(&successor{program: program, reload: &pendingReload{Request: a.Request, By: a.By, Back: d.node.SavedGeneration()}})
+	d.replaceBy(&successor{program: program, reload: &pendingReload{Request: a.Request, By: a.By, Back: d.node.Config().SavedGeneration()}})
 	return done, nil
 }
 

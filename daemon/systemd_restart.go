@@ -91,7 +91,7 @@ func (d *daemon) renewWorkers(ctx context.Context) error {
 		return os.WriteFile(d.renewalFile(), nil, 0o600)
 	}
 	options := api.ChangeOptions{By: "systemctl restart"}
-	if err := d.node.ReloadBeforeRestart(ctx, options); err != nil {
+	if err := d.node.Config().ReloadBeforeRestart(ctx, options); err != nil {
 		return err
 	}
 	return d.node.Upgrade(ctx, "", options)

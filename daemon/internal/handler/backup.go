@@ -35,7 +35,7 @@ func (c adminHandler) backupParts(objects api.Draft) []backupPart {
 		})},
 		{"document", func() any { return string(objects.Text) }, restorePart(func(ctx context.Context, text string, a api.ChangeOptions) (api.ChangeResult, error) {
 			objects.Text = []byte(text)
-			return c.parts.Node.RestoreObjects(ctx, objects, a)
+			return c.parts.Node.Config().RestoreObjects(ctx, objects, a)
 		})},
 		{"overrides", func() any { return c.parts.Node.BackupOverrides() }, restorePart(func(ctx context.Context, o node.BackupOverrides, a api.ChangeOptions) (api.ChangeResult, error) {
 			return api.ChangeResult{}, c.parts.Node.RestoreOverrides(ctx, o, a)
@@ -56,11 +56,11 @@ func restorePart[State any](do func(context.Context, State, api.ChangeOptions) (
 }
 
 func (c adminHandler) Backup(context.Context) (admin.Backup, error) {
-	if err := c.parts.Node.CheckBackup(); err != nil {
+	if err := c.parts.Node.Config().CheckBackup(); err != nil {
 		return admin.Backup{}, apiError(err)
 	}
 	b := admin.Backup{Version: admin.BackupVersion, Time: time.Now().UTC(), Node: c.parts.Node.Snapshot().Config.Node.Name, Parts: map[string]json.RawMessage{}}
-	for _, p := range c.backupParts(c.parts.Node.BackupObjects()) {
+	for _, p := range c.backupParts(c.parts.Node.Config().BackupObjects()) {
 		text, err := json.Marshal(p.save())
 		if err != nil {
 			return b, fmt.Errorf("back up the %s: %w", p.name, err)

@@ -23,7 +23,7 @@ func (c adminHandler) ExplainBackend(ctx context.Context, id string) (admin.Back
 	if err != nil {
 		return out, err
 	}
-	for _, e := range c.parts.Node.BackendEdits(ctx, id) {
+	for _, e := range c.parts.Node.Config().BackendEdits(ctx, id) {
 		out.Audit = append(out.Audit, admin.AuditEntry{Time: e.Time, By: e.By, Method: http.MethodPost, Path: "/v1/backends",
 			Subject: "backend " + id, Body: map[string]any{"action": strings.Fields(e.Action)[1]}, Generation: e.Generation.String()})
 	}

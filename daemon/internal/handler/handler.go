@@ -197,50 +197,50 @@ func (c adminHandler) Events(after uint64) ([]lb.Event, <-chan struct{}) {
 }
 
 func (c adminHandler) Document(ctx context.Context, generation string) (admin.Document, error) {
-	t, err := c.parts.Node.Document(ctx, generation)
+	t, err := c.parts.Node.Config().Document(ctx, generation)
 	return admin.Document{Generation: t.Generation.String(), Text: t.Text, Stale: t.Stale}, apiError(err)
 }
 
 func (c adminHandler) History(ctx context.Context) ([]api.HistoryEntry, error) {
-	return append([]api.HistoryEntry{}, c.parts.Node.History(ctx)...), nil
+	return append([]api.HistoryEntry{}, c.parts.Node.Config().History(ctx)...), nil
 }
 
 func (c adminHandler) NamedFiles(_ context.Context, d api.Draft) (api.NamedFiles, error) {
-	return c.parts.Node.NamedFiles(d), nil
+	return c.parts.Node.Config().NamedFiles(d), nil
 }
 
 func (c adminHandler) Diff(ctx context.Context, d api.Draft) (api.ChangeResult, error) {
-	done, err := c.parts.Node.Diff(ctx, d)
+	done, err := c.parts.Node.Config().Diff(ctx, d)
 	return done, apiError(err)
 }
 
 func (c adminHandler) Apply(ctx context.Context, d api.Draft, a api.ChangeOptions) (api.ChangeResult, error) {
-	done, err := c.parts.Node.Apply(ctx, d, a)
+	done, err := c.parts.Node.Config().Apply(ctx, d, a)
 	return done, apiError(err)
 }
 
 func (c adminHandler) PutFiles(ctx context.Context, files map[string]api.File, a api.ChangeOptions) (api.ChangeResult, error) {
-	done, err := c.parts.Node.PutFiles(ctx, files, a)
+	done, err := c.parts.Node.Config().PutFiles(ctx, files, a)
 	return done, apiError(err)
 }
 
 func (c adminHandler) Confirm(ctx context.Context, a api.ChangeOptions) (api.ChangeResult, error) {
-	done, err := c.parts.Node.Confirm(ctx, a)
+	done, err := c.parts.Node.Config().Confirm(ctx, a)
 	return done, apiError(err)
 }
 
 func (c adminHandler) Adopt(ctx context.Context, a api.ChangeOptions) (api.ChangeResult, error) {
-	done, err := c.parts.Node.Adopt(ctx, a)
+	done, err := c.parts.Node.Config().Adopt(ctx, a)
 	return done, apiError(err)
 }
 
 func (c adminHandler) Release(ctx context.Context, o admin.ReleaseRequest, a api.ChangeOptions) (api.ChangeResult, error) {
-	done, err := c.parts.Node.Release(ctx, o.Discard, a)
+	done, err := c.parts.Node.Config().Release(ctx, o.Discard, a)
 	return done, apiError(err)
 }
 
 func (c adminHandler) Rollback(ctx context.Context, o admin.RollbackRequest, a api.ChangeOptions) (api.ChangeResult, error) {
-	done, err := c.parts.Node.Rollback(ctx, o.Generation, a)
+	done, err := c.parts.Node.Config().Rollback(ctx, o.Generation, a)
 	return done, apiError(err)
 }
 
@@ -250,7 +250,7 @@ func (c adminHandler) Reload(ctx context.Context, a api.ChangeOptions) (api.Chan
 }
 
 func (c adminHandler) EditBackend(ctx context.Context, e api.BackendEdit, a api.ChangeOptions) (api.ChangeResult, error) {
-	done, err := c.parts.Node.EditBackend(ctx, e, a)
+	done, err := c.parts.Node.Config().EditBackend(ctx, e, a)
 	return done, apiError(err)
 }
 
@@ -286,7 +286,7 @@ func (c adminHandler) Leave(ctx context.Context, o admin.LeaveRequest, a api.Cha
 	if err := leave(o.Name, a); err != nil {
 		return apiError(err)
 	}
-	c.parts.Node.NoteRemoval(ctx, o.Name)
+	c.parts.Node.Config().NoteRemoval(ctx, o.Name)
 	if !o.Dead {
 		c.parts.RequestExit()
 	}

@@ -16,7 +16,7 @@ import (
 
 // overridesInForce returns the overrides of backends by address. Called by run.
 func (n *Node) overridesInForce() map[lb.BackendID]state.Admin {
-	return byAddress(n.backends.State().Backends, n.running.config, n.discovery.upcoming)
+	return byAddress(n.backends.State().Backends, n.running.config, n.upcoming)
 }
 
 // byAddress moves the overrides of names to their addresses in the configurations, if they have any.
@@ -69,14 +69,16 @@ func listsName(c *config.Config, id lb.BackendID) bool {
 }
 
 // overrideUpcoming sends the overrides for the new addresses of names to the workers, before these get the addresses.
-func (n *Node) overrideUpcoming(ctx context.Context, c *config.Config) {
+// Call done when the update has succeeded or failed.
+func (n *Node) overrideUpcoming(ctx context.Context, c *config.Config) (done func()) {
 	if len(n.backends.State().Backends) == 0 || len(namedBackends(c)) == 0 {
-		return
+		return func() {}
 	}
-	n.doUnlessStopped(func() { n.discovery.upcoming = c })
+	n.doUnlessStopped(func() { n.upcoming = c })
 	if n.Turn() == nil {
 		_ = n.awaitOverrides(ctx) // a worker that is late also delays the update
 	}
+	return func() { n.doUnlessStopped(func() { n.upcoming = nil }) }
 }
 
 // checkOverriddenByName rejects a command that would cancel the override of a name for only one of its addresses.

@@ -22,16 +22,16 @@ type BackupOverrides struct {
 }
 
 // CheckBackup rejects a backup of a witness, whose restore would close the listeners of all nodes.
-func (n *Node) CheckBackup() error {
-	if n.replica != nil && n.snapshot.Load().running.isWitness() {
+func (lc *Lifecycle) CheckBackup() error {
+	if lc.replica != nil && lc.current().isWitness() {
 		return onWitness(Conflict)
 	}
 	return nil
 }
 
 // BackupObjects returns the text and the files of the running objects, whether the file or a shared configuration owns them.
-func (n *Node) BackupObjects() api.Draft {
-	now := n.snapshot.Load().running
+func (lc *Lifecycle) BackupObjects() api.Draft {
+	now := lc.current()
 	d := api.Draft{Text: now.objects, Files: now.shareable()}
 	if now.owner == datadir.OwnedFile {
 		d.Text = config.Objects(now.settings)
@@ -40,9 +40,9 @@ func (n *Node) BackupObjects() api.Draft {
 }
 
 // RestoreObjects makes a result of BackupObjects the shared configuration, also if the file has objects.
-func (n *Node) RestoreObjects(ctx context.Context, d api.Draft, a api.ChangeOptions) (api.ChangeResult, error) {
+func (lc *Lifecycle) RestoreObjects(ctx context.Context, d api.Draft, a api.ChangeOptions) (api.ChangeResult, error) {
 	d.Name = "the backup"
-	return n.change(ctx, edit{action: "restore", command: commandWith("restore "+string(d.Text), d.Files), ChangeOptions: a, adopts: true, replaces: true,
+	return lc.change(ctx, edit{action: "restore", command: commandWith("restore "+string(d.Text), d.Files), ChangeOptions: a, adopts: true, replaces: true,
 		next: func(now running) (source, error) { return now.source.withDraft(d), nil }})
 }
 

@@ -119,15 +119,15 @@ const expiring = 7 * 24 * time.Hour
 const checkCertificatesEvery = 10 * time.Minute
 
 // tickCertificates reports whether the next check of expiry dates is due, or a certificate has expired since the last one.
-func (n *Node) tickCertificates() bool {
-	now := n.o.Now()
+func (lc *Lifecycle) tickCertificates() bool {
+	now := lc.now()
 	hasExpired := func(c api.Certificate) bool {
-		return now.After(c.NotAfter) && !n.certificatesCheckedAt.After(c.NotAfter)
+		return now.After(c.NotAfter) && !lc.certificatesCheckedAt.After(c.NotAfter)
 	}
-	if len(n.running.pairs) == 0 || now.Sub(n.certificatesCheckedAt) < checkCertificatesEvery && !slices.ContainsFunc(n.running.pairs, hasExpired) {
+	if len(lc.current().pairs) == 0 || now.Sub(lc.certificatesCheckedAt) < checkCertificatesEvery && !slices.ContainsFunc(lc.current().pairs, hasExpired) {
 		return false
 	}
-	n.certificatesCheckedAt = now
+	lc.certificatesCheckedAt = now
 	return true
 }
 
@@ -155,10 +155,10 @@ func expiryWarnings(pairs []api.Certificate, now time.Time) (problems []api.Prob
 
 // fileSamples returns the number of file reloads, and the earliest expiry date of each listener's
 // certificates from files. Those from a CA may live for days only, and have metrics of their own.
-func (n *Node) fileSamples(s *Snapshot) []stats.Sample {
+func (lc *Lifecycle) fileSamples(s *Snapshot) []stats.Sample {
 	all := []stats.Sample{
-		{Name: "lbd_file_renewals_total", Labels: []string{"result", "applied"}, Value: float64(n.fileReloads.applied.Load())},
-		{Name: "lbd_file_renewals_total", Labels: []string{"result", "rejected"}, Value: float64(n.fileReloads.rejected.Load())},
+		{Name: "lbd_file_renewals_total", Labels: []string{"result", "applied"}, Value: float64(lc.fileReloads.applied.Load())},
+		{Name: "lbd_file_renewals_total", Labels: []string{"result", "rejected"}, Value: float64(lc.fileReloads.rejected.Load())},
 	}
 	first := map[string]time.Time{}
 	counts := map[string]int{}

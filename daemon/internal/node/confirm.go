@@ -43,30 +43,31 @@ func (e edit) newTrial(now running, at time.Time) (*api.Trial, error) {
 func clock(t time.Time) string { return t.UTC().Format(time.RFC3339) }
 
 // Confirm keeps a change that waits for confirmation.
-func (n *Node) Confirm(ctx context.Context, a api.ChangeOptions) (api.ChangeResult, error) {
-	if err := n.AwaitServing(ctx); err != nil {
+func (lc *Lifecycle) Confirm(ctx context.Context, a api.ChangeOptions) (api.ChangeResult, error) {
+	if err := lc.host.AwaitServing(ctx); err != nil {
 		return api.ChangeResult{}, err
 	}
-	if n.replica != nil && !n.snapshot.Load().running.revision.Generation.IsZero() {
-		return n.confirmShared(ctx, a)
+	if lc.replica != nil && !lc.current().revision.Generation.IsZero() {
+		return lc.confirmShared(ctx, a)
 	}
-	if err := n.changes.acquire(ctx); err != nil {
+	if err := lc.changes.acquire(ctx); err != nil {
 		return api.ChangeResult{}, err
 	}
-	defer n.changes.release()
-	now := n.snapshot.Load().running
+	defer lc.changes.release()
+	now := lc.current()
 	if err := checkConfirmation(a, now); err != nil {
 		return api.ChangeResult{}, err
 	}
 	if a.DryRun {
 		return api.ChangeResult{Generation: now.generation, DryRun: true}, nil
 	}
-	if err := n.dataDir.Point(now.generation, nil); err != nil {
+	if err := lc.dataDir.Point(now.generation, nil); err != nil {
 		return api.ChangeResult{}, because(err, Unwritable, datadir.WriteHint, "the confirmation cannot be saved, so generation %s is still unconfirmed", now.generation)
 	}
-	n.doUnlessStopped(func() {
-		n.running.trial, n.reversion.err = nil, nil
-		n.event(lb.Event{Kind: "config.confirmed", Subject: now.generation.String(), Detail: "by " + a.By})
+	lc.host.doUnlessStopped(func() {
+		now.trial, lc.reversion.err = nil, nil
+		lc.host.use(now)
+		lc.host.event(lb.Event{Kind: "config.confirmed", Subject: now.generation.String(), Detail: "by " + a.By})
 	})
 	return api.ChangeResult{Generation: now.generation}, nil
 }
@@ -80,14 +81,14 @@ func checkConfirmation(a api.ChangeOptions, now running) error {
 
 // confirmShared commits the change that only this node runs. The node then applies the revision like every other
 // node, which ends the trial.
-func (n *Node) confirmShared(ctx context.Context, a api.ChangeOptions) (api.ChangeResult, error) {
-	now := n.snapshot.Load().running
+func (lc *Lifecycle) confirmShared(ctx context.Context, a api.ChangeOptions) (api.ChangeResult, error) {
+	now := lc.current()
 	q := sharedconfig.Request{ID: a.Request, By: a.By, Action: "confirm", Command: "confirm", DryRun: a.DryRun}
-	if r, err := n.dataDir.Read(now.generation); err == nil && now.trial != nil {
+	if r, err := lc.dataDir.Read(now.generation); err == nil && now.trial != nil {
 		q.Action = r.Action + " (confirmed)"
 	}
-	result, err := n.replica.Edit(ctx, q, func(try *sharedconfig.Attempt) error {
-		now = n.snapshot.Load().running
+	result, err := lc.replica.Edit(ctx, q, func(try *sharedconfig.Attempt) error {
+		now = lc.current()
 		if err := checkConfirmation(a, now); err != nil || a.DryRun {
 			return err
 		}
@@ -98,10 +99,10 @@ func (n *Node) confirmShared(ctx context.Context, a api.ChangeOptions) (api.Chan
 		return try.Commit(ctx, now.objects)
 	})
 	if err != nil || a.DryRun {
-		return api.ChangeResult{Generation: now.name(), DryRun: a.DryRun}, n.storeError(err)
+		return api.ChangeResult{Generation: now.name(), DryRun: a.DryRun}, lc.storeError(err)
 	}
-	n.event(lb.Event{Kind: "config.confirmed", Subject: result.Revision.Generation.String(), Detail: "by " + a.By})
-	return api.ChangeResult{Generation: result.Revision.Generation, Nodes: n.awaitRevision(ctx, result.Revision, 0)}, nil
+	lc.host.event(lb.Event{Kind: "config.confirmed", Subject: result.Revision.Generation.String(), Detail: "by " + a.By})
+	return api.ChangeResult{Generation: result.Revision.Generation, Nodes: lc.awaitRevision(ctx, result.Revision, 0)}, nil
 }
 
 // reversion paces the attempts to revert an unconfirmed change: one at a time, and revertTime apart.
@@ -125,28 +126,28 @@ func (r *reversion) end(now time.Time, err error) {
 }
 
 // tickTrial reverts an unconfirmed change, outside the loop, when its time is over.
-func (n *Node) tickTrial() {
-	now := n.o.Now()
-	if !trialOver(n.running.trial, now) || !n.reversion.begin(now) {
+func (lc *Lifecycle) tickTrial() {
+	now := lc.now()
+	if !trialOver(lc.current().trial, now) || !lc.reversion.begin(now) {
 		return
 	}
-	n.group.Go(func() {
-		err := n.revert(context.Background())
-		n.doUnlessStopped(func() { n.reversion.end(n.o.Now(), err) })
+	lc.group.Go(func() {
+		err := lc.revert(context.Background())
+		lc.host.doUnlessStopped(func() { lc.reversion.end(lc.now(), err) })
 	})
 }
 
 // revert creates a new generation with the objects from before the trial.
-func (n *Node) revert(ctx context.Context) error {
-	t := n.snapshot.Load().running.shownTrial()
+func (lc *Lifecycle) revert(ctx context.Context) error {
+	t := lc.current().shownTrial()
 	if t == nil {
 		return nil
 	}
-	_, err := n.changeHere(ctx, edit{action: revertAction(t.Back), ChangeOptions: api.ChangeOptions{By: "lbd"}, endsTrial: true, next: func(now running) (source, error) {
-		if !trialOver(now.trial, n.o.Now()) {
+	_, err := lc.changeHere(ctx, edit{action: revertAction(t.Back), ChangeOptions: api.ChangeOptions{By: "lbd"}, endsTrial: true, next: func(now running) (source, error) {
+		if !trialOver(now.trial, lc.now()) {
 			return source{}, fail(Conflict, "", "the change was confirmed in the meantime")
 		}
-		return n.before(now, now.trial.Back)
+		return lc.before(now, now.trial.Back)
 	}})
 	return err
 }
@@ -157,10 +158,10 @@ func revertAction(back Generation) string {
 
 // before returns the running source with the objects and the revision of an earlier
 // generation.
-func (n *Node) before(now running, g Generation) (source, error) {
-	s, err := n.objectsOf(now, g)
+func (lc *Lifecycle) before(now running, g Generation) (source, error) {
+	s, err := lc.objectsOf(now, g)
 	if err == nil {
-		if r, err := n.dataDir.Read(g); err == nil {
+		if r, err := lc.dataDir.Read(g); err == nil {
 			s.revision = sourceOf(r).revision
 		}
 	}
@@ -168,13 +169,13 @@ func (n *Node) before(now running, g Generation) (source, error) {
 }
 
 // objectsOf returns the running source with the objects of an earlier generation.
-func (n *Node) objectsOf(now running, g Generation) (source, error) {
-	r, err := n.dataDir.Read(g)
+func (lc *Lifecycle) objectsOf(now running, g Generation) (source, error) {
+	r, err := lc.dataDir.Read(g)
 	if err != nil {
 		return source{}, because(err, NotFound, "`lbctl config history` lists them", "generation %s cannot be read", g)
 	}
 	s := now.source.with(r)
-	if s.shared, err = savedFiles(n.dataDir, r); err != nil {
+	if s.shared, err = savedFiles(lc.dataDir, r); err != nil {
 		return source{}, because(err, NotFound, "`lbctl config history` lists them", "generation %s is incomplete", g)
 	}
 	return s, nil

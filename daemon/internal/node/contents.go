@@ -27,7 +27,7 @@ const stableAfter = 2 * time.Second
 
 // withFiles returns r with the contents of its files. It reads those that have changed since last. For an
 // unreadable file it uses the content of last. The error reports all unreadable files.
-func (n *Node) withFiles(r, last running) (running, error) {
+func (lc *Lifecycle) withFiles(r, last running) (running, error) {
 	read, stable := Reader(r.file), time.Now().Add(-stableAfter).Unix()
 	fresh := map[string][]byte{}
 	r.stamps, r.filesRead = make(map[string]stamp, len(last.stamps)), true
@@ -37,7 +37,7 @@ func (n *Node) withFiles(r, last running) (running, error) {
 			forbidden[name] = true
 		}
 	}
-	contents, err := r.listed.ReadFiles(config.FileOptions{Known: last.contents, Filters: n.o.State.filters, Read: func(name string) ([]byte, error) {
+	contents, err := r.listed.ReadFiles(config.FileOptions{Known: last.contents, Filters: lc.state.filters, Read: func(name string) ([]byte, error) {
 		switch f, shared := r.sharedFile(name); {
 		case shared && len(f.Content) > maxFile && !certfile.IsName(name):
 			return nil, fmt.Errorf("the file has more than %d bytes", maxFile)
@@ -65,7 +65,7 @@ func (n *Node) withFiles(r, last running) (running, error) {
 			delete(r.stamps, name)
 		}
 	}
-	return n.withContents(r, last, contents), err
+	return lc.withContents(r, last, contents), err
 }
 
 // listingOf returns the content of a directory, and nil for a file.
@@ -77,17 +77,17 @@ func listingOf(name string, f api.File) []byte {
 }
 
 // withFilesOf is withFiles for a configuration that names the same files as last. It leaves changed ones to runFiles.
-func (n *Node) withFilesOf(r, last running) running {
+func (lc *Lifecycle) withFilesOf(r, last running) running {
 	contents := maps.Clone(last.contents)
 	maps.DeleteFunc(contents, func(name string, _ []byte) bool { return config.IsObtained(name) })
 	r.stamps = last.stamps
-	return n.withContents(r, last, contents)
+	return lc.withContents(r, last, contents)
 }
 
 // withContents returns r with the contents of files, and with the certificates from a CA.
-func (n *Node) withContents(r, last running, contents map[string][]byte) running {
-	if n.o.Certificates != nil {
-		maps.Copy(contents, n.o.Certificates.Files(r.listed))
+func (lc *Lifecycle) withContents(r, last running, contents map[string][]byte) running {
+	if lc.issuer != nil {
+		maps.Copy(contents, lc.issuer.Files(r.listed))
 	}
 	r.contents, r.known = contents, make(map[string]*knownFile, len(contents))
 	var sum [sha256.Size]byte // independent of the order

@@ -14,7 +14,7 @@ import (
 
 func TestOnlyChangedFilesAreReadAndBrokenOnesStayReported(t *testing.T) {
 	t.Parallel()
-	dir, n := t.TempDir(), &Node{o: Options{State: &State{}}}
+	dir, lc := t.TempDir(), &Lifecycle{state: &State{}}
 	c, err := config.Parse([]byte(`listeners: { web: { bind: ":1", protocol: https, tls: { certificates: { cert: a.pem, key: a.key } } } }`), config.Options{})
 	if err != nil {
 		t.Fatal(err)
@@ -23,14 +23,14 @@ func TestOnlyChangedFilesAreReadAndBrokenOnesStayReported(t *testing.T) {
 	// settle reads the files until their stamps are stable, and then once more.
 	settle := func() (err error) {
 		stable := func() bool {
-			r, _ = n.withFiles(r, r)
+			r, _ = lc.withFiles(r, r)
 			return stampOf(filepath.Join(dir, "a.pem")).changed.Sec < time.Now().Add(-stableAfter).Unix()-1
 		}
 		if !poll.Until(time.Minute, 100*time.Millisecond, stable) {
 			t.Fatal("the files stay young")
 		}
-		r, _ = n.withFiles(r, r)
-		r, err = n.withFiles(r, r)
+		r, _ = lc.withFiles(r, r)
+		r, err = lc.withFiles(r, r)
 		return err
 	}
 	for _, name := range []string{"first.example", "renewed.example"} {
@@ -42,7 +42,7 @@ func TestOnlyChangedFilesAreReadAndBrokenOnesStayReported(t *testing.T) {
 		}
 	}
 	marked := running{contents: map[string][]byte{"a.pem": []byte("not read"), "a.key": r.contents["a.key"]}, stamps: r.stamps}
-	if got, _ := n.withFiles(r, marked); string(got.contents["a.pem"]) != "not read" {
+	if got, _ := lc.withFiles(r, marked); string(got.contents["a.pem"]) != "not read" {
 		t.Error("an unchanged file was read")
 	}
 	if err := os.WriteFile(filepath.Join(dir, "a.pem"), []byte("broken"), 0o600); err != nil {

@@ -13,14 +13,14 @@ import (
 )
 
 // differences returns the changes, and checks which of the affected objects are in use.
-func (n *Node) differences(old, then running) []api.Difference {
+func (lc *Lifecycle) differences(old, then running) []api.Difference {
 	changes := append(config.Diff(old.withNames(), then.withNames()), reorderings(old.listed, then.listed)...)
 	if len(changes) == 0 {
 		return nil
 	}
 	loads := map[lb.BackendID]stats.BackendLoad{}
 	if slices.ContainsFunc(changes, removesBackend) { // the counters of 10 000 backends cost as much as the change
-		for _, l := range n.Stats().Backends {
+		for _, l := range lc.host.Stats().Backends {
 			loads[l.ID] = l
 		}
 		for id, name := range namedBackends(old.config) {

@@ -29,8 +29,6 @@ type discoveryState struct {
 	busy  bool // an update is in progress
 	after time.Time
 	err   error // error of the last update
-
-	upcoming *config.Config // that the update sends to the workers; nil: none, or there are no overrides
 }
 
 // sources returns the sources of a configuration, each once.
@@ -48,36 +46,36 @@ func sources(c *config.Config) []config.Discovery {
 }
 
 // follow sets the sources of the discovery.
-func (n *Node) follow(c *config.Config) {
-	if n.o.Discovery != nil {
-		n.o.Discovery.Follow(sources(c))
+func (lc *Lifecycle) follow(c *config.Config) {
+	if lc.finder != nil {
+		lc.finder.Follow(sources(c))
 	}
 }
 
 // find adds the discovered backends to a configuration. A new source gets a moment to
 // respond, because its pool would otherwise reject the first requests. Without a response,
 // the pool has only the listed backends.
-func (n *Node) find(ctx context.Context, r *running) {
+func (lc *Lifecycle) find(ctx context.Context, r *running) {
 	r.config, r.found = r.listed, nil
-	if n.o.Discovery == nil {
+	if lc.finder == nil {
 		return
 	}
 	all := sources(r.listed)
-	fresh := slices.DeleteFunc(slices.Clone(all), func(d config.Discovery) bool { return n.o.Discovery.Found(d) != nil })
+	fresh := slices.DeleteFunc(slices.Clone(all), func(d config.Discovery) bool { return lc.finder.Found(d) != nil })
 	if len(fresh) > 0 {
 		ctx, cancel := context.WithTimeout(ctx, firstAnswer)
 		defer cancel()
-		n.o.Discovery.Await(ctx, fresh)
+		lc.finder.Await(ctx, fresh)
 	}
-	n.merge(r)
+	lc.merge(r)
 }
 
 // merge adds the last good results of the sources to the configuration.
-func (n *Node) merge(r *running) {
+func (lc *Lifecycle) merge(r *running) {
 	found := map[string][]config.Backend{}
-	sources := n.o.Discovery.Sources() // before the results, so that a name that resolves meanwhile is not passed over
+	sources := lc.finder.Sources() // before the results, so that a name that resolves meanwhile is not passed over
 	for _, p := range r.listed.Pools {
-		backends := withoutGoneNames(p, discovered.Collect(p, n.o.Discovery.Found), sources)
+		backends := withoutGoneNames(p, discovered.Collect(p, lc.finder.Found), sources)
 		for _, name := range unansweredNames(p, sources) {
 			if !slices.ContainsFunc(backends, func(b config.Backend) bool { return b.Name == name }) { // it may have a saved result
 				backends = append(backends, discovered.Unanswered(name))
@@ -87,9 +85,9 @@ func (n *Node) merge(r *running) {
 			found[p.Name] = backends
 		}
 	}
-	r.config, r.found = n.foundByPool.Merge(r.listed, found), nil
+	r.config, r.found = lc.foundByPool.Merge(r.listed, found), nil
 	if len(found) > 0 {
-		r.found = n.foundByPool.Encode(found)
+		r.found = lc.foundByPool.Encode(found)
 	}
 }
 
@@ -159,19 +157,19 @@ func (n *Node) discovered() <-chan struct{} {
 
 // tickDiscovery starts an update with new results, outside the loop, one at a time and at
 // most every refindEvery.
-func (n *Node) tickDiscovery() {
-	f := &n.discovery
-	now := n.o.Now()
-	if !f.due || f.busy || n.applied == nil || now.Before(f.after) {
+func (lc *Lifecycle) tickDiscovery() {
+	f := &lc.discovery
+	now := lc.now()
+	if !f.due || f.busy || now.Before(f.after) {
 		return
 	}
 	f.due, f.busy, f.after = false, true, now.Add(refindEvery)
-	n.group.Go(func() {
-		err := n.applyDiscovered()
-		n.doUnlessStopped(func() {
-			f.busy, f.err, f.upcoming = false, err, nil
+	lc.group.Go(func() {
+		err := lc.applyDiscovered()
+		lc.host.doUnlessStopped(func() {
+			f.busy, f.err = false, err
 			if err != nil {
-				f.due, f.after = true, n.o.Now().Add(refindAgain)
+				f.due, f.after = true, lc.now().Add(refindAgain)
 			}
 		})
 	})
@@ -179,47 +177,48 @@ func (n *Node) tickDiscovery() {
 
 // applyDiscovered sends the running configuration with the newest results to the workers.
 // Its document and generation do not change.
-func (n *Node) applyDiscovered() error {
+func (lc *Lifecycle) applyDiscovered() error {
 	ctx, cancel := context.WithTimeout(context.Background(), applyTime)
 	defer cancel()
-	if err := n.changes.acquire(ctx); err != nil {
+	if err := lc.changes.acquire(ctx); err != nil {
 		return err
 	}
-	defer n.changes.release()
-	now := n.snapshot.Load().running
+	defer lc.changes.release()
+	now := lc.current()
 	then := now
-	n.merge(&then)
-	defer n.saveDiscovered(then.listed)
+	lc.merge(&then)
+	defer lc.saveDiscovered(then.listed)
 	if bytes.Equal(then.found, now.found) {
 		return nil
 	}
-	n.overrideUpcoming(ctx, then.config)
-	if _, err := n.switchTo(ctx, then, edit{action: "discover", ChangeOptions: api.ChangeOptions{By: "lbd"}}); err != nil {
+	done := lc.host.overrideUpcoming(ctx, then.config)
+	defer done()
+	if _, err := lc.switchTo(ctx, then, edit{action: "discover", ChangeOptions: api.ChangeOptions{By: "lbd"}}); err != nil {
 		return err
 	}
 	for _, e := range foundEvents(now.config, then.config) {
-		n.event(e)
+		lc.host.event(e)
 	}
 	return nil
 }
 
 // saveDiscovered saves the results for the next start. It only logs an error, because this
 // process has the results in memory.
-func (n *Node) saveDiscovered(c *config.Config) {
+func (lc *Lifecycle) saveDiscovered(c *config.Config) {
 	all := map[string][]config.Backend{}
 	for _, d := range sources(c) {
-		if found := n.o.Discovery.Found(d); found != nil {
+		if found := lc.finder.Found(d); found != nil {
 			all[d.String()] = found
 		}
 	}
-	if maps.EqualFunc(all, n.keptFound, slices.Equal[[]config.Backend]) {
+	if maps.EqualFunc(all, lc.keptFound, slices.Equal[[]config.Backend]) {
 		return
 	}
-	if err := n.dataDir.WriteFound(n.foundBySource.Encode(all)); err != nil {
-		n.log.Warn("save the discovered backends", "err", err)
+	if err := lc.dataDir.WriteFound(lc.foundBySource.Encode(all)); err != nil {
+		lc.log.Warn("save the discovered backends", "err", err)
 		return
 	}
-	n.keptFound = all
+	lc.keptFound = all
 }
 
 // maxFoundEvents bounds the events of one update.

@@ -52,16 +52,16 @@ func TestFirstPassesOverANameOnlyIfThatDoesNotExist(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		n, r := &Node{o: Options{Discovery: failingDNS(t, test.code)}}, running{}
+		lc, r := &Lifecycle{finder: failingDNS(t, test.code)}, running{}
 		r.listed = c
-		n.o.Discovery.Await(context.Background(), sources(c))
-		n.merge(&r)
-		found, err := n.foundBySource.Decode(r.found) // as a worker does
+		lc.finder.Await(context.Background(), sources(c))
+		lc.merge(&r)
+		found, err := lc.foundBySource.Decode(r.found) // as a worker does
 		var got []string
-		for _, b := range n.foundBySource.Merge(c, found).Pools[0].Backends {
+		for _, b := range lc.foundBySource.Merge(c, found).Pools[0].Backends {
 			got = append(got, b.Address)
 		}
-		problems := unansweredProblems(&Snapshot{Serving: true, Config: r.config, Sources: n.o.Discovery.Sources()})
+		problems := unansweredProblems(&Snapshot{Serving: true, Config: r.config, Sources: lc.finder.Sources()})
 		if err != nil || !slices.Equal(got, test.want) || len(got) < 3 && !strings.Contains(fmt.Sprint(problems), "db1:80") {
 			t.Errorf("%+v: got %v, %v, %v", test, got, problems, err)
 		}

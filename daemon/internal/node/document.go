@@ -103,12 +103,12 @@ func (r running) checkComplete(now running) error {
 }
 
 // Apply replaces the objects of the document.
-func (n *Node) Apply(ctx context.Context, d api.Draft, a api.ChangeOptions) (api.ChangeResult, error) {
-	d, _, err := n.splitOwnFile(d)
+func (lc *Lifecycle) Apply(ctx context.Context, d api.Draft, a api.ChangeOptions) (api.ChangeResult, error) {
+	d, _, err := lc.splitOwnFile(d)
 	if err != nil {
 		return api.ChangeResult{}, err
 	}
-	return n.change(ctx, edit{action: "apply", command: commandWith("apply "+string(d.Text), d.Files), ChangeOptions: a, confirmable: true, replaces: true,
+	return lc.change(ctx, edit{action: "apply", command: commandWith("apply "+string(d.Text), d.Files), ChangeOptions: a, confirmable: true, replaces: true,
 		next: func(now running) (source, error) {
 			if now.owner == datadir.OwnedFile {
 				return source{}, ownedByFile(now.file)
@@ -126,8 +126,8 @@ func (s source) withDraft(d api.Draft) source {
 }
 
 // Diff returns the changes that Apply, or a reload of this text, would make.
-func (n *Node) Diff(ctx context.Context, d api.Draft) (api.ChangeResult, error) {
-	done, err := n.changeHere(ctx, edit{action: diffAction, endsTrial: true, ChangeOptions: api.ChangeOptions{DryRun: true}, next: func(now running) (source, error) {
+func (lc *Lifecycle) Diff(ctx context.Context, d api.Draft) (api.ChangeResult, error) {
+	done, err := lc.changeHere(ctx, edit{action: diffAction, endsTrial: true, ChangeOptions: api.ChangeOptions{DryRun: true}, next: func(now running) (source, error) {
 		next := now.source
 		if now.owner == datadir.OwnedFile {
 			var err error
@@ -135,7 +135,7 @@ func (n *Node) Diff(ctx context.Context, d api.Draft) (api.ChangeResult, error) 
 			next.settings, err = config.Expand(d.Name, d.Text, os.LookupEnv)
 			return next, err
 		}
-		objects, whole, err := n.splitOwnFile(d)
+		objects, whole, err := lc.splitOwnFile(d)
 		if whole != nil {
 			next.settings = whole
 		}
@@ -143,28 +143,28 @@ func (n *Node) Diff(ctx context.Context, d api.Draft) (api.ChangeResult, error) 
 		next.onlySent = true
 		return next, err
 	}})
-	return api.ChangeResult{Generation: n.Snapshot().Generation, Changed: len(done.Changes) > 0, DryRun: true, Changes: done.Changes, Notes: done.Notes, Upgrade: done.Upgrade}, err
+	return api.ChangeResult{Generation: lc.host.Snapshot().Generation, Changed: len(done.Changes) > 0, DryRun: true, Changes: done.Changes, Notes: done.Notes, Upgrade: done.Upgrade}, err
 }
 
 // Adopt moves the objects from the file to the shared configuration in data_dir, on all nodes of a cluster. If
 // the cluster has a document, they use that one instead.
-func (n *Node) Adopt(ctx context.Context, a api.ChangeOptions) (api.ChangeResult, error) {
-	if err := n.checkAdoption(); err != nil { // before it creates a store
+func (lc *Lifecycle) Adopt(ctx context.Context, a api.ChangeOptions) (api.ChangeResult, error) {
+	if err := lc.checkAdoption(); err != nil { // before it creates a store
 		return api.ChangeResult{}, err
 	}
-	return n.change(ctx, edit{action: adoptAction, ChangeOptions: a, adopts: true, next: func(now running) (source, error) {
+	return lc.change(ctx, edit{action: adoptAction, ChangeOptions: a, adopts: true, next: func(now running) (source, error) {
 		if now.owner == datadir.OwnedDocument {
 			return now.source, nil
 		}
-		return now.source.withDraft(api.Draft{Text: config.Objects(now.settings), Name: now.edited, Files: now.shareable()}), n.checkAdoption()
+		return now.source.withDraft(api.Draft{Text: config.Objects(now.settings), Name: now.edited, Files: now.shareable()}), lc.checkAdoption()
 	}})
 }
 
 // checkAdoption rejects the file of a witness or of a new node as the document, because that would close the
 // listeners of all other nodes.
-func (n *Node) checkAdoption() error {
-	s := n.snapshot.Load()
-	if s.running.owner != datadir.OwnedFile || s.running.listens() || n.peerHoldsDocument() {
+func (lc *Lifecycle) checkAdoption() error {
+	s := lc.host.Snapshot()
+	if s.running.owner != datadir.OwnedFile || s.running.listens() || lc.peerHoldsDocument() {
 		return nil
 	}
 	for _, p := range s.Peers {
@@ -178,15 +178,15 @@ func (n *Node) checkAdoption() error {
 
 func (r running) listens() bool { return len(r.listed.Listeners)+len(r.listed.Services) > 0 }
 
-func (n *Node) peerHoldsDocument() bool {
-	return slices.ContainsFunc(n.documentPeers(), func(p sharedconfig.Peer) bool { return p.Holds })
+func (lc *Lifecycle) peerHoldsDocument() bool {
+	return slices.ContainsFunc(lc.documentPeers(), func(p sharedconfig.Peer) bool { return p.Holds })
 }
 
 // Release returns the objects to the file, with its current text. Unless discard is set,
 // the file must match the running configuration, because changes that only the document has
 // would be lost.
-func (n *Node) Release(ctx context.Context, discard bool, a api.ChangeOptions) (api.ChangeResult, error) {
-	return n.changeHere(ctx, edit{action: "release", ChangeOptions: a, mustMatch: !discard, next: func(now running) (source, error) {
+func (lc *Lifecycle) Release(ctx context.Context, discard bool, a api.ChangeOptions) (api.ChangeResult, error) {
+	return lc.changeHere(ctx, edit{action: "release", ChangeOptions: a, mustMatch: !discard, next: func(now running) (source, error) {
 		if now.owner == datadir.OwnedFile {
 			return now.source, nil
 		}
@@ -199,15 +199,15 @@ func (n *Node) Release(ctx context.Context, discard bool, a api.ChangeOptions) (
 
 // EditBackend changes one backend in the text of the document, and keeps the rest of the
 // text.
-func (n *Node) EditBackend(ctx context.Context, b api.BackendEdit, a api.ChangeOptions) (api.ChangeResult, error) {
+func (lc *Lifecycle) EditBackend(ctx context.Context, b api.BackendEdit, a api.ChangeOptions) (api.ChangeResult, error) {
 	action := fmt.Sprintf("backend %s %s", b.Action, b.ID)
 	command, _ := json.Marshal(b) // it has no field that can fail
-	return n.change(ctx, edit{action: action, command: string(command), ChangeOptions: a, confirmable: true,
+	return lc.change(ctx, edit{action: action, command: string(command), ChangeOptions: a, confirmable: true,
 		next: func(now running) (source, error) {
 			if now.owner == datadir.OwnedFile {
 				return source{}, ownedByFile(now.file)
 			}
-			if !n.isAlone() && inEffect(now, b) { // a command without a result can be repeated
+			if !lc.isAlone() && inEffect(now, b) { // a command without a result can be repeated
 				return now.source, nil
 			}
 			text, err := editedDocument(now, b)

@@ -38,10 +38,10 @@ func (n *Node) DrainListener(ctx context.Context, name string, drain bool, a api
 		if err := n.AwaitServing(ctx); err != nil {
 			return err
 		}
-		if err := n.changes.acquire(ctx); err != nil {
+		if err := n.config.changes.acquire(ctx); err != nil {
 			return err
 		}
-		defer n.changes.release()
+		defer n.config.changes.release()
 	}
 	return n.changeOverrides(ctx, a, func(now *Snapshot) (datadir.Overrides, error) {
 		since, drains := now.Overrides.Listeners[name]
@@ -154,10 +154,10 @@ func (n *Node) closeDrained(name string, started time.Time) (closed bool, err er
 	ctx, cancel := context.WithTimeout(context.Background(), applyTime)
 	defer cancel()
 	// A change locks the supervisor and then sockets. This function needs the opposite order, so the two must not overlap.
-	if err := n.changes.acquire(ctx); err != nil {
+	if err := n.config.changes.acquire(ctx); err != nil {
 		return false, err
 	}
-	defer n.changes.release()
+	defer n.config.changes.release()
 	if err := n.overrideChanges.acquire(ctx); err != nil {
 		return false, err
 	}

@@ -34,7 +34,7 @@ routes: [respond: { status: 200 }]
 		l.workers.block = building
 		l.workers.mu.Unlock()
 		l.command("file", nil, strings.ReplaceAll(file, "200", "404"))
-		go l.node.Reload(t.Context(), api.ChangeOptions{})
+		go l.node.Config().Reload(t.Context(), api.ChangeOptions{})
 		during := do("wait 15s")
 		close(building)
 		after := do("wait 1s")

@@ -65,35 +65,35 @@ type dryRuns struct {
 }
 
 // askPeers returns the result of a configuration on each of the other nodes; took is the time that this node needed.
-func (n *Node) askPeers(ctx context.Context, then running, adoption uint64, took time.Duration) []api.NodeResult {
-	if n.o.Calls == nil {
+func (lc *Lifecycle) askPeers(ctx context.Context, then running, adoption uint64, took time.Duration) []api.NodeResult {
+	if lc.calls == nil {
 		return nil
 	}
 	ctx, cancel := context.WithTimeout(ctx, revisionTime+4*took)
 	defer cancel()
 	data := slices.Concat(then.objects, then.shared.Bytes())
-	p := proposal{ID: rand.Text(), From: n.booted.Node.Name, Name: then.edited, Adoption: adoption,
+	p := proposal{ID: rand.Text(), From: lc.booted.Node.Name, Name: then.edited, Adoption: adoption,
 		Files: then.shared.ID(), TextBytes: len(then.objects), TotalBytes: len(data)}
-	n.dryRuns.data.Store(p.ID, data)
-	defer n.dryRuns.data.Delete(p.ID)
+	lc.dryRuns.data.Store(p.ID, data)
+	defer lc.dryRuns.data.Delete(p.ID)
 	request, _ := json.Marshal(p) // it has no field that can fail
-	peers := n.documentPeers()
+	peers := lc.documentPeers()
 	all := make([]api.NodeResult, len(peers))
 	var polls sync.WaitGroup
 	for i, peer := range peers {
-		polls.Go(func() { all[i] = n.poll(ctx, peer, request) })
+		polls.Go(func() { all[i] = lc.poll(ctx, peer, request) })
 	}
 	polls.Wait()
 	return all
 }
 
-func (n *Node) poll(ctx context.Context, peer sharedconfig.Peer, request []byte) api.NodeResult {
+func (lc *Lifecycle) poll(ctx context.Context, peer sharedconfig.Peer, request []byte) api.NodeResult {
 	if !peer.Alive {
 		return api.NodeResult{Node: peer.Name, State: api.EditUnreachable, Detail: "the node cannot check the configuration"}
 	}
 	for {
 		var result api.NodeResult
-		reply, err := n.o.Calls.Call(ctx, peer.Name, rehearseTopic, request)
+		reply, err := lc.calls.Call(ctx, peer.Name, rehearseTopic, request)
 		if err == nil {
 			err = json.Unmarshal(reply, &result)
 		}
@@ -112,17 +112,17 @@ func (n *Node) poll(ctx context.Context, peer sharedconfig.Peer, request []byte)
 }
 
 // runRehearsals checks the proposals of other nodes, one at a time.
-func (n *Node) runRehearsals(ctx context.Context) {
-	n.dryRuns.queue = make(chan proposal, maxRehearsals)
-	n.o.Calls.Handle(pieceTopic, n.dryRuns.replyPiece)
-	n.o.Calls.Handle(rehearseTopic, n.dryRuns.replyResult)
+func (lc *Lifecycle) runRehearsals(ctx context.Context) {
+	lc.dryRuns.queue = make(chan proposal, maxRehearsals)
+	lc.calls.Handle(pieceTopic, lc.dryRuns.replyPiece)
+	lc.calls.Handle(rehearseTopic, lc.dryRuns.replyResult)
 	for {
 		select {
 		case <-ctx.Done():
 			return
-		case p := <-n.dryRuns.queue:
-			n.dryRuns.results.Store(p.ID, n.judge(ctx, p))
-			time.AfterFunc(rehearsalKept, func() { n.dryRuns.results.Delete(p.ID) })
+		case p := <-lc.dryRuns.queue:
+			lc.dryRuns.results.Store(p.ID, lc.judge(ctx, p))
+			time.AfterFunc(rehearsalKept, func() { lc.dryRuns.results.Delete(p.ID) })
 		}
 	}
 }
@@ -161,16 +161,16 @@ func (d *dryRuns) replyResult(request []byte) ([]byte, error) {
 }
 
 // judge returns the result of a proposal on this node.
-func (n *Node) judge(ctx context.Context, p proposal) api.NodeResult {
-	own := n.snapshot.Load().running
+func (lc *Lifecycle) judge(ctx context.Context, p proposal) api.NodeResult {
+	own := lc.current()
 	if !own.local().Follows(state.Revision{Adoption: p.Adoption}) {
 		return api.NodeResult{State: api.EditIndependent, Detail: "the node uses its own configuration file"}
 	}
-	text, files, err := n.fetch(ctx, p, own.shared)
+	text, files, err := lc.fetch(ctx, p, own.shared)
 	if err != nil {
 		return api.NodeResult{State: api.EditPending, Detail: "fetch the configuration: " + err.Error()}
 	}
-	_, err = n.changeHere(ctx, edit{action: "dry run", ChangeOptions: api.ChangeOptions{DryRun: true}, follows: true, endsTrial: true,
+	_, err = lc.changeHere(ctx, edit{action: "dry run", ChangeOptions: api.ChangeOptions{DryRun: true}, follows: true, endsTrial: true,
 		next: func(now running) (source, error) {
 			next := now.at(sharedconfig.Document{Text: text}, files)
 			next.edited = p.Name
@@ -183,7 +183,7 @@ func (n *Node) judge(ctx context.Context, p proposal) api.NodeResult {
 }
 
 // fetch returns the text and the files of a proposal. It skips the files if they are those that the node has.
-func (n *Node) fetch(ctx context.Context, p proposal, own *sharedfiles.Set) (text []byte, files *sharedfiles.Set, err error) {
+func (lc *Lifecycle) fetch(ctx context.Context, p proposal, own *sharedfiles.Set) (text []byte, files *sharedfiles.Set, err error) {
 	want := p.TotalBytes
 	if p.Files == own.ID() {
 		want, files = p.TextBytes, own
@@ -191,7 +191,7 @@ func (n *Node) fetch(ctx context.Context, p proposal, own *sharedfiles.Set) (tex
 	var data []byte
 	for len(data) < want {
 		request, _ := json.Marshal(pieceRequest{p.ID, len(data)}) // it has no field that can fail
-		piece, err := n.o.Calls.Call(ctx, p.From, pieceTopic, request)
+		piece, err := lc.calls.Call(ctx, p.From, pieceTopic, request)
 		if err != nil {
 			return nil, nil, err
 		}
@@ -207,9 +207,9 @@ func (n *Node) fetch(ctx context.Context, p proposal, own *sharedfiles.Set) (tex
 }
 
 // rehearse lets the workers build a configuration and binds its addresses, without listening on them.
-func (n *Node) rehearse(ctx context.Context, now, then running) error {
-	then.generation = n.next(now.generation)
-	if built, err := n.apply(ctx, then, n.snapshot.Load().Overrides.Drained(), nil); err != nil {
+func (lc *Lifecycle) rehearse(ctx context.Context, now, then running) error {
+	then.generation = lc.next(now.generation)
+	if built, err := lc.apply(ctx, then, nil); err != nil {
 		return unbuilt(err, now, built)
 	}
 	return nil

@@ -106,14 +106,14 @@ func stampOf(path string) stamp {
 }
 
 // runFiles reads the files of the configuration again after they change.
-func (n *Node) runFiles(ctx context.Context) {
+func (lc *Lifecycle) runFiles(ctx context.Context) {
 	var w watcher
 	pause := filesEvery
 	var again time.Time // zero: the workers accepted the last files
 	var issued <-chan struct{}
 	var shared *sharedfiles.Set // at the last check
-	if n.o.Certificates != nil {
-		issued = n.o.Certificates.Changed()
+	if lc.issuer != nil {
+		issued = lc.issuer.Changed()
 	}
 	for {
 		late := false
@@ -126,12 +126,12 @@ func (n *Node) runFiles(ctx context.Context) {
 		}
 		began := time.Now()
 		late = late || !again.IsZero() && began.After(again)
-		if now := n.snapshot.Load().running.shared; now != shared {
+		if now := lc.current().shared; now != shared {
 			shared, late = now, true
 		}
-		if w.due(n.namedPaths()) || late {
+		if w.due(lc.namedPaths()) || late {
 			again = time.Time{}
-			if err := n.reloadFiles(ctx); err != nil {
+			if err := lc.reloadFiles(ctx); err != nil {
 				again = began.Add(againAfter)
 			}
 		}
@@ -141,33 +141,35 @@ func (n *Node) runFiles(ctx context.Context) {
 
 // reloadFiles sends the current files to the workers, with the same document and
 // generation. Connections and requests continue.
-func (n *Node) reloadFiles(ctx context.Context) error {
-	if err := n.changes.acquire(ctx); err != nil {
+func (lc *Lifecycle) reloadFiles(ctx context.Context) error {
+	if err := lc.changes.acquire(ctx); err != nil {
 		return err
 	}
-	defer n.changes.release()
-	now := n.snapshot.Load().running
-	then, wrong := n.withFiles(now, now)
+	defer lc.changes.release()
+	now := lc.current()
+	then, wrong := lc.withFiles(now, now)
 	newer := now.newerOnDisk()
-	n.doUnlessStopped(func() { n.newerOnDisk = newer })
+	lc.host.doUnlessStopped(func() { lc.newerOnDisk = newer })
 	renewed := differing(now.contents, then.contents)
 	if len(renewed) == 0 {
-		return n.do(func() { n.noteFiles(wrong) })
+		lc.host.doUnlessStopped(func() { lc.noteFiles(wrong) })
+		return nil
 	}
-	if _, err := n.switchTo(ctx, then, edit{action: "renew", ChangeOptions: api.ChangeOptions{By: "lbd"}}); err != nil {
+	if _, err := lc.switchTo(ctx, then, edit{action: "renew", ChangeOptions: api.ChangeOptions{By: "lbd"}}); err != nil {
 		failure := fmt.Errorf("the new content of %s is invalid: %s", someFiles(renewed), api.Public(err))
-		n.doUnlessStopped(func() { n.noteFiles(failure) })
+		lc.host.doUnlessStopped(func() { lc.noteFiles(failure) })
 		return err
 	}
-	n.fileReloads.applied.Add(1)
-	n.event(lb.Event{Kind: "files.renewed", Subject: someFiles(renewed), Detail: "generation " + then.name().String()})
-	return n.do(func() { n.noteFiles(wrong) })
+	lc.fileReloads.applied.Add(1)
+	lc.host.event(lb.Event{Kind: "files.renewed", Subject: someFiles(renewed), Detail: "generation " + then.name().String()})
+	lc.host.doUnlessStopped(func() { lc.noteFiles(wrong) })
+	return nil
 }
 
 // reportApplied reports what the workers serve to the part that obtains certificates.
-func (n *Node) reportApplied(r running) {
-	if n.o.Certificates != nil {
-		n.o.Certificates.Applied(r.listed, r.contents)
+func (lc *Lifecycle) reportApplied(r running) {
+	if lc.issuer != nil {
+		lc.issuer.Applied(r.listed, r.contents)
 	}
 }
 
@@ -176,18 +178,18 @@ type fileReloads struct{ applied, rejected atomic.Uint64 }
 
 // noteFiles records errors of files for the status, and reports new ones as events. Called
 // by run.
-func (n *Node) noteFiles(err error) {
+func (lc *Lifecycle) noteFiles(err error) {
 	lines := fileTroubles(err)
-	if slices.Equal(lines, n.openProblems.files) {
+	if slices.Equal(lines, lc.badFiles) {
 		return
 	}
-	n.openProblems.files = lines
+	lc.badFiles = lines
 	if lines == nil {
-		n.event(lb.Event{Kind: "files.recovered", Subject: n.running.file})
+		lc.host.event(lb.Event{Kind: "files.recovered", Subject: lc.current().file})
 		return
 	}
-	n.fileReloads.rejected.Add(1)
-	n.event(lb.Event{Kind: "files.rejected", Subject: n.running.file, Detail: strings.Join(lines, "; ")})
+	lc.fileReloads.rejected.Add(1)
+	lc.host.event(lb.Event{Kind: "files.rejected", Subject: lc.current().file, Detail: strings.Join(lines, "; ")})
 }
 
 // maxFileTroubles bounds the lines about files in the status.
@@ -242,8 +244,8 @@ func someFiles(names []string) string {
 }
 
 // namedPaths returns the paths of the files that the running configuration names.
-func (n *Node) namedPaths() []string {
-	now := n.snapshot.Load().running
+func (lc *Lifecycle) namedPaths() []string {
+	now := lc.current()
 	paths := make([]string, 0, len(now.contents))
 	for name, content := range now.contents {
 		if !config.IsObtained(name) {

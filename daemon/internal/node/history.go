@@ -23,18 +23,18 @@ type Text struct {
 
 // Document returns the text of a generation; "": of the newest one. In a cluster that is the one in the store, even
 // if this node lags, because an edit of an older text would undo changes.
-func (n *Node) Document(ctx context.Context, generation string) (Text, error) {
-	now := n.snapshot.Load().running
+func (lc *Lifecycle) Document(ctx context.Context, generation string) (Text, error) {
+	now := lc.current()
 	own := Text{Generation: now.name(), Text: string(now.holder())}
 	switch {
 	case generation == own.Generation.String():
 		return own, nil
 	case generation != "":
-		return n.earlierText(ctx, generation)
-	case n.isAlone() || now.trial != nil:
+		return lc.earlierText(ctx, generation)
+	case lc.isAlone() || now.trial != nil:
 		return own, nil
 	}
-	head, err := n.replica.Head(ctx)
+	head, err := lc.replica.Head(ctx)
 	if err == nil && now.local().ContinuesIn(head) {
 		return Text{Generation: head.Generation, Text: string(head.Text)}, nil
 	}
@@ -42,25 +42,25 @@ func (n *Node) Document(ctx context.Context, generation string) (Text, error) {
 	return own, nil
 }
 
-func (n *Node) earlierText(ctx context.Context, generation string) (Text, error) {
-	all := n.sharedHistory(ctx)
+func (lc *Lifecycle) earlierText(ctx context.Context, generation string) (Text, error) {
+	all := lc.sharedHistory(ctx)
 	if i := slices.IndexFunc(all, func(e sharedconfig.Entry) bool { return names(generation, e.Generation) }); i >= 0 {
-		text, err := n.replica.Text(ctx, all[i])
-		return Text{Generation: all[i].Generation, Text: string(text)}, n.storeError(err)
+		text, err := lc.replica.Text(ctx, all[i])
+		return Text{Generation: all[i].Generation, Text: string(text)}, lc.storeError(err)
 	}
-	if n.isShared() { // the store cannot be read, or has lost the revision in a recovery
-		for _, r := range n.savedRevisions() {
+	if lc.isShared() { // the store cannot be read, or has lost the revision in a recovery
+		for _, r := range lc.savedRevisions() {
 			if names(generation, r.Revision.Generation) {
 				return Text{Generation: r.Revision.Generation, Text: r.Objects}, nil
 			}
 		}
 		return Text{}, fail(NotFound, historyHint, "there is no generation %q in the history", generation)
 	}
-	g, err := n.named(generation)
+	g, err := lc.named(generation)
 	if err != nil {
 		return Text{}, err
 	}
-	r, err := n.dataDir.Read(g)
+	r, err := lc.dataDir.Read(g)
 	if err != nil {
 		return Text{}, because(err, NotFound, historyHint, "generation %s cannot be read", g)
 	}
@@ -73,8 +73,8 @@ func names(text string, g Generation) bool {
 }
 
 // named parses "42@edge-1", or "42" if only one node created a generation 42.
-func (n *Node) named(text string) (Generation, error) {
-	found := slices.DeleteFunc(n.dataDir.List(), func(g Generation) bool { return !names(text, g) })
+func (lc *Lifecycle) named(text string) (Generation, error) {
+	found := slices.DeleteFunc(lc.dataDir.List(), func(g Generation) bool { return !names(text, g) })
 	switch len(found) {
 	case 1:
 		return found[0], nil
@@ -86,16 +86,16 @@ func (n *Node) named(text string) (Generation, error) {
 
 // History returns the saved generations, newest first. In a cluster they come from the store; without a quorum they
 // are those that this node has run.
-func (n *Node) History(ctx context.Context) []api.HistoryEntry {
-	now := n.snapshot.Load().running
+func (lc *Lifecycle) History(ctx context.Context) []api.HistoryEntry {
+	now := lc.current()
 	var all []api.HistoryEntry
-	for _, e := range n.sharedHistory(ctx) {
+	for _, e := range lc.sharedHistory(ctx) {
 		all = append(all, api.HistoryEntry{Generation: e.Generation, Time: e.Time, By: e.By, Action: e.Action,
 			Owner: string(datadir.OwnedDocument), Bytes: e.Bytes, Current: e.Generation == now.name()})
 	}
 	entry := func(r datadir.Record) api.HistoryEntry {
 		g := r.Generation
-		if n.isShared() {
+		if lc.isShared() {
 			g = cmp.Or(r.Revision.Generation, g)
 		}
 		return api.HistoryEntry{Generation: g, Time: r.Time, By: r.By, Action: r.Action,
@@ -103,13 +103,13 @@ func (n *Node) History(ctx context.Context) []api.HistoryEntry {
 	}
 	switch {
 	case all != nil:
-	case n.isShared():
-		for _, r := range n.savedRevisions() {
+	case lc.isShared():
+		for _, r := range lc.savedRevisions() {
 			all = append(all, entry(r))
 		}
 	default:
-		for _, g := range slices.Backward(n.dataDir.List()) {
-			if r, err := n.dataDir.Read(g); err != nil {
+		for _, g := range slices.Backward(lc.dataDir.List()) {
+			if r, err := lc.dataDir.Read(g); err != nil {
 				all = append(all, api.HistoryEntry{Generation: g, Current: g == now.generation, Error: err.Error()})
 			} else {
 				all = append(all, entry(r))
@@ -120,33 +120,33 @@ func (n *Node) History(ctx context.Context) []api.HistoryEntry {
 }
 
 // BackendEdits returns the edits of a backend on all nodes of a cluster, newest first.
-func (n *Node) BackendEdits(ctx context.Context, id string) []sharedconfig.Entry {
-	return slices.DeleteFunc(n.sharedHistory(ctx), func(e sharedconfig.Entry) bool {
+func (lc *Lifecycle) BackendEdits(ctx context.Context, id string) []sharedconfig.Entry {
+	return slices.DeleteFunc(lc.sharedHistory(ctx), func(e sharedconfig.Entry) bool {
 		words := strings.Fields(e.Action)
 		return len(words) < 3 || words[0] != "backend" || words[2] != id
 	})
 }
 
 // isShared reports whether the node runs a revision of its cluster's store.
-func (n *Node) isShared() bool {
-	return n.replica != nil && !n.snapshot.Load().running.revision.Generation.IsZero()
+func (lc *Lifecycle) isShared() bool {
+	return lc.replica != nil && !lc.current().revision.Generation.IsZero()
 }
 
 // sharedHistory returns the history in the store; nil: it cannot be read, or this node does not use it.
-func (n *Node) sharedHistory(ctx context.Context) []sharedconfig.Entry {
-	if !n.isShared() {
+func (lc *Lifecycle) sharedHistory(ctx context.Context) []sharedconfig.Entry {
+	if !lc.isShared() {
 		return nil
 	}
-	all, _ := n.replica.History(ctx) // the status has the error
+	all, _ := lc.replica.History(ctx) // the status has the error
 	return all
 }
 
 // savedRevisions returns the first record of each revision in data_dir, newest first. Later records of a revision
 // are reloads and trials.
-func (n *Node) savedRevisions() []datadir.Record {
+func (lc *Lifecycle) savedRevisions() []datadir.Record {
 	var all []datadir.Record
-	for _, g := range n.dataDir.List() {
-		r, err := n.dataDir.Read(g)
+	for _, g := range lc.dataDir.List() {
+		r, err := lc.dataDir.Read(g)
 		if err == nil && !r.Revision.Generation.IsZero() && (all == nil || all[len(all)-1].Revision != r.Revision) {
 			all = append(all, r)
 		}

@@ -6,7 +6,7 @@
 // workers reach the loop through channels. After each of them the loop reconciles: the pure function plan.Derive
 // computes the desired state from the observed one, and the loop applies the differences to the workers, the
 // datapath, the monitor and the cluster. Readers get an immutable Snapshot. All methods of Node may be called
-// concurrently. Start at Load, New and Run.
+// concurrently. Lifecycle prepares each new configuration outside the loop. Start at Load, New and Run.
 //
 //	state, err := node.Load(file, filters)
 //	n, err := node.New(node.Options{State: state, Supervisor: workers})
@@ -35,7 +35,6 @@ import (
 	"github.com/cirque-lb/lb/daemon/internal/readiness"
 	"github.com/cirque-lb/lb/daemon/internal/sharedconfig"
 	"github.com/cirque-lb/lb/internal/config"
-	"github.com/cirque-lb/lb/internal/discovered"
 	"github.com/cirque-lb/lb/internal/gossip"
 	"github.com/cirque-lb/lb/internal/pace"
 	"github.com/cirque-lb/lb/internal/retention"
@@ -103,7 +102,6 @@ type Node struct {
 	noted           chan struct{} // a token lets run reconcile
 	serving         chan struct{} // closed once the first configuration serves
 	stopped         chan struct{} // closed when run has ended
-	changes         semaphore     // one configuration change or upgrade at a time
 	overrideChanges semaphore     // one change of the overrides at a time
 	events          ring
 	stats           statsCache
@@ -114,53 +112,43 @@ type Node struct {
 	// supervisor may close some.
 	sockets sync.Mutex
 
-	diskTests   sync.Mutex // locked during the write of CheckDisk, so that at most one hangs
-	dryRuns     dryRuns
-	fileReloads fileReloads   // counters
-	purges      *purge.Purger // of the HTTP cache
-	canaries    *canary.Controller
-	backends    *override.Controller
-	bans        *ban.Controller
-	replica     *sharedconfig.Replica // nil: a standalone node
+	diskTests sync.Mutex // locked during the write of CheckDisk, so that at most one hangs
+	config    *Lifecycle
+	purges    *purge.Purger // of the HTTP cache
+	canaries  *canary.Controller
+	backends  *override.Controller
+	bans      *ban.Controller
+	replica   *sharedconfig.Replica // belongs to config, and the node only reads its state; nil on a standalone node
 
 	// Owned by run.
-	running               running
-	overrides             datadir.Overrides
-	banned                banView
-	reload                Reload
-	awaitsWorkers         bool // the reload that started this supervisor has not replaced the workers yet
-	nodeDrain             nodeDrain
-	listenerDrains        map[string]*listenerDrain
-	backendDrains         map[lb.BackendID]*drain
-	counting              bool // countDrains is in progress
-	discovery             discoveryState
-	sharing               sharing
-	newerOnDisk           newerOnDisk
-	disagreement          disagreement
-	currency              currency
-	applied               *plan.Desired  // desired state that was applied last; nil: none yet
-	probing               *config.Config // configuration whose targets the monitor has
-	datapath              datapathState
-	live                  liveness
-	firstChecks           firstChecks
-	newChecks             expiringSet[string] // pools; see firstProbesTime
-	primaries             primaries
-	addresses             addressWatch
-	certificatesCheckedAt time.Time // time of the last check of expiry dates
-	spread                vipSpread
-	reversion             reversion
-	vipHistory            vipHistory
-	lastSilent            []netip.Addr // peers without heartbeat replies at the last tick
-	routes                routes       // what the speaker has
-	observed              observed
-	pinned                pinnedFlows
-	openProblems
-	disk diskState
-
-	// Discovered backends in data_dir; used by the holder of the semaphore changes.
-	keptFound map[string][]config.Backend
-	// Their forms for the workers and for data_dir; used by the same.
-	foundByPool, foundBySource discovered.Cache
+	running        running
+	overrides      datadir.Overrides
+	banned         banView
+	awaitsWorkers  bool // the reload that started this supervisor has not replaced the workers yet
+	nodeDrain      nodeDrain
+	listenerDrains map[string]*listenerDrain
+	backendDrains  map[lb.BackendID]*drain
+	counting       bool // countDrains is in progress
+	sharing        sharing
+	disagreement   disagreement
+	currency       currency
+	applied        *plan.Desired  // desired state that was applied last; nil: none yet
+	probing        *config.Config // configuration whose targets the monitor has
+	datapath       datapathState
+	live           liveness
+	firstChecks    firstChecks
+	newChecks      expiringSet[string] // pools; see firstProbesTime
+	primaries      primaries
+	addresses      addressWatch
+	spread         vipSpread
+	vipHistory     vipHistory
+	lastSilent     []netip.Addr // peers without heartbeat replies at the last tick
+	routes         routes       // what the speaker has
+	observed       observed
+	pinned         pinnedFlows
+	upcoming       *config.Config // has new addresses of backends, whose overrides the workers need first; usually nil
+	loading        []string       // what was wrong with data_dir at the start
+	disk           diskState
 }
 
 // Reload is the result of the last attempt to read the file.
@@ -190,13 +178,6 @@ type observed struct {
 	statuses   gossip.Cache[ConfigStatus]
 }
 
-// openProblems are lines for the status that stay until their cause is fixed.
-type openProblems struct {
-	loading []string // problems of data_dir at the start
-	saving  error    // error of the last save
-	files   []string // errors of the files that the configuration names
-}
-
 // New creates a node; Run starts it.
 func New(o Options) (*Node, error) {
 	c := o.State.config
@@ -219,8 +200,8 @@ func New(o Options) (*Node, error) {
 		o: o, log: o.Log, dataDir: o.State.dir, seed: o.State.seed, booted: c, started: o.Now(),
 		requests: make(chan request), noted: make(chan struct{}, 1),
 		serving: make(chan struct{}), stopped: make(chan struct{}),
-		changes: newSemaphore(), overrideChanges: newSemaphore(),
-		overrides: o.State.overrides, datapath: datapathState{force: true}, live: liveness{gone: true}, openProblems: openProblems{loading: o.State.warnings},
+		overrideChanges: newSemaphore(),
+		overrides:       o.State.overrides, datapath: datapathState{force: true}, live: liveness{gone: true}, loading: o.State.warnings,
 		listenerDrains: map[string]*listenerDrain{}, backendDrains: map[lb.BackendID]*drain{},
 		disk: diskState{err: o.State.unlocked}, awaitsWorkers: o.State.reloadedBy != "",
 	}
@@ -236,10 +217,6 @@ func New(o Options) (*Node, error) {
 			n.log.Warn("events will not survive a restart", "err", err)
 		}
 		n.recallEvents()
-	}
-	if o.Discovery != nil {
-		n.keptFound = o.State.found
-		o.Discovery.Recall(n.keptFound)
 	}
 	n.publish(plan.Desired{})
 	return n, nil
@@ -264,7 +241,8 @@ func (n *Node) openParts() {
 	warnings[3] = n.loadPrimaries()
 	n.bans, warnings[4] = ban.New(ban.Options{Node: name, Cluster: o.Cluster, DataDir: n.dataDir, Log: n.log, Now: o.Now, Changed: n.Wake})
 	n.overrides.Backends = n.backends.State().Backends
-	n.openReplica()
+	n.config = newLifecycle(n, o)
+	n.replica = n.config.replica
 	for _, w := range warnings {
 		if w != "" {
 			n.loading = append(n.loading, w)
@@ -291,6 +269,7 @@ func (n *Node) Serving() <-chan struct{} { return n.serving }
 func (n *Node) Run(ctx context.Context) error {
 	defer n.events.close()
 	defer n.group.Wait()
+	defer n.config.wait()
 	defer close(n.stopped)
 	n.addresses.refresh(n.o)
 	if n.o.Calls != nil {
@@ -298,14 +277,17 @@ func (n *Node) Run(ctx context.Context) error {
 	}
 	n.catchUp(ctx)
 	n.o.Supervisor.Hold(n.replica != nil && !n.hasAdopted())
-	if err := n.boot(ctx); err != nil {
+	if err := n.config.boot(ctx); err != nil {
 		return err
+	}
+	for _, line := range n.loading {
+		n.log.Error(line)
 	}
 	n.updateNodeDrain() // drains may have started before this process
 	n.holdVIPs()
 	n.reconcile()
 	close(n.serving)
-	n.group.Go(func() { n.runFiles(ctx) })
+	n.config.start(ctx)
 	n.group.Go(func() { n.runSavePrimaries(ctx) })
 	if n.o.Events != "" {
 		n.group.Go(func() { n.runCopyEvents(ctx) })
@@ -316,12 +298,6 @@ func (n *Node) Run(ctx context.Context) error {
 	n.group.Go(func() { n.runRules(ctx) })
 	if n.o.Cluster != nil {
 		n.group.Go(func() { n.purges.Run(ctx) })
-	}
-	if n.replica != nil {
-		n.group.Go(func() { n.replica.Run(ctx) })
-	}
-	if n.o.Calls != nil {
-		n.group.Go(func() { n.runRehearsals(ctx) })
 	}
 	next := pace.After(tick)
 	for {
@@ -339,7 +315,7 @@ func (n *Node) Run(ctx context.Context) error {
 		case <-n.clusterChanged():
 			n.wakeParts()
 		case <-n.discovered():
-			n.discovery.due = true
+			n.config.discovery.due = true
 		case <-n.noted:
 		case <-next:
 			next = pace.After(tick)
@@ -347,7 +323,7 @@ func (n *Node) Run(ctx context.Context) error {
 				continue
 			}
 		}
-		n.tickDiscovery()
+		n.config.tickDiscovery()
 		n.share()
 		n.reconcile()
 		if answer != nil {
@@ -412,10 +388,8 @@ func (n *Node) tick() bool {
 	changed = n.tickNodeDrain() || changed
 	changed = n.tickListenerDrains() || changed
 	changed = n.tickBackendDrains() || changed
-	n.tickDiscovery()
 	n.tickDisk()
-	n.tickTrial()
-	changed = n.tickCertificates() || changed
+	changed = n.config.tick() || changed
 	changed = n.tickLinks() || changed
 	changed = n.tickRoutes() || changed
 	changed = !reflect.DeepEqual(disputes(n.o, n.running.config, n.applied.State.Health), n.observed.disputes) || changed
@@ -468,5 +442,17 @@ func notify(c chan<- struct{}) {
 	select {
 	case c <- struct{}{}:
 	default: // a token is already there
+	}
+}
+
+// AwaitServing returns after the first configuration is applied.
+func (n *Node) AwaitServing(ctx context.Context) error {
+	select {
+	case <-n.serving:
+		return nil
+	case <-n.stopped:
+		return fail(Restart, "", "lbd is stopping")
+	case <-ctx.Done():
+		return because(ctx.Err(), Busy, "try again in a moment", "lbd is starting")
 	}
 }

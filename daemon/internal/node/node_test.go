@@ -102,35 +102,35 @@ func (l *lab) command(name string, args []string, body string) string {
 	case "halt":
 		l.halt()
 	case "reload":
-		return l.applied(l.node.Reload(ctx, options))
+		return l.applied(l.node.Config().Reload(ctx, options))
 	case "apply":
-		return l.applied(l.node.Apply(ctx, api.Draft{Text: []byte(body), Name: "new.yaml"}, options))
+		return l.applied(l.node.Config().Apply(ctx, api.Draft{Text: []byte(body), Name: "new.yaml"}, options))
 	case "confirm":
-		return l.applied(l.node.Confirm(ctx, options))
+		return l.applied(l.node.Config().Confirm(ctx, options))
 	case "release":
-		return l.applied(l.node.Release(ctx, option(args, "discard") != "", options))
+		return l.applied(l.node.Config().Release(ctx, option(args, "discard") != "", options))
 	case "found":
 		l.finder.set(strings.ReplaceAll(args[0], "_", " "), nil, args[1:]...)
 	case "unfound":
 		l.finder.set(strings.ReplaceAll(args[0], "_", " "), errors.New(strings.Join(args[1:], " ")))
 	case "diff":
-		done, err := l.node.Diff(ctx, api.Draft{Text: []byte(strings.ReplaceAll(body, "DIR", l.dir)), Name: "new.yaml"})
+		done, err := l.node.Config().Diff(ctx, api.Draft{Text: []byte(strings.ReplaceAll(body, "DIR", l.dir)), Name: "new.yaml"})
 		return l.applied(api.ChangeResult{Changes: done.Changes, Generation: l.node.Snapshot().Generation}, err)
 	case "adopt":
-		return l.applied(l.node.Adopt(ctx, options))
+		return l.applied(l.node.Config().Adopt(ctx, options))
 	case "rollback":
 		to := ""
 		if len(args) > 0 && !strings.Contains(args[0], "=") {
 			to = args[0]
 		}
-		return l.applied(l.node.Rollback(ctx, to, options))
+		return l.applied(l.node.Config().Rollback(ctx, to, options))
 	case "edit":
 		e := api.BackendEdit{Action: args[0], ID: backendID(args[1])}
 		if w := option(args, "weight"); w != "" {
 			n, _ := strconv.Atoi(w)
 			e.Weight = &n
 		}
-		return l.applied(l.node.EditBackend(ctx, e, options))
+		return l.applied(l.node.Config().EditBackend(ctx, e, options))
 	case "override":
 		return l.override(args, options)
 	case "drain", "undrain":
@@ -223,7 +223,7 @@ func (l *lab) command(name string, args []string, body string) string {
 	case "history":
 		return l.history()
 	case "show":
-		t, err := l.node.Document(ctx, strings.Join(args, ""))
+		t, err := l.node.Config().Document(ctx, strings.Join(args, ""))
 		return fmt.Sprintf("%s\n%s%s", t.Generation, t.Text, failure(err))
 	case "events":
 		return l.events()
@@ -397,7 +397,7 @@ func (l *lab) status() string {
 
 func (l *lab) history() string {
 	var text string
-	for _, p := range l.node.History(l.t.Context()) {
+	for _, p := range l.node.Config().History(l.t.Context()) {
 		text += fmt.Sprintf("%s %s by %s owner %s current %v %s\n", p.Generation, p.Action, p.By, p.Owner, p.Current, p.Error)
 	}
 	return text

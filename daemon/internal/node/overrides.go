@@ -210,10 +210,10 @@ func (n *Node) changeWorkers(ctx context.Context, a api.ChangeOptions, change fu
 	if err := n.AwaitServing(ctx); err != nil {
 		return err
 	}
-	if err := n.changes.acquire(ctx); err != nil {
+	if err := n.config.changes.acquire(ctx); err != nil {
 		return err
 	}
-	defer n.changes.release()
+	defer n.config.changes.release()
 	if err := checkMatch(a, n.snapshot.Load().Generation); err != nil || a.DryRun {
 		return err
 	}
@@ -221,4 +221,12 @@ func (n *Node) changeWorkers(ctx context.Context, a api.ChangeOptions, change fu
 		return err
 	}
 	return n.do(func() { n.datapath.force, n.awaitsWorkers = true, false })
+}
+
+// AnnounceUpgrade is Upgrade for a compiled configuration, whose next supervisor replaces the workers.
+func (n *Node) AnnounceUpgrade(ctx context.Context, a api.ChangeOptions) error {
+	return n.changeWorkers(ctx, a, func(context.Context) error {
+		n.event(lb.Event{Kind: "node.upgrade", Subject: n.booted.Node.Name, Detail: "by " + a.By})
+		return nil
+	})
 }

@@ -20,8 +20,8 @@ import (
 
 // Reload reads the file again, for SIGHUP and `lbctl config reload`. If the result has Upgrade, the file is only checked.
 // The caller then starts another supervisor, whose State gets ReloadedBy, or Revoke after a failure.
-func (n *Node) Reload(ctx context.Context, a api.ChangeOptions) (api.ChangeResult, error) {
-	return n.changeHere(ctx, edit{action: reloadAction, ChangeOptions: a, entire: true, next: func(now running) (next source, err error) {
+func (lc *Lifecycle) Reload(ctx context.Context, a api.ChangeOptions) (api.ChangeResult, error) {
+	return lc.changeHere(ctx, edit{action: reloadAction, ChangeOptions: a, entire: true, next: func(now running) (next source, err error) {
 		next = now.source
 		next.settings, err = readSettings(now, datadir.OwnedFile) // checkEntire needs the included files
 		return next, err
@@ -29,8 +29,8 @@ func (n *Node) Reload(ctx context.Context, a api.ChangeOptions) (api.ChangeResul
 }
 
 // ReloadBeforeRestart applies those parts of the file that need no new supervisor.
-func (n *Node) ReloadBeforeRestart(ctx context.Context, a api.ChangeOptions) error {
-	_, err := n.changeHere(ctx, edit{action: reloadAction, ChangeOptions: a, next: func(now running) (next source, err error) {
+func (lc *Lifecycle) ReloadBeforeRestart(ctx context.Context, a api.ChangeOptions) error {
+	_, err := lc.changeHere(ctx, edit{action: reloadAction, ChangeOptions: a, next: func(now running) (next source, err error) {
 		next = now.source
 		next.settings, err = readSettings(now, now.owner)
 		return next, err
@@ -39,14 +39,14 @@ func (n *Node) ReloadBeforeRestart(ctx context.Context, a api.ChangeOptions) err
 }
 
 // checkEntire returns an error if a part of the file would have no effect, even in new processes.
-func (n *Node) checkEntire(then running, inUse Generation) error {
-	if keys := restartKeys(n.booted, then.listed); keys != nil {
+func (lc *Lifecycle) checkEntire(then running, inUse Generation) error {
+	if keys := restartKeys(lc.booted, then.listed); keys != nil {
 		return fail(Rejected, "restart lbd, or undo that change", "%s cannot change while lbd runs. %s", strings.Join(keys, ", "), unchanged(inUse))
 	}
 	if then.owner != datadir.OwnedDocument {
 		return nil
 	}
-	changes, err := then.ignoredChanges(n.o.State.filters)
+	changes, err := then.ignoredChanges(lc.state.filters)
 	if err != nil {
 		return &Error{Kind: Rejected, Text: refusal(err, inUse), Err: err}
 	}
@@ -103,8 +103,8 @@ func restartKeys(booted, c *config.Config) []string {
 }
 
 // upgradeKeys returns the keys whose values only new processes can apply.
-func (n *Node) upgradeKeys(c *config.Config) []string {
-	b, node := n.booted, c.Node
+func (lc *Lifecycle) upgradeKeys(c *config.Config) []string {
+	b, node := lc.booted, c.Node
 	node.Weight = b.Node.Weight // a new weight needs only a new epoch
 	return append(changedKeys(
 		setting{"node", b.Node, node},
@@ -116,19 +116,19 @@ func (n *Node) upgradeKeys(c *config.Config) []string {
 		setting{"workers.locality", b.Workers.Locality, c.Workers.Locality},
 		setting{"cache.memory", b.Cache.Memory, c.Cache.Memory},
 		setting{"cache.disk", b.Cache.Disk, c.Cache.Disk},
-	), n.o.Supervisor.Unapplied(c)...)
+	), lc.workers.Unapplied(c)...)
 }
 
 // checkUpgrade finds most reasons for which new processes would fail, before lbd starts any.
-func (n *Node) checkUpgrade(ctx context.Context, now, then running) error {
-	if _, err := n.dataDir.Read(now.generation); err != nil {
+func (lc *Lifecycle) checkUpgrade(ctx context.Context, now, then running) error {
+	if _, err := lc.dataDir.Read(now.generation); err != nil {
 		return because(err, Unwritable, datadir.WriteHint, "the reload needs new processes, and could not return to generation %s if they fail", now.name())
 	}
-	return n.rehearse(ctx, now, then)
+	return lc.rehearse(ctx, now, then)
 }
 
 // SavedGeneration returns the argument of State.Revoke that restores the running settings.
-func (n *Node) SavedGeneration() Generation { return n.snapshot.Load().running.generation }
+func (lc *Lifecycle) SavedGeneration() Generation { return lc.current().generation }
 
 // ReloadedBy records that this supervisor starts to complete the reload of a user. The caller replaces the workers.
 func (s *State) ReloadedBy(user string) { s.reloadedBy = user }
@@ -145,18 +145,18 @@ func (s *State) Revoke(back Generation, why error) error {
 }
 
 // reloadProblems reports a file that is not in force.
-func (n *Node) reloadProblems() []api.Problem {
-	file := n.running.file
-	switch r := n.reload; {
+func (lc *Lifecycle) reloadProblems(now running, settled bool) []api.Problem {
+	file := now.file
+	switch r := lc.reload; {
 	case !r.OK && r.fix != "":
 		return []api.Problem{{Subject: "config", Text: "the last reload failed: " + firstLine(r.Text), Do: r.fix + "; then run `lbctl config reload`"}}
 	case !r.OK && r.Text != "":
-		return []api.Problem{{Subject: "config", Text: fmt.Sprintf("%s has errors, so generation %s stays in use: %s", file, n.running.name(), firstLine(r.Text)),
+		return []api.Problem{{Subject: "config", Text: fmt.Sprintf("%s has errors, so generation %s stays in use: %s", file, now.name(), firstLine(r.Text)),
 			Do: "correct the file (`lbd validate -c " + file + "` shows the lines), then run `lbctl config reload`"}}
-	case n.applied == nil || n.awaitsWorkers:
+	case !settled:
 		return nil
 	}
-	if keys := n.upgradeKeys(n.running.listed); keys != nil { // lbd has read the file without a reload, as after a crash
+	if keys := lc.upgradeKeys(now.listed); keys != nil { // lbd has read the file without a reload, as after a crash
 		return []api.Problem{{Subject: "config", Text: fmt.Sprintf("the running processes do not apply %s of %s", strings.Join(keys, ", "), file),
 			Do: "run `lbctl config reload`"}}
 	}
@@ -164,8 +164,8 @@ func (n *Node) reloadProblems() []api.Problem {
 }
 
 // failedReload returns the record of an error of the file.
-func (n *Node) failedReload(err error) Reload {
-	r := Reload{Time: n.o.Now(), Text: api.Public(err)}
+func (lc *Lifecycle) failedReload(err error) Reload {
+	r := Reload{Time: lc.now(), Text: api.Public(err)}
 	if e, ok := errors.AsType[*Error](err); ok {
 		r.fix = e.Hint
 	}
@@ -174,11 +174,11 @@ func (n *Node) failedReload(err error) Reload {
 
 // splitOwnFile returns a draft with only the objects if it has the settings of this node, as they run or as its file has them.
 // Other settings stay in it, so that the parser rejects them. whole is nil in that case.
-func (n *Node) splitOwnFile(d api.Draft) (objects api.Draft, whole []byte, err error) {
+func (lc *Lifecycle) splitOwnFile(d api.Draft) (objects api.Draft, whole []byte, err error) {
 	if len(config.Settings(d.Text)) == 0 {
 		return d, nil, nil
 	}
-	now := n.snapshot.Load().running
+	now := lc.current()
 	whole, err = config.Expand(d.Name, d.Text, os.LookupEnv)
 	onDisk, _ := readFileFor(now.file, datadir.OwnedDocument) // the next reload reports an error
 	settings := config.Settings(whole)
@@ -186,7 +186,7 @@ func (n *Node) splitOwnFile(d api.Draft) (objects api.Draft, whole []byte, err e
 		return d, nil, nil
 	}
 	if err == nil { // errors get the lines of the whole file
-		_, err = config.Parse(whole, config.Options{File: d.Name, Filters: n.o.State.filters, Previous: now.listed})
+		_, err = config.Parse(whole, config.Options{File: d.Name, Filters: lc.state.filters, Previous: now.listed})
 	}
 	if err != nil {
 		return d, nil, &Error{Kind: Rejected, Text: refusal(err, now.name()), Err: err}

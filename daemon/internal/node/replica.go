@@ -52,22 +52,6 @@ type sharing struct {
 
 func (s *sharing) connected() bool { return s.Compared && s.Err == nil }
 
-// openReplica connects the node to the store of its cluster.
-func (n *Node) openReplica() {
-	if n.o.Store == nil {
-		return
-	}
-	c := n.booted.Cluster
-	n.replica = sharedconfig.New(sharedconfig.Options{
-		Cluster: c.Name, Node: n.booted.Node.Name, Store: n.o.Store, Seeds: len(otherSeeds(c)), Log: n.log,
-		Local: func() sharedconfig.Local { return n.snapshot.Load().running.local() },
-		Peers: n.documentPeers, Apply: n.applyRevision, Changed: n.Wake, Secrets: func() [][]byte { return n.o.Cluster.FileSecrets() },
-	})
-}
-
-// StoreStatus returns the state of Options.Store, which must be set.
-func (n *Node) StoreStatus() api.StoreStatus { return n.replica.Status() }
-
 func (r running) local() sharedconfig.Local {
 	l := sharedconfig.Local{Revision: r.revision, Text: r.objects, Files: r.shared, Trial: r.trial != nil, Released: r.released}
 	l.Independent = r.owner == datadir.OwnedFile && r.fileHasObjects
@@ -81,26 +65,6 @@ func (r running) local() sharedconfig.Local {
 func (r running) isWitness() bool {
 	c := r.listed
 	return r.owner == datadir.OwnedFile && r.fileHasObjects && len(c.Listeners)+len(c.Routes)+len(c.Pools)+len(c.Services) == 0
-}
-
-func (n *Node) documentPeers() []sharedconfig.Peer {
-	s := n.snapshot.Load()
-	var all []sharedconfig.Peer
-	for _, p := range s.Peers {
-		if status, published := s.ConfigStatuses[p.Name]; !p.Self && p.State != api.PeerLeft {
-			all = append(all, sharedconfig.Peer{Name: p.Name, Alive: p.State == api.PeerAlive, Starting: !published,
-				Holds: status.Owner == datadir.OwnedDocument, Runs: status.Revision,
-				Apart: status.Store != "" && status.Store != n.storeKind()})
-		}
-	}
-	return all
-}
-
-func (n *Node) storeKind() string {
-	if n.booted.Cluster.Store != nil {
-		return "external"
-	}
-	return "embedded"
 }
 
 // share takes the state of the replica, and publishes the ConfigStatus after a change. Called by run.
@@ -122,7 +86,7 @@ func (n *Node) share() {
 	status := ConfigStatus{Owner: n.running.owner, Drift: s.Drift, Witness: n.running.isWitness(), Parts: n.running.parts,
 		Listens: n.running.owner == datadir.OwnedFile && n.running.listens()}
 	if n.replica != nil && n.running.owner == datadir.OwnedDocument {
-		status.Store, status.Adoption = n.storeKind(), n.running.revision.Adoption
+		status.Store, status.Adoption = n.config.storeKind(), n.running.revision.Adoption
 	}
 	for _, p := range peers {
 		if lags(p.Revision, n.running.revision) {
@@ -192,7 +156,7 @@ func (n *Node) documentProblems(s *Snapshot) []api.Problem {
 	settled := s.Owner == datadir.OwnedDocument && !s.AwaitsDocument || s.Outdated != ""
 	if err := n.sharing.Err; settled && err != nil && !errors.Is(err, api.ErrNoStore) {
 		all = append(all, api.Problem{Subject: "document", Text: fmt.Sprintf("%s stays in use, and may be outdated: %v", s.Generation, err),
-			Do: n.quorumHint()})
+			Do: n.config.quorumHint()})
 	}
 	if d := s.Drift; d != nil {
 		all = append(all, api.Problem{Subject: "document", Text: fmt.Sprintf("this node cannot apply %s, so %s stays in use: %s",

@@ -15,55 +15,55 @@ import (
 // Rollback creates a new generation with the objects of an earlier one; "": of the previous
 // one. It also ends a pending confirmation, because the request proves that operators can
 // still reach the node.
-func (n *Node) Rollback(ctx context.Context, to string, a api.ChangeOptions) (api.ChangeResult, error) {
-	if err := n.checkEditable(); err != nil {
+func (lc *Lifecycle) Rollback(ctx context.Context, to string, a api.ChangeOptions) (api.ChangeResult, error) {
+	if err := lc.checkEditable(); err != nil {
 		return api.ChangeResult{}, err
 	}
-	if err := n.joinDocument(ctx); err != nil {
+	if err := lc.joinDocument(ctx); err != nil {
 		return api.ChangeResult{}, err
 	}
-	now := n.snapshot.Load().running
+	now := lc.current()
 	switch {
 	case now.owner == datadir.OwnedFile:
 		return api.ChangeResult{}, ownedByFile(now.file)
-	case n.isAlone():
+	case lc.isAlone():
 	case now.trial != nil && a.Confirm == 0 && (to == "" || to == now.shownTrial().Back.String()):
-		return n.abandon(ctx, now.shownTrial().Back, a)
+		return lc.abandon(ctx, now.shownTrial().Back, a)
 	default:
-		return n.rollbackShared(ctx, to, a)
+		return lc.rollbackShared(ctx, to, a)
 	}
-	g, err := n.previous(now)
+	g, err := lc.previous(now)
 	if to != "" {
-		g, err = n.fullyNamed(to)
+		g, err = lc.fullyNamed(to)
 	}
 	if err != nil {
 		return api.ChangeResult{}, err
 	}
-	return n.change(ctx, edit{action: "rollback to " + g.String(), ChangeOptions: a, confirmable: true, endsTrial: a.Confirm == 0, next: func(now running) (source, error) {
+	return lc.change(ctx, edit{action: "rollback to " + g.String(), ChangeOptions: a, confirmable: true, endsTrial: a.Confirm == 0, next: func(now running) (source, error) {
 		if now.owner == datadir.OwnedFile {
 			return source{}, ownedByFile(now.file)
 		}
-		earlier, err := n.objectsOf(now, g)
+		earlier, err := lc.objectsOf(now, g)
 		return now.source.withDraft(api.Draft{Text: earlier.objects, Name: earlier.edited, Files: undated(earlier.shared.Files())}), err
 	}})
 }
 
 // abandon ends a trial. The cluster never received the change, so that needs no store.
-func (n *Node) abandon(ctx context.Context, back Generation, a api.ChangeOptions) (api.ChangeResult, error) {
-	return n.changeHere(ctx, edit{action: "rollback to " + back.String(), ChangeOptions: a, endsTrial: true,
+func (lc *Lifecycle) abandon(ctx context.Context, back Generation, a api.ChangeOptions) (api.ChangeResult, error) {
+	return lc.changeHere(ctx, edit{action: "rollback to " + back.String(), ChangeOptions: a, endsTrial: true,
 		next: func(now running) (source, error) {
 			if now.trial == nil {
 				return source{}, fail(Conflict, "", "the change was confirmed or reverted in the meantime")
 			}
-			return n.before(now, now.trial.Back)
+			return lc.before(now, now.trial.Back)
 		}})
 }
 
 // rollbackShared restores a revision from the history of the cluster.
-func (n *Node) rollbackShared(ctx context.Context, to string, a api.ChangeOptions) (api.ChangeResult, error) {
-	all, err := n.replica.History(ctx)
+func (lc *Lifecycle) rollbackShared(ctx context.Context, to string, a api.ChangeOptions) (api.ChangeResult, error) {
+	all, err := lc.replica.History(ctx)
 	if err != nil {
-		return api.ChangeResult{}, n.storeError(err)
+		return api.ChangeResult{}, lc.storeError(err)
 	}
 	i := slices.IndexFunc(all, func(e sharedconfig.Entry) bool {
 		return e.Generation.String() == to || to == "" && (e.Sum != all[0].Sum || e.Files != all[0].Files)
@@ -77,16 +77,16 @@ func (n *Node) rollbackShared(ctx context.Context, to string, a api.ChangeOption
 	case to == "":
 		a.Match = cmp.Or(a.Match, all[0].Generation.String()) // or it would also undo an edit that comes first
 	}
-	text, err := n.replica.Text(ctx, all[i])
+	text, err := lc.replica.Text(ctx, all[i])
 	if err != nil {
-		return api.ChangeResult{}, n.storeError(err)
+		return api.ChangeResult{}, lc.storeError(err)
 	}
-	files, err := n.replica.Files(ctx, all[i])
+	files, err := lc.replica.Files(ctx, all[i])
 	if err != nil {
-		return api.ChangeResult{}, n.storeError(err)
+		return api.ChangeResult{}, lc.storeError(err)
 	}
 	name := all[i].Generation.String()
-	return n.change(ctx, edit{action: "rollback to " + name, command: "rollback " + to,
+	return lc.change(ctx, edit{action: "rollback to " + name, command: "rollback " + to,
 		ChangeOptions: a, confirmable: true, endsTrial: a.Confirm == 0, replaces: true,
 		next: func(now running) (source, error) {
 			if now.owner == datadir.OwnedFile {
@@ -98,12 +98,12 @@ func (n *Node) rollbackShared(ctx context.Context, to string, a api.ChangeOption
 
 // previous returns the newest generation before the running one that has other objects. It
 // skips generations that changed only settings, because a rollback restores objects.
-func (n *Node) previous(now running) (Generation, error) {
-	for _, g := range slices.Backward(n.dataDir.List()) {
+func (lc *Lifecycle) previous(now running) (Generation, error) {
+	for _, g := range slices.Backward(lc.dataDir.List()) {
 		if g.Compare(now.generation) >= 0 {
 			continue
 		}
-		r, err := n.dataDir.Read(g)
+		r, err := lc.dataDir.Read(g)
 		if err == nil && (!bytes.Equal(now.source.with(r).objects, now.objects) || r.Shared != "" && r.Shared != now.shared.ID()) {
 			return g, nil
 		}
@@ -113,13 +113,13 @@ func (n *Node) previous(now running) (Generation, error) {
 
 // fullyNamed parses the full name of a generation, such as 42@edge-1. It rejects the number
 // alone, because other nodes of a cluster create generations with the same number.
-func (n *Node) fullyNamed(text string) (Generation, error) {
-	g, err := n.named(text)
+func (lc *Lifecycle) fullyNamed(text string) (Generation, error) {
+	g, err := lc.named(text)
 	if err == nil && g.String() == text {
 		return g, nil
 	}
 	var candidates []string
-	for _, g := range n.dataDir.List() {
+	for _, g := range lc.dataDir.List() {
 		if strings.HasPrefix(g.String(), text+"@") {
 			candidates = append(candidates, g.String())
 		}

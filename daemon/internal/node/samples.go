@@ -23,7 +23,7 @@ func (n *Node) Samples() []stats.Sample {
 		all = append(all, s.Moved.samples()...)
 	}
 	all = append(all, configSamples(s)...)
-	all = append(all, n.fileSamples(s)...)
+	all = append(all, n.config.fileSamples(s)...)
 	all = append(all, n.purges.Samples()...)
 	all = append(all, canarySamples(n.Canaries())...)
 	if n.o.Certificates != nil {

@@ -18,9 +18,9 @@ import (
 const revisionTime = 20 * time.Second
 
 // changeShared executes an edit of the cluster's shared configuration, and waits for its result on all nodes.
-func (n *Node) changeShared(ctx context.Context, e edit) (done api.ChangeResult, err error) {
-	if err := n.AwaitServing(ctx); err != nil {
-		return done, n.storeError(err)
+func (lc *Lifecycle) changeShared(ctx context.Context, e edit) (done api.ChangeResult, err error) {
+	if err := lc.host.AwaitServing(ctx); err != nil {
+		return done, lc.storeError(err)
 	}
 	var took time.Duration
 	q := sharedconfig.Request{ID: e.Request, By: e.By, Action: e.action, Command: cmp.Or(e.command, e.action),
@@ -30,29 +30,29 @@ func (n *Node) changeShared(ctx context.Context, e edit) (done api.ChangeResult,
 	}
 	var askPeers func() []api.NodeResult // after Edit, so that other edits need not wait
 	e.rehearsed = func(then running, adoption uint64) {
-		askPeers = func() []api.NodeResult { return n.askPeers(ctx, then, adoption, took) }
+		askPeers = func() []api.NodeResult { return lc.askPeers(ctx, then, adoption, took) }
 	}
-	result, err := n.replica.Edit(ctx, q, func(a *sharedconfig.Attempt) (err error) {
+	result, err := lc.replica.Edit(ctx, q, func(a *sharedconfig.Attempt) (err error) {
 		began := time.Now()
 		// Usually the workers build only the result, which contains the head. A trial needs the head to revert to.
-		if now := n.snapshot.Load().running; e.Confirm > 0 || now.trial != nil || now.owner == datadir.OwnedFile {
-			_ = n.applyRevision(ctx, a.Head) // the edit may be the fix for an error
+		if now := lc.current(); e.Confirm > 0 || now.trial != nil || now.owner == datadir.OwnedFile {
+			_ = lc.applyRevision(ctx, a.Head) // the edit may be the fix for an error
 		}
-		done, err = n.attempt(ctx, e, a)
+		done, err = lc.attempt(ctx, e, a)
 		took = time.Since(began)
 		return err
 	})
-	if e, ok := errors.AsType[*Error](err); ok && e.Kind == OwnedByFile && n.snapshot.Load().running.isWitness() {
+	if e, ok := errors.AsType[*Error](err); ok && e.Kind == OwnedByFile && lc.current().isWitness() {
 		return api.ChangeResult{}, onWitness(OwnedByFile)
 	}
 	if err != nil {
-		return api.ChangeResult{}, n.storeError(err)
+		return api.ChangeResult{}, lc.storeError(err)
 	}
 	if result.Committed { // also if the response of the store was lost, or this node could not save the revision
 		done.Generation, done.Changed, done.DryRun = result.Revision.Generation, true, e.DryRun
 	}
 	if !e.DryRun && done.Trial == nil {
-		done.Nodes = n.awaitRevision(ctx, result.Revision, took)
+		done.Nodes = lc.awaitRevision(ctx, result.Revision, took)
 	} else if askPeers != nil {
 		done.Nodes = askPeers()
 	}
@@ -65,21 +65,21 @@ func onWitness(k Kind) error {
 
 // attempt applies an edit to the newest revision, lets the workers build the result, and commits it. A change that
 // needs a confirmation takes the lock instead, and stays on this node.
-func (n *Node) attempt(ctx context.Context, e edit, a *sharedconfig.Attempt) (api.ChangeResult, error) {
-	if err := n.changes.acquire(ctx); err != nil {
+func (lc *Lifecycle) attempt(ctx context.Context, e edit, a *sharedconfig.Attempt) (api.ChangeResult, error) {
+	if err := lc.changes.acquire(ctx); err != nil {
 		return api.ChangeResult{}, err
 	}
-	defer n.changes.release()
-	defer n.followRunning()
-	now := n.snapshot.Load().running
+	defer lc.changes.release()
+	defer lc.followRunning()
+	now := lc.current()
 	if now.revision.Compare(a.Head.Revision) > 0 {
 		return api.ChangeResult{}, a.Retry()
 	}
-	base, err := n.baseOf(ctx, e, now, a.Head)
+	base, err := lc.baseOf(ctx, e, now, a.Head)
 	if err != nil {
 		return api.ChangeResult{}, err
 	}
-	then, done, err := n.preview(ctx, base, e)
+	then, done, err := lc.preview(ctx, base, e)
 	if err != nil {
 		return done, err
 	}
@@ -93,30 +93,30 @@ func (n *Node) attempt(ctx context.Context, e edit, a *sharedconfig.Attempt) (ap
 	}
 	if e.DryRun {
 		e.rehearsed(then, a.Next.Adoption)
-		return done, n.rehearse(ctx, now, then)
+		return done, lc.rehearse(ctx, now, then)
 	}
-	then.generation, e.commit = n.next(now.generation), func() error { return a.Lock(ctx, e.Confirm) }
+	then.generation, e.commit = lc.next(now.generation), func() error { return a.Lock(ctx, e.Confirm) }
 	if then.trial == nil {
 		a.Files = then.shared
 		then.revision, e.commit = a.Next, func() error { return a.Commit(ctx, then.objects) }
 	}
-	finished, err := n.finish(ctx, then, e, done)
+	finished, err := lc.finish(ctx, then, e, done)
 	if err == nil {
 		return finished, nil
 	}
 	if !a.Failed() {
-		n.rejected(e, err)
+		lc.rejected(e, err)
 	}
 	return done, err
 }
 
 // baseOf returns the configuration that an edit changes. It differs from the running one if the node has not applied
 // the head, or adopts it.
-func (n *Node) baseOf(ctx context.Context, e edit, now running, head sharedconfig.Document) (base running, err error) {
+func (lc *Lifecycle) baseOf(ctx context.Context, e edit, now running, head sharedconfig.Document) (base running, err error) {
 	base = now
 	if !now.local().Needs(head) {
-		if e.adopts && now.owner == datadir.OwnedFile && head.Exists() && !n.abandoned(ctx, now, head) {
-			if base, err = n.baseAt(ctx, e, now, head); err != nil {
+		if e.adopts && now.owner == datadir.OwnedFile && head.Exists() && !lc.abandoned(ctx, now, head) {
+			if base, err = lc.baseAt(ctx, e, now, head); err != nil {
 				return base, err
 			}
 		}
@@ -129,21 +129,21 @@ func (n *Node) baseOf(ctx context.Context, e edit, now running, head sharedconfi
 	if err := checkMatch(e.ChangeOptions, head.Generation); err != nil {
 		return base, err
 	}
-	if base, err = n.baseAt(ctx, e, now, head); err != nil {
+	if base, err = lc.baseAt(ctx, e, now, head); err != nil {
 		return base, err
 	}
 	base.trial = nil
-	if c, err := base.parse(n.o.State.filters, now.listed); err == nil {
+	if c, err := base.parse(lc.state.filters, now.listed); err == nil {
 		base.listed = c
-		n.find(ctx, &base)
+		lc.find(ctx, &base)
 	}
 	return base, nil
 }
 
 // baseAt returns the running configuration with the source of the head. If the files of that are lost, only an edit that
 // brings its own can follow.
-func (n *Node) baseAt(ctx context.Context, e edit, now running, head sharedconfig.Document) (running, error) {
-	files, err := n.replica.Files(ctx, head.Entry)
+func (lc *Lifecycle) baseAt(ctx context.Context, e edit, now running, head sharedconfig.Document) (running, error) {
+	files, err := lc.replica.Files(ctx, head.Entry)
 	if e.replaces && (errors.Is(err, sharedfiles.ErrKey) || errors.Is(err, sharedconfig.ErrNotKept)) {
 		err = nil
 	}
@@ -152,14 +152,14 @@ func (n *Node) baseAt(ctx context.Context, e edit, now running, head sharedconfi
 }
 
 // abandoned reports whether all nodes have returned from the shared configuration to their files, which are therefore newer.
-func (n *Node) abandoned(ctx context.Context, now running, head sharedconfig.Document) bool {
-	if now.released == 0 || n.peerHoldsDocument() {
+func (lc *Lifecycle) abandoned(ctx context.Context, now running, head sharedconfig.Document) bool {
+	if now.released == 0 || lc.peerHoldsDocument() {
 		return false
 	}
-	reports, err := n.replica.Reports(ctx) // they include the nodes that are stopped
+	reports, err := lc.replica.Reports(ctx) // they include the nodes that are stopped
 	for name, r := range reports {
 		gone := r.Removed && now.released == head.Generation.Counter // else the shared configuration has edits that this node never ran
-		if name != n.booted.Node.Name && r.Runs == head.Revision && !gone {
+		if name != lc.booted.Node.Name && r.Runs == head.Revision && !gone {
 			return false
 		}
 	}
@@ -168,9 +168,9 @@ func (n *Node) abandoned(ctx context.Context, now running, head sharedconfig.Doc
 
 // NoteRemoval records that an operator takes a node out of the cluster, so that its shared configuration no longer counts as in
 // use; "": this node.
-func (n *Node) NoteRemoval(ctx context.Context, name string) {
-	if n.replica != nil {
-		n.replica.Remove(ctx, cmp.Or(name, n.booted.Node.Name))
+func (lc *Lifecycle) NoteRemoval(ctx context.Context, name string) {
+	if lc.replica != nil {
+		lc.replica.Remove(ctx, cmp.Or(name, lc.booted.Node.Name))
 	}
 }
 
@@ -187,16 +187,16 @@ func (s source) at(d sharedconfig.Document, files *sharedfiles.Set) source {
 }
 
 // applyRevision switches to a revision of the cluster, unless the node runs it or a newer one.
-func (n *Node) applyRevision(ctx context.Context, d sharedconfig.Document) error {
-	if !n.snapshot.Load().running.local().Needs(d) {
+func (lc *Lifecycle) applyRevision(ctx context.Context, d sharedconfig.Document) error {
+	if !lc.current().local().Needs(d) {
 		return nil
 	}
-	files, err := n.replica.Files(ctx, d.Entry)
+	files, err := lc.replica.Files(ctx, d.Entry)
 	if err != nil {
 		return err
 	}
 	unneeded := errors.New("the node has changed in the meantime")
-	_, err = n.changeHere(ctx, edit{action: d.Action + " on " + d.Generation.Node, ChangeOptions: api.ChangeOptions{By: d.By},
+	_, err = lc.changeHere(ctx, edit{action: d.Action + " on " + d.Generation.Node, ChangeOptions: api.ChangeOptions{By: d.By},
 		follows: true, endsTrial: true, next: func(now running) (source, error) {
 			if !now.local().Needs(d) {
 				return source{}, unneeded
@@ -210,25 +210,25 @@ func (n *Node) applyRevision(ctx context.Context, d sharedconfig.Document) error
 }
 
 // joinDocument switches a node whose file owns the objects to the shared configuration of its cluster, if it follows one.
-func (n *Node) joinDocument(ctx context.Context) error {
-	if n.isAlone() || n.snapshot.Load().running.owner != datadir.OwnedFile {
+func (lc *Lifecycle) joinDocument(ctx context.Context) error {
+	if lc.isAlone() || lc.current().owner != datadir.OwnedFile {
 		return nil
 	}
-	_, err := n.replica.Edit(ctx, sharedconfig.Request{DryRun: true}, func(a *sharedconfig.Attempt) error { return n.applyRevision(ctx, a.Head) })
-	return n.storeError(err)
+	_, err := lc.replica.Edit(ctx, sharedconfig.Request{DryRun: true}, func(a *sharedconfig.Attempt) error { return lc.applyRevision(ctx, a.Head) })
+	return lc.storeError(err)
 }
 
 // awaitRevision returns the results of the nodes; took is the time that this node needed.
-func (n *Node) awaitRevision(ctx context.Context, r state.Revision, took time.Duration) []api.NodeResult {
+func (lc *Lifecycle) awaitRevision(ctx context.Context, r state.Revision, took time.Duration) []api.NodeResult {
 	ctx, cancel := context.WithTimeout(ctx, revisionTime+4*took)
 	defer cancel()
-	return n.replica.Await(ctx, r)
+	return lc.replica.Await(ctx, r)
 }
 
 // storeError adds the kind and the fix to an error of package sharedconfig.
-func (n *Node) storeError(err error) error {
+func (lc *Lifecycle) storeError(err error) error {
 	var unknown *sharedconfig.UnknownError
-	now := n.snapshot.Load().running
+	now := lc.current()
 	wrap := func(k Kind, hint string) error { return &Error{Kind: k, Text: err.Error(), Hint: hint, Err: err} }
 	switch locked, isLocked := errors.AsType[*sharedconfig.LockedError](err); {
 	case errors.As(err, &unknown):
@@ -246,7 +246,7 @@ func (n *Node) storeError(err error) error {
 	case errors.Is(err, sharedconfig.ErrMinority):
 		return wrap(NoQuorum, "start the nodes of cluster.join, or remove those that are gone from it; nothing was changed")
 	case errors.Is(err, sharedconfig.ErrNoQuorum):
-		return &Error{Kind: NoQuorum, Text: err.Error() + "; nothing was changed", Hint: n.quorumHint(), Err: err}
+		return &Error{Kind: NoQuorum, Text: err.Error() + "; nothing was changed", Hint: lc.quorumHint(), Err: err}
 	case errors.Is(err, sharedconfig.ErrRejected):
 		return wrap(Unwritable, "check the disks of the store's members, and the permissions of lbd in an external store")
 	case errors.Is(err, sharedconfig.ErrBusy):
@@ -263,9 +263,42 @@ func (n *Node) storeError(err error) error {
 	return err
 }
 
-func (n *Node) quorumHint() string {
-	if n.o.Store.Status().External {
+func (lc *Lifecycle) quorumHint() string {
+	if lc.store.Status().External {
 		return "check the etcd of cluster.store, and the network to it"
 	}
 	return "use a node that reaches most voters, or start them; if they are lost for good, run `lbctl cluster recover`"
+}
+
+// openReplica connects the node to the store of its cluster.
+func (lc *Lifecycle) openReplica(secrets func() [][]byte) {
+	c := lc.booted.Cluster
+	lc.replica = sharedconfig.New(sharedconfig.Options{
+		Cluster: c.Name, Node: lc.booted.Node.Name, Store: lc.store, Seeds: len(otherSeeds(c)), Log: lc.log,
+		Local: func() sharedconfig.Local { return lc.current().local() },
+		Peers: lc.documentPeers, Apply: lc.applyRevision, Changed: lc.host.Wake, Secrets: secrets,
+	})
+}
+
+// StoreStatus returns the state of Options.Store, which must be set.
+func (lc *Lifecycle) StoreStatus() api.StoreStatus { return lc.replica.Status() }
+
+func (lc *Lifecycle) documentPeers() []sharedconfig.Peer {
+	s := lc.host.Snapshot()
+	var all []sharedconfig.Peer
+	for _, p := range s.Peers {
+		if status, published := s.ConfigStatuses[p.Name]; !p.Self && p.State != api.PeerLeft {
+			all = append(all, sharedconfig.Peer{Name: p.Name, Alive: p.State == api.PeerAlive, Starting: !published,
+				Holds: status.Owner == datadir.OwnedDocument, Runs: status.Revision,
+				Apart: status.Store != "" && status.Store != lc.storeKind()})
+		}
+	}
+	return all
+}
+
+func (lc *Lifecycle) storeKind() string {
+	if lc.booted.Cluster.Store != nil {
+		return "external"
+	}
+	return "embedded"
 }

@@ -31,12 +31,12 @@ var errNotSent = errors.New("lbctl found no such file that it may read, and the 
 const maxReplaced = 64
 
 // PutFiles replaces the contents of files that the shared configuration names.
-func (n *Node) PutFiles(ctx context.Context, files map[string]api.File, a api.ChangeOptions) (api.ChangeResult, error) {
+func (lc *Lifecycle) PutFiles(ctx context.Context, files map[string]api.File, a api.ChangeOptions) (api.ChangeResult, error) {
 	names := slices.Sorted(maps.Keys(files))
 	if len(names) == 0 {
 		return api.ChangeResult{}, fail(Invalid, "", "the request has no files")
 	}
-	return n.change(ctx, edit{action: "put " + words.SomeOf(names), command: commandWith("put", files), ChangeOptions: a, confirmable: true,
+	return lc.change(ctx, edit{action: "put " + words.SomeOf(names), command: commandWith("put", files), ChangeOptions: a, confirmable: true,
 		next: func(now running) (source, error) {
 			if now.owner == datadir.OwnedFile {
 				return source{}, fail(OwnedByFile, "", "this node reads its files by itself, because %s configures it; "+
@@ -78,14 +78,14 @@ func commandWith(command string, files map[string]api.File) string {
 }
 
 // NamedFiles returns the files that a client sends with a text. There are none if the text is invalid, which its edit reports.
-func (n *Node) NamedFiles(d api.Draft) api.NamedFiles {
-	now := n.snapshot.Load().running
+func (lc *Lifecycle) NamedFiles(d api.Draft) api.NamedFiles {
+	now := lc.current()
 	named := api.NamedFiles{Names: []string{}, Directory: filepath.Dir(now.file)}
-	if now.owner == datadir.OwnedFile && n.isAlone() {
+	if now.owner == datadir.OwnedFile && lc.isAlone() {
 		return named
 	}
-	d, _, _ = n.splitOwnFile(d)
-	if c, err := now.source.withDraft(d).parse(n.o.State.filters, now.listed); err == nil {
+	d, _, _ = lc.splitOwnFile(d)
+	if c, err := now.source.withDraft(d).parse(lc.state.filters, now.listed); err == nil {
 		named.Names = append(named.Names, slices.Compact(slices.Sorted(c.SharedFiles(nil)))...)
 	}
 	return named
@@ -223,9 +223,9 @@ func savedFiles(dir datadir.Dir, r datadir.Record) (*sharedfiles.Set, error) {
 }
 
 // KeysChanged adapts the store to the present keys of the cluster. It takes at most 5 s.
-func (n *Node) KeysChanged(ctx context.Context) {
-	if n.replica != nil {
-		n.replica.KeysChanged(ctx)
+func (lc *Lifecycle) KeysChanged(ctx context.Context) {
+	if lc.replica != nil {
+		lc.replica.KeysChanged(ctx)
 	}
 }
 
@@ -249,12 +249,12 @@ func (r running) newerOnDisk() newerOnDisk {
 	return found
 }
 
-func (n *Node) sharedFileProblems() []api.Problem {
-	if n.newerOnDisk.set != n.running.shared || len(n.newerOnDisk.names) == 0 {
+func (lc *Lifecycle) sharedFileProblems(now running) []api.Problem {
+	if lc.newerOnDisk.set != now.shared || len(lc.newerOnDisk.names) == 0 {
 		return nil
 	}
 	return []api.Problem{{Subject: "files",
-		Text: "the shared configuration has an older content of " + someFiles(n.newerOnDisk.names) + " than the disk of this node, and stays in use",
+		Text: "the shared configuration has an older content of " + someFiles(lc.newerOnDisk.names) + " than the disk of this node, and stays in use",
 		Do:   "run `lbctl config put FILE...` to use the files of this node on all nodes, or remove them"}}
 }
 

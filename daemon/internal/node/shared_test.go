@@ -85,14 +85,14 @@ func TestANodeWithoutAQuorumServesItsSavedRevision(t *testing.T) {
 	if !poll.Until(time.Minute, 10*time.Millisecond, reported) {
 		t.Fatalf("ready %v, problems %v", n.Snapshot().Ready, n.Snapshot().Problems)
 	}
-	_, err := n.EditBackend(t.Context(), api.BackendEdit{Action: "add", ID: backendID("app/127.0.0.1:9002")}, api.ChangeOptions{})
+	_, err := n.config.EditBackend(t.Context(), api.BackendEdit{Action: "add", ID: backendID("app/127.0.0.1:9002")}, api.ChangeOptions{})
 	if e, ok := err.(*Error); !ok || e.Kind != NoQuorum || e.Hint == "" {
 		t.Errorf("an edit returns %v, want no quorum", err)
 	}
-	if text, err := n.Document(t.Context(), ""); err != nil || !text.Stale || text.Generation.String() != "7@edge-2" {
+	if text, err := n.config.Document(t.Context(), ""); err != nil || !text.Stale || text.Generation.String() != "7@edge-2" {
 		t.Errorf("the document is %+v, error %v, want a stale 7@edge-2", text, err)
 	}
-	if all := n.History(t.Context()); len(all) != 1 || all[0].Generation.String() != "7@edge-2" {
+	if all := n.config.History(t.Context()); len(all) != 1 || all[0].Generation.String() != "7@edge-2" {
 		t.Errorf("the history is %+v", all)
 	}
 }
@@ -140,14 +140,14 @@ func TestAHangingDiskLeavesTheSocketsToTheFastPath(t *testing.T) {
 	t.Parallel()
 	n := startWithoutQuorum(t, new(atomic.Int64))
 	then := n.Snapshot().running
-	then.generation, then.settings = n.next(then.generation), make([]byte, 1<<20)
+	then.generation, then.settings = n.config.next(then.generation), make([]byte, 1<<20)
 	path := fmt.Sprintf("%s/generations/%012d@edge-1.json.new", n.dataDir.Path, then.generation.Counter)
 	if err := syscall.Mkfifo(path, 0o600); err != nil {
 		t.Fatal(err)
 	}
 	var change sync.WaitGroup
 	defer change.Wait()
-	change.Go(func() { _, _ = n.switchTo(t.Context(), then, edit{}) })
+	change.Go(func() { _, _ = n.config.switchTo(t.Context(), then, edit{}) })
 	disk, err := os.Open(path) // returns when the write has begun
 	if err != nil {
 		t.Fatal(err)
@@ -175,7 +175,7 @@ func TestANodeWaitsLongerForAStoreThatItsPeersCanRead(t *testing.T) {
 func TestACommitLeavesTheSocketsToTheFastPath(t *testing.T) {
 	t.Parallel()
 	n := startWithoutQuorum(t, new(atomic.Int64))
-	_, err := n.switchTo(t.Context(), n.Snapshot().running, edit{commit: func() error {
+	_, err := n.config.switchTo(t.Context(), n.Snapshot().running, edit{commit: func() error {
 		if !n.sockets.TryLock() {
 			return fmt.Errorf("a fail-over would wait for the store")
 		}
@@ -199,17 +199,17 @@ func TestAnEditOnALaggingNodeReadsTheFilesOfTheHead(t *testing.T) {
 	t.Parallel()
 	n := startWithoutQuorum(t, new(atomic.Int64))
 	now, e := n.Snapshot().running, edit{next: func(r running) (source, error) { return r.source, nil }}
-	base, err := n.baseOf(t.Context(), e, now, secureRevision(8, 8443))
+	base, err := n.config.baseOf(t.Context(), e, now, secureRevision(8, 8443))
 	if err != nil {
 		t.Fatal(err)
 	}
-	if _, err := n.build(t.Context(), base, e); err == nil {
+	if _, err := n.config.build(t.Context(), base, e); err == nil {
 		t.Error("the edit is accepted without the certificate")
 	}
 	if err := certtest.SelfSigned(time.Hour, "a.example").Write(filepath.Dir(now.file), "a"); err != nil {
 		t.Fatal(err)
 	}
-	if then, err := n.build(t.Context(), base, e); err != nil || !then.listed.HasFiles(then.contents) {
+	if then, err := n.config.build(t.Context(), base, e); err != nil || !then.listed.HasFiles(then.contents) {
 		t.Errorf("the workers would get %d files; error %v", len(then.contents), err)
 	}
 }
@@ -225,12 +225,12 @@ func TestABrokenFileStaysAProblemAfterAnEditThatReadsNoFiles(t *testing.T) {
 		}
 	}
 	check(certtest.SelfSigned(time.Hour, "a.example").Write(dir, "a"))
-	check(n.applyRevision(t.Context(), secureRevision(8, 8443)))
+	check(n.config.applyRevision(t.Context(), secureRevision(8, 8443)))
 	check(os.WriteFile(dir+"/a.key", []byte("broken"), 0o600))
-	check(n.reloadFiles(t.Context()))
-	check(n.applyRevision(t.Context(), secureRevision(9, 8444)))
+	check(n.config.reloadFiles(t.Context()))
+	check(n.config.applyRevision(t.Context(), secureRevision(9, 8444)))
 	var problems []string
-	check(n.do(func() { problems = n.openProblems.files }))
+	check(n.do(func() { problems = n.config.badFiles }))
 	if len(problems) != 1 {
 		t.Errorf("the problems of files are %q", problems)
 	}

@@ -85,7 +85,7 @@ func (n *Node) publish(d plan.Desired) {
 		running: n.running, banned: n.banned, Version: n.o.Version, Started: n.started, Serving: n.applied != nil,
 		Name: n.booted.Node.Name, Generation: n.running.name(), Since: n.running.since,
 		Owner: n.running.owner, File: n.running.file, Config: c,
-		Overrides: n.overrides, State: d.State, Ready: d.Ready && !d.Stalled, Stalled: d.Stalled, Weight: d.Weight, Reload: n.reload, Trial: n.running.shownTrial(),
+		Overrides: n.overrides, State: d.State, Ready: d.Ready && !d.Stalled, Stalled: d.Stalled, Weight: d.Weight, Trial: n.running.shownTrial(),
 		Drain:          DrainStatus{n.nodeDrain.done != nil, n.nodeDrain.empty, n.nodeDrain.overdue, n.nodeDrain.since, c.Drain.Timeout},
 		EmptyListeners: drainsThat(n.listenerDrains, (*listenerDrain).isEmpty), ClosedListeners: drainsThat(n.listenerDrains, (*listenerDrain).isClosed),
 		VIPs: d.Steering.VIPs, Reach: d.Reach, Sockets: d.Steering.Binds, Fastpath: n.fastpath(),
@@ -104,35 +104,24 @@ func (n *Node) publish(d plan.Desired) {
 	if n.o.Discovery != nil {
 		s.Sources = n.o.Discovery.Sources()
 	}
-	ended, ending := expiryWarnings(n.running.pairs, n.o.Now())
-	s.Problems = slices.Concat(n.ownProblems(), ended, sourceProblems(s.Sources, n.discovery), workerProblems(s), reachProblems(d.Reach), clusterProblems(s), n.documentProblems(s), n.canaries.State().Problems())
+	s.Notes = n.notes(d, s)
+	n.config.report(s, s.Serving && !n.awaitsWorkers)
+	s.Problems = slices.Concat(s.Problems, n.ownProblems(), workerProblems(s), reachProblems(d.Reach), clusterProblems(s), n.documentProblems(s), n.canaries.State().Problems())
 	s.Problems = slices.Concat(s.Readiness.Problems, unansweredProblems(s), plan.NATProblems(c), s.Problems, s.Moved.problems(), n.backends.State().Problems(), n.bans.Problems())
-	s.Notes = append(n.notes(d, s), ending...)
 	s.Problems, s.Notes = append(s.Problems, protectProblems(s)...), append(s.Notes, protectNotes(s)...)
-	s.Problems, s.Notes = append(s.Problems, n.sharedFileProblems()...), append(s.Notes, sharedFileNotes(s)...)
 	n.disagreement.addTo(s)
 	n.snapshot.Store(s)
 }
 
-// ownProblems returns the problems of configuration, disk and datapath.
+// ownProblems returns the problems of folders, disk and datapath.
 func (n *Node) ownProblems() []api.Problem {
-	all := append(n.reloadProblems(), n.o.Supervisor.FolderProblems()...)
+	all := slices.Clone(n.o.Supervisor.FolderProblems())
 	add := func(subject, text, do string) { all = append(all, api.Problem{Subject: subject, Text: text, Do: do}) }
 	for _, line := range n.loading {
 		add("data_dir", line, "check "+n.dataDir.Path)
 	}
-	for _, line := range n.openProblems.files {
-		add("files", line, "fix the file; lbd reads it again when it changes")
-	}
-	if n.saving != nil {
-		add("data_dir", "the running configuration cannot be saved: "+n.saving.Error(), datadir.WriteHint)
-	}
 	if n.disk.err != nil {
 		add("data_dir", "changes and operator overrides are rejected: "+n.disk.err.Error(), datadir.WriteHint)
-	}
-	if n.reversion.err != nil {
-		add("config", fmt.Sprintf("generation %s was not confirmed, but lbd cannot revert it: %s", n.running.name(), firstLine(api.Public(n.reversion.err))),
-			"fix the cause, and lbd retries automatically; or run `lbctl config confirm`")
 	}
 	if n.addresses.err != nil {
 		add("host", n.addresses.err.Error(), "")

@@ -1,0 +1,149 @@
+package node
+
+import (
+	"context"
+	"fmt"
+	"log/slog"
+	"slices"
+	"sync"
+	"time"
+
+	"github.com/cirque-lb/lb"
+	"github.com/cirque-lb/lb/daemon/internal/datadir"
+	"github.com/cirque-lb/lb/daemon/internal/sharedconfig"
+	"github.com/cirque-lb/lb/internal/api"
+	"github.com/cirque-lb/lb/internal/config"
+	"github.com/cirque-lb/lb/internal/discovered"
+	"github.com/cirque-lb/lb/internal/stats"
+)
+
+// Lifecycle takes a configuration from its text to the workers. Each command only says what the next text is, as an
+// edit. All edits then take the same steps, which are in change.go:
+//
+//	build     parses the text, and reads the files that it names
+//	preview   compares the result with the running configuration
+//	switchTo  lets the workers build it, saves it, and hands it to the node
+//
+// A Lifecycle knows nothing about packets, sockets or health checks. It reaches the rest of the node only through host.
+// Its exported methods may be called concurrently.
+type Lifecycle struct {
+	host    host
+	state   *State
+	booted  *config.Config // the configuration with which this process started
+	dataDir datadir.Dir
+	log     *slog.Logger
+	now     func() time.Time
+
+	// These come from Options, which says which of them may be nil.
+	workers   workerFacts
+	finder    Discovery
+	issuer    Certificates
+	calls     Calls
+	store     sharedconfig.Store
+	checkKeys func([]byte) error
+
+	replica     *sharedconfig.Replica // nil on a standalone node
+	changes     semaphore             // admits one change of the configuration or of the workers at a time
+	group       sync.WaitGroup
+	dryRuns     dryRuns
+	fileReloads fileReloads
+
+	// Only the holder of changes uses these.
+	keptFound                  map[string][]config.Backend // the discovered backends that data_dir has
+	foundByPool, foundBySource discovered.Cache            // encode them for the workers and for data_dir
+
+	// Only the loop of the node uses these.
+	reload                Reload
+	reversion             reversion
+	discovery             discoveryState
+	newerOnDisk           newerOnDisk
+	badFiles              []string // says which files are not in force, and why
+	saving                error    // why the first generation could not be saved
+	certificatesCheckedAt time.Time
+}
+
+// host is what a Lifecycle needs from its node.
+type host interface {
+	Snapshot() *Snapshot
+	Stats() stats.Stats
+	AwaitServing(context.Context) error
+	Wake()
+	event(lb.Event)
+	doUnlessStopped(func())
+	unwritten(error)
+	overrideUpcoming(context.Context, *config.Config) (done func())
+
+	// updateWorkers adds the drains and the health of backends to an update, and sends it to the workers.
+	updateWorkers(context.Context, Update) error
+	// holdSteering keeps the loop from steering packets to sockets. release may be called more than once.
+	holdSteering() (release func())
+	// use makes r the running configuration. Only the loop may call it.
+	use(r running)
+}
+
+// workerFacts is the part of Supervisor that a Lifecycle reads.
+type workerFacts interface {
+	Adopted() map[string][]byte
+	Unapplied(*config.Config) []string
+}
+
+func newLifecycle(h host, o Options) *Lifecycle {
+	lc := &Lifecycle{
+		host: h, state: o.State, booted: o.State.config, dataDir: o.State.dir, log: o.Log, now: o.Now, changes: newSemaphore(),
+		workers: o.Supervisor, finder: o.Discovery, issuer: o.Certificates, calls: o.Calls, store: o.Store, checkKeys: o.CheckKeys,
+	}
+	if lc.store != nil {
+		lc.openReplica(o.Cluster.FileSecrets)
+	}
+	if lc.finder != nil {
+		lc.keptFound = o.State.found
+		lc.finder.Recall(lc.keptFound)
+	}
+	return lc
+}
+
+// current returns the configuration that the workers serve.
+func (lc *Lifecycle) current() running { return lc.host.Snapshot().running }
+
+// start follows the files, the store and the dry runs of other nodes until ctx ends. wait returns when all that has ended.
+func (lc *Lifecycle) start(ctx context.Context) {
+	lc.group.Go(func() { lc.runFiles(ctx) })
+	if lc.replica != nil {
+		lc.group.Go(func() { lc.replica.Run(ctx) })
+	}
+	if lc.calls != nil {
+		lc.group.Go(func() { lc.runRehearsals(ctx) })
+	}
+}
+
+func (lc *Lifecycle) wait() { lc.group.Wait() }
+
+// tick starts the changes that are due, and reports whether the status needs an update. The loop calls it.
+func (lc *Lifecycle) tick() bool {
+	lc.tickDiscovery()
+	lc.tickTrial()
+	return lc.tickCertificates()
+}
+
+// report adds the problems and notes about the configuration to a new snapshot. The loop calls it. settled is false while
+// the workers are about to be started or replaced.
+func (lc *Lifecycle) report(s *Snapshot, settled bool) {
+	add := func(subject, text, do string) {
+		s.Problems = append(s.Problems, api.Problem{Subject: subject, Text: text, Do: do})
+	}
+	s.Reload = lc.reload
+	s.Problems = append(s.Problems, lc.reloadProblems(s.running, settled)...)
+	for _, line := range lc.badFiles {
+		add("files", line, "fix the file; lbd reads it again when it changes")
+	}
+	if lc.saving != nil {
+		add("data_dir", "the running configuration cannot be saved: "+lc.saving.Error(), datadir.WriteHint)
+	}
+	if err := lc.reversion.err; err != nil {
+		add("config", fmt.Sprintf("generation %s was not confirmed, but lbd cannot revert it: %s", s.Generation, firstLine(api.Public(err))),
+			"fix the cause, and lbd retries automatically; or run `lbctl config confirm`")
+	}
+	expired, expiring := expiryWarnings(s.running.pairs, lc.now())
+	s.Problems = slices.Concat(s.Problems, expired, sourceProblems(s.Sources, lc.discovery), lc.sharedFileProblems(s.running))
+	s.Notes = slices.Concat(s.Notes, expiring, sharedFileNotes(s))
+}

@@ -1,0 +1,50 @@
+package node
+
+import (
+	"context"
+	"sync"
+
+	"github.com/cirque-lb/lb/daemon/internal/plan"
+	"github.com/cirque-lb/lb/internal/state"
+)
+
+// This file is the node's side of the border with its Lifecycle. The interface host describes the methods.
+
+// Config returns the part of the node that shows and changes its configuration.
+func (n *Node) Config() *Lifecycle { return n.config }
+
+func (n *Node) updateWorkers(ctx context.Context, u Update) error {
+	defer n.stats.forget()
+	u.Drained = n.Snapshot().Overrides.Drained()
+	u.State, u.FullState = n.firstState(u.Config), n.fullState
+	u.BeforeAccept = func() { n.catchUpPurges(ctx, u.Config) }
+	return n.o.Supervisor.Apply(ctx, u)
+}
+
+func (n *Node) holdSteering() (release func()) {
+	n.sockets.Lock()
+	return sync.OnceFunc(n.sockets.Unlock)
+}
+
+func (n *Node) use(r running) {
+	before := n.running
+	n.running = r
+	n.datapath.force = true
+	if r.files != before.files {
+		n.probing = nil // the TLS settings of checks may have changed
+	}
+	switch {
+	case n.applied == nil: // the first workers take their bans from the snapshot
+		n.followBans()
+		n.publish(plan.Desired{})
+	case r.generation != before.generation: // it was saved, so the disk accepts writes again
+		n.loading, n.disk.err = nil, nil
+	}
+}
+
+// fullState returns the state for workers that replace adopted ones during boot. Unlike the first workers of a node, they
+// get traffic at once, so they need the saved health of the backends.
+func (n *Node) fullState() state.State {
+	n.updateNodeDrain()
+	return plan.Derive(n.observeAll()).State
+}
