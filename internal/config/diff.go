@@ -9,9 +9,7 @@ import (
 	"reflect"
 	"regexp"
 	"slices"
-	"strconv"
 	"strings"
-	"sync"
 	"time"
 
 	"github.com/cirque-lb/lb"
@@ -27,12 +25,13 @@ const (
 	Added   ChangeKind = "added"
 	Removed ChangeKind = "removed"
 	Changed ChangeKind = "changed"
+	Moved   ChangeKind = "moved" // Old and New are the places of a route
 )
 
 // Change is one difference between two configurations.
 type Change struct {
 	Kind ChangeKind `json:"kind"`
-	Path string     `json:"path"` // pools.app.backends.127.0.0.1:9001.weight; routes.2.pool counts from 1
+	Path string     `json:"path"` // pools.app.backends.127.0.0.1:9001.weight; routes.api.pool; routes.2.pool counts from 1
 	Old  string     `json:"old,omitempty"`
 	New  string     `json:"new,omitempty"`
 	// Backend is set when the change adds, removes or changes a backend.
@@ -41,7 +40,9 @@ type Change struct {
 
 func (c Change) String() string {
 	switch {
-	case c.Kind == Changed:
+	case c.Kind == Moved:
+		return fmt.Sprintf("moved %s from place %s to %s", c.Path, c.Old, c.New)
+	case c.Kind == Changed && c.Old+c.New != "":
 		return fmt.Sprintf("%s %s: %s -> %s", c.Kind, c.Path, cmp.Or(c.Old, `""`), cmp.Or(c.New, `""`))
 	case c.Old+c.New != "":
 		return fmt.Sprintf("%s %s: %s", c.Kind, c.Path, c.Old+c.New)
@@ -50,8 +51,8 @@ func (c Change) String() string {
 }
 
 // Diff lists the changes from old to new, with defaults, in the order of the fields. It
-// identifies objects by name, backends by address, and routes by content. A nil Config is an
-// empty one.
+// identifies objects and routes by name, and backends by address. The list is empty only if the two are Equal. A nil
+// Config is an empty one.
 func Diff(old, new *Config) []Change {
 	d := differ{}
 	if old == nil {
@@ -103,10 +104,7 @@ func (d *differ) values(path string, old, new reflect.Value) {
 	case reflect.Pointer:
 		d.pointers(path, old, new)
 	case reflect.Struct:
-		for _, f := range keysOf(old.Type()) {
-			d.values(join(path, f.Name), old.FieldByIndex(f.Index), new.FieldByIndex(f.Index))
-		}
-		d.omissions(path, old, new)
+		d.structs(path, old, new)
 	case reflect.Map:
 		d.maps(path, old, new)
 	case reflect.Slice:
@@ -114,46 +112,58 @@ func (d *differ) values(path string, old, new reflect.Value) {
 	}
 }
 
-var keysByType sync.Map // reflect.Type -> []reflect.StructField
-
-// keysOf returns the fields of a struct that a document can set, named by their keys.
-func keysOf(t reflect.Type) (all []reflect.StructField) {
-	if known, ok := keysByType.Load(t); ok {
-		return known.([]reflect.StructField)
-	}
-	for _, f := range reflect.VisibleFields(t) {
-		if f.Name = f.Tag.Get("yaml"); f.Name != "" && f.Name != "-" {
-			all = append(all, f)
-		}
-	}
-	keysByType.Store(t, all)
-	return all
-}
-
-// omissions reports keys that keep their value but change their effect: the default of these keys
-// spares streams or follows the listener, and a written value does not.
-func (d *differ) omissions(path string, old, new reflect.Value) {
-	switch old.Type() {
-	case reflect.TypeFor[RouteTimeout]():
-		a, b := old.Interface().(RouteTimeout), new.Interface().(RouteTimeout)
-		d.omission(join(path, "request"), a.Request, b.Request, a.DefaultRequest, b.DefaultRequest)
-		d.omission(join(path, "idle"), a.Idle, b.Idle, a.DefaultIdle, b.DefaultIdle)
-		d.omission(join(path, "tunnel"), a.Tunnel, b.Tunnel, a.DefaultTunnel, b.DefaultTunnel)
-		d.omission(join(path, "total"), a.Total, b.Total, a.DefaultTotal, b.DefaultTotal)
-	case reflect.TypeFor[PoolLimits]():
-		a, b := old.Interface().(PoolLimits), new.Interface().(PoolLimits)
-		d.omission(join(path, "per_backend"), a.PerBackend, b.PerBackend, a.DefaultPerBackend, b.DefaultPerBackend)
-	}
-}
-
-func (d *differ) omission(path string, old, new any, wasOmitted, isOmitted bool) {
-	if old != new || wasOmitted == isOmitted {
+// object lets equal decide whether two objects differ, so that no gap in the description can hide a change.
+func (d *differ) object(path string, old, new reflect.Value) {
+	if equal(old, new) {
 		return
 	}
-	if text, _ := scalarString(reflect.ValueOf(old)); isOmitted {
-		d.add(Changed, path, text, "default")
-	} else {
-		d.add(Changed, path, "default", text)
+	known := len(d.changes)
+	d.values(path, old, new)
+	if len(d.changes) == known {
+		d.add(Changed, path, "", "")
+	}
+}
+
+func (d *differ) structs(path string, old, new reflect.Value) {
+	for _, k := range keysOf(old.Type()) {
+		at, a, b := join(path, k.name), old.FieldByIndex(k.index), new.FieldByIndex(k.index)
+		switch {
+		case a.Kind() == reflect.Slice:
+			d.values(at, a, b)
+			if isOrdered(new, b) {
+				d.order(at, a, b)
+			}
+		case k.isOmitted(old) == k.isOmitted(new) || !equal(a, b):
+			d.object(at, a, b)
+		case k.isOmitted(new):
+			d.add(Changed, at, canonical(a), "default")
+		default:
+			d.add(Changed, at, "default", canonical(b))
+		}
+	}
+}
+
+// order reports objects that both lists have, but in different orders.
+func (d *differ) order(path string, old, new reflect.Value) {
+	identity := identityOf(old.Type().Elem())
+	if identity == nil {
+		return
+	}
+	common := func(list, other reflect.Value) string {
+		inOther := map[string]bool{}
+		for _, v := range elements(other) {
+			inOther[identity(v)] = true
+		}
+		var names []string
+		for _, v := range elements(list) {
+			if inOther[identity(v)] {
+				names = append(names, identity(v))
+			}
+		}
+		return strings.Join(names, ", ")
+	}
+	if a, b := common(old, new), common(new, old); a != b {
+		d.add(Changed, path, a, b)
 	}
 }
 
@@ -216,20 +226,15 @@ func (d *differ) maps(path string, old, new reflect.Value) {
 	}
 }
 
-// slices compares lists of objects by identity, and lists of scalars as a whole.
+// slices compares lists of objects by identity, and other lists as a whole.
 func (d *differ) slices(path string, old, new reflect.Value) {
 	switch identity := identityOf(old.Type().Elem()); {
 	case identity != nil:
 		d.byIdentity(path, elements(old), elements(new), identity)
 	case old.Type().Elem() == reflect.TypeFor[*Route]():
-		d.inOrder(path, elements(old), elements(new))
-	case old.Type().Elem() == reflect.TypeFor[CertificateFiles]() && reflect.DeepEqual(old.Interface(), new.Interface()):
-	case old.Type().Elem() == reflect.TypeFor[CheckStep]() && !reflect.DeepEqual(old.Interface(), new.Interface()):
-		d.add(Changed, path, "steps", "steps")
-	default:
-		if a, b := listString(old), listString(new); a != b {
-			d.add(Changed, path, a, b)
-		}
+		d.routes(old.Interface().([]*Route), new.Interface().([]*Route))
+	case !equal(old, new):
+		d.add(Changed, path, listString(old), listString(new))
 	}
 }
 
@@ -241,10 +246,13 @@ func identityOf(t reflect.Type) func(reflect.Value) string {
 	if t == reflect.TypeFor[BGPPeer]() {
 		return func(v reflect.Value) string { return v.Interface().(BGPPeer).Name() }
 	}
-	name := map[reflect.Type]string{
-		reflect.TypeFor[Listener](): "Name", reflect.TypeFor[Pool](): "Name", reflect.TypeFor[Service](): "Name",
-		reflect.TypeFor[Backend](): "Address", reflect.TypeFor[WeightedRef](): "Pool", reflect.TypeFor[CacheDisk](): "File",
-	}[t]
+	name := nameFields[t]
+	switch t {
+	case reflect.TypeFor[Backend]():
+		name = "Address"
+	case reflect.TypeFor[CacheDisk]():
+		name = "File"
+	}
 	if name == "" {
 		return nil
 	}
@@ -277,7 +285,7 @@ func (d *differ) byIdentity(path string, old, new []reflect.Value, identity func
 		is[id] = true
 		d.inside(v, func() {
 			if before, ok := was[id]; ok {
-				d.values(join(path, id), before, v)
+				d.object(join(path, id), before, v)
 			} else {
 				d.whole(Added, join(path, id), v)
 			}
@@ -312,42 +320,6 @@ func (d *differ) inside(v reflect.Value, step func()) {
 	d.pool, d.backend = pool, backend
 }
 
-// inOrder compares two lists of routes. Equal elements at both ends are skipped. The remaining ones
-// are compared in pairs, and surplus elements count as added or removed.
-func (d *differ) inOrder(path string, old, new []reflect.Value) {
-	written := func(a, b reflect.Value) bool {
-		return a.Addr().Interface().(*Route).isWrittenLike(b.Addr().Interface().(*Route))
-	}
-	same := func(a, b reflect.Value) bool {
-		if written(a, b) {
-			return true
-		}
-		probe := differ{}
-		probe.values("", a, b)
-		return len(probe.changes) == 0
-	}
-	head := 0
-	for head < len(old) && head < len(new) && same(old[head], new[head]) {
-		head++
-	}
-	tail := 0
-	for tail < len(old)-head && tail < len(new)-head && same(old[len(old)-1-tail], new[len(new)-1-tail]) {
-		tail++
-	}
-	old, new = old[head:len(old)-tail], new[head:len(new)-tail]
-	place := func(i int) string { return join(path, strconv.Itoa(head+i+1)) }
-	for i := range max(len(old), len(new)) {
-		switch {
-		case i >= len(old):
-			d.whole(Added, place(i), new[i])
-		case i >= len(new):
-			d.whole(Removed, place(i), old[i])
-		case !written(old[i], new[i]):
-			d.values(place(i), old[i], new[i])
-		}
-	}
-}
-
 // scalarString writes a scalar as in a document.
 func scalarString(v reflect.Value) (string, bool) {
 	switch o := v.Interface().(type) {
@@ -372,13 +344,6 @@ func scalarString(v reflect.Value) (string, bool) {
 		return v.String(), true
 	case v.Kind() == reflect.Bool, v.CanInt(), v.CanUint(), v.CanFloat():
 		return fmt.Sprint(v.Interface()), true
-	case v.Kind() == reflect.Struct && v.Type() == reflect.TypeFor[CertificateFiles]():
-		if f := v.Interface().(CertificateFiles); len(f.ACME) > 0 {
-			return "{acme: [" + strings.Join(f.ACME, ", ") + "]}", true
-		} else if f.Directory != "" {
-			return "{directory: " + f.Directory + "}", true
-		}
-		return fmt.Sprintf("{cert: %s, key: %s}", v.Field(0), v.Field(1)), true
 	}
 	return "", false
 }
@@ -393,14 +358,9 @@ func validString(valid bool, s fmt.Stringer) string {
 // listString writes a list as in a document, where one value may stand for a list.
 func listString(list reflect.Value) string {
 	if list.Len() == 1 {
-		text, _ := scalarString(list.Index(0))
-		return text
+		return canonical(list.Index(0))
 	}
-	texts := make([]string, list.Len())
-	for i := range texts {
-		texts[i], _ = scalarString(list.Index(i))
-	}
-	return "[" + strings.Join(texts, ", ") + "]"
+	return canonical(list)
 }
 
 // shortDuration writes 1m30s without the zero parts that String adds.

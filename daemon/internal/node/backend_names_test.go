@@ -24,22 +24,3 @@ func TestTheOverrideOfANameAppliesToItsOldAndNewAddresses(t *testing.T) {
 		t.Errorf("-want +got:\n%s", d)
 	}
 }
-
-func TestTheOrderOfBackendsIsADifferenceWithBalanceFirst(t *testing.T) {
-	listing := func(balance string, addresses ...string) *config.Config {
-		p := &config.Pool{Name: "db", Balance: balance}
-		for _, a := range addresses {
-			p.Backends = append(p.Backends, &config.Backend{Address: a})
-		}
-		return &config.Config{Pools: []*config.Pool{p}}
-	}
-	old := listing("first", "a:1", "b:1")
-	if got := reorderings(old, listing("first", "b:1", "a:1")); len(got) != 1 || got[0].New != "b:1, a:1" {
-		t.Errorf("another order: got %v", got)
-	}
-	for _, then := range []*config.Config{listing("first", "c:1", "a:1", "b:1"), listing("random", "b:1", "a:1")} {
-		if got := reorderings(old, then); got != nil {
-			t.Errorf("got %v", got)
-		}
-	}
-}

@@ -3,7 +3,6 @@ package node
 import (
 	"fmt"
 	"slices"
-	"strings"
 
 	"github.com/cirque-lb/lb"
 	"github.com/cirque-lb/lb/internal/api"
@@ -14,7 +13,7 @@ import (
 
 // differences returns the changes, and checks which of the affected objects are in use.
 func (lc *Lifecycle) differences(old, then running) []api.Difference {
-	changes := append(config.Diff(old.withNames(), then.withNames()), reorderings(old.listed, then.listed)...)
+	changes := config.Diff(old.withNames(), then.withNames())
 	if len(changes) == 0 {
 		return nil
 	}
@@ -30,28 +29,6 @@ func (lc *Lifecycle) differences(old, then running) []api.Difference {
 	all := make([]api.Difference, len(changes))
 	for i, c := range changes {
 		all[i] = api.Difference{Path: c.Path, Text: c.String(), Breaks: breaks(c, loads)}
-	}
-	return all
-}
-
-// reorderings returns the pools with balance: first whose backends have another order, which diff.Between ignores.
-func reorderings(old, then *config.Config) (all []config.Change) {
-	common := func(p, other *config.Pool) string {
-		var addresses []string
-		for _, b := range p.Backends {
-			if backend(other, b.Address) != nil {
-				addresses = append(addresses, b.Address)
-			}
-		}
-		return strings.Join(addresses, ", ")
-	}
-	for _, p := range then.Pools {
-		if !p.OneAtATime() {
-			continue
-		}
-		if was := old.Pool(p.Name); was != nil && was != p && common(was, p) != common(p, was) {
-			all = append(all, config.Change{Kind: config.Changed, Path: "pools." + p.Name + ".backends", Old: common(was, p), New: common(p, was)})
-		}
 	}
 	return all
 }

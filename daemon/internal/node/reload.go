@@ -6,7 +6,6 @@ import (
 	"errors"
 	"fmt"
 	"os"
-	"reflect"
 	"slices"
 	"strings"
 
@@ -71,7 +70,7 @@ func (r running) ignoredChanges(filters map[string]func(config.Node) error) (all
 	if err != nil {
 		return nil, err
 	}
-	for _, c := range append(config.Diff(r.listed, inFile), reorderings(r.listed, inFile)...) {
+	for _, c := range config.Diff(r.listed, inFile) {
 		if protect := kindOf(c.Path) == "protect"; protect && r.fileProtects || !protect && r.fileHasObjects {
 			all = append(all, c.Path)
 		}
@@ -87,7 +86,7 @@ type setting struct {
 
 func changedKeys(all ...setting) (keys []string) {
 	for _, s := range all {
-		if !reflect.DeepEqual(s.booted, s.now) {
+		if !config.Equal(s.booted, s.now) {
 			keys = append(keys, s.key)
 		}
 	}

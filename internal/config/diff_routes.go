@@ -1,0 +1,118 @@
+package config
+
+import (
+	"reflect"
+	"slices"
+	"strconv"
+)
+
+// routes compares two lists of routes. A route is called by its name in the changes, or by its place if it has no name
+// of its own.
+func (d *differ) routes(old, new []*Route) {
+	partners := pairRoutes(old, new)
+	stays := longestRise(partners)
+	oldPath, newPath := routePaths(old), routePaths(new)
+	paired := make([]bool, len(old))
+	for i, was := range partners {
+		if was < 0 {
+			d.add(Added, newPath(i), "", "")
+			continue
+		}
+		paired[was] = true
+		if !stays[i] {
+			d.add(Moved, newPath(i), strconv.Itoa(was+1), strconv.Itoa(i+1))
+		}
+		if !old[was].isWrittenLike(new[i]) {
+			d.object(newPath(i), reflect.ValueOf(old[was]).Elem(), reflect.ValueOf(new[i]).Elem())
+		}
+	}
+	for i := range old {
+		if !paired[i] {
+			d.add(Removed, oldPath(i), "", "")
+		}
+	}
+}
+
+// routePaths returns the function that gives Change.Path for an index.
+func routePaths(routes []*Route) func(int) string {
+	uses := map[string]int{}
+	for _, r := range routes {
+		uses[r.Name]++
+	}
+	return func(i int) string {
+		if name := routes[i].Name; name != "" && uses[name] == 1 {
+			return "routes." + name
+		}
+		return "routes." + strconv.Itoa(i+1)
+	}
+}
+
+// routeIdentities say which route of a new list continues one of an old list, from the surest sign to the weakest. Each
+// returns a comparable value, or nil if it does not apply to the route.
+var routeIdentities = []func(*Route) any{
+	func(r *Route) any { return unlessZero(r.text) }, // only a faster form of the next one
+	func(r *Route) any { return canonical(reflect.ValueOf(r)) },
+	func(r *Route) any { return unlessZero(r.Name) },
+	func(r *Route) any { return canonical(reflect.ValueOf(r.Match)) },
+	func(r *Route) any { return unlessZero(r.Name == "") },
+}
+
+func unlessZero[T comparable](v T) any {
+	var zero T
+	if v == zero {
+		return nil
+	}
+	return v
+}
+
+// pairRoutes returns for each new route the index of the old route that it continues, or -1.
+func pairRoutes(old, new []*Route) []int {
+	partners, taken := slices.Repeat([]int{-1}, len(new)), make([]bool, len(old))
+	for i := 0; i < min(len(old), len(new)) && (old[i].isWrittenLike(new[i]) || Equal(old[i], new[i])); i++ {
+		partners[i], taken[i] = i, true
+	}
+	for _, identity := range routeIdentities {
+		free := map[any][]int{}
+		for i, r := range old {
+			if !taken[i] {
+				id := identity(r)
+				free[id] = append(free[id], i)
+			}
+		}
+		delete(free, nil)
+		for i, r := range new {
+			if partners[i] >= 0 {
+				continue
+			}
+			if id := identity(r); len(free[id]) > 0 {
+				partners[i], free[id] = free[id][0], free[id][1:]
+				taken[partners[i]] = true
+			}
+		}
+	}
+	return partners
+}
+
+// longestRise marks a longest increasing subsequence of the numbers that are not negative. Those routes have kept their
+// order, so as few routes as possible count as moved.
+func longestRise(numbers []int) []bool {
+	ends := []int{-1} // ends[k] is the index of the smallest number that ends a subsequence of length k
+	before := make([]int, len(numbers))
+	for i, n := range numbers {
+		if n < 0 {
+			continue
+		}
+		k, _ := slices.BinarySearchFunc(ends[1:], n, func(end, n int) int { return numbers[end] - n })
+		before[i] = ends[k]
+		if k+1 == len(ends) {
+			ends = append(ends, i)
+		} else {
+			ends[k+1] = i
+		}
+	}
+	marked := make([]bool, len(numbers))
+	for i := ends[len(ends)-1]; i >= 0; i = before[i] {
+		marked[i] = true
+	}
+	return marked
+}
