@@ -11,6 +11,7 @@ import (
 	"cmp"
 	"crypto/sha256"
 	"fmt"
+	"iter"
 	"net/netip"
 	"slices"
 	"strings"
@@ -19,31 +20,60 @@ import (
 // List has networks in the order of their addresses. None contains another.
 type List []netip.Prefix
 
-// Parse reads one network or address from each line. A "#" begins a comment.
+// Parse reads a list in the forms in which block lists are published. Each line begins with a network or an address, and
+// further columns are ignored. "#" and ";" begin a comment. 192.0.2.7/24 means 192.0.2.0/24.
 func Parse(text []byte) (List, error) {
 	var all List
-	number := 0
-	for line := range strings.Lines(string(text)) {
-		number++
-		line, _, _ = strings.Cut(line, "#")
-		if line = strings.TrimSpace(line); line == "" {
-			continue
-		}
-		p, err := parseLine(line)
-		switch {
-		case err != nil: // without the text: the file could be any other, such as a key
-			return nil, fmt.Errorf("line %d is not an address or a network such as 10.0.0.0/8", number)
-		case p != p.Masked():
-			return nil, fmt.Errorf("line %d has bits beyond its mask; write %s", number, p.Masked())
-		case p.Addr().Is4In6():
+	for number, line := range entries(text) {
+		first, rest := cutColumn(line)
+		p, err := parseNetwork(first)
+		if p.Addr().Is4In6() {
 			p = netip.PrefixFrom(p.Addr().Unmap(), p.Bits()-96)
 		}
-		all = append(all, p)
+		if err != nil || !p.IsValid() { // the error omits the text, because the file could be any other, such as a key
+			return nil, fmt.Errorf("line %d is not an address or a network such as 10.0.0.0/8", number)
+		}
+		if beginsWithAddress(rest) { // a range or a netmask, whose first column alone would be too narrow
+			return nil, fmt.Errorf("line %d has two addresses; write one network on each line, such as 10.0.0.0/8", number)
+		}
+		all = append(all, p.Masked())
 	}
 	return Of(all), nil
 }
 
-func parseLine(line string) (netip.Prefix, error) {
+// entries yields the lines that have more than a comment, with their numbers.
+func entries(text []byte) iter.Seq2[int, string] {
+	return func(yield func(int, string) bool) {
+		number := 0
+		for line := range strings.Lines(strings.TrimPrefix(string(text), "\ufeff")) {
+			number++
+			line, _, _ = strings.Cut(line, "#")
+			line, _, _ = strings.Cut(line, ";")
+			line = strings.TrimSpace(line)
+			if line != "" && !yield(number, line) {
+				return
+			}
+		}
+	}
+}
+
+func cutColumn(line string) (first, rest string) {
+	if end := strings.IndexAny(line, " \t,"); end >= 0 {
+		return line[:end], strings.TrimLeft(line[end:], " \t,-")
+	}
+	return line, ""
+}
+
+func beginsWithAddress(columns string) bool {
+	first, _ := cutColumn(columns)
+	if !strings.ContainsAny(first, ".:") {
+		return false
+	}
+	_, err := parseNetwork(first)
+	return err == nil
+}
+
+func parseNetwork(line string) (netip.Prefix, error) {
 	if !strings.ContainsAny(line, "/%") {
 		a, err := netip.ParseAddr(line)
 		return netip.PrefixFrom(a, a.BitLen()), err
