@@ -84,7 +84,7 @@ type Config struct {
 	files   []fileGroup                  // the files that the document names, for ReadFiles
 	pieces  map[textDigest]*checkedPiece // for Options.Previous
 	keyFile fileName                     // cluster.key_file, for CheckKeyFile
-	places  map[any]Node                 // for NoteAt
+	noted   *noted                       // nil without Options.Notes
 }
 
 // NodeSettings names this node and its directories.

@@ -74,7 +74,7 @@ func ParseWith(settings, objects []byte, o Options) (*Config, error) {
 // document, it reads the documents again as a whole, unless they are too large for that.
 func parseBy(o Options, read func(*parse)) (*Config, error) {
 	p := newParse(o)
-	if o.Previous != nil && o.Notes == nil {
+	if o.Previous != nil && (o.Notes == nil || o.Previous.noted != nil) { // see notePools
 		p.known = o.Previous.pieces
 	}
 	read(p)

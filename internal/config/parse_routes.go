@@ -6,8 +6,6 @@ import (
 	"reflect"
 	"slices"
 	"strings"
-
-	"github.com/goccy/go-yaml/ast"
 )
 
 // maxRoutes bounds the routes of all files together, as the tag of Config.Routes does for one.
@@ -17,6 +15,7 @@ const maxRoutes = 100_000
 type routeFile struct {
 	name    string // for Route.File
 	decoded []*Route
+	nodes   []Node // the places of decoded, for notes
 	list    *routeList
 }
 
@@ -101,24 +100,11 @@ func (v *validator) readBatch(f routeFile, from int, routes []*Route) {
 			r.text = digestOf(f.list.textOf(from+i, from+i+1))
 		}
 	}
-	v.forgetPlaces(routes, d.places)
-}
-
-// forgetPlaces removes the places of checked routes, except those that later steps point at.
-func (v *validator) forgetPlaces(routes []*Route, places map[any]Node) {
-	if slices.ContainsFunc(routes, func(r *Route) bool { return r.Promote != nil }) {
-		return
-	}
-	for _, r := range routes {
-		if at := places[r]; v.options.Notes != nil && at.node != nil {
-			v.places[r] = Node{at.doc, ast.String(firstToken(at.node))}
-			for _, noted := range []any{r, &r.Match.Path, &r.Match.Header, &r.Timeout.Total} {
-				delete(places, noted)
-			}
+	// Only the check of canaries needs these places later. Notes find theirs with placeIn.
+	if !slices.ContainsFunc(routes, func(r *Route) bool { return r.Promote != nil }) {
+		for at := range d.places {
+			delete(v.places, at)
 		}
-	}
-	for at := range places {
-		delete(v.places, at)
 	}
 }
 
@@ -141,7 +127,7 @@ func (r *Route) isSelfContained() bool {
 // previousRoutes returns the routes of Options.Previous that need no new check of their own values.
 func (v *validator) previousRoutes() map[textDigest]*Route {
 	previous := v.options.Previous
-	if previous == nil || v.options.Notes != nil || previous.ProxyHeaders != v.config.ProxyHeaders {
+	if previous == nil || previous.ProxyHeaders != v.config.ProxyHeaders {
 		return nil
 	}
 	known := make(map[textDigest]*Route, len(previous.Routes))

@@ -100,7 +100,7 @@ func (v *validator) noteOpenFolder(open, guarded *Route, isGuardFirst bool) {
 		target := path.Join(prefix, guarded.Files.Root[len(open.Files.Root):])
 		takes := func(own string) bool { return strings.HasPrefix(target+"/", strings.TrimSuffix(own, "/")+"/") }
 		if !isGuardFirst || !coversHosts(guarded.Match.Host, open.Match.Host) || !slices.ContainsFunc(guarded.wholeFolderAt(), takes) {
-			v.note(open, "move that folder out of this one, or add its filters here",
+			v.noteIn(open, wholeRoute, "move that folder out of this one, or add its filters here",
 				"requests for %s get the files of %s without the check of the route in line %d", target, guarded.Files.Root, guarded.Line)
 		}
 	}

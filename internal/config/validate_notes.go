@@ -15,49 +15,51 @@ import (
 // noteCode replaces the error code in notes.
 const noteCode = "note:"
 
+// maxNotes bounds the notes of a document. Each one costs the time to parse its route again.
+const maxNotes = 100
+
 // notes reports valid settings that are probably mistakes.
 func (v *validator) notes() {
 	if v.options.Notes == nil || len(v.errs) > 0 {
 		return
 	}
+	v.config.noted = v.newNoted()
 	v.noteListeners()
 	v.noteRouted()
 	v.noteTrace()
 	v.noteShadowed()
 	v.noteOpenFolders()
 	v.noteChangedHeaders()
-	v.config.places = map[any]Node{}
 	for _, r := range v.config.Routes {
 		v.noteRoute(r)
-		v.config.places[r] = v.places[r]
 	}
 	v.notePools()
+	*v.options.Notes = v.config.Notes()
 	slices.SortStableFunc(*v.options.Notes, func(a, b *Error) int { return cmp.Or(cmp.Compare(a.File, b.File), a.Line-b.Line, a.Column-b.Column) })
 }
 
-// NoteAt returns a note about a route, for checks that need more than this package. It quotes the line only if the
-// configuration was parsed with Options.Notes.
-func (c *Config) NoteAt(r *Route, message, hint string) *Error {
-	if place := c.places[r]; place.doc != nil {
-		return place.doc.errorNode(place.node, noteCode, message, hint)
-	}
-	return &Error{Code: noteCode, File: r.File, Line: r.Line, Column: 1, Message: message, Hint: hint}
-}
-
-// Note is NoteAt for a filter.
-func (f *FilterSpec) Note(message, hint string) *Error {
-	return f.place.doc.errorNode(f.place.node, noteCode, message, hint)
-}
-
+// note adds a note at a field outside the routes.
 func (v *validator) note(at any, hint, format string, args ...any) {
+	if v.places[at].doc == nil && v.hasRoomForNotes() {
+		v.needsAll = true // the field belongs to a pool whose text the parser has skipped
+	}
 	v.noteNode(v.places[at], hint, format, args...)
 }
 
-func (v *validator) noteNode(place Node, hint, format string, args ...any) {
-	if place.doc != nil && len(*v.options.Notes) < maxErrors {
-		*v.options.Notes = append(*v.options.Notes, place.doc.errorNode(place.node, noteCode, fmt.Sprintf(format, args...), hint))
+// noteIn adds a note at a field of a route.
+func (v *validator) noteIn(r *Route, field func(*Route) any, hint, format string, args ...any) {
+	if v.hasRoomForNotes() {
+		v.noteNode(v.config.placeIn(r, field), hint, format, args...)
 	}
 }
+
+func (v *validator) noteNode(place Node, hint, format string, args ...any) {
+	if v.hasRoomForNotes() {
+		v.config.noted.notes = append(v.config.noted.notes, place.note(fmt.Sprintf(format, args...), hint))
+	}
+}
+
+func (v *validator) hasRoomForNotes() bool { return len(v.config.noted.notes) < maxNotes }
 
 func (v *validator) noteListeners() {
 	for _, l := range v.config.Listeners {
@@ -93,22 +95,22 @@ func (m *Match) takes(l *Listener) bool {
 func (v *validator) noteRoute(r *Route) {
 	for _, path := range r.Match.Path {
 		if rest, ok := strings.CutPrefix(path, "~/"); ok && rest != "" {
-			v.note(&r.Match.Path, "write ~^/"+rest+" for the beginning only, or ~.*/"+rest+" if that is intended",
+			v.noteIn(r, func(r *Route) any { return &r.Match.Path }, "write ~^/"+rest+" for the beginning only, or ~.*/"+rest+" if that is intended",
 				"this expression matches anywhere in a path, such as /x/%s", rest)
 		}
 	}
 	for name, values := range r.Match.Header {
 		if strings.EqualFold(name, "cookie") && len(values) > 0 && !strings.HasPrefix(values[0], "~") {
-			v.noteNode(v.keyAt(&r.Match.Header, name), "write cookie: { NAME: VALUE }",
+			v.noteNode(v.config.placeIn(r, func(r *Route) any { return &r.Match.Header }).key(name), "write cookie: { NAME: VALUE }",
 				"this matches only requests that have no other cookie")
 		}
 	}
 	v.noteNot(r)
 	if r.Respond != nil && placeholder.IsIn(r.Respond.Body) {
-		v.note(&r.Respond.Body, "write text in place of body", "a placeholder is plain text in body")
+		v.noteIn(r, func(r *Route) any { return &r.Respond.Body }, "write text in place of body", "a placeholder is plain text in body")
 	}
-	if v.has(&r.Timeout.Total) && r.Timeout.Request > r.Timeout.Total {
-		v.note(&r.Timeout.Total, "", "total ends requests before request, which is %s", r.Timeout.Request)
+	if !r.Timeout.DefaultTotal && r.Timeout.Request > r.Timeout.Total {
+		v.noteIn(r, func(r *Route) any { return &r.Timeout.Total }, "", "total ends requests before request, which is %s", r.Timeout.Request)
 	}
 }
 
@@ -127,7 +129,7 @@ func (v *validator) noteChangedHeaders() {
 				}
 			}
 		}
-		v.noteChanged(v.places[&r.Match], &r.Match, before)
+		v.noteChanged(func() Node { return v.config.placeIn(r, func(r *Route) any { return &r.Match }) }, &r.Match, before)
 		v.noteChangedFor(r.Filters, before)
 	}
 }
@@ -135,12 +137,12 @@ func (v *validator) noteChangedHeaders() {
 func (v *validator) noteChangedFor(filters, before []FilterSpec) {
 	for i := range filters {
 		for m := range filters[i].matches {
-			v.noteChanged(filters[i].place, m, slices.Concat(before, filters[:i]))
+			v.noteChanged(func() Node { return v.config.placeOf(&filters[i]) }, m, slices.Concat(before, filters[:i]))
 		}
 	}
 }
 
-func (v *validator) noteChanged(at Node, m *Match, before []FilterSpec) {
+func (v *validator) noteChanged(at func() Node, m *Match, before []FilterSpec) {
 	if len(before) == 0 || len(m.Client) > 0 {
 		return
 	}
@@ -150,7 +152,7 @@ func (v *validator) noteChanged(at Node, m *Match, before []FilterSpec) {
 		}
 		matches := func(pattern string) bool { ok, _ := path.Match(strings.ToLower(pattern), name); return ok }
 		if i := slices.IndexFunc(before, func(f FilterSpec) bool { return slices.ContainsFunc(f.reserved.Discards, matches) }); i >= 0 {
-			v.noteNode(at, "add client to the condition, or move "+before[i].Name+" after it if any client may send the header",
+			v.noteNode(at(), "add client to the condition, or move "+before[i].Name+" after it if any client may send the header",
 				"this condition compares header %q before %s changes it", name, before[i].Name)
 		}
 	}
@@ -163,27 +165,39 @@ func (v *validator) noteNot(r *Route) {
 	if len(*not) != 1 || r.Pool == "" && len(r.Split) == 0 {
 		return
 	}
-	_, isList := v.places[not].node.(*ast.SequenceNode)
-	if conditions := conditionTexts(&(*not)[0], func(name, _ string) string { return name }); !isList && len(conditions) > 1 {
-		v.note(not, "write not: [{ A }, { B }] to exclude each; or not: [{ A, B }] if that is intended",
+	conditions := conditionTexts(&(*not)[0], func(name, _ string) string { return name })
+	if len(conditions) < 2 {
+		return
+	}
+	place := v.config.placeIn(r, func(r *Route) any { return &r.Match.Not })
+	if _, isList := place.node.(*ast.SequenceNode); !isList {
+		v.noteNode(place, "write not: [{ A }, { B }] to exclude each; or not: [{ A, B }] if that is intended",
 			"this route forwards a request that meets only some of these conditions: %s", strings.Join(conditions, ", "))
 	}
 }
 
+// notePools keeps each pool with a note from being shared with the next configuration, whose parser therefore reads it again
+// and knows its places. So the settings of a pool that is shared need no second look.
 func (v *validator) notePools() {
 	used, picking := v.usedPools(), v.config.PickingPools()
 	for _, p := range v.config.Pools {
+		before := len(v.config.Notes())
 		if p.Backends != nil && len(p.Backends) == 0 && p.Discover == nil && p.Fallback == "" && used[p.Name] && !picking[p.Name] {
 			v.note(&p.Backends, "write backends: [ADDRESS]", "pool %q has no backends: its requests get 503", p.Name)
 		}
 		if !used[p.Name] {
 			v.note(&p.Name, "", "no route, listener or service uses pool %q", p.Name)
 		}
-		v.noteFailover(p)
-		v.noteCheck(p)
+		if !v.isShared(p) {
+			v.noteFailover(p)
+			v.noteCheck(p)
+		}
 		weighs := func(b *Backend) bool { return b.Weight > 0 }
 		if len(p.Backends) > 0 && p.Discover == nil && !slices.ContainsFunc(p.Backends, weighs) {
 			v.note(&p.Backends, "", "every backend of pool %q has weight 0: none gets requests", p.Name)
+		}
+		if piece := v.pieces[p]; piece != nil && len(v.config.Notes()) > before {
+			delete(v.config.pieces, piece.digest)
 		}
 	}
 }

@@ -138,3 +138,44 @@ func TestBGPWithoutTheFastPathIsNoted(t *testing.T) {
 		}
 	}
 }
+
+func TestNotesDependNeitherOnTheStyleNorOnThePreviousConfiguration(t *testing.T) {
+	routes := []string{
+		"{ match: { not: { header: { x: true }, path: /old } }, pool: app }",
+		"{ match: { path: ~/x, header: { cookie: a=b } }, timeout: { total: 1s }, pool: db }",
+		`{ respond: { body: "{client}" } }`,
+		"{ pool: last }",
+	}
+	const rest = `
+listeners: { web: { bind: ":80" } }
+pools:
+  first: { backends: "10.0.0.1:80" }
+  app: { backends: "10.0.0.1:80" }
+  db: { backends: "10.0.0.1:80", balance: first }
+  idle: { backends: "10.0.0.1:80" }
+  last: { backends: "10.0.0.1:80" }
+`
+	parse := func(text string, previous *Config) *Config {
+		c, err := Parse([]byte(text+rest), Options{Host: testHost, Notes: new(Errors), Previous: previous})
+		if err != nil {
+			t.Fatal(err)
+		}
+		return c
+	}
+	dashes := "\n- " + strings.Join(routes, "\n- ")
+	want := parse("routes:"+dashes, nil).Notes()
+	flow := parse("routes: [\n  "+strings.Join(routes, ",\n  ")+"]", nil).Notes()
+	if len(want) != 9 || !slices.EqualFunc(want, flow, func(a, b *Error) bool { return a.place()+a.Message == b.place()+b.Message }) {
+		t.Errorf("with dashes:\n%v\nin brackets:\n%v", want, flow)
+	}
+	c := parse("routes:\n- { match: { path: /idle }, pool: idle }"+dashes, nil)
+	for range 2 {
+		c = parse("routes:"+dashes, c)
+		if c.Notes().Error() != want.Error() {
+			t.Errorf("got\n%v\nwant\n%v", c.Notes(), want)
+		}
+	}
+	if next := parse("routes:"+dashes, c); next.Routes[0] != c.Routes[0] || next.Pool("app") != c.Pool("app") {
+		t.Error("the notes make the parser read unchanged routes or pools again")
+	}
+}

@@ -68,10 +68,10 @@ func (p *parse) readFiles(files []part, choose func(key string) section) {
 			}
 			return mainOnly
 		})
-		p.routeFiles = append(p.routeFiles, routeFile{f.file, more.Routes, list})
+		p.routeFiles = append(p.routeFiles, routeFile{name: f.file, decoded: more.Routes, list: list})
 		c.Listeners, c.Pools, c.Services = extend(c.Listeners, more.Listeners), extend(c.Pools, more.Pools), extend(c.Services, more.Services)
 	}
-	p.routeFiles = append(p.routeFiles, routeFile{"", c.Routes, main})
+	p.routeFiles = append(p.routeFiles, routeFile{name: "", decoded: c.Routes, list: main})
 	v := &validator{parse: p}
 	uniqueNames(v, "listener", c.Listeners, func(l *Listener) *string { return &l.Name })
 	uniqueNames(v, "pool", c.Pools, func(p *Pool) *string { return &p.Name })

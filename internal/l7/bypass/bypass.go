@@ -190,7 +190,7 @@ func (s *search) report(g *guard, o outcome, as, hint string) {
 
 func (s *search) note(g *guard, hint, message string) {
 	if g.filter != nil {
-		s.notes = append(s.notes, g.filter.Note(message, hint))
+		s.notes = append(s.notes, s.config.NoteAtFilter(g.filter, message, hint))
 	} else {
 		s.notes = append(s.notes, s.config.NoteAt(g.route, message, hint))
 	}

@@ -1,0 +1,120 @@
+package config
+
+import (
+	"reflect"
+	"slices"
+)
+
+// The parser forgets the places in a route once it has checked it, and skips a route whose text it knows, because 100 000
+// routes would otherwise need a gigabyte. A note finds its place by decoding that one route again. It is therefore the
+// same in each style of YAML, and with or without Options.Previous.
+
+// noted is what a Config keeps if it was parsed with Options.Notes.
+type noted struct {
+	notes      Errors
+	routeFiles []routeFile
+}
+
+func (v *validator) newNoted() *noted {
+	for i := range v.routeFiles {
+		f := &v.routeFiles[i]
+		for _, r := range f.decoded {
+			f.nodes = append(f.nodes, v.places[r])
+		}
+	}
+	return &noted{routeFiles: v.routeFiles}
+}
+
+// Notes returns what Options.Notes has received. Do not modify it.
+func (c *Config) Notes() Errors {
+	if c.noted == nil {
+		return nil
+	}
+	return c.noted.notes
+}
+
+// NoteAt returns a note about a route, for checks that need more than this package. It quotes the line only if the
+// configuration was parsed with Options.Notes.
+func (c *Config) NoteAt(r *Route, message, hint string) *Error {
+	if place := c.placeIn(r, wholeRoute); place.doc != nil {
+		return place.note(message, hint)
+	}
+	return &Error{Code: noteCode, File: r.File, Line: r.Line, Column: 1, Message: message, Hint: hint}
+}
+
+// NoteAtFilter is NoteAt for a filter.
+func (c *Config) NoteAtFilter(f *FilterSpec, message, hint string) *Error {
+	return c.placeOf(f).note(message, hint)
+}
+
+// note also returns a note if the place is unknown.
+func (n Node) note(message, hint string) *Error {
+	if n.doc == nil {
+		return &Error{Code: noteCode, Message: message, Hint: hint}
+	}
+	return n.doc.errorNode(n.node, noteCode, message, hint)
+}
+
+func wholeRoute(r *Route) any { return r }
+
+// placeIn returns the place of a value in a route. field returns the address of that value.
+func (c *Config) placeIn(r *Route, field func(*Route) any) Node {
+	again, places := c.decodeAgain(slices.Index(c.Routes, r))
+	if again == nil {
+		return Node{}
+	}
+	return places[field(again)]
+}
+
+// placeOf returns the place of a filter. f.place is outdated if the route has moved since an earlier parse.
+func (c *Config) placeOf(f *FilterSpec) Node {
+	for i, r := range c.Routes {
+		for k := range r.Filters {
+			if r.Filters[k].place != f.place {
+				continue
+			}
+			if again, _ := c.decodeAgain(i); again != nil {
+				return again.Filters[k].place
+			}
+		}
+	}
+	return f.place
+}
+
+// decodeAgain returns a copy of the route at an index, with the places of its fields, or nil.
+func (c *Config) decodeAgain(index int) (*Route, map[any]Node) {
+	if c.noted == nil || index < 0 {
+		return nil, nil
+	}
+	at := c.noted.routeNode(index)
+	if at.doc == nil {
+		return nil, nil
+	}
+	r, d := &Route{}, newDecoder(at.doc, map[any]Node{})
+	d.path, d.depth = "routes", 1
+	d.at("*", at.node, reflect.ValueOf(r).Elem(), shapeOf(reflect.TypeFor[Config]()).fields["routes"].item(""))
+	if len(d.errs) > 0 {
+		return nil, nil
+	}
+	return r, d.places
+}
+
+func (n *noted) routeNode(index int) Node {
+	for _, f := range n.routeFiles {
+		switch {
+		case f.list == nil && index < len(f.nodes):
+			return f.nodes[index]
+		case f.list == nil:
+			index -= len(f.nodes)
+		case index >= len(f.list.entries):
+			index -= len(f.list.entries)
+		default:
+			doc, nodes, err := f.list.parse(index, index+1)
+			if err != nil {
+				return Node{}
+			}
+			return Node{doc, nodes[0]}
+		}
+	}
+	return Node{}
+}
