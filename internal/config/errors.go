@@ -19,6 +19,8 @@ type Error struct {
 	Message string `json:"message"`
 	Hint    string `json:"hint,omitempty"`    // what to do about it, or the nearest name
 	Excerpt string `json:"excerpt,omitempty"` // the line as it stands in the document; of a long one what is about the place
+	// Fatal marks a note about something that makes requests fail. Its Message has no secret.
+	Fatal bool `json:"fatal,omitempty"`
 
 	before int // characters of the line before Excerpt
 }

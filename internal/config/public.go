@@ -83,7 +83,12 @@ var rules = map[string]string{
 // rule that the document broke.
 func (e *Error) Public() string {
 	rule, known := rules[e.Code]
-	if !known {
+	switch {
+	case e.Fatal:
+		return e.place() + e.Message
+	case e.Code == noteCode:
+		rule = "this is probably a mistake; `lbd validate` says why"
+	case !known:
 		rule = "the configuration is not valid"
 	}
 	return e.place() + e.Code + " " + rule

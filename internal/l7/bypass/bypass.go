@@ -6,7 +6,7 @@
 //
 // The package only guesses requests. The proxy's own route selection and filters decide where each one goes, so a note is never
 // wrong about its request, but some ways remain unfound. docs/decisions/0096-ways-around-guards.md
-// has the rules that separate mistakes from exceptions.
+// has the rules that separate mistakes from exceptions. The same guesses find redirects that loop (redirects.go).
 package bypass
 
 import (
@@ -30,7 +30,8 @@ const (
 	maxHosts      = 4 // that each guard is tried with
 )
 
-// Find returns a note for each way around a guard. files has the contents of the files that conditions name.
+// Find returns a note for each way around a guard, and a fatal one for each redirect that leads nowhere.
+// files has the contents of the files that conditions name.
 func Find(c *config.Config, files map[string][]byte, builders map[string]stock.Builder) (config.Errors, error) {
 	router, err := route.NewRouter(c, files)
 	if err != nil {
@@ -38,6 +39,8 @@ func Find(c *config.Config, files map[string][]byte, builders map[string]stock.B
 	}
 	s := &search{config: c, router: router, builders: builders, limits: engine.LimitsOf(c), steps: baseSteps + stepsPerRoute*len(c.Routes)}
 	s.indexRoutes()
+	s.redirectLoops()
+	s.steps = max(s.steps, baseSteps+stepsPerRoute*len(c.Routes)/2) // redirects must not use up the steps for guards
 	for l := range writtenListeners(c) {
 		s.futileDenials(l.Filters)
 	}
@@ -81,6 +84,7 @@ type outcome struct {
 	session   *l7.Session
 	authority h1.Authority
 	rule      *route.Rule // nil: the proxy responds with 400 or 404
+	named     route.Host  // the host of the routes that the request has, or zero
 	checks    []check     // that apply to the request
 }
 
@@ -103,7 +107,7 @@ func (s *search) send(r request) outcome {
 	table, err := s.router.Table(r.listener)
 	if err != nil {
 		s.err = err
-	} else if rule, err := table.Select(o.session, o.authority, r.listener.Normalize, new(route.Host)); err == nil {
+	} else if rule, err := table.Select(o.session, o.authority, r.listener.Normalize, &o.named); err == nil {
 		o.rule = rule
 	}
 	if o.rule != nil {

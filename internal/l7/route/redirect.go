@@ -48,6 +48,16 @@ func expand(s *l7.Session, t *placeholder.Template, text string) (string, error)
 	return stock.Of(s).Expand(t)
 }
 
+// RedirectOf is RedirectTo for a route with a redirect that the session has not selected.
+func (r *Rule) RedirectOf(s *l7.Session) (host, target string, err error) {
+	rest := stock.Of(s)
+	selected := rest.Route
+	rest.Route = r.groups
+	host, target, err = RedirectTo(s, r.Config.Redirect)
+	rest.Route = selected
+	return host, target, err
+}
+
 // redirectsToItself reports whether a redirect has the URL of the request, so that the
 // client would repeat it without end. A redirect to https does that behind a proxy that
 // terminates TLS.
@@ -60,11 +70,7 @@ func (r *Rule) redirectsToItself(k *lookup) bool {
 	if to.Scheme != "" && to.Scheme != scheme {
 		return false
 	}
-	rest := stock.Of(s)
-	selected := rest.Route
-	rest.Route = r.groups
-	host, target, err := RedirectTo(s, to)
-	rest.Route = selected
+	host, target, err := r.RedirectOf(s)
 	if err != nil {
 		return false
 	}

@@ -1,0 +1,163 @@
+package bypass
+
+import (
+	"cmp"
+	"fmt"
+	"net/url"
+	"slices"
+	"strings"
+
+	"github.com/cirque-lb/lb/internal/config"
+	"github.com/cirque-lb/lb/internal/l7/route"
+	"github.com/cirque-lb/lb/internal/l7/urlpath"
+)
+
+// The proxy skips a route that would redirect a request to its own URL, so `redirect: { scheme: https }` is safe on all
+// listeners. This file finds what that rule cannot repair: routes that redirect to each other, a path that grows with each
+// redirect, a fixed response with its own Location, and a skipped route after which no other one serves the URL.
+
+// maxRedirects is the number of redirects after which browsers give up.
+const maxRedirects = 20
+
+// redirectLoops follows a request from each route that redirects.
+func (s *search) redirectLoops() {
+	for _, rule := range s.router.Rules {
+		if !redirects(rule) || s.steps < 0 || len(s.notes) >= maxNotes/2 {
+			continue
+		}
+		if message, hint := s.tryRedirect(rule); message != "" {
+			note := s.config.NoteAt(rule.Config, message, hint)
+			note.Fatal = true
+			s.notes = append(s.notes, note)
+		}
+	}
+}
+
+func (s *search) tryRedirect(rule *route.Rule) (message, hint string) {
+	m := &rule.Config.Match
+	r, _ := s.requestFor(m)
+	hosts := []string{r.host}
+	for _, host := range m.Host[min(1, len(m.Host)):min(maxHosts, len(m.Host))] {
+		hosts = append(hosts, sampleHost(host))
+	}
+	for _, r.listener = range s.listeners {
+		for _, r.host = range hosts {
+			for _, r.path = range s.samples(m.Paths()) {
+				if message, hint := s.follow(rule, r); message != "" {
+					return message, hint
+				}
+			}
+		}
+	}
+	return "", ""
+}
+
+// follow acts as a browser. Its message omits the query and the headers of the request, which may have secrets.
+func (s *search) follow(first *route.Rule, r request) (message, hint string) {
+	if !first.IsOn(r.listener.Name) {
+		return "", ""
+	}
+	o := s.send(r)
+	if o.rule != nil && o.rule != first {
+		return "", ""
+	}
+	for range maxRedirects {
+		if o.rule == nil && s.isDeadEnd(first, o) {
+			return fmt.Sprintf("this route redirects %s to itself, and no other route serves it", o.location()), "add a route for that URL, or redirect to another one"
+		}
+		next, ok := s.redirected(o)
+		if !ok {
+			return "", ""
+		}
+		before := o.authority.Name
+		o = s.send(next)
+		if o.authority.Name != before && o.named.ID == nil { // another server may have that host
+			return "", ""
+		}
+	}
+	return fmt.Sprintf("the redirects of %s never end", r.location()), "exclude the new URL from the match of this route"
+}
+
+func (r request) location() string { return string(r.listener.Protocol) + "://" + r.host + r.path }
+
+// isDeadEnd reports whether the proxy skips a route for a request without a route, and no other guess would have found one.
+func (s *search) isDeadEnd(skipped *route.Rule, o outcome) bool {
+	if !skipped.IsOn(o.listener.Name) || skipped.Mismatch(o.session, o.authority) != "redirect" {
+		return false
+	}
+	to := skipped.Config.Redirect
+	if to.Host == "" && to.Path == "" && (to.Scheme == "" || o.listener.TLS == nil) {
+		return false // it only cleans some URLs, and this is not one of them
+	}
+	isHostKnown := slices.Contains(skipped.Config.Match.Host, o.host) || to.Host == o.host
+	return !slices.ContainsFunc(s.router.Rules, func(other *route.Rule) bool {
+		s.steps--
+		if other == skipped || !other.IsOn(o.listener.Name) {
+			return false
+		}
+		why := other.Mismatch(o.session, o.authority)
+		return !(why == "host" && isHostKnown || why == "path" && to.Path == o.path)
+	})
+}
+
+// redirects reports whether a route redirects without setting a cookie, which could select another route the next time.
+func redirects(rule *route.Rule) bool {
+	if rule == nil || rule.Config.Redirect == nil && fixedLocation(rule.Config.Respond) == "" {
+		return false
+	}
+	return !slices.ContainsFunc(rule.Config.Filters, func(f config.FilterSpec) bool { return strings.Contains(strings.ToLower(f.Settings()), "set-cookie") })
+}
+
+func fixedLocation(r *config.Respond) (location string) {
+	if r == nil || r.Status/100 != 3 {
+		return ""
+	}
+	for name, value := range r.Headers {
+		switch strings.ToLower(name) {
+		case "set-cookie":
+			return ""
+		case "location":
+			location = value
+		}
+	}
+	return location
+}
+
+// redirected returns the next request of a browser. It fails if there is none, or if no listener is known to get it.
+func (s *search) redirected(o outcome) (next request, ok bool) {
+	if !redirects(o.rule) || o.method != "GET" { // a browser may change other methods
+		return next, false
+	}
+	to, err := url.Parse(fixedLocation(o.rule.Config.Respond))
+	if r := o.rule.Config.Redirect; r != nil {
+		host, target, invalid := o.rule.RedirectOf(o.session)
+		if invalid != nil {
+			return next, false
+		}
+		to, err = url.Parse(cmp.Or(r.Scheme, o.session.Scheme()) + "://" + host + target)
+	}
+	if err != nil {
+		return next, false
+	}
+	next = o.request
+	next.host, next.path, next.query = cmp.Or(to.Host, o.host), cmp.Or(to.EscapedPath(), "/"), strings.TrimSuffix("?"+to.RawQuery, "?")
+	if scheme := cmp.Or(to.Scheme, o.session.Scheme()); to.Host != "" || scheme != o.session.Scheme() {
+		next.host, next.serverName = cmp.Or(to.Host, o.authority.Name), ""
+		next.listener = s.listenerFor(scheme, to.Port())
+	}
+	return next, next.listener != nil
+}
+
+// listenerFor returns the listener of a URL, or nil. The only listener of a scheme counts as being at the default port,
+// because a container or a firewall often maps that port to it.
+func (s *search) listenerFor(scheme, port string) *config.Listener {
+	all := slices.DeleteFunc(slices.Clone(s.listeners), func(l *config.Listener) bool { return string(l.Protocol) != scheme })
+	if port != "" || len(all) > 1 {
+		port = cmp.Or(port, fmt.Sprint(urlpath.DefaultPort(scheme)))
+		all = slices.DeleteFunc(all, func(l *config.Listener) bool { return fmt.Sprint(l.Bind.Port()) != port })
+	}
+	if len(all) == 0 || all[0].WrittenName() != all[len(all)-1].WrittenName() { // only DNS knows which of them it is
+		return nil
+	}
+	return all[0]
+}
