@@ -16,7 +16,7 @@ func newDetach() *cobra.Command {
 	}
 	file := configFlag(c)
 	c.RunE = func(c *cobra.Command, _ []string) error {
-		text, err := readMainFile(*file)
+		text, err := originOf(*file).ReadMain()
 		if err != nil {
 			return err
 		}

@@ -185,7 +185,7 @@ func TestADiskThatTakesNothingLeavesWhatRuns(t *testing.T) {
 				{"POST", "/v1/config/rollback", `{"generation":"2@test"}`},
 				{"POST", "/v1/config/release", `{"discard":true}`},
 				{"POST", "/v1/backends/override", l.drain(0, false)},
-				{"POST", "/v1/backends/override", l.drain(1, true)},
+				{"POST", "/v1/backends/override?force=true", l.drain(1, true)},
 				{"POST", "/v1/nodes/drain", `{"drain":true}`},
 			} {
 				err := s.order(change.method, change.path, change.body)

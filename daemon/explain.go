@@ -23,7 +23,7 @@ func newExplain() *cobra.Command {
 		if err := json.NewDecoder(c.InOrStdin()).Decode(&q); err != nil {
 			return codedError{exitUsage, fmt.Errorf("read the request of lbctl explain -c: %w", err)}
 		}
-		cfg, err := parseFile(*file, nil)
+		cfg, err := parseFile(*file)
 		if err != nil {
 			return err
 		}

@@ -28,7 +28,6 @@ import (
 	"github.com/cirque-lb/lb/internal/admin"
 	"github.com/cirque-lb/lb/internal/announce/bgp"
 	"github.com/cirque-lb/lb/internal/config"
-	"github.com/cirque-lb/lb/internal/l7/stock"
 	"github.com/cirque-lb/lb/internal/netdev"
 	"github.com/cirque-lb/lb/internal/steering"
 	"github.com/cirque-lb/lb/l4"
@@ -37,18 +36,12 @@ import (
 // loadState reads the configuration file and the state in data_dir. If another lbd uses the
 // same file, the error names that process.
 func loadState(file string) (*node.State, error) {
-	load := func() (*node.State, error) {
-		if compiled != nil {
-			return node.LoadCompiled(file, compiled.Text, stock.Check(filters))
-		}
-		return node.Load(file, stock.Check(filters))
-	}
+	load := func() (*node.State, error) { return node.Load(originOf(file)) }
 	state, err := load()
 	if !errors.Is(err, node.ErrLocked) {
 		return state, err
 	}
-	text, unread := readSettings(file)
-	if c, rejected := parse(file, text); unread == nil && rejected == nil {
+	if c, _, rejected := originOf(file).Parse(); rejected == nil {
 		lock, taken := supervisor.Lock(c.Node.RunDir)
 		if taken != nil {
 			return nil, taken
@@ -264,7 +257,7 @@ func (d *daemon) openDatapath() (*datapath, error) {
 func (d *daemon) nodeOptions(pathless error) node.Options {
 	o := node.Options{
 		State: d.state, Supervisor: d.supervisor, Monitor: monitor{d.monitor, d.supervisor, d.log},
-		Discovery: d.discovery, Certificates: d.acme, Speaker: d.speaker, DatapathError: pathless, CheckKeys: checkKeys, Version: thisVersion(), Log: d.log,
+		Discovery: d.discovery, Certificates: d.acme, Speaker: d.speaker, DatapathError: pathless, Version: thisVersion(), Log: d.log,
 		Events: filepath.Join(d.config.Node.RunDir, "events"), Now: wallClock,
 		VIPHistory: filepath.Join(d.config.Node.RunDir, "vips.json"), AddressesChanged: d.interfaces.Changed(), BanReports: d.supervisor.BanReports(),
 	}

@@ -142,7 +142,7 @@ func (w *world) play(dir string, i int, key cluster.Key) *player {
 			w.t.Fatal(err)
 		}
 	}
-	state, err := node.Load(file, nil)
+	state, err := node.Load(node.Origin{File: file})
 	if err != nil {
 		w.t.Fatal(err)
 	}

@@ -88,20 +88,18 @@ func workerLaunch() supervisor.Launch {
 	return l
 }
 
-// readSettings returns the text of the configuration, with its included files and variables.
-func readSettings(file string) ([]byte, error) {
-	if compiled != nil {
-		return compiled.Text, nil
+// originOf returns the configuration of this program, with its checks.
+func originOf(file string) node.Origin {
+	o := node.Origin{
+		File: file, Filters: stock.Check(filters), CheckKeys: checkKeys,
+		Probe: func(c *config.Config, files map[string][]byte) (config.Errors, error) {
+			return proxy.Bypasses(c, files, filters)
+		},
 	}
-	return node.ReadSettings(file)
-}
-
-// readMainFile is readSettings without included files and variables.
-func readMainFile(file string) ([]byte, error) {
 	if compiled != nil {
-		return compiled.Text, nil
+		o.Compiled = compiled.Text
 	}
-	return os.ReadFile(file)
+	return o
 }
 
 // located gives errors in Program.Config their places in Go.

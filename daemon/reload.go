@@ -51,6 +51,10 @@ therefore fails in that case.`,
 		case err != nil:
 			return err
 		}
+		printNotes(done.Notes)
+		if done.NotInForce != nil {
+			return fmt.Errorf("generation %s is running, but not with all files:\n%s", done.Generation, strings.Join(done.NotInForce, "\n"))
+		}
 		_, err = fmt.Fprintf(c.OutOrStdout(), "generation %s is running\n", done.Generation)
 		return err
 	}
@@ -60,10 +64,7 @@ therefore fails in that case.`,
 // adminSocket returns the path of the admin API of the lbd that runs with a file, and the
 // error of the file. An invalid file may still have valid settings with the path.
 func adminSocket(file string) (socket string, rejected error) {
-	text, rejected := readSettings(file)
-	if rejected == nil {
-		_, rejected = parse(file, text)
-	}
+	_, text, rejected := originOf(file).Parse()
 	for _, settings := range [][]byte{text, config.Settings(text), nil} { // the defaults
 		if c, err := parse(file, settings); err == nil {
 			return c.Admin.Socket, rejected
@@ -77,6 +78,7 @@ func adminSocket(file string) (socket string, rejected error) {
 type pendingReload struct {
 	Request string          `json:"request,omitempty"` // ID of the request, whose repetition gets the result
 	By      string          `json:"by"`
+	Force   bool            `json:"force,omitempty"`
 	Back    node.Generation `json:"back"` // it has the previous settings
 }
 
@@ -107,7 +109,7 @@ func (d *daemon) reload(ctx context.Context, a api.ChangeOptions) (api.ChangeRes
 		return api.ChangeResult{}, err
 	}
 	d.log.Info("the reload needs new processes", "keys", strings.Join(done.Upgrade, ", "), "by", a.By)
-	d.replaceBy(&successor{program: program, reload: &pendingReload{Request: a.Request, By: a.By, Back: d.node.Config().SavedGeneration()}})
+	d.replaceBy(&successor{program: program, reload: &pendingReload{Request: a.Request, By: a.By, Force: a.Force, Back: d.node.Config().SavedGeneration()}})
 	return done, nil
 }
 
@@ -122,7 +124,7 @@ func (h *handover) continueReload(state *node.State) error {
 	case h.Failure != "":
 		return state.Revoke(h.Reload.Back, h.reloadError())
 	}
-	state.ReloadedBy(h.Reload.By)
+	state.ReloadedBy(h.Reload.By, h.Reload.Force)
 	if err := state.Rejected(); err != nil { // it has changed since its check
 		return errors.New(api.Public(err))
 	}
@@ -150,5 +152,5 @@ func (h *handover) reloadError() error {
 		return nil
 	}
 	return &node.Error{Kind: node.Rejected, Text: "new processes cannot run with the file, so the previous settings stay in use: " + h.Failure,
-		Hint: "correct the file before lbd restarts"}
+		Hint: "correct the file"}
 }

@@ -25,6 +25,7 @@ import (
 	"github.com/cirque-lb/lb/daemon/internal/node"
 	"github.com/cirque-lb/lb/daemon/internal/readiness"
 	"github.com/cirque-lb/lb/daemon/internal/sharedconfig"
+	"github.com/cirque-lb/lb/daemon/internal/supervisor"
 	"github.com/cirque-lb/lb/health"
 	"github.com/cirque-lb/lb/internal/admin"
 	"github.com/cirque-lb/lb/internal/announce/bgp"
@@ -102,6 +103,7 @@ type daemon struct {
 
 	datapathTime time.Duration // that it took to open the datapath, mostly in the kernel's verifier
 
+	triesAgain  bool // the start has failed, and another attempt follows
 	workersStay bool // workers and admin listeners stay open for the next supervisor
 
 	signals chan os.Signal
@@ -147,6 +149,22 @@ func start(file string, previous *handover, signals chan os.Signal) error {
 	if err := previous.continueReload(state); err != nil {
 		return err
 	}
+	err = startWith(state, file, binary, previous, signals)
+	if failed, ok := errors.AsType[failedWithFile](err); ok {
+		if err := state.FallBack(failed.error); err != nil {
+			return err
+		}
+		err = startWith(state, file, binary, previous, signals)
+	}
+	return err
+}
+
+// failedWithFile is the error of a start that may succeed with the configuration that ran last. Any step can be the cause,
+// such as a missing certificate or a busy port, so the second attempt opens all parts again.
+type failedWithFile struct{ error }
+
+// startWith is one attempt of start.
+func startWith(state *node.State, file, binary string, previous *handover, signals chan os.Signal) error {
 	if es := (config.Errors)(nil); errors.As(state.Rejected(), &es) && previous == nil && mayQuote(es) {
 		fmt.Fprintf(os.Stderr, "%s\nlbd starts with the configuration that ran last.\n", es)
 	}
@@ -157,18 +175,30 @@ func start(file string, previous *handover, signals chan os.Signal) error {
 	}
 	d.setLogLevel(d.config)
 	d.log = journal.New(os.Stderr, &d.level)
-	if err := d.open(); err != nil {
+	var next *successor
+	err := d.open()
+	if err == nil {
+		next, err = d.serve()
+	} else {
+		d.triesAgain = d.mayFallBack(err)
 		d.close()
-		d.endSessions()
-		return err
 	}
-	next, err := d.serve()
 	if next == nil {
 		d.endSessions()
+		if d.triesAgain {
+			d.log.Error("lbd cannot start with the file, and tries the configuration that ran last", "err", api.Public(err))
+			return failedWithFile{err}
+		}
 		return err
 	}
 	d.state.Close() // the successor needs its lock
 	return d.handOver(next)
+}
+
+// mayFallBack reports whether a failed start gets a second attempt. In an upgrade, the previous binary returns instead.
+func (d *daemon) mayFallBack(err error) bool {
+	_, isLocked := errors.AsType[*supervisor.LockedError](err)
+	return err != nil && !isLocked && !d.handover.revocable() && d.state.CanFallBack()
 }
 
 // serve runs until a signal or an error of the first configuration ends it, or until an
@@ -195,6 +225,7 @@ func (d *daemon) serve() (next *successor, err error) {
 		close(d.handedOver)
 	}
 	next, signalled, err := d.await(ctx, ended)
+	d.triesAgain = d.mayFallBack(err)
 	if signalled {
 		if d.handover != nil {
 			d.handover.terminating.Store(true) // if the drain hangs, a previous binary that returns must exit as well
@@ -308,6 +339,7 @@ func (d *daemon) ready(ctx context.Context) {
 	}
 	notifyUntilSent(ctx, "READY=1")
 	d.storeSockets()
+	go func() { printNotes(d.node.Config().Notes()) }() // with many routes, neither the watchdog nor an exit should wait for them
 	d.runWatchdog(ctx)
 }
 
@@ -336,7 +368,9 @@ func (d *daemon) handleSignal(ctx context.Context, s os.Signal) {
 	var err error
 	switch s {
 	case unix.SIGHUP:
-		_, err = d.reload(ctx, api.ChangeOptions{By: "SIGHUP"})
+		var done api.ChangeResult
+		done, err = d.reload(ctx, api.ChangeOptions{By: "SIGHUP"})
+		printNotes(done.Notes)
 	case unix.SIGUSR1:
 		err = d.supervisor.ReopenLogs()
 	case unix.SIGUSR2:

@@ -22,7 +22,7 @@ func TestAnInvalidSavedDocumentIsNotBlamedOnTheFile(t *testing.T) {
 	if err := (datadir.Dir{Path: dir}).Commit(saved, nil); err != nil {
 		t.Fatal(err)
 	}
-	_, err := node.Load(file, nil)
+	_, err := node.Load(node.Origin{File: file})
 	if err == nil {
 		t.Fatal("the document is valid")
 	}

@@ -374,7 +374,7 @@ func (f *field) order(backend string, drain bool) {
 	body, _ := json.Marshal(map[string]any{"id": backend, "drain": drain})
 	ctx, cancel := context.WithTimeout(context.Background(), 10*time.Second)
 	defer cancel()
-	q, err := http.NewRequestWithContext(ctx, "POST", "http://lbd/v1/backends/override", bytes.NewReader(body))
+	q, err := http.NewRequestWithContext(ctx, "POST", "http://lbd/v1/backends/override?force=true", bytes.NewReader(body))
 	f.check(err)
 	r, err := f.admin().Do(q)
 	f.check(err)

@@ -49,9 +49,9 @@ func (r *rack) join(key cluster.Key, objects string) (h *host, awaitReady func()
 	return h, awaitReady
 }
 
-// renew creates a certificate as certbot does.
+// renew creates a certificate as certbot does. Each one ends later than the one before.
 func (s *certbotRack) renew(name string) {
-	pair, archive := certtest.SelfSigned(90*24*time.Hour, name), s.t.TempDir()
+	pair, archive := certtest.SelfSigned(time.Duration(90+len(s.secrets))*24*time.Hour, name), s.t.TempDir()
 	err := errors.Join(pair.Write(archive, "new"), os.MkdirAll(s.live, 0o700))
 	for link, target := range map[string]string{"fullchain.pem": "new.pem", "privkey.pem": "new.key"} {
 		os.Remove(filepath.Join(s.live, link))
@@ -150,17 +150,19 @@ func TestAllNodesServeTheFilesAndBlocksOfTheSharedConfiguration(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	if out := s.edit(one, 0, one.ctl(0, "config", "show")); !strings.Contains(out, "keeps its newer content") {
+	if out := s.edit(one, 3, one.ctl(0, "config", "show")); !strings.Contains(out, "older than the one in use") {
 		t.Errorf("the edit does not report the outdated files: %s", out)
 	}
 	one.ctl(0, "config", "reload")
 	os.RemoveAll(s.live)
 	s.allRespond("after a deploy with the previous certificate", "second.example 403")
-	two.ctl(0, "config", "rollback")
-	s.allRespond("after a rollback", "first.example 403")
 	s.edit(two, 0, objects+"protect: { block: [10.77.0.254/32] }")
 	s.allRespond("with a block", "error")
-	s.edit(two, 0, objects)
+	s.renew("third.example")
+	one.ctl(0, "config", "put", s.live+"/fullchain.pem", s.live+"/privkey.pem")
+	os.RemoveAll(s.live)
+	two.ctl(0, "config", "rollback")
+	s.allRespond("after a rollback", "third.example 403")
 
 	// A new node needs only the newest key of the cluster.
 	newer := cluster.NewKey()
@@ -171,7 +173,7 @@ func TestAllNodesServeTheFilesAndBlocksOfTheSharedConfiguration(t *testing.T) {
 	}
 	three, awaitThree := r.join(newer, firstDay)
 	awaitThree()
-	s.allRespond("when a new node is ready", "first.example 403")
+	s.allRespond("when a new node is ready", "third.example 403")
 
 	// A node that cannot apply the configuration fails a dry run, and takes no traffic.
 	taken := three.space.listen(":8081")
@@ -225,6 +227,6 @@ func TestARestoredClusterKeepsARenewalAgainstTheCertificateBefore(t *testing.T) 
 	if err := errors.Join(os.Rename(checkout, s.live), os.Chtimes(files[0], now, now), os.Chtimes(files[1], now, now)); err != nil {
 		t.Fatal(err)
 	}
-	s.edit(h, 0, objects)
+	s.edit(h, 3, objects)
 	s.allRespond("after a deploy with the previous certificate", "second.example 403")
 }

@@ -115,12 +115,12 @@ func (d *daemon) close() {
 	if d.readOnly != nil {
 		_ = os.Remove(d.config.Admin.ReadOnlySocket)
 	}
-	if d.deploy != nil && d.keptListeners.deploy == 0 && !d.handover.revocable() {
+	// A previous binary that returns uses the inherited listeners, and so does a second attempt. Clients find them by their paths.
+	isInherited := d.handover.revocable() || d.handover != nil && d.triesAgain
+	if d.deploy != nil && d.keptListeners.deploy == 0 && !isInherited {
 		_ = os.Remove(admin.DeploySocket(d.config.Admin.Socket))
 	}
-	// A previous binary that returns uses the same listener, which clients find by its
-	// path.
-	if d.socket != nil && d.keptListeners.admin == 0 && !d.workersStay && !d.handover.revocable() {
+	if d.socket != nil && d.keptListeners.admin == 0 && !d.workersStay && !isInherited {
 		_ = os.Remove(d.config.Admin.Socket)
 	}
 	if d.audit != nil {

@@ -164,7 +164,7 @@ func (s *simulation) start(dir string, i int) *simulatedNode {
 	}
 	file := filepath.Join(dir, name+".yaml")
 	s.must(os.WriteFile(file, []byte(text), 0o644))
-	loaded, err := node.Load(file, nil)
+	loaded, err := node.Load(node.Origin{File: file})
 	s.must(err)
 	one := &simulatedNode{port: s.fabric.Plug(at), workers: &modelWorkers{changed: make(chan struct{}, 1), banReports: make(chan stats.BanReport)}}
 	one.workers.slots.Store(2)

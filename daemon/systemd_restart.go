@@ -103,7 +103,7 @@ func (d *daemon) renewalFile() string { return filepath.Join(d.config.Node.RunDi
 // directoriesChange reports whether the file on disk has other directories for workers or
 // maps, so that the next supervisor would not find them.
 func (d *daemon) directoriesChange() bool {
-	text, err := readMainFile(d.file)
+	text, err := originOf(d.file).ReadMain()
 	if err != nil {
 		return false
 	}

@@ -69,7 +69,7 @@ func newPreflight() *cobra.Command {
 		if (compiled != nil) != (filepath.Base(*file) == compiledName) {
 			return errOtherKind
 		}
-		text, err := readMainFile(*file)
+		text, err := originOf(*file).ReadMain()
 		if err != nil {
 			return err
 		}

@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"io/fs"
 	"maps"
+	"os"
 	"slices"
 	"strings"
 
@@ -14,7 +15,6 @@ import (
 	"github.com/cirque-lb/lb/daemon/internal/node"
 	"github.com/cirque-lb/lb/daemon/internal/supervisor"
 	"github.com/cirque-lb/lb/internal/config"
-	"github.com/cirque-lb/lb/internal/l7/proxy"
 	"github.com/cirque-lb/lb/internal/l7/stock"
 	"github.com/cirque-lb/lb/internal/words"
 )
@@ -33,8 +33,7 @@ func newValidate() *cobra.Command {
 			_, err := fmt.Fprintf(c.OutOrStdout(), "%s\n", config.Schema(stock.Check(filters)))
 			return err
 		}
-		var notes config.Errors
-		cfg, err := parseFile(*file, &notes)
+		cfg, err := parseFile(*file)
 		if err != nil {
 			return err
 		}
@@ -47,11 +46,7 @@ func newValidate() *cobra.Command {
 			return err
 		}
 		missing = append(missing, absent...)
-		bypasses, err := proxy.Bypasses(cfg, files, filters)
-		if err != nil {
-			return err
-		}
-		notes = append(bypasses, notes...)
+		notes := originOf(*file).Notes(cfg, files)
 		_, err = fmt.Fprintf(c.OutOrStdout(), "%s: ok (%s)\n", *file, contentsOf(cfg))
 		if missing != nil {
 			fmt.Fprintln(c.ErrOrStderr(), "note: not checked, because they are missing: "+words.SomeOf(missing))
@@ -67,16 +62,29 @@ func newValidate() *cobra.Command {
 	return c
 }
 
-// parseFile reads and parses a file with those that it includes. notes may be nil.
-func parseFile(file string, notes *config.Errors) (*config.Config, error) {
-	text, err := readSettings(file)
+// parseFile reads and parses a file with those that it includes.
+func parseFile(file string) (*config.Config, error) {
+	c, text, err := originOf(file).Parse()
 	if err != nil {
-		return nil, node.WithOtherErrors(err, text, config.Options{File: file, Filters: stock.Check(filters)})
+		return nil, err
 	}
 	if err := node.NotBlank(file, text); err != nil {
 		return nil, codedError{exitConfig, err}
 	}
-	return config.Parse(text, config.Options{File: file, Filters: stock.Check(filters), Notes: notes})
+	return c, nil
+}
+
+// printNotes is for a start or a reload, whose output may be a log. If that must not quote the file, it gets only the places.
+func printNotes(notes config.Errors) {
+	switch {
+	case len(notes) == 0:
+	case compiled != nil || mayQuote(notes):
+		fmt.Fprintln(os.Stderr, located(notes))
+	default:
+		for _, n := range notes[:min(len(notes), words.MaxNamed)] {
+			fmt.Fprintln(os.Stderr, n.Public())
+		}
+	}
 }
 
 // checkFiles reads and checks the files that a configuration names. With skipMissing, those that do not exist are empty, and

@@ -21,7 +21,10 @@ the drain when they are back.
 Sticky sessions continue for the pool's sticky.drain_timeout, then their clients get
 other backends. After that, requests in progress can finish until drain.timeout; then
 the rest is aborted. The drain survives restarts and reloads, and ends when the backend
-is removed.`
+is removed.
+
+The drain of the last usable backend of a pool needs --force, unless a fallback or
+another pool of a split takes its traffic.`
 
 const nodeFlagHelp = "limit the change to the node with this `name`"
 
@@ -30,7 +33,7 @@ func (c *ctl) backendDrain(command func(drainable) *cobra.Command) *cobra.Comman
 	var node string
 	var unreachable []string // at the last reading of the progress
 	cmd := command(drainable{
-		noun: "backend", arg: "POOL/ADDRESS", complete: c.completeBackend,
+		noun: "backend", arg: "POOL/ADDRESS", complete: c.completeBackend, forcible: true,
 		drain: "Stop new requests to a backend; those in progress can finish", long: backendDrainHelp,
 		undrain: "Cancel a drain or disable", empty: "is empty", undrained: "gets new requests",
 		abort: "`lbctl backend disable NAME` aborts the remaining requests, ",
@@ -124,7 +127,7 @@ func (c *ctl) backendDisable() *cobra.Command {
 		}
 		return c.printResult(o, args[0], "%s is disabled%s", args[0], onNode(node))
 	}
-	return ifMatchFlag(cmd, &a)
+	return forceFlag(ifMatchFlag(cmd, &a), &a)
 }
 
 func (c *ctl) nodeFlag(cmd *cobra.Command, node *string, help string) {

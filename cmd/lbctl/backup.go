@@ -94,7 +94,7 @@ lbd checks the whole backup before it changes anything.`,
 			})
 		}}
 	passphraseFlag(cmd, &passphraseFile)
-	return requestFlag(dryRunFlags(cmd, &a), &a)
+	return forceFlag(requestFlag(dryRunFlags(cmd, &a), &a), &a)
 }
 
 func passphraseFlag(cmd *cobra.Command, file *string) {

@@ -106,7 +106,8 @@ node; its other settings take effect with the next reload.
 lbctl reads the certificates, lists and pages that the file names, with your rights,
 and sends them to all nodes. It looks for a relative name beside FILE, then beside the
 file of the node, except over ssh. The shared configuration keeps its content of a file
-that is missing here, or older.
+that is missing here. Any other file replaces the shared one; if it is an older
+certificate or revocation list, the command fails.
 
 With --confirm 60s, lbd reverts the change after that time unless you run lbctl
 config confirm. A change that cuts off your access is therefore undone, even if
@@ -141,6 +142,12 @@ func (c *ctl) change(cmd *cobra.Command, what string, do func(*admin.Client) (ap
 	}
 	if err := c.showApplied(done); err != nil {
 		return err
+	}
+	for _, line := range done.NotInForce {
+		c.printError("lbctl: %s", line)
+	}
+	if done.NotInForce != nil {
+		return degraded{}
 	}
 	return c.lagging(done)
 }
@@ -207,10 +214,10 @@ func (c *ctl) read(file string) ([]byte, error) {
 // plainChange returns a command for a change without further parameters.
 func (c *ctl) plainChange(use, short, long, what string, do func(*admin.Client, *cobra.Command, api.ChangeOptions) (api.ChangeResult, error)) *cobra.Command {
 	var a api.ChangeOptions
-	return dryRunFlags(&cobra.Command{Use: use, Short: short, Long: long, Args: cobra.NoArgs,
+	return forceFlag(dryRunFlags(&cobra.Command{Use: use, Short: short, Long: long, Args: cobra.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			return c.change(cmd, what, func(api *admin.Client) (api.ChangeResult, error) { return do(api, cmd, a) })
-		}}, &a)
+		}}, &a), &a)
 }
 
 func (c *ctl) configConfirm() *cobra.Command {
@@ -240,7 +247,9 @@ func (c *ctl) configReload() *cobra.Command {
 	return c.plainChange("reload", "Reload the configuration file, like SIGHUP",
 		`Reload the configuration file, and wait until it is in force. If a key needs new
 processes, lbd replaces its own and the workers, as in an upgrade. If a part of the
-file cannot take effect, the command fails and changes nothing.`, "preparing the configuration in the workers",
+file cannot take effect, the command fails and changes nothing. A certificate or list
+that has gone bad keeps its previous content; other changes then apply, and the exit
+code is 8.`, "preparing the configuration in the workers",
 		func(api *admin.Client, cmd *cobra.Command, a api.ChangeOptions) (api.ChangeResult, error) {
 			ctx, cancel := withTimeout(cmd)
 			defer cancel()
@@ -312,9 +321,10 @@ func (c *ctl) configHistory() *cobra.Command {
 func (c *ctl) configRollback() *cobra.Command {
 	var a api.ChangeOptions
 	return confirmFlags(&cobra.Command{Use: "rollback [GENERATION]", Short: "Restore the objects of an earlier generation", Args: cobra.MaximumNArgs(1),
-		Long: `Restore the objects of an earlier generation, such as 42@edge-1, as a new
-generation. Without an argument, lbctl restores the previous one; a second rollback
-undoes the first. lbctl config history lists the generations.`,
+		Long: `Restore the text of an earlier generation, such as 42@edge-1, as a new generation.
+Without an argument, lbctl undoes the last edit of the text; a second rollback undoes
+the first. Certificates, lists and pages keep their current contents. lbctl config
+history lists the generations.`,
 		ValidArgsFunction: c.completeGeneration,
 		RunE: func(cmd *cobra.Command, args []string) error {
 			var o admin.RollbackRequest
@@ -344,8 +354,11 @@ func (c *ctl) showApplied(a api.ChangeResult) error {
 	if a.Upgrade != nil {
 		fmt.Fprintf(c.out, "new processes for: %s\n", strings.Join(a.Upgrade, ", "))
 	}
-	for _, n := range a.Notes {
-		fmt.Fprintf(c.out, "note: %s\n", n)
+	if len(a.Notes) > 0 {
+		fmt.Fprintln(c.out, config.Errors(a.Notes))
+	}
+	for _, line := range a.Fatal {
+		fmt.Fprintf(c.out, "only with --force: %s\n", cell(line))
 	}
 	if c.format == "wide" {
 		c.showBuilt(c.out, a.Workers)

@@ -7,6 +7,7 @@ import (
 	"io/fs"
 	"os"
 	"path/filepath"
+	"slices"
 	"strings"
 	"sync"
 
@@ -38,9 +39,6 @@ certificate together with its key. After an error, no file has changed.`,
 				if err := r.read(name, path); err != nil {
 					return err
 				}
-			}
-			for name, f := range r.files {
-				r.files[name] = api.File{Content: f.Content} // it replaces a newer content too
 			}
 			return c.change(cmd, "preparing the configuration in the workers", func(api *admin.Client) (api.ChangeResult, error) {
 				ctx, cancel := withTimeout(cmd)
@@ -78,9 +76,11 @@ func (c *ctl) readDraft(cmd *cobra.Command, file string) (d api.Draft, err error
 			continue
 		}
 		switch err := r.read(name, locate(name, filepath.Dir(file), named.Directory)); {
-		case errors.Is(err, errTooLarge):
+		case errors.Is(err, errTooLarge) && !named.Shared: // each node reads its own copies
 			c.printError("lbctl: %v, so none is sent", err)
 			return d, nil
+		case errors.Is(err, fs.ErrPermission) && c.remote == nil && slices.Contains(named.Differing, name):
+			return d, missing{fmt.Errorf("%w, and the file differs from the shared one; repeat the command as a user who may read it", err)}
 		case errors.Is(err, fs.ErrPermission):
 			c.printError("lbctl: %v, so it is not sent", err)
 		case err != nil && !errors.Is(err, fs.ErrNotExist):
@@ -126,7 +126,7 @@ func (r *fileReader) read(name, path string) error {
 	case err != nil:
 		return err
 	case certfile.IsName(name):
-		return r.readDirectory(name, path, api.File{Modified: info.ModTime()})
+		return r.readDirectory(name, path)
 	case !info.Mode().IsRegular():
 		return fmt.Errorf("read %s: it is not a regular file", path)
 	}
@@ -135,16 +135,17 @@ func (r *fileReader) read(name, path string) error {
 	}
 	content, err := os.ReadFile(path)
 	if err == nil {
-		r.files[name] = api.File{Content: content, Modified: info.ModTime()}
+		r.files[name] = api.File{Content: content}
 	}
 	return err
 }
 
-func (r *fileReader) readDirectory(name, path string, listing api.File) (err error) {
-	if listing.Content, err = certfile.List(path); err != nil {
+func (r *fileReader) readDirectory(name, path string) error {
+	listing, err := certfile.List(path)
+	if err != nil {
 		return err
 	}
-	for cert, key := range certfile.Pairs("", listing.Content) {
+	for cert, key := range certfile.Pairs("", listing) {
 		for _, file := range []string{cert, key} {
 			if _, done := r.files[name+file]; done {
 				continue
@@ -154,11 +155,8 @@ func (r *fileReader) readDirectory(name, path string, listing api.File) (err err
 			} else if err != nil {
 				return err
 			}
-			if at := r.files[name+file].Modified; at.After(listing.Modified) {
-				listing.Modified = at
-			}
 		}
 	}
-	r.files[name] = listing
+	r.files[name] = api.File{Content: listing}
 	return nil
 }

@@ -25,6 +25,8 @@ type drainable struct {
 	empty, undrained     string // predicates of the results, such as "is empty"
 	abort                string // for the error of a timeout: the command that ends the rest at once
 
+	forcible bool // lbd may refuse the drain, so it has --force
+
 	qualify func(predicate string) string // adds the nodes for which a result is true; it may be nil
 
 	// report returns the result of --wait as an object and as a text; nil: the override, and the predicate empty.
@@ -64,6 +66,9 @@ func (c *ctl) drain(d drainable) *cobra.Command {
 	cmd.Flags().BoolVar(&wait, "wait", false, "wait until "+until+"; exit with code 4 after --timeout")
 	cmd.Flags().DurationVar(&limit, "timeout", 2*time.Minute, "time limit of --wait")
 	ifMatchFlag(cmd, &a)
+	if d.forcible {
+		forceFlag(cmd, &a)
+	}
 	cmd.RunE = func(cmd *cobra.Command, args []string) error {
 		ctx, cancel := withTimeout(cmd)
 		defer cancel()

@@ -375,7 +375,7 @@ func (n *fakeNode) Rollback(_ context.Context, _ admin.RollbackRequest, a api.Ch
 func (n *fakeNode) Reload(context.Context, api.ChangeOptions) (api.ChangeResult, error) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
-	return api.ChangeResult{Generation: n.running(), Notes: []string{"a note of lbd"}}, nil
+	return api.ChangeResult{Generation: n.running(), Notes: []*config.Error{{Code: "note:", Message: "a note of lbd"}}}, nil
 }
 
 func (n *fakeNode) EditBackend(_ context.Context, _ api.BackendEdit, a api.ChangeOptions) (api.ChangeResult, error) {

@@ -21,7 +21,13 @@ func dryRunFlags(cmd *cobra.Command, a *api.ChangeOptions) *cobra.Command {
 // confirmFlags adds the flags of a change that lbd can revert.
 func confirmFlags(cmd *cobra.Command, a *api.ChangeOptions) *cobra.Command {
 	cmd.Flags().DurationVar(&a.Confirm, "confirm", 0, "revert the change unless \"lbctl config confirm\" runs within this time, such as 60s")
-	return requestFlag(dryRunFlags(cmd, a), a)
+	return forceFlag(requestFlag(dryRunFlags(cmd, a), a), a)
+}
+
+// forceFlag adds the flag --force to a command that lbd refuses if it does harm.
+func forceFlag(cmd *cobra.Command, a *api.ChangeOptions) *cobra.Command {
+	cmd.Flags().BoolVar(&a.Force, "force", false, "make the change although lbd knows that it makes requests fail")
+	return cmd
 }
 
 // requestFlag adds the flag --request-id to a command that edits the document.

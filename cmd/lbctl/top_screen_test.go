@@ -51,7 +51,7 @@ routes:
   - pool: shop
 pools:
   shop: { balance: round_robin, check: { http: /healthz, interval: 200ms, fall: 2 }, backends: ["%[3]s", "%[4]s", "%[5]s"] }
-  api: { check: { http: /healthz }, backends: ["%[6]s"] }
+  api: { fallback: shop, check: { http: /healthz }, backends: ["%[6]s"] }
 `, dir, web, server(time.Millisecond, 0), server(20*time.Millisecond, 0), gone, server(4*time.Millisecond, .1))
 	if err := os.WriteFile(file, []byte(text), 0o644); err != nil {
 		t.Fatal(err)

@@ -112,7 +112,7 @@ func (f *fake) History(context.Context) ([]api.HistoryEntry, error) {
 }
 func (f *fake) Diff(_ context.Context, d api.Draft) (api.ChangeResult, error) {
 	text, file := d.Text, d.Name
-	return api.ChangeResult{Generation: state.Generation{Counter: 42, Node: "edge-1"}, DryRun: true, Notes: []string{file, string(text)}}, f.heard()
+	return api.ChangeResult{Generation: state.Generation{Counter: 42, Node: "edge-1"}, DryRun: true, Fatal: []string{file, string(text)}}, f.heard()
 }
 func (f *fake) BackendDrain(context.Context, lb.BackendID) ([]api.DrainProgress, error) {
 	return []api.DrainProgress{{Node: "edge-1", State: api.DrainBusy, Active: 2}}, nil
@@ -310,7 +310,7 @@ func TestEveryCallReachesTheNodeAndComesBack(t *testing.T) {
 	if f.text != "f.yaml: pools: {}" || f.ask != how || how.By == "" {
 		t.Errorf("the node was asked to apply %q, %+v; want %+v", f.text, f.ask, how)
 	}
-	if a, err := c.Diff(ctx, api.Draft{Text: []byte("x"), Name: "g.yaml"}); err != nil || a.Notes[0] != "g.yaml" || a.Notes[1] != "x" {
+	if a, err := c.Diff(ctx, api.Draft{Text: []byte("x"), Name: "g.yaml"}); err != nil || a.Fatal[0] != "g.yaml" || a.Fatal[1] != "x" {
 		t.Errorf("diff: %v %v", a, err)
 	}
 	if _, err := c.EditBackend(ctx, api.BackendEdit{Action: "remove", ID: lb.BackendID{Pool: "app", Address: "a:1"}}, api.ChangeOptions{Match: "9@x"}); err != nil || f.ask.Match != "9@x" || f.edit.ID.Address != "a:1" {

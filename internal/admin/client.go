@@ -187,10 +187,7 @@ func (c *Client) Diff(ctx context.Context, d api.Draft) (a api.ChangeResult, err
 
 // Apply replaces the document.
 func (c *Client) Apply(ctx context.Context, d api.Draft, how api.ChangeOptions) (a api.ChangeResult, err error) {
-	err = acrossUpgrade(func() error {
-		return c.sendDraft(ctx, "PUT", "/v1/config?"+changeQuery(how, "file", d.Name), how.Match, d, &a)
-	})
-	return a, err
+	return a, c.sendDraft(ctx, "PUT", "/v1/config?"+changeQuery(how, "file", d.Name), how.Match, d, &a)
 }
 
 func (c *Client) sendDraft(ctx context.Context, method, path, match string, d api.Draft, out any) error {
@@ -210,8 +207,7 @@ func (c *Client) PutFiles(ctx context.Context, files map[string]api.File, how ap
 	if err != nil {
 		return a, err
 	}
-	err = acrossUpgrade(func() error { return c.call(ctx, "PUT", "/v1/config/files?"+changeQuery(how), how.Match, body, &a) })
-	return a, err
+	return a, c.call(ctx, "PUT", "/v1/config/files?"+changeQuery(how), how.Match, body, &a)
 }
 
 // Confirm keeps a change that waits for confirmation.
@@ -261,7 +257,11 @@ func (c *Client) EditBackend(ctx context.Context, e api.BackendEdit, how api.Cha
 
 // SetBackendOverride changes the operator override of a backend.
 func (c *Client) SetBackendOverride(ctx context.Context, o api.BackendOverride, how api.ChangeOptions) error {
-	return c.post(ctx, "/v1/backends/override", how.Match, o, nil)
+	path := "/v1/backends/override"
+	if how.Force {
+		path += "?force=true"
+	}
+	return c.post(ctx, path, how.Match, o, nil)
 }
 
 // DrainListener starts or ends the drain of a listener.
@@ -330,6 +330,9 @@ func changeQuery(a api.ChangeOptions, more ...string) string {
 	if a.DryRun {
 		q.Set("dry_run", "true")
 	}
+	if a.Force {
+		q.Set(force.name, "true")
+	}
 	if a.Confirm > 0 {
 		q.Set("confirm", a.Confirm.String())
 	}
@@ -342,23 +345,25 @@ func changeQuery(a api.ChangeOptions, more ...string) string {
 // change sends a change of the configuration; in is its body, or nil.
 func (c *Client) change(ctx context.Context, path string, how api.ChangeOptions, in any) (a api.ChangeResult, err error) {
 	path = strings.TrimSuffix(path+"?"+changeQuery(how), "?")
-	err = acrossUpgrade(func() error {
-		if in == nil {
-			return c.call(ctx, "POST", path, how.Match, nil, &a)
-		}
-		return c.post(ctx, path, how.Match, in, &a)
-	})
-	return a, err
+	if in == nil {
+		return a, c.call(ctx, "POST", path, how.Match, nil, &a)
+	}
+	return a, c.post(ctx, path, how.Match, in, &a)
 }
 
-// acrossUpgrade sends a change again if lbd has rejected it because it stops. After an upgrade, the
-// new binary accepts it on the same socket.
-func acrossUpgrade(send func() error) error {
+// sendAcrossUpgrade sends a request again if lbd has rejected it because it stops. After an upgrade, the new binary accepts
+// it on the same socket. lbd uses CodeRestart only if the repetition cannot act a second time.
+func (c *Client) sendAcrossUpgrade(ctx context.Context, method, path string, head http.Header, body []byte) (*http.Response, error) {
+	var stopping error
 	for n := 1; ; n++ {
-		err := send()
-		if e, ok := errors.AsType[*Error](err); !ok || e.Code != CodeRestart || n == maxAttempts {
-			return err
+		res, err := c.send(ctx, method, path, head, body)
+		if u, ok := errors.AsType[*Unreachable](err); ok && !u.Sent && stopping != nil {
+			return nil, stopping // it was no upgrade, and only the first response says what became of the change
 		}
+		if e, ok := errors.AsType[*Error](err); !ok || e.Code != CodeRestart || n == maxAttempts {
+			return res, err
+		}
+		stopping = err
 		time.Sleep(retryDelay)
 	}
 }
@@ -388,7 +393,7 @@ func (c *Client) callWith(ctx context.Context, method, path, match string, head 
 	if match != "" {
 		head.Set("If-Match", `"`+match+`"`)
 	}
-	res, err := c.send(ctx, method, path, head, body)
+	res, err := c.sendAcrossUpgrade(ctx, method, path, head, body)
 	if err != nil {
 		return err
 	}

@@ -50,6 +50,7 @@ type draft struct{}
 // Parameters of changes.
 var (
 	dryRun    = param{"dry_run", "boolean", "validate and return the changes without applying them"}
+	force     = param{"force", "boolean", "make the change although lbd knows that it makes requests fail"}
 	confirm   = param{"confirm", "duration", "revert the change unless it is confirmed within this time, such as 60s"}
 	file      = param{"file", "string", "file name for error messages"}
 	requestID = param{"request_id", "string", "in a cluster, a change with this ID takes effect at most once, so it can be repeated"}
@@ -90,16 +91,16 @@ func (a *endpointServer) endpoints() []endpoint {
 		{"POST", "/v1/config/diff", operator, "Changes that a configuration would make, and their effects", []param{file}, draft{}, api.ChangeResult{}, a.diff},
 		{"POST", "/v1/config/files", operator, "Names of the files whose contents belong to a configuration", nil, document{}, api.NamedFiles{}, a.namedFiles},
 
-		{"PUT", "/v1/config", modifies, "Replace the listeners, routes, pools and services of the shared configuration", []param{file, dryRun, confirm, requestID}, draft{}, api.ChangeResult{}, a.apply},
-		{"PUT", "/v1/config/files", modifies, "Replace the contents of files of the shared configuration, by name", []param{dryRun, confirm, requestID}, map[string]api.File{}, api.ChangeResult{}, a.putFiles},
+		{"PUT", "/v1/config", modifies, "Replace the listeners, routes, pools and services of the shared configuration", []param{file, dryRun, force, confirm, requestID}, draft{}, api.ChangeResult{}, a.apply},
+		{"PUT", "/v1/config/files", modifies, "Replace the contents of files of the shared configuration, by name", []param{dryRun, force, confirm, requestID}, map[string]api.File{}, api.ChangeResult{}, a.putFiles},
 		{"POST", "/v1/config/confirm", modifies, "Confirm a change", []param{dryRun, requestID}, nil, api.ChangeResult{}, changeWithoutBody(c.Confirm)},
 		{"POST", "/v1/config/adopt", modifies, "Move listeners, routes, pools and services from the file to the shared configuration", []param{dryRun, requestID}, nil, api.ChangeResult{}, changeWithoutBody(c.Adopt)},
-		{"POST", "/v1/config/release", modifies, "Move listeners, routes, pools and services back to the file", []param{dryRun}, ReleaseRequest{}, api.ChangeResult{}, change(c.Release, func(ReleaseRequest) string { return "config" })},
-		{"POST", "/v1/config/reload", modifies, "Reload the configuration file, like SIGHUP", []param{dryRun, requestID}, nil, api.ChangeResult{}, changeWithoutBody(c.Reload)},
-		{"POST", "/v1/config/rollback", modifies, "Restore the objects of an earlier generation", []param{dryRun, confirm, requestID}, RollbackRequest{}, api.ChangeResult{}, change(c.Rollback, func(RollbackRequest) string { return "config" })},
-		{"POST", "/v1/backends", modifies, "Add, change or remove a backend of the shared configuration", []param{dryRun, confirm, requestID}, api.BackendEdit{}, api.ChangeResult{}, change(c.EditBackend, func(e api.BackendEdit) string { return "backend " + e.ID.String() })},
+		{"POST", "/v1/config/release", modifies, "Move listeners, routes, pools and services back to the file", []param{dryRun, force}, ReleaseRequest{}, api.ChangeResult{}, change(c.Release, func(ReleaseRequest) string { return "config" })},
+		{"POST", "/v1/config/reload", modifies, "Reload the configuration file, like SIGHUP", []param{dryRun, force, requestID}, nil, api.ChangeResult{}, changeWithoutBody(c.Reload)},
+		{"POST", "/v1/config/rollback", modifies, "Restore the text of an earlier generation, and keep the current files", []param{dryRun, force, confirm, requestID}, RollbackRequest{}, api.ChangeResult{}, change(c.Rollback, func(RollbackRequest) string { return "config" })},
+		{"POST", "/v1/backends", modifies, "Add, change or remove a backend of the shared configuration", []param{dryRun, force, confirm, requestID}, api.BackendEdit{}, api.ChangeResult{}, change(c.EditBackend, func(e api.BackendEdit) string { return "backend " + e.ID.String() })},
 
-		{"POST", "/v1/backends/override", modifies, "Drain or disable a backend, or override its weight, on all nodes or on one, without changing the configuration", nil, api.BackendOverride{}, nil, action(c.SetBackendOverride, func(o api.BackendOverride) string { return "backend " + o.ID.String() })},
+		{"POST", "/v1/backends/override", modifies, "Drain or disable a backend, or override its weight, on all nodes or on one, without changing the configuration", []param{force}, api.BackendOverride{}, nil, action(c.SetBackendOverride, func(o api.BackendOverride) string { return "backend " + o.ID.String() })},
 		{"POST", closePath, modifies, "Close the connections of clients that meet all conditions, of which there must be one", nil, stats.ConnectionSelector{}, stats.Connections{}, a.closeConnections},
 		{"POST", "/v1/bans", modifies, "Add or remove a ban on all nodes; the response has the result of each", nil, api.BanCommand{}, api.BanResult{}, a.ban},
 		{"POST", "/v1/canaries/command", modifies, "Pause, resume, promote, roll back or restart a canary on all nodes", nil, api.CanaryCommand{}, nil, action(c.CommandCanary, func(o api.CanaryCommand) string { return "canary " + o.Pool })},
@@ -112,7 +113,7 @@ func (a *endpointServer) endpoints() []endpoint {
 		{"POST", "/v1/cluster/keys", modifies, "Add, use or remove a cluster key on this node", nil, KeyChange{}, nil, action(c.ChangeKey, func(o KeyChange) string { return "cluster key " + o.Action })},
 		{"POST", "/v1/cluster/recover", modifies, "Replace a store without a quorum by one whose only voter is this node", nil, nil, Recovery{}, a.recoverStore},
 		{"GET", "/v1/cluster/backup", operator, "State of the cluster with its secrets: shared configuration, overrides and replicated records", nil, nil, Backup{}, read(c.Backup)},
-		{"POST", "/v1/cluster/restore", modifies, "Replace the state of the cluster by a backup, after a check of all its parts", []param{dryRun, requestID}, Backup{}, api.ChangeResult{}, a.restore},
+		{"POST", "/v1/cluster/restore", modifies, "Replace the state of the cluster by a backup, after a check of all its parts", []param{dryRun, force, requestID}, Backup{}, api.ChangeResult{}, a.restore},
 		{"POST", "/v1/cache/purge", modifies, "Remove stored responses from the HTTP caches of all nodes; complete on this node when the call returns", nil, api.CachePurge{}, api.CachePurged{}, a.purgeCache},
 		{"POST", "/v1/upgrade", modifies, "Replace the workers with a new binary", nil, UpgradeRequest{}, nil, action(c.Upgrade, func(UpgradeRequest) string { return "workers" })},
 	})
@@ -202,7 +203,7 @@ func (c *call) options() (api.ChangeOptions, error) {
 		return api.ChangeOptions{}, &Error{Status: http.StatusRequestTimeout, Code: CodeBusy, Detail: "the client disconnected before the change began; the configuration is unchanged"}
 	}
 	q := c.r.URL.Query()
-	a := api.ChangeOptions{By: by.name, DryRun: q.Get("dry_run") == "true", Request: q.Get(requestID.name)}
+	a := api.ChangeOptions{By: by.name, DryRun: q.Get("dry_run") == "true", Force: q.Get(force.name) == "true", Request: q.Get(requestID.name)}
 	if len(a.Request) > maxRequestID {
 		return a, badRequest("the request ID has more than %d bytes", maxRequestID)
 	}

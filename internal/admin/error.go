@@ -25,7 +25,7 @@ const (
 	CodeLate        = "LB5014" // the change is saved, but some workers lack it
 	CodeNoQuorum    = "LB5015" // the store of the cluster has no quorum; nothing was changed
 	CodeUnknown     = "LB5016" // the change may or may not take effect
-	CodeRestart     = "LB5017" // lbd stopped or was upgraded before the change; nothing was changed
+	CodeRestart     = "LB5017" // lbd stopped or was upgraded during the command, which can safely be sent again
 )
 
 // Error is the body of a response with application/problem+json, and the error that a

@@ -1,10 +1,10 @@
 package api
 
 import (
-	"crypto/sha256"
 	"time"
 
 	"github.com/cirque-lb/lb"
+	"github.com/cirque-lb/lb/internal/config"
 	"github.com/cirque-lb/lb/internal/state"
 )
 
@@ -13,6 +13,7 @@ type ChangeOptions struct {
 	By      string        // the requesting user, for the history and the log
 	Match   string        // reject the change unless this generation runs; "": any
 	DryRun  bool          // report the effect without a change
+	Force   bool          // make the change although lbd knows that it makes requests fail
 	Confirm time.Duration // revert the change unless it is confirmed in this time; 0: keep it
 	Request string        // an edit of a cluster's document takes effect at most once per ID; "": no ID
 }
@@ -28,10 +29,6 @@ type Draft struct {
 // File is the content of a file that a configuration names. That of a directory is its listing, see package certfile.
 type File struct {
 	Content []byte `json:"content"`
-	// Modified keeps an old copy on some host from replacing a newer content. Zero: now.
-	Modified time.Time `json:"modified,omitzero"`
-	// Replaced has the digests of the last contents that PutFiles has replaced, because a copy of one can have a new time.
-	Replaced [][sha256.Size]byte `json:"replaced,omitempty"`
 }
 
 // MaxSharedBytes bounds the contents of all files of a shared configuration.
@@ -41,6 +38,10 @@ const MaxSharedBytes = 64 << 20
 type NamedFiles struct {
 	Names     []string `json:"names"`     // that of a directory ends with a slash
 	Directory string   `json:"directory"` // of the node's configuration file
+	// Differing has the files whose contents on the node's disk are not the shared ones.
+	Differing []string `json:"differing,omitempty"`
+	// Shared is false while each node reads all files from its own disk.
+	Shared bool `json:"shared,omitempty"`
 }
 
 // ChangeResult is the result of an accepted change of the configuration.
@@ -49,7 +50,12 @@ type ChangeResult struct {
 	Changed    bool             `json:"changed"`
 	DryRun     bool             `json:"dry_run,omitempty"`
 	Changes    []Difference     `json:"changes,omitempty"`
-	Notes      []string         `json:"notes,omitempty"` // about input without effect
+	// Notes are those that `lbd validate` has for the new configuration.
+	Notes []*config.Error `json:"notes,omitempty"`
+	// Fatal says why the change needs force. Only a diff or a forced change returns it; any other fails.
+	Fatal []string `json:"fatal,omitempty"`
+	// NotInForce says which files a reload has not applied, and why. The rest of the reload is in force.
+	NotInForce []string `json:"not_in_force,omitempty"`
 	// Upgrade has the keys for which a reload replaces the processes of lbd. It does so after this response; the same
 	// request with the same request_id then gets the result.
 	Upgrade []string      `json:"upgrade,omitempty"`

@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"slices"
+	"time"
 )
 
 // This file reads certificate revocation lists (RFC 5280, section 5).
@@ -54,6 +55,16 @@ func (s CRLs) add(der []byte, issuers []*x509.Certificate) error {
 		s[certificateID{string(issuers[at].RawSubject), entry.SerialNumber.Text(16)}] = true
 	}
 	return nil
+}
+
+// IssuedAt returns when the first revocation list of a file was issued, or zero if the file has none.
+func IssuedAt(text []byte) time.Time {
+	//lint:ignore SA1019 version 1
+	list, err := x509.ParseDERCRL(append(blocks(text, "X509 CRL"), text)[0])
+	if err != nil {
+		return time.Time{}
+	}
+	return list.TBSCertList.ThisUpdate
 }
 
 func blocks(text []byte, kind string) (all [][]byte) {

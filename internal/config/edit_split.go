@@ -2,6 +2,7 @@ package config
 
 import (
 	"bytes"
+	"regexp"
 	"slices"
 	"strings"
 
@@ -136,4 +137,20 @@ func sameEntries(a, b *document, m, n *ast.MappingValueNode, but []string) bool 
 		return sameNodes(Node{a, m.Value}, Node{b, n.Value}, nil)
 	}
 	return len(but) == 1 || sameNodes(Node{a, m.Value}, Node{b, n.Value}, but[1:])
+}
+
+// dataDirKey finds node.data_dir, in either style of YAML, outside comments.
+var dataDirKey = regexp.MustCompile(`(?m)^[^#\n]*?\bdata_dir["']?\s*:\s*("[^"\n]*"|'[^'\n]*'|[^\s,}]+)`)
+
+// DataDirOf returns the node.data_dir that a document means, even if it has errors or is not YAML.
+func DataDirOf(doc []byte) string {
+	main := parts("", doc)[0].text
+	node := sections(main, func(key string) bool { return key == "node" })
+	if c, err := Parse(node, Options{}); err == nil && bytes.Contains(node, []byte("data_dir")) {
+		return c.Node.DataDir
+	}
+	if found := dataDirKey.FindSubmatch(main); found != nil {
+		return strings.Trim(string(found[1]), `"'`)
+	}
+	return thisHost().dataDir()
 }

@@ -40,6 +40,7 @@ func BuildTime(text []byte, files map[string][]byte) time.Duration {
 type fileGroup struct {
 	files []fileName
 	local bool // they belong to the node, so a cluster does not share them
+	list  bool // the file is a list of networks
 	// check returns an error for the file at an index, or an empty code.
 	check func(contents [][]byte) (at int, code, message string)
 	// judge replaces check if it is set. Its errors have their places.
@@ -92,7 +93,7 @@ func (v *validator) files() []fileGroup {
 	addLists := func(files []fileName) {
 		for _, f := range files {
 			if !lists[f.name] {
-				all, lists[f.name] = append(all, fileGroup{files: []fileName{f}, check: checkNetworks}), true
+				all, lists[f.name] = append(all, fileGroup{files: []fileName{f}, list: true, check: checkNetworks}), true
 			}
 		}
 	}
@@ -164,6 +165,17 @@ func (c *Config) SharedFiles(contents map[string][]byte) iter.Seq[string] {
 			}
 		}
 	}
+}
+
+// Lists returns the names of the files that are lists of networks, sorted.
+func (c *Config) Lists() []string {
+	names := map[string]bool{}
+	for _, g := range c.files {
+		if g.list {
+			names[g.files[0].name] = true
+		}
+	}
+	return keys(names)
 }
 
 // NamesFilesLike reports whether two configurations use the same files together.
@@ -315,6 +327,8 @@ type FileOptions struct {
 	// Known has contents that passed the checks before, such as those in use. Unchanged
 	// files are not checked again.
 	Known map[string][]byte
+	// Refused has files whose new contents count as invalid, each with the reason.
+	Refused map[string]string
 	// Filters check the files that filters name. Pass those of Options.
 	Filters map[string]func(Node) error
 }
@@ -452,6 +466,10 @@ func (r *fileReader) right(g *fileGroup, wasGroup bool) bool {
 		}
 		known, had := r.o.Known[f.name]
 		contents[i] = r.contents[f.name]
+		if why := r.o.Refused[f.name]; why != "" && contents[i] != nil && !bytes.Equal(contents[i], known) {
+			r.report(f, CodeFileContent, "%s is refused: %s", f.title(), why)
+			ok = false
+		}
 		ok = ok && contents[i] != nil // else it was undone, and there is none
 		same = same && had && bytes.Equal(contents[i], known)
 	}

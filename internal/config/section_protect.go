@@ -33,7 +33,7 @@ func (v *validator) protect(p *ProtectSettings) (files []fileGroup) {
 	v.networks(p.Block)
 	for _, n := range p.Block {
 		if n.named != nil {
-			files = append(files, fileGroup{files: []fileName{*n.named}, check: checkNetworks})
+			files = append(files, fileGroup{files: []fileName{*n.named}, list: true, check: checkNetworks})
 		}
 	}
 	return files

@@ -68,6 +68,46 @@ func (c *Config) PickingPools() map[string]bool {
 	return all
 }
 
+// Destinations yields the pools that each route, listener and service needs. Its traffic fails if none of the pools in
+// such a group has a backend, and none of their fallbacks.
+func (c *Config) Destinations(yield func(pools []string) bool) {
+	single := map[string]bool{}
+	for _, r := range c.Routes {
+		single[r.Pool] = true
+		var split []string
+		for _, s := range r.Split {
+			if s.Weight > 0 {
+				split = append(split, s.Pool)
+			}
+		}
+		if split != nil && !yield(split) {
+			return
+		}
+	}
+	for f := range c.allFilters {
+		for _, name := range f.pools {
+			single[name] = single[name] || f.role.Has(Authorizes) // requests do not need a mirror
+		}
+	}
+	for _, l := range c.Listeners {
+		single[l.Pool] = true
+		for _, pools := range []map[string]string{l.ServerNames, l.Passthrough} {
+			for _, name := range pools {
+				single[name] = true
+			}
+		}
+	}
+	for _, s := range c.Services {
+		single[s.Pool] = true
+	}
+	picking := c.PickingPools()
+	for _, p := range c.Pools {
+		if single[p.Name] && !picking[p.Name] && !yield([]string{p.Name}) {
+			return
+		}
+	}
+}
+
 func picks(f FilterSpec) bool { return f.role.Has(Picks) }
 
 // mayPick also includes a filter whose roles are unknown, such as one of another build.

@@ -44,7 +44,7 @@ func (v *validator) trusted(t *TrustedProxies) (files []fileGroup) {
 	v.networks(t.From)
 	for _, n := range t.From {
 		if n.named != nil {
-			files = append(files, fileGroup{files: []fileName{*n.named}, check: checkNetworks})
+			files = append(files, fileGroup{files: []fileName{*n.named}, list: true, check: checkNetworks})
 		}
 	}
 	return files

@@ -1,6 +1,7 @@
 package config
 
 import (
+	"fmt"
 	"reflect"
 	"slices"
 )
@@ -45,6 +46,11 @@ func (c *Config) NoteAt(r *Route, message, hint string) *Error {
 // NoteAtFilter is NoteAt for a filter.
 func (c *Config) NoteAtFilter(f *FilterSpec, message, hint string) *Error {
 	return c.placeOf(f).note(message, hint)
+}
+
+// FatalNote returns a note with Error.Fatal about a whole file; "": about the configuration.
+func FatalNote(file, hint, format string, args ...any) *Error {
+	return &Error{Code: noteCode, File: file, Message: fmt.Sprintf(format, args...), Hint: hint, Fatal: true}
 }
 
 // note also returns a note if the place is unknown.

@@ -8,6 +8,7 @@
 package netlist
 
 import (
+	"bytes"
 	"cmp"
 	"crypto/sha256"
 	"fmt"
@@ -39,6 +40,21 @@ func Parse(text []byte) (List, error) {
 		all = append(all, p.Masked())
 	}
 	return Of(all), nil
+}
+
+// EmptyMark is the comment by which a list says that it is empty on purpose.
+const EmptyMark = "# empty"
+
+// WasEmptied reports whether a list has lost all its entries without saying that this is intended, as after a failed download.
+func WasEmptied(before, now []byte) bool {
+	return !bytes.Equal(before, now) && !hasEntries(now) && hasEntries(before) && !bytes.Contains(now, []byte(EmptyMark))
+}
+
+func hasEntries(text []byte) bool {
+	for range entries(text) {
+		return true
+	}
+	return false
 }
 
 // entries yields the lines that have more than a comment, with their numbers.

@@ -65,10 +65,10 @@ func (s *site) weigh(ctx context.Context) error {
 	return s.configure(ctx)
 }
 
-// deploy drains a backend for less than drain.timeout.
+// deploy drains a backend for less than drain.timeout. The others may still count as down after an earlier event.
 func (s *site) deploy(ctx context.Context) error {
 	id, n := fmt.Sprintf("app/%s:80", s.member().address), s.Node(lan.Nodes[s.IntN(len(lan.Nodes))])
-	if err := n.Ctl("backend", "drain", id); err != nil {
+	if err := n.Ctl("backend", "drain", "--force", id); err != nil {
 		return err
 	}
 	pause(ctx, time.Second)

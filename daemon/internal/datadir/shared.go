@@ -48,3 +48,19 @@ func (s Dir) keepShared(id string, data []byte) error {
 
 // DiscardShared sets a damaged set aside, so that the next commit writes it again.
 func (s Dir) DiscardShared(id string) { setAside(filepath.Join(s.shared(), id)) }
+
+func (s Dir) lastGood() string { return filepath.Join(s.Path, "last-good-files") }
+
+// ReadLastGood returns the data of WriteLastGood. The caller verifies it.
+func (s Dir) ReadLastGood() ([]byte, error) { return ReadBounded(s.lastGood(), 2*api.MaxSharedBytes) }
+
+// WriteLastGood saves the set of files that the node has read from its own disk. nil removes it.
+func (s Dir) WriteLastGood(data []byte) error {
+	if data == nil {
+		return os.RemoveAll(s.lastGood())
+	}
+	if err := putSynced(s.lastGood(), data); err != nil {
+		return fmt.Errorf("write %s: %w", s.lastGood(), err)
+	}
+	return syncDir(s.Path)
+}

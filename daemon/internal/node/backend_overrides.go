@@ -1,6 +1,7 @@
 package node
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -10,6 +11,7 @@ import (
 	"github.com/cirque-lb/lb/daemon/internal/datadir"
 	"github.com/cirque-lb/lb/daemon/internal/override"
 	"github.com/cirque-lb/lb/internal/api"
+	"github.com/cirque-lb/lb/internal/state"
 	"github.com/cirque-lb/lb/internal/words"
 )
 
@@ -36,15 +38,41 @@ func (n *Node) SetBackendOverride(ctx context.Context, o api.BackendOverride, a 
 	if o.Node != "" && o.Node != now.Name && !slices.ContainsFunc(now.Peers, named) {
 		return fail(NotFound, "`lbctl node list` lists the nodes", "there is no node %q", o.Node)
 	}
-	if a.DryRun {
-		return nil
-	}
-	receipt, err := n.backends.Command(o, a.By)
-	if err != nil {
-		return n.unsavedOverride(err)
+	receipt, err := n.saveBackendOverride(ctx, o, a)
+	if err != nil || a.DryRun {
+		return err
 	}
 	n.event(overrideEvent(o, a.By))
 	return n.awaitNodes(ctx, receipt, o.Node)
+}
+
+// saveBackendOverride admits one command at a time, so that two drains cannot each count on the backend of the other.
+func (n *Node) saveBackendOverride(ctx context.Context, o api.BackendOverride, a api.ChangeOptions) (none override.Receipt, _ error) {
+	if err := n.overrideChanges.acquire(ctx); err != nil {
+		return none, err
+	}
+	defer n.overrideChanges.release()
+	if !a.Force && takesLastBackend(n.Snapshot(), n.backends.State(), o) {
+		return none, fail(Conflict, "add or undrain another backend first; or "+forceHint,
+			"%s is the last usable backend of pool %s, whose traffic would fail", o.ID.Address, o.ID.Pool)
+	}
+	if a.DryRun {
+		return none, nil
+	}
+	receipt, err := n.backends.Command(o, a.By)
+	if err != nil {
+		return none, n.unsavedOverride(err)
+	}
+	return receipt, nil
+}
+
+// takesLastBackend reports whether a command leaves some traffic without a backend, by the health that this node sees.
+func takesLastBackend(now *Snapshot, overrides *override.State, o api.BackendOverride) bool {
+	view := func(saved map[lb.BackendID]state.Admin) poolView {
+		return newPoolView(now.Config, state.State{Health: now.State.Health, Admin: byAddress(saved, now.Config)})
+	}
+	before, after := overrides.Preview(o, cmp.Or(o.Node, now.Name))
+	return len(lostPools(view(before), view(after))) > 0
 }
 
 func (n *Node) unsavedOverride(err error) error {
@@ -77,7 +105,7 @@ func overrideEvent(o api.BackendOverride, by string) lb.Event {
 // to a node, that one must confirm it in any case.
 func (n *Node) awaitNodes(ctx context.Context, r override.Receipt, only string) error {
 	if err := n.Turn(); err != nil {
-		return fail(Late, "repeat the command", "the override is saved, but lbd stopped before every worker had it")
+		return errOverrideUnconfirmed
 	}
 	if err := n.awaitOverrides(ctx); err != nil {
 		return err
@@ -90,6 +118,9 @@ func (n *Node) awaitNodes(ctx context.Context, r override.Receipt, only string) 
 		}
 		return nil, len(pending) > 0
 	})
+	if len(pending) > 0 && errors.Is(ctx.Err(), context.Canceled) {
+		return errOverrideUnconfirmed
+	}
 	if len(pending) > 0 {
 		return fail(Late, "repeat the command to wait again, or check `lbctl status` there",
 			"the override is saved, but not confirmed by node %s", words.SomeOf(pending))

@@ -50,6 +50,9 @@ func (n *Node) Ban(ctx context.Context, c api.BanCommand, a api.ChangeOptions) (
 		return api.BanResult{}, err
 	}
 	result.Nodes = n.confirmBan(ctx, banRequest{network, c.Remove, change})
+	if !c.Remove && errors.Is(ctx.Err(), context.Canceled) { // the same ban again changes nothing, but a second removal would fail
+		return api.BanResult{}, errStopping
+	}
 	if why := n.Snapshot().WhyBlocked(network.Addr()); c.Remove && why != "" {
 		result.Notes = []string{fmt.Sprintf("%s stays blocked: %s", network.Addr(), why)}
 	}

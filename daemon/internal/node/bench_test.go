@@ -32,7 +32,7 @@ func BenchmarkReconcile(b *testing.B) {
 	if err := os.WriteFile(file, []byte(text.String()), 0o600); err != nil {
 		b.Fatal(err)
 	}
-	state, err := Load(file, nil)
+	state, err := Load(Origin{File: file})
 	if err != nil {
 		b.Fatal(err)
 	}

@@ -2,6 +2,7 @@ package node
 
 import (
 	"context"
+	"errors"
 	"maps"
 	"net/netip"
 
@@ -45,5 +46,12 @@ func (n *Node) cacheAddresses(c *config.Config) map[string]netip.AddrPort {
 
 // PurgeCache removes stored responses; see purge.Purger.Purge.
 func (n *Node) PurgeCache(ctx context.Context, c api.CachePurge) ([]api.NodeResult, error) {
-	return n.purges.Purge(ctx, c)
+	if err := n.AwaitServing(ctx); err != nil {
+		return nil, err
+	}
+	results, err := n.purges.Purge(ctx, c)
+	if errors.Is(ctx.Err(), context.Canceled) {
+		return nil, errStopping
+	}
+	return results, err
 }

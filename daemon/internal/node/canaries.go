@@ -35,10 +35,10 @@ func (n *Node) CommandCanary(ctx context.Context, o api.CanaryCommand, a api.Cha
 		return fail(Invalid, "use pause, resume, promote, rollback or restart", "%v", err)
 	}
 	if err := n.Turn(); err != nil {
-		return err
+		return afterEffect(err)
 	}
 	if err := n.awaitOverrides(ctx); err != nil {
-		return err
+		return afterEffect(err)
 	}
 	if err := n.canaries.State().Unsaved; err != nil {
 		return because(err, Unwritable, datadir.WriteHint, "the command is in force, but it cannot be saved")

@@ -132,25 +132,41 @@ func (lc *Lifecycle) tickCertificates() bool {
 }
 
 // expiryWarnings returns problems for expired certificates, and notes for those that expire soon.
-func expiryWarnings(pairs []api.Certificate, now time.Time) (problems []api.Problem, notes []string) {
+func expiryWarnings(r running, now time.Time) (problems []api.Problem, notes []string) {
 	const most = 5
 	line := func(c api.Certificate, how string) string {
 		return fmt.Sprintf("%s of %s (%s) %s on %s", certificateName(c), certificateUser(c), c.File, how, c.NotAfter.UTC().Format(time.DateOnly))
 	}
-	for _, c := range pairs {
+	for _, c := range r.pairs {
 		switch left := c.NotAfter.Sub(now); {
 		case c.Renewal != nil: // it may live for days only, so a near expiry is normal
-			if (left < 0 || c.NotBefore.Sub(now) > time.Hour) && len(problems) < most {
+			if (left < 0 || c.NotBefore.Sub(now) > clockSkew) && len(problems) < most {
 				problems = append(problems, api.Problem{Subject: "certificate", Do: "check the clock of this node, then run: lbctl cert explain " + certificateName(c),
 					Text: line(c, "is not valid now: it begins on "+c.NotBefore.UTC().Format(time.DateOnly)+" and ends")})
 			}
 		case left < 0 && len(problems) < most:
-			problems = append(problems, api.Problem{Subject: "certificate", Text: line(c, "expired"), Do: "replace the file; lbd reads it within seconds"})
+			problems = append(problems, api.Problem{Subject: "certificate", Text: line(c, "expired"), Do: r.howToReplace(c.File)})
+		case c.NotBefore.Sub(now) > clockSkew && len(problems) < most:
+			problems = append(problems, api.Problem{Subject: "certificate", Do: "check the clock of this node, or " + r.howToReplace(c.File),
+				Text: line(c, "is not valid yet: it begins on "+c.NotBefore.UTC().Format(time.DateOnly)+" and ends")})
 		case left >= 0 && left < expiring && len(notes) < most:
 			notes = append(notes, "certificate "+line(c, "expires"))
 		}
 	}
 	return problems, notes
+}
+
+func (r running) howToReplace(cert string) string {
+	if _, shared := r.sharedFile(cert); !shared {
+		return "replace the file; lbd reads it within seconds"
+	}
+	files := cert + "=NEW"
+	for _, pair := range r.keyPairs() {
+		if pair.Cert == cert && pair.Key != cert {
+			files = cert + "=NEW " + pair.Key + "=NEW_KEY"
+		}
+	}
+	return "run `lbctl config put " + files + "`"
 }
 
 // fileSamples returns the number of file reloads, and the earliest expiry date of each listener's

@@ -24,16 +24,18 @@ const applyTime = time.Minute
 // edit is a requested change.
 type edit struct {
 	api.ChangeOptions
-	action      string // for the history: reload, apply…
-	confirmable bool   // it supports confirmation
-	endsTrial   bool   // it ends a pending confirmation
-	mustMatch   bool   // reject it if it changes what the node serves
-	entire      bool   // reject it unless all of the file takes effect
-	follows     bool   // it applies a revision of the cluster
-	alone       bool   // it changes the objects without a store
-	adopts      bool   // it moves the objects from the file to the shared configuration
-	replaces    bool   // it needs nothing of the shared configuration before it
-	command     string // identifies the edit if its request is repeated; "": action
+	action       string // for the history: reload, apply…
+	confirmable  bool   // it supports confirmation
+	endsTrial    bool   // it ends a pending confirmation
+	mustMatch    bool   // reject it if it changes what the node serves
+	entire       bool   // reject it unless all of the file takes effect
+	follows      bool   // it applies a revision of the cluster
+	alone        bool   // it changes the objects without a store
+	adopts       bool   // it moves the objects from the file to the shared configuration
+	replaces     bool   // it needs nothing of the shared configuration before it
+	decided      bool   // it only carries out what was accepted before, such as a revert, so it needs no review
+	onlyBackends bool   // it can change nothing else, so the review is short
+	command      string // identifies the edit if its request is repeated; "": action
 	// commit, if set, is called after the workers have built the change. An error cancels the change.
 	commit func() error
 	// rehearsed, if set, receives the result of a dry run that changes the shared configuration, and its Revision.Adoption.
@@ -43,15 +45,19 @@ type edit struct {
 }
 
 // boot applies the first configuration. If its text is unchanged, it keeps its generation,
-// which adopted workers already serve.
+// which adopted workers already serve. It refuses no harm, because not to start would be worse.
 func (lc *Lifecycle) boot(ctx context.Context) error {
-	// Files that cannot be read now are taken from the adopted workers, which still have
-	// them.
-	first, err := lc.withFiles(lc.current(), running{contents: lc.workers.Adopted()})
-	if !first.listed.HasFiles(first.contents) {
-		return err
+	first := lc.current()
+	lastGood := first.withContents(running{}, lc.lastGoodFiles())
+	if lc.state.forced {
+		first = lc.readFiles(first, lastGood, nil)
+	} else {
+		first, _ = lc.withFiles(first, lastGood)
 	}
-	lc.noteFiles(err)
+	if !first.listed.HasFiles(first.contents) {
+		return first.badFiles
+	}
+	lc.noteFiles(first.badFiles)
 	last := lc.state.current
 	lc.follow(first.listed)
 	lc.find(ctx, &first)
@@ -69,7 +75,7 @@ func (lc *Lifecycle) boot(ctx context.Context) error {
 	}
 	lc.host.use(first)
 	r := lc.record(first, edit{action: action, ChangeOptions: api.ChangeOptions{By: by}})
-	_, err = lc.apply(ctx, first, func() error {
+	_, err := lc.apply(ctx, first, func() error {
 		if same {
 			return nil
 		}
@@ -154,7 +160,7 @@ func buildResult(worker string, pid int, took time.Duration, err error) api.Buil
 
 // change executes an edit of the objects. In a cluster the store orders it.
 func (lc *Lifecycle) change(ctx context.Context, e edit) (api.ChangeResult, error) {
-	if err := lc.checkEditable(); err != nil {
+	if err := lc.origin.checkEditable(); err != nil {
 		return api.ChangeResult{}, err
 	}
 	if e.alone = lc.isAlone(); !e.alone {
@@ -170,7 +176,7 @@ func (lc *Lifecycle) isAlone() bool { return lc.replica == nil || lc.replica.Alo
 // saves it and switches. An error before the switch leaves the running generation
 // unchanged.
 func (lc *Lifecycle) changeHere(ctx context.Context, e edit) (api.ChangeResult, error) {
-	if err := lc.checkEditable(); err != nil && e.action != reloadAction {
+	if err := lc.origin.checkEditable(); err != nil && e.action != reloadAction {
 		return api.ChangeResult{}, err
 	}
 	if err := lc.host.AwaitServing(ctx); err != nil {
@@ -204,6 +210,9 @@ func (lc *Lifecycle) changeHere(ctx context.Context, e edit) (api.ChangeResult, 
 	case e.DryRun, same && (now.trial == nil || then.trial == now.trial):
 		done.Changed = !same
 		lc.accepted(e)
+		if same && done.NotInForce != nil {
+			return api.ChangeResult{}, fail(Rejected, "", "%s. %s", strings.Join(done.NotInForce, "\n"), unchanged(now.name()))
+		}
 		return done, nil
 	}
 	then.generation = lc.next(now.generation)
@@ -235,10 +244,16 @@ func (lc *Lifecycle) preview(ctx context.Context, now running, e edit) (running,
 	if e.entire || e.action == diffAction {
 		done.Upgrade = lc.upgradeKeys(then.listed)
 	}
-	if then.older != nil {
-		done.Notes = append(done.Notes, "the shared configuration keeps its newer content of "+words.SomeOf(then.older)+"; `lbctl config put` replaces it")
+	if e.entire {
+		done.NotInForce = then.notInForce()
 	}
-	then.older, then.onlySent = nil, false
+	if !e.follows && !e.decided {
+		if err := lc.review(now, then, e, &done); err != nil {
+			lc.rejected(e, err)
+			return then, api.ChangeResult{}, err
+		}
+	}
+	then.asWritten, then.onlySent = nil, false
 	return then, done, nil
 }
 
@@ -278,14 +293,14 @@ func (lc *Lifecycle) build(ctx context.Context, now running, e edit) (then runni
 	if then.trial, err = e.newTrial(now, lc.now()); err != nil {
 		return then, err
 	}
-	if then.listed, err = then.source.parse(lc.state.filters, now.listed); err != nil {
+	if then.listed, err = then.source.parse(lc.origin.Filters, now.listed); err != nil {
 		return then, &Error{Kind: Rejected, Text: refusal(err, inUse), Err: err}
 	}
 	if err := then.checkComplete(now); err != nil {
 		return then, err
 	}
-	if e.action == reloadAction && lc.checkKeys != nil { // the next start reads the file, and would fail
-		if err := then.listed.CheckKeyFile(Reader(then.file), lc.checkKeys); err != nil {
+	if e.action == reloadAction && lc.origin.CheckKeys != nil { // the next start reads the file, and would fail
+		if err := then.listed.CheckKeyFile(Reader(then.file), lc.origin.CheckKeys); err != nil {
 			return then, &Error{Kind: Rejected, Text: refusal(err, inUse), Err: err}
 		}
 	}
@@ -301,9 +316,15 @@ func (lc *Lifecycle) build(ctx context.Context, now running, e edit) (then runni
 	}
 	last := lc.current() // now may name files that this node has not read
 	sameSet := then.shared == last.shared && len(then.sent) == 0
-	if e.action != reloadAction && sameSet && then.file == last.file && then.listed.NamesFilesLike(last.listed) {
+	switch {
+	case e.action != reloadAction && sameSet && then.file == last.file && then.listed.NamesFilesLike(last.listed):
 		then = lc.withFilesOf(then, last)
-	} else if then, err = lc.withFiles(then, last); err != nil {
+	case e.action == reloadAction && e.Force, then.owner == datadir.OwnedFile && last.owner != then.owner: // the review judges all files
+		then = lc.readFiles(then, last, nil)
+	default:
+		then, _ = lc.withFiles(then, last)
+	}
+	if err := then.badFiles; err != nil && !then.canDoWithout(last) {
 		return then, &Error{Kind: Rejected, Text: refusal(err, inUse), Err: err}
 	}
 	if err := then.sealFiles(); err != nil {
@@ -358,7 +379,7 @@ func (lc *Lifecycle) switchTo(ctx context.Context, then running, e edit) ([]api.
 		}
 		lc.saving = nil
 		if then.filesRead {
-			lc.noteFiles(nil)
+			lc.noteFiles(then.badFiles)
 		}
 		lc.recordReload(e)
 		lc.host.event(e.event(then))
@@ -366,6 +387,9 @@ func (lc *Lifecycle) switchTo(ctx context.Context, then running, e edit) ([]api.
 			lc.host.event(lb.Event{Kind: "config.unconfirmed", Subject: then.name().String(), Detail: fmt.Sprintf("lbd reverts to %s at %s unless the change is confirmed", then.shownTrial().Back, clock(then.trial.Until))})
 		}
 	})
+	if then.files != now.files || then.shared != now.shared {
+		notify(lc.filesChanged)
+	}
 	return built, nil
 }
 

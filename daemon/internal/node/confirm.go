@@ -143,7 +143,7 @@ func (lc *Lifecycle) revert(ctx context.Context) error {
 	if t == nil {
 		return nil
 	}
-	_, err := lc.changeHere(ctx, edit{action: revertAction(t.Back), ChangeOptions: api.ChangeOptions{By: "lbd"}, endsTrial: true, next: func(now running) (source, error) {
+	_, err := lc.changeHere(ctx, edit{action: revertAction(t.Back), ChangeOptions: api.ChangeOptions{By: "lbd"}, endsTrial: true, decided: true, next: func(now running) (source, error) {
 		if !trialOver(now.trial, lc.now()) {
 			return source{}, fail(Conflict, "", "the change was confirmed in the meantime")
 		}
@@ -156,27 +156,16 @@ func revertAction(back Generation) string {
 	return fmt.Sprintf("revert to %s: not confirmed", back)
 }
 
-// before returns the running source with the objects and the revision of an earlier
-// generation.
+// before returns the running source with the objects, the files and the revision of an earlier generation.
 func (lc *Lifecycle) before(now running, g Generation) (source, error) {
-	s, err := lc.objectsOf(now, g)
-	if err == nil {
-		if r, err := lc.dataDir.Read(g); err == nil {
-			s.revision = sourceOf(r).revision
-		}
-	}
-	return s, err
-}
-
-// objectsOf returns the running source with the objects of an earlier generation.
-func (lc *Lifecycle) objectsOf(now running, g Generation) (source, error) {
 	r, err := lc.dataDir.Read(g)
 	if err != nil {
-		return source{}, because(err, NotFound, "`lbctl config history` lists them", "generation %s cannot be read", g)
+		return source{}, because(err, NotFound, historyHint, "generation %s cannot be read", g)
 	}
 	s := now.source.with(r)
+	s.revision = sourceOf(r).revision
 	if s.shared, err = savedFiles(lc.dataDir, r); err != nil {
-		return source{}, because(err, NotFound, "`lbctl config history` lists them", "generation %s is incomplete", g)
+		return source{}, because(err, NotFound, historyHint, "generation %s is incomplete", g)
 	}
 	return s, nil
 }

@@ -7,8 +7,10 @@ import (
 	"encoding/hex"
 	"fmt"
 	"maps"
+	"slices"
 	"time"
 
+	"github.com/cirque-lb/lb/daemon/internal/datadir"
 	"github.com/cirque-lb/lb/internal/api"
 	"github.com/cirque-lb/lb/internal/certfile"
 	"github.com/cirque-lb/lb/internal/config"
@@ -16,18 +18,34 @@ import (
 
 // knownFile has what the next configuration need not compute again while a file is unchanged.
 type knownFile struct {
-	content []byte
-	digest  [sha256.Size]byte // of name and content
-	leaf    *api.Certificate  // its first certificate, or nil
+	content     []byte
+	digest      [sha256.Size]byte // of name and content
+	leaf        *api.Certificate  // its first certificate, or nil
+	serverNames []string          // for which the workers select that certificate
 }
 
 // stableAfter is the age from which the stamp of a file identifies its content. Until then, another write
 // may get the same time.
 const stableAfter = 2 * time.Second
 
-// withFiles returns r with the contents of its files. It reads those that have changed since last. For an
-// unreadable file it uses the content of last. The error reports all unreadable files.
-func (lc *Lifecycle) withFiles(r, last running) (running, error) {
+// withFiles returns r with the contents of its files. A file that cannot be read, is invalid or would do harm keeps the
+// content that it has in last, and badFiles says why. refused reports the last case, whose verdict can change with time.
+func (lc *Lifecycle) withFiles(r, last running) (_ running, refused bool) {
+	then := lc.readFiles(r, last, nil)
+	if then.files == last.files {
+		return then, false
+	}
+	if harmful := harmfulFiles(last, then, lc.now()); len(harmful) > 0 {
+		maps.DeleteFunc(harmful, func(name, _ string) bool { return last.contents[name] == nil }) // there is nothing to keep
+		if kept := lc.readFiles(r, last, harmful); kept.listed.HasFiles(kept.contents) {
+			return kept, len(harmful) > 0
+		}
+	}
+	return then, false
+}
+
+// readFiles is withFiles for a given set of refused files. It reads only the files that have changed since last.
+func (lc *Lifecycle) readFiles(r, last running, refused map[string]string) running {
 	read, stable := Reader(r.file), time.Now().Add(-stableAfter).Unix()
 	fresh := map[string][]byte{}
 	r.stamps, r.filesRead = make(map[string]stamp, len(last.stamps)), true
@@ -37,7 +55,7 @@ func (lc *Lifecycle) withFiles(r, last running) (running, error) {
 			forbidden[name] = true
 		}
 	}
-	contents, err := r.listed.ReadFiles(config.FileOptions{Known: last.contents, Filters: lc.state.filters, Read: func(name string) ([]byte, error) {
+	contents, err := r.listed.ReadFiles(config.FileOptions{Known: last.contents, Refused: refused, Filters: lc.origin.Filters, Read: func(name string) ([]byte, error) {
 		switch f, shared := r.sharedFile(name); {
 		case shared && len(f.Content) > maxFile && !certfile.IsName(name):
 			return nil, fmt.Errorf("the file has more than %d bytes", maxFile)
@@ -65,7 +83,27 @@ func (lc *Lifecycle) withFiles(r, last running) (running, error) {
 			delete(r.stamps, name)
 		}
 	}
-	return lc.withContents(r, last, contents), err
+	r.badFiles = err
+	return lc.withContents(r, last, contents)
+}
+
+// canDoWithout reports whether an edit may proceed although r has bad files. That is so if they are on this node's disk and
+// have a previous content, because a failed download must not block other edits. What a client has sent must be in force.
+func (r running) canDoWithout(last running) bool {
+	if !r.listed.HasFiles(r.contents) {
+		return false
+	}
+	if r.owner == datadir.OwnedFile {
+		return last.owner == datadir.OwnedFile
+	}
+	for name := range r.listed.SharedFiles(r.contents) {
+		f, shared := r.sharedFile(name)
+		_, onDisk := slices.BinarySearch(last.onDisk, name)
+		if shared && (r.contents[name] == nil || !bytes.Equal(f.Content, r.contents[name])) || !shared && !onDisk {
+			return false
+		}
+	}
+	return true
 }
 
 // listingOf returns the content of a directory, and nil for a file.
@@ -89,6 +127,11 @@ func (lc *Lifecycle) withContents(r, last running, contents map[string][]byte) r
 	if lc.issuer != nil {
 		maps.Copy(contents, lc.issuer.Files(r.listed))
 	}
+	return r.withContents(last, contents)
+}
+
+// withContents derives all that depends on the contents of the files. It takes from last what is unchanged.
+func (r running) withContents(last running, contents map[string][]byte) running {
 	r.contents, r.known = contents, make(map[string]*knownFile, len(contents))
 	var sum [sha256.Size]byte // independent of the order
 	for name, content := range contents {
@@ -105,6 +148,7 @@ func (lc *Lifecycle) withContents(r, last running, contents map[string][]byte) r
 	r.onDisk = r.filesOnDisk()
 	r.parts = r.ownParts(last)
 	r.pairs = certificates(r.listed, r.contents, r.known, len(last.pairs))
+	r.uncertified = r.uncertifiedHosts()
 	return r
 }
 
@@ -119,6 +163,10 @@ func newKnownFile(name string, content []byte) *knownFile {
 	f := &knownFile{content: content, digest: digestOf(name, content)}
 	if leaf := leafOf(content); leaf != nil {
 		f.leaf = described(leaf, name)
+		f.serverNames = f.leaf.Names
+		if len(leaf.DNSNames) == 0 {
+			f.serverNames = append([]string{leaf.Subject.CommonName}, f.leaf.Names...)
+		}
 	}
 	return f
 }

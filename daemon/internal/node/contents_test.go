@@ -14,7 +14,7 @@ import (
 
 func TestOnlyChangedFilesAreReadAndBrokenOnesStayReported(t *testing.T) {
 	t.Parallel()
-	dir, lc := t.TempDir(), &Lifecycle{state: &State{}}
+	dir, lc := t.TempDir(), &Lifecycle{now: time.Now}
 	c, err := config.Parse([]byte(`listeners: { web: { bind: ":1", protocol: https, tls: { certificates: { cert: a.pem, key: a.key } } } }`), config.Options{})
 	if err != nil {
 		t.Fatal(err)
@@ -30,8 +30,8 @@ func TestOnlyChangedFilesAreReadAndBrokenOnesStayReported(t *testing.T) {
 			t.Fatal("the files stay young")
 		}
 		r, _ = lc.withFiles(r, r)
-		r, err = lc.withFiles(r, r)
-		return err
+		r, _ = lc.withFiles(r, r)
+		return r.badFiles
 	}
 	for _, name := range []string{"first.example", "renewed.example"} {
 		if err := certtest.SelfSigned(time.Hour, name).Write(dir, "a"); err != nil {
@@ -41,7 +41,7 @@ func TestOnlyChangedFilesAreReadAndBrokenOnesStayReported(t *testing.T) {
 			t.Fatalf("got %v with %d stamps, and the error %v; want %s", r.pairs[0].Names, len(r.stamps), err, name)
 		}
 	}
-	marked := running{contents: map[string][]byte{"a.pem": []byte("not read"), "a.key": r.contents["a.key"]}, stamps: r.stamps}
+	marked := running{listed: c, contents: map[string][]byte{"a.pem": []byte("not read"), "a.key": r.contents["a.key"]}, stamps: r.stamps}
 	if got, _ := lc.withFiles(r, marked); string(got.contents["a.pem"]) != "not read" {
 		t.Error("an unchanged file was read")
 	}

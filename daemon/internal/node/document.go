@@ -18,10 +18,11 @@ import (
 	"github.com/cirque-lb/lb/internal/config"
 )
 
-// Actions on the configuration file.
+// Actions whose edits some steps treat in their own way.
 const (
 	reloadAction = "reload"
 	adoptAction  = "adopt"
+	applyAction  = "apply"
 	diffAction   = "diff"
 )
 
@@ -31,11 +32,8 @@ func ownedByFile(file string) error {
 }
 
 // readSettings reads the file for a configuration whose objects will have this owner.
-func readSettings(now running, owner datadir.Owner) ([]byte, error) {
-	if now.compiled {
-		return now.settings, nil
-	}
-	text, err := readFileFor(now.file, owner)
+func (lc *Lifecycle) readSettings(now running, owner datadir.Owner) ([]byte, error) {
+	text, err := lc.origin.readFor(owner)
 	if err != nil {
 		return nil, &Error{Kind: Rejected, Text: fmt.Sprintf("%v. %s", strings.TrimRight(err.Error(), "\n"), unchanged(now.name())), Err: err}
 	}
@@ -45,14 +43,8 @@ func readSettings(now running, owner datadir.Owner) ([]byte, error) {
 	return text, nil
 }
 
-// ReadSettings reads a configuration file, with its included files and the variables of the
-// environment. All other code, also that of the workers, gets the result, because their environments
-// can differ. An error of a variable or of an included file is a config.Errors, and the text still has
-// the other settings.
-func ReadSettings(file string) ([]byte, error) { return readFileFor(file, datadir.OwnedFile) }
-
-// WithOtherErrors adds to an error of ReadSettings those of its text, except on the lines whose variable is not set.
-func WithOtherErrors(unread error, text []byte, o config.Options) error {
+// withOtherErrors adds to an error of Origin.Read those of its text, except on the lines whose variable is not set.
+func withOtherErrors(unread error, text []byte, o config.Options) error {
 	var all, more config.Errors
 	if !errors.As(unread, &all) || slices.ContainsFunc(all, func(e *config.Error) bool { return e.Code != config.CodeVariable }) {
 		return unread
@@ -64,20 +56,6 @@ func WithOtherErrors(unread error, text []byte, o config.Options) error {
 		})
 	}
 	return config.Errors(slices.SortedStableFunc(slices.Values(slices.Concat(all, more)), byLine))
-}
-
-// readFileFor ignores included files that cannot be read if a document owns the objects.
-func readFileFor(file string, owner datadir.Owner) ([]byte, error) {
-	text, err := datadir.ReadBounded(file, maxDocument)
-	if err != nil {
-		return nil, err
-	}
-	text, missing := config.Include(file, text, os.LookupEnv)
-	text, err = config.Expand(file, text, os.LookupEnv)
-	if missing != nil && owner == datadir.OwnedFile {
-		return text, missing
-	}
-	return text, err
 }
 
 // NotBlank rejects an empty file, because a failed write is more likely than intent.
@@ -104,17 +82,17 @@ func (r running) checkComplete(now running) error {
 
 // Apply replaces the objects of the document.
 func (lc *Lifecycle) Apply(ctx context.Context, d api.Draft, a api.ChangeOptions) (api.ChangeResult, error) {
-	d, _, err := lc.splitOwnFile(d)
+	d, whole, err := lc.splitOwnFile(d)
 	if err != nil {
 		return api.ChangeResult{}, err
 	}
-	return lc.change(ctx, edit{action: "apply", command: commandWith("apply "+string(d.Text), d.Files), ChangeOptions: a, confirmable: true, replaces: true,
+	return lc.change(ctx, edit{action: applyAction, command: commandWith("apply "+string(d.Text), d.Files), ChangeOptions: a, confirmable: true, replaces: true,
 		next: func(now running) (source, error) {
 			if now.owner == datadir.OwnedFile {
 				return source{}, ownedByFile(now.file)
 			}
 			next := now.source.withDraft(d)
-			next.onlySent = true
+			next.onlySent, next.asWritten = true, whole.config
 			return next, nil
 		}})
 }
@@ -127,7 +105,7 @@ func (s source) withDraft(d api.Draft) source {
 
 // Diff returns the changes that Apply, or a reload of this text, would make.
 func (lc *Lifecycle) Diff(ctx context.Context, d api.Draft) (api.ChangeResult, error) {
-	done, err := lc.changeHere(ctx, edit{action: diffAction, endsTrial: true, ChangeOptions: api.ChangeOptions{DryRun: true}, next: func(now running) (source, error) {
+	done, err := lc.changeHere(ctx, edit{action: diffAction, endsTrial: true, ChangeOptions: api.ChangeOptions{DryRun: true, Force: true}, next: func(now running) (source, error) {
 		next := now.source
 		if now.owner == datadir.OwnedFile {
 			var err error
@@ -136,14 +114,14 @@ func (lc *Lifecycle) Diff(ctx context.Context, d api.Draft) (api.ChangeResult, e
 			return next, err
 		}
 		objects, whole, err := lc.splitOwnFile(d)
-		if whole != nil {
-			next.settings = whole
+		if whole.text != nil {
+			next.settings = whole.text
 		}
 		next = next.withDraft(objects)
-		next.onlySent = true
+		next.onlySent, next.asWritten = true, whole.config
 		return next, err
 	}})
-	return api.ChangeResult{Generation: lc.host.Snapshot().Generation, Changed: len(done.Changes) > 0, DryRun: true, Changes: done.Changes, Notes: done.Notes, Upgrade: done.Upgrade}, err
+	return api.ChangeResult{Generation: lc.host.Snapshot().Generation, Changed: len(done.Changes) > 0, DryRun: true, Changes: done.Changes, Notes: done.Notes, Fatal: done.Fatal, Upgrade: done.Upgrade}, err
 }
 
 // Adopt moves the objects from the file to the shared configuration in data_dir, on all nodes of a cluster. If
@@ -152,7 +130,7 @@ func (lc *Lifecycle) Adopt(ctx context.Context, a api.ChangeOptions) (api.Change
 	if err := lc.checkAdoption(); err != nil { // before it creates a store
 		return api.ChangeResult{}, err
 	}
-	return lc.change(ctx, edit{action: adoptAction, ChangeOptions: a, adopts: true, next: func(now running) (source, error) {
+	return lc.change(ctx, edit{action: adoptAction, ChangeOptions: a, adopts: true, decided: true, next: func(now running) (source, error) {
 		if now.owner == datadir.OwnedDocument {
 			return now.source, nil
 		}
@@ -192,7 +170,7 @@ func (lc *Lifecycle) Release(ctx context.Context, discard bool, a api.ChangeOpti
 		}
 		next := source{owner: datadir.OwnedFile, file: now.file, released: now.revision.Generation.Counter}
 		var err error
-		next.settings, err = readSettings(now, datadir.OwnedFile)
+		next.settings, err = lc.readSettings(now, datadir.OwnedFile)
 		return next, err
 	}})
 }
@@ -202,7 +180,7 @@ func (lc *Lifecycle) Release(ctx context.Context, discard bool, a api.ChangeOpti
 func (lc *Lifecycle) EditBackend(ctx context.Context, b api.BackendEdit, a api.ChangeOptions) (api.ChangeResult, error) {
 	action := fmt.Sprintf("backend %s %s", b.Action, b.ID)
 	command, _ := json.Marshal(b) // it has no field that can fail
-	return lc.change(ctx, edit{action: action, command: string(command), ChangeOptions: a, confirmable: true,
+	return lc.change(ctx, edit{action: action, command: string(command), ChangeOptions: a, onlyBackends: true, confirmable: true,
 		next: func(now running) (source, error) {
 			if now.owner == datadir.OwnedFile {
 				return source{}, ownedByFile(now.file)

@@ -1,6 +1,7 @@
 package node
 
 import (
+	"context"
 	"errors"
 	"fmt"
 
@@ -26,7 +27,7 @@ const (
 	Late                    // the change is saved, but some workers lack it
 	NoQuorum                // the store of the cluster cannot order the change
 	Unknown                 // the change may or may not take effect
-	Restart                 // lbd stops or is upgraded; nothing was changed
+	Restart                 // lbd stops or is upgraded, and the client repeats the command; see errStopping
 )
 
 // Error explains why a request failed, and what to do next.
@@ -58,6 +59,30 @@ func (e *Error) Public() string {
 
 // Unwrap returns the cause.
 func (e *Error) Unwrap() error { return e.Err }
+
+// errStopping lets the client send its command to the next supervisor. A command that has already had its effect may return
+// it only if a second execution changes nothing, as with a drain. Any other must pass its error through afterEffect.
+var errStopping = fail(Restart, "repeat the command", "lbd is stopping")
+
+// afterEffect keeps the client from repeating a command that would act twice, such as the restart of a canary.
+func afterEffect(err error) error {
+	if e, ok := errors.AsType[*Error](err); ok && e.Kind == Restart {
+		return fail(Late, "check the result with `lbctl status`", "lbd executed the command, but stopped before it could confirm the effect")
+	}
+	return err
+}
+
+// gaveUp returns the error of a command whose context has ended before it began, or nil. lbd cancels all commands when it stops.
+func gaveUp(ctx context.Context, why string) error {
+	switch err := ctx.Err(); {
+	case err == nil:
+		return nil
+	case errors.Is(err, context.Canceled):
+		return &Error{Kind: Restart, Text: errStopping.Text, Hint: errStopping.Hint, Err: err}
+	default:
+		return because(err, Busy, "try again in a moment", "%s", why)
+	}
+}
 
 func fail(k Kind, hint, format string, args ...any) *Error {
 	return &Error{Kind: k, Hint: hint, Text: fmt.Sprintf(format, args...)}

@@ -53,7 +53,7 @@ func PathOf(cfg, name string) string {
 const (
 	filesEvery = 2 * time.Second
 	checkShare = 50
-	againAfter = 30 * time.Second // after the workers rejected the files
+	againAfter = 30 * time.Second // after an error of reloadFiles
 	maxChecks  = 5                // checks after which a file is read although it still changes
 )
 
@@ -140,29 +140,29 @@ func (lc *Lifecycle) runFiles(ctx context.Context) {
 }
 
 // reloadFiles sends the current files to the workers, with the same document and
-// generation. Connections and requests continue.
+// generation. Connections and requests continue. After an error, a later attempt may succeed with the same files.
 func (lc *Lifecycle) reloadFiles(ctx context.Context) error {
 	if err := lc.changes.acquire(ctx); err != nil {
 		return err
 	}
 	defer lc.changes.release()
 	now := lc.current()
-	then, wrong := lc.withFiles(now, now)
-	newer := now.newerOnDisk()
-	lc.host.doUnlessStopped(func() { lc.newerOnDisk = newer })
-	renewed := differing(now.contents, then.contents)
-	if len(renewed) == 0 {
-		lc.host.doUnlessStopped(func() { lc.noteFiles(wrong) })
-		return nil
+	then, refused := lc.withFiles(now, now)
+	copies := now.compareDisk(lc.diskCopies)
+	lc.host.doUnlessStopped(func() { lc.diskCopies = copies })
+	if renewed := differing(now.contents, then.contents); len(renewed) > 0 {
+		if _, err := lc.switchTo(ctx, then, edit{action: "renew", ChangeOptions: api.ChangeOptions{By: "lbd"}}); err != nil {
+			failure := fmt.Errorf("the new content of %s is invalid: %s", someFiles(renewed), api.Public(err))
+			lc.host.doUnlessStopped(func() { lc.noteFiles(failure) })
+			return err
+		}
+		lc.fileReloads.applied.Add(1)
+		lc.host.event(lb.Event{Kind: "files.renewed", Subject: someFiles(renewed), Detail: "generation " + then.name().String()})
 	}
-	if _, err := lc.switchTo(ctx, then, edit{action: "renew", ChangeOptions: api.ChangeOptions{By: "lbd"}}); err != nil {
-		failure := fmt.Errorf("the new content of %s is invalid: %s", someFiles(renewed), api.Public(err))
-		lc.host.doUnlessStopped(func() { lc.noteFiles(failure) })
-		return err
+	lc.host.doUnlessStopped(func() { lc.noteFiles(then.badFiles) })
+	if refused {
+		return then.badFiles
 	}
-	lc.fileReloads.applied.Add(1)
-	lc.host.event(lb.Event{Kind: "files.renewed", Subject: someFiles(renewed), Detail: "generation " + then.name().String()})
-	lc.host.doUnlessStopped(func() { lc.noteFiles(wrong) })
 	return nil
 }
 

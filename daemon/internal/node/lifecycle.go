@@ -21,13 +21,14 @@ import (
 // edit. All edits then take the same steps, which are in change.go:
 //
 //	build     parses the text, and reads the files that it names
-//	preview   compares the result with the running configuration
+//	preview   compares the result with the running configuration, adds the notes, and refuses harm (review.go)
 //	switchTo  lets the workers build it, saves it, and hands it to the node
 //
 // A Lifecycle knows nothing about packets, sockets or health checks. It reaches the rest of the node only through host.
 // Its exported methods may be called concurrently.
 type Lifecycle struct {
 	host    host
+	origin  Origin
 	state   *State
 	booted  *config.Config // the configuration with which this process started
 	dataDir datadir.Dir
@@ -35,18 +36,20 @@ type Lifecycle struct {
 	now     func() time.Time
 
 	// These come from Options, which says which of them may be nil.
-	workers   workerFacts
-	finder    Discovery
-	issuer    Certificates
-	calls     Calls
-	store     sharedconfig.Store
-	checkKeys func([]byte) error
+	workers workerFacts
+	finder  Discovery
+	issuer  Certificates
+	calls   Calls
+	store   sharedconfig.Store
 
 	replica     *sharedconfig.Replica // nil on a standalone node
 	changes     semaphore             // admits one change of the configuration or of the workers at a time
 	group       sync.WaitGroup
 	dryRuns     dryRuns
 	fileReloads fileReloads
+
+	filesChanged chan struct{}       // wakes runSaveFiles
+	savedFiles   map[string]api.File // what data_dir has; after boot, only runSaveFiles uses it
 
 	// Only the holder of changes uses these.
 	keptFound                  map[string][]config.Backend // the discovered backends that data_dir has
@@ -56,9 +59,9 @@ type Lifecycle struct {
 	reload                Reload
 	reversion             reversion
 	discovery             discoveryState
-	newerOnDisk           newerOnDisk
-	badFiles              []string // says which files are not in force, and why
-	saving                error    // why the first generation could not be saved
+	diskCopies            diskCopies // the holder of changes may read it too
+	badFiles              []string   // says which files are not in force, and why
+	saving                error      // why the first generation could not be saved
 	certificatesCheckedAt time.Time
 }
 
@@ -89,8 +92,9 @@ type workerFacts interface {
 
 func newLifecycle(h host, o Options) *Lifecycle {
 	lc := &Lifecycle{
-		host: h, state: o.State, booted: o.State.config, dataDir: o.State.dir, log: o.Log, now: o.Now, changes: newSemaphore(),
-		workers: o.Supervisor, finder: o.Discovery, issuer: o.Certificates, calls: o.Calls, store: o.Store, checkKeys: o.CheckKeys,
+		host: h, origin: o.State.origin, state: o.State, booted: o.State.config, dataDir: o.State.dir, log: o.Log, now: o.Now, changes: newSemaphore(),
+		workers: o.Supervisor, finder: o.Discovery, issuer: o.Certificates, calls: o.Calls, store: o.Store,
+		filesChanged: make(chan struct{}, 1),
 	}
 	if lc.store != nil {
 		lc.openReplica(o.Cluster.FileSecrets)
@@ -108,6 +112,7 @@ func (lc *Lifecycle) current() running { return lc.host.Snapshot().running }
 // start follows the files, the store and the dry runs of other nodes until ctx ends. wait returns when all that has ended.
 func (lc *Lifecycle) start(ctx context.Context) {
 	lc.group.Go(func() { lc.runFiles(ctx) })
+	lc.group.Go(func() { lc.runSaveFiles(ctx) })
 	if lc.replica != nil {
 		lc.group.Go(func() { lc.replica.Run(ctx) })
 	}
@@ -143,7 +148,8 @@ func (lc *Lifecycle) report(s *Snapshot, settled bool) {
 		add("config", fmt.Sprintf("generation %s was not confirmed, but lbd cannot revert it: %s", s.Generation, firstLine(api.Public(err))),
 			"fix the cause, and lbd retries automatically; or run `lbctl config confirm`")
 	}
-	expired, expiring := expiryWarnings(s.running.pairs, lc.now())
-	s.Problems = slices.Concat(s.Problems, expired, sourceProblems(s.Sources, lc.discovery), lc.sharedFileProblems(s.running))
+	expired, expiring := expiryWarnings(s.running, lc.now())
+	s.Problems = slices.Concat(s.Problems, expired, uncertifiedProblems(s.running), sourceProblems(s.Sources, lc.discovery))
+	lc.diskCopies.addTo(s)
 	s.Notes = slices.Concat(s.Notes, expiring, sharedFileNotes(s))
 }

@@ -22,9 +22,9 @@ import (
 // State is the input of a node before it starts: the shared configuration and the operator overrides
 // from the file and data_dir.
 type State struct {
-	filters map[string]func(config.Node) error
-	dir     datadir.Dir
-	lock    *os.File // locked while this process lives
+	origin Origin
+	dir    datadir.Dir
+	lock   *os.File // locked while this process lives
 
 	source    source
 	config    *config.Config
@@ -38,6 +38,7 @@ type State struct {
 	// time.
 	reverted   *Generation
 	reloadedBy string   // see ReloadedBy
+	forced     bool     // that reload has --force
 	rejected   error    // error of the file; the current generation runs instead
 	warnings   []string // problems in data_dir
 	unlocked   error    // why data_dir is not locked, so that nothing can be saved
@@ -49,25 +50,24 @@ func (s *State) Config() *config.Config { return s.config }
 
 // Load reads the file and data_dir, and selects the first configuration: that of the file,
 // with the objects of the shared configuration if an operator adopted them. If the file is invalid, it
-// is the last generation that ran. Without one, Load returns the error of the file, a
-// config.Errors.
-func Load(file string, filters map[string]func(config.Node) error) (*State, error) {
-	file, err := filepath.Abs(file)
-	if err != nil {
+// is the last generation that ran. Without one, Load returns the error of the file.
+func Load(o Origin) (_ *State, err error) {
+	if o.File, err = filepath.Abs(o.File); err != nil {
 		return nil, err
 	}
-	text, err := ReadSettings(file)
-	if errs := (config.Errors)(nil); err != nil && !errors.As(err, &errs) {
-		return nil, err
-	}
-	s := &State{filters: filters, source: source{owner: datadir.OwnedFile, file: file, settings: text}, rejected: err}
-	if err == nil {
-		s.config, s.rejected = s.source.parse(filters, nil)
+	s := &State{origin: o, source: source{owner: datadir.OwnedFile, file: o.File}}
+	s.config, s.source.settings, s.rejected = o.Parse()
+	var dir string
+	if s.rejected == nil {
+		dir = s.config.Node.DataDir
 	} else {
-		s.rejected = WithOtherErrors(err, text, config.Options{File: file, Filters: filters})
+		dir = config.DataDirOf(s.source.settings)
+		if len(datadir.Dir{Path: dir}.List()) == 0 { // nothing has run, and the directory may be the wrong one
+			return nil, s.rejected
+		}
 	}
-	if err := s.openDataDir(s.dataDir()); err != nil {
-		// With an invalid file, the directory may be the default one instead of the one that the file means.
+	if err := s.openDataDir(dir); err != nil {
+		s.Close()
 		return nil, cmp.Or(s.rejected, err)
 	}
 	if err := s.choose(); err != nil {
@@ -93,33 +93,16 @@ func (s *State) revert(now time.Time) {
 	if then.shared, err = savedFiles(s.dir, back); err != nil {
 		return
 	}
-	c, err := then.parse(s.filters, nil)
+	c, err := then.parse(s.origin.Filters, nil)
 	if err != nil {
 		return
 	}
 	s.source, s.config, s.reverted, s.trial = then, c, &back.Generation, nil
 }
 
-// dataDir returns the directory of the state. An invalid file may still have a valid
-// setting; a file that is no YAML has none.
-func (s *State) dataDir() string {
-	if s.config != nil {
-		return s.config.Node.DataDir
-	}
-	for _, settings := range [][]byte{config.Settings(s.source.settings), nil} {
-		if c, err := config.ParseWith(settings, nil, config.Options{Filters: s.filters}); err == nil {
-			return c.Node.DataDir
-		}
-	}
-	return ""
-}
-
 // openDataDir opens data_dir. Missing permissions are reported, but are no error, because a
 // load balancer must start on a read-only disk.
 func (s *State) openDataDir(dir string) error {
-	if dir == "" {
-		return nil
-	}
 	s.dir = datadir.Dir{Path: dir}
 	if err := s.dir.CheckFormat(); err != nil {
 		return err
@@ -173,25 +156,53 @@ func (s *State) choose() error {
 	last := s.current
 	s.source.released = last.Released
 	if last.Owner == datadir.OwnedDocument {
+		if s.origin.Compiled != nil {
+			return fmt.Errorf("%s has a shared configuration, which a program with its own Config cannot use; set another Config.Node.DataDir", s.dir.Path)
+		}
 		s.source.owner, s.source.objects, s.source.revision = datadir.OwnedDocument, []byte(last.Objects), sourceOf(last).revision
 		s.source.shared = s.shared
 		// Included files no longer matter, but the variables of the settings do.
-		if s.source.settings, s.rejected = readFileFor(s.source.file, datadir.OwnedDocument); s.rejected == nil {
-			s.config, s.rejected = s.source.parse(s.filters, nil)
+		s.source.settings, s.rejected = s.origin.readFor(datadir.OwnedDocument)
+		if s.rejected == nil {
+			s.config, s.rejected = s.source.parse(s.origin.Filters, nil)
 		}
 	}
-	if s.rejected == nil {
-		return nil
+	if s.rejected == nil && s.CanFallBack() {
+		s.rejected = s.checkTruncation()
 	}
-	if last.Generation.Counter == 0 || last.File != s.source.file {
+	if s.rejected == nil || !s.hasRun() {
 		return s.rejected
 	}
-	s.source.settings = []byte(last.Settings)
-	c, err := s.source.parse(s.filters, nil)
-	if err != nil {
-		return errors.Join(s.rejected, fmt.Errorf("generation %s, which ran last, is also invalid: %w", last.Generation, err))
+	return s.FallBack(s.rejected)
+}
+
+// checkTruncation rejects what a reload rejects as the result of a failed write. But a member of a cluster may have given up
+// its objects in order to follow the shared configuration.
+func (s *State) checkTruncation() error {
+	if err := NotBlank(s.source.file, s.source.settings); err != nil || !Silent(s.config) || s.config.Cluster != nil {
+		return err
 	}
-	s.config = c
+	last, err := s.currentSource().parse(s.origin.Filters, nil)
+	if err != nil {
+		return nil // there is nothing better to start with
+	}
+	return running{source: s.source, listed: s.config}.checkComplete(running{listed: last, generation: s.current.Generation})
+}
+
+// hasRun reports whether data_dir has a generation of this file.
+func (s *State) hasRun() bool { return s.origin.Compiled == nil && s.current.File == s.source.file }
+
+// CanFallBack reports whether the last generation that ran had another text of the same file.
+func (s *State) CanFallBack() bool {
+	return s.rejected == nil && s.hasRun() && s.current.Settings != string(s.source.settings)
+}
+
+// FallBack replaces the text of the file by the one that ran last, because the start has failed with it.
+func (s *State) FallBack(why error) (err error) {
+	s.source.settings, s.rejected = []byte(s.current.Settings), why
+	if s.config, err = s.source.parse(s.origin.Filters, nil); err != nil {
+		return errors.Join(why, fmt.Errorf("generation %s, which ran last, is also invalid: %w", s.current.Generation, err))
+	}
 	return nil
 }
 

@@ -15,15 +15,15 @@ func TestTwoNodesDoNotShareADataDir(t *testing.T) {
 	if err := os.WriteFile(file, []byte(text), 0o600); err != nil {
 		t.Fatal(err)
 	}
-	first, err := Load(file, nil)
+	first, err := Load(Origin{File: file})
 	if err != nil {
 		t.Fatal(err)
 	}
-	if _, err := Load(file, nil); err == nil || !strings.Contains(err.Error(), "another lbd") {
+	if _, err := Load(Origin{File: file}); err == nil || !strings.Contains(err.Error(), "another lbd") {
 		t.Errorf("a second lbd on the same data_dir: %v, want it refused", err)
 	}
 	first.Close()
-	again, err := Load(file, nil)
+	again, err := Load(Origin{File: file})
 	if err != nil {
 		t.Fatalf("after the first is gone: %v", err)
 	}

@@ -8,7 +8,7 @@
 // datapath, the monitor and the cluster. Readers get an immutable Snapshot. All methods of Node may be called
 // concurrently. Lifecycle prepares each new configuration outside the loop. Start at Load, New and Run.
 //
-//	state, err := node.Load(file, filters)
+//	state, err := node.Load(node.Origin{File: file})
 //	n, err := node.New(node.Options{State: state, Supervisor: workers})
 //	err = n.Run(ctx)
 package node
@@ -64,12 +64,10 @@ type Options struct {
 	BanReports <-chan stats.BanReport
 	// DatapathError is why there is no Datapath. With fastpath.required, New returns it.
 	DatapathError error
-	// CheckKeys returns an error if the content of cluster.key_file is invalid; nil: no check.
-	CheckKeys func([]byte) error
-	Version   string
-	Events    string                       // path of the file that preserves events; "": none
-	Log       *slog.Logger                 // nil: slog.Default()
-	Addresses func() ([]netip.Addr, error) // of the interfaces other than lo; nil: those of the host
+	Version       string
+	Events        string                       // path of the file that preserves events; "": none
+	Log           *slog.Logger                 // nil: slog.Default()
+	Addresses     func() ([]netip.Addr, error) // of the interfaces other than lo; nil: those of the host
 	// AddressesChanged has a token after they may have changed; nil: the node reads them regularly.
 	AddressesChanged <-chan struct{}
 	Now              func() time.Time // nil: time.Now
@@ -408,7 +406,7 @@ func (n *Node) tick() bool {
 }
 
 // do lets run execute f, which must not block. It returns when the snapshot has the effect,
-// so that a client sees its own changes.
+// so that a client sees its own changes. Its only error is errStopping.
 func (n *Node) do(f func()) error {
 	done := make(chan struct{})
 	select {
@@ -416,7 +414,7 @@ func (n *Node) do(f func()) error {
 		<-done
 		return nil
 	case <-n.stopped:
-		return fail(Busy, "", "lbd is stopping")
+		return errStopping
 	}
 }
 
@@ -445,14 +443,17 @@ func notify(c chan<- struct{}) {
 	}
 }
 
-// AwaitServing returns after the first configuration is applied.
+// AwaitServing returns after the first configuration is applied. It fails once lbd stops, so that no command begins then.
 func (n *Node) AwaitServing(ctx context.Context) error {
 	select {
 	case <-n.serving:
-		return nil
 	case <-n.stopped:
-		return fail(Restart, "", "lbd is stopping")
 	case <-ctx.Done():
-		return because(ctx.Err(), Busy, "try again in a moment", "lbd is starting")
+	}
+	select {
+	case <-n.stopped:
+		return errStopping
+	default:
+		return gaveUp(ctx, "lbd is starting")
 	}
 }

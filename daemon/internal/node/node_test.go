@@ -9,6 +9,7 @@ import (
 	"net/netip"
 	"os"
 	"path/filepath"
+	"slices"
 	"strconv"
 	"strings"
 	"sync/atomic"
@@ -69,7 +70,7 @@ func (l *lab) run(c command) string {
 
 func (l *lab) command(name string, args []string, body string) string {
 	ctx := l.t.Context()
-	options := api.ChangeOptions{By: "test", Match: option(args, "match"), DryRun: option(args, "dry") != ""}
+	options := api.ChangeOptions{By: "test", Match: option(args, "match"), DryRun: option(args, "dry") != "", Force: option(args, "force") != ""}
 	if c := option(args, "confirm"); c != "" {
 		options.Confirm, _ = time.ParseDuration(c)
 	}
@@ -84,7 +85,7 @@ func (l *lab) command(name string, args []string, body string) string {
 			l.t.Fatal(err)
 		}
 	case "certificate": // for a name, valid for a duration from the bubble's time
-		l.certificate(args[0], args[1])
+		l.certificate(args[0], args[1], args[2:])
 	case "certificates":
 		for _, c := range l.node.Snapshot().Certificates() {
 			l.diary.add("%s %s default %v, %v, %s", certificateUser(c), certificateName(c), c.Default, c.Names, time.Until(c.NotAfter).Round(time.Hour))
@@ -95,6 +96,8 @@ func (l *lab) command(name string, args []string, body string) string {
 				l.diary.add("%s%v %v", s.Name, s.Labels, s.Value)
 			}
 		}
+	case "content":
+		return string(l.node.Snapshot().Files()[args[0]])
 	case "rm":
 		os.RemoveAll(filepath.Join(l.dir, args[0]))
 	case "start", "start-alone", "start-cluster":
@@ -104,7 +107,9 @@ func (l *lab) command(name string, args []string, body string) string {
 	case "reload":
 		return l.applied(l.node.Config().Reload(ctx, options))
 	case "apply":
-		return l.applied(l.node.Config().Apply(ctx, api.Draft{Text: []byte(body), Name: "new.yaml"}, options))
+		return l.applied(l.node.Config().Apply(ctx, api.Draft{Text: []byte(body), Name: "new.yaml", Files: l.files(args)}, options))
+	case "put":
+		return l.applied(l.node.Config().PutFiles(ctx, l.files(args), options))
 	case "confirm":
 		return l.applied(l.node.Config().Confirm(ctx, options))
 	case "release":
@@ -115,7 +120,7 @@ func (l *lab) command(name string, args []string, body string) string {
 		l.finder.set(strings.ReplaceAll(args[0], "_", " "), errors.New(strings.Join(args[1:], " ")))
 	case "diff":
 		done, err := l.node.Config().Diff(ctx, api.Draft{Text: []byte(strings.ReplaceAll(body, "DIR", l.dir)), Name: "new.yaml"})
-		return l.applied(api.ChangeResult{Changes: done.Changes, Generation: l.node.Snapshot().Generation}, err)
+		return l.applied(api.ChangeResult{Changes: done.Changes, Notes: done.Notes, Fatal: done.Fatal, Generation: l.node.Snapshot().Generation}, err)
 	case "adopt":
 		return l.applied(l.node.Config().Adopt(ctx, options))
 	case "rollback":
@@ -243,13 +248,26 @@ func plain(args []string) string {
 	return ""
 }
 
+// files reads the files that the option files=A,B names.
+func (l *lab) files(args []string) map[string]api.File {
+	all := map[string]api.File{}
+	for name := range strings.FieldsFuncSeq(option(args, "files"), func(r rune) bool { return r == ',' }) {
+		content, err := os.ReadFile(filepath.Join(l.dir, name))
+		if err != nil {
+			l.t.Fatal(err)
+		}
+		all[name] = api.File{Content: content}
+	}
+	return all
+}
+
 // certificate writes NAME.pem and NAME.key.
-func (l *lab) certificate(name, good string) {
+func (l *lab) certificate(name, good string, more []string) {
 	d, err := time.ParseDuration(good)
 	if err != nil {
 		l.t.Fatal(err)
 	}
-	if err := certtest.SelfSigned(d, name+".example").Write(l.dir, name); err != nil {
+	if err := certtest.SelfSigned(d, append([]string{name + ".example"}, more...)...).Write(l.dir, name); err != nil {
 		l.t.Fatal(err)
 	}
 }
@@ -274,7 +292,7 @@ func (l *lab) start(how string) string {
 		l.cluster = newFakeCluster(l.diary)
 	}
 	l.cluster.epochs = nil
-	state, err := Load(l.file, nil)
+	state, err := Load(Origin{File: l.file})
 	if err != nil {
 		return failure(err)
 	}
@@ -354,7 +372,10 @@ func (l *lab) applied(a api.ChangeResult, err error) string {
 		}
 	}
 	for _, n := range a.Notes {
-		text += "  note: " + n + "\n"
+		text += "  note: " + n.Message + "\n"
+	}
+	for _, line := range slices.Concat(a.Fatal, a.NotInForce) {
+		text += "  " + line + "\n"
 	}
 	if a.Trial != nil {
 		text += "  on trial: " + a.Trial.Back.String() + " returns\n"

@@ -56,6 +56,9 @@ func (n *Node) saveOverrides(ctx context.Context, a api.ChangeOptions, next func
 // override within milliseconds.
 const overrideTimeout = 5 * time.Second
 
+// errOverrideUnconfirmed lets the client repeat the command. That sets the same state again, and waits for the new workers.
+var errOverrideUnconfirmed = fail(Restart, "repeat the command", "the override is saved, but lbd stopped before every worker had it")
+
 // awaitOverrides returns when the saved overrides are in force. From then on, one reading of
 // the counters shows whether a drained backend is empty.
 func (n *Node) awaitOverrides(ctx context.Context) error {
@@ -70,7 +73,7 @@ func (n *Node) awaitOverrides(ctx context.Context) error {
 	case lacking == nil:
 		return nil
 	case !errors.Is(ctx.Err(), context.DeadlineExceeded): // an upgrade replaces the supervisor, for example
-		return fail(Late, "repeat the command", "the override is saved, but lbd stopped before every worker had it")
+		return errOverrideUnconfirmed
 	}
 	return fail(Late, "repeat the command to wait again; lbd replaces a worker that does not respond for 30 s",
 		"the override is saved, but after %s it is not in force in %s", overrideTimeout, words.SomeOf(lacking))
@@ -220,7 +223,7 @@ func (n *Node) changeWorkers(ctx context.Context, a api.ChangeOptions, change fu
 	if err := change(context.WithoutCancel(ctx)); err != nil {
 		return err
 	}
-	return n.do(func() { n.datapath.force, n.awaitsWorkers = true, false })
+	return afterEffect(n.do(func() { n.datapath.force, n.awaitsWorkers = true, false }))
 }
 
 // AnnounceUpgrade is Upgrade for a compiled configuration, whose next supervisor replaces the workers.

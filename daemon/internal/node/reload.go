@@ -22,16 +22,17 @@ import (
 func (lc *Lifecycle) Reload(ctx context.Context, a api.ChangeOptions) (api.ChangeResult, error) {
 	return lc.changeHere(ctx, edit{action: reloadAction, ChangeOptions: a, entire: true, next: func(now running) (next source, err error) {
 		next = now.source
-		next.settings, err = readSettings(now, datadir.OwnedFile) // checkEntire needs the included files
+		next.settings, err = lc.readSettings(now, datadir.OwnedFile) // checkEntire needs the included files
 		return next, err
 	}})
 }
 
-// ReloadBeforeRestart applies those parts of the file that need no new supervisor.
+// ReloadBeforeRestart applies those parts of the file that need no new supervisor. Like the start that follows, it
+// refuses no harm.
 func (lc *Lifecycle) ReloadBeforeRestart(ctx context.Context, a api.ChangeOptions) error {
-	_, err := lc.changeHere(ctx, edit{action: reloadAction, ChangeOptions: a, next: func(now running) (next source, err error) {
+	_, err := lc.changeHere(ctx, edit{action: reloadAction, ChangeOptions: a, decided: true, next: func(now running) (next source, err error) {
 		next = now.source
-		next.settings, err = readSettings(now, now.owner)
+		next.settings, err = lc.readSettings(now, now.owner)
 		return next, err
 	}})
 	return err
@@ -45,7 +46,7 @@ func (lc *Lifecycle) checkEntire(then running, inUse Generation) error {
 	if then.owner != datadir.OwnedDocument {
 		return nil
 	}
-	changes, err := then.ignoredChanges(lc.state.filters)
+	changes, err := then.ignoredChanges(lc.origin.Filters)
 	if err != nil {
 		return &Error{Kind: Rejected, Text: refusal(err, inUse), Err: err}
 	}
@@ -53,11 +54,16 @@ func (lc *Lifecycle) checkEntire(then running, inUse Generation) error {
 		return fail(Rejected, "run `lbctl config apply -f "+then.file+"` to use it on all nodes, or remove its listeners, routes, pools and services",
 			"%s differs from the shared configuration in %s. %s", then.file, words.SomeOf(changes), unchanged(inUse))
 	}
-	if names := then.newerOnDisk().names; names != nil {
-		return fail(Rejected, "run `lbctl config put FILE...` to use the files of this node on all nodes, or remove them",
-			"the shared configuration has an older content of %s than the disk of this node. %s", someFiles(names), unchanged(inUse))
-	}
 	return nil
+}
+
+// notInForce says which files on the disk the workers do not get.
+func (r running) notInForce() []string {
+	lines := fileTroubles(r.badFiles)
+	if copies := r.compareDisk(diskCopies{}); len(copies.differing) > 0 {
+		lines = append(lines, copies.String()+"; "+diskCopyHint)
+	}
+	return lines
 }
 
 // ignoredChanges returns the paths at which the objects that the file still has differ from the shared configuration. It omits
@@ -130,7 +136,7 @@ func (lc *Lifecycle) checkUpgrade(ctx context.Context, now, then running) error 
 func (lc *Lifecycle) SavedGeneration() Generation { return lc.current().generation }
 
 // ReloadedBy records that this supervisor starts to complete the reload of a user. The caller replaces the workers.
-func (s *State) ReloadedBy(user string) { s.reloadedBy = user }
+func (s *State) ReloadedBy(user string, force bool) { s.reloadedBy, s.forced = user, force }
 
 // Revoke replaces the settings of the file by those of a saved generation, because new processes have failed with them.
 func (s *State) Revoke(back Generation, why error) error {
@@ -139,7 +145,7 @@ func (s *State) Revoke(back Generation, why error) error {
 		return errors.Join(why, err)
 	}
 	s.source.settings, s.rejected = []byte(r.Settings), why
-	s.config, err = s.source.parse(s.filters, nil)
+	s.config, err = s.source.parse(s.origin.Filters, nil)
 	return err
 }
 
@@ -171,25 +177,31 @@ func (lc *Lifecycle) failedReload(err error) Reload {
 	return r
 }
 
+// wholeFile is a draft with its settings.
+type wholeFile struct {
+	text   []byte
+	config *config.Config
+}
+
 // splitOwnFile returns a draft with only the objects if it has the settings of this node, as they run or as its file has them.
-// Other settings stay in it, so that the parser rejects them. whole is nil in that case.
-func (lc *Lifecycle) splitOwnFile(d api.Draft) (objects api.Draft, whole []byte, err error) {
+// Other settings stay in it, so that the parser rejects them. whole is zero in that case.
+func (lc *Lifecycle) splitOwnFile(d api.Draft) (objects api.Draft, whole wholeFile, err error) {
 	if len(config.Settings(d.Text)) == 0 {
-		return d, nil, nil
+		return d, wholeFile{}, nil
 	}
 	now := lc.current()
-	whole, err = config.Expand(d.Name, d.Text, os.LookupEnv)
-	onDisk, _ := readFileFor(now.file, datadir.OwnedDocument) // the next reload reports an error
-	settings := config.Settings(whole)
+	whole.text, err = config.Expand(d.Name, d.Text, os.LookupEnv)
+	onDisk, _ := lc.origin.readFor(datadir.OwnedDocument) // the next reload reports an error
+	settings := config.Settings(whole.text)
 	if !slices.ContainsFunc([][]byte{now.settings, onDisk}, func(own []byte) bool { return bytes.Equal(config.Settings(own), settings) }) {
-		return d, nil, nil
+		return d, wholeFile{}, nil
 	}
 	if err == nil { // errors get the lines of the whole file
-		_, err = config.Parse(whole, config.Options{File: d.Name, Filters: lc.state.filters, Previous: now.listed})
+		whole.config, err = source{owner: datadir.OwnedFile, file: d.Name, settings: whole.text}.parse(lc.origin.Filters, now.listed)
 	}
 	if err != nil {
-		return d, nil, &Error{Kind: Rejected, Text: refusal(err, now.name()), Err: err}
+		return d, wholeFile{}, &Error{Kind: Rejected, Text: refusal(err, now.name()), Err: err}
 	}
-	d.Text = config.Objects(whole)
+	d.Text = config.Objects(whole.text)
 	return d, whole, nil
 }

@@ -4,19 +4,24 @@ import (
 	"bytes"
 	"cmp"
 	"context"
+	"iter"
 	"slices"
 	"strings"
 
 	"github.com/cirque-lb/lb/daemon/internal/datadir"
 	"github.com/cirque-lb/lb/daemon/internal/sharedconfig"
+	"github.com/cirque-lb/lb/daemon/internal/sharedfiles"
 	"github.com/cirque-lb/lb/internal/api"
 )
 
-// Rollback creates a new generation with the objects of an earlier one; "": of the previous
-// one. It also ends a pending confirmation, because the request proves that operators can
-// still reach the node.
+// noEarlierText is the hint for a rollback when only files have changed.
+const noEarlierText = "a rollback keeps the current certificates and lists, and `lbctl config put` replaces them; " + historyHint
+
+// Rollback creates a new generation with the text of an earlier one; "": the text before the last edit. It keeps the current
+// files, because nobody who undoes the edit of a route means to undo a renewal or a revocation. It also ends a pending
+// confirmation, because the request proves that operators can still reach the node.
 func (lc *Lifecycle) Rollback(ctx context.Context, to string, a api.ChangeOptions) (api.ChangeResult, error) {
-	if err := lc.checkEditable(); err != nil {
+	if err := lc.origin.checkEditable(); err != nil {
 		return api.ChangeResult{}, err
 	}
 	if err := lc.joinDocument(ctx); err != nil {
@@ -26,10 +31,9 @@ func (lc *Lifecycle) Rollback(ctx context.Context, to string, a api.ChangeOption
 	switch {
 	case now.owner == datadir.OwnedFile:
 		return api.ChangeResult{}, ownedByFile(now.file)
-	case lc.isAlone():
 	case now.trial != nil && a.Confirm == 0 && (to == "" || to == now.shownTrial().Back.String()):
 		return lc.abandon(ctx, now.shownTrial().Back, a)
-	default:
+	case !lc.isAlone():
 		return lc.rollbackShared(ctx, to, a)
 	}
 	g, err := lc.previous(now)
@@ -43,14 +47,61 @@ func (lc *Lifecycle) Rollback(ctx context.Context, to string, a api.ChangeOption
 		if now.owner == datadir.OwnedFile {
 			return source{}, ownedByFile(now.file)
 		}
-		earlier, err := lc.objectsOf(now, g)
-		return now.source.withDraft(api.Draft{Text: earlier.objects, Name: earlier.edited, Files: undated(earlier.shared.Files())}), err
+		earlier, err := lc.dataDir.Read(g)
+		if err != nil {
+			return source{}, because(err, NotFound, historyHint, "generation %s cannot be read", g)
+		}
+		return lc.withEarlierText(now, now.with(earlier).objects, g, lc.savedSets), nil
 	}})
 }
 
-// abandon ends a trial. The cluster never received the change, so that needs no store.
+// withEarlierText returns the running source with the text of a generation. If that names files which are no longer in use,
+// each gets the last content that it had. history yields the earlier sets, newest first.
+func (lc *Lifecycle) withEarlierText(now running, text []byte, of Generation, history iter.Seq[*sharedfiles.Set]) source {
+	next := now.withDraft(api.Draft{Text: text, Name: "generation " + of.String()})
+	c, err := next.parse(lc.origin.Filters, now.listed)
+	if err != nil {
+		return next // build reports it
+	}
+	isKnown := func(name string) bool {
+		_, ok := next.sharedFile(name)
+		return ok
+	}
+	missing := slices.DeleteFunc(slices.Collect(c.SharedFiles(nil)), isKnown)
+	if len(missing) == 0 {
+		return next
+	}
+	for set := range history {
+		for name, f := range set.Files() {
+			if !isKnown(name) {
+				next.sent[name] = f // sealFiles drops those that the text does not name
+			}
+		}
+		missing = slices.DeleteFunc(missing, isKnown)
+		if len(missing) == 0 {
+			break
+		}
+	}
+	return next
+}
+
+// savedSets yields the sets of the generations in data_dir, newest first. It ends at one that is lost, because the older
+// ones may have outdated contents.
+func (lc *Lifecycle) savedSets(yield func(*sharedfiles.Set) bool) {
+	for _, g := range slices.Backward(lc.dataDir.List()) {
+		r, err := lc.dataDir.Read(g)
+		if err != nil {
+			return
+		}
+		if set, err := savedFiles(lc.dataDir, r); err != nil || !yield(set) {
+			return
+		}
+	}
+}
+
+// abandon ends a trial, and also restores its files. The cluster never received the change, so that needs no store.
 func (lc *Lifecycle) abandon(ctx context.Context, back Generation, a api.ChangeOptions) (api.ChangeResult, error) {
-	return lc.changeHere(ctx, edit{action: "rollback to " + back.String(), ChangeOptions: a, endsTrial: true,
+	return lc.changeHere(ctx, edit{action: "rollback to " + back.String(), ChangeOptions: a, endsTrial: true, decided: true,
 		next: func(now running) (source, error) {
 			if now.trial == nil {
 				return source{}, fail(Conflict, "", "the change was confirmed or reverted in the meantime")
@@ -66,11 +117,11 @@ func (lc *Lifecycle) rollbackShared(ctx context.Context, to string, a api.Change
 		return api.ChangeResult{}, lc.storeError(err)
 	}
 	i := slices.IndexFunc(all, func(e sharedconfig.Entry) bool {
-		return e.Generation.String() == to || to == "" && (e.Sum != all[0].Sum || e.Files != all[0].Files)
+		return e.Generation.String() == to || to == "" && e.Sum != all[0].Sum
 	})
 	switch {
 	case i < 0 && to == "":
-		return api.ChangeResult{}, fail(NotFound, historyHint, "no earlier generation had different objects")
+		return api.ChangeResult{}, fail(NotFound, noEarlierText, "no earlier generation had different objects")
 	case i < 0:
 		return api.ChangeResult{}, fail(NotFound, historyHint+"; use a full name, such as 42@edge-1",
 			"there is no generation %q in the history", to)
@@ -81,9 +132,15 @@ func (lc *Lifecycle) rollbackShared(ctx context.Context, to string, a api.Change
 	if err != nil {
 		return api.ChangeResult{}, lc.storeError(err)
 	}
-	files, err := lc.replica.Files(ctx, all[i])
-	if err != nil {
-		return api.ChangeResult{}, lc.storeError(err)
+	var unread error
+	history := func(yield func(*sharedfiles.Set) bool) {
+		for _, e := range slices.CompactFunc(slices.Clone(all[:i+1]), func(a, b sharedconfig.Entry) bool { return a.Files == b.Files }) {
+			var set *sharedfiles.Set
+			set, unread = lc.replica.Files(ctx, e)
+			if unread != nil || !yield(set) {
+				return
+			}
+		}
 	}
 	name := all[i].Generation.String()
 	return lc.change(ctx, edit{action: "rollback to " + name, command: "rollback " + to,
@@ -92,23 +149,24 @@ func (lc *Lifecycle) rollbackShared(ctx context.Context, to string, a api.Change
 			if now.owner == datadir.OwnedFile {
 				return source{}, ownedByFile(now.file)
 			}
-			return now.source.withDraft(api.Draft{Text: text, Name: "generation " + name, Files: undated(files.Files())}), nil
+			next := lc.withEarlierText(now, text, all[i].Generation, history)
+			return next, unread
 		}})
 }
 
 // previous returns the newest generation before the running one that has other objects. It
-// skips generations that changed only settings, because a rollback restores objects.
+// skips generations that changed only settings or files, because a rollback restores objects.
 func (lc *Lifecycle) previous(now running) (Generation, error) {
 	for _, g := range slices.Backward(lc.dataDir.List()) {
 		if g.Compare(now.generation) >= 0 {
 			continue
 		}
 		r, err := lc.dataDir.Read(g)
-		if err == nil && (!bytes.Equal(now.source.with(r).objects, now.objects) || r.Shared != "" && r.Shared != now.shared.ID()) {
+		if err == nil && !bytes.Equal(now.source.with(r).objects, now.objects) {
 			return g, nil
 		}
 	}
-	return Generation{}, fail(NotFound, "`lbctl config history` lists the generations", "no generation before %s had different objects", now.generation)
+	return Generation{}, fail(NotFound, noEarlierText, "no generation before %s had different objects", now.generation)
 }
 
 // fullyNamed parses the full name of a generation, such as 42@edge-1. It rejects the number

@@ -13,22 +13,24 @@ import (
 type running struct {
 	source
 	summary
-	generation Generation
-	listed     *config.Config               // without discovered backends
-	config     *config.Config               // with discovered backends
-	found      []byte                       // the discovered backends, as JSON for the workers
-	contents   map[string][]byte            // contents of its files
-	blocked    netlist.Union                // of the files of protect.block
-	known      map[string]*knownFile        // by name
-	stamps     map[string]stamp             // of files that have these contents
-	onDisk     []string                     // result of filesOnDisk
-	parts      map[string]string            // result of ownParts
-	digests    map[string][sha256.Size]byte // of listed, if ownParts needs them
-	filesRead  bool                         // false: the change took over the contents, although files may be broken
-	files      string                       // digest of the files
-	pairs      []api.Certificate            // certificates in the files
-	since      time.Time
-	trial      *api.Trial // nil: no confirmation is pending
+	generation  Generation
+	listed      *config.Config               // without discovered backends
+	config      *config.Config               // with discovered backends
+	found       []byte                       // the discovered backends, as JSON for the workers
+	contents    map[string][]byte            // contents of its files
+	blocked     netlist.Union                // of the files of protect.block
+	known       map[string]*knownFile        // by name
+	stamps      map[string]stamp             // of files that have these contents
+	onDisk      []string                     // result of filesOnDisk
+	parts       map[string]string            // result of ownParts
+	digests     map[string][sha256.Size]byte // of listed, if ownParts needs them
+	filesRead   bool                         // false: the change took over the contents, although files may be broken
+	files       string                       // digest of the files
+	pairs       []api.Certificate            // certificates in the files
+	uncertified []routedHost                 // result of uncertifiedHosts
+	badFiles    error                        // why some files keep their previous contents; set together with filesRead
+	since       time.Time
+	trial       *api.Trial // nil: no confirmation is pending
 }
 
 // name returns the generation that operators see. In a cluster with a store that is the revision, which is the same

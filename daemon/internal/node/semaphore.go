@@ -27,7 +27,7 @@ func (g semaphore) acquire(ctx context.Context) error {
 		g.release() // the waiter gave up at the same moment
 	case <-ctx.Done():
 	}
-	return because(ctx.Err(), Busy, "try again in a moment", "another change is in progress")
+	return gaveUp(ctx, "another change is in progress")
 }
 
 func (g semaphore) release() { <-g.token }

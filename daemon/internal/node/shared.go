@@ -133,7 +133,7 @@ func (lc *Lifecycle) baseOf(ctx context.Context, e edit, now running, head share
 		return base, err
 	}
 	base.trial = nil
-	if c, err := base.parse(lc.state.filters, now.listed); err == nil {
+	if c, err := base.parse(lc.origin.Filters, now.listed); err == nil {
 		base.listed = c
 		lc.find(ctx, &base)
 	}

@@ -3,20 +3,16 @@ package node
 import (
 	"bytes"
 	"context"
-	"crypto/sha256"
 	"errors"
 	"fmt"
 	"maps"
-	"os"
 	"path/filepath"
 	"slices"
 	"strings"
-	"time"
 
 	"github.com/cirque-lb/lb/daemon/internal/datadir"
 	"github.com/cirque-lb/lb/daemon/internal/sharedfiles"
 	"github.com/cirque-lb/lb/internal/api"
-	"github.com/cirque-lb/lb/internal/certfile"
 	"github.com/cirque-lb/lb/internal/config"
 	"github.com/cirque-lb/lb/internal/words"
 )
@@ -26,9 +22,6 @@ import (
 
 // errNotSent keeps a client from naming a file that only lbd may read.
 var errNotSent = errors.New("lbctl found no such file that it may read, and the shared configuration lacks it")
-
-// maxReplaced bounds api.File.Replaced. It covers a year of weekly renewals.
-const maxReplaced = 64
 
 // PutFiles replaces the contents of files that the shared configuration names.
 func (lc *Lifecycle) PutFiles(ctx context.Context, files map[string]api.File, a api.ChangeOptions) (api.ChangeResult, error) {
@@ -56,14 +49,7 @@ func (lc *Lifecycle) PutFiles(ctx context.Context, files map[string]api.File, a 
 						"the shared configuration names no file %s", name)
 				}
 			}
-			next := now.source.withSent(files)
-			for name, f := range next.sent {
-				if old, had := now.shared.Files()[name]; had {
-					f.Replaced = append([][sha256.Size]byte{digestOf(name, old.Content)}, f.Replaced[:min(len(f.Replaced), maxReplaced-1)]...)
-					next.sent[name] = f
-				}
-			}
-			return next, nil
+			return now.source.withSent(files), nil
 		}})
 }
 
@@ -84,51 +70,23 @@ func (lc *Lifecycle) NamedFiles(d api.Draft) api.NamedFiles {
 	if now.owner == datadir.OwnedFile && lc.isAlone() {
 		return named
 	}
+	named.Shared, named.Differing = now.shared != nil, now.compareDisk(diskCopies{}).names()
 	d, _, _ = lc.splitOwnFile(d)
-	if c, err := now.source.withDraft(d).parse(lc.state.filters, now.listed); err == nil {
+	if c, err := now.source.withDraft(d).parse(lc.origin.Filters, now.listed); err == nil {
 		named.Names = append(named.Names, slices.Compact(slices.Sorted(c.SharedFiles(nil)))...)
 	}
 	return named
 }
 
-// withSent returns the source with files that replace those of its set, except those that are older or that PutFiles has
-// replaced. Otherwise an edit on a host with an old copy of a certificate would undo its renewal.
+// withSent returns the source with files that replace those of its set.
 func (s source) withSent(files map[string]api.File) source {
-	s.sent, s.older = map[string]api.File{}, nil
-	now := time.Now() // the clock of file systems
+	s.sent = map[string]api.File{}
 	for name, f := range files {
-		old, had := s.shared.Files()[name]
-		if f.Replaced == nil { // only a backup has its own
-			f.Replaced = old.Replaced
-		}
-		switch f.Replaced = f.Replaced[:min(len(f.Replaced), maxReplaced)]; {
-		case had && bytes.Equal(old.Content, f.Content):
-		case !f.Modified.IsZero() && wasReplaced(name, f.Content, old):
-			s.older = append(s.older, name)
-		case f.Modified.IsZero() || f.Modified.After(now):
-			f.Modified = now
-			s.sent[name] = f
-		case had && !f.Modified.After(old.Modified):
-			s.older = append(s.older, name)
-		default:
+		if old, had := s.shared.Files()[name]; !had || !bytes.Equal(old.Content, f.Content) {
 			s.sent[name] = f
 		}
 	}
 	return s
-}
-
-// wasReplaced reports whether PutFiles has replaced this content of a shared file.
-func wasReplaced(name string, content []byte, shared api.File) bool {
-	return len(shared.Replaced) > 0 && slices.Contains(shared.Replaced, digestOf(name, content))
-}
-
-// undated returns files that withSent accepts in any case.
-func undated(files map[string]api.File) map[string]api.File {
-	all := make(map[string]api.File, len(files))
-	for name, f := range files {
-		all[name] = api.File{Content: f.Content}
-	}
-	return all
 }
 
 // sharedFile returns a file that does not come from the disk.
@@ -146,7 +104,7 @@ func (r running) shareable() map[string]api.File {
 	all, total := map[string]api.File{}, 0
 	for name := range r.listed.SharedFiles(r.contents) {
 		if _, seen := all[name]; !seen && r.contents[name] != nil {
-			all[name] = api.File{Content: r.contents[name], Replaced: r.shared.Files()[name].Replaced}
+			all[name] = api.File{Content: r.contents[name]}
 			total += len(name) + len(r.contents[name])
 		}
 	}
@@ -163,12 +121,12 @@ func (r *running) sealFiles() error {
 	}
 	files := map[string]api.File{}
 	for name := range r.listed.SharedFiles(r.contents) {
-		if f, ok := r.sharedFile(name); ok {
-			files[name] = api.File{Content: r.contents[name], Modified: f.Modified, Replaced: f.Replaced}
+		if _, ok := r.sharedFile(name); ok {
+			files[name] = api.File{Content: r.contents[name]}
 		}
 	}
 	r.sent = nil
-	if maps.EqualFunc(files, r.shared.Files(), func(a, b api.File) bool { return bytes.Equal(a.Content, b.Content) }) {
+	if sameFiles(files, r.shared.Files()) {
 		return nil
 	}
 	var err error
@@ -192,17 +150,32 @@ func (r running) filesOnDisk() (names []string) {
 	return slices.Compact(names)
 }
 
-// fileDifferences lists the shared files that get another content. It never shows contents.
+// fileDifferences lists the files that get another content. It never shows contents.
 func fileDifferences(old, then running) (all []api.Difference) {
-	if old.shared == then.shared {
+	if old.files == then.files {
 		return nil
 	}
 	for _, name := range slices.Compact(slices.Sorted(then.listed.SharedFiles(then.contents))) {
 		if before, had := old.contents[name]; had && !bytes.Equal(before, then.contents[name]) {
-			all = append(all, api.Difference{Path: "files." + name, Text: "changed the content of " + name})
+			all = append(all, api.Difference{Path: "files." + name, Text: "changed the content of " + name, Breaks: droppedNames(old.known[name], then.known[name])})
 		}
 	}
 	return all
+}
+
+// droppedNames says which names a new certificate lacks. Behind a route for all hosts, only the operator knows whether they matter.
+func droppedNames(old, then *knownFile) string {
+	if old == nil || then == nil || old.leaf == nil || then.leaf == nil {
+		return ""
+	}
+	dropped := slices.DeleteFunc(slices.Clone(old.leaf.Names), func(name string) bool {
+		_, parent, _ := strings.Cut(name, ".")
+		return slices.Contains(then.leaf.Names, name) || slices.Contains(then.leaf.Names, "*."+parent)
+	})
+	if len(dropped) == 0 {
+		return ""
+	}
+	return "this certificate is no longer valid for " + words.SomeOf(dropped)
 }
 
 // savedFiles reads the set of a record.
@@ -227,35 +200,6 @@ func (lc *Lifecycle) KeysChanged(ctx context.Context) {
 	if lc.replica != nil {
 		lc.replica.KeysChanged(ctx)
 	}
-}
-
-// newerOnDisk has the files that were replaced on this node, although the workers use the content in a set.
-type newerOnDisk struct {
-	set   *sharedfiles.Set
-	names []string
-}
-
-func (r running) newerOnDisk() newerOnDisk {
-	found, read := newerOnDisk{set: r.shared}, Reader(r.file)
-	for name, f := range r.shared.Files() {
-		if info, err := os.Stat(PathOf(r.file, name)); err != nil || !info.ModTime().After(f.Modified) {
-			continue
-		}
-		if content, err := read(name); err == nil && !bytes.Equal(content, f.Content) && !wasReplaced(name, content, f) &&
-			!(certfile.IsName(name) && certfile.IsEmpty(content)) {
-			found.names = append(found.names, name)
-		}
-	}
-	return found
-}
-
-func (lc *Lifecycle) sharedFileProblems(now running) []api.Problem {
-	if lc.newerOnDisk.set != now.shared || len(lc.newerOnDisk.names) == 0 {
-		return nil
-	}
-	return []api.Problem{{Subject: "files",
-		Text: "the shared configuration has an older content of " + someFiles(lc.newerOnDisk.names) + " than the disk of this node, and stays in use",
-		Do:   "run `lbctl config put FILE...` to use the files of this node on all nodes, or remove them"}}
 }
 
 func sharedFileNotes(s *Snapshot) []string {

@@ -43,7 +43,7 @@ func startBeside(t *testing.T, passed *atomic.Int64, peer *ConfigStatus) *Node {
 	}
 	check(os.WriteFile(dir+"/lbd.yaml", []byte(settings), 0o600))
 	check(datadir.Dir{Path: dir}.Commit(saved, nil))
-	loaded, err := Load(dir+"/lbd.yaml", nil)
+	loaded, err := Load(Origin{File: dir + "/lbd.yaml"})
 	check(err)
 	silent, err := sharedconfig.OpenExternal(&config.StoreSettings{URL: []string{"http://127.0.0.1:1"}})
 	check(err)

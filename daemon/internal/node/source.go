@@ -28,17 +28,16 @@ type source struct {
 	owner    datadir.Owner
 	file     string           // path of the configuration file
 	settings []byte           // its complete text
-	compiled bool             // the text is part of the program, and no file has it
 	objects  []byte           // the document; nil if the file owns the objects
 	edited   string           // name of the document in errors
 	revision state.Revision   // of the document
 	released uint64           // number of the revision at which the file took the objects back
 	shared   *sharedfiles.Set // the files of the document
 
-	// Of an edit, until build has used them:
-	sent     map[string]api.File // they replace those of shared; nil: the set stays as it is
-	older    []string            // files that the client has sent in vain
-	onlySent bool                // the document must not name further files of the node
+	// Of an edit, until preview has used them:
+	sent      map[string]api.File // they replace those of shared; nil: the set stays as it is
+	asWritten *config.Config      // the whole file that the objects were cut from, so that notes have its lines; usually nil
+	onlySent  bool                // the document must not name further files of the node
 }
 
 // summary has the properties of a source that need a parse of its text. They are computed once,
@@ -82,7 +81,7 @@ func (s source) document() []byte {
 }
 
 func (s source) parse(filters map[string]func(config.Node) error, previous *config.Config) (*config.Config, error) {
-	o := config.Options{File: s.file, Objects: cmp.Or(s.edited, documentName), Filters: filters, Previous: previous}
+	o := config.Options{File: s.file, Objects: cmp.Or(s.edited, documentName), Filters: filters, Previous: previous, Notes: new(config.Errors)}
 	if s.owner == datadir.OwnedDocument {
 		return config.ParseWith(s.settings, s.objects, o)
 	}

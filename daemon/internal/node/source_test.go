@@ -61,11 +61,11 @@ func TestVariablesAreReplacedWhenTheFileIsRead(t *testing.T) {
 	if err := os.WriteFile(file, []byte(text), 0o600); err != nil {
 		t.Fatal(err)
 	}
-	if _, err := Load(file, nil); err == nil || !strings.HasPrefix(err.Error(), file+":2:27: LB1023 variable LBD_TEST_BIND is not set") {
+	if _, err := Load(Origin{File: file}); err == nil || !strings.HasPrefix(err.Error(), file+":2:27: LB1023 variable LBD_TEST_BIND is not set") {
 		t.Errorf("without the variable, the error is %v", err)
 	}
 	t.Setenv("LBD_TEST_BIND", "127.0.0.1:8080")
-	state, err := Load(file, nil)
+	state, err := Load(Origin{File: file})
 	if err != nil {
 		t.Fatal(err)
 	}

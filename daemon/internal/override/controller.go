@@ -122,6 +122,12 @@ func (c *Controller) Restore(overrides map[lb.BackendID]state.Admin, by string) 
 // Shared returns the overrides that are not limited to a node.
 func (s *State) Shared() map[lb.BackendID]state.Admin { return s.replica.Table.overrides("") }
 
+// Preview returns the overrides that a node has now, and those that it would have after a command.
+func (s *State) Preview(o api.BackendOverride, node string) (before, after map[lb.BackendID]state.Admin) {
+	next, _ := s.replica.Table.commanded(o, "preview", mark{})
+	return s.replica.Table.overrides(node), next.overrides(node)
+}
+
 // Has reports whether a backend has an override on any node.
 func (s *State) Has(id lb.BackendID) bool {
 	return slices.ContainsFunc(s.replica.Table.Marks, func(m mark) bool { return m.ID == id })

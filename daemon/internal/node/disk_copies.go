@@ -1,0 +1,90 @@
+package node
+
+import (
+	"bytes"
+	"crypto/sha256"
+	"maps"
+	"slices"
+
+	"github.com/cirque-lb/lb/daemon/internal/sharedfiles"
+	"github.com/cirque-lb/lb/internal/api"
+	"github.com/cirque-lb/lb/internal/certfile"
+	"github.com/cirque-lb/lb/internal/config"
+)
+
+// With a shared configuration, the copy of a file on a node's disk has no effect. If it differs, either someone has edited it
+// and expects an effect, or `lbctl config put` on another node has left it behind. lbd does not guess which from the time of
+// the file. It names every such copy, and raises a problem only if it has seen the edit, or if the copy is a renewal.
+
+const diskCopyHint = "run `lbctl config put FILE...` to use the files of this node on all nodes, or remove them"
+
+// diskCopies is the result of comparing a set with the disk.
+type diskCopies struct {
+	set       *sharedfiles.Set
+	differing map[string]diskCopy
+}
+
+type diskCopy struct {
+	digest [sha256.Size]byte
+	isNew  bool // it has changed while the shared content has not, or it renews that content
+}
+
+// compareDisk reads the copies. last is the previous result, or zero.
+func (r running) compareDisk(last diskCopies) diskCopies {
+	found, read := diskCopies{r.shared, map[string]diskCopy{}}, Reader(r.file)
+	superseded := map[string]bool{}
+	for name, f := range r.shared.Files() {
+		content, err := read(name)
+		switch {
+		case err != nil || bytes.Equal(content, f.Content) || certfile.IsName(name) && certfile.IsEmpty(content):
+		case supersedes(f.Content, content):
+			superseded[name] = true
+		default:
+			digest, before := digestOf(name, content), last.differing[name]
+			shared, had := last.set.Files()[name]
+			edited := had && bytes.Equal(shared.Content, f.Content) && (before.isNew || before.digest != digest)
+			found.differing[name] = diskCopy{digest, edited || supersedes(content, f.Content)}
+		}
+	}
+	if len(superseded) > 0 {
+		for _, pair := range r.keyPairs() {
+			if superseded[pair.Cert] {
+				delete(found.differing, pair.Key)
+			}
+		}
+	}
+	return found
+}
+
+func (r running) keyPairs() (all []config.CertificateFiles) {
+	for _, l := range r.listed.Listeners {
+		if l.TLS != nil {
+			all = append(all, l.TLS.Expanded(r.contents)...)
+		}
+	}
+	for _, p := range r.listed.Pools {
+		if p.TLS != nil {
+			all = append(all, config.CertificateFiles{Cert: p.TLS.Cert, Key: p.TLS.Key})
+		}
+	}
+	return all
+}
+
+func (d diskCopies) names() []string { return slices.Sorted(maps.Keys(d.differing)) }
+
+func (d diskCopies) String() string {
+	return "the shared configuration has another content of " + someFiles(d.names()) + " than the disk of this node, and stays in use"
+}
+
+func (d diskCopies) addTo(s *Snapshot) {
+	if d.set != s.running.shared || len(d.differing) == 0 {
+		return
+	}
+	for _, c := range d.differing {
+		if c.isNew {
+			s.Problems = append(s.Problems, api.Problem{Subject: "files", Text: d.String(), Do: diskCopyHint})
+			return
+		}
+	}
+	s.Notes = append(s.Notes, d.String()+"; "+diskCopyHint)
+}

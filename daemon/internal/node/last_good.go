@@ -1,0 +1,81 @@
+package node
+
+import (
+	"bytes"
+	"context"
+	"errors"
+	"io/fs"
+	"maps"
+	"slices"
+
+	"github.com/cirque-lb/lb/daemon/internal/sharedfiles"
+	"github.com/cirque-lb/lb/internal/api"
+	"github.com/cirque-lb/lb/internal/config"
+)
+
+// A running node keeps the previous content of a file that goes bad. So that a start can do the same, data_dir has a copy of
+// the contents that the workers have from this node's disk.
+
+// lastGoodFiles returns what ran before this process: the saved contents, and those that adopted workers still have.
+func (lc *Lifecycle) lastGoodFiles() map[string][]byte {
+	var set *sharedfiles.Set
+	data, err := lc.dataDir.ReadLastGood()
+	if err == nil {
+		set, err = sharedfiles.Open(data)
+	}
+	if err != nil && !errors.Is(err, fs.ErrNotExist) {
+		lc.log.Warn("read the last good certificates and lists", "err", err)
+	}
+	lc.savedFiles = set.Files()
+	all := map[string][]byte{}
+	if lc.state.current.File == lc.origin.File { // in another configuration, the same names may mean other files
+		for name, f := range lc.savedFiles {
+			all[name] = append([]byte{}, f.Content...) // nil would mean that an empty file is missing
+		}
+	}
+	maps.Copy(all, lc.workers.Adopted())
+	return all
+}
+
+// runSaveFiles updates the copy after each change, so that no change waits for the disk.
+func (lc *Lifecycle) runSaveFiles(ctx context.Context) {
+	for {
+		ended := ctx.Err() != nil
+		if err := lc.saveFiles(lc.current()); err != nil {
+			lc.log.Warn("the next start cannot fall back on the certificates and lists in use", "err", err)
+		}
+		if ended {
+			return
+		}
+		select {
+		case <-lc.filesChanged:
+		case <-ctx.Done():
+		}
+	}
+}
+
+func (lc *Lifecycle) saveFiles(r running) error {
+	files, total := map[string]api.File{}, 0
+	for name, content := range r.contents {
+		if _, shared := r.sharedFile(name); !shared && !config.IsObtained(name) && name != config.SystemCAs {
+			files[name] = api.File{Content: content}
+			total += len(name) + len(content)
+		}
+	}
+	if total > api.MaxSharedBytes { // lists are downloaded, so they go bad most often
+		lists := r.listed.Lists()
+		maps.DeleteFunc(files, func(name string, _ api.File) bool { return !slices.Contains(lists, name) })
+	}
+	if !sameFiles(files, lc.savedFiles) {
+		set, err := sharedfiles.New(files)
+		if err := errors.Join(err, lc.dataDir.WriteLastGood(set.Bytes())); err != nil { // without a set, it removes the outdated copy
+			return err
+		}
+	}
+	lc.savedFiles = files
+	return nil
+}
+
+func sameFiles(a, b map[string]api.File) bool {
+	return maps.EqualFunc(a, b, func(a, b api.File) bool { return bytes.Equal(a.Content, b.Content) })
+}

@@ -1,0 +1,69 @@
+package node
+
+import (
+	"os"
+
+	"github.com/cirque-lb/lb/daemon/internal/datadir"
+	"github.com/cirque-lb/lb/internal/config"
+)
+
+// Origin says where the configuration of a node comes from, and how this program checks it. A start, a reload and
+// `lbd validate` all read through it, so none of them needs to know whether there is a file.
+type Origin struct {
+	// File is the path of the configuration file. Relative names in the configuration refer to its directory.
+	File string
+	// Compiled is the text of a configuration that is part of the program, or nil. File then only names it. No edit and no
+	// saved generation takes its place, because they would refer to the functions of another build.
+	Compiled []byte
+
+	// Each check may be nil.
+	Filters   map[string]func(config.Node) error
+	CheckKeys func([]byte) error // checks the content of cluster.key_file
+	// Probe sends made-up requests through the routes, and returns notes about those that go astray.
+	Probe func(c *config.Config, files map[string][]byte) (config.Errors, error)
+}
+
+// Read returns the text, with its included files and the variables of the environment. All other code, also that of the
+// workers, gets the result, because their environments can differ. An error of a variable or of an included file is a
+// config.Errors, and the text still has the other settings.
+func (o Origin) Read() ([]byte, error) { return o.readFor(datadir.OwnedFile) }
+
+// ReadMain is Read without included files and variables.
+func (o Origin) ReadMain() ([]byte, error) {
+	if o.Compiled != nil {
+		return o.Compiled, nil
+	}
+	return datadir.ReadBounded(o.File, maxDocument)
+}
+
+// readFor ignores included files that cannot be read if a shared configuration owns the objects.
+func (o Origin) readFor(owner datadir.Owner) ([]byte, error) {
+	text, err := o.ReadMain()
+	if err != nil || o.Compiled != nil {
+		return text, err
+	}
+	text, missing := config.Include(o.File, text, os.LookupEnv)
+	text, err = config.Expand(o.File, text, os.LookupEnv)
+	if missing != nil && owner == datadir.OwnedFile {
+		return text, missing
+	}
+	return text, err
+}
+
+// Parse reads and checks the text. It returns as much of the text as it could read, also after an error.
+func (o Origin) Parse() (c *config.Config, text []byte, err error) {
+	text, err = o.Read()
+	if err != nil {
+		return nil, text, withOtherErrors(err, text, config.Options{File: o.File, Filters: o.Filters})
+	}
+	c, err = source{owner: datadir.OwnedFile, file: o.File, settings: text}.parse(o.Filters, nil)
+	return c, text, err
+}
+
+// checkEditable rejects the changes of a compiled configuration.
+func (o Origin) checkEditable() error {
+	if o.Compiled == nil {
+		return nil
+	}
+	return fail(Conflict, "change Program.Config, build the program, and run `lbctl upgrade`", "the configuration is compiled into this program")
+}

@@ -1,0 +1,183 @@
+package node
+
+import (
+	"bytes"
+	"cmp"
+	"maps"
+	"slices"
+	"time"
+
+	"github.com/cirque-lb/lb"
+	"github.com/cirque-lb/lb/internal/api"
+	"github.com/cirque-lb/lb/internal/certfile"
+	"github.com/cirque-lb/lb/internal/config"
+	"github.com/cirque-lb/lb/internal/netlist"
+	"github.com/cirque-lb/lb/internal/state"
+	"github.com/cirque-lb/lb/internal/words"
+)
+
+// A valid configuration can still be a mistake. This file has the two questions that every change must answer: what is
+// suspicious about the result (notes), and what does it break that works now (harm). See docs/decisions/0105.
+
+const forceHint = "add --force if that is intended"
+
+// Notes returns the notes about a result of Parse and the contents of its files.
+func (o Origin) Notes(c *config.Config, files map[string][]byte) config.Errors {
+	r := running{listed: c}
+	return o.notes(r.withContents(running{}, files), time.Now())
+}
+
+// Notes returns the notes about the running configuration.
+func (lc *Lifecycle) Notes() config.Errors { return lc.origin.notes(lc.current(), lc.now()) }
+
+func (o Origin) notes(r running, at time.Time) config.Errors {
+	r.listed = cmp.Or(r.asWritten, r.listed)
+	var probed config.Errors
+	if o.Probe != nil {
+		probed, _ = o.Probe(r.listed, r.contents) // the parser and ReadFiles report what is invalid, with its place
+	}
+	all := slices.Concat(r.invalidCertificates(at), probed, r.listed.Notes())
+	for _, h := range r.uncertified[:min(len(r.uncertified), words.MaxNamed)] {
+		all = append(all, r.listed.NoteAt(r.listed.Routes[h.route], "no certificate has the name "+h.name+", so HTTPS clients reject it", uncertifiedHint))
+	}
+	return all
+}
+
+// review adds the notes to the result of an operator's edit, and rejects the edit if it does harm and is not forced.
+func (lc *Lifecycle) review(now, then running, e edit, done *api.ChangeResult) error {
+	harm := lc.emptiedPools(now, then)
+	if !e.onlyBackends {
+		at := lc.now()
+		done.Notes = lc.origin.notes(then, at)
+		fatal := slices.DeleteFunc(slices.Clone(done.Notes), func(n *config.Error) bool { return !n.Fatal })
+		if len(fatal) > 0 {
+			fatal = without(fatal, lc.origin.notes(now, at))
+		}
+		harm = slices.Concat(fatal, lostHosts(now, then, at), emptiedLists(now, then), harm)
+	}
+	if e.action == applyAction || e.action == diffAction {
+		harm = append(harm, undoneRenewals(now, then)...)
+	}
+	for _, h := range harm[:min(len(harm), maxFileTroubles)] {
+		done.Fatal = append(done.Fatal, h.Public())
+	}
+	if len(harm) == 0 || e.Force {
+		return nil
+	}
+	hint := forceHint
+	if e.action == reloadAction { // a signal has no flags
+		hint = "run `lbctl config reload --force` if that is intended"
+	}
+	return fail(Rejected, harm[0].Hint+"; or "+hint, "the change is refused: %s. %s", harm.Public(), unchanged(now.name()))
+}
+
+// without removes the notes about faults that exist already. Those must block neither other edits nor their own repair.
+func without(notes, existing config.Errors) config.Errors {
+	known := map[string]bool{}
+	for _, n := range existing {
+		known[n.Message] = true
+	}
+	return slices.DeleteFunc(notes, func(n *config.Error) bool { return known[n.Message] })
+}
+
+// harmfulFiles returns the files on the disk whose new contents do harm, each with the reason.
+func harmfulFiles(now, then running, at time.Time) map[string]string {
+	all := map[string]string{}
+	invalid := without(then.invalidCertificates(at), now.invalidCertificates(at))
+	for _, h := range slices.Concat(lostHosts(now, then, at), invalid, emptiedLists(now, then)) {
+		_, shared := then.sharedFile(h.File)
+		if content := then.contents[h.File]; !shared && content != nil && !bytes.Equal(content, now.contents[h.File]) {
+			all[h.File] = h.Message + " (" + h.Hint + ", or run `lbctl config reload --force`)"
+		}
+	}
+	return all
+}
+
+func emptiedLists(now, then running) (all config.Errors) {
+	for _, name := range then.listed.Lists() {
+		if content := then.contents[name]; content != nil && netlist.WasEmptied(now.contents[name], content) {
+			all = append(all, config.FatalNote(name, "write `"+netlist.EmptyMark+"` into a list that is empty on purpose", "the list has become empty"))
+		}
+	}
+	return all
+}
+
+// undoneRenewals finds the old copies that a deploy sends along with its text, by the dates in their contents.
+func undoneRenewals(now, then running) (all config.Errors) {
+	if now.shared == then.shared {
+		return nil
+	}
+	for _, name := range slices.Sorted(maps.Keys(then.shared.Files())) {
+		if supersedes(now.contents[name], then.contents[name]) {
+			all = append(all, config.FatalNote(name, "update or remove this copy, or send it with `lbctl config put`", "it is older than the one in use"))
+		}
+	}
+	return all
+}
+
+// supersedes reports whether a certificate or a revocation list is the renewal of another one.
+func supersedes(renewed, old []byte) bool {
+	if bytes.Equal(renewed, old) {
+		return false
+	}
+	if a, b := leafOf(renewed), leafOf(old); a != nil && b != nil {
+		return a.NotAfter.After(b.NotAfter) && !a.NotBefore.Before(b.NotBefore)
+	}
+	issued := certfile.IssuedAt(old)
+	return !issued.IsZero() && certfile.IssuedAt(renewed).After(issued)
+}
+
+func (lc *Lifecycle) emptiedPools(now, then running) (all config.Errors) {
+	s := lc.host.Snapshot().State
+	before := newPoolView(now.config, s)
+	s.Health = maps.Clone(s.Health)
+	after := newPoolView(then.config, s)
+	maps.DeleteFunc(s.Health, func(id lb.BackendID, _ lb.Health) bool { // the edit may be the repair of a check
+		a, b := before.pools[id.Pool], after.pools[id.Pool]
+		return a != b && a != nil && b != nil && !config.Equal(a.Check, b.Check)
+	})
+	for _, name := range lostPools(before, after) {
+		if len(then.listed.Pool(name).Sources()) == 0 { // a new source may not have responded yet
+			all = append(all, config.FatalNote("", "add another backend first", "pool %s loses its last usable backend", name))
+		}
+	}
+	return all
+}
+
+// poolView is a configuration together with the health and the overrides of its backends.
+type poolView struct {
+	config *config.Config
+	pools  map[string]*config.Pool
+	state  state.State
+}
+
+func newPoolView(c *config.Config, s state.State) poolView {
+	v := poolView{c, make(map[string]*config.Pool, len(c.Pools)), s}
+	for _, p := range c.Pools {
+		v.pools[p.Name] = p
+	}
+	return v
+}
+
+// serves reports whether a pool or one of its fallbacks has a backend that is neither down nor excluded.
+func (v poolView) serves(name string) bool {
+	for p := v.pools[name]; p != nil; p = v.pools[p.Fallback] { // the parser rejects a cycle
+		for _, b := range p.Backends {
+			if verdict := v.state.Backend(b.ID(p.Name), b.Weight, b.Backup).Verdict(); verdict != state.Down && !verdict.IsExcluded() {
+				return true
+			}
+		}
+	}
+	return false
+}
+
+// lostPools returns the pools whose traffic had a backend before, and has none afterwards.
+func lostPools(before, after poolView) (names []string) {
+	for pools := range after.config.Destinations {
+		if i := slices.IndexFunc(pools, before.serves); i >= 0 && !slices.ContainsFunc(pools, after.serves) {
+			names = append(names, pools[i])
+		}
+	}
+	slices.Sort(names)
+	return slices.Compact(names)
+}

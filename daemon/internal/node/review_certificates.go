@@ -1,0 +1,204 @@
+package node
+
+import (
+	"cmp"
+	"maps"
+	"net/netip"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/cirque-lb/lb/internal/api"
+	"github.com/cirque-lb/lb/internal/config"
+	"github.com/cirque-lb/lb/internal/words"
+)
+
+const (
+	// clockSkew is how far in the future a certificate may begin, because the clock of this node may be late.
+	clockSkew = time.Hour
+	// lastMinutes is the remaining life below which a certificate no longer protects its names. A renewal that lacks one of
+	// them then takes over, before the others fail too.
+	lastMinutes = 10 * time.Minute
+)
+
+const uncertifiedHint = "add a certificate with that name, or limit the route to plain HTTP with match.listener"
+
+// invalidCertificates returns a fatal note for each certificate file that peers reject because of its dates.
+func (r running) invalidCertificates(at time.Time) (all config.Errors) {
+	seen := map[string]bool{}
+	for _, c := range r.pairs {
+		switch {
+		case c.Renewal != nil || seen[c.File]:
+			continue
+		case at.After(c.NotAfter):
+			all = append(all, config.FatalNote(c.File, "renew it", "the certificate for %s expired at %s", certificateName(c), clock(c.NotAfter)))
+		case c.NotBefore.Sub(at) > clockSkew:
+			all = append(all, config.FatalNote(c.File, "check the clock", "the certificate for %s is not valid before %s", certificateName(c), clock(c.NotBefore)))
+		default:
+			continue
+		}
+		seen[c.File] = true
+	}
+	return all
+}
+
+// coverage has the names for which a listener that terminates TLS has a certificate.
+type coverage struct {
+	listener *config.Listener
+	files    map[string]string // the file for each name, such as *.shop.example
+	onDemand *config.ACMEOnDemand
+	unknown  bool // a program supplies certificates, or `lbd validate --skip-missing` lacks one
+}
+
+// coverages ignores the certificates that end before a time.
+func (r running) coverages(validAt time.Time) (all []coverage) {
+	for _, l := range r.listed.Listeners {
+		if l.TLS == nil {
+			continue
+		}
+		c := coverage{listener: l, files: map[string]string{}}
+		if l.Protocol == config.ListenHTTPS {
+			c.onDemand = r.listed.ACME.OnDemand
+		}
+		c.unknown = slices.ContainsFunc(l.Filters, func(f config.FilterSpec) bool { return f.Role().Has(config.Certifies) }) ||
+			slices.ContainsFunc(l.TLS.Certificates, func(f config.CertificateFiles) bool {
+				return f.ACME == nil && r.contents[cmp.Or(f.Directory, f.Cert)] == nil
+			})
+		for _, f := range l.TLS.Expanded(r.contents) {
+			names := f.ACME
+			if known := r.known[f.Cert]; known != nil && known.leaf != nil && known.leaf.NotAfter.After(validAt) {
+				names = known.serverNames
+			}
+			for _, name := range names {
+				c.files[strings.ToLower(name)] = f.Cert
+			}
+		}
+		all = append(all, c)
+	}
+	return all
+}
+
+// fileFor returns the certificate that a client gets for a name. One from a CA has no file.
+func (c coverage) fileFor(name string) (file string, ok bool) {
+	if file, ok := c.files[name]; ok {
+		return file, true
+	}
+	_, parent, _ := strings.Cut(name, ".")
+	if file, ok := c.files["*."+parent]; ok {
+		return file, true
+	}
+	return "", c.onDemand != nil && (c.onDemand.Ask != "" || c.onDemand.Lists(name))
+}
+
+func (c coverage) has(name string) bool {
+	_, ok := c.fileFor(name)
+	return ok || c.unknown || c.listener.Passthrough[name] != ""
+}
+
+func (c coverage) serves(r *config.Route) bool {
+	return c.listener.Protocol.HasRoutes() && (len(r.Match.Listener) == 0 || slices.Contains(r.Match.Listener, c.listener.Name))
+}
+
+// serverNames returns the names and wildcards that the clients of a route ask for, without regular expressions.
+func serverNames(r *config.Route) (all []string) {
+	if r.Respond != nil && r.Respond.Status >= 400 {
+		return nil // the route turns its clients away in any case
+	}
+	names := r.Match.SNI
+	if len(names) == 0 {
+		names = r.Match.Host
+	}
+	for _, name := range names {
+		if !strings.HasPrefix(name, "~") && !strings.HasSuffix(name, ".*") {
+			all = append(all, strings.TrimSuffix(strings.ToLower(name), "."))
+		}
+	}
+	return all
+}
+
+// routedHost is a host with the index of the first route that names it.
+type routedHost struct {
+	name  string
+	route int
+}
+
+// uncertifiedHosts returns the hosts of routes for which none of their HTTPS listeners has a certificate. It omits addresses
+// and names such as localhost, which usually serve probes by plain HTTP.
+func (r running) uncertifiedHosts() (all []routedHost) {
+	coverages, seen := r.coverages(time.Time{}), map[string]bool{}
+	for i, route := range r.listed.Routes {
+		if !slices.ContainsFunc(coverages, func(c coverage) bool { return c.serves(route) }) {
+			continue
+		}
+		for _, name := range serverNames(route) {
+			if seen[name] || slices.ContainsFunc(coverages, func(c coverage) bool { return c.serves(route) && c.has(name) }) {
+				continue
+			}
+			seen[name] = true
+			if _, err := netip.ParseAddr(name); err != nil && strings.Contains(name, ".") && name[0] != '*' {
+				all = append(all, routedHost{name, i})
+			}
+		}
+	}
+	return all
+}
+
+func uncertifiedProblems(r running) []api.Problem {
+	if len(r.uncertified) == 0 {
+		return nil
+	}
+	names := make([]string, len(r.uncertified))
+	for i, h := range r.uncertified {
+		names[i] = h.name
+	}
+	return []api.Problem{{Subject: "certificate", Text: "is missing for " + words.SomeOf(names) + ", so HTTPS clients cannot reach the routes", Do: uncertifiedHint}}
+}
+
+// lostHosts returns a fatal note for each certificate that has hosts now which are still routed then, but have none.
+func lostHosts(now, then running, at time.Time) (all config.Errors) {
+	before := now.coverages(at.Add(lastMinutes))
+	lost := map[string][]string{} // by file
+	for _, after := range then.coverages(time.Time{}) {
+		i := slices.IndexFunc(before, func(c coverage) bool {
+			return c.listener.Name == after.listener.Name || c.listener.Bind == after.listener.Bind
+		})
+		if i < 0 {
+			continue
+		}
+		for name := range after.routedNames(then.listed, before[i]) {
+			if file, had := before[i].fileFor(name); had && !after.has(name) {
+				lost[file] = append(lost[file], name)
+			}
+		}
+	}
+	for _, file := range slices.Sorted(maps.Keys(lost)) {
+		names := slices.Compact(slices.Sorted(slices.Values(lost[file])))
+		all = append(all, config.FatalNote(file, "remove the routes of a host before its certificate", "no certificate is left for %s", words.SomeOf(names)))
+	}
+	return all
+}
+
+// routedNames returns the names for which a listener has routes or pools. A route for *.shop.example also stands for the
+// names below it that had a certificate before.
+func (c coverage) routedNames(in *config.Config, before coverage) map[string]bool {
+	all := map[string]bool{}
+	for name := range c.listener.ServerNames {
+		all[strings.ToLower(name)] = true
+	}
+	for _, r := range in.Routes {
+		if c.serves(r) {
+			for _, name := range serverNames(r) {
+				all[name] = true
+			}
+		}
+	}
+	for name := range before.files {
+		for parent := name; parent != "" && !all[name]; {
+			_, parent, _ = strings.Cut(parent, ".")
+			if all["*."+parent] {
+				all[name] = true
+			}
+		}
+	}
+	return all
+}

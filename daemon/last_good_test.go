@@ -1,0 +1,41 @@
+package daemon
+
+import (
+	"fmt"
+	"net"
+	"net/http"
+	"strings"
+	"syscall"
+	"testing"
+
+	"github.com/cirque-lb/lb/internal/admin"
+)
+
+func TestANodeStartsWithItsLastConfigurationWhateverIsWrongWithTheFile(t *testing.T) {
+	t.Parallel()
+	busy, err := net.Listen("tcp", "127.0.0.1:0")
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer busy.Close()
+	s := newSite(t)
+	lbd := s.start()
+	for _, c := range []struct{ old, new, says string }{
+		{fmt.Sprint("127.0.0.1:", s.port), busy.Addr().String(), busy.Addr().String()},
+		{"\nlog:", fmt.Sprintf("\nadmin: { http: %q }\nlog:", busy.Addr()), "admin.http"},
+		{"\nlog:", "\ntrusted: [{ file: missing.lst }]\nlog:", "cannot be read"},
+		{"\nlog:", "\nlgo:", "key is unknown"},
+		{"\nlog:", "\nlog: [", "not valid YAML"},
+	} {
+		lbd.Process.Signal(syscall.SIGTERM)
+		s.until("lbd has ended", func() bool { return lbd.Process.Signal(syscall.Signal(0)) != nil })
+		s.configure("")
+		s.replaceInFile(c.old, c.new)
+		lbd = s.start()
+		s.awaitStatus("", http.StatusOK)
+		status, err := admin.Dial(s.socket()).Status(t.Context())
+		if err != nil || !strings.Contains(fmt.Sprint(status.Problems), c.says) || s.generation() != "1@test" {
+			t.Errorf("%q: generation %s has the problems %v; error %v", c.new, s.generation(), status.Problems, err)
+		}
+	}
+}
