@@ -163,7 +163,7 @@ const recordFirstView = `new MutationObserver((_, observer) => {
 	observer.disconnect();
 	const text = (id) => document.getElementById(id).innerText, [times, rates] = charts.requests.u.data;
 	const numbers = Object.fromEntries([...document.querySelectorAll("#numbers div")].map((d) => [...d.children].map((e) => e.textContent)));
-	const view = { numbers, hosts: text("hosts"), routes: text("route-traffic-table"), backends: text("backends"), times, rates };
+	const view = { numbers, hosts: text("hosts"), routes: text("routes-table"), backends: text("backends"), times, rates };
 	setTimeout(() => {
 		const c = document.querySelector("#chart-requests canvas"), pixels = c.getContext("2d").getImageData(0, 0, c.width, c.height).data;
 		view.drawn = pixels.some((red, i) => i % 4 === 0 && pixels[i + 3] > 200 && pixels[i + 2] - red > 100); // blue
@@ -206,13 +206,13 @@ func TestTheFirstViewOfTheDashboardHasRatesAndHistory(t *testing.T) {
 	if len(v.Rates) < 2 || slices.Max(v.Rates) == 0 || !v.Drawn {
 		t.Fatalf("the graph has the rates %v; drawn: %v", v.Rates, v.Drawn)
 	}
-	const rate, errors, none, latency = `\t[1-9][\d.]*`, `\t[1-9][\d.]*`, `\t0`, `\t[\d.]+ (µs|ms|s)`
+	const rate, errors, none, latency = `\t[1-9][\d.]*\t[\d.]+\t0\t0`, `\t[1-9][\d.]*`, `\t0`, `\t[\d.]+ (µs|ms|s)`
 	for row, text := range map[string]string{
-		`shop\.example` + rate + errors + latency:                    v.Hosts,
-		`host shop\.example, path /broken` + rate + errors + latency: v.Routes,
-		`everything` + rate + none + latency:                         v.Routes,
-		`\tup\tthe pool has no health check`:                         v.Backends,
-		`^2 of 2$`:                                                   v.Numbers["Backends up"],
+		`shop\.example` + rate + errors + latency:                                    v.Hosts,
+		`host shop\.example, path /broken\trespond 503\t-` + rate + errors + latency: v.Routes,
+		`everything\tpool app\t2 of 2` + rate + none + latency:                       v.Routes,
+		`\tup\tthe pool has no health check`:                                         v.Backends,
+		`^2 of 2$`:                                                                   v.Numbers["Backends up"],
 	} {
 		if !regexp.MustCompile(row).MatchString(text) {
 			t.Errorf("no %s in:\n%s", row, text)

@@ -267,16 +267,18 @@ func (d *daemon) awaitParts() {
 
 // runAdmin serves the admin API on its addresses.
 func (d *daemon) runAdmin(ctx context.Context) {
-	served := handler.New(d.withStore(handler.Parts{
+	parts := d.withStore(handler.Parts{
 		Node: d.node, Workers: d.supervisor, Certificates: d.acme, Keys: d.keyring(), Packets: d.capturer(), Lookups: d.watchVIPs(ctx),
 		Reload: d.reload, Upgrade: d.upgrade, RequestExit: d.requestExit, Now: wallClock, Timeline: d.runTimeline(ctx),
 		Problems: d.handover.problems(), UpgradeAwaits: d.upgradeAwaits,
-	}))
+	})
+	served := handler.New(parts)
 	o := admin.Options{Log: d.log, Audit: d.audit}
 	if d.cluster != nil {
 		o.Cluster = d.cluster
 		d.cluster.Handle(admin.RelayTopic, admin.Relay(ctx, served, o))
 	}
+	d.work.Go(func() { handler.RecordProblems(ctx, parts, o) })
 	d.run("admin socket", func() error { return admin.Serve(ctx, d.socket, served, o) })
 	if d.readOnly != nil {
 		d.run("admin.read_only_socket", func() error { return admin.ServeReadOnly(ctx, d.readOnly, served, o) })

@@ -669,13 +669,11 @@ func TestMalformedRequestsOfAllWorkersAreShown(t *testing.T) {
 		io.Copy(io.Discard, c)
 		c.Close()
 	}
-	all, err := admin.Dial(s.socket()).Rejected(t.Context())
-	if err != nil || len(all) != 8 {
+	all, err := admin.Dial(s.socket()).FailedRequests(t.Context())
+	if err != nil || len(all) != 1 {
 		t.Fatalf("got %d, %v", len(all), err)
 	}
-	for i, r := range all {
-		if r.Listener != "web" || r.Status != 400 || r.Head.String() != `"GET /x HTTP/1.1\r\nHost: a\r\nHost: b\r\n\r\n"` || i > 0 && r.Time.After(all[i-1].Time) {
-			t.Errorf("got %+v", r)
-		}
+	if r := all[0]; r.Count != 8 || r.Listener != "web" || r.Status != 400 || r.Head.String() != `"GET /x HTTP/1.1\r\nHost: a\r\nHost: b\r\n\r\n"` {
+		t.Errorf("got %#v", r)
 	}
 }

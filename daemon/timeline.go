@@ -8,11 +8,12 @@ import (
 	"github.com/cirque-lb/lb/internal/stats"
 )
 
-// runTimeline records the rates for the dashboard from the time at which the node serves.
+// runTimeline records the traffic for the dashboard and the status, from the time at which the node serves.
 func (d *daemon) runTimeline(ctx context.Context) *handler.Timeline {
 	o := handler.TimelineOptions{
 		Workers: d.supervisor, Packets: func() []stats.Sample { return nil },
-		File: filepath.Join(d.config.Node.RunDir, "timeline.json"), Now: wallClock, Log: d.log,
+		File: filepath.Join(d.config.Node.RunDir, "timeline.json"), HistoryFile: filepath.Join(d.config.Node.RunDir, "traffic.json"),
+		Now: wallClock, Log: d.log,
 	}
 	if d.datapath != nil {
 		o.Packets = d.datapath.PacketSamples
@@ -21,6 +22,7 @@ func (d *daemon) runTimeline(ctx context.Context) *handler.Timeline {
 	d.work.Go(func() {
 		select {
 		case <-d.node.Serving():
+			d.work.Go(func() { r.RecordChanges(ctx, d.node) })
 			r.Run(ctx)
 		case <-ctx.Done():
 		}

@@ -31,7 +31,7 @@ func (s *site) serveWith(settings string, handle http.HandlerFunc) (backend stri
 func (s *site) problemTexts() (texts []string) {
 	status, _ := admin.Dial(s.socket()).Status(s.t.Context())
 	for _, p := range status.Problems {
-		texts = append(texts, p.Subject+" "+p.Text+": "+p.Do)
+		texts = append(texts, p.Subject+" "+p.Text+"; "+strings.Join(p.Related, "; ")+": "+p.Do)
 	}
 	return texts
 }
@@ -67,8 +67,7 @@ func TestStatusAndMetricsNameABackendThatPassesItsCheckAndFailsRequests(t *testi
 	}
 	s.until("the status names route, backend and reason", func() bool {
 		s.request("a", "")
-		return s.hasProblem("route shop has errors", "status 502 at sick/"+backend, "lbctl why backend sick/"+backend) &&
-			s.hasProblem("backend sick/"+backend, "upstream_status")
+		return s.hasProblem("route shop has errors", "status 502 at sick/"+backend, "lbctl why route shop", "backend sick/"+backend, "upstream_status")
 	})
 	page, labels := s.metricsPage(), fmt.Sprintf(`{backend=%q,pool="sick"`, backend)
 	for _, want := range []string{`lbd_problem{subject="route shop"} 1`, "lbd_backend_requests_total" + labels,
@@ -77,6 +76,34 @@ func TestStatusAndMetricsNameABackendThatPassesItsCheckAndFailsRequests(t *testi
 			t.Errorf("the metrics lack %s", want)
 		}
 	}
+}
+
+func TestStatusAndEventsNameTheEditAfterWhichARouteLostItsRequests(t *testing.T) {
+	t.Parallel()
+	s := newSite(t)
+	s.replaceInFile("  - pool: app", "  - { name: shop, match: { host: [shop.example, 127.0.0.1] }, pool: app }")
+	s.start()
+	edit := func(from, to, event string) {
+		s.replaceInFile(from, to)
+		if err := s.order("POST", "/v1/config/reload", ""); err != nil {
+			t.Fatal(err)
+		}
+		s.until("the route has the event "+event, func() bool {
+			s.request("shop.example", "")
+			return slices.Contains(s.eventKinds("route shop"), event)
+		})
+	}
+	for range 50 {
+		s.request("shop.example", "")
+	}
+	edit("shop.example", "shop.exmaple", "problem.start")
+	if !s.hasProblem("route shop has lost its requests", "no_route", "after generation 2@") {
+		t.Errorf("the problems are %q", s.problemTexts())
+	}
+	if all, err := admin.Dial(s.socket()).FailedRequests(t.Context()); err != nil || len(all) != 1 || all[0].Host != "shop.example" {
+		t.Errorf("the failed requests are %#v, %v", all, err)
+	}
+	edit("shop.exmaple", "shop.example", "problem.end")
 }
 
 func TestStatusNamesAFullQueue(t *testing.T) {
@@ -90,7 +117,7 @@ func TestStatusNamesAFullQueue(t *testing.T) {
 			clients.Go(func() { s.request("a", "") })
 		}
 		clients.Wait()
-		return s.hasProblem("pool sick has a full queue") && s.hasProblem("route shop", "status 503 (overload)")
+		return s.hasProblem("pool sick has a full queue", "route shop", "status 503 (overload)")
 	})
 }
 

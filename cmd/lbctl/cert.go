@@ -7,8 +7,9 @@ import (
 	"strings"
 	"time"
 
-	"github.com/cirque-lb/lb/internal/admin"
 	"github.com/spf13/cobra"
+
+	"github.com/cirque-lb/lb/internal/admin"
 
 	"github.com/cirque-lb/lb/internal/api"
 )
@@ -41,7 +42,11 @@ func certTable(all []api.Certificate) *table {
 		if x.Default {
 			byDefault = "yes"
 		}
-		t.add(x.File, user, someOf(x.Names), x.NotAfter.UTC().Format(time.DateOnly), left(x.NotAfter.Sub(now())), x.File, renewalText(x.Renewal), byDefault, x.Key, x.Subject, x.Issuer, x.Serial, x.NotBefore.UTC().Format(time.DateOnly))
+		expires, remaining := x.NotAfter.UTC().Format(time.DateOnly), left(x.NotAfter.Sub(now()))
+		if x.IsPlaceholder() {
+			expires, remaining = "", "not issued"
+		}
+		t.add(x.File, user, someOf(x.Names), expires, remaining, x.File, renewalText(x.Renewal), byDefault, x.Key, x.Subject, x.Issuer, x.Serial, x.NotBefore.UTC().Format(time.DateOnly))
 	}
 	return withColumn(t, 4, "ONLY ON", all, func(x api.Certificate) string { return someOf(x.Nodes) })
 }

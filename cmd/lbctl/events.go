@@ -3,18 +3,23 @@ package main
 import (
 	"encoding/json"
 	"fmt"
+	"slices"
 	"time"
 
-	"github.com/cirque-lb/lb"
 	"github.com/spf13/cobra"
+
+	"github.com/cirque-lb/lb"
+	"github.com/cirque-lb/lb/internal/api"
 )
 
 func (c *ctl) events() *cobra.Command {
-	var watch bool
+	var watch, all bool
 	var last int
-	cmd := &cobra.Command{Use: "events", Short: "List events, such as ejections, drains and reloads, with their reasons", Args: cobra.NoArgs}
+	cmd := &cobra.Command{Use: "events", Short: "List events, such as problems, ejections, drains and reloads, with their reasons", Args: cobra.NoArgs}
 	cmd.Flags().BoolVarP(&watch, "watch", "w", false, "print the new events of this node until interrupted")
 	cmd.Flags().IntVarP(&last, "last", "n", 50, "number of past events to print")
+	cmd.Flags().BoolVar(&all, "all", false, "include the epochs, which follow each change of the cluster's members")
+	isHidden := func(e lb.Event) bool { return !all && api.IsRoutine(e) }
 	cmd.RunE = func(cmd *cobra.Command, _ []string) error {
 		ctx, cancel := withTimeout(cmd)
 		defer cancel()
@@ -30,6 +35,7 @@ func (c *ctl) events() *cobra.Command {
 		if len(list) > 0 {
 			after = list[len(list)-1].Seq
 		}
+		list = slices.DeleteFunc(list, isHidden)
 		list = list[max(0, len(list)-max(last, 0)):]
 		if !watch {
 			return c.show(list, eventTable(list))
@@ -39,7 +45,12 @@ func (c *ctl) events() *cobra.Command {
 				return err
 			}
 		}
-		return untilInterrupted(cmd, c.client().Watch(cmd.Context(), after, func(e lb.Event) error { return c.printEvent(e) }))
+		return untilInterrupted(cmd, c.client().Watch(cmd.Context(), after, func(e lb.Event) error {
+			if isHidden(e) {
+				return nil
+			}
+			return c.printEvent(e)
+		}))
 	}
 	c.coverCluster(cmd).MarkFlagsMutuallyExclusive("watch", "node")
 	return cmd

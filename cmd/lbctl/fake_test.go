@@ -19,6 +19,7 @@ import (
 	"github.com/cirque-lb/lb/internal/state"
 	"github.com/cirque-lb/lb/internal/stats"
 	"github.com/cirque-lb/lb/internal/steering"
+	"github.com/cirque-lb/lb/internal/verdict"
 )
 
 // fakeNode is a Control with the responses that a script sets.
@@ -48,7 +49,7 @@ func newFakeNode(owner string) *fakeNode {
 		Fastpath:    admin.Fastpath{Wanted: "auto", Mode: "native", Interfaces: map[string]string{"eth0": "native"}, Epoch: "7@edge-2", View: 0xbeef},
 		Connections: 12, Requests: 3,
 		Listeners: []admin.Listener{{Name: "web", Bind: "192.0.2.10:80", Protocol: "http", Scope: "vip", Slots: 4, Live: 4, Connections: 12, Requests: 48123, Congestion: "bbr"}},
-		Routes:    []admin.Route{{Index: 1, Line: 8, Match: "host shop.example, path /api/", Filters: []string{"headers"}, Target: "pool app"}},
+		Routes:    []admin.Route{{Index: 1, Label: "shop", Line: 8, Match: "host shop.example, path /api/", Filters: []string{"headers"}, Target: "pool app"}},
 		Pools:     []admin.Pool{{Name: "app", Protocol: "http1", Balance: "least_request", Check: "http /healthz every 2s", Backends: 2, Usable: 2, Active: 3}},
 		Canaries:  []api.Canary{},
 		Services:  []admin.Service{{Name: "dns", Bind: "192.0.2.10:53", Protocol: "udp", Forward: "ipip", Pool: "app", Backends: 2, Usable: 2, Packets: 12, Bytes: 1200, Members: []admin.ServiceBackend{{Address: "10.0.1.1:53", Share: 0.5, Packets: 12, Bytes: 1200}}}},
@@ -341,8 +342,12 @@ func (n *fakeNode) Ban(_ context.Context, b api.BanCommand, _ api.ChangeOptions)
 	return api.BanResult{Network: network, Nodes: []api.NodeResult{{Node: "edge-1", State: api.BanDone}}}, err
 }
 
-func (n *fakeNode) Rejected(context.Context) ([]stats.Rejection, error) {
-	return []stats.Rejection{{Time: long, Listener: "web", Client: netip.MustParseAddrPort("198.51.100.7:40000"), Version: "HTTP/1.1", Status: 400, Reason: "bad_framing", Error: "Content-Length twice",
+func (n *fakeNode) RecentTraffic(context.Context) (*verdict.Report, error) {
+	return new(verdict.Report), nil
+}
+
+func (n *fakeNode) FailedRequests(context.Context) ([]stats.FailedRequest, error) {
+	return []stats.FailedRequest{{Time: long, Listener: "web", Client: netip.MustParseAddrPort("198.51.100.7:40000"), Count: 1, Cause: stats.Cause{Status: 400, Reason: "bad_framing"}, Error: "Content-Length twice",
 		Head: stats.Excerpt("POST /x HTTP/1.1\r\nHost: a\r\nContent-Length: 2\r\nContent-Length: 3\r\n\r\n")}}, nil
 }
 

@@ -3,19 +3,17 @@ package main
 import (
 	"context"
 	"fmt"
-	"slices"
 
 	"github.com/spf13/cobra"
 
 	"github.com/cirque-lb/lb/internal/admin"
 	"github.com/cirque-lb/lb/internal/api"
-	"github.com/cirque-lb/lb/internal/stats"
 )
 
 func (c *ctl) listener() *cobra.Command {
-	return noun("listener", "List, drain and inspect listeners",
+	return noun("listener", "List and drain listeners",
 		list(c, "List listeners with their traffic", func(s admin.Status) (any, *table) { return s.Listeners, listenerTable(s.Listeners) }),
-		c.drain(c.listenerDrains()), c.undrain(c.listenerDrains()), c.rejected())
+		c.drain(c.listenerDrains()), c.undrain(c.listenerDrains()))
 }
 
 func (c *ctl) listenerDrains() drainable {
@@ -47,42 +45,6 @@ reports why that is not possible.`,
 			return openConnections(0), true, err
 		},
 	}
-}
-
-func (c *ctl) rejected() *cobra.Command {
-	return c.coverCluster(&cobra.Command{Use: "rejected [LISTENER]", Short: "List the last failed TLS handshakes and malformed requests, with client and cause", Args: cobra.MaximumNArgs(1),
-		RunE: func(cmd *cobra.Command, args []string) error {
-			ctx, cancel := withTimeout(cmd)
-			defer cancel()
-			all, err := c.view().Rejected(ctx)
-			if err != nil {
-				return err
-			}
-			if len(args) > 0 {
-				all = slices.DeleteFunc(all, func(r stats.Rejection) bool { return r.Listener != args[0] })
-			}
-			return c.show(all, rejectedTable(all))
-		}})
-}
-
-// maxShownHead is the number of characters of a request that a table shows.
-const maxShownHead = 60
-
-func rejectedTable(all []stats.Rejection) *table {
-	t := &table{narrow: 7, heads: []string{"TIME", "LISTENER", "CLIENT", "STATUS", "REASON", "ERROR", "START", "FULL START"}}
-	for _, r := range all {
-		start := r.Head.String()
-		if len(start) > maxShownHead {
-			start = start[:maxShownHead] + "..."
-		}
-		if r.Cause != "" {
-			t.add(r.Client.String(), stamp(r.Time), r.Listener, r.Client, "", r.Cause, r.Error, "", "")
-			continue
-		}
-		t.add(r.Client.String(), stamp(r.Time), r.Listener, r.Client, r.Status, r.Reason, r.Error, start, r.Head)
-	}
-	withColumn(t, 3, "SERVER NAME", all, func(r stats.Rejection) string { return r.ServerName })
-	return withColumn(t, 1, "NODE", all, func(r stats.Rejection) string { return r.Node })
 }
 
 // list returns the command "list" for one part of the status.

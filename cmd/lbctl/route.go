@@ -4,9 +4,10 @@ import (
 	"fmt"
 	"strings"
 
+	"github.com/spf13/cobra"
+
 	"github.com/cirque-lb/lb/internal/admin"
 	"github.com/cirque-lb/lb/internal/config"
-	"github.com/spf13/cobra"
 )
 
 func (c *ctl) route() *cobra.Command {
@@ -15,9 +16,10 @@ func (c *ctl) route() *cobra.Command {
 }
 
 func routeTable(all []admin.Route) *table {
-	t := &table{heads: []string{"ROUTE", "LINE", "MATCH", "FILTERS", "TO"}}
+	t := &table{narrow: 5, heads: []string{"ROUTE", "LINE", "MATCH", "FILTERS", "TO", "2XX", "3XX", "4XX", "5XX"}}
 	for _, r := range all {
-		t.add(fmt.Sprint(r.Index), r.Index, config.LineIn(r.File, r.Line), r.Match, strings.Join(r.Filters, ","), r.Target)
+		t.add(fmt.Sprint(r.Index), r.Index, config.LineIn(r.File, r.Line), r.Match, strings.Join(r.Filters, ","), r.Target,
+			whole(r.Classes["2xx"]), whole(r.Classes["3xx"]), whole(r.Classes["4xx"]), whole(r.Classes["5xx"]))
 	}
 	return withColumn(t, 1, "NAME", all, func(r admin.Route) string { return r.Name })
 }

@@ -26,7 +26,7 @@ pools, and the state of the nodes. Problems come last, each with its fix. The ex
 code is 8 if there is a problem that an operator can fix.
 
 In a cluster, the counters are the sums of all nodes, and a problem names the nodes
-that have it.`,
+that have it. Further symptoms of the same fault follow it, after "also".`,
 		Args: cobra.NoArgs,
 	}
 	cmd.Flags().BoolVarP(&watch, "watch", "w", false, "refresh every second until interrupted")
@@ -140,8 +140,11 @@ func writeVerdict(w io.Writer, s admin.Status) error {
 	}
 	for _, p := range s.Problems {
 		fmt.Fprintf(w, "problem%s: %s %s\n", onNode(words.SomeOf(p.Nodes)), cell(p.Subject), cell(p.Text))
+		for _, symptom := range p.Related {
+			fmt.Fprintf(w, "         also: %s\n", cell(symptom))
+		}
 		if p.Do != "" {
-			fmt.Fprintf(w, "         %s\n", p.Do)
+			fmt.Fprintf(w, "         %s\n", cell(p.Do))
 		}
 	}
 	if s.Degraded() {

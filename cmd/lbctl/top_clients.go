@@ -17,7 +17,7 @@ func (c *ctl) topClients() *cobra.Command {
 minutes: IPv4 addresses and IPv6 /64, then IPv4 /24 and IPv6 /48. Behind a trusted
 proxy, the client is the address that the proxy reports.
 
-Errors are responses with a status from 400. A request counts at its end, and a
+--by errors sorts by the column 4XX+5XX. A request counts at its end, and a
 connection of a TCP listener is one request. L4 services do not count. The workers
 count in fixed memory, so among many clients the numbers are lower bounds.`,
 	}
@@ -47,7 +47,7 @@ count in fixed memory, so among many clients the numbers are lower bounds.`,
 }
 
 func clientTable(head string, all []stats.ClientLoad) *table {
-	t := &table{heads: []string{head, "REQUESTS", "ERRORS", "BYTES"}}
+	t := &table{heads: []string{head, "REQUESTS", "4XX+5XX", "BYTES"}}
 	for _, l := range all {
 		name := l.Network.String()
 		if l.Network.IsSingleIP() {

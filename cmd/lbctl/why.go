@@ -16,15 +16,12 @@ import (
 	"github.com/cirque-lb/lb/internal/words"
 )
 
-func (c *ctl) why() *cobra.Command {
-	return noun("why", "Explain the state of a backend", c.whyBackend())
-}
-
 func (c *ctl) whyBackend() *cobra.Command {
 	return c.coverCluster(&cobra.Command{
 		Use: "backend POOL/ADDRESS", Short: "Explain why a backend gets requests or not", Args: cobra.ExactArgs(1), ValidArgsFunction: c.completeBackend,
 		Long: `Explain why a backend gets requests or not: its source, the results and durations
-of its last health checks, ejections, events, and the commands of operators.`,
+of its last health checks, its last failed requests with their errors, ejections,
+events, and the commands of operators.`,
 		RunE: func(cmd *cobra.Command, args []string) error {
 			ctx, cancel := withTimeout(cmd)
 			defer cancel()
@@ -32,15 +29,16 @@ of its last health checks, ejections, events, and the commands of operators.`,
 			if err != nil {
 				return err
 			}
+			s.Failed = c.failuresAt(ctx, s.Backend.ID)
 			if c.format != "table" && c.format != "wide" {
 				return c.show(s, &table{names: []string{s.Verdict}})
 			}
-			return writeStory(c.out, s)
+			return writeStory(c.out, s, c.format == "wide")
 		},
 	})
 }
 
-func writeStory(w io.Writer, s admin.BackendExplanation) error {
+func writeStory(w io.Writer, s admin.BackendExplanation, wide bool) error {
 	b := s.Backend
 	fmt.Fprintf(w, "%s  %s  weight %s  %d in progress  %s\n", b.ID, b.State, weight(b), b.Active, words.Plural(b.Connections, "connection"))
 	fmt.Fprintln(w, cell(s.Verdict))
@@ -54,11 +52,12 @@ func writeStory(w io.Writer, s admin.BackendExplanation) error {
 		title string
 		table *table
 	}{
+		{"FAILED REQUESTS", failureTable(s.Failed)},
 		{"LAST CHECKS", checkTable(s.Checks)},
 		{"EVENTS", explanationEvents(s.Events)},
 		{"OPERATORS", actTable(s.Audit)},
 	} {
-		if err := part.table.writeTitled(w, part.title, true); err != nil {
+		if err := part.table.writeTitled(w, part.title, wide); err != nil {
 			return err
 		}
 	}

@@ -27,6 +27,7 @@ import (
 
 	"github.com/cirque-lb/lb"
 	"github.com/cirque-lb/lb/internal/config"
+	"github.com/cirque-lb/lb/internal/verdict"
 
 	"github.com/cirque-lb/lb/internal/api"
 	"github.com/cirque-lb/lb/internal/state"
@@ -151,8 +152,12 @@ func (f *fake) Ban(context.Context, api.BanCommand, api.ChangeOptions) (api.BanR
 	return api.BanResult{Nodes: []api.NodeResult{}}, nil
 }
 
-func (f *fake) Rejected(context.Context) ([]stats.Rejection, error) {
-	return []stats.Rejection{{Listener: "web", Status: 400}}, f.heard()
+func (f *fake) RecentTraffic(context.Context) (*verdict.Report, error) {
+	return new(verdict.Report), nil
+}
+
+func (f *fake) FailedRequests(context.Context) ([]stats.FailedRequest, error) {
+	return []stats.FailedRequest{{Listener: "web", Cause: stats.Cause{Status: 400}}}, f.heard()
 }
 
 func (f *fake) Points(int) ([]Point, int) { return nil, 0 }
@@ -332,7 +337,7 @@ func TestEveryCallReachesTheNodeAndComesBack(t *testing.T) {
 	}
 	f.calls = nil
 	for name, err := range map[string]error{
-		"history": second(c.History(ctx)), "traffic": second(c.Traffic(ctx)), "certificates": second(c.Certificates(ctx)), "refused": second(c.Rejected(ctx)), "crashes": second(c.Crashes(ctx)),
+		"history": second(c.History(ctx)), "traffic": second(c.Traffic(ctx)), "certificates": second(c.Certificates(ctx)), "refused": second(c.FailedRequests(ctx)), "crashes": second(c.Crashes(ctx)),
 		"openapi": second(c.OpenAPI(ctx)),
 		"confirm": second(c.Confirm(ctx, api.ChangeOptions{})), "adopt": second(c.Adopt(ctx, api.ChangeOptions{})), "reload": second(c.Reload(ctx, api.ChangeOptions{})),
 		"release true": second(c.Release(ctx, ReleaseRequest{Discard: true}, api.ChangeOptions{})), "rollback 1@edge-1": second(c.Rollback(ctx, RollbackRequest{Generation: "1@edge-1"}, api.ChangeOptions{})),

@@ -106,9 +106,9 @@ func (c *Client) Crashes(ctx context.Context) (all []stats.Crash, err error) {
 	return all, c.get(ctx, "/v1/crashes", &all)
 }
 
-// Rejected lists the last malformed requests and failed handshakes, newest first.
-func (c *Client) Rejected(ctx context.Context) (all []stats.Rejection, err error) {
-	return all, c.get(ctx, "/v1/rejected", &all)
+// FailedRequests lists the last failed requests, newest first.
+func (c *Client) FailedRequests(ctx context.Context) (all []stats.FailedRequest, err error) {
+	return all, c.get(ctx, "/v1/failures", &all)
 }
 
 // Clients returns the heaviest addresses and networks of the last minutes.

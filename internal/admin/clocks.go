@@ -19,6 +19,14 @@ type clockOffset struct {
 	least, most time.Duration
 }
 
+// correction returns what to add to a time from that node, so that it is comparable with the times of this node.
+func (c clockOffset) correction() time.Duration {
+	if c.least <= clockTolerance && c.most >= -clockTolerance {
+		return 0
+	}
+	return -(c.least + c.most) / 2
+}
+
 // clockProblems names the nodes whose clocks differ from the median one, which may include this node.
 func clockProblems(self string, others []clockOffset) (problems []api.Problem) {
 	all := slices.DeleteFunc(append([]clockOffset{{node: self}}, others...), func(c clockOffset) bool { return c.node == "" })

@@ -15,6 +15,7 @@ import (
 	"time"
 
 	"github.com/cirque-lb/lb/internal/api"
+	"github.com/cirque-lb/lb/internal/verdict"
 )
 
 // The dashboard is one page with all its files, so it works without internet access.
@@ -24,7 +25,7 @@ import (
 var dashboardFiles embed.FS
 
 // PointStep is the time between two points. All nodes take theirs at its multiples.
-const PointStep = 5 * time.Second
+const PointStep = verdict.Step
 
 // Paths that only other nodes request, for their dashboards.
 const (
@@ -34,9 +35,10 @@ const (
 )
 
 const (
-	refreshEvery = time.Second
-	firstEvents  = 100 // events that a page gets at its start
-	shownRoutes  = 200 // of the routing table
+	refreshEvery      = time.Second
+	firstEvents       = 100 // events that a page gets at its start
+	shownRoutes       = 200 // of the routing table
+	shownCertificates = 100
 )
 
 // policy lets the page load files of this address only. Text of a request or a
@@ -46,11 +48,13 @@ const policy = "default-src 'none'; script-src 'self'; style-src 'self'; img-src
 
 // DashboardState is the data that the dashboard receives every second.
 type DashboardState struct {
-	Status   Status    `json:"status"`
-	Backends []Backend `json:"backends"`
+	evidence
+	Certificates []api.Certificate `json:"certificates"` // those that expire first
+	Backends     []Backend         `json:"backends"`
 	Counters
 
-	MoreRoutes int `json:"more_routes"` // that Status omits
+	MoreRoutes       int `json:"more_routes"` // that Status omits
+	MoreCertificates int `json:"more_certificates"`
 }
 
 // Counters has the cumulative counters from which the dashboard computes current rates.
@@ -64,6 +68,8 @@ type Point struct {
 	Time     int64              `json:"time"`                // Unix time in milliseconds
 	Requests map[string]float32 `json:"requests,omitempty"`  // per second, by listener
 	Errors   map[string]float32 `json:"errors,omitempty"`    // likewise
+	Classes  map[string]float32 `json:"classes,omitempty"`   // requests per second, by status class
+	Change   string             `json:"change,omitempty"`    // the last change in these seconds
 	Packets  map[string]float32 `json:"packets,omitempty"`   // per second, by XDP verdict
 	Latency  []float32          `json:"latency,omitempty"`   // p50, p90 and p99 in seconds; nil: no requests
 	HitRatio *float32           `json:"hit_ratio,omitempty"` // 0 to 1; nil: no requests on routes with a cache
@@ -85,11 +91,18 @@ func (a *endpointServer) dashboardEndpoints() []endpoint {
 }
 
 func (a *endpointServer) ownState(ctx context.Context) (now DashboardState, err error) {
-	if now.Status, err = a.control.Status(ctx); err != nil {
+	if now.evidence, err = a.ownEvidence(ctx); err != nil {
 		return now, err
 	}
 	if n := len(now.Status.Routes); n > shownRoutes {
 		now.Status.Routes, now.MoreRoutes = now.Status.Routes[:shownRoutes], n-shownRoutes
+	}
+	if now.Certificates, err = a.control.Certificates(ctx); err != nil {
+		return now, err
+	}
+	slices.SortStableFunc(now.Certificates, func(a, b api.Certificate) int { return validUntil(a).Compare(validUntil(b)) })
+	if n := len(now.Certificates); n > shownCertificates {
+		now.Certificates, now.MoreCertificates = now.Certificates[:shownCertificates], n-shownCertificates
 	}
 	if now.Backends, err = a.control.Backends(ctx); err != nil {
 		return now, err
@@ -99,6 +112,13 @@ func (a *endpointServer) ownState(ctx context.Context) (now DashboardState, err 
 	}
 	now.Cache, err = a.control.Cache(ctx)
 	return now, err
+}
+
+func validUntil(c api.Certificate) time.Time {
+	if c.IsPlaceholder() {
+		return time.Time{}
+	}
+	return c.NotAfter
 }
 
 func (a *endpointServer) ownEarlier(context.Context) (Counters, error) {
@@ -170,6 +190,7 @@ func (a *endpointServer) streamDashboard(w http.ResponseWriter, r *http.Request,
 			send(w, "points", a.clusterPoints(r.Context(), points))
 		}
 		list, more := a.control.Events(after)
+		list = slices.DeleteFunc(slices.Clone(list), api.IsRoutine)
 		if after == 0 && len(list) > firstEvents {
 			list = list[len(list)-firstEvents:]
 		}

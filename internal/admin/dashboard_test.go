@@ -57,7 +57,7 @@ func (b busy) Status(context.Context) (Status, error) {
 			{Name: "tls", Bind: "192.0.2.10:443", Protocol: "https", Scope: "vip", Slots: 4, Live: 3, Connections: 404}},
 		Services: []Service{{Name: "dns", Bind: "192.0.2.10:53", Protocol: "udp", Forward: "ipip", Pool: "dns", Backends: 2, Usable: 2}},
 		Routes: []Route{{Index: 1, Match: "host shop.example, *.shop.example; path /api/", Filters: []string{"rate_limit", "headers"}, Target: "pool shop"},
-			{Index: 2, Match: "host " + hostile, Target: "split shop:90 canary:10"}, {Index: 3, Match: "everything", Target: "pool shop"}},
+			{Index: 2, Label: "host " + hostile, Match: "host " + hostile, Target: "split shop:90 canary:10"}, {Index: 3, Label: "everything", Match: "everything", Target: "pool shop"}},
 		Pools: []Pool{{Name: "shop", Balance: "least_request", Check: "http /healthz every 2s", Backends: 3, Usable: 2}},
 		Workers: []api.Worker{{Name: "3.0", PID: 4711, State: "ready", Slots: []int{0, 1}, Version: "1.4.0", Since: long},
 			{Name: "3.1", PID: 4712, State: "ready", Slots: []int{2, 3}, Version: "1.4.0", Since: long, Restarts: 1, Detail: "killed by signal 9"}},
@@ -91,7 +91,8 @@ func (b busy) Traffic(context.Context) (Traffic, error) {
 		for _, x := range []struct{ le, share float64 }{{0.001, 0.3}, {0.002, 0.5}, {0.005, 0.9}, {0.01, 0.98}, {0.1, 1}} {
 			l.Buckets = append(l.Buckets, stats.Bucket{Le: x.le, N: uint64(n * x.share)})
 		}
-		return TrafficCounters{Name: name, Requests: n, Errors: n / 500, BytesIn: n * 300, BytesOut: n * 4000, Cacheable: n / 2, Cached: n * 0.4, Latency: l}
+		return TrafficCounters{Name: name, Requests: n, Errors: n / 500, BytesIn: n * 300, BytesOut: n * 4000, Cacheable: n / 2, Cached: n * 0.4, Latency: l,
+			Classes: map[string]float64{"2xx": n * 0.9, "4xx": n * 0.098, "5xx": n / 500}}
 	}
 	return Traffic{Time: time.Now(), Node: "edge-1", State: "serving",
 		Listeners: []TrafficCounters{flow("web", 8000), flow("tls", 3000)},
@@ -109,9 +110,21 @@ func (b busy) Points(after int) (points []Point, last int) {
 		points = append(points, Point{Time: b.began.Add(time.Duration(i-120) * 5 * time.Second).UnixMilli(),
 			Requests: map[string]float32{"web": 8000 * wave, "tls": 3000, hostile: 10}, Errors: map[string]float32{"web": 16 * wave},
 			Packets: map[string]float32{"pass": 90000 * wave, "drop": 20}, Latency: []float32{.002, .005, .05 * wave},
-			HitRatio: new(float32(.8))})
+			HitRatio: new(float32(.8)), Classes: map[string]float32{"2xx": 9000 * wave, "4xx": 700}})
+		if i == 60 {
+			points[len(points)-1].Change = "generation 42@edge-1 " + hostile
+		}
 	}
 	return points, 120
+}
+
+func (b busy) Certificates(context.Context) ([]api.Certificate, error) {
+	day := func(n time.Duration) time.Time { return b.began.Add(n * 24 * time.Hour) }
+	return []api.Certificate{
+		{Listener: "tls", Serial: "1", Names: []string{"shop.example"}, Issuer: "CN=R11", NotBefore: day(-30), NotAfter: day(60)},
+		{Listener: "tls", Serial: "2", Names: []string{"old.example"}, Issuer: hostile, NotBefore: day(-91), NotAfter: day(-1)},
+		{Listener: "tls", Serial: "3", Names: []string{"new.example"}, NotAfter: day(364), Renewal: &api.Renewal{Error: "NXDOMAIN"}},
+	}, nil
 }
 
 // Cache returns the counters of a cache with a hit ratio of 80 %.
@@ -271,18 +284,19 @@ func TestTheDashboardAnswersTheFiveQuestionsAndRunsNoName(t *testing.T) {
 	defer s.Close()
 	defer s.CloseClientConnections()
 	b.Must("/url", map[string]any{"url": s.URL + "/"}, nil)
-	b.Until("graphs are drawn", "document.querySelectorAll('#charts canvas').length === 5 && recent.length >= 3")
+	b.Until("graphs are drawn", "document.querySelectorAll('#charts canvas').length === 6 && recent.length >= 3")
 	for table, want := range map[string][]string{
-		"exposed":  {"web", "192.0.2.10:443", "3 of 4", "dns"},
-		"numbers":  {"Cache hits\n80 %"},
-		"traffic":  {"web", "tls", "hit ratio80", "tls3000"},
-		"routes":   {"pool shop", "split shop:90", "2 of 3", "requests without a route"},
-		"hosts":    {"*.shop.example", "hosts that no route names"},
-		"backends": {"shop/10.0.1.2:8080", "down", "status 503", "drained by an operator", "standby"},
-		"cache":    {"shop", "80 %", "100.7 MB of 260.0 MB", "set_cookie"},
-		"nodes":    {"edge-2", "in sync", "out of sync", "dead", "Store: quorum", "edge-1 leader", "voter down"},
-		"events":   {"epoch.created", "backend.down"},
-		"problems": {"1 of 3 backends is down", "lbctl why"},
+		"exposed":      {"web", "192.0.2.10:443", "3 of 4", "dns"},
+		"numbers":      {"Cache hits\n80 %"},
+		"traffic":      {"web", "tls", "hit ratio80", "tls3000", "4xx700", "The last was generation 42@edge-1"},
+		"certificates": {"60 d", "expired", "not issued", "failed: NXDOMAIN"},
+		"routes":       {"pool shop", "split shop:90", "2 of 3", "requests without a route"},
+		"hosts":        {"*.shop.example", "hosts that no route names"},
+		"backends":     {"shop/10.0.1.2:8080", "down", "status 503", "drained by an operator", "standby"},
+		"cache":        {"shop", "80 %", "100.7 MB of 260.0 MB", "set_cookie"},
+		"nodes":        {"edge-2", "in sync", "out of sync", "dead", "Store: quorum", "edge-1 leader", "voter down"},
+		"events":       {"config.start", "backend.down"},
+		"problems":     {"1 of 3 backends is down", "lbctl why"},
 	} {
 		var text string
 		b.Run("return document.getElementById('"+table+"').innerText", &text)
@@ -310,7 +324,19 @@ func TestTheDashboardAnswersTheFiveQuestionsAndRunsNoName(t *testing.T) {
 		t.Error("the hostile name is not shown as it is")
 	}
 
+	b.Until("a route has its target and its 4xx in one row", `/everything\tpool shop\t2 of 3(\t[\d.]+){2}\t0\t[1-9]/.test(document.getElementById("routes").innerText)`)
+	b.Until("the epochs are omitted", `!document.getElementById("events").innerText.includes("epoch")`)
+	b.Until("the change has a dark line", `((u) => u.ctx.getImageData(Math.round(u.valToPos(points[60].time / 1000, "x", true)), u.bbox.top, 1, u.bbox.height)
+		.data.filter((v, i, all) => i % 4 === 2 && v < 80 && all[i + 1] > 100).length > 20)(charts.hits.u)`)
+
 	b.walk()
+	b.Run("document.getElementById('search').focus()", nil)
+	for _, key := range "DB/" {
+		b.press(string(key))
+	}
+	b.Until("the search leaves one backend and no route", `document.querySelectorAll("#backends tbody tr").length === 1 &&
+		document.getElementById("backends").innerText.includes("db/10.0.4.2") && document.getElementById("routes").innerText.includes("nothing matches")`)
+	b.Run("const s = document.getElementById('search'); s.value = ''; s.dispatchEvent(new Event('input'))", nil)
 	b.Look("dashboard-light", 1280, 900, "light")
 	b.Look("dashboard-dark", 1280, 900, "dark")
 	b.Look("dashboard-phone", 390, 844, "light")

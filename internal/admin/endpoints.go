@@ -59,7 +59,7 @@ var (
 func (a *endpointServer) endpoints() []endpoint {
 	c := a.control
 	return withNodeParameter([]endpoint{
-		{"GET", "/v1/status", everyUser, "Status of the node: listeners, routes, backends, nodes and problems", nil, nil, Status{}, read(c.Status)},
+		{"GET", statusPath, everyUser, "Status of the node: listeners, routes, backends, nodes and problems", nil, nil, Status{}, read(a.ownStatus)},
 		{"GET", "/v1/listeners", everyUser, "Listeners", nil, nil, []Listener{}, part(c, func(s Status) []Listener { return s.Listeners })},
 		{"GET", "/v1/routes", everyUser, "Routes, in the order in which they are matched", nil, nil, []Route{}, part(c, func(s Status) []Route { return s.Routes })},
 		{"GET", "/v1/canaries", everyUser, "Canaries of routes with promote", nil, nil, []api.Canary{}, part(c, func(s Status) []api.Canary { return s.Canaries })},
@@ -73,7 +73,7 @@ func (a *endpointServer) endpoints() []endpoint {
 		{"GET", "/v1/traffic", everyUser, "Counters per listener, backend, route and host", nil, nil, Traffic{}, read(c.Traffic)},
 		{"GET", "/v1/certificates", everyUser, "Certificates with names and expiry dates", nil, nil, []api.Certificate{}, read(c.Certificates)},
 		{"GET", "/v1/crashes", operator, "The last worker crashes, with cause, output and last requests", nil, nil, []stats.Crash{}, read(c.Crashes)},
-		{"GET", "/v1/rejected", operator, "The last malformed requests and failed handshakes, newest first", nil, nil, []stats.Rejection{}, read(c.Rejected)},
+		{"GET", "/v1/failures", operator, "The last failed requests, newest first", nil, nil, []stats.FailedRequest{}, read(c.FailedRequests)},
 		{"GET", connectionsPath, operator, "Connections of clients, those with the oldest requests first", connectionParams, nil, stats.Connections{}, a.connections},
 		{"GET", "/v1/clients", operator, "The heaviest addresses and networks of the last minutes", nil, nil, stats.Clients{}, read(c.Clients)},
 		{"GET", "/v1/bans", operator, "Bans of the cluster, by network", nil, nil, []api.Ban{}, read(c.Bans)},

@@ -5,6 +5,7 @@ import (
 
 	"github.com/cirque-lb/lb/internal/api"
 	"github.com/cirque-lb/lb/internal/testing/golden"
+	"github.com/cirque-lb/lb/internal/verdict"
 )
 
 func TestReleasedFormatsKeepTheirMeaning(t *testing.T) {
@@ -35,6 +36,7 @@ func TestReleasedFormatsKeepTheirMeaning(t *testing.T) {
 		golden.Stable("endpoints.json", endpoints),
 		golden.Stable("metrics.json", metrics),
 		golden.Stable("error-codes.json", golden.Matches(`(Code\w+ += "LB\d+")`, "error.go")),
+		golden.JSON[verdict.Report]("reply-recent-traffic.json"),
 		golden.JSON[Error]("error.json"),
 		golden.JSON[AuditEntry]("data-audit.json"),
 		golden.JSON[relayedRequest]("call-"+RelayTopic+".json"),

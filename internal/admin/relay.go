@@ -115,7 +115,7 @@ func (a *endpointServer) execute(ctx context.Context, relayed relayedRequest) re
 	if relayed.Match != "" {
 		r.Header.Set("If-Match", relayed.Match)
 	}
-	for _, e := range append(a.endpoints(), a.dashboardEndpoints()...) {
+	for _, e := range slices.Concat(a.endpoints(), a.dashboardEndpoints(), a.verdictEndpoints()) {
 		if e.method == r.Method && e.path == r.URL.Path && e.access <= a.access && e.isRelayed() {
 			a.serve(e)(&w, r)
 			return w
@@ -213,6 +213,9 @@ func (a *endpointServer) gather(ctx context.Context, path string, query url.Valu
 // askAll is gather for any request.
 func (a *endpointServer) askAll(ctx context.Context, path string, r relayedRequest) (sum any, unanswered []string, err error) {
 	self, others := a.nodes()
+	if path == statusPath {
+		r.URI = evidencePath
+	}
 	responses := make([]relayedResponse, len(others))
 	clocks := make([]clockOffset, len(others))
 	var asking sync.WaitGroup
@@ -229,19 +232,15 @@ func (a *endpointServer) askAll(ctx context.Context, path string, r relayedReque
 	if asking.Wait(); own.err() != nil {
 		return nil, nil, own.err()
 	}
-	answers := []answer[json.RawMessage]{{self, own.Body}}
+	answers := []answer[json.RawMessage]{{node: self, value: own.Body}}
 	for i, res := range responses {
 		if res.Status == http.StatusOK {
-			answers = append(answers, answer[json.RawMessage]{others[i], res.Body})
+			answers = append(answers, answer[json.RawMessage]{others[i], res.Body, clocks[i]})
 		} else if res.Status != http.StatusNotFound || r.Method != http.MethodGet { // nodes with files of their own may lack a backend
 			unanswered = append(unanswered, others[i])
 		}
 	}
 	sum, err = sums[path](answers, unanswered)
-	if status, is := sum.(Status); is {
-		status.Problems = append(status.Problems, clockProblems(self, clocks)...)
-		sum = status
-	}
 	return sum, unanswered, err
 }
 

@@ -114,7 +114,7 @@ func TestASumHasAllNodes(t *testing.T) {
 }
 
 func TestASilentNodeIsAProblem(t *testing.T) {
-	s := sumStatus([]answer[Status]{{"a", Status{Nodes: []Node{{Name: "a"}, {Name: "b", State: "serving"}}}}}, []string{"b"})
+	s := sumStatus([]answer[Status]{{node: "a", value: Status{Nodes: []Node{{Name: "a"}, {Name: "b", State: "serving"}}}}}, []string{"b"})
 	if len(s.Problems) != 1 || s.Problems[0].Subject != "node b" {
 		t.Errorf("got %+v", s.Problems)
 	}
@@ -161,7 +161,7 @@ func TestPointsAddUpByStep(t *testing.T) {
 	point := func(ms int64, rate float32) Point {
 		return Point{Time: ms, Requests: map[string]float32{"web": rate}, Latency: []float32{rate, 2}, HitRatio: new(rate / 4)}
 	}
-	got := sumPoints([]answer[[]Point]{{"a", []Point{point(5003, 1), point(10_002, 1)}}, {"b", []Point{point(5100, 3)}}, {"c", []Point{{Time: 5001}}}}, nil)
+	got := sumPoints([]answer[[]Point]{{node: "a", value: []Point{point(5003, 1), point(10_002, 1)}}, {node: "b", value: []Point{point(5100, 3)}}, {node: "c", value: []Point{{Time: 5001}}}}, nil)
 	if text, _ := json.Marshal(got); string(text) != `[{"time":5000,"requests":{"web":4},"latency":[3,2],"hit_ratio":0.5}]` {
 		t.Errorf("got %s", text)
 	}

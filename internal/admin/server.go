@@ -19,12 +19,14 @@ import (
 	"github.com/cirque-lb/lb"
 	"github.com/cirque-lb/lb/internal/api"
 	"github.com/cirque-lb/lb/internal/stats"
+	"github.com/cirque-lb/lb/internal/verdict"
 )
 
 // Control is the node behind the server. Its methods may be called concurrently. An *Error
 // has the status and the code of the response.
 type Control interface {
-	Status(context.Context) (Status, error)
+	Status(context.Context) (Status, error) // the server adds the problems that follow from Status.Recent
+	RecentTraffic(context.Context) (*verdict.Report, error)
 	Backends(context.Context) ([]Backend, error)
 	ExplainBackend(ctx context.Context, backend string) (BackendExplanation, error)
 	BackendDrain(context.Context, lb.BackendID) ([]api.DrainProgress, error)
@@ -33,7 +35,7 @@ type Control interface {
 	ExplainCache(context.Context, ExplainRequest) (CacheExplanation, error)
 	Certificates(context.Context) ([]api.Certificate, error)
 	Crashes(context.Context) ([]stats.Crash, error)                                // of workers, newest first
-	Rejected(context.Context) ([]stats.Rejection, error)                           // the last malformed requests and failed handshakes, newest first
+	FailedRequests(context.Context) ([]stats.FailedRequest, error)                 // the last failed requests, newest first
 	Connections(context.Context, stats.ConnectionQuery) (stats.Connections, error) // lists or closes those of clients
 	Clients(context.Context) (stats.Clients, error)
 	Bans(context.Context) ([]api.Ban, error)

@@ -8,7 +8,6 @@ import (
 	"slices"
 	"time"
 
-	"github.com/cirque-lb/lb"
 	"github.com/cirque-lb/lb/internal/api"
 	"github.com/cirque-lb/lb/internal/stats"
 )
@@ -17,11 +16,12 @@ import (
 type answer[T any] struct {
 	node  string
 	value T
+	clock clockOffset // zero for this node
 }
 
 // sums has the endpoints that can cover the cluster, by path.
 var sums = map[string]sumFunc{
-	"/v1/status":           decoded(sumStatus),
+	statusPath:             decoded(judge),
 	"/v1/listeners":        added(addListeners),
 	"/v1/pools":            added(addPools),
 	"/v1/services":         added(addServices),
@@ -31,11 +31,11 @@ var sums = map[string]sumFunc{
 	"/v1/cache":            added(addCache),
 	"/v1/certificates":     decoded(sumCertificates),
 	"/v1/clients":          decoded(sumClients),
-	"/v1/crashes":          merged(func(c *stats.Crash) (*string, time.Time) { return &c.Node, c.Time }, newestFirst),
-	"/v1/rejected":         merged(func(r *stats.Rejection) (*string, time.Time) { return &r.Node, r.Time }, newestFirst),
+	"/v1/crashes":          decoded(sumCrashes),
+	"/v1/failures":         decoded(sumFailures),
 	connectionsPath:        decoded(sumConnections),
 	closePath:              decoded(sumConnections),
-	"/v1/events":           merged(func(e *lb.Event) (*string, time.Time) { return &e.Node, e.Time }, time.Time.Compare),
+	"/v1/events":           decoded(sumEvents),
 	dashboardState:         decoded(sumDashboard),
 	dashboardEarlier:       decoded(sumCounters),
 	dashboardPoints:        decoded(sumPoints),
@@ -44,11 +44,11 @@ var sums = map[string]sumFunc{
 type sumFunc func(all []answer[json.RawMessage], unanswered []string) (any, error)
 
 // decoded adapts a function for one type of responses.
-func decoded[T any](sum func(all []answer[T], unanswered []string) T) sumFunc {
+func decoded[T, Sum any](sum func(all []answer[T], unanswered []string) Sum) sumFunc {
 	return func(encoded []answer[json.RawMessage], unanswered []string) (any, error) {
 		all := make([]answer[T], len(encoded))
 		for i, a := range encoded {
-			all[i].node = a.node
+			all[i].node, all[i].clock = a.node, a.clock
 			if err := json.Unmarshal(a.value, &all[i].value); err != nil {
 				return nil, fmt.Errorf("read the response of node %s: %w", a.node, err)
 			}
@@ -73,7 +73,7 @@ func fold[T any](all []answer[T], add func(sum, more T) T) T {
 // partOf selects one part of each response.
 func partOf[T, Part any](all []answer[T], part func(T) Part) (parts []answer[Part]) {
 	for _, a := range all {
-		parts = append(parts, answer[Part]{a.node, part(a.value)})
+		parts = append(parts, answer[Part]{a.node, part(a.value), a.clock})
 	}
 	return parts
 }
@@ -81,32 +81,34 @@ func partOf[T, Part any](all []answer[T], part func(T) Part) (parts []answer[Par
 // maxMerged bounds a list with the records of all nodes.
 const maxMerged = 4096
 
-// merged joins lists of records by their times. fields returns the place for the node of a record, and its time.
-func merged[T any](fields func(*T) (node *string, at time.Time), order func(a, b time.Time) int) sumFunc {
-	by := func(order func(a, b time.Time) int) func(a, b T) int {
-		return func(a, b T) int {
-			_, first := fields(&a)
-			_, second := fields(&b)
-			return order(first, second)
+// byTime joins lists of records, oldest first. fields returns the places for the node and the time of a record. It corrects the times
+// from a node whose clock is wrong, whose records would otherwise all come first or last.
+func byTime[T any](all []answer[[]T], fields func(*T) (node *string, at *time.Time)) []T {
+	records := []T{}
+	for _, a := range all {
+		for i := range a.value {
+			node, at := fields(&a.value[i])
+			*node, *at = a.node, at.Add(a.clock.correction())
 		}
+		records = append(records, a.value...)
 	}
-	return decoded(func(all []answer[[]T], _ []string) []T {
-		records := []T{}
-		for _, a := range all {
-			for i := range a.value {
-				node, _ := fields(&a.value[i])
-				*node = a.node
-			}
-			records = append(records, a.value...)
-		}
-		slices.SortStableFunc(records, by(time.Time.Compare))
-		records = records[max(0, len(records)-maxMerged):]
-		slices.SortStableFunc(records, by(order))
-		return records
+	slices.SortStableFunc(records, func(a, b T) int {
+		_, first := fields(&a)
+		_, second := fields(&b)
+		return first.Compare(*second)
 	})
+	return records
 }
 
-func newestFirst(a, b time.Time) int { return b.Compare(a) }
+func sumCrashes(all []answer[[]stats.Crash], _ []string) []stats.Crash {
+	crashes := byTime(all, func(c *stats.Crash) (*string, *time.Time) { return &c.Node, &c.Time })
+	slices.Reverse(crashes)
+	return crashes[:min(len(crashes), maxMerged)]
+}
+
+func sumFailures(all []answer[[]stats.FailedRequest], _ []string) []stats.FailedRequest {
+	return stats.LastFailures(byTime(all, func(r *stats.FailedRequest) (*string, *time.Time) { return &r.Node, &r.Time }), stats.MaxFailedRequests)
+}
 
 // addByKey adds the elements of more to those with the same key, and appends the others.
 func addByKey[T any, K comparable](sum, more []T, key func(T) K, add func(*T, T)) []T {
@@ -161,6 +163,7 @@ func sumStatus(all []answer[Status], unanswered []string) Status {
 			sum.Connections, sum.Requests = sum.Connections+s.Connections, sum.Requests+s.Requests
 			sum.Listeners, sum.Pools = addListeners(sum.Listeners, s.Listeners), addPools(sum.Pools, s.Pools)
 			sum.Services = addServices(sum.Services, s.Services)
+			addClasses(sum.Routes, s.Routes)
 		}
 	}
 	sum.Problems = sumProblems(partOf(all, func(s Status) []api.Problem { return s.Problems }))
@@ -181,7 +184,7 @@ func sumProblems(all []answer[[]api.Problem]) []api.Problem {
 			a.value[i].Nodes = []string{a.node}
 		}
 		sum = addByKey(sum, a.value, func(p api.Problem) [2]string { return [2]string{p.Subject, cmp.Or(p.Kind, p.Text)} },
-			func(p *api.Problem, _ api.Problem) { p.Nodes = append(p.Nodes, a.node) })
+			func(p *api.Problem, _ api.Problem) { p.Nodes = slices.Compact(append(p.Nodes, a.node)) })
 	}
 	for i, p := range sum {
 		if slices.Equal(p.Nodes, []string{all[0].node}) {
@@ -189,6 +192,19 @@ func sumProblems(all []answer[[]api.Problem]) []api.Problem {
 		}
 	}
 	return sum
+}
+
+// addClasses adds the requests of another node to the routes that this node has.
+func addClasses(sum, more []Route) {
+	classes := map[string]map[string]float64{}
+	for _, r := range more {
+		if r.Classes != nil {
+			classes[r.Label] = r.Classes
+		}
+	}
+	for i, r := range sum {
+		sum[i].Classes = addCounts(r.Classes, classes[r.Label])
+	}
 }
 
 func addListeners(sum, more []Listener) []Listener {
@@ -262,7 +278,7 @@ func addCounters(sum, more []TrafficCounters) []TrafficCounters {
 	return addByKey(sum, more, func(c TrafficCounters) string { return c.Name }, func(c *TrafficCounters, o TrafficCounters) {
 		c.Connections, c.Active, c.Requests, c.Errors = c.Connections+o.Connections, c.Active+o.Active, c.Requests+o.Requests, c.Errors+o.Errors
 		c.BytesIn, c.BytesOut, c.Cacheable, c.Cached = c.BytesIn+o.BytesIn, c.BytesOut+o.BytesOut, c.Cacheable+o.Cacheable, c.Cached+o.Cached
-		c.Latency = c.Latency.Add(o.Latency)
+		c.Latency, c.Classes = c.Latency.Add(o.Latency), addCounts(c.Classes, o.Classes)
 	})
 }
 
@@ -299,8 +315,7 @@ func sumCertificates(all []answer[[]api.Certificate], _ []string) []api.Certific
 		for i := range a.value {
 			a.value[i].Nodes = []string{a.node}
 		}
-		sum = addByKey(sum, a.value, func(c api.Certificate) [4]string { return [4]string{c.Listener, c.Pool, c.Subject, c.Serial} },
-			func(c *api.Certificate, _ api.Certificate) { c.Nodes = append(c.Nodes, a.node) })
+		sum = addByKey(sum, a.value, certificateKey, func(c *api.Certificate, _ api.Certificate) { c.Nodes = append(c.Nodes, a.node) })
 	}
 	for i, c := range sum {
 		if len(c.Nodes) >= len(all) {
@@ -310,6 +325,14 @@ func sumCertificates(all []answer[[]api.Certificate], _ []string) []api.Certific
 	return sum
 }
 
+// certificateKey ignores the serial of a placeholder, because each node signs its own until the CA has issued the certificate.
+func certificateKey(c api.Certificate) [4]string {
+	if c.IsPlaceholder() {
+		c.Serial = fmt.Sprint(c.Names)
+	}
+	return [4]string{c.Listener, c.Pool, c.Subject, c.Serial}
+}
+
 func sumCounters(all []answer[Counters], unanswered []string) Counters {
 	return Counters{sumTraffic(partOf(all, func(c Counters) Traffic { return c.Traffic }), unanswered),
 		fold(partOf(all, func(c Counters) Cache { return c.Cache }), addCache)}
@@ -317,10 +340,12 @@ func sumCounters(all []answer[Counters], unanswered []string) Counters {
 
 func sumDashboard(all []answer[DashboardState], unanswered []string) DashboardState {
 	return DashboardState{
-		Status:     sumStatus(partOf(all, func(s DashboardState) Status { return s.Status }), unanswered),
-		Backends:   sumBackends(partOf(all, func(s DashboardState) []Backend { return s.Backends }), unanswered),
-		Counters:   sumCounters(partOf(all, func(s DashboardState) Counters { return s.Counters }), unanswered),
-		MoreRoutes: all[0].value.MoreRoutes,
+		evidence:         evidence{Status: judge(partOf(all, func(s DashboardState) evidence { return s.evidence }), unanswered)},
+		Certificates:     sumCertificates(partOf(all, func(s DashboardState) []api.Certificate { return s.Certificates }), unanswered),
+		MoreCertificates: all[0].value.MoreCertificates,
+		Backends:         sumBackends(partOf(all, func(s DashboardState) []Backend { return s.Backends }), unanswered),
+		Counters:         sumCounters(partOf(all, func(s DashboardState) Counters { return s.Counters }), unanswered),
+		MoreRoutes:       all[0].value.MoreRoutes,
 	}
 }
 
@@ -338,6 +363,7 @@ func sumPoints(all []answer[[]Point], _ []string) []Point {
 			sum := sums[at]
 			sum.Time, sum.Requests = at, addCounts(sum.Requests, p.Requests)
 			sum.Errors, sum.Packets = addCounts(sum.Errors, p.Errors), addCounts(sum.Packets, p.Packets)
+			sum.Classes, sum.Change = addCounts(sum.Classes, p.Classes), cmp.Or(sum.Change, p.Change)
 			if len(sum.Latency) != len(p.Latency) && sum.Latency != nil {
 				p.Latency = sum.Latency
 			}

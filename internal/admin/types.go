@@ -7,6 +7,7 @@ import (
 	"github.com/cirque-lb/lb/internal/api"
 	"github.com/cirque-lb/lb/internal/stats"
 	"github.com/cirque-lb/lb/internal/steering"
+	"github.com/cirque-lb/lb/internal/verdict"
 )
 
 // Status is the state of a node: its listeners, routes, pools, services, workers and
@@ -41,6 +42,8 @@ type Status struct {
 	VIPs        []steering.Reach    `json:"vips"`
 	Problems    []api.Problem       `json:"problems"` // problems that an operator can fix; any of them makes the node degraded
 	Notes       []string            `json:"notes"`    // chosen modes, and limitations of this host
+
+	Recent *verdict.Report `json:"-"` // the traffic that the server has yet to judge
 
 	// UpgradeAwaits says what an upgrade of this node still waits for. It is empty once the peers see the node serve.
 	UpgradeAwaits string `json:"upgrade_awaits,omitempty"`
@@ -94,6 +97,9 @@ type Route struct {
 	Match   string   `json:"match"`
 	Filters []string `json:"filters,omitempty"`
 	Target  string   `json:"target"` // pool app | split a:90 b:10 | redirect 308 | respond 200
+
+	Label   string             `json:"label,omitempty"`   // names it in metrics and problems
+	Classes map[string]float64 `json:"classes,omitempty"` // requests by status class, such as 4xx; routes with one label share them
 }
 
 // Pool is a group of backends with a balancer and a health check.
@@ -199,6 +205,8 @@ type BackendExplanation struct {
 	Checks  []api.CheckResult `json:"checks"`  // last health checks, newest first
 	Events  []lb.Event        `json:"events"`  // events of the backend and its pool, oldest first
 	Audit   []AuditEntry      `json:"audit"`   // changes by operators, oldest first
+
+	Failed []stats.FailedRequest `json:"failed_requests,omitempty"` // lbctl adds them from /v1/failures, which needs more rights
 }
 
 // Traffic has cumulative counters. Clients compute rates from two responses.
@@ -230,6 +238,8 @@ type TrafficCounters struct {
 	Cacheable   float64  `json:"cacheable,omitempty"` // requests of a listener on routes with a cache
 	Cached      float64  `json:"cached,omitempty"`    // of these, the ones that caused no request to a backend
 	Latency     *Latency `json:"latency,omitempty"`
+
+	Classes map[string]float64 `json:"classes,omitempty"` // requests by status class, such as 4xx; not for backends
 }
 
 // Latency is a histogram in seconds.

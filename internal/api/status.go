@@ -2,6 +2,7 @@ package api
 
 import (
 	"net/netip"
+	"strings"
 	"time"
 
 	"github.com/cirque-lb/lb"
@@ -16,6 +17,10 @@ type Problem struct {
 
 	Kind  string   `json:"kind,omitempty"`  // identifies a problem whose text has numbers that differ between nodes
 	Nodes []string `json:"nodes,omitempty"` // in the status of a cluster: the nodes that have it; nil: only the one that responds
+
+	// One fault is one problem. A problem is listed in Related of another one if PartOf names that one's subject.
+	PartOf  []string `json:"part_of,omitempty"`
+	Related []string `json:"related,omitempty"` // further symptoms of the same fault, a sentence each
 }
 
 // KindReverted is the kind of the Problem of a supervisor that continues because its successor failed.
@@ -167,6 +172,9 @@ type Certificate struct {
 	Nodes     []string  `json:"nodes,omitempty"`   // in the list of a cluster: the nodes that have it; nil: all
 }
 
+// IsPlaceholder reports whether the certificate is self-signed, and stands in for one that the CA has not issued yet.
+func (c Certificate) IsPlaceholder() bool { return c.Renewal != nil && !c.Renewal.Issued }
+
 // Renewal is the state of a certificate that lbd obtains from a CA.
 type Renewal struct {
 	CA       string    `json:"ca"`              // URL of its ACME directory
@@ -203,3 +211,7 @@ func (p BGPPeer) Name() string {
 	}
 	return p.Address.String()
 }
+
+// IsRoutine reports whether an event only records the bookkeeping of a cluster. Each change of its members causes several epoch events
+// on every node, so lists of events must not let them displace the others.
+func IsRoutine(e lb.Event) bool { return strings.HasPrefix(e.Kind, "epoch.") }

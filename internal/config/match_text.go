@@ -53,7 +53,7 @@ func MatchLabel(r *Route) string {
 	omits := false
 	text := renderMatch(r.Match, func(name, _ string) string { omits = true; return name })
 	if omits && r.Pool != "" {
-		text += ", to " + r.Pool
+		text += " (pool " + r.Pool + ")"
 	}
 	if len(text) <= maxLabel {
 		return text

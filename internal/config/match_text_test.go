@@ -13,7 +13,7 @@ func TestALabelHasNoSecretAndTellsTenantsApart(t *testing.T) {
 		t.Errorf("got %q, want %q", got, want)
 	}
 	r.Match.Header = map[string]Values{"x-token": {"secret"}}
-	if got, want := MatchLabel(r), "host shop.example, path /api, header x-token, to a"; got != want {
+	if got, want := MatchLabel(r), "host shop.example, path /api, header x-token (pool a)"; got != want {
 		t.Errorf("got %q, want %q", got, want)
 	}
 }

@@ -4,30 +4,12 @@ import (
 	"net/netip"
 	"strconv"
 	"time"
-
-	"github.com/cirque-lb/lb"
 )
 
 // CertificateRequest is the request of a client for a domain that has no certificate.
 type CertificateRequest struct {
 	Domain  string     `json:"domain"`
 	Network netip.Addr `json:"network"` // of the client, whose share of the queues it uses
-}
-
-// Rejection is a malformed request that a worker rejected, or a failed TLS handshake.
-type Rejection struct {
-	Node     string         `json:"node,omitempty"` // only in the list of a cluster
-	Time     time.Time      `json:"time"`
-	Listener string         `json:"listener"`
-	Client   netip.AddrPort `json:"client"`
-	Version  string         `json:"version"`
-	Status   int            `json:"status"` // of the response, even if it could not be sent
-	Reason   lb.Reason      `json:"reason"`
-	Error    string         `json:"error"` // the rule that the request violates
-	Head     Excerpt        `json:"head"`  // the first bytes, without passwords and cookies
-
-	ServerName string `json:"server_name,omitempty"` // of a handshake
-	Cause      string `json:"cause,omitempty"`       // of a failed handshake: its reason in lbd_tls_handshake_failures_total
 }
 
 // Excerpt is a part of a message as a client sent it. Its text form is quoted like a string

@@ -1,11 +1,8 @@
 package stats
 
 import (
-	"fmt"
 	"math"
 	"time"
-
-	"github.com/cirque-lb/lb"
 )
 
 // CanaryOutcomes counts the requests of the routes that have one canary.
@@ -80,40 +77,4 @@ func (s *Stats) AddCanary(id string, o CanaryOutcomes) {
 		s.Canaries = map[string]CanaryOutcomes{}
 	}
 	s.Canaries[id] = s.Canaries[id].Plus(o)
-}
-
-// MaxFailures bounds the causes that a worker reports.
-const MaxFailures = 512
-
-// Failure counts the requests of a worker that failed for one cause, since that cause last began to occur.
-type Failure struct {
-	Cause
-	Count uint64 `json:"count"`
-}
-
-// Cause describes a failed request.
-type Cause struct {
-	Route   string    `json:"route"` // as in Stats.Routes
-	Pool    string    `json:"pool,omitempty"`
-	Backend string    `json:"backend,omitempty"` // of the last attempt
-	Status  int       `json:"status,omitempty"`  // 0: no response was sent
-	Reason  lb.Reason `json:"reason,omitempty"`  // "": the backend sent the status
-}
-
-// String omits the route.
-func (c Cause) String() string {
-	text := fmt.Sprint("status ", c.Status)
-	if c.Status == 0 {
-		text = "no response"
-	}
-	if c.Reason != "" {
-		text += " (" + string(c.Reason) + ")"
-	}
-	switch {
-	case c.Backend != "":
-		return text + " at " + lb.BackendID{Pool: c.Pool, Address: c.Backend}.String()
-	case c.Pool != "":
-		return text + " in pool " + c.Pool
-	}
-	return text
 }

@@ -8,6 +8,8 @@ import (
 	"fmt"
 	"slices"
 	"strings"
+	"unicode"
+	"unicode/utf8"
 )
 
 // Plural returns a number with a noun whose plural ends in s, such as "2 workers".
@@ -41,10 +43,10 @@ func Coverage(summed, missing []string) string {
 	return ""
 }
 
-// Printable replaces control characters by spaces, because they could change a terminal.
+// Printable replaces the characters that could control a terminal or reorder its text, and invalid UTF-8, by spaces.
 func Printable(text string) string {
 	return strings.Map(func(r rune) rune {
-		if r < ' ' || r == 0x7f {
+		if unicode.IsControl(r) || r > unicode.MaxLatin1 && (r == utf8.RuneError || unicode.In(r, unicode.Bidi_Control, unicode.Zl, unicode.Zp)) {
 			return ' '
 		}
 		return r

@@ -12,7 +12,7 @@ import (
 	"github.com/cirque-lb/lb/internal/testing/certtest"
 )
 
-// A fault involves only the second node.
+// A fault involves only the second node, unless it says otherwise.
 type fault struct {
 	name    string
 	plant   func(context.Context) error // its traffic ends with the context
@@ -28,7 +28,7 @@ func (s *site) faults() []fault {
 			"status", `on edge-2: backend slow/` + backendAt(0) + ` is slow`},
 		{"a full queue", func(ctx context.Context) error { s.visit(ctx, 1, "/narrow", 20); return nil },
 			"status", `on edge-2: pool narrow has a full queue`},
-		{"a client that distrusts the CA", s.distrust, "listener rejected", `edge-2 +tls +10\.88\.0\.100:\d+ +shop\.example .*does not trust the CA`},
+		{"a client that distrusts the CA", s.distrust, "why", `edge-2 +1 +10\.88\.0\.100 +TLS handshake shop\.example .*does not trust the CA`},
 		{"a node with another configuration", s.deployToOneNode, "status", `configuration of edge-2 differs from that of this node in routes`},
 		{"a scraper", s.scrape, "top clients --limit 1", scraper + ` +\d{4} `},
 		{"a banned client", func(context.Context) error { return s.involved().Ctl("ban", "add", scraper, "--reason", "scraper") },

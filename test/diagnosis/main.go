@@ -1,6 +1,6 @@
-// Command diagnosis tests that a cluster names what is wrong, and only that. Three nodes first carry healthy traffic, with 404s,
+// Command diagnosis tests that a cluster names what is wrong, and only that. Three nodes first carry healthy traffic, with scanners,
 // event streams and rolling deploys, during which the status must list no problem. Then the suite plants faults that involve
-// only the second node, and asks the first one. At most two commands must name each cause within 15 s.
+// only the second node, and asks the first one. One command must name each cause within 15 s.
 //
 // It needs root, and removes everything that it made. The last line says what held.
 package main
@@ -53,7 +53,7 @@ func (s *site) prove(ctx context.Context, healthy time.Duration) error {
 		return err
 	}
 	var errs []error
-	faults := s.faults()
+	faults := append(s.incidents(), s.faults()...)
 	for _, f := range faults {
 		errs = append(errs, s.diagnose(ctx, f))
 	}
@@ -68,6 +68,7 @@ func (s *site) prove(ctx context.Context, healthy time.Duration) error {
 func (s *site) stayHealthy(ctx context.Context, length time.Duration) (deploys int, err error) {
 	ctx, stop := context.WithTimeout(ctx, length)
 	defer stop()
+	go s.scan(ctx)
 	deployed := make(chan error)
 	go func() {
 		var err error

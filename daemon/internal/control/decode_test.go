@@ -28,7 +28,7 @@ func TestAMessageThatNeedsTooMuchMemoryIsNotDecoded(t *testing.T) {
 		{"another spelling", `{"x":"\"[[","C\u0041NARIES":{` + members + `}}`, new(stats.Stats)},
 		{"slice", `{"backends":[` + list("{}", 400_000) + `]}`, new(stats.Stats)},
 		{"nested slices", `{"samples":[` + list(`{"l":[`+list("0", 1000)+`]}`, 4200) + `]}`, new(stats.Stats)},
-		{"slice at the top", `[` + list("{}", 600_000) + `]`, new([]stats.Rejection)},
+		{"slice at the top", `[` + list("{}", 600_000) + `]`, new([]stats.FailedRequest)},
 		{"pointers", `{"errors":[` + list("{}", 600_000) + `]}`, new(Fault)},
 		{"embedded struct", `{"L":[` + list("[]", 70_000) + `]}`, new(struct{ kilobytes })},
 		{"deep", `{"x":` + strings.Repeat("[", maxDepth) + strings.Repeat("]", maxDepth) + `}`, new(Pong)},

@@ -27,7 +27,7 @@ func TestReleasedFormatsKeepTheirMeaning(t *testing.T) {
 		operation[state.State, none](OpState),
 		operation[none, Pong](OpPing),
 		operation[none, stats.Stats](OpStats),
-		operation[none, []stats.Rejection](OpRejected),
+		operation[none, []stats.FailedRequest](OpFailures),
 		operation[stats.ConnectionQuery, stats.Connections](OpClients),
 		operation[none, stats.Clients](OpTopClients),
 		operation[api.CachePurge, PurgeReply](OpPurge),

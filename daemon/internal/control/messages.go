@@ -33,7 +33,7 @@ const (
 	OpState      = "state"      // health and operator overrides    state.State
 	OpPing       = "ping"       // liveness of the event loops      -> Pong
 	OpStats      = "stats"      // counters                         -> stats.Stats
-	OpRejected   = "refused"    // the last malformed requests      -> []stats.Rejection
+	OpFailures   = "failures"   // the last failed requests         -> []stats.FailedRequest
 	OpClients    = "clients"    // list or close connections        stats.ConnectionQuery -> stats.Connections
 	OpTopClients = "top"        // the heaviest clients             -> stats.Clients
 	OpPurge      = "purge"      // remove stored responses          api.CachePurge -> PurgeReply

@@ -24,17 +24,16 @@ var ErrInvalid = errors.New("invalid message")
 
 // Bounds of the values in the messages of a worker.
 const (
-	maxProcesses  = 1024
-	maxThreads    = 4096
-	maxDatagrams  = 4096 // addresses with HTTP/3
-	maxName       = 253  // bytes of a version or a domain
-	maxDrain      = 24 * time.Hour
-	maxRejections = 1000
-	maxReasons    = 32      // in each map of stats.Handover
-	maxReason     = 32      // bytes
-	maxCount      = 1 << 40 // connections; sums do not overflow
-	maxMemory     = 1 << 46 // bytes
-	maxSample     = 1e30    // sums of samples stay finite, which JSON requires
+	maxProcesses = 1024
+	maxThreads   = 4096
+	maxDatagrams = 4096 // addresses with HTTP/3
+	maxName      = 253  // bytes of a version or a domain
+	maxDrain     = 24 * time.Hour
+	maxReasons   = 32      // in each map of stats.Handover
+	maxReason    = 32      // bytes
+	maxCount     = 1 << 40 // connections; sums do not overflow
+	maxMemory    = 1 << 46 // bytes
+	maxSample    = 1e30    // sums of samples stay finite, which JSON requires
 )
 
 // MaxSlots bounds the number of a slot that a worker reports.
@@ -58,8 +57,12 @@ func checkReply(reply any) error {
 		}
 	case *stats.Stats:
 		correctStats(r)
-	case *[]stats.Rejection:
-		*r = (*r)[:min(len(*r), maxRejections)]
+	case *[]stats.FailedRequest:
+		*r = (*r)[:min(len(*r), stats.MaxFailedRequests)]
+		for i := range *r {
+			(*r)[i].Node = ""
+			(*r)[i].Sanitize()
+		}
 	case *stats.Connections:
 		r.Matched, r.List, r.Unanswered = boundCount(r.Matched), r.List[:min(len(r.List), stats.MaxConnections)], nil
 	}

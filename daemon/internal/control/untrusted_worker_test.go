@@ -96,7 +96,7 @@ func TestTheListsOfAWorkerAreBounded(t *testing.T) {
 	if got, err := received(t, Pong{LoopAges: make([]int64, maxThreads+1)}); err != nil || len(got.LoopAges) != maxThreads {
 		t.Errorf("%d event loops, %v", len(got.LoopAges), err)
 	}
-	if got, err := received(t, make([]stats.Rejection, maxRejections+1)); err != nil || len(got) != maxRejections {
+	if got, err := received(t, make([]stats.FailedRequest, stats.MaxFailedRequests+1)); err != nil || len(got) != stats.MaxFailedRequests {
 		t.Errorf("%d rejected requests, %v", len(got), err)
 	}
 }

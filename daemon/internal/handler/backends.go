@@ -1,6 +1,7 @@
 package handler
 
 import (
+	"cmp"
 	"fmt"
 	"slices"
 	"strings"
@@ -14,7 +15,6 @@ import (
 	"github.com/cirque-lb/lb/internal/config"
 	"github.com/cirque-lb/lb/internal/state"
 	"github.com/cirque-lb/lb/internal/stats"
-	"github.com/cirque-lb/lb/internal/words"
 )
 
 // backendsOf lists every backend of every pool with its configuration, health, overrides
@@ -198,13 +198,13 @@ func backendProblems(c *config.Config, pools []admin.Pool, backends []admin.Back
 		switch {
 		case p.Backends == 0 && picking()[p.Name]:
 		case p.Backends == 0 && p.Discover != "":
-			all = append(all, api.Problem{Subject: "pool " + p.Name, Text: "is empty: " + p.Discover + " has no usable backend",
+			all = append(all, api.Problem{Subject: "pool " + p.Name, Kind: kindUnusable, Text: "is empty: " + p.Discover + " has no usable backend",
 				Do: "start or register a backend, or correct `discover` of the pool"})
 		case p.Backends == 0:
 			all = append(all, api.Problem{Subject: "pool " + p.Name, Text: "is empty: it lists no backend", Do: "add a backend, or remove the pool"})
 		case p.Usable == 0:
 			all = append(all, api.Problem{Subject: "pool " + p.Name,
-				Text: "none of " + words.Plural(p.Backends, "backend") + " is usable", Do: "lbctl backend list --pool " + p.Name})
+				Kind: kindUnusable, Text: "has no usable backend", Do: "lbctl backend list --pool " + p.Name})
 		}
 	}
 	for _, b := range backends {
@@ -213,12 +213,12 @@ func backendProblems(c *config.Config, pools []admin.Pool, backends []admin.Back
 			continue
 		}
 		if b.Health == lb.Busy.String() && !b.Drain && !b.Disable {
-			all = append(all, api.Problem{Subject: "backend " + b.ID, Text: strings.TrimSuffix("is busy: "+b.Check, ": "),
+			all = append(all, api.Problem{Subject: "backend " + b.ID, Kind: "busy", Text: strings.TrimSuffix("is busy: "+b.Check, ": "),
 				Do: "check whether it is overloaded or hangs; add capacity, or raise its limit or check.timeout"})
 			continue
 		}
 		if b.Disputed && !b.Drain && !b.Disable {
-			all = append(all, api.Problem{Subject: "backend " + b.ID, Text: "is down, but only for this node: " + b.Check,
+			all = append(all, api.Problem{Subject: "backend " + b.ID, Kind: "disputed", Text: "is down, but only for this node: " + b.Check,
 				Do: "check the network between this node and the backend; the other nodes reach it"})
 			continue
 		}
@@ -227,11 +227,45 @@ func backendProblems(c *config.Config, pools []admin.Pool, backends []admin.Back
 			if byRole[b.Pool] {
 				do = "fix the backend, unless it is a standby; do not drain it, or it cannot take over"
 			}
-			all = append(all, api.Problem{Subject: "backend " + b.ID, Text: strings.TrimSuffix("is down: "+b.Check, ": "), Do: do})
+			all = append(all, api.Problem{Subject: "backend " + b.ID, Kind: "down", Text: strings.TrimSuffix("is down: "+b.Check, ": "), Do: do})
 		}
 	}
 	return all
 }
+
+// relateProblems sets PartOf where one fault shows in several problems. The first backend that is down stands for the others that
+// fail in the same way, for the same server in other pools, and for its pool if nothing else is left in it. Its problem has the
+// cause and the fix. A source of backends that fails stands for the pools that it leaves empty.
+func relateProblems(s *admin.Status) {
+	first := map[[2]string]string{}
+	firstOf := func(group, key, subject string) string {
+		first[[2]string{group, key}] = cmp.Or(first[[2]string{group, key}], subject)
+		return first[[2]string{group, key}]
+	}
+	for i, p := range s.Problems {
+		if id, ok := strings.CutPrefix(p.Subject, "backend "); ok && p.Kind != "" {
+			pool, address, _ := strings.Cut(id, "/")
+			result := strings.ReplaceAll(p.Text, address, "")
+			s.Problems[i].PartOf = []string{firstOf(pool, result, p.Subject), firstOf(address, result, p.Subject)}
+			firstOf(pool, "", p.Subject)
+		}
+	}
+	for i, p := range s.Problems {
+		pool, ok := strings.CutPrefix(p.Subject, "pool ")
+		if !ok || p.Kind != kindUnusable {
+			continue
+		}
+		s.Problems[i].PartOf = []string{firstOf(pool, "", p.Subject)}
+		for _, source := range s.Sources {
+			if source.Error != "" && slices.Contains(source.Pools, pool) {
+				s.Problems[i].PartOf = append(s.Problems[i].PartOf, "discovery "+source.Name)
+			}
+		}
+	}
+}
+
+// kindUnusable is the kind of problem that a pool has if it cannot serve.
+const kindUnusable = "unusable"
 
 // returnTime is how long a backend may stay down after the end of its drain, beside the time that its checks need.
 const returnTime = 10 * time.Second

@@ -11,6 +11,7 @@ import (
 	"github.com/cirque-lb/lb/internal/config"
 	"github.com/cirque-lb/lb/internal/state"
 	"github.com/cirque-lb/lb/internal/stats"
+	"github.com/cirque-lb/lb/internal/verdict"
 )
 
 func TestAnEmptyPoolIsAProblem(t *testing.T) {
@@ -51,5 +52,19 @@ func TestAnUndrainedBackendHasTimeToPassItsCheck(t *testing.T) {
 		if len(s.Problems) != want || len(s.Notes) != 2-want || s.Problems[want-1].Subject != "backend app/b:1" {
 			t.Errorf("after %v: %+v, %q", after, s.Problems, s.Notes)
 		}
+	}
+}
+
+func TestBackendsThatFailAlikeAreOneProblemWithTheirPool(t *testing.T) {
+	s := admin.Status{Problems: backendProblems(new(config.Config), []admin.Pool{{Name: "blog", Backends: 2}}, []admin.Backend{
+		{ID: "blog/a:1", Health: "down", Check: "connection refused"},
+		{ID: "blog/b:1", Health: "down", Check: "connection refused"},
+		{ID: "shop/b:1", Health: "down", Check: "connection refused"},
+		{ID: "shop/c:1", Health: "down", Check: "status 500"},
+	})}
+	relateProblems(&s)
+	got := verdict.Fold(s.Problems)
+	if len(got) != 2 || len(got[0].Related) != 3 || got[0].Related[0] != "pool blog has no usable backend" || got[1].Subject != "backend shop/c:1" {
+		t.Errorf("got %+v", got)
 	}
 }

@@ -8,6 +8,7 @@ import (
 	"github.com/cirque-lb/lb/internal/admin"
 	"github.com/cirque-lb/lb/internal/api"
 	"github.com/cirque-lb/lb/internal/testing/golden"
+	"github.com/cirque-lb/lb/internal/verdict"
 )
 
 func TestReleasedFormatsKeepTheirMeaning(t *testing.T) {
@@ -17,6 +18,7 @@ func TestReleasedFormatsKeepTheirMeaning(t *testing.T) {
 	}
 	golden.Check(t,
 		golden.JSON[[]admin.Point]("run-timeline.json"),
+		golden.JSON[verdict.History]("run-traffic.json"),
 		golden.JSON[admin.Backup]("backup.json"),
 		golden.JSON[[]acme.Record]("backup-certificates.json"),
 		golden.JSON[map[string]api.File]("backup-files.json"),

@@ -20,6 +20,7 @@ import (
 	"github.com/cirque-lb/lb/internal/api"
 	"github.com/cirque-lb/lb/internal/config"
 	"github.com/cirque-lb/lb/internal/stats"
+	"github.com/cirque-lb/lb/internal/verdict"
 	"github.com/cirque-lb/lb/l4"
 )
 
@@ -48,7 +49,7 @@ type Workers interface {
 	Workers() []api.Worker
 	Crashes() []stats.Crash
 	Profile(context.Context, api.ProfileRequest) ([]byte, error)
-	Rejected() []stats.Rejection
+	FailedRequests() []stats.FailedRequest
 	Connections(stats.ConnectionQuery) stats.Connections
 	Clients() stats.Clients
 	ExplainCache(context.Context, api.CacheQuery) (api.CacheExplanation, error)
@@ -63,22 +64,24 @@ type adminHandler struct{ parts Parts }
 func (c adminHandler) Status(ctx context.Context) (admin.Status, error) {
 	s := *c.parts.Node.Snapshot()
 	s.ConfigStatuses = c.parts.Node.ConfigStatuses(ctx, &s)
-	return c.statusOf(s), nil
+	counters := c.parts.Node.Stats() // queries the workers
+	out := c.statusOf(s, counters, c.parts.Node.Packets())
+	out.Routes = routesOf(s.Config, s.State.Canaries, counters.Routes)
+	return out, nil
 }
 
-// statusOf sends no request to the store, so that scrapes do not depend on it.
-func (c adminHandler) statusOf(s node.Snapshot) admin.Status {
-	stats := c.parts.Node.Stats() // queries the workers
+// statusOf sends no request to the store, so that scrapes do not depend on it. It omits the routes, which may be 100 000.
+func (c adminHandler) statusOf(s node.Snapshot, counters stats.Stats, packets []stats.Sample) admin.Status {
 	if s.Serving {
 		s.Workers = c.parts.Workers.Workers()
 	}
 	reports := c.parts.Node.Reports()
-	out := statusOf(&s, stats, reports, c.parts.Node.Packets())
+	out := statusOf(&s, counters, reports, packets)
 	events, _ := c.parts.Node.Events(0)
 	awaitChecks(&out, s.Config, events, c.parts.Now())
-	if short, long, ok := c.parts.Timeline.windows(stats); ok {
-		out.Problems = append(out.Problems, trafficProblems(short, long, backendsOf(&s, stats, reports))...)
-	}
+	relateProblems(&out)
+	c.parts.Timeline.count(counters)
+	out.Recent = c.recentTraffic(&s)
 	out.Problems = append(out.Problems, c.parts.Problems...)
 	out.Problems = append(out.Problems, c.parts.Node.FullDisk()...)
 	out.Problems = append(out.Problems, c.parts.Certificates.Problems()...)
@@ -103,8 +106,8 @@ func (c adminHandler) Backends(context.Context) ([]admin.Backend, error) {
 }
 
 func (c adminHandler) Samples() []stats.Sample {
-	s := c.statusOf(*c.parts.Node.Snapshot())
-	return slices.Concat(c.parts.Node.Samples(), storeSamples(s.Store), problemSamples(s.Problems))
+	s := c.statusOf(*c.parts.Node.Snapshot(), c.parts.Node.Stats(), nil)
+	return slices.Concat(c.parts.Node.Samples(), storeSamples(s.Store), problemSamples(verdict.Fold(c.watchedProblems(s))))
 }
 
 // Certificates lists the certificates of this node, in the order of the document.
@@ -143,9 +146,9 @@ func (c adminHandler) Connections(_ context.Context, q stats.ConnectionQuery) (s
 	return c.parts.Workers.Connections(q), nil
 }
 
-// Rejected lists the last malformed requests and failed handshakes, newest first.
-func (c adminHandler) Rejected(context.Context) ([]stats.Rejection, error) {
-	return append([]stats.Rejection{}, c.parts.Workers.Rejected()...), nil
+// FailedRequests lists the last failed requests, newest first.
+func (c adminHandler) FailedRequests(context.Context) ([]stats.FailedRequest, error) {
+	return append([]stats.FailedRequest{}, c.parts.Workers.FailedRequests()...), nil
 }
 
 func (c adminHandler) Clients(context.Context) (stats.Clients, error) {

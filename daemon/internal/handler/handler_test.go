@@ -88,12 +88,12 @@ func TestStatusReportsExposuresAndFaults(t *testing.T) {
 	if d := cmp.Diff(want, got.Listeners); d != "" {
 		t.Errorf("listeners (-want +got):\n%s", d)
 	}
-	problems := []api.Problem{{Subject: "backend app/127.0.0.1:9001", Text: "is down: status 503", Do: "fix the backend, or run lbctl backend drain app/127.0.0.1:9001"}}
+	problems := []api.Problem{{Subject: "backend app/127.0.0.1:9001", Kind: "down", Text: "is down: status 503", Do: "fix the backend, or run lbctl backend drain app/127.0.0.1:9001"}}
 	if d := cmp.Diff(problems, got.Problems); d != "" {
 		t.Errorf("problems (-want +got):\n%s", d)
 	}
 	var routes []string
-	for _, r := range got.Routes {
+	for _, r := range routesOf(s.Config, nil, stats.Routes) {
 		routes = append(routes, r.Match+" > "+r.Target)
 	}
 	wantRoutes := []string{
@@ -121,7 +121,7 @@ func TestABackendWithoutAHealthCheckIsUp(t *testing.T) {
 // A backend that this node alone finds down is a problem of the way there.
 func TestStatusNamesABackendThatOnlyThisNodeFindsDown(t *testing.T) {
 	got := statusOf(snapshot(t), stats.Stats{}, []api.HealthReport{{ID: first, Disputed: true, Last: []api.CheckResult{{Detail: "connect: no response within 1s"}}}}, nil)
-	want := []api.Problem{{Subject: "backend app/127.0.0.1:9001", Text: "is down, but only for this node: connect: no response within 1s",
+	want := []api.Problem{{Subject: "backend app/127.0.0.1:9001", Kind: "disputed", Text: "is down, but only for this node: connect: no response within 1s",
 		Do: "check the network between this node and the backend; the other nodes reach it"}}
 	if d := cmp.Diff(want, got.Problems); d != "" {
 		t.Errorf("problems (-want +got):\n%s", d)

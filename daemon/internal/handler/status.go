@@ -23,7 +23,7 @@ func statusOf(s *node.Snapshot, stats stats.Stats, reports []api.HealthReport, p
 		Node: s.Name, Version: s.Version, Started: s.Started, State: stateOf(s), Withdrawn: s.Readiness.Withdrawn,
 		Generation: s.Generation.String(), Since: s.Since, Trial: s.Trial, Owner: string(s.Owner), File: s.File,
 		Fastpath: fastpathOf(s), Connections: stats.Connections, Requests: stats.Requests,
-		Listeners: listenersOf(s, stats), Routes: routesOf(s.Config, s.State.Canaries), Pools: poolsOf(s, backends), Sources: sourcesOf(s),
+		Listeners: listenersOf(s, stats), Pools: poolsOf(s, backends), Sources: sourcesOf(s),
 		Workers: append([]api.Worker{}, s.Workers...), Drains: stats.Drains, Nodes: nodesOf(s, stats),
 		VIPs: append([]steering.Reach{}, s.Reach...), Problems: append([]api.Problem{}, s.Problems...), Notes: s.Notes,
 	}
@@ -117,11 +117,16 @@ func sumBy(samples []stats.Sample, name, label string) map[string]float64 {
 	return sums
 }
 
-func routesOf(c *config.Config, canaries map[string]float64) []admin.Route {
+func routesOf(c *config.Config, canaries map[string]float64, counted stats.Breakdown) []admin.Route {
+	classes := map[string]map[string]float64{}
+	for _, s := range counted.Series {
+		classes[s.Name] = classesOf(s)
+	}
 	all := make([]admin.Route, 0, len(c.Routes))
 	for i, r := range c.Routes {
-		all = append(all, admin.Route{Index: i + 1, Name: r.Name, Line: r.Line, File: r.File, Match: config.MatchText(r.Match),
-			Filters: filterNames(r.Filters), Target: targetText(r, canaries)})
+		label := config.MatchLabel(r)
+		all = append(all, admin.Route{Index: i + 1, Label: label, Name: r.Name, Line: r.Line, File: r.File, Match: config.MatchText(r.Match),
+			Filters: filterNames(r.Filters), Target: targetText(r, canaries), Classes: classes[label]})
 	}
 	return all
 }

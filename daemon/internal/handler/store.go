@@ -69,7 +69,7 @@ func addStore(out *admin.Status, s *api.StoreStatus) {
 			down = append(down, m.Node)
 		}
 	}
-	p := api.Problem{Subject: "store", Text: "has no quorum, so edits fail; traffic is not affected: " + s.Error}
+	p := api.Problem{Subject: "store", Kind: "quorum", Text: "has no quorum, so edits fail; traffic is not affected: " + s.Error}
 	switch names := strings.Join(down, ", "); {
 	case s.Quorum && down != nil:
 		out.Notes = append(out.Notes[:len(out.Notes):len(out.Notes)], "the store has a quorum without its voters on "+names)

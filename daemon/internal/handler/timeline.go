@@ -13,16 +13,22 @@ import (
 	"slices"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/google/renameio/v2"
 
+	"github.com/cirque-lb/lb"
 	"github.com/cirque-lb/lb/internal/admin"
+	"github.com/cirque-lb/lb/internal/api"
+	"github.com/cirque-lb/lb/internal/config"
 	"github.com/cirque-lb/lb/internal/pace"
 	"github.com/cirque-lb/lb/internal/stats"
+	"github.com/cirque-lb/lb/internal/verdict"
 )
 
-// The timeline has the rates of the last hour, so that the dashboard has graphs when it opens.
+// The timeline has the rates of the last hour, so that the dashboard has graphs when it opens. It also keeps the history
+// from which package verdict judges the traffic.
 //
 // The counters come from the supervisor, so the end of a worker loses no point. A file passes the points to the next
 // supervisor. All methods may be called concurrently. Start at Timeline.Run.
@@ -32,17 +38,17 @@ const (
 	span      = time.Hour
 	maxPoints = int(span / step)
 	saveEvery = 12              // points; a crash of the supervisor loses at most these
-	markEvery = 6               // points
 	minWindow = 2 * time.Second // of the first rates of a page
 )
 
 // TimelineOptions has the sources of a Timeline.
 type TimelineOptions struct {
-	Workers TimelineWorkers
-	Packets func() []stats.Sample // lbd_xdp_packets_total
-	File    string
-	Now     func() time.Time // the displayed time
-	Log     *slog.Logger
+	Workers     TimelineWorkers
+	Packets     func() []stats.Sample // lbd_xdp_packets_total
+	File        string                // for the points
+	HistoryFile string
+	Now         func() time.Time // the displayed time
+	Log         *slog.Logger
 }
 
 // TimelineWorkers has the counters of all workers, like supervisor.Supervisor.
@@ -60,28 +66,28 @@ type Reading struct {
 
 // Timeline computes a point from each two readings.
 type Timeline struct {
-	options TimelineOptions
+	options         TimelineOptions
+	stepped         chan stats.Stats              // has the counters of the last step until RecordProblems takes them
+	clusterProblems atomic.Pointer[[]api.Problem] // what RecordProblems has last found in the sum of the nodes
 
 	mu           sync.Mutex    // guards the fields below
 	points       []admin.Point // oldest first
 	added        int           // points since the start, with those of the file
 	last, before Reading       // zero until Run begins
-	marks        [2]Reading    // the older one begins the long window of the status
+	history      verdict.History
+	pools        map[string]string // by the label of a route
+	change       string            // for the next point
 }
 
 // NewTimeline returns a recorder with the points of the previous supervisor.
 func NewTimeline(o TimelineOptions) *Timeline {
-	r := &Timeline{options: o}
+	r := &Timeline{options: o, stepped: make(chan stats.Stats, 1)}
 	var saved []admin.Point
-	text, err := os.ReadFile(o.File)
-	if err == nil {
-		err = json.Unmarshal(text, &saved)
+	if !r.load(o.File, &saved) {
+		saved = nil
 	}
-	if err != nil {
-		if !errors.Is(err, fs.ErrNotExist) {
-			o.Log.Warn("the dashboard's graphs begin empty", "err", err)
-		}
-		return r
+	if !r.load(o.HistoryFile, &r.history) {
+		r.history = verdict.History{}
 	}
 	for _, p := range saved {
 		r.add(p)
@@ -89,12 +95,28 @@ func NewTimeline(o TimelineOptions) *Timeline {
 	return r
 }
 
+func (r *Timeline) load(file string, into any) bool {
+	text, err := os.ReadFile(file)
+	if err == nil {
+		err = json.Unmarshal(text, into)
+	}
+	if err != nil && !errors.Is(err, fs.ErrNotExist) {
+		r.options.Log.Warn("the traffic of the last hour is lost", "err", err)
+	}
+	return err == nil
+}
+
 // Run adds points until the context ends. The workers must be running.
 func (r *Timeline) Run(ctx context.Context) {
 	defer r.save()
 	first := r.reading(r.options.Workers.Stats())
 	r.mu.Lock()
-	r.before, r.last, r.marks = first, first, [2]Reading{first, first}
+	r.before, r.last = first, first
+	r.history.Begin(first.time, first.stats)
+	if len(r.points) > 0 {
+		r.change = "the upgrade or restart of lbd at " + first.time.UTC().Format(time.TimeOnly) + " UTC"
+		r.history.Changed(r.change, nil)
+	}
 	r.mu.Unlock()
 	for n, then, busy := 1, totalsOf(first), false; ; n++ {
 		select {
@@ -111,10 +133,15 @@ func (r *Timeline) Run(ctx context.Context) {
 		}
 		r.mu.Lock()
 		r.before, r.last = r.last, reading
-		if r.add(now.since(then)); n%markEvery == 0 {
-			r.marks = [2]Reading{r.marks[1], reading}
-		}
+		point := now.since(then)
+		point.Change, r.change = r.change, ""
+		r.add(point)
+		r.history.Advance(reading.time, reading.stats)
 		r.mu.Unlock()
+		select {
+		case r.stepped <- reading.stats:
+		default:
+		}
 		then, busy = now, now.responses() != then.responses()
 		if n%saveEvery == 0 {
 			r.save()
@@ -134,13 +161,16 @@ func (r *Timeline) add(p admin.Point) {
 }
 
 func (r *Timeline) save() {
-	points, _ := r.Points(0)
-	text, err := json.Marshal(points)
-	if err == nil {
-		err = renameio.WriteFile(r.options.File, text, 0o600, renameio.WithTempDir(filepath.Dir(r.options.File)))
-	}
-	if err != nil {
-		r.options.Log.Warn("the dashboard's graphs will not survive a restart", "err", err)
+	for file, content := range map[string]any{r.options.File: &r.points, r.options.HistoryFile: &r.history} {
+		r.mu.Lock()
+		text, err := json.Marshal(content)
+		r.mu.Unlock()
+		if err == nil {
+			err = renameio.WriteFile(file, text, 0o600, renameio.WithTempDir(filepath.Dir(file)))
+		}
+		if err != nil {
+			r.options.Log.Warn("the traffic of the last hour will not survive a restart", "err", err)
+		}
 	}
 }
 
@@ -161,12 +191,49 @@ func (r *Timeline) Earlier() (Reading, bool) {
 	return r.last, !r.last.time.IsZero()
 }
 
-// windows returns the traffic up to these counters in the last 5 to 10 s, and in the last 30 to 60 s. It returns false until Run has begun.
-func (r *Timeline) windows(s stats.Stats) (short, long window, ok bool) {
+// count brings the history up to some counters, unless Run has not begun.
+func (r *Timeline) count(s stats.Stats) {
 	r.mu.Lock()
-	now, before, mark := Reading{time: r.options.Now(), stats: s}, r.before, r.marks[0]
-	r.mu.Unlock()
-	return windowOf(now, before), windowOf(now, mark), !before.time.IsZero()
+	defer r.mu.Unlock()
+	if !r.last.time.IsZero() {
+		r.history.Add(r.options.Now(), s)
+	}
+}
+
+// changed marks a change in the graphs and in the history.
+func (r *Timeline) changed(text string, edits map[string]verdict.Edit) {
+	if len(edits) > 0 {
+		r.count(r.options.Workers.Stats())
+	}
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	r.change = text
+	if !r.last.time.IsZero() {
+		r.history.Changed(text, edits)
+	}
+}
+
+// maxLabelledRoutes bounds the work of setPools. A later route that is slow stays a problem of its own beside that of its pool.
+const maxLabelledRoutes = 10_000
+
+func (r *Timeline) setPools(c *config.Config) {
+	pools := map[string]string{}
+	for _, route := range c.Routes[:min(len(c.Routes), maxLabelledRoutes)] {
+		pools[config.MatchLabel(route)] = route.Pool
+	}
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	r.pools = pools
+}
+
+// report implements verdict.History.Report. The report is empty until Run has begun.
+func (r *Timeline) report(node string, inService map[lb.BackendID]bool) *verdict.Report {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	if r.last.time.IsZero() {
+		return &verdict.Report{Node: node}
+	}
+	return r.history.Report(node, inService, r.pools)
 }
 
 // maxLines bounds the names in one graph of a point.
@@ -175,6 +242,7 @@ const maxLines = 8
 // totals has the cumulative counters that a point needs.
 type totals struct {
 	time              time.Time
+	classes           map[string]float64                   // requests by code_class
 	requests, errors  map[string]float64                   // by listener
 	packets           map[string]float64                   // by verdict
 	latency           [len(stats.TimingBounds) + 1]float64 // requests up to each bound, and all
@@ -182,7 +250,7 @@ type totals struct {
 }
 
 func totalsOf(r Reading) totals {
-	t := totals{time: r.time, requests: map[string]float64{}, errors: map[string]float64{}, packets: map[string]float64{}}
+	t := totals{time: r.time, classes: map[string]float64{}, requests: map[string]float64{}, errors: map[string]float64{}, packets: map[string]float64{}}
 	for _, x := range r.packets {
 		t.packets[x.Label("verdict")] += x.Value
 	}
@@ -194,6 +262,7 @@ func totalsOf(r Reading) totals {
 		switch x.Name {
 		case "lbd_requests_total":
 			t.requests[listener] += x.Value
+			t.classes[x.Label("code_class")] += x.Value
 			if stats.IsError(x.Label("code_class")) {
 				t.errors[listener] += x.Value
 			}
@@ -220,7 +289,7 @@ func (t totals) responses() float64 { return t.latency[len(t.latency)-1] }
 // since returns the point for the time between earlier totals and t.
 func (t totals) since(then totals) admin.Point {
 	seconds := max(t.time.Sub(then.time), time.Millisecond).Seconds()
-	p := admin.Point{Time: t.time.UnixMilli(), Requests: rates(t.requests, then.requests, seconds),
+	p := admin.Point{Time: t.time.UnixMilli(), Requests: rates(t.requests, then.requests, seconds), Classes: rates(t.classes, then.classes, seconds),
 		Errors: rates(t.errors, then.errors, seconds), Packets: rates(t.packets, then.packets, seconds)}
 	if t.responses() > then.responses() {
 		p.Latency = []float32{t.percentile(then, 0.5), t.percentile(then, 0.9), t.percentile(then, 0.99)}

@@ -59,7 +59,7 @@ func record(t *testing.T, file string, rate float64, d time.Duration) (*Timeline
 	packets := func() []stats.Sample {
 		return []stats.Sample{{Labels: []string{"reason", "own", "verdict", "pass"}, Value: 10 * rate * time.Since(w.began).Seconds()}}
 	}
-	r := NewTimeline(TimelineOptions{Workers: w, Packets: packets, File: file, Now: time.Now, Log: slog.New(slog.DiscardHandler)})
+	r := NewTimeline(TimelineOptions{Workers: w, Packets: packets, File: file, HistoryFile: file + ".history", Now: time.Now, Log: slog.New(slog.DiscardHandler)})
 	ctx, stop := context.WithCancel(t.Context())
 	var running sync.WaitGroup
 	running.Go(func() { r.Run(ctx) })
@@ -79,7 +79,7 @@ func TestTheRecorderKeepsTheRatesOfTheLastHour(t *testing.T) {
 		for i, got := range points {
 			want := admin.Point{Time: time.Now().Add(-time.Second - span + time.Duration(i+1)*step).UnixMilli(),
 				Requests: map[string]float32{"web": 80}, Errors: map[string]float32{"web": 8}, Packets: map[string]float32{"pass": 800},
-				Latency: []float32{.0075, .0095, .00995}, HitRatio: new(float32(.25))}
+				Latency: []float32{.0075, .0095, .00995}, HitRatio: new(float32(.25)), Classes: map[string]float32{"2xx": 72, "5xx": 8}}
 			if d := cmp.Diff(want, got, cmpopts.EquateApprox(1e-4, 0)); d != "" {
 				t.Fatalf("point %d (-want +got):\n%s", i, d)
 			}

@@ -64,6 +64,10 @@ func listenerFlows(s *node.Snapshot, samples []stats.Sample) []admin.TrafficCoun
 			f.Connections += int(x.Value)
 		case "lbd_requests_total":
 			f.Requests += x.Value
+			if f.Classes == nil {
+				f.Classes = map[string]float64{}
+			}
+			f.Classes[x.Label("code_class")] += x.Value
 			if stats.IsError(x.Label("code_class")) {
 				f.Errors += x.Value
 			}
@@ -86,7 +90,7 @@ func listenerFlows(s *node.Snapshot, samples []stats.Sample) []admin.TrafficCoun
 // countersOf converts the series of routes or hosts.
 func countersOf(b stats.Breakdown) (all []admin.TrafficCounters) {
 	for _, s := range b.Series {
-		c := admin.TrafficCounters{Name: s.Name, Requests: float64(s.Requests())}
+		c := admin.TrafficCounters{Name: s.Name, Requests: float64(s.Requests()), Classes: classesOf(s)}
 		c.Latency = latencyOf(&stats.Timing{Counts: s.Buckets[:], Sum: s.Seconds})
 		for i, n := range s.Classes {
 			if stats.IsError(stats.CodeClasses[i]) {
@@ -96,6 +100,16 @@ func countersOf(b stats.Breakdown) (all []admin.TrafficCounters) {
 		all = append(all, c)
 	}
 	return all
+}
+
+func classesOf(s stats.Series) map[string]float64 {
+	classes := map[string]float64{}
+	for i, n := range s.Classes {
+		if n > 0 {
+			classes[stats.CodeClasses[i]] = float64(n)
+		}
+	}
+	return classes
 }
 
 // latencyOf converts the response times of a backend; nil: it has sent no response.

@@ -292,7 +292,7 @@ func sourceProblems(all []api.SourceStatus, f discoveryState) []api.Problem {
 				kept += ", but not in pools that list the name and balance among other backends"
 			}
 		}
-		out = append(out, api.Problem{Subject: "discovery " + s.Name,
+		out = append(out, api.Problem{Subject: "discovery " + s.Name, Kind: "failing",
 			Text: fmt.Sprintf("has been failing since %s: %s; %s", s.Failing.UTC().Format(time.RFC3339), firstLine(api.Public(s.Err)), kept), Do: "fix the source; lbd retries automatically"})
 	}
 	if f.err != nil {

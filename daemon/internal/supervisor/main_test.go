@@ -184,7 +184,7 @@ func (e *echo) Connections(context.Context, stats.ConnectionQuery) (stats.Connec
 	return stats.Connections{Matched: n, List: make([]stats.Connection, n)}, nil
 }
 
-func (e *echo) Rejected() []stats.Rejection { return nil }
+func (e *echo) FailedRequests() []stats.FailedRequest { return nil }
 
 func (e *echo) Clients() stats.Clients { return stats.Clients{} }
 

@@ -100,17 +100,17 @@ func addNew(node *stats.Breakdown, last, report stats.Breakdown) stats.Breakdown
 	return report
 }
 
-// Rejected returns the last malformed requests and failed handshakes of all workers, newest first. Workers that do
+// FailedRequests returns the last failed requests of all workers, newest first. Workers that do
 // not respond are skipped.
-func (sv *Supervisor) Rejected() []stats.Rejection {
+func (sv *Supervisor) FailedRequests() []stats.FailedRequest {
 	var mu sync.Mutex // guards all
-	all := []stats.Rejection{}
+	all := []stats.FailedRequest{}
 	_ = each(sv.connected(), func(w *worker) error {
-		var some []stats.Rejection
+		var some []stats.FailedRequest
 		if sv.isUnresponsive(w) {
 			return nil
 		}
-		if _, err := w.conn.Quick(sv.ctx, control.OpRejected, nil, nil, &some); err != nil {
+		if _, err := w.conn.Quick(sv.ctx, control.OpFailures, nil, nil, &some); err != nil {
 			return nil
 		}
 		mu.Lock()
@@ -118,8 +118,7 @@ func (sv *Supervisor) Rejected() []stats.Rejection {
 		all = append(all, some...)
 		return nil
 	})
-	slices.SortStableFunc(all, func(a, b stats.Rejection) int { return b.Time.Compare(a.Time) })
-	return all
+	return stats.LastFailures(all, stats.MaxFailedRequests)
 }
 
 // Connections lists or closes the client connections of all workers. It begins with the draining ones, so that it misses no

@@ -82,8 +82,8 @@ func (p *process) execute(m control.Message) (body any, fds []int, err error) {
 		return p.pong(), nil, nil
 	case control.OpStats:
 		return p.server.Stats(), nil, nil
-	case control.OpRejected:
-		return p.server.Rejected(), nil, nil
+	case control.OpFailures:
+		return p.server.FailedRequests(), nil, nil
 	case control.OpClients:
 		found, err := p.connections(m)
 		return found, nil, err

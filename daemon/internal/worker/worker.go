@@ -53,7 +53,7 @@ type Server interface {
 	Flush()                      // is called once, after the drain
 	LastIterations() []time.Time // of each event loop
 	Stats() stats.Stats
-	Rejected() []stats.Rejection // the last malformed requests and failed handshakes
+	FailedRequests() []stats.FailedRequest // the last failed requests
 	Connections(context.Context, stats.ConnectionQuery) (stats.Connections, error)
 	Clients() stats.Clients
 	BanReport() stats.BanReport

@@ -6,6 +6,8 @@ const $ = (id) => document.getElementById(id);
 const span = 3600e3; // milliseconds that the graphs show
 const gap = 12e3; // between points with no line between them: the supervisor did not run
 const rateWindow = 5e3; // of the current rates
+const classes = ["2xx", "3xx", "4xx", "5xx"];
+const chartHeight = 140;
 const events = [];
 let points = []; // of the graphs, from the node
 let recent = []; // counters of the last seconds, oldest first
@@ -44,8 +46,11 @@ function duration(seconds) {
 
 function ago(time, now) {
   const t = Date.parse(time);
-  if (!t || t < 0) return "-";
-  const s = Math.max(0, Math.round((now - t) / 1000));
+  return !t || t < 0 ? "-" : timeSpan(now - t);
+}
+
+function timeSpan(milliseconds) {
+  const s = Math.max(0, Math.round(milliseconds / 1000));
   if (s < 120) return s + " s";
   if (s < 7200) return Math.round(s / 60) + " min";
   if (s < 172800) return Math.round(s / 3600) + " h";
@@ -68,8 +73,19 @@ function advice(text) {
   return parts.filter(Boolean).map((part) => (parts.indexOf(part) % 2 ? element("code", part) : part));
 }
 
+const tables = new Map(); // the last content of each table, so that a search need not wait for the next state
+$("search").addEventListener("input", () => { for (const [id, content] of tables) table(id, ...content); });
+
+// matchesSearch reports whether a row contains every word in the search field.
+function matchesSearch(row) {
+  const text = row.map((cell) => (Array.isArray(cell) ? cell[0] : cell)).join(" ").toLowerCase();
+  return $("search").value.toLowerCase().split(/\s+/).every((word) => text.includes(word));
+}
+
 // table fills a table: heads are [title, kind], cells texts or [text, class].
-function table(id, heads, rows, empty) {
+function table(id, heads, all, empty) {
+  tables.set(id, [heads, all, empty]);
+  const rows = all.filter(matchesSearch);
   const t = $(id);
   t.className = "stack";
   const head = element("tr");
@@ -93,7 +109,7 @@ function table(id, heads, rows, empty) {
     body.append(tr);
   }
   if (rows.length === 0) {
-    const tr = element("tr"), td = element("td", empty || "none", "soft");
+    const tr = element("tr"), td = element("td", all.length ? "nothing matches the search" : empty || "none", "soft");
     td.colSpan = heads.length;
     tr.append(td);
     body.append(tr);
@@ -122,7 +138,9 @@ function rates(now, then, kind) {
   for (const f of now.traffic[kind] || []) {
     const o = old.get(f.name);
     const per = (key) => (then ? Math.max(0, (f[key] || 0) - (o?.[key] || 0)) / time : NaN);
+    const perClass = (name) => (then ? Math.max(0, (f.classes?.[name] || 0) - (o?.classes?.[name] || 0)) / time : NaN);
     out.set(f.name, {
+      ...Object.fromEntries(classes.map((name) => [name, perClass(name)])),
       flow: f, requests: per("requests"), errors: per("errors"), bytesIn: per("bytes_in"), bytesOut: per("bytes_out"),
       cacheable: per("cacheable"), cached: per("cached"), buckets: then ? between(f.latency, o?.latency) : [],
     });
@@ -171,17 +189,39 @@ function showNewest(u) {
   queueMicrotask(() => { if (!(u.cursor.left >= 0) && u.data[0].length) u.setLegend({ idx: u.data[0].length - 1 }); });
 }
 
+// drawChanges marks each change with a dashed line.
+function drawChanges(u) {
+  const { ctx, bbox } = u;
+  ctx.save();
+  ctx.strokeStyle = colour("--ink");
+  ctx.lineWidth = devicePixelRatio;
+  ctx.setLineDash([4 * devicePixelRatio, 3 * devicePixelRatio]);
+  ctx.beginPath();
+  for (const p of points.filter((p) => p.change)) {
+    const x = Math.round(u.valToPos(p.time / 1000, "x", true)) + 0.5;
+    ctx.moveTo(x, bbox.top);
+    ctx.lineTo(x, bbox.top + bbox.height);
+  }
+  ctx.stroke();
+  ctx.restore();
+}
+
+// nameChange gives a graph the change under the pointer as its tooltip.
+function nameChange(u) {
+  u.over.title = points.filter((p) => p.change && Math.abs(u.valToPos(p.time / 1000, "x") - u.cursor.left) < 6).map((p) => p.change).join("\n");
+}
+
 function chart(id, names) {
   const place = $("chart-" + id);
-  const palette = ["--c1", "--c2", "--c3", "--c4", "--c5"]; // the last one is red: it is for trouble
+  const palette = id === "classes" ? ["--c2", "--c1", "--c3", "--c5"] : ["--c1", "--c2", "--c3", "--c4", "--c5"]; // the last one is red: it is for trouble
   const series = [{ label: "time" }];
   names.forEach((label, i) => series.push({ label, stroke: () => colour(palette[i % palette.length]), width: 2, points: { show: false },
     value: (u, v) => (v === null || v === undefined ? "-" : amount(v)) }));
   const axis = { stroke: () => colour("--soft"), grid: { stroke: () => colour("--line"), width: 1 }, ticks: { show: false }, font: "11px system-ui" };
   const u = new uPlot({
-    width: Math.max(200, place.clientWidth), height: 170, series, cursor: { drag: { x: false, y: false } },
+    width: Math.max(200, place.clientWidth), height: chartHeight, series, cursor: { drag: { x: false, y: false } },
     scales: { y: { range: (u, low, high) => [0, id === "hits" ? 100 : Math.max(1, (high || 0) * 1.15)] } },
-    hooks: { draw: [showNewest], setCursor: [showNewest] },
+    hooks: { draw: [showNewest, drawChanges], setCursor: [showNewest, nameChange] },
     legend: { markers: { width: 1 } }, fmtDate: () => (d) => clockTime(d),
     axes: [{ ...axis, space: 80, size: 28, values: (u, list) => list.map((t) => clockTime(new Date(t * 1000))) }, { ...axis, size: 48, values: (u, list) => list.map(amount) }],
   }, [[], ...names.map(() => [])], place);
@@ -223,10 +263,14 @@ function plotRates(kind, known) {
 function plotAll() {
   const listeners = shown.listeners.map((l) => l.name);
   plotRates("requests", listeners);
+  plot("classes", classes, (p) => classes.map((name) => p.classes?.[name] || 0));
   plotRates("errors", listeners);
   plotRates("packets", []);
   plot("latency", ["p50", "p90", "p99"], (p) => [0, 1, 2].map((i) => (p.latency ? p.latency[i] * 1000 : null)));
   plot("hits", ["hit ratio"], (p) => [p.hit_ratio === undefined ? null : p.hit_ratio * 100]);
+  const last = points.findLast((p) => p.change);
+  $("changes").hidden = !last;
+  $("changes").textContent = last ? `Dashed lines mark changes; point at one for its name. The last was ${last.change}.` : "";
   redraw();
 }
 
@@ -237,7 +281,7 @@ function addPoints(more) {
   if (shown) plotAll();
 }
 
-function redraw() { for (const c of Object.values(charts)) c.u.setSize({ width: Math.max(200, c.place.clientWidth), height: 170 }); }
+function redraw() { for (const c of Object.values(charts)) c.u.setSize({ width: Math.max(200, c.place.clientWidth), height: chartHeight }); }
 addEventListener("resize", redraw);
 matchMedia("(prefers-color-scheme: dark)").addEventListener("change", () => { for (const c of Object.values(charts)) c.u.redraw(); });
 
@@ -260,6 +304,13 @@ function show(now) {
   $("problem-list").replaceChildren(...s.problems.map((p) => {
     const li = element("li", `${p.nodes ? "on " + p.nodes.join(", ") + ": " : ""}${p.subject} ${p.text}`);
     if (p.do) li.append(" \u2192 ", ...advice(p.do));
+    li.append(...(p.related || []).map((symptom) => element("div", "also: " + symptom, "soft")));
+    return li;
+  }));
+  $("notes").hidden = !s.notes?.length;
+  $("notes").replaceChildren(...(s.notes || []).map((note) => {
+    const li = element("li");
+    li.append(...advice(note));
     return li;
   }));
 
@@ -270,45 +321,38 @@ function show(now) {
   const down = now.backends.filter((b) => b.state !== "up").length;
   const time = before ? seconds(now, before) : 1;
 
-  numbers([["Requests/s", amount(requests)], ["Errors/s", amount(errors), errors > 0 ? "bad" : ""],
+  numbers([["Requests/s", amount(requests)], ["4xx/s", amount(total("4xx")), total("4xx") > requests / 2 ? "warn" : ""], ["Errors/s", amount(errors), errors > 0 ? "bad" : ""],
     ["p99", duration(percentile(latency, 0.99))], ...hitRatio, ["Connections", amount(s.connections)],
     ["Backends up", `${now.backends.length - down} of ${now.backends.length}`, now.backends.some((b) => b.state !== "up" && !b.standby) ? "warn" : ""],
     ["Fast path", s.fastpath.mode, s.fastpath.mode === "off" ? "soft" : ""]]);
 
-  table("exposed-table", [["Listener"], ["Address", "span"], ["Protocol"], ["Scope"], ["Ready sockets", "number"], ["Connections", "number"]],
-    s.listeners.map((l) => [l.name, l.bind, l.protocol, l.scope, [`${l.live} of ${l.slots}`, l.live < l.slots ? "bad" : ""], amount(l.connections)])
-      .concat(s.services.map((v) => [v.name, v.bind, v.protocol, "packets, " + v.forward, [`${v.usable} of ${v.backends}`, v.usable ? "" : "bad"], "-"])), "no listener");
+  table("exposed-table", [["Listener"], ["Address", "span"], ["Protocol"], ["Ready", "number"], ["Connections", "number"], ...trafficHeads, ["In/s", "number"], ["Out/s", "number"]],
+    s.listeners.map((l) => {
+      const r = flows.get(l.name);
+      return [l.name, l.bind + (l.scope === "vip" ? " (VIP)" : ""), l.protocol, [`${l.live} of ${l.slots}`, l.live < l.slots ? "bad" : ""], amount(l.connections),
+        ...trafficCells(r), bytes(r?.bytesIn), bytes(r?.bytesOut)];
+    }).concat(s.services.map((v) => [v.name, v.bind, `${v.protocol}, ${v.forward}`, [`${v.usable} of ${v.backends}`, v.usable ? "" : "bad"], "-", ...trafficCells(), "-", "-"])), "no listener");
   const f = s.fastpath;
   $("fastpath").textContent = `Fast path: ${f.mode}` + (f.interfaces ? " (" + Object.entries(f.interfaces).map(([k, v]) => k + " " + v).join(", ") + ")" : "") +
     (f.reason ? ", because " + f.reason : "") + (f.epoch ? ` · epoch ${f.epoch}` : "");
 
-  table("traffic-table", [["Listener"], ["Requests/s", "number"], ["Errors/s", "number"], ["p50", "number"], ["p99", "number"], ["In/s", "number"], ["Out/s", "number"], ["Requests", "number"]],
-    [...flows.entries()].map(([name, r]) => [name, amount(r.requests), [amount(r.errors), r.errors > 0 ? "bad" : ""], duration(percentile(r.buckets, 0.5)), duration(percentile(r.buckets, 0.99)),
-      bytes(r.bytesIn), bytes(r.bytesOut), amount(r.flow.requests)]), "no listener");
-
-  showBreakdown("hosts-table", "Host", rates(now, before, "hosts"), { "*": "hosts that no route names", "(other)": "hosts beyond the limit of 200" });
-  showBreakdown("route-traffic-table", "Route", rates(now, before, "routes"), { "(none)": "requests without a route", "(other)": "routes beyond the limit of 200" });
-
-  $("more-routes").hidden = !now.more_routes;
-  $("more-routes").replaceChildren(...advice(`${amount(now.more_routes)} more routes: \`lbctl route list\``));
   const pools = new Map(s.pools.map((p) => [p.name, p]));
-  table("routes-table", [["#", "number"], ["Match", "wide"], ["Filters", "span"], ["To", "wide"], ["Usable", "number"]],
-    s.routes.map((r) => {
-      const to = r.target.replace(/^(pool|split) /, "").split(" ").map((name) => pools.get(name) || pools.get(name.replace(/:\d+$/, ""))).filter(Boolean);
-      const tone = to.some((p) => !p.usable) ? "bad" : to.some((p) => p.usable < p.backends) ? "warn" : "good";
-      return [r.index, r.match, (r.filters || []).join(", ") || "-", r.target, to.length ? [to.map((p) => `${p.usable} of ${p.backends}`).join(", "), tone] : "-"];
-    }), "no route, so every request gets a 404");
+  showRoutes(s, pools, rates(now, before, "routes"));
+  showMore("routes", now.more_routes, "lbctl route list");
+  showHosts(rates(now, before, "hosts"));
+  showCertificates(now.certificates || [], clock);
+  showMore("certificates", now.more_certificates, "lbctl cert list");
 
-  const hasProblem = (b) => s.problems.some((p) => p.subject === "backend " + b.id);
+  const isTroubled = (b) => hasProblem(s, "backend " + b.id);
   const elsewhere = (b) => Object.entries(b.elsewhere || {}).map(([state, nodes]) => `; ${state} on ${nodes.join(", ")}`).join("");
   const failures = (b) => Object.entries(b.reasons || {}).sort(([, m], [, n]) => n - m).slice(0, 2).map(([reason, n]) => `${amount(n)} ${reason}`).join("\n") || "-";
-  const order = (b) => (b.standby ? 3 : bad.includes(b.state) || hasProblem(b) ? 0 : b.state === "up" ? 2 : 1);
+  const order = (b) => (b.standby ? 3 : bad.includes(b.state) || isTroubled(b) ? 0 : b.state === "up" ? 2 : 1);
   table("backends-table", [["Backend", "wide"], ["State"], ["Reason", "wide"], ["Since", "number"], ["Weight", "number"], ["Active", "number"], ["Requests/s", "number"], ["Errors/s", "number"], ["p99", "number"], ["Failures"]],
     now.backends.slice().sort((a, b) => order(a) - order(b)).map((b) => {
       const r = servers.get(b.id);
       const noResult = pools.get(b.pool)?.check ? "no health check is finished yet" : "the pool has no health check";
       const why = b.ejected ? `${b.ejected.reason}, ejected by ${b.ejected.workers} of ${b.ejected.of} workers until ${clockTime(new Date(b.ejected.until))}` : b.drain ? "drained by an operator" : b.disable ? "disabled by an operator" : b.check || noResult;
-      return [b.id + (b.backup ? " (backup)" : ""), b.standby && b.state === "down" ? ["standby", "soft"] : [b.state + elsewhere(b), b.state === "up" && (b.elsewhere || hasProblem(b)) ? "warn" : tone(b.state)], why, ago(b.since, clock), b.weight, b.active,
+      return [b.id + (b.backup ? " (backup)" : ""), b.standby && b.state === "down" ? ["standby", "soft"] : [b.state + elsewhere(b), b.state === "up" && (b.elsewhere || isTroubled(b)) ? "warn" : tone(b.state)], why, ago(b.since, clock), b.weight, b.active,
         r ? amount(r.requests) : "-", r ? [amount(r.errors), r.errors > 0 ? "bad" : ""] : "-", r ? duration(percentile(r.buckets, 0.99)) : "-", failures(b)];
     }), "no backend");
 
@@ -323,12 +367,61 @@ function show(now) {
   if (first) plotAll();
 }
 
-// showBreakdown shows the traffic of hosts or routes, the busiest first. special has the texts for names of sums.
-function showBreakdown(id, title, all, special) {
-  const sorted = [...all.entries()].sort(([, a], [, b]) => b.requests - a.requests || b.flow.requests - a.flow.requests);
-  table(id, [[title, "wide"], ["Requests/s", "number"], ["Errors/s", "number"], ["p50", "number"], ["p99", "number"], ["Requests", "number"], ["Errors", "number"]],
-    sorted.map(([name, r]) => [Object.hasOwn(special, name) ? [special[name], "soft"] : name, amount(r.requests), [amount(r.errors), r.errors > 0 ? "bad" : ""],
-      duration(percentile(r.buckets, 0.5)), duration(percentile(r.buckets, 0.99)), amount(r.flow.requests), amount(r.flow.errors)]), "no request yet");
+function hasProblem(status, subject) {
+  return status.problems.some((p) => p.subject === subject || (p.related || []).some((symptom) => symptom.startsWith(subject + " ")));
+}
+
+const trafficHeads = ["Requests/s", ...classes.map((name) => name + "/s"), "p50", "p99", "Requests"].map((title) => [title, "number"]);
+
+// trafficCells returns the cells below trafficHeads. r is undefined if there has been no request.
+function trafficCells(r) {
+  if (!r) return trafficHeads.map(() => "-");
+  const tones = { "4xx": "warn", "5xx": "bad" };
+  return [amount(r.requests), ...classes.map((name) => [amount(r[name]), r[name] > 0 ? tones[name] || "" : "soft"]),
+    duration(percentile(r.buckets, 0.5)), duration(percentile(r.buckets, 0.99)), amount(r.flow.requests)];
+}
+
+// showRoutes shows the routes with their traffic, and then the traffic that belongs to none of them.
+function showRoutes(status, pools, traffic) {
+  const rows = status.routes.map((r) => {
+    const to = r.target.replace(/^(pool|split) /, "").split(" ").map((name) => pools.get(name) || pools.get(name.replace(/:[\d.]+%?$/, ""))).filter(Boolean);
+    const tone = to.some((p) => !p.usable) ? "bad" : to.some((p) => p.usable < p.backends) ? "warn" : "good";
+    const isTroubled = hasProblem(status, "route " + r.label) || hasProblem(status, `route '${r.label}'`);
+    return [r.index, [(r.name ? r.name + ": " : "") + r.match, isTroubled ? "bad" : ""], [...(r.filters || []), r.target].join(" \u2192 "),
+      to.length ? [to.map((p) => `${p.usable} of ${p.backends}`).join(", "), tone] : "-", ...trafficCells(traffic.get(r.label))];
+  });
+  const special = new Map([["(none)", "requests without a route"], ["(other)", "routes beyond the limit of 200"]]);
+  for (const [label, r] of traffic) {
+    const isListed = status.routes.some((route) => route.label === label);
+    if (!isListed && (special.has(label) || r.requests > 0)) rows.push(["-", [special.get(label) || label, "soft"], "-", "-", ...trafficCells(r)]);
+  }
+  table("routes-table", [["#", "number"], ["Route", "wide"], ["Filters and target", "wide"], ["Usable", "number"], ...trafficHeads], rows, "no route, so every request gets a 404");
+}
+
+// showHosts shows the busiest host first.
+function showHosts(traffic) {
+  const special = new Map([["*", "hosts that no route names"], ["(other)", "hosts beyond the limit of 200"]]);
+  const sorted = [...traffic].sort(([, a], [, b]) => b.requests - a.requests || b.flow.requests - a.flow.requests);
+  table("hosts-table", [["Host", "wide"], ...trafficHeads], sorted.map(([name, r]) => [special.has(name) ? [special.get(name), "soft"] : name, ...trafficCells(r)]), "no request yet");
+}
+
+// showCertificates warns in the last sixth of a certificate's life, when a renewal is overdue.
+function showCertificates(all, clock) {
+  $("certificates").hidden = $("certificates-link").hidden = all.length === 0;
+  table("certificates-table", [["Names", "wide"], ["Used by"], ["Issuer", "wide"], ["Expires"], ["Left", "number"], ["Renewal", "wide"]], all.map((c) => {
+    const end = Date.parse(c.not_after), isPlaceholder = c.renewal && !c.renewal.issued;
+    const isDue = end - clock < Math.min((end - Date.parse(c.not_before)) / 6, 30 * 86400e3);
+    const left = isPlaceholder ? ["not issued", "bad"] : end <= clock ? ["expired", "bad"] : [timeSpan(end - clock), isDue ? "warn" : "good"];
+    const renewal = !c.renewal ? "by its file" : c.renewal.error ? ["failed: " + c.renewal.error, "bad"] : "by ACME " + (c.renewal.next || "").slice(0, 10);
+    const user = (c.pool ? "pool " + c.pool : "listener " + c.listener) + (c.nodes ? " on " + c.nodes.join(", ") : "");
+    return [(c.names || []).join(", ") || c.subject, user, c.issuer, isPlaceholder ? "-" : c.not_after.slice(0, 10), left, renewal];
+  }));
+}
+
+// showMore says how many routes or certificates the page, and so its search, omits.
+function showMore(what, number, command) {
+  $("more-" + what).hidden = !number;
+  $("more-" + what).replaceChildren(...advice(`${amount(number)} more ${what}: \`${command}\``));
 }
 
 // showStore shows the quorum and the members of the store of the shared configuration.

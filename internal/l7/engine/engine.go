@@ -60,6 +60,7 @@ type Engine struct {
 	Access       *telemetry.AccessLog // nil if none is written
 	unlisted     unlistedTable
 	breakdowns   telemetry.Breakdowns
+	failures     telemetry.Failures
 	attempts     attemptBatches // for the budgets of retries
 
 	mu              sync.Mutex // guards the fields below

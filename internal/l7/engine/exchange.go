@@ -199,6 +199,7 @@ type Exchange struct {
 	responseH2         l7.Response    // response of an HTTP/2 backend
 	unsentBody         []byte         // of a generated response, while it is paused
 	generated          bool           // the proxy or a filter made the response
+	rejectedByServer   bool           // by Reject or RejectSilently
 	GeneratedError     bool           // the proxy made it from an error
 	private            bool           // see Session.KeepPrivate
 	challenged         bool           // it is a 401 that only asks for credentials
@@ -313,6 +314,7 @@ func (x *Exchange) useChain(c *Chain) {
 // malformed, Reject is called after Begin and ignores req. Rejected requests are counted and
 // logged as others are.
 func (x *Exchange) Reject(req *l7.Request, e *l7.Error) {
+	x.rejectedByServer = true
 	if x.Session.Request == nil {
 		x.receiveRejected(req)
 		x.failUnrouted(e)
@@ -327,6 +329,7 @@ func (x *Exchange) Reject(req *l7.Request, e *l7.Error) {
 
 // RejectSilently counts and logs a malformed request and sends no response.
 func (x *Exchange) RejectSilently(req *l7.Request, e *l7.Error) {
+	x.rejectedByServer = true
 	x.receiveRejected(req)
 	x.Finish(e)
 }

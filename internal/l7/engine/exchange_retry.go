@@ -314,6 +314,7 @@ func (x *Exchange) responseTimedOut() {
 // retry starts another attempt after the failure e.
 func (x *Exchange) retry(e *l7.Error) {
 	x.Thread.Tally.Retry(e.Reason)
+	x.recordRetry(e)
 	if x.trace != nil {
 		x.endAttemptSpan(e)
 	}

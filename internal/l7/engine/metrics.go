@@ -51,7 +51,7 @@ func requestStats(en *Engine) (s stats.Stats) {
 	if en.Access != nil {
 		dropped = en.Access.Dropped()
 	}
-	s.Failures = telemetry.Failures(tallies, time.Now())
+	s.Failures = en.failures.Collect(tallies, time.Now())
 	s.Routes, s.Hosts = en.breakdowns.Collect(tallies)
 	s.Samples = append(slices.Concat(telemetry.Samples(tallies), phases, telemetry.CachedSamples(tallies)),
 		stats.Sample{Name: "lbd_worker_memory_bytes", Gauge: true, Value: float64(en.Memory.Used.Load())},

@@ -36,18 +36,17 @@ func (t *Thread) record(x *Exchange) {
 	if x.View.banRules != nil {
 		t.applyBanRules(x)
 	}
-	if (o.Status >= 500 || o.Status == 0 || o.GRPCStatus != "") && o.Failed() {
-		x.describeAttempts(o)
-		t.Tally.Failed(route, o)
+	if o.Status >= 300 || o.Status == 0 || x.Failure != nil || o.GRPCStatus != "" && o.GRPCStatus != "0" {
+		x.recordFailure(o)
 	}
 	if t.Engine.Access != nil {
 		x.fillLogFields(o)
 	}
-	t.WriteRecord(o)
+	t.writeRecord(o)
 }
 
-// WriteRecord counts an outcome and writes its log line.
-func (t *Thread) WriteRecord(o *telemetry.Record) {
+// writeRecord counts an outcome and writes its log line.
+func (t *Thread) writeRecord(o *telemetry.Record) {
 	t.Tally.Request(o)
 	if log := t.Engine.Access; log != nil {
 		log.Write(t.Index, o)

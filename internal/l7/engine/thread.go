@@ -48,19 +48,20 @@ type Thread struct {
 	OperatorCloses bool          // set while ForceClose runs on behalf of an operator
 	EmptyWait      time.Duration // see emptyWait; a test on a busy host needs longer
 
-	listenerCache listenerCache
-	sample        uint         // counts requests with filters
-	requests      atomic.Int64 // in progress
-	Counts        telemetry.Connections
-	Tally         telemetry.Tally
-	TopClients    telemetry.Clients
-	backends      telemetry.Batch
-	turns         balance.Turns
-	random        rand.PCG         // for picks
-	scratchRecord telemetry.Record // memory for Exchange.outcome
-	recorder      telemetry.Recorder
-	traces        freelist.List[requestTrace, *requestTrace]
-	spanText      []byte // buffer in which spans are encoded
+	listenerCache  listenerCache
+	sample         uint         // counts requests with filters
+	requests       atomic.Int64 // in progress
+	Counts         telemetry.Connections
+	Tally          telemetry.Tally
+	TopClients     telemetry.Clients
+	FailedRequests telemetry.FailedRequests
+	backends       telemetry.Batch
+	turns          balance.Turns
+	random         rand.PCG         // for picks
+	scratchRecord  telemetry.Record // memory for Exchange.outcome
+	recorder       telemetry.Recorder
+	traces         freelist.List[requestTrace, *requestTrace]
+	spanText       []byte // buffer in which spans are encoded
 
 	// simulatedConnect replaces connect in the simulation of the tests, which has no sockets. It is nil otherwise.
 	simulatedConnect func(x *Exchange, b *Backend, newConnection bool) (Upstream, bool, *l7.Error)

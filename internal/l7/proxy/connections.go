@@ -25,8 +25,13 @@ func (p *Proxy) AcceptDatagrams(index int, listener string, fd int, ids Connecti
 // StopAccept stops accepting on fd and closes it.
 func (p *Proxy) StopAccept(listener string, fd int) { p.server.StopAccept(listener, fd) }
 
-// Rejected returns the last malformed requests and failed handshakes, newest first.
-func (p *Proxy) Rejected() []stats.Rejection { return p.server.Rejected() }
+// FailedRequests returns the last failed requests, connections and handshakes, newest first.
+func (p *Proxy) FailedRequests() (all []stats.FailedRequest) {
+	for _, t := range p.engine.Threads {
+		all = t.FailedRequests.AppendTo(all)
+	}
+	return stats.LastFailures(all, stats.MaxFailedRequests)
+}
 
 // Connections lists the client connections that q selects, and closes them if q demands it. It fails if ctx ends first.
 func (p *Proxy) Connections(ctx context.Context, q stats.ConnectionQuery) (stats.Connections, error) {

@@ -423,7 +423,7 @@ func TestOtherProtocolsGetNoResponse(t *testing.T) {
 		if got := c.readAll(); got != "" {
 			t.Errorf("%q: got %q", s, got)
 		}
-		if all := l.proxy.Rejected(); len(all) == 0 || string(all[0].Head) != s[:len(all[0].Head)] {
+		if all := l.proxy.FailedRequests(); len(all) == 0 || string(all[0].Head) != s[:len(all[0].Head)] {
 			t.Errorf("%q is not kept: %+v", s, all)
 		}
 	}

@@ -169,8 +169,8 @@ func TestFailedHTTP3HandshakesAreCountedAndKept(t *testing.T) {
 			return l.proxy.count("lbd_tls_handshake_failures_total", "listener", "web", "reason", reason) == 1
 		})
 	}
-	l.await(func() bool { return len(l.proxy.Rejected()) == 2 })
-	if got := l.proxy.Rejected()[0].ServerName; got != distrusts.ServerName || got == "" {
+	l.await(func() bool { return len(l.proxy.FailedRequests()) == 2 })
+	if got := l.proxy.FailedRequests()[0].Host; got != distrusts.ServerName || got == "" {
 		t.Errorf("the server name is %q", got)
 	}
 }

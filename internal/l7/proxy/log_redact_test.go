@@ -46,7 +46,7 @@ func TestLogsHaveNoSecretsOfQueries(t *testing.T) {
 				t.Errorf("%s: the log lacks %s:\n%s", settings, part, lines)
 			}
 		}
-		all := lines + string(l.proxy.Rejected()[0].Head)
+		all := lines + string(l.proxy.FailedRequests()[0].Head)
 		if strings.Contains(all, "hunter2") != (settings == "redact: []") {
 			t.Errorf("%s: got\n%s", settings, all)
 		}

@@ -44,8 +44,8 @@ func TestNoRequestShowsDataOfAnEarlierOne(t *testing.T) {
 			}
 			l.shortenTimeouts()
 			l.note("response", send(l))
-			for _, r := range l.proxy.Rejected() {
-				l.note("log", fmt.Sprintf("%+v %s", r, r.Head))
+			for _, r := range l.proxy.FailedRequests() {
+				l.note("log", fmt.Sprintf("%#v %s", r, r.Head))
 			}
 			for place, text := range l.takeOutput() {
 				if markOrPoison.MatchString(text) {

@@ -25,9 +25,9 @@ func TestAClientOfOpenSSLThatDistrustsTheCAIsReportedAsSuch(t *testing.T) {
 		for version := range versions {
 			exec.Command("curl", "--noproxy", "*", "--max-time", "20", "--tls-max", version, "--connect-to", "::"+l.addr, "https://a.example/").Run()
 		}
-		l.await(func() bool { return len(l.proxy.Rejected()) == len(versions) })
-		for _, r := range l.proxy.Rejected() {
-			if r.Cause != "unknown_ca" || r.ServerName != "a.example" || !strings.Contains(r.Error, "does not trust the CA") {
+		l.await(func() bool { return len(l.proxy.FailedRequests()) == len(versions) })
+		for _, r := range l.proxy.FailedRequests() {
+			if r.Handshake != "unknown_ca" || r.Host != "a.example" || !strings.Contains(r.Error, "does not trust the CA") {
 				t.Errorf("%q: got %+v", settings, r)
 			}
 		}
@@ -49,7 +49,7 @@ func TestEachCauseOfAFailedHandshakeHasItsReason(t *testing.T) {
 			t.Fatalf("%s: the handshake succeeds", reason)
 		}
 		l.await(func() bool {
-			return slices.ContainsFunc(l.proxy.Rejected(), func(r stats.Rejection) bool { return r.Cause == reason && r.ServerName == c.ServerName })
+			return slices.ContainsFunc(l.proxy.FailedRequests(), func(r stats.FailedRequest) bool { return r.Handshake == reason && r.Host == c.ServerName })
 		})
 		if got := handshakeFailures(l); got[reason] != 1 {
 			t.Errorf("%s: the metric has %v", reason, got)
@@ -85,13 +85,13 @@ func TestAFloodOfFailedHandshakesHidesNoOtherFailure(t *testing.T) {
 
 	fail(2, distrust)
 	fail(3, garble)
-	for range 3 * server.MaxMalformed {
+	for range 100 {
 		fail(2, garble)
 	}
 	fail(4, distrust)
 	var others []string
-	for _, r := range l.proxy.Rejected() {
-		if kind := r.Client.Addr().String() + " " + r.Cause; kind != "127.0.0.2 not_tls" {
+	for _, r := range l.proxy.FailedRequests() {
+		if kind := r.Client.Addr().String() + " " + r.Handshake; kind != "127.0.0.2 not_tls" {
 			others = append(others, kind)
 		}
 	}

@@ -331,8 +331,8 @@ func TestTLSRequiresClientCertificates(t *testing.T) {
 		}
 		raw.Close()
 	}
-	l.await(func() bool { return len(l.proxy.Rejected()) == 2 })
-	for _, r := range l.proxy.Rejected() {
+	l.await(func() bool { return len(l.proxy.FailedRequests()) == 2 })
+	for _, r := range l.proxy.FailedRequests() {
 		if r.Reason != lb.TLSHandshake || !strings.Contains(r.Error, "certificate") || r.Listener != "web" {
 			t.Errorf("kept %+v", r)
 		}

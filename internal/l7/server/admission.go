@@ -93,7 +93,7 @@ func (t *Thread) rejectConnection(fd int, l *engine.Listener, name string, peer 
 	}
 	unix.Close(fd)
 	t.countRejected(name, reason)
-	t.WriteRecord(&entry)
+	t.RecordConnection(&entry)
 }
 
 // countRejected counts a client connection that was accepted from the kernel and closed.

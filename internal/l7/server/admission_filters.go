@@ -34,7 +34,7 @@ func (t *Thread) filtersReject(c *Client, hasRequests bool) bool {
 			o.Err = fmt.Errorf("filter %s: %w", filters[i].Name, err)
 		}
 		t.countRejected(c.Listener, o.Reason)
-		t.WriteRecord(&o)
+		t.RecordConnection(&o)
 		c.closed()
 		return true
 	}

@@ -175,7 +175,7 @@ func (a *listenerH3) accepted(conn *quic.Conn) {
 	if reason != "" {
 		conn.Refuse()
 		t.countRejected(a.listener, reason)
-		t.WriteRecord(&telemetry.Record{Start: t.Loop.Time(), Client: peer, Listener: a.listener, Reason: reason})
+		t.RecordConnection(&telemetry.Record{Start: t.Loop.Time(), Client: peer, Listener: a.listener, Reason: reason})
 		return
 	}
 	t.accepts.Add(1)

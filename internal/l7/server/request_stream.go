@@ -8,6 +8,7 @@ import (
 	"github.com/cirque-lb/lb/internal/l7/h2"
 	"github.com/cirque-lb/lb/internal/l7/httpfield"
 	"github.com/cirque-lb/lb/internal/l7/httpmsg"
+	"github.com/cirque-lb/lb/internal/stats"
 	"github.com/cirque-lb/lb/l7"
 )
 
@@ -119,7 +120,7 @@ func (st *streamRequest) recordMalformed(t *Thread, e *l7.Error) {
 		b = append(append(append(b, "Host: "...), r.Host...), "\r\n"...)
 	}
 	for _, f := range r.Header {
-		if len(b) > MaxMalformedHead {
+		if len(b) > stats.MaxFailureHead {
 			break
 		}
 		b = append(append(append(append(b, f.Name...), ": "...), f.Value...), "\r\n"...)

@@ -74,8 +74,7 @@ type Thread struct {
 	IdleGrace   time.Duration // limit for idle connections during a drain
 	BusyGrace   time.Duration // limit for busy HTTP/2 connections until GOAWAY: half of the drain time
 
-	accepts   atomic.Uint64
-	malformed malformedRequests
+	accepts atomic.Uint64
 }
 
 // New returns a server without listeners for an engine that does not run yet.

@@ -315,7 +315,7 @@ func (p *tcpProxy) record(e *l7.Error) {
 		o.Reason, o.Source, o.Err = e.Reason, e.Source, e.Err
 	}
 	p.thread.TopClients.Count(o.Client.Addr(), &o, l.Time())
-	p.thread.WriteRecord(&o)
+	p.thread.RecordConnection(&o)
 }
 
 // Drain implements ClientConn. A TCP connection continues until the drain time is over,

@@ -25,12 +25,12 @@ func (t *Thread) handshakeFailed(c *Client, serverName, why string, err error) {
 	if serverName == "" && why == string(lb.ClientAbort) {
 		return
 	}
-	r := stats.Rejection{Time: t.Loop.Time(), Listener: strings.Clone(c.Listener), Client: c.peer(), ServerName: excerpt(serverName),
-		Version: "TLS", Reason: lb.TLSHandshake, Cause: why, Error: describeFailure(why, err)}
-	t.malformed.add(r)
+	r := stats.FailedRequest{Time: t.Loop.Time(), Listener: strings.Clone(c.Listener), Client: c.peer(), Host: excerpt(serverName),
+		Cause: stats.Cause{Reason: lb.TLSHandshake, Rejected: true}, Handshake: why, Error: describeFailure(why, err)}
+	t.FailedRequests.Add(nil, &r, nil)
 	if omitted, ok := t.Server.failureLog.admit(r); ok {
-		t.Engine.Log.Info("TLS handshake failed", "listener", r.Listener, "client", r.Client, "server_name", r.ServerName,
-			"reason", r.Cause, "err", r.Error, "omitted", omitted)
+		t.Engine.Log.Info("TLS handshake failed", "listener", r.Listener, "client", r.Client, "server_name", r.Host,
+			"reason", why, "err", r.Error, "omitted", omitted)
 	}
 }
 
@@ -124,22 +124,17 @@ type failureLog struct {
 // rejectionKind is the same for the repetitions of one fault of one client.
 type rejectionKind struct {
 	network netip.Addr
-	reason  lb.Reason
 	cause   string
 }
 
-func kindOf(r *stats.Rejection) rejectionKind {
-	return rejectionKind{fairshare.Network(r.Client.Addr()), r.Reason, r.Cause}
-}
-
 // admit reports whether a failure gets a line, and how many have got none since the last one.
-func (l *failureLog) admit(r stats.Rejection) (omitted int, ok bool) {
+func (l *failureLog) admit(r stats.FailedRequest) (omitted int, ok bool) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	if r.Time.Sub(l.since).Abs() >= failureLogPeriod {
 		l.since, l.logged = r.Time, map[rejectionKind]bool{}
 	}
-	kind := kindOf(&r)
+	kind := rejectionKind{fairshare.Network(r.Client.Addr()), r.Handshake}
 	if l.logged[kind] || len(l.logged) == MaxLoggedFailures {
 		l.omitted++
 		return 0, false

@@ -99,7 +99,7 @@ var unrecognizedName = []byte{21, 3, 1, 0, 2, 2, 112}
 // logNoPool logs a connection that was closed because no pool has its server name.
 func (t *Thread) logNoPool(c *Client) {
 	o := telemetry.Record{Start: t.Loop.Time(), Client: c.peer(), Listener: c.Listener, Reason: lb.NoRoute}
-	t.WriteRecord(&o)
+	t.RecordConnection(&o)
 }
 
 func (h *helloConn) unregister() {

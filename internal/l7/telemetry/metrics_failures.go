@@ -1,94 +1,131 @@
 package telemetry
 
 import (
-	"cmp"
 	"maps"
-	"slices"
 	"strings"
 	"sync"
 	"time"
 
 	"github.com/cirque-lb/lb"
 	"github.com/cirque-lb/lb/internal/config"
-	"github.com/cirque-lb/lb/internal/l7/stock"
 	"github.com/cirque-lb/lb/internal/stats"
 	"github.com/cirque-lb/lb/l7"
 )
 
-// Failed reports whether a request counts against its route. A client that leaves and a configured response do not.
-func (o *Record) Failed() bool {
-	return stats.IsError(stats.CodeClasses[classOf(o)]) && !(o.Reason != "" && o.Source == l7.FromClient) &&
-		!(o.Generated && (o.Reason == "" || o.Reason == lb.FilterAnswer))
+// Cause describes the outcome without its route, and reports whether that is an error or a rejection. A client that leaves is
+// neither, and nor is a 5xx that the configuration asks for, such as a maintenance page.
+func (o *Record) Cause() (c stats.Cause, failed bool) {
+	c = stats.Cause{Pool: o.Pool, Backend: o.Backend, Status: o.Status, GRPC: stats.ParseGRPCCode(o.GRPCStatus), Reason: o.Reason}
+	blamesClient := o.Reason != "" && o.Source == l7.FromClient || o.Reason == lb.NoRoute || o.Reason == lb.AccessDenied
+	isConfigured := o.Generated && (o.Reason == "" || o.Reason == lb.FilterAnswer)
+	switch {
+	case o.Reason == lb.ClientAbort:
+		return c, false
+	case !blamesClient && stats.IsError(stats.CodeClasses[classOf(o)]):
+		return c, !isConfigured
+	case o.Reason != "" && o.Source == l7.FromUpstream: // the response broke off, which is a usual end for a WebSocket
+		return c, o.Status != 101
+	}
+	c.Rejected = o.Status >= 400 || c.GRPC != 0 || o.Status == 0 && (o.Reason == lb.NoRoute || o.Reason == lb.AccessDenied)
+	return c, c.Rejected
 }
 
-// failures counts the failed requests of a thread by their cause.
+// failures counts the failed requests of a thread until Failures.Collect takes them.
 type failures struct {
-	mu     sync.Mutex // guards counts
-	counts map[failureKey]*failureCount
+	mu                 sync.Mutex // guards the fields below
+	errors, rejections map[failureKey]*uint64
 }
 
 type failureKey struct {
-	route         *config.Route // nil: the request had none
-	pool, backend string
-	status        int
-	reason        lb.Reason
+	route *config.Route // nil: the request had none
+	cause stats.Cause   // without the route's name, which takes time to render
 }
 
-type failureCount struct {
-	total, collected uint64
-	grewAt           time.Time
+// maxCauses bounds the errors, and likewise the rejections. Once half of them are in use, further causes omit their backend.
+const maxCauses = stats.MaxFailures / 2
+
+// Failed counts a request that has failed on a route, which may be nil.
+func (t *Tally) Failed(route *config.Route, cause stats.Cause) {
+	f, key := &t.failures, failureKey{route, cause}
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	if f.errors == nil {
+		f.errors, f.rejections = map[failureKey]*uint64{}, map[failureKey]*uint64{}
+	}
+	counts := f.errors
+	if cause.Rejected {
+		counts = f.rejections
+	}
+	count := counts[key]
+	if count == nil && len(counts) >= maxCauses/2 {
+		key.cause.Backend = ""
+		count = counts[key]
+	}
+	if count != nil {
+		*count++
+	} else if len(counts) < maxCauses {
+		key.cause.Pool, key.cause.Backend = strings.Clone(key.cause.Pool), strings.Clone(key.cause.Backend)
+		counts[key] = new(uint64(1))
+	}
 }
 
-// failuresIdle is the time after which a cause is forgotten. It exceeds the longest window of the status.
+// take returns the counts, and begins new ones.
+func (f *failures) take() map[failureKey]*uint64 {
+	f.mu.Lock()
+	errors, rejections := f.errors, f.rejections
+	f.errors, f.rejections = nil, nil
+	f.mu.Unlock()
+	maps.Copy(errors, rejections)
+	return errors
+}
+
+// Failures counts the failed requests of all threads in a worker by their cause.
+type Failures struct {
+	mu                 sync.Mutex // guards the fields below
+	errors, rejections map[stats.Cause]*failureTotal
+}
+
+type failureTotal struct {
+	count  uint64
+	grewAt time.Time
+}
+
+// failuresIdle is the time after which a worker forgets a cause. The supervisor has long read it by then.
 const failuresIdle = 2 * time.Minute
 
-// Failed counts a request that has failed. Beyond half of stats.MaxFailures causes it omits the backend, and then the request.
-func (t *Tally) Failed(r *stock.Route, o *Record) {
-	f, key := &t.failures, failureKey{nil, o.Pool, o.Backend, o.Status, o.Reason}
-	if r != nil {
-		key.route = r.Config
-	}
+// Collect adds the new counts of the threads, and returns the totals of the causes that have occurred recently.
+func (f *Failures) Collect(tallies []*Tally, now time.Time) (all []stats.Failure) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	if f.counts[key] == nil && len(f.counts) >= stats.MaxFailures/2 {
-		key.backend = ""
+	if f.errors == nil {
+		f.errors, f.rejections = map[stats.Cause]*failureTotal{}, map[stats.Cause]*failureTotal{}
 	}
-	if c := f.counts[key]; c != nil {
-		c.total++
-	} else if len(f.counts) < stats.MaxFailures {
-		if f.counts == nil {
-			f.counts = map[failureKey]*failureCount{}
-		}
-		key.pool, key.backend = strings.Clone(key.pool), strings.Clone(key.backend)
-		f.counts[key] = &failureCount{total: 1}
-	}
-}
-
-// Failures returns the totals of the causes that have occurred recently, the largest first.
-func Failures(tallies []*Tally, now time.Time) (all []stats.Failure) {
-	sums := map[stats.Cause]uint64{}
 	for _, t := range tallies {
-		t.failures.addTo(sums, now)
+		for key, count := range t.failures.take() {
+			key.cause.Route = routeName(key.route, nil)
+			f.add(key.cause, *count, now)
+		}
 	}
-	for cause, n := range sums {
-		all = append(all, stats.Failure{Cause: cause, Count: n})
+	for _, totals := range []map[stats.Cause]*failureTotal{f.errors, f.rejections} {
+		maps.DeleteFunc(totals, func(_ stats.Cause, t *failureTotal) bool { return now.Sub(t.grewAt) > failuresIdle })
+		for cause, t := range totals {
+			all = append(all, stats.Failure{Cause: cause, Count: t.count})
+		}
 	}
-	slices.SortFunc(all, func(a, b stats.Failure) int { return cmp.Compare(b.Count, a.Count) })
-	return all[:min(len(all), stats.MaxFailures)]
+	return all
 }
 
-func (f *failures) addTo(sums map[stats.Cause]uint64, now time.Time) {
-	f.mu.Lock()
-	defer f.mu.Unlock()
-	for key, c := range f.counts {
-		if c.total > c.collected {
-			c.collected, c.grewAt = c.total, now
-		}
-		if now.Sub(c.grewAt) > failuresIdle {
-			delete(f.counts, key)
-			continue
-		}
-		sums[stats.Cause{Route: routeName(key.route, nil), Pool: key.pool, Backend: key.backend, Status: key.status, Reason: key.reason}] += c.total
+func (f *Failures) add(cause stats.Cause, count uint64, now time.Time) {
+	totals := f.errors
+	if cause.Rejected {
+		totals = f.rejections
+	}
+	if totals[cause] == nil && len(totals) >= maxCauses/2 {
+		cause.Backend = ""
+	}
+	if totals[cause] != nil || len(totals) < maxCauses {
+		t := Entry(totals, cause)
+		t.count, t.grewAt = t.count+count, now
 	}
 }
 

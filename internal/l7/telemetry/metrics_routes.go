@@ -15,11 +15,8 @@ import (
 	"github.com/cirque-lb/lb/internal/stats"
 )
 
-// Names of the series for requests without a route, and for hosts that no route names.
-const (
-	noRoute = "(none)"
-	anyHost = "*"
-)
+// anyHost names the series for the hosts that no route names.
+const anyHost = "*"
 
 // Routed counts a request by its route, which may be nil, and by its host.
 func (t *Tally) Routed(r *stock.Route, host route.Host, o *Record) {
@@ -164,7 +161,7 @@ func plus(b stats.Breakdown, sums map[string]*stats.Series) stats.Breakdown {
 
 func routeName(r *config.Route, _ []byte) string {
 	if r == nil {
-		return noRoute
+		return stats.NoRoute
 	}
 	return config.MatchLabel(r)
 }

@@ -40,6 +40,7 @@ type rate struct {
 	name, state         string
 	connections, active int
 	requests, errors    float64 // per second
+	rejected            float64 // 4xx responses per second
 	in, out             float64 // bytes per second
 	cacheable, cached   float64 // requests per second
 	p50, p90, p99       time.Duration
@@ -121,6 +122,7 @@ func (m *model) remember() {
 func (m *model) all() (sum rate) {
 	for _, r := range m.listeners {
 		sum.requests += r.requests
+		sum.rejected += r.rejected
 		sum.errors += r.errors
 		sum.connections += r.connections
 	}
@@ -145,7 +147,7 @@ func (m *model) rates(before, now []admin.TrafficCounters) []rate {
 		b := was[f.Name]
 		out[i] = rate{
 			name: f.Name, state: f.State, connections: f.Connections, active: f.Active,
-			requests: m.per(b.Requests, f.Requests), errors: m.per(b.Errors, f.Errors),
+			requests: m.per(b.Requests, f.Requests), errors: m.per(b.Errors, f.Errors), rejected: m.per(b.Classes["4xx"], f.Classes["4xx"]),
 			in: m.per(b.BytesIn, f.BytesIn), out: m.per(b.BytesOut, f.BytesOut),
 			cacheable: m.per(b.Cacheable, f.Cacheable), cached: m.per(b.Cached, f.Cached),
 		}

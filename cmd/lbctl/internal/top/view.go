@@ -70,8 +70,12 @@ func fit(text string, width int) string {
 
 func (m *model) headline() string {
 	all := m.all()
-	text := fmt.Sprintf("%s  %s  %s  %s req/s  %s err/s  %s", m.last.Node, m.last.State, m.last.Time.Local().Format("15:04:05"),
-		amount(all.requests), amount(all.errors), words.Plural(all.connections, "connection"))
+	failures := amount(all.errors) + " err/s"
+	if all.rejected > 0 {
+		failures += "  " + amount(all.rejected) + " 4xx/s"
+	}
+	text := fmt.Sprintf("%s  %s  %s  %s req/s  %s  %s", m.last.Node, m.last.State, m.last.Time.Local().Format("15:04:05"),
+		amount(all.requests), failures, words.Plural(all.connections, "connection"))
 	if text += words.Coverage(m.last.Summed, m.last.Unanswered); m.paused {
 		text += "  PAUSED"
 	}

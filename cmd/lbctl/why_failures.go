@@ -1,0 +1,136 @@
+package main
+
+import (
+	"context"
+	"fmt"
+	"net/http"
+	"slices"
+	"strings"
+
+	"github.com/spf13/cobra"
+
+	"github.com/cirque-lb/lb/internal/admin"
+	"github.com/cirque-lb/lb/internal/stats"
+)
+
+// shownFailures is the default length of a list of failed requests.
+const shownFailures = 20
+
+func (c *ctl) why() *cobra.Command {
+	cmd := noun("why", "List the last failed requests with their errors, or explain a backend", c.whyBackend(), c.whyListener(), c.whyRoute())
+	cmd.Long = `List the last failures of all nodes, newest first: errors, rejections such as 404 and
+429, attempts that were retried, malformed requests, and TLS handshakes. Each has its
+client and path, and the text of its error or its gRPC status. Queries are omitted.
+
+The workers keep a few examples of each cause, so a scanner does not displace other
+failures. COUNT says how often that client has sent that request. The list needs no
+access log, and begins anew with each worker.`
+	cmd.Example = `  lbctl why
+  lbctl why route shop
+  lbctl why backend shop/10.0.1.1:8080`
+	unknown := cmd.Args
+	cmd.Args = func(cmd *cobra.Command, args []string) error {
+		if len(args) == 0 {
+			return nil
+		}
+		return unknown(cmd, args)
+	}
+	return c.listingFailures(cmd, nil, nil)
+}
+
+func (c *ctl) whyListener() *cobra.Command {
+	cmd := &cobra.Command{Use: "listener NAME", Short: "List the last failed requests and TLS handshakes on a listener",
+		Args: cobra.ExactArgs(1), ValidArgsFunction: c.completeListener}
+	return c.listingFailures(cmd, func(r stats.FailedRequest) string { return r.Listener }, func(s admin.Status, name string) string {
+		if slices.ContainsFunc(s.Listeners, func(l admin.Listener) bool { return l.Name == name }) {
+			return name
+		}
+		return ""
+	})
+}
+
+func (c *ctl) whyRoute() *cobra.Command {
+	cmd := &cobra.Command{Use: "route NAME|NUMBER", Short: "List the last failed requests on a route", Args: cobra.ExactArgs(1),
+		Long: `List the last failed requests on a route. For a route without a name, give its number
+in lbctl route list, or its conditions as lbctl status quotes them.`}
+	return c.listingFailures(cmd, func(r stats.FailedRequest) string { return r.Route }, func(s admin.Status, name string) string {
+		for _, r := range s.Routes {
+			if r.Label == name || fmt.Sprint(r.Index) == name {
+				return r.Label
+			}
+		}
+		return ""
+	})
+}
+
+// listingFailures lets a command list the failed requests. If it takes an argument, it lists those for which nameOf returns that.
+// resolve returns the name of the object that an argument stands for, or "" if there is none.
+func (c *ctl) listingFailures(cmd *cobra.Command, nameOf func(stats.FailedRequest) string, resolve func(admin.Status, string) string) *cobra.Command {
+	last := cmd.Flags().UintP("last", "n", shownFailures, "number of failures to print; the causes take turns")
+	cmd.RunE = func(cmd *cobra.Command, args []string) error {
+		ctx, cancel := withTimeout(cmd)
+		defer cancel()
+		all, err := c.view().FailedRequests(ctx)
+		if err != nil {
+			return err
+		}
+		if len(args) > 0 {
+			name := args[0]
+			if !slices.ContainsFunc(all, func(r stats.FailedRequest) bool { return nameOf(r) == name }) {
+				s, err := c.quietView().Status(ctx)
+				if err != nil {
+					return err
+				}
+				name = resolve(s, name)
+			}
+			if name == "" {
+				return &admin.Error{Status: http.StatusNotFound, Code: admin.CodeNotFound, Detail: fmt.Sprintf("there is no %s %q", cmd.Name(), args[0]),
+					Hint: fmt.Sprintf("`lbctl %s list` lists them", cmd.Name())}
+			}
+			all = slices.DeleteFunc(all, func(r stats.FailedRequest) bool { return nameOf(r) != name })
+		}
+		all = stats.LastFailures(all, int(min(*last, stats.MaxFailedRequests)))
+		return c.show(all, failureTable(all))
+	}
+	return c.coverCluster(cmd)
+}
+
+// failuresAt returns the last failed requests at a backend. The rest of `why backend` also works without them, on the sockets that
+// do not reveal clients and paths.
+func (c *ctl) failuresAt(ctx context.Context, backend string) []stats.FailedRequest {
+	all, err := c.quietView().FailedRequests(ctx)
+	if err != nil {
+		c.printError("warning: the failed requests are missing, and only the admin socket lists them: %v", err)
+	}
+	all = slices.DeleteFunc(all, func(r stats.FailedRequest) bool { return r.BackendID().String() != backend })
+	return stats.LastFailures(all, shownFailures/2)
+}
+
+// maxShownRequest is the number of bytes that a narrow table shows of a request.
+const maxShownRequest = 60
+
+func failureTable(all []stats.FailedRequest) *table {
+	t := &table{narrow: 6, heads: []string{"TIME", "COUNT", "CLIENT", "REQUEST", "RESULT", "ERROR", "LISTENER", "WHOLE REQUEST"}}
+	for _, r := range all {
+		request, result := r.Method+" "+r.Host+r.Path, r.Cause.String()
+		switch {
+		case r.Handshake != "":
+			request, result = strings.TrimSpace("TLS handshake "+r.Host), r.Handshake
+		case len(r.Head) > 0:
+			request = r.Head.String()
+		case r.Method == "":
+			request = "connection to " + r.Listener
+		}
+		if r.Retried {
+			result += ", retried"
+		}
+		short := request
+		if len(short) > maxShownRequest {
+			short = short[:maxShownRequest] + "..."
+		}
+		client := r.Client.Addr().Unmap()
+		t.add(client.String(), stamp(r.Time), r.Count, client, short, result, r.Error, r.Listener, request)
+	}
+	withColumn(t, 4, "ROUTE", all, func(r stats.FailedRequest) string { return r.Route })
+	return withColumn(t, 1, "NODE", all, func(r stats.FailedRequest) string { return r.Node })
+}

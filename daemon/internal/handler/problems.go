@@ -1,0 +1,132 @@
+package handler
+
+import (
+	"context"
+	"slices"
+	"time"
+
+	"github.com/cirque-lb/lb"
+	"github.com/cirque-lb/lb/daemon/internal/node"
+	"github.com/cirque-lb/lb/internal/admin"
+	"github.com/cirque-lb/lb/internal/api"
+	"github.com/cirque-lb/lb/internal/stats"
+	"github.com/cirque-lb/lb/internal/verdict"
+)
+
+// RecentTraffic describes the traffic up to the last counters that were read. It wakes no worker.
+func (c adminHandler) RecentTraffic(context.Context) (*verdict.Report, error) {
+	return c.recentTraffic(c.parts.Node.Snapshot()), nil
+}
+
+func (c adminHandler) recentTraffic(s *node.Snapshot) *verdict.Report {
+	inService := map[lb.BackendID]bool{}
+	for _, p := range s.Config.Pools {
+		for _, b := range p.Backends {
+			id := b.ID(p.Name)
+			if o := s.Overrides.Backends[id]; !o.Drain && !o.Disable && !s.State.Health[id].Fails() {
+				inService[id] = p.Hashes() || p.Sticky != nil
+			}
+		}
+	}
+	return c.parts.Timeline.report(s.Name, inService)
+}
+
+// peersPerStep bounds how many nodes RecordProblems asks in each step, on average. A larger cluster is judged less often.
+const peersPerStep = 16
+
+// RecordProblems makes an event of the start and the end of each problem, until the context ends. Every node judges its own traffic.
+// One of them also judges the sum, in which a quiet site can be broken although no node sees enough of its requests.
+func RecordProblems(ctx context.Context, p Parts, o admin.Options) {
+	c := adminHandler{p}
+	past, _ := p.Node.Events(0)
+	tracker := verdict.NewTracker(past)
+	for pause := 0; ; pause-- {
+		var counters stats.Stats
+		select {
+		case <-ctx.Done():
+			return
+		case counters = <-p.Timeline.stepped:
+		}
+		status := c.statusOf(*p.Node.Snapshot(), counters, nil)
+		if pause <= 0 {
+			var inSum []api.Problem
+			peers := admin.TrafficOfPeers(ctx, o)
+			if len(peers) > 0 {
+				inSum, _ = verdict.Judge(append([]*verdict.Report{status.Recent}, peers...)...)
+			}
+			p.Timeline.clusterProblems.Store(&inSum)
+			pause = 1 + len(peers)/peersPerStep
+		}
+		if ctx.Err() != nil { // the parts of the node are stopping, which is no problem
+			return
+		}
+		for _, e := range tracker.Update(p.Now(), c.watchedProblems(status)) {
+			p.Node.Note(e)
+		}
+	}
+}
+
+// watchedProblems returns the problems for which this node has events and metrics, before verdict.Fold.
+func (c adminHandler) watchedProblems(s admin.Status) []api.Problem {
+	own, _ := verdict.Judge(s.Recent)
+	if inSum := c.parts.Timeline.clusterProblems.Load(); inSum != nil {
+		return slices.Concat(s.Problems, *inSum, own)
+	}
+	return append(s.Problems, own...)
+}
+
+// maxProblemSamples bounds the series of lbd_problem.
+const maxProblemSamples = 50
+
+// problemSamples lets an alert fire for each problem of the status.
+func problemSamples(problems []api.Problem) []stats.Sample {
+	all, seen := []stats.Sample{{Name: "lbd_node_problems", Gauge: true, Value: float64(len(problems))}}, map[string]bool{}
+	for _, p := range problems {
+		if !seen[p.Subject] && len(seen) < maxProblemSamples {
+			all, seen[p.Subject] = append(all, stats.Sample{Name: "lbd_problem", Labels: []string{"subject", p.Subject}, Gauge: true, Value: 1}), true
+		}
+	}
+	return all
+}
+
+// RecordChanges passes each change of the configuration to the timeline, until the context ends. The node must be serving.
+func (r *Timeline) RecordChanges(ctx context.Context, n *node.Node) {
+	before := n.Snapshot().Config
+	r.setPools(before)
+	events, more := n.Events(0)
+	for after := uint64(0); ; {
+		if len(events) > 0 {
+			after = events[len(events)-1].Seq
+		}
+		select {
+		case <-ctx.Done():
+			return
+		case <-more:
+		}
+		events, more = n.Events(after)
+		text := lastChange(events)
+		if text == "" || n.Turn() != nil { // after a turn of its loop, the node has published the change
+			continue
+		}
+		now := n.Snapshot().Config
+		r.changed(text, verdict.EditedRoutes(before, now))
+		if !slices.Equal(before.Routes, now.Routes) {
+			r.setPools(now)
+		}
+		before = now
+	}
+}
+
+// lastChange describes the last change among some events, or returns "".
+func lastChange(events []lb.Event) string {
+	for _, e := range slices.Backward(events) {
+		at := " at " + e.Time.UTC().Format(time.TimeOnly) + " UTC"
+		switch e.Kind {
+		case "config.applied", "config.replicated", "config.reverted":
+			return "generation " + e.Subject + at + ", " + e.Detail
+		case "files.renewed":
+			return "the change of " + e.Subject + at
+		}
+	}
+	return ""
+}

@@ -1,0 +1,115 @@
+package admin
+
+import (
+	"context"
+	"encoding/json"
+	"net/http"
+	"slices"
+	"sync"
+	"time"
+
+	"github.com/cirque-lb/lb"
+	"github.com/cirque-lb/lb/internal/api"
+	"github.com/cirque-lb/lb/internal/verdict"
+)
+
+// Verdicts cannot be added up: three nodes that each see two failures have no problem, but their cluster has. So nodes send each
+// other their recent traffic, and the node that was asked judges it. Only other nodes request the last two of these paths.
+const (
+	statusPath   = "/v1/status"
+	evidencePath = "/verdict/status"
+	recentPath   = "/verdict/traffic"
+)
+
+// evidence is the status of a node before its traffic is judged.
+type evidence struct {
+	Status Status          `json:"status"`
+	Recent *verdict.Report `json:"recent,omitempty"`
+}
+
+func (a *endpointServer) verdictEndpoints() []endpoint {
+	return []endpoint{
+		{method: "GET", path: evidencePath, query: []param{anyNode}, handle: read(a.ownEvidence)},
+		{method: "GET", path: recentPath, query: []param{oneNode}, handle: read(a.control.RecentTraffic)},
+	}
+}
+
+func (a *endpointServer) ownEvidence(ctx context.Context) (evidence, error) {
+	s, err := a.control.Status(ctx)
+	return evidence{s, s.Recent}, err
+}
+
+// ownStatus judges this node alone.
+func (a *endpointServer) ownStatus(ctx context.Context) (Status, error) {
+	e, err := a.ownEvidence(ctx)
+	return judge([]answer[evidence]{{node: e.Status.Node, value: e}}, nil), err
+}
+
+// judge adds up the statuses of nodes, and adds the problems in their traffic and with their clocks.
+func judge(all []answer[evidence], unanswered []string) Status {
+	s := sumStatus(partOf(all, func(e evidence) Status { return e.Status }), unanswered)
+	var reports []*verdict.Report
+	var clocks []clockOffset
+	for _, a := range all {
+		clocks = append(clocks, a.clock)
+		if a.value.Recent != nil {
+			reports = append(reports, a.value.Recent)
+		}
+	}
+	problems, notes := verdict.Judge(reports...)
+	s.Problems = verdict.Fold(slices.Concat(s.Problems, problems, clockProblems(all[0].node, clocks)))
+	s.Notes = append(slices.Clip(s.Notes), notes...)
+	return s
+}
+
+// TrafficOfPeers returns the reports of the other nodes that respond, if this node has the first name among the living ones.
+// Otherwise it returns nothing, so that the number of calls grows only linearly with the cluster.
+func TrafficOfPeers(ctx context.Context, o Options) []*verdict.Report {
+	a := newAPI(nil, o, everyUser)
+	self, others := a.nodes()
+	if len(others) == 0 {
+		return nil
+	}
+	alive := slices.DeleteFunc(slices.Clone(a.cluster.Roster()), func(p api.Peer) bool { return p.Self || p.State != api.PeerAlive })
+	if slices.ContainsFunc(alive, func(p api.Peer) bool { return p.Name < self }) {
+		return nil
+	}
+	reports := make([]*verdict.Report, len(alive))
+	var asking sync.WaitGroup
+	for i, p := range alive {
+		asking.Go(func() {
+			res, err := a.ask(ctx, p.Name, relayedRequest{Method: http.MethodGet, URI: recentPath, ReadOnly: true})
+			if r := new(verdict.Report); err == nil && res.err() == nil && json.Unmarshal(res.Body, r) == nil {
+				reports[i] = r
+			}
+		})
+	}
+	asking.Wait()
+	return slices.DeleteFunc(reports, func(r *verdict.Report) bool { return r == nil })
+}
+
+// sumEvents lists the start or the end of a problem once, if several nodes have recorded it within a minute.
+func sumEvents(all []answer[[]lb.Event], _ []string) []lb.Event {
+	events := []lb.Event{}
+	last := map[[2]string]int{}
+	for _, e := range byTime(all, func(e *lb.Event) (*string, *time.Time) { return &e.Node, &e.Time }) {
+		if e.Kind == verdict.ProblemStart || e.Kind == verdict.ProblemEnd {
+			key := verdict.EventKey(e)
+			if i, known := last[key]; known && events[i].Kind == e.Kind && e.Time.Sub(events[i].Time) < time.Minute {
+				events[i].Node += "," + e.Node
+				continue
+			}
+			last[key] = len(events)
+		}
+		events = append(events, e)
+	}
+	excess := len(events) - maxMerged
+	events = slices.DeleteFunc(events, func(e lb.Event) bool { // the oldest routine ones go first
+		if excess <= 0 || !api.IsRoutine(e) {
+			return false
+		}
+		excess--
+		return true
+	})
+	return events[max(0, excess):]
+}

@@ -1,0 +1,107 @@
+package engine
+
+import (
+	"net/netip"
+	"net/url"
+	"strings"
+
+	"github.com/cirque-lb/lb"
+	"github.com/cirque-lb/lb/internal/config"
+	"github.com/cirque-lb/lb/internal/l7/telemetry"
+	"github.com/cirque-lb/lb/internal/stats"
+	"github.com/cirque-lb/lb/l7"
+)
+
+// recordFailure counts a request for `lbctl status` and lists it for `lbctl why`, if it has failed.
+func (x *Exchange) recordFailure(o *telemetry.Record) {
+	x.describeAttempts(o)
+	cause, failed := o.Cause()
+	if !failed && x.redirectsToItself() {
+		cause.Reason, cause.Rejected, failed = stats.RedirectLoop, true, true
+	}
+	if !failed {
+		return
+	}
+	x.Thread.Tally.Failed(x.configuredRoute(), cause)
+	if x.rejectedByServer && IsMalformed(cause.Reason) { // the server has listed it with its first bytes
+		return
+	}
+	entry := x.failedRequest(cause)
+	if cause.GRPC != 0 && cause.Reason == "" {
+		entry.Error = x.callMessage()
+	}
+	x.Thread.FailedRequests.Add(x.configuredRoute(), &entry, o.Err)
+}
+
+// IsMalformed reports whether a reason means that the request violates HTTP.
+func IsMalformed(reason lb.Reason) bool {
+	switch reason {
+	case lb.BadRequest, lb.BadFraming, lb.HeadTooLarge, lb.URITooLong, lb.MethodRejected, lb.VersionRejected, lb.NotImplemented, lb.ExpectRejected:
+		return true
+	}
+	return false
+}
+
+// recordRetry lists an attempt whose failure a retry hides. Its error appears nowhere else, not even in the access log.
+func (x *Exchange) recordRetry(e *l7.Error) {
+	if x.Backend == nil || x.isRoutine(e) {
+		return
+	}
+	id := x.Backend.ID()
+	entry := x.failedRequest(stats.Cause{Pool: id.Pool, Backend: id.Address, Status: e.Status, Reason: e.Reason})
+	entry.Retried = true
+	x.Thread.FailedRequests.Add(x.configuredRoute(), &entry, e.Err)
+}
+
+// RecordConnection counts and logs a connection that carries no requests, and lists it if it has failed.
+func (t *Thread) RecordConnection(o *telemetry.Record) {
+	if cause, failed := o.Cause(); failed {
+		cause.Rejected = cause.Pool == "" // lbd has not admitted it
+		t.FailedRequests.Add(nil, &stats.FailedRequest{Time: t.Loop.Time(), Listener: o.Listener, Client: o.Client, Cause: cause}, o.Err)
+	}
+	t.writeRecord(o)
+}
+
+func (x *Exchange) failedRequest(cause stats.Cause) stats.FailedRequest {
+	req := x.Session.Request
+	client := req.Client
+	if x.client.IsValid() && x.client != client.Addr().Unmap() {
+		client = netip.AddrPortFrom(x.client, 0)
+	}
+	return stats.FailedRequest{Time: x.Thread.Loop.Time(), Listener: req.Listener, Client: client, Method: req.Method, Host: req.Host, Path: req.Target, Cause: cause}
+}
+
+// configuredRoute returns nil if the request has matched no route; see Common.Unrouted.
+func (x *Exchange) configuredRoute() *config.Route {
+	if x.Route == nil || x.Route.rule == nil {
+		return nil
+	}
+	return x.Route.Config
+}
+
+// callMessage returns the decoded grpc-message.
+func (x *Exchange) callMessage() string {
+	message := x.Session.Trailer.Get("grpc-message")
+	if message == "" && x.Session.Response != nil {
+		message = x.Session.Response.Header.Get("grpc-message")
+	}
+	if decoded, err := url.PathUnescape(message); err == nil {
+		return decoded
+	}
+	return message
+}
+
+// redirectsToItself reports whether the response sends the client to the URL that it has requested. An application that insists
+// on HTTPS does so if it ignores X-Forwarded-Proto. Such a redirect is legitimate after a POST, or if it sets a cookie.
+func (x *Exchange) redirectsToItself() bool {
+	req, res := x.Session.Request, x.Session.Response
+	if x.status/100 != 3 || res == nil || req.Method != "GET" {
+		return false
+	}
+	origin, sameTarget := strings.CutSuffix(res.Header.Get("location"), req.Target)
+	if !sameTarget || res.Header.Get("set-cookie") != "" {
+		return false
+	}
+	scheme, host, _ := strings.Cut(origin, "://")
+	return origin == "" || scheme == x.Session.Scheme() && strings.EqualFold(host, req.Host)
+}

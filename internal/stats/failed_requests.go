@@ -1,0 +1,191 @@
+package stats
+
+import (
+	"cmp"
+	"net/netip"
+	"slices"
+	"strconv"
+	"strings"
+	"time"
+
+	"github.com/cirque-lb/lb"
+	"github.com/cirque-lb/lb/internal/words"
+)
+
+// MaxFailures bounds the causes that a worker reports. Errors and rejections get half each, so that a scanner's 404s cannot
+// displace the errors.
+const MaxFailures = 1024
+
+// Failure counts the requests that have failed for one cause in a worker, since that cause last began to occur.
+type Failure struct {
+	Cause
+	Count uint64 `json:"count"`
+}
+
+// Cause says where and how a request failed. It contains no text from a client or a backend, so every user may see it.
+type Cause struct {
+	Route   string    `json:"route,omitempty"` // as in Stats.Routes
+	Pool    string    `json:"pool,omitempty"`
+	Backend string    `json:"backend,omitempty"` // the one that got the last attempt
+	Status  int       `json:"status,omitempty"`  // 0: no response was sent
+	GRPC    GRPCCode  `json:"grpc_status,omitempty"`
+	Reason  lb.Reason `json:"reason,omitempty"` // "": the status comes from a backend, or from the route's respond
+
+	// Rejected tells a rejection, such as a 404 or a 429, from an error of lbd or a backend. Any client can provoke rejections.
+	Rejected bool `json:"rejected,omitempty"`
+}
+
+// RedirectLoop is the reason in a Cause if the response redirects the client to the URL that it has just requested.
+const RedirectLoop lb.Reason = "redirect_loop"
+
+// NoRoute takes the place of the route's name for requests that have none.
+const NoRoute = "(none)"
+
+// String describes the response and its source, such as "status 502 (upstream_tls) at shop/10.0.1.1:8443".
+func (c Cause) String() string {
+	text := "no response"
+	switch {
+	case c.GRPC != 0:
+		text = "gRPC status " + c.GRPC.String()
+	case c.Status != 0:
+		text = "status " + strconv.Itoa(c.Status)
+	}
+	if c.Reason != "" {
+		text += " (" + string(c.Reason) + ")"
+	}
+	switch {
+	case c.Backend != "":
+		return text + " at " + c.BackendID().String()
+	case c.Pool != "":
+		return text + " in pool " + c.Pool
+	}
+	return text
+}
+
+// BackendID identifies the backend, if Backend is set.
+func (c Cause) BackendID() lb.BackendID { return lb.BackendID{Pool: c.Pool, Address: c.Backend} }
+
+// GRPCCode is a grpc-status. Successful calls and plain HTTP requests have 0.
+type GRPCCode uint8
+
+var grpcNames = [...]string{"OK", "CANCELLED", "UNKNOWN", "INVALID_ARGUMENT", "DEADLINE_EXCEEDED", "NOT_FOUND", "ALREADY_EXISTS",
+	"PERMISSION_DENIED", "RESOURCE_EXHAUSTED", "FAILED_PRECONDITION", "ABORTED", "OUT_OF_RANGE", "UNIMPLEMENTED", "INTERNAL",
+	"UNAVAILABLE", "DATA_LOSS", "UNAUTHENTICATED"}
+
+const grpcUnknown = 2
+
+// ParseGRPCCode reads the field grpc-status. Like gRPC's clients, it takes an undefined value for UNKNOWN.
+func ParseGRPCCode(field string) GRPCCode {
+	code, err := strconv.Atoi(cmp.Or(field, "0"))
+	if err != nil || code < 0 || code >= len(grpcNames) {
+		return grpcUnknown
+	}
+	return GRPCCode(code)
+}
+
+func (c GRPCCode) String() string {
+	if int(c) >= len(grpcNames) {
+		return grpcNames[grpcUnknown]
+	}
+	return grpcNames[c]
+}
+
+// Bounds on the list of failed requests.
+const (
+	MaxFailedRequests = 1000 // entries that a worker, a node or a cluster reports
+	MaxFailureText    = 400  // bytes in each text of an entry
+	MaxFailureHead    = 512  // bytes that are kept of a malformed request
+)
+
+// FailedRequest is an entry in the list of `lbctl why`: a request, an attempt, a TCP connection or a TLS handshake that has
+// failed. It names a client and a path, so only operators may see it.
+type FailedRequest struct {
+	Node     string         `json:"node,omitempty"` // only in the list of a cluster
+	Time     time.Time      `json:"time"`           // when it last happened
+	Count    uint64         `json:"count"`          // how often this client has sent this request with this result, at least
+	Listener string         `json:"listener"`
+	Client   netip.AddrPort `json:"client"` // the port is 0 if a trusted proxy has named the address
+	Method   string         `json:"method,omitempty"`
+	Host     string         `json:"host,omitempty"` // for a handshake, the server name
+	Path     string         `json:"path,omitempty"` // without the query
+	Cause
+	Error   string `json:"error,omitempty"`   // the text of the error, or the grpc-message
+	Retried bool   `json:"retried,omitempty"` // another attempt followed, so the client may have noticed nothing
+
+	Head      Excerpt `json:"head,omitempty"`      // the first bytes of a malformed request, without its secrets
+	Handshake string  `json:"handshake,omitempty"` // why a handshake failed, as in lbd_tls_handshake_failures_total
+}
+
+// Sanitize replaces the texts by bounded copies that cannot control a terminal.
+func (r *FailedRequest) Sanitize() {
+	for _, text := range [...]*string{&r.Listener, &r.Method, &r.Host, &r.Path, &r.Route, &r.Pool, &r.Backend, (*string)(&r.Reason), &r.Error, &r.Handshake} {
+		*text = strings.Clone(words.Printable((*text)[:min(len(*text), MaxFailureText)]))
+	}
+	r.Head = r.Head[:min(len(r.Head), MaxFailureHead)]
+	r.Client = netip.AddrPortFrom(r.Client.Addr().WithZone(""), r.Client.Port())
+}
+
+// FailureType is what went wrong, regardless of where and for whom.
+type FailureType struct {
+	status    int
+	grpc      GRPCCode
+	reason    lb.Reason
+	handshake string
+}
+
+// Type returns what went wrong.
+func (r *FailedRequest) Type() FailureType {
+	return FailureType{r.Status, r.GRPC, r.Reason, r.Handshake}
+}
+
+// LastFailures merges the repetitions in a list, and returns at most limit entries, newest first. If it must drop some, the
+// types of failures take turns, and within a type the routes and backends, and then the clients. So yesterday's only 502
+// outlasts any number of 404s. It overwrites its argument.
+func LastFailures(all []FailedRequest, limit int) []FailedRequest {
+	newestFirst := func(a, b FailedRequest) int { return b.Time.Compare(a.Time) }
+	slices.SortStableFunc(all, newestFirst)
+	all = mergeRepetitions(all)
+	all = inTurns(all, func(r *FailedRequest) any { return [2]any{r.Cause, r.Client.Addr()} })
+	all = inTurns(all, func(r *FailedRequest) any { return r.Cause })
+	all = inTurns(all, func(r *FailedRequest) any { return r.Type() })
+	all = append([]FailedRequest{}, all[:min(len(all), limit)]...)
+	slices.SortStableFunc(all, newestFirst)
+	return all
+}
+
+// mergeRepetitions adds up the entries that several threads have for the same request.
+func mergeRepetitions(all []FailedRequest) []FailedRequest {
+	type request struct {
+		cause   Cause
+		client  netip.Addr
+		retried bool
+		texts   [7]string
+	}
+	merged, index := all[:0], map[request]int{}
+	for _, r := range all {
+		key := request{r.Cause, r.Client.Addr(), r.Retried, [...]string{r.Node, r.Listener, r.Method, r.Host, r.Path, r.Handshake, string(r.Head)}}
+		if i, known := index[key]; known {
+			merged[i].Count += r.Count
+			continue
+		}
+		index[key] = len(merged)
+		merged = append(merged, r)
+	}
+	return merged
+}
+
+// inTurns returns the first entry of each group, then the second of each, and so on.
+func inTurns(all []FailedRequest, groupOf func(*FailedRequest) any) []FailedRequest {
+	var rounds [][]FailedRequest
+	taken := map[any]int{}
+	for i := range all {
+		group := groupOf(&all[i])
+		round := taken[group]
+		taken[group]++
+		if round == len(rounds) {
+			rounds = append(rounds, nil)
+		}
+		rounds[round] = append(rounds[round], all[i])
+	}
+	return slices.Concat(rounds...)
+}

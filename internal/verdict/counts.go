@@ -1,0 +1,136 @@
+package verdict
+
+import (
+	"sort"
+	"time"
+)
+
+// Step is the time between two calls of History.Advance.
+const Step = 5 * time.Second
+
+// A Report divides the last hour into bands, which widen with their age. Band 0 is the step in progress. Because ages take the
+// place of times, the reports of nodes add up even if their clocks differ.
+const (
+	bands       = 40
+	shortBands  = 2  // the last 5 to 10 s
+	minuteBands = 12 // the last 55 to 60 s
+	steps       = 1 + int(time.Hour/Step)
+)
+
+// firstStep has the newest step of each band, and then the end of the last band.
+var firstStep = func() (first [bands + 1]int) {
+	for band := range bands {
+		width := 5 * time.Minute
+		switch age := time.Duration(first[band]) * Step; {
+		case age <= time.Minute:
+			width = Step
+		case age <= 5*time.Minute:
+			width = 30 * time.Second
+		case age <= 15*time.Minute:
+			width = time.Minute
+		}
+		first[band+1] = first[band] + int(width/Step)
+	}
+	return first
+}()
+
+func bandOf(step int) int { return sort.SearchInts(firstStep[:], step+1) - 1 }
+
+// Counts has the number of requests in each band, newest first.
+type Counts [bands]float64
+
+func (c *Counts) add(more *Counts) {
+	for band, n := range more {
+		c[band] += n
+	}
+}
+
+func (c *Counts) subtract(part *Counts) {
+	for band, n := range part {
+		c[band] = max(c[band]-n, 0)
+	}
+}
+
+// sum adds up the bands from one up to, but not including, another.
+func (c *Counts) sum(from, to int) (sum float64) {
+	for band := from; band < min(to, bands); band++ {
+		sum += c[band]
+	}
+	return sum
+}
+
+// last adds up the newest n bands.
+func (c *Counts) last(n int) float64 { return c.sum(0, n) }
+
+// newest returns the first band with requests, which is also the number of empty bands before it.
+func (c *Counts) newest() (band int) {
+	for band < bands && c[band] == 0 {
+		band++
+	}
+	return band
+}
+
+// oldest returns the last band with requests among the newest n, or -1.
+func (c *Counts) oldest(n int) int {
+	band := min(n, bands) - 1
+	for band >= 0 && c[band] == 0 {
+		band--
+	}
+	return band
+}
+
+// span returns the time that the newest n bands cover.
+func (r *Report) span(n int) time.Duration {
+	if n <= 0 {
+		return 0
+	}
+	return r.Elapsed + time.Duration(firstStep[min(n, bands)]-1)*Step
+}
+
+// period renders the time in which the requests of the newest n bands arrived.
+func (r *Report) period(c *Counts, n int) time.Duration {
+	return max(r.span(c.oldest(n)+1), time.Second).Round(time.Second)
+}
+
+// rate returns the requests per second between two ages. It assumes that those of a band were spread evenly.
+func (r *Report) rate(c *Counts, from, to time.Duration) (rate float64) {
+	for band, n := range c {
+		begin, end := r.span(band), r.span(band+1)
+		if overlap := min(end, to) - max(begin, from); overlap > 0 {
+			rate += n * overlap.Seconds() / (end - begin).Seconds() / (to - from).Seconds()
+		}
+	}
+	return rate
+}
+
+// steadyRate returns the rate that could be relied on before the newest n bands: the lowest one in three periods in a row. One
+// visitor who loads a page with a hundred images thus sets no expectation.
+func (r *Report) steadyRate(c *Counts, n int) float64 {
+	const minPeriod = 20 * time.Second
+	from, began := r.span(n), c.oldest(bands)
+	if began <= n || r.span(began+1)-from < 3*Step {
+		return 0
+	}
+	lowestUntil := func(end time.Duration) float64 {
+		period := min(max(from, minPeriod), (end-from)/3)
+		return min(r.rate(c, from, from+period), r.rate(c, from+period, from+2*period), r.rate(c, from+2*period, from+3*period))
+	}
+	if began == n+1 {
+		return lowestUntil(r.span(began + 1))
+	}
+	return lowestUntil(r.span(began)) // without the band in which the traffic began, which is only partly filled
+}
+
+// expected returns how many requests the newest n bands would have at the rate just before them.
+func (r *Report) expected(c *Counts, n int) float64 {
+	from := r.span(n)
+	return r.rate(c, from, from+min(max(from, 4*Step), time.Minute)) * from.Seconds()
+}
+
+// continues reports whether the failures in the newest n bands may still be going on. They have stopped after a pause that is long
+// for their rate: a minute on a busy site, and up to half an hour on a quiet one.
+func (r *Report) continues(failed *Counts, n int) bool {
+	pause := r.span(failed.newest())
+	usualPause := (r.span(failed.oldest(n)) - pause) / time.Duration(max(failed.last(n), 1))
+	return failed.newest() < minuteBands || pause < min(10*usualPause, 30*time.Minute)
+}

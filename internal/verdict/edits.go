@@ -1,0 +1,95 @@
+package verdict
+
+import (
+	"reflect"
+	"slices"
+
+	"github.com/cirque-lb/lb/internal/config"
+)
+
+// EditedRoutes returns the routes whose requests may fare differently after a change, by the names that their counters have.
+// A route that is only renamed, or gets another host, is not among them.
+func EditedRoutes(before, after *config.Config) map[string]Edit {
+	listeners := refilteredListeners(before, after)
+	if len(listeners) == 0 && slices.Equal(before.Routes, after.Routes) { // a change of backends keeps the routes
+		return nil
+	}
+	places := map[selector]int{}
+	for i, r := range slices.Backward(after.Routes) {
+		for _, s := range selectorsOf(r) {
+			places[s] = i
+		}
+	}
+	edits := map[string]Edit{}
+	firstOfLater := map[string]int{} // by host: the first new place among the routes that used to come later
+	for _, r := range slices.Backward(before.Routes) {
+		var edit Edit
+		for _, s := range selectorsOf(r) {
+			place, exists := places[s]
+			if !exists {
+				edit.Narrowed = true
+				continue
+			}
+			for _, host := range []string{s.host, ""} {
+				if first, ok := firstOfLater[host]; ok && first < place {
+					edit.Narrowed = true
+				}
+			}
+			if first, ok := firstOfLater[s.host]; !ok || place < first {
+				firstOfLater[s.host] = place
+			}
+			edit.Altered = edit.Altered || !handlesAlike(r, after.Routes[place])
+		}
+		for _, name := range listeners {
+			edit.Altered = edit.Altered || len(r.Match.Listener) == 0 || slices.Contains(r.Match.Listener, name)
+		}
+		if edit.Narrowed || edit.Altered {
+			edits[config.MatchLabel(r)] = edit
+		}
+	}
+	return edits
+}
+
+// A selector has the conditions of a route for one of its hosts.
+type selector struct{ host, conditions string }
+
+func selectorsOf(r *config.Route) (all []selector) {
+	others := r.Match
+	others.Host = nil
+	conditions := config.MatchKey(others)
+	for _, host := range r.Match.Host {
+		all = append(all, selector{host, conditions})
+	}
+	if all == nil {
+		return []selector{{"", conditions}}
+	}
+	return all
+}
+
+func handlesAlike(a, b *config.Route) bool {
+	return a == b || a.Pool == b.Pool && sameFilters(a.Filters, b.Filters) && reflect.DeepEqual(a.Split, b.Split) && rootOf(a) == rootOf(b)
+}
+
+func rootOf(r *config.Route) string {
+	if r.Files == nil {
+		return ""
+	}
+	return r.Files.Root
+}
+
+func sameFilters(a, b []config.FilterSpec) bool {
+	return slices.EqualFunc(a, b, func(a, b config.FilterSpec) bool { return a.String() == b.String() })
+}
+
+func refilteredListeners(before, after *config.Config) (names []string) {
+	filters := map[string][]config.FilterSpec{}
+	for _, l := range before.Listeners {
+		filters[l.Name] = l.Filters
+	}
+	for _, l := range after.Listeners {
+		if old, existed := filters[l.Name]; existed && !sameFilters(old, l.Filters) {
+			names = append(names, l.Name)
+		}
+	}
+	return names
+}

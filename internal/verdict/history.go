@@ -1,0 +1,229 @@
+package verdict
+
+import (
+	"maps"
+	"math"
+	"slices"
+	"time"
+
+	"github.com/cirque-lb/lb"
+	"github.com/cirque-lb/lb/internal/stats"
+)
+
+// History counts the requests of a node in each step of the last hour. Its exported fields pass to the next supervisor as JSON, so
+// that an upgrade hides no problem. Call Begin first. It is not safe for concurrent use.
+type History struct {
+	StepBegan time.Time                `json:"step_began"`
+	Routes    map[string]*routeHistory `json:"routes"`
+	Caches    map[string]*cacheHistory `json:"caches"`
+	Failures  []*failureHistory        `json:"failures"`
+	Changes   []Change                 `json:"changes"` // newest first
+	Edits     map[string]*Edit         `json:"edits"`
+
+	last     reading
+	recent   [2]reading // at the start of the previous step, and of this one
+	marks    [2]reading // likewise for periods of markEvery steps
+	advances int
+}
+
+// Bounds on a History. A series takes up to 3 KiB.
+const (
+	maxNames   = 2 * stats.MaxNodeSeries // routes, and pools with a cache
+	maxCauses  = stats.MaxFailures / 2   // errors, and rejections
+	maxChanges = 32
+	maxEdits   = 1000
+	markEvery  = 6
+)
+
+type reading struct {
+	time  time.Time
+	stats stats.Stats
+}
+
+// A series has a count for each step, newest first. It ends with the oldest count that is not 0.
+type series []uint32
+
+type routeHistory struct{ Requests, Served, Redirected series }
+
+type cacheHistory struct{ Hits, Misses series }
+
+type failureHistory struct {
+	Cause  stats.Cause
+	Counts series
+}
+
+func (s *series) add(n uint64) {
+	if n == 0 {
+		return
+	}
+	if len(*s) == 0 {
+		*s = series{0}
+	}
+	(*s)[0] = uint32(min(uint64((*s)[0])+n, math.MaxUint32))
+}
+
+// shift makes all counts older by n steps, and reports whether none is left.
+func shift(n int, all ...*series) (empty bool) {
+	empty = true
+	for _, s := range all {
+		kept := (*s)[:min(len(*s), steps-n)]
+		for len(kept) > 0 && kept[len(kept)-1] == 0 {
+			kept = kept[:len(kept)-1]
+		}
+		*s = nil
+		if len(kept) > 0 {
+			*s, empty = slices.Insert(kept, 0, make(series, n)...), false
+		}
+	}
+	return empty
+}
+
+func (s series) counts() (c Counts) {
+	for band := range c {
+		for step := firstStep[band]; step < min(firstStep[band+1], len(s)); step++ {
+			c[band] += float64(s[step])
+		}
+	}
+	return c
+}
+
+// Begin sets the counters from which the history continues.
+func (h *History) Begin(now time.Time, s stats.Stats) {
+	if h.Routes == nil || h.Caches == nil || h.Edits == nil {
+		*h = History{Routes: map[string]*routeHistory{}, Caches: map[string]*cacheHistory{}, Edits: map[string]*Edit{}}
+	}
+	h.age(h.stepsUntil(now))
+	first := reading{now, s}
+	h.StepBegan, h.last, h.recent, h.marks = now, first, [2]reading{first, first}, [2]reading{first, first}
+}
+
+// Add counts the requests since the last counters in the current step.
+func (h *History) Add(now time.Time, s stats.Stats) {
+	then := h.last.stats
+	if s.Routes.Total < then.Routes.Total { // concurrent readers can overtake each other
+		return
+	}
+	h.last = reading{now, s}
+	failed := map[string]uint64{}
+	for cause, n := range failuresSince(s, then) {
+		failed[cause.Route] += n
+		h.failure(cause).add(n)
+	}
+	for _, more := range s.Routes.Since(then.Routes) {
+		if h.Routes[more.Name] == nil && len(h.Routes) >= maxNames {
+			continue
+		}
+		// The class alone does not tell: a rejected gRPC call has the status 200, and a redirect loop has 301.
+		requests := more.Requests()
+		served := min(more.Classes[1]+more.Classes[2]+more.Classes[3], requests-min(requests, failed[more.Name]))
+		route := entry(h.Routes, more.Name)
+		route.Requests.add(requests)
+		route.Served.add(served)
+		route.Redirected.add(min(more.Classes[3], served))
+		if edit := h.Edits[more.Name]; edit != nil {
+			edit.ServedSince += float64(served)
+		}
+	}
+	for labels, n := range samplesSince(s, then, "lbd_cache_requests_total", "pool", "result") {
+		switch pool, result := labels[0], labels[1]; {
+		case h.Caches[pool] == nil && len(h.Caches) >= maxNames:
+		case stats.SavesRequest(result):
+			entry(h.Caches, pool).Hits.add(uint64(n))
+		default:
+			entry(h.Caches, pool).Misses.add(uint64(n))
+		}
+	}
+}
+
+// failure returns the series for a cause. If there is no room, a new error replaces the error that has paused longest, and a new
+// rejection such a rejection.
+func (h *History) failure(cause stats.Cause) *series {
+	if i := slices.IndexFunc(h.Failures, func(f *failureHistory) bool { return f.Cause == cause }); i >= 0 {
+		return &h.Failures[i].Counts
+	}
+	alike := slices.DeleteFunc(slices.Clone(h.Failures), func(f *failureHistory) bool { return f.Cause.Rejected != cause.Rejected })
+	f := new(failureHistory)
+	if len(alike) < maxCauses {
+		h.Failures = append(h.Failures, f)
+	} else {
+		f = slices.MinFunc(alike, func(a, b *failureHistory) int { return slices.Compare(a.Counts, b.Counts) })
+	}
+	*f = failureHistory{Cause: cause}
+	return &f.Counts
+}
+
+// Advance ends the current step with these counters.
+func (h *History) Advance(now time.Time, s stats.Stats) {
+	h.age(h.stepsUntil(now) - 1) // the supervisor has been stalled
+	h.Add(now, s)
+	h.age(1)
+	h.StepBegan, h.recent = now, [2]reading{h.recent[1], h.last}
+	h.advances++
+	if h.advances%markEvery == 0 {
+		h.marks = [2]reading{h.marks[1], h.last}
+	}
+}
+
+func (h *History) elapsed() time.Duration { return min(max(h.last.time.Sub(h.StepBegan), 0), 2*Step) }
+
+func (h *History) stepsUntil(now time.Time) int {
+	return int(min(now.Sub(h.StepBegan).Round(Step)/Step, time.Duration(steps)))
+}
+
+func (h *History) age(n int) {
+	if n <= 0 {
+		return
+	}
+	maps.DeleteFunc(h.Routes, func(_ string, r *routeHistory) bool { return shift(n, &r.Requests, &r.Served, &r.Redirected) })
+	maps.DeleteFunc(h.Caches, func(_ string, c *cacheHistory) bool { return shift(n, &c.Hits, &c.Misses) })
+	h.Failures = slices.DeleteFunc(h.Failures, func(f *failureHistory) bool { return shift(n, &f.Counts) })
+	for i := range h.Changes {
+		h.Changes[i].Step += n
+	}
+	for _, e := range h.Edits {
+		e.Step += n
+	}
+	h.Changes = slices.DeleteFunc(h.Changes, func(c Change) bool { return c.Step >= steps })
+	maps.DeleteFunc(h.Edits, func(_ string, e *Edit) bool { return e.Step >= steps })
+}
+
+// Changed records a new generation, with the result of EditedRoutes. Call Add first, so that earlier requests count as earlier.
+func (h *History) Changed(text string, edits map[string]Edit) {
+	change := Change{Text: text}
+	h.Changes = slices.Insert(h.Changes[:min(len(h.Changes), maxChanges-1)], 0, change)
+	for name, edit := range edits {
+		route := h.Routes[name]
+		if route == nil && len(h.Edits) >= maxEdits {
+			continue
+		}
+		edit.Change, edit.Elapsed = change, h.elapsed()
+		if route != nil && len(route.Served) > 0 {
+			recent := route.Served[:min(len(route.Served), int(15*time.Minute/Step))]
+			counts := recent.counts()
+			edit.ServedBefore = counts.last(bands)
+			edit.UsualRate = edit.ServedBefore / (Step.Seconds() * float64(len(recent)))
+		}
+		h.Edits[name] = &edit
+	}
+}
+
+// Report describes the traffic up to the last counters. inService has the backends to judge, and the value of Backend.Bound for each.
+// The others have a problem already, or an operator has excluded them. pools has the pool of each route.
+func (h *History) Report(node string, inService map[lb.BackendID]bool, pools map[string]string) *Report {
+	r := &Report{Node: node, Elapsed: h.elapsed(), Changes: slices.Clone(h.Changes),
+		Routes: map[string]Route{}, Caches: map[string]Cache{}, Edits: map[string]Edit{},
+		Short: windowOf(h.last, h.recent[0], inService), Long: windowOf(h.last, h.marks[0], inService)}
+	for name, route := range h.Routes {
+		r.Routes[name] = Route{route.Requests.counts(), route.Served.counts(), route.Redirected.counts(), pools[name]}
+		if edit := h.Edits[name]; edit != nil {
+			r.Edits[name] = *edit
+		}
+	}
+	for pool, cache := range h.Caches {
+		r.Caches[pool] = Cache{cache.Hits.counts(), cache.Misses.counts()}
+	}
+	for _, f := range h.Failures {
+		r.Failures = append(r.Failures, Failure{f.Cause, f.Counts.counts()})
+	}
+	return r
+}

@@ -1,0 +1,203 @@
+package verdict
+
+import (
+	"cmp"
+	"fmt"
+	"maps"
+	"slices"
+	"strings"
+
+	"github.com/cirque-lb/lb/internal/api"
+	"github.com/cirque-lb/lb/internal/stats"
+	"github.com/cirque-lb/lb/internal/words"
+)
+
+// The kinds of problems that more than one rule reports.
+const (
+	kindErrors  = "errors"
+	kindRejects = "rejects"
+	kindSlow    = "slow"
+	kindQueue   = "queue"
+)
+
+// Judge returns the problems in the traffic of some nodes, and notes about changes that may well be intended. The first report is
+// that of the node which asks. Judge looks at the sum, and then at each node, because a large cluster would hide one broken node.
+func Judge(reports ...*Report) (problems []api.Problem, notes []string) {
+	total := sum(reports)
+	problems = append(total.problems(), total.rejectingBackends()...) // such a backend fails for all nodes alike
+	if len(reports) == 1 {
+		return problems, total.notes()
+	}
+	inSum := len(problems)
+	for _, r := range reports {
+		alone := sum([]*Report{r})
+		maps.DeleteFunc(alone.Edits, func(route string, _ Edit) bool { return isEditedEverywhere(route, reports) })
+		own := alone.problems()
+		failing := r.failingSubjects()
+		for i, p := range problems {
+			contributes := i < inSum && failing[[2]string{p.Subject, p.Kind}]
+			if contributes || slices.ContainsFunc(own, sameAs(p)) {
+				problems[i].Nodes = append(p.Nodes, r.Node)
+			}
+		}
+		for _, p := range own {
+			if !slices.ContainsFunc(problems, sameAs(p)) {
+				p.Nodes = []string{r.Node}
+				problems = append(problems, p)
+			}
+		}
+	}
+	for i, p := range problems {
+		if slices.Equal(p.Nodes, []string{reports[0].Node}) {
+			problems[i].Nodes = nil
+		}
+	}
+	return problems, total.notes()
+}
+
+// isEditedEverywhere reports whether all nodes that get requests for a route have edited it. Then only the sum can tell the effect,
+// because the visitors that one node misses may have gone to another.
+func isEditedEverywhere(route string, reports []*Report) bool {
+	return !slices.ContainsFunc(reports, func(r *Report) bool {
+		_, isRequested := r.Routes[route]
+		return isRequested && r.Edits[route].Text == ""
+	})
+}
+
+func (r *Report) problems() []api.Problem {
+	return slices.Concat(r.routeErrors(), r.backendErrors(), r.rejections(), r.slowRoutes(), r.slowBackends(), r.longQueues(), r.limits())
+}
+
+// failingSubjects returns the subjects and kinds of the problems to whose counts a node contributes.
+func (r *Report) failingSubjects() map[[2]string]bool {
+	failing := map[[2]string]bool{}
+	for i := range r.Failures {
+		f := &r.Failures[i]
+		served := r.Routes[f.Cause.Route].Served
+		kind, within := kindErrors, max(minuteBands, served.newest())
+		if f.Cause.Rejected {
+			kind, within = kindRejects, shortBands // older ones are likely a scanner's
+		}
+		if f.Counts.newest() < within {
+			failing[[2]string{routeSubject(f.Cause.Route), kind}] = true
+		}
+	}
+	for route := range r.Edits {
+		failing[[2]string{routeSubject(route), kindRejects}] = true
+	}
+	for id, b := range r.Long.Backends {
+		failing[[2]string{"backend " + id.String(), kindErrors}] = b.Failures > 0
+		failing[[2]string{"backend " + id.String(), kindRejects}] = b.Rejected > 0
+	}
+	return failing
+}
+
+func keyOf(p api.Problem) [2]string { return [2]string{p.Subject, cmp.Or(p.Kind, p.Text)} }
+
+func sameAs(p api.Problem) func(api.Problem) bool {
+	return func(other api.Problem) bool { return keyOf(p) == keyOf(other) }
+}
+
+// Fold lists each fault once. It drops repetitions, and moves each problem into the first one that its PartOf names. For example, a
+// pool without a usable backend takes in its backends that are down, and the routes that fail for lack of them.
+func Fold(problems []api.Problem) []api.Problem {
+	var all []api.Problem
+	seen, bySubject := map[[2]string]bool{}, map[string]int{}
+	for _, p := range problems {
+		if seen[keyOf(p)] {
+			continue
+		}
+		seen[keyOf(p)] = true
+		if _, known := bySubject[p.Subject]; !known {
+			bySubject[p.Subject] = len(all)
+		}
+		all = append(all, p)
+	}
+	parents := map[int]int{}
+	rootOf := func(i int) int {
+		for {
+			parent, ok := parents[i]
+			if !ok {
+				return i
+			}
+			i = parent
+		}
+	}
+	for i, p := range all {
+		for _, subject := range p.PartOf {
+			if parent, ok := bySubject[subject]; ok && rootOf(parent) != i {
+				parents[i] = parent
+				break
+			}
+		}
+	}
+	related := map[int][]string{}
+	for i, p := range all {
+		if root := rootOf(i); root != i {
+			related[root] = append(related[root], p.Subject+" "+p.Text)
+		}
+	}
+	folded := []api.Problem{}
+	for i, p := range all {
+		if rootOf(i) == i {
+			p.PartOf, p.Related = nil, some(related[i])
+			folded = append(folded, p)
+		}
+	}
+	return boundKinds(folded)
+}
+
+// some bounds a list of sentences.
+func some(all []string) []string {
+	if len(all) <= words.MaxNamed+1 {
+		return all
+	}
+	return append(all[:words.MaxNamed], fmt.Sprintf("%d more like these", len(all)-words.MaxNamed))
+}
+
+// maxOfAKind bounds the problems that one rule adds to a status.
+const maxOfAKind = 20
+
+func boundKinds(all []api.Problem) []api.Problem {
+	total, listed := map[string]int{}, map[string]int{}
+	for _, p := range all {
+		total[p.Kind]++
+	}
+	kept := all[:0]
+	for _, p := range all {
+		listed[p.Kind]++
+		if slices.Contains([]string{kindErrors, kindRejects, kindSlow, kindQueue}, p.Kind) && total[p.Kind] > maxOfAKind {
+			if listed[p.Kind] > maxOfAKind {
+				continue
+			}
+			if listed[p.Kind] == maxOfAKind {
+				p.Text += fmt.Sprintf("; %d more have this problem", total[p.Kind]-maxOfAKind)
+			}
+		}
+		kept = append(kept, p)
+	}
+	return kept
+}
+
+func routeSubject(name string) string {
+	if name == stats.NoRoute {
+		return "traffic without a route"
+	}
+	return "route " + quoted(name)
+}
+
+// whyRoute returns the command that lists the failed requests of a route.
+func whyRoute(name string) string {
+	if name == stats.NoRoute {
+		return "lbctl why"
+	}
+	return "lbctl why route " + quoted(name)
+}
+
+// quoted sets off the conditions that stand for a route without a name, both in a sentence and for a shell.
+func quoted(name string) string {
+	if strings.Trim(strings.ToLower(name), "abcdefghijklmnopqrstuvwxyz0123456789-_.") == "" {
+		return name
+	}
+	return "'" + strings.ReplaceAll(name, "'", `'\''`) + "'"
+}

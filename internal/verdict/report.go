@@ -1,0 +1,198 @@
+package verdict
+
+import (
+	"cmp"
+	"maps"
+	"slices"
+	"time"
+
+	"github.com/cirque-lb/lb"
+	"github.com/cirque-lb/lb/internal/stats"
+)
+
+// Report describes the recent traffic of one node, or the sum of several. It contains no text from clients.
+type Report struct {
+	Node    string        `json:"node"`
+	Elapsed time.Duration `json:"elapsed"` // in the current step
+
+	Routes   map[string]Route `json:"routes,omitempty"`
+	Failures []Failure        `json:"failures,omitempty"`
+	Caches   map[string]Cache `json:"caches,omitempty"`  // by pool
+	Changes  []Change         `json:"changes,omitempty"` // newest first
+	Edits    map[string]Edit  `json:"edits,omitempty"`   // the last one of each route
+
+	Short Window `json:"short"` // the last 5 to 10 s, in which a new fault shows
+	Long  Window `json:"long"`  // the last 30 to 60 s, in which it shows at low rates
+}
+
+// Route counts the requests of a route.
+type Route struct {
+	Requests   Counts `json:"requests"`
+	Served     Counts `json:"served"`         // neither failed nor rejected
+	Redirected Counts `json:"redirected"`     // those with a 3xx
+	Pool       string `json:"pool,omitempty"` // to which it sends them
+}
+
+// Failure counts the requests that have failed for one cause.
+type Failure struct {
+	Cause  stats.Cause `json:"cause"`
+	Counts Counts      `json:"counts"`
+}
+
+// Cache counts the requests on routes with a cache.
+type Cache struct {
+	Hits   Counts `json:"hits"`
+	Misses Counts `json:"misses"`
+}
+
+// Change is a new generation of the configuration.
+type Change struct {
+	Text string `json:"text"` // such as "generation 4@edge-1 (apply by alice)"
+	Step int    `json:"step"` // how many steps ago it took effect
+}
+
+// Edit is a change as it concerns one route. Its counts are exact, whereas the band of the change mixes earlier and later requests.
+type Edit struct {
+	Change
+	Elapsed      time.Duration `json:"elapsed"`            // in its step when it took effect
+	Narrowed     bool          `json:"narrowed,omitempty"` // some of the route's requests may now go elsewhere
+	Altered      bool          `json:"altered,omitempty"`  // the route has other filters or another target
+	ServedBefore float64       `json:"served_before"`
+	UsualRate    float64       `json:"usual_rate"` // of those requests, per second
+	ServedSince  float64       `json:"served_since"`
+}
+
+// A Window has the details that are too large to keep for an hour.
+type Window struct {
+	Length   time.Duration            `json:"length"`
+	Latency  map[string]Latency       `json:"latency,omitempty"`  // by route
+	Backends map[lb.BackendID]Backend `json:"backends,omitempty"` // those that are in service, and have had requests or are ejected
+	Queues   map[string]Queue         `json:"queues,omitempty"`   // by pool
+	Limits   []Limit                  `json:"limits,omitempty"`
+}
+
+// Latency has two histograms with the bounds stats.TimingBounds.
+type Latency struct {
+	Now   *stats.Timing `json:"now"`
+	Usual *stats.Timing `json:"usual"` // of all requests before the window
+}
+
+// Backend counts the attempts at a backend, including those that a retry has hidden from the client.
+type Backend struct {
+	Requests float64              `json:"requests"`
+	Failures float64              `json:"failures,omitempty"`
+	Rejected float64              `json:"rejected,omitempty"` // with a 4xx
+	Reasons  map[lb.Reason]uint64 `json:"reasons,omitempty"`  // why attempts have failed
+	Ejected  bool                 `json:"ejected,omitempty"`
+	Slowness int                  `json:"slowness,omitempty"` // as in stats.BackendLoad
+	Slowest  float64              `json:"slowest,omitempty"`  // seconds that the slowest response took at least
+	Bound    bool                 `json:"bound,omitempty"`    // a hash or a session selects it, so its requests are no fair sample of the pool's
+}
+
+// Queue describes the requests that wait for a free backend.
+type Queue struct {
+	Waiting int     `json:"waiting"` // at the start or the end of the window, whichever is less
+	Served  float64 `json:"served"`
+}
+
+// Limit counts the requests, connections or log lines that a limit has cost.
+type Limit struct {
+	Object string  `json:"object"` // a pool or a listener; "": the access log
+	Cause  string  `json:"cause"`
+	Count  float64 `json:"count"`
+}
+
+// sum adds up reports, and does not change them.
+func sum(reports []*Report) *Report {
+	total := new(Report)
+	failures := map[stats.Cause]*Counts{}
+	for _, r := range reports {
+		total.Elapsed += r.Elapsed / time.Duration(len(reports))
+		total.Changes = append(total.Changes, r.Changes...)
+		merge(&total.Routes, r.Routes, func(sum *Route, more Route) {
+			sum.Pool = cmp.Or(sum.Pool, more.Pool)
+			sum.Requests.add(&more.Requests)
+			sum.Served.add(&more.Served)
+			sum.Redirected.add(&more.Redirected)
+		})
+		merge(&total.Caches, r.Caches, func(sum *Cache, more Cache) {
+			sum.Hits.add(&more.Hits)
+			sum.Misses.add(&more.Misses)
+		})
+		merge(&total.Edits, r.Edits, (*Edit).add)
+		for i := range r.Failures {
+			entry(failures, r.Failures[i].Cause).add(&r.Failures[i].Counts)
+		}
+		total.Short.add(r.Short)
+		total.Long.add(r.Long)
+	}
+	slices.SortStableFunc(total.Changes, func(a, b Change) int { return cmp.Compare(a.Step, b.Step) })
+	total.Failures = sortedFailures(failures)
+	return total
+}
+
+// add keeps the change of the node that applied it first. Edits that are minutes apart are different ones, and the later one counts.
+func (e *Edit) add(more Edit) {
+	const rollout = int(2 * time.Minute / Step)
+	switch {
+	case e.Text == "" || more.Step < e.Step-rollout:
+		*e = more
+	case more.Step <= e.Step+rollout:
+		if more.Step > e.Step {
+			e.Change, e.Elapsed = more.Change, more.Elapsed
+		}
+		e.ServedBefore += more.ServedBefore
+		e.UsualRate += more.UsualRate
+		e.ServedSince += more.ServedSince
+	}
+}
+
+func (w *Window) add(more Window) {
+	w.Length = max(w.Length, more.Length)
+	w.Limits = append(w.Limits, more.Limits...)
+	merge(&w.Latency, more.Latency, func(sum *Latency, l Latency) { *sum = Latency{sum.Now.Add(l.Now), sum.Usual.Add(l.Usual)} })
+	merge(&w.Queues, more.Queues, func(sum *Queue, q Queue) { *sum = Queue{sum.Waiting + q.Waiting, sum.Served + q.Served} })
+	merge(&w.Backends, more.Backends, func(sum *Backend, b Backend) {
+		sum.Requests, sum.Failures, sum.Rejected = sum.Requests+b.Requests, sum.Failures+b.Failures, sum.Rejected+b.Rejected
+		sum.Ejected, sum.Bound = sum.Ejected || b.Ejected, sum.Bound || b.Bound
+		if b.Slowness > sum.Slowness {
+			sum.Slowness, sum.Slowest = b.Slowness, b.Slowest
+		}
+		merge(&sum.Reasons, b.Reasons, func(sum *uint64, n uint64) { *sum += n })
+	})
+}
+
+// merge adds each value of a map to the one with its key in another, which may be nil.
+func merge[K comparable, V any](sums *map[K]V, more map[K]V, add func(sum *V, more V)) {
+	for key, value := range more {
+		if *sums == nil {
+			*sums = map[K]V{}
+		}
+		sum := (*sums)[key]
+		add(&sum, value)
+		(*sums)[key] = sum
+	}
+}
+
+// entry returns the value for a key, and creates it if it is missing.
+func entry[K comparable, V any](m map[K]*V, key K) *V {
+	if m[key] == nil {
+		m[key] = new(V)
+	}
+	return m[key]
+}
+
+func sortedKeys[V any](m map[string]V) []string { return slices.Sorted(maps.Keys(m)) }
+
+// sortedFailures has a fixed order, so that a problem keeps its subject from one status to the next.
+func sortedFailures(counts map[stats.Cause]*Counts) (all []Failure) {
+	for _, cause := range slices.SortedFunc(maps.Keys(counts), compareCauses) {
+		all = append(all, Failure{cause, *counts[cause]})
+	}
+	return all
+}
+
+func compareCauses(a, b stats.Cause) int {
+	return cmp.Or(cmp.Compare(a.Route, b.Route), cmp.Compare(a.Status, b.Status), cmp.Compare(a.GRPC, b.GRPC),
+		cmp.Compare(a.Reason, b.Reason), cmp.Compare(a.Pool, b.Pool), cmp.Compare(a.Backend, b.Backend))
+}

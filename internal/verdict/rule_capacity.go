@@ -1,0 +1,141 @@
+package verdict
+
+import (
+	"fmt"
+	"maps"
+	"slices"
+	"time"
+
+	"github.com/cirque-lb/lb"
+	"github.com/cirque-lb/lb/internal/api"
+	"github.com/cirque-lb/lb/internal/stats"
+	"github.com/cirque-lb/lb/internal/words"
+)
+
+const (
+	minTimed    = 5 // responses, before their latency counts
+	slowFactor  = 4
+	slowBackend = 0.1 // seconds; below them, a backend is not slow however fast the others are
+	slowRoute   = 1.0
+)
+
+// quantile returns the bounds of the bucket with that quantile, in seconds. t may be nil.
+func quantile(t *stats.Timing, share float64) (low, high float64) {
+	if t == nil {
+		return 0, 0
+	}
+	rank, below := share*float64(t.Total()), 0.0
+	for i, bound := range stats.TimingBounds[:min(len(t.Counts), len(stats.TimingBounds))] {
+		below += float64(t.Counts[i])
+		if below >= rank {
+			return low, bound
+		}
+		low = bound
+	}
+	return low, low
+}
+
+func seconds(s float64) time.Duration { return time.Duration(s * float64(time.Second)) }
+
+// slowRoutes compares each route with its own past, because a route for long polls is slow by design. Three quarters of the responses
+// must be slow, so that expensive requests among cheap ones raise no problem.
+func (r *Report) slowRoutes() (all []api.Problem) {
+	for _, route := range sortedKeys(r.Long.Latency) {
+		l, short := r.Long.Latency[route], r.Short.Latency[route]
+		if short.Now.Total() >= minTimed {
+			l.Now = short.Now
+		}
+		if l.Usual.Total() < minTimed { // the node has just started
+			l.Usual = short.Usual
+		}
+		now, _ := quantile(l.Now, 0.25)
+		_, usual := quantile(l.Usual, 0.75)
+		if min(l.Now.Total(), l.Usual.Total()) >= minTimed && now >= max(slowRoute, slowFactor*usual) {
+			p := api.Problem{Subject: routeSubject(route), Kind: kindSlow, Do: "lbctl top shows the latency of each backend",
+				Text: fmt.Sprintf("is slow: most responses begin after more than %s instead of %s", seconds(now), seconds(usual))}
+			p.PartOf = []string{p.Subject} // timeouts are errors too
+			if pool := r.Routes[route].Pool; pool != "" {
+				p.PartOf = append(p.PartOf, "pool "+pool)
+				p.PartOf = append(p.PartOf, r.slowSubjectsIn(pool)...)
+			}
+			all = append(all, p)
+		}
+	}
+	return all
+}
+
+// slowBackends reports the backends that the balancer of a worker has found slow. It makes no comparison of its own, and
+// only omits differences that are too small to call for an operator.
+func (r *Report) slowBackends() (all []api.Problem) {
+	for _, id := range r.Long.backendIDs() {
+		b := r.Long.Backends[id]
+		if !b.isSlow() {
+			continue
+		}
+		p := api.Problem{Subject: "backend " + id.String(), Kind: kindSlow, Do: "lbctl top shows its latency; fix it, or drain it",
+			Text: fmt.Sprintf("is slow: its responses take at least %d times as long as they did, or as those of most of its pool; some took more than %s",
+				b.Slowness, seconds(b.Slowest))}
+		p.PartOf = append([]string{p.Subject}, r.slowSubjectsIn(id.Pool)[0])
+		all = append(all, p)
+	}
+	return all
+}
+
+func (b Backend) isSlow() bool { return b.Slowness >= slowFactor && b.Slowest >= slowBackend }
+
+func (r *Report) slowSubjectsIn(pool string) (subjects []string) {
+	for id, b := range r.Long.Backends {
+		if id.Pool == pool && b.isSlow() {
+			subjects = append(subjects, "backend "+id.String())
+		}
+	}
+	slices.Sort(subjects)
+	return subjects
+}
+
+// longQueues reports the pools whose requests wait for a second or more, which follows from Little's law.
+func (r *Report) longQueues() (all []api.Problem) {
+	for _, pool := range sortedKeys(r.Short.Queues) {
+		q := r.Short.Queues[pool]
+		if wait := r.Short.Length * time.Duration(q.Waiting) / time.Duration(max(q.Served, 1)); q.Waiting >= minFailures && wait >= time.Second {
+			all = append(all, fullQueue(pool, fmt.Sprintf("%d requests wait for a free backend, each for about %s", q.Waiting, wait.Round(time.Second))))
+		}
+	}
+	return all
+}
+
+func fullQueue(pool, evidence string) api.Problem {
+	return api.Problem{Subject: "pool " + pool, Kind: kindQueue, Text: "has a full queue: " + evidence,
+		Do: "lbctl backend list --pool " + pool + "; add backends, or raise the limits in `connections` of the pool"}
+}
+
+// limitCounts adds up the limits by object and cause.
+func (w *Window) limitCounts() map[[2]string]int {
+	counts := map[[2]string]int{}
+	for _, l := range w.Limits {
+		counts[[2]string{l.Object, l.Cause}] += int(l.Count)
+	}
+	return counts
+}
+
+// limits reports the limits that are still being reached, and have been a few times.
+func (r *Report) limits() (all []api.Problem) {
+	short, long, within := r.Short.limitCounts(), r.Long.limitCounts(), " in the last "+r.Long.Length.String()
+	for _, key := range slices.SortedFunc(maps.Keys(long), func(a, b [2]string) int { return slices.Compare(a[:], b[:]) }) {
+		n, object, cause := long[key], key[0], key[1]
+		if n < minFailures || short[key] == 0 {
+			continue
+		}
+		switch cause {
+		case "full", "timeout":
+			all = append(all, fullQueue(object, words.Plural(n, "request")+" found no free backend"+within))
+		case string(lb.ConnectionLimit), string(lb.NoDescriptors), string(lb.MemoryLimit):
+			all = append(all, api.Problem{Subject: "listener " + object, Kind: cause, Text: "rejected " + words.Plural(n, "connection") + " with " + cause + within,
+				Do: "lbctl top; raise limits.connections, LimitNOFILE= or limits.memory, or add a node"})
+		case "":
+			all = append(all, api.Problem{Subject: "access log", Kind: "loss", Text: "lost " + words.Plural(n, "line") + within,
+				Do: "check whether its disk is full or slow, or its syslog server fails"})
+		}
+	}
+	return all
+}

@@ -1,0 +1,219 @@
+package verdict
+
+import (
+	"cmp"
+	"fmt"
+	"maps"
+	"slices"
+	"time"
+
+	"github.com/cirque-lb/lb"
+	"github.com/cirque-lb/lb/internal/api"
+	"github.com/cirque-lb/lb/internal/stats"
+)
+
+const (
+	minFailures    = 5    // so that single errors raise no problem
+	minFailedShare = 0.05 // as in the alert CirqueErrors
+	fewFailures    = 3    // are enough if they are a large part of the requests
+)
+
+// A tally has the failures among the requests of some time.
+type tally struct {
+	failed, requests float64
+	period           time.Duration
+}
+
+func (t tally) share() float64 { return t.failed / max(t.requests, t.failed, 1) }
+
+// isHigh needs fewer failures if they are a third of the requests, because the balancer soon avoids such a backend.
+func (t tally) isHigh() bool {
+	return t.failed >= minFailures && t.share() >= minFailedShare || t.failed >= fewFailures && t.share() >= 1.0/3
+}
+
+// outlasts reports whether a problem holds in view of the newest requests. It ends as soon as so many have succeeded that a few
+// would have failed.
+func (t tally) outlasts(newest tally) bool {
+	return newest.failed > 0 || newest.requests*t.share() < fewFailures
+}
+
+func (t tally) describe(verb string) string {
+	return fmt.Sprintf("%.0f of %.0f requests %s in the last %s", t.failed, max(t.requests, t.failed), verb, t.period)
+}
+
+func (r *Report) tally(failed, requests *Counts, n int) tally {
+	return tally{failed.last(n), requests.last(n), max(r.period(requests, n), r.period(failed, n))}
+}
+
+// failingBands returns the number of bands in which a route has too many errors, or 0.
+func (r *Report) failingBands(failed, requests, served *Counts) int {
+	short, long := r.tally(failed, requests, shortBands), r.tally(failed, requests, minuteBands)
+	unserved := served.newest()
+	switch streak := r.tally(failed, requests, unserved); {
+	case short.isHigh():
+		return shortBands
+	case streak.failed >= fewFailures && streak.share() >= 0.9 && r.continues(failed, unserved): // a quiet site that is broken
+		return unserved
+	case long.isHigh() && long.outlasts(r.tally(failed, requests, max(shortBands, failed.newest()))):
+		return minuteBands
+	}
+	return 0
+}
+
+func (r *Report) routeErrors() (all []api.Problem) {
+	byRoute := map[string][]Failure{}
+	for _, f := range r.Failures {
+		byRoute[f.Cause.Route] = append(byRoute[f.Cause.Route], f)
+	}
+	firstWith := map[stats.Cause]string{}
+	for _, name := range sortedKeys(byRoute) {
+		route, isCounted := r.Routes[name]
+		if !isCounted { // it is beyond stats.MaxNodeSeries
+			route = r.Routes[stats.Other]
+		}
+		// A scanner's rejections must not dilute the errors. Those from a backend stay, since they show that it works.
+		var failed Counts
+		var errors []Failure
+		for _, f := range byRoute[name] {
+			if !f.Cause.Rejected {
+				failed.add(&f.Counts)
+				errors = append(errors, f)
+			} else if f.Cause.Backend == "" {
+				route.Requests.subtract(&f.Counts)
+			}
+		}
+		n := r.failingBands(&failed, &route.Requests, &route.Served)
+		if n == 0 {
+			continue
+		}
+		cause, count := mainCause(errors, n)
+		p := api.Problem{Subject: routeSubject(name), Kind: kindErrors, Do: whyRoute(name),
+			Text: fmt.Sprintf("has errors: %s, %.0f of them with %s", r.tally(&failed, &route.Requests, n).describe("failed"), count, cause)}
+		p.Text += since(r.changeBeforeErrors(&failed, &route))
+		if cause.Backend != "" && !r.failsWithItsPool(cause.BackendID()) {
+			p.PartOf = append(p.PartOf, "backend "+cause.BackendID().String())
+		}
+		if cause.Pool != "" && cause.Reason != "" { // an application's own errors may have a different cause on each route
+			cause.Route = ""
+			firstWith[cause] = cmp.Or(firstWith[cause], p.Subject)
+			p.PartOf = append(p.PartOf, "pool "+cause.Pool, firstWith[cause])
+		}
+		all = append(all, p)
+	}
+	return all
+}
+
+// mainCause returns the most frequent cause in the newest n bands. It names a backend only if that one has nearly all of its failures.
+func mainCause(all []Failure, n int) (main stats.Cause, count float64) {
+	inPool := map[stats.Cause]float64{}
+	for _, f := range all {
+		f.Cause.Backend = ""
+		inPool[f.Cause] += f.Counts.last(n)
+		if inPool[f.Cause] > count {
+			main, count = f.Cause, inPool[f.Cause]
+		}
+	}
+	for _, f := range all {
+		atBackend := main
+		atBackend.Backend = f.Cause.Backend
+		if f.Cause == atBackend && f.Counts.last(n) >= 0.9*count {
+			return f.Cause, f.Counts.last(n)
+		}
+	}
+	return main, count
+}
+
+// changeBeforeErrors returns the change before which errors were rare, and after which the first requests failed.
+func (r *Report) changeBeforeErrors(failed *Counts, route *Route) string {
+	const earlierBands = 6
+	for _, c := range r.Changes {
+		band := bandOf(c.Step)
+		first := failed.oldest(band + 1)
+		after := r.tally(failed, &route.Requests, band+1)
+		before := tally{failed: failed.sum(band+1, band+1+earlierBands), requests: route.Requests.sum(band+1, band+1+earlierBands)}
+		// A wide band does not tell whether the change or the first error came first, unless the route used to work.
+		isOrdered := band <= minuteBands || route.Served.sum(band, bands) > 0
+		if isOrdered && after.isHigh() && before.share() < after.share()/4 && r.follows(first, band, &route.Served) {
+			return c.Text
+		}
+	}
+	return ""
+}
+
+// follows reports whether the first failure came right after a change. On a quiet site that can be minutes later.
+func (r *Report) follows(failure, change int, served *Counts) bool {
+	return failure >= 0 && served.sum(failure+1, change) < minFailures && r.span(change)-r.span(failure+1) <= 5*time.Minute
+}
+
+func since(change string) string {
+	if change == "" {
+		return ""
+	}
+	return "; this began after " + change
+}
+
+// failsWithItsPool reports whether the rest of a backend's pool does no better. Then a drain would not help, and the fault is that of
+// the application, such as one page that raises an exception everywhere.
+func (r *Report) failsWithItsPool(id lb.BackendID) bool {
+	own, inService := r.Long.Backends[id]
+	rest := r.Long.restOfPool(id)
+	return inService && rest.Failures*own.Requests >= own.Failures*rest.Requests/4 && (!own.Ejected || rest.Failures > 0 || rest.Requests == 0)
+}
+
+// restOfPool adds up the other backends in a pool.
+func (w *Window) restOfPool(id lb.BackendID) (rest Backend) {
+	for other, b := range w.Backends {
+		if other.Pool == id.Pool && other != id {
+			rest.Requests, rest.Failures, rest.Rejected = rest.Requests+b.Requests, rest.Failures+b.Failures, rest.Rejected+b.Rejected
+		}
+	}
+	return rest
+}
+
+func (w *Window) backendIDs() []lb.BackendID {
+	return slices.SortedFunc(maps.Keys(w.Backends), compareIDs)
+}
+
+// backendErrors includes the attempts that a retry has hidden from the client. An ejected backend gets no requests, so its ejection counts.
+func (r *Report) backendErrors() (all []api.Problem) {
+	firstInPool := map[string]string{}
+	for _, id := range r.Long.backendIDs() {
+		s, l := r.Short.Backends[id], r.Long.Backends[id]
+		short, long := tally{s.Failures, s.Requests, r.Short.Length}, tally{l.Failures, l.Requests, r.Long.Length}
+		p := api.Problem{Subject: "backend " + id.String(), Kind: kindErrors, Do: "lbctl why backend " + id.String()}
+		switch {
+		case short.isHigh():
+			p.Text = "has errors: " + short.describe("failed") + mainReason(s.Reasons)
+		case long.isHigh() && long.outlasts(short):
+			p.Text = "has errors: " + long.describe("failed") + mainReason(l.Reasons)
+		case l.Ejected:
+			p.Text = "is ejected because its requests failed" + mainReason(l.Reasons)
+		default:
+			continue
+		}
+		if r.failsWithItsPool(id) {
+			firstInPool[id.Pool] = cmp.Or(firstInPool[id.Pool], p.Subject)
+			p.PartOf = append(r.routesFailingIn(id.Pool), firstInPool[id.Pool])
+		} else {
+			p.Do += "; fix it, or drain it"
+		}
+		all = append(all, p)
+	}
+	return all
+}
+
+func (r *Report) routesFailingIn(pool string) (subjects []string) {
+	for i := range r.Failures {
+		if f := &r.Failures[i]; f.Cause.Pool == pool && !f.Cause.Rejected && f.Counts.last(minuteBands) > 0 {
+			subjects = append(subjects, routeSubject(f.Cause.Route))
+		}
+	}
+	return slices.Compact(subjects)
+}
+
+func mainReason(counts map[lb.Reason]uint64) string {
+	if len(counts) == 0 {
+		return ""
+	}
+	return ", most with " + string(slices.MaxFunc(slices.Sorted(maps.Keys(counts)), func(a, b lb.Reason) int { return cmp.Compare(counts[a], counts[b]) }))
+}

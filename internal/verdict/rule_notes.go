@@ -1,0 +1,56 @@
+package verdict
+
+import (
+	"fmt"
+	"slices"
+	"time"
+)
+
+// notes describes what has suddenly stopped. These are not problems, because a batch job that ends, a site that has moved and a
+// purge look the same as a fault.
+func (r *Report) notes() []string {
+	var silent, redirecting, uncached []string
+	for _, name := range sortedKeys(r.Routes) {
+		route := r.Routes[name]
+		n := route.Requests.newest()
+		if rate := r.steadyRate(&route.Served, n); r.span(n) >= minSilence && r.span(n) <= maxNoteAge && rate*r.span(n).Seconds() >= minMissing {
+			silent = append(silent, fmt.Sprintf("%s has had no request for %s, after %s%s; if that is unexpected, check DNS and the way to the listener",
+				routeSubject(name), r.span(n).Round(time.Second), perMinute(rate), since(r.changeAround(n))))
+		}
+		route.Served.subtract(&route.Redirected)
+		if n, rate := r.replaced(&route.Served, &route.Redirected); n > 0 {
+			redirecting = append(redirecting, fmt.Sprintf("%s has sent almost only redirects for %s, after serving %s%s; `curl -IL URL` shows whether they form a loop",
+				routeSubject(name), r.span(n).Round(time.Second), perMinute(rate), since(r.changeAround(n))))
+		}
+	}
+	for _, pool := range sortedKeys(r.Caches) {
+		cache := r.Caches[pool]
+		if n, rate := r.replaced(&cache.Hits, &cache.Misses); n > 0 {
+			uncached = append(uncached, fmt.Sprintf("the cache of pool %s has had almost no hits for %s, after %s%s; `lbctl cache` lists why responses are not stored",
+				pool, r.span(n).Round(time.Second), perMinute(rate), since(r.changeAround(n))))
+		}
+	}
+	return slices.Concat(some(silent), some(redirecting), some(uncached))
+}
+
+const (
+	minMissing = 25 // requests that should have come
+	minSilence = 45 * time.Second
+	maxNoteAge = 30 * time.Minute
+)
+
+// replaced returns for how many bands one outcome has been below a tenth of its steady rate while another has taken its place, and that rate.
+func (r *Report) replaced(usual, instead *Counts) (length int, rate float64) {
+	if instead.newest() >= minuteBands {
+		return 0, 0
+	}
+	for n := shortBands; r.span(n) <= maxNoteAge && usual.last(n) <= instead.last(n)/5; n++ {
+		steady := r.steadyRate(usual, n+1)
+		if expected := steady * r.span(n).Seconds(); expected >= minMissing && usual.last(n) < expected/10 && instead.last(n) >= expected/2 {
+			length, rate = n, steady
+		}
+	}
+	return length, rate
+}
+
+func perMinute(rate float64) string { return fmt.Sprintf("%.0f a minute", 60*rate) }

@@ -1,0 +1,287 @@
+package verdict
+
+import (
+	"cmp"
+	"fmt"
+	"math"
+	"slices"
+	"time"
+
+	"github.com/cirque-lb/lb"
+	"github.com/cirque-lb/lb/internal/api"
+	"github.com/cirque-lb/lb/internal/stats"
+)
+
+// No number or share of 404s and 429s proves a fault, because one scanner can send a hundred times the requests of all visitors.
+// But a scanner's rejections come on top of the served requests, whereas those of a fault take their place. So each rule in this
+// file looks for a victim: a route that serves less than it did.
+
+// An outage is the evidence that some rejections harm a route.
+type outage struct {
+	victim string
+	bands  int    // since it began
+	change string // after which it began; "": none
+}
+
+func (r *Report) rejections() (all []api.Problem) {
+	groups, members := map[stats.Cause]*Counts{}, map[stats.Cause][]Failure{}
+	for _, f := range r.Failures {
+		if f.Cause.Rejected && f.Cause.Reason != lb.SourceBlocked { // a ban is meant to stop requests that were served
+			cause := f.Cause
+			cause.Backend = ""
+			entry(groups, cause).add(&f.Counts)
+			members[cause] = append(members[cause], f)
+		}
+	}
+	type finding struct {
+		outage
+		failure *Failure
+	}
+	worst := map[string]finding{} // by victim
+	for _, f := range sortedFailures(groups) {
+		for _, o := range r.outagesBy(&f) {
+			other, known := worst[o.victim]
+			if !known || r.mismatch(&f, o) < r.mismatch(other.failure, other.outage) {
+				worst[o.victim] = finding{o, &f}
+			}
+		}
+	}
+	firstWith := map[string]string{}
+	for _, victim := range sortedKeys(worst) {
+		o, f := worst[victim].outage, worst[victim].failure
+		cause, _ := mainCause(members[f.Cause], o.bands)
+		p := r.rejectionProblem(cause, &f.Counts, o)
+		if o.change != "" { // one filter on a listener hits all of its routes
+			key := o.change + f.Cause.String()
+			firstWith[key] = cmp.Or(firstWith[key], p.Subject)
+			p.PartOf = append(p.PartOf, firstWith[key])
+		}
+		all = append(all, p)
+	}
+	return all
+}
+
+// mismatch ranks the explanations for one victim, because a scanner may begin at the same time as a fault. Rejections on the victim's
+// own route come first, and then those whose number is closest to the requests that it used to serve.
+func (r *Report) mismatch(f *Failure, o outage) float64 {
+	served := r.Routes[o.victim].Served
+	expected := max(r.expected(&served, o.bands), 1)
+	distance := math.Abs(math.Log(max(r.gain(&f.Counts, o.bands), 1) / expected))
+	if f.Cause.Route != o.victim {
+		distance += 100
+	}
+	return distance
+}
+
+func (r *Report) rejectionProblem(cause stats.Cause, rejected *Counts, o outage) api.Problem {
+	p := api.Problem{Subject: routeSubject(o.victim), Kind: kindRejects, Do: whyRoute(cause.Route)}
+	requests := r.Routes[cause.Route].Requests
+	t := r.tally(rejected, &requests, o.bands)
+	switch cause.Route {
+	case o.victim:
+		p.Text = "rejects its requests: " + t.describe("got "+cause.String())
+	case stats.NoRoute:
+		p.Text = fmt.Sprintf("has lost its requests: %.0f got %s instead in the last %s", t.failed, cause, t.period)
+	default:
+		p.Text = fmt.Sprintf("has lost its requests to %s: %.0f got %s there in the last %s", routeSubject(cause.Route), t.failed, cause, t.period)
+	}
+	p.Text += since(o.change)
+	if o.change != "" {
+		p.Do = "`" + p.Do + "` lists them; if they should be served, undo that change"
+	}
+	if isBackendsRejection(cause) && r.rejectsAlone(cause.BackendID()) != nil {
+		p.PartOf = []string{"backend " + cause.BackendID().String()}
+	}
+	return p
+}
+
+// outagesBy returns the routes that the rejections with one cause harm.
+func (r *Report) outagesBy(f *Failure) (all []outage) {
+	if f.Counts.last(bands) < minFailures || !r.continues(&f.Counts, bands) {
+		return nil
+	}
+	own := f.Cause.Route
+	isIntended := f.Cause.Reason == "" && f.Cause.Pool == "" // the route has `respond`
+	if _, isCounted := r.Routes[own]; isCounted && own != stats.NoRoute && !isIntended {
+		if o := cmp.Or(r.afterEdit(f, own), r.displacement(f, own, r.onsets(f, false)), r.unusual(f)); o.bands > 0 {
+			return []outage{o}
+		}
+	}
+	// Requests move to another route only by a change.
+	onsets := r.onsets(f, true)
+	for victim := range r.Routes {
+		if victim == own {
+			continue
+		}
+		if o := cmp.Or(r.afterEdit(f, victim), r.displacement(f, victim, onsets)); o.bands > 0 {
+			all = append(all, o)
+		}
+	}
+	return all
+}
+
+// gain returns how many more rejections the newest n bands have than their earlier rate explains.
+func (r *Report) gain(rejected *Counts, n int) float64 {
+	return rejected.last(n) - r.expected(rejected, n)
+}
+
+// afterEdit blames an edit of the victim, if the rejections began right after it. That is strong evidence, so a few requests suffice.
+func (r *Report) afterEdit(f *Failure, victim string) outage {
+	edit, isOwn := r.Edits[victim], victim == f.Cause.Route
+	age := time.Duration(edit.Step)*Step + r.Elapsed - edit.Elapsed
+	if isOwn && !edit.Altered || !isOwn && !edit.Narrowed || age < Step { // visitors need a moment to show that it is harmless
+		return outage{}
+	}
+	route, band := r.Routes[victim], bandOf(edit.Step)
+	n := band + 1
+	rejected, gain, first := f.Counts.last(n), r.gain(&f.Counts, n), f.Counts.oldest(n)
+	t := tally{failed: rejected, requests: rejected + edit.ServedSince}
+	expected := edit.UsualRate * age.Seconds()
+
+	areNew := gain >= minFailures && gain >= rejected/2 && t.share() >= 0.2 && r.follows(first, band, &route.Served)
+	// Without any earlier request, only a filter that rejects the first ones is suspect.
+	workedBefore := edit.ServedBefore >= fewFailures ||
+		isOwn && f.Cause.Reason != "" && route.Requests.sum(n, bands) == 0 && r.span(band)-r.span(first+1) < time.Minute
+	// The margin is two standard deviations of a count of random arrivals.
+	servesAsBefore := edit.ServedSince >= fewFailures && edit.ServedSince >= 0.75*expected-2*math.Sqrt(expected) && !isUnusual(f.Cause)
+	if !areNew || !workedBefore || servesAsBefore || !r.isUncured(f, &route, t, n) {
+		return outage{}
+	}
+	return outage{victim, n, edit.Text}
+}
+
+// isUncured reports whether the rejections in the newest n bands go on. t has their share.
+func (r *Report) isUncured(f *Failure, victim *Route, t tally, n int) bool {
+	recent := tally{failed: f.Counts.last(shortBands), requests: f.Counts.last(shortBands) + victim.Served.last(shortBands)}
+	hasRecovered := recent.requests >= 4*minFailures && recent.share() < t.share()/4 // a scanner may keep the rejections from ending
+	return !hasRecovered && r.continues(&f.Counts, n) && t.outlasts(tally{requests: victim.Served.last(f.Counts.newest())})
+}
+
+// minDisplaced is the number of requests that a route must lose if no edit of it is to blame.
+const minDisplaced = 15
+
+// onsets returns the numbers of bands for which the rejections have risen, if required only those that begin with a change.
+func (r *Report) onsets(f *Failure, needsChange bool) (all []int) {
+	for n := shortBands; n < bands; n++ {
+		if f.Counts[n-1] > 0 && (!needsChange || r.changeAround(n) != "") && r.gain(&f.Counts, n) >= minDisplaced && r.continues(&f.Counts, n) {
+			all = append(all, n)
+		}
+	}
+	return all
+}
+
+// changeAround returns the change that took effect about when the newest n bands began.
+func (r *Report) changeAround(n int) string {
+	for _, c := range r.Changes {
+		if band := bandOf(c.Step); band == n-1 || band == n {
+			return c.Text
+		}
+	}
+	return ""
+}
+
+// displacement finds the moment from which a route with steady traffic has served half as much or less, while about as many requests
+// were rejected. That needs no edit of the route: the backends may have a bad release, or the keys of a JWT issuer have changed.
+func (r *Report) displacement(f *Failure, victim string, onsets []int) (best outage) {
+	if len(onsets) == 0 {
+		return best
+	}
+	const maxRepeats = 5 // clients repeat rejected requests; far more rejections than that are someone else's
+	route, highest := r.Routes[victim], 0.0
+	served := &route.Served
+	if victim != f.Cause.Route { // the victim no longer sees them at all
+		served = &route.Requests
+	}
+	for _, n := range onsets {
+		rate := r.steadyRate(&route.Served, n)
+		expected := rate * r.span(n).Seconds()
+		lost, gain := expected-served.last(n), r.gain(&f.Counts, n)
+		if lost < max(minDisplaced, expected/2, 4*math.Sqrt(expected)) || gain < lost/2 || gain > maxRepeats*lost {
+			continue
+		}
+		recent := shortBands
+		for recent < n && rate*r.span(recent).Seconds() < minDisplaced {
+			recent++
+		}
+		halfway := 1 - lost/expected/2 // between the rates during the outage and before it
+		isOver := served.last(recent) >= halfway*rate*r.span(recent).Seconds() || !r.isUncured(f, &route, tally{failed: lost, requests: expected}, n)
+		if score := lost * lost / expected; !isOver && score > highest {
+			best, highest = outage{victim, n, r.changeAround(n)}, score
+		}
+	}
+	return best
+}
+
+// isUnusual reports whether scanners do not meet a rejection.
+func isUnusual(c stats.Cause) bool {
+	return c.Status == 413 || c.Reason == lb.BodyTooLarge || c.Reason == stats.RedirectLoop
+}
+
+// unusual needs no past, so it also finds a route that has never worked.
+func (r *Report) unusual(f *Failure) outage {
+	edit := r.Edits[f.Cause.Route]
+	if !isUnusual(f.Cause) || edit.Altered && bandOf(edit.Step) < f.Counts.newest() { // a later edit may have cured it
+		return outage{}
+	}
+	route := r.Routes[f.Cause.Route]
+	for _, n := range []int{route.Served.newest(), minuteBands, shortBands} {
+		if t := r.tally(&f.Counts, &route.Requests, n); t.failed >= minFailures && t.share() >= 1.0/3 && r.isUncured(f, &route, t, n) {
+			return outage{f.Cause.Route, n, r.changeBeforeErrors(&f.Counts, &route)}
+		}
+	}
+	return outage{}
+}
+
+// rejectsAlone returns the window in which a backend has rejected nearly all requests, although its pool serves them; or nil. Over
+// time a scanner's requests are spread over the pool, so they cannot cause that. But a short burst may go to one backend, because
+// the balancer favours it at that moment, or it has just returned from a drain. So two of three signs must agree.
+func (r *Report) rejectsAlone(id lb.BackendID) *Window {
+	if s := r.Short.Backends[id]; s.Requests-s.Rejected >= max(fewFailures, s.Rejected) { // it has been repaired
+		return nil
+	}
+	for _, w := range []*Window{&r.Long, &r.Short} {
+		b := w.Backends[id]
+		if b.Bound || b.Rejected < minFailures || b.Rejected < 0.95*b.Requests {
+			continue
+		}
+		rest := w.restOfPool(id)
+		share := (rest.Rejected + 1) / (rest.Requests + 2) // by Laplace's rule, so that a few requests prove little
+		if rest.Requests-rest.Rejected-rest.Failures < max(minFailures, b.Rejected/4) || share > 0.6 || math.Pow(share, b.Rejected) > 1e-6 {
+			continue
+		}
+		neverServes := w == &r.Long
+		restIsClean := rest.Rejected <= b.Rejected/10
+		isLasting := slices.ContainsFunc(r.rejectionsAt(id), func(f Failure) bool {
+			newest := f.Counts.newest()
+			return newest < minuteBands && f.Counts[newest+1] > 0 && f.Counts[newest+2] > 0
+		})
+		if neverServes && (restIsClean || isLasting) || restIsClean && isLasting {
+			return w
+		}
+	}
+	return nil
+}
+
+func (r *Report) rejectionsAt(id lb.BackendID) (all []Failure) {
+	for i := range r.Failures {
+		if f := &r.Failures[i]; isBackendsRejection(f.Cause) && f.Cause.BackendID() == id {
+			all = append(all, *f)
+		}
+	}
+	return all
+}
+
+func (r *Report) rejectingBackends() (all []api.Problem) {
+	for _, id := range r.Long.backendIDs() {
+		w := r.rejectsAlone(id)
+		if w == nil {
+			continue
+		}
+		cause, _ := mainCause(r.rejectionsAt(id), minuteBands+1)
+		cause.Pool, cause.Backend = "", ""
+		t := tally{w.Backends[id].Rejected, w.Backends[id].Requests, w.Length}
+		all = append(all, api.Problem{Subject: "backend " + id.String(), Kind: kindRejects, Do: "lbctl why backend " + id.String() + "; fix it, or drain it",
+			Text: "rejects the requests that the rest of its pool serves: " + t.describe("got "+cause.String())})
+	}
+	return all
+}

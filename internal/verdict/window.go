@@ -1,0 +1,127 @@
+package verdict
+
+import (
+	"cmp"
+	"maps"
+	"math"
+	"slices"
+	"time"
+
+	"github.com/cirque-lb/lb"
+	"github.com/cirque-lb/lb/internal/stats"
+)
+
+// limitCounters has the metrics for Window.Limits, each with the labels of its object and its cause.
+var limitCounters = [][3]string{
+	{"lbd_upstream_queued_requests_total", "pool", "outcome"},
+	{"lbd_rejected_connections_total", "listener", "reason"},
+	{"lbd_access_log_dropped_lines_total"},
+}
+
+// maxBackends bounds the backends in a window. Those with failures come first.
+const maxBackends = 500
+
+func windowOf(now, then reading, inService map[lb.BackendID]bool) Window {
+	w := Window{Length: max(now.time.Sub(then.time).Round(time.Second), time.Second), Latency: map[string]Latency{},
+		Backends: map[lb.BackendID]Backend{}, Queues: map[string]Queue{}}
+	for _, s := range now.stats.Routes.Since(then.stats.Routes) {
+		w.Latency[s.Name] = Latency{Now: &stats.Timing{Counts: s.Buckets[:]}}
+	}
+	for _, s := range then.stats.Routes.Series {
+		if l, ok := w.Latency[s.Name]; ok {
+			w.Latency[s.Name] = Latency{l.Now, &stats.Timing{Counts: s.Buckets[:]}}
+		}
+	}
+	for _, c := range limitCounters {
+		for labels, n := range samplesSince(now.stats, then.stats, c[0], c[1], c[2]) {
+			w.Limits = append(w.Limits, Limit{labels[0], labels[1], n})
+		}
+	}
+	w.addBackends(now.stats, then.stats, inService)
+	return w
+}
+
+func (w *Window) addBackends(now, then stats.Stats, inService map[lb.BackendID]bool) {
+	earlier, waited, rejected := map[lb.BackendID]stats.BackendLoad{}, map[string]int{}, map[lb.BackendID]float64{}
+	for _, l := range then.Backends {
+		if l.Requests > 0 || l.Failures > 0 {
+			earlier[l.ID] = l
+		}
+		waited[l.ID.Pool] += l.Waiting
+	}
+	for cause, n := range failuresSince(now, then) {
+		if isBackendsRejection(cause) {
+			rejected[cause.BackendID()] += float64(n)
+		}
+	}
+	for _, total := range now.Backends {
+		l, pool := total.Since(earlier[total.ID]), total.ID.Pool
+		if q := w.Queues[pool]; waited[pool] > 0 {
+			w.Queues[pool] = Queue{min(q.Waiting+l.Waiting, waited[pool]), q.Served + float64(l.Requests)}
+		}
+		bound, isJudged := inService[l.ID]
+		if !isJudged || l.Requests+l.Failures+l.Latency.Total() == 0 && l.Ejected == nil {
+			continue
+		}
+		b := Backend{Requests: float64(l.Requests), Failures: float64(l.Failures), Rejected: rejected[l.ID], Reasons: l.Reasons,
+			Ejected: l.Ejected != nil, Slowness: l.Slowness, Bound: bound}
+		if b.Ejected && b.Failures == 0 {
+			b.Reasons = total.Reasons
+		}
+		b.Slowest, _ = quantile(l.Latency, 1)
+		w.Backends[l.ID] = b
+	}
+	if len(w.Backends) > maxBackends {
+		ids := slices.SortedFunc(maps.Keys(w.Backends), func(a, b lb.BackendID) int {
+			return cmp.Or(cmp.Compare(w.Backends[b].trouble(), w.Backends[a].trouble()), compareIDs(a, b))
+		})
+		for _, id := range ids[maxBackends:] {
+			delete(w.Backends, id)
+		}
+	}
+}
+
+// trouble ranks the backends by how likely they are to have a problem.
+func (b Backend) trouble() float64 {
+	if b.Ejected {
+		return math.MaxFloat64
+	}
+	return b.Failures + float64(b.Slowness) + b.Rejected/max(b.Requests, 1)
+}
+
+func compareIDs(a, b lb.BackendID) int {
+	return cmp.Or(cmp.Compare(a.Pool, b.Pool), cmp.Compare(a.Address, b.Address))
+}
+
+func isBackendsRejection(c stats.Cause) bool {
+	return c.Rejected && c.Backend != "" && (c.Reason == "" || c.Reason == stats.RedirectLoop)
+}
+
+// failuresSince returns the causes whose counts have risen. A count falls if a worker has ended.
+func failuresSince(now, then stats.Stats) map[stats.Cause]uint64 {
+	counts := map[stats.Cause]uint64{}
+	for _, f := range now.Failures {
+		counts[f.Cause] += f.Count
+	}
+	for _, f := range then.Failures {
+		counts[f.Cause] -= min(f.Count, counts[f.Cause])
+	}
+	maps.DeleteFunc(counts, func(_ stats.Cause, n uint64) bool { return n == 0 })
+	return counts
+}
+
+// samplesSince returns how much a counter has risen, by the values of two labels.
+func samplesSince(now, then stats.Stats, name, first, second string) map[[2]string]float64 {
+	counts := map[[2]string]float64{}
+	add := func(samples []stats.Sample, sign float64) {
+		for i := range samples {
+			if s := &samples[i]; s.Name == name {
+				counts[[2]string{s.Label(first), s.Label(second)}] += sign * s.Value
+			}
+		}
+	}
+	add(now.Samples, 1)
+	add(then.Samples, -1)
+	maps.DeleteFunc(counts, func(_ [2]string, n float64) bool { return n <= 0 })
+	return counts
+}
