@@ -8,6 +8,7 @@ import (
 	"log/slog"
 	"os"
 	"slices"
+	"sort"
 	"strings"
 	"sync"
 	"time"
@@ -15,10 +16,14 @@ import (
 	"github.com/google/renameio/v2"
 
 	"github.com/cirque-lb/lb"
+	"github.com/cirque-lb/lb/internal/api"
 )
 
-// ringSize is the number of events in the ring.
-const ringSize = 1024
+// ringSize is the number of events in the ring. Once it is full, it keeps only the newest maxRoutine of the routine ones.
+const (
+	ringSize   = 1024
+	maxRoutine = ringSize / 8
+)
 
 // ring keeps the newest events. Readers never block writers: a slow reader misses events,
 // and detects that by their numbers.
@@ -27,10 +32,11 @@ const ringSize = 1024
 // It gets one line per event, and is rewritten when it has twice as many lines as the ring
 // has places. Events that cannot be written stay in memory.
 type ring struct {
-	mu     sync.Mutex // guards the fields below
-	events [ringSize]lb.Event
-	next   uint64        // number of the next event; the first is 1
-	more   chan struct{} // closed by the next event
+	mu      sync.Mutex    // guards the fields below
+	events  []lb.Event    // oldest first
+	routine int           // how many of them are routine
+	next    uint64        // number of the next event; the first is 1
+	more    chan struct{} // closed by the next event
 
 	path  string
 	file  *os.File // nil: events are not saved
@@ -43,12 +49,30 @@ func (r *ring) add(e lb.Event) {
 	defer r.mu.Unlock()
 	r.next++
 	e.Seq = r.next
-	r.events[r.next%ringSize] = e
-	r.write(r.events[r.next%ringSize])
+	r.keep(e)
+	r.write(e)
 	if r.more != nil {
 		close(r.more)
 		r.more = nil
 	}
+}
+
+func (r *ring) keep(e lb.Event) {
+	r.events = append(r.events, e)
+	if api.IsRoutine(e) {
+		r.routine++
+	}
+	if len(r.events) <= ringSize {
+		return
+	}
+	oldest := 0
+	if r.routine > maxRoutine {
+		oldest = slices.IndexFunc(r.events, api.IsRoutine)
+	}
+	if api.IsRoutine(r.events[oldest]) {
+		r.routine--
+	}
+	r.events = slices.Delete(r.events, oldest, oldest+1)
 }
 
 // after returns the events after a sequence number, oldest first, and a channel that the
@@ -63,17 +87,9 @@ func (r *ring) after(seq uint64) ([]lb.Event, <-chan struct{}) {
 	return out, r.more
 }
 
-func (r *ring) since(seq uint64) (out []lb.Event) {
-	first := seq + 1
-	if r.next >= ringSize {
-		first = max(first, r.next-ringSize+1)
-	}
-	for i := max(first, 1); i <= r.next; i++ {
-		if e := r.events[i%ringSize]; e.Seq == i { // a damaged file has gaps
-			out = append(out, e)
-		}
-	}
-	return out
+func (r *ring) since(seq uint64) []lb.Event {
+	first := sort.Search(len(r.events), func(i int) bool { return r.events[i].Seq > seq })
+	return append([]lb.Event(nil), r.events[first:]...)
 }
 
 // keepIn loads the events of a file, and saves further ones there.
@@ -88,7 +104,7 @@ func (r *ring) keepIn(path string) error {
 		var e lb.Event
 		if json.Unmarshal(line, &e) == nil && e.Seq > r.next {
 			r.next = e.Seq
-			r.events[e.Seq%ringSize] = e
+			r.keep(e)
 		}
 	}
 	r.path = path

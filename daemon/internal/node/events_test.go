@@ -118,3 +118,14 @@ func TestTheRingDropsTheOldestEvents(t *testing.T) {
 		t.Error("the next event did not close the channel")
 	}
 }
+
+func TestEpochsDisplaceNoOtherEvents(t *testing.T) {
+	var r ring
+	r.add(lb.Event{Kind: "problem.start"})
+	for range 3 * ringSize {
+		r.add(lb.Event{Kind: "epoch.received"})
+	}
+	if all, _ := r.after(0); len(all) != ringSize || all[0].Kind != "problem.start" || all[ringSize-1].Seq != 3*ringSize+1 {
+		t.Errorf("%d events, of which the first is %+v", len(all), all[0])
+	}
+}
