@@ -146,12 +146,14 @@ func newRoot() *cobra.Command {
 	root := &cobra.Command{
 		Use:           "lbd",
 		Short:         "An L4/L7 load balancer for bare-metal Linux edge hosts",
+		Version:       thisVersion(),
 		SilenceErrors: true,
 		SilenceUsage:  true,
 		// An unknown word is an error, not an argument.
 		Args: usage(cobra.NoArgs),
 		RunE: func(c *cobra.Command, _ []string) error { return c.Help() },
 	}
+	root.SetVersionTemplate("lbd {{.Version}}\n")
 	root.SetFlagErrorFunc(func(c *cobra.Command, err error) error {
 		return codedError{exitUsage, fmt.Errorf("%w\nsee %s --help", err, c.CommandPath())}
 	})

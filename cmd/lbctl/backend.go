@@ -60,7 +60,7 @@ func ofPool(all []admin.Backend, pool string) []admin.Backend {
 func backendTable(all []admin.Backend) *table {
 	t := &table{narrow: 6, heads: []string{"BACKEND", "STATE", "WEIGHT", "ACTIVE", "REQUESTS", "FAILURES", "CONNECTIONS", "SINCE", "LAST CHECK", "SOURCE"}}
 	for _, b := range all {
-		from := "document"
+		from := "configuration"
 		if b.Discovered {
 			from = "discovery"
 		}

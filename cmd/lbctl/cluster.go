@@ -52,7 +52,7 @@ off from this node and accept edits, those edits can be lost.`,
 			if err != nil {
 				return err
 			}
-			return c.printResult(done, fmt.Sprint(done.Incarnation), "incarnation %d of the store began with %s", done.Incarnation, done.Source)
+			return c.printResult(done, fmt.Sprint(done.Incarnation), "the store was rebuilt from %s", done.Source)
 		}}
 }
 

@@ -16,7 +16,7 @@ func (c *ctl) doctor() *cobra.Command {
 		Use: "doctor", Short: "Check whether this host meets the requirements, and show fixes", Args: cobra.NoArgs,
 		Long: `Check this host: kernel, BTF, bpffs, capabilities, XDP, sysctls, ports and file
 limits. The checks also work before lbd is started. If lbd is running, they include
-its listeners and VIPs.
+its listeners and VIPs, and read its configuration file unless -c names another.
 
 The exit code is 6 if a privilege or kernel feature is missing that the
 configuration requires, and 1 if another check fails.`,

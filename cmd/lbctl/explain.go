@@ -181,13 +181,24 @@ func writeExplanation(w io.Writer, e admin.Explanation) {
 	fmt.Fprintln(w, e.Verdict)
 }
 
+// ownersText describes the nodes of a row. The rows of an L4 service have none, because they lead to backends.
+func ownersText(chain []string) string {
+	switch len(chain) {
+	case 0:
+		return ""
+	case 1:
+		return ", owned by " + chain[0]
+	}
+	return ", owned by " + chain[0] + ", and earlier by " + strings.Join(chain[1:], " and ")
+}
+
 func writePacket(w io.Writer, p admin.PacketPath) {
 	fmt.Fprintf(w, "flow      %s\n", p.Tuple)
 	if p.VIP != "" {
 		fmt.Fprintf(w, "vip       %s\n", p.VIP)
 	}
 	if p.Row >= 0 {
-		fmt.Fprintf(w, "row       %d  owners %s\n", p.Row, strings.Join(p.Chain, " > "))
+		fmt.Fprintf(w, "row       %d of the forwarding table%s\n", p.Row, ownersText(p.Chain))
 	}
 	if p.Slot >= 0 {
 		fmt.Fprintf(w, "slot      %d\n", p.Slot)

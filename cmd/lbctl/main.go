@@ -36,6 +36,8 @@ func run(ctx context.Context, args []string, in io.Reader, out, errs io.Writer) 
 	manual.Completion(root)
 	cmd, err := root.ExecuteContextC(ctx)
 	switch {
+	case err != nil && cmd == root:
+		err = usage{withNouns(root, err)}
 	case err != nil && !c.parsed:
 		err = usage{err}
 	case err == nil:

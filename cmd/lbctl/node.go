@@ -20,7 +20,10 @@ func (c *ctl) node() *cobra.Command {
 
 func (c *ctl) nodeList() *cobra.Command {
 	var watch bool
-	cmd := &cobra.Command{Use: "list", Short: "List the nodes of the cluster", Args: cobra.NoArgs}
+	cmd := &cobra.Command{Use: "list", Short: "List the nodes of the cluster", Args: cobra.NoArgs,
+		Long: `List the nodes of the cluster. SHARE is a node's part of the new connections to VIPs.
+It follows from node.weight, which is the number of worker threads by default. SYNC
+says whether the node has the same configuration and forwarding table as this one.`}
 	cmd.Flags().BoolVarP(&watch, "watch", "w", false, "refresh every second until interrupted")
 	cmd.RunE = func(cmd *cobra.Command, _ []string) error {
 		return c.repeat(cmd, watch, func() error {
@@ -37,7 +40,7 @@ func (c *ctl) nodeList() *cobra.Command {
 }
 
 func nodeTable(all []admin.Node) *table {
-	t := &table{narrow: 5, heads: []string{"NODE", "STATE", "WEIGHT", "CONNECTIONS", "SYNC", "ADDRESS", "VIEW", "GENERATION", "DOCUMENT", "SINCE"}}
+	t := &table{narrow: 5, heads: []string{"NODE", "STATE", "SHARE", "CONNECTIONS", "SYNC", "ADDRESS", "VIEW", "GENERATION", "SHARED CONFIG", "SINCE", "WEIGHT"}}
 	for _, n := range all {
 		name := n.Name
 		if n.Self {
@@ -47,9 +50,24 @@ func nodeTable(all []admin.Node) *table {
 		if n.Connections != nil {
 			connections = *n.Connections
 		}
-		t.add(n.Name, name, n.State, n.Weight, connections, inSync(n), n.Address, fmt.Sprintf("%04x", n.View), orDash(n.Generation), orDash(n.Document), age(n.Since))
+		t.add(n.Name, name, n.State, shareOf(n, all), connections, inSync(n), n.Address, fmt.Sprintf("%04x", n.View), orDash(n.Generation), orDash(n.Document), age(n.Since), n.Weight)
 	}
 	return t
+}
+
+// shareOf returns the part of the new connections to VIPs that the weight of a node gives it.
+func shareOf(node admin.Node, all []admin.Node) string {
+	weightOf := func(n admin.Node) float64 {
+		if !n.Listed || n.State != "serving" && n.State != string(api.PeerUnresponsive) {
+			return 0
+		}
+		return float64(n.Weight)
+	}
+	total := 0.0
+	for _, n := range all {
+		total += weightOf(n)
+	}
+	return fmt.Sprintf("%.0f%%", 100*weightOf(node)/max(total, 1))
 }
 
 func orDash(s string) string { return cmp.Or(s, "-") }
@@ -59,7 +77,7 @@ func inSync(n admin.Node) string {
 	case n.Drift != nil:
 		return "differs: " + n.Drift.Document.String()
 	case !n.Listed:
-		return "not listed"
+		return "gets no traffic"
 	case n.InSync:
 		return "in sync"
 	case n.Differs != "":

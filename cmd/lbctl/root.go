@@ -37,8 +37,14 @@ type ctl struct {
 
 func (c *ctl) root() *cobra.Command {
 	root := &cobra.Command{
-		Use:               "lbctl",
-		Short:             "Control a Cirque load balancer",
+		Use:   "lbctl",
+		Short: "Control a Cirque load balancer",
+		Example: `  lbctl status                                # is anything wrong?
+  lbctl why                                   # the last failed requests, with their errors
+  lbctl explain https://shop.example/cart     # where would this request go?
+  lbctl config reload                         # apply the edited file
+  lbctl backend drain shop/10.0.1.1:8080 --wait`,
+		Version:           version,
 		SilenceErrors:     true,
 		SilenceUsage:      true,
 		PersistentPreRunE: func(cmd *cobra.Command, _ []string) error { return c.check(cmd) },
@@ -47,10 +53,42 @@ func (c *ctl) root() *cobra.Command {
 	flags.StringVar(&c.address, "addr", "", "path of the admin socket, or ssh://[USER@]HOST[:PORT][/SOCKET] (default: $LBCTL_ADDR, then the default of admin.socket)")
 	flags.StringVarP(&c.format, "output", "o", "table", "output format: table, wide, json, yaml or name")
 	root.RegisterFlagCompletionFunc("output", cobra.FixedCompletions(formats, cobra.ShellCompDirectiveNoFileComp))
-	root.AddCommand(c.status(), c.backend(), c.node(), c.config(), c.upgrade(), c.explain(), c.capture(), c.events(), c.doctor(),
-		c.cluster(), c.ban(), c.cache(), c.listener(), c.connection(), c.worker(), c.route(), c.canary(), c.pool(), c.service(), c.cert(), c.why(), c.top(), c.schema(), c.password(), c.version(), c.dialStdio())
+	root.SetVersionTemplate("lbctl {{.Version}}\n")
+	addGroup(root, "Find out what happens:", c.status(), c.why(), c.explain(), c.events(), c.top(), c.connection(), c.capture(), c.doctor())
+	addGroup(root, "Manage sites and their traffic:", c.config(), c.listener(), c.route(), c.pool(), c.backend(), c.service(), c.cert(), c.cache(), c.canary(), c.ban())
+	addGroup(root, "Manage nodes:", c.node(), c.worker(), c.cluster(), c.upgrade())
+	root.AddCommand(c.schema(), c.password(), c.version(), c.dialStdio())
 	c.markBegin(root)
 	return root
+}
+
+// addGroup adds commands below a title in the help.
+func addGroup(root *cobra.Command, title string, commands ...*cobra.Command) {
+	root.AddGroup(&cobra.Group{ID: title, Title: title})
+	for _, cmd := range commands {
+		cmd.GroupID = title
+	}
+	root.AddCommand(commands...)
+}
+
+// withNouns improves the error for an unknown command that is a verb without its noun, such as `lbctl reload`.
+func withNouns(root *cobra.Command, err error) error {
+	var word string
+	if _, other := fmt.Sscanf(err.Error(), "unknown command %q", &word); other != nil {
+		return err
+	}
+	var meant []string
+	for _, noun := range root.Commands() {
+		for _, verb := range noun.Commands() {
+			if verb.Name() == word {
+				meant = append(meant, "`"+verb.CommandPath()+"`")
+			}
+		}
+	}
+	if meant == nil {
+		return err
+	}
+	return fmt.Errorf("unknown command %q; did you mean %s?", word, strings.Join(meant, " or "))
 }
 
 // markBegin sets parsed when a command runs. Earlier errors are errors of the command line.

@@ -99,7 +99,11 @@ func storeLine(s api.StoreStatus) string {
 		return "external store " + quorum
 	}
 	alive, voters := s.Voters()
-	return fmt.Sprintf("store %s  voters up %d of %d  incarnation %d", quorum, alive, voters, s.Incarnation)
+	line := fmt.Sprintf("store %s  voters up %d of %d", quorum, alive, voters)
+	if s.Incarnation > 1 {
+		line += "  rebuilt " + words.Plural(int(s.Incarnation-1), "time") + " by cluster recover"
+	}
+	return line
 }
 
 func storeTable(s *api.StoreStatus) *table {

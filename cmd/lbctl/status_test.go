@@ -32,9 +32,9 @@ func TestTheTableOfVIPsNamesTheRoutersThatHaveTheRoute(t *testing.T) {
 func TestTheStatusShowsTheVotersAndTheQuorum(t *testing.T) {
 	members := []api.StoreMember{{Node: "a", Leader: true, Alive: true}, {Node: "b"}, {Node: "c", Learner: true, Alive: true}}
 	for want, store := range map[string]api.StoreStatus{
-		"store has a quorum voters up 1 of 2 incarnation 3": {Incarnation: 3, Quorum: true, Members: members},
-		"a leader up b voter down c learner up":             {Members: members},
-		"external store has no quorum":                      {External: true},
+		"store has a quorum voters up 1 of 2 rebuilt 2 times by cluster recover": {Incarnation: 3, Quorum: true, Members: members},
+		"a leader up b voter down c learner up":                                  {Members: members},
+		"external store has no quorum":                                           {External: true},
 	} {
 		var out strings.Builder
 		err := writeStatus(&out, admin.Status{Store: &store}, false)

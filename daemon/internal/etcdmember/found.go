@@ -58,6 +58,11 @@ func (m *Manager) Recover(ctx context.Context) (source string, err error) {
 	return source, err
 }
 
+// ports names the TCP ports of this node's member, for messages.
+func (m *Manager) ports() string {
+	return fmt.Sprintf("%d and %d", int(m.address.Port())+clientOffset, int(m.address.Port())+peerOffset)
+}
+
 func (m *Manager) mayRecover() error {
 	running := filter(m.saved.Roster.voters(), func(v member) bool { r := m.nodeOf(v); return r.Running && r.Lost == 0 })
 	switch {
@@ -67,7 +72,7 @@ func (m *Manager) mayRecover() error {
 		return errors.New("the store has a quorum, so it needs no recovery")
 	case m.votersWork():
 		return errors.New("most voters report a quorum, so only this node is cut off from the store: " +
-			"open the TCP ports of cluster.bind plus 2 and plus 3; if they have just failed, repeat the command")
+			"open the TCP ports " + m.ports() + "; if they have just failed, repeat the command")
 	case len(running) > 0 && !m.saved.Roster.votes(m.saved.Member):
 		return fmt.Errorf("this node has no copy of the store: run the command on %s, which has one", running[0].Node)
 	}
@@ -152,7 +157,7 @@ func (m *Manager) found(ctx context.Context, id identity, from string, entries [
 	}
 	m.local = local{process: m.process, digest: m.digest, worked: time.Now()}
 	m.retire(old.Store)
-	m.note("store.created", "incarnation %d", id.Incarnation)
+	m.note("store.created", "store number %d of this cluster", id.Incarnation)
 	return nil
 }
 

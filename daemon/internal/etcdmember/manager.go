@@ -244,7 +244,7 @@ func (m *Manager) learn() {
 			m.retireBackups()
 		}
 		m.saved.Store = known
-		m.note("store.found", "incarnation %d", known.Incarnation)
+		m.note("store.found", "store number %d of this cluster", known.Incarnation)
 		_ = m.save() // see below
 	}
 	var newest roster
@@ -383,7 +383,7 @@ func (m *Manager) status() api.StoreStatus {
 	if !m.saved.Store.exists() {
 		return api.StoreStatus{}
 	}
-	s := api.StoreStatus{Incarnation: m.saved.Store.Incarnation, Quorum: m.noQuorum == nil, Probed: m.probing}
+	s := api.StoreStatus{Incarnation: m.saved.Store.Incarnation, Quorum: m.noQuorum == nil, Probed: m.probing, Ports: m.ports()}
 	if m.noQuorum != nil {
 		s.Error = m.noQuorum.Error()
 	}

@@ -79,7 +79,7 @@ func addStore(out *admin.Status, s *api.StoreStatus) {
 	case down != nil:
 		p.Do = "start or reconnect " + names + "; if they are lost for good, run `lbctl cluster recover` on a remaining voter"
 	default:
-		p.Do = "open the TCP ports of cluster.bind plus 2 and plus 3 between the nodes"
+		p.Do = "open the TCP ports " + s.Ports + " between the nodes"
 	}
 	if !s.Quorum {
 		out.Problems = append(out.Problems, p)
@@ -87,7 +87,7 @@ func addStore(out *admin.Status, s *api.StoreStatus) {
 	if _, voters := s.Voters(); s.Missing > 0 {
 		out.Problems = append(out.Problems, api.Problem{Subject: "store",
 			Text: fmt.Sprintf("has %d of %d voters, so the loss of one stops edits", voters, voters+s.Missing),
-			Do:   "run `lbctl status` on the nodes without a vote, and open the TCP ports of cluster.bind plus 2 and plus 3 between the nodes"})
+			Do:   "run `lbctl status` on the nodes without a vote, and open the TCP ports " + s.Ports + " between the nodes"})
 	}
 	if s.Local != "" {
 		out.Problems = append(out.Problems, api.Problem{Subject: "store", Text: "cannot use this node as a voter: " + s.Local,

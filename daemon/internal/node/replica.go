@@ -155,18 +155,18 @@ func (n *Node) documentProblems(s *Snapshot) []api.Problem {
 	all := outdatedProblems(s)
 	settled := s.Owner == datadir.OwnedDocument && !s.AwaitsDocument || s.Outdated != ""
 	if err := n.sharing.Err; settled && err != nil && !errors.Is(err, api.ErrNoStore) {
-		all = append(all, api.Problem{Subject: "document", Text: fmt.Sprintf("%s stays in use, and may be outdated: %v", s.Generation, err),
+		all = append(all, api.Problem{Subject: "shared configuration", Text: fmt.Sprintf("%s stays in use, and may be outdated: %v", s.Generation, err),
 			Do: n.config.quorumHint()})
 	}
 	if d := s.Drift; d != nil {
-		all = append(all, api.Problem{Subject: "document", Text: fmt.Sprintf("this node cannot apply %s, so %s stays in use: %s",
+		all = append(all, api.Problem{Subject: "shared configuration", Text: fmt.Sprintf("%s cannot be applied on this node, so %s stays in use: %s",
 			d.Document, s.Generation, firstLine(d.Text)),
 			Do: "fix the cause on this node, or edit the shared configuration; lbd retries automatically"})
 	}
 	for _, p := range s.Peers {
 		if one := s.ConfigStatuses[p.Name]; !p.Self && one.Alive && one.Drift != nil && len(all) < words.MaxNamed {
 			all = append(all, api.Problem{Subject: "node " + p.Name,
-				Text: fmt.Sprintf("cannot apply document %s, so an older one stays in use there: %s",
+				Text: fmt.Sprintf("cannot apply the shared configuration %s, so an older one stays in use there: %s",
 					one.Drift.Document, firstLine(one.Drift.Text)),
 				Do: "fix the cause on that node, or edit the shared configuration"})
 		}

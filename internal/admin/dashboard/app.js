@@ -358,9 +358,11 @@ function show(now) {
 
   showCache(now.cache, before && before.cache, time);
 
-  table("nodes-table", [["Node", "wide"], ["State"], ["Sync"], ["Weight", "number"], ["View"], ["Connections", "number"], ["Address", "span"]],
+  const weightOf = (n) => (n.listed && ["serving", "unresponsive"].includes(n.state) ? n.weight : 0);
+  const weights = s.nodes.reduce((sum, n) => sum + weightOf(n), 0);
+  table("nodes-table", [["Node", "wide"], ["State"], ["Sync"], ["Share", "number"], ["View"], ["Connections", "number"], ["Address", "span"]],
     s.nodes.map((n) => [n.name + (n.self ? " (this)" : ""), [n.state, tone(n.state)], [n.in_sync || n.self ? "in sync" : n.differs ? "different " + n.differs : "out of sync", n.in_sync || n.self ? "good" : "bad"],
-      n.weight, n.view ? n.view.toString(16) : "-", n.connections === undefined ? "-" : amount(n.connections), n.address || "-"]));
+      percent(weightOf(n), weights), n.view ? n.view.toString(16) : "-", n.connections === undefined ? "-" : amount(n.connections), n.address || "-"]));
   showStore(s.store);
   table("workers-table", [["Worker"], ["State"], ["PID", "number"], ["Slots"], ["Version", "span"], ["Since", "number"], ["Restarts", "number"], ["Detail", "wide"]],
     s.workers.map((w) => [(w.node ? w.node + " " : "") + w.name, [w.state, tone(w.state)], w.pid, (w.slots || []).join(" ") || "-", w.version || "-", ago(w.since, clock), [w.restarts, w.restarts ? "warn" : ""], w.detail || ""]));

@@ -17,7 +17,7 @@ import (
 // Options select what Examine checks.
 type Options struct {
 	File         string   // the configuration
-	FileRequired bool     // a missing File is a failure, not a warning
+	FileRequired bool     // the operator has named File: it must exist, and the file of the running lbd does not replace it
 	Interfaces   []string // to check for XDP; nil: fastpath.interfaces
 
 	Socket string                                      // of lbd, for messages

@@ -31,11 +31,16 @@ type checkedHost struct {
 // Examine runs all checks, and returns their results in a fixed order. It changes nothing.
 func Examine(ctx context.Context, o Options) []Finding {
 	p := &checkedHost{interfaces: o.Interfaces}
-	found := []Finding{p.readConfig(o.File, o.FileRequired)}
+	daemon := p.callDaemon(ctx, o)
+	if p.daemon != nil && !o.FileRequired {
+		if _, err := os.Stat(p.daemon.File); err == nil { // a Go program has no file, and that of a container is elsewhere
+			o.File = p.daemon.File
+		}
+	}
+	found := []Finding{p.readConfig(o.File, o.FileRequired), daemon}
 	if p.config != nil && p.interfaces == nil {
 		p.interfaces = p.config.Fastpath.Interfaces
 	}
-	found = append(found, p.callDaemon(ctx, o))
 	found = append(found, p.kernel(), p.btf(), p.bpffs(), p.capabilities())
 	for _, name := range p.interfaces {
 		found = append(found, p.link(name)...)
