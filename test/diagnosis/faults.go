@@ -30,7 +30,7 @@ func (s *site) faults() []fault {
 			"status", `on edge-2: pool narrow has a full queue`},
 		{"a client that distrusts the CA", s.distrust, "why", `edge-2 +1 +10\.88\.0\.100 +TLS handshake shop\.example .*does not trust the CA`},
 		{"a node with another configuration", s.deployToOneNode, "status", `configuration of edge-2 differs from that of this node in routes`},
-		{"a scraper", s.scrape, "top clients --limit 1", scraper + ` +\d{4} `},
+		{"a scraper", s.scrape, "top clients --limit 1", scraper + ` +\d{5} `},
 		{"a banned client", func(context.Context) error { return s.involved().Ctl("ban", "add", scraper, "--reason", "scraper") },
 			"explain http://shop.example/ --from " + scraper + ":40000", `is banned until .* on edge-2: scraper`},
 		{"an expired certificate", s.expireCertificate, "status", `on edge-2: certificate .*expired`},
@@ -60,7 +60,7 @@ func (s *site) scrape(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	return host.Do(exec.CommandContext(ctx, "curl", "-s", "--noproxy", "*", "http://10.88.0.2/page[1-9000]").Run)
+	return host.Do(exec.CommandContext(ctx, "curl", "-s", "--noproxy", "*", "http://10.88.0.2/page[1-20000]").Run)
 }
 
 // expireCertificate returns when a certificate that was valid at its installation has expired.
