@@ -117,7 +117,7 @@ func TestStatusNamesAFullQueue(t *testing.T) {
 			clients.Go(func() { s.request("a", "") })
 		}
 		clients.Wait()
-		return s.hasProblem("pool sick has a full queue", "route shop", "status 503 (overload)")
+		return s.hasProblem("pool sick is overloaded", "route shop", "status 503 (overload)")
 	})
 }
 

@@ -181,6 +181,8 @@ type Stats struct {
 
 	Failures []Failure `json:"failures,omitempty"` // of running workers; a sum may repeat a cause
 
+	Overloads []Overload `json:"overloads,omitempty"` // a sum repeats a pool for each running worker
+
 	Canaries map[string]CanaryOutcomes `json:"canaries,omitempty"` // by config.Promote.ID
 
 	Memory      int64 `json:"memory,omitempty"`       // bytes that the worker uses

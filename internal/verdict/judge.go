@@ -17,7 +17,6 @@ const (
 	kindErrors  = "errors"
 	kindRejects = "rejects"
 	kindSlow    = "slow"
-	kindQueue   = "queue"
 )
 
 // Judge returns the problems in the traffic of some nodes, and notes about changes that may well be intended. The first report is
@@ -65,7 +64,7 @@ func isEditedEverywhere(route string, reports []*Report) bool {
 }
 
 func (r *Report) problems() []api.Problem {
-	return slices.Concat(r.routeErrors(), r.backendErrors(), r.rejections(), r.slowRoutes(), r.slowBackends(), r.longQueues(), r.limits())
+	return slices.Concat(r.routeErrors(), r.backendErrors(), r.rejections(), r.slowRoutes(), r.slowBackends(), r.overloadedPools(), r.limits())
 }
 
 // failingSubjects returns the subjects and kinds of the problems to whose counts a node contributes.
@@ -166,7 +165,7 @@ func boundKinds(all []api.Problem) []api.Problem {
 	kept := all[:0]
 	for _, p := range all {
 		listed[p.Kind]++
-		if slices.Contains([]string{kindErrors, kindRejects, kindSlow, kindQueue}, p.Kind) && total[p.Kind] > maxOfAKind {
+		if slices.Contains([]string{kindErrors, kindRejects, kindSlow, KindOverload}, p.Kind) && total[p.Kind] > maxOfAKind {
 			if listed[p.Kind] > maxOfAKind {
 				continue
 			}

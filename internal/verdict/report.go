@@ -89,15 +89,9 @@ type Backend struct {
 	Bound    bool                 `json:"bound,omitempty"`    // a hash or a session selects it, so its requests are no fair sample of the pool's
 }
 
-// Queue describes the requests that wait for a free backend.
-type Queue struct {
-	Waiting int     `json:"waiting"` // at the start or the end of the window, whichever is less
-	Served  float64 `json:"served"`
-}
-
 // Limit counts the requests, connections or log lines that a limit has cost.
 type Limit struct {
-	Object string  `json:"object"` // a pool or a listener; "": the access log
+	Object string  `json:"object"` // a listener; "": the access log
 	Cause  string  `json:"cause"`
 	Count  float64 `json:"count"`
 }
@@ -151,7 +145,7 @@ func (w *Window) add(more Window) {
 	w.Length = max(w.Length, more.Length)
 	w.Limits = append(w.Limits, more.Limits...)
 	merge(&w.Latency, more.Latency, func(sum *Latency, l Latency) { *sum = Latency{sum.Now.Add(l.Now), sum.Usual.Add(l.Usual)} })
-	merge(&w.Queues, more.Queues, func(sum *Queue, q Queue) { *sum = Queue{sum.Waiting + q.Waiting, sum.Served + q.Served} })
+	merge(&w.Queues, more.Queues, (*Queue).add)
 	merge(&w.Backends, more.Backends, func(sum *Backend, b Backend) {
 		sum.Requests, sum.Failures, sum.Rejected = sum.Requests+b.Requests, sum.Failures+b.Failures, sum.Rejected+b.Rejected
 		sum.Ejected, sum.Bound = sum.Ejected || b.Ejected, sum.Bound || b.Bound

@@ -93,22 +93,6 @@ func (r *Report) slowSubjectsIn(pool string) (subjects []string) {
 	return subjects
 }
 
-// longQueues reports the pools whose requests wait for a second or more, which follows from Little's law.
-func (r *Report) longQueues() (all []api.Problem) {
-	for _, pool := range sortedKeys(r.Short.Queues) {
-		q := r.Short.Queues[pool]
-		if wait := r.Short.Length * time.Duration(q.Waiting) / time.Duration(max(q.Served, 1)); q.Waiting >= minFailures && wait >= time.Second {
-			all = append(all, fullQueue(pool, fmt.Sprintf("%d requests wait for a free backend, each for about %s", q.Waiting, wait.Round(time.Second))))
-		}
-	}
-	return all
-}
-
-func fullQueue(pool, evidence string) api.Problem {
-	return api.Problem{Subject: "pool " + pool, Kind: kindQueue, Text: "has a full queue: " + evidence,
-		Do: "lbctl backend list --pool " + pool + "; add backends, or raise the limits in `connections` of the pool"}
-}
-
 // limitCounts adds up the limits by object and cause.
 func (w *Window) limitCounts() map[[2]string]int {
 	counts := map[[2]string]int{}
@@ -127,8 +111,6 @@ func (r *Report) limits() (all []api.Problem) {
 			continue
 		}
 		switch cause {
-		case "full", "timeout":
-			all = append(all, fullQueue(object, words.Plural(n, "request")+" found no free backend"+within))
 		case string(lb.ConnectionLimit), string(lb.NoDescriptors), string(lb.MemoryLimit):
 			all = append(all, api.Problem{Subject: "listener " + object, Kind: cause, Text: "rejected " + words.Plural(n, "connection") + " with " + cause + within,
 				Do: "lbctl top; raise limits.connections, LimitNOFILE= or limits.memory, or add a node"})

@@ -13,7 +13,6 @@ import (
 
 // limitCounters has the metrics for Window.Limits, each with the labels of its object and its cause.
 var limitCounters = [][3]string{
-	{"lbd_upstream_queued_requests_total", "pool", "outcome"},
 	{"lbd_rejected_connections_total", "listener", "reason"},
 	{"lbd_access_log_dropped_lines_total"},
 }
@@ -23,7 +22,7 @@ const maxBackends = 500
 
 func windowOf(now, then reading, inService map[lb.BackendID]bool) Window {
 	w := Window{Length: max(now.time.Sub(then.time).Round(time.Second), time.Second), Latency: map[string]Latency{},
-		Backends: map[lb.BackendID]Backend{}, Queues: map[string]Queue{}}
+		Backends: map[lb.BackendID]Backend{}, Queues: queuesOf(now.stats, then.stats)}
 	for _, s := range now.stats.Routes.Since(then.stats.Routes) {
 		w.Latency[s.Name] = Latency{Now: &stats.Timing{Counts: s.Buckets[:]}}
 	}
@@ -42,12 +41,11 @@ func windowOf(now, then reading, inService map[lb.BackendID]bool) Window {
 }
 
 func (w *Window) addBackends(now, then stats.Stats, inService map[lb.BackendID]bool) {
-	earlier, waited, rejected := map[lb.BackendID]stats.BackendLoad{}, map[string]int{}, map[lb.BackendID]float64{}
+	earlier, rejected := map[lb.BackendID]stats.BackendLoad{}, map[lb.BackendID]float64{}
 	for _, l := range then.Backends {
 		if l.Requests > 0 || l.Failures > 0 {
 			earlier[l.ID] = l
 		}
-		waited[l.ID.Pool] += l.Waiting
 	}
 	for cause, n := range failuresSince(now, then) {
 		if isBackendsRejection(cause) {
@@ -55,9 +53,10 @@ func (w *Window) addBackends(now, then stats.Stats, inService map[lb.BackendID]b
 		}
 	}
 	for _, total := range now.Backends {
-		l, pool := total.Since(earlier[total.ID]), total.ID.Pool
-		if q := w.Queues[pool]; waited[pool] > 0 {
-			w.Queues[pool] = Queue{min(q.Waiting+l.Waiting, waited[pool]), q.Served + float64(l.Requests)}
+		l := total.Since(earlier[total.ID])
+		if q, waits := w.Queues[l.ID.Pool]; waits {
+			q.addBackend(l)
+			w.Queues[l.ID.Pool] = q
 		}
 		bound, isJudged := inService[l.ID]
 		if !isJudged || l.Requests+l.Failures+l.Latency.Total() == 0 && l.Ejected == nil {

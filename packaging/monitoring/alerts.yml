@@ -17,6 +17,13 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} has a problem with {{ $labels.subject }}"
           do: "lbctl status on any node shows the problem and its fix"
+      - alert: CirquePoolOverloaded
+        expr: max by (pool) (max_over_time(lbd_pool_overloaded[30s])) == 1
+        for: 1m
+        labels: { severity: warning }
+        annotations:
+          summary: "pool {{ $labels.pool }} gets more requests than it can serve"
+          do: "lbctl status shows both rates and the heaviest clients"
       - alert: CirqueErrors
         expr: |
           sum by (instance, listener) (rate(lbd_requests_total{code_class="5xx"}[5m]))

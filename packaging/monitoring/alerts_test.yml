@@ -53,6 +53,17 @@ tests:
           - exp_labels: { severity: warning, instance: a, subject: route shop }
             exp_annotations: { summary: "a has a problem with route shop", do: "lbctl status on any node shows the problem and its fix" }
   - interval: 15s
+    name: an overload fires, and a burst does not
+    input_series:
+      - { series: 'lbd_pool_overloaded{instance="a",pool="app"}', values: '1x10' }
+      - { series: 'lbd_pool_overloaded{instance="a",pool="burst"}', values: '1 stale' }
+    alert_rule_test:
+      - eval_time: 1m
+        alertname: CirquePoolOverloaded
+        exp_alerts:
+          - exp_labels: { severity: warning, pool: app }
+            exp_annotations: { summary: "pool app gets more requests than it can serve", do: "lbctl status shows both rates and the heaviest clients" }
+  - interval: 15s
     name: a problem with gaps fires, and a brief one does not
     input_series:
       - { series: 'lbd_problem{instance="a",subject="route shop"}', values: '1x3 stale _ 1x3 stale _ 1x3 stale _ 1x3' }

@@ -27,7 +27,7 @@ func (s *site) faults() []fault {
 		{"a slow backend", func(ctx context.Context) error { s.visit(ctx, 1, "/slow", 2); return nil },
 			"status", `on edge-2: backend slow/` + backendAt(0) + ` is slow`},
 		{"a full queue", func(ctx context.Context) error { s.visit(ctx, 1, "/narrow", 20); return nil },
-			"status", `on edge-2: pool narrow has a full queue`},
+			"status", `on edge-2: pool narrow is overloaded`},
 		{"a client that distrusts the CA", s.distrust, "why", `edge-2 +1 +10\.88\.0\.100 +TLS handshake shop\.example .*does not trust the CA`},
 		{"a node with another configuration", s.deployToOneNode, "status", `configuration of edge-2 differs from that of this node in routes`},
 		{"a scraper", s.scrape, "top clients --limit 1", scraper + ` +\d{5} `},

@@ -127,6 +127,10 @@ func correctStats(s *stats.Stats) {
 	s.Failures = slices.DeleteFunc(s.Failures[:min(len(s.Failures), stats.MaxFailures)], func(f stats.Failure) bool {
 		return max(len(f.Route), len(f.Pool), len(f.Backend)) > stats.MaxSeriesName || f.Reason != "" && !isCode(string(f.Reason))
 	})
+	s.Overloads = slices.DeleteFunc(s.Overloads[:min(len(s.Overloads), stats.MaxOverloads)], func(o stats.Overload) bool {
+		maps.DeleteFunc(o.Clients, func(a netip.Addr, _ int) bool { return a.Zone() != "" }) // a zone is any text
+		return len(o.Pool) > stats.MaxSeriesName || len(o.Clients) > stats.MaxHeavyClients
+	})
 	for i := range s.Backends {
 		b := &s.Backends[i]
 		b.Active, b.Connections = max(b.Active, 0), max(b.Connections, 0)

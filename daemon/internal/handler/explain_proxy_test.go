@@ -86,7 +86,7 @@ func randomPools(r *rand.Rand, addresses []string) string {
 		if strings.HasPrefix(balance, "panic") { // it excludes a role
 			check = "check: { http: / }, "
 		}
-		return fmt.Sprintf("%s, %sbackends: [%s]", balance, check, strings.Join(backends, ", "))
+		return fmt.Sprintf("%s, %sconnections: { wait: 0s }, backends: [%s]", balance, check, strings.Join(backends, ", "))
 	}
 	app := pool(addresses[:3])
 	if r.IntN(2) == 0 && !strings.Contains(app, "first") {

@@ -3,6 +3,7 @@ package handler
 import (
 	"context"
 	"slices"
+	"strings"
 	"time"
 
 	"github.com/cirque-lb/lb"
@@ -82,6 +83,10 @@ const maxProblemSamples = 50
 func problemSamples(problems []api.Problem) []stats.Sample {
 	all, seen := []stats.Sample{{Name: "lbd_node_problems", Gauge: true, Value: float64(len(problems))}}, map[string]bool{}
 	for _, p := range problems {
+		if p.Kind == verdict.KindOverload {
+			pool := strings.TrimPrefix(p.Subject, "pool ")
+			all = append(all, stats.Sample{Name: "lbd_pool_overloaded", Labels: []string{"pool", pool}, Gauge: true, Value: 1})
+		}
 		if !seen[p.Subject] && len(seen) < maxProblemSamples {
 			all, seen[p.Subject] = append(all, stats.Sample{Name: "lbd_problem", Labels: []string{"subject", p.Subject}, Gauge: true, Value: 1}), true
 		}

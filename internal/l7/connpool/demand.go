@@ -32,7 +32,8 @@ func isTurnOfNew(sinceNew int) bool { return sinceNew >= newShare-1 }
 type Demand struct {
 	mu       sync.Mutex
 	requests map[netip.Addr]int
-	total    int
+	total    int // the sum of requests
+	all      int // also counts the networks that were forgotten
 	halvedAt time.Duration
 }
 
@@ -56,6 +57,7 @@ func (d *Demand) Add(network netip.Addr, now time.Duration) (isHeavy bool) {
 	}
 	d.requests[network]++
 	d.total++
+	d.all++
 	own, others := d.requests[network], len(d.requests)-1
 	return own > heavyRequests && own*others >= heavyFactor*(d.total-own)
 }
@@ -66,6 +68,7 @@ func (d *Demand) forgetUpTo(n int) { d.reduce(func(count int) int { return count
 func (d *Demand) decay(now time.Duration) {
 	if halvings := (now - d.halvedAt) / halfLife; halvings > 0 {
 		d.halvedAt = now
+		d.all >>= halvings
 		d.reduce(func(count int) int { return count >> halvings })
 	}
 }
@@ -82,15 +85,15 @@ func (d *Demand) reduce(to func(int) int) {
 	}
 }
 
-// Heaviest returns the n networks with the most recent requests, each with its share from 0 to 1.
-func (d *Demand) Heaviest(n int, now time.Duration) map[netip.Addr]float64 {
+// Heaviest returns the n networks with the most recent requests, each with their number, and the number for all networks.
+func (d *Demand) Heaviest(n int, now time.Duration) (counts map[netip.Addr]int, total int) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	d.decay(now)
 	all := slices.SortedFunc(maps.Keys(d.requests), func(a, b netip.Addr) int { return cmp.Compare(d.requests[b], d.requests[a]) })
-	shares := map[netip.Addr]float64{}
+	counts = map[netip.Addr]int{}
 	for _, network := range all[:min(n, len(all))] {
-		shares[network] = float64(d.requests[network]) / float64(d.total)
+		counts[network] = d.requests[network]
 	}
-	return shares
+	return counts, d.all
 }

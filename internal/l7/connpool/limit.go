@@ -292,17 +292,6 @@ func (l *Limit) Release(p Permit) {
 	l.leases.end(p.number)
 }
 
-// Value returns the limit for new clients, or 0 while it is off.
-func (l *Limit) Value(now time.Duration) int {
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	l.advance(now)
-	if !l.IsOn() {
-		return 0
-	}
-	return int(math.Round(l.window))
-}
-
 // leases has the permits in the order of their numbers, which begin at 1.
 type leases struct {
 	given   []time.Duration // when each was given, or hasEnded

@@ -51,8 +51,8 @@ func TestACrowdDoesNotHideAHeavyClient(t *testing.T) {
 			isHeavy = d.Add(scraper, 0)
 		}
 	}
-	if !isHeavy || d.Heaviest(1, 0)[scraper] == 0 || len(d.requests) > maxNetworks {
-		t.Errorf("heavy: %t; the heaviest is %v of %d", isHeavy, d.Heaviest(1, 0), len(d.requests))
+	if heaviest, _ := d.Heaviest(1, 0); !isHeavy || heaviest[scraper] == 0 || len(d.requests) > maxNetworks {
+		t.Errorf("heavy: %t; the heaviest is %v of %d", isHeavy, heaviest, len(d.requests))
 	}
 	if d.Add(scraper, time.Minute) {
 		t.Error("it is still heavy a minute later")

@@ -29,8 +29,31 @@ func CollectMetrics(en *Engine) stats.Stats {
 			Connected: l.connected.Load(), Unconnected: l.unconnected.Load(),
 			Latency: l.FirstByteTimes.Timing(), Ejected: en.ejected[id], Serves: serving[id]})
 	}
+	s.Overloads = en.overloads(s.Backends)
 	slices.SortFunc(s.Backends, func(a, b stats.BackendLoad) int { return compareIDs(a.ID, b.ID) })
 	return s
+}
+
+// overloads describes the pools whose requests wait, here or in their backends. The caller holds mu.
+func (en *Engine) overloads(backends []stats.BackendLoad) (all []stats.Overload) {
+	atBackend := map[string]bool{}
+	for i := range backends {
+		if backends[i].Waiting > 0 {
+			atBackend[backends[i].ID.Pool] = true
+		}
+	}
+	for name, p := range en.pools {
+		o := stats.Overload{Pool: name, InBackends: p.limit.SeesQueue()}
+		for rank := range p.byRank {
+			o.Waiting += int(p.byRank[rank].Load())
+		}
+		if (o.Waiting > 0 || o.InBackends || atBackend[name]) && len(all) < stats.MaxOverloads {
+			o.Adaptive = p.current.Load().findsLimit()
+			o.Clients, o.Requests = p.demand.Heaviest(stats.MaxHeavyClients, en.Threads[0].Loop.Clock())
+			all = append(all, o)
+		}
+	}
+	return all
 }
 
 // requestStats returns all metrics of the engine except those of backends.

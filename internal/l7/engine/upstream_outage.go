@@ -117,6 +117,9 @@ func (x *Exchange) surviveOutage() bool {
 	if left < loop.Tick || x.admission.hasFallback || x.kind == KindMirror || x.View.PoolViews[p.Index].isWithheld {
 		return false
 	}
+	if !x.admission.forRestart {
+		x.Thread.Tally.Event("lbd_upstream_queued_requests_total", "pool", p.Name, "outcome", "outage")
+	}
 	p.outage.noteTry(x.Thread.Loop.Clock())
 	x.history.tried = x.history.tried[:0]
 	x.admission.pool = nil

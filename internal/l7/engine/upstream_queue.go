@@ -221,14 +221,16 @@ func (p *QueueEntry) Leave(outcome string) time.Duration {
 	case !p.awaitsRestart():
 		p.pool.byRank[p.position.Rank].Add(-1)
 	}
-	if outcome != OutcomeServed && !p.awaitsRestart() && now-p.position.Since >= min(longQueueTime, p.position.MaxWait/2) {
-		p.pool.noteLoss(p.backend, now)
+	if !p.awaitsRestart() { // surviveOutage counts those
+		p.thread.Tally.Event("lbd_upstream_queued_requests_total", "pool", p.pool.Name, "outcome", outcome)
+		if outcome != OutcomeServed && now-p.position.Since >= min(longQueueTime, p.position.MaxWait/2) {
+			p.pool.noteLoss(p.backend, now)
+		}
 	}
 	p.Queue = nil
 	since, woken := p.position.Since, q.Remove(p.position)
 	p.thread.queuePositions.Put(p.position)
 	p.position = nil
-	p.thread.Tally.Event("lbd_upstream_queued_requests_total", "pool", p.pool.Name, "outcome", outcome)
 	if woken && outcome != OutcomeServed {
 		q.WakeNext(p.thread.Loop)
 	}

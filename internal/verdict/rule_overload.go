@@ -1,0 +1,125 @@
+package verdict
+
+import (
+	"cmp"
+	"fmt"
+	"maps"
+	"net/netip"
+	"slices"
+	"strings"
+
+	"github.com/cirque-lb/lb/internal/api"
+	"github.com/cirque-lb/lb/internal/stats"
+	"github.com/cirque-lb/lb/internal/words"
+)
+
+// KindOverload is the kind of problem of a pool that gets more requests than it can serve.
+const KindOverload = "overload"
+
+// Queue describes a pool whose requests have had to wait during a window.
+type Queue struct {
+	Offered  float64 `json:"offered"`  // the requests that came
+	Served   float64 `json:"served"`   // the responses for which a client was still waiting
+	Rejected float64 `json:"rejected"` // the requests that got a 503 for lack of room
+	Waiting  int     `json:"waiting"`  // in lbd, at the start or the end of the window, whichever is less
+	Active   int     `json:"active"`   // at the backends, at the end
+
+	// These are as in stats.Overload.
+	InBackends bool               `json:"in_backends,omitempty"`
+	Adaptive   bool               `json:"adaptive,omitempty"`
+	Requests   int                `json:"requests,omitempty"`
+	Clients    map[netip.Addr]int `json:"clients,omitempty"`
+}
+
+func (q *Queue) add(more Queue) {
+	q.Offered += more.Offered
+	q.Served += more.Served
+	q.Rejected += more.Rejected
+	q.Waiting += more.Waiting
+	q.Active += more.Active
+	q.Requests += more.Requests
+	q.InBackends, q.Adaptive = q.InBackends || more.InBackends, q.Adaptive || more.Adaptive
+	merge(&q.Clients, more.Clients, func(sum *int, n int) { *sum += n })
+}
+
+func (q *Queue) addBackend(l stats.BackendLoad) {
+	q.add(Queue{Offered: float64(l.Requests), Served: float64(max(l.Latency.Total(), l.Connected)), Active: l.Active})
+}
+
+// queuesOf returns the queues of a window, still without the requests that have reached a backend.
+func queuesOf(now, then stats.Stats) map[string]Queue {
+	all := map[string]Queue{}
+	add := func(pool string, more Queue) {
+		q := all[pool]
+		q.add(more)
+		all[pool] = q
+	}
+	for _, o := range now.Overloads {
+		add(o.Pool, Queue{InBackends: o.InBackends, Adaptive: o.Adaptive, Requests: o.Requests, Clients: o.Clients})
+	}
+	for labels, n := range samplesSince(now, then, "lbd_upstream_queued_requests_total", "pool", "outcome") {
+		switch labels[1] {
+		case "full", "timeout":
+			add(labels[0], Queue{Offered: n, Rejected: n})
+		case "gone":
+			add(labels[0], Queue{Offered: n})
+		}
+	}
+	before := waitingIn(then)
+	for pool, n := range waitingIn(now) {
+		add(pool, Queue{Offered: float64(n - before[pool]), Waiting: min(n, before[pool])})
+	}
+	return all
+}
+
+func waitingIn(s stats.Stats) map[string]int {
+	byPool := map[string]int{}
+	for _, o := range s.Overloads {
+		byPool[o.Pool] += o.Waiting
+	}
+	for i := range s.Backends {
+		if l := &s.Backends[i]; l.Waiting > 0 {
+			byPool[l.ID.Pool] += l.Waiting
+		}
+	}
+	return byPool
+}
+
+// overloadedPools reports the pools whose requests find no room, or wait for over a second.
+func (r *Report) overloadedPools() (all []api.Problem) {
+	for _, pool := range sortedKeys(r.Short.Queues) {
+		q, seconds := r.Short.Queues[pool], r.Short.Length.Seconds()
+		isLong := func(queue int) bool { return queue >= minFailures && float64(queue) >= q.Served/seconds } // Little's law
+		var evidence string
+		do := "add backends, or raise the limits in `connections` of the pool"
+		switch rejected := int(r.Long.Queues[pool].Rejected); {
+		case isLong(q.Waiting):
+			evidence = fmt.Sprintf("%d wait in lbd", q.Waiting)
+		case q.Rejected > 0 && rejected >= minFailures:
+			evidence = fmt.Sprintf("%s found no free backend in the last %s", words.Plural(rejected, "request"), r.Long.Length)
+		case q.InBackends && isLong(q.Active):
+			evidence = fmt.Sprintf("%d wait in the backends", q.Active)
+			do = "add backends, or set `connections: { adaptive: true }` in the pool so that regular visitors are served"
+		default:
+			continue
+		}
+		if q.Adaptive {
+			do = "add backends, cache more, or give heavy clients a `rate_limit`"
+		}
+		text := fmt.Sprintf("is overloaded: %.0f requests a second come, and it serves %.0f; %s", max(q.Offered, 0)/seconds, q.Served/seconds, evidence)
+		all = append(all, api.Problem{Subject: "pool " + pool, Kind: KindOverload, Text: text + q.heaviestClients(), Do: do})
+	}
+	return all
+}
+
+func (q *Queue) heaviestClients() string {
+	if len(q.Clients) == 0 {
+		return ""
+	}
+	order := func(a, b netip.Addr) int { return cmp.Or(cmp.Compare(q.Clients[b], q.Clients[a]), a.Compare(b)) }
+	var names []string
+	for _, client := range slices.SortedFunc(maps.Keys(q.Clients), order)[:min(3, len(q.Clients))] {
+		names = append(names, fmt.Sprintf("%s (%.0f %%)", client, 100*float64(q.Clients[client])/float64(max(q.Requests, 1))))
+	}
+	return "; the heaviest clients: " + strings.Join(names, ", ")
+}
