@@ -24,7 +24,7 @@ const (
 	patience          = 10 * time.Second
 
 	// The results omit the first seconds of the event, in which the backends' queues fill and drain.
-	before, settling, length, after = 10 * time.Second, 10 * time.Second, 30 * time.Second, 20 * time.Second
+	before, settling, length, after = 10 * time.Second, 10 * time.Second, 30 * time.Second, 10 * time.Second
 )
 
 // result describes the last 20 s of the event, except for Recovery and Failed.
@@ -43,7 +43,7 @@ func (r result) String() string {
 
 type request struct {
 	sent, done    time.Time
-	work          time.Duration
+	work          time.Duration // as the backend has measured it
 	isRegular, ok bool
 }
 
@@ -78,7 +78,7 @@ func measure(s scenario, p subject, network byte) (result, error) {
 		defer node.Kill()
 		e.proxies = append(e.proxies, node.Addr)
 	}
-	e.begin = time.Now().Add(5*time.Second + before) // the first checks pass meanwhile
+	e.begin = time.Now().Add(3*time.Second + before) // the first checks pass meanwhile
 	e.end = e.begin.Add(length)
 	e.running.Go(e.sendRegulars)
 	time.Sleep(time.Until(e.begin))
@@ -90,8 +90,9 @@ func measure(s scenario, p subject, network byte) (result, error) {
 // application is the backend for gunicorn. Its checks need a worker too.
 const application = `import time, urllib.parse
 def app(environ, respond):
+    began = time.monotonic_ns()
     time.sleep(int(dict(urllib.parse.parse_qsl(environ["QUERY_STRING"])).get("work", 0)) / 1e9)
-    respond("200 OK", [("Content-Length", "0")])
+    respond("200 OK", [("Content-Length", "0"), ("Worked", f"{time.monotonic_ns() - began}ns")])
     return []
 `
 
@@ -108,7 +109,7 @@ func startBackend(gunicorn bool) (addr string, stop func(), err error) {
 		return server.Addr, server.Kill, nil
 	}
 	busy := make(chan struct{}, workers)
-	server, err := rig.HTTPOrigin(&http.Server{Handler: http.HandlerFunc(func(_ http.ResponseWriter, r *http.Request) {
+	server, err := rig.HTTPOrigin(&http.Server{Handler: http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		number := func(name string) int64 {
 			n, _ := strconv.ParseInt(r.FormValue(name), 10, 64)
 			return n
@@ -119,11 +120,12 @@ func startBackend(gunicorn bool) (addr string, stop func(), err error) {
 		}
 		busy <- struct{}{}
 		defer func() { <-busy }()
-		work := time.Duration(number("work"))
+		began, work := time.Now(), time.Duration(number("work"))
 		if time.Now().UnixNano() < number("slow_until") {
 			work *= 3
 		}
 		time.Sleep(work + max(0, time.Until(time.Unix(0, number("paused_until")))))
+		w.Header().Set("Worked", time.Since(began).String())
 	})})
 	if err != nil {
 		return "", nil, err
@@ -213,11 +215,12 @@ func (e *experiment) url(work time.Duration) string {
 }
 
 func (e *experiment) get(c *http.Client, work time.Duration, isRegular bool) bool {
-	r := request{sent: time.Now(), work: work, isRegular: isRegular}
+	r := request{sent: time.Now(), isRegular: isRegular}
 	for try := 1; ; try++ {
 		if res, err := c.Get(e.url(work)); err == nil {
 			_, err = io.Copy(io.Discard, res.Body)
 			res.Body.Close()
+			r.work, _ = time.ParseDuration(res.Header.Get("Worked")) // a poll has none
 			r.ok = err == nil && res.StatusCode == http.StatusOK
 		}
 		if r.ok || e.event != stall || try == 3 || time.Since(e.end) > after {
@@ -258,9 +261,6 @@ func (e *experiment) result() (out result) {
 				out.Recovery = max(out.Recovery, second)
 			}
 		}
-	}
-	if e.event == slowDB {
-		out.Use *= 3
 	}
 	out.Regulars, out.P95 = float64(len(latencies))/float64(asked), rig.Quantile(latencies, 0.95)
 	return out
