@@ -415,7 +415,7 @@ func (c *Cluster) peersLocked() []api.Peer {
 	for _, p := range v.peers {
 		peers = append(peers, api.Peer{
 			Member: p.Member, State: p.state, Ready: p.ready, Listed: listed(p.Name),
-			View: p.view, Since: p.since,
+			View: p.view, Since: p.since, Supervised: p.pulse.Supervised,
 		})
 	}
 	return peers

@@ -26,7 +26,8 @@ const (
 // evidence is what this node knows about the life of a peer.
 type evidence struct {
 	reported   api.PeerState  // by memberlist
-	watched    bool           // its heartbeats have succeeded at some time; if not, memberlist decides alone
+	watched    bool           // its heartbeats have succeeded at some time
+	probed     bool           // this node has sent it heartbeats while it gossiped; without either, memberlist decides alone
 	beating    bool           // they succeeded in the last round
 	pulse      steering.Pulse // of the last round
 	excused    bool           // its supervisor has spoken since the heartbeats failed, and can withdraw the node itself
@@ -37,8 +38,9 @@ type evidence struct {
 
 // lost reports whether the heartbeats show that the peer is dead. If its kernel still replies, the host may only be short of
 // CPU time, so memberlist must agree. If memberlist had given up before, its verdict adds nothing, and more time must pass.
+// So it must for a peer that has never replied, because it may just not have learnt of this node yet.
 func (e evidence) lost() bool {
-	if e.unattended && !e.pulse.Silent && e.doubts < stalledAfter {
+	if (!e.watched || e.unattended && !e.pulse.Silent) && e.doubts < stalledAfter {
 		return false
 	}
 	return e.doubts >= deadAfter && (e.pulse.Silent || e.reported != api.PeerAlive)
@@ -50,7 +52,7 @@ func (e evidence) verdict() api.PeerState {
 		return api.PeerLeft
 	case e.lost():
 		return api.PeerDead
-	case e.watched && e.reported == api.PeerDead:
+	case (e.watched || e.probed) && e.reported == api.PeerDead:
 		return api.PeerUnresponsive
 	}
 	return e.reported
@@ -70,7 +72,7 @@ func (e evidence) afterRound(p steering.Pulse, inMajority bool) evidence {
 	e.pulse, e.beating = p, p.Serving && !(e.isIsolated() && inMajority)
 	if e.beating {
 		e.watched, e.excused, e.unattended, e.doubts = true, false, !gossips, 0
-	} else if e.watched && !(e.excused && gossips) {
+	} else if e.watched && !(e.excused && gossips) || e.probed && !gossips {
 		e.doubts = min(e.doubts+1, stalledAfter)
 	}
 	return e
@@ -143,6 +145,7 @@ func (c *Cluster) judge(heartbeats map[netip.Addr]steering.Pulse) []letter {
 		if p.reported != api.PeerAlive && taken[p.Address] {
 			pulse = steering.Pulse{}
 		}
+		p.probed = p.probed || probed && p.reported == api.PeerAlive
 		p.evidence = p.afterRound(pulse, inMajority)
 		c.setPeerLocked(p)
 	}

@@ -241,6 +241,36 @@ func TestARemovedMemberReturnsAtOnceAndBringsBackAPausedOne(t *testing.T) {
 	}
 }
 
+func TestAMemberBringsBackAPausedPeerThatItHasRemoved(t *testing.T) {
+	w := newWorld()
+	w.do(t, "start a b c")
+	w.converge([]string{"a", "b", "c"})
+	w.find("a", "b", api.PeerDead)
+	removal := w.views["a"].current()
+	w.views["a"].updatePeer(peer{Member: self("b"), ready: true, state: api.PeerUnresponsive, evidence: evidence{beating: true}})
+	w.createEpochs("a")
+	if got := w.views["a"].current(); len(removal.Members) != 2 || len(got.Members) != 3 {
+		t.Errorf("%s is followed by %s", describe(removal), describe(got))
+	}
+}
+
+// The supervisor of b has paused before it learnt of a, so b has never replied to a's heartbeats.
+func TestANewcomerAsksWitnessesBeforeItRemovesAMember(t *testing.T) {
+	all := newHosts(3)
+	a, b := all.byName["a"], all.byName["b"]
+	all.cut, b.supervised = true, false
+	all.round()
+	a.hear("b", api.PeerDead)
+	for _, b.serves = range []bool{true, false} {
+		for range 2 * stalledAfter {
+			all.round()
+		}
+		if got := a.peer("b").state; got.Serves() != b.serves {
+			t.Errorf("the node is %s; it serves: %t", got, b.serves)
+		}
+	}
+}
+
 func TestARenamedHostDoesNotKeepItsOldNameAlive(t *testing.T) {
 	all := newHosts(2)
 	all.round()

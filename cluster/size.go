@@ -32,7 +32,7 @@ func (g *gossiper) isLarge() bool { return g.nodes.Load() > smallCluster }
 // mayRefute reports whether a dead member keeps its rows for refuteWithin. That applies where memberlist decides alone:
 // among many nodes, one often pauses for long enough to look dead, and each such mistake would cost two epochs.
 func (v *view) mayRefute(p peer) bool {
-	return p.state == api.PeerDead && !p.watched && len(v.current().Members) > promptMembers
+	return p.state == api.PeerDead && !p.watched && !p.probed && len(v.current().Members) > promptMembers
 }
 
 // originOf returns the origin of the next epoch. One that only removes a member is named after that member, so

@@ -207,7 +207,20 @@ func (v *view) wanted(now time.Time) (members []steering.Member, again time.Time
 	case me.Boot != v.self.Boot:
 		return slices.Delete(members, i, i+1), again // the entry is from before the host restarted
 	}
-	return v.withoutDead(members, now)
+	return v.withoutDead(v.withPaused(members), now)
+}
+
+// withPaused adds the peers that were removed while their workers stalled, and serve again without a supervisor.
+func (v *view) withPaused(members []steering.Member) []steering.Member {
+	for name, p := range v.peers {
+		if !p.isPaused() || !p.ready {
+			continue
+		}
+		if i, listed := find(members, name); !listed {
+			members = slices.Insert(members, i, p.Member)
+		}
+	}
+	return members
 }
 
 // joined returns the members with this node and every ready peer, without dead ones.

@@ -126,6 +126,8 @@ type Peer struct {
 	View   uint16    // digest of its epoch list; equal views give equal rows
 	Since  time.Time // of State
 	Self   bool      // it is this node
+
+	Supervised bool `json:"-"` // its last heartbeat shows that its supervisor runs
 }
 
 // PeerState is the state of a node according to gossip and heartbeats.

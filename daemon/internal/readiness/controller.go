@@ -207,10 +207,11 @@ func (c *Controller) step(ctx context.Context, measure bool) bool {
 // withdrawn while it contacts the cluster.
 func (c *Controller) peers(view View) map[string]peer {
 	reports := gossip.ByMember(reportTopic.ReadCached(c.o.Cluster, &c.reports))
-	lost, unresponsive := map[string]bool{c.o.Node: true}, map[string]bool{}
+	lost, unresponsive, supervised := map[string]bool{c.o.Node: true}, map[string]bool{}, map[string]bool{}
 	for _, p := range c.o.Cluster.Peers() {
 		lost[p.Name] = p.Self || !p.State.Serves()
 		unresponsive[p.Name] = p.State == api.PeerUnresponsive
+		supervised[p.Name] = p.Supervised
 	}
 	down, peers := c.o.Down(), map[string]peer{}
 	if !view.hasVIPs() { // no packet needs the tunnel
@@ -219,7 +220,7 @@ func (c *Controller) peers(view View) map[string]peer {
 	for _, m := range view.Members {
 		if !lost[m.Name] {
 			peers[m.Name] = peer{report: reports[m.Name], weighted: m.Weight > 0, unresponsive: unresponsive[m.Name],
-				down: slices.Contains(down, m.Address.Unmap())}
+				supervised: supervised[m.Name], down: slices.Contains(down, m.Address.Unmap())}
 		}
 	}
 	return peers

@@ -61,6 +61,7 @@ type peer struct {
 	report       report
 	weighted     bool // it has rows in the current epoch
 	unresponsive bool // it serves, but does not answer gossip
+	supervised   bool // its heartbeats show that its supervisor runs
 	down         bool // it does not reply to the heartbeats of this node
 }
 
@@ -337,11 +338,11 @@ func keepsConnections(own report, in input, serving, unreachable []string) bool 
 
 // lackedBy returns the VIPs of this node that none of some peers can serve. A peer without a report has all.
 // An unresponsive one has none, because routers drop the routes of a stopped supervisor. For an excluded node, all peers
-// look like that, but their supervisors run.
+// look like that, so it goes by their heartbeats.
 func lackedBy(in input, names []string) (vips []netip.Addr) {
 	for _, vip := range in.vips {
 		served := slices.ContainsFunc(names, func(name string) bool {
-			if in.peers[name].unresponsive && !in.excluded {
+			if p := in.peers[name]; p.unresponsive && !(in.excluded && p.supervised) {
 				return false
 			}
 			theirs := in.peers[name].report.VIPs

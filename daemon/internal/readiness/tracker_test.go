@@ -157,10 +157,10 @@ func TestAnExcludedNodeWithdrawsWithoutAConfirmation(t *testing.T) {
 
 func TestAWithdrawnNodeAnnouncesItsVIPsIfNoOtherSupervisorRuns(t *testing.T) {
 	now, vips := time.Now(), []netip.Addr{netip.MustParseAddr("192.0.2.10")}
-	for _, excluded := range []bool{false, true} {
-		in := input{excluded: excluded, vips: vips, peers: map[string]peer{"b": {weighted: true, unresponsive: true}}}
-		if _, s, _ := newTracker("a", true, now).step(in, now); !s.Withdrawn || slices.Equal(s.Kept, vips) == excluded {
-			t.Errorf("excluded: %t; %+v", excluded, s)
+	for _, c := range []struct{ excluded, supervised bool }{{false, false}, {true, false}, {true, true}} {
+		in := input{excluded: c.excluded, vips: vips, peers: map[string]peer{"b": {weighted: true, unresponsive: true, supervised: c.supervised}}}
+		if _, s, _ := newTracker("a", true, now).step(in, now); !s.Withdrawn || slices.Equal(s.Kept, vips) == c.supervised {
+			t.Errorf("%+v: %+v", c, s)
 		}
 	}
 }
