@@ -130,6 +130,7 @@ func (d *daemon) open() error {
 	d.roleChanged = make(chan struct{}, 1)
 	d.monitor = health.New(health.Options{
 		Changed: d.healthChanged, Served: workers.Served, Excluded: d.isExcluded, ProbePath: d.probePath, DialPath: d.dialPath, Funcs: thisProgram.Checks,
+		AsWorker: workers.AsWorker,
 	})
 	d.loadHealthFile()
 	d.discovery = discover.New(discover.Options{Note: note, Funcs: thisProgram.Discover})

@@ -105,6 +105,9 @@ type Options struct {
 	Funcs map[string]func(ctx context.Context, address string) error
 	// Dial opens the connection of a probe. Nil: a socket of this host.
 	Dial func(ctx context.Context, network, address string) (net.Conn, error)
+	// AsWorker runs connect with the rights of the processes that send requests, so that a Unix socket which they may not
+	// open also fails its check. If it is nil, probes have the rights of this process.
+	AsWorker func(connect func() error) error
 	// ProbePath probes a Target.Path until ctx ends. It is required if a target has one.
 	ProbePath func(ctx context.Context, path steering.BackendPath) (detail string, err error)
 	// DialPath opens the flow of a udp or dns check on the path of a service, which via describes. The flow ends with ctx.
@@ -222,7 +225,7 @@ func New(o Options) *Monitor {
 		changed:    o.Changed,
 		served:     o.Served,
 		excluded:   o.Excluded,
-		prober:     prober{own: &ownChecks{byName: o.Funcs}, dial: o.Dial, path: o.ProbePath, dialPath: o.DialPath},
+		prober:     prober{own: &ownChecks{byName: o.Funcs}, dial: o.Dial, asWorker: o.AsWorker, path: o.ProbePath, dialPath: o.DialPath},
 		inProgress: make(chan struct{}, o.MaxProbes),
 		wake:       make(chan struct{}, 1),
 		hasChanges: make(chan struct{}, 1),

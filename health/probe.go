@@ -32,6 +32,7 @@ const maxBody = 64 << 10
 type prober struct {
 	own      *ownChecks
 	dial     func(ctx context.Context, network, address string) (net.Conn, error)
+	asWorker func(connect func() error) error
 	path     func(ctx context.Context, path steering.BackendPath) (detail string, err error)
 	dialPath func(ctx context.Context, pool string, backend netip.AddrPort) (conn io.ReadWriteCloser, via string, err error)
 }
@@ -135,7 +136,11 @@ func (p prober) connect(ctx context.Context, t Target) (net.Conn, error) {
 		network, address = "unix", path
 	}
 	dial := p.dial
-	if dial == nil {
+	switch {
+	case dial != nil:
+	case network == "unix" && p.asWorker != nil:
+		dial = p.dialAsWorker
+	default:
 		dial = t.dialer(network).DialContext
 	}
 	conn, err := dial(ctx, network, address)
@@ -157,6 +162,15 @@ func (p prober) connect(ctx context.Context, t Target) (net.Conn, error) {
 		return nil, describeError("connect", err, t.Check.Timeout)
 	}
 	return conn, nil
+}
+
+// dialAsWorker connects to a Unix socket. For these, package net calls connect(2) on the calling goroutine.
+func (p prober) dialAsWorker(ctx context.Context, network, path string) (conn net.Conn, err error) {
+	err = p.asWorker(func() (err error) {
+		conn, err = new(net.Dialer).DialContext(ctx, network, path)
+		return err
+	})
+	return conn, err
 }
 
 func (t Target) usesTLS() bool { return t.TLS != nil || t.Check.TLS }

@@ -31,7 +31,7 @@ func Start(cmd *exec.Cmd, trusted bool, as *User, prepare func()) error {
 	case trusted:
 		cmd.Args = append(cmd.Args, "--user", as.String())
 	default:
-		cmd.SysProcAttr.Credential = &syscall.Credential{Uid: as.UID, Gid: as.GID}
+		cmd.SysProcAttr.Credential = &syscall.Credential{Uid: as.UID, Gid: as.GID, Groups: as.Groups}
 	}
 	return onDisposableThread(func() error {
 		lowerPriority()
@@ -74,7 +74,7 @@ func clearCapabilities() error {
 // only root can open the memory and descriptors of the process afterwards, and it leaves no core
 // file. After an error the process must exit.
 func Drop(to User) error {
-	if to != (User{}) {
+	if to.UID != 0 || to.GID != 0 {
 		if err := become(to); err != nil {
 			return fmt.Errorf("change to the user %v: %w", to, err)
 		}
@@ -87,7 +87,7 @@ func Drop(to User) error {
 
 // become uses package syscall, which changes all threads, with and without cgo.
 func become(u User) error {
-	if err := errors.Join(syscall.Setgroups(nil), syscall.Setgid(int(u.GID)), syscall.Setuid(int(u.UID))); err != nil {
+	if err := errors.Join(syscall.Setgroups(u.groupList()), syscall.Setgid(int(u.GID)), syscall.Setuid(int(u.UID))); err != nil {
 		return err
 	}
 	has, err := hasCapabilities()
@@ -105,7 +105,7 @@ func CanBecome(u User) bool {
 		_, _ = unix.Setfsgid(int(u.GID)), unix.Setfsuid(int(u.UID)) // only the next call shows the result
 		gid, _ := unix.SetfsgidRetGid(-1)
 		uid, _ := unix.SetfsuidRetUid(-1)
-		if u != (User{uint32(uid), uint32(gid)}) {
+		if uint32(uid) != u.UID || uint32(gid) != u.GID {
 			return unix.EPERM
 		}
 		if _, _, errno := unix.RawSyscall(unix.SYS_SETGROUPS, 0, 0, 0); errno != 0 {

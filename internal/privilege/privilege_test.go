@@ -53,11 +53,11 @@ func TestAProcessNeverHasItsUserWhileItIsDumpable(t *testing.T) {
 		}
 		return path
 	}
-	const drops = "uid 0, then 65001:65002 [], dumpable 0, error <nil>\n"
+	const drops = "uid 0, then 65001:65002 [65003 65004], dumpable 0, error <nil>\n"
 	for name, c := range map[string]struct{ path, want string }{
 		"this program":                 {own, drops},
 		"another one":                  {script(`exec '` + own + `' "$@"`), drops},
-		"an untrusted one is not root": {script("id -u"), "65001\n"},
+		"an untrusted one is not root": {script("id -u; id -G"), "65001\n65002 65003 65004\n"},
 	} {
 		program, err := os.Open(c.path)
 		if err != nil {
@@ -67,7 +67,7 @@ func TestAProcessNeverHasItsUserWhileItIsDumpable(t *testing.T) {
 		var out strings.Builder
 		cmd := exec.Command("/proc/self/fd/3", "child")
 		cmd.ExtraFiles, cmd.Stdout, cmd.SysProcAttr = []*os.File{program}, &out, &syscall.SysProcAttr{}
-		if err := Start(cmd, c.want == drops, &User{65001, 65002}, nil); err != nil {
+		if err := Start(cmd, c.want == drops, &User{65001, 65002, []uint32{65003, 65004}}, nil); err != nil {
 			t.Fatal(err)
 		}
 		if err := cmd.Wait(); err != nil || out.String() != c.want {
@@ -77,7 +77,7 @@ func TestAProcessNeverHasItsUserWhileItIsDumpable(t *testing.T) {
 }
 
 func TestOnlyRootCanBecomeAnotherUser(t *testing.T) {
-	if got := CanBecome(User{65001, 65002}); got != (os.Geteuid() == 0) {
+	if got := CanBecome(User{UID: 65001, GID: 65002}); got != (os.Geteuid() == 0) {
 		t.Errorf("as uid %d: %v", os.Geteuid(), got)
 	}
 }

@@ -2,23 +2,39 @@ package privilege
 
 import (
 	"errors"
+	"fmt"
 
 	"golang.org/x/sys/unix"
 )
 
-// CheckReadable returns the error that a user would get from opening a path; nil is the user of this process. It asks the
-// kernel with that user's file system IDs, so that ACLs count too.
-func CheckReadable(as *User, path string) error {
-	if as == nil {
-		return tryOpen(path)
+// As runs f with the effective IDs and the groups of a user; nil is the user of this process. The kernel then grants f
+// what it would grant that user, so ACLs count too. Goroutines that f starts do not have these IDs.
+func As(u *User, f func() error) error {
+	if u == nil {
+		return f()
 	}
 	return onDisposableThread(func() error {
-		err := errors.Join(unix.Setgroups(nil), unix.Setfsgid(int(as.GID)), unix.Setfsuid(int(as.UID)))
+		err := errors.Join(unix.Setgroups(u.groupList()), setEffective(unix.SYS_SETRESGID, u.GID), setEffective(unix.SYS_SETRESUID, u.UID))
 		if err != nil {
-			return err
+			return fmt.Errorf("change to the user %v: %w", u, err)
 		}
-		return tryOpen(path)
+		return f()
 	})
+}
+
+// setEffective changes an ID for the calling thread alone; the wrappers in package unix would change all threads. The real
+// and the saved ID stay, so the user can neither signal nor trace the thread.
+func setEffective(call uintptr, id uint32) error {
+	const unchanged = ^uintptr(0)
+	if _, _, errno := unix.RawSyscall(call, unchanged, uintptr(id), unchanged); errno != 0 {
+		return errno
+	}
+	return nil
+}
+
+// CheckReadable returns the error that a user would get from opening a path; nil is the user of this process.
+func CheckReadable(as *User, path string) error {
+	return As(as, func() error { return tryOpen(path) })
 }
 
 func tryOpen(path string) error {

@@ -3,19 +3,82 @@ package privilege
 import (
 	"flag"
 	"fmt"
+	"os"
 	"os/user"
+	"strconv"
+	"strings"
 )
 
 // User has the IDs with which a process runs.
-type User struct{ UID, GID uint32 }
+type User struct {
+	UID    uint32   `json:"uid"`
+	GID    uint32   `json:"gid"`
+	Groups []uint32 `json:"groups,omitempty"` // supplementary groups
+}
 
-// String returns UID:GID.
-func (u User) String() string { return fmt.Sprintf("%d:%d", u.UID, u.GID) }
+// String returns UID:GID, followed by :GID for each supplementary group.
+func (u User) String() string {
+	text := fmt.Sprintf("%d:%d", u.UID, u.GID)
+	for _, gid := range u.Groups {
+		text += fmt.Sprintf(":%d", gid)
+	}
+	return text
+}
 
-// Set parses UID:GID.
+// Set parses the output of String.
 func (u *User) Set(text string) error {
-	_, err := fmt.Sscanf(text, "%d:%d", &u.UID, &u.GID)
-	return err
+	var ids []uint32
+	for field := range strings.SplitSeq(text, ":") {
+		id, err := strconv.ParseUint(field, 10, 32)
+		if err != nil {
+			return err
+		}
+		ids = append(ids, uint32(id))
+	}
+	if len(ids) < 2 {
+		return fmt.Errorf("%q is not UID:GID", text)
+	}
+	u.UID, u.GID, u.Groups = ids[0], ids[1], ids[2:]
+	return nil
+}
+
+// WithGroups returns the user with the supplementary groups that it would have after a login, except for the named ones.
+//
+// In a container the user is often only a number, with no entry in /etc/passwd. It then gets the groups of this
+// process other than root's, which are those that the operator has passed to --group-add.
+func (u User) WithGroups(except ...string) User {
+	var ids []string
+	if entry, err := user.LookupId(fmt.Sprint(u.UID)); err == nil {
+		ids, _ = entry.GroupIds() // without /etc/group, the user has none
+	} else {
+		own, _ := os.Getgroups()
+		for _, gid := range own {
+			if gid != 0 {
+				ids = append(ids, strconv.Itoa(gid))
+			}
+		}
+	}
+	omitted := map[string]bool{fmt.Sprint(u.GID): true}
+	for _, name := range except {
+		if group, err := user.LookupGroup(name); err == nil {
+			omitted[group.Gid] = true
+		}
+	}
+	u.Groups = nil
+	for _, id := range ids {
+		if gid, err := strconv.ParseUint(id, 10, 32); err == nil && !omitted[id] {
+			u.Groups = append(u.Groups, uint32(gid))
+		}
+	}
+	return u
+}
+
+// groupList returns Groups in the type that Setgroups takes.
+func (u User) groupList() (list []int) {
+	for _, gid := range u.Groups {
+		list = append(list, int(gid))
+	}
+	return list
 }
 
 // UserFlag defines the flag by which Start passes the argument of Drop. The binary must print its
@@ -41,5 +104,5 @@ func StoreUser() User {
 	if u, found := Lookup("lbd-store"); found {
 		return u
 	}
-	return User{fallbackStoreID, fallbackStoreID}
+	return User{UID: fallbackStoreID, GID: fallbackStoreID}
 }

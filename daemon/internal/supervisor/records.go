@@ -14,6 +14,7 @@ import (
 
 	"github.com/cirque-lb/lb/daemon/internal/control"
 	"github.com/cirque-lb/lb/daemon/internal/folders"
+	"github.com/cirque-lb/lb/internal/privilege"
 )
 
 // Workers parse all traffic, so a supervisor treats them as untrusted. It records in run_dir,
@@ -35,6 +36,7 @@ type workerRecord struct {
 	Limits    fileID          `json:"limits"`
 	Disks     []diskRecord    `json:"disks,omitempty"`
 	Folders   []folders.Grant `json:"folders,omitempty"`
+	User      *privilege.User `json:"user,omitempty"` // nil if it has the user of the supervisor
 	drainRecord
 }
 

@@ -50,7 +50,27 @@ func workerUser(name string, store privilege.User) (as *privilege.User, note str
 	case name == defaultUser && !privilege.CanBecome(u):
 		return nil, "workers run as root, because lbd lacks the permission to change the user", nil
 	}
-	return &u, note, nil
+	return new(u.WithGroups(controlGroups...)), note, nil
+}
+
+// controlGroups can control lbd or read its store. Workers never get them, even if their user is a member.
+var controlGroups = []string{"lbd-admin", "lbd-deploy", "lbd-store"}
+
+// AsWorker runs f with the rights that the running workers have. These differ from the rights of their user if that has
+// joined a group since they started.
+func (sv *Supervisor) AsWorker(f func() error) error {
+	sv.mu.Lock()
+	set := sv.current
+	sv.mu.Unlock()
+	if running := sv.workers(set); len(running) > 0 {
+		oldest := slices.MinFunc(running, func(a, b *worker) int { return a.started.Compare(b.started) })
+		return privilege.As(oldest.record.User, f)
+	}
+	as, _, err := workerUser(sv.userName(), privilege.StoreUser())
+	if err != nil {
+		return err
+	}
+	return privilege.As(as, f)
 }
 
 // Launch is what the workers of a binary need.
@@ -98,7 +118,7 @@ func (sv *Supervisor) spawn(set *workerSet, index int, as *privilege.User) (*wor
 		stateChanged: make(chan struct{}, 1), startLog: early, phase: starting,
 	}
 	w.record = newRecord(w)
-	w.record.Folders = grants
+	w.record.Folders, w.record.User = grants, as
 	sv.saveRecord(recordPath(path), w.record)
 	go sv.runWatch(w) // ends with the process that it watches, not with the supervisor
 	return w, nil
