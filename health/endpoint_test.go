@@ -77,11 +77,3 @@ func TestTheKeyOfATargetHasItsEndpointAndNoSecret(t *testing.T) {
 		}
 	}
 }
-
-func TestRequestsDoNotReplaceACheckOfAnotherPort(t *testing.T) {
-	target := testTarget("192.0.2.1:80")
-	target.Protocol, target.Check.Port = config.HTTP2, 8008
-	if target.requestsReplaceCheck() {
-		t.Error("requests to port 80 replace the check of port 8008")
-	}
-}

@@ -3,8 +3,9 @@ package health
 import (
 	"io"
 	"net"
+	"net/http"
+	"net/http/httptest"
 	"strings"
-	"sync/atomic"
 	"testing"
 	"time"
 
@@ -70,51 +71,19 @@ func TestAHeadOverTheConfiguredLimitFailsTheCheck(t *testing.T) {
 	}
 }
 
-func TestRequestsThatSucceedReplaceChecksOverHTTP2(t *testing.T) {
-	for _, c := range []struct {
-		name     string
-		change   func(*Target)
-		replaced bool
-	}{
-		{"http2", func(*Target) {}, true},
-		{"http1", func(t *Target) { t.Protocol = config.HTTP1 }, false},
-		{"a body is expected", func(t *Target) { t.Check.Body = "ready" }, false},
-		{"the certificate is checked", func(t *Target) { t.Check.Certificate = time.Hour }, false},
-		{"a check by gRPC", func(t *Target) { t.Check.HTTP, t.Check.GRPC = "", new(string) }, false},
-	} {
-		target := testTarget("a:1")
-		target.Protocol = config.HTTP2
-		c.change(&target)
-		if got := target.requestsReplaceCheck(); got != c.replaced {
-			t.Errorf("%s: got %v, want %v", c.name, got, c.replaced)
-		}
+// Making the health page fail is a usual way to leave a pool before a deployment.
+func TestAFailingHealthPageCountsWhileRequestsOverHTTP2Succeed(t *testing.T) {
+	server := httptest.NewUnstartedServer(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) { w.WriteHeader(503) }))
+	server.EnableHTTP2 = true
+	server.StartTLS()
+	defer server.Close()
+	target := testTarget(server.Listener.Addr().String())
+	target.Protocol, target.Check.TLS, target.Check.Fall, target.Check.Timeout = config.HTTP2, true, 1, time.Minute
+	m := New(Options{Served: func(lb.BackendID, time.Duration) bool { return true }})
+	m.Update([]Target{target})
+	due, _ := m.nextDue(time.Now())
+	m.runProbe(t.Context(), due)
+	if got := m.Reports()[0]; got.Health != lb.Down || !strings.HasPrefix(got.Reason, "status 503") {
+		t.Errorf("got %+v, want down with status 503", got)
 	}
-}
-
-func TestABackendThatServesRequestsNeedsNoConnectionForItsChecks(t *testing.T) {
-	run(t, 0, func(f *fakeBackends, m *Monitor, _ func() []Change) {
-		var serves atomic.Bool
-		serves.Store(true)
-		m.served = func(id lb.BackendID, within time.Duration) bool {
-			return serves.Load() && id.Address == "a:1" && within == 2*time.Second
-		}
-		target := testTarget("a:1")
-		target.Protocol = config.HTTP2
-		f.set("a:1", 200) // over HTTP/1, so that a check fails
-		m.Update([]Target{target})
-		after(20 * time.Second)
-		if got := m.Reports()[0]; f.count("a:1") != 0 || got.Health != lb.Up || got.Last[0].Detail != "requests succeed" {
-			t.Fatalf("while requests succeed: %d connections, %+v", f.count("a:1"), got)
-		}
-		serves.Store(false)
-		after(10 * time.Second)
-		if f.count("a:1") == 0 || m.Health()[target.ID] != lb.Down {
-			t.Fatalf("without requests: %d connections, %v", f.count("a:1"), m.Health())
-		}
-		serves.Store(true) // a late response does not restore it
-		after(10 * time.Second)
-		if m.Health()[target.ID] != lb.Down {
-			t.Error("a backend came up without a check")
-		}
-	})
 }

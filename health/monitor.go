@@ -61,15 +61,6 @@ type Target struct {
 
 func (t Target) isPath() bool { return t.Path.Forward != "" }
 
-// requestsReplaceCheck reports whether a successful request proves the same as the check,
-// so that no probe is necessary. This is so for HTTP/2 only: lbd uses few connections to
-// such a backend, and if the server has a thread for each connection, a probe would occupy
-// a thread that could serve many requests.
-func (t Target) requestsReplaceCheck() bool {
-	c := t.Check
-	return t.Protocol == config.HTTP2 && c.HTTP != "" && c.Body == "" && c.Certificate == 0 && c.Port == 0 && !c.Address.IsValid()
-}
-
 // Change is a backend that has another health than before.
 type Change struct {
 	ID       lb.BackendID
@@ -97,7 +88,7 @@ type Options struct {
 	Changed   func(Change)
 	MaxProbes int // at the same time; default 256
 	// Served reports whether a backend has recently responded to a request with a status
-	// that the check expects. It can block for a second. Nil: every check needs a probe.
+	// that the check expects. It can block for a second. It tells a full accept queue from a dead host, and may be nil.
 	Served func(id lb.BackendID, within time.Duration) bool
 	// Excluded reports whether an operator keeps traffic away from a backend. It must not block, or call the Monitor. Nil: none is.
 	Excluded func(lb.BackendID) bool
@@ -385,17 +376,10 @@ func (m *Monitor) nextDue(now time.Time) (t *target, wait time.Duration) {
 func (m *Monitor) runProbe(ctx context.Context, t *target) {
 	m.mu.Lock()
 	probed := t.Target
-	// Requests do not replace the probes of a backend that is down, or that was reported to
-	// Suspect.
-	skip := probed.requestsReplaceCheck() && t.state.health != lb.Down && t.fastProbes == 0
 	extra := t.extraProbes
 	t.extraProbes = 0
 	m.mu.Unlock()
 	start := time.Now()
-	if skip && m.served(probed.ID, probed.Check.Interval) {
-		m.addResult(t, api.CheckResult{Time: start, OK: true, Took: time.Since(start), Detail: "requests succeed"})
-		return
-	}
 	anyReached := m.startExtraProbes(ctx, probed, extra)
 	detail, err := m.prober.probe(ctx, probed)
 	took := time.Since(start)
