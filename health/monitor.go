@@ -395,6 +395,7 @@ func (m *Monitor) runProbe(ctx context.Context, t *target) {
 	result := api.CheckResult{Time: start, OK: err == nil, Took: took, Detail: detail}
 	if err != nil {
 		result.Detail, result.Refusal = err.Error(), m.refusalOf(probed, err)
+		result.Fix = probed.fixFor(err)
 		result.Reached = reached || cameFromBackend(err, result.Refusal)
 	}
 	m.addResult(t, result)

@@ -11,6 +11,7 @@ import (
 	"net/http"
 	"os"
 	"slices"
+	"strings"
 	"sync"
 	"sync/atomic"
 	"syscall"
@@ -182,7 +183,7 @@ func TestAFailingBackendIsFoundInTimeAndRecovers(t *testing.T) {
 				if got := m.Health()[id]; got != test.want || m.Failing()[id] != got {
 					t.Fatalf("after fall x interval + timeout: %v", got)
 				}
-				if d := m.Reports()[0]; d.Reason != test.reason || d.Last[0].OK || d.Streak < 3 {
+				if d := m.Reports()[0]; !strings.HasPrefix(d.Reason, test.reason) || d.Last[0].OK || d.Streak < 3 {
 					t.Errorf("details: %+v", d)
 				}
 				f.set("a:1", 204)

@@ -57,9 +57,12 @@ func (p prober) probe(ctx context.Context, t Target) (detail string, err error) 
 		return "", err
 	}
 	defer conn.Close()
+	if err := checkExpiry(conn, t.Check.Certificate); err != nil {
+		return "", connectedError{err}
+	}
 	detail, err = probeConnection(ctx, conn, t)
 	if err != nil {
-		return "", connectedError{err}
+		return "", connectedError{t.withRequest(err)}
 	}
 	return detail, nil
 }
@@ -68,9 +71,6 @@ func (p prober) probe(ctx context.Context, t Target) (detail string, err error) 
 func probeConnection(ctx context.Context, conn net.Conn, t Target) (detail string, err error) {
 	stop := context.AfterFunc(ctx, func() { conn.SetDeadline(time.Unix(1, 0)) })
 	defer stop()
-	if err := checkExpiry(conn, t.Check.Certificate); err != nil {
-		return "", err
-	}
 	switch c := t.Check; {
 	case c.HTTP != "":
 		return probeHTTP(conn, t)
@@ -268,7 +268,7 @@ func probeHTTP(conn net.Conn, t Target) (detail string, err error) {
 	}
 	if want := t.Check.Expect; len(want) > 0 && !want.Contains(res.status) {
 		text, _ := want.MarshalText() // never fails
-		err = fmt.Errorf("status %d, expected %s", res.status, text)
+		err = statusError{fmt.Errorf("status %d, expected %s", res.status, text), res.status}
 		switch res.status {
 		case 429:
 			err = refusedError{err, api.Full}

@@ -177,9 +177,12 @@ type Backend struct {
 	Since       time.Time     `json:"since,omitzero"`  // last change of the health
 	Took        time.Duration `json:"took_ns,omitempty"`
 	Disputed    bool          `json:"disputed,omitempty"` // only this node finds it down; its peers find it up
-	Standby     bool          `json:"standby,omitempty"`  // down by design, because it has another role
-	DownFor     []string      `json:"down_for,omitempty"` // services whose packets it does not receive
-	Ejected     *Ejection     `json:"ejected,omitempty"`
+
+	CheckFix string `json:"check_fix,omitempty"` // advice, if the failed check points to the settings rather than to the backend
+
+	Standby bool      `json:"standby,omitempty"`  // down by design, because it has another role
+	DownFor []string  `json:"down_for,omitempty"` // services whose packets it does not receive
+	Ejected *Ejection `json:"ejected,omitempty"`
 
 	Reasons   map[lb.Reason]uint64 `json:"reasons,omitempty"`   // of the failures
 	Elsewhere map[string][]string  `json:"elsewhere,omitempty"` // in a sum: the nodes at which it has another state, by that state

@@ -79,6 +79,14 @@ type HealthReport struct {
 	PeersUp, PeersDown int  // other nodes with a recent result
 }
 
+// Fix returns the advice that belongs to Detail, or "".
+func (r HealthReport) Fix() string {
+	if r.ByPeers || len(r.Last) == 0 {
+		return ""
+	}
+	return r.Last[0].Fix
+}
+
 // Detail returns the detail of the last result; "" without one.
 func (r HealthReport) Detail() string {
 	if r.ByPeers { // an earlier probe of this node may contradict the health
@@ -97,6 +105,7 @@ type CheckResult struct {
 	Took   time.Duration `json:"took_ns"`
 	Detail string        `json:"detail"` // such as "status 200" or "connect: connection refused"
 
+	Fix     string  `json:"-"` // advice, if the failure points to the settings rather than to the backend
 	Refusal Refusal `json:"-"`
 	// Reached is set if the check has failed although the network works, because the backend accepted the connection or replied.
 	Reached bool `json:"-"`

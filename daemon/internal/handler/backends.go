@@ -82,7 +82,7 @@ func backendOf(b *config.Backend, id lb.BackendID, h lb.Health, a state.Admin, l
 		ID: id.String(), Pool: id.Pool, Address: id.Address, Name: b.Name, Health: h.String(), State: backendState(h, a, l),
 		Weight: a.WeightOr(b.Weight), Configured: b.Weight, Backup: b.Backup, Discovered: b.Found, Drain: a.Drain, Disable: a.Disable,
 		Active: l.Active, Connections: l.Connections, Requests: l.Requests, Failures: l.Failures, Reasons: l.Reasons,
-		Check: r.Detail(), Since: r.Since, Disputed: r.Disputed,
+		Check: r.Detail(), CheckFix: r.Fix(), Since: r.Since, Disputed: r.Disputed,
 	}
 	if len(r.Last) > 0 {
 		out.Took = r.Last[0].Took
@@ -219,7 +219,7 @@ func backendProblems(c *config.Config, pools []admin.Pool, backends []admin.Back
 		}
 		if b.Disputed && !b.Drain && !b.Disable {
 			all = append(all, api.Problem{Subject: "backend " + b.ID, Kind: "disputed", Text: "is down, but only for this node: " + b.Check,
-				Do: "check the network between this node and the backend; the other nodes reach it"})
+				Do: cmp.Or(b.CheckFix, "check the network between this node and the backend; the other nodes reach it")})
 			continue
 		}
 		if b.Health == lb.Down.String() && !b.Drain && !b.Disable && !b.Standby {
@@ -227,7 +227,7 @@ func backendProblems(c *config.Config, pools []admin.Pool, backends []admin.Back
 			if byRole[b.Pool] {
 				do = "fix the backend, unless it is a standby; do not drain it, or it cannot take over"
 			}
-			all = append(all, api.Problem{Subject: "backend " + b.ID, Kind: "down", Text: strings.TrimSuffix("is down: "+b.Check, ": "), Do: do})
+			all = append(all, api.Problem{Subject: "backend " + b.ID, Kind: "down", Text: strings.TrimSuffix("is down: "+b.Check, ": "), Do: cmp.Or(b.CheckFix, do)})
 		}
 	}
 	return all
