@@ -37,6 +37,12 @@ func Postgres(conn net.Conn, c *config.PostgresCheck, startTLS StartTLS) (detail
 		return "", err
 	}
 	defer p.terminate()
+	if c.Role != config.Primary && c.Role != config.Replica {
+		// A pooler such as PgBouncer completes the login by itself, so only a query reaches the database.
+		if _, err := p.query("SELECT 1"); err != nil {
+			return "", err
+		}
+	}
 	return compareRole(c.Role, p.isPrimary)
 }
 
@@ -166,12 +172,17 @@ func mac(key []byte, text string) []byte {
 	return h.Sum(nil)
 }
 
-func (p *postgres) isPrimary() (bool, error) {
-	if err := p.send("Q", "SELECT pg_catalog.pg_is_in_recovery()\x00"); err != nil {
-		return false, err
+// query returns the last row of the result.
+func (p *postgres) query(text string) (row string, err error) {
+	if err := p.send("Q", text+"\x00"); err != nil {
+		return "", err
 	}
+	return p.awaitReady()
+}
+
+func (p *postgres) isPrimary() (bool, error) {
 	const oneByte = "\x00\x01\x00\x00\x00\x01" // one column with one byte
-	row, err := p.awaitReady()
+	row, err := p.query("SELECT pg_catalog.pg_is_in_recovery()")
 	if err == nil && row != oneByte+"f" && row != oneByte+"t" {
 		err = p.malformed
 	}
@@ -201,6 +212,7 @@ func (p *postgres) send(kind, body string) error {
 }
 
 var postgresErrors = map[string]string{
+	"08P01": "a protocol error, or PgBouncer rejects the login or cannot reach its database",
 	"28000": "the user does not exist, or pg_hba.conf rejects this node",
 	"28P01": "wrong user or password",
 	"3D000": "the database does not exist",
@@ -221,6 +233,9 @@ func (p *postgres) receive() (kind byte, body []byte, err error) {
 	body, err = p.read(int(binary.BigEndian.Uint32(head[1:])) - 4)
 	if err != nil || head[0] != 'E' {
 		return head[0], body, err
+	}
+	if bytes.Contains(body, []byte("\x00Mno more connections allowed")) { // PgBouncer gives all its errors the same code
+		return 0, nil, FullError{errors.New("too many connections to PgBouncer")}
 	}
 	for field := range bytes.SplitSeq(body, []byte{0}) {
 		if sqlState.Match(field) {
