@@ -1429,7 +1429,7 @@ type Discovery struct {
 	// last list applies while the server sends none. The status and logs show the URL, so it must not
 	// have a secret.
 	HTTP string `key:"http"`
-	// Service in Consul. Its instances are backends while all their checks pass.
+	// Service in Consul. Its instances are backends unless one of their checks is critical.
 	Consul *ConsulService `key:"consul"`
 	// Keys in etcd with a prefix. Each value is an address, or backends as under `backends`.
 	Etcd *EtcdKeys `key:"etcd"`

@@ -24,7 +24,7 @@ type consul struct {
 }
 
 func newConsul(d config.Discovery) *consul {
-	query := url.Values{"passing": {"1"}, "tag": d.Consul.Tag}
+	query := url.Values{"tag": d.Consul.Tag}
 	if d.Consul.Datacenter != "" {
 		query.Set("dc", d.Consul.Datacenter)
 	}
@@ -38,8 +38,24 @@ type consulInstance struct {
 		ID      string
 		Address string // "": that of the node
 		Port    int
-		Weights struct{ Passing int }
+		Weights struct{ Passing, Warning int }
 	}
+	Checks []struct{ Status string } // includes the checks of the node
+}
+
+// weight follows Consul's own DNS: a warning selects the instance's other weight, and only a worse state removes it.
+func (i *consulInstance) weight() (weight int, isUsable bool) {
+	weight = i.Service.Weights.Passing
+	for _, check := range i.Checks {
+		switch check.Status {
+		case "passing":
+		case "warning":
+			weight = i.Service.Weights.Warning
+		default:
+			return 0, false
+		}
+	}
+	return weight, true
 }
 
 // Find queries the instances without waiting.
@@ -89,12 +105,17 @@ func (c *consul) query(ctx context.Context, path string) (Answer, error) {
 	c.index = index
 	most := 0
 	for _, i := range instances {
-		most = max(most, i.Service.Weights.Passing)
+		weight, _ := i.weight()
+		most = max(most, weight)
 	}
 	found := Answer{Good: pollEvery}
 	for _, i := range instances {
+		weight, isUsable := i.weight()
+		if !isUsable {
+			continue
+		}
 		b, err := backend(cmp.Or(i.Service.Address, i.Node.Address), i.Service.Port)
-		b.Weight = scaleWeight(i.Service.Weights.Passing, most)
+		b.Weight = scaleWeight(weight, most)
 		found.add("instance "+i.Service.ID, b, err)
 	}
 	return found, nil

@@ -22,7 +22,7 @@ func TestInstancesOfConsulAreFollowed(t *testing.T) {
 	t.Parallel() // queries have a pause of a second
 	r := newFakeRegistry(t)
 	s := Open(config.Discovery{Consul: &config.ConsulService{Service: "web", Tag: []string{"prod", "v2"}, Datacenter: "east"}, URL: []string{r.URL}}).(Watcher)
-	const query = "GET /v1/health/service/web?dc=east&passing=1&tag=prod&tag=v2"
+	const query = "GET /v1/health/service/web?dc=east&tag=prod&tag=v2"
 	r.responses <- response{request: query, header: "X-Consul-Index: 7", body: instances}
 	answer, err := s.Find(t.Context())
 	if got := textOf(answer.Backends); err != nil || got != "10.0.0.1:8080*1, 10.1.0.2:8081*10" {
@@ -72,6 +72,19 @@ func TestWrongInstancesOfConsulAreNamed(t *testing.T) {
 		}
 		if err = errors.Join(append(answer.Skipped, err)...); err == nil || !strings.Contains(err.Error(), want) {
 			t.Errorf("%s\nthe error is %v, want %s", body, err, want)
+		}
+	}
+}
+
+// The DNS of Consul 1.7 keeps an instance whose node has a warning, for example about a disk that is filling up.
+func TestAWarningOfConsulKeepsAnInstance(t *testing.T) {
+	r := newFakeRegistry(t)
+	s := Open(config.Discovery{Consul: &config.ConsulService{Service: "web"}, URL: []string{r.URL}})
+	for status, want := range map[string]string{"passing": ", 10.1.0.2:8081*10", "warning": ", 10.1.0.2:8081*1", "critical": ""} {
+		r.responses <- response{body: strings.Replace(instances, "[]", `[{"Status": "`+status+`"}, {"Status": "passing"}]`, 1)}
+		answer, err := s.Find(t.Context())
+		if got := textOf(answer.Backends); err != nil || got != "10.0.0.1:8080*1"+want {
+			t.Errorf("%s: found %s, error %v", status, got, err)
 		}
 	}
 }
