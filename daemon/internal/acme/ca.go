@@ -29,6 +29,7 @@ const (
 	quickPolls     = 8                      // of one URL; further ones wait for slowPoll in addition
 	slowPoll       = 750 * time.Millisecond
 	pollFor        = 2 * time.Minute
+	firstPollFor   = 2 * time.Second // before lbd looks for an error in a challenge that is still pending
 	skewFrom       = 2 * time.Minute // difference of the clocks from which the time of the CA is used
 )
 

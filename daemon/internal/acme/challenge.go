@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"slices"
 	"strings"
+	"time"
 
 	"github.com/mholt/acmez/v3/acme"
 
@@ -79,11 +80,11 @@ func (t *attempt) awaitValidations(ctx context.Context, proofs []proof) error {
 	var first error
 	for _, p := range proofs {
 		name := p.authorization.IdentifierValue()
-		z, err := t.client.PollAuthorization(ctx, t.account, p.authorization)
+		rejected, err := t.awaitValidation(ctx, p)
 		if err == nil {
 			continue
 		}
-		if z.Status != acme.StatusInvalid {
+		if !rejected {
 			return cmp.Or(first, fmt.Errorf("%s: %w", name, err))
 		}
 		if first == nil {
@@ -96,6 +97,32 @@ func (t *attempt) awaitValidations(ctx context.Context, proofs []proof) error {
 		t.state.Rejected[name] = append(earlier, p.challenge.Type)
 	}
 	return first
+}
+
+// awaitValidation waits for the result of one challenge. rejected means that the CA has tried it without success.
+//
+// A CA need not make the authorization invalid then; it may only put the reason into the challenge (RFC 8555, section 8.2).
+// If that is "processing", the CA repeats the validation, so we keep waiting. If it is "pending", nothing more will happen.
+func (t *attempt) awaitValidation(ctx context.Context, p proof) (rejected bool, err error) {
+	defer func() { t.client.PollTimeout = pollFor }()
+	z := p.authorization
+	for _, patience := range []time.Duration{firstPollFor, pollFor} {
+		began := time.Now()
+		t.client.PollTimeout = patience
+		z, err = t.client.PollAuthorization(ctx, t.account, z)
+		if z.Status != acme.StatusPending {
+			return z.Status == acme.StatusInvalid, err
+		}
+		for _, c := range z.Challenges {
+			if c.Type == p.challenge.Type && c.Error != nil && (c.Status == acme.StatusPending || patience == pollFor) {
+				return true, *c.Error
+			}
+		}
+		if time.Since(began) < patience {
+			break // a request has failed
+		}
+	}
+	return false, err
 }
 
 // prepare makes the answer to the first possible challenge of a domain available. A DNS record that lbd

@@ -304,3 +304,27 @@ func TestARestoreEndsWhenAllNodesHaveTheRecords(t *testing.T) {
 		t.Errorf("the other node has %d of %d records", len(got), len(backup))
 	}
 }
+
+// If the ACME server of Caddy 2.11.2 cannot connect, it leaves the authorization pending and puts the reason into the challenge.
+func TestAFailedValidationThatStaysPendingIsReportedWithItsReason(t *testing.T) {
+	t.Parallel()
+	r := newRack(t, "a.example")
+	var tried atomic.Bool
+	r.intercept(func(w http.ResponseWriter, q *http.Request) bool {
+		if strings.HasPrefix(q.URL.Path, "/chalZ/") {
+			tried.Store(true)
+		}
+		if !tried.Load() || !strings.HasPrefix(q.URL.Path, "/authZ/") {
+			return false
+		}
+		w.Header().Set("Content-Type", "application/json")
+		fmt.Fprint(w, `{"status": "pending", "challenges": [{"type": "http-01", "status": "pending",
+			"error": {"type": "urn:ietf:params:acme:error:connection", "detail": "could not connect to validation target"}}]}`)
+		return true
+	})
+	r.start("")
+	r.until("the attempt fails", func() bool { return len(r.noted("certificate.failed")) > 0 })
+	if got := r.noted("certificate.failed")[0].Detail; !strings.Contains(got, "by http-01") || !strings.Contains(got, "could not connect") {
+		t.Errorf("got %q, want the challenge and the reason", got)
+	}
+}
