@@ -81,3 +81,21 @@ func TestUnusedRecordsAreRemovedAfterTheirTime(t *testing.T) {
 		t.Errorf("%v records, want %v", got, want)
 	}
 }
+
+// The ACME server of Caddy 2.11.2 issues certificates for 12 hours, which is as long as the longest pause.
+func TestPausesBetweenRenewalsEndBeforeTheCertificateDoes(t *testing.T) {
+	for _, life := range []time.Duration{6 * time.Minute, 12 * time.Hour, 90 * 24 * time.Hour} {
+		failures := 0
+		for left := life / 3; left > -24*time.Hour; {
+			failures++
+			wait := renewalPause(failures, left)
+			if left > minPause && wait >= left || left <= 0 && left > -time.Minute && wait > time.Minute {
+				t.Errorf("with %v of %v left, the pause is %v", left, life, wait)
+			}
+			left -= wait
+		}
+		if most := 30 + int(life/3/pause(failures)); failures > most {
+			t.Errorf("a certificate for %v causes %d attempts, want at most %d", life, failures, most)
+		}
+	}
+}

@@ -115,7 +115,7 @@ func (m *Manager) order(ctx context.Context, c *config.Config, id string, names 
 	t.state.Names, t.state.Node, t.state.Directory = names, m.o.Node, c.ACME.URL()
 	t.state.Failures++
 	t.state.Busy = true
-	t.state.Next = m.now().Add(pause(t.state.Failures)).UTC()
+	t.state.Next = m.now().Add(t.pause()).UTC()
 	if err := t.save(); err != nil {
 		m.noteUnsaved(id)
 		m.failed(names, err, "free disk space; lbd orders nothing that it cannot save", before.Next.Sub(m.now()))
@@ -160,7 +160,7 @@ func (t *attempt) save() error {
 // fail records an error, plans the next attempt, and returns the time until then.
 func (t *attempt) fail(err error) time.Duration {
 	t.state.Error, t.state.Advice = errorText(err), advise(err, t.a, t.m.o.Node)
-	next := pause(t.state.Failures)
+	next := t.pause()
 	if t.client != nil {
 		next = max(next, t.client.requestedPause())
 	}

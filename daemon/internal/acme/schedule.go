@@ -24,6 +24,27 @@ func pause(failures int) time.Duration {
 	return pauses[min(max(failures, 1), len(pauses))-1]
 }
 
+// minPause ends the halving of pauses just before a certificate expires.
+const minPause = 5 * time.Second
+
+// renewalPause is pause for a certificate that expires in left. It uses at most half of that time, so that a CA which returns
+// before the expiry gets another request. After the expiry, left is negative, and the pauses grow again from the shortest.
+func renewalPause(failures int, left time.Duration) time.Duration {
+	if left <= 0 {
+		return min(pause(failures), max(-left, pause(1)))
+	}
+	return min(pause(failures), max(left/2, minPause))
+}
+
+// pause returns the time until the next attempt, if this one fails.
+func (t *attempt) pause() time.Duration {
+	var issued certificate
+	if t.m.storage.read(certificateKind+t.id, &issued) == 0 {
+		return pause(t.state.Failures)
+	}
+	return renewalPause(t.state.Failures, issued.NotAfter.Sub(t.m.now()))
+}
+
 // waits reports whether the next attempt is not due yet. An attempt that is further away than any
 // pause was planned with a wrong clock.
 func (o *order) waits(now time.Time) bool {
