@@ -9,6 +9,7 @@ import (
 	"path/filepath"
 	"slices"
 	"strings"
+	"syscall"
 	"time"
 
 	"github.com/mholt/acmez/v3/acme"
@@ -75,12 +76,24 @@ func (t *attempt) changeRecord(ctx context.Context, r txtRecord, add bool) error
 	}
 	ctx, cancel := context.WithTimeout(ctx, programTimeout)
 	defer cancel()
-	program := exec.CommandContext(ctx, filepath.Join(t.m.o.Programs, t.a.DNS.Exec), action, name, value)
-	program.WaitDelay = time.Second // for children that keep the output open
-	if output, err := program.CombinedOutput(); err != nil {
+	if output, err := runProgram(ctx, filepath.Join(t.m.o.Programs, t.a.DNS.Exec), action, name, value); err != nil {
 		return fmt.Errorf("run acme.dns.exec: %s %s %s: %w: %s", t.a.DNS.Exec, action, name, err, output[:min(len(output), maxErrorText/2)])
 	}
 	return nil
+}
+
+// runProgram runs the operator's program in a process group of its own, and kills what is left of that group afterwards.
+// Otherwise the child of a script would outlive lbd, because the systemd unit stops only the main process.
+func runProgram(ctx context.Context, path string, args ...string) (output []byte, err error) {
+	program := exec.CommandContext(ctx, path, args...)
+	program.SysProcAttr = &syscall.SysProcAttr{Setpgid: true}
+	program.Cancel = func() error { return syscall.Kill(-program.Process.Pid, syscall.SIGKILL) }
+	program.WaitDelay = time.Second // for children that keep the output open
+	output, err = program.CombinedOutput()
+	if program.Process != nil {
+		_ = program.Cancel() // the group is usually empty
+	}
+	return output, err
 }
 
 // awaitRecords waits until secondary DNS servers have the records.

@@ -1,12 +1,15 @@
 package acme
 
 import (
+	"context"
 	"fmt"
+	"io"
 	"os"
 	"os/exec"
 	"path/filepath"
 	"slices"
 	"strings"
+	"syscall"
 	"testing"
 	"time"
 
@@ -184,5 +187,35 @@ func TestAProgramCreatesDNSRecordsAtTheTargetOfAnAlias(t *testing.T) {
 	r.until("the certificate is issued", r.serving)
 	if text, _ := os.ReadFile(log); strings.TrimSpace(string(text)) != "add a.auth.example.\nremove a.auth.example." {
 		t.Errorf("the program ran with %q", text)
+	}
+}
+
+func TestNoChildOfTheDNSProgramOutlivesIt(t *testing.T) {
+	t.Parallel()
+	for _, lbdStops := range []bool{true, false} {
+		fifo := filepath.Join(t.TempDir(), "fifo")
+		if err := syscall.Mkfifo(fifo, 0o600); err != nil {
+			t.Fatal(err)
+		}
+		script := `exec >"$0" 2>&1; sleep 60 & echo`
+		if lbdStops {
+			script += "; wait"
+		}
+		ctx, stop := context.WithCancel(t.Context())
+		defer stop()
+		go runProgram(ctx, "sh", "-c", script, fifo)
+		output, err := os.Open(fifo)
+		if err != nil {
+			t.Fatal(err)
+		}
+		defer output.Close()
+		output.SetReadDeadline(time.Now().Add(30 * time.Second))
+		output.Read(make([]byte, 1)) // the child has started
+		if lbdStops {
+			stop()
+		}
+		if _, err := io.ReadAll(output); err != nil {
+			t.Errorf("%s: the child still has its output open: %v", script, err)
+		}
 	}
 }
