@@ -31,7 +31,7 @@ import (
 // Times of the requests for keys.
 const (
 	keysRefresh  = 5 * time.Minute // age at which keys are fetched again, because the issuer may have revoked one
-	keysInterval = time.Minute     // between two fetches, whatever the tokens of clients demand
+	keysInterval = 3 * time.Second // between two fetches, whatever the tokens of clients demand
 	keysRetry    = time.Second     // after a fetch that reached no server
 	keysTimeout  = 5 * time.Second // of a fetch
 )

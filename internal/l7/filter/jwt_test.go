@@ -141,7 +141,8 @@ func (k *keyServer) start(t *testing.T, more string) *proxytest.Proxy {
 		if err != nil {
 			return l7.Filter{}, err
 		}
-		v.keys.now = func() time.Time { return time.Now().Add(time.Duration(k.skipped.Load())) }
+		start := time.Now()
+		v.keys.now = func() time.Time { return start.Add(time.Duration(k.skipped.Load())) }
 		return v.filter(), nil
 	})
 	return proxytest.Start(t, filters, fmt.Sprintf(`
@@ -263,7 +264,7 @@ func TestJWTRejectsInvalidTokens(t *testing.T) {
 	}
 }
 
-func TestJWTFetchesUnknownKeysOncePerMinute(t *testing.T) {
+func TestJWTFetchesUnknownKeysWithinSecondsButNotForEachToken(t *testing.T) {
 	before, after := ecdsaSigner("1", jwt.SigningMethodES256, elliptic.P256()), ecdsaSigner("2", jwt.SigningMethodES256, elliptic.P256())
 	k := &keyServer{}
 	k.keys.Store(publish(before))
@@ -283,8 +284,8 @@ func TestJWTFetchesUnknownKeysOncePerMinute(t *testing.T) {
 		expect("a flood", flood, invalid, 1)
 	}
 	expect("the first key", before, alice, 1)
-	expect("the next key within a minute", after, invalid, 1)
-	k.skip(keysInterval)
+	expect("the next key at once", after, invalid, 1)
+	k.skip(3 * time.Second)
 	expect("the next key", after, alice, 2)
 	expect("the replaced key", before, invalid, 2)
 	if got := ask(t, p, "/", old); got != invalid {
@@ -308,7 +309,7 @@ func TestJWTKeepsTheKeysWhileTheirServerFails(t *testing.T) {
 		k.status.Store(c.status)
 		k.keys.Store([]byte(c.keys))
 		k.skip(keysRefresh)
-		if got := ask(t, p, "/", next.sign(jwt.MapClaims{"exp": time.Now().Add(24 * time.Hour).Unix()})); got != "503 60" {
+		if got := ask(t, p, "/", next.sign(jwt.MapClaims{"exp": time.Now().Add(24 * time.Hour).Unix()})); got != "503 3" {
 			t.Errorf("case %d: a token of an unknown key got %s", i, got)
 		}
 		if got := ask(t, p, "/", key.sign(jwt.MapClaims{"exp": time.Now().Add(24 * time.Hour).Unix()})); got != "[alice] []" {
@@ -366,7 +367,7 @@ func TestJWTRequestsWaitForTheFirstKeys(t *testing.T) {
 func TestJWTFetchesNoKeysWithoutTheTLSOfTheirURL(t *testing.T) {
 	server := origin(t, func(http.ResponseWriter, *http.Request) { t.Error("the keys were requested without TLS") })
 	p := proxytest.Start(t, All, through(`jwt: { issuer: "https://id.example", audience: api, keys: "https://id.example/jwks.json", pool: app }`, server))
-	if got := ask(t, p, "/", ecdsaSigner("1", jwt.SigningMethodES256, elliptic.P256()).sign(nil)); got != "503 60" {
+	if got := ask(t, p, "/", ecdsaSigner("1", jwt.SigningMethodES256, elliptic.P256()).sign(nil)); got != "503 3" {
 		t.Errorf("got %s", got)
 	}
 }
