@@ -56,6 +56,7 @@ var testFilters = map[string]func(Node) error{
 	"ban":     func(n Node) error { n.Declare(Connects | OnlyConnects); return nil },
 	"shared":  func(n Node) error { n.Declare(CountsInCluster); return nil },
 	"counts":  func(n Node) error { n.Shares("site", "per_second: "+n.String()); return nil },
+	"stamp":   func(n Node) error { n.Declare(PerRequest); return nil },
 	"sulky":   func(Node) error { return errors.New("not today") },
 	"rehost": func(n Node) error {
 		text, _ := scalarText(n.node)

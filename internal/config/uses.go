@@ -104,6 +104,7 @@ const (
 	MayGuard                         // it may treat clients differently, and has not declared that a cache can respond in its place
 	Picks                            // it selects backends, so its route needs no pool
 	Certifies                        // it supplies certificates, so its listener needs no files
+	PerRequest                       // it gives each response a value that a cache must not repeat
 )
 
 // Has reports whether r includes one of the roles in other.

@@ -133,6 +133,9 @@ func (v *validator) filterOrder(filters []FilterSpec) {
 		case f.role.Has(MayGuard):
 			v.errorNode(f.place, CodeFilterOrder, "move it before "+filters[cache].Name+", or set Cacheable in its l7.Filter if it treats all clients alike",
 				"clients would get stored responses without passing %s", f.Name)
+		case f.role.Has(PerRequest):
+			v.errorNode(f.place, CodeFilterOrder, "move "+f.Name+" before "+filters[cache].Name,
+				"all clients would get the value that %s has set for the first one", f.Name)
 		case f.role.Has(Caches):
 			v.errorNode(f.place, CodeFilterOrder, "remove one", "this route has a second %s", f.Name)
 		case f.IsConditional():

@@ -109,6 +109,16 @@ pools: { app: { backends: ["127.0.0.1:2"] } }
 	}
 }
 
+func TestRequestIDMustBeBeforeTheCache(t *testing.T) {
+	document := `routes: [ { filters: [ cache, request_id ], pool: app } ]
+pools: { app: { backends: ["127.0.0.1:2"] } }
+`
+	_, err := config.Parse([]byte(document), config.Options{Filters: stock.Check(All)})
+	if err == nil || !strings.Contains(err.Error(), "move request_id before cache") {
+		t.Errorf("got %v", err)
+	}
+}
+
 // The first request has no Origin, as that of a crawler.
 func TestAStoredResponseAllowsAnyOriginIfCORSDoes(t *testing.T) {
 	backend := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {

@@ -34,6 +34,9 @@ type Extras struct {
 	// replaced its Authorization field. So the field reaches the filter even if Identity names it.
 	ChecksAuthorization bool
 
+	// PerRequest declares that the filter gives each response a value of its own, so it must precede a cache.
+	PerRequest bool
+
 	// Cache makes the filter the HTTP cache of its route. Such a filter has no phase but Upstream, which must not block and
 	// runs before the key is built.
 	Cache *CacheSettings
@@ -103,6 +106,7 @@ func (f *Filter) Role() (all config.Role) {
 	add(config.AddsNoRights, f.AddsNoRights)
 	add(config.Connects, connects)
 	add(config.OnlyConnects, connects && !f.seesRequests())
+	add(config.PerRequest, f.PerRequest)
 	add(config.Picks, f.Pick != nil)
 	add(config.Certifies, f.Certificate != nil)
 	return all
