@@ -2,6 +2,7 @@ package config
 
 import (
 	"bytes"
+	"cmp"
 	"encoding/json"
 	"fmt"
 	"regexp"
@@ -40,8 +41,8 @@ func Expand(file string, text []byte, lookup func(name string) (string, bool)) (
 
 // newExpander reads a text with variables; nil: it is empty or not YAML.
 func newExpander(file string, text []byte, lookup func(string) (string, bool), open func(string, []byte) (*document, *Error)) *expander {
-	// Braces would be mappings inside of [] and {}. The marks have the same width.
-	marked := bracedName.ReplaceAllString(string(text), "$$"+openMark+"$1"+closeMark)
+	// Inside of [] and {}, the braces of a variable and the punctuation of its default would be YAML. The marks have the same width.
+	marked := bracedName.ReplaceAllStringFunc(string(text), mark.Replace)
 	doc, problem := open(file, []byte(marked))
 	if problem != nil || doc.root == nil {
 		return nil
@@ -52,12 +53,13 @@ func newExpander(file string, text []byte, lookup func(string) (string, bool), o
 	return &expander{doc: doc, lines: strings.Split(marked, "\n"), lookup: lookup}
 }
 
-// The marks replace the braces of variables. They are private characters of Unicode.
-const openMark, closeMark = "\ue000", "\ue001"
+// The marks replace the punctuation in variables. They are private characters of Unicode.
+const openMark = "\ue000"
 
 var (
-	unmark     = strings.NewReplacer(openMark, "{", closeMark, "}")
-	bracedName = regexp.MustCompile(`\$\{([^{}\n]*)\}`)
+	mark       = strings.NewReplacer("{", openMark, "}", "\ue001", ":", "\ue002", ",", "\ue003", "[", "\ue004", "]", "\ue005", "#", "\ue006")
+	unmark     = strings.NewReplacer(openMark, "{", "\ue001", "}", "\ue002", ":", "\ue003", ",", "\ue004", "[", "\ue005", "]", "\ue006", "#")
+	bracedName = regexp.MustCompile(`\$\{\w*(?::-[^{}\n]*|[^{}\n,\]]*)\}`)
 )
 
 type expander struct {
@@ -130,7 +132,7 @@ func (e *expander) replace(n *ast.StringNode) {
 var (
 	quotedText   = regexp.MustCompile(`^(?:"(?:[^"\\]|\\.)*"|'(?:[^']|'')*')`)
 	variableText = regexp.MustCompile(`\$\$\{|\$\{[^}]*\}?`)
-	variableName = regexp.MustCompile(`^\$\{([A-Za-z_][A-Za-z0-9_]*)\}$`)
+	variableName = regexp.MustCompile(`^\$\{([A-Za-z_][A-Za-z0-9_]*)(:-[^{]*)?\}$`)
 	groupNumber  = regexp.MustCompile(`^\$\{\d+\}$`)
 	// plainText has the form of names, numbers, durations and paths, which need no quotes.
 	plainText = regexp.MustCompile(`^[A-Za-z0-9/][A-Za-z0-9_./%-]*$`)
@@ -141,14 +143,14 @@ func (e *expander) value(n ast.Node, marked string) string {
 	return variableText.ReplaceAllStringFunc(unmark.Replace(marked), func(text string) string { return e.variable(n, text) })
 }
 
-// variable returns the value of "${NAME}", and "${" for "$${".
+// variable returns the value of "${NAME}" or "${NAME:-default}", and "${" for "$${".
 func (e *expander) variable(n ast.Node, text string) string {
 	if text == "$${" {
 		return "${"
 	}
 	name := variableName.FindStringSubmatch(text)
 	if name == nil {
-		hint := "write $${ for the text ${"
+		hint := "write ${NAME:-TEXT} for a variable with a default, or $${ for the text ${"
 		if groupNumber.MatchString(text) {
 			hint = "write $" + text + " for a group of the regex"
 		}
@@ -156,8 +158,11 @@ func (e *expander) variable(n ast.Node, text string) string {
 		return text
 	}
 	value, ok := e.lookup(name[1])
+	if preset, has := strings.CutPrefix(name[2], ":-"); has {
+		return cmp.Or(value, preset) // as in a shell, an empty value also selects the default
+	}
 	if !ok {
-		hint := "set it in the environment of lbd, or write $" + text + " for this text"
+		hint := "set it in the environment of lbd, give it a default as in ${" + name[1] + ":-TEXT}, or write $" + text + " for this text"
 		if name[1] == strings.ToLower(name[1]) { // as in other proxies
 			hint = hintForValue("variable", text, hint)
 		}

@@ -15,6 +15,8 @@ func TestVariablesReplaceTextInValues(t *testing.T) {
 		{"a: {b: ${ODD}, c: '${ODD}', d: ${EMPTY}}", `a: {b: "a: \"b\" # {c}\nd", c: "a: \"b\" # {c}\nd", d: ""}`},
 		{`a: "$${PORT} \" ${PORT}"`, `a: "${PORT} \" 8080"`},
 		{"a: |\n  ${PORT}\nb: ${PORT}", "a: |\n  ${PORT}\nb: 8080"},
+		{`a: [${GONE:-app:80}, "${GONE:-app}:${PORT:-1}", ${EMPTY:-2}, ${GONE:-}]`, `a: ["app:80", "app:8080", 2, ""]`},
+		{"a: {b: ${GONE:-[::1]:80}, c: ${GONE:-x, y: #z}} # ${GONE:-[]}", `a: {b: "[::1]:80", c: "x, y: #z"} # ${GONE:-[]}`},
 		{"${PORT}: 1", "8080: 1"},
 	} {
 		if got, err := Expand("f.yaml", []byte(c.text), lookup); err != nil || string(got) != c.want {
@@ -24,9 +26,11 @@ func TestVariablesReplaceTextInValues(t *testing.T) {
 	for _, c := range []struct{ text, want string }{
 		{"a: 1\nb: [x, \"${GONE}\"]", `f.yaml:2:8: LB1023 variable GONE is not set
    2 | b: [x, "${GONE}"]
-     |        ^^^^^^^^^ set it in the environment of lbd, or write $${GONE} for this text`},
+     |        ^^^^^^^^^ set it in the environment of lbd, give it a default as in ${GONE:-TEXT}, or write $${GONE} for this text`},
 		{"a: ${host}", "write {host}; without this setting, the host stays as it is"},
 		{"a: ${1}", "f.yaml:1:4: LB1023 ${1} is not a variable such as ${NAME}\n   1 | a: ${1}\n     |    ^^^^ write $${1} for a group of the regex"},
+		{"a: ${GONE-x}", "write ${NAME:-TEXT}"},
+		{"a: ${GONE:-${PORT}}", "is not a variable"},
 		{"a: ${GONE", "${GONE is not a variable"},
 		{"a: \"x\n  ${PORT}\"", "a value with a variable has several lines"},
 		{"a: x\n  ${PORT}", "a value with a variable has several lines"},
