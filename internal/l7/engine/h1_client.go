@@ -436,6 +436,10 @@ func (c *ClientH1) finishResponse(surplus bool, deliver func(*Exchange)) {
 		c.Close()
 	case c.use == useBound:
 		c.awaitOwner()
+	case res.parser.Framing == h1.Chunked && strings.HasPrefix(res.response.Header.Get("content-type"), eventStream):
+		// Model servers such as llama.cpp close after a stream although they have announced keep-alive. Their next
+		// request is a POST, which could not be repeated.
+		c.Close()
 	default:
 		c.Transport.Resume()
 		c.returnToPool()
