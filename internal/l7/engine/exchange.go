@@ -515,6 +515,9 @@ func (x *Exchange) UpstreamTrailers(h l7.Header) {
 // its reference to the exchange.
 func (x *Exchange) UpstreamFailed(e *l7.Error) {
 	x.Upstream = nil
+	if at := x.history.upgradesAt; at != nil && at == x.Backend.Endpoint {
+		e = x.upgradeError(e)
+	}
 	x.failAttempt(e)
 }
 

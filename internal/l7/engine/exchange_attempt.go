@@ -263,6 +263,10 @@ func (x *Exchange) connected() {
 	if x.suspension.deferEvent(deferredEvent{kind: eventConnected}) {
 		return
 	}
+	if x.needsHTTP1() {
+		x.switchToHTTP1()
+		return
+	}
 	x.BuildUpstreamRequest()
 	if x.trace != nil {
 		x.propagateTrace()

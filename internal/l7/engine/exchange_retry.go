@@ -53,6 +53,9 @@ type attemptHistory struct {
 	// hash or a session does, retriedSameBackend leaves it its retry at another backend.
 	closedIdle         *Backend
 	retriedSameBackend bool
+
+	lacksHTTP1 bool      // an HTTP/2 backend has rejected the HTTP/1.1 of an upgrade
+	upgradesAt *Endpoint // the HTTP/2 backend that gets this upgrade over HTTP/1.1; see h2_client_upgrade.go
 }
 
 // counted returns how many of the first n attempts count in retry.attempts.

@@ -90,6 +90,9 @@ func (t *Thread) DialH1(x *Exchange, b *Backend) (*ClientH1, error) {
 	limits := &b.Pool.Config.Connections
 	c := &ClientH1{Thread: t, Endpoint: b.Endpoint, Limits: limits, x: x, OpenedAt: t.Loop.Now(), scope: b.Endpoint.scopeOf(x.Session.Request)}
 	c.MaxAge, c.scope.serverName = withJitter(limits.MaxAge), strings.Clone(c.scope.serverName)
+	if b.Multiplexes() {
+		c.use = useOnce // it serves an upgrade; all other requests use HTTP/2
+	}
 	if err := c.dial(); err != nil {
 		return nil, err
 	}
@@ -586,7 +589,11 @@ func (c *ClientH1) Watched() {
 
 // startTLS begins the TLS handshake with the backend.
 func (c *ClientH1) startTLS() {
-	c.Transport = c.Endpoint.secure.start(c.Thread, &c.Conn, c, c.scope.serverName, func(err error) {
+	secure := c.Endpoint.secure
+	if c.Endpoint.Key.Protocol != config.HTTP1 {
+		secure = secure.forHTTP1()
+	}
+	c.Transport = secure.start(c.Thread, &c.Conn, c, c.scope.serverName, func(err error) {
 		x := c.x
 		if err != nil {
 			c.detach()

@@ -140,7 +140,7 @@ func (t *Thread) connect(x *Exchange, b *Backend, newConnection bool) (Upstream,
 		return t.simulatedConnect(x, b, newConnection)
 	}
 	e := b.Endpoint
-	if e.Key.Protocol != config.HTTP1 {
+	if e.Key.Protocol != config.HTTP1 && x.history.upgradesAt != e {
 		return t.connectH2(x, b)
 	}
 	if c := x.takeBound(b); c != nil {

@@ -1,6 +1,11 @@
 package proxy
 
 import (
+	"crypto/tls"
+	"fmt"
+	"io"
+	"net/http"
+	"net/http/httptest"
 	"strings"
 	"testing"
 
@@ -168,4 +173,50 @@ func TestWebSocketsReachAnHTTP2Backend(t *testing.T) {
 		r.fr.WriteData(1, true, []byte("bye"))
 		r.want(`DATA 1 "BYE" end`)
 	})
+}
+
+func upgradeTo(protocol string) string {
+	return "GET /chat HTTP/1.1\r\nHost: a.example\r\nConnection: Upgrade\r\nUpgrade: " + protocol + "\r\n\r\n"
+}
+
+// nginx 1.22 and kube-apiserver 1.34 offer HTTP/2 without extended CONNECT, and accept upgrades only over HTTP/1.1.
+func TestAnUpgradeUsesHTTP1IfTheBackendLacksExtendedConnect(t *testing.T) {
+	t.Parallel()
+	backend := httptest.NewUnstartedServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		conn, _, err := http.NewResponseController(w).Hijack()
+		if err != nil {
+			fmt.Fprint(w, r.Proto)
+			return
+		}
+		defer conn.Close()
+		fmt.Fprintf(conn, "HTTP/1.1 101 Switching Protocols\r\nConnection: Upgrade\r\nUpgrade: %s\r\nSec-WebSocket-Accept: %s\r\n\r\n",
+			r.Header.Get("Upgrade"), httpmsg.WebSocketAccept(r.Header.Get("Sec-WebSocket-Key")))
+		io.Copy(conn, conn)
+	}))
+	backend.EnableHTTP2, backend.TLS = true, &tls.Config{NextProtos: []string{"h2", "http/1.1"}}
+	backend.StartTLS()
+	t.Cleanup(backend.Close)
+	l := startLab(t, labOptions{}, poolTLS("insecure: true", "http2", backend.Listener.Addr().String()))
+	for _, protocol := range []string{"websocket", "SPDY/3.1"} {
+		p := l.dial()
+		if head := p.send(upgradeTo(protocol)).head(); !strings.HasPrefix(head, "HTTP/1.1 101 ") || p.send("one").body(3) != "one" {
+			t.Fatalf("%s: got\n%s", protocol, head)
+		}
+		l.dial().get("/").want(t, "200", "HTTP/2.0")
+	}
+	l.dial().send(upgradeTo("TLS/1.2")).response().want(t, "200", "HTTP/2.0")
+	r := l.raw()
+	r.head(1, false, webSocketHead("/chat")...)
+	r.want("HEADERS 1 :status=200")
+	r.fr.WriteData(1, false, []byte("one"))
+	r.want(`DATA 1 "one"`)
+}
+
+func TestABackendWithOnlyHTTP2GetsTheRequestWithoutItsUpgrade(t *testing.T) {
+	t.Parallel()
+	o := startH2Origin(t, 100, func(w http.ResponseWriter, r *http.Request) { fmt.Fprint(w, r.Proto) })
+	l := startLab(t, labOptions{}, poolH2("http2", o.addr))
+	for range 20 {
+		l.dial().send(upgradeTo("websocket")).response().want(t, "200", "HTTP/2.0")
+	}
 }
