@@ -388,7 +388,7 @@ type WorkerSettings struct {
 	// Number of worker processes, from 1 to 64. Each has its own copy of the program's variables.
 	// Default: daemon.Program.Processes.
 	Processes int `key:"processes"`
-	// Threads of each worker process. `auto` divides the CPUs among the processes.
+	// Threads of each worker process. `auto` divides the CPUs, or a CPU quota, among the processes.
 	// From 0 to 256. 0 means `auto`.
 	Threads int `key:"threads"`
 	// User that worker processes run as. Without root, the setting has no effect. Default: lbd

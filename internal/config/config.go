@@ -109,7 +109,7 @@ type NodeSettings struct {
 type WorkerSettings struct {
 	// Number of worker processes. With two or more, a crash of one leaves the others serving.
 	Processes int `yaml:"processes" default:"2" range:"1..64"`
-	// Threads of each worker process. `auto` divides the CPUs among the processes.
+	// Threads of each worker process. `auto` divides the CPUs, or a CPU quota, among the processes.
 	Threads int `yaml:"threads" words:"auto=0" range:"0..256"`
 	// User that worker processes run as. Without root, the setting has no effect. Default: lbd
 	// if that user exists, else UID 65534.

@@ -18,7 +18,6 @@ import (
 	"log/slog"
 	"net/netip"
 	"os"
-	"runtime"
 	"slices"
 	"sync"
 	"sync/atomic"
@@ -30,6 +29,7 @@ import (
 	"github.com/cirque-lb/lb/daemon/internal/listen"
 	"github.com/cirque-lb/lb/internal/api"
 	"github.com/cirque-lb/lb/internal/config"
+	"github.com/cirque-lb/lb/internal/cpuquota"
 	"github.com/cirque-lb/lb/internal/l7/fairshare"
 	"github.com/cirque-lb/lb/internal/state"
 	"github.com/cirque-lb/lb/internal/stats"
@@ -403,7 +403,7 @@ func threads(configured, processes int) int {
 	if configured > 0 {
 		return configured
 	}
-	return max(1, runtime.NumCPU()/processes)
+	return max(1, cpuquota.CPUs()/processes)
 }
 
 // Slots returns the number of listening sockets per address under these settings.

@@ -1,0 +1,49 @@
+// Package cpuquota tells how many CPUs this process can keep busy. A container with a quota of two CPUs still sees all 64
+// of its host. With a thread for each, it would use up the quota in a few milliseconds, and then stall until the next period.
+//
+// The Go runtime reads the quota too, but does not report one below two CPUs, and workers replace its GOMAXPROCS.
+package cpuquota
+
+import (
+	"fmt"
+	"io/fs"
+	"os"
+	"path"
+	"runtime"
+	"slices"
+	"strings"
+	"sync"
+)
+
+// CPUs returns runtime.NumCPU, or the quota of the control group if that is less. It rounds a quota up, and reads it only once.
+var CPUs = sync.OnceValue(func() int { return limit(os.DirFS("/"), runtime.NumCPU()) })
+
+// limit lowers cpus to the smallest quota among the control group of this process and its parents.
+func limit(root fs.FS, cpus int) int {
+	read := func(elements ...string) string {
+		text, _ := fs.ReadFile(root, path.Join(elements...)) // a missing file sets no limit
+		return string(text)
+	}
+	const v1, v2 = "sys/fs/cgroup/cpu", "sys/fs/cgroup"
+	for line := range strings.Lines(read("proc/self/cgroup")) {
+		_, rest, _ := strings.Cut(strings.TrimSpace(line), ":")
+		controllers, group, _ := strings.Cut(rest, ":")
+		if controllers != "" && !slices.Contains(strings.Split(controllers, ","), "cpu") {
+			continue
+		}
+		for dir := path.Join("/", group); ; dir = path.Dir(dir) {
+			text := read(v2, dir, "cpu.max")
+			if controllers != "" {
+				text = read(v1, dir, "cpu.cfs_quota_us") + read(v1, dir, "cpu.cfs_period_us")
+			}
+			var quota, period int
+			if _, err := fmt.Sscan(text, &quota, &period); err == nil && quota > 0 && period > 0 {
+				cpus = min(cpus, (quota+period-1)/period)
+			}
+			if dir == "/" {
+				break
+			}
+		}
+	}
+	return cpus
+}
