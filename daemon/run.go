@@ -134,6 +134,9 @@ func run(file string) error {
 // start opens all parts and serves. If it fails before the node serves, the caller restores
 // the previous binary.
 func start(file string, previous *handover, signals chan os.Signal) error {
+	if _, err := stopTimeout(); err != nil {
+		return err
+	}
 	binary, err := ownBinary()
 	if err != nil {
 		return err

@@ -1,8 +1,10 @@
 package daemon
 
 import (
+	"cmp"
 	"context"
 	"errors"
+	"fmt"
 	"net"
 	"os"
 	"time"
@@ -29,11 +31,34 @@ func (d *daemon) requestExit() {
 	}
 }
 
+// stopTimeoutVariable bounds a stop, whatever drain.timeout is. The container image sets it, because container engines kill a
+// process 10 s after their signal.
+const stopTimeoutVariable = "LBD_STOP_TIMEOUT"
+
+// stopTimeout returns the value of stopTimeoutVariable, or 0 if there is no bound.
+func stopTimeout() (time.Duration, error) {
+	text := cmp.Or(os.Getenv(stopTimeoutVariable), "0")
+	timeout, err := time.ParseDuration(text)
+	if err != nil || timeout < 0 {
+		return 0, fmt.Errorf("%s is %q; write a duration such as 25s, or 0 to leave the limit to drain.timeout", stopTimeoutVariable, text)
+	}
+	return timeout, nil
+}
+
+// withLimit is context.WithTimeout, except that 0 sets no deadline.
+func withLimit(ctx context.Context, limit time.Duration) (context.Context, context.CancelFunc) {
+	if limit == 0 {
+		return context.WithCancel(ctx)
+	}
+	return context.WithTimeout(ctx, limit)
+}
+
 // drainAndStop drains and ends the workers. A second signal ends the drain. stopNode is
 // called before the sockets close, so that the node steers no packets to them.
 func (d *daemon) drainAndStop(stopNode func()) error {
 	_ = notify("STOPPING=1")
-	ctx, cancel := context.WithCancel(context.Background())
+	limit, _ := stopTimeout() // start has checked it
+	ctx, cancel := withLimit(context.Background(), limit)
 	defer cancel()
 	d.work.Go(func() {
 		for {
@@ -48,7 +73,7 @@ func (d *daemon) drainAndStop(stopNode func()) error {
 		}
 	})
 	d.speaker.Withdraw(ctx)
-	d.drainConnections(ctx)
+	d.drainConnections(ctx, limit/2) // the other half is for leaving the cluster, and for the workers
 	stopNode()
 	var errs []error
 	if d.datapath != nil {
@@ -62,8 +87,8 @@ const leaveTimeout = 2 * time.Second
 
 // drainConnections moves new connections to other nodes before the listeners close, and
 // waits until the open ones end. A standalone node only marks the workers as draining,
-// because no other node can accept its connections.
-func (d *daemon) drainConnections(ctx context.Context) {
+// because no other node can accept its connections. A limit other than 0 bounds the wait.
+func (d *daemon) drainConnections(ctx context.Context, limit time.Duration) {
 	select {
 	case <-d.node.Serving():
 	default:
@@ -76,7 +101,9 @@ func (d *daemon) drainConnections(ctx context.Context) {
 		_ = d.node.Leave(bounded)
 		return
 	}
-	if err := d.node.Leave(ctx); err != nil {
+	draining, stop := withLimit(ctx, limit)
+	defer stop()
+	if err := d.node.Leave(draining); err != nil {
 		d.log.Warn("leave", "err", err)
 	}
 	d.giveUpVote(ctx)

@@ -33,7 +33,7 @@ func (sv *Supervisor) Shutdown(ctx context.Context) error {
 
 	timeout := sv.drainTimeout()
 	if end, ok := ctx.Deadline(); ok {
-		timeout = max(0, min(timeout, time.Until(end)))
+		timeout = max(0, min(timeout, time.Until(end)*7/8)) // the workers need the rest to write their logs and exit
 	}
 	// Workers accept the connections in their queues and close their duplicates. Then the
 	// supervisor has the last ones, and closing them rejects new connections.
