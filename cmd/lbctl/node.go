@@ -15,7 +15,23 @@ import (
 )
 
 func (c *ctl) node() *cobra.Command {
-	return noun("node", "List, drain and stop nodes", c.nodeList(), c.drain(c.nodeDrains()), c.undrain(c.nodeDrains()), c.nodeLeave())
+	return noun("node", "List, drain and stop nodes", c.nodeList(), c.drain(c.nodeDrains()), c.undrain(c.nodeDrains()), c.nodeLeave(), c.nodeReady())
+}
+
+func (c *ctl) nodeReady() *cobra.Command {
+	return &cobra.Command{
+		Use:   "ready",
+		Short: "Exit with 0 if this node is ready for traffic",
+		Long: `Exit with 0 if this node is ready for traffic, as /readyz reports it. This is the health
+check of the container image. Unlike lbctl status, it does not fail because a backend
+is down, which a restart of lbd would not repair.`,
+		Args: cobra.NoArgs,
+		RunE: func(cmd *cobra.Command, _ []string) error {
+			ctx, cancel := withTimeout(cmd)
+			defer cancel()
+			return c.client().Ready(ctx)
+		},
+	}
 }
 
 func (c *ctl) nodeList() *cobra.Command {

@@ -407,6 +407,24 @@ func (c *Client) callWith(ctx context.Context, method, path, match string, head 
 	return nil
 }
 
+// Ready returns nil if the node is ready for traffic, and otherwise the reason.
+func (c *Client) Ready(ctx context.Context) error {
+	r, err := http.NewRequestWithContext(ctx, http.MethodGet, "http://lbd/readyz", nil)
+	if err != nil {
+		return err
+	}
+	res, err := c.http.Do(r)
+	if err != nil {
+		return &Unreachable{Path: c.path, Err: inner(err)}
+	}
+	defer res.Body.Close()
+	if res.StatusCode == http.StatusOK {
+		return nil
+	}
+	reason, _ := io.ReadAll(io.LimitReader(res.Body, 1<<10))
+	return fmt.Errorf("not ready: %s", bytes.TrimSpace(reason))
+}
+
 // send returns a response with status 200; the caller closes its body. Other responses are
 // errors.
 func (c *Client) send(ctx context.Context, method, path string, head http.Header, body []byte) (*http.Response, error) {
