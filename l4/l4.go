@@ -22,6 +22,7 @@ import (
 	"encoding/hex"
 	"errors"
 	"fmt"
+	"io/fs"
 	"log/slog"
 	"net/netip"
 	"os"
@@ -30,6 +31,7 @@ import (
 	"sync"
 	"sync/atomic"
 
+	"github.com/cilium/ebpf"
 	"github.com/cilium/ebpf/ringbuf"
 	"github.com/cilium/ebpf/rlimit"
 	"github.com/vishvananda/netlink"
@@ -215,11 +217,11 @@ func (d *Datapath) load() (why string) {
 	_ = rlimit.RemoveMemlock() // needed before Linux 5.11; if it fails, loading reports that
 	p := pinsIn(d.options.Pins)
 	if err := p.open(); err != nil {
-		return err.Error()
+		return explainLoadError(err)
 	}
 	k, adopted, err := p.load(d.options)
 	if err != nil {
-		return err.Error()
+		return explainLoadError(err)
 	}
 	if d.migration, err = p.migrationTo(k); err == nil {
 		err = d.migration.begin(k)
@@ -244,6 +246,27 @@ func (d *Datapath) load() (why string) {
 	d.kernel, d.report.Adopted = k, adopted
 	d.attach = newAttacher(p, d.network)
 	return ""
+}
+
+// explainLoadError names missing privileges as such. The error itself names only the first step that they prevented, and
+// the BPF library blames the limit of locked memory.
+func explainLoadError(err error) string {
+	switch {
+	case !errors.Is(err, fs.ErrPermission) || mayLoadBPF():
+		return err.Error()
+	case os.Geteuid() == 0:
+		return "it needs CAP_BPF, CAP_PERFMON and CAP_NET_ADMIN on the host, which a container gets with --privileged"
+	}
+	return "it needs root"
+}
+
+// mayLoadBPF reports whether the kernel lets this process create a map of a type that requires CAP_BPF.
+func mayLoadBPF() bool {
+	m, err := ebpf.NewMap(&ebpf.MapSpec{Type: ebpf.LRUHash, KeySize: 4, ValueSize: 4, MaxEntries: 1})
+	if err == nil {
+		m.Close()
+	}
+	return !errors.Is(err, fs.ErrPermission)
 }
 
 // migrate replaces the programs of another layout, once our maps hold everything that

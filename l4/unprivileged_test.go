@@ -1,0 +1,23 @@
+package l4
+
+import (
+	"os"
+	"testing"
+
+	"github.com/cirque-lb/lb/internal/privilege"
+)
+
+func TestWithoutPrivilegesTheReasonIsThatTheFastPathNeedsRoot(t *testing.T) {
+	var user *privilege.User
+	if os.Geteuid() == 0 {
+		user = &privilege.User{UID: 65001, GID: 65001}
+	}
+	var why string
+	err := privilege.As(user, func() error {
+		why = (&Datapath{options: Options{Pins: "/lbd-test/pins"}}).load()
+		return nil
+	})
+	if err != nil || why != "it needs root" {
+		t.Errorf("got %q, %v", why, err)
+	}
+}
