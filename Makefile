@@ -18,8 +18,9 @@ NEEDS_LINUX  = $(if $(filter-out Linux,$(SYSTEM)),$(error lbd needs Linux, and t
 
 run: ## the quickstart: lbd with three demo backends; no root
 	$(NEEDS_LINUX)
-	$(GO) build -ldflags "-X main.version=$(VERSION)" -o bin/ ./cmd/lbd ./cmd/lbctl
-	$(GO) build -o bin/ ./examples/demo
+	@echo "Building; the first time takes a few minutes."
+	@$(GO) build -ldflags "-X main.version=$(VERSION)" -o bin/ ./cmd/lbd ./cmd/lbctl
+	@$(GO) build -o bin/ ./examples/demo
 	@bin/demo
 
 # Most tests wait for timers and other processes, so several run per CPU, and the slowest packages begin first.

@@ -4,7 +4,6 @@ package main
 
 import (
 	"context"
-	"encoding/json"
 	"errors"
 	"flag"
 	"fmt"
@@ -98,7 +97,7 @@ func backend(address string) error {
 func start(lbd, file, dataDir string) (*exec.Cmd, <-chan error, error) {
 	cmd := exec.Command(lbd, "run", "-c", file)
 	cmd.Env = append(os.Environ(), "LBD_DATA_DIR="+dataDir)
-	cmd.Stdout, cmd.Stderr = &requestLines{out: os.Stdout}, os.Stderr
+	cmd.Stdout, cmd.Stderr = &lineWriter{out: os.Stdout, format: shortLine}, &lineWriter{out: os.Stderr, format: withoutInfo}
 	cmd.WaitDelay = 5 * time.Second // for the last lines
 	cmd.SysProcAttr = &syscall.SysProcAttr{Setpgid: true, Pdeathsig: syscall.SIGTERM}
 	started, ended := make(chan error), make(chan error, 1)
@@ -164,45 +163,13 @@ func greet(c *config.Config, lbd string) {
 	if len(c.Listeners) > 0 {
 		url = fmt.Sprintf("http://127.0.0.1:%d/", c.Listeners[0].Bind.Port())
 	}
-	fmt.Printf(`
-lbd serves %s
-
+	fmt.Printf(`lbd serves %s
   curl -i %s
   %sctl status
   %sctl backend list
-
-%s
 Ctrl-C ends everything.
-
-`, url, url, lbctl(lbd), lbctl(lbd), fastpath(c))
+`, url, url, lbctl(lbd), lbctl(lbd))
 }
 
 // lbctl returns the path of lbctl, which is in the directory of lbd.
 func lbctl(lbd string) string { return lbd[:len(lbd)-1] }
-
-// fastpath describes the steering of packets in one line.
-func fastpath(c *config.Config) string {
-	const unknown = "Fast path: unknown; lbctl status says more."
-	r, err := admin(c).Get("http://lbd/v1/status")
-	if err != nil {
-		return unknown
-	}
-	defer r.Body.Close()
-	var status struct {
-		Fastpath struct {
-			Mode   string `json:"mode"`
-			Reason string `json:"reason"`
-		} `json:"fastpath"`
-	}
-	if json.NewDecoder(r.Body).Decode(&status) != nil || status.Fastpath.Mode == "" {
-		return unknown
-	}
-	line := "Fast path: " + status.Fastpath.Mode
-	if status.Fastpath.Reason != "" {
-		line += " (" + status.Fastpath.Reason + ")"
-	}
-	if status.Fastpath.Mode == "off" {
-		line += ". The proxy works without it; the kernel distributes connections over the workers."
-	}
-	return line
-}

@@ -9,25 +9,35 @@ import (
 	"time"
 )
 
-// requestLines writes each record of an access log as one short line. Other lines
-// pass as they are.
-type requestLines struct {
-	out  io.Writer
-	rest []byte // of a line that is not whole yet
+// lineWriter passes each line through a function, and omits those for which that returns "".
+type lineWriter struct {
+	out    io.Writer
+	format func(line []byte) string
+	rest   []byte // of a line that is not whole yet
 }
 
-func (w *requestLines) Write(p []byte) (int, error) {
+func (w *lineWriter) Write(p []byte) (int, error) {
 	w.rest = append(w.rest, p...)
 	for {
 		line, rest, whole := bytes.Cut(w.rest, []byte("\n"))
 		if !whole {
 			return len(p), nil
 		}
-		if _, err := fmt.Fprintf(w.out, "%s\n", shortLine(line)); err != nil {
-			return 0, err
+		if text := w.format(line); text != "" {
+			if _, err := fmt.Fprintln(w.out, text); err != nil {
+				return 0, err
+			}
 		}
 		w.rest = rest
 	}
+}
+
+// withoutInfo keeps the warnings and errors in lbd's log. The routine lines of a start would bury the greeting.
+func withoutInfo(line []byte) string {
+	if bytes.Contains(line, []byte(" level=INFO ")) {
+		return ""
+	}
+	return string(line)
 }
 
 // shortLine is "12:00:00 GET /cart 200 127.0.0.1:9001 0.7ms", with the reason in

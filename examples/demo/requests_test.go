@@ -9,7 +9,7 @@ import (
 func TestTheDemoWritesAShortLineForEachRequest(t *testing.T) {
 	time.Local = time.UTC
 	var out strings.Builder
-	w := &requestLines{out: &out}
+	w := &lineWriter{out: &out, format: shortLine}
 	for _, piece := range []string{
 		`{"time":"2026-03-01T12:00:00.007Z","client":"192.0.2.1:5000","method":"GET","path":"/a?b=c","status":200,"backend":"127.0.0.1:9001","dur`,
 		`ation":0.001234}` + "\n" + `{"time":"2026-03-01T12:00:01Z","method":"GET","path":"/","status":503,"reason":"no_healthy_backend","duration":0}` + "\n",
