@@ -12,7 +12,7 @@ SYSTEM      := $(shell uname -s)
 NEEDS_LINUX  = $(if $(filter-out Linux,$(SYSTEM)),$(error lbd needs Linux, and this is $(SYSTEM); vagrant/ has virtual machines))
 
 .DEFAULT_GOAL := build
-.PHONY: run test build lab deb dist check race fuzz generate clean help e2e bench release
+.PHONY: run test build lab deb image dist check race fuzz generate clean help e2e bench release
 
 ## Use
 
@@ -47,12 +47,16 @@ deb: ## the Debian package for this architecture, in dist/
 	rm -f dist/lbd_*.deb
 	packaging/build deb
 
+image: ## the container image for this architecture, in dist/
+	rm -f dist/lbd-*.image.tar
+	packaging/build image
+
 bin/lab: # the backend of the virtual machines
 	GOOS=linux $(GO) build -o $@ ./test/lab
 
 dist: ## all packages, archives and images in dist/, with checksums; KEY=file signs them
 	rm -f dist/lbd[-_]* dist/SHA256SUMS*
-	packaging/build -arch amd64,arm64 $(if $(KEY),-key "$(KEY)") deb rpm tar oci sbom
+	packaging/build -arch amd64,arm64 $(if $(KEY),-key "$(KEY)") deb rpm tar image sbom
 
 ## Develop
 

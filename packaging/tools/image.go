@@ -3,138 +3,126 @@ package main
 import (
 	"archive/tar"
 	"bytes"
+	"crypto/sha256"
 	"encoding/json"
+	"encoding/pem"
 	"fmt"
 	"io"
-	"io/fs"
-	"os"
+	"maps"
 	"path"
 	"path/filepath"
+	"slices"
 	"strings"
+	"time"
 
 	v1 "github.com/google/go-containerregistry/pkg/v1"
-	"github.com/google/go-containerregistry/pkg/v1/empty"
-	"github.com/google/go-containerregistry/pkg/v1/layout"
-	"github.com/google/go-containerregistry/pkg/v1/mutate"
 	"github.com/google/go-containerregistry/pkg/v1/tarball"
-	"github.com/google/go-containerregistry/pkg/v1/types"
+	"golang.org/x/crypto/x509roots/fallback/bundle"
 )
 
-// recipe is the part of a Containerfile that an image without a base needs.
-type recipe struct {
-	programs []string // paths in the image
-	config   v1.Config
+// imageConfig tells a container engine how to run the image.
+var imageConfig = v1.Config{
+	Entrypoint: []string{"/usr/sbin/lbd"},
+	Cmd:        []string{"run", "-c", "/etc/lbd/lbd.yaml"},
+	Env: []string{
+		"PATH=/usr/sbin:/usr/bin",
+		"LBD_DATA_DIR=/var/lib/lbd/data", // lbd creates it, so it is private to whichever user the container has
+		"LBD_STOP_TIMEOUT=8s",            // container engines kill after 10 s
+	},
+	Healthcheck: &v1.HealthConfig{
+		Test:     []string{"CMD", "/usr/bin/lbctl", "node", "ready"},
+		Interval: 10 * time.Second, Timeout: 5 * time.Second, StartPeriod: 30 * time.Second, Retries: 3,
+	},
 }
 
-func readRecipe(file string) (r recipe, err error) {
-	text, err := os.ReadFile(file)
-	for line := range strings.Lines(string(text)) {
-		word, rest, _ := strings.Cut(strings.TrimSpace(line), " ")
-		switch word {
-		case "", "#":
-		case "FROM":
-			if rest != "scratch" {
-				return r, fmt.Errorf("%s: the base is %s, not scratch", file, rest)
-			}
-		case "COPY":
-			_, program, _ := strings.Cut(rest, " ")
-			r.programs = append(r.programs, program)
-		case "ENTRYPOINT":
-			err = json.Unmarshal([]byte(rest), &r.config.Entrypoint)
-		case "CMD":
-			err = json.Unmarshal([]byte(rest), &r.config.Cmd)
-		default:
-			return r, fmt.Errorf("%s: unsupported instruction %s", file, word)
-		}
-		if err != nil {
-			return r, fmt.Errorf("%s: %s: %w", file, word, err)
-		}
-	}
-	return r, err
-}
-
-// image writes an OCI archive, which podman, skopeo and containerd read. It also has the
-// manifest of `docker save`, because docker reads OCI archives only with the containerd store.
+// image writes an archive in the format of `docker save`, which docker, podman, skopeo and containerd read. The OCI format has
+// no health check.
 func (r release) image(arch string) (string, error) {
-	recipe, err := readRecipe("packaging/Containerfile")
+	files, err := r.imageFiles()
 	if err != nil {
 		return "", err
 	}
-	img, err := r.container(recipe, arch)
-	if err != nil {
-		return "", err
-	}
-	folder := filepath.Join(stage, "image-"+arch)
-	index, err := layout.Write(folder, empty.Index)
-	if err != nil {
-		return "", err
-	}
-	tag := strings.ReplaceAll(r.version, "~", "-")
-	if err := index.AppendImage(img, layout.WithAnnotations(map[string]string{"org.opencontainers.image.ref.name": tag})); err != nil {
-		return "", err
-	}
-	if err := dockerManifest(img, "lbd:"+tag, filepath.Join(folder, "manifest.json")); err != nil {
-		return "", err
-	}
-	name := filepath.Join(dist, fmt.Sprintf("lbd-%s-%s.oci.tar", r.version, arch))
-	return name, create(name, func(w io.Writer) error { return r.pack(w, folder) })
-}
-
-// container returns an image with one layer, which has the programs and their licences.
-func (r release) container(recipe recipe, arch string) (v1.Image, error) {
-	var files bytes.Buffer
-	t := tar.NewWriter(&files)
-	for _, program := range recipe.programs {
-		if err := addFile(t, strings.TrimPrefix(program, "/"), filepath.Join(stage, path.Base(program)), 0o755, r.time); err != nil {
-			return nil, err
-		}
-	}
-	for _, file := range []string{"LICENSE", filepath.Join(stage, "docs", "third-party-licenses.txt")} {
-		if err := addFile(t, filepath.Base(file), file, 0o644, r.time); err != nil {
-			return nil, err
-		}
-	}
-	if err := t.Close(); err != nil {
-		return nil, err
-	}
-	layer, err := tarball.LayerFromOpener(func() (io.ReadCloser, error) { return io.NopCloser(bytes.NewReader(files.Bytes())), nil },
-		tarball.WithMediaType(types.OCILayer))
-	if err != nil {
-		return nil, err
-	}
-	img := mutate.ConfigMediaType(mutate.MediaType(empty.Image, types.OCIManifestSchema1), types.OCIConfigJSON)
-	img, err = mutate.ConfigFile(img, &v1.ConfigFile{OS: "linux", Architecture: arch, Config: recipe.config, Created: v1.Time{Time: r.time}})
-	if err != nil {
-		return nil, err
-	}
-	return mutate.Append(img, mutate.Addendum{Layer: layer, History: v1.History{Created: v1.Time{Time: r.time}, CreatedBy: "packaging/build"}})
-}
-
-func dockerManifest(img v1.Image, tag, file string) error {
-	m, err := img.Manifest()
-	if err != nil {
-		return err
-	}
-	blob := func(d v1.Descriptor) string { return "blobs/sha256/" + d.Digest.Hex }
-	text, err := json.Marshal([]tarball.Descriptor{{Config: blob(m.Config), RepoTags: []string{tag}, Layers: []string{blob(m.Layers[0])}}})
-	if err != nil {
-		return err
-	}
-	return write(file, text)
-}
-
-// pack writes the files of a folder as an archive.
-func (r release) pack(w io.Writer, folder string) error {
-	t := tar.NewWriter(w)
-	err := filepath.WalkDir(folder, func(file string, entry fs.DirEntry, err error) error {
-		if err != nil || entry.IsDir() {
-			return err
-		}
-		name, _ := filepath.Rel(folder, file)
-		return addFile(t, name, file, 0o644, r.time)
+	created := v1.Time{Time: r.time}
+	settings, err := json.Marshal(v1.ConfigFile{
+		OS: "linux", Architecture: arch, Config: imageConfig, Created: created,
+		RootFS:  v1.RootFS{Type: "layers", DiffIDs: []v1.Hash{{Algorithm: "sha256", Hex: fmt.Sprintf("%x", sha256.Sum256(files))}}},
+		History: []v1.History{{Created: created, CreatedBy: "packaging/build"}},
 	})
 	if err != nil {
+		return "", err
+	}
+	file := filepath.Join(dist, fmt.Sprintf("lbd-%s-%s.image.tar", r.version, arch))
+	return file, create(file, func(w io.Writer) error { return r.packImage(w, settings, files) })
+}
+
+// packImage writes the archive. tarball.MultiWrite would list the tags in a random order, which is not reproducible.
+func (r release) packImage(w io.Writer, settings, layer []byte) error {
+	d := tarball.Descriptor{
+		Config:   fmt.Sprintf("%x.json", sha256.Sum256(settings)),
+		Layers:   []string{fmt.Sprintf("%x.tar", sha256.Sum256(layer))},
+		RepoTags: []string{"lbd:" + strings.NewReplacer("~", "-", "+", "-").Replace(r.version), "lbd:latest"},
+	}
+	manifest, err := json.Marshal(tarball.Manifest{d})
+	if err != nil {
 		return err
 	}
+	files := map[string][]byte{d.Config: settings, d.Layers[0]: layer, "manifest.json": manifest}
+	t := tar.NewWriter(w)
+	for _, name := range slices.Sorted(maps.Keys(files)) {
+		if err := t.WriteHeader(&tar.Header{Name: name, Size: int64(len(files[name])), Mode: 0o644, ModTime: r.time}); err != nil {
+			return err
+		}
+		if _, err := t.Write(files[name]); err != nil {
+			return err
+		}
+	}
 	return t.Close()
+}
+
+// imageFiles returns the only layer of the image.
+func (r release) imageFiles() ([]byte, error) {
+	authorities := filepath.Join(stage, "ca-certificates.crt")
+	if err := write(authorities, publicCAs()); err != nil {
+		return nil, err
+	}
+	var layer bytes.Buffer
+	t := tar.NewWriter(&layer)
+	for _, dir := range strings.Fields("etc etc/lbd etc/ssl etc/ssl/certs run tmp usr usr/bin usr/sbin var var/lib var/lib/lbd") {
+		header := &tar.Header{Typeflag: tar.TypeDir, Name: dir + "/", Mode: 0o755, ModTime: r.time}
+		if dir == "tmp" || dir == "var/lib/lbd" {
+			header.Mode = 0o1777 // any user can create its run_dir and data_dir
+		}
+		if err := t.WriteHeader(header); err != nil {
+			return nil, err
+		}
+	}
+	for _, f := range []struct {
+		dir, source string
+		mode        int64
+	}{
+		{"usr/sbin", stage + "/lbd", 0o755},
+		{"usr/sbin", stage + "/lbd-store", 0o755},
+		{"usr/bin", stage + "/lbctl", 0o755},
+		{"etc/ssl/certs", authorities, 0o644},
+		{"", "LICENSE", 0o644},
+		{"", stage + "/docs/third-party-licenses.txt", 0o644},
+	} {
+		if err := addFile(t, path.Join(f.dir, path.Base(f.source)), f.source, f.mode, r.time); err != nil {
+			return nil, err
+		}
+	}
+	err := t.Close()
+	return layer.Bytes(), err
+}
+
+// publicCAs returns Mozilla's root certificates. They come from a module, because the list of the building host would make
+// the image irreproducible, and may include private CAs.
+func publicCAs() []byte {
+	text := []byte("# The root certificates of Mozilla's NSS, under the Mozilla Public License 2.0.\n")
+	for root := range bundle.Roots() {
+		if root.Constraint == nil { // PEM cannot say that a CA is distrusted from some date on
+			text = append(text, pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: root.Certificate})...)
+		}
+	}
+	return text
 }

@@ -20,16 +20,16 @@ import (
 
 const (
 	dist  = "dist"
-	stage = "dist/stage" // files that packaging/nfpm.yaml and packaging/Containerfile name
+	stage = "dist/stage" // files that go into packages and images
 )
 
 // formats write one file for an architecture and return its name.
 var formats = map[string]func(r release, arch string) (string, error){
-	"deb":  func(r release, arch string) (string, error) { return r.nativePackage("deb", arch) },
-	"rpm":  func(r release, arch string) (string, error) { return r.nativePackage("rpm", arch) },
-	"tar":  release.archive,
-	"oci":  release.image,
-	"sbom": release.materials,
+	"deb":   func(r release, arch string) (string, error) { return r.nativePackage("deb", arch) },
+	"rpm":   func(r release, arch string) (string, error) { return r.nativePackage("rpm", arch) },
+	"tar":   release.archive,
+	"image": release.image,
+	"sbom":  release.materials,
 }
 
 type release struct {
@@ -45,7 +45,7 @@ func main() {
 	arches := flag.String("arch", runtime.GOARCH, "`architectures`, separated by commas")
 	key := flag.String("key", "", "private key `file` of ssh-keygen that signs the checksums")
 	flag.Usage = func() {
-		fmt.Fprintln(flag.CommandLine.Output(), "usage: packaging/build [options] {deb|rpm|tar|oci|sbom}...")
+		fmt.Fprintln(flag.CommandLine.Output(), "usage: packaging/build [options] {deb|rpm|tar|image|sbom}...")
 		flag.PrintDefaults()
 	}
 	flag.Parse()
