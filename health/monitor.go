@@ -24,7 +24,6 @@ import (
 	"errors"
 	"fmt"
 	"io"
-	"maps"
 	"math/rand/v2"
 	"net"
 	"net/netip"
@@ -121,6 +120,7 @@ type Monitor struct {
 	byPool  map[string][]*target
 	ignored map[lb.BackendID]bool      // see Ignore
 	failing map[lb.BackendID]lb.Health // the targets that are down or busy
+	up      upSets                     // a cache for Results; each change in a pool deletes its entry
 	due     schedule
 	changes []Change // not reported yet, at most maxPendingChanges
 
@@ -223,6 +223,7 @@ func New(o Options) *Monitor {
 		targets:    map[key]*target{},
 		byPool:     map[string][]*target{},
 		failing:    map[lb.BackendID]lb.Health{},
+		up:         upSets{},
 		sharing:    sharing{pools: map[string]uint64{}},
 	}
 }
@@ -241,6 +242,7 @@ func (m *Monitor) UpdateExcept(targets []Target, unchanged map[string]bool) {
 		if !unchanged[pool] {
 			before = append(before, list...)
 			delete(m.byPool, pool)
+			delete(m.up, pool)
 			delete(m.sharing.pools, pool)
 		}
 	}
@@ -451,6 +453,7 @@ func (t *target) interval() time.Duration {
 // queueChange records a change, and queues it for Options.Changed. If that function does not return, the
 // oldest changes are dropped; Health still returns the current state.
 func (m *Monitor) queueChange(c Change) {
+	delete(m.up, c.ID.Pool)
 	if c.To.Fails() {
 		m.failing[c.ID] = c.To
 	} else {
@@ -497,13 +500,6 @@ func (m *Monitor) Health() map[lb.BackendID]lb.Health {
 		state[k.id] = t.state.health
 	}
 	return state
-}
-
-// Failing is Health for the targets that are down or busy. Its cost does not depend on the others.
-func (m *Monitor) Failing() map[lb.BackendID]lb.Health {
-	m.mu.Lock()
-	defer m.mu.Unlock()
-	return maps.Clone(m.failing)
 }
 
 // Reports returns every target with its last results, sorted by pool and address.

@@ -180,7 +180,8 @@ func TestAFailingBackendIsFoundInTimeAndRecovers(t *testing.T) {
 				after(13 * time.Second)
 				f.set("a:1", test.status)
 				after(3*2*time.Second + time.Second) // fall x interval + timeout
-				if got := m.Health()[id]; got != test.want || m.Failing()[id] != got {
+				failing, _ := m.Results()
+				if got := m.Health()[id]; got != test.want || failing[id] != got {
 					t.Fatalf("after fall x interval + timeout: %v", got)
 				}
 				if d := m.Reports()[0]; !strings.HasPrefix(d.Reason, test.reason) || d.Last[0].OK || d.Streak < 3 {
@@ -334,7 +335,7 @@ func TestAnUpdateOfOnePoolKeepsTheOthers(t *testing.T) {
 		m.Update([]Target{kept, gone, stays})
 		time.Sleep(time.Minute)
 		m.UpdateExcept([]Target{stays}, map[string]bool{"other": true})
-		if down := m.Failing(); len(down) != 2 || down[kept.ID] != lb.Down || down[stays.ID] != lb.Down {
+		if down, _ := m.Results(); len(down) != 2 || down[kept.ID] != lb.Down || down[stays.ID] != lb.Down {
 			t.Errorf("down after the update: %v", down)
 		}
 		peer := New(Options{})
@@ -346,7 +347,7 @@ func TestAnUpdateOfOnePoolKeepsTheOthers(t *testing.T) {
 		probes := f.count(gone.ID.Address)
 		f.set(kept.ID.Address, 200)
 		time.Sleep(time.Minute)
-		if down := m.Failing(); len(down) != 1 || m.Health()[kept.ID] != lb.Up || f.count(gone.ID.Address) != probes {
+		if down, _ := m.Results(); len(down) != 1 || m.Health()[kept.ID] != lb.Up || f.count(gone.ID.Address) != probes {
 			t.Errorf("down: %v; further probes of the removed target: %d", down, f.count(gone.ID.Address)-probes)
 		}
 	})

@@ -1,6 +1,11 @@
 package health
 
-import "github.com/cirque-lb/lb"
+import (
+	"maps"
+
+	"github.com/cirque-lb/lb"
+	workerstate "github.com/cirque-lb/lb/internal/state"
+)
 
 // Up returns the targets of a pool that have passed their check.
 func (m *Monitor) Up(pool string) (up []lb.BackendID) {
@@ -12,4 +17,27 @@ func (m *Monitor) Up(pool string) (up []lb.BackendID) {
 		}
 	}
 	return up
+}
+
+// upSets has the addresses of the backends that are up, by pool.
+type upSets = map[string]workerstate.AddressSet
+
+// Results returns the targets that are down or busy, and the backends that are up. The caller owns both maps. It visits only the pools that
+// have changed since the last call, because the node calls it after every event.
+func (m *Monitor) Results() (failing map[lb.BackendID]lb.Health, up map[string]workerstate.AddressSet) {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	for pool, targets := range m.byPool {
+		if _, isCurrent := m.up[pool]; isCurrent || targets[0].isPath() {
+			continue
+		}
+		addresses := make([]string, 0, len(targets))
+		for _, t := range targets {
+			if t.state.health == lb.Up {
+				addresses = append(addresses, t.ID.Address)
+			}
+		}
+		m.up[pool] = workerstate.NewAddressSet(addresses...)
+	}
+	return maps.Clone(m.failing), maps.Clone(m.up)
 }

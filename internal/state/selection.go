@@ -185,7 +185,7 @@ type Backend struct {
 
 // Backend returns the facts of a configured backend, with its health and its override.
 func (s *State) Backend(id lb.BackendID, weight int, backup bool) Backend {
-	return Backend{Weight: weight, Backup: backup, Health: s.Health[id], Admin: s.Admin[id], Primary: s.Primaries[id.Pool] == id.Address}
+	return Backend{Weight: weight, Backup: backup, Health: s.HealthOf(id), Admin: s.Admin[id], Primary: s.Primaries[id.Pool] == id.Address}
 }
 
 // Verdict is the first step of Select. It judges a backend without regard to the others of its pool.

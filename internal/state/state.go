@@ -37,10 +37,13 @@ func (a Admin) Excludes() bool { return Backend{Weight: 1, Admin: a}.Verdict().I
 func (a Admin) EndsSessions() bool { return a.Disable || a.Drain && !a.KeepSessions }
 
 // State is the input of the workers besides the configuration: observed health and operator
-// overrides. A backend that is not listed is Unknown.
+// overrides.
 type State struct {
+	// Health lists the backends that fail their check, and Up has, for each pool, those that pass it. HealthOf combines the two.
 	Health map[lb.BackendID]lb.Health `json:"health,omitempty"`
-	Admin  map[lb.BackendID]Admin     `json:"admin,omitempty"`
+	Up     map[string]AddressSet      `json:"up,omitempty"`
+
+	Admin map[lb.BackendID]Admin `json:"admin,omitempty"`
 	// Primaries has the address of the only backend that may serve each pool with config.Pool.KeepsPrimary.
 	Primaries map[string]string `json:"primaries,omitempty"`
 	// Writers has the addresses that may serve each pool with balance: first. Only draining workers get it, because
@@ -114,4 +117,13 @@ type CacheNode struct {
 	Name    string         `json:"name"`
 	Address netip.AddrPort `json:"address"`
 	Weight  int            `json:"weight"`
+}
+
+// HealthOf returns the result of a backend's check, or lb.Unknown if there is none.
+func (s *State) HealthOf(id lb.BackendID) lb.Health {
+	h := s.Health[id]
+	if h == lb.Unknown && s.Up[id.Pool].Contains(id.Address) {
+		return lb.Up
+	}
+	return h
 }

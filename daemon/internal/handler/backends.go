@@ -31,7 +31,7 @@ func backendsOf(s *node.Snapshot, stats stats.Stats, reports []api.HealthReport)
 			id := b.ID(p.Name)
 			override := s.Overrides.Backends[id]
 			override.KeepSessions = s.State.Admin[id].KeepSessions
-			health := s.State.Health[id] // omits those that are up for a moment after a start
+			health := s.State.HealthOf(id) // omits those that are up for a moment after a start
 			if health == lb.Unknown && (p.Check == nil || probed[id].Health == lb.Up) {
 				health = lb.Up
 			}

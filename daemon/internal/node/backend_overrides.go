@@ -69,7 +69,7 @@ func (n *Node) saveBackendOverride(ctx context.Context, o api.BackendOverride, a
 // takesLastBackend reports whether a command leaves some traffic without a backend, by the health that this node sees.
 func takesLastBackend(now *Snapshot, overrides *override.State, o api.BackendOverride) bool {
 	view := func(saved map[lb.BackendID]state.Admin) poolView {
-		return newPoolView(now.Config, state.State{Health: now.State.Health, Admin: byAddress(saved, now.Config)})
+		return newPoolView(now.Config, state.State{Health: now.State.Health, Up: now.State.Up, Admin: byAddress(saved, now.Config)})
 	}
 	before, after := overrides.Preview(o, cmp.Or(o.Node, now.Name))
 	return len(lostPools(view(before), view(after))) > 0

@@ -295,23 +295,11 @@ func (m *fakeMonitor) Update(t []plan.Target, _ map[string]bool) {
 	m.diary.add("monitor: %d targets", len(t))
 }
 
-func (m *fakeMonitor) Up(pool string) (up []lb.BackendID) {
-	for _, r := range m.Reports() {
-		if r.ID.Pool == pool && r.Health == lb.Up {
-			up = append(up, r.ID)
-		}
-	}
-	return up
-}
-
-func (m *fakeMonitor) Failing() map[lb.BackendID]lb.Health {
+// Results also lists the backends that are up in the first map, so that the diary can name them.
+func (m *fakeMonitor) Results() (map[lb.BackendID]lb.Health, map[string]state.AddressSet) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	out := map[lb.BackendID]lb.Health{}
-	for id, h := range m.health {
-		out[id] = h
-	}
-	return out
+	return maps.Clone(m.health), nil
 }
 
 func (m *fakeMonitor) Reports() []api.HealthReport { return nil }

@@ -152,9 +152,9 @@ type Path struct {
 type Monitor interface {
 	// Update replaces the targets, except those of the unchanged pools.
 	Update(targets []plan.Target, unchanged map[string]bool)
-	Failing() map[lb.BackendID]lb.Health // only the targets that are down or busy; the caller owns the map
-	Up(pool string) []lb.BackendID       // the targets of a pool that have passed their check
-	Reports() []api.HealthReport         // sorted by identity
+	// Results returns the targets that are down or busy, and for each pool those that are up. The caller owns the maps.
+	Results() (failing map[lb.BackendID]lb.Health, up map[string]state.AddressSet)
+	Reports() []api.HealthReport // sorted by identity
 }
 
 // Discovery finds backends that a configuration does not list by address. Its creator sends

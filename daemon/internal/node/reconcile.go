@@ -1,6 +1,7 @@
 package node
 
 import (
+	"bytes"
 	"errors"
 	"maps"
 	"reflect"
@@ -96,10 +97,11 @@ func (n *Node) observe() plan.Observed {
 		n.observed.readiness, f.Withdrawal = r, plan.Withdrawal{Withdrawn: r.Withdrawn, Trial: r.Trial, Kept: r.Kept, LocalOnly: r.LocalOnly}
 	}
 	if n.o.Monitor != nil {
-		f.Health = n.o.Monitor.Failing()
+		var up map[string]state.AddressSet
+		f.Health, up = n.o.Monitor.Results()
 		f.Disputes = disputes(n.o, f.Config, f.Health)
 		n.observed.disputes = f.Disputes
-		f.Health = n.withUp(f.Health)
+		f.Up = n.withoutNewChecks(up, f.Health)
 	}
 	if c := n.o.Cluster; c != nil {
 		f.Clustered, f.Epochs = true, c.Epochs()
@@ -133,23 +135,16 @@ func hasNewCheck(p *config.Pool, before *config.Config) bool {
 	return old == nil || len(old.Backends) == 0 || !reflect.DeepEqual(old.Check, p.Check)
 }
 
-// withUp adds the backends that are up to those that fail their check.
-func (n *Node) withUp(health map[lb.BackendID]lb.Health) map[lb.BackendID]lb.Health {
+// withoutNewChecks removes the pools from up that still wait for their first results; see firstProbesTime.
+func (n *Node) withoutNewChecks(up map[string]state.AddressSet, failing map[lb.BackendID]lb.Health) map[string]state.AddressSet {
 	n.newChecks.expire(n.o.Now())
 	for _, p := range n.running.config.Pools {
-		if p.Check == nil {
-			continue
-		}
-		up := n.o.Monitor.Up(p.Name)
-		isBusy := func(b *config.Backend) bool { return health[b.ID(p.Name)] == lb.Busy } // it would outrank the omitted ones
-		if _, isNew := n.newChecks[p.Name]; isNew && len(up) < len(p.Backends) && !slices.ContainsFunc(p.Backends, isBusy) {
-			continue
-		}
-		for _, id := range up {
-			health[id] = lb.Up
+		isBusy := func(b *config.Backend) bool { return failing[b.ID(p.Name)] == lb.Busy } // it would outrank the omitted ones
+		if _, isNew := n.newChecks[p.Name]; isNew && up[p.Name].Len() < len(p.Backends) && !slices.ContainsFunc(p.Backends, isBusy) {
+			delete(up, p.Name)
 		}
 	}
-	return health
+	return up
 }
 
 // disputes returns the backends that fail their check only on this node, if it has services.
@@ -255,6 +250,7 @@ func sameState(a, b state.State) bool {
 		maps.Equal(a.Health, b.Health) && maps.Equal(a.Listeners, b.Listeners) &&
 		reflect.DeepEqual(a.Cache, b.Cache) && reflect.DeepEqual(a.Admin, b.Admin) && maps.Equal(a.Canaries, b.Canaries) &&
 		slices.Equal(a.SessionKey, b.SessionKey) && slices.Equal(a.QUICSecret, b.QUICSecret) && slices.Equal(a.Moved, b.Moved) &&
+		maps.EqualFunc(a.Up, b.Up, func(x, y state.AddressSet) bool { return bytes.Equal(x, y) }) &&
 		maps.EqualFunc(a.Writers, b.Writers, slices.Equal) && maps.Equal(a.Primaries, b.Primaries) && slices.Equal(a.Banned, b.Banned)
 }
 

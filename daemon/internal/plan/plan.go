@@ -40,7 +40,8 @@ type Observed struct {
 	OverdueBackends      map[lb.BackendID]bool
 	SessionBackends      map[lb.BackendID]bool // drained backends that keep their sticky sessions
 
-	Health    map[lb.BackendID]lb.Health
+	Health    map[lb.BackendID]lb.Health // see state.State
+	Up        map[string]state.AddressSet
 	Primaries Primaries
 	Disputes  Disputes
 	Sockets   []steering.SteeredBind
@@ -170,6 +171,7 @@ func WorkerState(f Observed) state.State {
 	draining := f.Leaving || !f.Overrides.DrainSince.IsZero()
 	s := state.State{
 		Health:   f.Health,
+		Up:       f.Up,
 		Admin:    f.backendOverrides(),
 		Canaries: f.Canaries,
 		Banned:   f.Banned,

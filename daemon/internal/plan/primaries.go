@@ -28,7 +28,7 @@ type Primaries map[string]Primary
 
 // NextPrimaries returns the successor of f.Primaries. peers has those of the other live nodes.
 func NextPrimaries(f Observed, peers []Primaries) Primaries {
-	next, s := Primaries{}, &state.State{Health: f.Health, Admin: f.Overrides.Backends}
+	next, s := Primaries{}, &state.State{Health: f.Health, Up: f.Up, Admin: f.Overrides.Backends}
 	for _, p := range f.Config.Pools {
 		if !p.KeepsPrimary() {
 			continue

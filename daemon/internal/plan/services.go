@@ -33,7 +33,7 @@ func services(f Observed) []steering.SteeredService {
 // while enough other backends take new flows.
 func serviceBackends(f Observed, s *config.Service, p *config.Pool, reachable func(*config.Backend) bool) []steering.SteeredBackend {
 	health, overrides := f.Health, f.backendOverrides()
-	policy, facts := state.Policy{Panic: float64(p.Panic), HasCheck: p.Check != nil}, factsOf(p, &state.State{Health: health, Admin: overrides})
+	policy, facts := state.Policy{Panic: float64(p.Panic), HasCheck: p.Check != nil}, factsOf(p, &state.State{Health: health, Up: f.Up, Admin: overrides})
 	selection := state.Select(policy, facts)
 	var main, backup []steering.SteeredBackend
 	for i, b := range p.Backends {
