@@ -289,7 +289,7 @@ func sourceProblems(all []api.SourceStatus, f discoveryState) []api.Problem {
 		if s.Backends > 0 {
 			kept = fmt.Sprintf("lbd keeps using the last result: %s", words.Plural(s.Backends, "backend"))
 			if s.Gone {
-				kept += ", but not in pools that list the name and balance among other backends"
+				kept += ". The name no longer exists, so a pool that has other backends uses only those, unless it has `balance: first`"
 			}
 		}
 		out = append(out, api.Problem{Subject: "discovery " + s.Name, Kind: "failing",
