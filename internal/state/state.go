@@ -1,7 +1,9 @@
 package state
 
 import (
+	"bytes"
 	"net/netip"
+	"reflect"
 	"slices"
 	"time"
 
@@ -126,4 +128,24 @@ func (s *State) HealthOf(id lb.BackendID) lb.Health {
 		return lb.Up
 	}
 	return h
+}
+
+// OnlyUpDiffers returns the sorted names of the pools in which other backends are up than in old. If anything else differs too, it returns nil.
+func (s State) OnlyUpDiffers(old State) (pools []string) {
+	for pool, set := range s.Up {
+		if !bytes.Equal(set, old.Up[pool]) {
+			pools = append(pools, pool)
+		}
+	}
+	for pool := range old.Up {
+		if _, stays := s.Up[pool]; !stays {
+			pools = append(pools, pool)
+		}
+	}
+	s.Up, old.Up = nil, nil
+	if pools == nil || !reflect.DeepEqual(s, old) {
+		return nil
+	}
+	slices.Sort(pools)
+	return pools
 }

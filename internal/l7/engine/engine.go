@@ -237,10 +237,14 @@ func (en *Engine) SetState(s state.State) {
 	if s.Partitioned && !en.state.Partitioned {
 		en.graceUntil.Store(int64(en.Threads[0].Loop.Clock() + partitionGrace))
 	}
+	changed := s.OnlyUpDiffers(en.state)
 	en.state = s
-	en.markDrained(nil)
-
-	en.switchView()
+	if changed != nil { // discovered backends have passed their first check, which concerns no other pool
+		en.replaceView(true, changed...)
+	} else {
+		en.markDrained(nil)
+		en.switchView()
+	}
 	if len(down) > 0 {
 		en.onEachThread(func(t *Thread) { t.retryUnanswered(down) })
 	}
@@ -258,13 +262,13 @@ func (en *Engine) SetState(s state.State) {
 // switchView replaces the view after a change of the state. The caller holds mu.
 func (en *Engine) switchView() { en.replaceView(false) }
 
-// replaceView builds the view. With sameState, only the snapshot has changed.
-func (en *Engine) replaceView(sameState bool) {
+// replaceView builds the view. With sameState, only the snapshot has changed, and the health in the pools of the sorted list except.
+func (en *Engine) replaceView(sameState bool, except ...string) {
 	if en.Snapshot == nil {
 		return
 	}
 	inputs := ViewInputs{State: en.state, ejected: en.ejected, counts: en.Limits, slowStarts: en.slowStarts, Now: time.Now(),
-		Old: en.View.Load(), unchanged: sameState}
+		Old: en.View.Load(), unchanged: sameState, except: except}
 	v, err := NewView(en.Snapshot, inputs)
 	if err != nil { // Prepare has built it once
 		en.Log.Error("cannot build the view", "err", err)

@@ -31,8 +31,9 @@ type ViewInputs struct {
 	counts     *quota.Table // of the node
 	slowStarts slowStarts
 	Now        time.Time
-	Old        *View // its balancers are reused if their candidates are the same; nil if there is none
-	unchanged  bool  // State and Ejected are those of Old
+	Old        *View    // its balancers are reused if their candidates are the same; nil if there is none
+	unchanged  bool     // State and Ejected are those of Old
+	except     []string // sorted names of the pools to which unchanged does not apply
 }
 
 // poolView has the backends of a pool that requests may go to now.

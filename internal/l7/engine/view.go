@@ -3,6 +3,7 @@ package engine
 import (
 	"fmt"
 	"net/netip"
+	"slices"
 	"time"
 
 	"github.com/cirque-lb/lb"
@@ -32,7 +33,7 @@ func NewView(s *Snapshot, o ViewInputs) (*View, error) {
 		if o.Old != nil && o.Old.ByName[pool.Name] != nil {
 			p.old, p.kept = &o.Old.PoolViews[o.Old.ByName[pool.Name].Index], o.Old.has(pool)
 		}
-		if o.unchanged && p.kept && !p.old.starting {
+		if _, changed := slices.BinarySearch(o.except, pool.Name); o.unchanged && !changed && p.kept && !p.old.starting {
 			v.PoolViews = append(v.PoolViews, *p.old)
 			continue
 		}
