@@ -144,10 +144,7 @@ func (d *daemon) refreshFailingNames(before map[string]uint64) map[string]uint64
 // reportEjections reports backends that workers ejected as events. It also requests checks
 // for them, which may find that they are up.
 func (d *daemon) reportEjections(was ejections) ejections {
-	judged := slices.ContainsFunc(d.node.Snapshot().Config.Pools, func(p *config.Pool) bool {
-		return p.Outlier.MaxEjected == 1 || p.Outlier.MaxEjected > 0 && len(p.Backends) > 1
-	})
-	if !judged && len(was) == 0 {
+	if len(was) == 0 && !d.supervisor.HasEjections() {
 		return was
 	}
 	loads := d.supervisor.LastStats().Backends

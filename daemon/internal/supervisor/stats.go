@@ -64,6 +64,10 @@ func (sv *Supervisor) LastStats() stats.Stats {
 	sv.mu.Lock()
 	defer sv.mu.Unlock()
 	sum := newSum()
+	if all := sv.allWorkers(); len(all) > 0 { // growing to 10 000 backends would cost more than adding them
+		n := len(all[0].stats.Backends)
+		sum.backends, sum.stats.Backends = make(map[lb.BackendID]int, n), slices.Grow(sum.stats.Backends, n)
+	}
 	sum.add(sv.counters.retired)
 	for _, w := range sv.allWorkers() {
 		sum.add(w.stats)
@@ -77,6 +81,20 @@ func (sv *Supervisor) LastStats() stats.Stats {
 	}
 	sum.stats.Routes, sum.stats.Hosts = sv.counters.routes, sv.counters.hosts
 	return sum.stats
+}
+
+// HasEjections reports whether LastStats has an ejected backend, without the cost of the sum.
+func (sv *Supervisor) HasEjections() bool {
+	sv.mu.Lock()
+	defer sv.mu.Unlock()
+	for _, w := range sv.allWorkers() {
+		for i := range w.stats.Backends {
+			if w.stats.Backends[i].Ejected != nil {
+				return true
+			}
+		}
+	}
+	return false
 }
 
 // setStats stores the report of a worker; the caller holds mu.
