@@ -1284,12 +1284,16 @@ type PoolLimits struct {
 	// connections and responses of unknown length, such as event streams, do not count.
 	// From 1 to 1000000. Default: 1024.
 	PerBackend int `key:"per_backend"`
-	// Time that a request waits when `per_backend` or `requests` is reached. Then it gets a 503.
+	// Time that a request waits when a limit is reached; then it gets a 503. Requests also wait for a backend to return
+	// during this much of an outage.
 	// From 0s to 5m. Default: 10s.
 	Wait *time.Duration `key:"wait"`
 	// Maximum number of concurrent requests per backend, from all worker processes of a node. 0: no limit.
 	// From 0 to 1000000.
 	Requests int `key:"requests"`
+	// Find a limit of concurrent requests while the backends are overloaded, so that the rest wait in lbd and regular visitors
+	// go first. `requests` and `per_backend` replace it.
+	Adaptive bool `key:"adaptive"`
 	// Maximum number of idle connections per backend and worker process.
 	// From 0 to 100000. Default: 1024.
 	Idle *int `key:"idle"`

@@ -1,7 +1,6 @@
 package connpool
 
 import (
-	"slices"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -27,7 +26,7 @@ type Queue struct {
 	Count       atomic.Int64 // entries, including the woken ones
 	mu          sync.Mutex   // guards the fields below, and the links of entries
 	subqueues   []*subqueue
-	wakeLists   []*wakeList
+	wakeLists   map[*loop.Loop]*wakeList
 	sinceNew    int           // turns since one went to a new client
 	newestUntil time.Duration // until this loop time, the newest go first
 }
@@ -108,7 +107,12 @@ func (q *Queue) HasWokenBefore(since time.Duration) bool {
 	}
 	q.mu.Lock()
 	defer q.mu.Unlock()
-	return slices.ContainsFunc(q.wakeLists, func(d *wakeList) bool { return d.entries.first != nil && d.entries.first.Since < since })
+	for _, d := range q.wakeLists {
+		if d.entries.first != nil && d.entries.first.Since < since {
+			return true
+		}
+	}
+	return false
 }
 
 // Remove removes an entry, in its loop. A caller whose entry was woken and does not use the room must call WakeNext.
@@ -296,14 +300,15 @@ func (q *Queue) precedes(a, b Rank) bool {
 
 // wakeList returns the wake list of a thread. The caller holds mu.
 func (q *Queue) wakeList(t *loop.Loop) *wakeList {
-	for _, d := range q.wakeLists {
-		if d.thread == t {
-			return d
-		}
+	if d := q.wakeLists[t]; d != nil {
+		return d
+	}
+	if q.wakeLists == nil {
+		q.wakeLists = map[*loop.Loop]*wakeList{}
 	}
 	d := &wakeList{queue: q, thread: t}
 	d.runLater = d.RunLater
-	q.wakeLists = append(q.wakeLists, d)
+	q.wakeLists[t] = d
 	return d
 }
 
