@@ -27,7 +27,7 @@ const (
 type evidence struct {
 	reported   api.PeerState  // by memberlist
 	watched    bool           // its heartbeats have succeeded at some time
-	probed     bool           // this node has sent it heartbeats while it gossiped; without either, memberlist decides alone
+	probed     bool           // this node has sent it heartbeats as a member; without either, memberlist decides alone
 	beating    bool           // they succeeded in the last round
 	pulse      steering.Pulse // of the last round
 	excused    bool           // its supervisor has spoken since the heartbeats failed, and can withdraw the node itself
@@ -145,7 +145,8 @@ func (c *Cluster) judge(heartbeats map[netip.Addr]steering.Pulse) []letter {
 		if p.reported != api.PeerAlive && taken[p.Address] {
 			pulse = steering.Pulse{}
 		}
-		p.probed = p.probed || probed && p.reported == api.PeerAlive
+		_, isListed := find(c.view.current().Members, p.Name)
+		p.probed = p.probed || probed && (isListed || p.reported == api.PeerAlive)
 		p.evidence = p.afterRound(pulse, inMajority)
 		c.setPeerLocked(p)
 	}
