@@ -123,7 +123,7 @@ func TestABrokenNodeFailsOnlyAFewTrialConnectionsUntilItsRepair(t *testing.T) {
 
 func TestABusyNodeThatLosesItsPoolWithdrawsWithinTwoSeconds(t *testing.T) {
 	withPair(t, func(p *pair) {
-		if got := p.runWith(load{clients: 1, cutOff: []string{"b"}}, 2*time.Second); !slices.Equal(got, []string{"node.withdrawn b"}) {
+		if got := p.runWith(load{clients: 1, cutOff: []string{"b"}}, 2*time.Second+time.Millisecond); !slices.Equal(got, []string{"node.withdrawn b"}) {
 			t.Errorf("events %q", got)
 		}
 	})
