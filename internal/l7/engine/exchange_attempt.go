@@ -112,14 +112,15 @@ func (x *Exchange) followsKey() bool {
 // pickMatching selects the first backend of the pool that matches and is not drained, or returns nil. The request needs
 // that very backend, so by default an ejection does not exclude it.
 func (x *Exchange) pickMatching(matches func(*Backend) bool) *Backend {
-	c := &x.View.PoolViews[x.Pool().Index]
+	v, p := x.backendsOf(x.Pool())
+	c := &v.PoolViews[p.Index]
 	for i, b := range c.Backends {
 		if matches(b) && !b.Load.drained.Load() {
 			x.history.tried = append(x.history.tried, i)
 			return b
 		}
 	}
-	for k := c.backups; k < len(c.spare) && !ejectsForAll(x.Pool().Config); k++ {
+	for k := c.backups; k < len(c.spare) && !ejectsForAll(p.Config); k++ {
 		if b := c.spare[k]; matches(b) && !b.Load.drained.Load() {
 			x.history.tried = append(x.history.tried, len(c.Backends)+k)
 			return b

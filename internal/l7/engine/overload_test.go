@@ -135,3 +135,12 @@ func TestRequestsWaitOnlyAtTheBeginningOfAnOutage(t *testing.T) {
 		}
 	}
 }
+
+func TestAnOutageDuringAnOverloadLeavesNothingBehind(t *testing.T) {
+	s := surge(incident{crowd: 1.4, until: 4 * time.Second, downAt: 3 * time.Second}, 0)
+	s.end += 20 * time.Second
+	got := s.run(t)
+	if last := got.between(s.end-5*time.Second, s.end); got.limitedFor == 0 || last.failures > 0 || last.p95 > time.Second {
+		t.Errorf("after a limit for %v: %v", got.limitedFor, last)
+	}
+}

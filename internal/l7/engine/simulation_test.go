@@ -19,6 +19,7 @@ import (
 	"github.com/cirque-lb/lb/internal/l7/freelist"
 	"github.com/cirque-lb/lb/internal/l7/loop"
 	"github.com/cirque-lb/lb/internal/l7/quota"
+	"github.com/cirque-lb/lb/internal/state"
 	"github.com/cirque-lb/lb/l7"
 )
 
@@ -82,9 +83,10 @@ type incident struct {
 	hasSession bool        // that client keeps its cookie
 
 	// These happen during the incident.
-	crowd   float64 // the further share of the capacity that new addresses ask for, with one page each
-	scraper int     // the requests that one client keeps open
-	burst   int     // the requests that 50 new clients send at its beginning
+	crowd   float64       // the further share of the capacity that new addresses ask for, with one page each
+	scraper int           // the requests that one client keeps open
+	downAt  time.Duration // after so much of it, the checks find all backends down for 5 s
+	burst   int           // the requests that 50 new clients send at its beginning
 
 	files    float64       // the share of the requests that are static files
 	visitors int           // default: 250
@@ -353,6 +355,10 @@ func (s *simulation) startSurge() {
 		s.strangers = append(s.strangers, r)
 		r.send(oneOf(random, s.threads...), firstStranger+client)
 	}
+	if s.downAt > 0 {
+		s.after(s.downAt, func() { s.setHealth(lb.Down) })
+		s.after(s.downAt+5*time.Second, func() { s.setHealth(lb.Unknown) })
+	}
 	if s.crowd > 0 {
 		s.repeat(random, s.crowd*s.capacity(), s.until, func() { send(len(s.strangers), nil) })
 	}
@@ -371,6 +377,16 @@ func (s *simulation) startSurge() {
 	}
 	for range s.scraper {
 		send(0, scrape)
+	}
+}
+
+func (s *simulation) setHealth(h lb.Health) {
+	all := map[lb.BackendID]lb.Health{}
+	for address := range s.servers {
+		all[lb.BackendID{Pool: "a", Address: address}] = h
+	}
+	for _, t := range s.threads {
+		t.Engine.SetState(state.State{Health: all})
 	}
 }
 

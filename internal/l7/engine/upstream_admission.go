@@ -52,6 +52,10 @@ func (p *Pool) findsLimit() bool {
 // admit reports whether the request may go to a backend of p now. If not, it waits or has failed.
 func (x *Exchange) admit(p *Pool) bool {
 	a := &x.admission
+	if x.hasLostPool(p) {
+		x.Fail(&l7.Error{Status: 503, Reason: lb.NoHealthyBackend})
+		return false
+	}
 	if x.Route != nil {
 		a.class = connpool.ClassOf(x.Route.index, x.Session.Request.Target)
 	}
@@ -96,6 +100,7 @@ func (a *admission) hasWaitersBefore(rank connpool.Rank) bool {
 func (x *Exchange) acquirePermit(p *Pool) bool {
 	permit, ok := p.limit.Acquire(x.admission.rank, x.Thread.Loop.Now())
 	if ok {
+		x.releasePermit() // it may hold one for the pool from which it has fallen back
 		x.admission.pool, x.admission.permit = p.poolState, permit
 	}
 	return ok
@@ -222,7 +227,7 @@ func (w *admissionWaiter) TryConnect() bool {
 		if !x.acquirePermit(p) {
 			return false
 		}
-	case !t.Engine.View.Load().mayServe(p):
+	case !t.Engine.View.Load().endsOutage(p):
 		p.outage.noteTry(t.Loop.Clock()) // the others wait for the result of this one
 	}
 	x.endAdmissionWait(OutcomeServed)

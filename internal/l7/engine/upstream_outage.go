@@ -68,11 +68,25 @@ func (v *View) noteOutages(old *View) {
 	}
 }
 
-// mayServe reports whether all requests that wait for p should try again: p or its fallback has a backend that accepted its last
-// connection. p may belong to an earlier configuration.
-func (v *View) mayServe(p *Pool) bool {
-	p = p.successor()
-	return v.has(p) && v.isReachable(v.serving(p))
+// endsOutage reports whether all requests that wait for p should try again: p or a fallback has a backend that accepted its last
+// connection, or the operator has taken the pool away. p may belong to an earlier configuration.
+func (v *View) endsOutage(p *Pool) bool {
+	p = v.replacement(p)
+	if p == nil || v.PoolViews[p.Index].isWithheld {
+		return true
+	}
+	for p != nil && !v.isReachable(p) {
+		p = v.ByName[p.Config.Fallback]
+	}
+	return p != nil
+}
+
+// replacement returns the pool of v that can serve the requests of p, or nil. A request cannot change its protocol.
+func (v *View) replacement(p *Pool) *Pool {
+	if next := v.ByName[p.Name]; next != nil && next.Config.Protocol == p.Config.Protocol {
+		return next
+	}
+	return nil
 }
 
 func (v *View) isReachable(p *Pool) bool {
@@ -93,36 +107,56 @@ func (x *Exchange) foundNoListener(e *l7.Error) bool {
 // ones, because a backend may restart at another address.
 func (x *Exchange) backendsOf(p *Pool) (*View, *Pool) {
 	if x.admission.hasWaited {
-		if v, next := x.Thread.Engine.View.Load(), p.successor(); v.Snapshot != x.View.Snapshot && v.has(next) {
+		v := x.Thread.Engine.View.Load()
+		if next := v.replacement(p); next != nil && v.Snapshot != x.View.Snapshot {
 			return v, v.serving(next)
 		}
 	}
 	return x.View, p
 }
 
+// hasLostPool reports whether a reload has removed p while the request waited for its restart. Whatever listens at its
+// addresses now must not get the request.
+func (x *Exchange) hasLostPool(p *Pool) bool {
+	return x.admission.forRestart && x.Thread.Engine.View.Load().replacement(p) == nil
+}
+
 // surviveOutage sends a request whose pool has no backend to the fallback, or lets it wait. It returns false if the request
 // must fail instead.
 func (x *Exchange) surviveOutage() bool {
-	p := x.Pool()
-	if next := x.View.ByName[p.Config.Fallback]; next != nil && x.View.isReachable(x.View.serving(next)) {
-		x.Thread.Tally.Event("lbd_pool_fallbacks_total", "pool", p.Name, "reason", string(lb.NoHealthyBackend))
+	p, t := x.Pool(), x.Thread
+	x.releasePermit()
+	x.admission.pool = nil // it needs a new permit
+	left := x.outageLeft(p)
+	if next := x.View.ByName[p.Config.Fallback]; next != nil && x.View.Candidates(x.View.serving(next)) > 0 {
+		t.Tally.Event("lbd_pool_fallbacks_total", "pool", p.Name, "reason", string(lb.NoHealthyBackend))
 		x.history.tried = x.history.tried[:0]
-		x.history.unprocessed++
+		x.Session.Attempt--
 		x.fallBackTo(next)
 		x.attempt()
 		return true
 	}
-	longest := p.Config.Connections.Wait
-	left := min(p.outage.begin(x.Thread.Loop.Time(), longest), longest-x.queueTime)
-	if left < loop.Tick || x.admission.hasFallback || x.kind == KindMirror || x.View.PoolViews[p.Index].isWithheld {
+	if first := x.history.fellBackFrom; first != nil { // any pool of the chain may return
+		p, left = first, max(left, x.outageLeft(first))
+	}
+	if left < loop.Tick || x.admission.hasFallback || x.kind == KindMirror {
 		return false
 	}
 	if !x.admission.forRestart {
-		x.Thread.Tally.Event("lbd_upstream_queued_requests_total", "pool", p.Name, "outcome", "outage")
+		t.Tally.Event("lbd_upstream_queued_requests_total", "pool", p.Name, "outcome", "outage")
 	}
-	p.outage.noteTry(x.Thread.Loop.Clock())
-	x.history.tried = x.history.tried[:0]
-	x.admission.pool = nil
+	p.outage.noteTry(t.Loop.Clock())
+	x.history.tried, x.history.fellBackFrom = x.history.tried[:0], nil
+	x.SetPool(p)
 	x.awaitAdmission(p, left, true)
 	return true
+}
+
+// outageLeft notes that p has no backend, and returns how much longer the request may wait for one.
+func (x *Exchange) outageLeft(p *Pool) time.Duration {
+	if v, current := x.backendsOf(p); v.PoolViews[current.Index].isWithheld {
+		return 0
+	}
+	longest := p.Config.Connections.Wait
+	return min(p.outage.begin(x.Thread.Loop.Time(), longest), longest-x.queueTime)
 }

@@ -121,7 +121,11 @@ func (x *Exchange) findSession() (b *Backend, at int) {
 	if p == nil || p.Config.Sticky == nil || !x.keepsAffinity() {
 		return nil, 0
 	}
-	c := &x.View.PoolViews[p.Index]
+	v, p := x.backendsOf(p)
+	c := &v.PoolViews[p.Index]
+	if c.sticky == nil { // a reload has ended the sessions
+		return nil, 0
+	}
 	b = c.sticky.Find(c.sticky.cookie(x.Session.Request))
 	at, continues := c.sessions[b]
 	if !continues || b.Load.drained.Load() {

@@ -57,8 +57,17 @@ func awaitQueued(l *lab, want int) {
 
 func TestARequestWaitsForARestart(t *testing.T) {
 	t.Parallel()
+	for name, keys := range map[string]string{"plain": "", "hash": "balance: maglev,", "sticky": "sticky: edge,"} {
+		t.Run(name, func(t *testing.T) { testRestarts(t, keys) })
+	}
+}
+
+func testRestarts(t *testing.T, keys string) {
+	document := func(addr string) string {
+		return strings.Replace(poolWithLimits("wait: 5m", addr), "backends:", keys+" backends:", 1)
+	}
 	app := startRestartable(t)
-	l := startLab(t, labOptions{}, poolWithLimits("wait: 5m", app.addr))
+	l := startLab(t, labOptions{}, document(app.addr))
 	l.dial().get("/").want(t, "200", "")
 
 	app.server.Close()
@@ -83,21 +92,39 @@ func TestARequestWaitsForARestart(t *testing.T) {
 	app.server.Close()
 	stays.send(postOrder)
 	awaitQueued(l, 1)
-	l.configure(poolWithLimits("wait: 5m", startRestartable(t).addr))
+	app = startRestartable(t)
+	l.configure(document(app.addr))
 	stays.response().want(t, "200", "order")
+
+	// The pool is removed.
+	app.server.Close()
+	stays.send(postOrder)
+	awaitQueued(l, 1)
+	l.configure(strings.ReplaceAll(document("127.0.0.1:1"), "app", "green"))
+	stays.response().want(t, "503", "503 Service Unavailable: no_healthy_backend\n")
 }
 
 func TestAFallbackServesDuringARestart(t *testing.T) {
 	t.Parallel()
-	app := startRestartable(t)
+	app, other := startRestartable(t), startRestartable(t)
 	l := startLab(t, labOptions{}, `
 listeners: { web: { bind: "127.0.0.1:1" } }
 routes: [{ pool: app }]
 pools:
   app: { connections: { wait: 5m }, fallback: other, backends: ["`+app.addr+`"] }
-  other: { backends: ["`+startOrigin(t, respondWith(ok)).addr+`"] }
+  other: { backends: ["`+other.addr+`"] }
 `)
 	l.dial().get("/").want(t, "200", "")
 	app.server.Close()
-	l.dial().get("/").want(t, "200", "ok")
+	l.dial().get("/").want(t, "200", "")
+
+	// If both are down, the request waits for either.
+	other.server.Close()
+	for _, returns := range []*restartable{app, other} {
+		c := l.dial().send(postOrder)
+		awaitQueued(l, 1)
+		returns.start(t)
+		c.response().want(t, "200", "order")
+		returns.server.Close()
+	}
 }
