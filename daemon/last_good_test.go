@@ -4,6 +4,8 @@ import (
 	"fmt"
 	"net"
 	"net/http"
+	"os"
+	"path/filepath"
 	"strings"
 	"syscall"
 	"testing"
@@ -37,5 +39,28 @@ func TestANodeStartsWithItsLastConfigurationWhateverIsWrongWithTheFile(t *testin
 		if err != nil || !strings.Contains(fmt.Sprint(status.Problems), c.says) || s.generation() != "1@test" {
 			t.Errorf("%q: generation %s has the problems %v; error %v", c.new, s.generation(), status.Problems, err)
 		}
+	}
+}
+
+func TestAMissingDirectoryOfTheAccessLogFailsAnEditButNoStart(t *testing.T) {
+	t.Parallel()
+	s := newSite(t)
+	file := filepath.Join(s.dir, "logs", "requests")
+	s.replaceInFile("\nlog:", fmt.Sprintf("\nlog: { access: %q } #", file))
+	lbd := s.start()
+	s.awaitStatus("", http.StatusOK)
+	s.until("the status names the log", func() bool { return s.hasProblem("access log", file) })
+	if err := os.Mkdir(filepath.Dir(file), 0o700); err != nil {
+		t.Fatal(err)
+	}
+	lbd.Process.Signal(syscall.SIGUSR1)
+	s.until("the log is written", func() bool {
+		s.request("a", "")
+		lines, _ := os.ReadFile(file)
+		return len(lines) > 0 && !s.hasProblem("access log")
+	})
+	s.replaceInFile("/logs/", "/lgos/")
+	if err := s.order("POST", "/v1/config/reload", ""); err == nil {
+		t.Error("a reload has accepted a mistyped directory")
 	}
 }

@@ -409,7 +409,7 @@ func (f *idleSupervisor) PurgeCache(context.Context, api.CachePurge) error    { 
 func (f *idleSupervisor) Stats() stats.Stats                                  { return stats.Stats{} }
 func (f *idleSupervisor) Workers() []api.Worker                               { return nil }
 func (f *idleSupervisor) Unapplied(*config.Config) []string                   { return nil }
-func (f *idleSupervisor) FolderProblems() []api.Problem                       { return nil }
+func (f *idleSupervisor) PathProblems() []api.Problem                         { return nil }
 func (f *idleSupervisor) Notes() []string                                     { return nil }
 func (f *idleSupervisor) Changed() <-chan struct{}                            { return f.changed }
 func (f *idleSupervisor) Events() <-chan lb.Event                             { return f.events }

@@ -323,7 +323,7 @@ func (w *modelWorkers) AwaitState(context.Context) []string          { return ni
 func (w *modelWorkers) Stats() stats.Stats                           { return stats.Stats{} }
 func (w *modelWorkers) Workers() []api.Worker                        { return nil }
 func (w *modelWorkers) Unapplied(*config.Config) []string            { return nil }
-func (w *modelWorkers) FolderProblems() []api.Problem                { return nil }
+func (w *modelWorkers) PathProblems() []api.Problem                  { return nil }
 func (w *modelWorkers) Notes() []string                              { return nil }
 func (w *modelWorkers) Changed() <-chan struct{}                     { return w.changed }
 func (w *modelWorkers) Events() <-chan lb.Event                      { return nil }

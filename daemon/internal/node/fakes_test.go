@@ -270,7 +270,7 @@ func (f *fakeSupervisor) Sockets() []steering.SteeredBind {
 func (f *fakeSupervisor) Adopted() map[string][]byte { return f.adopted }
 
 func (f *fakeSupervisor) Unapplied(*config.Config) []string { return nil }
-func (f *fakeSupervisor) FolderProblems() []api.Problem     { return nil }
+func (f *fakeSupervisor) PathProblems() []api.Problem       { return nil }
 func (f *fakeSupervisor) Notes() []string                   { return nil }
 func (f *fakeSupervisor) Changed() <-chan struct{}          { return f.changed }
 func (f *fakeSupervisor) Events() <-chan lb.Event           { return f.events }

@@ -45,7 +45,7 @@ type Supervisor interface {
 	PurgeCache(context.Context, api.CachePurge) error
 	Workers() []api.Worker
 	Sockets() []steering.SteeredBind
-	FolderProblems() []api.Problem
+	PathProblems() []api.Problem
 	Notes() []string          // about workers that run in an unexpected way
 	Changed() <-chan struct{} // a token after a change of Workers or Sockets; several changes may share one
 	Events() <-chan lb.Event

@@ -115,7 +115,7 @@ func (n *Node) publish(d plan.Desired) {
 
 // ownProblems returns the problems of folders, disk and datapath.
 func (n *Node) ownProblems() []api.Problem {
-	all := slices.Clone(n.o.Supervisor.FolderProblems())
+	all := slices.Clone(n.o.Supervisor.PathProblems())
 	add := func(subject, text, do string) { all = append(all, api.Problem{Subject: subject, Text: text, Do: do}) }
 	for _, line := range n.loading {
 		add("data_dir", line, "check "+n.dataDir.Path)

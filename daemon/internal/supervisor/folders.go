@@ -111,11 +111,15 @@ func (sv *Supervisor) useSurvey(s folders.Survey, problems ...api.Problem) {
 	wake(sv.changed)
 }
 
-// FolderProblems returns the folders of routes that the workers cannot serve.
-func (sv *Supervisor) FolderProblems() []api.Problem {
+// PathProblems returns the folders of routes that the workers cannot serve, and an access log that they lack.
+func (sv *Supervisor) PathProblems() []api.Problem {
 	sv.mu.Lock()
 	defer sv.mu.Unlock()
-	return sv.folders.problems
+	if sv.accessErr == nil {
+		return sv.folders.problems
+	}
+	return append(slices.Clone(sv.folders.problems), api.Problem{Subject: "access log", Text: "is not written: " + sv.accessErr.Error(),
+		Do: "create its directory or correct the permissions, then send USR1 to lbd"})
 }
 
 // runFolders follows deploys. Close does not wait for it, because a file system may hang.

@@ -9,26 +9,32 @@ import (
 )
 
 // openAccess opens the configured access log, unless it is open. Workers receive its
-// descriptor, so they open no path. undo restores the previous log.
+// descriptor, so they open no path. undo restores the previous log. A log that cannot be opened
+// fails an edit, but must not prevent a start.
 func (sv *Supervisor) openAccess(name string) (undo func(), err error) {
 	sv.mu.Lock()
-	before, was := sv.access, sv.accessName
+	before, was, wasErr := sv.access, sv.accessName, sv.accessErr
 	sv.mu.Unlock()
 	if before != nil && was == name {
 		return func() {}, nil
 	}
 	file, err := sv.accessFile(name)
+	unopened := err
+	if err != nil && was == "" {
+		sv.options.Log.Error("lbd starts without its access log", "err", err)
+		file, err = sv.accessFile(os.DevNull) // workers that start without a descriptor could not get one later
+	}
 	if err != nil {
 		return nil, err
 	}
-	set := func(file *os.File, name string) {
+	set := func(file *os.File, name string, err error) {
 		sv.mu.Lock()
 		defer sv.mu.Unlock()
-		sv.access, sv.accessName = file, name
+		sv.access, sv.accessName, sv.accessErr = file, name, err
 	}
-	set(file, name)
+	set(file, name, unopened)
 	return func() {
-		set(before, was)
+		set(before, was, wasErr)
 		sv.closeLog(file)
 	}, nil
 }
@@ -65,8 +71,9 @@ func (sv *Supervisor) ReopenLogs() error {
 		return err
 	}
 	sv.mu.Lock()
-	sv.access = file
+	sv.access, sv.accessErr = file, nil
 	sv.mu.Unlock()
+	wake(sv.changed)
 	err = sv.sendLogs()
 	if old != file {
 		sv.closeLog(old)

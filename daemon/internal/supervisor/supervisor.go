@@ -146,6 +146,7 @@ type Supervisor struct {
 	notes        map[string]string
 	access       *os.File // nil: no access log
 	accessName   string
+	accessErr    error    // why access is /dev/null instead of that file
 	cache        *os.File // memory of the cache, for new workers; nil: none yet
 	limits       *os.File // memory of the limits, for new workers; nil: none yet
 	folders      folderState
