@@ -47,8 +47,11 @@ const EmptyMark = "# empty"
 
 // WasEmptied reports whether a list has lost all its entries without saying that this is intended, as after a failed download.
 func WasEmptied(before, now []byte) bool {
-	return !bytes.Equal(before, now) && !hasEntries(now) && hasEntries(before) && !bytes.Contains(now, []byte(EmptyMark))
+	return !bytes.Equal(before, now) && IsBlank(now) && hasEntries(before)
 }
+
+// IsBlank reports whether a list has neither entries nor EmptyMark.
+func IsBlank(text []byte) bool { return !hasEntries(text) && !bytes.Contains(text, []byte(EmptyMark)) }
 
 func hasEntries(text []byte) bool {
 	for range entries(text) {

@@ -64,3 +64,19 @@ func (s Dir) WriteLastGood(data []byte) error {
 	}
 	return syncDir(s.Path)
 }
+
+func (s Dir) refused() string { return filepath.Join(s.Path, "refused-reload") }
+
+// ReadRefused returns the data of WriteRefused. The caller verifies it.
+func (s Dir) ReadRefused() ([]byte, error) { return ReadBounded(s.refused(), 1<<20) }
+
+// WriteRefused saves which text of the file a reload has refused, and why. nil removes it.
+func (s Dir) WriteRefused(data []byte) error {
+	if data == nil {
+		return os.RemoveAll(s.refused())
+	}
+	if err := putSynced(s.refused(), data); err != nil {
+		return fmt.Errorf("write %s: %w", s.refused(), err)
+	}
+	return syncDir(s.Path)
+}

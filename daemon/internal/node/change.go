@@ -316,10 +316,11 @@ func (lc *Lifecycle) build(ctx context.Context, now running, e edit) (then runni
 	}
 	last := lc.current() // now may name files that this node has not read
 	sameSet := then.shared == last.shared && len(then.sent) == 0
+	rereads := e.action == reloadAction || e.action == diffAction && then.owner == datadir.OwnedFile // such a diff predicts a reload
 	switch {
-	case e.action != reloadAction && sameSet && then.file == last.file && then.listed.NamesFilesLike(last.listed):
+	case !rereads && sameSet && then.file == last.file && then.listed.NamesFilesLike(last.listed):
 		then = lc.withFilesOf(then, last)
-	case e.action == reloadAction && e.Force, then.owner == datadir.OwnedFile && last.owner != then.owner: // the review judges all files
+	case rereads && e.Force, then.owner == datadir.OwnedFile && last.owner != then.owner: // the review judges all files
 		then = lc.readFiles(then, last, nil)
 	default:
 		then, _ = lc.withFiles(then, last)

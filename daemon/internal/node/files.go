@@ -157,7 +157,12 @@ func (lc *Lifecycle) reloadFiles(ctx context.Context) error {
 			return err
 		}
 		lc.fileReloads.applied.Add(1)
-		lc.host.event(lb.Event{Kind: "files.renewed", Subject: someFiles(renewed), Detail: "generation " + then.name().String()})
+		detail := "generation " + then.name().String()
+		dropped := lostImpliedHosts(now, then, lc.now())
+		for _, note := range dropped[:min(len(dropped), words.MaxNamed)] {
+			detail += "; " + note.Message
+		}
+		lc.host.event(lb.Event{Kind: "files.renewed", Subject: someFiles(renewed), Detail: detail})
 	}
 	lc.host.doUnlessStopped(func() { lc.noteFiles(then.badFiles) })
 	if refused {

@@ -57,6 +57,7 @@ func Load(o Origin) (_ *State, err error) {
 	}
 	s := &State{origin: o, source: source{owner: datadir.OwnedFile, file: o.File}}
 	s.config, s.source.settings, s.rejected = o.Parse()
+	s.rejectBlank()
 	var dir string
 	if s.rejected == nil {
 		dir = s.config.Node.DataDir
@@ -163,12 +164,13 @@ func (s *State) choose() error {
 		s.source.shared = s.shared
 		// Included files no longer matter, but the variables of the settings do.
 		s.source.settings, s.rejected = s.origin.readFor(datadir.OwnedDocument)
+		s.rejectBlank()
 		if s.rejected == nil {
 			s.config, s.rejected = s.source.parse(s.origin.Filters, nil)
 		}
 	}
-	if s.rejected == nil && s.CanFallBack() {
-		s.rejected = s.checkTruncation()
+	if s.CanFallBack() {
+		s.rejected = s.checkEdit()
 	}
 	if s.rejected == nil || !s.hasRun() {
 		return s.rejected
@@ -176,15 +178,26 @@ func (s *State) choose() error {
 	return s.FallBack(s.rejected)
 }
 
-// checkTruncation rejects what a reload rejects as the result of a failed write. But a member of a cluster may have given up
-// its objects in order to follow the shared configuration.
-func (s *State) checkTruncation() error {
-	if err := NotBlank(s.source.file, s.source.settings); err != nil || !Silent(s.config) || s.config.Cluster != nil {
-		return err
+// rejectBlank keeps a failed write from starting an empty node in the default directories.
+func (s *State) rejectBlank() {
+	if s.rejected == nil && s.origin.Compiled == nil {
+		s.rejected = NotBlank(s.source.file, s.source.settings)
+	}
+}
+
+// checkEdit rejects a text that a reload has refused, or would reject as the result of a failed write. But a member of a
+// cluster may have given up its objects in order to follow the shared configuration.
+func (s *State) checkEdit() error {
+	refused := checkRefused(s.dir, []byte(s.current.Settings), s.source.settings)
+	if refused == nil && (!Silent(s.config) || s.config.Cluster != nil) {
+		return nil
 	}
 	last, err := s.currentSource().parse(s.origin.Filters, nil)
 	if err != nil {
 		return nil // there is nothing better to start with
+	}
+	if refused != nil {
+		return refused
 	}
 	return running{source: s.source, listed: s.config}.checkComplete(running{listed: last, generation: s.current.Generation})
 }
@@ -211,6 +224,18 @@ func (s *State) currentSource() source {
 	last := sourceOf(s.current)
 	last.shared = s.shared
 	return last
+}
+
+// Replaced returns the configuration that ran before this process. It is nil unless that had another text, which is still valid.
+func (s *State) Replaced() *config.Config {
+	if !s.hasRun() || s.source.same(s.currentSource()) {
+		return nil
+	}
+	c, err := s.currentSource().parse(s.origin.Filters, nil)
+	if err != nil {
+		return nil
+	}
+	return c
 }
 
 // InDocument reports whether one of the errors of Load is in the saved shared configuration, or in a file that it names.

@@ -6,6 +6,9 @@ import (
 	"path/filepath"
 	"strings"
 	"testing"
+
+	"github.com/cirque-lb/lb/daemon/internal/datadir"
+	"github.com/cirque-lb/lb/internal/config"
 )
 
 func TestTwoNodesDoNotShareADataDir(t *testing.T) {
@@ -28,4 +31,17 @@ func TestTwoNodesDoNotShareADataDir(t *testing.T) {
 		t.Fatalf("after the first is gone: %v", err)
 	}
 	again.Close()
+}
+
+func TestABlankFileStartsNoNode(t *testing.T) {
+	if len(datadir.Dir{Path: config.DataDirOf(nil)}.List()) > 0 {
+		t.Skip("the default data_dir belongs to an lbd of this host")
+	}
+	file := filepath.Join(t.TempDir(), "lbd.yaml")
+	if err := os.WriteFile(file, []byte("\n"), 0o600); err != nil {
+		t.Fatal(err)
+	}
+	if _, err := Load(Origin{File: file}); err == nil || !strings.Contains(err.Error(), "is empty") {
+		t.Errorf("got %v, want the file rejected as empty", err)
+	}
 }

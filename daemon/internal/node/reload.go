@@ -28,12 +28,15 @@ func (lc *Lifecycle) Reload(ctx context.Context, a api.ChangeOptions) (api.Chang
 }
 
 // ReloadBeforeRestart applies those parts of the file that need no new supervisor. Like the start that follows, it
-// refuses no harm.
+// refuses only what a reload has refused before.
 func (lc *Lifecycle) ReloadBeforeRestart(ctx context.Context, a api.ChangeOptions) error {
 	_, err := lc.changeHere(ctx, edit{action: reloadAction, ChangeOptions: a, decided: true, next: func(now running) (next source, err error) {
 		next = now.source
 		next.settings, err = lc.readSettings(now, now.owner)
-		return next, err
+		if err != nil {
+			return next, err
+		}
+		return next, checkRefused(lc.dataDir, now.settings, next.settings)
 	}})
 	return err
 }

@@ -19,7 +19,10 @@ import (
 // A valid configuration can still be a mistake. This file has the two questions that every change must answer: what is
 // suspicious about the result (notes), and what does it break that works now (harm). See docs/decisions/0105.
 
-const forceHint = "add --force if that is intended"
+const (
+	forceHint = "add --force if that is intended"
+	emptyHint = "write `" + netlist.EmptyMark + "` into a list that is empty on purpose"
+)
 
 // Notes returns the notes about a result of Parse and the contents of its files.
 func (o Origin) Notes(c *config.Config, files map[string][]byte) config.Errors {
@@ -36,7 +39,7 @@ func (o Origin) notes(r running, at time.Time) config.Errors {
 	if o.Probe != nil {
 		probed, _ = o.Probe(r.listed, r.contents) // the parser and ReadFiles report what is invalid, with its place
 	}
-	all := slices.Concat(r.invalidCertificates(at), probed, r.listed.Notes())
+	all := slices.Concat(r.invalidCertificates(at), r.blankLists(), probed, r.listed.Notes())
 	for _, h := range r.uncertified[:min(len(r.uncertified), words.MaxNamed)] {
 		all = append(all, r.listed.NoteAt(r.listed.Routes[h.route], "no certificate has the name "+h.name+", so HTTPS clients reject it", uncertifiedHint))
 	}
@@ -45,15 +48,15 @@ func (o Origin) notes(r running, at time.Time) config.Errors {
 
 // review adds the notes to the result of an operator's edit, and rejects the edit if it does harm and is not forced.
 func (lc *Lifecycle) review(now, then running, e edit, done *api.ChangeResult) error {
-	harm := lc.emptiedPools(now, then)
+	harm := lc.emptiedPools(now, then, e)
 	if !e.onlyBackends {
 		at := lc.now()
-		done.Notes = lc.origin.notes(then, at)
+		done.Notes = append(lc.origin.notes(then, at), lostImpliedHosts(now, then, at)...)
 		fatal := slices.DeleteFunc(slices.Clone(done.Notes), func(n *config.Error) bool { return !n.Fatal })
 		if len(fatal) > 0 {
 			fatal = without(fatal, lc.origin.notes(now, at))
 		}
-		harm = slices.Concat(fatal, lostHosts(now, then, at), emptiedLists(now, then), harm)
+		harm = slices.Concat(fatal, lostHosts(now, then, at), emptiedLists(now, then), lostRoutes(now.listed, then.listed), harm)
 	}
 	if e.action == applyAction || e.action == diffAction {
 		harm = append(harm, undoneRenewals(now, then)...)
@@ -61,14 +64,38 @@ func (lc *Lifecycle) review(now, then running, e edit, done *api.ChangeResult) e
 	for _, h := range harm[:min(len(harm), maxFileTroubles)] {
 		done.Fatal = append(done.Fatal, h.Public())
 	}
-	if len(harm) == 0 || e.Force {
+	if e.Force {
+		harm = nil
+	}
+	if e.action == reloadAction && !e.DryRun {
+		lc.saveVerdict(now, then, harm)
+	}
+	if len(harm) == 0 {
 		return nil
 	}
 	hint := forceHint
 	if e.action == reloadAction { // a signal has no flags
 		hint = "run `lbctl config reload --force` if that is intended"
+		if names := lc.heldBackFiles(then); names != nil {
+			hint += ", which also applies the refused content of " + someFiles(names)
+		}
 	}
 	return fail(Rejected, harm[0].Hint+"; or "+hint, "the change is refused: %s. %s", harm.Public(), unchanged(now.name()))
+}
+
+// heldBackFiles returns the files on the disk whose contents only a forced reload applies.
+func (lc *Lifecycle) heldBackFiles(r running) []string {
+	if r.badFiles == nil {
+		return nil
+	}
+	return differing(r.contents, lc.readFiles(r, r, nil).contents)
+}
+
+// fileNote returns a note about a whole file that does not need --force.
+func fileNote(file, hint, message string) *config.Error {
+	note := config.FatalNote(file, hint, "%s", message)
+	note.Fatal = false
+	return note
 }
 
 // without removes the notes about faults that exist already. Those must block neither other edits nor their own repair.
@@ -93,10 +120,28 @@ func harmfulFiles(now, then running, at time.Time) map[string]string {
 	return all
 }
 
+func (r running) blankLists() (all config.Errors) {
+	for _, name := range r.listed.Lists() {
+		if content := r.contents[name]; content != nil && netlist.IsBlank(content) {
+			all = append(all, fileNote(name, emptyHint, "the list is empty"))
+		}
+	}
+	return all
+}
+
+// emptiedLists compares each list with its previous content. A list at a new path succeeds those that the edit removes.
 func emptiedLists(now, then running) (all config.Errors) {
+	var removed []string
+	if now.listed != nil {
+		removed = slices.DeleteFunc(now.listed.Lists(), func(name string) bool { return then.contents[name] != nil })
+	}
 	for _, name := range then.listed.Lists() {
-		if content := then.contents[name]; content != nil && netlist.WasEmptied(now.contents[name], content) {
-			all = append(all, config.FatalNote(name, "write `"+netlist.EmptyMark+"` into a list that is empty on purpose", "the list has become empty"))
+		content, previous := then.contents[name], []string{name}
+		if now.contents[name] == nil {
+			previous = removed
+		}
+		if content != nil && slices.ContainsFunc(previous, func(old string) bool { return netlist.WasEmptied(now.contents[old], content) }) {
+			all = append(all, config.FatalNote(name, emptyHint, "the list has become empty"))
 		}
 	}
 	return all
@@ -127,7 +172,7 @@ func supersedes(renewed, old []byte) bool {
 	return !issued.IsZero() && certfile.IssuedAt(renewed).After(issued)
 }
 
-func (lc *Lifecycle) emptiedPools(now, then running) (all config.Errors) {
+func (lc *Lifecycle) emptiedPools(now, then running, e edit) (all config.Errors) {
 	s := lc.host.Snapshot().State
 	before := newPoolView(now.config, s)
 	s.Health = maps.Clone(s.Health)
@@ -139,6 +184,11 @@ func (lc *Lifecycle) emptiedPools(now, then running) (all config.Errors) {
 	for _, name := range lostPools(before, after) {
 		if len(then.listed.Pool(name).Sources()) == 0 { // a new source may not have responded yet
 			all = append(all, config.FatalNote("", "add another backend first", "pool %s loses its last usable backend", name))
+		}
+	}
+	if !e.onlyBackends {
+		for _, name := range deadEnds(before, after, then.listed) {
+			all = append(all, config.FatalNote("", "add a backend first", "traffic moves to pool %s, which has no usable backend", name))
 		}
 	}
 	return all

@@ -156,8 +156,27 @@ func uncertifiedProblems(r running) []api.Problem {
 
 // lostHosts returns a fatal note for each certificate that has hosts now which are still routed then, but have none.
 func lostHosts(now, then running, at time.Time) (all config.Errors) {
-	before := now.coverages(at.Add(lastMinutes))
-	lost := map[string][]string{} // by file
+	lost := lostNames(now, then, at.Add(lastMinutes), coverage.routedNames)
+	for _, file := range slices.Sorted(maps.Keys(lost)) {
+		all = append(all, config.FatalNote(file, "remove the routes of a host before its certificate", "no certificate is left for %s", words.SomeOf(lost[file])))
+	}
+	return all
+}
+
+// lostImpliedHosts is lostHosts for the names that only a route for all hosts serves. lbd cannot know whether clients still use
+// them, and a renewal that drops an unused name must go through, so these notes are not fatal.
+func lostImpliedHosts(now, then running, at time.Time) (all config.Errors) {
+	lost := lostNames(now, then, at, coverage.impliedNames)
+	for _, file := range slices.Sorted(maps.Keys(lost)) {
+		all = append(all, fileNote(file, "add a certificate if clients still ask for that", "no certificate is left for "+words.SomeOf(lost[file])))
+	}
+	return all
+}
+
+// lostNames returns those of some names that lose their certificate, sorted, by the file that has them now.
+func lostNames(now, then running, validAt time.Time, among func(coverage, *config.Config, coverage) map[string]bool) map[string][]string {
+	before := now.coverages(validAt)
+	lost := map[string][]string{}
 	for _, after := range then.coverages(time.Time{}) {
 		i := slices.IndexFunc(before, func(c coverage) bool {
 			return c.listener.Name == after.listener.Name || c.listener.Bind == after.listener.Bind
@@ -165,15 +184,31 @@ func lostHosts(now, then running, at time.Time) (all config.Errors) {
 		if i < 0 {
 			continue
 		}
-		for name := range after.routedNames(then.listed, before[i]) {
+		for name := range among(after, then.listed, before[i]) {
 			if file, had := before[i].fileFor(name); had && !after.has(name) {
 				lost[file] = append(lost[file], name)
 			}
 		}
 	}
-	for _, file := range slices.Sorted(maps.Keys(lost)) {
-		names := slices.Compact(slices.Sorted(slices.Values(lost[file])))
-		all = append(all, config.FatalNote(file, "remove the routes of a host before its certificate", "no certificate is left for %s", words.SomeOf(names)))
+	for file, names := range lost {
+		lost[file] = slices.Compact(slices.Sorted(slices.Values(names)))
+	}
+	return lost
+}
+
+// impliedNames returns the names that had a certificate before, and that a listener serves without naming them.
+func (c coverage) impliedNames(in *config.Config, before coverage) map[string]bool {
+	forAllHosts := func(r *config.Route) bool {
+		return c.serves(r) && len(r.Match.Host)+len(r.Match.SNI) == 0 && (r.Respond == nil || r.Respond.Status < 400)
+	}
+	if c.listener.Pool == "" && !slices.ContainsFunc(in.Routes, forAllHosts) {
+		return nil
+	}
+	all, routed := map[string]bool{}, c.routedNames(in, before)
+	for name := range before.files {
+		if !routed[name] {
+			all[name] = true
+		}
 	}
 	return all
 }

@@ -155,7 +155,9 @@ func fileDifferences(old, then running) (all []api.Difference) {
 	if old.files == then.files {
 		return nil
 	}
-	for _, name := range slices.Compact(slices.Sorted(then.listed.SharedFiles(then.contents))) {
+	names := slices.AppendSeq(then.listed.Lists(), then.listed.SharedFiles(then.contents)) // the lists of trusted are not shared
+	slices.Sort(names)
+	for _, name := range slices.Compact(names) {
 		if before, had := old.contents[name]; had && !bytes.Equal(before, then.contents[name]) {
 			all = append(all, api.Difference{Path: "files." + name, Text: "changed the content of " + name, Breaks: droppedNames(old.known[name], then.known[name])})
 		}

@@ -1,0 +1,80 @@
+package node
+
+import (
+	"slices"
+
+	"github.com/cirque-lb/lb/internal/config"
+)
+
+// lostRoutes finds a text that keeps an HTTP listener but none of the routes, like a file that was cut off.
+func lostRoutes(before, after *config.Config) config.Errors {
+	if before == nil || len(before.Routes) == 0 || len(after.Routes) > 0 {
+		return nil
+	}
+	for _, l := range after.Listeners {
+		if l.Protocol.HasRoutes() {
+			return config.Errors{config.FatalNote("", "check that the file is complete", "no route is left for listener %s", l.Name)}
+		}
+	}
+	return nil
+}
+
+// deadEnds returns the pools without a usable backend to which an edit moves traffic that has one now. A new route may
+// begin with an empty pool. listed is the configuration of after, as it was before discovery.
+func deadEnds(before, after poolView, listed *config.Config) (names []string) {
+	dead := map[string]bool{}
+	for pools := range after.config.Destinations {
+		if slices.ContainsFunc(pools, after.serves) || slices.ContainsFunc(pools, before.serves) { // lostPools reports the latter
+			continue
+		}
+		for _, name := range pools {
+			dead[name] = len(listed.Pool(name).Sources()) == 0 // a new source may not have responded yet
+		}
+	}
+	if len(dead) == 0 {
+		return nil
+	}
+	previous := poolsBySender(before.config)
+	for from, pools := range poolsBySender(after.config) {
+		if slices.ContainsFunc(previous[from], before.serves) && !slices.ContainsFunc(pools, func(name string) bool { return !dead[name] }) {
+			names = append(names, pools...)
+		}
+	}
+	slices.Sort(names)
+	return slices.Compact(names)
+}
+
+// A sender identifies a route, a listener or a service across an edit.
+type sender struct{ kind, name string }
+
+// poolsBySender lists a route under both its name and its conditions, because the edit may change either.
+func poolsBySender(c *config.Config) map[sender][]string {
+	all := map[sender][]string{}
+	for _, r := range slices.Backward(c.Routes) { // the first of two equal routes gets the requests
+		var pools []string
+		if r.Pool != "" {
+			pools = append(pools, r.Pool)
+		}
+		for _, s := range r.Split {
+			if s.Weight > 0 {
+				pools = append(pools, s.Pool)
+			}
+		}
+		all[sender{"match", config.MatchKey(r.Match)}] = pools
+		if r.Name != "" {
+			all[sender{"route", r.Name}] = pools
+		}
+	}
+	for _, l := range c.Listeners {
+		all[sender{"listener", l.Name}] = []string{l.Pool}
+		for _, pools := range []map[string]string{l.ServerNames, l.Passthrough} {
+			for name, pool := range pools {
+				all[sender{"listener", l.Name + " " + name}] = []string{pool}
+			}
+		}
+	}
+	for _, s := range c.Services {
+		all[sender{"service", s.Name}] = []string{s.Pool}
+	}
+	return all
+}
