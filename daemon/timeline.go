@@ -6,6 +6,7 @@ import (
 
 	"github.com/cirque-lb/lb/daemon/internal/handler"
 	"github.com/cirque-lb/lb/internal/stats"
+	"github.com/cirque-lb/lb/internal/verdict"
 )
 
 // runTimeline records the traffic for the dashboard and the status, from the time at which the node serves.
@@ -23,9 +24,20 @@ func (d *daemon) runTimeline(ctx context.Context) *handler.Timeline {
 		select {
 		case <-d.node.Serving():
 			d.work.Go(func() { r.RecordChanges(ctx, d.node) })
-			r.Run(ctx)
+			generation, edits := d.editAtStart()
+			r.Run(ctx, generation, edits)
 		case <-ctx.Done():
 		}
 	})
 	return r
+}
+
+// editAtStart describes the edit with which this supervisor has started, as in a reload that needs new processes.
+func (d *daemon) editAtStart() (generation string, edits map[string]verdict.Edit) {
+	generation = d.node.Snapshot().Generation.String()
+	before := d.state.Replaced()
+	if before == nil {
+		return "", nil
+	}
+	return generation, verdict.EditedRoutes(before, d.config)
 }

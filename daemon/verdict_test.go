@@ -16,6 +16,7 @@ import (
 	"time"
 
 	"github.com/cirque-lb/lb/internal/admin"
+	"github.com/cirque-lb/lb/internal/api"
 )
 
 // serveWith replaces the backends of a site by one server, and names its route.
@@ -104,6 +105,16 @@ func TestStatusAndEventsNameTheEditAfterWhichARouteLostItsRequests(t *testing.T)
 		t.Errorf("the failed requests are %#v, %v", all, err)
 	}
 	edit("shop.exmaple", "shop.example", "problem.end")
+
+	s.replaceInFile("shop.example", "shop.exmaple")
+	s.replaceInFile("\nlog:", "\ncache: { memory: 32MiB }\nlog:") // this needs new processes
+	if _, err := admin.Dial(s.socket()).Reload(t.Context(), api.ChangeOptions{}); err != nil {
+		t.Fatal(err)
+	}
+	s.until("the next supervisor names the edit", func() bool {
+		s.request("shop.example", "")
+		return s.hasProblem("route shop has lost its requests", "after generation 4@")
+	})
 }
 
 func TestStatusNamesAFullQueue(t *testing.T) {

@@ -106,16 +106,21 @@ func (r *Timeline) load(file string, into any) bool {
 	return err == nil
 }
 
-// Run adds points until the context ends. The workers must be running.
-func (r *Timeline) Run(ctx context.Context) {
+// Run adds points until the context ends. The workers must be running. If this supervisor has started with
+// an edit, edits has the result of verdict.EditedRoutes, and generation names the new configuration.
+func (r *Timeline) Run(ctx context.Context, generation string, edits map[string]verdict.Edit) {
 	defer r.save()
 	first := r.reading(r.options.Workers.Stats())
 	r.mu.Lock()
 	r.before, r.last = first, first
 	r.history.Begin(first.time, first.stats)
 	if len(r.points) > 0 {
-		r.change = "the upgrade or restart of lbd at " + first.time.UTC().Format(time.TimeOnly) + " UTC"
-		r.history.Changed(r.change, nil)
+		what := "the upgrade or restart of lbd"
+		if generation != "" {
+			what = "generation " + generation
+		}
+		r.change = what + " at " + first.time.UTC().Format(time.TimeOnly) + " UTC"
+		r.history.Changed(r.change, edits)
 	}
 	r.mu.Unlock()
 	for n, then, busy := 1, totalsOf(first), false; ; n++ {

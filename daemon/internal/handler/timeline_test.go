@@ -62,7 +62,7 @@ func record(t *testing.T, file string, rate float64, d time.Duration) (*Timeline
 	r := NewTimeline(TimelineOptions{Workers: w, Packets: packets, File: file, HistoryFile: file + ".history", Now: time.Now, Log: slog.New(slog.DiscardHandler)})
 	ctx, stop := context.WithCancel(t.Context())
 	var running sync.WaitGroup
-	running.Go(func() { r.Run(ctx) })
+	running.Go(func() { r.Run(ctx, "", nil) })
 	time.Sleep(d + time.Second)
 	stop()
 	running.Wait()
