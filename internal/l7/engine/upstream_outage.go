@@ -95,8 +95,9 @@ func (v *View) isReachable(p *Pool) bool {
 }
 
 // foundNoListener reports whether the attempt has failed with e because no backend of the pool accepts connections.
+// A timeout does not count, since a backend that hangs causes it too.
 func (x *Exchange) foundNoListener(e *l7.Error) bool {
-	if e.Failure != l7.FailedConnect || e.Source != l7.FromUpstream || e.Reason == lb.UpstreamTLS || !x.pickedByBalancer {
+	if e.Failure != l7.FailedConnect || e.Source != l7.FromUpstream || e.Reason != lb.ConnectFailed || !x.pickedByBalancer {
 		return false
 	}
 	v, p := x.backendsOf(x.Pool())
