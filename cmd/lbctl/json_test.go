@@ -169,7 +169,8 @@ func results(cmd *cobra.Command) (names []string) {
 	for _, sub := range cmd.Commands() {
 		names = append(names, results(sub)...)
 	}
-	if name := strings.TrimPrefix(cmd.CommandPath(), "lbctl "); !cmd.HasSubCommands() && !cmd.Hidden && name != "schema" && name != "capture" && name != "worker profile" { // binary files
+	withoutJSON := []string{"schema", "capture", "worker profile", "node ready"} // they write a file, or only set the exit code
+	if name := strings.TrimPrefix(cmd.CommandPath(), "lbctl "); !cmd.HasSubCommands() && !cmd.Hidden && !slices.Contains(withoutJSON, name) {
 		names = append(names, name)
 	}
 	return names

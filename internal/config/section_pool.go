@@ -133,7 +133,7 @@ type PoolLimits struct {
 	Wait time.Duration `yaml:"wait" default:"10s" range:"0s..5m"`
 	// Maximum number of concurrent requests per backend, from all worker processes of a node. 0: no limit.
 	Requests int `yaml:"requests" range:"0..1000000"`
-	// Find a limit of concurrent requests while the backends are overloaded, so that the rest wait in lbd and regular visitors
+	// Find a limit of concurrent requests while the backends are overloaded. The rest then wait in lbd, and regular visitors
 	// go first. `requests` and `per_backend` replace it.
 	Adaptive bool `yaml:"adaptive" json:",omitzero"`
 	// Maximum number of idle connections per backend and worker process.

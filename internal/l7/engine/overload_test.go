@@ -21,7 +21,7 @@ func surge(in incident, seed int) incident {
 	in.visitors, in.timeout = 100, 10*time.Second
 	in.from = time.Duration(30+seed%16) * time.Second
 	in.until = in.from + cmp.Or(in.until, 30*time.Second)
-	in.end = in.until + 20*time.Second
+	in.end = in.until + 30*time.Second
 	return in
 }
 

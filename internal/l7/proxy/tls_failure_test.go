@@ -17,6 +17,14 @@ import (
 	"github.com/cirque-lb/lb/internal/testing/testenv"
 )
 
+// listedFailures includes the repetitions, which share one entry.
+func listedFailures(l *lab) (n int) {
+	for _, r := range l.proxy.FailedRequests() {
+		n += int(r.Count)
+	}
+	return n
+}
+
 func TestAClientOfOpenSSLThatDistrustsTheCAIsReportedAsSuch(t *testing.T) {
 	t.Parallel()
 	testenv.NeedPrograms(t, "curl")
@@ -25,7 +33,7 @@ func TestAClientOfOpenSSLThatDistrustsTheCAIsReportedAsSuch(t *testing.T) {
 		for version := range versions {
 			exec.Command("curl", "--noproxy", "*", "--max-time", "20", "--tls-max", version, "--connect-to", "::"+l.addr, "https://a.example/").Run()
 		}
-		l.await(func() bool { return len(l.proxy.FailedRequests()) == len(versions) })
+		l.await(func() bool { return listedFailures(l) == len(versions) })
 		for _, r := range l.proxy.FailedRequests() {
 			if r.Handshake != "unknown_ca" || r.Host != "a.example" || !strings.Contains(r.Error, "does not trust the CA") {
 				t.Errorf("%q: got %+v", settings, r)

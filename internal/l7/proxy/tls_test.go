@@ -331,7 +331,7 @@ func TestTLSRequiresClientCertificates(t *testing.T) {
 		}
 		raw.Close()
 	}
-	l.await(func() bool { return len(l.proxy.FailedRequests()) == 2 })
+	l.await(func() bool { return listedFailures(l) == 2 })
 	for _, r := range l.proxy.FailedRequests() {
 		if r.Reason != lb.TLSHandshake || !strings.Contains(r.Error, "certificate") || r.Listener != "web" {
 			t.Errorf("kept %+v", r)
