@@ -1291,7 +1291,7 @@ type PoolLimits struct {
 	// Maximum number of concurrent requests per backend, from all worker processes of a node. 0: no limit.
 	// From 0 to 1000000.
 	Requests int `key:"requests"`
-	// Find a limit of concurrent requests while the backends are overloaded, so that the rest wait in lbd and regular visitors
+	// Find a limit of concurrent requests while the backends are overloaded. The rest then wait in lbd, and regular visitors
 	// go first. `requests` and `per_backend` replace it.
 	Adaptive bool `key:"adaptive"`
 	// Maximum number of idle connections per backend and worker process.

@@ -412,7 +412,7 @@ pools: # Groups of backends, by name
       per_backend: 1024 # Maximum number of open connections per backend, from all worker processes of a node
       wait: 10s # Time that a request waits when a limit is reached; then it gets a 503
       requests: 200 # Maximum number of concurrent requests per backend, from all worker processes of a node
-      adaptive: false # Find a limit of concurrent requests while the backends are overloaded, so that the rest wait in lbd and regular visitors go first
+      adaptive: false # Find a limit of concurrent requests while the backends are overloaded
       idle: 128 # Maximum number of idle connections per backend and worker process
       min_idle: 4 # Idle connections per backend and worker process that are opened in advance
       idle_timeout: 60s # Time after which an idle connection is closed

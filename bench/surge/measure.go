@@ -4,6 +4,7 @@ import (
 	"context"
 	"fmt"
 	"io"
+	"log"
 	"math"
 	"math/rand/v2"
 	"net"
@@ -109,7 +110,8 @@ func startBackend(gunicorn bool) (addr string, stop func(), err error) {
 		return server.Addr, server.Kill, nil
 	}
 	busy := make(chan struct{}, workers)
-	server, err := rig.HTTPOrigin(&http.Server{Handler: http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+	quiet := log.New(io.Discard, "", 0) // a collapsed backend may run out of files
+	server, err := rig.HTTPOrigin(&http.Server{ErrorLog: quiet, Handler: http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		number := func(name string) int64 {
 			n, _ := strconv.ParseInt(r.FormValue(name), 10, 64)
 			return n

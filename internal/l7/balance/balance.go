@@ -56,7 +56,7 @@ type PickOptions struct {
 	Key          uint64        // for maglev and ring_hash: picks with the same key get the same candidate
 	Now          time.Duration // on the clock of the Monitor
 	OutOfTurn    bool          // a random turn replaces the next one, which stays for the next pick
-	KeepsTurn bool // all candidates have a long queue, which makes their latencies out of date: ewma passes no turn on
+	KeepsTurn    bool          // all candidates have a long queue, which makes their latencies out of date: ewma passes no turn on
 	IsConnection bool          // the pick is for a TCP connection or a tunnel
 	Excluded     []int         // indices of candidates that Pick must not return
 	Turns        *Turns        // of the calling thread; nil: each pick writes the shared counter
