@@ -232,7 +232,13 @@ func (n *Node) steer(s steering.Steering) {
 	}
 	defer n.sockets.Unlock()
 	before := n.datapath.err
-	n.datapath = datapathState{err: n.o.Datapath.Apply(s)}
+	err := n.o.Datapath.Apply(s)
+	if err != nil && hasClosedSocket(s.Binds, n.o.Supervisor.Sockets()) { // an upgrade has removed slots since s was derived
+		n.datapath.force = true
+		n.Wake()
+		return
+	}
+	n.datapath = datapathState{err: err}
 	switch {
 	case n.datapath.err != nil:
 		n.datapath.retry = n.o.Now().Add(retryEvery)
@@ -242,6 +248,19 @@ func (n *Node) steer(s steering.Steering) {
 	case before != nil:
 		n.event(lb.Event{Kind: "fastpath.recovered", Subject: n.running.config.Node.Name})
 	}
+}
+
+// hasClosedSocket reports whether used has a descriptor that open lacks.
+func hasClosedSocket(used, open []steering.SteeredBind) bool {
+	isOpen := map[int]bool{}
+	for _, b := range open {
+		for _, fd := range b.Sockets {
+			isOpen[fd] = true
+		}
+	}
+	return slices.ContainsFunc(used, func(b steering.SteeredBind) bool {
+		return slices.ContainsFunc(b.Sockets, func(fd int) bool { return fd >= 0 && !isOpen[fd] })
+	})
 }
 
 // sameState is faster than reflect.DeepEqual for many backends.
