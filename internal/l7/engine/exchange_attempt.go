@@ -83,7 +83,7 @@ func (x *Exchange) attempt() {
 	x.Session.Attempt++
 	x.setBackend(nil)
 	x.pickedByBalancer, x.load = false, attemptLoad{}
-	if p := x.Pool(); p != nil && p.Config.Fallback != "" && !x.hasEjectedSession() {
+	if p := x.Pool(); p != nil && p.Config.Fallback != "" && !x.followsReload(p) && !x.hasEjectedSession() {
 		if to := x.View.FallBack(x.Thread, p, &x.history.tried); to != p {
 			x.fallBackTo(to)
 		}
@@ -148,7 +148,7 @@ func (x *Exchange) pickByBalancer() {
 	switch {
 	case b != nil:
 		x.connect(b)
-	case x.View.serving(x.Pool()) != x.Pool(): // the last backend has gone since the attempt began
+	case x.View.serving(x.Pool()) != x.Pool() && !x.followsReload(x.Pool()): // the last backend has gone since the attempt began
 		x.history.unprocessed++
 		x.attempt()
 	case x.surviveOutage():

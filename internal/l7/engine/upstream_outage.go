@@ -116,6 +116,12 @@ func (x *Exchange) backendsOf(p *Pool) (*View, *Pool) {
 	return x.View, p
 }
 
+// followsReload reports whether backendsOf selects from a newer configuration. The health in x.View is then out of date.
+func (x *Exchange) followsReload(p *Pool) bool {
+	v, _ := x.backendsOf(p)
+	return v != x.View
+}
+
 // hasLostPool reports whether a reload has removed p while the request waited for its restart. Whatever listens at its
 // addresses now must not get the request.
 func (x *Exchange) hasLostPool(p *Pool) bool {

@@ -107,13 +107,14 @@ func testRestarts(t *testing.T, keys string) {
 func TestAFallbackServesDuringARestart(t *testing.T) {
 	t.Parallel()
 	app, other := startRestartable(t), startRestartable(t)
-	l := startLab(t, labOptions{}, `
+	document := `
 listeners: { web: { bind: "127.0.0.1:1" } }
 routes: [{ pool: app }]
 pools:
-  app: { connections: { wait: 5m }, fallback: other, backends: ["`+app.addr+`"] }
-  other: { backends: ["`+other.addr+`"] }
-`)
+  app: { connections: { wait: 5m }, fallback: other, backends: ["` + app.addr + `"] }
+  other: { backends: ["` + other.addr + `"] }
+`
+	l := startLab(t, labOptions{}, document)
 	l.dial().get("/").want(t, "200", "")
 	app.server.Close()
 	l.dial().get("/").want(t, "200", "")
@@ -127,4 +128,13 @@ pools:
 		c.response().want(t, "200", "order")
 		returns.server.Close()
 	}
+
+	// A reload must not freeze the health with which the request began.
+	l.proxy.SetState(state.State{Health: map[lb.BackendID]lb.Health{{Pool: "app", Address: app.addr}: lb.Down}})
+	c := l.dial().send(postOrder)
+	awaitQueued(l, 1)
+	l.configure(document)
+	app.start(t)
+	l.proxy.SetState(state.State{})
+	c.response().want(t, "200", "order")
 }
