@@ -13,6 +13,7 @@ import (
 	"net"
 	"net/netip"
 	"slices"
+	"strings"
 	"sync/atomic"
 	"testing"
 	"time"
@@ -22,6 +23,7 @@ import (
 	"github.com/cirque-lb/lb/internal/l7/server"
 	"github.com/cirque-lb/lb/internal/quicid"
 	"github.com/cirque-lb/lb/internal/testing/quictest"
+	"github.com/cirque-lb/lb/l7"
 )
 
 // packetsH3 continues the connection of a client from another port, with frames of its own.
@@ -167,4 +169,38 @@ func TestDrainsWaitForResponsesThatTheTransportStillSends(t *testing.T) {
 		c.onServer(func(s *server.ServerH3) { s.Expired(nil); closed = s.State == server.ClosedH3 })
 		return closed
 	})
+}
+
+func TestADrainWaitsUntilAnUnreachableClientHasItsResponse(t *testing.T) {
+	t.Parallel()
+	var unreachable atomic.Bool
+	body := strings.Repeat("x", 8000)
+	respond := l7.Filter{Request: func(*l7.Session) (*l7.Response, error) {
+		unreachable.Store(true)
+		return &l7.Response{Body: []byte(body)}, nil
+	}}
+	document := strings.Replace(listenerTLS("", "127.0.0.1:1"), "protocol: https,", "protocol: https, filters: [respond],", 1)
+	c := &packetsH3{labH3: startLabH3(t, labOptions{filters: map[string]l7.Filter{"respond": respond}}, document)}
+	c.relay(func(d *quictest.Datagram) { d.Drop = !d.Up && unreachable.Load() })
+	conn, err := quicgo.DialAddr(t.Context(), c.udp, c.tlsConfig(), &quicgo.Config{HandshakeIdleTimeout: patience})
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer conn.CloseWithError(0, "")
+	stream := (&rawH3{conn: conn, ctx: t.Context()}).open(requestH3("GET", "/"))
+	stream.Close()
+	c.await(func() (sent bool) {
+		c.onServer(func(s *server.ServerH3) { sent = len(s.Streams) == 0 && s.Conn.InFlight() >= int64(len(body)) })
+		return sent
+	})
+	c.onServer(func(s *server.ServerH3) {
+		s.Drain()
+		for range 3 * server.QuietChecksH3 {
+			s.Expired(nil)
+		}
+	})
+	unreachable.Store(false)
+	if got, err := io.ReadAll(stream); err != nil || !strings.HasSuffix(string(got), body) {
+		t.Errorf("got %d of %d bytes: %v", len(got), len(body), err)
+	}
 }

@@ -145,6 +145,9 @@ func (c *Conn) Lost() uint64 { return c.raw.ConnectionStats().PacketsLost }
 // Sent returns how many bytes the packets to the client have had.
 func (c *Conn) Sent() uint64 { return c.raw.ConnectionStats().BytesSent }
 
+// InFlight returns how many sent bytes the client has yet to acknowledge.
+func (c *Conn) InFlight() int64 { return c.unread.inFlight.Load() }
+
 // Traffic returns how many packets the client has sent, and how many bytes the streams have carried in
 // both directions.
 func (c *Conn) Traffic() (packets, content uint64) {

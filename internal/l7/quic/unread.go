@@ -5,6 +5,7 @@ import (
 	"runtime"
 	"slices"
 	"sync"
+	"sync/atomic"
 
 	quicgo "github.com/quic-go/quic-go"
 	"github.com/quic-go/quic-go/qlog"
@@ -16,6 +17,8 @@ import (
 type unread struct {
 	budget *Budget
 	charge charge
+	// inFlight counts the sent bytes that await an acknowledgement. Only the trace reports that, too.
+	inFlight atomic.Int64
 
 	mu       sync.Mutex
 	streams  map[quicgo.StreamID]*unreadStream
@@ -56,6 +59,8 @@ func (u *unread) AddProducer() qlogwriter.Recorder { return u }
 func (u *unread) RecordEvent(e qlogwriter.Event) {
 	// Each sent packet causes up to three other events. An assertion would clear and copy 184 bytes for each.
 	switch e := e.(type) {
+	case qlog.MetricsUpdated:
+		u.inFlight.Store(int64(e.BytesInFlight))
 	case qlog.PacketReceived:
 		for _, frame := range e.Frames {
 			if f, ok := frame.Frame.(*qlog.StreamFrame); ok && f.Length > 0 {

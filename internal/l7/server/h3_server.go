@@ -241,7 +241,10 @@ const (
 // transport buffers up to 64 KiB of each, which a close would discard.
 func (c *ServerH3) stillSends() bool {
 	sent := c.Conn.Sent()
-	if c.quietChecks++; sent-c.Sent >= FullPacketH3 && c.Sent > 0 {
+	c.quietChecks++
+	// Retransmissions become rare while a client is unreachable, so unacknowledged output counts as well. A GOAWAY and an
+	// MTU probe must not count, or every client that has left without closing would hold up the drain.
+	if sent-c.Sent >= FullPacketH3 && c.Sent > 0 || c.Conn.InFlight() >= 2*FullPacketH3 {
 		c.quietChecks = 0
 	}
 	c.Sent = sent
