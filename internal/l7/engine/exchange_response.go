@@ -74,6 +74,9 @@ func (x *Exchange) sendGeneratedBody(res *l7.Response) {
 	if len(res.Body) > HighWater && len(trailers) == 0 && x.maySendInPieces() {
 		x.Thread.Loop.Disarm(&x.Timer) // the connection has its own timeout for a client that does not read
 		x.wait = waitNothing
+		if x.Deadline > 0 && !x.pastDeadline() { // an error page may be reporting that very deadline
+			x.setTimer(waitNothing, x.Deadline-x.Thread.Loop.Now())
+		}
 		if x.requestPaused { // many clients read only after their upload
 			x.resumeRequestBody()
 		}

@@ -1,10 +1,14 @@
 package proxy
 
 import (
+	"fmt"
 	"io"
 	"strings"
 	"testing"
 	"time"
+
+	"github.com/cirque-lb/lb"
+	"github.com/cirque-lb/lb/l7"
 )
 
 // timeout.total limits a request with all its attempts, even if it makes progress.
@@ -51,6 +55,21 @@ func TestTheTotalTimeoutEndsARequest(t *testing.T) {
 				t.Errorf("over after %v", d)
 			}
 		})
+	}
+}
+
+func TestTheTotalTimeoutEndsAGeneratedBodyThatTheClientDoesNotRead(t *testing.T) {
+	t.Parallel()
+	ended := make(chan string, 1)
+	long := l7.Filter{
+		Request: func(*l7.Session) (*l7.Response, error) { return &l7.Response{Body: make([]byte, 16<<20)}, nil },
+		Log:     func(_ *l7.Session, err error) { ended <- fmt.Sprint(err) },
+	}
+	l := startLab(t, labOptions{filters: map[string]l7.Filter{"long": long}},
+		routed("timeout: { total: 1s }, filters: [long]", "127.0.0.1:1"))
+	l.dial().send("GET / HTTP/1.1\r\nHost: a\r\n\r\n")
+	if got := <-ended; !strings.Contains(got, string(lb.ClientTimeout)) {
+		t.Errorf("the request ended with %s, want %s", got, lb.ClientTimeout)
 	}
 }
 
