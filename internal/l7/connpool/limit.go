@@ -25,7 +25,10 @@ import (
 type Limit struct {
 	limited atomic.Uint32 // a bit for each Class that needs a permit; 0 while the limit is off
 	queued  atomic.Uint32 // the same for the classes that have a long queue in the backends, although they need no permit
-	history [classes]history
+	// queuedUntil is when queued expires. Only a fast response can prove that the queue has gone, and none comes if the
+	// class gets no more requests.
+	queuedUntil atomic.Int64
+	history     [classes]history
 
 	mu       sync.Mutex // guards the fields below, and most of history
 	evidence *evidence  // nil until the first slow response
@@ -92,7 +95,17 @@ type Response struct {
 func (l *Limit) IsOn() bool { return l.limited.Load() != 0 }
 
 // SeesQueue reports whether requests without a limit wait in the backends for over a second.
-func (l *Limit) SeesQueue() bool { return l.queued.Load() != 0 }
+func (l *Limit) SeesQueue(now time.Duration) bool {
+	return l.queued.Load() != 0 && int64(now) < l.queuedUntil.Load()
+}
+
+// NoteRequest keeps SeesQueue true for as long as requests join the queue. Responses cannot do that, because in a collapse
+// all clients leave before they get one.
+func (l *Limit) NoteRequest(c Class, now time.Duration) {
+	if l.queued.Load()>>c&1 != 0 {
+		l.queuedUntil.Store(int64(now + silentAfter))
+	}
+}
 
 // AppliesTo reports whether the requests of a class need a permit.
 func (l *Limit) AppliesTo(c Class) bool { return l.limited.Load()>>c&1 != 0 }
@@ -148,6 +161,7 @@ func (l *Limit) watch(r Response, now, maxWait time.Duration) {
 		if latency > time.Second && (!t.isGradual() || latency > 5*time.Second) {
 			l.queueEndsBelow = target
 			l.queued.Store(1 << r.Class)
+			l.NoteRequest(r.Class, now)
 		}
 		return
 	}

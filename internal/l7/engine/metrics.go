@@ -42,14 +42,15 @@ func (en *Engine) overloads(backends []stats.BackendLoad) (all []stats.Overload)
 			atBackend[backends[i].ID.Pool] = true
 		}
 	}
+	now := en.Threads[0].Loop.Clock()
 	for name, p := range en.pools {
-		o := stats.Overload{Pool: name, InBackends: p.limit.SeesQueue()}
+		o := stats.Overload{Pool: name, InBackends: p.limit.SeesQueue(now)}
 		for rank := range p.byRank {
 			o.Waiting += int(p.byRank[rank].Load())
 		}
 		if (o.Waiting > 0 || o.InBackends || atBackend[name]) && len(all) < stats.MaxOverloads {
 			o.Adaptive = p.current.Load().findsLimit()
-			o.Clients, o.Requests = p.demand.Heaviest(stats.MaxHeavyClients, en.Threads[0].Loop.Clock())
+			o.Clients, o.Requests = p.demand.Heaviest(stats.MaxHeavyClients, now)
 			all = append(all, o)
 		}
 	}

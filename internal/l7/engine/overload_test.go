@@ -84,8 +84,12 @@ func TestWithoutTheLimitACrowdIsSeenButServesNobody(t *testing.T) {
 	in.keys, in.end = "", in.until
 	s := in.run(t)
 	limit := &s.threads[0].Engine.View.Load().Pools[0].limit
-	if got := s.between(s.until-10*time.Second, s.until); got.failed < 0.9 || s.limitedFor > 0 || !limit.SeesQueue() {
-		t.Errorf("got %v, a limit for %v, and SeesQueue is %t", got, s.limitedFor, limit.SeesQueue())
+	end := startOfRun + s.until
+	if got := s.between(s.until-10*time.Second, s.until); got.failed < 0.9 || s.limitedFor > 0 || !limit.SeesQueue(end) {
+		t.Errorf("got %v, a limit for %v, and SeesQueue is %t", got, s.limitedFor, limit.SeesQueue(end))
+	}
+	if limit.SeesQueue(end + time.Minute) {
+		t.Error("the pool still counts as overloaded a minute after its last request")
 	}
 }
 

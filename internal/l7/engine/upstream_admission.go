@@ -59,7 +59,8 @@ func (x *Exchange) admit(p *Pool) bool {
 	if x.Route != nil {
 		a.class = connpool.ClassOf(x.Route.index, x.Session.Request.Target)
 	}
-	if p.limit.SeesQueue() {
+	if now := x.Thread.Loop.Now(); p.limit.SeesQueue(now) {
+		p.limit.NoteRequest(a.class, now)
 		x.rankAt(p) // the status names the heaviest clients
 	}
 	if !p.limit.AppliesTo(a.class) || a.pool == p.poolState || !p.findsLimit() {
