@@ -57,7 +57,8 @@ func run(out io.Writer, list string, command []string) error {
 		fmt.Fprintln(out, "FAIL")
 		err = errors.Join(err, fmt.Errorf("go test: %w", failed))
 	}
-	if n := r.skips.print(out, accepted); n > 0 {
+	r.skips.printSummary(out)
+	if n := r.skips.printRejected(out, accepted); n > 0 {
 		err = errors.Join(err, fmt.Errorf("%s does not list %d of the skips: install what these tests lack, or add their messages with a reason", list, n))
 	}
 	fmt.Fprintln(out, r.counts())

@@ -27,12 +27,20 @@ func TestTheOutputEndsWithTheSkippedTestsAndTheCounts(t *testing.T) {
 	out, err := goTest(t, "skips", "")
 	want := regexp.MustCompile(`^ok  \t\S+/skips\t.*
 skipped:
-    1  needs pebble: not found \(skips.TestLacksAProgram\)
-    2  needs root \(skips.TestLacksRoot/a, ...\)
+    2  needs root
+    1  needs pebble: not found
 2 passed, 0 failed, 3 skipped
 $`)
 	if err != nil || !want.MatchString(out) {
 		t.Errorf("%v\n%s", err, out)
+	}
+}
+
+func TestRareReasonsShareOneLine(t *testing.T) {
+	var out strings.Builder
+	skips{"a": {"1"}, "b": {"2"}, "c": {"3"}, "d": {"4"}, "e": {"5"}, "f": {"6", "7"}}.printSummary(&out)
+	if want := "skipped:\n    2  f\n    1  a\n    1  b\n    1  c\n    2  for other reasons"; !strings.HasPrefix(out.String(), want) {
+		t.Errorf("got\n%s\nwant\n%s", &out, want)
 	}
 }
 

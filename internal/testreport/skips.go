@@ -1,6 +1,7 @@
 package main
 
 import (
+	"cmp"
 	"fmt"
 	"io"
 	"maps"
@@ -11,13 +12,13 @@ import (
 	"strings"
 )
 
-// skips has the names of the skipped tests, by their message.
+// skips maps each reason for skipping to the names of the tests that gave it.
 type skips map[string][]string
 
 // logLine matches the first line of a message of t.Log or t.Skip.
 var logLine = regexp.MustCompile(`^\s+\S+\.go:\d+: (.*)`)
 
-// add records a skipped test. Its last message is that of t.Skip.
+// add records a skipped test. The reason is the last message that the test logged.
 func (s skips) add(pkg, test string, output []string) {
 	message := "no message"
 	for _, line := range output {
@@ -28,23 +29,38 @@ func (s skips) add(pkg, test string, output []string) {
 	s[message] = append(s[message], path.Base(pkg)+"."+test)
 }
 
-// print writes a line per message, with its number of tests. It returns the number of skips
-// that are not accepted.
-func (s skips) print(out io.Writer, accepted func(message string) bool) (rejected int) {
-	if len(s) > 0 {
-		fmt.Fprintln(out, "skipped:")
+// maxReasons is how many reasons for skipping get their own line in the summary.
+const maxReasons = 4
+
+// printSummary writes the most frequent reasons for skipping, and counts the rest in one line.
+func (s skips) printSummary(out io.Writer) {
+	if len(s) == 0 {
+		return
 	}
-	for _, message := range slices.Sorted(maps.Keys(s)) {
-		tests, mark := s[message], ""
-		names := slices.Min(tests)
-		if len(tests) > 1 {
-			names += ", ..."
+	reasons := slices.SortedFunc(maps.Keys(s), func(a, b string) int {
+		return cmp.Or(len(s[b])-len(s[a]), strings.Compare(a, b))
+	})
+	fmt.Fprintln(out, "skipped:")
+	others := 0
+	for i, reason := range reasons {
+		if i < maxReasons {
+			fmt.Fprintf(out, "%5d  %s\n", len(s[reason]), reason)
+		} else {
+			others += len(s[reason])
 		}
-		if !accepted(message) {
+	}
+	if others > 0 {
+		fmt.Fprintf(out, "%5d  for other reasons; `make test SKIPS=.ci/skips` lists what is missing\n", others)
+	}
+}
+
+// printRejected writes each reason that is not accepted, with one of its tests, and returns the number of such tests.
+func (s skips) printRejected(out io.Writer, accepted func(reason string) bool) (rejected int) {
+	for _, reason := range slices.Sorted(maps.Keys(s)) {
+		if tests := s[reason]; !accepted(reason) {
 			rejected += len(tests)
-			mark = "NOT LISTED: "
+			fmt.Fprintf(out, "%5d  NOT LISTED: %s (%s)\n", len(tests), reason, slices.Min(tests))
 		}
-		fmt.Fprintf(out, "%5d  %s%s (%s)\n", len(tests), mark, message, names)
 	}
 	return rejected
 }
