@@ -20,6 +20,7 @@ func TestAReleasePassesOnlyIfItsSuitesPassedWithItsFiles(t *testing.T) {
 		passes      bool
 	}{
 		{"the suite passes", lists, true},
+		{"ci passes", `[ "$2" != due ] || exec echo ci 1`, true},
 		{"the suite is skipped", lists + "exit 77", false},
 		{"the list of suites fails", "exit 1", false},
 		{"a file is edited meanwhile", lists + "echo >>test/suite", false},
@@ -37,7 +38,8 @@ func TestAReleasePassesOnlyIfItsSuitesPassedWithItsFiles(t *testing.T) {
 			}
 			run := exec.Command("sh", "-ec", `install -Dt test release suite; echo bin >.gitignore; touch main.go
 				git init -q; git config user.name test; git config user.email test@example.org; git add .; git commit -qm first
-				test/release || true; git reset -q --hard "$(git rev-list --max-parents=0 HEAD)"; test/release -table`)
+				test/release || true; git reset -q --hard "$(git rev-list --max-parents=0 HEAD)"
+				git add .; git commit --allow-empty -qm results; git clone -q . bin/elsewhere; bin/elsewhere/test/release -table`)
 			run.Dir, run.Env = dir, []string{"PATH=" + os.Getenv("PATH")}
 			out, err := run.CombinedOutput()
 			if (err == nil) != c.passes || !strings.Contains(string(out), "release: ") {
