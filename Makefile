@@ -4,8 +4,10 @@ GO      ?= $(shell command -v go || echo /usr/local/go/bin/go)
 VERSION ?= $(shell packaging/version)
 export GO
 export CGO_ENABLED ?= 0
-# Builds and tests have the same flags, so that each package is compiled once.
-export GOFLAGS := $(GOFLAGS) -trimpath
+# Builds and tests use the same flags, so that each package is compiled once. The build is faster with fewer garbage
+# collections and without DWARF. Stack traces and profiles do not need DWARF; for a debugger, use go build.
+export GOFLAGS := $(GOFLAGS) -trimpath -gcflags=all=-dwarf=false '-toolexec=env GOGC=400'
+BUILD = $(GO) build -ldflags "-w -X main.version=$(VERSION)" -o bin/
 
 # lbd uses epoll, eBPF and namespaces. lbctl also builds for macOS: go build ./cmd/lbctl
 SYSTEM      := $(shell uname -s)
@@ -19,8 +21,7 @@ NEEDS_LINUX  = $(if $(filter-out Linux,$(SYSTEM)),$(error lbd needs Linux, and t
 run: ## the quickstart: lbd with three demo backends; no root
 	$(NEEDS_LINUX)
 	@echo "Building; the first time takes a few minutes."
-	@$(GO) build -ldflags "-X main.version=$(VERSION)" -o bin/ ./cmd/lbd ./cmd/lbctl
-	@$(GO) build -o bin/ ./examples/demo
+	@$(BUILD) ./cmd/lbd ./cmd/lbctl ./examples/demo
 	@bin/demo
 
 # Most tests wait for timers and other processes, so several run per CPU, and the slowest packages begin first.
@@ -38,7 +39,7 @@ test: build ## all tests; as root also those of packets; LBD_TEST_THOROUGH=1 run
 
 build: ## bin/lbd, bin/lbctl, and bin/lbd-store for clusters
 	$(NEEDS_LINUX)
-	$(GO) build -ldflags "-X main.version=$(VERSION)" -o bin/ ./cmd/lbd ./cmd/lbctl ./cmd/lbd-store
+	$(BUILD) ./cmd/lbd ./cmd/lbctl ./cmd/lbd-store
 
 lab: build ## as root: a scripted tour of a cluster in network namespaces; KEEP=1 keeps it, SMOKE=1 is short
 	$(GO) run ./test/lab $(if $(KEEP),-keep) $(if $(SMOKE),-smoke) $(ARGS)
@@ -61,6 +62,7 @@ dist: ## all packages, archives and images in dist/, with checksums; KEY=file si
 ## Develop
 
 # errcheck omits tests and suites: their clients and backends find a failed write by the missing response.
+check: export GOGC = 400
 check: ## go.mod, vet, staticcheck, errcheck, gofmt, and the build of lbctl and the filter API for macOS
 	$(GO) mod tidy -diff
 	$(GO) vet ./...
