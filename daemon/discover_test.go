@@ -137,7 +137,8 @@ func newFamily(t *testing.T, addresses ...string) family {
 // other than 200 counts as a backend.
 func (s *site) answering(path string, requests int) string {
 	seen := map[string]bool{}
-	client := &http.Client{Timeout: 10 * time.Second, Transport: &http.Transport{DisableKeepAlives: true}}
+	// A pool that has just lost its last backend holds requests for 10 s before it sends the 503.
+	client := &http.Client{Timeout: 30 * time.Second, Transport: &http.Transport{DisableKeepAlives: true}}
 	for range requests {
 		r, err := client.Get(s.url() + path)
 		if err != nil {
