@@ -25,21 +25,30 @@ run: ## the quickstart: lbd with three demo backends; no root
 	@bin/demo
 
 # Most tests wait for timers and other processes, so several run per CPU, and the slowest packages begin first.
-# The thorough tests compute more, so fewer of them run at once: otherwise they starve the tests that have time-outs.
 # RAPID_CHECKS is the number of cases per property test. make check runs vet, and compiles the packages without tests.
-# go test does not notice a variable that is read before the first test, so the thorough run must not use its cache.
-SLOWEST = ./daemon ./internal/l7/proxy ./l4 ./cmd/lbctl ./daemon/internal/acme ./cluster ./test/conformance/behave
-TESTED  = $$($(GO) list -f '{{if or .TestGoFiles .XTestGoFiles}}{{.ImportPath}}{{end}}' ./...)
+SLOWEST = ./daemon ./internal/l7/proxy ./l4 ./cmd/lbctl ./daemon/internal/acme ./daemon/internal/etcdmember ./cluster
+ifdef LBD_TEST_THOROUGH
+# These tests compute more, so fewer run at once; otherwise they would starve the tests that have timeouts.
+# -count=1 turns the result cache off, because go test does not notice a variable that is read before the first test.
+TESTED     = ./test/conformance/behave ./...
+TEST_FLAGS = -parallel 4 -count=1
+else
+# The short run tests the product. It leaves out the documents, the examples, the packaging and the suites' own tests.
+TESTED     = . ./bpf/... ./cluster/... ./cmd/... ./config/... ./daemon/... ./health/... ./internal/... ./l4/... ./l7/...
+TEST_FLAGS = -parallel 8 -short
+endif
 test: export RAPID_CHECKS ?= $(if $(LBD_TEST_THOROUGH),100,10)
 test: export LBD_TEST_BIN = $(CURDIR)/bin
-test: build ## all tests; as root also those of packets; LBD_TEST_THOROUGH=1 runs longer; ARGS=-count=1 ignores earlier results
-	@$(GO) tool -n pebble >/dev/null && $(GO) tool -n pebble-challtestsrv >/dev/null # the CA of the tests; they would wait for its build
-	@packages=$(TESTED) && $(GO) run ./internal/testreport $(if $(SKIPS),-skips $(SKIPS)) \
-	  $(GO) test -json -vet=off -timeout 30m -p $$((2 * $$(nproc))) $(if $(LBD_TEST_THOROUGH),-parallel 4 -count=1,-parallel 8) $(ARGS) $(SLOWEST) $$packages
+test: build ## the short tests, as root with those for packets; LBD_TEST_THOROUGH=1 runs all; ARGS=-count=1 ignores earlier results
+	@$(GO) tool -n pebble >/dev/null && $(GO) tool -n pebble-challtestsrv >/dev/null # build the test CA before tests wait for it
+	@packages=$$($(GO) list -f '{{if or .TestGoFiles .XTestGoFiles}}{{.ImportPath}}{{end}}' $(TESTED)) && \
+	  $(GO) run ./internal/testreport $(if $(SKIPS),-skips $(SKIPS)) \
+	  $(GO) test -json -vet=off -timeout 30m -p $$((2 * $$(nproc))) $(TEST_FLAGS) $(ARGS) $(SLOWEST) $$packages
 
 build: ## bin/lbd, bin/lbctl, and bin/lbd-store for clusters
 	$(NEEDS_LINUX)
-	$(BUILD) ./cmd/lbd ./cmd/lbctl ./cmd/lbd-store
+	@echo "Building; the first time takes a few minutes."
+	@$(BUILD) ./cmd/lbd ./cmd/lbctl ./cmd/lbd-store
 
 lab: build ## as root: a scripted tour of a cluster in network namespaces; KEEP=1 keeps it, SMOKE=1 is short
 	$(GO) run ./test/lab $(if $(KEEP),-keep) $(if $(SMOKE),-smoke) $(ARGS)

@@ -15,6 +15,8 @@ import (
 
 	"github.com/cilium/ebpf"
 	"github.com/cilium/ebpf/btf"
+
+	"github.com/cirque-lb/lb/internal/testing/testenv"
 )
 
 func TestTheObjectsAreBuiltFromTheseSources(t *testing.T) {
@@ -124,6 +126,7 @@ func sameLayout(t *testing.T, c *btf.Struct, g reflect.Type) {
 }
 
 func TestTheProgramsLoad(t *testing.T) {
+	testenv.SkipIfShort(t)
 	if os.Geteuid() != 0 {
 		t.Skip("loading programs needs root")
 	}

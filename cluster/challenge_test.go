@@ -3,11 +3,14 @@ package cluster
 import (
 	"path/filepath"
 	"testing"
+
+	"github.com/cirque-lb/lb/internal/testing/testenv"
 )
 
 // The timing of these tests sends no probes, so no node looks dead.
 
 func TestAHostThatIsReinstalledBeforeItsDeathIsDetectedGetsItsName(t *testing.T) {
+	testenv.SkipIfShort(t)
 	n := newNetwork(t)
 	n.start("a")
 	at := n.start("b").Address()

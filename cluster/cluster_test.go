@@ -18,6 +18,7 @@ import (
 	"github.com/cirque-lb/lb"
 	"github.com/cirque-lb/lb/internal/api"
 	"github.com/cirque-lb/lb/internal/steering"
+	"github.com/cirque-lb/lb/internal/testing/testenv"
 )
 
 var loopback = netip.MustParseAddrPort("127.0.0.1:0")
@@ -238,6 +239,7 @@ func TestADeadNodeIsRemovedAndReturns(t *testing.T) {
 }
 
 func TestTheNameOfADeadNodeMayMoveToAnotherHost(t *testing.T) {
+	testenv.SkipIfShort(t)
 	n := newNetwork(t)
 	n.pace = brisk
 	n.start("a")
@@ -268,6 +270,7 @@ func TestANodeCreatesTheEpochOfItsOwnDrain(t *testing.T) {
 }
 
 func TestAPartitionHealsAndKeepsTheEpochsOfBothSides(t *testing.T) {
+	testenv.SkipIfShort(t)
 	n := newNetwork(t)
 	n.pace = brisk
 	for _, name := range []string{"a", "b", "c"} {
@@ -356,6 +359,7 @@ func TestAConnectionWithoutDataIsNotOfAnotherCluster(t *testing.T) {
 // TestKeysRotateWithoutALoss restarts one node after the other with the next content of
 // key_file. No node changes its seed or creates an epoch.
 func TestKeysRotateWithoutALoss(t *testing.T) {
+	testenv.SkipIfShort(t)
 	older, newer := Key{1}, Key{2}
 	dir := t.TempDir()
 	n := newNetwork(t)

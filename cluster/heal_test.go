@@ -21,6 +21,7 @@ import (
 // minutes, with edits and a drain on every side. All nodes must have the same epoch,
 // configuration and records well within the promised 15 s.
 func TestAPartitionOfAnyLengthHealsSoon(t *testing.T) {
+	testenv.SkipIfShort(t)
 	const bound = 10 * time.Second
 	seed := uint64(time.Now().UnixNano())
 	t.Logf("seed %d", seed)

@@ -14,6 +14,7 @@ import (
 	"github.com/hashicorp/memberlist"
 
 	"github.com/cirque-lb/lb/internal/api"
+	"github.com/cirque-lb/lb/internal/testing/testenv"
 )
 
 // spread publishes a record, and waits until the nodes have it.
@@ -137,6 +138,7 @@ func TestRepeatedMessagesHaveNoEffect(t *testing.T) {
 }
 
 func TestANodeWithAnOldSequenceNumberRecovers(t *testing.T) {
+	testenv.SkipIfShort(t)
 	n := newNetwork(t)
 	a, b := n.start("a"), n.start("b")
 	n.agree("a=4 b=4", "a", "b")

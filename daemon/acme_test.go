@@ -15,6 +15,7 @@ import (
 	"github.com/cirque-lb/lb/internal/admin"
 	"github.com/cirque-lb/lb/internal/api"
 	"github.com/cirque-lb/lb/internal/testing/porttest"
+	"github.com/cirque-lb/lb/internal/testing/testenv"
 )
 
 // obtain configures a site whose certificate comes from a CA. Its routes redirect all plain
@@ -87,6 +88,7 @@ func (s *site) generation() string {
 
 // A rebuilt node has the certificate of the backup, so it needs no new one from the CA.
 func TestARestoredNodeServesTheSameCertificate(t *testing.T) {
+	testenv.SkipIfShort(t)
 	t.Parallel()
 	s, ca := newACMESite(t)
 	daemon := s.start()
@@ -114,6 +116,7 @@ func TestARestoredNodeServesTheSameCertificate(t *testing.T) {
 }
 
 func TestASiteWithoutPort80GetsACertificate(t *testing.T) {
+	testenv.SkipIfShort(t)
 	t.Parallel()
 	s := newSite(t)
 	ca := acmetest.Start(t, acmetest.Ports{TLS: s.port})
@@ -130,6 +133,7 @@ func TestASiteWithoutPort80GetsACertificate(t *testing.T) {
 }
 
 func TestACertificateIsRenewedRightAfterAnUpgrade(t *testing.T) {
+	testenv.SkipIfShort(t)
 	t.Parallel()
 	s, _ := newACMESite(t)
 	s.start()
@@ -145,6 +149,7 @@ func TestACertificateIsRenewedRightAfterAnUpgrade(t *testing.T) {
 }
 
 func TestACustomersDomainGetsACertificateOnDemand(t *testing.T) {
+	testenv.SkipIfShort(t)
 	t.Parallel()
 	s, _ := newACMESite(t)
 	s.replaceInFile("acme: { ", "acme: { on_demand: { domains: [customer.example] }, ")
@@ -160,6 +165,7 @@ func TestACustomersDomainGetsACertificateOnDemand(t *testing.T) {
 }
 
 func TestADomainKeepsItsCertificateWhileOneWithMoreNamesFails(t *testing.T) {
+	testenv.SkipIfShort(t)
 	t.Parallel()
 	s, ca := newACMESite(t)
 	daemon := s.start()

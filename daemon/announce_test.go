@@ -305,6 +305,7 @@ func TestRepliesForAVIPContinueWithoutASupervisor(t *testing.T) {
 }
 
 func TestTheAddressOfAForeignHostStaysThere(t *testing.T) {
+	testenv.SkipIfShort(t)
 	t.Parallel()
 	l := newLAN(t)
 	keepalived := newNamespace(t)

@@ -112,6 +112,7 @@ func TestABackendDrainsToItsDeadline(t *testing.T) {
 // When the drain returns, every worker has applied it, even one that was busy. So an operator
 // can stop the backend as soon as one reading shows no request in progress.
 func TestNoRequestReachesABackendAfterItsDrain(t *testing.T) {
+	testenv.SkipIfShort(t)
 	t.Parallel()
 	s := newSite(t)
 	var stopped atomic.Bool
@@ -175,6 +176,7 @@ func pause(t *testing.T, pid int, d time.Duration) (resumed <-chan struct{}) {
 
 // An upgrade replaces the workers and then the supervisor, while both sets serve.
 func TestADrainDuringAnUpgradeReachesOldAndNewWorkers(t *testing.T) {
+	testenv.SkipIfShort(t)
 	t.Parallel()
 	s := newSite(t)
 	s.start()
@@ -225,6 +227,7 @@ func TestADrainDuringAnUpgradeReachesOldAndNewWorkers(t *testing.T) {
 }
 
 func TestAWorkerThatDoesNotApplyADrainIsNamed(t *testing.T) {
+	testenv.SkipIfShort(t)
 	t.Parallel()
 	s := newSite(t)
 	s.start()

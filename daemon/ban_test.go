@@ -14,6 +14,7 @@ import (
 	"github.com/cirque-lb/lb/internal/admin"
 	"github.com/cirque-lb/lb/internal/api"
 	"github.com/cirque-lb/lb/internal/testing/porttest"
+	"github.com/cirque-lb/lb/internal/testing/testenv"
 )
 
 // newBanningField starts a node with XDP, whose listeners are a VIP and an address of its own.
@@ -60,6 +61,7 @@ func (f *field) wantDropped(addresses ...string) {
 }
 
 func TestTheKernelDropsABannedClientAlsoAfterARestart(t *testing.T) {
+	testenv.SkipIfShort(t)
 	t.Parallel()
 	f := newBanningField(t, "")
 	f.until("the client is served", func() bool { return isServed(f.client, "192.0.2.1:80") })
@@ -77,6 +79,7 @@ func TestTheKernelDropsABannedClientAlsoAfterARestart(t *testing.T) {
 }
 
 func TestABanStopsOpenAndNewFlowsOfServices(t *testing.T) {
+	testenv.SkipIfShort(t)
 	t.Parallel()
 	f := newField(t)
 	services := []fieldService{
@@ -124,6 +127,7 @@ func TestABanStopsOpenAndNewFlowsOfServices(t *testing.T) {
 }
 
 func TestARuleBansAClientButNoBackend(t *testing.T) {
+	testenv.SkipIfShort(t)
 	t.Parallel()
 	f := newBanningField(t, "ban: { logins: { statuses: 401, responses: 6 }, trial: { statuses: 401, responses: 2, dry_run: true } }")
 	var bans []api.Ban
@@ -151,6 +155,7 @@ func TestARuleBansAClientButNoBackend(t *testing.T) {
 }
 
 func TestTheKernelFollowsAFileOfBlockedNetworks(t *testing.T) {
+	testenv.SkipIfShort(t)
 	t.Parallel()
 	file := filepath.Join(t.TempDir(), "blocked.lst")
 	write := func(text string) {

@@ -21,9 +21,6 @@ var purgedObjects = flag.Int("purge.objects", 200, "objects on each node for Tes
 func TestAPurgeReachesFiveNodes(t *testing.T) {
 	t.Parallel()
 	testenv.NeedThorough(t, "TestAPurgeReachesTheDiskOfANodeThatWasDown")
-	if testing.Short() {
-		t.Skip("takes five daemons")
-	}
 	objects, samples := *purgedObjects, 20
 	c := (&cacheCluster{t: t, size: 100, memory: 128}).start(5)
 	all := []int{0, 1, 2, 3, 4}
@@ -76,10 +73,8 @@ func TestAPurgeReachesFiveNodes(t *testing.T) {
 // A node has an object on its disk and is down while another one purges it. When the node is back, the
 // object must not come back from the disk.
 func TestAPurgeReachesTheDiskOfANodeThatWasDown(t *testing.T) {
+	testenv.SkipIfShort(t)
 	t.Parallel()
-	if testing.Short() {
-		t.Skip("takes two daemons")
-	}
 	c := (&cacheCluster{t: t, size: 1000, disk: ", disk: [{ file: %s/disk, size: 256MiB }]"}).start(2)
 	get := func(object int) (fetches int64) {
 		t.Helper()

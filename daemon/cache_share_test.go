@@ -210,9 +210,6 @@ func never() bool { return false }
 // others. No request fails, and the backend is asked again only for what the nodes lost.
 func TestNodesShareACacheWhileOthersComeAndGo(t *testing.T) {
 	t.Parallel()
-	if testing.Short() {
-		t.Skip("takes three daemons")
-	}
 	objects := testenv.Amount(1000, 200)
 	c := newCacheCluster(t, 3, testenv.Amount(80<<10, 8<<10), true) // in the long run, more than a node can store
 	client := &http.Client{}
@@ -270,9 +267,6 @@ func TestNodesShareACacheWhileOthersComeAndGo(t *testing.T) {
 func TestSharingMultipliesTheMemory(t *testing.T) {
 	t.Parallel()
 	testenv.NeedThorough(t, "TestNodesShareACacheWhileOthersComeAndGo")
-	if testing.Short() {
-		t.Skip("takes three daemons, twice")
-	}
 	objects, requests := 1000, 4500
 	var ratios [2]float64
 	for i, share := range []bool{false, true} {

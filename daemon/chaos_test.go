@@ -22,10 +22,8 @@ import (
 // A supervisor that dies at any moment of an upgrade or a reload leaves one
 // worker set that serves, and the next supervisor finds which.
 func TestASupervisorMayDieAtAnyMoment(t *testing.T) {
+	testenv.SkipIfShort(t)
 	t.Parallel()
-	if testing.Short() {
-		t.Skip("takes many processes")
-	}
 	seed := uint64(time.Now().UnixNano())
 	random := rand.New(rand.NewPCG(seed, 0))
 	t.Logf("seed %d", seed)
@@ -94,6 +92,7 @@ func TestAStartOutlastsTheChildOfAKilledSupervisor(t *testing.T) {
 }
 
 func TestAKilledWorkerFailsOnlyWhatItHadAccepted(t *testing.T) {
+	testenv.SkipIfShort(t)
 	t.Parallel()
 	const clients = 8
 	kills := testenv.Amount(4, 2)

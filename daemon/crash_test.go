@@ -12,12 +12,14 @@ import (
 
 	"github.com/cirque-lb/lb/internal/admin"
 	"github.com/cirque-lb/lb/internal/stats"
+	"github.com/cirque-lb/lb/internal/testing/testenv"
 )
 
 // The report of a worker that exited unexpectedly has its last requests, those in progress
 // included, and the output of the Go runtime if there is any. This includes workers of an
 // earlier supervisor, and workers that were killed.
 func TestACrashOfAWorkerIsKept(t *testing.T) {
+	testenv.SkipIfShort(t)
 	t.Parallel()
 	s := newSite(t)
 	c := s.start()

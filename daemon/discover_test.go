@@ -189,9 +189,6 @@ func (s *site) problems() string {
 // restart. No request of a pool with backends fails.
 func TestBackendsAreDiscoveredUnderTraffic(t *testing.T) {
 	t.Parallel()
-	if testing.Short() {
-		t.Skip("takes seconds")
-	}
 	z := newNameserver(t)
 	b := newFamily(t, "127.0.0.1", "127.0.0.2", "127.0.0.3", "::1")
 	s := newSite(t)

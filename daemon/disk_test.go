@@ -111,9 +111,6 @@ func (d *disk) do(command string) {
 // succeed again.
 func TestADiskThatTakesNothingLeavesWhatRuns(t *testing.T) {
 	t.Parallel()
-	if testing.Short() {
-		t.Skip("starts many processes")
-	}
 	for _, c := range []struct {
 		name, says string
 		prepare    func(*testing.T, *site) (spoil, mend func())

@@ -320,9 +320,6 @@ func (h *host) connections() int { return int(h.listener("echo").Connections) }
 func TestAListenerOfAClusterDrainsAndNothingFails(t *testing.T) {
 	t.Parallel()
 	testenv.NeedThorough(t, "TestAListenerThatHasDrainedIsClosedUntilItIsUndrained")
-	if testing.Short() {
-		t.Skip("takes three daemons")
-	}
 	r := newVIPRack(t, 3)
 	held := r.hold(60)
 	h, name := r.hosts[1], r.hosts[1].name
@@ -435,9 +432,6 @@ func TestAListenerOfAClusterDrainsAndNothingFails(t *testing.T) {
 func TestANodeOfAClusterDrainsAndNothingFails(t *testing.T) {
 	t.Parallel()
 	testenv.NeedThorough(t, "TestRealDaemon/life")
-	if testing.Short() {
-		t.Skip("takes three daemons")
-	}
 	r := newVIPRack(t, 3)
 	held := r.hold(60)
 	h, name := r.hosts[2], r.hosts[2].name

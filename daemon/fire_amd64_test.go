@@ -30,9 +30,6 @@ var fire = flag.Int("fire", 9, "of so many system calls of a change one is inter
 func TestUnderFireAtAnySystemCallStateIsOldOrNew(t *testing.T) {
 	t.Parallel()
 	testenv.NeedThorough(t, "TestLbdKeepsAcknowledgedChangesWhenItIsKilledDuringAChange")
-	if testing.Short() {
-		t.Skip("starts many processes")
-	}
 	seed := uint64(time.Now().UnixNano())
 	random := rand.New(rand.NewPCG(seed, 0))
 	t.Logf("seed %d", seed)
@@ -98,9 +95,6 @@ func TestUnderFireAtAnySystemCallStateIsOldOrNew(t *testing.T) {
 func TestUnderFireAtItsFirstStartNothingIsInTheWayOfTheNext(t *testing.T) {
 	t.Parallel()
 	testenv.NeedThorough(t, "TestAKillAtAnyStepOfASaveLosesNothing")
-	if testing.Short() {
-		t.Skip("starts many processes")
-	}
 	random := rand.New(rand.NewPCG(uint64(time.Now().UnixNano()), 0))
 	for _, action := range []string{traceKill, traceTear, strconv.Itoa(int(unix.EIO))} {
 		met, served := 0, 0

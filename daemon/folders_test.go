@@ -10,6 +10,7 @@ import (
 	"testing"
 
 	"github.com/cirque-lb/lb/daemon/internal/folders"
+	"github.com/cirque-lb/lb/internal/testing/testenv"
 )
 
 // publicDir returns a directory that workers can read, and a function that runs a script in it.
@@ -30,6 +31,7 @@ func publicDir(t *testing.T) (string, func(script string)) {
 }
 
 func TestFoldersFollowReloadsUpgradesAndDeploys(t *testing.T) {
+	testenv.SkipIfShort(t)
 	t.Parallel()
 	s := newSite(t)
 	dir, sh := publicDir(t)

@@ -13,6 +13,7 @@ import (
 	"testing"
 
 	"github.com/cirque-lb/lb/cluster"
+	"github.com/cirque-lb/lb/internal/testing/testenv"
 )
 
 // fakeRedis responds to a check as Redis does, and to an HTTP request with its name.
@@ -71,6 +72,7 @@ func (s *site) keepsPrimary(when, want string) {
 }
 
 func TestThePrimaryStaysWhenItsPredecessorReturns(t *testing.T) {
+	testenv.SkipIfShort(t)
 	t.Parallel()
 	a, b := startFakeRedis(t, "a"), startFakeRedis(t, "b")
 	a.replica.Store(true)
@@ -106,6 +108,7 @@ func TestThePrimaryStaysWhenItsPredecessorReturns(t *testing.T) {
 }
 
 func TestANewNodeUsesThePrimaryOfItsCluster(t *testing.T) {
+	testenv.SkipIfShort(t)
 	t.Parallel()
 	a, b := startFakeRedis(t, "a"), startFakeRedis(t, "b")
 	key, network := cluster.NewKey(), fmt.Sprintf("127.%d.%d", 1+rand.N(250), rand.N(250))

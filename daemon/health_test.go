@@ -21,9 +21,6 @@ import (
 // up stays up. No backend is checked more often than its interval allows.
 func TestHealthOutlivesReloadsUpgradesAndDeaths(t *testing.T) {
 	t.Parallel()
-	if testing.Short() {
-		t.Skip("takes seconds")
-	}
 	s := newSite(t)
 	const interval = 300 * time.Millisecond
 	var checks [3]atomic.Int64

@@ -204,6 +204,7 @@ func withAndWithoutBPF(t *testing.T, test func(*testing.T, *site)) {
 }
 
 func TestHTTP3RequestsSurviveUpgradesAndOtherPorts(t *testing.T) {
+	testenv.SkipIfShort(t)
 	withAndWithoutBPF(t, testUpgradesH3)
 }
 
@@ -244,7 +245,10 @@ func testUpgradesH3(t *testing.T, s *site) {
 	t.Logf("%d requests over %d connections", l.sent.Load(), l.dials())
 }
 
-func TestClientsOfACrashedWorkerGetAReset(t *testing.T) { withAndWithoutBPF(t, testCrashH3) }
+func TestClientsOfACrashedWorkerGetAReset(t *testing.T) {
+	testenv.SkipIfShort(t)
+	withAndWithoutBPF(t, testCrashH3)
+}
 
 func testCrashH3(t *testing.T, s *site) {
 	s.start()

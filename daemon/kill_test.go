@@ -233,9 +233,6 @@ func (l *ledger) compare(when string) (open bool) {
 // all. -kills 1000 takes a long time.
 func TestLbdKeepsAcknowledgedChangesWhenItIsKilledDuringAChange(t *testing.T) {
 	t.Parallel()
-	if testing.Short() {
-		t.Skip("starts many processes")
-	}
 	seed := uint64(time.Now().UnixNano())
 	random := mathrand.New(mathrand.NewPCG(seed, 0))
 	t.Logf("seed %d", seed)

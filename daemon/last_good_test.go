@@ -11,9 +11,11 @@ import (
 	"testing"
 
 	"github.com/cirque-lb/lb/internal/admin"
+	"github.com/cirque-lb/lb/internal/testing/testenv"
 )
 
 func TestANodeStartsWithItsLastConfigurationWhateverIsWrongWithTheFile(t *testing.T) {
+	testenv.SkipIfShort(t)
 	t.Parallel()
 	busy, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {

@@ -22,9 +22,6 @@ import (
 // whole or refuses it with the reason; workers and their clients do not notice.
 func TestWithoutDescriptorsAChangeIsRefusedWhole(t *testing.T) {
 	t.Parallel()
-	if testing.Short() {
-		t.Skip("takes seconds")
-	}
 	s := newSite(t)
 	l := &ledger{site: s}
 	if err := os.WriteFile(s.file(), []byte(l.alone()+l.objects(0)), 0o644); err != nil {
@@ -154,10 +151,8 @@ func text(c *http.Client, url string) string {
 
 // A file that is truncated at any byte is rejected or applied as a whole document.
 func TestAFileThatEndsAnywhereIsRefusedOrTakenWhole(t *testing.T) {
+	testenv.SkipIfShort(t)
 	t.Parallel()
-	if testing.Short() {
-		t.Skip("takes seconds")
-	}
 	s := newSite(t)
 	l := &ledger{site: s}
 	whole := strings.Replace(l.alone(), "}\n", "}\n# a comment\n", 1) + l.objects(1)

@@ -14,6 +14,7 @@ import (
 
 	"github.com/cirque-lb/lb/internal/admin"
 	"github.com/cirque-lb/lb/internal/api"
+	"github.com/cirque-lb/lb/internal/testing/testenv"
 )
 
 // orderListener drains a listener, or takes that back.
@@ -61,6 +62,7 @@ func (s *site) refuses() bool {
 // closes its sockets. It stays closed after a reload, the death of a worker, an upgrade,
 // the death of the supervisor and a restart.
 func TestAListenerThatHasDrainedIsClosedUntilItIsUndrained(t *testing.T) {
+	testenv.SkipIfShort(t)
 	t.Parallel()
 	s := newSite(t)
 	c := s.start()

@@ -194,6 +194,7 @@ func TestAnUpgradeClosesNoPlainConnection(t *testing.T) {
 // A connection to a backend that the new configuration lacks drains in the old worker. All
 // others move to the new one.
 func TestWhatANewWorkerRefusesDrainsAndTheRestMoves(t *testing.T) {
+	testenv.SkipIfShort(t)
 	t.Parallel()
 	s := newSite(t)
 	text, err := os.ReadFile(s.file())

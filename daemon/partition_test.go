@@ -50,9 +50,6 @@ var (
 // store, which is external.
 func TestPartitionsHeal(t *testing.T) {
 	t.Parallel()
-	if testing.Short() {
-		t.Skip("it takes a while")
-	}
 	seed := uint64(time.Now().UnixNano())
 	t.Logf("seed %d", seed)
 	w := newWorld(t, *partitionNodes, rand.New(rand.NewPCG(seed, 0)))

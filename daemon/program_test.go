@@ -254,6 +254,7 @@ func (s programSite) keepLoading() (stop func()) {
 }
 
 func TestAProgramKeepsItsEnvironmentAndSharesItsVariables(t *testing.T) {
+	testenv.SkipIfShort(t)
 	s := newProgramSite(t)
 	if os.Geteuid() == 0 {
 		s.uid = 4711
@@ -269,6 +270,7 @@ func TestAProgramKeepsItsEnvironmentAndSharesItsVariables(t *testing.T) {
 }
 
 func TestAProgramUsesOnlyItsDeclaredPaths(t *testing.T) {
+	testenv.SkipIfShort(t)
 	s := newProgramSite(t)
 	s.run("first")
 	if strings.Contains(s.out.String(), "not fully confined") {
@@ -284,6 +286,7 @@ func TestAProgramUsesOnlyItsDeclaredPaths(t *testing.T) {
 }
 
 func TestAProgramUpgradesToAnotherConfigUnderLoad(t *testing.T) {
+	testenv.SkipIfShort(t)
 	s := newProgramSite(t)
 	s.run("first")
 	defer s.keepLoading()()
@@ -298,6 +301,7 @@ func TestAProgramUpgradesToAnotherConfigUnderLoad(t *testing.T) {
 }
 
 func TestAProgramKeepsServingAfterAFailedUpgrade(t *testing.T) {
+	testenv.SkipIfShort(t)
 	s := newProgramSite(t)
 	s.run("first")
 	defer s.keepLoading()()
@@ -314,6 +318,7 @@ func TestAProgramKeepsServingAfterAFailedUpgrade(t *testing.T) {
 }
 
 func TestAProgramRunsItsOwnFunctionsAfterCrashes(t *testing.T) {
+	testenv.SkipIfShort(t)
 	s := newProgramSite(t)
 	supervisor := s.run("first")
 	s.expect(s.text("count"), "1")
@@ -338,6 +343,7 @@ func TestAProgramRunsItsOwnFunctionsAfterCrashes(t *testing.T) {
 }
 
 func TestAProgramReportsWhatItCannotDo(t *testing.T) {
+	testenv.SkipIfShort(t)
 	s := newProgramSite(t)
 	s.expect(fmt.Sprint(s.program("invalid").Run()), "exit status 3")
 	s.expect(s.out.String(), `Config.Pools["app"].Check.Interval: `)

@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"github.com/cirque-lb/lb/internal/testing/l4test"
+	"github.com/cirque-lb/lb/internal/testing/testenv"
 )
 
 // newProtectedField starts a node without XDP, whose listeners are no VIPs. It blocks the client.
@@ -59,6 +60,7 @@ func (f *field) counter(reason string) string {
 }
 
 func TestTheKernelProtectsListenersThatAreNoVIPs(t *testing.T) {
+	testenv.SkipIfShort(t)
 	t.Parallel()
 	f := newProtectedField(t, "auto")
 	for _, address := range protectedAddresses {

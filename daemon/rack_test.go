@@ -346,9 +346,6 @@ func (h *host) kinds(kind string) map[string]string {
 func TestDaemonsOfARackHeal(t *testing.T) {
 	t.Parallel()
 	testenv.NeedThorough(t, "TestPartitionsHeal")
-	if testing.Short() {
-		t.Skip("it takes a while")
-	}
 	seed := uint64(time.Now().UnixNano())
 	t.Logf("seed %d", seed)
 	r, key := newRack(t, *partitionNodes, rand.New(rand.NewPCG(seed, 0)))

@@ -15,6 +15,7 @@ import (
 
 	"github.com/cirque-lb/lb/internal/admin"
 	"github.com/cirque-lb/lb/internal/testing/porttest"
+	"github.com/cirque-lb/lb/internal/testing/testenv"
 )
 
 // show adds the read-only addresses and other settings to the site's file.
@@ -63,6 +64,7 @@ func (s *site) read(network, address, path string) string {
 // one that is refused. No read-only surface shows it, nor does the log; the admin socket
 // shows the refused line to the operator that asked.
 func TestReadOnlySurfacesAndTheLogShowNoSecret(t *testing.T) {
+	testenv.SkipIfShort(t)
 	t.Parallel()
 	const secret = "s3cr3t"
 	s := newSite(t)

@@ -20,6 +20,7 @@ import (
 
 // systemctl reload runs `lbd reload`.
 func TestReloadWaitsForTheVerdict(t *testing.T) {
+	testenv.SkipIfShort(t)
 	t.Parallel()
 	s := newSite(t)
 	if code, text := s.reload(); code != exitError || !strings.Contains(text, s.socket()) {
@@ -73,6 +74,7 @@ func (s *site) lbd(args ...string) (code int, text string) {
 func (s *site) reload() (code int, text string) { return s.lbd("reload") }
 
 func TestAReloadReplacesTheProcessesIfAKeyNeedsThat(t *testing.T) {
+	testenv.SkipIfShort(t)
 	t.Parallel()
 	s := newSite(t)
 	port, log := porttest.Free(t), filepath.Join(s.dir, "access.log")
@@ -101,6 +103,7 @@ func TestAReloadReplacesTheProcessesIfAKeyNeedsThat(t *testing.T) {
 }
 
 func TestAReloadWhoseNewProcessesFailChangesNothing(t *testing.T) {
+	testenv.SkipIfShort(t)
 	t.Parallel()
 	s := newSite(t)
 	s.start()
@@ -157,6 +160,7 @@ func TestACommandThatPrecedesAStartReportsAMissingKeyFile(t *testing.T) {
 }
 
 func TestAfterAnAdoptionAReloadFailsWhileTheFileHasOtherObjects(t *testing.T) {
+	testenv.SkipIfShort(t)
 	t.Parallel()
 	s := newSite(t)
 	s.start()
@@ -197,6 +201,7 @@ func (s *site) tryCtl(args ...string) (code int, output string) {
 }
 
 func TestValidateCanRunWithoutTheSecrets(t *testing.T) {
+	testenv.SkipIfShort(t)
 	t.Parallel()
 	s := newSite(t)
 	s.clusterWithoutKeyFile()

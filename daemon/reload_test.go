@@ -46,6 +46,7 @@ func (s *site) order(method, path, body string) error {
 // Reloads under load cost no request, and leave nothing behind. -reloads 1000
 // takes its time.
 func TestReloadsUnderLoadLeaveNothingBehind(t *testing.T) {
+	testenv.SkipIfShort(t)
 	t.Parallel()
 	s := newSite(t)
 	c := s.start()
@@ -115,9 +116,7 @@ func (s *site) goroutines() (all int) {
 // sends requests. The test bounds the longest response time. It runs alone, because the workers need
 // a second of CPU time within the supervisor's time-out.
 func TestALargeDocumentIsAppliedBesideRequests(t *testing.T) {
-	if testing.Short() {
-		t.Skip("takes seconds")
-	}
+	testenv.SkipIfShort(t)
 	s := newSite(t)
 	s.start()
 	if err := s.order("POST", "/v1/config/adopt", ""); err != nil {

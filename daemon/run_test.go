@@ -424,6 +424,7 @@ func (l *load) endUnfailed(t *testing.T) {
 }
 
 func TestNothingIsLostByReloadsUpgradesAndARestartOfTheSupervisor(t *testing.T) {
+	testenv.SkipIfShort(t)
 	t.Parallel()
 	s := newSite(t)
 	c := s.start()
@@ -479,6 +480,7 @@ func TestNothingIsLostByReloadsUpgradesAndARestartOfTheSupervisor(t *testing.T) 
 }
 
 func TestUSR1MovesTheAccessLogOfAllWorkers(t *testing.T) {
+	testenv.SkipIfShort(t)
 	t.Parallel()
 	s := newSite(t)
 	text, _ := os.ReadFile(s.file())
@@ -503,6 +505,7 @@ func TestUSR1MovesTheAccessLogOfAllWorkers(t *testing.T) {
 }
 
 func TestASecondTERMEndsLbdNow(t *testing.T) {
+	testenv.SkipIfShort(t)
 	t.Parallel()
 	s := newSite(t)
 	text, _ := os.ReadFile(s.file())
@@ -538,6 +541,7 @@ func TestASecondTERMEndsLbdNow(t *testing.T) {
 }
 
 func TestASecondLbdOnTheSameRunDirIsRefused(t *testing.T) {
+	testenv.SkipIfShort(t)
 	t.Parallel()
 	s := newSite(t)
 	s.start()
@@ -576,6 +580,7 @@ func TestABusyPortIsNamedAndNothingIsLeftBehind(t *testing.T) {
 }
 
 func TestABadReloadLeavesTheRunningConfiguration(t *testing.T) {
+	testenv.SkipIfShort(t)
 	t.Parallel()
 	s := newSite(t)
 	c := s.start()
@@ -588,6 +593,7 @@ func TestABadReloadLeavesTheRunningConfiguration(t *testing.T) {
 }
 
 func TestExitCodes(t *testing.T) {
+	testenv.SkipIfShort(t)
 	t.Parallel()
 	s := newSite(t)
 	good := s.file()
@@ -657,6 +663,7 @@ func (b *safeBuffer) String() string {
 
 // Malformed requests are counted, and the last ones are listed for operators.
 func TestMalformedRequestsOfAllWorkersAreShown(t *testing.T) {
+	testenv.SkipIfShort(t)
 	t.Parallel()
 	s := newSite(t)
 	s.start()

@@ -9,10 +9,12 @@ import (
 	"testing"
 
 	"github.com/cirque-lb/lb/internal/admin"
+	"github.com/cirque-lb/lb/internal/testing/testenv"
 )
 
 // The field has every way to forward, in both IP versions, and pools with and without a check.
 func TestABackendWithoutItsAgentIsDownForItsServices(t *testing.T) {
+	testenv.SkipIfShort(t)
 	t.Parallel()
 	f := newField(t)
 	f.replaceInFile("services:\n", `listeners:
@@ -56,6 +58,7 @@ services:
 
 // The servers listen on their VIPs only. Each service has a pool of its own, and half of these have no check.
 func TestADeadUDPServerLosesItsTraffic(t *testing.T) {
+	testenv.SkipIfShort(t)
 	t.Parallel()
 	f := newField(t)
 	var udp []fieldService

@@ -19,6 +19,7 @@ import (
 	"github.com/cirque-lb/lb/internal/admin"
 	"github.com/cirque-lb/lb/internal/api"
 	"github.com/cirque-lb/lb/internal/testing/certtest"
+	"github.com/cirque-lb/lb/internal/testing/testenv"
 )
 
 // certbotRack is a cluster whose first node has the files of certbot.
@@ -102,6 +103,7 @@ func (s *certbotRack) wantNoKey(where string, text []byte) {
 }
 
 func TestAllNodesServeTheFilesAndBlocksOfTheSharedConfiguration(t *testing.T) {
+	testenv.SkipIfShort(t)
 	t.Parallel()
 	r, key := newRack(t, 0, rand.New(rand.NewPCG(1, 0)))
 	s := &certbotRack{rack: r, live: filepath.Join(t.TempDir(), "live")}

@@ -38,10 +38,12 @@ var simulatedSizes = flag.String("nodes", testenv.Amount("20", "6"), "sizes of t
 // TestASimulatedClusterMakesOneEpochPerChange runs the packages cluster, node and health in simulated time, over a network
 // with 1 to 2 ms of delay and 1 % loss. Only the workers and the backends are models. All nodes start at once.
 func TestASimulatedClusterMakesOneEpochPerChange(t *testing.T) {
+	testenv.SkipIfShort(t)
 	withEachSize(t, func(t *testing.T, n int) { simulate(t, n, true) })
 }
 
 func TestASimulatedClusterWithoutHeartbeatsMakesOneEpochPerChange(t *testing.T) {
+	testenv.SkipIfShort(t)
 	withEachSize(t, func(t *testing.T, n int) { simulate(t, n, false) })
 }
 

@@ -18,6 +18,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/cirque-lb/lb/daemon/internal/supervisor"
+	"github.com/cirque-lb/lb/internal/testing/testenv"
 )
 
 // systemd implements the notification socket and the descriptor store.
@@ -143,6 +144,7 @@ func TestSystemdIsNotifiedAndKeepsTheAdminListeners(t *testing.T) {
 // If a successor dies, its guard becomes the supervisor. systemd gets the PID of the guard
 // before the guard serves.
 func TestSystemdIsNotifiedWhenAGuardBecomesTheSupervisor(t *testing.T) {
+	testenv.SkipIfShort(t)
 	t.Parallel()
 	s := newSite(t)
 	sd := newSystemd(t, s.dir)
@@ -173,6 +175,7 @@ func TestSystemdIsNotifiedWhenAGuardBecomesTheSupervisor(t *testing.T) {
 // Before a restart by systemd, lbd replaces its workers and leaves them and the admin
 // listeners to the next supervisor. Before a stop, it ends them.
 func TestARestartBySystemdDropsNothingAndAStopEndsAll(t *testing.T) {
+	testenv.SkipIfShort(t)
 	t.Parallel()
 	s := newSite(t)
 	sd := newSystemd(t, s.dir)
@@ -242,6 +245,7 @@ func cacheMemory(t *testing.T, pid int) uint64 {
 // A stuck systemd does not read messages, and the eleventh finds a full queue. lbd still
 // starts, changes, upgrades and exits.
 func TestAStuckSystemdDoesNotBlockLbd(t *testing.T) {
+	testenv.SkipIfShort(t)
 	t.Parallel()
 	s := newSite(t)
 	sd := newSystemd(t, s.dir)

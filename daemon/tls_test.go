@@ -75,6 +75,7 @@ func (s *site) handshake(config *tls.Config) tls.ConnectionState {
 }
 
 func TestSessionsAreResumedAtAnyWorkerOfAnyLife(t *testing.T) {
+	testenv.SkipIfShort(t)
 	t.Parallel()
 	s := newSite(t)
 	s.secure()
@@ -122,6 +123,7 @@ func TestSessionsAreResumedAtAnyWorkerOfAnyLife(t *testing.T) {
 // Ticket keys follow from the cluster's key, so a client may come back to
 // another node; a node of another cluster knows nothing of it.
 func TestSessionsAreResumedAtAnyNodeOfACluster(t *testing.T) {
+	testenv.SkipIfShort(t)
 	t.Parallel()
 	node := func(key string) *site {
 		s := newSite(t)
@@ -207,6 +209,7 @@ func TestCertificatesAreRenewedUnderLoad(t *testing.T) {
 }
 
 func TestADirectoryOfCertificatesIsFollowed(t *testing.T) {
+	testenv.SkipIfShort(t)
 	t.Parallel()
 	s := newSite(t)
 	s.secure()

@@ -137,6 +137,7 @@ func children(pid int) []string {
 
 // Whatever fault the next binary has, a supervisor remains and no request fails.
 func TestABrokenProgramIsNotUpgradedTo(t *testing.T) {
+	testenv.SkipIfShort(t)
 	t.Parallel()
 	for _, c := range []struct {
 		name, body string
@@ -211,6 +212,7 @@ func (s *site) successor(command string) string {
 
 // The supervisor that continues must be reachable by the path of the admin socket.
 func TestTheAdminSocketOutlivesASuccessorThatFails(t *testing.T) {
+	testenv.SkipIfShort(t)
 	t.Parallel()
 	s := newSite(t)
 	next := s.successor(s.meetOnce())
@@ -223,6 +225,7 @@ func TestTheAdminSocketOutlivesASuccessorThatFails(t *testing.T) {
 }
 
 func TestARevertedUpgradeFailsTheCommandUntilAnotherSucceeds(t *testing.T) {
+	testenv.SkipIfShort(t)
 	t.Parallel()
 	s := newSite(t)
 	next := s.successor(s.meetOnce())
@@ -236,6 +239,7 @@ func TestARevertedUpgradeFailsTheCommandUntilAnotherSucceeds(t *testing.T) {
 // A signal to exit that arrives during an upgrade ends lbd, whichever binary runs by then,
 // and no other supervisor continues.
 func TestASignalToEndOutlivesAnUpgrade(t *testing.T) {
+	testenv.SkipIfShort(t)
 	t.Parallel()
 	for _, c := range []struct {
 		name  string

@@ -15,6 +15,8 @@ import (
 	"time"
 
 	"golang.org/x/sys/unix"
+
+	"github.com/cirque-lb/lb/internal/testing/testenv"
 )
 
 // An upgrade passes all signals to the successor, also those that arrived just before it on a
@@ -64,6 +66,7 @@ func TestASignalThatArrivesWhileItBecomesIgnoredEndsNoProcess(t *testing.T) {
 
 // The Go runtime unblocks SIGHUP when it starts, before the binary can install a handler.
 func TestReloadsDoNotEndAStartingSuccessor(t *testing.T) {
+	testenv.SkipIfShort(t)
 	t.Parallel()
 	s := newSite(t)
 	c := s.start()
@@ -89,6 +92,7 @@ func TestReloadsDoNotEndAStartingSuccessor(t *testing.T) {
 }
 
 func TestTheGuardDrainsTheWorkersIfSIGTERMEndedTheSuccessor(t *testing.T) {
+	testenv.SkipIfShort(t)
 	t.Parallel()
 	var system unix.Utsname
 	var major, minor int

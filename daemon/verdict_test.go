@@ -17,6 +17,7 @@ import (
 
 	"github.com/cirque-lb/lb/internal/admin"
 	"github.com/cirque-lb/lb/internal/api"
+	"github.com/cirque-lb/lb/internal/testing/testenv"
 )
 
 // serveWith replaces the backends of a site by one server, and names its route.
@@ -46,6 +47,7 @@ func (s *site) hasProblem(parts ...string) bool {
 func (s *site) metricsPage() string { return text(s.admin(), "http://lbd/metrics") }
 
 func TestStatusAndMetricsNameABackendThatPassesItsCheckAndFailsRequests(t *testing.T) {
+	testenv.SkipIfShort(t)
 	t.Parallel()
 	s := newSite(t)
 	var count atomic.Int64
@@ -80,6 +82,7 @@ func TestStatusAndMetricsNameABackendThatPassesItsCheckAndFailsRequests(t *testi
 }
 
 func TestStatusAndEventsNameTheEditAfterWhichARouteLostItsRequests(t *testing.T) {
+	testenv.SkipIfShort(t)
 	t.Parallel()
 	s := newSite(t)
 	s.replaceInFile("  - pool: app", "  - { name: shop, match: { host: [shop.example, 127.0.0.1] }, pool: app }")
@@ -118,6 +121,7 @@ func TestStatusAndEventsNameTheEditAfterWhichARouteLostItsRequests(t *testing.T)
 }
 
 func TestStatusNamesAFullQueue(t *testing.T) {
+	testenv.SkipIfShort(t)
 	t.Parallel()
 	s := newSite(t)
 	s.serveWith("connections: { requests: 1, wait: 10ms }, ", func(http.ResponseWriter, *http.Request) { time.Sleep(100 * time.Millisecond) })
@@ -206,6 +210,7 @@ func TestLatencyOmitsTheUpload(t *testing.T) {
 }
 
 func TestEventsSurviveAReboot(t *testing.T) {
+	testenv.SkipIfShort(t)
 	t.Parallel()
 	s := newSite(t)
 	daemon := s.start()

@@ -16,9 +16,6 @@ var goVersion = regexp.MustCompile(`(?m)^go \S+$`)
 // passes, as they are written there.
 func TestTheFilterOfTheGuideWorks(t *testing.T) {
 	t.Parallel()
-	if testing.Short() {
-		t.Skip("it builds an lbd")
-	}
 	dir := t.TempDir()
 	write := func(file, text string) {
 		t.Helper()

@@ -126,6 +126,7 @@ func TestFiveNodesProbeAllBackendsAndUseTheirOwnResults(t *testing.T) {
 }
 
 func TestInALargeClusterThreeNodesProbeEachBackend(t *testing.T) {
+	testenv.SkipIfShort(t)
 	synctest.Test(t, func(t *testing.T) {
 		targets := testTargets(200)
 		c := newTestCluster(t, 9, targets)
@@ -331,6 +332,7 @@ var manyBackends = flag.Int("backends", testenv.Amount(1000, 300), "number of ba
 // TestManyBackends measures the probes and records of clusters with 5 and 9 nodes, and
 // limits them.
 func TestManyBackends(t *testing.T) {
+	testenv.SkipIfShort(t)
 	backends := *manyBackends
 	for _, nodes := range []int{5, 9} {
 		synctest.Test(t, func(t *testing.T) {

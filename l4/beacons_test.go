@@ -12,6 +12,7 @@ import (
 	"github.com/cirque-lb/lb"
 	"github.com/cirque-lb/lb/internal/steering"
 	"github.com/cirque-lb/lb/internal/testing/poll"
+	"github.com/cirque-lb/lb/internal/testing/testenv"
 	"github.com/cirque-lb/lb/l4"
 )
 
@@ -31,6 +32,7 @@ func (n *node) awaitCutOff(peers ...netip.Addr) {
 }
 
 func TestBeaconsTellAPartitionFromACrash(t *testing.T) {
+	testenv.SkipIfShort(t)
 	t.Parallel()
 	for _, vip := range []netip.Addr{vip4.Addr(), vip6.Addr()} {
 		t.Run(vip.String(), func(t *testing.T) {

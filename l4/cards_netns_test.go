@@ -10,6 +10,7 @@ import (
 	"github.com/cirque-lb/lb"
 	"github.com/cirque-lb/lb/internal/testing/l4test"
 	"github.com/cirque-lb/lb/internal/testing/poll"
+	"github.com/cirque-lb/lb/internal/testing/testenv"
 	"github.com/cirque-lb/lb/l4"
 )
 
@@ -37,6 +38,7 @@ func TestANodeWaitsForTheLinkThatItsAttachmentTookDown(t *testing.T) {
 }
 
 func TestFramesThatADriverDropsAreCountedInTheirNamespace(t *testing.T) {
+	testenv.SkipIfShort(t)
 	t.Parallel()
 	s := newSite(t, 2)
 	ingress, owner := s.nodes[0], s.nodes[1]

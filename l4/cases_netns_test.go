@@ -15,12 +15,14 @@ import (
 
 	"github.com/cirque-lb/lb"
 	"github.com/cirque-lb/lb/internal/steering"
+	"github.com/cirque-lb/lb/internal/testing/testenv"
 	"github.com/cirque-lb/lb/l4"
 )
 
 // A server that closes with unread data sends an RST. Later segments of its client may pass
 // along the chain, and the RST of the last hop must be equal.
 func TestAServerClosedWithUnreadDataIsResetTwiceTheSame(t *testing.T) {
+	testenv.SkipIfShort(t)
 	s := newSite(t, 2)
 	a, b := s.nodes[0], s.nodes[1]
 	rude.Store(true)
@@ -66,6 +68,7 @@ func (s *site) resetAtLast(fd int, send func()) layers.TCP {
 
 // Steering depends only on pinned state and sockets.
 func TestNothingMovesWhenAllDaemonsRestart(t *testing.T) {
+	testenv.SkipIfShort(t)
 	t.Parallel()
 	s := newSite(t, 3)
 	a, b, c := s.nodes[0], s.nodes[1], s.nodes[2]
@@ -135,6 +138,7 @@ func TestALocalClientIsServedByItsOwnNode(t *testing.T) {
 // Listeners do not offer Fast Open, so the data arrives again after the handshake. Steering
 // uses only the SYN.
 func TestAFastOpenSYNWithDataIsSteeredAndServed(t *testing.T) {
+	testenv.SkipIfShort(t)
 	t.Parallel()
 	s := newSite(t, 2)
 	a, b := s.nodes[0], s.nodes[1]

@@ -14,6 +14,7 @@ import (
 	"github.com/cirque-lb/lb"
 	"github.com/cirque-lb/lb/bpf"
 	"github.com/cirque-lb/lb/internal/steering"
+	"github.com/cirque-lb/lb/internal/testing/testenv"
 )
 
 // explainer returns Explain for the current tables of the rig. It fails the test if a call changes any map.
@@ -98,6 +99,7 @@ func TestExplainReportsTheBlockThatDropsAClient(t *testing.T) {
 }
 
 func TestExplainUsesNoAllowanceOfAClient(t *testing.T) {
+	testenv.SkipIfShort(t)
 	t.Parallel()
 	s := steeringOf(edge1, only(edge1))
 	s.Limits.SYNs, s.Limits.IPv6Prefix = 1, 64
@@ -115,6 +117,7 @@ func TestExplainUsesNoAllowanceOfAClient(t *testing.T) {
 }
 
 func TestExplainFindsTheBackendThatTheProgramSelects(t *testing.T) {
+	testenv.SkipIfShort(t)
 	t.Parallel()
 	old := service(log4, "gue", b1, b2)
 	old.Backends[1].TakesNew = false

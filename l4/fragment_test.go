@@ -10,6 +10,7 @@ import (
 	"github.com/cirque-lb/lb"
 	"github.com/cirque-lb/lb/bpf"
 	"github.com/cirque-lb/lb/internal/steering"
+	"github.com/cirque-lb/lb/internal/testing/testenv"
 )
 
 // split divides the IP packet of a frame into fragments with size bytes of payload each.
@@ -126,6 +127,7 @@ func TestAllFragmentsOfAPacketComeToOneOwner(t *testing.T) {
 }
 
 func TestFragmentsFollowTheFirstOneThroughSeveralOwners(t *testing.T) {
+	testenv.SkipIfShort(t)
 	t.Parallel()
 	s := taking(steeringOf(edge1, idleBut(edge1), idleBut(edge2)))
 	r := newRig(t, edge1).apply(s).settled()

@@ -4,6 +4,8 @@ import (
 	"math/bits"
 	"net/netip"
 	"testing"
+
+	"github.com/cirque-lb/lb/internal/testing/testenv"
 )
 
 func TestTheOwnerCountsTheSYNsOfItsListeners(t *testing.T) {
@@ -31,6 +33,7 @@ func TestTheOwnerCountsTheSYNsOfItsListeners(t *testing.T) {
 }
 
 func TestNATCountsTheHandshakesOfAVIP(t *testing.T) {
+	testenv.SkipIfShort(t)
 	t.Parallel()
 	s := newNATSite(t, 1, 1600)
 	s.exchange(s.flows(), 100)

@@ -51,6 +51,7 @@ func (n *node) wantInterfaces(want ...string) {
 }
 
 func TestNodesWithAPrivateNetworkServeListenersAndNAT(t *testing.T) {
+	testenv.SkipIfShort(t)
 	t.Parallel()
 	s := newNATSite(t, 2, 1600)
 	a, b := s.nodes[0], s.nodes[1]

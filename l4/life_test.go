@@ -17,10 +17,12 @@ import (
 
 	"github.com/cirque-lb/lb"
 	"github.com/cirque-lb/lb/internal/steering"
+	"github.com/cirque-lb/lb/internal/testing/testenv"
 	"github.com/cirque-lb/lb/l4"
 )
 
 func TestTheNextDaemonAdoptsPinnedState(t *testing.T) {
+	testenv.SkipIfShort(t)
 	t.Parallel()
 	s := newSite(t, 2)
 	a, b := s.nodes[0], s.nodes[1]
@@ -75,6 +77,7 @@ func TestAnUpgradeFailsIfItCannotTakeOverThePrograms(t *testing.T) {
 }
 
 func TestADaemonLoadsOnlyTheProgramsThatItCanAttach(t *testing.T) {
+	testenv.SkipIfShort(t)
 	t.Parallel()
 	s := newSite(t, 1)
 	n := s.nodes[0]
@@ -250,6 +253,7 @@ func TestARecreatedInterfaceIsAttachedAgain(t *testing.T) {
 }
 
 func TestTheKernelResolvesPeersWithoutANextHop(t *testing.T) {
+	testenv.SkipIfShort(t)
 	t.Parallel()
 	s := newSite(t, 2)
 	a, b := s.nodes[0], s.nodes[1]
@@ -272,6 +276,7 @@ func TestTheKernelResolvesPeersWithoutANextHop(t *testing.T) {
 }
 
 func TestTheReportGivesTheReasonOfEveryLimitation(t *testing.T) {
+	testenv.SkipIfShort(t)
 	t.Parallel()
 	s := newSite(t, 1)
 	n := s.nodes[0]
@@ -359,6 +364,7 @@ func TestTheReportNamesForeignPrograms(t *testing.T) {
 }
 
 func TestExplainFollowsThePrograms(t *testing.T) {
+	testenv.SkipIfShort(t)
 	t.Parallel()
 	s := newSite(t, 2)
 	a, b := s.nodes[0], s.nodes[1]

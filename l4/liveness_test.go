@@ -10,6 +10,7 @@ import (
 
 	"github.com/cirque-lb/lb/bpf"
 	"github.com/cirque-lb/lb/internal/steering"
+	"github.com/cirque-lb/lb/internal/testing/testenv"
 )
 
 // A partition looks like a crash. Segments of connections on the other side are dropped
@@ -248,6 +249,7 @@ func (f *fullLink) run(d time.Duration) (longest time.Duration) {
 }
 
 func TestHeartbeatsNeitherFillAFullLinkNorTakeItForADeath(t *testing.T) {
+	testenv.SkipIfShort(t)
 	const fatal = 800 * time.Millisecond // package cluster declares a death after this time, unless a witness objects
 	for seed := range uint64(50) {
 		f := newFullLink(seed)

@@ -10,6 +10,7 @@ import (
 	"github.com/cirque-lb/lb/bpf"
 	"github.com/cirque-lb/lb/internal/config"
 	"github.com/cirque-lb/lb/internal/testing/golden"
+	"github.com/cirque-lb/lb/internal/testing/testenv"
 )
 
 // A virtualClock replaces the kernel timer that writes the time of a rig's programs.
@@ -49,6 +50,7 @@ func (c *virtualClock) advance(ticks int) {
 }
 
 func TestTheFlowTableKeepsASilentConnectionForThreeHours(t *testing.T) {
+	testenv.SkipIfShort(t)
 	t.Parallel()
 	atTwoTimes(t, func(t *testing.T, node *virtualClock) {
 		const timeout = 10000 // CONNECTION_TIMEOUT

@@ -10,6 +10,7 @@ import (
 	"github.com/cirque-lb/lb"
 	"github.com/cirque-lb/lb/bpf"
 	"github.com/cirque-lb/lb/internal/steering"
+	"github.com/cirque-lb/lb/internal/testing/testenv"
 )
 
 // IPv6 addresses whose third word equals that of a mapped IPv4 address.
@@ -49,6 +50,7 @@ func TestAnAddressThatLooksMappedIsOfIPv6(t *testing.T) {
 }
 
 func TestAServiceWithAddressesThatLookMapped(t *testing.T) {
+	testenv.SkipIfShort(t)
 	t.Parallel()
 	node, agent := newRig(t, edge1), newAgentRig(t)
 	trusted := services()

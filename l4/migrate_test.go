@@ -13,6 +13,7 @@ import (
 )
 
 func TestAnotherLayoutTakesOverUnderTraffic(t *testing.T) {
+	testenv.SkipIfShort(t)
 	undo := l4.Widen()
 	defer func() { undo() }()
 	s := newSite(t, 2)

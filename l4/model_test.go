@@ -369,9 +369,6 @@ func (m *model) heal() {
 func TestNoConnectionWhoseOwnerLivesIsLost(t *testing.T) {
 	t.Parallel()
 	needRoot(t)
-	if testing.Short() {
-		t.Skip("takes a while")
-	}
 	var nodes []*modelNode
 	for _, m := range []steering.Member{edge1, edge2, edge3, edge4} {
 		nodes = append(nodes, newModelNode(t, m))

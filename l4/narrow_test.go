@@ -12,6 +12,7 @@ import (
 
 	"github.com/cirque-lb/lb"
 	"github.com/cirque-lb/lb/internal/testing/poll"
+	"github.com/cirque-lb/lb/internal/testing/testenv"
 	"github.com/cirque-lb/lb/l4"
 )
 
@@ -31,6 +32,7 @@ func (s *site) narrow(n *node, mtu int) {
 // A router between the nodes has a smaller MTU than their links. It reports that to the
 // node, and the node to the client.
 func TestASmallPathMTUIsReportedToClients(t *testing.T) {
+	testenv.SkipIfShort(t)
 	t.Parallel()
 	t.Run("over IPv4", func(t *testing.T) {
 		s := newSite(t, 2)
@@ -95,6 +97,7 @@ func TestTheMTUBehindAHopReachesTheFirstNode(t *testing.T) {
 
 // The router's port to the ingress drops large frames as they arrive, so no ICMP message reaches that node.
 func TestAPortThatDropsLargePacketsLowersTheMTUOfItsPath(t *testing.T) {
+	testenv.SkipIfShort(t)
 	t.Parallel()
 	for name, prepare := range map[string]func(*site){"over IPv4": func(*site) {}, "over IPv6": (*site).overIPv6} {
 		t.Run(name, func(t *testing.T) {

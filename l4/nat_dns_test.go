@@ -13,6 +13,7 @@ import (
 	"github.com/cirque-lb/lb"
 	"github.com/cirque-lb/lb/bpf"
 	"github.com/cirque-lb/lb/internal/steering"
+	"github.com/cirque-lb/lb/internal/testing/testenv"
 )
 
 var resolver4 = steering.VIP{Addr: log4.Addr, Port: 53, Protocol: lb.UDP}
@@ -57,6 +58,7 @@ func (r natRig) advance(d time.Duration) {
 // The table and the ports are those of the package, and no sweep runs. Each reply takes 100 ms, and one query
 // of ten gets none. Other datagrams than queries all get theirs.
 func TestNATCarries20000DatagramsASecondToPort53OfOneBackend(t *testing.T) {
+	testenv.SkipIfShort(t)
 	t.Parallel()
 	const rate, step = 20000, 100 * time.Millisecond
 	for name, isQuery := range map[string]bool{"queries": true, "other datagrams": false} {
@@ -137,6 +139,7 @@ func TestTheIDOfAReplySelectsItsClientAtASharedPort(t *testing.T) {
 }
 
 func TestOnlyAFlowWithOneExchangeAtPort53GivesUpItsPort(t *testing.T) {
+	testenv.SkipIfShort(t)
 	t.Parallel()
 	x := bytes.Repeat([]byte("x"), 20)
 	r := newNATRig(t, resolver4)

@@ -119,6 +119,7 @@ func (n *node) restart() {
 }
 
 func TestNATFlowsOutliveChangesOfOwnerAndArrival(t *testing.T) {
+	testenv.SkipIfShort(t)
 	t.Parallel()
 	s := newNATSite(t, 3, 1600)
 	a, c := s.nodes[0], s.nodes[2]
@@ -162,6 +163,7 @@ func TestNATFlowsOutliveChangesOfOwnerAndArrival(t *testing.T) {
 }
 
 func TestNATKeepsThePortsOfARange(t *testing.T) {
+	testenv.SkipIfShort(t)
 	t.Parallel()
 	s := newNATSite(t, 2, 1600)
 	s.steer(s.only(s.nodes[1]))
@@ -186,6 +188,7 @@ func TestNATKeepsThePortsOfARange(t *testing.T) {
 }
 
 func TestNATFlowsKeepTheirBackendUntilItIsDown(t *testing.T) {
+	testenv.SkipIfShort(t)
 	t.Parallel()
 	s := newNATSite(t, 1, 1500)
 	d := s.nodes[0].datapath
@@ -222,6 +225,7 @@ func TestNATFlowsKeepTheirBackendUntilItIsDown(t *testing.T) {
 
 // Widen changes the layout for the whole process, so this test does not run in parallel.
 func TestNATFlowsOutliveRestartsAndOtherLayouts(t *testing.T) {
+	testenv.SkipIfShort(t)
 	s := newNATSite(t, 1, 1500)
 	n := s.nodes[0]
 	flows := s.flows()
@@ -264,6 +268,7 @@ func (n *node) natFilters() int {
 }
 
 func TestNATDropsNewFlowsAtItsLimits(t *testing.T) {
+	testenv.SkipIfShort(t)
 	t.Parallel()
 	s := newNATSite(t, 1, 1500)
 	n := s.nodes[0]
@@ -295,6 +300,7 @@ func (s *natSite) narrow(network int, device string) {
 }
 
 func TestPathMTUDiscoveryWorksThroughNAT(t *testing.T) {
+	testenv.SkipIfShort(t)
 	t.Parallel()
 	for name, narrow := range map[string]func(*natSite){
 		"routers on both sides": func(s *natSite) { s.narrow(0, "client"); s.narrow(9, "backend") },

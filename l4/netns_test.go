@@ -24,6 +24,7 @@ import (
 	"github.com/cirque-lb/lb"
 	"github.com/cirque-lb/lb/internal/steering"
 	"github.com/cirque-lb/lb/internal/testing/l4test"
+	"github.com/cirque-lb/lb/internal/testing/testenv"
 	"github.com/cirque-lb/lb/l4"
 )
 
@@ -369,6 +370,7 @@ func TestAConnectionThroughAnotherNode(t *testing.T) {
 }
 
 func TestTheMSSLeavesRoomForTheTunnelHeader(t *testing.T) {
+	testenv.SkipIfShort(t)
 	t.Parallel()
 	s := newSiteOf(t, 2, 1500)
 	ingress, owner := s.nodes[0], s.nodes[1]
@@ -386,6 +388,7 @@ func TestTheMSSLeavesRoomForTheTunnelHeader(t *testing.T) {
 }
 
 func TestConnectionsOutliveAChangeOfOwner(t *testing.T) {
+	testenv.SkipIfShort(t)
 	t.Parallel()
 	s := newSite(t, 3)
 	a, b, c := s.nodes[0], s.nodes[1], s.nodes[2]

@@ -21,6 +21,7 @@ import (
 
 	"github.com/cirque-lb/lb"
 	"github.com/cirque-lb/lb/bpf"
+	"github.com/cirque-lb/lb/internal/testing/testenv"
 )
 
 // ring opens one of the ring buffers with packet samples.
@@ -51,6 +52,7 @@ func (r *rig) ring(name string) func() []PacketSample {
 }
 
 func TestDroppedPacketsAreSampled(t *testing.T) {
+	testenv.SkipIfShort(t)
 	t.Parallel()
 	r := newRig(t, edge1).apply(steeringOf(edge1, only(edge2)))
 	drops := r.ring("drops")

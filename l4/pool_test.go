@@ -234,6 +234,7 @@ func drain(m *ebpf.Map) error {
 }
 
 func TestUsedProgramsStartWithEmptyMaps(t *testing.T) {
+	testenv.SkipIfShort(t)
 	needRoot(t)
 	l := loadKernel(t)
 	returnAtEnd(t, l)

@@ -13,6 +13,7 @@ import (
 	"github.com/cirque-lb/lb"
 	"github.com/cirque-lb/lb/bpf"
 	"github.com/cirque-lb/lb/internal/steering"
+	"github.com/cirque-lb/lb/internal/testing/testenv"
 )
 
 // reasons sends the frames as fast as possible, and counts them by reason.
@@ -130,6 +131,7 @@ func TestSourcesThatAreBlockedOrLimited(t *testing.T) {
 }
 
 func TestSendersOfLargePacketsGetAnICMPMessage(t *testing.T) {
+	testenv.SkipIfShort(t)
 	t.Parallel()
 	r := newRig(t, edge1)
 	long := func(vip steering.VIP) []byte {

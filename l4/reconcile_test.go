@@ -10,10 +10,12 @@ import (
 	"github.com/cilium/ebpf/link"
 
 	"github.com/cirque-lb/lb"
+	"github.com/cirque-lb/lb/internal/testing/testenv"
 	"github.com/cirque-lb/lb/l4"
 )
 
 func TestChangesOfOtherSoftwareAreRepairedAndReported(t *testing.T) {
+	testenv.SkipIfShort(t)
 	t.Parallel()
 	s := newSite(t, 2)
 	a, b := s.nodes[0], s.nodes[1]

@@ -78,6 +78,7 @@ func moved(before, after []steering.Member, names ...string) (all, needless int)
 }
 
 func TestAMemberMovesOnlyItsOwnRows(t *testing.T) {
+	testenv.SkipIfShort(t)
 	ten := equalMembers(10, 4)
 	without := append(append([]steering.Member{}, ten[:3]...), ten[4:]...)
 	heavier := append([]steering.Member{}, ten...)
@@ -181,6 +182,7 @@ func TestChains(t *testing.T) {
 
 // The second round begins while the epochs of the first one are still in use.
 func TestARowKeepsItsOwnerWhileSupervisorsFail(t *testing.T) {
+	testenv.SkipIfShort(t)
 	all := equalMembers(6, 1)
 	for i := range all {
 		all[i].Weight += i % 3
@@ -238,6 +240,7 @@ func BenchmarkOwners(b *testing.B) {
 // How evenly rows are shared, and how many a change of one member moves, for the cluster
 // sizes in docs/decisions.
 func TestRowsOfThreeThirtyAndThreeHundredNodes(t *testing.T) {
+	testenv.SkipIfShort(t)
 	for _, c := range []struct {
 		nodes int
 		most  float64 // largest deviation from an equal share: 4.5 standard deviations

@@ -106,6 +106,7 @@ func (f *farm) open(node *rig, port int) int {
 }
 
 func TestASearchFindsTheBackendOfAConnection(t *testing.T) {
+	testenv.SkipIfShort(t)
 	t.Parallel()
 	f, node, port := newFarm(t, b1, s1, b2, s2), newRig(t, edge1), 1000
 	for _, f.forward = range []string{"ipip", "gue", "l2"} {
@@ -134,6 +135,7 @@ func TestASearchFindsTheBackendOfAConnection(t *testing.T) {
 }
 
 func TestASearchBeginsAtThePreviousBackend(t *testing.T) {
+	testenv.SkipIfShort(t)
 	t.Parallel()
 	f, node := newFarm(t, b1, b2, b3), newRig(t, edge1)
 	f.serve(node, 2)
@@ -261,6 +263,7 @@ func TestANodeAcceptsOnlyTheMessagesOfItsBackends(t *testing.T) {
 }
 
 func TestConnectionsToBackendsWithoutTheAgentOutliveChangesOfThePool(t *testing.T) {
+	testenv.SkipIfShort(t)
 	t.Parallel()
 	f, node := newFarm(t, b1, b2, b3), newRig(t, edge1)
 	f.apply(node, service(web4, "ipip", b1))
@@ -353,6 +356,7 @@ func runSearchModel(f *farm, nodes []*rig, seed uint64) error {
 }
 
 func TestAConnectionOfAServiceKeepsItsBackendOnEveryNode(t *testing.T) {
+	testenv.SkipIfShort(t)
 	t.Parallel()
 	f, nodes := newFarm(t, b1, b2, s1, s2), []*rig{newRig(t, edge1), newRig(t, edge1)}
 	for seed := range uint64(testenv.Amount(18, 3)) {

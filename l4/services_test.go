@@ -15,6 +15,7 @@ import (
 	"github.com/cirque-lb/lb/bpf"
 	"github.com/cirque-lb/lb/internal/siphash"
 	"github.com/cirque-lb/lb/internal/steering"
+	"github.com/cirque-lb/lb/internal/testing/testenv"
 )
 
 // The services use other ports of the VIPs that workers serve.
@@ -517,6 +518,7 @@ func withOptions(packet []byte) []byte {
 }
 
 func TestARangeServesItsPortsAndPortZeroTheOthers(t *testing.T) {
+	testenv.SkipIfShort(t)
 	t.Parallel()
 	for _, vip := range []steering.VIP{log4, log6, web4, web6} {
 		at := func(port uint16) steering.VIP {

@@ -16,6 +16,7 @@ import (
 	"github.com/cirque-lb/lb/internal/steering"
 	"github.com/cirque-lb/lb/internal/testing/l4test"
 	"github.com/cirque-lb/lb/internal/testing/poll"
+	"github.com/cirque-lb/lb/internal/testing/testenv"
 	"github.com/cirque-lb/lb/l4"
 )
 
@@ -116,6 +117,7 @@ func (n *node) merges(iface string) (on bool) {
 }
 
 func TestEveryModeWorksOnStackedInterfaces(t *testing.T) {
+	testenv.SkipIfShort(t)
 	t.Parallel()
 	s := newLANSite(t)
 	a, b := s.nodes[0], s.nodes[1]
@@ -254,6 +256,7 @@ func TestTheAgentAssignsItsVIPsAndRemovesOnlyItsOwn(t *testing.T) {
 }
 
 func TestAnIPv6VIPIsAnnouncedAfterItsLinkWasDown(t *testing.T) {
+	testenv.SkipIfShort(t)
 	t.Parallel()
 	s := newLANSite(t)
 	b := s.nodes[1]

@@ -12,6 +12,7 @@ import (
 	"github.com/cirque-lb/lb"
 	"github.com/cirque-lb/lb/bpf"
 	"github.com/cirque-lb/lb/internal/steering"
+	"github.com/cirque-lb/lb/internal/testing/testenv"
 )
 
 // testPlanner identifies socket n by the cookie 1000+n.
@@ -88,6 +89,7 @@ func whole(t *rapid.T, after string, h tables) {
 }
 
 func TestEveryWriteLeavesValidReferences(t *testing.T) {
+	testenv.SkipIfShort(t)
 	rapid.Check(t, func(t *rapid.T) {
 		p, have := testPlanner(), newTables(make([]uint64, steering.Rows))
 		for range rapid.IntRange(1, 5).Draw(t, "applies") {
@@ -127,6 +129,7 @@ func mapsClone[K comparable, V any](m map[K]V) map[K]V {
 }
 
 func TestTheSameSteeringAgainWritesNothing(t *testing.T) {
+	testenv.SkipIfShort(t)
 	rapid.Check(t, func(t *rapid.T) {
 		p, have := testPlanner(), newTables(make([]uint64, steering.Rows))
 		s := anySteering(t)

@@ -7,9 +7,12 @@ import (
 	"testing"
 
 	"golang.org/x/crypto/bcrypt"
+
+	"github.com/cirque-lb/lb/internal/testing/testenv"
 )
 
 func TestPasswordHashesALineOfStdin(t *testing.T) {
+	testenv.SkipIfShort(t)
 	t.Parallel()
 	for _, c := range []struct {
 		name, in string

@@ -13,6 +13,7 @@ import (
 
 	"github.com/cirque-lb/lb/internal/admin"
 	"github.com/cirque-lb/lb/internal/api"
+	"github.com/cirque-lb/lb/internal/testing/testenv"
 )
 
 // slowNode delays the responses that take long on a real node.
@@ -75,6 +76,7 @@ func (n slowNode) DrainListener(ctx context.Context, o admin.DrainRequest, a api
 // On a terminal, a waiting command shows its progress and the elapsed time. The line is
 // gone when the result appears.
 func TestWaitsShowTheirProgressOnATerminal(t *testing.T) {
+	testenv.SkipIfShort(t)
 	t.Parallel()
 	document, err := filepath.Abs(filepath.Join("testdata", "document.yaml"))
 	if err != nil {

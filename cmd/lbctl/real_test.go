@@ -39,9 +39,6 @@ const patience = 2 * time.Minute // on a busy host, the verifier alone can take 
 // on loopback.
 func TestRealDaemon(t *testing.T) {
 	t.Parallel()
-	if testing.Short() {
-		t.Skip("needs a build of lbd and starts processes")
-	}
 	dir := testenv.Install(t, "lbd", "lbd-store")
 	r := &rigs{lbd: filepath.Join(dir, "lbd"), all: map[string]*rig{}}
 	testscript.Run(t, testscript.Params{

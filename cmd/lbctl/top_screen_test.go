@@ -101,9 +101,6 @@ var rateOfAll = regexp.MustCompile(`serving .* (\d+(\.\d)?k?) req/s`)
 // before it drains; then has the terminal back as it was.
 func TestTopOnATerminal(t *testing.T) {
 	t.Parallel()
-	if testing.Short() {
-		t.Skip("needs a build of lbd and starts processes")
-	}
 	testenv.NeedPrograms(t, "stty")
 	lbctl, socket := topWorld(t)
 	shell := exec.Command("sh", "-c", "echo before; "+lbctl+" --addr "+socket+" top --every 500ms; echo after $?; stty -a | grep -o ' -*icanon'")

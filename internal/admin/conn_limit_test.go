@@ -13,6 +13,7 @@ import (
 	"time"
 
 	"github.com/cirque-lb/lb/internal/stats"
+	"github.com/cirque-lb/lb/internal/testing/testenv"
 )
 
 // answered sends one request on a connection of its own and gives the status.
@@ -37,6 +38,7 @@ func answered(t *testing.T, l net.Listener, request string) int {
 // Each surface answers while one client has opened 300 connections, whether they are
 // silent, have sent half a request, are kept after one, or follow events.
 func TestAClientWithManyConnectionsBlocksNoOtherClient(t *testing.T) {
+	testenv.SkipIfShort(t)
 	for _, surface := range []struct {
 		network string
 		serve   func(context.Context, net.Listener, Control) error

@@ -279,6 +279,7 @@ func (b *browser) walk() {
 }
 
 func TestTheDashboardAnswersTheFiveQuestionsAndRunsNoName(t *testing.T) {
+	testenv.SkipIfShort(t)
 	b := newBrowser(t)
 	s := httptest.NewServer(ReadOnly(newBusy(), Options{}))
 	defer s.Close()

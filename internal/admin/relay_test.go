@@ -17,6 +17,7 @@ import (
 
 	"github.com/cirque-lb/lb/internal/api"
 	"github.com/cirque-lb/lb/internal/steering"
+	"github.com/cirque-lb/lb/internal/testing/testenv"
 )
 
 // member is a node whose counters are multiples of n.
@@ -168,6 +169,7 @@ func TestPointsAddUpByStep(t *testing.T) {
 }
 
 func TestTheDashboardBeginsWithTheProblemsAndBackendsOfAllNodes(t *testing.T) {
+	testenv.SkipIfShort(t)
 	b := newBrowser(t)
 	m, _, _ := startMembers(t)
 	s := httptest.NewServer(ReadOnly(member{fake: newFake(), name: "a", n: 1}, Options{Cluster: m}))

@@ -30,6 +30,7 @@ func TestQuickstartParses(t *testing.T) {
 }
 
 func TestLargeDocumentsEndSoon(t *testing.T) {
+	testenv.SkipIfShort(t)
 	for _, c := range []struct{ name, text, code string }{
 		{"a million keys", strings.Repeat("a: b\n", 1<<20), CodeTooLarge},
 		{"a long flow", "x: [" + strings.Repeat("a,", 1<<20) + "]", CodeTooLarge},

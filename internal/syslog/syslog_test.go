@@ -13,6 +13,7 @@ import (
 
 	"github.com/cirque-lb/lb/internal/testing/poll"
 	"github.com/cirque-lb/lb/internal/testing/porttest"
+	"github.com/cirque-lb/lb/internal/testing/testenv"
 )
 
 const patience = 2 * time.Minute
@@ -53,6 +54,7 @@ local3.* action(type="omfile" file="` + dir + `/out" template="fields")`
 }
 
 func TestRsyslogParsesTheMessagesAlsoAfterItsRestart(t *testing.T) {
+	testenv.SkipIfShort(t)
 	for _, network := range []string{"unix", "udp", "tcp"} {
 		t.Run(network, func(t *testing.T) {
 			t.Parallel()
@@ -112,6 +114,7 @@ func TestNoLineIsLostAfterTheServerHasClosedAStream(t *testing.T) {
 }
 
 func TestAServerThatDoesNotReadCostsOnlyTheLinesThatItHasNoRoomFor(t *testing.T) {
+	testenv.SkipIfShort(t)
 	t.Parallel()
 	path := filepath.Join(t.TempDir(), "s")
 	server, err := net.ListenPacket("unixgram", path)

@@ -6,6 +6,8 @@ import (
 	"regexp"
 	"strings"
 	"testing"
+
+	"github.com/cirque-lb/lb/internal/testing/testenv"
 )
 
 // goTest runs the tests of a package in testdata. list is the text of the accepted skips; "": no list.
@@ -55,6 +57,7 @@ func TestASkipThatIsNotListedFails(t *testing.T) {
 }
 
 func TestFailuresKeepTheirOutput(t *testing.T) {
+	testenv.SkipIfShort(t)
 	for pkg, want := range map[string]string{
 		"fails":  `(?s)^--- FAIL: TestFails .*got 1, want 2\n--- UNFINISHED: TestCrashes\npanic: in a goroutine.*\nFAIL\t\S+/fails\t.*\n1 passed, 2 failed, 0 skipped\n$`,
 		"broken": `(?s)undefined: missing.*\nFAIL\t\S+/broken \[build failed\].*\n0 passed, 1 failed, 0 skipped\n$`,

@@ -12,6 +12,7 @@ import (
 	"github.com/cirque-lb/lb/internal/api"
 	"github.com/cirque-lb/lb/internal/config"
 	"github.com/cirque-lb/lb/internal/stats"
+	"github.com/cirque-lb/lb/internal/testing/testenv"
 )
 
 var (
@@ -21,6 +22,7 @@ var (
 
 // Each fault replaces the 10 requests per second that the route shop serves, while a scanner and another site continue.
 func TestAFaultIsOneProblemForAsLongAsItLasts(t *testing.T) {
+	testenv.SkipIfShort(t)
 	loop := answered("shop", 100, 301).with(stats.RedirectLoop)
 	loop.cause.Rejected = true
 	for name, c := range map[string]struct {
@@ -68,6 +70,7 @@ func TestAFaultIsOneProblemForAsLongAsItLasts(t *testing.T) {
 // The model is a site that always serves its visitors, while scanners come and go, and harmless edits are made. The last step plants
 // a fault, to show that such noise does not blind the rules.
 func TestScannersRaiseNoProblem(t *testing.T) {
+	testenv.SkipIfShort(t)
 	for seed := range uint64(24) {
 		t.Run(fmt.Sprint(seed), func(t *testing.T) {
 			s := simulate(t, seed, 1+int(seed%3))

@@ -20,6 +20,7 @@ import (
 
 	"go.uber.org/goleak"
 
+	"github.com/cirque-lb/lb/internal/testing/testenv"
 	"github.com/cirque-lb/lb/l7"
 	"github.com/cirque-lb/lb/l7/l7test"
 	"github.com/cirque-lb/lb/l7/nethttp"
@@ -271,6 +272,7 @@ func TestAnUnreadBodyDoesNotFailTheNextRequest(t *testing.T) {
 }
 
 func TestThousandsOfRequestsWaitAtOnceAndOutliveTheirRoute(t *testing.T) {
+	testenv.SkipIfShort(t)
 	const n = 2000
 	arrived, gates := make(chan bool, n), [2]chan bool{make(chan bool), make(chan bool)}
 	wait := func(r *http.Request, gate chan bool) {

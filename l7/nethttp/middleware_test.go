@@ -16,6 +16,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/cirque-lb/lb/internal/testing/testenv"
 	"github.com/cirque-lb/lb/l7"
 	"github.com/cirque-lb/lb/l7/nethttp"
 )
@@ -143,6 +144,7 @@ func TestAMiddlewareRespondsToAForm(t *testing.T) {
 
 // The model is a wire: none of these middlewares changes a body or its length, in whichever order they stand.
 func TestRandomChainsOfMiddlewaresKeepBothBodies(t *testing.T) {
+	testenv.SkipIfShort(t)
 	kinds := []func() l7.Filter{
 		func() l7.Filter { return observe(nil) },
 		func() l7.Filter { return around(peek) },

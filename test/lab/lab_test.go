@@ -389,7 +389,7 @@ func TestJudgeCells(t *testing.T) {
 // servers in lbd's place: traffic flows and spreads, and a shift of the
 // router's next hops resets connections. So the tour's zero means something.
 func TestTheWorldLosesConnectionsWithoutUs(t *testing.T) {
-	if os.Geteuid() != 0 || testing.Short() {
+	if os.Geteuid() != 0 {
 		t.Skip("namespaces need root, and time")
 	}
 	testenv.NeedPrograms(t, "ip", "nsenter")

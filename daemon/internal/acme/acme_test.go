@@ -11,9 +11,12 @@ import (
 	"strings"
 	"testing"
 	"time"
+
+	"github.com/cirque-lb/lb/internal/testing/testenv"
 )
 
 func TestOneNodeOrdersACertificateForAll(t *testing.T) {
+	testenv.SkipIfShort(t)
 	t.Parallel()
 	r := newRack(t, "a.example", "b.example, www.b.example", "c.example")
 	r.start("one", "two", "three")
@@ -34,6 +37,7 @@ func TestOneNodeOrdersACertificateForAll(t *testing.T) {
 }
 
 func TestTheNextOwnerContinuesAnOrder(t *testing.T) {
+	testenv.SkipIfShort(t)
 	t.Parallel()
 	r := newRack(t, "a.example")
 	began, proceed := make(chan bool, 9), make(chan bool)
@@ -55,6 +59,7 @@ func TestTheNextOwnerContinuesAnOrder(t *testing.T) {
 }
 
 func TestRecordsAreEncryptedAgainAfterAKeyRotation(t *testing.T) {
+	testenv.SkipIfShort(t)
 	t.Parallel()
 	r := newRack(t, "a.example")
 	r.start("one", "two")

@@ -8,6 +8,8 @@ import (
 	"sync/atomic"
 	"testing"
 	"time"
+
+	"github.com/cirque-lb/lb/internal/testing/testenv"
 )
 
 // renew requests a renewal, and returns the detail of the next failure.
@@ -83,6 +85,7 @@ func TestALimitOfTheCADelaysTheNextAttempt(t *testing.T) {
 }
 
 func TestAWrongClockOrdersNothingTwice(t *testing.T) {
+	testenv.SkipIfShort(t)
 	t.Parallel()
 	r := newRack(t, "a.example")
 	r.clock.advance(20 * time.Hour) // the CA's own certificate is valid for a day

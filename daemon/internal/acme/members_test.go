@@ -12,6 +12,7 @@ import (
 	"github.com/mholt/acmez/v3/acme"
 
 	"github.com/cirque-lb/lb/internal/config"
+	"github.com/cirque-lb/lb/internal/testing/testenv"
 )
 
 func TestAWitnessOwnsNoCertificateAndDelaysNoOrder(t *testing.T) {
@@ -81,6 +82,7 @@ func TestAnOrderWaitsForANodeThatHasJustStarted(t *testing.T) {
 }
 
 func TestAnOrderIsRepeatedAtOnceAfterANodeHasJoined(t *testing.T) {
+	testenv.SkipIfShort(t)
 	t.Parallel()
 	r := newRack(t, "a.example")
 	challenged, joined := make(chan bool), make(chan bool)

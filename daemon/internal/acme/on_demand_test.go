@@ -12,6 +12,7 @@ import (
 
 	"github.com/cirque-lb/lb/internal/config"
 	"github.com/cirque-lb/lb/internal/stats"
+	"github.com/cirque-lb/lb/internal/testing/testenv"
 )
 
 // permitter is the server of acme.on_demand.ask.
@@ -60,6 +61,7 @@ func (r *rack) serves(domain string) bool {
 }
 
 func TestOneNodeOrdersACertificateOnDemand(t *testing.T) {
+	testenv.SkipIfShort(t)
 	t.Parallel()
 	r, p := newProvider(t, "")
 	r.start("one", "two", "three")
@@ -83,6 +85,7 @@ func TestOneNodeOrdersACertificateOnDemand(t *testing.T) {
 }
 
 func TestACertificateOnDemandNeedsAPermission(t *testing.T) {
+	testenv.SkipIfShort(t)
 	t.Parallel()
 	r, p := newProvider(t, ", domains: [\"*.apps.example\"], per_hour: 2")
 	p.respond(http.StatusForbidden)
@@ -110,6 +113,7 @@ func TestACertificateOnDemandNeedsAPermission(t *testing.T) {
 }
 
 func TestADomainThatFailsWaitsForItsNextClient(t *testing.T) {
+	testenv.SkipIfShort(t)
 	t.Parallel()
 	r, _ := newProvider(t, "")
 	r.start("")
@@ -155,6 +159,7 @@ func TestClientsTakeTurnsAtTheAdmission(t *testing.T) {
 }
 
 func TestOneClientCannotUseUpTheCertificatesOfAnHour(t *testing.T) {
+	testenv.SkipIfShort(t)
 	t.Parallel()
 	r, _ := newProvider(t, ", per_hour: 2")
 	r.start("")

@@ -18,6 +18,7 @@ import (
 	"github.com/mholt/acmez/v3/acme"
 
 	"github.com/cirque-lb/lb/internal/config"
+	"github.com/cirque-lb/lb/internal/testing/testenv"
 )
 
 // intercept configures a proxy in front of the CA. It forwards the requests for which respond
@@ -67,6 +68,7 @@ func TestANewCertificateIsNotRenewedAtOnce(t *testing.T) {
 }
 
 func TestAnOrderWithAnUnusableCertificateIsReplaced(t *testing.T) {
+	testenv.SkipIfShort(t)
 	t.Parallel()
 	r := newRack(t, "a.example")
 	other, _ := os.ReadFile(r.ca.File)
@@ -178,6 +180,7 @@ func TestAFullDiskRepeatsNoRequestForARenewalTime(t *testing.T) {
 }
 
 func TestAnotherNodeOrdersIfTheOwnerCannot(t *testing.T) {
+	testenv.SkipIfShort(t)
 	t.Parallel()
 	r := newRack(t, "a.example")
 	r.start("a", "b")
@@ -200,6 +203,7 @@ func TestAnotherNodeOrdersIfTheOwnerCannot(t *testing.T) {
 }
 
 func TestAnotherNodeOrdersIfTheOwnerCannotReachTheCA(t *testing.T) {
+	testenv.SkipIfShort(t)
 	t.Parallel()
 	r := newRack(t, "a.example")
 	owner := ownerAmong([]string{"a", "b"}, certificateKind+newWanted(r.config.ACMECertificates()[0]).id)
@@ -284,6 +288,7 @@ func TestACorrectedClockIsUsedAtOnce(t *testing.T) {
 }
 
 func TestARestoreEndsWhenAllNodesHaveTheRecords(t *testing.T) {
+	testenv.SkipIfShort(t)
 	t.Parallel()
 	r := newRack(t, "a.example")
 	r.start("")
@@ -307,6 +312,7 @@ func TestARestoreEndsWhenAllNodesHaveTheRecords(t *testing.T) {
 
 // If the ACME server of Caddy 2.11.2 cannot connect, it leaves the authorization pending and puts the reason into the challenge.
 func TestAFailedValidationThatStaysPendingIsReportedWithItsReason(t *testing.T) {
+	testenv.SkipIfShort(t)
 	t.Parallel()
 	r := newRack(t, "a.example")
 	var tried atomic.Bool

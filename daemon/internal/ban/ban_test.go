@@ -180,6 +180,7 @@ func (c *cluster) check(last map[entry]bool) error {
 }
 
 func TestAllNodesAgreeWithTheModelAfterAnyOrderOfEvents(t *testing.T) {
+	testenv.SkipIfShort(t)
 	t.Parallel()
 	for seed := range uint64(testenv.Amount(1000, 25)) {
 		if err := simulate(t, seed, func(*node) {}); err != nil {

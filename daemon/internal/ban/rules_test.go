@@ -130,6 +130,7 @@ func runBadDeploy(t *testing.T, seed uint64, settings *config.ProtectSettings) e
 }
 
 func TestARuleBansScannersButStopsAtACrowd(t *testing.T) {
+	testenv.SkipIfShort(t)
 	t.Parallel()
 	for seed := range uint64(testenv.Amount(40, 5)) {
 		if err := runBadDeploy(t, seed, oneRule()); err != nil {

@@ -125,6 +125,7 @@ func TestDieWhileSaving(t *testing.T) {
 // After a SIGKILL at any step of a write, every acknowledged save is present, the current
 // one is present as a whole or not at all, and no file is damaged.
 func TestAKillAtAnyStepOfASaveLosesNothing(t *testing.T) {
+	testenv.SkipIfShort(t)
 	want := states(t)
 	for step := 1; ; step++ {
 		dir := t.TempDir()
@@ -158,6 +159,7 @@ func TestAKillAtAnyStepOfASaveLosesNothing(t *testing.T) {
 // If the disk fails at any step of a write, the save fails and the state is unchanged, even
 // if the disk continues to fail.
 func TestAnErrorAtAnyStepOfASaveKeepsThePreviousState(t *testing.T) {
+	testenv.SkipIfShort(t)
 	want := states(t)
 	defer func() { passed = func(string) error { return nil } }()
 	for _, forever := range []bool{false, true} {

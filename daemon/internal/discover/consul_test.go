@@ -7,6 +7,7 @@ import (
 	"testing"
 
 	"github.com/cirque-lb/lb/internal/config"
+	"github.com/cirque-lb/lb/internal/testing/testenv"
 )
 
 // instances is a response of Consul 1.22 without fields that lbd does not read.
@@ -19,6 +20,7 @@ const instances = `[
   "Checks": []}]`
 
 func TestInstancesOfConsulAreFollowed(t *testing.T) {
+	testenv.SkipIfShort(t)
 	t.Parallel() // queries have a pause of a second
 	r := newFakeRegistry(t)
 	s := Open(config.Discovery{Consul: &config.ConsulService{Service: "web", Tag: []string{"prod", "v2"}, Datacenter: "east"}, URL: []string{r.URL}}).(Watcher)

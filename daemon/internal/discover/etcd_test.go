@@ -9,6 +9,7 @@ import (
 
 	"github.com/cirque-lb/lb/internal/config"
 	"github.com/cirque-lb/lb/internal/testing/etcdtest"
+	"github.com/cirque-lb/lb/internal/testing/testenv"
 )
 
 // realEtcd is a running etcd, with the API to change its keys.
@@ -49,6 +50,7 @@ func (e *realEtcd) source(d config.Discovery) *etcd {
 }
 
 func TestKeysOfEtcdAreFollowed(t *testing.T) {
+	testenv.SkipIfShort(t)
 	t.Parallel()
 	server := startEtcd(t)
 	s := server.source(config.Discovery{})

@@ -34,6 +34,7 @@ func TestRecoverFailsWhileTheOtherVotersReportAQuorum(t *testing.T) {
 }
 
 func TestANodeFromAnotherClusterGivesUpItsOlderStore(t *testing.T) {
+	testenv.SkipIfShort(t)
 	s := newStore(t, 1)
 	a := s.nodes[0]
 	s.try(a, func(ctx context.Context, c *clientv3.Client) error { return a.backUp(ctx, c, &upkeep{}) })
@@ -58,6 +59,7 @@ func TestANodeFromAnotherClusterGivesUpItsOlderStore(t *testing.T) {
 }
 
 func TestTheStoreSurvivesANewKeyOnAllStoppedNodes(t *testing.T) {
+	testenv.SkipIfShort(t)
 	s := newStore(t, 2)
 	for _, h := range s.nodes {
 		h.powerOff()

@@ -26,6 +26,7 @@ import (
 )
 
 func TestTheFourthNodeReplacesAVoterThatStopsOrStaysDown(t *testing.T) {
+	testenv.SkipIfShort(t)
 	s := newStore(t, 3)
 	a, d := s.nodes[0], s.add()
 	s.awaitVoters("abc")
@@ -72,6 +73,7 @@ func TestTheFourthNodeReplacesAVoterThatStopsOrStaysDown(t *testing.T) {
 }
 
 func TestConcurrentCreatesEndWithOneStore(t *testing.T) {
+	testenv.SkipIfShort(t)
 	s := newSite(t, 3)
 	if _, _, err := s.nodes[0].Client(); !errors.Is(err, api.ErrNoStore) {
 		t.Errorf("Client returns %v before Create", err)
@@ -97,6 +99,7 @@ func TestConcurrentCreatesEndWithOneStore(t *testing.T) {
 }
 
 func TestTheOlderOfTwoStoresStaysAfterAPartition(t *testing.T) {
+	testenv.SkipIfShort(t)
 	s := newSite(t, 2)
 	a, b := s.nodes[0], s.nodes[1]
 	a.isolated.Store(true)
@@ -112,6 +115,7 @@ func TestTheOlderOfTwoStoresStaysAfterAPartition(t *testing.T) {
 }
 
 func TestTheMemberIsUnprivilegedAdoptedAndRestarted(t *testing.T) {
+	testenv.SkipIfShort(t)
 	s := newStore(t, 1)
 	a := s.nodes[0]
 	pid := a.pid()
@@ -158,6 +162,7 @@ func TestTheMemberIsUnprivilegedAdoptedAndRestarted(t *testing.T) {
 }
 
 func TestTwoNodesKeepTheirQuorumThroughMaintenance(t *testing.T) {
+	testenv.SkipIfShort(t)
 	s := newStore(t, 2)
 	a, b := s.nodes[0], s.nodes[1]
 	a.draining.Store(true)
@@ -203,6 +208,7 @@ func TestTheStoreReturnsAfterAllNodesHaveStopped(t *testing.T) {
 }
 
 func TestAVoterWithABadDiskJoinsAsANewMember(t *testing.T) {
+	testenv.SkipIfShort(t)
 	t.Parallel()
 	for name, fault := range map[string]func(*testing.T, *host){
 		"reinstalled": func(t *testing.T, h *host) { must(t, os.RemoveAll(h.dataDir())) },
@@ -227,6 +233,7 @@ func TestAVoterWithABadDiskJoinsAsANewMember(t *testing.T) {
 }
 
 func TestOneOfTwoVotersGivesUpItsVoteWhileItsDiskIsFull(t *testing.T) {
+	testenv.SkipIfShort(t)
 	s := newSite(t, 2)
 	a, b := s.nodes[0], s.nodes[1]
 	b.mountSmallDisk()
@@ -329,6 +336,7 @@ func TestRecoverStartsAStoreThatTheOldOneNeverOverrides(t *testing.T) {
 }
 
 func TestRecoverUsesTheNewestIntactBackupIfTheDataIsLost(t *testing.T) {
+	testenv.SkipIfShort(t)
 	s := newStore(t, 1)
 	a := s.nodes[0]
 	for range backupPage {
@@ -355,6 +363,7 @@ func TestRecoverUsesTheNewestIntactBackupIfTheDataIsLost(t *testing.T) {
 }
 
 func TestTheStoreFollowsARotationOfTheClusterKey(t *testing.T) {
+	testenv.SkipIfShort(t)
 	s := newStore(t, 2)
 	a := s.nodes[0]
 	retired, err := newCredentials(a.state().Store, a.gossip.StoreSecrets())
@@ -380,6 +389,7 @@ func TestTheStoreFollowsARotationOfTheClusterKey(t *testing.T) {
 }
 
 func TestUpkeepReturnsTheSpaceOfOldRevisions(t *testing.T) {
+	testenv.SkipIfShort(t)
 	s := newStore(t, 1)
 	a := s.nodes[0]
 	const small = 1 << 20

@@ -21,6 +21,7 @@ import (
 	"github.com/cirque-lb/lb/internal/state"
 	"github.com/cirque-lb/lb/internal/testing/certtest"
 	"github.com/cirque-lb/lb/internal/testing/poll"
+	"github.com/cirque-lb/lb/internal/testing/testenv"
 )
 
 // startWithoutQuorum starts a node that has saved revision 7, and whose store does not respond. Its clock stands
@@ -64,6 +65,7 @@ func startBeside(t *testing.T, passed *atomic.Int64, peer *ConfigStatus) *Node {
 }
 
 func TestANodeWithoutAQuorumServesItsSavedRevision(t *testing.T) {
+	testenv.SkipIfShort(t)
 	t.Parallel()
 	var passed atomic.Int64
 	n := startWithoutQuorum(t, &passed)

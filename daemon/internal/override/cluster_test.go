@@ -16,6 +16,7 @@ import (
 	"github.com/cirque-lb/lb/internal/config"
 	"github.com/cirque-lb/lb/internal/gossip/gossiptest"
 	"github.com/cirque-lb/lb/internal/state"
+	"github.com/cirque-lb/lb/internal/testing/testenv"
 )
 
 var first, second = lb.BackendID{Pool: "app", Address: "10.0.0.1:80"}, lb.BackendID{Pool: "app", Address: "10.0.0.2:80"}
@@ -285,6 +286,7 @@ func TestTheClockOfAnotherNodeDoesNotShortenADrain(t *testing.T) {
 }
 
 func TestTheLargestTableFitsIntoGossip(t *testing.T) {
+	testenv.SkipIfShort(t)
 	c := newCluster(t, t.TempDir(), "a", "b")
 	a, b := c.nodes[0], c.nodes[1]
 	all := map[lb.BackendID]state.Admin{}

@@ -299,6 +299,7 @@ func TestAClusterWithBrokenNodesMatchesTheModel(t *testing.T) {
 }
 
 func TestTheModelFindsPlantedFaults(t *testing.T) {
+	testenv.SkipIfShort(t)
 	for p, scenario := range map[planted]func(*model) error{
 		{staleSuccess: true}: commonFaults, {staleFailure: true}: commonFaults, {ignoresLocalOnly: true}: anyFaults, {trustsProbes: true}: anyFaults,
 	} {

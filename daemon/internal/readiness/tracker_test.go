@@ -8,6 +8,8 @@ import (
 	"strings"
 	"testing"
 	"time"
+
+	"github.com/cirque-lb/lb/internal/testing/testenv"
 )
 
 // confirmedBy returns the reports of healthy and broken nodes a, b, ...; the first one confirms all faults.
@@ -70,6 +72,7 @@ func TestTheRulesSelectTheNodesThatWithdraw(t *testing.T) {
 }
 
 func TestANodeThatRelapsesStaysWithdrawnForLonger(t *testing.T) {
+	testenv.SkipIfShort(t)
 	m := newModel(1, planted{})
 	n := m.nodes[0]
 	holdDown := func() time.Duration {

@@ -22,9 +22,11 @@ import (
 	"github.com/cirque-lb/lb/internal/state"
 	"github.com/cirque-lb/lb/internal/testing/certtest"
 	"github.com/cirque-lb/lb/internal/testing/etcdtest"
+	"github.com/cirque-lb/lb/internal/testing/testenv"
 )
 
 func TestConcurrentEditsAllSucceed(t *testing.T) {
+	testenv.SkipIfShort(t)
 	t.Parallel()
 	s := newSite(t, etcdtest.Start(t), 4).start()
 	var clients sync.WaitGroup
@@ -47,6 +49,7 @@ func TestConcurrentEditsAllSucceed(t *testing.T) {
 }
 
 func TestASlowEditGetsItsTurn(t *testing.T) {
+	testenv.SkipIfShort(t)
 	t.Parallel()
 	s := newSite(t, etcdtest.Start(t), 2).start()
 	attempts := 0
@@ -155,6 +158,7 @@ func TestAReinstalledNodeDoesNotDenyTheStoreOfItsPeers(t *testing.T) {
 }
 
 func TestALockExcludesOtherNodesUntilItsTrialEnds(t *testing.T) {
+	testenv.SkipIfShort(t)
 	t.Parallel()
 	s := newSite(t, etcdtest.Start(t), 2).start()
 	holder, other := s.nodes[0], s.nodes[1]
@@ -204,6 +208,7 @@ func TestAwaitNamesTheNodesThatLag(t *testing.T) {
 }
 
 func TestALargeDocumentIsStoredInPieces(t *testing.T) {
+	testenv.SkipIfShort(t)
 	t.Parallel()
 	s := newSite(t, etcdtest.Start(t), 2)
 	text := make([]byte, 3<<20) // twice the limit of a request
@@ -217,6 +222,7 @@ func TestALargeDocumentIsStoredInPieces(t *testing.T) {
 }
 
 func TestTheStoreKeepsABoundedHistory(t *testing.T) {
+	testenv.SkipIfShort(t)
 	t.Parallel()
 	s := newSite(t, etcdtest.Start(t), 1).start()
 	n := s.nodes[0]

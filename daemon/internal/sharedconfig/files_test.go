@@ -12,6 +12,7 @@ import (
 	"github.com/cirque-lb/lb/daemon/internal/sharedfiles"
 	"github.com/cirque-lb/lb/internal/api"
 	"github.com/cirque-lb/lb/internal/testing/etcdtest"
+	"github.com/cirque-lb/lb/internal/testing/testenv"
 )
 
 // keyed gives a member keys of the cluster, and returns the function that replaces them.
@@ -93,6 +94,7 @@ func TestOnlyThePresentKeysOfTheClusterOpenTheFilesInTheStore(t *testing.T) {
 }
 
 func TestTheStoreKeepsABoundedNumberOfFileSets(t *testing.T) {
+	testenv.SkipIfShort(t)
 	t.Parallel()
 	m := newSite(t, etcdtest.Start(t), 1).nodes[0]
 	m.keyed(1)

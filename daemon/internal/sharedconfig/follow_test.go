@@ -7,9 +7,11 @@ import (
 
 	"github.com/cirque-lb/lb/internal/api"
 	"github.com/cirque-lb/lb/internal/testing/etcdtest"
+	"github.com/cirque-lb/lb/internal/testing/testenv"
 )
 
 func TestANodeFromAnotherClusterNeitherReplacesNorEditsTheDocument(t *testing.T) {
+	testenv.SkipIfShort(t)
 	t.Parallel()
 	url := etcdtest.Start(t)
 	staging := newSite(t, url, 1).start()

@@ -14,6 +14,7 @@ import (
 
 // 10 000 certificates with their keys exceed the limit of one message.
 func TestManyFilesReachEveryWorkerAndTheNextSupervisor(t *testing.T) {
+	testenv.SkipIfShort(t)
 	if !inOwnProcess(t) {
 		return
 	}

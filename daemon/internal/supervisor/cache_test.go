@@ -13,6 +13,7 @@ import (
 	"github.com/cirque-lb/lb/internal/api"
 	"github.com/cirque-lb/lb/internal/l7/proxy"
 	"github.com/cirque-lb/lb/internal/testing/porttest"
+	"github.com/cirque-lb/lb/internal/testing/testenv"
 )
 
 // cacheOf identifies the memory of a worker's cache.
@@ -39,6 +40,7 @@ func fileOf(t *testing.T, pid, fd int) uint64 {
 
 // The memory outlives each worker and supervisor, because some process always has it open.
 func TestWorkersShareTheirMemoryAfterRestartsAndUpgrades(t *testing.T) {
+	testenv.SkipIfShort(t)
 	if !inOwnProcess(t) {
 		return
 	}
@@ -97,6 +99,7 @@ func diskOf(pid int) string {
 }
 
 func TestWorkersGetTheDisksOfTheCacheAfterRestartsAndUpgrades(t *testing.T) {
+	testenv.SkipIfShort(t)
 	if !inOwnProcess(t) {
 		return
 	}

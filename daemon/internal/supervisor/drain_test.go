@@ -8,12 +8,14 @@ import (
 
 	"github.com/cirque-lb/lb/internal/stats"
 	"github.com/cirque-lb/lb/internal/testing/porttest"
+	"github.com/cirque-lb/lb/internal/testing/testenv"
 )
 
 // A drained worker gets no new connections, finishes its requests and exits, while the
 // others accept on its slots. Its position stays empty, even after a restart of the
 // supervisor, until the operator ends the drain.
 func TestThePositionOfADrainedWorkerStaysEmpty(t *testing.T) {
+	testenv.SkipIfShort(t)
 	if !inOwnProcess(t) {
 		return
 	}
@@ -100,6 +102,7 @@ func TestThePositionOfADrainedWorkerStaysEmpty(t *testing.T) {
 
 // At the drain timeout the remaining connections are closed, and an event reports that.
 func TestAnOverdueDrainIsReportedAndEnds(t *testing.T) {
+	testenv.SkipIfShort(t)
 	if !inOwnProcess(t) {
 		return
 	}

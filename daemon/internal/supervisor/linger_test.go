@@ -11,6 +11,7 @@ import (
 	"github.com/cirque-lb/lb/internal/api"
 	"github.com/cirque-lb/lb/internal/stats"
 	"github.com/cirque-lb/lb/internal/testing/porttest"
+	"github.com/cirque-lb/lb/internal/testing/testenv"
 )
 
 // lingerSite is a supervisor with one worker, whose drain.timeout is over at once.
@@ -93,6 +94,7 @@ func (s *lingerSite) wantEviction(why string) {
 }
 
 func TestTheOldestOfFourLingeringSetsEnds(t *testing.T) {
+	testenv.SkipIfShort(t)
 	if !inOwnProcess(t) {
 		return
 	}
@@ -114,6 +116,7 @@ func TestTheOldestOfFourLingeringSetsEnds(t *testing.T) {
 }
 
 func TestALackOfMemoryEndsTheOldestSetOnly(t *testing.T) {
+	testenv.SkipIfShort(t)
 	if !inOwnProcess(t) {
 		return
 	}
@@ -127,6 +130,7 @@ func TestALackOfMemoryEndsTheOldestSetOnly(t *testing.T) {
 }
 
 func TestALingeringWorkerFollowsTheConfigurationOrEnds(t *testing.T) {
+	testenv.SkipIfShort(t)
 	if !inOwnProcess(t) {
 		return
 	}
@@ -144,6 +148,7 @@ func TestALingeringWorkerFollowsTheConfigurationOrEnds(t *testing.T) {
 }
 
 func TestAnOldWorkerFollowsTheConfigurationDuringALongDrainTimeout(t *testing.T) {
+	testenv.SkipIfShort(t)
 	if !inOwnProcess(t) {
 		return
 	}
@@ -156,6 +161,7 @@ func TestAnOldWorkerFollowsTheConfigurationDuringALongDrainTimeout(t *testing.T)
 }
 
 func TestTheCountsOfAWorkerThatEndsBetweenTwoSupervisorsRemain(t *testing.T) {
+	testenv.SkipIfShort(t)
 	if !inOwnProcess(t) {
 		return
 	}

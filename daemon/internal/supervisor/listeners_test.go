@@ -8,11 +8,13 @@ import (
 	"testing"
 
 	"github.com/cirque-lb/lb/internal/testing/porttest"
+	"github.com/cirque-lb/lb/internal/testing/testenv"
 )
 
 // A drained listener has no sockets: new connections are rejected, and open ones stay.
 // Reloads, restarts, upgrades and other supervisors keep it closed.
 func TestAClosedListenerStaysClosedUntilItIsOpened(t *testing.T) {
+	testenv.SkipIfShort(t)
 	if !inOwnProcess(t) {
 		return
 	}

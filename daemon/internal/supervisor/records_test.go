@@ -11,6 +11,7 @@ import (
 	"github.com/cirque-lb/lb/daemon/internal/control"
 	"github.com/cirque-lb/lb/internal/privilege"
 	"github.com/cirque-lb/lb/internal/testing/porttest"
+	"github.com/cirque-lb/lb/internal/testing/testenv"
 )
 
 func TestWorkersAreConfined(t *testing.T) {
@@ -56,6 +57,7 @@ func TestWorkersNeverHaveTheUserOfTheStore(t *testing.T) {
 }
 
 func TestOnlyRecordedFilesAndConfigurationsAreAccepted(t *testing.T) {
+	testenv.SkipIfShort(t)
 	if !inOwnProcess(t) {
 		return
 	}

@@ -10,12 +10,14 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/cirque-lb/lb/internal/testing/porttest"
+	"github.com/cirque-lb/lb/internal/testing/testenv"
 )
 
 // A worker may exit at any point of its start: after it was configured but before it is
 // registered, during a check for vacant positions, or while it tests a new configuration
 // because all others are down. Its position gets a new worker each time.
 func TestAWorkerThatDiesAtAnyPointOfItsStartIsReplaced(t *testing.T) {
+	testenv.SkipIfShort(t)
 	if !inOwnProcess(t) {
 		return
 	}
@@ -52,6 +54,7 @@ func TestAWorkerThatDiesAtAnyPointOfItsStartIsReplaced(t *testing.T) {
 // If all workers are down, one is started to test a new configuration. It ends if it
 // rejects the configuration.
 func TestAWorkerThatOnlyTestedAConfigurationEndsIfItIsRejected(t *testing.T) {
+	testenv.SkipIfShort(t)
 	if !inOwnProcess(t) {
 		return
 	}
@@ -79,6 +82,7 @@ func TestAWorkerThatOnlyTestedAConfigurationEndsIfItIsRejected(t *testing.T) {
 // The panic and the stacks of a worker are kept, although the worker writes no file and no
 // core.
 func TestThePanicOfAWorkerIsKeptWithItsStacks(t *testing.T) {
+	testenv.SkipIfShort(t)
 	if !inOwnProcess(t) {
 		return
 	}
@@ -101,6 +105,7 @@ func TestThePanicOfAWorkerIsKeptWithItsStacks(t *testing.T) {
 // Workers may exit between their hello and the request for their configuration. The
 // remaining ones reply instead. Without any, the next configuration starts new workers.
 func TestWorkersThatEndWhileTheyAreAdoptedAreReplaced(t *testing.T) {
+	testenv.SkipIfShort(t)
 	if !inOwnProcess(t) {
 		return
 	}
@@ -143,6 +148,7 @@ func TestWorkersThatEndWhileTheyAreAdoptedAreReplaced(t *testing.T) {
 
 // A worker that exits during a change does not make the change fail.
 func TestAWorkerThatExitsDoesNotRejectAConfiguration(t *testing.T) {
+	testenv.SkipIfShort(t)
 	if !inOwnProcess(t) {
 		return
 	}
@@ -164,6 +170,7 @@ func TestAWorkerThatExitsDoesNotRejectAConfiguration(t *testing.T) {
 // An upgrade also replaces the supervisor. The new one must not shorten the drain that the
 // previous one started, whether or not any worker has the configuration.
 func TestTheNextSupervisorKeepsTheDeadlineOfDrainingWorkers(t *testing.T) {
+	testenv.SkipIfShort(t)
 	if !inOwnProcess(t) {
 		return
 	}
@@ -206,6 +213,7 @@ func TestTheNextSupervisorKeepsTheDeadlineOfDrainingWorkers(t *testing.T) {
 // The extra sockets of a larger set are closed some time after the upgrade. If another
 // supervisor starts before that, no new connection may wait in their queues forever.
 func TestExtraSlotsOfAnUpgradeAreServedUntilTheyAreClosed(t *testing.T) {
+	testenv.SkipIfShort(t)
 	if !inOwnProcess(t) {
 		return
 	}

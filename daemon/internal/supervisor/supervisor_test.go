@@ -25,6 +25,7 @@ import (
 )
 
 func TestEveryWorkerServesTheSocketsOfTheSupervisor(t *testing.T) {
+	testenv.SkipIfShort(t)
 	if !inOwnProcess(t) {
 		return
 	}
@@ -63,6 +64,7 @@ func TestASecondSupervisorGetsThePIDOfTheFirst(t *testing.T) {
 }
 
 func TestTheErrorOfABusyPortNamesItsOwner(t *testing.T) {
+	testenv.SkipIfShort(t)
 	if !inOwnProcess(t) {
 		return
 	}
@@ -83,6 +85,7 @@ func TestTheErrorOfABusyPortNamesItsOwner(t *testing.T) {
 }
 
 func TestAPortOfAnotherSupervisorIsBusyDespiteREUSEPORT(t *testing.T) {
+	testenv.SkipIfShort(t)
 	if !inOwnProcess(t) {
 		return
 	}
@@ -142,6 +145,7 @@ func TestAnUpdateThatCannotBePersistedChangesNothing(t *testing.T) {
 }
 
 func TestOurOwnWildcardDoesNotHideAnAddress(t *testing.T) {
+	testenv.SkipIfShort(t)
 	if !inOwnProcess(t) {
 		return
 	}
@@ -159,6 +163,7 @@ func TestOurOwnWildcardDoesNotHideAnAddress(t *testing.T) {
 // The connections of a stopped worker wait in its accept queues. If the worker owned these,
 // its death would reset them.
 func TestAKilledWorkersAcceptQueueIsServed(t *testing.T) {
+	testenv.SkipIfShort(t)
 	if !inOwnProcess(t) {
 		return
 	}
@@ -199,6 +204,7 @@ func stop(t *testing.T, pid int) {
 }
 
 func TestAStuckWorkersSlotsAreServedByOthersAndReturned(t *testing.T) {
+	testenv.SkipIfShort(t)
 	if !inOwnProcess(t) {
 		return
 	}
@@ -222,6 +228,7 @@ func TestAStuckWorkersSlotsAreServedByOthersAndReturned(t *testing.T) {
 }
 
 func TestCountersSurviveTheirWorkers(t *testing.T) {
+	testenv.SkipIfShort(t)
 	if !inOwnProcess(t) {
 		return
 	}
@@ -304,6 +311,7 @@ func bothReady(r report) bool {
 }
 
 func TestWorkersOutliveTheirSupervisorAndTheNextOneAdoptsThem(t *testing.T) {
+	testenv.SkipIfShort(t)
 	if !inOwnProcess(t) {
 		return
 	}
@@ -351,6 +359,7 @@ func TestWorkersOutliveTheirSupervisorAndTheNextOneAdoptsThem(t *testing.T) {
 
 // If a worker dies while no supervisor runs, its sibling serves its queues.
 func TestWithoutASupervisorASiblingServesADeadWorkersSlots(t *testing.T) {
+	testenv.SkipIfShort(t)
 	if !inOwnProcess(t) {
 		return
 	}
@@ -375,6 +384,7 @@ func TestWithoutASupervisorASiblingServesADeadWorkersSlots(t *testing.T) {
 // A request that fails because the supervisor ends says nothing about the worker. The
 // supervisor must not replace it, because the next one would find no worker to adopt.
 func TestASupervisorThatEndsReplacesNoWorker(t *testing.T) {
+	testenv.SkipIfShort(t)
 	if !inOwnProcess(t) {
 		return
 	}
@@ -401,6 +411,7 @@ func TestASupervisorThatEndsReplacesNoWorker(t *testing.T) {
 }
 
 func TestAnUpgradeSwitchesToNewWorkersAndDrainsTheOld(t *testing.T) {
+	testenv.SkipIfShort(t)
 	if !inOwnProcess(t) {
 		return
 	}
@@ -435,6 +446,7 @@ func TestAnUpgradeSwitchesToNewWorkersAndDrainsTheOld(t *testing.T) {
 }
 
 func TestAFailedUpgradeKeepsTheOldWorkers(t *testing.T) {
+	testenv.SkipIfShort(t)
 	if !inOwnProcess(t) {
 		return
 	}
@@ -468,6 +480,7 @@ func TestAFailedUpgradeKeepsTheOldWorkers(t *testing.T) {
 var generations = flag.Int("generations", testenv.Amount(10, 3), "how many worker sets follow each other")
 
 func TestUpgradesLeaveNothingBehind(t *testing.T) {
+	testenv.SkipIfShort(t)
 	if !inOwnProcess(t) {
 		return
 	}
@@ -508,6 +521,7 @@ func descendants(t *testing.T) (all []string) {
 // A program that no longer starts (here because of its environment) is tried again with
 // increasing delays, while its sibling serves.
 func TestAFailedStartIsRepeated(t *testing.T) {
+	testenv.SkipIfShort(t)
 	if !inOwnProcess(t) {
 		return
 	}
@@ -526,6 +540,7 @@ func TestAFailedStartIsRepeated(t *testing.T) {
 }
 
 func TestAnUpgradeNeedsAProgram(t *testing.T) {
+	testenv.SkipIfShort(t)
 	if !inOwnProcess(t) {
 		return
 	}
@@ -544,6 +559,7 @@ func TestAnUpgradeNeedsAProgram(t *testing.T) {
 }
 
 func TestAnUpgradeMayChangeTheNumberOfSlots(t *testing.T) {
+	testenv.SkipIfShort(t)
 	if !inOwnProcess(t) {
 		return
 	}
@@ -639,6 +655,7 @@ func TestNoWorkerTakesAnothersControlSocket(t *testing.T) {
 // A worker that crashes repeatedly restarts with increasing delays. Meanwhile the other one
 // accepts on its slots.
 func TestAWorkerThatCrashesRepeatedlyRestartsLater(t *testing.T) {
+	testenv.SkipIfShort(t)
 	if !inOwnProcess(t) {
 		return
 	}
@@ -681,6 +698,7 @@ func countFiles(t *testing.T) int {
 }
 
 func TestALargeConfigurationExtendsTheTimeOfWorkers(t *testing.T) {
+	testenv.SkipIfShort(t)
 	if !inOwnProcess(t) {
 		return
 	}

@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"github.com/cirque-lb/lb/internal/testing/porttest"
+	"github.com/cirque-lb/lb/internal/testing/testenv"
 )
 
 func TestATicketIsValidForOneToTwoHours(t *testing.T) {
@@ -68,6 +69,7 @@ func held(t *testing.T, addr string) map[string]bool {
 }
 
 func TestWorkersShareTicketKeysAfterRestartsAndUpgrades(t *testing.T) {
+	testenv.SkipIfShort(t)
 	if !inOwnProcess(t) {
 		return
 	}

@@ -16,6 +16,7 @@ import (
 	"github.com/cirque-lb/lb/daemon/internal/control"
 	"github.com/cirque-lb/lb/internal/config"
 	"github.com/cirque-lb/lb/internal/testing/porttest"
+	"github.com/cirque-lb/lb/internal/testing/testenv"
 )
 
 // misbehave is a worker that a supervisor cannot adopt. It prints a line when it has begun.
@@ -76,6 +77,7 @@ func abandoned(t *testing.T, kind string) (dir string, w *worker) {
 }
 
 func TestAWorkerThatResistsItsAdoptionIsReplaced(t *testing.T) {
+	testenv.SkipIfShort(t)
 	if !inOwnProcess(t) {
 		return
 	}
@@ -134,6 +136,7 @@ func TestALaterProcessWithTheRecordedPIDIsNotKilled(t *testing.T) {
 }
 
 func TestStoppedListeningSocketsAreRepaired(t *testing.T) {
+	testenv.SkipIfShort(t)
 	if !inOwnProcess(t) {
 		return
 	}

@@ -7,12 +7,14 @@ import (
 	"time"
 
 	"github.com/cirque-lb/lb/daemon/internal/control"
+	"github.com/cirque-lb/lb/internal/testing/testenv"
 )
 
 // Only the end of the process closes the connections of a hanging event loop. The worker
 // drains, so that the connections of its other threads end normally, and a new worker
 // starts.
 func TestAWorkerWithAHangingThreadIsReplaced(t *testing.T) {
+	testenv.SkipIfShort(t)
 	if !inOwnProcess(t) {
 		return
 	}

@@ -17,6 +17,7 @@ import (
 	"github.com/cirque-lb/lb/daemon/internal/control"
 	"github.com/cirque-lb/lb/internal/l7/proxy"
 	"github.com/cirque-lb/lb/internal/testing/poll"
+	"github.com/cirque-lb/lb/internal/testing/testenv"
 )
 
 // fakeHandoverServer is a handoverServer that records the numbers of its connections.
@@ -232,6 +233,7 @@ func TestAConnectionHasOneHolderAfterAFailedReply(t *testing.T) {
 
 // A receiver that exits without a reply has not touched the connections.
 func TestABatchMovesToAnotherWorkerIfTheFirstOneDies(t *testing.T) {
+	testenv.SkipIfShort(t)
 	a, b := connPair(t)
 	p, from := newSender(t, a, 40, 1)
 	greet(t, b, proxy.SupportedFormats.Names())
@@ -258,6 +260,7 @@ func TestANewerReceiverReplacesTheCurrentOne(t *testing.T) {
 }
 
 func TestAReceiverWithoutACommonFormatGetsNoConnection(t *testing.T) {
+	testenv.SkipIfShort(t)
 	a, b := connPair(t)
 	_, server := newSender(t, a, 1, 1)
 	if _, err := b.Receive(); err != nil {

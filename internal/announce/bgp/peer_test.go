@@ -16,11 +16,13 @@ import (
 	"github.com/cirque-lb/lb"
 	"github.com/cirque-lb/lb/internal/config"
 	"github.com/cirque-lb/lb/internal/testing/poll"
+	"github.com/cirque-lb/lb/internal/testing/testenv"
 )
 
 // The status asks the operator to add an IPv6 address to the interface of the session. The routes
 // to IPv6 VIPs must follow without another change.
 func TestRoutesFollowTheAddressesOfTheInterface(t *testing.T) {
+	testenv.SkipIfShort(t)
 	t.Parallel()
 	router, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {

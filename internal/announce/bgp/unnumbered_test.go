@@ -144,6 +144,7 @@ func TestARouterAtAnInterfaceGetsTheSelectedRoutesOfBothFamilies(t *testing.T) {
 }
 
 func TestASessionAndItsBFDReturnAtARecreatedInterface(t *testing.T) {
+	testenv.SkipIfShort(t)
 	for name, withBFD := range map[string]bool{"plain": false, "BFD": true} {
 		t.Run(name, func(t *testing.T) {
 			router := unnumberedRouters["BIRD"]

@@ -11,6 +11,7 @@ import (
 	"github.com/cirque-lb/lb/internal/config"
 	"github.com/cirque-lb/lb/internal/l7/filter"
 	"github.com/cirque-lb/lb/internal/l7/stock"
+	"github.com/cirque-lb/lb/internal/testing/testenv"
 )
 
 var abbreviations = strings.NewReplacer(
@@ -214,6 +215,7 @@ func TestTheExamplesHaveNoWayAroundAGuard(t *testing.T) {
 }
 
 func TestTheSearchReachesTheLastOfTenThousandRoutes(t *testing.T) {
+	testenv.SkipIfShort(t)
 	var routes []string
 	for i := range 2500 {
 		routes = append(routes, fmt.Sprintf("match: { host: h%d.example, path: ~^/a/ }, DENY", i), fmt.Sprintf("match: { host: h%d.example }, OPEN", i),
@@ -226,6 +228,7 @@ func TestTheSearchReachesTheLastOfTenThousandRoutes(t *testing.T) {
 }
 
 func TestASearchThatReachesItsBoundReportsThat(t *testing.T) {
+	testenv.SkipIfShort(t)
 	var routes []string
 	for i := range 300 {
 		routes = append(routes, fmt.Sprintf("match: { path: ~^/open%d$ }, OPEN", i), fmt.Sprintf("match: { path: ~^/closed%d$ }, DENY", i))

@@ -14,6 +14,8 @@ import (
 	"time"
 
 	"golang.org/x/sys/unix"
+
+	"github.com/cirque-lb/lb/internal/testing/testenv"
 )
 
 // device is a sparse file with faults.
@@ -192,6 +194,7 @@ func TestRecordsAreReadAgain(t *testing.T) {
 }
 
 func TestOldRecordsAreReplacedInOrder(t *testing.T) {
+	testenv.SkipIfShort(t)
 	f, x := newDevice(t), newIndex()
 	d := x.open(t, f)
 	last := uint64(1)

@@ -6,6 +6,8 @@ import (
 	"sync"
 	"testing"
 	"time"
+
+	"github.com/cirque-lb/lb/internal/testing/testenv"
 )
 
 func stateOfKey(s *Store, key string) State {
@@ -95,6 +97,7 @@ func TestAFullBucketLosesNoInvalidation(t *testing.T) {
 
 // The invalidations are twice as many as the table has entries.
 func TestInvalidationsOfOtherURLsRemoveNothingFromMemoryOrDisk(t *testing.T) {
+	testenv.SkipIfShort(t)
 	disk := newDisk(t)
 	s := openWith(t, newMemory(t, MinSize), disk)
 	keys := []string{page + "/1", page + "/2", page + "/3", page + "/4"}

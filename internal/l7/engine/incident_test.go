@@ -54,6 +54,7 @@ func TestEjectionDoesNotOverloadTheRest(t *testing.T) {
 }
 
 func TestWeightsHoldAtEveryLoad(t *testing.T) {
+	testenv.SkipIfShort(t)
 	for _, weights := range [][]int{{1, 1, 1}, {1, 2, 3}, {1, 19}} {
 		for _, load := range []float64{0.003, 0.1, 0.5, 0.9} {
 			in := incident{weights: weights, load: load, isMixed: true, end: time.Duration(float64(7*time.Second) / load)}
@@ -121,6 +122,7 @@ func (s *simulation) violation() error {
 }
 
 func TestRandomIncidentsSettleAndEnd(t *testing.T) {
+	testenv.SkipIfShort(t)
 	for seed := range uint64(testenv.Amount(150, 12)) {
 		if s := randomIncident(seed).run(t); s.violation() != nil {
 			t.Errorf("%+v: %v", s.incident, s.violation())

@@ -139,6 +139,7 @@ func (c comparison) String() string {
 }
 
 func TestTheDefaultsDoNoMoreHarmThanAPlainProxy(t *testing.T) {
+	testenv.SkipIfShort(t)
 	var worst comparison
 	var harmed, ownFailures, plainFailures int
 	var logSlowdowns float64
@@ -162,6 +163,7 @@ func TestTheDefaultsDoNoMoreHarmThanAPlainProxy(t *testing.T) {
 
 // Each of these was once an outage that the defaults caused.
 func TestOrdinarySituationsDoNotMisleadTheDefaults(t *testing.T) {
+	testenv.SkipIfShort(t)
 	for name, in := range map[string]incident{
 		"a fast welcome page":           {load: 0.15, fault: wrongPage},
 		"that page beside a broken URL": {load: 0.15, fault: wrongPage, broken: 0.4},

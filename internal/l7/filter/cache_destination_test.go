@@ -7,9 +7,11 @@ import (
 	"testing"
 
 	"github.com/cirque-lb/lb/internal/testing/proxytest"
+	"github.com/cirque-lb/lb/internal/testing/testenv"
 )
 
 func TestMoveAndCopyInvalidateTheirDestination(t *testing.T) {
+	testenv.SkipIfShort(t)
 	t.Parallel()
 	var version atomic.Int32
 	backend := origin(t, func(w http.ResponseWriter, _ *http.Request) { fmt.Fprint(w, version.Add(1)) })

@@ -14,6 +14,7 @@ import (
 	"github.com/cirque-lb/lb/internal/config"
 	"github.com/cirque-lb/lb/internal/l7/proxy"
 	"github.com/cirque-lb/lb/internal/testing/proxytest"
+	"github.com/cirque-lb/lb/internal/testing/testenv"
 	"github.com/cirque-lb/lb/l7"
 )
 
@@ -33,6 +34,7 @@ func getRaw(t *testing.T, p *proxytest.Proxy, target string, lines ...string) *h
 }
 
 func TestNoReaderOfARequestSeesAForgedField(t *testing.T) {
+	testenv.SkipIfShort(t)
 	t.Parallel()
 	const near, cdn = "[127.0.0.0/8]", "{ from: 127.0.0.0/8, header: x-cdn }"
 	backend := reflecting(t, 200)

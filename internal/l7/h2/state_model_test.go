@@ -12,9 +12,12 @@ import (
 	"golang.org/x/net/http2"
 	"golang.org/x/net/http2/hpack"
 	"pgregory.net/rapid"
+
+	"github.com/cirque-lb/lb/internal/testing/testenv"
 )
 
 func TestMovesLoseNothing(t *testing.T) {
+	testenv.SkipIfShort(t)
 	for _, sides := range []string{"both ours", "x/net client", "x/net server"} {
 		t.Run(sides, func(t *testing.T) {
 			rapid.Check(t, func(t *rapid.T) {

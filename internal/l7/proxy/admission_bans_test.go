@@ -14,6 +14,7 @@ import (
 	"github.com/cirque-lb/lb/internal/state"
 	"github.com/cirque-lb/lb/internal/stats"
 	"github.com/cirque-lb/lb/internal/testing/poll"
+	"github.com/cirque-lb/lb/internal/testing/testenv"
 	"github.com/cirque-lb/lb/l7"
 )
 
@@ -102,6 +103,7 @@ func TestABanEndsTheTunnelsOfAClientBehindATrustedProxy(t *testing.T) {
 }
 
 func TestABanEndsATunnelThatWasMovingToAnotherWorker(t *testing.T) {
+	testenv.SkipIfShort(t)
 	t.Parallel()
 	document := "trusted: [127.0.0.0/8]\n" + routed("", startEchoServer(t))
 	old, next := startLab(t, labOptions{}, document), startLab(t, labOptions{}, document)

@@ -17,6 +17,7 @@ import (
 	"github.com/cirque-lb/lb/internal/l7/server"
 	"github.com/cirque-lb/lb/internal/state"
 	"github.com/cirque-lb/lb/internal/testing/poll"
+	"github.com/cirque-lb/lb/internal/testing/testenv"
 )
 
 // wantRejection checks that the next connection gets a 503 with the reason, and that
@@ -211,6 +212,7 @@ func TestAHandoverKeepsTheCountOfConnections(t *testing.T) {
 }
 
 func TestShortMemoryEndsKeepAliveThenRejectsClients(t *testing.T) {
+	testenv.SkipIfShort(t)
 	o := startOrigin(t, respondWith(ok))
 	l := startLab(t, labOptions{}, bounded("memory: 1TiB", "", o.addr))
 	k, idle := l.dial(), l.dial()

@@ -11,6 +11,7 @@ import (
 	"github.com/cirque-lb/lb/internal/config"
 	"github.com/cirque-lb/lb/internal/l7/balance"
 	"github.com/cirque-lb/lb/internal/state"
+	"github.com/cirque-lb/lb/internal/testing/testenv"
 )
 
 // startCountingOrigins starts backends that respond with their number, and count their
@@ -39,6 +40,7 @@ func poolWith(pool string, origins ...*origin) string {
 }
 
 func TestEveryBalancerServes(t *testing.T) {
+	testenv.SkipIfShort(t)
 	origins, served := startCountingOrigins(t, 3)
 	for _, name := range []string{"round_robin", "least_request", "random", "ewma", "maglev", "ring_hash"} {
 		keys := "balance: " + name
@@ -61,6 +63,7 @@ func TestEveryBalancerServes(t *testing.T) {
 }
 
 func TestRequestsWithTheSameKeyGoToTheSameBackend(t *testing.T) {
+	testenv.SkipIfShort(t)
 	origins, _ := startCountingOrigins(t, 5)
 	for _, c := range []struct{ hash, field string }{
 		{"header: x-user", "X-User: %d"},
@@ -243,6 +246,7 @@ func (l *lab) awaitEjected(want int) []string {
 }
 
 func TestAFailingBackendIsEjectedForATime(t *testing.T) {
+	testenv.SkipIfShort(t)
 	var ill atomic.Bool
 	ill.Store(true)
 	bad := startOrigin(t, func(c *peer) {
@@ -343,6 +347,7 @@ func TestErrorsOfTheProxyEjectNoBackend(t *testing.T) {
 }
 
 func TestAnAbandonedLongPollIsNoFailureOfItsBackend(t *testing.T) {
+	testenv.SkipIfShort(t)
 	t.Parallel()
 	reached := make(chan bool, 1)
 	l := startLab(t, labOptions{}, poolWith("balance: round_robin", startOrigin(t, func(c *peer) {

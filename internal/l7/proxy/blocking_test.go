@@ -10,12 +10,14 @@ import (
 
 	"golang.org/x/net/http2"
 
+	"github.com/cirque-lb/lb/internal/testing/testenv"
 	"github.com/cirque-lb/lb/l7"
 )
 
 // The timeouts of the step before a Blocking phase must not end the request during the
 // phase.
 func TestABlockingPhaseMayExceedTheConnectTimeout(t *testing.T) {
+	testenv.SkipIfShort(t)
 	const slow = 400 * time.Millisecond
 	impatient := func(document string) string {
 		return strings.Replace(document, "app: {", "app: { connections: { connect_timeout: 200ms, per_backend: 1 },", 1)
@@ -79,6 +81,7 @@ func TestTheLoopRunsDuringEveryBlockingPhase(t *testing.T) {
 
 // The timeout of a queue must not end the request either.
 func TestABlockingPhaseMayExceedTheQueueTimeout(t *testing.T) {
+	testenv.SkipIfShort(t)
 	f := l7.Filter{Blocking: true, Upstream: func(*l7.Session, *l7.Request) error { time.Sleep(600 * time.Millisecond); return nil }}
 	o := startOrigin(t, echo)
 	l := startLab(t, labOptions{filters: map[string]l7.Filter{"f": f}},
@@ -98,6 +101,7 @@ func TestABlockingPhaseMayExceedTheQueueTimeout(t *testing.T) {
 // A filter that reads a response off the loop, or in its Log phase, must see the right
 // one, even if the stream of the backend has ended and other requests follow.
 func TestFiltersCanReadTheResponseOfAClosedHTTP2Stream(t *testing.T) {
+	testenv.SkipIfShort(t)
 	o := startRawOrigin(t, func(r *raw, _ int) {
 		for {
 			id, path := r.awaitPath()

@@ -14,6 +14,7 @@ import (
 	"github.com/cirque-lb/lb/internal/l7/cache"
 	"github.com/cirque-lb/lb/internal/l7/cachestore"
 	"github.com/cirque-lb/lb/internal/testing/poll"
+	"github.com/cirque-lb/lb/internal/testing/testenv"
 )
 
 // These tests are not parallel: they fill the cache, and a loop that pauses for cachestore.LeaseTime loses its slices.
@@ -85,6 +86,7 @@ func (l *lab) wantNoShares() {
 }
 
 func TestEvictionCutsNoResponseThatHasBegun(t *testing.T) {
+	testenv.SkipIfShort(t)
 	l := cached(t, labOptions{threads: 2}, []string{"cache"}, dynamicOrigin(t))
 	l.dial().get("/7000/stored")
 	slow := []download{l.beginDownload(7000, "stored"), l.beginDownload(7000, "first"), l.beginDownload(7000, "chunked")}
@@ -97,6 +99,7 @@ func TestEvictionCutsNoResponseThatHasBegun(t *testing.T) {
 
 // One client cannot pin the whole memory: above its share, its responses come from the backend.
 func TestSlowResponsesOfOneClientLeaveMemoryForOthers(t *testing.T) {
+	testenv.SkipIfShort(t)
 	l := cached(t, labOptions{}, []string{"cache"}, dynamicOrigin(t))
 	var slow []download
 	for i := range 24 {

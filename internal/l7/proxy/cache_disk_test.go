@@ -16,6 +16,7 @@ import (
 	"github.com/cirque-lb/lb/internal/l7/cachedisk"
 	"github.com/cirque-lb/lb/internal/l7/cachestore"
 	"github.com/cirque-lb/lb/internal/testing/poll"
+	"github.com/cirque-lb/lb/internal/testing/testenv"
 )
 
 func newCacheDisk(t testing.TB) cache.Disk {
@@ -61,6 +62,7 @@ func (l *lab) waitDisk(is func(cachestore.DiskStats) bool) {
 }
 
 func TestResponsesOnADiskAreServedAfterARestart(t *testing.T) {
+	testenv.SkipIfShort(t)
 	t.Parallel()
 	disk := newCacheDisk(t)
 	small, asked := numbered(t, "Cache-Control: max-age=60\r\nVary: Accept-Language\r\n", "hello")
@@ -84,6 +86,7 @@ func TestResponsesOnADiskAreServedAfterARestart(t *testing.T) {
 }
 
 func TestALargeFileIsReadFromTheDisk(t *testing.T) {
+	testenv.SkipIfShort(t)
 	t.Parallel()
 	disk := newCacheDisk(t)
 	body := pattern(3_000_000)
@@ -109,6 +112,7 @@ func TestALargeFileIsReadFromTheDisk(t *testing.T) {
 
 // These responses are served only if all their slices are in the memory, see cache/hold.go.
 func TestAllSlicesOfAResponseAreReadFromTheDiskBeforeItBegins(t *testing.T) {
+	testenv.SkipIfShort(t)
 	t.Parallel()
 	for size, lines := range map[int]string{900_000: "ETag: \"1\"\r\nAccept-Ranges: bytes\r\n", 3_000_000: ""} {
 		disk, body := newCacheDisk(t), pattern(size)
@@ -214,6 +218,7 @@ func TestASlowOrBrokenDiskFailsNoRequest(t *testing.T) {
 
 // A worker exits after Flush and does not close its store, so the next memory finds what the file has then.
 func TestFlushWritesTheLastInvalidationsToTheDisk(t *testing.T) {
+	testenv.SkipIfShort(t)
 	t.Parallel()
 	disk, copied := newCacheDisk(t), newCacheDisk(t)
 	o, _ := numbered(t, "Cache-Control: max-age=60\r\n", "hello")

@@ -15,6 +15,7 @@ import (
 	"github.com/cirque-lb/lb/internal/l7/engine"
 	"github.com/cirque-lb/lb/internal/state"
 	"github.com/cirque-lb/lb/internal/testing/poll"
+	"github.com/cirque-lb/lb/internal/testing/testenv"
 	"github.com/cirque-lb/lb/l7"
 )
 
@@ -23,6 +24,7 @@ func postTo(path string) string {
 }
 
 func TestABurstOfPOSTsInvalidatesOnAllNodesWithoutErrors(t *testing.T) {
+	testenv.SkipIfShort(t)
 	t.Parallel()
 	const posts = engine.MaxBlocking + 44
 	var arrived sync.WaitGroup
@@ -128,6 +130,7 @@ func TestAPOSTWaitsForANodeThatFailsBriefly(t *testing.T) {
 }
 
 func TestAnUnreachableNodeFailsNoPOSTAndCatchesUp(t *testing.T) {
+	testenv.SkipIfShort(t)
 	for name, further := range map[string]int{"by names": 3 * cache.MaxNames, "by a purge of all": 1 << 18} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()

@@ -11,6 +11,7 @@ import (
 
 	"github.com/cirque-lb/lb/internal/l7/cachestore"
 	"github.com/cirque-lb/lb/internal/testing/poll"
+	"github.com/cirque-lb/lb/internal/testing/testenv"
 )
 
 // These tests are not parallel: they fill the cache, and a loop that pauses for cachestore.LeaseTime loses its slices.
@@ -52,6 +53,7 @@ func startOversized(t *testing.T, kib int, etag string, dynamic bool) *oversized
 }
 
 func TestAClientThatReadsNothingDelaysNoOtherReaderOfAFetch(t *testing.T) {
+	testenv.SkipIfShort(t)
 	for _, test := range []struct {
 		name, etag     string
 		kib            int
@@ -84,6 +86,7 @@ func TestAClientThatReadsNothingDelaysNoOtherReaderOfAFetch(t *testing.T) {
 }
 
 func TestAReaderThatCannotResumeGetsNoBytesOfAnotherBody(t *testing.T) {
+	testenv.SkipIfShort(t)
 	const kib = 96 << 10
 	o := startOversized(t, kib, "", true)
 	fast, stalled := o.a.beginDownload(kib, "chunked"), o.b.beginDownload(kib, "chunked")

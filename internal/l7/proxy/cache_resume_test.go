@@ -11,11 +11,13 @@ import (
 
 	"github.com/cirque-lb/lb/internal/config"
 	"github.com/cirque-lb/lb/internal/l7/cache"
+	"github.com/cirque-lb/lb/internal/testing/testenv"
 )
 
 // A strong validator or a comparison proves that the second response begins with the same bytes, so its
 // fetch continues the responses that the first one left incomplete.
 func TestAnotherFetchContinuesTheResponsesOfABrokenOne(t *testing.T) {
+	testenv.SkipIfShort(t)
 	t.Parallel()
 	const head = "HTTP/1.1 200 OK\r\nCache-Control: max-age=60\r\nContent-Length: 8\r\n"
 	for _, test := range []struct{ name, first, second, want string }{
@@ -153,6 +155,7 @@ func startWorker(t *testing.T, memory *os.File, backend string) (*exec.Cmd, stri
 // A worker is killed while it fetches a body of several slices, which the clients of three others
 // read along. They get the whole body.
 func TestClientsGetTheWholeBodyIfTheWorkerThatFetchesItIsKilled(t *testing.T) {
+	testenv.SkipIfShort(t)
 	t.Parallel()
 	document, err := config.Parse([]byte("cache: { memory: 64MiB }\n"+pool("127.0.0.1:1")), config.Options{})
 	if err != nil {

@@ -11,6 +11,7 @@ import (
 	"github.com/cirque-lb/lb/internal/l7/cachestore"
 	"github.com/cirque-lb/lb/internal/l7/httpfield"
 	"github.com/cirque-lb/lb/internal/l7/stock"
+	"github.com/cirque-lb/lb/internal/testing/testenv"
 	"github.com/cirque-lb/lb/l7"
 )
 
@@ -99,6 +100,7 @@ func TestAFailedRefreshServesTheStaleResponse(t *testing.T) {
 }
 
 func TestTheStaleResponseIsServedIfTheBackendIsSilent(t *testing.T) {
+	testenv.SkipIfShort(t)
 	for _, timeout := range []string{"request: 50ms", "total: 2s"} {
 		t.Run(timeout, func(t *testing.T) {
 			o := startStepped(t)
@@ -117,6 +119,7 @@ func TestTheStaleResponseIsServedIfTheBackendIsSilent(t *testing.T) {
 }
 
 func TestACookieThatIsNotStoredReachesItsClient(t *testing.T) {
+	testenv.SkipIfShort(t)
 	o, _ := scripted(t,
 		message("200 OK", "ETag: \"1\"\r\nSet-Cookie: a=1\r\nCache-Control: max-age=50, no-cache=\"set-cookie\"\r\nAge: 48\r\n", "body"),
 		"HTTP/1.1 304 Not Modified\r\nETag: \"1\"\r\nSet-Cookie: a=2\r\n\r\n")
@@ -473,6 +476,7 @@ func TestAResponseThatCanBeStoredAgainEndsTheRefusal(t *testing.T) {
 // A route without a response that can be stored costs hardly more than one without a cache:
 // most of its requests cause no fetch of their own. The first that can be stored is noticed.
 func TestARouteThatStoresNothingPassesItsRequests(t *testing.T) {
+	testenv.SkipIfShort(t)
 	t.Parallel()
 	o := startOrigin(t, func(c *peer) {
 		for head := c.request(); head != ""; head = c.request() {

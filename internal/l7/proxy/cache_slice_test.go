@@ -110,6 +110,7 @@ func TestARangeOfALargeFileFetchesItsSlicesOnly(t *testing.T) {
 
 // Caddy 2.6 and Express compress a range, and keep the Content-Range of the plain file.
 func TestRangesThatTheBackendCompressesSeparatelyAreNotJoined(t *testing.T) {
+	testenv.SkipIfShort(t)
 	t.Parallel()
 	body := pattern(1 << 20)
 	o := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
@@ -252,6 +253,7 @@ func TestARangeBehindTheEndIsNotStored(t *testing.T) {
 // The files need twice the memory of the cache, and the backend sends no ranges: a response
 // whose slices were evicted is fetched again before a client gets its head.
 func TestEvictedSlicesCutNoResponse(t *testing.T) {
+	testenv.SkipIfShort(t)
 	t.Parallel()
 	body := pattern(3 << 20)
 	o := startOrigin(t, func(c *peer) {

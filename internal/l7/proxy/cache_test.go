@@ -13,6 +13,7 @@ import (
 	"github.com/cirque-lb/lb/internal/config"
 	"github.com/cirque-lb/lb/internal/l7/cache"
 	"github.com/cirque-lb/lb/internal/l7/stock"
+	"github.com/cirque-lb/lb/internal/testing/testenv"
 	"github.com/cirque-lb/lb/l7"
 )
 
@@ -129,6 +130,7 @@ func pattern(n int) string {
 }
 
 func TestBodiesOfAnySizeAreStoredAndServed(t *testing.T) {
+	testenv.SkipIfShort(t)
 	t.Parallel()
 	for _, size := range []int{0, 1, 16 << 10, 256 << 10, 3<<20 + 17} {
 		for _, framing := range []string{"length", "chunked"} {

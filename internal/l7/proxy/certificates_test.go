@@ -67,6 +67,7 @@ func prepared(t testing.TB, p *Proxy, c *config.Config, files map[string][]byte)
 }
 
 func TestEachNameHasItsCertificate(t *testing.T) {
+	testenv.SkipIfShort(t)
 	t.Parallel()
 	c, files := many()
 	p, _ := New(Options{})

@@ -20,6 +20,7 @@ import (
 	"github.com/cirque-lb/lb/internal/l7/fairshare"
 	"github.com/cirque-lb/lb/internal/l7/memlimit"
 	"github.com/cirque-lb/lb/internal/l7/stock"
+	"github.com/cirque-lb/lb/internal/testing/testenv"
 	"github.com/cirque-lb/lb/l7"
 )
 
@@ -342,6 +343,7 @@ func TestAHeldBodyCountsWhileABlockingPhaseReadsIt(t *testing.T) {
 }
 
 func TestARejectedBodyIsNotHeldWhileTheClientIgnoresTheResponse(t *testing.T) {
+	testenv.SkipIfShort(t)
 	t.Parallel()
 	l := bodyLab(t, l7.Filter{ReadBody: 10, Request: func(*l7.Session) (*l7.Response, error) {
 		return &l7.Response{Status: 200, Body: []byte(longPage)}, nil

@@ -11,6 +11,7 @@ import (
 
 	"github.com/cirque-lb/lb/internal/stats"
 	"github.com/cirque-lb/lb/internal/testing/poll"
+	"github.com/cirque-lb/lb/internal/testing/testenv"
 	"github.com/cirque-lb/lb/l7"
 )
 
@@ -77,6 +78,7 @@ func (l *lab) uploadH2() (*http.Response, error) {
 }
 
 func TestAClientThatReadsAfterItsUploadGetsALongPage(t *testing.T) {
+	testenv.SkipIfShort(t)
 	t.Parallel()
 	// A client returns after its upload, with a function that reads the page.
 	for protocol, client := range map[string]func(*lab) (func(), error){

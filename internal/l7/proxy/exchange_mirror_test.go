@@ -10,6 +10,7 @@ import (
 	"github.com/cirque-lb/lb/internal/l7/engine"
 	"github.com/cirque-lb/lb/internal/l7/stock"
 	"github.com/cirque-lb/lb/internal/state"
+	"github.com/cirque-lb/lb/internal/testing/testenv"
 	"github.com/cirque-lb/lb/l7"
 )
 
@@ -76,6 +77,7 @@ func TestACopyEqualsTheRequestToTheBackend(t *testing.T) {
 
 // The client gets its response whatever happens to the copy.
 func TestAFailingCopyDoesNotAffectTheClient(t *testing.T) {
+	testenv.SkipIfShort(t)
 	t.Parallel()
 	app := startOrigin(t, func(c *peer) {
 		for c.request() != "" {

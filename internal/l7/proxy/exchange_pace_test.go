@@ -11,6 +11,7 @@ import (
 
 	"github.com/cirque-lb/lb/internal/l7/engine"
 	"github.com/cirque-lb/lb/internal/l7/h3"
+	"github.com/cirque-lb/lb/internal/testing/testenv"
 )
 
 // startTileOrigin starts a backend that never responds to /tile, and counts these requests.
@@ -31,6 +32,7 @@ func startTileOrigin(t *testing.T) (addr string, tiles *atomic.Int64) {
 const screens, tilesPerScreen = 4, 40
 
 func TestClientsMayCancelScreensOfTiles(t *testing.T) {
+	testenv.SkipIfShort(t)
 	t.Parallel()
 	t.Run("HTTP/2", func(t *testing.T) {
 		addr, tiles := startTileOrigin(t)

@@ -8,6 +8,8 @@ import (
 	"time"
 
 	"golang.org/x/net/http2"
+
+	"github.com/cirque-lb/lb/internal/testing/testenv"
 )
 
 // respondAfter returns a backend that responds "late" after some time, or never with
@@ -39,6 +41,7 @@ func respondAfter(after time.Duration, requests *atomic.Int64) func(*peer) {
 const noResponse = -1
 
 func TestALateResponseIsRetriedAtAnotherBackend(t *testing.T) {
+	testenv.SkipIfShort(t)
 	small, big := strings.Repeat("x", 60<<10), strings.Repeat("x", 65<<10)
 	with := func(method, body string) string {
 		return fmt.Sprintf("%s / HTTP/1.1\r\nHost: a\r\nContent-Length: %d\r\n\r\n%s", method, len(body), body)
@@ -122,6 +125,7 @@ func TestAnUploadIsRetriedIfItsConnectionEndsAfterA100(t *testing.T) {
 }
 
 func TestALateResponseIsAwaitedWithoutAnotherBackend(t *testing.T) {
+	testenv.SkipIfShort(t)
 	for name, c := range map[string]struct {
 		route    string
 		backends int
@@ -150,6 +154,7 @@ func TestALateResponseIsAwaitedWithoutAnotherBackend(t *testing.T) {
 // Without a retry budget the attempt must not end earlier. Otherwise slow backends would
 // become failing ones.
 func TestALateResponseIsAwaitedWithoutARetryBudget(t *testing.T) {
+	testenv.SkipIfShort(t)
 	var requests atomic.Int64
 	a, b := startOrigin(t, respondAfter(150*time.Millisecond, &requests)), startOrigin(t, respondAfter(150*time.Millisecond, &requests))
 	l := startLab(t, labOptions{}, routed("timeout: { attempt: 10ms, request: 10s }, retry: { budget: 0% }", a.addr, b.addr))
@@ -167,6 +172,7 @@ func TestALateResponseIsAwaitedWithoutARetryBudget(t *testing.T) {
 }
 
 func TestGRPCCallsAreRetriedIfTheirMethodIsListed(t *testing.T) {
+	testenv.SkipIfShort(t)
 	silent := startRawOrigin(t, func(r *raw, _ int) {
 		for r.awaitRequest() != 0 {
 		}

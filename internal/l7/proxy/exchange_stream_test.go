@@ -16,6 +16,7 @@ import (
 	"github.com/cirque-lb/lb/internal/config"
 	"github.com/cirque-lb/lb/internal/l7/engine"
 	"github.com/cirque-lb/lb/internal/l7/server"
+	"github.com/cirque-lb/lb/internal/testing/testenv"
 )
 
 // startLabWithShortDefaults runs a proxy whose defaults of timeout.request and timeout.idle are 20 ms.
@@ -32,6 +33,7 @@ func startLabWithShortDefaults(t *testing.T, document string) *lab {
 }
 
 func TestOnlyStreamsSurviveTheDefaultTimeouts(t *testing.T) {
+	testenv.SkipIfShort(t)
 	const chunked, sized = "HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n1\r\no\r\n", "HTTP/1.1 200 OK\r\nContent-Length: 2\r\n\r\no"
 	for _, c := range []struct {
 		name, route, method, field, before, after string
@@ -64,6 +66,7 @@ func TestOnlyStreamsSurviveTheDefaultTimeouts(t *testing.T) {
 }
 
 func TestSilentHTTP3StreamsOutlastTheIdleTimeoutOfQUIC(t *testing.T) {
+	testenv.SkipIfShort(t)
 	const idle = time.Second
 	backend := startBackend(t, func(w http.ResponseWriter, _ *http.Request) {
 		time.Sleep(2 * idle) // the silence

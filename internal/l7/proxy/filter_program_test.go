@@ -21,6 +21,7 @@ import (
 	"github.com/cirque-lb/lb/internal/l7/stock"
 	"github.com/cirque-lb/lb/internal/state"
 	"github.com/cirque-lb/lb/internal/testing/certtest"
+	"github.com/cirque-lb/lb/internal/testing/testenv"
 	"github.com/cirque-lb/lb/l7"
 )
 
@@ -116,6 +117,7 @@ func TestAPickedAddressKeepsItsConnectionAcrossReloads(t *testing.T) {
 }
 
 func TestIdleConnectionsToAPickedAddressClose(t *testing.T) {
+	testenv.SkipIfShort(t)
 	t.Parallel()
 	closed := make(chan string, 1)
 	o := startOrigin(t, func(c *peer) {

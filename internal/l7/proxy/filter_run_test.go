@@ -11,6 +11,7 @@ import (
 
 	"github.com/cirque-lb/lb/internal/config"
 	"github.com/cirque-lb/lb/internal/stats"
+	"github.com/cirque-lb/lb/internal/testing/testenv"
 	"github.com/cirque-lb/lb/l7"
 )
 
@@ -72,6 +73,7 @@ func TestRunLastsFromTheCommitToTheLastRequestOfItsFilter(t *testing.T) {
 }
 
 func TestRunStartsAgainAfterAPanicOrAnError(t *testing.T) {
+	testenv.SkipIfShort(t)
 	t.Parallel()
 	var panics, fails atomic.Int64
 	l := startLab(t, labOptions{filters: map[string]l7.Filter{

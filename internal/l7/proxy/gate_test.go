@@ -12,6 +12,7 @@ import (
 	"github.com/cirque-lb/lb/internal/l7/fairshare"
 	"github.com/cirque-lb/lb/internal/l7/tlsconn"
 	"github.com/cirque-lb/lb/internal/testing/poll"
+	"github.com/cirque-lb/lb/internal/testing/testenv"
 )
 
 // holdGate takes every slot for new clients, until release is called.
@@ -59,6 +60,7 @@ func TestTheHandshakesOfOneClientDoNotLockOthersOut(t *testing.T) {
 }
 
 func TestOnlyNewClientsWaitBehindACrowd(t *testing.T) {
+	testenv.SkipIfShort(t)
 	t.Parallel()
 	for _, version := range []uint16{tls.VersionTLS12, tls.VersionTLS13} {
 		t.Run(tls.VersionName(version), func(t *testing.T) {

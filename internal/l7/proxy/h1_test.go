@@ -10,6 +10,8 @@ import (
 	"time"
 
 	"golang.org/x/sys/unix"
+
+	"github.com/cirque-lb/lb/internal/testing/testenv"
 )
 
 func dup(f *os.File) (int, error) { return unix.FcntlInt(f.Fd(), unix.F_DUPFD_CLOEXEC, 0) }
@@ -61,6 +63,7 @@ func echo(c *peer) {
 }
 
 func TestPipelinedRequestsAreAnsweredInOrder(t *testing.T) {
+	testenv.SkipIfShort(t)
 	t.Parallel()
 	o := startOrigin(t, echo)
 	c := startLab(t, labOptions{}, pool(o.addr)).dial()
@@ -86,6 +89,7 @@ func TestPipelinedRequestsAreAnsweredInOrder(t *testing.T) {
 }
 
 func TestBodiesAndTrailersPassBothWays(t *testing.T) {
+	testenv.SkipIfShort(t)
 	t.Parallel()
 	big := strings.Repeat("0123456789abcdef", 100_000)
 	for _, c := range []struct{ name, request, origin, body, trailer string }{

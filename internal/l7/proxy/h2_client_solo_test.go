@@ -9,6 +9,8 @@ import (
 
 	"golang.org/x/net/http2"
 	"golang.org/x/net/http2/hpack"
+
+	"github.com/cirque-lb/lb/internal/testing/testenv"
 )
 
 // startStrictOrigin is an HTTP/2 backend that closes a connection when a field is longer
@@ -41,6 +43,7 @@ func startStrictOrigin(t *testing.T, end func(r *raw, id uint32), killed *atomic
 }
 
 func TestLongHeadsDoNotFailOtherRequests(t *testing.T) {
+	testenv.SkipIfShort(t)
 	t.Parallel()
 	for name, end := range map[string]func(r *raw, id uint32){
 		"GOAWAY that names the stream": func(r *raw, id uint32) { r.fr.WriteGoAway(id, http2.ErrCodeEnhanceYourCalm, nil) },

@@ -12,6 +12,8 @@ import (
 	"time"
 
 	"golang.org/x/net/http2"
+
+	"github.com/cirque-lb/lb/internal/testing/testenv"
 )
 
 // startH2Origin starts a cleartext HTTP/2 backend of net/http.
@@ -183,6 +185,7 @@ func TestRefusedStreamsAreRetried(t *testing.T) {
 }
 
 func TestFailuresOfHTTP2Backends(t *testing.T) {
+	testenv.SkipIfShort(t)
 	t.Parallel()
 	for _, x := range []struct {
 		name   string

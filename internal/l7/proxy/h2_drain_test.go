@@ -10,6 +10,7 @@ import (
 	"golang.org/x/net/http2"
 
 	"github.com/cirque-lb/lb/internal/l7/server"
+	"github.com/cirque-lb/lb/internal/testing/testenv"
 )
 
 // tasks sends requests like concurrent tasks over one HTTP/2 connection: each task sends
@@ -84,6 +85,7 @@ func (l *lab) withholdsEnds() bool {
 // httpx loses the responses in progress when GOAWAY arrives, and its connection is never
 // without one when many tasks share it.
 func TestH2DrainWaitsForResponsesOfBusyClients(t *testing.T) {
+	testenv.SkipIfShort(t)
 	for name, response := range map[string]string{
 		"bodies":   "HTTP/1.1 200 OK\r\nContent-Length: 2\r\n\r\nok",
 		"heads":    "HTTP/1.1 204 No Content\r\n\r\n",
@@ -122,6 +124,7 @@ func TestH2DrainWaitsForResponsesOfBusyClients(t *testing.T) {
 
 // The fetch of Node.js fails its next request if GOAWAY directly follows a response.
 func TestH2DrainSendsGoawayToNodeBeforeTheEndsOfResponses(t *testing.T) {
+	testenv.SkipIfShort(t)
 	t.Parallel()
 	for _, test := range []struct {
 		name, field, value string

@@ -16,6 +16,7 @@ import (
 )
 
 func TestH2FloodsDoNotAffectOtherClients(t *testing.T) {
+	testenv.SkipIfShort(t)
 	t.Parallel()
 	o := startOrigin(t, respondWith(ok))
 	l := startLab(t, labOptions{}, pool(o.addr))

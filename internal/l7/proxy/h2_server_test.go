@@ -11,6 +11,8 @@ import (
 	"time"
 
 	"golang.org/x/net/http2"
+
+	"github.com/cirque-lb/lb/internal/testing/testenv"
 )
 
 // h2c returns a cleartext HTTP/2 client.
@@ -102,6 +104,7 @@ func TestH2RequestsReachAnHTTP1Backend(t *testing.T) {
 }
 
 func TestH2StreamsAreConcurrent(t *testing.T) {
+	testenv.SkipIfShort(t)
 	t.Parallel()
 	o := startOrigin(t, echoRequest)
 	l := startLab(t, labOptions{}, pool(o.addr))
@@ -122,6 +125,7 @@ func TestH2StreamsAreConcurrent(t *testing.T) {
 }
 
 func TestH2ForwardsLargeBodies(t *testing.T) {
+	testenv.SkipIfShort(t)
 	t.Parallel()
 	big := strings.Repeat("0123456789abcdef", 1<<18) // 4 MiB
 	o := startOrigin(t, respondWith(fmt.Sprintf("HTTP/1.1 200 OK\r\nContent-Length: %d\r\n\r\n%s", len(big), big)))
@@ -337,6 +341,7 @@ func TestH2DrainSendsGOAWAYBehindTheLastResponse(t *testing.T) {
 // A connection that always has open streams gets GOAWAY after half of the drain time. The
 // rest of the time is left for the streams.
 func TestH2StreamsFinishAfterGOAWAY(t *testing.T) {
+	testenv.SkipIfShort(t)
 	t.Parallel()
 	o, asked, release := startGatedOrigin(t)
 	l := startLab(t, labOptions{}, pool(o.addr))

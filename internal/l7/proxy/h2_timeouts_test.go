@@ -10,6 +10,7 @@ import (
 	"golang.org/x/net/http2"
 
 	"github.com/cirque-lb/lb/internal/l7/engine"
+	"github.com/cirque-lb/lb/internal/testing/testenv"
 )
 
 // setTimeoutsH2 changes the HTTP/2 timeouts of every thread.
@@ -88,6 +89,7 @@ func TestH2StreamsWithoutAWindowTimeOut(t *testing.T) {
 
 // After a fast period the socket accepts nothing until 512 KiB are read, which takes this client longer than the timeout.
 func TestH2StreamsContinueWhileTheClientReadsTheSocketBuffer(t *testing.T) {
+	testenv.SkipIfShort(t)
 	const fast, size, stall = 48 << 20, 56 << 20, time.Second
 	o := startOrigin(t, func(c *peer) {
 		c.request()

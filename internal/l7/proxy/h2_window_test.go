@@ -105,6 +105,7 @@ func TestWebSocketsOverHTTP2CanBeHalfClosed(t *testing.T) {
 
 // Deadlines that no backend can meet cause work without a result, like resets.
 func TestShortDeadlinesCountAsResets(t *testing.T) {
+	testenv.SkipIfShort(t)
 	t.Parallel()
 	o := startOrigin(t, func(c *peer) { c.readAll() })
 	l := startLab(t, labOptions{}, pool(o.addr))
@@ -205,6 +206,7 @@ func TestTotalTimeoutsOfARouteDoNotCountAsResets(t *testing.T) {
 
 // Clients may send new requests after a response, while its Log phases still run.
 func TestSlowLogPhasesAreBounded(t *testing.T) {
+	testenv.SkipIfShort(t)
 	t.Parallel()
 	release := make(chan bool)
 	defer close(release)

@@ -19,6 +19,7 @@ import (
 	"github.com/cirque-lb/lb/internal/l7/h3"
 	"github.com/cirque-lb/lb/internal/l7/server"
 	"github.com/cirque-lb/lb/internal/testing/quictest"
+	"github.com/cirque-lb/lb/internal/testing/testenv"
 	"github.com/cirque-lb/lb/l7"
 )
 
@@ -119,6 +120,7 @@ func (r *rawH3) wantClosed(code h3.ErrCode) {
 }
 
 func TestHTTP3FloodsEndTheConnection(t *testing.T) {
+	testenv.SkipIfShort(t)
 	t.Parallel()
 	o := startOrigin(t, func(c *peer) {
 		for c.request() != "" {
@@ -282,6 +284,7 @@ const (
 )
 
 func TestHTTP3UploadsWaitForTheBackend(t *testing.T) {
+	testenv.SkipIfShort(t)
 	t.Parallel()
 	reads := make(chan bool)
 	o := startOrigin(t, func(c *peer) {
@@ -331,6 +334,7 @@ func TestHTTP3ConnectionsWithoutRequestsEnd(t *testing.T) {
 }
 
 func TestPrioritiesOfManyRequestsAreNoFlood(t *testing.T) {
+	testenv.SkipIfShort(t)
 	t.Parallel()
 	r := startLabH3(t, labOptions{}, listenerTLS("", startOrigin(t, respondWith(ok)).addr)).raw()
 	const priorityUpdate = "\x80\x0f\x07\x00\x04\x00u=1" // RFC 9218, section 7.2
@@ -427,6 +431,7 @@ func TestHTTP3ClientsWithStalledStreamsGetNoMore(t *testing.T) {
 }
 
 func TestFloodsOfRequestsAfterGoawayEndTheConnection(t *testing.T) {
+	testenv.SkipIfShort(t)
 	t.Parallel()
 	l := startLabH3(t, labOptions{}, listenerTLS("", startOrigin(t, func(c *peer) { c.readAll() }).addr))
 	r := l.raw()

@@ -14,6 +14,7 @@ import (
 
 	"github.com/cirque-lb/lb/internal/l7/fairshare"
 	"github.com/cirque-lb/lb/internal/testing/quictest"
+	"github.com/cirque-lb/lb/internal/testing/testenv"
 )
 
 func listenerQUIC(settings, backend string) string {
@@ -70,6 +71,7 @@ func TestTheTokenOfOneNodeSavesTheRetryAtAnother(t *testing.T) {
 }
 
 func TestOnlySafeRequestsOfProvenAddressesAreServedEarly(t *testing.T) {
+	testenv.SkipIfShort(t)
 	t.Parallel()
 	for _, test := range []struct {
 		name, method, setting string

@@ -22,6 +22,7 @@ import (
 	"github.com/cirque-lb/lb"
 	"github.com/cirque-lb/lb/internal/l7/h3"
 	"github.com/cirque-lb/lb/internal/l7/server"
+	"github.com/cirque-lb/lb/internal/testing/testenv"
 	"github.com/cirque-lb/lb/l7"
 )
 
@@ -105,6 +106,7 @@ func newRequest(t *testing.T, method, path string, body io.Reader) *http.Request
 }
 
 func TestHTTP3Requests(t *testing.T) {
+	testenv.SkipIfShort(t)
 	t.Parallel()
 	large := strings.Repeat("0123456789abcdef", 64<<10) // 1 MiB
 	backend := startBackend(t, func(w http.ResponseWriter, r *http.Request) {

@@ -6,6 +6,8 @@ import (
 	"strings"
 	"testing"
 	"time"
+
+	"github.com/cirque-lb/lb/internal/testing/testenv"
 )
 
 // respondLate responds after the client's FIN has arrived.
@@ -22,6 +24,7 @@ func respondLate(c *peer) {
 }
 
 func TestHalfClosedClientsGetTheirResponses(t *testing.T) {
+	testenv.SkipIfShort(t)
 	t.Parallel()
 	o := startOrigin(t, respondLate)
 	const get, post = "GET /a HTTP/1.1\r\nHost: a.example\r\n\r\n", "POST /b HTTP/1.1\r\nHost: a.example\r\nContent-Length: 2\r\n\r\n"

@@ -6,6 +6,7 @@ import (
 	"sync/atomic"
 	"testing"
 
+	"github.com/cirque-lb/lb/internal/testing/testenv"
 	"github.com/cirque-lb/lb/l7"
 )
 
@@ -57,6 +58,7 @@ func (c retryCase) run(t *testing.T, moves bool) (status string, attempts int64)
 }
 
 func TestAMoveDoesNotChangeWhetherARequestIsRetried(t *testing.T) {
+	testenv.SkipIfShort(t)
 	t.Parallel()
 	const unavailable, onStatus = "HTTP/1.1 503 No\r\nContent-Length: 0\r\n\r\n", "retry: { status: 503 }"
 	for _, c := range []retryCase{

@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"github.com/cirque-lb/lb/internal/l7/server"
+	"github.com/cirque-lb/lb/internal/testing/testenv"
 	"github.com/cirque-lb/lb/l7"
 )
 
@@ -45,6 +46,7 @@ func (c *panicCounter) Write(line []byte) (int, error) {
 func (c *panicCounter) logger() *slog.Logger { return slog.New(slog.NewTextHandler(c, nil)) }
 
 func TestAPanicInAHandoverAffectsOnlyItsGroup(t *testing.T) {
+	testenv.SkipIfShort(t)
 	t.Parallel()
 	for _, step := range []string{"explore", "copy", "reserve", "resume"} {
 		t.Run(step, func(t *testing.T) {
@@ -157,6 +159,7 @@ func TestLargeHeadsHoldOnlyTheirGroupUntilTheLastCall(t *testing.T) {
 }
 
 func TestTheBytesInTransitAreBounded(t *testing.T) {
+	testenv.SkipIfShort(t)
 	t.Parallel()
 	from, _, _ := startPatientStreams(t)
 	from.dialIdle()

@@ -7,6 +7,8 @@ import (
 	"strings"
 	"testing"
 	"time"
+
+	"github.com/cirque-lb/lb/internal/testing/testenv"
 )
 
 // startStreamOrigin starts an HTTP/2 backend. Each response has one line at once, and another one after the release.
@@ -43,6 +45,7 @@ func (l *lab) openStream(encoding string) *peer {
 }
 
 func TestACompressedStreamHoldsItsGroupUntilTheLastCall(t *testing.T) {
+	testenv.SkipIfShort(t)
 	from, to, release := startStreams(t)
 	compressed, others := from.openStream("gzip"), []*peer{from.openStream("identity"), from.openStream("identity")}
 	handOver(t, from, to)
@@ -80,6 +83,7 @@ func TestTheLastCallSparesARequestThatHoldsNoOther(t *testing.T) {
 }
 
 func TestTheLastCallFreesAGroupThatAnHTTP3StreamHolds(t *testing.T) {
+	testenv.SkipIfShort(t)
 	addr, release := startStreamOrigin(t)
 	document := listening("protocol: https, tls: { certificates: [{ cert: a.pem, key: a.key }] }", poolH2("http2", addr))
 	from := startLabH3(t, labOptions{}, document)

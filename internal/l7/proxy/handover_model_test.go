@@ -317,6 +317,7 @@ func (s *shuttle) checkLog() error {
 }
 
 func TestClientsAndBackendsCannotTellAHandover(t *testing.T) {
+	testenv.SkipIfShort(t)
 	t.Parallel()
 	s := startShuttle(t)
 	if s.tamper = goldenRecorder(t); s.tamper == nil { // golden groups must fit shuttleDocument

@@ -5,6 +5,8 @@ import (
 	"testing"
 
 	"golang.org/x/net/http2"
+
+	"github.com/cirque-lb/lb/internal/testing/testenv"
 )
 
 // twoProxies pass all connections to each other.
@@ -55,6 +57,7 @@ func (p *peer) readThrough(text string) (got string, found bool) {
 // In a step, the client (c) or the backend (b) sends (>), receives (<), sends FIN (.), receives it ($), or accepts (+).
 // All connections move after each step in which something was received.
 func TestHTTP1ExchangesMoveAtEachStep(t *testing.T) {
+	testenv.SkipIfShort(t)
 	t.Parallel()
 	const (
 		get, post = "c>GET /1 HTTP/1.1\r\nHost: a\r\n\r\n", "c>POST / HTTP/1.1\r\nHost: a\r\n"

@@ -6,6 +6,7 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/cirque-lb/lb/internal/testing/testenv"
 	"github.com/cirque-lb/lb/l7"
 )
 
@@ -48,6 +49,7 @@ func closeOnPOST() (f l7.Filter, leave, left chan bool) {
 // A backend closes an idle connection while a POST is on the way. It has read no byte of
 // the request, so the proxy may repeat it on another connection.
 func TestPOSTsSurviveTheCloseOfAnIdleConnection(t *testing.T) {
+	testenv.SkipIfShort(t)
 	t.Parallel()
 	cert, key := newAuthority("ca").issue("a.example", "a.example")
 	pair, err := tls.X509KeyPair(cert, key)

@@ -3,9 +3,12 @@ package proxy
 import (
 	"strings"
 	"testing"
+
+	"github.com/cirque-lb/lb/internal/testing/testenv"
 )
 
 func TestAnnouncedRequestLimitsAreRespected(t *testing.T) {
+	testenv.SkipIfShort(t)
 	t.Parallel()
 	for announced, want := range map[string]int64{"": 1, "timeout=5, max=100": 1, "timeout=5, max=2": 2, "max=1": 4, "max=0": 4, "timeout=0": 4, "Timeout=0": 4, "5": 1} {
 		o := startOrigin(t, respondWith("HTTP/1.1 200 OK\r\nKeep-Alive: "+announced+"\r\nContent-Length: 2\r\n\r\nok"))

@@ -10,6 +10,7 @@ import (
 
 	"github.com/cirque-lb/lb/internal/l7/clusterlimit"
 	"github.com/cirque-lb/lb/internal/l7/stock"
+	"github.com/cirque-lb/lb/internal/testing/testenv"
 	"github.com/cirque-lb/lb/l7"
 )
 
@@ -99,6 +100,7 @@ func TestARequestAboveTheRateOfTheClusterIsNotInFlight(t *testing.T) {
 
 // It is not parallel, because all its steps must fit the 3 s in which nodes expect different views.
 func TestANewOwnerCountsTheRequestsInFlight(t *testing.T) {
+	testenv.SkipIfShort(t)
 	s := startHolding(t, stock.Rate{InFlight: 10})
 	s.tell(0, s.nodes...)
 	user := s.userOf(2)

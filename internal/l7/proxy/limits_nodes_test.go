@@ -15,6 +15,7 @@ import (
 	"github.com/cirque-lb/lb/internal/l7/server"
 	"github.com/cirque-lb/lb/internal/l7/stock"
 	"github.com/cirque-lb/lb/internal/state"
+	"github.com/cirque-lb/lb/internal/testing/testenv"
 	"github.com/cirque-lb/lb/l7"
 )
 
@@ -70,6 +71,7 @@ func (s *sharedCaches) burst(user string, nodes ...int) int {
 }
 
 func TestNodesCountARateTogether(t *testing.T) {
+	testenv.SkipIfShort(t)
 	s := startCounting(t, 3)
 	for i := range s.labs {
 		s.tell(i, s.nodes...)
@@ -86,6 +88,7 @@ func TestNodesCountARateTogether(t *testing.T) {
 // The nodes notice at different times that one joins or leaves. A user who has used up the limit gets
 // no further requests.
 func TestARateStaysExactWhileNodesJoinAndLeave(t *testing.T) {
+	testenv.SkipIfShort(t)
 	s := startCounting(t, 3)
 	all, two := s.nodes, s.nodes[:2]
 	s.tell(0, two...)

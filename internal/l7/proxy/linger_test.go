@@ -9,6 +9,7 @@ import (
 
 	"github.com/cirque-lb/lb/internal/l7/engine"
 	"github.com/cirque-lb/lb/internal/l7/server"
+	"github.com/cirque-lb/lb/internal/testing/testenv"
 )
 
 // poolWithoutUploads returns a configuration that rejects requests below /deny, and sends
@@ -19,6 +20,7 @@ func poolWithoutUploads(backend string) string {
 
 // Most clients send their whole request before they read.
 func TestClientsOfRejectedUploadsGetTheResponse(t *testing.T) {
+	testenv.SkipIfShort(t)
 	t.Parallel()
 	const size = 8 << 20
 	o := startOrigin(t, func(c *peer) {
@@ -56,6 +58,7 @@ func TestClientsOfRejectedUploadsGetTheResponse(t *testing.T) {
 }
 
 func TestLingeringIsBounded(t *testing.T) {
+	testenv.SkipIfShort(t)
 	const refused = "POST /deny HTTP/1.1\r\nHost: a.example\r\nContent-Length: 1000000000\r\n\r\n"
 	for _, c := range []struct {
 		name, document string

@@ -6,6 +6,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/cirque-lb/lb/internal/testing/testenv"
 	"github.com/cirque-lb/lb/l7"
 )
 
@@ -64,6 +65,7 @@ func tracedChain(tr *trace, blocking string, change func(map[string]l7.Filter)) 
 // Every piece of a body passes all filters before the next piece reaches the first one:
 // first to last for requests, last to first for responses.
 func TestEachPieceOfABodyPassesTheFiltersInOrder(t *testing.T) {
+	testenv.SkipIfShort(t)
 	t.Parallel()
 	for name, blocking := range blockingFilters {
 		t.Run(name, func(t *testing.T) {
@@ -211,6 +213,7 @@ func TestInterimResponsesAndTheBytesOfTunnelsPassNoPhase(t *testing.T) {
 // Whatever client and backend do during a Blocking phase, each request is logged once and
 // no state remains.
 func TestBlockingPhasesLeaveNoStateAfterAbortedRequests(t *testing.T) {
+	testenv.SkipIfShort(t)
 	t.Parallel()
 	tr, entered, release := new(trace), make(chan bool), make(chan bool)
 	o := startOrigin(t, func(c *peer) {

@@ -9,12 +9,14 @@ import (
 
 	"github.com/cirque-lb/lb/internal/l7/engine"
 	"github.com/cirque-lb/lb/internal/l7/server"
+	"github.com/cirque-lb/lb/internal/testing/testenv"
 	"github.com/cirque-lb/lb/l7"
 )
 
 // Requests are much smaller than their responses. A client that pipelines thousands of
 // requests gets the responses as fast as it reads them.
 func TestPipelinedRequestsWaitForTheClientToRead(t *testing.T) {
+	testenv.SkipIfShort(t)
 	t.Parallel()
 	const requests = 3000
 	page := strings.Repeat("x", 8<<10)
@@ -65,6 +67,7 @@ func TestFirstRequestsOfAConnectionKeepTheirMemory(t *testing.T) {
 
 // The keep-alive timeout begins after the client has read the last response.
 func TestSlowClientsGetTheWholeLastResponse(t *testing.T) {
+	testenv.SkipIfShort(t)
 	large := strings.Repeat("x", 9<<20)
 	f := l7.Filter{Request: func(*l7.Session) (*l7.Response, error) { return &l7.Response{Status: 200, Body: []byte(large)}, nil }}
 	l := startLab(t, labOptions{filters: map[string]l7.Filter{"f": f}}, routeWithFilters([]string{"f"}, "127.0.0.1:1"))

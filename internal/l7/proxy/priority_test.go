@@ -16,6 +16,7 @@ import (
 
 	"github.com/cirque-lb/lb/internal/l7/engine"
 	"github.com/cirque-lb/lb/internal/l7/server"
+	"github.com/cirque-lb/lb/internal/testing/testenv"
 )
 
 // startSizedOrigin starts a backend that responds to /SIZE?PRIORITY with as many bytes and that Priority field.
@@ -143,6 +144,7 @@ func (l *logLines) awaitLines(t *testing.T, n int) {
 // Stream 5 has no window, so its timeout shows that stream 3 has waited for as long.
 // The test runs alone, because a client that waits a second for the CPU has really stalled.
 func TestAnHTTP2StreamBehindAMoreUrgentOneIsNotStalled(t *testing.T) {
+	testenv.SkipIfShort(t)
 	l := startLab(t, labOptions{}, pool(startSizedOrigin(t)))
 	l.setTimeoutsH2(func(t *engine.TimeoutsH2) { t.Stall = time.Second })
 	r := l.raw()
@@ -180,6 +182,7 @@ func (r *rawH3) getWithPriority(path, priority string) *quicgo.Stream {
 }
 
 func TestPrioritiesOrderHTTP3Responses(t *testing.T) {
+	testenv.SkipIfShort(t)
 	t.Parallel()
 	const update = "\x80\x0f\x07\x00\x04\x04u=0"
 	for name, c := range map[string]struct{ before, path, field, after string }{

@@ -12,6 +12,7 @@ import (
 	"github.com/cirque-lb/lb"
 	"github.com/cirque-lb/lb/internal/state"
 	"github.com/cirque-lb/lb/internal/testing/porttest"
+	"github.com/cirque-lb/lb/internal/testing/testenv"
 )
 
 // closedPort returns an address that refuses connections. No parallel test can take it.
@@ -233,6 +234,7 @@ func TestATruncatedRequestClosesBothConnections(t *testing.T) {
 
 // If a receiver does not read, the proxy pauses the sender and buffers a limited amount.
 func TestASlowReceiverPausesTheSender(t *testing.T) {
+	testenv.SkipIfShort(t)
 	t.Parallel()
 	const chunk, enough = 64 << 10, 64 << 20
 	t.Run("response", func(t *testing.T) {

@@ -10,6 +10,7 @@ import (
 
 	"github.com/cirque-lb/lb"
 	"github.com/cirque-lb/lb/internal/state"
+	"github.com/cirque-lb/lb/internal/testing/testenv"
 )
 
 // restartable is a backend that echoes the request's body, and can close its port.
@@ -56,6 +57,7 @@ func awaitQueued(l *lab, want int) {
 }
 
 func TestARequestWaitsForARestart(t *testing.T) {
+	testenv.SkipIfShort(t)
 	t.Parallel()
 	for name, keys := range map[string]string{"plain": "", "hash": "balance: maglev,", "sticky": "sticky: edge,"} {
 		t.Run(name, func(t *testing.T) { testRestarts(t, keys) })

@@ -10,6 +10,7 @@ import (
 	"github.com/cirque-lb/lb/internal/config"
 	"github.com/cirque-lb/lb/internal/l7/engine"
 	"github.com/cirque-lb/lb/internal/state"
+	"github.com/cirque-lb/lb/internal/testing/testenv"
 )
 
 // All settings of a connection are in the key of its endpoint.
@@ -68,6 +69,7 @@ func TestIdleConnectionsAreSharedByEqualPools(t *testing.T) {
 }
 
 func TestASplitFollowsItsWeights(t *testing.T) {
+	testenv.SkipIfShort(t)
 	t.Parallel()
 	a, b, c := startOrigin(t, respondWith("HTTP/1.1 200 OK\r\nContent-Length: 1\r\n\r\na")), startOrigin(t, respondWith("HTTP/1.1 200 OK\r\nContent-Length: 1\r\n\r\nb")),
 		startOrigin(t, respondWith("HTTP/1.1 200 OK\r\nContent-Length: 1\r\n\r\nc"))

@@ -131,6 +131,7 @@ func TestStreamsAndUploadsDoNotRepelRequests(t *testing.T) {
 }
 
 func TestEveryKindOfFailureEjectsByDefault(t *testing.T) {
+	testenv.SkipIfShort(t)
 	t.Parallel()
 	status := func(name, code string) http.HandlerFunc {
 		return func(w http.ResponseWriter, _ *http.Request) {
@@ -296,6 +297,7 @@ func TestTheFailuresOfOthersMoveNoSessionAndNoKey(t *testing.T) {
 }
 
 func TestAClientThatGivesUpOnASilentBackendCountsAgainstIt(t *testing.T) {
+	testenv.SkipIfShort(t)
 	t.Parallel()
 	hung := startH2Origin(t, 100, func(_ http.ResponseWriter, r *http.Request) { <-r.Context().Done() })
 	l := startLab(t, labOptions{}, poolH2("grpc", hung.addr, startH2Origin(t, 100, func(http.ResponseWriter, *http.Request) {}).addr))
@@ -348,6 +350,7 @@ func TestBackupsAreTheLastCandidates(t *testing.T) {
 }
 
 func TestOnlyIdempotentRequestsLeaveABackendThatGoesDown(t *testing.T) {
+	testenv.SkipIfShort(t)
 	t.Parallel()
 	for down, post := range map[string]string{"keep": "200", "close": "502"} {
 		silent, asked, gate := startGatedOrigin(t)
@@ -375,6 +378,7 @@ func TestOnlyIdempotentRequestsLeaveABackendThatGoesDown(t *testing.T) {
 }
 
 func TestAnUnansweredCallCausesAPING(t *testing.T) {
+	testenv.SkipIfShort(t)
 	t.Parallel()
 	var pinged atomic.Bool
 	o := startRawOrigin(t, func(r *raw, _ int) {
@@ -443,6 +447,7 @@ func TestAnUnacknowledgedRequestGoesToAnotherBackend(t *testing.T) {
 }
 
 func TestBothSidesOfALongConnectionHaveKeepalive(t *testing.T) {
+	testenv.SkipIfShort(t)
 	t.Parallel()
 	for first, document := range map[string]func(...string) string{"": tcpTo, upgradeToEcho: pool} {
 		backend := startEchoServer(t)
@@ -488,6 +493,7 @@ func TestWaitersUseABackendThatIsAddedMeanwhile(t *testing.T) {
 }
 
 func TestWaitersFindThatABackendHasReturned(t *testing.T) {
+	testenv.SkipIfShort(t)
 	t.Parallel()
 	stuck, asked, _ := startGatedOrigin(t)
 	stopped := &origin{addr: closedPort(t)}

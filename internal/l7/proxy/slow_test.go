@@ -10,6 +10,7 @@ import (
 
 	"github.com/cirque-lb/lb/internal/l7/engine"
 	"github.com/cirque-lb/lb/internal/l7/server"
+	"github.com/cirque-lb/lb/internal/testing/testenv"
 )
 
 // bounded returns the configuration of pool with limits and more keys in the route, in YAML
@@ -53,6 +54,7 @@ func TestOnlyTunnelsAllowSlowBodies(t *testing.T) {
 }
 
 func TestLongUploadsAreAllowedAboveTheMinimumRate(t *testing.T) {
+	testenv.SkipIfShort(t)
 	t.Parallel()
 	for name, limits := range map[string]string{"over the rate": "body_rate: 256B", "without a rate": "body_rate: off"} {
 		t.Run(name, func(t *testing.T) {

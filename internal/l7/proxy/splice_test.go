@@ -14,6 +14,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/cirque-lb/lb/internal/testing/testenv"
 	"github.com/cirque-lb/lb/l7"
 )
 
@@ -152,6 +153,7 @@ pools:
 `
 
 func TestSplicesKeepEveryByteAndItsCount(t *testing.T) {
+	testenv.SkipIfShort(t)
 	t.Parallel()
 	for _, moves := range []bool{false, true} {
 		t.Run(fmt.Sprint("handovers: ", moves), func(t *testing.T) { playSplices(t, moves) })

@@ -13,6 +13,7 @@ import (
 
 	"github.com/cirque-lb/lb"
 	"github.com/cirque-lb/lb/internal/state"
+	"github.com/cirque-lb/lb/internal/testing/testenv"
 )
 
 func tcpTo(backends ...string) string {
@@ -53,6 +54,7 @@ func TestTCPForwardsBytesAndFINsInBothDirections(t *testing.T) {
 
 // The backend has sent everything, or waits for the proxy. The client reads from the socket's buffer for longer than the timeout.
 func TestAConnectionIsNotIdleWhileItsClientReads(t *testing.T) {
+	testenv.SkipIfShort(t)
 	const upgrade = "Connection: upgrade\r\nUpgrade: x\r\n\r\n"
 	for _, tunnel := range []bool{false, true} {
 		for _, size := range []int{100 << 10, 1 << 20} {

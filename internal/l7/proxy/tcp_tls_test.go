@@ -11,6 +11,7 @@ import (
 	"testing"
 
 	"github.com/cirque-lb/lb"
+	"github.com/cirque-lb/lb/internal/testing/testenv"
 )
 
 // relayTLS returns the configuration of a tcp listener whose pool has TLS and further keys.
@@ -79,6 +80,7 @@ func TestTLSListenersOfferTheProtocolOfTheClientToTheBackend(t *testing.T) {
 }
 
 func TestTCPListenersTryTheNextBackendAfterAFailedHandshake(t *testing.T) {
+	testenv.SkipIfShort(t)
 	t.Parallel()
 	a := newAuthority("ca")
 	echo := func(p *peer, _ *tls.Conn) { p.send(p.line() + "\n") }

@@ -34,6 +34,7 @@ type admissionChange struct {
 const trustsClient = "client_ca: ca.pem, client_crl: ca.crl, client_auth: optional"
 
 func TestOneRuleAdmitsAClientCertificate(t *testing.T) {
+	testenv.SkipIfShort(t)
 	t.Parallel()
 	ca, stranger := newAuthority("clients"), newAuthority("strangers")
 	me := ca.Issue(time.Hour, "me")
@@ -227,6 +228,7 @@ func (l *admissionLab) connectStream(config *tls.Config) (use func() error) {
 }
 
 func TestACertificateThatNoListenerVerifiesLastsForTheDrain(t *testing.T) {
+	testenv.SkipIfShort(t)
 	t.Parallel()
 	for _, timeout := range []string{"1h", "1s"} {
 		ca := newAuthority("clients")

@@ -11,6 +11,8 @@ import (
 	"strings"
 	"sync/atomic"
 	"testing"
+
+	"github.com/cirque-lb/lb/internal/testing/testenv"
 )
 
 // sites is a backend whose responses have the server name of their connection.
@@ -89,6 +91,7 @@ func TestUnknownHostsDoNotMakeABackendUnreachable(t *testing.T) {
 }
 
 func TestManyHostsShareTheLimitsOfABackend(t *testing.T) {
+	testenv.SkipIfShort(t)
 	t.Parallel()
 	a := newAuthority("ca")
 	for _, protocol := range []string{"http1", "http2"} {

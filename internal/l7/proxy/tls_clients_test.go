@@ -10,6 +10,7 @@ import (
 
 	"github.com/cirque-lb/lb/internal/l7/h2"
 	"github.com/cirque-lb/lb/internal/l7/server"
+	"github.com/cirque-lb/lb/internal/testing/testenv"
 )
 
 // tryTLS sends one request on a new connection, and returns the response or the error.
@@ -116,6 +117,7 @@ func TestAnExpiredCertificateYieldsToItsSuccessor(t *testing.T) {
 }
 
 func TestAListenerSetsTheTimeoutsOfItsClients(t *testing.T) {
+	testenv.SkipIfShort(t)
 	t.Parallel()
 	document := pool(startOrigin(t, respondWith(ok)).addr)
 	for key, opening := range map[string][]string{

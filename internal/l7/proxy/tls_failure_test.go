@@ -26,6 +26,7 @@ func listedFailures(l *lab) (n int) {
 }
 
 func TestAClientOfOpenSSLThatDistrustsTheCAIsReportedAsSuch(t *testing.T) {
+	testenv.SkipIfShort(t)
 	t.Parallel()
 	testenv.NeedPrograms(t, "curl")
 	for _, settings := range []string{"", "workers: { record_layer: false }\n"} {
@@ -66,6 +67,7 @@ func TestEachCauseOfAFailedHandshakeHasItsReason(t *testing.T) {
 }
 
 func TestAFloodOfFailedHandshakesHidesNoOtherFailure(t *testing.T) {
+	testenv.SkipIfShort(t)
 	t.Parallel()
 	log, err := os.Create(filepath.Join(t.TempDir(), "log"))
 	if err != nil {

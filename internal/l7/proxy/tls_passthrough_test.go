@@ -10,6 +10,7 @@ import (
 	"github.com/cirque-lb/lb"
 	"github.com/cirque-lb/lb/internal/l7/certs"
 	"github.com/cirque-lb/lb/internal/l7/server"
+	"github.com/cirque-lb/lb/internal/testing/testenv"
 )
 
 // passingThrough returns document, whose listener forwards these names without decryption to the
@@ -48,6 +49,7 @@ func TestPassthroughForwardsConnectionsByServerName(t *testing.T) {
 // A ClientHello with post-quantum keys arrives in several segments, and a client may divide it
 // into several records.
 func TestPassthroughReadsClientHellosInPieces(t *testing.T) {
+	testenv.SkipIfShort(t)
 	t.Parallel()
 	a := newAuthority("ca")
 	vpn, web := serveTLSName(t, a, "vpn.example"), startOrigin(t, respondWith(ok))

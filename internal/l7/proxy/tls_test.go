@@ -28,6 +28,7 @@ import (
 	"github.com/cirque-lb/lb/internal/l7/tlsconn"
 	"github.com/cirque-lb/lb/internal/testing/certtest"
 	"github.com/cirque-lb/lb/internal/testing/poll"
+	"github.com/cirque-lb/lb/internal/testing/testenv"
 	"github.com/cirque-lb/lb/l7"
 )
 
@@ -278,6 +279,7 @@ func TestTLSSelectsCertificatesByName(t *testing.T) {
 // RFC 6066, section 3, forbids the final dot of https://b.example./ in SNI. Go's client removes
 // it, so the test uses openssl.
 func TestTLSRejectsServerNamesWithAFinalDot(t *testing.T) {
+	testenv.SkipIfShort(t)
 	t.Parallel()
 	program, err := exec.LookPath("openssl")
 	if err != nil {
@@ -425,6 +427,7 @@ func TestTLSSessionsSurviveReloadsAndRestarts(t *testing.T) {
 }
 
 func TestTLSLargeBodiesBothWays(t *testing.T) {
+	testenv.SkipIfShort(t)
 	t.Parallel()
 	a := newAuthority("ca")
 	body := make([]byte, 8<<20)

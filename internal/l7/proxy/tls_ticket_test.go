@@ -16,6 +16,7 @@ import (
 
 	"github.com/cirque-lb/lb/internal/l7/engine"
 	"github.com/cirque-lb/lb/internal/testing/certtest"
+	"github.com/cirque-lb/lb/internal/testing/testenv"
 )
 
 // recordReader reads no byte ahead, as OpenSSL does.
@@ -66,6 +67,7 @@ func (c *ticketSizes) Put(key string, s *tls.ClientSessionState) {
 }
 
 func TestTicketsOfClientsWithAChainAreSmallAndKeepTheirIdentity(t *testing.T) {
+	testenv.SkipIfShort(t)
 	t.Parallel()
 	a, root := newAuthority("ca"), newAuthority("root")
 	issuer := root.Intermediate("issuer")

@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/cirque-lb/lb"
+	"github.com/cirque-lb/lb/internal/testing/testenv"
 	"github.com/cirque-lb/lb/l7"
 )
 
@@ -59,6 +60,7 @@ func TestTheTotalTimeoutEndsARequest(t *testing.T) {
 }
 
 func TestTheTotalTimeoutEndsAGeneratedBodyThatTheClientDoesNotRead(t *testing.T) {
+	testenv.SkipIfShort(t)
 	t.Parallel()
 	ended := make(chan string, 1)
 	long := l7.Filter{
@@ -74,6 +76,7 @@ func TestTheTotalTimeoutEndsAGeneratedBodyThatTheClientDoesNotRead(t *testing.T)
 }
 
 func TestTunnelsHaveNoTotalTimeout(t *testing.T) {
+	testenv.SkipIfShort(t)
 	t.Parallel()
 	o := startOrigin(t, func(c *peer) {
 		c.request()

@@ -8,6 +8,7 @@ import (
 
 	"github.com/cirque-lb/lb/internal/l7/httpmsg"
 	"github.com/cirque-lb/lb/internal/l7/stock"
+	"github.com/cirque-lb/lb/internal/testing/testenv"
 	"github.com/cirque-lb/lb/l7"
 )
 
@@ -187,6 +188,7 @@ func TestSubrequestsCopiesAndFetchesBelongToTheTraceOfTheirRequest(t *testing.T)
 }
 
 func TestTracingSamplesItsShareAndAllocatesNothing(t *testing.T) {
+	testenv.SkipIfShort(t)
 	spans := make(chan struct{}, 5000)
 	once := warmClient(t, labOptions{span: func([]byte) { spans <- struct{}{} }},
 		func(a string) string { return "trace: { to: \"http://collector\", share: 75% }\n" + pool(a) }, browserRequest, kilobyte)

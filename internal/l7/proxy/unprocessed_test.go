@@ -12,6 +12,7 @@ import (
 	"golang.org/x/net/http2"
 
 	"github.com/cirque-lb/lb/internal/config"
+	"github.com/cirque-lb/lb/internal/testing/testenv"
 )
 
 // once are route settings that prevent the repetition of requests that a backend may have
@@ -19,6 +20,7 @@ import (
 const once = "retry: { attempts: 1, budget: 0% }"
 
 func TestCrashedBackendsFailNoRequests(t *testing.T) {
+	testenv.SkipIfShort(t)
 	t.Parallel()
 	for _, c := range []struct {
 		name, route, more string
@@ -81,6 +83,7 @@ func TestBackendsThatCloseEveryConnectionAreAvoided(t *testing.T) {
 }
 
 func TestRestartedBackendsGetRequestsAgain(t *testing.T) {
+	testenv.SkipIfShort(t)
 	t.Parallel()
 	for _, protocol := range []config.PoolProtocol{config.HTTP1, config.HTTP2} {
 		serve := func(addr string) (*http.Server, string) {
@@ -204,6 +207,7 @@ func refuseStreamsAfter(n int, refused *atomic.Int64) func(*raw, int) {
 }
 
 func TestBackendsMayCloseConnectionsAfterAnyNumberOfRequests(t *testing.T) {
+	testenv.SkipIfShort(t)
 	t.Parallel()
 	var refused atomic.Int64
 	o := startRawOrigin(t, refuseStreamsAfter(100, &refused), http2.Setting{ID: http2.SettingMaxConcurrentStreams, Val: 128})

@@ -13,6 +13,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/cirque-lb/lb/internal/l7/server"
+	"github.com/cirque-lb/lb/internal/testing/testenv"
 	"github.com/cirque-lb/lb/l7"
 )
 
@@ -189,6 +190,7 @@ func TestDrainsWaitForSlowClients(t *testing.T) {
 // An HTTP/2 client may send a request before it has read the GOAWAY. A RST would make it
 // lose the GOAWAY, which says that the request was not processed.
 func TestH2DrainWaitsForTheClientToClose(t *testing.T) {
+	testenv.SkipIfShort(t)
 	t.Parallel()
 	o := startOrigin(t, respondWith(ok))
 	l := startLab(t, labOptions{}, pool(o.addr))

@@ -13,6 +13,7 @@ import (
 	"github.com/cirque-lb/lb"
 	"github.com/cirque-lb/lb/internal/l7/stock"
 	"github.com/cirque-lb/lb/internal/state"
+	"github.com/cirque-lb/lb/internal/testing/testenv"
 	"github.com/cirque-lb/lb/l7"
 )
 
@@ -116,6 +117,7 @@ func TestSignedInClientsLeaveADrainedBackend(t *testing.T) {
 }
 
 func TestIdleBoundConnectionsDoNotFillABackend(t *testing.T) {
+	testenv.SkipIfShort(t)
 	t.Parallel()
 	backend := startWindows(t, new(atomic.Int64))
 	byDefault, _ := startLabWithOneConnection(t, pool(backend))

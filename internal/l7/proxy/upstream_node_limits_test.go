@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/cirque-lb/lb/internal/l7/quota"
+	"github.com/cirque-lb/lb/internal/testing/testenv"
 )
 
 // startWorkers starts two proxies that share their limits, as the worker processes of a node do.
@@ -41,6 +42,7 @@ func TestAConnectionWaitsForThePermitOfAnotherProcess(t *testing.T) {
 
 // The clients of one process never pause, and those of the other must still get their turns.
 func TestProcessesShareTheLimitOfABackend(t *testing.T) {
+	testenv.SkipIfShort(t)
 	for limit, most := range map[string]int64{"requests: 1": 1, "requests: 3": 3, "per_backend: 1": 1, "per_backend: 4": 4} {
 		var active atomic.Int64
 		s := httptest.NewServer(http.HandlerFunc(func(http.ResponseWriter, *http.Request) {

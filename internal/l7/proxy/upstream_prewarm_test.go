@@ -6,11 +6,14 @@ import (
 	"strings"
 	"sync/atomic"
 	"testing"
+
+	"github.com/cirque-lb/lb/internal/testing/testenv"
 )
 
 func poolWithMinIdle(more, backend string) string { return poolWithLimits("min_idle: 3"+more, backend) }
 
 func TestAPoolOpensItsIdleConnectionsAtOnce(t *testing.T) {
+	testenv.SkipIfShort(t)
 	t.Parallel()
 	var accepted atomic.Int64
 	o := startOrigin(t, func(c *peer) {
@@ -37,6 +40,7 @@ func TestAPoolOpensItsIdleConnectionsAtOnce(t *testing.T) {
 }
 
 func TestFailedPrewarmingIsRetriedWithinTheLimit(t *testing.T) {
+	testenv.SkipIfShort(t)
 	silent := startOrigin(t, func(c *peer) { io.Copy(io.Discard, c) })
 	document := strings.Replace(poolWithMinIdle(", connect_timeout: 100ms", silent.addr), "connections:", "tls: { insecure: true, server_name: a }, connections:", 1)
 	l := startLab(t, labOptions{}, document)

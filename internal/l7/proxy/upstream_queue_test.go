@@ -16,6 +16,7 @@ import (
 	"github.com/cirque-lb/lb/internal/l7/memlimit"
 	"github.com/cirque-lb/lb/internal/state"
 	"github.com/cirque-lb/lb/internal/testing/poll"
+	"github.com/cirque-lb/lb/internal/testing/testenv"
 	"github.com/cirque-lb/lb/l7"
 )
 
@@ -107,6 +108,7 @@ func TestAClosedClientLeavesTheQueue(t *testing.T) {
 
 // A thread can use the connection that another thread has released.
 func TestThreadsShareTheLimitOfABackend(t *testing.T) {
+	testenv.SkipIfShort(t)
 	t.Parallel()
 	o := startOrigin(t, respondWith(ok))
 	l := startLab(t, labOptions{threads: 3}, poolWithLimits("per_backend: 2, wait: 20s", o.addr))
@@ -263,6 +265,7 @@ func TestMaxAgeHasJitter(t *testing.T) {
 
 // Pools with the same backend have separate limits.
 func TestTheLimitOfAPoolDoesNotDelayOtherPools(t *testing.T) {
+	testenv.SkipIfShort(t)
 	t.Parallel()
 	asked, gate := make(chan struct{}, 10), make(chan struct{})
 	o := startOrigin(t, func(c *peer) {

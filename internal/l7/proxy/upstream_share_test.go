@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"github.com/cirque-lb/lb/internal/l7/stock"
+	"github.com/cirque-lb/lb/internal/testing/testenv"
 	"github.com/cirque-lb/lb/l7"
 )
 
@@ -36,6 +37,7 @@ func TestOneClientCannotKeepAllPermitsOfABackend(t *testing.T) {
 }
 
 func TestUnreadDownloadsThroughACacheLoseTheirPermits(t *testing.T) {
+	testenv.SkipIfShort(t)
 	t.Parallel()
 	piece := strings.Repeat("x", 1<<20)
 	o := startOrigin(t, func(c *peer) {
@@ -56,6 +58,7 @@ func TestUnreadDownloadsThroughACacheLoseTheirPermits(t *testing.T) {
 }
 
 func TestAnUploadThatMakesProgressKeepsItsPermit(t *testing.T) {
+	testenv.SkipIfShort(t)
 	t.Parallel()
 	const length = 100
 	o := startOrigin(t, func(c *peer) {

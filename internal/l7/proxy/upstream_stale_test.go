@@ -9,6 +9,7 @@ import (
 	"github.com/cirque-lb/lb"
 	"github.com/cirque-lb/lb/internal/state"
 	"github.com/cirque-lb/lb/internal/testing/poll"
+	"github.com/cirque-lb/lb/internal/testing/testenv"
 )
 
 // awaitConnections waits until the proxy has n connections to its only backend.
@@ -68,6 +69,7 @@ func TestConnectionsToABackendOutOfServiceCloseWhenTheyAreIdle(t *testing.T) {
 }
 
 func TestABackendThatStoppedListeningGetsNoMoreRequests(t *testing.T) {
+	testenv.SkipIfShort(t)
 	t.Parallel()
 	reached, release := make(chan bool), make(chan bool)
 	ln, addr := startBlockingServer(t, "/", reached, release)

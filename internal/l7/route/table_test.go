@@ -9,6 +9,7 @@ import (
 	"pgregory.net/rapid"
 
 	"github.com/cirque-lb/lb/internal/config"
+	"github.com/cirque-lb/lb/internal/testing/testenv"
 	"github.com/cirque-lb/lb/l7"
 )
 
@@ -121,6 +122,7 @@ func drawLookup(t *rapid.T) *lookup {
 }
 
 func TestARouteIndexFindsTheFirstMatchingRoute(t *testing.T) {
+	testenv.SkipIfShort(t)
 	rapid.Check(t, func(t *rapid.T) {
 		var matches []config.Match
 		for range rapid.IntRange(0, 60).Draw(t, "routes") {

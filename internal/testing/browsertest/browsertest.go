@@ -31,7 +31,7 @@ func Start(t *testing.T) *Browser {
 	t.Helper()
 	driver, err := exec.LookPath("chromedriver")
 	chromium, missing := exec.LookPath("chromium")
-	if err != nil || missing != nil || testing.Short() {
+	if err != nil || missing != nil {
 		t.Skip("no chromedriver and chromium here (Debian: chromium-driver)")
 	}
 	l, err := net.Listen("tcp", "127.0.0.1:0")

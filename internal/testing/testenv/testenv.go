@@ -1,7 +1,10 @@
-// Package testenv saves each test of a whole program from linking it again: Binary and Install share one build. NeedPrograms and
-// NeedThorough skip the tests that a machine or a short run cannot afford.
+// Package testenv gives tests the binaries that they run, and decides which tests a run includes. There are three lengths:
 //
-// LBD_TEST_BIN names a directory with lbd, lbctl and lbd-store, as `make test` sets it. LBD_TEST_THOROUGH=1 selects the long run.
+//   - `make test` passes -short, which keeps the quick unit tests and one test with real daemons for each feature.
+//   - A plain `go test` adds the slower variations, which call SkipIfShort.
+//   - LBD_TEST_THOROUGH=1 adds the long scenarios, which call NeedThorough, and makes the random tests longer.
+//
+// Binary and Install share one build of lbd, lbctl and lbd-store. `make test` names its directory in LBD_TEST_BIN.
 package testenv
 
 import (
@@ -21,11 +24,19 @@ func Amount[T any](thorough, short T) T {
 	return short
 }
 
-// NeedThorough skips a long scenario in the short run. instead names the test that covers its feature there.
+// SkipIfShort leaves a slow test out of `make test`. A quicker test should cover the same feature.
+func SkipIfShort(t testing.TB) {
+	t.Helper()
+	if testing.Short() {
+		t.Skip("needs LBD_TEST_THOROUGH=1")
+	}
+}
+
+// NeedThorough skips a long scenario unless this is the thorough run. instead names a shorter test of the same feature.
 func NeedThorough(t testing.TB, instead string) {
 	t.Helper()
 	if !Thorough() {
-		t.Logf("the short run has %s", instead)
+		t.Logf("a shorter test is %s", instead)
 		t.Skip("needs LBD_TEST_THOROUGH=1")
 	}
 }
