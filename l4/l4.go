@@ -30,8 +30,8 @@ import (
 	"slices"
 	"sync"
 	"sync/atomic"
+	"unsafe"
 
-	"github.com/cilium/ebpf"
 	"github.com/cilium/ebpf/ringbuf"
 	"github.com/cilium/ebpf/rlimit"
 	"github.com/vishvananda/netlink"
@@ -215,13 +215,16 @@ func (d *Datapath) load() (why string) {
 		return "fastpath.mode is off"
 	}
 	_ = rlimit.RemoveMemlock() // needed before Linux 5.11; if it fails, loading reports that
+	if why := missingPrivilege(); why != "" {
+		return why
+	}
 	p := pinsIn(d.options.Pins)
 	if err := p.open(); err != nil {
-		return explainLoadError(err)
+		return err.Error()
 	}
 	k, adopted, err := p.load(d.options)
 	if err != nil {
-		return explainLoadError(err)
+		return err.Error()
 	}
 	if d.migration, err = p.migrationTo(k); err == nil {
 		err = d.migration.begin(k)
@@ -248,25 +251,25 @@ func (d *Datapath) load() (why string) {
 	return ""
 }
 
-// explainLoadError names missing privileges as such. The error itself names only the first step that they prevented, and
-// the BPF library blames the limit of locked memory.
-func explainLoadError(err error) string {
+// missingPrivilege returns what this process needs in order to load the fast path, or "" if it lacks nothing. It tries to
+// create a map of a type that requires CAP_BPF.
+//
+// It bypasses the BPF library for two reasons. The library blames a denial on the limit of locked memory. And it takes a
+// denied probe for a missing feature of the kernel, which it then never uses again in this process
+// (findings/ebpf-remembers-a-denied-probe.sh).
+func missingPrivilege() string {
+	attr := struct{ mapType, keySize, valueSize, maxEntries uint32 }{unix.BPF_MAP_TYPE_LRU_HASH, 4, 4, 1}
+	fd, _, errno := unix.Syscall(unix.SYS_BPF, unix.BPF_MAP_CREATE, uintptr(unsafe.Pointer(&attr)), unsafe.Sizeof(attr))
+	if errno == 0 {
+		_ = unix.Close(int(fd))
+	}
 	switch {
-	case !errors.Is(err, fs.ErrPermission) || mayLoadBPF():
-		return err.Error()
+	case !errors.Is(errno, fs.ErrPermission):
+		return ""
 	case os.Geteuid() == 0:
 		return "it needs CAP_BPF, CAP_PERFMON and CAP_NET_ADMIN on the host, which a container gets with --privileged"
 	}
 	return "it needs root"
-}
-
-// mayLoadBPF reports whether the kernel lets this process create a map of a type that requires CAP_BPF.
-func mayLoadBPF() bool {
-	m, err := ebpf.NewMap(&ebpf.MapSpec{Type: ebpf.LRUHash, KeySize: 4, ValueSize: 4, MaxEntries: 1})
-	if err == nil {
-		m.Close()
-	}
-	return !errors.Is(err, fs.ErrPermission)
 }
 
 // migrate replaces the programs of another layout, once our maps hold everything that
