@@ -10,11 +10,11 @@ import (
 	"time"
 )
 
-// A call carries state that is too large for records from one node to another. Request and reply are
-// letters, so the key of the cluster encrypts and authenticates them.
+// A call transfers state from one node to another if it is too large for a gossip record. The request and the reply
+// travel over memberlist's TCP streams, so the cluster key encrypts and authenticates them.
 const (
 	callTimeout    = 10 * time.Second
-	callQueue      = maxMember // requests that wait for their handler
+	callQueue      = maxMember // how many requests may wait for a handler
 	handlersAtOnce = 8
 	aliveEvery     = 250 * time.Millisecond
 )
@@ -23,8 +23,8 @@ const (
 type callHead struct {
 	From  string `json:"f"`
 	ID    uint64 `json:"i"`
-	Topic string `json:"t,omitempty"` // of a request
-	Error string `json:"e,omitempty"` // of a reply
+	Topic string `json:"t,omitempty"` // set only in requests
+	Error string `json:"e,omitempty"` // set only in replies
 }
 
 type callMessage struct {
@@ -36,7 +36,7 @@ func (m callMessage) encode(kind byte) []byte {
 	return append(append(encode(kind, m.callHead), '\n'), m.body...)
 }
 
-// calls has the calls in progress.
+// calls tracks the requests that this node has yet to answer, and its own calls that wait for a reply.
 type calls struct {
 	requests chan callMessage
 	handlers sync.Map // func([]byte) ([]byte, error) by topic
@@ -49,8 +49,9 @@ func (c *Cluster) Handle(topic string, reply func(request []byte) ([]byte, error
 	c.calls.handlers.Store(topic, reply)
 }
 
-// Call sends a request to a peer, and returns the reply of its handler. It fails if the peer is unreachable or dies, and after 10 s.
-// It sends the request itself, so that an unreachable peer delays no epoch. The caller bounds the concurrent calls.
+// Call sends a request to a peer, and returns the reply of the peer's handler. It fails if the peer is unreachable or
+// dies, or if no reply arrives within 10 s. The request bypasses the send queue, so that an unreachable peer cannot
+// delay the epochs in that queue. The caller must limit the number of concurrent calls.
 func (c *Cluster) Call(ctx context.Context, peer, topic string, request []byte) ([]byte, error) {
 	id, replies := rand.Uint64(), make(chan callMessage, 1)
 	c.calls.waiting.Store(id, replies)
@@ -112,7 +113,7 @@ func (c *Cluster) receiveCall(kind byte, message []byte) error {
 	return nil
 }
 
-// runCalls replies to requests. It sends the replies itself, so that large ones delay no epoch.
+// runCalls answers requests. The replies bypass the send queue, so that a large reply cannot delay an epoch.
 func (c *Cluster) runCalls(ctx context.Context) {
 	var handlers sync.WaitGroup
 	defer handlers.Wait()
@@ -124,7 +125,8 @@ func (c *Cluster) runCalls(ctx context.Context) {
 					return
 				case m := <-c.calls.requests:
 					if to := c.peer(m.From); to.gossip.IsValid() {
-						_ = c.gossip.deliver(letter{m.From, to.gossip, c.reply(m).encode(kindReply)}) // the call times out
+						// After an error, the caller times out.
+						_ = c.gossip.deliver(letter{m.From, to.gossip, c.reply(m).encode(kindReply)})
 					}
 				}
 			}

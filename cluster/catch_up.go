@@ -8,8 +8,8 @@ import (
 // catchUpEvery is the interval at which CatchUp checks the records.
 const catchUpEvery = 5 * time.Millisecond
 
-// CatchUp returns when this node has the records that its first peer offered, when no peer responds, or when
-// ctx ends. It needs Run.
+// CatchUp waits until this node has fetched all records that its first peer offered. It also returns if no peer
+// responds, or when ctx ends. Run must be running.
 func (c *Cluster) CatchUp(ctx context.Context) {
 	again := time.NewTicker(catchUpEvery)
 	defer again.Stop()

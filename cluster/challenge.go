@@ -5,15 +5,17 @@ import (
 	"time"
 )
 
-// A host that is reinstalled before its peers detect its death replies to their probes, so its old identity would
-// live on, and block the new one. Therefore a peer that sees another key for a live name at its address sends
-// challenges there. The holder of the pinned key replies with new metadata, which no other node can sign.
+// Suppose that a host is reinstalled before its peers notice that it was down. It then answers their probes, so its old
+// identity would seem alive for ever and block the new one. Therefore, if a peer sees a new key for a live name at the
+// same address, it sends challenges to that address. If the owner of the pinned key is still there, it replies with
+// fresh metadata, which no other node can sign.
 
-// maxChallenges is the number of challenges without a reply after which a name is free. They follow the digests.
+// maxChallenges is the number of unanswered challenges after which a name is free. One is sent with each periodic
+// digest.
 const maxChallenges = 10
 
-// contest notes that another key claims a name at an address, and returns how long the name has been unused. The
-// caller holds mu.
+// contest records that a node at the given address claims name with another key than the pinned one. It returns how
+// long the name has been unused. The caller holds mu.
 func (c *Cluster) contest(name string, at netip.AddrPort) (free time.Duration) {
 	p, known := c.view.peers[name]
 	if !known || !p.alive() || p.gossip != at {

@@ -6,13 +6,12 @@
 // same rules, so nodes that have received the same epochs have equal lists. All methods may be called
 // concurrently.
 //
-// Start at Cluster.Run, then read view.go for the rules of epochs, and liveness.go for when a peer is dead.
-// memberlist.go opens memberlist, send.go sends messages,
-// receive.go dispatches received ones by kind, and memberlist_delegate.go has the callbacks of memberlist. No
-// other file uses memberlist, except transport.go, which has its sockets, cut.go, which drops messages in tests, and Options.
+// Start at Cluster.Run, then read view.go for the rules of epochs, and liveness.go for when a peer is dead. Only a few
+// files use memberlist: memberlist.go starts it, transport.go opens its sockets, memberlist_delegate.go implements its
+// callbacks, send.go and receive.go exchange messages through it, and cut.go drops messages in tests.
 //
-// A daemon runs one Cluster, reports its own state with SetReady and SetWeight, and reads Epochs and Peers after
-// each token from Changed. Features share further state through package gossip, for which a Cluster is the
+// A daemon runs one Cluster and reports its own state with SetReady and SetWeight. Whenever Changed signals, it reads
+// Epochs and Peers again. Other features share their state through package gossip, which uses the Cluster as its
 // transport.
 //
 // This package is not stable: it is a part of the daemon, and may change in any release.
@@ -40,50 +39,51 @@ import (
 
 // Options configures a Cluster.
 type Options struct {
-	Name      string          // of the cluster; gossip of other clusters is rejected
-	Self      steering.Member // name, boot id, address for tunnel packets, configured weight
+	Name      string          // the cluster's name; gossip that carries another name is rejected
+	Self      steering.Member // this node's name, boot ID, tunnel address and configured weight
 	Bind      netip.AddrPort  // for gossip, UDP and TCP; port 0 selects a free one
 	Advertise netip.AddrPort  // the address that peers dial; default: Bind, or Self.Address if Bind is unspecified
 	Join      []string        // host:port of seeds, which are dialled until they respond
-	Keys      []Key           // the first one encrypts; none is allowed only on a loopback Bind
-	// StateFile keeps the epochs and the peers while this process restarts. It belongs in run_dir, which
-	// lives as long as the datapath. "": only the peers keep them.
+	// Keys are the cluster keys. The first one encrypts, and all of them decrypt. The list may be empty only if Bind is
+	// a loopback address.
+	Keys []Key
+	// StateFile preserves the epochs and the peers across a restart of this process. It belongs in run_dir, which lasts
+	// as long as the fast path does. If it is empty, a restarted node learns both from its peers.
 	StateFile string
-	// IdentityFile keeps the key with which this node signs records, and the keys of other
-	// nodes. It belongs in data_dir, like the name of the node. "": the node has a new key
-	// after every start.
+	// IdentityFile stores the key with which this node signs its records, and the public keys of the other nodes. It
+	// belongs in data_dir, like the node's name. If it is empty, the node creates a new key at every start.
 	IdentityFile string
-	// Heartbeats reports by address which parts of a peer run. If it is nil,
-	// memberlist alone decides which peers are dead.
+	// Heartbeats returns, by peer address, whether that peer's kernel, event loops and supervisor are running. If it is
+	// nil, memberlist alone decides which peers are dead.
 	Heartbeats func() map[netip.Addr]steering.Pulse
-	// Reaches reports whether a peer's address is reachable, for tests of partitions; nil:
-	// all are.
+	// Reaches lets tests simulate a partition: messages to an address for which it returns false are dropped. If it is
+	// nil, nothing is dropped.
 	Reaches func(netip.AddrPort) bool
 	Log     *slog.Logger   // default: discarded
 	Notify  func(lb.Event) // receives events about members and epochs, from one goroutine; it may be nil
-	// Transport replaces the sockets, for simulations; nil: UDP and TCP at Bind.
+	// Transport replaces the sockets in simulations. If it is nil, the node uses UDP and TCP at Bind.
 	Transport memberlist.NodeAwareTransport
 }
 
-// Counters count since Open.
+// Counters holds the numbers of messages, epochs and connection attempts since Open.
 type Counters struct {
 	WrongKey    uint64 // packets and streams in clear text, or encrypted with another key
-	WrongName   uint64 // of another cluster
-	Malformed   uint64 // right key, invalid content
+	WrongName   uint64 // packets and streams that carry another cluster's name
+	Malformed   uint64 // messages with the right key, but invalid content
 	Forged      uint64 // records signed with the key of another member
-	Oversized   uint64 // beyond the size limit of their kind
-	Replayed    uint64 // received before, or older than the current ones; ignored
-	Unknown     uint64 // of a kind that a newer version may define
-	Conflicts   uint64 // another node claims a name that is in use
+	Oversized   uint64 // messages that exceed the size limit for their kind
+	Replayed    uint64 // ignored messages that are duplicates or outdated
+	Unknown     uint64 // messages of an unknown kind, which a newer version may have sent
+	Conflicts   uint64 // times that a second node claimed a name in use
 	Created     uint64
 	Learnt      uint64 // epochs created by other nodes
-	Forgotten   uint64 // epochs that are no longer in use, or beyond the 32 retained
+	Forgotten   uint64 // epochs removed because no connection needs them, or to keep at most 32
 	Dials       uint64 // connection attempts to seeds
 	DialsFailed uint64
 	Dropped     uint64 // messages and events that found a full queue
 }
 
-// Cluster is the membership of this node in a cluster. Open returns one.
+// Cluster is this node's membership in a cluster. Create it with Open.
 type Cluster struct {
 	options Options
 	gossip  *gossiper
@@ -93,21 +93,22 @@ type Cluster struct {
 	events  chan lb.Event
 	calls   calls
 
-	stateUnsaved, identityUnsaved chan struct{} // a token lets runSave write the file
+	// A signal on one of these channels makes runSave write the state file or the identity file.
+	stateUnsaved, identityUnsaved chan struct{}
 
-	changeDue atomic.Bool // a timer will signal changed
+	changeDue atomic.Bool // a timer is already set to signal changed
 
 	opened  time.Time
-	reclaim time.Duration // a name is free this long after its holder is gone
+	reclaim time.Duration // how long a node must be gone before another may take its name
 
-	mu           sync.Mutex // guards the fields below; no callback runs with it
+	mu           sync.Mutex // guards the fields below; never held during a callback
 	view         *view
-	sentMetadata metadata                     // of this node, as gossip last sent it
+	sentMetadata metadata                     // this node's metadata, as last given to gossip
 	identity     *identity                    // the key of this node, and those of its peers
-	challenges   map[string]int               // without a reply, by contested name
-	pinsChanged  bool                         // since the last save
-	records      map[string]map[string]record // by member and part
-	requests     map[[2]string]inquiry        // requests for records
+	challenges   map[string]int               // number of unanswered challenges, by contested name
+	pinsChanged  bool                         // the identity file needs to be saved
+	records      map[string]map[string]record // by member, then by chunk
+	requests     map[[2]string]inquiry        // records that this node has requested and is waiting for
 	departures   map[string]uint64            // sequence number of each member's last record before it left
 
 	count struct {
@@ -117,8 +118,8 @@ type Cluster struct {
 	}
 }
 
-// Open binds the gossip sockets and reads the saved epochs. Peers can connect after it
-// returns; Run does the rest.
+// Open binds the gossip sockets and reads the saved epochs. Peers can connect as soon as it returns. Call Run to join
+// the cluster.
 func Open(o Options) (*Cluster, error) { return open(o, production, nil) }
 
 func open(o Options, t timing, wrap wrapTransport) (*Cluster, error) {
@@ -153,7 +154,7 @@ func open(o Options, t timing, wrap wrapTransport) (*Cluster, error) {
 	if c.identity, err = newIdentity(o.IdentityFile); err != nil {
 		o.Log.Warn("a new identity", "error", err)
 	}
-	c.pinsChanged = true // the start counter rose
+	c.pinsChanged = true // the number of starts has increased
 	c.view.seed = o.seed()
 	records := c.load()
 	c.seeds = newSeeds(c, o.Join, t.redial)
@@ -186,8 +187,8 @@ func (o Options) check() error {
 	return nil
 }
 
-// Run joins the cluster and takes part until ctx ends. It does not leave: peers detect that
-// the node is gone, or that it is back. Leave announces the departure.
+// Run joins the cluster and takes part in it until ctx ends. It does not announce a departure, because the node may
+// only be restarting. To leave the cluster, call Leave first.
 func (c *Cluster) Run(ctx context.Context) error {
 	var running sync.WaitGroup
 	running.Go(func() { c.runRules(ctx) })
@@ -272,7 +273,7 @@ func (c *Cluster) createEpochsLocked() time.Time {
 	}
 }
 
-// announceSelfLocked lets gossip send the metadata of this node if it changed.
+// announceSelfLocked tells gossip to send this node's metadata if it has changed.
 func (c *Cluster) announceSelfLocked() {
 	v := c.view
 	now := metadata{Boot: v.self.Boot, Address: v.self.Address, Weight: v.self.Weight, Ready: v.ready, Leaving: v.leaving}
@@ -332,8 +333,8 @@ func (c *Cluster) updatePeer(p peer) {
 	})
 }
 
-// epochRequest returns the request for an announced epoch, and its holder, if this node
-// lacks the epoch.
+// epochRequest reports whether this node lacks an announced epoch. If so, it returns the request for it, and the peer
+// to ask.
 func (c *Cluster) epochRequest(a announcement) (q epochRequest, holder peer, lacking bool) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -370,8 +371,7 @@ func (c *Cluster) setSynced() {
 // stays a member; SetWeight(0) stops new flows.
 func (c *Cluster) SetReady(ready bool) { c.update(func(v *view) { v.ready = ready }) }
 
-// SetWeight sets the weight of this node in the next epoch. The weight is the configured
-// number of slots, or 0 while the node drains.
+// SetWeight sets this node's weight in the next epoch. A weight of 0, as in a drain, stops new flows.
 func (c *Cluster) SetWeight(weight int) {
 	c.update(func(v *view) { v.self.Weight, v.self.Trial = min(max(weight, 0), maxWeight), 0 })
 }
@@ -381,8 +381,7 @@ func (c *Cluster) SetTrial(trial int) {
 	c.update(func(v *view) { v.self.Trial = min(max(trial, 0), maxWeight) })
 }
 
-// Synced reports whether this node has received the epochs of the cluster, or no peer
-// responds.
+// Synced reports whether this node has received the cluster's epochs, or has given up waiting because no peer responds.
 func (c *Cluster) Synced() bool {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -421,8 +420,8 @@ func (c *Cluster) peersLocked() []api.Peer {
 	return peers
 }
 
-// Changed receives a token after a change of Epochs, Peers or Synced. Several changes may
-// share a token.
+// Changed returns a channel that signals after Epochs, Peers or Synced has changed. One signal may stand for several
+// changes.
 func (c *Cluster) Changed() <-chan struct{} { return c.changed }
 
 // Counters returns the current counts.
@@ -442,9 +441,8 @@ func (c *Cluster) Counters() Counters {
 // Address returns the gossip address that peers dial.
 func (c *Cluster) Address() netip.AddrPort { return c.gossip.address }
 
-// Leave creates an epoch without this node and announces the departure, within ctx. The
-// existing connections of this node stay reachable through previous epochs. Call it before
-// the context of Run ends.
+// Leave creates an epoch without this node and announces the departure. It gives up when ctx ends. Peers still forward
+// the node's open connections to it, because the previous epochs list it. Call Leave before the context of Run ends.
 func (c *Cluster) Leave(ctx context.Context) error {
 	c.update(func(v *view) { v.leaving = true })
 	if err := c.gossip.leave(ctx); err != nil {

@@ -7,9 +7,9 @@ import (
 	"github.com/cirque-lb/lb/internal/steering"
 )
 
-// Forget removes earlier epochs, by digest, and ignores them when peers send them again.
-// Each call replaces the previous set: an epoch that is needed again returns with the next
-// push/pull.
+// Forget removes the earlier epochs with these digests, and ignores them if peers send them again. Each call replaces
+// the previous set of digests. So if an epoch turns out to be needed after all, omit it from the next call, and the
+// next push/pull restores it.
 func (c *Cluster) Forget(digests []uint64) {
 	c.update(func(v *view) {
 		for _, e := range v.forget(digests) {

@@ -28,27 +28,31 @@ import (
 // A pinned name accepts another key (a reinstalled host) only after the name has been
 // unused for the reclaim time.
 
-// identity is the key of this node and the sequence of its signatures.
+// identity holds this node's signing key and sequence number, and the keys that it has pinned for its peers.
 type identity struct {
 	file string
 	key  ed25519.PrivateKey
-	seq  uint64 // of the last signature: starts of the node in the upper bits, a count below
+	// seq is the sequence number of the last signature. Its upper bits count the node's starts, and the lower lifeBits
+	// count the signatures since the last start.
+	seq  uint64
 	pins map[string]pin
 }
 
-// pin is the key that belongs to a name.
+// pin ties a member's name to its public key.
 type pin struct {
 	Key []byte `json:"key"`
 	// Seq is the highest number received in signed metadata. Lower ones are replays.
 	Seq uint64 `json:"-"`
-	// Member is set unless the node has left. Missed is the first start of this node after their last contact. See Roster.
+	// Member is set unless that node has left the cluster. Missed is when this node first started without having heard
+	// from it since. Roster uses both.
 	Member bool      `json:"member,omitempty"`
 	Missed time.Time `json:"missed,omitzero"`
-	Life   uint64    `json:"life,omitempty"` // number of its starts, at their last contact
+	Life   uint64    `json:"life,omitempty"` // how often that node had started when it was last heard from
 	// Gossip is where this node dials the member after a reboot, even if Options.Join does not name it.
 	Gossip netip.AddrPort `json:"gossip,omitzero"`
 
-	verified [sha256.Size]byte // hash of that metadata, with its context
+	// verified is the hash of the last metadata that passed verification, including its signature context.
+	verified [sha256.Size]byte
 }
 
 // keptIdentity is the content of the identity file.
@@ -60,8 +64,8 @@ type keptIdentity struct {
 
 const lifeBits = 24 // 40 bits remain for the starts
 
-// newIdentity reads the identity file and begins another life. If the file is unusable, the
-// error says why, and the returned identity has a new key.
+// newIdentity reads the identity file and increments the number of starts in it. If the file is unusable, the error
+// says why, and the returned identity has a new key.
 func newIdentity(file string) (*identity, error) {
 	id := &identity{file: file, pins: map[string]pin{}}
 	var kept keptIdentity
@@ -98,8 +102,8 @@ func newIdentity(file string) (*identity, error) {
 	return id, errors.Join(err, id.begin())
 }
 
-// begin saves the new number of starts before the first signature. It does not wait for the
-// disk: after a power failure peers still have the highest number.
+// begin saves the new number of starts before the first signature is made. It does not wait for the disk: if a power
+// failure loses the write, the node learns its highest sequence number from its peers.
 func (id *identity) begin() error {
 	if id.file == "" {
 		return nil
@@ -119,8 +123,8 @@ func (id *identity) text() []byte {
 	return plainJSON(keptIdentity{id.key.Seed(), id.seq >> lifeBits, id.pins})
 }
 
-// saveIdentity saves the key, the number of starts and the pins if they changed. A lost
-// save does no harm, because peers have the highest number.
+// saveIdentity saves the key, the number of starts and the pins if they have changed. A lost write does no harm,
+// because the peers remember this node's highest sequence number.
 func (c *Cluster) saveIdentity() {
 	c.mu.Lock()
 	file := c.identity.file
@@ -156,9 +160,8 @@ func (id *identity) beyond(seq uint64) {
 	}
 }
 
-// A sealed text is a JSON object whose last member is the signature of the bytes before it.
-// Readers without support for signatures can parse it, and readers that do not know every
-// member can still verify it.
+// A sealed text is a JSON object whose last member is the signature of the bytes before it, for example
+// {"a":1,"s":"SIGNATURE"}. Any JSON parser can read it, and a reader can verify it without knowing all of its members.
 const (
 	sealBegins = `,"s":"`
 	sealEnds   = `"}`
@@ -198,8 +201,8 @@ func signed(context string, body []byte) []byte {
 // errForged reports a record that another member signed.
 var errForged = errors.New("it is not signed by the key of that name")
 
-// vouch decides whether key belongs to name, and pins it. free is how long the name has
-// been unused. The caller holds the cluster's mu.
+// vouch decides whether key may sign for name, and pins it if so. free is how long the name has been unused, and first
+// reports that the key is newly pinned. The caller holds the cluster's mu.
 func (c *Cluster) vouch(name string, key []byte, free time.Duration) (first bool, err error) {
 	id := c.identity
 	known, pinned := id.pins[name]
@@ -246,11 +249,11 @@ func (c *Cluster) freeFor(name string) time.Duration {
 	return time.Since(since)
 }
 
-// unforged removes the epochs with which one member could redirect the flows of another: new
-// epochs in which a live member has another address than in its signed metadata. Members may
-// change the weights and the presence of others, because each member corrects its own entry by
-// the next epoch. The check therefore skips the entry of this node: it accepts the epoch and
-// replaces it.
+// unforged filters out epochs with which one member could redirect another member's flows. Those are new epochs that
+// list a live member at an address other than the one in its signed metadata.
+//
+// Any member may change another's weight, or add or remove it, because that member corrects its own entry with the next
+// epoch. For the same reason, this node does not check its own entry: it accepts the epoch and then replaces it.
 func (c *Cluster) unforged(epochs []steering.Epoch) (rest []steering.Epoch, err error) {
 	c.mu.Lock()
 	defer c.mu.Unlock()

@@ -2,17 +2,20 @@ package cluster
 
 import "github.com/cirque-lb/lb/internal/steering"
 
-// Heartbeats excuse a supervisor that has paused. One that runs and still answers no gossip, for example behind a firewall,
-// is isolated: it could never tell its peers that it drains or is broken. To such a node, its peers look isolated in turn.
-// So only a majority removes the others, and these withdraw when heartbeats show that. Without a majority, all keep their rows.
+// A node whose supervisor has paused stays a member for as long as it answers heartbeats. It is different if the
+// supervisor runs but answers no gossip, for example behind a firewall. Such a node is isolated: it could never tell
+// its peers that it drains or is broken. From its own point of view, though, the peers are the isolated ones. So only a
+// majority may remove isolated nodes, and those nodes withdraw once heartbeats show them that they were removed. If
+// there is no majority, all nodes keep their rows.
 
-// isolatedAfter is the number of rounds after which a peer is isolated.
+// isolatedAfter is the number of rounds, 10 s in all, after which a peer counts as isolated.
 const isolatedAfter = 100
 
 func (e evidence) isIsolated() bool { return e.isolated >= isolatedAfter }
 
-// isMajority reports whether some peers, with or without this node, are more than half of the nodes that run. An isolated
-// peer runs for as long as its kernel replies, so removing it makes no majority.
+// isMajority reports whether the peers that includes selects, plus this node if withSelf is set, are more than half of
+// the running nodes. An isolated peer counts as running for as long as its kernel replies, so a group cannot become a
+// majority by removing it.
 func (v *view) isMajority(includes func(peer) bool, withSelf bool) bool {
 	count, all := 0, 1
 	if withSelf {
@@ -29,8 +32,9 @@ func (v *view) isMajority(includes func(peer) bool, withSelf bool) bool {
 	return 2*count > all
 }
 
-// updateExcluded excludes this node once an isolated majority agrees on another view. That lasts for as long as the
-// isolation, because the views of a majority also differ for a moment after each of its changes.
+// updateExcluded marks this node as excluded when it cannot gossip with a majority of the nodes, and their heartbeats
+// show that they agree on a view other than its own. The mark stays for as long as the isolation lasts, because the
+// majority's views also differ from each other for a moment after every change.
 func (v *view) updateExcluded() {
 	if !v.isMajority(peer.isIsolated, false) {
 		v.excluded = false
@@ -45,8 +49,8 @@ func (v *view) updateExcluded() {
 	}
 }
 
-// Excluded reports whether most nodes serve by other epochs than this one, and gossip does not reach them. This node
-// should then attract no traffic.
+// Excluded reports whether this node is cut off from the gossip of a majority that uses other epochs. The node should
+// then attract no traffic.
 func (c *Cluster) Excluded() bool {
 	c.mu.Lock()
 	defer c.mu.Unlock()

@@ -14,9 +14,8 @@ import (
 	"github.com/cirque-lb/lb/internal/gossip"
 )
 
-// Key is the secret of a cluster. It encrypts gossip, and the seed of the flow hash, the
-// tags of tunnel packets and the secrets of TLS session tickets, of the shared HTTP cache and of
-// obtained certificates are derived from it.
+// Key is the secret of a cluster. It encrypts gossip. The other secrets are derived from it: the seed of the flow hash,
+// the tags in tunnel packets, and the secrets for TLS session tickets, the shared HTTP cache and obtained certificates.
 type Key [32]byte
 
 // NewKey returns a random key.
@@ -73,8 +72,8 @@ func (o Options) seed() [16]byte {
 	return [16]byte(derive(o.Keys[0][:], "lb flow seed", 16))
 }
 
-// Tags returns the tags that authenticate tunnel packets: that of the first key, then that
-// of a key in rotation. Without a key there is none, and tunnel packets are rejected.
+// Tags returns the tags that authenticate tunnel packets, one for each key, in the order of Keys. Without a key there
+// are no tags, and tunnel packets are rejected.
 func (c *Cluster) Tags() []uint32 {
 	var tags []uint32
 	for _, k := range c.Keys() {
@@ -83,19 +82,19 @@ func (c *Cluster) Tags() []uint32 {
 	return tags
 }
 
-// CacheSecrets returns the secrets by which the nodes of a shared HTTP cache authenticate each
-// other: that of the first key, then that of a key in rotation. Without a key (loopback only)
-// the secret is derived from the name of the cluster.
+// CacheSecrets returns the secrets with which the nodes of a shared HTTP cache authenticate each other, one for each
+// key, in the order of Keys. Without a key, which is allowed only on loopback, the secret is derived from the cluster's
+// name.
 func (c *Cluster) CacheSecrets() [][]byte { return c.secrets("lb shared cache") }
 
-// CertificateSecrets returns the secrets that encrypt the certificates and keys which the nodes
-// share, in the same order.
+// CertificateSecrets returns the secrets that encrypt the certificates and private keys that the nodes share, in the
+// order of Keys.
 func (c *Cluster) CertificateSecrets() [][]byte { return c.secrets("lb certificates") }
 
-// FileSecrets returns the secrets that protect the files of the shared configuration in the store, in the same order.
+// FileSecrets returns the secrets that encrypt the shared configuration's files in the store, in the order of Keys.
 func (c *Cluster) FileSecrets() [][]byte { return c.secrets("lb shared files") }
 
-// StoreSecrets returns the secrets from which the TLS identities of the store are derived, in the same order.
+// StoreSecrets returns the secrets from which the store's TLS identities are derived, in the order of Keys.
 func (c *Cluster) StoreSecrets() [][]byte { return c.secrets("lb store") }
 
 func (c *Cluster) secrets(use string) [][]byte {
@@ -143,10 +142,10 @@ func (c *Cluster) SetKeys(keys []Key) error {
 	return c.publishKeys()
 }
 
-// keysTopic has the names of a member's keys, from which the keys cannot be derived.
+// keysTopic publishes the names of each member's keys. A name does not reveal its key.
 var keysTopic = gossip.Topic[[]string]{Spec: gossip.Keys}
 
-// lockedCluster is the gossip.Publisher of a caller that holds mu.
+// lockedCluster is a gossip.Publisher for callers that already hold mu.
 type lockedCluster struct{ c *Cluster }
 
 func (l lockedCluster) Publish(name string, body []byte, lazy bool) error {

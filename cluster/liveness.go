@@ -16,29 +16,38 @@ import (
 // its supervisor. When the heartbeats fail, the fault may be in the path from this node alone. So this node sends its
 // doubt to the peer and to a few witnesses, and the peer is dead only if none of them objects.
 const (
-	judgeEvery   = 100 * time.Millisecond
-	deadAfter    = 8  // rounds of doubt without an objection; a node that pauses counts none
-	stalledAfter = 25 // the same if the event loops of an unresponsive peer stop; its supervisor would also wait for 3 s
-	witnesses    = 3  // per round
-	maxDoubted   = 8  // names in a message, which must fit into a datagram
+	judgeEvery = 100 * time.Millisecond
+	// deadAfter is the number of rounds without an objection after which a doubted peer is dead. Counting rounds
+	// instead of time means that a node which has paused does not blame its peers.
+	deadAfter = 8
+	// stalledAfter replaces deadAfter where the evidence is weaker (see lost). It is close to the 3 s that the peer's
+	// own supervisor would wait for stalled event loops.
+	stalledAfter = 25
+	witnesses    = 3 // how many other peers are asked in each round
+	maxDoubted   = 8 // how many names a message may carry, so that it fits into a datagram
 )
 
-// evidence is what this node knows about the life of a peer.
+// evidence is what this node knows about whether a peer is alive. If neither watched nor probed is set, memberlist
+// decides alone.
 type evidence struct {
-	reported   api.PeerState  // by memberlist
-	watched    bool           // its heartbeats have succeeded at some time
-	probed     bool           // this node has sent it heartbeats as a member; without either, memberlist decides alone
-	beating    bool           // they succeeded in the last round
-	pulse      steering.Pulse // of the last round
-	excused    bool           // its supervisor has spoken since the heartbeats failed, and can withdraw the node itself
-	unattended bool           // it was unresponsive at its last good heartbeat
-	doubts     int            // rounds since the last good heartbeat or objection
-	isolated   int            // rounds in a row in which its supervisor ran, but did not answer gossip
+	reported api.PeerState  // the peer's state according to memberlist
+	watched  bool           // the peer has answered a heartbeat at some time
+	probed   bool           // this node has sent it heartbeats while it was a member
+	beating  bool           // the heartbeats of the last round succeeded
+	pulse    steering.Pulse // what the heartbeats of the last round showed
+	// excused is set if the peer's supervisor has been heard from since the heartbeats failed. That supervisor can
+	// withdraw its node by itself.
+	excused    bool
+	unattended bool // it was unresponsive at its last good heartbeat
+	doubts     int  // rounds since the last good heartbeat or objection
+	isolated   int  // rounds in a row in which its supervisor ran, but did not answer gossip
 }
 
-// lost reports whether the heartbeats show that the peer is dead. If its kernel still replies, the host may only be short of
-// CPU time, so memberlist must agree. If memberlist had given up before, its verdict adds nothing, and more time must pass.
-// So it must for a peer that has never replied, because it may just not have learnt of this node yet.
+// lost reports whether the heartbeats show that the peer is dead. If the peer's kernel still replies, the host may only
+// be short of CPU time, so memberlist must agree.
+//
+// Two cases need the longer wait of stalledAfter. If memberlist had given the peer up before its event loops stopped,
+// its agreement proves nothing. And a peer that has never replied may simply not have learnt of this node yet.
 func (e evidence) lost() bool {
 	if (!e.watched || e.unattended && !e.pulse.Silent) && e.doubts < stalledAfter {
 		return false
@@ -58,7 +67,8 @@ func (e evidence) verdict() api.PeerState {
 	return e.reported
 }
 
-// afterRound adds the result of the heartbeats. inMajority says that this node may remove an isolated peer.
+// afterRound returns the evidence after one more round of heartbeats. If inMajority is set, this node may remove an
+// isolated peer.
 func (e evidence) afterRound(p steering.Pulse, inMajority bool) evidence {
 	gossips := e.reported == api.PeerAlive
 	if p.Supervised && !gossips {
@@ -78,8 +88,8 @@ func (e evidence) afterRound(p steering.Pulse, inMajority bool) evidence {
 	return e
 }
 
-// afterObjection ends a doubt. If the peer itself objects, the next doubt waits until its heartbeats have returned or
-// memberlist has lost it.
+// afterObjection resets the count of doubts. If the objection came from the peer itself, this node does not doubt it
+// again until its heartbeats have returned or memberlist has given it up.
 func (e evidence) afterObjection(byPeer bool) evidence {
 	e.doubts = 0
 	if byPeer {
@@ -88,7 +98,8 @@ func (e evidence) afterObjection(byPeer bool) evidence {
 	return e
 }
 
-// afterReport adds the state according to memberlist. A peer that returns there has spoken for itself.
+// afterReport records the peer's state according to memberlist. A peer that comes alive there has sent a message
+// itself, which counts as its objection.
 func (e evidence) afterReport(state api.PeerState) evidence {
 	if state == api.PeerAlive && e.reported != api.PeerAlive {
 		e = e.afterObjection(true)
@@ -97,13 +108,15 @@ func (e evidence) afterReport(state api.PeerState) evidence {
 	return e
 }
 
-// doubted reports whether to ask about the peer. One that seems isolated is asked for some seconds, because a full link
-// can also keep memberlist from reaching it. The questions end when memberlist agrees that it is dead.
+// doubted reports whether to send a doubt about the peer in this round. A peer that seems isolated is also asked, for
+// some seconds, because a full link can keep memberlist from reaching it too. The doubts stop when memberlist agrees
+// that the peer is dead.
 func (e evidence) doubted() bool {
 	return (e.doubts > 0 || e.isolated > isolatedAfter/2 && !e.isIsolated()) && (e.reported == api.PeerAlive || e.verdict().Serves())
 }
 
-// doubt names the peers whose heartbeats the sender misses. An objection has the same form, and names those that live.
+// doubt is a message that names the peers whose heartbeats the sender misses. The reply, an objection, has the same
+// form and names those among them that are alive.
 type doubt struct {
 	From  string   `json:"f"`
 	Names []string `json:"n"`
@@ -129,7 +142,8 @@ func (c *Cluster) runLiveness(ctx context.Context) {
 func (c *Cluster) judge(heartbeats map[netip.Addr]steering.Pulse) []letter {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	// A heartbeat names no node. If a host returns under another name, it must not keep the old name alive.
+	// Heartbeats identify an address, not a node. If a host returns under a new name, its heartbeats must not keep the
+	// old name alive.
 	taken := map[netip.Addr]bool{}
 	for _, p := range c.view.peers {
 		if p.reported == api.PeerAlive {
@@ -154,7 +168,7 @@ func (c *Cluster) judge(heartbeats map[netip.Addr]steering.Pulse) []letter {
 	return c.view.doubts()
 }
 
-// doubts returns the questions of one round. The order of the map selects other witnesses each time.
+// doubts returns the messages to send in one round. Go's random map order selects different witnesses each time.
 func (v *view) doubts() (letters []letter) {
 	var names []string
 	var asked []peer
@@ -194,7 +208,8 @@ func (c *Cluster) receiveDoubt(kind byte, body []byte) error {
 	return nil
 }
 
-// objectTo uses only the heartbeats of this node, so that two nodes cannot keep a dead one alive for each other.
+// objectTo returns those peers named in d that this node knows to be alive. It relies only on its own heartbeats, never
+// on objections, so that two nodes cannot keep a dead one alive by quoting each other.
 func (c *Cluster) objectTo(d doubt) doubt {
 	self := c.gossip.name
 	return doubt{self, slices.DeleteFunc(d.Names, func(name string) bool { return name != self && !c.peer(name).beating })}

@@ -24,10 +24,11 @@ type timing struct {
 	probe, probeTimeout, gossip, pushPull, stream, redial, reclaim time.Duration
 }
 
-// production detects a dead supervisor among three within about 2 s: the next probe begins within three intervals
-// and fails after one, and the node has three to refute the suspicion. It has six times as long unless a second node
-// confirms the suspicion, so a slow node cannot declare healthy ones dead. A probe timeout below half the interval
-// lets the peers that probe for this node respond in time.
+// production is the timing outside tests. Among three nodes it detects a dead supervisor within about 2 s: up to three
+// intervals pass until the next probe, the probe fails after one more, and the suspect then gets three to refute the
+// suspicion. Unless a second node confirms the suspicion, the suspect gets six times as long, so that a slow node
+// cannot declare healthy ones dead. The probe timeout is less than half the interval, which leaves time for indirect
+// probes through other peers.
 var production = timing{
 	suspicion: 3, probe: 250 * time.Millisecond, probeTimeout: 100 * time.Millisecond,
 	gossip: 100 * time.Millisecond, pushPull: 10 * time.Second,
@@ -41,10 +42,10 @@ type wrapTransport func(memberlist.NodeAwareTransport) memberlist.NodeAwareTrans
 // memberlist, which calls it with locks held, so these methods never call memberlist.
 type gossiper struct {
 	cluster *Cluster
-	name    string // of this node
+	name    string // this node's name
 	list    *memberlist.Memberlist
 	queue   *memberlist.TransmitLimitedQueue
-	keyring *memberlist.Keyring // is nil if gossip is not encrypted
+	keyring *memberlist.Keyring // nil if gossip is not encrypted
 	address netip.AddrPort
 	opened  time.Time
 
@@ -125,9 +126,10 @@ func (g *gossiper) config(o Options, t timing) *memberlist.Config {
 	if t.suspicion > 0 {
 		m.SuspicionMult = t.suspicion
 	}
-	m.EnableCompression = false // the messages are small, and uncompressed ones cannot be decompression bombs
+	m.EnableCompression = false // the messages are small, and without compression there are no decompression bombs
 	m.Delegate, m.Events, m.Conflict, m.Alive = g, g, g, g
-	// memberlist rejects a join before it merges any state, unless the range of each node has the version of all others.
+	// memberlist rejects a join, before it merges any state, unless each node supports the version that all the others
+	// speak.
 	m.DelegateProtocolVersion, m.DelegateProtocolMin, m.DelegateProtocolMax = oldestVersion, oldestVersion, protocolVersion
 	if len(o.Keys) > 0 {
 		var keys [][]byte
@@ -185,7 +187,7 @@ func (g *gossiper) sayGoodBye(ctx context.Context, letters []letter) error {
 			_ = g.deliver(l) // it logs the error
 		}
 	}
-	if err := g.sendMetadata(); err != nil { // peers then record that the node left, not that it died
+	if err := g.sendMetadata(); err != nil { // with it, peers record that the node left instead of that it died
 		return err
 	}
 	return g.list.Leave(2 * time.Second)

@@ -26,7 +26,8 @@ func (g *gossiper) NodeMeta(limit int) []byte {
 	return meta
 }
 
-// metadataContext is the signature context of the metadata of a node: its name and address.
+// metadataContext returns the context in which a node signs its metadata. It binds the signature to the node's name and
+// address.
 func (c *Cluster) metadataContext(name string, at netip.AddrPort) string {
 	return c.context("metadata of " + name + " at " + at.String())
 }
@@ -60,7 +61,8 @@ func (c *Cluster) verifyMetadata(name string, at netip.AddrPort, meta []byte) er
 	switch known, pinned := id.pins[name]; {
 	case name == c.view.self.Name:
 		if signed && bytes.Equal(a.Key, id.public()) && a.Seq > id.seq {
-			id.beyond(a.Seq) // an earlier life of this node sent a higher number, and memberlist makes this node refute it
+			// This node sent a higher number before it restarted, so its new metadata must exceed that.
+			id.beyond(a.Seq)
 			c.pinsChanged = true
 			signal(c.gossip.dirty)
 		}
@@ -93,7 +95,8 @@ func (c *Cluster) verifyMetadata(name string, at netip.AddrPort, meta []byte) er
 	return nil
 }
 
-// hasVerified reports whether the current metadata of a node has this hash. Every push/pull repeats that of all nodes.
+// hasVerified reports whether metadata with this hash has been verified already. That saves work, because every
+// push/pull repeats the metadata of all nodes.
 func (c *Cluster) hasVerified(name string, sum [sha256.Size]byte) bool {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -105,7 +108,8 @@ func (g *gossiper) GetBroadcasts(overhead, limit int) [][]byte {
 	return g.queue.GetBroadcasts(overhead, limit)
 }
 
-// LocalState returns the list of this node for a push/pull. In a large cluster only a join lists the records.
+// LocalState returns this node's seed and epochs for a push/pull. It adds the IDs of the records, but in a large
+// cluster only for a join.
 func (g *gossiper) LocalState(join bool) []byte {
 	c := g.cluster
 	l := c.list()

@@ -7,8 +7,8 @@ import (
 	"sync/atomic"
 )
 
-// refusals receives the log of memberlist. There is no callback for rejected packets, so it
-// counts log lines. cluster_test.go fails if their text changes.
+// refusals receives memberlist's log. memberlist has no callback for rejected packets, so this type recognises and
+// counts its log lines. cluster_test.go fails if their text changes.
 type refusals struct{ cluster *Cluster }
 
 func (r *refusals) Write(line []byte) (int, error) {

@@ -44,14 +44,14 @@ func (g *gossiper) NotifyMsg(message []byte) {
 	case kindDepartures:
 		err = g.receiveDepartures(body)
 	default:
-		g.cluster.count.unknown.Add(1) // of a newer version
+		g.cluster.count.unknown.Add(1) // a newer version may have added the kind
 	}
 	if err != nil {
 		g.countError(err)
 	}
 }
 
-// countError counts a rejected message by its error.
+// countError counts a rejected message under the counter for its error.
 func (g *gossiper) countError(err error) {
 	n := &g.cluster.count
 	switch {
@@ -84,7 +84,7 @@ func (g *gossiper) receiveRecords(body []byte) error {
 	return worst(errs)
 }
 
-// worst returns the most serious error: a replay is the least.
+// worst returns the first error that is not a replay, or else the first replay.
 func worst(errs []error) error {
 	i := slices.IndexFunc(errs, func(err error) bool { return !errors.Is(err, errReplayed) })
 	switch {
