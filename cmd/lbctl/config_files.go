@@ -1,7 +1,6 @@
 package main
 
 import (
-	"context"
 	"errors"
 	"fmt"
 	"io/fs"
@@ -58,7 +57,7 @@ func (c *ctl) readDraft(cmd *cobra.Command, file string) (d api.Draft, err error
 	d.Name = file
 	ctx, cancel := withTimeout(cmd)
 	defer cancel()
-	named, err := c.namedFiles(ctx, d.Text)
+	named, err := c.client().NamedFiles(ctx, d.Text)
 	if err != nil {
 		return d, err
 	}
@@ -89,15 +88,6 @@ func (c *ctl) readDraft(cmd *cobra.Command, file string) (d api.Draft, err error
 	}
 	d.Files = r.files
 	return d, nil
-}
-
-// namedFiles returns none for an earlier lbd, which reads all files by itself.
-func (c *ctl) namedFiles(ctx context.Context, text []byte) (api.NamedFiles, error) {
-	named, err := c.client().NamedFiles(ctx, text)
-	if e, ok := errors.AsType[*admin.Error](err); ok && e.Code == admin.CodeNotFound {
-		return named, nil
-	}
-	return named, err
 }
 
 // locate returns the path of a name. A relative one is beside the applied file, or else beside that of the node.

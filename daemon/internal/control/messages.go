@@ -136,7 +136,7 @@ type DatagramSockets struct {
 	Actual   netip.AddrPort `json:"actual"`
 	Listener string         `json:"listener"` // "": the worker only ends its connections
 	Numbers  []uint16       `json:"numbers"`  // in connection IDs, by thread
-	Node     uint32         `json:"node"`     // in connection IDs; it changes with the secret. 0: an older worker does not report it
+	Node     uint32         `json:"node"`     // the node's number in connection IDs, which changes with the secret
 }
 
 // DatagramRequest comes with a UDP socket per thread, and with the descriptors of the steering for

@@ -174,8 +174,8 @@ func (lc *Lifecycle) NoteRemoval(ctx context.Context, name string) {
 	}
 }
 
-// at returns the source with the objects of a revision. Without files, it keeps those that the revision names, because an
-// edit by an earlier version of lbd drops them.
+// at returns the source with the objects of a revision. If files is nil, for example because they cannot be decrypted, the
+// source keeps the contents that it already has.
 func (s source) at(d sharedconfig.Document, files *sharedfiles.Set) source {
 	if files == nil {
 		s = s.withSent(nil)

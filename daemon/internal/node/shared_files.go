@@ -17,8 +17,8 @@ import (
 	"github.com/cirque-lb/lb/internal/words"
 )
 
-// A shared configuration has the contents of the files that it names (config.SharedFiles). They come from the client of an
-// edit, or from the node that adopts. A file that it lacks is read from the disk of each node, as earlier versions read all.
+// A shared configuration includes the contents of the files that it names (config.SharedFiles). They come from the client
+// that makes an edit, or from the node that adopts its file. If a content is missing, each node reads that file from its own disk.
 
 // errNotSent keeps a client from naming a file that only lbd may read.
 var errNotSent = errors.New("lbctl found no such file that it may read, and the shared configuration lacks it")

@@ -103,7 +103,7 @@ func (sv *Supervisor) serveDatagrams(l *config.Listener, ready []*worker, ids pr
 		errs = append(errs, b.steering.SetKey(quicid.NewKey(ids.Secret), ids.Node))
 	}
 	for _, w := range ready {
-		if s, ok := w.datagrams[l.Bind]; !ok || s.Listener != l.Name || s.Node != ids.Node && s.Node != 0 {
+		if s, ok := w.datagrams[l.Bind]; !ok || s.Listener != l.Name || s.Node != ids.Node {
 			errs = append(errs, sv.openDatagrams(w, b, l.Name, ids))
 		}
 	}

@@ -30,8 +30,7 @@ func cacheSize(c *config.Config) int64 {
 	return max(size, cachestore.MinSize)
 }
 
-// OwnCacheSize is the size of the cache of a worker that got no shared memory, because a supervisor
-// of an earlier version started it.
+// OwnCacheSize returns the cache size in bytes for a proxy that was given no shared memory, as in tests.
 func OwnCacheSize(c *config.Config) int64 {
 	return max(cacheSize(c)/int64(max(1, c.Workers.Processes)), cachestore.MinSize)
 }

@@ -231,7 +231,7 @@ func (c *connectionCounts) moving(u connectionUses) handover.Counted {
 
 // takeOver counts a connection that another process handed over, without a limit.
 func (c *connectionCounts) takeOver(m handover.Counted, listener uint64, client netip.Addr) (u connectionUses) {
-	if m.Memory != c.memoryID() { // the other process belongs to an older version
+	if m.Memory != c.memoryID() { // the other process counted it in another shared memory
 		m = handover.Counted{Process: -1}
 	}
 	u.total = c.table.TakeOver(c.total, m.Total, m.Process)
