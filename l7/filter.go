@@ -44,7 +44,7 @@ type Filter struct {
 	// Identity names request fields that backends trust because this filter sets them, such
 	// as the user's name. The proxy removes them from the requests and trailers of clients
 	// before routing, on all listeners and routes. Fields that clients send on their own behalf, such as Authorization and
-	// Cookie, are removed only on this filter's route, and from other requests to its backends. docs/reference/headers.md lists them.
+	// Cookie, are removed only on this filter's route, and from other requests to its backends. docs/guides/headers.md lists them.
 	Identity []string
 
 	// Cacheable permits the filter after `cache`, where it runs only when the cache fetches a response. Set it if its
