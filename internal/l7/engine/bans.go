@@ -18,22 +18,25 @@ import (
 	"github.com/cirque-lb/lb/l7"
 )
 
-// Bans has the banned networks, and the clients that have exceeded a rule. Its methods may be called concurrently.
+// Bans holds the banned networks and collects the clients that have exceeded a ban rule. Its methods may be called
+// concurrently.
 type Bans struct {
-	lists atomic.Pointer[banLists]        // nil: no network is banned
-	ranks [stats.SampleSize]atomic.Uint32 // the highest in each bucket since sampleBegan; written under mu
+	lists atomic.Pointer[banLists] // nil if no network is banned
+	// ranks holds the highest rank seen in each bucket of the client sample since sampleBegan. It is written under mu.
+	ranks [stats.SampleSize]atomic.Uint32
 
-	mu          sync.Mutex // guards the fields below
-	banned      []netip.Prefix
-	allowed     []netip.Prefix
-	offenders   []stats.Offender
-	sampled     map[uint32]stats.SampledClient // by bucket: the clients that the next report contains
+	mu        sync.Mutex // guards the fields below
+	banned    []netip.Prefix
+	allowed   []netip.Prefix
+	offenders []stats.Offender
+	// sampled maps each bucket to the client that the next report will list for it.
+	sampled     map[uint32]stats.SampledClient
 	sampleBegan time.Time
 }
 
 type banLists struct{ banned, allowed netlist.List }
 
-// Set replaces the networks, and reports whether connections may have to be closed.
+// Set replaces the banned and allowed networks, and reports whether connections may have to be closed as a result.
 func (b *Bans) Set(banned, allowed []netip.Prefix) (changed bool) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
@@ -76,7 +79,8 @@ func (b *Bans) TakeReport(now time.Time) stats.BanReport {
 	return r
 }
 
-// outranks reports whether a client would enter the sample. For nearly all requests it does not.
+// outranks reports whether c ranks higher than the client now in its bucket, and so would enter the sample. This is a
+// lock-free check, and is false for nearly all requests.
 func (b *Bans) outranks(c stats.SampledClient) bool { return c.Rank > b.ranks[c.Bucket()].Load() }
 
 func (b *Bans) sample(c stats.SampledClient) {
@@ -99,8 +103,8 @@ func (b *Bans) report(o stats.Offender) {
 	}
 }
 
-// EndBanned ends the tunnels and requests that banned clients have at backends. Behind a trusted proxy the connection
-// may also have the requests of other clients.
+// EndBanned ends the tunnels and requests of banned clients that are in progress at backends. It leaves client
+// connections open, because a connection from a trusted proxy may also carry other clients' requests.
 func (t *Thread) EndBanned() {
 	for i := len(t.Active) - 1; i >= 0; i-- {
 		if i < len(t.Active) {
@@ -109,8 +113,9 @@ func (t *Thread) EndBanned() {
 	}
 }
 
-// endIfBanned skips a request that is in a queue or a filter, and cannot see one that moves between workers. So
-// sendRequest and sweepAttempts repeat it.
+// endIfBanned ends the exchange if its client is banned. It skips a request that is waiting in a queue or a filter, and
+// EndBanned also misses one that is moving between workers. To catch those, sendRequest and sweepAttempts call it again
+// later.
 func (x *Exchange) endIfBanned() (ended bool) {
 	if x.Upstream == nil || x.Finished || x.suspension.active || !x.Thread.Engine.Bans.Contains(x.client) {
 		return false
@@ -124,11 +129,13 @@ func errorBanned() *l7.Error {
 	return &l7.Error{Status: 403, Source: l7.FromClient, Reason: lb.SourceBlocked}
 }
 
-// banRule is a rule with the keys of its counts, which all workers share.
+// banRule is a configured ban rule together with its response counters, which all workers share.
 type banRule struct {
 	*config.BanRule
-	counts  *quota.Counts
-	allowed netlist.List // their responses would ban the other addresses of an IPv6 network
+	counts *quota.Counts
+	// allowed lists the clients whose responses are not counted. Counting them could get the other addresses in their
+	// IPv6 network banned.
+	allowed netlist.List
 }
 
 func (en *Engine) banRules(c *config.Config) (all []banRule) {
@@ -138,7 +145,8 @@ func (en *Engine) banRules(c *config.Config) (all []banRule) {
 	return all
 }
 
-// applyBanRules counts a response for the rules, and offers its client to the sample of active clients.
+// applyBanRules counts a response towards each matching ban rule, and offers its client to the sample of active
+// clients.
 func (t *Thread) applyBanRules(x *Exchange) {
 	bans, source := &t.Engine.Bans, x.View.ClientNetwork(x.client)
 	candidate := stats.SampledClient{Address: source, Rank: uint32(t.Engine.ClientCounts.KeyOfAddress(source))}
@@ -155,20 +163,25 @@ func (t *Thread) applyBanRules(x *Exchange) {
 	}
 }
 
-// canBeBanned reports whether the client has an address, is no proxy and is not banned yet. The supervisor checks the other exemptions.
+// canBeBanned reports whether the client has an address, is not a trusted proxy and is not banned yet. The supervisor
+// checks the other exemptions.
 func (x *Exchange) canBeBanned() bool {
 	return x.client.IsValid() && !x.View.Trusts(x.client) && !x.Thread.Engine.Bans.Contains(x.client)
 }
 
-// isBlameless reports whether the status says nothing against the client. Anyone can replay early data, and another
-// client may have used up a shared limit.
+// isBlameless reports whether the response status must not count against the client. That applies to an authentication
+// challenge, to TLS early data (anyone can replay it), and to a 429 from a shared limit (another client may have used
+// it up).
 func (x *Exchange) isBlameless() bool {
 	return x.challenged || x.atSharedLimit && x.generated && x.status == 429 || x.isEarly()
 }
 
-// isChallenge reports whether a 401 asks for credentials, or for the next step of NTLM, and does not reject any.
-// Many clients send their password only after a challenge, for each request. So do the clients of a container
-// registry with their token. But a login API sends the challenge for a token after a wrong password in the body.
+// isChallenge reports whether a 401 merely asks for credentials, or for the next NTLM step, rather than rejecting wrong
+// ones. Many clients send their password only after a challenge, and do so for every request. Container registry
+// clients do the same with their token.
+//
+// A challenge for a token counts only if the request had no body, because a login API sends the same challenge after it
+// finds a wrong password in the body.
 func isChallenge(req *l7.Request, res *l7.Response) bool {
 	asksForPassword := slices.ContainsFunc(res.Header, func(f l7.Field) bool {
 		scheme, _, _ := strings.Cut(f.Value, " ")

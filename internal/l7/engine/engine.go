@@ -36,50 +36,55 @@ type Options struct {
 	Spoil   bool
 }
 
-// Engine has the threads of a worker, its configuration and its connections to backends. Its methods may be called
-// concurrently.
+// Engine owns a worker's threads, configuration and backend connections. Its methods may be called concurrently.
 type Engine struct {
 	options Options
 	Log     *slog.Logger
 	Threads []*Thread
 
-	View         atomic.Pointer[View]
-	EndpointList atomic.Pointer[[]*Endpoint] // the values of endpoints, for threads
+	View atomic.Pointer[View]
+	// EndpointList lists the values of the endpoints map, so that threads can read them without the lock.
+	EndpointList atomic.Pointer[[]*Endpoint]
 	Limits       *quota.Table
-	permits      *connpool.Node // of backends; nil: no other process shares Limits
-	ClientCounts *quota.Counts  // keys of client networks
-	balancerKeys *quota.Counts  // of turns and connections
-	poolWaiters  atomic.Int64   // in the queues of all pools
-	graceUntil   atomic.Int64   // loop time; see Thread.ExcusesSilence
+	// permits enforces backend limits across the node's processes. It is nil if no other process shares Limits.
+	permits      *connpool.Node
+	ClientCounts *quota.Counts // derives the keys for client networks in Limits
+	balancerKeys *quota.Counts // derives the keys for the balancers' turn and connection counters
+	poolWaiters  atomic.Int64  // number of requests waiting in any pool's queue
+	graceUntil   atomic.Int64  // loop time; see Thread.ExcusesSilence
 	Memory       memlimit.Watcher
 	Bans         Bans
 	Handshakes   *tlsconn.Gates
 	Certificates certs.Store
-	Blocking     fairshare.Counter    // phases of filters that run off the loops
-	Delayed      fairshare.Counter    // requests that wait for Session.Delay
+	Blocking     fairshare.Counter    // counts the filter phases that are running off the event loops
+	Delayed      fairshare.Counter    // counts the requests that are waiting because of Session.Delay
 	Access       *telemetry.AccessLog // nil if none is written
 	unlisted     unlistedTable
 	breakdowns   telemetry.Breakdowns
 	failures     telemetry.Failures
-	attempts     attemptBatches // for the budgets of retries
+	attempts     attemptBatches // counts attempts for the retry budgets
 
-	mu              sync.Mutex // guards the fields below
-	Snapshot        *Snapshot
-	state           state.State
-	endpoints       map[endpointKey]*Endpoint
-	peerBackends    []*Backend
-	lingering       map[string]bool // pools with a load of a removed backend that still had requests
-	listedEndpoints int             // so many of EndpointList belong to pools; the rest are unlisted
-	listings        uint32          // calls of retireEndpoints
+	mu           sync.Mutex // guards the fields below
+	Snapshot     *Snapshot
+	state        state.State
+	endpoints    map[endpointKey]*Endpoint
+	peerBackends []*Backend
+	// lingering holds the names of pools in which a removed backend still had requests, so its entry in Loads was kept.
+	lingering map[string]bool
+	// listedEndpoints is the number of leading entries in EndpointList that belong to pools. The rest are unlisted.
+	listedEndpoints int
+	listings        uint32 // counts the calls to retireEndpoints
 	Loads           map[lb.BackendID]*load
-	lastLoad        int                        // number of the newest load
-	fenced          map[lb.BackendID]lb.Reason // see upstream_fence.go; replaced, never changed
+	lastLoad        int                        // the number given to the newest entry in Loads
+	fenced          map[lb.BackendID]lb.Reason // copy-on-write; see upstream_fence.go
 	pools           map[string]*poolState
 	filterTimes     map[string]*telemetry.PhaseTimes
-	ejected         map[lb.BackendID]*stats.Ejection // replaced, never changed
-	ejectionTimer   *time.Timer                      // end of the next ejection; nil before the first
-	slowStarts      slowStarts
-	slowStartTimer  *time.Timer // next step of a slow start; nil before the first
+	ejected         map[lb.BackendID]*stats.Ejection // copy-on-write
+	// ejectionTimer fires when the next ejection ends. It is nil until the first ejection.
+	ejectionTimer *time.Timer
+	slowStarts    slowStarts
+	// slowStartTimer fires at the next step of a slow start. It is nil until the first slow start.
+	slowStartTimer *time.Timer
 }
 
 // New returns an engine without a configuration. It fails if the kernel has no resources
@@ -118,7 +123,7 @@ func New(o Options) (*Engine, error) {
 	return p, nil
 }
 
-// CloseLoops closes the loops and the table of limits. The loops must not run.
+// CloseLoops closes the event loops and the table of limits. The loops must not be running.
 func (en *Engine) CloseLoops() error {
 	en.Limits.Close()
 	for _, t := range en.Threads {
@@ -127,14 +132,14 @@ func (en *Engine) CloseLoops() error {
 	return nil
 }
 
-// Commit makes s the running configuration. Requests in progress keep theirs.
+// Commit makes s the running configuration. Requests in progress keep the configuration that they started with.
 func (en *Engine) Commit(s *Snapshot) {
 	en.mu.Lock()
 	defer en.mu.Unlock()
 	unchanged := map[string]bool{}
 	for _, pool := range s.Pools {
 		unchanged[pool.Name] = en.Snapshot.has(pool)
-		if en.Snapshot != nil && en.Snapshot.ByName[pool.Name] != nil { // all backends of a new pool start equally
+		if en.Snapshot != nil && en.Snapshot.ByName[pool.Name] != nil { // a new pool needs no slow start: its backends all start together
 			en.slowStarts.addNew(en.Snapshot.ByName[pool.Name].Config, pool.Config, time.Now())
 		}
 	}
@@ -153,9 +158,9 @@ func (en *Engine) Commit(s *Snapshot) {
 	}
 }
 
-// retireEndpoints removes the endpoints that the configuration no longer contains. The
-// threads close their idle connections. The list of the others has the order in which they
-// were created, because sweeps read adjacent memory faster.
+// retireEndpoints removes the endpoints that the configuration no longer contains, and the threads then close their
+// idle connections. It lists the remaining endpoints in creation order, because sweeps are faster when they read
+// adjacent memory.
 func (en *Engine) retireEndpoints() {
 	en.listings++
 	list := make([]*Endpoint, 0, len(en.endpoints))
@@ -239,7 +244,7 @@ func (en *Engine) SetState(s state.State) {
 	}
 	changed := s.OnlyUpDiffers(en.state)
 	en.state = s
-	if changed != nil { // discovered backends have passed their first check, which concerns no other pool
+	if changed != nil { // only health has changed, e.g. discovered backends passed their first check, so rebuild just those pools
 		en.replaceView(true, changed...)
 	} else {
 		en.markDrained(nil)
@@ -259,10 +264,11 @@ func (en *Engine) SetState(s state.State) {
 	}
 }
 
-// switchView replaces the view after a change of the state. The caller holds mu.
+// switchView rebuilds the view after en.state has changed. The caller holds mu.
 func (en *Engine) switchView() { en.replaceView(false) }
 
-// replaceView builds the view. With sameState, only the snapshot has changed, and the health in the pools of the sorted list except.
+// replaceView builds and publishes a new view. If sameState is set, the state is the same as in the previous view,
+// except for backend health in the pools named by except, which must be sorted.
 func (en *Engine) replaceView(sameState bool, except ...string) {
 	if en.Snapshot == nil {
 		return
@@ -270,7 +276,7 @@ func (en *Engine) replaceView(sameState bool, except ...string) {
 	inputs := ViewInputs{State: en.state, ejected: en.ejected, counts: en.Limits, slowStarts: en.slowStarts, Now: time.Now(),
 		Old: en.View.Load(), unchanged: sameState, except: except}
 	v, err := NewView(en.Snapshot, inputs)
-	if err != nil { // Prepare has built it once
+	if err != nil { // unexpected, because Prepare has already built a view from this snapshot
 		en.Log.Error("cannot build the view", "err", err)
 		return
 	}
@@ -317,8 +323,8 @@ func (en *Engine) Run(ctx context.Context, tasks ...func(context.Context)) error
 	return errors.Join(errs...)
 }
 
-// openLimits opens the shared memory. The proxy gets one of its own if there is none, or if the
-// supervisor belongs to a version with another layout.
+// openLimits opens the shared memory in which limits are counted. It falls back to private memory if shared is nil, or
+// if the supervisor is a different version that uses another layout.
 func (en *Engine) openLimits(shared *os.File) (err error) {
 	if shared != nil {
 		if en.Limits, err = quota.Open(shared); err == nil {
@@ -331,10 +337,10 @@ func (en *Engine) openLimits(shared *os.File) (err error) {
 	return err
 }
 
-// collectEvery is how soon the uses of a killed process end.
+// collectEvery is the interval at which permits still held by killed processes are released.
 const collectEvery = time.Second
 
-// collect ends the uses of killed processes, and forgets unused backends, until ctx ends.
+// collect periodically releases the permits of killed processes and forgets unused backends, until ctx ends.
 func (en *Engine) collect(ctx context.Context) {
 	for pause := en.NewPacer(); pause.Wait(ctx, collectEvery, false); {
 		en.Limits.Collect()
@@ -342,7 +348,7 @@ func (en *Engine) collect(ctx context.Context) {
 	}
 }
 
-// NewPacer returns a pacer for a task that follows the loops.
+// NewPacer returns a loop.Pacer for a periodic task that has little to do while the event loops are idle.
 func (en *Engine) NewPacer() *loop.Pacer {
 	var loops []*loop.Loop
 	for _, t := range en.Threads {

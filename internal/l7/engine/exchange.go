@@ -29,16 +29,17 @@ import (
 type Downstream interface {
 	// SendInterim sends a 1xx response other than 101.
 	SendInterim(status int, h l7.Header)
-	// SendHead sends the response's head; end: the response has no body.
+	// SendHead sends the response head. If end is set, the response has no body.
 	SendHead(res *l7.Response, end bool)
-	// SendBody sends a piece of the body; end: it is the last one, and may be empty.
+	// SendBody sends a piece of the body. If end is set, this is the last piece, and it may be empty.
 	SendBody(p []byte, end bool)
 	// SendTrailers sends the trailers, which end the body.
 	SendTrailers(h l7.Header)
 
 	// CanSendFile reports whether SendFile can send the next n bytes of the body.
 	CanSendFile(n int) bool
-	// SendFile sends up to n bytes of a file. It returns how many it has sent, and whether the client is behind.
+	// SendFile sends up to n bytes of a file. It returns how many it has sent, and whether it stopped because the
+	// client is not reading fast enough.
 	SendFile(fd int, offset int64, n int) (sent int, blocked bool)
 
 	// PauseBody stops reading the request's body until ResumeBody. Bytes that were read
@@ -93,8 +94,8 @@ type Upstream interface {
 	Abort()
 }
 
-// Exchange is one request and its response, from the request's head to the log line. It
-// contains no protocol code: a downstream and an upstream send and receive for it.
+// Exchange is one request and its response, from the request head to the log line. It contains no protocol code: a
+// Downstream talks to the client and an Upstream talks to the backend. Its methods run in this order:
 //
 //	Begin                         selects the route                exchange.go
 //	requestPhases                 runs the filters                 exchange_phases.go
@@ -112,112 +113,136 @@ type Upstream interface {
 // Before UpstreamHead, a filter, the route or the proxy itself can generate the response:
 // Respond and Fail continue with responsePhases.
 //
-// All of it runs on one event loop. Bodies that its methods receive are valid during the
-// call only. After Release the exchange serves another request, so a caller must not use
-// an exchange after a method that may finish it; Serial shows whether that happened.
+// All of this runs on one event loop. Body slices passed to the methods are valid only during the call. After Release
+// the exchange is reused for another request, so a caller must not touch it after a method that may finish it. To find
+// out whether that happened, compare Serial before and after the call.
 type Exchange struct {
-	Session     l7.Session
-	Route       *Route   // of Session.Route
-	Backend     *Backend // of Session.Backend
-	lastPool    *Pool    // of Session.Pool, unless a filter has changed that; see pool
-	Thread      *Thread
-	Serial      uint64        `recycle:"keep"` // number of the requests that used this exchange before
-	recordID    uint64        // number of its record in the flight recorder; 0: none
-	activeIndex int           // in Thread.Active
-	View        *View         // configuration, the same for the whole request, and health state, which useState updates
-	chain       *Chain        // filters of the listener and the route
-	skipped     uint64        // the filters that chain lacks because of their conditions, see Chain.without
-	trace       *requestTrace // nil if tracing is off
-	kind        Kind
-	Downstream  Downstream
-	Upstream    Upstream         // of the current attempt; nil between attempts
-	Pacer       *Pacer           // of the client's connection; nil if that has no streams
-	Owner       *ConnectionOwner // the client's connection, if backend connections can be bound to it
-	QueueEntry  QueueEntry       // while the attempt waits for a full backend
-	admission   admissionState
-	queueTime   time.Duration // spent in queues by earlier attempts
+	Session l7.Session
+	// Route is the compiled form of Session.Route.
+	Route *Route
+	// Backend is the engine's record of Session.Backend.
+	Backend *Backend
+	// lastPool caches the compiled form of Session.Pool. A filter may have changed Session.Pool since, so use the
+	// method Pool.
+	lastPool *Pool
+	Thread   *Thread
+	// Serial counts the earlier requests that used this struct.
+	Serial uint64 `recycle:"keep"`
+	// recordID identifies the request's record in the flight recorder, or is 0 if it has none.
+	recordID    uint64
+	activeIndex int // position of this exchange in Thread.Active
+	// View holds the configuration, which stays the same for the whole request, and the health state, which useState
+	// refreshes.
+	View  *View
+	chain *Chain // the listener's and the route's filters
+	// skipped has a bit for each filter that was left out of chain because its condition did not match; see
+	// Chain.without.
+	skipped    uint64
+	trace      *requestTrace // nil if tracing is off
+	kind       Kind
+	Downstream Downstream
+	// Upstream is the backend side of the current attempt, or nil between attempts.
+	Upstream Upstream
+	// Pacer belongs to the client connection. It is nil if that connection does not multiplex streams.
+	Pacer      *Pacer
+	Owner      *ConnectionOwner // the client's connection, if backend connections can be bound to it
+	QueueEntry QueueEntry       // in use while the attempt waits for a full backend
+	admission  admissionState
+	queueTime  time.Duration // total time that earlier attempts spent in queues
 
-	Timeout   config.RouteTimeout // of the route and the listener
-	Timer     loop.Timer          `recycle:"keep"`
-	wait      waitKind            // event that the timer limits
-	extraWait time.Duration       // by which the attempt may exceed timeout.attempt if no retry is possible then
-	Deadline  time.Duration       // loop time at which timeout.total or the client's own deadline ends; 0: none
+	Timeout config.RouteTimeout // the route's and the listener's timeouts, combined
+	Timer   loop.Timer          `recycle:"keep"`
+	wait    waitKind            // what the exchange is waiting for while Timer is armed
+	// extraWait is how much longer the attempt may run if timeout.attempt expires and no retry is possible.
+	extraWait time.Duration
+	// Deadline is the loop time at which timeout.total or the client's own deadline expires, or 0 if there is none.
+	Deadline time.Duration
 
 	// The request.
-	Authority       h1.Authority    // its parsed host; the downstream may set it before Begin
-	Bind            *netip.AddrPort // of its listener, when that last had the address of the connection; nil without a connection
-	Parsed          []byte          // the head, if the HTTP/1 parser has checked it and the strings of the request point into it
-	RequestComplete bool            // its last byte was received
-	requestHeadSent bool            // the current attempt has sent the head: body pieces go to the backend at once
+	// Authority is the parsed request host. The downstream may set it before Begin.
+	Authority h1.Authority
+	// Bind is the listener's bind address as of the last configuration in which it matched the connection's address. It
+	// is nil for a request without a client connection.
+	Bind *netip.AddrPort
+	// Parsed holds the raw head if the HTTP/1 parser has validated it and the request's strings point into it.
+	Parsed          []byte
+	RequestComplete bool // the last byte of the request has arrived
+	requestHeadSent bool // the current attempt has sent the head, so body pieces go straight to the backend
 	buffer          retryBuffer
 	body            *heldBody // nil unless a filter has waited for the body
-	maxBody         int64     // least Filter.MaxBody so far; 0: none
+	maxBody         int64     // the smallest Filter.MaxBody so far; 0 means no limit
 	trailers        l7.Header
-	UpstreamRequest l7.Request // head that the backend gets
-	forwardedText   []byte     // memory of the Forwarded and X-Forwarded-For values in UpstreamRequest
+	UpstreamRequest l7.Request // the head that is sent to the backend
+	forwardedText   []byte     // backs the Forwarded and X-Forwarded-For values in UpstreamRequest
 	requestPaused   bool
-	clientIsNear    bool          // see minTunedRTT
-	windows         *windows      // nil unless a body comes from a distant peer
-	bodyDeadline    time.Duration // loop time by which the next piece of the body must arrive; 0: none
-	bodyTooSlow     bool          // limits.body_rate, not timeout.idle, set bodyDeadline
+	clientIsNear    bool     // the client's round-trip time is short; see minTunedRTT
+	windows         *windows // nil unless a body comes from a distant peer
+	// bodyDeadline is the loop time by which the next piece of the request body must arrive, or 0 if there is no such
+	// deadline.
+	bodyDeadline time.Duration
+	bodyTooSlow  bool // bodyDeadline comes from limits.body_rate rather than timeout.idle
 
 	// The attempts.
 	history          attemptHistory
-	load             attemptLoad   // of the current one
-	ownHash          uint64        // of Session.SetHashKey; 0: none
+	load             attemptLoad   // how the current attempt counts in its backend's load
+	ownHash          uint64        // the hash set by Session.SetHashKey, or 0
 	dispatchedAt     time.Duration // loop time at which the pool was selected
-	pickedByBalancer bool          // not by a filter
-	PendingMirror    *MirrorCopy   // copy for a second pool, or nil
+	pickedByBalancer bool          // the balancer, not a filter, selected the backend
+	PendingMirror    *MirrorCopy   // the copy being collected for a mirror pool, or nil
 
 	// Internal requests and stages.
-	internal    InternalClient // the downstream, unless the kind is KindClient or KindPeer
-	causedBy    netip.Addr     // client of the parent
+	internal    InternalClient // same as Downstream for internal requests; nil for KindClient and KindPeer
+	causedBy    netip.Addr     // the client whose request caused this internal request
 	affinity    uint64
 	Responder   Responder // nil until a stage sets it
 	attachments []Attachment
 
 	// The response.
-	timesPhases        bool   // this request's phases are measured, as a sample
-	needsBody          bool   // the current Request phase has returned private.ErrNeedBody
-	turnaround         int    // only filters before this index run their response phases
-	step               int    // place of the stage that runs, or has taken the exchange, in the list of its phase
+	timesPhases bool // this request is in the sample whose phases are timed
+	needsBody   bool // the current Request phase has returned private.ErrNeedBody
+	turnaround  int  // only filters before this index run their response phases
+	// step is the position, within the current phase's list, of the stage that is running or has taken over the
+	// exchange.
+	step               int
 	currentFilter      int    // index of the filter whose Request or Response phase runs
-	skipRequestBody    uint64 // bit i: filter i does not want the request's body
-	skipResponseBody   uint64 // bit i: filter i does not want the response's body
-	keepRequestLength  uint32 // bit i: filter i keeps the length of the request's body
-	keepResponseLength uint32 // bit i: filter i keeps the length of the response's body
+	skipRequestBody    uint64 // bit i is set if filter i does not want the request body
+	skipResponseBody   uint64 // bit i is set if filter i does not want the response body
+	keepRequestLength  uint32 // bit i is set if filter i preserves the request body's length
+	keepResponseLength uint32 // bit i is set if filter i preserves the response body's length
 	enteredFilters     int    // filters before this index run their Log phase
-	interimSent        bool   // the client has a 1xx response
-	headDeferred       bool   // the head arrived while a phase was off the loop
-	headDelayed        bool   // until the first byte of the body, see mayBeEmpty
-	responseHeadSent   bool   // the client has the head: errors can only abort
+	interimSent        bool   // a 1xx response was sent to the client
+	headDeferred       bool   // the response head arrived while a phase was running off the loop
+	headDelayed        bool   // the head is held back until the first body byte; see mayBeEmpty
+	responseHeadSent   bool   // the head was sent to the client, so an error can only abort the response
 	responseComplete   bool   // the backend sent its last byte, or the response is generated
 	headOnly           bool   // the backend's response has no body
 	responsePaused     bool
 	tunnel             bool           // after a 101, bytes flow both ways without phases
-	responseH1         *responseState // memory of an HTTP/1 backend's response
-	responseH2         l7.Response    // response of an HTTP/2 backend
-	unsentBody         []byte         // of a generated response, while it is paused
+	responseH1         *responseState // storage for a response from an HTTP/1 backend
+	responseH2         l7.Response    // storage for a response from an HTTP/2 backend
+	unsentBody         []byte         // the rest of a generated body while the response is paused
 	generated          bool           // the proxy or a filter made the response
-	rejectedByServer   bool           // by Reject or RejectSilently
-	GeneratedError     bool           // the proxy made it from an error
+	rejectedByServer   bool           // Reject or RejectSilently was called
+	GeneratedError     bool           // the proxy generated the response from an error
 	private            bool           // see Session.KeepPrivate
-	challenged         bool           // it is a 401 that only asks for credentials
-	atSharedLimit      bool           // other clients also use the last limit that delayed or rejected the request
+	challenged         bool           // the response is a 401 that only asks for credentials
+	atSharedLimit      bool           // the last limit that delayed or rejected the request is shared with other clients
 
-	suspension suspension    // while a phase runs off the loop
-	delay      time.Duration // of Session.Delay, until BeginDelay
+	suspension suspension    // active while a phase runs off the loop
+	delay      time.Duration // the delay requested by Session.Delay, until BeginDelay starts it
 
 	// For the log line.
-	client           netip.Addr // as it was before any filter ran
-	Failure          *l7.Error
-	namedHost        route.Host
-	ownFields        telemetry.OwnFields
-	status           int   // of the response; 0: none was sent
-	BytesIn          int64 // of the request's body
-	bytesOut         int64 // of the response's body
-	StartedAt        time.Duration
-	uploadedAt       time.Duration // when the last piece of the body arrived that preceded the response; latencies begin there
+	client    netip.Addr // the client address before any filter ran
+	Failure   *l7.Error
+	namedHost route.Host
+	ownFields telemetry.OwnFields
+	status    int   // the response status, or 0 if no response was sent
+	BytesIn   int64 // request body bytes received
+	bytesOut  int64 // response body bytes sent
+	StartedAt time.Duration
+	// uploadedAt is when the last piece of the request body arrived, ignoring pieces that came after the response head.
+	// Latencies are measured from this time.
+	uploadedAt       time.Duration
 	attemptedAt      time.Duration // start of the last attempt, after its time in a queue
 	requestSentAt    time.Duration // when the last attempt sent the head
 	respondedAt      time.Duration // when the response's head arrived
@@ -229,8 +254,8 @@ type Exchange struct {
 
 // Events of the downstream, in their order.
 
-// Begin starts the exchange for a complete, well-formed head. req and its strings must
-// stay valid until Done; end: the request has no body.
+// Begin starts the exchange for a complete, well-formed head. req and its strings must stay valid until Done. If end is
+// set, the request has no body.
 func (x *Exchange) Begin(req *l7.Request, end bool) {
 	x.receive(req)
 	if x.View.Config.Trace != nil {
@@ -248,7 +273,7 @@ func (x *Exchange) Begin(req *l7.Request, end bool) {
 		l.Serve(x)
 		return
 	}
-	if x.Thread.Engine.Bans.Contains(x.client) { // behind a proxy; the server closes the connections of others
+	if x.Thread.Engine.Bans.Contains(x.client) { // catches clients behind a proxy; the server closes direct connections itself
 		x.Fail(errorBanned())
 		return
 	}
@@ -309,10 +334,9 @@ func (x *Exchange) useChain(c *Chain) {
 	x.timesPhases = x.turnaround > 0 && x.Thread.sampled()
 }
 
-// Reject responds with e to a malformed request. If the head is malformed, Reject is called
-// instead of Begin, and req has the part of the head that was parsed. If the body is
-// malformed, Reject is called after Begin and ignores req. Rejected requests are counted and
-// logged as others are.
+// Reject responds with e to a malformed request. If the head is malformed, Reject is called instead of Begin, and req
+// holds as much of the head as was parsed. If the body is malformed, Reject is called after Begin and ignores req.
+// Rejected requests are counted and logged like any other.
 func (x *Exchange) Reject(req *l7.Request, e *l7.Error) {
 	x.rejectedByServer = true
 	if x.Session.Request == nil {
@@ -408,9 +432,9 @@ func (x *Exchange) UpstreamInterim(status int, h l7.Header) {
 	x.Downstream.SendInterim(status, h)
 }
 
-// UpstreamHead receives the response's head; a 101 starts a tunnel. res and its strings
-// must stay valid until the response has ended. end: the response has no body, and the
-// upstream has dropped its reference to the exchange.
+// UpstreamHead receives the response head. A 101 starts a tunnel. res and its strings must stay valid until the
+// response has ended. If end is set, the response has no body and the upstream has already dropped its reference to the
+// exchange.
 func (x *Exchange) UpstreamHead(res *l7.Response, end bool) {
 	if x.countedInLoad && !x.load.hasHead {
 		x.noteHead(res, end)
@@ -427,9 +451,9 @@ func (x *Exchange) UpstreamHead(res *l7.Response, end bool) {
 	}
 	x.respondedAt = x.Thread.Loop.Now()
 	x.Session.Response = res
-	if x.Backend != nil { // else a responder has sent it
+	if x.Backend != nil { // without a backend, the response came from a Responder
 		if x.Responder != nil {
-			x.Responder.Observe(res) // before a Response phase can fail or the client can leave
+			x.Responder.Observe(res) // do this first, because a Response phase may fail or the client may leave
 		}
 		if x.Pacer != nil {
 			x.Pacer.credit()
@@ -545,9 +569,9 @@ func (x *Exchange) upstreamWritable() {
 	x.resumeRequestBody()
 }
 
-// Finish ends the exchange, with e if the client got no complete response of a backend or
-// a filter. It aborts an attempt that still runs, and starts the Log phases. A suspended
-// exchange ends at resume, because a goroutine or a subrequest still points to it.
+// Finish ends the exchange. e is non-nil if the client did not get a complete response from a backend or a filter.
+// Finish aborts any attempt that is still running and starts the Log phases. If the exchange is suspended, all this is
+// deferred until it resumes, because a goroutine or a subrequest still points to it.
 func (x *Exchange) Finish(e *l7.Error) {
 	if x.suspension.deferEvent(deferredEvent{kind: eventClientGone, err: e}) {
 		return
@@ -562,8 +586,7 @@ func (x *Exchange) Finish(e *l7.Error) {
 	x.logPhases(0)
 }
 
-// Release follows the Log phases. It writes the log line and returns the exchange to its
-// thread for the next request.
+// Release runs after the Log phases. It writes the log line and returns the exchange to its thread for reuse.
 func (x *Exchange) Release() {
 	x.Thread.record(x)
 	if x.trace != nil {

@@ -12,15 +12,16 @@ import (
 	"github.com/cirque-lb/lb/l7"
 )
 
-// ReplayLimit is the longest request body, in bytes, that a retry can send again, unless Filter.ReadBody is longer.
+// ReplayLimit is the longest request body, in bytes, that a retry can send again. A larger Filter.ReadBody raises the
+// limit.
 const ReplayLimit = 64 << 10
 
 // HighWater is the number of unsent bytes at which the exchange stops reading from the
 // other side.
 const HighWater = 64 << 10
 
-// dispatch follows the Request phases. It sends the route's own response, or selects a
-// pool and starts the first attempt.
+// dispatch runs after the Request phases. It sends the route's redirect or fixed response, or selects a pool and starts
+// the first attempt.
 func (x *Exchange) dispatch() {
 	route := x.Route
 	switch {
@@ -62,8 +63,8 @@ func (x *Exchange) dispatchTo(pool *Pool) {
 	x.attempt()
 }
 
-// ChoosePool returns the pool that a filter selected, or that of the client's session, or one by weight.
-// It returns nil if all weights are 0.
+// ChoosePool returns the pool that a filter selected. Failing that, it returns the pool to which the client's
+// connection or session is tied, or else picks one by weight. It returns nil if all weights are 0.
 func (x *Exchange) ChoosePool() *Pool {
 	if p := x.Pool(); p != nil {
 		return p
@@ -97,8 +98,9 @@ func (x *Exchange) fallBackTo(p *Pool) {
 	x.Thread.Engine.attempts.Request(x.Thread.Index, &p.budget, p.Index, x.Thread.Loop.Now())
 }
 
-// keepsAffinity reports whether the attempt goes to the backend of a session or of an affinity. It does until the
-// request itself has failed there. A failure on a reused connection is first repeated on a new one.
+// keepsAffinity reports whether the attempt should still go to the backend preferred by a session or an affinity. That
+// holds until this request has failed there. A failure on a reused connection does not count yet: the request is first
+// repeated on a new connection to the same backend.
 func (x *Exchange) keepsAffinity() bool {
 	return x.history.retries == 0 || x.history.retries == 1 && x.history.needsNewConnection
 }
@@ -109,8 +111,8 @@ func (x *Exchange) followsKey() bool {
 	return x.pickedByBalancer && !x.load.isFree && (c.Hashes() || c.Sticky != nil)
 }
 
-// pickMatching selects the first backend of the pool that matches and is not drained, or returns nil. The request needs
-// that very backend, so by default an ejection does not exclude it.
+// pickMatching selects the first backend in the pool that matches and is not drained, or returns nil. Because the
+// request needs this particular backend, it is by default selected even if it is ejected.
 func (x *Exchange) pickMatching(matches func(*Backend) bool) *Backend {
 	v, p := x.backendsOf(x.Pool())
 	c := &v.PoolViews[p.Index]
@@ -148,7 +150,7 @@ func (x *Exchange) pickByBalancer() {
 	switch {
 	case b != nil:
 		x.connect(b)
-	case x.View.serving(x.Pool()) != x.Pool() && !x.followsReload(x.Pool()): // the last backend has gone since the attempt began
+	case x.View.serving(x.Pool()) != x.Pool() && !x.followsReload(x.Pool()): // the pool lost its last backend after the attempt began
 		x.history.unprocessed++
 		x.attempt()
 	case x.surviveOutage():
@@ -157,8 +159,8 @@ func (x *Exchange) pickByBalancer() {
 	}
 }
 
-// connect gets a connection to b, or waits in a queue if b is full. If an operator
-// drains b, whoever selected it selects again.
+// connect gets a connection to b, or waits in a queue if b is full. If an operator has drained b in the meantime, the
+// balancer or filter that selected it selects again.
 func (x *Exchange) connect(b *Backend) {
 	x.setBackend(b)
 	x.attemptedAt = x.Thread.Loop.Now()
@@ -186,9 +188,8 @@ func (x *Exchange) connect(b *Backend) {
 	x.enqueue(b)
 }
 
-// connectReserved takes an idle connection to b or opens one. The
-// request is counted in the backend's load already. If the backend has no connection for
-// it, connectReserved takes it out of the load and returns false.
+// connectReserved takes an idle connection to b or opens one. The caller has already counted the request in the
+// backend's load. If no connection is available, connectReserved undoes that and returns false.
 func (x *Exchange) connectReserved(b *Backend) bool {
 	up, reused, err := x.Thread.connect(x, b, x.history.needsNewConnection)
 	if err != nil && isFull(err) {
@@ -200,7 +201,7 @@ func (x *Exchange) connectReserved(b *Backend) bool {
 		x.load.isTrial = x.load.isFree && b.Load.Stats.IsSuspended() && !b.isSound()
 	}
 	x.attemptedAt = x.Thread.Loop.Now()
-	if b != x.Backend { // it was free first
+	if b != x.Backend { // another backend became free before the selected one
 		x.setBackend(b)
 		if x.trace != nil {
 			x.trace.attempt.backend = b
@@ -221,8 +222,8 @@ func (x *Exchange) connectReserved(b *Backend) bool {
 	return true
 }
 
-// enqueue waits until b has room, or another backend that can serve the request. All attempts together wait for connections.wait at
-// most.
+// enqueue waits until b, or another backend that can serve the request, has room. The total wait over all attempts is
+// limited by connections.wait.
 func (x *Exchange) enqueue(b *Backend) {
 	left := b.Pool.Config.Connections.Wait - x.queueTime
 	if left <= 0 {
@@ -231,7 +232,8 @@ func (x *Exchange) enqueue(b *Backend) {
 		return
 	}
 	x.setTimer(waitQueue, left)
-	x.Thread.Enqueue(x, stock.Of(&x.Session).ShareOwner(), &x.QueueEntry, b, x.load.isFree && !x.chain.blockingIn) // a phase off the loop may read Session.Backend
+	// Keep the backend fixed if a phase off the loop may read Session.Backend.
+	x.Thread.Enqueue(x, stock.Of(&x.Session).ShareOwner(), &x.QueueEntry, b, x.load.isFree && !x.chain.blockingIn)
 }
 
 // TryBackend implements waiter.
@@ -275,8 +277,7 @@ func (x *Exchange) connected() {
 	x.upstreamPhases(0)
 }
 
-// sendRequest follows the Upstream phases. It sends the head, and the part of the body
-// that was received so far.
+// sendRequest runs after the Upstream phases. It sends the head and as much of the body as has arrived.
 func (x *Exchange) sendRequest() {
 	if hasWaited := x.Thread.Loop.Now() != x.StartedAt; hasWaited && x.endIfBanned() {
 		return
@@ -306,8 +307,8 @@ func (x *Exchange) sendRequest() {
 	}
 }
 
-// CheckedRequest returns the memory of the request's head if its fields need no further check, or nil: the encoder
-// must check the strings of filters.
+// CheckedRequest returns the raw request head, whose fields the parser has already validated. It returns nil if filters
+// may have changed the request, in which case the encoder must validate every string.
 func (x *Exchange) CheckedRequest() []byte {
 	if x.chain.changesIn {
 		return nil
@@ -315,7 +316,7 @@ func (x *Exchange) CheckedRequest() []byte {
 	return x.Parsed
 }
 
-// sendUpstream sends p, and after the last piece of the body the trailers.
+// sendUpstream sends p to the backend. If p is the last piece of the body, it also sends the trailers.
 func (x *Exchange) sendUpstream(p []byte) {
 	trailers := x.RequestComplete && len(x.trailers) > 0
 	x.Upstream.SendBody(p, x.RequestComplete && !trailers)
@@ -324,12 +325,12 @@ func (x *Exchange) sendUpstream(p []byte) {
 	}
 }
 
-// filterRequestBody runs the RequestBody phases on a piece of the body. end and trailers
-// are those of the client; forwardRequestBody follows.
+// filterRequestBody runs the RequestBody phases on a piece of the body and passes the result to forwardRequestBody. end
+// and trailers are as received from the client.
 func (x *Exchange) filterRequestBody(p []byte, end bool, trailers l7.Header) {
 	var e *l7.Error
 	switch {
-	case x.HasUnsentBody(): // as after the end of the exchange, no filter or mirror gets the piece
+	case x.HasUnsentBody(): // the response is already generated, so discard the piece without filtering or mirroring it
 		return
 	case x.maxBody > 0 && x.BytesIn > x.maxBody && !x.responseComplete:
 		e = errorBodyTooLarge()
@@ -345,8 +346,8 @@ func (x *Exchange) filterRequestBody(p []byte, end bool, trailers l7.Header) {
 	x.forwardRequestBody(p, end, trailers, e)
 }
 
-// forwardRequestBody sends a filtered piece of the body to the backend. It buffers the
-// piece while there is no connection or a retry may need it. e is the error of a filter.
+// forwardRequestBody sends a filtered piece of the body to the backend. It buffers the piece while there is no
+// connection or a retry may need it. e is the error that a filter returned, if any.
 func (x *Exchange) forwardRequestBody(p []byte, end bool, trailers l7.Header, e *l7.Error) {
 	if e != nil {
 		x.abortAttempt()
@@ -400,8 +401,8 @@ func (x *Exchange) resumeRequestBody() {
 // the fields that filters add.
 const RoomForFields = 32
 
-// newResponseH1 returns the memory for the response of an HTTP/1 backend. It replaces
-// that of the previous attempt.
+// newResponseH1 returns fresh storage for a response from an HTTP/1 backend, and recycles the previous attempt's
+// storage.
 func (x *Exchange) newResponseH1() *responseState {
 	if x.responseH1 != nil {
 		x.Thread.responseStates.Put(x.responseH1)

@@ -13,33 +13,34 @@ import (
 	"github.com/cirque-lb/lb/l7"
 )
 
-// A filter may decide by the body of a request, see l7.Filter.ReadBody. No backend may get a byte before that decision,
-// so the exchange holds the beginning of the body until the Request phases have run.
+// A filter may base its decision on the request body; see l7.Filter.ReadBody. No backend may receive a byte before that
+// decision, so the exchange holds the beginning of the body until the Request phases have run.
 
-// heldBody has the bytes as the client sent them. They stay unfiltered until all Request phases have run, because each of
-// these may call SkipBody. A nil heldBody is that of a request for which no filter has waited.
+// heldBody holds body bytes exactly as the client sent them. They stay unfiltered until all Request phases have run,
+// because any of those phases may call SkipBody. A nil *heldBody means that no filter has waited for the body.
 type heldBody struct {
-	// owner is the client in whose share of the memory the bytes count. A usage scan cannot ask the session while a phase
-	// runs off the loop.
+	// owner is the client whose memory share these bytes count against. It is stored here because a usage scan cannot
+	// read the session while a phase runs off the loop.
 	owner fairshare.Client
 
-	data     []byte // a buffer of the loop
+	data     []byte // borrowed from the loop's buffer pool
 	trailers l7.Header
 	end      bool
 	released bool
-	size     int // of data when it was released
+	size     int // len(data) at the time of Release
 }
 
-// holds reports whether the next piece belongs to b.
+// holds reports whether b is still collecting, so that the next piece must be added to it.
 func (b *heldBody) holds() bool { return b != nil && !b.released }
 
-// Add stores a piece. end and trailers are those of the client.
+// Add stores a piece. end and trailers are as received from the client.
 func (b *heldBody) Add(l *loop.Loop, p []byte, end bool, trailers l7.Header) {
 	b.data, b.end, b.trailers = l.Append(b.data, p), end, trailers
 }
 
-// has reports whether a filter that reads n bytes need not wait. length is that of the request, or -1. A body of unknown
-// length may end after exactly n bytes and is then complete, so it needs one more.
+// has reports whether enough has arrived for a filter that reads n bytes. length is the declared body length, or -1 if
+// it is unknown. An unknown length requires n+1 bytes or the end of the body, because the filter must be told whether
+// its n bytes are the whole body.
 func (b *heldBody) has(n, length int64) bool {
 	if b == nil {
 		return n <= 0
@@ -54,7 +55,7 @@ func (b *heldBody) prefix(n int64) (p []byte, complete bool) {
 	return b.data[:size:size], b.end && size == len(b.data)
 }
 
-// Release passes the bytes to next, which must not keep them. Later pieces do not belong to b.
+// Release passes the held bytes to next, which must not keep them. After that, b collects no more pieces.
 func (b *heldBody) Release(l *loop.Loop, next func(p []byte, end bool, trailers l7.Header)) {
 	data := b.data
 	b.data, b.released, b.size = nil, true, len(data)
@@ -78,8 +79,8 @@ func errorBodyTooLarge() *l7.Error {
 	return &l7.Error{Status: 413, Source: l7.FromClient, Reason: lb.BodyTooLarge}
 }
 
-// awaitBody applies MaxBody and ReadBody of the filter at place k of the Request phases. It reports whether the
-// request has failed, or waits for its body.
+// awaitBody applies the MaxBody and ReadBody settings of f, which is step k of the Request phases. It returns true if
+// the request has failed or must wait for its body.
 func (x *Exchange) awaitBody(f *Filter, k int) bool {
 	req := x.Session.Request
 	if x.RequestComplete || x.isCallTo(config.GRPC) {
@@ -92,7 +93,8 @@ func (x *Exchange) awaitBody(f *Filter, k int) bool {
 		return !x.afterRequestPhase(x.currentFilter, nil, errorBodyTooLarge())
 	}
 	if onlyBuffers := f.Request == nil && f.Subrequest == nil && f.Stage == nil; x.body.has(x.readBody(f), req.Length) ||
-		onlyBuffers && x.isCallTo(config.HTTP2, config.GRPC) { // a client that lies evades no check
+		// This filter checks nothing, so a client gains nothing by pretending to be gRPC.
+		onlyBuffers && x.isCallTo(config.HTTP2, config.GRPC) {
 		return false
 	}
 	if x.body == nil {
@@ -100,7 +102,7 @@ func (x *Exchange) awaitBody(f *Filter, k int) bool {
 		if x.acceptsInterim(100) {
 			x.Downstream.SendInterim(100, nil)
 		}
-		req.Header.Del("expect") // RFC 9110, section 10.1.1: the client gets one 100
+		req.Header.Del("expect") // the client must get only one 100 (RFC 9110, section 10.1.1)
 	}
 	x.step, x.turnaround = k, x.currentFilter
 	x.waitForResponse()
@@ -115,8 +117,9 @@ func (x *Exchange) readBody(f *Filter) int64 {
 	return f.ReadBody
 }
 
-// isCallTo reports whether the request may be a gRPC stream, whose client waits for responses and sends without end, and
-// goes to a pool with one of these protocols. As in allowsSilence, the Content-Type alone is no proof.
+// isCallTo reports whether the request may be a gRPC stream to a pool that speaks one of the given protocols. The body
+// of such a stream cannot be awaited, because its client waits for responses and may never finish sending. As in
+// allowsSilence, the Content-Type alone is not trusted.
 func (x *Exchange) isCallTo(protocols ...config.PoolProtocol) bool {
 	req, isOther := x.Session.Request, func(s Split) bool { return !slices.Contains(protocols, s.Pool.Config.Protocol) }
 	if req.Length >= 0 || req.Version < l7.HTTP20 || !grpc.IsNative(req) {
@@ -145,7 +148,8 @@ func (x *Exchange) holdBody(p []byte, end bool, trailers l7.Header) {
 	}
 }
 
-// releaseBody follows the Request phases. It passes the held bytes through the RequestBody phases. dispatch follows.
+// releaseBody runs after the Request phases. It passes the held bytes through the RequestBody phases and then calls
+// dispatch.
 func (x *Exchange) releaseBody() {
 	serial := x.Serial
 	x.bodyDeadline = 0

@@ -9,8 +9,8 @@ import (
 	"github.com/cirque-lb/lb/l7"
 )
 
-// MaxDelayed is how many requests of a proxy wait for Session.Delay before only the clients with few of them may, see
-// fairshare.Counter.
+// MaxDelayed is a soft limit on the requests in one proxy that wait because of Session.Delay. Beyond it, only clients
+// with few delayed requests may add more; see fairshare.Counter.
 const MaxDelayed = 1024
 
 var (
@@ -18,8 +18,8 @@ var (
 	errLongDelay   = errors.New("the request would have to wait beyond its deadline")
 )
 
-// BeginDelay follows a Request phase or a stage. It reports whether that has called Session.Delay. The exchange then
-// continues with the next filter after the delay, or it has failed.
+// BeginDelay runs after a Request phase or a stage, and reports whether that step called Session.Delay. If so, the
+// exchange will either continue with the next filter after the delay, or has already failed.
 func (x *Exchange) BeginDelay() bool {
 	d := x.delay
 	if d == 0 {
@@ -43,7 +43,7 @@ func (x *Exchange) rejectDelay(d time.Duration, why error) {
 	x.Fail(&l7.Error{Status: 429, Source: l7.FromClient, Reason: lb.RateLimited, RetryAfter: d, Err: why})
 }
 
-// shortenDelay ends the delay of a client that has left at the next tick.
+// shortenDelay makes the delay end at the next tick. It is called when the client has left.
 func (x *Exchange) shortenDelay() {
 	if x.wait == waitDelay {
 		x.setTimer(waitDelay, 0)

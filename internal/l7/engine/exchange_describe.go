@@ -9,10 +9,10 @@ import (
 	"github.com/cirque-lb/lb/internal/stats"
 )
 
-// maxDescribed bounds each text of a described request, in bytes.
+// maxDescribed is the maximum length in bytes of each string that Describe returns.
 const maxDescribed = 200
 
-// Describe returns the request for a list of connections, and the event that it waits for.
+// Describe summarises the request for a connection listing, and names the event that it is waiting for.
 func (x *Exchange) Describe() (r *stats.OpenRequest, state string) {
 	r = &stats.OpenRequest{Age: x.Thread.Loop.Now() - x.StartedAt}
 	if x.Route != nil {
@@ -42,7 +42,7 @@ var waitNames = map[waitKind]string{
 	waitDelay: "delayed",
 }
 
-// CloseReason returns the reason for a connection of this client that is closed by force.
+// CloseReason returns the reason to log when one of this client's connections is closed by force.
 func (t *Thread) CloseReason(client netip.Addr) lb.Reason {
 	if t.OperatorCloses {
 		return lb.OperatorClosed

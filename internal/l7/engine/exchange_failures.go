@@ -23,7 +23,7 @@ func (x *Exchange) recordFailure(o *telemetry.Record) {
 		return
 	}
 	x.Thread.Tally.Failed(x.configuredRoute(), cause)
-	if x.rejectedByServer && IsMalformed(cause.Reason) { // the server has listed it with its first bytes
+	if x.rejectedByServer && IsMalformed(cause.Reason) { // the server has already listed it, along with its first bytes
 		return
 	}
 	entry := x.failedRequest(cause)
@@ -42,7 +42,8 @@ func IsMalformed(reason lb.Reason) bool {
 	return false
 }
 
-// recordRetry lists an attempt whose failure a retry hides. Its error appears nowhere else, not even in the access log.
+// recordRetry adds an attempt that is about to be retried to the list of failed requests. Its error appears nowhere
+// else, not even in the access log.
 func (x *Exchange) recordRetry(e *l7.Error) {
 	if x.Backend == nil || x.isRoutine(e) {
 		return
@@ -56,7 +57,7 @@ func (x *Exchange) recordRetry(e *l7.Error) {
 // RecordConnection counts and logs a connection that carries no requests, and lists it if it has failed.
 func (t *Thread) RecordConnection(o *telemetry.Record) {
 	if cause, failed := o.Cause(); failed {
-		cause.Rejected = cause.Pool == "" // lbd has not admitted it
+		cause.Rejected = cause.Pool == "" // without a pool, lbd itself turned the connection away
 		t.FailedRequests.Add(nil, &stats.FailedRequest{Time: t.Loop.Time(), Listener: o.Listener, Client: o.Client, Cause: cause}, o.Err)
 	}
 	t.writeRecord(o)
@@ -91,8 +92,9 @@ func (x *Exchange) callMessage() string {
 	return message
 }
 
-// redirectsToItself reports whether the response sends the client to the URL that it has requested. An application that insists
-// on HTTPS does so if it ignores X-Forwarded-Proto. Such a redirect is legitimate after a POST, or if it sets a cookie.
+// redirectsToItself reports whether the response redirects the client to the URL that it has just requested. This
+// typically happens when an application insists on HTTPS but ignores X-Forwarded-Proto. A redirect that follows a POST
+// or sets a cookie is legitimate and is not reported.
 func (x *Exchange) redirectsToItself() bool {
 	req, res := x.Session.Request, x.Session.Response
 	if x.status/100 != 3 || res == nil || req.Method != "GET" {

@@ -12,28 +12,30 @@ import (
 	"github.com/cirque-lb/lb/l7"
 )
 
-// Kind is the origin of a request. It decides about the log line, canaries, session cookies and forwarding fields.
+// Kind says where a request came from. It determines whether log lines, canaries, session cookies and forwarding fields
+// apply.
 type Kind uint8
 
-// The kinds. The proxy itself makes those from KindMirror on, see Thread.Start.
+// The kinds of request. KindMirror and those after it are created by the proxy itself; see Thread.Start.
 const (
 	KindClient     Kind = iota
 	KindPeer            // from another node, which has applied the filters and writes the log line
 	KindMirror          // a copy whose response is discarded
-	KindSubrequest      // of a filter
-	KindFetch           // of a responder, which may send the response to several clients
+	KindSubrequest      // sent by a filter
+	KindFetch           // sent by a responder, which may share the response among several clients
 	KindPeerCall        // a message to another node
 )
 
 // Internal describes a request that the proxy itself makes.
 type Internal struct {
-	Kind     Kind
-	Request  *l7.Request // must stay valid until the exchange is done
-	Parsed   []byte      // see Exchange.CheckedRequest
-	Route    *Route      // has the timeouts and retries
-	Pool     *Pool
-	Backend  *Backend      // of the only attempt, without filters; if nil, the balancer selects one
-	Affinity uint64        // balance.Hash of the address of a preferred backend, or 0
+	Kind    Kind
+	Request *l7.Request // must stay valid until the exchange is done
+	Parsed  []byte      // see Exchange.CheckedRequest
+	Route   *Route      // supplies the timeouts and the retry policy
+	Pool    *Pool
+	// Backend, if set, receives a single attempt without any filters. If it is nil, the balancer selects a backend.
+	Backend  *Backend
+	Affinity uint64        // balance.Hash of a preferred backend's address, or 0
 	Filters  *Chain        // may be nil
 	Parent   Parent        // zero if no request caused this one
 	Mirror   *MirrorCopy   // taken from the parent, or nil
@@ -41,19 +43,20 @@ type Internal struct {
 	// HasFallback says that a stale response can replace an error, so the request does not wait for a backend that restarts.
 	HasFallback bool
 
-	timeout  *config.RouteTimeout // replaces that of the route; may be nil
+	timeout  *config.RouteTimeout // overrides the route's timeouts; may be nil
 	body     []byte
 	trailers l7.Header
 }
 
-// Parent is what an internal request keeps of the request that caused it. It outlives that request.
+// Parent holds what an internal request needs to know about the request that caused it. It stays valid after that
+// request has ended.
 type Parent struct {
 	view   *View
 	trace  telemetry.TraceContext
 	client netip.Addr
 }
 
-// AsParent returns the configuration, the span and the client of the request.
+// AsParent returns the request's configuration, trace span and client, for use by an internal request.
 func (x *Exchange) AsParent() Parent { return Parent{x.View, x.traceContext(), x.Session.Client()} }
 
 // InternalClient is the downstream of an internal request.
@@ -61,14 +64,14 @@ type InternalClient interface {
 	Downstream
 	// Started is the first call. The exchange is valid until Done.
 	Started(*Exchange)
-	// Ended precedes Done, in place of the log line.
+	// Ended is called just before Done, at the point where a client request would be logged.
 	Ended(*Exchange)
 	// HasClient reports whether the response goes to a client as it arrives.
 	HasClient() bool
 }
 
-// Start begins a request that the proxy itself makes. It is the only way to do so. The request can fail at once, so d
-// may get all its calls before Start returns.
+// Start begins a request that the proxy itself makes. All internal requests start here. The request can fail at once,
+// so d may receive all its calls, including Done, before Start returns.
 func (t *Thread) Start(d InternalClient, r *Internal) {
 	x := t.NewExchange(d)
 	x.register(r.Request, cmp.Or(r.Parent.view, t.Engine.View.Load()))
@@ -109,7 +112,7 @@ func (x *Exchange) preferredBackend() *Backend {
 	})
 }
 
-// Discard is an InternalClient that discards the response. Others embed it.
+// Discard is an InternalClient that discards the response. Other implementations embed it for its empty methods.
 type Discard struct{}
 
 func (Discard) Started(*Exchange)                    {}

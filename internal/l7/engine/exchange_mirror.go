@@ -13,7 +13,7 @@ import (
 type MirrorCopy struct {
 	pool    *Pool
 	body    []byte
-	request *l7.Request // nil until the backend has the head
+	request *l7.Request // nil until the head has been sent to the backend
 }
 
 // Requests beyond these limits are not mirrored, only counted.
@@ -68,7 +68,7 @@ func (t *Thread) countCopy(pool *Pool, result string) {
 	t.Tally.Event("lbd_mirrored_requests_total", "pool", pool.Name, "result", result)
 }
 
-// mirrorSink is the downstream of a copy, which counts in Thread.Copies.
+// mirrorSink is the downstream of a mirrored request. It holds a permit from Thread.Copies until the request ends.
 type mirrorSink struct {
 	Discard
 	thread *Thread

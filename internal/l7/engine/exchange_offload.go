@@ -12,30 +12,30 @@ import (
 	"github.com/cirque-lb/lb/l7"
 )
 
-// MaxBlocking is how many phases of Blocking filters run at once in a proxy before only the clients
-// with few of them get more, see fairshare.Counter.
+// MaxBlocking is a soft limit on the Blocking filter phases that run at once in a proxy. Beyond it, only clients with
+// few running phases may start more; see fairshare.Counter.
 const MaxBlocking = 256
 
-// suspension is the state of an exchange that waits for a Blocking phase, a subrequest, a stage or its pacer. Another
-// goroutine may use the session meanwhile, so the events of client and backend wait here, in their order.
+// suspension is the state of an exchange that is waiting for a Blocking phase, a subrequest, a stage or its pacer.
+// Another goroutine may use the session meanwhile, so events from the client and the backend are queued here in order.
 type suspension struct {
 	active bool
 	events []deferredEvent
-	ctx    context.Context // of a Blocking phase; nil if none runs
+	ctx    context.Context // the running Blocking phase's context, or nil
 	cancel context.CancelFunc
 }
 
-// begin starts to defer events. cancel is called if the client leaves, and at the end.
+// begin starts to defer events. cancel is called if the client leaves, and again when the suspension ends.
 func (s *suspension) begin(cancel func()) { s.active, s.cancel = true, cancel }
 
-// beginWithTimeout is begin for a Blocking phase, which gets a context.
+// beginWithTimeout is like begin, but also creates the context for a Blocking phase.
 func (s *suspension) beginWithTimeout(d time.Duration) {
 	s.ctx, s.cancel = context.WithTimeout(context.Background(), d)
 	s.active = true
 }
 
-// deferEvent stores an event, and returns true, while a phase runs off the loop. The number
-// of events is bounded: both sides are paused, so they come from bytes read before.
+// deferEvent queues e and returns true if the exchange is suspended. The queue is bounded because both sides are
+// paused, so new events can only come from bytes that were already read.
 func (s *suspension) deferEvent(e deferredEvent) bool {
 	if !s.active {
 		return false
@@ -44,7 +44,7 @@ func (s *suspension) deferEvent(e deferredEvent) bool {
 		s.cancel()
 	}
 	if n := len(s.events); n > 0 && e.kind == eventRequestBody && s.events[n-1].kind == e.kind {
-		last := &s.events[n-1] // an event for each small piece would take far more memory than the window
+		last := &s.events[n-1] // merge the pieces: an event for each small one would use far more memory than the flow-control window
 		last.data, last.end = append(last.data, e.data...), e.end
 		return true
 	}
@@ -54,7 +54,7 @@ func (s *suspension) deferEvent(e deferredEvent) bool {
 	return true
 }
 
-// end returns the deferred events.
+// end ends the suspension and returns the deferred events.
 func (s *suspension) end() []deferredEvent {
 	cancel, events := s.cancel, s.events
 	*s = suspension{}
@@ -67,7 +67,7 @@ type deferredEvent struct {
 	kind     eventKind
 	data     []byte
 	header   l7.Header
-	response *l7.Response // in the memory of the exchange
+	response *l7.Response // points to storage that the exchange owns
 	end      bool
 	err      *l7.Error
 }
@@ -79,7 +79,7 @@ const (
 	eventRequestTrailers
 	eventReject
 	eventClientGone
-	eventUpstreamHead // this and all later ones belong to an attempt
+	eventUpstreamHead // this kind and all that follow belong to an attempt
 	eventUpstreamBody
 	eventUpstreamTrailers
 	eventUpstreamFailed
@@ -88,20 +88,19 @@ const (
 	eventDispatch
 )
 
-// Offload runs phase on a goroutine, and afterwards the callback then on the loop.
-// Meanwhile the loop does not touch the session: client and backend are paused, and events
-// of bytes that were read before are deferred. If the client has used its share of
-// MaxBlocking, the callback gets an error at once.
+// Offload runs phase on a goroutine, and afterwards calls then on the loop. Meanwhile the loop does not touch the
+// session: the client and the backend are paused, and events for bytes that were already read are deferred. If the
+// client has used up its share of MaxBlocking, then is called at once with an error.
 func (x *Exchange) Offload(phase func() (*l7.Response, error), then func(*l7.Response, error)) {
 	x.offloadWithin(&x.Thread.Engine.Blocking, MaxBlocking, phase, then)
 }
 
-// offloadFilter is Offload within the bound of a filter.
+// offloadFilter is like Offload, but applies the filter's own MaxBlocking if it sets one.
 func (x *Exchange) offloadFilter(f *Filter, phase func() (*l7.Response, error), then func(*l7.Response, error)) {
 	x.offloadWithin(cmp.Or(f.blocking, &x.Thread.Engine.Blocking), cmp.Or(f.MaxBlocking, MaxBlocking), phase, then)
 }
 
-// firstBlocking returns the first Blocking filter in the list of a phase, which must have one.
+// firstBlocking returns the first Blocking filter in a phase's list. The list must contain one.
 func (c *Chain) firstBlocking(phase []int) *Filter {
 	return &c.Filters[phase[slices.IndexFunc(phase, func(i int) bool { return c.Filters[i].Blocking })]]
 }
@@ -132,8 +131,8 @@ func (x *Exchange) pauseBothSides() {
 	}
 }
 
-// The functions below run one phase off the loop and continue with the next filter. In the
-// loops over the filters, their closures would allocate even if no filter blocks.
+// The functions below run one phase off the loop and continue with the next filter. They are separate functions
+// because, written inside the loops over the filters, their closures would allocate even if no filter blocks.
 
 func (x *Exchange) offloadRequest(i, k int) {
 	f := &x.chain.Filters[i]
@@ -229,7 +228,7 @@ func (x *Exchange) offloadResponseBody(p []byte, end bool) {
 	})
 }
 
-// runPhase runs on the goroutine.
+// runPhase is the body of the goroutine that startPhase starts.
 func (x *Exchange) runPhase(running *fairshare.Counter, owner fairshare.Client, phase func() (*l7.Response, error), then func(*l7.Response, error)) {
 	res, err := phase()
 	running.Release(owner)
@@ -249,9 +248,8 @@ func (x *Exchange) resume(res *l7.Response, err error, then func(*l7.Response, e
 	x.replayEvents(serial, events)
 }
 
-// replayEvents handles the deferred events of the request with that serial, and then
-// resumes client and backend. If another phase leaves the loop meanwhile, the remaining
-// events are deferred again.
+// replayEvents handles the deferred events and then resumes the client and the backend. It stops if the request
+// identified by serial has ended. If another phase leaves the loop meanwhile, the remaining events are deferred again.
 func (x *Exchange) replayEvents(serial uint64, events []deferredEvent) {
 	for i, e := range events {
 		if x.Serial != serial || x.Finished {
@@ -302,7 +300,7 @@ func (x *Exchange) replay(e deferredEvent) {
 	case eventReselect:
 		x.attempt()
 	case eventDispatch:
-		if x.Failure == nil { // else a RequestBody phase has failed
+		if x.Failure == nil { // otherwise a RequestBody phase has failed
 			x.dispatch()
 		}
 	}

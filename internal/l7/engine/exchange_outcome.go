@@ -13,34 +13,36 @@ import (
 	"github.com/cirque-lb/lb/l7"
 )
 
-// attemptLoad is the part of an attempt in the counts of its backend.
+// attemptLoad records how one attempt counts in its backend's load and statistics.
 type attemptLoad struct {
-	sentAt      time.Duration  // end of the request; 0: it is incomplete
-	answeredAt  time.Duration  // see noteAnswer; 0: not yet
-	ticket      balance.Ticket // 0 until an unbound attempt waits for the backend
-	nodeCount   quota.Use      // see load.nodeCountKey
-	result      balance.Result // of the response so far
-	ahead       int32          // the requests in progress at the backend when it began, including itself
+	sentAt     time.Duration  // when the request was completely sent, or 0 if it has not been
+	answeredAt time.Duration  // when noteAnswer ended the wait, or 0
+	ticket     balance.Ticket // issued by beginWait; 0 until then, and for a bound attempt
+	nodeCount  quota.Use      // the attempt's entry in the node-wide count; see load.nodeCountKey
+	result     balance.Result // the result, judging by what has arrived of the response
+	// ahead is how many requests were in progress at the backend when the attempt began, including this one.
+	ahead       int32
 	hasHead     bool
-	wantsTunnel bool // it asks for an upgrade, and has got no 101
-	isLong      bool // the body may take as long as the client needs
-	keepsAlive  bool // see watchConnection
-	isWaiting   bool // it is between balance.Stats.Begin and End
+	wantsTunnel bool // the request asks for an upgrade, and no 101 has arrived
+	isLong      bool // the response body may take as long as the client needs to read it
+	keepsAlive  bool // watchConnection has enabled TCP keep-alive
+	isWaiting   bool // balance.Stats.Begin was called, but End was not yet
 	isTrial     bool // see balance.Stats.BeginTrial
-	isFree      bool // any backend of the pool could serve it
-	isObserved  bool // result has reached the monitor
+	isFree      bool // any backend in the pool could serve the request
+	isObserved  bool // result has been reported to the monitor
 }
 
 // errAbandoned ends an attempt whose client has left, or has reached its deadline.
 var errAbandoned = &l7.Error{Source: l7.FromClient, Reason: lb.ClientAbort}
 
-// overdueConnect is the wait after which a connection counts as failed if its client leaves. Otherwise clients with less
-// patience than connect_timeout would hide that a backend is unreachable.
+// overdueConnect is how long a connection attempt must have been pending to count as failed when its client leaves.
+// Without this rule, clients that give up before connect_timeout would hide the fact that a backend is unreachable.
 const overdueConnect = 500 * time.Millisecond
 
-// endAttempt is the end of every attempt. It aborts the upstream if that is still attached, frees the permit or the place
-// in a queue, and reports the outcome. e is the failure, errAbandoned, or nil. Without a response, nil and the errors of
-// the proxy are no outcome of the backend.
+// endAttempt is called at the end of every attempt. It aborts the upstream if that is still attached, releases the
+// permit or the queue entry, and reports the outcome. e is the failure, errAbandoned, or nil. If no response has
+// arrived and e is nil or an error of the proxy's own, nothing is reported, because that says nothing about the
+// backend.
 func (x *Exchange) endAttempt(e *l7.Error) {
 	if x.QueueEntry.Queue != nil {
 		x.queueTime += x.QueueEntry.Leave("gone")
@@ -62,7 +64,8 @@ func (x *Exchange) endAttempt(e *l7.Error) {
 	switch {
 	case e != nil && e.Source == l7.FromUpstream:
 		switch {
-		case e.Reason == lb.UpstreamTLS && b.Endpoint.Key.namedByHost: // any client could eject the backend with an unknown host
+		// Only count it, or any client could eject the backend by asking for an unknown host.
+		case e.Reason == lb.UpstreamTLS && b.Endpoint.Key.namedByHost:
 			b.Load.Failures.Add(e.Reason)
 		case e.Failure == l7.FailedConnect:
 			b.Endpoint.Reachability.ConnectFailed(now)
@@ -77,12 +80,12 @@ func (x *Exchange) endAttempt(e *l7.Error) {
 		x.noteAnswer()
 		x.observe(x.load.result)
 	case e == errAbandoned:
-		if x.requestPaused && x.load.sentAt == 0 { // the backend does not read
+		if x.requestPaused && x.load.sentAt == 0 { // the backend has stopped reading the request
 			x.load.sentAt = max(x.progressAt, x.requestSentAt)
 		}
 		x.observeFailure(balance.Abandoned, lb.UpstreamTimeout) // a failure only if the backend hangs
 	}
-	if e != errAbandoned { // most backends continue to work for a client that has left, so its permit has to expire
+	if e != errAbandoned { // most backends keep working after the client has left, so in that case the permit is left to expire
 		x.releasePermit()
 	} else if x.queueTime >= longQueueTime && !x.load.hasHead {
 		b.Pool.noteLoss(b, now)
@@ -96,15 +99,17 @@ func (x *Exchange) endAttempt(e *l7.Error) {
 	}
 }
 
-// isRoutine reports whether healthy backends cause e too: they close connections that are idle, or have served many requests.
+// isRoutine reports whether e is a failure that healthy backends also cause, when they close a connection that is idle
+// or has served many requests.
 func (x *Exchange) isRoutine(e *l7.Error) bool {
 	return e.Failure == l7.FailedGoaway || e.Failure == l7.FailedNoResponse && x.connectionReused
 }
 
-// observe reports the result that the status of the response gives.
+// observe reports a result that was derived from the response status.
 func (x *Exchange) observe(result balance.Result) { x.observeFailure(result, lb.UpstreamStatus) }
 
-// observeFailure reports the result of the attempt, unless it has done so. A stream can fail after its success.
+// observeFailure reports the attempt's result, normally only once. The exception is a stream that was reported as a
+// success and fails later.
 func (x *Exchange) observeFailure(result balance.Result, reason lb.Reason) {
 	a := &x.load
 	if x.Backend.isUnlisted() || a.isObserved && (result != balance.Failed || a.result == balance.Failed || x.tunnel) {
@@ -123,7 +128,7 @@ func (x *Exchange) observeFailure(result balance.Result, reason lb.Reason) {
 	if o.IsBound {
 		x.Backend.Pool.boundMonitor.SampleLatency(&x.Backend.Load.boundStats, x.Thread.Loop.Now(), &o)
 	}
-	if (result >= balance.Failed || s.IsObserved()) && !x.suspension.active { // else another goroutine may use the session
+	if (result >= balance.Failed || s.IsObserved()) && !x.suspension.active { // while suspended, another goroutine may be using the session
 		o.Client = stock.Of(&x.Session).ShareOwner().Network
 	}
 	if a.wantsTunnel && !o.IsBound {
@@ -136,7 +141,8 @@ func (x *Exchange) observeFailure(result balance.Result, reason lb.Reason) {
 // isBound reports whether a session, a hash key or a filter ties the request to a backend; see balance.Outcome.
 func (x *Exchange) isBound() bool { return !x.load.isFree || x.history.hasSession }
 
-// observe passes the outcome of a request or a TCP connection to the counters, the balancer and ejection. Only a failure has a reason.
+// observe passes the outcome of a request or a TCP connection to the counters, the balancer and the ejection logic.
+// reason is used only for failures.
 func (b *Backend) observe(t *Thread, o *balance.Outcome, reason lb.Reason) {
 	// An abandoned long poll looks like a hang. Only the comparison with the rest of the pool distinguishes them.
 	isHung := b.Pool.monitor.IsHung(&b.Load.Stats, t.Loop.Now(), o) && b.Load.Stats.IsSuspended()
@@ -148,7 +154,7 @@ func (b *Backend) observe(t *Thread, o *balance.Outcome, reason lb.Reason) {
 	}
 }
 
-// beginLoad follows the increment of load.Active.
+// beginLoad starts the attempt's load accounting. The caller has already incremented load.Active.
 func (x *Exchange) beginLoad() {
 	x.countedInLoad = true
 	x.load.wantsTunnel = x.IsConnection()
@@ -166,8 +172,8 @@ func (x *Exchange) beginLoad() {
 	}
 }
 
-// noteRequestProgress starts the latency at the end of the request. Until then the attempt waits for its client, unless
-// the backend does not read.
+// noteRequestProgress starts measuring latency once the whole request has been sent. Until then, the attempt counts as
+// waiting for its client rather than for the backend, unless the backend has stopped reading.
 func (x *Exchange) noteRequestProgress() {
 	a := &x.load
 	if !x.countedInLoad || a.hasHead || a.sentAt > 0 {
@@ -197,10 +203,11 @@ func (x *Exchange) endWait(hasResponded bool) {
 	}
 }
 
-// checkStatusStep is the resolution of lastCheckStatus, whose cache line each request reads.
+// checkStatusStep is the minimum interval between writes to lastCheckStatus. Writes are kept rare because every request
+// reads that cache line.
 const checkStatusStep = 20 * time.Millisecond
 
-// noteHead records the head of the backend's response. end: it has no body.
+// noteHead records the backend's response head. If end is set, the response has no body.
 func (x *Exchange) noteHead(res *l7.Response, end bool) {
 	b, a, now := x.Backend, &x.load, x.Thread.Loop.Now()
 	a.hasHead, x.respondedAt = true, now
@@ -227,8 +234,8 @@ func (x *Exchange) noteHead(res *l7.Response, end bool) {
 	}
 }
 
-// noteAnswer ends the wait for the backend. A head alone seldom does, since many servers send it before their work: a
-// backend that hangs after it would be the fastest.
+// noteAnswer ends the wait for the backend, usually at the first body byte. The head alone seldom counts, because many
+// servers send it before they do the work. If it did, a backend that hangs after the head would look like the fastest.
 func (x *Exchange) noteAnswer() {
 	a := &x.load
 	if !a.hasHead || a.answeredAt > 0 {
@@ -238,13 +245,13 @@ func (x *Exchange) noteAnswer() {
 	x.Backend.Load.Stats.ResetSilence(a.answeredAt)
 	x.endWait(true)
 	x.noteServed()
-	if a.isLong && x.Backend.Pool.Config.Protocol != config.GRPC { // the status of a call is in its trailers
+	if a.isLong && x.Backend.Pool.Config.Protocol != config.GRPC { // a gRPC call's status only arrives in its trailers
 		x.observe(a.result)
 	}
 }
 
-// noteCallStatus records the grpc-status in h, if there is one. The failures are the codes that google.rpc.Code maps to
-// a 5xx.
+// noteCallStatus records the grpc-status in h, if there is one. A code counts as a backend failure if google.rpc.Code
+// maps it to a 5xx status.
 func (x *Exchange) noteCallStatus(h l7.Header) {
 	switch h.Get("grpc-status") {
 	case "", "0":
@@ -255,8 +262,8 @@ func (x *Exchange) noteCallStatus(h l7.Header) {
 	}
 }
 
-// sweepAttempts finds the streams that no head reveals: gRPC calls that continue after it, and long polls. It checks up to
-// sweepAtOnce requests.
+// sweepAttempts finds long-running attempts that cannot be recognised from a response head: gRPC calls that keep
+// streaming, and long polls. Each call checks up to sweepAtOnce requests.
 func (t *Thread) sweepAttempts() {
 	now := t.Loop.Now()
 	for left := min(len(t.Active), sweepAtOnce); left > 0 && len(t.Active) > 0; left-- {
@@ -278,8 +285,8 @@ func (t *Thread) sweepAttempts() {
 	}
 }
 
-// watchConnection lets the kernel find a dead peer of an HTTP/1 attempt that takes long. Short ones, which are nearly all,
-// thus need no system call.
+// watchConnection makes the kernel detect a dead peer once an HTTP/1 attempt has run for a while. Doing this late saves
+// the system calls for short attempts, which are nearly all of them.
 func (x *Exchange) watchConnection() {
 	c, isH1 := x.Upstream.(*ClientH1)
 	if !isH1 || !x.requestHeadSent || x.suspension.active || x.Thread.Loop.Now()-x.attemptedAt < SweepEvery {
@@ -304,7 +311,8 @@ func (x *Exchange) watchConnection() {
 // retriedUnackedLimit replaces loop.UnackedLimit for a request that another backend can serve.
 const retriedUnackedLimit = 10 * time.Second
 
-// sweepDials checks up to sweepAtOnce TCP connections. The order of a map is random, so each has its turn.
+// sweepDials checks up to sweepAtOnce TCP connections. Map iteration order is random, so every connection is checked
+// eventually.
 func (t *Thread) sweepDials() {
 	left := sweepAtOnce
 	for d := range t.Dials {

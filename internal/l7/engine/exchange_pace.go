@@ -6,32 +6,32 @@ import (
 	"github.com/cirque-lb/lb/l7"
 )
 
-// A request that the client cancels before its response has cost a backend or a filter work, and no
-// longer counts among the streams of the connection (CVE-2023-44487). Browsers do that too, for map
-// tiles and images that leave the screen. So the proxy delays the next requests of a connection that
-// cancels many, and serves the others on it as before. h2.Budget.Cancel closes it only in a flood.
+// If a client cancels a request before the response, a backend or a filter has already done work for it, yet it no
+// longer counts against the connection's stream limit (CVE-2023-44487). Browsers also cancel requests, for example for
+// map tiles and images that scroll off the screen. So when a connection cancels many, the proxy only delays its new
+// requests and keeps serving those in progress. h2.Budget.Cancel closes the connection only in a flood.
 const (
-	CancelCost  = 10 * time.Millisecond // so 100 cancelled requests per second cause no delay
+	CancelCost  = 10 * time.Millisecond // debt per cancelled request; 100 per second cause no delay
 	CancelBurst = 100 * CancelCost
-	maxPause    = time.Second // of a request
+	maxPause    = time.Second // the longest that a new request is delayed
 )
 
-// Pacer has the debt of an HTTP/2 or HTTP/3 connection for its cancelled requests.
-type Pacer struct{ paidAt time.Duration } // loop time
+// Pacer tracks the debt that an HTTP/2 or HTTP/3 connection has run up by cancelling requests.
+type Pacer struct{ paidAt time.Duration } // the loop time at which the debt will be paid off
 
 // charge counts a request whose work was wasted.
 func (p *Pacer) charge(now time.Duration) {
 	p.paidAt = min(max(p.paidAt, now)+CancelCost, now+CancelBurst+maxPause)
 }
 
-// credit counts the response of a backend. It pays for one cancelled request, so a busy connection of
-// another proxy is not delayed.
+// credit counts a backend response, which pays for one cancelled request. This keeps a busy connection from another
+// proxy from being delayed.
 func (p *Pacer) credit() { p.paidAt = max(0, p.paidAt-CancelCost) }
 
 // Pause returns how long a new request waits.
 func (p *Pacer) Pause(now time.Duration) time.Duration { return p.paidAt - CancelBurst - now }
 
-// paced delays the Request phases if the connection has to wait, and reports whether it does.
+// paced delays the Request phases if the connection is too deep in debt, and reports whether it did.
 func (x *Exchange) paced() bool {
 	pause := x.Pacer.Pause(x.StartedAt)
 	if pause <= 0 {
@@ -48,7 +48,7 @@ func (x *Exchange) endPause() {
 	x.wait = waitNothing
 	x.resume(nil, nil, func(*l7.Response, error) {
 		if x.pastDeadline() {
-			x.Pacer = nil // it has cost nothing
+			x.Pacer = nil // do not charge for a request that has caused no work
 			x.deadlineExceeded()
 			return
 		}
@@ -56,8 +56,8 @@ func (x *Exchange) endPause() {
 	})
 }
 
-// abandon charges a request that the client ends before its response. A paused one is free, and can end
-// at once.
+// abandon charges the pacer for a request that the client cancels before its response. A request that is still paused
+// has caused no work, so it is not charged and can end at once.
 func (x *Exchange) abandon() {
 	switch {
 	case x.wait == waitPace:

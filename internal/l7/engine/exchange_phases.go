@@ -16,12 +16,11 @@ import (
 	"github.com/cirque-lb/lb/l7"
 )
 
-// The functions of this file run one phase of all filters. k is the position in the
-// chain's list for that phase at which to start: 0, or the position after a Blocking filter,
-// whose phase ran on a goroutine. i is the index of a filter.
+// Each function in this file runs one phase for all filters. k is the position in the chain's list for that phase at
+// which to start: 0, or the position after a Blocking filter whose phase ran on a goroutine. i is a filter's index in
+// chain.Filters.
 
-// requestPhases runs the Request phases, from the route's first filter to the last.
-// dispatch follows.
+// requestPhases runs the Request phases, from the route's first filter to the last, and then calls dispatch.
 func (x *Exchange) requestPhases(k int) {
 	for ; k < len(x.chain.request); k++ {
 		i := x.chain.request[k]
@@ -63,8 +62,8 @@ func (x *Exchange) requestPhases(k int) {
 	x.dispatch()
 }
 
-// afterRequestPhase reports whether the next filter's phase follows. If filter i responded
-// or failed, it starts the response instead, for which the filters before i run.
+// afterRequestPhase reports whether to continue with the next filter. If filter i responded or failed, it starts the
+// response instead, which passes only through the filters before i.
 func (x *Exchange) afterRequestPhase(i int, res *l7.Response, err error) bool {
 	x.needsBody = err != nil && !x.needsBody && errors.Is(err, private.ErrNeedBody)
 	switch {
@@ -107,8 +106,8 @@ func (x *Exchange) pickPhases(k int) {
 	x.pickByBalancer()
 }
 
-// afterPickPhase reports whether the next filter's phase follows: filter i neither selected
-// a backend nor failed.
+// afterPickPhase reports whether to continue with the next filter, which is the case if filter i neither selected a
+// backend nor failed.
 func (x *Exchange) afterPickPhase(i int, b *l7.Backend, err error) bool {
 	switch {
 	case err != nil:
@@ -121,7 +120,8 @@ func (x *Exchange) afterPickPhase(i int, b *l7.Backend, err error) bool {
 	return false
 }
 
-// followPick connects to the backend that a filter has selected, and to no other: it may be the only one with a tenant's data.
+// followPick connects to the backend that a filter has selected. It never substitutes another, because that backend may
+// be the only one that holds a tenant's data.
 func (x *Exchange) followPick(b *l7.Backend) {
 	if b.PoolName != "" {
 		if member := x.View.member(b); member != nil {
@@ -141,8 +141,8 @@ func (x *Exchange) followPick(b *l7.Backend) {
 	}
 }
 
-// pickAgain follows a choice that the proxy cannot follow. The backend may have been drained just after the filter saw it,
-// so the filter gets a second chance.
+// pickAgain handles a filter's choice of a backend that cannot be used. The backend may have been drained just after
+// the filter saw it, so the Pick phases run once more before the request fails.
 func (x *Exchange) pickAgain(why error) {
 	x.setBackend(nil)
 	if x.history.pickedAgain {
@@ -154,8 +154,7 @@ func (x *Exchange) pickAgain(why error) {
 	x.pickPhases(0)
 }
 
-// upstreamPhases runs the Upstream phases, which edit the backend's copy of the head.
-// sendRequest follows.
+// upstreamPhases runs the Upstream phases, which edit the backend's copy of the head, and then calls sendRequest.
 func (x *Exchange) upstreamPhases(k int) {
 	for ; k < len(x.chain.upstream); k++ {
 		i := x.chain.upstream[k]
@@ -171,7 +170,7 @@ func (x *Exchange) upstreamPhases(k int) {
 	x.sendRequest()
 }
 
-// afterUpstreamPhase reports whether the next filter's phase follows.
+// afterUpstreamPhase reports whether to continue with the next filter.
 func (x *Exchange) afterUpstreamPhase(i int, err error) bool {
 	if err != nil {
 		x.abortAttempt()
@@ -198,8 +197,8 @@ func (x *Exchange) retryPhases(k int, e *l7.Error) {
 	x.retry(e)
 }
 
-// responsePhases runs the Response phases, from the last filter to the first. Filters from
-// turnaround on are skipped. sendResponseHead follows.
+// responsePhases runs the Response phases, from the last filter to the first, and then calls sendResponseHead. It skips
+// the filters at index x.turnaround and above.
 func (x *Exchange) responsePhases(k int) {
 	for ; k < len(x.chain.Response); k++ {
 		i := x.chain.Response[k]
@@ -225,8 +224,8 @@ func (x *Exchange) responsePhases(k int) {
 	x.sendResponseHead()
 }
 
-// afterResponsePhase reports whether the next filter's phase follows. If filter i failed,
-// an error replaces the response, and the filters before i run for it.
+// afterResponsePhase reports whether to continue with the next filter. If filter i failed, an error replaces the
+// response and passes through the filters before i.
 func (x *Exchange) afterResponsePhase(i int, err error) bool {
 	if err == nil {
 		return true
@@ -237,8 +236,8 @@ func (x *Exchange) afterResponsePhase(i int, err error) bool {
 	return false
 }
 
-// requestBodyPhases passes a piece of the body through the filters, first to last, and
-// returns the result. end: it is the last piece.
+// requestBodyPhases passes a piece of the body through the filters, first to last, and returns the result. end is set
+// for the last piece.
 func (x *Exchange) requestBodyPhases(p []byte, end bool) ([]byte, *l7.Error) {
 	for _, i := range x.chain.requestBody {
 		if i >= x.turnaround {
@@ -295,8 +294,8 @@ func (x *Exchange) runsAny(filters []int, except uint64) bool {
 	return false
 }
 
-// failPhases runs the Fail phases, from the last filter to the first, until one returns a
-// response for x.failure. If none does, the proxy responds itself.
+// failPhases runs the Fail phases, from the last filter to the first, until one returns a response for x.Failure. If
+// none does, the proxy responds itself.
 func (x *Exchange) failPhases(k int) {
 	for ; k < len(x.chain.fail); k++ {
 		i := x.chain.fail[k]
@@ -315,8 +314,7 @@ func (x *Exchange) failPhases(k int) {
 	x.respondWithError()
 }
 
-// afterFailPhase reports whether the next filter's phase follows: filter i returned no
-// response.
+// afterFailPhase reports whether to continue with the next filter, which is the case if filter i returned no response.
 func (x *Exchange) afterFailPhase(i int, res *l7.Response) bool {
 	if res == nil {
 		return true
@@ -326,8 +324,7 @@ func (x *Exchange) afterFailPhase(i int, res *l7.Response) bool {
 	return false
 }
 
-// logPhases runs the Log phases of the filters that the request has reached, last to first.
-// Release follows.
+// logPhases runs the Log phases of the filters that the request has reached, last to first, and then calls Release.
 func (x *Exchange) logPhases(k int) {
 	for ; k < len(x.chain.log); k++ {
 		i := x.chain.log[k]
@@ -454,8 +451,8 @@ func (x *Exchange) logError() error {
 	return x.Failure
 }
 
-// recoverPanic ends each phase. It logs a panic of f and stores it in err, and does the same for results on which the
-// engine would panic later. Call it with defer.
+// recoverPanic must be deferred around every phase. It logs a panic in f and stores it in err. It also turns results
+// that would make the engine panic later, such as an unknown pool, into errors.
 func (x *Exchange) recoverPanic(f *Filter, phase string, err *error) {
 	if r := recover(); r != nil {
 		e := x.Thread.ReportPanic(f.Name, phase, r)
@@ -468,7 +465,8 @@ func (x *Exchange) recoverPanic(f *Filter, phase string, err *error) {
 	}
 }
 
-// restorePool follows a phase that has selected a pool that does not exist. The rest of the engine relies on the pool.
+// restorePool fails a phase that selected a pool that does not exist, and restores the previous pool, because the rest
+// of the engine relies on a valid one.
 func (x *Exchange) restorePool(f *Filter, err *error) {
 	if *err == nil {
 		name := cmp.Or(x.Session.Pool, new(l7.Pool)).Name
@@ -480,8 +478,8 @@ func (x *Exchange) restorePool(f *Filter, err *error) {
 	}
 }
 
-// UsableError replaces a filter's error that is or wraps a nil pointer, on which its methods would panic in the event loop.
-// That happens after "return nil, check(s)" if check returns an *l7.Error.
+// UsableError replaces a filter's error if it is, or wraps, a nil pointer, because calling its methods would panic in
+// the event loop. For example, "return nil, check(s)" yields such an error if check returns a nil *l7.Error.
 func UsableError(err error) (usable error) {
 	defer func() {
 		if recover() != nil {

@@ -13,8 +13,8 @@ import (
 	"github.com/cirque-lb/lb/l7"
 )
 
-// sendResponseHead follows the Response phases. It sends the head, and the body if the
-// response was generated; UpstreamBody sends that of a backend.
+// sendResponseHead runs after the Response phases and sends the head. It also sends the body of a generated response,
+// whereas a backend's body is sent by UpstreamBody.
 func (x *Exchange) sendResponseHead() {
 	res := x.Session.Response
 	if x.tunnel && (x.generated || res.Status != 101) {
@@ -32,7 +32,7 @@ func (x *Exchange) sendResponseHead() {
 	if x.generated {
 		end = len(res.Body) == 0
 		if res.Length = int64(len(res.Body)); res.Status == 304 {
-			res.Length = -1 // it would be that of a 200 (RFC 9110, section 8.6)
+			res.Length = -1 // a Content-Length in a 304 would have to match the 200 response (RFC 9110, section 8.6)
 		}
 		if x.Session.Request.Method == "HEAD" {
 			end = true
@@ -60,7 +60,7 @@ func (x *Exchange) sendResponseHead() {
 	}
 }
 
-// CheckedResponse is CheckedRequest for a response.
+// CheckedResponse is like CheckedRequest, but returns the raw response head.
 func (x *Exchange) CheckedResponse(res *l7.Response) []byte {
 	if r := x.responseH1; r != nil && res == &r.response && !x.chain.changesOut {
 		return r.head
@@ -95,15 +95,17 @@ func (x *Exchange) sendGeneratedBody(res *l7.Response) {
 	x.UpstreamTrailers(trailers)
 }
 
-// maySendInPieces reports whether the exchange may last until the client has read a generated body. That of an incomplete
-// or malformed HTTP/1 request must end, because only then the connection discards its input, and many clients read only after
-// their upload. Such a connection closes after the response, so it holds one copy at most.
+// maySendInPieces reports whether the exchange may stay open until the client has read a generated body. It may not if
+// an HTTP/1 request is incomplete or malformed: the connection starts discarding input only when the exchange ends, and
+// many clients do not read until they have finished their upload. Such a connection closes after the response, so it
+// buffers at most one copy of the body.
 func (x *Exchange) maySendInPieces() bool {
 	return x.kind == KindClient && !x.chain.blockingOut && (x.RequestComplete || x.Session.Request.Version >= l7.HTTP20)
 }
 
-// sendInPieces sends a long generated body as fast as the client reads it; ClientWritable continues. Otherwise each
-// stream of a client that does not read would hold its own copy.
+// sendInPieces sends a long generated body only as fast as the client reads it, and ClientWritable calls it again for
+// the rest. Otherwise a client that does not read would make the proxy buffer a copy of the body for each of its
+// streams.
 func (x *Exchange) sendInPieces(body []byte) {
 	const piece = HighWater / 2
 	x.unsentBody = nil
@@ -122,8 +124,7 @@ func (x *Exchange) sendInPieces(body []byte) {
 // HasUnsentBody reports whether the rest of a generated response waits for the client to read.
 func (x *Exchange) HasUnsentBody() bool { return x.unsentBody != nil }
 
-// filterResponseBody runs the ResponseBody phases on a piece of the body.
-// forwardResponseBody follows.
+// filterResponseBody runs the ResponseBody phases on a piece of the body and passes the result to forwardResponseBody.
 func (x *Exchange) filterResponseBody(p []byte, end bool) {
 	if x.chain.blockingOut && x.FiltersResponseBody() {
 		x.offloadResponseBody(p, end)
@@ -146,8 +147,7 @@ func (x *Exchange) sendResponseTrailers(h l7.Header) {
 	x.filterResponseBody(nil, true)
 }
 
-// forwardResponseBody sends a filtered piece of the body to the client. e is the error of a
-// filter.
+// forwardResponseBody sends a filtered piece of the body to the client. e is the error that a filter returned, if any.
 func (x *Exchange) forwardResponseBody(p []byte, end bool, e *l7.Error) {
 	if e != nil {
 		x.abortAttempt()
@@ -193,8 +193,8 @@ func (x *Exchange) Respond(res *l7.Response) {
 	x.responsePhases(0)
 }
 
-// Fail responds with an error. A filter can supply the response in its Fail phase. If a
-// response has begun, fail aborts it.
+// Fail responds with an error. A filter can supply the response in its Fail phase. If a response has already begun,
+// Fail aborts it.
 func (x *Exchange) Fail(e *l7.Error) {
 	x.Failure = e
 	if x.responseHeadSent {
@@ -210,8 +210,8 @@ func (x *Exchange) Fail(e *l7.Error) {
 	x.failPhases(0)
 }
 
-// respondWithError responds with x.failure if no filter did. The response passes the
-// Response phases because scripts in a browser cannot read an error without CORS fields.
+// respondWithError responds with x.Failure if no filter supplied a response. The response passes through the Response
+// phases, because scripts in a browser cannot read an error without CORS fields.
 func (x *Exchange) respondWithError() {
 	x.GeneratedError = true
 	x.Respond(httpmsg.ErrorResponse(x.Session.Request, x.Failure))
@@ -237,7 +237,8 @@ func (x *Exchange) acceptsInterim(status int) bool {
 		return false
 	}
 	if status == 100 {
-		return req.Header.Has("expect") && (x.Session.Attempt <= 1 || x.BytesIn == 0) // a retry has the body already
+		// On a retry, the client has already started to send the body.
+		return req.Header.Has("expect") && (x.Session.Attempt <= 1 || x.BytesIn == 0)
 	}
 	l := x.Thread.ListenerOf(x.View.Snapshot, req.Listener)
 	switch l.Config.EarlyHints {
@@ -260,9 +261,9 @@ func (x *Exchange) callStatus() string {
 	return x.Session.Response.Header.Get("grpc-status")
 }
 
-// endCall ends a gRPC response that has begun with the status of e in its trailers, and reports
-// whether that was possible. A reset of the stream would be INTERNAL for the client, whatever the
-// cause. A response that a filter transforms, or whose client does not read, is reset.
+// endCall ends a gRPC response that has already begun by sending e's status in the trailers, and reports whether that
+// was possible. This is better than resetting the stream, which the client would report as INTERNAL whatever the cause.
+// It is not possible if a filter transforms the body or the client is not reading.
 func (x *Exchange) endCall(e *l7.Error) bool {
 	req, res := x.Session.Request, x.Session.Response
 	if !grpc.IsCall(req) || !grpc.IsNative(req) || res.Status != 200 || res.Length >= 0 || x.tunnel || x.responsePaused ||
@@ -274,7 +275,7 @@ func (x *Exchange) endCall(e *l7.Error) bool {
 	return true
 }
 
-// asGRPC converts a response of a filter or a route for a client that expects a grpc-status.
+// asGRPC converts a response generated by a filter or a route into the form that a gRPC client expects.
 func (x *Exchange) asGRPC(res *l7.Response) *l7.Response {
 	if res.Status == 200 && strings.HasPrefix(res.Header.Get("content-type"), "application/grpc") {
 		return res

@@ -13,10 +13,10 @@ import (
 	"github.com/cirque-lb/lb/l7"
 )
 
-// retryBuffer has the bytes of a request's body that are not sent yet, or that a retry sends again. A part of a body is
-// useless for a retry, so a buffer that was dropped once stays empty.
+// retryBuffer holds request body bytes that have not been sent yet, or that a retry may send again. A partial body is
+// useless for a retry, so once the buffer has been dropped it stays empty.
 type retryBuffer struct {
-	data      []byte // a buffer of the loop
+	data      []byte // borrowed from the loop's buffer pool
 	fromStart bool   // data begins with the first byte of the body
 }
 
@@ -34,27 +34,30 @@ func (b *retryBuffer) drop(l *loop.Loop) {
 	b.fromStart = false
 }
 
-// attemptHistory has the results of the earlier attempts of a request, so that the next one does not fail in the same
-// way. A later attempt never clears a flag.
+// attemptHistory records the results of a request's earlier attempts, so that the next attempt does not fail in the
+// same way. Once set, a flag stays set.
 type attemptHistory struct {
-	tried              []int // indices of the balancer's candidates
+	tried              []int // the backends already tried, as indices into the balancer's candidates
 	unprocessed        int   // attempts that no backend processed; they do not count in retry.attempts
-	retries            int   // attempts that followed a failure, and not a change of the pool
+	retries            int   // attempts caused by a failure rather than by a change to the pool
 	maybeProcessed     bool  // a backend may have processed one of the failed attempts
-	needsNewConnection bool  // the next attempt uses no idle connection
+	needsNewConnection bool  // the next attempt must not reuse an idle connection
 	blamesBackend      bool  // an attempt has failed in a way that healthy backends do not cause
 	hasSession         bool  // a cookie has named the backend of an attempt
-	sessionResponded   bool  // that backend has sent a status after which the request was retried
-	isolated           bool  // the backend closed an HTTP/2 connection during this request: the next attempt shares no connection
-	pickedAgain        bool  // a filter has selected a backend that was drained or removed
-	fellBackFrom       *Pool // the first pool, if the request has gone to its fallback
+	sessionResponded   bool  // the session's backend sent a status that caused a retry
+	// isolated is set if the backend closed an HTTP/2 connection during this request. The next attempt then gets a
+	// connection to itself.
+	isolated     bool
+	pickedAgain  bool  // a filter has selected a backend that was drained or removed
+	fellBackFrom *Pool // the first pool, if the request has gone to its fallback
 
-	// closedIdle is the backend whose idle connection ended at this request. If the request returns to it, as one with a
-	// hash or a session does, retriedSameBackend leaves it its retry at another backend.
+	// closedIdle is the backend that closed an idle connection just as this request used it. A request with a hash key
+	// or a session is retried at the same backend. retriedSameBackend is then set, so that this retry is not counted
+	// and the request can still be retried at another backend.
 	closedIdle         *Backend
 	retriedSameBackend bool
 
-	lacksHTTP1 bool      // an HTTP/2 backend has rejected the HTTP/1.1 of an upgrade
+	lacksHTTP1 bool      // an HTTP/2 backend rejected the HTTP/1.1 request needed for an upgrade
 	upgradesAt *Endpoint // the HTTP/2 backend that gets this upgrade over HTTP/1.1; see h2_client_upgrade.go
 }
 
@@ -143,12 +146,12 @@ func (x *Exchange) mayRetry(e *l7.Error) bool {
 	return x.attemptsLeft() && t.Engine.attempts.retry(t.Index, &x.Pool().budget, t.Loop.Now(), stock.Of(&x.Session).ShareOwner().Network, share)
 }
 
-// maxUnprocessed limits the free retries of a request, see retryIsFree.
+// maxUnprocessed is the maximum number of free retries per request; see retryIsFree.
 const maxUnprocessed = 8
 
-// retryIsFree reports whether the retry of a request that no backend processed counts
-// neither in retry.attempts nor in the retry budget. It counts if it would probably fail
-// again: the backend accepts no connection, or closes new ones, and no other one is left.
+// retryIsFree reports whether a request that no backend processed may be retried without counting against
+// retry.attempts or the retry budget. The retry is not free if it would probably fail again, that is, if the backend
+// refuses or closes new connections and no other backend is left to try.
 func (x *Exchange) retryIsFree(e *l7.Error) bool {
 	if x.history.unprocessed >= maxUnprocessed || x.Thread.Loop.Now()-x.dispatchedAt >= x.Timeout.Request {
 		return false
@@ -175,8 +178,8 @@ func (x *Exchange) retriesAfter(e *l7.Error) bool {
 	case l7.FailedRefused, l7.FailedGoaway:
 		return on.refused
 	case l7.FailedNoResponse:
-		// If an idle connection ends at its next request, the backend was probably
-		// closing it. After the reset of a new one, only another backend can help.
+		// If an idle connection closes just as a request is sent on it, the backend was probably closing it anyway. If
+		// a new connection is reset, only another backend can help.
 		return on.reset && (!e.Sent || x.isIdempotent() && (x.connectionReused || !x.interimSent && x.hasUntriedBackend()))
 	case l7.FailedTimeout:
 		return on.timeout && x.mayRetryTimeout()
@@ -186,8 +189,9 @@ func (x *Exchange) retriesAfter(e *l7.Error) bool {
 	return false
 }
 
-// retryStatus discards a response whose status is in retry.status, or that a filter rejects, and starts another
-// attempt, if that is possible. It is not after a deferred head, because events of this attempt may follow that.
+// retryStatus discards a response and starts another attempt if the status is in retry.status or a filter rejects it.
+// It reports whether it did so. A response whose head was deferred is never retried, because more events from this
+// attempt may be queued behind it.
 func (x *Exchange) retryStatus(res *l7.Response, end bool) bool {
 	if x.Backend == nil || x.suspension.active || x.headDeferred {
 		return false
@@ -212,15 +216,15 @@ func (x *Exchange) retryStatus(res *l7.Response, end bool) bool {
 	return true
 }
 
-// expectsFailure reports whether the attempt is a trial of a failing backend, and only reads. Its client should not pay
-// for the trial, so an error status or a late response is followed by a retry.
+// expectsFailure reports whether the attempt is a read-only request sent as a trial to a failing backend. The client
+// should not suffer for the trial, so an error status or a late response causes a retry.
 func (x *Exchange) expectsFailure() bool {
 	return x.load.isTrial && x.Backend.Load.Stats.IsSuspended() && x.onlyReads()
 }
 
-// onlyReads reports whether the proxy may repeat the request on a guess of its own. Being idempotent is not enough: a
-// PUT that the proxy has abandoned can still complete, and overwrite the client's next one. So only the failures that
-// the route's retry settings name repeat a write.
+// onlyReads reports whether the proxy may repeat the request on its own initiative. Being idempotent is not enough: a
+// PUT that the proxy has abandoned can still complete, and overwrite the client's next PUT. Writes are therefore
+// repeated only after the failures listed in the route's retry settings.
 func (x *Exchange) onlyReads() bool {
 	method := x.Session.Request.Method
 	return (method == "GET" || method == "HEAD") && x.isIdempotent()
@@ -240,8 +244,9 @@ func newlyDown(before, now *state.State) map[lb.BackendID]bool {
 	return down
 }
 
-// retryUnanswered repeats the reads that wait for a backend that is down and silent. One that fails its check on
-// purpose, before it stops, keeps its requests while it responds to some.
+// retryUnanswered retries the read-only requests that are waiting for a backend that is down and has stopped
+// responding. A backend that fails its health check on purpose before shutting down keeps its requests as long as it
+// still responds to some.
 func (t *Thread) retryUnanswered(down map[lb.BackendID]bool) {
 	for _, x := range slices.Clone(t.Active) {
 		b := x.Backend
@@ -254,8 +259,8 @@ func (t *Thread) retryUnanswered(down map[lb.BackendID]bool) {
 	}
 }
 
-// retryElsewhere replaces an attempt without a response, whose backend is down. If that is not safe, or no backend is
-// up, it returns false and the attempt continues.
+// retryElsewhere replaces an attempt that is still waiting for a response from a backend that is down. If a retry is
+// not safe, or no backend is up, it returns false and the attempt continues.
 func (x *Exchange) retryElsewhere() bool {
 	if x.wait != waitResponseHead || x.suspension.active || x.interimSent || x.kind == KindPeerCall || !x.isIdempotent() {
 		return false
@@ -282,8 +287,9 @@ func (x *Exchange) mayRetryTimeout() bool {
 	return x.hasUntriedBackend() && !x.interimSent && x.isIdempotent()
 }
 
-// responseTimeouts returns how long to wait for the response's head, and how much longer if
-// no retry is possible at that time.
+// responseTimeouts returns how long to wait for the response head, and how much longer to wait if no retry is possible
+// at that point. For example, with timeout.attempt 2s and timeout.request 10s, it returns 2s and 8s for a request that
+// can be retried.
 func (x *Exchange) responseTimeouts() (wait, extra time.Duration) {
 	t, attempt := &x.Timeout, x.Timeout.Attempt
 	if attempt == 0 && x.expectsFailure() {
@@ -295,9 +301,8 @@ func (x *Exchange) responseTimeouts() (wait, extra time.Duration) {
 	return attempt, t.Request - attempt
 }
 
-// responseTimedOut follows timeout.attempt or timeout.request. After timeout.attempt
-// another attempt follows. If that is not possible, the current one has until
-// timeout.request.
+// responseTimedOut handles the expiry of timeout.attempt or timeout.request. After timeout.attempt it starts another
+// attempt. If that is not possible, the current attempt may continue until timeout.request.
 func (x *Exchange) responseTimedOut() {
 	e := &l7.Error{Status: 504, Source: l7.FromUpstream, Reason: lb.UpstreamTimeout, Sent: true, Failure: l7.FailedTimeout}
 	extra := x.extraWait
@@ -327,7 +332,7 @@ func (x *Exchange) retry(e *l7.Error) {
 	x.requestHeadSent = false
 	if h := &x.history; !x.isRoutine(e) || e.Reason == lb.BackendDown {
 		h.blamesBackend = true
-	} else if x.Pool().Config.Hashes() && len(h.tried) > 0 { // the key keeps its backend
+	} else if x.Pool().Config.Hashes() && len(h.tried) > 0 { // let the hash key select the same backend again
 		h.tried = h.tried[:len(h.tried)-1]
 	}
 	if x.isRoutine(e) && !httpmsg.IsUnprocessed(e) && !x.history.needsNewConnection {
@@ -340,7 +345,7 @@ func (x *Exchange) retry(e *l7.Error) {
 // retryOn is a route's retry.on and retry.methods.
 type retryOn struct {
 	connect, reset, refused, timeout bool
-	methods                          []string // repeated even if a backend may have processed the request
+	methods                          []string // methods that are retried even if a backend may have processed the request
 }
 
 // newRetryOn returns the failures and methods that the settings permit to retry.

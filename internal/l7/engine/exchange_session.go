@@ -14,7 +14,7 @@ import (
 	"github.com/cirque-lb/lb/l7"
 )
 
-// filterView is an exchange as its Session uses it. The methods are those that l7.Session documents.
+// filterView is an Exchange as seen by filters through its Session. Its methods are documented on l7.Session.
 type filterView Exchange
 
 func (x *Exchange) setRoute(r *Route) {
@@ -22,7 +22,7 @@ func (x *Exchange) setRoute(r *Route) {
 	stock.Of(&x.Session).Route = &r.Route
 }
 
-// SetPool sets the pool of the request, also for its filters. p may be nil.
+// SetPool sets the request's pool, including Session.Pool, which filters see. p may be nil.
 func (x *Exchange) SetPool(p *Pool) {
 	if x.lastPool, x.Session.Pool = p, nil; p != nil {
 		x.Session.Pool = &p.Pool
@@ -43,7 +43,7 @@ func (x *Exchange) Pool() *Pool {
 	return x.View.poolOf(x.Session.Pool)
 }
 
-// poolOf returns the pool of this configuration for one that a filter selected, or nil.
+// poolOf returns this snapshot's pool with the same name as p, which a filter selected, or nil.
 func (s *Snapshot) poolOf(p *l7.Pool) *Pool {
 	if p == nil {
 		return nil
@@ -106,7 +106,7 @@ func (x *filterView) TLS() *tls.ConnectionState {
 	return nil
 }
 
-// Result may run off the loop, so it uses neither the record nor the time of the thread.
+// Result may run off the loop, so it must not use the thread's shared record or the loop's cached time.
 func (x *filterView) Result() l7.Result {
 	if !x.Finished {
 		return l7.Result{}
@@ -156,7 +156,8 @@ func (x *filterView) SkipBody() {
 	}
 }
 
-// KeepLength implements private.KeepLength for the first 32 filters of a route. With later ones, a body loses its length.
+// KeepLength implements private.KeepLength for the first 32 filters of a route. For later filters the call is ignored,
+// and the body is sent with an unknown length.
 func (x *filterView) KeepLength() {
 	if x.Session.Response == nil {
 		x.keepRequestLength |= 1 << x.currentFilter

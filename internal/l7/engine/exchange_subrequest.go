@@ -10,7 +10,7 @@ import (
 	"github.com/cirque-lb/lb/l7"
 )
 
-// maxAnswer is the longest body of a response to a subrequest, in bytes.
+// maxAnswer is the maximum size in bytes of a subrequest's response body.
 const maxAnswer = 1 << 20
 
 var (
@@ -18,8 +18,8 @@ var (
 	errUnneeded   = errors.New("no filter needs the response any more")
 )
 
-// ask runs the Subrequest phase of filter i. It reports whether the client's request waits for
-// the response, or has ended.
+// ask runs the Subrequest phase of filter i. It returns true if the client's request now waits for the subrequest's
+// response, or has ended.
 func (x *Exchange) ask(i, k int) bool {
 	f := &x.chain.Filters[i]
 	s, err := x.callSubrequest(f)
@@ -50,14 +50,14 @@ func (x *Exchange) sendSubrequest(s *stock.Subrequest, then func(*l7.Response, e
 	x.startSubrequest(s, x.Deadline, a)
 }
 
-// callFetched calls the function of a filter that gets the result of Fetch.
+// callFetched passes the result of Fetch to the filter's callback.
 func (t *Thread) callFetched(f *Filter, then func(*l7.Response, error) error, res *l7.Response, failure error) (err error) {
-	x := Exchange{Thread: t} // that of the client may serve another request now
+	x := Exchange{Thread: t} // the client's exchange may have been reused for another request by now
 	defer x.recoverPanic(f, "Fetch", &err)
 	return then(res, failure)
 }
 
-// startSubrequest sends s without filters. a gets the result in a later turn of the loop.
+// startSubrequest sends s without running filters. The result is delivered to a in a later iteration of the loop.
 func (x *Exchange) startSubrequest(s *stock.Subrequest, deadline time.Duration, a *answer) {
 	x.Thread.Start(a, &Internal{
 		Kind: KindSubrequest, Request: s.Request, Route: x.Route, Pool: x.View.poolOf(s.Pool), Parent: x.AsParent(),
@@ -68,7 +68,7 @@ func (x *Exchange) startSubrequest(s *stock.Subrequest, deadline time.Duration, 
 // answer is the downstream of a subrequest. It collects the response.
 type answer struct {
 	Discard
-	y        *Exchange // of the subrequest; nil after its end
+	y        *Exchange // the subrequest's exchange; nil once it has ended
 	loop     *loop.Loop
 	then     func(*l7.Response, error)
 	response *l7.Response

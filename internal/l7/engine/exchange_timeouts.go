@@ -11,7 +11,7 @@ import (
 	"github.com/cirque-lb/lb/l7"
 )
 
-// waitKind is the event that the timer of an exchange limits.
+// waitKind names the event that an exchange is waiting for while its timer is armed.
 type waitKind uint8
 
 const (
@@ -23,12 +23,12 @@ const (
 	waitFirstByte             // the first byte of the response's body, while the head is delayed
 	waitResponseBody          // the next piece of the response's body
 	waitTunnel                // a byte in either direction of a tunnel
-	waitResponder             // the response of a stage, see Await
+	waitResponder             // a stage's response; see Await
 	waitPace                  // the end of a pause, see Pacer
 	waitDelay                 // the end of Session.Delay
 )
 
-// setTimer limits the wait for w to d, or to the deadline if that is earlier.
+// setTimer waits for w for at most d, or until the exchange's deadline if that comes first.
 func (x *Exchange) setTimer(w waitKind, d time.Duration) {
 	x.wait = w
 	if x.Deadline > 0 {
@@ -37,8 +37,8 @@ func (x *Exchange) setTimer(w waitKind, d time.Duration) {
 	x.Thread.Loop.Set(&x.Timer, d, x)
 }
 
-// waitForResponse sets the timer for the next event after a piece of the request was sent:
-// another piece, or the response.
+// waitForResponse runs after a piece of the request was sent. It sets the timer for the next expected event, which is
+// either another piece of the request or the response.
 func (x *Exchange) waitForResponse() {
 	x.noteRequestProgress()
 	switch {
@@ -56,8 +56,8 @@ func (x *Exchange) waitForResponse() {
 	}
 }
 
-// allowsSilence reports whether client and backend may pause for long, as in a gRPC stream.
-// The protocol of the pool decides it, because a client can send any Content-Type.
+// allowsSilence reports whether the client and the backend may pause for a long time, as in a gRPC stream. This depends
+// on the pool's protocol rather than on the Content-Type, which any client can forge.
 func (x *Exchange) allowsSilence() bool {
 	return x.Pool() != nil && x.Pool().Config.Protocol == config.GRPC
 }
@@ -73,9 +73,9 @@ func (x *Exchange) requestIdleTimeout() time.Duration {
 	return t.Idle
 }
 
-// extendBodyDeadline moves bodyDeadline after n bytes of the request's body. They extend
-// it by the time that they take at limits.body_rate, up to timeout.idle from now. A gRPC
-// stream has no minimum rate.
+// extendBodyDeadline moves bodyDeadline after n bytes of the request body have arrived. It adds the time that n bytes
+// take at limits.body_rate, but the deadline is never more than timeout.idle from now. For example, at 1 KiB/s, 4 KiB
+// add 4 seconds. A gRPC stream has no minimum rate.
 func (x *Exchange) extendBodyDeadline(n int) {
 	now, idle := x.Thread.Loop.Now(), x.requestIdleTimeout()
 	due := now + idle
@@ -88,8 +88,8 @@ func (x *Exchange) extendBodyDeadline(n int) {
 // waitForBody sets the timer for the next piece of the response's body.
 func (x *Exchange) waitForBody() { x.setTimer(waitResponseBody, x.responseIdleTimeout()) }
 
-// responseIdleTimeout is the longest pause between pieces of the response's body. A gRPC
-// stream may pause for timeout.tunnel, and another stream by default for streamSilence.
+// responseIdleTimeout is the longest pause allowed between pieces of the response body. A gRPC stream may pause for
+// timeout.tunnel. Any other stream may pause for streamSilence, unless the route sets timeout.idle.
 func (x *Exchange) responseIdleTimeout() time.Duration {
 	t := &x.Timeout
 	if x.allowsSilence() {
@@ -101,7 +101,7 @@ func (x *Exchange) responseIdleTimeout() time.Duration {
 	return t.Idle
 }
 
-// RestartTimer restarts an idle timeout after a byte of the response or tunnel.
+// RestartTimer restarts the idle timeout after bytes have passed in the response or the tunnel.
 func (x *Exchange) RestartTimer() {
 	t := &x.Timeout
 	switch x.wait {
@@ -131,7 +131,7 @@ func (x *Exchange) Expired(*loop.Timer) {
 	}
 	late := x.pastDeadline()
 	if x.suspension.active && (late || x.wait != waitConnection && x.wait != waitQueue) {
-		x.Thread.Loop.Set(&x.Timer, suspendedRecheck, x) // the context of the phase limits its time
+		x.Thread.Loop.Set(&x.Timer, suspendedRecheck, x) // the phase has its own timeout, in its context
 		return
 	}
 	if late {
@@ -160,7 +160,7 @@ func (x *Exchange) Expired(*loop.Timer) {
 
 func (x *Exchange) queueTimedOut() {
 	if x.QueueEntry.awaitsRestart() {
-		x.endAdmissionWait("timeout") // a last attempt gives the error of the outage
+		x.endAdmissionWait("timeout") // make a last attempt, so that the client gets the outage's real error
 		return
 	}
 	e := errorOverloaded(x.QueueEntry.pool)
@@ -168,8 +168,7 @@ func (x *Exchange) queueTimedOut() {
 	x.UpstreamFailed(e)
 }
 
-// deadlineExceeded ends the exchange at its deadline. The error names the side that the
-// exchange waits for.
+// deadlineExceeded ends the exchange at its deadline. The error blames whichever side the exchange was waiting for.
 func (x *Exchange) deadlineExceeded() {
 	e := &l7.Error{Status: 504, Source: l7.FromUpstream, Reason: lb.UpstreamTimeout, Sent: true}
 	if x.responsePaused || x.wait == waitRequestBody && !x.requestPaused {
@@ -184,15 +183,16 @@ func (x *Exchange) deadlineExceeded() {
 	x.Fail(e)
 }
 
-// shortDeadline is the deadline below which a client's expired requests count as cancelled.
-// With many of them a client could keep backends busy at little cost.
+// shortDeadline is a threshold for client-supplied deadlines: a request that expires after a shorter one counts as
+// cancelled. Otherwise a client could keep backends busy at little cost by sending many such requests.
 const shortDeadline = time.Second
 
-// partitionGrace covers a partition of 30 s, after which TCP may wait as long again before it retransmits.
+// partitionGrace is long enough for a 30 s network partition, plus the 30 s that TCP may then wait before it
+// retransmits.
 const partitionGrace = time.Minute
 
-// ExcusesSilence reports whether a client whose request is overdue gets more time. It does in the first minute of a partition,
-// because its packets may be arriving at a node that cannot forward them.
+// ExcusesSilence reports whether clients with overdue requests get more time. They do during the first minute of a
+// network partition, because their packets may be arriving at a node that cannot forward them.
 func (t *Thread) ExcusesSilence() bool { return int64(t.Loop.Now()) < t.Engine.graceUntil.Load() }
 
 // requestBodyTimedOut responds with 408, unless the proxy itself has paused the client.
@@ -220,15 +220,15 @@ func (x *Exchange) responseBodyTimedOut() {
 	x.failAttempt(&l7.Error{Status: 504, Source: l7.FromUpstream, Reason: lb.UpstreamTimeout, Sent: true})
 }
 
-// streamSilence is how long a backend may be silent before and inside a stream, unless the route
-// sets timeout.request or timeout.idle. It equals the timeout of the usual clients of model servers.
+// streamSilence is how long a backend may be silent before and during a stream, unless the route sets timeout.request
+// or timeout.idle. It matches the timeout in the usual client libraries for AI model servers.
 const streamSilence = 10 * time.Minute
 
 const eventStream = "text/event-stream"
 
-// isStream reports whether the response is a stream. Every response of unknown length can be one,
-// because model servers also stream JSON and plain text. A fetch of the cache can delay other
-// requests, so a stored response counts only if it is an event stream.
+// isStream reports whether the response should be treated as a stream. Any response of unknown length may be one,
+// because AI model servers also stream JSON and plain text. The rule is stricter for a cache fetch, which other
+// requests may be waiting for: it counts only if it is an event stream.
 func (x *Exchange) isStream() bool {
 	res := x.Session.Response
 	if res == nil || res.Length >= 0 {
@@ -237,14 +237,15 @@ func (x *Exchange) isStream() bool {
 	return x.hasClient() || x.kind == KindFetch && strings.HasPrefix(res.Header.Get("content-type"), eventStream)
 }
 
-// hasClient reports whether a client waits for the response. It cancels the request when it leaves.
+// hasClient reports whether a client is waiting for the response. Such a request is cancelled when the client leaves.
 func (x *Exchange) hasClient() bool {
 	return x.kind == KindClient || x.internal != nil && x.internal.HasClient()
 }
 
-// streamWait returns how much longer the response's head may take after the default timeout.request.
-// A model server responds to a POST after its computation, and many servers send the head of an event
-// stream with the first event. Other requests gain more from a retry.
+// streamWait returns how much longer to wait for the response head once the default timeout.request has expired. Two
+// kinds of request get extra time: a POST, because an AI model server responds only after its computation, and a
+// request for an event stream, because many servers send the head with the first event. Other requests are better
+// served by a retry.
 func (x *Exchange) streamWait() time.Duration {
 	req := x.Session.Request
 	mayBeSlow := req.Method == "POST" && !x.isIdempotent() || strings.Contains(req.Header.Get("accept"), eventStream)

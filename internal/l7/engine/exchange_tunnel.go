@@ -8,8 +8,8 @@ import (
 	"github.com/cirque-lb/lb/l7"
 )
 
-// upstreamSwitched runs the Response phases for a 101. startTunnel follows, unless a filter
-// fails or replaces the response.
+// upstreamSwitched runs the Response phases for a 101. They lead to startTunnel unless a filter fails or replaces the
+// response.
 func (x *Exchange) upstreamSwitched() {
 	if x.Session.Request.Upgrade == "" || !x.RequestComplete { // the client cannot expect a tunnel
 		x.abortAttempt()
@@ -31,7 +31,7 @@ func (x *Exchange) startTunnel(res *l7.Response) {
 	x.setTimer(waitTunnel, x.Timeout.Tunnel)
 }
 
-// cancelTunnel closes the connection of a backend whose 101 a filter has replaced by res.
+// cancelTunnel closes the backend connection after a filter has replaced the 101 with res.
 func (x *Exchange) cancelTunnel(res *l7.Response) {
 	x.tunnel = false
 	x.abortAttempt()
@@ -42,10 +42,9 @@ func (x *Exchange) cancelTunnel(res *l7.Response) {
 	}
 }
 
-// tunnelToUpstream sends bytes of the client to the backend. end: the client has sent a
-// FIN.
+// tunnelToUpstream forwards the client's bytes to the backend. If end is set, the client has sent a FIN.
 func (x *Exchange) tunnelToUpstream(p []byte, end bool) {
-	if x.Upstream == nil || x.RequestComplete { // after a handover, the socket repeats its FIN
+	if x.Upstream == nil || x.RequestComplete { // after a handover, the socket reports its FIN a second time
 		return
 	}
 	x.RestartTimer()
@@ -60,7 +59,7 @@ func (x *Exchange) tunnelToUpstream(p []byte, end bool) {
 	}
 }
 
-// tunnelToClient sends bytes of the backend to the client. end: the backend has sent a FIN.
+// tunnelToClient forwards the backend's bytes to the client. If end is set, the backend has sent a FIN.
 func (x *Exchange) tunnelToClient(p []byte, end bool) {
 	if x.responseComplete {
 		return
@@ -76,7 +75,8 @@ func (x *Exchange) tunnelToClient(p []byte, end bool) {
 	x.applyBackpressure()
 }
 
-// tunnelTimedOut ends a tunnel, unless its client still reads earlier bytes. Other timeouts end a client that reads too slowly.
+// tunnelTimedOut ends an idle tunnel, unless the client is still reading earlier bytes. A client that reads too slowly
+// is handled by other timeouts.
 func (x *Exchange) tunnelTimedOut() {
 	var left time.Duration
 	if x.responsePaused {

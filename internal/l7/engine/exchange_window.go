@@ -12,28 +12,30 @@ import (
 	"github.com/cirque-lb/lb/internal/l7/memlimit"
 )
 
-// An HTTP/2 peer sends at most one window per round trip: with 256 KiB and 100 ms, 20 Mbit/s. But a receiver that stops
-// leaves a whole window in the memory of the proxy. So a window follows what the receiver takes in a round trip, as
-// the receive buffer of TCP does (Fisk and Feng, "Dynamic Right-Sizing in TCP").
+// An HTTP/2 peer can send at most one flow-control window per round trip. For example, a 256 KiB window and a 100 ms
+// round trip allow only 20 Mbit/s. But a large window is costly, because a whole window stays in the proxy's memory if
+// the receiver stops reading. So each window is sized to what the receiver consumes in a round trip, like TCP's receive
+// buffer (Fisk and Feng, "Dynamic Right-Sizing in TCP").
 const (
-	// windowFactor lets the sender double its rate twice, since an update takes a round trip to have effect.
+	// windowFactor leaves the sender room to double its rate twice, because a window update needs a round trip to take
+	// effect.
 	windowFactor = 4
-	// The default window does not limit a body below minTunedBody, or a peer within minTunedRTT.
+	// The default window is large enough for bodies smaller than minTunedBody, and for peers closer than minTunedRTT.
 	minTunedBody = 32 << 10
 	minTunedRTT  = time.Millisecond
-	windowStep   = 64 << 10 // of reservations, which take a lock
+	windowStep   = 64 << 10 // reservations change in steps of this size, because each change takes a lock
 )
 
 // receiveWindow sizes the window for one body.
 type receiveWindow struct {
-	rtt      time.Duration // 0: not known yet
+	rtt      time.Duration // 0 until it is known
 	since    time.Duration // start of the current round trip
-	before   int64         // bytes that the receiver had taken by then
+	before   int64         // bytes that the receiver had consumed when this round trip began
 	wanted   int64
-	reserved int64 // beyond the default window
+	reserved int64 // bytes reserved in addition to the default window
 }
 
-// windows has the receive windows of an exchange with a distant peer.
+// windows holds the receive windows of an exchange whose client or backend is distant.
 type windows struct {
 	request, response receiveWindow
 	network           netip.Addr
@@ -57,7 +59,7 @@ func (x *Exchange) SizeRequestWindow(from loop.Transport, c *h2.Conn, s *h2.Stre
 	x.sizeWindow(&x.windows.request, taken, c, s)
 }
 
-// sizeResponseWindow does the same for the response of a backend.
+// sizeResponseWindow is like SizeRequestWindow, but for a backend's response body.
 func (x *Exchange) sizeResponseWindow(c *clientH2, s *h2.Stream) {
 	if c.rtt >= minTunedRTT && s.Received() >= minTunedBody && x.responseHeadSent && !x.suspension.active {
 		w := &x.needWindows().response
@@ -85,8 +87,8 @@ func (x *Exchange) sizeWindow(w *receiveWindow, taken int64, c *h2.Conn, s *h2.S
 	c.EnlargeWindow(s, min(extra, w.reserved))
 }
 
-// measure returns by how much the window should exceed the default, after the receiver has taken some bytes in all. It rises
-// at once, and falls by an eighth in each round trip.
+// measure returns how many bytes the window should have in addition to the default. taken is the total that the
+// receiver has consumed so far. The window grows at once, but shrinks by only an eighth per round trip.
 func (w *receiveWindow) measure(now time.Duration, taken int64) int64 {
 	if elapsed := now - w.since; elapsed >= w.rtt {
 		w.since, w.before, w.wanted = now, taken, int64(float64(w.wanted)*math.Pow(7.0/8, float64(elapsed/w.rtt)))
@@ -95,7 +97,7 @@ func (w *receiveWindow) measure(now time.Duration, taken int64) int64 {
 	return min(max(0, w.wanted-h2.DefaultStreamWindow)/windowStep*windowStep, h2.MaxExtraWindow)
 }
 
-// reserved returns the bytes of both reservations. w may be nil.
+// reserved returns the total bytes reserved for both windows. w may be nil.
 func (w *windows) reserved() int64 {
 	if w == nil {
 		return 0
@@ -103,8 +105,9 @@ func (w *windows) reserved() int64 {
 	return w.request.reserved + w.response.reserved
 }
 
-// followUpload follows the end of a request of which a large window may still wait for the backend. timeout.request begins
-// when that has read it, and the reservation ends. A backend that reads nothing has the timeout of its connection.
+// followUpload tracks a request that has arrived completely, but of which up to a large window may still be buffered
+// for the backend. Until the backend has read it all, followUpload keeps restarting timeout.request and shrinks the
+// reservation. If the backend reads nothing, its connection's own timeout applies.
 func (x *Exchange) followUpload() {
 	if x.windows == nil || x.windows.request.reserved == 0 || !x.RequestComplete || !x.requestHeadSent || x.suspension.active {
 		return
@@ -116,8 +119,9 @@ func (x *Exchange) followUpload() {
 	w.reserved = x.Thread.Engine.Memory.ReserveWindow(x.windows.network, w.reserved, min(w.reserved, int64(x.Upstream.Buffered())))
 }
 
-// unsentReservedFor is how long the rest of a response stays reserved after its exchange, since no downstream reports when it
-// has left. Otherwise each request of a slow client could leave a whole window behind.
+// unsentReservedFor is how long memory stays reserved for response bytes that are still buffered when the exchange
+// ends. The time is fixed because no downstream reports when those bytes have been sent. Without the reservation, each
+// request from a slow client could leave a whole window unaccounted for.
 const unsentReservedFor = 5 * time.Minute
 
 func (x *Exchange) releaseWindows() {

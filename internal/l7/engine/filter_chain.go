@@ -11,21 +11,22 @@ import (
 	"github.com/cirque-lb/lb/l7"
 )
 
-// Filter is a filter with the state that the engine has for it.
+// Filter is a stock.Filter together with the engine's state for it.
 type Filter struct {
 	stock.Filter
-	times      *telemetry.PhaseTimes
-	blocking   *fairshare.Counter // its phases off the loop; nil without MaxBlocking
-	Stage      Stage              // nil for most filters
-	Background *l7.Filter         // identifies a filter with Run or Gauges in all copies of this struct; nil for others
+	times    *telemetry.PhaseTimes
+	blocking *fairshare.Counter // counts this filter's phases that run off the loop; nil unless it sets MaxBlocking
+	Stage    Stage              // nil for most filters
+	// Background identifies a filter with Run or Gauges across all copies of this struct. It is nil for other filters.
+	Background *l7.Filter
 
-	Condition *route.Condition // nil: the filter applies to all requests
+	Condition *route.Condition // nil if the filter applies to all requests
 	marks     []string         // see config.FilterConditions.Marks
-	Skipped   bool             // it only keeps the place of a filter that does not apply to the request
+	Skipped   bool             // this is only a placeholder for a filter that does not apply to the request
 }
 
-// Chain holds the filters of a route and, for each phase, the list of filters that have it.
-// A phase that no filter has costs one length check.
+// Chain holds a route's filters and, for each phase, the list of filters that implement it. A phase that no filter
+// implements costs only a length check.
 type Chain struct {
 	Filters []Filter
 
@@ -39,15 +40,17 @@ type Chain struct {
 	changesIn, changesOut   bool // a phase may change the head of the request or response
 	checksAuthorization     bool // see l7.Filter
 
-	guarded []string // the names in Identity that belong to the client, in lower case; see Guards
+	// guarded lists, in lower case, the header names in the filters' Identity that clients normally send themselves;
+	// see Guards.
+	guarded []string
 
 	variants *variants // nil if no filter has a condition
 }
 
-// Filters returns the filters of the request.
+// Filters returns the request's filter chain.
 func (x *Exchange) Filters() []Filter { return x.chain.Filters }
 
-// NewChain lists the filters of each phase. The chain keeps the slice.
+// NewChain builds the list of filters for each phase. The chain keeps the slice.
 func NewChain(filters []Filter) Chain {
 	c := Chain{Filters: filters, variants: newVariants(filters)}
 	for i := range filters {
@@ -89,14 +92,16 @@ func addIf(list []int, i int, has bool) []int {
 	return list
 }
 
-// filterKey identifies a filter across configurations. A filter with the same key is kept,
-// with its state: a rate limit that started again with each change would allow every client
-// another burst.
+// filterKey identifies a filter across configurations. When the configuration changes, a filter with the same key is
+// kept along with its state. Otherwise a rate limit, for example, would start afresh with each change and allow every
+// client another burst.
 type filterKey struct {
-	match string   // the listener's name, or the route's match as JSON; the route's default name changes when lines are added above it
-	text  string   // name and settings as the configuration has them, without conditions
+	// match is the listener's name, or the route's match as JSON. The route's name is not used, because a default name
+	// changes when lines are added above the route.
+	match string
+	text  string   // the name and settings as written in the configuration, without conditions
 	files [32]byte // digest of the files that the settings name
-	nth   int      // position among equal filters
+	nth   int      // tells identical filters apart by their position
 }
 
 // phaseTimes returns the counters for a filter's name.

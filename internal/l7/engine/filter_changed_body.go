@@ -19,19 +19,18 @@ func (x *Exchange) describeBody(res *l7.Response, end bool) {
 	}
 }
 
-// emptyWait is how long a head without a length is delayed until the first byte or the end
-// of its body arrives. Backends that write them separately do it within microseconds.
+// emptyWait is the longest that a response head without a length is held back while waiting for the first byte or the
+// end of its body. Backends that write head and body separately do so within microseconds.
 const emptyWait = 20 * time.Millisecond
 
-// mayBeEmpty reports whether the Response phases must wait until it is known whether res
-// has a body. Filters describe the body in the head, and an empty one has no
-// Content-Encoding.
+// mayBeEmpty reports whether the Response phases must wait until it is known whether res has a body. Filters describe
+// the body in the head, and must not, for example, add a Content-Encoding for an empty body.
 func (x *Exchange) mayBeEmpty(res *l7.Response) bool {
 	return len(x.chain.responseBody) > 0 && res.Length < 0 && x.Session.Request.Method != "HEAD"
 }
 
-// sendDelayedHead runs the Response phases of a delayed head. It reports whether the body
-// follows, which it does not if it is empty or a filter failed.
+// sendDelayedHead runs the Response phases for a head that was held back. It reports whether the body should be sent
+// next, which is not the case if it is empty or a filter failed.
 func (x *Exchange) sendDelayedHead(empty bool) bool {
 	x.headDelayed = false
 	if empty {
@@ -44,8 +43,8 @@ func (x *Exchange) sendDelayedHead(empty bool) bool {
 	return !empty && x.Serial == serial && !x.Finished && !x.generated
 }
 
-// changesBody reports whether a filter changes the body of this response, or for a HEAD
-// or a 304 the body that a GET would get. Filters receive no empty bodies.
+// changesBody reports whether a filter changes this response's body. For a HEAD request or a 304, it answers for the
+// body that a GET would return. Empty bodies are never passed to filters.
 func (x *Exchange) changesBody(res *l7.Response, end bool) bool {
 	switch {
 	case !x.changesLength(x.chain.responseBody, x.skipResponseBody, x.keepResponseLength):

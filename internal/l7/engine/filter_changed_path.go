@@ -9,9 +9,10 @@ import (
 	"github.com/cirque-lb/lb/l7"
 )
 
-// checkPath follows a phase of a filter, and sets *err if that has changed the path of r to an unsafe one. Filters build
-// paths from the client's text, so "/b../x" can become "/public/../x". A single check after the last filter would not
-// suffice: another filter, or normalize, may have resolved the dots by then.
+// checkPath runs after a filter phase, and sets *err if the phase has changed r's path to an unsafe one. Filters build
+// paths from client input: for example, replacing the prefix "/b" with "/public/" turns "/b../x" into "/public/../x". A
+// single check after the last filter would not be enough, because another filter, or normalize, may have resolved the
+// dots by then.
 func checkPath(r *l7.Request, targetBefore string, err *error) {
 	if r.Target == targetBefore || *err != nil {
 		return

@@ -11,11 +11,12 @@ import (
 	"github.com/cirque-lb/lb/l7"
 )
 
-// A request that skips filters gets a chain in which empty ones have their places. So no phase tests a condition, and all
-// phases of a filter agree. See docs/decisions/0092-conditions-of-filters.md.
+// A request that skips some filters gets a variant of the chain in which empty placeholders replace them. Conditions
+// are thus evaluated only once, and a filter runs either all of its phases or none. See
+// docs/decisions/0092-conditions-of-filters.md.
 
-// selectFilters returns the chain without the filters that the request skips. After an error the request must be
-// rejected, and the chain has only filters that can see it.
+// selectFilters returns the chain without the filters that the request skips. If it returns an error, the request must
+// be rejected, and the returned chain contains only the filters that may see the rejected request.
 func (x *Exchange) selectFilters(c *Chain) (_ *Chain, err error) {
 	if c.variants == nil {
 		return c, nil
@@ -39,13 +40,13 @@ func (x *Exchange) selectFilters(c *Chain) (_ *Chain, err error) {
 	return c.without(x.skipped), err
 }
 
-// variants has the chains that requests have needed so far.
+// variants caches the variants of a chain that requests have needed so far.
 type variants struct {
 	conditional []int // indices of the filters with a condition; at most twice config.MaxConditional
 	known       atomic.Pointer[map[uint64]*Chain]
 }
 
-// maxVariants bounds variants.known. A further variant is built for each of its requests.
+// maxVariants bounds variants.known. Any further variant is rebuilt for each request that needs it.
 const maxVariants = 64
 
 // newVariants returns nil if no filter has a condition.

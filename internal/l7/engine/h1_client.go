@@ -23,7 +23,7 @@ import (
 // serves a request. Between requests it is in the idle list of its endpoint.
 type ClientH1 struct {
 	Conn      loop.Conn
-	Transport loop.Transport // &conn, or TLS over it
+	Transport loop.Transport // &Conn, or TLS over it
 	Thread    *Thread
 	Endpoint  *Endpoint
 	Limits    *config.PoolLimits
@@ -35,14 +35,14 @@ type ClientH1 struct {
 	afterHEAD    bool // the last request was HEAD: some backends send a body after that response
 	idleAfterTLS bool // return to the pool as soon as TLS has nothing left to do
 	use          connectionUse
-	longLived    bool      // it counts in Endpoint.LongLived
-	share        quota.Use // among the long-lived connections of its client
+	longLived    bool      // the connection counts in Endpoint.LongLived
+	share        quota.Use // the permit that counts it among its client's long-lived connections
 
 	OpenedAt, idleSince time.Duration // loop time
 	MaxAge              time.Duration
 	requestCount        int
-	keepAliveTimeout    time.Duration // idle timeout that the backend announced; 0: none
-	maxRequests         int           // requests per connection that the backend announced; 0: no limit
+	keepAliveTimeout    time.Duration // the idle timeout that the backend announced, or 0
+	maxRequests         int           // requests per connection that the backend announced; 0 means no limit
 	scope               connectionScope
 }
 
@@ -52,7 +52,7 @@ const (
 	clientConnecting clientState = iota
 	ClientIdle
 	clientHead    // waits for a response head
-	clientDelayed // has a response head, see delayChallenge
+	clientDelayed // holding back a response head; see delayChallenge
 	clientBody
 	clientTunnel
 	clientClosed
@@ -61,14 +61,14 @@ const (
 // responseState is what a ClientH1 needs while it serves a request. The exchange owns it,
 // because the response points into its buffers.
 type responseState struct {
-	head     []byte // the strings of parser point into it
+	head     []byte // the raw head, into which the parser's strings point
 	parser   h1.Response
 	body     h1.Body
 	response l7.Response
 	responseProgress
 }
 
-// responseProgress is the part of a responseState that has no memory to reuse.
+// responseProgress is the part of responseState that holds no reusable buffers.
 type responseProgress struct {
 	method           string
 	chunkedRequest   bool   // the request body is chunked
@@ -77,10 +77,10 @@ type responseProgress struct {
 	started          bool   // bytes arrived, other than whole interim responses
 	requestOffset    uint64 // bytes that the kernel had accepted before the request
 	interimBytes     int    // size of the interim heads so far
-	delayed          []byte // bytes behind a delayed head; nil if the head was not delayed
+	delayed          []byte // bytes received after a delayed head; nil if the head was not delayed
 }
 
-// maxInterimBytes bounds the interim (1xx) heads before one response.
+// maxInterimBytes bounds the total size of the interim (1xx) heads before one response.
 const maxInterimBytes = 64 << 10
 
 var errInterim = errors.New("too many interim responses")
@@ -91,7 +91,7 @@ func (t *Thread) DialH1(x *Exchange, b *Backend) (*ClientH1, error) {
 	c := &ClientH1{Thread: t, Endpoint: b.Endpoint, Limits: limits, x: x, OpenedAt: t.Loop.Now(), scope: b.Endpoint.scopeOf(x.Session.Request)}
 	c.MaxAge, c.scope.serverName = withJitter(limits.MaxAge), strings.Clone(c.scope.serverName)
 	if b.Multiplexes() {
-		c.use = useOnce // it serves an upgrade; all other requests use HTTP/2
+		c.use = useOnce // this connection is for one upgrade; all other requests use HTTP/2
 	}
 	if err := c.dial(); err != nil {
 		return nil, err
@@ -262,8 +262,8 @@ func (c *ClientH1) Close() {
 	}
 }
 
-// LargeRead is the read size from which the next read is limited to what the client can
-// take.
+// LargeRead is a threshold in bytes. After a read of at least this size, the next read is limited to what the client
+// can accept.
 const LargeRead = 16 << 10
 
 // Received implements loop.User.
@@ -272,7 +272,7 @@ func (c *ClientH1) Received(p []byte) {
 	c.afterInput(len(p))
 }
 
-// afterInput follows n bytes of input.
+// afterInput runs after n bytes of input have been processed.
 func (c *ClientH1) afterInput(n int) {
 	if c.x == nil {
 		return
@@ -316,11 +316,11 @@ func (c *ClientH1) receive(p []byte) {
 	}
 }
 
-// FirstHeadCopy is how many bytes readHead copies at first. Copying everything would also
-// copy a body behind the head.
+// FirstHeadCopy is how many bytes readHead copies at first. Copying all the input would needlessly copy the body that
+// follows the head.
 const FirstHeadCopy = 512
 
-// readHead parses bytes of the response head and returns the bytes behind it.
+// readHead parses bytes of the response head and returns any bytes that follow it.
 func (c *ClientH1) readHead(p []byte) []byte {
 	res := c.res
 	for len(p) > 0 {
@@ -340,7 +340,8 @@ func (c *ClientH1) readHead(p []byte) []byte {
 	return nil
 }
 
-// finishHead handles a whole head and returns what remains of rest, the bytes behind it.
+// finishHead handles a complete head. rest holds the bytes that followed it, and finishHead returns those that it did
+// not consume.
 func (c *ClientH1) finishHead(rest []byte) []byte {
 	res := c.res
 	r := &res.parser
@@ -397,7 +398,7 @@ func (c *ClientH1) startTunnel(rest []byte) []byte {
 	return rest
 }
 
-// readBody parses bytes of the response body and returns the bytes behind it.
+// readBody parses bytes of the response body and returns those that it did not consume.
 func (c *ClientH1) readBody(p []byte) []byte {
 	res := c.res
 	data, n, err := res.body.Next(p)
@@ -425,8 +426,9 @@ func (c *ClientH1) readBody(p []byte) []byte {
 	return nil
 }
 
-// finishResponse ends a whole response. It returns the connection to the pool before it
-// calls deliver, so that the next request can use it. surplus: input follows the response.
+// finishResponse ends a complete response. It returns the connection to the pool before it calls deliver, so that the
+// next request can use it. If surplus is set, unexpected bytes followed the response, and the connection is closed
+// instead.
 func (c *ClientH1) finishResponse(surplus bool, deliver func(*Exchange)) {
 	x, res := c.x, c.res
 	c.afterHEAD = res.method == "HEAD" && res.parser.Length != 0
@@ -440,8 +442,8 @@ func (c *ClientH1) finishResponse(surplus bool, deliver func(*Exchange)) {
 	case c.use == useBound:
 		c.awaitOwner()
 	case res.parser.Framing == h1.Chunked && strings.HasPrefix(res.response.Header.Get("content-type"), eventStream):
-		// Model servers such as llama.cpp close after a stream although they have announced keep-alive. Their next
-		// request is a POST, which could not be repeated.
+		// AI model servers such as llama.cpp close the connection after a stream even though they announced keep-alive.
+		// The next request on it would fail, and being a POST it could not be retried.
 		c.Close()
 	default:
 		c.Transport.Resume()
@@ -465,8 +467,8 @@ func (c *ClientH1) noteKeepAlive(r *h1.Response) {
 // pastMaxAge reports whether the connection has reached its maximum age.
 func (c *ClientH1) pastMaxAge(now time.Duration) bool { return now-c.OpenedAt > c.MaxAge }
 
-// expiry returns the loop time until which an idle connection may be kept: its maximum age or
-// an idle timeout ends then.
+// expiry returns the loop time at which an idle connection reaches its maximum age or an idle timeout, whichever comes
+// first.
 func (c *ClientH1) expiry() time.Duration {
 	idle := c.Limits.IdleTimeout
 	if c.keepAliveTimeout > 0 {
@@ -475,7 +477,8 @@ func (c *ClientH1) expiry() time.Duration {
 	return min(c.OpenedAt+c.MaxAge, c.idleSince+idle)
 }
 
-// surelyOpen reports whether the backend still keeps an idle connection open.
+// surelyOpen reports whether the idle connection is still safely within the backend's announced keep-alive timeout, if
+// there is one.
 func (c *ClientH1) surelyOpen(now time.Duration) bool {
 	return c.keepAliveTimeout == 0 || now-c.idleSince < c.surelyOpenFor()
 }
@@ -503,8 +506,7 @@ func (c *ClientH1) Writable() {
 
 var LastChunk = []byte("0\r\n\r\n")
 
-// The functions below handle the end of a backend's connection: it is an error, or the end of the
-// response.
+// The functions below handle the end of a backend connection, which is either an error or the end of the response.
 
 // Ended implements loop.User.
 func (c *ClientH1) Ended(err error) {
@@ -525,9 +527,9 @@ func (c *ClientH1) Ended(err error) {
 	}
 }
 
-// bodyEnded ends the response body with the connection, or reports a truncation. An attacker
-// can forge a FIN, so a TLS connection without close_notify ends no response that has
-// neither a length nor chunks.
+// bodyEnded handles a connection that closed during the response body: it either completes the body or reports a
+// truncation. If a response has neither a length nor chunks, a TLS connection must end with close_notify, because an
+// attacker can forge a FIN.
 func (c *ClientH1) bodyEnded(err error) {
 	res := c.res
 	ended := err == io.EOF || err == tlsconn.ErrTruncated && res.parser.Framing != h1.UntilClose

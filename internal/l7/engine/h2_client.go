@@ -31,25 +31,27 @@ type clientH2 struct {
 
 	conn             *h2.Conn     // nil until connected
 	settingsReceived bool         // the backend's SETTINGS arrived
-	pending          []pendingH2  // wait for the SETTINGS
+	pending          []pendingH2  // requests waiting for the backend's SETTINGS
 	reserved         int          // requests that will open a stream soon
-	failures         []*RequestH2 // RunLater reports them to their exchanges
+	failures         []*RequestH2 // failed requests that RunLater will report to their exchanges
 
 	timer          loop.Timer
 	openedAt       time.Duration
 	rtt            time.Duration
 	maxAge         time.Duration
-	idleSince      time.Duration // start of the time without streams
-	busySince      time.Duration // start of the time with streams
+	idleSince      time.Duration // when the last stream ended
+	busySince      time.Duration // when the connection went from idle to having a stream
 	lastReceived   time.Duration // time of the last input
-	pingSentAt     time.Duration // time of the last PING; 0: none
+	pingSentAt     time.Duration // when the last PING was sent, or 0
 	pings          pingBudget
 	Solo           bool // carries only one request
 	flushScheduled bool
 	closed         bool
 	readPaused     bool
-	goawayNoted    bool   // learnRequestLimit has counted the GOAWAY
-	readByPeer     uint64 // after the connection closed: bytes that the backend may have read; 0: unknown
+	goawayNoted    bool // learnRequestLimit has counted the GOAWAY
+	// readByPeer is set when the connection closes, to the number of bytes that the backend may have read. 0 means
+	// unknown.
+	readByPeer uint64
 }
 
 // clientWindow is the receive window of the connection. It is large enough not to limit
@@ -60,11 +62,11 @@ const clientWindow = 1 << 30
 // maxPendingH2 is how many requests may wait for a new connection.
 const maxPendingH2 = 100
 
-// maxSharedStreams is how many requests share a connection while another one may be opened. All their clients move together
-// in an upgrade, and pause for longer the more they are.
+// maxSharedStreams is how many requests share a connection as long as another connection may be opened. During an
+// upgrade, all clients that share a connection are handed over together, and the more there are, the longer they pause.
 const maxSharedStreams = 100
 
-// groupH2 holds the connections of one thread to one backend.
+// groupH2 holds one thread's connections to one backend.
 type groupH2 struct {
 	conns      []*clientH2
 	maxStreams int // concurrent streams that the newest connection allowed
@@ -73,7 +75,8 @@ type groupH2 struct {
 // connectH2 is Thread.connect for HTTP/2 backends.
 func (t *Thread) connectH2(x *Exchange, b *Backend) (Upstream, bool, *l7.Error) {
 	find := t.connectionH2
-	// Other nodes accept the long heads of messages, and a handshake would delay each larger one.
+	// Peer calls are exempt from the size check: other nodes accept long heads, and a new handshake would delay each
+	// larger message.
 	if x.history.isolated || !b.Endpoint.mayShareH2(x.Session.Request.Header) ||
 		httpmsg.HeadWeight(x.Session.Request) > b.Endpoint.longestAccepted.maxShared() && x.kind != KindPeerCall {
 		find = t.dialSoloH2
@@ -92,11 +95,11 @@ func (t *Thread) connectH2(x *Exchange, b *Backend) (Upstream, bool, *l7.Error) 
 	return r, c.settingsReceived, nil
 }
 
-// connectionH2 returns a connection to e with room for one more request. It opens one if
-// there is none. serverName is that of connectionScope.
+// connectionH2 returns a connection to e with room for one more request, and opens one if there is none. For
+// serverName, see connectionScope.
 func (t *Thread) connectionH2(e *Endpoint, limits *config.PoolLimits, serverName string) (*clientH2, *l7.Error) {
 	g := t.groupH2(e)
-	var full *clientH2 // the backend does not read its uploads, so a new request would wait
+	var full *clientH2 // a last resort: it is crowded or the backend is not reading it, so a new request would wait
 	for _, c := range g.conns {
 		switch {
 		case c.serverName != serverName, c.freeStreams() <= 0:
@@ -107,7 +110,8 @@ func (t *Thread) connectionH2(e *Endpoint, limits *config.PoolLimits, serverName
 		}
 	}
 	switch t.evictH2(e, limits, serverName); {
-	case !e.atLimit(limits), len(g.conns) == 0: // each thread needs a connection, because streams cannot move to another one
+	// A thread may always open its first connection, because streams cannot move between threads.
+	case !e.atLimit(limits), len(g.conns) == 0:
 	case full != nil:
 		return full, nil
 	default:
@@ -120,8 +124,9 @@ func (t *Thread) connectionH2(e *Endpoint, limits *config.PoolLimits, serverName
 	return c, nil
 }
 
-// evictH2 precedes a new connection for a server name. If e is at its limit, or the thread has its share of idle
-// connections, it closes the one of another name that has been idle longest. So clients cannot fill e with names.
+// evictH2 makes room before a connection is opened for serverName. If e is at its limit, or the thread already has its
+// share of idle connections, it closes the longest-idle connection for a different name. This stops clients from using
+// up e's connections by asking for many names.
 func (t *Thread) evictH2(e *Endpoint, limits *config.PoolLimits, serverName string) {
 	g := t.H2.groups[e]
 	if serverName == "" || g == nil {
@@ -188,10 +193,9 @@ func (c *clientH2) freeStreams() int {
 	return free
 }
 
-// learnRequestLimit learns after how many requests the backend closes connections. nginx
-// does that (keepalive_requests), and refuses all streams after the last one. Two
-// connections that end after the same number set the limit. A connection that exceeds the
-// number removes it.
+// learnRequestLimit learns after how many requests the backend closes a connection. nginx does that
+// (keepalive_requests), and refuses all streams beyond the limit. The limit is set when two connections in a row end
+// after the same number of requests, and removed when a connection outlives it.
 func (c *clientH2) learnRequestLimit() {
 	e, taken := c.endpoint, int32(c.conn.Processed())
 	switch {
@@ -334,7 +338,7 @@ func (c *clientH2) Ended(err error) {
 	c.conn.Fail(err)
 }
 
-// scheduleFlush makes RunLater run at the end of the turn.
+// scheduleFlush makes RunLater run at the end of this loop iteration.
 func (c *clientH2) scheduleFlush() {
 	if !c.flushScheduled {
 		c.flushScheduled = true
@@ -342,8 +346,7 @@ func (c *clientH2) scheduleFlush() {
 	}
 }
 
-// RunLater implements loop.Runner. It reports failed requests, whose exchanges could not be
-// called back before, and writes the output.
+// RunLater implements loop.Runner. It reports the failures that failLater has queued, and writes the output.
 func (c *clientH2) RunLater() {
 	c.flushScheduled = false
 	failed := c.failures
@@ -412,7 +415,7 @@ func (c *clientH2) Expired(*loop.Timer) {
 	}
 	now := c.thread.Loop.Now()
 	if now-c.openedAt >= c.maxAge || c.conn.Streams() == 0 && now-c.idleSince >= c.limits.IdleTimeout {
-		c.conn.Drain() // no new requests; Done after the last response
+		c.conn.Drain() // accept no new requests; conn is Done after the last response
 	}
 	c.dropStalled(now)
 	if !c.checkAlive(now) {
@@ -437,15 +440,17 @@ func (c *clientH2) checkAlive(now time.Duration) bool {
 	return true
 }
 
-// probe sends a PING after a request that was sent at a time and ends without a response, if nothing else has arrived
-// either. With short deadlines, checkAlive may never find an open stream on a connection that a firewall has forgotten.
+// probe sends a PING when a request sent at sentAt ends without a response and nothing else has arrived since. This
+// detects a connection that a firewall has dropped. checkAlive can miss that if deadlines are short, because it only
+// checks while a stream is open.
 func (c *clientH2) probe(sentAt time.Duration) {
 	if now := c.thread.Loop.Now(); !c.closed && c.lastReceived <= sentAt && now-c.lastReceived >= minProbeSilence && !c.awaitsPong() {
 		c.ping(now)
 	}
 }
 
-// minProbeSilence keeps clients that cancel at once from causing many PINGs.
+// minProbeSilence is how long the connection must have been silent before probe sends a PING. It stops clients that
+// cancel at once from causing many PINGs.
 const minProbeSilence = 500 * time.Millisecond
 
 func (c *clientH2) ping(now time.Duration) {
@@ -523,11 +528,11 @@ const (
 type pingBudget struct {
 	spent  int           // PINGs since the last HEADERS or DATA frame
 	lastAt time.Duration // loop time of the last PING
-	opened int           // streams that the connection had opened by then
+	opened int           // how many streams the connection had opened at the last PING
 }
 
-// spend counts a PING, or reports false if it has to wait. After the first PING, only a new request
-// justifies an early one.
+// spend counts a PING, or returns false if it is too soon to send one. After the first PING, another is allowed before
+// slowPingInterval only if a new request has been sent since.
 func (b *pingBudget) spend(now time.Duration, opened int) bool {
 	quick := b.spent == 0 || b.spent < maxQuickPings && opened > b.opened
 	if !quick && now-b.lastAt < slowPingInterval {
@@ -537,20 +542,22 @@ func (b *pingBudget) spend(now time.Duration, opened int) bool {
 	return true
 }
 
-// refill follows a HEADERS or DATA frame of the backend.
+// refill resets the budget when the backend sends a HEADERS or DATA frame.
 func (b *pingBudget) refill() { b.spent = 0 }
 
 // headLimit learns the weight (httpmsg.HeadWeight) of the heaviest request head that a backend accepts
 // without closing its HTTP/2 connection. All threads may use it.
 type headLimit struct {
-	longest atomic.Int64 // a negative value is a negated loop time: until then, accepted heads are not recorded
+	// longest is the heaviest weight accepted so far. A negative value -t means that no weights are recorded until loop
+	// time t.
+	longest atomic.Int64
 }
 
 // minSharedHead is the weight up to which heads always share connections.
 const minSharedHead = 4 << 10
 
-// soloPeriod is how long heavier heads get connections of their own after a backend has
-// closed a connection.
+// soloPeriod is how long heads above minSharedHead get their own connections after such a head may have made the
+// backend close one.
 const soloPeriod = time.Minute
 
 // maxShared returns the weight of the heaviest head that may share a connection.

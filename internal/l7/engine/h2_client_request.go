@@ -18,20 +18,20 @@ import (
 // RequestH2 is a request on a clientH2. It implements Upstream.
 type RequestH2 struct {
 	C            *clientH2
-	serial       uint64     `recycle:"keep"` // number of the attempts that used this object before
+	serial       uint64     `recycle:"keep"` // counts the earlier attempts that used this struct
 	x            *Exchange  // nil after the exchange has ended
 	stream       *h2.Stream // nil before SendHead and after the stream has ended
 	awaitsConn   bool       // waits for the connection's SETTINGS
 	reserved     bool
 	headReceived bool      // the response head arrived
-	failure      *l7.Error // to be reported to x later in the turn
+	failure      *l7.Error // to be reported to x later in this loop iteration
 
 	requestOffset uint64 // bytes written to the socket before the head
-	lastSent      int64  // bytes of s sent at the last check
+	lastSent      int64  // stream.Sent() at the last check for a stall
 	stalledSince  time.Duration
 	interimBytes  int // size of the interim heads so far
 	tunnel        httpmsg.TunnelH2
-	webSocketKey  string // of a client that speaks HTTP/1
+	webSocketKey  string // the Sec-WebSocket-Key from an HTTP/1 client
 }
 
 // newRequest returns the upstream of an attempt.
@@ -78,7 +78,7 @@ func (r *RequestH2) unreserve() {
 	}
 }
 
-// detach clears both ends of the link to the exchange, and returns that, or nil if there was none.
+// detach unlinks the request and its exchange from each other. It returns the exchange, or nil if there was none.
 func (r *RequestH2) detach() *Exchange {
 	x := r.x
 	if x != nil {
@@ -99,20 +99,21 @@ func (r *RequestH2) recycle() {
 
 func (r *RequestH2) Reset() { *r = RequestH2{serial: r.serial + 1} }
 
-// unlink follows the end of the codec's stream. Both objects are recycled, at different times.
+// unlink clears the pointers between r and its h2.Stream when the stream ends, because the two are recycled at
+// different times.
 func (r *RequestH2) unlink() {
 	r.stream.Owner, r.stream = nil, nil
 	r.C.streamEnded()
 }
 
-// pendingH2 refers to a request that waits for a connection. The start of one such request can
-// end others, whose objects then serve new requests.
+// pendingH2 refers to a request that is waiting for a connection. It records the serial number because starting one
+// pending request can end others, whose structs are then reused for new requests.
 type pendingH2 struct {
 	request *RequestH2
 	serial  uint64
 }
 
-// waits reports whether the object still is that request, and the request still waits.
+// waits reports whether the struct still holds the same request, and that request is still waiting.
 func (p pendingH2) waits() bool { return p.request.serial == p.serial && p.request.awaitsConn }
 
 var errHeadOverPeerLimit = errors.New("the head is longer than the backend's SETTINGS_MAX_HEADER_LIST_SIZE")
@@ -232,18 +233,19 @@ func (r *RequestH2) Abort() {
 		return
 	}
 	if r.tunnel != httpmsg.TunnelOpen || r.stream == nil || !r.stream.Finished() || !x.responseComplete {
-		r.resetStream(h2.Cancel) // otherwise both directions have ended, and queued bytes are still sent
+		r.resetStream(h2.Cancel) // skipped for a tunnel that ended in both directions, so that its queued bytes are still sent
 	}
 	r.recycle()
 }
 
-// removePending removes r from the requests that wait for the connection. After the last
-// one it gives up the connection.
+// removePending removes r from the requests that are waiting for the connection, and closes the connection if r was the
+// last.
 func (c *clientH2) removePending(r *RequestH2) {
 	if i := slices.Index(c.pending, pendingH2{r, r.serial}); i >= 0 {
 		c.pending = slices.Delete(c.pending, i, i+1)
 	}
-	if len(c.pending) == 0 && c.endpoint.Key.node == "" { // requests to other nodes do not wait long enough for a slow handshake
+	// Keep connecting to another node: its requests give up too soon for a slow handshake ever to finish.
+	if len(c.pending) == 0 && c.endpoint.Key.node == "" {
 		c.close()
 	}
 }
@@ -290,7 +292,7 @@ func (r *RequestH2) closeError(err error) *l7.Error {
 			}
 		case !stream.Remote:
 			e.Reason = lb.UpstreamProtocol
-		case !r.headReceived && stream.Code == h2.InternalError: // as a reset of HTTP/1
+		case !r.headReceived && stream.Code == h2.InternalError: // treat it like a connection reset in HTTP/1
 			e.Failure = l7.FailedNoResponse
 		}
 	case errors.As(err, &conn):
@@ -399,7 +401,7 @@ func (c *clientH2) Data(s *h2.Stream, p []byte, end bool) {
 	switch {
 	case r.x == nil:
 	case r.tunnel == httpmsg.TunnelOpen:
-		r.x.UpstreamBody(p, end) // of this direction only
+		r.x.UpstreamBody(p, end) // end closes only this direction
 	case end:
 		r.finishResponse(func(x *Exchange) { x.UpstreamBody(p, true) })
 	default:
@@ -442,5 +444,5 @@ func (c *clientH2) Closed(s *h2.Stream, err error) {
 	r.recycle()
 }
 
-// Refused implements h2.Handler. Only servers get it.
+// Refused implements h2.Handler. It is only called on servers.
 func (c *clientH2) Refused(uint32, *h2.Head, *h2.StreamError) {}

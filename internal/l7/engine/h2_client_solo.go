@@ -9,12 +9,12 @@ import (
 	"github.com/cirque-lb/lb/l7"
 )
 
-// Some backends close an HTTP/2 connection, with all requests on it, if the head of one
-// request is longer than they accept. So a request with a long head gets a connection of
-// its own, until the backend has responded to a head of that length. If a connection ends
-// with a request on it, the next attempt of that request uses a connection of its own. If
-// that one ends as well, no attempt follows, because it would end the connections of the
-// next backend.
+// Some backends close an HTTP/2 connection, with all requests on it, if one request's head is longer than they accept.
+// So a request with a long head gets a connection to itself, until the backend has responded to a head of that length.
+//
+// If a shared connection ends with requests on it, each of them is retried on its own connection. If that connection
+// ends as well, the request is probably the cause. It is not retried again, because it would also end the next
+// backend's connections.
 
 // dialSoloH2 opens a connection to e for one request.
 func (t *Thread) dialSoloH2(e *Endpoint, limits *config.PoolLimits, serverName string) (*clientH2, *l7.Error) {
@@ -47,12 +47,12 @@ func closedByFault(err error) bool {
 	return err != nil
 }
 
-// isolate gives the next attempt of a request that may have ended its connection a
-// connection of its own.
+// isolate handles a request that may have caused its connection to close, by giving its next attempt a connection to
+// itself.
 func (c *clientH2) isolate(x *Exchange, e *l7.Error) {
 	c.endpoint.longestAccepted.suspect(httpmsg.HeadWeight(&x.UpstreamRequest), c.thread.Loop.Now())
 	if c.Solo {
 		e.Failure = l7.FailedOther
 	}
-	x.history.isolated, x.connectionReused = true, true // the other requests on the connection are repeated as if it had closed idle
+	x.history.isolated, x.connectionReused = true, true // retry the connection's requests as if an idle connection had closed
 }

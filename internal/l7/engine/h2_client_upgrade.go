@@ -35,8 +35,9 @@ func (x *Exchange) switchToHTTP1() {
 	x.connect(x.Backend)
 }
 
-// upgradeError returns the error of an attempt after switchToHTTP1. A backend that speaks only HTTP/2 is healthy, and a
-// client must not be able to eject it by asking for upgrades. If it is safe, the request is repeated without the upgrade.
+// upgradeError adjusts the error of an attempt made after switchToHTTP1, so that the backend is not blamed. A backend
+// that speaks only HTTP/2 is healthy, and a client must not be able to eject it by asking for upgrades. If it is safe,
+// the request is repeated without the upgrade.
 func (x *Exchange) upgradeError(e *l7.Error) *l7.Error {
 	if x.load.hasHead || e.Reason != lb.UpstreamTLS && e.Reason != lb.UpstreamProtocol && e.Reason != lb.UpstreamReset {
 		return e

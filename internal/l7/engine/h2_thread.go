@@ -8,7 +8,7 @@ import (
 	"github.com/cirque-lb/lb/internal/l7/loop"
 )
 
-// threadH2 is the state of a thread for HTTP/2.
+// threadH2 holds a thread's HTTP/2 state.
 type threadH2 struct {
 	Timeouts TimeoutsH2
 	groups   map[*Endpoint]*groupH2
@@ -19,16 +19,25 @@ func newThreadH2() threadH2 {
 	return threadH2{Timeouts: DefaultTimeoutsH2, groups: map[*Endpoint]*groupH2{}}
 }
 
-// TimeoutsH2 are the timeouts of HTTP/2 connections. Tests use others.
+// TimeoutsH2 holds the timeouts for HTTP/2 connections. Only tests change the defaults.
 type TimeoutsH2 struct {
-	Idle          time.Duration // client connection without streams
-	Check         time.Duration // interval of the checks of a connection with streams
-	LingerSilence time.Duration // silence after which the rest of an answered request is cancelled
-	Stall         time.Duration // time without progress while output waits for the peer's window
-	GoawayDelay   time.Duration // from the first GOAWAY, which allows new streams, to the final one
-	EndDelay      time.Duration // the end of a response is withheld at most during a drain
-	Priority      time.Duration // after which a stream gets an equal share, also of HTTP/3: backends end a response that hardly moves
-	PingAfter     time.Duration // silence of a backend until it gets a PING, and the time for its response
+	// Idle is how long a client connection may stay open without streams.
+	Idle time.Duration
+	// Check is the interval between checks on a connection that has streams.
+	Check time.Duration
+	// LingerSilence is how long a client may be silent after its response before the rest of its request is cancelled.
+	LingerSilence time.Duration
+	// Stall is how long output may wait for the peer's flow-control window without making progress.
+	Stall time.Duration
+	// GoawayDelay is the time between the first GOAWAY, which still allows new streams, and the final one.
+	GoawayDelay time.Duration
+	// EndDelay is the longest that the end of a response is held back during a drain.
+	EndDelay time.Duration
+	// Priority is how long a stream may be held back by its priority before it gets an equal share, in HTTP/3 too.
+	// Backends abort a response that makes hardly any progress.
+	Priority time.Duration
+	// PingAfter is how long a backend may be silent before it gets a PING, and also how long it then has to reply.
+	PingAfter time.Duration
 }
 
 var DefaultTimeoutsH2 = TimeoutsH2{
@@ -45,8 +54,8 @@ var DefaultTimeoutsH2 = TimeoutsH2{
 // WriteAheadH2 is the number of bytes in the transport's buffer at which flush stops writing.
 const WriteAheadH2 = 64 << 10
 
-// WriteH2 is conn.Write for a connection on tr. A large piece passes to tr at once, so that it is copied once and needs one
-// system call. The caller flushes conn as after Write.
+// WriteH2 is like conn.Write for a connection on tr, but passes a large piece straight to tr, so that it is copied only
+// once and needs one system call. The caller must flush conn, as after Write.
 func (t *Thread) WriteH2(tr loop.Transport, conn *h2.Conn, s *h2.Stream, p []byte, end bool) {
 	if len(p) < 2*LargeRead || len(p) > loop.MaxIO || tr.Blocked() || tr.Buffered() >= WriteAheadH2 {
 		conn.Write(s, p, end)

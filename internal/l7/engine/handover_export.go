@@ -12,26 +12,29 @@ import (
 	"github.com/cirque-lb/lb/internal/l7/httpmsg"
 )
 
-// An exchange leaves this process in three steps, in one turn of the loop: Export reads it, BackendConn.Export detaches its
-// connection, and Leave ends it here. Only the last step frees places at backends, so the caller completes each step for
-// the whole group: a waiting request must not start on a connection that is about to move.
+// An exchange is handed to another process in three steps, all in one loop iteration: Export reads its state,
+// BackendConn.Export detaches its connection, and Leave ends it here. The caller completes each step for the whole
+// group before it starts the next. Only the last step frees backend permits, so no waiting request can start on a
+// connection that is about to move.
 
 // BackendConn is a connection to a backend that carries exchanges.
 type BackendConn interface {
-	// Obstacle returns what prevents Export now, the formats that the result needs, and its size without the exchanges.
+	// Obstacle returns what prevents Export now, if anything. It also returns the handover formats that the exported
+	// state needs, and the state's size without the exchanges.
 	Obstacle() (handover.Obstacle, handover.Formats, int)
 	// Exchanges calls f for each exchange on the connection.
 	Exchanges(f func(*Exchange))
-	// Retire keeps new requests away from the connection, if they can have another one.
+	// Retire keeps new requests off the connection, provided that they can get another one.
 	Retire()
 	// Export removes the connection from the loop. Exported must follow.
 	Export() handover.Backend
-	// Exported counts the end of the connection in this process.
+	// Exported accounts for the connection as closed in this process.
 	Exported()
 }
 
-// Obstacle returns what prevents the exchange of a client from moving now, or its connection to the backend. listener is
-// that of the client's connection, which a reload may have changed since the request began.
+// Obstacle returns what prevents a client's exchange from moving now. If nothing does, it returns the exchange's
+// backend connection. listener names the client connection's current listener, which a reload may have changed since
+// the request began.
 func (x *Exchange) Obstacle(listener string) (handover.Obstacle, BackendConn) {
 	switch {
 	case x.suspension.active:
@@ -63,8 +66,9 @@ func (x *Exchange) Obstacle(listener string) (handover.Obstacle, BackendConn) {
 	return handover.Busy, nil
 }
 
-// fitsConfiguration reports whether a receiver with the current configuration has the route and the filters that the
-// exchange needs. Otherwise it would reject the whole group, which would then stay even after the end of this request.
+// fitsConfiguration reports whether a receiving process with the current configuration would have the route and the
+// filters that the exchange needs. If not, the receiver would reject the whole group, which would then stay here even
+// after this request has ended.
 func (x *Exchange) fitsConfiguration(listener string) bool {
 	v := x.Thread.Engine.View.Load()
 	if v.Snapshot == x.View.Snapshot && listener == x.Session.Request.Listener {
@@ -96,7 +100,8 @@ func (x *Exchange) needsFilters() bool {
 	return false
 }
 
-// hasLaterPhases reports whether f can run between the head of the request and the Log phases, also in a retry.
+// hasLaterPhases reports whether f has a phase that can run after the Request phases and before the Log phases,
+// including during a retry.
 func (f *Filter) hasLaterPhases() bool {
 	return f.Pick != nil || f.Upstream != nil || f.Retry != nil || f.RetryStatus != nil || f.Response != nil || f.ResponseBody != nil ||
 		f.Fail != nil
@@ -108,15 +113,15 @@ func (x *Exchange) callMovable(f *Filter) bool {
 	return f.Movable != nil && (!f.Blocking || f.Upstream == nil) && f.Movable(&x.Session)
 }
 
-// Cut ends an exchange that holds other connections in a worker that is about to exit.
+// Cut ends an exchange that is keeping other connections from leaving a worker that is about to exit.
 func (x *Exchange) Cut() {
 	if !x.Finished && !x.suspension.active {
 		x.preempt(lb.Draining)
 	}
 }
 
-// Export returns the state of an exchange without an obstacle, and its place in this process. The caller sets the fields
-// about the client and the index of the connection.
+// Export returns the exchange's state and its Place in this process. The exchange must have no obstacle. The caller
+// fills in the fields that describe the client, and the connection index.
 func (x *Exchange) Export() (handover.Exchange, Place) {
 	s, req, t := &x.Session, x.Session.Request, &x.Timeout
 	out := x.exportRoute()
@@ -152,7 +157,7 @@ func (x *Exchange) StateBytes() int {
 	return n
 }
 
-// exportRoute returns the fields by which View.Place finds the objects of a configuration.
+// exportRoute returns the fields that View.Place uses to look up the route, pool, backend and filters.
 func (x *Exchange) exportRoute() handover.Exchange {
 	s := handover.Exchange{Route: handover.Route{Match: config.MatchKey(x.Route.Config.Match)}, Pool: x.Session.Pool.Name,
 		Backend: handover.BackendID(x.Backend.ID()), Filters: x.continuingFilters()}
@@ -162,7 +167,8 @@ func (x *Exchange) exportRoute() handover.Exchange {
 	return s
 }
 
-// continuingFilters returns handover.Exchange.Filters.
+// continuingFilters returns the value for handover.Exchange.Filters: the names of the filters that continue in the
+// receiver, with "" for the others.
 func (x *Exchange) continuingFilters() (names []string) {
 	for i := range x.chain.Filters {
 		if f := &x.chain.Filters[i]; (f.Log != nil || !x.responseHeadSent && f.hasLaterPhases()) && x.callMovable(f) {
@@ -201,8 +207,9 @@ func (x *Exchange) exportTimes() handover.Times {
 	return t
 }
 
-// Leave ends an exported exchange in this process, and calls BeginTransit. It runs the Log phases of the filters that do
-// not continue. It writes a log line only if logs is set, because the receiver will not. The downstream gets no more calls.
+// Leave ends an exported exchange in this process, and calls BeginTransit. It runs the Log phases of the filters that
+// do not continue in the receiver. The caller sets logs if the receiver will not write the log line, and Leave then
+// writes it. The downstream gets no more calls.
 func (x *Exchange) Leave(continuing []string, logs bool) {
 	t := x.Thread
 	if logs {
@@ -219,10 +226,10 @@ func (x *Exchange) Leave(continuing []string, logs bool) {
 		}
 	}
 	x.chain = new(NewChain(ending))
-	x.Session.Request, x.Parsed = httpmsg.CloneRequest(x.Session.Request), nil // a Blocking phase outlasts the downstream
+	x.Session.Request, x.Parsed = httpmsg.CloneRequest(x.Session.Request), nil // a Blocking Log phase may outlive the downstream's buffers
 	x.Downstream, x.internal, x.Owner, x.Pacer, x.trace, x.dispatchedAt = Discard{}, Discard{}, nil, nil, nil, 0
 	x.Backend.BeginTransit()
-	x.load.isObserved = true // by the next process
+	x.load.isObserved = true // the receiving process reports the outcome
 	x.DetachUpstream()
 	x.Finish(nil)
 }
@@ -286,7 +293,7 @@ func (c *clientH2) Retire() {
 
 func (c *clientH2) Export() handover.Backend {
 	now := c.thread.Loop.Now()
-	c.conn.Each(func(s *h2.Stream) { s.Owner.(*RequestH2).stream = nil }) // the collector frees the requests
+	c.conn.Each(func(s *h2.Stream) { s.Owner.(*RequestH2).stream = nil }) // the requests are left to the garbage collector
 	s := &handover.BackendH2{Conn: c.conn.Export(now), SilentFor: now - max(c.lastReceived, c.busySince), Pings: c.pings.spent, PingAge: now - c.pings.lastAt,
 		PingOpened: c.pings.opened}
 	socket := handover.Detach(c.transport)

@@ -18,7 +18,7 @@ import (
 	"github.com/cirque-lb/lb/l7"
 )
 
-// Place has the objects of a configuration with which an exchange continues.
+// Place holds the route, filters, pool and backend with which an exchange continues after a handover.
 type Place struct {
 	view    *View
 	route   *Route
@@ -28,8 +28,8 @@ type Place struct {
 	Backend *Backend
 }
 
-// Place finds these objects for an exchange of another process, whose request is req. It fails if v lacks the backend, or
-// a route or filter that the exchange still needs. Any goroutine may call it.
+// Place looks up the Place for an exchange that comes from another process. req is its request. Place fails if v lacks
+// the backend, or a route or filter that the exchange still needs. Any goroutine may call it.
 func (v *View) Place(s *handover.Exchange, req *l7.Request) (Place, error) {
 	p := Place{view: v, Backend: v.Backend(s.Backend.ID())}
 	if p.Backend == nil {
@@ -43,7 +43,9 @@ func (v *View) Place(s *handover.Exchange, req *l7.Request) (Place, error) {
 	if l == nil || l.Index == nil {
 		return p, fmt.Errorf("no listener %q with routes", req.Listener)
 	}
-	r, _ := probe.selectRoute(l) // filters may have changed the request since it was routed, and a reload the routes
+	// Only a fallback: filters may have changed the request since it was routed, and a reload may have changed the
+	// routes.
+	r, _ := probe.selectRoute(l)
 	isSame := func(r *Route) bool {
 		return r != nil && r.rule != nil && r.rule.IsOn(req.Listener) && config.MatchKey(r.Config.Match) == s.Route.Match
 	}
@@ -65,8 +67,8 @@ func (v *View) Place(s *handover.Exchange, req *l7.Request) (Place, error) {
 	return p, nil
 }
 
-// continuing returns the chain with only the phases that run after a move, see handover.Exchange.Filters. It reports false,
-// and returns an empty chain, if the names are those of another one.
+// continuing returns a chain with only the phases that run after a handover; see handover.Exchange.Filters. If names
+// does not match this chain's filters, it returns an empty chain and false.
 func (c *Chain) continuing(names []string, answered bool) (*Chain, bool) {
 	if len(names) == 0 {
 		return &noChain, true
@@ -88,8 +90,8 @@ func (c *Chain) continuing(names []string, answered bool) (*Chain, bool) {
 	return new(NewChain(filters)), true
 }
 
-// ImportExchange continues an exchange for d. req must stay valid until Done. The exchange is in the load of its backend
-// already. ImportBackend and Exchange.Resume must follow.
+// ImportExchange continues a handed-over exchange for d. req must stay valid until Done. The exchange must already be
+// counted in its backend's load. The caller must then call ImportBackend and Exchange.Resume.
 func (t *Thread) ImportExchange(d Downstream, req *l7.Request, s *handover.Exchange, p *Place) *Exchange {
 	x, a, limit := t.NewExchange(d), &s.Attempt, &s.Timeout
 	x.register(req, p.view)
@@ -98,7 +100,8 @@ func (t *Thread) ImportExchange(d Downstream, req *l7.Request, s *handover.Excha
 	}
 	x.setRoute(p.route)
 	x.useChain(p.chain)
-	x.skipped = math.MaxUint64 // unknown, so a retry must not rely on such a filter to have verified a field
+	// Assume that every conditional filter was skipped, so that a retry does not trust a field that none verified.
+	x.skipped = math.MaxUint64
 	x.SetPool(p.pool)
 	x.setBackend(p.Backend)
 	x.Authority, _ = h1.ParseAuthority(req.HostOrLocal())
@@ -156,8 +159,9 @@ func (x *Exchange) importTimes(t *handover.Times) {
 	}
 }
 
-// ImportBackend continues a connection to a backend with its exchanges, whose states are in the same order. The connection
-// closes after them, because the settings with which it was opened are unknown.
+// ImportBackend continues a handed-over backend connection. all lists its exchanges, and states their exported state in
+// the same order. The connection closes once they have ended, because the settings with which it was opened are
+// unknown.
 func (t *Thread) ImportBackend(s *handover.Backend, all []*Exchange, states []*handover.Exchange) {
 	b := all[0].Backend
 	b.Endpoint.Open.Add(1)
@@ -200,7 +204,7 @@ func (t *Thread) importH1(s *handover.Backend, x *Exchange, state *handover.Exch
 	switch x.Upstream = c; {
 	case x.tunnel:
 		if c.State = clientTunnel; x.RequestComplete {
-			c.Transport.CloseWrite() // the sender may not have got to it
+			c.Transport.CloseWrite() // the sending process may not have sent the FIN yet
 		}
 	case h.Body != nil:
 		c.State = clientBody
@@ -212,12 +216,12 @@ func (t *Thread) importH1(s *handover.Backend, x *Exchange, state *handover.Exch
 	c.noteLongLived()
 }
 
-// Resume follows the import of both sides of the exchange.
+// Resume restarts the exchange once both of its sides have been imported.
 func (x *Exchange) Resume(s *handover.Exchange) {
 	if !x.responseHeadSent {
 		x.pickMatching(func(b *Backend) bool { return b == x.Backend }) // counts it as tried
 		x.BuildUpstreamRequest()
-		_ = x.EditUpstreamRequest(len(x.chain.Filters)) // for the Locals of the filters; the backend has the request
+		_ = x.EditUpstreamRequest(len(x.chain.Filters)) // only to rebuild the filters' Locals; the backend already has the request
 	}
 	if s.Request.Paused {
 		x.requestPaused = true
@@ -230,7 +234,8 @@ func (x *Exchange) Resume(s *handover.Exchange) {
 	x.replayEvents(x.Serial, nil)
 }
 
-// CloseForbidden ends what has arrived for backends that were fenced or disabled while it was in transit.
+// CloseForbidden ends the imported requests and connections whose backends were fenced or disabled while they were in
+// transit.
 func (t *Thread) CloseForbidden(arrived []*Backend) {
 	v := t.Engine.View.Load()
 	if slices.ContainsFunc(arrived, func(b *Backend) bool { return v.fenced[b.ID()] != "" }) {

@@ -34,7 +34,7 @@ func CollectMetrics(en *Engine) stats.Stats {
 	return s
 }
 
-// overloads describes the pools whose requests wait, here or in their backends. The caller holds mu.
+// overloads describes the pools whose requests are queued, either here or inside their backends. The caller holds mu.
 func (en *Engine) overloads(backends []stats.BackendLoad) (all []stats.Overload) {
 	atBackend := map[string]bool{}
 	for i := range backends {
@@ -57,7 +57,7 @@ func (en *Engine) overloads(backends []stats.BackendLoad) (all []stats.Overload)
 	return all
 }
 
-// requestStats returns all metrics of the engine except those of backends.
+// requestStats returns all the engine's metrics except the per-backend ones.
 func requestStats(en *Engine) (s stats.Stats) {
 	var tallies []*telemetry.Tally
 	var dials, reuses, takeovers, stale, slow, dropped uint64
@@ -94,7 +94,8 @@ func compareIDs(a, b lb.BackendID) int {
 	return cmp.Or(cmp.Compare(a.Pool, b.Pool), cmp.Compare(a.Address, b.Address))
 }
 
-// Served reports whether a backend has recently responded with a status that the check of its pool expects.
+// Served reports whether a backend has responded, within the given time, with a status that its pool's health check
+// would accept.
 func Served(en *Engine, id lb.BackendID, within time.Duration) bool {
 	en.mu.Lock()
 	l := en.Loads[id]

@@ -7,8 +7,8 @@ import (
 	"github.com/cirque-lb/lb/internal/poison"
 )
 
-// A thread reuses the objects of requests. A pointer that outlived its object would pass data to
-// the request of another client, so each holder follows one of three rules:
+// A thread reuses the structs that belong to a request. A pointer that outlived its request would leak data into
+// another client's request, so everything that holds such a pointer follows one of three rules:
 //
 //   - It is one end of a link, and one function clears both ends before the object is recycled.
 //   - It keeps the serial number of the object, and compares it before each use.
@@ -35,7 +35,7 @@ func (t *Thread) recycle(x *Exchange) {
 		a.Release()
 	}
 	t.Loop.Disarm(&x.Timer)
-	if t.exchanges.IsFull() { // the list drops x
+	if t.exchanges.IsFull() { // x will not be reused, so unlink its timer from the wheel
 		t.Loop.Stop(&x.Timer)
 	}
 	t.exchanges.Put(x)
@@ -47,7 +47,8 @@ func (t *Thread) Spoils() bool { return freelist.Poison || t.Engine.options.Spoi
 // maxKeptForwarded is the largest Exchange.forwardedText that is reused, in bytes.
 const maxKeptForwarded = 4 << 10
 
-// Reset keeps the memory that the exchange has allocated, but no references.
+// Reset clears the exchange for reuse. It keeps the buffers that it has allocated, but no references to the old
+// request.
 func (x *Exchange) Reset() {
 	stock.Reset(&x.Session)
 	serial, session, header, text, tried, timer := x.Serial, x.Session, x.UpstreamRequest.Header[:0], x.forwardedText[:0], x.history.tried[:0], x.Timer
@@ -60,7 +61,7 @@ func (x *Exchange) Reset() {
 	t, attachments := x.Thread, x.attachments[:0]
 	*x = Exchange{}
 	x.attachments = attachments
-	if !freelist.Poison { // without its thread, most methods panic
+	if !freelist.Poison { // poison builds leave Thread nil, so that most methods panic on a stale pointer
 		x.Thread = t
 	}
 	x.Serial, x.Timer = serial+1, timer // the disarmed timer may still be linked in the timer wheel

@@ -9,18 +9,20 @@ import (
 	"github.com/cirque-lb/lb/l7"
 )
 
-// receive registers and cleans a request from a connection. Conditions, filters, placeholders, the cache, the log and
-// backends all read the result. The parsers have removed the hop-by-hop fields.
+// receive registers a request from a connection and removes the fields that its client may not set. Conditions,
+// filters, placeholders, the cache, the log and backends all see the cleaned request. The parsers have already removed
+// the hop-by-hop fields.
 func (x *Exchange) receive(req *l7.Request) {
 	x.register(req, x.Thread.Engine.View.Load())
-	if x.kind != KindPeer { // the other node has cleaned it, and its filters have set their fields
+	if x.kind != KindPeer { // a peer node has already cleaned the request, and its filters have set their fields
 		req.Header = x.View.Cleaner.Head(req.Listener, req.Client.Addr(), req.Header)
 		x.client = x.Session.Client()
 	}
 }
 
-// receiveRejected is receive for a head that may be incomplete. Its client is the peer: the parser may have stopped
-// after an address that the client wrote, and before the one that a trusted proxy appended.
+// receiveRejected is like receive, but for a head that may be incomplete. It ignores forwarded addresses and takes the
+// connection's peer as the client, because the parser may have stopped after an address that the client forged and
+// before the one that a trusted proxy appended.
 func (x *Exchange) receiveRejected(req *l7.Request) {
 	req.Header.Del("x-forwarded-for")
 	if trusted := x.Thread.Engine.View.Load().trusted; trusted.HasHeader() {
@@ -29,7 +31,8 @@ func (x *Exchange) receiveRejected(req *l7.Request) {
 	x.receive(req)
 }
 
-// cleanTrailers removes the fields that the client cannot set in the head, in place. Some backends merge both.
+// cleanTrailers removes from the trailers, in place, the fields that the client may not set in the head. Some backends
+// merge trailers into the head.
 func (x *Exchange) cleanTrailers(h l7.Header) l7.Header {
 	filters := x.configuredChain().Filters
 	for i := range filters {
@@ -63,7 +66,7 @@ func (x *Exchange) BuildUpstreamRequest() {
 	in, out := x.Session.Request, &x.UpstreamRequest
 	header := out.Header[:0]
 	*out = *in
-	if x.kind == KindFetch || x.kind == KindMirror || x.kind == KindPeer { // its head is complete
+	if x.kind == KindFetch || x.kind == KindMirror || x.kind == KindPeer { // the head was already built for the backend
 		out.Header = append(header, in.Header...)
 		return
 	}
@@ -114,7 +117,8 @@ func (v *filterView) EditedHeader() (l7.Header, error) {
 	return h, nil
 }
 
-// identifiesClient reports whether a field has the client's credentials, or is a source of the forwarding fields.
+// identifiesClient reports whether a field carries the client's credentials, or is one from which the forwarding fields
+// are built.
 func (v *View) identifiesClient(f l7.Field) bool {
 	return httpfield.IsCredential(f.Name) || httpmsg.IsRebuiltField(f.Name) ||
 		v.trusted.HasHeader() && httpfield.EqualFold(f.Name, v.trusted.Header)

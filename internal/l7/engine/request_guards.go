@@ -6,14 +6,15 @@ import (
 	"github.com/cirque-lb/lb/l7"
 )
 
-// guards lists the fields that a backend trusts because a filter sets them, but that clients also send to other backends
-// on their own behalf, such as Authorization. They cannot be removed before routing, so the destination decides.
+// guards lists header fields that some backends trust because a filter sets them, but that clients legitimately send to
+// other backends, such as Authorization. These fields cannot be removed before routing, so they are removed depending
+// on where the request goes.
 type guards struct {
-	byAddress map[string][]string // of a backend, in whichever pool
-	byPool    map[string][]string // by name: the fields of all its backends and of those of its fallbacks
+	byAddress map[string][]string // maps a backend address, in any pool, to the fields that it trusts
+	byPool    map[string][]string // maps a pool name to the fields trusted by any backend in it or its fallbacks
 }
 
-// withoutGuarded removes the client's fields that the backend of the attempt would trust, in place.
+// withoutGuarded removes, in place, the client-supplied fields that this attempt's backend would trust.
 func (x *Exchange) withoutGuarded(h l7.Header) l7.Header {
 	guards := x.View.guards
 	if x.Backend != nil {
@@ -22,7 +23,7 @@ func (x *Exchange) withoutGuarded(h l7.Header) l7.Header {
 		}
 		return x.withoutUnverified(h, guards.byAddress[x.Backend.Address])
 	}
-	// The cache builds the head before a backend is selected, perhaps by another node.
+	// There is no backend yet: the cache builds the head before one is selected, perhaps by another node.
 	if p := x.Pool(); p != nil {
 		h = x.withoutUnverified(h, guards.byPool[p.Name])
 	}

@@ -12,24 +12,25 @@ const (
 	MinRetries   = 10 // retries per window that the budget always allows
 )
 
-// RetryBudget limits the retries of a pool to a share of its requests in the current
-// window of ten seconds and the one before. The retries of the client network with the most do not
-// count against others, so that one client whose requests fail cannot use up their retries.
+// RetryBudget limits a pool's retries to a share of its requests, counted over the current ten-second window and the
+// previous one. For example, a share of 0.2 allows 200 retries after 1000 requests. The client network with the most
+// retries is not counted against the others, so that one client whose requests fail cannot use up everyone's budget.
 type RetryBudget struct {
-	window    atomic.Int64 // number of the current window
-	requests  [2]atomic.Int64
-	collected atomic.Int64 // loop time before which Batches.Retry does not read the batches of other threads again
+	window   atomic.Int64 // number of the current window
+	requests [2]atomic.Int64
+	// collected is the loop time before which attemptBatches.retry will not read other threads' batches again.
+	collected atomic.Int64
 
 	mu      sync.Mutex
 	retries [2]windowRetries
 }
 
-// windowRetries are the retries of one window.
+// windowRetries counts the retries in one window.
 type windowRetries struct {
 	window    int64
 	total     int64
 	byNetwork map[netip.Addr]int64
-	largest   netip.Addr // key with the highest count
+	largest   netip.Addr // the network with the most retries
 }
 
 // against returns the retries that count against a network.
@@ -74,12 +75,13 @@ func (b *RetryBudget) retry(now time.Duration, network netip.Addr, share float64
 	return true
 }
 
-// attemptBatches has the first attempts that each thread has not yet added to their RetryBudget, so that a request writes
-// no counter of other threads. A budget collects them before it rejects a retry. Create it with make, by thread.
+// attemptBatches holds, for each thread, the first attempts that it has not yet added to their RetryBudget. Batching
+// keeps requests from writing to a counter that threads share. The batches are collected before a retry is rejected.
+// Create it with make and the number of threads.
 type attemptBatches []struct {
 	mu    sync.Mutex // guards pools
 	pools [batchPools]uncounted
-	_     [56]byte // to a multiple of a cache line
+	_     [56]byte // pads the struct to a multiple of the cache line size
 }
 
 const (
@@ -93,7 +95,7 @@ type uncounted struct {
 	window, requests int64
 }
 
-// Request counts a first attempt. pool is the number of the budget's pool.
+// Request counts a first attempt. pool is the index of the pool that b belongs to.
 func (t attemptBatches) Request(thread int, b *RetryBudget, pool int, now time.Duration) {
 	own, w := &t[thread], int64(now/budgetWindow)
 	own.mu.Lock()
@@ -118,7 +120,7 @@ func (t attemptBatches) retry(thread int, b *RetryBudget, now time.Duration, net
 	return b.retry(now, network, share)
 }
 
-// collect searches all slots, because a reload can change the number of a pool.
+// collect flushes the batched requests for b. It searches all slots, because a reload can change a pool's index.
 func (t attemptBatches) collect(b *RetryBudget, now time.Duration) {
 	for i := range t {
 		t[i].mu.Lock()
@@ -131,7 +133,7 @@ func (t attemptBatches) collect(b *RetryBudget, now time.Duration) {
 	}
 }
 
-// flush adds the requests to their budget, unless their window has left it.
+// flush adds the requests to their budget, unless their window is too old to count.
 func (u *uncounted) flush(now time.Duration) {
 	if u.requests > 0 && u.window >= u.budget.currentWindow(max(now, time.Duration(u.window)*budgetWindow))-1 {
 		u.budget.requests[u.window&1].Add(u.requests)

@@ -14,27 +14,28 @@ import (
 	"github.com/cirque-lb/lb/l7"
 )
 
-// Route is a route of a configuration, with its filters and pools.
+// Route is the compiled form of a configured route, with its filters and pools.
 type Route struct {
 	stock.Route
 
-	rule       *route.Rule // nil for Common.Unrouted
-	index      int         // in the configuration
-	Chain      *Chain
-	filterKeys []filterKey // of the filters in Chain that another configuration can reuse
-	Splits     []Split     // pools that get the requests; empty: the route responds itself
+	rule  *route.Rule // nil for Common.Unrouted
+	index int         // position in the configuration
+	Chain *Chain
+	// filterKeys identifies the filters in Chain that a later configuration can reuse.
+	filterKeys []filterKey
+	Splits     []Split // the pools that get the requests; empty if the route responds itself
 	retry      retryOn
-	file       *httpmsg.File // of respond; may be nil
+	file       *httpmsg.File // the file that respond serves, or nil
 }
 
-// Split is a pool of a route and its weight.
+// Split is one of a route's pools, with its weight.
 type Split struct {
 	Pool   *Pool
 	weight int
 }
 
-// selectPool returns the pool for a request, by weight. If a pool has no healthy backend, nor
-// has its fallback, the other pools of the split get its requests. It returns nil if all weights are 0.
+// selectPool picks the pool for a request by weight. If neither a pool nor its fallback has a healthy backend, the
+// other pools in the split get its requests. It returns nil if all weights are 0.
 func (v *View) selectPool(r *Route, random uint64) *Pool {
 	if len(r.Splits) == 1 {
 		return r.Splits[0].Pool
@@ -64,8 +65,8 @@ func (v *View) selectPool(r *Route, random uint64) *Pool {
 	return nil
 }
 
-// selectRoute returns the route of the request on a listener, or nil if none matches. It returns an error for a
-// request that backends could read as one of another route.
+// selectRoute returns the request's route on a listener, or nil if none matches. It returns an error if the request is
+// ambiguous, so that a backend could interpret it as belonging to a different route.
 func (x *Exchange) selectRoute(l *Listener) (*Route, error) {
 	if l == nil || l.Index == nil { // a reload has removed the listener of an open connection, or given it another protocol
 		return nil, nil
@@ -80,16 +81,20 @@ func (x *Exchange) selectRoute(l *Listener) (*Route, error) {
 	return x.View.Routes[rule.Position], err
 }
 
-// Common has the filters and timeouts of a listener. All its addresses share it.
+// Common holds a listener's own filters and timeouts. All of the listener's addresses share it.
 type Common struct {
-	Unrouted  *Route            // of requests that match no route; it has the filters and timeouts
-	rejecting *Chain            // those of the filters that see a request that is rejected before its route is known
-	joined    map[*Chain]*Route // by the chain of a route with filters: that route behind the filters of the listener
-	role      config.Role       // of all its filters
+	// Unrouted is the route for requests that match no configured route. It holds the listener's filters and timeouts.
+	Unrouted *Route
+	// rejecting holds the subset of the filters that runs for a request rejected before its route is known.
+	rejecting *Chain
+	// joined maps the chain of each route that has filters to a copy of that route with the listener's filters in
+	// front.
+	joined map[*Chain]*Route
+	role   config.Role // the combined roles of all the listener's filters
 }
 
-// enterRoute sets route, filters and timeouts of a request. One of the arguments may be nil. The error is that of
-// selectFilters.
+// enterRoute sets the request's route, filters and timeouts. Either r or c may be nil, but not both. Any error comes
+// from selectFilters.
 func (x *Exchange) enterRoute(r *Route, c *Common) (err error) {
 	r, all := c.join(r)
 	x.chain, err = x.selectFilters(all)
@@ -104,7 +109,8 @@ func (x *Exchange) enterRoute(r *Route, c *Common) (err error) {
 	return err
 }
 
-// join returns a route and its chain behind the filters of the listener. One of c and r may be nil.
+// join returns the route to use and its chain, with the listener's filters in front. Either c or r may be nil, but not
+// both.
 func (c *Common) join(r *Route) (*Route, *Chain) {
 	switch {
 	case c == nil:
@@ -130,8 +136,8 @@ func (x *Exchange) failUnrouted(e *l7.Error) {
 // canaryWeights is the sum of the weights of a canary and its stable pool.
 const canaryWeights = 1_000_000
 
-// splitsOf returns the pools of a route with their current weights. The supervisor sets those of
-// a route with a canary.
+// splitsOf returns a route's pools with their current weights. For a route with a canary, the supervisor sets the
+// weights.
 func (v *View) splitsOf(r *Route) []Split {
 	if p := r.Config.Promote; p != nil {
 		if splits := v.canarySplits[p.ID]; splits != nil {
@@ -141,7 +147,7 @@ func (v *View) splitsOf(r *Route) []Split {
 	return r.Splits
 }
 
-// splitsFor returns the splits for the shares of state.State.Canaries, with the same keys.
+// splitsFor converts the canary shares in state.State.Canaries to splits, under the same keys.
 func (s *Snapshot) splitsFor(shares map[string]float64) map[string][]Split {
 	if len(shares) == 0 {
 		return nil
@@ -156,9 +162,8 @@ func (s *Snapshot) splitsFor(shares map[string]float64) map[string][]Split {
 	return all
 }
 
-// recordCanary counts a request of a route with a canary, if one of the two pools had to respond.
-// A request that its client abandoned counts with the time until then, so that a pool that hangs
-// is slow.
+// recordCanary counts a request on a canary route, if it was sent to the canary or the stable pool. A request that its
+// client abandoned is counted with the time until then, so that a pool that hangs shows up as slow.
 func (t *Thread) recordCanary(x *Exchange) {
 	s, p := &x.Session, x.Route.Config.Promote
 	if x.kind == KindSubrequest || x.dispatchedAt == 0 || s.Pool == nil {

@@ -19,58 +19,64 @@ import (
 
 // Snapshot is a complete configuration in the form that requests use. It never changes.
 type Snapshot struct {
-	generation  uint64
-	Config      *config.Config
-	Limits      h1.Limits
-	via         httpmsg.ViaTexts
-	trusted     *clientip.Proxies
-	banRules    []banRule
-	Blocked     netlist.Union // of the files of protect.block
-	Cleaner     clientip.Cleaner
-	guards      *guards // nil if no filter sets a field that belongs to the client
-	Redact      telemetry.Redactor
-	Listeners   map[string]*Listener
-	formerBinds []*config.Listener // listeners of the configuration before, whose open connections may use this one
-	Routes      []*Route           // those of Config, and then those of Common.Joined that have a cache
-	Pools       []*Pool
-	ByName      map[string]*Pool
-	filters     map[filterKey]Filter     // that the next snapshot can reuse
-	Background  []*l7.Filter             // the filters with Run or Gauges, some more than once
-	Unstarted   []*l7.Filter             // the filters with Start that the running configuration lacks
-	serverTLS   map[string]*certs.Server // by listener
-	challenges  *certs.Challenges        // of the CA; nil if no certificate comes from ACME
+	generation uint64
+	Config     *config.Config
+	Limits     h1.Limits
+	via        httpmsg.ViaTexts
+	trusted    *clientip.Proxies
+	banRules   []banRule
+	Blocked    netlist.Union // the networks listed in the protect.block files
+	Cleaner    clientip.Cleaner
+	guards     *guards // nil if no filter sets a field that belongs to the client
+	Redact     telemetry.Redactor
+	Listeners  map[string]*Listener
+	// formerBinds lists the previous configuration's listeners that lost their address, but whose open connections may
+	// use this configuration.
+	formerBinds []*config.Listener
+	// Routes lists the configured routes in order, followed by the routes from Common.joined that have a cache.
+	Routes     []*Route
+	Pools      []*Pool
+	ByName     map[string]*Pool
+	filters    map[filterKey]Filter     // the filters that the next snapshot can reuse
+	Background []*l7.Filter             // the filters with Run or Gauges, some more than once
+	Unstarted  []*l7.Filter             // the filters with Start that the running configuration lacks
+	serverTLS  map[string]*certs.Server // keyed by listener name
+	challenges *certs.Challenges        // responses to ACME challenges; nil if no certificate comes from ACME
 }
 
-// Listener is a listener of a configuration, with its routes.
+// Listener is the compiled form of a configured listener, with its routes.
 type Listener struct {
 	Config *config.Listener
-	Index  *route.Table  // of its routes; nil if the protocol has none
-	Common *Common       // nil without filters and timeouts
+	Index  *route.Table  // the route table; nil if the protocol has no routes
+	Common *Common       // nil if the listener has no filters or timeouts of its own
 	Secure *certs.Server // nil without TLS
-	Pool   *Pool         // of protocols tcp and tls, without a server name
+	// Pool is the destination on a tcp or tls listener for connections that no server name selects a pool for.
+	Pool *Pool
 
 	// Serve handles the requests of other nodes in place of routes. It is nil on listeners for clients.
 	Serve func(*Exchange)
 }
 
-// PeerListener is the name of the listener for other nodes, and of the pool that they are, in metrics. It can't be the
-// name of a listener or pool in a configuration.
+// PeerListener is the name that metrics use for the listener that serves other nodes, and for the pool made of those
+// nodes. No configured listener or pool can have this name.
 const PeerListener = "(cache)"
 
 // ForNodes reports whether the listener serves other nodes of the cluster.
 func (l *Listener) ForNodes() bool { return l.Serve != nil }
 
-// has reports whether s, which may be nil, shares a pool with another snapshot.
+// has reports whether s contains this very pool, which is the case if the pool is unchanged between snapshots. s may be
+// nil.
 func (s *Snapshot) has(p *Pool) bool {
 	return s != nil && p.Index < len(s.Pools) && s.Pools[p.Index] == p
 }
 
-// LimitsOf returns the limits of a configuration for the parser of HTTP/1.
+// LimitsOf returns a configuration's limits for the HTTP/1 parser.
 func LimitsOf(c *config.Config) h1.Limits {
 	return h1.Limits{Head: int(c.Limits.Head), URI: int(c.Limits.URI), Fields: c.Limits.Fields, Keep: c.ProxyHeaders.Keeps}
 }
 
-// buildPool returns the running pool if neither its configuration nor its files have changed.
+// buildPool compiles a pool. It returns the running pool instead if neither its configuration nor its files have
+// changed.
 func (en *Engine) buildPool(c *config.Pool, index int, r *certs.Files) (*Pool, error) {
 	pool := &Pool{Pool: l7.Pool{Name: c.Name}, Config: c, Index: index, poolState: en.poolState(c)}
 	if c.Protocol != config.GRPC && c.Check != nil && c.Check.HTTP != "" {
@@ -153,9 +159,9 @@ func (en *Engine) poolState(c *config.Pool) *poolState {
 	return en.pools[c.Name]
 }
 
-// isMisdirected reports whether the request is for a host whose connections are forwarded without
-// decryption. A browser sends it on a connection for another host if the certificate of that one
-// is valid for both (RFC 9113, section 9.1.1). After a 421 it opens a new connection.
+// isMisdirected reports whether the request is for a host that the listener passes through without decrypting. A
+// browser may send such a request on its connection to another host, if that host's certificate is valid for both (RFC
+// 9113, section 9.1.1). After a 421 it opens a new connection.
 func (l *Listener) isMisdirected(host string) bool {
 	return l != nil && l.Config.Passthrough != nil && l.Config.PassthroughFor(host) != ""
 }

@@ -18,8 +18,8 @@ import (
 // SnapshotBuilder builds the configurations of an engine.
 type SnapshotBuilder struct {
 	Engine  *Engine
-	Filters map[string]stock.Builder // by their name in the configuration
-	// Folder returns the last filter of a route that serves files.
+	Filters map[string]stock.Builder // keyed by the filter's name in the configuration
+	// Folder returns the filter that serves a route's files. It comes last in the route's chain.
 	Folder func(*config.Route, *slog.Logger) l7.Filter
 	Stages []StageBuilder
 	// ClusterSecret makes the keys of filters with Rate the same on all nodes, see quota.Table.Counts.
@@ -30,9 +30,8 @@ type SnapshotBuilder struct {
 // after it have their stages already.
 type StageBuilder func(c *config.Config, r *config.Route, filters []Filter, at int, files *certs.Files) (Stage, error)
 
-// Prepare builds a configuration for Commit. files has the contents of all files that cfg
-// names, and gen is the number of the generation. Prepare fails if a filter or file is
-// invalid, and never changes the running configuration.
+// Prepare builds a configuration for Commit. files holds the contents of all files that cfg names, and gen is the
+// generation number. Prepare fails if a filter or file is invalid, and never changes the running configuration.
 func (sb *SnapshotBuilder) Prepare(gen uint64, cfg *config.Config, files map[string][]byte) (*Snapshot, error) {
 	s := &Snapshot{
 		generation: gen,
@@ -112,8 +111,8 @@ func (sb *SnapshotBuilder) buildListeners(s *Snapshot, secrets *certs.Files) (er
 	return nil
 }
 
-// indexRoutes builds the route index of each listener. Listeners with the same routes
-// share one, which in most configurations is the only one.
+// indexRoutes builds each listener's route index. Listeners with the same routes share an index, so most configurations
+// need only one.
 func indexRoutes(s *Snapshot, all []*Route) error {
 	var built []*route.Table
 	for _, c := range s.Config.Listeners {

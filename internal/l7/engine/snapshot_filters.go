@@ -15,18 +15,17 @@ import (
 	"github.com/cirque-lb/lb/l7"
 )
 
-// filterBuilder builds the filters of one configuration, or takes them from the running
-// one.
+// filterBuilder builds the filters for one configuration, reusing those from the running configuration where it can.
 type filterBuilder struct {
 	*SnapshotBuilder
 	files        *certs.Files
 	networks     netlist.Files
 	old, new     map[filterKey]Filter
-	built        []*l7.Filter // new ones with Run or Gauges, also those without a key
-	unstarted    []*l7.Filter // new ones with Start
+	built        []*l7.Filter // newly built filters with Run or Gauges, including those without a key
+	unstarted    []*l7.Filter // newly built filters with Start
 	oldRoutes    []*Route
 	oldListeners map[string]*Listener
-	onePool      map[string][]Split // that the routes of a pool share
+	onePool      map[string][]Split // lets all routes to the same single pool share one slice
 
 	config    *config.Config
 	folderRun *l7.Filter // see folder
@@ -77,7 +76,7 @@ func (b *filterBuilder) route(c *config.Route, index int) (*Route, error) {
 	return r, err
 }
 
-// chain sets the filters of a route. match is that of their keys.
+// chain builds a route's filter chain. match is the value for filterKey.match.
 func (b *filterBuilder) chain(r *Route, match string) (err error) {
 	filters := make([]Filter, len(r.Config.Filters))
 	for i := range filters {
@@ -128,8 +127,8 @@ func (b *filterBuilder) addStages(c *config.Route, filters []Filter) error {
 	return nil
 }
 
-// isUnchanged reports whether r was built from c itself and from the same files. This is usual after
-// a change of discovered backends or of certificates.
+// isUnchanged reports whether r was built from this very c and from the same files. That is usually the case when only
+// discovered backends or certificates have changed.
 func (b *filterBuilder) isUnchanged(r *Route, c *config.Route) bool {
 	if r.Config != c || c.Files != nil || c.MatchesByFile() || len(r.filterKeys) != len(c.Filters) {
 		return false
@@ -142,8 +141,7 @@ func (b *filterBuilder) isUnchanged(r *Route, c *config.Route) bool {
 	return true
 }
 
-// filter returns the filter of the running configuration if it has the same key, and builds
-// one otherwise.
+// filter reuses the running configuration's filter with the same key, or builds a new one if there is none.
 func (b *filterBuilder) filter(r *Route, match string, spec *config.FilterSpec) (Filter, error) {
 	files, known := spec.Files()
 	if !known { // the digest could miss a changed file
@@ -226,7 +224,7 @@ func HasFilter(s *Snapshot, role config.Role) bool {
 	return slices.ContainsFunc(s.Routes, func(r *Route) bool { return r.rule.Role.Has(role) })
 }
 
-// newCleaner reserves the fields that the filters of any listener or route set.
+// newCleaner returns a Cleaner that stops clients from sending the fields that any listener's or route's filters set.
 func newCleaner(s *Snapshot) clientip.Cleaner {
 	c := clientip.Cleaner{Proxies: s.trusted}
 	reserve := func(filters []Filter) {

@@ -7,7 +7,8 @@ import (
 	"github.com/cirque-lb/lb/internal/l7/httpfield"
 )
 
-// newGuards finds the backends behind the filters that set a field of the client. It returns nil if there are none.
+// newGuards finds the backends that sit behind a filter that sets a field which clients may also send. It returns nil
+// if there are none.
 func newGuards(s *Snapshot) *guards {
 	guarded := guardedPools(s)
 	if len(guarded) == 0 {
@@ -28,7 +29,8 @@ func newGuards(s *Snapshot) *guards {
 	return g
 }
 
-// guardedPools returns Chain.Guarded of all routes and listeners, by the names of the pools that get their requests.
+// guardedPools maps each pool name to the Chain.guarded fields of all routes and listeners that send requests to that
+// pool.
 func guardedPools(s *Snapshot) map[string][]string {
 	all := map[string][]string{}
 	add := func(r *Route, names []string) {
@@ -59,7 +61,7 @@ func guardedPools(s *Snapshot) map[string][]string {
 	return all
 }
 
-// addressesOf returns the addresses of the backends of a pool and of its fallbacks, which form no cycle.
+// addressesOf returns the backend addresses of a pool and its fallbacks. Fallbacks never form a cycle.
 func addressesOf(s *Snapshot, pool string) iter.Seq[string] {
 	return func(yield func(string) bool) {
 		for p := s.ByName[pool]; p != nil; p = s.ByName[p.Config.Fallback] {

@@ -13,8 +13,8 @@ import (
 	"github.com/cirque-lb/lb/internal/l7/stock"
 )
 
-// The filters of a listener are built once, and act as if each of its routes began with them. A route without filters
-// uses the chain of the listener, so it needs no memory for them. A route with filters gets a chain that has both.
+// A listener's filters are built once, and act as if each of its routes began with them. A route without filters uses
+// the listener's chain, so it needs no extra memory. A route with filters gets a chain that contains both sets.
 
 // listeners builds the filters of all listeners.
 func (b *filterBuilder) listeners(s *Snapshot) error {
@@ -54,7 +54,8 @@ func (en *Engine) addCertificateSources(l *Listener) {
 				return nil, UsableError(err)
 			}
 			key, ok := c.PrivateKey.(crypto.Signer)
-			if !ok || len(c.Certificate) == 0 || key.Public() == nil { // a key that is a nil pointer panics here, where that is recovered
+			// If the key is a nil pointer, make it panic here, where the panic is recovered.
+			if !ok || len(c.Certificate) == 0 || key.Public() == nil {
 				return nil, fmt.Errorf("filter %s returned a certificate without a chain or a key", f.Name)
 			}
 			return c, nil
@@ -79,13 +80,15 @@ func (b *filterBuilder) common(l *config.Listener) (*Common, error) {
 	return common, nil
 }
 
-// needsValidRequest reports whether a filter is left out for rejected requests. Its other phases may rely on those of
-// the request, which do not run. And a rejection must take neither a goroutine nor the memory of a compressor.
+// needsValidRequest reports whether a filter must be left out for rejected requests. One reason is that its later
+// phases may rely on its request phases, which do not run. The other is that a rejection must be cheap, and not take a
+// goroutine or a compressor's memory.
 func needsValidRequest(f Filter) bool {
 	return f.Request != nil || f.Subrequest != nil || f.Stage != nil || f.RequestBody != nil || f.ResponseBody != nil || f.Blocking
 }
 
-// withCommon returns the listeners with routes that have filters or timeouts, each by its first address.
+// withCommon returns the HTTP listeners that have their own filters or timeouts. A listener with several addresses
+// appears once, under its first address.
 func withCommon(s *Snapshot) (all []*Listener) {
 	for _, c := range s.Config.Listeners {
 		if l := s.Listeners[c.Name]; l.Common != nil && c.Protocol.HasRoutes() && c.WrittenName() == c.Name {
@@ -95,7 +98,7 @@ func withCommon(s *Snapshot) (all []*Listener) {
 	return all
 }
 
-// joinRoutes puts the filters of each listener before those of its routes, which must be complete.
+// joinRoutes puts each listener's filters in front of its routes' filters. The routes must be fully built.
 func (b *filterBuilder) joinRoutes(s *Snapshot) error {
 	for _, l := range withCommon(s) {
 		known := b.joinedBefore(l)
@@ -119,7 +122,8 @@ func (b *filterBuilder) joinRoutes(s *Snapshot) error {
 	return nil
 }
 
-// joinedBefore returns Common.Joined of the running configuration if the listener has the same filters and timeouts.
+// joinedBefore returns the running configuration's Common.joined for reuse, if the listener's filters and timeouts are
+// unchanged.
 func (b *filterBuilder) joinedBefore(l *Listener) map[*Chain]*Route {
 	old := b.oldListeners[l.Config.Name]
 	if old == nil || old.Common == nil || old.Config.Timeout != l.Config.Timeout {
@@ -127,15 +131,15 @@ func (b *filterBuilder) joinedBefore(l *Listener) map[*Chain]*Route {
 	}
 	was, is := old.Common.Unrouted, l.Common.Unrouted
 	allHaveKeys := len(was.filterKeys) == len(was.Chain.Filters) && len(is.filterKeys) == len(is.Chain.Filters)
-	hasConditions := was.Chain.variants != nil || is.Chain.variants != nil // which are not in the keys
+	hasConditions := was.Chain.variants != nil || is.Chain.variants != nil // the keys do not cover conditions
 	if !allHaveKeys || hasConditions || !slices.Equal(was.filterKeys, is.filterKeys) {
 		return nil
 	}
 	return old.Common.joined
 }
 
-// join puts the filters of a listener before those of r. A cache is built again, because the filters before it shape its
-// keys, and its fetches take their timeouts from the route.
+// join puts a listener's filters in front of r's. If r has a cache, that stage is rebuilt, because the filters before
+// it affect its keys, and its fetches take their timeouts from the route.
 func (b *filterBuilder) join(listener, r *Route) error {
 	filters := slices.Concat(listener.Chain.Filters, r.Chain.Filters)
 	if r.rule.Role.Has(config.Caches) {
@@ -151,8 +155,9 @@ func (b *filterBuilder) join(listener, r *Route) error {
 	return nil
 }
 
-// mayUseChanged reports whether a request may use l, whose bind is no longer that which admitted the connection. An address
-// can be a guard: a reload that restricts a listener to a private one may also remove its filters.
+// mayUseChanged reports whether a request may use l although l's bind address has changed since the connection was
+// accepted. The address can act as access control. For example, a reload may move a listener to a private address and
+// remove its authentication filters, and old connections from outside must not benefit from that.
 func (x *Exchange) mayUseChanged(l *Listener) bool {
 	return !x.Bind.IsValid() || l.Covers(*x.Bind) || l.Config.ProxyProtocol == nil && l.Covers(x.Session.Request.Local) ||
 		slices.ContainsFunc(x.View.formerBinds, func(old *config.Listener) bool {
@@ -160,13 +165,14 @@ func (x *Exchange) mayUseChanged(l *Listener) bool {
 		})
 }
 
-// Covers reports whether the bind of l includes an address, which may be a wildcard.
+// Covers reports whether l's bind address, which may be a wildcard, includes a.
 func (l *Listener) Covers(a netip.AddrPort) bool {
 	bind := l.Config.Bind
 	return bind == a || bind.Port() == a.Port() && bind.Addr().IsUnspecified() && (bind.Addr().Is6() || a.Addr().Is4())
 }
 
-// formerBinds returns the listeners of before that have lost their addresses, if only addresses and pools have changed.
+// formerBinds returns the listeners in before that have lost their addresses. It returns nil if anything other than
+// listener addresses and pools has changed.
 func formerBinds(before, now *Snapshot) (lost []*config.Listener) {
 	for _, old := range before.Config.Listeners {
 		if l := now.Listeners[old.Name]; l == nil || l.Config.Bind != old.Bind {

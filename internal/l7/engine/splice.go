@@ -12,7 +12,7 @@ import (
 
 // spliceDownstream is a Downstream that can send pieces of a response without seeing them.
 type spliceDownstream interface {
-	// ResponseTarget is loop.Splicer.SpliceTarget for the body of the response.
+	// ResponseTarget is like loop.Splicer.SpliceTarget, for the response body.
 	ResponseTarget() (to loop.Transport, limit int64)
 	// ResponseSpliced counts bytes that were written to the target.
 	ResponseSpliced(n int)
@@ -44,7 +44,7 @@ func (c *ClientH1) Spliced(n int) {
 	x.Downstream.(spliceDownstream).ResponseSpliced(n)
 	if c.State == clientBody {
 		if c.res.body.Skip(n); c.res.body.Done() {
-			// The splice has stopped at the end of the body. The next request must not get the bytes behind it.
+			// The splice stopped at the end of the body. Any further input must not be read as the next response.
 			c.finishResponse(c.Conn.HasInput(), func(x *Exchange) { x.UpstreamBody(nil, true) })
 			return
 		}
@@ -53,7 +53,7 @@ func (c *ClientH1) Spliced(n int) {
 	c.afterInput(n)
 }
 
-// RequestTarget is loop.Splicer.SpliceTarget for the body of the request.
+// RequestTarget is like loop.Splicer.SpliceTarget, for the request body.
 func (x *Exchange) RequestTarget() (to loop.Transport, limit int64) {
 	c, ok := x.Upstream.(*ClientH1)
 	switch {
@@ -69,7 +69,7 @@ func (x *Exchange) RequestTarget() (to loop.Transport, limit int64) {
 	return c.Transport, math.MaxInt64
 }
 
-// RequestSpliced is RequestBody for n bytes that were written to the target.
+// RequestSpliced takes the place of RequestBody for n bytes that were spliced to the target.
 func (x *Exchange) RequestSpliced(n int, end bool) {
 	x.BytesIn += int64(n)
 	if !x.tunnel {

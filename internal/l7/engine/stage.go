@@ -9,12 +9,15 @@ import (
 	"github.com/cirque-lb/lb/l7"
 )
 
-// A feature that must act on an exchange outside the phases of a filter is a stage in a package of its own. It calls
-// the engine directly. The engine calls it only through the interfaces of this file, and only on routes that have it.
+// A feature that must act on an exchange outside the usual filter phases, such as the cache, is a stage in its own
+// package. A stage calls the engine directly. The engine calls the stage only through the interfaces in this file, and
+// only on routes that use it.
 
-// Stage takes the place of a filter's functions in the Request and Response phases, and can answer later. A Response
-// function of the filter replaces that of the stage. If a method returns true, the stage has taken the exchange. It then
-// calls Continue or Fail, now or later, or it responds as the upstream. Only the filters before it see that response.
+// Stage runs in place of a filter's Request and Response functions, and unlike them can finish asynchronously. If the
+// filter does have a Response function, that runs instead of the stage's.
+//
+// A method returns true if the stage has taken over the exchange. The stage must then, now or later, call Continue or
+// Fail, or act as the upstream and send a response. Only the filters before the stage see that response.
 type Stage interface {
 	Request(x *Exchange) (taken bool)
 	Response(x *Exchange) (taken bool)
@@ -22,7 +25,7 @@ type Stage interface {
 
 // Attachment is the state that a stage keeps in one exchange.
 type Attachment interface {
-	// Release follows the log line. The attachment must not use the exchange afterwards.
+	// Release is called after the log line is written. The attachment must not use the exchange afterwards.
 	Release()
 }
 
@@ -32,11 +35,13 @@ type Responder interface {
 	Upstream
 	// Observe receives the head of a backend's response before the Response phases, if the stage let the request pass.
 	Observe(*l7.Response)
-	// Unanswered is called in its place if the exchange ends although a backend may have executed the request.
+	// Unanswered is called instead of Observe if the exchange ends without a response, although a backend may have
+	// executed the request.
 	Unanswered()
-	// TimedOut is called at the end of the time that Await has set.
+	// TimedOut is called when the time passed to Await has elapsed.
 	TimedOut()
-	// Source returns the backend that sent the response for this request alone, or nil.
+	// Source returns the backend that sent the response, if it was fetched for this request alone. Otherwise it returns
+	// nil.
 	Source() *Backend
 	// Describe adds to the record for the metrics and the access log.
 	Describe(*telemetry.Record)
@@ -63,22 +68,22 @@ func (x *Exchange) Continue() {
 	x.requestPhases(x.step + 1)
 }
 
-// Suspend pauses client and backend, and defers their events. The exchange cannot end until the stage calls the
-// result, once. Its argument then runs, unless the client has left.
+// Suspend pauses the client and the backend, and defers their events. The exchange cannot end until the stage calls
+// resume, which it must do exactly once. The function passed to resume then runs, unless the client has left.
 func (x *Exchange) Suspend() (resume func(then func())) {
 	x.suspension.begin(func() {})
 	x.pauseBothSides()
 	return func(then func()) { x.resume(nil, nil, func(*l7.Response, error) { then() }) }
 }
 
-// Await makes the responder the upstream, and calls its TimedOut after d or at the deadline of the request.
+// Await makes the responder the upstream, and calls its TimedOut method after d or at the request's deadline.
 func (x *Exchange) Await(d time.Duration) {
 	x.Upstream = x.Responder
 	x.setTimer(waitResponder, d)
 }
 
-// Call runs a function of the filter whose stage has the exchange, as the phase with this name. It turns an error or a
-// panic into the error for Fail.
+// Call runs f, a function of the filter whose stage has taken over the exchange. phase names it in the log. Call
+// converts an error or a panic into an error for Fail.
 func (x *Exchange) Call(phase string, f func() error) *l7.Error {
 	err := func() (err error) {
 		defer x.recoverPanic(&x.chain.Filters[x.currentFilter], phase, &err)
@@ -91,7 +96,8 @@ func (x *Exchange) Call(phase string, f func() error) *l7.Error {
 	return nil
 }
 
-// EditUpstreamRequest runs the Upstream phases of the filters before an index, which must not block.
+// EditUpstreamRequest runs the Upstream phases of the filters whose index is less than before. They must not be
+// Blocking.
 func (x *Exchange) EditUpstreamRequest(before int) *l7.Error {
 	for _, i := range x.chain.upstream {
 		if i >= before {
@@ -104,7 +110,7 @@ func (x *Exchange) EditUpstreamRequest(before int) *l7.Error {
 	return nil
 }
 
-// Assign sets route and pool of a request from another node.
+// Assign sets the route and the pool for a request from another node.
 func (x *Exchange) Assign(r *Route, p *Pool) {
 	x.setRoute(r)
 	x.SetPool(p)
@@ -116,8 +122,8 @@ func (x *Exchange) CanSendFile(n int) bool {
 	return !x.suspension.active && !x.headDelayed && !x.FiltersResponseBody() && x.Downstream.CanSendFile(n)
 }
 
-// SendFile sends such bytes without a copy, and returns how many the kernel has accepted. It pauses the upstream if the
-// client is behind.
+// SendFile sends response body bytes from a file without copying them, and returns how many the kernel has accepted. It
+// pauses the upstream if the client is not reading fast enough.
 func (x *Exchange) SendFile(fd int, offset int64, n int) int {
 	sent, blocked := x.Downstream.SendFile(fd, offset, n)
 	if x.bytesOut += int64(sent); sent > 0 {
@@ -130,8 +136,9 @@ func (x *Exchange) SendFile(fd int, offset int64, n int) int {
 	return sent
 }
 
-// Inspect calls f with an exchange for req that has its route, if one matches, and never begins. So nothing is sent,
-// counted or logged. The error is that for which a client would get a 400. The engine must have a configuration.
+// Inspect routes req without running it, and calls f with the resulting exchange, whose route is set if one matches.
+// Nothing is sent, counted or logged. f gets an error if a client would get a 400. The engine must have a
+// configuration.
 func (t *Thread) Inspect(req *l7.Request, f func(*Exchange, error)) {
 	x := t.NewExchange(nil)
 	defer t.recycle(x)

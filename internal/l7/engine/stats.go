@@ -16,14 +16,14 @@ func (t *Thread) record(x *Exchange) {
 	if r := x.Route; r != nil && r.Config.Promote != nil && x.kind != KindMirror {
 		t.recordCanary(x)
 	}
-	if x.internal != nil { // the request that caused it has the log line
+	if x.internal != nil { // only the request that caused it is logged
 		x.internal.Ended(x)
 		return
 	}
 	o := x.outcome()
 	x.Thread.recorder.End(x.recordID, o.Status, o.Total)
 	x.recordID = 0
-	if x.kind == KindPeer { // the log of the other node has the client's request
+	if x.kind == KindPeer { // the other node logs the client's request
 		t.Tally.Request(o)
 		return
 	}
@@ -53,7 +53,7 @@ func (t *Thread) writeRecord(o *telemetry.Record) {
 	}
 }
 
-// WriteLog writes a log line for an internal request, after edit has changed it.
+// WriteLog writes a log line for an internal request. It calls edit on the record first.
 func (x *Exchange) WriteLog(edit func(*telemetry.Record)) {
 	if log := x.Thread.Engine.Access; log != nil {
 		o := x.outcome()
@@ -80,7 +80,8 @@ func (x *Exchange) Summary() AttemptSummary {
 	return n
 }
 
-// outcome returns the record of the thread with the fields that the metrics need. It is valid until the next call.
+// outcome fills the thread's scratch record with the fields that the metrics need, and returns it. The record is valid
+// until the next call.
 func (x *Exchange) outcome() *telemetry.Record {
 	return x.describe(&x.Thread.scratchRecord, x.Thread.Loop.Now())
 }

@@ -34,36 +34,36 @@ type Thread struct {
 	SparesH2       h2.Spares
 	queuePositions freelist.List[connpool.QueueEntry, *connpool.QueueEntry]
 	Active         []*Exchange                            // exchanges in progress
-	Copies         fairshare.Counter                      // mirrored requests among them
-	Dials          map[Dial]struct{}                      // TCP connections
+	Copies         fairshare.Counter                      // counts the mirrored requests in progress
+	Dials          map[Dial]struct{}                      // proxied TCP connections
 	prewarming     []*ClientH1                            // prewarmed connections that are being opened
-	bound          map[*ConnectionOwner][]boundConnection // by owner
+	bound          map[*ConnectionOwner][]boundConnection // the backend connections bound to each client connection
 	admissions     admissionTimer
 	sweeper        loop.Timer
 	sweepNext      int      // index of the next endpoint to sweep
 	nextAttempt    int      // index in Active, for sweepAttempts
 	sweepers       []func() // see OnSweep
 	date           httpmsg.DateCache
-	Draining       bool          // the proxy drains
+	Draining       bool          // the proxy is draining
 	OperatorCloses bool          // set while ForceClose runs on behalf of an operator
 	EmptyWait      time.Duration // see emptyWait; a test on a busy host needs longer
 
 	listenerCache  listenerCache
 	sample         uint         // counts requests with filters
-	requests       atomic.Int64 // in progress
+	requests       atomic.Int64 // number of requests in progress
 	Counts         telemetry.Connections
 	Tally          telemetry.Tally
 	TopClients     telemetry.Clients
 	FailedRequests telemetry.FailedRequests
 	backends       telemetry.Batch
 	turns          balance.Turns
-	random         rand.PCG         // for picks
+	random         rand.PCG         // used to pick backends
 	scratchRecord  telemetry.Record // memory for Exchange.outcome
 	recorder       telemetry.Recorder
 	traces         freelist.List[requestTrace, *requestTrace]
 	spanText       []byte // buffer in which spans are encoded
 
-	// simulatedConnect replaces connect in the simulation of the tests, which has no sockets. It is nil otherwise.
+	// simulatedConnect replaces connect in the tests' simulation, which has no sockets. It is nil otherwise.
 	simulatedConnect func(x *Exchange, b *Backend, newConnection bool) (Upstream, bool, *l7.Error)
 }
 
@@ -79,12 +79,10 @@ func newThread(p *Engine, index int) (*Thread, error) {
 	return t, nil
 }
 
-// sweepAtOnce is how many endpoints one turn of the loop sweeps, so that requests are not
-// delayed.
+// sweepAtOnce limits how many endpoints one loop iteration sweeps, so that requests are not delayed.
 const sweepAtOnce = 1024
 
-// Expired implements loop.Expirer: it sweeps the next endpoints, each one once in
-// SweepEvery.
+// Expired implements loop.Expirer. It sweeps the next batch of endpoints, so that each is swept once per SweepEvery.
 func (t *Thread) Expired(*loop.Timer) {
 	all := *t.Engine.EndpointList.Load()
 	from := min(t.sweepNext, len(all)) // the list may be shorter now
@@ -112,7 +110,7 @@ func (t *Thread) Expired(*loop.Timer) {
 // Requests returns the number of requests in progress.
 func (t *Thread) Requests() int { return int(t.requests.Load()) }
 
-// OnSweep makes the loop call f once in SweepEvery. Call it before the engine runs.
+// OnSweep makes the loop call f once per SweepEvery. Call it before the engine runs.
 func (t *Thread) OnSweep(f func()) { t.sweepers = append(t.sweepers, f) }
 
 // listenerCache is the result of the last lookup. The next request usually has the same
@@ -123,8 +121,8 @@ type listenerCache struct {
 	listener *Listener
 }
 
-// ListenerOf returns the listener of s with this name, or nil. It caches the last result.
-// The connections of an address that was removed from bind get the listener's first address.
+// ListenerOf returns the listener in s with this name, or nil. It caches the last result. If the name refers to an
+// address that has been removed from the listener's bind list, it returns the listener for the first address.
 func (t *Thread) ListenerOf(s *Snapshot, name string) *Listener {
 	if l := &t.listenerCache; l.snapshot != s || l.name != name {
 		written, _, _ := strings.Cut(name, ":")
@@ -133,8 +131,8 @@ func (t *Thread) ListenerOf(s *Snapshot, name string) *Listener {
 	return t.listenerCache.listener
 }
 
-// connect returns a connection to b for x: an idle one (true), or a new one (false). For a
-// new one connected or UpstreamFailed follows.
+// connect returns a connection to b for x, and reports whether it is a reused one. For a new connection, x.connected or
+// x.UpstreamFailed is called later.
 func (t *Thread) connect(x *Exchange, b *Backend, newConnection bool) (Upstream, bool, *l7.Error) {
 	if t.simulatedConnect != nil {
 		return t.simulatedConnect(x, b, newConnection)
@@ -146,14 +144,15 @@ func (t *Thread) connect(x *Exchange, b *Backend, newConnection bool) (Upstream,
 	if c := x.takeBound(b); c != nil {
 		return c, true, nil
 	}
-	newConnection = newConnection || httpmsg.HasConnectionCredentials(x.Session.Request.Header) // the backend may close a used one during the authentication
+	// The backend may close a reused connection halfway through the authentication.
+	newConnection = newConnection || httpmsg.HasConnectionCredentials(x.Session.Request.Header)
 	for !newConnection {
 		c := e.takeIdle(t, &b.Pool.Config.Connections, e.scopeOf(x.Session.Request))
 		if c == nil {
 			break
 		}
 		if (c.afterHEAD || !x.isIdempotent()) && c.Transport == &c.Conn && !IsSilent(c.Conn.FD()) {
-			t.Counts.Stale.Add(1) // the request could not be repeated, so look for a FIN first
+			t.Counts.Stale.Add(1) // the connection was checked because this request could not be retried
 			c.Close()
 			continue
 		}
@@ -195,7 +194,7 @@ var crlf = []byte("\r\n")
 // DateText returns the time of the loop as a value of Date.
 func (t *Thread) DateText() string { return t.date.Text(t.Loop.Time()) }
 
-// Larger buffers and field lists of a response head are not kept for reuse.
+// A response head's buffer and field list are not kept for reuse if they exceed these sizes.
 const (
 	MaxKeptHead   = 8 << 10
 	maxKeptFields = 256
@@ -204,7 +203,7 @@ const (
 // Reset clears the response, and keeps its buffers unless they are large.
 func (res *responseState) Reset() {
 	if cap(res.head) > MaxKeptHead || cap(res.parser.Fields) > maxKeptFields {
-		*res = responseState{} // the spare fields of parser point into the buffer
+		*res = responseState{} // drop both, because the parser's spare fields point into the buffer
 		return
 	}
 	res.parser.Reset()

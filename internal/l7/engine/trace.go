@@ -9,24 +9,24 @@ import (
 	"github.com/cirque-lb/lb/l7"
 )
 
-// requestTrace is the part that an exchange has in a distributed trace. The request of a client
-// is a server span, and each attempt is a client span below it. Mirrored requests, subrequests and
-// fetches of the cache add their attempts to the span of the request that caused them.
+// requestTrace holds an exchange's part in a distributed trace. A client request is a server span, and each attempt is
+// a client span below it. Mirrored requests, subrequests and cache fetches add their attempts under the span of the
+// request that caused them.
 type requestTrace struct {
-	telemetry.TraceContext                  // of the server span
-	parent                 telemetry.SpanID // of the server span; zero: the trace begins here
+	telemetry.TraceContext                  // identifies the server span
+	parent                 telemetry.SpanID // the server span's parent; zero if the trace begins here
 	serves                 bool             // this exchange reports the server span
 	attempt                attemptSpan
-	field                  [telemetry.TraceparentLength]byte // memory of the value that the backend gets
+	field                  [telemetry.TraceparentLength]byte // backs the traceparent value sent to the backend
 }
 
 // attemptSpan is the span of an attempt in progress.
 type attemptSpan struct {
 	id      telemetry.SpanID
 	backend *Backend      // nil if no attempt is in progress
-	number  int           // from 1
+	number  int           // the first attempt is 1
 	start   time.Duration // loop time
-	status  int           // of the backend's response; 0: none
+	status  int           // the backend's response status, or 0 if there is none
 }
 
 func (t *requestTrace) Reset() { *t = requestTrace{} }
@@ -58,7 +58,7 @@ func (x *Exchange) traceContext() telemetry.TraceContext {
 	return x.trace.TraceContext
 }
 
-// joinTrace makes the attempts of x children of a span, unless that is zero.
+// joinTrace makes x's attempts children of the span c. It does nothing if c is zero.
 func (x *Exchange) joinTrace(c telemetry.TraceContext) {
 	if c.Span != (telemetry.SpanID{}) {
 		x.trace = x.Thread.traces.Get()
@@ -68,7 +68,7 @@ func (x *Exchange) joinTrace(c telemetry.TraceContext) {
 
 // beginAttemptSpan begins the span of an attempt, which includes its time in a queue.
 func (x *Exchange) beginAttemptSpan(b *Backend) {
-	x.endAttemptSpan(nil) // of an attempt that left the queue of another backend
+	x.endAttemptSpan(nil) // an earlier span is still open if the request left another backend's queue
 	x.trace.attempt = attemptSpan{id: telemetry.NewSpanID(), backend: b, number: x.Session.Attempt, start: x.attemptedAt}
 }
 

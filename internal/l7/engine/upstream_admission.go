@@ -17,39 +17,40 @@ import (
 	"github.com/cirque-lb/lb/l7"
 )
 
-// A request can wait for its pool before the balancer has selected a backend for it: because the pool is at the limit that it
-// has found by itself (this file), or because all its backends are restarting (upstream_outage.go). When its turn comes, it
-// begins its attempt again.
+// A request may have to wait for its pool before the balancer even selects a backend. That happens if the pool has
+// reached its adaptive concurrency limit (this file), or if all its backends are restarting (upstream_outage.go). When
+// the request's turn comes, it starts its attempt again.
 
-// admission is the state of a pool for these requests.
+// admission is a pool's state for admitting and queueing such requests.
 type admission struct {
 	limit   connpool.Limit
-	key     uint64 // a secret of the node, for the keys of visits
+	key     uint64 // a per-node secret that visitKey mixes in
 	outage  outage
 	demand  connpool.Demand
 	waiting connpool.Queue
-	byRank  [connpool.Ranks]atomic.Int64 // the requests that wait for the limit
+	byRank  [connpool.Ranks]atomic.Int64 // counts the requests waiting for the limit, by rank
 }
 
-// admissionState is the state of a request.
+// admissionState is one request's state in its pool's admission control.
 type admissionState struct {
-	pool        *poolState // that has given it the permit, or nil
+	pool        *poolState // the pool that issued the permit, or nil
 	permit      connpool.Permit
 	class       connpool.Class
 	rank        connpool.Rank
 	isRanked    bool
 	hasWaited   bool
-	forRestart  bool // it waits for the end of an outage, and not for the limit
+	forRestart  bool // the request waits for an outage to end, not for the limit
 	hasFallback bool // see Internal.HasFallback
 }
 
-// findsLimit reports whether p limits its requests by itself. An explicit limit replaces that.
+// findsLimit reports whether p uses an adaptive concurrency limit. Configuring an explicit limit turns that off.
 func (p *Pool) findsLimit() bool {
 	c := &p.Config.Connections
 	return c.Adaptive && c.Requests == 0 && c.DefaultPerBackend && c.Wait > 0
 }
 
-// admit reports whether the request may go to a backend of p now. If not, it waits or has failed.
+// admit reports whether the request may go to one of p's backends now. If not, the request has been queued or has
+// failed.
 func (x *Exchange) admit(p *Pool) bool {
 	a := &x.admission
 	if x.hasLostPool(p) {
@@ -61,7 +62,7 @@ func (x *Exchange) admit(p *Pool) bool {
 	}
 	if now := x.Thread.Loop.Now(); p.limit.SeesQueue(now) {
 		p.limit.NoteRequest(a.class, now)
-		x.rankAt(p) // the status names the heaviest clients
+		x.rankAt(p) // count the demand, so that the status can list the heaviest clients
 	}
 	if !p.limit.AppliesTo(a.class) || a.pool == p.poolState || !p.findsLimit() {
 		return true
@@ -77,14 +78,15 @@ func (x *Exchange) admit(p *Pool) bool {
 	return false
 }
 
-// passesQueue reports whether the pool is overloaded, but not for the class of this request. The balancer ignores such a
-// request: since it overtakes the others, they would look like long polls.
+// passesQueue reports whether the request bypasses an overloaded pool's queue, because the limit does not apply to its
+// class. The balancer ignores such a request: it overtakes the others, which would then be mistaken for long polls.
 func (x *Exchange) passesQueue() bool {
 	l := &x.Backend.Pool.limit
 	return l.IsOn() && !l.AppliesTo(x.admission.class)
 }
 
-// errorOverloaded asks the client to stay away for as long as it has waited, or it would fill the queue again at once.
+// errorOverloaded returns a 503 whose Retry-After equals connections.wait. Without that, the client would fill the
+// queue again at once.
 func errorOverloaded(p *Pool) *l7.Error {
 	return &l7.Error{Status: 503, Reason: lb.Overload, RetryAfter: p.Config.Connections.Wait}
 }
@@ -107,7 +109,8 @@ func (x *Exchange) acquirePermit(p *Pool) bool {
 	return ok
 }
 
-// releasePermit lets the next request in. A retry of this one needs no new permit.
+// releasePermit releases the request's permit and lets the next request in. If this request is retried, it needs no new
+// permit.
 func (x *Exchange) releasePermit() {
 	if a := &x.admission; a.permit != (connpool.Permit{}) {
 		a.pool.limit.Release(a.permit)
@@ -123,9 +126,9 @@ func (x *Exchange) noteServed() {
 		return
 	}
 	p.outage.end()
-	if a.result < balance.Failed { // errors are often quick because they pass the queue
+	if a.result < balance.Failed { // ignore errors, which are often fast because they skip the backend's queue
 		if p.limit.AppliesTo(x.admission.class) {
-			x.rankAt(p) // the requests from before the limit show who has caused it
+			x.rankAt(p) // requests admitted before the limit applied show which clients caused the overload
 		}
 		if visitor := x.visitor(); visitor.IsValid() && !x.passesQueue() {
 			t.Engine.Limits.NoteVisit(p.visitKey(visitor), t.Loop.Time().Unix())
@@ -146,7 +149,8 @@ func (x *Exchange) noteServed() {
 	x.releasePermit()
 }
 
-// visitor returns the network of the client, or of the one that has caused an internal request. It may be invalid.
+// visitor returns the client's network. For an internal request it uses the client that caused it. The result may be
+// invalid.
 func (x *Exchange) visitor() netip.Addr {
 	if x.internal != nil {
 		return fairshare.Network(x.causedBy)
@@ -154,7 +158,8 @@ func (x *Exchange) visitor() netip.Addr {
 	return fairshare.Network(x.client)
 }
 
-// visitKey mixes a network with the pool. Every response needs it, and SipHash would take several times as long.
+// visitKey hashes a network with the pool's key. It uses a simple multiplicative hash, because it runs for every
+// response and SipHash would take several times as long.
 func (a *admission) visitKey(network netip.Addr) uint64 {
 	mix := func(n uint64) uint64 {
 		high, low := bits.Mul64(n^a.key, 0x9e3779b97f4a7c15)
@@ -164,7 +169,7 @@ func (a *admission) visitKey(network netip.Addr) uint64 {
 	return mix(mix(mix(binary.BigEndian.Uint64(b[:])) ^ binary.BigEndian.Uint64(b[8:])))
 }
 
-// rankAt returns the rank of the request in the queues of p. The first call counts it in the demand.
+// rankAt returns the request's rank in p's queues. The first call also adds the request to p.demand.
 func (x *Exchange) rankAt(p *Pool) connpool.Rank {
 	a, t, visitor := &x.admission, x.Thread, x.visitor()
 	if a.isRanked || !visitor.IsValid() {
@@ -179,10 +184,10 @@ func (x *Exchange) rankAt(p *Pool) connpool.Rank {
 	return a.rank
 }
 
-// awaitAdmission puts the request into the queue of p for some time at most.
+// awaitAdmission puts the request into p's queue, where it waits for at most longest.
 func (x *Exchange) awaitAdmission(p *Pool, longest time.Duration, forRestart bool) {
 	t, a := x.Thread, &x.admission
-	x.Session.Attempt-- // it begins again
+	x.Session.Attempt-- // the attempt will start again, so do not count it twice
 	x.setBackend(nil)
 	x.setTimer(waitQueue, longest)
 	a.hasWaited, a.forRestart = true, forRestart
@@ -198,7 +203,7 @@ func (x *Exchange) awaitAdmission(p *Pool, longest time.Duration, forRestart boo
 	p.waiting.WakeNext(t.Loop)
 }
 
-// poolRoom is what such a request waits for, as a connpool.Backend.
+// poolRoom implements connpool.Backend for a request that waits for room in a whole pool.
 type poolRoom struct {
 	pool       *Pool
 	thread     *Thread
@@ -217,7 +222,7 @@ func (r poolRoom) HasRoom() bool {
 func (poolRoom) HasConnection() bool { return true }
 func (poolRoom) Multiplexes() bool   { return false }
 
-// admissionWaiter is the request as a connpool.Waiter.
+// admissionWaiter adapts an Exchange to connpool.Waiter.
 type admissionWaiter Exchange
 
 func (w *admissionWaiter) TryConnect() bool {
@@ -229,7 +234,7 @@ func (w *admissionWaiter) TryConnect() bool {
 			return false
 		}
 	case !t.Engine.View.Load().endsOutage(p):
-		p.outage.noteTry(t.Loop.Clock()) // the others wait for the result of this one
+		p.outage.noteTry(t.Loop.Clock()) // the other waiters wait for the result of this try
 	}
 	x.endAdmissionWait(OutcomeServed)
 	return true
@@ -245,8 +250,8 @@ func (x *Exchange) endAdmissionWait(outcome string) {
 	}
 }
 
-// admissionTimer looks for room while requests of a thread wait for their pools. No event reports that a permit has expired, or
-// that a backend listens again.
+// admissionTimer polls for room while any of a thread's requests are waiting for their pools. Polling is needed because
+// no event signals that a permit has expired or that a backend is listening again.
 type admissionTimer struct {
 	timer  loop.Timer
 	thread *Thread

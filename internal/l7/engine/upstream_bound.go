@@ -12,40 +12,40 @@ import (
 	"github.com/cirque-lb/lb/l7"
 )
 
-// NTLM and Negotiate (RFC 4559) authenticate a connection: the backend serves all its later requests as
-// the user. So a connection that has carried such credentials never returns to the pool. It is bound to
-// the HTTP/1 connection of its client, and ends with it. Other requests have no connection of their own
-// (HTTP/2, HTTP/3, mirrors, subrequests), so their backend connection ends with the response.
+// NTLM and Negotiate (RFC 4559) authenticate a connection: the backend serves all later requests on it as that user. So
+// a backend connection that has carried such credentials never returns to the pool. It is bound to the client's HTTP/1
+// connection, and closes with it. Other requests (HTTP/2, HTTP/3, mirrors, subrequests) have no client connection to
+// themselves, so their backend connection closes after the response.
 //
-// If a bound connection ends first, the next request gets a 401, and the client signs in again.
+// If the backend connection closes first, the next request gets a 401 and the client authenticates again.
 
 // connectionUse selects the requests that may use a ClientH1.
 type connectionUse uint8
 
 const (
 	useShared connectionUse = iota
-	useBound                // those of one client connection
-	useOnce                 // only the current one
+	useBound                // only requests from one client connection
+	useOnce                 // only the current request
 )
 
-// boundConnection is the connection of a client to a pool. Both survive reloads.
+// boundConnection is a client's own connection to a pool. It refers to the pool by name, so that it survives reloads.
 type boundConnection struct {
 	pool string
 	conn *ClientH1
 }
 
-// maxBound is how many bound connections a client connection has. A further one replaces the oldest.
+// maxBound is how many backend connections can be bound to one client connection. Beyond that, the oldest is closed.
 const maxBound = 8
 
-// ConnectionAuthenticated reports whether the backend may take the request for that of a user whom
-// only the connection identifies: the request has NTLM or Negotiate credentials, or its client
-// connection owns a bound connection.
+// ConnectionAuthenticated reports whether the backend may attribute the request to a user on the strength of the
+// connection alone. That is the case if the request has NTLM or Negotiate credentials, or if its client connection owns
+// a bound connection.
 func (x *Exchange) ConnectionAuthenticated() bool {
 	return httpmsg.HasConnectionCredentials(x.Session.Request.Header) || len(x.boundConnections()) > 0
 }
 
-// ConnectionOwner is the part of a client connection to which backend connections are bound. The zero value has none.
-type ConnectionOwner struct{ HasBound bool } // Thread.bound has an entry for it
+// ConnectionOwner represents a client connection to which backend connections can be bound. The zero value owns none.
+type ConnectionOwner struct{ HasBound bool } // HasBound is set if Thread.bound has an entry for it
 
 // boundConnections returns the open connections that the client connection owns.
 func (x *Exchange) boundConnections() []boundConnection { return x.Thread.ownedBy(x.Owner) }
@@ -84,7 +84,7 @@ func (x *Exchange) boundTo(p *Pool) *ClientH1 {
 	return nil
 }
 
-// boundPool returns the pool of a split in which the client has signed in, or nil.
+// boundPool returns the pool in the route's split where the client has authenticated, or nil.
 func (x *Exchange) boundPool() *Pool {
 	if len(x.boundConnections()) == 0 {
 		return nil
@@ -97,8 +97,8 @@ func (x *Exchange) boundPool() *Pool {
 	return nil
 }
 
-// boundBackend returns the backend at which the client has signed in, or nil if there is none, or it gets
-// no requests any more.
+// boundBackend returns the backend where the client has authenticated. It returns nil if there is none, or if that
+// backend no longer takes requests.
 func (x *Exchange) boundBackend() *Backend {
 	c := x.boundTo(x.Pool())
 	if c == nil {
@@ -107,7 +107,8 @@ func (x *Exchange) boundBackend() *Backend {
 	return x.pickMatching(func(b *Backend) bool { return b.Endpoint == c.Endpoint })
 }
 
-// takeBound attaches the client's own connection to b, and returns it, or nil if it has no usable one.
+// takeBound attaches the client's bound connection to backend b to the exchange and returns it. It returns nil if there
+// is no usable one.
 func (x *Exchange) takeBound(b *Backend) *ClientH1 {
 	c := x.boundTo(b.Pool)
 	if c == nil || c.Endpoint != b.Endpoint || c.scope.serverName != b.Endpoint.serverNameOf(x.Session.Request) {
@@ -142,20 +143,20 @@ func (c *ClientH1) bind() {
 	o.HasBound = true
 }
 
-// awaitOwner keeps a bound connection until the next request of its client. The loop reads from it
-// meanwhile, because no other thread takes it.
+// awaitOwner keeps a bound connection until its client's next request. Unlike with a shared idle connection, the loop
+// keeps reading from it, because no other thread can take it.
 func (c *ClientH1) awaitOwner() {
 	c.idleSince = c.Thread.Loop.Now()
 	c.Transport.Resume()
 	c.beginLongLived()
 }
 
-// boundGrace is how long an idle bound connection stays while requests wait for its permit. An authentication
-// needs less between its steps.
+// boundGrace is how long an idle bound connection is kept while other requests wait for its permit. The pause between
+// two steps of an authentication is shorter than this.
 const boundGrace = time.Second
 
-// sweepBound closes idle bound connections as endpoint.sweep closes the shared ones, and those that
-// keep other clients from a full backend.
+// sweepBound closes expired idle bound connections, as Endpoint.sweep does for shared ones. It also closes those that
+// keep other clients waiting for a full backend.
 func (t *Thread) sweepBound() {
 	now := t.Loop.Now()
 	for _, all := range t.bound {
@@ -179,8 +180,8 @@ var (
 	errSharedConnection = errors.New("NTLM and Negotiate credentials need a connection of their own")
 )
 
-// requireHTTP1 ends a request of HTTP/2 or HTTP/3 whose authentication needs a second step, and reports
-// whether it did. The client repeats it over HTTP/1.1 (RFC 9113, section 7; RFC 9114, section 8.1).
+// requireHTTP1 ends an HTTP/2 or HTTP/3 request whose authentication needs a second step, and reports whether it did.
+// The client then repeats the request over HTTP/1.1 (RFC 9113, section 7; RFC 9114, section 8.1).
 func (x *Exchange) requireHTTP1(res *l7.Response) bool {
 	if !httpfield.ContinuesAuthentication(res.Status, res.Header) || res.Version >= l7.HTTP20 ||
 		!httpmsg.HasConnectionCredentials(x.Session.Request.Header) {
@@ -198,11 +199,12 @@ func (e *Endpoint) mayShareH2(h l7.Header) bool {
 	return e.Key.node != "" || !httpmsg.HasConnectionCredentials(h)
 }
 
-// maxDelayedBytes bounds the part of a delayed response behind its head.
+// maxDelayedBytes bounds how many bytes after a delayed head are buffered.
 const maxDelayedBytes = 64 << 10
 
-// delayChallenge delays a challenge that precedes the end of the request, and reports whether it did.
-// An early response would close both connections, and the authentication could never complete.
+// delayChallenge holds back an authentication challenge that arrives before the request has been completely sent, and
+// reports whether it did. Forwarding it early would close both connections, and the authentication could never
+// complete.
 func (c *ClientH1) delayChallenge(rest []byte) bool {
 	res := c.res
 	if c.use != useBound || res.requestSent || res.delayed != nil || res.parser.Close ||

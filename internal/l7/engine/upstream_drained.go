@@ -11,15 +11,16 @@ import (
 	"github.com/cirque-lb/lb/l7"
 )
 
-// A request keeps the health state and the operator overrides that it began with, and may
-// select a backend much later: after a filter that blocks, or for a retry. After a drain no
-// request may do that, because the operator is about to stop the backend. So load.drained
-// applies to all requests, whatever their view. It is read after a request is counted in
-// load.Active. So if SetState has returned and the count is 0, the backend gets no further
-// request.
+// A request keeps the health state and the operator overrides that it began with, but may select a backend much later,
+// for example after a blocking filter or for a retry. It must not select a backend that has been drained in the
+// meantime, because the operator is about to stop that backend. So the flag load.drained applies to all requests,
+// whatever their view.
+//
+// A request reads the flag after it has incremented load.Active. So once SetState has returned and the count is 0, the
+// backend gets no further requests.
 
-// markDrained updates load.drained, except in some pools. Call it before the new view is stored,
-// because that view may select a backend that was drained until now. The caller holds mu.
+// markDrained updates load.drained for all pools that are not in except. Call it before the new view is stored, because
+// that view may select a backend that was drained until now. The caller holds mu.
 func (en *Engine) markDrained(except map[string]bool) {
 	for id, l := range en.Loads {
 		if !except[id.Pool] {
@@ -37,7 +38,7 @@ func (en *Engine) isDrained(id lb.BackendID) bool {
 	switch a := en.state.Admin[id]; {
 	case en.fenced[id] != "":
 		return true
-	case p != nil && p.Config.OneAtATime(): // it serves until the view has its successor
+	case p != nil && p.Config.OneAtATime(): // the backend keeps serving until the view selects its successor
 		return false
 	case p != nil && p.Config.Sticky != nil:
 		return a.EndsSessions()
@@ -60,8 +61,8 @@ func (x *Exchange) pickUndrained() *Backend {
 	return nil
 }
 
-// useState replaces the health state and the operator overrides, unless the configuration
-// has changed.
+// useState switches the request to the health state and operator overrides in current. It does nothing if the
+// configuration has changed since the request began.
 func (x *Exchange) useState(current *View) {
 	if current != x.View && current.Snapshot == x.View.Snapshot {
 		x.View, x.history.tried = current, x.history.tried[:0]
@@ -82,9 +83,8 @@ func (t *Thread) closeBackendRequests(disabled map[lb.BackendID]bool) {
 	}
 }
 
-// errorDisabled returns the error of a request whose backend was disabled. The status is 503
-// only if the backend did not get the request, because some clients repeat even a POST after
-// a 503, such as Apache HttpClient 5.
+// errorDisabled returns the error for a request whose backend was disabled. The status is 503 only if the backend never
+// got the request, because some clients, such as Apache HttpClient 5, repeat even a POST after a 503.
 func (x *Exchange) errorDisabled() *l7.Error {
 	if x.Upstream == nil || x.wait == waitConnection {
 		return &l7.Error{Status: 503, Reason: lb.NoHealthyBackend}
@@ -92,12 +92,12 @@ func (x *Exchange) errorDisabled() *l7.Error {
 	return &l7.Error{Status: 502, Reason: lb.BackendDisabled, Sent: true}
 }
 
-// A backend that stops usually serves its open connections until they are idle for long, or
-// until a timeout kills it with the requests in progress. So the connections to a backend
-// that gets no new requests, or takes no new connections, serve no further request: idle
-// ones are closed within a second, the others after their response.
+// A backend that is shutting down usually keeps serving its open connections until they go idle, or until a timeout
+// kills it along with the requests in progress. So once a backend is out of service or refuses new connections, its
+// existing connections are marked stale and serve no further requests. Idle ones are closed within a second, and the
+// others after their response.
 
-// closeUnused applies this to the backends that a state takes out of service.
+// closeUnused marks as stale the connections to backends that the new state takes out of service.
 func (en *Engine) closeUnused(before, now *state.State) {
 	if en.Snapshot == nil {
 		return
@@ -111,10 +111,10 @@ func (en *Engine) closeUnused(before, now *state.State) {
 	}
 }
 
-// dialFailed notes the error of a connection that began at the given time. The second
-// refusal in a row means that no process listens any more. A single one may come from one
-// of several servers behind the address. A connection that times out proves nothing: a
-// busy server drops SYNs as well.
+// dialFailed records the error of a connection attempt that started at began. A second refusal in a row means that no
+// process is listening any more, so the existing connections become stale. A single refusal is not enough, because it
+// may come from one of several servers behind the address. A timeout proves nothing, because a busy server also drops
+// SYNs.
 func (e *Endpoint) dialFailed(err error, began, now time.Duration) {
 	until := e.Reachability.avoidedUntil.Load()
 	avoidedSince := until - e.Reachability.avoidance.Load()
@@ -123,8 +123,7 @@ func (e *Endpoint) dialFailed(err error, began, now time.Duration) {
 	}
 }
 
-// isStale reports whether a connection that began at the given time serves no further
-// request.
+// isStale reports whether a connection opened at the given time must not serve any more requests.
 func (e *Endpoint) isStale(opened time.Duration) bool { return int64(opened) < e.staleBefore.Load() }
 
 // drainStale closes the thread's stale HTTP/2 connections after their last stream.

@@ -11,12 +11,12 @@ import (
 	"github.com/cirque-lb/lb/internal/stats"
 )
 
-// A backend can pass its health check and still fail real requests. So each worker compares the backends of a pool by
-// their outcomes (passive health checks). balance.Monitor decides; the functions below take its ejections into the view,
-// so that backups, fallbacks and splits follow them.
+// A backend can pass its health check and still fail real requests. So each worker compares a pool's backends by the
+// outcomes of their requests (passive health checks). balance.Monitor decides which to eject. The functions below copy
+// those ejections into the view, so that backups, fallbacks and splits take them into account.
 
-// ejectsForAll reports whether an ejection also moves sessions and hash keys. An operator asks for that with
-// max_ejected: 100%. By default it does not, because any client can cause failures.
+// ejectsForAll reports whether an ejection also moves sessions and hash keys to other backends. An operator asks for
+// that with max_ejected: 100%. It is off by default, because any client can cause failures.
 func ejectsForAll(c *config.Pool) bool { return c.Outlier.MaxEjected >= 1 }
 
 // monitorPolicy translates the settings of a pool for its monitor.
@@ -28,7 +28,7 @@ func monitorPolicy(c *config.Pool) balance.Policy {
 	return p
 }
 
-// configureMonitors gives the monitors and queues the backends of a new view. The caller holds mu.
+// configureMonitors passes the backends of a new view to each pool's monitors and queue. The caller holds mu.
 func (en *Engine) configureMonitors(v *View) {
 	for _, p := range v.Pools {
 		c := &v.PoolViews[p.Index]
@@ -53,8 +53,8 @@ func (en *Engine) configureMonitors(v *View) {
 	}
 }
 
-// updateEjections builds a view with the current ejections, and runs again when the first of them ends. It takes mu, so
-// a loop calls it on another goroutine.
+// updateEjections builds a view with the current ejections, and schedules itself to run again when the first of them
+// ends. It takes mu, so an event loop must call it on another goroutine.
 func (en *Engine) updateEjections() {
 	en.mu.Lock()
 	defer en.mu.Unlock()

@@ -20,58 +20,68 @@ import (
 	"github.com/cirque-lb/lb/l7"
 )
 
-// endpointKey has all settings of a connection. Backends of several pools with the same
-// key share their connections.
+// endpointKey holds all the settings with which a backend connection is opened. Backends with the same key share their
+// connections, even across pools.
 type endpointKey struct {
 	Protocol         config.PoolProtocol
 	sendsProxyHeader bool // connections begin with a PROXY header
-	proxyHeaderV1    bool // of version 1
-	namedByHost      bool // the server name of TLS is the host of the request
+	proxyHeaderV1    bool // the PROXY header is version 1
+	namedByHost      bool // the TLS server name is the request's host
 	noTLS            bool
 	Address          string
 	ipv6             netip.Addr // see config.Backend
 	tls              config.ClientTLS
-	bind             netip.Addr // source address; invalid: the kernel chooses it
+	bind             netip.Addr // the source address; if it is invalid, the kernel chooses one
 	secrets          [32]byte   // digest of the files that tls names
-	node             string     // name of the node that shares its cache; "": a backend
+	node             string     // the name of a peer node that shares its cache; "" for a backend
 }
 
 // Endpoint is the server behind an address, with its idle connections. The threads of a
 // proxy share it, and it survives reloads.
 //
-// The fields that each request reads come first. With many backends each cache line of an
-// endpoint is a cache miss.
+// The fields that every request reads come first, to keep them in few cache lines. With many backends, each line that a
+// request touches is a cache miss.
 type Endpoint struct {
 	IdleByThread []idleConnections
-	Open         atomic.Int64 // connections, including the idle ones
-	// staleBefore is a loop time. Connections that were opened before it serve no further
-	// request. 0: there are none.
+	Open         atomic.Int64 // number of open connections, including idle ones
+	// staleBefore is a loop time. Connections opened before it serve no further requests. It is 0 if no connection is
+	// stale.
 	staleBefore  atomic.Int64
 	secure       *clientTLS  // nil without TLS
 	Retired      atomic.Bool // the configuration no longer contains it
 	Reachability Reachability
 	idleTimeout  idleTimeoutEstimate
-	LongLived    atomic.Int64 // open connections that atLimit ignores by default
-	Queue        connpool.Queue
-	Key          endpointKey
+	// LongLived counts the open connections that atLimit ignores by default, such as tunnels.
+	LongLived atomic.Int64
+	Queue     connpool.Queue
+	Key       endpointKey
 
-	Remote             loop.Remote
-	permits            atomic.Pointer[connpool.Permits] // mirrors Open, once a pool sets per_backend
-	pools              atomic.Pointer[[]*poolState]     // whose queues have waited for it
-	Prewarming         atomic.Int64                     // prewarmed connections that are being opened
-	lastGoawayRequests atomic.Int32                     // requests on the last HTTP/2 connection that the backend ended by GOAWAY
-	longestAccepted    headLimit                        // see h2_client_solo.go
-	requestLimit       atomic.Int32                     // requests after which the backend ends an HTTP/2 connection; 0: unknown or no limit
-	listing            uint32                           // Engine.listings when a configuration last contained it; Engine.mu guards it
+	Remote loop.Remote
+	// permits publishes Open to the node's other processes. It is nil until a pool sets per_backend.
+	permits atomic.Pointer[connpool.Permits]
+	// pools lists the pools whose queues have held requests waiting for this endpoint.
+	pools      atomic.Pointer[[]*poolState]
+	Prewarming atomic.Int64 // prewarmed connections that are being opened
+	// lastGoawayRequests is how many requests were processed on the last HTTP/2 connection that the backend ended with
+	// GOAWAY.
+	lastGoawayRequests atomic.Int32
+	longestAccepted    headLimit // see h2_client_solo.go
+	// requestLimit is the number of requests after which the backend ends an HTTP/2 connection. 0 means unknown or no
+	// limit.
+	requestLimit atomic.Int32
+	// listing is the value of Engine.listings when a configuration last contained this endpoint. Engine.mu guards it.
+	listing uint32
 
-	Idle connpool.IdleCount // permits in the stacks; the number of idle connections unless the endpoint isRoomy
+	// Idle counts the permits held by the threads' idle stacks. That equals the number of idle connections, except
+	// while isRoomy lets threads keep spare permits.
+	Idle connpool.IdleCount
 }
 
-// idleConnections is the stack of the idle connections of a thread. It fills a cache line.
+// idleConnections is one thread's stack of idle connections. It fills a cache line.
 type idleConnections struct {
 	connpool.IdleStack[*ClientH1]
-	// No connection expires before nextExpiry, and none was opened before sweptStale (see
-	// Endpoint.staleBefore). Only the thread uses these two.
+	// No connection in the stack expires before nextExpiry, and none was opened before sweptStale (see
+	// Endpoint.staleBefore). Only the owning thread uses these two fields.
 	nextExpiry time.Duration
 	sweptStale int64
 }
@@ -90,17 +100,18 @@ func newEndpoint(key endpointKey, threads int) (*Endpoint, error) {
 	return e, nil
 }
 
-// connectionScope has what a connection sends only once, at its start. It serves only requests with the same values.
-// Zero: it serves all.
+// connectionScope holds the values that are sent only once, at the start of a connection. The connection can then serve
+// only requests with the same values. With a zero scope it can serve any request.
 type connectionScope struct {
-	source, destination netip.AddrPort // of the PROXY header
-	serverName          string         // of TLS, if that is the host of the request
+	source, destination netip.AddrPort // the addresses in the PROXY header
+	serverName          string         // the TLS server name, if it is taken from the request's host
 }
 
 // isScoped reports whether connections have a scope, so that none can be opened without a request.
 func (e *Endpoint) isScoped() bool { return e.Key.sendsProxyHeader || e.Key.namedByHost }
 
-// scopeOf returns the scope that a connection for this request must have. It points into the request.
+// scopeOf returns the scope that a connection for this request must have. Its serverName points into the request's
+// memory.
 func (e *Endpoint) scopeOf(r *l7.Request) (s connectionScope) {
 	if e.Key.sendsProxyHeader {
 		s.source, s.destination = r.Client, r.Local
@@ -117,13 +128,13 @@ func (e *Endpoint) serverNameOf(r *l7.Request) string {
 	if a, ok := h1.ParseAuthority(r.HostOrLocal()); ok {
 		return a.Name
 	}
-	return "invalid" // RFC 6761, section 6.4; "" would match each connection
+	return "invalid" // a reserved name (RFC 6761, section 6.4); "" would match every connection
 }
 
 // AddIdle makes c available to all threads, or closes it if there are too many.
 func (e *Endpoint) AddIdle(c *ClientH1, limits *config.PoolLimits) {
 	if e.isScoped() && e.Idle.Load() >= int64(limits.Idle) {
-		e.evict(c.Thread) // the scope of the oldest one may get no further request
+		e.evict(c.Thread) // make room: the oldest connection's scope may never be needed again
 	}
 	if e.Retired.Load() || e.isStale(c.OpenedAt) || c.Transport.Buffered() > 0 ||
 		!limits.DefaultPerBackend && e.yieldsPermit(c.Thread, limits) {
@@ -148,7 +159,8 @@ func (e *Endpoint) isRoomy(limits *config.PoolLimits) bool {
 		e.Open.Load()-e.LongLived.Load() <= int64(min(limits.Idle, limits.PerBackend)/2)
 }
 
-// yieldsPermit reports whether a connection must close for other processes, which cannot use it or close it.
+// yieldsPermit reports whether a connection must be closed rather than kept idle, to free its permit for other
+// processes. They can neither use the connection nor close it.
 func (e *Endpoint) yieldsPermit(t *Thread, limits *config.PoolLimits) bool {
 	count := e.permits.Load()
 	if count == nil {
@@ -177,12 +189,13 @@ func (e *Endpoint) evict(t *Thread) bool {
 	return false
 }
 
-// takeIdle returns an idle connection, which is then on the loop of t. It prefers the thread's own ones. It returns nil
-// only if no thread has a suitable one: a further connection might wait in the accept queue of a backend with few slots.
+// takeIdle returns an idle connection and moves it to t's loop if necessary. It prefers t's own connections, and
+// returns nil only if no thread has a suitable one. Taking one from another thread is better than dialling, because a
+// new connection might wait in the accept queue of a backend that serves only a few at a time.
 func (e *Endpoint) takeIdle(t *Thread, limits *config.PoolLimits, scope connectionScope) *ClientH1 {
 	own, now := &e.IdleByThread[t.Index], t.Loop.Now()
 	usable := func(c *ClientH1) bool { return c.isUsable(scope, now) }
-	roomy := e.isRoomy(limits) // otherwise a kept permit would wake a waiter for which there is no connection
+	roomy := e.isRoomy(limits) // near the limits, keeping a spare permit would wake a waiter for which there is no connection
 	if c := own.Take(&e.Idle, roomy && limits.MinIdle == 0, usable); c != nil {
 		c.unwatch()
 		return c
@@ -201,12 +214,12 @@ func (c *ClientH1) isUsable(scope connectionScope, now time.Duration) bool {
 		c.surelyOpen(now) && !c.Endpoint.idleTimeout.expiresSoon(now-c.idleSince) && !c.Endpoint.isStale(c.OpenedAt)
 }
 
-// unexpectedBodyWait is how long a connection is unused after a response to HEAD. Some
-// backends send a body then, which would be taken for the next response.
+// unexpectedBodyWait is how long a connection is left unused after a response to HEAD. Some backends wrongly send a
+// body, which would be mistaken for the next response.
 const unexpectedBodyWait = 50 * time.Millisecond
 
-// steal moves an idle connection of another thread to the loop of t. The other loop gets
-// no more events of the file descriptor, and removes its connection object later.
+// steal moves another thread's idle connection to t's loop. The other loop gets no more events for the file descriptor,
+// and removes its connection object later.
 func (e *Endpoint) steal(from int, t *Thread, roomy bool, usable func(*ClientH1) bool) *ClientH1 {
 	for {
 		fd := -1
@@ -236,17 +249,16 @@ func (e *Endpoint) steal(from int, t *Thread, roomy bool, usable func(*ClientH1)
 	}
 }
 
-// connectionClosed updates the count of open connections, and serves the queue.
+// connectionClosed decrements the count of open connections and wakes the queue.
 func (e *Endpoint) connectionClosed(t *Thread) {
 	e.Open.Add(-1)
 	e.permits.Load().Settle()
 	e.wakeQueue(t)
 }
 
-// bytesReadByBackend returns how many bytes of c the backend can have read when the
-// connection ended with err. If a backend closes an idle connection just before it
-// receives a request, it has read no byte of that. A Unix socket does not show the
-// difference.
+// bytesReadByBackend returns how many of the bytes written to c the backend may have read when the connection ended
+// with err. For example, if a backend closes an idle connection just before a request arrives, it has read none of that
+// request. A Unix socket does not reveal this, so all written bytes are assumed to have been read.
 func (e *Endpoint) bytesReadByBackend(c *loop.Conn, err error) uint64 {
 	switch {
 	case e.Remote.Path != "":
@@ -264,12 +276,12 @@ func IsSilent(fd int) bool {
 	return err == unix.EAGAIN
 }
 
-// sweep closes the idle connections of t that have reached a timeout. It reads the
-// connections only if there may be one, because those of 10 000 backends are in no cache.
+// sweep closes t's idle connections that have timed out. It inspects the connections only if one may have expired,
+// because with 10 000 backends each would be a CPU cache miss.
 func (e *Endpoint) sweep(t *Thread) {
 	e.drainStale(t)
 	s, now, staleBefore, retired := &e.IdleByThread[t.Index], t.Loop.Now(), e.staleBefore.Load(), e.Retired.Load()
-	if e.Idle.Load() > e.Open.Load()-e.LongLived.Load() { // a thread keeps the permit of a closed connection
+	if e.Idle.Load() > e.Open.Load()-e.LongLived.Load() { // a thread still holds the permit of a closed connection
 		s.ReturnPermits(&e.Idle)
 	}
 	retired = retired || e.Idle.Load() > 0 && e.permits.Load().IsWanted()
@@ -306,12 +318,12 @@ func (t *Thread) freeDescriptor() bool {
 // clientTLS is the TLS configuration of an endpoint.
 type clientTLS struct{ config *tls.Config }
 
-// start begins a handshake on a connected raw. done runs on the loop afterwards, with an
-// error if the backend selected another protocol. serverName is that of the connection's scope.
+// start begins a handshake on the connected socket raw. done runs on the loop afterwards, and also gets an error if the
+// backend selected the wrong protocol. serverName comes from the connection's scope.
 func (c *clientTLS) start(t *Thread, raw *loop.Conn, u loop.User, serverName string, done func(err error)) *tlsconn.Conn {
 	config := c.config
 	if serverName != "" {
-		config = config.Clone() // shares the cache of sessions, which is bounded and has the name as its key
+		config = config.Clone() // the clone shares the session cache, which is bounded and keyed by server name
 		config.ServerName = serverName
 	}
 	var secure *tlsconn.Conn
@@ -324,7 +336,7 @@ func (c *clientTLS) start(t *Thread, raw *loop.Conn, u loop.User, serverName str
 	return secure
 }
 
-// dialTLS is tlsconn.Dial with the settings of the engine.
+// dialTLS calls tlsconn.Dial with the engine's settings.
 func (t *Thread) dialTLS(raw *loop.Conn, c *tls.Config, u loop.User, done func(err error)) *tlsconn.Conn {
 	var secure *tlsconn.Conn
 	secure = tlsconn.Dial(t.Loop, t.Engine.Handshakes, raw, c, t.Engine.View.Load().Config.Workers.RecordLayer, func(err error) {

@@ -7,10 +7,11 @@ import (
 	"github.com/cirque-lb/lb/l7"
 )
 
-// A fenced backend gets no request, not even one with an older view, and loses its connections. That applies to all
-// but one backend of a pool with balance: first, and to the backends that are down if the check has down: close.
+// A fenced backend gets no requests, not even from an older view, and loses its connections. Two kinds of backend are
+// fenced: the standbys in a pool with "balance: first", and backends that are down if their check has "down: close".
 
-// fencedIn returns the backends that a view fences, with the reason. They include removed ones. The caller holds mu.
+// fencedIn maps each backend that a view fences to the reason. The result includes removed backends. The caller holds
+// mu.
 func (en *Engine) fencedIn(v *View) map[lb.BackendID]lb.Reason {
 	fences := func(p *Pool) bool { return p != nil && (p.Config.OneAtATime() || p.Config.Check.ClosesDown()) }
 	if !slices.ContainsFunc(v.Pools, fences) {
@@ -32,8 +33,8 @@ func (en *Engine) fencedIn(v *View) map[lb.BackendID]lb.Reason {
 	return fenced
 }
 
-// storeAndFence makes v the current view. Fences end before that and begin afterwards, so that a request always finds
-// the backends of the current view open. The caller holds mu.
+// storeAndFence makes v the current view. It lifts old fences before storing v and sets new ones afterwards, so that a
+// request never finds a backend of the current view fenced. The caller holds mu.
 func (en *Engine) storeAndFence(v *View) {
 	before, fenced, busy := en.fenced, en.fencedIn(v), false
 	en.fenced, v.fenced = fenced, fenced
@@ -54,7 +55,7 @@ func (en *Engine) storeAndFence(v *View) {
 }
 
 // closeFenced ends the attempts and connections at fenced backends. Those that have sent nothing select another
-// backend. A standby completes the requests that it has received, because an abort would not undo them.
+// backend. A standby may finish the requests that it has fully received, because aborting would not undo them.
 func (t *Thread) closeFenced(fenced map[lb.BackendID]lb.Reason) {
 	isFenced := func(b *Backend) bool { return b != nil && b.Load.drained.Load() && fenced[b.ID()] != "" }
 	current := t.Engine.View.Load()

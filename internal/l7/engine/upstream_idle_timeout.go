@@ -11,7 +11,7 @@ import (
 // All threads share the estimate. The zero value is a backend without a known timeout.
 type idleTimeoutEstimate struct {
 	lastIdle atomic.Int64 // idle time of the last connection that the backend closed, in ns
-	timeout  atomic.Int64 // idle time after which the backend closes connections, in ns; 0: unknown
+	timeout  atomic.Int64 // idle time after which the backend closes connections, in ns; 0 if unknown
 }
 
 // IdleMargin is the tolerance within which two idle times count as equal.

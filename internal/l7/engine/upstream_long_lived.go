@@ -18,9 +18,9 @@ func (e *Endpoint) atLimit(limits *config.PoolLimits) bool {
 	return open >= limit || !e.permits.Load().HasRoom(limits.PerBackend)
 }
 
-// noteLongLived marks the connection if it carries a tunnel or a stream. A connection of HTTP/2 or
-// HTTP/3 can have many of those, so each client has a share of limits.per_client. Further ones count
-// as requests.
+// noteLongLived marks the connection as long-lived if it carries a tunnel or a stream. One HTTP/2 or HTTP/3 client
+// connection can open many of those, so each client may have only up to limits.per_client of them marked. The rest
+// count against per_backend like ordinary requests.
 func (c *ClientH1) noteLongLived() {
 	x := c.x
 	if c.longLived || c.State != clientTunnel && (c.State != clientBody || !x.isStream()) {

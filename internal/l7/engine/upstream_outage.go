@@ -10,25 +10,26 @@ import (
 	"github.com/cirque-lb/lb/l7"
 )
 
-// A small site deploys by restarting its only backend. So when a pool that has served loses its last backend, requests wait
-// for one to return. They do so only during the first connections.wait of the outage. After that it is no restart, and
-// clients are better off with an error at once.
+// A small site deploys by restarting its only backend. So when a pool that was serving loses its last backend, requests
+// wait for one to return. They wait only during the first connections.wait of the outage. A longer outage is not a
+// restart, and clients are then better off with an immediate error.
 
 // outage records since when a pool has had no backend.
 type outage struct {
 	// since is neverServed, isServing or a Unix time in nanoseconds. The workers of a node share it, because on a quiet site
 	// one of them may not have had a request yet.
 	since   *atomic.Uint64
-	lastTry atomic.Int64 // loop time
+	lastTry atomic.Int64 // the loop time at which a waiter last tried to connect
 }
 
 const neverServed, isServing = 0, 1
 
-// tryEvery is how often one waiting request of a process tries to connect. Every failure begins that pause anew, so
+// tryEvery is how often each process lets one waiting request try to connect. Every failure restarts the interval, so
 // waiters cannot keep a loop busy.
 const tryEvery = 100 * time.Millisecond
 
-// begin notes that the pool has no backend, and returns how much of longest is left.
+// begin records that the pool has no backend. It returns how much longer requests may wait, given that they wait only
+// during the first longest of an outage.
 func (o *outage) begin(now time.Time, longest time.Duration) time.Duration {
 	o.since.CompareAndSwap(isServing, uint64(now.UnixNano()))
 	switch since := o.since.Load(); since {
@@ -53,7 +54,8 @@ func (o *outage) isTryDue(now time.Duration) bool {
 	return now-time.Duration(o.lastTry.Load()) >= tryEvery
 }
 
-// noteOutages lets checks and discovery begin and end an outage, since a quiet pool may get no request meanwhile.
+// noteOutages begins and ends outages when health checks or discovery change a pool. Requests alone would not do,
+// because a quiet pool may get none meanwhile.
 func (v *View) noteOutages(old *View) {
 	for _, p := range v.Pools {
 		if old == nil || old.ByName[p.Name] == nil {
@@ -68,8 +70,9 @@ func (v *View) noteOutages(old *View) {
 	}
 }
 
-// endsOutage reports whether all requests that wait for p should try again: p or a fallback has a backend that accepted its last
-// connection, or the operator has taken the pool away. p may belong to an earlier configuration.
+// endsOutage reports whether all requests waiting for p should try again. They should if p or a fallback has a backend
+// that accepted its last connection, or if the operator has removed or withheld the pool. p may belong to an earlier
+// configuration.
 func (v *View) endsOutage(p *Pool) bool {
 	p = v.replacement(p)
 	if p == nil || v.PoolViews[p.Index].isWithheld {
@@ -81,7 +84,8 @@ func (v *View) endsOutage(p *Pool) bool {
 	return p != nil
 }
 
-// replacement returns the pool of v that can serve the requests of p, or nil. A request cannot change its protocol.
+// replacement returns v's pool with the same name as p, or nil if there is none or its protocol differs. A request
+// cannot change its protocol.
 func (v *View) replacement(p *Pool) *Pool {
 	if next := v.ByName[p.Name]; next != nil && next.Config.Protocol == p.Config.Protocol {
 		return next
@@ -104,8 +108,8 @@ func (x *Exchange) foundNoListener(e *l7.Error) bool {
 	return x.Route.retry.connect && x.Session.Response == nil && x.canReplayBody() && !v.isReachable(p)
 }
 
-// backendsOf returns the view and the pool from which the request selects a backend. After a wait, those are the current
-// ones, because a backend may restart at another address.
+// backendsOf returns the view and the pool from which the request selects a backend. A request that has waited uses the
+// current configuration rather than its own, because the backend may have restarted at another address.
 func (x *Exchange) backendsOf(p *Pool) (*View, *Pool) {
 	if x.admission.hasWaited {
 		v := x.Thread.Engine.View.Load()
@@ -143,7 +147,7 @@ func (x *Exchange) surviveOutage() bool {
 		x.attempt()
 		return true
 	}
-	if first := x.history.fellBackFrom; first != nil { // any pool of the chain may return
+	if first := x.history.fellBackFrom; first != nil { // any pool in the fallback chain may come back
 		p, left = first, max(left, x.outageLeft(first))
 	}
 	if left < loop.Tick || x.admission.hasFallback || x.kind == KindMirror {

@@ -17,9 +17,13 @@ type Choice struct {
 	IsTrial bool // see balance.Stats.BeginTrial
 }
 
-// Pick selects a backend of the pool and adds it to tried, a list of candidate indices. It returns nil if the pool has no
-// backend. It prefers, in this order: a sound backend with room; a sound one; a backup; a reachable one that fails; one
-// that was tried or is unreachable.
+// Pick selects one of the pool's backends and adds it to tried, a list of candidate indices. It returns nil if the pool
+// has no backend. It prefers, in this order:
+//   - a sound backend with room (see isSound)
+//   - a sound backend that is full
+//   - a backup
+//   - a backend that is reachable but failing
+//   - a backend that was already tried or is unreachable
 func (v *View) Pick(t *Thread, p *Pool, client picker, tried *[]int) (*Backend, Choice) {
 	c := &v.PoolViews[p.Index]
 	o := balance.PickOptions{Random: t.random.Uint64(), Now: t.Loop.Now(), Excluded: *tried, Turns: &t.turns, IsConnection: client.IsConnection()}
@@ -46,12 +50,13 @@ func (v *View) Pick(t *Thread, p *Pool, client picker, tried *[]int) (*Backend, 
 	b, isTrial, isPassed := c.Backends[i], false, false
 	switch {
 	case b.isAvoided():
-		// After each avoidance, a connection tests the backend. If probe cannot open one, the request is the test.
+		// When an avoidance period ends, one connection tests the backend. If probe cannot open one, this request is
+		// the test.
 		isPassed = v.Candidates(p) == 1 || !b.Endpoint.Reachability.RetryDue(o.Now) || t.probe(b, client)
-	case hasKey && !ejectsForAll(p.Config): // the failures of other requests move no key
+	case hasKey && !ejectsForAll(p.Config): // a hash key stays on its backend even if other requests fail there
 	case !hasKey && !b.acceptsAtOnce():
 		isPassed = true
-	case len(*tried) == 0 && b.Load.Stats.BeginTrial(o.Now): // a retry may be the last attempt
+	case len(*tried) == 0 && b.Load.Stats.BeginTrial(o.Now): // never use a retry as a trial, because it may be the request's last attempt
 		isTrial = true
 	default:
 		isPassed = !b.isSound() && !c.ignoresHealth && !p.monitor.Overflows(o.Random)
@@ -75,7 +80,8 @@ func (v *View) Candidates(p *Pool) int {
 	return len(v.PoolViews[p.Index].Backends) + len(v.PoolViews[p.Index].spare)
 }
 
-// ReplacePick replaces the last entry of tried, because the queue of the pool has given b to the client.
+// ReplacePick replaces the last entry in tried with b, after the pool's queue has given the client b instead of its
+// first pick.
 func (v *View) ReplacePick(tried *[]int, b *Backend) {
 	if !v.has(b.Pool) {
 		return
@@ -85,7 +91,7 @@ func (v *View) ReplacePick(tried *[]int, b *Backend) {
 	}
 }
 
-// isSound reports whether b is reachable, and gets more than trials of the requests that any backend could serve.
+// isSound reports whether b is reachable and takes its normal share of unbound requests, rather than only trials.
 func (b *Backend) isSound() bool {
 	switch s := &b.Load.Stats; {
 	case b.isAvoided():
@@ -95,12 +101,14 @@ func (b *Backend) isSound() bool {
 	case s.WasEjected():
 		return false
 	}
-	// Most balancers wait for the ejection. A hashing one has none by default, see monitorPolicy.
+	// b is suspended but not yet ejected. Most balancers keep using it until the ejection. Hashing balancers do not
+	// eject by default; see monitorPolicy.
 	c := b.Pool.Config
 	return c.Balance != "ewma" && (!c.Hashes() || c.Outlier.MaxEjected == 0)
 }
 
-// serves is isSound for a request that may have a hash key. By default, a key leaves only a backend that accepts no connection.
+// serves is like isSound, for a request that may have a hash key. By default, a key moves away from its backend only if
+// that backend accepts no connections.
 func (b *Backend) serves(hasKey bool) bool {
 	if hasKey && !ejectsForAll(b.Pool.Config) {
 		return !b.isAvoided()
@@ -132,11 +140,11 @@ func (c *poolView) pickSpare(key uint64, tried []int) int {
 
 // picker is a client for which a backend is picked: a request, or a TCP connection.
 type picker interface {
-	// HashKey returns the key for consistent hashing; false: the client has none.
+	// HashKey returns the key for consistent hashing, or false if the client has none.
 	HashKey(c *config.HashKey) (uint64, bool)
 	// IsConnection reports whether the client will keep its backend for long.
 	IsConnection() bool
-	// NeedsAnother reports whether a backup is better than a backend that was tried.
+	// NeedsAnother reports whether a backup should be preferred to a backend that was already tried.
 	NeedsAnother() bool
 }
 
@@ -146,8 +154,8 @@ func (x *Exchange) IsConnection() bool { return x.Session.Request.Upgrade != "" 
 // NeedsAnother implements picker.
 func (x *Exchange) NeedsAnother() bool { return x.history.blamesBackend }
 
-// HashKey returns the hash of the text that the pool names, or by default of the client's address. It returns false if
-// the request lacks it.
+// HashKey hashes the part of the request that the pool's settings name, or by default the client's address. It returns
+// false if the request lacks that part.
 func (x *Exchange) HashKey(c *config.HashKey) (uint64, bool) {
 	if x.ownHash != 0 {
 		return x.ownHash, true
@@ -159,9 +167,9 @@ func (x *Exchange) HashKey(c *config.HashKey) (uint64, bool) {
 	return balance.Hash(value), value != ""
 }
 
-// probe tries to connect to an avoided backend. No request waits for the connection, so
-// that a backend that drops packets delays none. probe returns false if a request has to
-// try instead: connections to the backend serve a single client or host.
+// probe tries to connect to an avoided backend in the background, so that a backend that drops packets delays no
+// request. It returns false if the client itself has to try instead, because each connection to this backend is
+// specific to one client or host.
 func (t *Thread) probe(b *Backend, client picker) bool {
 	if _, isRequest := client.(*Exchange); !isRequest || b.Endpoint.isScoped() {
 		return false
@@ -183,13 +191,14 @@ func (t *Thread) probe(b *Backend, client picker) bool {
 	return true
 }
 
-// maxSkipped limits the further picks if the picked backend is full or avoided.
+// maxSkipped is how many more times the balancer is asked if its pick is full or avoided.
 const maxSkipped = 4
 
-// maxScanned limits the backends that a pick checks after that. With half of them down, 64 in a row are down once in 10^19.
+// maxScanned is how many backends are then scanned directly. If half of a pool is down, the chance that 64 in a row are
+// down is one in 10^19.
 const maxScanned = 64
 
-// alternative returns a better backend than first, which is full or not sound, or else first.
+// alternative looks for a better backend than first, which is full or not sound. It returns first if there is none.
 func (c *poolView) alternative(o balance.PickOptions, first int, hasKey bool) int {
 	const unreachable, failing, full, ready = 0, 1, 2, 3
 	rank := func(i int) int {
@@ -217,7 +226,8 @@ func (c *poolView) alternative(o balance.PickOptions, first int, hasKey bool) in
 			best, bestRank = i, r
 		}
 	}
-	// The first ready backend of a scan would get the requests of all unusable ones before it, so they draw lots by weight.
+	// Taking the first ready backend in the scan would give it the traffic of all the unusable ones before it. So the
+	// ready backends draw lots by weight instead.
 	least := math.Inf(1)
 	for k := range min(n, maxScanned) {
 		i := int((o.Key + uint64(k)) % uint64(n))

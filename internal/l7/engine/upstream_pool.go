@@ -16,22 +16,25 @@ import (
 	"github.com/cirque-lb/lb/l7"
 )
 
-// Pool is a pool of a configuration, with its backends.
+// Pool is the compiled form of a configured pool, with its backends.
 type Pool struct {
 	l7.Pool
 
 	Config  *config.Pool
 	Members []*Backend // in the order of Pool.Backends
-	Index   int        // in Snapshot.Pools
+	Index   int        // position in Snapshot.Pools
 	*poolState
-	selected      atomic.Pointer[[]*Backend] // poolView.Backends of the last view with this pool, for its queue
-	checkStatuses config.Statuses            // responses with these statuses show the health checks that a backend serves
-	secrets       [32]byte                   // digest of the files for TLS
+	// selected is poolView.Backends from the latest view that contains this pool. The pool's queue reads it.
+	selected atomic.Pointer[[]*Backend]
+	// checkStatuses lists the statuses that the health check accepts. A real response with one of them proves to the
+	// check that the backend is serving.
+	checkStatuses config.Statuses
+	secrets       [32]byte // digest of the TLS files
 
 	indexOnce sync.Once
 	byAddress map[string]*Backend // see memberAt
 
-	// Unlisted backends have these settings.
+	// These are the connection settings for unlisted backends.
 	settings    unique.Handle[endpointKey]
 	unlistedTLS func() *tls.Config
 }
@@ -41,14 +44,15 @@ type poolState struct {
 	admission
 
 	monitor balance.Monitor
-	// boundMonitor compares the latencies of requests with a session or a key. It steers nothing, and only informs the operator.
+	// boundMonitor compares the latencies of requests that have a session or a hash key. It does not affect balancing,
+	// and only informs the operator.
 	boundMonitor balance.Monitor
 
 	budget  RetryBudget
-	queue   connpool.Queue       // of the waiters that any backend can serve
-	turns   *atomic.Uint64       // of the node; may be nil
-	current atomic.Pointer[Pool] // of the last view
-	retired atomic.Bool          // the configuration no longer has the pool
+	queue   connpool.Queue       // holds the waiters that any backend can serve
+	turns   *atomic.Uint64       // the balancer's turn counter, shared across the node; may be nil
+	current atomic.Pointer[Pool] // this pool as it is in the latest view
+	retired atomic.Bool          // the pool has been removed from the configuration
 }
 
 func newPoolState() *poolState {
@@ -64,37 +68,45 @@ type Backend struct {
 	Endpoint *Endpoint
 	Load     *load
 
-	requests, connections *connpool.Permits // of the node; nil unless the pool sets that limit
+	// requests and connections enforce the backend's limits across the node's processes. Each is nil unless the pool
+	// sets that limit.
+	requests, connections *connpool.Permits
 }
 
 // ID returns the pool and the address.
 func (b *Backend) ID() lb.BackendID { return lb.BackendID{Pool: b.PoolName, Address: b.Address} }
 
-// load counts the requests of a worker process to a backend. It survives reloads. Requests
-// read its first cache line, and write the second one.
+// load counts a worker process's requests to one backend. It survives reloads. Requests only read its first cache line,
+// and write to the second.
 type load struct {
-	Pending         atomic.Int64      // requests that wait for it; those in the queue of the pool count at their first choice
-	drained         atomic.Bool       // an operator or a fence keeps new requests away
-	lastCheckStatus atomic.Int64      // loop time of the last status in Pool.checkStatuses; 0: none
-	permits         *connpool.Permits // mirrors Active; Engine.mu guards it
-	number          int               // for telemetry.Batch
-	nodeCountKey    uint64            // under this key, Engine.Limits counts balance.Options.InProgress
-	Failures        telemetry.Reasons
+	// Pending counts the requests waiting for this backend. A request in the pool's queue counts at the backend that
+	// was first picked for it.
+	Pending atomic.Int64
+	drained atomic.Bool // an operator or a fence keeps new requests away
+	// lastCheckStatus is the loop time of the last response whose status is in Pool.checkStatuses, or 0 if there was
+	// none.
+	lastCheckStatus atomic.Int64
+	permits         *connpool.Permits // publishes Active to the node's other processes; guarded by Engine.mu
+	number          int               // identifies this load in a telemetry.Batch
+	// nodeCountKey is the key under which Engine.Limits keeps the node-wide count for balance.Options.InProgress.
+	nodeCountKey uint64
+	Failures     telemetry.Reasons
 
 	Active atomic.Int64
 	Stats  balance.Stats
 	telemetry.Backend
 	connected, unconnected atomic.Uint64 // see stats.BackendLoad
 	boundStats             balance.Stats // see poolState.boundMonitor
-	_                      [8]byte       // a size that the allocator aligns to cache lines
+	_                      [8]byte       // pads the struct to a size that the allocator aligns to cache lines
 }
 
 func (l *load) Begin() { l.Active.Add(1); l.Requests.Add(1) }
 
-// isAvoided reports whether the last connection failed.
+// isAvoided reports whether the last attempt to connect to b failed.
 func (b *Backend) isAvoided() bool { return b.Endpoint.Reachability.IsAvoided() }
 
-// candidate returns the name and the counters, which survive reloads, without a weight.
+// candidate returns b as a balancer candidate with its name and counters, which survive reloads. The caller sets the
+// weight.
 func (b *Backend) candidate() balance.Candidate {
 	return balance.Candidate{Name: b.Address, Active: &b.Load.Active, Stats: &b.Load.Stats}
 }
@@ -102,7 +114,7 @@ func (b *Backend) candidate() balance.Candidate {
 // end counts the end of a request or connection.
 func (b *Backend) end() { b.Load.Active.Add(-1); b.requests.Settle() }
 
-// shareLimits makes the limits that the pool of b sets count for all processes of the node.
+// shareLimits makes the limits that b's pool sets apply across all of the node's processes.
 func (en *Engine) shareLimits(b *Backend) {
 	en.mu.Lock()
 	defer en.mu.Unlock()
@@ -116,7 +128,7 @@ func (en *Engine) shareLimits(b *Backend) {
 	}
 }
 
-// add appends a backend whose connections are those of e.
+// add appends a backend that uses e's connections.
 func (p *Pool) add(c *config.Backend, e *Endpoint, l *load) *Backend {
 	b := &Backend{Backend: l7.Backend{Address: c.Address, PoolName: p.Name, Weight: c.Weight}, Config: c, Pool: p, Endpoint: e, Load: l}
 	p.Members, p.Backends = append(p.Members, b), append(p.Backends, &b.Backend)
@@ -135,13 +147,13 @@ func (p *Pool) memberAt(address string) *Backend {
 	return p.byAddress[address]
 }
 
-// member returns the backend of this configuration for one that a filter selected, which may belong to an earlier
+// member returns this configuration's version of a backend that a filter selected, possibly from an earlier
 // configuration. It returns nil if the backend was removed.
 func (s *Snapshot) member(b *l7.Backend) *Backend {
 	return s.Backend(lb.BackendID{Pool: b.PoolName, Address: b.Address})
 }
 
-// Has reports whether the configuration has a backend of this or an earlier one.
+// Has reports whether this configuration contains b, which may come from an earlier configuration.
 func (s *Snapshot) Has(b *Backend) bool { return s.member(&b.Backend) != nil }
 
 // Backend returns the backend with an ID, or nil.
@@ -152,13 +164,13 @@ func (s *Snapshot) Backend(id lb.BackendID) *Backend {
 	return nil
 }
 
-// NewPeerPool returns an empty pool for other nodes, which belongs to no configuration.
+// NewPeerPool returns an empty pool whose backends will be other nodes. It belongs to no configuration.
 func NewPeerPool(c *config.Pool) *Pool {
 	return &Pool{Pool: l7.Pool{Name: c.Name}, Config: c, poolState: newPoolState()}
 }
 
-// AddPeerBackend adds another node to such a pool. Its connections stay while the node, its address and the digest of
-// the TLS secrets are the same, and KeepPeerBackends lists it.
+// AddPeerBackend adds another node to a pool from NewPeerPool. Connections to the node are kept as long as its name,
+// its address and the digest of the TLS secrets stay the same, and it is passed to KeepPeerBackends.
 func (en *Engine) AddPeerBackend(pool *Pool, n state.CacheNode, secure *tls.Config, digest [32]byte) (*Backend, error) {
 	en.mu.Lock()
 	defer en.mu.Unlock()
@@ -175,7 +187,7 @@ func (en *Engine) AddPeerBackend(pool *Pool, n state.CacheNode, secure *tls.Conf
 	return pool.add(&config.Backend{Address: key.Address, Weight: n.Weight}, e, new(load)), nil
 }
 
-// KeepPeerBackends lets the connections to all other nodes than these close.
+// KeepPeerBackends keeps the connections to the given nodes, and lets those to any other node close.
 func (en *Engine) KeepPeerBackends(all []*Backend) {
 	en.mu.Lock()
 	defer en.mu.Unlock()

@@ -12,50 +12,54 @@ import (
 	"github.com/cirque-lb/lb/internal/stats"
 )
 
-// Deciding for each request which backends are usable would need a lock. So each change of the configuration, of health
-// or of an override builds a poolView, which never changes and which all threads read. state.Select has the rule.
+// Deciding for each request which backends are usable would need a lock. So each change to the configuration, health or
+// overrides builds an immutable poolView, which all threads read. state.Select decides which backends are usable.
 
-// viewSource is a pool of a configuration.
+// viewSource holds the inputs for building one pool's view.
 type viewSource struct {
 	config  *config.Pool
 	members []*Backend
 	state   *poolState
 	old     *poolView // the previous view of a pool with this name, or nil
-	kept    bool      // Old has the same Config and Members
+	kept    bool      // old was built from the same config and members
 }
 
-// ViewInputs are the state of all backends. They change without a reload.
+// ViewInputs holds the backend state from which a view is built. It can change without a reload.
 type ViewInputs struct {
 	State      state.State
 	ejected    map[lb.BackendID]*stats.Ejection
-	counts     *quota.Table // of the node
+	counts     *quota.Table // counters shared across the node
 	slowStarts slowStarts
 	Now        time.Time
-	Old        *View    // its balancers are reused if their candidates are the same; nil if there is none
-	unchanged  bool     // State and Ejected are those of Old
-	except     []string // sorted names of the pools to which unchanged does not apply
+	// Old is the previous view, or nil. Its balancers are reused if their candidates are unchanged.
+	Old       *View
+	unchanged bool     // State and ejected are the same as for Old
+	except    []string // sorted names of the pools to which unchanged does not apply
 }
 
-// poolView has the backends of a pool that requests may go to now.
+// poolView lists the backends in a pool that requests may go to now.
 type poolView struct {
-	Backends      []*Backend
-	Candidates    []balance.Candidate
-	Balancer      balance.Balancer
-	spare         []*Backend // for requests that no backend above can serve: idle backups, and then ejected backends
-	backups       int        // in spare
-	isWithheld    bool       // an operator has drained or disabled all backends
-	isMonitored   bool       // the monitor of the pool has these backends
+	Backends   []*Backend
+	Candidates []balance.Candidate
+	Balancer   balance.Balancer
+	// spare lists the last resorts for requests that no backend above can serve: first idle backups, then ejected
+	// backends.
+	spare         []*Backend
+	backups       int  // number of backups at the start of spare
+	isWithheld    bool // an operator has drained or disabled all backends
+	isMonitored   bool // the pool's monitor has been configured with these backends
 	maxLoad       float64
 	algorithm     string
 	usesHash      bool // the balancer picks by a hash of the request
 	availability  state.Availability
-	ignoresHealth bool             // too few backends are up: panic mode
-	starting      bool             // a slow start changes the weights
+	ignoresHealth bool             // panic mode, because too few backends are up
+	starting      bool             // a slow start is scaling the weights
 	sticky        *stickySessions  // nil if the pool has no sticky sessions
 	sessions      map[*Backend]int // see sessionBackends
 }
 
-// view builds the view of the pool. reweighAfter is the time until a slow start changes weights; 0: there is none.
+// view builds the pool's view. reweighAfter is the time until a slow start next changes the weights, or 0 if none is in
+// progress.
 func (p *viewSource) view(o *ViewInputs) (c poolView, reweighAfter time.Duration, err error) {
 	s := p.selectBackends(o)
 	c = poolView{Backends: make([]*Backend, len(s.Selected)), availability: s.Availability(), ignoresHealth: s.IgnoresHealth,
@@ -91,8 +95,8 @@ func (p *viewSource) view(o *ViewInputs) (c poolView, reweighAfter time.Duration
 	return c, reweighAfter, err
 }
 
-// balancer returns the balancer of the old view if the candidates are the same, or nil if they
-// differ. So a change elsewhere rebuilds no tables, and round_robin continues its turns.
+// balancer returns the old view's balancer if the candidates are unchanged, and nil otherwise. Reusing it means that an
+// unrelated change rebuilds no tables, and round_robin continues where it was.
 func (p *viewSource) balancer(c *poolView) balance.Balancer {
 	if was := p.old; was != nil && was.algorithm == c.algorithm && was.maxLoad == c.maxLoad && slices.Equal(was.Candidates, c.Candidates) {
 		return was.Balancer
@@ -104,7 +108,7 @@ func (p *viewSource) balancer(c *poolView) balance.Balancer {
 func (p *viewSource) selectBackends(o *ViewInputs) state.Selection {
 	policy := state.PolicyOf(p.config)
 	serving := p.selected()
-	if !policy.AwaitsCheck || policy.OneAtATime && len(serving) > 1 { // of several, none is known to be the writer
+	if !policy.AwaitsCheck || policy.OneAtATime && len(serving) > 1 { // if several were serving, none is known to be the writer
 		serving = nil
 	}
 	serves := func(b *Backend) bool { // Load identifies a backend across configurations
@@ -113,7 +117,8 @@ func (p *viewSource) selectBackends(o *ViewInputs) state.Selection {
 	policy.RemovedServes = policy.OneAtATime && len(serving) == 1 && !slices.ContainsFunc(p.members, serves)
 	facts := make([]state.Backend, len(p.members))
 	for i, b := range p.members {
-		// The new address of a host name continues for the previous one, or a standby would serve until the first check.
+		// If the serving backend's host name now resolves to a new address, that address takes over. Otherwise a
+		// standby would serve until the first check.
 		succeeds := policy.RemovedServes && b.Config.Name != "" && b.Config.Name == serving[0].Config.Name
 		f := o.State.Backend(b.ID(), b.Config.Weight, b.Config.Backup)
 		f.Ejected, f.Serves, f.Superseded = o.ejected[b.ID()] != nil, serves(b) || succeeds, !o.State.MayWrite(b.ID())
@@ -122,8 +127,8 @@ func (p *viewSource) selectBackends(o *ViewInputs) state.Selection {
 	return state.Select(policy, facts)
 }
 
-// servingBackends returns the selected backends of the pools whose selection depends on the previous one. The node needs
-// them to explain it. v may be nil.
+// servingBackends returns the selected backends of the pools whose selection depends on the previous selection. The
+// node needs them to explain the selection to operators. v may be nil.
 func (v *View) servingBackends() map[lb.BackendID]bool {
 	if v == nil {
 		return nil
@@ -142,9 +147,8 @@ func (v *View) servingBackends() map[lb.BackendID]bool {
 // Contains reports whether b gets requests.
 func (c *poolView) Contains(b *Backend) bool { return slices.Contains(c.Backends, b) }
 
-// sessionBackends returns the backends of a pool with sticky sessions that may continue them,
-// with their indices in candidates. The index is -1 for a backend that gets no new sessions:
-// a backup, an ejected one, or one that an operator drains.
+// sessionBackends maps each backend that may continue its sticky sessions to its index in c.Candidates. The index is -1
+// for a backend that gets no new sessions, because it is a backup, ejected or drained.
 func (p *viewSource) sessionBackends(c *poolView, o *ViewInputs) map[*Backend]int {
 	if p.config.Sticky == nil {
 		return nil
@@ -170,8 +174,8 @@ func (p *viewSource) selected() []*Backend {
 	return p.old.Backends
 }
 
-// stickySessions returns nil if the pool has no sticky sessions. It reuses the result in the
-// old view if the pool and the key are the same.
+// stickySessions returns the pool's session tokens, or nil if it has no sticky sessions. It reuses the old view's
+// tokens if the pool and the key are unchanged.
 func (p *viewSource) stickySessions(o *ViewInputs) *stickySessions {
 	if p.config.Sticky == nil {
 		return nil

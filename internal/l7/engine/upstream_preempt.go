@@ -8,17 +8,17 @@ import (
 	"time"
 )
 
-// The queue of a backend uses fair queueing, but that helps only if requests end. So a network with
-// more than half of the permits of a full backend loses one for each waiter of a smaller network. A request
-// whose own client has made no progress for preemptAfter is preempted then. Any other one may be useful
-// work, and is preempted only if the waiter would fail otherwise.
+// A backend's queue uses fair queueing, but that helps only if running requests end. So a client network that holds
+// more than half of a full backend's permits loses one for each waiter from a network that holds fewer. A request whose
+// own client has made no progress for preemptAfter is preempted straight away. Any other request may be doing useful
+// work, and is preempted only if the waiter is about to time out.
 const (
 	preemptInterval = 250 * time.Millisecond
-	preemptAfter    = time.Second // in the queue; at most half of connections.wait
-	lastChance      = time.Second // before the end of connections.wait
+	preemptAfter    = time.Second // how long a waiter must have queued; capped at half of connections.wait
+	lastChance      = time.Second // a waiter with this much of connections.wait left is about to time out
 )
 
-// RunPreemption preempts requests for waiters until ctx ends.
+// RunPreemption periodically preempts requests in favour of starved waiters, until ctx ends.
 func RunPreemption(ctx context.Context, en *Engine) {
 	for pause := en.NewPacer(); pause.Wait(ctx, preemptInterval, hasWaiters(en)); {
 		if hasWaiters(en) {
@@ -58,7 +58,7 @@ func preemptForWaiters(ctx context.Context, threads []*Thread) {
 	}
 }
 
-// matchWaiters calls preempt for the waiters that get a permit of the largest network.
+// matchWaiters calls preempt for each waiter that should take a permit from the network that holds the most.
 func matchWaiters(waiters []starvedWaiter, holders []scannedHolder, preempt func(starvedWaiter, scannedHolder)) {
 	permits, total := map[netip.Addr]int{}, len(holders)
 	var largest netip.Addr

@@ -12,11 +12,11 @@ import (
 	"github.com/cirque-lb/lb/l7"
 )
 
-// A client that finds all backends full waits in the queue of its pool, from which the first free backend takes it. One
-// that needs a certain backend, by a hash, a session or a filter, waits in the queue of that address. If both have
-// waiters, the one that has waited longer gets the room.
+// A client that finds all backends full waits in its pool's queue, and goes to the first backend that becomes free. A
+// client that needs a particular backend, because of a hash, a session or a filter, waits in that endpoint's queue. If
+// both queues have waiters, the one that has waited longer goes first.
 
-// waiter waits for room at a backend: the exchange of a request, or a TCP proxy.
+// waiter is anything that waits for room at a backend: an Exchange or a proxied TCP connection.
 type waiter interface {
 	picker
 	// TryBackend connects to b, and leaves the queue. It returns false if b is still full, and handles all other errors.
@@ -28,14 +28,16 @@ type waiter interface {
 	Reselect(current *View)
 }
 
-// QueueEntry is the entry of a waiter in a queue. Only the waiter's thread uses it.
+// QueueEntry is a waiter's entry in a queue. Only the waiter's thread uses it.
 type QueueEntry struct {
-	Queue    *connpool.Queue // nil if the waiter does not wait
-	waiter   waiter
-	pool     *Pool
-	backend  *Backend // that it needs, or that the balancer has picked; nil before the pick, see awaitAdmission
+	Queue  *connpool.Queue // nil if the waiter is not queued
+	waiter waiter
+	pool   *Pool
+	// backend is the backend that the waiter needs, or that the balancer picked. It is nil while waiting before the
+	// pick; see awaitAdmission.
+	backend  *Backend
 	thread   *Thread
-	position *connpool.QueueEntry // few waiters need one at a time
+	position *connpool.QueueEntry // taken from a free list, because few waiters are queued at a time
 }
 
 // ErrorFull is the error of a connection attempt to a backend that is at its limit.
@@ -52,9 +54,9 @@ func (b *Backend) HasRoom() bool {
 	return limit == 0 || b.Load.Active.Load() < int64(limit) && b.requests.HasRoom(limit)
 }
 
-// reserve counts one more request of b, unless b is drained or at connections.requests.
-// It increments the count first. If threads read it first, they could exceed the limit
-// together, or start a request after a drain has read the count.
+// reserve counts one more request at b, unless b is drained or has reached connections.requests. It increments the
+// count before checking it. If threads checked first, they could together exceed the limit, or start a request after a
+// drain has read the count.
 func (b *Backend) reserve() bool {
 	limit := b.Pool.Config.Connections.Requests
 	if !b.requests.Reserve(limit) {
@@ -89,7 +91,7 @@ func (b *Backend) HasWaitersBefore(isFree bool) bool {
 	return b.Load.Pending.Load() > 0 || isFree && b.Pool.queue.Count.Load() > 0 && b.isSound()
 }
 
-// Enqueue adds w to the queue of b, with p as its entry; with isFree, to that of its pool.
+// Enqueue adds w to b's queue, using p as its entry. If isFree is set, it uses the pool's queue instead.
 func (t *Thread) Enqueue(w waiter, owner fairshare.Client, p *QueueEntry, b *Backend, isFree bool) {
 	q, ticket := &b.Endpoint.Queue, connpool.Ticket{Waiter: p, Backend: b, Pool: b.Load, Client: owner, Loop: t.Loop}
 	ticket.MaxWait = b.Pool.Config.Connections.Wait
@@ -107,14 +109,14 @@ func (t *Thread) Enqueue(w waiter, owner fairshare.Client, p *QueueEntry, b *Bac
 	} else if wasEmpty {
 		t.awaitPool(b.Pool.successor())
 	}
-	if b.Load.drained.Load() { // since w tried to connect
+	if b.Load.drained.Load() { // b was drained after w tried to connect
 		go t.Engine.reselectQueued(t.Engine.View.Load())
 	} else if ticket.Backend.HasRoom() && ticket.Backend.HasConnection() {
 		q.WakeNext(t.Loop)
 	}
 }
 
-// awaitPool makes all backends of p wake its queue.
+// awaitPool registers p's queue with all of p's backends, so that they wake it when they have room.
 func (t *Thread) awaitPool(p *Pool) {
 	for _, b := range p.Members {
 		for {
@@ -131,7 +133,7 @@ func (t *Thread) awaitPool(p *Pool) {
 	}
 }
 
-// awaitPermits wakes the waiters for b when another process frees a permit.
+// awaitPermits arranges for b's waiters to be woken when another process frees a permit.
 func (t *Thread) awaitPermits(b *Backend) {
 	if limits := &b.Pool.Config.Connections; b.requests != nil || b.connections != nil {
 		wake := func() { t.Loop.Post(func() { b.Endpoint.wakeQueue(t) }) }
@@ -162,7 +164,8 @@ func (p *QueueEntry) TryConnect() bool {
 	return false
 }
 
-// yields reports whether an older waiter of another queue is about to connect to e.
+// yields reports whether p must let an older waiter from another queue, which has already been woken, connect to e
+// first.
 func (p *QueueEntry) yields(e *Endpoint) bool {
 	precedes := func(q *connpool.Queue) bool {
 		return q != p.Queue && q.HasWokenBefore(p.position.Since-connpool.OtherThreadDelay)
@@ -170,8 +173,9 @@ func (p *QueueEntry) yields(e *Endpoint) bool {
 	return precedes(&e.Queue) || slices.ContainsFunc(e.queuedPools(), func(s *poolState) bool { return precedes(&s.queue) })
 }
 
-// successor returns the pool whose backends serve the waiters of p. That is the current one of its name, since an operator
-// adds backends just when requests wait. A request cannot change its protocol, though, and has no key for a hash.
+// successor returns the pool whose backends serve p's waiters. That is normally the current pool with the same name,
+// because operators add backends precisely when requests are waiting. But it stays p if the new pool has another
+// protocol or balances by hash, because a waiting request cannot change its protocol and has no hash key.
 func (p *Pool) successor() *Pool {
 	if next := p.current.Load(); next.Config.Protocol == p.Config.Protocol && !next.Config.Hashes() {
 		return next
@@ -179,11 +183,11 @@ func (p *Pool) successor() *Pool {
 	return p
 }
 
-// anyBackend is a pool as a connpool.Backend.
+// anyBackend adapts a whole pool to connpool.Backend.
 type anyBackend Pool
 
-// free yields the backends that can take a waiter, beginning at any index. A failing backend always has room, and would
-// empty the queue with errors. So it counts only if none is sound.
+// free yields the backends that can take a waiter, beginning at a position derived from start. It yields a failing
+// backend only if none is sound, because a failing backend always has room and would empty the queue with errors.
 func (p *anyBackend) free(start uint64) iter.Seq[*Backend] {
 	return func(yield func(*Backend) bool) {
 		all := *(*Pool)(p).successor().selected.Load()
@@ -204,7 +208,7 @@ func (p *anyBackend) HasRoom() bool {
 	return false
 }
 
-func (p *anyBackend) HasConnection() bool { return true } // HasRoom includes it
+func (p *anyBackend) HasConnection() bool { return true } // HasRoom already checks this
 func (p *anyBackend) Multiplexes() bool   { return p.Config.Protocol != config.HTTP1 }
 
 // Leave removes an entry and returns how long it waited. If it was woken and does not use
@@ -221,7 +225,7 @@ func (p *QueueEntry) Leave(outcome string) time.Duration {
 	case !p.awaitsRestart():
 		p.pool.byRank[p.position.Rank].Add(-1)
 	}
-	if !p.awaitsRestart() { // surviveOutage counts those
+	if !p.awaitsRestart() { // surviveOutage counts the waits for a restart
 		p.thread.Tally.Event("lbd_upstream_queued_requests_total", "pool", p.pool.Name, "outcome", outcome)
 		if outcome != OutcomeServed && now-p.position.Since >= min(longQueueTime, p.position.MaxWait/2) {
 			p.pool.noteLoss(p.backend, now)
@@ -237,10 +241,10 @@ func (p *QueueEntry) Leave(outcome string) time.Duration {
 	return now - since
 }
 
-// longQueueTime is the wait after which a client that leaves has probably lost its patience.
+// longQueueTime is a threshold: a client that leaves after waiting this long probably gave up because of the wait.
 const longQueueTime = time.Second
 
-// noteLoss records that not all requests can be served. b may be nil.
+// noteLoss tells the pool's queues that a request was lost to overload. b may be nil.
 func (p *poolState) noteLoss(b *Backend, now time.Duration) {
 	p.waiting.NoteLoss(now)
 	p.queue.NoteLoss(now)
@@ -252,7 +256,8 @@ func (p *poolState) noteLoss(b *Backend, now time.Duration) {
 // OutcomeServed is the outcome of an entry that got a connection.
 const OutcomeServed = "served"
 
-// wakeQueue wakes the next waiter of each queue for e, because t has ended a connection or request of e.
+// wakeQueue wakes the next waiter in each queue that waits for e. Thread t calls it after one of e's connections or
+// requests has ended.
 func (e *Endpoint) wakeQueue(t *Thread) {
 	if e.Queue.Wake(t.Loop); t.Engine.poolWaiters.Load() > 0 {
 		for _, p := range e.queuedPools() {
@@ -277,8 +282,8 @@ func (e *Endpoint) Waiters() int64 {
 	return n
 }
 
-// reselectQueued selects other backends for the waiters whose backends get no requests in
-// v, and offers the backends of v to the queues of the pools.
+// reselectQueued makes waiters select again if their backend gets no requests in v. It also offers v's backends to the
+// pools' queues.
 func (en *Engine) reselectQueued(v *View) {
 	excluded := map[lb.BackendID]bool{}
 	for _, pool := range v.Pools {
@@ -296,7 +301,8 @@ func (en *Engine) reselectQueued(v *View) {
 	}
 	en.onEachThread(func(t *Thread) {
 		t.eachQueued(func(p *QueueEntry) {
-			// A new pick would use the configuration with which the waiter began.
+			// Keep a waiter that the pool's successor can serve, because a new pick would use the waiter's old
+			// configuration.
 			old := p.pool
 			follows := p.isInPoolQueue() && old.successor() != old && len(*old.successor().selected.Load()) > 0
 			if p.backend != nil && excluded[p.backend.ID()] && !follows {
@@ -306,8 +312,8 @@ func (en *Engine) reselectQueued(v *View) {
 	})
 }
 
-// sweepQueues tests the backends whose trial is due, by a probe or a waiter. Otherwise only a new request would find that they have
-// recovered.
+// sweepQueues tests the backends that are due for a trial, using a probe or a waiting request. Otherwise only a new
+// request would discover that they have recovered.
 func (t *Thread) sweepQueues() {
 	if t.Engine.poolWaiters.Load() == 0 {
 		return
@@ -355,8 +361,8 @@ func (t *Thread) eachQueued(f func(*QueueEntry)) {
 	}
 }
 
-// RejectQueued rejects the requests of large clients that buffer part of their body while they
-// wait for a backend.
+// RejectQueued rejects queued requests that are buffering part of their body, if their client is among those that use
+// the most memory.
 func (t *Thread) RejectQueued() {
 	t.eachQueued(func(p *QueueEntry) {
 		if x, ok := p.waiter.(*Exchange); ok && len(x.buffer.data) > 0 && t.Engine.Memory.Rejects(p.position.Client.Network) {

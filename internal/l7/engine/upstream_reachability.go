@@ -17,8 +17,8 @@ const (
 // policy. A connection that the backend accepts and then closes does not count here, because
 // the request may be the cause. All threads share it, and the zero value is a reachable endpoint.
 type Reachability struct {
-	avoidedUntil atomic.Int64 // loop time of the next connection attempt; 0: the last one succeeded
-	avoidance    atomic.Int64 // length of the time that ends at avoidedUntil
+	avoidedUntil atomic.Int64 // the loop time when a connection may be tried again; 0 if the last one succeeded
+	avoidance    atomic.Int64 // length of the avoidance period that ends at avoidedUntil
 	// prewarmFailures counts failed connections for which no request waited.
 	prewarmFailures atomic.Int32
 }
@@ -49,11 +49,11 @@ func (r *Reachability) Connected() {
 	}
 }
 
-// isAvoided reports whether requests should prefer other backends.
+// IsAvoided reports whether requests should prefer other backends.
 func (r *Reachability) IsAvoided() bool { return r.avoidedUntil.Load() != 0 }
 
-// RetryDue returns true to one caller at the end of each avoidance, which then tries to
-// connect. It starts the next avoidance.
+// RetryDue returns true to exactly one caller at the end of each avoidance period, and starts the next period. That
+// caller should try to connect.
 func (r *Reachability) RetryDue(now time.Duration) bool {
 	until := r.avoidedUntil.Load()
 	return until != 0 && until <= int64(now) && r.avoid(until, now)

@@ -13,10 +13,11 @@ import (
 // A backend that has just started has cold caches, and its full share of the requests could overload it. With
 // slow_start its weight grows in steps. A timer builds a new view for each step, so requests pay nothing for it.
 
-// slowStarts has the time at which each starting backend came up.
+// slowStarts maps each backend in a slow start to the time at which it came up.
 type slowStarts map[lb.BackendID]time.Time
 
-// addRestored adds the backends that came up between two states, by their health check or by an operator.
+// addRestored adds the backends that came up between two states, because they passed their health check or an operator
+// restored them.
 func (s slowStarts) addRestored(old, new *state.State, now time.Time) {
 	for id, was := range old.Health {
 		if was == lb.Down && new.Health[id] != lb.Down {
@@ -49,7 +50,8 @@ func (s slowStarts) addNew(old, new *config.Pool, now time.Time) {
 // slowStartSteps is the number of steps in which a weight grows.
 const slowStartSteps = 20
 
-// slowStartShares has the share of its weight that each starting backend of a pool gets, by address. It is nil if none starts.
+// slowStartShares maps the address of each starting backend in a pool to the fraction of its weight that it currently
+// gets. It is nil if no backend is starting.
 type slowStartShares map[string]float64
 
 // shares returns the shares of a pool, and the time until they change.

@@ -38,7 +38,8 @@ type stickySessions struct {
 	tokens   map[*Backend]string
 }
 
-// newStickySessions computes the tokens of a pool. Without a key, there are none: the caller only tests a configuration.
+// newStickySessions computes a pool's tokens. If key is nil, it computes none, because the caller is only validating a
+// configuration.
 func newStickySessions(c *config.Sticky, key []byte, backends []*Backend) *stickySessions {
 	s := &stickySessions{c, key, make(map[string]*Backend, len(backends)), make(map[*Backend]string, len(backends))}
 	if key == nil {
@@ -54,7 +55,7 @@ func newStickySessions(c *config.Sticky, key []byte, backends []*Backend) *stick
 	return s
 }
 
-// hasKey reports whether the tokens are those of this key.
+// hasKey reports whether the tokens were computed with this key.
 func (s *stickySessions) hasKey(key []byte) bool { return bytes.Equal(s.key, key) }
 
 // has reports whether a token in a cookie with this name belongs to the pool.
@@ -63,7 +64,7 @@ func (s *stickySessions) has(cookie, token string) bool {
 	return found && s.config.Cookie == cookie
 }
 
-// cookie returns the client's cookie, or "". No proxy of this cluster sends longer ones.
+// cookie returns the client's cookie, or "". It ignores a value longer than any that this cluster sends.
 func (s *stickySessions) cookie(r *l7.Request) string {
 	value := httpfield.FirstCookie(r.Header, s.config.Cookie)
 	if len(value) > maxCookie {
@@ -101,8 +102,8 @@ func (s *stickySessions) setCookie(session *l7.Session, b *Backend, inUse func(c
 
 // sessionBackend selects the backend of the client's session. It returns nil if the balancer must select one.
 //
-// A move loses the session for good. So it happens only after a failed health check, by an operator's command, or when this
-// request has failed at the backend. What other clients have met there does not count.
+// Moving a client to another backend loses its session for good. So that happens only after a failed health check, on
+// an operator's command, or when this very request has failed at the backend. Other clients' failures do not count.
 func (x *Exchange) sessionBackend() *Backend {
 	b, at := x.findSession()
 	if b == nil {
@@ -115,7 +116,8 @@ func (x *Exchange) sessionBackend() *Backend {
 	return b
 }
 
-// findSession returns the backend at which the client's session continues, or nil. at is as in poolView.sessions.
+// findSession returns the backend at which the client's session continues, or nil. at is that backend's value in
+// poolView.sessions.
 func (x *Exchange) findSession() (b *Backend, at int) {
 	p := x.Pool()
 	if p == nil || p.Config.Sticky == nil || !x.keepsAffinity() {
@@ -134,15 +136,15 @@ func (x *Exchange) findSession() (b *Backend, at int) {
 	return b, at
 }
 
-// hasEjectedSession reports whether the client's session continues at an ejected backend. It stays there even if the
-// rest of the pool is down, and other requests go to the fallback.
+// hasEjectedSession reports whether the client's session continues at an ejected backend. Such a session stays there
+// even when the rest of the pool is down and other requests go to the fallback.
 func (x *Exchange) hasEjectedSession() bool {
 	b, _ := x.findSession()
 	return b != nil && b.Load.Stats.WasEjected() && !ejectsForAll(b.Pool.Config)
 }
 
-// sessionPool returns the pool of a split in which the client has a session, or nil. A
-// pool with weight 0 gets no requests, but the promotion of a canary ends no session.
+// sessionPool returns the pool in the route's split where the client has a session, or nil. Pools with weight 0 are
+// skipped, except a canary's stable pool, so that promoting a canary ends no sessions.
 func (x *Exchange) sessionPool(r *Route) *Pool {
 	if len(r.Splits) < 2 {
 		return nil
@@ -169,16 +171,16 @@ func (x *Exchange) sessionPool(r *Route) *Pool {
 	return newest
 }
 
-// setSessionCookie adds the cookie to the response of a backend, unless the client has it.
-// Caches may send a response to other clients, so those that allow it get no cookie, and a response
-// with the cookie is private.
+// setSessionCookie adds the session cookie to a backend's response, unless the client already has it. To keep caches
+// from passing the cookie to other clients, a shareable response gets no cookie, and a response that gets one is marked
+// private.
 func (x *Exchange) setSessionCookie(res *l7.Response) {
 	p, b := x.Pool(), x.Backend
 	if b == nil && x.Responder != nil {
 		b = x.Responder.Source()
 	}
 	v := x.View
-	if b != nil && p != nil && b.Pool != p && b.Pool.poolState == p.poolState { // the request has waited through a reload
+	if b != nil && p != nil && b.Pool != p && b.Pool.poolState == p.poolState { // a reload replaced the pool while the request was waiting
 		if current := x.Thread.Engine.View.Load(); current.has(b.Pool) {
 			v, p = current, b.Pool
 		}
@@ -189,7 +191,7 @@ func (x *Exchange) setSessionCookie(res *l7.Response) {
 	if x.kind == KindFetch || httpmsg.IsShareable(res.Header) {
 		return
 	}
-	// A fetch of the cache, or a retry after an error status, may have used another backend. That moves no session.
+	// A cache fetch, or a retry after an error status, may have used another backend. That must not move the session.
 	if x.history.sessionResponded {
 		return
 	}

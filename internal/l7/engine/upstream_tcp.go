@@ -10,7 +10,7 @@ import (
 	"github.com/cirque-lb/lb/internal/l7/tlsconn"
 )
 
-// Dial is a TCP connection that waits for a backend or has one, see package tcpdial.
+// Dial is a proxied TCP connection that is waiting for a backend or connected to one; see package tcpdial.
 type Dial interface {
 	Target() *Backend // nil between attempts
 	Entry() *QueueEntry
@@ -33,8 +33,8 @@ func (t *Thread) closeDials(disabled map[lb.BackendID]bool) {
 	}
 }
 
-// ReserveDial reports whether the backend may have one more connection; EndReservation must then follow. If
-// necessary, it closes an idle HTTP connection to the same backend.
+// ReserveDial reserves room for one more connection to the backend, and reports whether it succeeded. If so, the caller
+// must call EndReservation. To make room, it may close an idle HTTP connection to the same backend.
 func (b *Backend) ReserveDial(t *Thread) bool {
 	e, limits := b.Endpoint, &b.Pool.Config.Connections
 	hasRoom := b.HasRoom() && (limits.DefaultPerBackend || !e.atLimit(limits) || e.Idle.Load() > 0 && e.evict(t) && !e.atLimit(limits))
@@ -48,7 +48,7 @@ func (b *Backend) ReserveDial(t *Thread) bool {
 	return true
 }
 
-// EndReservation follows ReserveDial, after the connection was counted or has failed.
+// EndReservation ends a reservation from ReserveDial. Call it once the connection has been counted or has failed.
 func (b *Backend) EndReservation() { b.connections.Done(); b.requests.Done() }
 
 // End reverts Load.Begin for a connection that was not opened.
@@ -75,11 +75,12 @@ func (b *Backend) ObserveDial(t *Thread, failure lb.Reason) {
 	b.observe(t, &o, failure)
 }
 
-// StartStreamTLS begins the handshake of a TCP connection on a connected raw, for u. It offers the application protocol
-// alpn, or for "" that of a pool with HTTP/2, or none. done is as for tlsconn.Dial.
+// StartStreamTLS begins the TLS handshake for a proxied TCP connection on the connected socket raw, on behalf of u. It
+// offers the application protocol alpn. If alpn is "", it offers HTTP/2 if the pool speaks that, and otherwise nothing.
+// done is as for tlsconn.Dial.
 func (b *Backend) StartStreamTLS(t *Thread, raw *loop.Conn, u loop.User, alpn string, done func(error)) *tlsconn.Conn {
 	c := b.Endpoint.secure.config.Clone()
-	c.Renegotiation = tls.RenegotiateNever // such a connection could not move at an upgrade
+	c.Renegotiation = tls.RenegotiateNever // a connection that allows renegotiation could not be handed over in an upgrade
 	if alpn != "" {
 		c.NextProtos = []string{alpn}
 	} else if !b.Multiplexes() {
@@ -88,7 +89,7 @@ func (b *Backend) StartStreamTLS(t *Thread, raw *loop.Conn, u loop.User, alpn st
 	return t.dialTLS(raw, c, u, done)
 }
 
-// BeginDial counts a connection that is in the load of b already. EndDial needs the result.
+// BeginDial counts a connection as open. It must already be counted in b's load. Pass the result to EndDial.
 func (b *Backend) BeginDial(t *Thread) quota.Use {
 	b.Endpoint.LongLived.Add(1)
 	b.Endpoint.Open.Add(1)
@@ -104,8 +105,8 @@ func (b *Backend) EndDial(t *Thread, use quota.Use) {
 	b.Endpoint.connectionClosed(t)
 }
 
-// AdoptDial counts a connection that another process has handed over. It is in the load of b already, and the
-// process that opened it has counted the request.
+// AdoptDial counts a connection that another process has handed over. It must already be counted in b's load. The
+// process that opened it has counted it in the request total.
 func (b *Backend) AdoptDial(t *Thread) quota.Use {
 	use := b.BeginDial(t)
 	b.requests.Settle()
@@ -113,8 +114,8 @@ func (b *Backend) AdoptDial(t *Thread) quota.Use {
 	return use
 }
 
-// A connection that is handed over counts in the load of its backend in both processes while it is between them, so
-// that a drained backend does not look empty.
+// While a connection is being handed over, both processes count it in its backend's load, so that a drained backend
+// does not look empty.
 
 // BeginTransit counts a connection that this process has sent or reserved.
 func (b *Backend) BeginTransit() { b.Load.Active.Add(1) }

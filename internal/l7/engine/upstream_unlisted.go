@@ -24,25 +24,25 @@ import (
 	"github.com/cirque-lb/lb/l7"
 )
 
-// A Pick phase may return an address that no pool lists. Such a backend borrows the settings of the request's pool, but is
-// no member: the balancer, ejection and the metrics of backends do not know it. The engine remembers it only to reuse its
-// connections, so it may forget one at any time.
+// A Pick phase may return an address that no pool lists. Such a backend borrows the settings of the request's pool, but
+// is not a member: the balancer, ejection and the per-backend metrics do not know about it. The engine remembers it
+// only to reuse its connections, and may forget it at any time.
 
 const (
-	maxUnlisted      = 32768            // backends that a worker remembers
-	unlistedLifetime = 10 * time.Second // without a request or a connection
-	evictionSample   = 8                // a full table forgets the least recently used of so many random entries
-	nameLifetime     = 10 * time.Second // after which a name is resolved again; package net does not report TTLs
-	maxLookups       = 4096             // requests that wait for a name
+	maxUnlisted      = 32768            // how many such backends a worker remembers
+	unlistedLifetime = 10 * time.Second // an entry is forgotten after this long without a request or a connection
+	evictionSample   = 8                // a full table evicts the least recently used among this many random entries
+	nameLifetime     = 10 * time.Second // a name is resolved again after this long; package net does not report TTLs
+	maxLookups       = 4096             // how many requests may wait for DNS lookups
 )
 
-// unlistedTable has the unlisted backends of all pools. The zero value is ready to use, also concurrently.
+// unlistedTable holds the unlisted backends of all pools. The zero value is ready to use, and safe for concurrent use.
 type unlistedTable struct {
 	lookups fairshare.Counter
 
 	mu      sync.RWMutex // guards the fields below
 	entries map[unlistedKey]*unlistedEntry
-	closing []*Endpoint // forgotten, but with connections that the threads must close
+	closing []*Endpoint // forgotten endpoints whose connections the threads still have to close
 }
 
 type unlistedKey struct {
@@ -75,7 +75,7 @@ func (x *Exchange) connectUnlisted(pool *Pool, address, serverName string) {
 	x.resolveUnlisted(pool, key, known)
 }
 
-// resolveUnlisted looks a name up off the loop, and connects. known has the previous result, or is nil.
+// resolveUnlisted looks up a name off the loop, and then connects. known holds the previous result, or is nil.
 func (x *Exchange) resolveUnlisted(pool *Pool, key unlistedKey, known *unlistedEntry) {
 	host, service, _ := net.SplitHostPort(key.address)
 	port, err := strconv.ParseUint(service, 10, 16)
@@ -99,7 +99,7 @@ func (x *Exchange) resolveUnlisted(pool *Pool, key unlistedKey, known *unlistedE
 		switch {
 		case err == nil:
 			x.connectNew(pool, key, selectAddress(found, uint16(port), previous))
-		case known != nil && !(isDNS && dns.IsNotFound): // an outage of DNS is none of the backend
+		case known != nil && !(isDNS && dns.IsNotFound): // DNS is failing, but the backend may be fine, so keep the old address
 			x.connect(known.backendIn(pool))
 		default:
 			x.Thread.Engine.unlisted.forget(key, x.Thread.Loop.Now())
@@ -108,13 +108,13 @@ func (x *Exchange) resolveUnlisted(pool *Pool, key unlistedKey, known *unlistedE
 	})
 }
 
-// selectAddress returns one of the addresses of a name. It keeps the previous one, unless a connection to that has failed:
-// then it takes the next.
+// selectAddress picks one of a name's addresses. It keeps the previous one unless a connection to it has failed, in
+// which case it takes the next.
 func selectAddress(all []netip.Addr, port uint16, previous *Endpoint) config.Backend {
 	for i := range all {
 		all[i] = all[i].Unmap()
 	}
-	slices.SortFunc(all, netip.Addr.Compare) // IPv4 first; servers rotate their answers
+	slices.SortFunc(all, netip.Addr.Compare) // puts IPv4 first, and undoes the rotation that DNS servers apply
 	at := 0
 	if previous != nil {
 		at = slices.Index(all, previous.Remote.Addr.Addr())
@@ -125,7 +125,7 @@ func selectAddress(all []netip.Addr, port uint16, previous *Endpoint) config.Bac
 	return config.Backend{Address: netip.AddrPortFrom(all[at], port).String()}
 }
 
-// connectNew remembers a backend whose IP address or path is that of c, and connects to it.
+// connectNew remembers a new unlisted backend at the IP address or path in c, and connects to it.
 func (x *Exchange) connectNew(pool *Pool, key unlistedKey, c config.Backend) {
 	settings := key.settings.Value()
 	settings.Address = c.Address
@@ -137,7 +137,7 @@ func (x *Exchange) connectNew(pool *Pool, key unlistedKey, c config.Backend) {
 		return
 	}
 	if !settings.noTLS {
-		host, _, _ := net.SplitHostPort(key.address) // a path has none
+		host, _, _ := net.SplitHostPort(key.address) // empty for a Unix socket path
 		e.secure = &clientTLS{pool.unlistedTLS().Clone()}
 		e.secure.config.ServerName = cmp.Or(key.serverName, settings.tls.ServerName, host)
 	}
@@ -149,7 +149,7 @@ func (x *Exchange) connectNew(pool *Pool, key unlistedKey, c config.Backend) {
 	x.connect(x.Thread.Engine.unlisted.add(key, entry, x.Thread.Loop.Now()).backendIn(pool))
 }
 
-// failPick ends a request whose backend a filter has selected in vain.
+// failPick fails a request because the backend that a filter selected cannot be used.
 func (x *Exchange) failPick(err error) {
 	x.Fail(&l7.Error{Status: 503, Reason: lb.NoHealthyBackend, Err: fmt.Errorf("the backend that a filter picked: %w", err)})
 }
@@ -159,8 +159,8 @@ func (b *Backend) isUnlisted() bool { return b.PoolName == "" }
 // unlistedSessions is how many TLS sessions the unlisted backends of a pool keep for resumption.
 const unlistedSessions = 4096
 
-// newUnlistedTLS returns a function that returns the TLS settings of a pool's unlisted backends, without a server name.
-// Most pools never need them.
+// newUnlistedTLS returns a function that yields the TLS settings for a pool's unlisted backends, without a server name.
+// The settings are built lazily, because most pools never need them.
 func newUnlistedTLS(c *config.Pool, files *certs.Files) (func() *tls.Config, error) {
 	var own *tls.Config
 	if c.TLS != nil {
@@ -177,7 +177,8 @@ func newUnlistedTLS(c *config.Pool, files *certs.Files) (func() *tls.Config, err
 	}), nil
 }
 
-// claimLookup reports whether this request must resolve the name again. While the address works, only one request waits for that.
+// claimLookup reports whether this request must resolve the name again. As long as the old address works, only one
+// request waits for the lookup.
 func (e *unlistedEntry) claimLookup(now time.Duration) bool {
 	if !e.isName {
 		return false
@@ -186,7 +187,8 @@ func (e *unlistedEntry) claimLookup(now time.Duration) bool {
 	return e.backend.Load().isAvoided() || now-time.Duration(last) >= nameLifetime && e.resolvedAt.CompareAndSwap(last, int64(now))
 }
 
-// backendIn returns the backend with the limits of this version of its pool. Its connections survive a reload.
+// backendIn returns the entry's backend, attached to this version of its pool so that the current limits apply. Its
+// connections survive a reload.
 func (e *unlistedEntry) backendIn(pool *Pool) *Backend {
 	b := e.backend.Load()
 	if b.Pool != pool {
@@ -227,7 +229,8 @@ func (t *unlistedTable) add(key unlistedKey, e *unlistedEntry, now time.Duration
 	return e
 }
 
-// victim approximates the least recently used entry, as Redis does. The order of a map is random. The caller holds mu.
+// victim returns roughly the least recently used entry, by sampling as Redis does. It relies on the random order of map
+// iteration. The caller holds mu.
 func (t *unlistedTable) victim() (oldest unlistedKey) {
 	left, least := evictionSample, int64(math.MaxInt64)
 	for key, e := range t.entries {

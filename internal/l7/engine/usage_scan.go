@@ -12,12 +12,13 @@ import (
 	"github.com/cirque-lb/lb/l7"
 )
 
-// When memory or a backend is full, the proxy has to find the client that holds most of it. Counting by client would
-// cost every request a map update, although a bound is seldom reached. So requests count nothing. While a bound is
-// reached, a goroutine runs a usage scan instead: each thread lists its requests, see Gather. If one network has 190 of
-// the 200 connections of a backend while others wait, upstream_preempt.go then ends some of its requests.
+// When memory or a backend is full, the proxy has to find the client that holds most of it. Keeping per-client counts
+// would cost every request a map update, although limits are seldom reached. So requests count nothing. Instead, while
+// a limit is reached, a goroutine runs a usage scan in which each thread lists its requests; see Gather. For example,
+// if one network holds 190 of a backend's 200 connections while others wait, upstream_preempt.go ends some of its
+// requests.
 
-// Gather calls f in the loops of all threads, and joins the results. It returns nil if ctx ends first.
+// Gather calls f on each thread's loop, and concatenates the results. It returns nil if ctx ends first.
 func Gather[T any](ctx context.Context, threads []*Thread, f func(*Thread) []T) (all []T) {
 	results := make(chan []T, len(threads))
 	for _, t := range threads {
@@ -34,12 +35,12 @@ func Gather[T any](ctx context.Context, threads []*Thread, f func(*Thread) []T) 
 	return all
 }
 
-// backendLimit identifies the permits for which a waiter waits.
+// backendLimit identifies the limit that a waiter is blocked on.
 type backendLimit struct {
 	endpoint  *Endpoint
-	load      *atomic.Int64 // connections.requests of a pool; nil for connections.per_backend
-	thread    *Thread       // whose HTTP/2 connections are full; nil if all threads share the permits
-	longLived bool          // long-lived connections count
+	load      *atomic.Int64 // the counter behind connections.requests; nil if the limit is connections.per_backend
+	thread    *Thread       // the thread whose HTTP/2 connections are full; nil if all threads share the permits
+	longLived bool          // long-lived connections count against this limit
 }
 
 func limitOf(p *QueueEntry, t *Thread) backendLimit {
@@ -53,14 +54,14 @@ func limitOf(p *QueueEntry, t *Thread) backendLimit {
 	return backendLimit{endpoint: b.Endpoint, longLived: !b.Pool.Config.Connections.DefaultPerBackend}
 }
 
-// starvedWaiter is an entry that has waited for long. Only its thread may use entry.
+// starvedWaiter is a queue entry that has waited a long time. Only its thread may use entry.
 type starvedWaiter struct {
 	entry   *QueueEntry
 	thread  *Thread
 	limit   backendLimit
 	network netip.Addr
 	since   time.Duration
-	left    time.Duration // until the end of connections.wait
+	left    time.Duration // time left until connections.wait expires
 }
 
 // hasWaiters reports whether any queue has an entry.
@@ -68,7 +69,8 @@ func hasWaiters(en *Engine) bool {
 	return en.poolWaiters.Load() > 0 || slices.ContainsFunc(*en.EndpointList.Load(), func(e *Endpoint) bool { return e.Queue.Count.Load() > 0 })
 }
 
-// starvedWaiters returns the entries that have waited for a time, or for half of connections.wait.
+// starvedWaiters returns the entries that have waited longer than after, or than half of connections.wait if that is
+// less.
 func starvedWaiters(t *Thread, after time.Duration) (all []starvedWaiter) {
 	t.eachQueued(func(p *QueueEntry) {
 		waited, wait := p.waited(), p.pool.Config.Connections.Wait
@@ -79,8 +81,8 @@ func starvedWaiters(t *Thread, after time.Duration) (all []starvedWaiter) {
 	return all
 }
 
-// promote gives the waiter the next free permit, which could otherwise return to the preempted network.
-// It returns false if the waiter needs none any more.
+// promote gives the waiter the next free permit, which could otherwise go back to the preempted network. It returns
+// false if the waiter no longer needs one.
 func (w starvedWaiter) promote() bool {
 	p := w.entry
 	return p.Queue != nil && p.backend != nil && p.backend.Endpoint == w.limit.endpoint && p.position.Since == w.since && p.Queue.Promote(p.position)
@@ -93,7 +95,8 @@ type scannedHolder struct {
 	limit  backendLimit
 }
 
-// permitHolders lists the holders of permits of the limits that are reached. A request without progress for stalledAfter is stalled.
+// permitHolders lists the holders of permits for the limits in full. A request counts as stalled after stalledAfter
+// without progress.
 func permitHolders(t *Thread, full map[*Endpoint][]backendLimit, stalledAfter time.Duration) (all []scannedHolder) {
 	add := func(b *Backend, longLived bool, h PermitHolder) {
 		for _, l := range full[b.Endpoint] {
@@ -106,8 +109,8 @@ func permitHolders(t *Thread, full map[*Endpoint][]backendLimit, stalledAfter ti
 	return all
 }
 
-// usageNetwork returns the client network of a request; invalid: a usage scan omits the request. That of
-// a suspended exchange may belong to another goroutine.
+// usageNetwork returns the request's client network, or an invalid address if a usage scan must omit the request. A
+// suspended exchange is omitted because another goroutine may be using its session.
 func (x *Exchange) usageNetwork() netip.Addr {
 	if x.Finished || x.suspension.active || x.kind == KindPeer {
 		return netip.Addr{}
@@ -115,8 +118,8 @@ func (x *Exchange) usageNetwork() netip.Addr {
 	return fairshare.Network(x.Session.Client())
 }
 
-// preempt ends a request that waits for a backend or has one, because its client has more than its
-// share. Some clients repeat even a POST after a 503, so one that the backend has received gets a 502.
+// preempt ends a request that is waiting for a backend or using one, because its client has more than its share. A
+// non-idempotent request that the backend has received gets a 502, because some clients repeat even a POST after a 503.
 func (x *Exchange) preempt(reason lb.Reason) {
 	e := &l7.Error{Status: 503, Reason: reason, Sent: x.requestHeadSent}
 	if e.Sent && !x.isIdempotent() {
@@ -140,14 +143,14 @@ func (x *Exchange) estimateMemory() int64 {
 	return int64(n) + x.windows.reserved()
 }
 
-// Estimates in bytes. Only their ratios matter.
+// These are memory estimates in bytes. Only their ratios matter.
 const (
 	ConnectionBytes = 16 << 10
 	RequestBytes    = 16 << 10
-	pausedBytes     = 2 * HighWater // of a body whose receiver does not read
+	pausedBytes     = 2 * HighWater // buffered for a body whose receiver is not reading
 )
 
-// AddRequestMemory adds the estimated bytes of the requests in progress to those of their clients.
+// AddRequestMemory adds the estimated memory of each request in progress to its client's entry in bytes.
 func (t *Thread) AddRequestMemory(bytes map[fairshare.Client]int64) {
 	for _, x := range t.Active {
 		if client := x.usageClient(); client.Network.IsValid() && x.internal == nil {
@@ -167,11 +170,11 @@ func (x *Exchange) usageClient() fairshare.Client {
 	return fairshare.Client{}
 }
 
-// PreemptRequests ends the requests of victims that wait for their body or a backend, or have one.
+// PreemptRequests ends the victims' requests that are waiting for their body, waiting for a backend or using one.
 func (t *Thread) PreemptRequests(victims map[fairshare.Client]bool) {
 	for _, x := range slices.Clone(t.Active) {
 		if x.Upstream == nil && x.QueueEntry.Queue == nil && x.wait != waitRequestBody || x.internal != nil {
-			continue // also if it has ended meanwhile
+			continue // this also skips a request that has ended meanwhile
 		}
 		if network := x.usageNetwork(); network.IsValid() && victims[fairshare.Client{Network: network, Connection: x.Session.Request.Client}] {
 			x.preempt(lb.MemoryLimit)
@@ -179,8 +182,8 @@ func (t *Thread) PreemptRequests(victims map[fairshare.Client]bool) {
 	}
 }
 
-// HeldRequestBytes returns the bytes of the request's body that the exchange and its upstream have not sent. It omits
-// those of Filter.ReadBody, which the usage scan bounds.
+// HeldRequestBytes returns how many request body bytes the exchange and its upstream have not yet sent. It leaves out
+// the bytes held for Filter.ReadBody, which the usage scan bounds.
 func (x *Exchange) HeldRequestBytes() int {
 	if x.body != nil {
 		return min(x.unsentBytes(), pausedBytes)
@@ -199,7 +202,7 @@ func (x *Exchange) unsentBytes() (n int) {
 	return n
 }
 
-// Loss orders requests by the harm of their preemption.
+// Loss ranks requests by how much harm preempting them would do.
 type Loss uint8
 
 const (
@@ -213,10 +216,11 @@ type PermitHolder struct {
 	Network netip.Addr
 	Since   time.Duration
 	Loss    Loss
-	Preempt func() // in the loop of its thread
+	Preempt func() // must be called on the holder's own loop
 }
 
-// eachPermitHolder calls add for the holders of permits of the endpoints that are full. A request without progress for stalledAfter is stalled.
+// eachPermitHolder calls add for each holder of a permit at an endpoint that is full. A request counts as stalled after
+// stalledAfter without progress.
 func (t *Thread) eachPermitHolder(full func(*Endpoint) bool, stalledAfter time.Duration,
 	add func(_ *Backend, longLived bool, _ PermitHolder)) {
 	for _, x := range t.Active {
@@ -240,7 +244,7 @@ func (x *Exchange) permitHolder(stalledAfter time.Duration) PermitHolder {
 	waitsForClient := x.responsePaused || x.wait == waitRequestBody && !x.requestPaused && !x.allowsSilence()
 	switch {
 	case waitsForClient && x.Thread.Loop.Now()-max(x.progressAt, x.attemptedAt) >= stalledAfter:
-		h.Loss = LossOfStalled // a fetch follows its fastest reader, so none of them reads
+		h.Loss = LossOfStalled // a fetch keeps pace with its fastest reader, so if it stalls, none is reading
 	case !x.hasClient():
 		h.Loss = LossOfOthers
 	}

@@ -14,14 +14,14 @@ import (
 // until it ends, but Exchange.useState can replace the state.
 type View struct {
 	*Snapshot
-	PoolViews         []poolView         // by Pool.Index
-	canarySplits      map[string][]Split // by config.Promote.ID
+	PoolViews         []poolView         // indexed by Pool.Index
+	canarySplits      map[string][]Split // keyed by config.Promote.ID
 	Draining          bool
-	drainingListeners map[string]bool // by name; the value is true after the drain time
+	drainingListeners map[string]bool // keyed by listener name; the value is true once the drain time is over
 	createdAt         time.Time
 	fenced            map[lb.BackendID]lb.Reason // Engine.fenced when the view was stored
 	disabled          map[lb.BackendID]bool      // state.State.Disabled
-	reweighAfter      time.Duration              // time until a slow start changes weights; 0: there is none
+	reweighAfter      time.Duration              // time until a slow start next changes the weights, or 0 if none is in progress
 }
 
 // NewView combines a configuration with the state of its backends. It fails if the balancer of a pool cannot be built.
@@ -49,8 +49,8 @@ func NewView(s *Snapshot, o ViewInputs) (*View, error) {
 	return v, nil
 }
 
-// serving returns the first pool with a healthy backend in the chain of p and its fallbacks. Without one, it returns
-// the first that has any backend to try, or else p.
+// serving returns the first pool that has a healthy backend, starting at p and following its fallbacks. If there is
+// none, it returns the first that has any backend to try, or else p.
 func (v *View) serving(p *Pool) *Pool {
 	best := p
 	for p.Config.Fallback != "" && v.PoolViews[best.Index].availability != state.Available {
@@ -61,7 +61,7 @@ func (v *View) serving(p *Pool) *Pool {
 	return best
 }
 
-// FallBack returns the pool that serves in place of p, and counts a fallback. tried is then emptied.
+// FallBack returns the pool that serves p's requests. If that is not p, it counts a fallback and empties tried.
 func (v *View) FallBack(t *Thread, p *Pool, tried *[]int) *Pool {
 	to := v.serving(p)
 	if to != p {
@@ -80,8 +80,8 @@ func (en *Engine) openConnections() map[string]int {
 	return n
 }
 
-// ClientLimit returns how many connections an address may have; 0: no limit. Trusted
-// proxies have none, because they carry the connections of many clients.
+// ClientLimit returns how many connections an address may have, or 0 for no limit. Trusted proxies have no limit,
+// because they carry many clients' connections.
 func (v *View) ClientLimit(a netip.Addr) int {
 	if v.Trusts(a) {
 		return 0
@@ -94,7 +94,7 @@ func (v *View) ClientNetwork(a netip.Addr) netip.Addr {
 	return v.Config.Protect.ClientNetwork(a).Addr()
 }
 
-// ListenerDrains reports whether a listener drains.
+// ListenerDrains reports whether a listener is draining.
 func (v *View) ListenerDrains(listener string) bool {
 	if len(v.drainingListeners) == 0 {
 		return false
@@ -103,7 +103,7 @@ func (v *View) ListenerDrains(listener string) bool {
 	return drains
 }
 
-// Check returns the error that Commit would meet in the balancers of s.
+// Check returns the error that Commit would hit when it builds the balancers for s.
 func (en *Engine) Check(s *Snapshot) error {
 	_, err := NewView(s, ViewInputs{Old: en.View.Load(), unchanged: true})
 	return err
