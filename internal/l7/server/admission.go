@@ -47,7 +47,7 @@ func (a *acceptor) admit(v *engine.View, l *engine.Listener, fd int, peer netip.
 	}
 	allowed := connectionLimits{limits.Connections, l.Config.Connections, v.ClientLimit(peer.Addr()), l.ForNodes()}
 	if l.ForNodes() || expectsProxyHeader(l, peer.Addr()) {
-		allowed.client = 0 // each client behind the proxy counts separately
+		allowed.client = 0 // each client behind the proxy is counted separately
 	}
 	uses, reason := p.counts.acquire(a.key, v.ClientNetwork(peer.Addr()), allowed)
 	if reason != "" {
@@ -78,8 +78,8 @@ func BackendDescriptor() int64 {
 	return n - min(max(n/reservedShare, minReserved), maxReserved)
 }
 
-// rejectConnection closes a connection that exceeds a limit. A plain HTTP client gets a 503
-// if that needs no waiting.
+// rejectConnection closes a connection that exceeds a limit. A plain HTTP client gets a 503 if that can be sent without
+// blocking.
 func (t *Thread) rejectConnection(fd int, l *engine.Listener, name string, peer netip.AddrPort, reason lb.Reason) {
 	if reason == lb.SourceBlocked || reason == lb.SourceLimited {
 		t.resetConnection(fd, name, reason)
@@ -120,7 +120,7 @@ func (srv *Server) WatchMemory(ctx context.Context) {
 	}
 }
 
-// SetMemoryLevel applies a level.
+// SetMemoryLevel sets the memory pressure level, and starts the measures that the new level calls for.
 func (srv *Server) SetMemoryLevel(level int32) {
 	m := &srv.Memory
 	previous := m.Level.Swap(level)
@@ -139,7 +139,8 @@ func (srv *Server) SetMemoryLevel(level int32) {
 	}
 }
 
-// logMemoryPressure logs that connections of clients that do not read were closed.
+// logMemoryPressure logs, at most once a minute, how many connections were closed because their clients did not read
+// while kernel memory was short.
 func (srv *Server) logMemoryPressure() {
 	m := &srv.Memory
 	var closed uint64
@@ -163,13 +164,13 @@ func (srv *Server) SetMemoryLimit(c *config.Config) {
 	srv.Memory.Limit.Store(limit)
 }
 
-// connectionCounts has the numbers of open client connections on this node. All workers share them,
-// so limits.connections, the limit of a listener and limits.per_client apply to the node.
+// connectionCounts counts the open client connections on this node. All workers share the counts, so
+// limits.connections, each listener's limit and limits.per_client apply to the whole node.
 type connectionCounts struct {
 	table   *quota.Table
-	names   *quota.Counts // of all connections, by "", and of each listener, by its name
+	names   *quota.Counts // derives a key from each listener's name, and the total's key from ""
 	clients *quota.Counts
-	total   uint64 // key of all connections
+	total   uint64 // the key that counts all connections
 }
 
 func newConnectionCounts(t *quota.Table, clients *quota.Counts) connectionCounts {
@@ -178,14 +179,15 @@ func newConnectionCounts(t *quota.Table, clients *quota.Counts) connectionCounts
 	return c
 }
 
-// connectionUses is a connection in these counts.
+// connectionUses holds the permits by which one connection is counted in connectionCounts.
 type connectionUses struct{ total, listener, client quota.Use }
 
-// connectionLimits are the limits for a new connection; 0: none.
+// connectionLimits holds the limits for a new connection. 0 means no limit.
 type connectionLimits struct {
 	total, listener, client int
 
-	// ofNode: the connection counts only in its listener, so that clients cannot lock out other nodes.
+	// ofNode is set for a connection from another node. It counts only against its listener, so that clients cannot
+	// lock out other nodes.
 	ofNode bool
 }
 
@@ -208,7 +210,8 @@ func (c *connectionCounts) acquire(listener uint64, client netip.Addr, limits co
 	return u, ""
 }
 
-// acquireClient counts a connection of a client, which is a result of View.ClientNetwork. One without an address has no limit.
+// acquireClient counts a connection against its client, which must come from View.ClientNetwork. A client without an
+// address has no limit.
 func (c *connectionCounts) acquireClient(client netip.Addr, limit int) (quota.Use, bool) {
 	if !client.IsValid() {
 		return 0, true
@@ -222,7 +225,7 @@ func (c *connectionCounts) release(u connectionUses) {
 	c.table.Release(u.total)
 }
 
-// memoryID differs for each memory, because the keys do.
+// memoryID identifies the shared memory behind the counts. It works because each table derives different keys.
 func (c *connectionCounts) memoryID() uint64 { return c.names.Key("\x00memory") }
 
 func (c *connectionCounts) moving(u connectionUses) handover.Counted {
@@ -257,7 +260,7 @@ func expectsProxyHeader(l *engine.Listener, from netip.Addr) bool {
 	return false
 }
 
-// soleClient returns the address of a peer, or the invalid one if the peer carries many clients.
+// soleClient returns the peer's address, or an invalid address if the peer carries traffic for many clients.
 func soleClient(v *engine.View, l *engine.Listener, peer netip.Addr) netip.Addr {
 	if l.ForNodes() || expectsProxyHeader(l, peer) || v.Trusts(peer) {
 		return netip.Addr{}

@@ -10,10 +10,11 @@ import (
 	"github.com/cirque-lb/lb/l7"
 )
 
-// filtersReject runs the Connect phases of the client's listener. If one rejects the connection, it counts and logs that
-// and calls c.closed; the caller then closes the socket.
+// filtersReject runs the Connect phases of the client's listener, and reports whether one rejected the connection. If
+// so, it counts and logs the rejection and calls c.closed, and the caller must close the socket.
 func (t *Thread) filtersReject(c *Client, hasRequests bool) bool {
-	l := t.ListenerOf(t.Engine.View.Load().Snapshot, c.Listener) // not that of the accept: a replaced filter's Run may have ended
+	// Use the current listener, because a filter replaced since the accept may have stopped running.
+	l := t.ListenerOf(t.Engine.View.Load().Snapshot, c.Listener)
 	if l == nil || l.Common == nil {
 		return false
 	}

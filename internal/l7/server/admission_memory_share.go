@@ -8,8 +8,8 @@ import (
 	"github.com/cirque-lb/lb/internal/l7/memlimit"
 )
 
-// shareMemory finds the large networks while limits.memory is reached, and closes their connections if
-// necessary. It also sets the level.
+// shareMemory updates the memory pressure level. While limits.memory is reached, it also finds the client networks that
+// use the most memory, and closes their connections if necessary.
 func (srv *Server) shareMemory(ctx context.Context) {
 	m := &srv.Memory
 	used, limit := m.Read(), m.Limit.Load()
@@ -33,7 +33,7 @@ func (srv *Server) shareMemory(ctx context.Context) {
 	m.Shares.Store(&memlimit.Shares{Large: large, Ceiling: used > limit/100*memlimit.CeilingPercent})
 }
 
-// memoryHolders estimates the memory of the clients of a thread.
+// memoryHolders estimates how much memory each of the thread's clients uses.
 func (t *Thread) memoryHolders() []memlimit.Holder {
 	v := t.Engine.View.Load()
 	bytes := map[fairshare.Client]int64{}
@@ -50,7 +50,7 @@ func (t *Thread) memoryHolders() []memlimit.Holder {
 	return all
 }
 
-// isOneClient reports whether the peer of c is a client, and not a proxy or node that serves many.
+// isOneClient reports whether c's peer is a single client, rather than a proxy or node that carries many.
 func isOneClient(v *engine.View, c ClientConn) bool {
 	_, beforeHeader := c.(*proxyHeaderConn)
 	addr, l := c.clientAddr().Addr().Unmap(), v.Listeners[c.clientInfo().Listener]
@@ -70,7 +70,7 @@ func estimateConnection(c ClientConn) int64 {
 	return int64(n)
 }
 
-// closeHolders closes the connections of victims. A trusted proxy loses only their requests.
+// closeHolders closes the victims' connections. For victims behind a trusted proxy, it ends only their requests.
 func (t *Thread) closeHolders(victims map[fairshare.Client]bool) {
 	v := t.Engine.View.Load()
 	t.Clients.Each(func(c ClientConn) {

@@ -13,23 +13,24 @@ import (
 	"github.com/cirque-lb/lb/internal/netlist"
 )
 
-// protection applies the section protect to connections and QUIC packets. The fast path drops most of
-// them earlier, but it may be off, and does not see every interface. A nil protection permits everything.
+// protection applies the configuration's protect section to connections and QUIC packets. The fast path drops most
+// unwanted traffic earlier, but it may be off, and does not see every interface. A nil *protection permits everything.
 type protection struct {
 	settings             config.ProtectSettings
-	blocked              map[netip.Prefix]bool // false: exempt
-	lengths              []int                 // of these prefixes, the longest first
-	inFiles              netlist.List          // blocked unless a prefix above contains the source
+	blocked              map[netip.Prefix]bool // true for a blocked prefix, false for an exempt one
+	lengths              []int                 // the distinct prefix lengths in blocked, longest first
+	inFiles              netlist.List          // networks from block files; consulted only if no prefix in blocked matches
 	connections, packets sourceRate
 }
 
-// sourceRate limits events per second and source in all workers. Those of one second may come at once.
+// sourceRate limits the events per second from each source, across all workers. It allows a burst of one second's
+// worth.
 type sourceRate struct {
 	counts    *quota.Counts
-	perSecond int // 0: no limit
+	perSecond int // 0 means no limit
 }
 
-// SetProtection applies the section protect, and closes the connections of blocked sources.
+// SetProtection applies the configuration's protect section, and closes the connections from blocked sources.
 func (srv *Server) SetProtection(c config.ProtectSettings, inFiles netlist.List) {
 	if !c.LimitsSources() {
 		srv.protection.Store(nil)
@@ -66,7 +67,8 @@ func (srv *Server) SetBans(banned []netip.Prefix) {
 	}
 }
 
-// closeBlocked applies only bans to listeners with the PROXY protocol, whose clients have the address in the header.
+// closeBlocked closes the connections of blocked and banned clients. On listeners with the PROXY protocol, where the
+// client address comes from the header, it applies only bans.
 func (t *Thread) closeBlocked() {
 	p, v := t.Server.protection.Load(), t.Engine.View.Load()
 	t.Clients.Each(func(c ClientConn) {
@@ -94,7 +96,7 @@ func (p *protection) rejectsConnection(source netip.Addr) lb.Reason {
 	return p.rejects(source, p.connections)
 }
 
-// rejectsPacket is the same for a packet.
+// rejectsPacket is like rejectsConnection, but for a packet.
 func (p *protection) rejectsPacket(source netip.Addr) lb.Reason {
 	if p == nil {
 		return ""
@@ -142,7 +144,8 @@ func reset(fd int) {
 	unix.Close(fd)
 }
 
-// drops reports whether protect drops a QUIC packet. The goroutine that reads the socket calls it.
+// drops reports whether the protect settings or a ban drop a QUIC packet. It runs on the goroutine that reads the
+// socket.
 func (a *listenerH3) drops(source netip.Addr) bool {
 	reason := lb.SourceBlocked
 	if !a.thread.Engine.Bans.Contains(source) {

@@ -14,7 +14,7 @@ func admits(l *engine.Listener, security *tlsconn.Security, isRelay bool) error 
 	var secure *certs.Server
 	switch {
 	case l == nil:
-	case l.ForNodes(): // the key of the cluster admits them
+	case l.ForNodes(): // nodes are authenticated by the cluster key
 		return nil
 	case security == nil && isRelay && l.Config.Passthrough != nil: // the backend performs the handshake
 		return nil
@@ -42,20 +42,21 @@ func awaitsHandshake(conn ClientConn) bool {
 	return false
 }
 
-// candidate is an open connection whose listener has changed. It has the Client, because the ClientConn is replaced when the
-// connection enters another protocol.
+// candidate is an open connection whose listener has changed. It refers to the Client rather than the ClientConn, which
+// is replaced when the connection switches protocol.
 type candidate struct {
 	client  *Client
 	isRelay bool
-	owner   *engine.Listener // of its address, or nil
+	owner   *engine.Listener // the listener that now has the connection's address, or nil
 }
 
-// readmitAtOnce is the time that readmit takes of one turn of the loop. After the renewal of a CA, each connection costs the
-// check of a signature.
+// readmitAtOnce is how long readmit may run in one loop iteration. The limit matters after a CA is renewed, when each
+// connection costs a signature check.
 const readmitAtOnce = 10 * time.Millisecond
 
-// readmit closes the connections that their listeners no longer admit. The removal of a listener or of its client_ca rejects
-// no client, so those with a certificate first drain for drain.timeout; isOverdue: that time is over.
+// readmit closes the connections that their listeners no longer admit. Removing a listener or its client_ca does not
+// revoke any client, so clients with a certificate first get drain.timeout to finish. isOverdue is set once that time
+// is over.
 func (t *Thread) readmit(all []candidate, isOverdue bool) {
 	rejected := map[*Client]error{}
 	var draining []candidate
@@ -79,7 +80,8 @@ func (t *Thread) readmit(all []candidate, isOverdue bool) {
 	}
 }
 
-// admitsOpen checks a connection against its listener, and against the new one of its address if that could not continue it.
+// admitsOpen checks an open connection against its listener. If its address now belongs to a different listener that
+// verifies clients, it must pass that one too.
 func (t *Thread) admitsOpen(c candidate) error {
 	if c.owner != nil && c.owner.Config.Name != c.client.Listener && verifiesClients(c.owner.Config) {
 		if err := admits(c.owner, c.client.security, c.isRelay); err != nil {

@@ -13,7 +13,8 @@ import (
 	"github.com/cirque-lb/lb/internal/stats"
 )
 
-// FindConnections implements proxy.Proxy.Connections. Requests record nothing for it: each loop goes through its connections.
+// FindConnections implements proxy.Proxy.Connections. Each loop walks through its connections, so requests need not
+// record anything for it.
 func (srv *Server) FindConnections(ctx context.Context, q stats.ConnectionQuery) (stats.Connections, error) {
 	all := stats.Connections{Limit: q.Limit}
 	parts := engine.Gather(ctx, srv.Engine.Threads, func(t *engine.Thread) []stats.Connections {
@@ -33,7 +34,7 @@ type selected struct {
 	conn            ClientConn
 	request         *engine.Exchange // the oldest one that matches, or nil
 	requests        int
-	age, requestAge time.Duration // -1 without a request
+	age, requestAge time.Duration // requestAge is -1 if there is no request
 }
 
 func oldestFirst(a, b selected) int {
@@ -61,7 +62,8 @@ func (t *Thread) findConnections(q stats.ConnectionQuery) (found stats.Connectio
 	}
 	t.OperatorCloses = true
 	for _, c := range closing {
-		if i := *c.index(); i < t.Clients.Length && *t.Clients.At(i) == c { // the end of another one may have closed it
+		// Closing an earlier connection may already have closed this one.
+		if i := *c.index(); i < t.Clients.Length && *t.Clients.At(i) == c {
 			c.ForceClose()
 		}
 	}
@@ -69,7 +71,7 @@ func (t *Thread) findConnections(q stats.ConnectionQuery) (found stats.Connectio
 	return found
 }
 
-// match omits the connections of other nodes. now is the Unix time in ns.
+// match reports whether the selector matches c. Connections from other nodes never match. now is the Unix time in ns.
 func (t *Thread) match(c ClientConn, by *stats.ConnectionSelector, now int64) (s selected, ok bool) {
 	client := c.clientInfo()
 	s = selected{conn: c, age: time.Duration(max(0, now-client.opened)), requestAge: -1}
@@ -92,7 +94,8 @@ func (t *Thread) match(c ClientConn, by *stats.ConnectionSelector, now int64) (s
 	return s, s.request != nil || by.Route == "" && by.Backend == "" && by.RequestAge == 0
 }
 
-// isBackend reports whether b has a name of stats.ConnectionSelector. b may be nil.
+// isBackend reports whether name, written as in stats.ConnectionSelector, refers to b. An empty name matches anything.
+// b may be nil.
 func isBackend(b *engine.Backend, name string) bool {
 	if name == "" || b == nil {
 		return name == ""
@@ -101,7 +104,7 @@ func isBackend(b *engine.Backend, name string) bool {
 	return b.ID().Address == name || b.ID().Pool == pool && b.ID().Address == address
 }
 
-// eachExchange calls f for each request of a connection; with nil for one that has no exchange.
+// eachExchange calls f for each request on a connection. It passes nil for a request that has no exchange.
 func eachExchange(conn ClientConn, f func(*engine.Exchange)) {
 	switch c := conn.(type) {
 	case *ServerH1:

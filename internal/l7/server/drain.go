@@ -12,8 +12,8 @@ import (
 	"github.com/cirque-lb/lb/internal/stats"
 )
 
-// idleGrace is how long a draining proxy keeps an idle connection at most. Closing it at
-// once could cross a request of the client.
+// idleGrace is the longest that a draining proxy keeps an idle connection. Closing it at once could race with a request
+// that the client is just sending.
 const idleGrace = 10 * time.Second
 
 // mustClose reports whether the connections of this client close after their next response:
@@ -23,8 +23,8 @@ func (t *Thread) mustClose(c *Client) bool {
 	return c.moved || t.Draining && !t.awaitsHandover(c) || v.Draining || v.ListenerDrains(c.Listener) || t.Engine.Memory.Level.Load() > memlimit.Normal
 }
 
-// drainListeners drains the clients of listeners that are new in now, and closes the
-// connections of those whose drain time is over.
+// drainListeners compares two sets of draining listeners. It drains the clients of listeners that have just started to
+// drain, and closes the connections of those whose drain time has just ended.
 func (srv *Server) drainListeners(before, now map[string]bool) {
 	toDrain, toClose := map[string]bool{}, map[string]bool{}
 	for name, expired := range now {
@@ -47,7 +47,8 @@ func (srv *Server) drainListeners(before, now map[string]bool) {
 	})
 }
 
-// drainMoved drains a connection of state.State.Moved, or of a changed listener. A second drain would restart its timers.
+// drainMoved drains a connection that is listed in state.State.Moved, or whose listener has changed. It does so only
+// once, because a second drain would restart the connection's timers.
 func drainMoved(c ClientConn) {
 	if info := c.clientInfo(); !info.moved {
 		info.moved = true
@@ -73,15 +74,15 @@ func (t *Thread) Drain(half time.Duration) {
 	}
 }
 
-// randomIdleGrace returns a random part of idleGrace, so that clients do not all reconnect
-// at the same time.
+// randomIdleGrace returns a random time between half of idleGrace and all of it, so that clients do not all reconnect
+// at once.
 func (t *Thread) randomIdleGrace() time.Duration {
 	half := t.idleGrace() / 2
 	return half + rand.N(half+1)
 }
 
-// idleGrace returns how long a drain keeps an idle connection: at most half of the drain's time, so that idle connections
-// never make it overdue.
+// idleGrace returns how long a drain keeps an idle connection. That is at most half of the drain time, so that idle
+// connections never make the drain overrun.
 func (t *Thread) idleGrace() time.Duration {
 	if t.Draining {
 		return t.IdleGrace
@@ -103,8 +104,8 @@ func (srv *Server) Drain(deadline, end time.Time) {
 		if left.Add(-1) > 0 {
 			return
 		}
-		// Only now has every loop stopped accepting. Before, the process could end while
-		// a loop accepts another connection.
+		// Only now has every loop stopped accepting. Any earlier, the process could exit while a loop accepts another
+		// connection.
 		srv.acceptStopped.Store(true)
 		if srv.Connections.Load() == 0 {
 			go srv.finishAfterWrites()
@@ -112,7 +113,7 @@ func (srv *Server) Drain(deadline, end time.Time) {
 	})
 }
 
-// limitDrain sets the end of the drain, unless it has an earlier one.
+// limitDrain sets the time at which the drain ends, unless an earlier time is already set.
 func (srv *Server) limitDrain(end time.Time) {
 	srv.mu.Lock()
 	defer srv.mu.Unlock()
@@ -123,11 +124,11 @@ func (srv *Server) limitDrain(end time.Time) {
 	srv.deadline = time.AfterFunc(time.Until(end), srv.closeRemaining)
 }
 
-// closeGrace is the time in which the loops and QUIC send the last packets of closed connections.
+// closeGrace is how long the loops and QUIC get to send the last packets of closed connections.
 const closeGrace = 200 * time.Millisecond
 
-// closeRemaining ends a drain whose time is over. It closes the connections itself, because the exit of the process
-// would write no log lines, and would leave the clients of HTTP/3 to their timeouts.
+// closeRemaining ends a drain whose time is over. It closes the connections explicitly, because just exiting would
+// write no log lines and would leave HTTP/3 clients waiting for their timeouts.
 func (srv *Server) closeRemaining() {
 	srv.lastProgress.Store(new(srv.handoverProgress().EndRest(stats.EndedDeadline)))
 	var closing sync.WaitGroup
@@ -143,22 +144,23 @@ func (srv *Server) closeRemaining() {
 	srv.finishDrain()
 }
 
-// DrainProgress returns handoverProgress, or the final counts after the end of the drain; nil: the server does not drain.
+// DrainProgress returns the drain's current progress, or the final counts once it has ended. It returns nil if the
+// server is not draining.
 func (srv *Server) DrainProgress() *stats.Handover {
 	if !srv.drainStarted.Load() {
 		return nil
 	}
 	now := srv.handoverProgress()
-	return cmp.Or(srv.lastProgress.Load(), &now) // in this order, now has none of the connections that closeRemaining closed
+	// Loaded second, so that a result taken after closeRemaining began closing is never returned.
+	return cmp.Or(srv.lastProgress.Load(), &now)
 }
 
 // unsentCheckInterval is the interval at which a drain checks whether all data was sent.
 const unsentCheckInterval = 20 * time.Millisecond
 
-// finishAfterWrites ends a drain after the last connection. It waits for the end of the
-// current iteration of every loop, which writes the last output, and until the kernel has
-// sent that. If another process hands over a connection meanwhile, the drain continues
-// until the end of that one.
+// finishAfterWrites ends a drain after the last connection has closed. It waits until every loop has finished its
+// current iteration, which writes the last output, and until the kernel has sent that output. If another process hands
+// over a connection meanwhile, the drain continues until that connection ends too.
 func (srv *Server) finishAfterWrites() {
 	srv.mu.Lock()
 	joined := srv.handedOver
@@ -177,8 +179,8 @@ func (srv *Server) finishAfterWrites() {
 	})
 }
 
-// FinishAfterSends ends the drain when all loops have sent their output, unless another connection was handed over to
-// this process since their number was joined.
+// FinishAfterSends ends the drain once all loops have sent their output. joined is the caller's earlier reading of
+// srv.handedOver. If another connection has been handed to this process since then, the drain continues.
 func (srv *Server) FinishAfterSends(joined int) {
 	for slices.ContainsFunc(srv.Threads, func(t *Thread) bool { return t.Loop.Flushing() > 0 }) {
 		select {

@@ -14,9 +14,8 @@ import (
 	"github.com/cirque-lb/lb/l7"
 )
 
-// ServerH1 is an HTTP/1 connection of a client and the downstream of its current request.
-// Most connections are idle most of the time, so req holds everything that only a request
-// needs.
+// ServerH1 is a client's HTTP/1 connection, and the downstream for its current request. Most connections are idle most
+// of the time, so everything that only a request needs is kept in Req.
 type ServerH1 struct {
 	conn      loop.Conn
 	Transport loop.Transport // &conn, or TLS over it
@@ -24,22 +23,22 @@ type ServerH1 struct {
 	client    *Client
 
 	Req       *requestState // nil while idle
-	pipeline  *[]byte       // bytes behind the current request, in a buffer of the loop, or nil
+	pipeline  *[]byte       // input that follows the current request, in a buffer from the loop's pool; may be nil
 	timer     loop.Timer
-	listIndex int // in Thread.Clients
+	listIndex int // position in Thread.Clients
 
 	lingerBudget *lingerBudget // nil until lingering begins
 	RequestCount uint32
 	lingerRounds uint16 // how often lingering was extended for unacknowledged bytes
 
 	state              serverState
-	consuming          bool // consume is running: new input goes to pipeline
+	consuming          bool // consume is running, so new input goes to pipeline
 	bodyPaused         bool
 	pipelineFull       bool
 	noPreface          bool // the connection does not begin with an HTTP/2 preface
 	closeAfterResponse bool
 	mustLinger         bool // the client may still be sending a rejected request
-	unwritable         bool // the client is gone, or the connection is being cut
+	unwritable         bool // the client is gone, or the connection is being closed by force
 	truncated          bool // the response is incomplete
 	finReceived        bool // the client sent FIN
 	owner              engine.ConnectionOwner
@@ -56,7 +55,7 @@ const (
 	serverClosed
 )
 
-// serverOpen is the only state of an open HTTP/2 connection: its streams have their own.
+// serverOpen is the only state of an open HTTP/2 connection, because its streams have their own states.
 const serverOpen = serverHead
 
 // pipelineLimit is the number of pipelined bytes at which reading pauses.
@@ -64,22 +63,22 @@ const pipelineLimit = 64 << 10
 
 // requestState is what a ServerH1 needs for one request.
 type requestState struct {
-	head    []byte // the strings of parser point into it
+	head    []byte // the raw head, into which the parser's strings point
 	parser  h1.Request
 	body    h1.Body
 	request l7.Request
-	x       *engine.Exchange // from startExchange to done
+	x       *engine.Exchange // set from startExchange until Done
 
-	framing   h1.Framing // of the response
-	bodyLeft  int64      // bytes of a response with Content-Length that are still to be sent
+	framing   h1.Framing // how the response body is delimited
+	bodyLeft  int64      // bytes still to be sent, if the response has a Content-Length
 	noBody    bool       // the response has no body, whatever its head says
-	headTimed bool       // the timer limits the time for the head
+	headTimed bool       // the timer is running for the head timeout
 }
 
 // Reset clears the request, and keeps its buffers unless they are large.
 func (req *requestState) Reset() {
 	if cap(req.head) > engine.MaxKeptHead {
-		*req = requestState{} // the spare fields of parser point into the buffer
+		*req = requestState{} // drop both, because the parser's spare fields point into the buffer
 		return
 	}
 	req.parser.Reset()
@@ -129,8 +128,8 @@ func (s *ServerH1) consume(p []byte) {
 	}
 }
 
-// backlogged reports whether the next pipelined request has to wait until the client has
-// read earlier responses: requests are small, responses are not.
+// backlogged reports whether the next pipelined request must wait until the client has read earlier responses.
+// Otherwise a few small requests could make the proxy buffer many large responses.
 func (s *ServerH1) backlogged() bool {
 	return s.state == serverHead && s.Req == nil && s.Transport.Buffered() > engine.HighWater
 }
@@ -189,7 +188,7 @@ func (s *ServerH1) step(p []byte) []byte {
 	return nil
 }
 
-// readHead parses bytes of a request head and returns the bytes behind it.
+// readHead parses bytes of a request head and returns any bytes that follow it.
 func (s *ServerH1) readHead(p []byte) []byte {
 	req := s.Req
 	if req == nil {
@@ -257,7 +256,7 @@ func (s *ServerH1) sniff(p []byte) []byte {
 	return nil
 }
 
-// switchToH2 hands the transport over to a ServerH2. seen are the bytes received so far.
+// switchToH2 hands the transport over to a ServerH2. seen holds the bytes received so far.
 func (s *ServerH1) switchToH2(seen []byte) {
 	s.thread.Loop.Stop(&s.timer)
 	s.thread.Clients.remove(s)
@@ -279,7 +278,7 @@ func (s *ServerH1) buildRequest() *l7.Request {
 	return &req.request
 }
 
-// startExchange starts the exchange of a whole head.
+// startExchange starts the exchange for a complete head.
 func (s *ServerH1) startExchange() {
 	req := s.Req
 	s.RequestCount++
@@ -316,7 +315,7 @@ func (s *ServerH1) reject(e *l7.Error) {
 	req.x.Reject(nil, e)
 }
 
-// readBody parses bytes of a request body and returns the bytes behind it.
+// readBody parses bytes of a request body and returns those that it did not consume.
 func (s *ServerH1) readBody(p []byte) []byte {
 	req := s.Req
 	data, n, err := req.body.Next(p)
@@ -409,9 +408,9 @@ func (s *ServerH1) Writable() {
 	}
 }
 
-// Drain implements ClientConn. An idle connection closes soon, and a busy one after its
-// response: SendHead checks mustClose. A connection without a request so far keeps its
-// timeout, because its first request is probably on the way.
+// Drain implements ClientConn. An idle connection closes soon. A busy one closes after its response, because SendHead
+// checks mustClose. A connection that has had no request yet keeps its timeout, because its first request is probably
+// on the way.
 func (s *ServerH1) Drain() {
 	if s.Req == nil && s.state == serverHead && s.RequestCount > 0 {
 		s.thread.Loop.Stop(&s.timer)

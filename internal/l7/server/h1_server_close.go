@@ -107,8 +107,8 @@ func (s *ServerH1) Ended(err error) {
 	s.Req.x.ClientGone(err)
 }
 
-// handleFIN handles the client's FIN after all requests before it were read. With half_close:
-// abort, it does not wait for pipelined ones.
+// handleFIN handles the client's FIN once all requests that preceded it have been read. With "half_close: abort", it
+// does not wait for pipelined requests.
 func (s *ServerH1) handleFIN() {
 	if !s.finReceived || s.consuming || s.state == serverClosed {
 		return
@@ -130,10 +130,11 @@ func (s *ServerH1) handleFIN() {
 	}
 }
 
-// servesHalfClosed reports whether a client that sends FIN after its request gets the
-// response. A client that has closed its socket sends the same FIN, and resets the
-// connection when it receives data. A request that waits in the queue of a backend is
-// dropped in any case, because most such clients have given up. A generated response has no backend's work to cancel.
+// servesHalfClosed reports whether a client that sends FIN after its request still gets the response. The FIN is
+// ambiguous: a client that has closed its socket sends the same FIN, and resets the connection when it receives data.
+//
+// A generated response is always sent, because there is no backend work to cancel. A request waiting in a backend's
+// queue is always dropped by the caller, because most such clients have given up.
 func (s *ServerH1) servesHalfClosed() bool {
 	if s.Req != nil && s.Req.x != nil && s.Req.x.HasUnsentBody() {
 		return true
@@ -142,8 +143,8 @@ func (s *ServerH1) servesHalfClosed() bool {
 	return l == nil || l.Config.HalfClose != config.HalfCloseAbort
 }
 
-// Expired implements loop.Expirer for the head, idle and linger timeouts. During an
-// exchange only the timer of the exchange counts.
+// Expired implements loop.Expirer for the head, idle and linger timeouts. While an exchange is running, only its own
+// timer applies.
 func (s *ServerH1) Expired(*loop.Timer) {
 	switch {
 	case s.Req != nil && s.Req.x != nil:
@@ -151,7 +152,7 @@ func (s *ServerH1) Expired(*loop.Timer) {
 		s.thread.Loop.Set(&s.timer, s.thread.headTimeout(s.client), s)
 	case s.state == serverHead && s.Req != nil && s.Req.headTimed:
 		s.reject(&l7.Error{Status: 408, Source: l7.FromClient, Reason: lb.ClientTimeout})
-	case s.Transport.Buffered() > 0: // the client reads slowly: the loop closes the connection if it is too slow
+	case s.Transport.Buffered() > 0: // the client is still reading; the loop closes the connection if it is too slow
 		s.thread.Loop.Set(&s.timer, s.thread.Server.Timeouts.Linger, s)
 	case s.state == serverLinger && s.thread.keepLingering(s.Transport, &s.lingerRounds):
 		s.thread.Loop.Set(&s.timer, s.thread.Server.Timeouts.Linger, s)

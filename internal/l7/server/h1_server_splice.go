@@ -29,7 +29,7 @@ func (s *ServerH1) Spliced(n int) {
 	req.x.RequestSpliced(n, s.state == serverResponse)
 }
 
-// ResponseTarget implements engine.SpliceDownstream, as does ResponseSpliced.
+// ResponseTarget implements the engine's spliceDownstream, as does ResponseSpliced.
 func (s *ServerH1) ResponseTarget() (loop.Transport, int64) {
 	switch {
 	case s.state == serverTunnel:

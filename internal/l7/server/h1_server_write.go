@@ -57,9 +57,8 @@ func (s *ServerH1) chooseFraming(out *h1.EncodeOptions, res *l7.Response, end bo
 	req.framing, req.bodyLeft = out.Framing, out.Length
 }
 
-// decideClose reports whether the connection closes after this response: because the client
-// or the proxy wants that, or because the rest of the request will not be read. A drain lets
-// an authentication complete first.
+// decideClose reports whether the connection closes after this response, either because the client or the proxy wants
+// that, or because the rest of the request will not be read. A drain first lets a multi-step authentication complete.
 func (s *ServerH1) decideClose(res *l7.Response) bool {
 	last := s.finReceived && s.pipeline == nil && !s.consuming
 	signsIn := s.owner.HasBound && httpfield.ContinuesAuthentication(res.Status, res.Header)
@@ -122,9 +121,9 @@ func (s *ServerH1) ResumeBody() {
 	s.resumeReading()
 }
 
-// Buffered implements engine.Downstream. It counts a client as full as soon as the kernel accepts
-// no more bytes, because the proxy would have to buffer everything that it reads from the
-// backend.
+// Buffered implements engine.Downstream. As soon as the kernel accepts no more bytes, it reports more than
+// engine.HighWater, so that the exchange pauses the backend. Anything read from the backend after that would have to be
+// buffered.
 func (s *ServerH1) Buffered() int {
 	n := s.Transport.Buffered()
 	if n > 0 && s.Transport.Blocked() {
@@ -137,7 +136,7 @@ func (s *ServerH1) Room() int { return s.Transport.Room() }
 
 func (s *ServerH1) ServedBefore() bool { return s.RequestCount > 1 }
 
-// CountAsReset does nothing: each cancelled HTTP/1 request costs the client a connection.
+// CountAsReset does nothing, because each cancelled HTTP/1 request already costs the client a connection.
 func (s *ServerH1) CountAsReset() {}
 
 // Abort implements engine.Downstream.

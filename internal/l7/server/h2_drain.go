@@ -8,23 +8,23 @@ import (
 	"github.com/cirque-lb/lb/l7"
 )
 
-// Some clients, httpx among them, fail every request in progress on a connection when
-// GOAWAY arrives, even if its response is arriving. So a draining connection waits for a
-// moment without streams, for at most half of the drain time. The GOAWAY then follows the
-// last response in the same write. A later GOAWAY could cross the next request, and those
-// clients would lose it.
+// Some clients, httpx among them, fail every request in progress on a connection when GOAWAY arrives, even if its
+// response is arriving. So a draining connection waits, for at most half of the drain time, for a moment without
+// streams. The GOAWAY then follows the last response in the same write. A later GOAWAY could race with the next
+// request, which those clients would lose.
 //
 // A client with many concurrent tasks may always have a stream open. After the first half
 // of the drain time, the connection therefore withholds the end of each response until all
 // responses are complete. The tasks wait for these ends and send no new requests. All ends
 // are then sent in the same write as the GOAWAY.
 //
-// The fetch of Node.js needs the opposite order. It begins the next request as soon as it has
-// read the end of a response, and fails that request if GOAWAY follows in the same read. Its
-// connection therefore withholds the ends at once and sends a PING. The acknowledgement shows
-// that the client has read all earlier ends. GOAWAY then precedes the withheld ones.
+// Node.js's fetch needs the opposite order. It starts the next request as soon as it has read the end of a response,
+// and fails that request if GOAWAY follows in the same read. So on its connections the proxy starts withholding the
+// ends at once, and sends a PING. The acknowledgement shows that the client has read all earlier ends. GOAWAY is then
+// sent before the withheld ends.
 
-// needsGoawayFirst applies the key goaway of the listener to the first request of a connection.
+// needsGoawayFirst reports whether this client needs GOAWAY before the ends of responses. It decides from the
+// listener's goaway setting and the header of the connection's first request.
 func (c *Client) needsGoawayFirst(h l7.Header) bool {
 	l := c.Server.View.Load().Listeners[c.Listener]
 	if l == nil || l.Config.Goaway == config.GoawayAuto {
@@ -33,8 +33,8 @@ func (c *Client) needsGoawayFirst(h l7.Header) bool {
 	return l.Config.Goaway == config.GoawayFirst
 }
 
-// isNodeFetch reports whether a request has a default field of the fetch of Node.js. Libraries
-// often replace one of the two.
+// isNodeFetch reports whether a request has either of two header values that Node.js's fetch sends by default. One is
+// enough, because libraries often replace the other.
 func isNodeFetch(h l7.Header) bool {
 	return h.Get("user-agent") == "node" || h.Get("accept-language") == "*"
 }
@@ -62,8 +62,8 @@ func (c *ServerH2) beginDrain() {
 	}
 }
 
-// goawayDue returns the loop time at which GOAWAY is sent. An idle connection may first
-// bring another request; the GOAWAY then follows its response.
+// goawayDue returns the loop time at which GOAWAY must be sent. If an idle connection gets another request before then,
+// the GOAWAY follows that request's response.
 func (c *ServerH2) goawayDue() time.Duration {
 	if c.conn.Streams() > 0 {
 		return max(c.goawayBy, c.EndsHeldUntil)
@@ -71,9 +71,8 @@ func (c *ServerH2) goawayDue() time.Duration {
 	return min(c.goawayBy, c.idleSince+c.thread.idleGrace())
 }
 
-// drainBusy handles a connection that never was without streams. It withholds the ends of
-// responses, or sends GOAWAY at once if a response takes so long that withholding would
-// only delay the others.
+// drainBusy handles a draining connection that has never been without streams. It starts withholding the ends of
+// responses. But if one response is taking so long that this would only delay the others, it sends GOAWAY at once.
 func (c *ServerH2) drainBusy(now time.Duration) {
 	maxDelay, delayed := c.thread.maxEndDelay(), c.EndsHeldUntil > 0
 	c.conn.Each(func(s *h2.Stream) {
@@ -93,8 +92,8 @@ func (c *ServerH2) holdEnds(now time.Duration) {
 	c.conn.HoldEnds(true)
 }
 
-// readyForGoaway reports whether the reason to withhold the ends of responses has passed: all
-// responses are complete, or with goawayFirst, the client has acknowledged the PING.
+// readyForGoaway reports whether the ends of responses need no longer be withheld. That is when all responses are
+// complete or, with goawayFirst, when the client has acknowledged the PING.
 func (c *ServerH2) readyForGoaway() bool {
 	if c.EndsHeldUntil == 0 || c.conn.GoingAway() {
 		return false

@@ -14,8 +14,8 @@ import (
 	"github.com/cirque-lb/lb/l7"
 )
 
-// ServerH2 is an HTTP/2 connection of a client. Its streams implement downstream. conn
-// collects their output, which is written once at the end of a turn.
+// ServerH2 is a client's HTTP/2 connection. Its streams implement engine.Downstream. conn collects their output, which
+// is written once at the end of each loop iteration.
 type ServerH2 struct {
 	transport loop.Transport
 	thread    *Thread
@@ -23,40 +23,44 @@ type ServerH2 struct {
 	conn      *h2.Conn
 	timer     loop.Timer
 	pacer     engine.Pacer
-	listIndex int // in Thread.Clients
+	listIndex int // position in Thread.Clients
 
-	state            serverState // serverOpen, serverLinger or serverClosed
-	flushScheduled   bool        // RunLater is due
-	readPaused       bool
-	awaitsRefill     bool          // see StreamWritable
-	goawayFirst      bool          // GOAWAY must precede the ends of responses, see h2_drain.go
-	idleSince        time.Duration // start of the time without streams
-	goawayBy         time.Duration // when GOAWAY is due; 0: no drain
-	EndsHeldUntil    time.Duration // until when the ends of responses are withheld for a drain, see h2_drain.go; 0: they are not
-	partialSince     time.Duration // arrival of an incomplete frame, header section or preface; -1: none
+	state          serverState // serverOpen, serverLinger or serverClosed
+	flushScheduled bool        // RunLater is due
+	readPaused     bool
+	awaitsRefill   bool          // see StreamWritable
+	goawayFirst    bool          // GOAWAY must precede the ends of responses, see h2_drain.go
+	idleSince      time.Duration // when the last stream ended
+	goawayBy       time.Duration // when GOAWAY is due; 0 unless the connection is draining
+	// EndsHeldUntil is the time until which a drain withholds the ends of responses, or 0 if it does not. See
+	// h2_drain.go.
+	EndsHeldUntil time.Duration
+	// partialSince is when an incomplete frame, header section or preface began to arrive, or -1 if there is none.
+	partialSince     time.Duration
 	droppedBytes     int32
-	unacked          int32  // bytes of the transport at the last call of newlyAcked
+	unacked          int32  // the transport's unacknowledged bytes at the last call to newlyAcked
 	lingerRounds     uint16 // how often lingering was extended for unacknowledged bytes
-	dataRead         uint32 // bytes of bodies in the last read
-	sentByEnded      int64  // bytes since the last check, of streams that have ended
+	dataRead         uint32 // body bytes in the last read
+	sentByEnded      int64  // bytes sent since the last check by streams that have now ended
 	noWindowStreams  int    // streams that began without a window
 	stalledStreams   int    // streams that made no progress between the last two checks
 	reportedStalled  int    // what this connection adds to Thread.StalledStreams
 	lingeringStreams int    // streams that discard the rest of a request
 	responseRead     bool   // the client has received a whole response
 	activeRequests   int    // requests whose exchange has not ended, Log phases included
-	unreportedResets int    // cancelled requests that conn does not count yet
+	unreportedResets int    // cancelled requests not yet reported to conn
 }
 
-// maxActiveRequests bounds the exchanges of a connection, including those that have
-// responded and whose Log phases run. Open streams can exceed it, if at most half as many have ended.
+// maxActiveRequests bounds a connection's exchanges, including those that have responded but whose Log phases are still
+// running. A connection with many open streams may exceed it, as long as at most maxActiveRequests/2 exchanges have
+// outlived their streams.
 const maxActiveRequests = 200
 
-// maxReadH2 bounds a read, because parsing thousands of small frames would delay other
-// connections. After a read of body data, the next may be twice as long as that data.
+// maxReadH2 bounds the size of a read, because parsing thousands of small frames would delay other connections. Body
+// data is cheap to parse, so the next read may always be twice as large as the body data in the last one.
 const maxReadH2 = 64 << 10
 
-// serveH2 serves HTTP/2 on a transport. seen are the bytes that were already read.
+// serveH2 serves HTTP/2 on a transport. seen holds the bytes that were already read.
 func (t *Thread) serveH2(tr loop.Transport, cl *Client, seen []byte) {
 	c := &ServerH2{transport: tr, thread: t, client: cl, idleSince: t.Loop.Now(), partialSince: -1}
 	limits := &t.Engine.View.Load().Config.Limits
@@ -100,7 +104,7 @@ func (c *ServerH2) notePartial() {
 	}
 }
 
-// scheduleFlush makes RunLater run at the end of the turn.
+// scheduleFlush makes RunLater run at the end of this loop iteration.
 func (c *ServerH2) scheduleFlush() {
 	if !c.flushScheduled && c.state == serverOpen {
 		c.flushScheduled = true
@@ -108,7 +112,7 @@ func (c *ServerH2) scheduleFlush() {
 	}
 }
 
-// RunLater implements loop.Runner: it writes the output of this turn.
+// RunLater implements loop.Runner. It writes the output of this loop iteration.
 func (c *ServerH2) RunLater() {
 	c.flushScheduled = false
 	for ; c.unreportedResets > 0; c.unreportedResets-- {
@@ -156,15 +160,15 @@ func (c *ServerH2) flush() {
 	}
 }
 
-// pace renews the codec's allowance if it does not cover n bytes. So only data that the kernel sends soon leaves the
-// streams, where more urgent data can overtake it.
+// pace renews the codec's send allowance if that does not cover n bytes. The allowance releases only as much data as
+// the kernel will send soon. The rest stays in the streams, where more urgent data can still overtake it.
 func (c *ServerH2) pace(n int) {
 	if !c.conn.Allows(n) && !c.awaitsRefill {
 		c.conn.Allow(c.transport.Pace())
 	}
 }
 
-// Writable implements loop.User. The rest of the turn may bring more urgent data.
+// Writable implements loop.User. It flushes later, because the rest of this loop iteration may bring more urgent data.
 func (c *ServerH2) Writable() { c.scheduleFlush() }
 
 // Ended implements loop.User. After a FIN the client cannot extend the window, so its
@@ -251,8 +255,8 @@ func (c *ServerH2) StreamWritable(s *h2.Stream) {
 	if st := s.Owner.(*StreamH2); st.x != nil {
 		st.x.ClientWritable()
 	}
-	// A fast client takes more at once than a stream queues. Less urgent streams would fill the socket before the loop
-	// has read from the backend again, so they wait for one turn.
+	// A fast client can take more at once than a stream keeps queued. Less urgent streams would then fill the socket
+	// before the loop has read from this stream's backend again, so they wait for one loop iteration.
 	if st, open := s.Owner.(*StreamH2); open && st.backlogged && s.Buffered() == 0 {
 		st.backlogged = false
 		if c.conn.Precedes(s) {
@@ -332,7 +336,8 @@ func (c *ServerH2) setTimer() {
 func (c *ServerH2) Expired(*loop.Timer) {
 	now := c.thread.Loop.Now()
 	switch {
-	case c.state == serverLinger && c.transport.Buffered() > 0: // the client reads slowly: the loop closes the connection if it is too slow
+	// The client is still reading; the loop closes the connection if it is too slow.
+	case c.state == serverLinger && c.transport.Buffered() > 0:
 		c.thread.Loop.Set(&c.timer, c.thread.Server.Timeouts.Linger, c)
 		return
 	case c.state == serverLinger && (c.thread.keepLingering(c.transport, &c.lingerRounds) || c.awaitsClose() || c.stillReads()):
@@ -356,23 +361,26 @@ func (c *ServerH2) Expired(*loop.Timer) {
 	c.setTimer()
 }
 
-// newlyAcked returns by how many bytes the unacknowledged output has shrunk since the last call. After a fast period the
-// kernel holds up to 1 MiB, and a slow client reads that for minutes before the socket accepts more.
+// newlyAcked returns by how many bytes the unacknowledged output has shrunk since the last call. This is the only sign
+// of progress from a client that has slowed down: the kernel may hold up to 1 MiB, and the client can take minutes to
+// read that before the socket accepts more.
 func (c *ServerH2) newlyAcked() int64 {
 	before := c.unacked
 	c.unacked = int32(c.transport.Unacked())
 	return int64(max(0, before-c.unacked))
 }
 
-// stillReads restarts the lingering if the client reads the last output at limits.body_rate. Its WINDOW_UPDATE frames would
-// reset a closed socket.
+// stillReads reports whether the client is still reading the last output at limits.body_rate or faster, and resets the
+// linger count. The socket must stay open meanwhile, because the client's WINDOW_UPDATE frames would make a closed
+// socket send a reset.
 func (c *ServerH2) stillReads() bool {
 	c.lingerRounds = 0
 	return c.newlyAcked() >= c.thread.Loop.MinBytes(lingerLongest) && c.unacked > 0
 }
 
-// shares divides the progress since the last check among the streams that wait to send: the bytes that all streams have
-// sent, and newlyAcked. It deducts the first from the second: beside a download, the buffer shrinks and grows by chance.
+// shares divides the connection's progress since the last check evenly among the streams that are waiting to send.
+// sentShare is each stream's share of the bytes that all streams have sent. ackedShare is its share of newlyAcked, less
+// the bytes sent, because during a download the kernel's buffer shrinks and grows at random.
 func (c *ServerH2) shares() (sentShare, ackedShare int64) {
 	sent, waiting := c.sentByEnded, int64(0)
 	c.sentByEnded = 0
@@ -449,8 +457,8 @@ func (c *ServerH2) ForceClose() {
 	c.closeNow()
 }
 
-// startLinger sends FIN and reads on for a while. A close with unread bytes would send a
-// RST, and the client could lose the last responses.
+// startLinger sends FIN and keeps reading for a while. Closing with unread bytes would send a RST, and the client could
+// lose the last responses.
 func (c *ServerH2) startLinger() {
 	c.conn.Fail(errors.New("connection closed"))
 	c.state = serverLinger

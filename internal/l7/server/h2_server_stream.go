@@ -20,13 +20,14 @@ type StreamH2 struct {
 	x      *engine.Exchange // nil after the exchange has ended
 	streamRequest
 
-	progressMark int64 // bytes of s sent when the stream last was fast enough
-	lastSent     int64 // bytes of s sent at the last check
+	progressMark int64 // stream.Sent() when the stream was last fast enough
+	lastSent     int64 // stream.Sent() at the last check
 	stalledSince time.Duration
 	noWindow     bool // it began without a window
-	backlogged   bool // much was queued since the queue was last empty, so the backend probably has more
+	// backlogged is set if much was queued since the queue was last empty, so the backend probably has more to send.
+	backlogged bool
 
-	lingerBudget *lingerBudget // while the rest of the request is discarded, else nil
+	lingerBudget *lingerBudget // non-nil while the rest of the request is being discarded
 }
 
 func (st *StreamH2) Reset() {
@@ -35,10 +36,10 @@ func (st *StreamH2) Reset() {
 	*st = StreamH2{streamRequest: streamRequest{request: l7.Request{Header: header[:0]}}}
 }
 
-// link makes st the owner of a stream of the codec.
+// link makes st the owner of the codec's stream s.
 func (st *StreamH2) link(s *h2.Stream) { st.stream, s.Owner = s, st }
 
-// unlink follows the end of that stream. Both objects are recycled, at different times.
+// unlink undoes link when the codec's stream ends, because the two are recycled at different times.
 func (st *StreamH2) unlink() {
 	st.C.sentByEnded += st.stream.Sent() - st.lastSent
 	st.stream.Owner, st.stream = nil, nil
@@ -138,8 +139,9 @@ func (st *StreamH2) ResumeBody() {
 	}
 }
 
-// Buffered implements engine.Downstream. It counts a client as full as soon as its window is
-// exhausted, so that many streams of a client that does not read cost little memory.
+// Buffered implements engine.Downstream. As soon as the stream's window is exhausted, it reports more than
+// engine.HighWater, so that the exchange pauses the backend. That keeps memory low when a client opens many streams and
+// does not read.
 func (st *StreamH2) Buffered() int {
 	if st.stream == nil {
 		return 0
@@ -160,8 +162,8 @@ func (st *StreamH2) Room() int {
 	return st.C.conn.Room(st.stream, st.C.transport.Room())
 }
 
-// CountAsReset counts a cancelled request against the limit of resets. It does so later in
-// the turn, because exceeding the limit ends all streams.
+// CountAsReset counts a cancelled request against the limit on resets. It defers that to the end of the loop iteration,
+// because exceeding the limit ends all streams.
 func (st *StreamH2) CountAsReset() {
 	st.C.unreportedResets++
 	st.C.scheduleFlush()
@@ -184,7 +186,7 @@ func (st *StreamH2) resetStream(code h2.ErrCode) {
 	}
 }
 
-// Done implements engine.Downstream. Queued bytes are still sent; then Closed follows.
+// Done implements engine.Downstream. Queued bytes are still sent, and Closed is called after that.
 func (st *StreamH2) Done() {
 	st.x = nil
 	st.stalledSince = st.C.thread.Loop.Now()

@@ -8,11 +8,10 @@ import (
 	"github.com/cirque-lb/lb/l7"
 )
 
-// A stream is stalled if its client opened it without a window, or has read nothing of the
-// response since the last call of dropStalled. Until it ends, it occupies a connection to a
-// backend and up to 3 MiB of the kernel's memory for TCP, which all connections of the host
-// share (2 GiB). A hundred such streams cost the client one connection and a kilobyte. So
-// if a thread has many of them, clients that already have some get no new ones.
+// A stream is stalled if its client opened it without a window, or has read none of the response since the last call to
+// dropStalled. Until it ends, it occupies a backend connection and up to 3 MiB of the kernel's TCP memory, of which the
+// whole host has about 2 GiB. Yet a hundred such streams cost the client only one connection and a kilobyte. So if a
+// thread has many stalled streams, clients that already have some get no new streams.
 const (
 	MaxStalledStreams   = 128 // per thread; above it MaxStalledPerClient applies
 	MaxStalledPerClient = 4
@@ -34,7 +33,7 @@ func (c *ServerH2) reportStalled() {
 // request.
 func (c *ServerH2) overStalledLimit() bool { return c.thread.overStalledLimit(c.reportedStalled) }
 
-// overStalledLimit does that for a client of HTTP/2 or HTTP/3 with n stalled streams.
+// overStalledLimit reports whether an HTTP/2 or HTTP/3 client with n stalled streams must be refused new ones.
 func (t *Thread) overStalledLimit(n int) bool {
 	return n >= MaxStalledPerClient && t.StalledStreams >= MaxStalledStreams
 }

@@ -10,11 +10,11 @@ import (
 	"github.com/cirque-lb/lb/l7"
 )
 
-// alternatives tells the clients of HTTP/1 and HTTP/2 that a listener serves HTTP/3, by the field
-// Alt-Svc (RFC 7838). It does so only while a UDP socket accepts connections: clients that try
-// HTTP/3 without success lose time. The zero value is ready to use.
+// alternatives tells HTTP/1 and HTTP/2 clients that a listener also serves HTTP/3, through the Alt-Svc header (RFC
+// 7838). It does so only while a UDP socket is accepting connections, because clients lose time when they try HTTP/3 in
+// vain. The zero value is ready to use.
 type alternatives struct {
-	texts atomic.Pointer[map[string]string] // value of Alt-Svc by listener; nil if there is none
+	texts atomic.Pointer[map[string]string] // maps each listener to its Alt-Svc value; nil if there are none
 
 	mu      sync.Mutex // guards the fields below, and changes of texts
 	sockets map[string]int
@@ -23,8 +23,8 @@ type alternatives struct {
 // advertiseTime is how long clients may remember that a listener serves HTTP/3.
 const advertiseTime = time.Hour
 
-// missing returns the value of Alt-Svc that a response of a listener lacks, or "". A response keeps
-// its own value, because clients may reach the listener by another port.
+// missing returns the Alt-Svc value to add to a response from this listener, or "". A response that already has one
+// keeps it, because clients may reach the listener on another port.
 func (a *alternatives) missing(listener string, h l7.Header) string {
 	texts := a.texts.Load()
 	if texts == nil || h.Has("alt-svc") {
@@ -44,8 +44,8 @@ func (a *alternatives) add(listener string, port uint16) {
 	a.set(listener, `h3=":`+strconv.Itoa(int(port))+`"; ma=`+strconv.Itoa(int(advertiseTime/time.Second)))
 }
 
-// remove counts the end of a socket. withdrawn: the configuration has no HTTP/3 any longer, so
-// clients have to forget it.
+// remove counts the end of a socket. withdrawn is set if the configuration no longer enables HTTP/3, in which case
+// clients are told to forget it.
 func (a *alternatives) remove(listener string, withdrawn bool) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
@@ -67,7 +67,7 @@ func (a *alternatives) remove(listener string, withdrawn bool) {
 	})
 }
 
-// set replaces the text of a listener. The caller holds mu.
+// set replaces a listener's Alt-Svc value. The caller holds mu.
 func (a *alternatives) set(listener, text string) {
 	texts := map[string]string{}
 	if old := a.texts.Load(); old != nil {

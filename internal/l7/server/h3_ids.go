@@ -14,9 +14,9 @@ type idKey struct {
 	node uint32
 }
 
-// idSource makes the connection IDs of one socket. The replacement of a crashed worker gets the
-// numbers of its sockets, so the last byte of the nonce is a keyed hash of those before. It
-// distinguishes 255 of 256 IDs from those of an earlier socket.
+// idSource creates the connection IDs for one socket. A worker that replaces a crashed one inherits its socket numbers,
+// and must recognise the old IDs as foreign. So the last byte of the nonce is a keyed hash of the preceding bytes,
+// which exposes 255 out of 256 IDs from an earlier socket.
 type idSource struct {
 	key  idKey
 	seed maphash.Seed
@@ -40,8 +40,8 @@ func (s idSource) generated(id [quicid.Len]byte, socket uint16) bool {
 	return ok && target == quicid.Target{Node: s.key.node, Socket: socket} && id[idMark] == s.mark(id[:])
 }
 
-// idKeys are the last two keys of a thread. After a change of the secret, its old and new sockets
-// forward each other's packets.
+// idKeys holds a thread's last two keys, so that its old and new sockets can forward each other's packets after the
+// secret changes.
 type idKeys struct{ last atomic.Pointer[[2]idKey] }
 
 func (k *idKeys) add(key idKey) {

@@ -18,25 +18,28 @@ import (
 	"github.com/cirque-lb/lb/internal/quicid"
 )
 
-// listenerH3 accepts the HTTP/3 connections of a listener on a UDP socket of one thread. Each
-// thread has its own socket, so all packets of a connection reach the thread that serves it.
+// listenerH3 accepts a listener's HTTP/3 connections on one thread's UDP socket. Each thread has its own socket, so all
+// of a connection's packets reach the thread that serves it.
 type listenerH3 struct {
 	acceptor
-	openedFor string // the first value of listener; unlike that, the goroutines of handshakes may read it
+	// openedFor is the initial value of acceptor.listener. It never changes, so handshake goroutines may read it.
+	openedFor string
 	fd        int
 	socket    *quic.Socket
-	open      int  // connections
-	leaves    bool // it closes after the last connection
+	open      int  // number of open connections
+	leaves    bool // the socket will close after its last connection
 	closing   loop.Timer
 }
 
 // ConnectionIDs describes the connection IDs of a UDP socket. Packets with such an ID reach the socket
 // even after the address of a client has changed.
 type ConnectionIDs struct {
-	Secret []byte // equal on all nodes; empty: a random one, for a single socket
+	// Secret must be the same on all nodes. If it is empty, a random one is used, which works only for a single socket.
+	Secret []byte
 	Node   uint32
 	Socket uint16
-	// Steered: the kernel reads the IDs. Else the workers forward packets, and Socket is unused.
+	// Steered is set if the kernel reads the IDs and delivers packets to the right socket. Otherwise the workers
+	// forward packets among themselves, and Socket is unused.
 	Steered bool
 }
 
@@ -70,9 +73,9 @@ func (t *Thread) listenH3(listener string, fd int, ids ConnectionIDs) error {
 	return nil
 }
 
-// Leave drains the connections of the socket, which closes after the last one. Clients whose
-// handshake has begun are still served, and so are those whose first packet waits in the socket. If
-// other workers continue, new clients reach them already.
+// Leave drains the socket's connections, and closes the socket after the last one. It still serves clients whose
+// handshake has begun, or whose first packet is waiting in the socket. If other workers keep running, new clients
+// already reach those.
 func (a *listenerH3) Leave() {
 	if a.leaves {
 		return
@@ -94,7 +97,7 @@ func (a *listenerH3) Leave() {
 	a.thread.Loop.Set(&a.closing, a.thread.H3.Timeouts.GoawayDelay, a)
 }
 
-// Expired implements loop.Expirer: it closes the socket, or looks again later.
+// Expired implements loop.Expirer. It closes the socket if it is no longer in use, and otherwise checks again later.
 func (a *listenerH3) Expired(*loop.Timer) {
 	a.socket.Refuse()
 	if a.open > 0 || a.socket.Handshakes() > 0 {
@@ -118,7 +121,7 @@ func (a *listenerH3) configFor(hello *tls.ClientHelloInfo) (*tls.Config, error) 
 	if l == nil || l.Secure == nil {
 		return nil, errListenerGone
 	}
-	if !tlsconn.MayResume(hello) && a.thread.H3.Signing.IsCongested(ownerOf(hello)) { // before the key exchange
+	if !tlsconn.MayResume(hello) && a.thread.H3.Signing.IsCongested(ownerOf(hello)) { // reject early, before the costly key exchange
 		return nil, tlsconn.ErrTooManyHandshakes
 	}
 	c := l.Secure.ConfigForQUIC()
@@ -126,7 +129,7 @@ func (a *listenerH3) configFor(hello *tls.ClientHelloInfo) (*tls.Config, error) 
 	return c, nil
 }
 
-// policyFor decides about a handshake. The limits apply again after it.
+// policyFor decides whether and how to accept a handshake. The limits are checked again once it completes.
 func (a *listenerH3) policyFor(peer netip.AddrPort) quic.Policy {
 	p := a.thread.Server
 	v := p.View.Load()
@@ -146,7 +149,7 @@ func (a *listenerH3) countHandshake(r quic.Result) {
 	a.thread.Tally.Event("lbd_quic_handshakes_total", "result", string(r), "", "")
 }
 
-// handshakeFailed records a failure of TLS, as for TCP.
+// handshakeFailed records a TLS failure in the same way as for TCP.
 func (a *listenerH3) handshakeFailed(f quic.Failure) {
 	if f.Remote {
 		f.Err = tlsconn.RemoteAlert(f.Alert)

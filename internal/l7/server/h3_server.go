@@ -14,36 +14,36 @@ import (
 	"github.com/cirque-lb/lb/l7"
 )
 
-// ServerH3 is an HTTP/3 connection of a client. Its streams implement downstream. Package quic
-// delivers their data on the loop of the thread and sends their output.
+// ServerH3 is a client's HTTP/3 connection. Its streams implement engine.Downstream. Package quic delivers their data
+// on the thread's loop and sends their output.
 type ServerH3 struct {
 	Conn      *quic.Conn
 	listener  *listenerH3
 	thread    *Thread
 	client    *Client
-	control   *quic.Stream // of this side
+	control   *quic.Stream // the server's control stream
 	timer     loop.Timer
-	listIndex int // in Thread.Clients
+	listIndex int // position in Thread.Clients
 
 	Streams          []*streamH3
 	nextID           uint64 // no request has this stream ID or a higher one
 	budget           h2.Budget
 	pacer            engine.Pacer
-	controls         uint8 // bit i: the client has opened its control stream of type i
+	controls         uint8 // bit i is set once the client has opened its critical stream of type i
 	State            stateH3
-	unreportedResets int           // cancelled requests that budget does not count yet
+	unreportedResets int           // cancelled requests not yet counted in budget
 	stalledStreams   int           // streams that made no progress between the last two checks
-	idleSince        time.Duration // start of the time without requests
-	Packets, content uint64        // of quic.Conn.Traffic at the last check
-	Sent             uint64        // of quic.Conn.Sent at the last call of stillSends
-	sentAtCheck      uint64        // of quic.Conn.Sent at the last call of keepAlive
-	quietChecks      int           // such calls in a row without output
+	idleSince        time.Duration // when the last request ended
+	Packets, content uint64        // the results of quic.Conn.Traffic at the last check
+	Sent             uint64        // quic.Conn.Sent at the last call to stillSends
+	sentAtCheck      uint64        // quic.Conn.Sent at the last call to keepAlive
+	quietChecks      int           // consecutive calls to stillSends that saw no output
 	responseRead     bool          // the client has received a whole response
 
 	equalShares     bool // priorities are ignored
-	hasExpired      bool // at the last expirePriorities
+	hasExpired      bool // expirePriorities last found a stream whose priority had expired
 	earlyPriorities h2.EarlyPriorities
-	sentByEnded     int64 // bytes since the last check, of streams that have ended
+	sentByEnded     int64 // bytes sent since the last check by streams that have now ended
 }
 
 type stateH3 uint8
@@ -51,15 +51,15 @@ type stateH3 uint8
 const (
 	OpenH3      stateH3 = iota
 	announcedH3         // the first GOAWAY was sent
-	GoneAwayH3          // the final one was sent: further requests are rejected
+	GoneAwayH3          // the final GOAWAY was sent, so further requests are rejected
 	ClosedH3
 )
 
-// Limits of a client, as those of HTTP/2.
+// These limits on a client match those for HTTP/2.
 const (
 	MaxResetsH3  = 100  // malformed or rejected streams within 10 s
-	MaxControlH3 = 1000 // frames without content at once; a tenth of it more per second
-	// Each request permits further ones: browsers send its priority in such a frame, and change it.
+	MaxControlH3 = 1000 // burst of frames without content; a tenth of it is refilled per second
+	// Each request earns this many more such frames, because browsers use them to send and change its priority.
 	controlPerRequestH3 = 4
 )
 
@@ -85,7 +85,7 @@ func (t *Thread) serveH3(conn *quic.Conn, a *listenerH3, cl *Client) {
 func (c *ServerH3) Opened(s *quic.Stream) {
 	if s.Unidirectional() {
 		s.SetUser(&ControlH3{C: c, stream: s, parser: h3.Control{OnPriority: c.updatePriority}})
-		c.countResets(1) // a client needs three, and this side cancels the others
+		c.countResets(1) // a client needs only three; the server cancels any others
 		return
 	}
 	now := c.thread.Loop.Now()
@@ -106,7 +106,7 @@ func (c *ServerH3) Opened(s *quic.Stream) {
 	c.Streams = append(c.Streams, st)
 }
 
-// Replayable implements quic.ConnUser: safe methods are (RFC 8470, section 3).
+// Replayable implements quic.ConnUser. A request may be replayed if its method is safe (RFC 8470, section 3).
 func (c *ServerH3) Replayable(p []byte) bool {
 	var parser h3.Request
 	decoder := c.thread.headDecoder()
@@ -115,8 +115,7 @@ func (c *ServerH3) Replayable(p []byte) bool {
 	return err == nil && e.Kind == h3.Head && (e.Head.Method == "GET" || e.Head.Method == "HEAD" || e.Head.Method == "OPTIONS")
 }
 
-// noteAddress updates the address of the client, which changes when a NAT forgets it or the client
-// changes its network.
+// noteAddress updates the client's address, which changes when a NAT rebinds or the client moves to another network.
 func (c *ServerH3) noteAddress() {
 	peer := c.Conn.Peer()
 	if peer == c.client.peer() {
@@ -171,7 +170,7 @@ func (c *ServerH3) RunLater() {
 	c.countResets(n)
 }
 
-// countEmpty counts frames without content in the same way.
+// countEmpty counts frames without content, and closes the connection if there are too many.
 func (c *ServerH3) countEmpty(n int) {
 	for ; n > 0 && c.State < ClosedH3; n-- {
 		if c.budget.Spend(c.thread.Loop.Now(), MaxControlH3) {
@@ -231,14 +230,14 @@ func (c *ServerH3) keepAlive() {
 	c.sentAtCheck = sent
 }
 
-// A connection that drains ends after this number of checks in which it sent less than a full packet.
+// A draining connection closes after QuietChecksH3 consecutive checks in which it sent less than a full packet.
 const (
 	QuietChecksH3 = 5
 	FullPacketH3  = 1200 // bytes
 )
 
-// stillSends reports whether responses may be on their way, although their streams have ended. The
-// transport buffers up to 64 KiB of each, which a close would discard.
+// stillSends reports whether responses may still be on their way although their streams have ended. The transport
+// buffers up to 64 KiB per response, which a close would discard.
 func (c *ServerH3) stillSends() bool {
 	sent := c.Conn.Sent()
 	c.quietChecks++
@@ -251,8 +250,8 @@ func (c *ServerH3) stillSends() bool {
 	return c.quietChecks < QuietChecksH3 && c.thread.Loop.Now()-c.idleSince < c.thread.H3.Timeouts.flush
 }
 
-// A client may send this number of packets between two checks, which covers the content that
-// waits in buffers, and one more for each minContentH3 bytes of content.
+// A client may send MaxPacketsH3 packets between two checks, plus one for every minContentH3 bytes of content. The
+// fixed part covers content that is still waiting in buffers.
 const (
 	MaxPacketsH3 = 10000
 	minContentH3 = 4
@@ -279,7 +278,7 @@ func (c *ServerH3) dropStalled() {
 	}
 }
 
-// sentShare returns what each waiting stream would have sent since the last check, with equal shares.
+// sentShare returns what each waiting stream would have sent since the last check if all had got equal shares.
 func (c *ServerH3) sentShare() int64 {
 	sent, waiting := c.sentByEnded, int64(0)
 	c.sentByEnded = 0
@@ -292,8 +291,8 @@ func (c *ServerH3) sentShare() int64 {
 	return sent / max(1, waiting)
 }
 
-// Drain implements ClientConn. The first GOAWAY lets the client move to another connection while its
-// requests on the way are still served (RFC 9114, section 5.2).
+// Drain implements ClientConn. The first GOAWAY tells the client to move to another connection, while requests that are
+// already on their way are still served (RFC 9114, section 5.2).
 func (c *ServerH3) Drain() {
 	if c.State == OpenH3 {
 		c.State = announcedH3
@@ -319,7 +318,7 @@ func (c *ServerH3) ForceClose() {
 	c.close(h3.NoError, "")
 }
 
-// endStreams calls end for all streams, which are gone then.
+// endStreams marks all streams as gone, and calls end for each.
 func (c *ServerH3) endStreams(end func(*streamH3)) {
 	all := c.Streams
 	c.Streams = nil
@@ -337,7 +336,7 @@ func (c *ServerH3) fail(err error) {
 	c.close(e.Code, e.Reason)
 }
 
-// close ends the connection after an error of the client, or after its drain. Closed follows.
+// close ends the connection after a client error or at the end of a drain. Closed is called later.
 func (c *ServerH3) close(code h3.ErrCode, reason string) {
 	if c.State == ClosedH3 {
 		return
@@ -350,7 +349,7 @@ func (c *ServerH3) close(code h3.ErrCode, reason string) {
 	})
 }
 
-// reasonH3 returns the reason of requests that end with their connection.
+// reasonH3 returns the reason to log for requests whose connection was closed with this code.
 func reasonH3(code h3.ErrCode) lb.Reason {
 	if code == h3.ExcessiveLoad {
 		return lb.StreamBudget
@@ -387,12 +386,12 @@ func (c *ServerH3) index() *int { return &c.listIndex }
 
 func (c *ServerH3) clientInfo() *Client { return c.client }
 
-// ControlH3 is a unidirectional stream of a client.
+// ControlH3 is a unidirectional stream opened by a client.
 type ControlH3 struct {
 	C      *ServerH3
 	stream *quic.Stream
 	kind   uint64
-	head   []byte // incomplete type
+	head   []byte // the bytes of the stream type received so far
 	Typed  bool   // kind is known
 	parser h3.Control
 
@@ -403,7 +402,7 @@ type ControlH3 struct {
 func (s *ControlH3) Received(p []byte, end bool) {
 	if !s.Typed {
 		if p = s.readType(p); !s.Typed {
-			if end { // RFC 9114, section 6.2, permits that
+			if end { // a stream may end before its type (RFC 9114, section 6.2)
 				s.stream.Release()
 			}
 			return
@@ -452,7 +451,7 @@ func (s *ControlH3) readType(p []byte) []byte {
 	return p[n-had:]
 }
 
-// critical reports whether the connection needs the stream until its end.
+// critical reports whether the stream must stay open for as long as the connection does.
 func (s *ControlH3) critical() bool {
 	return s.kind == h3.ControlStream || s.kind == h3.EncoderStream || s.kind == h3.DecoderStream
 }

@@ -21,7 +21,7 @@ import (
 type streamH3 struct {
 	c        *ServerH3
 	stream   *quic.Stream
-	index    int              // in c.streams
+	index    int              // position in ServerH3.Streams
 	x        *engine.Exchange // nil before the head and after the exchange has ended
 	parser   h3.Request
 	joiner   h3.DataJoiner
@@ -30,20 +30,22 @@ type streamH3 struct {
 
 	gone           bool // the stream has ended
 	began          bool // the head was received
-	Delayed        bool // its exchange begins later, see mayEndSoon
+	Delayed        bool // its exchange has not been started yet; see mayEndSoon
 	inputEnded     bool
 	outputEnded    bool // the response is complete, but may not be sent yet
 	flushScheduled bool // RunLater is due
-	outputWaited   bool // at the last check
+	outputWaited   bool // output was waiting at the last check
 	stalled        bool // it counts in c.stalledStreams
 
-	timer        loop.Timer // while delayed
-	openedAt     time.Duration
-	checkedAt    time.Duration // start of the current measurement of the client's rate, or its last input while lingering
-	progressMark int64         // bytes that were sent until then
-	lastSent     int64         // bytes that were sent at the last check
+	timer    loop.Timer // runs while Delayed is set
+	openedAt time.Duration
+	// checkedAt is when the current measurement of the client's read rate began. While lingering, it is the time of the
+	// last input.
+	checkedAt    time.Duration
+	progressMark int64 // stream.Sent() at checkedAt
+	lastSent     int64 // stream.Sent() at the last check
 
-	lingerBudget *lingerBudget // while the rest of the request is discarded, else nil
+	lingerBudget *lingerBudget // non-nil while the rest of the request is being discarded
 }
 
 // Received implements quic.StreamUser.
@@ -92,7 +94,7 @@ func (st *streamH3) retained() int {
 // Early reports whether the request arrived before the end of the handshake.
 func (st *streamH3) Early() bool { return st.stream.Early() }
 
-// begin starts the exchange of a whole head.
+// begin starts the exchange for a complete head.
 func (st *streamH3) begin(h *h2.Head, end bool) {
 	t := st.c.thread
 	st.began = true
@@ -123,16 +125,18 @@ func (st *streamH3) begin(h *h2.Head, end bool) {
 	}
 }
 
-// mayEndSoon reports whether the request may have no body, although its stream has not ended.
-// Some clients send the end of the stream in another packet. Without the wait, the backend would get
-// a body of unknown length, which many reject. The first byte of a body ends the wait, so only clients that
-// may await a response before they send it are exempt.
+// mayEndSoon reports whether the request may turn out to have no body, although its stream has not ended yet. Some
+// clients send the end of the stream in a separate packet, so the exchange is delayed briefly. Otherwise the backend
+// would get a body of unknown length, which many reject.
+//
+// The first body byte ends the wait. So the only clients exempted are those that may wait for a response before they
+// send it.
 func (st *streamH3) mayEndSoon() bool {
 	r := &st.request
 	return r.Length < 0 && st.tunnel == httpmsg.NoTunnel && !r.Header.Has("expect") && !grpc.IsNative(r)
 }
 
-// startDelayed starts a delayed exchange, because e shows whether the request has a body.
+// startDelayed starts a delayed exchange, now that e shows whether the request has a body.
 func (st *streamH3) startDelayed(e h3.Event) {
 	empty := e.Kind == h3.Data && e.End && len(e.Data) == 0
 	st.start(empty)
@@ -145,14 +149,14 @@ func (st *streamH3) startDelayed(e h3.Event) {
 	}
 }
 
-// Expired implements loop.Expirer: the end of a delayed request has not arrived.
+// Expired implements loop.Expirer. It starts a delayed request for which neither a body nor the end has arrived.
 func (st *streamH3) Expired(*loop.Timer) {
 	if st.Delayed {
 		st.start(false)
 	}
 }
 
-// start starts the exchange of a well-formed request. end: it has no body.
+// start starts the exchange for a well-formed request. If end is set, the request has no body.
 func (st *streamH3) start(end bool) {
 	t := st.c.thread
 	if st.Delayed {
@@ -205,8 +209,8 @@ func (st *streamH3) receiveTrailers(fields []h2.Field) {
 	st.x.RequestTrailers(h)
 }
 
-// malformed ends a request that violates the protocol, and the connection if its other streams are
-// affected. h is what was parsed of its head, or nil if the head was complete before, or is unreadable.
+// malformed ends a request that violates the protocol, and also the connection if its other streams are affected. h
+// holds as much of the head as was parsed. It is nil if the head was received earlier, or is unreadable.
 func (st *streamH3) malformed(h *h2.Head, err error) {
 	c := st.c
 	e := &l7.Error{Status: 400, Source: l7.FromClient, Reason: lb.BadFraming, Err: err}
@@ -252,13 +256,13 @@ func (st *streamH3) Ended(err error) {
 	}
 	st.reset(h3.RequestCancelled)
 	st.fail(abortH3(err))
-	_, reset := err.(*quic.ResetError) // else the connection has ended
+	_, reset := err.(*quic.ResetError) // any other error means that the connection has ended
 	if reset && st.c.budget.Cancel(st.c.thread.Loop.Now(), st.openedAt) {
 		st.c.close(h3.ExcessiveLoad, "too many cancelled requests")
 	}
 }
 
-// scheduleFlush makes RunLater run at the end of the turn.
+// scheduleFlush makes RunLater run at the end of this loop iteration.
 func (st *streamH3) scheduleFlush() {
 	if !st.flushScheduled && !st.gone {
 		st.flushScheduled = true
@@ -266,8 +270,8 @@ func (st *streamH3) scheduleFlush() {
 	}
 }
 
-// RunLater implements loop.Runner: it sends the output of this turn, and ends a stream whose response
-// was sent.
+// RunLater implements loop.Runner. It sends the output of this loop iteration, and ends the stream if its whole
+// response has been sent.
 func (st *streamH3) RunLater() {
 	st.flushScheduled = false
 	if st.gone {
@@ -286,7 +290,7 @@ func (st *streamH3) RunLater() {
 // finish ends a stream whose response was sent.
 func (st *streamH3) finish() {
 	if !st.inputEnded {
-		// The client may stop sending. It keeps the response (RFC 9114, section 4.1).
+		// Tell the client that it may stop sending. It keeps the response (RFC 9114, section 4.1).
 		st.stream.StopReading(uint64(h3.NoError))
 	}
 	st.gone = true
@@ -475,7 +479,7 @@ func (st *streamH3) Room() int {
 
 func (st *streamH3) ServedBefore() bool { return st.c.responseRead }
 
-// CountAsReset counts a cancelled request against the limit of resets. It does so later in the turn,
+// CountAsReset counts a cancelled request against the limit on resets. It defers that to the end of the loop iteration,
 // because exceeding the limit ends all streams.
 func (st *streamH3) CountAsReset() {
 	st.c.unreportedResets++

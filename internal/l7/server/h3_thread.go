@@ -12,17 +12,17 @@ import (
 	"github.com/cirque-lb/lb/internal/l7/h3"
 )
 
-// threadH3 is the state of a thread for HTTP/3.
+// threadH3 holds a thread's HTTP/3 state.
 type threadH3 struct {
 	Timeouts  TimeoutsH3
-	Listeners map[int]*listenerH3 // by file descriptor
+	Listeners map[int]*listenerH3 // keyed by file descriptor
 	keys      idKeys
-	Signing   *fairshare.Gate // for the signatures of handshakes
+	Signing   *fairshare.Gate // limits how many handshakes compute a signature at once
 	encoder   *h3.Encoder
 	decoder   *h3.Decoder
-	limits    h1.Limits     // of decoder
-	open      atomic.Int64  // connections
-	lost      atomic.Uint64 // packets to clients
+	limits    h1.Limits     // the limits with which decoder was built
+	open      atomic.Int64  // number of open connections
+	lost      atomic.Uint64 // number of packets to clients that were lost
 }
 
 func newThreadH3() threadH3 {
@@ -39,16 +39,24 @@ func (t *Thread) headDecoder() *h3.Decoder {
 	return t.H3.decoder
 }
 
-// TimeoutsH3 are the timeouts of HTTP/3 connections. Tests use others.
+// TimeoutsH3 holds the timeouts for HTTP/3 connections. Only tests change the defaults.
 type TimeoutsH3 struct {
-	idle        time.Duration // connection without packets
-	Unused      time.Duration // connection without requests, which its client keeps alive
-	Check       time.Duration // interval of the checks of a connection
-	Stall       time.Duration // time in which a client has to read some of the output that waits for it
-	LateEnd     time.Duration // from the head of a request without a length to its body or its end
-	GoawayDelay time.Duration // from the first GOAWAY, which allows new requests, to the final one
-	Leave       time.Duration // from the last output to the end of a connection that drains
-	flush       time.Duration // for that output, from the end of the last stream
+	// idle is how long a connection may go without packets.
+	idle time.Duration
+	// Unused is how long a connection may go without requests while its client keeps it alive.
+	Unused time.Duration
+	// Check is the interval between checks on a connection.
+	Check time.Duration
+	// Stall is the time within which a client must read some of the output that is waiting for it.
+	Stall time.Duration
+	// LateEnd is how long a request without a length waits, after its head, for its body or its end.
+	LateEnd time.Duration
+	// GoawayDelay is the time between the first GOAWAY, which still allows new requests, and the final one.
+	GoawayDelay time.Duration
+	// Leave is how long a draining connection stays open after its last output.
+	Leave time.Duration
+	// flush is the longest that a draining connection may keep sending after its last stream has ended.
+	flush time.Duration
 }
 
 var defaultTimeoutsH3 = TimeoutsH3{

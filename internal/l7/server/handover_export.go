@@ -12,17 +12,18 @@ import (
 	"github.com/cirque-lb/lb/internal/l7/handover"
 )
 
-// binding has the objects with which this process serves a group. Those of the sender let it take the group back, whatever
-// its configuration is by then. While a process has a binding, the clients count as connected, and in the loads of their
-// backends: so a drained backend does not look empty while its last connection moves.
+// binding holds the objects with which this process serves a group. The sender keeps its binding so that it can take
+// the group back, even if its configuration has changed by then. While a process holds a binding, the clients count as
+// connected and in their backends' loads, so that a drained backend does not look empty while its last connection is
+// moving.
 type binding struct {
 	view     *engine.View
-	followed *engine.Snapshot // whose names of listeners the clients have
-	thread   *Thread          // that has exported the group; nil in the receiver
+	followed *engine.Snapshot // the configuration that the clients' listener names refer to
+	thread   *Thread          // the thread that exported the group; nil in the receiver
 	clients  []boundClient
-	places   []engine.Place    // by exchange
-	backends []*engine.Backend // of all exchanges and relays
-	bytes    int64             // in Server.bytesInTransit of the sender
+	places   []engine.Place    // one per exchange
+	backends []*engine.Backend // the backend of each exchange and relay
+	bytes    int64             // what the group adds to the sender's Server.bytesInTransit
 }
 
 type boundClient struct {
@@ -30,11 +31,11 @@ type boundClient struct {
 	released bool
 }
 
-// move passes the group of a client to the receiver, unless the result has an obstacle. All steps that depend on a
-// configuration or a filter precede the first change, so the group is still intact if one of them panics.
+// move passes a client's group to the receiver, unless the returned group has an obstacle. All steps that depend on a
+// configuration or a filter run before the first change, so the group is still intact if one of them panics.
 func (s *scan) move(conn ClientConn, findsAll bool) (g *group) {
 	t := s.thread
-	if t.followed != t.Engine.View.Load().Snapshot { // the clients may get other listeners in the next turn
+	if t.followed != t.Engine.View.Load().Snapshot { // the clients may be assigned to other listeners in the next loop iteration
 		return &group{obstacle: handover.Busy}
 	}
 	var out *handover.Group
@@ -54,7 +55,7 @@ func (s *scan) move(conn ClientConn, findsAll bool) (g *group) {
 	return g
 }
 
-// contain is handover.Contain, and logs the stack of a panic.
+// contain calls handover.Contain, and logs the stack if step panics.
 func (srv *Server) contain(name string, step func() error) error {
 	err := handover.Contain(step)
 	if p, ok := errors.AsType[*handover.PanicError](err); ok {
@@ -63,7 +64,8 @@ func (srv *Server) contain(name string, step func() error) error {
 	return err
 }
 
-// copyExchanges begins the state of a group that has no obstacle. It changes nothing.
+// copyExchanges starts building the exported state of a group that has no obstacle, by copying its exchanges. It
+// changes nothing.
 func (t *Thread) copyExchanges(g *group) *handover.Group {
 	bound := &binding{view: t.Engine.View.Load(), followed: t.followed, thread: t, clients: make([]boundClient, len(g.clients)), bytes: int64(g.bytes)}
 	out := &handover.Group{Clients: make([]handover.Client, len(g.clients)), Binding: bound}
@@ -116,7 +118,7 @@ func (srv *Server) Transferred(g *handover.Group, confirmed bool) {
 	srv.landed(g)
 }
 
-// unbind ends the counts of a group that this process will not serve.
+// unbind stops counting a group that this process will not serve.
 func (srv *Server) unbind(g *handover.Group) {
 	for _, b := range g.Binding.(*binding).backends {
 		b.EndTransit()
@@ -137,7 +139,7 @@ func (s *ServerH1) export(c *handover.Client) {
 		}
 	case req != nil:
 		h.Unread = slices.Clone(req.head)
-	case !s.client.isReleased(): // the drain has shortened its time
+	case !s.client.isReleased(): // keep the idle time left, unless the drain has shortened it
 		h.IdleLeft = max(time.Nanosecond, s.thread.Loop.Left(&s.timer))
 	}
 	if s.pipeline != nil {
@@ -146,14 +148,14 @@ func (s *ServerH1) export(c *handover.Client) {
 	c.H1, c.Socket = h, handover.Detach(s.Transport)
 	s.state = serverClosed
 	if h.Current != nil {
-		s.Req = nil // the exchange still points into it, so the collector frees it
+		s.Req = nil // the exchange still points into it, so leave it to the garbage collector
 	}
 	s.unregister()
 }
 
 func (c *ServerH2) export(to *handover.Client) {
 	now := c.thread.Loop.Now()
-	c.conn.Each(func(s *h2.Stream) { s.Owner.(*StreamH2).stream = nil }) // the collector frees the streams
+	c.conn.Each(func(s *h2.Stream) { s.Owner.(*StreamH2).stream = nil }) // the streams are left to the garbage collector
 	to.H2 = &handover.ClientH2{Conn: c.conn.Export(now), IdleFor: now - c.idleSince, GoawayFirst: c.goawayFirst, ResponseRead: c.responseRead}
 	to.Socket = handover.Detach(c.transport)
 	c.unregister()

@@ -12,28 +12,29 @@ import (
 	"github.com/cirque-lb/lb/internal/l7/tlsconn"
 )
 
-// movable is a client connection of a protocol whose state can move.
+// movable is a client connection whose protocol state can be handed over.
 type movable interface {
 	ClientConn
-	// obstacle returns what prevents export now, apart from the exchanges; the formats that the result needs; and its
-	// estimated size in bytes.
+	// obstacle returns what prevents export now, ignoring the connection's exchanges. It also returns the handover
+	// formats that the exported state needs, and its estimated size in bytes.
 	obstacle() (handover.Obstacle, handover.Formats, int)
 	// exchanges returns its requests in progress.
 	exchanges() []*engine.Exchange
-	// export sets the socket and the protocol of c, and removes the connection from the thread.
+	// export fills in c's socket and protocol state, and removes the connection from the thread.
 	export(c *handover.Client)
 }
 
-// group has the connections that exchanges join, as far as they were explored.
+// group is a set of client and backend connections that must move together, because exchanges link them. For example,
+// two clients whose requests share one HTTP/2 backend connection form a group. It holds only the part explored so far.
 type group struct {
 	clients  []movable
 	backends []engine.BackendConn
 	links    []link
 	needs    handover.Formats
 	bytes    int   // estimated size of the state
-	shares   []int // of these bytes, by client, with its exchanges
+	shares   []int // each client's part of bytes, including its exchanges
 
-	obstacle handover.Obstacle // from the view of the first client
+	obstacle handover.Obstacle // why the group cannot move, as seen from its first client
 	culprits []culprit
 }
 
@@ -43,13 +44,13 @@ type link struct {
 	client, backend int
 }
 
-// culprit is an exchange that holds a group.
+// culprit is an exchange that keeps a group from moving.
 type culprit struct {
 	x      *engine.Exchange
 	serial uint64
 }
 
-// explore finds the group of a client, and whether it can move now. It stops at the first obstacle, unless it has to find
+// explore finds a client's group, and whether it can move now. It stops at the first obstacle, unless findsAll asks for
 // all culprits.
 func (t *Thread) explore(first ClientConn, reads handover.Formats, blocked map[engine.BackendConn]bool, findsAll bool) *group {
 	g := new(group)
@@ -106,7 +107,7 @@ func (g *group) addClient(t *Thread, conn ClientConn) handover.Obstacle {
 	return o
 }
 
-// addExchange adds an exchange of a client, its connection to the backend, and the other clients of that.
+// addExchange adds one of a client's exchanges, its backend connection, and the other clients that use that connection.
 func (g *group) addExchange(t *Thread, x *engine.Exchange, client int, blocked map[engine.BackendConn]bool) handover.Obstacle {
 	o, b := x.Obstacle(g.clients[client].clientInfo().Listener)
 	if o != handover.None {
@@ -143,13 +144,13 @@ func (g *group) addBackend(t *Thread, b engine.BackendConn) handover.Obstacle {
 			o = cmp.Or(o, handover.Shared)
 		}
 	})
-	if o.IsLasting() { // for the client it lasts only as long as the request
+	if o.IsLasting() { // for the client, a backend's obstacle lasts only as long as the request
 		return handover.Shared
 	}
 	return o
 }
 
-// clientOf returns the connection of a request; nil: it is of HTTP/3, or of the proxy itself.
+// clientOf returns a request's client connection, or nil for an HTTP/3 or internal request.
 func clientOf(x *engine.Exchange) movable {
 	switch d := x.Downstream.(type) {
 	case *ServerH1:
@@ -164,7 +165,7 @@ func clientOf(x *engine.Exchange) movable {
 
 func (g *group) blame(x *engine.Exchange) { g.culprits = append(g.culprits, culprit{x, x.Serial}) }
 
-// isHeld reports whether the group has culprits, and another exchange that could move without them.
+// isHeld reports whether the group has culprits, and also an exchange that could move if they were gone.
 func (g *group) isHeld() bool {
 	return len(g.culprits) > 0 && slices.ContainsFunc(g.links, func(l link) bool {
 		return !slices.Contains(g.culprits, culprit{l.x, l.x.Serial})
@@ -173,14 +174,14 @@ func (g *group) isHeld() bool {
 
 func (g *group) cutCulprits() {
 	for _, c := range g.culprits {
-		if c.x.Serial == c.serial { // the end of one can end others
+		if c.x.Serial == c.serial { // ending one exchange can end others
 			c.x.Cut()
 		}
 	}
 }
 
-// checkListener reports why a listener of v cannot continue a connection, or nil. An upgrade ends no session, so this is
-// where a client certificate that has expired stops.
+// checkListener returns why the named listener in v cannot continue a connection, or nil if it can. Connections survive
+// upgrades, so this check is what finally stops a client whose certificate has expired.
 func checkListener(v *engine.View, name string, security *tlsconn.Security, isHTTP bool) error {
 	l := v.Listeners[name]
 	switch {

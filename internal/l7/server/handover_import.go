@@ -51,7 +51,7 @@ func (srv *Server) Reserve(g *handover.Group) error {
 	return nil
 }
 
-// bind finds the listeners, routes and backends of a valid group in v.
+// bind looks up a valid group's listeners, routes and backends in v.
 func bind(v *engine.View, g *handover.Group) (*binding, error) {
 	bound := &binding{view: v, followed: v.Snapshot, clients: make([]boundClient, len(g.Clients))}
 	for i := range g.Clients {
@@ -89,7 +89,7 @@ func securityOf(c *handover.Client) *tlsconn.Security {
 	return c.Socket.TLS.Security()
 }
 
-// describeClient returns a client that is in no count yet. It completes info.
+// describeClient returns a Client that is not counted anywhere yet. It also fills in the rest of info.
 func describeClient(s *handover.Client, info *ListenerInfo) *Client {
 	info.Listener, info.Scheme, info.local, info.bind = s.Listener, "http", s.Local, s.Bind
 	if s.Socket.TLS != nil && s.Relay == nil {
@@ -122,11 +122,11 @@ func (srv *Server) Reclaim(g *handover.Group, rejected bool) {
 		o = handover.Rejected
 	}
 	srv.landed(g)
-	t := g.Binding.(*binding).thread // another one may still have an earlier configuration
+	t := g.Binding.(*binding).thread // use the exporting thread; another may still be on an earlier configuration
 	t.Loop.Post(func() { t.adopt(g, o) })
 }
 
-// adopt serves a bound group. It completes all objects before any of them gets an event.
+// adopt starts serving a group that has a binding. It builds all objects before any of them gets an event.
 func (t *Thread) adopt(g *handover.Group, o handover.Obstacle) {
 	bound := g.Binding.(*binding)
 	clients := make([]movable, len(g.Clients))
@@ -156,7 +156,7 @@ func (t *Thread) adopt(g *handover.Group, o handover.Obstacle) {
 			h.resume()
 		}
 		switch c := conn.clientInfo(); {
-		case err != nil: // the sender no longer has the group
+		case err != nil: // the group cannot be returned, because the sender no longer has it
 			conn.ForceClose()
 		case t.Draining && !c.isReleased() && (o.IsLasting() || t.scan.give == nil):
 			t.release(conn)
@@ -164,7 +164,8 @@ func (t *Thread) adopt(g *handover.Group, o handover.Obstacle) {
 			conn.Drain()
 		}
 	}
-	if changes := compareListeners(bound.followed, t.followed); err == nil && changes != nil { // during the transit
+	// The listeners changed while the group was in transit.
+	if changes := compareListeners(bound.followed, t.followed); err == nil && changes != nil {
 		var affected []candidate
 		for _, conn := range clients {
 			affected = followListener(conn, changes, affected)
@@ -174,7 +175,7 @@ func (t *Thread) adopt(g *handover.Group, o handover.Obstacle) {
 	t.CloseForbidden(bound.backends)
 }
 
-// adoptClient moves a connection into the counts of this process.
+// adoptClient adds a handed-over connection to this process's counts.
 func (t *Thread) adoptClient(s *handover.Client) *Client {
 	srv := t.Server
 	uses := srv.counts.takeOver(s.Counted, srv.counts.names.Key(s.Listener), srv.View.Load().ClientNetwork(s.Peer.Addr()))
@@ -231,7 +232,7 @@ func (t *Thread) adoptH2(from *handover.Client, cl *Client) *ServerH2 {
 	return c
 }
 
-// resume follows the import of the exchanges.
+// resume restarts the connection once its exchanges have been imported.
 func (c *ServerH2) resume() {
 	c.conn.Each(func(s *h2.Stream) {
 		if st := s.Owner.(*StreamH2); st.x == nil {
@@ -260,7 +261,7 @@ func (t *Thread) adoptRelay(from *handover.Client, c *Client, v *engine.View, b 
 	return p
 }
 
-// adoptExchanges joins the clients of a group and its backend connections.
+// adoptExchanges imports a group's exchanges and backend connections, and links them to its clients.
 func (t *Thread) adoptExchanges(g *handover.Group, clients []movable, places []engine.Place) []*engine.Exchange {
 	all := make([]*engine.Exchange, len(g.Exchanges))
 	carried, states := make([][]*engine.Exchange, len(g.Backends)), make([][]*handover.Exchange, len(g.Backends))
@@ -287,7 +288,7 @@ func (s *ServerH1) adoptExchange(from *handover.Exchange, p *engine.Place) *engi
 	req.x.Owner = &s.owner
 	if from.IsTunnel() {
 		if s.state, s.closeAfterResponse = serverTunnel, true; from.Response.Complete {
-			s.Transport.CloseWrite() // the sender may not have got to it
+			s.Transport.CloseWrite() // the sending process may not have sent the FIN yet
 		}
 	}
 	return req.x

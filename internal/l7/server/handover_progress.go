@@ -15,8 +15,8 @@ type handoverCounts struct {
 }
 
 const (
-	shortRequest    = 2 * time.Second        // for so long, busy connections count as pending, because most requests end soon
-	progressTimeout = 250 * time.Millisecond // for the loops; the connections of a late one count as pending
+	shortRequest    = 2 * time.Second        // busy connections count as pending for this long, because most requests end soon
+	progressTimeout = 250 * time.Millisecond // how long to wait for the loops; a late loop's connections count as pending
 )
 
 func (srv *Server) countClosed() {
@@ -62,7 +62,7 @@ func (srv *Server) countLingering() (h stats.Handover) {
 	return h
 }
 
-// reasonToLinger returns None for a connection that is about to move or close.
+// reasonToLinger returns why a connection is staying in this process, or None if it is about to move or close.
 func (t *Thread) reasonToLinger(conn ClientConn) handover.Obstacle {
 	idle, client := false, conn.clientInfo()
 	switch c := conn.(type) {

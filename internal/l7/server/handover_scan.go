@@ -9,45 +9,48 @@ import (
 	"github.com/cirque-lb/lb/internal/l7/loop"
 )
 
-// A connection is deaf from its export until its import. So each thread walks through its clients, and detaches groups only
-// while the process has fewer than maxInTransit sockets on their way. All others are served meanwhile. The thread repeats
-// the walk for those that could not move, at growing intervals.
+// A connection is not served between its export and its import. To keep that pause short, each thread walks through its
+// clients and detaches groups only while the process has fewer than maxInTransit sockets on their way. All other
+// clients are served meanwhile. The thread repeats the walk, at growing intervals, for those that could not move.
 //
 // A client that may still move is not asked to leave. The scan releases it to the drain when its obstacle is a lasting
-// one, or when half of the drain's time is over. It can still move afterwards.
+// one, or when half of the drain time is over. It can still move after that.
 
 const (
 	maxInTransit      = 64      // sockets; the last group may exceed it
-	maxBytesInTransit = 4 << 20 // likewise
-	scanAtOnce        = 1024    // clients per turn of the loop
+	maxBytesInTransit = 4 << 20 // the last group may exceed this too
+	scanAtOnce        = 1024    // clients per loop iteration
 	maxScanInterval   = time.Second
-	// After retireAfter, the shared backend connections of a group that cannot move get no new requests. Those that cannot
-	// move are mostly short, so the group then falls apart.
+	// After retireAfter, the shared backend connections of a group that cannot move get no new requests. The requests
+	// that hold a group back are mostly short, so it then breaks up into smaller groups.
 	retireAfter = time.Second
-	// lastCall is the time before the exit at which requests are cut if they hold other connections.
+	// lastCall is how long before the exit a request is cut if it keeps other connections from moving.
 	lastCall = 2 * time.Second
 )
 
-// scan is the state of a handover in a thread.
+// scan is one thread's state during a handover.
 type scan struct {
 	thread   *Thread
 	give     func(*handover.Group) // nil unless a handover is in progress
-	reads    handover.Formats      // of the receiver; 0: not known yet
+	reads    handover.Formats      // the formats that the receiver can read; 0 until they are known
 	began    time.Duration         // loop time
 	next     int                   // clients from this index on were visited in this pass
-	interval time.Duration         // until the next pass
+	interval time.Duration         // the pause before the next pass
 	timer    loop.Timer
-	waits    atomic.Bool // for room in transit
+	waits    atomic.Bool // the scan is waiting until fewer sockets are in transit
 	retires  bool        // this pass is the first one after retireAfter
-	retired  bool        // that pass is over
+	retired  bool        // the pass that retires backend connections is over
 
-	blocked map[engine.BackendConn]bool // in this pass, so that a large group is not explored from each of its clients
+	// blocked holds the backend connections whose group could not move in this pass, so that a large group is not
+	// explored again from each of its clients.
+	blocked map[engine.BackendConn]bool
 }
 
-// standing has the obstacle at the last attempt to move a client, and the bit released. Client has one byte left for both.
+// standing packs the obstacle from the last attempt to move a client together with the released bit, because Client has
+// only one byte to spare.
 type standing uint8
 
-// released: the drain of the worker applies to the client.
+// released is set once the worker's drain applies to the client.
 const released standing = 1 << 7
 
 func standingOf(o handover.Obstacle, isReleased bool) standing {
@@ -85,10 +88,10 @@ func (srv *Server) EndExport() {
 	})
 }
 
-// awaitsHandover reports whether the drain of the worker spares a client, because it may still move.
+// awaitsHandover reports whether the worker's drain spares a client for now, because it may still move.
 func (t *Thread) awaitsHandover(c *Client) bool { return t.scan.give != nil && !c.isReleased() }
 
-// release applies the drain of the worker to a client, once.
+// release applies the worker's drain to a client, unless that has already happened.
 func (t *Thread) release(conn ClientConn) {
 	c := conn.clientInfo()
 	if !t.Draining || c.isReleased() {
@@ -109,7 +112,8 @@ func (s *scan) Expired(*loop.Timer) {
 	s.run()
 }
 
-// run continues the pass. The last client takes the place of a removed one, so a walk from the end misses none.
+// run continues the pass. It walks the list backwards, which misses no client, because a removed client is replaced by
+// the last one.
 func (s *scan) run() {
 	t := s.thread
 	if s.give == nil || s.reads == 0 || s.timer.Armed() {
@@ -125,7 +129,7 @@ func (s *scan) run() {
 			return
 		}
 		if s.waits.Store(true); !t.Server.hasRoomInTransit() {
-			return // until landed
+			return // landed continues the pass
 		}
 		s.waits.Store(false)
 		s.next--
@@ -134,7 +138,7 @@ func (s *scan) run() {
 	t.Loop.Post(s.run)
 }
 
-// visit moves the group of a client, or notes why it stays.
+// visit moves a client's group, or records why it stays.
 func (s *scan) visit(conn ClientConn) {
 	t, c := s.thread, conn.clientInfo()
 	if c.obstacle().IsLasting() {
@@ -172,8 +176,8 @@ func (srv *Server) isLastCall() bool {
 	return end != 0 && time.Until(time.Unix(0, end)) < lastCall
 }
 
-// offer moves an HTTP/1 connection between two requests if there is room, and reports whether it did. A pass may never
-// find a busy connection in that state.
+// offer moves an HTTP/1 connection between two requests if there is room in transit, and reports whether it did. This
+// is needed because a pass may never catch a busy connection between requests.
 func (t *Thread) offer(h *ServerH1) bool {
 	s := &t.scan
 	if s.give == nil || s.reads == 0 || h.Req != nil && h.Req.x != nil || h.client.obstacle().IsLasting() || !t.Server.hasRoomInTransit() {
@@ -186,7 +190,7 @@ func (srv *Server) hasRoomInTransit() bool {
 	return srv.inTransit.Load() < maxInTransit && srv.bytesInTransit.Load() < maxBytesInTransit
 }
 
-// landed counts the end of a group's transit, and continues the scans that wait for that.
+// landed counts the end of a group's transit, and continues the scans that were waiting for room.
 func (srv *Server) landed(g *handover.Group) {
 	srv.inTransit.Add(-int64(len(g.Sockets())))
 	srv.bytesInTransit.Add(-g.Binding.(*binding).bytes)

@@ -17,16 +17,17 @@ import (
 	"github.com/cirque-lb/lb/l7"
 )
 
-// acceptor accepts the connections of one listener on one thread.
+// acceptor accepts one listener's connections on one thread.
 type acceptor struct {
-	thread    *Thread
-	listener  string
-	bind      netip.AddrPort // of the listener, when it last had the address of the socket
+	thread   *Thread
+	listener string
+	// bind is the listener's bind address, as of the last configuration in which it matched this socket.
+	bind      netip.AddrPort
 	ln        *loop.Listener
-	openCount *atomic.Int64  // open connections of the listener in this process
-	accepted  *atomic.Uint64 // all its connections, also rejected ones
-	key       uint64         // of the listener in Server.counts
-	info      *ListenerInfo  // of the last client, reused while it stays the same
+	openCount *atomic.Int64  // the listener's open connections in this process
+	accepted  *atomic.Uint64 // all connections accepted for the listener, including rejected ones
+	key       uint64         // the listener's key in Server.counts
+	info      *ListenerInfo  // the last client's info, shared with later clients while it stays the same
 }
 
 // listen starts to accept connections on fd, and owns fd from then on.
@@ -91,10 +92,11 @@ func (a *acceptor) Accepted(fd int, peer netip.AddrPort) {
 	t.serve(fd, c, l)
 }
 
-// serve starts the protocol of the listener on a socket.
+// serve starts the listener's protocol on a socket.
 func (t *Thread) serve(fd int, c *Client, l *engine.Listener) {
 	protocol := l.Config.Protocol
-	dependsOnHello := protocol.HasRoutes() && l.Config.Passthrough != nil // whether the connection has requests
+	// Only the ClientHello shows whether the connection will carry requests.
+	dependsOnHello := protocol.HasRoutes() && l.Config.Passthrough != nil
 	switch {
 	case !dependsOnHello && t.filtersReject(c, protocol.HasRoutes()):
 		reset(fd)
@@ -111,7 +113,7 @@ func (t *Thread) serve(fd int, c *Client, l *engine.Listener) {
 	}
 }
 
-// infoFor returns the ListenerInfo of a client that was accepted on fd.
+// infoFor returns the ListenerInfo for a client that was accepted on fd.
 func (a *acceptor) infoFor(l *engine.Listener, fd int, uses connectionUses) *ListenerInfo {
 	info := ListenerInfo{Server: a.thread.Server, Listener: a.listener, OpenCount: a.openCount, total: uses.total, ofListener: uses.listener, Scheme: "http", local: a.bind, bind: a.bind}
 	if l.Config.Protocol == config.ListenHTTPS {
@@ -127,30 +129,33 @@ func (a *acceptor) infoFor(l *engine.Listener, fd int, uses connectionUses) *Lis
 	return a.info
 }
 
-// ListenerInfo is what the clients of a listener have in common. They share it, and it
-// never changes.
+// ListenerInfo holds what a listener's clients have in common. They share it, and it never changes.
 type ListenerInfo struct {
 	Server    *Server
 	Listener  string
-	OpenCount *atomic.Int64 // open connections of the listener in this process
+	OpenCount *atomic.Int64 // the listener's open connections in this process
 	Scheme    string
 	local     netip.AddrPort
-	bind      netip.AddrPort // of the listener, when it last had the address of the connection
+	// bind is the listener's bind address, as of the last configuration in which it matched the connection's address.
+	bind netip.AddrPort
 
-	// The counts of the node. They have the same entries as long as any connection is open.
+	// total and ofListener identify the entries in the node-wide connection counts. Clients can share them, because an
+	// entry stays the same while any of its connections is open.
 	total, ofListener quota.Use
 }
 
 // Client describes the peer of a client connection.
 type Client struct {
 	*ListenerInfo
-	addr     netip.Addr
-	port     uint16
-	moved    bool              // its row has another owner or its address another listener, so it drains
-	standing standing          // in a handover
-	counted  quota.Use         // among the connections of the client
+	addr netip.Addr
+	port uint16
+	// moved is set, and the connection drains, if its row now belongs to another node or its address to another
+	// listener.
+	moved    bool
+	standing standing          // the client's state in a handover
+	counted  quota.Use         // the permit that counts this connection against limits.per_client
 	security *tlsconn.Security // nil without TLS
-	opened   int64             // Unix time in ns
+	opened   int64             // when the connection was accepted, as Unix time in ns
 }
 
 func (t *Thread) newClient(info *ListenerInfo, peer netip.AddrPort, uses connectionUses) *Client {
@@ -161,8 +166,8 @@ func (c *Client) peer() netip.AddrPort { return netip.AddrPortFrom(c.addr, c.por
 
 func (c *Client) uses() connectionUses { return connectionUses{c.total, c.ofListener, c.counted} }
 
-// setAddresses replaces the addresses of the connection by those of its PROXY header. It
-// reports false if the client that the header names has reached limits.per_client.
+// setAddresses replaces the connection's addresses with the ones in its PROXY header. It returns false if the client
+// that the header names has reached limits.per_client.
 func (c *Client) setAddresses(source, destination netip.AddrPort) (ok bool) {
 	d := *c.ListenerInfo
 	d.local = destination
@@ -186,7 +191,7 @@ func (c *Client) describe(r *l7.Request) {
 	}
 }
 
-// headTimeout returns the time in which a client must send the head of a request.
+// headTimeout returns the time within which a client must send a request head.
 func (t *Thread) headTimeout(c *Client) time.Duration {
 	if l := t.ListenerOf(t.Engine.View.Load().Snapshot, c.Listener); l != nil && l.Config.HeadTimeout > 0 {
 		return l.Config.HeadTimeout
@@ -194,7 +199,7 @@ func (t *Thread) headTimeout(c *Client) time.Duration {
 	return t.Server.Timeouts.Head
 }
 
-// keepAliveTimeout returns how long a connection may have no request. preset is the default of its protocol.
+// keepAliveTimeout returns how long a connection may stay open without a request. preset is its protocol's default.
 func (t *Thread) keepAliveTimeout(c *Client, preset time.Duration) time.Duration {
 	if l := t.ListenerOf(t.Engine.View.Load().Snapshot, c.Listener); l != nil && l.Config.KeepaliveTimeout > 0 {
 		return l.Config.KeepaliveTimeout
@@ -202,17 +207,17 @@ func (t *Thread) keepAliveTimeout(c *Client, preset time.Duration) time.Duration
 	return preset
 }
 
-// mayUseH2 reports whether the listener of the client serves HTTP/2.
+// mayUseH2 reports whether the client's listener serves HTTP/2.
 func (c *Client) mayUseH2() bool {
 	l := c.Server.View.Load().Listeners[c.Listener]
 	return l == nil || l.Config.HTTP2
 }
 
-// internalStreams is the limit of streams for listeners without a configuration: that for other
-// nodes, and removed ones.
+// internalStreams is the stream limit on listeners that are not in the configuration: the one for other nodes, and
+// removed ones.
 const internalStreams = 100
 
-// maxStreams returns how many concurrent requests a new connection of the client may carry.
+// maxStreams returns how many concurrent requests a new connection from this client may carry.
 func (c *Client) maxStreams() int {
 	if l := c.Server.View.Load().Listeners[c.Listener]; l != nil && !l.ForNodes() {
 		return l.Config.Streams
@@ -234,7 +239,7 @@ func (srv *Server) OpenCounter(listener string) *atomic.Int64 {
 	return n.(*atomic.Int64)
 }
 
-// ClientConn is a connection of a client, whatever its protocol.
+// ClientConn is a client connection of any protocol.
 type ClientConn interface {
 	Drain()      // ask the client to leave; close the connection when it is idle
 	ForceClose() // end its requests and close it now
@@ -243,8 +248,8 @@ type ClientConn interface {
 	clientInfo() *Client
 }
 
-// clientList holds the client connections of a thread. Each connection stores its index.
-// The list consists of pages, so that it grows without copying.
+// clientList holds a thread's client connections. Each connection stores its own index. The list consists of pages, so
+// that it grows without copying.
 type clientList struct {
 	pages  []*[clientPage]ClientConn
 	Length int

@@ -11,19 +11,22 @@ import (
 	"github.com/cirque-lb/lb/internal/l7/handover"
 )
 
-// FollowListeners applies a new configuration to the open connections. It drains those whose address has left its listener or
-// has another protocol: a connection has its listener by name, so a busy one would keep routes that its address no longer has.
-// It closes those that their listener no longer admits. Call it for each configuration, before its listeners accept.
+// FollowListeners applies a new configuration to the open connections. It drains those whose address has left its
+// listener or now has another protocol. That is needed because a connection refers to its listener by name, so a busy
+// one would keep using routes that its address no longer offers. It also closes the connections that their listener no
+// longer admits.
+//
+// Call it for each configuration, before that configuration's listeners start to accept.
 func (srv *Server) FollowListeners(now *engine.Snapshot) {
 	srv.OnEachThread(func(t *Thread) {
 		changes := compareListeners(t.followed, now)
 		if t.followed = now; changes == nil {
 			return
 		}
-		for _, a := range t.listeners { // they accept until the worker replaces them
+		for _, a := range t.listeners { // the old sockets keep accepting until the worker replaces them
 			a.follow(changes)
 		}
-		for _, a := range t.H3.Listeners { // they complete their handshakes even then
+		for _, a := range t.H3.Listeners { // these complete their handshakes even after they are replaced
 			a.follow(changes)
 		}
 		var affected []candidate
@@ -34,9 +37,9 @@ func (srv *Server) FollowListeners(now *engine.Snapshot) {
 
 // listenerChange is the effect of a new configuration on a connection.
 type listenerChange struct {
-	successor string // serves its further requests
+	successor string // the listener that serves the connection's further requests
 	drains    bool
-	owner     *engine.Listener // of its address; nil: it is gone
+	owner     *engine.Listener // the listener that now has the connection's address, or nil
 }
 
 // listenerChanges compares the listeners of two configurations.
@@ -60,13 +63,14 @@ func isUnchanged(next, old *engine.Listener) bool {
 		canContinue(next.Config, old.Config) && next.Secure.AdmitsSame(old.Secure)
 }
 
-// of returns the change for a connection, if it has one. The successor is the new listener of its address if that can
-// continue it, or else the old one. A further address that is gone leaves its connections to the first one, because an
-// upgrade hands over only those of a listener that exists.
+// of returns the change for a connection, and false if there is none. The successor is the listener that now has the
+// connection's address if that listener can continue it, and otherwise the old one. If one of a listener's additional
+// addresses is removed, its connections pass to the first address, because an upgrade hands over only connections whose
+// listener exists.
 func (d *listenerChanges) of(conn ClientConn) (change listenerChange, ok bool) {
 	name := conn.clientInfo().Listener
 	old := d.before.Listeners[name]
-	if old == nil { // its listener was removed, and may be back
+	if old == nil { // its listener was removed earlier, and may now be back
 		return listenerChange{successor: name}, d.now.Listeners[name] != nil
 	}
 	if old.ForNodes() {
@@ -88,21 +92,22 @@ func (d *listenerChanges) of(conn ClientConn) (change listenerChange, ok bool) {
 	return change, true
 }
 
-// ownerOfClient returns the listener that a client of old would reach now, or nil. The clients of a wildcard can have
-// different ones.
+// ownerOfClient returns the listener that a client of old would reach now, or nil. Clients of the same wildcard
+// listener can get different results.
 func (d *listenerChanges) ownerOfClient(conn ClientConn, old *engine.Listener) *engine.Listener {
 	c := conn.clientInfo()
 	if old.Config.ProxyProtocol != nil { // the header has replaced the local address
 		return d.ownerOfSocket(old.Config)
 	}
 	if d.oldOwners.of(c.local) != old {
-		if l := d.now.Listeners[c.Listener]; l != nil && c.moved { // it has lost its address before, and stays with its listener
+		if l := d.now.Listeners[c.Listener]; l != nil && c.moved { // it lost its address in an earlier change, and stays with its listener
 			return l
 		}
-		return d.ownerOfSocket(old.Config) // the socket has another address than bind, as with port 0
+		return d.ownerOfSocket(old.Config) // the socket's address differs from bind, as with port 0
 	}
 	owner := d.owners.of(c.local)
-	if _, isH3 := conn.(*ServerH3); isH3 && owner != nil && !owner.Config.HTTP3 { // it takes only TCP from a wildcard
+	// A listener without HTTP/3 takes over only the wildcard's TCP traffic.
+	if _, isH3 := conn.(*ServerH3); isH3 && owner != nil && !owner.Config.HTTP3 {
 		return d.ownerOfSocket(old.Config)
 	}
 	return owner
@@ -110,13 +115,14 @@ func (d *listenerChanges) ownerOfClient(conn ClientConn, old *engine.Listener) *
 
 // ownerOfSocket returns the listener that now has the address to which old was bound, or nil.
 func (d *listenerChanges) ownerOfSocket(old *config.Listener) *engine.Listener {
-	if l := d.now.Listeners[old.Name]; l != nil && l.Config.Bind == old.Bind { // also with port 0
+	if l := d.now.Listeners[old.Name]; l != nil && l.Config.Bind == old.Bind { // this also works for port 0
 		return l
 	}
 	return d.owners.of(old.Bind)
 }
 
-// addressOwners has listeners by their addresses. It omits those with port 0, each of which has a port of its own.
+// addressOwners maps bind addresses to their listeners. It omits listeners with port 0, because each of those gets a
+// different real port.
 type addressOwners map[netip.AddrPort]*engine.Listener
 
 func ownersIn(s *engine.Snapshot) addressOwners {
@@ -129,7 +135,8 @@ func ownersIn(s *engine.Snapshot) addressOwners {
 	return owners
 }
 
-// of selects a listener as the kernel does: that of the address, or else a wildcard. It returns nil if there is none.
+// of selects a listener as the kernel does: the one bound to exactly this address, or else a wildcard. It returns nil
+// if there is none.
 func (o addressOwners) of(a netip.AddrPort) *engine.Listener {
 	l := o[a]
 	if l == nil && a.Addr().Is4() {
@@ -138,7 +145,8 @@ func (o addressOwners) of(a netip.AddrPort) *engine.Listener {
 	return cmp.Or(l, o[netip.AddrPortFrom(netip.IPv6Unspecified(), a.Port())])
 }
 
-// canContinue reports whether next has the protocol of the connections of old, and can verify their certificates.
+// canContinue reports whether next can take over old's connections. It must use the same protocol, and be able to
+// verify their client certificates.
 func canContinue(next, old *config.Listener) bool {
 	return next.Protocol == old.Protocol && (next.ProxyProtocol != nil) == (old.ProxyProtocol != nil) &&
 		(verifiesClients(next) || !verifiesClients(old))
@@ -146,7 +154,7 @@ func canContinue(next, old *config.Listener) bool {
 
 func verifiesClients(l *config.Listener) bool { return l.TLS != nil && l.TLS.ClientCA != "" }
 
-// followListener applies the change of its listener to a connection, and appends it to affected if it needs readmit.
+// followListener applies a listener change to a connection, and appends the connection to affected if it needs readmit.
 func followListener(conn ClientConn, changes *listenerChanges, affected []candidate) []candidate {
 	c := conn.clientInfo()
 	change, ok := changes.of(conn)
@@ -158,7 +166,7 @@ func followListener(conn ClientConn, changes *listenerChanges, affected []candid
 		bind = o.Config.Bind
 	}
 	if change.successor != c.Listener || bind != c.bind {
-		info := *c.ListenerInfo // it keeps the counts in which the connection is
+		info := *c.ListenerInfo // copy it, so that the connection stays in the same counts
 		info.Listener, info.bind = change.successor, bind
 		c.ListenerInfo = &info
 	}
@@ -172,7 +180,7 @@ func followListener(conn ClientConn, changes *listenerChanges, affected []candid
 	return affected
 }
 
-// follow gives the further clients of a socket to the new listener of its address.
+// follow assigns the socket's future clients to the listener that now has its address.
 func (a *acceptor) follow(changes *listenerChanges) {
 	old := changes.before.Listeners[a.listener]
 	if old == nil || old.ForNodes() {
@@ -183,8 +191,8 @@ func (a *acceptor) follow(changes *listenerChanges) {
 	}
 }
 
-// checkAddress returns an error if v has given the address of a client of another process to another listener. Old workers get
-// a configuration after the new ones, so the connection would miss that change in both.
+// checkAddress returns an error if v has given a handed-over client's address to another listener. Old workers get a
+// configuration later than new ones, so otherwise neither process would apply that change to the connection.
 func checkAddress(v *engine.View, c *handover.Client) error {
 	binds := func(l *config.Listener) bool {
 		return l.Bind == c.Local || l.Bind.Addr().IsUnspecified() && l.Bind.Port() == c.Local.Port()

@@ -43,7 +43,7 @@ func hideSecrets(head []byte) {
 	}
 }
 
-// secretFields are parts of the names of fields such as Authorization, Cookie and X-Api-Key.
+// secretFields lists substrings of sensitive header names such as Authorization, Cookie and X-Api-Key.
 var secretFields = []string{"auth", "cookie", "token", "key", "secret", "passw", "signature", "session"}
 
 func isSecret(name string) bool {

@@ -16,8 +16,9 @@ import (
 	"github.com/cirque-lb/lb/internal/l7/tlsconn"
 )
 
-// postgresConn is a client of PostgreSQL at a tls listener, until the kind of its first message is known. There is one
-// before the TLS handshake, which the client may negotiate, and one after it. Both may get a cancel request.
+// postgresConn is a PostgreSQL client on a tls listener, until the type of its first message is known. A connection has
+// one postgresConn before the TLS handshake, which the client may first negotiate, and another after it. Either may
+// receive a cancel request.
 type postgresConn struct {
 	transport loop.Transport // plain or secure
 	plain     loop.Conn
@@ -27,7 +28,7 @@ type postgresConn struct {
 	client    *Client
 	listener  *engine.Listener
 	timer     loop.Timer
-	listIndex int // in Thread.Clients
+	listIndex int // position in Thread.Clients
 	closed    bool
 
 	declinedGSS bool
@@ -35,7 +36,7 @@ type postgresConn struct {
 	pending     int // open connections in cancels
 }
 
-// A first message begins with its length and one of these codes, or the version of the protocol.
+// A client's first message begins with its length, followed by one of these codes or the protocol version.
 const (
 	postgresHead  = 8
 	cancelRequest = 1234<<16 | 5678
@@ -47,7 +48,7 @@ const (
 	tlsHandshakeRecord   = 22
 )
 
-// tlsRequired is an ErrorResponse.
+// tlsRequired is a PostgreSQL ErrorResponse message.
 const tlsRequired = "E\x00\x00\x00\x2bSFATAL\x00C28000\x00Mthis port requires TLS\x00\x00"
 
 var errPostgresPlain = errors.New("the client of PostgreSQL does not request TLS")
@@ -85,7 +86,8 @@ func (p *postgresConn) Received(b []byte) {
 		return
 	}
 	length, code := binary.BigEndian.Uint32(p.received), binary.BigEndian.Uint32(p.received[4:])
-	alone := length == postgresHead && len(p.received) == postgresHead // further bytes would precede the encryption
+	// Any further bytes would have arrived unencrypted, before the handshake.
+	alone := length == postgresHead && len(p.received) == postgresHead
 	switch {
 	case code == cancelRequest && minCancel <= length && length <= maxCancel:
 		if len(p.received) >= int(length) {
@@ -111,13 +113,15 @@ func (p *postgresConn) Received(b []byte) {
 	}
 }
 
-// reply bypasses the buffer of the connection, which Release would discard. The socket is new, so it has room.
+// reply writes one byte straight to the socket, because Release would discard the connection's buffer. The socket is
+// new, so it has room.
 func (p *postgresConn) reply(b byte) {
 	_, _ = unix.Write(p.plain.FD(), []byte{b}) // the next read reports a broken connection
 }
 
-// cancel sends a cancel request to all backends that may have its session, which another worker or node may carry.
-// The others ignore its key. The client waits for the end of its connection, so that the request cannot hit its next query.
+// cancel sends a cancel request to every backend that may have the session, because another worker or node may be
+// carrying it. The wrong backends ignore the request's key. The client waits until its connection closes, so the
+// request cannot cancel its next query by mistake.
 func (p *postgresConn) cancel(request []byte) {
 	backends := p.candidates()
 	p.received, p.cancels = request, make([]cancelConn, len(backends))

@@ -10,8 +10,9 @@ import (
 // many clients, and one of them must not delay the others.
 func (c *Client) needsEqualShares() bool { return c.Server.View.Load().Trusts(c.addr.Unmap()) }
 
-// responsePriority returns p with the changes that a backend or a filter has put into the head of the response.
-// Unless they say otherwise, a download comes last. A client without priorities keeps its equal shares.
+// responsePriority returns p with any changes that a backend or a filter has made in the response's Priority header.
+// Unless they say otherwise, a download gets the lowest priority. The streams of a client that sends no priorities keep
+// their equal shares.
 func responsePriority(p h2.Priority, res *l7.Response) h2.Priority {
 	if p != (h2.Priority{}) && (res.Length < 0 || res.Length > shortResponse) && isDownload(p, res) {
 		p = p.Overridden("u=7, i")
@@ -29,8 +30,8 @@ func responsePriority(p h2.Priority, res *l7.Response) h2.Priority {
 // shortResponse is the length up to which a response cannot delay others for long, in bytes.
 const shortResponse = 256 << 10
 
-// isDownload reports whether a response is an attachment, or was requested like a page and is none. A browser cannot
-// know where a link leads, so it requests a file as "u=0, i", and does not lower that later.
+// isDownload reports whether a response is an attachment, or was requested like a page but is not HTML. A browser
+// cannot know where a link leads, so it requests a file as "u=0, i", and does not lower that later.
 func isDownload(p h2.Priority, res *l7.Response) bool {
 	if res.Status != 200 && res.Status != 206 {
 		return false
@@ -45,7 +46,8 @@ func isDownload(p h2.Priority, res *l7.Response) bool {
 	return p.Urgency() == 0 && p.Incremental() && !begins("content-type", "text/html") && !begins("content-type", "application/xhtml")
 }
 
-// updatePriority handles a PRIORITY_UPDATE, which travels on another stream than its request and may overtake it.
+// updatePriority handles a PRIORITY_UPDATE frame. It travels on a different stream from its request, and may arrive
+// first.
 func (c *ServerH3) updatePriority(id uint64, signal h2.Priority) {
 	for _, st := range c.Streams {
 		if st.began && st.stream.ID() == id {

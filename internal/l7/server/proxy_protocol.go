@@ -20,7 +20,7 @@ type proxyHeaderConn struct {
 	client    *Client
 	listener  *engine.Listener
 	timer     loop.Timer
-	listIndex int // in Thread.Clients
+	listIndex int // position in Thread.Clients
 }
 
 // readProxyHeader reads the PROXY header of a connection, and then serves it.
@@ -60,7 +60,7 @@ func (p *proxyHeaderConn) Watched() {
 	}
 }
 
-// serve starts the protocol of the listener for the client that the header names.
+// serve starts the listener's protocol for the client that the header names.
 func (p *proxyHeaderConn) serve() {
 	p.unregister()
 	fd, c := p.conn.Release(), p.client

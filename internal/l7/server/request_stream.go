@@ -12,8 +12,7 @@ import (
 	"github.com/cirque-lb/lb/l7"
 )
 
-// streamRequest is the request of a stream of HTTP/2 or HTTP/3, which have the same rules for
-// heads.
+// streamRequest is the request on an HTTP/2 or HTTP/3 stream. Both protocols have the same rules for heads.
 type streamRequest struct {
 	request      l7.Request
 	authority    h1.Authority
@@ -129,7 +128,7 @@ func (st *streamRequest) recordMalformed(t *Thread, e *l7.Error) {
 	t.recordMalformed(r, b, e)
 }
 
-// Streams frame their bodies, so they send no files.
+// Streams wrap their bodies in frames, so they cannot send straight from a file.
 
 func (st *streamRequest) CanSendFile(int) bool                 { return false }
 func (st *streamRequest) SendFile(int, int64, int) (int, bool) { return 0, false }

@@ -19,19 +19,19 @@ import (
 	"github.com/cirque-lb/lb/internal/stats"
 )
 
-// Server has the client connections of a worker. Its methods may be called concurrently.
+// Server manages a worker's client connections. Its methods may be called concurrently.
 type Server struct {
 	*engine.Engine
 	Threads  []*Thread
 	Timeouts ClientTimeouts
 
 	Connections       atomic.Int64 // open client connections of this process
-	open              sync.Map     // the same by listener: string -> *atomic.Int64
-	handshakes        sync.Map     // by listener: *atomic.Uint64
+	open              sync.Map     // maps each listener name to an *atomic.Int64 that counts its open connections
+	handshakes        sync.Map     // maps each listener name to an *atomic.Uint64 that counts its accepted connections
 	counts            connectionCounts
 	protection        atomic.Pointer[protection]
 	BackendDescriptor atomic.Int64 // file descriptors from this number on are reserved for backends
-	Unread            quic.Budget  // input of HTTP/3
+	Unread            quic.Budget  // bounds the memory for unread HTTP/3 input
 	alternatives      alternatives
 	socketsH3         atomic.Int32
 	failureLog        failureLog
@@ -39,45 +39,49 @@ type Server struct {
 	inTransit         atomic.Int64 // exported sockets whose transfer has no result yet
 	bytesInTransit    atomic.Int64 // the estimated size of their state
 	drainStarted      atomic.Bool
-	acceptStopped     atomic.Bool // the server drains, and no loop accepts connections
+	acceptStopped     atomic.Bool // the server is draining, and no loop accepts connections any more
 	done              chan struct{}
 
-	end          atomic.Int64                   // Unix time in ns at which a drain closes the remaining connections; 0: no drain
+	// end is the Unix time in ns at which a drain closes the remaining connections, or 0 if there is no drain.
+	end          atomic.Int64
 	progress     handoverCounts                 // for handoverProgress
-	lastProgress atomic.Pointer[stats.Handover] // at that end
+	lastProgress atomic.Pointer[stats.Handover] // the progress at the moment the drain time ran out
 
 	mu                sync.Mutex      // guards the fields below
-	drainingListeners map[string]bool // as in view
+	drainingListeners map[string]bool // the latest state.State.Listeners
 	deadline          *time.Timer
 	drainFinished     bool
 	handedOver        int // connections that other processes handed over
 	nodeSockets       nodeSockets
 }
 
-// Thread is the state of a server in one thread of the engine. Only the loop may use the fields. Any goroutine
-// may read the atomic counters.
+// Thread holds the server's state for one engine thread. Only the loop may use the fields. Any goroutine may read the
+// atomic counters.
 type Thread struct {
 	*engine.Thread
 	Server *Server
 
-	Clients        clientList
-	followed       *engine.Snapshot  // whose names of listeners they have; it follows the view by up to one turn
-	listeners      map[int]*acceptor // by file descriptor
+	Clients clientList
+	// followed is the configuration that the clients' listener names refer to. It lags behind the view by up to one
+	// loop iteration.
+	followed       *engine.Snapshot
+	listeners      map[int]*acceptor // keyed by file descriptor
 	requestStates  freelist.List[requestState, *requestState]
 	streams        freelist.List[StreamH2, *StreamH2]
-	StalledStreams int // of all clients of HTTP/2 and HTTP/3
+	StalledStreams int // total over all HTTP/2 and HTTP/3 clients
 	H3             threadH3
 
-	scan        scan
-	adoptedInfo *ListenerInfo // of the last client from another process, reused while it stays the same
+	scan scan
+	// adoptedInfo belongs to the last handed-over client, and is shared with later ones while it stays the same.
+	adoptedInfo *ListenerInfo
 	drainBegan  time.Duration // loop time
-	IdleGrace   time.Duration // limit for idle connections during a drain
-	BusyGrace   time.Duration // limit for busy HTTP/2 connections until GOAWAY: half of the drain time
+	IdleGrace   time.Duration // how long a drain keeps idle connections
+	BusyGrace   time.Duration // how long a drain waits before it sends GOAWAY to a busy client: half of the drain time
 
 	accepts atomic.Uint64
 }
 
-// New returns a server without listeners for an engine that does not run yet.
+// New returns a server without listeners. The engine must not be running yet.
 func New(en *engine.Engine) *Server {
 	p := &Server{Engine: en, counts: newConnectionCounts(en.Limits, en.ClientCounts), done: make(chan struct{})}
 	p.SetTimeouts(DefaultClientTimeouts)
@@ -94,7 +98,7 @@ func (srv *Server) SetTimeouts(t ClientTimeouts) {
 	srv.Certificates.MaxWait = t.Handshake * 4 / 5 // leaves time for the rest of the handshake
 }
 
-// ApplyState drains and closes the connections that s no longer allows. Call it after the engine has s.
+// ApplyState drains and closes the connections that s no longer allows. Call it after passing s to the engine.
 func (srv *Server) ApplyState(s *state.State) {
 	srv.mu.Lock()
 	defer srv.mu.Unlock()
@@ -141,13 +145,13 @@ func (srv *Server) AddStats(s *stats.Stats) {
 	})
 }
 
-// Timeouts of client connections. A listener can replace the first two.
+// These are the timeouts for client connections. A listener can override the first two.
 const (
 	headTimeout      = 10 * time.Second // from the first byte of a request's head to its last
 	keepAliveTimeout = 75 * time.Second // between requests
-	lingerTimeout    = 5 * time.Second  // without a byte, while the proxy discards the rest of a request
-	lingerLongest    = 30 * time.Second // while the client acknowledges the end of a response slowly
-	HandshakeTimeout = 10 * time.Second // of TLS, and for a PROXY header
+	lingerTimeout    = 5 * time.Second  // the longest silence while the proxy discards the rest of a request
+	lingerLongest    = 30 * time.Second // the longest wait for a client to acknowledge the end of a response
+	HandshakeTimeout = 10 * time.Second // for a TLS handshake or a PROXY header
 )
 
 // ClientTimeouts are the timeouts of client connections. Tests use shorter ones.

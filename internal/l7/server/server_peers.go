@@ -14,14 +14,15 @@ import (
 
 // nodeSockets are the listening sockets for other nodes. Server.mu guards them.
 type nodeSockets struct {
-	bind netip.AddrPort // invalid: there are none
+	bind netip.AddrPort // invalid if there are no sockets
 	fds  []int
-	err  string // of the last attempt
+	err  string // the error from the last attempt to listen
 }
 
-// ListenForNodes opens or closes the sockets for other nodes, one for each thread. Unlike
-// those for clients, the worker opens them itself: if a connection is lost with a worker,
-// the requesting node fetches the response from the backend. An invalid address closes them.
+// ListenForNodes opens the sockets on which other nodes connect, one for each thread. An invalid address closes them.
+//
+// Unlike the sockets for clients, the worker opens these itself. They need not outlive it, because a node that loses
+// its connection just fetches the response from the backend.
 func (srv *Server) ListenForNodes(bind netip.AddrPort) {
 	srv.mu.Lock()
 	defer srv.mu.Unlock()
@@ -60,7 +61,7 @@ func (srv *Server) ListenForNodes(bind netip.AddrPort) {
 	}
 }
 
-// listenShared opens n sockets at an address, which those of other processes may share.
+// listenShared opens n listening sockets on an address that other processes may also listen on.
 func listenShared(bind netip.AddrPort, n int) (fds []int, err error) {
 	config := net.ListenConfig{Control: func(_, _ string, c syscall.RawConn) (err error) {
 		if failed := c.Control(func(fd uintptr) { err = unix.SetsockoptInt(int(fd), unix.SOL_SOCKET, unix.SO_REUSEPORT, 1) }); failed != nil {

@@ -21,38 +21,38 @@ import (
 // maxDialAttempts bounds how many backends are tried for a client.
 const maxDialAttempts = 8
 
-// tcpDial selects the backend of a TCP client, waits in its queue if it is busy, and counts the connection in its load
-// and limits. The user owns the socket.
+// tcpDial selects the backend for a TCP client, waits in the queue if the backend is busy, and counts the connection in
+// the backend's load and limits. The dialUser owns the socket.
 type tcpDial struct {
 	thread  *engine.Thread
 	view    *engine.View
 	pool    *engine.Pool
-	backend *engine.Backend // nil unless it is dialed, connected or waited for
+	backend *engine.Backend // the backend being waited for, dialled or used; otherwise nil
 	client  netip.AddrPort
 	user    dialUser
 	tried   []int
-	counted quota.Use // among the connections of the node to the backend
+	counted quota.Use // the permit that counts it among the node's connections to the backend
 
 	queueEntry engine.QueueEntry // position in the queue of a busy backend
-	timer      loop.Timer        // for the queue, and the connect with its TLS handshake
+	timer      loop.Timer        // limits the wait in the queue, and the connect including its TLS handshake
 	startedAt  time.Duration
 	dialedAt   time.Duration
 	connected  bool
 }
 
-// dialUser is the owner of a Dial.
+// dialUser is the owner of a tcpDial.
 type dialUser interface {
 	// Dial starts to connect. The user then calls established or failed.
 	Dial(loop.Remote) error
 	// CancelDial closes a socket that is still connecting, or in its TLS handshake.
 	CancelDial()
-	// LimitUnacked calls that method of both sockets.
+	// LimitUnacked calls loop.Conn.LimitUnacked on both sockets.
 	LimitUnacked()
-	// Finish ends the client's connection, and calls Dial.Close.
+	// Finish ends the client's connection, and calls tcpDial.Close.
 	Finish(*l7.Error)
 }
 
-// init prepares d for a client of a pool of v. Start or Adopt follows.
+// init prepares d to connect a client to one of v's pools. Call start or Adopt next.
 func (d *tcpDial) init(t *engine.Thread, v *engine.View, pool *engine.Pool, client netip.AddrPort, user dialUser) {
 	*d = tcpDial{thread: t, view: v, pool: pool, client: client, user: user, startedAt: t.Loop.Now()}
 }
@@ -63,13 +63,13 @@ func (d *tcpDial) start() {
 	d.connect()
 }
 
-// Adopt takes a connection to b that another process has handed over. It is in the load of b already.
+// Adopt takes over a connection to b that another process has handed over. It must already be counted in b's load.
 func (d *tcpDial) Adopt(b *engine.Backend) {
 	d.thread.Dials[d], d.backend, d.connected = struct{}{}, b, true
 	d.counted = b.AdoptDial(d.thread)
 }
 
-// attempts returns how many backends were tried. Of an adopted connection, only the successful attempt is known.
+// attempts returns how many backends were tried. For an adopted connection, only the successful attempt is known.
 func (d *tcpDial) attempts() int {
 	if d.connected {
 		return max(1, len(d.tried))
@@ -167,7 +167,7 @@ func (d *tcpDial) connectOr(e *l7.Error) {
 func (d *tcpDial) dial() *l7.Error {
 	b := d.backend
 	defer b.EndReservation()
-	if b.Load.Begin(); b.IsDrained() { // since it was selected
+	if b.Load.Begin(); b.IsDrained() { // b was drained after it was selected
 		b.End()
 		d.backend = nil
 		d.useState(d.thread.Engine.View.Load())
@@ -230,8 +230,9 @@ func (d *tcpDial) IsConnection() bool { return true }
 func (d *tcpDial) CanRiskTrial() bool { return len(d.tried) <= 1 }
 func (d *tcpDial) NeedsAnother() bool { return true }
 
-// backendClosed notes that the backend has ended the connection before the client. One that does so at once, such as a
-// full database, has the fewest connections, and must not attract the others.
+// backendClosed notes that the backend closed the connection before the client did. Closing within a second counts as
+// an error. Otherwise such a backend, for example a database at its connection limit, would have the fewest connections
+// and attract all new ones.
 func (d *tcpDial) backendClosed() {
 	if now := d.thread.Loop.Now(); d.backend != nil && now-d.dialedAt < time.Second {
 		d.backend.Load.Stats.ErrorsOf(true).Add(now)
@@ -244,8 +245,8 @@ func (d *tcpDial) releaseBackend() {
 	d.backend = nil
 }
 
-// useState takes the current state of the pool, unless a reload has removed that. Unlike a request, a TCP client has
-// no route that would tie it to its configuration.
+// useState switches to the pool in the current view, unless a reload has removed it. Unlike a request, a TCP client has
+// no route that would tie it to its original configuration.
 func (d *tcpDial) useState(current *engine.View) {
 	if pool := current.ByName[d.pool.Name]; current != d.view && pool != nil {
 		d.view, d.pool, d.tried = current, pool, d.tried[:0]

@@ -18,8 +18,8 @@ import (
 	"github.com/cirque-lb/lb/l7"
 )
 
-// tcpProxy forwards bytes between a client and a backend, in both directions, and passes on
-// when either side closes its direction.
+// tcpProxy forwards bytes between a client and a backend in both directions. When one side closes its direction, it
+// passes that on to the other.
 type tcpProxy struct {
 	thread      *Thread
 	client      *Client
@@ -27,20 +27,21 @@ type tcpProxy struct {
 	clientEnd   tcpEnd
 	backendEnd  tcpEnd
 	timer       loop.Timer
-	listIndex   int // in Thread.Clients
+	listIndex   int // position in Thread.Clients
 	startedAt   time.Duration
-	received    []byte // bytes of the client that were read before the proxy was created
+	received    []byte // bytes that were read from the client before the proxy was created
 	finished    bool
-	idleTimeout time.Duration // time without traffic until it closes
+	idleTimeout time.Duration // the connection closes after this long without traffic
 }
 
 // tcpEnd is one of the two connections of a tcpProxy.
 type tcpEnd struct {
-	transport  loop.Transport // conn, TLS over it, or for a client TLS over the connection of its handshake
+	// transport is &conn or TLS over it. For a client it may instead be the TLS connection from its handshake.
+	transport  loop.Transport
 	conn       loop.Conn
 	proxy      *tcpProxy
 	peer       *tcpEnd
-	received   int64 // bytes
+	received   int64 // total bytes received from this side
 	readClosed bool  // this side has sent FIN, or failed
 
 	timer        loop.Timer // retries close
@@ -69,8 +70,8 @@ func (p *tcpProxy) serve(fd int) {
 	p.start()
 }
 
-// serveDecrypted connects a client to a backend after the TLS handshake. The server name
-// selects the pool. received has the decrypted bytes that were read already.
+// serveDecrypted connects a client to a backend after the TLS handshake. The server name selects the pool. received
+// holds any decrypted bytes that were already read.
 func (t *Thread) serveDecrypted(secure *tlsconn.Conn, c *Client, received []byte) {
 	v := t.Engine.View.Load()
 	l := v.Listeners[c.Listener]
@@ -149,7 +150,8 @@ func (end *tcpEnd) Connected(err error) {
 	end.transport = b.StartStreamTLS(p.thread.Thread, &end.conn, end, alpn, p.handshakeDone)
 }
 
-// handshakeDone follows the TLS handshake with the backend. No byte of the client was sent yet, so a retry is safe.
+// handshakeDone runs after the TLS handshake with the backend. None of the client's bytes have been sent yet, so a
+// retry is safe.
 func (p *tcpProxy) handshakeDone(err error) {
 	if err != nil {
 		p.CancelDial()
@@ -220,8 +222,8 @@ func (e *tcpEnd) Ended(err error) {
 	case p.finished: // while the last bytes were written
 		e.transport.Close()
 	case err == tlsconn.ErrTruncated && e.peer.readClosed:
-		// Many programs send no close_notify after that of their peer, so this is no error. But a client that still
-		// reads must not take the backend's data for complete.
+		// Many programs send no close_notify once their peer has sent one, so this is not an error. But a client that
+		// is still reading must not mistake the backend's data for complete.
 		p.finish(nil, e == &p.backendEnd)
 	case err != io.EOF && e == &p.clientEnd:
 		p.Finish(&l7.Error{Source: l7.FromClient, Reason: lb.ClientAbort, Err: err})
@@ -243,8 +245,8 @@ func (p *tcpProxy) Expired(*loop.Timer) {
 	p.Finish(nil)
 }
 
-// Finish closes both sides and logs the connection. Without an error, buffered bytes are
-// still written. After an error the data must not look complete.
+// Finish closes both sides and logs the connection. Without an error, buffered bytes are still written. After an error
+// it resets the connections, so that the data does not look complete.
 func (p *tcpProxy) Finish(e *l7.Error) { p.finish(e, e != nil) }
 
 func (p *tcpProxy) finish(e *l7.Error, resetsClient bool) {
@@ -282,11 +284,11 @@ func (e *tcpEnd) close(failed bool) {
 	}
 }
 
-// Limits for a side that has to receive its data before a RST.
+// These limit how long a side may take to acknowledge its data before it gets a RST.
 const (
 	tcpLinger         = 100 * time.Millisecond
 	tcpLingers        = 50
-	tcpBackendLingers = 300 // clients that only write often close without close_notify, and cannot repeat their data
+	tcpBackendLingers = 300 // longer, because write-only clients often close without close_notify and cannot resend their data
 )
 
 func (e *tcpEnd) maxLingerRounds() int {
@@ -332,7 +334,7 @@ func (p *tcpProxy) index() *int { return &p.listIndex }
 
 func (p *tcpProxy) clientInfo() *Client { return p.client }
 
-// sendProxyHeader writes the PROXY header of the client to a new connection, if the pool of its backend sends one.
+// sendProxyHeader writes the client's PROXY header to a new backend connection, if the pool is configured to send one.
 func (c *Client) sendProxyHeader(to *loop.Conn, pool *engine.Pool) {
 	switch pool.Config.ProxyProtocol {
 	case "v1":

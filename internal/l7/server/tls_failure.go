@@ -18,8 +18,9 @@ import (
 	"github.com/cirque-lb/lb/internal/stats"
 )
 
-// handshakeFailed counts a failed handshake, logs it and keeps it for operators. It only counts a client that has left without
-// a server name, such as a port scanner or a TCP check. One with a name may have rejected the certificate without an alert.
+// handshakeFailed counts a failed handshake, logs it and keeps it for operators. If the client left without sending a
+// server name, as port scanners and TCP checks do, it is only counted. A client that did send a name may have rejected
+// the certificate without an alert.
 func (t *Thread) handshakeFailed(c *Client, serverName, why string, err error) {
 	t.Tally.Event("lbd_tls_handshake_failures_total", "listener", c.Listener, "reason", why)
 	if serverName == "" && why == string(lb.ClientAbort) {
@@ -34,7 +35,7 @@ func (t *Thread) handshakeFailed(c *Client, serverName, why string, err error) {
 	}
 }
 
-// failureReason returns the metric label for an error of a handshake.
+// failureReason returns the metric label for a handshake error.
 func failureReason(err error) string {
 	_, unverified := errors.AsType[*tls.CertificateVerificationError](err)
 	header, isHeader := errors.AsType[tls.RecordHeaderError](err)
@@ -45,7 +46,7 @@ func failureReason(err error) string {
 		return string(lb.Overload)
 	case unverified, errors.Is(err, certs.ErrRevoked), errors.Is(err, certs.ErrNoCertificate), errors.Is(err, certs.ErrNoCA):
 		return "certificate"
-	case isHeader && header.Conn != nil: // only the first record has it
+	case isHeader && header.Conn != nil: // Conn is set only for an error in the first record
 		return "not_tls"
 	case isOp && op.Op == "remote error":
 		alert, _ := errors.AsType[tls.AlertError](err)
@@ -59,9 +60,9 @@ func failureReason(err error) string {
 	return "protocol"
 }
 
-// untypedFailures are the errors of crypto/tls that have only a text.
+// untypedFailures lists the crypto/tls errors that can be recognised only by their text.
 var untypedFailures = []struct{ text, reason string }{
-	{tlsconn.ErrTooManyHandshakes.Error(), string(lb.Overload)}, // from a signer of QUIC
+	{tlsconn.ErrTooManyHandshakes.Error(), string(lb.Overload)}, // from a QUIC handshake's signer
 	{"didn't provide a certificate", "certificate"},
 	{"no certificates configured", "server_name"}, // strict_sni
 	{"unsupported versions", "version"},
@@ -71,7 +72,7 @@ var untypedFailures = []struct{ text, reason string }{
 	{"unsupported application protocols", "alpn"},
 }
 
-// alertReason returns the metric label for the alert of a client (RFC 8446, section 6.2).
+// alertReason returns the metric label for an alert from a client (RFC 8446, section 6.2).
 func alertReason(alert tls.AlertError) string {
 	switch alert {
 	case 48:
@@ -93,12 +94,13 @@ var failureTexts = map[string]string{
 	string(lb.ClientAbort): "the client closed the connection, perhaps because it does not trust the certificate",
 }
 
-// maxFailureText bounds a server name, and an error, which may quote the client. It exceeds the longest domain.
+// maxFailureText bounds the length of a stored server name or error text, which may quote the client. It is longer than
+// any valid domain name.
 const maxFailureText = 300
 
 func excerpt(text string) string { return strings.Clone(text[:min(len(text), maxFailureText)]) }
 
-// describeFailure begins with the cause if the error does not name it.
+// describeFailure returns the error's text, prefixed with a plain explanation if failureTexts has one.
 func describeFailure(why string, err error) string {
 	text := excerpt(err.Error())
 	if cause := failureTexts[why]; cause != "" {
@@ -118,16 +120,16 @@ type failureLog struct {
 	mu      sync.Mutex // guards the fields below
 	since   time.Time
 	logged  map[rejectionKind]bool
-	omitted int // since the last line
+	omitted int // failures not logged since the last line
 }
 
-// rejectionKind is the same for the repetitions of one fault of one client.
+// rejectionKind identifies repetitions of the same failure from the same client network.
 type rejectionKind struct {
 	network netip.Addr
 	cause   string
 }
 
-// admit reports whether a failure gets a line, and how many have got none since the last one.
+// admit reports whether a failure should be logged, and how many were omitted since the last line.
 func (l *failureLog) admit(r stats.FailedRequest) (omitted int, ok bool) {
 	l.mu.Lock()
 	defer l.mu.Unlock()

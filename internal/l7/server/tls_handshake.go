@@ -20,14 +20,13 @@ type HandshakeConn struct {
 	thread    *Thread
 	client    *Client
 	timer     loop.Timer
-	listIndex int // in Thread.Clients
+	listIndex int // position in Thread.Clients
 	closed    bool
 	hasRoutes bool // otherwise a pool receives the decrypted stream
 }
 
-// serveTLS starts the handshake with a client. Afterwards it serves HTTP/1 or HTTP/2,
-// whichever was negotiated, or connects the client to a backend. received has the bytes of
-// the client that were read already.
+// serveTLS starts the handshake with a client. Afterwards it serves HTTP/1 or HTTP/2, whichever was negotiated, or
+// connects the client to a backend. received holds any bytes that were already read from the client.
 func (t *Thread) serveTLS(fd int, client *Client, l *engine.Listener, received []byte) {
 	s := &HandshakeConn{thread: t, client: client, hasRoutes: l.Config.Protocol.HasRoutes()}
 	if err := s.Raw.Init(t.Loop, fd, nil); err != nil {
@@ -127,8 +126,8 @@ func (s *HandshakeConn) index() *int { return &s.listIndex }
 
 func (s *HandshakeConn) clientInfo() *Client { return s.client }
 
-// The methods of this file serve l7.Session.TLS. They build the state for each call, so that idle connections keep no
-// copy. A Blocking filter calls them off the loop: the fields that they read do not change during an exchange.
+// The methods below implement l7.Session.TLS. They build the state on each call, so that idle connections keep no copy.
+// A Blocking filter may call them off the loop, because the fields that they read do not change during an exchange.
 
 func (s *ServerH1) TLS() *tls.ConnectionState  { return stateOf(s.Transport) }
 func (st *StreamH2) TLS() *tls.ConnectionState { return stateOf(st.C.transport) }

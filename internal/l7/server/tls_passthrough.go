@@ -17,12 +17,12 @@ import (
 // known. The name decides whether a pool gets the connection without decryption.
 type helloConn struct {
 	conn      loop.Conn
-	received  []byte // the beginning of a ClientHello in several pieces
+	received  []byte // the part received so far of a ClientHello that arrives in several pieces
 	thread    *Thread
 	client    *Client
 	listener  *engine.Listener
 	timer     loop.Timer
-	listIndex int // in Thread.Clients
+	listIndex int // position in Thread.Clients
 }
 
 // readHello reads the ClientHello of a connection, and then serves it.
@@ -56,16 +56,16 @@ func (h *helloConn) Received(p []byte) {
 	h.thread.serveHello(h.conn.Release(), h.client, h.listener, clientHello{name, p, err})
 }
 
-// clientHello has the first bytes of a connection, and the server name in them.
+// clientHello holds the first bytes of a connection, and the server name found in them.
 type clientHello struct {
 	serverName string
 	received   []byte
-	err        error // they are no ClientHello
+	err        error // set if the bytes are not a valid ClientHello
 }
 
-// serveHello forwards a connection without decryption if its server name is configured so. If
-// the listener has certificates, the others begin a TLS handshake; crypto/tls reports what is
-// wrong with a malformed one.
+// serveHello forwards a connection without decrypting it if its server name is configured for passthrough. Any other
+// connection begins a TLS handshake if the listener has certificates, so that crypto/tls reports what is wrong with a
+// malformed ClientHello.
 func (t *Thread) serveHello(fd int, c *Client, l *engine.Listener, h clientHello) {
 	v, undecided := t.Engine.View.Load(), l.Config.Protocol.HasRoutes() // see serve
 	if current := v.Listeners[c.Listener]; current != nil {
