@@ -8,7 +8,7 @@ var sizes = [...]int{4 << 10, 18 << 10, 72 << 10, maxWrite}
 // maxSpare is how many unused buffers of each size a loop keeps.
 var maxSpare = [...]int{256, 64, 32, 16}
 
-// buffers are the unused buffers by size.
+// buffers holds the unused buffers, grouped by size.
 type buffers [len(sizes)][][]byte
 
 // Buffer returns an empty slice with a capacity of at least n bytes.
@@ -42,10 +42,11 @@ func (l *Loop) Recycle(b []byte) {
 // small, it moves to a larger buffer and recycles b.
 func (l *Loop) Append(b, p []byte) []byte { return append(l.Grow(b, len(p)), p...) }
 
-// Grow is Append without the bytes: the result has capacity for n more.
+// Grow is like Append but adds no bytes. The result has capacity for n more.
 func (l *Loop) Grow(b []byte, n int) []byte {
 	if need := len(b) + n; need > cap(b) {
-		larger := append(l.Buffer(max(need, cap(b)+cap(b)/4)), b...) // above MaxIO, small pieces must not copy b each time
+		// Grow by a quarter at least, so that above MaxIO each small piece does not copy b.
+		larger := append(l.Buffer(max(need, cap(b)+cap(b)/4)), b...)
 		l.Recycle(b)
 		b = larger
 	}

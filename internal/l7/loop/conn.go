@@ -18,20 +18,22 @@ var ErrSlow = errors.New("peer reads too slowly")
 const (
 	// stallTimeout is how long a write may be blocked without progress.
 	stallTimeout = 30 * time.Second
-	// directWrite is the size from which a write goes directly to the kernel. Smaller ones are copied and sent at the end
-	// of the turn, or when they exceed maxCollected. That includes frames of HTTP/2, of which one read brings many.
+	// directWrite is the size from which a write goes straight to the kernel. Smaller writes are copied into a buffer,
+	// which is sent at the end of the turn or when it exceeds maxCollected. The threshold is just above 16 KiB so that
+	// HTTP/2 frames, of which one read brings many, are collected too.
 	directWrite  = 16<<10 + 1
 	maxCollected = 64 << 10
-	// writableMark is how many buffered bytes lead to a call of Writable.
+	// writableMark is a threshold: if more bytes than this were buffered, the user gets Writable once they are all
+	// written.
 	writableMark = 32 << 10
-	// firstRead is the size of the first read of a connection. It doubles after each full
-	// read. It is small because the bytes have to be buffered if the other side is slow.
+	// firstRead is the size of a connection's first read. The size doubles after each full read. It starts small
+	// because the bytes have to be buffered if their destination is slow.
 	firstRead = 16 << 10
 )
 
 // User receives the input and the events of a connection.
 type User interface {
-	// Received brings input. p is valid until the call returns.
+	// Received delivers input. p is valid until the call returns.
 	Received(p []byte)
 	// Ended reports the end of the input: io.EOF after the peer's FIN. Any other error also
 	// ends the output, and may follow an io.EOF. The user still has to call Close.
@@ -49,31 +51,34 @@ type watcher interface{ Watched() }
 type Conn struct {
 	loop       *Loop
 	user       User
-	out        []byte // output, in a buffer of the loop, or nil
-	written    uint64 // all bytes that the kernel has accepted
+	out        []byte // pending output, in a buffer from the loop's pool, or nil
+	written    uint64 // total bytes that the kernel has accepted
 	stall      *stall // nil unless output is blocked
-	sent       uint32 // written bytes of out
+	sent       uint32 // how many bytes of out have been written
 	fd         int32
 	index      uint32
 	generation uint32
-	readSize   uint32 // limit of the next read
-	interest   uint16 // epoll events
+	readSize   uint32 // the size limit for the next read
+	interest   uint16 // the epoll events that are registered
 	rate       outputRate
 
-	dirty           bool // in loop.dirty
-	paused          bool
-	blocked         bool // the kernel accepts no more output for now
-	sendsFile       bool // the kernel buffers up to maxUnsentFile
-	notifyWritable  bool // call Writable when all output is written
-	finReceived     bool
-	shutdownPending bool // shut down writing after all output; with closePending the connection counts in loop.flushing
+	dirty          bool // listed in loop.dirty
+	paused         bool
+	blocked        bool // the kernel accepts no more output for now
+	sendsFile      bool // the kernel buffers up to maxUnsentFile
+	notifyWritable bool // call Writable when all output is written
+	finReceived    bool
+	// shutdownPending shuts down writing after all output is written. If closePending is also set, the connection
+	// counts in loop.flushing.
+	shutdownPending bool
 	closePending    bool // close after all output; the user is not called any more
 	closed          bool
 	deregistered    bool // epoll does not watch the descriptor
 	watched         bool
 	origin          origin
 	splices         uint8 // how many of the next reads may be splices
-	writeErrno      uint8 // errno of a failed write, 0: none; EPIPE: it followed the peer's FIN
+	// writeErrno is the errno of a failed write, or 0. EPIPE means that the write came after the peer's FIN.
+	writeErrno uint8
 }
 
 // origin is how a connection was created.
@@ -81,7 +86,7 @@ type origin uint8
 
 const (
 	accepted   origin = iota
-	connecting        // in progress
+	connecting        // Dial is in progress
 	dialed
 )
 
@@ -145,10 +150,10 @@ func (c *Conn) readable(events uint32) {
 	}
 }
 
-// hangUp handles a connection that no longer works in either direction. If both sides have
-// sent FIN, or a unix socket was closed, there may be unread input. A paused user gets it
-// after Resume; until then epoll would report the socket in every turn. The same applies to
-// a backend that sent a response before it reset the connection.
+// hangUp handles a connection that no longer works in either direction. There may still be unread input: after both
+// sides have sent FIN, after a Unix socket was closed, or if a backend sent a response before it reset the connection.
+// A paused user gets that input after Resume. Until then the socket is removed from epoll, which would otherwise report
+// it in every turn.
 func (c *Conn) hangUp() {
 	err := c.socketError()
 	switch unread := c.paused && !c.finReceived && !c.closePending; {
@@ -162,7 +167,7 @@ func (c *Conn) hangUp() {
 	}
 }
 
-// read reads once. It reports whether the kernel may still have a FIN behind the input.
+// read reads once. It reports whether a FIN may still be waiting in the kernel after this input.
 func (c *Conn) read() bool {
 	span := int(c.readSize)
 	if c.splices > 0 {
@@ -194,7 +199,7 @@ func (c *Conn) read() bool {
 	return n < span && c.isReading()
 }
 
-// noteRead adapts the next read to one that returned n of span bytes.
+// noteRead adapts the next read's size and method, after a read of up to span bytes returned n.
 func (c *Conn) noteRead(n, span int) {
 	if n >= spliceFrom {
 		c.splices = splicesAhead
@@ -266,7 +271,7 @@ func (c *Conn) Resume() {
 	c.paused = false
 	switch {
 	case c.finReceived:
-	case c.deregistered && !c.closed: // by hangUp
+	case c.deregistered && !c.closed: // hangUp removed it from epoll
 		c.deregistered = false
 		c.interest |= readEvents
 		_ = c.loop.control(unix.EPOLL_CTL_ADD, int(c.fd), uint32(c.interest), c.index, c.generation)
@@ -275,9 +280,8 @@ func (c *Conn) Resume() {
 	}
 }
 
-// Watch makes the loop call Watched instead of reading; the user must be a Watcher. An idle
-// connection that another thread may Steal needs that, because only the user knows whether
-// it still owns the connection.
+// Watch makes the loop call the user's Watched method instead of reading. An idle connection that another thread may
+// Steal needs this, because only the user knows whether it still owns the connection.
 func (c *Conn) Watch(on bool) { c.watched = on }
 
 // Close closes the connection now and drops unsent output.
@@ -320,8 +324,8 @@ func (c *Conn) Movable() bool {
 	return !c.closed && c.writeErrno == 0 && !c.closePending && !c.deregistered && c.origin != connecting && !c.watched
 }
 
-// HandOver is Release for another process. It also returns the unsent output. If the FIN of
-// the peer was read, the other process reads it again.
+// HandOver is like Release, for passing the connection to another process. It also returns the unsent output. If the
+// peer's FIN was already read, the other process will read it again.
 func (c *Conn) HandOver() (fd int, unsent []byte) {
 	unsent = append([]byte(nil), c.out[c.sent:]...)
 	c.dropOutput()
@@ -331,8 +335,9 @@ func (c *Conn) HandOver() (fd int, unsent []byte) {
 	return c.Release(), unsent
 }
 
-// Adopt is Init for the results of Written and HandOver in another process; wasDialed: that process opened the connection.
-// If the loop cannot watch the socket, the connection is closed, and its user gets Ended in a later turn.
+// Adopt is like Init, for a connection from another process. written and unsent are that process's results of Written
+// and HandOver, and wasDialed is set if it had dialled the connection. If the loop cannot watch the socket, the
+// connection is closed, and its user gets Ended in a later turn.
 func (c *Conn) Adopt(l *Loop, fd int, u User, wasDialed bool, written uint64, unsent []byte) {
 	if err := c.Init(l, fd, u); err != nil {
 		l.Post(func() { c.user.Ended(err) })
@@ -344,9 +349,8 @@ func (c *Conn) Adopt(l *Loop, fd int, u User, wasDialed bool, written uint64, un
 	c.Write(unsent)
 }
 
-// Steal is the first half of Release, for another thread: epoll stops watching the
-// descriptor. The thread of the loop must not use the connection any more. The caller
-// calls ForgetLater.
+// Steal is the first half of Release, and may be called from another thread. It makes epoll stop watching the
+// descriptor. The loop's own thread must not use the connection afterwards. The caller must then call ForgetLater.
 func (c *Conn) Steal() int {
 	_ = c.loop.control(unix.EPOLL_CTL_DEL, int(c.fd), 0, 0, 0)
 	return int(c.fd)
@@ -359,7 +363,7 @@ func (c *Conn) ForgetLater() {
 	c.loop.stolen = append(c.loop.stolen, c)
 }
 
-// ForgetStolen removes the connections of ForgetLater. A user of Steal calls it periodically.
+// ForgetStolen removes the connections passed to ForgetLater. Code that uses Steal must call it periodically.
 func (l *Loop) ForgetStolen() {
 	l.mu.Lock()
 	stolen := l.stolen

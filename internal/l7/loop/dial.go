@@ -16,26 +16,26 @@ type Dialer interface {
 	Connected(err error)
 }
 
-// dialsPerTurn bounds how many connections a turn begins. If the backend runs on the same
-// host, connect also does the kernel's work for the backend.
+// dialsPerTurn bounds how many connections one turn starts. Each can be costly: if the backend runs on the same host,
+// connect also does the kernel's work for the backend's side.
 const dialsPerTurn = 16
 
-// dial is a connection that a later turn begins.
+// dial is a queued connection, which a later turn will start.
 type dial struct {
 	conn   *Conn
-	number uint32 // conn.index, to notice that conn was closed or dialed again
+	number uint32 // a copy of conn.index, to detect that conn was closed or dialled again
 	to     Remote
 }
 
 // Remote is the address to connect to.
 type Remote struct {
-	Addr      netip.AddrPort // not valid: use Path
-	Second    netip.Addr     // of the same server, for an error at Addr; not valid: none
+	Addr      netip.AddrPort // if this is invalid, Path is used
+	Second    netip.Addr     // another address of the same server, tried if Addr fails; optional
 	KeepAlive bool           // the connection may be silent for long
-	Path      string         // of a unix socket
-	From      netip.Addr     // local address; not valid: the kernel selects one
-	// Priority begins the connection even if kernel TCP memory is short, because its client
-	// has read responses before.
+	Path      string         // the path of a Unix socket
+	From      netip.Addr     // the local address; if it is invalid, the kernel selects one
+	// Priority starts the connection even if kernel TCP memory is short. It is for clients that have proved that they
+	// read their responses.
 	Priority bool
 }
 
@@ -55,8 +55,8 @@ func (c *Conn) Dial(l *Loop, to Remote, d Dialer) error {
 	return c.dial(l, to, d)
 }
 
-// cancelQueuedDial counts a queued connection that was closed. When more than half of the
-// queues are such, it removes them. The queues can be long while kernel memory is short.
+// cancelQueuedDial counts a queued connection that was closed. Once more than half of the queued connections are
+// closed, it removes them, because the queues can grow long while kernel memory is short.
 func (l *Loop) cancelQueuedDial() {
 	if l.canceledDials++; 2*l.canceledDials <= len(l.priorityDials)+len(l.queuedDials) {
 		return
@@ -70,8 +70,8 @@ func (l *Loop) cancelQueuedDial() {
 // wanted reports whether the connection is still open and waits for this dial.
 func (d *dial) wanted() bool { return d.conn.fd < 0 && !d.conn.closed && d.conn.index == d.number }
 
-// startQueuedDials begins queued connections, the newest ones first. If the queue is long,
-// the oldest requests will time out in any case, and the newer ones need not.
+// startQueuedDials starts queued connections, newest first. If the queue is long, the oldest requests will time out
+// anyway, while newer ones can still succeed.
 func (l *Loop) startQueuedDials() {
 	l.dialsStarted = 0
 	l.startDials(&l.priorityDials)

@@ -53,13 +53,12 @@ func (l *Loop) control(op, fd int, events, index, generation uint32) error {
 	return nil
 }
 
-// wait returns the number of events. Under load they are available at once, or within
-// pollTime.
+// wait waits for events and returns how many there are. Under load they are available at once, or within pollTime.
 func (l *Loop) wait() (int, error) {
 	switch {
 	case l.unfinished():
 		return l.poll(0)
-	case len(l.queuedDials) > 0: // until kernel memory is available
+	case len(l.queuedDials) > 0: // dials are waiting for kernel memory, so check again soon
 		return l.poll(pollTime)
 	}
 	sleep := l.sleepIdle
@@ -94,7 +93,7 @@ func (l *Loop) poll(timeout time.Duration) (int, error) {
 	return eventCount(n, errno)
 }
 
-// sleep informs the Go scheduler, so that the processor can run other goroutines.
+// sleep waits for events, and informs the Go scheduler so that the processor can run other goroutines.
 func (l *Loop) sleep(timeout time.Duration) (int, error) {
 	ms := (timeout + time.Millisecond - 1) / time.Millisecond
 	n, _, errno := syscall.Syscall6(unix.SYS_EPOLL_PWAIT, uintptr(l.epoll),
@@ -120,7 +119,8 @@ func rawRead(fd int, p []byte) (int, syscall.Errno) { return raw(unix.SYS_RECVFR
 // file.
 func rawWrite(fd int, p []byte) (int, syscall.Errno) { return raw(unix.SYS_WRITE, fd, p) }
 
-// rawWriteMore is rawWrite for a socket that withholds the last incomplete segment until the next write or rawShutdown.
+// rawWriteMore is like rawWrite, but makes the socket hold back a last incomplete segment until the next write or
+// rawShutdown.
 func rawWriteMore(fd int, p []byte) (int, syscall.Errno) {
 	return rawWithFlags(unix.SYS_SENDTO, fd, p, unix.MSG_MORE)
 }
@@ -133,7 +133,7 @@ func rawShutdown(fd int) {
 // rawClose closes a socket. That does not block, because no socket lingers.
 func rawClose(fd int) { _, _, _ = syscall.RawSyscall(unix.SYS_CLOSE, uintptr(fd), 0, 0) }
 
-// rawReadable reports whether a read or accept would succeed, or the kernel cannot tell.
+// rawReadable reports whether a read or accept would succeed. It also returns true if the kernel cannot tell.
 func rawReadable(fd int) bool {
 	request, now := unix.PollFd{Fd: int32(fd), Events: unix.POLLIN}, unix.Timespec{}
 	n, _, errno := syscall.RawSyscall6(unix.SYS_PPOLL, uintptr(unsafe.Pointer(&request)), 1, uintptr(unsafe.Pointer(&now)), 0, 0, 0)
@@ -183,7 +183,7 @@ func rawUnsent(fd int) int {
 	return int(n)
 }
 
-// rawTCPInfo fills info without an allocation. It reports false for other sockets than those of TCP.
+// rawTCPInfo fills info without allocating. It returns false for a socket that is not TCP.
 func rawTCPInfo(fd int, info *unix.TCPInfo) bool {
 	size := uint32(unsafe.Sizeof(*info))
 	_, _, errno := syscall.RawSyscall6(unix.SYS_GETSOCKOPT, uintptr(fd), unix.IPPROTO_TCP, unix.TCP_INFO,
@@ -191,7 +191,7 @@ func rawTCPInfo(fd int, info *unix.TCPInfo) bool {
 	return errno == 0
 }
 
-// rawSendBufferRoom returns the free bytes in the send buffer of a socket. They also have to hold the kernel's metadata.
+// rawSendBufferRoom returns the free bytes in a socket's send buffer. The kernel's metadata also has to fit in them.
 func rawSendBufferRoom(fd int) int {
 	var info [unix.SK_MEMINFO_WMEM_QUEUED + 1]uint32
 	size := uint32(unsafe.Sizeof(info))

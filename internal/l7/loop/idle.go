@@ -13,13 +13,14 @@ import (
 const (
 	// idleAfter is the time without events after which a loop is idle.
 	idleAfter = time.Second
-	// idlePause is the longest wait of a Pacer while all loops are idle.
+	// idlePause is the longest that a Pacer waits while all loops are idle.
 	idlePause = 2 * time.Second
 )
 
-// sleepIdle is sleep for a loop that only runs timers. After each blocking system call, the monitor thread of the
-// Go runtime polls 60 times before it takes the processor away. So another goroutine makes one call that lasts
-// until the next event, and the loop waits for that goroutine or for a timer of the runtime.
+// sleepIdle replaces sleep for a loop that only runs timers, to save CPU time. After each blocking system call, the Go
+// runtime's monitor thread polls 60 times before it takes the processor away. To avoid that for every timer, another
+// goroutine makes a single blocking call that lasts until the next event, and the loop waits for that goroutine or for
+// a runtime timer.
 func (l *Loop) sleepIdle(timeout time.Duration) (int, error) {
 	l.idleSince.Store(int64(l.lastEvent))
 	l.idle.Store(true)
@@ -39,7 +40,7 @@ func (l *Loop) sleepIdle(timeout time.Duration) (int, error) {
 	return l.poll(0)
 }
 
-// awaitReadable closes done when fd is readable. After an error, the loop reports that of epoll.
+// awaitReadable closes done when fd is readable. It ignores errors, because the loop's own epoll call will report them.
 func awaitReadable(fd int, done chan<- struct{}) {
 	defer close(done)
 	for {
@@ -58,7 +59,7 @@ func (l *Loop) endIdleWait() {
 	}
 }
 
-// Idle returns the time since the last event of an idle loop, and 0 for others. Any thread may call it.
+// Idle returns the time since the loop's last event if the loop is idle, and 0 otherwise. Any thread may call it.
 func (l *Loop) Idle() time.Duration {
 	if !l.idle.Load() {
 		return 0
@@ -87,7 +88,7 @@ func (l *Loop) noteEvents() {
 type Pacer struct {
 	loops []*Loop
 	woken chan struct{}
-	timer *time.Timer // a busy proxy allocates nothing
+	timer *time.Timer // reused, so that a busy proxy allocates nothing
 }
 
 // NewPacer returns a pacer for one goroutine. It stays registered with the loops.
@@ -101,11 +102,11 @@ func NewPacer(loops []*Loop) *Pacer {
 	return w
 }
 
-// Wait waits for about an interval, and reports whether ctx continues. If all loops are idle and the caller is not
-// busy, the interval begins with their next event, and Wait returns after idlePause without one.
+// Wait waits for about one interval, and returns false if ctx has ended. If all loops are idle and busy is false, the
+// interval starts only at their next event. If no event comes, Wait returns after idlePause.
 func (w *Pacer) Wait(ctx context.Context, interval time.Duration, busy bool) bool {
 	select {
-	case <-w.woken: // by an earlier event
+	case <-w.woken: // discard a wake-up from an earlier event
 	default:
 	}
 	if !busy && !slices.ContainsFunc(w.loops, func(l *Loop) bool { return !l.idle.Load() }) {

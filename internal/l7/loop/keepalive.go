@@ -17,12 +17,13 @@ func KeepAlive(fd int) {
 	_ = unix.SetsockoptInt(fd, unix.SOL_SOCKET, unix.SO_KEEPALIVE, 1)
 }
 
-// UnackedLimit is the time for which the peer of a long-lived connection may acknowledge nothing.
+// UnackedLimit is how long the peer of a long-lived connection may go without acknowledging data.
 const UnackedLimit = time.Minute
 
-// LimitUnacked makes the kernel end the connection when its data has stayed unacknowledged for limit, instead of 15
-// minutes; keepalive pauses meanwhile. Call it periodically. It sets TCP_USER_TIMEOUT only during retransmissions, because
-// that option also ends the connection to a live peer that does not read.
+// LimitUnacked makes the kernel end the connection once data has stayed unacknowledged for limit, instead of the
+// default 15 minutes. Keep-alive does not cover this case, because it pauses while data is unacknowledged. Call it
+// periodically. It sets TCP_USER_TIMEOUT only during retransmissions, because that option would also end a connection
+// to a live peer that is not reading.
 func (c *Conn) LimitUnacked(limit time.Duration) {
 	if c.closed || c.loop == nil || c.origin == connecting {
 		return

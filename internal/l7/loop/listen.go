@@ -33,11 +33,10 @@ type Listener struct {
 	generation uint32
 	pauseTimer Timer
 	closed     bool
-	pauses     atomic.Uint64 // because no descriptor was free
+	pauses     atomic.Uint64 // counts the pauses caused by running out of descriptors
 }
 
-// Listen accepts connections from the listening socket fd. The loop owns fd, also after an
-// error.
+// Listen accepts connections from the listening socket fd. The loop takes ownership of fd, even if Listen fails.
 func (l *Loop) Listen(fd int, a Acceptor) (*Listener, error) {
 	if err := NonBlocking(fd); err != nil {
 		unix.Close(fd)
@@ -91,7 +90,7 @@ func (ln *Listener) ready(uint32) {
 			ln.pause()
 			return
 		}
-		if ln.closed || !rawReadable(ln.fd) { // accept allocates a socket and its file before it finds the queue empty
+		if ln.closed || !rawReadable(ln.fd) { // poll first, because accept allocates a socket and a file before it finds the queue empty
 			return
 		}
 	}
@@ -123,8 +122,8 @@ func accept(listener int) (fd int, peer netip.AddrPort, errno syscall.Errno) {
 	return int(n), addrPort(&raw), 0
 }
 
-// addrPort converts the kernel's form of an address. The result is not valid for other
-// families than IPv4 and IPv6.
+// addrPort converts an address from the kernel's form. It returns an invalid address for families other than IPv4 and
+// IPv6.
 func addrPort(raw *unix.RawSockaddrAny) netip.AddrPort {
 	switch raw.Addr.Family {
 	case unix.AF_INET:

@@ -1,6 +1,6 @@
-// Package loop serves many connections with few threads. A goroutine for each connection would cost a stack while it
-// is idle, and a switch for each event. So each thread runs one epoll loop, with connections, a timer wheel, buffers
-// and wake-ups from other threads:
+// Package loop serves many connections with few threads. A goroutine per connection would cost a stack while it is
+// idle, and a switch for each event. So each thread runs one epoll loop, which handles connections, a timer wheel,
+// buffers and wake-ups from other threads. One iteration of the loop is called a turn. It is used like this:
 //
 //	l, err := loop.New()
 //	err = conn.Init(l, fd, user) // the loop calls user.Received with the input
@@ -24,20 +24,19 @@ import (
 )
 
 const (
-	// MaxIO bounds one read, in bytes. The garbage collector cannot stop the world
-	// while a raw system call copies.
+	// MaxIO bounds one read, in bytes, because the garbage collector cannot stop the world while a raw system call is
+	// copying.
 	MaxIO = 256 << 10
-	// maxWrite bounds one write: the largest read, with the framing of HTTP and TLS.
+	// maxWrite bounds one write. It fits the largest read plus HTTP and TLS framing.
 	maxWrite = MaxIO + 8<<10
 	// yieldAfter is how long a busy loop runs before it lets other goroutines run. After 10
 	// ms the runtime would preempt it with a signal. Each yield wakes threads of the
 	// runtime, so it should be rare.
 	yieldAfter = 9 * time.Millisecond
-	// pollTime is how long a wait blocks at first without informing the Go scheduler. Most
-	// waits of a busy loop are shorter. In a longer one the processor must be free for
-	// others.
+	// pollTime is how long a wait first blocks without informing the Go scheduler. Most waits in a busy loop are
+	// shorter than this. During a longer wait, the processor must be freed for other goroutines.
 	pollTime = time.Millisecond
-	// maxSleep bounds a wait, and so the time for which LastTurn conceals a loop that does not wake up.
+	// maxSleep bounds a wait. It thus also bounds how long LastTurn can hide a loop that fails to wake up.
 	maxSleep = 2 * time.Second
 	// slowTurn is the duration from which a turn counts as slow.
 	slowTurn = 10 * time.Millisecond
@@ -50,11 +49,11 @@ type Loop struct {
 	table  []*[pageSize]entry // pages, so that it grows without copying
 	free   []uint32           // free indices of table
 	events [256]unix.EpollEvent
-	input  []byte // buffer for all reads
-	pipe   pipe   // for all splices
+	input  []byte // the buffer for all reads
+	pipe   pipe   // the pipe for all splices
 
 	start     time.Time
-	now       time.Duration // start of this turn, since start
+	now       time.Duration // when this turn began, measured from start
 	wall      time.Time     // wall-clock time at wallAt
 	wallAt    time.Duration
 	lastYield time.Duration
@@ -66,49 +65,50 @@ type Loop struct {
 
 	wheel    wheel
 	dirty    []*Conn  // connections with output to flush in this turn
-	deferred []Runner // to run at the end of this turn
+	deferred []Runner // work to run at the end of this turn
 	spare    buffers
 
-	dialsStarted   int              // connections begun in this turn
-	secondDials    map[*Conn]Remote // for the connections that are being opened, and have a Remote.Second
-	queuedDials    []dial           // connections to begin in a later turn
-	priorityDials  []dial           // the same, with Remote.Priority
-	lastDialNumber uint32           // number of the last queued dial
-	canceledDials  int              // upper bound of the closed connections in both queues
+	dialsStarted int // connections begun in this turn
+	// secondDials holds the fallback address for each connection being opened that has a Remote.Second.
+	secondDials    map[*Conn]Remote
+	queuedDials    []dial // connections to begin in a later turn
+	priorityDials  []dial // like queuedDials, for those with Remote.Priority
+	lastDialNumber uint32 // number of the last queued dial
+	canceledDials  int    // at least the number of closed connections in both queues
 
 	memoryPressure memoryPressure
 
 	freeStalls []*stall // for reuse
 
-	lastEvent time.Duration // the last turn with an event
-	idle      atomic.Bool   // it has slept in sleepIdle since
-	idleSince atomic.Int64  // copy of lastEvent while it is idle
+	lastEvent time.Duration // the time of the last turn that had an event
+	idle      atomic.Bool   // the loop has slept in sleepIdle since lastEvent
+	idleSince atomic.Int64  // a copy of lastEvent for other threads, valid while idle is set
 	idleTimer *time.Timer
-	readable  chan struct{} // of the goroutine of sleepIdle; nil: there is none
+	readable  chan struct{} // closed by sleepIdle's goroutine; nil if none is running
 
 	mu      sync.Mutex
 	pacers  []chan<- struct{} // see Pacer; guarded by mu
-	posted  []func()          // by other threads; guarded by mu
+	posted  []func()          // functions posted by other threads; guarded by mu
 	stolen  []*Conn           // see ForgetLater; guarded by mu
 	running []func()          // swapped with posted, so that neither allocates
 
-	lastTurn     atomic.Int64 // copy of now for other threads; in a sleep, its planned end
+	lastTurn     atomic.Int64 // a copy of now for other threads; during a sleep, its planned end
 	slowTurns    atomic.Uint64
 	acceptPauses atomic.Uint64
 	turns        atomic.Uint64
 	flushing     atomic.Int64  // connections that close after their output is written
-	sleeps       atomic.Uint64 // counts when the loop falls asleep and when it wakes up: odd while it sleeps
+	sleeps       atomic.Uint64 // incremented on falling asleep and on waking, so it is odd during a sleep
 
-	goroutine atomic.Int64 // the one that called Run
+	goroutine atomic.Int64 // the ID of the goroutine that called Run
 }
 
-// entry is the target of epoll events. Their data is (index in the table, generation).
+// entry is the target of epoll events. An event's data holds the entry's index in the table and its generation.
 type entry struct {
 	generation uint32
 	target     target
 }
 
-// pageSize is by how many entries the table grows.
+// pageSize is the number of entries by which the table grows.
 const pageSize = 256
 
 // target handles the events of a descriptor.
@@ -149,8 +149,7 @@ func New() (*Loop, error) {
 	return l, nil
 }
 
-// Close closes a loop that does not run, with all its connections and listeners. Their
-// users are not called.
+// Close closes a loop that is not running, along with all its connections and listeners. Their users are not called.
 func (l *Loop) Close() {
 	l.ForgetStolen()
 	for _, page := range l.table {
@@ -232,15 +231,15 @@ func (l *Loop) tick() {
 	}
 }
 
-// readWall reads the wall clock. It may be set at any time, and it advances while a virtual
-// machine is suspended.
+// readWall reads the wall clock again. It can drift from the monotonic clock, because it may be set at any time, and it
+// advances while a virtual machine is suspended.
 func (l *Loop) readWall() {
 	l.wall = time.Now()
 	l.wallAt = l.wall.Sub(l.start)
 }
 
-// countSlowTurn counts a turn that took too long. If the loop has slept since, the end of
-// the turn was counted before.
+// countSlowTurn counts the last turn if it took too long. If the loop has slept since then, the turn was already
+// checked before the sleep.
 func (l *Loop) countSlowTurn(end time.Duration) {
 	if !l.slept && end-l.now > slowTurn {
 		l.slowTurns.Add(1)
@@ -260,11 +259,11 @@ func (l *Loop) dispatch(n int) {
 	}
 }
 
-// maxRounds bounds how often output and deferred work may cause each other in one turn.
+// maxRounds bounds how often output and deferred work may trigger each other in one turn.
 const maxRounds = 8
 
-// runDeferred runs deferred work and flushes output, until neither is left or the next turn
-// has to continue.
+// runDeferred runs deferred work and flushes output until neither is left. After maxRounds, it leaves the rest to the
+// next turn.
 func (l *Loop) runDeferred() {
 	for range maxRounds {
 		if len(l.deferred) == 0 && len(l.dirty) == 0 {
@@ -298,13 +297,13 @@ func (l *Loop) flush() {
 // Later runs r at the end of this turn, after all events.
 func (l *Loop) Later(r Runner) { l.deferred = append(l.deferred, r) }
 
-// Now returns the time at the start of this turn, since a moment that all loops share.
+// Now returns the loop time at the start of this turn. Loop time is measured from a moment that all loops share.
 func (l *Loop) Now() time.Duration { return l.now }
 
 // Time returns Now as a wall-clock time.
 func (l *Loop) Time() time.Time { return l.At(l.now) }
 
-// Clock returns the current time on the scale of Now.
+// Clock returns the current loop time. Unlike Now, it reads the clock.
 func (l *Loop) Clock() time.Duration { return time.Since(l.start) }
 
 // At converts a result of Now to a wall-clock time.
@@ -334,14 +333,14 @@ func (l *Loop) Turns() uint64 { return l.turns.Load() }
 // call it.
 func (l *Loop) PressureClosed() uint64 { return l.memoryPressure.closed.Load() }
 
-// progress returns the position of the loop, and whether it works. If both stay the same
-// and it works, the loop is still in the same turn. Any thread may call it.
+// progress returns the loop's counters, and whether it is working rather than sleeping. If two calls return the same
+// counters while it is working, the loop is still in the same turn. Any thread may call it.
 func (l *Loop) progress() (p progress, working bool) {
 	p = progress{l.turns.Load(), l.sleeps.Load()}
 	return p, p.turns > 0 && p.sleeps%2 == 0
 }
 
-// progress is comparable: two equal values are from the same turn.
+// progress identifies a turn. Two equal values come from the same turn.
 type progress struct{ turns, sleeps uint64 }
 
 // Goroutine returns the number of the loop's goroutine, as it appears in tracebacks, or 0
@@ -367,14 +366,14 @@ func (l *Loop) SetMinRate(bytesPerSecond int64) { l.minRate = bytesPerSecond }
 // StallTimeout returns how long a write may be blocked without progress.
 func (l *Loop) StallTimeout() time.Duration { return l.stallTimeout }
 
-// MinBytes returns how much a peer has to read in a time, by SetMinRate. It is at least 1.
+// MinBytes returns how many bytes a peer must read within d to meet SetMinRate. It is at least 1.
 func (l *Loop) MinBytes(d time.Duration) int64 { return max(1, int64(float64(l.minRate)*d.Seconds())) }
 
 // Input returns the buffer that connections of this loop read into. Other readers on the
 // loop may use it. Its content is valid until the callback returns.
 func (l *Loop) Input() []byte { return l.input }
 
-// IsInput reports whether p is a part of Input, so that no other thread reads it or the capacity behind it.
+// IsInput reports whether p is part of Input. If so, no other thread reads p or its spare capacity.
 func (l *Loop) IsInput(p []byte) bool {
 	return cap(p) > 0 && &p[:cap(p)][cap(p)-1] == &l.input[MaxIO-1]
 }

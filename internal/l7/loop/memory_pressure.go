@@ -21,17 +21,17 @@ var ErrMemoryPressure = errors.New("peer is not reading, and kernel TCP memory i
 // them before stallTimeout. Meanwhile it also begins new connections to backends slowly,
 // because they would add to the problem.
 const (
-	minBlocked         = 32 // stalled connections; fewer are harmless
+	minBlocked         = 32 // fewer stalled connections than this are harmless
 	pressureInterval   = 100 * time.Millisecond
 	stalledAfter       = 100 * time.Millisecond // time without progress from which a peer counts as stalled
 	closeAfterModerate = time.Second            // time without progress before a connection is closed
-	closeAfterHigh     = 250 * time.Millisecond // the same while the kernel is about to drop segments
-	minClosed          = 16                     // connections that one check may close, or a quarter or half of all blocked ones if that is more
-	kernelReadInterval = time.Millisecond       // between two reads of the kernel's memory use
-	recentPeriod       = 5 * time.Second        // how long pressureRecent follows a shortage
+	closeAfterHigh     = 250 * time.Millisecond // the same, while the kernel is about to drop segments
+	minClosed          = 16                     // one check may close this many, or a quarter or half of the blocked ones if that is more
+	kernelReadInterval = time.Millisecond       // the minimum time between two reads of the kernel's memory use
+	recentPeriod       = 5 * time.Second        // how long pressureRecent lasts after a shortage
 )
 
-// dialIntervals is the time between two new connections to backends, by pressure.
+// dialIntervals gives the minimum time between two new backend connections at each pressure level.
 var dialIntervals = [...]time.Duration{pressureRecent: 2 * time.Millisecond, pressureModerate: 10 * time.Millisecond, pressureHigh: 100 * time.Millisecond}
 
 // pressureLevel is how short kernel memory for TCP is.
@@ -44,18 +44,18 @@ const (
 	pressureHigh                   // use has reached tcpMemoryLimit
 )
 
-// memoryPressure is a loop's part in relieving the kernel.
+// memoryPressure is one loop's state for relieving a shortage of kernel TCP memory.
 type memoryPressure struct {
 	loop         *Loop
 	timer        Timer
 	blocked      []*Conn // accepted connections with blocked output
-	stalled      int     // of them, at the last check
+	stalled      int     // how many of them were stalled at the last check
 	readKernel   func() pressureLevel
-	kernelLevel  pressureLevel // at readAt
+	kernelLevel  pressureLevel // the result of readKernel at readAt
 	readAt       time.Duration
-	lastPressure time.Duration // when level last was pressureModerate or more
-	lastDial     time.Duration // to a backend, while memory was short
-	closed       atomic.Uint64 // connections, for the metrics
+	lastPressure time.Duration // when the level was last pressureModerate or higher
+	lastDial     time.Duration // when a backend was last dialled while memory was short
+	closed       atomic.Uint64 // counts the connections closed, for the metrics
 }
 
 // add registers a connection whose output is blocked.
@@ -131,8 +131,8 @@ func (s *memoryPressure) Expired(*Timer) {
 	}
 }
 
-// closeStalled closes up to most connections without progress for the time after, the
-// longest stalled first.
+// closeStalled closes connections that have made no progress for longer than after, the longest stalled first. It
+// closes at most maxClosed, or minClosed if that is more.
 func (s *memoryPressure) closeStalled(after time.Duration, maxClosed int) {
 	now := s.loop.now
 	s.stalled = 0

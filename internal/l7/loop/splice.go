@@ -9,28 +9,29 @@ import (
 )
 
 const (
-	// spliceFrom is the size of a read after which the next input is spliced. For less, the
-	// copies cost less than the pipe.
+	// spliceFrom is a threshold: after a read of at least this size, the next input is spliced. For smaller reads,
+	// copying costs less than using the pipe.
 	spliceFrom = 16 << 10
-	// splicesAhead is how many small reads end that. A long message often ends with a small read.
+	// splicesAhead is how many small reads in a row end the splicing. One is not enough, because a long message often
+	// ends with a small read.
 	splicesAhead = 3
-	// pipeRetry is how long a loop copies after it could not get a pipe.
+	// pipeRetry is how long a loop falls back to copying after it has failed to get a pipe.
 	pipeRetry = 10 * time.Second
 )
 
-// splicer is a user that forwards input unchanged to another connection of the same loop. The
-// kernel then passes large input on without a copy. Any input may still arrive by Received.
+// splicer is a user that forwards input unchanged to another connection on the same loop. The kernel can then pass
+// large input on without copying. Any input may still arrive through Received.
 type splicer interface {
-	// SpliceTarget returns where the next input goes, and up to how many bytes. A limit of 0, or
-	// any other transport than a plain connection, selects Received.
+	// SpliceTarget returns where the next input goes, and up to how many bytes. If the limit is 0, or the transport is
+	// not a plain connection, the input goes to Received instead.
 	SpliceTarget() (to Transport, limit int64)
-	// Spliced replaces Received: n bytes were read and written to the target, as if by Write.
+	// Spliced is called instead of Received after n bytes were read and written to the target, as if by Write.
 	Spliced(n int)
 }
 
-// splice forwards up to span bytes of input to the target of the user, and returns their number.
-// After 0 without an error the caller has to read, because splice(2) stops at urgent data, and
-// reports that like a FIN or like an empty socket.
+// splice forwards up to span bytes of input to the user's target, and returns how many it forwarded. If it returns 0
+// without an error, the caller must do a normal read. That is because splice(2) stops at urgent data, and reports it in
+// the same way as a FIN or an empty socket.
 func (c *Conn) splice(span int) (int, error) {
 	user, ok := c.user.(splicer)
 	if !ok {
@@ -59,7 +60,7 @@ func (c *Conn) acceptsSplice() bool {
 		c.Buffered() == 0 && !c.sendsFile
 }
 
-// writePipe is Write for the n bytes in the pipe of the loop. It leaves the pipe empty.
+// writePipe is like Write, for the n bytes in the loop's pipe. It leaves the pipe empty.
 func (c *Conn) writePipe(n int) {
 	l := c.loop
 	sent, errno := rawSplice(l.pipe.out, int(c.fd), n)
@@ -77,8 +78,7 @@ func (c *Conn) writePipe(n int) {
 	c.write(rest, true)
 }
 
-// isSocketError distinguishes the errors of a connection from those of splice(2) itself, which a
-// sandbox may forbid.
+// isSocketError distinguishes connection errors from errors of splice(2) itself, which a sandbox may forbid.
 func isSocketError(errno unix.Errno) bool {
 	switch errno {
 	case 0, unix.EAGAIN, unix.EINVAL, unix.ENOSYS, unix.EPERM, unix.EOPNOTSUPP, unix.ENOMEM:
@@ -87,15 +87,15 @@ func isSocketError(errno unix.Errno) bool {
 	return true
 }
 
-// pipe is the one pipe of a loop. It is empty between events, so no connection owns it.
+// pipe is a loop's single pipe for splicing. It is empty between events, so no connection owns it.
 type pipe struct {
 	in, out int
 	isOpen  bool
 	retryAt time.Duration
 }
 
-// open creates the pipe at its first use, and reports whether there is one. A user above
-// fs.pipe-user-pages-soft only gets pipes of 8 KiB, which are slower than copies.
+// open creates the pipe on first use, and reports whether one is available. It rejects a small pipe: a Unix user above
+// fs.pipe-user-pages-soft gets only 8 KiB pipes, which are slower than copying.
 func (p *pipe) open(now time.Duration) bool {
 	if p.isOpen || now < p.retryAt {
 		return p.isOpen
@@ -112,7 +112,7 @@ func (p *pipe) open(now time.Duration) bool {
 	return p.isOpen
 }
 
-// drain fills b, which is as long as the content of the pipe.
+// drain empties the pipe into b, whose length must equal the pipe's content.
 func (p *pipe) drain(b []byte) []byte {
 	if n, errno := raw(unix.SYS_READ, p.out, b); n != len(b) {
 		panic("loop: short read from the pipe: " + errno.Error()) // the rest would reach another connection

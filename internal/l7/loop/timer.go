@@ -11,10 +11,10 @@ const (
 	slots = 1024 // must be a power of two; a revolution takes 16 s
 )
 
-// Timer calls its owner once. Embed it: it allocates nothing. Setting it to a later time
-// only stores that time.
+// Timer calls its owner once. Embed it in the owner, and it needs no allocation. Moving it to a later time is cheap,
+// because that only stores the time.
 type Timer struct {
-	next, prev *Timer // in the list of a slot; nil if it is in none
+	next, prev *Timer // links in a slot's list; nil if the timer is in no slot
 	owner      Expirer
 	when       time.Duration
 	slotTick   uint32 // low bits of the tick whose slot it is in
@@ -44,7 +44,7 @@ func (l *Loop) Set(t *Timer, d time.Duration, owner Expirer) {
 	t.when, t.owner, t.armed = l.now+d, owner, true
 	if t.next != nil {
 		if l.wheel.ahead(t.tick()) >= int64(t.slotTick-uint32(l.wheel.lastTick)) {
-			return // the loop checks it too early, and then moves it to the right slot
+			return // it stays in its earlier slot, and is moved when the loop checks that
 		}
 		l.wheel.unlink(t)
 	}
@@ -78,8 +78,8 @@ func (t *Timer) Armed() bool { return t.armed }
 // tick returns the first tick at which t has expired.
 func (t *Timer) tick() int64 { return int64((t.when + Tick - 1) / Tick) }
 
-// ahead returns in how many ticks the loop checks a timer that expires at tick. It is less
-// than a revolution.
+// ahead returns the number of ticks until the loop checks a timer that expires at tick. The result is less than one
+// revolution.
 func (w *wheel) ahead(tick int64) int64 { return min(max(tick-w.lastTick, 1), slots-1) }
 
 // link adds t to the slot in which it expires, or to the last slot of the next revolution.

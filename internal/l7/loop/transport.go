@@ -2,9 +2,8 @@ package loop
 
 import "time"
 
-// Transport is the byte stream below a codec: a *Conn, or TLS over one. It belongs to
-// one loop and passes its input to a User. Each side may call the other from within a
-// call.
+// Transport is the byte stream below a codec: a *Conn, or TLS over one. It belongs to one loop and passes its input to
+// a User. Calls are re-entrant: the transport and the user may each call the other from within a call.
 //
 // After a TLS handshake and after Resume, records may be buffered for which epoll reports
 // no event. The transport delivers them by Loop.Later, never from within Resume. A FIN
@@ -14,26 +13,28 @@ type Transport interface {
 	SetUser(u User)
 	// Write buffers p, and sends it at the end of the turn, or earlier.
 	Write(p []byte)
-	// WriteMutable is Write for all output of a turn. It may change p and its capacity during the call, which saves TLS a copy.
+	// WriteMutable is like Write, for a turn's entire output. It may modify p and its spare capacity during the call,
+	// which saves TLS a copy.
 	WriteMutable(p []byte)
 	// Buffered returns how many written bytes the kernel has not accepted yet.
 	Buffered() int
-	// Blocked reports that the kernel accepts no more bytes for now. Writable follows.
+	// Blocked reports that the kernel accepts no more bytes for now. The user will get Writable later.
 	Blocked() bool
 	// Unacked returns how many written bytes the peer's kernel has not acknowledged.
 	Unacked() int
 	// RTT returns the shortest recent round-trip time, or 0 if it is unknown. It costs a system call.
 	RTT() time.Duration
-	// LimitUnacked is that of Conn.
+	// LimitUnacked is described at Conn.LimitUnacked.
 	LimitUnacked(time.Duration)
-	// SinceSent returns how long ago the kernel last sent data to a live peer. For a slow one that is long after the last write.
+	// SinceSent returns how long ago the kernel last sent data to a live peer. With a slow peer, the kernel keeps
+	// sending long after the last write.
 	SinceSent() time.Duration
 	// HasInput reports whether the kernel holds bytes or a FIN that were not read yet.
 	HasInput() bool
 	// Room returns how many more bytes the kernel is likely to accept.
 	Room() int
-	// Pace returns how many bytes to write next, so that few wait unsent. After 0, Writable follows. It is for accepted
-	// connections whose user can reorder its output.
+	// Pace returns how many bytes to write next, so that few wait unsent in the kernel. If it returns 0, the user will
+	// get Writable later. It is meant for accepted connections whose user can reorder its output.
 	Pace() int
 	// AwaitWritable makes the transport Blocked until the kernel needs more output, which may be in the next turn.
 	AwaitWritable()
@@ -46,8 +47,8 @@ type Transport interface {
 	Probe()
 	// CloseWrite sends FIN after all output; over TLS, close_notify and FIN.
 	CloseWrite()
-	// Finish closes the connection after all output is written, or makes no progress. The
-	// user is not called again.
+	// Finish closes the connection once all output is written, or has stopped making progress. The user is not called
+	// again.
 	Finish()
 	// ResetOnClose makes Close send RST instead of FIN.
 	ResetOnClose()
@@ -59,8 +60,9 @@ type Transport interface {
 
 var _ Transport = (*Conn)(nil)
 
-// IdleLeft returns what is left of an idle timeout that has expired since the last write to t, because the peer still reads from the
-// socket's buffer. A blocked transport is not idle: it has a timeout of its own.
+// IdleLeft is called when an idle timeout, measured from the last write to t, has expired. It returns how much of the
+// timeout is really left, given that the peer may still have been reading from the socket's buffer. A blocked transport
+// is never idle, because it has its own timeout.
 func IdleLeft(t Transport, timeout time.Duration) time.Duration {
 	if t.Blocked() {
 		return timeout

@@ -29,23 +29,26 @@ func limitUnsent(fd, n int) {
 	_ = unix.SetsockoptInt(fd, unix.IPPROTO_TCP, unix.TCP_NOTSENT_LOWAT, n) // a unix socket does not support it
 }
 
-// The limit of a fast connection is what its peer reads in 5 to 10 ms, up to 1 MiB. The kernel then needs fewer and larger
-// writes, and the queue adds little delay. A peer has to read at least twice the memory that it can then leave occupied.
+// A fast connection's limit on unsent bytes is what its peer reads in 5 to 10 ms, up to 1 MiB. The kernel then needs
+// fewer and larger writes, and the queue adds little delay. This is hard to abuse, because a peer must first read at
+// least twice as much as it can then leave occupied.
 const (
 	ratePeriod   = 40 * time.Millisecond
-	rateUnit     = 4 * maxUnsent // bytes per period for each maxUnsent of the limit
+	rateUnit     = 4 * maxUnsent // bytes that the peer must read per period to earn each maxUnsent of the limit
 	maxDoublings = 3
 )
 
 // roomUnit is the precision of outputRate.roomEnd.
 const roomUnit = 64 << 10
 
-// outputRate measures the output of a connection. It is small, because idle connections have it too. All marks wrap around.
+// outputRate measures how fast a connection's output is read. It is kept small, because idle connections carry it too.
+// All its counters wrap around.
 type outputRate struct {
-	period    uint8 // in which the measurement began
-	written   uint8 // by then, in rateUnit
-	doublings int8  // of maxUnsent; only Pace makes it negative
-	roomEnd   uint8 // of the room that the kernel has reported in this period, as a position in the output, in roomUnit
+	period    uint8 // the period in which the measurement began
+	written   uint8 // bytes written by then, in units of rateUnit
+	doublings int8  // the limit is maxUnsent doubled this many times; only Pace makes it negative
+	// roomEnd is the output position, in units of roomUnit, up to which the kernel has reported room in this period.
+	roomEnd uint8
 }
 
 func (r *outputRate) limit() int { return MinUnsent << (maxHalvings + r.doublings) }
@@ -66,12 +69,13 @@ func (r *outputRate) update(now time.Duration, written uint64) bool {
 	return changed
 }
 
-// noteRoom records that the kernel had room for n more bytes after it had accepted written.
+// noteRoom records that the kernel had room for n more bytes when its total of accepted bytes was written.
 func (r *outputRate) noteRoom(written uint64, n int) {
 	r.roomEnd = uint8((written + uint64(min(n, maxUnsent<<maxDoublings))) / roomUnit)
 }
 
-// knownRoom returns what is left of that room, rounded down. It is not positive if nothing is left.
+// knownRoom returns what is left of the room that noteRoom recorded, rounded down. It is zero or negative if nothing is
+// left.
 func (r *outputRate) knownRoom(written uint64) int {
 	if units := r.roomEnd - uint8(written/roomUnit); units <= maxUnsent<<maxDoublings/roomUnit {
 		return int(units)*roomUnit - int(written%roomUnit)
@@ -79,7 +83,8 @@ func (r *outputRate) knownRoom(written uint64) int {
 	return 0
 }
 
-// Room returns how many more bytes the kernel is likely to accept. It asks the kernel only if less than a read is known to fit.
+// Room returns how many more bytes the kernel is likely to accept. It asks the kernel only if less than MaxIO is known
+// to fit.
 func (c *Conn) Room() int {
 	if c.blocked || c.closed {
 		return 0
@@ -99,13 +104,13 @@ func (c *Conn) measureRate() {
 	}
 }
 
-// MinUnsent is the lowest limit of Pace, in bytes: one record of TLS.
+// MinUnsent is the lowest limit that Pace sets, in bytes. It equals one TLS record.
 const MinUnsent = maxUnsent >> maxHalvings
 
 const maxHalvings = 3
 
-// Pace implements Transport. It lowers the limit of a slow connection. The written bytes would show its rate too late, so
-// Pace uses the estimate of the kernel.
+// Pace implements Transport. It lowers the limit on unsent bytes for a slow connection. It uses the kernel's rate
+// estimate, because counting written bytes would show the rate too late.
 func (c *Conn) Pace() int {
 	if c.blocked || c.closed || c.writeErrno != 0 {
 		return 0
@@ -128,7 +133,8 @@ func (c *Conn) Pace() int {
 	return c.rate.limit()
 }
 
-// pacedDoublings selects what the kernel sends in 4 to 8 ms. If the peer is slower than the network, its window is the bound.
+// pacedDoublings selects a limit of about what the kernel sends in 4 to 8 ms. If the peer is slower than the network,
+// the peer's window is the bound.
 func pacedDoublings(info *unix.TCPInfo) int8 {
 	soon := min(info.Pacing_rate/125, uint64(info.Snd_wnd), maxUnsent)
 	return int8(bits.Len64(soon/(2*MinUnsent))) - maxHalvings
@@ -150,10 +156,11 @@ func (c *Conn) SinceSent() time.Duration {
 	if err != nil {
 		return math.MaxInt64
 	}
-	return time.Duration(max(info.Last_data_sent, info.Last_ack_recv)) * time.Millisecond // not retransmissions to a dead peer
+	return time.Duration(max(info.Last_data_sent, info.Last_ack_recv)) * time.Millisecond // ignores retransmissions to a dead peer
 }
 
-// kernelRoom returns the room within the send buffer and the limit. Connections to backends have no limit.
+// kernelRoom returns the room left under both the send buffer and the limit on unsent bytes. Backend connections have
+// no such limit.
 func (c *Conn) kernelRoom() int {
 	room := math.MaxInt
 	if c.origin == accepted {

@@ -16,8 +16,8 @@ const (
 	busyInterval = 10 * time.Millisecond
 	// idleInterval is the time between checks while all loops sleep; loop.Pacer extends it for idle ones.
 	idleInterval = 100 * time.Millisecond
-	// stackInterval is the minimum time between two stack traces, which stop all
-	// goroutines. The loops count all slow iterations.
+	// stackInterval is the minimum time between two stack traces, because taking one stops all goroutines. The loops
+	// still count every slow iteration.
 	stackInterval = time.Minute
 	maxStack      = 4 << 10 // logged bytes of a stack trace
 )
@@ -29,7 +29,7 @@ type watchdog struct {
 	lastProgress []progress // at the last check, by thread
 	reported     []progress // last blocked iteration that was reported, by thread
 	lastReport   time.Time
-	suppressed   int    // blocked iterations since, which were not logged
+	suppressed   int    // blocked iterations since lastReport that were not logged
 	dump         []byte // buffer for the stacks of all goroutines
 }
 
@@ -45,7 +45,8 @@ func RunWatchdog(ctx context.Context, loops []*Loop, log *slog.Logger) {
 	}
 }
 
-// check reports blocked loops, and returns whether a loop has worked since the last check, and whether one still does.
+// check reports blocked loops. It returns whether any loop has worked since the last check, and whether any is working
+// now.
 func (w *watchdog) check() (worked, inTurn bool) {
 	for i, l := range w.loops {
 		progress, busy := l.progress()

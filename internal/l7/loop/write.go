@@ -17,8 +17,8 @@ func (c *Conn) Write(p []byte) {
 // WriteMutable implements Transport.
 func (c *Conn) WriteMutable(p []byte) { c.Write(p) }
 
-// Reserve returns the buffered output with capacity for n more bytes. The caller appends to it, and calls Commit before
-// any other method. Together they are Write without a copy.
+// Reserve returns the buffered output with capacity for n more bytes. The caller appends to it, and must call Commit
+// before any other method. Together, the two work like Write without the copy.
 func (c *Conn) Reserve(n int) []byte {
 	c.out = c.loop.Grow(c.out, n)
 	return c.out
@@ -72,7 +72,7 @@ func (c *Conn) beginWrite() bool {
 	return true
 }
 
-// endWrite follows output that was buffered. full: the kernel has just refused it.
+// endWrite runs after output has been buffered. full is set if the kernel has just refused that output.
 func (c *Conn) endWrite(full bool) {
 	c.notifyWritable = c.notifyWritable || len(c.out)-int(c.sent) > writableMark
 	if full {
@@ -156,11 +156,12 @@ func (c *Conn) flush() {
 	c.flushed()
 }
 
-// SendFile sends n bytes of a file from this offset without a copy: the kernel refers to the pages
-// of the file until the peer has acknowledged them, so the caller must not change them. It returns
-// how many bytes the kernel accepted. If it accepts no more for now, Blocked is true and Writable
-// follows. After 0 without Blocked, the caller has to use Write, which also handles a failed
-// connection.
+// SendFile sends n bytes of a file from this offset without copying them. The kernel refers to the file's pages until
+// the peer has acknowledged them, so the caller must not change them.
+//
+// It returns how many bytes the kernel accepted. If the kernel accepts no more for now, Blocked is true and the user
+// gets Writable later. If SendFile returns 0 and Blocked is false, the caller must use Write, which also handles a
+// failed connection.
 func (c *Conn) SendFile(fd int, offset int64, n int) int {
 	if c.closed || c.closePending || c.writeErrno != 0 || c.blocked || c.origin == connecting {
 		return 0
@@ -203,7 +204,7 @@ func (c *Conn) block() {
 	}
 }
 
-// shrink moves little output to a smaller buffer, because it may wait for long.
+// shrink moves a small remainder of output to a smaller buffer, because it may have to wait a long time.
 func (c *Conn) shrink() {
 	if rest := c.out[c.sent:]; cap(c.out) > sizes[0] && len(rest) <= cap(c.out)/4 {
 		smaller := append(c.loop.Buffer(len(rest)), rest...)
@@ -219,15 +220,15 @@ type stall struct {
 
 	listIndex int           // in memoryPressure.blocked
 	ackedMark uint64        // acked bytes when the peer last was fast enough
-	markedAt  time.Duration // when that was
+	markedAt  time.Duration // when ackedMark was taken
 }
 
 // acked returns how many bytes the peer's kernel has acknowledged.
 func (c *Conn) acked() uint64 { return c.written + uint64(c.Buffered()) - uint64(c.Unacked()) }
 
-// Expired implements Expirer: it checks the progress of a blocked write. It counts
-// acknowledged bytes, not those that the kernel accepted. The kernel may buffer megabytes
-// that the peer never reads, or accept nothing while the peer reads a third of its buffer.
+// Expired implements Expirer. It checks the progress of a blocked write by counting acknowledged bytes. The bytes that
+// the kernel accepts would mislead: the kernel may buffer megabytes that the peer never reads, or accept nothing until
+// the peer has read a third of its buffer.
 func (c *Conn) Expired(*Timer) {
 	progress := c.acked() - c.stall.acked
 	switch {
@@ -261,7 +262,7 @@ func (l *Loop) newStall() *stall {
 	return new(stall)
 }
 
-// flushed handles the end of the buffered output.
+// flushed runs once all buffered output has been written.
 func (c *Conn) flushed() {
 	c.releaseOutput()
 	if c.blocked {
@@ -269,7 +270,7 @@ func (c *Conn) flushed() {
 		c.releaseStall()
 		c.setInterest(c.interest &^ unix.EPOLLOUT)
 	}
-	if c.shutdownPending { // also before Close, which would discard withheld output if there is unread input
+	if c.shutdownPending { // needed before Close too, which would discard held-back output if there is unread input
 		rawShutdown(int(c.fd))
 	}
 	if c.closePending {
@@ -283,8 +284,8 @@ func (c *Conn) flushed() {
 	}
 }
 
-// failWrite ends the output after an error. The peer may have sent data before, so reading
-// continues until it fails as well, unless it has ended or is paused.
+// failWrite ends the output after an error. Reading continues until it fails too, because the peer may have sent data
+// earlier. If reading has already ended or is paused, the connection fails at once.
 func (c *Conn) failWrite(err error) {
 	timedOut := errors.Is(err, ErrStalled) || errors.Is(err, ErrSlow) || errors.Is(err, ErrMemoryPressure)
 	if timedOut {
@@ -297,7 +298,7 @@ func (c *Conn) failWrite(err error) {
 	c.stopWriting(err)
 }
 
-// seesReadError reports whether a read will report the error of a write.
+// seesReadError reports whether a later read will report a write's error to the user.
 func (c *Conn) seesReadError() bool { return !c.closePending && !c.finReceived && !c.paused }
 
 func (c *Conn) stopWriting(err error) {
