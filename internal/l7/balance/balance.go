@@ -8,9 +8,9 @@
 // are up. When the list or a weight changes, build another one. That takes time linear in
 // the number of candidates; maglev takes a few milliseconds for its table.
 //
-// All methods of balancers may be called concurrently. Besides the candidates' own load
-// counters, threads share at most one atomic counter: round_robin, least_request and ewma use
-// it for each run of Turns, maglev and ring_hash only with a bound on the load.
+// All balancer methods may be called concurrently. Apart from the candidates' own load counters, threads share at most
+// one atomic counter. round_robin, least_request and ewma update it once per run of turns (see Turns), and maglev and
+// ring_hash only if the load is bounded.
 //
 // A Monitor finds slow and failing backends, and decides which are ejected. SlowStartShare returns the share of
 // the weight that a new backend gets.
@@ -26,20 +26,21 @@ import (
 
 // Candidate is a backend that a balancer can pick.
 type Candidate struct {
-	Name   string        // unique; maglev and ring_hash assign keys by it
-	Weight int           // share of the picks relative to the other candidates; 0 or less: none
+	Name   string        // must be unique; maglev and ring_hash use it to assign keys
+	Weight int           // share of the picks relative to the other candidates; 0 or less gets no picks
 	Active *atomic.Int64 // requests in progress; round_robin and random do not read it
 	Stats  *Stats        // for ewma and least_request
 }
 
 // Options configures a balancer. All fields are optional.
 type Options struct {
-	Monitor *Monitor       // of the candidates, for ewma
-	Counter *atomic.Uint64 // of turns, if other balancers and processes continue them
-	// InProgress returns what the whole node has in progress at a candidate, by its index: TCP connections and tunnels,
-	// and for least_request also all requests. Default: Candidate.Active.
+	Monitor *Monitor       // monitors the candidates; used by ewma
+	Counter *atomic.Uint64 // counts the turns, so that other balancers and processes can share the same rotation
+	// InProgress returns what the whole node has in progress at candidate i: TCP connections and tunnels, and for
+	// least_request also all requests. If it is nil, Candidate.Active is used.
 	InProgress func(i int) int
-	// MaxLoad bounds the requests in progress of a candidate of maglev or ring_hash, as a multiple of its share. 0: no bound.
+	// MaxLoad bounds each candidate's requests in progress under maglev or ring_hash, as a multiple of its fair share.
+	// For example, 1.25 allows 25 % above that share. 0 means no bound.
 	MaxLoad float64
 }
 
@@ -52,21 +53,23 @@ type Balancer interface {
 
 // PickOptions are the inputs of a single pick.
 type PickOptions struct {
-	Random       uint64        // uniformly distributed, a new one for each pick
-	Key          uint64        // for maglev and ring_hash: picks with the same key get the same candidate
-	Now          time.Duration // on the clock of the Monitor
-	OutOfTurn    bool          // a random turn replaces the next one, which stays for the next pick
-	KeepsTurn    bool          // all candidates have a long queue, which makes their latencies out of date: ewma passes no turn on
-	IsConnection bool          // the pick is for a TCP connection or a tunnel
-	Excluded     []int         // indices of candidates that Pick must not return
-	Turns        *Turns        // of the calling thread; nil: each pick writes the shared counter
+	Random    uint64        // must be uniformly distributed, and new for each pick
+	Key       uint64        // for maglev and ring_hash: picks with the same key get the same candidate
+	Now       time.Duration // the current time on the Monitor's clock
+	OutOfTurn bool          // use a random turn, and leave the next one for the next pick
+	// KeepsTurn stops ewma from passing a turn on. Set it when all candidates have long queues, which makes their
+	// latencies out of date.
+	KeepsTurn    bool
+	IsConnection bool   // the pick is for a TCP connection or a tunnel
+	Excluded     []int  // indices of candidates that Pick must not return
+	Turns        *Turns // the calling thread's Turns; if nil, each pick writes to the shared counter
 }
 
 func (o *PickOptions) excludes(i int) bool {
 	return len(o.Excluded) > 0 && slices.Contains(o.Excluded, i)
 }
 
-// builders has the balancers by their name in the configuration.
+// builders maps each balancer's name in the configuration to its constructor.
 var builders = map[string]func([]Candidate, Options) Balancer{
 	"round_robin":   newRoundRobin,
 	"least_request": newLeastRequest,
@@ -90,12 +93,12 @@ func New(name string, candidates []Candidate, o Options) (Balancer, error) {
 	return build(candidates, o), nil
 }
 
-// maxCandidates is the limit of the 16-bit indices in the tables.
+// maxCandidates is the most that the tables' 16-bit indices can address.
 const maxCandidates = 1 << 16
 
 // set holds the candidates with a weight above 0.
 type set struct {
-	index  []int // of each in the caller's list
+	index  []int // each candidate's position in the caller's list
 	weight []uint64
 	active []*atomic.Int64
 }
@@ -112,8 +115,8 @@ func newSet(candidates []Candidate) set {
 	return s
 }
 
-// firstAllowed returns the first candidate from start on that is not excluded, and wraps
-// around at the end. Balancers use it after several picks of excluded candidates.
+// firstAllowed returns the first candidate at or after start that is not excluded, wrapping around at the end.
+// Balancers fall back to it after they have picked several excluded candidates.
 func (s *set) firstAllowed(start int, o *PickOptions) int {
 	for i := range s.index {
 		if at := s.index[(start+i)%len(s.index)]; !o.excludes(at) {

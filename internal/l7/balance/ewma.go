@@ -5,15 +5,15 @@ import (
 	"time"
 )
 
-// ewma gives the candidates turns by weight, and passes a turn on if another one would respond sooner. So idle and
-// equal candidates get exactly their shares.
+// ewma gives the candidates turns by weight, but passes a turn to another candidate that would respond sooner. So idle
+// or equal candidates get exactly their shares.
 //
-// The cost of a candidate is the number of requests that wait for it, times its slowness (as in Finagle's peak EWMA).
-// As in Prequal (Wydrowski et al., NSDI 2024), the requests in flight are the main signal, since they are never out of
+// A candidate's cost is the number of requests waiting for it, times its slowness (as in Finagle's peak EWMA). As in
+// Prequal (Wydrowski et al., NSDI 2024), requests in flight are the main signal, because that count is never out of
 // date. Slowness is 1 unless the Monitor has found a clear difference.
 //
-// The fastest backend may be one that serves a wrong page. So a candidate that takes the turn of another runs into debt,
-// which only its own turns repay.
+// The fastest backend may be fast because it serves a wrong page, so its share is capped. A candidate that takes
+// another's turn runs into debt, which only its own turns repay.
 type ewma struct {
 	leastRequest
 	monitor *Monitor
@@ -26,13 +26,15 @@ func newEWMA(candidates []Candidate, o Options) Balancer {
 }
 
 const (
-	// maxChoices bounds the candidates whose counters a pick reads. Other cores write them.
+	// maxChoices bounds how many candidates' counters one pick reads. Each read is costly, because other cores write
+	// those counters.
 	maxChoices = 8
-	// In a pool that responds within fastPool a short queue costs little, and requests are many. It has two choices.
+	// A pool that responds within fastPool compares only two candidates. A short queue costs little there, and there
+	// are many requests.
 	fastPool = latencyFloor + 2*time.Millisecond
 
-	// Debt is in percent of a request. For each own turn, a candidate may get 1.55 requests. It may be 4 requests ahead of
-	// that, so from 80 turns on it has at most 1.6 times its share.
+	// Debt is measured in percent of a request. Each of a candidate's own turns entitles it to 1.55 requests, and it
+	// may run 4 requests ahead of that. So after 80 turns or more, it has had at most 1.6 times its share.
 	earnedPerTurn = 155
 	maxDebt       = 400
 )
@@ -66,8 +68,8 @@ func (s *Stats) repay(amount int32) {
 	}
 }
 
-// nextServing returns the candidate with the next turn, or -1. If that one fails or has stopped, its turn goes to a random
-// other one by weight, however fast that is.
+// nextServing returns the candidate whose turn is next, or -1. If that candidate is failing or has stopped, its turn
+// goes to another one, chosen at random by weight regardless of speed.
 func (e *ewma) nextServing(o *PickOptions) int {
 	turn := e.nextAllowed(o)
 	if turn < 0 || e.serves(turn, o) {
@@ -90,7 +92,7 @@ func (e *ewma) serves(i int, o *PickOptions) bool {
 	return !s.hasStopped(o.Now) || e.monitor.isOverlooked(s, o.Now) || e.monitor.hasFarFasterPeer(s)
 }
 
-// cheapest compares the candidate that has the turn with a few others.
+// cheapest compares the candidate whose turn it is with a few others, and returns the one with the lowest cost.
 func (e *ewma) cheapest(turn int, o *PickOptions) int {
 	n, s := len(e.index), e.stats[turn]
 	others := min(maxChoices, n) - 1
@@ -109,7 +111,7 @@ func (e *ewma) cheapest(turn int, o *PickOptions) int {
 	}
 	errors := s.requestErrors.Count(o.Now)
 	if s.penalty.Load() != 0 || s.Silence(o.Now) > e.monitor.Late() && s.backlog() > 1 {
-		errors = max(errors, maxErrors-1) // a few errors of another one are probably those of its requests
+		errors = max(errors, maxErrors-1) // tolerate a few errors in the others, which were probably caused by the requests
 	}
 	best, least := turn, e.cost(turn, compared, o.Now)/float64(e.weight[turn])
 	for k := 0; k < others && least > e.idleCost(); k++ {
@@ -124,7 +126,7 @@ func (e *ewma) cheapest(turn int, o *PickOptions) int {
 	return best
 }
 
-// group sums the candidates of a pick in a pool with long polls. It is zero in other pools.
+// group sums up the candidates that one pick compares, in a pool with long polls. It stays zero in other pools.
 type group struct{ waiting, weight float64 }
 
 func (g *group) add(s *Stats, weight uint64) {
@@ -132,23 +134,25 @@ func (g *group) add(s *Stats, weight uint64) {
 	g.weight += float64(weight)
 }
 
-// cost is 0 for an idle and healthy candidate. Slowness counts twice: it delays a request for certain, while other requests
-// do so only if the backend has no free worker.
+// cost returns 0 for an idle and healthy candidate. Slowness is squared, because it is certain to delay a request,
+// whereas other requests delay it only if the backend has no free worker.
 func (e *ewma) cost(i int, compared group, now time.Duration) float64 {
 	s := e.stats[i]
 	load, slowness := float64(s.Waiting()), 1.0
 	if penalty := s.penalty.Load(); penalty != 0 {
-		// The penalty is as old as the last trial. Since then, the others may have slowed down under its requests.
+		// The penalty dates from the last trial. Since then, the others may have slowed down from taking over this
+		// backend's requests.
 		slowness = max(1, min(float64(penalty)/100, float64(s.recentLatency.Load())/float64(e.monitor.typical.Load())))
 	}
 	if compared.weight > 0 {
-		// Polls spread evenly. If far more requests wait here than elsewhere, they are stuck, even though quick
-		// ones overtake them. That happens when a web server still sends files while its application hangs.
+		// Long polls spread evenly. So if far more requests are waiting here than elsewhere, they are stuck, even
+		// though quick ones overtake them. For example, a web server may still send files while its application hangs.
 		weight := float64(e.weight[i])
 		expected := (compared.waiting - load) / (compared.weight - weight) * weight
 		load = max(float64(s.backlog()), load-2*expected-4)
 	} else if silence, late := s.Silence(now), e.monitor.Late(); silence > late && load > 1 {
-		// A backend that hangs produces no latencies. A single request may just be expensive.
+		// A backend that hangs produces no latency samples, so its silence counts instead. That takes more than one
+		// waiting request, because a single one may just be expensive.
 		slowness = max(slowness, min(2*float64(silence)/float64(late), maxSlowness))
 	}
 	return (load+1)*slowness*slowness - 1

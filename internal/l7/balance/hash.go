@@ -6,10 +6,9 @@ import (
 	"sync/atomic"
 )
 
-// Hash returns the key of a text, which is the same in every process and on every node.
-// It is FNV-1a with another mixing step, because the upper bits of FNV-1a depend little
-// on short texts. There is no secret: an attacker can find many texts whose keys get the
-// same candidate. Options.MaxLoad limits the effect.
+// Hash returns the hash key for a text. It is the same in every process and on every node. It is FNV-1a with an extra
+// mixing step, because FNV-1a's upper bits vary little for short texts. There is no secret, so an attacker can find
+// many texts that map to the same candidate. Options.MaxLoad limits the damage.
 func Hash[T string | []byte](text T) uint64 {
 	h := uint64(14695981039346656037)
 	for i := range len(text) {
@@ -18,31 +17,28 @@ func Hash[T string | []byte](text T) uint64 {
 	return next(h)
 }
 
-// HashAddress returns the key of an address.
+// HashAddress returns the hash key for an address.
 func HashAddress(a netip.Addr) uint64 {
 	b := a.As16()
 	return Hash(b[:])
 }
 
-// loadBound limits the requests in progress at a candidate to a multiple of its share (Mirrokni,
-// Thorup and Zadimoghaddam, "Consistent Hashing with Bounded Loads"). Requests beyond
-// that go to the next candidate of their key.
+// loadBound limits the requests in progress at a candidate to a multiple of its share (Mirrokni, Thorup and
+// Zadimoghaddam, "Consistent Hashing with Bounded Loads"). Further requests go to the next candidate for their key.
 type loadBound struct {
-	factor float64 // 0: no bound
-	sum    uint64  // of the weights
+	factor float64 // 0 means no bound
+	sum    uint64  // the sum of all weights
 
-	// active is the sum of the requests in progress at all candidates. It is counted
-	// again after every countInterval checks, which is a sixteenth of the number of
-	// candidates. So a check reads 16 counters on average, and requests share no counter
-	// of all.
+	// active caches the total of requests in progress at all candidates. It is recounted after every countInterval
+	// checks, and countInterval is a sixteenth of the number of candidates. So a check reads 16 counters on average,
+	// and requests need not update a shared total.
 	countInterval uint64
 	checks        atomic.Uint64
 	active        atomic.Int64
 }
 
-// With few requests in progress a share is a
-// fraction of a request, and many requests would miss the candidate of their key. So the
-// bound is at least 16 requests.
+// boundMinimum is the lowest bound, in requests. With few requests in progress, a share would be a fraction of a
+// request, and many requests would miss their key's candidate.
 const boundMinimum = 16
 
 func (b *loadBound) init(s *set, factor float64) {
@@ -78,8 +74,8 @@ func (b *loadBound) count(s *set) {
 	b.active.Store(sum)
 }
 
-// pickWithRoom returns a candidate for a key after maxProbes full or excluded ones: the
-// next one below its bound, or else the next one that is not excluded.
+// pickWithRoom is the fallback after maxProbes candidates for a key were full or excluded. It returns the next
+// candidate that is below its bound, or else the next that is not excluded.
 func (b *loadBound) pickWithRoom(s *set, o *PickOptions) int {
 	start := below(next(o.Key), len(s.index))
 	for k := range s.index {
@@ -91,8 +87,8 @@ func (b *loadBound) pickWithRoom(s *set, o *PickOptions) int {
 	return s.firstAllowed(start, o)
 }
 
-// maxProbes limits the table entries or points that a pick checks for a key. With a quarter
-// of the room free, 64 in a row are full once in 10^8 picks.
+// maxProbes limits how many table entries or ring points a pick checks for a key. If a quarter of them have room, 64 in
+// a row are full only once in 10^8 picks.
 const maxProbes = 64
 
 // mean returns the average weight.

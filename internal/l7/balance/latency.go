@@ -11,21 +11,22 @@ import (
 // Latencies are averaged as logarithms, so that one expensive request among cheap ones changes little. Finagle's peak
 // EWMA follows each such request instead, and equal backends then get unequal shares.
 const (
-	latencyFloor = 5 * time.Millisecond // is added to each latency, because smaller differences are noise
+	latencyFloor = 5 * time.Millisecond // added to each latency, because smaller differences are noise
 
-	backendSpan = 4   // samples in the average of a backend
-	poolSpan    = 64  // and in those of a pool
-	usualSpan   = 256 // and in the long-term average of a backend
+	backendSpan = 4   // samples in a backend's recent average
+	poolSpan    = 64  // samples in a pool's averages
+	usualSpan   = 256 // samples in a backend's long-term average
 	maxStep     = 1.8 // a sample counts as at most e^1.8 = 6 times the average
 
-	// A backend is slow at twice the latency of the others, if that is also slowDeviations times the standard deviation
-	// of a single request. That is about 3 standard deviations of an average over backendSpan.
+	// A backend counts as slow at twice the others' latency, provided that the difference is also at least
+	// slowDeviations standard deviations of a single request. That is about 3 standard deviations of an average over
+	// backendSpan samples.
 	slowDeviations = 1.2
 	maxSlowness    = 16
 	firstSlowTrial = 250 * time.Millisecond
 
-	// A new backend has cold caches and compilers, and only requests warm them. So it is not avoided for being slower than
-	// its pool until it has served for this time, and has usualSpan samples.
+	// A new backend has cold caches and JIT compilers, and only requests warm them up. So it is not avoided for being
+	// slower than its pool until it has served for warmUp and has usualSpan samples.
 	warmUp = time.Minute
 )
 
@@ -33,7 +34,7 @@ func logOf(d time.Duration) float64 { return math.Log(float64(d + latencyFloor))
 
 func durationOf(log float64) time.Duration { return time.Duration(math.Exp(min(log, 40))) }
 
-// average is an exponentially weighted moving average. Until it has a span of samples, it is their mean.
+// average is an exponentially weighted moving average. Until it has a full span of samples, it is their plain mean.
 type average struct {
 	value   float64
 	samples int
@@ -44,16 +45,16 @@ func (a *average) add(x float64, span int) {
 	a.value += (x - a.value) / float64(a.samples)
 }
 
-// poolLatency describes the backends that are not slow.
+// poolLatency describes the latency of a pool's backends, leaving out the slow ones.
 type poolLatency struct {
 	mean     average
-	variance average // of a request from the average of its backend
+	variance average // squared deviation of a request from its own backend's average
 }
 
-// backendLatency describes one backend since it last joined the pool or restarted.
+// backendLatency describes one backend's latency since it last joined the pool or restarted.
 type backendLatency struct {
 	recent average
-	usual  average       // stands still while the backend is avoided
+	usual  average       // the long-term average; frozen while the backend is avoided
 	since  time.Duration // the time of the first sample
 
 	lastSuccess time.Duration
@@ -102,7 +103,8 @@ func (m *Monitor) observeLatency(s *Stats, now time.Duration, o *Outcome) {
 	storeRoughly(&m.typical, durationOf(pool.mean.value))
 	storeRoughly(&m.late, max(durationOf(pool.mean.value+max(math.Ln2, 2*deviation)), minLate))
 
-	// A backend that is no slower than the others has nobody to give way to, even if it has become slower.
+	// A backend is avoided only if it is also slower than the others. Otherwise there is no better place for its
+	// requests, even if it has slowed down.
 	limit := max(math.Ln2, slowDeviations*deviation)
 	peers, majority, fastest := m.latencyOfOthers(s)
 	storeRoughly(&m.farSlower, durationOf(fastest+max(math.Log(3), 2*deviation)))
@@ -116,7 +118,7 @@ func (m *Monitor) observeLatency(s *Stats, now time.Duration, o *Outcome) {
 	s.penalty.Store(penalty)
 	switch {
 	case penalty == 0:
-	case s.IsSuspended(): // its failures decide about trials
+	case s.IsSuspended(): // the failure logic schedules its trials
 	case !wasAvoided:
 		s.backoff = 0
 		s.backOff(now, firstSlowTrial)
@@ -136,23 +138,26 @@ func (l *backendLatency) slowness(expected, limit float64) int32 {
 	return int32(100 * min(math.Exp(excess), maxSlowness))
 }
 
-// Slowness returns by which factor, up to 16, a backend is slower than it was or than the majority of its pool. It returns 0
-// if the backend is not slow.
+// Slowness returns the factor, up to 16, by which a backend is slower than it used to be or than the majority of its
+// pool. It returns 0 if the backend is not slow.
 func (s *Stats) Slowness() int { return int(s.slowness.Load() / 100) }
 
-// storeRoughly ignores changes of less than an eighth, because all threads read the value.
+// storeRoughly stores d unless it differs by less than an eighth. Writes are kept rare because all threads read the
+// value.
 func storeRoughly(to *atomic.Int64, d time.Duration) {
 	if (d - time.Duration(to.Load())).Abs() > d/8 {
 		to.Store(int64(d))
 	}
 }
 
-// latencyOfOthers looks at up to eight backends, and returns three logarithms of latencies. peers is the lower median of the
-// others. majority is what more than half of the pool achieves, both by number and by weight. Each is infinite if too few
-// backends have samples; for example, one backend of two is never a majority.
+// latencyOfOthers samples up to eight backends, and returns three latencies as logarithms:
+//   - peers is the lower median of the backends other than s.
+//   - majority is the latency that more than half of the pool achieves, both by number and by weight.
+//   - fastest is the lowest recent latency, including that of s.
 //
-// For those two, a backend counts as no faster than it usually is, because a sudden gain may mean that it has stopped doing
-// its work. fastest is the lowest recent latency, also of s.
+// Each is infinite if too few backends have samples. For example, one backend out of two is never a majority. For peers
+// and majority, a backend counts as no faster than it usually is, because a sudden gain may mean that it has stopped
+// doing its work.
 func (m *Monitor) latencyOfOthers(s *Stats) (peers, majority, fastest float64) {
 	fastest = s.latency.recent.value
 	latency := func(s *Stats) float64 { return max(s.latency.recent.value, s.latency.usual.value) }
@@ -185,15 +190,17 @@ func (m *Monitor) latencyOfOthers(s *Stats) (peers, majority, fastest float64) {
 	return peers, math.Inf(1), fastest
 }
 
-// hasFarFasterPeer reports whether some backend responds in under a third of the time that s usually needs. That one may
-// send the same page for every URL. Beside it, each long poll and each broken URL would look like a fault of s.
+// hasFarFasterPeer reports whether some backend responds in under a third of the time that s usually needs. Such a
+// backend may be sending the same page for every URL. Compared with it, every long poll and every broken URL would look
+// like a fault in s.
 func (m *Monitor) hasFarFasterPeer(s *Stats) bool {
 	limit := m.farSlower.Load()
 	return limit > 0 && s.usualLatency.Load() > limit
 }
 
-// minGuessedLate applies while the variation of requests is unknown.
+// These are lower bounds for Late. minGuessedLate applies until the variance of the latencies is known.
 const minLate, minGuessedLate = 50 * time.Millisecond, 500 * time.Millisecond
 
-// Late returns a time that few responses of the pool exceed: at least 50 ms, and 1 s before the first.
+// Late returns a latency that few of the pool's responses exceed. It is at least 50 ms, and is 1 s until the first
+// response.
 func (m *Monitor) Late() time.Duration { return cmp.Or(time.Duration(m.late.Load()), time.Second) }

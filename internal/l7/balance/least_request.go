@@ -1,11 +1,11 @@
 package balance
 
-// leastRequest picks the candidate with the fewest requests and connections in progress per weight, as HAProxy's
-// leastconn does. The candidates take turns, and one keeps its turn unless another is less busy. So idle candidates get
-// exactly their shares.
+// leastRequest picks the candidate with the fewest requests and connections in progress per unit of weight, like
+// HAProxy's leastconn. The candidates take turns, and each keeps its turn unless another is less busy. So idle
+// candidates get exactly their shares.
 //
-// Successive turns also use adjacent memory, of which the processor prefetches the next part.
-// If all picks of 10 000 candidates are random, nearly all memory of a backend is in no cache.
+// Taking turns is also faster, because successive turns use adjacent memory, which the processor prefetches. With
+// random picks among 10 000 candidates, nearly every access to a backend would be a cache miss.
 type leastRequest struct {
 	roundRobin
 	stats      []*Stats
@@ -37,15 +37,15 @@ func (l *leastRequest) Pick(o PickOptions) int {
 }
 
 const (
-	// maxCompared bounds the candidates that leastBusy compares. Two would be too few: a backend that has restarted
-	// would not catch up with the long-lived connections of the others.
+	// maxCompared bounds how many candidates leastBusy compares. The usual two would be too few, because a restarted
+	// backend would never catch up with the others' long-lived connections.
 	maxCompared = 64
-	// newRequest is how much the new request adds to the load of a candidate that does not have the turn. At equal
-	// weights, such a candidate needs one request less to win.
+	// newRequest is a handicap added to the load of every candidate except the one whose turn it is. At equal weights,
+	// such a candidate wins only if it has at least one request fewer.
 	newRequest = 0.75
 )
 
-// leastBusy returns the candidate with the least in progress per weight, and prefers the one with the turn.
+// leastBusy returns the candidate with the least in progress per unit of weight, preferring the one whose turn it is.
 func (l *leastRequest) leastBusy(turn int, o *PickOptions) int {
 	n, errors := len(l.index), l.stats[turn].ErrorsOf(o.IsConnection).Count(o.Now)
 	best, least := turn, float64(l.inProgress(l.index[turn]))/float64(l.weight[turn])
@@ -62,5 +62,5 @@ func (l *leastRequest) leastBusy(turn int, o *PickOptions) int {
 	return best
 }
 
-// idleCost is the least that a candidate without the turn can cost.
+// idleCost is the lowest possible cost of a candidate whose turn it is not.
 func (l *leastRequest) idleCost() float64 { return newRequest / float64(l.max) }

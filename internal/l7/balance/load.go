@@ -12,10 +12,10 @@ import (
 // For example, a backend gets two polls and then three pages, and responds to the first page. Four requests wait, and the
 // backlog is two.
 
-// A Ticket is the place of a request in the order in which its backend got them, from 1 on.
+// A Ticket is a request's sequence number at its backend. The first is 1.
 type Ticket int64
 
-// Begin counts a request that has begun to wait for the backend's response. End must follow.
+// Begin counts a request that has begun to wait for the backend's response. The caller must later call End.
 func (s *Stats) Begin(now time.Duration) Ticket {
 	if s.waiting.Add(1) == 1 {
 		s.ResetSilence(now)
@@ -43,7 +43,8 @@ func (s *Stats) backlog() int {
 	return min(s.Waiting(), int(s.lastTicket.Load()-served))
 }
 
-// ResetSilence notes the beginning of a response, or a request to a backend that owes none.
+// ResetSilence restarts the measurement of Silence. Call it when a response begins, or when a request goes to a backend
+// with none outstanding.
 func (s *Stats) ResetSilence(now time.Duration) { storeCoarsely(&s.silentSince, now) }
 
 // Silence returns for how long a backend with waiting requests has not responded. It can be too long by 10 ms.
@@ -51,7 +52,7 @@ func (s *Stats) Silence(now time.Duration) time.Duration {
 	return now - time.Duration(s.silentSince.Load())
 }
 
-// clockStep is the resolution of the times that each request would otherwise write.
+// clockStep is the resolution of the timestamps in Stats. It keeps each request from having to write them.
 const clockStep = 10 * time.Millisecond
 
 func storeCoarsely(to *atomic.Int64, t time.Duration) {
@@ -60,7 +61,8 @@ func storeCoarsely(to *atomic.Int64, t time.Duration) {
 	}
 }
 
-// NoteWait takes a request that has waited for some time. If it is overtaken and unusually old, the pool has long polls.
+// NoteWait reports a request that has been waiting for some time. If it is overtaken and unusually old, the monitor
+// concludes that the pool has long polls.
 func (m *Monitor) NoteWait(s *Stats, t Ticket, now, waited time.Duration) {
 	if s.IsOvertaken(t) && waited > max(longWait, 4*time.Duration(m.typical.Load())) {
 		storeCoarsely(&m.pollsUntil, now+3*maxBackoff)
@@ -69,11 +71,12 @@ func (m *Monitor) NoteWait(s *Stats, t Ticket, now, waited time.Duration) {
 
 func (m *Monitor) hasPolls(now time.Duration) bool { return int64(now) < m.pollsUntil.Load() }
 
-// longWait is the least time after which a request may be a long poll, or its backend may have stopped.
+// longWait is the shortest wait that can indicate a long poll, or a backend that has stopped.
 const longWait = time.Second
 
-// isOverlooked reports whether s should keep its turn whatever its load, because it has got no request for some time.
-// Only a further request shows whether the ones before it are long polls. While s is silent, that time doubles.
+// isOverlooked reports whether s should keep its turn regardless of its load, because it has had no request for some
+// time. Only a new request can show whether the waiting ones are long polls. While s stays silent, the time between
+// such requests doubles.
 func (m *Monitor) isOverlooked(s *Stats, now time.Duration) bool {
 	last, first := time.Duration(s.lastRequest.Load()), max(2*longWait, m.Late())
 	if m.hasPolls(now) {
@@ -91,8 +94,9 @@ func (s *Stats) unusualWait() time.Duration {
 	return max(longWait, maxSlowness*time.Duration(s.usualLatency.Load()))
 }
 
-// Errors counts the attempts in a row that have ended quickly and without useful work. A backend with such attempts has
-// nothing in progress, and would attract the requests of the others. So it gets no turn of a backend with fewer errors.
+// Errors counts consecutive attempts that ended quickly and without useful work. A backend that fails fast has nothing
+// in progress, so it would attract the other backends' requests. To prevent that, it never takes a turn from a backend
+// with fewer errors.
 type Errors struct {
 	count atomic.Int32
 	until atomic.Int64
@@ -100,8 +104,8 @@ type Errors struct {
 
 const maxErrors = 8
 
-// ErrorsOf returns the errors of the backend's TCP connections and tunnels, or those of its other requests. They are
-// separate because a backend that serves pages may still accept no WebSocket.
+// ErrorsOf returns the error count for the backend's TCP connections and tunnels if connections is set, and otherwise
+// for its other requests. They are separate because a backend that serves pages may still fail every WebSocket.
 func (s *Stats) ErrorsOf(connections bool) *Errors {
 	if connections {
 		return &s.connectionErrors
@@ -117,7 +121,7 @@ func (e *Errors) Add(now time.Duration) {
 	storeCoarsely(&e.until, now+maxBackoff)
 }
 
-// Reset follows a success.
+// Reset clears the count. Call it after a success.
 func (e *Errors) Reset() {
 	if e.count.Load() != 0 {
 		e.count.Store(0)

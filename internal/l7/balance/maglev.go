@@ -5,11 +5,10 @@ import (
 	"slices"
 )
 
-// maglev looks up the candidate of a key in a table. To build it, the candidates claim
-// free entries in turns, each in an order of its own and as often as its weight says
-// (Eisenbud et al., "Maglev", section 3.4). Shares are exact to one entry. When one of 1
-// 000 candidates is removed, its 0.1 % of the keys move, and about 0.6 % of the keys of
-// others.
+// maglev looks up a key's candidate in a table. To build the table, the candidates take turns claiming free entries,
+// each in its own order and in proportion to its weight (Eisenbud et al., "Maglev", section 3.4). Shares are exact to
+// within one entry. For example, when one of 1000 candidates is removed, its 0.1 % of the keys move, and so do about
+// 0.6 % of the other keys.
 type maglev struct {
 	set
 	loadBound
@@ -34,7 +33,7 @@ type claimant struct {
 	i          int
 	slot, step uint32
 	weight     uint64
-	due        uint64 // value of round*weight at which the next claim follows
+	due        uint64 // the value of round*weight at which it claims its next entry
 }
 
 func (m *maglev) fill(candidates []Candidate) {
@@ -73,8 +72,8 @@ func (m *maglev) Pick(o PickOptions) int {
 	if len(m.index) == 0 {
 		return -1
 	}
-	// If the candidate of a key is full or excluded, the next hash of the key selects
-	// another one. So the load of a full candidate spreads over all others.
+	// If a key's candidate is full or excluded, rehashing the key selects another. This spreads a full candidate's
+	// excess load over all the others.
 	for probe, h := 0, o.Key; probe < maxProbes; probe, h = probe+1, next(h) {
 		i := int(m.table[h%tableSize])
 		if at := m.index[i]; !o.excludes(at) && !m.full(&m.set, i) {

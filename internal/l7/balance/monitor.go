@@ -7,34 +7,34 @@ import (
 	"time"
 )
 
-// Monitor compares the backends of one pool by the outcomes of their attempts. No latency or rate of errors is bad in
-// itself, so it judges a backend only against the others: latency.go finds slow ones, and outlier.go failing ones.
+// Monitor compares one pool's backends by the outcomes of their attempts. No latency or error rate is bad in itself, so
+// it judges a backend only against the others: latency.go finds slow backends, and outlier.go failing ones.
 //
-// A backend that is avoided produces no outcomes. So it gets single trial requests, at growing intervals.
+// A backend that is avoided produces no outcomes, so it gets single trial requests at growing intervals.
 //
-// All times are those of one monotonic clock. The zero value has no backends. All methods may be called concurrently.
-// While no attempt fails, the pool takes the lock once in sampleEvery, and the other attempts only read.
+// All times come from one monotonic clock. The zero value has no backends. All methods may be called concurrently. As
+// long as no attempt fails, the lock is taken once per sampleEvery, and all other attempts only read.
 type Monitor struct {
 	nextSample atomic.Int64
 	_          [64]byte
 
-	typical     atomic.Int64 // latency of the pool; 0: unknown
-	late        atomic.Int64 // few responses take longer; 0: unknown
-	farSlower   atomic.Int64 // see hasFarFasterPeer; 0: unknown
+	typical     atomic.Int64 // the pool's typical latency; 0 if unknown
+	late        atomic.Int64 // a latency that few responses exceed; 0 if unknown
+	farSlower   atomic.Int64 // see hasFarFasterPeer; 0 if unknown
 	pollsUntil  atomic.Int64 // the pool counts as having long polls until this time
-	episodes    atomic.Int32 // backends whose failures are being compared
-	overflow    atomic.Int32 // thousandths of their turns that suspended backends get
-	countsBound atomic.Bool  // the policy makes no comparison, so every request counts
+	episodes    atomic.Int32 // number of backends in an episode; see outlier.go
+	overflow    atomic.Int32 // how many of their turns suspended backends get, in thousandths
+	countsBound atomic.Bool  // bound requests count too, because the policy does not compare backends
 	reorder     atomic.Bool  // see Reorders
 	_           [64]byte
 
-	successes atomic.Int64 // of the backends that are not suspended, during episodes
+	successes atomic.Int64 // successes of backends that are not suspended, counted only during episodes
 
-	mu        sync.Mutex // guards the fields below, and the plain ones of the members
+	mu        sync.Mutex // guards the fields below, and the members' non-atomic fields
 	policy    Policy
 	members   []*Stats
-	failures  int64 // like successes
-	suspended int   // members, including the ejected ones
+	failures  int64 // failures, counted in the same way as successes
+	suspended int   // number of suspended members, including ejected ones
 	ejected   map[*Stats]Ejection
 	latency   poolLatency
 	overload  overload
@@ -43,28 +43,29 @@ type Monitor struct {
 
 // Stats is the recent behaviour of one backend. The zero value is a healthy one.
 type Stats struct {
-	// Each request uses the first 56 bytes. load.go explains the counts.
+	// Every request uses the first 56 bytes of this struct. load.go explains these counters.
 	lastTicket  atomic.Int64
 	lastServed  atomic.Int64 // the highest ticket that has a response
 	lastRequest atomic.Int64 // when Begin was last called
-	silentSince atomic.Int64 // the last response, or the first request after a time without any
+	silentSince atomic.Int64 // when the last response came, or the first request after an idle time
 	waiting     atomic.Int32
 	debt        atomic.Int32 // see earnedPerTurn
-	penalty     atomic.Int32 // the slowness by which ewma avoids the backend; 0 while it warms up
+	penalty     atomic.Int32 // the slowness in percent that ewma applies to the backend; 0 while it warms up
 	standing    atomic.Int32
 
 	requestErrors, connectionErrors Errors
 
 	nextTrial     atomic.Int64
-	recentLatency atomic.Int64 // latency.recent as a time
-	usualLatency  atomic.Int64 // latency.usual as a time; 0: unknown
-	slowness      atomic.Int32 // how many percent of the expected time its responses take; 0: it is not slow
+	recentLatency atomic.Int64 // latency.recent as a duration
+	usualLatency  atomic.Int64 // latency.usual as a duration; 0 if unknown
+	slowness      atomic.Int32 // its latency in percent of the expected latency; 0 if it is not slow
 
-	weight  int           // 0: it is no member
-	backoff time.Duration // between trials
+	weight  int           // 0 if the backend is not a member
+	backoff time.Duration // the current time between trials
 	latency backendLatency
 	episode *episode // nil while it is healthy
-	// The backend has lately served others while one client failed. Until this time, one client alone cannot suspend it.
+	// Until needsTwoClientsUntil, failures from one client alone cannot suspend the backend, because it has recently
+	// served others while one client failed.
 	needsTwoClientsUntil time.Duration
 }
 
@@ -75,35 +76,39 @@ type Result uint8
 const (
 	Succeeded   Result = iota
 	Rejected           // the backend blames the request, as with a 4xx
-	Failed             // an error status of the server, a reset or a timeout
-	Unreachable        // no connection
+	Failed             // a server error status, a reset or a timeout
+	Unreachable        // the connection could not be opened
 	Abandoned          // the client did not wait for the response
 )
 
-// Outcome is the end of an attempt.
+// Outcome describes how an attempt ended.
 type Outcome struct {
-	Result      Result
-	Latency     time.Duration // from the end of the request to the beginning of the response, or to the failure; negative: unknown
-	Queued      time.Duration // in the proxy, before the attempt
+	Result Result
+	// Latency runs from the end of the request to the beginning of the response, or to the failure. It is negative if
+	// unknown.
+	Latency     time.Duration
+	Queued      time.Duration // time spent in the proxy's queues before the attempt
 	IsOvertaken bool          // see Stats.IsOvertaken
-	Client      netip.Addr    // the network of the client; needed only for a failure, or while Stats.IsObserved
+	Client      netip.Addr    // the client's network; needed only for a failure, or while Stats.IsObserved
 	Trial       bool          // see Stats.BeginTrial
-	// IsBound is set if a session, a hash key or a filter has chosen the backend. The other backends never get such a
-	// request and might fail it as well, so it is no evidence against this one.
+	// IsBound is set if a session, a hash key or a filter chose the backend. The other backends never get such a
+	// request and might fail it too, so it is no evidence against this one.
 	IsBound bool
 }
 
-// isLongPoll reports whether the response is so much later than newer ones that it tells nothing about the backend now.
+// isLongPoll reports whether the response arrived so long after newer ones that it says nothing about the backend's
+// current state.
 func (s *Stats) isLongPoll(o *Outcome) bool { return o.IsOvertaken && o.Latency > s.unusualWait() }
 
 const (
 	sampleEvery = 4 * time.Millisecond
-	// maxBackoff bounds the time for which a recovery goes unnoticed.
+	// maxBackoff is the longest time between trials, and so bounds how long a recovery can go unnoticed.
 	maxBackoff = 10 * time.Second
 )
 
-// Configure sets the policy, and the backends that get requests or are ejected. It forgets the history of the others,
-// since a backend usually leaves for a repair. It reports whether Ejected has changed.
+// Configure sets the policy and the members, which are the backends that get requests or are ejected. It forgets the
+// history of former members, because a backend usually leaves in order to be repaired. It reports whether Ejected has
+// changed.
 func (m *Monitor) Configure(p Policy, members []Candidate) (changed bool) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
@@ -159,14 +164,14 @@ func (m *Monitor) Observe(s *Stats, now time.Duration, o *Outcome) (changed bool
 	}
 	if isSample {
 		m.nextSample.Store(int64(now + sampleEvery))
-		if (o.Result == Succeeded || o.Result == Abandoned) && o.Latency >= 0 { // an error is often fast
+		if (o.Result == Succeeded || o.Result == Abandoned) && o.Latency >= 0 { // errors are not sampled, because they are often fast
 			m.observeLatency(s, now, o)
 		}
 		if !s.IsSuspended() && result != Unreachable {
 			changed = m.observeLoad(s, now, o, result == Failed)
 		}
 	}
-	if result == Unreachable { // it probably restarts, and will be cold
+	if result == Unreachable { // it is probably restarting, and will come back cold
 		s.forgetLatency()
 	}
 	switch result {
@@ -178,7 +183,7 @@ func (m *Monitor) Observe(s *Stats, now time.Duration, o *Outcome) (changed bool
 	return changed
 }
 
-// SampleLatency is Observe for a monitor that only reports Stats.Slowness.
+// SampleLatency replaces Observe for a monitor whose only purpose is to report Stats.Slowness.
 func (m *Monitor) SampleLatency(s *Stats, now time.Duration, o *Outcome) {
 	if o.Result != Succeeded || o.Latency < 0 || int64(now) < m.nextSample.Load() {
 		return
@@ -196,18 +201,18 @@ func (m *Monitor) IsHung(s *Stats, now time.Duration, o *Outcome) bool {
 	return o.Result == Abandoned && o.Latency >= m.Late() && s.Silence(now) >= o.Latency
 }
 
-// isTrialDue reports whether a backend that is slow or suspended should get a request nevertheless.
+// isTrialDue reports whether it is time to send a trial request to a slow or suspended backend.
 func (s *Stats) isTrialDue(now time.Duration) bool {
 	return (s.penalty.Load() != 0 || s.IsSuspended()) && int64(now) >= s.nextTrial.Load()
 }
 
 // BeginTrial reports whether the request that was just given to the backend is a trial.
 func (s *Stats) BeginTrial(now time.Duration) bool {
-	// The outcome usually sets an earlier time for the next one.
+	// The trial's outcome usually brings the next trial forward.
 	return s.isTrialDue(now) && s.nextTrial.Swap(int64(now+maxBackoff)) <= int64(now)
 }
 
-// backOff doubles the time between trials, which is at least first.
+// backOff doubles the time between trials, starting at first, and schedules the next trial.
 func (s *Stats) backOff(now, first time.Duration) {
 	s.backoff = min(max(2*s.backoff, first), maxBackoff)
 	s.nextTrial.Store(int64(now + s.backoff))

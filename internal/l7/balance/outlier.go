@@ -8,42 +8,46 @@ import (
 	"time"
 )
 
-// The first failure of a backend begins an episode, in which its attempts and those of the others are counted. A URL or
-// a client that fails everywhere raises both rates. Only a difference that chance cannot explain changes the standing.
+// These are the standings of a backend. Its first failure begins an episode, during which the monitor counts its
+// attempts and those of the other backends. A URL or a client that fails everywhere raises both failure rates alike.
+// Only a difference that chance cannot explain makes the standing worse.
 const (
 	healthy   int32 = iota
 	observed        // in an episode
 	suspended       // ewma gives it only trials
-	halfOpen        // after an ejection: every balancer gives it only trials
+	halfOpen        // after an ejection, when every balancer gives it only trials
 	ejected
 )
 
 const (
-	// Evidence is a log-likelihood ratio: chance produces x in fewer than one of e^x episodes. A wrong suspension ends
-	// after firstTrial, so it needs less.
+	// Evidence is a log-likelihood ratio: chance produces evidence x in fewer than one of e^x episodes. Suspension
+	// needs less evidence than ejection, because a wrong suspension ends after firstTrial.
 	evidenceToSuspend = 4
 	evidenceToEject   = 16
-	// A short episode has few attempts of the others, so its failures must also be unusual for the pool.
+	// A short episode includes few attempts at the other backends. So its failures must also be less likely than this
+	// at the pool's usual failure rate.
 	unusual = 1e-4
-	// An outlier has less than this part of the success rate of the others.
+	// An outlier's success rate is below this fraction of the other backends' rate.
 	outlierSuccess = 0.9
-	// minCompared attempts of the others are needed to end an episode.
+	// minCompared is how many attempts at the other backends are needed to end an episode.
 	minCompared = 4
-	// confirmAfter lets the failures of the others arrive, if many requests fail at once.
+	// confirmAfter is the minimum time from suspension to ejection. If many requests fail at once, it lets the other
+	// backends' failures arrive too.
 	confirmAfter = 250 * time.Millisecond
 	firstTrial   = 200 * time.Millisecond
-	trialsToPass = 3 // in a row
-	// Below this rate of successes the others would seldom pass either, and one success is enough.
+	trialsToPass = 3 // consecutive successful trials
+	// If the other backends' success rate is below poolPassesTrials, they would seldom pass the trials either, so one
+	// success is enough.
 	poolPassesTrials = 0.8
 )
 
 // Policy is the outlier policy of a pool.
 type Policy struct {
-	Failures  int           // before an ejection, at least
-	Eject     time.Duration // from an ejection to the trials
-	SlowStart time.Duration // prolongs the time in which a new backend warms up
-	// MaxEjected is the share of the backends that may be ejected at once, from 0 to 1. At 1 none may be left for a
-	// comparison, so Failures in a row eject a backend.
+	Failures  int           // the minimum number of failures before an ejection
+	Eject     time.Duration // how long an ejection lasts before trials begin
+	SlowStart time.Duration // extends the time that a new backend gets to warm up
+	// MaxEjected is the share of the backends that may be ejected at once, from 0 to 1. At 1 there may be no backend
+	// left to compare with, so a backend is simply ejected after Failures consecutive failures.
 	MaxEjected float64
 }
 
@@ -52,7 +56,7 @@ func (p Policy) compares() bool { return p.MaxEjected < 1 }
 // Ejection describes an ejected backend.
 type Ejection struct {
 	Since, Until time.Duration
-	Times        int // without a recovery, including this one
+	Times        int // ejections since the last recovery, including this one
 }
 
 type tally struct{ successes, failures int64 }
@@ -70,15 +74,15 @@ func (t tally) likelihood() float64 {
 
 type episode struct {
 	own         tally
-	notOthers   tally      // the part of the pool's counts that is older, or the backend's own
-	onlyClient  netip.Addr // the client that has had all the failures; invalid if there are several
+	notOthers   tally      // the part of the pool's counts that predates the episode or belongs to this backend
+	onlyClient  netip.Addr // the client that had all the failures; invalid if there were several
 	passed      int        // successes in a row
 	suspendedAt time.Duration
 	ejections   int
 }
 
 // compare returns the evidence that s fails more often than the others (half of the G statistic: Sokal and Rohlf,
-// "Biometry", chapter 17). isAlike: it succeeds about as often.
+// "Biometry", chapter 17). isAlike is set if s succeeds about as often as they do.
 func (m *Monitor) compare(s *Stats) (evidence float64, isAlike bool) {
 	own, others := s.episode.own, m.others(s.episode)
 	switch {
@@ -102,7 +106,8 @@ func (m *Monitor) succeeded(s *Stats, now time.Duration, o *Outcome) {
 	if standing < suspended && m.episodes.Load() > 0 {
 		m.successes.Add(1)
 	}
-	if standing == healthy || standing == ejected || standing == suspended && now-o.Latency < e.suspendedAt { // it began before
+	// Ignore a request that began before the suspension.
+	if standing == healthy || standing == ejected || standing == suspended && now-o.Latency < e.suspendedAt {
 		return
 	}
 	e.own.successes++
@@ -181,8 +186,9 @@ func (m *Monitor) failed(s *Stats, now time.Duration, o *Outcome) bool {
 	return false
 }
 
-// Reorders reports, once, that the caller should pick out of turn, half of the time. If a good and a bad request alternate
-// in a pool of two, one backend would otherwise get all bad ones.
+// Reorders reports whether the caller should make its next pick out of turn, with a probability of one half. It returns
+// true once after each repeated failure. Without this, if good and bad requests alternated in a pool of two, one
+// backend would get all the bad ones.
 func (m *Monitor) Reorders() bool { return m.reorder.Load() && m.reorder.Swap(false) }
 
 func (m *Monitor) mayEject(now time.Duration) bool {
@@ -200,7 +206,7 @@ func (m *Monitor) eject(s *Stats, now time.Duration) bool {
 	return true
 }
 
-// setStanding keeps the counts and lists of the pool in step with a change of s.
+// setStanding changes the standing of s, and updates the pool's counts and lists to match.
 func (m *Monitor) setStanding(s *Stats, to int32) {
 	from := s.standing.Swap(to)
 	delete(m.ejected, s)
@@ -245,23 +251,24 @@ func (s *Stats) IsSuspended() bool { return s.standing.Load() >= suspended }
 // WasEjected reports whether the backend was ejected, and has not passed its trials.
 func (s *Stats) WasEjected() bool { return s.standing.Load() >= halfOpen }
 
-// overload finds that the rest of a pool cannot take the requests of its suspended backends. Its queues would then grow
-// until all requests fail, which is worse than the failures of one backend.
+// overload detects that the rest of a pool cannot absorb the requests of its suspended backends. The queues would then
+// grow until all requests fail, which is worse than one backend's failures.
 type overload struct {
-	recent, before   average // logarithms of the latency with the time in queues: now, and before any suspension
-	failing          float64 // share of the recent attempts
-	usualFailing     float64 // and over a longer time
+	recent, before   average // log of latency plus queue time: now, and before any suspension
+	failing          float64 // the fraction of recent attempts that failed
+	usualFailing     float64 // the same fraction over a longer time
 	noEjectionBefore time.Duration
 }
 
 const (
-	// Overflow begins when the latency has grown by both of these, and is complete at twice that latency.
+	// Overflow begins when the latency has grown both by overloadFactor and by overloadDelay, and is complete at twice
+	// that latency. For example, if it was 100 ms, overflow begins at 350 ms and is complete at 700 ms.
 	overloadFactor = 3
 	overloadDelay  = 250 * time.Millisecond
 	recentSpan     = 32
 )
 
-// observeLoad takes a sample of a backend that is not suspended, and reports whether it has ended ejections.
+// observeLoad takes a sample from a backend that is not suspended, and reports whether that ended any ejections.
 func (m *Monitor) observeLoad(s *Stats, now time.Duration, o *Outcome, failed bool) (changed bool) {
 	l := &m.overload
 	l.usualFailing += (l.failing - l.usualFailing) / (4 * recentSpan)
@@ -296,5 +303,6 @@ func (m *Monitor) observeLoad(s *Stats, now time.Duration, o *Outcome, failed bo
 	return changed
 }
 
-// Overflows reports whether a suspended backend gets its turn, because the others are overloaded. random is that of the pick.
+// Overflows reports whether a suspended backend gets its turn after all, because the others are overloaded. random is
+// the pick's PickOptions.Random.
 func (m *Monitor) Overflows(random uint64) bool { return int32(random%1000) < m.overflow.Load() }

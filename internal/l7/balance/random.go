@@ -16,7 +16,7 @@ func (r *random) Pick(o PickOptions) int {
 		return -1
 	}
 	random := o.Random
-	const draws = 4 // further picks need not follow the weights
+	const draws = 4 // after this many excluded picks, the weights are ignored
 	for range draws {
 		if at := r.index[r.draw.pick(random)]; !o.excludes(at) {
 			return at
@@ -31,7 +31,7 @@ func (r *random) Pick(o PickOptions) int {
 type alias struct {
 	keep  []uint64
 	other []int
-	even  bool // all weights are equal: keep and other are unused
+	even  bool // all weights are equal, so keep and other are unused
 }
 
 func newAlias(weight []uint64) alias {

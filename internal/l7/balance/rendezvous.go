@@ -21,7 +21,7 @@ func NewRendezvous(candidates []Candidate) *Rendezvous {
 	return r
 }
 
-// Pick returns the index of the candidate for a key; -1: every weight is 0.
+// Pick returns the index of the candidate for a key, or -1 if every weight is 0.
 func (r *Rendezvous) Pick(key uint64) int {
 	best, least := -1, math.Inf(1)
 	for i, h := range r.hashes {
@@ -32,7 +32,8 @@ func (r *Rendezvous) Pick(key uint64) int {
 	return best
 }
 
-// RendezvousCost ranks a candidate for a key, by the Hash of its name. The one with the least cost gets the key.
+// RendezvousCost ranks a candidate for a key. name is the Hash of the candidate's name. The candidate with the lowest
+// cost gets the key.
 func RendezvousCost(key, name uint64, weight float64) float64 {
 	share := (float64(next(key^name)>>11) + 0.5) / (1 << 53) // between 0 and 1
 	return -math.Log(share) / weight

@@ -7,19 +7,18 @@ import (
 	"slices"
 )
 
-// ringHash puts points of each candidate on a ring of 2^32 positions, as many as its weight
-// says. A key belongs to the first point at or after its position (Karger et al.,
-// "Consistent Hashing and Random Trees"). When a candidate is removed, only its own keys
-// move. Shares vary by about 8 %, more than with maglev.
+// ringHash places points for each candidate on a ring of 2^32 positions, in proportion to its weight. A key belongs to
+// the first point at or after its position (Karger et al., "Consistent Hashing and Random Trees"). When a candidate is
+// removed, only its own keys move. Shares vary by about 8 %, which is more than with maglev.
 type ringHash struct {
 	set
 	loadBound
 	points []point  // sorted by position
-	first  []uint32 // by the upper bits of a position: the first point at or after it
-	shift  int      // drops the lower bits for an index of first
+	first  []uint32 // maps the upper bits of a position to the first point at or after it
+	shift  int      // a position shifted right by this is an index into first
 }
 
-// point is a point of a candidate on the ring.
+// point is one of a candidate's points on the ring.
 type point struct {
 	at    uint32 // position: the upper half of a hash of the candidate's name
 	owner uint16 // index in set
@@ -96,7 +95,7 @@ func (r *ringHash) orderEquals(candidates []Candidate) {
 	}
 }
 
-// fillFirst builds the table with which Pick starts its search close to the point of a key.
+// fillFirst builds the table that lets Pick start its search close to a key's point.
 func (r *ringHash) fillFirst() {
 	r.shift = 32 - max(0, bits.Len(uint(len(r.points)))-2)
 	r.first = make([]uint32, 1<<(32-r.shift))

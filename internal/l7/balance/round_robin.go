@@ -8,19 +8,18 @@ import (
 // roundRobin picks the candidates in turns, by weight and evenly spread, without a lock. It
 // is a static stride scheduler.
 //
-// A shared counter iterates over the candidates in rounds. A candidate of weight w has a
-// turn in w of max rounds, where max is the largest weight, and is skipped in the others.
-// With weights 5, 1 and 1 the picks of five rounds are: a, ac, a, ab, a. With equal
-// weights no candidate is skipped.
+// A shared counter iterates over the candidates in rounds. If max is the largest weight, a candidate with weight w gets
+// a turn in w out of every max rounds, and is skipped in the others. For example, if a, b and c have weights 5, 1 and
+// 1, five rounds pick: a, ac, a, ab, a. With equal weights no candidate is skipped.
 type roundRobin struct {
 	set
 	max    uint64
-	turns  []uint16 // all picks of max rounds, if most candidates are skipped; nil if few are
+	turns  []uint16 // the precomputed picks of max rounds; nil unless most candidates are skipped
 	id     uint64
-	shared *atomic.Uint64 // replaces first and counter; may be nil
-	first  atomic.Uint64  // the first turn
+	shared *atomic.Uint64 // if set, it is used instead of first and counter
+	first  atomic.Uint64  // the random offset at which the turns start
 
-	_       [56]byte      // each pick reads the fields above
+	_       [56]byte      // keeps counter off the cache line of the fields above, which each pick reads
 	counter atomic.Uint64 // turns taken
 	_       [56]byte
 }
@@ -51,11 +50,10 @@ func (r *roundRobin) init(candidates []Candidate, o Options) {
 	}
 }
 
-// If one candidate has 1 000 times the weight of 10 000 others, nearly all of them are
-// skipped in each round. Then the turns are listed once, with 2 bytes each and 4 MiB at
-// most.
+// If one candidate has 1000 times the weight of 10 000 others, nearly all of them are skipped in each round. In such
+// cases the turns are precomputed in a list, with 2 bytes per turn and at most 4 MiB.
 const (
-	maxSkips     = 4 // skipped candidates per turn
+	maxSkips     = 4 // the list is built above this many skipped candidates per turn
 	maxScheduled = 1 << 21
 )
 
@@ -95,7 +93,7 @@ func gcd(a, b uint64) uint64 {
 	return a
 }
 
-// maxTurns limits the turns that a Pick takes.
+// maxTurns limits how many turns one Pick tries.
 const maxTurns = 4096
 
 func (r *roundRobin) Pick(o PickOptions) int {
@@ -105,7 +103,8 @@ func (r *roundRobin) Pick(o PickOptions) int {
 	return -1
 }
 
-// nextAllowed returns the next candidate with a turn that is not excluded, as an index in set, or -1.
+// nextAllowed advances to the next turn whose candidate is not excluded. It returns that candidate's index in set, or
+// -1.
 func (r *roundRobin) nextAllowed(o *PickOptions) int {
 	if len(r.index) == 0 {
 		return -1
@@ -124,10 +123,10 @@ func (r *roundRobin) nextAllowed(o *PickOptions) int {
 	return slices.Index(r.index, r.firstAllowed(below(o.Random, len(r.index)), o))
 }
 
-// take takes n consecutive turns, and returns the number of those before them.
+// take reserves n consecutive turns, and returns the number of the first.
 //
-// The first turn is random. A balancer is built again whenever a candidate goes up or down. If
-// all began with the same turn, the first candidates would get more requests than the last.
+// The rotation starts at a random turn, because a balancer is rebuilt whenever a candidate goes up or down. If it
+// always started at the same turn, the first candidates would get more requests than the last.
 func (r *roundRobin) take(n, random uint64) uint64 {
 	if r.shared != nil {
 		return r.shared.Add(n) - n

@@ -5,29 +5,31 @@ import (
 	"time"
 )
 
-// Turns has the turns that one thread has taken from the counters of balancers in advance. A thread that picks less
-// than once a second takes one at a time. Otherwise it takes a run of consecutive turns, and uses all of them unless a long burst
-// ends. So the shares hold, but the order is that of each thread. The zero value is ready for use.
+// Turns holds the turns that one thread has reserved in advance from the balancers' shared counters, so that it need
+// not write to them for each pick. A thread that picks less than once a second reserves one turn at a time. A busier
+// one reserves a run of consecutive turns, and uses all of them unless a long burst ends. The shares are thus
+// preserved, but the order of picks holds only within each thread. The zero value is ready to use.
 type Turns [16]run
 
 type run struct {
 	balancer  uint64 // roundRobin.id
 	next, end uint64
-	picks     uint64 // since the last pause
+	picks     uint64 // picks since the last pause
 	lastPick  time.Duration
 }
 
 const (
 	// After runPause without a pick, runs begin with one turn again, and another balancer may take the slot.
 	runPause = time.Second
-	// A run grows by one turn in runGrowth picks, up to maxRun.
+	// A run grows by one turn for every runGrowth picks, up to maxRun.
 	runGrowth = 8
 	maxRun    = 256
-	// The first turns of a balancer are taken one at a time, so that those which wait in runs are a small part of all.
+	// A balancer's first singleTurns turns are taken one at a time, so that the turns waiting in runs are always a
+	// small part of the total.
 	singleTurns = 1000
 )
 
-// lastID numbers the balancers. A pointer in a run would keep a replaced balancer in memory.
+// lastID numbers the balancers. A run stores the number, because a pointer would keep a replaced balancer in memory.
 var lastID atomic.Uint64
 
 // next returns the number of the next turn of r. t may be nil.
@@ -49,7 +51,7 @@ func (t *Turns) next(r *roundRobin, o *PickOptions) uint64 {
 		return r.take(1, o.Random)
 	}
 	if own.lastPick = o.Now; paused {
-		if own.picks > maxRun { // the rest of a long run would keep single requests out of turn
+		if own.picks > maxRun { // drop the rest of a long run, which would put occasional requests out of order
 			own.next = own.end
 		}
 		own.picks = 0
