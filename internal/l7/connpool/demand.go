@@ -9,9 +9,9 @@ import (
 	"time"
 )
 
-// Rank orders the clients that wait. A visit needs many requests, so rejecting half of all requests would spoil every visit,
-// while rejecting half of the visitors spoils only theirs (Zhou et al., "Overload Control for Scaling WeChat Microservices",
-// SoCC 2018).
+// Rank orders waiting clients, so that visitors who are already being served go first. A visit needs many requests.
+// Rejecting half of all requests would therefore spoil every visit, whereas rejecting half of the visitors spoils only
+// theirs (Zhou et al., "Overload Control for Scaling WeChat Microservices", SoCC 2018).
 type Rank uint8
 
 // The ranks, in the order in which they get their turn.
@@ -19,28 +19,29 @@ const (
 	Served Rank = iota // the pool has recently responded to the client
 	New
 	Heavy // see Demand.Add
-	Ranks // their number
+	Ranks // the number of ranks
 )
 
-// newShare says that new clients get at least one of so many turns.
+// newShare guarantees new clients at least one out of this many turns.
 const newShare = 20
 
 func isTurnOfNew(sinceNew int) bool { return sinceNew >= newShare-1 }
 
-// Demand counts the requests of each client network while a pool is at a limit. The zero value is ready to use. All methods
-// may be called concurrently, with the time of an event loop.
+// Demand counts each client network's requests while a pool is at a limit. The zero value is ready to use. All methods
+// may be called concurrently, and take loop times.
 type Demand struct {
 	mu       sync.Mutex
 	requests map[netip.Addr]int
 	total    int // the sum of requests
-	all      int // also counts the networks that were forgotten
+	all      int // like total, but including the networks that were forgotten
 	halvedAt time.Duration
 }
 
 const (
 	halfLife    = 15 * time.Second
 	maxNetworks = 4096
-	// A heavy client has more requests than a large page needs, and many times the average of the others.
+	// A client is heavy if it has made more requests than a large page needs, and many times the average of the other
+	// clients.
 	heavyRequests, heavyFactor = 100, 8
 )
 
@@ -62,7 +63,8 @@ func (d *Demand) Add(network netip.Addr, now time.Duration) (isHeavy bool) {
 	return own > heavyRequests && own*others >= heavyFactor*(d.total-own)
 }
 
-// forgetUpTo subtracts n from all counts, which keeps the largest (Misra and Gries, "Finding Repeated Elements", 1982).
+// forgetUpTo subtracts n from all counts, so that only the largest survive (Misra and Gries, "Finding Repeated
+// Elements", 1982).
 func (d *Demand) forgetUpTo(n int) { d.reduce(func(count int) int { return count - n }) }
 
 func (d *Demand) decay(now time.Duration) {
@@ -85,7 +87,8 @@ func (d *Demand) reduce(to func(int) int) {
 	}
 }
 
-// Heaviest returns the n networks with the most recent requests, each with their number, and the number for all networks.
+// Heaviest returns the n networks that have made the most requests recently, with their counts, and the total for all
+// networks.
 func (d *Demand) Heaviest(n int, now time.Duration) (counts map[netip.Addr]int, total int) {
 	d.mu.Lock()
 	defer d.mu.Unlock()

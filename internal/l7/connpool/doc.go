@@ -1,5 +1,5 @@
-// Package connpool manages the capacity of a backend. A new connection is expensive, and a server can handle only so
-// many. So the threads of a worker reuse connections, stay below a limit together, and let further requests wait.
+// Package connpool manages a backend's capacity. A new connection is expensive, and a server can handle only so many.
+// So a worker's threads reuse connections, stay below a shared limit, and make further requests wait.
 //
 // The engine uses the three parts in this order:
 //
@@ -7,8 +7,8 @@
 //	Permits.Reserve, Done    else open one, if the limit of the node allows it        permits.go
 //	Queue.Add                else wait                                                queue.go
 //
-// After the response, IdleStack.Push keeps the connection and Queue.Wake continues a waiter. The package opens no
-// socket itself.
+// After the response, IdleStack.Push keeps the connection and Queue.Wake wakes a waiter. The package opens no sockets
+// itself.
 //
-// A pool without a configured limit has a Limit, which finds one while the backends are overloaded.
+// A pool without a configured limit uses a Limit, which adapts to the backends while they are overloaded.
 package connpool

@@ -6,17 +6,17 @@ import (
 	"time"
 )
 
-// This file finds a queue inside the backends of a pool. High latency alone proves nothing, since a request may just wait for
-// another service. In a queue, even the fastest responses are slow (the test of CoDel, RFC 8289), and their latency rises step
-// by step with the number of requests that were ahead of them.
+// This file detects a queue inside a pool's backends. High latency alone proves nothing, because a request may just be
+// waiting for another service. In a queue, even the fastest responses are slow (the test that CoDel uses, RFC 8289),
+// and their latency rises step by step with the number of requests ahead of them.
 
-// A Class stands for similar requests. Each is judged by itself, so that static files, which pass the application's queue,
-// neither hide that queue nor wait for it.
+// A Class is a group of similar requests. Each class is judged separately, so that static files, which bypass the
+// application's queue, neither hide that queue nor have to wait for it.
 type Class uint8
 
 const classes = 16
 
-// ClassOf returns the class for the index of a route and the first folder of a request's target. For example, /static/a.css
+// ClassOf derives a class from a route's index and the first folder in the request target. For example, /static/a.css
 // and /static/b.js have the same class, and so do /about and /contact.
 func ClassOf(route int, target string) Class {
 	const longest = 24
@@ -32,21 +32,21 @@ func ClassOf(route int, target string) Class {
 }
 
 const (
-	// slowResponse is the least latency that counts as evidence. A shorter queue does no harm.
+	// slowResponse is the lowest latency that counts as evidence. A shorter queue does no harm.
 	slowResponse = 200 * time.Millisecond
-	// A group has at least so many responses, and lasts at least so long.
+	// A group contains at least groupSize responses, and lasts at least groupTime.
 	groupSize, groupTime = 5, 100 * time.Millisecond
 )
 
-// history has what the responses of a class have shown while it had no limit.
+// history records the latency of a class's responses while no limit applied to it.
 type history struct {
 	lastFast  atomic.Int64  // loop time of the last response below slowResponse
-	usual     time.Duration // follows the median latency, by at most 10 % a second
+	usual     time.Duration // tracks the median latency, changing by at most 10 % a second
 	sampledAt time.Duration
 	samples   int
 }
 
-// isDue reports whether add needs a further fast response. It is the only method that may run without Limit.mu.
+// isDue reports whether add needs another fast response. It is the only method that may run without Limit.mu.
 func (h *history) isDue(now time.Duration) bool {
 	return now-time.Duration(h.lastFast.Load()) > groupTime/4
 }
@@ -61,7 +61,7 @@ func (h *history) add(latency, now time.Duration) {
 	if now-h.sampledAt < 2*groupTime {
 		return
 	}
-	// The first samples take large steps, since the very first may be unusual.
+	// The first samples move the estimate in large steps, because the very first one may be unusual.
 	h.sampledAt, h.samples = now, min(h.samples+1, 50)
 	if h.samples == 1 {
 		h.usual = latency
@@ -70,7 +70,8 @@ func (h *history) add(latency, now time.Duration) {
 	h.usual = min(max(latency, h.usual-step), h.usual+step)
 }
 
-// evidence has a trend for each class. A further one has all responses, and is the first to notice when all classes queue.
+// evidence holds a trend for each class, and an overall trend for all responses. The overall trend is the first to
+// notice when all classes are queueing.
 type evidence struct {
 	history *[classes]history
 	byClass [classes]trend
@@ -87,13 +88,13 @@ type group struct {
 
 func (g group) load() float64 { return g.loads / float64(g.count) }
 
-// trend follows the groups since the last fast response.
+// trend tracks how latency has risen across the groups since the last fast response.
 type trend struct {
 	current     group
-	first, step group // where the rise began, and its last step
+	first, step group // the group where the rise began, and the one at its latest step
 	steps       int
-	usual       time.Duration // history.usual at the beginning
-	responses   int           // since the end of first
+	usual       time.Duration // history.usual when the rise began
+	responses   int           // responses since first ended
 }
 
 // add counts a slow response, and reports whether it completes the evidence.
@@ -128,8 +129,8 @@ func (t *trend) add(r Response, now, lastFast, usual time.Duration) bool {
 	return false
 }
 
-// isGradual reports whether the latency has risen by less than 0.2 s per second. A load of 110 % does that, but so does a
-// service behind the backends that becomes slower.
+// isGradual reports whether the latency has risen by less than 0.2 s per second. Such a rise is ambiguous: a load of
+// 110 % causes it, but so does a slowdown in a service behind the backends.
 func (t *trend) isGradual() bool {
 	return t.step.second-t.first.second < (t.step.ended-t.first.ended)/5
 }
@@ -139,7 +140,7 @@ func (t *trend) rate() float64 {
 	return float64(t.responses) / (t.step.ended - t.first.ended).Seconds()
 }
 
-// noteSlow returns the trend that shows a queue, or nil.
+// noteSlow records a slow response. It returns the trend that now shows a queue, or nil.
 func (e *evidence) noteSlow(r Response, now time.Duration) *trend {
 	usual := e.history[r.Class].usual
 	var anyFast int64
@@ -155,7 +156,8 @@ func (e *evidence) noteSlow(r Response, now time.Duration) *trend {
 	return nil
 }
 
-// queueing returns a bit for each class, except those that have responded quickly during the rise of t.
+// queueing returns a bit mask of the classes that are probably queueing: all except those that stayed fast while t
+// rose.
 func (e *evidence) queueing(t *trend) (bits uint32) {
 	for c := range classes {
 		own := &e.byClass[c]

@@ -9,25 +9,26 @@ import (
 
 // This file keeps the idle connections to one server, in a stack per thread.
 //
-// An IdleCount has the permits of all stacks, for a common limit. A thread may keep the permit of a connection that it uses, so
-// that a request writes only the stack of its own thread. The count then exceeds the idle connections; a caller that
-// needs their exact number passes keep as false.
+// Each idle connection needs a permit, and an IdleCount counts the permits of all stacks against a common limit. A
+// thread may keep a connection's permit while it uses the connection, so that a request writes only to its own thread's
+// stack. The count is then higher than the number of idle connections. A caller that needs the exact number passes
+// false for keep.
 //
 // All methods may be called concurrently, unless they name a thread. Start at IdleStack.Push.
 
-// IdleCount is the number of idle connections and kept permits. It fills a cache line.
+// IdleCount counts the idle connections plus the kept permits. It fills a cache line.
 type IdleCount struct {
 	permits atomic.Int64
-	holders [4]atomic.Uint64 // a bit for each of the first 256 threads: its stack may have a permit
+	holders [4]atomic.Uint64 // bit i is set if thread i's stack may hold a permit; covers the first 256 threads
 	_       [24]byte
 }
 
-// IdleStack has the idle connections of one thread. The newest one is used next, so that the others reach their timeout.
+// IdleStack holds one thread's idle connections. The newest is used next, so that surplus ones reach their timeout.
 type IdleStack[C comparable] struct {
 	mu    sync.Mutex // guards conns, the connections in it, and kept
 	conns []C
 	kept  int32 // permits without a connection
-	first [1]C  // memory of conns at first, in the same cache line
+	first [1]C  // the initial storage for conns, in the same cache line
 }
 
 // Push adds c to the stack of a thread, and reports whether it got a permit within limit.
@@ -43,7 +44,7 @@ func (s *IdleStack[C]) Push(n *IdleCount, thread int, c C, limit int, keep bool)
 	case n.Load() >= int64(limit):
 		return false
 	default:
-		n.addHolder(thread) // first, so that a thread that reads the permit finds the stack
+		n.addHolder(thread) // do this first, so that a thread that sees the permit also finds the stack
 		n.permits.Add(1)
 	}
 	if s.conns == nil {
@@ -67,8 +68,8 @@ func (s *IdleStack[C]) Take(n *IdleCount, keep bool, usable func(C) bool) C {
 	return c
 }
 
-// Steal is Take for the stack of another thread. The permit of the connection is never kept. detach is called before
-// the thread can find that the connection is gone.
+// Steal is like Take, for another thread's stack. It never keeps the connection's permit. It calls detach before the
+// owning thread can notice that the connection is gone.
 func (s *IdleStack[C]) Steal(n *IdleCount, thread int, keep bool, usable func(C) bool, detach func(C)) C {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -96,7 +97,8 @@ func (s *IdleStack[C]) takeNewest(usable func(C) bool) (none C, found bool) {
 	return none, false
 }
 
-// Evict removes the oldest connection, if there is one, and returns the kept permits. detach is as in Steal, or nil.
+// Evict removes the oldest connection, if there is one, and gives up the kept permits. detach is as in Steal, and may
+// be nil.
 func (s *IdleStack[C]) Evict(n *IdleCount, detach func(C)) (c C) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -150,7 +152,7 @@ func (s *IdleStack[C]) returnPermits(n *IdleCount) {
 // Load returns the number of permits.
 func (n *IdleCount) Load() int64 { return n.permits.Load() }
 
-// Holders returns the other threads whose stacks may have a permit. It begins behind thread, so that threads search in
+// Holders yields the other threads whose stacks may hold a permit. It starts after thread, so that threads search in
 // different orders.
 func (n *IdleCount) Holders(thread, threads int) iter.Seq[int] {
 	return func(yield func(int) bool) {

@@ -9,24 +9,24 @@ import (
 	"time"
 )
 
-// Limit finds how many requests one process may have in progress at an overloaded pool, so that the rest wait in the
-// proxy. It is off until responses show a queue in the backends, and goes off again when no request has needed to wait for
-// some seconds.
+// Limit is an adaptive concurrency limit. It finds how many requests one process may have in progress at an overloaded
+// pool, so that the rest wait in the proxy. It is off until responses show a queue in the backends, and turns off again
+// when no request has had to wait for a few seconds.
 //
-// Like the congestion window of FAST TCP (Wei et al., 2006), the limit is the throughput times a target latency. For example, a
-// pool that serves 120 requests a second gets a limit of 36 for a target of 300 ms. If latency is above the target, the limit
-// falls. If the throughput then falls too, and the latency does not, the requests are slow for another reason, and the target
-// doubles until it delays none.
+// Like the congestion window of FAST TCP (Wei et al., 2006), the limit is the throughput times a target latency. For
+// example, a pool that serves 120 requests a second gets a limit of 36 for a target of 300 ms. If latency is above the
+// target, the limit falls. If the throughput then falls too but the latency does not, the requests are slow for another
+// reason, and the target doubles until the limit no longer delays them.
 //
 // Processes and nodes exchange no messages. They all see the same queue, and their targets come from one short list. A process
 // with a lower target than the others loses throughput to them, and so moves up to theirs.
 //
-// The zero value is ready to use. All methods may be called concurrently, with the time of an event loop.
+// The zero value is ready to use. All methods may be called concurrently, and take loop times.
 type Limit struct {
 	limited atomic.Uint32 // a bit for each Class that needs a permit; 0 while the limit is off
-	queued  atomic.Uint32 // the same for the classes that have a long queue in the backends, although they need no permit
-	// queuedUntil is when queued expires. Only a fast response can prove that the queue has gone, and none comes if the
-	// class gets no more requests.
+	queued  atomic.Uint32 // a bit for each Class that has a long queue in the backends but needs no permit
+	// queuedUntil is when queued expires. An expiry is needed because only a fast response can prove that the queue has
+	// gone, and none comes if the class gets no more requests.
 	queuedUntil atomic.Int64
 	history     [classes]history
 
@@ -35,26 +35,26 @@ type Limit struct {
 	leases   leases
 	episode
 
-	queueEndsBelow time.Duration // a response that is faster clears its bit in queued
-	// refuted is a latency that has turned out to be no queue. Until refutedUntil, targets begin above it.
+	queueEndsBelow time.Duration // a faster response clears its class's bit in queued
+	// refuted is a latency that turned out not to be caused by a queue. Until refutedUntil, new targets start above it.
 	refuted, refutedUntil time.Duration
 }
 
-// episode is the state from the beginning of a limit to its end.
+// episode holds the state from when the limit turns on until it turns off.
 type episode struct {
 	window         float64 // the limit for new clients
 	capacity       float64 // the responses per second that this process gets while the backends are busy
 	target, lowest time.Duration
 	round          round
 
-	isDraining bool          // the backends still work on requests from before the limit
-	doubted    time.Duration // the latency after a gradual rise, which the first round must undercut; otherwise 0
-	shortfall  float64       // the throughput that recent rounds have lacked, in rounds
+	isDraining bool          // the backends are still working on requests from before the limit
+	doubted    time.Duration // after a gradual rise, the latency that the first round must beat; otherwise 0
+	shortfall  float64       // the throughput missing from recent rounds, in units of one round's capacity
 
-	lastLatency            time.Duration // measured by the previous round
-	lastMinute             int64         // when that ended, by the wall clock
+	lastLatency            time.Duration // the latency measured by the previous round
+	lastMinute             int64         // the wall-clock minute in which the previous round ended
 	lastFull, lastResponse time.Duration
-	sinceNew               int // permits since one went to a new client
+	sinceNew               int // permits issued since one last went to a new client
 }
 
 // round collects the responses to the requests that were sent with the current window.
@@ -63,23 +63,24 @@ type round struct {
 	first     uint64 // the number of its first permit
 	latencies []time.Duration
 	loads     int
-	responses int // also those to earlier requests
+	responses int // includes responses to requests from earlier rounds
 }
 
 const (
-	// minTarget is short enough for a visitor, and gives a pool with 100 ms of work two waiting requests for each worker.
+	// minTarget is short enough for a visitor. In a pool where a request takes 100 ms, it leaves two requests waiting
+	// for each worker.
 	minTarget = 300 * time.Millisecond
-	// anchor is the part of the window that follows the capacity instead of the last round.
+	// anchor is the fraction of the window that is based on the capacity instead of the last round.
 	anchor             = 0.15
-	minRound, maxRound = 8, 1024 // responses
+	minRound, maxRound = 8, 1024 // responses per round
 	// The limit ends after unusedAfter without a full window, or after silentAfter without any response.
 	unusedAfter, silentAfter = 3 * time.Second, 30 * time.Second
 )
 
-// Permit lets a request pass the Limit. The zero value is none.
+// Permit lets a request pass the Limit. The zero value means no permit.
 type Permit struct {
 	number uint64
-	load   int // the permits in use when it was given, including itself
+	load   int // permits in use when it was issued, including itself
 }
 
 // Response describes a request that a backend has served.
@@ -94,7 +95,7 @@ type Response struct {
 // IsOn reports whether any request needs a permit.
 func (l *Limit) IsOn() bool { return l.limited.Load() != 0 }
 
-// SeesQueue reports whether requests without a limit wait in the backends for over a second.
+// SeesQueue reports whether requests that no limit applies to are waiting in the backends for over a second.
 func (l *Limit) SeesQueue(now time.Duration) bool {
 	return l.queued.Load() != 0 && int64(now) < l.queuedUntil.Load()
 }
@@ -110,14 +111,15 @@ func (l *Limit) NoteRequest(c Class, now time.Duration) {
 // AppliesTo reports whether the requests of a class need a permit.
 func (l *Limit) AppliesTo(c Class) bool { return l.limited.Load()>>c&1 != 0 }
 
-// IsOfUse reports whether Observe needs a response. While the limit is off, it needs few of the fast ones, so that threads
-// seldom write memory that they share.
+// IsOfUse reports whether a response should be passed to Observe. While the limit is off, Observe needs few of the fast
+// ones, so threads seldom have to write to shared memory.
 func (l *Limit) IsOfUse(c Class, latency, now time.Duration) bool {
 	return latency >= slowResponse || l.AppliesTo(c) || l.history[c].isDue(now)
 }
 
-// Observe takes a response. maxWait is how long a request may wait for a permit. There is no limit with a target above half
-// of that, because such a queue would hold less than those of the backends. With 0, the limit stays off and only SeesQueue works.
+// Observe records a response. maxWait is how long a request may wait for a permit. The limit stays off if its target
+// would exceed half of maxWait, because the proxy's queue would then hold less than the backends' queues do. If maxWait
+// is 0, the limit is always off and only SeesQueue works.
 func (l *Limit) Observe(r Response, now, maxWait time.Duration) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -131,7 +133,7 @@ func (l *Limit) Observe(r Response, now, maxWait time.Duration) {
 	}
 }
 
-// watch begins the limit if the response completes the evidence of a queue.
+// watch turns the limit on if this response completes the evidence of a queue.
 func (l *Limit) watch(r Response, now, maxWait time.Duration) {
 	h := &l.history[r.Class]
 	h.add(r.Latency, now)
@@ -208,7 +210,7 @@ func (l *Limit) measure(r Response, now time.Duration) {
 	}
 }
 
-// nextWindow judges a complete round.
+// nextWindow evaluates a complete round and returns the window for the next one.
 func (l *Limit) nextWindow(now time.Duration, minute int64) float64 {
 	d := &l.round
 	slices.Sort(d.latencies)
@@ -221,13 +223,14 @@ func (l *Limit) nextWindow(now time.Duration, minute int64) float64 {
 		l.limited.Store(0)
 	}
 	l.doubted = 0
-	// The reason for a higher target may have gone. All processes try a lower one at the same time, or the first would just lose.
+	// Once a minute, try a lower target, because the reason for the higher one may have gone. All processes do so at
+	// the same time, or the first would just lose its share to the others.
 	if minute != l.lastMinute {
 		l.lastMinute, l.target = minute, max(l.lowest, l.target/2)
 	}
 	if l.costsThroughput(rate, latency) {
 		l.target, l.shortfall = max(2*l.target, targetFor(latency*2/3)), 0
-		l.capacity *= 0.8 // it may also have fallen
+		l.capacity *= 0.8 // the capacity may really have fallen, too
 		return l.capacity * l.target.Seconds()
 	}
 	if latency <= l.target || rate > l.capacity {
@@ -238,8 +241,9 @@ func (l *Limit) nextWindow(now time.Duration, minute int64) float64 {
 	return min(max(window, 0.7*l.window), 1.5*l.window)
 }
 
-// costsThroughput reports whether the limit has held the throughput down without lowering the latency. It sums what the
-// rounds lack (a CUSUM test), so it needs two rounds at a quarter of the capacity, or eight at 60 %.
+// costsThroughput reports whether the limit has held the throughput down without lowering the latency. It adds up each
+// round's shortfall (a CUSUM test). For example, it triggers after two rounds at a quarter of the capacity, or eight at
+// 60 %.
 func (l *Limit) costsThroughput(rate float64, latency time.Duration) bool {
 	isFalling, wasFull := latency < l.lastLatency*3/4, l.lastFull >= l.round.began
 	l.lastLatency = latency
@@ -250,7 +254,7 @@ func (l *Limit) costsThroughput(rate float64, latency time.Duration) bool {
 	return l.shortfall >= 0.8
 }
 
-// advance makes the changes that time alone causes.
+// advance expires old permits, and turns the limit off if it has been unused for long enough.
 func (l *Limit) advance(now time.Duration) {
 	lease := 4 * l.target
 	if l.isDraining {
@@ -262,8 +266,9 @@ func (l *Limit) advance(now time.Duration) {
 	}
 }
 
-// hasRoom gives the clients that are being served a larger window. So they seldom wait, and when they need more of the pool,
-// the latency rises and all processes admit fewer new clients.
+// hasRoom reports whether a client of this rank may have a permit. Clients that are already being served get a larger
+// window, so they seldom wait. When they need more of the pool, the latency rises and all processes admit fewer new
+// clients.
 func (l *Limit) hasRoom(rank Rank, now time.Duration) bool {
 	l.advance(now)
 	window := l.window
@@ -284,8 +289,8 @@ func (l *Limit) HasRoom(rank Rank, now time.Duration) bool {
 	return l.hasRoom(rank, now)
 }
 
-// Acquire returns a permit unless the limit is reached. The permit ends with Release, or after four times the target latency:
-// a request that takes longer is a long poll or an upload, or hangs, and must not keep others out.
+// Acquire returns a permit unless the limit is reached. The permit ends with Release, or after four times the target
+// latency. A request that takes longer is a long poll, an upload or hung, and must not keep others out.
 func (l *Limit) Acquire(rank Rank, now time.Duration) (Permit, bool) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -306,7 +311,7 @@ func (l *Limit) Release(p Permit) {
 	l.leases.end(p.number)
 }
 
-// leases has the permits in the order of their numbers, which begin at 1.
+// leases tracks the permits in the order of their numbers, which start at 1.
 type leases struct {
 	given   []time.Duration // when each was given, or hasEnded
 	removed uint64          // the number of permits before given[0]

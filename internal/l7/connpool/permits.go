@@ -11,22 +11,22 @@ import (
 	"github.com/cirque-lb/lb/internal/l7/quota"
 )
 
-// This file applies a limit of a backend to all worker processes of a node together.
+// This file applies a backend's limit across all of a node's worker processes.
 //
-// Permits mirrors a counter of this process, such as its requests at a backend, in the memory that the workers share.
-// A process may use all permits. No process can wake another, so one with waiting clients polls for a free permit. It
-// also marks itself as starved while it has less than an equal share, and the others then leave the permits that they
-// free to it. The permits of a killed process end with quota.Table.Collect.
+// Permits mirrors one of this process's counters, such as its requests at a backend, into the memory that the workers
+// share. One process may use all the permits. Processes cannot wake each other, so a process with waiting clients polls
+// for a free permit. While it has less than an equal share, it also marks itself as starved, and the others then leave
+// it the permits that they free. quota.Table.Collect releases the permits of a killed process.
 //
 // All methods may be called concurrently. A nil Permits has no limit. Start at Permits.Reserve.
 
 const (
-	pollEvery   = 2 * time.Millisecond // while clients wait
-	yieldTime   = 3 * pollEvery        // for which a free permit is left to a starved process
-	settleEvery = time.Second          // for changes of a counter that its owner does not report
+	pollEvery   = 2 * time.Millisecond // the polling interval while clients are waiting
+	yieldTime   = 3 * pollEvery        // how long a free permit is left for a starved process
+	settleEvery = time.Second          // how often to pick up counter changes that were not reported with Settle
 )
 
-// Node has the counts of a process.
+// Node holds this process's parts of the node-wide counts.
 type Node struct {
 	keys *quota.Counts
 	wake chan struct{}
@@ -35,12 +35,12 @@ type Node struct {
 	busy map[*Permits]bool
 }
 
-// NewNode returns the counts in a table that other processes use as well.
+// NewNode returns a Node that keeps its counts in t, a table shared with other processes.
 func NewNode(t *quota.Table) *Node {
 	return &Node{keys: t.Counts("backends", nil), wake: make(chan struct{}, 1), busy: map[*Permits]bool{}}
 }
 
-// Permits is the part of this process in a count of the node.
+// Permits is this process's part of one node-wide count.
 type Permits struct {
 	node  *Node
 	table *quota.Table
@@ -52,13 +52,14 @@ type Permits struct {
 	reserved   int // permits that local does not include yet
 	isBusy     bool
 	yieldUntil time.Time
-	wasFull    bool     // at the last poll
-	waiters    *Waiters // nil: none
+	wasFull    bool     // the limit was reached at the last poll
+	waiters    *Waiters // nil if no client is waiting
 	waiting    flag
 	starved    flag
 }
 
-// Count returns the count that mirrors local. Counts with the same name add up. It returns nil if n is nil.
+// Count returns a Permits that mirrors local. Counts with the same name add up across processes. It returns nil if n is
+// nil.
 func (n *Node) Count(name string, local *atomic.Int64) *Permits {
 	if n == nil {
 		return nil
@@ -67,8 +68,8 @@ func (n *Node) Count(name string, local *atomic.Int64) *Permits {
 		waiting: flag{key: n.keys.Key("waiting " + name)}, starved: flag{key: n.keys.Key("starved " + name)}}
 }
 
-// Reserve takes a permit unless the node has limit of them. If it succeeds, the caller may increment its counter, and
-// must then call Done.
+// Reserve takes a permit unless the node already holds limit permits. If it succeeds, the caller may increment its
+// counter, and must then call Done.
 func (c *Permits) Reserve(limit int) bool { return c == nil || c.reserve(limit) }
 
 func (c *Permits) reserve(limit int) bool {
@@ -88,7 +89,7 @@ func (c *Permits) Done() {
 	}
 }
 
-// Settle follows a change of the counter.
+// Settle updates the shared count. Call it after the local counter has changed.
 func (c *Permits) Settle() {
 	if c != nil {
 		c.settle(0)
@@ -150,7 +151,7 @@ func (c *Permits) IsWanted() bool {
 type Waiters struct {
 	Number func() int64
 	Limit  int
-	Wake   func() // is called while there is room; it must not block
+	Wake   func() // called while there is room; must not block
 }
 
 // Await polls for a permit until no client waits. It replaces the waiters of an earlier call.
@@ -166,7 +167,7 @@ func (c *Permits) Await(w Waiters) {
 	c.waiters = new(w)
 }
 
-// poll updates the marks of this process, wakes its waiters if there is room, and reports whether there are any.
+// poll updates this process's flags and wakes its waiters if there is room. It reports whether there are any waiters.
 func (c *Permits) poll() bool {
 	c.Settle()
 	c.mu.Lock()
@@ -181,7 +182,8 @@ func (c *Permits) poll() bool {
 		return false
 	}
 	full, share := c.table.Uses(c.key) >= w.Limit, max(1, w.Limit/(c.waiting.others(c.table)+1))
-	// The mark outlasts the poll that finds room, or the others would take the permit before the waiter does.
+	// Keep the starved flag for one poll after room appears, or another process would take the permit before the waiter
+	// does.
 	c.starved.set(c.table, len(c.held) < share && (full || c.starved.isSet && c.wasFull))
 	if c.wasFull = full; !full {
 		w.Wake()
@@ -243,7 +245,7 @@ func (n *Node) Run(ctx context.Context) {
 	}
 }
 
-// flag is a mark of a process that the others can count.
+// flag is a mark that a process sets in shared memory, so that the others can count how many have it.
 type flag struct {
 	key   uint64
 	isSet bool
@@ -261,7 +263,7 @@ func (f *flag) set(t *quota.Table, on bool) {
 	f.isSet = on
 }
 
-// others returns the number of other processes with the mark.
+// others returns how many other processes have set the flag.
 func (f *flag) others(t *quota.Table) int {
 	if f.use != 0 {
 		return max(0, t.Uses(f.key)-1)

@@ -12,22 +12,23 @@ import (
 // This file orders the requests and TCP connections that wait because their backend has
 // reached its limit of connections or requests, and wakes them on their event loops.
 
-// Queue has the waiters of one pool, or those that need one address. They go by their Rank, and within a rank by fair queueing
-// (see fairshare.Queue) over all threads and all pools of the address, except for OtherThreadDelay. So the order is first come,
-// first served while each client has one request. The time of each operation does not depend on the number of entries.
+// Queue holds the waiters for one pool, or those that need one particular address. They are ordered by Rank, and within
+// a rank by fair queueing (see fairshare.Queue) across all threads and all pools that use the address, apart from
+// OtherThreadDelay. So while each client has one request, the order is first come, first served. No operation's time
+// depends on the number of entries.
 //
-// Once not all waiters can be served, the newest go first. Otherwise every request would wait until its client is about to
-// leave (Maurer, "Fail at Scale", ACM Queue 2015).
+// Once it is clear that not all waiters can be served, the newest go first. Otherwise every request would wait until
+// its client is about to leave (Maurer, "Fail at Scale", ACM Queue 2015).
 //
-// When a connection or request ends, Wake wakes the first entry, and its thread
-// tries to connect. No wake-up is lost: a waiter adds its entry before it checks for room
-// a last time, and room is made before the entries are counted.
+// When a connection or request ends, Wake wakes the first entry, whose thread then tries to connect. No wake-up is
+// lost, because a waiter adds its entry before its last check for room, and a releaser makes room before it counts the
+// entries.
 type Queue struct {
-	Count       atomic.Int64 // entries, including the woken ones
+	Count       atomic.Int64 // number of entries, including woken ones
 	mu          sync.Mutex   // guards the fields below, and the links of entries
 	subqueues   []*subqueue
 	wakeLists   map[*loop.Loop]*wakeList
-	sinceNew    int           // turns since one went to a new client
+	sinceNew    int           // turns since one last went to a new client
 	newestUntil time.Duration // until this loop time, the newest go first
 }
 
@@ -42,37 +43,38 @@ type Waiter interface {
 type Backend interface {
 	HasRoom() bool       // it is below the pool's limit of requests
 	HasConnection() bool // it has an idle connection, or may get another one
-	Multiplexes() bool   // each thread has connections of its own, which carry many requests
+	Multiplexes() bool   // each thread has its own connections, and each carries many requests
 }
 
 // Ticket describes a waiter.
 type Ticket struct {
 	Waiter  Waiter
 	Backend Backend
-	Pool    any // equal for the waiters that share the limit of Backend.HasRoom
+	Pool    any // identifies the waiters that share the limit behind Backend.HasRoom
 	Client  fairshare.Client
 	Rank    Rank
-	MaxWait time.Duration // after which it gives up
-	Loop    *loop.Loop    // of the waiter
+	MaxWait time.Duration // how long the waiter waits before it gives up
+	Loop    *loop.Loop    // the waiter's event loop
 }
 
-// QueueEntry is the position of a waiter. Its memory is the caller's, so that waiting allocates nothing.
+// QueueEntry is a waiter's position in a queue. The caller provides its memory, so that waiting allocates nothing.
 type QueueEntry struct {
 	Ticket
 	Since time.Duration // loop time at which it was added
 
-	position   fairshare.Entry[*QueueEntry] // among those of its client
-	subqueue   *subqueue                    // that has position
-	list       *entryList                   // that contains it, or nil
+	position   fairshare.Entry[*QueueEntry] // its place in the subqueue's fair queue
+	subqueue   *subqueue                    // the subqueue that holds position
+	list       *entryList                   // the list that contains this entry, or nil
 	next, prev *QueueEntry
 	woken      bool // in the wake list, or trying to connect
-	promoted   bool // a request of another client was preempted for it
+	promoted   bool // another client's request was preempted for it
 }
 
 // Reset prepares an entry that was removed for reuse.
 func (p *QueueEntry) Reset() { *p = QueueEntry{} }
 
-// Add adds a waiter, in its loop. p must be zero. The caller then checks for room, and calls WakeNext if there is some.
+// Add adds a waiter, and must be called on the waiter's loop. p must be zero. The caller then checks for room, and
+// calls WakeNext if there is some.
 func (q *Queue) Add(p *QueueEntry, t Ticket) (wasEmpty bool) {
 	p.Ticket, p.Since = t, t.Loop.Now()
 	wasEmpty = q.Count.Add(1) == 1
@@ -92,15 +94,16 @@ func (q *Queue) Add(p *QueueEntry, t Ticket) (wasEmpty bool) {
 	return wasEmpty
 }
 
-// NoteLoss reports that a request has waited for long and in vain. For the next second, the newest go first.
+// NoteLoss reports that a request has waited a long time without being served. For the next second, the newest go
+// first.
 func (q *Queue) NoteLoss(now time.Duration) {
 	q.mu.Lock()
 	defer q.mu.Unlock()
 	q.newestUntil = max(q.newestUntil, now+time.Second)
 }
 
-// HasWokenBefore reports whether an entry that was added before a time is about to connect. The waiters of another
-// queue for the same backend leave the room to it.
+// HasWokenBefore reports whether an entry added before since has been woken and is about to connect. Waiters in another
+// queue for the same backend then leave the room to it.
 func (q *Queue) HasWokenBefore(since time.Duration) bool {
 	if q.Count.Load() == 0 {
 		return false
@@ -115,7 +118,8 @@ func (q *Queue) HasWokenBefore(since time.Duration) bool {
 	return false
 }
 
-// Remove removes an entry, in its loop. A caller whose entry was woken and does not use the room must call WakeNext.
+// Remove removes an entry, and must be called on the waiter's loop. If the entry was woken and does not use the room,
+// the caller must call WakeNext.
 func (q *Queue) Remove(p *QueueEntry) (woken bool) {
 	defer q.Count.Add(-1)
 	q.mu.Lock()
@@ -139,14 +143,14 @@ func (q *Queue) Promote(p *QueueEntry) bool {
 	return true
 }
 
-// subqueue has the entries of one pool and rank on one thread.
+// subqueue holds the entries for one pool and rank on one thread.
 type subqueue struct {
 	waiting  fairshare.Queue[*QueueEntry]
-	restored entryList // were woken and found no room; they are first
+	restored entryList // entries that were woken but found no room; they go first
 	pool     any
 	rank     Rank
 	thread   *loop.Loop
-	blocked  bool // the HTTP/2 connections of the thread were full at the last wake-up
+	blocked  bool // the thread's HTTP/2 connections were full at the last wake-up
 }
 
 // first returns the next entry, or nil.
@@ -166,7 +170,7 @@ func (l *subqueue) take(now time.Duration) *QueueEntry {
 	return l.waiting.Pop(now).Value
 }
 
-// turn returns since when the network and the connection of the first entry wait for their turn.
+// turn returns the times since which the first entry's network and connection have been waiting for their turn.
 func (l *subqueue) turn() (network, connection time.Duration) {
 	if p := l.restored.first; p != nil {
 		return p.Since, p.Since
@@ -174,7 +178,7 @@ func (l *subqueue) turn() (network, connection time.Duration) {
 	return l.waiting.Turn()
 }
 
-// lead returns by how much the first entry of l is ahead of that of another subqueue.
+// lead returns how far l's first entry is ahead of the other subqueue's first entry.
 func (l *subqueue) lead(other *subqueue, newestFirst bool) time.Duration {
 	if newestFirst {
 		return l.first().Since - other.first().Since
@@ -187,13 +191,13 @@ func (l *subqueue) lead(other *subqueue, newestFirst bool) time.Duration {
 	return otherNetwork - network
 }
 
-// wakeList has the woken entries of one thread, which tries to connect them.
+// wakeList holds one thread's woken entries, until that thread tries to connect them.
 type wakeList struct {
 	queue     *Queue
 	thread    *loop.Loop
 	entries   entryList
 	scheduled bool
-	runLater  func() // RunLater
+	runLater  func() // the method value RunLater, allocated once
 }
 
 // subqueue returns the subqueue for p. It reuses an empty one. The caller holds mu.
@@ -248,16 +252,15 @@ func (q *Queue) WakeNext(t *loop.Loop) {
 	case d.scheduled:
 		return
 	case p.Loop == t:
-		t.Later(d) // the caller has not completed its event yet
+		t.Later(d) // not now, because the caller is still handling its event
 	default:
 		p.Loop.Post(d.runLater)
 	}
 	d.scheduled = true
 }
 
-// OtherThreadDelay is the advantage of requests on the thread with the room. A request of
-// another thread is only served first if it waits longer by this time, because moving a
-// connection between threads costs system calls.
+// OtherThreadDelay is the head start for requests on the thread that has the room. A request on another thread is
+// served first only if it has waited this much longer, because moving a connection between threads costs system calls.
 const OtherThreadDelay = 10 * time.Millisecond
 
 // nextSubqueue returns the subqueue whose first entry is next, or nil.
@@ -337,10 +340,9 @@ func (d *wakeList) RunLater() {
 	}
 }
 
-// putBack returns an entry that found no room to its subqueue. With HTTP/2 another thread
-// may have a connection with room for a stream, so the next subqueue is tried. With
-// HTTP/1 all threads share the room. If there is some now, it is new, and another attempt
-// follows in the next loop iteration.
+// putBack returns an entry that found no room to its subqueue. With HTTP/2, another thread may have a connection with
+// room for a stream, so the next subqueue is tried. With HTTP/1, all threads share the room. If there is room now, it
+// must have just appeared, so another attempt follows in the next loop iteration.
 func (d *wakeList) putBack(p *QueueEntry) {
 	q, b := d.queue, p.Backend
 	q.mu.Lock()
