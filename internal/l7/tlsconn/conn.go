@@ -17,10 +17,10 @@ import (
 
 // Conn is a transport that runs TLS on top of a loop.Conn.
 //
-// The handshake runs on its own goroutine and blocks on the buffers of Wire. After
-// handshakeDone everything runs on the loop, and output is collected and encrypted at the end
-// of a turn. The record layer does that if it has taken over. Otherwise input from the socket
-// goes into Wire and is read until crypto/tls would block.
+// The handshake runs on its own goroutine and blocks on Wire's buffers. After handshakeDone everything runs on the
+// loop, and output is collected and encrypted at the end of each turn. The record layer (package tlsrecord) does the
+// encryption if it has taken over. Otherwise input from the socket goes into Wire, and crypto/tls reads it until it
+// would block.
 type Conn struct {
 	raw         *loop.Conn
 	loop        *loop.Loop
@@ -30,26 +30,26 @@ type Conn struct {
 	Wire        *Wire
 	onHandshake func(err error) // called on the loop after the handshake
 
-	plaintext []byte // output that is not encrypted yet, in a buffer of the loop
+	plaintext []byte // output that is not encrypted yet, in a buffer from the loop's pool
 	state     tlsState
 
-	// Of the record layer.
-	layer         *tlsrecord.Layer // nil: crypto/tls has the connection
+	// These fields are used by the record layer.
+	layer         *tlsrecord.Layer // nil while crypto/tls handles the connection
 	session       session
-	input         []byte     // records from inputAt on are not delivered yet; nil or a buffer of the loop
+	input         []byte     // stored records, undelivered from inputAt on; nil or a buffer from the loop's pool
 	ticket        []byte     // see withholdTicket
-	readErr       error      // ends the input after the stored records
+	readErr       error      // ends the input once the stored records are delivered
 	shrinker      loop.Timer // see useKeys
 	inputAt       uint32
-	keysUsed      bool // since shrinker was set
-	keysRebuilt   bool // firstShrink is over
-	closeReceived bool // close_notify
+	keysUsed      bool // the keys were used since shrinker was set
+	keysRebuilt   bool // the keys were rebuilt after firstShrink dropped them
+	closeReceived bool // close_notify was received
 	closeSent     bool
-	failed        bool // by a fatal alert in either direction
+	failed        bool // a fatal alert was sent or received
 
 	records       *recordScanner // nil unless the backend may renegotiate
-	renegotiation []byte         // input from the first record of a renegotiation on
-	readAhead     []byte         // data that a renegotiation has read, not delivered yet
+	renegotiation []byte         // buffered input, starting at the first record of a renegotiation
+	readAhead     []byte         // application data read during a renegotiation and not yet delivered
 
 	paused       bool
 	inputPending bool // input may be buffered for which epoll reports no event
@@ -72,12 +72,12 @@ const recordSize = tlsrecord.MaxPlaintext
 
 var _ loop.Transport = (*Conn)(nil)
 
-// Accept starts the handshake of a server on a connected raw. The callbacks of config must use Wire.Admit and Wire.LimitSignature.
-// They find value in the Wire that is their ClientHelloInfo.Conn. done runs on the loop, never from
-// within this call, and not if the connection is closed before. The caller sets the user.
+// Accept starts the server side of a handshake on the connected socket raw. The callbacks in config must use Wire.Admit
+// and Wire.LimitSignature. Their ClientHelloInfo.Conn is the Wire, whose Value field holds value. done runs on the
+// loop, never from within this call, and not at all if the connection is closed first. The caller must set the user.
 //
-// takeOver permits the record layer. Session tickets then use the keys in config, even if its
-// GetConfigForClient returns other keys.
+// takeOver allows the record layer to take over after the handshake. Session tickets then use the keys in config, even
+// if its GetConfigForClient returns other keys.
 func Accept(l *loop.Loop, gates *Gates, raw *loop.Conn, config *tls.Config, takeOver bool, owner fairshare.Client, value any,
 	done func(error)) *Conn {
 	c := newConn(l, gates, raw, done)
@@ -92,7 +92,7 @@ func Accept(l *loop.Loop, gates *Gates, raw *loop.Conn, config *tls.Config, take
 	return c
 }
 
-// capturing gives each client a copy of its configuration that reports to the Capture of its Wire.
+// capturing gives each client a copy of its configuration that reports the session keys to its Wire's Capture.
 var capturing = &tls.Config{GetConfigForClient: func(hello *tls.ClientHelloInfo) (*tls.Config, error) {
 	w := hello.Conn.(*Wire)
 	if w.config.GetConfigForClient == nil {
@@ -105,7 +105,7 @@ var capturing = &tls.Config{GetConfigForClient: func(hello *tls.ClientHelloInfo)
 	return w.capture.Server(cmp.Or(config, w.config), w.config), nil
 }}
 
-// Dial is Accept for a client.
+// Dial is like Accept, for the client side of a handshake.
 func Dial(l *loop.Loop, gates *Gates, raw *loop.Conn, config *tls.Config, takeOver bool, done func(error)) *Conn {
 	c := newConn(l, gates, raw, done)
 	if takeOver {
@@ -157,7 +157,7 @@ func (c *Conn) handshakeDone(err error) {
 	c.onHandshake = nil
 	if err != nil {
 		c.state = tlsEnded
-		c.raw.Push() // the alert
+		c.raw.Push() // send the alert
 		done(err)
 		return
 	}
@@ -200,9 +200,8 @@ func (c *Conn) RunLater() {
 	c.notifyIdle()
 }
 
-// idleUser is a user that gives its idle connection to other threads. TransportIdle reports
-// that this thread has nothing left to do for the connection. It is the last call for it in
-// a turn.
+// idleUser is a user that offers its idle connection to other threads. TransportIdle tells it that this thread has
+// nothing left to do for the connection, and is the last call for that connection in a turn.
 type idleUser interface{ TransportIdle() }
 
 func (c *Conn) notifyIdle() {
@@ -268,7 +267,7 @@ func (c *Conn) readAvailable() {
 func (c *Conn) endInput(err error) {
 	c.state = tlsEnded
 	if err != io.EOF {
-		c.raw.Push() // a fatal alert may wait, and the user closes the connection
+		c.raw.Push() // send any fatal alert now, because the user will close the connection
 	}
 	c.user.Ended(err)
 }
@@ -349,7 +348,8 @@ func (c *Conn) WriteMutable(p []byte) {
 // flushPlaintext encrypts and writes the collected output.
 func (c *Conn) flushPlaintext() { c.flushWith(nil, false) }
 
-// flushWith is flushPlaintext with p behind the collected output. mutable: p is as for WriteMutable.
+// flushWith is like flushPlaintext, but writes p after the collected output. If mutable is set, p may be modified, as
+// in WriteMutable.
 func (c *Conn) flushWith(p []byte, mutable bool) {
 	if len(c.plaintext) > 0 {
 		plain := c.plaintext
@@ -365,15 +365,15 @@ func (c *Conn) flushWith(p []byte, mutable bool) {
 	}
 }
 
-// recordOverhead is how much a record adds to its plaintext at most: 22 bytes in TLS 1.3,
-// 49 with a KeyUpdate, 29 in TLS 1.2 with GCM, 69 with CBC.
+// recordOverhead is an upper bound on what a record adds to its plaintext. The real figures are 22 bytes in TLS 1.3, 49
+// with a KeyUpdate, 29 in TLS 1.2 with GCM, and 69 with CBC.
 const recordOverhead = 80
 
-// maxSealed is how much plaintext is encrypted into one buffer of the loop: the largest read with its framing.
+// maxSealed is how much plaintext is encrypted into one buffer. It fits the largest read plus its framing.
 const maxSealed = loop.MaxIO + 4<<10
 
-// writeRecords encrypts p. It writes several records with one system call. It only fails
-// after close_notify was sent, because wire accepts all output.
+// writeRecords encrypts p, and writes several records with one system call. Errors are ignored, because Wire accepts
+// all output, so a write can fail only after close_notify was sent.
 func (c *Conn) writeRecords(p []byte, mutable bool) {
 	if c.layer != nil {
 		c.sealRecords(p, mutable)
@@ -432,7 +432,8 @@ func (c *Conn) Resume() {
 	}
 }
 
-// resumeRaw resumes reading from the socket unless the user has paused it. After Close, raw may be another connection.
+// resumeRaw resumes reading from the socket unless the user has paused it. It does nothing after Close, when raw may
+// already be another connection.
 func (c *Conn) resumeRaw() {
 	if !c.paused && c.state != tlsClosed {
 		c.raw.Resume()
@@ -515,17 +516,17 @@ func SecurityOf(s tls.ConnectionState) *Security {
 type Security struct {
 	ALPN       string
 	ServerName string
-	Subject    string // of the verified client certificate; "": none
-	CommonName string // of the same certificate
-	Peer       *Peer  // nil without that certificate
+	Subject    string // the subject of the verified client certificate, or "" if there is none
+	CommonName string // the common name in that certificate
+	Peer       *Peer  // nil without a client certificate
 
 	Version uint16
 }
 
-// Peer has the certificates of a client.
+// Peer holds a client's certificates.
 type Peer struct {
-	Sent   []*x509.Certificate   // in the handshake; the first is its own
-	Chains [][]*x509.Certificate // from that one to the CAs that the handshake trusted
+	Sent   []*x509.Certificate   // as sent in the handshake, starting with the client's own
+	Chains [][]*x509.Certificate // from the client's certificate to the CAs that the handshake trusted
 }
 
 // ErrTruncated reports that a TLS stream ended without close_notify, so data may be

@@ -6,13 +6,14 @@ import (
 	"net"
 )
 
-// In TLS 1.3, OpenSSL rejects the certificate of a server by an alert that is not encrypted. crypto/tls decrypts that record, and
-// reports "bad record MAC" (findings/go-hides-the-alerts-of-openssl.sh). So Wire keeps the last bytes of a handshake.
+// In TLS 1.3, OpenSSL rejects a server's certificate with an unencrypted alert. crypto/tls tries to decrypt that
+// record, and reports "bad record MAC" (findings/go-hides-the-alerts-of-openssl.sh). So Wire keeps the last bytes of a
+// handshake, to recover the real alert.
 
 const (
 	alertRecord = 21
 	fatalAlert  = 2
-	alertLength = recordPrefix + 2 // of a record that is not encrypted
+	alertLength = recordPrefix + 2 // the length of an unencrypted alert record
 
 	badRecordMAC tls.AlertError = 20
 )
@@ -23,7 +24,7 @@ func (w *Wire) noteRead(p []byte) {
 	copy(w.lastRead[copy(w.lastRead[:], w.lastRead[len(p):]):], p)
 }
 
-// trueCause returns the error of a handshake. It wraps a tls.AlertError if the peer has sent an alert.
+// trueCause returns the real cause of a handshake error. The result wraps a tls.AlertError if the peer sent an alert.
 func (w *Wire) trueCause(err error) error {
 	e, ok := errors.AsType[*net.OpError](err)
 	if !ok || e.Err == nil {
@@ -42,12 +43,13 @@ func (w *Wire) trueCause(err error) error {
 	return err
 }
 
-// RemoteAlert returns the error for an alert of the peer.
+// RemoteAlert returns the error for an alert from the peer.
 func RemoteAlert(code uint8) error {
 	return &net.OpError{Op: "remote error", Err: tls.AlertError(code)}
 }
 
-// NoteServerName keeps the name in a ClientHello. crypto/tls reports it only after it has accepted version and cipher.
+// NoteServerName records the name in a ClientHello, because crypto/tls reports it only after it has accepted the
+// version and the cipher.
 func (w *Wire) NoteServerName(name string) {
 	w.Mu.Lock()
 	defer w.Mu.Unlock()

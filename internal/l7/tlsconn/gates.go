@@ -13,11 +13,11 @@ import (
 	"github.com/cirque-lb/lb/internal/l7/fairshare"
 )
 
-// Gates bounds the handshakes of a worker that compute at the same time. A handshake holds a slot only while it computes,
-// and not while it waits for its peer.
+// Gates bounds how many of a worker's handshakes compute at the same time. A handshake holds a slot only while it
+// computes, not while it waits for its peer.
 //
-// When more clients come than the CPUs can serve, the worker must reject them before it has worked for them. So each kind of
-// work has its own gate, and a crowd of new clients fills only the first one.
+// When more clients arrive than the CPUs can serve, the worker must reject them before it has spent work on them. So
+// each kind of work has its own gate, and a crowd of new clients fills only the first.
 type Gates struct {
 	Full    *fairshare.Gate // new clients, from their ClientHello to the signature
 	Resumed *fairshare.Gate // clients that may resume a session, until it turns out that they need a signature
@@ -25,7 +25,8 @@ type Gates struct {
 }
 
 const (
-	// MaxWaitingHandshakes is how many new clients may wait at a gate. Beyond that, the client with the most loses one.
+	// MaxWaitingHandshakes is how many new clients may wait at a gate. Beyond that, the client with the most waiting
+	// handshakes loses one.
 	MaxWaitingHandshakes = 1024
 	// maxGateWait is how long they may wait.
 	maxGateWait = 3 * time.Second
@@ -39,15 +40,16 @@ func NewGates(threads int) *Gates {
 	return &Gates{
 		Full:    fairshare.NewGate(threads+1, MaxWaitingHandshakes),
 		Resumed: fairshare.NewGate(threads+1, MaxWaitingHandshakes),
-		Begun:   fairshare.NewGate(threads+1, math.MaxInt), // the limits of connections bound it
+		Begun:   fairshare.NewGate(threads+1, math.MaxInt), // the connection limits already bound this queue
 	}
 }
 
-// Extensions of a ClientHello (RFC 5077, section 3.2; RFC 8446, section 4.2.11).
+// These are ClientHello extension types (RFC 5077, section 3.2; RFC 8446, section 4.2.11).
 const sessionTicket, preSharedKey = 35, 41
 
-// MayResume reports whether a handshake might need no signature. With TLS 1.2, crypto/tls does not show whether
-// the extension has a ticket, but that version does little work before its signature.
+// MayResume reports whether a handshake might resume a session, and so need no signature. With TLS 1.2, crypto/tls does
+// not show whether the extension holds a ticket. That matters little, because TLS 1.2 does little work before its
+// signature.
 func MayResume(hello *tls.ClientHelloInfo) bool {
 	if slices.Contains(hello.SupportedVersions, tls.VersionTLS13) {
 		return slices.Contains(hello.Extensions, preSharedKey)
@@ -74,7 +76,7 @@ func (w *Wire) Admit(hello *tls.ClientHelloInfo) error {
 	return w.enter(w.gates.Full)
 }
 
-// enter takes a slot of the gate Full or Resumed. It fails if the client has left.
+// enter takes a slot at gate, which is Full or Resumed. It fails if the client has left.
 func (w *Wire) enter(gate *fairshare.Gate) error {
 	if w.slot != gate {
 		w.ReleaseSlot()
@@ -111,7 +113,7 @@ func (w *Wire) queueAt(gate *fairshare.Gate) error {
 
 // AcquireSlot waits until a handshake that has begun may continue.
 func (w *Wire) AcquireSlot() {
-	_ = w.gates.Begun.Acquire(context.Background(), w.Owner) // neither the queue nor the context has a bound
+	_ = w.gates.Begun.Acquire(context.Background(), w.Owner) // cannot fail, because the queue is unbounded and the context never ends
 	w.slot = w.gates.Begun
 }
 
@@ -123,12 +125,12 @@ func (w *Wire) ReleaseSlot() {
 	}
 }
 
-// LimitSignature returns a copy of c that signs only with a slot of the gate Full, and only for a client that is still there.
-// So a client cannot pass the queue by offering an invalid ticket.
+// LimitSignature returns a copy of c that signs only while holding a slot at the Full gate, and only if the client is
+// still connected. This stops a client from jumping the queue by offering an invalid ticket.
 func (w *Wire) LimitSignature(c *tls.Certificate) *tls.Certificate {
 	signer, ok := c.PrivateKey.(crypto.Signer)
 	if !ok {
-		return c // crypto/tls reports that
+		return c // crypto/tls will report the unusable key
 	}
 	limited := *c
 	limited.PrivateKey = limitedSigner{signer, w}

@@ -52,9 +52,9 @@ func (c *Conn) Fallback() string {
 // openRecords delivers the data of the stored input and then of p, and stores what is left. It does not change p.
 func (c *Conn) openRecords(p []byte) {
 	if c.readErr != nil {
-		p = nil // it follows close_notify
+		p = nil // ignore anything after close_notify
 	}
-	if c.reading { // the socket brings no input from within a call, so p is empty
+	if c.reading { // a re-entrant call; p is empty, because socket input never arrives during a call
 		return
 	}
 	c.reading, c.inputPending = true, false
@@ -67,7 +67,8 @@ func (c *Conn) openRecords(p []byte) {
 	}
 	if c.state != tlsOpen {
 		c.dropInput()
-	} else if c.layer.UpdateDue() && c.raw.Buffered() == 0 && c.beginOutput() { // a peer that does not read gets it with the next data
+		// If the peer is not reading, the KeyUpdate goes out with the next data.
+	} else if c.layer.UpdateDue() && c.raw.Buffered() == 0 && c.beginOutput() {
 		c.raw.Write(c.layer.AppendUpdate(nil))
 	}
 	c.inputPending = c.state == tlsOpen && c.paused && (c.input != nil || c.readErr != nil)
@@ -75,9 +76,9 @@ func (c *Conn) openRecords(p []byte) {
 	c.notifyIdle()
 }
 
-// completeInput moves bytes from p to the stored input until that ends with a whole record, and returns the others.
+// completeInput moves bytes from p to the stored input until that ends with a whole record, and returns the rest of p.
 func (c *Conn) completeInput(p []byte) []byte {
-	if tlsrecord.Missing(c.input[c.inputAt:]) == 0 { // records wait since a pause
+	if tlsrecord.Missing(c.input[c.inputAt:]) == 0 { // whole records have been waiting since a pause
 		c.storeInput(p)
 		return nil
 	}
@@ -108,8 +109,9 @@ func (c *Conn) dropInput() {
 	}
 }
 
-// deliver passes the data of the whole records in the stored input and in p to the user until it pauses, and returns the rest
-// of p. The user gets the data of many records at once, so that it can forward them with one write. No plaintext is ever stored.
+// deliver decrypts the whole records in the stored input and in p, and passes their data to the user until it pauses.
+// It returns the rest of p. The user gets the data of many records at once, so that it can forward them with one write.
+// No plaintext is ever stored.
 func (c *Conn) deliver(p []byte) []byte {
 	for last := 0; !c.paused && c.state == tlsOpen; {
 		left := len(c.input[c.inputAt:]) + len(p)
@@ -159,16 +161,17 @@ func (c *Conn) decrypt(data, p []byte) (_, rest []byte, err error) {
 		case len(opened) > 0 && c.conn != nil:
 			c.conn, c.Wire = nil, nil
 		case c.conn != nil:
-			// Only crypto/tls can store the session tickets of a backend. Until the first data it reads a copy of each record.
+			// Only crypto/tls can store a backend's session tickets. So until the first data arrives, it also reads a
+			// copy of each record.
 			c.Wire.borrow(p[:size])
-			_, _ = c.conn.Read(data[:1]) // a ticket that it rejects is only not stored
+			_, _ = c.conn.Read(data[:1]) // if it rejects a ticket, that ticket is simply not stored
 			c.Wire.borrow(nil)
 		}
 		data, p = data[:len(data)+len(opened)], p[size:]
 	}
 }
 
-// sealRecords encrypts p into the output of the socket. mutable: p is as for WriteMutable.
+// sealRecords encrypts p into the socket's output. If mutable is set, p may be modified, as in WriteMutable.
 func (c *Conn) sealRecords(p []byte, mutable bool) {
 	for len(p) > 0 && c.beginOutput() {
 		n := min(len(p), maxSealed)
@@ -187,7 +190,8 @@ func (c *Conn) sealRecords(p []byte, mutable bool) {
 	}
 }
 
-// beginOutput reports whether a record may be sent. It sends the withheld ticket, which has the previous sequence number.
+// beginOutput reports whether a record may be sent. It first sends any withheld ticket, which has the preceding
+// sequence number.
 func (c *Conn) beginOutput() bool {
 	if c.closeSent || c.failed {
 		return false
@@ -200,7 +204,7 @@ func (c *Conn) beginOutput() bool {
 	return true
 }
 
-// sendAlert responds to an error of the input.
+// sendAlert sends the alert for an error in the input.
 func (c *Conn) sendAlert(err error) {
 	if err == io.EOF {
 		return
@@ -220,16 +224,19 @@ func (c *Conn) sealCloseNotify() {
 	c.closeSent = true
 }
 
-// The key schedules would be half of the memory of an idle connection. A timer drops them, and runs only while they exist.
+// Expanded key schedules would make up half of an idle connection's memory, so a timer drops them. It runs only while
+// they exist.
 const (
-	// firstShrink is the time after the handshake at which they are dropped once, even if they are in use. Many connections
-	// are silent after one request, and a wave of them should not grow the heap.
+	// firstShrink is how long after the handshake the key schedules are first dropped, even if they are in use. Many
+	// connections go silent after one request, and a wave of them should not grow the heap.
 	firstShrink = 100 * time.Millisecond
-	// shrinkEvery is the period without a record after which they are dropped later on. All connections share its wake-ups.
+	// shrinkEvery is how long a connection must go without a record before they are dropped again. All connections
+	// share the timer's wake-ups.
 	shrinkEvery = 2 * time.Second
 )
 
-// useKeys precedes each record. A connection that other threads may take has no timer, which would belong to this loop.
+// useKeys must be called before each record. It starts the shrink timer, except on a connection that other threads may
+// take, because the timer would belong to this loop.
 func (c *Conn) useKeys() {
 	if c.keysUsed = true; !c.shrinker.Armed() && c.idleUser == nil {
 		c.keysRebuilt = true

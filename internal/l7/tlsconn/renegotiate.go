@@ -9,7 +9,7 @@ package tlsconn
 // recordScanner finds the boundaries and types of TLS 1.2 records, which are not encrypted.
 type recordScanner struct {
 	head        [5]byte
-	headerBytes int // length of head so far
+	headerBytes int // how many bytes of head have arrived
 	remaining   int // bytes of the current record still to come
 
 	cipherChanged bool // after ChangeCipherSpec: the next handshake record is Finished
@@ -72,7 +72,7 @@ func (c *Conn) renegotiate() {
 	go func() {
 		early := make([]byte, recordSize)
 		c.Wire.AcquireSlot()
-		n, _ := c.conn.Read(early) // the next read repeats an error
+		n, _ := c.conn.Read(early) // an error is returned again by the next read
 		c.Wire.ReleaseSlot()
 		c.loop.Post(func() { c.renegotiated(early[:n]) })
 	}()

@@ -5,11 +5,11 @@ import (
 	"crypto/x509"
 )
 
-// session has the results of a handshake, in a fraction of the memory of tls.ConnectionState. It never changes.
+// session holds the results of a handshake, in a fraction of the memory of tls.ConnectionState. It never changes.
 type session struct {
 	alpn, serverName string
 	peer             *peerCertificates // nil if the peer sent none
-	version, suite   uint16            // version is 0 unless the record layer has the connection
+	version, suite   uint16            // version is 0 unless the record layer has taken over
 	curve            tls.CurveID
 	resumed, retried bool
 }
@@ -28,8 +28,8 @@ func sessionOf(s tls.ConnectionState) session {
 	return d
 }
 
-// blankState is a state whose ExportKeyingMaterial returns an error, as with all that permit renegotiation. That of the
-// zero value panics.
+// blankState is a state whose ExportKeyingMaterial returns an error, as it does on any connection that permits
+// renegotiation. On the zero value, that method would panic.
 var blankState = tls.Client(nil, &tls.Config{Renegotiation: tls.RenegotiateOnceAsClient}).ConnectionState()
 
 func (d *session) state() tls.ConnectionState {

@@ -13,14 +13,15 @@ import (
 	"github.com/cirque-lb/lb/internal/l7/tlsrecord"
 )
 
-// State is a connection on its way to another process. It is secret, and fmt and slog print none of it.
+// State is the TLS state of a connection on its way to another process. It contains keys, so fmt and slog print none of
+// it.
 //
-// At most one process may ever attach a State: two would encrypt different records with the same nonce.
+// At most one process may ever attach a State, because two would encrypt different records with the same nonce.
 type State struct {
 	Records tlsrecord.State `json:"records"` // version, suite, keys, sequence numbers and a pending KeyUpdate
 
 	Input         []byte `json:"input,omitempty"`  // records that the user has not received, the last one possibly incomplete
-	Ticket        []byte `json:"ticket,omitempty"` // a sealed record that precedes the next output
+	Ticket        []byte `json:"ticket,omitempty"` // a sealed record that must be sent before the next output
 	CloseReceived bool   `json:"close_received,omitempty"`
 	CloseSent     bool   `json:"close_sent,omitempty"`
 
@@ -28,7 +29,7 @@ type State struct {
 	ServerName   []byte     `json:"server_name,omitempty"`
 	Curve        uint16     `json:"curve,omitempty"`
 	Resumed      bool       `json:"resumed,omitempty"`
-	Retried      bool       `json:"retried,omitempty"`      // by a HelloRetryRequest
+	Retried      bool       `json:"retried,omitempty"`      // the handshake included a HelloRetryRequest
 	Certificates [][]byte   `json:"certificates,omitempty"` // DER, as the peer sent them
 	Chains       [][][]byte `json:"chains,omitempty"`       // DER, from the peer's certificate to a CA
 
@@ -67,7 +68,7 @@ func (c *Conn) Detach() (fd int, unsent []byte, s *State) {
 	return fd, unsent, s
 }
 
-// StateBytes returns the size of the parts of a State whose length the peer controls.
+// StateBytes returns the size of those parts of the State whose length the peer controls.
 func (c *Conn) StateBytes() int {
 	n := len(c.input[c.inputAt:]) + len(c.ticket) + len(c.session.serverName)
 	if p := c.session.peer; p != nil {
@@ -86,10 +87,12 @@ func encodeChain(chain []*x509.Certificate) [][]byte {
 	return der
 }
 
-// Attach continues a connection on raw, which is initialised and has the unsent output. s comes from Detach or has
-// passed Check. Attach wipes its keys, and panics if it gets the same State again. The caller sets the user at once.
+// Attach continues a connection on raw, which must be initialised and already hold the unsent output. s must come from
+// Detach or have passed Check. Attach wipes the keys in s, and panics if it gets the same State again. The caller must
+// set the user at once.
 //
-// The carried input and a close_notify that was received before are delivered by Loop.Later. The socket repeats a FIN.
+// Any carried-over input, and a close_notify that was received earlier, are delivered through Loop.Later. The socket
+// itself reports an earlier FIN again.
 func Attach(l *loop.Loop, raw *loop.Conn, s *State) *Conn {
 	layer, err := tlsrecord.Attach(&s.Records)
 	if err == nil {
@@ -164,7 +167,7 @@ func (s *State) session() session {
 		curve: tls.CurveID(s.Curve), resumed: s.Resumed, retried: s.Retried}
 }
 
-// Security describes the TLS session, after Check.
+// Security describes the TLS session. Call Check first.
 func (s *State) Security() *Security {
 	d := s.session()
 	return SecurityOf(d.state())

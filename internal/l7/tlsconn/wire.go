@@ -11,44 +11,45 @@ import (
 	"github.com/cirque-lb/lb/internal/l7/tlsrecord"
 )
 
-// Wire is the net.Conn below a tls.Conn. It works on buffers in memory. During the
-// handshake its reads block. Afterwards only the loop calls them, and they return
-// errWouldBlock instead. Writes always accept all bytes, because crypto/tls does not
-// recover from an error of a write.
+// Wire is the net.Conn below a tls.Conn. It works on buffers in memory. During the handshake its reads block.
+// Afterwards only the loop reads, and gets errWouldBlock instead. Writes always accept all bytes, because crypto/tls
+// cannot recover from a write error.
 type Wire struct {
 	conn     *Conn
 	isServer bool
-	Value    any                // of Accept
+	Value    any                // the value passed to Accept
 	Owner    fairshare.Client   // zero for a backend
 	cancel   context.CancelFunc // ends the context of a server's callbacks; nil after the handshake
 
 	// Only the handshake's goroutine uses these.
 	gates      *Gates
-	slot       *fairshare.Gate // the gate at which it holds a slot, or nil
+	slot       *fairshare.Gate // the gate at which the handshake holds a slot, or nil
 	admittedBy *fairshare.Gate // nil until Admit
-	rejected   error           // why a gate has ended it; crypto/tls keeps only the text of a signer's error
+	rejected   error           // why a gate ended the handshake; crypto/tls keeps only the text of a signer's error
 
 	capture  *tlsrecord.Capture // nil after the handshake, and if the record layer is off
-	config   *tls.Config        // of Accept, see capturing
+	config   *tls.Config        // the configuration passed to Accept; see capturing
 	fallback tlsrecord.Fallback
-	muted    bool // the record layer has taken over: a write would repeat one of its nonces, and is dropped
+	// muted is set once the record layer has taken over. Writes are then dropped, because they would repeat one of its
+	// nonces.
+	muted bool
 
-	lastRead   [alertLength]byte // by the handshake, see trueCause
+	lastRead   [alertLength]byte // the last bytes that the handshake read; see trueCause
 	serverName string            // guarded by Mu
 
-	open     bool   // the handshake is over: only the loop uses wire
-	gather   bool   // writes wait for flush
+	open     bool   // the handshake is over, so only the loop uses the Wire
+	gather   bool   // writes are collected until flush
 	Input    []byte // received bytes in memory that the Wire owns
 	borrowed []byte // received bytes that are valid during the current call only
 	output   []byte // written bytes that wait for flush
-	ticket   []byte // record that precedes the next write, see withholdTicket
-	readErr  error  // result of reads after all input
+	ticket   []byte // a record to send before the next write; see withholdTicket
+	readErr  error  // what reads return once all input is consumed
 
-	Mu           sync.Mutex // guards input, output, readErr and socketPaused during the handshake
-	ready        sync.Cond  // input or readErr changed
+	Mu           sync.Mutex // guards Input, output, readErr and socketPaused during the handshake
+	ready        sync.Cond  // signalled when Input or readErr changes
 	stopWaiting  func()     // ends the wait at a gate; may be nil
-	socketPaused bool       // until input is read
-	renegotiated bool       // the backend has finished its part of a renegotiation: reads do not block
+	socketPaused bool       // the socket is paused until Input has been read
+	renegotiated bool       // the backend has finished its part of a renegotiation, so reads do not block
 	flushQueued  bool       // flushHandshake is posted to the loop
 }
 
@@ -195,8 +196,8 @@ func (w *Wire) write(p []byte) {
 	}
 }
 
-// addInput passes input to the handshake. It runs on the loop. renewed reports that the
-// backend's part of a renegotiation ends with p.
+// addInput passes input to the handshake. It runs on the loop. renewed is set if p completes the backend's part of a
+// renegotiation.
 func (w *Wire) addInput(p []byte, renewed bool) {
 	w.Mu.Lock()
 	defer w.Mu.Unlock()
@@ -247,19 +248,19 @@ type memoryAddr struct{}
 func (memoryAddr) Network() string { return "memory" }
 func (memoryAddr) String() string  { return "memory" }
 
-// crypto/tls sends the session ticket of TLS 1.3 with the handshake. A client that only writes, such
-// as a log shipper, never reads it. The kernel of that client then closes the socket with an RST, and
-// discards the data that it has not sent yet. So Wire withholds the ticket until its next write.
+// crypto/tls sends the TLS 1.3 session ticket with the handshake. A client that only writes, such as a log shipper,
+// never reads it. When that client closes, its kernel sees unread input, sends an RST, and discards the data that it
+// has not sent yet. So Wire withholds the ticket until its next write.
 
 const (
-	encryptedRecord = 23 // the type of all encrypted records of TLS 1.3
-	recordPrefix    = 5  // bytes before the content of a record
+	encryptedRecord = 23 // the type of every encrypted record in TLS 1.3
+	recordPrefix    = 5  // the length of a record's header
 	// Lengths of an encrypted Finished message with SHA-256 and SHA-384. Tickets are longer.
 	shortFinished, longFinished = 53, 69
 )
 
-// withholdTicket returns the records of a server's handshake without the session ticket, which it
-// stores. The ticket is the last record, and follows Finished or has a write of its own.
+// withholdTicket removes the session ticket from a server's handshake records and stores it, and returns the other
+// records. The ticket is the last record, and either follows Finished or is written on its own.
 func (w *Wire) withholdTicket(p []byte) []byte {
 	for at, mayFollow := 0, true; at+recordPrefix <= len(p); {
 		encrypted, length := p[at] == encryptedRecord, int(p[at+3])<<8|int(p[at+4])
