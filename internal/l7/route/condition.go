@@ -13,23 +13,25 @@ import (
 	"github.com/cirque-lb/lb/l7"
 )
 
-// Condition is the when and unless of a filter. It never changes.
+// Condition is the compiled form of a filter's when and unless settings. It never changes.
 type Condition struct {
 	when, unless []listenerMatcher
-	role         config.Role // of the filter
+	role         config.Role // the filter's role
 }
 
-// listenerMatcher is a matcher with the listeners that a Table would select it by.
+// listenerMatcher is a matcher that also checks the listener. Routes need no such check, because each listener has its
+// own Table.
 type listenerMatcher struct {
 	matcher
 	config *config.Match
 }
 
-// Applies reports whether a filter runs for a request. If the readings of the request disagree, a guard runs and a cache
-// does not. Any other filter may add or remove rights, so the request then gets an error, as it would from Select.
+// Applies reports whether a filter runs for a request. If the request's readings disagree, it takes the safe choice: a
+// guard runs, and a cache does not. Any other filter may add or remove rights, so there is no safe choice, and the
+// request gets an error as it would from Select.
 func (c *Condition) Applies(r *Readings) (bool, error) {
 	if method := r.session.Request.Method; c.role.Has(config.Caches) && method != "GET" && method != "HEAD" {
-		return true, nil // it stores nothing, and must invalidate the responses of other clients
+		return true, nil // the cache stores nothing for this request, but must invalidate other clients' responses
 	}
 	switch applies := c.holds(&r.lookup); {
 	case r.agree(c, applies):
@@ -49,8 +51,8 @@ func (c *Condition) holds(k *lookup) bool {
 	return (c.when == nil || slices.ContainsFunc(c.when, matches)) && !slices.ContainsFunc(c.unless, matches)
 }
 
-// AppliesToConnection reports whether the Connect phase of a filter runs. It does if the filter could apply to a request
-// of this client.
+// AppliesToConnection reports whether a filter's Connect phase runs. It does if the filter could apply to any request
+// from this client.
 func (c *Condition) AppliesToConnection(listener string, client netip.AddrPort) bool {
 	k := &lookup{session: &l7.Session{Request: &l7.Request{Client: client}}}
 	may := func(m listenerMatcher) bool {
@@ -65,7 +67,8 @@ func (m *listenerMatcher) isOn(listener string) bool {
 	return len(m.config.Listener) == 0 || slices.Contains(m.config.Listener, written)
 }
 
-// NewCondition compiles the conditions of a filter with a role, or returns nil if it has none. files has those that they name.
+// NewCondition compiles the conditions of a filter with the given role, or returns nil if it has none. files holds the
+// files that the conditions name.
 func NewCondition(f *config.FilterSpec, role config.Role, files *netlist.Files) (c *Condition, err error) {
 	if !f.IsConditional() {
 		return nil, nil
@@ -88,14 +91,14 @@ func newListenerMatchers(list []config.Match, files *netlist.Files) (all []liste
 	return all, nil
 }
 
-// Readings has the ways in which backends may read a request.
+// Readings lists the different ways in which backends may interpret a request.
 type Readings struct {
-	lookup           // the canonical one
-	paths   []string // nil: all backends read the path alike
-	tooMany bool     // to list them
+	lookup           // the canonical reading
+	paths   []string // nil if all backends read the path alike
+	tooMany bool     // the path has too many readings to list
 }
 
-// ReadingsOf returns the readings of a request. The arguments are those of Select.
+// ReadingsOf returns a request's readings. The arguments are the same as for Select.
 func ReadingsOf(s *l7.Session, host h1.Authority, normalize bool) Readings {
 	path, unambiguous := urlpath.OfTarget(s.Request.Target)
 	r := Readings{lookup: lookup{session: s, host: host.Name, port: host.Port, path: path}}
@@ -113,7 +116,8 @@ func ReadingsOf(s *l7.Session, host h1.Authority, normalize bool) Readings {
 	return r
 }
 
-// agree reports whether a condition has the result of the canonical reading in all others. It must follow that one.
+// agree reports whether a condition gives the result want for all the other readings. The canonical reading must have
+// been evaluated first.
 func (r *Readings) agree(c *Condition, want bool) bool {
 	if r.tooMany && c.comparesPaths() {
 		return false
@@ -135,7 +139,7 @@ func (r *Readings) agree(c *Condition, want bool) bool {
 	return true
 }
 
-// holdsForOtherValues is Table.withValueReadings for a condition.
+// holdsForOtherValues is the equivalent of Table.withValueReadings for a condition.
 func (c *Condition) holdsForOtherValues(k *lookup, want bool) bool {
 	semicolons := strings.Contains(k.session.Request.Query(), ";")
 	if !k.repeats && !k.spellings && !semicolons {

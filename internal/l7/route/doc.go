@@ -1,8 +1,8 @@
-// Package route finds the first route that matches a request, without trying thousands one by one. Backends read
-// paths and queries in different ways, and a client must not use that to get past the filters of a route. So the
-// selection considers each reading.
+// Package route finds the first route that matches a request, without trying thousands one by one. Backends interpret
+// paths and queries in different ways, and a client must not be able to use that to get past a route's filters. So the
+// selection considers each interpretation, which this package calls a reading.
 //
-//	table, err := route.NewTable(rules) // of NewRule, once per configuration
+//	table, err := route.NewTable(rules) // rules come from NewRule, once per configuration
 //	rule, err := table.Select(session, host, normalize, &named)
 //
 // Rule.Mismatch gives `lbctl explain` the reason why a route does not match. A Condition applies the same

@@ -9,14 +9,14 @@ import (
 	"github.com/cirque-lb/lb/internal/urlquery"
 )
 
-// routeGroup has the routes with the same host and path. They differ only in their
-// methods, header fields, query parameters and cookies.
+// routeGroup holds the routes with the same host and path. They differ only in their methods, header fields, query
+// parameters and cookies.
 type routeGroup struct {
-	routes []int32 // indices, in the order of the configuration
-	// byCondition has the routes of a long group by one of their conditions. Routes
-	// without conditions have the zero value as their key. It is nil if the group is short.
+	routes []int32 // route indices, in configuration order
+	// byCondition indexes each route of a large group by one of its conditions. Routes without conditions are stored
+	// under the zero key. It is nil for a small group.
 	byCondition  map[condition][]int32
-	fieldLengths uint64 // bit n: a header field in byCondition has a name with n bytes (modulo 64)
+	fieldLengths uint64 // bit n is set if a header name in byCondition is n bytes long (modulo 64)
 	hasQueries   bool   // byCondition has query parameters
 	hasCookies   bool
 	hasNames     bool // byCondition has names without a value
@@ -25,16 +25,16 @@ type routeGroup struct {
 // fewRoutes is the size up to which it is faster to compare all routes than to use a map.
 const fewRoutes = 8
 
-// condition is a method, or a header field, query parameter or cookie that a route requires. For a
-// pattern it has only the name. Names and methods are hashed without case.
-// A collision only adds routes to compare.
+// condition is a method, header field, query parameter or cookie that a route requires. If the route matches the value
+// by pattern, it holds only the name. Names and methods are hashed case-insensitively. A collision is harmless, because
+// it only adds routes to compare.
 type condition struct {
 	name     uint64
 	value    string
 	anyValue bool
 }
 
-// Kinds of conditions. The hash of a name begins with its kind.
+// These are the kinds of condition. The kind seeds the hash of the name.
 const (
 	byMethod uint64 = iota + 1
 	byField
@@ -56,8 +56,7 @@ func (g *routeGroup) add(i int) {
 	}
 }
 
-// index builds byCondition of a long group. The key of a route is its rarest condition in
-// the group.
+// index builds byCondition for a large group. Each route is stored under the condition that is rarest in the group.
 func (g *routeGroup) index(routes []*Rule) {
 	if len(g.routes) <= fewRoutes {
 		return
@@ -96,7 +95,7 @@ func (g *routeGroup) index(routes []*Rule) {
 	}
 }
 
-// conditions returns the conditions of a route. A request must meet one of each list.
+// conditions returns a route's conditions as lists of alternatives. A request must meet one condition from each list.
 func (m *matcher) conditions() [][]condition {
 	var all [][]condition
 	if len(m.methods) > 0 {
@@ -134,8 +133,8 @@ func (s *search) group(g *routeGroup) {
 		s.list(g.routes)
 		return
 	}
-	// If a request repeats a field or a parameter, the same routes are compared again.
-	// The total must not exceed the number of routes in the group.
+	// If a request repeats a field or a parameter, the same routes are compared again. To bound that work, fall back to
+	// a linear search once the comparisons exceed the size of the group.
 	r, left := s.session.Request, len(g.routes)
 	left -= s.list(g.byCondition[condition{}])
 	left -= s.list(g.byCondition[conditionOf(byMethod, r.Method, "")])
@@ -164,7 +163,7 @@ func (s *search) group(g *routeGroup) {
 	}
 }
 
-// named searches the routes that require a value or only its name. It returns the number that it compared.
+// named searches the routes that require this name, with this value or with any. It returns how many it compared.
 func (s *search) named(g *routeGroup, c condition) (compared int) {
 	if compared = s.list(g.byCondition[c]); g.hasNames {
 		compared += s.list(g.byCondition[condition{name: c.name, anyValue: true}])

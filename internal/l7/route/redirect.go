@@ -11,8 +11,8 @@ import (
 	"github.com/cirque-lb/lb/l7"
 )
 
-// RedirectTo returns the host and the target to which a request is redirected; host is "" if it stays the same. The
-// errors are those of l7.Session.Expand.
+// RedirectTo returns the host and the target to which a request is redirected. host is "" if it stays the same. Any
+// error comes from l7.Session.Expand.
 func RedirectTo(s *l7.Session, to *config.Redirect) (host, target string, err error) {
 	if host, err = expand(s, to.HostTemplate, to.Host); err != nil {
 		return "", "", err
@@ -48,7 +48,7 @@ func expand(s *l7.Session, t *placeholder.Template, text string) (string, error)
 	return stock.Of(s).Expand(t)
 }
 
-// RedirectOf is RedirectTo for a route with a redirect that the session has not selected.
+// RedirectOf is like RedirectTo, for a redirecting route that is not the session's selected route.
 func (r *Rule) RedirectOf(s *l7.Session) (host, target string, err error) {
 	rest := stock.Of(s)
 	selected := rest.Route
@@ -58,9 +58,8 @@ func (r *Rule) RedirectOf(s *l7.Session) (host, target string, err error) {
 	return host, target, err
 }
 
-// redirectsToItself reports whether a redirect has the URL of the request, so that the
-// client would repeat it without end. A redirect to https does that behind a proxy that
-// terminates TLS.
+// redirectsToItself reports whether a redirect leads to the request's own URL, so that the client would loop forever.
+// For example, a redirect to https does that behind a proxy that terminates TLS.
 func (r *Rule) redirectsToItself(k *lookup) bool {
 	to, s := r.Config.Redirect, k.session
 	if to == nil || to.MergeSlashes && strings.Contains(s.Request.Path(), "//") {
@@ -80,7 +79,7 @@ func (r *Rule) redirectsToItself(k *lookup) bool {
 			return false
 		}
 	}
-	target, _, _ = strings.Cut(target, "#") // clients do not send it
+	target, _, _ = strings.Cut(target, "#") // clients do not send the fragment
 	_, query, _ := strings.Cut(target, "?")
 	return (to.Path == "" || l7.CanonicalPath(target) == k.path) && query == s.Request.Query()
 }

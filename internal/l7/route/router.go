@@ -13,7 +13,7 @@ import (
 
 // Router selects routes for made-up requests, without a proxy. It is not safe for concurrent use.
 type Router struct {
-	Rules    []*Rule // of all routes
+	Rules    []*Rule // one for each configured route
 	Networks *netlist.Files
 
 	trusted *clientip.Proxies
@@ -21,8 +21,8 @@ type Router struct {
 	tables  map[*config.Listener]*Table
 }
 
-// NewRouter compiles the routes of a configuration whose filters have declared their roles. files has the contents
-// of those that conditions name.
+// NewRouter compiles the routes of a configuration whose filters have declared their roles. files holds the contents of
+// the files that conditions name.
 func NewRouter(c *config.Config, files map[string][]byte) (*Router, error) {
 	trusted, err := clientip.New(&c.Trusted, files)
 	if err != nil {
@@ -51,7 +51,8 @@ func NewRouter(c *config.Config, files map[string][]byte) (*Router, error) {
 	return x, nil
 }
 
-// Receive removes the header fields that the peer of a request must not send, and returns its session.
+// Receive removes the header fields that the request's peer is not allowed to send, and returns a session for the
+// request.
 func (x *Router) Receive(r *l7.Request) *l7.Session {
 	s := &l7.Session{Request: r}
 	stock.Attach(s, nil, x.trusted)
@@ -59,7 +60,7 @@ func (x *Router) Receive(r *l7.Request) *l7.Session {
 	return s
 }
 
-// Table returns the routes of a listener. The first call builds it.
+// Table returns a listener's route table. The first call builds it.
 func (x *Router) Table(l *config.Listener) (*Table, error) {
 	if t := x.tables[l]; t != nil {
 		return t, nil

@@ -17,19 +17,19 @@ import (
 	"github.com/cirque-lb/lb/l7"
 )
 
-// Rule is the part of a route that decides whether a request gets it. It never changes.
+// Rule is the part of a route that decides whether a request matches it. It never changes.
 type Rule struct {
 	Config *config.Route
 
-	Position       int // among the routes of the configuration
+	Position       int // index among the configured routes
 	match          matcher
-	appliedFilters []appliedFilter // as in the configuration
-	Role           config.Role     // of all its filters
-	groups         *stock.Route    // has the patterns for the placeholders of a redirect; nil without them
+	appliedFilters []appliedFilter // in configuration order
+	Role           config.Role     // the combined roles of all its filters
+	groups         *stock.Route    // holds the path patterns that a redirect's placeholders refer to; nil if it has none
 }
 
-// NewRule compiles the route at a position of the configuration. roles has those of each of its filters, and
-// files those that its conditions name. It fails if a pattern or a file is invalid.
+// NewRule compiles the route at a position in the configuration. roles holds each filter's role, and files holds the
+// files that the route's conditions name. It fails if a pattern or a file is invalid.
 func NewRule(c *config.Route, position int, roles []config.Role, files *netlist.Files) (r *Rule, err error) {
 	r = &Rule{Config: c, Position: position}
 	for i, role := range roles {
@@ -43,7 +43,7 @@ func NewRule(c *config.Route, position int, roles []config.Role, files *netlist.
 	return r, err
 }
 
-// Patterns returns the regular expressions among the paths of the route.
+// Patterns returns the regular expressions among the route's paths.
 func (r *Rule) Patterns() (all []*regexp.Regexp) {
 	for _, p := range r.match.paths {
 		if p.pattern != nil {
@@ -58,10 +58,10 @@ func (r *Rule) IsOn(listener string) bool {
 	return len(r.Config.Match.Listener) == 0 || slices.Contains(r.Config.Match.Listener, listener)
 }
 
-// matcher is a config.Match in the form that requests are compared with.
+// matcher is the compiled form of a config.Match.
 type matcher struct {
-	hosts []string    // canonical; ".suffix" for the wildcard "*.suffix", and "prefix." for "prefix.*"
-	paths []pathMatch // nil: all match
+	hosts []string    // canonical names; the wildcard "*.suffix" is stored as ".suffix", and "prefix.*" as "prefix."
+	paths []pathMatch // nil matches every path
 	*rareConditions
 }
 
@@ -69,18 +69,18 @@ type matcher struct {
 type pathMatch struct {
 	path    string // canonical
 	exact   bool
-	pattern *patterns.Matcher // for canonical paths
+	pattern *patterns.Matcher // matched against the canonical path
 }
 
-// rareConditions are those that most routes lack. These routes share noConditions.
+// rareConditions holds the conditions that most routes do not use. Routes without any of them share noConditions.
 type rareConditions struct {
 	hostPatterns []*patterns.Matcher // alternatives to hosts
-	serverName   *matcher            // has only hosts; may be nil
+	serverName   *matcher            // matches the TLS server name by its hosts; may be nil
 
 	methods []string
 	clients []netlist.List
 	values  []valueMatch
-	not     []matcher // the request must match none
+	not     []matcher // the request must match none of these
 }
 
 var noConditions rareConditions
@@ -140,7 +140,7 @@ func (m *matcher) setHosts(texts []string, position int) error {
 		rare.hostPatterns = append(rare.hostPatterns, re)
 	}
 	if slices.Equal(m.hosts, texts) {
-		m.hosts = texts // one list less in memory
+		m.hosts = texts // share the configuration's slice to save memory
 	}
 	return nil
 }
@@ -183,8 +183,7 @@ func newClients(networks []config.Network, files *netlist.Files) (lists []netlis
 	return lists, nil
 }
 
-// canonicalHost returns a host of the configuration in the form of h1.Authority.Name, and
-// wildcards without their "*".
+// canonicalHost converts a configured host to the form of h1.Authority.Name, and strips the "*" from a wildcard.
 func canonicalHost(h string) string {
 	if strings.HasSuffix(h, ".*") {
 		return strings.ToLower(h[:len(h)-1])
@@ -205,7 +204,7 @@ func (m *matcher) matchOthers(k *lookup) bool {
 		m.unmetValue(k) == nil && !m.excludes(k)
 }
 
-// excludes reports whether a request meets all conditions of an entry of `not`.
+// excludes reports whether a request meets all the conditions of any entry under `not`.
 func (m *matcher) excludes(k *lookup) bool {
 	for i := range m.not {
 		if m.not[i].matches(k) {
@@ -245,7 +244,7 @@ func (m *matcher) matchHost(host string) bool {
 // anyHost reports whether there is no condition on the host.
 func (m *matcher) anyHost() bool { return len(m.hosts)+len(m.hostPatterns) == 0 }
 
-// matchServerName ignores the case (RFC 6066, section 3).
+// matchServerName compares the TLS server name case-insensitively (RFC 6066, section 3).
 func (m *matcher) matchServerName(r *l7.Request) bool {
 	return m.serverName == nil || r.ServerName != "" && m.serverName.matchHost(strings.ToLower(r.ServerName))
 }
@@ -262,12 +261,12 @@ func (m *matcher) matchPath(path string) bool {
 	})
 }
 
-// matchMethod ignores the case, because some backends do: Django handles "post" as POST.
+// matchMethod compares case-insensitively, because some backends do. For example, Django treats "post" as POST.
 func (m *matcher) matchMethod(method string) bool {
 	return len(m.methods) == 0 || slices.ContainsFunc(m.methods, func(own string) bool { return httpfield.EqualFold(own, method) })
 }
 
-// Mismatch returns the first condition of a route that a request does not meet, or "".
+// Mismatch returns the name of the route's first condition that a request does not meet, or "".
 func (r *Rule) Mismatch(s *l7.Session, host h1.Authority) string {
 	m, req := &r.match, s.Request
 	k := &lookup{session: s, host: host.Name, port: host.Port, path: l7.CanonicalPath(req.Target)}

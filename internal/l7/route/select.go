@@ -12,28 +12,28 @@ import (
 	"github.com/cirque-lb/lb/l7"
 )
 
-// lookup has the parts of a request that routes are compared with.
+// lookup holds the parts of a request that routes are compared with.
 type lookup struct {
 	session   *l7.Session
-	host      string // canonical: h1.Authority.Name
+	host      string // canonical, as in h1.Authority.Name
 	port      uint16 // 0 if the client sent none
 	path      string // canonical, or as some backend reads it
 	values    valueReading
-	repeats   bool // a condition has found its name several times
-	spellings bool // a condition has found its name in a spelling that only some backends accept
+	repeats   bool // a condition found its name more than once in the request
+	spellings bool // a condition found its name in a spelling that only some backends accept
 	namedHost Host // set by firstMatch
 
-	unknownMethod bool // the backend does not read "get" as GET
+	unknownMethod bool // assume a backend that does not read "get" as GET
 }
 
-// Host is the most specific host in the routes of a listener that matches a request, or zero if they name none. A
-// client can therefore select only among the hosts of the configuration.
+// Host is the most specific host in a listener's routes that matches a request, or zero if none does. It can only be a
+// host from the configuration, so a client cannot invent new values.
 type Host struct {
 	ID   *HostID
-	Name string // ".suffix" or "prefix." for a wildcard, which point into the request; "~pattern"
+	Name string // a host name; ".suffix" or "prefix." for a wildcard, pointing into the request; or "~pattern"
 }
 
-// HostID stands for a host of a table by its address.
+// HostID identifies one of a table's hosts by pointer.
 type HostID hostRoutes
 
 // Requests with these errors get 400.
@@ -43,15 +43,16 @@ var (
 	errUnclearDots   = errors.New("some backends resolve the dot segments of this path, and would then serve a path outside the one that a filter sets")
 )
 
-// Select returns the route of a request, or nil if none matches.
+// Select returns a request's route, or nil if none matches.
 //
-// The canonical path selects the route. But a backend may read the path or the query in
-// another way, and serve a resource that another route protects with its filters. So
-// Select also looks up the route of each other reading. If they differ, it returns the
-// one that has the filters of all of them. If there is none, the request gets an error. It
-// also gets one if a reading matches no route, or a route with redirect or respond.
+// The canonical path selects the route. But a backend may read the path or the query differently, and serve a resource
+// that another route protects with its filters. For example, some backends read /public/..;/admin as /admin. So Select
+// also looks up the route for each other reading. If the routes differ, it returns the one that has the filters of all
+// of them, and an error if there is no such route. It also returns an error if a reading matches no route, or a route
+// with redirect or respond.
 //
-// host is the parsed Host of the request. normalize is the key of its listener. Select sets named, also without a route.
+// host is the request's parsed Host, and normalize is its listener's setting of that name. Select sets named even if no
+// route matches.
 func (x *Table) Select(s *l7.Session, host h1.Authority, normalize bool, named *Host) (*Rule, error) {
 	path, unambiguous := urlpath.OfTarget(s.Request.Target)
 	k := lookup{session: s, host: host.Name, port: host.Port, path: path}
@@ -76,9 +77,8 @@ func (x *Table) Select(s *l7.Session, host h1.Authority, normalize bool, named *
 	return route, nil
 }
 
-// strictest compares the routes for all readings of a request and returns the one with
-// the filters of all others. first is the route for the canonical reading. unambiguous:
-// all backends read the path alike.
+// strictest compares the routes for all readings of a request, and returns the one that has all the others' filters.
+// first is the route for the canonical reading. unambiguous is set if all backends read the path alike.
 func (x *Table) strictest(first *Rule, k lookup, unambiguous, normalize bool) (route *Rule, err error) {
 	if route = x.withValueReadings(first, &k); route == nil {
 		return first, errUnclearValues
@@ -106,8 +106,8 @@ func (x *Table) strictest(first *Rule, k lookup, unambiguous, normalize bool) (r
 	return route, nil
 }
 
-// withValueReadings returns the strictest of a route and those for the other readings of repeated values, or nil if there
-// is none. The path of k must have been looked up, which finds the repetitions.
+// withValueReadings compares route with the routes for the other readings of repeated values. It returns the strictest,
+// or nil if none covers all the others. k must already have been looked up, because that is what finds the repetitions.
 func (x *Table) withValueReadings(route *Rule, k *lookup) *Rule {
 	semicolons := strings.Contains(k.session.Request.Query(), ";")
 	if !x.matchesValues || !k.repeats && !k.spellings && !semicolons { // all readings agree
@@ -136,8 +136,8 @@ func (r *Rule) stricterOf(other *Rule) *Rule {
 	return nil
 }
 
-// covers reports whether r has all filters of other, and no further ones except those that
-// add no rights. A headers filter, for example, may add a password to the request.
+// covers reports whether r has all of other's filters, and no extra ones except those that add no rights. An extra
+// filter is not always safer: a headers filter, for example, may add a password to the request.
 func (r *Rule) covers(other *Rule) bool {
 	if r.respondsItself() || other.respondsItself() {
 		return false
@@ -169,8 +169,8 @@ func (x *Table) firstRule(k *lookup) *Rule {
 // respondsItself reports whether the route has a redirect or a fixed response.
 func (r *Rule) respondsItself() bool { return r.Config.Redirect != nil || r.Config.Respond != nil }
 
-// appliedFilter is a filter of a route, with its settings as text. Routes with equal lists protect their pools in the
-// same way.
+// appliedFilter is one of a route's filters, with its settings as text. Routes with equal lists of these protect their
+// pools in the same way.
 type appliedFilter struct {
 	name, text string
 	role       config.Role

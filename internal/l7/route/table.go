@@ -7,20 +7,19 @@ import (
 	"github.com/cirque-lb/lb/internal/l7/patterns"
 )
 
-// Table finds the first route of a listener that matches a request. Host and path
-// select groups of routes by hash, one for each prefix of the path. The first matching
-// route of all these groups wins, in the order of the configuration. So the time of a
-// search depends on the request and not on the number of routes.
+// Table finds the first of a listener's routes that matches a request. The host and each prefix of the path select
+// groups of routes by hash lookup. Among all these groups, the matching route that comes first in the configuration
+// wins. So a search takes time that depends on the request, not on the number of routes.
 //
-// An index never changes. Listeners with the same routes share one.
+// A Table never changes. Listeners with the same routes share one.
 type Table struct {
 	Routes        []*Rule
-	RewritesPath  bool                   // a filter of the listener has this role
-	hosts         map[string]*hostRoutes // by name, or by ".suffix" or "prefix." of a wildcard
+	RewritesPath  bool                   // one of the listener's filters has this role
+	hosts         map[string]*hostRoutes // keyed by name, or by ".suffix" or "prefix." for a wildcard
 	anyHost       *hostRoutes
-	longestSuffix int // length of the longest key of such a wildcard
+	longestSuffix int // length of the longest ".suffix" key
 	longestPrefix int
-	hostPatterns  *patternHosts // nil: there are none
+	hostPatterns  *patternHosts // nil if no route has a host pattern
 	exact         map[hostPath]*routeGroup
 	prefixes      map[hostPath]*routeGroup // routes that match a path and all paths below it
 	matchesValues bool                     // a route has conditions on header fields, query parameters or cookies
@@ -33,17 +32,17 @@ type hostPath struct {
 	path string
 }
 
-// hostRoutes has the routes of a host name, of a wildcard, or without a host.
+// hostRoutes holds the routes for one host name, one wildcard, or any host.
 type hostRoutes struct {
 	anyPath     routeGroup
 	longestPath int // length of the longest path in exact and prefixes
 	regexps     *regexpRoutes
 }
 
-// patternHosts has the routes whose hosts are regular expressions.
+// patternHosts holds the routes whose hosts are regular expressions.
 type patternHosts struct {
 	byText  map[string]*patternHost
-	ordered []*patternHost // by index in set
+	ordered []*patternHost // in the same order as set
 	set     *patterns.Set
 }
 
@@ -53,12 +52,12 @@ type patternHost struct {
 	name    string // as in the configuration
 }
 
-// regexpRoutes has the routes of a host whose paths are regular expressions.
+// regexpRoutes holds a host's routes whose paths are regular expressions.
 type regexpRoutes struct {
 	byText   map[string]*routeGroup
 	texts    []string
-	ordered  []*routeGroup       // by index in texts and set
-	patterns []*patterns.Matcher // likewise
+	ordered  []*routeGroup       // in the same order as texts and set
+	patterns []*patterns.Matcher // also in that order
 	set      *patterns.Set
 }
 
@@ -90,7 +89,7 @@ func NewTable(routes []*Rule) (*Table, error) {
 	return x, x.finish()
 }
 
-// hostOf returns the routes of a pattern for hosts, and creates them if necessary.
+// hostOf returns the routes for a host pattern, and creates the entry if necessary.
 func (x *Table) hostOf(pattern *patterns.Matcher) *hostRoutes {
 	if x.hostPatterns == nil {
 		x.hostPatterns = &patternHosts{byText: map[string]*patternHost{}}
@@ -211,7 +210,7 @@ type search struct {
 	*Table
 	*lookup
 	from int // index of the first route to consider
-	best int // index of the first route found so far; len(routes): none
+	best int // index of the earliest match so far, or len(Routes) if there is none
 }
 
 // firstMatch returns the index of the first matching route, starting at from, or
@@ -248,7 +247,8 @@ func (s *search) patternHosts(p *patternHosts) {
 	}
 }
 
-// hostNamed searches the routes of a name or a wildcard. The most specific one comes last.
+// hostNamed searches the routes for a name or a wildcard. Call it for the most specific name last, because it sets
+// namedHost.
 func (s *search) hostNamed(name string) {
 	if h := s.hosts[name]; h != nil {
 		s.namedHost = Host{(*HostID)(h), name}
@@ -264,7 +264,7 @@ func (s *search) host(h *hostRoutes) {
 		s.group(s.exact[hostPath{h, path}])
 	}
 	for i := 1; i <= min(len(path), h.longestPath); i++ {
-		// The path is below path[:i]: see UnderPrefix.
+		// The path is below the prefix path[:i]; see urlpath.UnderPrefix.
 		if i == len(path) || path[i] == '/' || path[i-1] == '/' {
 			s.group(s.prefixes[hostPath{h, path[:i]}])
 		}

@@ -17,10 +17,12 @@ import (
 type valueReading struct {
 	uses       occurrence
 	semicolons bool // ";" separates parameters, as "&" does (HTML 4.01, appendix B.2.2)
-	spellings  bool // X.Role is the header X-Role, and " a" is not the parameter a; false: the opposite
+	// spellings selects how misspelt names are read. If it is set, X.Role counts as the header X-Role, but " a" does
+	// not count as the parameter a. If it is not set, the opposite applies.
+	spellings bool
 }
 
-// occurrence is the value that a backend uses if there are several with the same name.
+// occurrence says which value a backend uses if several have the same name.
 type occurrence uint8
 
 const (
@@ -29,8 +31,8 @@ const (
 	lastValue                    // PHP, Rails and Django
 )
 
-// otherReadings has all readings but the zero value, which selects the route. Those with other spellings come last,
-// because any of the others can be the first to find such a spelling.
+// otherReadings lists all readings except the zero value, which selects the route. Those with spellings set come last,
+// because any earlier reading may be the first to find such a spelling.
 var otherReadings = func() (all []valueReading) {
 	for _, spellings := range [...]bool{false, true} {
 		for _, uses := range [...]occurrence{anyValue, firstValue, lastValue} {
@@ -47,7 +49,7 @@ const (
 	fromHeader source = iota
 	fromQuery
 	fromCookie
-	fromUpgrade // a header that l7.Request keeps apart from the others
+	fromUpgrade // the Upgrade header, which l7.Request stores separately
 )
 
 // valueMatch is a condition on a header, a parameter or a cookie.
@@ -135,7 +137,7 @@ func (c *valueMatch) isMet(k *lookup) bool {
 	return found || c.absent && count == 0
 }
 
-// accepts compares one value. The names of protocols have no case (RFC 9110, section 7.8).
+// accepts compares one value. Protocol names in Upgrade are case-insensitive (RFC 9110, section 7.8).
 func (c *valueMatch) accepts(value string) bool {
 	return c.anyValue ||
 		slices.ContainsFunc(c.exact, func(one string) bool {
