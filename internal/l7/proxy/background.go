@@ -11,18 +11,18 @@ import (
 	"github.com/cirque-lb/lb/l7"
 )
 
-// This file runs the Run functions of filters: from the commit of their configuration until they are replaced
-// and their last request has ended. It also reads their gauges. All methods may be called concurrently.
-// Start at backgroundRunner.Commit.
+// This file runs the filters' Run functions, from when their configuration is committed until they are replaced and
+// their last request has ended. It also reads their gauges. All methods may be called concurrently. Start at
+// backgroundRunner.Commit.
 
 const (
-	usageScanInterval = 500 * time.Millisecond // while a replaced filter runs
-	minPause          = time.Second            // after a failure; it doubles with each further one
+	usageScanInterval = 500 * time.Millisecond // how often to check whether a replaced filter still has requests
+	minPause          = time.Second            // the pause before a restart; it doubles with each further failure
 	maxPause          = time.Minute
 	stopTimeout       = time.Second
 )
 
-// backgroundRunner has a goroutine for each filter with a Run function.
+// backgroundRunner runs a goroutine for each filter that has a Run function.
 type backgroundRunner struct {
 	engine    *engine.Engine
 	committed chan struct{}
@@ -36,7 +36,7 @@ type backgroundRunner struct {
 
 type task struct {
 	cancel context.CancelFunc
-	commit int // number of the last one with the filter
+	commit int // the number of the last commit that included the filter
 }
 
 // newBackgroundRunner returns a runner for the filters of an engine.
@@ -44,7 +44,7 @@ func newBackgroundRunner(en *engine.Engine) *backgroundRunner {
 	return &backgroundRunner{engine: en, committed: make(chan struct{}, 1), running: map[*l7.Filter]*task{}}
 }
 
-// Commit starts the filters of s that do not run yet. Call it after the engine has committed s.
+// Commit starts the filters in s that are not running yet. Call it after the engine has committed s.
 func (r *backgroundRunner) Commit(s *engine.Snapshot) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -99,8 +99,8 @@ func (r *backgroundRunner) call(ctx context.Context, f *l7.Filter) (err error) {
 	return f.Run(ctx)
 }
 
-// Run ends replaced filters after their last request, and all filters when ctx ends. It finds the requests by a usage scan,
-// so that these count nothing.
+// Run stops replaced filters after their last request, and all filters when ctx ends. It finds their requests by
+// scanning the threads, so that requests need not keep a count.
 func (r *backgroundRunner) Run(ctx context.Context) {
 	defer r.Stop()
 	var again <-chan time.Time
@@ -119,7 +119,7 @@ func (r *backgroundRunner) Run(ctx context.Context) {
 	}
 }
 
-// replaced returns the filters that run and get no new requests, each with the number of its last commit.
+// replaced returns the filters that are still running but get no new requests, each with the number of its last commit.
 func (r *backgroundRunner) replaced() map[*l7.Filter]int {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -132,7 +132,7 @@ func (r *backgroundRunner) replaced() map[*l7.Filter]int {
 	return all
 }
 
-// inUse returns the filters with a Run function that have a request in a thread.
+// inUse returns the filters with a Run function that any of the thread's requests are using.
 func inUse(t *engine.Thread) (all []*l7.Filter) {
 	for _, x := range t.Active {
 		filters := x.Filters()
@@ -145,7 +145,7 @@ func inUse(t *engine.Thread) (all []*l7.Filter) {
 	return all
 }
 
-// end ends the replaced filters that are not used, unless a later commit has them again.
+// end stops the replaced filters that are not in use, unless a later commit has brought them back.
 func (r *backgroundRunner) end(replaced map[*l7.Filter]int, used []*l7.Filter) {
 	r.mu.Lock()
 	defer r.mu.Unlock()

@@ -17,13 +17,13 @@ func (p *Proxy) PurgeCache(ctx context.Context, c api.CachePurge) error {
 	return p.cache.Purge(ctx, c)
 }
 
-// PurgesRecorded reports, after PurgeCache, whether the disks of the cache have recorded the purge. If
-// they are out of use, they would bring the removed responses back after a restart of the host.
+// PurgesRecorded reports, after PurgeCache, whether the cache's disks have recorded the purge. A disk that is out of
+// use misses it, and would bring the removed responses back after the host restarts.
 func (p *Proxy) PurgesRecorded() bool { return p.cache.PurgesRecorded() }
 
-// ExplainCache returns what a request would get from the cache at this moment, and the stored
-// responses of its URL. It runs the code of the request path up to the decision: the route, the
-// edits of the filters before the cache, the key and the rules. It sends no traffic.
+// ExplainCache returns what a request would get from the cache at this moment, and the responses stored for its URL. It
+// runs the real request path up to that decision: the route, the edits by filters before the cache, the key and the
+// rules. It sends no traffic.
 func (p *Proxy) ExplainCache(ctx context.Context, q api.CacheQuery) (api.CacheExplanation, error) {
 	return p.cache.Explain(ctx, q)
 }
@@ -37,7 +37,7 @@ func LimitsMemory(kept *os.File) (*os.File, error) {
 	return quota.Create()
 }
 
-// CacheLayout is the version of the cache's memory. Workers with another one begin with an empty cache.
+// CacheLayout is the version of the cache's memory layout. Workers with a different version start with an empty cache.
 const CacheLayout = cachestore.Layout
 
 // CacheMemory returns the memory that the caches of all workers of a node share. It returns kept if its size and layout
@@ -46,10 +46,10 @@ func CacheMemory(c *config.Config, kept *os.File) (*os.File, error) {
 	return cache.OpenMemory(c, kept)
 }
 
-// CacheDisk is an open file of cache.disks.
+// CacheDisk is an open file listed in cache.disks.
 type CacheDisk = cache.Disk
 
-// CacheDisks opens the files of cache.disks. failed has the error of each disk that cannot be used, by its path.
+// CacheDisks opens the files listed in cache.disks. failed maps the path of each unusable disk to its error.
 func CacheDisks(c *config.Config) (disks []CacheDisk, failed map[string]error) {
 	return cache.OpenDisks(c)
 }

@@ -10,14 +10,13 @@ import (
 // ConnectionIDs describes the QUIC connection IDs of a UDP socket.
 type ConnectionIDs = server.ConnectionIDs
 
-// Accept starts to accept connections on fd, a non-blocking listening socket, in the loop
-// of a thread. The proxy owns fd, even if Accept fails. It fails if thread or listener do
-// not exist.
+// Accept starts accepting connections on fd, a non-blocking listening socket, on the loop of the thread with this
+// index. The proxy takes ownership of fd, even if Accept fails. It fails if the thread or the listener does not exist.
 func (p *Proxy) Accept(index int, listener string, fd int) error {
 	return p.server.Accept(index, listener, fd)
 }
 
-// AcceptDatagrams does the same for HTTP/3 on fd, a UDP socket.
+// AcceptDatagrams is like Accept, for HTTP/3 on the UDP socket fd.
 func (p *Proxy) AcceptDatagrams(index int, listener string, fd int, ids ConnectionIDs) error {
 	return p.server.AcceptDatagrams(index, listener, fd, ids)
 }

@@ -17,20 +17,19 @@ import (
 
 // Explanation is the result of Explain.
 type Explanation struct {
-	Route   *config.Route // route of the request; nil if none matches
-	Refused *l7.Error     // the request is rejected with this error; nil if it is not
-	// Mismatches has an entry for each route of the configuration: the first condition
-	// that the request does not meet (listener, host, sni, path, method, client, not, or header, query or
-	// cookie with the name),
-	// "redirect" if the route would redirect the request to itself, or "" if it matches.
+	Route   *config.Route // the request's route; nil if none matches
+	Refused *l7.Error     // the error with which the request is rejected, or nil
+	// Mismatches has an entry for each configured route. The entry is "" if the route matches, and "redirect" if it
+	// would redirect the request to itself. Otherwise it names the first condition that the request does not meet:
+	// listener, host, sni, path, method, client or not, or else header, query or cookie followed by the name.
 	Mismatches []string
-	// The filters of the listener and the route, divided by the result of their conditions.
+	// Applied and Skipped divide the listener's and the route's filters by the result of their conditions.
 	Applied, Skipped []*config.FilterSpec
 }
 
-// Explain selects the route of a request as a proxy with this configuration does. Parse the configuration with the
-// checks of its filters, because they declare their roles then. files has the contents of those that conditions name. It
-// fails if the listener does not exist or a route is invalid.
+// Explain selects a request's route just as a proxy with this configuration would. The configuration must have been
+// parsed with its filters' checks, because that is when they declare their roles. files holds the contents of the files
+// that conditions name. Explain fails if the listener does not exist or a route is invalid.
 func Explain(c *config.Config, files map[string][]byte, r *l7.Request) (Explanation, error) {
 	out := Explanation{Mismatches: make([]string, len(c.Routes))}
 	l := c.Listener(r.Listener)
@@ -66,7 +65,7 @@ func Explain(c *config.Config, files map[string][]byte, r *l7.Request) (Explanat
 		out.Refused = httpmsg.RequestError(err)
 	case rule != nil:
 		out.Route = rule.Config
-		out.Mismatches[rule.Position] = "" // mismatch tests only the canonical path
+		out.Mismatches[rule.Position] = "" // Mismatch tested only the canonical path
 	}
 	if out.Refused == nil {
 		readings := route.ReadingsOf(s, host, l.Normalize)
@@ -103,8 +102,9 @@ func (e *Explanation) selectFilters(l *config.Listener, r *route.Readings, netwo
 	return nil
 }
 
-// Bypasses returns notes about requests that reach backends around a route that authorizes or refuses requests. The first two
-// arguments are those of Explain. The notes quote their lines if the configuration was parsed with Options.Notes.
+// Bypasses returns notes about requests that can reach backends by going around a route that authorises or rejects
+// requests. The first two arguments are the same as for Explain. The notes quote the configuration's lines if it was
+// parsed with Options.Notes.
 func Bypasses(c *config.Config, files map[string][]byte, filters map[string]stock.Builder) (config.Errors, error) {
 	return bypass.Find(c, files, filters)
 }

@@ -9,36 +9,41 @@ type Handover = handover.Group
 // Formats is a set of the versioned parts of a Handover.
 type Formats = handover.Formats
 
-// SupportedFormats are those that this build reads and writes.
+// SupportedFormats are the formats that this build reads and writes.
 const SupportedFormats = handover.Supported
 
-// ParseFormats returns the formats among the Names that another build has sent.
+// ParseFormats returns the formats that this build knows among the names that another build has sent.
 func ParseFormats(names []string) Formats { return handover.ParseFormats(names) }
 
-// DecodeHandover is the inverse of Handover.Encode. The result owns the first descriptors of fds. Their number is also
-// returned with an error.
+// DecodeHandover is the inverse of Handover.Encode. The result takes ownership of the first descriptors in fds, and
+// sockets says how many. That number is returned even with an error.
 func DecodeHandover(text []byte, fds []int) (h *Handover, sockets int, err error) {
 	return handover.Decode(text, fds)
 }
 
-// Export passes the open connections to give, as soon as they can move to a receiver that reads these formats. While reads
-// is 0 it passes none, but a drain spares them. give runs on the loops, must not block, and owns the sockets. Each group
-// needs a call of Transferred or Reclaim. Until then it counts as open, and once 64 sockets or 4 MiB wait for that, the others are
-// still served here. Another call replaces the receiver.
+// Export passes the open connections to give, group by group, as soon as they can move to a receiver that reads these
+// formats. While reads is 0 it passes none, but a drain still spares them. give runs on the loops, must not block, and
+// takes ownership of the sockets.
+//
+// The caller must call Transferred or Reclaim for each group. Until then the group counts as open. While 64 sockets or
+// 4 MiB are waiting for that call, no more are exported, and the rest are still served here. Calling Export again
+// replaces the receiver.
 func (p *Proxy) Export(reads Formats, give func(*Handover)) { p.server.Export(reads, give) }
 
-// EndExport ends that. The remaining connections drain if the proxy drains.
+// EndExport stops exporting. If the proxy is draining, the remaining connections then drain.
 func (p *Proxy) EndExport() { p.server.EndExport() }
 
-// Transferred counts a group as closed, because another process has it now, or may have it if it has not confirmed that.
+// Transferred counts a group as closed here. If confirmed is set, another process has it now. Otherwise that process
+// may have it, but has not said so.
 func (p *Proxy) Transferred(h *Handover, confirmed bool) { p.server.Transferred(h, confirmed) }
 
-// Reclaim serves an exported group again, even if its listener or backend was removed in the meantime. If the receiver has
-// rejected it, it stays until Export names another one.
+// Reclaim serves an exported group again, even if its listener or backend has been removed in the meantime. If the
+// receiver rejected the group, it stays here until Export is called with another receiver.
 func (p *Proxy) Reclaim(h *Handover, rejected bool) { p.server.Reclaim(h, rejected) }
 
-// Reserve validates a group of another process, and reports why this proxy cannot serve it, or nil. It neither reads nor
-// writes the sockets. After nil the group counts as open, so that a drain cannot end, until Import or Cancel.
+// Reserve validates a group from another process, and returns an error if this proxy cannot serve it. It neither reads
+// nor writes the sockets. After a success, the group counts as open until Import or Cancel, so that a drain cannot end
+// meanwhile.
 func (p *Proxy) Reserve(h *Handover) error {
 	p.mu.Lock() // the loops must get a configuration before the groups that are bound to it
 	defer p.mu.Unlock()

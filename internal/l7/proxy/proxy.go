@@ -29,25 +29,26 @@ type Snapshot = engine.Snapshot
 // Options configures New.
 type Options struct {
 	Threads int                      // number of event loops; default 1
-	Filters map[string]stock.Builder // by their name in the configuration, such as filter.All
+	Filters map[string]stock.Builder // keyed by the filter's name in the configuration; for example filter.All
 	Access  *os.File                 // access log; nil if none is written
 	Log     *slog.Logger             // nil if nothing is logged
-	Flight  []byte                   // memory of the flight recorder, RecorderSize bytes, or nil
-	// Cache is the memory of the HTTP cache, from CacheMemory. Other processes may share it.
-	// Nil: the proxy creates its own when a route needs it.
+	Flight  []byte                   // RecorderSize bytes of memory for the flight recorder, or nil
+	// Cache is the HTTP cache's memory, from CacheMemory. Other processes may share it. If it is nil, the proxy creates
+	// its own when a route needs it.
 	Cache *os.File
-	// Disks extend this memory. They are from CacheDisks, and the same in all processes.
+	// Disks extend the cache beyond that memory. They come from CacheDisks, and must be the same in all processes.
 	Disks []CacheDisk
-	// Limits is the memory for limits, from LimitsMemory. Other processes may share it. Nil: the
-	// limits apply to this proxy alone.
+	// Limits is the memory in which limits are counted, from LimitsMemory. Other processes may share it. If it is nil,
+	// the limits apply to this proxy alone.
 	Limits *os.File
-	// Span receives each sampled span as a JSON object of OTLP, which is valid during the call. It
-	// runs on the loops and must not block. Nil: traces are only propagated.
+	// Span receives each sampled span as an OTLP JSON object, which is valid only during the call. It runs on the loops
+	// and must not block. If it is nil, traces are only propagated.
 	Span func([]byte)
-	// Start runs in Prepare until a configuration is committed, before the Start functions of the filters. It may be nil.
+	// Start is called by each Prepare until a configuration has been committed, before the filters' Start functions. It
+	// may be nil.
 	Start func(context.Context) error
-	// Spoil overwrites the memory of each request at its end. Tests find filters that
-	// keep it without a copy that way.
+	// Spoil overwrites each request's memory when the request ends. Tests use it to find filters that keep that memory
+	// without copying it.
 	Spoil bool
 }
 
@@ -65,8 +66,8 @@ type Proxy struct {
 	startProgram func(context.Context) error
 
 	mu      sync.Mutex          // orders Commit, SetState and Reserve, and guards the fields below
-	sharing *state.CacheSharing // of the last state
-	banned  []netip.Prefix      // the same
+	sharing *state.CacheSharing // from the last call to SetState
+	banned  []netip.Prefix      // from the last call to SetState
 }
 
 // New returns a proxy without a configuration. It fails if the kernel has no resources for an event loop.
@@ -105,8 +106,9 @@ func (p *Proxy) watchLoops(ctx context.Context) {
 	loop.RunWatchdog(ctx, loops, p.engine.Log)
 }
 
-// Prepare builds a configuration for Commit. files has the contents of all files that cfg names, and gen is the number
-// of the generation. Prepare fails if a filter or file is invalid or a Start function fails. It never changes the running configuration.
+// Prepare builds a configuration for Commit. files holds the contents of all files that cfg names, and gen is the
+// generation number. Prepare fails if a filter or file is invalid or a Start function fails. It never changes the
+// running configuration.
 func (p *Proxy) Prepare(gen uint64, cfg *config.Config, files map[string][]byte) (*Snapshot, error) {
 	s, err := p.builder.Prepare(gen, cfg, files)
 	if err != nil {
@@ -121,7 +123,7 @@ func (p *Proxy) Prepare(gen uint64, cfg *config.Config, files map[string][]byte)
 	return s, nil
 }
 
-// Commit makes s the running configuration. Requests in progress keep theirs.
+// Commit makes s the running configuration. Requests in progress keep the configuration that they started with.
 func (p *Proxy) Commit(s *Snapshot) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -147,7 +149,8 @@ func (p *Proxy) SetState(s state.State) {
 	p.server.SetBans(p.banned)
 }
 
-// followPeers follows a change of the nodes or of the configuration. The caller holds mu.
+// followPeers updates the connections to other nodes after the nodes or the configuration have changed. The caller
+// holds mu.
 func (p *Proxy) followPeers() {
 	sharing := p.sharing
 	if v := p.engine.View.Load(); v == nil || v.Listeners[engine.PeerListener] == nil {
@@ -164,18 +167,19 @@ func (p *Proxy) followPeers() {
 	if p.peers.Nodes() != nil {
 		bind = sharing.Bind
 	}
-	p.server.ListenForNodes(bind) // also without a change, because it may have failed before
+	p.server.ListenForNodes(bind) // call it even without a change, because it may have failed last time
 }
 
 // Drain stops accepting connections and asks clients to close theirs, so that idle connections and short requests end
-// before the deadline. At end, it closes the remaining connections. Done is closed when none is left. A further call
-// can only move end to an earlier time.
+// before deadline. At the time end, it closes the remaining connections. Done is closed when none is left. A further
+// call can only move end to an earlier time.
 func (p *Proxy) Drain(deadline, end time.Time) {
 	p.limiter.Drain()
 	p.server.Drain(deadline, end)
 }
 
-// HandoverProgress counts the client connections since the drain began. It may wait briefly for the event loops.
+// HandoverProgress counts what has happened to the client connections since the drain began. It may wait briefly for
+// the event loops.
 func (p *Proxy) HandoverProgress() stats.Handover {
 	return *cmp.Or(p.server.DrainProgress(), &stats.Handover{})
 }
@@ -189,7 +193,7 @@ func (p *Proxy) Stats() stats.Stats {
 	return s
 }
 
-// Clients returns the heaviest clients of the last minutes.
+// Clients returns the heaviest clients over the last few minutes.
 func (p *Proxy) Clients() stats.Clients {
 	var all []stats.Clients
 	for _, t := range p.engine.Threads {
@@ -198,15 +202,15 @@ func (p *Proxy) Clients() stats.Clients {
 	return stats.SumClients(all...)
 }
 
-// BanReport returns the clients that have exceeded a rule of protect.ban since the last call, and a sample of all clients.
-// The caller decides on their bans, and passes those to SetState.
+// BanReport returns the clients that have exceeded a protect.ban rule since the last call, and a sample of all clients.
+// The caller decides whom to ban, and passes the bans to SetState.
 func (p *Proxy) BanReport() stats.BanReport { return p.engine.Bans.TakeReport(time.Now()) }
 
 // Done returns a channel that is closed at the end of a drain.
 func (p *Proxy) Done() <-chan struct{} { return p.server.Done() }
 
-// Flush writes the buffered lines of the access log, and the last invalidations to the disks of the
-// cache. It ends the background work of filters, so call it after a drain. It blocks as long as the file of the log does.
+// Flush writes the buffered access log lines, and writes the last invalidations to the cache's disks. It also stops the
+// filters' background work, so call it only after a drain. It blocks for as long as the log file does.
 func (p *Proxy) Flush() {
 	var flushing sync.WaitGroup
 	defer flushing.Wait()
@@ -217,7 +221,7 @@ func (p *Proxy) Flush() {
 	}
 }
 
-// LastIterations returns the start of the last iteration of each event loop, by thread.
+// LastIterations returns, for each thread, when its event loop's last iteration began.
 func (p *Proxy) LastIterations() []time.Time {
 	all := make([]time.Time, len(p.engine.Threads))
 	for i, t := range p.engine.Threads {
@@ -235,14 +239,15 @@ func (p *Proxy) Idle() time.Duration {
 	return least
 }
 
-// Served reports whether a backend of an HTTP pool has recently responded with a status
-// that the health check of the pool expects.
+// Served reports whether a backend in an HTTP pool has responded, within the given time, with a status that the pool's
+// health check would accept.
 func (p *Proxy) Served(id lb.BackendID, within time.Duration) bool {
 	return engine.Served(p.engine, id, within)
 }
 
-// MemoryLimit returns the bytes of this process at which the proxy rejects requests, or 0 without a configuration.
+// MemoryLimit returns the memory use, in bytes, at which this process rejects requests. It returns 0 without a
+// configuration.
 func (p *Proxy) MemoryLimit() int64 { return p.engine.Memory.Limit.Load() }
 
-// ServesHTTP3 reports whether a UDP socket is open. Requests then allocate memory, unlike those of HTTP/1 and HTTP/2.
+// ServesHTTP3 reports whether a UDP socket is open. Unlike HTTP/1 and HTTP/2 requests, HTTP/3 requests allocate memory.
 func (p *Proxy) ServesHTTP3() bool { return p.server.ServesHTTP3() }

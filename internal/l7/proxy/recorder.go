@@ -8,6 +8,6 @@ import (
 // RecorderSize returns the size of Options.Flight in bytes.
 func RecorderSize(threads int) int { return telemetry.RecorderSize(threads) }
 
-// ReadRecorder reads a flight recorder after the end of its process. It returns the last requests of all threads, newest
-// first, and the sums of their counters. The result is empty if mem is no recorder.
+// ReadRecorder reads a flight recorder after its process has ended. It returns the last requests from all threads,
+// newest first, and the sums of their counters. The result is empty if mem does not hold a recorder.
 func ReadRecorder(mem []byte) stats.Recording { return telemetry.ReadRecorder(mem) }

@@ -6,11 +6,12 @@ import (
 	"time"
 )
 
-// StartTimeout bounds all Start functions of one configuration together.
+// StartTimeout bounds the total time for all Start functions in one configuration.
 const StartTimeout = 30 * time.Second
 
-// start runs Options.Start before the first configuration, and then the Start functions of the new filters of s. Their
-// context stays valid after a success, because clients of databases and identity providers often keep it.
+// start runs Options.Start if there is no configuration yet, and then the Start functions of the new filters in s.
+// Their context stays valid after a success, because client libraries for databases and identity providers often keep
+// it.
 func (p *Proxy) start(s *Snapshot) (err error) {
 	ctx, cancel := context.WithCancelCause(context.Background())
 	limit := time.AfterFunc(StartTimeout, func() { cancel(fmt.Errorf("it did not return within %v", StartTimeout)) })
