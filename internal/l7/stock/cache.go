@@ -22,25 +22,25 @@ type CacheSettings struct {
 	MaxObject int64
 	// Status adds the Cache-Status field (RFC 9211).
 	Status bool
-	// Reload selects the clients that can demand a new response by Cache-Control. The cache
-	// ignores this field of other clients.
+	// Reload selects which clients can force a fresh response with Cache-Control. The cache ignores that header from
+	// other clients.
 	Reload CacheReload
-	// WithoutQuery are parameters of the query that are neither in the key nor in the request of
-	// a fetch. A name may end with an asterisk.
+	// WithoutQuery lists query parameters that are left out of both the key and the request to the backend. A name may
+	// end with an asterisk, as in utm_*.
 	WithoutQuery []string
-	// Headers and Cookies are names whose values are in the key, in lower case.
+	// Headers and Cookies list, in lower case, the names whose values are part of the key.
 	Headers, Cookies []string
-	// DropsCookies reports whether the Upstream phase removes the other cookies from a request. Its response then
-	// cannot replace them. It may be nil.
+	// DropsCookies reports whether the Upstream phase removes the other cookies from a request. If so, the response is
+	// not allowed to replace those cookies. It may be nil.
 	DropsCookies func(*l7.Request) bool
 }
 
-// CacheReload is a kind of clients.
+// CacheReload says which clients may force a fresh response.
 type CacheReload uint8
 
-// The kinds of clients.
+// The values of CacheReload.
 const (
-	ReloadOff     CacheReload = iota // none
-	ReloadTrusted                    // those of the networks in `trusted`
+	ReloadOff     CacheReload = iota // no client
+	ReloadTrusted                    // clients from the networks in `trusted`
 	ReloadAll
 )

@@ -8,20 +8,20 @@ import (
 	"github.com/cirque-lb/lb/l7"
 )
 
-// Rate has the limits for the requests with one key.
+// Rate holds the limits for the requests that share one key.
 type Rate struct {
 	Key       uint64        // from Counts.Key or Counts.KeyOfAddress
-	Interval  time.Duration // between requests at the average rate; 0: no limit
+	Interval  time.Duration // the time between requests at the average rate; 0 means no limit
 	Tolerance time.Duration // how much earlier than that a request may come
-	Wait      time.Duration // how long a request that comes still earlier is delayed at most, instead of a 429
+	Wait      time.Duration // an even earlier request is delayed by up to this long instead of getting a 429
 	DryRun    bool          // requests are neither rejected nor delayed; see Enforce
-	Shared    bool          // several clients may have the key, so the rules of protect.ban do not count its 429
-	InFlight  int           // concurrent requests; 0: no limit
-	Err       error         // ends the request instead, as the error of a Request phase does
+	Shared    bool          // several clients may share the key, so protect.ban does not count its 429s
+	InFlight  int           // the limit on concurrent requests; 0 means no limit
+	Err       error         // if set, the request fails with this error, as from a Request phase
 }
 
-// Enforce applies the result of counting a request: its delay, or the error that rejects it. It returns the error for the
-// client. With DryRun it only counts the event, and sets the log field with the name of the filter.
+// Enforce applies the result of counting a request, which is a delay or a rejection. It returns the error for the
+// client. With DryRun it only counts the event, and sets a log field named after the filter.
 func (r *Rate) Enforce(s *l7.Session, filter string, delay time.Duration, rejection error) error {
 	switch {
 	case rejection == nil && delay <= 0:
@@ -52,8 +52,8 @@ func (r *Rate) noteLimit(s *l7.Session) {
 // Use is a request in progress that Acquire has counted.
 type Use = quota.Use
 
-// Counts has the counts of one filter. All workers of the node share them. A key is a number that
-// Key or KeyOfAddress returned. The methods may be called concurrently.
+// Counts holds one filter's counters, which all of the node's workers share. Keys come from Key or KeyOfAddress. The
+// methods may be called concurrently.
 type Counts quota.Counts
 
 // OwnCounts returns counts that no other process shares, for tests of filters.
@@ -65,26 +65,28 @@ func OwnCounts() (*Counts, error) {
 	return (*Counts)(t.Counts("", nil)), nil
 }
 
-// Key returns the key of a text.
+// Key returns the key for a text.
 func (c *Counts) Key(text string) uint64 { return (*quota.Counts)(c).Key(text) }
 
-// KeyOfAddress returns the key of an address.
+// KeyOfAddress returns the key for an address.
 func (c *Counts) KeyOfAddress(a netip.Addr) uint64 { return (*quota.Counts)(c).KeyOfAddress(a) }
 
-// Take counts a request and returns 0, or returns how long the client has to wait. interval is the
-// time between requests at the average rate. Requests may arrive earlier than that by tolerance.
+// Take counts a request and returns 0, or returns how long the client has to wait. interval is the time between
+// requests at the average rate, and requests may arrive up to tolerance earlier than that. For example, an interval of
+// 100 ms and a tolerance of 900 ms allow 10 requests a second, in bursts of up to 10.
 func (c *Counts) Take(key uint64, at time.Time, interval, tolerance time.Duration) time.Duration {
 	return max(0, c.table().Reserve(key, at, interval, tolerance))
 }
 
-// Reserve is Take for a Rate. It returns the delay of a request that it has counted, or how long the client has to wait.
+// Reserve is like Take, for a Rate. If it counts the request, it returns how long to delay it. Otherwise it returns how
+// long the client must wait before it retries.
 func (c *Counts) Reserve(r *Rate, at time.Time) (delay, retryAfter time.Duration) {
 	result := c.table().Reserve(r.Key, at, r.Interval, r.Tolerance+r.Wait)
 	return max(0, -result-r.Tolerance), max(0, result)
 }
 
-// Acquire counts a request in progress, unless the key has limit of them. If ok is true, call
-// Release at the end of the request.
+// Acquire counts a request in progress, unless the key already has limit requests. If ok is true, call Release at the
+// end of the request.
 func (c *Counts) Acquire(key uint64, limit int) (use Use, ok bool) {
 	return c.table().Acquire(key, limit)
 }

@@ -1,5 +1,5 @@
-// Package stock has the part of the filter API that only the proxy and the stock filters use, such as placeholders,
-// subrequests and counts that workers share. It may change in any release, unlike package l7.
+// Package stock is the part of the filter API that only the proxy and the stock filters use, such as placeholders,
+// subrequests and counts that workers share. Unlike package l7, it may change in any release.
 package stock
 
 import (
@@ -11,20 +11,24 @@ import (
 	"github.com/cirque-lb/lb/l7"
 )
 
-// Extras are the further phases and declarations of a stock filter.
+// Extras holds the additional phases and declarations that only a stock filter can have.
 type Extras struct {
 	// ProxyFields names request fields in which this filter describes the client's connection. The proxy treats them
-	// as X-Real-IP: it removes them as those of Identity, except from the heads that trusted proxies send.
+	// like X-Real-IP: it removes them from incoming requests, as it does the fields in Identity, unless a trusted proxy
+	// sent them.
 	ProxyFields []string
 
-	// Discards has patterns, such as x-debug-*, of the request fields that this filter removes or sets for the backend.
-	// If the filter is on a listener and has no condition, the proxy removes the client's values before routing, so that no
-	// condition or limit depends on them. It keeps the fields that a filter of the listener names in Copies, those that it accepts from
-	// a trusted proxy, and those that clients send on their own behalf (see Identity).
+	// Discards lists patterns, such as x-debug-*, for the request fields that this filter removes or sets for the
+	// backend. If the filter is on a listener and has no condition, the proxy removes the client's values before
+	// routing, so that no condition or limit depends on them.
+	//
+	// The proxy still keeps the fields that one of the listener's filters names in Copies, the fields that it accepts
+	// from a trusted proxy, and the fields that clients send on their own behalf (see Identity).
 	Discards []string
 
-	// Sets names request fields that this filter sets or adds for the backend. If its conditions select some clients, by
-	// address or by a header, cookie or parameter, the proxy removes these fields from all requests, as those of Identity.
+	// Sets names request fields that this filter sets or adds for the backend. If the filter's conditions select
+	// certain clients, by address, header, cookie or parameter, the proxy removes these fields from all incoming
+	// requests, as it does the fields in Identity.
 	Sets []string
 
 	// Copies names the request fields whose values this filter puts into other fields.
@@ -44,22 +48,23 @@ type Extras struct {
 	// Share gets the counts that this filter has in common with the other workers of the node. It
 	// runs once, before the first request.
 	Share func(*Counts)
-	// ShareName gives the same counts to all filters of this Builder that have it, on any listener or route.
+	// ShareName, if set, makes all filters from this Builder with the same ShareName share their counts, on any
+	// listener or route.
 	ShareName string
 
-	// Rate replaces Request in a filter that limits requests over all nodes of the cluster. Requests
-	// above a limit get a 429. While another node counts, the loop serves other requests.
+	// Rate replaces Request in a filter that limits requests across all nodes of the cluster. Requests above a limit
+	// get a 429. While a request waits for another node to count it, the loop serves other requests.
 	Rate func(*l7.Session) Rate
 
-	// Subrequest replaces Request in a filter that needs the response of a pool to decide about
-	// a request. It returns nil if it needs none. The loop serves other requests until Answer gets the
-	// response, which can have any status. If the pool does not respond, the client gets an
-	// error. A response that Answer returns is sent as one of Request.
+	// Subrequest replaces Request in a filter that must ask a pool before it can decide about a request. It returns nil
+	// if it does not need to ask. The loop serves other requests until Answer gets the pool's response, which can have
+	// any status. If the pool does not respond, the client gets an error. If Answer returns a response, it is sent just
+	// as if Request had returned it.
 	Subrequest func(*l7.Session) (*Subrequest, error)
 	Answer     func(*l7.Session, *l7.Response) (*l7.Response, error)
 
-	// EditHeader makes the changes of the Upstream phase to a copy of the request's fields, for Session.EditedHeader.
-	// No backend is selected then. It must not block.
+	// EditHeader applies the Upstream phase's changes to a copy of the request's fields, for Session.EditedHeader. No
+	// backend has been selected at that point. It must not block.
 	EditHeader func(*l7.Session, *l7.Header) error
 
 	// Overwrites reports whether the filter sets, edits or removes a request field with this name. The proxy removes
@@ -89,7 +94,7 @@ func Unpack(f l7.Filter) Filter {
 	return Filter{Filter: f}
 }
 
-// Role returns the properties of the filter that concern other filters and routes.
+// Role returns the filter's properties that matter to other filters and routes.
 func (f *Filter) Role() (all config.Role) {
 	add := func(role config.Role, has bool) {
 		if has {
@@ -119,10 +124,10 @@ func (f *Filter) seesRequests() bool {
 		f.Response != nil || f.ResponseBody != nil || f.Fail != nil || f.Log != nil
 }
 
-// Builder is an l7.Builder that gets all methods of its settings.
+// Builder is like l7.Builder, but gets its settings as a config.Node with all of its methods.
 type Builder func(config.Node) (l7.Filter, error)
 
-// Adapt converts the builder of a program.
+// Adapt converts a program's l7.Builder to a Builder.
 func Adapt(build l7.Builder) Builder {
 	return func(n config.Node) (l7.Filter, error) { return build(settings{n}) }
 }
@@ -132,8 +137,8 @@ type settings struct{ config.Node }
 
 func (s settings) Key(name string) l7.Settings { return settings{s.Node.Key(name)} }
 
-// Check returns config.Options.Filters for these builders: functions that check the
-// settings of a filter.
+// Check returns the value for config.Options.Filters: for each builder, a function that validates that filter's
+// settings.
 func Check(filters map[string]Builder) map[string]func(config.Node) error {
 	checks := map[string]func(config.Node) error{}
 	for name, build := range filters {

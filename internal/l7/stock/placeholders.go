@@ -21,8 +21,8 @@ import (
 	"github.com/cirque-lb/lb/l7"
 )
 
-// Expand returns the text of a template for this request, see config.Node.Template. The text is valid until the Log
-// phases have ended. The error, a 400, reports values that no escape makes safe, such as ".." in a path.
+// Expand returns a template's text for this request; see config.Node.Template. The text is valid until the Log phases
+// have ended. It returns a 400 error for values that no escaping can make safe, such as ".." in a path.
 func (s *Session) Expand(t *placeholder.Template) (string, error) {
 	if t.Parts == nil {
 		return t.End, nil
@@ -45,7 +45,7 @@ func badValue(err error) error {
 	return &l7.Error{Status: 400, Source: l7.FromClient, Reason: lb.BadRequest, Err: err}
 }
 
-// appendPart appends a part with the first of its values that is not empty.
+// appendPart appends one part of a template, using the first of its values that is not empty.
 func (s *Session) appendPart(t *placeholder.Template, p *placeholder.Part) error {
 	s.text = append(s.text, p.Before...)
 	into := t.Use.Into
@@ -60,7 +60,7 @@ func (s *Session) appendPart(t *placeholder.Template, p *placeholder.Part) error
 			return nil
 		}
 	}
-	// Many backends read /users//files as /users/files.
+	// An empty value is not allowed in a path, because many backends read /users//files as /users/files.
 	if last := p.OneOf[len(p.OneOf)-1]; into.IsPath() && !p.InQuery && last.Kind != placeholder.Group {
 		return fmt.Errorf("the request has no %s, which a path needs", last)
 	}
@@ -83,7 +83,8 @@ func finish(into placeholder.Destination, text string) (string, error) {
 			return "", errNoHost
 		}
 	case into.IsPath():
-		if into != placeholder.Replacement && (!strings.HasPrefix(text, "/") || strings.HasPrefix(text, "//")) { // "//name" is a host
+		// "//name" would be read as a host.
+		if into != placeholder.Replacement && (!strings.HasPrefix(text, "/") || strings.HasPrefix(text, "//")) {
 			text = "/" + strings.TrimLeft(text, "/")
 		}
 		target, _, _ := strings.Cut(text, "#")
@@ -94,13 +95,14 @@ func finish(into placeholder.Destination, text string) (string, error) {
 	return text, nil
 }
 
-// value returns a value without escapes for its destination. It formats numbers in memory.
+// value returns a placeholder's value, not yet escaped for its destination. It uses memory as the buffer for formatting
+// numbers.
 func (s *Session) value(v placeholder.Value, into placeholder.Destination, memory []byte) (string, error) {
 	switch r := s.Request; v.Kind {
 	case placeholder.Client:
 		memory = s.Client().WithZone("").AppendTo(memory)
 	case placeholder.ClientPort:
-		if r.Client.IsValid() && s.Client() == r.Client.Addr().Unmap() { // proxies do not report it
+		if r.Client.IsValid() && s.Client() == r.Client.Addr().Unmap() { // the port is unknown behind a proxy
 			memory = strconv.AppendUint(memory, uint64(r.Client.Port()), 10)
 		}
 	case placeholder.Port:
@@ -128,7 +130,8 @@ func (s *Session) value(v placeholder.Value, into placeholder.Destination, memor
 	return unsafe.String(unsafe.SliceData(memory), len(memory)), nil
 }
 
-// certificates returns a list of byte sequences (RFC 9440, section 2), which is valid until the next call.
+// certificates encodes certificates as a list of byte sequences (RFC 9440, section 2). The result is valid until the
+// next call.
 func (s *Session) certificates(all []*x509.Certificate) string {
 	s.encoded = s.encoded[:0]
 	for i, c := range all {
@@ -183,8 +186,10 @@ func (s *Session) pathFor(into placeholder.Destination) string {
 	return path
 }
 
-// named returns the first value of a header, parameter or cookie. For a key, all backends must read that value: some read
-// the last one, or other spellings of the name, so a client could get a new limit with each first one.
+// named returns the first value of a header, parameter or cookie. If isKey is set, it fails unless all backends would
+// read that same value. Some backends read the last value, or accept other spellings of the name, so a client could
+// otherwise escape a limit by varying the first one. For example, ?user=x1&user=bob is counted as x1 but may be served
+// as bob.
 func (s *Session) named(v placeholder.Value, isKey bool) (first string, err error) {
 	r, part, found := s.Request, httpfield.InHeader, false
 	switch v.Kind {
@@ -217,15 +222,16 @@ func (s *Session) named(v placeholder.Value, isKey bool) (first string, err erro
 	return first, nil
 }
 
-// pathMatch is the last match of a pattern of the route. Package regexp allocates its indices, so all groups share it.
+// pathMatch caches the last match of one of the route's patterns. Package regexp allocates the indices, so all groups
+// share one match.
 type pathMatch struct {
 	pattern *regexp.Regexp
 	path    string
-	indices []int // nil: the pattern does not match
+	indices []int // nil if the pattern does not match
 }
 
-// group returns a group of the first pattern of the route that matches, or "" if no pattern has this group. Except in
-// keys, it keeps the escapes of reserved characters if the pattern matches them.
+// group returns a capture group from the route's first matching pattern, or "" if no pattern has this group. Except in
+// keys, reserved characters stay escaped if the pattern matches them that way.
 func (s *Session) group(name string, into placeholder.Destination) (string, error) {
 	if s.Route == nil {
 		return "", nil

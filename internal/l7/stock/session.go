@@ -20,7 +20,7 @@ var (
 	stockSession  = private.StockSession.(func(*l7.Session) *any)
 )
 
-// Session adds to an l7.Session what only the proxy and the stock filters use.
+// Session extends an l7.Session with the things that only the proxy and the stock filters use.
 type Session struct {
 	*l7.Session
 	Route *Route // nil until one is selected
@@ -51,7 +51,7 @@ type Proxy interface {
 	Fetch(*Subrequest, time.Duration, func(*l7.Response, error) error)
 }
 
-// Of returns the rest of a session. It allocates only the first time.
+// Of returns the Session that extends s. It allocates only the first time.
 func Of(s *l7.Session) *Session {
 	place := stockSession(s)
 	rest, _ := (*place).(*Session)
@@ -62,7 +62,8 @@ func Of(s *l7.Session) *Session {
 	return rest
 }
 
-// Attach connects a session to the proxy that serves its request. p is nil, or also has the methods that l7.Session needs.
+// Attach connects a session to the proxy that serves its request. Unless p is nil, it must also have the methods that
+// l7.Session needs.
 func Attach(s *l7.Session, p Proxy, trusted *clientip.Proxies) {
 	attachSession(s, p, trusted)
 	Of(s).proxy = p
@@ -90,20 +91,20 @@ func (s *Session) ConfigOf(pool *l7.Pool) *config.Pool {
 	return s.proxy.ConfigOf(pool)
 }
 
-// ShareOwner returns the client whose share of a common bound the request uses: the network of
-// Client, and the connection. A filter with a queue or a limit passes it to package fairshare.
+// ShareOwner identifies the client for fair sharing of a common limit, by its network and its connection. A filter with
+// a queue or a limit passes it to package fairshare.
 func (s *Session) ShareOwner() fairshare.Client {
 	return fairshare.Client{Network: fairshare.Network(s.Client()), Connection: s.Request.Client}
 }
 
-// HasDefaultBody reports whether the proxy chose the body of the response: it is the text for
-// an error, or it is empty because `respond` of the route has no body.
+// HasDefaultBody reports whether the proxy chose the response body. That is the case for an error's default text, and
+// for the empty body of a `respond` route that configures none.
 func (s *Session) HasDefaultBody() bool {
 	return s.proxy != nil && s.proxy.HasDefaultBody()
 }
 
-// DiscardBody discards the body of a backend's response, in a Response phase that runs on the loop. It
-// returns the response that replaces it, without the fields about that body. Set its Body.
+// DiscardBody discards the body of a backend's response. Call it in a Response phase that runs on the loop. It returns
+// a replacement response without the fields that described the old body, and the caller then sets its Body.
 func (s *Session) DiscardBody() *l7.Response {
 	h := httpfield.WithoutDigests(s.Response.Header.Clone())
 	for _, name := range [...]string{"content-type", "content-encoding", "content-language", "content-range", "content-disposition", "etag", "last-modified", "accept-ranges", "trailer"} {
@@ -114,10 +115,10 @@ func (s *Session) DiscardBody() *l7.Response {
 	return s.Response
 }
 
-// EditedHeader returns a copy of the request's fields with the changes that the filters before this one make for the
-// backend, see Extras.EditHeader. Use it in a Request or Subrequest phase that lets another server judge the request.
-// Authorization, Cookie and the fields that report the client's address, scheme and host are unchanged, because that
-// server must judge the client and not the proxy. The error is that of a filter.
+// EditedHeader returns a copy of the request's fields with the changes that earlier filters will make for the backend;
+// see Extras.EditHeader. Use it in a Request or Subrequest phase that lets another server judge the request.
+// Authorization, Cookie and the fields that report the client's address, scheme and host are left unchanged, because
+// that server must judge the client and not the proxy. Any error comes from one of those filters.
 func (s *Session) EditedHeader() (l7.Header, error) {
 	if s.proxy == nil {
 		return slices.Clone(s.Request.Header), nil
@@ -134,10 +135,9 @@ func (s *Session) Mirror(pool *l7.Pool) {
 	}
 }
 
-// Fetch sends a request to a pool and returns at once. The client's request continues, and the
-// fetch does not end with it, so r must share no memory with it. The function then gets the
-// response, or an error, within the time limit. It runs on the loop after Fetch has returned,
-// and must not use s. The error that it returns is logged.
+// Fetch sends a request to a pool and returns at once, while the client's request continues. The fetch may outlive the
+// client's request, so r must share no memory with it. The callback gets the response, or an error, within the time
+// limit. It runs on the loop after Fetch has returned, and must not use s. Any error that it returns is logged.
 //
 // Call Fetch in a phase that runs on the loop, such as Inline.
 func (s *Session) Fetch(r *Subrequest, limit time.Duration, then func(*l7.Response, error) error) {

@@ -8,9 +8,9 @@ import (
 	"github.com/cirque-lb/lb/l7"
 )
 
-// WithOwnStrings returns a filter whose phases see only strings that stay valid. The proxy parses heads in buffers that it
-// reuses, and so do stock filters for the fields that they add. So each phase begins by copying the strings that no earlier
-// phase has copied.
+// WithOwnStrings wraps a filter so that its phases see only strings that stay valid. The proxy parses heads in buffers
+// that it reuses, and stock filters reuse the buffers for the fields that they add. So each phase begins by copying the
+// strings that no earlier phase has copied.
 func WithOwnStrings(f l7.Filter) l7.Filter {
 	out := f
 	if f.Inline != nil {
@@ -59,7 +59,8 @@ func WithOwnStrings(f l7.Filter) l7.Filter {
 	return out
 }
 
-// unshared copies a response, which may be a global variable of the filter, before other filters add fields for one client.
+// unshared copies a response before other filters add fields for one client, because the original may be a global
+// variable in the filter.
 func unshared(res *l7.Response) *l7.Response {
 	if res == nil {
 		return nil
@@ -69,11 +70,11 @@ func unshared(res *l7.Response) *l7.Response {
 	return &own
 }
 
-// maxBlock bounds the memory that one short string keeps alive, in bytes. Without it, each key of a filter's map could
-// hold a head of 64 KiB.
+// maxBlock bounds the memory that one short string keeps alive, in bytes. Without it, each key in a filter's map could
+// pin a whole 64 KiB head.
 const maxBlock = 1 << 10
 
-// keep copies the strings of a session, and those of two further heads, which may be nil. A usual head needs one allocation.
+// keep copies the strings in a session, and in req and res, which may be nil. A typical head needs one allocation.
 func keep(s *l7.Session, req *l7.Request, res *l7.Response) *l7.Session {
 	c := copier{session: Of(s)}
 	c.request(s.Request)
@@ -91,8 +92,8 @@ func keep(s *l7.Session, req *l7.Request, res *l7.Response) *l7.Session {
 type copier struct {
 	session *Session
 	pending [48]*string
-	count   int // of pending strings
-	size    int // their bytes
+	count   int // number of pending strings
+	size    int // their total length in bytes
 }
 
 func (c *copier) request(r *l7.Request) {

@@ -4,8 +4,8 @@ import (
 	"github.com/cirque-lb/lb/l7"
 )
 
-// Subrequest is a request of a filter to another pool, for example to ask a gateway whether
-// the client's request is allowed.
+// Subrequest is a request that a filter sends to another pool, for example to ask a gateway whether the client's
+// request is allowed.
 type Subrequest struct {
 	Pool *l7.Pool
 	// Request has no body. It may share memory with the client's request.
