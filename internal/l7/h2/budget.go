@@ -8,11 +8,11 @@ const resetSpan = 10 * time.Second
 // refillSpan is the period in which a peer regains all of Config.Control.
 const refillSpan = 10 * time.Second
 
-// Budget limits the work without content that a peer can cause, over HTTP/2 and HTTP/3. Normal
-// peers do not reach the limits: resets only count if they are more than half of all streams,
-// and frames with content raise the allowance for frames without.
+// Budget limits how much unproductive work an HTTP/2 or HTTP/3 peer can cause, such as resets and frames without
+// content. Normal peers never reach the limits, because resets count only if they affect more than half of all streams,
+// and each frame with content earns an allowance for frames without.
 type Budget struct {
-	spanStart Now // start of the period of opened and resets
+	spanStart Now // the start of the period that opened and resets cover
 	opened    int
 	resets    int
 
@@ -29,12 +29,12 @@ func (b *Budget) Open(now Now) {
 	b.cancelsPaidAt = max(0, b.cancelsPaidAt-hastyCost/2)
 }
 
-// Hasty is the age below which a cancelled stream may be part of a flood. The limit of streams bounds
-// the rate of older ones.
+// Hasty is the age below which a cancelled stream may be part of a flood. For older streams, the limit on concurrent
+// streams already bounds the rate.
 const Hasty = 25 * time.Millisecond
 
-// Each stream returns half of hastyCost. So a peer that cancels all its streams at once can do so 500
-// times, and 200 times per second.
+// Each hasty cancellation costs hastyCost, and each opened stream refunds half of that. So a peer that cancels every
+// stream immediately can do so in a burst of 500, and then 200 times per second.
 const (
 	hastyCost  = 10 * time.Millisecond
 	hastyBurst = 500 * hastyCost / 2
@@ -49,8 +49,7 @@ func (b *Budget) Cancel(now, openedAt Now) bool {
 	return b.cancelsPaidAt-now > hastyBurst
 }
 
-// Reset counts n streams that were reset because of errors of the peer, and
-// reports whether the limit is exceeded.
+// Reset counts n streams that were reset because of the peer's errors, and reports whether the limit is exceeded.
 func (b *Budget) Reset(now Now, n, limit int) bool {
 	b.roll(now)
 	b.resets += n
@@ -63,8 +62,8 @@ func (b *Budget) roll(now Now) {
 	}
 }
 
-// Spend uses a token and reports whether there was none. A tenth of the limit is added each
-// second.
+// Spend uses a token. It returns true if none was left, which means that the peer has exceeded the limit. A tenth of
+// the limit is refilled each second.
 func (b *Budget) Spend(now Now, limit int) bool {
 	if b.tokens > 0 {
 		b.tokens--

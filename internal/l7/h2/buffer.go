@@ -43,7 +43,7 @@ func (q *queue) grow() {
 	q.tail = c
 }
 
-// appendTo moves the first n bytes to b. The queue must contain as many.
+// appendTo moves the first n bytes to b. The queue must contain at least n.
 func (q *queue) appendTo(b []byte, n int) []byte {
 	q.size -= n
 	for n > 0 {
@@ -77,8 +77,8 @@ func (q *queue) clear() {
 	q.size = 0
 }
 
-// An idle connection has no buffer: those for output and incomplete frames come from a
-// pool, and return when they are empty.
+// bufferSize is the initial size of the buffers for output and incomplete frames. They come from a pool and go back
+// when they are empty, so an idle connection holds none.
 const bufferSize = 32 << 10
 
 type buffer struct{ b []byte }

@@ -10,7 +10,7 @@ import (
 // Conn is one HTTP/2 connection. It is not safe for concurrent use.
 type Conn struct {
 	config  *Config
-	spares  *Spares // nil: none
+	spares  *Spares // may be nil
 	handler Handler
 	now     Now
 	err     *ConnError
@@ -18,8 +18,8 @@ type Conn struct {
 	streams  map[uint32]*Stream
 	finished []*Stream // both directions have ended; Handler.Closed is due
 	retired  []*Stream // removed; to be returned to the pool
-	nextID   uint32    // of a client: ID of the next stream
-	lastID   uint32    // of a server: highest stream ID of the peer
+	nextID   uint32    // the next stream ID; clients only
+	lastID   uint32    // the peer's highest stream ID; servers only
 
 	// Input.
 	started          bool // budget.refilledAt is set
@@ -38,19 +38,21 @@ type Conn struct {
 	output        *buffer // nil if empty
 	outputWritten int     // bytes of output that were written
 	encoder       encoder
-	lastData      int32  // index in output of the last frame of writeThrough in this batch, or -1
+	lastData      int32  // offset in output of the last frame that writeThrough added in this batch, or -1
 	batch         uint32 // counts the calls of endBatch
 	sendWindow    int64
-	windowDebt    int64   // bytes sent that the peer has not returned to the windows; each counts for two windows
-	section       section // being encoded
+	// windowDebt counts the bytes sent that the peer has not yet returned by WINDOW_UPDATE. Each byte counts twice, for
+	// the stream's window and the connection's.
+	windowDebt int64
+	section    section // the header section being encoded
 
 	// Order of the output, see schedule.go.
 	senders         *Stream          // ring of streams that can send data
-	allowance       int64            // bytes of DATA, see Allow
-	overtaken       int32            // bytes that others have sent since senders became the first
+	allowance       int64            // how many more DATA bytes may be sent; see Allow
+	overtaken       int32            // bytes that other streams have sent since the first in senders took that position
 	prioritized     bool             // a stream has had a priority
 	equalShares     bool             // set by IgnorePriorities
-	hasExpired      bool             // at the last ExpirePriorities
+	hasExpired      bool             // the last ExpirePriorities found a stream whose priority had expired
 	earlyPriorities *EarlyPriorities // nil until one arrives
 
 	// State of the peer.
@@ -60,17 +62,17 @@ type Conn struct {
 	peerStreams    uint32
 	peerWindow     uint32
 	peerHeaderList uint32 // maximum size of a header list, in bytes
-	peerProcessed  int    // of a client: requests that the peer's GOAWAY includes; -1: no GOAWAY
+	peerProcessed  int    // requests covered by the peer's GOAWAY, or -1 without one; clients only
 	pongs          int
 
-	// IDs of the streams that this side reset last.
+	// resetStreams holds the IDs of the streams that this side reset most recently.
 	resetStreams []uint32
 	resetCount   int
 
 	draining        bool
 	endsHeld        bool    // set by HoldEnds
 	transportFailed bool    // nothing can be sent or received any more
-	lastAccepted    *uint32 // set by the final GOAWAY: higher streams are refused
+	lastAccepted    *uint32 // set by the final GOAWAY; streams with higher IDs are refused
 }
 
 // withDefaults replaces zero values by defaults.
@@ -133,9 +135,8 @@ func newConn(config *Config, h Handler) *Conn {
 	return c
 }
 
-// Open opens a stream for a request; call BeginHead next. noBodyResponse: the response has
-// no body, whatever its Content-Length says (HEAD). If Available is 0 it returns
-// ErrNoStream.
+// Open opens a stream for a request. Call BeginHead next. Set noBodyResponse if the response will have no body whatever
+// its Content-Length says, as for HEAD. If Available is 0, Open returns ErrNoStream.
 func (c *Conn) Open(owner any, noBodyResponse bool) (*Stream, error) {
 	if c.Available() == 0 {
 		return nil, ErrNoStream
@@ -193,25 +194,24 @@ func (c *Conn) Each(f func(*Stream)) {
 // drainPing is the payload of the PING before the first GOAWAY.
 const drainPing = 0x6369727175652d31
 
-// Drain begins a graceful shutdown with two GOAWAYs. New streams are accepted until the
-// peer has acknowledged the PING before the first one, or the owner calls DrainNow. The
-// PING comes first, because Python's h2 fails if one arrives after a GOAWAY.
+// Drain begins a graceful shutdown with two GOAWAYs. It sends a PING and the first GOAWAY at once. New streams are
+// still accepted until the peer acknowledges that PING, or the owner calls DrainNow. The PING comes first because
+// Python's h2 fails if one arrives after a GOAWAY.
 func (c *Conn) Drain() {
 	if c.draining || c.err != nil {
 		return
 	}
 	c.draining = true
 	if c.config.Client {
-		return // a GOAWAY of a client has no effect, because servers open no streams
+		return // a client's GOAWAY would have no effect, because servers open no streams
 	}
 	b := appendFrame(c.outputBuffer(), 8, framePing, 0, 0)
 	b = binary.BigEndian.AppendUint64(b, drainPing)
 	c.output.b = appendGoaway(b, maxWindow, NoError, "")
 }
 
-// HoldEnds withholds the ends of all messages, including trailers, until it is called with
-// false. Then they precede any later output, such as the GOAWAY of Drain. A message whose
-// end is withheld counts as Finished.
+// HoldEnds withholds the ends of all messages, including trailers, until it is called with false. The ends are then
+// sent before any later output, such as Drain's GOAWAY. A message whose end is withheld counts as Finished.
 func (c *Conn) HoldEnds(on bool) {
 	c.endsHeld = on
 	if on || c.err != nil || c.transportFailed {

@@ -69,8 +69,8 @@ func (c *Conn) onWindow(f frame, p []byte) {
 // through a small buffer sends one for each read.
 const smallUpdate = 1 << 10
 
-// paysDebt reports whether a WINDOW_UPDATE of n returns bytes that were sent, and enough of
-// them.
+// paysDebt reports whether a WINDOW_UPDATE of n is useful, meaning that it returns at least smallUpdate bytes that
+// really were sent. If so, it deducts them from windowDebt.
 func (c *Conn) paysDebt(n int64) bool {
 	if n < smallUpdate || n > c.windowDebt {
 		return false

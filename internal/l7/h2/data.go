@@ -35,7 +35,7 @@ func (c *Conn) onData(f frame, b []byte) int {
 		return 0
 	}
 	c.recvWindow -= int64(f.length)
-	c.creditConn(int64(f.length - left)) // padding does not wait for a consumer
+	c.creditConn(int64(f.length - left)) // credit the padding at once, because nothing consumes it
 	end := f.flags&flagEndStream != 0
 	if left == 0 && !end {
 		c.countEmptyFrame()
@@ -102,8 +102,8 @@ func (c *Conn) readData(p []byte) []byte {
 	return p[n:]
 }
 
-// deliver passes a part of the body to the handler. The bytes return to the windows unless
-// the stream is paused.
+// deliver passes part of the body to the handler. The bytes are credited back to the flow-control windows unless the
+// stream is paused.
 func (c *Conn) deliver(p []byte, end bool) {
 	s, n := c.data.stream, int64(len(p))
 	if end {
@@ -123,7 +123,7 @@ func (c *Conn) deliver(p []byte, end bool) {
 	}
 }
 
-// endInput handles END_STREAM of the peer.
+// endInput handles the peer's END_STREAM.
 func (c *Conn) endInput(s *Stream) {
 	s.flags |= recvEnd
 	if s.has(sendEnd) {
@@ -141,9 +141,8 @@ func (c *Conn) consume(s *Stream) {
 	}
 }
 
-// creditConn returns n bytes to the connection's window. It sends a WINDOW_UPDATE when the
-// credit reaches the rest of the window, which is half of it, or half of what paused
-// streams leave.
+// creditConn returns n bytes to the connection's window. It sends a WINDOW_UPDATE once the credit is as large as the
+// remaining window. That happens at half of the window, or at half of the part that paused streams are not holding.
 func (c *Conn) creditConn(n int64) {
 	c.recvCredit += n
 	if c.recvCredit > 0 && c.recvCredit >= c.recvWindow && c.err == nil {
@@ -153,8 +152,8 @@ func (c *Conn) creditConn(n int64) {
 	}
 }
 
-// creditStream returns n bytes to a stream's window. An update also changes the size of the window: the first one enlarges it
-// to Config.StreamWindow. A window shrinks by bytes that do not return.
+// creditStream returns n bytes to a stream's window. An update can also resize the window: the first one enlarges it to
+// Config.StreamWindow, and the window shrinks when an update returns fewer bytes than were consumed.
 func (c *Conn) creditStream(s *Stream, n int64) {
 	s.recvCredit += n
 	step, extra := s.recvTarget/2, c.ExtraWindow(s)
@@ -175,12 +174,13 @@ func (c *Conn) creditStream(s *Stream, n int64) {
 	}
 }
 
-// DefaultStreamWindow is that of Config.StreamWindow, and MaxExtraWindow the bound of EnlargeWindow, in bytes.
+// DefaultStreamWindow is the default for Config.StreamWindow, and MaxExtraWindow is the most that EnlargeWindow adds.
+// Both are in bytes.
 const DefaultStreamWindow, MaxExtraWindow = 256 << 10, 16 << 20
 
-// EnlargeWindow sets by how many bytes the receive window of s exceeds Config.StreamWindow. It takes effect as the handler
-// consumes data. The window of the connection changes by as much, so that a paused stream leaves the others their part; the sum
-// must stay below 2 GiB.
+// EnlargeWindow sets by how many bytes the receive window of s exceeds Config.StreamWindow. It takes effect as the
+// handler consumes data. The connection's window changes by the same amount, so that a paused stream does not use up
+// the others' share. The total must stay below 2 GiB.
 func (c *Conn) EnlargeWindow(s *Stream, extra int64) { s.recvExtra = min(extra, MaxExtraWindow) }
 
 // ExtraWindow returns the enlargement that is in effect.

@@ -19,10 +19,10 @@ type encoder struct {
 	first   int // index of the oldest entry
 	count   int
 	size    int
-	max     int  // maximum of size
+	max     int  // the limit on size
 	started bool // max is set
-	resized bool // the next section has to begin with a size update
-	cleared bool // which first sets the size to 0
+	resized bool // the next section must begin with a size update
+	cleared bool // that update must first set the size to 0
 
 	seen [32]uint32 // hashes of fields that were sent as literals
 }
@@ -106,8 +106,8 @@ func (e *encoder) field(b []byte, name, value string) []byte {
 	return b
 }
 
-// literal encodes a field as a literal. Only entries of the dynamic table use Huffman
-// coding. Elsewhere it takes more time than it saves.
+// literal encodes a field as a literal. Huffman coding is used only for fields that enter the dynamic table, because
+// elsewhere it takes more time than it saves.
 func (e *encoder) literal(b []byte, pattern byte, bits uint, k *knownField, value string, huffman bool) []byte {
 	b = appendInt(b, pattern, bits, uint64(k.index))
 	if k.index == 0 {

@@ -19,10 +19,10 @@ type block struct {
 	seen        pseudo
 	size        int // as SETTINGS_MAX_HEADER_LIST_SIZE counts it
 	count       int
-	cookieIndex int // 1 + index of the Cookie field; 0: none
+	cookieIndex int // 1 + the index of the Cookie field, or 0 if there is none
 	crumbs      []string
-	bomb        bool   // exceeds the limit many times
-	problem     string // the first reason why it is malformed; "": none
+	bomb        bool   // the section is many times over the limit; see bombSize
+	problem     string // the first reason why the section is malformed, or ""
 }
 
 type blockKind uint8
@@ -30,7 +30,7 @@ type blockKind uint8
 const (
 	blockHead blockKind = iota
 	blockTrailers
-	blockDiscard // for a stream that was reset: only the HPACK table matters
+	blockDiscard // for a stream that was reset; decoded only to keep the HPACK table in sync
 	blockRefuse  // for a stream over the limit
 )
 
@@ -289,10 +289,11 @@ func validToken(s string) bool {
 	return s != ""
 }
 
-// validValue reports whether a value has no control characters but HTAB and no spaces or
-// tabs around it. Section 8.2.1 only forbids NUL, CR and LF; RFC 9110 (section 5.5) the
-// others as well. It tests eight bytes at a time: a byte below 0x20 borrows, 0x7f carries.
-// Neighbouring bytes may cause false positives, which the table resolves.
+// validValue reports whether a value has no control characters except HTAB, and no spaces or tabs around it. Section
+// 8.2.1 forbids only NUL, CR and LF, but RFC 9110 (section 5.5) forbids the others too.
+//
+// It tests eight bytes at a time: a byte below 0x20 borrows, and 0x7f carries. Neighbouring bytes may cause false
+// positives, which the lookup table resolves.
 func validValue(s string) bool {
 	const each = 0x0101010101010101
 	rest := s

@@ -34,7 +34,7 @@ const (
 	settingNoOldPriorities = 0x9 // SETTINGS_NO_RFC7540_PRIORITIES of RFC 9218
 
 	headerLen     = 9
-	frameSize     = 16384 // default of SETTINGS_MAX_FRAME_SIZE: this side sends and accepts no larger frames
+	frameSize     = 16384 // the default SETTINGS_MAX_FRAME_SIZE; this side neither sends nor accepts larger frames
 	defaultWindow = 65535
 	maxWindow     = 1<<31 - 1
 )

@@ -1,16 +1,15 @@
-// Package h2 lets an event loop serve HTTP/2 (RFC 9113) without the goroutines that net/http needs for each
-// connection and stream. It implements one side of a connection: bytes in, events out; messages in, bytes out. It
-// uses no socket or clock.
+// Package h2 lets an event loop serve HTTP/2 (RFC 9113) without the goroutines that net/http needs for each connection
+// and stream. It implements one side of a connection, turning received bytes into events and outgoing messages into
+// bytes. It uses no socket or clock.
 //
 // The owner passes received bytes to Conn.Receive, which calls the Handler. It writes the
 // result of Conn.Output, and reports to Conn.Advance how much was written. A Conn and its
 // Streams belong to one loop and use no locks. Start reading at Conn.Receive and
 // Conn.Output. Conn.Export and Import move a connection to another process.
 //
-// Guarantees: the Handler never receives a malformed message, and a truncated message never
-// looks complete. Every buffer is bounded, if the owner does not read from the peer while
-// Conn.Congested. A peer that causes work without content is disconnected with
-// ENHANCE_YOUR_CALM.
+// The package guarantees that the Handler never receives a malformed message, and that a truncated message never looks
+// complete. Every buffer is bounded, provided that the owner stops reading from the peer while Conn.Congested is true.
+// A peer that causes too much unproductive work (see Budget) is disconnected with ENHANCE_YOUR_CALM.
 package h2
 
 import (
@@ -28,24 +27,22 @@ type Field struct{ Name, Value string }
 // Head is the first header section of a message. The Head and its Fields are valid during
 // the call of Handler.Head. The strings stay valid.
 type Head struct {
-	Method    string // requests have this and the next four fields
+	Method    string // this and the next four fields are set only in requests
 	Scheme    string
-	Authority string // "": none
+	Authority string // "" if there is none
 	Path      string
-	Protocol  string // of an extended CONNECT (RFC 8441)
+	Protocol  string // set only in an extended CONNECT (RFC 8441)
 
-	Status int // of a response; heads with 1xx precede the final one
+	Status int // set only in responses; 1xx heads may precede the final one
 
 	Length   int64   // Content-Length, or -1
 	Fields   []Field // in their original order, without pseudo-header fields; cookie fields are joined
-	TooLarge bool    // a limit was exceeded and Fields is incomplete: respond with 431
+	TooLarge bool    // a limit was exceeded and Fields is incomplete, so respond with 431
 }
 
-// Handler receives the messages of the peer. It may call any method of Conn except Receive,
-// Output and Fail.
+// Handler receives the peer's messages. It may call any Conn method except Receive, Output and Fail.
 type Handler interface {
-	// Head begins a message: a request on a new stream for a server, a response for a
-	// client.
+	// Head begins a message. For a server, that is a request on a new stream, and for a client it is a response.
 	Head(s *Stream, h *Head, end bool)
 	// Data delivers a part of the body. p is valid during the call. The bytes return to the
 	// receive window at once, or after Resume if the stream is paused.
@@ -55,26 +52,24 @@ type Handler interface {
 	// StreamWritable reports that few queued bytes are left on s, so the owner may write
 	// more.
 	StreamWritable(s *Stream)
-	// Closed reports the end of a stream. The handler must drop the pointer. err is nil if
-	// both directions ended normally, else a *StreamError or the error of the connection.
-	// Closed is not called after Reset.
+	// Closed reports the end of a stream, after which the handler must not use s. err is nil if both directions ended
+	// normally, and otherwise a *StreamError or the connection's error. Closed is not called after Reset.
 	Closed(s *Stream, err error)
 	// Refused reports a request that the Conn itself reset, because it was malformed or
 	// exceeded a limit. h contains what was parsed of it.
 	Refused(id uint32, h *Head, err *StreamError)
 }
 
-// Config bounds a connection. Zero values select the defaults. Connections may share a
-// Config.
+// Config holds a connection's limits. Zero values select the defaults. Connections may share a Config.
 type Config struct {
 	Client       bool   // this side is the client
 	Streams      uint32 // streams that the peer may open at the same time; default 100
-	StreamWindow uint32 // receive window of a busy stream; default 256 KiB, starts with 64 KiB
-	ConnWindow   uint32 // receive window of the connection, which paused streams use up; default 8 MiB
+	StreamWindow uint32 // a busy stream's receive window; default 256 KiB, though each stream starts with 64 KiB
+	ConnWindow   uint32 // the connection's receive window, which paused streams use up; default 8 MiB
 	HeaderList   uint32 // decoded size of a header list, plus 32 bytes per field; default 64 KiB
 	Fields       int    // number of fields in a header list; default 100
-	Resets       int    // streams that errors of the peer may end within 10 s; default 100
-	Control      int    // frames without content that are accepted at once; a tenth of it more per second; default 1000
+	Resets       int    // streams that may be reset for the peer's errors within 10 s; default 100
+	Control      int    // burst of frames without content, refilled by a tenth per second; default 1000
 	Connect      bool   // support extended CONNECT (RFC 8441)
 }
 
@@ -117,7 +112,7 @@ type StreamError struct {
 	// repeated.
 	Unprocessed     bool
 	Goaway          bool // a GOAWAY without an error excluded the stream
-	ConnectionFault bool // a GOAWAY with an error excluded the stream: a frame on it may have been the cause
+	ConnectionFault bool // a GOAWAY with an error excluded the stream, which may itself have been the cause
 	Reason          string
 }
 
@@ -132,8 +127,8 @@ func (e *StreamError) Error() string {
 	return text + ": " + e.Code.String() + ": " + e.Reason
 }
 
-// ConnError is the reason why a connection ended. The output already contains the GOAWAY:
-// write it, then close the connection.
+// ConnError is the reason why a connection ended. The output already contains the GOAWAY, so the owner should write it
+// and then close the connection.
 type ConnError struct {
 	Code   ErrCode
 	Reason string

@@ -5,7 +5,7 @@ import "hash/maphash"
 // knownField contains what the encoder knows about a field name.
 type knownField struct {
 	name   string // in lower case
-	index  int    // in the static table; 0: none
+	index  int    // its index in the static table, or 0
 	values []staticValue
 	flags  knownFlags
 	hash   uint32
@@ -19,9 +19,9 @@ type staticValue struct {
 type knownFlags uint8
 
 const (
-	never  knownFlags = 1 << iota // secret: proxies must not index it either (RFC 7541, section 7.1.3)
-	unique                        // values rarely repeat: not worth an entry
-	public                        // not specific to a client: may be indexed on a shared connection
+	never  knownFlags = 1 << iota // the value is secret, so proxies must not index it either (RFC 7541, section 7.1.3)
+	unique                        // values rarely repeat, so they are not worth a table entry
+	public                        // not specific to a client, so it may be indexed on a shared connection
 )
 
 const staticLen = 61
@@ -111,7 +111,7 @@ func slot(name string) uint {
 	return (uint(n)*67 + a*7 + b*31 + c*151) % knownSlots
 }
 
-// lookup returns the entry of a name in any case, or nil.
+// lookup returns the entry for a name, ignoring case, or nil.
 func lookup(name string) *knownField {
 	for i := slot(name); ; i = (i + 1) % knownSlots {
 		k := knownNames[i]

@@ -8,14 +8,14 @@ import (
 	"github.com/cirque-lb/lb/internal/l7/structured"
 )
 
-// Priority is the priority of a response of HTTP/2 or HTTP/3 (RFC 9218). The zero value is that of a request without any
-// signal: urgency 3, and incremental. The RFC would send such responses in sequence, but then one long call of gRPC
-// would delay all later ones.
+// Priority is the priority of an HTTP/2 or HTTP/3 response (RFC 9218). The zero value, urgency 3 and incremental,
+// applies to a request that sends no priority signal. The RFC's default would send such responses one after another,
+// but then one long gRPC call would delay all later ones.
 type Priority struct {
-	offset     int8 // of the urgency from defaultUrgency
+	offset     int8 // the urgency minus defaultUrgency
 	sequential bool
 
-	// The response has set these parameters, so the client cannot change them.
+	// These are set if the response has fixed that parameter, so that the client cannot change it.
 	fixedUrgency, fixedIncremental bool
 }
 
@@ -30,14 +30,14 @@ func (p Priority) Urgency() int8 { return defaultUrgency + p.offset }
 // Incremental reports whether the response alternates with others of its urgency.
 func (p Priority) Incremental() bool { return !p.sequential }
 
-// ParsePriority parses the signal of a client. Parameters that are missing or out of range get the defaults of the RFC.
+// ParsePriority parses a client's priority signal. Parameters that are missing or out of range get the RFC's defaults.
 // It returns the zero value and false if the syntax is invalid.
 func ParsePriority(value string) (Priority, bool) {
 	p, valid := parseParameters(value)
 	return Priority{offset: p.offset, sequential: p.sequential}, valid
 }
 
-// parseParameters marks the parameters that value sets as fixed.
+// parseParameters parses a Priority header value, and marks the parameters that it sets as fixed.
 func parseParameters(value string) (Priority, bool) {
 	p := Priority{sequential: true}
 	valid := structured.ParseDictionary(value, func(key string, v structured.Value) {
@@ -58,7 +58,7 @@ func parseParameters(value string) (Priority, bool) {
 	return p, true
 }
 
-// Priority returns the priority that the fields of a request signal.
+// Priority returns the priority that the request's header fields signal.
 func (h *Head) Priority() Priority {
 	var room [2]string
 	lines := room[:0]
@@ -74,7 +74,7 @@ func (h *Head) Priority() Priority {
 	return p
 }
 
-// Updated returns p after another signal of the client.
+// Updated returns p with a new signal from the client applied, except to the fixed parameters.
 func (p Priority) Updated(signal Priority) Priority {
 	if !p.fixedUrgency {
 		p.offset = signal.offset
@@ -85,8 +85,9 @@ func (p Priority) Updated(signal Priority) Priority {
 	return p
 }
 
-// BesideExpired returns p for a connection on which a download has lost its priority by its age. That has the default
-// urgency now, and must not overtake the responses that the client wanted before it, so none is less urgent.
+// BesideExpired adjusts p for a connection on which an old download has lost its priority. That download now has the
+// default urgency, and must not overtake the responses that the client wanted before it. So anything less urgent is
+// raised to the default.
 func (p Priority) BesideExpired() Priority {
 	if p.Urgency() > defaultUrgency {
 		return Priority{}
@@ -94,7 +95,8 @@ func (p Priority) BesideExpired() Priority {
 	return p
 }
 
-// Overridden returns p with the parameters in the Priority field of a response. The others stay (RFC 9218, section 8).
+// Overridden returns p with the parameters from a response's Priority header applied. Other parameters stay as they are
+// (RFC 9218, section 8).
 func (p Priority) Overridden(value string) Priority {
 	set, _ := parseParameters(value)
 	set = set.Updated(p)
@@ -103,8 +105,8 @@ func (p Priority) Overridden(value string) Priority {
 	return set
 }
 
-// EarlyPriorities keeps the last 128 PRIORITY_UPDATE frames that have arrived before their requests. They replace the
-// Priority field (RFC 9218, section 7). The zero value is empty, and Take also accepts nil.
+// EarlyPriorities keeps the last 128 PRIORITY_UPDATE frames that arrived before their requests. They override the
+// request's Priority header (RFC 9218, section 7). The zero value is empty, and Take may be called on nil.
 type EarlyPriorities struct{ updates []earlyPriority }
 
 const maxEarlyPriorities = 128
@@ -123,7 +125,8 @@ func (e *EarlyPriorities) Put(id uint64, p Priority) {
 	e.updates = append(e.updates, earlyPriority{id, p})
 }
 
-// Take returns the priority with which the request h begins on a stream.
+// Take returns the initial priority for the request h on a stream: an early update if there is one, or else the one in
+// its header.
 func (e *EarlyPriorities) Take(id uint64, h *Head) Priority {
 	if p, found := e.remove(id); found {
 		return p
@@ -181,7 +184,8 @@ func (c *Conn) putEarlyPriority(id uint32, p Priority) {
 // Priority returns the priority of the output of s.
 func (s *Stream) Priority() Priority { return s.priority }
 
-// SetPriority changes it, also for queued data. The Conn itself applies the signals of the client.
+// SetPriority changes the priority of the output of s, including queued data. The Conn applies the client's own signals
+// by itself.
 func (c *Conn) SetPriority(s *Stream, p Priority) {
 	if c.hasExpired {
 		p = p.BesideExpired()
@@ -192,8 +196,9 @@ func (c *Conn) SetPriority(s *Stream, p Priority) {
 	}
 }
 
-// ExpirePriorities drops the priorities, also those that a backend has set, of the streams that were opened before a time, and have more than
-// ShortOutput queued. Streams of events delay no other, so they keep theirs.
+// ExpirePriorities drops the priority of each stream that was opened before the given time and has more than
+// ShortOutput queued, even if a backend set that priority. Event streams queue little and delay no others, so they keep
+// theirs.
 func (c *Conn) ExpirePriorities(before Now) {
 	c.hasExpired = false
 	for _, s := range c.streams {

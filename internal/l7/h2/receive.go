@@ -146,7 +146,7 @@ func (c *Conn) countEmptyFrame() {
 	}
 }
 
-// countReset counts a stream that ended early because of the peer against Config.Resets.
+// countReset counts a stream against Config.Resets, after it ended early through the peer's fault.
 func (c *Conn) countReset() { c.countResets(1) }
 
 // CountReset counts a stream that the owner had to Reset because of the peer. Without it,
@@ -159,8 +159,7 @@ func (c *Conn) countResets(n int) {
 	}
 }
 
-// streamError resets a stream because of an error of the peer. s is nil if the stream does
-// not exist.
+// streamError resets a stream because of the peer's error. s is nil if the stream does not exist.
 func (c *Conn) streamError(id uint32, s *Stream, code ErrCode, reason string) {
 	c.sendReset(id, code)
 	if s != nil {

@@ -2,16 +2,17 @@ package h2
 
 import "cmp"
 
-// The streams that can send form one ring, in which Conn.senders has waited longest. A stream moves to the end after
-// each of its frames. Without priorities that is round robin. With them, each frame costs a pass through the ring,
-// but an idle connection needs no list for each urgency.
+// The streams that can send form one ring, starting at Conn.senders, which has waited longest. A stream moves to the
+// end after each of its frames. Without priorities, that is round robin. With priorities, each frame costs a pass
+// through the ring. That is accepted because an idle connection then needs no list per urgency.
 
-// maxOvertaken is how many bytes other streams may send before the stream that has waited longest sends a frame,
-// whatever its priority. Streams that would starve thus share 1/17 of the connection.
+// maxOvertaken is how many bytes other streams may send before the longest-waiting stream gets to send a frame,
+// whatever its priority. Streams that would otherwise starve thus share 1/17 of the connection.
 const maxOvertaken = 16 * frameSize
 
-// ShortOutput is the most that a stream of events or a small response has queued. Such output would wait for a whole turn
-// of each starving download before it, so it ignores priorities in the second half of each maxOvertaken.
+// ShortOutput is the most that an event stream or a small response normally has queued. Such output would otherwise
+// wait a whole maxOvertaken for each starving download ahead of it. So during the second half of each maxOvertaken, it
+// is sent regardless of priority.
 const ShortOutput = 1 << 10
 
 // pump moves DATA frames into the output.
@@ -50,10 +51,11 @@ func (c *Conn) nextSender() *Stream {
 	return c.mostUrgent()
 }
 
-// mostUrgent applies RFC 9218, section 10. Within the lowest urgency, the incremental streams alternate with each other
-// and with the oldest sequential one. The end of a stream costs nothing, so it does not wait.
+// mostUrgent picks the next stream by RFC 9218, section 10. Among the most urgent streams, the incremental ones
+// alternate with each other and with the oldest sequential one. A stream that has only its end left to send goes first,
+// because that costs nothing.
 func (c *Conn) mostUrgent() *Stream {
-	var incremental, sequential, first *Stream // first is the one of the two that has waited longer
+	var incremental, sequential, first *Stream // first is whichever of the other two has waited longer
 	urgency := int8(maxUrgency)
 	for s := range c.eachSender {
 		if s.priority.Urgency() < urgency {
@@ -84,7 +86,7 @@ func (c *Conn) senderWithoutData() *Stream {
 	return nil
 }
 
-// Precedes reports whether other streams wait to send, and further data of s would overtake all of them.
+// Precedes reports whether other streams are waiting to send, and new data on s would overtake all of them.
 func (c *Conn) Precedes(s *Stream) bool {
 	for other := range c.eachSender {
 		p, o := s.priority, other.priority
@@ -95,11 +97,12 @@ func (c *Conn) Precedes(s *Stream) bool {
 	return c.senders != nil
 }
 
-// HasSenders reports whether a stream has queued output that its own window permits.
+// HasSenders reports whether any stream has queued output that its own window allows it to send.
 func (c *Conn) HasSenders() bool { return c.senders != nil }
 
-// Allow limits the output, including what it holds now, to n bytes and the rest of a frame. Further DATA waits on the
-// streams until the next call, so that more urgent data can overtake it. Without a call there is no limit.
+// Allow limits the output, including what it holds now, to n bytes, rounded up to the end of a frame. Further DATA
+// waits on the streams until the next call, so that more urgent data can overtake it. If Allow is never called, there
+// is no limit.
 func (c *Conn) Allow(n int) { c.allowance = int64(n - c.pending()) }
 
 // Allows reports whether n more bytes of DATA are within the limit of Allow.

@@ -2,8 +2,8 @@ package h2
 
 import "errors"
 
-// Section checks the fields of requests for HTTP/3, whose rules are those of HTTP/2 (RFC 9114,
-// sections 4.2 and 4.3). The decoder passes it each field of a header or trailer section.
+// Section validates the header fields of HTTP/3 requests, which follow the same rules as in HTTP/2 (RFC 9114, sections
+// 4.2 and 4.3). The decoder passes it each field of a header or trailer section.
 type Section struct {
 	config *Config
 	block  block
@@ -27,9 +27,8 @@ func (s *Section) Add(name, value string) bool {
 	return !s.block.bomb
 }
 
-// End checks the section as a whole. end: the request has no body. The Head and its Fields are
-// valid until the next Begin, and its strings stay valid. After an error, the Head has what was
-// parsed.
+// End checks the section as a whole. If end is set, the request has no body. The Head and its Fields are valid until
+// the next Begin, and its strings stay valid after that. After an error, the Head holds as much as was parsed.
 func (s *Section) End(end bool) (*Head, error) {
 	s.block.end = end
 	s.block.complete(s.config)
@@ -42,8 +41,7 @@ func (s *Section) End(end bool) (*Head, error) {
 // Clear forgets the last section, whose Head becomes invalid.
 func (s *Section) Clear() { s.block.reset() }
 
-// Cost returns how many resets the decoding of the section counts for: an oversized one is
-// wasted work.
+// Cost returns how many resets the section counts as, because decoding an oversized one is wasted work.
 func (s *Section) Cost() int { return s.block.cost() }
 
 // LowerName returns a field name in lower case. It allocates nothing for common names.

@@ -13,11 +13,11 @@ const (
 	outLimit = 256 << 10
 	// lowMark is the size of a stream's queue at which StreamWritable is called.
 	lowMark = 32 << 10
-	// smallFrame is the size up to which a DATA frame gives the peer no allowance for empty
-	// frames, unless it is the last one. Otherwise a window of one byte would be a way to
-	// attack.
+	// A DATA frame smaller than smallFrame earns the peer no allowance for empty frames, unless it empties the stream's
+	// queue. Otherwise a peer could earn unlimited allowance by granting a window of one byte at a time.
 	smallFrame = 256
-	// smallPiece is the size below which a piece is worth another copy, to share a frame with the next ones.
+	// A piece smaller than smallPiece is worth an extra copy into the queue, so that it can share a frame with later
+	// pieces.
 	smallPiece = 1 << 10
 )
 
@@ -127,9 +127,9 @@ func (c *Conn) sentEnd(s *Stream) {
 // after StreamWritable.
 func (c *Conn) Write(s *Stream, p []byte, end bool) { c.write(s, p, end, outTarget) }
 
-// AppendWrite is Write for a transport that has room for p, however large. It moves the output to dst, with the frames of p
-// that the windows permit, and queues the rest. The owner has to write the result before later output. Unlike Output, it
-// does not call the Handler.
+// AppendWrite is like Write, for a transport that has room for all of p. It appends the pending output to dst, followed
+// by as many frames of p as the windows permit, and queues the rest. The owner must write the result before any later
+// output. Unlike Output, it does not call the Handler.
 func (c *Conn) AppendWrite(dst []byte, s *Stream, p []byte, end bool) []byte {
 	c.outputBuffer()
 	c.endBatch()
@@ -173,7 +173,7 @@ func (c *Conn) writeThrough(s *Stream, p []byte, end bool, target int) []byte {
 		}
 		if !c.extendFrame(s, n, last) {
 			if joinsLater {
-				break // the frame is full, or another follows it: the queue joins the further pieces
+				break // the last frame cannot be extended, so let the queue join this piece with later ones
 			}
 			c.lastData, s.batch = int32(len(c.outputBuffer())), c.batch
 			c.output.b = appendFrame(c.output.b, n, frameData, endFlag(last), s.id)
@@ -189,8 +189,8 @@ func (c *Conn) writeThrough(s *Stream, p []byte, end bool, target int) []byte {
 	return p
 }
 
-// extendFrame adds n to the length of the last frame of the output, if that is DATA of s with room for them. Some clients
-// close a connection on which thousands of small frames wait.
+// extendFrame adds n to the length of the output's last frame, if that is a DATA frame for s with enough room. Fewer
+// frames matter, because some clients close a connection on which thousands of small frames are waiting.
 func (c *Conn) extendFrame(s *Stream, n int, end bool) bool {
 	if c.lastData < 0 || n == 0 {
 		return false
@@ -213,8 +213,8 @@ func (c *Conn) endBatch() {
 // section is a header section that is being encoded.
 type section struct {
 	stream   *Stream
-	at       int  // index of its frame header in the output
-	deferred bool // queued trailers, behind data or because of HoldEnds
+	at       int  // the offset of its frame header in the output
+	deferred bool // these are trailers that must be queued, behind data or because of HoldEnds
 }
 
 // BeginHead starts a header section on s. Call Field for each field, then EndHead, and
@@ -253,7 +253,7 @@ func (c *Conn) Field(name, value string) {
 	}
 }
 
-// EndHead ends the current header section; end: the message has no body, or no more of it.
+// EndHead ends the current header section. If end is set, this also ends the message.
 func (c *Conn) EndHead(end bool) {
 	s := c.section.stream
 	c.section.stream = nil

@@ -1,7 +1,8 @@
 package h2
 
-// Spares keeps streams and buffers for the connections of one thread. A sync.Pool keeps them by processor, so a thread
-// that has moved to another processor searches those of all others. A nil Spares uses only the pools of the package.
+// Spares keeps streams and buffers for one thread's connections. It is faster than a sync.Pool, which keeps them per
+// processor, so that a thread that has moved to another processor must search all the others. A nil *Spares uses only
+// the package's pools.
 type Spares struct {
 	streams []*Stream
 	buffers []*buffer

@@ -8,11 +8,11 @@ type State struct {
 	Client   bool          `json:"client,omitempty"`
 	Settings SettingsState `json:"settings"`
 	Peer     PeerState     `json:"peer"`
-	Streams  []StreamState `json:"streams,omitempty"` // those that can send come first, in the order of their turns
+	Streams  []StreamState `json:"streams,omitempty"` // streams that can send come first, in the order of their turns
 
-	Opened   uint32   `json:"opened,omitempty"`    // of a client: number of streams so far
-	LastID   uint32   `json:"last_id,omitempty"`   // of a server: highest stream ID of the peer
-	ResetIDs []uint32 `json:"reset_ids,omitempty"` // streams that this side reset last, the oldest first
+	Opened   uint32   `json:"opened,omitempty"`    // number of streams opened so far; clients only
+	LastID   uint32   `json:"last_id,omitempty"`   // the peer's highest stream ID; servers only
+	ResetIDs []uint32 `json:"reset_ids,omitempty"` // the streams that this side reset most recently, oldest first
 
 	// Input.
 	PrefaceLeft int         `json:"preface_left,omitempty"` // bytes of the client's preface that have not arrived
@@ -39,8 +39,8 @@ type State struct {
 	LastAccepted *uint32 `json:"last_accepted,omitempty"` // stream ID in our final GOAWAY
 }
 
-// SettingsState is the Config with which the connection began. The peer relies on the values
-// that were announced, so those of the new process do not apply.
+// SettingsState is the Config with which the connection began. The peer relies on the values that were announced, so
+// the new process's own settings do not apply.
 type SettingsState struct {
 	Streams      uint32 `json:"streams"`
 	StreamWindow uint32 `json:"stream_window"`
@@ -67,7 +67,7 @@ type PeerState struct {
 
 // DataState is the rest of a DATA frame whose header has arrived.
 type DataState struct {
-	Stream  uint32 `json:"stream,omitempty"` // 0: the content is dropped
+	Stream  uint32 `json:"stream,omitempty"` // 0 if the content is being dropped
 	Content int    `json:"content,omitempty"`
 	Padding int    `json:"padding,omitempty"`
 	End     bool   `json:"end,omitempty"`
@@ -76,12 +76,12 @@ type DataState struct {
 // BudgetState is what the peer has used of its Budget. Times are relative to the export,
 // because processes share no clock.
 type BudgetState struct {
-	Spent      int           `json:"spent,omitempty"`       // frames without content, of Config.Control
-	RefillAge  time.Duration `json:"refill_age,omitempty"`  // since frames were last added
-	SpanLeft   time.Duration `json:"span_left,omitempty"`   // of the period in which Opened and Resets count
-	Opened     int           `json:"opened,omitempty"`      // streams
-	Resets     int           `json:"resets,omitempty"`      // streams
-	CancelDebt time.Duration `json:"cancel_debt,omitempty"` // until the hasty cancellations are paid for
+	Spent      int           `json:"spent,omitempty"`       // how much of Config.Control is used up
+	RefillAge  time.Duration `json:"refill_age,omitempty"`  // time since the allowance was last refilled
+	SpanLeft   time.Duration `json:"span_left,omitempty"`   // time left in the period that Opened and Resets cover
+	Opened     int           `json:"opened,omitempty"`      // streams opened in that period
+	Resets     int           `json:"resets,omitempty"`      // streams reset in that period
+	CancelDebt time.Duration `json:"cancel_debt,omitempty"` // time until the hasty cancellations are paid off
 }
 
 // DecoderState is the dynamic table of the HPACK decoder.
@@ -90,24 +90,24 @@ type DecoderState struct {
 	Table []byte `json:"table,omitempty"` // a header block (RFC 7541) that inserts the entries
 }
 
-// EncoderState is the size of the HPACK encoder's table. The entries do not move: the peer's
-// decoder evicts them when it needs room, and no index refers to them any more.
+// EncoderState is the size of the HPACK encoder's table. The entries are not handed over. No index refers to them any
+// more, and the peer's decoder evicts them when it needs room.
 type EncoderState struct {
 	Limit   uint32 `json:"limit"`
 	Resized bool   `json:"resized,omitempty"` // the next header block has to announce Limit
-	Cleared bool   `json:"cleared,omitempty"` // and a size of 0 before that
+	Cleared bool   `json:"cleared,omitempty"` // it must announce a size of 0 before that
 }
 
 // StreamState is an open stream.
 type StreamState struct {
 	ID        uint32        `json:"id"`
 	Tunnel    bool          `json:"tunnel,omitempty"`
-	HastyLeft time.Duration `json:"hasty_left,omitempty"` // until it has the age Hasty
+	HastyLeft time.Duration `json:"hasty_left,omitempty"` // time until the stream is as old as Hasty
 
 	// Input.
 	HeadReceived bool   `json:"head_received,omitempty"`
 	EndReceived  bool   `json:"end_received,omitempty"`
-	NoBody       bool   `json:"no_body,omitempty"` // the response has none, whatever its head says
+	NoBody       bool   `json:"no_body,omitempty"` // the response has no body, whatever its head says
 	Length       *int64 `json:"length,omitempty"`  // Content-Length
 	Received     int64  `json:"received,omitempty"`
 	Paused       bool   `json:"paused,omitempty"`
@@ -123,17 +123,17 @@ type StreamState struct {
 	SendWindow  int64        `json:"send_window,omitempty"`
 	Queue       []byte       `json:"queue,omitempty"`
 	EndQueued   bool         `json:"end_queued,omitempty"`   // the end follows Queue
-	HasTrailers bool         `json:"has_trailers,omitempty"` // as a trailer section, which may be empty
+	HasTrailers bool         `json:"has_trailers,omitempty"` // the end is a trailer section, which may be empty
 	Trailers    []FieldState `json:"trailers,omitempty"`
 
-	Priority *PriorityState `json:"priority,omitempty"` // nil: urgency 3, incremental
+	Priority *PriorityState `json:"priority,omitempty"` // nil means urgency 3, incremental
 }
 
 // PriorityState is a Priority.
 type PriorityState struct {
 	Urgency          int8 `json:"urgency"`
 	Incremental      bool `json:"incremental,omitempty"`
-	FixedUrgency     bool `json:"fixed_urgency,omitempty"` // by the response
+	FixedUrgency     bool `json:"fixed_urgency,omitempty"` // the response has fixed the urgency
 	FixedIncremental bool `json:"fixed_incremental,omitempty"`
 }
 
@@ -149,7 +149,7 @@ type FieldState struct {
 	Value []byte `json:"value,omitempty"`
 }
 
-// Estimates of the parts with a fixed size, in bytes.
+// These are estimated sizes of the fixed parts, in bytes.
 const (
 	connStateSize   = 512
 	streamStateSize = 192
@@ -169,7 +169,7 @@ func (s *State) Size() int {
 	return n
 }
 
-// Size returns an upper bound of the Size of the exported State. It assumes a full HPACK table.
+// Size returns an upper bound on the exported State's Size. It assumes a full HPACK table.
 func (c *Conn) Size() int {
 	n := connStateSize + c.pending() + tableSize + 4*min(c.resetCount, len(c.resetStreams)) + earlyStateSize*len(c.earlyPriorities.all())
 	if c.partialFrame != nil {

@@ -7,15 +7,15 @@ import (
 	"golang.org/x/net/http2/hpack"
 )
 
-// Bounds of a State that the protocol does not set.
+// These bound the values in a State that the protocol itself does not limit.
 const (
 	maxStreams = 1 << 20 // Config.Streams, which sizes the list of reset streams
 	maxControl = 1 << 28 // Config.Control, which Budget.Spend multiplies by nanoseconds
 	maxCount   = 1 << 61 // counters, which must not overflow
 )
 
-// Check returns an error unless Import can continue the connection. The error names the JSON key
-// and contains no text of the peer.
+// Check returns an error unless Import can continue the connection. The error names the JSON key, and never quotes text
+// from the peer.
 func (s *State) Check() error {
 	var c checker
 	s.checkSettings(&c)
@@ -99,7 +99,7 @@ func (s *State) checkInput(c *checker) {
 	c.require(isIncomplete(s.Frame), "frame", "is complete or too long")
 }
 
-// isIncomplete reports whether Conn.readFrame waits for more bytes behind b.
+// isIncomplete reports whether Conn.readFrame would wait for more bytes after b.
 func isIncomplete(b []byte) bool {
 	if len(b) < headerLen {
 		return true

@@ -7,9 +7,8 @@ import (
 	"time"
 )
 
-// CanExport reports whether Export is possible now: the connection has not failed, no header
-// section is open in either direction, and no call of Handler.Closed is due. Output makes
-// those calls.
+// CanExport reports whether Export is possible now. The connection must not have failed, no header section may be open
+// in either direction, and no call to Handler.Closed may be pending. Calling Output delivers the pending calls.
 func (c *Conn) CanExport() bool {
 	closedIsDue := slices.ContainsFunc(c.finished, func(s *Stream) bool { return !s.has(removed) })
 	return c.err == nil && !c.transportFailed && c.block.id == 0 && c.section.stream == nil && !closedIsDue
@@ -17,9 +16,9 @@ func (c *Conn) CanExport() bool {
 
 var errExported = &ConnError{Code: NoError, Reason: "the connection was exported"}
 
-// Export returns the state of the connection and ends c, without a frame or a call of the
-// Handler. Afterwards c is Done and ignores all calls, and its Streams are invalid. CanExport
-// must be true, and the caller must not be the Handler.
+// Export returns the connection's state and ends c, without sending a frame or calling the Handler. Afterwards c is
+// Done and ignores all calls, and its Streams are invalid. CanExport must be true, and Export must not be called from
+// the Handler.
 func (c *Conn) Export(now Now) *State {
 	config, overtaken := c.config, c.overtaken
 	s := &State{
@@ -55,8 +54,8 @@ func (c *Conn) Export(now Now) *State {
 	return s
 }
 
-// exportStreams removes all streams. They do not return to the pool, so that a late call with
-// one of them cannot reach the stream of another connection.
+// exportStreams exports and removes all streams. They are not returned to the pool, so that a late call on one of them
+// cannot affect another connection's stream.
 func (c *Conn) exportStreams(now Now) []StreamState {
 	all := slices.Grow([]StreamState(nil), len(c.streams))
 	for c.senders != nil {

@@ -6,12 +6,12 @@ import (
 	"golang.org/x/net/http2/hpack"
 )
 
-// entryOverhead is what an entry of a dynamic table counts beyond its name and value (RFC 7541,
-// section 4.1).
+// entryOverhead is the size that a dynamic table entry counts for in addition to its name and value (RFC 7541, section
+// 4.1).
 const entryOverhead = 32
 
-// exportDecoder reads the dynamic table of d and destroys it. hpack.Decoder has no access to its
-// table, so this function decodes the index of each entry.
+// exportDecoder reads d's dynamic table, and destroys it in the process. hpack.Decoder gives no access to its table, so
+// this function makes it decode a reference to each entry.
 func exportDecoder(d *hpack.Decoder) DecoderState {
 	scratch := takeBuffer()
 	defer scratch.release()
@@ -36,8 +36,8 @@ func hasEntry(d *hpack.Decoder, i int, scratch []byte) bool {
 	return err == nil
 }
 
-// probeLimit finds the size limit of the table by inserting entries: one that is too large empties
-// the table (section 4.4). Limits that are too small for any entry are reported as 0.
+// probeLimit finds the table's size limit by inserting entries, using the fact that one that is too large empties the
+// table (section 4.4). A limit that is too small for any entry is reported as 0.
 func probeLimit(d *hpack.Decoder, scratch []byte) uint32 {
 	tooLarge := func(content int) bool {
 		b := appendInt(append(scratch, 0x40, 0), 0, 7, uint64(content)) // an empty name
@@ -53,8 +53,8 @@ func probeLimit(d *hpack.Decoder, scratch []byte) uint32 {
 	return 0
 }
 
-// appendEntry encodes a literal with incremental indexing. A name of the static table is sent as
-// its index, so that the new table shares the string.
+// appendEntry encodes a literal with incremental indexing. A name from the static table is encoded as its index, so
+// that the new table shares the string.
 func appendEntry(b []byte, f hpack.HeaderField) []byte {
 	if k := lookup(f.Name); k != nil && k.index > 0 && k.name == f.Name {
 		b = appendInt(b, 0x40, 6, uint64(k.index))

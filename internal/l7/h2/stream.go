@@ -2,8 +2,7 @@ package h2
 
 import "sync"
 
-// Stream is one request with its response. Streams are pooled: drop the pointer after
-// Closed or Reset.
+// Stream is one request with its response. Streams are pooled, so drop the pointer after Closed or Reset.
 type Stream struct {
 	Owner any // for the owner's use
 
@@ -15,7 +14,7 @@ type Stream struct {
 	recvWindow  int64 // bytes that the peer may still send
 	recvTarget  int64 // size of the full window
 	recvExtra   int64 // see EnlargeWindow
-	recvCredit  int64 // consumed bytes that the peer does not know of yet
+	recvCredit  int64 // consumed bytes that no WINDOW_UPDATE has returned yet
 	pausedBytes int64 // bytes delivered since Pause
 	length      int64 // Content-Length, or -1
 	received    int64
@@ -24,10 +23,10 @@ type Stream struct {
 	sendWindow int64
 	sent       int64
 	priority   Priority
-	batch      uint32 // Conn.batch at its last frame of writeThrough
+	batch      uint32 // Conn.batch when writeThrough last began a frame for this stream
 	queue      queue
 	trailers   []Field // sent after queue
-	next, prev *Stream // ring of Conn.senders
+	next, prev *Stream // links in the ring Conn.senders
 }
 
 type streamFlags uint16
@@ -37,7 +36,7 @@ const (
 	recvEnd                             // END_STREAM arrived
 	sendEnd                             // END_STREAM is in the output
 	endQueued                           // END_STREAM follows the queue
-	hasTrailers                         // and trailers precede it
+	hasTrailers                         // trailers follow the queue and carry the END_STREAM
 	sentHead                            // a head was sent
 	paused
 	noBody   // the response has no body, whatever its head says
@@ -66,14 +65,14 @@ func (c *Conn) Blocked() bool { return c.sendWindow <= 0 }
 // Received returns the bytes of the body that have arrived.
 func (s *Stream) Received() int64 { return s.received }
 
-// HasWindow reports whether the window of s permits data. That of the connection may not.
+// HasWindow reports whether the stream's own window permits data. The connection's window may still be closed.
 func (s *Stream) HasWindow() bool { return s.sendWindow > 0 }
 
 // SmallWindow reports whether the peer accepts hardly any data on s.
 func (s *Stream) SmallWindow() bool { return s.sendWindow < smallFrame }
 
-// Room returns how many more bytes of s can be sent now, with a fair share for other
-// streams. transportRoom is what the transport accepts now, or 0 if the owner does not use AppendWrite.
+// Room returns how many more bytes can be sent on s now, leaving a fair share for other streams. transportRoom is what
+// the transport accepts now, or 0 if the owner does not use AppendWrite.
 func (c *Conn) Room(s *Stream, transportRoom int) int {
 	free := int64(max(outTarget, transportRoom/max(1, len(c.streams))) - c.pending() - s.queue.size)
 	return int(max(0, min(free, s.sendWindow, c.sendWindow)))
@@ -114,8 +113,8 @@ func (c *Conn) finish(s *Stream) {
 	}
 }
 
-// reap reports ended streams to the handler and returns removed ones to the pool. It never
-// runs inside a call of the handler, because the callers there may still use the stream.
+// reap reports ended streams to the handler and returns removed ones to the pool. It never runs inside a handler call,
+// because code further up the stack may still be using the stream.
 func (c *Conn) reap() {
 	for i := 0; i < len(c.finished); i++ {
 		if s := c.finished[i]; !s.has(removed) {
@@ -170,8 +169,8 @@ func (c *Conn) Reset(s *Stream, code ErrCode) {
 	c.remove(s)
 }
 
-// spareResetStreams is how many IDs of streams that this side reset are stored beyond
-// Config.Streams. All open streams may be reset at once.
+// spareResetStreams is how many IDs of reset streams are remembered in addition to Config.Streams. That many are needed
+// anyway, because all open streams may be reset at once.
 const spareResetStreams = 156
 
 // sendReset queues RST_STREAM and stores the ID, because the peer may have sent more frames
