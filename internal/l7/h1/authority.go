@@ -9,7 +9,7 @@ import (
 // Different spellings of a host have equal names.
 type Authority struct {
 	Name string // lower case, without a trailing dot; an IPv6 address is in brackets
-	Port uint16 // 0: none
+	Port uint16 // 0 if there is none
 }
 
 // ParseAuthority parses host[:port], as in Host, :authority and targets in absolute form.
@@ -58,7 +58,7 @@ func parseIPv6(s string) (a Authority, ok bool) {
 	return a, ok
 }
 
-// parsePort parses nothing, or a colon with optional digits.
+// parsePort parses an empty string, or a colon followed by optional digits.
 func parsePort(s string) (port uint16, ok bool) {
 	if s == "" || s == ":" {
 		return 0, true

@@ -5,9 +5,9 @@ type Body struct {
 	framing   Framing
 	step      step
 	done      bool
-	remaining int64 // bytes of the body, or of the current chunk
+	remaining int64 // bytes left in the body, or in the current chunk
 	digits    int
-	waste     int64 // framing bytes beyond the allowance of the data so far
+	waste     int64 // framing bytes in excess of what the data so far allows; see maxWaste
 	limits    Limits
 
 	response bool // set by ResetResponse
@@ -22,16 +22,16 @@ type step uint8
 
 const (
 	chunkSize step = iota
-	chunkPad       // blanks behind the size, in responses only
+	chunkPad       // blanks after the size, in responses only
 	chunkExt
-	chunkLineEnd // the LF behind the size line's CR
+	chunkLineEnd // the LF after the size line's CR
 	chunkData
 	chunkDataCR
 	chunkDataLF
 	trailerSection
 )
 
-// Reset begins the body of a request. length only applies to the framing Length.
+// Reset begins a request body. length is used only if f is Length.
 func (b *Body) Reset(f Framing, length int64, l *Limits) {
 	*b = Body{framing: f, limits: *l, trailerBuffer: b.trailerBuffer[:0], trailers: b.trailers[:0]}
 	if f == Length {
@@ -40,10 +40,9 @@ func (b *Body) Reset(f Framing, length int64, l *Limits) {
 	b.done = f == None || f == Length && length <= 0
 }
 
-// ResetResponse begins the body of a response. Its chunked framing may contain what some
-// backends write, and what clients and other proxies accept: blanks behind a size, leading
-// zeros, LF instead of CRLF, and trailer lines that are not fields. The CRLF behind the
-// last chunk may be missing if the connection ends there.
+// ResetResponse begins a response body. Its chunked framing is parsed leniently, to accept what some backends write and
+// what clients and other proxies tolerate: blanks after a size, leading zeros, LF instead of CRLF, and trailer lines
+// that are not fields. The CRLF after the last chunk may be missing if the connection ends there.
 func (b *Body) ResetResponse(f Framing, length int64, l *Limits) {
 	b.Reset(f, length, l)
 	b.response = true
@@ -60,10 +59,9 @@ func (b *Body) Clear() {
 	b.trailerBuffer, b.trailers = buffer, trailers
 }
 
-// Next processes n bytes at the front of p and returns the content among them, data, which
-// is a slice of p. Call it with the rest until p is empty or the body is Done. It processes
-// at least one byte of a non-empty p unless the body is done. It never touches bytes behind
-// the body.
+// Next consumes n bytes from the front of p, and returns the body content among them as data, a slice of p. Call it
+// again with the rest until p is empty or the body is Done. It consumes at least one byte of a non-empty p unless the
+// body is done, and never touches bytes after the body.
 //
 //	for len(p) > 0 && !b.Done() {
 //		data, n, err := b.Next(p)
@@ -88,8 +86,8 @@ func (b *Body) Next(p []byte) (data []byte, n int, err error) {
 	return data, n, nil
 }
 
-// Skippable returns how many of the next bytes are known to be content: the rest of a body
-// with the framing Length, and 0 for others.
+// Skippable returns how many of the next bytes are known to be content. That is the rest of the body if its framing is
+// Length, and otherwise 0.
 func (b *Body) Skippable() int64 {
 	if b.framing != Length {
 		return 0
@@ -97,7 +95,7 @@ func (b *Body) Skippable() int64 {
 	return b.remaining
 }
 
-// Skip is Next for n bytes that the caller has not read. n must not exceed Skippable.
+// Skip takes the place of Next for n bytes that the caller has not read. n must not exceed Skippable.
 func (b *Body) Skip(n int) {
 	b.remaining -= int64(n)
 	b.done = b.remaining == 0
@@ -134,7 +132,7 @@ func (b *Body) chunked(p []byte) (data []byte, n int, err *Error) {
 	return nil, n, nil
 }
 
-// dataEnd parses the CRLF behind the data of a chunk.
+// dataEnd parses the CRLF after a chunk's data.
 func (b *Body) dataEnd(p []byte, n int) (int, *Error) {
 	switch {
 	case b.step == chunkDataCR && p[n] == '\r':
@@ -228,8 +226,8 @@ func (b *Body) extension(p []byte, n int) (int, *Error) {
 	return end + 1, nil
 }
 
-// maxWaste bounds framing without data: extensions and tiny chunks (compare
-// CVE-2023-39326). Each chunk may use 16 bytes for framing, and half the size of its data.
+// maxWaste bounds the framing that carries no data, such as extensions and tiny chunks (compare CVE-2023-39326). Each
+// chunk may use 16 bytes of framing plus half the size of its data, and only the excess counts as waste.
 const maxWaste = 16 << 10
 
 func (b *Body) lineEnd(p []byte, n int) (int, *Error) {
@@ -247,7 +245,7 @@ const (
 	// firstTrailerCopy is how many bytes are copied at first to look for trailers. Copying
 	// everything would also copy the next requests.
 	firstTrailerCopy = 256
-	// maxKeptTrailers is the largest buffer that Trim keeps, in bytes.
+	// maxKeptTrailers is the largest buffer that Clear keeps, in bytes.
 	maxKeptTrailers = 4 << 10
 )
 
@@ -316,8 +314,8 @@ func allowedTrailer(name string) bool {
 // framing UntilClose is done after EOF.
 func (b *Body) Done() bool { return b.done }
 
-// EOF handles the end of the connection. It returns nil if that completes the body, else
-// ErrTruncated. A response is also complete behind its last chunk if no trailer has begun.
+// EOF handles the end of the connection. It returns nil if that completes the body, and otherwise ErrTruncated. A
+// response also counts as complete after its last chunk, if no trailer has begun.
 func (b *Body) EOF() error {
 	if b.framing == UntilClose || b.response && b.step == trailerSection && len(b.trailerBuffer) == 0 {
 		b.done = true

@@ -8,18 +8,18 @@ import (
 	"slices"
 )
 
-// BodyState is the position in a body, on its way to another process. Its JSON form is a contract
-// between releases. The zero value is a message without a body.
+// BodyState is the parser's position in a body, on its way to another process. Its JSON form is a contract between
+// releases. The zero value is a message without a body.
 type BodyState struct {
 	Framing   string `json:"framing,omitempty"` // "length", "chunked" or "close"
 	Response  bool   `json:"response,omitempty"`
 	Done      bool   `json:"done,omitempty"`
-	Remaining int64  `json:"remaining,omitempty"` // bytes of the body or the chunk; in a size line, its value so far
+	Remaining int64  `json:"remaining,omitempty"` // bytes left in the body or chunk; inside a size line, the value so far
 
 	// For chunked bodies.
 	Step     string `json:"step,omitempty"`     // the next element, one of stepNames
-	Digits   int    `json:"digits,omitempty"`   // of the chunk size
-	Waste    int64  `json:"waste,omitempty"`    // framing bytes beyond the allowance of the data so far
+	Digits   int    `json:"digits,omitempty"`   // digits of the chunk size read so far
+	Waste    int64  `json:"waste,omitempty"`    // framing bytes in excess of what the data so far allows
 	Trailers []byte `json:"trailers,omitempty"` // the trailer section so far
 }
 
@@ -45,7 +45,7 @@ func (b *Body) Export() BodyState {
 	return s
 }
 
-// StateBytes returns an upper bound of the length of the trailers in the result of Export.
+// StateBytes returns an upper bound on the length of the trailers in Export's result.
 func (b *Body) StateBytes() int { return len(b.trailerBuffer) }
 
 // Import continues a body whose state has passed Check. The limits apply to trailers that are not
@@ -64,8 +64,7 @@ func (b *Body) Import(s *BodyState, limits *Limits) {
 	}
 }
 
-// Check returns an error unless Import can continue the body. The error contains no text of the
-// peer.
+// Check returns an error unless Import can continue the body. The error never quotes text from the peer.
 func (s *BodyState) Check() error {
 	var err error
 	switch framing := slices.Index(framingNames, s.Framing); {

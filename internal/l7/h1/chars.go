@@ -6,18 +6,18 @@ import (
 	"unsafe"
 )
 
-// Where a byte may occur. The parser rejects all other bytes there.
+// These bits say where a byte may occur. The parser rejects any other byte in that place.
 const (
 	inToken      = 1 << iota // RFC 9110 section 5.6.2: methods and field names
 	isUnderscore             // allowed in a token, but see Request.Fields
 	inPath                   // request target up to "?", without "%"
-	inQuery                  // request target behind "?"
-	inHost                   // name of a host
+	inQuery                  // request target after "?"
+	inHost                   // host name
 	inText                   // field values, reason phrases, chunk extensions
 	isHex
 )
 
-// class contains for each byte where it may occur.
+// class maps each byte to the places where it may occur.
 //
 // Targets may contain all visible ASCII characters but "#". RFC 3986 allows fewer, but
 // browsers send quotes, pipes and brackets in queries. "#" and bytes above 0x7e are
@@ -85,8 +85,8 @@ func textEnd(b []byte, i int) int {
 	return i
 }
 
-// fold reports whether token equals lower without regard to case. lower consists of
-// lower-case letters and hyphens. No other token character becomes one of them by |0x20.
+// fold reports whether token equals lower, ignoring case. lower must consist of lower-case letters and hyphens.
+// Comparing with |0x20 is safe, because it turns no other token character into one of those.
 func fold(token, lower string) bool {
 	if len(token) != len(lower) {
 		return false

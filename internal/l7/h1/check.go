@@ -2,8 +2,8 @@ package h1
 
 import "strings"
 
-// CheckTarget checks the target of a request that arrived by another protocol like Parse,
-// because it may be forwarded by HTTP/1.
+// CheckTarget applies Parse's checks to the target of an HTTP/2 or HTTP/3 request, because the request may be forwarded
+// over HTTP/1.
 func CheckTarget(method, target string, l *Limits) error {
 	switch {
 	case method == "CONNECT" || method == "TRACE":
@@ -30,7 +30,7 @@ func CheckTarget(method, target string, l *Limits) error {
 	return nil
 }
 
-// CheckHost checks and parses the authority of such a request.
+// CheckHost checks and parses the authority of an HTTP/2 or HTTP/3 request.
 func CheckHost(host string) (Authority, error) {
 	a, ok := ParseAuthority(host)
 	if !ok {
@@ -39,8 +39,8 @@ func CheckHost(host string) (Authority, error) {
 	return a, nil
 }
 
-// CheckField checks a field of such a request. keep reports whether to forward it. After an
-// error the request must be rejected.
+// CheckField checks a field of an HTTP/2 or HTTP/3 request. keep reports whether to forward it. After an error the
+// request must be rejected.
 func CheckField(name, value string, l *Limits) (keep bool, err error) {
 	switch {
 	case fold(name, "expect") && !fold(value, "100-continue"):
@@ -56,7 +56,7 @@ func keepsField(name string, l *Limits) bool {
 	return strings.IndexByte(name, '_') < 0 || l.keeps(name)
 }
 
-// CheckTrailer reports whether to forward a trailer of such a request.
+// CheckTrailer reports whether to forward a trailer of an HTTP/2 or HTTP/3 request.
 func CheckTrailer(name string, l *Limits) bool {
 	return allowedTrailer(name) && keepsField(name, l)
 }

@@ -91,7 +91,7 @@ func appendFields(dst []byte, fields []Field, parsed []byte) []byte {
 	return dst
 }
 
-// within reports whether v is a part of b, so the parser has checked it.
+// within reports whether v points into b, which means that the parser has already checked it.
 func within(v string, b []byte) bool {
 	at := uintptr(unsafe.Pointer(unsafe.StringData(v))) - uintptr(unsafe.Pointer(unsafe.SliceData(b)))
 	return at < uintptr(len(b)) && len(v) <= len(b)-int(at)
@@ -126,7 +126,7 @@ func writtenByEncoder(name string) bool {
 	return false
 }
 
-// validName reports whether no byte of a name could end it. Names of parsed messages are
+// validName reports whether a field name is free of bytes that would end it early. Names in parsed messages are always
 // valid, but a filter may add any string.
 func validName(name string) bool {
 	b := unsafe.Slice(unsafe.StringData(name), len(name))

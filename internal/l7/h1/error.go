@@ -3,7 +3,7 @@ package h1
 // Kind classifies the errors by the response that they need.
 type Kind uint8
 
-// The kinds, with the status of the response to such a request.
+// The kinds of error, each with the status that such a request gets.
 const (
 	BadRequest      Kind = iota // 400: not a valid message
 	BadFraming                  // 400: the end of the body is ambiguous
@@ -14,7 +14,7 @@ const (
 	NotImplemented              // 501: a transfer coding other than chunked
 	ExpectRejected              // 417: an expectation other than 100-continue
 	Truncated                   // the connection ended inside a message
-	NotHTTP                     // no response: the client uses another protocol
+	NotHTTP                     // the client uses another protocol, and gets no response
 )
 
 // Status returns the status of the response to a request with such an error.

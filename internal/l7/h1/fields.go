@@ -21,7 +21,7 @@ type headState struct {
 	nominated          []string  // fields that Connection nominates, other than the well-known ones
 
 	// For responses only.
-	ambiguous bool   // another reader could find another end of the body
+	ambiguous bool   // another parser could find a different end of the body
 	badLength *Error // error in the Content-Length fields
 }
 
@@ -78,9 +78,9 @@ func (s *headState) connection(list string) *Error {
 	return nil
 }
 
-// protected reports whether a field must not be removed by a nomination: fields for
-// routing, identity, caching and the description of the content. Only an attacker nominates
-// them.
+// protected reports whether a field must be kept even if Connection nominates it for removal. That covers the fields
+// for routing, identity, caching and describing the content. Only an attacker nominates them, for example with
+// "Connection: X-Forwarded-For" to hide their address.
 func protected(name string) bool {
 	for _, p := range [...]string{"x-forwarded-", "content-", "x-real-ip", "forwarded", "host", "via",
 		"cookie", "set-cookie", "authorization", "cache-control", "date", "location", "expect", "trailer"} {
@@ -91,8 +91,8 @@ func protected(name string) bool {
 	return false
 }
 
-// WithoutNominated removes the trailers that the Connection field of the request nominates (RFC 9110 section 7.6.1), in
-// place. The memory of the head must be unchanged.
+// WithoutNominated removes, in place, the trailers that the request's Connection field nominates (RFC 9110 section
+// 7.6.1). The head's buffer must still be unchanged.
 func (r *Request) WithoutNominated(trailers []Field) []Field { return r.state.dropNominated(trailers) }
 
 // dropNominated removes the fields that Connection nominates, in place.

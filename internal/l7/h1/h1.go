@@ -20,8 +20,8 @@
 // The types are not safe for concurrent use. Start reading at Request.Parse, then Body.
 package h1
 
-// Field is one field line. Name has the spelling of the peer, so compare it without regard
-// to case. Value has no white space around it.
+// Field is one field line. Name is spelt as the peer sent it, so compare it case-insensitively. Value has no white
+// space around it.
 type Field = struct{ Name, Value string }
 
 // Limits bound a head and a trailer section. Zero selects the default.
@@ -30,8 +30,8 @@ type Limits struct {
 	URI    int // bytes of a request target; default 16 KiB
 	Fields int // field lines; default 100
 
-	// Keep reports whether a request keeps a field with an underscore in its name. If nil, it
-	// keeps none.
+	// Keep reports whether to keep a request field with an underscore in its name. If Keep is nil, all such fields are
+	// dropped.
 	Keep func(name string) bool
 }
 
@@ -49,12 +49,12 @@ const (
 // fields once Parse has returned n > 0.
 type Request struct {
 	Method   string
-	Target   string // origin form or "*", unchanged: the target for the next server
+	Target   string // in origin form or "*", not normalised; this is what the next server gets
 	Path     string // Target up to the first "?"
-	RawQuery string // the part behind the "?"
+	RawQuery string // the part after the "?"
 	Scheme   string // "http" or "https" if the target was in absolute form, else ""
 	Host     string // value of Host, with the port; "" only in HTTP/1.0
-	Minor    int    // 0: HTTP/1.0; 1: HTTP/1.1 or later
+	Minor    int    // 0 for HTTP/1.0, 1 for HTTP/1.1 or later
 	// Fields are the end-to-end fields in their original order. They do not include
 	//   - Host, Content-Length and Transfer-Encoding;
 	//   - connection-specific fields (RFC 9110 section 7.6.1): Connection and the fields that
@@ -67,7 +67,7 @@ type Request struct {
 	Framing Framing // None, Length or Chunked
 	Length  int64   // -1 if Framing is Chunked
 
-	Close     bool   // the client or its version ends the connection after this request
+	Close     bool   // the connection closes after this request, by the client's wish or its version's default
 	Expect100 bool   // the client waits for a 100 (Continue) before it sends the body
 	Upgrade   string // value of Upgrade if Connection nominates it; "" for h2c, which is not supported
 	Dropped   int    // fields that were removed because of an underscore
@@ -90,29 +90,27 @@ type Response struct {
 	Close   bool
 	Upgrade string // value of Upgrade if Connection nominates it, or in a 426
 
-	// IdleTimeout (seconds) and MaxRequests (from now on) are the limits that the backend
-	// announces in Keep-Alive (RFC 2068 section 19.7.1.1); 0: none. A backend that
-	// announces 0 closes the connection.
+	// IdleTimeout, in seconds, and MaxRequests, counted from now on, are the limits that the backend announces in
+	// Keep-Alive (RFC 2068 section 19.7.1.1). They are 0 if none was announced. If the backend announces 0, Close is
+	// set instead.
 	IdleTimeout, MaxRequests int
 
 	state headState
 }
 
-// EncodeOptions are the parts of a head that only the encoder writes: Content-Length,
-// Transfer-Encoding, Connection, Keep-Alive, Proxy-Connection, Upgrade and Host. It skips
-// such fields in a message. It replaces CR, LF and NUL in fields by spaces, so that no
-// filter can split a message.
+// EncodeOptions describes the fields that only the encoder writes: Content-Length, Transfer-Encoding, Connection,
+// Keep-Alive, Proxy-Connection, Upgrade and Host. The encoder skips such fields if a message contains them. It replaces
+// CR, LF and NUL in other fields with spaces, so that no filter can split a message.
 type EncodeOptions struct {
-	// Length writes Content-Length, Chunked writes Transfer-Encoding. In a response, None
-	// with Length >= 0 writes a Content-Length without a body (HEAD, 304, an empty 200),
-	// and None with -1 writes neither. 1xx and 204 never get either.
+	// Framing selects the field that delimits the body: Length writes Content-Length, and Chunked writes
+	// Transfer-Encoding. In a response, None with Length >= 0 writes a Content-Length without a body (for HEAD, a 304
+	// or an empty 200), and None with -1 writes neither. A 1xx or 204 never gets either field.
 	Framing   Framing
 	Length    int64
 	Close     bool   // Connection: close
 	KeepAlive bool   // Connection: keep-alive, for an HTTP/1.0 client
 	Upgrade   string // Connection: upgrade, and Upgrade with this value
-	// Parsed is the head from which the fields were parsed, or nil. The encoder does not
-	// check names and values that lie in it. So the caller must not have replaced a field
-	// by a part of another one.
+	// Parsed is the head from which the fields were parsed, or nil. The encoder does not check names and values that
+	// point into it, so the caller must not have replaced a field with part of another.
 	Parsed []byte
 }

@@ -22,7 +22,7 @@ func orDefault(n, d int) int {
 	return n
 }
 
-// section is the state of the parser in a head or a trailer section.
+// section is the parser's state within a head or a trailer section.
 //
 // The parser checks a line when the line is complete, or at its first control character,
 // never earlier or later. So the result does not depend on how the bytes are split, and
@@ -34,11 +34,11 @@ type section struct {
 	base          *byte // buffer that the strings point into
 	baseLen       int   // length of that buffer
 	firstLineDone bool  // the request line or status line is parsed
-	finished      bool  // the section is complete or rejected: the next call begins another one
+	finished      bool  // the section is complete or rejected, so the next call begins another
 
 	// For responses only.
 	irregular   bool // the line has control characters or continuation lines
-	lineSkipped bool // a line that is no field was skipped
+	lineSkipped bool // a line that is not a field was skipped
 }
 
 // event is the result of a parser step.
@@ -68,8 +68,8 @@ func (s *section) waitFrom(i int) event {
 	return needMore
 }
 
-// checkLine returns the error of the current line: its first control character, or else
-// reason. If the line is incomplete it returns needMore.
+// checkLine returns the error for an invalid line. That is the error for its first control character if it has one, and
+// otherwise reason. If the line is incomplete, it returns needMore.
 func (s *section) checkLine(buf []byte, reason *Error) (event, *Error) {
 	i := textEnd(buf, s.line)
 	switch {
@@ -127,8 +127,8 @@ func (s *section) next(buf []byte, f *Field) (ev event, underscore bool, err *Er
 	return fieldLine, seen&isUnderscore != 0, nil
 }
 
-// notField handles a line whose token from s.line to i is no field name. It may be the
-// empty line at the end of the section.
+// notField handles a line whose token from s.line to i is not a field name. It may be the empty line at the end of the
+// section.
 func (s *section) notField(buf []byte, i int) (event, *Error) {
 	reason := errNoColon
 	if i > s.line {

@@ -8,10 +8,9 @@ const maxMethod = 64
 // maxNominations bounds how many fields Connection may nominate.
 const maxNominations = 32
 
-// Parse parses a request head at the beginning of buf and returns its length. If it returns
-// 0 and nil, the head is incomplete: call Parse again with the same bytes and more behind
-// them. After n > 0, an error or Reset, the next call begins a new head. Errors have the
-// type *Error. After an error the fields that were parsed remain, for the log.
+// Parse parses a request head at the beginning of buf and returns its length. If it returns 0 and nil, the head is
+// incomplete, so call Parse again with the same bytes and more after them. After n > 0, an error or Reset, the next
+// call begins a new head. Errors have the type *Error. After an error the fields that were parsed remain, for the log.
 //
 // A head that arrives byte by byte takes hardly more time than one that arrives at once.
 func (r *Request) Parse(buf []byte, l *Limits) (n int, err error) {
@@ -191,7 +190,7 @@ func scanTarget(buf []byte, i int) (end, query int, escapes bool) {
 	return i, query, escapes
 }
 
-// targetError returns the error of a target that does not end with a space.
+// targetError returns the error for a target that does not end with a space.
 func targetError(buf []byte, target, end int) *Error {
 	switch {
 	case end < len(buf) && end == target:
@@ -202,8 +201,7 @@ func targetError(buf []byte, target, end int) *Error {
 	return errTargetByte
 }
 
-// rejectLine returns the error of an invalid request line, or needMore if the line is
-// incomplete.
+// rejectLine returns the error for an invalid request line, or needMore if the line is incomplete.
 func (r *Request) rejectLine(buf []byte, l *Limits, reason *Error) (event, *Error) {
 	s := &r.state
 	whole := textEnd(buf, s.line)
@@ -254,9 +252,8 @@ func (r *Request) otherVersion(buf []byte, l *Limits, rest []byte) (event, *Erro
 	return fieldLine, nil
 }
 
-// versionError returns the error of a line without a valid version. If the target is
-// invalid as well, the client uses another protocol, such as HTTP/2 with another preface,
-// and would misread an HTTP/1 response.
+// versionError returns the error for a line without a valid version. If the target is invalid too, the client is using
+// another protocol, such as HTTP/2 with a wrong preface, and would misread an HTTP/1 response.
 func (r *Request) versionError() *Error {
 	t := r.Target
 	switch {

@@ -1,7 +1,7 @@
 package h1
 
-// ResponseFields is the minimum limit for the number of field lines in a response.
-// Limits.Fields is meant for clients; for backends the size of the head is limit enough.
+// ResponseFields is how many field lines a response may have even if Limits.Fields is lower. That limit is meant for
+// clients, and for backends the size of the head is limit enough.
 const ResponseFields = 1000
 
 // Parse parses the head of a response to a request with this method, like Request.Parse.
@@ -219,8 +219,8 @@ func (r *Response) finishBody() *Error {
 	s := &r.state
 	switch {
 	case s.codings > 0:
-		// With both, Transfer-Encoding delimits the body, but another proxy on the
-		// way may have read the length (sections 6.1 and 6.3).
+		// If both fields are present, Transfer-Encoding delimits the body. But another proxy on the way may have used
+		// Content-Length, so the connection is not reused (sections 6.1 and 6.3).
 		r.Close = r.Close || s.hasLength || r.Minor == 0
 		r.Framing, r.Length = Chunked, -1
 		return s.codingError()

@@ -2,10 +2,10 @@ package h1
 
 import "slices"
 
-// This file parses the lines of responses. Many backends write lines that RFC 9112 forbids,
-// and that clients and other proxies accept. The parser accepts them if no reader could
-// find another end of the message. The encoder writes each line itself, so no bare LF or
-// control character reaches a client. Requests use the strict section.next.
+// This file parses response lines leniently. Many backends write lines that RFC 9112 forbids, but that clients and
+// other proxies accept. The parser accepts them too, as long as no other parser could find a different end of the
+// message. The encoder rewrites each line, so no bare LF or control character reaches a client. Requests use the strict
+// section.next.
 
 // nextLenient parses one field line of a head or trailer section. It first tries next,
 // which accepts nearly all lines. It skips lines that are not fields.
@@ -70,9 +70,8 @@ func (s *section) skipControls(buf []byte, i int) int {
 	}
 }
 
-// lineEnd returns the index behind the line end at i, or 0 if more bytes are needed. A line
-// ends in CRLF, LF or CR CR LF. Programs whose output is converted twice write the last
-// one.
+// lineEnd returns the index after the line ending at i, or 0 if more bytes are needed. A line ends in CRLF, LF or CR CR
+// LF. The last form comes from programs whose line endings were converted twice.
 func lineEnd(buf []byte, i int) (next int, err *Error) {
 	for most := i + 2; i < min(most, len(buf)) && buf[i] == '\r'; {
 		i++
@@ -110,8 +109,8 @@ func splitField(line []byte, f *Field, irregular bool) bool {
 	return true
 }
 
-// statusLine parses "HTTP/1.x SP 3DIGIT SP reason CRLF" (section 4). Some backends write
-// empty lines behind the body of the previous response, which are skipped.
+// statusLine parses "HTTP/1.x SP 3DIGIT SP reason CRLF" (section 4). It skips the empty lines that some backends write
+// after the previous response's body.
 func (r *Response) statusLine(buf []byte) (event, *Error) {
 	s := &r.state
 	for s.line < len(buf) && (buf[s.line] == '\r' || buf[s.line] == '\n') {
@@ -153,9 +152,8 @@ func beginsAsHTTP(b []byte) bool {
 	return true
 }
 
-// readStatus splits a status line, whose words any white space separates (section
-// 4). A version of 2.0 is that of a response which the backend copied from
-// elsewhere.
+// readStatus splits a status line into words, which any white space may separate (section 4). It accepts version 2.0,
+// which appears when the backend has copied a response from elsewhere.
 func (r *Response) readStatus(line []byte) *Error {
 	const version = len("HTTP/1.1")
 	if len(line) < version || !isDigit(line[5]) || line[6] != '.' || !isDigit(line[7]) {
