@@ -11,13 +11,13 @@ const (
 // maxControlFrame bounds the length of SETTINGS and PRIORITY_UPDATE.
 const maxControlFrame = 1 << 10
 
-// Control parses the control stream of a client, behind its type. The zero value is ready to use.
+// Control parses a client's control stream, after the stream type. The zero value is ready to use.
 type Control struct {
 	// OnPriority, if not nil, receives each valid PRIORITY_UPDATE. The stream may not be open.
 	OnPriority func(streamID uint64, signal h2.Priority)
 
 	frames   frames
-	received bool // SETTINGS
+	received bool // the client's SETTINGS have arrived
 }
 
 // Receive parses p, which is the next part of the stream.
@@ -83,7 +83,7 @@ func (c *Control) Empty() int {
 	return n
 }
 
-// checkSettings checks the SETTINGS of a client. None of them changes what the server sends.
+// checkSettings validates a client's SETTINGS. None of them changes what the server sends.
 func checkSettings(p []byte) *Error {
 	seen := map[uint64]bool{}
 	for len(p) > 0 {
@@ -105,9 +105,8 @@ func checkSettings(p []byte) *Error {
 	return nil
 }
 
-// AppendControl appends the beginning of a server's control stream: its type and SETTINGS. The
-// settings of QPACK keep their default, which is no dynamic table. connect: the server supports
-// extended CONNECT.
+// AppendControl appends the beginning of a server's control stream: its type and SETTINGS. The QPACK settings keep
+// their default, which is no dynamic table. If connect is set, it announces support for extended CONNECT.
 func AppendControl(b []byte, maxFieldSection uint64, connect bool) []byte {
 	var settings []byte
 	settings = appendVarint(appendVarint(settings, settingMaxFieldSection), maxFieldSection)
@@ -119,8 +118,8 @@ func AppendControl(b []byte, maxFieldSection uint64, connect bool) []byte {
 	return append(b, settings...)
 }
 
-// MaxStreamID is the ID of the first of two GOAWAY frames. It announces the end of the connection
-// and excludes no request (RFC 9114, section 5.2).
+// MaxStreamID is the stream ID sent in the first of two GOAWAY frames. It announces the end of the connection without
+// excluding any request (RFC 9114, section 5.2).
 const MaxStreamID uint64 = 1<<62 - 4
 
 // AppendGoaway appends a GOAWAY frame: requests on streams from this ID on are not processed.
@@ -133,8 +132,8 @@ func AppendGoaway(b []byte, id uint64) []byte {
 // section 7.2.8).
 func AppendReserved(b []byte) []byte { return appendFrame(b, 0x21, 0) }
 
-// CheckEncoderStream checks instructions of a client's QPACK encoder. Without a dynamic table, it
-// can only set the capacity to 0 (RFC 9204, section 4.3.1).
+// CheckEncoderStream checks the instructions from a client's QPACK encoder. Without a dynamic table, the only valid one
+// sets the capacity to 0 (RFC 9204, section 4.3.1).
 func CheckEncoderStream(p []byte) error {
 	for _, b := range p {
 		if b != 0x20 {
@@ -144,10 +143,10 @@ func CheckEncoderStream(p []byte) error {
 	return nil
 }
 
-// Cancellations checks the instructions of a client's QPACK decoder. Without a dynamic table, it
-// can only cancel streams (RFC 9204, section 4.4). The zero value is ready to use.
+// Cancellations checks the instructions from a client's QPACK decoder. Without a dynamic table, the only valid ones
+// cancel streams (RFC 9204, section 4.4). The zero value is ready to use.
 type Cancellations struct {
-	continued int // 1 + bytes of a stream ID behind its first one; 0: an instruction begins
+	continued int // bytes read so far of a multi-byte stream ID; 0 at the start of an instruction
 }
 
 // Receive checks p, which is the next part of the stream, and returns the number of its instructions.

@@ -19,7 +19,7 @@ func NewEncoder() *Encoder {
 	return e
 }
 
-// sectionWriter is an Encoder as the output of its qpack.Encoder.
+// sectionWriter adapts an Encoder to be the io.Writer for its own qpack.Encoder.
 type sectionWriter Encoder
 
 func (w *sectionWriter) Write(p []byte) (int, error) {
@@ -47,18 +47,19 @@ func (e *Encoder) AppendSection(b []byte) []byte {
 // AppendData appends the header of a DATA frame with n bytes, which must follow.
 func AppendData(b []byte, n int) []byte { return appendFrame(b, frameData, n) }
 
-// DataJoiner puts consecutive small pieces of a body into one DATA frame, while that frame is unsent. The zero value
-// begins a new frame, so assign it after any other output.
-type DataJoiner struct{ length int } // of the last frame; 0: it cannot grow
+// DataJoiner puts consecutive small pieces of a body into one DATA frame, as long as that frame is still unsent. The
+// zero value begins a new frame, so reset the joiner to it after any other output.
+type DataJoiner struct{ length int } // length is the last frame's, or 0 if that frame cannot grow
 
-// The largest lengths that take one byte and two (RFC 9000, section 16).
+// These are the largest lengths that fit in one byte and in two (RFC 9000, section 16).
 const (
 	maxShort  = 1<<6 - 1
 	maxJoined = 1<<14 - 1
 )
 
-// AppendHeader appends to b what has to precede the next piece, which has n > 0 bytes. unsent is the end of the earlier
-// output, and begins with a frame. AppendHeader may change the last frame in it.
+// AppendHeader appends to b whatever must precede the next piece, which has n > 0 bytes. unsent is the part of the
+// earlier output that has not been sent, and must begin at a frame boundary. AppendHeader may modify the last frame in
+// it.
 func (j *DataJoiner) AppendHeader(b, unsent []byte, n int) []byte {
 	if j.length == 0 || len(unsent) == 0 || j.length+n > maxJoined {
 		j.length = n

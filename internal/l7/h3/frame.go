@@ -1,6 +1,6 @@
 package h3
 
-// frameType is a type of frames (RFC 9114, section 7.2).
+// frameType is the type of a frame (RFC 9114, section 7.2).
 type frameType uint64
 
 const (
@@ -23,21 +23,21 @@ func (t frameType) assigned() bool {
 	return t <= 0x9 || t == frameMaxPushID || t == frameRequestPriority || t == framePushPriority
 }
 
-// frames splits a stream into frames. It delivers the payload of DATA frames in pieces, collects
-// that of other known frames, and skips unknown frames.
+// frames splits a stream into frames. It delivers DATA payloads in pieces, collects the whole payload of other known
+// frames, and skips unknown frames.
 type frames struct {
 	header    [16]byte // incomplete type and length
 	headerLen int
 	open      bool // a header was read, and its payload is not complete
 	kind      frameType
-	left      uint64 // of the payload
+	left      uint64 // payload bytes still to come
 	payload   []byte // the part of a collected payload that was received
 	empty     int    // frames without content so far: unknown ones, and DATA of length 0
 }
 
-// next returns the first frame in p, or a piece of it if it is DATA, and the bytes behind it.
-// some is false if p has no more frames. accept decides which types are collected, up to a number
-// of bytes, and which are errors. The payload is valid until the next call.
+// next returns the first frame in p, or a piece of it if it is DATA, and the bytes after it. some is false if p has no
+// more frames. accept decides for each type whether it is an error, and up to how many bytes of it are collected. The
+// payload is valid until the next call.
 func (f *frames) next(p []byte, accept func(frameType) (maxPayload uint64, err *Error)) (kind frameType, payload, rest []byte, some bool, err *Error) {
 	for len(p) > 0 || f.open && f.left == 0 {
 		if !f.open {
@@ -57,7 +57,7 @@ func (f *frames) next(p []byte, accept func(frameType) (maxPayload uint64, err *
 		case f.kind == frameData && len(p) > 0:
 			payload, rest = f.take(p)
 			return f.kind, payload, rest, true, nil
-		case limit == 0: // unknown
+		case limit == 0: // an unknown or ignored type
 			p = f.skip(p)
 			continue
 		case uint64(len(f.payload))+f.left > limit:
@@ -75,7 +75,7 @@ func (f *frames) next(p []byte, accept func(frameType) (maxPayload uint64, err *
 	return 0, nil, nil, false, nil
 }
 
-// readHeader reads the type and the length of a frame, and returns the bytes behind them.
+// readHeader reads a frame's type and length, and returns the bytes after them.
 func (f *frames) readHeader(p []byte) []byte {
 	had := f.headerLen
 	f.headerLen += copy(f.header[had:], p)
@@ -99,8 +99,8 @@ func (f *frames) take(p []byte) (payload, rest []byte) {
 	return p[:n], p[n:]
 }
 
-// skipSize is the number of skipped bytes that count as a frame without content. It is the largest
-// frame of HTTP/2; those of HTTP/3 have no limit.
+// skipSize is how many skipped bytes count as one frame without content. It equals the largest HTTP/2 frame, and is
+// needed because HTTP/3 frames have no size limit.
 const skipSize = 16 << 10
 
 // skip discards the part of p that belongs to the current frame, and returns the rest.

@@ -82,7 +82,7 @@ const (
 	DecoderStream uint64 = 0x3
 )
 
-// appendVarint appends an integer of QUIC (RFC 9000, section 16). v is below 1<<62.
+// appendVarint appends a QUIC variable-length integer (RFC 9000, section 16). v must be below 1<<62.
 func appendVarint(b []byte, v uint64) []byte {
 	switch {
 	case v < 1<<6:

@@ -15,8 +15,7 @@ type Decoder struct {
 	qpack   *qpack.Decoder
 }
 
-// maxSection bounds the encoded size of a header section. The Config of NewDecoder bounds the
-// decoded one.
+// maxSection bounds the encoded size of a header section. The Config passed to NewDecoder bounds the decoded size.
 const maxSection = 128 << 10
 
 // NewDecoder returns a decoder with the limits HeaderList and Fields of an h2.Config.
@@ -24,7 +23,7 @@ func NewDecoder(c h2.Config) *Decoder {
 	return &Decoder{section: h2.NewSection(c), qpack: qpack.NewDecoder()}
 }
 
-// decode decodes a section. The error is that of the encoding, or of the fields.
+// decode decodes a section. It fails if either the QPACK encoding or the fields are invalid.
 func (d *Decoder) decode(encoded []byte, trailers, end bool) (*h2.Head, *Error) {
 	d.section.Begin(trailers)
 	next := d.qpack.Decode(withoutBase(encoded))
@@ -45,8 +44,8 @@ func (d *Decoder) decode(encoded []byte, trailers, end bool) (*h2.Head, *Error) 
 	return head, nil
 }
 
-// withoutBase returns a section whose Delta Base is 0. Without references to the dynamic table it may
-// have any value (RFC 9204, section 4.5.1.2), but package qpack accepts no other one.
+// withoutBase returns the section with its Delta Base set to 0. Without references to the dynamic table, any value is
+// valid (RFC 9204, section 4.5.1.2), but package qpack accepts only 0.
 func withoutBase(section []byte) []byte {
 	if len(section) < 2 || section[0] != 0 || section[1] == 0 || section[1]&0x80 != 0 {
 		return section
@@ -65,7 +64,7 @@ func withoutBase(section []byte) []byte {
 // Clear forgets the last section. Call it before the decoder serves another stream.
 func (d *Decoder) Clear() { d.section.Clear() }
 
-// Cost returns how many resets the last section counts for, because it was too large.
+// Cost returns how many resets the last section counts as, if it was too large.
 func (d *Decoder) Cost() int { return d.section.Cost() }
 
 // Kind is the kind of an Event.
@@ -82,7 +81,7 @@ const (
 // Event is a part of a request.
 type Event struct {
 	Kind Kind
-	Head *h2.Head // of Head and Trailers; valid until the Decoder's next section
+	Head *h2.Head // set for Head and Trailers; valid until the Decoder's next section
 	Data []byte   // valid until the input changes
 	End  bool     // nothing follows
 }
@@ -100,15 +99,14 @@ type requestState uint8
 const (
 	awaitHead requestState = iota
 	inBody
-	afterTrailers // or after the end
+	afterTrailers // also the state after the end of the stream
 )
 
-// Buffered returns the memory of an incomplete header section, in bytes.
+// Buffered returns how many bytes of memory an incomplete header section occupies.
 func (r *Request) Buffered() int { return cap(r.frames.payload) }
 
-// Next returns the next event in p and the bytes behind it. The caller repeats the call with
-// these until Kind is None. end: nothing follows p in the stream. The body never looks complete
-// unless it has the announced length.
+// Next returns the next event in p and the bytes after it. The caller repeats the call with those bytes until Kind is
+// None. Set end if nothing follows p in the stream. The body never looks complete unless it has the announced length.
 func (r *Request) Next(d *Decoder, p []byte, end bool) (Event, []byte, error) {
 	kind, payload, rest, some, err := r.frames.next(p, r.accept)
 	end = end && len(rest) == 0
@@ -164,7 +162,7 @@ func (r *Request) event(d *Decoder, kind frameType, payload []byte, end bool) (E
 	return Event{Kind: Trailers, Head: head, End: true}, err
 }
 
-// finish handles the end of the stream, behind the event e if there is one.
+// finish handles the end of the stream, which comes after the event e if there is one.
 func (r *Request) finish(e *Event) *Error {
 	switch {
 	case r.frames.partial():
