@@ -117,8 +117,8 @@ func (x *Exchange) readBody(f *Filter) int64 {
 	return f.ReadBody
 }
 
-// isCallTo reports whether the request may be a gRPC stream to a pool that speaks one of the given protocols. The body
-// of such a stream cannot be awaited, because its client waits for responses and may never finish sending. As in
+// isCallTo reports whether the request may be a gRPC stream to a pool that speaks one of the given protocols. The body of
+// such a stream cannot be awaited, because its client waits for responses and may never finish sending. As in
 // allowsSilence, the Content-Type alone is not trusted.
 func (x *Exchange) isCallTo(protocols ...config.PoolProtocol) bool {
 	req, isOther := x.Session.Request, func(s Split) bool { return !slices.Contains(protocols, s.Pool.Config.Protocol) }

@@ -465,8 +465,8 @@ func (x *Exchange) recoverPanic(f *Filter, phase string, err *error) {
 	}
 }
 
-// restorePool fails a phase that selected a pool that does not exist, and restores the previous pool, because the rest
-// of the engine relies on a valid one.
+// restorePool fails a phase that selected a pool that does not exist, and restores the previous pool, because the rest of
+// the engine relies on a valid one.
 func (x *Exchange) restorePool(f *Filter, err *error) {
 	if *err == nil {
 		name := cmp.Or(x.Session.Pool, new(l7.Pool)).Name

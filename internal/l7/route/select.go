@@ -47,8 +47,8 @@ var (
 //
 // The canonical path selects the route. But a backend may read the path or the query differently, and serve a resource
 // that another route protects with its filters. For example, some backends read /public/..;/admin as /admin. So Select
-// also looks up the route for each other reading. If the routes differ, it returns the one that has the filters of all
-// of them, and an error if there is no such route. It also returns an error if a reading matches no route, or a route
+// also looks up the route for each other reading. If the routes differ, it returns the one that has the filters of all of
+// them, and an error if there is no such route. It also returns an error if a reading matches no route, or a route
 // with redirect or respond.
 //
 // host is the request's parsed Host, and normalize is its listener's setting of that name. Select sets named even if no

@@ -274,8 +274,8 @@ func (s *search) host(h *hostRoutes) {
 	}
 }
 
-// regexps searches the routes with regular expressions. It runs an expression only if one
-// of its routes would be the new best.
+// regexps searches the routes with regular expressions. It runs an expression only if one of
+// its routes would be the new best.
 func (s *search) regexps(x *regexpRoutes) {
 	candidates := x.set.Search(s.path)
 	for i := candidates.Next(); i >= 0; i = candidates.Next() {

@@ -14,8 +14,8 @@ import (
 	"github.com/cirque-lb/lb/l7"
 )
 
-// ServerH1 is a client's HTTP/1 connection, and the downstream for its current request. Most connections are idle most
-// of the time, so everything that only a request needs is kept in Req.
+// ServerH1 is a client's HTTP/1 connection, and the downstream for its current request. Most connections are idle most of
+// the time, so everything that only a request needs is kept in Req.
 type ServerH1 struct {
 	conn      loop.Conn
 	Transport loop.Transport // &conn, or TLS over it

@@ -13,8 +13,8 @@ import (
 // streams. The GOAWAY then follows the last response in the same write. A later GOAWAY could race with the next
 // request, which those clients would lose.
 //
-// A client with many concurrent tasks may always have a stream open. After the first half
-// of the drain time, the connection therefore withholds the end of each response until all
+// A client with many concurrent tasks may always have a stream open. After the first half of
+// the drain time, the connection therefore withholds the end of each response until all
 // responses are complete. The tasks wait for these ends and send no new requests. All ends
 // are then sent in the same write as the GOAWAY.
 //
@@ -120,8 +120,8 @@ func (t *Thread) maxEndDelay() time.Duration {
 	return min(t.H2.Timeouts.EndDelay, t.goawayDelay()/2)
 }
 
-// goawayDelay is how long a drain waits before it sends GOAWAY to a busy client. The rest
-// of the drain time is left for the requests in progress.
+// goawayDelay is how long a drain waits before it sends GOAWAY to a busy client. The rest of
+// the drain time is left for the requests in progress.
 func (t *Thread) goawayDelay() time.Duration {
 	if t.Draining {
 		return t.BusyGrace

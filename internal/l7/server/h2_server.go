@@ -361,8 +361,8 @@ func (c *ServerH2) Expired(*loop.Timer) {
 	c.setTimer()
 }
 
-// newlyAcked returns by how many bytes the unacknowledged output has shrunk since the last call. This is the only sign
-// of progress from a client that has slowed down: the kernel may hold up to 1 MiB, and the client can take minutes to
+// newlyAcked returns by how many bytes the unacknowledged output has shrunk since the last call. This is the only sign of
+// progress from a client that has slowed down: the kernel may hold up to 1 MiB, and the client can take minutes to
 // read that before the socket accepts more.
 func (c *ServerH2) newlyAcked() int64 {
 	before := c.unacked

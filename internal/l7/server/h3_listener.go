@@ -18,8 +18,8 @@ import (
 	"github.com/cirque-lb/lb/internal/quicid"
 )
 
-// listenerH3 accepts a listener's HTTP/3 connections on one thread's UDP socket. Each thread has its own socket, so all
-// of a connection's packets reach the thread that serves it.
+// listenerH3 accepts a listener's HTTP/3 connections on one thread's UDP socket. Each thread has its own socket, so all of
+// a connection's packets reach the thread that serves it.
 type listenerH3 struct {
 	acceptor
 	// openedFor is the initial value of acceptor.listener. It never changes, so handshake goroutines may read it.
