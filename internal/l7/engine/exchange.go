@@ -159,6 +159,7 @@ type Exchange struct {
 	Deadline time.Duration
 
 	// The request.
+
 	// Authority is the parsed request host. The downstream may set it before Begin.
 	Authority h1.Authority
 	// Bind is the listener's bind address as of the last configuration in which it matched the connection's address. It
