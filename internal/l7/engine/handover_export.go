@@ -208,13 +208,9 @@ func (x *Exchange) exportTimes() handover.Times {
 }
 
 // Leave ends an exported exchange in this process, and calls BeginTransit. It runs the Log phases of the filters that
-// do not continue in the receiver. The caller sets logs if the receiver will not write the log line, and Leave then
-// writes it. The downstream gets no more calls.
-func (x *Exchange) Leave(continuing []string, logs bool) {
+// do not continue in the receiver. The receiver writes the log line. The downstream gets no more calls.
+func (x *Exchange) Leave(continuing []string) {
 	t := x.Thread
-	if logs {
-		t.record(x)
-	}
 	t.recorder.End(x.recordID, x.status, t.Loop.Now()-x.StartedAt)
 	if x.trace != nil {
 		t.traces.Put(x.trace)

@@ -49,7 +49,7 @@ func (s *scan) move(conn ClientConn, findsAll bool) (g *group) {
 		return &group{obstacle: handover.Rejected}
 	}
 	if out != nil {
-		t.detach(g, out, s.reads)
+		t.detach(g, out)
 		s.give(out)
 	}
 	return g
@@ -81,7 +81,7 @@ func (t *Thread) copyExchanges(g *group) *handover.Group {
 }
 
 // detach moves the connections of a group from the thread into out.
-func (t *Thread) detach(g *group, out *handover.Group, reads handover.Formats) {
+func (t *Thread) detach(g *group, out *handover.Group) {
 	bound := out.Binding.(*binding)
 	t.Server.bytesInTransit.Add(bound.bytes)
 	for _, b := range g.backends {
@@ -99,7 +99,7 @@ func (t *Thread) detach(g *group, out *handover.Group, reads handover.Formats) {
 		conn.export(&out.Clients[i])
 	}
 	for i, l := range g.links {
-		l.x.Leave(out.Exchanges[i].Filters, !reads.Has(handover.Exchange1))
+		l.x.Leave(out.Exchanges[i].Filters)
 	}
 	for _, b := range g.backends {
 		b.Exported()
