@@ -15,10 +15,10 @@ import (
 	"github.com/cirque-lb/lb/internal/netdev"
 )
 
-// The programs of a backend (bpf/agent.c) are filters of traffic control, like that of NAT services. lbd agent attaches
-// them, and so does a node that is a backend of its own services.
+// The BPF programs that run on a backend (bpf/agent.c) are attached as tc filters, like the NAT program. `lbd agent`
+// attaches them, and so does a node that is a backend of its own services.
 
-// Bytes that GUE, the longer tunnel, adds to a packet.
+// Bytes that GUE, the encapsulation with the larger overhead, adds to a packet.
 const gueOverhead4, gueOverhead6 = 32, 52
 
 // Addresses for documentation (RFC 5737, RFC 3849), which only a default route matches.
@@ -52,7 +52,8 @@ func (d *Datapath) placeAgent() error {
 	return errors.Join(errs...)
 }
 
-// agentRole returns the role of this host, the bytes that its tunnels add at most, and the interfaces at which their packets arrive.
+// agentRole returns the role of this host, the maximum encapsulation overhead in bytes, and the interfaces on which
+// forwarded packets arrive.
 func (d *Datapath) agentRole() (role uint32, overhead int, ingress []netlink.Link) {
 	tunnel := func(v6 bool) {
 		if overhead = max(overhead, gueOverhead4); v6 {

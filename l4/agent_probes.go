@@ -20,8 +20,8 @@ import (
 const (
 	agentProbeEvery   = time.Second // for each agentProbeBatch targets
 	agentProbeBatch   = 2000
-	agentSilentAfter  = 2                     // probes without an answer; a wrong verdict costs only entries in the flow table
-	agentAnswersDelay = 10 * time.Millisecond // in which answers gather before the maps follow them
+	agentSilentAfter  = 2                     // unanswered probes; a false positive only costs flow table entries
+	agentAnswersDelay = 10 * time.Millisecond // time to batch answers before updating the maps
 	agentProbeBuffer  = 8 << 20               // bytes; probes to dead hosts wait in it until their lookup fails
 )
 
@@ -35,7 +35,7 @@ type agentTarget struct {
 // only if it has passed the XDP program.
 type agentProbes struct {
 	conn *net.UDPConn
-	wake chan struct{} // a target is new, or has begun to answer
+	wake chan struct{} // signalled when a target is added or begins to answer
 
 	mu      sync.Mutex // guards the field below
 	targets map[agentTarget]*agentState
@@ -66,7 +66,8 @@ func newAgentProbes() (*agentProbes, error) {
 	return &agentProbes{conn: conn.(*net.UDPConn), wake: make(chan struct{}, 1), targets: map[agentTarget]*agentState{}}, nil
 }
 
-// follow replaces the targets, of which new ones begin with the given state. It returns those whose state differs from it.
+// follow replaces the set of targets. A new target starts in the state given by silent. It returns the existing targets
+// whose actual state differs from silent.
 func (p *agentProbes) follow(silent map[agentTarget]bool) (changed map[agentTarget]bool) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -117,7 +118,8 @@ func (p *agentProbes) run(stop <-chan struct{}, changed func()) {
 	}
 }
 
-// due returns all targets or the new ones, the number of all, and whether one has become silent.
+// due returns the targets to probe now: every target if all is set, otherwise only the new ones. It also returns the
+// total number of targets and whether any has just become silent.
 func (p *agentProbes) due(all bool) (due []agentTarget, total int, failed bool) {
 	p.mu.Lock()
 	defer p.mu.Unlock()

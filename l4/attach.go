@@ -21,13 +21,14 @@ import (
 type attacher struct {
 	pins    pins
 	network *netlink.Handle
-	links   map[string]link.Link // by the path of the pin; close closes them, the pins keep the programs attached
-	tried   map[int]attempt      // by index of the interface
-	noTCX   bool                 // the kernel is older than 6.6
+	// links holds the open links by pin path. The pins keep the programs attached after close.
+	links map[string]link.Link
+	tried map[int]attempt // keyed by interface index
+	noTCX bool            // the kernel is older than 6.6
 }
 
-// attempt is the result of attachXDP. It is valid until the conditions change, because a failed attempt
-// may reset a card.
+// attempt is the cached result of attachXDP. It is reused until the conditions change, because even a failed attempt
+// may reset the network card.
 type attempt struct {
 	conditions
 	mode lb.FastpathMode
@@ -37,7 +38,7 @@ type attempt struct {
 // conditions are the properties of an interface that decide whether a program can be attached.
 type conditions struct {
 	name       string
-	program    uint32 // id of the XDP program, of any software; 0: none
+	program    uint32 // ID of the attached XDP program, whoever owns it, or 0
 	mtu, ports int
 	wanted     lb.FastpathMode
 }
@@ -68,7 +69,7 @@ func (a *attacher) keepLink(path string, l link.Link) {
 func (a *attacher) attachXDP(h *netdev.Host, iface netlink.Link, mode lb.FastpathMode, k *kernel) attempt {
 	last, now := a.tried[iface.Attrs().Index], conditionsOf(h, iface, mode)
 	if last.mode != lb.FastpathOff {
-		last.mtu, last.ports = now.mtu, now.ports // they do not end an attachment
+		last.mtu, last.ports = now.mtu, now.ports // changing these does not detach a program
 	}
 	if last.conditions == now {
 		return last
@@ -87,7 +88,7 @@ func (a *attacher) attachXDP(h *netdev.Host, iface netlink.Link, mode lb.Fastpat
 	return next
 }
 
-// obstaclesAt names the settings for which the cards of an interface reject native XDP.
+// obstaclesAt lists the settings that make the network cards behind an interface reject native XDP.
 func obstaclesAt(h *netdev.Host, iface netlink.Link) (causes []string) {
 	for _, card := range h.Cards(iface) {
 		for _, o := range netdev.ReadCard(card.Attrs().Name, card.Attrs().MTU).Obstacles() {
@@ -151,7 +152,7 @@ func (a *attacher) refresh(iface netlink.Link) error {
 	return err
 }
 
-// replace updates a link to the program in one step, unless it runs that program.
+// replace atomically switches a link to program, unless the link already runs it.
 func replace(l link.Link, old ebpf.ProgramID, program *ebpf.Program) error {
 	info, err := program.Info()
 	if err != nil {
@@ -218,7 +219,7 @@ func attachedMode(attrs *netlink.LinkAttrs) lb.FastpathMode {
 	return lb.FastpathOff
 }
 
-// otherProgram names the XDP program that other software attached; "": none.
+// otherProgram describes the XDP program that other software attached, or returns "" if there is none.
 func otherProgram(attrs *netlink.LinkAttrs) string {
 	if attrs.Xdp == nil || !attrs.Xdp.Attached {
 		return ""
@@ -282,7 +283,7 @@ func (a *attacher) attachTCX(iface netlink.Link, program *ebpf.Program) (lacked 
 	return true, a.pin(l, path)
 }
 
-// detachNeighbourFinders removes that program from all interfaces except those with these indexes.
+// detachNeighbourFinders removes the program of bpf/neighbour.c from every interface whose index is not in keep.
 func (a *attacher) detachNeighbourFinders(h *netdev.Host, keep map[int]bool) error {
 	errs := []error{a.detachOthers("tcx", keep)}
 	if a.noTCX {
@@ -338,8 +339,8 @@ func (a *attacher) pin(l link.Link, path string) error {
 	return nil
 }
 
-// pinned returns the index of the interface of each pinned link of a kind, by path. It is 0 if the
-// interface was deleted.
+// pinned maps the path of each pinned link of the given kind to its interface index. The index is 0 if the interface
+// was deleted.
 func (a *attacher) pinned(kind string) map[string]int {
 	found := map[string]int{}
 	for _, path := range a.pins.links(kind) {
@@ -376,7 +377,7 @@ func (a *attacher) forget(path string) {
 	}
 }
 
-// detachOthers removes the links of a kind from all interfaces except those with these indexes.
+// detachOthers removes the links of the given kind from every interface whose index is not in keep.
 func (a *attacher) detachOthers(kind string, keep map[int]bool) error {
 	var errs []error
 	for path, index := range a.pinned(kind) {
@@ -388,8 +389,8 @@ func (a *attacher) detachOthers(kind string, keep map[int]bool) error {
 	return errors.Join(errs...)
 }
 
-// detach removes a program at once. Without it the kernel detaches the program some time
-// after the pin is gone.
+// detach detaches a program immediately. If we only removed the pin, the kernel would detach the program some time
+// later.
 func detach(l link.Link, path string) error {
 	return errors.Join(l.Detach(), l.Close(), ignoring(fs.ErrNotExist, os.Remove(path)))
 }

@@ -16,18 +16,21 @@ import (
 	"github.com/cirque-lb/lb/bpf"
 )
 
-// Heartbeats cannot tell a partition from a crash. But the segments of a peer's connections arrive at this node only
-// if the router reaches both. So a node that misses a peer sends beacons to the VIPs, through the router, and the
-// XDP program of any node that gets packets of clients records them (bpf/beacon.h).
+// Heartbeats cannot tell whether a peer has crashed or is only cut off from this node. The difference matters when the
+// router still reaches both nodes, because segments of the peer's connections may then arrive here. So a node that has
+// lost contact with a peer sends beacons to the VIPs, through the router. The XDP program of whichever node receives
+// them records that the sender is alive (bpf/beacon.h).
 
-// Beacons per heartbeat and interface. Each has another port, so that ECMP spreads them.
+// The number of beacons sent per heartbeat on each interface. Each beacon uses a different port, so that ECMP spreads
+// them over the nodes.
 const (
-	beaconsPerPeer = 4 // that is down
+	beaconsPerPeer = 4 // for each peer that is down
 	maxBeacons     = 64
 )
 
-// A beaconToken is the content of the beacons of one node. Unlike the tag, it is of no use in a tunnel, because a
-// router without a route to the VIP sends it to the Internet.
+// A beaconToken is the payload that identifies a node's beacons. Beacons do not carry the tunnel's secret tag, because
+// a router without a route to the VIP forwards them to the Internet. A leaked token cannot be used to forge tunnel
+// packets.
 type beaconToken [8]byte
 
 func tokenOf(seed [16]byte, node netip.Addr) beaconToken {
@@ -62,7 +65,7 @@ func (d *Datapath) receiveBeacons() (senders []netip.Addr) {
 	return senders
 }
 
-// sendBeacons sends beacons on each interface to the clients while a peer is down.
+// sendBeacons sends beacons on each client-facing interface while a peer is down.
 func (d *Datapath) sendBeacons() {
 	d.mu.Lock()
 	count, token := min(beaconsPerPeer*len(d.down), maxBeacons), tokenOf(d.steering.Seed, d.planner.address)
@@ -86,8 +89,8 @@ func (d *Datapath) sendBeacons() {
 	}
 }
 
-// closedPort returns a random UDP port of a VIP at which no backend would get a beacon. It tries a system port second,
-// because a service may have all others.
+// closedPort returns a random UDP port of vip that no service uses, so that a beacon is not forwarded to a backend. If
+// a port above 1023 is taken, it tries a lower one, because a service may cover all the high ports.
 func (d *Datapath) closedPort(vip netip.Addr) (netip.AddrPort, bool) {
 	const systemPorts = 1024
 	for _, port := range []uint16{systemPorts + rand.N[uint16](1<<16-systemPorts), 1 + rand.N[uint16](systemPorts-1)} {
@@ -107,10 +110,10 @@ func (d *Datapath) servesUDP(at netip.AddrPort) bool {
 	})
 }
 
-// beaconSockets has a UDP socket for each IP version, or -1 if the host lacks that version.
+// beaconSockets holds a UDP socket for each IP version, or -1 if the host lacks that version.
 type beaconSockets struct{ v4, v6 int }
 
-// openBeaconSockets opens them in the network namespace of the caller.
+// openBeaconSockets opens the sockets in the caller's network namespace.
 func openBeaconSockets() *beaconSockets {
 	open := func(family int) int {
 		fd, err := unix.Socket(family, unix.SOCK_DGRAM|unix.SOCK_CLOEXEC|unix.SOCK_NONBLOCK, 0)
@@ -138,7 +141,8 @@ func (s *beaconSockets) close() error {
 	return errors.Join(ignoring(unix.EBADF, unix.Close(s.v4)), ignoring(unix.EBADF, unix.Close(s.v6)))
 }
 
-// isUnplugged reports whether all interfaces to the peers have lost their link. Their silence then shows nothing about them.
+// isUnplugged reports whether all interfaces that lead to peers have lost their link. In that case, missing replies say
+// nothing about the peers' health.
 func (d *Datapath) isUnplugged() bool {
 	for index := range d.tunnels {
 		if l := d.host.At(index); l != nil && l.Attrs().RawFlags&unix.IFF_LOWER_UP != 0 {

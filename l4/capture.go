@@ -23,20 +23,20 @@ const (
 	MinSnaplen     = 64
 )
 
-// A Capture selects packets, both plain and inside a tunnel between nodes, by the addresses
-// that the client sent. A zero Protocol, Verdict or Reason matches every packet.
+// A Capture describes which packets to capture. It matches the addresses that the client sent, whether the packet is
+// plain or encapsulated between nodes. A zero Protocol, Verdict or Reason matches every packet.
 type Capture struct {
-	Src, Dst netip.AddrPort // a zero address or port matches every one; ICMP errors to Dst are included
+	// Src and Dst select the flow. A zero address or port is a wildcard. ICMP errors sent to Dst match too.
+	Src, Dst netip.AddrPort
 	Protocol lb.Protocol
 	Verdict  string    // drop, pass, tx or redirect
-	Reason   lb.Reason // of the verdict
+	Reason   lb.Reason // why the verdict was reached
 	Packets  int       // maximum, 1 to MaxCaptured
 	For      time.Duration
 	Snaplen  int // bytes of each packet, MinSnaplen to bpf.SampleBytes
 }
 
-// Captured counts the packets of a capture and those that were lost because the ring was
-// full.
+// Captured counts the packets that were captured, and the packets that were lost because the ring buffer was full.
 type Captured struct{ Packets, Lost uint64 }
 
 // Errors of a capture that callers distinguish.
@@ -83,8 +83,8 @@ func (c Capture) filter() bpf.Filter {
 	return f
 }
 
-// Capture calls add with each matching packet until it has c.Packets, c.For is over, ctx
-// ends or add fails. The programs enforce the same bounds. One capture runs at a time.
+// Capture calls add for each matching packet. It stops after c.Packets packets, after the duration c.For, when ctx ends
+// or when add fails. The BPF programs enforce the same limits. Only one capture runs at a time.
 func (d *Datapath) Capture(ctx context.Context, c Capture, add func(PacketSample) error) (done Captured, err error) {
 	if err := c.Check(); err != nil {
 		return done, err

@@ -16,8 +16,8 @@ const (
 	carrierEvery = 50 * time.Millisecond
 )
 
-// keepingCarriers calls attach, and waits for the links that it took down. So the node neither joins its cluster
-// nor checks its backends without a network.
+// keepingCarriers calls attach and then waits for any links that attaching took down. Otherwise the node would try to
+// join its cluster and check its backends while it has no network.
 func (d *Datapath) keepingCarriers(attach func()) {
 	var linked []netlink.Link
 	for _, l := range d.host.Links {

@@ -52,7 +52,7 @@ func openDriverDrops(namespace uint32) (*driverDrops, error) {
 	return c, nil
 }
 
-// driverSamples has a sample for each interface that has the XDP program or has dropped frames.
+// driverSamples returns a sample for each interface that runs the XDP program or has dropped frames.
 func (d *Datapath) driverSamples() (samples []stats.Sample) {
 	d.mu.Lock()
 	defer d.mu.Unlock()

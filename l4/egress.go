@@ -14,8 +14,8 @@ import (
 	"github.com/cirque-lb/lb/internal/netdev"
 )
 
-// egress returns how the XDP program sends through an interface, as flags of a peer. Backends have
-// the same flags.
+// egress returns the peer flags that tell the XDP program how to send through an interface. Backends use the same flag
+// values.
 func (p *placement) egress(l netlink.Link) uint16 {
 	switch {
 	case p.byKernel:
@@ -30,8 +30,8 @@ func (p *placement) egress(l netlink.Link) uint16 {
 	return 0
 }
 
-// redirectable reports whether a device sends the frames of the XDP program. Many drivers have the
-// queues for that only while they run a native program themselves, and otherwise drop the frames.
+// redirectable reports whether a device can transmit frames that the XDP program redirects to it. Many drivers allocate
+// the necessary queues only while they run a native XDP program themselves, and otherwise drop the frames.
 func (p *placement) redirectable(l netlink.Link) bool {
 	native := p.modes[l.Attrs().Index] == lb.FastpathNative
 	switch l.Type() {

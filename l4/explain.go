@@ -39,8 +39,9 @@ func (e *Explanation) because(format string, a ...any) {
 	e.Why = append(e.Why, fmt.Sprintf(format, a...))
 }
 
-// explainPacket runs the XDP program. That program only steers the packets of NAT services, but nat.c selects their backends
-// from the same rings. So the first run has these services as direct ones. It has no rings, and only finds the service.
+// explainPacket runs the XDP program. For a NAT service, XDP only steers the packet to a node, and nat.c selects the
+// backend later from the same ring. To learn that backend, the first run treats NAT services as direct ones. The
+// sandbox has no rings yet at that point, so the first run only identifies the service.
 func (e *Explanation) explainPacket(d *Datapath, s *sandbox) error {
 	number, vip := d.applied.vipAt(e.Tuple.Dst.Addr())
 	direct := vip
@@ -109,7 +110,7 @@ func (e *Explanation) explainService(d *Datapath, s *sandbox, f bpf.Flow) (isNAT
 	return service.IsNAT() && !e.Dropped, err
 }
 
-// explainSteering describes the result for a packet that no direct service has got.
+// explainSteering describes the result for a packet that no direct service has claimed.
 func (e *Explanation) explainSteering(d *Datapath, o runResult) {
 	e.Reason, e.Dropped = lb.Reason(o.Name), o.Verdict == "drop"
 	switch dst := e.Tuple.Dst; e.Reason {

@@ -6,8 +6,8 @@ import (
 	"github.com/cirque-lb/lb/internal/steering"
 )
 
-// failoverRows are the rows with their failover owners, which take the new connections of
-// VIPs that this node withdrew.
+// failoverRows caches the rows with their failover owners added. A failover owner takes the new connections to VIPs
+// that this node has withdrawn.
 type failoverRows struct {
 	of   *derivation
 	to   []string
@@ -26,7 +26,7 @@ func (p *planner) withFailoverOwners(s steering.Steering, d *derivation) []uint6
 	}
 	a := &failoverRows{of: d, to: slices.Clone(s.FailoverTo), rows: slices.Clone(d.rows)}
 	for row, owner := range Owners(newest) {
-		if owner >= 0 { // members begins with those of the newest epoch, in their order
+		if owner >= 0 { // members starts with the newest epoch's members, in the same order
 			a.rows[row] |= uint64(d.local[owner]) << 48
 		}
 	}

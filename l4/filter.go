@@ -11,8 +11,8 @@ import (
 	"github.com/cirque-lb/lb/internal/netdev"
 )
 
-// ingressFilter describes a filter of traffic control of the node with these pins. Other nodes on the
-// host have other handles.
+// ingressFilter describes an ingress tc filter. Its handle is derived from the pin directory, so that several nodes on
+// one host do not replace each other's filters.
 func ingressFilter(l netlink.Link, pins string, priority uint16, name string) *netlink.BpfFilter {
 	return &netlink.BpfFilter{
 		FilterAttrs: netlink.FilterAttrs{
@@ -23,7 +23,7 @@ func ingressFilter(l netlink.Link, pins string, priority uint16, name string) *n
 	}
 }
 
-// keepFilter attaches a program as a filter, unless that runs it already.
+// keepFilter attaches program as a tc filter, unless the filter already runs it.
 func keepFilter(network *netlink.Handle, l netlink.Link, filter *netlink.BpfFilter, program *ebpf.Program) error {
 	info, err := program.Info()
 	if err != nil {

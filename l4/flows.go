@@ -15,8 +15,8 @@ import (
 	"github.com/cirque-lb/lb/internal/steering"
 )
 
-// PinnedFlows lists the connections and NAT flows of this node outside its rows, as of the last
-// Apply. The kernel lists the sockets, and rowHash gives their rows.
+// PinnedFlows lists this node's connections and NAT flows whose rows it does not own, as of the last Apply. It asks the
+// kernel for the sockets and computes their rows with rowHash.
 func (d *Datapath) PinnedFlows() (pinnedFlows []steering.PinnedFlow, err error) {
 	if d.diag == nil {
 		return nil, errors.New("the kernel cannot list its sockets")
@@ -33,8 +33,8 @@ func (d *Datapath) PinnedFlows() (pinnedFlows []steering.PinnedFlow, err error) 
 	return pinnedFlows, err
 }
 
-// EndNATFlows removes the flows of all NAT services, and returns their number. The next segment of
-// each side gets an RST.
+// EndNATFlows removes the flows of all NAT services, and returns how many it removed. Client and backend each get an
+// RST in reply to their next segment.
 func (d *Datapath) EndNATFlows() (ended int, err error) {
 	var flows []steering.Tuple
 	err = d.flows.each(func(t steering.Tuple) { flows = append(flows, t) })
@@ -53,13 +53,15 @@ func (d *Datapath) EndNATFlows() (ended int, err error) {
 type claims struct {
 	steering steering.Steering
 	epochs   []claim
-	vips     map[netip.AddrPort]bool // of TCP; true: new connections go to the owners of their rows
+	// vips holds the TCP VIPs. The value is true if new connections go to the owner of their row, and false if the VIP
+	// is local only.
+	vips map[netip.AddrPort]bool
 }
 
 type claim struct {
 	digest uint64
 	owners []int16
-	self   int16 // index of this node among the members; -1: not listed
+	self   int16 // this node's index among the members, or -1
 }
 
 func newClaims(s steering.Steering, owners func(steering.Epoch) []int16) *claims {

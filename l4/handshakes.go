@@ -8,8 +8,9 @@ import (
 	"github.com/cirque-lb/lb/internal/steering"
 )
 
-// TakeHandshakes returns the counts since the last call, by the address of the listener. The NAT services of
-// a VIP have the port 0, and only they have steering.Handshakes.Completed. Packets during the call may be missed.
+// TakeHandshakes returns the handshake counts since the last call, keyed by listener address. All NAT services of a VIP
+// are counted together under port 0, and steering.Handshakes.Completed is set only for them. Packets that arrive during
+// the call may be missed.
 func (d *Datapath) TakeHandshakes() (map[netip.AddrPort]steering.Handshakes, error) {
 	if d.kernel == nil {
 		return nil, nil

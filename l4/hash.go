@@ -8,8 +8,8 @@ import (
 	"github.com/cirque-lb/lb/internal/steering"
 )
 
-// flowHash is SipHash-1-3 of the flow's tuple in network order; bpf/hash.h has the same
-// function. The upper half selects the row, the lower half the slot.
+// flowHash is SipHash-1-3 of the flow's tuple in network order. It must match the function in bpf/hash.h. The upper 32
+// bits select the row, and the lower 32 bits select the slot.
 func flowHash(seed [16]byte, t steering.Tuple) uint64 {
 	var b [37]byte
 	return siphash.NewKey(seed).Sum(appendTuple(b[:0], t))

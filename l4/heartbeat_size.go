@@ -7,16 +7,22 @@ import (
 	"github.com/cirque-lb/lb/bpf"
 )
 
-// A switch port with a small MTU drops large tunnel packets without an ICMP message, and small heartbeats still pass.
-// So some heartbeats are padded to the size of the largest tunnel packet, as in RFC 8899. The replies keep their size.
-// If only smaller ones return, the node uses that size as the MTU of the path.
+// A switch port with a small MTU drops large tunnel packets without an ICMP message, while small heartbeats still pass.
+// To detect this, some heartbeats are padded to the size of the largest tunnel packet, as in RFC 8899, and the reply
+// has the same size as the request. If only smaller heartbeats are answered, the node uses the largest answered size as
+// the path MTU.
 
 const (
-	paddedEvery  = 4 // heartbeats; among more than 16 peers, about 4 peers get a padded one per heartbeat
-	paddedRarely = 8 // times less often while replies are slow, because the link may be full
-	narrowAfter  = 6 // padded heartbeats in a row without a reply, while the small ones got one
-	// searchAfter is the number of such heartbeats after which smaller sizes are tried too. A full link also loses some, and
-	// six more large packets after each loss would fill it further.
+	// Every paddedEvery-th heartbeat is padded. With more than 16 peers, about 4 peers get a padded heartbeat in each
+	// round.
+	paddedEvery = 4
+	// paddedRarely is the factor by which padding becomes rarer while replies are slow, because the link may be full.
+	paddedRarely = 8
+	// narrowAfter is how many padded heartbeats in a row must be lost, while small ones are answered, before the MTU is
+	// lowered.
+	narrowAfter = 6
+	// searchAfter is how many must be lost before smaller sizes are tried too. A congested link also loses a few, and
+	// sending six more large packets after every loss would make the congestion worse.
 	searchAfter = 4
 )
 
@@ -24,14 +30,16 @@ const (
 // overlays, and the minimum of IPv6.
 var plateaus = [...]int{1592, 1560, 1500, 1450, 1400, 1280}
 
-// pathSize is the result of the padded heartbeats to a peer. Sizes are those of IP packets.
+// pathSize tracks which sizes of padded heartbeats reach a peer. All sizes are IP packet lengths.
 type pathSize struct {
-	full   int                // of the largest tunnel packet; 0: unknown
-	missed int                // heartbeats of that size in a row without a reply
-	passes [len(plateaus)]int // for how many more attempts the last reply of each size counts
+	full   int // size of the largest tunnel packet, or 0 if unknown
+	missed int // consecutive full-size heartbeats without a reply
+	// passes counts, for each plateau, for how many more attempts its last reply remains valid.
+	passes [len(plateaus)]int
 }
 
-// next returns the sizes to send with a heartbeat. While a result is pending, it need not be due.
+// next returns the padded sizes to send with this heartbeat. After a recent loss, it returns sizes even if due is
+// false.
 func (s *pathSize) next(due bool) (sizes []int) {
 	if pending := s.missed > 0 && s.missed <= narrowAfter; s.full == 0 || !due && !pending {
 		return nil
@@ -57,7 +65,7 @@ func (s *pathSize) receive(size int) {
 	}
 }
 
-// limit returns the largest size that passes if the full one does not, or 0.
+// limit returns the largest size that gets through if full-size packets are being lost, and 0 otherwise.
 func (s *pathSize) limit() int {
 	for i, size := range plateaus {
 		if s.missed > narrowAfter && s.passes[i] > 0 {
@@ -103,7 +111,8 @@ func (p *prober) limits() map[netip.Addr]int {
 	return limits
 }
 
-// narrowByHeartbeats has the MTU of a peer verified, and lowers it if that has failed. problem is a line for the report, or "".
+// narrowByHeartbeats asks the prober to verify a peer's MTU with padded heartbeats, and lowers p.MTU if they are lost.
+// It returns a line for the report, or "" if there is no problem.
 func (d *Datapath) narrowByHeartbeats(p *bpf.Peer) (problem string) {
 	peer, clients := p.Address.Addr(), d.clientMTU()
 	if p.MTU == maxMTU || clients == 0 { // there is no route, or no tunnel

@@ -13,9 +13,9 @@ const tableHolders = "holders"
 
 const _ = uint(bpf.PublishedFlows - steering.MaxPublished) // the map has room for the flows of all members
 
-// planHolders lists the holders of each published flow, and marks its row (bpf/holder.h). It
-// follows planRows, which numbers the peers. A holder without a record keeps its entries, so that a
-// new supervisor forwards as its predecessor did until gossip has delivered the records.
+// planHolders lists the holders of each pinned flow, and marks the flow's row (bpf/holder.h). It must run after
+// planRows, which numbers the peers. If a holder's gossip record has not arrived yet, its existing entries are kept, so
+// that a restarted supervisor goes on forwarding as before.
 func (p *planner) planHolders(s steering.Steering, have tables, want *tables) {
 	unknown := map[uint32]bool{}
 	for i, m := range p.last.members {
@@ -45,7 +45,8 @@ func (p *planner) planHolders(s steering.Steering, have tables, want *tables) {
 	}
 }
 
-// addHolder ignores a third holder of a flow, and flows beyond the bound that the members share.
+// addHolder records that peer holds a flow. It ignores a third holder of the same flow, and new flows once the map is
+// full.
 func (t *tables) addHolder(key uint64, peer uint32) {
 	switch holders := t.holders[key]; {
 	case holders == 0 && len(t.holders) < bpf.PublishedFlows:
@@ -69,9 +70,9 @@ func flowKey(s steering.Steering, t steering.Tuple) uint64 {
 	return rowHash(s, t)>>32<<32 | flowHash(s.Seed, t)&0xffffffff
 }
 
-// viewOf returns the view in the tunnel packets and heartbeats of this node. While it awaits
-// flows, the view is its own. Then all nodes treat their rows as converging, and none resets a
-// connection whose holder this node may lack.
+// viewOf returns the view that this node puts into its tunnel packets and heartbeats. While the node is still waiting
+// for its peers' pinned flows, it deliberately uses a view that no other node has. All nodes then treat their rows as
+// converging, so none resets a connection merely because this node does not know its holder yet.
 func viewOf(s steering.Steering) uint16 {
 	view := steering.View(s.Epochs)
 	if s.AwaitsFlows {

@@ -10,9 +10,10 @@ import (
 	"github.com/cilium/ebpf"
 )
 
-// An array of maps returns only the ID of an inner map, and opening a map by its ID needs CAP_SYS_ADMIN, which lbd
-// lacks under systemd (bpf(2), BPF_MAP_GET_FD_BY_ID). So each inner map has a pin with its ID in the name. The pin is
-// made before the map is inserted and removed after it was replaced, so a process may die at any time.
+// A lookup in an array of maps returns only the ID of the inner map. Opening a map by ID needs CAP_SYS_ADMIN, which lbd
+// lacks under systemd (bpf(2), BPF_MAP_GET_FD_BY_ID). So each inner map is also pinned under a name that contains its
+// ID. The pin is created before the map is inserted and removed after the map is replaced, so the process can safely
+// die at any point.
 
 func (p pins) innerPath(id ebpf.MapID) string { return p.mapPath(fmt.Sprint("inner_", id)) }
 
@@ -32,7 +33,8 @@ func (p pins) openInner(outer *ebpf.Map, index uint32) (*ebpf.Map, error) {
 	return inner, nil
 }
 
-// putInner replaces the map at an index of outer; nil removes it. Without a directory it pins nothing, as in a sandbox.
+// putInner replaces the map at an index of outer, or removes it if inner is nil. If p has no directory, as in a
+// sandbox, nothing is pinned.
 func (p pins) putInner(outer *ebpf.Map, index uint32, inner *ebpf.Map) (err error) {
 	var old, id ebpf.MapID
 	if err := ignoring(ebpf.ErrKeyNotExist, outer.Lookup(index, &old)); err != nil {

@@ -14,13 +14,13 @@ import (
 // for each.
 type inlet struct {
 	name       string       // as configured, so it may be an alternative name
-	link       netlink.Link // is nil if the interface does not exist
-	named      bool         // by Options.Interfaces; others are added because packets arrive there
-	toBackends bool         // only the messages of agents arrive there
+	link       netlink.Link // nil if the interface does not exist
+	named      bool         // listed in Options.Interfaces, not added automatically
+	toBackends bool         // only messages from agents arrive here
 }
 
-// inlets returns the interfaces whose packets the XDP program must see: the configured ones, those
-// that announce VIPs, those that carry the tunnel between nodes, and those to the backends of searches.
+// inlets returns the interfaces whose packets the XDP program must see. These are the configured interfaces, plus any
+// that announce VIPs, carry the tunnel between nodes, or lead to backends that searches query.
 func (d *Datapath) inlets() (all []inlet) {
 	if len(d.options.Interfaces) == 0 {
 		return nil
@@ -35,9 +35,9 @@ func (d *Datapath) inlets() (all []inlet) {
 	return all
 }
 
-// tunnelInterfaces returns the names of the interfaces at which tunnel packets arrive: the one with
-// the address of the node, or those of the routes to its peers if the address is on lo. An
-// interface stays in the list while it exists, because addresses and routes leave with its link.
+// tunnelInterfaces returns the names of the interfaces on which tunnel packets arrive. That is the interface with the
+// node's address or, if the address is on lo, the interfaces that lead to the peers. An interface stays in the list for
+// as long as it exists, because its addresses and routes disappear while its link is down.
 func (d *Datapath) tunnelInterfaces() []string {
 	if !d.options.Clustered {
 		return nil
@@ -89,7 +89,7 @@ func (d *Datapath) clientInterfaces() (links []netlink.Link) {
 	return links
 }
 
-// readHost updates the snapshot of the interfaces. After an error the previous one stays.
+// readHost updates the snapshot of the interfaces. After an error, the previous snapshot is kept.
 func (d *Datapath) readHost() error {
 	host, err := netdev.Read(d.network)
 	if err == nil {

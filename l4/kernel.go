@@ -17,20 +17,21 @@ import (
 type kernel struct {
 	bpf.Objects
 	pins     pins
-	rows     words // of the map rows, shared with the programs
+	rows     words // the map rows, in memory shared with the programs
 	node     words
 	peers    words
-	paths    words // of the map path_mtus
+	paths    words // the map path_mtus
 	vipTable words
-	copies   words // of the map quic_copies
+	copies   words // the map quic_copies
 	backends words
 	rings    map[uint32]*serviceRing
 	generic  *ebpf.Program // see steerPacket; nil until an interface needs it
 }
 
-// steerPacket returns the XDP program for a mode. That for generic mode does not declare that it accepts frames in several
-// buffers: for such a program Linux 6.12 copies a frame without the length of its Ethernet header, so that the programs of
-// traffic control misread it and NAT services reject all connections. The kernel joins the buffers instead.
+// steerPacket returns the XDP program for a mode. The variant for generic mode does not declare support for
+// multi-buffer frames, so the kernel linearises them instead. This avoids a problem in Linux 6.12, which copies a frame
+// for a multi-buffer program without the length of its Ethernet header. The tc programs then misread the frame, and NAT
+// services reject all connections.
 func (k *kernel) steerPacket(mode lb.FastpathMode) (*ebpf.Program, error) {
 	if mode != lb.FastpathGeneric || k.SteerPacket == nil {
 		return k.SteerPacket, nil
@@ -56,8 +57,8 @@ func (k *kernel) steerPacket(mode lb.FastpathMode) (*ebpf.Program, error) {
 
 const genericName = bpf.SteerPacket + "_g" // the kernel keeps 15 characters
 
-// words is a mapped array. It is written in whole 64-bit words, so a program never reads
-// half of one.
+// words is a memory-mapped BPF array. It is written in whole 64-bit words, so a program never reads a half-written
+// word.
 type words struct {
 	memory []byte
 	word   []uint64
@@ -193,8 +194,8 @@ func readMap[K comparable, V any](m *ebpf.Map, into map[K]V) error {
 	return nil
 }
 
-// put makes one write of diff, except VIP routes. sockets maps the cookie of a socket to
-// its file descriptor.
+// put performs one of the writes that diff returned. VIP routes are handled elsewhere. sockets maps socket cookies to
+// file descriptors.
 func (k *kernel) put(w write, sockets map[uint64]int) error {
 	switch w.table {
 	case tableRows:
@@ -290,7 +291,7 @@ func (k *kernel) putSlot(w write, sockets map[uint64]int) error {
 	if w.value != nil {
 		return k.Slots.Put(w.key, uint64(sockets[w.value.(uint64)]))
 	}
-	// EINVAL: the kernel removed the socket when it was closed.
+	// EINVAL means that the kernel already removed the socket when it was closed.
 	if err := k.Slots.Delete(w.key); !errors.Is(err, ebpf.ErrKeyNotExist) && !errors.Is(err, unix.EINVAL) {
 		return err
 	}
@@ -314,8 +315,8 @@ func (k *kernel) putVIPEntry(w write) {
 	}
 }
 
-// putPeer writes a peer without a next hop: until the next refresh, the kernel sends the
-// packets to it.
+// putPeer writes a peer without a next hop. Until the next refresh fills that in, packets to the peer are sent by the
+// kernel instead of XDP.
 func (k *kernel) putPeer(w write) {
 	p := bpf.Peer{MTU: maxMTU}
 	if w.value != nil {
@@ -325,9 +326,9 @@ func (k *kernel) putPeer(w write) {
 	k.storePeer(w.key.(uint32), p)
 }
 
-// restorePeers writes the entries that peer_index names and peers lacks, which happens
-// after a migration from a layout with another entry size. refreshNextHops skips the entry
-// of this node, but the programs copy its address into tunnel headers.
+// restorePeers writes the entries that are listed in the map peer_index but missing from the map peers. That happens
+// after a migration from a layout with a different entry size. refreshNextHops is not enough, because it skips this
+// node's own entry, whose address the programs copy into tunnel headers.
 func (k *kernel) restorePeers(peers map[uint32]bpf.Address) {
 	for index, address := range peers {
 		at := int(index) * k.peers.entry

@@ -18,13 +18,14 @@ type serviceRing struct {
 	words
 }
 
-// Flags that user space derives from the state of paths and agents, and not from a Steering.
+// derivedServiceFlags follow from the state of paths and agents. plannedBackendFlags are the only backend flags that
+// come from a Steering.
 const (
 	derivedServiceFlags = bpf.ServiceTracks | bpf.ServiceShared
 	plannedBackendFlags = bpf.BackendKeeps | bpf.BackendTakes
 )
 
-// placeMark has the bits of a place that the programs write.
+// placeMark masks the bits of a ring entry that the BPF programs write.
 const placeMark = 0xffffffff << 32
 
 const backendWords = int(unsafe.Sizeof(bpf.Backend{}) / 8)
@@ -103,7 +104,7 @@ func (k *kernel) putService(w write) error {
 	return k.Services.Put(w.key, s)
 }
 
-// putRing stores the changed places in the existing ring.
+// putRing stores the changed entries in the existing ring.
 func (k *kernel) putRing(w write) error {
 	n := w.key.(uint32)
 	places, _ := w.value.([]uint64)
@@ -156,9 +157,8 @@ func (k *kernel) dropRing(n uint32) error {
 	return errors.Join(r.unmap(), r.Close())
 }
 
-// putBackend writes a backend without a next hop. If the number had another backend, its
-// life counter rises, which ends the NAT flows of the previous one. A new backend is silent until it
-// answers a probe.
+// putBackend writes a backend without a next hop. If the number belonged to a different backend, its Life counter is
+// incremented, which ends the old backend's NAT flows. A new backend counts as silent until it answers a probe.
 func (k *kernel) putBackend(w write) error {
 	n := w.key.(uint32)
 	before := k.loadBackend(n)

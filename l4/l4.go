@@ -1,14 +1,15 @@
-// Package l4 keeps a connection on one node although a router may send its packets to any node. Programs in the
-// kernel (package bpf) forward each packet to the node or backend that owns it. This package loads and attaches
-// them, and writes the tables by which they decide. Together they are the fast path.
+// Package l4 keeps each connection on one node, even though a router may send its packets to any node. BPF programs in
+// the kernel (package bpf) forward each packet to the node or backend that owns its flow. This package loads and
+// attaches those programs, and writes the tables that they consult. Programs and tables together are called the fast
+// path.
 //
 //	d, err := l4.Open(options) // adopts the programs of the previous process
 //	err = d.Apply(wanted)      // the whole desired state, after each change of members, listeners or health
 //
-// Applying the same Steering twice writes nothing the second time. A map entry is written
-// before others refer to it, so a packet never meets a dangling reference. Links and maps are
-// pinned until Detach, so packets flow while no lbd process runs. Without root, BPF or XDP a
-// Datapath still opens; its Report has the reason.
+// Apply is idempotent: applying the same Steering again writes nothing. A map entry is always written before other
+// entries refer to it, so a packet never meets a dangling reference. Links and maps stay pinned until Detach, so
+// packets keep flowing while no lbd process runs. A Datapath opens even without root, BPF or XDP, and its Report then
+// explains what is missing.
 //
 // All methods may be called concurrently. Start at Open, then Apply.
 //
@@ -43,26 +44,40 @@ import (
 	"github.com/cirque-lb/lb/internal/steering"
 )
 
-// ErrNoTakeover is the error of Open for Options.Replaces. The attached programs continue with the tables that they have.
+// ErrNoTakeover is returned by Open if Options.Replaces is set and the takeover fails. The attached programs keep
+// running with their current tables.
 var ErrNoTakeover = errors.New("cannot take over the fast path")
 
 // Options configures a Datapath.
 type Options struct {
-	Mode       lb.FastpathMode // "": auto
-	Required   bool            // Open fails if an interface cannot have Mode
-	Replaces   bool            // Open fails if it cannot take over the programs that an earlier process has attached
-	Interfaces []string        // XDP attaches to them; none: sk_lookup only
-	Announce   []string        // the node may reply to ARP requests and neighbour solicitations on them, see ReplyFor
-	Pins       string          // a directory on bpffs; each layout of the maps has a directory below it
-	Address    netip.Addr      // address of the node, where peers send tunnel packets
-	Clustered  bool            // peers send tunnel packets, so XDP also attaches to the interfaces at which they arrive
-	RunDir     string          // on tmpfs, keeps the boot id
-	Log        *slog.Logger    // defaults to slog.Default()
-	Note       func(lb.Event)  // receives events about repairs, and one per minute and reason of dropped packets; it may be nil
-	Backend    bool            // run only as a backend of L4 services, without XDP (lbd agent)
-	NATFlows   int             // limits the flows of NAT services; the default is 262144
+	Mode lb.FastpathMode // "" means auto
+	// Required makes Open fail if an interface does not support Mode.
+	Required bool
+	// Replaces makes Open fail if it cannot take over the programs that an earlier process attached.
+	Replaces bool
+	// Interfaces lists where to attach XDP. If it is empty, only sk_lookup is used.
+	Interfaces []string
+	// Announce lists the interfaces on which the node may answer ARP requests and neighbour solicitations. See
+	// ReplyFor.
+	Announce []string
+	// Pins is a directory on bpffs. Each map layout gets its own subdirectory.
+	Pins string
+	// Address is the node's address, to which peers send tunnel packets.
+	Address netip.Addr
+	// Clustered means that peers send tunnel packets, so XDP is also attached to the interfaces where those arrive.
+	Clustered bool
+	// RunDir is a directory on tmpfs that stores the boot ID.
+	RunDir string
+	Log    *slog.Logger // defaults to slog.Default()
+	// Note receives events about repairs and about dropped packets (at most one per minute for each drop reason). It
+	// may be nil.
+	Note func(lb.Event)
+	// Backend runs the host only as a backend of L4 services, without XDP, as `lbd agent` does.
+	Backend bool
+	// NATFlows limits the number of flows of NAT services. The default is 262144.
+	NATFlows int
 
-	load loader // nil: bpf.Load
+	load loader // nil means bpf.Load
 }
 
 // Datapath is the fast path of one node.
@@ -70,19 +85,19 @@ type Datapath struct {
 	options    Options
 	boot       steering.BootID
 	network    *netlink.Handle // in the network namespace of Open
-	kernel     *kernel         // is nil if the fast path is off or did not load
+	kernel     *kernel         // nil if the fast path is off or failed to load
 	attach     *attacher
 	monitor    *netdev.Monitor
 	stop       chan struct{}   // closed by Close
-	refreshNow chan struct{}   // a next hop is missing: runRefresh refreshes soon
-	prober     *prober         // is nil if no heartbeats are sent
-	beacons    *beaconSockets  // is nil without the programs
-	diag       *diag           // is nil if the kernel does not list its sockets
-	drops      *ringbuf.Reader // is nil if dropped packets cause no events
-	flows      flowTable       // of NAT services
+	refreshNow chan struct{}   // asks runRefresh to retry soon, because a next hop is missing
+	prober     *prober         // nil if no heartbeats are sent
+	beacons    *beaconSockets  // nil if the programs are not loaded
+	diag       *diag           // nil if the kernel cannot list its sockets
+	drops      *ringbuf.Reader // nil if dropped packets cause no events
+	flows      flowTable       // the flows of NAT services
 
 	capturing sync.Mutex  // locked while a Capture runs
-	sandbox   keptSandbox // of Explain
+	sandbox   keptSandbox // used by Explain
 
 	destroyed atomic.Uint64 // flows removed by EndNATFlows
 	done      sync.WaitGroup
@@ -93,7 +108,7 @@ type Datapath struct {
 	mu        sync.Mutex // guards the fields below
 	report    Report
 	planner   planner
-	migration *migration // is nil if no other layout is in use
+	migration *migration // nil unless an older map layout is still in use
 	routes    *vipRoutes
 	host      *netdev.Host
 	tunnels   map[int]bool // indexes of the interfaces at which tunnel packets arrive
@@ -101,28 +116,28 @@ type Datapath struct {
 	upkeep    upkeep
 	applied   tables
 	steering  steering.Steering
-	derived   *derivation     // from steering
-	writes    int             // of the last Apply
-	missing   map[string]bool // errors of peers without a next hop
-	notes     map[string]bool // notes about peers that only the kernel can send to, or with a small path MTU
-	mss       int             // the limit on the listening sockets of VIPs, or 0 if they have none
+	derived   *derivation     // rows computed from steering
+	writes    int             // number of map writes in the last Apply
+	missing   map[string]bool // error messages about peers without a next hop
+	notes     map[string]bool // notes about peers that XDP cannot send to, or whose path MTU is small
+	mss       int             // MSS limit on the VIPs' listening sockets, or 0 for no limit
 	peerMTU   int             // the smallest MTU of the paths to peers, or 0 without peers
 	problems  []string        // errors of the last Apply that did not stop it
 	down      []netip.Addr    // peers that missed downAfter heartbeats
 	silent    []netip.Addr    // peers that missed silentAfter heartbeats
 
-	limits   map[netip.Addr]int // MTUs of the paths to peers that drop padded heartbeats
-	narrowed []string           // their problems
+	limits   map[netip.Addr]int // path MTU of each peer whose path drops padded heartbeats
+	narrowed []string           // a problem message for each of those peers
 
-	nat         *translator // is nil if there is no NAT service
-	natProblems []string    // of the last refresh
+	nat         *translator // nil if there is no NAT service
+	natProblems []string    // found by the last refresh
 
 	searches    searches
-	driverDrops *driverDrops // is nil without CountDriverDrops
+	driverDrops *driverDrops // nil until CountDriverDrops is called
 }
 
-// Open loads the programs, maps and links, or adopts those that are pinned. If an interface
-// cannot have the mode, the Report has the reason; with Options.Required it is an error.
+// Open loads the programs, maps and links, or adopts the pinned ones. If an interface does not support the requested
+// mode, the Report says why. With Options.Required, Open fails instead.
 func Open(o Options) (*Datapath, error) {
 	if o.Log == nil {
 		o.Log = slog.Default()
@@ -209,7 +224,7 @@ func (d *Datapath) startHeartbeats() {
 	}
 }
 
-// load loads programs and maps into the kernel. why is the reason if it cannot.
+// load loads the programs and maps into the kernel. It returns "" on success, and otherwise the reason for the failure.
 func (d *Datapath) load() (why string) {
 	if d.options.Mode == lb.FastpathOff {
 		return "fastpath.mode is off"
@@ -272,8 +287,7 @@ func missingPrivilege() string {
 	return "it needs root"
 }
 
-// migrate replaces the programs of another layout, once our maps hold everything that
-// theirs do.
+// migrate replaces the programs of an older map layout. It runs once the new maps hold everything that the old ones do.
 func (d *Datapath) migrate() {
 	if d.migration == nil {
 		return
@@ -409,7 +423,7 @@ func (d *Datapath) Apply(s steering.Steering) error {
 	d.prober.setPeers(d.otherPeers(), s.Tags, binary.BigEndian.Uint16(want.node.View[:]))
 	d.prober.rememberView(s)
 	d.refreshWays()
-	if err := d.placeAgent(); err != nil && d.options.Backend { // on a node, reconcileHost reports it
+	if err := d.placeAgent(); err != nil && d.options.Backend { // on a node, reconcileHost reports the error
 		return err
 	}
 	d.migrate()

@@ -10,7 +10,7 @@ import (
 	"github.com/cirque-lb/lb/bpf"
 )
 
-// applyListed replaces the list of blocked networks in one step, unless the last Apply had the same slice.
+// applyListed atomically replaces the list of blocked networks, unless the last Apply passed the very same slice.
 func (d *Datapath) applyListed(networks []netip.Prefix) error {
 	last := d.steering.Listed
 	if d.kernel == nil || d.upkeep.sockets != nil && len(last) == len(networks) && (len(last) == 0 || &last[0] == &networks[0]) {

@@ -23,21 +23,30 @@ import (
 // Intervals and limits of heartbeats to peers.
 const (
 	heartbeatEvery = 500 * time.Millisecond
-	repeatEvery    = 50 * time.Millisecond // for a heartbeat without a reply
-	overdueAfter   = 3                     // repetitions without a reply, after which the cluster asks whether the peer is dead
-	suspectAfter   = 2                     // missed heartbeats: the membership may be about to change
-	downAfter      = 3                     // a SYN no longer goes to this peer first while its former rows are in transition
-	silentAfter    = 6                     // if gossip also reports the peer as failed, it counts as dead
-	deadAfter      = 28                    // 14 s without a reply or a beacon: the peer is dead
+	// repeatEvery is the interval at which an unanswered heartbeat is repeated.
+	repeatEvery = 50 * time.Millisecond
+	// After overdueAfter unanswered repetitions, the cluster asks whether the peer is dead.
+	overdueAfter = 3
+	// After suspectAfter missed heartbeats, a change of membership may be imminent.
+	suspectAfter = 2
+	// After downAfter missed heartbeats, SYNs in the peer's former rows no longer go to it first during a row
+	// transition.
+	downAfter = 3
+	// After silentAfter missed heartbeats, the peer counts as dead if gossip also reports it as failed.
+	silentAfter = 6
+	// After deadAfter heartbeats (14 s) without a reply or a beacon, the peer is dead.
+	deadAfter = 28
 
-	// maxHeld bounds the heartbeats in a row for which a live peer holds back resets: 15 minutes, after which Linux
-	// gives up a connection (tcp_retries2).
+	// maxHeld limits for how many consecutive heartbeats this node suppresses TCP resets on account of a live peer. It
+	// amounts to 15 minutes, after which Linux gives up on a connection anyway (tcp_retries2).
 	maxHeld = 1800
 )
 
-// A full link delays and drops heartbeats, and repeating them would fill it further. So each late reply adds to the strain
-// of its path, and each prompt one takes from it. Strain gives a peer slack: the node waits that many heartbeats before
-// it repeats a request, and then needs more lost ones for a verdict. A loss of power causes no late replies, and so no slack.
+// A congested link delays and drops heartbeats, and repeating them would make it worse. So each path has a congestion
+// score, its strain, which late replies raise and prompt replies lower. Strain gives the peer slack: the node waits
+// that many heartbeats before it repeats a request, and tolerates more losses before it declares the peer down. For
+// example, with a slack of 2 a peer is down after 9 missed heartbeats instead of 3. A power failure causes no late
+// replies and therefore no slack, so it is still detected quickly.
 const (
 	maxSlack        = 6
 	repeatsPerSlack = 5 // added to overdueAfter
@@ -46,8 +55,11 @@ const (
 
 // Periods after a change of the members, see docs/internals/steering.md.
 const (
-	transitionFor = 8 * time.Second // a SYN goes to the previous owner of its row first; TCP retransmits it after 1, 3 and 7 s
-	convergingFor = 2 * time.Second // a segment without a socket is dropped, not reset
+	// For transitionFor, a SYN goes to the previous owner of its row first. This covers TCP's retransmissions after 1,
+	// 3 and 7 s.
+	transitionFor = 8 * time.Second
+	// For convergingFor, a segment without a socket is dropped instead of being answered with a reset.
+	convergingFor = 2 * time.Second
 )
 
 // A prober sends heartbeats to the XDP programs of peers. A program replies without its
@@ -60,9 +72,12 @@ type prober struct {
 	tags  []uint32 // requests carry the first one, replies may carry any
 	view  uint16
 
-	strain  int               // of all paths together, which rises first if the link of this node is full
-	members []steering.Member // of the current epoch
-	// earlier has the members in this node's earlier views, back to the last change that did more than remove members.
+	// strain is the combined strain of all paths. It rises before any single path's does if this node's own link is
+	// congested.
+	strain  int
+	members []steering.Member // members of the current epoch
+	// earlier maps this node's earlier views to their members. It goes back to the last change that did more than
+	// remove members.
 	earlier map[uint16][]steering.Member
 	awaits  bool // see steering.Steering.AwaitsFlows
 }
@@ -76,16 +91,16 @@ type datagramConn interface {
 
 // liveness is the state of a peer according to its heartbeat replies.
 type liveness struct {
-	requests      uint32 // number of the last request
+	requests      uint32 // sequence number of the last request
 	missed        int    // requests in a row without a reply
 	repeated      int    // repetitions since the last reply
-	waited        int    // times that repeatEvery has passed since the first of these requests
+	waited        int    // repeatEvery intervals since the first unanswered request
 	strain, slack int    // see maxSlack
 	prompt        bool   // the last reply arrived within repeatEvery
-	vouched       int    // further requests during which it may be alive without a reply, see vouchFor
-	differed      int    // requests in a row after which it replied with another view
+	vouched       int    // heartbeats for which it still counts as possibly alive; see vouchFor
+	differed      int    // consecutive replies with a view that differs from ours
 	joining       bool   // this node has joined, and the peer has not replied since
-	replied       bool   // a reply has arrived
+	replied       bool   // at least one reply has arrived
 	view          uint16
 	pulse         steering.Pulse // according to the last reply
 	size          pathSize
@@ -102,8 +117,8 @@ func (l *liveness) dead() bool   { return l.missed >= deadAfter }
 // cutOff reports whether the peer does not reply, but may be alive.
 func (l *liveness) cutOff() bool { return l.down() && l.vouched > 0 && l.missed < maxHeld }
 
-// newProber opens its socket in the network namespace of the caller. With early, the host may get the
-// address later.
+// newProber opens its socket in the caller's network namespace. If early is set, it can bind to the address before the
+// host has it.
 func newProber(from netip.Addr, early bool) (*prober, error) {
 	if !from.IsValid() {
 		return nil, errors.New("node.address is not set")
@@ -114,7 +129,7 @@ func newProber(from netip.Addr, early bool) (*prober, error) {
 			if early {
 				_ = unix.SetsockoptInt(int(fd), unix.IPPROTO_IP, unix.IP_FREEBIND, 1) // also for IPv6; bind reports a failure
 			}
-			// Padded heartbeats must not be fragmented, like the packets that they stand for.
+			// Padded heartbeats must not be fragmented, because the tunnel packets that they simulate are not either.
 			_ = unix.SetsockoptInt(int(fd), unix.IPPROTO_IP, unix.IP_MTU_DISCOVER, unix.IP_PMTUDISC_PROBE)
 			if from.Is6() {
 				_ = unix.SetsockoptInt(int(fd), unix.IPPROTO_IPV6, unix.IPV6_MTU_DISCOVER, unix.IPV6_PMTUDISC_PROBE)
@@ -181,9 +196,9 @@ func without(members, others []steering.Member) []steering.Member {
 	return slices.DeleteFunc(slices.Clone(members), func(m steering.Member) bool { return slices.Contains(others, m) })
 }
 
-// lacksOnlyDeaths reports whether a peer's supervisor has stopped, and has since missed nothing but the removal of dead members.
-// A removal moves only the rows of that member, so both nodes still agree about every other row. Neither needs to
-// hold back resets, for which the clients of the dead members are waiting.
+// lacksOnlyDeaths reports whether a peer's supervisor has stopped, and the only changes that it has missed since are
+// removals of dead members. A removal moves only the dead member's rows, so the two nodes still agree about every other
+// row. Neither then needs to suppress resets, which the clients of the dead members are waiting for.
 func (p *prober) lacksOnlyDeaths(l *liveness) bool {
 	theirs, known := p.earlier[l.view]
 	if !known || l.view == p.view || l.pulse.Supervised || p.awaits {
@@ -215,9 +230,9 @@ func isMember(s steering.Steering) bool {
 	return len(s.Epochs) > 0 && slices.ContainsFunc(s.Epochs[0].Members, func(m steering.Member) bool { return m.Name == s.Self })
 }
 
-// restartIfJoined forgets the missed heartbeats to the members if this node has just become one,
-// and reports whether it has. They drop the heartbeats of a node that they do not list. If they
-// counted as down, datagrams would skip them and open their NAT flows a second time.
+// restartIfJoined clears the members' counts of missed heartbeats if this node has just joined the cluster, and reports
+// whether it has. Members drop heartbeats from a node that they do not list, so those misses meant nothing. If the
+// members still counted as down, datagrams would bypass them and open their NAT flows a second time.
 func (p *prober) restartIfJoined(before, now steering.Steering) bool {
 	if p == nil || isMember(before) || !isMember(now) {
 		return false
@@ -307,7 +322,7 @@ func (p *prober) runRequests(stop <-chan struct{}, sent chan<- struct{}) {
 	}
 }
 
-// countRequest advances the counters by one heartbeat. view is that of this node.
+// countRequest advances the counters by one heartbeat. view is this node's own view.
 func (l *liveness) countRequest(view uint16) {
 	if l.differed++; l.view == view || l.down() {
 		l.differed = 0
@@ -367,14 +382,16 @@ func (p *prober) receive(from netip.Addr, b []byte) {
 	l.pulse = steering.Pulse{View: l.view, Supervised: age(16) < supervisedWithin, Serving: age(18) < servingWithin}
 }
 
-// updateSlack follows the strain, but takes back no verdict.
+// updateSlack recomputes a peer's slack from the strain. It leaves a peer that is already down alone, so that more
+// slack cannot revive it.
 func (p *prober) updateSlack(l *liveness) {
 	if !l.down() {
 		l.slack = max(l.strain, p.strain, 1) - 1
 	}
 }
 
-// updateStrain accounts for a reply that ends a wait. overtaken says that it answers an earlier request than the last one.
+// updateStrain adjusts the strain when an awaited reply arrives. overtaken means that a newer request was sent before
+// this reply came.
 func (p *prober) updateStrain(l *liveness, overtaken bool) {
 	change := -1
 	if overtaken || l.waited >= overdueAfter {
@@ -385,11 +402,10 @@ func (p *prober) updateStrain(l *liveness, overtaken bool) {
 	p.strain = min(max(p.strain+change, 0), maxSlack+1)
 }
 
-// state evaluates the replies. differing: a peer has another membership view, is cut off, or is
-// suspected and not yet dead. Such a peer may have connections whose segments arrive
-// at this node. While differing is set, the programs drop such segments instead of resetting
-// the connections. down and silent list the peers that missed downAfter and silentAfter
-// heartbeats.
+// state evaluates the replies. differing is true if any peer has a different membership view, is cut off, or is
+// suspected but not yet dead. Such a peer may have connections whose segments arrive at this node, so the programs then
+// drop unknown segments instead of resetting the connections. down and silent list the peers that have missed downAfter
+// and silentAfter heartbeats.
 func (p *prober) state() (differing bool, down, silent []netip.Addr) {
 	if p == nil {
 		return false, nil, nil
@@ -458,8 +474,8 @@ func (d *Datapath) updateLiveness() {
 	}
 }
 
-// extendConvergence lets rows converge for another convergingFor if there is a reason. It clears times that
-// have passed, because the programs test for zero faster than they compare times.
+// extendConvergence keeps the rows converging for another convergingFor if reason is true. It zeroes deadlines that
+// have passed, because testing for zero is cheaper for the programs than comparing times.
 func extendConvergence(n *bpf.Node, reason bool, now uint64) {
 	if reason {
 		n.ConvergingUntil = now + uint64(convergingFor)
@@ -477,13 +493,14 @@ func beginTransition(n *bpf.Node, now uint64) {
 	extendConvergence(n, true, now)
 }
 
-// The ages in a reply up to which a part of the peer counts as running.
+// A heartbeat reply says how long ago the peer's workers and supervisor were last active. Up to these ages, they count
+// as running.
 const (
 	servingWithin    = 500 * time.Millisecond // workers record every 250 ms that their event loops run
 	supervisedWithin = 2 * heartbeatEvery
 )
 
-// Heartbeats returns the pulse of each peer that has answered a heartbeat, or should have by now.
+// Heartbeats returns the liveness of each peer that has answered a heartbeat, or should have by now.
 func (d *Datapath) Heartbeats() map[netip.Addr]steering.Pulse {
 	if d.prober == nil {
 		return nil

@@ -7,18 +7,18 @@ import (
 	"github.com/cirque-lb/lb/internal/steering"
 )
 
-// A share is the part of a service's ring that a backend has.
+// A share describes one backend's claim on a service's ring.
 type share struct {
 	name   string // the same on every node
-	weight int    // the relative size of its share; with 0 it gets no share
-	active bool   // the other backends get the share of an inactive one
+	weight int    // relative size of the share; 0 means no share
+	active bool   // if false, the other backends take over this share
 }
 
-// ring returns for each of lb.Rows places the index in shares of the backend that takes new
-// flows, or -1. It is Google's Maglev hashing (NSDI 2016, section 3.4) with weights. If a
-// backend stops taking flows, only its own places move: the places are divided among all
-// backends first, then those of the inactive ones are reassigned. The order of shares has
-// no effect.
+// ring returns, for each of the steering.Rows ring positions, the index in shares of the backend that takes new flows,
+// or -1. It implements Google's Maglev hashing (NSDI 2016, section 3.4) with weights.
+//
+// The positions are first divided among all backends, and then the inactive backends' positions are reassigned. So when
+// a backend stops taking flows, only its own positions move. The order of shares does not affect the result.
 func ring(shares []share) []int16 {
 	places := make([]int16, steering.Rows)
 	for i := range places {
@@ -37,8 +37,8 @@ func ring(shares []share) []int16 {
 type claimant struct {
 	share          int16
 	name           uint64 // hash of the share's name
-	place          uint32 // the next one to claim
-	step           uint32 // from one place to the next
+	place          uint32 // next position to try
+	step           uint32 // distance between successive positions
 	weight, credit int
 }
 
@@ -101,8 +101,8 @@ func (t *claimant) advance() {
 	}
 }
 
-// reassign gives the places of inactive backends to the active ones by rendezvous hashing,
-// so that another inactive backend moves only its own places.
+// reassign gives the positions of inactive backends to the active ones. It uses rendezvous hashing, so that when one
+// more backend becomes inactive, only that backend's positions move.
 func reassign(places []int16, shares []share, claimants []claimant) {
 	var members []steering.Member
 	var keys []uint64

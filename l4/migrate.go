@@ -20,11 +20,11 @@ import (
 	"github.com/cirque-lb/lb/bpf"
 )
 
-// If the pinned maps have another layout, this build creates its own maps beside them. Maps
-// of equal size are copied, and the first Apply writes the others while the old programs
-// still run. Then each link gets the new program, without a gap for packets.
+// If the pinned maps have a different layout, this build creates its own maps beside them. Maps whose keys and values
+// have the same size are copied, and the first Apply fills the rest while the old programs still run. Then each link is
+// switched to the new program, without losing packets.
 
-// layoutVersion changes when a field gets another meaning, which the layout does not show.
+// layoutVersion must be changed when a field changes its meaning, because the layout hash cannot detect that.
 const layoutVersion = "v2"
 
 // spare adds bytes to the entries of rows and peers. It is a variable, so that a test can
@@ -67,8 +67,7 @@ func writeLayout(h interface{ Write([]byte) (int, error) }, m *ebpf.MapSpec) {
 	}
 }
 
-// writeType writes the members of structs and arrays, so another offset or name of a field
-// gives another layout.
+// writeType hashes the members of structs and arrays, so that moving or renaming a field results in a different layout.
 func writeType(h interface{ Write([]byte) (int, error) }, t btf.Type) {
 	switch t := btf.UnderlyingType(t).(type) {
 	case *btf.Struct:
@@ -240,7 +239,7 @@ func copyCounts(from, to *ebpf.Map) error {
 	return nil
 }
 
-// counts is the value of one CPU, as bytes.
+// counts is one CPU's value in a per-CPU array, as bytes.
 type counts []byte
 
 func (c counts) any() bool { return slices.ContainsFunc(c, func(b byte) bool { return b != 0 }) }

@@ -26,8 +26,9 @@ const (
 	headers6 = 40 + 20
 )
 
-// segmentLimit returns the MSS that keeps the largest segments of clients within the MTU of
-// the paths to peers, tunnel header included. It returns 0 if every segment fits.
+// segmentLimit returns the MSS at which a client's largest segment, plus the tunnel header, still fits the path MTU to
+// peers. It returns 0 if no limit is needed. For example, with an MTU of 1500 on both sides and 60 bytes of overhead,
+// an IPv4 VIP gets an MSS of 1400.
 func segmentLimit(vip netip.Addr, clients, peerMTU, overhead int) int {
 	room := peerMTU - overhead
 	if peerMTU == 0 || room >= clients {
@@ -69,8 +70,8 @@ func limitSockets(b steering.SteeredBind, limit int, sockets map[uint64]int) err
 	return nil
 }
 
-// limitSocket sets the MSS if a descriptor still is one of the sockets, which are indexed by cookie.
-// After Apply has returned, its owner may close it, and the number may be reused.
+// limitSocket sets the MSS on fd, but only if fd still refers to one of sockets, which is keyed by cookie. The check is
+// needed because the owner may close the descriptor after Apply returns, and its number may be reused.
 func limitSocket(fd, limit int, sockets map[uint64]int) error {
 	own, err := unix.FcntlInt(uintptr(fd), unix.F_DUPFD_CLOEXEC, 0)
 	if err != nil {

@@ -17,7 +17,7 @@ import (
 type translator struct {
 	bpf.NATObjects
 	ports    *sourcePorts
-	services map[uint32]steering.SteeredService // by number
+	services map[uint32]steering.SteeredService // keyed by service number
 	attached map[int]bool                       // indexes of the interfaces with the program
 	unrouted bool                               // backends were written that have no source address yet
 }
@@ -85,9 +85,8 @@ func (d *Datapath) writeNATSettings() error {
 	return d.nat.ports.write(d.nat.Ports)
 }
 
-// routeNewBackends runs before each write of Apply. A flow needs the source address for its backend
-// and the program at the interface of the replies, so both must exist before a ring names the
-// backend.
+// routeNewBackends runs before each write of Apply. A NAT flow needs a source address for its backend, and the NAT
+// program on the interface where the replies arrive. Both must be in place before a ring refers to the backend.
 func (d *Datapath) routeNewBackends(next write) {
 	if d.nat == nil {
 		return
@@ -99,8 +98,8 @@ func (d *Datapath) routeNewBackends(next write) {
 	d.nat.unrouted = next.table == tableBackends && next.value != nil
 }
 
-// finishNAT runs after the writes of Apply. It removes program and table with the last NAT service,
-// also those of an earlier process.
+// finishNAT runs after the writes of Apply. When no NAT service is left, it removes the NAT program and the flow table,
+// even if an earlier process created them.
 func (d *Datapath) finishNAT() {
 	if d.kernel == nil {
 		return

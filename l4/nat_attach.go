@@ -8,10 +8,10 @@ import (
 	"github.com/cirque-lb/lb/internal/netdev"
 )
 
-// The program of NAT services is a filter of traffic control, because TCX needs Linux 6.6. A filter
-// outlives the process without a pin, and the next process replaces its program in one step.
+// The NAT program is attached as a tc filter, because TCX needs Linux 6.6. A filter outlives the process without a pin,
+// and the next process replaces its program atomically.
 
-const natPriority = 6080 // of the filter; other software commonly uses 1 and 49152
+const natPriority = 6080 // tc filter priority; other software commonly uses 1 and 49152
 
 // attachNAT attaches the program to the interfaces that receive packets of clients, and to those
 // with the indexes in toBackends. An interface keeps it when the route to a backend moves, because
@@ -48,8 +48,8 @@ func (d *Datapath) attachNAT(toBackends map[int]bool) (errs []error) {
 	return errs
 }
 
-// routedAt returns the indexes of the interfaces at which the kernel routes the packets that arrive
-// at the inlets: these and their VLANs and macvlans, with a bond or bridge in place of its ports.
+// routedAt returns the indexes of the interfaces on which the kernel routes packets that arrive at the inlets. These
+// are the inlets themselves and their VLANs and macvlans. A port of a bond or bridge is replaced by its master.
 func routedAt(h *netdev.Host, inlets []inlet) map[int]bool {
 	found := map[int]bool{}
 	var add func(l netlink.Link)

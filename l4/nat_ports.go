@@ -12,9 +12,9 @@ import (
 	"github.com/cirque-lb/lb/bpf"
 )
 
-// sourcePorts finds the source ports for NAT flows: those that the kernel does not give to sockets
-// of the node. Otherwise a flow and a health check could have equal addresses and ports. The files
-// stay open, because they belong to the network namespace in which they were opened.
+// sourcePorts finds the source ports for NAT flows, which are the ports that the kernel never assigns to the node's own
+// sockets. Otherwise a flow and a health check could end up with the same addresses and ports. The sysctl files are
+// kept open, because they belong to the network namespace in which they were opened.
 type sourcePorts struct {
 	ephemeral, reserved *os.File
 	written             [2]string // their contents at the last write

@@ -10,9 +10,9 @@ import (
 	"github.com/cirque-lb/lb/bpf"
 )
 
-// routeReplies selects the interface for the replies of flows that peers send through the tunnel. The
-// program can look up routes only on a host that forwards packets. Elsewhere it replies at the
-// interface of arrival, which leads to no client if the nodes have a network of their own.
+// routeReplies selects the outgoing interface for replies to flows that peers send through the tunnel. The BPF program
+// can look up routes only if the host has IP forwarding on. Otherwise it replies on the interface where the packet
+// arrived, and that does not lead to the client if the nodes have a private network between them.
 func (d *Datapath) routeReplies(s *bpf.NATService, vip netip.Addr) {
 	var tunnel netlink.Link
 	for index := range d.tunnels {
@@ -42,8 +42,8 @@ var (
 	remote6 = netip.MustParseAddr("2001:2::1")
 )
 
-// interfaceToClients returns the interface at which the clients of a VIP arrive: the one in its
-// network, else the one of the default route, else any other than that of the tunnel.
+// interfaceToClients returns the interface on which a VIP's clients arrive. It prefers the interface in the VIP's
+// subnet, then the interface of the default route, and then any interface other than the tunnel's.
 func (d *Datapath) interfaceToClients(vip netip.Addr, tunnel netlink.Link) netlink.Link {
 	var candidates []netlink.Link
 	routed := routedAt(d.host, d.inlets())

@@ -12,9 +12,8 @@ import (
 	"github.com/cirque-lb/lb/internal/steering"
 )
 
-// NATFlows returns the open flows of NAT services on this node, for each backend that has any. The
-// count is that of the last sweep, and newer than the last change of the maps,
-// so a drain misses no flow.
+// NATFlows returns the number of open NAT flows on this node, for each backend that has any. The counts come from a
+// sweep that began after the maps last changed, so a drain cannot miss a flow.
 func (d *Datapath) NATFlows() map[lb.BackendID]int {
 	if d.flows.capacity() == 0 {
 		return nil
@@ -57,10 +56,10 @@ func (d *Datapath) natSamples() []stats.Sample {
 	}
 }
 
-// crowded is the use of the table or of the ports from which it is a problem, in percent.
+// crowded is the percentage of the flow table or source ports in use at which a problem is reported.
 const crowded = 75
 
-// natShortages returns the problems of a table or of source ports that are nearly used up.
+// natShortages returns a problem message if the flow table or the source ports are nearly used up.
 func (d *Datapath) natShortages() (problems []string) {
 	if d.nat == nil {
 		return nil
@@ -113,7 +112,8 @@ func stateOf(e *bpf.NATEntry) string {
 	return "half-open"
 }
 
-// BackendName returns the backend with its port if the service translates it; "": there is none.
+// BackendName returns the backend's address, with its port if the service translates ports. It returns "" if there is
+// no backend.
 func (e *Explanation) BackendName() string {
 	if !e.Backend.IsValid() {
 		return ""

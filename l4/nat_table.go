@@ -21,7 +21,7 @@ import (
 
 const (
 	defaultNATFlows = 262144
-	sweepEvery      = time.Second      // for small tables; large ones get 2 % of a CPU
+	sweepEvery      = time.Second      // for small tables; sweeps of large ones are limited to 2 % of a CPU
 	sweepAtLeast    = 10 * time.Second // longest pause between two sweeps
 	sweepBatch      = 1024             // entries per system call
 )
@@ -31,22 +31,25 @@ const (
 type flowTable struct {
 	mu     sync.RWMutex // guards kernel and table; locked for reading while they are in use
 	kernel *kernel
-	table  *ebpf.Map // is nil if there is no NAT service
+	table  *ebpf.Map // nil if there is no NAT service
 
 	sweeping sync.Mutex // one sweep at a time
 	last     atomic.Pointer[census]
 	changes  atomic.Uint64 // calls of Apply that wrote maps
 }
 
-// census is the result of a sweep.
+// flowCounts is the result of a sweep.
 type census struct {
-	flows int            // in the table, with closed connections that wait for retransmissions
-	ports map[uint32]int // those that need a port of their own, by the number of the backend, at its busiest port
-	open  map[uint32]int // by that number, without closed connections
-	err   error
+	// flows counts the flows in the table, including closed connections that wait for retransmissions.
+	flows int
+	// ports maps a backend number to the count of source ports in use towards that backend's busiest port.
+	ports map[uint32]int
+	// open maps a backend number to its count of flows, without closed connections.
+	open map[uint32]int
+	err  error
 
-	changes uint64              // flowTable.changes at its start
-	byPort  map[backendPort]int // each port of a backend has all source ports
+	changes uint64              // value of flowTable.changes when the sweep began
+	byPort  map[backendPort]int // source ports in use; each backend port can use the whole range
 }
 
 type backendPort struct {
@@ -83,8 +86,8 @@ func (t *flowTable) open(k *kernel, flows int) error {
 	return err
 }
 
-// replaceFlowTable installs a new table with the flows of the old one, which may be nil and is
-// closed. Flows that begin during the copy, and those without room, are lost.
+// replaceFlowTable installs a new table, copies the flows of old into it, and closes old, which may be nil. Flows that
+// begin during the copy, or that do not fit, are lost.
 func replaceFlowTable(k *kernel, old *ebpf.Map, entries uint32) (*ebpf.Map, error) {
 	defer old.Close()
 	table, err := ebpf.NewMap(&ebpf.MapSpec{
@@ -142,7 +145,7 @@ func (t *flowTable) currentCensus() *census {
 	return t.census()
 }
 
-// isLive decides as live_flow in bpf/nat_flow.h does.
+// isLive mirrors live_flow in bpf/nat_flow.h.
 func (t *flowTable) isLive(e *bpf.NATEntry, now uint64) bool {
 	b := t.kernel.loadBackend(uint32(e.Backend))
 	return e.Expires > now && b.Life == e.Life && b.Flags&bpf.BackendKeeps != 0
@@ -173,7 +176,8 @@ func (t *flowTable) sweep() {
 		})
 		if c.err == nil && reservations != c.flows {
 			c.err = eachEntry(t.table, func(key *bpf.NATTuple, e *bpf.NATEntry) {
-				// A reservation expires after its flow began, so the first pass saw that flow.
+				// A reservation expires only after its flow has begun, so the first pass must have seen any flow that
+				// uses it.
 				if _, used := reserved[*key]; key.Reply && !used && e.Expires <= now {
 					t.removeUnchanged(key, e)
 				}
@@ -243,7 +247,8 @@ func (t *flowTable) find(flow steering.Tuple) (e bpf.NATEntry, live bool) {
 	return e, live
 }
 
-// destroy removes a flow; ENOENT: it has ended. The next segment of each side gets an RST.
+// destroy removes a flow, or returns ENOENT if it has already ended. Client and backend each get an RST in reply to
+// their next segment.
 func (t *flowTable) destroy(flow steering.Tuple) error {
 	err := error(unix.ENOENT)
 	t.use(func() { err = t.table.Delete(keyOfTuple(flow)) })

@@ -26,11 +26,11 @@ type NeighbourCheck struct {
 	unanswered []Unanswered
 }
 
-// Unanswered is a VIP for which no host answers in a network that it is part of.
+// Unanswered is a VIP that lies in a local subnet, but for which no host answers ARP or neighbour discovery.
 type Unanswered struct {
 	VIP       netip.Addr
 	Interface string
-	Network   netip.Prefix // of Interface
+	Network   netip.Prefix // the subnet of Interface
 }
 
 // lookupTime covers the three attempts of the kernel, and the delay of a busy host.
@@ -63,7 +63,7 @@ func (l *NeighbourCheck) Run(ctx context.Context) error {
 	defer l.network.Close()
 	ticker := time.NewTicker(lookupTime)
 	defer ticker.Stop()
-	var asked, known map[neighbourKey]Unanswered // asked: the kernel is resolving them
+	var asked, known map[neighbourKey]Unanswered // the kernel is currently resolving the addresses in asked
 	var last time.Time
 	for {
 		candidates, err := l.candidates()
@@ -122,8 +122,8 @@ func (l *NeighbourCheck) candidates() (map[neighbourKey]Unanswered, error) {
 	return found, nil
 }
 
-// judge keeps the addresses that the kernel could not resolve. An address that the kernel
-// removed from its table in the meantime keeps its last result, and the round is then not complete.
+// judge records which of the asked addresses the kernel could not resolve. If the kernel has meanwhile dropped an
+// address from its neighbour table, the address keeps its last result and judge returns false.
 func (l *NeighbourCheck) judge(asked map[neighbourKey]Unanswered) (isComplete bool) {
 	neighbours, err := readNeighbours(l.network)
 	if err != nil {

@@ -15,9 +15,9 @@ import (
 	"github.com/cirque-lb/lb/internal/netdev"
 )
 
-// ReplyFor lets the programs reply to ARP requests and neighbour solicitations for exactly these
-// VIPs, which are listed by the index of an interface of Options.Announce, or of its bond or bridge.
-// The replies continue while no lbd runs.
+// ReplyFor makes the programs answer ARP requests and neighbour solicitations for exactly these VIPs. The keys of vips
+// are the indexes of interfaces in Options.Announce, or of their bonds or bridges. The programs keep answering while no
+// lbd runs.
 func (d *Datapath) ReplyFor(vips map[int][]netip.Addr) error {
 	d.mu.Lock()
 	defer d.mu.Unlock()
@@ -29,7 +29,7 @@ func (d *Datapath) ReplyFor(vips map[int][]netip.Addr) error {
 // reconcileReplies writes the replies with the current MAC addresses, and joins their multicast groups.
 func (d *Datapath) reconcileReplies() error {
 	if d.upkeep.replies == nil {
-		return nil // those of an earlier process continue
+		return nil // keep the replies that an earlier process set up
 	}
 	var errs []error
 	want, groups := map[bpf.Neighbour]bpf.NeighbourReply{}, map[neighbourKey]bool{}
@@ -65,7 +65,7 @@ func withTops(h *netdev.Host, names []string) (links []netlink.Link) {
 	return slices.Compact(links)
 }
 
-// RepliesFor returns the VIPs of the last ReplyFor, also of one by an earlier process.
+// RepliesFor returns the VIPs that were last passed to ReplyFor, even if an earlier process made that call.
 func (d *Datapath) RepliesFor() ([]netip.Addr, error) {
 	if d.kernel == nil {
 		return nil, nil

@@ -13,9 +13,9 @@ import (
 	"github.com/cirque-lb/lb/internal/netdev"
 )
 
-// The kernel suspends GRO on an interface with a generic XDP program, but not on the cards below it.
-// These then merge segments into packets that fit into no tunnel, and uploads stall. So does a virtual card
-// whose hypervisor does not let the driver turn hardware GRO off.
+// The kernel suspends GRO on an interface with a generic XDP program, but not on the network cards below that
+// interface. The cards then merge segments into packets that are too large for a tunnel, and uploads stall. The same
+// happens with a virtual card whose hypervisor does not let the driver turn hardware GRO off.
 
 // mergingOffloads are the features by which a card or its driver merges segments.
 var mergingOffloads = []string{"rx-gro", "rx-gro-hw", "rx-lro"}
@@ -105,7 +105,8 @@ type mergedPackets struct {
 
 const suspectGROFor = 5 * time.Minute // after the last such packet
 
-// suspectGRO returns an error while packets are too big on an interface whose card this node cannot configure.
+// suspectGRO returns an error if oversized packets have recently arrived on an interface whose network card this node
+// cannot configure.
 func (d *Datapath) suspectGRO(l netlink.Link) error {
 	sums, err := d.kernel.counters()
 	if err != nil {

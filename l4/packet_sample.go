@@ -23,7 +23,7 @@ type PacketSample struct {
 	Verdict string // aborted, drop, pass, tx or redirect
 	Reason  lb.Reason
 	Ifindex int
-	Length  int    // of the frame, in bytes
+	Length  int    // full frame length in bytes
 	Frame   []byte // the first bytes
 
 	at     uint64
@@ -130,8 +130,7 @@ type description struct {
 	text string
 }
 
-// describe returns the addresses and the protocol of a frame; for a tunnel packet, those of
-// the inner packet.
+// describe formats the addresses and protocol of a frame. For a tunnel packet, it describes the inner packet.
 func describe(frame []byte) description {
 	if len(frame) < 14 {
 		return description{"-", fmt.Sprintf("a frame of %d bytes", len(frame))}

@@ -18,9 +18,9 @@ import (
 	"github.com/cirque-lb/lb/internal/steering"
 )
 
-// A PathProber tests whether backends receive the packets of services without NAT. It sends a SYN
-// to the VIP as bpf/service.h would, in a tunnel or to the MAC address of the backend, and waits
-// for the reply. So it needs no support from the backend, and works with any way to decapsulate.
+// A PathProber tests whether backends receive the packets of services without NAT. It sends a SYN to the VIP the same
+// way as bpf/service.h, either through a tunnel or to the backend's MAC address, and waits for the reply. It therefore
+// needs no support from the backend, and works however the backend decapsulates.
 //
 // Probes use packet sockets, because the VIP is a local address of the node: its kernel would keep
 // the SYN, and drop the reply. The zero value is usable, and opens its sockets for the first probe.
@@ -32,9 +32,9 @@ type PathProber struct {
 
 	mu      sync.Mutex // guards the fields below
 	sockets []*os.File // receive replies, one for each IP version; the first one also sends
-	mark    uint16     // upper half of each token, by which the sockets filter
+	mark    uint16     // upper half of every token; the socket filters match on it
 	serial  uint16
-	waiting map[uint16]chan probeReply // by portOf their tokens
+	waiting map[uint16]chan probeReply // keyed by portOf(token)
 	closed  bool
 }
 
@@ -45,10 +45,12 @@ var ErrNotProbed = errors.New("not probed")
 // resolution of the next hop.
 const probeRepeat = 200 * time.Millisecond
 
-// refusalDelay is how long "port unreachable" may follow the reply to a later packet, which can take another queue.
+// refusalDelay is how long to wait for "port unreachable" after the reply to a later packet has arrived. The two can be
+// reordered, because they may use different queues.
 const refusalDelay = 50 * time.Millisecond
 
-// Probe returns a description of the reply, or the reason why there is none when ctx ends.
+// Probe sends a probe along path and describes the reply. If ctx ends without a reply, the error gives the likely
+// cause.
 func (p *PathProber) Probe(ctx context.Context, path steering.BackendPath) (detail string, err error) {
 	token, replies, err := p.begin()
 	if err != nil {
@@ -99,7 +101,7 @@ func (p pathProbe) await(ctx context.Context, replies <-chan probeReply, until <
 	}
 }
 
-// gets reports whether a reply at the port of the probe belongs to it.
+// gets reports whether a reply that arrived at the probe's port belongs to the probe.
 func (p pathProbe) gets(r probeReply) bool {
 	if r.protocol == unix.IPPROTO_UDP {
 		return r.from == p.VIP.Addr && r.server == p.VIP.Port
@@ -127,8 +129,8 @@ func (p *PathProber) judge(ctx context.Context, probe pathProbe, r probeReply, m
 // sendsDatagram reports whether the probe tests a UDP port.
 func (p pathProbe) sendsDatagram() bool { return p.VIP.Protocol == lb.UDP && p.VIP.Port != 0 }
 
-// needsListener reports whether the probe goes to the port of the clients. Otherwise any reply
-// shows that the backend receives packets for the VIP.
+// needsListener reports whether the probe goes to the TCP port that clients use, so that a server must be listening.
+// Otherwise any reply, even an RST, shows that the backend receives packets for the VIP.
 func (p pathProbe) needsListener() bool { return p.VIP.Protocol == lb.TCP && p.VIP.Port != 0 }
 
 // refusal returns the error for a closed port.
@@ -264,11 +266,11 @@ func (p *PathProber) Close() (err error) {
 
 // probeReply is a SYN-ACK, an RST, an echo reply, a datagram, or "port unreachable" for a datagram.
 type probeReply struct {
-	protocol byte       // of the request
+	protocol byte       // protocol of the request
 	from     netip.Addr // the destination of the request
-	port     uint16     // of the probe
-	token    uint32     // except for UDP
-	flags    byte       // of TCP
+	port     uint16     // source port of the probe
+	token    uint32     // not set for UDP
+	flags    byte       // TCP flags
 	server   uint16     // UDP port
 	refused  bool
 	payload  []byte

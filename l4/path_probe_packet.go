@@ -12,13 +12,14 @@ import (
 	"github.com/cirque-lb/lb/internal/steering"
 )
 
-// pathProbe builds the packets of one probe. A reply repeats its token: as the acknowledgement
-// number, or as the identifier and the sequence number of an echo. A datagram has only the port.
+// pathProbe builds the packets of one probe. A reply is matched by the token, which comes back as the TCP
+// acknowledgement number, or as the identifier and sequence number of an ICMP echo. A UDP reply can only be matched by
+// its port.
 type pathProbe struct {
 	steering.BackendPath
 	probeRoute
 	token uint32
-	port  uint16 // of the client
+	port  uint16 // source port
 	to    netip.AddrPort
 }
 
@@ -30,12 +31,13 @@ const (
 	probeTTL = 2
 	outerTTL = 64
 
-	dynamicPorts = 0xc000 // the first one, RFC 6335, section 6
-	probePorts   = 1024   // of one PathProber
+	dynamicPorts = 0xc000 // start of the dynamic range (RFC 6335, section 6)
+	probePorts   = 1024   // source ports per PathProber
 	replyBytes   = 1280
 )
 
-// portOf returns the source port of a probe. Its mark selects a block of the dynamic ports.
+// portOf returns the source port of a probe. The upper half of the token selects a block of dynamic ports, and the
+// lower half a port in that block.
 func portOf(token uint32) uint16 {
 	return dynamicPorts | uint16(token>>16)&^(probePorts-1) | uint16(token)%probePorts
 }
@@ -49,9 +51,9 @@ func newPathProbe(path steering.BackendPath, token uint32) pathProbe {
 	return p
 }
 
-// requests returns a SYN. A UDP server need not reply to a datagram, so its host gets a SYN as well,
-// and an echo request, in case that its firewall permits only one of them. An empty datagram before them
-// reveals a closed port.
+// requests returns the packets to send. For a TCP port, that is one SYN. A UDP server need not answer a datagram, so
+// its host gets both a SYN and an echo request, in case its firewall allows only one of them. They are preceded by an
+// empty datagram, which reveals whether the UDP port is closed.
 func (p pathProbe) requests() [][]byte {
 	syn := p.segment(p.token-1, tcpSYN)
 	if p.needsListener() {
@@ -123,7 +125,7 @@ func ipPacket(from, to netip.Addr, protocol, ttl byte, payload []byte) []byte {
 	return append(header, payload...)
 }
 
-// internetChecksum is that of RFC 1071.
+// internetChecksum computes the checksum defined in RFC 1071.
 func internetChecksum(b []byte) uint16 {
 	var sum uint32
 	for i, octet := range b {
@@ -179,9 +181,9 @@ func replyFilter6(mark uint16) []unix.SockFilter {
 	return replyFilter(mark, 6, 40, unix.IPPROTO_ICMPV6, 1<<8|4)
 }
 
-// replyFilter returns a classic BPF program for ICMP messages, SYNs and RSTs whose token begins with mark, and for datagrams
-// and refusals at the ports of these tokens. protocolAt and payloadAt are offsets in the IP packet. closed has the type and
-// code of "port unreachable".
+// replyFilter returns a classic BPF program that accepts replies to probes. It matches ICMP messages, SYNs and RSTs
+// whose token begins with mark, and datagrams and "port unreachable" errors at those tokens' ports. protocolAt and
+// payloadAt are offsets in the IP packet. closed holds the ICMP type and code of "port unreachable".
 func replyFilter(mark uint16, protocolAt, payloadAt, icmp, closed uint32) []unix.SockFilter {
 	const (
 		loadByte = unix.BPF_LD | unix.BPF_B | unix.BPF_ABS
@@ -190,7 +192,7 @@ func replyFilter(mark uint16, protocolAt, payloadAt, icmp, closed uint32) []unix
 		anyBit   = unix.BPF_JMP | unix.BPF_JSET | unix.BPF_K
 		jump     = unix.BPF_JMP | unix.BPF_JA
 		and      = unix.BPF_ALU | unix.BPF_AND | unix.BPF_K
-		accept   = unix.BPF_RET | unix.BPF_K // so many bytes
+		accept   = unix.BPF_RET | unix.BPF_K // K is the number of bytes to keep
 	)
 	return []unix.SockFilter{
 		0:  {Code: loadByte, K: protocolAt},

@@ -9,14 +9,15 @@ import (
 	"github.com/cirque-lb/lb/internal/steering"
 )
 
-// Linux sends a node one "port unreachable" per second (icmp_ratelimit), and a closed UDP port without that message looks
-// open. So the closed ports of a backend take turns, and keep their last result in between.
+// Linux sends a node at most one "port unreachable" per second (icmp_ratelimit), and without that message a closed UDP
+// port looks open. So the closed ports of a backend are probed in turn, and each keeps its last result in between.
 const (
 	refusalSpacing = 1500 * time.Millisecond // for each closed port
 	refusalMemory  = time.Hour               // for ports that are no longer probed
 )
 
-// refusals has the closed UDP ports of each backend. The zero value is usable, and methods may be called concurrently.
+// refusals records the closed UDP ports of each backend. The zero value is usable, and methods may be called
+// concurrently.
 type refusals struct {
 	mu    sync.Mutex // guards the fields below
 	at    map[netip.Addr]map[steering.BackendPath]time.Time

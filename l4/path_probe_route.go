@@ -14,17 +14,17 @@ import (
 	"github.com/cirque-lb/lb/internal/steering"
 )
 
-// probeRoute has the next hop of a probe and the addresses of this node in it.
+// probeRoute holds a probe's next hop and the local addresses that it is sent from.
 type probeRoute struct {
 	ifindex int
 	mac     net.HardwareAddr // nil on a link without addresses
-	source  netip.Addr       // of the tunnel
+	source  netip.Addr       // source address of the outer header
 	client  netip.Addr       // receives the reply; it has the IP version of the VIP
 	local   bool             // the backend is on this node
 }
 
-// probeRoutes selects next hops as for the programs. All probes share one copy of the kernel's
-// neighbours, which is at most probeRepeat old.
+// probeRoutes selects next hops for probes in the same way as for the BPF programs. All probes share one copy of the
+// kernel's neighbour table, which is at most probeRepeat old.
 type probeRoutes struct {
 	mu     sync.Mutex // guards the fields below
 	hops   *nextHops
@@ -80,8 +80,8 @@ func readNextHops() (w *nextHops, err error) {
 	return w, nil
 }
 
-// ownAddress returns a global address of this node with the IP version of a VIP, if possible one of
-// the given interface.
+// ownAddress returns a global address of this node with the same IP version as vip. It prefers an address on the given
+// interface.
 func ownAddress(vip netip.Addr, ifindex int) (found netip.Addr, err error) {
 	family, version := netlink.FAMILY_V6, "IPv6"
 	if vip.Is4() {

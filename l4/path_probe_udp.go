@@ -15,8 +15,8 @@ import (
 	"github.com/cirque-lb/lb/internal/steering"
 )
 
-// DialUDP returns a flow to the VIP and port of a path, at its backend, as a connected UDP socket would. It ends
-// with ctx. Read returns ECONNREFUSED for "port unreachable".
+// DialUDP opens a UDP flow to the path's VIP and port, delivered to the path's backend. The result behaves like a
+// connected UDP socket, and works until ctx ends. Read returns ECONNREFUSED for "port unreachable".
 func (p *PathProber) DialUDP(ctx context.Context, path steering.BackendPath) (io.ReadWriteCloser, error) {
 	route, err := p.routes.find(path)
 	for ; err != nil && !errors.Is(err, ErrNotProbed); route, err = p.routes.find(path) {

@@ -39,8 +39,8 @@ func (p pins) base() string { return filepath.Dir(p.dir) }
 
 func (p pins) mapPath(name string) string { return filepath.Join(p.dir, "map_"+name) }
 
-// linkPath returns the path of a link, such as that of "xdp" on "eth0". It replaces dots,
-// which bpffs refuses, by colons, which interface names lack.
+// linkPath returns the pin path of a link, for example link_xdp_eth0. bpffs does not allow dots in names, so they are
+// replaced by colons, which never occur in interface names.
 func (p pins) linkPath(kind, name string) string {
 	return filepath.Join(p.dir, "link_"+kind+"_"+strings.ReplaceAll(name, ".", ":"))
 }

@@ -15,11 +15,11 @@ import (
 
 // placement describes where the programs run.
 type placement struct {
-	modes    map[int]lb.FastpathMode // of the XDP program, by index of the device
+	modes    map[int]lb.FastpathMode // mode of the XDP program, keyed by interface index
 	finders  map[int]bool            // indexes of the interfaces with the program of bpf/neighbour.c
 	links    map[uint32]bpf.Link
 	problems []string
-	byKernel bool // XDP sends no frames to peers and backends
+	byKernel bool // the kernel, not XDP, sends all frames to peers and backends
 }
 
 // place attaches the programs so that each packet of an inlet passes the XDP program exactly once,
@@ -94,7 +94,8 @@ func (d *Datapath) lowestFirst(a, b inlet) int {
 	return cmp.Compare(height(a), height(b))
 }
 
-// placeAt returns the mode of the program that sees the packets of an inlet, and the reason unless it is native.
+// placeAt attaches the XDP program so that it sees an inlet's packets. It returns the resulting mode, and an
+// explanation if the mode is not native or the program runs on another interface.
 func (d *Datapath) placeAt(in inlet) (lb.FastpathMode, string) {
 	l := in.link
 	if why := cmp.Or(unfit(d.host, l), d.hiddenByVRF(l)); why != "" {
@@ -130,9 +131,9 @@ func (d *Datapath) placeOn(l netlink.Link, mode lb.FastpathMode) attempt {
 	return result
 }
 
-// trunkOf returns the card or bond on which a native program can steer the packets of a VLAN, or nil.
-// The program sees all VLANs there, so none of them may lead to other hosts or to another VRF. For
-// the same reason it does not move to the ports of a bridge, or to the parent of a macvlan.
+// trunkOf returns the card or bond on which a native program can steer a VLAN's packets, or nil. A program there sees
+// all VLANs, so none of them may lead to other hosts or to another VRF. For the same reason, the program is never moved
+// down to the ports of a bridge or to the parent of a macvlan.
 func trunkOf(h *netdev.Host, vlan netlink.Link) netlink.Link {
 	parent := h.Parent(vlan)
 	if vlan.Type() != "vlan" || parent == nil || h.Master(parent) != nil ||
@@ -162,8 +163,8 @@ func unfit(h *netdev.Host, l netlink.Link) string {
 	return ""
 }
 
-// below returns a device below l whose program sees the packets of l, or nil. With all, that must be
-// true for each port of l.
+// below returns a device below l whose XDP program sees l's packets, or nil. If all is set, every port of l must be
+// covered by a program.
 func (p *placement) below(h *netdev.Host, l netlink.Link, all bool) (found netlink.Link) {
 	for _, lower := range h.Lowers(l) {
 		if p.modes[lower.Attrs().Index] == "" {

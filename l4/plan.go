@@ -37,21 +37,20 @@ const ticksPerSecond = 4
 // A planner derives tables from a Steering. It caches the rows of each epoch, which are
 // expensive to compute.
 type planner struct {
-	address  netip.Addr                   // of the node
-	owners   map[uint64][]int16           // by the digest of the epoch
+	address  netip.Addr                   // this node's address
+	owners   map[uint64][]int16           // row owners, keyed by epoch digest
 	cookie   func(fd int) (uint64, error) // returns the cookie of a socket
-	last     *derivation                  // most calls have the same epochs
-	failover *failoverRows                // most calls have the same failover owners
-	rings    map[uint32]placed            // most calls have the same backends
+	last     *derivation                  // cached, because the epochs rarely change
+	failover *failoverRows                // cached, because the failover owners rarely change
+	rings    map[uint32]placed            // cached, because the backends rarely change
 }
 
-// derivation has the rows for a list of epochs, with the intermediate results. It is
-// immutable.
+// derivation holds the rows computed from a list of epochs, along with the intermediate results. It is immutable.
 type derivation struct {
-	digests []uint64 // of the epochs
+	digests []uint64 // one digest per epoch
 	gone    []string // names of dead members
 	members []steering.Member
-	chains  []chain  // by row: indexes of members
+	chains  []chain  // each row's owners, as indexes into members
 	local   []uint16 // index of each member in the map peers
 	rows    []uint64 // as the programs read them
 }
@@ -90,8 +89,9 @@ func (p *planner) plan(s steering.Steering, have tables) (tables, error) {
 	return want, nil
 }
 
-// leavesSlotsToQueues reports whether sk_lookup passes all connections to the programs of the sockets. It does not on a
-// node with tunnels: many network cards put all tunnel packets of a peer into one queue.
+// leavesSlotsToQueues reports whether sk_lookup should pass all connections on, so that the sockets' own programs
+// select the slot by receive queue. A node with tunnels never does this, because many network cards put all of a peer's
+// tunnel packets into one queue.
 func leavesSlotsToQueues(s steering.Steering) bool {
 	return len(s.Tags) == 0 && len(s.Binds) > 0 && !slices.ContainsFunc(s.Binds, func(b steering.SteeredBind) bool { return !b.ByQueue })
 }
@@ -175,8 +175,7 @@ func (p *planner) planSlots(binds []steering.SteeredBind, have tables, want *tab
 	return nil
 }
 
-// bindKey returns the key of a bind: 0.0.0.0 stands for every IPv4 address, :: for every
-// address.
+// bindKey returns the map key for a listening address. 0.0.0.0 stands for every IPv4 address, and :: for every address.
 func bindKey(b netip.AddrPort) bpf.BindKey {
 	return bpf.BindKey{Address: bpf.AddressOf(b.Addr()), Port: b.Port(), Protocol: uint8(lb.TCP)}
 }
@@ -279,7 +278,7 @@ func (p *planner) otherVersion(m steering.Member) bool {
 	return m.Address.Unmap().Is4() != p.address.Is4()
 }
 
-// addressProblems reports members whose address conflicts with that of this node.
+// addressProblems reports members whose address conflicts with this node's address.
 func (p *planner) addressProblems(s steering.Steering) (problems []string) {
 	if len(s.Epochs) == 0 {
 		return nil
@@ -370,7 +369,7 @@ func portsOf(s steering.Steering, services map[steering.VIP]uint32) (map[bpf.Add
 		switch {
 		case slices.Contains(s.QUIC, v):
 			port.Flags |= bpf.ServedQUIC
-			value.AnyUDP = cmp.Or(value.AnyUDP, port.Port) // it drops fragments, so another port has priority
+			value.AnyUDP = cmp.Or(value.AnyUDP, port.Port) // a QUIC port drops fragments, so prefer any other UDP port
 		case v.Protocol == lb.UDP:
 			value.AnyUDP = port.Port
 		default:
@@ -418,7 +417,7 @@ func rowHash(s steering.Steering, t steering.Tuple) uint64 {
 	return flowHash(s.Seed, t)
 }
 
-// freePlace returns a free place in the emptier one of the address's two buckets.
+// freePlace returns a free table position in the emptier of the address's two hash buckets.
 func freePlace(a bpf.Address, taken ...map[uint32]bpf.VIPEntry) (place uint32, ok bool) {
 	most := 0
 	first, second := bpf.VIPBucketsOf(a)

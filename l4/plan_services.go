@@ -42,7 +42,7 @@ func unmappedVIP(v steering.VIP) steering.VIP {
 	return v
 }
 
-// placed keeps a computed ring with its input.
+// cachedRing holds a computed ring together with the shares that it was computed from.
 type placed struct {
 	shares []share
 	places []int16
@@ -94,7 +94,8 @@ func (p *planner) planServices(s steering.Steering, have tables, want *tables) (
 	return numbers, nil
 }
 
-// addHost lets the programs find a backend by its address. Of several ports of a host, they find one that takes new flows.
+// addHost lets the programs look up a backend by its address. If a host has backends on several ports, it prefers one
+// that takes new flows.
 func (t *tables) addHost(b backend, number uint32) {
 	host := bpf.Host{Address: b.address, Service: b.service}
 	if t.backends[t.hosts[host]].flags&bpf.BackendTakes == 0 {
@@ -158,8 +159,8 @@ func (p *planner) place(number uint32, s steering.SteeredService) []int16 {
 	return p.rings[number].places
 }
 
-// backendShares names the backends. With affinity the names omit the ports, so that services whose pools have the
-// same hosts have the same ring.
+// backendShares returns a named ring share for each backend. With client affinity, the names omit the ports, so that
+// services whose pools have the same hosts get the same ring.
 func backendShares(s steering.SteeredService) []share {
 	shares, ports := make([]share, len(s.Backends)), map[netip.Addr]uint16{}
 	for i, b := range s.Backends {
@@ -173,8 +174,9 @@ func backendShares(s steering.SteeredService) []share {
 	return shares
 }
 
-// ringEntries returns the lower halves of the places (struct place in bpf/service.h): the backend for new flows, and
-// above it the last different one. That is only the first guess of a search, so it may be wrong or removed.
+// ringEntries returns the lower 32 bits of each ring entry (struct place in bpf/service.h). Bits 0 to 15 are the
+// backend for new flows, and bits 16 to 31 are the entry's previous backend. The previous backend is only a search's
+// first guess, so it may be wrong or no longer exist.
 func ringEntries(have []uint64, places []int16, numbers []uint32) []uint64 {
 	ring := make([]uint64, len(places))
 	for place, i := range places {

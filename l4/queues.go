@@ -13,7 +13,7 @@ import (
 // All tunnel packets between two hosts have the same addresses; only their UDP source port depends on the flow. By default,
 // cards such as igb and ixgbe select the receive queue of UDP without the ports, so one CPU would get the whole tunnel.
 
-// Values of a hash, as in ethtool(8).
+// Values of rx-flow-hash, as in ethtool(8).
 const hashOfAddresses, hashOfPorts = "sd", "sdfn"
 
 // newHashes returns settings with keys such as "eth0 udp4".

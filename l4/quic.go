@@ -9,12 +9,12 @@ import (
 	"github.com/cirque-lb/lb/internal/steering"
 )
 
-// noQUICNode is a number that no connection ID has.
+// noQUICNode is a node number that never occurs in a connection ID.
 const noQUICNode = 1 << 32
 
-// planQUIC gives the programs the key of connection IDs, and the peer for each number of a node.
-// It follows planRows, which numbers the peers. If members have the same number, the rows steer
-// the packets of their connections.
+// planQUIC gives the programs the key for decoding connection IDs, and maps each node number to its peer. It must run
+// after planRows, which numbers the peers. If two members have the same node number, their connections' packets are
+// steered by row instead.
 func (p *planner) planQUIC(s steering.Steering, have tables, want *tables) {
 	if len(s.QUIC) == 0 {
 		want.quic = have.quic // the programs use it until the last port is removed
@@ -38,8 +38,8 @@ func (p *planner) planQUIC(s steering.Steering, have tables, want *tables) {
 	}
 }
 
-// quicProblems reports members with the same number in connection IDs. Three of 1000 clusters
-// of 300 nodes have such a pair.
+// quicProblems reports members that have the same node number in connection IDs. With 300 nodes, about 3 in 1000
+// clusters have such a collision.
 func quicProblems(s steering.Steering) (problems []string) {
 	if len(s.QUIC) == 0 || len(s.Epochs) == 0 {
 		return nil
@@ -55,15 +55,15 @@ func quicProblems(s steering.Steering) (problems []string) {
 	return problems
 }
 
-// unprobedQUIC is the size of the IP packets that clients may send without a probe of the path:
-// 1350 bytes of QUIC over UDP and IPv6. A lower limit would stop connections that need no tunnel.
+// unprobedQUIC is the IP packet size that clients may use without probing the path: 1350 bytes of QUIC plus UDP and
+// IPv6 headers. A lower limit would break even connections that need no tunnel.
 const unprobedQUIC = 1350 + 8 + 40
 
 // limitQUIC limits QUIC packets to the room in a tunnel, as limitSegments does for TCP. mtu is the
 // smallest MTU of the routes to peers, or 0 if none is known.
 //
-// Clients do not expect the limit to fall during a connection. So the first node of a cluster
-// has it before a peer joins, and the temporary MTUs that routers report do not change it.
+// Clients do not expect the limit to fall during a connection. So the first node of a cluster applies the limit even
+// before a peer joins, and the temporary MTUs that routers report do not change it.
 func (d *Datapath) limitQUIC(mtu int) {
 	if len(d.steering.QUIC) == 0 {
 		return

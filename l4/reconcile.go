@@ -18,24 +18,24 @@ import (
 
 const (
 	reconcileEvery = 5 * time.Second
-	// The pause after a comparison is at least reconcilePause, and ten times its duration. That
-	// limits the cost of a host with many events, such as one with a BGP table, to a tenth of a CPU.
+	// After each comparison, the loop pauses for ten times as long as the comparison took, and at least reconcilePause.
+	// On a host with many netlink events, such as one with a BGP table, this limits the cost to a tenth of a CPU.
 	reconcilePause = 50 * time.Millisecond
 	repairPause    = time.Second // after a repair, which other software may undo at once
-	maxEvents      = 64          // that wait for Options.Note; later ones are dropped
+	maxEvents      = 64          // events queued for Options.Note; further ones are dropped
 )
 
 // upkeep is the state of reconciliation. Datapath.mu guards it.
 type upkeep struct {
 	namespace uint32 // inode of the network namespace of Open
-	vrf       int    // index of the VRF in which this process runs; 0: none
+	vrf       int    // index of the VRF in which this process runs, or 0
 
 	sysctls, offloads *settings
 	hashes            *settings
 	merged            mergedPackets
-	sockets           map[uint64]int        // of the last Apply, by cookie; nil before the first one
-	replies           map[int][]netip.Addr  // of the last ReplyFor; nil before the first one
-	groups            map[neighbourKey]bool // multicast groups of these replies
+	sockets           map[uint64]int        // descriptors by cookie, from the last Apply; nil before the first
+	replies           map[int][]netip.Addr  // argument of the last ReplyFor; nil before the first
+	groups            map[neighbourKey]bool // multicast groups joined for those replies
 
 	problems []string
 	notes    []string

@@ -32,7 +32,7 @@ type InterfaceReport struct {
 // SocketReport describes whether sk_lookup assigns new connections to slots.
 type SocketReport struct {
 	Steered bool   `json:"steered"`
-	Why     string `json:"why,omitempty"` // reason, unless it does
+	Why     string `json:"why,omitempty"` // reason, if Steered is false
 }
 
 // Mode returns the worst mode of all interfaces; off if there are none.
@@ -55,18 +55,18 @@ func (r Report) Mode() lb.FastpathMode {
 // Explanation describes the path of the packets of one flow.
 type Explanation struct {
 	Tuple   steering.Tuple
-	Reason  lb.Reason // of the verdict of the programs; "": no XDP program runs
-	Dropped bool      // by that verdict
+	Reason  lb.Reason // reason for the programs' verdict; "" if no XDP program runs
+	Dropped bool      // the verdict is to drop the packet
 
-	VIP   string   // "": the packet is not steered
-	Row   int      // -1 without a VIP; for a service without NAT, the place in its ring
+	VIP   string   // "" if the packet is not steered
+	Row   int      // -1 without a VIP; for a service without NAT, the ring position
 	Chain []string // the owners of the row, the current one first
 	Node  string   // the other node that gets the packet, or ""
-	Slot  int      // -1: none on this node
+	Slot  int      // -1 if no slot on this node gets the connection
 
 	Service     string     // the L4 service of the VIP
-	Backend     netip.Addr // of the flow
-	BackendPort uint16     // of a NAT service
+	Backend     netip.Addr // the backend that gets the flow
+	BackendPort uint16     // set only for a NAT service
 
 	Why []string // one sentence per decision, in order
 }

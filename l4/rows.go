@@ -114,17 +114,18 @@ func (t *logTable) minus(hash uint64) uint64 {
 	return max(1, uint64(zeros+1)<<32-fraction)
 }
 
-// A chain lists the owners of a row: the current one (-1: none), then previous ones, newest
-// first. Unused places at the end are -1.
+// A chain lists the owners of a row. The current owner comes first, or -1 if there is none. The previous owners follow,
+// newest first, and unused entries at the end are -1.
 type chain [maxChain]int16
 
 var noChain = chain{-1, -1, -1}
 
-// chains derives the chain of every row from epochs (newest first). Its indexes refer to
-// the returned members, which list each name once, as in its newest epoch. Previous owners
-// exclude members in gone, because their sockets no longer exist. Hosts that have rebooted since
-// come last: they have only connections from nodes that did not know of the reboot yet. If a row has
-// more previous owners than places, precedence selects them.
+// chains derives every row's chain from epochs, which are ordered newest first. The entries of a chain are indexes into
+// the returned members, which list each name once, as it appears in its newest epoch.
+//
+// Members in gone are never previous owners, because their sockets no longer exist. A host that has rebooted since it
+// owned a row comes last, because its only connections there came from nodes that had not yet heard of the reboot. If a
+// row has more previous owners than fit, precedence decides which stay.
 func chains(epochs []steering.Epoch, gone []string, owners func(steering.Epoch) []int16) ([]steering.Member, []chain) {
 	members, present, rebooted := membersOf(epochs, gone)
 	rows := make([]chain, steering.Rows)
@@ -146,9 +147,9 @@ func chains(epochs []steering.Epoch, gone []string, owners func(steering.Epoch) 
 	return members, rows
 }
 
-// membersOf lists each name in the epochs once. For each epoch, present gives the place of each
-// member in this list, and rebooted that of each host that has rebooted since, or is nil without such hosts.
-// -1 stands for the others.
+// membersOf lists each name in the epochs once. present[e][i] is the index in that list of member i of epoch e, or -1
+// if the member is gone or has rebooted since. rebooted[e][i] is the index if the member has rebooted since, and -1
+// otherwise. rebooted[e] is nil if no member of the epoch has rebooted.
 func membersOf(epochs []steering.Epoch, gone []string) (members []steering.Member, present, rebooted [][]int16) {
 	byName := map[string]int{}
 	present, rebooted = make([][]int16, len(epochs)), make([][]int16, len(epochs))
@@ -176,8 +177,8 @@ func membersOf(epochs []steering.Epoch, gone []string) (members []steering.Membe
 	return members, present, rebooted
 }
 
-// addOwners appends the owners of an epoch to the rows, and calls full for those without room. index
-// has the members of chains.
+// addOwners appends an epoch's owners to the rows' chains, and calls full for each chain that has no room. index
+// translates the epoch's member indexes to the indexes used in chains.
 func addOwners(rows []chain, owners, index []int16, full func(c *chain, row int, owner int16)) {
 	for row, owner := range owners {
 		if owner >= 0 && index[owner] >= 0 && !rows[row].add(index[owner]) {
@@ -200,10 +201,10 @@ func (c *chain) add(owner int16) bool {
 	return false
 }
 
-// precedence decides which previous owners stay in a full chain. A member of the current epoch can
-// publish its connections. A node that has been removed but is not gone has lost its supervisor, so only
-// the chain leads to its connections, and it has precedence. Among such nodes, the rendezvous hash
-// decides: its winner owned the row while all were members, and the others only between two removals.
+// precedence decides which previous owners stay in a full chain. A member of the current epoch can do without its
+// entry, because it can announce its connections as pinned flows. A node that was removed but is not gone has lost its
+// supervisor and cannot do that, so it takes precedence. Among such nodes, the winner of the rendezvous hash stays: it
+// owned the row while they were all members, whereas the others owned it only briefly between two removals.
 //
 // It depends on the epochs alone, so the nodes agree without clocks.
 type precedence struct {
@@ -212,15 +213,15 @@ type precedence struct {
 	listed  int16 // the members below this index are those of the current epoch
 }
 
-// displace gives an older owner the last place if it precedes the owner there. The newest previous owner
-// always stays, because it may not have published its connections yet.
+// displace replaces the last owner in the chain with an older owner, if the older one takes precedence. The newest
+// previous owner always stays, because it may not have published its pinned flows yet.
 func (p precedence) displace(c *chain, row int, older int16) {
 	if p.precedes(older, c[2], row) {
 		c[2] = older
 	}
 }
 
-// precedes reports whether an owner needs its place more than a newer one.
+// precedes reports whether the older owner needs a chain entry more than the newer owner.
 func (p precedence) precedes(older, newer int16, row int) bool {
 	if older < p.listed || newer < p.listed {
 		return older >= p.listed
@@ -229,8 +230,8 @@ func (p precedence) precedes(older, newer int16, row int) bool {
 	return winner(pair, []uint64{p.keys[newer], p.keys[older]}, mix(uint64(row)), logs()) == 1
 }
 
-// pack returns a row as the programs read it: numbers of peers of 16 bits, the current owner
-// lowest, 0 for none.
+// pack encodes a row for the programs as 16-bit peer numbers, with the current owner in the lowest bits. 0 means no
+// owner.
 func (c chain) pack(local []uint16) (row uint64) {
 	for i, o := range c {
 		if o >= 0 {

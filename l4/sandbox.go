@@ -18,8 +18,9 @@ import (
 	"github.com/cirque-lb/lb/internal/steering"
 )
 
-// A sandbox is a second instance of the programs, which is attached nowhere and runs single packets by BPF_PROG_TEST_RUN. It
-// reads the tables of the node, but has its own maps for all that a packet changes (docs/decisions/0090-follow-a-client.md).
+// A sandbox is a second instance of the programs that is not attached anywhere, and runs single packets with
+// BPF_PROG_TEST_RUN. It reads the node's live tables, but has private copies of every map that a packet can change
+// (docs/decisions/0090-follow-a-client.md).
 type sandbox struct {
 	kernel
 	live *kernel
@@ -31,7 +32,7 @@ var sandboxMaps = []string{
 	"path_mtus", "beacons", "scratch", "message", "nat_key", "sample", "drops_sampled", "filter", "drops", "captures", tableVIPs,
 }
 
-// openSandbox loads those of steer_packet and steer_socket that the node has.
+// openSandbox loads steer_packet and steer_socket, leaving out either if the node does not run it.
 func openSandbox(live *kernel) (*sandbox, error) {
 	spec, err := ownSpec()
 	if err != nil {
@@ -51,7 +52,7 @@ func openSandbox(live *kernel) (*sandbox, error) {
 // sandboxKept is how long an unused sandbox stays. Its maps need about 16 MiB.
 const sandboxKept = time.Minute
 
-// keptSandbox saves the verifier's work for explanations that follow each other.
+// keptSandbox caches the sandbox, so that consecutive explanations do not run the verifier again.
 type keptSandbox struct {
 	mu     sync.Mutex // guards the fields below, and the use of the sandbox
 	loaded *sandbox
@@ -94,10 +95,10 @@ func (s *sandbox) forget() error {
 type runResult struct {
 	bpf.Reason
 	to   netip.Addr // destination of the resulting frame
-	flow bpf.Flow   // of the last packet that the program handled as one of a service
+	flow bpf.Flow   // state from the last packet that was handled as service traffic
 }
 
-// run passes a packet of a flow to the XDP program. flags are those of TCP.
+// run passes one packet of a flow to the XDP program. flags are the TCP flags.
 func (s *sandbox) run(t steering.Tuple, flags byte) (o runResult, err error) {
 	if err := s.copyRates(t.Src.Addr()); err != nil {
 		return o, err
@@ -147,7 +148,7 @@ func frameOf(t steering.Tuple, flags byte) []byte {
 	return append(header, ipPacket(t.Src.Addr(), t.Dst.Addr(), byte(t.Protocol), outerTTL, transport)...)
 }
 
-// copyRates copies what a source has sent in this second.
+// copyRates copies a source's rate limit counters for the current second into the sandbox.
 func (s *sandbox) copyRates(source netip.Addr) error {
 	key := bpf.AddressOf(source)
 	if source.Is6() {
@@ -218,8 +219,8 @@ type socketLookup struct {
 	_          uint32
 }
 
-// selectSocket returns the cookie of the socket that steer_socket selects for a connection, 0 for none, and whether
-// the program passes it.
+// selectSocket runs steer_socket for a connection. It returns the cookie of the selected socket, or 0 if none was
+// selected, and whether the program let the connection pass.
 func (k *kernel) selectSocket(t steering.Tuple) (cookie uint64, passes bool, err error) {
 	in := socketLookup{Protocol: uint32(t.Protocol), LocalPort: uint32(t.Dst.Port())}
 	binary.BigEndian.PutUint16(in.RemotePort[:], t.Src.Port())

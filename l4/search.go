@@ -17,12 +17,12 @@ import (
 	"github.com/cirque-lb/lb/internal/netdev"
 )
 
-// The programs search for TCP connections by themselves (bpf/search.h). User space finds out which backends answer
-// queries (agent_probes.go), and lists them for each service.
+// The BPF programs search the backends for a TCP connection without help from user space (bpf/search.h). User space
+// only finds out which backends answer queries (agent_probes.go), and lists them for each service.
 
-// searches is the state of this file. Datapath.mu guards it.
+// searches is the user-space state that supports searches. Datapath.mu guards it.
 type searches struct {
-	probes *agentProbes // is nil until the node has a service that searches
+	probes *agentProbes // nil until the node has a service that searches
 	links  map[int]bool // indexes of the interfaces at which answers arrive
 	active bool         // the maps may have entries for services
 }
@@ -102,7 +102,8 @@ func (d *Datapath) probeTargets() (numbers map[agentTarget]uint32, silent map[ag
 	return numbers, silent
 }
 
-// writeSearches derives the orders, the flags of the services and the MAC addresses of other nodes from the map of backends.
+// writeSearches derives three things from the backends map: each service's search order, its flags, and the MAC
+// addresses of other nodes.
 func (k *kernel) writeSearches(t tables) error {
 	members := map[uint32][]numberedBackend{}
 	for _, n := range slices.Sorted(maps.Keys(t.backends)) {
@@ -126,7 +127,7 @@ func (k *kernel) writeSearches(t tables) error {
 		}
 		errs = append(errs, k.Services.Put(number, s))
 	}
-	delete(macs, [6]byte{}) // of this node, and of unresolved backends
+	delete(macs, [6]byte{}) // this node and unresolved backends have a zero MAC address
 	return errors.Join(append(errs, writeMap(k.BackendMacs, macs), k.removeOrders(searching))...)
 }
 
@@ -137,7 +138,8 @@ type numberedBackend struct {
 
 func (b numberedBackend) isHere() bool { return b.Flags&bpf.BackendHere != 0 }
 
-// orderOf lists first the backends that take no new flows, because all their connections need a search.
+// orderOf returns the order in which a search asks the backends. Backends that take no new flows come first, because
+// all their connections need a search.
 func orderOf(backends []numberedBackend) *bpf.Order {
 	slices.SortStableFunc(backends, func(a, b numberedBackend) int {
 		return cmp.Compare(a.Flags&bpf.BackendTakes, b.Flags&bpf.BackendTakes)
@@ -185,8 +187,9 @@ func (k *kernel) removeOrders(keep map[uint32]netip.AddrPort) error {
 	return err
 }
 
-// searchInterfaces returns the names of the Ethernet interfaces to the backends that searches ask. An interface stays in
-// the list while the node has such a service, because routes leave with its link, which an attachment may take down.
+// searchInterfaces returns the names of the Ethernet interfaces that lead to the backends that searches query. An
+// interface stays in the list as long as the node has such a service, because attaching XDP may take its link down and
+// so remove its routes.
 func (d *Datapath) searchInterfaces() (names []string) {
 	vips := searchingServices(d.applied)
 	if len(vips) == 0 || d.searches.links == nil {

@@ -14,13 +14,13 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// settings changes one kind of settings of the host, and restores those that are no longer needed. A
-// file keeps the previous values, so that a later process can restore them.
+// settings manages one kind of host setting, such as sysctls. It changes them, and restores them when they are no
+// longer needed. The original values are saved in a file, so that a later process can restore them.
 type settings struct {
-	file   string // "": the values are not restored
+	file   string // if "", the original values are not restored
 	get    func(key string) (string, error)
 	set    func(key, value string) error
-	wanted map[string][]string // by the last apply
+	wanted map[string][]string // argument of the last apply
 }
 
 // A change is a setting that apply has written.
@@ -36,7 +36,8 @@ func fileIn(runDir, name string) string {
 	return filepath.Join(runDir, name)
 }
 
-// apply gives each key the first of its values, unless it has one of them, and restores all other keys.
+// apply takes the acceptable values for each key. If a key has none of them, apply sets it to the first. Keys that were
+// changed earlier and are no longer in want get their original values back.
 func (s *settings) apply(want map[string][]string) (changes []change, err error) {
 	before, err := s.load()
 	errs := []error{err}

@@ -14,21 +14,21 @@ import (
 type tables struct {
 	node     bpf.Node
 	rows     []uint64
-	peers    map[uint32]bpf.Address  // by number, without the next hop
+	peers    map[uint32]bpf.Address  // keyed by peer number; next hops are not included
 	vips     map[uint32]bpf.VIP      // by number
-	vipTable map[uint32]bpf.VIPEntry // by place in the table
+	vipTable map[uint32]bpf.VIPEntry // keyed by position in the table
 	binds    map[bpf.BindKey]bpf.Bind
 	slots    map[uint32]uint64   // index to socket cookie
 	routes   map[netip.Addr]bool // VIPs with a local route on lo
 
-	holders map[uint64]uint32 // key of a published flow to two peers
+	holders map[uint64]uint32 // pinned flow key to up to two peer numbers
 
 	quic      bpf.QUICSettings
-	quicNodes map[uint32]uint32 // number in connection IDs to peer
+	quicNodes map[uint32]uint32 // node number in connection IDs to peer number
 
 	services map[uint32]bpf.Service // by number
 	backends map[uint32]backend     // by number
-	hosts    map[bpf.Host]uint32    // number of a backend
+	hosts    map[bpf.Host]uint32    // host to backend number
 	rings    map[uint32][]uint64    // by service number
 	sources  map[bpf.SourceKey]bpf.Source
 	limits   bpf.Limits
@@ -68,7 +68,7 @@ func (w write) String() string {
 	return fmt.Sprintf("write %v of %s", w.key, w.table)
 }
 
-// Names of the tables, equal to those of the maps.
+// Table names. Each is also the name of the BPF map.
 const (
 	tableNode      = "node"
 	tableRows      = "rows"

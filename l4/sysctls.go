@@ -45,9 +45,9 @@ func (d *Datapath) reconcileSysctls(hasVIPs bool) error {
 	return nil
 }
 
-// silenceARP keeps the kernel from replying to ARP for VIPs, and from using them in its requests, because
-// every node has them. By default it replies on each interface for each local address. It uses the
-// maximum of an interface's value and that of "all", which therefore covers other and future interfaces.
+// silenceARP stops the kernel from answering ARP for VIPs and from using them in its own ARP requests, because every
+// node has the same VIPs. By default, the kernel answers on every interface for every local address. It applies the
+// higher of an interface's setting and the setting for "all", so setting "all" also covers other and future interfaces.
 func (d *Datapath) silenceARP(want map[string][]string) {
 	names := []string{"all"}
 	for _, l := range withTops(d.host, slices.Concat(d.options.Interfaces, d.options.Announce)) {
@@ -59,8 +59,8 @@ func (d *Datapath) silenceARP(want map[string][]string) {
 	}
 }
 
-// loosenReversePath lets the kernel accept the packets of clients that arrive through the tunnel on an
-// interface without a route to them. The strict filter would drop these (RFC 3704, section 2.2).
+// loosenReversePath relaxes rp_filter on the tunnel interfaces. A client's packet may arrive through the tunnel on an
+// interface that has no route back to the client, and strict filtering would drop it (RFC 3704, section 2.2).
 func (d *Datapath) loosenReversePath(want map[string][]string) {
 	all, _ := readSysctl(filepath.Join(ipv4Settings, "all/rp_filter")) // the write reports errors
 	for index := range d.tunnels {

@@ -23,9 +23,9 @@ const routeProtocol = 0x4c
 type vipRoutes struct {
 	network *netlink.Handle
 	lo      int               // index of the interface lo
-	metric  int               // differs from that of other daemons on this host
+	metric  int               // route metric, unique to this daemon on the host
 	assigns bool              // VIPs also become addresses of lo
-	wanted  map[vipRoute]bool // by the last reconcileRoutes
+	wanted  map[vipRoute]bool // routes that the last reconcileRoutes wanted
 }
 
 func newVIPRoutes(h *netdev.Host, o Options) (*vipRoutes, error) {
@@ -88,7 +88,8 @@ func (v *vipRoutes) remove(r vipRoute) error {
 	return nil
 }
 
-// assignedFlags tell the addresses of assign from those of the operator. A deprecated one is no source of new connections.
+// assignedFlags distinguish the addresses that assign added from the operator's own. Marking an address as deprecated
+// keeps it from being the source of new connections.
 const assignedFlags = unix.IFA_F_NOPREFIXROUTE | unix.IFA_F_DEPRECATED
 
 // assign makes a VIP an address of lo. A route is not enough for servers that open a socket for each address, as BIND does.

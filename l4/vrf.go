@@ -23,8 +23,8 @@ func (d *Datapath) vrfs() (all []*netlink.Vrf) {
 	return all
 }
 
-// routingDomains returns the indexes of the VRFs in which next hops are looked up: first the one of this
-// process, whose health checks take the same routes. 0 is the main table.
+// routingDomains returns the indexes of the VRFs in which next hops are looked up. This process's own VRF comes first,
+// so that packets take the same routes as health checks. 0 is the main table.
 func (d *Datapath) routingDomains() []int {
 	all := []int{d.upkeep.vrf}
 	for _, vrf := range d.vrfs() {
@@ -35,9 +35,9 @@ func (d *Datapath) routingDomains() []int {
 	return all
 }
 
-// hiddenByVRF returns why the XDP program must not steer the packets of an interface, or "". It looks
-// sockets up by that interface, but the kernel binds each connection to the VRF. So the program would
-// find none, and after a change of the rows it would send them to nodes that reset them.
+// hiddenByVRF returns the reason why the XDP program must not steer an interface's packets, or "". The program looks up
+// sockets by the arrival interface, but the kernel binds each connection to the VRF device. The program would therefore
+// find no sockets, and after a change of rows it would forward live connections to nodes that reset them.
 func (d *Datapath) hiddenByVRF(l netlink.Link) string {
 	if l == nil || !d.options.Clustered || d.host.VRF(l) == nil ||
 		!slices.ContainsFunc(d.steering.Binds, func(b steering.SteeredBind) bool { return d.isVIP(b.Bind.Addr()) }) {
@@ -47,9 +47,9 @@ func (d *Datapath) hiddenByVRF(l netlink.Link) string {
 		"use a network namespace instead of the VRF, or a cluster with only services", d.host.VRF(l).Name)
 }
 
-// vrfProblems reports the interfaces whose clients get no replies, because the sockets of this process use
-// the routes of another VRF. tcp_l3mdev_accept binds each connection to the VRF of its client. lbd does not
-// set it, because it would open all other servers of the host to that VRF.
+// vrfProblems reports the interfaces whose clients get no replies, because this process's sockets use another VRF's
+// routes. The sysctl tcp_l3mdev_accept would fix that by binding each connection to its client's VRF. lbd does not set
+// it, because it would also expose every other server on the host to that VRF.
 func (d *Datapath) vrfProblems() (problems []string) {
 	for _, l := range d.clientInterfaces() {
 		vrf := d.host.VRF(l)
